@@ -70,7 +70,7 @@ race: build ## run all tests with the race detector (needs a C compiler)
 
 # By default, a program that is built with -race sleeps for a second when it exits.
 race-short: go ## run the tests of make check with the race detector, except those in scripts/ (needs a C compiler)
-	CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 $$GORACE" "$(GO)" test -short -race -vet=off -timeout 900s -exec '$(CURDIR)/scripts/as-user.sh' ./agent/... ./bpf/... ./ctl/... ./gossip/... ./internal/...
+	CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 $$GORACE" "$(GO)" test -short -race -vet=off -timeout 900s -exec '$(CURDIR)/scripts/as-user.sh' ./agent/... ./bpf/... ./ctl/... ./gossip/...
 
 lint: go ## check formatting, imports and systemd units, and run vet, staticcheck and shellcheck
 	scripts/lint.sh

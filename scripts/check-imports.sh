@@ -60,6 +60,6 @@ check() {
 }
 
 bad=0
-check 'agent/cmdline agent/hint internal/*' < <("$go" list -f '{{.ImportPath}} {{join .Imports " "}}' ./...)
-check "agent/cmdline agent/hint internal/* scripts/* $in/*test" < <("$go" list -f '{{.ImportPath}} {{join .TestImports " "}}' ./...)
+check 'agent/bounded agent/cmdline agent/hint agent/signals' < <("$go" list -f '{{.ImportPath}} {{join .Imports " "}}' ./...)
+check "agent/bounded agent/cmdline agent/hint agent/signals scripts/* $in/*test" < <("$go" list -f '{{.ImportPath}} {{join .TestImports " "}}' ./...)
 exit "$bad"

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/internal/bounded"
+	"github.com/mxshield/mxshield/agent/bounded"
 )
 
 // An OrderAgent is an [Agent] that applies many blocks, unblocks and allows in one bulk request.

@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/mxshield/mxshield/internal/bounded"
+	"github.com/mxshield/mxshield/agent/bounded"
 )
 
 // A jsonReader reads the JSON of cscli, Spamhaus, AbuseIPDB, mailcow and mxshield, and JSON of a similar form. It

@@ -37,7 +37,7 @@ import (
 	bom "golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 
-	"github.com/mxshield/mxshield/internal/bounded"
+	"github.com/mxshield/mxshield/agent/bounded"
 )
 
 // unroutablePrefixes are networks from which no mail client on the Internet connects (RFC 6890, RFC 5771, RFC 4291).

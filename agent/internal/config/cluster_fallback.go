@@ -4,8 +4,8 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/mxshield/mxshield/agent/bounded"
 	"github.com/mxshield/mxshield/gossip"
-	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // clusterSectionPattern matches the key `cluster` and all following lines that are indented, empty or comments.

@@ -15,12 +15,12 @@ import (
 	"sort"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/bounded"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
-	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // DefaultPath is the default location of the config file.

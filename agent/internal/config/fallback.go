@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/bounded"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
-	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // Fallback holds the settings that still apply when the config file is invalid, chiefly those that prevent blocks.

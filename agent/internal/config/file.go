@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/mxshield/mxshield/internal/bounded"
+	"github.com/mxshield/mxshield/agent/bounded"
 )
 
 // writerTimeout is how long a FIFO may be without a writer.

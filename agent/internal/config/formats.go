@@ -11,9 +11,9 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/mxshield/mxshield/agent/bounded"
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
-	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // maxFormats limits the number of format files in a directory.

@@ -24,7 +24,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/mxshield/mxshield/internal/signals"
+	"github.com/mxshield/mxshield/agent/signals"
 )
 
 // Main runs the program with the arguments of the process, and then exits.

@@ -23,7 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
-	"github.com/mxshield/mxshield/internal/signals"
+	"github.com/mxshield/mxshield/agent/signals"
 )
 
 // Serve runs an agent with cfg until ctx is done. The agent has no config file, so it cannot reload.

@@ -19,8 +19,8 @@ import (
 	"golang.org/x/term"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/bounded"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 func complainCommands(c *ctl) []*cli.Command {

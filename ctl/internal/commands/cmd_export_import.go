@@ -16,9 +16,9 @@ import (
 	"golang.org/x/text/transform"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/bounded"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // exportedEntry is the JSON form of a block or allowlist entry in the export and import commands.

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/internal/signals"
+	"github.com/mxshield/mxshield/agent/signals"
 )
 
 // hookStallTimeout is how long a hook program may leave its input unread before it is reported as stalled. The report

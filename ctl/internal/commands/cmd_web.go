@@ -11,8 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/signals"
 	"github.com/mxshield/mxshield/ctl/internal/web"
-	"github.com/mxshield/mxshield/internal/signals"
 )
 
 // defaultProxyUsers are the user names under which Linux distributions run web servers.

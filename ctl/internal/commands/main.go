@@ -3,7 +3,7 @@ package commands
 import (
 	"os"
 
-	"github.com/mxshield/mxshield/internal/signals"
+	"github.com/mxshield/mxshield/agent/signals"
 )
 
 // Main runs mxshieldctl with the arguments of the process and then exits.

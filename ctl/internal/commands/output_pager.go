@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/mxshield/mxshield/internal/signals"
+	"github.com/mxshield/mxshield/agent/signals"
 )
 
 // showInPager displays text through $PAGER, as git does. Unless $LESS is set, it configures the less pager to print a

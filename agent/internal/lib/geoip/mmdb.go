@@ -8,7 +8,7 @@ import (
 
 	"github.com/oschwald/maxminddb-golang/v2"
 
-	"github.com/mxshield/mxshield/internal/bounded"
+	"github.com/mxshield/mxshield/agent/bounded"
 )
 
 // maxDatabaseSize is the size limit of a database file in bytes. The largest city databases are about 150 MB.

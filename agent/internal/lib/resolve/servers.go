@@ -10,7 +10,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/mxshield/mxshield/internal/bounded"
+	"github.com/mxshield/mxshield/agent/bounded"
 )
 
 // server holds the address and health of one DNS server. The resolver's lock guards it.
