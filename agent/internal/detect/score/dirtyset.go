@@ -11,8 +11,6 @@ func (c dirtySet) add(i int)      { c[i/64] |= 1 << (i % 64) }
 func (c dirtySet) has(i int) bool { return c[i/64]&(1<<(i%64)) != 0 }
 func (c dirtySet) remove(i int)   { c[i/64] &^= 1 << (i % 64) }
 
-func (c dirtySet) has(i int) bool { return c[i/64]&(1<<(i%64)) != 0 }
-
 func (c dirtySet) len() (n int) {
 	for _, w := range c {
 		n += bits.OnesCount64(w)
