@@ -225,6 +225,7 @@ func TestEvidenceAddsUpAndDecays(t *testing.T) {
 	if bad, ok := w.hosts[11].node.RemoteEvidence(other); bad < 40 || bad > 41 || ok != 2 {
 		t.Errorf("after an hour %.1f points and %d accepted", bad, ok)
 	}
+	w.run(10 * time.Second) // a message that was in flight during the jump makes its receiver distrust its clock
 	// Unblocking a prefix discards the evidence for the sources in it.
 	w.hosts[5].applyEntry(t, block.Entry{Prefix: mustPrefix("198.51.100.0/24"), Kind: block.Clear, Until: w.now.Add(time.Hour)})
 	w.run(time.Second)
