@@ -111,8 +111,11 @@ func checkFilterAcrossNICChanges(t *testing.T, w *testLink, s *Shield, largeMTU 
 	}
 	must(t, s.Detach())
 	w.bringUpNIC(t)
-	if !w.passes(t, attackerIP) {
-		t.Error("still dropping after Detach")
+	// igb resets the NIC on a detach, and loses packets until the link has settled.
+	for deadline := time.Now().Add(10 * time.Second); !w.passes(t, attackerIP); {
+		if time.Now().After(deadline) {
+			t.Fatal("still dropping 10 s after Detach")
+		}
 	}
 }
 
