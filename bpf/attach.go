@@ -226,8 +226,10 @@ func (s *interfaceManager) detachIfUnwanted(links []netlink.Link, names []string
 // harmful on it.
 func (s *interfaceManager) staysProtected(links []netlink.Link, names []string, at Attachment) bool {
 	dev := linkByIndex(links, at.Index)
-	if dev != nil && s.mode == Auto && at.Mode == Native && nativeDrawback(dev) != "" {
-		return false
+	if dev != nil && s.mode == Auto && at.Mode == Native {
+		if why := nativeDrawback(dev); why != "" && why != unreadableDriver {
+			return false
+		}
 	}
 	id, known := s.linkIDs[at.Index]
 	return known && id == at.LinkID && !isParentProtected(links, names, at.Index)

@@ -1,7 +1,6 @@
 package bpf
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -115,11 +114,17 @@ var drivers = map[string]driver{
 // nativeDrawback returns why Auto does not use native XDP on a device even if the kernel accepts it, or "" if it does.
 func nativeDrawback(dev netlink.Link) string { return readNICSettings(dev).nativeDrawback() }
 
+// unreadableDriver is the drawback of a device whose driver cannot be determined. That also happens for a moment when a
+// device is renamed, so it is no reason to change an attachment.
+const unreadableDriver = "native XDP is not known to be safe with the driver of this interface"
+
 func (d nicSettings) nativeDrawback() string {
 	known, ok := drivers[d.driver]
 	switch {
+	case d.driver == "":
+		return unreadableDriver
 	case !ok:
-		return "native XDP is not known to be safe with the driver " + cmp.Or(d.driver, "of this interface")
+		return "native XDP is not known to be safe with the driver " + d.driver
 	case known.drawback != "" && (known.fixedIn == nil || !known.fixedIn.isReached()):
 		return known.drawback
 	case d.lacksMergeableBuffers:

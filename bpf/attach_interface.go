@@ -97,7 +97,8 @@ func (a *attacher) attachByName(name string, want Mode) (Attachment, error) {
 		return a.attachInMode(dev, want, why, old, at)
 	}
 	id, known := a.linkIDs[at.Index]
-	if old != nil && known && id == at.LinkID && a.drawbacks[at.Index] == why {
+	isUnchanged := a.drawbacks[at.Index] == why || why == unreadableDriver
+	if old != nil && known && id == at.LinkID && isUnchanged {
 		return a.updateProgram(dev, old, at)
 	}
 	at, err = a.attachAuto(dev, modes, why, old, at)
