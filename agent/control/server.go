@@ -69,6 +69,18 @@ func withUmask(mask int, f func()) {
 	f()
 }
 
+// staysListening reports whether a process listens on the socket for half a second. If an agent is killed while it starts
+// a program, the child holds the socket until it calls exec.
+func staysListening(path string) bool {
+	for range 10 {
+		if !IsListening(path) {
+			return false
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+	return true
+}
+
 // Listen opens the control socket.
 func Listen(path string) (net.Listener, error) { return ControlSocket(path).Listen() }
 
@@ -87,7 +99,7 @@ func (s Socket) Listen() (net.Listener, error) {
 		if fi.Mode()&os.ModeSocket == 0 {
 			return nil, fmt.Errorf("cannot listen on %s: file exists and is not a socket", path)
 		}
-		if IsListening(path) {
+		if staysListening(path) {
 			return nil, fmt.Errorf("cannot listen on %s: %w", path, ErrRunning)
 		}
 		if err := os.Remove(path); err != nil {
