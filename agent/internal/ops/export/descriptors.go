@@ -142,6 +142,7 @@ var (
 		"send_errors":        newCounter("cluster_send_errors", "Errors while sending to peers."),
 		"crashed":            newCounter("cluster_crashed", "Messages dropped because they caused an internal error. See the agent's log for details."),
 		"entries_merged":     newCounter("cluster_entries_merged", "Entries from peers that were merged into the blocklist."),
+		"entries_repaired":   newCounter("cluster_entries_repaired", "Entries that this node lacked and received after a comparison of checksums."),
 		"entries_early":      newCounter("cluster_entries_early", "Merged entries whose timestamp was ahead of this node's clock."),
 		"entries_refused":    newCounter("cluster_entries_refused", "Entries from peers that were rejected."),
 		"bursts_cut":         newCounter("cluster_bursts_cut", "Bursts of entries too large to send at once, and requests from peers that this node did not answer."),
