@@ -149,6 +149,8 @@ func TestCommitsContinueDuringCopy(t *testing.T) {
 	for _, cancelAt := range []int{-1, 8} {
 		path := filepath.Join(t.TempDir(), "state.db")
 		s, uncopied := mustOpen(t, path), mustOpen(t, path+".reference")
+		s.now = func() time.Time { return t0 } // audit records are dated by it
+		uncopied.now = s.now
 		commit := func(b *Batch) {
 			if err := errors.Join(s.Commit(b), uncopied.Commit(b)); err != nil {
 				t.Fatal(err)

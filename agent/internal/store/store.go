@@ -171,6 +171,7 @@ func (s *Store) Commit(b *Batch) error {
 		return s.withDB(func() error { return nil })
 	}
 	var auditCounts [2]int
+	now := s.now()
 	err := s.update(func(tx *bolt.Tx) error {
 		entries := tx.Bucket(bucketEntries)
 		var buf []byte // shared by many encoded entries; append only, as bbolt keeps references
@@ -210,7 +211,7 @@ func (s *Store) Commit(b *Batch) error {
 			}
 		}
 		var err error
-		auditCounts, err = writeAudit(tx, b.Audit, s.auditCounts, s.now())
+		auditCounts, err = writeAudit(tx, b.Audit, s.auditCounts, now)
 		return err
 	})
 	if err != nil {
@@ -218,7 +219,7 @@ func (s *Store) Commit(b *Batch) error {
 	}
 	s.auditCounts = auditCounts
 	s.obsoleteCount.Add(int64(len(b.Entries)))
-	if now := s.now(); now.Sub(s.lastPageRelease).Abs() > pageReleaseInterval || countRecords(b) >= MaxTransactionRecords/2 {
+	if now.Sub(s.lastPageRelease).Abs() > pageReleaseInterval || countRecords(b) >= MaxTransactionRecords/2 {
 		s.lastPageRelease = now
 		s.releasePages()
 	}
