@@ -169,12 +169,12 @@ func TestBlockOfKnownSenderIsReported(t *testing.T) {
 	if _, err := agent.Server.Unblock("root", []netip.Prefix{sender, netip.MustParsePrefix("198.18.0.8/32")}, time.Hour, ""); err != nil {
 		t.Fatal(err)
 	}
-	for range 14 * 24 {
+	for range 16 * 24 { // the first summary needs a day of data, so it can be eight days away
 		now = now.Add(time.Hour)
 		agent.Alerts.Collect(now)
 	}
 	agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Waiting == 0 })
-	if len(in.list) != 3 || !strings.HasPrefix(in.list[0], "sender begins: action required: previously accepted sender blocked") || !strings.Contains(in.list[0], "198.18.0.7 is blocked until ") ||
+	if len(in.list) < 3 || !strings.HasPrefix(in.list[0], "sender begins: action required: previously accepted sender blocked") || !strings.Contains(in.list[0], "198.18.0.7 is blocked until ") ||
 		!strings.HasPrefix(in.list[1], "week report: weekly summary: 1 blocked, 1 manually unblocked") || !strings.HasPrefix(in.list[2], "week report: weekly summary: 0 blocked, 0 manually unblocked") {
 		t.Errorf("%q", in.list)
 	}
