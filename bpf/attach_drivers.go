@@ -108,7 +108,11 @@ var drivers = map[string]driver{
 		effect:   "Turns off the receive offloads, so that bulk transfers take more CPU time.",
 	},
 	// vmxnet3_reset_work and vmxnet3_change_mtu recreate the receive rings without the program
-	"vmxnet3": {drawback: "vmxnet3 stops running native XDP after a link reset or an MTU change", mtu: 3494},
+	"vmxnet3": {
+		drawback: "vmxnet3 stops running native XDP after a link reset or an MTU change",
+		mtu:      3494,
+		effect:   "QEMU's emulation of this NIC then loses jumbo frames, even after a detach.",
+	},
 }
 
 // nativeDrawback returns why Auto does not use native XDP on a device even if the kernel accepts it, or "" if it does.

@@ -31,6 +31,7 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 		native bool
 	}{
 		{"vmxnet3", 0, 1500, false},
+		{"vmxnet3 after native XDP", 0, 1500, false},
 		{"virtio_net", 1, 1500, true},
 		{"virtio_net with jumbo frames", 1, 9000, kernelAtLeast(6, 3)},
 		{"virtio_net without mergeable buffers", 2, 1500, false},
@@ -40,13 +41,10 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			w := newNICPair(t, emulatedNIC(t, c.nic, 1), emulatedNIC(t, c.nic, 2))
 			largeMTU := 9000
-			if c.name == "vmxnet3" && !w.carriesJumboFrames(t) {
-				t.Log("the emulated NIC loses jumbo frames with this kernel's driver even without a filter")
-				largeMTU = 1500
-			}
 			must(t, w.setMTU(t, c.mtu))
 			opts := Options{Pins: testPins(t), Interfaces: []string{w.dev.Attrs().Name}}
-			if c.name == "vmxnet3" && kernelAtLeast(6, 6) {
+			if c.name == "vmxnet3 after native XDP" && kernelAtLeast(6, 6) {
+				largeMTU = 1500 // the emulated NIC loses jumbo frames once native XDP has been attached
 				// Start from a native attachment, as version 0.1.0 left it.
 				old := openTestShield(t, Options{Pins: opts.Pins, Interfaces: opts.Interfaces, Attach: Native})
 				must(t, old.Attach())
@@ -104,7 +102,7 @@ func checkFilterAcrossNICChanges(t *testing.T, w *testLink, s *Shield, largeMTU 
 		}
 		must(t, s.Attach()) // as the agent does after each change of an interface
 		w.bringUpNIC(t)
-		if err := w.transfer(t, time.Minute); err != nil {
+		if err := w.transfer(t); err != nil {
 			t.Errorf("%s: transfer to another port: %v", c.what, err)
 		}
 		t.Logf("%s: %+v", c.what, singleAttachment(t, s))
@@ -119,14 +117,6 @@ func checkFilterAcrossNICChanges(t *testing.T, w *testLink, s *Shield, largeMTU 
 	}
 }
 
-// carriesJumboFrames reports whether a transfer with an MTU of 9000 succeeds.
-func (w *testLink) carriesJumboFrames(t *testing.T) bool {
-	t.Helper()
-	must(t, w.setMTU(t, 9000))
-	w.bringUpNIC(t)
-	return w.transfer(t, 15*time.Second) == nil
-}
-
 // setMTU changes the MTU of the NIC and then of its peer.
 func (w *testLink) setMTU(t *testing.T, mtu int) error {
 	t.Helper()
@@ -139,13 +129,13 @@ func (w *testLink) setMTU(t *testing.T, mtu int) error {
 }
 
 // transfer sends two megabytes over TCP from the blocked source to an unprotected port, and compares what arrives.
-func (w *testLink) transfer(t *testing.T, timeout time.Duration) error {
+func (w *testLink) transfer(t *testing.T) error {
 	t.Helper()
 	listener, err := net.Listen("tcp4", nicIP+":0")
 	must(t, err)
 	defer listener.Close()
 	must(t, netns.Set(w.attacker))
-	client, err := net.DialTimeout("tcp4", listener.Addr().String(), timeout)
+	client, err := net.DialTimeout("tcp4", listener.Addr().String(), time.Minute)
 	must(t, netns.Set(w.host))
 	if err != nil {
 		return err
@@ -160,7 +150,7 @@ func (w *testLink) transfer(t *testing.T, timeout time.Duration) error {
 	server, err := listener.Accept()
 	must(t, err)
 	defer server.Close()
-	must(t, server.SetDeadline(time.Now().Add(timeout)))
+	must(t, server.SetDeadline(time.Now().Add(time.Minute)))
 	received, err := io.ReadAll(server)
 	if !bytes.Equal(received, sent) {
 		return fmt.Errorf("received %d bytes that differ from the %d sent: %v", len(received), len(sent), err)
