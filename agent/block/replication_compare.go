@@ -43,7 +43,7 @@ func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() 
 			n := t.records.at(id)
 			if n.kind != 0 && n.seq != 0 && n.stamp <= newest && n.isCompared(horizon, c.Pruning) {
 				role := uint64(n.bits)<<32 | uint64(n.kind)<<24 | uint64(n.cause)<<16 | uint64(n.dnsblID())
-				visit(hashWords(names[t.origins.originID(n)], n.hi, n.lo, role, uint64(n.stamp)), entry)
+				visit(hashWords(names[t.origins.originID(n)], n.hi, n.lo, role, uint64(n.stamp), t.origins.logs[n.log].epoch, n.seq), entry)
 			}
 		}
 		done = id > t.records.maxID
@@ -51,7 +51,7 @@ func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() 
 			for i, o := range t.store.originClears.list {
 				id = originClearBit | uint32(i)
 				if o.stamp <= newest {
-					visit(hashWords(names[t.store.originClears.authorOf(&o)], names[o.target], uint64(o.stamp)), entry)
+					visit(hashWords(names[t.store.originClears.authorOf(&o)], names[o.target], uint64(o.stamp), t.origins.logs[o.log].epoch, o.seq), entry)
 				}
 			}
 		}

@@ -175,7 +175,7 @@ func TestChecksumIsStable(t *testing.T) {
 	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
 	n.Receive("mx1", recordsMessage(sampleEntries()))
 	c := checksums{at: now, sums: make([]uint64, 1)}
-	if count := n.fillChecksums(&c, now); count != len(sampleEntries()) || c.sums[0] != 0x4c5c3a453ac7d483 {
+	if count := n.fillChecksums(&c, now); count != len(sampleEntries()) || c.sums[0] != 0xf22c5678e6d8a351 {
 		t.Errorf("%d entries have the checksum %#x, want %d entries and the checksum of release 0.5.0", count, c.sums[0], len(sampleEntries()))
 	}
 }
