@@ -52,7 +52,8 @@ func queryPostfix(ctx context.Context, o *DiscoverOptions, dir string, params []
 		return out
 	}
 	p.mainParams = parseSettings(query(append([]string{"-x", "multi_instance_enable"}, params...)...))
-	if p.restrictionClasses = splitList(p.mainParams["smtpd_restriction_classes"]); len(p.restrictionClasses) > 0 {
+	p.restrictionClasses = splitList(p.mainParams["smtpd_restriction_classes"])
+	if len(p.restrictionClasses) > 0 {
 		maps.Copy(p.mainParams, parseSettings(query(append([]string{"-x"}, p.restrictionClasses...)...)))
 	}
 	p.masterCF, p.overrides = query("-M"), parseSettings(query("-x", "-P"))
