@@ -67,7 +67,7 @@ func (r *rig) startBots(sources []netip.Addr, to netip.AddrPort, behaviors ...bo
 // TestMailServersAreAdmittedFirstInFlood has first-time senders deliver mail in a flood that admits hardly any other
 // unknown client.
 func TestMailServersAreAdmittedFirstInFlood(t *testing.T) {
-	runFirst(t)
+	runAlone(t) // if DNS queries time out on a busy machine, the agent suspends the DNSBLs for a minute
 	r := newRig(t, lab.Options{ProcessLimit: 20}, "dns: {resolvers: [127.0.0.1], lists: [bl.example.net, wl.example.net*-2]}\n")
 	senders := lab.Sources(lab.Senders4, 5)
 	listed, allowlisted := senders[3], senders[4]
