@@ -137,7 +137,7 @@ func (p *Pipeline) addChangesLocked(b *store.Batch) {
 	put := func(to map[string][]byte) func(k, v []byte) {
 		return func(k, v []byte) { to[string(k)] = slices.Clone(v) }
 	}
-	p.scorer.SaveSomeChanges(store.MaxTransactionRecords, put(b.ScoreRecords), put(b.LegacyScores))
+	p.scorer.SaveChanges(store.MaxTransactionRecords, put(b.ScoreRecords), put(b.LegacyScores))
 	b.OmitsScores = p.scorer.Unsaved() > 0
 	if at := p.scorer.InstallTime(); !at.IsZero() {
 		if v := binary.LittleEndian.AppendUint64(nil, uint64(at.Unix())); !bytes.Equal(v, p.savedInstallTime) {

@@ -1,6 +1,7 @@
 package score
 
 import (
+	"math"
 	"net/netip"
 	"testing"
 	"time"
@@ -68,7 +69,7 @@ func TestHostThatLocalUsersMailIsNotBlockedForStaleRecipients(t *testing.T) {
 			x := newServer()
 			c.before(x)
 			y := newServer()
-			x.SaveChanges(func(k, v []byte) {
+			x.SaveChanges(math.MaxInt, func(k, v []byte) {
 				if v == nil { // a deletion, which needs no loading
 					return
 				}

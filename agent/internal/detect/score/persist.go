@@ -43,12 +43,9 @@ var errInvalidRecord = errors.New("invalid score record")
 // format go to fn, and are restored by Load. Records in the format of release 0.1.0 go to legacy, and are restored by
 // LoadLegacy. Source and network records go to legacy only to be deleted. A nil val means that the record must be
 // deleted. The key and val slices are valid only during the callback.
-func (s *Scorer) SaveChanges(fn, legacy func(key, val []byte)) {
-	s.SaveSomeChanges(math.MaxInt, fn, legacy)
-}
-
-// SaveSomeChanges is like SaveChanges, but stops after limit sources. The next call continues with the others.
-func (s *Scorer) SaveSomeChanges(limit int, fn, legacy func(key, val []byte)) {
+//
+// SaveChanges stops after limit sources. The next call continues with the others.
+func (s *Scorer) SaveChanges(limit int, fn, legacy func(key, val []byte)) {
 	s.site.save(fn, legacy)
 	s.networks.save(fn, legacy)
 	s.sources.save(limit, fn, legacy)

@@ -34,7 +34,7 @@ func (m memStore) saveSome(s *Scorer, limit int) {
 			}
 		}
 	}
-	s.SaveSomeChanges(limit, put(m.current), put(m.legacy))
+	s.SaveChanges(limit, put(m.current), put(m.legacy))
 }
 
 // load returns a new scorer with the stored records. Like the agent, it loads the 0.1.0 records first.
@@ -251,13 +251,13 @@ func TestSaveChangesWritesOnlyDirtyRecords(t *testing.T) {
 	for i := range 100 {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: hostIn24(i)})
 	}
-	if x.SaveChanges(count, count); n != 101 { // 100 sources and their network
+	if x.SaveChanges(math.MaxInt, count, count); n != 101 { // 100 sources and their network
 		t.Errorf("%d records saved for 100 sources, want 101", n)
 	}
 	n = 0
-	x.SaveChanges(count, count)
+	x.SaveChanges(math.MaxInt, count, count)
 	x.observe(maillog.Event{Kind: maillog.Connect, Source: hostIn24(1)})
-	if x.SaveChanges(count, count); n != 0 || x.Unsaved() != 0 {
+	if x.SaveChanges(math.MaxInt, count, count); n != 0 || x.Unsaved() != 0 {
 		t.Errorf("%d records without a change", n)
 	}
 	x.observe(maillog.Event{Kind: maillog.SpamReject, Source: hostIn24(1)})
@@ -316,7 +316,7 @@ func FuzzLoad(f *testing.F) {
 		x.observe(randomEvent(rnd, x.now))
 	}
 	x.offendFromEach(maillog.UnknownRecipient, 0, 5, hostIn24)
-	x.SaveChanges(func(k, v []byte) { f.Add(false, k, v) }, func(k, v []byte) { f.Add(true, k, v) })
+	x.SaveChanges(math.MaxInt, func(k, v []byte) { f.Add(false, k, v) }, func(k, v []byte) { f.Add(true, k, v) })
 	for k, v := range readLegacyRecords(f).legacy {
 		f.Add(true, []byte(k), []byte(v))
 	}
@@ -347,7 +347,7 @@ func FuzzLoad(f *testing.F) {
 		s.Notices(now)
 		s.Exemptions(now)
 		again := New(cfg)
-		s.SaveChanges(func(k, v []byte) {
+		s.SaveChanges(math.MaxInt, func(k, v []byte) {
 			if err := again.Load(k, v); v != nil && err != nil {
 				t.Errorf("%x: %v", k, err)
 			}
