@@ -98,7 +98,7 @@ func parseLastBlock(ctx context.Context, in tail.Input, parser *maillog.Parser) 
 	ctx, stop := context.WithTimeout(ctx, 5*time.Second)
 	defer stop()
 	kinds = map[maillog.Kind]bool{}
-	blocks, _ := tail.ReadBackward(ctx, []tail.Input{in}, func([]byte) bool { return true })
+	blocks, _ := tail.ReadBackward(ctx, []tail.Input{in}, func([]byte) bool { return true }, nil)
 	for b := range blocks {
 		var e maillog.Event
 		for line := range bytes.Lines(b.Text) {

@@ -64,7 +64,7 @@ func CheckLoginNames(ctx context.Context, inputs []tail.Input, p func(name, form
 	parser := maillog.New(maillog.Options{})
 	ctx, stop := context.WithTimeout(ctx, 5*time.Second) // journalctl can be slow
 	defer stop()
-	blocks, _ := tail.ReadBackward(ctx, inputs, func([]byte) bool { return true })
+	blocks, _ := tail.ReadBackward(ctx, inputs, func([]byte) bool { return true }, nil)
 	next, end := iter.Pull(blocks)
 	defer end()
 	newest, _ := next() // an empty block if the log is empty

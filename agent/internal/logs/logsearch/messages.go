@@ -51,6 +51,7 @@ type MessageResults struct {
 	SearchedSince time.Time         // all lines from this time on were searched; zero if unknown
 	Complete      bool              // the search reached the start of the logs
 	Unsearchable  []string          // IDs of the inputs that cannot be searched
+	ReadErrors    []error           // one for each log that could not be read to its end
 }
 
 const (
@@ -89,7 +90,7 @@ func FindMessages(ctx context.Context, inputs []tail.Input, messages []Message) 
 			s.idSuffixes[suffixHash([]byte(id))] = true
 		}
 	}
-	blocks, unread := tail.ReadBackward(ctx, inputs, s.isRelevant)
+	blocks, unread := tail.ReadBackward(ctx, inputs, s.isRelevant, s.recordReadError)
 	whole := true
 	for b := range blocks {
 		if !s.searchBlock(&b) {
@@ -98,7 +99,7 @@ func FindMessages(ctx context.Context, inputs []tail.Input, messages []Message) 
 		}
 	}
 	s.result.Complete = whole && ctx.Err() == nil
-	return MessageResults{s.evidence, s.searchedSince(), s.result.Complete, unread}
+	return MessageResults{s.evidence, s.searchedSince(), s.result.Complete, unread, s.result.ReadErrors}
 }
 
 // resolvedID is a queue ID that was found by searching for a message's Message-ID. It counts as a match only for

@@ -75,7 +75,7 @@ func respond(ctx context.Context, inputs []tail.Input, request []byte) (r peerRe
 	ctx, cancel := context.WithTimeout(ctx, peerSearchTimeout)
 	defer cancel()
 	found := Search(ctx, inputs, Query{Domain: domain})
-	if len(found.Unsearchable) > 0 {
+	if len(found.Unsearchable) > 0 || len(found.ReadErrors) > 0 {
 		r.Error = "peer reads a log that cannot be searched"
 	}
 	r.Events, r.Since, r.Whole = slices.Collect(maps.Values(found.events)), found.SearchedSince, found.Complete

@@ -70,6 +70,7 @@ type Result struct {
 	BytesSearched    int64
 	Complete         bool     // the search reached the start of the logs
 	Unsearchable     []string // IDs of the inputs that cannot be searched
+	ReadErrors       []error  // one for each log that could not be read to its end
 
 	events map[eventKey]peerEvent // the last acceptance and the last rejection of each of the Sources
 }
@@ -85,7 +86,7 @@ func Search(ctx context.Context, inputs []tail.Input, q Query) Result {
 	for _, p := range q.Clients {
 		s.needles = append(s.needles, addressNeedle(p))
 	}
-	blocks, unread := tail.ReadBackward(ctx, inputs, s.isRelevant)
+	blocks, unread := tail.ReadBackward(ctx, inputs, s.isRelevant, s.recordReadError)
 	s.result.Unsearchable, s.result.Complete = unread, true
 	for b := range blocks {
 		if !s.searchBlock(&b) {
@@ -101,6 +102,9 @@ func Search(ctx context.Context, inputs []tail.Input, q Query) Result {
 		s.result.FromOtherMailbox = s.otherMailboxes != latestMatches{}
 	}
 	s.result.SearchedSince = s.searchedSince()
+	if len(s.result.ReadErrors) > 0 {
+		s.result.Complete = false
+	}
 	slices.SortFunc(s.result.Sources, func(a, b Source) int { return b.LastSeen.Compare(a.LastSeen) })
 	return s.result
 }
@@ -122,6 +126,10 @@ type latestMatches struct{ accepted, rejected *Match }
 func (s *search) isRelevant(raw []byte) bool {
 	low := s.toLower(raw)
 	return slices.ContainsFunc(s.needles, func(n []byte) bool { return bytes.Contains(low, n) })
+}
+
+func (s *search) recordReadError(err error) {
+	s.result.ReadErrors = append(s.result.ReadErrors, err)
 }
 
 // searchBlock searches one block of a log and reports whether the search should continue.

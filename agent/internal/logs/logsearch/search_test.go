@@ -173,3 +173,15 @@ func TestSearchReportsUnreadableLogs(t *testing.T) {
 		}
 	}
 }
+
+func TestSearchReportsTruncatedArchive(t *testing.T) {
+	inputs := writeLogInput(t, sampleLogs["postfix"])
+	archive := tail.LogFiles(inputs)[0] + ".1.bz2"
+	if err := os.WriteFile(archive, []byte("BZh91AY"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	got := Search(t.Context(), inputs, Query{Domain: "absent.example"})
+	if got.Complete || len(got.ReadErrors) != 1 || !strings.Contains(got.ReadErrors[0].Error(), archive) {
+		t.Errorf("Complete = %t, ReadErrors = %q; want false and one error about %s", got.Complete, got.ReadErrors, archive)
+	}
+}

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // These constants limit the sample that is taken of a log file.
@@ -38,7 +40,7 @@ func sampleLog(path string) *logSample {
 		return p
 	}
 	if len(p.text) < 64<<10 {
-		older := filterRotated(listRotated(logLocations(path), false), time.Time{}, nil, func(r rotatedFile) bool { return r.size > 0 })
+		older := filterRotated(listRotated(oldlogs.Locations(path), false), time.Time{}, nil, func(r rotatedFile) bool { return r.size > 0 })
 		if n := len(older); n > 0 {
 			if o, err := os.Open(older[n-1].path); err == nil {
 				before, at, _ := readFileEnd(o, sampleBytes)

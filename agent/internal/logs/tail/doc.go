@@ -20,12 +20,12 @@
 //	stdin.go         standard input
 //	discover*        finding the logs of the installed mail servers
 //	reverse*         reading logs backwards
-//	history*         reading older logs, and how far back they go
+//	history*         the older logs of an input, and how far back they go
 //	inotify*         change notifications for directories
 //	pace*            how often an input is read
 //	checkpoint.go    the encoding of checkpoints
 //	timezone.go      detecting the time zone of timestamps
 //	synchronizer.go  keeping several inputs at about the same log time
 //
-// Package mtaconf queries the other settings of the mail server.
+// Package oldlogs finds and decompresses rotated files. Package mtaconf queries the other settings of the mail server.
 package tail

@@ -46,7 +46,7 @@ type FileOptions struct {
 //   - if they are written between logrotate's copy and truncate steps (copytruncate), or if the last line has no
 //     newline at that point;
 //   - if their file is compressed while the agent is down, and either has more than MaxBackfill unread bytes or cannot
-//     be decompressed (xz may be missing);
+//     be decompressed;
 //   - if files are removed or moved to another directory (olddir) while the agent is down;
 //   - if an old file is moved back before the lines of the new file were committed;
 //   - if they are new in an edited copy that lacks the last line read, and have the same timestamp as that line.

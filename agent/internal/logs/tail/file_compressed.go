@@ -2,7 +2,6 @@ package tail
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -11,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // This file resumes reading in logs that were rotated and compressed while the agent was down.
@@ -20,7 +21,7 @@ import (
 func (fo *follower) openCompressed(ctx context.Context, found []*openFile) (list []*openFile, failed int) {
 	files := slices.DeleteFunc(rotatedPathsNewestFirst(fo.path), func(path string) bool {
 		_, err := os.Stat(strings.TrimSuffix(path, filepath.Ext(path)))
-		return !isCompressed(path) || err == nil // if the uncompressed file exists, compression is in progress
+		return !oldlogs.IsCompressed(path) || err == nil // if the uncompressed file exists, compression is in progress
 	})
 	files = files[:min(len(files), maxRotatedFiles)]
 	budget := fo.opts.MaxBackfill
@@ -53,17 +54,16 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 		return nil, err
 	}
 	later := fi.ModTime().After(fo.unreadSince) // compression tools preserve the modification time
-	text, done, err := decompress(ctx, compressedFile, filepath.Ext(path))
-	if err != nil {
-		if !later {
-			err = nil
-		}
-		return nil, err
+	var head []byte
+	text, err := oldlogs.Decompress(ctx, compressedFile, path)
+	if err == nil {
+		head, err = io.ReadAll(io.LimitReader(text, maxHeadSize))
 	}
-	defer done()
-	head := make([]byte, maxHeadSize)
-	n, err := io.ReadFull(text, head)
-	if head = head[:n]; n == 0 || err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
+	if err != nil && later {
+		return nil, fmt.Errorf("decompress %s: %w", path, err)
+	}
+	n := len(head)
+	if err != nil || n == 0 {
 		return nil, nil
 	}
 	from, known := int64(0), false

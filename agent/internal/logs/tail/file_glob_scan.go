@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // globMatch is a file that matches the pattern.
@@ -224,7 +225,7 @@ func (g *Glob) isFollowed(path string) bool {
 
 // isRotated reports whether path is a rotated log: either it is compressed, or a log with its original name exists.
 func (w *globRunner) isRotated(path string) bool {
-	if isCompressed(path) {
+	if oldlogs.IsCompressed(path) {
 		return true
 	}
 	dir, name := filepath.Split(path)
@@ -255,7 +256,7 @@ func (w *globRunner) matchingPath(id string) string {
 func rotatedBases(name string) (out []string) {
 	add := func(stem, ext string) {
 		for i := 1; i < len(stem); i++ {
-			if trailingRotationSuffix(stem, stem[:i]) != "" {
+			if oldlogs.TrailingRotationSuffix(stem, stem[:i]) != "" {
 				out = append(out, stem[:i]+ext)
 			}
 		}

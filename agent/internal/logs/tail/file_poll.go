@@ -8,6 +8,8 @@ import (
 	"os"
 	"syscall"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // errRotationInProgress means that files are being renamed right now. The next poll may see a consistent state.
@@ -135,7 +137,7 @@ func (fo *follower) openInodes() map[uint64]bool {
 // includes empty files as long as they may still be written to.
 func (fo *follower) rotatedSince(skip map[uint64]bool) []rotatedFile {
 	idleCutoff := time.Now().Add(-fo.opts.Linger)
-	list := listRotated(logLocations(fo.path), false)
+	list := listRotated(oldlogs.Locations(fo.path), false)
 	if n := len(fo.files); n > 0 {
 		newer, later := newerThan(list, fo.files[n-1].ino, fo.lastRotationCheck), changedSince(fo.unreadSince)
 		return filterRotated(list, idleCutoff, skip, func(r rotatedFile) bool { return newer(r) && (fo.unreadSince.IsZero() || later(r)) })
@@ -254,7 +256,7 @@ func (fo *follower) recordFinalPosition(s *openFile) {
 // recordOldFileEnds remembers the end positions of the rotated files that are not read at startup. If such a file is
 // appended to later, it is read from that position.
 func (fo *follower) recordOldFileEnds() {
-	list := filterRotated(listRotated(logLocations(fo.path), false), time.Time{}, fo.openInodes(), func(r rotatedFile) bool { return r.size > 0 })
+	list := filterRotated(listRotated(oldlogs.Locations(fo.path), false), time.Time{}, fo.openInodes(), func(r rotatedFile) bool { return r.size > 0 })
 	for _, r := range list[max(0, len(list)-maxRotatedFiles):] {
 		s, err := newOpenFile(r.path)
 		if err != nil {
@@ -307,7 +309,7 @@ func (fo *follower) handleTruncation(i int) (more bool, err error) {
 	clear(fo.assembler) // incomplete container lines will be reread from position p
 	fo.files = fo.files[:i]
 	fo.runTestHook()
-	if rest := findCopy(logLocations(fo.path), p, used); rest != nil {
+	if rest := findCopy(oldlogs.Locations(fo.path), p, used); rest != nil {
 		rest.pos, rest.rotatedAt = p.Offset, time.Unix(0, 0) // a copy never grows, so close it once it is read
 		rest.fingerprint, fo.predecessor = s.fingerprint, nil
 		fo.files = append(fo.files, rest)

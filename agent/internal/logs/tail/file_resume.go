@@ -7,6 +7,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // openCheckpointFiles opens the files in which the checkpoint has positions. ok is false if the call must be retried.
@@ -66,7 +68,7 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 // lost is the number of files that were not found, and foundNewest reports whether the checkpoint's newest file was
 // found.
 func (fo *follower) openPositions(current *openFile) (found []*openFile, lost int, foundNewest bool) {
-	locations := logLocations(fo.path)
+	locations := oldlogs.Locations(fo.path)
 	used := map[uint64]bool{}
 	var empty []*openFile // files that were empty when the checkpoint was taken
 	for i, p := range fo.resumePositions {
@@ -100,7 +102,7 @@ func (fo *follower) openPositions(current *openFile) (found []*openFile, lost in
 
 // openPosition opens the file that the saved read position p belongs to, which is either the current log file or a
 // rotated one. It returns nil if there is none.
-func (fo *follower) openPosition(p position, at *openFile, locations []logLocation, used map[uint64]bool) *openFile {
+func (fo *follower) openPosition(p position, at *openFile, locations []oldlogs.Location, used map[uint64]bool) *openFile {
 	free := at != nil && !used[at.ino]
 	if free && p.N > 0 && at.hasPosition(p) { // an empty file cannot be identified by its content
 		return at
@@ -134,7 +136,7 @@ func changeTimes(s *openFile) (mtime, ctime time.Time) {
 
 // findRotated searches the log's directory for the file that the saved read position p belongs to. It looks for the
 // same inode first, and then for a copy of the file. It returns nil if there is none.
-func (fo *follower) findRotated(locations []logLocation, p position, used map[uint64]bool) *openFile {
+func (fo *follower) findRotated(locations []oldlogs.Location, p position, used map[uint64]bool) *openFile {
 	s := openFirstMatch(locations, true, func(r rotatedFile) bool {
 		// If p has no content hash, any file that reused the inode would match, so the file must also be named like a
 		// rotated log.
@@ -152,7 +154,7 @@ func (fo *follower) findRotated(locations []logLocation, p position, used map[ui
 
 // findCopy searches for the copy that logrotate made before truncating the file that p belongs to. The copy starts with
 // the same bytes and is at least p.Offset bytes long. findCopy returns nil if there is none.
-func findCopy(locations []logLocation, p position, used map[uint64]bool) *openFile {
+func findCopy(locations []oldlogs.Location, p position, used map[uint64]bool) *openFile {
 	if p.Offset == 0 || p.N == 0 {
 		return nil
 	}
@@ -161,7 +163,7 @@ func findCopy(locations []logLocation, p position, used map[uint64]bool) *openFi
 }
 
 // openFirstMatch opens the first file in the log's directory that satisfies both isCandidate and matches.
-func openFirstMatch(locations []logLocation, all bool, isCandidate func(rotatedFile) bool, matches func(*openFile) bool) *openFile {
+func openFirstMatch(locations []oldlogs.Location, all bool, isCandidate func(rotatedFile) bool, matches func(*openFile) bool) *openFile {
 	for range 10 {
 		moving := false
 		for _, r := range listRotated(locations, all) {

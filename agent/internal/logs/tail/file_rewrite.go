@@ -8,6 +8,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // This file handles a log that is replaced by an edited copy of itself, as sed -i, an editor, or cp and mv leave it.
@@ -108,7 +110,7 @@ func (fo *follower) isCopy(s *openFile, p *predecessor) bool {
 // is assumed to be p if it was created after the last line of p was read.
 func (fo *follower) wasRotated(p *predecessor, s *openFile) bool {
 	return slices.ContainsFunc(rotatedPathsNewestFirst(fo.path), func(path string) bool {
-		if isCompressed(path) {
+		if oldlogs.IsCompressed(path) {
 			fi, err := os.Stat(path)
 			if err != nil {
 				return false

@@ -1,32 +1,17 @@
 package tail
 
 import (
-	"os"
 	"path/filepath"
 	"slices"
 	"sort"
-	"strconv"
-	"strings"
-	"sync"
 	"syscall"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // maxRotatedFiles limits how many rotated files are read after a long downtime. The newest files are preferred.
 const maxRotatedFiles = 64
-
-// logLocation is the directory and base name of a log's path, or of the target of its symbolic link.
-type logLocation struct{ dir, base string }
-
-func logLocations(path string) []logLocation {
-	out := []logLocation{{filepath.Dir(path), filepath.Base(path)}}
-	if real, err := filepath.EvalSymlinks(path); err == nil {
-		if p := (logLocation{filepath.Dir(real), filepath.Base(real)}); p != out[0] {
-			out = append(out, p)
-		}
-	}
-	return out
-}
 
 // rotatedFile is a file in the log's directory that may be an older, rotated version of the log.
 type rotatedFile struct {
@@ -41,7 +26,7 @@ type rotatedFile struct {
 
 // listRotated returns the regular, uncompressed files in the log's directory that are named like rotated logs. If all
 // is set, it returns them regardless of name. The log itself is excluded.
-func listRotated(locations []logLocation, all bool) []rotatedFile {
+func listRotated(locations []oldlogs.Location, all bool) []rotatedFile {
 	// A listing taken during a rotation can have duplicates and omissions, so it is repeated until two consecutive
 	// results agree.
 	var last []rotatedFile
@@ -57,19 +42,20 @@ func listRotated(locations []logLocation, all bool) []rotatedFile {
 	return last
 }
 
-func listRotatedOnce(locations []logLocation, all bool) []rotatedFile {
+func listRotatedOnce(locations []oldlogs.Location, all bool) []rotatedFile {
 	var out []rotatedFile
 	for _, p := range locations {
-		entries, err := readDir(p.dir)
+		entries, err := oldlogs.ReadDir(p.Dir)
 		if err != nil {
 			continue
 		}
 		for _, e := range entries {
 			name := e.Name()
-			if slices.Contains(locations, logLocation{p.dir, name}) || !e.Type().IsRegular() || isCompressed(name) {
+			isLog := slices.Contains(locations, oldlogs.Location{Dir: p.Dir, Base: name})
+			if isLog || !e.Type().IsRegular() || oldlogs.IsCompressed(name) {
 				continue
 			}
-			suffix := rotationSuffix(name, p.base)
+			suffix := oldlogs.RotationSuffix(name, p.Base)
 			if suffix == "" && !all {
 				continue
 			}
@@ -81,7 +67,7 @@ func listRotatedOnce(locations []logLocation, all bool) []rotatedFile {
 			if !ok {
 				continue
 			}
-			path := filepath.Join(p.dir, name)
+			path := filepath.Join(p.Dir, name)
 			if slices.ContainsFunc(out, func(r rotatedFile) bool { return r.path == path }) {
 				continue
 			}
@@ -91,102 +77,11 @@ func listRotatedOnce(locations []logLocation, all bool) []rotatedFile {
 	return out
 }
 
-// minCachedDirEntries is the number of entries at which a directory listing is cached. Without the cache, each of a
-// thousand logs would list the same directory to find its rotated files.
-const minCachedDirEntries = 200
-
-var dirCache struct {
-	mu  sync.Mutex
-	dir string // path of the cached directory
-	at  time.Time
-	all []os.DirEntry
-}
-
-// readDir is like os.ReadDir but caches the last large directory. The cache is validated by the directory's
-// modification time, which changes when files are created, renamed or removed.
-func readDir(dir string) ([]os.DirEntry, error) {
-	k := &dirCache
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	before, err := os.Stat(dir)
-	if err != nil {
-		return nil, err
-	}
-	if k.dir == dir && k.at.Equal(before.ModTime()) {
-		return k.all, nil
-	}
-	started := time.Now()
-	all, err := os.ReadDir(dir)
-	// A recently modified directory is not cached, because a further change within the same clock tick would go
-	// unnoticed.
-	if age := started.Sub(before.ModTime()); err == nil && len(all) >= minCachedDirEntries && age > 2*clockTick {
-		k.dir, k.at, k.all = dir, before.ModTime(), all
-	}
-	return all, err
-}
-
-func isCompressed(name string) bool {
-	switch filepath.Ext(name) {
-	case ".gz", ".xz", ".bz2", ".zst", ".lz4", ".lzma", ".lz", ".Z", ".zip", ".br":
-		return true
-	}
-	return false
-}
-
-// rotationSuffix returns the part of a file name that log rotation added to base, or "". Besides a trailing suffix, it
-// recognizes one before the extension, as in mail-20260131.log and mail.1.log. Such a suffix must be a dot and a
-// number, or a full date, because mail-2.log may be a different log.
-func rotationSuffix(name, base string) string {
-	if s := trailingRotationSuffix(name, base); s != "" {
-		return s
-	}
-	ext := filepath.Ext(base)
-	stem, ok := strings.CutSuffix(name, ext)
-	if !ok || strings.Trim(ext, ".0123456789") == "" {
-		return ""
-	}
-	s := trailingRotationSuffix(stem, strings.TrimSuffix(base, ext))
-	if s == "" {
-		return ""
-	}
-	digits := len(s) - strings.Count(s, ".") - strings.Count(s, "-") - strings.Count(s, "_")
-	if _, ok := (rotatedFile{suffix: s}).rotationNumber(); ok || digits >= 6 {
-		return s
-	}
-	return ""
-}
-
-// trailingRotationSuffix returns the rotation suffix that follows base in name, such as ".1", "-20260131",
-// ".2026-01-31_12:00" or ".old". It returns "" for other names, such as "mail.log.offset".
-func trailingRotationSuffix(name, base string) string {
-	suffix, ok := strings.CutPrefix(name, base)
-	if !ok || len(suffix) < 2 || !strings.ContainsRune(".-_", rune(suffix[0])) {
-		return ""
-	}
-	if s := suffix[1:]; s == "old" || s == "prev" {
-		return suffix
-	}
-	if strings.Trim(suffix, "0123456789.-_:TZ") != "" || !strings.ContainsAny(suffix, "0123456789") {
-		return ""
-	}
-	return suffix
-}
-
-// rotationNumber returns N for a suffix of the form ".N". With logrotate, newsyslog and savelog, a higher number means
-// an older file.
-func (r rotatedFile) rotationNumber() (int, bool) {
-	if len(r.suffix) > 5 || !strings.HasPrefix(r.suffix, ".") {
-		return 0, false
-	}
-	n, err := strconv.Atoi(r.suffix[1:])
-	return n, err == nil
-}
-
 // isNewerThan reports whether r was rotated later than o. It compares the suffixes if both are numbers or both are
 // dates. Modification times are only a fallback, because a program may keep writing to an old file.
 func (r rotatedFile) isNewerThan(o rotatedFile) bool {
-	rn, rok := r.rotationNumber()
-	on, ook := o.rotationNumber()
+	rn, rok := oldlogs.RotationNumber(r.suffix)
+	on, ook := oldlogs.RotationNumber(o.suffix)
 	switch {
 	case rok && ook:
 		return rn < on

@@ -4,26 +4,28 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // RetainedLogs returns the files, newest first, and the journals that still hold lines of an input. Rotated files are
 // included if they were written after the given time. It returns nothing for an input that retains no lines, such as a
-// socket.
-func RetainedLogs(in Input, after time.Time) (files []string, journals []*Journal) {
+// socket. If a directory cannot be listed, it returns the error along with the logs that it has found.
+func RetainedLogs(in Input, after time.Time) (files []string, journals []*Journal, err error) {
 	logs, journals := backingLogs(in)
 	for _, log := range logs {
 		if fi, err := os.Stat(log); err == nil && fi.Mode().IsRegular() {
 			files = append(files, log)
 		}
 	}
-	for _, r := range rotatedAfter(logs, after) {
-		if !slices.Contains(files, r.path) { // a glob pattern may have matched the rotated file already
-			files = append(files, r.path)
+	rotated, err := oldlogs.Rotated(logs, after)
+	for _, path := range rotated {
+		if !slices.Contains(files, path) { // a glob pattern may have matched the rotated file already
+			files = append(files, path)
 		}
 	}
-	return files, journals
+	return files, journals, err
 }
 
 // backingLogs returns the log files and journals on disk from which an input reads its lines.
@@ -44,10 +46,7 @@ func backingLogs(in Input) (files []string, journals []*Journal) {
 		}
 		return files, journals
 	}
-	if path, ok := strings.CutPrefix(in.ID(), "file:"); ok {
-		return expandNewestFirst(path), nil
-	}
-	return nil, nil
+	return LogFiles([]Input{in}), nil
 }
 
 // UnreadableJournalFile returns a system journal file that the caller has no permission to read, or "" if there is

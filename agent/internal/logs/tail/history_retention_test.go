@@ -4,10 +4,13 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // TestRetainedLogsIncludeRecentRotatedFiles checks that the log comes first, followed by its rotated files, newest
@@ -26,16 +29,16 @@ func TestRetainedLogsIncludeRecentRotatedFiles(t *testing.T) {
 		if IsGlob(pattern) {
 			in = NewGlob(pattern, GlobOptions{})
 		}
-		files, journals := RetainedLogs(in, after)
+		files, journals, _ := RetainedLogs(in, after)
 		if !slices.Equal(files, want) || journals != nil {
 			t.Errorf("%s: %q %v", pattern, files, journals)
 		}
 	}
 	j := NewJournal([]string{"postfix.service"}, JournalOptions{})
-	if files, journals := RetainedLogs(j, after); files != nil || len(journals) != 1 || journals[0] != j {
+	if files, journals, _ := RetainedLogs(j, after); files != nil || len(journals) != 1 || journals[0] != j {
 		t.Errorf("journal: %q %v", files, journals)
 	}
-	if files, journals := RetainedLogs(NewStdin(StdinOptions{}), after); files != nil || journals != nil {
+	if files, journals, _ := RetainedLogs(NewStdin(StdinOptions{}), after); files != nil || journals != nil {
 		t.Errorf("standard input: %q %v", files, journals)
 	}
 }
@@ -120,7 +123,17 @@ func TestUnreadableJournalFileDetectsMissingPermission(t *testing.T) {
 		t.Errorf("%s is reported as unreadable", closed)
 	}
 	must(t, os.Chmod(name, 0))
-	if closed := UnreadableJournalFile([]string{dir}); closed != name && os.Getuid() != 0 {
-		t.Errorf("got unreadable file %q", closed)
+	result := make(chan string)
+	go func() {
+		// Without capabilities, root cannot read the file either. The thread stays locked, so it exits with the goroutine.
+		runtime.LockOSThread()
+		var none [2]unix.CapUserData
+		if err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &none[0]); err != nil {
+			t.Errorf("drop capabilities: %v", err)
+		}
+		result <- UnreadableJournalFile([]string{dir})
+	}()
+	if got := <-result; got != name {
+		t.Errorf("UnreadableJournalFile = %q, want %q", got, name)
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // dirEvents are the inotify events that can mean new lines or a rotation.
@@ -138,7 +140,7 @@ func (h *watchHub) dispatch(events []byte) (found bool) {
 }
 
 // watch makes the hub notify w of changes at the given locations, instead of those from the previous call.
-func (h *watchHub) watch(w *dirWatch, locations []logLocation) {
+func (h *watchHub) watch(w *dirWatch, locations []oldlogs.Location) {
 	if h.fd < 0 {
 		return
 	}
@@ -151,19 +153,19 @@ func (h *watchHub) watch(w *dirWatch, locations []logLocation) {
 	w.names = nil
 	for _, l := range locations {
 		// The kernel returns the existing watch descriptor unless the directory has been replaced.
-		wd, err := unix.InotifyAddWatch(h.fd, l.dir, dirEvents|unix.IN_MASK_ADD)
+		wd, err := unix.InotifyAddWatch(h.fd, l.Dir, dirEvents|unix.IN_MASK_ADD)
 		if err != nil {
-			h.warnOnceLocked(l.dir, err)
+			h.warnOnceLocked(l.Dir, err)
 			continue
 		}
 		if h.dirs[wd] == nil {
 			h.dirs[wd] = map[string]map[*dirWatch]bool{}
 		}
-		if h.dirs[wd][l.base] == nil {
-			h.dirs[wd][l.base] = map[*dirWatch]bool{}
+		if h.dirs[wd][l.Base] == nil {
+			h.dirs[wd][l.Base] = map[*dirWatch]bool{}
 		}
-		h.dirs[wd][l.base][w] = true
-		w.names = append(w.names, watchedName{wd, l.base})
+		h.dirs[wd][l.Base][w] = true
+		w.names = append(w.names, watchedName{wd, l.Base})
 	}
 	h.numReaders += min(len(w.names), 1) - min(len(old), 1)
 	for _, n := range old {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // dirWatch wakes the reader of a log when the log or one of its rotated files changes, and when a poll is due.
@@ -39,7 +40,7 @@ func (w *dirWatch) notify(moved bool) {
 }
 
 // renew watches the current directories of the log.
-func (w *dirWatch) renew() { w.hub.watch(w, logLocations(w.path)) }
+func (w *dirWatch) renew() { w.hub.watch(w, oldlogs.Locations(w.path)) }
 
 // wait blocks until the log changes, a poll is due, or ctx is done. A poll is skipped if there was a change since the
 // previous one was due.

@@ -19,6 +19,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
+// errJournalctlExited means that journalctl exited with status 0.
+var errJournalctlExited = errors.New("journalctl exited")
+
 // journalEntry is a decoded line of journalctl output: a record, or the error from decoding it.
 type journalEntry struct {
 	record journalRecord
@@ -93,9 +96,9 @@ func (c *journalctl) run(ctx context.Context, entries chan<- journalEntry) error
 	stderr := strings.TrimSpace(c.stderr.String())
 	switch {
 	case err == nil && stderr == "":
-		return errors.New("journalctl exited")
+		return errJournalctlExited
 	case err == nil:
-		return fmt.Errorf("journalctl exited: %q", stderr)
+		return fmt.Errorf("%w: %q", errJournalctlExited, stderr)
 	default:
 		return fmt.Errorf("journalctl: %w: %q", err, stderr)
 	}

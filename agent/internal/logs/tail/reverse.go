@@ -23,11 +23,17 @@ type Block struct {
 //
 // isRelevant reports whether a block's raw text may contain a match. Irrelevant blocks of a file are yielded undecoded
 // and with an empty Preceding field, because decoding container logs is slow. The second result lists the inputs that
-// cannot be reread, such as sockets.
-func ReadBackward(ctx context.Context, inputs []Input, isRelevant func(raw []byte) bool) (blocks iter.Seq[Block], unread []string) {
+// cannot be reread, such as sockets. onError is called during the iteration for each log that cannot be read to its
+// end; it may be nil.
+func ReadBackward(
+	ctx context.Context, inputs []Input, isRelevant func(raw []byte) bool, onError func(error),
+) (blocks iter.Seq[Block], unread []string) {
+	if onError == nil {
+		onError = func(error) {}
+	}
 	var logs []iter.Seq[Block]
 	for _, in := range inputs {
-		found, ok := reverseReaders(ctx, in, isRelevant)
+		found, ok := reverseReaders(ctx, in, isRelevant, onError)
 		if !ok {
 			unread = append(unread, in.ID())
 		}
@@ -37,15 +43,15 @@ func ReadBackward(ctx context.Context, inputs []Input, isRelevant func(raw []byt
 }
 
 // reverseReaders returns a block iterator for each log of an input. ok is false if the input retains no readable log.
-func reverseReaders(ctx context.Context, in Input, isRelevant func([]byte) bool) (logs []iter.Seq[Block], ok bool) {
+func reverseReaders(ctx context.Context, in Input, isRelevant func([]byte) bool, onError func(error)) (logs []iter.Seq[Block], ok bool) {
 	files, journals := backingLogs(in)
 	for _, j := range journals {
-		logs = append(logs, j.readBackward(ctx, isRelevant))
+		logs = append(logs, j.readBackward(ctx, isRelevant, onError))
 	}
 	if len(files) == 0 {
 		return logs, len(logs) > 0
 	}
-	f := reverseFileReader{ctx: ctx, id: in.ID(), paths: files, isRelevant: isRelevant, program: "container"}
+	f := reverseFileReader{ctx: ctx, id: in.ID(), paths: files, isRelevant: isRelevant, onError: onError, program: "container"}
 	switch in := in.(type) {
 	case *Container:
 		f.program, f.parseTimestamp = in.programFor(""), in.opts.File.ParseTimestamp

@@ -4,13 +4,19 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
+
+// errScanStopped means that the consumer wants no more blocks.
+var errScanStopped = errors.New("scan stopped")
 
 const (
 	blockSize            = 4 << 20
@@ -23,6 +29,7 @@ type reverseFileReader struct {
 	id             string
 	paths          []string
 	isRelevant     func(raw []byte) bool
+	onError        func(error)
 	program        string // program that the container runs, for container logs
 	parseTimestamp TimestampFunc
 }
@@ -43,46 +50,27 @@ func expandNewestFirst(path string) []string {
 	return paths
 }
 
-// rotatedPathsNewestFirst returns the rotated files of a log, compressed or not, newest first.
-func rotatedPathsNewestFirst(log string) (paths []string) {
-	var found []rotatedFile
-	for _, p := range logLocations(log) {
-		entries, _ := readDir(p.dir)
-		for _, e := range entries {
-			name := e.Name()
-			if isCompressed(name) {
-				name = name[:len(name)-len(filepath.Ext(name))]
-			}
-			if !e.Type().IsRegular() || rotationSuffix(name, p.base) == "" {
-				continue
-			}
-			if fi, err := e.Info(); err == nil && fi.Size() > 0 {
-				found = append(found, rotatedFile{path: filepath.Join(p.dir, e.Name()), mtime: fi.ModTime()})
-			}
-		}
-	}
-	slices.SortFunc(found, func(a, b rotatedFile) int { return b.mtime.Compare(a.mtime) })
-	for _, r := range found {
-		if !slices.Contains(paths, r.path) {
-			paths = append(paths, r.path)
-		}
-	}
+// rotatedPathsNewestFirst returns the rotated files of a log that can be listed, compressed or not, newest first.
+func rotatedPathsNewestFirst(log string) []string {
+	paths, _ := oldlogs.Rotated([]string{log}, time.Time{})
 	return paths
 }
 
 // blocks yields the blocks of all files, one file after the other.
 func (f *reverseFileReader) blocks(yield func(Block) bool) {
-	files := slices.Clone(f.paths)
-	for _, log := range f.paths {
-		for _, old := range rotatedPathsNewestFirst(log) {
-			if !slices.Contains(files, old) { // a glob pattern may have matched the rotated file already
-				files = append(files, old)
-			}
-		}
+	rotated, err := oldlogs.Rotated(f.paths, time.Time{})
+	if err != nil {
+		f.onError(err)
 	}
-	for _, path := range files {
-		if !f.scanFile(path, yield) {
+	// A glob pattern may have matched a rotated file already.
+	rotated = slices.DeleteFunc(rotated, func(path string) bool { return slices.Contains(f.paths, path) })
+	for _, path := range slices.Concat(f.paths, rotated) {
+		err := f.scanFile(path, yield)
+		if errors.Is(err, errScanStopped) || f.ctx.Err() != nil {
 			return
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // a missing file has just been rotated
+			f.onError(fmt.Errorf("cannot read %s: %w", path, err))
 		}
 	}
 }
@@ -102,16 +90,16 @@ func (f *reverseFileReader) isReadable() bool {
 	return false
 }
 
-// scanFile yields the blocks of one file. An unreadable file is skipped, because it may just have been rotated.
-func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) bool {
+// scanFile yields the blocks of one file.
+func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error {
 	file, _, err := openRegular(path)
 	if err != nil {
-		return true
+		return err
 	}
 	defer file.Close()
 	fi, err := file.Stat()
 	if err != nil {
-		return true
+		return err
 	}
 	pass := func(lead, text []byte) bool {
 		b := Block{InputID: f.id, RefTime: fi.ModTime(), Text: text, Size: len(text)}
@@ -120,20 +108,20 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) bool {
 		}
 		return f.ctx.Err() == nil && yield(b)
 	}
-	if isCompressed(path) {
+	if oldlogs.IsCompressed(path) {
 		return scanCompressed(f.ctx, file, path, pass)
 	}
 	return scanBackward(file, fi.Size(), pass)
 }
 
 // scanBackward reads f from the end and calls yield for each block of whole lines.
-func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) bool {
+func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) error {
 	buf := make([]byte, min(end, precedingContextSize+blockSize))
 	for end > 0 {
 		start := max(0, end-int64(len(buf)))
 		n, err := f.ReadAt(buf[:end-start], start)
 		if err != nil && err != io.EOF {
-			return true // continue with the next older file
+			return err
 		}
 		b, lead := buf[:n], 0
 		if start > 0 {
@@ -141,13 +129,13 @@ func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) 
 			lead = nextLineStart(b, precedingContextSize)
 		}
 		if !yield(b[:lead], b[lead:]) {
-			return false
+			return errScanStopped
 		}
 		if end = start + int64(n-len(b)+lead); lead == 0 {
 			end = start // reached the start of the file, or a line as long as a block
 		}
 	}
-	return true
+	return nil
 }
 
 // nextLineStart returns the offset of the first line in b that starts after offset at, or 0 if there is none.
@@ -162,26 +150,29 @@ func nextLineStart(b []byte, at int) int {
 }
 
 // scanCompressed decompresses f from the start and calls yield for each block of whole lines.
-func scanCompressed(ctx context.Context, f *os.File, name string, yield func(lead, text []byte) bool) bool {
-	in, done, err := decompress(ctx, f, filepath.Ext(name))
+func scanCompressed(ctx context.Context, f *os.File, name string, yield func(lead, text []byte) bool) error {
+	in, err := oldlogs.Decompress(ctx, f, name)
 	if err != nil {
-		return true
+		return err
 	}
-	defer done()
 	buf := make([]byte, precedingContextSize+blockSize)
 	lead, have := 0, 0
 	for {
 		n, err := io.ReadFull(in, buf[have:])
 		have += n
 		whole := bytes.LastIndexByte(buf[:have], '\n') + 1
-		if err != nil || whole <= lead {
+		atEnd := err == io.EOF || err == io.ErrUnexpectedEOF
+		if atEnd || err == nil && whole <= lead {
 			whole = have // reached the end of the file, or a line as long as a block
 		}
 		if whole > lead && !yield(buf[:lead], buf[lead:whole]) {
-			return false
+			return errScanStopped
+		}
+		if atEnd {
+			return nil
 		}
 		if err != nil {
-			return true
+			return err
 		}
 		from := nextLineStart(buf[:whole], max(0, whole-precedingContextSize))
 		if from == 0 {

@@ -3,6 +3,8 @@ package tail
 import (
 	"bytes"
 	"context"
+	"errors"
+	"fmt"
 	"iter"
 	"slices"
 	"time"
@@ -17,7 +19,7 @@ const (
 
 // readBackward yields the journal's log lines in blocks, newest block first. Like Run, it skips records from untrusted
 // users.
-func (j *Journal) readBackward(ctx context.Context, isRelevant func([]byte) bool) iter.Seq[Block] {
+func (j *Journal) readBackward(ctx context.Context, isRelevant func([]byte) bool, onError func(error)) iter.Seq[Block] {
 	return func(yield func(Block) bool) {
 		ctx, stop := context.WithCancel(ctx)
 		entries := make(chan journalEntry, 256)
@@ -27,7 +29,8 @@ func (j *Journal) readBackward(ctx context.Context, isRelevant func([]byte) bool
 			}
 		}()
 		c := &journalctl{args: j.reverseArgs()}
-		go func() { _ = c.run(ctx, entries) }() // run closes entries, even if journalctl is not installed
+		exited := make(chan error, 1)
+		go func() { exited <- c.run(ctx, entries) }() // run closes entries, even if journalctl is not installed
 		r := &journalReader{journal: j, trustedUIDs: j.trustedUIDs(), zones: newZoneDetector(j.opts.ParseTimestamp, nil), assembler: lineAssembler{}, forgeable: forgeableStreams{}}
 		var lines [][]byte // collected lines, newest first
 		for e := range entries {
@@ -41,6 +44,9 @@ func (j *Journal) readBackward(ctx context.Context, isRelevant func([]byte) bool
 				}
 				lines = slices.Clone(lines[journalBlockLines:])
 			}
+		}
+		if err := <-exited; ctx.Err() == nil && !errors.Is(err, errJournalctlExited) {
+			onError(fmt.Errorf("cannot read the journal: %w", err))
 		}
 		if len(lines) > 0 && ctx.Err() == nil {
 			yield(j.newBlock(lines, nil, isRelevant))

@@ -64,7 +64,7 @@ func readAllBackward(t *testing.T, inputs ...Input) (blocks [][]string, leads, u
 		}
 		return list
 	}
-	seq, unread := ReadBackward(t.Context(), inputs, func([]byte) bool { return true })
+	seq, unread := ReadBackward(t.Context(), inputs, func([]byte) bool { return true }, nil)
 	for b := range seq {
 		lead := append([]string{""}, words(b.Preceding)...)
 		blocks, leads = append(blocks, words(b.Text)), append(leads, lead[len(lead)-1])
@@ -111,7 +111,7 @@ func TestReadBackwardYieldsEveryLineOnce(t *testing.T) {
 	}
 }
 
-// TestReadBackwardDecompressesOtherFormats covers xz, zstd and bzip2. The first two need external commands.
+// TestReadBackwardDecompressesOtherFormats covers xz, zstd and bzip2.
 func TestReadBackwardDecompressesOtherFormats(t *testing.T) {
 	for _, tt := range []struct{ tool, ext string }{{"xz", ".xz"}, {"zstd", ".zst"}, {"bzip2", ".bz2"}} {
 		path, err := exec.LookPath(tt.tool)
@@ -151,7 +151,7 @@ func TestReadBackwardSkipsUntrustedJournalRecords(t *testing.T) {
 		t.Fatal(err)
 	}
 	in := NewJournal([]string{"postfix.service"}, JournalOptions{Command: []string{script}, TrustedUIDs: []uint32{0}})
-	seq, _ := ReadBackward(t.Context(), []Input{in}, func([]byte) bool { return true })
+	seq, _ := ReadBackward(t.Context(), []Input{in}, func([]byte) bool { return true }, nil)
 	var lines, blocks int
 	var newest string
 	for b := range seq {
@@ -176,7 +176,7 @@ func TestReadBackwardDecodesRelevantContainerBlocks(t *testing.T) {
 	writeAgedFile(t, log+".1", []byte(jsonLine("Dec 23 10:00:00 mx1 postfix/qmgr[1]: A: from=<a@b.example>\n", "stdout", at)), time.Hour)
 	in := NewContainer("mailserver", ContainerOptions{Root: d.root, File: FileOptions{ParseTimestamp: func([]byte, time.Time) (time.Time, bool) { return at, true }}})
 	for _, want := range []bool{true, false} {
-		seq, _ := ReadBackward(t.Context(), []Input{in}, func([]byte) bool { return want })
+		seq, _ := ReadBackward(t.Context(), []Input{in}, func([]byte) bool { return want }, nil)
 		n := 0
 		for b := range seq {
 			n++
@@ -195,7 +195,7 @@ func TestReadBackwardStopsWhenCanceled(t *testing.T) {
 	writeAgedFile(t, log, paddedLines(1, 20000, 500), 0)
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	seq, _ := ReadBackward(ctx, []Input{NewFile(log, FileOptions{})}, func([]byte) bool { return true })
+	seq, _ := ReadBackward(ctx, []Input{NewFile(log, FileOptions{})}, func([]byte) bool { return true }, nil)
 	n := 0
 	for range seq {
 		n++
@@ -203,5 +203,18 @@ func TestReadBackwardStopsWhenCanceled(t *testing.T) {
 	}
 	if n != 1 {
 		t.Errorf("%d blocks", n)
+	}
+}
+
+func TestReadBackwardReportsJournalctlFailure(t *testing.T) {
+	for script, want := range map[string]int{"echo notice >&2": 0, "exit 1": 1} {
+		in := NewJournal([]string{"x"}, JournalOptions{Command: []string{fakeCommand(t, script)}})
+		var errs []error
+		blocks, _ := ReadBackward(t.Context(), []Input{in}, nil, func(err error) { errs = append(errs, err) })
+		for range blocks {
+		}
+		if len(errs) != want {
+			t.Errorf("journalctl ran %q: got the errors %q, want %d", script, errs, want)
+		}
 	}
 }

@@ -26,6 +26,9 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 	for _, id := range found.Unsearchable {
 		c.addNote("The log input " + id + " was not searched because it is not stored where the agent can read it.")
 	}
+	for _, err := range found.ReadErrors {
+		c.addNote("A log was not searched completely: " + control.Printable(err.Error()) + ".")
+	}
 	g.Wait()
 	c.mergePeerResults(&found, remote, q.Mailbox != "")
 	if c.loggedMailPhrase = "its most recent message"; found.FromOtherMailbox {

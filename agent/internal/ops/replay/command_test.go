@@ -321,7 +321,8 @@ func TestReplayExplainsUnusableComparisonInput(t *testing.T) {
 		{"old.log", old, 0, "the periods do not overlap"},
 		{"mail.log.1", strings.Join(h.lines, "\n"), 2, "neither a fail2ban log nor a config"},
 		{"wrong.yaml", "allow: [198.18.0.300]\n", 2, "wrong.yaml, line 1"},
-		{"a.log.xz", "\xfd7zXZ\x00", 1, "mxshield-agent replay --against - FILE..."},
+		{"a.log.xz", "\xfd7zXZ\x00", 1, "unexpected EOF"},
+		{"a.log.zip", "PK\x03\x04", 1, "mxshield-agent replay --against - FILE..."},
 	} {
 		if _, errs, code := h.run("--no-dns", "--against", h.writeFile(c.name, c.text)); code != c.code || !strings.Contains(errs, c.wantMessage) || c.wantMessage == "" && errs != "" {
 			t.Errorf("%s: exit %d, %s", c.name, code, errs)

@@ -14,6 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/cmdline"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // This file implements replay --against. It compares the blocks that the current config produces from the mail logs
@@ -35,7 +36,7 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 	if err != nil {
 		return err
 	}
-	other, found, err := here.loadComparisonInput(files)
+	other, found, err := here.loadComparisonInput(ctx, files)
 	if err != nil {
 		return err
 	}
@@ -60,7 +61,8 @@ func (r *replay) compareWithConfig(ctx context.Context, stopExit func() bool, na
 	if slices.Contains(r.opts.files, "-") {
 		return hint.New("save the logs to a file first", "cannot compare two configs on standard input, because the logs must be read twice")
 	}
-	r.opts.sizeLimits = map[string]int64{}
+	r.opts.snapshot = &oldlogs.Snapshot{}
+	defer r.opts.snapshot.Close()
 	second, err := newReplay(other, r.opts, r.stdin, io.Discard, io.Discard)
 	if err != nil {
 		return err
@@ -87,34 +89,36 @@ var configKeyPattern = regexp.MustCompile(`(?m)^[a-z_]+:(\s|$)`)
 
 // loadComparisonInput reads the files given to --against. It detects from the content whether they are a config or
 // fail2ban logs.
-func (r *replay) loadComparisonInput(files []string) (*config.Config, *banIndex, error) {
+func (r *replay) loadComparisonInput(ctx context.Context, files []string) (*config.Config, *banIndex, error) {
 	found := newBanIndex(r.opts.jails)
-	var logs []*logFile
+	opener := r.opener()
+	firstTimes := map[*oldlogs.Log]time.Time{}
+	var logs []*oldlogs.Log
 	defer func() {
 		for _, l := range logs {
-			l.close()
+			l.Close()
 		}
 	}()
 	for _, name := range files {
 		if name == "-" && slices.Contains(r.opts.files, "-") {
 			return nil, nil, cmdline.UsageError{Err: errors.New("standard input cannot be used for both the mail log and --against")}
 		}
-		l, err := r.openLog(name, &progressBar{})
+		l, err := opener.Open(ctx, name)
 		if err != nil {
 			return nil, nil, adaptHintToAgainstFlag(err)
 		}
 		logs = append(logs, l)
-		head, _ := l.in.Peek(headSize) // an error is ignored here, because the next read returns it again
-		if !isFail2banLog(name, head) {
-			cfg, err := readComparisonConfig(name, l, head)
+		l.DetectWrapper(r.parser, r.opts.mta)
+		if !isFail2banLog(name, l.Head) {
+			cfg, err := readComparisonConfig(name, l)
 			if err == nil && len(files) > 1 {
 				err = cmdline.UsageError{Err: fmt.Errorf("--against %s is a config and cannot be combined with other --against files", name)}
 			}
 			return cfg, nil, err
 		}
-		l.firstTime, _ = firstBanTime(head, r.parser, l.refTime)
+		firstTimes[l], _ = firstBanTime(l.Head, r.parser, l.RefTime)
 	}
-	slices.SortStableFunc(logs, func(a, b *logFile) int { return a.firstTime.Compare(b.firstTime) })
+	slices.SortStableFunc(logs, func(a, b *oldlogs.Log) int { return firstTimes[a].Compare(firstTimes[b]) })
 	for _, l := range logs {
 		if err := found.readLog(l); err != nil {
 			return nil, nil, err
@@ -132,17 +136,17 @@ func isFail2banLog(name string, head []byte) bool {
 }
 
 // readComparisonConfig reads and parses the config given to --against.
-func readComparisonConfig(name string, l *logFile, head []byte) (*config.Config, error) {
-	utf16Err := l.rejectUTF16()
-	src, err := io.ReadAll(io.LimitReader(l.in, maxConfigSize))
+func readComparisonConfig(name string, l *oldlogs.Log) (*config.Config, error) {
+	utf16Err := l.CheckEncoding()
+	src, err := l.Text(maxConfigSize)
 	if err != nil {
-		return nil, l.wrapError(err)
+		return nil, err
 	}
 	var cfg *config.Config
 	if len(src) < maxConfigSize {
 		cfg, err = config.Parse(name, src)
 	}
-	if cfg != nil || err != nil && configKeyPattern.Match(head) {
+	if cfg != nil || err != nil && configKeyPattern.Match(l.Head) {
 		return cfg, err
 	}
 	if utf16Err != nil {

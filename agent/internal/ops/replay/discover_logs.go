@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
@@ -29,8 +30,18 @@ type discoveredLogs struct {
 
 // addInputLogs adds to f the files and journals that hold the past lines of a log input.
 func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
-	files, journals := tail.RetainedLogs(in, o.startTime.Add(-inputs.BackfillPeriod))
-	files = slices.DeleteFunc(files, func(name string) bool { return slices.Contains(f.names, name) || f.recordIfUnreadable(name, name) })
+	since := o.startTime.Add(-inputs.BackfillPeriod)
+	files, journals, err := tail.RetainedLogs(in, since)
+	if err != nil {
+		o.discoveryErrors = append(o.discoveryErrors, err)
+	}
+	files = slices.DeleteFunc(files, func(name string) bool {
+		if err := oldlogs.CheckExtension(name); err != nil {
+			o.discoveryErrors = append(o.discoveryErrors, err)
+			return true
+		}
+		return slices.Contains(f.names, name) || f.recordIfUnreadable(name, name)
+	})
 	if n := len(files); n > 0 {
 		name := strings.TrimPrefix(in.ID(), "file:")
 		if n > 1 {
@@ -43,9 +54,9 @@ func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
 			continue
 		}
 		if o.journals == nil {
-			o.journals = map[string]*tail.Journal{}
+			o.journals = map[string]func() (io.ReadCloser, error){}
 		}
-		o.journals[j.ID()] = j
+		o.journals[j.ID()] = func() (io.ReadCloser, error) { return j.ReadRange(since, o.startTime) }
 		f.names, f.descriptions = append(f.names, j.ID()), append(f.descriptions, fmt.Sprintf("the last %d days of the journal", int(inputs.BackfillPeriod.Hours()/24)))
 	}
 }
@@ -111,6 +122,8 @@ func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr i
 		}
 	case len(f.unreadable) > 0:
 		return f.permissionError("mxshield-agent replay")
+	case len(o.discoveryErrors) > 0:
+		return o.discoveryErrors[0]
 	default:
 		return hint.Add(cmdline.UsageError{Err: errors.New("no mail server log found, either as a file or in the journal")},
 			"specify a log: `mxshield-agent replay FILE`, or - for standard input")

@@ -128,3 +128,15 @@ func TestReplayInfersYearOfPipedLog(t *testing.T) {
 		}
 	}
 }
+
+func TestReplayReportsDiscoveredLogInUnsupportedFormat(t *testing.T) {
+	h := newTestHost(t)
+	h.writeFile("mail.log.1.zip", "PK\x03\x04")
+	conf := h.writeFile("c.yaml", "logs: [{file: "+h.writeFile("mail.log", "")+"}]\n")
+	var stderr bytes.Buffer
+	code := runProgram(context.Background(), []string{"mxshield-agent", "--config", conf, "replay", "--no-dns"}, io.Discard, &stderr)
+	const want = "mail.log.1.zip: zip compression is not supported"
+	if code != 0 || !strings.Contains(stderr.String(), want) {
+		t.Errorf("replay exited with %d and printed %q, want 0 and %q", code, stderr.String(), want)
+	}
+}

@@ -2,7 +2,6 @@ package replay
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"io"
 	"net/netip"
@@ -11,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -63,18 +63,17 @@ func newBanIndex(named []string) *banIndex {
 }
 
 // readLog adds the bans in one fail2ban log to the index.
-func (b *banIndex) readLog(l *logFile) error {
+func (b *banIndex) readLog(l *oldlogs.Log) error {
 	parser := maillog.New(maillog.Options{})
 	for {
-		line, err := l.next()
+		line, err := l.Next()
 		if len(line) > 0 {
-			l.lineNumber++
-			b.addLine(line, func() (time.Time, bool) { return parseBanTime(line, parser, l.refTime) })
+			b.addLine(line, func() (time.Time, bool) { return parseBanTime(line, parser, l.RefTime) })
 		}
-		if errors.Is(err, io.EOF) {
+		if err == io.EOF {
 			return nil
 		} else if err != nil {
-			return l.wrapError(err)
+			return err
 		}
 	}
 }

@@ -48,6 +48,9 @@ func (o *options) expandFail2banLogs(against []string, configDir string) ([]stri
 	var f discoveredLogs
 	switch o.addInputLogs(&f, in); {
 	case len(f.names) > 0:
+		if len(f.unreadable) > 0 {
+			o.discoveryErrors = append(o.discoveryErrors, f.permissionError("mxshield-agent replay --against"))
+		}
 		return slices.Replace(slices.Clone(against), i, i+1, f.names...), nil
 	case len(f.unreadable) > 0:
 		return nil, f.permissionError("mxshield-agent replay --against")

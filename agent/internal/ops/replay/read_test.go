@@ -121,7 +121,7 @@ func TestReplayMergesOverlappingLogs(t *testing.T) {
 
 func TestReplayRejectsUnsupportedFileFormats(t *testing.T) {
 	dir := t.TempDir()
-	for magic, wantMessage := range map[string]string{"\xfd7zXZ\x00\x00": "xz -dc", "\x28\xb5\x2f\xfdxx": "zstd -dc", "BZh91AY": "bzip2 -dc", "\x1f\x8b\x08\x00": "EOF",
+	for magic, wantMessage := range map[string]string{"\xfd7zXZ\x00\x00": "EOF", "PK\x03\x04": "unzip -p", "BZh91AY": "EOF", "\x1f\x8b\x08\x00": "EOF",
 		"\xff\xfeM\x00a\x00": "iconv -f UTF-16 -t UTF-8", "\xfe\xff\x00M\x00a": "iconv -f UTF-16"} {
 		path := filepath.Join(dir, "log")
 		if err := os.WriteFile(path, []byte(magic), 0o600); err != nil {

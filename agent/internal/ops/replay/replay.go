@@ -1,7 +1,7 @@
 // Package replay runs old mail logs through the scoring and the exemption checks of the live agent, and reports which
 // sources would have been blocked, when and why. It changes nothing on the host.
 //
-// command.go defines the command, read.go merges the logs in chronological order, score.go scores the events, and
+// command.go defines the command, read.go reads the logs with package oldlogs, score.go scores the events, and
 // compare.go compares the result with another config or with fail2ban.
 package replay
 
@@ -27,7 +27,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -48,11 +48,10 @@ type options struct {
 	myNetworks      []netip.Prefix    // Postfix's mynetworks
 	resolver        *resolve.Resolver // nil disables DNS lookups
 	jails           stringList        // fail2ban jails selected with --jail
-	// journals holds the systemd journals to read, keyed by the name under which each appears in the files field.
-	journals map[string]*tail.Journal
-	// sizeLimits holds the number of bytes to read of each file, so that two replays read the same lines. If it is nil,
-	// files are read to the end.
-	sizeLimits map[string]int64
+	// journals opens the systemd journals to read, keyed by the name under which each appears in the files field.
+	journals        map[string]func() (io.ReadCloser, error)
+	snapshot        *oldlogs.Snapshot // lets two replays read the same lines; may be nil
+	discoveryErrors []error           // reasons why discovery has omitted logs
 }
 
 // trustedDNSBLPoints is the penalty for a DNSBL rejection with --trust-lists. Three rejections cause a block.
@@ -70,20 +69,13 @@ type replay struct {
 	stderr     io.Writer
 	terminal   *os.File // standard error, for the progress bar
 	parser     *maillog.Parser
-	quit       <-chan struct{} // closing this channel stops reading
 	lineCount  int
-	eventCount int // number of events parsed
-	lineNumber int // line number in the current file
-	fileName   string
-	currentLog *logFile
-	// The following fields pass events from the parser goroutine to the scoring goroutine. To avoid false sharing, the
-	// fields that each goroutine writes are placed far apart in this struct.
-	skipKinds                [maillog.NumKinds]bool // event kinds that cannot affect the result
-	batch                    []maillog.Event
-	singleEvent              maillog.Event // buffer for the current event with --events, which uses no batches
-	fullBatches, freeBatches chan []maillog.Event
-	onEvent                  func(*maillog.Event)                                   // called for each event
-	onLine                   func(p *maillog.Parser, e *maillog.Event, parsed bool) // called for each line; may be nil
+	eventCount int                    // number of events parsed
+	skipKinds  [maillog.NumKinds]bool // event kinds that cannot affect the result
+
+	// The parsing goroutine writes eventCount, and the scoring goroutine writes the fields below. The padding prevents
+	// false sharing.
+	_ [128]byte
 
 	// dnsblRejects tracks the MTA's DNSBL rejections. It is nil unless the config enables detecting the MTA's DNSBLs
 	// from its log.
@@ -200,6 +192,9 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 		table: block.New(block.Options{Origin: "replay"}), blockByPrefix: map[netip.Prefix]*simulatedBlock{}, exemptSources: map[netip.Prefix]*exemptSource{},
 		accounts: accounts.New(cfg.Privacy.Retention), withheldBlocks: map[netip.Prefix]time.Time{}, clientUsage: map[[16]byte]usageCounts{},
 	}
+	for _, err := range o.discoveryErrors {
+		r.printNote(hint.Text(err))
+	}
 	if len(ours) > 0 {
 		r.printNote(allowlist.TrapWarning(ours))
 	}
@@ -207,7 +202,6 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 	if o.trustDNSBLs {
 		r.weights[maillog.DNSBLReject] = trustedDNSBLPoints
 	}
-	r.onEvent = r.scoreEvent
 	if cfg.DNS.DetectLists && cfg.Weights[maillog.DNSBLReject] > 0 && !o.trustDNSBLs {
 		r.dnsblRejects, r.unconfirmedDNSBLClients = mtareject.New(mtareject.Options{OnEnforcedChange: func([]string) {}}), map[string]map[netip.Addr]bool{}
 	}
@@ -258,9 +252,7 @@ func (r *replay) processLogs() (took time.Duration, err error) {
 	start := time.Now()
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(memoryLimit))
 	defer debug.SetGCPercent(debug.SetGCPercent(200))
-	stopScoring := r.startScoring()
 	err = r.readLogs()
-	stopScoring()
 	r.sumUsage()
 	if err == nil && r.lineCount > 0 && r.eventCount == 0 {
 		fmt.Fprintf(r.stderr, "note: no mail events found in %s; expected a mail log from syslog, the MTA, journalctl (default format, -o short-iso or -o json) or a single container (docker logs -t NAME 2>&1 | mxshield-agent replay -); for a custom log format, add --mta format\n", hint.Count(r.lineCount, "line", "lines"))
@@ -270,12 +262,23 @@ func (r *replay) processLogs() (took time.Duration, err error) {
 
 func (r *replay) printNote(text string) { fmt.Fprintf(r.stderr, "note: %s\n", text) }
 
-// ReadLogs parses log files in chronological order until ctx is canceled. It calls the event callback for each parsed
-// event and the line callback for each line. The two callbacks run in different goroutines.
-func ReadLogs(ctx context.Context, files []string, cfg *config.Config, parser *maillog.Parser, event func(*maillog.Event), line func(p *maillog.Parser, e *maillog.Event, parsed bool)) (lines int, err error) {
-	r := &replay{opts: options{files: files}, cfg: cfg, stderr: io.Discard, quit: ctx.Done(), parser: parser, onEvent: event, onLine: line}
-	stopScoring := r.startScoring()
-	err = r.readLogs()
-	stopScoring()
-	return r.lineCount, err
+// ReadLogs parses the newest 512 MB of the log files in chronological order until ctx is canceled. It calls the event
+// callback for each parsed event and the line callback for each line. The two callbacks run in different goroutines.
+// The error describes every log that was not read completely.
+func ReadLogs(ctx context.Context, files []string, _ *config.Config, parser *maillog.Parser, event func(*maillog.Event), line func(p *maillog.Parser, e *maillog.Event, parsed bool)) (lines int, err error) {
+	var errs []error
+	lines, err = oldlogs.Read(ctx, oldlogs.Options{
+		Files:      files,
+		Discovered: true,
+		MaxBytes:   512 << 20,
+		Parser:     parser,
+		OnEvent:    event,
+		OnLine: func(l *oldlogs.Line) bool {
+			line(parser, l.Event, l.Event != nil)
+			return true
+		},
+		OnError: func(err error) { errs = append(errs, err) },
+		OnNote:  func(text string) { errs = append(errs, errors.New(text)) },
+	})
+	return lines, errors.Join(append(errs, err)...)
 }

@@ -15,21 +15,22 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // This file prints the results of a replay.
 
 // printEvent writes an event as a JSON object or as a line of text.
-func (r *replay) printEvent(e *maillog.Event) {
+func (r *replay) printEvent(line *oldlogs.Line) {
+	e := line.Event
 	b := r.stdout.AvailableBuffer()
 	if r.opts.json {
 		b = append(b, '{')
 		if len(r.opts.files) > 1 {
-			name, _ := json.Marshal(r.fileName)
+			name, _ := json.Marshal(line.File)
 			b = append(append(append(b, `"file":`...), name...), ',')
 		}
-		b = strconv.AppendInt(append(b, `"line":`...), int64(r.lineNumber), 10)
+		b = strconv.AppendInt(append(b, `"line":`...), int64(line.Number), 10)
 		b = append(e.Source.AppendTo(append(b, `,"source":"`...)), `","event":"`...)
 		b = append(append(b, e.Kind.String()...), '"')
 		if e.Count > 1 {
@@ -38,9 +39,9 @@ func (r *replay) printEvent(e *maillog.Event) {
 		b = append(b, "}\n"...)
 	} else {
 		if len(r.opts.files) > 1 {
-			b = append(strconv.AppendQuote(b, r.fileName), ' ')
+			b = append(strconv.AppendQuote(b, line.File), ' ')
 		}
-		b = fmt.Appendf(b, "%d %s %s %d\n", r.lineNumber, e.Source, e.Kind, e.Count)
+		b = fmt.Appendf(b, "%d %s %s %d\n", line.Number, e.Source, e.Kind, e.Count)
 	}
 	_, _ = r.stdout.Write(b) // Flush reports any write error
 }

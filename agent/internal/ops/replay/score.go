@@ -13,69 +13,6 @@ import (
 
 // This file scores the events of a replay and indexes the resulting blocks by address.
 
-// Parsing takes about as long as scoring, so each has its own goroutine. Events are passed between them in order, in
-// batches.
-const (
-	batchSize  = 4096
-	numBatches = 3
-)
-
-// startScoring starts the goroutine that scores the events from emitEvent. The returned function stops it after all
-// events have been scored.
-func (r *replay) startScoring() (stop func()) {
-	if r.opts.printEvents {
-		return func() {}
-	}
-	full, done := make(chan []maillog.Event, numBatches), make(chan struct{})
-	r.fullBatches, r.freeBatches = full, make(chan []maillog.Event, numBatches)
-	for range numBatches {
-		r.freeBatches <- make([]maillog.Event, 0, batchSize)
-	}
-	r.batch = <-r.freeBatches
-	go func() {
-		defer close(done)
-		filter := stepFilter{next: r.onEvent}
-		defer filter.flush()
-		for b := range full {
-			for i := range b {
-				filter.add(&b[i])
-			}
-			r.freeBatches <- b[:0]
-		}
-	}()
-	return func() {
-		full <- r.batch
-		close(full)
-		<-done
-	}
-}
-
-// nextEvent returns the Event into which the next line is parsed. Call emitEvent to submit it for scoring.
-func (r *replay) nextEvent() *maillog.Event {
-	if r.opts.printEvents {
-		return &r.singleEvent
-	}
-	n := len(r.batch)
-	return &r.batch[:n+1][n]
-}
-
-// emitEvent queues the event that was just parsed for scoring. It drops events that cannot affect the result, such as
-// connects and disconnects, which make up a third of all events.
-func (r *replay) emitEvent() {
-	if r.opts.printEvents {
-		r.printEvent(&r.singleEvent)
-		return
-	}
-	n := len(r.batch) + 1
-	if e := &r.batch[:n][n-1]; r.skipKinds[e.Kind] && !e.RevokesDelivery {
-		return
-	}
-	if r.batch = r.batch[:n]; n == batchSize {
-		r.fullBatches <- r.batch
-		r.batch = <-r.freeBatches
-	}
-}
-
 // scoreEvent scores one event and applies the resulting verdict, if any.
 func (r *replay) scoreEvent(e *maillog.Event) {
 	at := e.Time
@@ -106,7 +43,7 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 }
 
 // trackDNSBLRejects records the clients that the MTA has rejected because of a DNSBL in more than one session. It
-// cannot see where a session ends, because emitEvent drops disconnect events.
+// cannot see where a session ends, because handleLine drops disconnect events.
 func (r *replay) trackDNSBLRejects(e *maillog.Event, at time.Time) {
 	if r.dnsblRejects == nil {
 		return

@@ -1,4 +1,4 @@
-package replay
+package oldlogs
 
 import (
 	"bytes"
@@ -52,6 +52,9 @@ func TestLineReaderHandlesAnyReadSize(t *testing.T) {
 			want = append(want, line[:min(len(line), maxLineLength)])
 		}
 		end := []error{io.EOF, broken}[seed%2]
+		if end == broken {
+			want = want[:bytes.Count(text, []byte("\n"))] // an incomplete last line is discarded
+		}
 		l := newLineReader(&shortReader{text, r, []int{1, 100, 1 << 20}[r.IntN(3)] * (1 + len(text)/2000), end})
 		for i := 0; ; i++ {
 			line, err := l.next()

@@ -1,4 +1,4 @@
-package replay
+package oldlogs
 
 import (
 	"bytes"
@@ -132,7 +132,7 @@ func (c *lineChunk) fill(r io.Reader, rest []byte, skip bool) ([]byte, bool) {
 	if n := len(ends); n > 0 {
 		rest = c.buf[ends[n-1]+1 : filled]
 	}
-	if c.err != nil && len(rest) > 0 {
+	if c.err == io.EOF && len(rest) > 0 { // after an error, the line may end in the middle of an IP address
 		ends = append(ends, int32(filled))
 	}
 	c.lineEnds = ends

@@ -1,4 +1,4 @@
-package replay
+package oldlogs
 
 import (
 	"slices"

@@ -1,20 +1,20 @@
-package replay
+package oldlogs
 
 import (
 	"slices"
 	"time"
 )
 
-// alignYears chooses the year for timestamps that lack one, so that the earliest line falls in the year given with
-// --year and later lines can fall in the next year. It does so by setting each log's refTime field. Before the call,
+// alignYears chooses the year for timestamps that lack one, so that the earliest line falls in the year given as
+// Year and later lines can fall in the next year. It does so by setting each log's RefTime field. Before the call,
 // every log's first timestamp is assumed to be in the given year.
 //
 // If the logs' first timestamps have a gap of more than half a year, the logs span New Year, and the log after the gap
 // is the oldest.
-func (r *replay) alignYears(logs []*logFile) {
+func (r *reader) alignYears(logs []*cursor) {
 	var firsts []time.Time
 	for _, l := range logs {
-		if l.firstTime.Year() == r.opts.year {
+		if l.firstTime.Year() == r.opts.Year {
 			firsts = append(firsts, l.firstTime)
 		}
 	}
@@ -33,9 +33,9 @@ func (r *replay) alignYears(logs []*logFile) {
 	start = start.AddDate(0, 0, -1)
 	ref := start.AddDate(1, 0, -1).Add(-time.Second)
 	for _, l := range logs {
-		if ref.After(l.refTime) {
-			l.refTime = ref
-			l.readHead(r.parser, true)
+		if ref.After(l.RefTime) {
+			l.RefTime = ref
+			r.inspectHead(l)
 		}
 	}
 }

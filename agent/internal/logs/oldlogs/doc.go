@@ -1,0 +1,20 @@
+// Package oldlogs reads logs that have already been written. It finds the rotated files of a log, decompresses them,
+// and parses several logs in chronological order. Package tail follows the logs that are still being written.
+//
+//	files, err := oldlogs.Rotated([]string{"/var/log/mail.log"}, since)
+//	...
+//	lines, err := oldlogs.Read(ctx, oldlogs.Options{Files: files, Parser: parser, OnEvent: score})
+//
+// # Files
+//
+//	rotated.go      finding rotated files; dir_cache.go lists directories
+//	decompress.go   compression formats
+//	open.go         opening files, standard input and other streams
+//	snapshot.go     reading the same lines twice
+//	log.go          one open log; line_reader.go splits it into lines
+//	read.go         Read and its options
+//	size_limit.go   selecting the newest logs up to a size
+//	align_years.go  choosing the year for timestamps that lack one
+//	merge.go        putting the lines of several logs in chronological order
+//	event_queue.go  passing events to a second goroutine; clock_steps.go corrects their times
+package oldlogs

@@ -1,0 +1,71 @@
+package oldlogs
+
+import (
+	"bytes"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+const (
+	batchSize  = 4096
+	numBatches = 3
+)
+
+// An eventQueue passes events to another goroutine in order and in batches, because scoring takes about as long as
+// parsing.
+type eventQueue struct {
+	batch      []maillog.Event // batch that is being filled
+	full, free chan []maillog.Event
+	done       chan struct{}
+}
+
+// startEventQueue starts a goroutine that calls onEvent for each event. The caller must close the queue.
+func startEventQueue(onEvent func(*maillog.Event)) *eventQueue {
+	q := &eventQueue{
+		full: make(chan []maillog.Event, numBatches),
+		free: make(chan []maillog.Event, numBatches),
+		done: make(chan struct{}),
+	}
+	for range numBatches {
+		q.free <- make([]maillog.Event, 0, batchSize)
+	}
+	q.batch = <-q.free
+	go func() {
+		defer close(q.done)
+		filter := stepFilter{next: onEvent}
+		for batch := range q.full {
+			for i := range batch {
+				filter.add(&batch[i])
+			}
+			q.free <- batch[:0]
+		}
+		filter.flush()
+	}()
+	return q
+}
+
+// next returns the Event into which the next line is parsed.
+func (q *eventQueue) next() *maillog.Event {
+	n := len(q.batch)
+	return &q.batch[:n+1][n]
+}
+
+// submit queues the Event that next returned.
+func (q *eventQueue) submit() {
+	// Login and DNSBLZone point into the line buffer, which is reused before the event is handled. Most events have
+	// neither field.
+	e := q.next()
+	e.Login, e.DNSBLZone = bytes.Clone(e.Login), bytes.Clone(e.DNSBLZone)
+	q.batch = q.batch[:len(q.batch)+1]
+	if len(q.batch) == batchSize {
+		q.full <- q.batch
+		q.batch = <-q.free
+	}
+}
+
+// close returns when all events have been handled.
+func (q *eventQueue) close() {
+	q.full <- q.batch
+	close(q.full)
+	<-q.done
+}

@@ -1,0 +1,177 @@
+package oldlogs
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// headSize is the number of bytes at the start of a log that are inspected before it is read.
+const headSize = maxLineLength
+
+// A Log is an open log. Read it with either Next or Text.
+type Log struct {
+	Name    string
+	RefTime time.Time // timestamps without a year are placed in the twelve months before this time
+	Head    []byte    // start of the decompressed text
+
+	file   *io.SectionReader // content of a regular file
+	stream io.Reader         // content of a log that can be read only once; nil if file is set
+	info   os.FileInfo       // nil unless the log is a regular file, which standard input may be too
+	closer io.Closer         // may be nil
+
+	openText   func() (io.Reader, error)
+	onRead     func(n int) // may be nil
+	maxBytes   int64       // limits the decompressed text unless it is 0
+	lines      *lineReader // nil until the first line is read
+	lineNumber int         // number of the last line read
+	// unwrapper removes the prefix or JSON envelope that grep or a container runtime added to each line. It is nil for
+	// a plain log.
+	unwrapper *maillog.Unwrapper
+}
+
+// readHead sets l.Head and l.openText.
+func (l *Log) readHead(ctx context.Context) error {
+	text, err := l.decode(ctx)
+	if err != nil {
+		return err
+	}
+	head, _ := text.Peek(headSize) // an error recurs when the log is read
+	l.Head = bytes.Clone(head)
+	if l.file == nil {
+		l.openText = func() (io.Reader, error) { return text, nil }
+	} else {
+		// Discard the decoder until the file is read, because it can take megabytes and hundreds of files may be open.
+		l.openText = func() (io.Reader, error) { return l.decode(ctx) }
+	}
+	return nil
+}
+
+// decode returns the decompressed text of the log from its start. If all lines end in CR alone, it converts them.
+func (l *Log) decode(ctx context.Context) (*bufio.Reader, error) {
+	raw, name := l.stream, l.Name
+	if l.file != nil {
+		raw = io.NewSectionReader(l.file, 0, l.file.Size())
+		if startsWithText(l.file) {
+			name = "" // ignore the extension of a file that was decompressed without being renamed
+		}
+	}
+	decompressed, err := Decompress(ctx, progressReader{raw, l}, name)
+	if err != nil {
+		return nil, err
+	}
+	text := bufio.NewReaderSize(decompressed, headSize)
+	head, _ := text.Peek(headSize) // the next read returns an error again
+	if bytes.IndexByte(head, '\n') < 0 && hasInnerCR(head) {
+		text = bufio.NewReaderSize(crToLFReader{text}, headSize)
+	}
+	return text, nil
+}
+
+// startsWithText reports whether the first 16 bytes of a file are ASCII text.
+func startsWithText(file io.ReaderAt) bool {
+	head := make([]byte, 16)
+	_, err := file.ReadAt(head, 0)
+	return err == nil && !slices.ContainsFunc(head, func(c byte) bool { return c < '\t' || c > '~' })
+}
+
+// progressReader reports the number of bytes read to the log's onRead function.
+type progressReader struct {
+	r   io.Reader
+	log *Log
+}
+
+func (p progressReader) Read(b []byte) (int, error) {
+	n, err := p.r.Read(b)
+	if p.log.onRead != nil {
+		p.log.onRead(n)
+	}
+	return n, err
+}
+
+// CheckEncoding returns an error if the log is in UTF-16, which PowerShell's > operator writes.
+func (l *Log) CheckEncoding() error {
+	if !bytes.HasPrefix(l.Head, []byte("\xff\xfe")) && !bytes.HasPrefix(l.Head, []byte("\xfe\xff")) {
+		return nil
+	}
+	remedy := fmt.Sprintf("iconv -f UTF-16 -t UTF-8 %s | mxshield-agent replay -", l.Name)
+	return hint.New(remedy, "cannot read %s: UTF-16 is not supported", l.Name)
+}
+
+// DetectWrapper detects whether grep or a container runtime has wrapped the lines. If so, Next removes the wrapper.
+func (l *Log) DetectWrapper(p *maillog.Parser, mta maillog.MTA) {
+	p.SwitchLog(l.Name, mta) // the log's formats are needed to detect its wrapper
+	l.unwrapper = p.DetectWrapper(l.Head, len(l.Head) < headSize)
+}
+
+// unwrap removes the wrapper of a line. It returns an empty line if the line does not have the expected wrapper.
+func (l *Log) unwrap(line []byte) []byte {
+	if l.unwrapper != nil {
+		line, _ = l.unwrapper.Unwrap(line)
+	}
+	return line
+}
+
+// Next returns the next line without its line terminator, or io.EOF after the last line. The line is valid until the
+// next call.
+func (l *Log) Next() ([]byte, error) {
+	if l.lines == nil {
+		text, err := l.openText()
+		if err != nil {
+			return nil, l.wrapError(err)
+		}
+		if l.maxBytes > 0 {
+			text = &limitedReader{io.LimitedReader{R: text, N: l.maxBytes}}
+		}
+		l.lines = newLineReader(text)
+	}
+	line, err := l.lines.next()
+	switch err {
+	case nil:
+		l.lineNumber++
+		return l.unwrap(line), nil
+	case io.EOF, errLimitReached:
+		return nil, io.EOF
+	}
+	return nil, l.wrapError(err)
+}
+
+// Text returns up to maxBytes of the decompressed text.
+func (l *Log) Text(maxBytes int64) ([]byte, error) {
+	r, err := l.openText()
+	if err != nil {
+		return nil, l.wrapError(err)
+	}
+	text, err := io.ReadAll(io.LimitReader(r, maxBytes))
+	if err != nil {
+		return nil, l.wrapError(err)
+	}
+	return text, nil
+}
+
+func (l *Log) wrapError(err error) error {
+	return fmt.Errorf("cannot read %s, line %d: %w", l.Name, l.lineNumber+1, err)
+}
+
+// Close closes the log. It may be called more than once.
+func (l *Log) Close() {
+	if l.closer != nil {
+		l.closer.Close()
+	}
+	if l.lines != nil {
+		l.lines.close()
+		isStdin := l.file == nil && l.closer == nil
+		if !isStdin { // a read from standard input cannot be interrupted
+			<-l.lines.done
+		}
+	}
+	l.closer, l.lines, l.openText, l.Head = nil, nil, nil, nil
+}

@@ -1,0 +1,95 @@
+package oldlogs
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"slices"
+	"time"
+)
+
+// A cursor is a log with its position in the merge.
+type cursor struct {
+	*Log
+	firstTime time.Time // first timestamp in the log's head, or zero
+	line      []byte    // line that has been read but not parsed, if hasLine is true
+	hasLine   bool
+	lineTime  time.Time // latest timestamp up to and including line
+	notedCR   bool      // a CR within a line has been reported
+}
+
+// inspectHead detects the wrapper of a log and sets its firstTime field.
+func (r *reader) inspectHead(l *cursor) {
+	l.DetectWrapper(r.opts.Parser, r.opts.MTA)
+	needsTime := r.opts.Year != 0 || len(r.opts.Files) > 1 && l.Name != "-"
+	if !needsTime {
+		return
+	}
+	for line := range bytes.Lines(l.Head) {
+		line = l.unwrap(bytes.TrimRight(line, "\r\n"))
+		if at, ok := r.opts.Parser.Timestamp(line, l.RefTime); ok {
+			l.firstTime = at
+			break
+		}
+	}
+	l.DetectWrapper(r.opts.Parser, r.opts.MTA) // the previous Unwrapper may hold a partial line
+}
+
+// compareFirstTimes orders logs by their first timestamp. Logs without one come last.
+func compareFirstTimes(a, b *cursor) int {
+	if a.firstTime.IsZero() || b.firstTime.IsZero() {
+		return b.firstTime.Compare(a.firstTime)
+	}
+	return a.firstTime.Compare(b.firstTime)
+}
+
+// merge parses the lines of the waiting logs, which are sorted by compareFirstTimes, oldest line first. A log becomes
+// active when the active logs have ended or have reached its first timestamp.
+func (r *reader) merge(ctx context.Context, waiting []*cursor) error {
+	var active []*cursor
+	for len(active) > 0 || len(waiting) > 0 {
+		if len(active) == 0 {
+			active, waiting = append(active, waiting[0]), waiting[1:]
+		}
+		nextIsDated := len(waiting) > 0 && !waiting[0].firstTime.IsZero()
+		l, err := r.oldest(active, nextIsDated || len(active) > 1)
+		switch {
+		case err != nil:
+			if err != io.EOF && !r.tolerate(ctx, err) {
+				return err
+			}
+			l.Close()
+			active = slices.DeleteFunc(active, func(other *cursor) bool { return other == l })
+		case nextIsDated && !l.lineTime.Before(waiting[0].firstTime):
+			active, waiting = append(active, waiting[0]), waiting[1:]
+		default:
+			l.hasLine = false
+			r.parseLine(l)
+		}
+	}
+	return nil
+}
+
+// oldest reads one line ahead in each log and returns the log whose line is the oldest. If a log has ended, it returns
+// that log with io.EOF or the read error. Timestamps are parsed only if needsTime is true. A line with a missing or
+// out-of-order timestamp gets the time of the previous line.
+func (r *reader) oldest(logs []*cursor, needsTime bool) (oldest *cursor, err error) {
+	for _, l := range logs {
+		if !l.hasLine {
+			l.line, err = l.Next()
+			if err != nil {
+				return l, err
+			}
+			l.hasLine = true
+			if needsTime {
+				if at, ok := r.opts.Parser.Timestamp(l.line, l.RefTime); ok && at.After(l.lineTime) {
+					l.lineTime = at
+				}
+			}
+		}
+		if oldest == nil || l.lineTime.Before(oldest.lineTime) {
+			oldest = l
+		}
+	}
+	return oldest, nil
+}

@@ -1,0 +1,174 @@
+package oldlogs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// Options configures Read. Only Files and Parser are required. Callbacks run in the goroutine that calls Read, unless
+// their comment says otherwise.
+type Options struct {
+	Opener
+	Files  []string // names of the logs, in any order
+	Parser *maillog.Parser
+	MTA    maillog.MTA
+	// Discovered means that Files comes from a directory listing, after which the logs may have been rotated. A missing
+	// file then causes only a note, and a file that is found under two names is read once.
+	Discovered bool
+	// MaxBytes limits the total size of the decompressed text, unless it is 0. The newest files are preferred.
+	MaxBytes int64
+
+	// OnLine is called for each line after it has been parsed. It may change the line's event, and reports whether to
+	// pass the event to OnEvent. The Line is valid only during the call.
+	OnLine func(*Line) bool
+	// OnEvent is called for each event, in order, in a second goroutine. The times of events that were logged while the
+	// clock was briefly wrong have been corrected. The Event is valid only during the call.
+	OnEvent func(*maillog.Event)
+	// OnError is called for each log that cannot be read to its end, and Read continues with the other logs. If OnError
+	// is nil, Read returns the first such error.
+	OnError func(error)
+	// OnNote receives messages for the operator, for example about a log that exceeds MaxBytes.
+	OnNote func(text string)
+	// OnStart is called before the first line, with the logs in chronological order and their total size on disk.
+	OnStart func(names []string, size int64)
+	// OnRead is called after n bytes have been read from disk, possibly in several goroutines at once.
+	OnRead func(n int)
+}
+
+// A Line is a parsed line of a log.
+type Line struct {
+	File   string
+	Number int
+	Text   []byte
+	Event  *maillog.Event // nil if the line has no event
+}
+
+// reader holds the state of one call of Read.
+type reader struct {
+	opts      Options
+	opened    []*cursor
+	events    *eventQueue
+	current   *cursor // log of the last parsed line
+	line      Line    // argument of OnLine, reused for each line
+	lineCount int
+}
+
+// Read parses logs in chronological order and returns the number of lines. Rotated logs are read in sequence, oldest
+// first. Logs that cover the same period, such as those of Postfix and Dovecot, are merged line by line. If ctx is done
+// before the last line, the error wraps ctx.Err(). Read returns after the last call of OnEvent.
+func Read(ctx context.Context, o Options) (lines int, err error) {
+	r := &reader{opts: o}
+	defer func() {
+		for _, l := range r.opened {
+			l.Close()
+		}
+	}()
+	for _, name := range o.Files {
+		if err := r.open(ctx, name); err != nil && !r.tolerate(ctx, err) {
+			return 0, err
+		}
+	}
+	logs := r.opened
+	if o.MaxBytes > 0 {
+		logs = r.limitSize(ctx, logs)
+	}
+	if err := ctx.Err(); err != nil {
+		return 0, err
+	}
+	if o.Year != 0 {
+		r.alignYears(logs)
+	}
+	slices.SortStableFunc(logs, compareFirstTimes)
+	r.startProgress(logs)
+	r.events = startEventQueue(o.OnEvent)
+	defer r.events.close()
+	err = r.merge(ctx, logs)
+	return r.lineCount, err
+}
+
+// open adds the named log to r.opened.
+func (r *reader) open(ctx context.Context, name string) error {
+	log, err := r.opts.Open(ctx, name)
+	if r.opts.Discovered && errors.Is(err, os.ErrNotExist) {
+		r.notef("skipping %s because it no longer exists", name)
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	isSameFile := func(other *cursor) bool { return os.SameFile(log.info, other.info) }
+	if r.opts.Discovered && slices.ContainsFunc(r.opened, isSameFile) {
+		log.Close()
+		return nil
+	}
+	if err := log.CheckEncoding(); err != nil {
+		log.Close()
+		return err
+	}
+	l := &cursor{Log: log}
+	r.inspectHead(l)
+	r.opened = append(r.opened, l)
+	return nil
+}
+
+// startProgress calls OnStart and enables OnRead.
+func (r *reader) startProgress(logs []*cursor) {
+	var names []string
+	var size int64
+	for _, l := range logs {
+		l.onRead = r.opts.OnRead
+		names = append(names, l.Name)
+		if l.info != nil {
+			size += l.info.Size()
+		}
+	}
+	if r.opts.OnStart != nil {
+		r.opts.OnStart(names, size)
+	}
+}
+
+// parseLine parses l.line and passes it to the callbacks.
+func (r *reader) parseLine(l *cursor) {
+	r.lineCount++
+	if r.current != l {
+		r.current = l
+		r.line.File = l.Name
+		r.opts.Parser.SwitchLog(l.Name, r.opts.MTA)
+	}
+	if !l.notedCR && hasInnerCR(l.line) {
+		l.notedCR = true
+		r.notef("%s, line %d: a carriage return (CR) without a line feed does not end a line here; "+
+			`if it should, convert the log with: tr '\r' '\n'`, l.Name, l.lineNumber)
+	}
+	e := r.events.next()
+	if !r.opts.Parser.Parse(l.line, l.RefTime, e) {
+		e = nil
+	}
+	r.line.Number, r.line.Text, r.line.Event = l.lineNumber, l.line, e
+	if r.opts.OnLine != nil && !r.opts.OnLine(&r.line) {
+		return
+	}
+	if e != nil && r.opts.OnEvent != nil {
+		r.events.submit()
+	}
+}
+
+// tolerate reports whether reading continues after an error in one log. If so, it passes the error to OnError.
+func (r *reader) tolerate(ctx context.Context, err error) bool {
+	if r.opts.OnError == nil || ctx.Err() != nil {
+		return false
+	}
+	r.opts.OnError(err)
+	return true
+}
+
+func (r *reader) notef(format string, args ...any) {
+	if r.opts.OnNote != nil {
+		r.opts.OnNote(fmt.Sprintf(format, args...))
+	}
+}

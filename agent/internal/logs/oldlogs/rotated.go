@@ -1,0 +1,114 @@
+package oldlogs
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Rotated returns the non-empty rotated files of the logs (mail.log.1, mail.log.2.xz) that were last written at or after
+// since, newest first. If a directory cannot be listed, it returns the first such error along with the other files.
+func Rotated(logs []string, since time.Time) (paths []string, err error) {
+	modTimes := map[string]time.Time{}
+	for _, log := range logs {
+		for _, location := range Locations(log) {
+			files, listErr := location.rotatedFiles()
+			err = cmp.Or(err, listErr)
+			for _, file := range files {
+				if file.Size() > 0 && !file.ModTime().Before(since) {
+					modTimes[filepath.Join(location.Dir, file.Name())] = file.ModTime()
+				}
+			}
+		}
+	}
+	newestFirst := func(a, b string) int { return cmp.Or(modTimes[b].Compare(modTimes[a]), strings.Compare(a, b)) }
+	return slices.SortedFunc(maps.Keys(modTimes), newestFirst), err
+}
+
+// A Location is the directory and base name of a log's path, or of the target of its symbolic link.
+type Location struct{ Dir, Base string }
+
+// Locations returns the locations at which the log may have rotated files.
+func Locations(log string) []Location {
+	locations := []Location{{filepath.Dir(log), filepath.Base(log)}}
+	if target, err := filepath.EvalSymlinks(log); err == nil {
+		locations = append(locations, Location{filepath.Dir(target), filepath.Base(target)})
+	}
+	return slices.Compact(locations)
+}
+
+func (l Location) rotatedFiles() (files []fs.FileInfo, err error) {
+	entries, err := ReadDir(l.Dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("cannot list the rotated files of %s: %w", l.Base, err)
+	}
+	for _, e := range entries {
+		name := e.Name()
+		if IsCompressed(name) {
+			name = strings.TrimSuffix(name, filepath.Ext(name))
+		}
+		if !e.Type().IsRegular() || RotationSuffix(name, l.Base) == "" {
+			continue
+		}
+		if info, err := e.Info(); err == nil { // otherwise the file has just been removed
+			files = append(files, info)
+		}
+	}
+	return files, nil
+}
+
+// RotationSuffix returns the part of a file name that log rotation added to base, or "". Besides a trailing suffix, it
+// recognizes one before the extension, as in mail-20260131.log and mail.1.log. Such a suffix must be a dot and a
+// number, or a full date, because mail-2.log may be a different log.
+func RotationSuffix(name, base string) string {
+	if s := TrailingRotationSuffix(name, base); s != "" {
+		return s
+	}
+	ext := filepath.Ext(base)
+	stem, ok := strings.CutSuffix(name, ext)
+	if !ok || strings.Trim(ext, ".0123456789") == "" {
+		return ""
+	}
+	s := TrailingRotationSuffix(stem, strings.TrimSuffix(base, ext))
+	if s == "" {
+		return ""
+	}
+	digits := len(s) - strings.Count(s, ".") - strings.Count(s, "-") - strings.Count(s, "_")
+	if _, ok := RotationNumber(s); ok || digits >= 6 {
+		return s
+	}
+	return ""
+}
+
+// TrailingRotationSuffix returns the rotation suffix that follows base in name, such as ".1", "-20260131",
+// ".2026-01-31_12:00" or ".old". It returns "" for other names, such as "mail.log.offset".
+func TrailingRotationSuffix(name, base string) string {
+	suffix, ok := strings.CutPrefix(name, base)
+	if !ok || len(suffix) < 2 || !strings.ContainsRune(".-_", rune(suffix[0])) {
+		return ""
+	}
+	if s := suffix[1:]; s == "old" || s == "prev" {
+		return suffix
+	}
+	if strings.Trim(suffix, "0123456789.-_:TZ") != "" || !strings.ContainsAny(suffix, "0123456789") {
+		return ""
+	}
+	return suffix
+}
+
+// RotationNumber returns N for a suffix of the form ".N". With logrotate, newsyslog and savelog, a higher number means
+// an older file.
+func RotationNumber(suffix string) (int, bool) {
+	if len(suffix) > 5 || !strings.HasPrefix(suffix, ".") {
+		return 0, false
+	}
+	n, err := strconv.Atoi(suffix[1:])
+	return n, err == nil
+}

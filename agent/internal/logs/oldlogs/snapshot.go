@@ -1,0 +1,74 @@
+package oldlogs
+
+import (
+	"errors"
+	"io"
+	"os"
+
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+var errShrunk = errors.New("the file was truncated while it was being read")
+
+// A Snapshot lets several calls of Read see the same lines, even if the files grow or are renamed or removed. It keeps
+// each regular file open and remembers its size. The zero value is ready for use, and must be closed afterwards. A
+// Snapshot is not safe for concurrent use.
+type Snapshot struct {
+	files   map[string]snapshotFile
+	closers []io.Closer
+	hasPipe bool
+}
+
+// snapshotFile is the result of opening a name again.
+type snapshotFile struct {
+	content *io.SectionReader
+	info    os.FileInfo
+	err     error
+}
+
+// CanReread reports whether all logs opened so far can be read again. Standard input and pipes cannot.
+func (s *Snapshot) CanReread() bool { return !s.hasPipe }
+
+// Close closes the files.
+func (s *Snapshot) Close() {
+	for _, c := range s.closers {
+		c.Close()
+	}
+}
+
+// open opens l with openFile if its name is new, and otherwise from the snapshot.
+func (s *Snapshot) open(l *Log, openFile func(*Log) error) error {
+	if f, ok := s.files[l.Name]; ok {
+		l.file, l.info = f.content, f.info
+		return f.err
+	}
+	if s.files == nil {
+		s.files = map[string]snapshotFile{}
+	}
+	if err := openFile(l); err != nil {
+		s.files[l.Name] = snapshotFile{err: err}
+		return err
+	}
+	if l.file == nil {
+		s.hasPipe = true
+		err := hint.New("save the log to a file first", "cannot read %s twice: not a regular file", l.Name)
+		s.files[l.Name] = snapshotFile{err: err}
+		return nil
+	}
+	s.closers = append(s.closers, l.closer)
+	l.closer = nil
+	l.file = io.NewSectionReader(shrinkDetector{l.file}, 0, l.info.Size())
+	s.files[l.Name] = snapshotFile{content: l.file, info: l.info}
+	return nil
+}
+
+// shrinkDetector wraps a file that is read only up to its earlier size, so that io.EOF means that it has shrunk.
+type shrinkDetector struct{ file io.ReaderAt }
+
+func (d shrinkDetector) ReadAt(b []byte, offset int64) (int, error) {
+	n, err := d.file.ReadAt(b, offset)
+	if err == io.EOF {
+		err = errShrunk
+	}
+	return n, err
+}
