@@ -18,7 +18,7 @@ allowed() {
 	agent | agent/mxshield-agent) echo $in/daemon ;;
 	agent/control) echo agent/block agent/door ;;
 	agent/listfile) echo agent/block ;;
-	agent/offline) echo agent/block agent/control bpf $in/ops/diagnose $in/detect/policy $in/lib/resolve $in/store ;;
+	agent/offline) echo agent/block agent/control bpf $in/ops/diagnose $in/detect/evidence $in/lib/resolve $in/store ;;
 	"$in"/lib/*) echo "$exported $in/lib/*" ;;
 	"$in"/parse/*) echo "$in/parse/* $in/lib/dnsblkey" ;;
 	"$in"/logs/*) echo "$base $in/logs/*" ;;

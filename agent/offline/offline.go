@@ -23,7 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/detect/policy"
+	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -212,7 +212,7 @@ func (a *Agent) List(q block.Query) control.List {
 		}
 	}
 	for i, row := range rows {
-		if g := policy.Explain(&row.Entry, row.Prefix.Addr()); g != nil {
+		if g := evidence.Explain(&row.Entry, row.Prefix.Addr()); g != nil {
 			row.Reason = g.Reason
 		} else if row.Reason == "" && row.Automatic() && row.Origin == a.node {
 			row.Reason = a.reasons[row.Prefix]
@@ -259,7 +259,7 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 func (a *Agent) addEvidenceAndHistory(w *control.Why) {
 	by := w.Decision.By
 	if by != nil {
-		w.Grounds = policy.Explain(by, w.Prefix.Addr())
+		w.Grounds = evidence.Explain(by, w.Prefix.Addr())
 	}
 	if by != nil && by.Automatic() && by.Origin == a.node && by.List == 0 {
 		_ = a.state.Evidence(func(p netip.Prefix, v []byte) {

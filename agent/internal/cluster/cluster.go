@@ -4,10 +4,6 @@
 //
 // Blocking does not depend on the cluster. The agent works from its own state file before the cluster port is open, and
 // also if the port cannot be opened.
-//
-// Lock order: the replica calls Options.Accepted with its lock held, and Accepted takes the scorer's lock. A function
-// passed to Options.WithScorer must therefore not call the replica. The replica's Share, Answer and Elsewhere methods
-// are exceptions, because they take neither lock.
 package cluster
 
 import (
@@ -24,9 +20,10 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
-	"github.com/mxshield/mxshield/agent/internal/detect/known"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
@@ -46,25 +43,19 @@ const (
 	// maxDatagramSize is the maximum datagram payload in bytes. With all headers and the longest node names, such a
 	// datagram fits the minimum MTU of IPv6 and of tunnels.
 	maxDatagramSize = 1080
-
-	// MaxRemoteAudits and MaxRemoteLogLines limit the audit records and log lines per second that describe manual
-	// changes on other nodes.
-	MaxRemoteAudits, MaxRemoteLogLines = 200, 20
 )
 
-// Cluster connects this node to its peers. The replica and net fields are nil if no cluster is configured.
+// Cluster connects this node to its peers. The replica and transport fields are nil if no cluster is configured.
 type Cluster struct {
-	opts          Options
-	cfg           *config.Cluster
-	log           *slog.Logger
-	warnings      *health.Warnings
-	state         *store.Writer
-	evidence      *evidenceExchange
-	sockets       *fdstore.Sockets
-	replica       *replica.Node
-	transport     *Transport
-	livePeerCount atomic.Int32 // number of live peers, updated every tickInterval
-	publishSignal wake.Signal  // signals that this node has new entries to send
+	opts       Options
+	cfg        *config.Cluster
+	log        *slog.Logger
+	warnings   *health.Warnings
+	state      *store.Writer
+	auditLimit auditLimiter
+	sockets    *fdstore.Sockets
+	replica    *replica.Node
+	transport  *Transport
 	// savedState is the replication state that was last passed to the state file. It needs no lock, because only the
 	// state writer calls changedState.
 	savedState []byte
@@ -111,41 +102,31 @@ func (t *Transport) WireVersion(peer string) uint32 {
 
 // Options holds the dependencies and callbacks of a Cluster.
 type Options struct {
-	Config   *config.Config
-	Node     string
-	Sockets  *fdstore.Sockets
-	Table    *block.Table
-	State    *store.Writer
-	Known    *known.Sources
-	Warnings *health.Warnings
-	Log      *slog.Logger
-	// Accepted returns the volume of mail that this host's MTA has recently accepted from an address or prefix.
-	Accepted func(netip.Prefix) replica.MailVolume
-	// Senders returns the number of client addresses from which this host's MTA has accepted mail.
-	Senders func() int
-	// WithScorer calls the given function while holding the lock of the scorer, which keeps each source's score.
-	WithScorer func(func(s *score.Scorer))
-	// Reevaluate decides again whether to block a source. It is called after peers have reported their scores for it.
-	Reevaluate func(source netip.Prefix)
-	// OnRemoteEntries is called with entries from peers that have just been merged into the block table.
-	OnRemoteEntries func([]block.Entry)
-	// ResetScores discards the penalties of all sources.
-	ResetScores func()
+	Config    *config.Config
+	Node      string
+	Sockets   *fdstore.Sockets
+	Table     *block.Table
+	State     *store.Writer
+	History   *history.History
+	Logins    *accounts.Tracker
+	Engine    *engine.Engine
+	Transport *Transport
+	Warnings  *health.Warnings
+	Log       *slog.Logger
+
+	Submit      func(engine.Input)
+	NewEntries  wake.Signal // signals that this node has new entries or scores to send
+	AwaitsPeers wake.Signal // signals that a verdict waits for the scores of peers
 	// OnBulkBlock is called when many sources may have become blocked at once.
 	OnBulkBlock func()
 	// OnPeersChanged is called when the addresses of the peers have changed.
 	OnPeersChanged func()
-	// LoginFailures returns the mail accounts on this host that many addresses are attacking by brute force.
-	// MergeLoginFailures receives the same kind of list from a peer.
-	LoginFailures      func() []replica.LoginFailures
-	MergeLoginFailures func(member string, list []replica.LoginFailures)
 }
 
 // New creates the Cluster and its replica, which starts to assign sequence numbers to local entries. It does not open
 // the cluster port.
 func New(o Options) (*Cluster, error) {
 	c := &Cluster{opts: o, sockets: o.Sockets, cfg: o.Config.Cluster, log: o.Log, warnings: o.Warnings, state: o.State}
-	c.evidence = newEvidenceExchange(c)
 	if c.cfg == nil {
 		// Delete the saved replication state and members, which would be stale if this node later joined a cluster.
 		c.state.Delete(ReplicaKey)
@@ -155,13 +136,20 @@ func New(o Options) (*Cluster, error) {
 	saved := c.state.TakePersistedValue(ReplicaKey)
 	var seed [16]byte
 	_, _ = cryptorand.Read(seed[:]) // crypto/rand.Read never fails
-	c.transport, c.publishSignal, c.membersSignal = &Transport{}, wake.New(), wake.New()
+	c.transport, c.membersSignal = o.Transport, wake.New()
 	c.loadMembers()
 	r := replica.Options{
 		Node: o.Node, Clock: time.Now, Net: c.transport, Table: o.Table, State: saved, Datagram: maxDatagramSize,
-		Rand:     rand.New(rand.NewPCG(binary.BigEndian.Uint64(seed[:]), binary.BigEndian.Uint64(seed[8:]))),
-		Accepted: o.Accepted, Senders: o.Senders, News: o.OnRemoteEntries, Heard: c.evidence.handleUpdates, Evidence: c.evidence.options(),
-		Known: c.knownSendersShard, HeardKnown: c.mergeKnownSenders, Guessed: o.LoginFailures, HeardGuessed: o.MergeLoginFailures,
+		Rand:         rand.New(rand.NewPCG(binary.BigEndian.Uint64(seed[:]), binary.BigEndian.Uint64(seed[8:]))),
+		Accepted:     func(p netip.Prefix) replica.MailVolume { return o.History.Standing(p.Addr(), time.Now()).MailVolume() },
+		Senders:      o.History.SenderCount,
+		News:         c.handleEntries,
+		Heard:        c.handleScores,
+		Evidence:     evidenceOptions(o.Config),
+		Known:        c.knownSendersShard,
+		HeardKnown:   c.mergeKnownSenders,
+		Guessed:      c.loginFailures,
+		HeardGuessed: c.mergeLoginFailures,
 	}
 	var err error
 	if c.replica, err = replica.New(r); err != nil && saved != nil {
@@ -172,7 +160,7 @@ func New(o Options) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.state.RegisterUnlocked(ReplicaKey, c.changedState)
+	c.state.Register(ReplicaKey, c.changedState)
 	return c, nil
 }
 
@@ -186,9 +174,6 @@ func (c *Cluster) changedState() ([]byte, bool) {
 	c.savedState = state
 	return state, true
 }
-
-// SchedulePublish arranges for new entries to be sent to the peers within publishDelay.
-func (c *Cluster) SchedulePublish() { c.publishSignal.Notify() }
 
 // RunReplication sends local entries to the peers and fetches missing entries from them until ctx is canceled.
 func (c *Cluster) RunReplication(ctx context.Context) {
@@ -204,9 +189,9 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-			c.livePeerCount.Store(int32(len(c.transport.Peers())))
+			c.opts.Submit(engine.PeersAlive(len(c.transport.Peers()) > 0))
 			c.replica.Tick(time.Now())
-		case <-c.publishSignal:
+		case <-c.opts.NewEntries:
 			// The first block of an attack is sent immediately. Later blocks are sent in batches.
 			if publish == nil {
 				publish = time.After(max(0, publishDelay-time.Since(last)))
@@ -247,8 +232,8 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 // knownSendersShard returns shard n of the addresses that this host knows as legitimate senders, and the number of the
 // next shard. The list is sent to peers one shard at a time.
 func (c *Cluster) knownSendersShard(n int) ([]netip.Addr, int) {
-	return c.opts.Known.LocallyKnownInShard(n, c.opts.Table.TrustedNow(time.Now()))
+	return c.opts.History.Senders.LocallyKnownInShard(n, c.opts.Table.TrustedNow(time.Now()))
 }
 func (c *Cluster) mergeKnownSenders(list []netip.Addr) {
-	c.opts.Known.MergeFromPeer(list, c.opts.Table.TrustedNow(time.Now()))
+	c.opts.History.Senders.MergeFromPeer(list, c.opts.Table.TrustedNow(time.Now()))
 }

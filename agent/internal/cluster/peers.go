@@ -12,6 +12,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/gossip"
 	"github.com/mxshield/mxshield/gossip/replica"
 )
@@ -198,7 +199,7 @@ func describePorts(members []control.Peer) string {
 	return "port " + control.SummarizeNames(slices.Compact(ports))
 }
 
-// Status adds the cluster section to the agent's status report. The caller must not hold the log pipeline's lock.
+// Status adds the cluster section to the agent's status report.
 func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 	if c.replica == nil {
 		return
@@ -367,7 +368,7 @@ func (c *Cluster) ChangeOrigin(user string, r control.OriginRequest) (string, er
 		return "", err
 	}
 	if self {
-		c.opts.ResetScores()
+		c.opts.Submit(engine.AllUnblocked())
 	}
 	c.state.RecordManual(user, "origin clear", netip.Prefix{}, r.Node)
 	msg := fmt.Sprintf("entries of node %s cleared on all nodes (%s); its new entries will be enforced", r.Node, hint.Count(m.Entries, "entry", "entries"))

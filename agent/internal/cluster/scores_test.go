@@ -148,7 +148,7 @@ func knownReasonOnDisk(t *testing.T, state, source string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return agenttest.Open(t, b).KnownSenders.Lookup(netip.MustParseAddr(source), time.Now()).String()
+	return agenttest.Open(t, b).History.Senders.Lookup(netip.MustParseAddr(source), time.Now()).String()
 }
 
 // A sender that is known to one node becomes known to its peers, which persist it.

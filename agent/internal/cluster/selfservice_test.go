@@ -12,9 +12,9 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
 	"github.com/mxshield/mxshield/agent/internal/daemon"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/pipeline"
 	"github.com/mxshield/mxshield/gossip"
 	"github.com/mxshield/mxshield/gossip/replica"
 )
@@ -69,12 +69,12 @@ func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
 	if k := w.Known; k == nil || k.Score < 0.45*k.Threshold || k.Score > 0.5*k.Threshold {
 		t.Errorf("score after delisting: %+v", k)
 	}
-	if h := w.History[0]; h.Who != "the blocked sender" || h.Detail != pipeline.SelfServiceReason {
+	if h := w.History[0]; h.Who != "the blocked sender" || h.Detail != cluster.SelfServiceReason {
 		t.Errorf("history: %+v", w.History)
 	}
 	b.Await("records the unblock in its history", func() bool {
 		return slices.ContainsFunc(b.Why(source).History, func(h control.Audit) bool {
-			return h.Who == "node mx1" && strings.HasPrefix(h.Detail, pipeline.SelfServiceReason)
+			return h.Who == "node mx1" && strings.HasPrefix(h.Detail, cluster.SelfServiceReason)
 		})
 	})
 	expectBlocked(a, neighbour, control.StaysMonth)

@@ -148,7 +148,7 @@ func compareSavedScores(t *testing.T, state string, h *agenttest.BusyHost) {
 			t.Fatal(err)
 		}
 	}
-	events := agenttest.CompareScores(t, got, h.ScoreInOnePass(cfg, seed, now), now)
+	events := agenttest.CompareScores(t, got.Lookup, h.ScoreInOnePass(cfg, seed, now), now)
 	t.Logf("%d lines, %d and %d rotations, %d events of %d sources", len(h.Lines), h.Rotations["mail.log"], h.Rotations["dovecot.log"], events, agenttest.BusySources)
 	if events < 500 {
 		t.Errorf("got only %d events, want at least 500", events)

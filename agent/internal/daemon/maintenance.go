@@ -9,6 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
@@ -61,7 +62,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 		case now := <-expire:
 			expire = task.NextTick(expireInterval)
 			m.core.Table.Expire(now)
-			m.core.Pipeline.FlushScoreResets()
+			m.core.Driver.Submit(engine.Tick{})
 			if text := m.core.Table.ClockProblem(); text == "" {
 				m.warnings.Clear("clock")
 			} else {
@@ -86,7 +87,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 			m.core.RereadMTASettings(ctx)
 		case <-prune.C:
 			m.core.AllowlistRegistry.Prune(m.core.DNSAllowlist, time.Now())
-			m.core.Pipeline.ExpireScores(time.Now())
+			m.core.History.Expire(time.Now())
 		case <-hup:
 			m.reload(ctx)
 		}

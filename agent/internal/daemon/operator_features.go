@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"context"
 	"io"
 	"net"
 
@@ -17,7 +18,7 @@ type operatorFeatures struct {
 	rewriteArgs func(args []string) []string
 	// listenAddrs returns the addresses whose listening sockets are inherited from the previous agent process.
 	listenAddrs func(*config.Config) []net.Addr
-	open        func(*wiring.Core) (runningFeatures, error)
+	open        func(context.Context, *wiring.Base) (*wiring.Core, runningFeatures, error)
 }
 
 // runningFeatures controls the operator features (control API, reports and so on) of a running agent; see wiring.Ops.
@@ -28,6 +29,7 @@ type runningFeatures interface {
 	Tasks(admin net.Listener) []wiring.Task
 	Reload(*config.Config)
 	Flush()
+	RespondToPeer(ctx context.Context, peer string, request []byte) []byte
 }
 
 // operations holds the entry points of the operator features (control API, reports and so on). The defaults here do
@@ -36,7 +38,10 @@ var operations = operatorFeatures{
 	commands:    func(io.Writer, io.Writer, cli.OnUsageErrorFunc) []*cli.Command { return nil },
 	rewriteArgs: func(args []string) []string { return args },
 	listenAddrs: func(*config.Config) []net.Addr { return nil },
-	open:        func(*wiring.Core) (runningFeatures, error) { return noFeatures{}, nil },
+	open: func(ctx context.Context, b *wiring.Base) (*wiring.Core, runningFeatures, error) {
+		core, err := wiring.NewCore(ctx, b, nil)
+		return core, noFeatures{}, err
+	},
 }
 
 type noFeatures struct{}
@@ -47,3 +52,5 @@ func (noFeatures) Resume()                          {}
 func (noFeatures) Tasks(net.Listener) []wiring.Task { return nil }
 func (noFeatures) Reload(*config.Config)            {}
 func (noFeatures) Flush()                           {}
+
+func (noFeatures) RespondToPeer(context.Context, string, []byte) []byte { return nil }

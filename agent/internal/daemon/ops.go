@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"context"
 	"fmt"
 	"io"
 
@@ -20,7 +21,9 @@ import (
 func init() {
 	operations = operatorFeatures{
 		commands: operatorCommands, rewriteArgs: replay.AddDefaultAgainst, listenAddrs: export.ListenAddrs,
-		open: func(c *wiring.Core) (runningFeatures, error) { return wiring.NewOps(c) },
+		open: func(ctx context.Context, b *wiring.Base) (*wiring.Core, runningFeatures, error) {
+			return wiring.NewWithOps(ctx, b)
+		},
 	}
 }
 

@@ -112,12 +112,12 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	o.Querier = o.Resolver
 	o.Containers = containers.Start(ctx, cfg)
 	defer o.Containers.Close()
-	core, err := wiring.NewCore(ctx, o)
+	base, err := wiring.NewBase(o)
 	if err != nil {
 		return err
 	}
-	defer core.State.Close()
-	ops, err := operations.open(core)
+	defer base.State.Close()
+	core, ops, err := operations.open(ctx, base)
 	if err != nil {
 		return err
 	}
@@ -135,15 +135,23 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 		core: core, features: ops, cfg: cfg, configFile: conf, shield: o.Shield, log: log, warnings: o.Warnings,
 		watchdogProbe: watchdog.maintenanceProbe, restartRequests: make(chan *config.Config, 1),
 	}
-	t := newTaskGroup(ctx)
-	for _, task := range core.Tasks(watchdog.pipelineProbe) {
-		t.start(task.Run)
-	}
+	running, stop := context.WithCancel(ctx)
+	all := core.Tasks(watchdog.pipelineProbe, ops.RespondToPeer)
 	supervisor := health.NewSupervisor(o.Warnings, log)
-	for _, task := range ops.Tasks(admin) {
-		t.start(func(ctx context.Context) error { return supervisor.Run(ctx, task.Name, task.Run) })
+	for _, t := range ops.Tasks(admin) {
+		all = append(all, wiring.Task{Run: func(ctx context.Context) error { return supervisor.Run(ctx, t.Name, t.Run) }})
 	}
-	t.startAll(func(ctx context.Context) { maint.run(ctx, inst.sighup) }, watchdog.run)
+	var tasks sync.WaitGroup
+	failed := make(chan error, len(all))
+	for _, t := range all {
+		tasks.Go(func() {
+			if err := t.Run(running); err != nil && running.Err() == nil {
+				failed <- err
+			}
+		})
+	}
+	tasks.Go(func() { maint.run(running, inst.sighup) })
+	tasks.Go(func() { watchdog.run(running) })
 	sdNotify(log, sdnotify.Ready)
 	if conf != nil {
 		conf.onStarted(o.Warnings, log)
@@ -153,12 +161,13 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	select {
 	case <-ctx.Done():
 	case inst.nextConfig = <-maint.restartRequests:
-	case err = <-t.firstErr:
+	case err = <-failed:
 	}
 	if inst.nextConfig == nil {
 		sdNotify(log, sdnotify.Stopping)
 	}
-	t.stopAndWait()
+	stop()
+	tasks.Wait()
 	select {
 	case inst.nextConfig = <-maint.restartRequests: // a second reload arrived during shutdown
 	default:
@@ -168,38 +177,3 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	log.Info("agent stopped; blocks stay in force", "pins", cfg.Pins)
 	return err
 }
-
-// A taskGroup manages the goroutines of the agent.
-type taskGroup struct {
-	ctx      context.Context
-	cancel   context.CancelFunc
-	wg       sync.WaitGroup
-	firstErr chan error // receives the first error, which stops the agent
-}
-
-func newTaskGroup(ctx context.Context) *taskGroup {
-	t := &taskGroup{firstErr: make(chan error, 1)}
-	t.ctx, t.cancel = context.WithCancel(ctx)
-	return t
-}
-
-// start runs f in a goroutine. If f fails before the group is stopped, its error is sent to t.firstErr.
-func (t *taskGroup) start(f func(context.Context) error) {
-	t.wg.Go(func() {
-		if err := f(t.ctx); err != nil && t.ctx.Err() == nil {
-			select {
-			case t.firstErr <- err:
-			default: // an earlier error is already stopping the agent
-			}
-		}
-	})
-}
-
-func (t *taskGroup) startAll(parts ...func(context.Context)) {
-	for _, f := range parts {
-		t.start(func(ctx context.Context) error { f(ctx); return nil })
-	}
-}
-
-// stopAndWait cancels all tasks and waits for them to return.
-func (t *taskGroup) stopAndWait() { t.cancel(); t.wg.Wait() }

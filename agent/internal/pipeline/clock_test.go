@@ -24,7 +24,7 @@ func restartAt(t *testing.T, state []byte, now time.Time, f func(*testing.T, *ag
 		time.Sleep(time.Until(now))
 		a := agenttest.Open(t, state, agenttest.WithSpamtrap)
 		f(t, a)
-		a.KnownSenders.ForceSave()
+		a.History.Senders.ForceSave()
 		a.Accounts.ForceSave()
 		a.Commit(t)
 		var err error
@@ -58,18 +58,18 @@ func TestWrongClockKeepsHistory(t *testing.T) {
 					log.Login(start, fmt.Sprint("user", i), office.String())
 				}
 				a.ProcessLog(&log)
-				status, _ := a.Pipeline.LookupScore(office, time.Now())
+				status, _ := a.LookupScore(office, time.Now())
 				wantLogins = status.Evidence.Logins
 			})
 			check := func(t *testing.T, a *agenttest.Agent, when string) {
 				t.Helper()
 				trusted := a.Table.TrustedNow(time.Now())
-				a.Pipeline.ExpireScores(time.Now())
+				a.History.Expire(time.Now())
 				a.Accounts.Tick(trusted)
-				if status, _ := a.Pipeline.LookupScore(office, time.Now()); status.Evidence.Logins < wantLogins {
+				if status, _ := a.LookupScore(office, time.Now()); status.Evidence.Logins < wantLogins {
 					t.Errorf("%s: credit for %d logins, want at least %d", when, status.Evidence.Logins, wantLogins)
 				}
-				if !a.KnownSenders.Lookup(office, trusted).Login {
+				if !a.History.Senders.Lookup(office, trusted).Login {
 					t.Errorf("%s: the office is unknown, want it known", when)
 				}
 				if n := len(a.Logins.QueryAccounts("user1", trusted).Accounts); n != 1 {

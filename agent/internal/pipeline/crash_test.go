@@ -11,7 +11,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
@@ -42,7 +41,7 @@ func openCrashAgent(t *testing.T, state []byte) *crashAgent {
 		t.Fatal(d.Warnings.All())
 	}
 	c := &crashAgent{t: t, Agent: d, linesRead: map[string]int{}}
-	for id, m := range d.Pipeline.Checkpoints() {
+	for id, m := range d.Checkpoints {
 		var n int
 		if err := json.Unmarshal(m, &n); err != nil {
 			t.Fatal(err)
@@ -147,8 +146,8 @@ func TestScoresSurviveCrashAtEverySave(t *testing.T) {
 				c.State.Close()
 				now := time.Now()
 				last := openCrashAgent(t, c.state()) // verify the final content of the state file
-				want, events := h.ScoreInOnePass(agenttest.BusyConfig(), last.State.Seed(), now), 0
-				last.Pipeline.WithScores(func(got *score.Scorer) { events = agenttest.CompareScores(t, got, want, now) })
+				want := h.ScoreInOnePass(agenttest.BusyConfig(), last.State.Seed(), now)
+				events := agenttest.CompareScores(t, last.LookupScore, want, now)
 				last.State.Close()
 				if events < 30 {
 					t.Errorf("only %d events", events)

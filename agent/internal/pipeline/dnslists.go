@@ -11,18 +11,14 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/detect/policy"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/store"
-)
-
-// These are the penalties for a source without forward-confirmed reverse DNS. They are small, because some legitimate
-// hosts have none.
-const (
-	pointsNoPTR          = 5 // the source has no PTR record
-	pointsUnconfirmedPTR = 3 // no PTR name resolves back to the address
 )
 
 // backlogWarnThreshold is the number of sources waiting for DNSBL queries above which the status shows a warning.
@@ -33,22 +29,22 @@ type DNSLists struct {
 	opts      DNSListsOptions
 	hasLists  atomic.Bool        // lists are configured; if false, only PTR names are looked up
 	engine    *dnslist.Engine    // nil if neither lists nor PTR names are needed
-	collector *dnslist.Collector // guarded by the pipeline's lock
+	collector *dnslist.Collector // used only while log lines are processed
 }
 
 // DNSListsOptions holds the dependencies of DNSLists.
 type DNSListsOptions struct {
-	Config          *config.Config
-	State           *store.Writer
-	Log             *slog.Logger
-	Warnings        *health.Warnings
-	Resolver        *resolve.Resolver // used to report the resolver's status
-	Querier         dnslist.Resolver  // used to send the queries
-	NeedsReverseDNS bool              // an allowlist entry needs the PTR names of sources
-
-	OnFinding       func(dnslist.Finding) // receives the query results for each source
-	HasAcceptedMail func(netip.Addr) bool // reports whether mail from a source was accepted
-	IsAllowlisted   func(netip.Addr) bool // reports whether a source is exempt from all blocks
+	Config     *config.Config
+	State      *store.Writer
+	Log        *slog.Logger
+	Warnings   *health.Warnings
+	Panics     *health.Panics
+	Resolver   *resolve.Resolver // used to report the resolver's status
+	Querier    dnslist.Resolver  // used to send the queries
+	Allowlist  *allowlist.DNSEntries
+	Table      *block.Table
+	History    *history.History
+	MTARejects *mtareject.Tracker
 }
 
 // NewDNSLists returns a DNSLists. It creates the query engine only if lists are configured or an allowlist entry needs
@@ -56,13 +52,14 @@ type DNSListsOptions struct {
 func NewDNSLists(o DNSListsOptions) *DNSLists {
 	l := &DNSLists{opts: o}
 	cfg, saved := o.Config, o.State.TakePersistedValue(queryCountsKey)
-	if len(cfg.DNS.Lists) == 0 && !o.NeedsReverseDNS {
+	if len(cfg.DNS.Lists) == 0 && !o.Allowlist.NeedsReverseDNS() {
 		return l
 	}
 	l.hasLists.Store(len(cfg.DNS.Lists) > 0)
 	l.engine = dnslist.NewEngine(dnslist.Options{
 		Lists: l.loadAccessKeys(cfg.DNS.Lists), Saved: saved, Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, Log: o.Log,
-		OnFinding: o.OnFinding, IsKnownSender: o.HasAcceptedMail, Skip: o.IsAllowlisted,
+		HasAcceptedMail: func(a netip.Addr) bool { return o.History.Standing(a, time.Now()).HasAcceptedMail() },
+		Skip:            func(a netip.Addr) bool { return allowlist.IsNeverBlocked(o.Table, cfg.SourceOf(a)) },
 	})
 	l.collector = l.engine.NewCollector()
 	o.State.Register(queryCountsKey, l.engine.Save)
@@ -105,13 +102,27 @@ const queryCountsKey = "dns_budgets"
 // HasLists reports whether any DNSBL or DNSWL is configured. Without lists, only PTR names are looked up.
 func (l *DNSLists) HasLists() bool { return l.hasLists.Load() }
 
-// Run performs the DNS queries until ctx is done.
-func (l *DNSLists) Run(ctx context.Context) error {
+// Run performs the DNS queries and submits their results until ctx is done.
+func (l *DNSLists) Run(ctx context.Context, submit func(engine.Input)) error {
 	if l.engine == nil {
 		<-ctx.Done()
 		return nil
 	}
-	return l.engine.Run(ctx)
+	return l.engine.Run(ctx, func(f dnslist.Finding) {
+		defer l.opts.Panics.Recover("DNS answer", nil)
+		l.learnNames(&f)
+		if l.HasLists() { // PTR names that were looked up only for the allowlist add no points
+			submit(engine.DNSResult{Finding: &f})
+		}
+	})
+}
+
+// learnNames passes the PTR names from a lookup to the DNS-based allowlist.
+func (l *DNSLists) learnNames(f *dnslist.Finding) {
+	names := resolve.Names{State: f.RDNS, Verified: f.Names}
+	if rule, isNew := l.opts.Allowlist.ObservePTRNames(f.Source, &names); isNew {
+		l.opts.Log.Debug("client matches an allowlisted domain", "client", f.Source, "rule", rule)
+	}
 }
 
 // recentFinding returns the most recent query results for a source.
@@ -122,25 +133,10 @@ func (l *DNSLists) recentFinding(a netip.Addr) (f dnslist.Finding, ok bool) {
 	return l.engine.CachedFinding(a)
 }
 
-// applyListResults is the policy check that uses DNSBL and DNSWL results. It adds the results to the evidence for the
-// proposed block, and raises the score threshold for a source that a DNSWL lists.
-func (l *DNSLists) applyListResults(c *policy.Case) (a policy.Result) {
-	f, ok := l.recentFinding(c.Source)
-	if !ok || !l.HasLists() {
-		return a
-	}
-	v := c.Verdict
-	v.Evidence.ListNumbers = f.ListNumbers()
-	if v.Evidence.Lists == "" {
-		v.Evidence.Lists = f.Describe()
-	}
-	t := l.opts.Config.Block.Threshold
-	// A DNSWL listing at most doubles the score that is needed for a block.
-	if f.TotalPoints >= 0 || v.Prefix != v.Source || v.Cause == block.Trap || v.Evidence.Score >= t+min(-f.TotalPoints, t) {
-		return a
-	}
-	a.ExemptReason = "listed on a DNSWL: " + f.Describe()
-	return a
+// CachedListing implements engine.Listings.
+func (l *DNSLists) CachedListing(a netip.Addr) (dnslist.Finding, bool) {
+	f, ok := l.recentFinding(a)
+	return f, ok && l.HasLists()
 }
 
 // UnreachableWarnDelay is how long all DNS servers must be unreachable before the status shows a warning. At boot they
@@ -214,4 +210,26 @@ func describePTR(s resolve.State) string {
 		return "PTR lookup failed temporarily"
 	}
 	return "PTR record not checked"
+}
+
+// MTARejectStatus adds the DNSBLs that the MTA uses for rejections to the status.
+func (l *DNSLists) MTARejectStatus(s *control.Status, warnings map[string]string) {
+	if !l.opts.MTARejects.Confirms() {
+		return
+	}
+	if s.DNS == nil {
+		s.DNS = &control.DNS{Lists: []control.DNSList{}}
+	}
+	if l.opts.MTARejects.RejectsByUnknownLists() {
+		warnings["unknown lists"] = "the mail server rejects clients by DNSBL, but mxshield cannot tell which lists it uses and adds no blocks for them; copy the lists from its configuration to dns.lists"
+	}
+	for _, z := range l.opts.MTARejects.Status() {
+		x := listStatus(&z.ZoneStatus)
+		x.Refuses, x.Blocks, x.Reason = true, z.CanBlock, z.NoBlockReason
+		if z.Problem != "" {
+			x.Reason, x.Hint = z.Problem, z.Hint
+			warnings["refusals "+z.Zone] = "DNSBL " + z.Zone + " is used by the mail server to reject clients, but mxshield adds no blocks for it: " + z.Problem + control.Parenthesize(z.Hint)
+		}
+		s.DNS.Lists = append(s.DNS.Lists, x)
+	}
 }

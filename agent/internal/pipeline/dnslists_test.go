@@ -96,7 +96,7 @@ func listsOption(t testing.TB, r dnslist.Resolver, sites ...string) agenttest.Op
 // newAgentWithLists returns an agent that is configured with the given DNSBLs and runs their queries.
 func newAgentWithLists(t testing.TB, r dnslist.Resolver, sites ...string) *agenttest.Agent {
 	d := agenttest.New(t, listsOption(t, r, sites...))
-	agenttest.Go(t, func(ctx context.Context) { _ = d.DNSLists.Run(ctx) })
+	agenttest.Go(t, func(ctx context.Context) { _ = d.DNSLists.Run(ctx, d.Driver.Submit) })
 	return d
 }
 

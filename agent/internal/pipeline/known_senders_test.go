@@ -44,14 +44,14 @@ func TestKnownSendersSurviveRestart(t *testing.T) {
 	process(now, "smtpd[7]: 4F00000B01: client=home[203.0.113.5], sasl_method=PLAIN, sasl_username=reader1@example.org")
 	process(now, "qmgr[8]: 4F00000B01: from=<reader1@example.org>, size=2000, nrcpt=1 (queue active)")
 	process(now, "smtp[9]: 4F00000B01: to=<friend@example.net>, relay=mx.example.net[198.51.100.3]:25, delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 ok)")
-	d.KnownSenders.ForceSave()
+	d.History.Senders.ForceSave()
 	d.Commit(t)
 	for _, d := range []*agenttest.Agent{d, d.Restart(t)} {
 		for source, want := range map[string]string{
 			"192.0.2.1": "mail accepted on 12 days", "192.0.2.2": "", "203.0.113.4": "local users log in from it",
 			"198.51.100.3": "receives mail from local users", "192.0.2.3": "",
 		} {
-			if got := d.KnownSenders.Lookup(netip.MustParseAddr(source), now).String(); got != want {
+			if got := d.History.Senders.Lookup(netip.MustParseAddr(source), now).String(); got != want {
 				t.Errorf("%s: %q, want %q", source, got, want)
 			}
 		}

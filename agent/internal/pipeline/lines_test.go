@@ -13,7 +13,7 @@ import (
 func TestPanicSkipsOnlyOffendingLogLine(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.WithSpamtrap)
-	d.Pipeline.WithoutScorer(func() {
+	d.Pipeline.WithoutEngine(func() {
 		d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 3), Checkpoint: []byte("1")})
 	})
 	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(3, 1), Checkpoint: []byte("2")})

@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 )
 
@@ -23,7 +24,7 @@ func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 	d.State.Put(wiring.MTARejectsKey, fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, time.Now().Unix()))
 	d.Commit(t)
 	d = d.Restart(t)
-	d.Pipeline.OnMTAReject(mtareject.Rejection{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Description: "zen.spamhaus.org (XBL)", Sessions: 2})
+	d.Driver.Submit(engine.RejectedClient{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Description: "zen.spamhaus.org (XBL)", Sessions: 2})
 	p, now := netip.MustParsePrefix("198.51.100.7/32"), time.Now()
 	by := d.Table.Decide(p, now)
 	if !by.Drop || by.Scope != block.ScopeMX || by.By.Cause != block.DNSBL || by.By.List != dnslist.ListNumber("zen.spamhaus.org") || by.Until.After(now.Add(mtareject.BlockDuration+time.Minute)) {
@@ -47,12 +48,12 @@ func TestBlockExplanationNamesDNSBLUsedByMTA(t *testing.T) {
 	d := agenttest.New(t, agenttest.WithSpamtrap)
 	d.State.PutEvidence(netip.MustParsePrefix("198.51.100.7/32"), []byte(`{"reason": "trap 1x"}`))
 	defer func() {
-		if e := d.Pipeline.StoredEvidence(netip.MustParsePrefix("198.51.100.7/32")); e == nil || e.Reason != "trap 1x" {
+		if e := d.Evidence.Stored(netip.MustParsePrefix("198.51.100.7/32")); e == nil || e.Reason != "trap 1x" {
 			t.Errorf("the evidence is now %+v", e)
 		}
 	}()
 	d.Table.SetRejectingLists([]uint16{dnslist.ListNumber("zen.spamhaus.org")}, time.Now())
-	d.Pipeline.OnMTAReject(mtareject.Rejection{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Description: "zen.spamhaus.org (XBL)", Sessions: 2, First: time.Now(), Last: time.Now()})
+	d.Driver.Submit(engine.RejectedClient{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Description: "zen.spamhaus.org (XBL)", Sessions: 2, First: time.Now(), Last: time.Now()})
 	w, err := d.Server.Why(netip.MustParsePrefix("198.51.100.7/32"))
 	if err != nil || !strings.HasSuffix(w.Words, "because it is listed on zen.spamhaus.org") || !strings.Contains(w.Words, "BLOCKED") {
 		t.Errorf("%v: %s", err, w.Words)

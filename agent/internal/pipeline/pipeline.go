@@ -1,141 +1,139 @@
-// Package pipeline turns log lines into blocks. It parses each line and scores the event. When a score is high enough,
-// the scorer proposes a block, called a verdict. The pipeline applies the policy to the verdict, records the block, and
-// then notifies its observers. It owns the parser and the scorer, and the lock that guards them.
+// Package pipeline connects the decision engine to a running agent. A Driver carries out the engine's effects, and
+// every component that has an input for the engine is built after it. A Pipeline supplies the events of the mail logs.
 //
-//	lines.go         processes each log line
-//	clock.go         dates lines by the trusted clock
-//	policy.go        turns verdicts into blocks
-//	ptr_lookups.go   delays verdicts that need a reverse DNS lookup
-//	dnslists.go      queries DNSBLs and DNSWLs; dnsresults.go scores the results
-//	mtareject.go     handles the MTA's own DNSBL rejections
-//	stalls.go        scores the sessions that flood control closes
-//	peer_updates.go  applies entries and scores from other nodes of the cluster
-//	probation.go     ends the block of a known sender whose mail is accepted
-//	backfill.go      reads the rotated logs at the first start
-//	state.go         loads and saves the scores
-//	retention.go     deletes old scores and forgotten logins
-//	observer.go      defines the interface for operator features
-//	accessors.go     gives read-only access; evidence.go explains blocks
-//
-// Locks are taken in this order, and some may be skipped: that of datapath.Attachment; the write locks of store.Writer;
-// Pipeline.batchMu; those of package replica; Pipeline.mu; the batch lock of store.Writer; those of other components;
-// those of package health.
+//	driver.go       carries out effects and notifies the operator features
+//	lines.go        processes each log line
+//	backfill.go     reads the rotated logs at the first start
+//	dnslists.go     queries DNSBLs and DNSWLs
+//	ptr_lookups.go  looks up the names of clients that are about to be blocked
+//	state.go        loads the state file
 package pipeline
 
 import (
-	"log/slog"
-	"net/netip"
 	"sync"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/cluster"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
-	"github.com/mxshield/mxshield/agent/internal/detect/known"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
-	"github.com/mxshield/mxshield/agent/internal/detect/policy"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
-	"github.com/mxshield/mxshield/agent/internal/enforce/probation"
+	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
 	"github.com/mxshield/mxshield/agent/internal/enforce/proxies"
-	"github.com/mxshield/mxshield/agent/internal/health"
-	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
-	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// Options holds the dependencies of a Pipeline.
+// Options holds the dependencies of a Pipeline, in addition to those of its Driver.
 type Options struct {
-	Config    *config.Config
-	Node      string
-	StartTime time.Time
-	Log       *slog.Logger
-	Warnings  *health.Warnings
-	Panics    *health.Panics
-	State     *store.Writer
-	Loaded    *LoadedState // state that Load read from the state file
-
-	MTA          mtaconf.Locator
-	Inputs       *inputs.Logs
-	KnownSenders *known.Sources
-	DNSLists     *DNSLists
-	// MTARejects tracks the clients that the MTA rejects because of a DNSBL. It is nil if dns.lists is configured.
-	MTARejects        *mtareject.Tracker
-	Resolver          *resolve.Resolver // for PTR lookups before blocking; if nil, they are skipped
-	DNSAllowlist      *allowlist.DNSEntries
-	AllowlistRegistry *allowlist.Registry
-	Table             *block.Table
-	Ports             *datapath.Ports
-	SelfCheck         *datapath.SelfCheck
-	Probation         *probation.Tracker // nil in a dry run
-	Proxies           *proxies.Tracker   // may be nil
-	Cluster           *cluster.Cluster
-
-	OnLines      func(n int) // called with the size of each batch of lines
-	RulesChanged func()      // requests a refresh of the allowlist
+	MTA        mtaconf.Locator
+	Inputs     *inputs.Logs
+	DNSLists   *DNSLists
+	MTARejects *mtareject.Tracker
+	SelfCheck  *datapath.SelfCheck
+	Proxies    *proxies.Tracker
+	Cluster    *cluster.Cluster
+	Floods     flood.PortGroups
 }
 
-// A Pipeline turns log lines into blocks. It is safe for concurrent use.
+// A Pipeline parses log lines and passes their events to the engine and to the components that watch the log. None of
+// them calls the Pipeline. It is safe for concurrent use.
 type Pipeline struct {
-	opts       Options
-	ptrLookups *ptrLookupQueue
+	driver *Driver
+	opts   struct {
+		Options
+		DriverOptions
+	}
 
-	batchMu sync.Mutex // held while a batch of lines is processed, and while the state writer collects the results
-
-	mu               sync.Mutex // guards the fields below
-	parser           *maillog.Parser
-	parserOptions    maillog.Options // options with which parser was created
-	datedEvent       maillog.Event   // current event with its time by the trusted clock; a field, to save an allocation
-	backfillTime     time.Time       // trusted time of the newest event in the rotated logs so far
-	scorer           *score.Scorer
-	policy           *policy.Policy
-	observers        []Observer
-	sampleLines      score.Samples
-	loginNames       inputs.LoginNameStats
-	savedInstallTime []byte         // encoded install time as last written to the state file
-	ownAddrs         []netip.Addr   // this host's addresses and gateways
-	pendingResets    []netip.Prefix // networks that peers have unblocked and whose scores are not reset yet
-	peerChangeSecond int64          // Unix second for which peerChangeCount counts changes from peers
-	peerChangeCount  int
-	eventCounts      EventCounts
-	blockCounts      [block.Manual + 1]uint64 // number of blocks made, by cause
+	mu            sync.Mutex // guards the fields below
+	parser        *maillog.Parser
+	parserOptions maillog.Options
+	parserUnsaved bool
+	datedEvent    maillog.Event  // current event with its time by the trusted clock; a field, to save an allocation
+	effects       engine.Effects // effects of the current event
+	loginNames    inputs.LoginNameStats
+	eventCounts   EventCounts
 }
 
-// New returns a Pipeline that continues with the loaded state. The inputs must be open.
-func New(o Options) *Pipeline {
-	p := &Pipeline{opts: o, scorer: o.Loaded.scorer, savedInstallTime: o.Loaded.savedInstallTime}
-	p.ptrLookups = newPTRLookupQueue(p)
-	p.policy = p.newPolicy()
+// parserKey is the state file key of the parser's open sessions and messages.
+const parserKey = "parser"
+
+// New returns a Pipeline that continues with the saved state of the parser. The inputs must be open.
+func New(d *Driver, o Options) *Pipeline {
+	p := &Pipeline{driver: d}
+	p.opts.Options, p.opts.DriverOptions = o, d.opts
+	cfg, state := d.opts.Config, d.opts.State
 	// All inputs share one parser, because a login or a rejection may appear in several logs and must count once.
 	p.parserOptions = maillog.Options{
-		Seed: o.State.Seed(), MultipleLogs: o.Inputs.HasMultipleLogs(), Formats: o.Config.Formats, Traps: p.validTraps(o.Config),
-		Recipients: true, Outgoing: true, Domains: o.Config.OwnDomains, AbuseReportSender: o.Config.Report.From,
+		Seed:              state.Seed(),
+		MultipleLogs:      o.Inputs.HasMultipleLogs(),
+		Formats:           cfg.Formats,
+		Traps:             p.validTraps(cfg),
+		Recipients:        true,
+		Outgoing:          true,
+		Domains:           cfg.OwnDomains,
+		AbuseReportSender: cfg.Report.From,
 	}
-	p.newParserLocked(o.State.TakePersistedValue(parserKey))
+	p.newParserLocked(state.TakePersistedValue(parserKey))
+	state.Register(parserKey, p.saveParser)
 	return p
 }
 
-// Resume restores the work that the previous agent process left unfinished: blocked known senders on probation, and
-// blocks that were waiting for a PTR lookup. Call it once, after the observers have subscribed.
-func (p *Pipeline) Resume() {
-	p.resumeProbations()
-	p.ptrLookups.resume()
-}
-
-// WithScores calls f with exclusive access to the scorer. f must not call the Pipeline, except for EvaluateLocked.
-func (p *Pipeline) WithScores(f func(*score.Scorer)) {
+func (p *Pipeline) saveParser() ([]byte, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	f(p.scorer)
+	if !p.parserUnsaved {
+		return nil, false
+	}
+	p.parserUnsaved = false
+	return p.parser.MarshalState(), true
 }
 
-// SetOwnAddrs sets the addresses and gateways of this host, and the addresses of the MX hosts of the local domains.
-func (p *Pipeline) SetOwnAddrs(own, mxs []netip.Addr) {
+// ForgetLogins removes login names from the parser, and their hashes from the history. It passes the sample log lines
+// through redact. It also deletes expired data, because the state file is rewritten next.
+func (p *Pipeline) ForgetLogins(names []string, redact func(line string) string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.ownAddrs = own
-	p.scorer.SetOwnMX(mxs)
+	p.parser.ForgetSenders(names...)
+	p.parserUnsaved = true
+	var hashes []uint64
+	for _, name := range names {
+		hashes = append(hashes, p.parser.NameHashes(name)...)
+	}
+	p.opts.History.Expire(time.Now())
+	p.opts.History.ForgetNames(hashes, redact)
+}
+
+// newParserLocked creates the parser, and restores its state from saved if that is not nil.
+func (p *Pipeline) newParserLocked(saved []byte) {
+	p.parser = maillog.New(p.parserOptions)
+	if saved != nil {
+		if err := p.parser.RestoreState(saved); err != nil {
+			p.opts.Log.Warn("cannot restore the log parser state", "error", err)
+		}
+	}
+}
+
+// validTraps returns the configured spamtraps, except those that cover one of this host's own mail domains. It warns if
+// it removed any.
+func (p *Pipeline) validTraps(cfg *config.Config) *maillog.Traps {
+	traps, localDomains, err := allowlist.ValidTraps(cfg, p.opts.MTA)
+	if err != nil {
+		p.opts.Log.Info("cannot get the local domains from Postfix; checking spamtraps against own_domains only", "error", err)
+	}
+	if len(localDomains) > 0 {
+		p.opts.Warnings.Warn("traps", allowlist.TrapWarning(localDomains), nil)
+	}
+	return traps
+}
+
+// SetTraps applies the spamtraps and own domains of a reloaded config. The parser keeps its open sessions and messages.
+func (p *Pipeline) SetTraps(cfg *config.Config) {
+	traps := p.validTraps(cfg) // runs postconf, so no lock may be held
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.parserOptions.Traps, p.parserOptions.Domains = traps, cfg.OwnDomains
+	p.newParserLocked(p.parser.MarshalState())
 }

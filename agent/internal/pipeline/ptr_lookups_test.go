@@ -13,6 +13,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
@@ -51,7 +52,7 @@ func TestAllowlistedDomainRequiresFCrDNS(t *testing.T) {
 	// The allowlist match survives a restart without any DNS query.
 	stop()
 	d.Commit(t)
-	if rule, ok := d.Restart(t).DNSAllowlist.MatchingEntry(p.Addr()); !ok || rule != "domain:yahoo.test" {
+	if rule, ok := d.Restart(t).DNSAllowlist.Covers(p.Addr()); !ok || rule != "domain:yahoo.test" {
 		t.Errorf("after a restart: %q", rule)
 	}
 }
@@ -65,25 +66,29 @@ func TestVerdictWaitsForReverseLookup(t *testing.T) {
 	rev := resolvetest.ReverseName(t, "198.18.0.1")
 	n.DropQueries(rev)
 	d.ProcessDictionaryAttack("198.18.0.1", 100) // no lookups run yet, so this would hang if processing waited for one
-	if d.Drops("198.18.0.1") || len(d.Pipeline.Pending()) != 1 {
+	if d.Drops("198.18.0.1") || d.PTRLookups.Pending() != 1 {
 		t.Fatal("the verdict does not wait")
 	}
 	d.Commit(t)
 	// Simulate a kill. The next agent must resume the verdict.
 	next := d.Restart(t)
-	if len(next.Pipeline.Pending()) != 1 || next.Pipeline.Pending()[netip.MustParsePrefix("198.18.0.1/32")].Verdict.Evidence.Score < 100 {
-		t.Fatalf("after a restart: %+v", next.Pipeline.Pending())
+	if next.PTRLookups.Pending() != 1 {
+		t.Fatalf("%d verdicts wait after a restart, want 1", next.PTRLookups.Pending())
 	}
 	next.RunLookups(t)
 	agenttest.Eventually(t, "the source is blocked after the timeout", func() bool { return next.Drops("198.18.0.1") })
-	agenttest.Eventually(t, "a retry of the lookup is scheduled", func() bool { return next.Pipeline.Retries() == 1 })
+	agenttest.Eventually(t, "a retry of the lookup is scheduled", func() bool { return next.PTRLookups.Retries() == 1 })
+	agenttest.Eventually(t, "the restored evidence is stored", func() bool {
+		e := next.Evidence.Stored(netip.MustParsePrefix("198.18.0.1/32"))
+		return e != nil && e.Score >= 100
+	})
 
 	n.Set(rev, "PTR", "mta1.yahoo.test.")
 	n.Set("mta1.yahoo.test.", "A", "198.18.0.1")
 	ahead.Store(int64(time.Minute)) // expire the cached failure in the resolver
-	next.Pipeline.RetryLookups(t.Context(), time.Now().Add(pipeline.FirstRetry))
+	next.PTRLookups.RetryLookups(t.Context(), time.Now().Add(pipeline.FirstRetry))
 	agenttest.Eventually(t, "the source is unblocked", func() bool { return !next.Drops("198.18.0.1") })
-	if next.Pipeline.Retries() != 0 {
+	if next.PTRLookups.Retries() != 0 {
 		t.Error("a retry is still scheduled after a successful lookup")
 	}
 }
@@ -112,7 +117,7 @@ func TestVerdictDoesNotWaitForUnreachableResolver(t *testing.T) {
 		t.Error("the resolver is not marked unreachable")
 	}
 	d.ProcessDictionaryAttack("198.18.0.1", 50)
-	if !d.Drops("198.18.0.1") || d.Pipeline.Retries() != 1 {
+	if !d.Drops("198.18.0.1") || d.PTRLookups.Retries() != 1 {
 		t.Error("want an immediate block and one scheduled retry")
 	}
 	if _, err := r.Lookup(t.Context(), "d.test.", dns.TypeA); err != nil || r.Unreachable() {
@@ -121,13 +126,13 @@ func TestVerdictDoesNotWaitForUnreachableResolver(t *testing.T) {
 }
 
 // TestPendingVerdictsAreLimited checks that many verdicts can wait concurrently, but no more than
-// MaxPendingVerdicts.
+// MaxPendingLookups.
 func TestPendingVerdictsAreLimited(t *testing.T) {
 	t.Parallel()
 	n, r, _ := resolvetest.Serve(t)
 	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
 	var list []string
-	for i := range 2 * pipeline.MaxPendingVerdicts {
+	for i := range 2 * pipeline.MaxPendingLookups {
 		a := fmt.Sprintf("198.%d.%d.1", 18+i/200, i%200)
 		n.DropQueries(resolvetest.ReverseName(t, a))
 		list = append(list, a)
@@ -135,8 +140,8 @@ func TestPendingVerdictsAreLimited(t *testing.T) {
 	for _, a := range list {
 		d.ProcessDictionaryAttack(a, 50)
 	}
-	if len(d.Pipeline.Pending()) != pipeline.MaxPendingVerdicts || !d.Drops(list[len(list)-1]) {
-		t.Fatalf("%d verdicts are pending", len(d.Pipeline.Pending()))
+	if d.PTRLookups.Pending() != pipeline.MaxPendingLookups || !d.Drops(list[len(list)-1]) {
+		t.Fatalf("%d verdicts are pending", d.PTRLookups.Pending())
 	}
 	stop := d.RunLookups(t)
 	stop() // stopping the agent decides all pending verdicts
@@ -145,8 +150,8 @@ func TestPendingVerdictsAreLimited(t *testing.T) {
 			t.Fatalf("%s is not blocked", a)
 		}
 	}
-	if len(d.Pipeline.Pending()) != 0 {
-		t.Errorf("%d verdicts are still pending", len(d.Pipeline.Pending()))
+	if d.PTRLookups.Pending() != 0 {
+		t.Errorf("%d verdicts are still pending", d.PTRLookups.Pending())
 	}
 }
 
@@ -165,7 +170,7 @@ func TestAllowlistLookupAddsNoPoints(t *testing.T) {
 	if asked != 1 {
 		t.Errorf("%d PTR queries, want 1", asked)
 	}
-	if acc, ok := d.Pipeline.LookupScore(netip.MustParseAddr("198.18.0.9"), time.Now()); ok && acc.Evidence.Score > 0 {
+	if acc, ok := d.LookupScore(netip.MustParseAddr("198.18.0.9"), time.Now()); ok && acc.Evidence.Score > 0 {
 		t.Errorf("%+v", acc)
 	}
 }
@@ -174,7 +179,7 @@ func TestAllowlistLookupAddsNoPoints(t *testing.T) {
 // block.
 func FuzzHeld(f *testing.F) {
 	v := score.Verdict{Prefix: netip.MustParsePrefix("198.18.0.1/32"), Source: netip.MustParsePrefix("198.18.0.1/32"), Cause: block.Dictionary, Scope: block.ScopeMX, Since: time.Now(), Until: time.Now().Add(72 * time.Hour)}
-	b, err := json.Marshal([]pipeline.PendingVerdict{{Verdict: v, Source: v.Prefix.Addr()}})
+	b, err := json.Marshal(engine.SavedVerdicts{{Verdict: &v, Client: v.Prefix.Addr()}})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -188,7 +193,7 @@ func FuzzHeld(f *testing.F) {
 	f.Add([]byte(`[{},{"verdict":{"Prefix":"::/0","Source":"::/0","Until":"9999-12-31T23:59:59Z"},"source":"::1"}]`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		d := agenttest.New(t)
-		d.State.Put(pipeline.PendingVerdictsKey, b)
+		d.State.Put(pipeline.DeferredVerdictsKey, b)
 		d.Commit(t)
 		d = d.Restart(t)
 		list, _ := d.Table.List(block.Query{All: true}, time.Now())

@@ -56,7 +56,7 @@ func TestLoadsStateOfRelease040(t *testing.T) {
 		checkAccountsOfRelease040(t, d, then)
 
 		for _, a := range []string{"192.0.2.10", "2001:db8:6::25"} {
-			got := d.KnownSenders.Lookup(netip.MustParseAddr(a), then).String()
+			got := d.History.Senders.Lookup(netip.MustParseAddr(a), then).String()
 			if want := "mail accepted on 4 days"; got != want {
 				t.Errorf("known sender %s: %q, want %q", a, got, want)
 			}
@@ -127,7 +127,7 @@ func checkBlocksOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
 		if err != nil || summary.Describe() != want.reason {
 			t.Errorf("%s: reason %q (%v), want %q", prefix, summary.Describe(), err, want.reason)
 		}
-		evidence := d.Pipeline.StoredEvidence(prefix)
+		evidence := d.Evidence.Stored(prefix)
 		if evidence == nil || evidence.Words != want.evidence {
 			t.Errorf("%s: stored evidence %+v, want %q", prefix, evidence, want.evidence)
 		}
@@ -146,28 +146,28 @@ func checkScoresOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
 		{addr: "198.18.5.5", failures: 4, score: 52, weekLater: 38}, // one AUTH a day where it is not offered
 	} {
 		addr := netip.MustParseAddr(want.addr)
-		current, _ := d.Pipeline.LookupScore(addr, now)
+		current, _ := d.LookupScore(addr, now)
 		if got := current.Evidence.Counts[maillog.AuthFailure]; got != want.failures {
 			t.Errorf("%s: %d failed logins, want %d", addr, got, want.failures)
 		}
 		if got := math.Round(current.Evidence.Score); got != want.score {
 			t.Errorf("%s: score %v, want %v", addr, got, want.score)
 		}
-		later, _ := d.Pipeline.LookupScore(addr, now.AddDate(0, 0, 7))
+		later, _ := d.LookupScore(addr, now.AddDate(0, 0, 7))
 		if got := math.Round(later.Evidence.Score); got != want.weekLater {
 			t.Errorf("%s: score %v a week later, want %v", addr, got, want.weekLater)
 		}
 	}
 
 	// A block for brute force keeps the score just below the threshold for 15 days.
-	blocked, _ := d.Pipeline.LookupScore(netip.MustParseAddr("198.18.3.3"), now.AddDate(0, 0, 14))
+	blocked, _ := d.LookupScore(netip.MustParseAddr("198.18.3.3"), now.AddDate(0, 0, 14))
 	if got := math.Round(blocked.Evidence.Score); got != 99 {
 		t.Errorf("198.18.3.3: score %v two weeks after its block, want 99", got)
 	}
 }
 
 func checkAccountsOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
-	office, _ := d.Pipeline.LookupScore(netip.MustParseAddr("192.0.2.99"), now)
+	office, _ := d.LookupScore(netip.MustParseAddr("192.0.2.99"), now)
 	if got := office.Evidence.Logins; got != 4 {
 		t.Errorf("192.0.2.99: %d logins after decay, want 4", got)
 	}
@@ -227,7 +227,7 @@ func TestLoadsStateOfRelease030(t *testing.T) {
 	}
 
 	evidence := func(a string) score.Evidence {
-		x, _ := d.Pipeline.LookupScore(netip.MustParseAddr(a), then)
+		x, _ := d.LookupScore(netip.MustParseAddr(a), then)
 		return x.Evidence
 	}
 	if e := evidence("198.18.4.4"); e.Counts[maillog.AuthFailure] != 3 || math.Round(e.Score) != 45 {
@@ -236,7 +236,7 @@ func TestLoadsStateOfRelease030(t *testing.T) {
 	if e := evidence("192.0.2.99"); e.Logins == 0 {
 		t.Errorf("address with users: %s", e.Describe())
 	}
-	if got, want := d.KnownSenders.Lookup(netip.MustParseAddr("192.0.2.10"), then).String(), "mail accepted on 4 days"; got != want {
+	if got, want := d.History.Senders.Lookup(netip.MustParseAddr("192.0.2.10"), then).String(), "mail accepted on 4 days"; got != want {
 		t.Errorf("known sender: %q, want %q", got, want)
 	}
 
@@ -253,7 +253,7 @@ func TestLoadsStateOfRelease030(t *testing.T) {
 func TestLoadsStateOfRelease010(t *testing.T) {
 	t.Parallel()
 	d := openFixture(t, "testdata/state-0.1.0.db.gz")
-	if at := d.Pipeline.InstallTime(); !at.IsZero() {
+	if at := d.History.InstallTime(); !at.IsZero() {
 		t.Errorf("an upgraded installation counts as new: %v", at)
 	}
 	then := time.Date(2026, 12, 18, 6, 10, 26, 0, time.UTC)
@@ -268,7 +268,7 @@ func TestLoadsStateOfRelease010(t *testing.T) {
 		accepted, unknown uint32
 		exemption         string
 	}) {
-		x, ok := d.Pipeline.LookupScore(netip.MustParseAddr(a), then)
+		x, ok := d.LookupScore(netip.MustParseAddr(a), then)
 		if !ok {
 			t.Errorf("%s is not known", a)
 		}
@@ -287,7 +287,7 @@ func TestLoadsStateOfRelease010(t *testing.T) {
 
 	// Release 0.1.0 did not store the number of days with accepted mail.
 	for a, why := range map[string]string{"192.0.2.10": "mail accepted on 2 days", "198.18.1.1": ""} {
-		if got := d.KnownSenders.Lookup(netip.MustParseAddr(a), then).String(); got != why {
+		if got := d.History.Senders.Lookup(netip.MustParseAddr(a), then).String(); got != why {
 			t.Errorf("%s is known: %q, want %q", a, got, why)
 		}
 	}
@@ -305,13 +305,13 @@ func TestLoadsStateOfRelease010(t *testing.T) {
 func TestInstallTimeSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.WithSpamtrap)
-	start := d.Pipeline.InstallTime()
+	start := d.History.InstallTime()
 	if age := time.Since(start); age < 0 || age > time.Minute {
 		t.Fatalf("installed %v ago", age)
 	}
 	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 10), Checkpoint: []byte("1")})
 	d.Commit(t)
-	if again := d.Restart(t).Pipeline.InstallTime(); !again.Equal(start) {
+	if again := d.Restart(t).History.InstallTime(); !again.Equal(start) {
 		t.Errorf("installed %v, after the restart %v", start, again)
 	}
 }
@@ -324,7 +324,7 @@ func TestWrongClockExpiresNothing(t *testing.T) {
 		d := agenttest.New(t, agenttest.WithSpamtrap)
 		e := maillog.Event{Kind: maillog.AuthSuccess, Source: client, Login: []byte("anna"), User: 7, Time: time.Now()}
 		d.Logins.Observe(&e, e.Time)
-		d.KnownSenders.Observe(&e, e.Time)
+		d.History.Senders.Observe(&e, e.Time)
 		d.Pipeline.Process(batchAt(e.Time,
 			"submission/smtpd[7]: 4F00000A01: client=home[198.18.0.1], sasl_method=PLAIN, sasl_username=anna",
 			"qmgr[8]: 4F00000A01: from=<anna@example.org>, size=2000, nrcpt=1 (queue active)",
@@ -334,10 +334,10 @@ func TestWrongClockExpiresNothing(t *testing.T) {
 			now := d.Table.TrustedNow(time.Now())
 			anna := control.Accounts{Accounts: []control.Account{{Login: "anna"}}}
 			d.Accounts.AddMailStats(&anna, now)
-			return len(d.Logins.QueryAccounts("anna", now).Accounts), d.KnownSenders.Lookup(client, now).Login, anna.Accounts[0].Mail != nil
+			return len(d.Logins.QueryAccounts("anna", now).Accounts), d.History.Senders.Lookup(client, now).Login, anna.Accounts[0].Mail != nil
 		}
 		save := func(d *agenttest.Agent) {
-			d.KnownSenders.ForceSave()
+			d.History.Senders.ForceSave()
 			d.Accounts.ForceSave()
 			d.Commit(t)
 		}

@@ -29,8 +29,7 @@ import (
 // Writer persists the agent's state and restores it at startup. It periodically collects block entries, scores and log
 // checkpoints into a batch, which is queued and then written in one transaction (see writer_commit.go).
 //
-// The Writer's lock must be taken after the pipeline's lock. If a component's save function panics, the panic is
-// recovered and the rest of the batch is written.
+// If a component's save function panics, the panic is recovered and the rest of the batch is written.
 type Writer struct {
 	opts             WriterOptions
 	log              *slog.Logger
@@ -39,7 +38,7 @@ type Writer struct {
 	seed             uint64            // hash seed of the scorer; set by Load
 	unclaimedRecords map[string][]byte // records read by Load that no component has claimed yet
 	savers           map[string]func() ([]byte, bool)
-	unlockedSavers   map[string]func() ([]byte, bool)
+	scores           Scores
 	multiKeySavers   []func(put func(string, []byte))
 	recreateHooks    []func() error
 	commitRequested  wake.Signal // signals that a commit was requested
@@ -51,6 +50,7 @@ type Writer struct {
 	commitMu        sync.Mutex    // held by the goroutine that writes the queued batches
 	timePerRecord   time.Duration // average time to write one record; guarded by commitMu
 	smallCommitTime time.Duration // duration of the last transaction with at most one full batch; guarded by commitMu
+	linesMu         sync.Mutex    // held while log lines are processed, and while a batch is collected
 	manualMu        sync.Mutex    // held by the goroutine that writes manual changes
 
 	stalledRead atomic.Pointer[diskio.Call] // last read that timed out
@@ -70,16 +70,10 @@ type Writer struct {
 
 const scoreResetKey = "reset"
 
-// A ChangeSource provides the block entries and scores that a Writer saves.
-type ChangeSource interface {
-	// BetweenBatches calls f while no batch of log lines is being processed, so that all results of a batch are saved
-	// in one transaction.
-	BetweenBatches(f func())
-	// WithChanges calls f while the scores are locked. f receives a function that adds all changes since its last call
-	// to a Batch.
-	WithChanges(f func(addChanges func(*Batch)))
-	// UnsavedCount returns the number of sources whose score changes have not been added to a batch yet.
-	UnsavedCount() int
+// Scores is the history of clients, which can have more changes than one transaction holds.
+type Scores interface {
+	SaveChanges(b *Batch, now time.Time)
+	Unsaved() int // number of clients whose changes have not been added to a batch yet
 }
 
 // WriterOptions holds the arguments of OpenWriter.
@@ -90,19 +84,15 @@ type WriterOptions struct {
 	Warnings *health.Warnings
 	Panics   *health.Panics
 	Table    *block.Table
-	Source   func() ChangeSource // returns the provider of entries and scores; not called before the first commit
-	Publish  func()              // announces new entries to the cluster, before they are on disk
+	Publish  func() // announces new entries to the cluster, before they are on disk
 }
 
-// Register adds a component whose state is stored under name. The save function is called for each batch, inside
-// ChangeSource.WithChanges. It returns the state and reports whether that has changed.
+// Register adds a component whose state is stored under name. The save function is called for each batch, before the
+// block table's changes are collected. It returns the state and reports whether that has changed.
 func (w *Writer) Register(name string, save func() (v []byte, changed bool)) { w.savers[name] = save }
 
-// RegisterUnlocked is like Register, but the save function is called while the scores are not locked. It is for
-// components whose own lock must be taken before the lock on the scores.
-func (w *Writer) RegisterUnlocked(name string, save func() (v []byte, changed bool)) {
-	w.unlockedSavers[name] = save
-}
+// RegisterScores is like Register, for the history of clients.
+func (w *Writer) RegisterScores(s Scores) { w.scores = s }
 
 // OnRecreate registers f to run after the state file was recreated. Components that write to the file directly use it
 // to restore their data.
@@ -140,7 +130,7 @@ func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
 	}
 	return &Writer{
 		opts: o, log: o.Log, warnings: o.Warnings, file: s, unclaimedRecords: map[string][]byte{},
-		savers: map[string]func() ([]byte, bool){}, unlockedSavers: map[string]func() ([]byte, bool){},
+		savers:          map[string]func() ([]byte, bool){},
 		commitRequested: wake.New(), blockAdded: wake.New(), queueShrank: wake.New(),
 	}, n > 0, nil
 }
@@ -207,7 +197,7 @@ func (w *Writer) Delete(name string) {
 	}
 }
 
-// The methods below add data to the next batch. They may be called with or without the ChangeSource's lock.
+// The methods below add data to the next batch.
 
 // Put stores v under name with the next commit.
 func (w *Writer) Put(name string, v []byte) {
@@ -216,12 +206,16 @@ func (w *Writer) Put(name string, v []byte) {
 	w.batch.Put(name, v)
 }
 
-// PutCheckpoint stores how far a log input has been read. The caller must hold the ChangeSource's lock, so that the
-// checkpoint goes into the same batch as the effects of the lines.
-func (w *Writer) PutCheckpoint(input string, at []byte) {
+// BeginLines starts the processing of some log lines. No batch is queued until EndLines, so that all effects of the
+// lines are written in one transaction with their checkpoint.
+func (w *Writer) BeginLines() { w.linesMu.Lock() }
+
+// EndLines stores how far a log input has been read.
+func (w *Writer) EndLines(input string, checkpoint []byte) {
+	defer w.linesMu.Unlock()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.batch.Checkpoints = setInMap(w.batch.Checkpoints, input, at)
+	w.batch.Checkpoints = setInMap(w.batch.Checkpoints, input, checkpoint)
 }
 
 // PutEvidence stores the evidence for a block.
@@ -274,7 +268,7 @@ func (w *Writer) LogManual(who, action string, p netip.Prefix, detail string) {
 }
 
 // RecordScoreReset records that the scores within prefix p have been reset, so that a restarted agent repeats the reset
-// if the scores were not saved. The caller must have kept the scores locked since the reset.
+// if the scores were not saved. Call it after the reset.
 func (w *Writer) RecordScoreReset(p netip.Prefix) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

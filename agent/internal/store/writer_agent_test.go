@@ -33,7 +33,7 @@ func TestUnblockSurvivesKill(t *testing.T) {
 	if next.Table.Decide(unblocked, now).Drop || !next.Table.Decide(other, now).Drop {
 		t.Errorf("after a kill: %+v and %+v", next.Table.Decide(unblocked, now), next.Table.Decide(other, now))
 	}
-	if a, ok := next.Pipeline.LookupScore(unblocked.Addr(), now); ok && a.Evidence.Score > 0 {
+	if a, ok := next.LookupScore(unblocked.Addr(), now); ok && a.Evidence.Score > 0 {
 		t.Errorf("after a kill it has its old score of %.0f again", a.Evidence.Score)
 	}
 	if h, err := next.State.History(unblocked, 10); err != nil || len(h) != 2 || h[0].Action != "unblock" {

@@ -9,40 +9,36 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// backlog is a ChangeSource with a block table and a number of changed scores.
+// backlog has a number of changed scores.
 type backlog struct {
-	table  *block.Table
 	scores int
 }
 
-func (s *backlog) BetweenBatches(f func()) { f() }
-func (s *backlog) UnsavedCount() int       { return s.scores }
+func (s *backlog) Unsaved() int { return s.scores }
 
-func (s *backlog) WithChanges(f func(func(*Batch))) {
-	f(func(b *Batch) {
-		b.AddEntries(s.table.DrainInParts())
-		b.ScoreRecords = map[string][]byte{}
-		for ; s.scores > 0 && len(b.ScoreRecords) < MaxTransactionRecords; s.scores-- {
-			b.ScoreRecords[fmt.Sprint(s.scores)] = []byte{1}
-		}
-		b.OmitsScores = s.scores > 0
-	})
+func (s *backlog) SaveChanges(b *Batch, _ time.Time) {
+	b.ScoreRecords = map[string][]byte{}
+	for ; s.scores > 0 && len(b.ScoreRecords) < MaxTransactionRecords; s.scores-- {
+		b.ScoreRecords[fmt.Sprint(s.scores)] = []byte{1}
+	}
+	b.OmitsScores = s.scores > 0
 }
 
 func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
 	const entries, scores = 5000, 5 * MaxTransactionRecords / 2
 	w := openTestWriter(t)
-	source := &backlog{table: w.opts.Table, scores: scores}
-	w.opts.Source = func() ChangeSource { return source }
+	source := &backlog{scores: scores}
+	w.RegisterScores(source)
 	now := time.Now()
 	for i := range entries {
 		p := netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)
 		e := block.Entry{Prefix: p, Kind: block.Block, Cause: block.Trap, Scope: block.ScopeMX, Until: now.Add(time.Hour)}
-		if _, err := source.table.Apply(e, now); err != nil {
+		if _, err := w.opts.Table.Apply(e, now); err != nil {
 			t.Fatal(err)
 		}
 	}
-	w.PutCheckpoint("log", []byte("end"))
+	w.BeginLines()
+	w.EndLines("log", []byte("end"))
 	w.RecordScoreReset(netip.MustParsePrefix("192.0.2.1/32"))
 	w.QueueBatch()
 

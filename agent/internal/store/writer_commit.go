@@ -129,7 +129,7 @@ func (w *Writer) waitForCommit(ctx context.Context, last time.Time) bool {
 // waits while the queue is full. It does not wait while writes fail or hang, so that the agent keeps working without the
 // disk.
 func (w *Writer) WaitForDisk(ctx context.Context) {
-	if w.opts.Source().UnsavedCount() < batchSize {
+	if w.scores.Unsaved() < batchSize {
 		return
 	}
 	if !w.isQueueFull() {
@@ -173,44 +173,42 @@ func appendPending[T any](list []T, records ...T) []T {
 
 // QueueBatch collects the changes since its last call into a batch and adds the batch to the queue.
 func (w *Writer) QueueBatch() {
-	source := w.opts.Source()
-	source.BetweenBatches(func() {
-		var early Batch
-		w.runSavers(&early, w.unlockedSavers)
-		source.WithChanges(func(addChanges func(*Batch)) { w.enqueue(early.Extra, addChanges) })
-	})
-}
-
-// runSavers calls the save function of each given component, and adds the state that has changed to b.
-func (w *Writer) runSavers(b *Batch, savers map[string]func() ([]byte, bool)) {
-	for name, save := range savers {
+	w.linesMu.Lock()
+	defer w.linesMu.Unlock()
+	resets := len(w.PendingScoreResets())
+	var saved Batch
+	for name, save := range w.savers {
 		w.opts.Panics.Guard(savePanicLabel, func() {
 			if v, changed := save(); changed {
-				b.Put(name, v)
+				saved.Put(name, v)
 			}
 		})
 	}
+	for _, save := range w.multiKeySavers {
+		w.opts.Panics.Guard(savePanicLabel, func() { save(saved.Put) })
+	}
+	if w.scores != nil {
+		w.scores.SaveChanges(&saved, time.Now())
+	}
+	w.enqueue(&saved, resets)
 }
 
 // savePanicLabel is the name under which the agent's status reports a panic in a component's save function.
 const savePanicLabel = "state record"
 
-// enqueue completes the current batch and adds it to the queue.
-func (w *Writer) enqueue(early map[string][]byte, addChanges func(*Batch)) {
+// enqueue completes the current batch with the saved state of the components, and adds it to the queue. resets is the
+// number of pending score resets before that state was collected.
+func (w *Writer) enqueue(saved *Batch, resets int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	b := w.batch
 	w.batch = Batch{}
-	addChanges(&b)
-	for name, v := range early {
-		b.Put(name, v)
-	}
-	w.runSavers(&b, w.savers)
-	for _, save := range w.multiKeySavers {
-		w.opts.Panics.Guard(savePanicLabel, func() { save(b.Put) })
-	}
+	b.AddEntries(w.opts.Table.DrainInParts())
+	b.Extra = mergeMaps(b.Extra, saved.Extra)
+	b.ScoreRecords, b.LegacyScores, b.OmitsScores = saved.ScoreRecords, saved.LegacyScores, saved.OmitsScores
 	w.scoresOmitted = b.OmitsScores
-	if w.scoreResets != nil && !b.OmitsScores { // this batch saves the reset scores, so the list of pending resets can be deleted
+	savesAllResets := resets > 0 && resets == len(w.scoreResets) && !b.OmitsScores
+	if savesAllResets {
 		b.Put(scoreResetKey, nil)
 		w.scoreResets = nil
 	}

@@ -13,23 +13,20 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 )
 
-// testWriter combines a Writer with a fake Source.
+// testWriter combines a Writer with fake Scores.
 type testWriter struct {
 	*Writer
 	changed int // number of changed sources for the next batch
 	written int // number of sources in earlier batches
 }
 
-func (w *testWriter) BetweenBatches(f func()) { f() }
-func (w *testWriter) UnsavedCount() int       { return w.changed }
+func (w *testWriter) Unsaved() int { return w.changed }
 
-func (w *testWriter) WithChanges(f func(func(*Batch))) {
-	f(func(b *Batch) {
-		for ; w.changed > 0; w.changed-- {
-			b.Put(fmt.Sprint("source ", w.written), []byte("1"))
-			w.written++
-		}
-	})
+func (w *testWriter) SaveChanges(b *Batch, _ time.Time) {
+	for ; w.changed > 0; w.changed-- {
+		b.Put(fmt.Sprint("source ", w.written), []byte("1"))
+		w.written++
+	}
 }
 
 func openTestWriter(t *testing.T) *testWriter {
@@ -40,11 +37,12 @@ func openTestWriter(t *testing.T) *testWriter {
 	w.Writer, _, err = OpenWriter(WriterOptions{
 		Path: filepath.Join(t.TempDir(), "state.db"), Node: "test", Log: log, Warnings: health.NewWarnings(log),
 		Panics: health.NewPanics(log), Table: block.New(block.Options{Origin: "test"}),
-		Source: func() ChangeSource { return w }, Publish: func() {},
+		Publish: func() {},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+	w.RegisterScores(w)
 	t.Cleanup(func() { w.Close() })
 	return w
 }

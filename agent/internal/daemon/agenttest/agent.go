@@ -75,12 +75,12 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 		o.Querier = o.Resolver
 	}
 	a := &Agent{Options: o, options: options}
-	a.Core, err = wiring.NewCore(t.Context(), o)
+	base, err := wiring.NewBase(o)
 	must(err)
-	t.Cleanup(func() { a.State.Close() })
-	a.Ops, err = wiring.NewOps(a.Core)
+	t.Cleanup(func() { base.State.Close() })
+	a.Core, a.Ops, err = wiring.NewWithOps(t.Context(), base)
 	must(err)
-	a.Pipeline.Resume()
+	a.Driver.Resume()
 	return a
 }
 
@@ -111,7 +111,9 @@ func (a *Agent) Drops(addr string) bool {
 // RunLookups starts the tasks that query the DNS and refresh the allowlist. They run until the test ends or stop is
 // called.
 func (a *Agent) RunLookups(t testing.TB) (stop func()) {
-	return Go(t, a.DNSAllowlist.Run, a.Pipeline.RunLookups, func(ctx context.Context) { _ = a.DNSLists.Run(ctx) }, func(ctx context.Context) {
+	ptr := func(ctx context.Context) { a.PTRLookups.Run(ctx, a.Driver.Submit) }
+	lists := func(ctx context.Context) { _ = a.DNSLists.Run(ctx, a.Driver.Submit) }
+	return Go(t, a.DNSAllowlist.Run, ptr, lists, func(ctx context.Context) {
 		for {
 			select {
 			case <-a.RulesChanged:

@@ -153,12 +153,12 @@ func (h *BusyHost) ScoreInOnePass(cfg *config.Config, seed uint64, now time.Time
 }
 
 // CompareScores checks that got and want have the same scores for all sources. It returns the number of events in want.
-func CompareScores(t *testing.T, got, want *score.Scorer, now time.Time) (events int) {
+func CompareScores(t *testing.T, got func(netip.Addr, time.Time) (score.SourceStatus, bool), want *score.Scorer, now time.Time) (events int) {
 	t.Helper()
 	var differing []string
 	for i := range BusySources {
 		a := busySource(i)
-		g, gok := got.Lookup(a, now)
+		g, gok := got(a, now)
 		w, wok := want.Lookup(a, now)
 		for _, n := range w.Evidence.Counts {
 			events += int(n)

@@ -11,10 +11,14 @@ import (
 // ScoreDeliveries records in the scorer that source has delivered one message to each of n local users. n must be less
 // than 64.
 func (a *Agent) ScoreDeliveries(source string, n int, now time.Time) {
-	a.Pipeline.WithScores(func(s *score.Scorer) {
-		for i := range n {
-			e := maillog.Event{Source: netip.MustParseAddr(source), Kind: maillog.Delivered, Time: now, Count: 1, User: uint64(i+1) << 58}
-			s.Observe(&e, now)
-		}
-	})
+	for i := range n {
+		e := maillog.Event{Source: netip.MustParseAddr(source), Kind: maillog.Delivered, Time: now, Count: 1, User: uint64(i+1) << 58}
+		a.History.Observe(&e, now, now, new(score.Verdict))
+	}
+}
+
+// LookupScore returns the score of a client, and reports whether it has one.
+func (a *Agent) LookupScore(client netip.Addr, now time.Time) (score.SourceStatus, bool) {
+	s := a.History.Standing(client, now)
+	return s.SourceStatus, s.IsScored
 }

@@ -5,7 +5,10 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/bpf"
@@ -26,7 +29,7 @@ func NewTask(name string, run func(context.Context)) Task {
 // Resume restores the state of the previous agent and builds the allowlist. It must be called once, after
 // Ops.LoadFeeds.
 func (c *Core) Resume(ctx context.Context) {
-	c.Pipeline.Resume()
+	c.Driver.Resume()
 	c.Ports.RestoreMailboxPorts()
 	c.Proxies.ReadSettings(ctx)
 	c.RefreshExemptions(ctx, true)
@@ -39,7 +42,7 @@ func (c *Core) RefreshExemptions(ctx context.Context, postfix bool) {
 	c.AllowlistRules.Refresh(ctx, postfix)
 	c.Ports.SetUnfiltered(unfiltered)
 	for _, rule := range c.Proxies.Rules() {
-		c.Pipeline.WithdrawProxyBlock(rule.Prefix.Addr(), time.Now())
+		c.Driver.Submit(engine.Proxy(rule.Prefix.Addr()))
 	}
 }
 
@@ -67,11 +70,12 @@ func (c *Core) Attach() (wait func(), err error) {
 
 // Tasks returns the goroutines of the core components. They are not restarted: a panic ends the process, and systemd
 // starts a new one. The watchdog sends on the channel named probe to check that the log reading loop is alive.
-func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
+// respond answers the queries of peers, and may be nil.
+func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks []Task) {
 	lines := make(chan tail.Batch, 4)
 	for _, in := range c.Inputs.All {
 		tasks = append(tasks, Task{in.ID(), func(ctx context.Context) error {
-			return in.Run(ctx, c.loadedState.Checkpoints[in.ID()], lines)
+			return in.Run(ctx, c.Checkpoints[in.ID()], lines)
 		}})
 	}
 	if c.opts.Shield != nil {
@@ -84,27 +88,35 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 		tasks = append(tasks, NewTask("containers", func(ctx context.Context) { c.opts.Containers.Run(ctx, c.opts.Log, c.ContainersChanged.Notify) }))
 	}
 	if c.MTARejects.Confirms() {
-		tasks = append(tasks, NewTask("mail server's DNSBLs", c.MTARejects.Run))
+		submit := func(r mtareject.Rejection) {
+			defer c.opts.Panics.Recover("DNS answer", nil)
+			c.Driver.Submit(engine.RejectedClient(r))
+		}
+		tasks = append(tasks, NewTask("mail server's DNSBLs", func(ctx context.Context) { c.MTARejects.Run(ctx, submit) }))
 	}
 	return append(tasks,
 		NewTask("pipeline", func(ctx context.Context) {
-			c.callOps(c.callbacks.readRotatedLogs != nil, func() { c.Pipeline.Backfill(ctx, c.callbacks.readRotatedLogs) })
+			c.opts.Panics.Guard("log line", func() { c.Pipeline.Backfill(ctx) })
 			close(c.backfillDone)
 			c.Pipeline.Run(ctx, lines, probe)
 		}),
-		NewTask("PTR lookups", c.Pipeline.RunLookups),
+		NewTask("PTR lookups", func(ctx context.Context) { c.PTRLookups.Run(ctx, c.Driver.Submit) }),
 		NewTask("state file", c.State.Run),
 		NewTask("state file housekeeping", c.State.RunHousekeeping),
-		Task{"DNSBL queries", func(ctx context.Context) error { defer c.opts.Resolver.Close(); return c.DNSLists.Run(ctx) }},
-		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.RunMembership(ctx, c.callbacks.respondToPeer) }},
+		Task{"DNSBL queries", func(ctx context.Context) error {
+			defer c.opts.Resolver.Close()
+			return c.DNSLists.Run(ctx, c.Driver.Submit)
+		}},
+		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.RunMembership(ctx, respond) }},
 		NewTask("replication", c.Cluster.RunReplication),
-		NewTask("cluster scores", c.Cluster.RunDelayedVerdicts),
+		NewTask("cluster scores", c.Cluster.RunDeferredVerdicts),
+		NewTask("cluster key", c.loginHasher.Run),
 		NewTask("DNS-based allowlist", c.DNSAllowlist.Run),
 		NewTask("own MX hosts", c.OwnMXs.Run),
 		NewTask("proxies", c.Proxies.Run),
 		NewTask("pre-accept DNSBL lookups", c.Preaccept.Run),
 		NewTask("flood protection", c.FloodControl.Run),
-		NewTask("probation", c.Probation.Run),
+		NewTask("probation", func(ctx context.Context) { c.Probation.Run(ctx, c.FloodControl.Active) }),
 	)
 }
 
@@ -138,16 +150,19 @@ func (c *Core) statusSections() []func(*control.Status, map[string]string) {
 		c.DNSAllowlist.Status,
 		c.Proxies.Status,
 		c.DNSLists.Status,
-		c.Pipeline.MTARejectStatus,
+		c.DNSLists.MTARejectStatus,
 		c.Preaccept.Status,
 		c.FloodControl.Status,
 		c.Pipeline.Status,
+		c.Driver.Status,
+		c.History.Status,
 	}
 }
 
 // Save writes the last changes to the state file. Call it after the tasks have stopped.
 func (c *Core) Save() error {
 	c.DNSAllowlist.Stop()
-	c.KnownSenders.ForceSave()
+	c.History.Senders.ForceSave()
+	c.Logins.ForceSave()
 	return c.State.Commit()
 }

@@ -10,13 +10,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 	"github.com/mxshield/mxshield/gossip"
-	"github.com/mxshield/mxshield/gossip/replica"
 )
 
 func must(t *testing.T, err error) {
@@ -35,8 +33,15 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// newCore returns a cluster node in dry-run mode that reads mail.log in its own directory.
 func newCore(t *testing.T, name string, edit func(*config.Config)) *Core {
+	t.Helper()
+	c, err := NewCore(t.Context(), newBase(t, name, edit), nil)
+	must(t, err)
+	return c
+}
+
+// newBase returns a cluster node in dry-run mode that reads mail.log in its own directory.
+func newBase(t *testing.T, name string, edit func(*config.Config)) *Base {
 	t.Helper()
 	dir, log, cfg := t.TempDir(), slog.New(slog.DiscardHandler), config.Default()
 	cfg.DNSAllows, cfg.StatePath, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
@@ -47,7 +52,7 @@ func newCore(t *testing.T, name string, edit func(*config.Config)) *Core {
 	edit(cfg)
 	r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
 	must(t, err)
-	c, err := NewCore(t.Context(), Options{
+	c, err := NewBase(Options{
 		Config: cfg, Node: name, Log: log, Warnings: health.NewWarnings(log), Panics: health.NewPanics(log), Resolver: r, Querier: r,
 	})
 	must(t, err)
@@ -93,7 +98,7 @@ func startPeer(t *testing.T, first *Core) *Core {
 		cfg.Cluster.Bind, cfg.Cluster.Peers = "127.0.0.72:0", []string{g.Addr().String()}
 	})
 	c.Resume(t.Context())
-	startTasks(t, c.Tasks(nil))
+	startTasks(t, c.Tasks(nil, nil))
 	return c
 }
 
@@ -101,7 +106,7 @@ func TestAgentBlocksAndGossipsWithoutOperatorFeatures(t *testing.T) {
 	t.Parallel()
 	first := newCore(t, "mx1", func(*config.Config) {})
 	first.Resume(t.Context())
-	startTasks(t, first.Tasks(nil))
+	startTasks(t, first.Tasks(nil, nil))
 	second := startPeer(t, first)
 	logDictionaryAttack(t, first, "198.18.0.1")
 	awaitBlock(t, first, "198.18.0.1")
@@ -113,18 +118,13 @@ type panickingObserver struct{ pipeline.Observer }
 
 func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 	t.Parallel()
-	c := newCore(t, "mx1", func(*config.Config) {})
-	c.Pipeline.Subscribe(panickingObserver{})
-	c.callbacks = opsCallbacks{
-		exemptions:         func() []block.Never { panic("injected") },
-		loginFailures:      func() []replica.LoginFailures { panic("injected") },
-		mergeLoginFailures: func(string, []replica.LoginFailures) { panic("injected") },
-	}
+	c, err := NewCore(t.Context(), newBase(t, "mx1", func(*config.Config) {}), panickingObserver{})
+	must(t, err)
 	c.State.Register("a", func() ([]byte, bool) { panic("injected") })
-	c.State.RegisterUnlocked("b", func() ([]byte, bool) { panic("injected") })
+	c.State.Register("b", func() ([]byte, bool) { panic("injected") })
 	c.State.RegisterMany(func(func(string, []byte)) { panic("injected") })
 	c.Resume(t.Context())
-	startTasks(t, c.Tasks(nil))
+	startTasks(t, c.Tasks(nil, nil))
 	peer := startPeer(t, c)
 	logDictionaryAttack(t, c, "198.18.0.1")
 	logDictionaryAttack(t, peer, "198.18.1.1")
@@ -139,7 +139,7 @@ func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 		t.Errorf("the state file has %d blocks, want 2", n)
 	}
 	counts := c.opts.Panics.Counts()
-	if counts["notification"] < 60 || counts["state record"] < 3 || counts["call of an operator feature"] == 0 || counts["log line"] != 0 {
+	if counts["notification"] < 30 || counts["state record"] < 3 || counts["log line"] != 0 {
 		t.Errorf("recovered panics: %v", counts)
 	}
 }

@@ -7,11 +7,12 @@ func (x *Ops) initServer() {
 	c, o := x.core, &x.core.opts
 	watchers := api.NewWatchers()
 	networks := api.NewNetworks(api.NetworkOptions{
-		Config: o.Config, Table: c.Table, Shield: o.Shield, Resolver: o.Resolver, Known: c.KnownSenders, Feeds: x.Feeds,
+		Config: o.Config, Table: c.Table, Shield: o.Shield, Resolver: o.Resolver, Known: c.History.Senders, Feeds: x.Feeds,
 		GeoIP: x.GeoIP,
 	})
 	editor := api.NewEditor(api.EditorOptions{
-		Config: o.Config, State: c.State, Table: c.Table, Ports: c.Ports, Pipeline: c.Pipeline, Resolver: o.Resolver,
+		Config: o.Config, State: c.State, Table: c.Table, Ports: c.Ports, Resolver: o.Resolver,
+		Submit: c.Driver.Submit, PTRLookups: c.PTRLookups,
 		Rules: c.AllowlistRules, Registry: c.AllowlistRegistry, Names: c.DNSAllowlist, Preaccept: c.Preaccept, Alerts: x.Alerts, Feeds: x.Feeds,
 	})
 	x.Server = &api.Server{
@@ -22,7 +23,7 @@ func (x *Ops) initServer() {
 		FeedHandler:    api.NewFeedHandler(x.Feeds),
 		StatusHandler: api.NewStatusHandler(api.StatusOptions{
 			Config: o.Config, Node: o.Node, Started: c.StartTime, Settings: o.Config.Settings(), Warnings: o.Warnings,
-			Panics: o.Panics, Table: c.Table, Shield: o.Shield, Attachment: c.Attachment, Pipeline: c.Pipeline,
+			Panics: o.Panics, Table: c.Table, Shield: o.Shield, Attachment: c.Attachment, History: c.History, Evidence: c.Evidence,
 			Registry: c.AllowlistRegistry, Watchers: watchers,
 			Sections: append(c.statusSections(),
 				x.Feeds.Status, x.Responder.Status, x.Accounts.Status, x.ComplaintInbox.Status, x.Reputation.Status,
@@ -30,11 +31,11 @@ func (x *Ops) initServer() {
 			),
 		}),
 		ListHandler: api.NewListHandler(api.ListOptions{
-			Table: c.Table, Shield: o.Shield, Pipeline: c.Pipeline, Registry: c.AllowlistRegistry,
+			Table: c.Table, Shield: o.Shield, Evidence: c.Evidence, Registry: c.AllowlistRegistry,
 		}),
 		Explainer: api.NewExplainer(api.ExplainerOptions{
 			Config: o.Config, Node: o.Node, State: c.State, Table: c.Table, Shield: o.Shield, Attachment: c.Attachment,
-			Ports: c.Ports, Pipeline: c.Pipeline, Inputs: c.Inputs, Cluster: c.Cluster, Resolver: o.Resolver,
+			Ports: c.Ports, History: c.History, Evidence: c.Evidence, Inputs: c.Inputs, Cluster: c.Cluster, Resolver: o.Resolver,
 			Lists: c.DNSLists, MTARejects: c.MTARejects, Names: c.DNSAllowlist, MXs: c.OwnMXs, Preaccept: c.Preaccept,
 			Floods: c.FloodControl, Probation: c.Probation, Reporter: x.AbuseReporter, Page: x.BlockedSenderPage, Networks: networks,
 			Accounts: x.Accounts,
@@ -45,7 +46,7 @@ func (x *Ops) initServer() {
 		}),
 		TopHandler: api.NewTopHandler(api.TopOptions{Warnings: o.Warnings, Table: c.Table, Shield: o.Shield}),
 		DropHistory: api.NewDropHistory(api.HistoryOptions{
-			Log: o.Log, State: c.State, Table: c.Table, Shield: o.Shield, Pipeline: c.Pipeline,
+			Log: o.Log, State: c.State, Table: c.Table, Shield: o.Shield, Driver: c.Driver,
 		}),
 		AccountHandler: api.NewAccountHandler(api.AccountOptions{
 			Config: o.Config, State: c.State, Table: c.Table, Pipeline: c.Pipeline, Alerts: x.Alerts, Monitor: x.Accounts,
@@ -55,7 +56,8 @@ func (x *Ops) initServer() {
 		}),
 		PublicHandler: api.NewPublicHandler(api.PublicOptions{
 			Config: o.Config, Log: o.Log, State: c.State, Table: c.Table, Shield: o.Shield, Attachment: c.Attachment,
-			Pipeline: c.Pipeline, Resolver: o.Resolver, Lists: c.DNSLists, MTARejects: c.MTARejects, MXs: c.OwnMXs,
+			History: c.History, Evidence: c.Evidence, Submit: c.Driver.Submit,
+			Resolver: o.Resolver, Lists: c.DNSLists, MTARejects: c.MTARejects, MXs: c.OwnMXs,
 			Page: x.BlockedSenderPage, Editor: editor,
 		}),
 	}

@@ -19,14 +19,14 @@ import (
 // damage.
 func TestAgentSurvivesPanicInEachOpsTask(t *testing.T) {
 	t.Parallel()
-	c := newCore(t, "mx1", func(cfg *config.Config) { cfg.BlockedPage = "https://mx.example.org/blocked/" })
-	x, err := NewOps(c)
+	b := newBase(t, "mx1", func(cfg *config.Config) { cfg.BlockedPage = "https://mx.example.org/blocked/" })
+	c, x, err := NewWithOps(t.Context(), b)
 	must(t, err)
 	admin, err := control.Listen(c.opts.Config.Socket)
 	must(t, err)
 	c.Resume(t.Context())
 	x.Resume()
-	startTasks(t, c.Tasks(nil))
+	startTasks(t, c.Tasks(nil, nil))
 
 	supervisor := health.NewSupervisor(c.opts.Warnings, c.opts.Log)
 	tasks := x.Tasks(admin)

@@ -85,8 +85,8 @@ func (n *DNSEntries) unresolvedWarning() string {
 	return fmt.Sprintf("%d DNS-based allowlist entries have not been resolved and have no effect yet, for example %s", count, first)
 }
 
-// MatchingEntry returns the DNS-based entry that exempts a from automatic blocks, and reports whether there is one.
-func (n *DNSEntries) MatchingEntry(a netip.Addr) (rule string, ok bool) { return n.set.Covers(a) }
+// Covers returns the DNS-based entry that exempts a from automatic blocks, and reports whether there is one.
+func (n *DNSEntries) Covers(a netip.Addr) (rule string, ok bool) { return n.set.Covers(a) }
 
 // Sync updates the set of entries to resolve, so that it holds those from the config and the unexpired manual ones.
 func (n *DNSEntries) Sync(now time.Time) {

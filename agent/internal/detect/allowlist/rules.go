@@ -154,7 +154,7 @@ func (r *Rules) queryPostfix(ctx context.Context) {
 	}
 }
 
-// OwnAddrs returns this host's addresses and gateways, taken from the never-block rules in list. Package policy uses
+// OwnAddrs returns this host's addresses and gateways, taken from the never-block rules in list. Package engine uses
 // them to narrow a network block that would cover one of these addresses.
 func OwnAddrs(list []block.Never) (own []netip.Addr) {
 	for _, n := range list {
@@ -234,4 +234,10 @@ func BaseRules(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (l
 		list = append(list, block.Never{Prefix: p, Rule: "Postfix mynetworks"})
 	}
 	return list, notes
+}
+
+// IsNeverBlocked reports whether source is exempt from all automatic blocks, so that a DNSBL query would be useless.
+func IsNeverBlocked(table *block.Table, source netip.Prefix) bool {
+	rule := table.Decide(source, time.Now()).Rule
+	return rule == block.RuleNever || rule == block.RuleConfig || rule == block.RuleManualAllow
 }

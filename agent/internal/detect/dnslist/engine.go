@@ -36,13 +36,12 @@ type Resolver interface {
 
 // Options configures an Engine. Lists (with their keys loaded) and Resolver must be set.
 type Options struct {
-	Lists         []List
-	Saved         []byte // today's query counts, as Save returned them before the restart
-	Resolver      Resolver
-	OnFinding     func(Finding)         // receives the result for each source; called concurrently by the workers
-	IsKnownSender func(netip.Addr) bool // reports whether mail from a source was accepted before; called by the workers
-	Skip          func(netip.Addr) bool // reports whether a source need not be queried; called by the workers
-	QueryPrivate  bool                  // also query private addresses
+	Lists           []List
+	Saved           []byte // today's query counts, as Save returned them before the restart
+	Resolver        Resolver
+	HasAcceptedMail func(netip.Addr) bool // reports whether mail from a source was accepted before; called by the workers
+	Skip            func(netip.Addr) bool // reports whether a source need not be queried; called by the workers
+	QueryPrivate    bool                  // also query private addresses
 	// PublishedTXT is the TXT record that DNSBLs published by mxshield return for their RFC 5782 test entry. The engine
 	// uses it to recognize such lists; see checkMTAList.
 	PublishedTXT string
@@ -99,14 +98,11 @@ func NewEngine(o Options) *Engine {
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
-	if o.OnFinding == nil {
-		o.OnFinding = func(Finding) {}
-	}
 	if o.Skip == nil {
 		o.Skip = func(netip.Addr) bool { return false }
 	}
-	if o.IsKnownSender == nil {
-		o.IsKnownSender = func(netip.Addr) bool { return false }
+	if o.HasAcceptedMail == nil {
+		o.HasAcceptedMail = func(netip.Addr) bool { return false }
 	}
 	e := &Engine{
 		opts: o, queue: newSourceQueue(o.QueueSize), rdnsSlots: make(chan struct{}, maxRDNSLookups), sources: newSourceCache(o.MaxSources),
@@ -158,8 +154,9 @@ func (e *Engine) SetLists(lists []List) {
 	}
 }
 
-// Run tests the lists and queries them for queued sources until ctx is done.
-func (e *Engine) Run(ctx context.Context) error {
+// Run tests the lists and queries them for queued sources until ctx is done. Its workers pass the result for each
+// source to onFinding, which may be nil if no source is ever queued.
+func (e *Engine) Run(ctx context.Context, onFinding func(Finding)) error {
 	var all sync.WaitGroup
 	for range e.opts.Workers {
 		all.Go(func() {
@@ -168,7 +165,7 @@ func (e *Engine) Run(ctx context.Context) error {
 				case <-ctx.Done():
 					return
 				case <-e.queue.ready:
-					e.processSource(ctx, e.pop())
+					e.processSource(ctx, e.pop(), onFinding)
 				}
 			}
 		})
@@ -315,8 +312,8 @@ func (e *Engine) invalidateFindings() {
 	e.findingEpoch++
 }
 
-// processSource queries the lists for one queued source and passes the finding to Options.OnFinding.
-func (e *Engine) processSource(ctx context.Context, a netip.Addr) {
+// processSource queries the lists for one queued source and passes the finding to onFinding.
+func (e *Engine) processSource(ctx context.Context, a netip.Addr, onFinding func(Finding)) {
 	e.mu.Lock()
 	epoch := e.findingEpoch
 	e.mu.Unlock()
@@ -327,7 +324,7 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr) {
 	if ctx.Err() != nil {
 		return
 	}
-	defer e.countDone() // runs after OnFinding, so that a source counts as done only once its finding was handled
+	defer e.countDone() // runs after onFinding, so that a source counts as done only once its finding was handled
 	e.mu.Lock()
 	s := e.sources.get(toSourceKey(a))
 	if s == nil { // evicted from the cache during the queries
@@ -347,7 +344,7 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr) {
 		// case, the source is queried again when it next appears in the log.
 		return
 	}
-	e.opts.OnFinding(f)
+	onFinding(f)
 }
 
 func (e *Engine) countDone() {
@@ -400,7 +397,7 @@ func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
 		}
 		listings[i] = &l
 	}
-	known := e.opts.IsKnownSender(a)
+	known := e.opts.HasAcceptedMail(a)
 	for i, o := range outs {
 		if o.err != nil || o.reason != "" {
 			continue

@@ -140,12 +140,12 @@ func withEngine(t *testing.T, o Options, f *fakeDNS, sites []string, test func(t
 			o.Lists = append(o.Lists, l)
 		}
 		b := &testEngine{dns: f}
-		o.Resolver, o.OnFinding = f, b.recordFinding
+		o.Resolver = f
 		o.Log = slog.New(slog.NewTextHandler(&b.logs, nil))
 		b.Engine = NewEngine(o)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
-		go func() { _ = b.Run(ctx); close(done) }()
+		go func() { _ = b.Run(ctx, b.recordFinding); close(done) }()
 		synctest.Wait()
 		test(t, b)
 		cancel()
@@ -364,7 +364,7 @@ func TestBreakerSuspendsOverbroadList(t *testing.T) {
 	}
 	const two = "two.example.net=127.0.0.[2..11]"
 	f := &fakeDNS{answer: everybody("bl.example.net")}
-	withEngine(t, Options{IsKnownSender: func(a netip.Addr) bool { return a.As4()[3] < 10 }}, f, []string{testSite, two}, func(t *testing.T, b *testEngine) {
+	withEngine(t, Options{HasAcceptedMail: func(a netip.Addr) bool { return a.As4()[3] < 10 }}, f, []string{testSite, two}, func(t *testing.T, b *testEngine) {
 		feed(b, 10)
 		if z := b.Status().Zones[0]; z.IPv4.State != Suspended || !strings.Contains(z.IPv4.Reason, "known senders") {
 			t.Errorf("list that lists known senders: %+v", z)

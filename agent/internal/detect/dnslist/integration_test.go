@@ -273,14 +273,15 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 			var mu sync.Mutex
 			var logs bytes.Buffer
 			found := map[netip.Addr]dnslist.Finding{}
-			e := dnslist.NewEngine(dnslist.Options{Lists: lists, Resolver: r, Timeout: 10 * time.Second, Log: slog.New(slog.NewTextHandler(&logs, nil)), OnFinding: func(f dnslist.Finding) {
+			e := dnslist.NewEngine(dnslist.Options{Lists: lists, Resolver: r, Timeout: 10 * time.Second, Log: slog.New(slog.NewTextHandler(&logs, nil))})
+			record := func(f dnslist.Finding) {
 				mu.Lock()
 				found[f.Source] = f
 				mu.Unlock()
-			}})
+			}
 			ectx, stop := context.WithCancel(ctx)
 			ended := make(chan struct{})
-			go func() { _ = e.Run(ectx); close(ended) }()
+			go func() { _ = e.Run(ectx, record); close(ended) }()
 			defer func() { stop(); <-ended }()
 			eventually := func(what string, ok func() bool) {
 				t.Helper()

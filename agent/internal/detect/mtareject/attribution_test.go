@@ -53,7 +53,7 @@ func logSessions(t *Tracker, lines []string) {
 		for _, line := range lines {
 			var e maillog.Event
 			if now := time.Now(); p.Parse([]byte(now.Format(time.RFC3339)+" mx1 "+line), now, &e) {
-				t.Observe(&e, e.MTA == maillog.Postfix, now, now)
+				t.Observe(&e, now)
 			}
 		}
 		time.Sleep(time.Minute)
@@ -251,7 +251,7 @@ func TestUnreadableSettingsAreRetriedSoon(t *testing.T) {
 			}
 			return Settings{Sites: []Site{{Name: zenZone}}}, nil
 		}})
-		go tracker.Run(t.Context())
+		go tracker.Run(t.Context(), func(Rejection) {})
 		if time.Sleep(2 * settingsRetryInterval); len(tracker.Status()) != 1 {
 			t.Errorf("got %+v, want the configured list", tracker.Status())
 		}

@@ -18,7 +18,7 @@ func TestMailboxLoginDoesNotDisablePBL(t *testing.T) {
 	for mta, want := range map[maillog.MTA]bool{maillog.Dovecot: true, maillog.Courier: true, maillog.Postfix: false, maillog.Exim: false} {
 		saved := fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, now.Unix())
 		b := mtareject.New(mtareject.Options{Saved: saved, OnEnforcedChange: func([]string) {}})
-		b.Observe(&maillog.Event{Kind: maillog.AuthSuccess, Source: netip.MustParseAddr("198.18.3.3"), MTA: mta, Time: now}, true, now, now)
+		b.Observe(&maillog.Event{Kind: maillog.AuthSuccess, Source: netip.MustParseAddr("198.18.3.3"), MTA: mta, Time: now}, now)
 		again, _ := b.Save()
 		var lists []string
 		mtareject.New(mtareject.Options{Saved: again, OnEnforcedChange: func(zones []string) { lists = zones }})

@@ -6,15 +6,17 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Observe records a log event. logsSessionEnd is true if the log reports the end of each session.
-func (t *Tracker) Observe(e *maillog.Event, logsSessionEnd bool, at, now time.Time) {
+// Observe records a log event.
+func (t *Tracker) Observe(e *maillog.Event, now time.Time) {
 	if t == nil || e.MTA == maillog.Dovecot || e.MTA == maillog.Courier && e.Kind != maillog.DNSBLReject || e.Submission && e.Kind != maillog.DNSBLReject {
 		return // these events are not about port 25
 	}
+	at := e.Time
 	if at.IsZero() || at.After(now) {
 		at = now
 	}
 	if e.Kind == maillog.DNSBLReject || e.DNSBLFailed {
+		logsSessionEnd := e.MTA == maillog.Postfix || e.MTA == maillog.OpenSMTPD
 		t.recordRejection(e.Source, classify(e), logsSessionEnd, at, now)
 		return
 	}

@@ -23,12 +23,12 @@ func TestRejectedBouncesCauseNoBlock(t *testing.T) {
 		b, p := New(Options{OnEnforcedChange: func([]string) {}}), maillog.New(maillog.Options{})
 		at := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 		for range 3 {
-			at = at.Add(time.Minute)
+			at = at.Add(10 * time.Minute)
 			var e maillog.Event
 			if !p.Parse([]byte(at.Format(time.RFC3339)+" mx1 "+c.line), at, &e) || e.DNSBLZone == nil {
 				t.Fatalf("no DNSBL rejection: %s", c.line)
 			}
-			b.Observe(&e, false, at, at)
+			b.Observe(&e, at)
 		}
 		if r, due := b.NextAssumedRejection(); due != c.due || due && r.Source != netip.MustParseAddr("192.0.2.7") {
 			t.Errorf("due %v, want %v: %s", due, c.due, c.line)

@@ -1,7 +1,7 @@
 // Package mtareject tracks the DNSBLs that the MTA itself uses and the clients that it rejects because of them. If a
 // client returns and is rejected again, the agent queries the same list to confirm the listing:
 //
-//	log line "blocked using bl.example" -> Observe -> second session -> DNSBL query -> OnConfirmed -> policy
+//	log line "blocked using bl.example" -> Observe -> second session -> DNSBL query -> Rejection -> engine
 //
 // The MTA rejects the client anyway, so a block loses no mail. These rules ensure that:
 //
@@ -55,14 +55,14 @@ type Options struct {
 	// Run must not be called.
 	RecordOnly bool
 
-	Resolver      dnslist.Resolver
-	QueryPrivate  bool   // also query private addresses
-	PublishedTXT  string // TXT record that identifies lists published by mxshield; see dnslist.Options
-	OwnZone       string // DNSBL zone that this host publishes; it is never used to confirm a rejection
-	Saved         []byte // state that Save returned before the restart
-	ReadSettings  func(context.Context) (Settings, error)
-	IsKnownSender func(netip.Addr) bool // reports whether a source is a known sender
-	OnConfirmed   func(Rejection)       // called for each source to block
+	Resolver     dnslist.Resolver
+	QueryPrivate bool   // also query private addresses
+	PublishedTXT string // TXT record that identifies lists published by mxshield; see dnslist.Options
+	OwnZone      string // DNSBL zone that this host publishes; it is never used to confirm a rejection
+	Saved        []byte // state that Save returned before the restart
+	ReadSettings func(context.Context) (Settings, error)
+	// HasLegitimateHistory serves the circuit breaker, which suspends a list that lists many legitimate clients.
+	HasLegitimateHistory func(netip.Addr) bool
 	// OnEnforcedChange is called when the set of DNSBLs that may cause blocks changes. The zones are named as in
 	// Rejection.List.
 	OnEnforcedChange func(zones []string)
@@ -139,8 +139,8 @@ func New(o Options) *Tracker {
 	return t
 }
 
-// Run confirms rejections and monitors the lists until ctx is done.
-func (t *Tracker) Run(ctx context.Context) {
+// Run confirms rejections and monitors the lists until ctx is done. It passes each confirmed rejection to onConfirmed.
+func (t *Tracker) Run(ctx context.Context, onConfirmed func(Rejection)) {
 	var all sync.WaitGroup
 	defer func() {
 		all.Wait()
@@ -148,7 +148,7 @@ func (t *Tracker) Run(ctx context.Context) {
 		defer t.mu.Unlock()
 		t.stopped = true
 	}()
-	all.Go(func() { _ = t.engine.Run(ctx) })
+	all.Go(func() { _ = t.engine.Run(ctx, nil) })
 	settingsTimer := time.NewTimer(t.readSettings(ctx)) // before any query, because a name in the log may stand for another list
 	for range numWorkers {
 		all.Go(func() {
@@ -157,7 +157,7 @@ func (t *Tracker) Run(ctx context.Context) {
 				case <-ctx.Done():
 					return
 				case q := <-t.confirmRequests:
-					t.confirmRejection(ctx, &q)
+					t.confirmRejection(ctx, &q, onConfirmed)
 				}
 			}
 		})

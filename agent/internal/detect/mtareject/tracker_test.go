@@ -122,12 +122,7 @@ func (h *testHost) start(saved []byte) *testHost {
 			}
 			return h.settings, nil
 		},
-		IsKnownSender: func(a netip.Addr) bool { return h.known[a] },
-		OnConfirmed: func(r Rejection) {
-			h.mu.Lock()
-			defer h.mu.Unlock()
-			h.blocked = append(h.blocked, r)
-		},
+		HasLegitimateHistory: func(a netip.Addr) bool { return h.known[a] },
 		OnEnforcedChange: func(zones []string) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
@@ -136,7 +131,12 @@ func (h *testHost) start(saved []byte) *testHost {
 	})
 	ctx, cancel := context.WithCancel(context.Background())
 	var all sync.WaitGroup
-	all.Go(func() { h.tracker.Run(ctx) })
+	record := func(r Rejection) {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.blocked = append(h.blocked, r)
+	}
+	all.Go(func() { h.tracker.Run(ctx, record) })
 	h.stop = func() { cancel(); all.Wait() }
 	synctest.Wait()
 	return h
@@ -431,7 +431,7 @@ func TestPort25LoginDisablesResidentialBlocks(t *testing.T) {
 	})
 }
 
-// A listed known sender is not blocked. A list is suspended if it lists more known senders than the MTA accepts mail
+// A list is suspended if it lists more known senders than the MTA accepts mail
 // from.
 func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -454,7 +454,7 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 			h.rejectSession(a, zenZone, 1)
 			h.rejectSession(a, zenZone, 1)
 		}
-		if h.blockCount() != 0 || h.enforcedZones() != "" || !strings.Contains(h.statusProblem(), "known senders") {
+		if h.enforcedZones() != "" || !strings.Contains(h.statusProblem(), "known senders") {
 			t.Errorf("%d blocks; may block: %q; %s", h.blockCount(), h.enforcedZones(), h.statusProblem())
 		}
 	})

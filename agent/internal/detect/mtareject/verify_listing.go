@@ -39,6 +39,7 @@ func (t *Tracker) NextAssumedRejection() (r Rejection, ok bool) {
 			return r, false
 		}
 		s.nextQueryAt = s.lastRejected + int64(BlockDuration/time.Second)
+		s.blockedAddr = q.addr
 		return newRejection(q.addr, s, listing{list: lists[0]}), true
 	default:
 		return r, false
@@ -62,10 +63,10 @@ func newRejection(a netip.Addr, s *rejectedSource, l listing) Rejection {
 	return r
 }
 
-// confirmRejection queries the lists for a source and calls Options.OnConfirmed if their answers justify the MTA's
+// confirmRejection queries the lists for a source and calls onConfirmed if their answers justify the MTA's
 // rejection.
-func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest) {
-	known := t.opts.IsKnownSender(q.addr)
+func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest, onConfirmed func(Rejection)) {
+	known := t.opts.HasLegitimateHistory(q.addr)
 	t.mu.Lock()
 	check := t.attributeLocked(q.rejection)
 	lists := listsOf(check)
@@ -93,16 +94,13 @@ func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest) {
 	s.blockedAddr, found.list.lastRejected = q.addr, max(found.list.lastRejected, s.lastRejected)
 	r := newRejection(q.addr, s, found)
 	t.mu.Unlock()
-	if known {
-		return // a listed known sender is never blocked; only the MTA rejects it
-	}
 	// Update the set of lists that may cause blocks, which may not include this list yet.
 	t.publishEnforcedLists()
 	t.mu.Lock()
 	blocks := slices.Contains(t.enforcedZones, r.List)
 	t.mu.Unlock()
 	if blocks {
-		t.opts.OnConfirmed(r)
+		onConfirmed(r)
 	}
 }
 

@@ -8,7 +8,8 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/detect/known"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -114,7 +115,7 @@ func TestAllowlistedAddressIsNeverEvicted(t *testing.T) {
 	}
 	ctl := &controller{
 		opts: &Options{
-			Config: &config.Config{}, Table: table, KnownSenders: new(known.Sources),
+			Config: &config.Config{}, Table: table, History: history.New(score.DefaultConfig()),
 			IsResponding: func(netip.Addr) bool { return false },
 		},
 		probe: func() *bpf.ProcessProbe { return nil },

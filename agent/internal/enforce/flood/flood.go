@@ -25,7 +25,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/detect/known"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
@@ -37,22 +37,20 @@ import (
 
 // Options holds the dependencies and callbacks for New.
 type Options struct {
-	Config       *config.Config
-	Shield       *bpf.Shield
-	Table        *block.Table
-	KnownSenders *known.Sources      // known senders, which are never delayed
-	Containers   *containers.Tracker // may be nil
-	Lists        *dnslist.Engine     // may be nil
-	Warnings     *health.Warnings
-	Panics       *health.Panics
-	Log          *slog.Logger
+	Config     *config.Config
+	Shield     *bpf.Shield
+	Table      *block.Table
+	History    *history.History
+	Containers *containers.Tracker // may be nil
+	Lists      *dnslist.Engine     // may be nil
+	Warnings   *health.Warnings
+	Panics     *health.Panics
+	Log        *slog.Logger
 	// IsOff reports whether the shield is switched off.
 	IsOff func() bool
 	// IsResponding reports whether the SMTP rejection responder is serving a blocked source. Such a session occupies no
 	// mail server process.
 	IsResponding func(netip.Addr) bool
-	// WithScorer calls its argument with the scorer locked.
-	WithScorer func(func(s *score.Scorer))
 	// OnStall is called for each session that was closed because its client made no progress.
 	OnStall func(score.Stall)
 	// MTAChanged is signaled when the mail server's settings may have changed.

@@ -9,7 +9,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
 // clientClass determines how a source is treated during a flood.
@@ -24,12 +23,12 @@ const (
 // syncKnownSenders updates the BPF map of known senders with the changes from package known. Sources that are exempt
 // from automatic blocks count as known too. Allowlisted sources are in a separate BPF map.
 func (ctl *controller) syncKnownSenders(context.Context) {
-	now, senders := ctl.opts.Table.TrustedNow(time.Now()), ctl.opts.KnownSenders
+	now, senders := ctl.opts.Table.TrustedNow(time.Now()), ctl.opts.History.Senders
 	ctl.forgetRemoteSenders()
 	exempt := ctl.exemptSources(now)
 	known, removed := senders.Changes(now, false)
 	for p := range ctl.clientClasses { // no lock needed: only syncKnownSenders changes the map
-		if exempt[p] != exemptClient && !senders.Lookup(p.Addr(), now).Known() {
+		if exempt[p] != exemptClient && !ctl.opts.History.Standing(p.Addr(), time.Now()).IsKnownSender() {
 			removed = append(removed, p.Addr())
 		}
 	}
@@ -57,13 +56,11 @@ func (ctl *controller) syncKnownSenders(context.Context) {
 // the submission ports.
 func (ctl *controller) exemptSources(now time.Time) map[netip.Prefix]clientClass {
 	all := map[netip.Prefix]clientClass{}
-	ctl.opts.WithScorer(func(score *score.Scorer) {
-		for _, s := range score.Exemptions(now) {
-			if !s.SubmissionOnly {
-				all[sourceOf(s.Prefix.Addr())] = exemptClient
-			}
+	for _, s := range ctl.opts.History.Exemptions(now) {
+		if !s.SubmissionOnly {
+			all[sourceOf(s.Prefix.Addr())] = exemptClient
 		}
-	})
+	}
 	return all
 }
 
@@ -87,7 +84,7 @@ func (ctl *controller) classify(a netip.Addr) clientClass {
 	ctl.mu.Lock()
 	kind := ctl.clientClasses[sourceOf(a)]
 	ctl.mu.Unlock()
-	if kind == unknownClient && ctl.opts.KnownSenders.Lookup(a, ctl.opts.Table.TrustedNow(now)).KnownLocally() {
+	if kind == unknownClient && ctl.opts.History.Standing(a, now).IsLocallyKnownSender() {
 		return knownSender
 	}
 	return kind
@@ -98,8 +95,8 @@ func (ctl *controller) explainKnownSender(a netip.Addr) string {
 	if ctl == nil {
 		return ""
 	}
-	if why := ctl.opts.KnownSenders.Lookup(a, ctl.opts.Table.TrustedNow(time.Now())); why.Known() {
-		return "known sender, never delayed: " + why.String()
+	if s := ctl.opts.History.Standing(a, time.Now()); s.IsKnownSender() {
+		return "known sender, never delayed: " + s.Reasons.String()
 	}
 	return ""
 }
@@ -109,7 +106,7 @@ func (ctl *controller) explainKnownSender(a netip.Addr) string {
 func (ctl *controller) forgetRemoteSenders() {
 	now := ctl.opts.Table.Suspended()
 	if slices.ContainsFunc(now, func(name string) bool { return !slices.Contains(ctl.suspendedNodes, name) }) {
-		ctl.opts.KnownSenders.ClearPeerReports()
+		ctl.opts.History.Senders.ClearPeerReports()
 	}
 	ctl.suspendedNodes = now
 }

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/bpf"
@@ -116,14 +115,12 @@ func (ctl *controller) refresh(ctx context.Context) {
 // syncKnownSenders.
 func (ctl *controller) refreshExemptSources(now time.Time) {
 	all := map[netip.Prefix]clientClass{}
-	ctl.opts.WithScorer(func(score *score.Scorer) {
-		for _, s := range score.Exemptions(now) {
-			all[sourceOf(s.Prefix.Addr())] = exemptClient
-		}
-	})
+	for _, s := range ctl.opts.History.Exemptions(now) {
+		all[sourceOf(s.Prefix.Addr())] = exemptClient
+	}
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.clientClasses, ctl.stats.Known = all, ctl.opts.KnownSenders.ReportedCount()
+	ctl.clientClasses, ctl.stats.Known = all, ctl.opts.History.Senders.ReportedCount()
 }
 
 // Status adds the flood statistics and warnings of all port groups to the status.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -102,15 +101,13 @@ func (ps *priorities) handle(ctx context.Context, c bpf.WaitingClient, places in
 }
 
 // offenceOf describes the abuse for which a client has the lowest priority. It returns "" if it has too few points.
-func (ps *priorities) offenceOf(a netip.Addr) (offence string) {
-	ps.opts.WithScorer(func(s *score.Scorer) {
-		status, ok := s.Lookup(a, time.Now())
-		// A client that has just received exactly that many points has lost a little to decay.
-		if ok && status.Evidence.Score >= lowPriorityPoints-1 {
-			offence = control.Offence(status.Cause, status.Evidence.Reason())
-		}
-	})
-	return offence
+func (ps *priorities) offenceOf(a netip.Addr) string {
+	s := ps.opts.History.Standing(a, time.Now())
+	// A client that has just received exactly that many points has lost a little to decay.
+	if s.Evidence.Score < lowPriorityPoints-1 {
+		return ""
+	}
+	return control.Offence(s.Cause, s.Evidence.Reason())
 }
 
 // rankOf returns the rank that DNS gives a source, regardless of free places.

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
@@ -30,10 +31,10 @@ func (m fakePriorityMap) RemovePenalties(list []netip.Prefix) error {
 
 type prioritiesFixture struct {
 	*priorities
-	t      *testing.T
-	dns    *resolvetest.Server
-	scorer *score.Scorer
-	kernel fakePriorityMap
+	t       *testing.T
+	dns     *resolvetest.Server
+	history *history.History
+	kernel  fakePriorityMap
 }
 
 func newPrioritiesFixture(t *testing.T) *prioritiesFixture {
@@ -43,9 +44,9 @@ func newPrioritiesFixture(t *testing.T) *prioritiesFixture {
 		t.Fatal(err)
 	}
 	t.Cleanup(lookups.close)
-	f := &prioritiesFixture{t: t, dns: server, scorer: score.New(score.DefaultConfig()), kernel: fakePriorityMap{}}
+	f := &prioritiesFixture{t: t, dns: server, history: history.New(score.DefaultConfig()), kernel: fakePriorityMap{}}
 	f.priorities = &priorities{
-		opts:   &Options{WithScorer: func(do func(*score.Scorer)) { do(f.scorer) }},
+		opts:   &Options{History: f.history},
 		kernel: f.kernel, lookups: lookups, ranks: map[netip.Prefix]rank{}, usedPlaces: map[string]int{},
 	}
 	return f
@@ -140,9 +141,9 @@ func TestOffenderHasLowestPriorityUntilUnblocked(t *testing.T) {
 	f := newPrioritiesFixture(t)
 	a := netip.MustParseAddr("192.0.2.1")
 	f.name("192.0.2.1", "mail.a.example", "192.0.2.1")
-	f.scorer.ObserveStall(score.Stall{Source: a}, time.Now().Add(-time.Minute))
+	f.history.ObserveStall(score.Stall{Source: a}, time.Now().Add(-time.Minute))
 	f.expect("192.0.2.1", bpf.ScopeMX, bpf.PriorityLow)
-	f.scorer.Reset(sourceOf(a))
+	f.history.ResetMany([]netip.Prefix{sourceOf(a)})
 	f.expect("192.0.2.1", bpf.ScopeSubmission, bpf.PriorityNormal)
 	f.expect("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
 }

@@ -28,7 +28,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
@@ -40,15 +40,14 @@ const (
 	leaseRenewInterval = 500 * time.Millisecond
 	// holdLease is how long the BPF program keeps delaying the first SYNs of new sources after the agent last told it
 	// to.
-	holdLease                = 2 * time.Second
-	maxHoldRate              = 200 // maximum number of new sources per second whose first SYN is delayed
-	maxConcurrentLookups     = 256 // maximum number of sources that are looked up at the same time
-	lookupDeadlineMargin     = 20 * time.Millisecond
-	minBlockDuration         = 2 * time.Second  // a shorter block would expire before the SYN is retransmitted
-	saveInterval             = 10 * time.Second // minimum time between two saves of the limiter's state
-	knownSenderSyncInterval  = 6 * time.Hour
-	knownSenderSyncBatchSize = 4096 // number of sources that are read each time the scorer's lock is taken
-	maxRetainedResults       = 8192 // maximum number of lookup results kept for `mxshieldctl why`
+	holdLease               = 2 * time.Second
+	maxHoldRate             = 200 // maximum number of new sources per second whose first SYN is delayed
+	maxConcurrentLookups    = 256 // maximum number of sources that are looked up at the same time
+	lookupDeadlineMargin    = 20 * time.Millisecond
+	minBlockDuration        = 2 * time.Second  // a shorter block would expire before the SYN is retransmitted
+	saveInterval            = 10 * time.Second // minimum time between two saves of the limiter's state
+	knownSenderSyncInterval = 6 * time.Hour
+	maxRetainedResults      = 8192 // maximum number of lookup results kept for `mxshieldctl why`
 )
 
 // Checker looks up new sources in the DNSBLs before their first connection is accepted. It is nil unless
@@ -94,21 +93,18 @@ type Options struct {
 	Resolver     *resolve.Resolver
 	DNSAllowlist *allowlist.DNSEntries
 	Table        *block.Table
+	History      *history.History
 	State        *store.Writer
 	Warnings     *health.Warnings
 	Log          *slog.Logger
 	// IsOff reports whether the shield is switched off.
 	IsOff func() bool
-	// IsExempt reports whether a source is exempt from blocks, so that a DNSBL listing would have no effect.
-	IsExempt func(netip.Addr) bool
-	// ContainsOwnAddr reports whether a prefix contains an address of this host or a gateway.
-	ContainsOwnAddr func(netip.Prefix) bool
+	// HostAddrs returns the addresses and gateways of this host.
+	HostAddrs func() []netip.Addr
 	// OnBlock is called for each new block.
 	OnBlock func(netip.Prefix)
 	// RetryNameLookup schedules another hostname lookup for a blocked source after a temporary failure.
 	RetryNameLookup func(netip.Addr)
-	// WithScorer calls its argument with the scorer locked.
-	WithScorer func(func(s *score.Scorer))
 }
 
 // New returns a Checker, or nil if dns.before_accept is disabled or in a dry run. It restores the number of SYNs that
@@ -287,26 +283,20 @@ func (c *Checker) allResolversDown() bool {
 
 // syncKnownSenders passes the known senders to the BPF program, so that it never delays their SYNs.
 func (c *Checker) syncKnownSenders(ctx context.Context) {
-	n := 0
-	for from := 0; n < bpf.KnownSources && ctx.Err() == nil; {
-		var list []netip.Addr
-		c.opts.WithScorer(func(s *score.Scorer) {
-			from = s.ScanSenders(from, knownSenderSyncBatchSize, time.Now(), func(p netip.Prefix) { list = append(list, p.Addr()) })
-		})
-		if n += len(list); n > bpf.KnownSources {
-			list = list[:len(list)-(n-bpf.KnownSources)]
-		}
-		if err := c.shield.MarkSeen(list); err != nil {
-			c.warnings.Warn("hold known", "cannot write the known senders to the eBPF filter, so the pre-accept DNSBL lookup may delay them by a second", err)
-			return
-		}
-		if from == 0 {
+	var list []netip.Addr
+	for source := range c.opts.History.WithAcceptedMail {
+		if len(list) == bpf.KnownSources || ctx.Err() != nil {
 			break
 		}
+		list = append(list, source.Addr())
+	}
+	if err := c.shield.MarkSeen(list); err != nil {
+		c.warnings.Warn("hold known", "cannot write the known senders to the eBPF filter, so the pre-accept DNSBL lookup may delay them by a second", err)
+		return
 	}
 	c.warnings.Clear("hold known")
 	c.mu.Lock()
-	c.stats.Known = min(n, bpf.KnownSources)
+	c.stats.Known = len(list)
 	c.mu.Unlock()
 }
 
@@ -343,11 +333,12 @@ func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.
 func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 	start := time.Now()
 	result := &lookupResult{startedAt: start, finding: dnslist.Finding{Source: f.Source}}
-	if rule, ok := c.dnsAllowlist.MatchingEntry(f.Source); ok {
+	if rule, ok := c.dnsAllowlist.Covers(f.Source); ok {
 		c.finishLookup(result, &c.stats.Spared, "allowlisted by "+rule)
 		return
 	}
-	if c.opts.IsExempt(f.Source) {
+	isNeverBlocked := allowlist.IsNeverBlocked(c.opts.Table, c.opts.Config.SourceOf(f.Source))
+	if isNeverBlocked || c.opts.History.Standing(f.Source, start).HasAcceptedMail() {
 		c.finishLookup(result, &c.stats.Spared, "exempt from DNSBL blocks")
 		return
 	}
@@ -419,7 +410,7 @@ func (c *Checker) blockListedSource(result *lookupResult, now time.Time) error {
 // that network contains an address of this host or a gateway, it returns only the single address.
 func (c *Checker) prefixToBlock(a netip.Addr) netip.Prefix {
 	p := block.SourceOf(a, c.opts.Config.Block.IPv6Prefix)
-	if c.opts.ContainsOwnAddr(p) {
+	if slices.ContainsFunc(c.opts.HostAddrs(), p.Contains) {
 		return netip.PrefixFrom(a, a.BitLen())
 	}
 	return p

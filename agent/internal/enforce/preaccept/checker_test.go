@@ -52,7 +52,7 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 	if err := d.Attachment.Attach(); err != nil {
 		t.Fatal(err)
 	}
-	agenttest.Go(t, d.Preaccept.Run, func(ctx context.Context) { _ = d.DNSLists.Run(ctx) })
+	agenttest.Go(t, d.Preaccept.Run, func(ctx context.Context) { _ = d.DNSLists.Run(ctx, d.Driver.Submit) })
 	stats := func() control.PreAcceptStatus {
 		var s control.Status
 		d.Preaccept.Status(&s, map[string]string{})

@@ -19,6 +19,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -35,7 +36,6 @@ const (
 	// rejected anything.
 	backoffThreshold = 3
 	maxPause         = 24 * time.Hour
-	minAcceptedDays  = 2 // earlier days with accepted mail that a blocked sender needs to get trial connections
 
 	probeUpdateInterval = time.Second
 	// probeLease is how long the BPF program keeps admitting trial connections of blocked senders after the agent last
@@ -58,22 +58,14 @@ type Kernel interface {
 	Ignore(source netip.Addr, quiet time.Duration) error
 }
 
-// Options holds the dependencies and callbacks of a Tracker. The AcceptedDays, LiftBlock and CloseSessions callbacks
-// run inside Tracker.Enroll and Tracker.ObserveEvent, so they must not take locks that the callers of those methods
-// hold. The remaining callbacks have no such restriction.
+// Options holds the dependencies and callbacks of a Tracker.
 type Options struct {
 	Kernel Kernel
 	Log    *slog.Logger
 	// LookupBlock returns the entry that blocks a source.
 	LookupBlock func(source netip.Prefix, now time.Time) (e *block.Entry, ok bool)
-	// AcceptedDays returns the number of earlier days on which mail from the source was accepted.
-	AcceptedDays func(source netip.Addr, now time.Time) int
-	// BlockCount returns how many times the source has been blocked.
-	BlockCount func(source netip.Addr, now time.Time) int
-	// IsFlooded reports whether a flood is in progress, in which case blocked senders get no trial connections.
-	IsFlooded func() bool
-	// LiftBlock ends the source's block on all nodes.
-	LiftBlock func(source netip.Prefix, now time.Time)
+	// Standing returns what is known about a client.
+	Standing func(source netip.Addr, now time.Time) history.Standing
 	// CloseSessions closes the source's open connections.
 	CloseSessions func(source netip.Prefix)
 }
@@ -125,8 +117,8 @@ func (t *Tracker) Enroll(e *block.Entry, now time.Time) {
 	if t == nil || !isEligible(e) || !e.Prefix.IsSingleIP() && e.Prefix.Bits() != 64 {
 		return
 	}
-	days := t.opts.AcceptedDays(e.Prefix.Addr(), now)
-	if days < minAcceptedDays {
+	standing := t.opts.Standing(e.Prefix.Addr(), now)
+	if !standing.IsRegularSender() {
 		return
 	}
 	t.mu.Lock()
@@ -137,7 +129,7 @@ func (t *Tracker) Enroll(e *block.Entry, now time.Time) {
 	} else if st != nil || len(t.sources) == maxSources {
 		return
 	}
-	t.sources[e.Prefix] = &sourceState{acceptedDays: days}
+	t.sources[e.Prefix] = &sourceState{acceptedDays: standing.EarlierMailDays}
 	t.enrollSignal.Notify()
 	// If the tell_blocked setting is enabled, the agent answers blocked sources with an SMTP rejection. Turn that off
 	// for this source, so that its next connection can be a trial connection.
@@ -146,8 +138,22 @@ func (t *Tracker) Enroll(e *block.Entry, now time.Time) {
 	}
 }
 
-// Run schedules the trial connections of blocked senders until ctx is canceled.
-func (t *Tracker) Run(ctx context.Context) {
+// EnrollAll calls Enroll for each entry of the block table.
+func (t *Tracker) EnrollAll(table *block.Table, now time.Time) {
+	for from := uint32(0); t != nil; {
+		list, next := table.Entries(from, 10_000)
+		for i := range list {
+			t.Enroll(&list[i], now)
+		}
+		if len(list) == 0 || next == 0 {
+			return
+		}
+		from = next
+	}
+}
+
+// Run schedules the trial connections of blocked senders until ctx is canceled. There are none during a flood.
+func (t *Tracker) Run(ctx context.Context, isFlooded func() bool) {
 	if t == nil {
 		return
 	}
@@ -157,7 +163,7 @@ func (t *Tracker) Run(ctx context.Context) {
 			return
 		case <-t.enrollSignal: // sleep until a source is put on probation; usually there is none
 		}
-		for t.UpdateProbes(time.Now()) {
+		for t.UpdateProbes(time.Now(), isFlooded()) {
 			select {
 			case <-ctx.Done():
 				return
@@ -169,14 +175,13 @@ func (t *Tracker) Run(ctx context.Context) {
 
 // UpdateProbes grants and revokes the trial connections of blocked senders that are due at time now. It reports whether
 // any source is on probation.
-func (t *Tracker) UpdateProbes(now time.Time) bool {
+func (t *Tracker) UpdateProbes(now time.Time, flooded bool) bool {
 	t.mu.Lock()
 	list := make([]netip.Prefix, 0, len(t.sources))
 	for source := range t.sources {
 		list = append(list, source)
 	}
 	t.mu.Unlock()
-	flooded := len(list) > 0 && t.opts.IsFlooded()
 	for _, source := range list {
 		t.updateSourceProbe(source, flooded, now)
 	}
@@ -206,7 +211,7 @@ func (t *Tracker) updateSourceProbe(source netip.Prefix, flooded bool, now time.
 	e, blocked := t.opts.LookupBlock(source, now)
 	blocks := 0
 	if isNew {
-		blocks = t.opts.BlockCount(source.Addr(), now)
+		blocks = t.opts.Standing(source.Addr(), now).PriorBlocks
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -274,19 +279,17 @@ func (t *Tracker) finishEmptyProbeLocked(source netip.Prefix, st *sourceState, n
 }
 
 // ObserveEvent processes a log event that may belong to a blocked sender's trial connection. isOffence is true if the
-// event raises the source's score.
-func (t *Tracker) ObserveEvent(e *maillog.Event, isOffence bool, now time.Time) {
+// event raises the source's score. If the source has passed its trial, the caller must lift its block.
+func (t *Tracker) ObserveEvent(e *maillog.Event, isOffence bool, now time.Time) (source netip.Prefix, passed bool) {
 	if t == nil || t.allowedProbeCount.Load() == 0 || !isOffence && e.Kind != maillog.Delivered && e.Kind != maillog.Disconnect {
-		return
+		return source, false
 	}
-	source := t.sourceOf(e.Source)
-	proven, offended := t.applyEvent(e, isOffence, source, now)
-	switch {
-	case proven:
-		t.opts.LiftBlock(source, now)
-	case offended:
+	source = t.sourceOf(e.Source)
+	passed, failed := t.applyEvent(e, isOffence, source, now)
+	if failed {
 		t.opts.CloseSessions(source)
 	}
+	return source, passed
 }
 
 // sourceOf returns the prefix under which an address is tracked: the single address if that is on probation, and

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -37,11 +39,11 @@ func newFixture() *fixture {
 	g := &fixture{now: t0, blocked: true, days: 9, blocks: 1}
 	g.entry = block.Entry{Prefix: knownSender, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX}
 	g.Tracker = New(Options{
-		Kernel: g, Log: slog.New(slog.DiscardHandler), IsFlooded: func() bool { return g.flood },
-		LookupBlock:   func(netip.Prefix, time.Time) (*block.Entry, bool) { return &g.entry, g.blocked },
-		AcceptedDays:  func(netip.Addr, time.Time) int { return g.days },
-		BlockCount:    func(netip.Addr, time.Time) int { return g.blocks },
-		LiftBlock:     func(netip.Prefix, time.Time) { g.liftCount++; g.blocked = false },
+		Kernel: g, Log: slog.New(slog.DiscardHandler),
+		LookupBlock: func(netip.Prefix, time.Time) (*block.Entry, bool) { return &g.entry, g.blocked },
+		Standing: func(netip.Addr, time.Time) history.Standing {
+			return history.Standing{EarlierMailDays: g.days, SourceStatus: score.SourceStatus{PriorBlocks: g.blocks}}
+		},
 		CloseSessions: func(netip.Prefix) { g.closeCount++ },
 	})
 	return g
@@ -58,13 +60,13 @@ func (fx *fixture) Ignore(netip.Addr, time.Duration) error { fx.probeAllowed = f
 
 func (fx *fixture) advance(d time.Duration) {
 	for end := fx.now.Add(d); fx.now.Before(end); fx.now = fx.now.Add(time.Second) {
-		fx.UpdateProbes(fx.now)
+		fx.UpdateProbes(fx.now, fx.flood)
 	}
 }
 
 func (fx *fixture) emitProbeEvent(st maillog.Kind) {
 	fx.probeUsed = true
-	fx.ObserveEvent(&maillog.Event{Kind: st, Source: knownSender.Addr(), Time: fx.now, Count: 1}, st == maillog.UnknownRecipient, fx.now)
+	fx.observe(&maillog.Event{Kind: st, Source: knownSender.Addr(), Time: fx.now, Count: 1}, st == maillog.UnknownRecipient, fx.now)
 }
 
 // A known sender gets its first probe after 15 minutes. An offence ends that probe, and accepted mail in the next one,
@@ -166,9 +168,16 @@ func TestProbationOfIPv6AddressIgnoresItsNeighbours(t *testing.T) {
 		sender string
 		proven int
 	}{{"2001:db8::26", 0}, {"2001:db8::25", 1}} {
-		g.ObserveEvent(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr(c.sender), Time: g.now, Count: 1}, false, g.now)
+		g.observe(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr(c.sender), Time: g.now, Count: 1}, false, g.now)
 		if g.liftCount != c.proven {
 			t.Errorf("after mail from %s, %d blocks have ended, want %d", c.sender, g.liftCount, c.proven)
 		}
+	}
+}
+
+func (fx *fixture) observe(e *maillog.Event, isOffence bool, now time.Time) {
+	if _, passed := fx.ObserveEvent(e, isOffence, now); passed {
+		fx.liftCount++
+		fx.blocked = false
 	}
 }

@@ -5,8 +5,6 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
 // LogFiles returns the paths of the logs that the file and glob inputs follow.
@@ -17,13 +15,6 @@ func LogFiles(inputs []Input) (logs []string) {
 		}
 	}
 	return logs
-}
-
-// RotatedFiles returns the rotated files of the inputs that were written after the given time. It ignores the size
-// limit, which oldlogs.Read applies.
-func RotatedFiles(inputs []Input, after time.Time, _ int64) []string {
-	paths, _ := oldlogs.Rotated(LogFiles(inputs), after)
-	return paths
 }
 
 // JournalBackfillPeriod returns how far back the journal can be read without exceeding maxPeriod or about maxBytes. It

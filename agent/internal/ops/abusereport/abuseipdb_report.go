@@ -10,7 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/detect/policy"
+	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
@@ -62,7 +62,7 @@ func (r *Reporter) ReportBlock(v *score.Verdict, source netip.Addr, res *block.R
 		return
 	}
 	trustedNow := r.opts.Table.TrustedNow(now)
-	if n := NewIPReport(redactEvidence(source, policy.Evidence(v.Prefix, &v.Evidence, nil)), trustedNow); n != nil {
+	if n := NewIPReport(redactEvidence(source, evidence.ForAPI(v.Prefix, &v.Evidence, nil)), trustedNow); n != nil {
 		r.Outbox.Add(n, trustedNow)
 	}
 }

@@ -213,7 +213,7 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	try("10.1.2.3", "not a public IP address")
 
 	guessUntilBlocked(t, agent, "198.18.0.5")
-	agent.KnownSenders.ImportLegacy(netip.MustParseAddr("198.18.0.5"), now, 10, now)
+	agent.History.Senders.ImportLegacy(netip.MustParseAddr("198.18.0.5"), now, 10, now)
 	try("198.18.0.5", "is a known sender")
 
 	guessUntilBlocked(t, agent, "198.18.0.6")

@@ -16,6 +16,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/ops/notify"
@@ -61,8 +62,8 @@ type Options struct {
 	Table          *block.Table
 	State          *store.Writer
 	Warnings       *health.Warnings
-	IsFilteringOff func() bool           // reports whether filtering is switched off
-	IsKnownSender  func(netip.Addr) bool // reports whether a source is a known sender
+	IsFilteringOff func() bool // reports whether filtering is switched off
+	History        *history.History
 	// Evidence returns this host's evidence against a source, or nil if there is none. If blocked is true, it returns
 	// the evidence that led to the source's block instead of the current evidence.
 	Evidence func(source netip.Addr, blocked bool) *control.Evidence
@@ -118,7 +119,7 @@ func (r *Reporter) checkReportable(a netip.Addr, spam bool, now time.Time) error
 	if x := r.opts.Table.Decide(p, now); !x.Drop {
 		return conflictError("run `mxshieldctl why "+a.String()+"` for details", "%s is not blocked; only blocked clients can be reported", a)
 	}
-	if r.opts.IsKnownSender(a) {
+	if r.opts.History.Standing(a, now).HasLegitimateHistory() {
 		return conflictError("contact its postmaster instead; it may be a legitimate mail server with one abusive user", "%s is a known sender", a)
 	}
 	if first := FirstBlock(r.opts.Table.CoveringEntries(p), now); first.Origin != "" && first.Origin != r.opts.Node {

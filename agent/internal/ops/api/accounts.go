@@ -12,7 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
 	"github.com/mxshield/mxshield/agent/internal/ops/notify"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"

@@ -75,7 +75,7 @@ func TestForgetAccountErasesLoginFromEvidence(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		samples := strings.Join(agent.Pipeline.SampleLines(netip.MustParseAddr("192.0.2.9")), " ")
+		samples := strings.Join(agent.History.Samples(netip.MustParsePrefix("192.0.2.9/32")), " ")
 		return bytes.Count(state, []byte("yorick")) + strings.Count(samples, "yorick")
 	}
 	if n := count(); n < 2 {
@@ -87,7 +87,7 @@ func TestForgetAccountErasesLoginFromEvidence(t *testing.T) {
 	if n := count(); n != 0 {
 		t.Errorf("after forget, the login occurs %d times, want 0", n)
 	}
-	if e := agent.Pipeline.StoredEvidence(netip.MustParsePrefix("192.0.2.9/32")); e == nil || len(e.Samples) != 5 {
+	if e := agent.Evidence.Stored(netip.MustParsePrefix("192.0.2.9/32")); e == nil || len(e.Samples) != 5 {
 		t.Errorf("after forget, the evidence is %+v, want five log lines", e)
 	}
 }

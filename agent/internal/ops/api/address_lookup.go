@@ -9,7 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/detect/policy"
+	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
@@ -34,12 +34,12 @@ func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, e
 	lookups.Go(func() { l.AbuseIPDB = h.opts.Reporter.LookupScore(ctx, a) })
 	if h.opts.Lists.Engine() != nil {
 		for _, r := range h.opts.Lists.Engine().Report(ctx, a) {
-			l.Lists = append(l.Lists, policy.ListAnswer(r))
+			l.Lists = append(l.Lists, evidence.ListAnswer(r))
 			l.Sum += r.Points
 		}
 	}
 	for _, r := range h.opts.MTARejects.Report(ctx, a) {
-		l.Lists = append(l.Lists, policy.ListAnswer(r))
+		l.Lists = append(l.Lists, evidence.ListAnswer(r))
 	}
 	lookups.Wait()
 	// If the reverse lookup has just matched an allowlist entry, wait until the maintenance loop has added it to the
@@ -58,7 +58,7 @@ func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, e
 	case len(l.Lists) == 0:
 		l.Warnings = append(l.Warnings, "no DNSBL was queried: none of them covers this IP address")
 	}
-	if rule, ok := h.opts.Names.MatchingEntry(a); ok {
+	if rule, ok := h.opts.Names.Covers(a); ok {
 		l.Allowed = rule
 	}
 	if n := l.Decision.Never; n != nil && (l.Allowed == "" || l.Decision.Rule != block.RuleSender) {

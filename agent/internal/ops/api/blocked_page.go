@@ -11,6 +11,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
@@ -31,7 +34,9 @@ type PublicOptions struct {
 	Table      *block.Table
 	Shield     *bpf.Shield // nil in dry-run mode
 	Attachment *datapath.Attachment
-	Pipeline   *pipeline.Pipeline
+	History    *history.History
+	Evidence   *evidence.Reader
+	Submit     func(engine.Input)
 	Resolver   *resolve.Resolver
 	Lists      *pipeline.DNSLists
 	MTARejects *mtareject.Tracker

@@ -146,10 +146,10 @@ func addDNSBLResults(c *control.SenderCheck, answers []dnslist.Answer) {
 
 // sampleLines returns log lines with offences by the client that contains a.
 func (h *PublicHandler) sampleLines(a netip.Addr) []string {
-	if lines := h.opts.Pipeline.SampleLines(a); len(lines) > 0 {
+	if lines := h.opts.History.Samples(h.opts.Config.SourceOf(a)); len(lines) > 0 {
 		return lines
 	}
-	if e := h.opts.Pipeline.StoredEvidence(h.opts.Config.SourceOf(a)); e != nil { // after a restart
+	if e := h.opts.Evidence.Stored(h.opts.Config.SourceOf(a)); e != nil { // after a restart
 		return e.Samples
 	}
 	return nil

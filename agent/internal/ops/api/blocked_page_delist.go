@@ -5,7 +5,8 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/pipeline"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 )
 
 // OwnBlock returns the details of the block that a token refers to. A blocked sender receives the token in the link to
@@ -35,12 +36,12 @@ func (h *PublicHandler) EndOwnBlock(token string) (o control.OwnBlock, err error
 		return o, nil
 	}
 	const who = "the blocked sender" // scripts may compare this value in the audit trail
-	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: o.Source, Kind: block.Clear, Cause: o.Cause, Until: now, Reason: pipeline.SelfServiceReason}, now)
+	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: o.Source, Kind: block.Clear, Cause: o.Cause, Until: now, Reason: cluster.SelfServiceReason}, now)
 	if err != nil {
 		return o, err
 	}
-	h.opts.Pipeline.HalveScore(o.Source, now)
-	h.opts.State.LogManual(who, "unblock", o.Source, pipeline.SelfServiceReason)
+	h.opts.Submit(engine.Delisted(o.Source))
+	h.opts.State.LogManual(who, "unblock", o.Source, cluster.SelfServiceReason)
 	if err := h.opts.State.Sync(r.Entry); err != nil {
 		// The unblock is in effect even though it was not persisted.
 		h.opts.Log.Warn("cannot save a self-service unblock to the state file", "error", err)

@@ -122,7 +122,7 @@ func TestSelfDelistingOfIPv6Sender(t *testing.T) {
 		"brute force":       {map[string]block.Cause{network: block.Dictionary, neighbor + "/128": block.AuthBrute}, true, true},
 	} {
 		agent := newPageAgent(t)
-		agent.KnownSenders.MergeFromPeer([]netip.Addr{netip.MustParseAddr(sender)}, time.Now())
+		agent.History.Senders.MergeFromPeer([]netip.Addr{netip.MustParseAddr(sender)}, time.Now())
 		for p, cause := range x.blocks {
 			addBlock(t, agent, p, cause, "")
 		}

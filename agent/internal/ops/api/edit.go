@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
@@ -26,18 +27,19 @@ import (
 
 // EditorOptions holds the dependencies of Editor.
 type EditorOptions struct {
-	Config    *config.Config
-	State     *store.Writer
-	Table     *block.Table
-	Ports     *datapath.Ports
-	Pipeline  *pipeline.Pipeline
-	Resolver  *resolve.Resolver
-	Rules     *allowlist.Rules
-	Registry  *allowlist.Registry
-	Names     *allowlist.DNSEntries
-	Preaccept *preaccept.Checker // nil unless dns.before_accept is set
-	Alerts    *notify.Collector
-	Feeds     *feeds.Store
+	Config     *config.Config
+	State      *store.Writer
+	Table      *block.Table
+	Ports      *datapath.Ports
+	Submit     func(engine.Input)
+	PTRLookups *pipeline.PTRLookups
+	Resolver   *resolve.Resolver
+	Rules      *allowlist.Rules
+	Registry   *allowlist.Registry
+	Names      *allowlist.DNSEntries
+	Preaccept  *preaccept.Checker // nil unless dns.before_accept is set
+	Alerts     *notify.Collector
+	Feeds      *feeds.Store
 }
 
 // Editor applies manual blocks, unblocks and allowlist changes.
@@ -79,7 +81,12 @@ func (h *Editor) applyEntry(who string, e block.Entry, at time.Time) (block.Resu
 
 // resetScoresAndSync resets the scores within the unblocked prefixes, and waits until the entries are on disk.
 func (h *Editor) resetScoresAndSync(unblocked []netip.Prefix, entries []block.Entry) error {
-	h.opts.Pipeline.ResetScores(unblocked)
+	if len(unblocked) > 0 {
+		h.opts.Submit(engine.Unblocked(unblocked))
+	}
+	for _, p := range unblocked {
+		h.opts.State.RecordScoreReset(p)
+	}
 	return h.opts.State.Sync(entries...)
 }
 

@@ -43,7 +43,7 @@ func (h *Editor) AllowName(ctx context.Context, who, name string, dur time.Durat
 	h.opts.Registry.Edit(snd.Rule, func(n *allowlist.Metadata) { n.By, n.Manual = who, &order })
 	names.Sync(now)
 	names.Refresh(ctx, snd.Rule)
-	h.opts.Pipeline.LookUpBlockedPTRs(now)
+	h.opts.PTRLookups.LookUpBlocked(now)
 	return h.commitNameChange(who, "allow", snd.Rule, reason)
 }
 

@@ -3,7 +3,6 @@ package api
 import (
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -25,7 +24,7 @@ func (h *Editor) affectedKnownSenders(list []control.Order) (known []netip.Prefi
 	if sources.Len() == 0 {
 		return nil
 	}
-	found := h.opts.Feeds.KnownSendersIn(&sources, time.Now())
+	found := h.opts.Feeds.KnownSendersIn(&sources)
 	return slices.SortedFunc(found.Each, func(a, b netip.Prefix) int { return a.Addr().Compare(b.Addr()) })
 }
 

@@ -14,8 +14,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
-	"github.com/mxshield/mxshield/agent/internal/detect/policy"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
@@ -40,7 +41,8 @@ type ExplainerOptions struct {
 	Shield     *bpf.Shield // nil in dry-run mode
 	Attachment *datapath.Attachment
 	Ports      *datapath.Ports
-	Pipeline   *pipeline.Pipeline
+	History    *history.History
+	Evidence   *evidence.Reader
 	Inputs     *inputs.Logs
 	Cluster    *cluster.Cluster
 	Resolver   *resolve.Resolver
@@ -71,7 +73,7 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	w.Owner = h.opts.Networks.lookupOwner(p.Addr())
 	if by := w.Decision.By; by != nil && by.Kind == block.Block {
 		w.Drops = datapath.DropCount(h.opts.Shield, by.Prefix)
-		w.Evidence, w.Grounds = h.opts.Pipeline.EvidenceForEntry(by), h.opts.Pipeline.ExplainBlock(by, p.Addr())
+		w.Evidence, w.Grounds = h.opts.Evidence.ForEntry(by), h.opts.Evidence.ExplainBlock(by, p.Addr())
 	}
 	history, err := h.opts.State.History(p, 20)
 	if err != nil {
@@ -125,8 +127,8 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 // marker that records this. Otherwise it returns nil.
 func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Time) *control.Marker {
 	source := h.opts.Config.SourceOf(p.Addr())
-	if a, ok := h.opts.Pipeline.LookupScore(p.Addr(), now); ok {
-		w.Known = policy.Evidence(source, &a.Evidence, h.opts.Pipeline.SampleLines(p.Addr()))
+	if a := h.opts.History.Standing(p.Addr(), now); a.IsScored {
+		w.Known = evidence.ForAPI(source, &a.Evidence, h.opts.History.Samples(h.opts.Config.SourceOf(p.Addr())))
 		c := w.Decision.Clear
 		if e := w.Evidence; e != nil && (c == nil || !c.IsDelisting()) && e.Last.Equal(w.Known.Last) && maps.Equal(e.Counts, w.Known.Counts) {
 			w.Known = nil // nothing happened since the block, so the Known field would duplicate the Evidence field
@@ -154,7 +156,7 @@ func (h *Explainer) explainShortenedBlock(e *block.Entry) string {
 	if e.Origin != h.opts.Node {
 		return fmt.Sprintf("node %.64s blocked it for only %s, probably because that node is a new installation; run `mxshieldctl status` there to see its settings", e.Origin, control.FormatDuration(score.NewInstallBlockDuration))
 	}
-	if n := pipeline.NewInstallLimits(h.opts.Pipeline.InstallTime(), made); n != nil {
+	if n := history.NewInstallLimits(h.opts.History.InstallTime(), made); n != nil {
 		return n.String()
 	}
 	return ""

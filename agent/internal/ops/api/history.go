@@ -16,11 +16,11 @@ import (
 
 // HistoryOptions holds the dependencies of DropHistory.
 type HistoryOptions struct {
-	Log      *slog.Logger
-	State    *store.Writer
-	Table    *block.Table
-	Shield   *bpf.Shield // nil in dry-run mode
-	Pipeline *pipeline.Pipeline
+	Log    *slog.Logger
+	State  *store.Writer
+	Table  *block.Table
+	Shield *bpf.Shield // nil in dry-run mode
+	Driver *pipeline.Driver
 }
 
 // DropHistory records the numbers of dropped packets and blocks, and retains them for a month.
@@ -75,7 +75,7 @@ func (c *DropHistory) RecordTotals(now time.Time) {
 		return // `mxshieldctl status` already reports unreadable counters
 	}
 	t := Totals{Drops: drops, ActiveBlocks: c.opts.Table.Count(now).Blocks}
-	t.BlocksCreated = c.opts.Pipeline.BlocksMade()
+	t.BlocksCreated = c.opts.Driver.BlocksMade()
 	c.series.Record(c.opts.Table.TrustedNow(now), t)
 }
 

@@ -6,8 +6,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
-	"github.com/mxshield/mxshield/agent/internal/pipeline"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -15,7 +15,7 @@ import (
 type ListOptions struct {
 	Table    *block.Table
 	Shield   *bpf.Shield // nil in dry-run mode
-	Pipeline *pipeline.Pipeline
+	Evidence *evidence.Reader
 	Registry *allowlist.Registry
 }
 
@@ -42,7 +42,7 @@ func (h *ListHandler) Watch(after string) (control.WatchResponse, <-chan struct{
 			w.Changes[i].Listed = &rows[i]
 		}
 	}
-	h.opts.Pipeline.FillReasons(rows)
+	h.opts.Evidence.FillReasons(rows)
 	h.opts.Registry.Annotate(rows)
 	return w, more
 }
@@ -54,7 +54,7 @@ func (h *ListHandler) List(q block.Query) control.List {
 	for i := range rows {
 		l.Entries[i] = control.Listed{Listed: rows[i], Drops: datapath.DropCount(h.opts.Shield, rows[i].Prefix)}
 	}
-	h.opts.Pipeline.FillReasons(l.Entries)
+	h.opts.Evidence.FillReasons(l.Entries)
 	h.opts.Registry.Annotate(l.Entries)
 	return l
 }

@@ -82,7 +82,7 @@ func addresses(prefix string, n int) (list []string) {
 
 func mailFrom(agent *agenttest.Agent, sources ...string) {
 	for _, a := range sources {
-		agent.KnownSenders.Observe(&maillog.Event{Source: netip.MustParseAddr(a), Kind: maillog.Delivered, Time: time.Now(), Count: 1}, time.Now())
+		agent.History.Senders.Observe(&maillog.Event{Source: netip.MustParseAddr(a), Kind: maillog.Delivered, Time: time.Now(), Count: 1}, time.Now())
 	}
 }
 
@@ -193,7 +193,7 @@ func BenchmarkGroups(b *testing.B) {
 			b.Fatal(err)
 		}
 		if r.IntN(10) == 0 {
-			agent.KnownSenders.Observe(&maillog.Event{Source: a, Kind: maillog.Delivered, Time: now, Count: 1}, now)
+			agent.History.Senders.Observe(&maillog.Event{Source: a, Kind: maillog.Delivered, Time: now, Count: 1}, now)
 		}
 	}
 	for _, by := range control.Groupings {

@@ -13,10 +13,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/health"
-	"github.com/mxshield/mxshield/agent/internal/pipeline"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -31,7 +31,8 @@ type StatusOptions struct {
 	Table      *block.Table
 	Shield     *bpf.Shield // nil in dry-run mode
 	Attachment *datapath.Attachment
-	Pipeline   *pipeline.Pipeline
+	History    *history.History
+	Evidence   *evidence.Reader
 	Registry   *allowlist.Registry
 	Watchers   *Watchers
 	Sections   []StatusSection
@@ -50,14 +51,12 @@ func (h *StatusHandler) Status() control.Status {
 	// The number of blocked sources with accepted mail is computed only here, because it requires a scan of the
 	// blocklist, which is too slow for every metrics scrape.
 	blocks, _ := h.opts.Table.List(block.Query{Limit: 10_000}, now)
-	h.opts.Pipeline.WithScores(func(scorer *score.Scorer) {
-		for _, b := range blocks {
-			oneSource := b.Prefix.Bits() >= h.opts.Config.SourceOf(b.Prefix.Addr()).Bits()
-			if a, ok := scorer.Lookup(b.Prefix.Addr(), now); ok && (b.Automatic() || b.Kind == block.Block && oneSource) && a.Evidence.Accepted > 0 {
-				s.Accepted++
-			}
+	for _, b := range blocks {
+		isOneSource := b.Kind == block.Block && b.Prefix.Bits() >= h.opts.Config.SourceOf(b.Prefix.Addr()).Bits()
+		if (b.Automatic() || isOneSource) && h.opts.History.Standing(b.Prefix.Addr(), now).HasAcceptedMail() {
+			s.Accepted++
 		}
-	})
+	}
 	return s
 }
 
@@ -117,7 +116,7 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		warnings["unenforced"] = fmt.Sprintf("%s missing from the eBPF filter and not enforced: %s", hint.Count(s.Blocks.Unenforced, "blocklist entry is", "blocklist entries are"), s.Blocks.WhyUnenforced)
 	}
 	settings := h.opts.Settings
-	if settings.NewInstallation = pipeline.NewInstallLimits(h.opts.Pipeline.InstallTime(), now); settings.NewInstallation != nil {
+	if settings.NewInstallation = history.NewInstallLimits(h.opts.History.InstallTime(), now); settings.NewInstallation != nil {
 		s.Notes = append(s.Notes, settings.NewInstallation.String())
 	}
 	s.Settings = &settings

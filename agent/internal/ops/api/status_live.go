@@ -24,7 +24,7 @@ func (h *StatusHandler) Live(newest int) control.Live {
 	for _, b := range h.opts.Table.Latest(newest, s.Now) {
 		l.Newest = append(l.Newest, control.Listed{Listed: b, Drops: datapath.DropCount(h.opts.Shield, b.Prefix)})
 	}
-	h.opts.Pipeline.FillReasons(l.Newest)
+	h.opts.Evidence.FillReasons(l.Newest)
 	l.Behind = slices.DeleteFunc(s.Inputs, func(i control.Input) bool { return i.LastError == "" && i.LagSeconds < maxLogLag.Seconds() })
 	return l
 }

@@ -18,13 +18,13 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/detect/known"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
-	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
@@ -70,7 +70,7 @@ type InboxOptions struct {
 	Config        *config.Config
 	Table         *block.Table
 	State         *store.Writer
-	KnownSenders  *known.Sources
+	History       *history.History
 	Accounts      *accounts.Tracker
 	Counter       *Counter // counts the verified complaints
 	UserEstimator *UserEstimator
@@ -80,10 +80,7 @@ type InboxOptions struct {
 	Logs func() []tail.Input
 	// UserName resolves the logged name or UID of a local user whose programs send mail.
 	UserName func(logged string) string
-	// WithScorer calls its argument with exclusive access to the scorer.
-	WithScorer func(func(s *score.Scorer))
-	// ApplyPolicy applies the blocking policy to a verdict. It is called from within the function passed to WithScorer.
-	ApplyPolicy func(v *score.Verdict, source netip.Addr, now time.Time)
+	Submit   func(engine.Input)
 }
 
 // NewInbox returns an Inbox and restores the complaints from the state file.
@@ -101,12 +98,10 @@ func NewInbox(o InboxOptions) *Inbox {
 			o.Log.Warn("cannot restore the count of active users from the state file; starting a new count", "error", err)
 		}
 	}
-	o.WithScorer(func(score *score.Scorer) {
-		for _, source := range o.Counter.Sources() {
-			sum := o.Counter.Totals(source, now)
-			score.SetComplaints(source.Addr(), sum.Reporters, in.scaledWeight(&sum, now), in.exemptionReason(source.Addr(), now) != "", sum.LastComplaintAt)
-		}
-	})
+	for _, source := range o.Counter.Sources() {
+		sum := o.Counter.Totals(source, now)
+		o.Submit(in.input(source.Addr(), &sum, sum.LastComplaintAt))
+	}
 	return in
 }
 
@@ -210,9 +205,7 @@ func (in *Inbox) withdraw(source netip.Prefix, reporter uint64, now time.Time) c
 	if !ok && !counted {
 		return control.ComplaintResult{Source: source, Words: "this user has no complaint about " + control.ShortPrefix(source) + " to withdraw"}
 	}
-	in.opts.WithScorer(func(score *score.Scorer) {
-		score.SetComplaints(source.Addr(), sum.Reporters, in.scaledWeight(&sum, now), in.exemptionReason(source.Addr(), now) != "", now)
-	})
+	in.opts.Submit(in.input(source.Addr(), &sum, now))
 	return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "complaint about " + control.ShortPrefix(source) + " withdrawn"}
 }
 
@@ -388,6 +381,8 @@ func notFoundError(a *pendingComplaint, found *logsearch.MessageResults) error {
 		what += " from " + a.Client.String()
 	}
 	switch {
+	case len(found.ReadErrors) > 0 && a.LatestArrival.Before(found.SearchedSince):
+		return &RejectError{Cause: CauseOlderThanLog, Text: "cannot search for the " + what + ": " + hint.Text(found.ReadErrors[0])}
 	case found.SearchedSince.IsZero():
 		return &RejectError{Cause: CauseOlderThanLog, Text: "no mail log is available to search for the " + what, Hint: "configure a log file or the journal as a log input"}
 	case !a.LatestArrival.IsZero() && a.LatestArrival.Before(found.SearchedSince) && !found.Complete:
@@ -413,12 +408,9 @@ func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintR
 	case withdrawn:
 		return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "the complaint was withdrawn"}, nil
 	}
-	exemption := in.exemptionReason(a.Client, trustedNow)
-	in.opts.WithScorer(func(score *score.Scorer) {
-		if v, ok := score.SetComplaints(a.Client, sum.Reporters, in.scaledWeight(&sum, trustedNow), exemption != "", now); ok {
-			in.opts.ApplyPolicy(&v, a.Client, now)
-		}
-	})
+	complaints := in.input(a.Client, &sum, now)
+	complaints.IsNew = true
+	in.opts.Submit(complaints)
 	in.mu.Lock()
 	in.stats.Counted++
 	in.mu.Unlock()
@@ -427,26 +419,32 @@ func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintR
 	switch {
 	case response.Blocked:
 		response.Words += "; the client is blocked"
-	case exemption != "":
-		response.Words += "; complaints alone do not block this client, because " + exemption
+	case complaints.IsTrusted:
+		response.Words += "; complaints alone do not block this client, because " + in.exemptionReason(a.Client)
 	}
 	return response, nil
 }
 
-// scaledWeight returns the weighted number of complaints, scaled to a host with many users. On a host with few
-// mailboxes, each complaint counts for more.
-func (in *Inbox) scaledWeight(sum *Totals, now time.Time) float64 {
-	return sum.Weight * MaxReporters / float64(in.opts.UserEstimator.RequiredReporters(now))
+// input returns the engine's input for the complaints about a client. On a host with few mailboxes, each complaint
+// has more weight.
+func (in *Inbox) input(client netip.Addr, sum *Totals, at time.Time) engine.Complaints {
+	return engine.Complaints{
+		Client:    client,
+		Reporters: sum.Reporters,
+		Weight:    sum.Weight * MaxReporters / float64(in.opts.UserEstimator.RequiredReporters(in.trustedNow())),
+		IsTrusted: in.exemptionReason(client) != "",
+		Time:      at,
+	}
 }
 
 // exemptionReason returns why complaints alone must not block a source, or "" if they may. Known senders are exempt. So
 // are addresses in a network with many known senders, because newsletter services and large providers have many
 // adjacent hosts, some of which connect for the first time each day.
-func (in *Inbox) exemptionReason(a netip.Addr, now time.Time) string {
-	if known := in.opts.KnownSenders.Lookup(a, now); known.Known() {
-		return "it is trusted" + control.Parenthesize(known.String())
+func (in *Inbox) exemptionReason(a netip.Addr) string {
+	if s := in.opts.History.Standing(a, time.Now()); s.IsKnownSender() {
+		return "it is trusted" + control.Parenthesize(s.Reasons.String())
 	}
-	if n := in.opts.KnownSenders.CountNeighbours(a, now); n >= minKnownSendersToExemptNetwork {
+	if n := in.opts.History.Senders.CountNeighbours(a, in.trustedNow()); n >= minKnownSendersToExemptNetwork {
 		return fmt.Sprintf("its network has %d known senders", n)
 	}
 	return ""

@@ -11,7 +11,6 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
@@ -25,8 +24,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		inbox := NewInbox(InboxOptions{
 			Config: config.Default(), Table: block.New(block.Options{Origin: "mx1"}), State: storetest.Open(t, t.TempDir()),
 			Counter: NewCounter(), UserEstimator: new(UserEstimator), Warnings: health.NewWarnings(log), Log: log,
-			WithScorer: func(func(*score.Scorer)) {},
-			Logs:       func() []tail.Input { fault.Check(); return nil },
+			Logs: func() []tail.Input { fault.Check(); return nil },
 		})
 		complain := func(later bool) error {
 			_, err := inbox.Complain(t.Context(), "joe", control.Complaint{Address: netip.MustParseAddr("45.9.20.7"), Later: later})

@@ -10,14 +10,14 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/ops/anomaly"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
-	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
 // detectAnomaly passes the log line that p has just parsed to the anomaly detector and returns any resulting alarm. The
 // parameter e is the event parsed from that line, or nil.
-func (m *AccountMonitor) detectAnomaly(p *maillog.Parser, e *maillog.Event, at pipeline.Clock) (alarm anomaly.Alarm, ok bool) {
+func (m *AccountMonitor) detectAnomaly(p *maillog.Parser, e *maillog.Event, at *engine.Clock) (alarm anomaly.Alarm, ok bool) {
 	if e != nil && e.Kind == maillog.AuthSuccess {
 		m.opts.Anomalies.ObserveLogin(string(e.Login), e.Source, e.Time)
 	}
@@ -73,8 +73,8 @@ func (u *LocalUsers) Name(logged []byte) []byte {
 }
 
 // observeLine checks a log line for signs of a compromised account and reports any alarm. An alarm caused by an old log
-// line is left to maintainAnomalyCases, which reports it if it is still active.
-func (m *AccountMonitor) observeLine(parser *maillog.Parser, e *maillog.Event, at pipeline.Clock) {
+// line is left to Tick, which reports it if it is still active.
+func (m *AccountMonitor) observeLine(parser *maillog.Parser, e *maillog.Event, at *engine.Clock) {
 	if a, ok := m.detectAnomaly(parser, e, at); ok && !at.IsStale(a.RaisedAt) {
 		now := at.Trusted()
 		// An incident that awaits an unlock outlasts its alarm, so a new alarm may need a new lock.
@@ -126,9 +126,9 @@ func (m *AccountMonitor) UpdateCompromisedCases(now time.Time) {
 	}
 }
 
-// maintainAnomalyCases updates the incidents about compromised accounts and closes those whose alarm has ended. It is
+// Tick updates the incidents about compromised accounts and closes those whose alarm has ended. It is
 // called once a minute.
-func (m *AccountMonitor) maintainAnomalyCases(now time.Time) {
+func (m *AccountMonitor) Tick(now time.Time) {
 	m.opts.Anomalies.Tick(now)
 	m.UpdateCompromisedCases(now)
 	for _, c := range m.opts.Logins.OpenCases(control.CaseHacked, time.Time{}) {

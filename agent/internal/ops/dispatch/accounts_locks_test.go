@@ -221,9 +221,9 @@ func TestAlertWaitsForAccountHook(t *testing.T) {
 	r := newLockRig(t, "echo locked", "", agenttest.Config(func(c *config.Config) { c.Notify.Webhook = server.URL }))
 	now := time.Now()
 	r.sendSpam(lockedLogin)
-	r.Alerts.Collect(now)
+	r.Alerts.Collect(r.AlertSources(), now)
 	r.runHooks()
-	r.Alerts.Collect(time.Now())
+	r.Alerts.Collect(r.AlertSources(), time.Now())
 	r.runHooks()
 	if len(texts) != 1 {
 		t.Fatalf("%d alerts, want 1", len(texts))

@@ -1,7 +1,6 @@
 // Package dispatch passes events from the log-processing pipeline to features such as alerts, abuse reports and account
-// monitoring. Dispatcher is the pipeline's observer. AccountMonitor combines the login tracker (accounts.go), the
-// detector of compromised accounts (accounts_anomaly.go) and the peers' failure counts (accounts_cluster.go), and
-// raises alerts about accounts.
+// monitoring. Dispatcher is the pipeline's observer. AccountMonitor raises alerts about accounts that are under attack
+// or compromised, and runs the hooks that lock them.
 package dispatch
 
 import (
@@ -9,13 +8,13 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/ops/abusereport"
 	"github.com/mxshield/mxshield/agent/internal/ops/complaints"
 	"github.com/mxshield/mxshield/agent/internal/ops/notify"
 	"github.com/mxshield/mxshield/agent/internal/ops/responder"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
-	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
 // Options lists the components to which a Dispatcher forwards events.
@@ -36,7 +35,7 @@ type Dispatcher struct{ opts Options }
 func New(o Options) *Dispatcher { return &Dispatcher{o} }
 
 // OnLine counts local recipients and outgoing mail, and checks for compromised accounts.
-func (d *Dispatcher) OnLine(parser *maillog.Parser, e *maillog.Event, at pipeline.Clock) {
+func (d *Dispatcher) OnLine(parser *maillog.Parser, e *maillog.Event, at *engine.Clock) {
 	if e != nil && e.Kind == maillog.Recipient {
 		d.opts.UserEstimator.RecordDelivery(e.User, e.Time)
 	}
@@ -46,17 +45,17 @@ func (d *Dispatcher) OnLine(parser *maillog.Parser, e *maillog.Event, at pipelin
 	}
 }
 
-// OnEvent records login events and returns the sources to block for brute force.
-func (d *Dispatcher) OnEvent(e *maillog.Event, at pipeline.Clock) []pipeline.BruteForcer {
-	return d.opts.Accounts.observeEvent(e, at)
+// OnCase forwards an incident about an account to the alert collector.
+func (d *Dispatcher) OnCase(c *control.AccountCase, now time.Time) {
+	d.opts.Alerts.ReportAccountCase(c, now)
 }
 
 // OnBlock forwards a block to the alert collector and the abuse reporter.
-func (d *Dispatcher) OnBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
-	if !res.Already {
-		d.opts.Alerts.RecordBlock(v, &res.Entry, now)
+func (d *Dispatcher) OnBlock(x *engine.Decision, now time.Time) {
+	if !x.Result.Already {
+		d.opts.Alerts.RecordBlock(&x.Verdict, &x.Result.Entry, now)
 	}
-	d.opts.Reporter.ReportBlock(v, source, res, now)
+	d.opts.Reporter.ReportBlock(&x.Verdict, x.Client, &x.Result, now)
 }
 
 // OnExempt counts a source that was exempted from a block, for the weekly summary notification.
@@ -65,12 +64,5 @@ func (d *Dispatcher) OnExempt() { d.opts.Alerts.RecordExemption() }
 // OnReset discards the spam complaints about sources that were unblocked.
 func (d *Dispatcher) OnReset(list []netip.Prefix) { d.opts.Complaints.Forget(list) }
 
-// OnRemote handles a blocklist entry received from a peer. It records a self-service unblock. For a brute-force block
-// of a source in a network from which local users log in, it exempts the source and returns true.
-func (d *Dispatcher) OnRemote(e *block.Entry) (exempt bool) {
-	if e.Kind == block.Clear {
-		d.opts.Page.RecordRemoteDelisting(e)
-		return false
-	}
-	return d.opts.Accounts.exemptions.add(e, d.opts.Accounts.opts.Logins)
-}
+// OnPeerDelisting counts a peer's self-service delisting against the limits of this node's page.
+func (d *Dispatcher) OnPeerDelisting(e *block.Entry) { d.opts.Page.RecordRemoteDelisting(e) }

@@ -26,19 +26,18 @@ type MetricsServer struct {
 	log       *slog.Logger
 	warnings  *health.Warnings
 	sockets   *fdstore.Sockets
-	status    func() control.Status
 	boundAddr atomic.Pointer[string] // the listener's address, or nil while not serving
 }
 
-func NewMetricsServer(addr netip.AddrPort, sockets *fdstore.Sockets, status func() control.Status, log *slog.Logger, warnings *health.Warnings) *MetricsServer {
-	return &MetricsServer{addr: addr, log: log, warnings: warnings, sockets: sockets, status: status}
+func NewMetricsServer(addr netip.AddrPort, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *MetricsServer {
+	return &MetricsServer{addr: addr, log: log, warnings: warnings, sockets: sockets}
 }
 
 // newRegistry returns a registry with the metrics of the agent, the Go runtime and the process.
-func (s *MetricsServer) newRegistry(g *task.Group) (*prometheus.Registry, error) {
+func newRegistry(g *task.Group, status func() control.Status) (*prometheus.Registry, error) {
 	reg := prometheus.NewRegistry()
 	return reg, errors.Join(
-		reg.Register(guardedCollector{newCollector(s.status), g}),
+		reg.Register(guardedCollector{newCollector(status), g}),
 		reg.Register(collectors.NewGoCollector()),
 		reg.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})),
 	)
@@ -58,13 +57,13 @@ func (c guardedCollector) Collect(to chan<- prometheus.Metric) {
 
 // Run serves metrics until ctx is canceled. If a scrape panics, Run closes the listener and re-panics. It may then be
 // called again.
-func (s *MetricsServer) Run(ctx context.Context) error {
+func (s *MetricsServer) Run(ctx context.Context, status func() control.Status) error {
 	if !s.addr.IsValid() {
 		return nil
 	}
 	g, ctx := task.WithContext(ctx)
 	defer g.Wait()
-	reg, err := s.newRegistry(g)
+	reg, err := newRegistry(g, status)
 	if err != nil {
 		return err
 	}
@@ -78,7 +77,7 @@ func (s *MetricsServer) Run(ctx context.Context) error {
 		bound := l.Addr().String()
 		s.boundAddr.Store(&bound)
 		defer s.boundAddr.Store(nil)
-		return Serve(ctx, l, reg, s.status, s.log)
+		return Serve(ctx, l, reg, status, s.log)
 	})
 	return nil
 }

@@ -24,12 +24,13 @@ func TestMetricsServerRestartsAfterPanic(t *testing.T) {
 	t.Parallel()
 	var fault tasktest.Fault
 	log := slog.New(slog.DiscardHandler)
-	s := NewMetricsServer(netip.MustParseAddrPort("127.0.0.1:0"), nil, func() control.Status {
+	status := func() control.Status {
 		fault.Check()
 		return fullStatus()
-	}, log, health.NewWarnings(log))
+	}
+	s := NewMetricsServer(netip.MustParseAddrPort("127.0.0.1:0"), nil, log, health.NewWarnings(log))
 	run := func(ctx context.Context) {
-		if err := s.Run(ctx); err != nil {
+		if err := s.Run(ctx, status); err != nil {
 			t.Error(err)
 		}
 	}

@@ -120,7 +120,7 @@ func TestFeedWithKnownSendersNeedsApproval(t *testing.T) {
 	now := time.Now()
 	for i := range 4 {
 		e := maillog.Event{Source: netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), Kind: maillog.Delivered, Time: now, Count: 10, User: uint64(i+1) << 58}
-		agent.Pipeline.WithScores(func(s *score.Scorer) { s.Observe(&e, now) })
+		agent.History.Observe(&e, now, now, new(score.Verdict))
 	}
 	path := filepath.Join(t.TempDir(), "bad.txt")
 	if err := os.WriteFile(path, []byte("198.18.0.0/24\n"), 0o600); err != nil {

@@ -17,7 +17,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/diskio"
 	"github.com/mxshield/mxshield/agent/internal/store"
@@ -48,8 +48,8 @@ type StoreOptions struct {
 	Warnings    *health.Warnings
 	Panics      *health.Panics
 	Log         *slog.Logger
-	Shield      *bpf.Shield                                 // nil in a dry run
-	WithScorer  func(func(s *score.Scorer))                 // runs a function with exclusive access to the scorer
+	Shield      *bpf.Shield // nil in a dry run
+	History     *history.History
 	KernelRules func(yield func(block.Enforced) bool) error // yields the rules in the BPF maps
 	ReadFeed    func(path string) (block.FeedList, error)   // store.ReadFeed, except in tests
 }
@@ -102,23 +102,16 @@ func firstPrefixes(all *block.Prefixes, limit int) (list []netip.Prefix) {
 }
 
 // KnownSendersIn returns the sources in list from which mail has been accepted.
-func (s *Store) KnownSendersIn(list *block.Prefixes, now time.Time) (known block.Prefixes) {
-	const batchSize = 4096
-	if list.Len() == 0 { // Len also sorts the list, which must not happen while the scorer is locked
+func (s *Store) KnownSendersIn(list *block.Prefixes) (known block.Prefixes) {
+	if list.Len() == 0 {
 		return known
 	}
-	for from := 0; ; {
-		s.opts.WithScorer(func(score *score.Scorer) {
-			from = score.ScanSenders(from, batchSize, now, func(p netip.Prefix) {
-				if list.Covers(p) {
-					_ = known.Add(p) // cannot fail: Add rejects only wide networks, and p is one sender
-				}
-			})
-		})
-		if from == 0 {
-			return known
+	for source := range s.opts.History.WithAcceptedMail {
+		if list.Covers(source) {
+			_ = known.Add(source) // cannot fail: Add rejects only wide networks
 		}
 	}
+	return known
 }
 
 // SetFeed activates a list that an operator has uploaded, in the block table and in the kernel, and then writes it to
@@ -130,7 +123,7 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	known := s.KnownSendersIn(&list, now)
+	known := s.KnownSendersIn(&list)
 	done := control.FeedDone{Feed: block.FeedInfo{Name: r.Name, Reason: r.Reason, Since: now.UTC(), Prefixes: list.Len(), Known: known.Len()}}
 	done.Known = firstPrefixes(&known, 100)
 	if r.DryRun {

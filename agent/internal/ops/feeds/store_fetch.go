@@ -16,7 +16,6 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
@@ -55,8 +54,8 @@ func (s *Store) Lists() []block.FeedList { return s.opts.Table.FeedLists() }
 
 // Assess reports which known senders and allowlisted networks a list covers.
 func (s *Store) Assess(list *block.Prefixes) Impact {
-	t := Impact{KnownSenders: s.KnownSendersIn(list, time.Now())}
-	s.opts.WithScorer(func(score *score.Scorer) { t.TotalSenders = score.SenderCount() })
+	t := Impact{KnownSenders: s.KnownSendersIn(list)}
+	t.TotalSenders = s.opts.History.SenderCount()
 	for _, n := range s.opts.Table.Never() {
 		if n.Sender && dnsallow.HasRulePrefix(n.Rule) && n.Prefix.Bits() < block.SourceOf(n.Prefix.Addr(), block.SourceBits6).Bits() && list.Covers(n.Prefix) {
 			t.AllowRule = n.Rule

@@ -19,14 +19,16 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
-	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
 	"github.com/mxshield/mxshield/agent/internal/ops/api"
 	"github.com/mxshield/mxshield/agent/internal/ops/notify"
+	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/gossip"
@@ -107,7 +109,7 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	pass := func(span time.Duration) []string {
 		for end := now.Add(span); now.Before(end); {
 			now = now.Add(30 * time.Second)
-			agent.Alerts.Collect(now)
+			agent.Alerts.Collect(agent.AlertSources(), now)
 		}
 		agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Waiting == 0 })
 		in.mu.Lock()
@@ -164,14 +166,14 @@ func TestBlockOfKnownSenderIsReported(t *testing.T) {
 	sender, now := netip.MustParsePrefix("198.18.0.7/32"), time.Now()
 	v := &score.Verdict{Prefix: sender, Source: sender, Cause: block.Trap, Scope: block.ScopeMX, Since: now, Until: now.Add(time.Hour)}
 	v.Evidence.Accepted, v.Evidence.Last = 3, now
-	agent.Pipeline.WithScores(func(*score.Scorer) { agent.Pipeline.EvaluateLocked(v, sender.Addr(), now) })
-	agent.Alerts.Collect(now)
+	agent.Driver.Submit(engine.SavedVerdicts{{Verdict: v, Client: sender.Addr()}})
+	agent.Alerts.Collect(agent.AlertSources(), now)
 	if _, err := agent.Server.Unblock("root", []netip.Prefix{sender, netip.MustParsePrefix("198.18.0.8/32")}, time.Hour, ""); err != nil {
 		t.Fatal(err)
 	}
 	for range 16 * 24 { // the first summary needs a day of data, so it can be eight days away
 		now = now.Add(time.Hour)
-		agent.Alerts.Collect(now)
+		agent.Alerts.Collect(agent.AlertSources(), now)
 	}
 	agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Waiting == 0 })
 	if len(in.list) < 3 || !strings.HasPrefix(in.list[0], "sender begins: action required: previously accepted sender blocked") || !strings.Contains(in.list[0], "198.18.0.7 is blocked until ") ||
@@ -190,7 +192,7 @@ func TestBruteForceOnAccountIsReported(t *testing.T) {
 	log.DistributedBruteForce(now, "anna@example.org", 100)
 	log.Login(now, "anna@example.org", "192.0.2.7")
 	agent.ProcessLog(&log)
-	agent.Alerts.Collect(time.Now())
+	agent.Alerts.Collect(agent.AlertSources(), time.Now())
 	agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Sent == 2 })
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -229,9 +231,10 @@ func TestBruteForceAlertCountIsLimited(t *testing.T) {
 // A failed delivery is a warning in the status, and that warning does not cause another message.
 func TestFailedDeliveryRaisesStatusWarning(t *testing.T) {
 	t.Parallel()
+	from := notify.Sources{ListedAddresses: func() []reputation.OwnAddress { return nil }}
 	c := runCollector(t, func(o *notify.CollectorOptions) {
 		o.Config.Notify.Command = "/nowhere/secret"
-		o.Status = func() (control.Status, map[string]string) {
+		from.Status = func() (control.Status, map[string]string) {
 			return control.Status{}, map[string]string{"own 192.0.2.1": "x", "unread x": "x is gone", "config on disk": "x"}
 		}
 	})
@@ -240,8 +243,8 @@ func TestFailedDeliveryRaisesStatusWarning(t *testing.T) {
 		t.Errorf("%+v %v", a, err)
 	}
 	c.CallListingHook(time.Now(), "listed") // no hook is configured
-	c.Collect(time.Now())
-	c.Collect(time.Now().Add(time.Hour))
+	c.Collect(from, time.Now())
+	c.Collect(from, time.Now().Add(time.Hour))
 	warnings := map[string]string{}
 	var s control.Status
 	agenttest.Eventually(t, "the failure is in the status", func() bool {
@@ -260,15 +263,16 @@ func TestFloodIsReported(t *testing.T) {
 	in, url := serveWebhook(t)
 	now := time.Now()
 	status, warnings := control.Status{Flood: &control.Flood{Since: now}}, map[string]string{"flood few the mail server": "connections are queuing", "unenforced": "9 blocklist entries are missing from the eBPF filter"}
+	from := notify.Sources{ListedAddresses: func() []reputation.OwnAddress { return nil }}
 	c := runCollector(t, func(o *notify.CollectorOptions) {
 		o.Config.Notify.Webhook = url
-		o.Status = func() (control.Status, map[string]string) { return status, maps.Clone(warnings) }
+		from.Status = func() (control.Status, map[string]string) { return status, maps.Clone(warnings) }
 	})
 	for i := range 300 {
 		c.Notifier.RecordBlock(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), 32), now, true)
 	}
 	for range 20 {
-		c.Collect(now)
+		c.Collect(from, now)
 		now = now.Add(30 * time.Second)
 	}
 	agenttest.Eventually(t, "the messages arrive", func() bool { return c.Notifier.States()[0].Waiting == 0 })

@@ -19,10 +19,10 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
-	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
 	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
 	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
 	"github.com/mxshield/mxshield/agent/internal/store"
@@ -45,15 +45,19 @@ const (
 
 // CollectorOptions are the options of NewCollector.
 type CollectorOptions struct {
-	Config          *config.Config
-	Node            string
-	State           *store.Writer
-	Table           *block.Table
-	Accounts        *accounts.Tracker
-	Log             *slog.Logger
+	Config   *config.Config
+	Node     string
+	State    *store.Writer
+	Table    *block.Table
+	Accounts *accounts.Tracker
+	Log      *slog.Logger
+	Cluster  func() *gossip.Cluster // returns nil while this host is not in a cluster
+}
+
+// Sources holds the components that a Collector polls.
+type Sources struct {
 	Status          func() (control.Status, map[string]string)
 	ListedAddresses func() []reputation.OwnAddress // returns the site's own addresses that are listed on a DNSBL
-	Cluster         func() *gossip.Cluster         // returns nil while this host is not in a cluster
 }
 
 // Collector gathers alerts from the agent's components and passes them to a Notifier.
@@ -64,9 +68,6 @@ type Collector struct {
 
 // NewCollector returns a Collector that restores its notification history from the state file.
 func NewCollector(o CollectorOptions) *Collector {
-	if o.ListedAddresses == nil {
-		o.ListedAddresses = func() []reputation.OwnAddress { return nil }
-	}
 	m := &Collector{opts: o}
 	m.Notifier = New(Options{
 		Node: o.Node, Channels: configuredChannels(o.Config, o.Node), Topics: topics, Saved: o.State.TakePersistedValue(stateFileKey), ScheduleSave: o.State.ScheduleCommit, OnSent: m.announceToPeers, Log: o.Log,
@@ -125,15 +126,15 @@ func senderAddress(cfg *config.Config, host, to string) string {
 var timeScale = "1"
 
 // Run collects alerts and delivers notifications until ctx is canceled. It may be called again after a panic.
-func (c *Collector) Run(ctx context.Context) {
+func (c *Collector) Run(ctx context.Context, from Sources) {
 	all, ctx := task.WithContext(ctx)
 	all.Go(func() { c.Notifier.Run(ctx) })
-	all.Go(func() { c.pollLoop(ctx) })
+	all.Go(func() { c.pollLoop(ctx, from) })
 	all.Wait()
 }
 
 // pollLoop calls Collect periodically until ctx is canceled.
-func (c *Collector) pollLoop(ctx context.Context) {
+func (c *Collector) pollLoop(ctx context.Context, from Sources) {
 	if !c.Notifier.HasRecipients() {
 		return
 	}
@@ -153,15 +154,15 @@ func (c *Collector) pollLoop(ctx context.Context) {
 		}
 		// Add the test speed-up to the current time. Adding it to the start time would ignore clock changes and system
 		// suspends.
-		c.Collect(now.Add(now.Sub(start) * time.Duration(scale-1)))
+		c.Collect(from, now.Add(now.Sub(start)*time.Duration(scale-1)))
 	})
 }
 
 // Collect gathers the current alerts and passes them to the Notifier.
-func (c *Collector) Collect(now time.Time) {
-	s, warnings := c.opts.Status()
+func (c *Collector) Collect(from Sources, now time.Time) {
+	s, warnings := from.Status()
 	v := Snapshot{AttackTopic: attackTopic, DroppedPackets: totalDropped(s.Packets)}
-	v.Alerts = slices.Concat(alertsFromStatus(&s, warnings), c.listingAlerts(), c.BruteForceAlerts(now), c.settledCompromisedAlerts(now))
+	v.Alerts = slices.Concat(alertsFromStatus(&s, warnings), c.listingAlerts(from.ListedAddresses()), c.BruteForceAlerts(now), c.settledCompromisedAlerts(now))
 	switch {
 	case s.Off != nil:
 		v.PassReason = "filtering is off, so no packets are dropped until you run `mxshieldctl on`"
@@ -263,8 +264,8 @@ func floodAlerts(f *control.Flood, service string) []Alert {
 
 // listingAlerts returns an alert for each DNSBL listing of the site's own addresses. These alerts are not derived from
 // the status warnings, because only the first few listings get a warning.
-func (c *Collector) listingAlerts() (list []Alert) {
-	for _, o := range c.opts.ListedAddresses() {
+func (c *Collector) listingAlerts(listed []reputation.OwnAddress) (list []Alert) {
+	for _, o := range listed {
 		for _, l := range o.Lists {
 			if l.Result == dnslist.Listed {
 				text := fmt.Sprintf("Your IP address %s is listed on %s%s.", o.Address, l.List, control.Parenthesize(l.Answer.Description))

@@ -10,8 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
-	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 	"github.com/mxshield/mxshield/gossip"
 )

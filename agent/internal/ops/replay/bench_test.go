@@ -39,10 +39,7 @@ func BenchmarkReplay(b *testing.B) {
 	b.ResetTimer()
 	for range b.N {
 		start := spent()
-		r, err := newReplay(config.Default(), options{files: []string{path}, json: true}, nil, io.Discard, io.Discard)
-		if err != nil {
-			b.Fatal(err)
-		}
+		r := newReplay(config.Default(), options{files: []string{path}, json: true}, nil, io.Discard, io.Discard)
 		if err := r.run(b.Context()); err != nil {
 			b.Fatal(err)
 		}

@@ -19,10 +19,7 @@ import (
 func replayText(t *testing.T, cfg *config.Config, lines []string) (*replay, string) {
 	t.Helper()
 	var out bytes.Buffer
-	r, err := newReplay(cfg, options{files: []string{"-"}}, strings.NewReader(strings.Join(lines, "\n")), &out, io.Discard)
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := newReplay(cfg, options{files: []string{"-"}}, strings.NewReader(strings.Join(lines, "\n")), &out, io.Discard)
 	if err := r.run(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -118,10 +115,7 @@ func TestReportWarnsAboutPrivateProxy(t *testing.T) {
 }
 
 func TestMessageCountsAreEstimatedBeyondClientLimit(t *testing.T) {
-	r, err := newReplay(config.Default(), options{}, nil, io.Discard, io.Discard)
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := newReplay(config.Default(), options{}, nil, io.Discard, io.Discard)
 	at, a := newScenario().at, netip.MustParseAddr("198.18.0.0")
 	for range maxClients + 1 {
 		a = a.Next()
@@ -144,10 +138,7 @@ func TestYearFlagHandlesLogsAcrossNewYear(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	r, err := newReplay(config.Default(), options{files: files, year: 2020}, nil, io.Discard, io.Discard)
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := newReplay(config.Default(), options{files: files, year: 2020}, nil, io.Discard, io.Discard)
 	if _, err := r.processLogs(); err != nil {
 		t.Fatal(err)
 	}

@@ -33,7 +33,7 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "print the results in `FORMAT`: table or json", Destination: &format},
 			&cli.StringFlag{Name: "mta", Value: "auto", Usage: "parse the logs as written by `SERVER`: " + maillog.MTAChoices(), Destination: &mta},
 			&cli.IntFlag{Name: "year", Usage: "assume that the first line is from `YEAR` if timestamps have no year", DefaultText: "inferred from the file's modification time; for a pipe, the last twelve months", Destination: &o.year},
-			&cli.BoolFlag{Name: "trust-lists", Usage: "count the mail server's DNSBL rejections, although the listings cannot be confirmed", Destination: &o.trustDNSBLs},
+			&cli.BoolFlag{Name: "trust-lists", Usage: "take each DNSBL rejection in the log as confirmed by the list", Destination: &o.trustDNSBLs},
 			&cli.BoolFlag{Name: "no-dns", Usage: "skip the DNS lookups that could exempt a client from a block"},
 			&cli.GenericFlag{Name: "against", Value: &against, Usage: "compare the blocks with `FILE`, a fail2ban log or another config (repeat the flag for several logs; without FILE, use this host's fail2ban log)"},
 			&cli.GenericFlag{Name: "jail", Value: &o.jails, Usage: "count the bans of the fail2ban jail `NAME` (default: jails with mail-related names)"},
@@ -71,10 +71,7 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 			if len(against) > 0 {
 				return replayAgainst(x.Context, cfg, configName(x.String("config")), o, against, os.Stdin, stdout, stderr)
 			}
-			r, err := newReplay(cfg, o, os.Stdin, stdout, stderr)
-			if err != nil {
-				return err
-			}
+			r := newReplay(cfg, o, os.Stdin, stdout, stderr)
 			return r.run(x.Context)
 		},
 	}

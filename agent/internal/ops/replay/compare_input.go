@@ -32,10 +32,7 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 	if err != nil {
 		return err
 	}
-	here, err := newReplay(cfg, o, in, stdout, stderr)
-	if err != nil {
-		return err
-	}
+	here := newReplay(cfg, o, in, stdout, stderr)
 	other, found, err := here.loadComparisonInput(ctx, files)
 	if err != nil {
 		return err
@@ -49,7 +46,7 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 		return err
 	}
 	stopExit()
-	applyDNSExemptions(ctx, o.resolver, here)
+	here.applyLateNames(ctx)
 	here.warnAboutBans(files)
 	found.trimToPeriod(here.firstEventAt, here.now)
 	return here.printComparison(took, blockSetOfReplay(here, "mxshield"), blockSetOfBans(found, here.sourcePrefix))
@@ -63,21 +60,19 @@ func (r *replay) compareWithConfig(ctx context.Context, stopExit func() bool, na
 	}
 	r.opts.snapshot = &oldlogs.Snapshot{}
 	defer r.opts.snapshot.Close()
-	second, err := newReplay(other, r.opts, r.stdin, io.Discard, io.Discard)
-	if err != nil {
-		return err
-	}
+	second := newReplay(other, r.opts, r.stdin, io.Discard, io.Discard)
 	took, err := r.processLogs()
 	if err != nil {
 		return err
 	}
-	r.scorer, r.policy = nil, nil // allow most of the first replay's memory to be collected
+	r.history, r.engine = nil, nil // allow most of the first replay's memory to be collected
 	again, err := second.processLogs()
 	if err != nil {
 		return err
 	}
 	stopExit()
-	applyDNSExemptions(ctx, r.opts.resolver, r, second)
+	r.applyLateNames(ctx)
+	second.applyLateNames(ctx)
 	if name == file {
 		name = "--config " + name
 	}

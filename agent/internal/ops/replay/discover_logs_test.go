@@ -84,10 +84,7 @@ func TestReplayToleratesLogRotation(t *testing.T) {
 	if err := os.Link(log, log+".1"); err != nil {
 		t.Fatal(err)
 	}
-	r, err := newReplay(config.Default(), options{files: []string{log, log + ".1", log + ".2.gz"}, filesDiscovered: true}, nil, io.Discard, io.Discard)
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := newReplay(config.Default(), options{files: []string{log, log + ".1", log + ".2.gz"}, filesDiscovered: true}, nil, io.Discard, io.Discard)
 	if err := r.run(t.Context()); err != nil || r.lineCount != 3 {
 		t.Errorf("read %d lines, want 3; error: %v", r.lineCount, err)
 	}
@@ -116,10 +113,7 @@ func TestReplayInfersYearOfPipedLog(t *testing.T) {
 		for _, timestamp := range []string{c.first, c.last} {
 			text += timestamp + " mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.1]: 550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x@example.org> proto=ESMTP helo=<h>\n"
 		}
-		r, err := newReplay(config.Default(), options{files: []string{"-"}, year: c.year, startTime: c.start}, strings.NewReader(text), io.Discard, io.Discard)
-		if err != nil {
-			t.Fatal(err)
-		}
+		r := newReplay(config.Default(), options{files: []string{"-"}, year: c.year, startTime: c.start}, strings.NewReader(text), io.Discard, io.Discard)
 		if err := r.run(t.Context()); err != nil {
 			t.Fatal(err)
 		}

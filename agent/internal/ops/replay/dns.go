@@ -3,70 +3,60 @@ package replay
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file makes the DNS lookups of a replay, all concurrently: the FCrDNS names of the sources that would be blocked,
-// the networks of allowlisted senders, and the MX hosts of the site's own domains.
+// This file makes the DNS lookups of a replay. Those that do not depend on the logs come before the first line. The PTR
+// names of blocked clients are looked up concurrently after the last line, because waiting for each would take minutes;
+// the agent treats a late answer in the same way. Only the block of a network waits, because it affects later verdicts.
 
 const (
-	dnsTimeout = 10 * time.Second // time limit for all lookups together
+	dnsTimeout = 10 * time.Second // time limit for each of the three groups of lookups
 	// maxConcurrentLookups limits how many sources are looked up in the DNS at a time. It is half the number of
 	// concurrent queries that the resolver allows.
 	maxConcurrentLookups = 64
 )
 
-// dnsResults holds the results of a replay's DNS lookups. Skipped and failed lookups have no entry.
-type dnsResults struct {
-	names             map[netip.Addr]resolve.Names
-	mxAddrs           map[string][]netip.Addr // addresses of MX hosts, by domain
-	mxLookupsComplete bool
-	// incompleteReplays lists the replays for which the networks of some allowlisted senders could not be looked up.
-	incompleteReplays []*replay
-}
+// These labels are attached to a block if the corresponding DNS lookup was skipped or failed. They appear in JSON, so
+// they must not change.
+const (
+	missingPTRLookup = "reverse name"
+	missingSPFLookup = "networks of allowed senders"
+	missingMXLookup  = "MXs of our own domains"
+)
 
-// lookupAll makes the DNS lookups that the replays need, until ctx ends. Without a resolver, the result is empty.
-func lookupAll(ctx context.Context, dns *resolve.Resolver, all []*replay) *dnsResults {
-	a := &dnsResults{names: map[netip.Addr]resolve.Names{}}
-	if dns == nil {
-		for _, r := range all {
-			if r.allowedSenders.HasRangeRules() {
-				a.incompleteReplays = append(a.incompleteReplays, r)
-			}
-		}
-		return a
-	}
-	ctx, cancel := context.WithCancel(ctx)
+// lookupDisplayNames holds the name under which the table shows each missing lookup.
+var lookupDisplayNames = map[string]string{missingPTRLookup: "PTR", missingSPFLookup: "SPF", missingMXLookup: "MX"}
+
+// resolveAllowlist resolves the DNS-based allowlist entries, and returns the addresses of the local domains' MX hosts.
+func (r *replay) resolveAllowlist() (mxs map[string][]netip.Addr) {
+	ctx, cancel := context.WithTimeout(context.Background(), dnsTimeout)
 	defer cancel()
-	go cancelIfUnreachable(ctx, dns, cancel)
-	var parts sync.WaitGroup
-	parts.Go(func() { a.lookupNames(ctx, dns, sourcesToLookUp(all)) })
-	parts.Go(func() {
-		var domains []string
-		for _, r := range all {
-			domains = append(domains, r.ownDomains...)
-		}
-		slices.Sort(domains)
-		a.mxAddrs, _, a.mxLookupsComplete = allowlist.LookUpMXs(ctx, dns, slices.Compact(domains), nil)
-	})
-	var mu sync.Mutex
-	for _, r := range all {
-		parts.Go(func() {
-			if whole := r.allowedSenders.RefreshAll(ctx); !whole {
-				mu.Lock()
-				defer mu.Unlock()
-				a.incompleteReplays = append(a.incompleteReplays, r)
-			}
-		})
+	// If Postfix cannot be queried for its local domains, only the domains in mxshield's config are used.
+	domains, _, _ := allowlist.LocalDomains(ctx, r.opts.mailServer, r.cfg.OwnDomains)
+	var hasRanges, hasMXs bool
+	if dns := r.opts.resolver; dns != nil {
+		go cancelIfUnreachable(ctx, dns, cancel)
+		var all sync.WaitGroup
+		all.Go(func() { mxs, _, hasMXs = allowlist.LookUpMXs(ctx, dns, domains, nil) })
+		hasRanges = r.allowlist.RefreshAll(ctx)
+		all.Wait()
 	}
-	parts.Wait()
-	return a
+	if !hasRanges && r.allowlist.HasRangeRules() {
+		r.missingLookups = append(r.missingLookups, missingSPFLookup)
+	}
+	if !hasMXs && len(domains) > 0 {
+		r.missingLookups = append(r.missingLookups, missingMXLookup)
+	}
+	return mxs
 }
 
 // cancelIfUnreachable cancels the lookups if all have failed and no DNS server has ever responded. This avoids a
@@ -87,53 +77,88 @@ func cancelIfUnreachable(ctx context.Context, dns *resolve.Resolver, cancel func
 	}
 }
 
-// sourcesToLookUp returns the blocked sources whose reverse DNS names must be checked against the allowlist. Sources
-// with accepted mail or logins come first, because they matter most if time runs out.
-func sourcesToLookUp(all []*replay) []netip.Addr {
-	mail := map[netip.Addr]int{}
-	for _, r := range all {
-		for _, b := range r.blocks {
-			if !b.isNetwork && r.allowedSenders.NeedsReverseDNS() {
-				mail[b.source] = max(mail[b.source], int(b.Accepted+b.Logins))
-			}
-		}
-	}
-	list := make([]netip.Addr, 0, len(mail))
-	for a := range mail {
-		list = append(list, a)
-	}
-	slices.SortFunc(list, func(a, b netip.Addr) int { return cmp.Or(cmp.Compare(mail[b], mail[a]), a.Compare(b)) })
-	return list
+// lookUpName passes the PTR names of a client to the allowlist, and reports whether the lookup was conclusive.
+func (r *replay) lookUpName(ctx context.Context, client netip.Addr) bool {
+	names := r.opts.resolver.FCrDNS(ctx, client)
+	r.allowlist.ObserveNames(client, &names)
+	return names.State != resolve.StateTemporary
 }
 
-func (a *dnsResults) lookupNames(ctx context.Context, dns *resolve.Resolver, sources []netip.Addr) {
+// lookUpNameNow is like lookUpName, for a verdict that waits for the result.
+func (r *replay) lookUpNameNow(client netip.Addr) {
+	if r.opts.resolver == nil || r.opts.resolver.Unreachable() || r.waitedForNames >= dnsTimeout {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	start := time.Now()
+	r.lookUpName(ctx, client)
+	r.waitedForNames += time.Since(start)
+}
+
+// lookUpBlocked looks up the names of the blocked clients, and returns those whose lookup was conclusive. Clients with
+// accepted mail or logins come first, because they matter most if time runs out.
+func (r *replay) lookUpBlocked(ctx context.Context) map[netip.Addr]bool {
+	ctx, cancel := context.WithTimeout(ctx, dnsTimeout)
+	defer cancel()
+	go cancelIfUnreachable(ctx, r.opts.resolver, cancel)
+	usage := map[netip.Addr]int32{}
+	for _, b := range r.blocks {
+		if !b.isNetwork {
+			usage[b.source] = b.Accepted + b.Logins
+		}
+	}
+	byUsage := func(a, b netip.Addr) int { return cmp.Or(cmp.Compare(usage[b], usage[a]), a.Compare(b)) }
+	resolved := map[netip.Addr]bool{}
 	var mu sync.Mutex
 	var all sync.WaitGroup
-	slots := make(chan struct{}, maxConcurrentLookups)
 	defer all.Wait()
-	for _, s := range sources {
+	slots := make(chan struct{}, maxConcurrentLookups)
+	for _, client := range slices.SortedFunc(maps.Keys(usage), byUsage) {
 		select {
 		case slots <- struct{}{}:
 		case <-ctx.Done():
-			return
+			return resolved
 		}
 		all.Go(func() {
-			n := dns.FCrDNS(ctx, s)
-			mu.Lock()
-			a.names[s] = n
-			mu.Unlock()
+			ok := r.lookUpName(ctx, client)
 			<-slots
+			mu.Lock()
+			defer mu.Unlock()
+			resolved[client] = ok
 		})
 	}
+	return resolved
 }
 
-// mxAddrsOf returns the MX addresses of the given domains.
-func (a *dnsResults) mxAddrsOf(domains []string) map[string][]netip.Addr {
-	some := map[string][]netip.Addr{}
-	for _, d := range domains {
-		if list := a.mxAddrs[d]; len(list) > 0 {
-			some[d] = list
-		}
+// applyLateNames removes the blocks of clients whose names turn out to be allowlisted, and marks the others with the
+// lookups that are missing.
+func (r *replay) applyLateNames(ctx context.Context) {
+	needsNames := r.allowlist.NeedsReverseDNS()
+	var resolved map[netip.Addr]bool
+	if needsNames && r.opts.resolver != nil {
+		resolved = r.lookUpBlocked(ctx)
 	}
-	return some
+	withoutName := append([]string{missingPTRLookup}, r.missingLookups...)
+	r.blocks = slices.DeleteFunc(r.blocks, func(b *simulatedBlock) bool {
+		b.MissingLookups = r.missingLookups
+		if b.isNetwork || !needsNames {
+			return false
+		}
+		if !resolved[b.source] {
+			b.MissingLookups = withoutName
+		}
+		rule, isExempt := r.allowlist.Covers(b.source)
+		if isExempt && r.exemptSources[b.Prefix] == nil {
+			r.exemptSources[b.Prefix] = &exemptSource{
+				Source:     b.Prefix,
+				Gate:       engine.GateNames.Name,
+				Rule:       rule,
+				Cause:      b.Cause,
+				ExemptedAt: b.BlockedAt,
+				Evidence:   b.Evidence,
+			}
+		}
+		return isExempt
+	})
 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -63,14 +62,9 @@ func (r *replay) proxyNotices() (notes []score.Notice) {
 // isInternal reports whether an address is private, loopback or link-local.
 func isInternal(a netip.Addr) bool { return a.IsPrivate() || a.IsLoopback() || a.IsLinkLocalUnicast() }
 
-// countProxyFailures adds n to the failed logins of a private address that is exempt from blocking. Counting starts
-// when the scorer first flags the address for brute force. The verdict v is nil if the event caused none.
-func (r *replay) countProxyFailures(a netip.Addr, n int, v *score.Verdict) {
-	switch x := r.exemptSources[r.sourcePrefix(a)]; {
-	case x == nil:
-	case x.failedLogins > 0:
-		x.failedLogins += n
-	case v != nil && v.Cause == block.AuthBrute:
-		x.failedLogins = max(n, int(v.Evidence.Counts[maillog.AuthFailure]))
+// countProxyFailures counts the failed logins of a private address that has been exempted from a block for brute force.
+func (r *replay) countProxyFailures(e *maillog.Event) {
+	if x := r.exemptSources[r.sourcePrefix(e.Source)]; x != nil && x.failedLogins > 0 {
+		x.failedLogins += e.Count
 	}
 }

@@ -70,7 +70,11 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 		r.printEvent(line)
 		return false
 	}
-	return !r.skipKinds[e.Kind] || e.RevokesDelivery
+	if e.Kind == maillog.DNSBLReject { // rejections are counted by session
+		r.skipKinds[maillog.Disconnect], r.skipKinds[maillog.LostConnection] = false, false
+		return true
+	}
+	return !r.skipKinds[e.Kind] || e.RevokesDelivery || e.Login != nil
 }
 
 // addNotFoundHint adds a hint about the likely cause to a "file not found" error.

@@ -1,7 +1,7 @@
-// Package replay runs old mail logs through the scoring and the exemption checks of the live agent, and reports which
+// Package replay runs old mail logs through the decision engine of the live agent, and reports which
 // sources would have been blocked, when and why. It changes nothing on the host.
 //
-// command.go defines the command, read.go reads the logs with package oldlogs, score.go scores the events, and
+// command.go defines the command, read.go reads the logs with package oldlogs, driver.go drives the engine, and
 // compare.go compares the result with another config or with fail2ban.
 package replay
 
@@ -22,13 +22,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
-	"github.com/mxshield/mxshield/agent/internal/detect/policy"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
-	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -43,7 +43,7 @@ type options struct {
 	json            bool
 	year            int // year of the first line if timestamps lack one; 0 means infer it
 	mta             maillog.MTA
-	trustDNSBLs     bool              // count DNSBL rejections without confirming the listing
+	trustDNSBLs     bool              // take each logged DNSBL rejection as confirmed
 	mailServer      mtaconf.Locator   // where to read the mail server's settings
 	myNetworks      []netip.Prefix    // Postfix's mynetworks
 	resolver        *resolve.Resolver // nil disables DNS lookups
@@ -54,13 +54,10 @@ type options struct {
 	discoveryErrors []error           // reasons why discovery has omitted logs
 }
 
-// trustedDNSBLPoints is the penalty for a DNSBL rejection with --trust-lists. Three rejections cause a block.
-const trustedDNSBLPoints = 35
+// nodeName is the origin of the entries in the block table.
+const nodeName = "replay"
 
-// replay parses and scores log files, and applies the live agent's policy to the verdicts. It reports which sources the
-// config would have blocked. It neither reads the state file nor touches the kernel, and gives the same result for the
-// same files. DNS lookups happen after the last line, and only for sources that would be blocked; see
-// applyDNSExemptions.
+// A replay reports which sources a config would have blocked. It neither reads the state file nor touches the kernel.
 type replay struct {
 	opts       options
 	cfg        *config.Config
@@ -83,18 +80,20 @@ type replay struct {
 	// unconfirmedDNSBLClients holds, for each DNSBL, the clients that would be blocked if the DNSBL confirmed their
 	// listing.
 	unconfirmedDNSBLClients map[string]map[netip.Addr]bool
-	accounts                *accounts.Tracker
-	lastAccountsTick        time.Time // time of the last call to accounts.Tick
+	trustedLists            []uint16 // DNSBLs that have caused blocks, with --trust-lists
 
-	scorer          *score.Scorer
-	policy          *policy.Policy
-	table           *block.Table
-	weights         [maillog.NumKinds]float64
-	allowedSenders  *dnsallow.Set // DNS-based allowlist entries
-	neverBlockRules []block.Never // never-block rules that need no DNS lookup
-	ownDomains      []string      // the site's own domains, whose MX hosts are exempt
-	firstEventAt    time.Time     // time of the first event
-	now             time.Time     // latest event time so far
+	engine         *engine.Engine
+	history        *history.History
+	table          *block.Table
+	allowlist      *dnsallow.Set
+	clock          engine.Clock   // time of the current event
+	effects        engine.Effects // reused for each step
+	missingLookups []string       // lookups before the first line that were skipped or have failed
+	waitedForNames time.Duration
+
+	weights         [maillog.NumKinds]float64 // positive for the kinds of events that are offences
+	firstEventAt    time.Time                 // time of the first event
+	now             time.Time                 // latest event time so far
 	blocks          []*simulatedBlock
 	blockByPrefix   map[netip.Prefix]*simulatedBlock
 	exemptSources   map[netip.Prefix]*exemptSource
@@ -112,7 +111,6 @@ type replay struct {
 	clientUsage    map[[16]byte]usageCounts
 	totalUsage     usageCounts
 	notices        []score.Notice
-	verdict        score.Verdict // verdict buffer, reused for each event
 }
 
 // simulatedBlock is a block that the agent would have made. It is written as one line of the JSON output.
@@ -144,7 +142,7 @@ type simulatedBlock struct {
 // exemptSource is a source that would have been blocked but for an exemption.
 type exemptSource struct {
 	Source     netip.Prefix `json:"source"`
-	Gate       string       `json:"gate"` // name of the exemption check, as in package policy
+	Gate       string       `json:"gate"` // name of the exemption check, see engine.Gate
 	Rule       string       `json:"by"`   // rule that exempted the source
 	Cause      block.Cause  `json:"cause"`
 	ExemptedAt time.Time    `json:"at"` // time at which the source would first have been blocked
@@ -180,17 +178,35 @@ type replaySummary struct {
 	LinesPerSecond float64        `json:"lines_per_second"`
 }
 
-func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Writer) (*replay, error) {
+func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Writer) *replay {
 	term, _ := stderr.(*os.File)
 	if o.startTime.IsZero() {
 		o.startTime = time.Now()
 	}
 	traps, ours, _ := allowlist.ValidTraps(cfg, o.mailServer)
 	r := &replay{
-		opts: o, cfg: cfg, stdin: in, stdout: bufio.NewWriterSize(stdout, 1<<16), stderr: control.NewTerminalWriter(stderr), terminal: term,
-		parser: maillog.New(maillog.Options{MTA: o.mta, MultipleLogs: len(o.files) > 1, Formats: cfg.Formats, Traps: traps, Recipients: true}), weights: cfg.Weights,
-		table: block.New(block.Options{Origin: "replay"}), blockByPrefix: map[netip.Prefix]*simulatedBlock{}, exemptSources: map[netip.Prefix]*exemptSource{},
-		accounts: accounts.New(cfg.Privacy.Retention), withheldBlocks: map[netip.Prefix]time.Time{}, clientUsage: map[[16]byte]usageCounts{},
+		opts:     o,
+		cfg:      cfg,
+		stdin:    in,
+		stdout:   bufio.NewWriterSize(stdout, 1<<16),
+		stderr:   control.NewTerminalWriter(stderr),
+		terminal: term,
+		parser: maillog.New(maillog.Options{
+			MTA:               o.mta,
+			MultipleLogs:      len(o.files) > 1,
+			Formats:           cfg.Formats,
+			Traps:             traps,
+			Recipients:        true,
+			AbuseReportSender: cfg.Report.From,
+		}),
+		weights:        cfg.Weights,
+		table:          block.New(block.Options{Origin: nodeName}),
+		blockByPrefix:  map[netip.Prefix]*simulatedBlock{},
+		exemptSources:  map[netip.Prefix]*exemptSource{},
+		withheldBlocks: map[netip.Prefix]time.Time{},
+		clientUsage:    map[[16]byte]usageCounts{},
+
+		unconfirmedDNSBLClients: map[string]map[netip.Addr]bool{},
 	}
 	for _, err := range o.discoveryErrors {
 		r.printNote(hint.Text(err))
@@ -198,39 +214,12 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 	if len(ours) > 0 {
 		r.printNote(allowlist.TrapWarning(ours))
 	}
-	r.weights[maillog.DNSBLReject] = 0 // DNSBL rejections score nothing unless the listing is confirmed
-	if o.trustDNSBLs {
-		r.weights[maillog.DNSBLReject] = trustedDNSBLPoints
+	if !o.trustDNSBLs {
+		r.weights[maillog.DNSBLReject] = 0
 	}
-	if cfg.DNS.DetectLists && cfg.Weights[maillog.DNSBLReject] > 0 && !o.trustDNSBLs {
-		r.dnsblRejects, r.unconfirmedDNSBLClients = mtareject.New(mtareject.Options{OnEnforcedChange: func([]string) {}}), map[string]map[netip.Addr]bool{}
-	}
-	scoring := cfg.Scoring(r.weights, 0)
-	scoring.MaxSources = maxSources
-	scoring.Blocked = func(p netip.Prefix, scope block.Scope, now time.Time) bool {
-		// Most calls concern the newest block, so check it first to save a table lookup. This is safe because nothing
-		// removes a block during a replay.
-		if b := r.newestBlock; b != nil && b.Prefix == p && b.Scope >= scope && now.Before(b.Until) {
-			return true
-		}
-		return r.table.Blocks(p, scope, now)
-	}
-	scoring.OnNetworkSuppressed = func(p netip.Prefix) {
-		if r.withheldBlocks[p].IsZero() {
-			r.withheldBlocks[p] = r.now
-		}
-	}
-	r.scorer = score.New(scoring)
-	for k := range maillog.NumKinds {
-		r.skipKinds[k] = !r.scorer.IsRelevant(k)
-	}
-	return r, r.initPolicy()
+	r.initEngine()
+	return r
 }
-
-// maxSources is the number of sources that the scorer tracks at a time, which takes 35 MB. It is half the live agent's
-// limit. Evicting an offender loses little, because its score has decayed by the time that many other sources have been
-// active. Offenders do not evict sources with credit.
-const maxSources = 1 << 19
 
 // memoryLimit is the garbage collector's soft memory limit during a replay, in bytes. The scorer's source table takes
 // most of it. A tight limit is cheap, because parsing allocates almost nothing.
@@ -241,7 +230,7 @@ func (r *replay) run(ctx context.Context) error {
 	took, err := r.processLogs()
 	stopExit()
 	if err == nil && !r.opts.printEvents {
-		applyDNSExemptions(ctx, r.opts.resolver, r)
+		r.applyLateNames(ctx)
 		r.printReport(took)
 	}
 	return errors.Join(err, r.stdout.Flush())
@@ -249,6 +238,9 @@ func (r *replay) run(ctx context.Context) error {
 
 // processLogs reads and scores all lines, and returns the elapsed time.
 func (r *replay) processLogs() (took time.Duration, err error) {
+	if err := r.installExemptions(); err != nil {
+		return 0, err
+	}
 	start := time.Now()
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(memoryLimit))
 	defer debug.SetGCPercent(debug.SetGCPercent(200))
@@ -261,24 +253,3 @@ func (r *replay) processLogs() (took time.Duration, err error) {
 }
 
 func (r *replay) printNote(text string) { fmt.Fprintf(r.stderr, "note: %s\n", text) }
-
-// ReadLogs parses the newest 512 MB of the log files in chronological order until ctx is canceled. It calls the event
-// callback for each parsed event and the line callback for each line. The two callbacks run in different goroutines.
-// The error describes every log that was not read completely.
-func ReadLogs(ctx context.Context, files []string, _ *config.Config, parser *maillog.Parser, event func(*maillog.Event), line func(p *maillog.Parser, e *maillog.Event, parsed bool)) (lines int, err error) {
-	var errs []error
-	lines, err = oldlogs.Read(ctx, oldlogs.Options{
-		Files:      files,
-		Discovered: true,
-		MaxBytes:   512 << 20,
-		Parser:     parser,
-		OnEvent:    event,
-		OnLine: func(l *oldlogs.Line) bool {
-			line(parser, l.Event, l.Event != nil)
-			return true
-		},
-		OnError: func(err error) { errs = append(errs, err) },
-		OnNote:  func(text string) { errs = append(errs, errors.New(text)) },
-	})
-	return lines, errors.Join(append(errs, err)...)
-}

@@ -196,10 +196,7 @@ func TestSkippingNoOpEventsKeepsResult(t *testing.T) {
 		var last string
 		for _, all := range []bool{true, false} {
 			var out bytes.Buffer
-			r, err := newReplay(cfg, options{files: []string{"-"}, json: true}, strings.NewReader(text), &out, io.Discard)
-			if err != nil {
-				t.Fatal(err)
-			}
+			r := newReplay(cfg, options{files: []string{"-"}, json: true}, strings.NewReader(text), &out, io.Discard)
 			if r.skipKinds[maillog.Connect] != (connect == 0) || !r.skipKinds[maillog.Disconnect] || r.skipKinds[maillog.Delivered] {
 				t.Fatalf("weight %v: %v", connect, r.skipKinds)
 			}
@@ -262,10 +259,7 @@ func TestAppendJSONMatchesEncodingJSON(t *testing.T) {
 }
 
 func TestBlockIndexMatchesLinearSearch(t *testing.T) {
-	r, err := newReplay(config.Default(), options{json: true}, nil, io.Discard, io.Discard)
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := newReplay(config.Default(), options{json: true}, nil, io.Discard, io.Discard)
 	for i, text := range []string{"198.18.0.7/32", "198.18.1.0/24", "2001:db8::/64", "2001:db8:1:200::/56", "2001:db8:2::/48", "0.0.0.0/24", "255.255.255.0/24"} {
 		p := netip.MustParsePrefix(text)
 		r.blocks = append(r.blocks, &simulatedBlock{Prefix: p, LaterOffences: i, isNetwork: i%2 == 1 || i > 2})

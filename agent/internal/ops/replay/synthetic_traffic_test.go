@@ -34,10 +34,7 @@ func replayLines(t *testing.T, lines []string) *replay {
 			t.Fatal(err)
 		}
 	}
-	r, err := newReplay(cfg, options{files: []string{"-"}}, strings.NewReader(strings.Join(lines, "\n")), io.Discard, io.Discard)
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := newReplay(cfg, options{files: []string{"-"}}, strings.NewReader(strings.Join(lines, "\n")), io.Discard, io.Discard)
 	r.firstEventAt = traffic.Start // avoid the limits that apply to a new installation
 	if err := r.run(t.Context()); err != nil {
 		t.Fatal(err)

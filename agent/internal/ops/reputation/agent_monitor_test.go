@@ -48,7 +48,7 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 	}))
 	own := agent.Reputation
 	agent.RunLookups(t)
-	agenttest.Go(t, own.Run, agent.Alerts.Run)
+	agenttest.Go(t, own.Run, agent.Alerts.Notifier.Run)
 	agenttest.Eventually(t, "the hook has run", func() bool {
 		b, err := os.ReadFile(output)
 		return err == nil && string(b) == "test|listed|198.18.0.25|psbl.surriel.com|127.0.0.2|PSBL|"

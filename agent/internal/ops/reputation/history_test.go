@@ -106,7 +106,7 @@ func (w *checkerFixture) start(t *testing.T) {
 	w.jitter = func(d time.Duration) time.Duration { return d }
 	ctx, cancel := context.WithCancel(t.Context())
 	var all sync.WaitGroup
-	all.Go(func() { _ = engine.Run(ctx) })
+	all.Go(func() { _ = engine.Run(ctx, nil) })
 	all.Go(func() { w.Run(ctx) })
 	w.stop = func() { cancel(); all.Wait() }
 }

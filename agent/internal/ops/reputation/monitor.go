@@ -14,7 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/detect/policy"
+	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
@@ -54,8 +54,8 @@ func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *al
 	}); err != nil {
 		return nil, err
 	}
-	k.RegisterUnlocked(statusStateKey, r.Checker.Save)
-	k.RegisterUnlocked(historyStateKey, r.Checker.SaveHistory)
+	k.Register(statusStateKey, r.Checker.Save)
+	k.Register(historyStateKey, r.Checker.SaveHistory)
 	return r, nil
 }
 
@@ -133,7 +133,7 @@ func (m *Monitor) Report(a netip.Addr, limit int) (control.Reputation, error) {
 	for i, o := range own {
 		x := control.OwnAddress{Address: o.Address, Asked: o.LastQuery.UTC(), Next: o.NextQuery.UTC(), Lists: []control.OwnListStatus{}, Fit: string(histories[i].Suitability), Words: histories[i].Summary}
 		for _, s := range o.Lists {
-			l := control.OwnListStatus{ListAnswer: policy.ListAnswer(s.Answer), Since: s.Since, Checked: s.Checked}
+			l := control.OwnListStatus{ListAnswer: evidence.ListAnswer(s.Answer), Since: s.Since, Checked: s.Checked}
 			l.Zone, l.Says, l.Why = s.List, string(s.Result), s.LastError
 			x.Lists = append(x.Lists, l)
 		}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/detect/known"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/gossip"
@@ -48,7 +48,7 @@ type PageOptions struct {
 	Config      *config.Config
 	Table       *block.Table
 	State       *store.Writer
-	Known       *known.Sources
+	History     *history.History
 	Warnings    *health.Warnings
 	IsShieldOff func() bool // reports whether filtering is switched off
 }

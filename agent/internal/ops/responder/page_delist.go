@@ -90,14 +90,13 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 		o.Network = d.By.Prefix
 	}
 	o.Blocked, o.Cause, o.Since, o.Until = true, d.By.Cause, d.By.Since.UTC(), d.Until.UTC()
-	known := p.opts.Known.Lookup(source.Addr(), p.opts.Table.TrustedNow(now))
 	switch {
 	case p.opts.Table.OverlapsManual(source, now):
 		o.Stays = control.StaysByHand
 	// Use the scope of the block entry, because d.Scope omits the ports that a DNS-based allowlist entry keeps open.
 	case d.By.Scope != block.ScopeMX || p.containsLoginBlock(source, now):
 		o.Stays = control.StaysLogins
-	case known.MailDays == 0 && !known.Peers:
+	case !p.opts.History.Standing(source.Addr(), now).MayDelistItself():
 		o.Stays = control.StaysUnknown
 	default:
 		p.mu.Lock()

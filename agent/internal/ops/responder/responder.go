@@ -16,6 +16,9 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
@@ -77,6 +80,9 @@ type Options struct {
 	Node        string
 	Shield      *bpf.Shield // nil in a dry run
 	Table       *block.Table
+	History     *history.History
+	Evidence    *evidence.Reader
+	Sessions    *sessions.Redirected
 	Resolver    *resolve.Resolver
 	MXs         *allowlist.OwnMXs
 	Warnings    *health.Warnings
@@ -86,10 +92,6 @@ type Options struct {
 	IsFlooded   func() bool          // reports whether admission control is delaying unknown clients
 	OwnAddrs    func() []netip.Addr  // returns the addresses of this host
 	Peers       func() []block.Never // returns the other nodes of the cluster
-	// IsKnownSender reports whether this host or another cluster node may have accepted mail from an address before.
-	IsKnownSender func(netip.Addr) bool
-	// Rules returns the names of the scoring rules that caused a block, or "" if they are unknown.
-	Rules func(e *block.Entry, a netip.Addr) string
 	// Link returns the URL of the page for blocked senders, or "" if there is none.
 	Link func(source netip.Addr, until time.Time) string
 }
@@ -236,7 +238,7 @@ func (r *Responder) recordFailure(err error) {
 // the kernel redirects.
 func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err error) {
 	server, err := NewServer(ServerOptions{
-		Name: r.name, MaxSessions: maxSessions, Timeouts: sessionTimeouts,
+		Name: r.name, MaxSessions: maxSessions, Timeouts: sessionTimeouts, Sessions: r.opts.Sessions,
 		Accept: r.acceptSession, Reject: r.rejectionFor, OnClose: r.endSession,
 		// The name is a metric label value, so it must not change.
 		OnPanic: func(v any, stack []byte) { r.opts.Panics.Record("answer to a blocked sender", v, stack) },
@@ -337,9 +339,20 @@ func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
 	help := helpText(r.opts.Link(peer.Addr(), d.Until), r.opts.Config.TellBlocked.Contact, domain)
 	rules := ""
 	if d.Drop && d.By != nil {
-		rules = r.opts.Rules(d.By, peer.Addr())
+		if grounds := r.opts.Evidence.ExplainBlock(d.By, peer.Addr()); grounds != nil {
+			rules = grounds.Reason
+		}
 	}
-	return buildRejection(&d, rules, peer.Addr(), name, help, !r.opts.IsKnownSender(peer.Addr()))
+	return buildRejection(&d, rules, peer.Addr(), name, help, !r.mayBeLegitimate(peer.Addr()))
+}
+
+// mayBeLegitimate reports whether this node or a peer may have accepted mail from a client before it was blocked.
+func (r *Responder) mayBeLegitimate(a netip.Addr) bool {
+	if r.opts.Config.Cluster != nil || r.opts.History.Standing(a, time.Now()).HasLegitimateHistory() {
+		return true
+	}
+	e := r.opts.Evidence.Stored(r.opts.Config.SourceOf(a))
+	return e != nil && e.Accepted > 0
 }
 
 // endSession instructs the kernel to drop a blocked client's packets again, a short grace period after its session has
@@ -351,18 +364,6 @@ func (r *Responder) endSession(peer netip.AddrPort, rejected bool) {
 	if rejected {
 		r.stats.Heard++
 	}
-}
-
-// HasSession reports whether source is connected to the responder. Callers need this because a redirected connection
-// looks like a connection to the MTA's port.
-func (r *Responder) HasSession(source netip.Addr) bool {
-	if r == nil {
-		return false
-	}
-	r.mu.Lock()
-	server := r.server
-	r.mu.Unlock()
-	return server != nil && server.HasSession(source)
 }
 
 // Status adds the responder's state and counters to the agent's status report.

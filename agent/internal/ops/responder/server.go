@@ -14,10 +14,10 @@ import (
 	"net"
 	"net/netip"
 	"runtime/debug"
-	"sync"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/door"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
@@ -26,6 +26,7 @@ type ServerOptions struct {
 	Name        string // MX name of this host
 	MaxSessions int    // session limit; beyond it, a new client evicts an existing one
 	Timeouts    Timeouts
+	Sessions    *sessions.Redirected
 	// Accept is called for each new connection. If it returns false, the connection is closed without a greeting.
 	Accept func(peer netip.AddrPort) bool
 	// Reject is called for each recipient and returns the reply to send.
@@ -41,9 +42,6 @@ type Server struct {
 	options ServerOptions
 	config  sessionConfig
 	slots   *door.Limiter
-
-	mu       sync.Mutex // guards sessions
-	sessions map[netip.Addr]int
 }
 
 // NewServer returns a Server with a self-signed certificate. Call Serve to accept connections.
@@ -53,7 +51,7 @@ func NewServer(o ServerOptions) (*Server, error) {
 		return nil, fmt.Errorf("cannot create a self-signed certificate: %w", err)
 	}
 	return &Server{
-		options: o, slots: door.New(o.MaxSessions), sessions: map[netip.Addr]int{},
+		options: o, slots: door.New(o.MaxSessions),
 		config: sessionConfig{name: o.Name, timeouts: o.Timeouts, tls: &tls.Config{
 			Certificates: []tls.Certificate{cert},
 			// TLS 1.0 is allowed for old MTAs that use opportunistic TLS. If the handshake failed, they would
@@ -128,26 +126,11 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn) {
 	if !s.options.Accept(peer) {
 		return
 	}
-	s.adjustSessionCount(peer.Addr(), 1)
-	defer s.adjustSessionCount(peer.Addr(), -1)
+	s.options.Sessions.Add(peer.Addr(), 1)
+	defer s.options.Sessions.Add(peer.Addr(), -1)
 	rejected := false
 	defer func() { s.options.OnClose(peer, rejected) }() // deferred so that it also runs after a panic
 	rejected, _ = s.config.runSession(conn, func() Rejection { return s.options.Reject(peer) })
-}
-
-func (s *Server) adjustSessionCount(a netip.Addr, n int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.sessions[a] += n; s.sessions[a] <= 0 {
-		delete(s.sessions, a)
-	}
-}
-
-// HasSession reports whether a client with address a has an open session.
-func (s *Server) HasSession(a netip.Addr) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.sessions[a.Unmap()] > 0
 }
 
 // SessionCount returns the number of open sessions.

@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 )
 
 func must(t testing.TB, err error) {
@@ -45,6 +47,7 @@ func startServer(t *testing.T, o ServerOptions) (*Server, string) {
 	if o.OnClose == nil {
 		o.OnClose = func(netip.AddrPort, bool) {}
 	}
+	o.Sessions = new(sessions.Redirected)
 	s, err := NewServer(o)
 	must(t, err)
 	l, err := net.Listen("tcp", "127.0.0.1:0")

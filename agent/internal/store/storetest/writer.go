@@ -19,7 +19,7 @@ func Open(t testing.TB, dir string) *store.Writer {
 	w, _, err := store.OpenWriter(store.WriterOptions{
 		Path: filepath.Join(dir, "state.db"), Node: "mx1", Log: log, Warnings: health.NewWarnings(log),
 		Panics: health.NewPanics(log), Table: block.New(block.Options{Origin: "mx1"}),
-		Source: func() store.ChangeSource { return noChanges{} }, Publish: func() {},
+		Publish: func() {},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -30,9 +30,3 @@ func Open(t testing.TB, dir string) *store.Writer {
 	}
 	return w
 }
-
-type noChanges struct{}
-
-func (noChanges) BetweenBatches(f func())                { f() }
-func (noChanges) WithChanges(f func(func(*store.Batch))) { f(func(*store.Batch) {}) }
-func (noChanges) UnsavedCount() int                      { return 0 }

@@ -1,4 +1,4 @@
-package policy
+package engine
 
 import (
 	"net/netip"

@@ -1,4 +1,5 @@
-package policy
+// Package evidence explains blocks and scores, in the form that the control API returns.
+package evidence
 
 import (
 	"net/netip"
@@ -9,8 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Evidence converts the evidence for a block to its API representation. samples holds example log lines.
-func Evidence(p netip.Prefix, e *score.Evidence, samples []string) *control.Evidence {
+// ForAPI converts the evidence for a block to its API representation. samples holds example log lines.
+func ForAPI(p netip.Prefix, e *score.Evidence, samples []string) *control.Evidence {
 	counts := map[string]uint32{}
 	for k, n := range e.Counts {
 		if n > 0 {

@@ -1,35 +1,27 @@
-package pipeline
+package engine
 
 import "time"
 
-// A Clock holds the time at which a line is processed. Blocks start and end by the system clock. The history of clients
-// and accounts is dated and aged by the trusted clock (see block.Table.TrustedNow), so that a wrong system clock does
-// not erase it. Normally, both show the same time.
+// A Clock holds the time at which an input is processed. Blocks start and end by the system clock. The history of
+// clients and accounts is dated and aged by the trusted clock (see block.Table.TrustedNow), so that a wrong system
+// clock does not erase it. Normally, both show the same time.
 type Clock struct {
 	Now      time.Time // reading of the system clock
 	Backfill bool      // the line is from a rotated log that is read at the first start
 
-	offset         time.Duration // trusted time minus Now
-	firstStartTime time.Time     // start time of the agent if it has never run before; otherwise zero
+	Offset     time.Duration // trusted time minus Now
+	FirstStart time.Time     // start time of the agent if it has never run before; otherwise zero
 }
 
 // maxLineSkew is how far the timestamp of a line may be ahead of the clock that is assumed to have produced it.
 const maxLineSkew = 5 * time.Minute
 
-func (p *Pipeline) clock(now time.Time) Clock {
-	c := Clock{Now: now, offset: p.opts.Table.TrustedNow(now).Sub(now)}
-	if p.opts.Loaded.isFirstStart {
-		c.firstStartTime = p.opts.StartTime
-	}
-	return c
-}
-
 // Trusted returns the time by the trusted clock.
-func (c Clock) Trusted() time.Time {
-	if c.offset == 0 {
+func (c *Clock) Trusted() time.Time {
+	if c.Offset == 0 {
 		return c.Now
 	}
-	return c.Now.Round(0).Add(c.offset)
+	return c.Now.Round(0).Add(c.Offset)
 }
 
 // LineTime converts the timestamp of a log line to the trusted clock.
@@ -38,15 +30,15 @@ func (c Clock) Trusted() time.Time {
 // to the earlier of the two clocks, unless it lies in that clock's future. A line that is attributed to the system
 // clock keeps its age, so that the backlog of a long downtime does not count as simultaneous. A line in the future of
 // both clocks counts as written now.
-func (c Clock) LineTime(t time.Time) time.Time {
+func (c *Clock) LineTime(t time.Time) time.Time {
 	if t.IsZero() {
 		return t
 	}
 	trusted := c.Trusted()
 	isAfter := func(clock time.Time) bool { return t.Unix()-clock.Unix() > int64(maxLineSkew/time.Second) }
-	bySystemClock := c.offset < 0 && isAfter(trusted) || c.offset > 0 && !isAfter(c.Now)
+	bySystemClock := c.Offset < 0 && isAfter(trusted) || c.Offset > 0 && !isAfter(c.Now)
 	if bySystemClock {
-		t = t.Add(c.offset)
+		t = t.Add(c.Offset)
 	}
 	if isAfter(trusted) {
 		return trusted
@@ -54,15 +46,18 @@ func (c Clock) LineTime(t time.Time) time.Time {
 	return t
 }
 
+// Attacks within ongoingAttackWindow before the first start are assumed to be ongoing.
+const ongoingAttackWindow = 10 * time.Minute
+
 // IsStale reports whether an event at the trusted time t happened so long before the agent's first start that it must
 // cause no block or alert. It compares the event's age with the agent's uptime rather than comparing timestamps,
 // because the wall clock may have been wrong at startup, whereas the uptime comes from the monotonic clock.
-func (c Clock) IsStale(t time.Time) bool {
+func (c *Clock) IsStale(t time.Time) bool {
 	if c.Backfill {
 		return true
 	}
-	if c.firstStartTime.IsZero() || t.IsZero() {
+	if c.FirstStart.IsZero() || t.IsZero() {
 		return false
 	}
-	return c.Trusted().Sub(t) > c.Now.Sub(c.firstStartTime)+ongoingAttackWindow
+	return c.Trusted().Sub(t) > c.Now.Sub(c.FirstStart)+ongoingAttackWindow
 }

@@ -1,10 +1,8 @@
-package pipeline
+package engine
 
 import (
 	"testing"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/block"
 )
 
 // TestEventsLongBeforeFirstStartAreStale checks that only events from more than ten minutes before the agent's first
@@ -12,8 +10,7 @@ import (
 func TestEventsLongBeforeFirstStartAreStale(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
-	p := &Pipeline{opts: Options{Table: block.New(block.Options{}), Loaded: &LoadedState{isFirstStart: true}, StartTime: now.Add(-time.Hour)}}
-	at := p.clock(now)
+	at := Clock{Now: now, FirstStart: now.Add(-time.Hour)}
 	for age, want := range map[time.Duration]bool{0: false, 69 * time.Minute: false, 71 * time.Minute: true} {
 		if got := at.IsStale(now.Add(-age).UTC().Round(0)); got != want {
 			t.Errorf("%s: %v", age, got)

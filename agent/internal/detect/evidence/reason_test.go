@@ -1,4 +1,4 @@
-package policy
+package evidence
 
 import (
 	"net/netip"

@@ -1,12 +1,14 @@
-package dispatch
+package cluster
 
 import (
+	"context"
 	"crypto/hmac"
 	"crypto/sha256"
 	"sync/atomic"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/gossip"
 	"github.com/mxshield/mxshield/gossip/replica"
 )
@@ -52,29 +54,24 @@ func (m *LoginHasher) Hash(login string) (hash accounts.LoginHash) {
 	return hash
 }
 
-// LoginFailures returns the logins that fail from many addresses, for replication to the peers.
-func (m *AccountMonitor) LoginFailures() (list []replica.LoginFailures) {
-	for _, t := range m.opts.Logins.LoginFailures(m.opts.Table.TrustedNow(time.Now())) {
+// loginFailures returns the logins that fail from many addresses, for replication to the peers.
+func (c *Cluster) loginFailures() (list []replica.LoginFailures) {
+	for _, t := range c.opts.Logins.LoginFailures(c.opts.Table.TrustedNow(time.Now())) {
 		list = append(list, replica.LoginFailures{Mark: t.Hash, Sources: t.Sources})
 	}
 	return list
 }
 
-// MergeLoginFailures stores a peer's counts of the addresses that fail to log in under each name.
-func (m *AccountMonitor) MergeLoginFailures(peer string, list []replica.LoginFailures) {
+// mergeLoginFailures stores a peer's counts of the addresses that fail to log in under each name.
+func (c *Cluster) mergeLoginFailures(peer string, list []replica.LoginFailures) {
 	tried := make([]accounts.LoginFailures, 0, len(list))
 	for _, g := range list {
 		tried = append(tried, accounts.LoginFailures{Hash: g.Mark, Sources: g.Sources})
 	}
-	m.opts.Logins.MergeLoginFailures(peer, tried, m.opts.Table.TrustedNow(time.Now()))
+	c.opts.Logins.MergeLoginFailures(peer, tried, c.opts.Table.TrustedNow(time.Now()))
 }
 
-// maintainLogins reloads the cluster key, discards the login failure counts of suspended peers and expires login
-// records. It is called once a minute.
-func (m *AccountMonitor) maintainLogins(now time.Time) {
-	m.opts.Hasher.refresh()
-	for _, name := range m.opts.Table.Suspended() {
-		m.opts.Logins.MergeLoginFailures(name, nil, now)
-	}
-	m.opts.Logins.Tick(now)
+// Run rereads the cluster key once a minute until ctx is done.
+func (m *LoginHasher) Run(ctx context.Context) {
+	task.Every(ctx, time.Minute, func(time.Time) { m.refresh() })
 }

@@ -1,4 +1,4 @@
-package pipeline
+package history
 
 import (
 	"encoding/binary"
@@ -19,9 +19,9 @@ func NewInstallLimits(installed, now time.Time) *control.NewInstallation {
 	return &control.NewInstallation{ForSeconds: score.NewInstallBlockDuration.Seconds(), Until: until.UTC().Truncate(time.Second)}
 }
 
-// InstallTime reads from a state file the time at which the agent started to keep scores. It returns the zero time if
-// the file does not record it.
-func InstallTime(path string) (time.Time, error) {
+// StoredInstallTime reads from a state file the time at which the agent started to keep scores. It returns the zero
+// time if the file does not record it.
+func StoredInstallTime(path string) (time.Time, error) {
 	r, err := store.OpenReader(path)
 	if err != nil {
 		return time.Time{}, err
@@ -36,4 +36,15 @@ func parseInstallTime(b []byte) time.Time {
 		return time.Time{}
 	}
 	return time.Unix(int64(binary.LittleEndian.Uint64(b)), 0)
+}
+
+// installTimeKey is the state file key of the time at which the agent started to keep scores, in Unix seconds (8 bytes,
+// little endian).
+const installTimeKey = "began"
+
+// SetInstallTime sets the time at which the history starts.
+func (h *History) SetInstallTime(at time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.scorer.SetInstallTime(at)
 }

@@ -1,0 +1,81 @@
+package cluster
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/store"
+)
+
+// MaxRemoteAudits and maxRemoteLogLines limit the audit records and log lines per second that describe manual changes
+// on other nodes.
+const MaxRemoteAudits, maxRemoteLogLines = 200, 20
+
+// An auditLimiter counts the manual changes from peers in the current second.
+type auditLimiter struct {
+	mu     sync.Mutex
+	second int64
+	count  int
+}
+
+func (l *auditLimiter) add(now time.Time) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if now.Unix() != l.second {
+		l.second, l.count = now.Unix(), 0
+	}
+	l.count++
+	return l.count
+}
+
+// handleEntries submits the entries from peers that have just changed the block table, and records the manual ones.
+func (c *Cluster) handleEntries(list []block.Entry) {
+	if suspended := c.opts.Table.Suspended(); len(suspended) > 0 {
+		list = slices.DeleteFunc(slices.Clone(list), func(e block.Entry) bool { return slices.Contains(suspended, e.Origin) })
+	}
+	c.opts.Submit(engine.PeerEntries(list))
+	now := time.Now()
+	for i := range list {
+		e := &list[i]
+		if e.Automatic() {
+			continue
+		}
+		count := c.auditLimit.add(now)
+		if count <= MaxRemoteAudits {
+			c.state.Audit(remoteAuditRecord(e, now))
+		}
+		if count <= maxRemoteLogLines {
+			c.log.Info("manual change replicated from peer",
+				"node", e.Origin, "action", auditAction(e), "prefix", e.Prefix, "target", e.Target)
+		}
+	}
+}
+
+func auditAction(e *block.Entry) string {
+	switch e.Kind {
+	case block.Clear:
+		return "unblock"
+	case block.OriginClear:
+		return "origin clear"
+	}
+	return e.Kind.String()
+}
+
+// SelfServiceReason is the audit trail text for a block that was ended by self-service delisting.
+const SelfServiceReason = "unblocked through the self-service page"
+
+func remoteAuditRecord(e *block.Entry, now time.Time) store.Audit {
+	a := store.Audit{Time: now.UTC(), Who: "node " + e.Origin, Action: auditAction(e), Prefix: e.Prefix}
+	switch {
+	case e.Target != "":
+		a.Detail = "all entries of node " + e.Target
+	case e.SelfService(): // releases up to 0.3.0 do not distinguish probation from self-service
+		a.Detail = SelfServiceReason + ", or after its mail was accepted on probation"
+	case e.IsDelisting():
+		a.Detail = "its mail was accepted on probation, or a DNSBL no longer lists it"
+	}
+	return a
+}

@@ -1,0 +1,194 @@
+// Package wiring constructs the agent's components. Each is built from those before it, in this order:
+//
+//	base.go       the stored data, the DNS clients, the datapath and the decision engine
+//	observers.go  the operator features that are notified of log lines and blocks
+//	core.go       the engine's driver, and the components that have inputs for it
+//	ops.go        the other operator features, and the control API (ops_api.go)
+//
+// Base and Core work without the operator features. A component receives only the dependencies that it uses. If it
+// produces results in its own goroutine, its Run method may take their receiver as an argument; see Core.Tasks.
+package wiring
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
+	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
+	"github.com/mxshield/mxshield/agent/internal/enforce/dnszone"
+	"github.com/mxshield/mxshield/agent/internal/enforce/probation"
+	"github.com/mxshield/mxshield/agent/internal/enforce/proxies"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
+	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// Options holds the dependencies that the process provides to the components.
+type Options struct {
+	Config     *config.Config
+	Node       string
+	Log        *slog.Logger
+	Warnings   *health.Warnings
+	Panics     *health.Panics
+	Shield     *bpf.Shield         // nil in dry-run mode
+	OffMarker  *control.Marker     // non-nil if an operator switched filtering off before this start
+	Sockets    *fdstore.Sockets    // may be nil
+	Containers *containers.Tracker // may be nil
+	Resolver   *resolve.Resolver
+	Querier    dnslist.Resolver // sends the DNSBL queries; usually Resolver
+}
+
+// Base holds the components that do not depend on the engine's driver.
+type Base struct {
+	Table *block.Table
+	State *store.Writer
+	*pipeline.LoadedState
+	AllowlistRegistry *allowlist.Registry
+	DNSAllowlist      *allowlist.DNSEntries
+	OwnMXs            *allowlist.OwnMXs
+	Proxies           *proxies.Tracker
+	MTARejects        *mtareject.Tracker
+	DNSLists          *pipeline.DNSLists
+	PTRLookups        *pipeline.PTRLookups
+	Evidence          *evidence.Reader
+	Attachment        *datapath.Attachment
+	Ports             *datapath.Ports
+	SelfCheck         *datapath.SelfCheck
+	Engine            *engine.Engine
+	Probation         *probation.Tracker // nil in dry-run mode
+
+	StartTime    time.Time
+	RulesChanged wake.Signal // signals that the allowlist needs a refresh
+
+	opts        Options
+	newEntries  wake.Signal          // signals that this node has entries for its peers
+	loginHasher *cluster.LoginHasher // nil without a cluster
+	transport   cluster.Transport
+	redirected  sessions.Redirected
+}
+
+// NewBase reads the state file and constructs the components of a Base. The caller must close Base.State.
+func NewBase(o Options) (*Base, error) {
+	b := &Base{opts: o, StartTime: time.Now(), RulesChanged: wake.New(), newEntries: wake.New()}
+	if err := b.loadState(); err != nil {
+		return nil, err
+	}
+	b.AllowlistRegistry = allowlist.NewRegistry(o.Node, b.Table, b.State, o.Warnings)
+	b.AllowlistRegistry.Load()
+	b.DNSAllowlist = allowlist.NewDNSEntries(o.Config.DNSAllows, b.AllowlistRegistry, o.Resolver, b.State, b.RulesChanged.Notify, o.Log)
+	b.OwnMXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Containers.MTA, o.Resolver, b.State, b.RulesChanged.Notify, o.Log)
+	b.Proxies = proxies.New(proxies.Options{
+		MTA: o.Containers.MTA, Sessions: o.Containers.Sessions(), State: b.State, Warnings: o.Warnings, Log: o.Log,
+		TrustedNow: b.Table.TrustedNow, OnChange: b.RulesChanged.Notify,
+	})
+	b.MTARejects = b.newMTARejects()
+	b.DNSLists = pipeline.NewDNSLists(pipeline.DNSListsOptions{
+		Config: o.Config, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics, Resolver: o.Resolver, Querier: o.Querier,
+		State: b.State, Table: b.Table, History: b.History, Allowlist: b.DNSAllowlist, MTARejects: b.MTARejects,
+	})
+	b.PTRLookups = pipeline.NewPTRLookups(b.DNSLists)
+	b.Evidence = &evidence.Reader{
+		Node: o.Node, SourceOf: o.Config.SourceOf, State: b.State, History: b.History,
+		Lists: []evidence.ListNamer{b.DNSLists.Engine(), b.MTARejects},
+	}
+	b.Attachment, b.Ports, b.SelfCheck = datapath.New(datapath.Options{
+		Config: o.Config, Shield: o.Shield, OffMarker: o.OffMarker, Table: b.Table, State: b.State, Warnings: o.Warnings,
+		Log: o.Log, IsResponding: b.redirected.Has, Sessions: o.Containers.Sessions(), Unprotected: o.Containers.Unprotected,
+		Resync: func() error { return datapath.Resync(o.Shield, b.Table, false, o.Log) },
+	})
+	b.Engine = engine.New(engine.Options{
+		Config: o.Config, Node: o.Node, Table: b.Table, History: b.History, Logins: b.Logins,
+		Allowlist: b.DNSAllowlist, Listings: b.DNSLists,
+	})
+	if o.Shield != nil {
+		b.Probation = probation.New(probation.Options{
+			Kernel: o.Shield, Log: o.Log, CloseSessions: b.Ports.CloseSessions,
+			Standing: b.History.Standing, LookupBlock: b.Engine.LiftableBlock,
+		})
+	}
+	return b, nil
+}
+
+func (b *Base) loadState() error {
+	o := &b.opts
+	table := block.Options{Origin: o.Node}
+	if o.Shield != nil {
+		table.Sink = datapath.Sink{Shield: o.Shield}
+	}
+	b.Table = block.New(table)
+	state, renamed, err := store.OpenWriter(store.WriterOptions{
+		Path: o.Config.StatePath, Node: o.Node, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics, Table: b.Table,
+		Publish: b.newEntries.Notify,
+	})
+	if err != nil {
+		return err
+	}
+	b.State = state
+	load := pipeline.LoadOptions{Config: o.Config, State: state, Table: b.Table, Warnings: o.Warnings, Log: o.Log}
+	if o.Config.Cluster != nil {
+		b.loginHasher = cluster.NewLoginHasher(o.Config.Cluster.KeyFile)
+		load.HashLogin = b.loginHasher.Hash
+	}
+	b.LoadedState, err = pipeline.Load(load)
+	if err != nil {
+		state.Close()
+		return err
+	}
+	if renamed {
+		state.Delete(cluster.ReplicaKey) // the saved replication state refers to this node's old name
+	}
+	return nil
+}
+
+// MTARejectsKey is the state file key under which mtareject.Tracker saves what it has learned about the MTA's DNSBLs.
+const MTARejectsKey = "refusals"
+
+func (b *Base) newMTARejects() *mtareject.Tracker {
+	o, cfg := &b.opts, b.opts.Config
+	if !cfg.DNS.DetectLists || cfg.Weights[maillog.DNSBLReject] == 0 {
+		b.Table.SetRejectingLists(nil, time.Now())
+		return mtareject.New(mtareject.Options{RecordOnly: true})
+	}
+	own := ""
+	if cfg.DNS.Publish != nil {
+		own = cfg.DNS.Publish.Zone
+	}
+	tracker := mtareject.New(mtareject.Options{
+		Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, PublishedTXT: dnszone.TestEntryTXT, OwnZone: own,
+		Saved: b.State.TakePersistedValue(MTARejectsKey), Log: o.Log, Now: b.trustedNow,
+		ReadSettings: func(ctx context.Context) (mtareject.Settings, error) {
+			return mtareject.ReadPostfixSettings(ctx, o.Containers.MTA)
+		},
+		HasLegitimateHistory: func(a netip.Addr) bool { return b.History.Standing(a, time.Now()).HasLegitimateHistory() },
+		OnEnforcedChange: func(zones []string) {
+			var numbers []uint16
+			for _, z := range zones {
+				numbers = append(numbers, dnslist.ListNumber(z))
+			}
+			b.Table.SetRejectingLists(numbers, time.Now())
+		},
+	})
+	b.State.Register(MTARejectsKey, tracker.Save)
+	return tracker
+}
+
+func (b *Base) trustedNow() time.Time { return b.Table.TrustedNow(time.Now()) }
+
+func (b *Base) isSwitchedOff() bool { return b.Attachment.OffMarker() != nil }

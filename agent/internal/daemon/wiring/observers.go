@@ -1,0 +1,63 @@
+package wiring
+
+import (
+	"github.com/mxshield/mxshield/agent/internal/ops/abusereport"
+	"github.com/mxshield/mxshield/agent/internal/ops/anomaly"
+	"github.com/mxshield/mxshield/agent/internal/ops/complaints"
+	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
+	"github.com/mxshield/mxshield/agent/internal/ops/notify"
+	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
+	"github.com/mxshield/mxshield/agent/internal/ops/responder"
+)
+
+// Observers holds the operator features that are notified of log lines and blocks.
+type Observers struct {
+	Alerts            *notify.Collector
+	Accounts          *dispatch.AccountMonitor
+	AbuseReporter     *abusereport.Reporter
+	Reputation        *reputation.Monitor
+	BlockedSenderPage *responder.Page // nil unless blocked_page is set
+
+	users      dispatch.LocalUsers
+	complaints *complaints.Counter
+	readers    complaints.UserEstimator
+	dispatcher *dispatch.Dispatcher
+}
+
+func newObservers(b *Base) (x *Observers, err error) {
+	o := &b.opts
+	x = &Observers{complaints: complaints.NewCounter()}
+	x.Alerts = notify.NewCollector(notify.CollectorOptions{
+		Config: o.Config, Node: o.Node, State: b.State, Table: b.Table, Accounts: b.Logins, Log: o.Log,
+		Cluster: b.transport.Gossip.Load,
+	})
+	x.Accounts = dispatch.NewAccountMonitor(dispatch.AccountOptions{
+		Config: o.Config, Table: b.Table, State: b.State, Log: o.Log, Logins: b.Logins, Alerts: x.Alerts, Users: &x.users,
+		Anomalies: anomaly.New(anomaly.Options{Seed: b.State.Seed(), Retention: o.Config.Privacy.Retention}),
+	})
+	o.Panics.Guard("state record", func() {
+		if err := x.Accounts.Restore(); err != nil {
+			o.Warnings.Warn("state", "skipped 1 invalid record in the state file", err)
+		}
+	})
+	x.AbuseReporter, err = abusereport.New(abusereport.Options{
+		Config: o.Config, Node: o.Node, Resolver: o.Resolver, Table: b.Table, State: b.State, Warnings: o.Warnings,
+		History: b.History, Evidence: b.Evidence.ForAddr, IsFilteringOff: b.isSwitchedOff,
+	})
+	if err != nil {
+		return nil, err
+	}
+	x.Reputation, err = reputation.NewMonitor(
+		o.Config, b.DNSLists.Engine(), o.Resolver, b.OwnMXs, b.State, b.trustedNow, x.Alerts.CallListingHook, o.Log)
+	if err != nil {
+		return nil, err
+	}
+	x.BlockedSenderPage = responder.NewPage(responder.PageOptions{
+		Config: o.Config, Table: b.Table, State: b.State, History: b.History, Warnings: o.Warnings, IsShieldOff: b.isSwitchedOff,
+	})
+	x.dispatcher = dispatch.New(dispatch.Options{
+		Accounts: x.Accounts, Alerts: x.Alerts, Reporter: x.AbuseReporter, Complaints: x.complaints,
+		UserEstimator: &x.readers, Page: x.BlockedSenderPage, CountOwnMail: x.Reputation.MailCounter(),
+	})
+	return x, nil
+}

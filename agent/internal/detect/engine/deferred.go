@@ -1,0 +1,121 @@
+package engine
+
+import (
+	"encoding/json"
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+)
+
+// A deferredVerdict waits either for a PTR lookup, because its client may match a domain on the allowlist, or for the
+// scores of peers. The first kind is saved in the state file, because its log lines are not read again.
+type deferredVerdict struct {
+	// Verdict is nil during the wait for peers, because their scores lead to a new verdict.
+	Verdict *score.Verdict `json:"verdict"`
+	Client  netip.Addr     `json:"source"`
+
+	deadline time.Time // end of the wait for peers
+}
+
+type deferredVerdicts struct {
+	byPrefix map[netip.Prefix]deferredVerdict
+	unsaved  bool
+}
+
+// deferForPeers reports whether a verdict must wait for the scores of peers, and if so records it. Peers share no
+// scores for networks or for brute force.
+func (e *Engine) deferForPeers(v *score.Verdict, client netip.Addr) bool {
+	if !e.peers.anyAlive || v.Prefix != v.Source || v.Cause == block.AuthBrute || !e.SharesScoreOf(client) {
+		return false
+	}
+	deadline := e.peers.record(client, e.at.Now)
+	if !e.at.Now.Before(deadline) {
+		return false
+	}
+	if _, isWaiting := e.deferred.byPrefix[v.Prefix]; !isWaiting {
+		e.deferred.byPrefix[v.Prefix] = deferredVerdict{Client: client, deadline: deadline}
+		e.out.AwaitsPeers = true
+	}
+	return true
+}
+
+// DueVerdicts returns the clients whose wait for peers has ended; the driver must send a PeerScore for each. It also
+// returns the time until the next wait ends, or 0 if there is none.
+func (e *Engine) DueVerdicts(now time.Time) (clients []netip.Addr, next time.Duration) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for prefix, d := range e.deferred.byPrefix {
+		switch left := d.deadline.Sub(now); {
+		case d.Verdict != nil:
+		case left <= 0 || left > replyTimeout:
+			delete(e.deferred.byPrefix, prefix)
+			clients = append(clients, d.Client)
+		case next == 0 || left < next:
+			next = left
+		}
+	}
+	return clients, next
+}
+
+// A PTRQuery asks the driver to pass the PTR names of Client to the DNS-based allowlist before Prefix is blocked.
+type PTRQuery struct {
+	Prefix netip.Prefix
+	Client netip.Addr
+}
+
+func (e *Engine) deferForPTR(v *score.Verdict, client netip.Addr) {
+	if e.deferred.byPrefix[v.Prefix].Verdict != nil {
+		return
+	}
+	e.deferred.byPrefix[v.Prefix] = deferredVerdict{Verdict: new(*v), Client: client}
+	e.deferred.unsaved = true
+	e.out.PTRQueries = append(e.out.PTRQueries, PTRQuery{v.Prefix, client})
+}
+
+// PTRResult is the input for a PTRQuery that has ended, with or without an answer.
+type PTRResult PTRQuery
+
+func (in PTRResult) apply(e *Engine) {
+	d := e.deferred.byPrefix[in.Prefix]
+	if d.Verdict == nil {
+		return
+	}
+	delete(e.deferred.byPrefix, in.Prefix)
+	e.deferred.unsaved = true
+	e.decideWithName(d.Verdict, d.Client)
+}
+
+// SaveDeferred encodes the verdicts that wait for a PTR lookup. It returns false if they have not changed.
+func (e *Engine) SaveDeferred() ([]byte, bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if !e.deferred.unsaved {
+		return nil, false
+	}
+	e.deferred.unsaved = false
+	list := SavedVerdicts{}
+	for _, d := range e.deferred.byPrefix {
+		if d.Verdict != nil {
+			list = append(list, d)
+		}
+	}
+	b, err := json.Marshal(list)
+	return b, err == nil
+}
+
+// SavedVerdicts is the input for the verdicts that SaveDeferred encoded as JSON in the previous agent process.
+type SavedVerdicts []deferredVerdict
+
+func (in SavedVerdicts) apply(e *Engine) {
+	e.deferred.unsaved = true
+	for _, d := range in {
+		v := d.Verdict
+		isValid := v != nil && d.Client.IsValid() && v.Prefix.IsValid() && v.Source.IsValid() && v.Cause != block.Manual
+		// The block may have been saved in the same transaction as its verdict.
+		if isValid && v.Until.After(e.at.Now) && !e.opts.Table.Blocks(v.Prefix, v.Scope, e.at.Now) {
+			e.decide(v, d.Client)
+		}
+	}
+}

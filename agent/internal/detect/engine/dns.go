@@ -1,0 +1,85 @@
+package engine
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// missingPTRPoints holds the penalties for a client without forward-confirmed reverse DNS. They are small, because some
+// legitimate hosts have none.
+var missingPTRPoints = map[resolve.State]float64{resolve.StateNone: 5, resolve.StateMismatch: 3}
+
+// requestListQueries asks for the DNSBL queries that an event needs.
+func (e *Engine) requestListQueries(event *maillog.Event) {
+	// Old lines cause no queries, so that reading a log from the beginning does not use up the daily budget. The age is
+	// computed in seconds, because subtracting two time.Time values would cost more than the rest of this function.
+	age := e.at.Trusted().Unix() - event.Time.Unix()
+	if age > int64(e.opts.Config.Block.HalfLife/time.Second) && !event.Time.IsZero() {
+		return
+	}
+	if event.Kind == maillog.DNSBLReject {
+		// The MTA may apply a DNSBL only to bounces and sender verification callouts.
+		e.out.ConfirmRejection = !event.AutomatedSender
+	} else {
+		e.out.QueryLists = event.Kind != maillog.Disconnect
+	}
+}
+
+// DNSResult is the input for the answers of dns.lists and the PTR record of a client.
+type DNSResult struct{ *dnslist.Finding }
+
+func (in DNSResult) apply(e *Engine) {
+	if v, ok := e.opts.History.ObserveMissingPTR(in.Source, missingPTRPoints[in.RDNS], e.at.Now); ok {
+		e.decideScored(&v, in.Source)
+	}
+	if v, ok := e.opts.History.ObserveListing(in.Source, in.TotalPoints, in.Describe(), e.at.Now); ok {
+		e.decideScored(&v, in.Source)
+	}
+	if in.PendingRejects > 0 && in.Listed() {
+		ConfirmedRejections{in.Source, in.PendingRejects}.apply(e)
+	}
+}
+
+// ConfirmedRejections is the input for DNSBL rejections by the MTA whose client is listed on one of dns.lists. They add
+// to the client's score.
+type ConfirmedRejections struct {
+	Client netip.Addr
+	Count  int
+}
+
+func (in ConfirmedRejections) apply(e *Engine) {
+	points := e.opts.Config.Weights[maillog.DNSBLReject]
+	if v, ok := e.opts.History.ObserveConfirmedRejects(in.Client, in.Count, points, e.at.Now); ok {
+		e.decideScored(&v, in.Client)
+	}
+}
+
+// RejectedClient is the input for a client that the MTA has repeatedly rejected because one of its own DNSBLs lists it.
+// The client is blocked regardless of its score.
+type RejectedClient mtareject.Rejection
+
+func (in RejectedClient) apply(e *Engine) {
+	if e.standing(in.Source).HasLegitimateHistory() {
+		return // only the MTA rejects it
+	}
+	prefix := e.opts.Config.SourceOf(in.Source)
+	v := score.Verdict{
+		Prefix:   prefix,
+		Source:   prefix,
+		Cause:    block.DNSBL,
+		Scope:    block.ScopeMX,
+		Since:    e.at.Now,
+		Until:    e.at.Now.Add(mtareject.BlockDuration),
+		List:     dnslist.ListNumber(in.List),
+		Evidence: score.Evidence{Lists: in.Description, First: in.First, Last: in.Last},
+	}
+	v.Evidence.Counts[maillog.DNSBLReject] = uint32(in.Sessions)
+	e.decide(&v, in.Source)
+}

@@ -1,0 +1,159 @@
+// Package engine decides which clients are blocked. It turns inputs, such as log events and DNS results, into entries
+// of the block table and into effects, which its driver carries out. The agent (package pipeline) and the replay
+// command are the two drivers.
+//
+// The engine reads no clock, starts no goroutine, and uses neither files nor the network. It adds entries to the block
+// table itself, because the table's answer is part of the decision.
+//
+//	events.go       log events, stalled sessions and complaints
+//	dns.go          DNSBL and PTR results
+//	brute_force.go  distributed brute force
+//	peers.go        scores and entries of other nodes
+//	unblocks.go     the end of blocks
+//	policy.go       the path from a verdict, which is a proposed block, to a block or an exemption
+//	deferred.go     verdicts that wait for peers or for a PTR lookup
+package engine
+
+import (
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// Options holds the data on which an Engine works. None of it calls the engine or a driver.
+type Options struct {
+	Config    *config.Config
+	Node      string
+	Table     *block.Table
+	History   *history.History
+	Logins    *accounts.Tracker
+	Allowlist DNSAllowlist
+	Listings  Listings // nil if the driver queries no DNSBLs
+}
+
+// A DNSAllowlist holds the resolved DNS-based allowlist entries. Its methods make no queries.
+type DNSAllowlist interface {
+	Covers(netip.Addr) (rule string, ok bool)
+	NeedsReverseDNS() bool
+}
+
+// Listings holds recent DNSBL and DNSWL results. Its method makes no queries.
+type Listings interface {
+	CachedListing(netip.Addr) (dnslist.Finding, bool)
+}
+
+// An Input is a fact that may change which clients are blocked.
+type Input interface{ apply(*Engine) }
+
+// Effects holds what the driver must record or do after a step.
+type Effects struct {
+	Decisions      []Decision
+	Lifts          []Lift
+	Resets         []netip.Prefix // prefixes whose scores were reset
+	PeerBlocks     []*block.Entry // elements of PeerEntries that block a client on this node
+	PeerDelistings []*block.Entry // elements of PeerEntries that come from the self-service page
+	Cases          []control.AccountCase
+	Notices        []score.Notice
+
+	PTRQueries []PTRQuery // the driver must answer each with PTRResult
+	// QueryLists asks for the DNSBL results of the event's client. The driver may answer with DNSResult.
+	QueryLists bool
+	// ConfirmRejection asks whether dns.lists confirm the event, which is a DNSBL rejection. If they do, the driver
+	// answers with ConfirmedRejections.
+	ConfirmRejection bool
+	// ShareScore asks to report the score of the event's client to the peers. The driver may answer with PeerScore.
+	ShareScore bool
+	// AwaitsPeers reports that a verdict has been deferred; see Engine.DueVerdicts.
+	AwaitsPeers bool
+	// ExemptionsChanged reports that Engine.Exemptions has a new result.
+	ExemptionsChanged bool
+}
+
+// An Engine is safe for concurrent use.
+type Engine struct {
+	opts Options
+
+	mu  sync.Mutex // guards the fields below
+	at  *Clock     // time of the current step
+	out *Effects   // effects of the current step
+
+	verdict         score.Verdict // reused for each event
+	backfillTime    time.Time     // trusted time of the newest event in the rotated logs so far
+	lastLoginsTick  time.Time
+	ownAddrs        []netip.Addr
+	deferred        deferredVerdicts
+	peers           peerQueries
+	loginExemptions map[netip.Prefix]time.Time // expiry by source; see exemptFromPeerBlock
+	pendingResets   []netip.Prefix             // networks that peers have unblocked since the last Tick
+	// checksRecipients is true once the MTA has rejected an unknown recipient.
+	checksRecipients bool
+}
+
+// New returns an Engine.
+func New(o Options) *Engine {
+	return &Engine{
+		opts:            o,
+		deferred:        deferredVerdicts{byPrefix: map[netip.Prefix]deferredVerdict{}},
+		peers:           peerQueries{askedAt: map[netip.Prefix]time.Time{}},
+		loginExemptions: map[netip.Prefix]time.Time{},
+	}
+}
+
+// Scoring returns the settings for the history of an engine that uses cfg and table.
+func Scoring(cfg *config.Config, table *block.Table, seed uint64) score.Config {
+	weights := cfg.Weights
+	weights[maillog.DNSBLReject] = 0 // these count only as ConfirmedRejections
+	c := cfg.Scoring(weights, seed)
+	c.Blocked = table.Blocks
+	return c
+}
+
+// Step processes one input, and replaces the content of out with its effects.
+func (e *Engine) Step(at *Clock, in Input, out *Effects) {
+	*out = Effects{Decisions: out.Decisions[:0]}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.at, e.out = at, out
+	in.apply(e)
+}
+
+// Tick is the input for periodic work. The driver must send it at least once a minute.
+type Tick struct{}
+
+func (Tick) apply(e *Engine) {
+	if len(e.pendingResets) > 0 {
+		Unblocked(e.pendingResets).apply(e)
+		e.pendingResets = nil
+	}
+	e.expireLogins()
+}
+
+// OwnAddrs is the input that names the addresses of this site.
+type OwnAddrs struct {
+	Host []netip.Addr // addresses and gateways of this host
+	MX   []netip.Addr // addresses of the MX hosts of the local domains
+}
+
+func (in OwnAddrs) apply(e *Engine) {
+	e.ownAddrs = in.Host
+	e.opts.History.SetOwnMX(in.MX)
+}
+
+// HostAddrs returns the addresses and gateways of this host.
+func (e *Engine) HostAddrs() []netip.Addr {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return slices.Clone(e.ownAddrs)
+}
+
+func (e *Engine) standing(a netip.Addr) history.Standing { return e.opts.History.Standing(a, e.at.Now) }

@@ -1,0 +1,69 @@
+package engine
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// Event is the input for a log event, which must be dated by the trusted clock; see Clock.LineTime.
+type Event struct{ *maillog.Event }
+
+func (in Event) apply(e *Engine) {
+	event, now := in.Event, e.at.Now
+	if e.at.Backfill {
+		if event.Time.After(e.backfillTime) {
+			e.backfillTime = event.Time.Round(0) // without a monotonic reading, so that it is not converted again
+		}
+		now = e.backfillTime
+	}
+	if !event.Submission { // users often connect from listed residential addresses
+		e.requestListQueries(event)
+		if event.Kind == maillog.DNSBLReject {
+			return
+		}
+	}
+	if event.Kind == maillog.UnknownRecipient {
+		e.checksRecipients = true
+	}
+	hasVerdict, notices := e.opts.History.Observe(event, now, e.at.Trusted(), &e.verdict)
+	e.out.Notices = notices
+	if hasVerdict && !e.at.IsStale(event.Time) {
+		e.decideScored(&e.verdict, event.Source)
+	}
+	if event.Login != nil {
+		e.observeLogin(event)
+	}
+	e.out.ShareScore = e.opts.Config.Cluster != nil && e.concernsPeers(event)
+}
+
+// Stall is the input for a session that flood control has closed.
+type Stall score.Stall
+
+func (in Stall) apply(e *Engine) {
+	if e.standing(in.Source).HasLegitimateHistory() {
+		return
+	}
+	if v, ok := e.opts.History.ObserveStall(score.Stall(in), e.at.Now); ok {
+		e.decideScored(&v, in.Source)
+	}
+}
+
+// Complaints is the input for the current number of users who have complained about a client.
+type Complaints struct {
+	Client    netip.Addr
+	Reporters int
+	Weight    float64   // effective number of complaints
+	IsTrusted bool      // complaints alone must not block the client
+	Time      time.Time // time from which the complaints age
+	IsNew     bool      // a complaint was just added; otherwise the input causes no block
+}
+
+func (in Complaints) apply(e *Engine) {
+	v, ok := e.opts.History.SetComplaints(in.Client, in.Reporters, in.Weight, in.IsTrusted, in.Time)
+	if ok && in.IsNew {
+		e.decideScored(&v, in.Client)
+	}
+}

@@ -1,0 +1,133 @@
+package engine
+
+import (
+	"maps"
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// A node that sees an offence reports the client's score to its peers. A peer replies if it has accepted mail from the
+// client or has also seen offences, and its points are added to the score. A verdict waits briefly, and only once, for
+// these replies. Without them, a mailing list server would be blocked too early if it has outdated recipients on this
+// node but much accepted mail on others.
+const (
+	replyTimeout   = 300 * time.Millisecond
+	queryTTL       = 10 * time.Minute // minimum time between two waits for the same client
+	maxPeerQueries = 100_000
+)
+
+// peerQueries holds the clients about which the peers were asked.
+type peerQueries struct {
+	anyAlive  bool
+	askedAt   map[netip.Prefix]time.Time
+	lastSweep time.Time
+}
+
+// record notes that the peers are asked about a client, unless they were within queryTTL. It returns the time by which
+// their replies are due, which is the zero time if too many clients are tracked.
+func (q *peerQueries) record(client netip.Addr, now time.Time) (deadline time.Time) {
+	p := block.SourceOf(client, block.SourceBits6)
+	if at, ok := q.askedAt[p]; ok && now.Sub(at) < queryTTL && !now.Before(at) {
+		return at.Add(replyTimeout)
+	}
+	if len(q.askedAt) >= maxPeerQueries && now.Sub(q.lastSweep) > time.Second {
+		q.lastSweep = now
+		maps.DeleteFunc(q.askedAt, func(_ netip.Prefix, at time.Time) bool { return now.Sub(at) >= queryTTL })
+	}
+	if len(q.askedAt) >= maxPeerQueries {
+		return time.Time{}
+	}
+	q.askedAt[p] = now
+	return now.Add(replyTimeout)
+}
+
+// SharesScoreOf reports whether the score of a client is exchanged with the peers. It is not if this node scores IPv6
+// prefixes wider than /64, which the peers cannot use.
+func (e *Engine) SharesScoreOf(client netip.Addr) bool {
+	return client.Is4() || e.opts.Config.Block.IPv6Prefix >= block.SourceBits6
+}
+
+// concernsPeers reports whether an event changes a score that the peers should know. Failed logins are not shared.
+func (e *Engine) concernsPeers(event *maillog.Event) bool {
+	if !e.SharesScoreOf(event.Source) {
+		return false
+	}
+	if event.Kind == maillog.Delivered {
+		_, wasAsked := e.peers.askedAt[block.SourceOf(event.Source, block.SourceBits6)]
+		return wasAsked
+	}
+	return e.opts.Config.Weights[event.Kind] > 0 && event.Kind != maillog.AuthFailure
+}
+
+// PeersAlive is the input that says whether any peer can reply.
+type PeersAlive bool
+
+func (in PeersAlive) apply(e *Engine) { e.peers.anyAlive = bool(in) }
+
+// PeerScore is the input for the sum of the scores that peers have reported for a client.
+type PeerScore struct {
+	Client           netip.Addr
+	Points, Accepted float64
+	JustAsked        bool // this node has just sent its own score, to which the peers may reply
+}
+
+func (in PeerScore) apply(e *Engine) {
+	if in.JustAsked {
+		e.peers.record(in.Client, e.at.Now)
+	}
+	if v, ok := e.opts.History.SetPeerScore(in.Client, in.Points, in.Accepted, e.at.Now); ok {
+		e.decideScored(&v, in.Client)
+	}
+}
+
+// PeerEntries is the input for entries of peers that are not suspended, after they were added to the block table.
+type PeerEntries []block.Entry
+
+func (in PeerEntries) apply(e *Engine) {
+	for i := range in {
+		switch entry := &in[i]; {
+		case entry.Kind == block.Block:
+			isUnusedList := entry.List != 0 && !e.opts.Table.RejectsByList(entry.List)
+			if !isUnusedList && !e.exemptFromPeerBlock(entry) {
+				e.out.PeerBlocks = append(e.out.PeerBlocks, entry)
+			}
+		case entry.Kind == block.Clear && entry.IsDelisting():
+			Delisted(entry.Prefix).apply(e)
+			if entry.SelfService() {
+				e.out.PeerDelistings = append(e.out.PeerDelistings, entry)
+			}
+		case entry.Kind == block.Clear && e.opts.Table.ClearedAt(entry.Prefix) >= entry.Stamp:
+			e.scheduleReset(entry.Prefix)
+		case entry.Kind == block.OriginClear && entry.Target == e.opts.Node:
+			AllUnblocked().apply(e)
+		}
+	}
+}
+
+// loginExemptionRule appears in JSON, so it must not change.
+const loginExemptionRule = "user logins from its network"
+
+// Exemptions returns the never-block rules that keep the blocks of peers from affecting this node's users and its main
+// senders.
+func (e *Engine) Exemptions(now time.Time) (list []block.Never) {
+	if e.opts.Config.Cluster == nil {
+		return nil
+	}
+	for _, x := range e.opts.History.Exemptions(now) {
+		rule := block.Never{Prefix: x.Prefix, Rule: x.Reason, Sender: true}
+		if x.SubmissionOnly {
+			rule.Ports = block.ScopeSubmission
+		}
+		list = append(list, rule)
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	maps.DeleteFunc(e.loginExemptions, func(_ netip.Prefix, until time.Time) bool { return until.Before(now) })
+	for p := range e.loginExemptions {
+		list = append(list, block.Never{Prefix: p, Rule: loginExemptionRule, Sender: true})
+	}
+	return list
+}

@@ -1,0 +1,103 @@
+package engine
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// Unblocked is the input for prefixes that an operator has unblocked. Their old offences must not cause a new block.
+type Unblocked []netip.Prefix
+
+// AllUnblocked returns the input for the withdrawal of all of this node's blocks.
+func AllUnblocked() Unblocked {
+	return Unblocked{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}
+}
+
+func (in Unblocked) apply(e *Engine) {
+	e.opts.History.ResetMany(in)
+	for _, p := range in {
+		if source := e.opts.Config.SourceOf(p.Addr()); p.Bits() > source.Bits() {
+			p = source
+		}
+		e.out.Resets = append(e.out.Resets, p)
+	}
+}
+
+// If more than maxPendingResets networks wait for a reset, the scores of all clients are reset instead.
+const maxPendingResets = 10_000
+
+// scheduleReset resets the scores in a prefix. Networks wait for the next Tick, so that they share one scan.
+func (e *Engine) scheduleReset(p netip.Prefix) {
+	switch {
+	case p.Bits() >= e.opts.Config.SourceOf(p.Addr()).Bits():
+		Unblocked{p}.apply(e)
+	case len(e.pendingResets) < maxPendingResets:
+		e.pendingResets = append(e.pendingResets, p)
+	default:
+		e.pendingResets = AllUnblocked()
+	}
+}
+
+// Delisted is the input for a client whose block has ended without an operator. It keeps half of its score.
+type Delisted netip.Prefix
+
+func (in Delisted) apply(e *Engine) { e.opts.History.HalveScore(netip.Prefix(in), e.at.Now) }
+
+// A Lift is the end of a block on all nodes, without a grace period.
+type Lift struct {
+	Entry block.Entry
+	Err   error // the block table has rejected the entry
+}
+
+// lift ends the block of source and reports whether that succeeded.
+func (e *Engine) lift(source netip.Prefix, cause block.Cause, reason string) bool {
+	entry := block.Entry{Prefix: source, Kind: block.Clear, Cause: cause, Hits: 1, Until: e.at.Now, Reason: reason}
+	result, err := e.opts.Table.Apply(entry, e.at.Now)
+	if err == nil {
+		entry = result.Entry
+	}
+	e.out.Lifts = append(e.out.Lifts, Lift{entry, err})
+	return err == nil
+}
+
+// TrialPassed is the input for a blocked client whose mail was accepted on a trial connection.
+type TrialPassed netip.Prefix
+
+func (in TrialPassed) apply(e *Engine) {
+	source := netip.Prefix(in)
+	by := e.opts.Table.Decide(source, e.at.Now).By
+	if by != nil && e.lift(source, by.Cause, "known sender whose mail was accepted on probation") {
+		Delisted(source).apply(e)
+	}
+}
+
+// LiftableBlock returns the entry that blocks source, and reports whether a trial connection to this node may lift it.
+// A node that has never rejected a recipient may be a backup MX that accepts all mail, so it lifts only its own blocks.
+func (e *Engine) LiftableBlock(source netip.Prefix, now time.Time) (*block.Entry, bool) {
+	x := e.opts.Table.Decide(source, now)
+	if !x.Drop || x.By == nil || e.opts.Table.OverlapsManual(source, now) {
+		return x.By, false
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return x.By, x.By.Origin == e.opts.Node || e.checksRecipients
+}
+
+// Proxy is the input for a proxy in front of the mail server. It lifts a block that this node made for the proxy's
+// health checks. The proxy is exempt only on this node, so the block would stay in force on a router in the cluster.
+type Proxy netip.Addr
+
+func (in Proxy) apply(e *Engine) {
+	source := e.opts.Config.SourceOf(netip.Addr(in))
+	cleared := e.opts.Table.ClearedAt(source)
+	isBlocked := slices.ContainsFunc(e.opts.Table.CoveringEntries(source), func(b block.Entry) bool {
+		isOwn := b.Kind == block.Block && b.Origin == e.opts.Node && b.Prefix == source
+		return isOwn && b.Cause == block.ProtocolAbuse && b.Stamp > cleared && b.Until.After(e.at.Now)
+	})
+	if isBlocked {
+		e.lift(source, block.ProtocolAbuse, "proxy that was blocked for its health checks")
+	}
+}

@@ -1,0 +1,78 @@
+package evidence
+
+import (
+	"encoding/json"
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/store"
+)
+
+// A Reader retrieves the evidence that a running agent has.
+type Reader struct {
+	Node     string
+	SourceOf func(netip.Addr) netip.Prefix
+	State    *store.Writer
+	History  *history.History
+	Lists    []ListNamer
+}
+
+// FillReasons sets the Reason of each automatic block in rows to the rules that caused it.
+func (r *Reader) FillReasons(rows []control.Listed) {
+	for i := range rows {
+		e := &rows[i]
+		if e.Reason != "" {
+			continue
+		}
+		if g := r.ExplainBlock(&e.Entry, e.Prefix.Addr()); g != nil {
+			e.Reason = g.Reason
+		} else if ev := r.ForEntry(&e.Entry); ev != nil { // blocks from release 0.2.0 carry no evidence summary
+			e.Reason = ev.Reason
+		}
+	}
+}
+
+// ForEntry returns the stored evidence for a score-based block made by this node, or nil for any other entry.
+func (r *Reader) ForEntry(e *block.Entry) *control.Evidence {
+	if !e.Automatic() || e.Origin != r.Node || e.Local || e.List != 0 {
+		return nil
+	}
+	return r.Stored(e.Prefix)
+}
+
+// Stored returns the evidence that was stored with the block of a prefix, or nil.
+func (r *Reader) Stored(prefix netip.Prefix) *control.Evidence {
+	b := r.State.Evidence(prefix)
+	if b == nil {
+		return nil
+	}
+	e := new(control.Evidence)
+	if json.Unmarshal(b, e) != nil {
+		return nil // the record is corrupt, but the block entry still holds a summary
+	}
+	return e
+}
+
+// ForAddr returns the evidence against an address. If the address is blocked, that is the evidence stored with
+// the block. Otherwise, or if none was stored, it is built from the current score.
+func (r *Reader) ForAddr(a netip.Addr, blocked bool) (e *control.Evidence) {
+	source, now := r.SourceOf(a), time.Now()
+	if blocked {
+		e = r.Stored(source)
+	}
+	if e == nil {
+		if x := r.History.Standing(a, now); x.IsScored {
+			e = ForAPI(source, &x.Evidence, r.History.Samples(source))
+		}
+	}
+	return e
+}
+
+// ExplainBlock returns the summary of the evidence that a block entry carries, and that is replicated to peers with it.
+// It returns nil if the entry has no summary.
+func (r *Reader) ExplainBlock(e *block.Entry, a netip.Addr) *control.Grounds {
+	return Explain(e, a, r.Lists...)
+}

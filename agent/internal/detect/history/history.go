@@ -1,0 +1,116 @@
+// Package history owns what a node knows about its clients: their scores, the known senders and sample log lines.
+// Package engine changes it, and all other components read it. It calls no component, and only reads the block table.
+//
+//	standing.go  what is known about one client, and each meaning of "known"
+//	history.go   queries about all clients
+//	update.go    changes, which only package engine makes
+//	persist.go   loading, saving and deleting
+package history
+
+import (
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/known"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// A History is safe for concurrent use. Its methods take readings of the system clock.
+type History struct {
+	// Senders serves the components that handle all known senders at once. For a single client, use Standing.
+	Senders *known.Sources
+
+	trustedNow func(time.Time) time.Time
+
+	mu               sync.Mutex // guards the fields below
+	scorer           *score.Scorer
+	samples          score.Samples
+	savedInstallTime time.Time
+}
+
+// New returns an empty History.
+func New(c score.Config) *History {
+	h := &History{Senders: known.New(c.Seed), trustedNow: c.TrustedNow, scorer: score.New(c)}
+	if h.trustedNow == nil {
+		h.trustedNow = func(now time.Time) time.Time { return now }
+	}
+	return h
+}
+
+// WithAcceptedMail iterates over the clients for which Standing.HasAcceptedMail is true. No lock is held in the body of
+// the loop, so a client may be missed if others are added or removed meanwhile.
+func (h *History) WithAcceptedMail(yield func(netip.Prefix) bool) {
+	const slotsPerLock = 4096
+	var list []netip.Prefix
+	for from := 0; ; list = list[:0] {
+		h.mu.Lock()
+		from = h.scorer.ScanSenders(from, slotsPerLock, time.Time{}, func(p netip.Prefix) { list = append(list, p) })
+		h.mu.Unlock()
+		for _, p := range list {
+			if !yield(p) {
+				return
+			}
+		}
+		if from == 0 {
+			return
+		}
+	}
+}
+
+// AddSample may keep a copy of a log line that shows an offence by source.
+func (h *History) AddSample(source netip.Prefix, line []byte) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.samples.Add(source, line)
+}
+
+// Samples returns recent log lines that show offences by source.
+func (h *History) Samples(source netip.Prefix) []string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.samples.Get(source)
+}
+
+// IsRelevant reports whether events of kind k can change the history.
+func (h *History) IsRelevant(k maillog.Kind) bool { return h.scorer.IsRelevant(k) }
+
+// Status adds the numbers of clients and the scorer's warnings to the status.
+func (h *History) Status(s *control.Status, warnings map[string]string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, n := range h.scorer.Notices(time.Now()) {
+		warnings["verdict "+n.Key] = n.Text
+	}
+	s.Sources, s.KnownSenders = h.scorer.Len(), h.scorer.SenderCount()
+}
+
+// SenderCount returns the number of clients with accepted mail. It scans all clients.
+func (h *History) SenderCount() int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.SenderCount()
+}
+
+// Exemptions returns the clients that are exempt because many senders or users share them.
+func (h *History) Exemptions(now time.Time) []score.Exemption {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.Exemptions(now)
+}
+
+// LocalScore returns the points and accepted messages that this node reports to its peers for a client.
+func (h *History) LocalScore(a netip.Addr, now time.Time) (points, accepted float64, ok bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.LocalScore(a, now)
+}
+
+// InstallTime returns the time at which the history starts, or the zero time if that is unknown.
+func (h *History) InstallTime() time.Time {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.InstallTime()
+}

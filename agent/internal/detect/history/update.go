@@ -1,0 +1,108 @@
+package history
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// The methods of score.Scorer with the same names have the details.
+
+// Observe records a log event. If its client has reached the block threshold, Observe writes the verdict to v and
+// returns true. It also returns any new warnings for the operator.
+func (h *History) Observe(e *maillog.Event, now, trustedNow time.Time, v *score.Verdict) (bool, []score.Notice) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	hasVerdict := h.scorer.ObserveInto(e, now, v)
+	changesSenders := e.RevokesDelivery
+	switch e.Kind {
+	case maillog.Delivered, maillog.AuthSuccess:
+		changesSenders = h.scorer.WasFirstOfDay()
+	case maillog.OutboundDelivery:
+		changesSenders = h.scorer.IsFromLocalUser(e)
+	}
+	if changesSenders {
+		h.Senders.Observe(e, trustedNow)
+	}
+	return hasVerdict, h.scorer.DrainNotices()
+}
+
+// CheckCollateral returns why a block would affect the mail or logins of third parties, or "" if it would not.
+func (h *History) CheckCollateral(v *score.Verdict, now time.Time) (string, []score.Notice) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	reason := h.scorer.CheckCollateral(v.Prefix, v.Scope, now)
+	return reason, h.scorer.DrainNotices()
+}
+
+// ObserveListing records the DNSBL results for a client.
+func (h *History) ObserveListing(a netip.Addr, points float64, lists string, now time.Time) (score.Verdict, bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.ObserveListing(a, points, lists, now)
+}
+
+// ObserveMissingPTR records that a client has no forward-confirmed PTR record.
+func (h *History) ObserveMissingPTR(a netip.Addr, points float64, now time.Time) (score.Verdict, bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.ObserveMissingPTR(a, points, now)
+}
+
+// ObserveConfirmedRejects records n DNSBL rejections whose listing is confirmed.
+func (h *History) ObserveConfirmedRejects(a netip.Addr, n int, points float64, now time.Time) (score.Verdict, bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.ObserveConfirmedRejects(a, n, points, now)
+}
+
+// ObserveStall records a stalled session.
+func (h *History) ObserveStall(stall score.Stall, now time.Time) (score.Verdict, bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.ObserveStall(stall, now)
+}
+
+// SetComplaints sets the number of users who have complained about a client.
+func (h *History) SetComplaints(a netip.Addr, reporters int, weight float64, isTrusted bool, now time.Time) (score.Verdict, bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.SetComplaints(a, reporters, weight, isTrusted, now)
+}
+
+// SetPeerScore sets the points and accepted messages that peers report for a client.
+func (h *History) SetPeerScore(a netip.Addr, points, accepted float64, now time.Time) (score.Verdict, bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.SetPeerScore(a, points, accepted, now)
+}
+
+// RecordBlock records that a verdict has led to a block.
+func (h *History) RecordBlock(v *score.Verdict) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.scorer.RecordBlock(v)
+}
+
+// HalveScore halves the score of a client whose block was lifted.
+func (h *History) HalveScore(source netip.Prefix, now time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.scorer.HalveScore(source, now)
+}
+
+// ResetMany clears the offences of all clients in the given prefixes.
+func (h *History) ResetMany(list []netip.Prefix) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.scorer.ResetMany(list)
+}
+
+// SetOwnMX sets the addresses of the MX hosts of the local domains.
+func (h *History) SetOwnMX(list []netip.Addr) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.scorer.SetOwnMX(list)
+}

@@ -1,0 +1,72 @@
+package replay
+
+import (
+	"encoding/binary"
+	"net/netip"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// indexBlock adds a block to the index that coveringBlocks searches.
+func (r *replay) indexBlock(b *simulatedBlock) {
+	r.blockByPrefix[b.Prefix], r.hasNetworkBlock = b, r.hasNetworkBlock || b.isNetwork
+	r.lastLookup.addr, r.newestBlock = netip.Addr{}, b
+	a, hosts := b.Prefix.Addr(), 1
+	if a.Is4() {
+		hosts = 1 << (32 - b.Prefix.Bits()) // at most 256 addresses, because the widest IPv4 block is a /24
+	}
+	for range hosts {
+		x := blockFilterHash(a)
+		r.blockFilter[x/64] |= 1 << (x % 64)
+		a = a.Next()
+	}
+}
+
+// narrowestBlock returns the narrowest block that covers an address, or nil.
+func (r *replay) narrowestBlock(a netip.Addr) *simulatedBlock {
+	if list := r.coveringBlocks(a); len(list) > 0 {
+		return list[0]
+	}
+	return nil
+}
+
+// coveringBlocks returns the blocks whose prefix contains the address a, narrowest first. For each prefix it returns
+// the latest block, even if that has expired. The slice is valid until the next call.
+func (r *replay) coveringBlocks(a netip.Addr) []*simulatedBlock {
+	if x := blockFilterHash(a); r.blockFilter[x/64]>>(x%64)&1 == 0 {
+		return nil
+	}
+	if a == r.lastLookup.addr {
+		return r.lastLookup.blocks
+	}
+	r.lastLookup.addr, r.lastLookup.blocks = a, r.lastLookup.blocks[:0]
+	widths := []int{128, 64, 56, 48}
+	if a.Is4() {
+		if widths = []int{32, 24}; !r.hasNetworkBlock {
+			widths = widths[:1]
+		}
+	}
+	for _, bits := range widths {
+		if p, _ := a.Prefix(bits); r.blockByPrefix[p] != nil {
+			r.lastLookup.blocks = append(r.lastLookup.blocks, r.blockByPrefix[p])
+		}
+	}
+	return r.lastLookup.blocks
+}
+
+// blockFilterBits is the size of a Bloom filter with one hash function, which holds each blocked IPv4 address and each
+// IPv6 /48 that overlaps a block. The filter saves a map lookup for most sources.
+const blockFilterBits = 1 << 18
+
+func blockFilterHash(a netip.Addr) uint64 {
+	b := a.As16()
+	x := binary.BigEndian.Uint64(b[:]) >> 16
+	if a.Is4() {
+		x = uint64(binary.BigEndian.Uint32(b[12:]))
+	}
+	return x * 0x9e3779b97f4a7c15 >> (64 - 18)
+}
+
+func (r *replay) sourcePrefix(a netip.Addr) netip.Prefix {
+	return block.SourceOf(a, r.cfg.Block.IPv6Prefix)
+}

@@ -1,0 +1,190 @@
+package replay
+
+import (
+	"cmp"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file drives the decision engine with the events and the time of the logs.
+
+// maxSources is the number of sources that the history tracks at a time, which takes 35 MB. It is half the live agent's
+// limit. Evicting an offender loses little, because its score has decayed by the time that many other sources have been
+// active. Offenders do not evict sources with credit.
+const maxSources = 1 << 19
+
+// initEngine creates the engine with an empty history.
+func (r *replay) initEngine() {
+	scoring := engine.Scoring(r.cfg, r.table, 0)
+	scoring.MaxSources = maxSources
+	scoring.Blocked = func(p netip.Prefix, scope block.Scope, now time.Time) bool {
+		// Most calls concern the newest block, so check it first to save a table lookup.
+		if b := r.newestBlock; b != nil && b.Prefix == p && b.Scope >= scope && now.Before(b.Until) {
+			return true
+		}
+		return r.table.Blocks(p, scope, now)
+	}
+	scoring.OnNetworkSuppressed = func(p netip.Prefix) {
+		if r.withheldBlocks[p].IsZero() {
+			r.withheldBlocks[p] = r.now
+		}
+	}
+	r.history = history.New(scoring)
+	r.allowlist = dnsallow.New(dnsallow.Options{
+		Senders:  r.cfg.DNSAllows,
+		Resolver: r.opts.resolver,
+		Log:      slog.New(slog.DiscardHandler),
+	})
+	r.engine = engine.New(engine.Options{
+		Config:    r.cfg,
+		Node:      nodeName,
+		Table:     r.table,
+		History:   r.history,
+		Logins:    accounts.New(r.cfg.Privacy.Retention),
+		Allowlist: r.allowlist,
+	})
+	if r.cfg.DNS.DetectLists && r.cfg.Weights[maillog.DNSBLReject] > 0 {
+		r.dnsblRejects = mtareject.New(mtareject.Options{OnEnforcedChange: func([]string) {}})
+	}
+	for k := range maillog.NumKinds {
+		r.skipKinds[k] = !r.history.IsRelevant(k)
+	}
+}
+
+// installExemptions gives the engine the never-block rules that the agent would have on this host.
+func (r *replay) installExemptions() error {
+	base, notes := allowlist.BaseRules(r.cfg, r.cfg.Allow, r.opts.myNetworks)
+	for _, n := range notes {
+		r.printNote(n)
+	}
+	mxRules, mxs := allowlist.MXRules(r.resolveAllowlist())
+	r.step(engine.OwnAddrs{Host: allowlist.OwnAddrs(base), MX: mxs})
+	rules := slices.Concat(base, allowlist.PeerRules(r.cfg.Cluster), mxRules, allowlist.SenderRules(r.allowlist))
+	return r.table.SetNever(rules, time.Unix(0, 0)) // so that the rules apply to every log line
+}
+
+// scoreEvent passes one event to the engine.
+func (r *replay) scoreEvent(e *maillog.Event) {
+	at := e.Time
+	if at.IsZero() {
+		at = r.now
+	}
+	if r.firstEventAt.IsZero() {
+		r.firstEventAt = at
+		r.history.SetInstallTime(at)
+	}
+	r.clock.Now = at
+	if at.After(r.now) {
+		if at.Unix()/60 != r.now.Unix()/60 {
+			r.step(engine.Tick{})
+		}
+		r.now = at
+	}
+	r.countUsage(e, at)
+	if e.Kind == maillog.AuthFailure && isInternal(e.Source) {
+		r.countProxyFailures(e)
+	}
+	r.step(engine.Event{Event: e})
+	if r.effects.ConfirmRejection && r.opts.trustDNSBLs && len(r.cfg.DNS.Lists) > 0 {
+		r.step(engine.ConfirmedRejections{Client: e.Source, Count: e.Count})
+	}
+	r.dnsblRejects.Observe(e, at)
+	if e.Kind == maillog.DNSBLReject && r.dnsblRejects != nil {
+		if x, ok := r.dnsblRejects.NextAssumedRejection(); ok {
+			r.handleRejectedClient(x)
+		}
+	}
+}
+
+// step passes an input to the engine and carries out its effects.
+func (r *replay) step(in engine.Input) {
+	r.engine.Step(&r.clock, in, &r.effects)
+	r.notices = append(r.notices, r.effects.Notices...)
+	for i := range r.effects.Decisions {
+		if d := &r.effects.Decisions[i]; d.Gate == nil {
+			r.recordBlock(d)
+		} else {
+			r.recordExemption(d)
+		}
+	}
+	for _, q := range r.effects.PTRQueries {
+		if q.Prefix.Bits() < r.sourcePrefix(q.Client).Bits() {
+			r.lookUpNameNow(q.Client)
+		}
+		r.step(engine.PTRResult(q))
+	}
+}
+
+// handleRejectedClient handles a client for which the agent would now query the MTA's DNSBL. A DNSBL cannot be queried
+// about the past, so the client is only counted unless --trust-lists is given.
+func (r *replay) handleRejectedClient(x mtareject.Rejection) {
+	now := r.clock.Now
+	if r.opts.trustDNSBLs {
+		if n := dnslist.ListNumber(x.List); !slices.Contains(r.trustedLists, n) {
+			r.trustedLists = append(r.trustedLists, n)
+			r.table.SetRejectingLists(r.trustedLists, now)
+		}
+		r.step(engine.RejectedClient(x))
+		return
+	}
+	if r.history.Standing(x.Source, now).HasLegitimateHistory() || r.table.Decide(r.sourcePrefix(x.Source), now).Never != nil {
+		return
+	}
+	if r.unconfirmedDNSBLClients[x.Description] == nil {
+		r.unconfirmedDNSBLClients[x.Description] = map[netip.Addr]bool{}
+	}
+	r.unconfirmedDNSBLClients[x.Description][x.Source] = true
+}
+
+func (r *replay) recordBlock(d *engine.Decision) {
+	v, at := &d.Verdict, r.clock.Now.UTC()
+	b := &simulatedBlock{
+		Prefix:    v.Prefix,
+		Cause:     v.Cause,
+		Scope:     v.Scope,
+		BlockedAt: at,
+		// With very many sources, the history may have evicted the time of the first offence.
+		FirstOffence: cmp.Or(v.Evidence.First, at).UTC(),
+		Until:        v.Until.UTC(),
+		Evidence:     v.Evidence.Describe(),
+		Rules:        v.Evidence.Reason(),
+		source:       d.Client,
+		isNetwork:    v.Prefix != v.Source,
+		shortened:    v.Shortened,
+	}
+	b.SecondsToBlock = max(0, at.Sub(b.FirstOffence).Seconds())
+	r.estimateUsage(d.Client, &v.Evidence)
+	r.blocks = append(r.blocks, b)
+	r.indexBlock(b)
+}
+
+func (r *replay) recordExemption(d *engine.Decision) {
+	v := &d.Verdict
+	x := r.exemptSources[v.Prefix]
+	if x == nil {
+		x = &exemptSource{
+			Source:     v.Prefix,
+			Gate:       d.Gate.Name,
+			Rule:       d.Reason,
+			Cause:      v.Cause,
+			ExemptedAt: r.clock.Now.UTC(),
+			Evidence:   v.Evidence.Describe(),
+		}
+		r.exemptSources[v.Prefix] = x
+	}
+	if x.failedLogins == 0 && v.Cause == block.AuthBrute && v.Prefix == v.Source && isInternal(d.Client) {
+		x.failedLogins = max(1, int(v.Evidence.Counts[maillog.AuthFailure]))
+	}
+}

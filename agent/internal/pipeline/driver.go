@@ -1,0 +1,237 @@
+package pipeline
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"sync/atomic"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
+	"github.com/mxshield/mxshield/agent/internal/enforce/probation"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/store"
+)
+
+// An Observer is an operator feature that is notified of the pipeline's work. A panic in one of its methods is counted
+// and has no other effect. The methods may be called concurrently.
+type Observer interface {
+	// OnLine receives each log line right after it was parsed. e is nil if the line is not an event, and otherwise
+	// dated by the trusted clock.
+	OnLine(parser *maillog.Parser, e *maillog.Event, at *engine.Clock)
+	// OnBlock receives each automatic block that this node creates.
+	OnBlock(d *engine.Decision, now time.Time)
+	// OnExempt is called when a client is not blocked despite its score, at most once an hour for each client.
+	OnExempt()
+	// OnReset receives prefixes whose scores were reset by an unblock.
+	OnReset(list []netip.Prefix)
+	// OnCase receives each new incident about the logins of an account.
+	OnCase(c *control.AccountCase, now time.Time)
+	// OnPeerDelisting receives each self-service delisting that a peer has made.
+	OnPeerDelisting(e *block.Entry)
+}
+
+// DriverOptions holds the dependencies of a Driver.
+type DriverOptions struct {
+	Config     *config.Config
+	FirstStart time.Time // see engine.Clock
+	Log        *slog.Logger
+	Warnings   *health.Warnings
+	Panics     *health.Panics
+	State      *store.Writer
+	Table      *block.Table
+	History    *history.History
+	Engine     *engine.Engine
+	PTRLookups *PTRLookups
+	Registry   *allowlist.Registry
+	Ports      *datapath.Ports
+	Probation  *probation.Tracker // nil in a dry run
+	Observer   Observer           // may be nil
+
+	NewEntries   wake.Signal // tells the cluster to send this node's new entries
+	AwaitsPeers  wake.Signal // tells the cluster that a verdict waits for the peers
+	RulesChanged wake.Signal // requests a refresh of the allowlist
+}
+
+// A Driver passes inputs to the engine and carries out their effects. It has no lock and is safe for concurrent use.
+type Driver struct {
+	opts        DriverOptions
+	blockCounts [block.Manual + 1]atomic.Uint64 // number of blocks made, by cause
+}
+
+// DeferredVerdictsKey is the state file key of the verdicts that wait for a PTR lookup.
+const DeferredVerdictsKey = "held"
+
+// NewDriver returns a Driver.
+func NewDriver(o DriverOptions) *Driver {
+	o.State.Register(DeferredVerdictsKey, o.Engine.SaveDeferred)
+	return &Driver{opts: o}
+}
+
+// Resume continues the work that the previous agent process left unfinished. Call it once.
+func (d *Driver) Resume() {
+	d.opts.Probation.EnrollAll(d.opts.Table, time.Now())
+	saved := d.opts.State.TakePersistedValue(DeferredVerdictsKey)
+	if len(saved) == 0 {
+		return
+	}
+	var verdicts engine.SavedVerdicts
+	if err := json.Unmarshal(saved, &verdicts); err != nil {
+		d.opts.Log.Warn("cannot restore the blocks that were waiting for a PTR lookup; their clients are still being scored", "error", err)
+	}
+	d.Submit(verdicts)
+}
+
+// Submit processes an input. When it returns, the effects have been carried out, except for DNS queries.
+func (d *Driver) Submit(in engine.Input) { d.step(d.clock(), in, new(engine.Effects)) }
+
+func (d *Driver) clock() *engine.Clock {
+	now := time.Now()
+	return &engine.Clock{Now: now, Offset: d.opts.Table.TrustedNow(now).Sub(now), FirstStart: d.opts.FirstStart}
+}
+
+// step processes an input and carries out its effects, except for those that only a log event can have.
+func (d *Driver) step(at *engine.Clock, in engine.Input, out *engine.Effects) {
+	d.opts.Engine.Step(at, in, out)
+	for i := range out.Decisions {
+		if x := &out.Decisions[i]; x.Gate == nil {
+			d.recordBlock(x, at.Now)
+		} else {
+			d.recordExemption(x, at.Now)
+		}
+	}
+	for _, q := range out.PTRQueries {
+		if !d.opts.PTRLookups.start(q) {
+			d.step(at, engine.PTRResult(q), new(engine.Effects))
+		}
+	}
+	for _, entry := range out.PeerBlocks {
+		d.enforce(entry, at.Now)
+	}
+	for _, entry := range out.PeerDelistings {
+		d.notify(func(o Observer) { o.OnPeerDelisting(entry) })
+	}
+	for i := range out.Lifts {
+		d.recordLift(&out.Lifts[i], at.Now)
+	}
+	for i := range out.Cases {
+		d.opts.Log.Warn("suspicious login activity on an account; run `mxshieldctl accounts` for details", "case", out.Cases[i].Kind)
+		d.notify(func(o Observer) { o.OnCase(&out.Cases[i], at.Now) })
+	}
+	for _, n := range out.Notices {
+		d.opts.Log.Warn(n.Text, "notice", n.Key)
+	}
+	if len(out.Resets) > 0 {
+		d.notify(func(o Observer) { o.OnReset(out.Resets) })
+	}
+	if out.AwaitsPeers {
+		d.opts.AwaitsPeers.Notify()
+	}
+	if out.ExemptionsChanged {
+		d.opts.RulesChanged.Notify()
+	}
+}
+
+func (d *Driver) notify(f func(Observer)) {
+	if d.opts.Observer != nil {
+		d.opts.Panics.Guard("notification", func() { f(d.opts.Observer) })
+	}
+}
+
+func (d *Driver) audit(action string, p netip.Prefix, detail string, now time.Time) {
+	d.opts.State.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: action, Prefix: p, Detail: detail})
+}
+
+// recordBlock stores, logs and replicates a new block.
+func (d *Driver) recordBlock(x *engine.Decision, now time.Time) {
+	v := &x.Verdict
+	if x.Result.Unenforced != "" && d.opts.Warnings.ShouldLog("unenforced", time.Minute, now) {
+		d.opts.Log.Error("cannot write block to the BPF map", "prefix", v.Prefix, "error", x.Result.Unenforced)
+	}
+	ev := evidence.ForAPI(v.Prefix, &v.Evidence, d.opts.History.Samples(d.opts.Config.SourceOf(v.Source.Addr())))
+	// A block based only on a DNSBL needs no stored evidence, and must not overwrite the evidence for a score-based
+	// block of the same prefix.
+	if b, err := json.Marshal(ev); err == nil && v.List == 0 {
+		d.opts.State.PutEvidence(v.Prefix, b)
+	}
+	d.audit("block", v.Prefix, fmt.Sprintf("%s: %s", v.Cause, ev.Words), now)
+	if !x.Result.Already {
+		d.blockCounts[v.Cause].Add(1)
+	}
+	d.opts.Warnings.LogBlock(x.Result.Entry, ev.Words, ev.Reason, now)
+	d.opts.State.ScheduleBlockCommit()
+	d.opts.NewEntries.Notify()
+	d.enforce(&x.Result.Entry, now)
+	d.notify(func(o Observer) { o.OnBlock(x, now) })
+}
+
+// enforce acts on a new block of this node or of a peer.
+func (d *Driver) enforce(entry *block.Entry, now time.Time) {
+	d.opts.Ports.CloseSessions(entry.Prefix)
+	d.opts.Probation.Enroll(entry, now)
+	d.opts.Registry.CountUse(entry.Prefix, now) // an allowlist entry may override the block
+}
+
+// recordExemption records that a client was not blocked. It logs this at most once an hour for each client.
+func (d *Driver) recordExemption(x *engine.Decision, now time.Time) {
+	v, by := &x.Verdict, "exempt: "
+	switch x.Gate {
+	case engine.GateTable:
+		if d.opts.Warnings.ShouldLog("apply", time.Minute, now) {
+			d.opts.Log.Error("cannot block client", "prefix", v.Prefix, "cause", v.Cause, "error", x.Reason)
+		}
+		return
+	case engine.GateNames:
+		by = "allowlisted by "
+		d.opts.Registry.CountUseOfEntry(x.Reason, v.Prefix, now)
+	case engine.GateNever:
+		d.opts.Registry.CountUse(v.Prefix, now)
+	}
+	if !d.opts.Warnings.ShouldLog("source exempt "+v.Prefix.String(), time.Hour, now) {
+		return
+	}
+	d.notify(Observer.OnExempt)
+	description := v.Evidence.Describe()
+	d.opts.Log.Info("client not blocked",
+		"prefix", v.Prefix, "exemption", x.Gate.Label, "because", x.Reason, "cause", v.Cause, "evidence", description)
+	d.audit("spare", v.Prefix, fmt.Sprintf("%s: %s; %s%s", v.Cause, description, by, x.Reason), now)
+}
+
+func (d *Driver) recordLift(l *engine.Lift, now time.Time) {
+	if l.Err != nil {
+		d.opts.Log.Warn("cannot unblock a "+l.Entry.Reason, "client", l.Entry.Prefix, "error", l.Err)
+		return
+	}
+	d.audit("unblock", l.Entry.Prefix, l.Entry.Reason, now)
+	d.opts.State.WritePriority(l.Entry)
+	d.opts.NewEntries.Notify()
+	d.opts.Log.Info("client unblocked", "prefix", l.Entry.Prefix, "because", l.Entry.Reason)
+}
+
+// BlocksMade returns the number of automatic blocks since the agent started.
+func (d *Driver) BlocksMade() (n uint64) {
+	for cause := range d.blockCounts {
+		n += d.blockCounts[cause].Load()
+	}
+	return n
+}
+
+// Status adds the block counters to the status.
+func (d *Driver) Status(s *control.Status, _ map[string]string) {
+	s.Made = map[string]uint64{}
+	for cause := range d.blockCounts {
+		if n := d.blockCounts[cause].Load(); n > 0 {
+			s.Made[block.Cause(cause).String()] = n
+		}
+	}
+}

@@ -1,0 +1,43 @@
+package pipeline
+
+import (
+	"fmt"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// EventCounts holds the number of events by mail server and kind.
+type EventCounts [maillog.NumMTAs][maillog.NumKinds]uint64
+
+// Events returns the number of events since the agent started.
+func (p *Pipeline) Events() EventCounts {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.eventCounts
+}
+
+// Status adds the event counters to s, and the warnings of the parser to warnings.
+func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for i, text := range p.loginNames.Warnings() {
+		warnings[fmt.Sprintf("unnamed %d", i)] = text
+	}
+	for _, name := range p.parser.MismatchedFormats() {
+		warnings["format "+name] = "log format " + name + ": most lines match only the start of a pattern, so events may be missed; check whether the program's version has changed its log format (see `mxshieldctl manual log-formats`)"
+	}
+	s.Events, s.EventsByMTA = map[string]uint64{}, map[string]map[string]uint64{}
+	for m, kinds := range p.eventCounts {
+		by := map[string]uint64{}
+		for k, n := range kinds {
+			if n > 0 {
+				by[maillog.Kind(k).String()] = n
+				s.Events[maillog.Kind(k).String()] += n
+			}
+		}
+		if len(by) > 0 {
+			s.EventsByMTA[maillog.MTA(m).String()] = by
+		}
+	}
+}
