@@ -22,6 +22,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
 	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
@@ -222,14 +223,8 @@ func totalDropped(packets map[string]uint64) (n uint64) {
 // alertsFromStatus returns alerts for the conditions in the status that need an operator's attention.
 func alertsFromStatus(s *control.Status, warnings map[string]string) (list []Alert) {
 	for _, key := range slices.Sorted(maps.Keys(warnings)) {
-		for _, t := range warningTopics {
-			if !strings.HasPrefix(key, t.key) {
-				continue
-			}
-			if t.topic != nil {
-				list = append(list, Alert{Topic: t.topic, Key: key, Text: warnings[key]})
-			}
-			break
+		if topic := topicNamed(health.TopicOf(key)); topic != nil {
+			list = append(list, Alert{Topic: topic, Key: key, Text: warnings[key]})
 		}
 	}
 	list = append(append(list, floodAlerts(s.Flood, "the mail server")...), floodAlerts(s.FloodSubmission, "the submission ports")...)

@@ -4,7 +4,8 @@ import (
 	"time"
 )
 
-// These variables define the topics (categories) of all alerts that the Collector raises.
+// These variables define the topics (categories) of all alerts that the Collector raises. The file health/catalog.txt
+// assigns warnings to topics by name.
 var (
 	attackTopic           = &Topic{Name: "attack", ClusterWide: true, Subject: "attack", Delay: 2 * time.Minute, Command: "`mxshieldctl top`"}
 	ownAddressListedTopic = &Topic{
@@ -78,15 +79,12 @@ var (
 	}
 )
 
-// warningTopics maps the key prefix of a status warning to the topic of its alert. The first matching prefix applies. A
-// nil topic means that the warning raises no alert.
-var warningTopics = []struct {
-	key   string
-	topic *Topic
-}{
-	{"blind silent", unreadLogsTopic}, {"blind unread ", unreadLogsTopic}, {"unread ", unreadLogsTopic}, {"ended ", unreadLogsTopic}, {"input", unreadLogsTopic},
-	{"blind ", unenforcedTopic}, {"attach", unenforcedTopic}, {"kernel", unenforcedTopic}, {"unenforced", unenforcedTopic},
-	{"flood few ", serverFullTopic}, {"open relay", openRelayTopic}, {"list ", dnsListTopic}, {"feed ", feedTopic},
-	// A config change that is waiting for a restart ("config on disk") needs no notification.
-	{"config on disk", nil}, {"config", agentProblemTopic}, {"unsaved", agentProblemTopic}, {"task ", agentProblemTopic},
+// topicNamed returns the topic with the given name, or nil if there is none.
+func topicNamed(name string) *Topic {
+	for _, t := range topics {
+		if t.Name == name {
+			return t
+		}
+	}
+	return nil
 }

@@ -1,35 +1,63 @@
 package notify
 
 import (
-	"io/fs"
-	"os"
-	"path/filepath"
-	"regexp"
+	"log/slog"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/health"
 )
 
-// Each key in warningTopics must match a warning that the agent raises. Otherwise, renaming a warning would silently
-// disable its notification.
-func TestTopicKeysMatchExistingWarnings(t *testing.T) {
-	given := map[string]bool{}
-	word := regexp.MustCompile(`(?:Warn|WarnAll|Set)\("(\w+)|[wW]arnings\["(\w+)|Sprintf\("(\w+) %`)
-	err := filepath.WalkDir("../..", func(path string, _ fs.DirEntry, err error) error {
-		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
-			return err
+func TestCatalogNamesExistingTopics(t *testing.T) {
+	for _, row := range health.Catalog() {
+		if row.Topic != "none" && topicNamed(strings.Trim(row.Topic, "()")) == nil {
+			t.Errorf("row %q of health/catalog.txt has the unknown topic %q", row.Keys, row.Topic)
 		}
-		text, err := os.ReadFile(path)
-		for _, m := range word.FindAllStringSubmatch(string(text), -1) {
-			given[m[1]+m[2]+m[3]] = true
-		}
-		return err
-	})
-	if err != nil {
-		t.Fatal(err)
 	}
-	for _, x := range warningTopics {
-		if first, _, _ := strings.Cut(x.key, " "); !given[first] {
-			t.Errorf("no warning begins with %q", x.key)
+}
+
+func TestWarningsAreRoutedByKey(t *testing.T) {
+	for key, want := range map[string]string{
+		"reload":                     "agent",
+		"config":                     "agent",
+		"config on disk":             "",
+		"task feeds":                 "agent",
+		"attach":                     "packets",
+		"attachments":                "agent",
+		"blind passed":               "packets",
+		"blind unread /var/log/mail": "logs",
+		"input 0":                    "logs",
+		"flood few the mail server":  "full",
+		"flood room":                 "",
+		"cluster":                    "agent",
+		"cluster 000":                "",
+		"own 192.0.2.1 bl.example":   "", // listingAlerts raises this alert
+	} {
+		var got string
+		for _, alert := range alertsFromStatus(&control.Status{}, map[string]string{key: "text"}) {
+			got += alert.Topic.Name
 		}
+		if got != want {
+			t.Errorf("warning %q raises an alert with the topic %q, want %q", key, got, want)
+		}
+	}
+}
+
+func TestRepeatedPanicsNotifyOnce(t *testing.T) {
+	panics := health.NewPanics(slog.New(slog.DiscardHandler))
+	var log alertLog
+	var sent []Message
+	for hour := range 72 {
+		panics.Guard("log line", func() { panic("test") })
+		var status control.Status
+		warnings := map[string]string{}
+		panics.Status(&status, warnings)
+		now := time.Date(2026, 3, 2, hour, 0, 0, 0, time.UTC)
+		sent = append(sent, log.update(now, topics, alertsFromStatus(&status, warnings), PeerState{})...)
+	}
+	if len(sent) != 1 || sent[0].Event != "agent" {
+		t.Errorf("hourly panics for three days sent %+v, want one message with the event agent", sent)
 	}
 }

@@ -1,0 +1,171 @@
+package health
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// forwardedKeys are the keys of statements that pass on the warnings of another component. findKey finds the origins.
+var forwardedKeys = []string{"blind *", "cluster *", "verdict *"}
+
+// scanSource returns the agent's source without tests, and a position for each warning key in it. The keys are in the
+// notation of catalog.txt, so a key without a constant start is "*".
+func scanSource(t *testing.T) (string, map[string]token.Position) {
+	t.Helper()
+	var source strings.Builder
+	fset := token.NewFileSet()
+	packages := map[string][]*ast.File{}
+	for _, dir := range []string{"../../../agent", "../../../gossip"} {
+		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+				return err
+			}
+			text, err := os.ReadFile(path)
+			if err != nil {
+				return err
+			}
+			source.Write(text)
+			file, err := parser.ParseFile(fset, path, text, parser.SkipObjectResolution)
+			packages[filepath.Dir(path)] = append(packages[filepath.Dir(path)], file)
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	raised := map[string]token.Position{}
+	for _, files := range packages {
+		scanPackage(files, func(key string, at token.Pos) { raised[key] = fset.Position(at) })
+	}
+	for _, key := range forwardedKeys {
+		delete(raised, key)
+	}
+	return source.String(), raised
+}
+
+// scanPackage calls found for each warning that the files of one package raise.
+func scanPackage(files []*ast.File, found func(key string, at token.Pos)) {
+	defs := definitions{}
+	for _, file := range files {
+		for n := range ast.Preorder(file) {
+			defs.record(n) // constants and functions may be declared after their use
+		}
+	}
+	for _, file := range files {
+		ast.Inspect(file, func(n ast.Node) bool {
+			if f, ok := n.(*ast.FuncDecl); ok && f.Recv != nil && types.ExprString(f.Recv.List[0].Type) == "*Warnings" {
+				return false
+			}
+			defs.record(n)
+			if prefix, key := findKey(file.Name.Name, n); key != nil {
+				pattern := prefix + defs.evaluate(key, 0)
+				found(strings.SplitAfter(pattern, "*")[0], n.Pos())
+			}
+			f, ok := n.(*ast.FuncDecl)
+			return !ok || f.Name.Name != "ServeWithRetry" // its callers supply the key
+		})
+	}
+}
+
+// findKey returns the key of the warning that n raises, or nil. The prefix is added to the key when it is forwarded.
+func findKey(pkg string, n ast.Node) (prefix string, key ast.Expr) {
+	isWarnings := func(e ast.Expr) bool { return strings.HasSuffix(strings.ToLower(types.ExprString(e)), "warnings") }
+	switch n := n.(type) {
+	case *ast.AssignStmt:
+		element, ok := n.Lhs[0].(*ast.IndexExpr)
+		switch {
+		case !ok:
+		case isWarnings(element.X):
+			return "", element.Index
+		case pkg == "datapath" && types.ExprString(element.X) == "all":
+			return "blind ", element.Index
+		case pkg == "cluster" && types.ExprString(element.X) == "by":
+			return "cluster ", element.Index
+		}
+	case *ast.CallExpr:
+		name := types.ExprString(n.Fun)
+		method, ok := n.Fun.(*ast.SelectorExpr)
+		onWarnings := ok && isWarnings(method.X)
+		switch {
+		case onWarnings && slices.Contains([]string{"Warn", "Set", "Check"}, method.Sel.Name):
+			return "", n.Args[0]
+		case onWarnings && method.Sel.Name == "WarnAll":
+			return "", &ast.BinaryExpr{X: n.Args[0], Op: token.ADD, Y: &ast.BadExpr{}}
+		case name == "ServeWithRetry" || name == "export.ServeWithRetry":
+			return "", n.Args[2]
+		case pkg == "wiring" && name == "socket":
+			return "", n.Args[0]
+		case strings.HasSuffix(name, "alarms.raise"):
+			return "cluster ", n.Args[0]
+		}
+	case *ast.KeyValueExpr:
+		if pkg == "score" && types.ExprString(n.Key) == "Key" { // a field of Notice
+			return "verdict ", n.Value
+		}
+	}
+	return "", nil
+}
+
+// definitions maps a name to its most recently visited value. The value of a parameter or a range variable is nil.
+type definitions map[string]ast.Expr
+
+func (d definitions) record(n ast.Node) {
+	switch n := n.(type) {
+	case *ast.Field:
+		for _, name := range n.Names {
+			d[name.Name] = nil
+		}
+	case *ast.RangeStmt:
+		for _, variable := range []ast.Expr{n.Key, n.Value} {
+			if name, ok := variable.(*ast.Ident); ok {
+				d[name.Name] = nil
+			}
+		}
+	case *ast.ValueSpec:
+		for i, value := range n.Values {
+			d[n.Names[i].Name] = value
+		}
+	case *ast.AssignStmt:
+		for i, value := range n.Rhs {
+			d[types.ExprString(n.Lhs[i])] = value
+		}
+	case *ast.FuncDecl:
+		if n.Body == nil || len(n.Body.List) != 1 {
+			return
+		}
+		if r, ok := n.Body.List[0].(*ast.ReturnStmt); ok && len(r.Results) == 1 {
+			d[n.Name.Name] = r.Results[0]
+		}
+	}
+}
+
+// evaluate returns the constant start of a string expression, followed by "*" if the expression has a variable part.
+func (d definitions) evaluate(e ast.Expr, depth int) string {
+	switch e := e.(type) {
+	case *ast.BasicLit:
+		if s, err := strconv.Unquote(e.Value); err == nil {
+			return s
+		}
+	case *ast.BinaryExpr:
+		return d.evaluate(e.X, depth) + "*"
+	case *ast.Ident:
+		if depth < 3 { // a variable may be defined in terms of itself
+			return d.evaluate(d[e.Name], depth+1)
+		}
+	case *ast.CallExpr:
+		if types.ExprString(e.Fun) == "fmt.Sprintf" {
+			return strings.ReplaceAll(d.evaluate(e.Args[0], depth), "%", "*")
+		}
+		return d.evaluate(e.Fun, depth)
+	}
+	return "*"
+}
