@@ -69,7 +69,7 @@ func (c *checker) checkWeights(list map[string]float64) {
 		switch at := "$.weights." + name; {
 		case !ok && !rule:
 			c.errorf("$.weights", "use an event kind ("+strings.Join(weightNames(), ", ")+") or a rule ("+strings.Join(score.RuleNames(), ", ")+")", "unknown event kind or rule %q", name)
-		case !rule && !hasWeight(k):
+		case !rule && !k.Has(maillog.Weighted):
 			c.errorf(at, "remove the entry", "events of kind %s have no weight", name)
 		case math.IsNaN(w) || w < 0 || w > 10000:
 			c.errorf(at, "use a number from 0 to 10000; 0 disables the event kind or rule", "%s is out of range", describeValue(w))
@@ -103,18 +103,9 @@ func (c *checker) checkTraps(list []string) {
 	}
 }
 
-// hasWeight reports whether events of kind k can add to a score.
-func hasWeight(k maillog.Kind) bool {
-	switch k {
-	case maillog.None, maillog.Connect, maillog.Disconnect, maillog.Delivered, maillog.AuthSuccess, maillog.Recipient, maillog.OutboundDelivery, maillog.DNSListed, maillog.Complaint:
-		return false
-	}
-	return true
-}
-
 func weightNames() (list []string) {
 	for k := maillog.None; k < maillog.NumKinds; k++ {
-		if hasWeight(k) {
+		if k.Has(maillog.Weighted) {
 			list = append(list, k.String())
 		}
 	}

@@ -77,8 +77,10 @@ func (rs *ruleSet) forgiveViolations(r *sourceRecord, hist *offenceHistory) {
 		return
 	}
 	left := -float32(hist.ruleCounts[ruleViolationForgiven])
-	for _, rule := range [...]Rule{rulePregreet, ruleProtocolError, ruleAuthNotOffered, ruleTooManyErrors, rulePTRRejected, ruleHeloRejected, ruleSenderRejected, ruleRateLimit, ruleStalled, ruleStalledNoName} {
-		left += rs.defs[rule].points[CategoryProtocol] * float32(hist.ruleCounts[rule])
+	for rule, n := range hist.ruleCounts {
+		if rs.defs[rule].isForgivable {
+			left += rs.defs[rule].points[CategoryProtocol] * float32(n)
+		}
 	}
 	if off := min(left, r.scores[CategoryProtocol], maxForgivenPerMessage); off >= 1 {
 		rs.applyRule(r, hist, ruleViolationForgiven, float64(off), 1)

@@ -67,27 +67,6 @@ func (c *Counts) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-var kindLabels = [maillog.NumKinds][2]string{
-	maillog.Connect:          {"connection", "connections"},
-	maillog.UnknownRecipient: {"unknown recipient", "unknown recipients"},
-	maillog.DNSBLReject:      {"DNSBL rejection", "DNSBL rejections"},
-	maillog.DNSListed:        {"DNSBL listing", "DNSBL listings"},
-	maillog.RelayDenied:      {"relay attempt", "relay attempts"},
-	maillog.AuthFailure:      {"failed login", "failed logins"},
-	maillog.NoRDNS:           {"connection without a PTR record", "connections without a PTR record"},
-	maillog.HeloReject:       {"rejected HELO name", "rejected HELO names"},
-	maillog.SenderReject:     {"rejected sender address", "rejected sender addresses"},
-	maillog.Pregreet:         {"pregreet", "pregreets"},
-	maillog.ProtocolError:    {"protocol violation", "protocol violations"},
-	maillog.TooManyErrors:    {"session with too many errors", "sessions with too many errors"},
-	maillog.RateLimit:        {"rate limit hit", "rate limit hits"},
-	maillog.Greylisted:       {"greylisted attempt", "greylisted attempts"},
-	maillog.SpamReject:       {"spam rejection", "spam rejections"},
-	maillog.LostConnection:   {"lost connection", "lost connections"},
-	maillog.Trap:             {"spamtrap hit", "spamtrap hits"},
-	maillog.Complaint:        {"complaint", "complaints"},
-}
-
 // Describe returns the evidence in human-readable form, such as "52 unknown recipients, 0 messages accepted, in 41 s".
 func (e *Evidence) Describe() string {
 	b := make([]byte, 0, 128)
@@ -104,15 +83,15 @@ func (e *Evidence) Describe() string {
 		appendNumber("", int64(e.Offenders), " offending hosts or subnets: ")
 	}
 	for k, n := range e.Counts {
-		w := kindLabels[k]
-		if n == 0 || w[0] == "" {
+		label := maillog.Kind(k).Info().Label
+		if n == 0 || label.Singular == "" {
 			continue
 		}
 		appendNumber("", int64(n), " ")
 		if n == 1 {
-			b = append(b, w[0]...)
+			b = append(b, label.Singular...)
 		} else {
-			b = append(b, w[1]...)
+			b = append(b, label.Plural...)
 		}
 		if maillog.Kind(k) == maillog.AuthFailure && e.LoginNames > 0 {
 			if e.LoginNames == 1 {

@@ -7,26 +7,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// An offenceHistory explains the scores of a source to operators, and does not affect scoring. It holds the scores
-// before the first offence and the number of times each rule has matched since. Only the most recent offenders have a
-// history, because memory is reserved for only one history per 55 tracked sources.
+// An offenceHistory holds the scores of a source before its first offence, and the number of times each rule has
+// matched since. It is the basis of the evidence, and it also affects decisions: it determines the cause and scope of a
+// block, the protocol violations that can be forgiven, and the time between a failed login and the previous offence.
+// Only the most recent offenders have a history, because memory is reserved for only one history per 55 tracked sources.
 type offenceHistory struct {
 	firstOffence, lastOffence uint32 // times of the first and the last offence
 	initialScores             [numCategories]float32
 	ruleCounts                [numRules]uint16
-	// eventCounts holds the number of events of each kind, at the position that eventCountIndex gives.
-	eventCounts [numCountedKinds - 1]uint16
-}
-
-const numCountedKinds = 17
-
-// eventCountIndex maps an event kind to its index in offenceHistory.eventCounts, plus one. Zero means that the kind is
-// not counted.
-var eventCountIndex = [maillog.NumKinds]uint8{
-	maillog.UnknownRecipient: 1, maillog.DNSBLReject: 2, maillog.RelayDenied: 3, maillog.AuthFailure: 4,
-	maillog.NoRDNS: 5, maillog.HeloReject: 6, maillog.SenderReject: 7, maillog.Pregreet: 8, maillog.ProtocolError: 9,
-	maillog.TooManyErrors: 10, maillog.RateLimit: 11, maillog.Greylisted: 12, maillog.SpamReject: 13,
-	maillog.LostConnection: 14, maillog.Trap: 15, maillog.DNSListed: 16,
+	eventCounts               [maillog.NumKinds]uint16 // zero for kinds without the trait maillog.Counted
 }
 
 // historyTTL is the number of seconds without an offence after which a source's next offence starts a new history.
@@ -41,8 +30,8 @@ func (h *offenceHistory) addRule(rule Rule, times float64) {
 
 // addEvents records n events of kind k.
 func (h *offenceHistory) addEvents(k maillog.Kind, n int) {
-	if i := eventCountIndex[k]; h != nil && i > 0 {
-		h.eventCounts[i-1] = uint16(min(math.MaxUint16, int(h.eventCounts[i-1])+n))
+	if h != nil && k.Has(maillog.Counted) {
+		h.eventCounts[k] = uint16(min(math.MaxUint16, int(h.eventCounts[k])+n))
 	}
 }
 

@@ -129,10 +129,10 @@ func (r *sourceRecord) parseLegacyHistory(val []byte) (*offenceHistory, error) {
 	}
 	for i := range n {
 		c := rest[8+3*i:]
-		if c[0] >= uint8(maillog.NumKinds) || eventCountIndex[c[0]] == 0 {
+		if !maillog.Kind(c[0]).Has(maillog.Counted) {
 			return nil, fmt.Errorf("%w: unknown event kind", errInvalidRecord)
 		}
-		hist.eventCounts[eventCountIndex[c[0]]-1] = le.Uint16(c[1:])
+		hist.eventCounts[c[0]] = le.Uint16(c[1:])
 	}
 	r.triedNames = sketch.Hashes64(le.Uint64(rest[len(rest)-8:]))
 	if len(rest) > size {

@@ -236,10 +236,8 @@ func (e *Evidence) addHistory(hist *offenceHistory) {
 	if last := timeFromUnix(hist.lastOffence); last.After(e.Last) {
 		e.Last = last
 	}
-	for k, i := range eventCountIndex {
-		if i > 0 {
-			e.Counts[k] += uint32(hist.eventCounts[i-1])
-		}
+	for k, n := range hist.eventCounts {
+		e.Counts[k] += uint32(n)
 	}
 	e.LoginNames += int(hist.ruleCounts[ruleFailedLogin])
 	e.Stalls += hist.stallCount()

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // A stored source has the following key (sizes in bytes):
@@ -24,7 +25,7 @@ import (
 // which older releases can read. The source's offenceHistory follows, if it has one:
 //
 //	first, last (4 each), initial scores (float32 each),
-//	number of rules (1), and for each its number (1) and count (2), then the same for event kinds
+//	number of rules (1), and for each its number (1) and count (2), then the same for storedKinds
 //
 // All other records have keys that start with 0xff, and are described in networks.go, recentset.go, mailvolume.go and
 // sharedaddr.go. The last two still use the format of 0.1.0 and are read by LoadLegacy.
@@ -38,6 +39,16 @@ const (
 )
 
 var errInvalidRecord = errors.New("invalid score record")
+
+// storedKinds lists the event kinds that a history counts. The state file identifies a kind by its index in this list.
+var storedKinds = func() (list []maillog.Kind) {
+	for k := range maillog.NumKinds {
+		if k.Has(maillog.Counted) {
+			list = append(list, k)
+		}
+	}
+	return list
+}()
 
 // SaveChanges passes each record that has changed since the last call to one of two callbacks. Records in the current
 // format go to fn, and are restored by Load. Records in the format of release 0.1.0 go to legacy, and are restored by
@@ -71,7 +82,7 @@ func (s *Scorer) Load(key, val []byte) error {
 // legacy for the format of release 0.1.0. See Scorer.SaveChanges.
 func (t *sourceTable) save(limit int, fn, legacy func(key, val []byte)) {
 	var kb [17]byte
-	var vb [storedRecordSize + storedFloorsSize + 8 + 16 + 2 + 3*(int(numRules)+numCountedKinds)]byte
+	var vb [storedRecordSize + storedFloorsSize + 8 + 16 + 2 + 3*(int(numRules)+int(maillog.NumKinds))]byte
 	// Deletions come first, so that the state file never has more sources than the table.
 	deletions := min(len(t.evictedKeys), limit)
 	if deletions < len(t.evictedKeys) {
@@ -191,7 +202,11 @@ func (t *sourceTable) appendRecord(b []byte, slot int, k sourceKey, r *sourceRec
 	for _, v := range hist.initialScores {
 		b = le.AppendUint32(b, math.Float32bits(v))
 	}
-	return appendCounters(appendCounters(b, hist.ruleCounts[:]), hist.eventCounts[:])
+	var events [maillog.NumKinds]uint16
+	for i, kind := range storedKinds {
+		events[i] = hist.eventCounts[kind]
+	}
+	return appendCounters(appendCounters(b, hist.ruleCounts[:]), events[:])
 }
 
 // appendCounters encodes the non-zero counters and appends them to b. It writes how many there are, followed by the
@@ -272,8 +287,14 @@ func parseHistory(b []byte) (hist *offenceHistory, ok bool) {
 			return nil, false
 		}
 	}
-	if b, ok = parseCounters(b[24:], hist.ruleCounts[:]); ok {
-		b, ok = parseCounters(b, hist.eventCounts[:])
+	b, ok = parseCounters(b[24:], hist.ruleCounts[:])
+	if !ok {
+		return nil, false
+	}
+	var events [maillog.NumKinds]uint16
+	b, ok = parseCounters(b, events[:len(storedKinds)])
+	for i, kind := range storedKinds {
+		hist.eventCounts[kind] = events[i]
 	}
 	return hist, ok && len(b) == 0 && hist.firstOffence > 0 && hist.lastOffence >= hist.firstOffence
 }

@@ -38,48 +38,25 @@ func TestReferenceCategories(t *testing.T) {
 	reference.Check(t, "rules", "categories", reference.Table([]string{"Category", "Value of `charge` in JSON"}, rows))
 }
 
-var kindMeanings = [maillog.NumKinds]string{
-	maillog.Connect:          "The client connected.",
-	maillog.Disconnect:       "The client disconnected.",
-	maillog.UnknownRecipient: "The mail server rejected a recipient that does not exist.",
-	maillog.DNSBLReject:      "The mail server rejected the client because of a DNSBL. This counts only if the agent's own query confirms the listing; see [DNSBLs](dnsbl.md).",
-	maillog.RelayDenied:      "The mail server denied a relay attempt.",
-	maillog.AuthFailure:      "A login failed.",
-	maillog.AuthSuccess:      "A login succeeded.",
-	maillog.NoRDNS:           "The mail server rejected the client because of its PTR record. The weight scales the rule `name-refused`.",
-	maillog.HeloReject:       "The mail server rejected the HELO name.",
-	maillog.SenderReject:     "The mail server rejected the sender address.",
-	maillog.Pregreet:         "The client sent data before the server's greeting.",
-	maillog.ProtocolError:    "The client violated the protocol.",
-	maillog.TooManyErrors:    "The mail server disconnected the client after too many errors.",
-	maillog.RateLimit:        "The client exceeded a per-client limit of the mail server.",
-	maillog.Greylisted:       "The mail server deferred the client by greylisting.",
-	maillog.SpamReject:       "A content filter rejected or discarded a message.",
-	maillog.Delivered:        "The mail server accepted a message.",
-	maillog.LostConnection:   "The connection was lost.",
-	maillog.Other:            "Any other event that is not the client's fault, such as a local error or a warning.",
-	maillog.Trap:             "The client sent mail to a spamtrap.",
-	maillog.Recipient:        "A message from the client was delivered to a recipient.",
-	maillog.DNSListed:        "The agent's own query found the client on a DNSBL.",
-	maillog.OutboundDelivery: "A remote mail server accepted a message from a local user.",
-	maillog.Complaint:        "A local user reported the client's mail as spam.",
-}
-
 func TestReferenceEventKinds(t *testing.T) {
 	var rows [][]string
 	defaults := config.Default().Weights
 	defaults[maillog.NoRDNS] = config.Default().Settings().Points[score.PTRRejectedRule]
 	for k := maillog.None + 1; k < maillog.NumKinds; k++ {
-		if kindMeanings[k] == "" {
+		if k.Info().Meaning == "" {
 			t.Errorf("event kind %s has no description", k)
 		}
 		weight := "-"
 		if _, err := config.Parse("test.yaml", fmt.Appendf(nil, "weights: {%s: 1}\n", k)); err == nil {
 			weight = fmt.Sprint(defaults[k])
 		}
-		rows = append(rows, []string{code(k), weight, kindMeanings[k]})
+		inFormats := "no"
+		if k.Has(maillog.InFormats) {
+			inFormats = "yes"
+		}
+		rows = append(rows, []string{code(k), weight, inFormats, k.Info().Meaning})
 	}
-	reference.Check(t, "rules", "kinds", reference.Table([]string{"Event kind", "Default weight", "Meaning"}, rows))
+	reference.Check(t, "rules", "kinds", reference.Table([]string{"Event kind", "Default weight", "In log formats", "Meaning"}, rows))
 }
 
 var causeMeanings = map[block.Cause]string{

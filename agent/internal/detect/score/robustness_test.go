@@ -82,8 +82,7 @@ func TestOtherSourcesCannotWeakenDetection(t *testing.T) {
 		t.Skip("skipped in short mode: slow")
 	}
 	t.Parallel()
-	for _, kind := range []maillog.Kind{maillog.UnknownRecipient, maillog.RelayDenied, maillog.AuthFailure, maillog.SpamReject, maillog.Pregreet,
-		maillog.ProtocolError, maillog.TooManyErrors, maillog.RateLimit, maillog.SenderReject, maillog.HeloReject, maillog.NoRDNS, maillog.Trap} {
+	for _, kind := range kindsWithRule() {
 		const runs = 20
 		quiet, busy := 0, 0
 		x := newServer()

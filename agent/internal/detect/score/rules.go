@@ -109,64 +109,69 @@ type ruleDef struct {
 	points [numCategories]float32
 	kind   maillog.Kind // event kind whose configured weight scales the points
 	cause  block.Cause  // block cause if this rule contributes the most points
+	// isForgivable reports whether an accepted message or a login cancels the rule's points in CategoryProtocol.
+	isForgivable bool
 	// description says when the rule applies. It is published in the manual.
 	description string
 }
 
+// These are the values of ruleDef.isForgivable.
+const forgivable, retained = true, false
+
 // defaultRules defines all scoring rules. Before adding a rule, use `make bench-score` to show that it improves the
-// results for three unrelated kinds of mail host.
-var defaultRules = [numRules]ruleDef{
-	ruleUnknownRecipient:          {"unknown-recipient", pointsIn(CategoryDictionary, 10), maillog.UnknownRecipient, block.Dictionary, "The client sends to a recipient that does not exist."},
-	ruleUnknownWithValidRecipient: {"unknown-beside-good", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "The client sends to an unknown recipient in a message that also has a valid recipient."},
-	ruleFormerRecipient:           {"unknown-former", pointsIn(CategoryDictionary, 3), maillog.UnknownRecipient, block.Dictionary, "The client sends to an unknown recipient that a known sender has also tried (probably a deleted mailbox)."},
-	ruleBounceToUnknown:           {"unknown-to-bounce", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, "A bounce or a sender verification callout is addressed to an unknown recipient."},
-	ruleUnknownFromCorrespondent:  {"unknown-from-correspondent", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, "A client to which three local users have sent mail, on three days, sends to an unknown recipient."},
-	ruleBounceBurst:               {"unknown-in-a-rush", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "A burst of bounces or callouts goes to more than three unknown recipients, and the client has little or no recently accepted mail."},
-	ruleSpamtrap:                  {"trap", pointsIn(CategoryDictionary, 1000), maillog.Trap, block.Trap, "The client sends to a spamtrap."},
+// results for three unrelated kinds of mail host. The explicit type makes a new constant without a row a compile error.
+var defaultRules [numRules]ruleDef = [...]ruleDef{
+	ruleUnknownRecipient:          {"unknown-recipient", pointsIn(CategoryDictionary, 10), maillog.UnknownRecipient, block.Dictionary, retained, "The client sends to a recipient that does not exist."},
+	ruleUnknownWithValidRecipient: {"unknown-beside-good", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, retained, "The client sends to an unknown recipient in a message that also has a valid recipient."},
+	ruleFormerRecipient:           {"unknown-former", pointsIn(CategoryDictionary, 3), maillog.UnknownRecipient, block.Dictionary, retained, "The client sends to an unknown recipient that a known sender has also tried (probably a deleted mailbox)."},
+	ruleBounceToUnknown:           {"unknown-to-bounce", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, retained, "A bounce or a sender verification callout is addressed to an unknown recipient."},
+	ruleUnknownFromCorrespondent:  {"unknown-from-correspondent", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, retained, "A client to which three local users have sent mail, on three days, sends to an unknown recipient."},
+	ruleBounceBurst:               {"unknown-in-a-rush", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, retained, "A burst of bounces or callouts goes to more than three unknown recipients, and the client has little or no recently accepted mail."},
+	ruleSpamtrap:                  {"trap", pointsIn(CategoryDictionary, 1000), maillog.Trap, block.Trap, retained, "The client sends to a spamtrap."},
 
-	ruleSpam:        {"spam", pointsIn(CategorySpam, 10), maillog.SpamReject, block.ProtocolAbuse, "A content filter rejects or discards a message from the client."},
-	ruleDNSBLListed: {"listed", pointsIn(CategorySpam, 1), maillog.None, block.DNSBL, "The client is listed on a DNSBL. The points are multiplied by those of the listing, or by the weight of `dnsbl_reject`."},
+	ruleSpam:        {"spam", pointsIn(CategorySpam, 10), maillog.SpamReject, block.ProtocolAbuse, retained, "A content filter rejects or discards a message from the client."},
+	ruleDNSBLListed: {"listed", pointsIn(CategorySpam, 1), maillog.None, block.DNSBL, retained, "The client is listed on a DNSBL. The points are multiplied by those of the listing, or by the weight of `dnsbl_reject`."},
 
-	rulePregreet:          {"talks-first", pointsIn(CategoryProtocol, 50), maillog.Pregreet, block.ProtocolAbuse, "The client sends before the server's greeting (pregreet)."},
-	ruleRelayAttempt:      {"relay", pointsIn(CategoryProtocol, 15), maillog.RelayDenied, block.RelayProbe, "The client attempts to relay mail and is denied."},
-	ruleRelaySameDomain:   {"relay-same-domain", pointsIn(CategoryProtocol, 0.25), maillog.RelayDenied, block.RelayProbe, "A relay attempt is for a domain that the client has already tried, or for a further recipient of the same message."},
-	ruleRelayFormerDomain: {"relay-former", pointsIn(CategoryProtocol, 1), maillog.RelayDenied, block.RelayProbe, "A relay attempt is for a domain that a known sender has also tried (its MX record may still point here)."},
-	ruleTooManyErrors:     {"too-many-errors", pointsIn(CategoryProtocol, 20), maillog.TooManyErrors, block.ProtocolAbuse, "The mail server disconnects the client after too many errors outside a mail transaction."},
-	ruleProtocolError:     {"protocol-error", pointsIn(CategoryProtocol, 10), maillog.ProtocolError, block.ProtocolAbuse, "The client violates the SMTP protocol."},
-	ruleMissingPTR:        {"no-reverse-name", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, "The agent's own lookup finds no FCrDNS for the client. This lookup is made only with `dns.lists`."},
-	rulePTRRejected:       {PTRRejectedRule, pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, "The mail server rejects the client because of its PTR record."},
-	ruleHeloRejected:      {"greeting-refused", pointsIn(CategoryProtocol, 1), maillog.HeloReject, block.ProtocolAbuse, "The mail server rejects the client's HELO name."},
-	ruleSenderRejected:    {"sender-refused", pointsIn(CategoryProtocol, 1), maillog.SenderReject, block.ProtocolAbuse, "The mail server rejects the sender address."},
-	ruleRateLimit:         {"over-limit", pointsIn(CategoryProtocol, 0.5), maillog.RateLimit, block.Flood, "The client exceeds a per-client connection or rate limit of the mail server."},
-	ruleAuthNotOffered:    {"login-not-offered", pointsIn(CategoryProtocol, 15), maillog.AuthFailure, block.ProtocolAbuse, "The client sends AUTH where it is not offered. For a client with accepted mail, this counts only within 45 seconds of its previous penalized event."},
-	ruleAuthBeforeTLS:     {"login-too-early", pointsIn(CategoryProtocol, 2), maillog.AuthFailure, block.ProtocolAbuse, "The client sends AUTH on a submission port before STARTTLS, within 45 seconds of its previous penalized event."},
-	ruleCustomWeight:      {"weighted", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, "An event has no rule of its own, but its kind has a weight in the config. The points are multiplied by that weight."},
+	rulePregreet:          {"talks-first", pointsIn(CategoryProtocol, 50), maillog.Pregreet, block.ProtocolAbuse, forgivable, "The client sends before the server's greeting (pregreet)."},
+	ruleRelayAttempt:      {"relay", pointsIn(CategoryProtocol, 15), maillog.RelayDenied, block.RelayProbe, retained, "The client attempts to relay mail and is denied."},
+	ruleRelaySameDomain:   {"relay-same-domain", pointsIn(CategoryProtocol, 0.25), maillog.RelayDenied, block.RelayProbe, retained, "A relay attempt is for a domain that the client has already tried, or for a further recipient of the same message."},
+	ruleRelayFormerDomain: {"relay-former", pointsIn(CategoryProtocol, 1), maillog.RelayDenied, block.RelayProbe, retained, "A relay attempt is for a domain that a known sender has also tried (its MX record may still point here)."},
+	ruleTooManyErrors:     {"too-many-errors", pointsIn(CategoryProtocol, 20), maillog.TooManyErrors, block.ProtocolAbuse, forgivable, "The mail server disconnects the client after too many errors outside a mail transaction."},
+	ruleProtocolError:     {"protocol-error", pointsIn(CategoryProtocol, 10), maillog.ProtocolError, block.ProtocolAbuse, forgivable, "The client violates the SMTP protocol."},
+	ruleMissingPTR:        {"no-reverse-name", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, retained, "The agent's own lookup finds no FCrDNS for the client. This lookup is made only with `dns.lists`."},
+	rulePTRRejected:       {PTRRejectedRule, pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, forgivable, "The mail server rejects the client because of its PTR record."},
+	ruleHeloRejected:      {"greeting-refused", pointsIn(CategoryProtocol, 1), maillog.HeloReject, block.ProtocolAbuse, forgivable, "The mail server rejects the client's HELO name."},
+	ruleSenderRejected:    {"sender-refused", pointsIn(CategoryProtocol, 1), maillog.SenderReject, block.ProtocolAbuse, forgivable, "The mail server rejects the sender address."},
+	ruleRateLimit:         {"over-limit", pointsIn(CategoryProtocol, 0.5), maillog.RateLimit, block.Flood, forgivable, "The client exceeds a per-client connection or rate limit of the mail server."},
+	ruleAuthNotOffered:    {"login-not-offered", pointsIn(CategoryProtocol, 15), maillog.AuthFailure, block.ProtocolAbuse, forgivable, "The client sends AUTH where it is not offered. For a client with accepted mail, this counts only within 45 seconds of its previous penalized event."},
+	ruleAuthBeforeTLS:     {"login-too-early", pointsIn(CategoryProtocol, 2), maillog.AuthFailure, block.ProtocolAbuse, retained, "The client sends AUTH on a submission port before STARTTLS, within 45 seconds of its previous penalized event."},
+	ruleCustomWeight:      {"weighted", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, retained, "An event has no rule of its own, but its kind has a weight in the config. The points are multiplied by that weight."},
 
-	ruleStalled:           {"stalled", pointsIn(CategoryProtocol, 40), maillog.None, block.Flood, "During a [flood](flood.md#stalled-sessions), a session of a client without accepted mail or logins is closed because it makes no progress."},
-	ruleStalledNoName:     {"stalled-no-name", pointsIn(CategoryProtocol, 60), maillog.None, block.Flood, "Replaces `stalled` if DNS shows that the client has no mail server's name."},
-	ruleStalledSubmission: {"stalled-submission", pointsIn(CategoryProtocol, 40), maillog.None, block.Flood, "Replaces `stalled` on a submission port. The block then closes all protected ports."},
+	ruleStalled:           {"stalled", pointsIn(CategoryProtocol, 40), maillog.None, block.Flood, forgivable, "During a [flood](flood.md#stalled-sessions), a session of a client without accepted mail or logins is closed because it makes no progress."},
+	ruleStalledNoName:     {"stalled-no-name", pointsIn(CategoryProtocol, 60), maillog.None, block.Flood, forgivable, "Replaces `stalled` if DNS shows that the client has no mail server's name."},
+	ruleStalledSubmission: {"stalled-submission", pointsIn(CategoryProtocol, 40), maillog.None, block.Flood, retained, "Replaces `stalled` on a submission port. The block then closes all protected ports."},
 
-	ruleFailedLogin:         {"wrong-login", pointsIn(CategoryBruteForce, 15), maillog.AuthFailure, block.AuthBrute, "A login fails with a username that the client has not tried in the last two to four weeks."},
-	ruleFailedLoginNoName:   {"wrong-login-nameless", pointsIn(CategoryBruteForce, 0.7), maillog.AuthFailure, block.AuthBrute, "A login fails, and the username is not logged or was tried before."},
-	ruleRapidLoginRetry:     {"hammers-login", pointsIn(CategoryBruteForce, 7), maillog.AuthFailure, block.AuthBrute, "A login with a repeated or unlogged username fails more than six times without a pause of 45 seconds."},
-	ruleRapidRecipientRetry: {"hammers-recipient", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "The client retries an unknown recipient more than six times without a pause of 45 seconds."},
+	ruleFailedLogin:         {"wrong-login", pointsIn(CategoryBruteForce, 15), maillog.AuthFailure, block.AuthBrute, retained, "A login fails with a username that the client has not tried in the last two to four weeks."},
+	ruleFailedLoginNoName:   {"wrong-login-nameless", pointsIn(CategoryBruteForce, 0.7), maillog.AuthFailure, block.AuthBrute, retained, "A login fails, and the username is not logged or was tried before."},
+	ruleRapidLoginRetry:     {"hammers-login", pointsIn(CategoryBruteForce, 7), maillog.AuthFailure, block.AuthBrute, retained, "A login with a repeated or unlogged username fails more than six times without a pause of 45 seconds."},
+	ruleRapidRecipientRetry: {"hammers-recipient", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, retained, "The client retries an unknown recipient more than six times without a pause of 45 seconds."},
 
-	rulePeerScore:       {"elsewhere", [numCategories]float32{CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1}, maillog.None, block.Dictionary, "Cluster peers have scored the client. Their points are added to the highest of these three scores: at most 50 from one peer, and 75 from all peers together."},
-	ruleRecentRecipient: {"known", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, "Not counted: the rejected recipient has recently received mail, so the fault is probably the server's."},
-	ruleRepeatedMistake: {"again", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, "Not counted: the event repeats an earlier mistake, or is the mistake of a local user."},
+	rulePeerScore:       {"elsewhere", [numCategories]float32{CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1}, maillog.None, block.Dictionary, retained, "Cluster peers have scored the client. Their points are added to the highest of these three scores: at most 50 from one peer, and 75 from all peers together."},
+	ruleRecentRecipient: {"known", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "Not counted: the rejected recipient has recently received mail, so the fault is probably the server's."},
+	ruleRepeatedMistake: {"again", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "Not counted: the event repeats an earlier mistake, or is the mistake of a local user."},
 
-	ruleMessageAccepted:           {"accepted", [numCategories]float32{CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15}, maillog.None, block.NoCause, "The mail server accepts a message from the client."},
-	ruleAcceptedAwaitingRecipient: {"accepted-unnamed", [numCategories]float32{CategoryDictionary: -8, CategorySpam: -20}, maillog.None, block.NoCause, "Replaces `accepted` while the recipients of three earlier messages have not been logged yet."},
-	ruleRecipientLoggedLate:       {"named-late", pointsIn(CategoryDictionary, 8), maillog.None, block.NoCause, "Cancels the `accepted-unnamed` credit if the recipient has recently had mail from the client."},
-	ruleNewRecipient:              {"new-reader", [numCategories]float32{CategoryDictionary: -24, CategoryProtocol: -15}, maillog.None, block.NoCause, "An accepted message is delivered to a further recipient that has not recently had mail from the client."},
-	ruleSameRecipient:             {"same-reader", [numCategories]float32{CategoryDictionary: 24, CategoryProtocol: 15}, maillog.None, block.NoCause, "Cancels the `accepted` credit if the recipient has recently had mail from the client."},
-	ruleRegularRecipient:          {"regular-reader", [numCategories]float32{CategoryDictionary: 22, CategoryProtocol: 14}, maillog.None, block.NoCause, "Replaces `same-reader` for a client that sends to six or more recipients, so that a small credit remains."},
-	ruleViolationForgiven:         {"forgiven", pointsIn(CategoryProtocol, -1), maillog.None, block.NoCause, "An accepted message or a successful login cancels the points for earlier protocol violations. The rule applies once per point."},
-	ruleCreditRevoked:             {"taken-back", [numCategories]float32{CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15}, maillog.None, block.NoCause, "Cancels the `accepted` credit if the message is later rejected or discarded."},
-	ruleLoginSuccess:              {"login", pointsIn(CategoryBruteForce, -20), maillog.None, block.NoCause, "A user logs in from the client for the first time. The credit is also given once per user on each day with a login."},
-	ruleMistypedPassword:          {"mistyped", pointsIn(CategoryBruteForce, -15), maillog.None, block.NoCause, "A login succeeds with a username that failed before."},
+	ruleMessageAccepted:           {"accepted", [numCategories]float32{CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15}, maillog.None, block.NoCause, retained, "The mail server accepts a message from the client."},
+	ruleAcceptedAwaitingRecipient: {"accepted-unnamed", [numCategories]float32{CategoryDictionary: -8, CategorySpam: -20}, maillog.None, block.NoCause, retained, "Replaces `accepted` while the recipients of three earlier messages have not been logged yet."},
+	ruleRecipientLoggedLate:       {"named-late", pointsIn(CategoryDictionary, 8), maillog.None, block.NoCause, retained, "Cancels the `accepted-unnamed` credit if the recipient has recently had mail from the client."},
+	ruleNewRecipient:              {"new-reader", [numCategories]float32{CategoryDictionary: -24, CategoryProtocol: -15}, maillog.None, block.NoCause, retained, "An accepted message is delivered to a further recipient that has not recently had mail from the client."},
+	ruleSameRecipient:             {"same-reader", [numCategories]float32{CategoryDictionary: 24, CategoryProtocol: 15}, maillog.None, block.NoCause, retained, "Cancels the `accepted` credit if the recipient has recently had mail from the client."},
+	ruleRegularRecipient:          {"regular-reader", [numCategories]float32{CategoryDictionary: 22, CategoryProtocol: 14}, maillog.None, block.NoCause, retained, "Replaces `same-reader` for a client that sends to six or more recipients, so that a small credit remains."},
+	ruleViolationForgiven:         {"forgiven", pointsIn(CategoryProtocol, -1), maillog.None, block.NoCause, retained, "An accepted message or a successful login cancels the points for earlier protocol violations. The rule applies once per point."},
+	ruleCreditRevoked:             {"taken-back", [numCategories]float32{CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15}, maillog.None, block.NoCause, retained, "Cancels the `accepted` credit if the message is later rejected or discarded."},
+	ruleLoginSuccess:              {"login", pointsIn(CategoryBruteForce, -20), maillog.None, block.NoCause, retained, "A user logs in from the client for the first time. The credit is also given once per user on each day with a login."},
+	ruleMistypedPassword:          {"mistyped", pointsIn(CategoryBruteForce, -15), maillog.None, block.NoCause, retained, "A login succeeds with a username that failed before."},
 
-	ruleComplaint: {"complaint", pointsIn(CategorySpam, 5), maillog.None, block.Complaint, "A local user [reports](complaints.md) the client's mail as spam. A known sender gets at most 50 points from complaints."},
+	ruleComplaint: {"complaint", pointsIn(CategorySpam, 5), maillog.None, block.Complaint, retained, "A local user [reports](complaints.md) the client's mail as spam. A known sender gets at most 50 points from complaints."},
 }
 
 // pointsIn returns a points array in which only category c is set.
@@ -250,31 +255,27 @@ func configuredRules(w [maillog.NumKinds]float64, points map[string]float64) [nu
 	return t
 }
 
-// DefaultWeights returns the points that release 0.1.0 gave to each event kind. A configured weight scales the rules
-// for its kind by its ratio to this default.
+// DefaultWeights returns the default weight of each event kind. A configured weight scales the rules for its kind by
+// its ratio to this default.
 func DefaultWeights() (w [maillog.NumKinds]float64) {
-	w[maillog.Trap] = 100
-	w[maillog.Pregreet] = 50
-	w[maillog.RelayDenied] = 25
-	w[maillog.AuthFailure] = 20
-	w[maillog.TooManyErrors] = 20
-	w[maillog.UnknownRecipient] = 10
-	w[maillog.ProtocolError] = 10
-	w[maillog.SpamReject] = 10
-	w[maillog.SenderReject] = 2
-	w[maillog.HeloReject] = 2
-	w[maillog.RateLimit] = 2
+	for k := range maillog.NumKinds {
+		w[k] = k.Info().Weight
+	}
 	return w
 }
 
 // defaultRuleFor maps an event kind to the scoring rule that applies unless siteProfile.classify selects a more
 // specific one.
-var defaultRuleFor = [maillog.NumKinds]Rule{
-	maillog.UnknownRecipient: ruleUnknownRecipient, maillog.RelayDenied: ruleRelayAttempt, maillog.AuthFailure: ruleFailedLogin,
-	maillog.Trap: ruleSpamtrap, maillog.Pregreet: rulePregreet, maillog.TooManyErrors: ruleTooManyErrors, maillog.ProtocolError: ruleProtocolError,
-	maillog.SpamReject: ruleSpam, maillog.SenderReject: ruleSenderRejected, maillog.HeloReject: ruleHeloRejected, maillog.NoRDNS: rulePTRRejected,
-	maillog.RateLimit: ruleRateLimit,
-}
+var defaultRuleFor = func() (rules [maillog.NumKinds]Rule) {
+	for k := range maillog.NumKinds {
+		for rule := range numRules {
+			if defaultRules[rule].name == k.Info().Rule {
+				rules[k] = rule
+			}
+		}
+	}
+	return rules
+}()
 
 // RuleNames returns the names of the rules whose points can be set in the config.
 func RuleNames() (list []string) {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -205,8 +206,11 @@ func TestEachRuleAddsExpectedPoints(t *testing.T) {
 	for i, c := range ruleTests[1:] {
 		rule := Rule(i + 1)
 		t.Run(rule.String(), func(t *testing.T) {
+			if c.run == nil && slices.Contains(defaultRuleFor[:], rule) {
+				return // TestEvidenceIsCompleteForEachKind covers the default rule of a kind
+			}
 			if c.run == nil {
-				t.Fatal("this rule has no test")
+				t.Fatal("this rule has no test; add one to ruleTests")
 			}
 			x := newServer()
 			c.run(x)

@@ -161,7 +161,7 @@ func (s *Scorer) IsRelevant(k maillog.Kind) bool {
 	case maillog.Delivered, maillog.AuthSuccess, maillog.Recipient, maillog.OutboundDelivery:
 		return true
 	}
-	return k < maillog.NumKinds && (s.rules.affectsScore(k) || eventCountIndex[k] > 0)
+	return k < maillog.NumKinds && (s.rules.affectsScore(k) || k.Has(maillog.Counted))
 }
 
 // ObserveInto is like Observe, but writes the verdict to v, and only if there is one. This avoids copying a large

@@ -250,10 +250,11 @@ func TestEvidenceTextAndJSON(t *testing.T) {
 // TestEveryCountedEventKindHasLabel checks that each counted event kind is described, in both singular and plural.
 func TestEveryCountedEventKindHasLabel(t *testing.T) {
 	for k := range maillog.NumKinds {
-		if (eventCountIndex[k] > 0 || k == maillog.Complaint) != (kindLabels[k][0] != "" && k != maillog.Connect) {
+		label := k.Info().Label
+		if (k.Has(maillog.Counted) || k == maillog.Complaint) != (label.Singular != "" && k != maillog.Connect) {
 			t.Errorf("%s is counted but has no label, or the reverse", k)
 		}
-		for n, word := range map[uint32]string{1: kindLabels[k][0], 2: kindLabels[k][1]} {
+		for n, word := range map[uint32]string{1: label.Singular, 2: label.Plural} {
 			e := Evidence{Accepted: 3, First: t0, Last: t0.Add(41 * time.Second)}
 			e.Counts[k] = n
 			if want := fmt.Sprintf("%d %s, 3 messages accepted, in 41 s", n, word); word != "" && e.Describe() != want {

@@ -228,7 +228,7 @@ func (t *sourceTable) history(slot int, h uint64, r *sourceRecord) *offenceHisto
 // countUnscoredEvent counts an event that carries no points, such as a lost connection, in the offence history of its
 // source. It does nothing if the source has no history. The counts help operators understand a verdict.
 func (t *sourceTable) countUnscoredEvent(k sourceKey, h uint64, e *maillog.Event) {
-	if eventCountIndex[e.Kind] == 0 {
+	if !e.Kind.Has(maillog.Counted) {
 		return
 	}
 	if _, slot, ok := t.find(k, h); ok {

@@ -68,11 +68,11 @@ func (ps *peers) observeEvent(e *maillog.Event, now time.Time) {
 	}
 	entry := ps.logged[e.Source]
 	entry.last = now
-	switch e.Kind {
-	case maillog.Delivered, maillog.AuthSuccess:
+	switch {
+	case e.Kind == maillog.Delivered, e.Kind == maillog.AuthSuccess:
 		ps.lastAccepted = now
-	case maillog.UnknownRecipient, maillog.RelayDenied, maillog.AuthFailure, maillog.Trap, maillog.SpamReject:
-		entry.lastOffence = now // no health check does this
+	case e.Kind.Has(maillog.NeverHealthCheck):
+		entry.lastOffence = now
 	}
 	ps.logged[e.Source] = entry
 }

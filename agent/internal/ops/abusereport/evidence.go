@@ -33,18 +33,16 @@ type Evidence struct {
 	Lines       []maillog.Excerpt
 }
 
-// offenceTypes lists the kinds of events that appear in reports. Spamtrap hits are counted as unknown recipients,
-// because a spammer would remove an identified trap from its address list.
-var offenceTypes = []struct {
-	kinds            []maillog.Kind
+// offenceTypes holds the wording for each type of abuse that appears in reports.
+var offenceTypes = [maillog.NumAbuses]struct {
 	singular, plural string
 	category         string // AbuseIPDB category (https://www.abuseipdb.com/categories)
 }{
-	{[]maillog.Kind{maillog.AuthFailure}, "failed login", "failed logins", categoryBruteForce},
-	{[]maillog.Kind{maillog.UnknownRecipient, maillog.Trap}, "delivery attempt to an unknown recipient", "delivery attempts to unknown recipients", categoryEmailSpam},
-	{[]maillog.Kind{maillog.SpamReject}, "message rejected as spam", "messages rejected as spam", categoryEmailSpam},
-	{[]maillog.Kind{maillog.RelayDenied}, "unauthorized relay attempt", "unauthorized relay attempts", categoryEmailSpam},
-	{[]maillog.Kind{maillog.Pregreet, maillog.ProtocolError, maillog.TooManyErrors}, "SMTP protocol violation", "SMTP protocol violations", categoryEmailSpam},
+	maillog.AbuseLogin:     {"failed login", "failed logins", categoryBruteForce},
+	maillog.AbuseRecipient: {"delivery attempt to an unknown recipient", "delivery attempts to unknown recipients", categoryEmailSpam},
+	maillog.AbuseSpam:      {"message rejected as spam", "messages rejected as spam", categoryEmailSpam},
+	maillog.AbuseRelay:     {"unauthorized relay attempt", "unauthorized relay attempts", categoryEmailSpam},
+	maillog.AbuseProtocol:  {"SMTP protocol violation", "SMTP protocol violations", categoryEmailSpam},
 }
 
 const (
@@ -61,11 +59,13 @@ type offenceCount struct {
 
 // offences returns the source's offences, the most frequent first.
 func (e *Evidence) offences() (list []offenceCount) {
-	for _, o := range offenceTypes {
-		d := offenceCount{description: o.plural, category: o.category}
-		for _, k := range o.kinds {
-			d.count += e.Counts[k]
-		}
+	var counts [maillog.NumAbuses]uint32
+	for kind, n := range e.Counts {
+		counts[kind.Info().Abuse] += n
+	}
+	for abuse := maillog.NotReported + 1; abuse < maillog.NumAbuses; abuse++ {
+		o := offenceTypes[abuse]
+		d := offenceCount{count: counts[abuse], description: o.plural, category: o.category}
 		if d.count == 1 {
 			d.description = o.singular
 		}

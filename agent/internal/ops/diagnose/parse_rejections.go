@@ -75,13 +75,9 @@ func parseRspamdLine(line string) (r Rejection, ok bool) {
 // mx1 postfix/smtpd[12]: ".
 var syslogHost = lazyRegexp(`^\s*(?:<\d+>1? ?)?(?:[A-Z][a-z]{2} [ \d]\d [\d:]{8}|\d{4}-\d\d-\d\dT\S+) ([\w.-]+) [\w./-]+(?:\[\d+\])?: `)
 
+// isRejection reports whether an event of kind k means that the mail server rejected a message or a command.
 func isRejection(k maillog.Kind) bool {
-	switch k {
-	case maillog.UnknownRecipient, maillog.DNSBLReject, maillog.RelayDenied, maillog.NoRDNS, maillog.HeloReject, maillog.SenderReject,
-		maillog.RateLimit, maillog.Greylisted, maillog.SpamReject, maillog.Trap, maillog.TooManyErrors, maillog.ProtocolError, maillog.AuthFailure:
-		return true
-	}
-	return false
+	return k.Info().Rejection != "" || k.Has(maillog.RejectsCommand)
 }
 
 const (

@@ -17,13 +17,12 @@ import (
 
 // This file composes the sentences that the helpdesk reads to the customer. Untrusted text is always quoted.
 
-var kindDescriptions = map[maillog.Kind]string{
-	maillog.Delivered: "accepted", maillog.Recipient: "accepted",
-	maillog.UnknownRecipient: "user unknown", maillog.Trap: "user unknown", maillog.DNSBLReject: "the sending server is listed on a DNSBL",
-	maillog.RelayDenied: "relaying denied (this server does not accept mail for that recipient)", maillog.NoRDNS: "the sending server has no valid reverse DNS (PTR) record",
-	maillog.HeloReject: "the sending server's HELO name was not accepted", maillog.SenderReject: "the sender's email address was not accepted",
-	maillog.RateLimit: "too many connections or messages", maillog.Greylisted: "greylisting (new senders must retry after a few minutes)",
-	maillog.SpamReject: "the message was classified as spam", maillog.TooManyErrors: "too many errors in one session",
+// describeKind returns the outcome of a message with an event of kind k, or "" if the kind does not determine it.
+func describeKind(k maillog.Kind) string {
+	if k == maillog.Delivered || k == maillog.Recipient {
+		return "accepted"
+	}
+	return k.Info().Rejection
 }
 
 var dnsblReplyPattern = regexp.MustCompile(`(?i)blocked using|black ?list|block ?list|listed (?:at|by|in|on) |\b(?:rbl|dnsbl)\b|spamhaus|blocked by [\w-]+\.[\w.-]*[a-z]{2}\b`)
@@ -63,7 +62,7 @@ func describeRejection(kind maillog.Kind, reply string) string {
 	if (kind == maillog.DNSBLReject || kind == maillog.None || kind == maillog.Other) && isDNSBLErrorReply(reply) {
 		return dnsblErrorText
 	}
-	if w := kindDescriptions[kind]; w != "" {
+	if w := describeKind(kind); w != "" {
 		return w
 	}
 	if mailboxFullReply.MatchString(reply) {
@@ -71,7 +70,7 @@ func describeRejection(kind maillog.Kind, reply string) string {
 	}
 	for _, r := range replyKinds {
 		if r.words.MatchString(reply) {
-			return kindDescriptions[r.kind]
+			return describeKind(r.kind)
 		}
 	}
 	if reply == "" {
@@ -82,14 +81,14 @@ func describeRejection(kind maillog.Kind, reply string) string {
 
 // IsUnknownRecipient reports whether an MTA rejected a recipient because the mailbox does not exist.
 func IsUnknownRecipient(kind maillog.Kind, reply string) bool {
-	return describeRejection(kind, reply) == kindDescriptions[maillog.UnknownRecipient]
+	return describeRejection(kind, reply) == describeKind(maillog.UnknownRecipient)
 }
 
 func describeLogEvent(f *logsearch.Match) string {
 	if f.DNSBLFailed { // f.Line may end before the list's explanation
 		return dnsblErrorText
 	}
-	if f.Node != "" && kindDescriptions[f.Kind] == "" {
+	if f.Node != "" && describeKind(f.Kind) == "" {
 		return "see the log on " + f.Node + " for the reason"
 	}
 	return describeRejection(f.Kind, Reply(f.Line))

@@ -242,11 +242,3 @@ func TestUserHashIgnoresCaseAndDependsOnSeed(t *testing.T) {
 		t.Error("userHash must ignore case, depend on the name and seed, and be 0 for no name")
 	}
 }
-
-func TestKindNamesRoundTrip(t *testing.T) {
-	for k := None; k < NumKinds; k++ {
-		if got, ok := ParseKind(k.String()); !ok || got != k {
-			t.Errorf("kind %d has name %q, which parses as %d", k, k, got)
-		}
-	}
-}

@@ -10,13 +10,17 @@
 // testdata/SERVER.txt, and to testdata/hostile.txt once for each client-controlled field. Add its pattern to the fuzz
 // tests (mta_test.go, fuzz_test.go), run go test -update, and review the diff.
 //
+// To add an event kind, add a constant and a row to kinds.go. If the kind has its own rule, do the same in
+// agent/internal/detect/score/rules.go. The tests of the two packages report what is missing.
+//
 // To support a new server, add a constant and its syslog tags to servers.go, and a type with a parse method that
 // Parser.dispatch calls. Package tail discovers the server's logs with the table in
 // agent/internal/logs/tail/discover_daemons.go.
 //
 // # Files
 //
-//	parser.go     Parser; event.go: Event; servers.go: the supported servers and their syslog tags
+//	parser.go     Parser; event.go: Event; kinds.go: the table of event kinds
+//	servers.go    the supported servers and their syslog tags
 //	header*       what precedes the message: syslog headers, timestamps, journal and container records
 //	postfix*, exim*, opensmtpd*, courier*, sendmail.go, dovecot.go, cyrus.go, saslauthd.go
 //	              the parser for each server

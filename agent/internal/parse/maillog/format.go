@@ -27,7 +27,7 @@ type formatParser struct {
 // has the signature of format.KindLookup.
 func FormatKindNumber(name string) (number uint8, ok bool) {
 	k, ok := ParseKind(name)
-	return uint8(k), ok && k > None && k < Trap
+	return uint8(k), ok && k.Has(InFormats)
 }
 
 // parseCustomHeader parses the timestamp of a line in a program's own log file and attaches the patterns to h. It
