@@ -79,11 +79,10 @@ func envelopeSender(line []byte) []byte {
 
 // isRejection reports whether an event means that the message was rejected or deferred.
 func isRejection(e *maillog.Event, line []byte) bool {
-	switch e.Kind {
-	case maillog.UnknownRecipient, maillog.DNSBLReject, maillog.RelayDenied, maillog.NoRDNS, maillog.HeloReject, maillog.SenderReject,
-		maillog.RateLimit, maillog.Greylisted, maillog.SpamReject, maillog.Trap, maillog.TooManyErrors:
+	switch {
+	case e.Kind.Info().Rejection != "":
 		return !bytes.Contains(line, []byte("no host name found for IP address")) // Exim may accept the message anyway
-	case maillog.Other: // includes local errors such as a full disk or a failed lookup
+	case e.Kind == maillog.Other: // includes local errors such as a full disk or a failed lookup
 		return bytes.Contains(line, []byte("reject: ")) || bytes.Contains(line, []byte("rejected "))
 	}
 	return false
