@@ -109,10 +109,7 @@ func (p *Proxies) addPostfix(s *postfixSettings) {
 // addOpenSMTPD adds the listeners with the option proxy-v2 (see smtpd.conf(5)).
 func (p *Proxies) addOpenSMTPD(o *DiscoverOptions) {
 	for _, path := range []string{"/etc/smtpd.conf", "/etc/opensmtpd/smtpd.conf", "/etc/mail/smtpd.conf"} {
-		text, _ := os.ReadFile(o.underRoot(path))
-		for line := range strings.Lines(joinContinuedLines(string(text))) {
-			line, _, _ = strings.Cut(line, "#")
-			f := strings.Fields(strings.ReplaceAll(line, `"`, ""))
+		for _, f := range readOpenSMTPDConfig(o, path, map[string]string{}, 0) {
 			if len(f) < 4 || f[0] != "listen" || !slices.Contains(f, "proxy-v2") {
 				continue
 			}
@@ -127,6 +124,33 @@ func (p *Proxies) addOpenSMTPD(o *DiscoverOptions) {
 			}
 		}
 	}
+}
+
+// maxOpenSMTPDIncludeDepth limits how deeply included files may include others.
+const maxOpenSMTPDIncludeDepth = 3
+
+var openSMTPDMacroPattern = regexp.MustCompile(`^\s*(\w+)\s*=(.*)`)
+
+// readOpenSMTPDConfig returns the words of each line of a config file. It expands macros and included files, because
+// OpenSMTPD has no command that prints its settings.
+func readOpenSMTPDConfig(o *DiscoverOptions, path string, macros map[string]string, depth int) (lines [][]string) {
+	text, _ := os.ReadFile(o.underRoot(path))
+	for line := range strings.Lines(joinContinuedLines(string(text))) {
+		line, _, _ = strings.Cut(line, "#")
+		line = strings.NewReplacer(`"`, "", "'", "").Replace(line)
+		line = os.Expand(line, func(name string) string { return macros[name] })
+		words := strings.Fields(line)
+		macro := openSMTPDMacroPattern.FindStringSubmatch(line)
+		switch {
+		case macro != nil:
+			macros[macro[1]] = macro[2]
+		case len(words) == 2 && words[0] == "include" && depth < maxOpenSMTPDIncludeDepth:
+			lines = append(lines, readOpenSMTPDConfig(o, words[1], macros, depth+1)...)
+		default:
+			lines = append(lines, words)
+		}
+	}
+	return lines
 }
 
 func joinContinuedLines(text string) string { return strings.ReplaceAll(text, "\\\n", "") }
@@ -204,8 +228,8 @@ func (p *Proxies) addDovecot(ctx context.Context, o *DiscoverOptions) error {
 		more, _ := filepath.Glob(o.underRoot("/etc/dovecot/*.conf"))
 		for _, path := range append(files, more...) {
 			text, _ := os.ReadFile(path)
-			for _, m := range dovecotProxiesPattern.FindAllSubmatch(text, -1) {
-				value += " " + string(m[1])
+			for _, m := range dovecotProxiesPattern.FindAllStringSubmatch(joinContinuedLines(string(text)), -1) {
+				value += " " + strings.Trim(m[1], " \t\r\"'")
 			}
 		}
 	}

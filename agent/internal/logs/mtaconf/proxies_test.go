@@ -72,10 +72,33 @@ esac`)}},
 			want:  []string{"192.0.2.7/32"},
 		},
 		{
+			name: "doveconf cannot run, and the value is quoted or continued",
+			opts: DiscoverOptions{Doveconf: failing},
+			files: map[string]string{
+				"etc/dovecot/dovecot.conf": `haproxy_trusted_networks = "192.0.2.7 192.0.2.8"`,
+				"etc/dovecot/local.conf":   "haproxy_trusted_networks = 192.0.2.9 \\\n 192.0.2.10\n",
+			},
+			want: []string{"192.0.2.7/32", "192.0.2.8/32", "192.0.2.9/32", "192.0.2.10/32"},
+		},
+		{
+			name: "OpenSMTPD with macros and included files",
+			files: map[string]string{
+				"etc/smtpd.conf": `users = "submission"
+loopback="127.0.0.1"
+listen on $loopback proxy-v2
+include "/etc/listen.conf"
+include "/etc/loop.conf"
+`,
+				"etc/listen.conf": "listen on 0.0.0.0 port $users proxy-v2\n",
+				"etc/loop.conf":   `include "/etc/loop.conf"`,
+			},
+			want: []string{"port 587"},
+		},
+		{
 			name: "OpenSMTPD",
 			files: map[string]string{"etc/smtpd.conf": `listen on eth0 proxy-v2
 listen on 192.0.2.25 smtps \
-  proxy-v2 pki mx
+  proxy-v2 pki example
 listen on all port submission proxy-v2
 listen on localhost port 2525 proxy-v2
 listen on all port 26 # proxy-v2
