@@ -302,6 +302,12 @@ func (r *rig) freeze() {
 	})
 }
 
+// resume continues an agent that freeze has suspended.
+func (r *rig) resume() {
+	r.t.Helper()
+	mustSucceed(r.t, r.agent.Process.Signal(syscall.SIGCONT))
+}
+
 // stop terminates the agent with SIGTERM, as systemd would, and returns its exit code.
 func (r *rig) stop() int {
 	r.t.Helper()

@@ -54,6 +54,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 	var resyncs sync.WaitGroup
 	defer resyncs.Wait()
 	orphansRemoved := false
+	var lastExpire time.Time // has no monotonic reading, so comparisons use the wall clock
 	for {
 		select {
 		case <-ctx.Done():
@@ -62,6 +63,10 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 		case now := <-expire:
 			expire = task.NextTick(expireInterval)
 			m.core.Table.Expire(now)
+			if now.Before(lastExpire) && m.shield != nil {
+				m.resyncAfterClockStep(true)
+			}
+			lastExpire = now.Round(0)
 			m.core.Driver.Submit(engine.Tick{})
 			if text := m.core.Table.ClockProblem(); text == "" {
 				m.warnings.Clear("clock")
@@ -107,11 +112,19 @@ func (m *maintenance) checkHost(ctx context.Context) {
 	if m.shield == nil {
 		return
 	}
-	if m.shield.ClockStepped() {
-		m.log.Warn("system clock changed; rewriting the expiry of all blocks")
-		m.core.Resync(true)
-	}
+	m.resyncAfterClockStep(false)
 	m.core.Attachment.Reconcile(false)
 	m.core.Ports.CheckListeners()
 	m.core.Ports.DetectMailboxPorts()
+}
+
+// resyncAfterClockStep rewrites the BPF maps if the Shield detects a step of the clock, or if the caller has seen the
+// clock go back. The Shield misses a step forward that is undone between two calls, although blocks may have expired
+// and left the maps meanwhile.
+func (m *maintenance) resyncAfterClockStep(wentBack bool) {
+	stepped := m.shield.ClockStepped() // also updates the offset by which expiry times are converted
+	if stepped || wentBack {
+		m.log.Warn("system clock changed; rewriting the expiry of all blocks")
+		m.core.Resync(true)
+	}
 }
