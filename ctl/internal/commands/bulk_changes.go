@@ -5,10 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -39,14 +37,6 @@ var (
 // isBulkChange reports whether the command has several prefixes, or a flag that only the bulk request supports.
 func isBulkChange(x *cli.Context) bool {
 	return x.IsSet("file") || x.NArg() > 1 || x.Bool("dry-run") || x.Bool("skip-known")
-}
-
-// openFileOrStdin opens the named file, or standard input if path is "-".
-func openFileOrStdin(path string) (io.ReadCloser, error) {
-	if path == "-" {
-		return io.NopCloser(os.Stdin), nil
-	}
-	return os.Open(path)
 }
 
 // collectPrefixes returns the prefixes from the command's arguments and from --file.
@@ -81,7 +71,7 @@ func collectPrefixes(c *ctl, x *cli.Context, command string, kind block.Kind) (a
 // permits, and otherwise those that it rejects.
 func readPrefixFile(to *terminal, x *cli.Context, kind block.Kind) ([]netip.Prefix, error) {
 	path := x.String("file")
-	f, err := openFileOrStdin(path)
+	f, err := openList(path)
 	if err != nil {
 		return nil, err
 	}

@@ -53,7 +53,7 @@ func exportImportCommands(c *ctl) []*cli.Command {
 				if err := checkArgCount(x, 1, 1, "import FILE"); err != nil {
 					return err
 				}
-				f, err := openFileOrStdin(x.Args().First())
+				f, err := openList(x.Args().First())
 				if err != nil {
 					return err
 				}

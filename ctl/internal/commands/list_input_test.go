@@ -1,0 +1,65 @@
+package commands
+
+import (
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/iotest"
+	"testing/synctest"
+
+	"github.com/mxshield/mxshield/agent/bounded"
+)
+
+func TestOpenListRejectsLargeFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "list")
+	for size, want := range map[int64]error{bounded.MaxInput: nil, bounded.MaxInput + 1: bounded.ErrTooLarge} {
+		if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, size)); err != nil {
+			t.Fatal(err)
+		}
+		f, err := openList(path)
+		if !errors.Is(err, want) {
+			t.Errorf("opening a file of %d bytes returned %v, want %v", size, err, want)
+		}
+		if err == nil {
+			f.Close()
+		}
+	}
+}
+
+func TestReadAheadReportsErrorsBeforeData(t *testing.T) {
+	text := strings.Repeat("192.0.2.7\n", 20_000)
+	for _, c := range []struct {
+		name string
+		in   io.Reader
+		want string
+		err  error
+	}{
+		{"empty", strings.NewReader(""), "", nil},
+		{"at the limit", iotest.DataErrReader(strings.NewReader(text)), text, nil},
+		{"short reads", iotest.OneByteReader(strings.NewReader(text[:500])), text[:500], nil},
+		{"beyond the limit", strings.NewReader(text + "\n"), "", bounded.ErrTooLarge},
+		{"failed read", iotest.TimeoutReader(strings.NewReader(text)), "", iotest.ErrTimeout},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r := startReadAhead(io.NopCloser(c.in), int64(len(text)))
+			defer r.Close()
+			synctest.Wait()
+			got, err := io.ReadAll(r)
+			if string(got) != c.want || !errors.Is(err, c.err) {
+				t.Errorf("%s: got %d bytes and %v, want %d bytes and %v", c.name, len(got), err, len(c.want), c.err)
+			}
+		})
+	}
+}
+
+// synctest.Test fails if the goroutine stays blocked on the full buffer.
+func TestReadAheadStopsOnClose(t *testing.T) {
+	synctest.Test(t, func(*testing.T) {
+		r := startReadAhead(io.NopCloser(iotest.OneByteReader(strings.NewReader("192.0.2.7\n"))), 100)
+		synctest.Wait()
+		r.Close()
+	})
+}
