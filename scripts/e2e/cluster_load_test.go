@@ -1,0 +1,135 @@
+//go:build linux
+
+package e2e
+
+import (
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// TestClusterRecoversFromStarvedNodes suspends both seed nodes until the others have declared them failed.
+func TestClusterRecoversFromStarvedNodes(t *testing.T) {
+	if !longTests {
+		t.Skip("skipped: it waits for failure detection; MXSHIELD_TEST_LONG=1 (make soak) runs it")
+	}
+	c := newCluster(t, 5, 0, 0, "")
+	c.runSubtest("briefly", func() { c.testStarvation(2, 0) })
+	c.runSubtest("until gossip to them has ended", func() { c.testStarvation(2, time.Minute) })
+}
+
+// testStarvation suspends the first n nodes until the others have declared them failed, and then for the extra time.
+func (c *cluster) testStarvation(n int, extra time.Duration) {
+	starved, running := c.nodes[:n], c.nodes[n:]
+	src := c.nextSources(3)
+	unblocked, lastBlock, missed := src[0], src[1], src[2]
+	starved[0].mustCtl("block", unblocked.String())
+	c.awaitConvergence(c.nodes...)
+	starved[0].mustCtl("block", lastBlock.String())
+	for _, r := range starved {
+		r.freeze()
+	}
+	c.awaitMembership(running...)
+	running[0].mustCtl("unblock", unblocked.String())
+	running[1].mustCtl("block", missed.String())
+	c.awaitDropStates(starved, map[netip.Addr]bool{unblocked: true, missed: false})
+	time.Sleep(extra)
+
+	for _, r := range starved {
+		r.resume()
+	}
+	resumed := time.Now()
+	c.awaitMembership(c.nodes...)
+	c.awaitConvergence(c.nodes...)
+	c.t.Logf("all nodes are alive and have the same entries after %s", time.Since(resumed).Round(100*time.Millisecond))
+	c.awaitDropStates(c.nodes, map[netip.Addr]bool{unblocked: false, lastBlock: true, missed: true})
+	c.awaitInSync()
+}
+
+// awaitInSync waits until every node has compared its entries with all others and found no difference.
+func (c *cluster) awaitInSync() {
+	c.t.Helper()
+	for _, r := range c.nodes {
+		c.eventually(r.host.Name()+" is in sync", func() bool {
+			k := r.tryStatus().Cluster
+			return k != nil && k.Alive == len(c.nodes)-1 && k.Lag == 0 && len(k.Unmatched) == 0
+		})
+	}
+}
+
+// TestIdleTrafficOfFiftyNodes measures what the nodes send, including Ethernet headers, after each has made a block.
+func TestIdleTrafficOfFiftyNodes(t *testing.T) {
+	if !longTests {
+		t.Skip("skipped: it takes five minutes; MXSHIELD_TEST_LONG=1 (make soak) runs it")
+	}
+	const (
+		nodes             = 50
+		maxBytesPerSecond = 2000
+	)
+	runAlone(t)
+	c := newCluster(t, 0, 0, nodes, "")
+	for range nodes {
+		c.addNode(c.key, "", noLogConfig)
+	}
+	c.addPermanentNeighbors()
+	for _, r := range c.nodes {
+		r.start()
+		r.mustCtl("block", c.nextSources(1)[0].String())
+	}
+	c.awaitInSync()
+	time.Sleep(30 * time.Second) // the broadcasts about the joins end
+
+	var before, rates []uint64
+	for _, r := range c.nodes {
+		before = append(before, r.uplink().Statistics.TxBytes)
+	}
+	start := time.Now()
+	time.Sleep(2 * time.Minute) // memberlist's push/pull interval at this size
+	var sum uint64
+	for i, r := range c.nodes {
+		sent := r.uplink().Statistics.TxBytes - before[i]
+		rates = append(rates, sent/uint64(time.Since(start).Seconds()))
+		sum += rates[i]
+	}
+	t.Logf("a node sends %d bytes per second on average (%d to %d)", sum/nodes, slices.Min(rates), slices.Max(rates))
+	if sum/nodes > maxBytesPerSecond {
+		t.Errorf("an idle node sends %d bytes per second, want at most %d", sum/nodes, maxBytesPerSecond)
+	}
+	c.runSubtest("ten starved nodes", func() { c.testStarvation(10, 0) })
+}
+
+// addPermanentNeighbors gives each node the MAC addresses of all nodes. By default, the kernel keeps only 1,024 dynamic
+// ARP entries for all network namespaces together, which is too few for more than 32 nodes.
+func (c *cluster) addPermanentNeighbors() {
+	var links []*netlink.LinkAttrs
+	for _, r := range c.nodes {
+		links = append(links, r.uplink())
+	}
+	for i, r := range c.nodes {
+		for j, peer := range links {
+			neighbor := &netlink.Neigh{
+				LinkIndex:    links[i].Index,
+				State:        netlink.NUD_PERMANENT,
+				IP:           lab.MXAddr4(j).AsSlice(),
+				HardwareAddr: peer.HardwareAddr,
+			}
+			mustSucceed(c.t, r.host.Do(func() error { return netlink.NeighSet(neighbor) }))
+		}
+	}
+}
+
+// uplink returns the current attributes of the node's interface.
+func (r *rig) uplink() *netlink.LinkAttrs {
+	r.t.Helper()
+	var link netlink.Link
+	mustSucceed(r.t, r.host.Do(func() (err error) {
+		link, err = netlink.LinkByName("eth0")
+		return err
+	}))
+	return link.Attrs()
+}
