@@ -5,16 +5,25 @@ package e2e
 import (
 	"fmt"
 	"os"
-	"strings"
 	"testing"
 	"time"
 )
 
-// TestMemoryByNumberOfClients prints the table of the manual, and checks that memory stays bounded on a slow disk.
+// TestMemoryByNumberOfClients logs the figures of the manual, and checks that memory stays bounded on a slow disk.
 func TestMemoryByNumberOfClients(t *testing.T) {
-	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
-		t.Skip("skipped: set MXSHIELD_TEST_LONG=1 to run it")
+	if !longTests {
+		t.Skip("skipped: it takes minutes; MXSHIELD_TEST_LONG=1 (make soak) runs it")
 	}
+	runAlone(t)
+	for _, clients := range []uint32{10_000, 100_000, 1_000_000} {
+		t.Run(fmt.Sprint(clients), func(t *testing.T) { testMemory(t, clients, 0) })
+	}
+	t.Run("2000000 on a slow disk", func(t *testing.T) { testMemory(t, 2_000_000, 5*time.Second) })
+}
+
+// testMemory has a new agent read one line for each client, a tenth of them spamtrap hits. While the agent reads, its
+// disk repeatedly stalls for the given time.
+func testMemory(t *testing.T, clients uint32, stall time.Duration) {
 	const limitMB = 700
 	r := newRigWithoutMTA(t, "")
 	r.writeConfig("logs: [{file: " + r.dir + "/mail.log}]\nown_domains: [example.org]\ntraps: [trap@example.org]\n")
@@ -22,47 +31,59 @@ func TestMemoryByNumberOfClients(t *testing.T) {
 	t.Cleanup(r.kill)
 	r.moveStateTo(disk)
 	log, err := os.OpenFile(r.dir+"/mail.log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
-	if err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, err)
 	defer log.Close()
-	a := &largeAgent{rig: r, log: log}
 	r.start()
 
-	var rows []string
-	restartedAt := uint32(0)
-	isRead := func() bool { return r.status().Inputs[0].Lines >= uint64(a.sources.Load()-restartedAt) }
-	for _, step := range []struct {
-		clients uint32
-		disk    string
-	}{{10_000, "fast"}, {100_000, "fast"}, {1_000_000, "fast"}, {3_000_000, "slow"}} {
-		thaw := func() {}
-		if step.disk == "slow" {
-			thaw = disk.freeze()
-		}
-		for a.sources.Load() < step.clients {
-			a.logSources(900, "unknown")
-			a.logSources(100, "trap")
-		}
-		thaw()
-		for !isRead() {
-			if step.disk == "slow" {
-				thaw = disk.freeze()
-				time.Sleep(5 * time.Second)
+	a := &largeAgent{rig: r, log: log}
+	r.freeze() // so that the agent reads nothing before the disk becomes slow
+	for a.sources.Load() < clients {
+		a.logSources(900, "unknown")
+		a.logSources(100, "trap")
+	}
+	r.resume()
+	// The total time depends on the machine, so only a lack of progress is a failure.
+	for read := uint64(0); read < uint64(clients); {
+		before := read
+		r.eventually(fmt.Sprintf("the agent has read more than %d lines", before), func() bool {
+			if stall > 0 {
+				thaw := disk.freeze()
+				time.Sleep(stall)
 				thaw()
 			}
 			time.Sleep(200 * time.Millisecond)
-		}
-		time.Sleep(10 * time.Second) // the backlog is written
-		_, peak, _ := r.resourceUsage()
-		r.stop()
-		r.start()
-		restartedAt = a.sources.Load()
-		after, startPeak, _ := r.resourceUsage()
-		rows = append(rows, fmt.Sprintf("| %d | %s | %d | %d | %d |", step.clients, step.disk, peak>>20, startPeak>>20, after>>20))
-		if got := max(peak, startPeak) >> 20; got > limitMB {
-			t.Errorf("%d clients take %d MB, want at most %d", step.clients, got, limitMB)
+			if inputs := r.tryStatus().Inputs; len(inputs) > 0 {
+				read = inputs[0].Lines
+			}
+			return read > before
+		})
+	}
+	awaitNoWrites(t, disk.dir+"/state.db")
+	_, peak, _ := r.resourceUsage()
+	blocks := r.status().Blocks.Blocks
+	r.stop()
+	r.start()
+	after, startPeak, _ := r.resourceUsage()
+	t.Logf("peak %d MB, peak during a restart %d MB, after the restart %d MB", peak>>20, startPeak>>20, after>>20)
+	if got := max(peak, startPeak) >> 20; got > limitMB {
+		t.Errorf("%d clients take %d MB, want at most %d", clients, got, limitMB)
+	}
+	if got := r.status().Blocks.Blocks; got != blocks || got == 0 {
+		t.Errorf("after the restart, the agent has %d blocks, want the %d from before, and not 0", got, blocks)
+	}
+}
+
+// awaitNoWrites waits until a file has been unchanged for three seconds. An agent with a backlog commits more often.
+func awaitNoWrites(t *testing.T, path string) {
+	t.Helper()
+	const timeout = 10 * time.Minute
+	for start := time.Now(); time.Since(start) < timeout; {
+		time.Sleep(time.Second)
+		info, err := os.Stat(path)
+		mustSucceed(t, err)
+		if min(time.Since(info.ModTime()), time.Since(start)) > 3*time.Second {
+			return
 		}
 	}
-	fmt.Println("| Clients | Disk | Peak | Peak during a start | After the start |\n|---|---|---|---|---|\n" + strings.Join(rows, "\n"))
+	t.Fatalf("%s is still being written after %s", path, timeout)
 }

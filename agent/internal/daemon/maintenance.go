@@ -53,6 +53,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 	defer m.core.SelfCheck.Close()
 	var resyncs sync.WaitGroup
 	defer resyncs.Wait()
+	var gc gcTuner
 	orphansRemoved := false
 	var lastExpire time.Time // has no monotonic reading, so comparisons use the wall clock
 	for {
@@ -68,6 +69,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 			}
 			lastExpire = now.Round(0)
 			m.core.Driver.Submit(engine.Tick{})
+			gc.adjust()
 			if text := m.core.Table.ClockProblem(); text == "" {
 				m.warnings.Clear("clock")
 			} else {

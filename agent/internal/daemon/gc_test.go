@@ -1,0 +1,11 @@
+package daemon
+
+import "testing"
+
+func TestGCPercentFallsAsHeapGrows(t *testing.T) {
+	for liveMB, want := range map[uint64]int{0: 100, 64: 100, 128: 50, 320: 20, 10_000: 20} {
+		if got := gcPercent(liveMB << 20); got != want {
+			t.Errorf("gcPercent(%d MB) = %d, want %d", liveMB, got, want)
+		}
+	}
+}
