@@ -30,6 +30,16 @@ const skewWarnThreshold = 10 * time.Second
 
 // Peers returns the membership and replication state for `mxshieldctl peers`.
 func (c *Cluster) Peers() control.Peers {
+	warnings := map[string]string{}
+	p := c.peers(warnings)
+	for _, k := range slices.Sorted(maps.Keys(warnings)) {
+		p.Warnings = append(p.Warnings, warnings[k])
+	}
+	return p
+}
+
+// peers is like Peers, but adds the warnings to a map.
+func (c *Cluster) peers(warnings map[string]string) control.Peers {
 	p := control.Peers{Node: c.opts.Node, Clustered: c.replica != nil, Members: []control.Peer{}, Counters: map[string]uint64{}}
 	if c.replica == nil {
 		return p
@@ -68,11 +78,7 @@ func (c *Cluster) Peers() control.Peers {
 			m.OverBudget = c.opts.Table.OverBudget(m.Name)
 		}
 	}
-	warnings := map[string]string{}
 	c.addWarnings(&p, &st, warnings)
-	for _, k := range slices.Sorted(maps.Keys(warnings)) {
-		p.Warnings = append(p.Warnings, warnings[k])
-	}
 	return p
 }
 
@@ -204,7 +210,7 @@ func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 	if c.replica == nil {
 		return
 	}
-	p := c.Peers()
+	p := c.peers(warnings)
 	st := &control.ClusterStatus{Addr: p.Addr, ClockOffset: p.ClockOffset, Counters: p.Counters, States: map[string]int{}}
 	for _, state := range []gossip.State{gossip.Alive, gossip.Failed, gossip.Left, gossip.Incompatible, gossip.Unreached} {
 		st.States[string(state)] = 0
@@ -230,9 +236,6 @@ func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 		st.Unmatched = append(st.Unmatched, u.Name)
 	}
 	s.Cluster = st
-	for i, w := range p.Warnings {
-		warnings[fmt.Sprintf("cluster %03d", i)] = w
-	}
 }
 
 // errNoCluster is returned for requests that require a cluster if none is configured.

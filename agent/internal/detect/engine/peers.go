@@ -62,7 +62,7 @@ func (e *Engine) concernsPeers(event *maillog.Event) bool {
 	return e.opts.Config.Weights[event.Kind] > 0 && event.Kind != maillog.AuthFailure
 }
 
-// PeersAlive is the input that says whether any peer can reply.
+// PeersAlive is the input for the state of the cluster. It is true if any peer can reply.
 type PeersAlive bool
 
 func (in PeersAlive) apply(e *Engine) { e.peers.anyAlive = bool(in) }

@@ -2,184 +2,215 @@ package engine
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-var now = time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
+var addr, prefix = netip.MustParseAddr, netip.MustParsePrefix
 
-// A fixture connects a scorer to a Policy in which the test controls two gates.
+// A fixture drives an Engine, and is also its DNS-based allowlist and its DNSBL cache.
 type fixture struct {
-	*Policy
-	t         *testing.T
-	wait      bool   // makes cases wait at the reverse DNS gate
-	allowRule string // if set, the names gate exempts every source by this entry
+	*Engine
+	t          *testing.T
+	now        time.Time
+	needsPTR   bool
+	allowRule  string // if set, this entry covers every client
+	listPoints float64
+	recipients uint64
+}
+
+func (x *fixture) Covers(netip.Addr) (string, bool) { return x.allowRule, x.allowRule != "" }
+func (x *fixture) NeedsReverseDNS() bool            { return x.needsPTR }
+func (x *fixture) CachedListing(netip.Addr) (dnslist.Finding, bool) {
+	return dnslist.Finding{TotalPoints: x.listPoints}, x.listPoints != 0
 }
 
 func newFixture(t *testing.T) *fixture {
-	x := &fixture{t: t}
-	table := block.New(block.Options{Origin: "mx1"})
-	cfg := score.DefaultConfig()
-	cfg.Blocked = table.Blocks
-	score := score.New(cfg)
-	home := netip.MustParseAddr("2001:db8:1::1")
-	x.Policy = &Policy{Table: table, Scorer: score, Gates: Gates(
-		nil,
-		ProtectOwnNetwork(func(p netip.Prefix) bool { return p.Contains(home) }, func(a netip.Addr) netip.Prefix { p, _ := a.Prefix(64); return p }),
-		ExemptSharedSources(score),
-		func(*Case) Result { return Result{Wait: x.wait} },
-		ExemptDNSAllowlisted(func(netip.Addr) (string, bool) { return x.allowRule, x.allowRule != "" }),
-	)}
+	x := &fixture{t: t, now: time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)}
+	cfg, table := config.Default(), block.New(block.Options{Origin: "mx1"})
+	x.Engine = New(Options{
+		Config: cfg, Node: "mx1", Table: table, History: history.New(Scoring(cfg, table, 0)),
+		Logins: accounts.New(cfg.Privacy.Retention), Allowlist: x, Listings: x,
+	})
 	return x
 }
 
-// attack runs a dictionary attack from a until the scorer returns a verdict.
-func (x *fixture) attack(a string) *Case {
+func (x *fixture) step(in Input) (out Effects) {
+	x.Step(&Clock{Now: x.now}, in, &out)
+	return out
+}
+
+// attack runs a dictionary attack until it leads to a verdict, and returns the effects of the last event.
+func (x *fixture) attack(client string) Effects {
 	x.t.Helper()
-	source := netip.MustParseAddr(a)
-	for i := range 100 {
-		user := uint64(i+1) * 0x9e3779b97f4a7c15
-		e := maillog.Event{Kind: maillog.UnknownRecipient, Source: source, Time: now, Count: 1, User: user}
-		if v, ok := x.Scorer.Observe(&e, now); ok {
-			return &Case{Verdict: &v, Source: source, Now: now}
+	for range 100 {
+		x.recipients += 0x9e3779b97f4a7c15
+		out := x.step(Event{&maillog.Event{Kind: maillog.UnknownRecipient, Source: addr(client), Time: x.now, Count: 1, User: x.recipients}})
+		if len(out.Decisions)+len(out.PTRQueries) > 0 || out.AwaitsPeers {
+			return out
 		}
 	}
-	x.t.Fatal("no verdict")
-	return nil
+	x.t.Fatalf("100 unknown recipients from %s led to no verdict", client)
+	return Effects{}
 }
 
-func (x *fixture) isBlocked(p string) bool { return x.Table.Decide(netip.MustParsePrefix(p), now).Drop }
+func (x *fixture) wantBlocked(client string, want bool) {
+	x.t.Helper()
+	if got := x.opts.Table.Decide(singleAddress(addr(client)), x.now).Drop; got != want {
+		x.t.Errorf("%s is blocked: %t, want %t", client, got, want)
+	}
+}
 
-// TestEachGateCanExemptSource checks that each gate can exempt a source and is named in the outcome, and that a source
-// that passes all gates is blocked.
-func TestEachGateCanExemptSource(t *testing.T) {
-	for gate, c := range map[string]struct {
-		source string
-		before func(x *fixture)
-		reason string
+func (x *fixture) must(err error) {
+	x.t.Helper()
+	if err != nil {
+		x.t.Fatal(err)
+	}
+}
+
+func TestEachGateCanExemptClient(t *testing.T) {
+	const client = "198.51.100.7"
+	for _, c := range []struct {
+		gate    *Gate
+		reason  string
+		prepare func(x *fixture)
 	}{
-		"": {"198.51.100.7", func(*fixture) {}, ""},
-		GateOthers: {"198.51.100.7", func(x *fixture) {
-			x.Scorer.SetOwnMX([]netip.Addr{netip.MustParseAddr("198.51.100.7")})
-		}, "MX host of a local domain"},
-		GateNames: {"198.51.100.7", func(x *fixture) { x.allowRule = "domain:example.net" }, "domain:example.net"},
-		GateNever: {"198.51.100.7", func(x *fixture) {
-			_ = x.Table.SetNever([]block.Never{{Prefix: netip.MustParsePrefix("198.51.100.0/24"), Rule: "Postfix mynetworks"}}, now)
-		}, "mynetworks"},
-		GateUnblocked: {"198.51.100.7", func(x *fixture) {
-			p := netip.MustParsePrefix("198.51.100.7/32")
-			if _, err := x.Table.Apply(block.Entry{Prefix: p, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Since: now, Until: now.Add(time.Hour)}, now.Add(-time.Minute)); err != nil {
-				x.t.Fatal(err)
-			}
-			if _, err := x.Table.Apply(block.Entry{Prefix: p, Kind: block.Clear, Until: now.Add(time.Hour)}, now.Add(-time.Second)); err != nil {
-				x.t.Fatal(err)
-			}
-		}, "until"},
+		{nil, "", func(*fixture) {}},
+		{GateLists, "DNSWL", func(x *fixture) { x.listPoints = -50 }},
+		{GateOthers, "MX host", func(x *fixture) { x.step(OwnAddrs{MX: []netip.Addr{addr(client)}}) }},
+		{GateNames, "domain:example.net", func(x *fixture) { x.allowRule = "domain:example.net" }},
+		{GateNever, "mynetworks", func(x *fixture) {
+			x.must(x.opts.Table.SetNever([]block.Never{{Prefix: prefix("198.51.100.0/24"), Rule: "mynetworks"}}, x.now))
+		}},
+		{GateUnblocked, "until", func(x *fixture) {
+			_, err := x.opts.Table.Apply(block.Entry{Prefix: prefix(client + "/32"), Kind: block.Clear, Until: x.now.Add(time.Hour)}, x.now)
+			x.must(err)
+		}},
 	} {
-		t.Run("gate "+gate, func(t *testing.T) {
-			x := newFixture(t)
-			c.before(x)
-			o := x.Evaluate(x.attack(c.source))
-			if o.Gate != gate || o.Err != nil || !strings.Contains(o.ExemptReason, c.reason) || x.isBlocked(c.source+"/32") != (gate == "") {
-				t.Errorf("%+v, dropped %v", o, x.isBlocked(c.source+"/32"))
-			}
-			if gate != "" && GateLabel(gate) == gate {
-				t.Error("the gate has no display name")
-			}
-			a, _ := x.Scorer.Lookup(netip.MustParseAddr(c.source), now)
-			if gate == "" && a.PriorBlocks != 1 {
-				t.Error("the block was not counted, so the next one would not last longer")
-			}
-			if gate == GateUnblocked && a.Evidence.Score > 0 {
-				t.Error("the score was not reset, so old evidence would cause a block after the grace period")
-			}
-		})
-	}
-}
-
-// TestResumeContinuesAfterWaitingGate checks that a case that waited for a PTR lookup continues at the next gate, and
-// is decided with the information available then.
-func TestResumeContinuesAfterWaitingGate(t *testing.T) {
-	for name, exempt := range map[string]bool{"": false, "domain:example.net": true} {
 		x := newFixture(t)
-		x.wait = true
-		c := x.attack("198.51.100.7")
-		if o := x.Evaluate(c); !o.Wait || x.isBlocked("198.51.100.7/32") {
-			t.Fatalf("%+v", o)
+		c.prepare(x)
+		if d := x.attack(client).Decisions[0]; d.Gate != c.gate || !strings.Contains(d.Reason, c.reason) {
+			t.Errorf("got gate %v with reason %q, want %v with %q", d.Gate, d.Reason, c.gate, c.reason)
 		}
-		x.allowRule = name
-		if o := x.Resume(c, GateReverseDNS); o.Wait || (o.Gate == GateNames) != exempt || x.isBlocked("198.51.100.7/32") == exempt {
-			t.Errorf("%q: %+v", name, o)
+		x.wantBlocked(client, c.gate == nil)
+		s := x.standing(addr(client))
+		if (s.PriorBlocks == 1) != (c.gate == nil) {
+			t.Errorf("gate %v: %d blocks on record, want one only after a block", c.gate, s.PriorBlocks)
+		}
+		if c.gate == GateUnblocked && s.Evidence.Score > 0 {
+			t.Error("the score was not reset, so old evidence would cause a block after the grace period")
 		}
 	}
 }
 
-// TestBlockInOwnNetworkIsNarrowed checks that in this host's own /64 only the attacker's address is blocked.
+func TestVerdictWaitsForPeersAndThenForPTR(t *testing.T) {
+	const client = "2001:db8:2::bad"
+	for _, c := range []struct {
+		acceptedByPeers float64
+		rule            string
+		blocked         bool
+	}{{0, "", true}, {10, "", false}, {0, "domain:example.net", false}} {
+		x := newFixture(t)
+		x.needsPTR = true
+		x.step(PeersAlive(true))
+		x.attack(client)
+		if due, next := x.DueVerdicts(x.now); len(due) > 0 || next != replyTimeout {
+			t.Fatalf("DueVerdicts = %v, %v; want a wait of %v", due, next, replyTimeout)
+		}
+		x.now = x.now.Add(replyTimeout)
+		if due, _ := x.DueVerdicts(x.now); !slices.Equal(due, []netip.Addr{addr(client)}) {
+			t.Fatalf("DueVerdicts after the wait = %v, want %s", due, client)
+		}
+		out := x.step(PeerScore{Client: addr(client), Accepted: c.acceptedByPeers})
+		x.wantBlocked(client, false)
+		x.allowRule = c.rule
+		for _, q := range out.PTRQueries {
+			x.step(PTRResult(q))
+		}
+		x.wantBlocked(client, c.blocked)
+	}
+}
+
 func TestBlockInOwnNetworkIsNarrowed(t *testing.T) {
 	x := newFixture(t)
-	if o := x.Evaluate(x.attack("2001:db8:1::bad")); o.Gate != "" || o.Err != nil {
-		t.Fatalf("%+v", o)
-	}
-	if !x.isBlocked("2001:db8:1::bad/128") || x.isBlocked("2001:db8:1::2/128") {
-		t.Error("want the attacker's address blocked and its neighbour not")
-	}
-	if o := x.Evaluate(x.attack("2001:db8:2::bad")); o.Gate != "" || !x.isBlocked("2001:db8:2::2/128") {
-		t.Errorf("want the whole /64 blocked in another network, got %+v", o)
-	}
+	x.step(OwnAddrs{Host: []netip.Addr{addr("2001:db8:1::1")}})
+	x.attack("2001:db8:1::bad")
+	x.wantBlocked("2001:db8:1::bad", true)
+	x.wantBlocked("2001:db8:1::2", false)
+	x.attack("2001:db8:2::bad")
+	x.wantBlocked("2001:db8:2::2", true)
 }
 
 func TestExemptIPv6AddressCausesNoBlockOfItsNetwork(t *testing.T) {
 	for _, sender := range []bool{false, true} {
 		x := newFixture(t)
-		rule := block.Never{Prefix: netip.MustParsePrefix("2001:db8:2::7/128"), Rule: "proxy", Sender: sender}
-		if err := x.Table.SetNever([]block.Never{rule}, now); err != nil {
-			t.Fatal(err)
-		}
-		if o := x.Evaluate(x.attack("2001:db8:2::7")); o.ExemptReason != "proxy" || x.isBlocked("2001:db8:2::8/128") {
-			t.Errorf("offences of the exempt address gave %+v, want the exemption and no block", o)
-		}
-		if o := x.Evaluate(x.attack("2001:db8:2::8")); !x.isBlocked("2001:db8:2::8/128") {
-			t.Errorf("offences of its neighbor gave %+v, want a block", o)
-		}
+		x.must(x.opts.Table.SetNever([]block.Never{{Prefix: prefix("2001:db8:2::7/128"), Rule: "proxy", Sender: sender}}, x.now))
+		x.attack("2001:db8:2::7")
+		x.wantBlocked("2001:db8:2::8", false)
+		x.attack("2001:db8:2::8")
+		x.wantBlocked("2001:db8:2::8", true)
 	}
 }
 
-func TestInvalidBlockReturnsError(t *testing.T) {
-	x := newFixture(t)
-	c := x.attack("198.51.100.7")
-	c.Verdict.Prefix = netip.MustParsePrefix("198.0.0.0/8")
-	if o := x.Evaluate(c); o.Err == nil || o.Gate != "" {
-		t.Errorf("%+v", o)
+func TestInvalidBlockIsReported(t *testing.T) {
+	x, p := newFixture(t), prefix("198.0.0.0/8")
+	v := score.Verdict{Prefix: p, Source: p, Cause: block.Trap, Scope: block.ScopeMX, Until: x.now.Add(time.Hour)}
+	if d := x.step(SavedVerdicts{{Verdict: &v, Client: addr("198.51.100.7")}}).Decisions[0]; d.Gate != GateTable {
+		t.Errorf("a verdict on %s ended at gate %v, want %v", p, d.Gate, GateTable)
 	}
 }
 
-func TestBlockInSharedIPv6NetworkIsNarrowedToAddress(t *testing.T) {
-	for _, c := range []struct {
-		name  string
-		known bool
-		list  uint16
-		want  []int // prefix length of the block for each new address
-	}{
-		{"unknown source", false, 0, []int{64}},
-		{"known to the cluster", true, 0, []int{128, 128, 128, 64}},
-		{"DNSBL listing", false, 7, []int{128, 128, 128, 64}},
+func TestSharedIPv6NetworkIsBlockedAtFourthAddress(t *testing.T) {
+	for name, offend := range map[string]func(*fixture, netip.Addr) Effects{
+		"known to a peer": func(x *fixture, a netip.Addr) Effects {
+			x.opts.History.Senders.MergeFromPeer([]netip.Addr{a}, x.now)
+			return x.attack(a.String())
+		},
+		"DNSBL listing": func(x *fixture, a netip.Addr) Effects {
+			x.opts.Table.SetRejectingLists([]uint16{dnslist.ListNumber("bl.example")}, x.now)
+			return x.step(RejectedClient{Source: a, List: "bl.example"})
+		},
 	} {
-		x := newFixture(t)
-		x.IsKnownSender = func(netip.Addr, time.Time) bool { return c.known }
-		x.Table.SetRejectingLists([]uint16{7}, now)
-		a := netip.MustParseAddr("2001:db8:2::")
-		source := netip.PrefixFrom(a, 64)
-		for i, bits := range c.want {
+		x, a := newFixture(t), addr("2001:db8:2::")
+		for _, bits := range []int{128, 128, 128, 64} {
 			a = a.Next()
-			v := score.Verdict{Prefix: source, Source: source, Cause: block.DNSBL, Scope: block.ScopeMX, Since: now, Until: now.Add(time.Hour), List: c.list}
-			if o := x.Evaluate(&Case{Verdict: &v, Source: a, Now: now}); o.Err != nil || o.Result.Entry.Prefix.Bits() != bits {
-				t.Errorf("%s: address %d: blocked %v (%v), want a /%d", c.name, i+1, o.Result.Entry.Prefix, o.Err, bits)
+			if got := offend(x, a).Decisions[0].Result.Entry.Prefix; got.Bits() != bits {
+				t.Errorf("%s: %s caused a block of %v, want a /%d", name, a, got, bits)
 			}
 		}
+	}
+}
+
+func TestWeakEvidenceBlocksOnlyUnknownClients(t *testing.T) {
+	a := addr("198.51.100.7")
+	for _, in := range []Input{RejectedClient{Source: a, List: "bl.example"}, Stall{Source: a}} {
+		for kind, want := range map[maillog.Kind]bool{maillog.Connect: true, maillog.Delivered: false, maillog.AuthSuccess: false} {
+			x := newFixture(t)
+			x.opts.Table.SetRejectingLists([]uint16{dnslist.ListNumber("bl.example")}, x.now)
+			x.step(Event{&maillog.Event{Kind: kind, Source: a, Time: x.now, Count: 1}})
+			for range 5 {
+				x.step(in)
+			}
+			x.wantBlocked(a.String(), want)
+		}
+	}
+}
+
+func TestOrdinaryEventDoesNotAllocate(t *testing.T) {
+	x := newFixture(t)
+	e := maillog.Event{Kind: maillog.Delivered, Source: addr("198.51.100.7"), Time: x.now, Count: 1}
+	at, out := Clock{Now: x.now}, Effects{}
+	if n := testing.AllocsPerRun(100, func() { x.Step(&at, Event{&e}, &out) }); n > 0 {
+		t.Errorf("a step makes %v allocations, want 0", n)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -30,13 +31,11 @@ func newPatientAttacker(on bool) *patientAttacker {
 	c.Blocked = func(netip.Prefix, block.Scope, time.Time) bool { return f.blocked }
 	f.score = score.New(c)
 	f.Tracker = New(Options{
-		Kernel: f, Log: slog.New(slog.DiscardHandler), IsFlooded: func() bool { return false }, CloseSessions: func(netip.Prefix) {},
-		LookupBlock:  func(netip.Prefix, time.Time) (*block.Entry, bool) { return &f.entry, f.blocked },
-		AcceptedDays: func(netip.Addr, time.Time) int { return map[bool]int{true: 9}[on] },
-		BlockCount:   func(a netip.Addr, now time.Time) int { x, _ := f.score.Lookup(a, now); return x.PriorBlocks },
-		LiftBlock: func(p netip.Prefix, now time.Time) {
-			f.blocked = false
-			f.score.HalveScore(p, now)
+		Kernel: f, Log: slog.New(slog.DiscardHandler), CloseSessions: func(netip.Prefix) {},
+		LookupBlock: func(netip.Prefix, time.Time) (*block.Entry, bool) { return &f.entry, f.blocked },
+		Standing: func(a netip.Addr, now time.Time) history.Standing {
+			status, _ := f.score.Lookup(a, now)
+			return history.Standing{SourceStatus: status, EarlierMailDays: map[bool]int{true: 9}[on]}
 		},
 	})
 	return f
@@ -51,7 +50,10 @@ func (atk *patientAttacker) emitEvent(st maillog.Kind) {
 		atk.score.RecordBlock(&v)
 		atk.Enroll(&atk.entry, atk.now)
 	}
-	atk.ObserveEvent(&e, st == maillog.UnknownRecipient, atk.now)
+	if source, passed := atk.ObserveEvent(&e, st == maillog.UnknownRecipient, atk.now); passed {
+		atk.blocked = false
+		atk.score.HalveScore(source, atk.now)
+	}
 }
 
 func (atk *patientAttacker) sendLegitimateMail() {
@@ -72,7 +74,7 @@ func (atk *patientAttacker) attack(days int) int {
 		if atk.blocked && !atk.now.Before(atk.blockExpiry) {
 			atk.blocked = false
 		}
-		atk.UpdateProbes(atk.now)
+		atk.UpdateProbes(atk.now, false)
 		switch {
 		case !atk.blocked:
 			atk.guesses++

@@ -8,8 +8,9 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 )
 
 // Sources in a brute-force attack are blocked for an hour, except for a webmail server, an allowlisted source and an
@@ -57,7 +58,7 @@ func TestBruteForceSourcesAreBlocked(t *testing.T) {
 // used up its attempts here. Other blocks of that node apply.
 func TestUserNetworkIsExemptFromRemoteLoginBlock(t *testing.T) {
 	t.Parallel()
-	agent := agenttest.New(t)
+	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Cluster = &config.Cluster{Name: "test"} }))
 	now := time.Now()
 	var log agenttest.MailLog
 	log.Login(now, "anna@example.org", "203.0.113.7")
@@ -65,12 +66,13 @@ func TestUserNetworkIsExemptFromRemoteLoginBlock(t *testing.T) {
 	e := func(source string, duration time.Duration) *block.Entry {
 		return &block.Entry{Origin: "mx2", Kind: block.Block, Cause: block.AuthBrute, Prefix: netip.MustParsePrefix(source), Since: now, Until: now.Add(duration)}
 	}
-	dispatcher := dispatch.New(dispatch.Options{Accounts: agent.Accounts})
 	for _, c := range []struct {
 		entry *block.Entry
 		want  bool
 	}{{e("203.0.113.9/32", time.Hour), true}, {e("203.0.113.10/32", 72*time.Hour), false}, {e("198.18.0.1/32", time.Hour), false}} {
-		if got := dispatcher.OnRemote(c.entry); got != c.want {
+		var effects engine.Effects
+		agent.Engine.Step(&engine.Clock{Now: now}, engine.PeerEntries{*c.entry}, &effects)
+		if got := len(effects.PeerBlocks) == 0; got != c.want {
 			t.Errorf("%s until %s: %v", c.entry.Prefix, c.entry.Until, got)
 		}
 	}
@@ -80,7 +82,7 @@ func TestUserNetworkIsExemptFromRemoteLoginBlock(t *testing.T) {
 		log.FailedLogin(now, "berta@example.org", "203.0.113.9")
 	}
 	agent.ProcessLog(&log)
-	if rules := agent.Accounts.Exemptions(); len(rules) != 0 {
+	if rules := agent.Engine.Exemptions(now); len(rules) != 0 {
 		t.Errorf("exemptions after the last attempt = %v, want none", rules)
 	}
 	agent.AllowlistRules.Refresh(t.Context(), false)

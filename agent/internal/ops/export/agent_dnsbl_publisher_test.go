@@ -43,7 +43,7 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 		t.Fatal(err)
 	}
 	e := dnslist.NewEngine(dnslist.Options{Lists: []dnslist.List{l}, Resolver: r})
-	agenttest.Go(t, func(ctx context.Context) { _ = e.Run(ctx) })
+	agenttest.Go(t, func(ctx context.Context) { _ = e.Run(ctx, nil) })
 	agenttest.Eventually(t, "the zone passes the health checks", func() bool {
 		z := e.Status().Zones[0]
 		return z.IPv4.State == dnslist.OK && z.IPv6.State == dnslist.OK

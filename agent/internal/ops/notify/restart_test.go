@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
+	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 	"github.com/mxshield/mxshield/gossip"
 )
@@ -35,18 +36,22 @@ func TestCollectorRestartsAfterPanic(t *testing.T) {
 			Config: cfg, Node: "mx1", State: storetest.Open(t, t.TempDir()), Log: log,
 			Table: block.New(block.Options{Origin: "mx1"}), Accounts: accounts.New(day),
 			Cluster: func() *gossip.Cluster { return nil },
+		})
+		from := Sources{
+			ListedAddresses: func() []reputation.OwnAddress { return nil },
 			Status: func() (control.Status, map[string]string) {
 				fault.Check()
 				return control.Status{Off: &control.Off{By: "root"}}, nil
 			},
-		})
+		}
+		run := func(ctx context.Context) { c.Run(ctx, from) }
 		channel, sent := recordingChannel(new(tasktest.Fault))
 		c.Notifier.outboxes[0].channel.send = channel.send
 
 		fault.Arm()
-		tasktest.Start(t, c.Run).WantPanic()
+		tasktest.Start(t, run).WantPanic()
 
-		tasktest.Start(t, c.Run)
+		tasktest.Start(t, run)
 		time.Sleep(shieldOffTopic.Delay + 3*pollInterval)
 		synctest.Wait()
 		if len(sent) != 1 || (<-sent).Event != shieldOffTopic.Name {
