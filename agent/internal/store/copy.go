@@ -251,6 +251,8 @@ func (c *fileCopy) write(bucket []byte, sequence uint64, records []copiedRecord)
 		return err
 	}
 	c.syncedBytes = c.copiedBytes
+	c.src.releasePages() // otherwise both files become resident
+	c.dst.releasePages()
 	return c.dst.db.Sync()
 }
 
