@@ -105,7 +105,10 @@ func TestBusyClusterFindsNoLastingDifference(t *testing.T) {
 		}
 	}
 	w.startAll()
-	const seconds = 400
+	seconds := 400
+	if testing.Short() {
+		seconds = 130 // two periodic comparisons
+	}
 	for range 20 * seconds {
 		h := pick(w.rng, w.hosts)
 		h.applyEntry(t, autoBlock(testPrefix(w.rng.IntN(300)).String(), time.Duration(1+w.rng.IntN(300))*time.Second, h.clock()))

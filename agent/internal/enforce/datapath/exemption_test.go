@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net/netip"
+	"os"
 	"slices"
 	"testing"
 	"time"
@@ -182,7 +183,11 @@ func TestExemptAddressIsNeverDropped(t *testing.T) {
 		f.configured = append(f.configured, block.Never{Prefix: netip.PrefixFrom(a, a.BitLen()), Rule: "own address"})
 		f.exempt = append(f.exempt, a)
 	}
-	for range 15 {
+	starts := 5
+	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+		starts = 15
+	}
+	for range starts {
 		f.start()
 		for f.writesLeft > 0 {
 			f.step()
