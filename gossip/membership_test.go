@@ -59,7 +59,8 @@ func TestRestartedNodesFindEachOtherWithoutConfiguredPeer(t *testing.T) {
 		seed, b, c := nodes[0], nodes[1], nodes[2]
 		seed.stop()
 		stateB := b.stop()
-		waitFor(t, "c sees that b left", func() bool { return c.member("b").State == Left })
+		// The announcement of a leave is not acknowledged, so c may see a failure instead.
+		waitFor(t, "c sees that b has stopped", func() bool { return c.member("b").State != Alive })
 		stateC := c.stop()
 
 		peers := []string{seed.Addr().String()}

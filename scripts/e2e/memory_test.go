@@ -34,6 +34,8 @@ func testMemory(t *testing.T, clients uint32, stall time.Duration) {
 	mustSucceed(t, err)
 	defer log.Close()
 	r.start()
+	// Of a log that is already large when it is first opened, the agent reads only the end.
+	r.eventually("the log is open", func() bool { return r.status().Inputs[0].State == "following" })
 
 	a := &largeAgent{rig: r, log: log}
 	r.freeze() // so that the agent reads nothing before the disk becomes slow

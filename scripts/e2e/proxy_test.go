@@ -58,7 +58,6 @@ func TestProxyIsNeverBlocked(t *testing.T) {
 				return strings.Count(string(log), "PREGREET") >= 3
 			})
 			r.start()
-			r.awaitLogRead()
 			sendMail := func(when string) {
 				t.Helper()
 				got := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, front, lab.LegitimateOptions{Talk: longTimeouts})
