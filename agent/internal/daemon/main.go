@@ -13,6 +13,7 @@
 //	run.go                startup and shutdown
 //	operator_features.go  interface to the operator features, which ops.go implements
 //	maintenance.go        periodic work
+//	gc.go                 tuning of the garbage collector
 //	watchdog.go           systemd watchdog notifications
 //	timerslack.go         precision of the timers
 //	configfile.go         the config file and the backup of its last valid version
