@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -349,6 +350,7 @@ func TestWrongClockExpiresNothing(t *testing.T) {
 				time.Sleep(time.Minute / 2)
 				now := d.Table.TrustedNow(time.Now())
 				d.Accounts.Tick(now)
+				d.Driver.Submit(engine.Tick{})
 			}
 			if accounts, known, mail := inspect(d); accounts != 1 || !known || !mail {
 				t.Errorf("while the clock is wrong: %d accounts, known %v, sending profile %v", accounts, known, mail)
@@ -357,8 +359,10 @@ func TestWrongClockExpiresNothing(t *testing.T) {
 		}
 		time.Sleep(time.Hour)
 		for range 20 {
+			time.Sleep(time.Minute)
 			now := d.Table.TrustedNow(time.Now())
 			d.Accounts.Tick(now)
+			d.Driver.Submit(engine.Tick{})
 		}
 		if accounts, known, mail := inspect(d); accounts != 0 || known || mail {
 			t.Errorf("a year later: %d accounts, known %v, sending profile %v", accounts, known, mail)

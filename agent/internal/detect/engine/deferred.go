@@ -84,7 +84,7 @@ func (in PTRResult) apply(e *Engine) {
 	}
 	delete(e.deferred.byPrefix, in.Prefix)
 	e.deferred.unsaved = true
-	e.decideWithName(d.Verdict, d.Client)
+	e.blockUnlessExempt(d.Verdict, d.Client, false)
 }
 
 // SaveDeferred encodes the verdicts that wait for a PTR lookup. It returns false if they have not changed.

@@ -50,24 +50,25 @@ func (e *Engine) decide(v *score.Verdict, client netip.Addr) {
 		return
 	}
 	e.narrowInOwnNetwork(v, client)
+	e.blockUnlessExempt(v, client, e.opts.Allowlist.NeedsReverseDNS())
+}
+
+// blockUnlessExempt continues decide. If needsName is true, it defers the verdict in place of a block, and is called
+// again after the PTR lookup.
+func (e *Engine) blockUnlessExempt(v *score.Verdict, client netip.Addr, needsName bool) {
 	reason, notices := e.opts.History.CheckCollateral(v, e.at.Now)
 	e.out.Notices = append(e.out.Notices, notices...)
 	if reason != "" {
 		e.exempt(v, client, GateOthers, reason)
 		return
 	}
-	if _, ok := e.opts.Allowlist.Covers(client); !ok && e.opts.Allowlist.NeedsReverseDNS() {
-		e.deferForPTR(v, client)
-		return
-	}
-	e.decideWithName(v, client)
-}
-
-// decideWithName continues decide once the DNS-based allowlist has the client's PTR names. Only the client has to match
-// an entry, even if the verdict is about its network.
-func (e *Engine) decideWithName(v *score.Verdict, client netip.Addr) {
+	// Only the client has to match an entry, even if the verdict is about its network.
 	if rule, ok := e.opts.Allowlist.Covers(client); ok {
 		e.exempt(v, client, GateNames, rule)
+		return
+	}
+	if needsName {
+		e.deferForPTR(v, client)
 		return
 	}
 	e.narrowToExemptAddress(v, client)

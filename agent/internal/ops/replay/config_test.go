@@ -75,6 +75,7 @@ func TestTrustListsFlagIgnoresOpenResolverError(t *testing.T) {
 	for i := range 20 {
 		for _, x := range []struct{ a, more string }{{"198.18.0.1", ""}, {"198.18.0.2", "; Error: open resolver; https://check.spamhaus.org/returnc/pub/192.0.2.53"}} {
 			fmt.Fprintf(&b, "2026-03-02T10:00:%02dZ mx postfix/smtpd[7]: %s\n", i, fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%[1]s]: 554 5.7.1 Service unavailable; Client host [%[1]s] blocked using bl.example.net%[2]s; from=<s@example.com> to=<r@example.org> proto=ESMTP helo=<h>", x.a, x.more))
+			fmt.Fprintf(&b, "2026-03-02T10:00:%02dZ mx postfix/smtpd[7]: disconnect from unknown[%s]\n", i, x.a)
 		}
 	}
 	path := filepath.Join(t.TempDir(), "mail.log")

@@ -10,11 +10,12 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file makes the DNS lookups of a replay. Those that do not depend on the logs come before the first line. The PTR
+// This file makes the DNS lookups of a replay. Those that do not depend on the logs are made at the first verdict. The PTR
 // names of blocked clients are looked up concurrently after the last line, because waiting for each would take minutes;
 // the agent treats a late answer in the same way. Only the block of a network waits, because it affects later verdicts.
 
@@ -36,10 +37,20 @@ const (
 // lookupDisplayNames holds the name under which the table shows each missing lookup.
 var lookupDisplayNames = map[string]string{missingPTRLookup: "PTR", missingSPFLookup: "SPF", missingMXLookup: "MX"}
 
+// A lazyAllowlist makes the first verdict wait until its entries are resolved, so that a replay without verdicts sends
+// no queries.
+type lazyAllowlist struct {
+	*dnsallow.Set
+	isResolved bool
+}
+
+func (a *lazyAllowlist) NeedsReverseDNS() bool { return !a.isResolved || a.Set.NeedsReverseDNS() }
+
 // resolveAllowlist resolves the DNS-based allowlist entries, and returns the addresses of the local domains' MX hosts.
 func (r *replay) resolveAllowlist() (mxs map[string][]netip.Addr) {
 	ctx, cancel := context.WithTimeout(context.Background(), dnsTimeout)
 	defer cancel()
+	r.allowlist.isResolved = true
 	// If Postfix cannot be queried for its local domains, only the domains in mxshield's config are used.
 	domains, _, _ := allowlist.LocalDomains(ctx, r.opts.mailServer, r.cfg.OwnDomains)
 	var hasRanges, hasMXs bool

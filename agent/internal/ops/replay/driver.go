@@ -42,7 +42,7 @@ func (r *replay) initEngine() {
 		}
 	}
 	r.history = history.New(scoring)
-	r.allowlist = dnsallow.New(dnsallow.Options{
+	r.allowlist.Set = dnsallow.New(dnsallow.Options{
 		Senders:  r.cfg.DNSAllows,
 		Resolver: r.opts.resolver,
 		Log:      slog.New(slog.DiscardHandler),
@@ -53,7 +53,7 @@ func (r *replay) initEngine() {
 		Table:     r.table,
 		History:   r.history,
 		Logins:    accounts.New(r.cfg.Privacy.Retention),
-		Allowlist: r.allowlist,
+		Allowlist: &r.allowlist,
 	})
 	if r.cfg.DNS.DetectLists && r.cfg.Weights[maillog.DNSBLReject] > 0 {
 		r.dnsblRejects = mtareject.New(mtareject.Options{OnEnforcedChange: func([]string) {}})
@@ -61,18 +61,22 @@ func (r *replay) initEngine() {
 	for k := range maillog.NumKinds {
 		r.skipKinds[k] = !r.history.IsRelevant(k)
 	}
-}
-
-// installExemptions gives the engine the never-block rules that the agent would have on this host.
-func (r *replay) installExemptions() error {
-	base, notes := allowlist.BaseRules(r.cfg, r.cfg.Allow, r.opts.myNetworks)
+	var notes []string
+	r.baseRules, notes = allowlist.BaseRules(r.cfg, r.cfg.Allow, r.opts.myNetworks)
 	for _, n := range notes {
 		r.printNote(n)
 	}
-	mxRules, mxs := allowlist.MXRules(r.resolveAllowlist())
-	r.step(engine.OwnAddrs{Host: allowlist.OwnAddrs(base), MX: mxs})
-	rules := slices.Concat(base, allowlist.PeerRules(r.cfg.Cluster), mxRules, allowlist.SenderRules(r.allowlist))
-	return r.table.SetNever(rules, time.Unix(0, 0)) // so that the rules apply to every log line
+	r.installExemptions(nil)
+}
+
+// installExemptions gives the engine the never-block rules that the agent would have on this host.
+func (r *replay) installExemptions(mxAddrs map[string][]netip.Addr) {
+	mxRules, mxs := allowlist.MXRules(mxAddrs)
+	r.step(engine.OwnAddrs{Host: allowlist.OwnAddrs(r.baseRules), MX: mxs})
+	rules := slices.Concat(r.baseRules, allowlist.PeerRules(r.cfg.Cluster), mxRules, allowlist.SenderRules(r.allowlist.Set))
+	if err := r.table.SetNever(rules, time.Unix(0, 0)); err != nil { // the rules apply to every log line
+		r.printNote(err.Error())
+	}
 }
 
 // scoreEvent passes one event to the engine.
@@ -120,7 +124,10 @@ func (r *replay) step(in engine.Input) {
 		}
 	}
 	for _, q := range r.effects.PTRQueries {
-		if q.Prefix.Bits() < r.sourcePrefix(q.Client).Bits() {
+		if !r.allowlist.isResolved {
+			r.installExemptions(r.resolveAllowlist())
+		}
+		if r.allowlist.NeedsReverseDNS() && q.Prefix.Bits() < r.sourcePrefix(q.Client).Bits() {
 			r.lookUpNameNow(q.Client)
 		}
 		r.step(engine.PTRResult(q))

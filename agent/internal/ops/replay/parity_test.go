@@ -49,8 +49,11 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 	now := log.at
 	for days := 6; days > 3; days-- {
 		log.at = now.AddDate(0, 0, -days)
-		log.add("postfix/smtpd[7]: 4B1A%dF: client=unknown[2001:db8:2::25]", days)
-		log.add("postfix/smtpd[7]: 4B1B%dF: client=unknown[198.18.5.7]", days)
+		for i, client := range []string{"2001:db8:2::25", "198.18.5.7"} {
+			log.add("postfix/smtpd[7]: 4B1A0%d%dF: client=unknown[%s]", days, i, client)
+			log.add("postfix/qmgr[8]: 4B1A0%d%dF: from=<s@example.net>, size=4100, nrcpt=1 (queue active)", days, i)
+			log.add("postfix/smtpd[7]: disconnect from unknown[%s] ehlo=1 mail=1 rcpt=1 data=1 quit=1 commands=5", client)
+		}
 	}
 	log.at = now
 	for _, client := range []string{"198.18.1.7", "10.1.2.3", "2001:db8:1::bad", "2001:db8:2::bad", "198.18.9.10"} {
@@ -63,9 +66,9 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 		log.rejects(client, 4, unknown)
 		log.rejects(fmt.Sprint("198.18.8.", i), 4, unknown)
 	}
-	for i := range 130 {
+	for i := range 3 * 130 { // several rounds, because the start of an attack is only estimated
 		log.add("dovecot: imap-login: Disconnected: Connection closed (auth failed, 1 attempts in 2 secs): "+
-			"user=<anna@example.org>, method=PLAIN, rip=198.19.%d.7, lip=198.51.100.25, TLS, session=<s%[1]d>", i)
+			"user=<anna@example.org>, method=PLAIN, rip=198.19.%d.7, lip=198.51.100.25, TLS, session=<s%d>", i%130, i)
 	}
 	log.rejects("198.18.5.7", 2, listed)
 	log.rejects("198.18.4.7", 2, listed)
@@ -85,7 +88,7 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 	}
 	for _, p := range []string{"198.18.1.7/32", "2001:db8:1::/64", "2001:db8:2::bad/128", "198.18.8.0/24", "198.19.129.7/32"} {
 		if r.blockByPrefix[netip.MustParsePrefix(p)] == nil {
-			t.Errorf("replay did not block %s", p)
+			t.Errorf("replay did not block %s; its blocks are %q", p, want)
 		}
 	}
 

@@ -137,7 +137,8 @@ func TestReplayRejectsUnsupportedFileFormats(t *testing.T) {
 // the client.
 func TestTrustListsFlagIgnoresDNSBLErrors(t *testing.T) {
 	reject := func(a, why string) string {
-		return fmt.Sprintf("2026-03-01T10:00:00Z mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 554 5.7.1 Service unavailable; Client host [%s] blocked using zen.example; %s; from=<open.resolver@example.net> to=<u@example.org> proto=ESMTP helo=<error: h>\n", a, a, why)
+		return fmt.Sprintf("2026-03-01T10:00:00Z mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 554 5.7.1 Service unavailable; Client host [%s] blocked using zen.example; %s; from=<open.resolver@example.net> to=<u@example.org> proto=ESMTP helo=<error: h>\n", a, a, why) +
+			"2026-03-01T10:00:00Z mx1 postfix/smtpd[7]: disconnect from unknown[" + a + "]\n"
 	}
 	path := filepath.Join(t.TempDir(), "log")
 	text := strings.Repeat(reject("198.18.0.1", "https://check.example/ip/198.18.0.1")+

@@ -21,7 +21,6 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
@@ -85,10 +84,11 @@ type replay struct {
 	engine         *engine.Engine
 	history        *history.History
 	table          *block.Table
-	allowlist      *dnsallow.Set
+	allowlist      lazyAllowlist
+	baseRules      []block.Never  // never-block rules that need no DNS lookup
 	clock          engine.Clock   // time of the current event
 	effects        engine.Effects // reused for each step
-	missingLookups []string       // lookups before the first line that were skipped or have failed
+	missingLookups []string       // SPF and MX lookups that were skipped or have failed
 	waitedForNames time.Duration
 
 	weights         [maillog.NumKinds]float64 // positive for the kinds of events that are offences
@@ -238,9 +238,6 @@ func (r *replay) run(ctx context.Context) error {
 
 // processLogs reads and scores all lines, and returns the elapsed time.
 func (r *replay) processLogs() (took time.Duration, err error) {
-	if err := r.installExemptions(); err != nil {
-		return 0, err
-	}
 	start := time.Now()
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(memoryLimit))
 	defer debug.SetGCPercent(debug.SetGCPercent(200))

@@ -47,6 +47,7 @@ func sampleLog() string {
 		reject("198.18.8.8")
 		if i < 4 {
 			line("smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.2]: 554 5.7.1 Service unavailable; Client host [198.18.0.2] blocked using zen.example; from=<s@example.net> to=<user1@example.org> proto=ESMTP helo=<h>")
+			line("smtpd[7]: disconnect from unknown[198.18.0.2]")
 		}
 	}
 	accept("4A0000000002", "198.18.0.1")
