@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // This file contains the formatting helpers that the agent and mxshieldctl share.
@@ -84,16 +85,7 @@ func PortList(ports []uint16) string {
 	if len(message) == 1 {
 		return "port " + message[0]
 	}
-	return "ports " + joinWithAnd(message)
-}
-
-// joinWithAnd formats a non-empty list as "a", "a and b" or "a, b and c".
-func joinWithAnd(items []string) string {
-	last := len(items) - 1
-	if last == 0 {
-		return items[0]
-	}
-	return strings.Join(items[:last], ", ") + " and " + items[last]
+	return "ports " + hint.JoinWithAnd(message)
 }
 
 // AddPassWarning changes "is BLOCKED" to "would be BLOCKED" in the explanation if dropping is switched off or this is a

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // This file contains the descriptions of blocks that the agent, mxshieldctl and the web page share.
@@ -62,7 +63,7 @@ func (w *Why) BlockReason() string {
 			}
 		}
 		if len(names) > 0 {
-			return "it is listed on " + joinWithAnd(names)
+			return "it is listed on " + hint.JoinWithAnd(names)
 		}
 	}
 	return Offence(by.Cause, w.Rules())

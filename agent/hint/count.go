@@ -21,3 +21,11 @@ func JoinFirst(names []string, n int) string {
 	}
 	return strings.Join(names, ", ")
 }
+
+// JoinWithAnd formats a list as "a", "a and b" or "a, b and c". It returns "" for an empty list.
+func JoinWithAnd(names []string) string {
+	if last := len(names) - 1; last > 0 {
+		return strings.Join(names[:last], ", ") + " and " + names[last]
+	}
+	return strings.Join(names, "")
+}

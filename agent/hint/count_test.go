@@ -10,3 +10,12 @@ func TestJoinFirstCountsOmittedNames(t *testing.T) {
 		}
 	}
 }
+
+func TestJoinWithAnd(t *testing.T) {
+	names := []string{"a", "b", "c"}
+	for n, want := range []string{"", "a", "a and b", "a, b and c"} {
+		if got := JoinWithAnd(names[:n]); got != want {
+			t.Errorf("JoinWithAnd(%q) = %q, want %q", names[:n], got, want)
+		}
+	}
+}

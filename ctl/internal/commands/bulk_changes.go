@@ -85,10 +85,10 @@ func readPrefixFile(to *terminal, x *cli.Context, kind block.Kind) ([]netip.Pref
 		return nil, hint.New("nothing was changed; `mxshieldctl manual feeds` lists the accepted formats", "cannot read %s: %w", path, err)
 	}
 	if l.LeftOut > 0 {
-		fmt.Fprintf(to.err, "note: skipped %s (private, loopback or multicast)\n", pluralize(l.LeftOut, "network", "networks"))
+		fmt.Fprintf(to.err, "note: skipped %s (private, loopback or multicast)\n", hint.Count(l.LeftOut, "network", "networks"))
 	}
 	if l.Spared > 0 {
-		fmt.Fprintf(to.err, "note: skipped %s that the list does not %s (%s)\n", pluralize(l.Spared, "entry", "entries"), verb, formatSkippedLines(l))
+		fmt.Fprintf(to.err, "note: skipped %s that the list does not %s (%s)\n", hint.Count(l.Spared, "entry", "entries"), verb, formatSkippedLines(l))
 	}
 	return l.Prefixes, nil
 }
@@ -142,14 +142,14 @@ func sendOrders(c *ctl, x *cli.Context, body []byte, verb string) error {
 		var batchResult control.OrderSummary
 		if err := c.send(x.Context, http.MethodPost, "/v1/orders", nil, part, &batchResult); err != nil {
 			if sum.Done > 0 {
-				err = fmt.Errorf("%s %s before the request failed: %w", pluralize(sum.Done, "prefix", "prefixes"), verb, err)
+				err = fmt.Errorf("%s %s before the request failed: %w", hint.Count(sum.Done, "prefix", "prefixes"), verb, err)
 			}
 			return wrapOldAgentError(err)
 		}
 		sum.Add(&batchResult)
 	}
 	err := c.render(sum, func() {
-		fmt.Fprintf(c.out, "%s %s", pluralize(sum.Done, "prefix", "prefixes"), verb)
+		fmt.Fprintf(c.out, "%s %s", hint.Count(sum.Done, "prefix", "prefixes"), verb)
 		if sum.Cancelled > 0 {
 			fmt.Fprintf(c.out, ", %s removed", formatBlockCount(sum.Cancelled))
 		}
@@ -159,11 +159,11 @@ func sendOrders(c *ctl, x *cli.Context, body []byte, verb string) error {
 		fmt.Fprintln(c.out)
 		printRefusals(c.terminal, sum.Why)
 		if sum.KnownSenders > 0 {
-			fmt.Fprintf(c.out, "  WARNING: this blocks %s: %s\n", pluralize(sum.KnownSenders, "known sender", "known senders"), formatFirstPrefixes(sum.Known, sum.KnownSenders))
+			fmt.Fprintf(c.out, "  WARNING: this blocks %s: %s\n", hint.Count(sum.KnownSenders, "known sender", "known senders"), formatFirstPrefixes(sum.Known, sum.KnownSenders))
 			fmt.Fprintln(c.out, "  run `mxshieldctl unblock` to undo this, and use --skip-known to leave known senders out of a list")
 		}
 		if sum.Skipped > 0 {
-			fmt.Fprintf(c.out, "  skipped %s containing a known sender: %s\n", pluralize(sum.Skipped, "entry", "entries"), formatFirstPrefixes(sum.SkippedKnown, sum.Skipped))
+			fmt.Fprintf(c.out, "  skipped %s containing a known sender: %s\n", hint.Count(sum.Skipped, "entry", "entries"), formatFirstPrefixes(sum.SkippedKnown, sum.Skipped))
 		}
 		if sum.Unchecked {
 			fmt.Fprintln(c.out, "  WARNING: the agent is unreachable, so the list was not checked for known senders")
@@ -171,7 +171,7 @@ func sendOrders(c *ctl, x *cli.Context, body []byte, verb string) error {
 		printClusterConfirmation(c.terminal, sum.Cluster)
 	})
 	if err == nil && sum.Refused > 0 {
-		return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%s rejected", pluralize(sum.Refused, "prefix", "prefixes")), Hint: sum.Why[0].Hint}
+		return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%s rejected", hint.Count(sum.Refused, "prefix", "prefixes")), Hint: sum.Why[0].Hint}
 	}
 	return err
 }

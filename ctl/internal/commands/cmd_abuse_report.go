@@ -11,6 +11,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func abuseReportCommand(c *ctl) *cli.Command {
@@ -106,7 +107,7 @@ func formatAbuseIPDBResult(a *control.AbuseIPDB) string {
 		return "no reports in the last 90 days"
 	}
 	return fmt.Sprintf("abuse confidence %d%%; %s from %s in the last 90 days, most recently at %s", a.Confidence,
-		pluralize(a.Reports, "report", "reports"), pluralize(a.Reporters, "reporter", "reporters"), formatTime(a.Last))
+		hint.Count(a.Reports, "report", "reports"), hint.Count(a.Reporters, "reporter", "reporters"), formatTime(a.Last))
 }
 
 // printAbuseIPDBStatus prints how many reports were sent to AbuseIPDB and how many are queued.

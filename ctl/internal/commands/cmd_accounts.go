@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func accountCommands(c *ctl) []*cli.Command {
@@ -52,7 +53,7 @@ func accountCommands(c *ctl) []*cli.Command {
 // printAccounts prints one line for each account problem that needs the operator's attention.
 func printAccounts(to *terminal, a *control.Accounts) {
 	if len(a.Accounts) == 0 {
-		fmt.Fprintf(to.out, "no problems found (%s tracked)\n", pluralize(a.Known, "account", "accounts"))
+		fmt.Fprintf(to.out, "no problems found (%s tracked)\n", hint.Count(a.Known, "account", "accounts"))
 		return
 	}
 	w := to.newTable()
@@ -93,22 +94,22 @@ func isLocked(x *control.Account) bool {
 }
 
 func formatBruteForce(g *control.AccountGuess) string {
-	t := "distributed brute force from about " + pluralize(g.Sources, "client", "clients")
+	t := "distributed brute force from about " + hint.Count(g.Sources, "client", "clients")
 	// Omit the failure count if it is below the source count. That happens when the sources were counted across the
 	// cluster, but the failures only on this host.
 	if g.Failures >= g.Sources {
-		t += fmt.Sprintf(", %s", pluralize(g.Failures, "failed login", "failed logins"))
+		t += fmt.Sprintf(", %s", hint.Count(g.Failures, "failed login", "failed logins"))
 	}
 	if g.Members > 0 {
-		t += fmt.Sprintf("; also seen by %s", pluralize(g.Members, "peer", "peers"))
+		t += fmt.Sprintf("; also seen by %s", hint.Count(g.Members, "peer", "peers"))
 	}
 	return t
 }
 
 func formatLoginFailure(f *control.AccountFailure) string {
-	t := fmt.Sprintf("wrong password from %s, %s", control.ShortPrefix(f.Source), pluralize(f.Times, "failed login", "failed logins"))
+	t := fmt.Sprintf("wrong password from %s, %s", control.ShortPrefix(f.Source), hint.Count(f.Times, "failed login", "failed logins"))
 	if f.Others > 0 {
-		t += fmt.Sprintf("; %s in from that network", pluralize(f.Others, "other account logs", "other accounts log"))
+		t += fmt.Sprintf("; %s in from that network", hint.Count(f.Others, "other account logs", "other accounts log"))
 	}
 	return t
 }
@@ -116,7 +117,7 @@ func formatLoginFailure(f *control.AccountFailure) string {
 // printMatchingAccounts prints the details of every account that matches login.
 func printMatchingAccounts(to *terminal, a *control.Accounts, login string) {
 	if len(a.Accounts) == 0 {
-		fmt.Fprintf(to.out, "no logins as %s in the last %s\n", quoteLogin(login), pluralize(a.Days, "day", "days"))
+		fmt.Fprintf(to.out, "no logins as %s in the last %s\n", quoteLogin(login), hint.Count(a.Days, "day", "days"))
 		return
 	}
 	for i := range a.Accounts {

@@ -8,6 +8,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // This file shows an account's outbound mail statistics and the steps to stop the abuse of a compromised account.
@@ -87,7 +88,7 @@ func printOutboundStats(p fieldPrinter, m *control.AccountMail) {
 	if m == nil {
 		return
 	}
-	p("outbound", "%s this hour (up to %d on earlier days)", pluralize(m.Hour, "recipient", "recipients"), m.Usual)
+	p("outbound", "%s this hour (up to %d on earlier days)", hint.Count(m.Hour, "recipient", "recipients"), m.Usual)
 	if len(m.Signs) == 0 {
 		return
 	}

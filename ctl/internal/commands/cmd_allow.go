@@ -11,6 +11,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func allowCommands(c *ctl) []*cli.Command {
@@ -172,7 +173,7 @@ func printAllows(to *terminal, s *control.Status, allows []control.Listed, confi
 		w.Flush()
 	}
 	if providers > 0 && !all {
-		fmt.Fprintf(to.out, "%s not shown (big_senders); use --all to list every entry\n", pluralize(providers, "large provider", "large providers"))
+		fmt.Fprintf(to.out, "%s not shown (big_senders); use --all to list every entry\n", hint.Count(providers, "large provider", "large providers"))
 	}
 	printReviewHints(to, reviewHints)
 }
@@ -239,12 +240,12 @@ func formatNameAllowReason(r *control.Sender) string {
 // formatNameAllowState returns how many ranges or addresses a DNS-based allowlist entry has resolved to, followed by
 // any lookup error.
 func formatNameAllowState(r *control.Sender) string {
-	t := fmt.Sprintf("%s resolved", pluralize(r.Ranges, "range", "ranges"))
+	t := fmt.Sprintf("%s resolved", hint.Count(r.Ranges, "range", "ranges"))
 	switch {
 	case strings.HasPrefix(r.Rule, "domain:"):
-		t = fmt.Sprintf("%s verified", pluralize(r.Ranges, "IP address", "IP addresses"))
+		t = fmt.Sprintf("%s verified", hint.Count(r.Ranges, "IP address", "IP addresses"))
 	case strings.HasPrefix(r.Rule, "host:"):
-		t = fmt.Sprintf("%s resolved", pluralize(r.Ranges, "IP address", "IP addresses"))
+		t = fmt.Sprintf("%s resolved", hint.Count(r.Ranges, "IP address", "IP addresses"))
 	}
 	if r.Error != "" {
 		t += "; " + r.Error

@@ -65,7 +65,7 @@ func printReplicationAndWarnings(c *ctl, s *control.Status, results []block.Resu
 		if k.Alive < k.Peers {
 			late = "; the change reaches the others when they reconnect"
 		}
-		fmt.Fprintf(c.out, "  sent to the cluster: %d of %s reachable%s\n", k.Alive, pluralize(k.Peers, "peer", "peers"), late)
+		fmt.Fprintf(c.out, "  sent to the cluster: %d of %s reachable%s\n", k.Alive, hint.Count(k.Peers, "peer", "peers"), late)
 	}
 	if results[0].Entry.Kind != block.Block {
 		return

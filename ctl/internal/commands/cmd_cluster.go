@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func clusterCommands(c *ctl) []*cli.Command {
@@ -198,7 +199,7 @@ func printPeers(to *terminal, p *control.Peers) {
 	var errorCounts []string
 	for _, e := range clusterErrorCounters {
 		if n := p.Counters[e.key]; n > 0 {
-			errorCounts = append(errorCounts, pluralize(n, e.singular, e.plural)+" "+e.outcome)
+			errorCounts = append(errorCounts, hint.Count(n, e.singular, e.plural)+" "+e.outcome)
 		}
 	}
 	if len(errorCounts) > 0 {

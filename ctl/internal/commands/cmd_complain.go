@@ -21,6 +21,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/bounded"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func complainCommands(c *ctl) []*cli.Command {
@@ -86,9 +87,9 @@ func isConnectionDropped(err error) bool {
 
 // formatComplaintStats summarizes the complaints received since the agent started.
 func formatComplaintStats(k *control.Complaints) string {
-	t := fmt.Sprintf("%d counted; %s reported in the last 24 hours", k.Counted, pluralize(k.Sources, "client", "clients"))
+	t := fmt.Sprintf("%d counted; %s reported in the last 24 hours", k.Counted, hint.Count(k.Sources, "client", "clients"))
 	if k.Reports > 0 {
-		t += fmt.Sprintf("; %s about local users (see mxshieldctl accounts)", pluralize(k.Reports, "feedback loop report", "feedback loop reports"))
+		t += fmt.Sprintf("; %s about local users (see mxshieldctl accounts)", hint.Count(k.Reports, "feedback loop report", "feedback loop reports"))
 	}
 	var uncounted []string
 	for _, cause := range slices.Sorted(maps.Keys(k.Refused)) {

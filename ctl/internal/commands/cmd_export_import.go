@@ -89,7 +89,7 @@ func exportAll(c *ctl, x *cli.Context) error {
 			return err
 		}
 		if sum.agentTooOld {
-			return hint.New("run `systemctl restart mxshield-agent` and export again", "%s missing because the running agent is older than mxshieldctl and cannot list all entries", pluralize(sum.omittedCount, "entry is", "entries are"))
+			return hint.New("run `systemctl restart mxshield-agent` and export again", "%s missing because the running agent is older than mxshieldctl and cannot list all entries", hint.Count(sum.omittedCount, "entry is", "entries are"))
 		}
 	}
 	return nil

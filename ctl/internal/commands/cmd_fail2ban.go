@@ -207,5 +207,5 @@ func (j jail) unbanAll() error {
 			return err
 		}
 	}
-	return j.printMessage(pluralize(len(banned), "ban", "bans") + " removed")
+	return j.printMessage(hint.Count(len(banned), "ban", "bans") + " removed")
 }

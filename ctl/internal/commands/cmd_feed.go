@@ -13,6 +13,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func feedCommands(c *ctl) []*cli.Command {
@@ -111,12 +112,12 @@ func printFeeds(to *terminal, all []control.Feed) {
 // and its last error.
 func feedNotices(f *control.Feed) (lines []string) {
 	if f.Known > 0 {
-		lines = append(lines, fmt.Sprintf("%s listed but exempt: %s", pluralize(f.Known, "known sender is", "known senders are"), formatFirstPrefixes(f.Senders, f.Known)))
+		lines = append(lines, fmt.Sprintf("%s listed but exempt: %s", hint.Count(f.Known, "known sender is", "known senders are"), formatFirstPrefixes(f.Senders, f.Known)))
 	}
 	if w := f.Waiting; w != nil {
-		lines = append(lines, fmt.Sprintf("an update with %s has been on hold since %s because %s", pluralize(w.Prefixes, "prefix", "prefixes"), formatTime(w.Since), w.Why))
+		lines = append(lines, fmt.Sprintf("an update with %s has been on hold since %s because %s", hint.Count(w.Prefixes, "prefix", "prefixes"), formatTime(w.Since), w.Why))
 		if w.Known > 0 {
-			lines = append(lines, fmt.Sprintf("the update lists %s, which would be exempt: %s", pluralize(w.Known, "known sender", "known senders"), formatFirstPrefixes(w.Senders, w.Known)))
+			lines = append(lines, fmt.Sprintf("the update lists %s, which would be exempt: %s", hint.Count(w.Known, "known sender", "known senders"), formatFirstPrefixes(w.Senders, w.Known)))
 		}
 		lines = append(lines, fmt.Sprintf("run `mxshieldctl feed accept %s` to apply the update", f.Name))
 	}
@@ -151,9 +152,9 @@ func putFeed(c *ctl, x *cli.Context, name string, list []netip.Prefix) error {
 	return c.render(d, func() {
 		f := d.Feed
 		if x.Bool("dry-run") {
-			fmt.Fprintf(c.out, "dry run, nothing was blocked: the list has %s", pluralize(f.Prefixes, "prefix", "prefixes"))
+			fmt.Fprintf(c.out, "dry run, nothing was blocked: the list has %s", hint.Count(f.Prefixes, "prefix", "prefixes"))
 		} else {
-			fmt.Fprintf(c.out, "feed %s blocks %s %s (port 25, this node only)", f.Name, pluralize(f.Prefixes, "prefix", "prefixes"), formatExpiry(f.Until))
+			fmt.Fprintf(c.out, "feed %s blocks %s %s (port 25, this node only)", f.Name, hint.Count(f.Prefixes, "prefix", "prefixes"), formatExpiry(f.Until))
 		}
 		fmt.Fprintln(c.out)
 		if f.Known > 0 {
@@ -163,7 +164,7 @@ func putFeed(c *ctl, x *cli.Context, name string, list []netip.Prefix) error {
 			if x.Bool("dry-run") {
 				label = "  the list includes "
 			}
-			fmt.Fprintf(c.out, "%s%s: %s\n", label, pluralize(f.Known, "known sender", "known senders"), formatFirstPrefixes(d.Known, f.Known))
+			fmt.Fprintf(c.out, "%s%s: %s\n", label, hint.Count(f.Known, "known sender", "known senders"), formatFirstPrefixes(d.Known, f.Known))
 		}
 		if d.Unenforced != "" {
 			fmt.Fprintf(c.out, "  WARNING: part of the feed is not enforced: %s; see `mxshieldctl manual limitations`\n", d.Unenforced)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func listCommands(c *ctl) []*cli.Command {
@@ -76,7 +77,7 @@ func runList(c *ctl, x *cli.Context) error {
 	}
 	// Feed entries are listed only on request, because there may be a million of them.
 	if n := countFeedPrefixes(c, x); n > 0 {
-		fmt.Fprintf(c.out, "not shown: %s blocked by feeds; use --cause feed to list feed entries\n", pluralize(n, "prefix", "prefixes"))
+		fmt.Fprintf(c.out, "not shown: %s blocked by feeds; use --cause feed to list feed entries\n", hint.Count(n, "prefix", "prefixes"))
 	} else if sum.returnedCount == 0 {
 		fmt.Fprintln(c.out, "no active blocks")
 	}

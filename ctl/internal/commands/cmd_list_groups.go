@@ -21,6 +21,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // This file groups blocks by network, autonomous system (AS), country or cause. It also shows which known senders would
@@ -63,7 +64,7 @@ func listGroups(c *ctl, x *cli.Context, q url.Values) error {
 			return
 		}
 		if n := countFeedPrefixes(c, x); n > 0 {
-			fmt.Fprintf(c.out, "not counted: %s blocked by feeds; use --cause feed to count feed entries\n", pluralize(n, "prefix", "prefixes"))
+			fmt.Fprintf(c.out, "not counted: %s blocked by feeds; use --cause feed to count feed entries\n", hint.Count(n, "prefix", "prefixes"))
 		}
 	})
 }
@@ -129,7 +130,7 @@ func blockAS(c *ctl, x *cli.Context) error {
 		return wrapOldAgentError(err)
 	}
 	name := formatASName(uint32(as), w.Name)
-	question := fmt.Sprintf("%s has %s.\n%s", name, pluralize(w.Networks, "network", "networks"), formatAffectedSenders(name, &w))
+	question := fmt.Sprintf("%s has %s.\n%s", name, hint.Count(w.Networks, "network", "networks"), formatAffectedSenders(name, &w))
 	if !c.warnAndConfirm(x, question+"Current known senders are exempt; all other clients in this AS will be blocked.\n") {
 		return nil
 	}
@@ -138,9 +139,9 @@ func blockAS(c *ctl, x *cli.Context) error {
 		return err
 	}
 	return c.render(d, func() {
-		fmt.Fprintf(c.out, "%s is blocked %s (port 25, this node only): %s", name, formatExpiry(d.Feed.Until), pluralize(d.Feed.Prefixes, "network", "networks"))
+		fmt.Fprintf(c.out, "%s is blocked %s (port 25, this node only): %s", name, formatExpiry(d.Feed.Until), hint.Count(d.Feed.Prefixes, "network", "networks"))
 		if d.Feed.Known > 0 {
-			fmt.Fprintf(c.out, ", %s exempt", pluralize(d.Feed.Known, "known sender", "known senders"))
+			fmt.Fprintf(c.out, ", %s exempt", hint.Count(d.Feed.Known, "known sender", "known senders"))
 		}
 		fmt.Fprintf(c.out, "\nrun `mxshieldctl feed remove %s` to undo this\n", d.Feed.Name)
 	})
@@ -185,7 +186,7 @@ func formatAffectedSenders(area string, w *control.KnownSenders) string {
 		more = fmt.Sprintf(" and %d more", n)
 	}
 	return fmt.Sprintf("Mail from %s in %s was accepted in the last four weeks, most recently on %s:\n  %s%s\n",
-		pluralize(w.Senders, "sender", "senders"), area, w.Last.UTC().Format(time.DateOnly), strings.Join(names, ", "), more)
+		hint.Count(w.Senders, "sender", "senders"), area, w.Last.UTC().Format(time.DateOnly), strings.Join(names, ", "), more)
 }
 
 // warnAndConfirm prints warning and, if the command was typed interactively, prompts for confirmation. It reports

@@ -59,7 +59,7 @@ func printNotifyStatus(channels []control.NotifyChannel, p fieldPrinter) {
 			label = "hook"
 		}
 		if w.Way == "command" || label == "hook" {
-			t = fmt.Sprintf("%s %s, ran %s", w.Way, w.To, pluralize(w.Sent, "time", "times"))
+			t = fmt.Sprintf("%s %s, ran %s", w.Way, w.To, hint.Count(w.Sent, "time", "times"))
 		}
 		if w.Waiting > 0 {
 			t += fmt.Sprintf(", %d queued", w.Waiting)

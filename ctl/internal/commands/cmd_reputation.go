@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func reputationCommand(c *ctl) *cli.Command {
@@ -58,7 +59,7 @@ func printOwnAddressReputation(to *terminal, r *control.Reputation) {
 	}
 	printSPF(p, a.SPF)
 	for _, m := range a.Mail {
-		p("mail", "%s accepted by this node in %d", pluralize(m.Messages, "message", "messages"), m.Year)
+		p("mail", "%s accepted by this node in %d", hint.Count(m.Messages, "message", "messages"), m.Year)
 	}
 	if len(r.Listings) == 0 {
 		return
@@ -173,7 +174,7 @@ func printReputation(to *terminal, r *control.Reputation, all bool) {
 				clean++
 			}
 		} else if rows == 0 {
-			result := fmt.Sprintf("not listed (%s checked)", pluralize(good, "DNSBL", "DNSBLs"))
+			result := fmt.Sprintf("not listed (%s checked)", hint.Count(good, "DNSBL", "DNSBLs"))
 			if o.Asked.IsZero() {
 				result = "not checked yet"
 			} else if unknown > 0 {
@@ -184,10 +185,10 @@ func printReputation(to *terminal, r *control.Reputation, all bool) {
 	}
 	w.Flush()
 	if undetermined > 0 {
-		fmt.Fprintf(to.out, "no current result for %s because a DNSBL is not responding\n", pluralize(undetermined, "IP address", "IP addresses"))
+		fmt.Fprintf(to.out, "no current result for %s because a DNSBL is not responding\n", hint.Count(undetermined, "IP address", "IP addresses"))
 	}
 	if clean+waiting > 0 {
-		fmt.Fprintf(to.out, "%s not listed, %d not checked yet\n", pluralize(clean, "other IP address", "other IP addresses"), waiting)
+		fmt.Fprintf(to.out, "%s not listed, %d not checked yet\n", hint.Count(clean, "other IP address", "other IP addresses"), waiting)
 	}
 	if len(r.Events) == 0 {
 		return

@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/offline"
 )
 
@@ -65,7 +66,7 @@ func printOfflineStatus(c *ctl, err error) error {
 		p("state file", "last saved at %s, %s ago", formatTime(offlineAgent.Saved), formatDuration(time.Since(offlineAgent.Saved)))
 	}
 	if n := offlineAgent.PendingChanges(); n > 0 {
-		p("queued", "%s, to be applied when the agent starts", pluralize(n, "manual change", "manual changes"))
+		p("queued", "%s, to be applied when the agent starts", hint.Count(n, "manual change", "manual changes"))
 	}
 	return err
 }

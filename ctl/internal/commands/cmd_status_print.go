@@ -45,7 +45,7 @@ func printStatus(to *terminal, s *control.Status, long bool) {
 	p.printFeeds()
 	p.printFeatures()
 	if long {
-		p.line("clients", "%d with a score; %s", s.Sources, pluralize(s.KnownSenders, "known sender", "known senders"))
+		p.line("clients", "%d with a score; %s", s.Sources, hint.Count(s.KnownSenders, "known sender", "known senders"))
 		p.line("state file", "%s, %d kB", s.State.Path, s.State.Bytes/1024)
 	}
 	p.printNotesAndWarnings()
@@ -149,13 +149,13 @@ func (p *statusPrinter) printAllowlist() {
 	items := appendIf(nil, s.Blocks.Allows > 0, "%d manual", s.Blocks.Allows)
 	items = appendIf(items, configured > 0, "%d from the config", configured)
 	items = appendIf(items, len(s.Senders) > providers, "%d DNS-based", len(s.Senders)-providers)
-	items = appendIf(items, providers > 0, "%s", pluralize(providers, "large provider", "large providers"))
+	items = appendIf(items, providers > 0, "%s", hint.Count(providers, "large provider", "large providers"))
 	items = appendIf(items, p.long, "%d built-in", len(s.Never)-configured)
 	if len(items) == 0 {
 		return
 	}
 	parts := appendIf([]string{strings.Join(items, ", ")}, failed > 0, "DNS lookup failed for %d", failed)
-	parts = appendIf(parts, p.long && len(s.Senders) > 0, "%s resolved", pluralize(ranges, "range", "ranges"))
+	parts = appendIf(parts, p.long && len(s.Senders) > 0, "%s resolved", hint.Count(ranges, "range", "ranges"))
 	p.line("allowlist", "%s", strings.Join(parts, "; "))
 }
 
@@ -186,7 +186,7 @@ func (p *statusPrinter) printRateLimits() {
 	}
 	printLimit := func(rate, burst int, scope string, dropped uint64) {
 		if rate > 0 && (p.long || dropped > 0) {
-			p.line("rate limit", "%s/s %s (burst %d), %d dropped", pluralize(rate, "connection", "connections"), scope, burst, dropped)
+			p.line("rate limit", "%s/s %s (burst %d), %d dropped", hint.Count(rate, "connection", "connections"), scope, burst, dropped)
 		}
 	}
 	printLimit(l.SYNPerSource, l.SourceBurst, "per client", p.status.Packets["drop_limited_source"])
@@ -211,14 +211,14 @@ func (p *statusPrinter) printConnectionHandling() {
 		p.line("reject msg", "on, %d sent", t.Heard)
 	}
 	if s.Ended > 0 {
-		p.line("connections", "%s closed", pluralize(s.Ended, "open connection of a blocked client", "open connections of blocked clients"))
+		p.line("connections", "%s closed", hint.Count(s.Ended, "open connection of a blocked client", "open connections of blocked clients"))
 	}
 }
 
 // printFlood prints the state of admission control, which limits connections from unknown clients during a flood
 // (config key limits.flood).
 func (p *statusPrinter) printFlood(prefix string, f *control.Flood) {
-	exempt := pluralize(f.Known, "known sender", "known senders") + " exempt"
+	exempt := hint.Count(f.Known, "known sender", "known senders") + " exempt"
 	if f.Since.IsZero() {
 		state := "none"
 		if f.Floods > 0 {
@@ -232,8 +232,8 @@ func (p *statusPrinter) printFlood(prefix string, f *control.Flood) {
 	}
 	p.line("flood", "%sACTIVE for %s: admitting %.1f%% of unknown clients at once; the others retry, and mail servers go first", prefix,
 		formatDuration(p.status.Now.Sub(f.Since)), 100*f.Share)
-	details := []string{fmt.Sprintf("unknown clients hold %d of %s", f.Strangers, pluralize(f.Served+f.Waiting, "connection", "connections")), exempt}
-	details = appendIf(details, f.KeptOut > 0, "%s admitted last", pluralize(f.KeptOut, "abusive client or network", "abusive clients or networks"))
+	details := []string{fmt.Sprintf("unknown clients hold %d of %s", f.Strangers, hint.Count(f.Served+f.Waiting, "connection", "connections")), exempt}
+	details = appendIf(details, f.KeptOut > 0, "%s admitted last", hint.Count(f.KeptOut, "abusive client or network", "abusive clients or networks"))
 	p.line("", "%s", strings.Join(details, "; "))
 }
 
@@ -245,9 +245,9 @@ func (p *statusPrinter) printInput(i *control.Input) {
 		}
 		label = ""
 	}
-	items := []string{i.ID, i.State, pluralize(i.Lines, "line", "lines")}
+	items := []string{i.ID, i.State, hint.Count(i.Lines, "line", "lines")}
 	items = appendIf(items, !i.LastLine.IsZero(), "last %s ago", formatDuration(p.status.Now.Sub(i.LastLine)))
-	items = appendIf(items, i.Lag > 0, "%s behind", pluralize(i.Lag, "byte", "bytes"))
+	items = appendIf(items, i.Lag > 0, "%s behind", hint.Count(i.Lag, "byte", "bytes"))
 	items = appendIf(items, i.LagSeconds >= 1, "%s behind", formatDuration(time.Duration(i.LagSeconds*float64(time.Second))))
 	p.line(label, "%s", strings.Join(items, ", "))
 	for _, more := range []string{i.Detail, i.LastError} {
@@ -272,13 +272,13 @@ func (p *statusPrinter) printDNS(d *control.DNS) {
 			state = "DOWN: " + r.Why
 		}
 		if p.long {
-			p.line("resolver", "%s, %s, %.0f ms, %s", r.Server, state, r.Millis, pluralize(r.Failures, "failure", "failures"))
+			p.line("resolver", "%s, %s, %.0f ms, %s", r.Server, state, r.Millis, hint.Count(r.Failures, "failure", "failures"))
 		} else if r.Down {
 			p.line("resolver", "%s, %s", r.Server, state)
 		}
 	}
 	if d.Dropped > 0 {
-		p.line("DNS queue", "%s not looked up because the queue was full", pluralize(d.Dropped, "client", "clients"))
+		p.line("DNS queue", "%s not looked up because the queue was full", hint.Count(d.Dropped, "client", "clients"))
 	}
 }
 
@@ -286,10 +286,10 @@ func (p *statusPrinter) printDNS(d *control.DNS) {
 func (p *statusPrinter) formatConfiguredList(l *control.DNSList) string {
 	items := []string{displayName(listStateNames, l.IPv4)}
 	items = appendIf(items, l.IPv6 != l.IPv4 && (p.long || l.IPv6 == "suspended"), "IPv6 %s", displayName(listStateNames, l.IPv6))
-	items = appendIf(items, p.long || l.Asked > 0, "%s, %d listed", pluralize(l.Asked, "lookup", "lookups"), l.Listed)
-	items = appendIf(items, p.long || l.Errors > 0, "%s", pluralize(l.Errors, "error", "errors"))
+	items = appendIf(items, p.long || l.Asked > 0, "%s, %d listed", hint.Count(l.Asked, "lookup", "lookups"), l.Listed)
+	items = appendIf(items, p.long || l.Errors > 0, "%s", hint.Count(l.Errors, "error", "errors"))
 	items = appendIf(items, p.long || l.Skipped > 0, "%d skipped", l.Skipped)
-	items = appendIf(items, p.long, "%s left today, %.0f ms", pluralize(l.Left, "query", "queries"), l.Millis)
+	items = appendIf(items, p.long, "%s left today, %.0f ms", hint.Count(l.Left, "query", "queries"), l.Millis)
 	return strings.Join(items, ", ")
 }
 
@@ -298,7 +298,7 @@ func (p *statusPrinter) formatMTAList(l *control.DNSList) string {
 	const policy = "blocks for 3h after 2 rejects" // see the agent's package mtareject
 	switch {
 	case l.Blocks && p.long:
-		return fmt.Sprintf("%s; %s, %s left today", policy, pluralize(l.Asked, "lookup", "lookups"), pluralize(l.Left, "query", "queries"))
+		return fmt.Sprintf("%s; %s, %s left today", policy, hint.Count(l.Asked, "lookup", "lookups"), hint.Count(l.Left, "query", "queries"))
 	case l.Blocks:
 		return policy
 	case l.Reason != "":
@@ -318,7 +318,7 @@ func (p *statusPrinter) printPreAccept(h *control.PreAcceptStatus) {
 	case !h.IPv4:
 		state = "on for IPv6"
 	}
-	items := appendIf(nil, p.long || h.Held > 0, "%s, %d blocked", pluralize(h.Held, "lookup", "lookups"), h.Listed)
+	items := appendIf(nil, p.long || h.Held > 0, "%s, %d blocked", hint.Count(h.Held, "lookup", "lookups"), h.Listed)
 	items = appendIf(items, p.long, "%d not listed", h.Clean)
 	items = appendIf(items, p.long || h.Unanswered > 0, "%d timed out", h.Unanswered)
 	items = appendIf(items, p.long, "%d exempt", h.Spared)
@@ -328,7 +328,7 @@ func (p *statusPrinter) printPreAccept(h *control.PreAcceptStatus) {
 	}
 	p.line("pre-accept", "%s", state)
 	if p.long {
-		p.line("", "blocks at %g points; up to %s/s; latency %.0f ms; %s exempt", h.Points, pluralize(h.Budget, "lookup", "lookups"), h.Millis, pluralize(h.Known, "known sender", "known senders"))
+		p.line("", "blocks at %g points; up to %s/s; latency %.0f ms; %s exempt", h.Points, hint.Count(h.Budget, "lookup", "lookups"), h.Millis, hint.Count(h.Known, "known sender", "known senders"))
 	}
 }
 
@@ -337,12 +337,12 @@ func (p *statusPrinter) printCluster(k *control.ClusterStatus) {
 		p.line("cluster", "not joined yet")
 		return
 	}
-	items := []string{fmt.Sprintf("%d of %s reachable", k.Alive, pluralize(k.Peers, "peer", "peers"))}
+	items := []string{fmt.Sprintf("%d of %s reachable", k.Alive, hint.Count(k.Peers, "peer", "peers"))}
 	// Without a reachable peer, this node cannot know whether it lacks entries.
 	items = appendIf(items, k.Lag == 0 && k.Alive > 0 && len(k.Unmatched) == 0, "in sync")
 	items = appendIf(items, k.Lag == 0 && len(k.Unmatched) > 0, "comparing entries with %s", control.SummarizeNames(k.Unmatched))
-	items = appendIf(items, k.Lag > 0, "%s missing", pluralize(k.Lag, "entry", "entries"))
-	items = appendIf(items, p.long, "%s from peers", pluralize(k.Learned, "entry", "entries"))
+	items = appendIf(items, k.Lag > 0, "%s missing", hint.Count(k.Lag, "entry", "entries"))
+	items = appendIf(items, p.long, "%s from peers", hint.Count(k.Learned, "entry", "entries"))
 	p.line("cluster", "%s", strings.Join(items, "; "))
 }
 
@@ -350,12 +350,12 @@ func (p *statusPrinter) printCluster(k *control.ClusterStatus) {
 func (p *statusPrinter) printFeeds() {
 	for i := range p.status.Feeds {
 		f := &p.status.Feeds[i]
-		items := []string{f.Name, pluralize(f.Prefixes, "prefix", "prefixes")}
+		items := []string{f.Name, hint.Count(f.Prefixes, "prefix", "prefixes")}
 		if f.Since.IsZero() {
 			items[1] = "not active yet"
 		}
 		items = appendIf(items, !f.Checked.IsZero(), "checked %s ago", formatDuration(p.status.Now.Sub(f.Checked)))
-		items = appendIf(items, f.Known > 0, "%s exempt", pluralize(f.Known, "known sender", "known senders"))
+		items = appendIf(items, f.Known > 0, "%s exempt", hint.Count(f.Known, "known sender", "known senders"))
 		p.line("feed", "%s", strings.Join(items, ", "))
 		if f.Problem != "" {
 			p.line("", "%s", formatFeedError(f))
@@ -367,11 +367,11 @@ func (p *statusPrinter) printFeeds() {
 func (p *statusPrinter) printFeatures() {
 	s := p.status
 	if o := s.Own; o != nil {
-		items := []string{pluralize(o.Watched, "own IP address", "own IP addresses") + " monitored", fmt.Sprintf("%d listed", o.Listed)}
+		items := []string{hint.Count(o.Watched, "own IP address", "own IP addresses") + " monitored", fmt.Sprintf("%d listed", o.Listed)}
 		p.line("reputation", "%s", strings.Join(appendIf(items, o.Unknown > 0, "%d without a current result", o.Unknown), ", "))
 	}
 	if z := s.Publish; z != nil {
-		p.line("DNS zone", "%s on %s: %s, %d listed, %d refused", strings.Trim(z.Zone+", "+z.Known, ", "), z.Listen, pluralize(z.Queries, "query", "queries"), z.Listed, z.Refused)
+		p.line("DNS zone", "%s on %s: %s, %d listed, %d refused", strings.Trim(z.Zone+", "+z.Known, ", "), z.Listen, hint.Count(z.Queries, "query", "queries"), z.Listed, z.Refused)
 	}
 	if k := s.Complaints; k != nil {
 		p.line("complaints", "%s", formatComplaintStats(k))

@@ -14,6 +14,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
@@ -70,7 +71,7 @@ func printTop(to *terminal, t *control.Top) {
 	}
 	fmt.Fprintf(to.out, "total %s packets/s: %s\n", formatRate(sum), formatDropReasons(t.Reasons))
 	if t.Lost > 0 {
-		fmt.Fprintf(to.out, "%s lost because the agent was busy\n", pluralize(t.Lost, "sample was", "samples were"))
+		fmt.Fprintf(to.out, "%s lost because the agent was busy\n", hint.Count(t.Lost, "sample was", "samples were"))
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
@@ -106,7 +107,7 @@ func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen
 	if p.dropRate >= 0 {
 		rate = p.formatTotalRate()
 	}
-	page = []screen.Line{{Text: title, Style: screen.Bold}, {Text: fmt.Sprintf("%s packets/s dropped, %s blocked", rate, pluralize(l.Blocks, "client", "clients"))}}
+	page = []screen.Line{{Text: title, Style: screen.Bold}, {Text: fmt.Sprintf("%s packets/s dropped, %s blocked", rate, hint.Count(l.Blocks, "client", "clients"))}}
 	for _, text := range p.listProblems(now) {
 		if len(page) >= maxLines {
 			return append(page, screen.Line{Text: "Press s to see all warnings."})
@@ -151,7 +152,7 @@ func formatInputLag(i *control.Input) string {
 	if i.LastError != "" {
 		return fmt.Sprintf("LOG ERROR %s: %s", i.ID, i.LastError)
 	}
-	return fmt.Sprintf("LOG BACKLOG %s: %s, %s", i.ID, formatDuration(time.Duration(i.LagSeconds*float64(time.Second))), pluralize(i.Lag, "byte", "bytes"))
+	return fmt.Sprintf("LOG BACKLOG %s: %s, %s", i.ID, formatDuration(time.Duration(i.LagSeconds*float64(time.Second))), hint.Count(i.Lag, "byte", "bytes"))
 }
 
 // layoutRows builds up to maxRows rows: a third for the top talkers and the rest for the newest blocks. The selected

@@ -13,6 +13,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func unblockCommand(c *ctl) *cli.Command {
@@ -120,7 +121,7 @@ func promptYesNo(to *terminal, question string) (yes bool, err error) {
 	return reply == "y" || reply == "yes", nil
 }
 
-func formatBlockCount(n int) string { return pluralize(n, "block", "blocks") }
+func formatBlockCount(n int) string { return hint.Count(n, "block", "blocks") }
 
 // parseSince parses the value of --since, which is either a duration before now or a point in time in the local time
 // zone.

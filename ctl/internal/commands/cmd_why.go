@@ -15,6 +15,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/ctl/internal/web"
 )
 
@@ -207,7 +208,7 @@ func formatEvidenceSummary(w *control.Why) string {
 	if words != "" {
 		words += "; "
 	}
-	words += fmt.Sprintf("since %s; %s dropped", formatTime(by.Since), pluralize(int(w.Drops), "packet", "packets"))
+	words += fmt.Sprintf("since %s; %s dropped", formatTime(by.Since), hint.Count(int(w.Drops), "packet", "packets"))
 	if by.Automatic() && w.Evidence == nil && w.Grounds != nil && w.Grounds.Sum != nil {
 		words += "; the log lines are on node " + quoteIfUnsafe(by.Origin)
 	}
@@ -286,7 +287,7 @@ func printDecidingEntry(w *control.Why, p fieldPrinter) {
 	// The first line of the output has already described the block, so add only the entry and its drop count.
 	case d.Drop:
 		p("entry", "%s", formatEntry(e))
-		p("drops", "%s", pluralize(w.Drops, "packet", "packets"))
+		p("drops", "%s", hint.Count(w.Drops, "packet", "packets"))
 	case e.Kind == block.Block: // An unblock, an allowlist entry or a rule overrides the block.
 		p("overridden", "%s", formatEntry(e))
 	default:

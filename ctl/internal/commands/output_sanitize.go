@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // The agent's responses contain untrusted text. control.NewTerminalWriter prevents terminal escape injection. The
@@ -92,9 +91,4 @@ func quoteIfUnsafe(s string) string {
 		return s
 	}
 	return quoteText(s)
-}
-
-// pluralize formats n with the singular or plural noun, such as "1 block" or "2 blocks".
-func pluralize[N ~int | ~int64 | ~uint32 | ~uint64](n N, singular, plural string) string {
-	return hint.Count(n, singular, plural)
 }

@@ -282,7 +282,7 @@ func (s *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 	switch {
 	case len(selected) > 0:
 		s.samples = append(s.samples, p)
-		s.Inputs = append(s.Inputs, DiscoveredLog{File: path, Reason: "syslog file with lines from " + joinWithAnd(selected)})
+		s.Inputs = append(s.Inputs, DiscoveredLog{File: path, Reason: "syslog file with lines from " + hint.JoinWithAnd(selected)})
 		if slices.Contains(selected, daemons[postfix].name) {
 			s.Notes = append(s.Notes, fmt.Sprintf(forgeableLogNote, path))
 		}
@@ -290,7 +290,7 @@ func (s *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 			s.Warnings = append(s.Warnings, fmt.Sprintf("%s was last written %s ago; if the mail server now logs elsewhere, set `logs` in the config", path, formatApproxDuration(age)))
 		}
 	case len(moved) > 0:
-		s.skipLog(path, "last written %s ago; newer lines from %s are in the journal", formatApproxDuration(age), joinWithAnd(moved))
+		s.skipLog(path, "last written %s ago; newer lines from %s are in the journal", formatApproxDuration(age), hint.JoinWithAnd(moved))
 	case len(twice) > 0:
 		s.skipLog(path, "%s", strings.Join(twice, ", "))
 	case !catchAll:
@@ -374,16 +374,8 @@ func (s *discoverer) addJournal(j journalState) {
 	case len(wrote) == 0:
 		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, Reason: "no mail server has logged to the journal yet"})
 	default:
-		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, ActiveUnits: wrote, Reason: "contains lines from " + joinWithAnd(wrote)})
+		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, ActiveUnits: wrote, Reason: "contains lines from " + hint.JoinWithAnd(wrote)})
 	}
-}
-
-// joinWithAnd formats a list as "a, b and c".
-func joinWithAnd(list []string) string {
-	if n := len(list); n > 1 {
-		return strings.Join(list[:n-1], ", ") + " and " + list[n-1]
-	}
-	return strings.Join(list, "")
 }
 
 // formatPorts formats a list as "port 25" or "ports 25 and 587".
@@ -391,7 +383,7 @@ func formatPorts(ports []string) string {
 	if len(ports) == 1 {
 		return "port " + ports[0]
 	}
-	return "ports " + joinWithAnd(ports)
+	return "ports " + hint.JoinWithAnd(ports)
 }
 
 // formatApproxDuration formats d in the largest unit that fits into it at least twice, such as "3 days".

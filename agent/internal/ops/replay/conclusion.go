@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // This file summarizes a replay in plain language, to help the operator decide whether to enable blocking. The
@@ -32,12 +33,12 @@ func (r *replay) conclusion(subject string) string {
 	all := len(seen)
 	var blocked []string
 	if n := all - networks; n > 0 {
-		blocked = append(blocked, pluralize(n, "IP address", "IP addresses"))
+		blocked = append(blocked, hint.Count(n, "IP address", "IP addresses"))
 	}
 	if networks > 0 {
-		blocked = append(blocked, pluralize(networks, "network", "networks"))
+		blocked = append(blocked, hint.Count(networks, "network", "networks"))
 	}
-	text := fmt.Sprintf("%s would have blocked %s in %s of logs.", subject, cmp.Or(joinWithAnd(blocked), "no clients"), formatDuration(r.now.Sub(r.firstEventAt)))
+	text := fmt.Sprintf("%s would have blocked %s in %s of logs.", subject, cmp.Or(hint.JoinWithAnd(blocked), "no clients"), formatDuration(r.now.Sub(r.firstEventAt)))
 	if all > 0 {
 		text += " " + describeSourcesWithUsage(r.blockedSourcesWithUsage(), all == 1 && networks == 0)
 	}
@@ -51,10 +52,10 @@ func describeSourcesWithUsage(users []sourceWithUsage, single bool) string {
 	for _, u := range users {
 		var counts []string
 		if u.Accepted > 0 {
-			counts = append(counts, pluralize(int(u.Accepted), "message", "messages"))
+			counts = append(counts, hint.Count(int(u.Accepted), "message", "messages"))
 		}
 		if u.Logins > 0 {
-			counts = append(counts, pluralize(int(u.Logins), "login", "logins"))
+			counts = append(counts, hint.Count(int(u.Logins), "login", "logins"))
 		}
 		names = append(names, control.ShortPrefix(u.Source)+" ("+strings.Join(counts, ", ")+")")
 	}
@@ -68,7 +69,7 @@ func describeSourcesWithUsage(users []sourceWithUsage, single bool) string {
 	case n == 1:
 		return fmt.Sprintf("1 blocked client also had accepted mail or successful logins, so check whether it is legitimate: %s.", names[0])
 	default:
-		return fmt.Sprintf("%d blocked clients also had accepted mail or successful logins, so check whether they are legitimate: %s.", n, joinWithAnd(names))
+		return fmt.Sprintf("%d blocked clients also had accepted mail or successful logins, so check whether they are legitimate: %s.", n, hint.JoinWithAnd(names))
 	}
 }
 
@@ -101,32 +102,17 @@ func (r *replay) describeUnconfirmedDNSBLClients(more bool) string {
 	if len(lists) > 1 {
 		confirm = "the DNSBLs confirm the listings"
 	}
-	return fmt.Sprintf(" Your mail server rejected %s as listed on %s; mxshield would block %s for a few hours if %s.", pluralize(len(sources), one, many), joinWithAnd(lists), them, confirm)
-}
-
-func pluralize(n int, one, many string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return fmt.Sprintf("%d %s", n, many)
+	return fmt.Sprintf(" Your mail server rejected %s as listed on %s; mxshield would block %s for a few hours if %s.", hint.Count(len(sources), one, many), hint.JoinWithAnd(lists), them, confirm)
 }
 
 // formatDuration formats a duration, rounded to days, hours or minutes.
 func formatDuration(d time.Duration) string {
 	switch {
 	case d >= 36*time.Hour:
-		return pluralize(int(d.Round(24*time.Hour)/(24*time.Hour)), "day", "days")
+		return hint.Count(int(d.Round(24*time.Hour)/(24*time.Hour)), "day", "days")
 	case d >= 90*time.Minute:
-		return pluralize(int(d.Round(time.Hour)/time.Hour), "hour", "hours")
+		return hint.Count(int(d.Round(time.Hour)/time.Hour), "hour", "hours")
 	default:
-		return pluralize(max(1, int(d.Round(time.Minute)/time.Minute)), "minute", "minutes")
+		return hint.Count(max(1, int(d.Round(time.Minute)/time.Minute)), "minute", "minutes")
 	}
-}
-
-// joinWithAnd joins a list in the form "a, b and c".
-func joinWithAnd(list []string) string {
-	if n := len(list); n > 1 {
-		return strings.Join(list[:n-1], ", ") + " and " + list[n-1]
-	}
-	return strings.Join(list, "")
 }

@@ -85,7 +85,7 @@ func (f *discoveredLogs) permissionError(command string) error {
 	if f.readGroup != "" {
 		remedy += ", join the group " + f.readGroup
 	}
-	return hint.New(remedy+", or specify a readable log: "+command+" FILE", "cannot read %s: %w", joinWithAnd(f.unreadable), os.ErrPermission)
+	return hint.New(remedy+", or specify a readable log: "+command+" FILE", "cannot read %s: %w", hint.JoinWithAnd(f.unreadable), os.ErrPermission)
 }
 
 // discoverLogs selects the logs that `mxshield-agent check` would find, and prints them in one line.
@@ -116,9 +116,9 @@ func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr i
 	}
 	switch {
 	case len(f.names) > 0:
-		fmt.Fprintf(stderr, "note: reading %s\n", joinWithAnd(f.descriptions))
+		fmt.Fprintf(stderr, "note: reading %s\n", hint.JoinWithAnd(f.descriptions))
 		if len(f.unreadable) > 0 {
-			fmt.Fprintf(stderr, "note: no permission to read %s (run with sudo to include all logs)\n", joinWithAnd(f.unreadable))
+			fmt.Fprintf(stderr, "note: no permission to read %s (run with sudo to include all logs)\n", hint.JoinWithAnd(f.unreadable))
 		}
 	case len(f.unreadable) > 0:
 		return f.permissionError("mxshield-agent replay")

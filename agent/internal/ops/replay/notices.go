@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -26,20 +27,20 @@ func (r *replay) newInstallationNotice() []score.Notice {
 	}
 	var effects []string
 	if shortened > 0 {
-		effects = append(effects, "limited "+pluralize(shortened, "block", "blocks")+" to 3 hours")
+		effects = append(effects, "limited "+hint.Count(shortened, "block", "blocks")+" to 3 hours")
 	}
 	if len(r.withheldBlocks) > 0 {
 		var names []string
 		for _, p := range slices.SortedFunc(maps.Keys(r.withheldBlocks), netip.Prefix.Compare) {
 			names = append(names, p.String())
 		}
-		effects = append(effects, "prevented blocking "+joinWithAnd(names))
+		effects = append(effects, "prevented blocking "+hint.JoinWithAnd(names))
 	}
 	if len(effects) == 0 {
 		return nil
 	}
 	return []score.Notice{{Key: "new installation", Since: slices.MinFunc(times, time.Time.Compare).UTC(),
-		Text: "replay treats the first three days of the logs as a new installation, which " + joinWithAnd(effects)}}
+		Text: "replay treats the first three days of the logs as a new installation, which " + hint.JoinWithAnd(effects)}}
 }
 
 // minProxyFailures is the number of failed logins after which a private IP address is reported as probably being a

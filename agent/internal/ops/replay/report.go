@@ -202,7 +202,7 @@ func (b *simulatedBlock) missingLookupsSuffix() string {
 	for i, l := range b.MissingLookups {
 		names[i] = lookupDisplayNames[l]
 	}
-	return "; " + joinWithAnd(names) + " exemptions not checked"
+	return "; " + hint.JoinWithAnd(names) + " exemptions not checked"
 }
 
 // printExemptions prints the exempt sources and the notices. The notice that a source delivers a large share of the
