@@ -1,27 +1,18 @@
 package accounts
 
 import (
-	"encoding/binary"
 	"net/netip"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
-// A source identifies a client. It holds the upper 64 bits of an IPv6 address, or an IPv4 address combined with
-// ipv4Tag. The two cannot collide, because no IPv6 network begins with that tag.
+// A source identifies a client by its IPv4 address or IPv6 /64, in the encoding of netkey.Of.
 type source uint64
 
-const ipv4Tag = 0xffff << 32
+func sourceOf(a netip.Addr) source { return source(netkey.Of(a)) }
 
-func sourceOf(a netip.Addr) source {
-	if a = a.Unmap(); a.Is4() {
-		b := a.As4()
-		return ipv4Tag | source(binary.BigEndian.Uint32(b[:]))
-	}
-	b := a.As16()
-	return source(binary.BigEndian.Uint64(b[:]))
-}
-
-func (s source) is4() bool { return s>>32 == ipv4Tag>>32 }
+func (s source) is4() bool { return netkey.Is4(uint64(s)) }
 
 // network returns s with the bits below its /24 or /48 cleared.
 func (s source) network() source {
@@ -39,12 +30,7 @@ func (s source) networkHash() uint64 {
 	return (x ^ x>>32) * golden
 }
 
-func (s source) addr() netip.Addr {
-	if s.is4() {
-		return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(s))))
-	}
-	return netip.AddrFrom16([16]byte(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(s)), 0)))
-}
+func (s source) addr() netip.Addr { return netkey.Addr(uint64(s)) }
 
 func (s source) prefix() netip.Prefix {
 	if s.is4() {

@@ -23,6 +23,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
@@ -221,7 +222,7 @@ func (e *Engine) isQueryable(a netip.Addr) bool {
 // enqueueLocked queues a source unless it is already queued or has a valid cached finding. It never blocks. It returns
 // nil if the source was not queued.
 func (e *Engine) enqueueLocked(a netip.Addr, now time.Time) *cachedSource {
-	k := toSourceKey(a)
+	k := netkey.Of(a)
 	s := e.sources.get(k)
 	if s != nil {
 		outdated := s.epoch != e.findingEpoch && s.finding != nil && s.finding.Listed()
@@ -251,7 +252,7 @@ func (e *Engine) pushLocked(a netip.Addr) {
 	if evicted := e.queue.push(a); evicted.IsValid() {
 		e.queuedCount--
 		e.droppedCount++
-		if s := e.sources.get(toSourceKey(evicted)); s != nil {
+		if s := e.sources.get(netkey.Of(evicted)); s != nil {
 			s.pending = false
 		}
 	}
@@ -274,7 +275,7 @@ func (e *Engine) ConfirmReject(a netip.Addr, n int) (confirmed bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	now := e.opts.Now()
-	s := e.sources.get(toSourceKey(a))
+	s := e.sources.get(netkey.Of(a))
 	if s != nil && !s.pending && e.hasValidFindingLocked(s, now) {
 		return s.finding.Listed()
 	}
@@ -299,7 +300,7 @@ func (e *Engine) CachedFinding(a netip.Addr) (Finding, bool) {
 	if !a.IsValid() {
 		return Finding{}, false
 	}
-	if s := e.sources.get(toSourceKey(a)); s != nil && e.hasValidFindingLocked(s, e.opts.Now()) {
+	if s := e.sources.get(netkey.Of(a)); s != nil && e.hasValidFindingLocked(s, e.opts.Now()) {
 		return *s.finding, true
 	}
 	return Finding{}, false
@@ -326,9 +327,9 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr, onFinding func
 	}
 	defer e.countDone() // runs after onFinding, so that a source counts as done only once its finding was handled
 	e.mu.Lock()
-	s := e.sources.get(toSourceKey(a))
+	s := e.sources.get(netkey.Of(a))
 	if s == nil { // evicted from the cache during the queries
-		s = e.sources.add(toSourceKey(a))
+		s = e.sources.add(netkey.Of(a))
 	}
 	s.pending, s.expiresAt, s.epoch, s.finding = false, e.opts.Now().Add(f.TTL).Unix(), epoch, nil
 	f.PendingRejects, s.pendingRejects = int(s.pendingRejects), 0

@@ -1,28 +1,22 @@
 package dnslist
 
-import (
-	"encoding/binary"
-	"net/netip"
-)
-
 // sourceCache is an LRU cache of queried sources. Entries are allocated in chunks, so adding one usually does not
 // allocate. The caller must hold the engine's lock.
+//
+// The keys come from netkey.Of, so an IPv6 /64 has one entry. DNSBLs do not list longer prefixes, and an attacker may
+// control a whole /64.
 type sourceCache struct {
 	capacity  int
-	slots     map[sourceKey]uint32             // index in chunks of each source's entry
+	slots     map[uint64]uint32                // index in chunks of each source's entry
 	chunks    []*[sourceChunkSize]cachedSource // storage for the entries, which form a linked list with slot 0 as its head
 	usedSlots uint32                           // number of slots in use
 }
 
 const sourceChunkSize = 1024
 
-// sourceKey is an IPv4-mapped address or an IPv6 /64. DNSBLs do not list IPv6 prefixes longer than /64, and an attacker
-// may control a whole /64.
-type sourceKey struct{ hi, lo uint64 }
-
 // cachedSource is the cache entry of one source.
 type cachedSource struct {
-	key            sourceKey
+	key            uint64
 	expiresAt      int64    // Unix time at which the cached result expires
 	finding        *Finding // nil until there is a result
 	prev, next     uint32   // indexes of the neighbouring entries in the LRU list: prev is newer, next is older
@@ -31,17 +25,8 @@ type cachedSource struct {
 	pending        bool
 }
 
-func toSourceKey(a netip.Addr) sourceKey {
-	b := a.As16()
-	k := sourceKey{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}
-	if !a.Is4() {
-		k.lo = 0 // a /64 key has zero low bits, so it cannot equal an IPv4-mapped key
-	}
-	return k
-}
-
 func newSourceCache(max int) sourceCache {
-	s := sourceCache{capacity: max, slots: make(map[sourceKey]uint32, max+1), usedSlots: 1}
+	s := sourceCache{capacity: max, slots: make(map[uint64]uint32, max+1), usedSlots: 1}
 	s.chunks = append(s.chunks, new([sourceChunkSize]cachedSource))
 	return s
 }
@@ -50,7 +35,7 @@ func (s *sourceCache) entryAt(slot uint32) *cachedSource {
 	return &s.chunks[slot/sourceChunkSize][slot%sourceChunkSize]
 }
 
-func (s *sourceCache) get(k sourceKey) *cachedSource {
+func (s *sourceCache) get(k uint64) *cachedSource {
 	if slot, ok := s.slots[k]; ok {
 		return s.entryAt(slot)
 	}
@@ -58,7 +43,7 @@ func (s *sourceCache) get(k sourceKey) *cachedSource {
 }
 
 // add creates an entry. If the cache is full, it evicts the least recently used entry.
-func (s *sourceCache) add(k sourceKey) *cachedSource {
+func (s *sourceCache) add(k uint64) *cachedSource {
 	var slot uint32
 	if len(s.slots) >= s.capacity {
 		slot = s.entryAt(0).prev

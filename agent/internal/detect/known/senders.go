@@ -4,6 +4,8 @@ import (
 	"math/bits"
 	"net/netip"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
 // A Sender is a source from which mail was accepted in the last four weeks.
@@ -25,7 +27,7 @@ func (s *Sources) ShardSenders(n int, now time.Time) (list []Sender, next int) {
 		}
 		if mail := r.mailDaysAt(s.today); mail != 0 {
 			ago := bits.TrailingZeros32(mail)
-			list = append(list, Sender{keyAddr(k), bits.OnesCount32(mail), time.Unix(int64(max(s.today, r.lastMailDay))*86400, 0).UTC().AddDate(0, 0, -ago)})
+			list = append(list, Sender{netkey.Addr(k), bits.OnesCount32(mail), time.Unix(int64(max(s.today, r.lastMailDay))*86400, 0).UTC().AddDate(0, 0, -ago)})
 		}
 	}
 	return list, (n + 1) % numShards
@@ -37,7 +39,7 @@ func (s *Sources) CountNeighbours(a netip.Addr, now time.Time) (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
-	own := sourceKey(a)
+	own := netkey.Of(a)
 	for i := range uint64(256) {
 		k := own&^255 | i
 		if r, ok := s.shardFor(s.hash(k)).records[k]; ok && k != own && s.knownReasons(&r).MailDays > 0 {

@@ -2,12 +2,12 @@ package known
 
 import (
 	"cmp"
-	"encoding/binary"
 	"math/bits"
 	"net/netip"
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
@@ -16,8 +16,7 @@ const MaxSources = 1 << 20
 
 const (
 	numShards = 1 << 10
-	ipv4Tag   = 0xffff << 32 // marks a map key as an IPv4 address; no IPv6 network starts with these bits
-	hostKey   = 0            // map key of the record for this host itself; among addresses, only ::1 maps to this key
+	hostKey   = 0 // map key of the record for this host itself; among addresses, only ::1 maps to this key
 )
 
 // A shard holds the sources in one range of hash values. Operations on all sources work shard by shard, so that the
@@ -27,24 +26,6 @@ type shard struct {
 	deleted   []uint64 // deleted sources that are still in the BPF map
 	needsSync bool     // the BPF map may be out of date for this shard
 	unsaved   bool
-}
-
-// sourceKey returns the map key for a: the upper 64 bits of an IPv6 address, or an IPv4 address in the lower 32 bits
-// with 0xffff above it. The key of ::1 is hostKey.
-func sourceKey(a netip.Addr) uint64 {
-	if a = a.Unmap(); a.Is4() {
-		b := a.As4()
-		return ipv4Tag | uint64(binary.BigEndian.Uint32(b[:]))
-	}
-	b := a.As16()
-	return binary.BigEndian.Uint64(b[:])
-}
-
-func keyAddr(k uint64) netip.Addr {
-	if k>>32 == ipv4Tag>>32 {
-		return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(k))))
-	}
-	return netip.AddrFrom16([16]byte(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, k), 0)))
 }
 
 // hash mixes a key with the secret seed.
@@ -153,16 +134,16 @@ func (s *Sources) appendShardChanges(x *shard, now time.Time, all bool, known, r
 	x.needsSync = false
 	if !all {
 		for _, k := range x.deleted {
-			removed = append(removed, keyAddr(k))
+			removed = append(removed, netkey.Addr(k))
 		}
 	}
 	x.deleted = nil
 	for k, r := range x.records {
 		is, was := s.knownReasons(&r).Known(), r.mailDays&flagReported != 0
 		if is && (all || !was) {
-			known = append(known, keyAddr(k))
+			known = append(known, netkey.Addr(k))
 		} else if was && !is && !all {
-			removed = append(removed, keyAddr(k))
+			removed = append(removed, netkey.Addr(k))
 		}
 		if is != was {
 			r.mailDays ^= flagReported
@@ -185,7 +166,7 @@ func (s *Sources) LocallyKnownInShard(n int, now time.Time) (list []netip.Addr, 
 	s.advanceDay(now)
 	for k, r := range s.shards[n%numShards].records {
 		if s.knownReasons(&r).KnownLocally() {
-			list = append(list, keyAddr(k))
+			list = append(list, netkey.Addr(k))
 		}
 	}
 	return list, (n + 1) % numShards

@@ -23,6 +23,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -170,7 +171,7 @@ func (s *Sources) Lookup(a netip.Addr, now time.Time) Reasons {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
-	k := sourceKey(a)
+	k := netkey.Of(a)
 	r, ok := s.shardFor(s.hash(k)).records[k]
 	if !ok {
 		return Reasons{}
@@ -184,7 +185,7 @@ func (s *Sources) EarlierMailDays(a netip.Addr, now time.Time) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
-	k := sourceKey(a)
+	k := netkey.Of(a)
 	r, ok := s.shardFor(s.hash(k)).records[k]
 	if !ok || r.lastMailDay > s.today {
 		return 0
@@ -208,7 +209,7 @@ func (s *Sources) Observe(e *maillog.Event, now time.Time) {
 	if !e.Time.IsZero() {
 		day = min(day, unixDay(e.Time))
 	}
-	k := sourceKey(e.Source)
+	k := netkey.Of(e.Source)
 	if k == hostKey || e.Source.IsLoopback() || day+historyDays <= s.today {
 		return
 	}
@@ -294,7 +295,7 @@ func (s *Sources) MergeFromPeer(list []netip.Addr, now time.Time) {
 	defer s.mu.Unlock()
 	s.advanceDay(now)
 	for _, a := range list {
-		k := sourceKey(a)
+		k := netkey.Of(a)
 		x := s.shardFor(s.hash(k))
 		r, ok := x.records[k]
 		if k != hostKey && r.lastPeerReportDay != s.today && (ok || len(x.records) < s.shardCapacity/8*7) {

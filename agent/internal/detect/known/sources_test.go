@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
@@ -410,7 +411,7 @@ func TestFloodOfMessagesDoesNotEvictKnownSenders(t *testing.T) {
 	h.login(1, "192.0.2.1")
 	h.login(2, "2001:db8:ffff::1")
 	for i := range 100 * numShards {
-		h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: keyAddr(0x20010db8<<32 | uint64(i))}, h.now)
+		h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: netkey.Addr(0x20010db8<<32 | uint64(i))}, h.now)
 	}
 	for _, source := range []string{"192.0.2.1", "2001:db8:ffff::1"} {
 		if h.describe(source) == "" {

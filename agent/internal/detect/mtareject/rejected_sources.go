@@ -1,12 +1,12 @@
 package mtareject
 
 import (
-	"encoding/binary"
 	"net/netip"
 	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
 // rejectedSource is an IPv4 address or IPv6 /64 that the MTA has rejected because of a DNSBL.
@@ -43,22 +43,12 @@ func newSourceCache() sourceCache {
 	return sourceCache{current: map[uint64]*rejectedSource{}, previous: map[uint64]*rejectedSource{}}
 }
 
-// sourceKey returns an IPv4 address, or the upper 64 bits of an IPv6 address, as an integer. The key of a public IPv6
-// address is larger than any IPv4 key.
-func sourceKey(a netip.Addr) uint64 {
-	b := a.As16()
-	if a.Is4() {
-		return uint64(binary.BigEndian.Uint32(b[12:]))
-	}
-	return binary.BigEndian.Uint64(b[:])
-}
-
 // get returns the record of a source, or nil.
 func (s *sourceCache) get(a netip.Addr) *rejectedSource {
 	if len(s.current)+len(s.previous) == 0 {
 		return nil
 	}
-	k := sourceKey(a)
+	k := netkey.Of(a)
 	if x := s.current[k]; x != nil {
 		return x
 	}
@@ -71,7 +61,7 @@ func (s *sourceCache) getOrCreate(a netip.Addr, at int64) *rejectedSource {
 	if age := at - s.rotatedAt; len(s.current) >= maxGenerationSize || age >= generationSeconds || age <= -generationSeconds {
 		s.current, s.previous, s.rotatedAt = map[uint64]*rejectedSource{}, s.current, at
 	}
-	k := sourceKey(a)
+	k := netkey.Of(a)
 	x := s.current[k]
 	if x == nil {
 		if x = s.previous[k]; x == nil {

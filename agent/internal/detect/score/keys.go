@@ -6,14 +6,13 @@ import (
 	"math"
 	"math/bits"
 	"net/netip"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
 // A sourceKey identifies a source by its masked prefix. For IPv6, hi holds the first 64 bits of the address, and lo
-// holds the rest if Config.IPv6Prefix is longer than 64. For IPv4, hi holds the address combined with ipv4Tag, a bit
-// pattern that no IPv6 network starts with.
+// holds the rest if Config.IPv6Prefix is longer than 64. For IPv4, hi holds the result of netkey.Of.
 type sourceKey struct{ hi, lo uint64 }
-
-const ipv4Tag = 0x0000ffff_00000000
 
 // A keyCodec converts addresses to keys and keys to prefixes.
 type keyCodec struct {
@@ -25,7 +24,7 @@ type keyCodec struct {
 func (c keyCodec) sourceKey(a netip.Addr) sourceKey {
 	if a = a.Unmap(); a.Is4() {
 		b := a.As4()
-		return sourceKey{hi: ipv4Tag | uint64(b[0])<<24 | uint64(b[1])<<16 | uint64(b[2])<<8 | uint64(b[3])}
+		return sourceKey{hi: netkey.IPv4Tag | uint64(b[0])<<24 | uint64(b[1])<<16 | uint64(b[2])<<8 | uint64(b[3])}
 	}
 	k := addressKey(a)
 	if c.ipv6Bits <= 64 {
@@ -43,12 +42,12 @@ func addressKey(a netip.Addr) sourceKey {
 
 // isMultiAddress reports whether the source with key k covers more than one address.
 func (c keyCodec) isMultiAddress(k sourceKey) bool {
-	return k.hi>>32 != ipv4Tag>>32 && c.ipv6Bits < 128
+	return !netkey.Is4(k.hi) && c.ipv6Bits < 128
 }
 
 func (c keyCodec) prefix(k sourceKey) netip.Prefix {
-	if k.hi>>32 == ipv4Tag>>32 {
-		return netip.PrefixFrom(netip.AddrFrom4([4]byte{byte(k.hi >> 24), byte(k.hi >> 16), byte(k.hi >> 8), byte(k.hi)}), 32)
+	if netkey.Is4(k.hi) {
+		return netip.PrefixFrom(netkey.Addr(k.hi), 32)
 	}
 	var b [16]byte
 	for i := range 8 {

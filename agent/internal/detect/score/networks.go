@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
@@ -65,7 +66,7 @@ func (l parentNet) hash() uint32 {
 // parentNets returns the networks that contain a source, the widest first.
 func (c keyCodec) parentNets(k sourceKey) (l [2]parentNet) {
 	switch {
-	case k.hi>>32 == ipv4Tag>>32:
+	case netkey.Is4(k.hi):
 		l[0] = parentNet{k.hi &^ 0xff, 24, uint8(k.hi)}
 	case c.ipv6Bits >= 60:
 		l[1] = parentNet{k.hi &^ 0xff, 56, uint8(k.hi)}
@@ -344,7 +345,7 @@ func (t *networkTable) load(k, b []byte) error {
 		prefixKey: binary.BigEndian.Uint64(k[1:]), prefixLen: k[0], priorBlocks: b[1], flags: flagInStateFile,
 		updatedAt: le.Uint32(b[2:]), evaluatedAt: le.Uint32(b[6:]), points: math.Float32frombits(le.Uint32(b[10:])),
 	}
-	is4 := n.prefixKey>>32 == ipv4Tag>>32
+	is4 := netkey.Is4(n.prefixKey)
 	if n.prefixKey == 0 || is4 != (n.prefixLen == 24) || !is4 && n.prefixLen != 48 && n.prefixLen != 56 || !(n.points >= 0 && n.points <= 1e6) {
 		return fmt.Errorf("%w: invalid network score", errInvalidRecord)
 	}
