@@ -3,6 +3,8 @@ package score
 import (
 	"net/netip"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
 // Reset clears the offences and the block count of all sources that overlap p, and is called after an unblock. It keeps
@@ -13,8 +15,8 @@ func (s *Scorer) Reset(p netip.Prefix) int { return s.ResetMany([]netip.Prefix{p
 
 // ResetMany is like Reset for several prefixes, but scans the table only once.
 func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
-	wide, networks := map[netip.Prefix]bool{}, s.networks.usedSlots()
-	var lengths [2][129]bool
+	var wide netkey.PrefixSet
+	networks := s.networks.usedSlots()
 	for _, p := range list {
 		if !p.IsValid() {
 			continue
@@ -23,32 +25,24 @@ func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
 			p = netip.PrefixFrom(a.Unmap(), p.Bits()-96)
 		}
 		p = p.Masked()
-		if !wide[p] {
-			s.networks.reset(p, networks)
-		}
-		if p.Bits() >= s.keys.sourceBits(p) {
-			if slot, ok := s.sources.lookup(s.keys.sourceKey(p.Addr())); ok && s.resetSlot(slot) {
-				n++
+		if p.Bits() < s.keys.sourceBits(p) {
+			if wide.Add(p) {
+				s.networks.reset(p, networks)
 			}
 			continue
 		}
-		wide[p], lengths[familyIndex(p)][p.Bits()] = true, true
+		s.networks.reset(p, networks)
+		if slot, ok := s.sources.lookup(s.keys.sourceKey(p.Addr())); ok && s.resetSlot(slot) {
+			n++
+		}
 	}
-	if len(wide) == 0 {
+	if wide.Len() == 0 {
 		return n
 	}
 	for slot := range s.sources.usedSlots {
 		p := s.keys.prefix(s.sources.keyAt(slot))
-		for bits, in := range lengths[familyIndex(p)][:p.Bits()+1] {
-			if !in {
-				continue
-			}
-			if w, err := p.Addr().Prefix(bits); err == nil && wide[w] {
-				if s.resetSlot(slot) {
-					n++
-				}
-				break
-			}
+		if _, ok := wide.Covering(p); ok && s.resetSlot(slot) {
+			n++
 		}
 	}
 	return n
@@ -91,14 +85,6 @@ func (rs *ruleSet) halveScores(r *sourceRecord) {
 		}
 	}
 	r.dnsblPoints, r.burstLen = half(r.dnsblPoints), 0
-}
-
-// familyIndex returns 0 for an IPv4 prefix and 1 for an IPv6 prefix.
-func familyIndex(p netip.Prefix) int {
-	if p.Addr().Is4() {
-		return 0
-	}
-	return 1
 }
 
 // resetSlot clears the offences of the source in a slot, and reports whether there were any.

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
 // Options configures a Closer.
@@ -142,7 +143,7 @@ func (cl *Closer) scan() (again bool) {
 	if permanent || len(pending) == 0 && all == 0 {
 		return false
 	}
-	ended, found, err := cl.closeMatching(newPrefixSet(pending), all > 0)
+	ended, found, err := cl.closeMatching(pending, all > 0)
 
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
@@ -171,12 +172,17 @@ func (cl *Closer) scan() (again bool) {
 // closeMatching closes the sessions for which Options.ShouldClose returns true. It checks the clients in the pending
 // prefixes or, if the all argument is true, every client. The returned map holds each pending prefix in which it found
 // a session to close, and the zero prefix if it found one elsewhere.
-func (cl *Closer) closeMatching(pending *prefixSet, all bool) (ended int, found map[netip.Prefix]bool, err error) {
+func (cl *Closer) closeMatching(pending map[netip.Prefix]int, all bool) (ended int, found map[netip.Prefix]bool, err error) {
+	var prefixes netkey.PrefixSet
+	for p := range pending {
+		prefixes.Add(p)
+	}
 	found = map[netip.Prefix]bool{}
 	var list []socket
 	err = cl.opts.Namespaces.dump(false, 0, stateEstablished|stateSynRecv|stateCloseWait, cl.opts.Ports, func(s *socket, _ []byte) {
-		p, ok := pending.findContaining(s.remote.Addr())
-		if (ok || all) && cl.opts.ShouldClose(s.publicDestination(), s.remote.Addr()) {
+		client := s.remote.Addr()
+		p, ok := prefixes.Covering(netip.PrefixFrom(client, client.BitLen()))
+		if (ok || all) && cl.opts.ShouldClose(s.publicDestination(), client) {
 			list = append(list, *s)
 			found[p] = true
 		}
@@ -221,45 +227,4 @@ func classifyError(err error) (error, bool) {
 		return hint.New("add AF_NETLINK to RestrictAddressFamilies= in the systemd unit", "netlink sockets are not permitted: %w", err), true
 	}
 	return err, false
-}
-
-// prefixSet is a set of prefixes that can be searched by address.
-type prefixSet struct {
-	prefixes map[netip.Prefix]int
-	lengths4 []int
-	lengths6 []int
-}
-
-func newPrefixSet(prefixes map[netip.Prefix]int) *prefixSet {
-	s := &prefixSet{prefixes: prefixes}
-	var seen [2][129]bool
-	for p := range prefixes {
-		family, list := 0, &s.lengths4
-		if p.Addr().Is6() {
-			family, list = 1, &s.lengths6
-		}
-		if !seen[family][p.Bits()] {
-			seen[family][p.Bits()] = true
-			*list = append(*list, p.Bits())
-		}
-	}
-	return s
-}
-
-// findContaining returns one of the prefixes that contain a.
-func (s *prefixSet) findContaining(a netip.Addr) (netip.Prefix, bool) {
-	lengths := s.lengths4
-	if a.Is6() {
-		lengths = s.lengths6
-	}
-	for _, bits := range lengths {
-		p, err := a.WithZone("").Prefix(bits)
-		if err != nil {
-			continue
-		}
-		if _, ok := s.prefixes[p]; ok {
-			return p, true
-		}
-	}
-	return netip.Prefix{}, false
 }

@@ -573,7 +573,7 @@ func BenchmarkWalk(b *testing.B) {
 	}
 	e := New(Options{Ports: ports, ShouldClose: func(netip.AddrPort, netip.Addr) bool { return false }})
 	for b.Loop() {
-		if _, _, err := e.closeMatching(newPrefixSet(pending), false); err != nil {
+		if _, _, err := e.closeMatching(pending, false); err != nil {
 			b.Fatal(err)
 		}
 	}

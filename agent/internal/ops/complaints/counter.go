@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
 // A Counter records for one day which users (reporters) complained about spam from which sources. A reporter is
@@ -119,16 +121,13 @@ func (c *Counter) Forget(list []netip.Prefix) {
 	if len(c.sources) == 0 {
 		return
 	}
-	unblocked := map[netip.Prefix]bool{}
+	var unblocked netkey.PrefixSet
 	for _, p := range list {
-		unblocked[p.Masked()] = true
+		unblocked.Add(p)
 	}
 	for source := range c.sources {
-		for bits := range source.Bits() + 1 {
-			if p, err := source.Addr().Prefix(bits); err == nil && unblocked[p] {
-				c.filterEntries(source, func(*complaintRecord) bool { return false })
-				break
-			}
+		if _, ok := unblocked.Covering(source); ok {
+			c.filterEntries(source, func(*complaintRecord) bool { return false })
 		}
 	}
 }

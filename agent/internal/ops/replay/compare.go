@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
 // This file compares the sources that the current config blocks with those that another config or fail2ban blocks.
@@ -19,7 +20,7 @@ type blockSet struct {
 	name          string
 	hosts         map[netip.Prefix]*blockedSource
 	exemptSources map[netip.Prefix]*exemptSource
-	prefixLengths [129]bool // prefixLengths[n] is true if hosts contains a /n prefix
+	prefixes      netkey.PrefixSet // the keys of hosts
 }
 
 // blockedSource describes an address or network that one of the two compared configs, or fail2ban, blocks.
@@ -36,7 +37,8 @@ func (s *blockSet) getOrAdd(p netip.Prefix) *blockedSource {
 	h := s.hosts[p]
 	if h == nil {
 		h = &blockedSource{}
-		s.hosts[p], s.prefixLengths[p.Bits()] = h, true
+		s.hosts[p] = h
+		s.prefixes.Add(p)
 	}
 	return h
 }
@@ -67,15 +69,8 @@ func blockSetOfBans(b *banIndex, source func(netip.Addr) netip.Prefix) *blockSet
 
 // findCovering returns the narrowest blocked prefix that covers p, and its entry.
 func (s *blockSet) findCovering(p netip.Prefix) (netip.Prefix, *blockedSource) {
-	for bits := p.Bits(); bits >= 0; bits-- {
-		if !s.prefixLengths[bits] {
-			continue
-		}
-		if w, err := p.Addr().Prefix(bits); err == nil && s.hosts[w] != nil {
-			return w, s.hosts[w]
-		}
-	}
-	return netip.Prefix{}, nil
+	outer, _ := s.prefixes.Covering(p)
+	return outer, s.hosts[outer]
 }
 
 // These values indicate in the JSON output whether the current config, the one it is compared with, or both block a
