@@ -47,7 +47,7 @@ func (h *History) WithAcceptedMail(yield func(netip.Prefix) bool) {
 	var list []netip.Prefix
 	for from := 0; ; list = list[:0] {
 		h.mu.Lock()
-		from = h.scorer.ScanSenders(from, slotsPerLock, time.Time{}, func(p netip.Prefix) { list = append(list, p) })
+		from = h.scorer.ScanSenders(from, slotsPerLock, func(p netip.Prefix) { list = append(list, p) })
 		h.mu.Unlock()
 		for _, p := range list {
 			if !yield(p) {

@@ -75,19 +75,12 @@ func TestPeerScoresCombineWithLocalScore(t *testing.T) {
 		{"twenty here, known elsewhere", 20, 0, 20, false},
 		{"two hundred here, known elsewhere", 200, 0, 20, true},
 	} {
-		wait := true // delay verdicts until the peers have reported
 		x := newServer()
-		cfg := x.cfg
-		cfg.AwaitPeers = func(netip.Prefix, time.Time) bool { return wait }
-		x.configure(cfg)
 		x.addBackgroundMail(300)
-		if x.emit(maillog.UnknownRecipient, c.here, 0); len(x.blocks) > 0 {
-			t.Errorf("%s: blocked before the peers reported", c.name)
+		for i := range c.here { // discard the verdicts, as the engine does until the peers have reported
+			x.Observe(&maillog.Event{Kind: maillog.UnknownRecipient, Source: src, User: nameHash(x.nextName + 1 + i), Time: x.now, Count: 1}, x.now)
 		}
-		x.enforceIf(x.SetPeerScore(src, c.bad, c.good, x.now))
-		wait = false
-		x.enforceIf(x.SetPeerScore(src, c.bad, c.good, x.now))
-		if len(x.blocks) > 0 != c.blocked {
+		if _, blocked := x.SetPeerScore(src, c.bad, c.good, x.now); blocked != c.blocked {
 			t.Errorf("%s: %s", c.name, x.explain())
 		}
 	}
@@ -165,7 +158,7 @@ func TestScanSendersVisitsEverySender(t *testing.T) {
 	for _, n := range []int{1, 999, 1000, 1 << 20} {
 		var got []netip.Prefix
 		for from := 0; ; {
-			if from = x.ScanSenders(from, n, x.now, func(p netip.Prefix) { got = append(got, p) }); from == 0 {
+			if from = x.ScanSenders(from, n, func(p netip.Prefix) { got = append(got, p) }); from == 0 {
 				break
 			}
 		}

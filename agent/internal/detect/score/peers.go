@@ -149,7 +149,7 @@ func (s *Scorer) SenderCount() (n int) {
 // ScanSenders scans n slots of the source table, starting at slot from, and calls visit for each source that has credit
 // for accepted mail. It returns the slot at which to continue, or 0 at the end of the table. Scanning in batches avoids
 // holding up other callers of the scorer. A source may be missed if the table changes between calls.
-func (s *Scorer) ScanSenders(from, n int, _ time.Time, visit func(netip.Prefix)) (next int) {
+func (s *Scorer) ScanSenders(from, n int, visit func(netip.Prefix)) (next int) {
 	for slot := from; slot < s.sources.usedSlots; slot++ {
 		if slot == from+n {
 			return slot

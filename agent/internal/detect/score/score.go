@@ -34,10 +34,6 @@ type Config struct {
 	TrustedNow func(now time.Time) time.Time
 	// Blocked, if not nil, reports whether a source is already blocked on the ports that scope covers.
 	Blocked func(source netip.Prefix, scope block.Scope, now time.Time) bool
-	// AwaitPeers, if not nil, reports whether the verdict on a source must be postponed until cluster peers have sent
-	// their scores for it. SetPeerScore evaluates the source again when they arrive. AwaitPeers is not called for
-	// brute-force attacks, because peers do not share brute-force scores.
-	AwaitPeers func(source netip.Prefix, now time.Time) bool
 	// OnNetworkSuppressed, if not nil, is called when a network reaches its block threshold but is not blocked, because
 	// the installation is younger than NewInstallPeriod.
 	OnNetworkSuppressed func(network netip.Prefix)
@@ -238,9 +234,6 @@ func (s *Scorer) evaluate(k sourceKey, r *sourceRecord, hist *offenceHistory, ca
 	cause, p := s.blockCause(k, r, hist, category), s.keys.prefix(k)
 	scope := hist.blockScope(cause)
 	if s.cfg.Blocked != nil && s.cfg.Blocked(p, scope, now) {
-		return false
-	}
-	if category != CategoryBruteForce && s.cfg.AwaitPeers != nil && s.cfg.AwaitPeers(p, now) {
 		return false
 	}
 	*v = Verdict{Prefix: p, Source: p, Cause: cause, Scope: scope, Since: now, PriorBlocks: int(r.priorBlocks)}

@@ -149,9 +149,6 @@ func TestSnapshotRepeatsLinesAfterRotation(t *testing.T) {
 	log := writeLog(t, dir, "log", logText(1, 2), 1)
 	o := Options{Files: []string{log}, Opener: Opener{Snapshot: &snapshot}}
 	checkRead(t, o, logText(1, 2))
-	if !snapshot.CanReread() {
-		t.Error("CanReread = false for a regular file")
-	}
 
 	writeLog(t, dir, "log", logText(1, 2, 3), 1)
 	must(t, os.Rename(log, log+".1"))
@@ -169,8 +166,8 @@ func TestSnapshotRejectsSecondReadOfStdin(t *testing.T) {
 	defer snapshot.Close()
 	o := Options{Files: []string{"-"}, Opener: Opener{Snapshot: &snapshot, Stdin: strings.NewReader(logText(1))}}
 	checkRead(t, o, logText(1))
-	if _, err := readText(t.Context(), o); err == nil || snapshot.CanReread() {
-		t.Errorf("the second Read returned %v and CanReread = %t, want an error and false", err, snapshot.CanReread())
+	if _, err := readText(t.Context(), o); err == nil {
+		t.Error("the second Read succeeded, want an error")
 	}
 }
 

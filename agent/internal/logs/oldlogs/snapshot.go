@@ -16,7 +16,6 @@ var errShrunk = errors.New("the file was truncated while it was being read")
 type Snapshot struct {
 	files   map[string]snapshotFile
 	closers []io.Closer
-	hasPipe bool
 }
 
 // snapshotFile is the result of opening a name again.
@@ -25,9 +24,6 @@ type snapshotFile struct {
 	info    os.FileInfo
 	err     error
 }
-
-// CanReread reports whether all logs opened so far can be read again. Standard input and pipes cannot.
-func (s *Snapshot) CanReread() bool { return !s.hasPipe }
 
 // Close closes the files.
 func (s *Snapshot) Close() {
@@ -50,7 +46,6 @@ func (s *Snapshot) open(l *Log, openFile func(*Log) error) error {
 		return err
 	}
 	if l.file == nil {
-		s.hasPipe = true
 		err := hint.New("save the log to a file first", "cannot read %s twice: not a regular file", l.Name)
 		s.files[l.Name] = snapshotFile{err: err}
 		return nil

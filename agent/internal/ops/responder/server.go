@@ -132,6 +132,3 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn) {
 	defer func() { s.options.OnClose(peer, rejected) }() // deferred so that it also runs after a panic
 	rejected, _ = s.config.runSession(conn, func() Rejection { return s.options.Reject(peer) })
 }
-
-// SessionCount returns the number of open sessions.
-func (s *Server) SessionCount() int { return s.slots.InUse() }

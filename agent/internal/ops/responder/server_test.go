@@ -108,14 +108,14 @@ func TestConcurrentSessionsAreLimited(t *testing.T) {
 			_, _ = io.Copy(io.Discard, c)
 			closed <- true
 		}()
-		if n := s.SessionCount(); n > limit {
+		if n := s.slots.InUse(); n > limit {
 			t.Errorf("%d concurrent sessions", n)
 		}
 	}
 	for range clients - limit {
 		<-closed
 	}
-	if n := s.SessionCount(); n != limit {
+	if n := s.slots.InUse(); n != limit {
 		t.Errorf("%d sessions remain, want %d", n, limit)
 	}
 }

@@ -59,10 +59,6 @@ const (
 // maxJoinedLineLen is the maximum length in bytes of a line that is reassembled from parts.
 const maxJoinedLineLen = 64 << 10
 
-// NewUnwrapper returns an Unwrapper for WrapperCRI, WrapperTimestamp or WrapperDockerJSON. The other kinds depend on a
-// file's layout and require DetectWrapper.
-func NewUnwrapper(f WrapperKind) *Unwrapper { return &Unwrapper{kind: f} }
-
 // DetectWrapper returns an Unwrapper for a file that begins with head, or nil if its lines are not wrapped. All lines
 // must have the same wrapper, and the contents must include lines of a mail server or of a format that applies to the
 // current log. Wrappers may be nested. If complete is set, head is the entire file; otherwise its last line may be

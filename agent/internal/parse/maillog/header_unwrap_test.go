@@ -160,7 +160,7 @@ func TestUnwrapJoinsPartialLines(t *testing.T) {
 		{WrapperDockerJSON, []string{`{"log":null}`, `{"log":["a"]}`, `{"stream":"stdout"}`, `{}`, `{"log":"x\n"`, forged, `{"log":{"a":"b"}}`}, nil},
 		{WrapperTimestamp, []string{"2026-03-02T10:00:00.1Z x", "2026-13-02T10:00:00.1Z " + forged, forged, "2026-03-02T10:00:00.1Z"}, []string{"x"}},
 	} {
-		w := NewUnwrapper(c.form)
+		w := &Unwrapper{kind: c.form}
 		var got []string
 		for _, l := range c.lines {
 			if b, ok := w.Unwrap([]byte(l)); ok {
