@@ -20,6 +20,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/lib/timetext"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -339,7 +340,7 @@ func (t *Tracker) Explain(source netip.Prefix, now time.Time) string {
 	if st == nil {
 		return ""
 	}
-	s := fmt.Sprintf("its mail was accepted on %d earlier days, so it gets a trial connection every %s, and an accepted message lifts the block", st.acceptedDays, formatPause(t.pauseFor(st)))
+	s := fmt.Sprintf("its mail was accepted on %d earlier days, so it gets a trial connection every %s, and an accepted message lifts the block", st.acceptedDays, timetext.Truncate(t.pauseFor(st)))
 	if st.failedProbes > 0 {
 		s += fmt.Sprintf("; %s failed", hint.Count(st.failedProbes, "trial", "trials"))
 	}
@@ -347,11 +348,4 @@ func (t *Tracker) Explain(source netip.Prefix, now time.Time) string {
 		return s + map[bool]string{true: "; the next trial is allowed now"}[st.probeAllowed]
 	}
 	return s + fmt.Sprintf("; the next trial is allowed at %s", st.nextProbe.Local().Format("15:04"))
-}
-
-func formatPause(d time.Duration) string {
-	if d < 2*time.Hour {
-		return fmt.Sprintf("%d minutes", int(d.Minutes()))
-	}
-	return fmt.Sprintf("%d hours", int(d.Hours()))
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/timetext"
 )
 
 // DiscoverOptions specifies where Discover searches. Zero values select the defaults, which tests override.
@@ -287,10 +288,10 @@ func (s *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 			s.Notes = append(s.Notes, fmt.Sprintf(forgeableLogNote, path))
 		}
 		if age > 7*24*time.Hour {
-			s.Warnings = append(s.Warnings, fmt.Sprintf("%s was last written %s ago; if the mail server now logs elsewhere, set `logs` in the config", path, formatApproxDuration(age)))
+			s.Warnings = append(s.Warnings, fmt.Sprintf("%s was last written %s ago; if the mail server now logs elsewhere, set `logs` in the config", path, timetext.Truncate(age)))
 		}
 	case len(moved) > 0:
-		s.skipLog(path, "last written %s ago; newer lines from %s are in the journal", formatApproxDuration(age), hint.JoinWithAnd(moved))
+		s.skipLog(path, "last written %s ago; newer lines from %s are in the journal", timetext.Truncate(age), hint.JoinWithAnd(moved))
 	case len(twice) > 0:
 		s.skipLog(path, "%s", strings.Join(twice, ", "))
 	case !catchAll:
@@ -384,17 +385,4 @@ func formatPorts(ports []string) string {
 		return "port " + ports[0]
 	}
 	return "ports " + hint.JoinWithAnd(ports)
-}
-
-// formatApproxDuration formats d in the largest unit that fits into it at least twice, such as "3 days".
-func formatApproxDuration(d time.Duration) string {
-	for _, u := range []struct {
-		d    time.Duration
-		name string
-	}{{24 * time.Hour, "days"}, {time.Hour, "hours"}, {time.Minute, "minutes"}} {
-		if d >= 2*u.d {
-			return fmt.Sprintf("%d %s", d/u.d, u.name)
-		}
-	}
-	return hint.Duration(d.Round(time.Second))
 }

@@ -282,9 +282,3 @@ func TestFormatPorts(t *testing.T) {
 		}
 	}
 }
-
-func TestFormatApproxDurationOmitsZeroSeconds(t *testing.T) {
-	if got := formatApproxDuration(time.Minute); got != "1m" {
-		t.Errorf("got %q, want 1m", got)
-	}
-}

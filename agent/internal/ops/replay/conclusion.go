@@ -7,10 +7,10 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/timetext"
 )
 
 // This file summarizes a replay in plain language, to help the operator decide whether to enable blocking. The
@@ -38,7 +38,7 @@ func (r *replay) conclusion(subject string) string {
 	if networks > 0 {
 		blocked = append(blocked, hint.Count(networks, "network", "networks"))
 	}
-	text := fmt.Sprintf("%s would have blocked %s in %s of logs.", subject, cmp.Or(hint.JoinWithAnd(blocked), "no clients"), formatDuration(r.now.Sub(r.firstEventAt)))
+	text := fmt.Sprintf("%s would have blocked %s in %s of logs.", subject, cmp.Or(hint.JoinWithAnd(blocked), "no clients"), timetext.Round(r.now.Sub(r.firstEventAt)))
 	if all > 0 {
 		text += " " + describeSourcesWithUsage(r.blockedSourcesWithUsage(), all == 1 && networks == 0)
 	}
@@ -103,16 +103,4 @@ func (r *replay) describeUnconfirmedDNSBLClients(more bool) string {
 		confirm = "the DNSBLs confirm the listings"
 	}
 	return fmt.Sprintf(" Your mail server rejected %s as listed on %s; mxshield would block %s for a few hours if %s.", hint.Count(len(sources), one, many), hint.JoinWithAnd(lists), them, confirm)
-}
-
-// formatDuration formats a duration, rounded to days, hours or minutes.
-func formatDuration(d time.Duration) string {
-	switch {
-	case d >= 36*time.Hour:
-		return hint.Count(int(d.Round(24*time.Hour)/(24*time.Hour)), "day", "days")
-	case d >= 90*time.Minute:
-		return hint.Count(int(d.Round(time.Hour)/time.Hour), "hour", "hours")
-	default:
-		return hint.Count(max(1, int(d.Round(time.Minute)/time.Minute)), "minute", "minutes")
-	}
 }

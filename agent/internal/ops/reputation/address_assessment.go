@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/lib/timetext"
 )
 
 // Suitability indicates whether an address can be assigned to a customer that will send mail.
@@ -83,7 +84,7 @@ func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, responsePerio
 			x.Suitability, x.Summary = Suitable, name+" is suitable for sending mail: clean since "+formatDate(clean)
 		}
 		if off := unmonitoredDuration(x.Watched, clean); off > 0 {
-			x.Summary += fmt.Sprintf(", with a monitoring gap of %s", formatDuration(off))
+			x.Summary += fmt.Sprintf(", with a monitoring gap of %s", timetext.RoundHours(off))
 		}
 	}
 	if before != "" {
@@ -121,18 +122,6 @@ func inParentheses(s string) string {
 
 func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }
 
-// formatDuration formats d, rounded to whole hours or days.
-func formatDuration(d time.Duration) string {
-	n, unit := int((d+12*time.Hour)/(24*time.Hour)), "day"
-	if d < 36*time.Hour {
-		n, unit = max(1, int((d+30*time.Minute)/time.Hour)), "hour"
-	}
-	if n == 1 {
-		return "1 " + unit
-	}
-	return fmt.Sprintf("%d %ss", n, unit)
-}
-
 // describeEndedListings summarizes past listings, with their durations summed by DNSBL and year.
 func describeEndedListings(all []Listing) string {
 	type sum struct {
@@ -152,7 +141,7 @@ func describeEndedListings(all []Listing) string {
 	slices.SortStableFunc(sums, func(a, b sum) int { return cmp.Or(b.year-a.year, cmp.Compare(b.d, a.d)) })
 	var words []string
 	for _, s := range sums[:min(len(sums), maxSummaryListings)] {
-		words = append(words, fmt.Sprintf("on %s for %s in %d", s.list, formatDuration(s.d), s.year))
+		words = append(words, fmt.Sprintf("on %s for %s in %d", s.list, timetext.RoundHours(s.d), s.year))
 	}
 	if len(words) == 0 {
 		return ""
