@@ -16,9 +16,8 @@ type LoginFailures struct {
 
 const (
 	maxPeers                = 256
-	maxLoginsPerPeerMessage = 48              // maximum number of logins in a message to peers, so that it fits in a datagram
-	ShareInterval           = 5 * time.Second // interval at which a node should send its login failure counts
-	peerReportTTL           = 60              // seconds for which a peer's counts are valid
+	maxLoginsPerPeerMessage = 48 // maximum number of logins in a message to peers, so that it fits in a datagram
+	peerReportTTL           = 60 // seconds for which a peer's counts are valid
 )
 
 // peerReports holds the latest failure counts of each peer, by node name.
