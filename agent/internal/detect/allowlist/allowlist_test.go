@@ -260,14 +260,14 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 	}
 	later := now.Add(2 * time.Hour)
 	n.Sync(later)
-	if r.Prune(n, later); len(n.List()) != 0 || r.Len() != 1 {
-		t.Errorf("after expiry: %+v, %d metadata records; want no rule and one record", n.List(), r.Len())
+	if r.Prune(n, later); len(n.List()) != 0 || len(r.metadata) != 1 {
+		t.Errorf("after expiry: %+v, %d metadata records; want no rule and one record", n.List(), len(r.metadata))
 	}
 	r.Prune(n, later.Add(expiredEntryRetention))
 	r.Save(now, true)
 
 	f.restart()
-	if got := f.newRegistry().Len(); got != 0 {
+	if got := len(f.newRegistry().metadata); got != 0 {
 		t.Errorf("%d metadata records remain a week after expiry", got)
 	}
 }

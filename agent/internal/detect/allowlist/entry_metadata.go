@@ -240,10 +240,3 @@ func (r *Registry) UsageCounts(rules []block.Never) map[string]uint64 {
 	}
 	return uses
 }
-
-// Len returns the number of allowlist entries that have metadata.
-func (r *Registry) Len() int {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return len(r.metadata)
-}

@@ -69,9 +69,6 @@ func New(o Options) *Rules {
 	return &Rules{opts: o, configuredAllows: o.Config.Allow, mynetworks: store.ParsePrefixes(o.State.TakePersistedValue(mynetworksKey))}
 }
 
-// ScheduleRefresh requests an asynchronous refresh of the rules.
-func (r *Rules) ScheduleRefresh() { r.opts.RefreshSignal.Notify() }
-
 // Refresh collects the never-block rules and installs them in the block table if they have changed. If the postfix
 // argument is true, it first runs postconf to read Postfix's mynetworks setting.
 func (r *Rules) Refresh(ctx context.Context, postfix bool) {
