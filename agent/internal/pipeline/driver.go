@@ -92,8 +92,14 @@ func (d *Driver) Resume() {
 	d.Submit(verdicts)
 }
 
-// Submit processes an input. When it returns, the effects have been carried out, except for DNS queries.
-func (d *Driver) Submit(in engine.Input) { d.step(d.clock(), in, new(engine.Effects)) }
+// Submit processes an input and carries out its effects, which are saved in one transaction. It does not wait for DNS
+// queries. An input that causes a panic is skipped.
+func (d *Driver) Submit(in engine.Input) {
+	defer d.opts.Panics.Recover("decision", nil)
+	d.opts.State.BeginChange()
+	defer d.opts.State.EndChange()
+	d.step(d.clock(), in, new(engine.Effects))
+}
 
 func (d *Driver) clock() *engine.Clock {
 	now := time.Now()

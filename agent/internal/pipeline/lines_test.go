@@ -1,10 +1,14 @@
 package pipeline_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
@@ -22,5 +26,29 @@ func TestPanicSkipsOnlyOffendingLogLine(t *testing.T) {
 	}
 	if n := d.Panics.Counts()["log line"]; n != 3 {
 		t.Errorf("%d lines were skipped", n)
+	}
+}
+
+// A block that no log line has caused directly is saved together with its evidence, whenever a commit happens.
+func TestBlockAndEvidenceShareTransaction(t *testing.T) {
+	t.Parallel()
+	d := agenttest.New(t)
+	stop := agenttest.Go(t, func(ctx context.Context) {
+		for i := 0; i < 3000 && ctx.Err() == nil; i++ {
+			d.Driver.Submit(engine.DNSResult{Finding: &dnslist.Finding{Source: agenttest.Attacker(i), TotalPoints: 200}})
+		}
+	})
+	agenttest.Eventually(t, "a client is blocked", func() bool { return d.Driver.BlocksMade() > 0 })
+	d.Commit(t)
+	stop()
+	next := d.Restart(t)
+	blocks, _ := next.Table.List(block.Query{}, time.Now())
+	if len(blocks) == 0 {
+		t.Fatal("no block was saved")
+	}
+	for _, b := range blocks {
+		if next.Evidence.Stored(b.Prefix) == nil || next.History.Standing(b.Prefix.Addr(), time.Now()).Evidence.Score == 0 {
+			t.Fatalf("the block of %s was saved without its evidence or its score", b.Prefix)
+		}
 	}
 }

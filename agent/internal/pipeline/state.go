@@ -29,6 +29,7 @@ type LoadOptions struct {
 	State     *store.Writer
 	Table     *block.Table
 	Warnings  *health.Warnings
+	Panics    *health.Panics
 	Log       *slog.Logger
 	HashLogin func(string) accounts.LoginHash // nil without a cluster
 }
@@ -74,9 +75,11 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	if o.State.TakePersistedValue(backfillKey) == nil && len(checkpoints) == 0 && scores == 0 {
 		l.FirstStart = now
 	}
-	if err := l.Logins.Restore(o.State.TakePersistedValue, o.Table.TrustedNow(now)); err != nil {
-		reject(err)
-	}
+	o.Panics.Guard("state record", func() {
+		if err := l.Logins.Restore(o.State.TakePersistedValue, o.Table.TrustedNow(now)); err != nil {
+			reject(err)
+		}
+	})
 	o.State.RegisterMany(func(put func(string, []byte)) { l.Logins.Save(put, o.Table.TrustedNow(time.Now())) })
 	if bad > 0 {
 		o.Warnings.Warn("state", "skipped "+hint.Count(bad, "invalid record in the state file", "invalid records in the state file"), firstBad)

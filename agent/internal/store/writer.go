@@ -51,6 +51,7 @@ type Writer struct {
 	timePerRecord   time.Duration // average time to write one record; guarded by commitMu
 	smallCommitTime time.Duration // duration of the last transaction with at most one full batch; guarded by commitMu
 	linesMu         sync.Mutex    // held while log lines are processed, and while a batch is collected
+	changesMu       sync.RWMutex  // read-locked during other changes; taken after linesMu
 	manualMu        sync.Mutex    // held by the goroutine that writes manual changes
 
 	stalledRead atomic.Pointer[diskio.Call] // last read that timed out
@@ -209,6 +210,13 @@ func (w *Writer) Put(name string, v []byte) {
 // BeginLines starts the processing of some log lines. No batch is queued until EndLines, so that all effects of the
 // lines are written in one transaction with their checkpoint.
 func (w *Writer) BeginLines() { w.linesMu.Lock() }
+
+// BeginChange is like BeginLines, for changes that have no checkpoint. It does not wait for log lines or for other
+// changes. It may be called after BeginLines, but not again before EndChange.
+func (w *Writer) BeginChange() { w.changesMu.RLock() }
+
+// EndChange ends the change that BeginChange has started.
+func (w *Writer) EndChange() { w.changesMu.RUnlock() }
 
 // EndLines stores how far a log input has been read.
 func (w *Writer) EndLines(input string, checkpoint []byte) {

@@ -175,6 +175,8 @@ func appendPending[T any](list []T, records ...T) []T {
 func (w *Writer) QueueBatch() {
 	w.linesMu.Lock()
 	defer w.linesMu.Unlock()
+	w.changesMu.Lock()
+	defer w.changesMu.Unlock()
 	resets := len(w.PendingScoreResets())
 	var saved Batch
 	for name, save := range w.savers {

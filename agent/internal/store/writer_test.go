@@ -120,7 +120,7 @@ func TestWriterRetainsChangesWhileDiskFails(t *testing.T) {
 	}
 }
 
-// An entry passed to WritePriority reaches the disk on its own. The fake Source never adds it to a regular batch.
+// An entry passed to WritePriority reaches the disk on its own.
 func TestWritePriorityBypassesQueuedBatches(t *testing.T) {
 	w := openTestWriter(t)
 	r, err := w.opts.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix("192.0.2.7/32"), Kind: block.Clear, Cause: block.Dictionary, Hits: 1}, time.Now())
@@ -128,6 +128,7 @@ func TestWritePriorityBypassesQueuedBatches(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.WritePriority(r.Entry)
+	w.opts.Table = block.New(block.Options{}) // so that no regular batch has the entry
 	if err := w.Commit(); err != nil || len(w.priorityEntries) > 0 {
 		t.Fatalf("%v, %d entries still wait", err, len(w.priorityEntries))
 	}

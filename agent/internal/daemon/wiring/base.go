@@ -141,7 +141,7 @@ func (b *Base) loadState() error {
 		return err
 	}
 	b.State = state
-	load := pipeline.LoadOptions{Config: o.Config, State: state, Table: b.Table, Warnings: o.Warnings, Log: o.Log}
+	load := pipeline.LoadOptions{Config: o.Config, State: state, Table: b.Table, Warnings: o.Warnings, Panics: o.Panics, Log: o.Log}
 	if o.Config.Cluster != nil {
 		b.loginHasher = cluster.NewLoginHasher(o.Config.Cluster.KeyFile)
 		load.HashLogin = b.loginHasher.Hash

@@ -68,7 +68,7 @@ func NewCore(ctx context.Context, b *Base, observer pipeline.Observer) (*Core, e
 	exemptions := func() []block.Never { return b.Engine.Exemptions(time.Now()) }
 	c.AllowlistRules = allowlist.New(allowlist.Options{
 		Config: o.Config, Warnings: o.Warnings, MTA: o.Containers.MTA,
-		State: b.State, Table: b.Table, DNSEntries: b.DNSAllowlist, RefreshSignal: b.RulesChanged,
+		State: b.State, Table: b.Table, DNSEntries: b.DNSAllowlist,
 		OnChange:   func(own, mxs []netip.Addr) { submit(engine.OwnAddrs{Host: own, MX: mxs}) },
 		ExtraRules: []func() []block.Never{c.Cluster.PeerRules, b.Proxies.Rules, b.OwnMXs.Rules, b.DNSAllowlist.Rules, exemptions},
 	})

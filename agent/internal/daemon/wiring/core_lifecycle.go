@@ -88,10 +88,7 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 		tasks = append(tasks, NewTask("containers", func(ctx context.Context) { c.opts.Containers.Run(ctx, c.opts.Log, c.ContainersChanged.Notify) }))
 	}
 	if c.MTARejects.Confirms() {
-		submit := func(r mtareject.Rejection) {
-			defer c.opts.Panics.Recover("DNS answer", nil)
-			c.Driver.Submit(engine.RejectedClient(r))
-		}
+		submit := func(r mtareject.Rejection) { c.Driver.Submit(engine.RejectedClient(r)) }
 		tasks = append(tasks, NewTask("mail server's DNSBLs", func(ctx context.Context) { c.MTARejects.Run(ctx, submit) }))
 	}
 	return append(tasks,

@@ -21,7 +21,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
-	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 )
@@ -117,7 +116,7 @@ func (f *fixture) newNames(r *Registry, rules ...string) *DNSEntries {
 
 func (f *fixture) newRules(cfg *config.Config, changed func(own, mxs []netip.Addr), others ...func() []block.Never) *Rules {
 	return New(Options{
-		Config: cfg, Table: f.table, State: f.state, Warnings: f.warnings, DNSEntries: f.newNames(f.newRegistry()), RefreshSignal: wake.New(),
+		Config: cfg, Table: f.table, State: f.state, Warnings: f.warnings, DNSEntries: f.newNames(f.newRegistry()),
 		ExtraRules: others, OnChange: changed,
 	})
 }

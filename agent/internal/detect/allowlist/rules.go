@@ -22,7 +22,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
-	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
@@ -49,13 +48,12 @@ const (
 
 // Options holds the dependencies of Rules.
 type Options struct {
-	Config        *config.Config
-	Table         *block.Table
-	State         *store.Writer
-	Warnings      *health.Warnings
-	DNSEntries    *DNSEntries
-	MTA           mtaconf.Locator
-	RefreshSignal wake.Signal // signaled when another component has new rules
+	Config     *config.Config
+	Table      *block.Table
+	State      *store.Writer
+	Warnings   *health.Warnings
+	DNSEntries *DNSEntries
+	MTA        mtaconf.Locator
 	// ExtraRules holds functions that return the never-block rules of other components. If two rules have the same
 	// prefix, the first one wins.
 	ExtraRules []func() []block.Never

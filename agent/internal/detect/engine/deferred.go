@@ -113,8 +113,7 @@ func (in SavedVerdicts) apply(e *Engine) {
 	for _, d := range in {
 		v := d.Verdict
 		isValid := v != nil && d.Client.IsValid() && v.Prefix.IsValid() && v.Source.IsValid() && v.Cause != block.Manual
-		// The block may have been saved in the same transaction as its verdict.
-		if isValid && v.Until.After(e.at.Now) && !e.opts.Table.Blocks(v.Prefix, v.Scope, e.at.Now) {
+		if isValid && v.Until.After(e.at.Now) {
 			e.decide(v, d.Client)
 		}
 	}

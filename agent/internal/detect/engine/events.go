@@ -25,7 +25,7 @@ func (in Event) apply(e *Engine) {
 			return
 		}
 	}
-	if event.Kind == maillog.UnknownRecipient {
+	if event.Kind == maillog.UnknownRecipient && !e.at.Backfill {
 		e.checksRecipients = true
 	}
 	hasVerdict, notices := e.opts.History.Observe(event, now, e.at.Trusted(), &e.verdict)

@@ -9,7 +9,7 @@ import (
 )
 
 // An IPv6 /64 is scored as one source, because one host can use any address in it. However, some providers put many
-// customers into one /64. If a /64 contains a known sender, package policy therefore starts by blocking single
+// customers into one /64. If a /64 contains a known sender, package engine therefore starts by blocking single
 // addresses. This file keeps the offences of one address from counting against the other addresses in its /64.
 
 // HasHistory reports whether the source that contains a has recently had mail accepted or a successful login.

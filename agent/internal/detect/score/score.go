@@ -1,5 +1,5 @@
 // Package score keeps a reputation score for each source and decides when one should be blocked. It consumes the events
-// of package maillog, DNS results, complaints and the scores of peers, and returns a Verdict. Package policy decides
+// of package maillog, DNS results, complaints and the scores of peers, and returns a Verdict. Package engine decides
 // whether a verdict becomes a block.
 //
 //	event -> rule (offence.go, credit.go) -> points (rules.go) -> scores (ruleset.go) -> Verdict (score.go)

@@ -53,7 +53,7 @@ func (r *Reporter) unblockedSince(a netip.Addr, since time.Time) bool {
 var reportableCauses = map[block.Cause]bool{block.Dictionary: true, block.RelayProbe: true, block.AuthBrute: true, block.Trap: true}
 
 // ReportBlock queues a report about a source that this host has just blocked, unless the block was only renewed or is
-// based on old log lines. The caller holds the pipeline's lock.
+// based on old log lines.
 func (r *Reporter) ReportBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
 	switch {
 	case r == nil || r.Outbox == nil || r.opts.IsFilteringOff() || res.Already || !reportableCauses[v.Cause] || v.Evidence.Accepted > 0:

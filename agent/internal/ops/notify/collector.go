@@ -287,8 +287,7 @@ func recommendedAction(s *control.Status, alerts []Alert) string {
 	return ""
 }
 
-// RecordBlock counts a new block, and raises an alert if mail from the source was accepted before. The caller may hold
-// the pipeline's lock.
+// RecordBlock counts a new block, and raises an alert if mail from the source was accepted before.
 func (c *Collector) RecordBlock(v *score.Verdict, e *block.Entry, now time.Time) {
 	if !c.Notifier.HasRecipients() {
 		return // record nothing, so that a recipient added later gets no stale alerts

@@ -55,6 +55,7 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 			log.add("postfix/smtpd[7]: disconnect from unknown[%s] ehlo=1 mail=1 rcpt=1 data=1 quit=1 commands=5", client)
 		}
 	}
+	log.add("dovecot: imap-login: Login: user=<anna@example.org>, method=PLAIN, rip=192.0.2.10, lip=198.51.100.25, session=<s>")
 	log.at = now
 	for _, client := range []string{"198.18.1.7", "10.1.2.3", "2001:db8:1::bad", "2001:db8:2::bad", "198.18.9.10"} {
 		log.rejects(client, 60, unknown)

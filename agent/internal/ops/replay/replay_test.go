@@ -116,7 +116,7 @@ func TestReplayReportsBlocksAndExemptions(t *testing.T) {
 		}
 	}
 	out, _, _ := runReplay(t, "-o", "json", "--year", "2024", "LOG")
-	if !strings.Contains(out, `"at":"2025-01-01T00:00:17Z","first":"2024-12-31T`) {
+	if !strings.Contains(out, `"at":"2025-01-01T00:00:21Z","first":"2024-12-31T`) {
 		t.Errorf("--year 2024:\n%s", out)
 	}
 	out, _, _ = runReplay(t, "LOG")
@@ -136,7 +136,7 @@ func TestEventsFlagPrintsParsedEvents(t *testing.T) {
 	if code != 0 || lines[0] != `{"line":2,"source":"203.0.113.10","event":"delivered"}` || lines[1] != `{"line":3,"source":"203.0.113.10","event":"unknown_recipient"}` {
 		t.Errorf("exit %d\n%s", code, out)
 	}
-	if out, errs, code := runReplay(t, "--events", "--mta", "exim", "LOG"); out != "" || code != 0 || !strings.Contains(errs, "note: no mail events found in 37 lines") {
+	if out, errs, code := runReplay(t, "--events", "--mta", "exim", "LOG"); out != "" || code != 0 || !strings.Contains(errs, "note: no mail events found in 41 lines") {
 		t.Errorf("a Postfix log read as Exim's: exit %d, %s\n%s", code, errs, out)
 	}
 	if out, _, _ := runReplay(t, "--events", "LOG", "LOG.gz"); !strings.Contains(out, `mail.log.gz" 3 203.0.113.10 unknown_recipient 1`) {

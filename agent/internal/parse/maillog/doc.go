@@ -4,11 +4,12 @@
 //
 //	line -> headerParser (header.go) -> Parser (parser.go) -> per-server parser (postfix.go, ...) -> Event
 //
-// To support a new kind of line, find the function in the server's file that parses similar lines, and add a table row
+// To support a new kind of line, find the function in the server's files that parses similar lines, and add a table row
 // or a case. Match literal text from the start of the message up to the address. Log lines contain untrusted input, so
 // an address counts only in a position that the server controls, and an ambiguous line yields no event. Add the line to
 // testdata/SERVER.txt, and to testdata/hostile.txt once for each client-controlled field. Add its pattern to the fuzz
-// tests (mta_test.go, fuzz_test.go), run go test -update, and review the diff.
+// tests: the line template to mta_test.go, and the position of the address to fuzz_test.go.
+// Then run go test -update, and review the diff.
 //
 // To add an event kind, add a constant and a row to kinds.go. If the kind has its own rule, do the same in
 // agent/internal/detect/score/rules.go. The tests of the two packages report what is missing.
