@@ -240,3 +240,10 @@ func (r *Registry) UsageCounts(rules []block.Never) map[string]uint64 {
 	}
 	return uses
 }
+
+// Len returns the number of allowlist entries that have metadata.
+func (r *Registry) Len() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.metadata)
+}
