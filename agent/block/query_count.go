@@ -53,20 +53,28 @@ type entryCounts struct {
 	recentBlocks *newestRecordCollector // cache of the newest blocks; nil until Latest is called
 }
 
-// recountIfStale recounts the entries if the counts may be wrong. That is the case after loading the state file, and if
-// an entry expired a few seconds ago but has not been removed, because Table.Expire has not run or distrusts the clock.
-func (c *entryCounts) recountIfStale(at uint32) {
+// isStale reports whether the counts may be wrong. That is the case after loading the state file, and if an entry
+// expired a few seconds ago but has not been removed, because Table.Expire has not run or distrusts the clock.
+func (c *entryCounts) isStale(at uint32) bool {
 	late := *c.nextSweep != 0 && at >= uint32(*c.nextSweep)+2 && (at >= c.lastRecount+10 || at < c.lastRecount)
-	if c.stale || late {
+	return c.stale || late
+}
+
+func (c *entryCounts) recountIfStale(at uint32) {
+	if c.isStale(at) {
 		c.recount(at)
 	}
+}
+
+func (c *entryCounts) recountPrefix(k prefixKey, at uint32) {
+	o := c.decider.decide(k, at)
+	c.updatePrefix(k, &o, at)
 }
 
 // recount recomputes the counts by scanning the whole table.
 func (c *entryCounts) recount(at uint32) {
 	c.decider.records.eachPrefix(func(k prefixKey) bool {
-		o := c.decider.decide(k, at)
-		c.updatePrefix(k, &o, at)
+		c.recountPrefix(k, at)
 		return true
 	})
 	c.stale, c.lastRecount = false, at

@@ -160,9 +160,12 @@ func (t *Table) Inside(p netip.Prefix, limit int, now time.Time) ([]Entry, int) 
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	at := ceilUnix32(now)
-	t.counter.recountIfStale(at)
+	isStale := t.counter.isStale(at)
 	found := newestRecordCollector{records: &t.records, limit: limit}
 	t.records.eachInside(newPrefixKey(p), func(o prefixKey) bool {
+		if isStale {
+			t.counter.recountPrefix(o, at)
+		}
 		for i := t.records.firstRecord(o); i != 0; i = t.records.at(i).next {
 			if n := t.records.at(i); n.kind == Block && n.countedInEffect && !n.isExpired(at) {
 				found.add(i)
