@@ -16,8 +16,7 @@ func (r *replay) indexBlock(b *simulatedBlock) {
 		hosts = 1 << (32 - b.Prefix.Bits()) // at most 256 addresses, because the widest IPv4 block is a /24
 	}
 	for range hosts {
-		x := blockFilterHash(a)
-		r.blockFilter[x/64] |= 1 << (x % 64)
+		r.blockFilter.add(a)
 		a = a.Next()
 	}
 }
@@ -33,7 +32,7 @@ func (r *replay) narrowestBlock(a netip.Addr) *simulatedBlock {
 // coveringBlocks returns the blocks whose prefix contains the address a, narrowest first. For each prefix it returns
 // the latest block, even if that has expired. The slice is valid until the next call.
 func (r *replay) coveringBlocks(a netip.Addr) []*simulatedBlock {
-	if x := blockFilterHash(a); r.blockFilter[x/64]>>(x%64)&1 == 0 {
+	if !r.blockFilter.mayContain(a) {
 		return nil
 	}
 	if a == r.lastLookup.addr {
@@ -54,11 +53,20 @@ func (r *replay) coveringBlocks(a netip.Addr) []*simulatedBlock {
 	return r.lastLookup.blocks
 }
 
-// blockFilterBits is the size of a Bloom filter with one hash function, which holds each blocked IPv4 address and each
-// IPv6 /48 that overlaps a block. The filter saves a map lookup for most sources.
-const blockFilterBits = 1 << 18
+// An addrFilter is a Bloom filter with one hash function, which holds IPv4 addresses and IPv6 /48s.
+type addrFilter [1 << 18 / 64]uint64
 
-func blockFilterHash(a netip.Addr) uint64 {
+func (f *addrFilter) add(a netip.Addr) {
+	x := addrFilterHash(a)
+	f[x/64] |= 1 << (x % 64)
+}
+
+func (f *addrFilter) mayContain(a netip.Addr) bool {
+	x := addrFilterHash(a)
+	return f[x/64]>>(x%64)&1 == 1
+}
+
+func addrFilterHash(a netip.Addr) uint64 {
 	b := a.As16()
 	x := binary.BigEndian.Uint64(b[:]) >> 16
 	if a.Is4() {

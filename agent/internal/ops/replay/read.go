@@ -70,9 +70,14 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 		r.printEvent(line)
 		return false
 	}
-	if e.Kind == maillog.DNSBLReject { // rejections are counted by session
-		r.skipKinds[maillog.Disconnect], r.skipKinds[maillog.LostConnection] = false, false
+	switch e.Kind {
+	case maillog.DNSBLReject:
+		r.rejectedClients.add(e.Source)
 		return true
+	case maillog.Disconnect, maillog.LostConnection:
+		if r.rejectedClients.mayContain(e.Source) { // DNSBL rejections are counted by session
+			return true
+		}
 	}
 	return !r.skipKinds[e.Kind] || e.RevokesDelivery || e.Login != nil
 }

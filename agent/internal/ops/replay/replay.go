@@ -58,16 +58,17 @@ const nodeName = "replay"
 
 // A replay reports which sources a config would have blocked. It neither reads the state file nor touches the kernel.
 type replay struct {
-	opts       options
-	cfg        *config.Config
-	stdin      io.Reader // standard input
-	stdout     *bufio.Writer
-	stderr     io.Writer
-	terminal   *os.File // standard error, for the progress bar
-	parser     *maillog.Parser
-	lineCount  int
-	eventCount int                    // number of events parsed
-	skipKinds  [maillog.NumKinds]bool // event kinds that cannot affect the result
+	opts            options
+	cfg             *config.Config
+	stdin           io.Reader // standard input
+	stdout          *bufio.Writer
+	stderr          io.Writer
+	terminal        *os.File // standard error, for the progress bar
+	parser          *maillog.Parser
+	lineCount       int
+	eventCount      int                    // number of events parsed
+	skipKinds       [maillog.NumKinds]bool // event kinds that cannot affect the result
+	rejectedClients addrFilter             // clients with a DNSBL rejection
 
 	// The parsing goroutine writes eventCount, and the scoring goroutine writes the fields below. The padding prevents
 	// false sharing.
@@ -97,10 +98,10 @@ type replay struct {
 	blocks          []*simulatedBlock
 	blockByPrefix   map[netip.Prefix]*simulatedBlock
 	exemptSources   map[netip.Prefix]*exemptSource
-	bans            *banIndex // fail2ban's bans, with --against
-	hasNetworkBlock bool      // whether any block covers a whole network
-	blockFilter     [blockFilterBits / 64]uint64
-	lastLookup      struct { // cached result of the last call to coveringBlocks
+	bans            *banIndex  // fail2ban's bans, with --against
+	hasNetworkBlock bool       // whether any block covers a whole network
+	blockFilter     addrFilter // blocked clients; saves a map lookup for most others
+	lastLookup      struct {   // cached result of the last call to coveringBlocks
 		addr   netip.Addr
 		blocks []*simulatedBlock
 	}
