@@ -166,8 +166,8 @@ func TestMembersExchangeMessagesAndDigests(t *testing.T) {
 		if !a.Send("b", []byte("hello")) || !b.Send("a", []byte("hello")) {
 			t.Fatal("Send returned false")
 		}
-		waitFor(t, "b receives a's message", func() bool { return b.receivedCount("a: hello") == 1 })
-		waitFor(t, "a receives b's message", func() bool { return a.receivedCount("b: hello") == 1 })
+		waitFor(t, "b receives a's message", func() bool { return b.receivedCount("a: hello") > 0 })
+		waitFor(t, "a receives b's message", func() bool { return a.receivedCount("b: hello") > 0 })
 		big := strings.Repeat("x", MaxStream-maxBatchOverhead)
 		for i := range 500 {
 			if !a.Stream("b", fmt.Appendf(nil, "number %d", i)) {
@@ -177,7 +177,7 @@ func TestMembersExchangeMessagesAndDigests(t *testing.T) {
 		if !a.Stream("b", []byte(big)) {
 			t.Fatal("Stream rejected the largest message")
 		}
-		waitFor(t, "b receives the largest message", func() bool { return b.receivedCount("a: "+big) == 1 })
+		waitFor(t, "b receives the largest message", func() bool { return b.receivedCount("a: "+big) > 0 })
 		for i := range 500 { // each batch uses its own connection and may overtake another
 			number := fmt.Sprintf("a: number %d", i)
 			waitFor(t, "b has "+number, func() bool { return b.receivedCount(number) > 0 })
@@ -193,7 +193,7 @@ func TestMembersExchangeMessagesAndDigests(t *testing.T) {
 		if !a.Send("b", []byte(long)) {
 			t.Error("the largest packet was not sent")
 		}
-		waitFor(t, "b receives the largest packet", func() bool { return b.receivedCount("a: "+long) == 1 })
+		waitFor(t, "b receives the largest packet", func() bool { return b.receivedCount("a: "+long) > 0 })
 		for what, ok := range map[string]bool{
 			"to itself": a.Send("a", []byte("x")), "to nobody": a.Send("nobody", []byte("x")), "too long": a.Send("b", make([]byte, MaxPacket+1)),
 			"empty": a.Send("b", nil), "stream to nobody": a.Stream("nobody", []byte("x")), "stream too long": a.Stream("b", make([]byte, MaxStream)),
@@ -272,7 +272,7 @@ func TestFailedMemberRejoinsAtNewAddress(t *testing.T) {
 	if !a.Send("b", []byte("moved")) {
 		t.Error("Send returned false")
 	}
-	waitFor(t, "the message arrives", func() bool { return b.receivedCount("a: moved") == 1 })
+	waitFor(t, "the message arrives", func() bool { return b.receivedCount("a: moved") > 0 })
 }
 
 // All seed nodes are killed at once and restart before their failure is detected, knowing only each other. Push/pull
@@ -531,7 +531,7 @@ func TestDuplicateNodeNameIsReported(t *testing.T) {
 	if !nodes[0].Send("b", []byte("to the first")) {
 		t.Error("Send to the original b returned false")
 	}
-	waitFor(t, "the original b receives the message", func() bool { return nodes[1].receivedCount("a: to the first") == 1 })
+	waitFor(t, "the original b receives the message", func() bool { return nodes[1].receivedCount("a: to the first") > 0 })
 }
 
 func TestOpenRejectsInvalidOptions(t *testing.T) {

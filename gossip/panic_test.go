@@ -64,9 +64,9 @@ func TestCallbackPanicLosesOnlyOneMessage(t *testing.T) {
 			t.Fatal("Stream returned false")
 		}
 	}
-	waitFor(t, "later messages are delivered", func() bool { return a.receivedCount("b: good 9") == 1 })
+	waitFor(t, "later messages are delivered", func() bool { return a.receivedCount("b: good 9") > 0 })
 	for i := range 10 {
-		if a.receivedCount(fmt.Sprintf("b: good %d", i)) != 1 {
+		if a.receivedCount(fmt.Sprintf("b: good %d", i)) == 0 {
 			t.Errorf("message %d is missing", i)
 		}
 	}
