@@ -15,9 +15,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file makes the DNS lookups of a replay. Those that do not depend on the logs are made at the first verdict. The PTR
-// names of blocked clients are looked up concurrently after the last line, because waiting for each would take minutes;
-// the agent treats a late answer in the same way. Only the block of a network waits, because it affects later verdicts.
+// This file makes the DNS lookups of a replay. Those that do not depend on the logs are made at the first verdict. The
+// PTR names of blocked clients are looked up concurrently after the last line, because waiting for each would take
+// minutes; the agent treats a late answer in the same way. Only the block of a network waits for its lookup, because it
+// affects later verdicts.
 
 const (
 	dnsTimeout = 10 * time.Second // time limit for each of the three groups of lookups
