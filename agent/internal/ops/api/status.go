@@ -116,7 +116,8 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		warnings["unenforced"] = fmt.Sprintf("%s missing from the eBPF filter and not enforced: %s", hint.Count(s.Blocks.Unenforced, "blocklist entry is", "blocklist entries are"), s.Blocks.WhyUnenforced)
 	}
 	settings := h.opts.Settings
-	if settings.NewInstallation = history.NewInstallLimits(h.opts.History.InstallTime(), now); settings.NewInstallation != nil {
+	settings.NewInstallation = history.NewInstallLimits(h.opts.History.InstallTime(), now)
+	if settings.NewInstallation != nil {
 		s.Notes = append(s.Notes, settings.NewInstallation.String())
 	}
 	s.Settings = &settings
