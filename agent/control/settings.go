@@ -26,10 +26,9 @@ type Settings struct {
 	NewInstallation *NewInstallation `json:"new_installation,omitempty"` // set in the first days after installation
 }
 
-// NewInstallation describes the limit on the duration of automatic blocks that applies during the first days after
-// installation.
+// NewInstallation describes the first days after installation, in which no networks are blocked automatically.
 type NewInstallation struct {
-	ForSeconds float64   `json:"for_seconds"` // maximum duration of an automatic block, in seconds
+	ForSeconds float64   `json:"for_seconds"` // maximum duration of an automatic block, in seconds; the same as `max_seconds`
 	Until      time.Time `json:"until"`       // when the installation stops counting as new
 }
 
@@ -55,6 +54,5 @@ func (s *Settings) PointList(names []string) string {
 
 // String describes the limits that apply to automatic blocks while the installation is new.
 func (n *NewInstallation) String() string {
-	return fmt.Sprintf("new installation: until %s, automatic blocks last at most %s regardless of block.for, and networks are not blocked automatically",
-		LocalTime(n.Until), formatSeconds(n.ForSeconds))
+	return fmt.Sprintf("new installation: until %s, networks are not blocked automatically, and pauses between trial connections last at most 3h", LocalTime(n.Until))
 }

@@ -372,7 +372,7 @@ type Why struct {
 	Page     string   `json:"page,omitempty"`    // URL of the page that explains the block to the sender
 	Warnings []string `json:"warnings,omitempty"`
 
-	Shortened string `json:"shortened,omitempty"` // why the block is shorter than the configured duration
+	Shortened string `json:"shortened,omitempty"` // set only by releases up to 0.4.0, whose new installations made shorter blocks
 }
 
 // Evidence explains the score of a source, with event counts and a few log lines without personal data.

@@ -9,14 +9,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// NewInstallLimits returns the maximum block duration that applies during the first days after installation, and when
-// it stops applying. It returns nil if that period has ended, or if the installation time is zero (unknown).
-func NewInstallLimits(installed, now time.Time) *control.NewInstallation {
+// NewInstallLimits describes the first days after installation. It returns nil if that period has ended, or if the
+// installation time is zero (unknown).
+func NewInstallLimits(s *control.Settings, installed, now time.Time) *control.NewInstallation {
 	until := installed.Add(score.NewInstallPeriod)
 	if installed.IsZero() || !now.Before(until) {
 		return nil
 	}
-	return &control.NewInstallation{ForSeconds: score.NewInstallBlockDuration.Seconds(), Until: until.UTC().Truncate(time.Second)}
+	return &control.NewInstallation{ForSeconds: s.MaxSeconds, Until: until.UTC().Truncate(time.Second)}
 }
 
 // StoredInstallTime reads from a state file the time at which the agent started to keep scores. It returns the zero

@@ -26,6 +26,16 @@ func (s *siteProfile) hasUsers(k sourceKey, r *sourceRecord) bool {
 	return r.loginCredit() > 0 || s.userCount(k, r.updatedAt) > 0
 }
 
+// IsNewLoginName reports whether a failed login has a name that its source has not tried recently, and that has not
+// logged in from the source's network. It must be called before the event is observed.
+func (s *Scorer) IsNewLoginName(e *maillog.Event) bool {
+	if e.User == 0 || e.PasswordUnchecked || s.site.legitimateClients.has(s.site.loginHash(e)) {
+		return false
+	}
+	source := uint32(s.keys.hash(s.keys.sourceKey(e.Source)))
+	return !s.site.rejectedNames.has(uint32(e.User>>32) ^ source)
+}
+
 // classifyFailedLogin selects the scoring rule for a failed login, and stores it in o.
 func (s *siteProfile) classifyFailedLogin(o *offence, r offenderState, e *maillog.Event) {
 	o.rapidRetryRule = ruleRapidLoginRetry

@@ -164,14 +164,12 @@ func TestOverlappingNetworksMatchFullScan(t *testing.T) {
 	}
 }
 
-// TestNewInstallationLimitsBlocks checks that for its first three days an installation blocks no networks, and blocks
-// sources for only three hours.
-func TestNewInstallationLimitsBlocks(t *testing.T) {
+// A new installation blocks single sources for the usual duration.
+func TestNewInstallationBlocksNoNetworks(t *testing.T) {
 	for _, c := range []struct {
 		installed time.Time
 		networks  bool
-		first     time.Duration
-	}{{t0, false, 3 * time.Hour}, {t0.Add(-71 * time.Hour), false, 3 * time.Hour}, {t0.Add(-73 * time.Hour), true, 72 * time.Hour}, {time.Time{}, true, 72 * time.Hour}} {
+	}{{t0, false}, {t0.Add(-71 * time.Hour), false}, {t0.Add(-73 * time.Hour), true}, {time.Time{}, true}} {
 		x := newServer()
 		if !c.installed.IsZero() {
 			x.SetInstallTime(c.installed)
@@ -183,7 +181,7 @@ func TestNewInstallationLimitsBlocks(t *testing.T) {
 		}
 		x.blocks = nil
 		x.emit(maillog.UnknownRecipient, 20, time.Second)
-		if v := x.blocks[0]; v.Until.Sub(v.Since).Round(time.Minute) != c.first {
+		if v := x.blocks[0]; v.Until.Sub(v.Since).Round(time.Minute) != 72*time.Hour {
 			t.Errorf("installed %v: blocked until %v, since %v", c.installed, v.Until, v.Since)
 		}
 	}

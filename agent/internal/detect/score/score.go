@@ -107,8 +107,6 @@ type Verdict struct {
 	// List is nonzero if the verdict is based on a DNSBL listing instead of a score. See block.Entry.List.
 	List     uint16   `json:"list,omitzero"`
 	Evidence Evidence `json:"evidence"`
-	// Shortened reports that the block lasts only three hours, because mxshield was installed less than three days ago.
-	Shortened bool `json:"shortened,omitempty"`
 }
 
 // A Scorer keeps the scores of all sources. It is not safe for concurrent use.
@@ -237,22 +235,14 @@ func (s *Scorer) evaluate(k sourceKey, r *sourceRecord, hist *offenceHistory, ca
 		return false
 	}
 	*v = Verdict{Prefix: p, Source: p, Cause: cause, Scope: scope, Since: now, PriorBlocks: int(r.priorBlocks)}
-	seconds := s.cfg.blockSeconds(s.cfg.BlockDuration, r.priorBlocks)
-	if limit := uint32(NewInstallBlockDuration / time.Second); s.isNewInstall(nowSec) && seconds > limit {
-		seconds, v.Shortened = limit, true
-	}
-	v.Until = timeFromUnix(unixSeconds(now) + seconds)
+	v.Until = timeFromUnix(unixSeconds(now) + s.cfg.blockSeconds(s.cfg.BlockDuration, r.priorBlocks))
 	s.fillEvidence(k, r, hist, &v.Evidence)
 	return true
 }
 
-// A new installation has not yet learned where its users log in from, so the failed logins after a password change look
-// like an attack. During NewInstallPeriod, the scorer therefore blocks no networks, and blocks a source only for
-// NewInstallBlockDuration. Such a short block does not make later blocks longer.
-const (
-	NewInstallPeriod        = 3 * 24 * time.Hour
-	NewInstallBlockDuration = 3 * time.Hour
-)
+// NewInstallPeriod is the time in which a new installation blocks no networks, because it has not yet learned where its
+// mail comes from and where its users log in.
+const NewInstallPeriod = 3 * 24 * time.Hour
 
 func (s *Scorer) isNewInstall(now uint32) bool {
 	return s.installedAt > 0 && (now < s.installedAt || time.Duration(now-s.installedAt)*time.Second < NewInstallPeriod)
@@ -301,7 +291,7 @@ func (s *Scorer) RecordBlock(v *Verdict) {
 		return
 	}
 	r := s.sources.recordAt(slot)
-	if r.priorBlocks < math.MaxUint8 && !v.Shortened {
+	if r.priorBlocks < math.MaxUint8 {
 		r.priorBlocks++
 	}
 	if v.Prefix.Bits() > s.keys.sourceBits(v.Prefix) {
@@ -309,7 +299,7 @@ func (s *Scorer) RecordBlock(v *Verdict) {
 		// same offences.
 		s.rules.halveScores(r)
 	} else {
-		s.rules.setFloorsAfterBlock(r, s.site.hasUsers(k, r), v.Shortened)
+		s.rules.setFloorsAfterBlock(r, s.site.hasUsers(k, r))
 	}
 	s.sources.dirty.add(slot)
 }

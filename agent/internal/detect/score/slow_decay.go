@@ -22,12 +22,6 @@ const (
 	// block threshold. This level drops daily and takes 15 days to reach 99% (maxDecayFloor), which covers the longest
 	// block and the following week.
 	floorAfterBlock = 130
-
-	// floorAfterShortBlock is the level below which a score does not decay after a block on a new installation, in
-	// percent of the block threshold. It is lower than usual, because the installation may not know yet that legitimate
-	// users log in from the source. At 90%, a failure under a new login name causes another block, but a failure under
-	// a repeated name does not.
-	floorAfterShortBlock = 90
 )
 
 // decayFloor returns the points below which the score of category c does not decay.
@@ -60,16 +54,14 @@ func (r *sourceRecord) decayFloors(days uint32) {
 // setFloorsAfterBlock sets the minimum levels to which the scores of a newly blocked source can decay. If no users log
 // in from the source, the levels are so high that its first attempt after the block expires blocks it again. Otherwise
 // they are cleared, so that one misconfigured device cannot lock the users out again before they can log in.
-func (rs *ruleSet) setFloorsAfterBlock(r *sourceRecord, hasUsers, shortened bool) {
+func (rs *ruleSet) setFloorsAfterBlock(r *sourceRecord, hasUsers bool) {
 	if hasUsers {
 		r.decayFloorPercent = [2]uint8{}
 		return
 	}
 	for c := CategoryProtocol; c <= CategoryBruteForce; c++ {
 		if f := &r.decayFloorPercent[c-CategoryProtocol]; rs.reachesThreshold(float64(r.scores[c])) && (c == CategoryBruteForce || *f > 0) {
-			if *f = floorAfterBlock; shortened {
-				*f = floorAfterShortBlock
-			}
+			*f = floorAfterBlock
 		}
 	}
 }

@@ -34,9 +34,6 @@ func TestAttackerIsReblockedByOneFailedLoginAfterBlockExpires(t *testing.T) {
 		{name: "a user logs in first", attack: names, next: func(x *server) { x.login(2, true); names(x) }},
 		{name: "address with a user", setUp: func(x *server) { x.login(2, true) }, attack: names, next: names},
 		{name: "unblocked", attack: names, next: func(x *server) { x.Reset(netip.PrefixFrom(src, 32)); names(x) }},
-
-		{name: "new installation, new name", setUp: func(x *server) { x.SetInstallTime(t0) }, attack: names, next: names, blocked: true},
-		{name: "new installation, same name", setUp: func(x *server) { x.SetInstallTime(t0) }, attack: oneName, next: oneName},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			x := newServer()
@@ -66,25 +63,6 @@ func TestSlowBruteForceRespectsConfiguredThreshold(t *testing.T) {
 		if n := x.attemptsUntilBlocked(func() { x.emit(maillog.AuthFailure, 1, 30*time.Minute) }); n != c.names {
 			t.Errorf("threshold %v, %v points: blocked after %d names, want %d", c.threshold, c.points, n, c.names)
 		}
-	}
-}
-
-func TestNewInstallationDoesNotDoubleBlockDuration(t *testing.T) {
-	x := newServer()
-	x.SetInstallTime(t0)
-	x.emit(maillog.AuthFailure, 4*24*3, 20*time.Minute)
-	last := len(x.blocks) - 1
-	for i, v := range x.blocks {
-		want := 3 * time.Hour
-		if i == last {
-			want = 3 * day
-		}
-		if got := v.Until.Sub(v.Since); got != want || v.PriorBlocks != 0 || v.Shortened == (i == last) {
-			t.Errorf("block %d of %d lasts %v, want %v: %+v", i, last, got, want, v)
-		}
-	}
-	if last < 20 {
-		t.Errorf("only %d blocks", len(x.blocks))
 	}
 }
 

@@ -17,7 +17,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
@@ -139,27 +138,7 @@ func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Tim
 			w.Warnings = append(w.Warnings, "exempt from automatic blocks: "+a.ExemptReason)
 		}
 	}
-	if by := w.Decision.By; w.Decision.Drop && by != nil {
-		w.Shortened = h.explainShortenedBlock(by)
-	}
 	return h.opts.Attachment.OffMarker()
-}
-
-// explainShortenedBlock explains an automatic block whose duration was capped because the installation is new. It
-// returns "" for any other entry.
-func (h *Explainer) explainShortenedBlock(e *block.Entry) string {
-	made := e.Stamp.Time()
-	limited := (e.Until.Sub(made)-score.NewInstallBlockDuration).Abs() < time.Minute && h.opts.Config.Block.Duration > score.NewInstallBlockDuration
-	if !e.Automatic() || e.Local || e.List != 0 || e.Cause == block.Feed || !limited {
-		return ""
-	}
-	if e.Origin != h.opts.Node {
-		return fmt.Sprintf("node %.64s blocked it for only %s, probably because that node is a new installation; run `mxshieldctl status` there to see its settings", e.Origin, control.FormatDuration(score.NewInstallBlockDuration))
-	}
-	if n := history.NewInstallLimits(h.opts.History.InstallTime(), made); n != nil {
-		return n.String()
-	}
-	return ""
 }
 
 const (

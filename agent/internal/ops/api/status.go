@@ -116,7 +116,7 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		warnings["unenforced"] = fmt.Sprintf("%s missing from the eBPF filter and not enforced: %s", hint.Count(s.Blocks.Unenforced, "blocklist entry is", "blocklist entries are"), s.Blocks.WhyUnenforced)
 	}
 	settings := h.opts.Settings
-	settings.NewInstallation = history.NewInstallLimits(h.opts.History.InstallTime(), now)
+	settings.NewInstallation = history.NewInstallLimits(&settings, h.opts.History.InstallTime(), now)
 	if settings.NewInstallation != nil {
 		s.Notes = append(s.Notes, settings.NewInstallation.String())
 	}

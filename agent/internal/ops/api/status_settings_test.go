@@ -21,15 +21,14 @@ func TestStatusAndWhyReportEffectiveSettings(t *testing.T) {
 		t.Errorf("settings %+v", s)
 	}
 	w := a.Why("198.18.0.1")
+	if got := w.Decision.Until.Sub(w.Decision.By.Since).Round(time.Hour); got != 24*time.Hour {
+		t.Errorf("a new installation blocks for %s, want 24h", got)
+	}
 	n := s.NewInstallation
-	if duration := w.Decision.Until.Sub(w.Decision.By.Since); n == nil || (duration.Seconds()-n.ForSeconds) > 60 || n.Until.Sub(status.Started).Round(time.Hour) != 72*time.Hour {
-		t.Fatalf("block duration = %s, status reports %+v", duration, n)
+	if n == nil || n.Until.Sub(status.Started).Round(time.Hour) != 72*time.Hour {
+		t.Fatalf("status reports the new installation as %+v, want a period of 72h", n)
 	}
-	if w.Shortened != n.String() || !slices.Contains(status.Notes, n.String()) {
-		t.Errorf("why reports %q, status reports %q", w.Shortened, status.Notes)
-	}
-	a.Block("198.18.0.2")
-	if got := a.Why("198.18.0.2").Shortened; got != "" {
-		t.Errorf("a manual block is reported as shortened: %s", got)
+	if !slices.Contains(status.Notes, n.String()) {
+		t.Errorf("status has the notes %q, want %q", status.Notes, n)
 	}
 }

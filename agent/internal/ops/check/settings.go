@@ -6,10 +6,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
 // printScoring prints when and for how long a source is blocked.
@@ -22,13 +20,13 @@ func (c *checker) printScoring() {
 	case c.agentStatus != nil && c.agentStatus.Settings != nil:
 		s.NewInstallation = c.agentStatus.Settings.NewInstallation
 	case errors.Is(err, fs.ErrNotExist):
-		s.NewInstallation = history.NewInstallLimits(now, now)
+		s.NewInstallation = history.NewInstallLimits(&s, now, now)
 	default:
 		installed, err := history.StoredInstallTime(c.cfg.StatePath)
 		if err != nil {
-			c.printLine("", "note: blocks last at most %s on a new installation, but the installation date cannot be read from the state file: %s", control.FormatDuration(score.NewInstallBlockDuration), hint.OneLine(err))
+			c.printLine("", "note: a new installation blocks no networks, but the installation date cannot be read from the state file: %s", hint.OneLine(err))
 		}
-		s.NewInstallation = history.NewInstallLimits(installed, now)
+		s.NewInstallation = history.NewInstallLimits(&s, installed, now)
 	}
 	if s.NewInstallation != nil {
 		c.printLine("", "note: %s; this period ends earlier if the agent finds old logs at its first start", s.NewInstallation)

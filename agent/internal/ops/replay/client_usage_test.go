@@ -100,7 +100,7 @@ func TestReportExplainsNewInstallationLimits(t *testing.T) {
 	s.bruteForceFromNetwork()
 	s.bruteForceLogins(0, 7)
 	_, out := replayText(t, config.Default(), s.lines)
-	wantText(t, out, "new installation, which limited 1 block to 3 hours and prevented blocking 198.51.100.0/24")
+	wantText(t, out, "new installation, which prevented blocking 198.51.100.0/24")
 }
 
 func TestReportWarnsAboutPrivateProxy(t *testing.T) {

@@ -15,32 +15,21 @@ import (
 
 // This file generates the notices that explain why a replay blocks less than the operator might expect.
 
-// newInstallationNotice reports the blocks that were shortened or withheld because the scorer treats the first three
-// days of the logs as a new installation.
+// newInstallationNotice reports the network blocks that were withheld because the first three days of the logs count as
+// a new installation.
 func (r *replay) newInstallationNotice() []score.Notice {
-	shortened, times := 0, slices.Collect(maps.Values(r.withheldBlocks))
-	for _, b := range r.blocks {
-		if b.shortened {
-			shortened++
-			times = append(times, b.BlockedAt)
-		}
-	}
-	var effects []string
-	if shortened > 0 {
-		effects = append(effects, "limited "+hint.Count(shortened, "block", "blocks")+" to 3 hours")
-	}
-	if len(r.withheldBlocks) > 0 {
-		var names []string
-		for _, p := range slices.SortedFunc(maps.Keys(r.withheldBlocks), netip.Prefix.Compare) {
-			names = append(names, p.String())
-		}
-		effects = append(effects, "prevented blocking "+hint.JoinWithAnd(names))
-	}
-	if len(effects) == 0 {
+	if len(r.withheldBlocks) == 0 {
 		return nil
 	}
-	return []score.Notice{{Key: "new installation", Since: slices.MinFunc(times, time.Time.Compare).UTC(),
-		Text: "replay treats the first three days of the logs as a new installation, which " + hint.JoinWithAnd(effects)}}
+	var names []string
+	for _, p := range slices.SortedFunc(maps.Keys(r.withheldBlocks), netip.Prefix.Compare) {
+		names = append(names, p.String())
+	}
+	return []score.Notice{{
+		Key:   "new installation",
+		Since: slices.MinFunc(slices.Collect(maps.Values(r.withheldBlocks)), time.Time.Compare).UTC(),
+		Text:  "replay treats the first three days of the logs as a new installation, which prevented blocking " + hint.JoinWithAnd(names),
+	}}
 }
 
 // minProxyFailures is the number of failed logins after which a private IP address is reported as probably being a

@@ -136,7 +136,6 @@ type simulatedBlock struct {
 
 	source        netip.Addr                   // address whose offence triggered the block
 	isNetwork     bool                         // whether the block covers a network, not just one source
-	shortened     bool                         // whether the block was shortened because the installation counts as new
 	usageBySource map[netip.Prefix]usageCounts // accepted messages and logins of each source within the block
 }
 
