@@ -68,6 +68,9 @@ func describeEvent(e *Event, ok bool) string {
 	if e.User != 0 {
 		s += fmt.Sprintf(" user=%016x", e.User)
 	}
+	if e.Sender != 0 {
+		s += fmt.Sprintf(" sender=%08x", e.Sender)
+	}
 	if e.Login != nil {
 		s += fmt.Sprintf(" login=%q", e.Login)
 	}

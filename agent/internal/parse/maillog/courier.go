@@ -104,7 +104,9 @@ func (p *courierParser) parseSMTP(m []byte, e *Event) bool {
 	case UnknownRecipient:
 		e.AutomatedSender, e.User = isAutomatedSender(untilClosingAngle(b[len("from=<"):])), p.recipientHash(to)
 	case RelayDenied:
-		if e.SameMessage = p.lastRelayDenied.isRepeat(e, session); len(to) > 0 {
+		e.Sender = p.envelopeSenderHash(untilClosingAngle(b[len("from=<"):]))
+		e.SameMessage = p.lastRelayDenied.isRepeat(e, session)
+		if len(to) > 0 {
 			e.User = p.relayRecipientHash(to, lastAtSign(to))
 		}
 	case ProtocolError:

@@ -43,8 +43,13 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 		if e.AutomatedSender = bounce; len(to) > 0 {
 			e.User = p.recipientHashAt(to, at)
 		}
-	case e.Kind == RelayDenied && len(to) > 0:
-		e.User = p.relayRecipientHash(to, at)
+	case e.Kind == RelayDenied:
+		if hasSender {
+			e.Sender = p.envelopeSenderHash(from)
+		}
+		if len(to) > 0 {
+			e.User = p.relayRecipientHash(to, at)
+		}
 	}
 	if hasSender && hasRcpt && !bounce && !e.Submission && p.traps != nil && (p.traps.matchAt(to, at) || p.traps.matchAfterMarker(text, eximRejectedRcptMarker)) {
 		e.Kind = Trap

@@ -187,6 +187,9 @@ func (p *formatParser) setEventUser(f *format.Match, e *Event) {
 	case UnknownRecipient:
 		e.User, e.AutomatedSender = p.recipientHash(to), automated
 	case RelayDenied:
+		if f.From != nil {
+			e.Sender = p.envelopeSenderHash(from)
+		}
 		if len(to) > 0 {
 			e.User = p.relayRecipientHash(to, lastAtSign(to))
 		}

@@ -43,6 +43,11 @@ func (n *nameHasher) senderDomainHash(sender []byte) uint64 {
 	return max(1, hash(n.seed, sender[i:], true))
 }
 
+// envelopeSenderHash returns the value of Event.Sender for an address, which is empty for the null sender.
+func (n *nameHasher) envelopeSenderHash(sender []byte) uint32 {
+	return max(1, uint32(n.recipientHash(sender)>>32))
+}
+
 // queueKey returns the hash of a queue ID and the host that logged it. The Postfix instance name is not included,
 // because smtpd and qmgr of one instance may log under different names. As a result, a message can be credited to the
 // wrong client if two instances on one host use the same short queue ID within half an hour.

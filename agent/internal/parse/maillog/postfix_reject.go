@@ -81,6 +81,7 @@ func (p *postfixParser) parseActionDetails(id, b []byte, rejected, content bool,
 			e.User = p.recipientHashAt(to, at)
 		}
 	case RelayDenied:
+		e.Sender = p.envelopeSenderHash(from)
 		if len(to) > 0 {
 			e.User = p.relayRecipientHash(to, at)
 		}
