@@ -28,3 +28,14 @@ func TickAfter(t time.Time, interval time.Duration) time.Time {
 func NextTick(interval time.Duration) <-chan time.Time {
 	return time.After(time.Until(TickAfter(time.Now(), interval)))
 }
+
+// Sleep waits for d or until ctx is done, and reports whether ctx is still active.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	if d > 0 {
+		select {
+		case <-ctx.Done():
+		case <-time.After(d):
+		}
+	}
+	return ctx.Err() == nil
+}

@@ -127,8 +127,8 @@ func (c *Container) Status() Status {
 		s.State, s.Detail, s.LastError, s.Missing = o.State, o.Detail, o.LastError, false
 	}
 	if err := c.lookupError(); err != nil {
-		s.State, s.Detail, s.LastError = Waiting, "waiting for a container with this name and the json-file or journald logging driver", describeError(err)
-		s.Missing = true
+		s.State, s.LastError, s.Missing = Waiting, hint.Text(err), true
+		s.Detail = "waiting for a container with this name and the json-file or journald logging driver"
 	}
 	return s
 }

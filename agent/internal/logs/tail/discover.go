@@ -260,7 +260,7 @@ func (s *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 	p := sampleLog(path)
 	if p.err != nil {
 		if !catchAll {
-			s.skipLog(path, "%s", describeError(p.err))
+			s.skipLog(path, "%s", hint.Text(p.err))
 		}
 		return
 	}
@@ -331,7 +331,7 @@ func (s *discoverer) journalIsNewer(ctx context.Context, p *logSample, j journal
 func (s *discoverer) addContainers() {
 	all, err := newContainerStore(s.opts.Root).list()
 	if err != nil {
-		s.Warnings = append(s.Warnings, describeError(err))
+		s.Warnings = append(s.Warnings, hint.Text(err))
 	}
 	mail, proxies := mailContainers(all)
 	for _, c := range mail {
@@ -340,7 +340,7 @@ func (s *discoverer) addContainers() {
 			why = "container publishes " + formatPorts(c.ports)
 		}
 		if c.logPath == "" && c.driver != "journald" {
-			s.Warnings = append(s.Warnings, describeError(unsupportedDriverError(c)))
+			s.Warnings = append(s.Warnings, hint.Text(unsupportedDriverError(c)))
 			continue
 		}
 		s.Inputs = append(s.Inputs, DiscoveredLog{Container: c.name, Reason: why})

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // AutoOptions configures an AutoDiscovery input. Zero values select the defaults.
@@ -206,7 +208,7 @@ func (a *AutoDiscovery) startFollowing(ctx context.Context, p *autoFollowedLog) 
 	go func() {
 		defer close(p.done)
 		if err := p.input.Run(ctx, checkpointData, a.batches); err != nil { // the input's Status also reports the error
-			a.opts.Log.Warn("cannot follow discovered log", "input", p.input.ID(), "error", describeError(err))
+			a.opts.Log.Warn("cannot follow discovered log", "input", p.input.ID(), "error", hint.Text(err))
 		}
 	}()
 }

@@ -12,7 +12,7 @@
 //
 // # Files
 //
-//	tail.go          Input, Batch and Status
+//	tail.go          Input, Batch and Status; output.go delivers the batches of every input
 //	file*            log files: polling, reading, rotation, resuming, edited copies, compressed files, glob patterns
 //	journal*         the systemd journal, read through journalctl
 //	container*       container logs

@@ -113,7 +113,7 @@ func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- Batch)
 	defer fo.close()
 	defer fo.leaveSynchronizer()
 	if err := f.Check(); errors.Is(err, errNotRegular) {
-		fo.status.update(func(s *Status) { s.State, s.LastError = Failed, describeError(err) })
+		fo.status.update(func(s *Status) { s.State, s.LastError = Failed, hint.Text(err) })
 		return err
 	}
 	if checkpointData != nil {
@@ -136,29 +136,21 @@ func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- Batch)
 
 // follower holds the state of one call of File.Run.
 type follower struct {
-	file        *File
-	path        string
-	opts        FileOptions
-	log         *slog.Logger
-	status      *statusHolder
-	id          string
-	out         chan<- Batch
-	suppression suppressionMonitor
-	readBuf     []byte // read buffer set by tests; if nil, one is taken from the pool
+	output
+	file    *File
+	path    string
+	opts    FileOptions
+	readBuf []byte // read buffer set by tests; if nil, one is taken from the pool
 
-	files []*openFile // open files, oldest first; all but the last have been rotated
-	batchBuilder
-	freshStart      bool       // started without a checkpoint, and the file has never been missing
-	resumePositions []position // saved read positions whose files have not been reopened yet
+	files           []*openFile // open files, oldest first; all but the last have been rotated
+	freshStart      bool        // started without a checkpoint, and the file has never been missing
+	resumePositions []position  // saved read positions whose files have not been reopened yet
 	// unreadSince is the time after which rotated files count as unread. It is set to the checkpoint's timestamp on
 	// restore, and cleared once the newest file in the checkpoint has been found.
-	unreadSince        time.Time
-	predecessor        *predecessor // the newest file, if it is gone and no other file has been opened since
-	finalPositions     []position   // offsets at which reading stopped in closed rotated files
-	caughtUp           bool         // the last batch reached the end of the log
-	dirty              bool         // a read position has changed since the last batch
-	truncatedLines     uint64       // count of overlong lines, not yet added to Status
-	suppressedMessages uint64       // count of rate-limited messages, not yet added to Status
+	unreadSince    time.Time
+	predecessor    *predecessor // the newest file, if it is gone and no other file has been opened since
+	finalPositions []position   // offsets at which reading stopped in closed rotated files
+	dirty          bool         // a read position has changed since the last batch
 
 	zoneDetector *zoneDetector // detects the time zone of the timestamps
 	skipBefore   time.Time     // FileOptions.SkipBefore; cleared once a newer line is read
@@ -174,14 +166,20 @@ type follower struct {
 	lastRotationCheck time.Time // start time of the last complete rotation check; initially the checkpoint's time
 	fileMissing       bool      // the last rotation check found no file at the path
 	loggedMissing     bool      // a warning about the missing file has been logged
-	lastLoggedError   string    // the most recently logged error
 }
 
 func (f *File) newFollower(out chan<- Batch) *follower {
 	return &follower{
-		file: f, path: f.path, opts: f.opts, log: f.opts.Log, status: &f.status, id: f.ID(), out: out,
-		suppression: suppressionMonitor{log: f.opts.Log, input: f.ID()},
-		freshStart:  true, synchronizer: f.opts.Synchronizer, zoneDetector: newZoneDetector(f.opts.ParseTimestamp, f.opts.hostZone), assembler: lineAssembler{}, forgeable: forgeableStreams{}, skipBefore: f.opts.SkipBefore,
+		output:       newOutput(f.ID(), out, f.opts.Log, &f.status),
+		file:         f,
+		path:         f.path,
+		opts:         f.opts,
+		freshStart:   true,
+		zoneDetector: newZoneDetector(f.opts.ParseTimestamp, f.opts.hostZone),
+		skipBefore:   f.opts.SkipBefore,
+		forgeable:    forgeableStreams{},
+		assembler:    lineAssembler{},
+		synchronizer: f.opts.Synchronizer,
 	}
 }
 
@@ -206,11 +204,7 @@ func (fo *follower) close() {
 	for _, s := range fo.files {
 		s.close()
 	}
-	fo.status.update(func(s *Status) {
-		if s.State != Failed {
-			s.State, s.Detail = Stopped, ""
-		}
-	})
+	fo.reportStop()
 }
 
 // poll reads all available lines and checks once whether the log was rotated.
@@ -286,12 +280,7 @@ func (fo *follower) leaveSynchronizer() {
 // reportError logs err and shows it in Status. The next poll retries the read.
 func (fo *follower) reportError(err error) {
 	fo.leaveSynchronizer()
-	text := describeError(err)
-	if text != fo.lastLoggedError {
-		fo.log.Warn("cannot read log; retrying", "input", fo.id, "error", err, "hint", hint.Of(err))
-		fo.lastLoggedError = text
-	}
-	fo.status.update(func(s *Status) { s.State, s.Detail, s.LastError = Failed, "retrying", text })
+	fo.reportFailure("cannot read log; retrying", "retrying", err)
 }
 
 // reportMissing logs that the file does not exist yet and shows that in Status.

@@ -144,7 +144,7 @@ func (g *Glob) Parts() []Status {
 func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	if _, err := filepath.Match(g.pattern, ""); g.opts.listFiles == nil && (err != nil || !filepath.IsAbs(g.pattern)) {
 		err := hint.New("use an absolute path, such as /var/log/exim4/*log", "cannot follow %.200q: not a valid absolute pattern", g.pattern)
-		g.updateStatus(func(s *Status) { s.State, s.LastError = Failed, describeError(err) })
+		g.updateStatus(func(s *Status) { s.State, s.LastError = Failed, hint.Text(err) })
 		return err
 	}
 	ctx, stop := context.WithCancel(ctx)

@@ -205,7 +205,7 @@ func (w *globRunner) updateStatus(ignored, left int) {
 		}
 		s.LastError, s.ExcessFiles = "", left
 		if left > 0 {
-			s.LastError = describeError(tooManyFilesError(left, w.opts.MaxFiles))
+			s.LastError = hint.Text(tooManyFilesError(left, w.opts.MaxFiles))
 		}
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
@@ -514,7 +515,7 @@ func TestGlobCheckReportsNoMatchOrTooManyFiles(t *testing.T) {
 	check := func(want string) {
 		t.Helper()
 		err := NewGlob(pattern, GlobOptions{MaxFiles: 2}).Check()
-		if (err == nil) != (want == "") || err != nil && !strings.Contains(describeError(err), want) {
+		if (err == nil) != (want == "") || err != nil && !strings.Contains(hint.Text(err), want) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}

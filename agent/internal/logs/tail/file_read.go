@@ -1,6 +1,7 @@
 package tail
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -163,9 +164,7 @@ const maxPendingBytes = 1 << 20
 
 // addLine decodes a line, adds it to the batch, and advances s past it.
 func (fo *follower) addLine(ctx context.Context, s *openFile, line []byte, size int64) error {
-	if n := len(line); n > 0 && line[n-1] == '\r' {
-		line = line[:n-1]
-	}
+	line = bytes.TrimSuffix(line, []byte("\r"))
 	wrap := s.lineFormat()
 	if wrap == formatPlain {
 		zone := fo.zoneDetector.zoneForLine(line)
@@ -213,12 +212,11 @@ func (fo *follower) isTooOld(line []byte, zone *time.Location) bool {
 
 // appendToBatch appends a line to the batch. It flushes the batch first if that is full or has a different time zone.
 func (fo *follower) appendToBatch(ctx context.Context, s *openFile, line []byte, size int64, zone *time.Location) error {
-	if !fo.hasRoom(len(line)) || !fo.acceptsZone(zone) {
+	if !fo.accepts(line, zone) {
 		if err := fo.flush(ctx, false); err != nil {
 			return err
 		}
 	}
-	fo.zone = zone
 	if fo.synchronizer != nil {
 		if t, ok := fo.synchronizer.lineTime(line, zone); ok {
 			if len(fo.lineEnds) > 0 && t.Sub(fo.batchStart) > maxSyncSkew {
@@ -231,8 +229,7 @@ func (fo *follower) appendToBatch(ctx context.Context, s *openFile, line []byte,
 			}
 		}
 	}
-	fo.batchBuilder.add(line)
-	fo.suppressedMessages += fo.suppression.checkLine(line, time.Now())
+	fo.add(line, zone)
 	fo.dirty = true
 	if fo.assembler.hasPending(time.Time{}) {
 		s.advancePending(size)
@@ -245,7 +242,6 @@ func (fo *follower) appendToBatch(ctx context.Context, s *openFile, line []byte,
 // flush sends the pending lines with a checkpoint that covers them. end indicates that the end of the input was
 // reached.
 func (fo *follower) flush(ctx context.Context, end bool) error {
-	now := time.Now()
 	m := checkpoint{Time: fo.lastRotationCheck.UnixMicro(), Zones: fo.zoneDetector.save()}
 	if len(fo.files) == 0 {
 		m.Time = fo.unreadSince.UnixMicro()
@@ -264,29 +260,28 @@ func (fo *follower) flush(ctx context.Context, end bool) error {
 		}
 	}
 	size := int64(len(fo.buf))
-	lines := fo.takeLines()
-	if fo.hasNoFile() || (len(lines) == 0 && !fo.dirty && (fo.caughtUp || !end)) {
+	b := fo.takeBatch(end)
+	if fo.hasNoFile() || !fo.hasNews(&b) && !fo.dirty {
 		if end {
 			fo.leaveSynchronizer()
 		}
-		fo.updateStatus(0, lag, end)
+		fo.updateStatus(lag, end)
 		return nil
 	}
-	fo.updateStatus(0, lag+size, end) // update Status first, because the send may block
-	b := Batch{Input: fo.id, Lines: lines, Checkpoint: m.encode(), CaughtUp: end, ReadTime: fo.inBatchZone(now)}
+	fo.updateStatus(lag+size, end) // update Status first, because the send may block
 	if fo.synchronizer != nil {
 		if err := fo.synchronizer.wait(ctx, fo.id, fo.batchStart); err != nil {
 			return err
 		}
 	}
-	if !send(ctx, fo.out, b) {
-		return ctx.Err()
+	if err := fo.deliver(ctx, b, m); err != nil {
+		return err
 	}
-	fo.caughtUp, fo.dirty = end, false
+	fo.dirty = false
 	if end {
 		fo.leaveSynchronizer()
 	}
-	fo.updateStatus(len(lines), lag, end)
+	fo.updateStatus(lag, end)
 	return nil
 }
 
@@ -295,18 +290,11 @@ func (fo *follower) hasNoFile() bool {
 	return len(fo.files) == 0 && (fo.unreadSince.IsZero() || fo.fileMissing)
 }
 
-// updateStatus updates Status. lines is the number of lines just delivered, and lag is the number of bytes remaining.
-func (fo *follower) updateStatus(lines int, lag int64, end bool) {
-	fo.status.update(func(s *Status) {
+// updateStatus updates Status. lag is the number of bytes remaining.
+func (fo *follower) updateStatus(lag int64, end bool) {
+	fo.reportProgress(func(s *Status) {
 		s.Lag, s.TimeZoneNote = lag, fo.zoneDetector.describe(time.Now())
 		s.CRLineEnds = slices.ContainsFunc(fo.files, (*openFile).hasCRLineEnds)
-		s.Lines += uint64(lines)
-		s.Truncated += fo.truncatedLines
-		s.Suppressed += fo.suppressedMessages
-		fo.truncatedLines, fo.suppressedMessages = 0, 0
-		if lines > 0 {
-			s.LastLineAt = time.Now()
-		}
 		if !fo.hasNoFile() {
 			s.Missing, s.HiddenByProtectHome = false, false
 		}

@@ -109,8 +109,7 @@ func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Bat
 	if len(j.units) == 0 && j.opts.Container == "" { // without a filter, journalctl would print the whole journal
 		return hint.New("specify the mail server's systemd unit, such as postfix@-.service", "cannot follow the journal: no unit specified")
 	}
-	r := &journalReader{journal: j, out: out, log: j.opts.Log, id: j.ID(), trustedUIDs: j.trustedUIDs(),
-		suppression: suppressionMonitor{log: j.opts.Log, input: j.ID()}, zones: newZoneDetector(j.opts.ParseTimestamp, nil), assembler: lineAssembler{}, forgeable: forgeableStreams{}}
+	r := j.newReader(out)
 	r.checkpoint = checkpoint{Time: time.Now().Add(-j.opts.Since).UnixMicro()}
 	if checkpointData != nil {
 		m, err := decodeCheckpoint(checkpointData)
@@ -123,11 +122,7 @@ func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Bat
 			r.checkpoint = m
 		}
 	}
-	defer j.status.update(func(s *Status) {
-		if s.State != Failed {
-			s.State, s.Detail = Stopped, ""
-		}
-	})
+	defer r.reportStop()
 	pause := j.opts.Backoff
 	for {
 		started := r.recordCount
@@ -145,11 +140,9 @@ func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Bat
 				"time", r.checkpoint.timestamp(), "error", err)
 			r.checkpoint.Cursor = ""
 		}
-		r.reportError(err, pause)
-		select {
-		case <-ctx.Done():
+		r.reportFailure("cannot follow the journal; retrying", "retrying in "+hint.Duration(pause), err)
+		if !task.Sleep(ctx, pause) {
 			return nil
-		case <-time.After(pause):
 		}
 		pause = min(2*pause, maxBackoff)
 	}
@@ -157,10 +150,15 @@ func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Bat
 
 // trustedUIDs returns the UIDs whose records are accepted.
 func (j *Journal) trustedUIDs() []uint32 {
-	if j.opts.TrustedUIDs != nil {
-		return j.opts.TrustedUIDs
+	return trustedUIDs(j.opts.TrustedUIDs, j.opts.Passwd, j.opts.Users)
+}
+
+// trustedUIDs returns the configured UIDs or, if there are none, those of the named users and of root.
+func trustedUIDs(configured []uint32, passwd string, users []string) []uint32 {
+	if configured != nil {
+		return configured
 	}
-	return append(lookupUsers(j.opts.Passwd, j.opts.Users), 0)
+	return append(lookupUsers(passwd, users), 0)
 }
 
 // lookupUsers returns the UIDs of the named users that exist in the given passwd file.
@@ -184,58 +182,55 @@ func lookupUsers(passwd string, names []string) []uint32 {
 
 // journalReader holds the state of one call of Journal.Run.
 type journalReader struct {
+	output
 	journal     *Journal
-	out         chan<- Batch
-	log         *slog.Logger
-	id          string
 	trustedUIDs []uint32
-	suppression suppressionMonitor
 	zones       *zoneDetector // detects the time zone of container lines
 	forgeable   forgeableStreams
 	assembler   lineAssembler // reassembles fragmented container lines
 
-	batchBuilder
-	checkpoint      checkpoint // position after the lines in the pending batch
-	ignoredRecords  int        // number of records since the last batch that produced no log line
-	caughtUp        bool       // the last batch reached the end of the journal
-	recordCount     uint64
-	lastLoggedError string // the most recently logged error
-	restarting      bool   // journalctl is being restarted deliberately, not after a failure
+	checkpoint     checkpoint // position after the lines in the pending batch
+	ignoredRecords int        // number of records since the last batch that produced no log line
+	recordCount    uint64
+	restarting     bool // journalctl is being restarted deliberately, not after a failure
 }
 
 // errRestartJournalctl signals that journalctl should be restarted without delay.
 var errRestartJournalctl = errors.New("journal directories changed")
 
-func (r *journalReader) reportError(err error, pause time.Duration) {
-	text := describeError(err)
-	if text != r.lastLoggedError {
-		r.log.Warn("cannot follow the journal; retrying", "input", r.id, "error", err, "hint", hint.Of(err))
-		r.lastLoggedError = text
+func (j *Journal) newReader(out chan<- Batch) *journalReader {
+	return &journalReader{
+		output:      newOutput(j.ID(), out, j.opts.Log, &j.status),
+		journal:     j,
+		trustedUIDs: j.trustedUIDs(),
+		zones:       newZoneDetector(j.opts.ParseTimestamp, nil),
+		forgeable:   forgeableStreams{},
+		assembler:   lineAssembler{},
 	}
-	r.journal.status.update(func(s *Status) {
-		s.State, s.Detail, s.LastError = Failed, fmt.Sprintf("retrying in %s", hint.Duration(pause)), text
-	})
+}
+
+// commandLine returns the journalctl command line that selects the records of j, with the given options.
+func (j *Journal) commandLine(options ...string) []string {
+	args := slices.Concat(j.opts.Command, options)
+	for _, u := range j.units {
+		args = append(args, "--unit="+u)
+	}
+	if j.opts.Container != "" {
+		args = append(args, j.containerMatch())
+	}
+	return args
 }
 
 // args returns the journalctl command line that resumes at the checkpoint.
 func (r *journalReader) args() []string {
-	args := append(slices.Clone(r.journal.opts.Command), "--follow", "--no-tail", "--output=json", "--no-pager",
-		"--output-fields="+journalFields)
+	since := r.checkpoint.Time + 1
+	start := fmt.Sprintf("--since=@%d.%06d", since/1e6, since%1e6)
 	if r.checkpoint.Cursor != "" {
 		// --after-cursor is avoided because it always skips the first record, even if the cursor's own record has been
 		// deleted.
-		args = append(args, "--cursor="+r.checkpoint.Cursor)
-	} else {
-		since := r.checkpoint.Time + 1
-		args = append(args, fmt.Sprintf("--since=@%d.%06d", since/1e6, since%1e6))
+		start = "--cursor=" + r.checkpoint.Cursor
 	}
-	for _, u := range r.journal.units {
-		args = append(args, "--unit="+u)
-	}
-	if r.journal.opts.Container != "" {
-		args = append(args, r.journal.containerMatch())
-	}
-	return args
+	return r.journal.commandLine("--follow", "--no-tail", "--output=json", "--no-pager", "--output-fields="+journalFields, start)
 }
 
 // follow runs journalctl once and delivers its records until it exits or ctx is done.
@@ -252,7 +247,7 @@ func (r *journalReader) follow(ctx context.Context) error {
 	}()
 
 	if !r.restarting {
-		r.journal.status.update(func(s *Status) { s.State, s.Detail = Reading, "" })
+		r.status.update(func(s *Status) { s.State, s.Detail = Reading, "" })
 		r.caughtUp = false
 	}
 	dirs, started, last := listJournalDirs(r.journal.opts.Dirs), time.Now(), time.Now()
@@ -307,17 +302,10 @@ func (r *journalReader) follow(ctx context.Context) error {
 func (r *journalReader) handleCaughtUp(c *journalctl) {
 	if text := c.stderr.String(); r.recordCount == 0 && strings.Contains(text, "not seeing messages") {
 		err := hint.New("add the agent's user to group systemd-journal, or run the agent as root", "cannot read the journal: permission denied")
-		if describeError(err) != r.lastLoggedError {
-			r.log.Warn("no permission to read the journal", "input", r.id, "hint", hint.Of(err))
-			r.lastLoggedError = describeError(err)
-		}
-		r.journal.status.update(func(s *Status) { s.State, s.LastError = Failed, describeError(err) })
+		r.reportFailure("no permission to read the journal", "", err)
 		return
 	}
-	if r.lastLoggedError != "" {
-		r.log.Info("following", "input", r.id)
-		r.lastLoggedError = ""
-	}
+	r.reportRecovery()
 }
 
 func (r *journalReader) addEntry(ctx context.Context, e journalEntry) error {
@@ -328,13 +316,13 @@ func (r *journalReader) addEntry(ctx context.Context, e journalEntry) error {
 	r.recordCount++
 	switch {
 	case e.err != nil && rec.cursor == "":
-		r.journal.status.update(func(s *Status) { s.Truncated++ })
+		r.status.update(func(s *Status) { s.Truncated++ })
 		return nil // this record has no cursor; the next one will move the checkpoint past it
 	case rec.uid < 0 || !slices.Contains(r.trustedUIDs, uint32(rec.uid)):
-		r.journal.status.update(func(s *Status) { s.Untrusted++ })
+		r.status.update(func(s *Status) { s.Untrusted++ })
 		r.ignoredRecords++
 	case e.err != nil:
-		r.journal.status.update(func(s *Status) { s.Truncated++ })
+		r.status.update(func(s *Status) { s.Truncated++ })
 		r.ignoredRecords++
 		if rec.container != "" {
 			r.assembler.discard(rec.container)
@@ -345,16 +333,12 @@ func (r *journalReader) addEntry(ctx context.Context, e journalEntry) error {
 			r.ignoredRecords++
 			break
 		}
-		if !r.hasRoom(len(line)) || !r.acceptsZone(zone) {
+		if !r.accepts(line, zone) {
 			if err := r.flush(ctx, false); err != nil {
 				return err
 			}
 		}
-		r.zone = zone
-		r.batchBuilder.add(line)
-		if n := r.suppression.checkLine(line, time.Now()); n > 0 {
-			r.journal.status.update(func(s *Status) { s.Suppressed += n })
-		}
+		r.add(line, zone)
 	}
 	if r.assembler.hasPending(rec.time) {
 		return nil // the checkpoint must stay before an incomplete line
@@ -374,7 +358,7 @@ func (r *journalReader) recordLine(rec *journalRecord) (line []byte, zone *time.
 		return rec.line, nil, true
 	}
 	text, whole := r.assembler.add(containerRecord{writtenAt: rec.time, stream: rec.container, text: rec.text, partial: rec.partial})
-	if !whole || r.forgeable.ignores(rec.container, text, &r.journal.status) {
+	if !whole || r.forgeable.ignores(rec.container, text, r.status) {
 		return nil, nil, false
 	}
 	program := rec.containerName
@@ -388,19 +372,13 @@ func (r *journalReader) recordLine(rec *journalRecord) (line []byte, zone *time.
 // flush sends the pending lines as a batch. If there are none, it sends an empty batch only to advance the checkpoint
 // past maxBatchLines ignored records, or to signal that the end of the journal was just reached.
 func (r *journalReader) flush(ctx context.Context, end bool) error {
-	lines := r.takeLines()
-	if len(lines) > 0 || r.ignoredRecords >= maxBatchLines || end && !r.caughtUp {
-		b := Batch{Input: r.id, Lines: lines, Checkpoint: r.checkpoint.encode(), CaughtUp: end, ReadTime: r.inBatchZone(time.Now())}
-		if !send(ctx, r.out, b) {
-			return ctx.Err()
+	if b := r.takeBatch(end); r.hasNews(&b) || r.ignoredRecords >= maxBatchLines {
+		if err := r.deliver(ctx, b, r.checkpoint); err != nil {
+			return err
 		}
-		r.caughtUp, r.ignoredRecords = end, 0
+		r.ignoredRecords = 0
 	}
-	r.journal.status.update(func(s *Status) {
-		s.Lines += uint64(len(lines))
-		if len(lines) > 0 {
-			s.LastLineAt = time.Now()
-		}
+	r.reportProgress(func(s *Status) {
 		s.State, s.Detail = Reading, ""
 		if end {
 			s.State = Following

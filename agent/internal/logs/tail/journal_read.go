@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"sync"
 	"time"
 
@@ -37,14 +36,8 @@ func (j *Journal) ReadRange(since, until time.Time) (io.ReadCloser, error) {
 // textArgs returns the journalctl command line for ReadRange. It selects only records from root and the mail server
 // users, because other users can forge log lines.
 func (j *Journal) textArgs(since, until time.Time) []string {
-	args := append(slices.Clone(j.opts.Command), "--quiet", "--no-pager", "--all", "--output=short-iso-precise")
-	args = append(args, fmt.Sprintf("--since=@%d", since.Unix()), fmt.Sprintf("--until=@%d", until.Unix()))
-	for _, u := range j.units {
-		args = append(args, "--unit="+u)
-	}
-	if j.opts.Container != "" {
-		args = append(args, j.containerMatch())
-	}
+	args := j.commandLine("--quiet", "--no-pager", "--all", "--output=short-iso-precise",
+		fmt.Sprintf("--since=@%d", since.Unix()), fmt.Sprintf("--until=@%d", until.Unix()))
 	for _, uid := range j.trustedUIDs() {
 		args = append(args, fmt.Sprintf("_UID=%d", uid))
 	}

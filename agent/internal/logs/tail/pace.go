@@ -43,7 +43,7 @@ func newPacer(input readiness) *pacer {
 func (p *pacer) wait(ctx context.Context, deadline time.Time) bool {
 	// A busy input is not watched during the pause, because that would take a second wake-up for each batch.
 	if p.busy {
-		if !sleepUntil(ctx, p.nextRead) {
+		if !task.Sleep(ctx, time.Until(p.nextRead)) {
 			return false
 		}
 		if p.input.isReadable() {
@@ -52,7 +52,7 @@ func (p *pacer) wait(ctx context.Context, deadline time.Time) bool {
 	}
 	ready := p.input.waitReadable(deadline)
 	p.busy = ready && time.Now().Before(p.nextRead)
-	return ready && sleepUntil(ctx, p.nextRead)
+	return ready && task.Sleep(ctx, time.Until(p.nextRead))
 }
 
 // recordRead schedules the next read. fill is the fraction of the input's buffer that was in use, or 0 if the input has
@@ -73,15 +73,4 @@ func (p *pacer) recordRead(fill float64) {
 			p.nextRead = limit
 		}
 	}
-}
-
-// sleepUntil returns false if ctx is done before the time t.
-func sleepUntil(ctx context.Context, t time.Time) bool {
-	if d := time.Until(t); d > 0 {
-		select {
-		case <-ctx.Done():
-		case <-time.After(d):
-		}
-	}
-	return ctx.Err() == nil
 }

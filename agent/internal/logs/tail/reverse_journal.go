@@ -28,10 +28,10 @@ func (j *Journal) readBackward(ctx context.Context, isRelevant func([]byte) bool
 			for range entries { // drain until journalctl has exited
 			}
 		}()
-		c := &journalctl{args: j.reverseArgs()}
+		c := &journalctl{args: j.commandLine("--reverse", "--output=json", "--no-pager", "--output-fields="+journalFields)}
 		exited := make(chan error, 1)
 		go func() { exited <- c.run(ctx, entries) }() // run closes entries, even if journalctl is not installed
-		r := &journalReader{journal: j, trustedUIDs: j.trustedUIDs(), zones: newZoneDetector(j.opts.ParseTimestamp, nil), assembler: lineAssembler{}, forgeable: forgeableStreams{}}
+		r := j.newReader(nil)
 		var lines [][]byte // collected lines, newest first
 		for e := range entries {
 			if rec := &e.record; e.err == nil && !rec.partial && rec.uid >= 0 && slices.Contains(r.trustedUIDs, uint32(rec.uid)) {
@@ -52,17 +52,6 @@ func (j *Journal) readBackward(ctx context.Context, isRelevant func([]byte) bool
 			yield(j.newBlock(lines, nil, isRelevant))
 		}
 	}
-}
-
-func (j *Journal) reverseArgs() []string {
-	args := append(slices.Clone(j.opts.Command), "--reverse", "--output=json", "--no-pager", "--output-fields="+journalFields)
-	for _, u := range j.units {
-		args = append(args, "--unit="+u)
-	}
-	if j.opts.Container != "" {
-		args = append(args, j.containerMatch())
-	}
-	return args
 }
 
 func (j *Journal) newBlock(text, lead [][]byte, isRelevant func([]byte) bool) Block {

@@ -1,6 +1,7 @@
 package tail
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -59,16 +60,12 @@ func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		err = hint.New("set logs: [{file: PATH}] in the config to follow the file, or run `mxshield-agent replay` to analyze it", "standard input is a regular file, not a pipe")
 	}
 	if err != nil {
-		s.status.update(func(st *Status) { st.State, st.LastError = Failed, describeError(err) })
+		s.status.update(func(st *Status) { st.State, st.LastError = Failed, hint.Text(err) })
 		return err
 	}
-	defer s.status.update(func(st *Status) {
-		if st.State != Ended {
-			st.State, st.Detail = Stopped, ""
-		}
-	})
+	r := &stdinReader{output: newOutput(s.ID(), out, s.opts.Log, &s.status), zones: newZoneDetector(s.opts.ParseTimestamp, nil)}
+	defer r.reportStop()
 	fd := int(s.opts.File.Fd())
-	r := &stdinReader{input: s, out: out, suppression: suppressionMonitor{log: s.opts.Log, input: s.ID()}, zones: newZoneDetector(s.opts.ParseTimestamp, nil)}
 	watch, err := watchFD(ctx, fd)
 	if err != nil {
 		return fmt.Errorf("cannot read standard input: %w", err)
@@ -115,14 +112,9 @@ func (r *stdinReader) read(ctx context.Context, fd int, pace *pacer) error {
 
 // stdinReader holds the state of one call of Stdin.Run.
 type stdinReader struct {
-	input       *Stdin
-	out         chan<- Batch
-	suppression suppressionMonitor
-	zones       *zoneDetector
-	lineBuf     openFile // used only to buffer the incomplete line
-	batchBuilder
-	caughtUp                           bool
-	truncatedLines, suppressedMessages uint64 // counts not yet added to Status
+	output
+	zones   *zoneDetector
+	lineBuf openFile // used only to buffer the incomplete line
 }
 
 // addLines adds the lines in b to the batch. It fails only if ctx is done.
@@ -141,18 +133,14 @@ func (r *stdinReader) addLines(ctx context.Context, b []byte) error {
 }
 
 func (r *stdinReader) addLine(ctx context.Context, line []byte, size int64) error {
-	if n := len(line); n > 0 && line[n-1] == '\r' {
-		line = line[:n-1]
-	}
+	line = bytes.TrimSuffix(line, []byte("\r"))
 	zone := r.zones.zoneForLine(line)
-	if !r.hasRoom(len(line)) || !r.acceptsZone(zone) {
+	if !r.accepts(line, zone) {
 		if err := r.flush(ctx, false); err != nil {
 			return err
 		}
 	}
-	r.zone = zone
-	r.batchBuilder.add(line)
-	r.suppressedMessages += r.suppression.checkLine(line, time.Now())
+	r.add(line, zone)
 	if r.lineBuf.advance(size) {
 		r.truncatedLines++
 	}
@@ -173,34 +161,23 @@ func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
 	if cause != nil {
 		text = "cannot read standard input: " + cause.Error()
 	}
-	r.input.opts.Log.Warn(text, "input", r.input.ID(), "hint", "restart the agent together with the command that pipes the log to it")
-	r.input.status.update(func(st *Status) { st.State, st.Detail = Ended, text })
+	r.log.Warn(text, "input", r.id, "hint", "restart the agent together with the command that pipes the log to it")
+	r.status.update(func(st *Status) { st.State, st.Detail = Ended, text })
 	return nil
 }
 
 func (r *stdinReader) flush(ctx context.Context, end bool) error {
-	lines := r.takeLines()
-	if len(lines) > 0 || end && !r.caughtUp {
-		now := time.Now()
-		b := Batch{Input: r.input.ID(), Lines: lines, Checkpoint: checkpoint{Time: now.UnixMicro()}.encode(), CaughtUp: end, ReadTime: r.inBatchZone(now)}
-		if !send(ctx, r.out, b) {
-			return ctx.Err()
+	if b := r.takeBatch(end); r.hasNews(&b) {
+		if err := r.deliver(ctx, b, checkpoint{Time: b.ReadTime.UnixMicro()}); err != nil {
+			return err
 		}
-		r.caughtUp = end
 	}
-	r.input.status.update(func(st *Status) {
+	r.reportProgress(func(st *Status) {
 		st.State, st.TimeZoneNote = Reading, r.zones.describe(time.Now())
 		if end {
 			st.State = Following
 		}
 		st.CRLineEnds = r.lineBuf.hasCRLineEnds()
-		st.Lines += uint64(len(lines))
-		st.Truncated += r.truncatedLines
-		st.Suppressed += r.suppressedMessages
-		r.truncatedLines, r.suppressedMessages = 0, 0
-		if len(lines) > 0 {
-			st.LastLineAt = time.Now()
-		}
 	})
 	return nil
 }

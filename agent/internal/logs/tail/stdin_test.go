@@ -3,12 +3,15 @@ package tail
 import (
 	"context"
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func TestStdinDeliversLinesUntilEOF(t *testing.T) {
@@ -71,7 +74,8 @@ func TestStdinRejectsRegularFile(t *testing.T) {
 	must(t, err)
 	defer f.Close()
 	in := NewStdin(StdinOptions{File: f})
-	if err := in.Run(context.Background(), nil, nil); err == nil || !strings.Contains(describeError(err), "replay") || in.Status().State != Failed {
+	err = in.Run(context.Background(), nil, nil)
+	if err == nil || !strings.Contains(hint.Text(err), "replay") || in.Status().State != Failed {
 		t.Errorf("%v, %+v", err, in.Status())
 	}
 }
@@ -84,7 +88,8 @@ func TestStdinDeliversSteadyLinesBeforeBatchIsFull(t *testing.T) {
 		defer rd.Close()
 		defer wr.Close()
 		out := make(chan Batch)
-		r := &stdinReader{input: NewStdin(StdinOptions{File: rd}), out: out, zones: newZoneDetector(nil, nil)}
+		to := newOutput("stdin", out, slog.New(slog.DiscardHandler), new(statusHolder))
+		r := &stdinReader{output: to, zones: newZoneDetector(nil, nil)}
 		pace := newPacer(steadyInput{wr})
 		pace.credit = 0
 		go r.read(t.Context(), int(rd.Fd()), pace)

@@ -82,45 +82,36 @@ const maxDatagramAge = 4 * batchInterval
 
 // Run implements Input. It returns an error if listening on the address is not allowed.
 func (s *Syslog) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
-	r := &syslogReader{input: s, out: out, buf: make([]byte, maxLine+1), oob: make([]byte, unix.CmsgSpace(unix.SizeofUcred)),
-		suppression: suppressionMonitor{log: s.opts.Log, input: s.ID()}, zones: newZoneDetector(s.opts.ParseTimestamp, nil)}
-	if r.trustedUIDs = s.opts.TrustedUIDs; r.trustedUIDs == nil {
-		r.trustedUIDs = append(lookupUsers(s.opts.Passwd, s.opts.Users), 0)
+	r := &syslogReader{
+		output:      newOutput(s.ID(), out, s.opts.Log, &s.status),
+		input:       s,
+		trustedUIDs: trustedUIDs(s.opts.TrustedUIDs, s.opts.Passwd, s.opts.Users),
+		zones:       newZoneDetector(s.opts.ParseTimestamp, nil),
+		datagram:    make([]byte, maxLine+1),
+		oob:         make([]byte, unix.CmsgSpace(unix.SizeofUcred)),
 	}
 	if err := s.validateAddress(); err != nil {
-		s.status.update(func(st *Status) { st.State, st.LastError = Failed, describeError(err) })
+		s.status.update(func(st *Status) { st.State, st.LastError = Failed, hint.Text(err) })
 		return err
 	}
 	defer s.status.update(func(st *Status) { st.State, st.Detail = Stopped, "" })
 	s.status.update(func(st *Status) { st.State, st.Detail = Waiting, "creating the socket" })
 	// A socket has no backlog of old lines, so the input is caught up immediately.
-	if err := r.send(ctx, nil); err != nil {
+	if err := r.sendPending(ctx); err != nil {
 		return nil
 	}
-	problem := ""
 	for ctx.Err() == nil {
 		err := r.listen()
 		if err == nil {
-			if problem != "" {
-				s.opts.Log.Info("following", "input", s.ID())
-				problem = ""
-			}
+			r.reportRecovery()
 			err = r.read(ctx)
 			r.close()
 		}
 		if err == nil || ctx.Err() != nil {
 			continue // either ctx is done or the socket must be recreated
 		}
-		text := describeError(err)
-		if text != problem {
-			s.opts.Log.Warn("cannot read syslog socket; retrying", "input", s.ID(), "error", err, "hint", hint.Of(err))
-			problem = text
-		}
-		s.status.update(func(st *Status) { st.State, st.Detail, st.LastError = Failed, "retrying", text })
-		select {
-		case <-ctx.Done():
-		case <-time.After(s.opts.RetryInterval):
-		}
+		r.reportFailure("cannot read syslog socket; retrying", "retrying", err)
+		task.Sleep(ctx, s.opts.RetryInterval)
 	}
 	return nil
 }
@@ -145,19 +136,17 @@ func (s *Syslog) validateAddress() error {
 
 // syslogReader holds the state of one call of Syslog.Run.
 type syslogReader struct {
+	output
 	input       *Syslog
-	out         chan<- Batch
 	trustedUIDs []uint32
-	suppression suppressionMonitor
 	zones       *zoneDetector
-	buf         []byte
+	datagram    []byte
 	oob         []byte
 
-	fd          int
-	ino         uint64 // inode of the socket file
-	kernelDrops uint32 // last value of the kernel's drop counter for this socket
-	batchBuilder
-	truncatedLines, dropped, untrusted, suppressed uint64 // counts not yet added to Status
+	fd                 int
+	ino                uint64 // inode of the socket file
+	kernelDrops        uint32 // last value of the kernel's drop counter for this socket
+	dropped, untrusted uint64 // counts not yet added to Status
 }
 
 // read delivers incoming datagrams until ctx is done. It also returns nil if the socket file has disappeared and must
@@ -168,13 +157,13 @@ func (r *syslogReader) read(ctx context.Context) error {
 		return err
 	}
 	defer socket.close()
-	r.updateStatus(0)
+	r.updateStatus()
 	pace, capacity := newPacer(socket), r.queueCapacity()
 	var nextCheck time.Time // stays zero for UDP
 	for ctx.Err() == nil {
 		if now := time.Now(); r.input.network == "unixgram" && !now.Before(nextCheck) {
 			if ino, err := lstatInode(r.input.address); errors.Is(err, fs.ErrNotExist) || err == nil && ino != r.ino {
-				r.input.opts.Log.Warn("syslog socket was removed; recreating it", "input", r.input.ID())
+				r.log.Warn("syslog socket was removed; recreating it", "input", r.id)
 				r.drain(ctx)
 				return nil
 			}
@@ -191,7 +180,7 @@ func (r *syslogReader) read(ctx context.Context) error {
 				return err
 			}
 		}
-		pace.recordRead(max(float64(n)/float64(capacity), float64(len(r.batchBuilder.buf))/maxQueuedBytes))
+		pace.recordRead(max(float64(n)/float64(capacity), float64(len(r.buf))/maxQueuedBytes))
 		if err := r.flush(ctx); err != nil {
 			return nil
 		}
@@ -222,7 +211,7 @@ func (r *syslogReader) drain(ctx context.Context) {
 // receive reads one datagram, or returns EAGAIN if there is none. It flushes the pending batch first if the new line
 // has a different time zone.
 func (r *syslogReader) receive(ctx context.Context) error {
-	n, oobn, flags, from, err := unix.Recvmsg(r.fd, r.buf, r.oob, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
+	n, oobn, flags, from, err := unix.Recvmsg(r.fd, r.datagram, r.oob, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
 	switch {
 	case err == unix.EINTR:
 		return nil
@@ -239,7 +228,7 @@ func (r *syslogReader) receive(ctx context.Context) error {
 		r.untrusted++
 		return nil
 	}
-	line := r.buf[:n]
+	line := r.datagram[:n]
 	if flags&unix.MSG_TRUNC != 0 || n > maxLine {
 		line = line[:maxLine]
 		r.truncatedLines++
@@ -250,14 +239,12 @@ func (r *syslogReader) receive(ctx context.Context) error {
 	now := time.Now()
 	r.zones.recordArrival(now.Add(-maxDatagramAge), now, nil)
 	zone := r.zones.zoneForLine(line)
-	if !r.acceptsZone(zone) {
+	if !r.accepts(line, zone) {
 		if err := r.flush(ctx); err != nil {
 			return err
 		}
 	}
-	r.zone = zone
-	r.batchBuilder.add(line)
-	r.suppressed += r.suppression.checkLine(skipPRI(line), time.Now())
+	r.add(line, zone)
 	return nil
 }
 
@@ -288,41 +275,29 @@ func skipPRI(b []byte) []byte {
 
 // flush sends the pending lines. It fails only if ctx is done.
 func (r *syslogReader) flush(ctx context.Context) error {
-	lines := r.takeLines()
-	if len(lines) > 0 {
-		if err := r.send(ctx, lines); err != nil {
-			return err
-		}
-	}
-	r.updateStatus(len(lines))
-	return nil
+	err := r.sendPending(ctx)
+	r.updateStatus()
+	return err
 }
 
-func (r *syslogReader) send(ctx context.Context, lines [][]byte) error {
-	now := time.Now()
-	b := Batch{Input: r.input.ID(), Lines: lines, Checkpoint: checkpoint{Time: now.UnixMicro()}.encode(), CaughtUp: true, ReadTime: r.inBatchZone(now)}
-	if !send(ctx, r.out, b) {
-		return ctx.Err()
+func (r *syslogReader) sendPending(ctx context.Context) error {
+	b := r.takeBatch(true)
+	if !r.hasNews(&b) {
+		return nil
 	}
-	return nil
+	return r.deliver(ctx, b, checkpoint{Time: b.ReadTime.UnixMicro()})
 }
 
-func (r *syslogReader) updateStatus(lines int) {
+func (r *syslogReader) updateStatus() {
 	if r.dropped > 0 {
-		r.input.opts.Log.Warn("kernel dropped syslog datagrams because the receive buffer was full", "input", r.input.ID(), "dropped", r.dropped,
+		r.log.Warn("kernel dropped syslog datagrams because the receive buffer was full", "input", r.id, "dropped", r.dropped,
 			"hint", "raise net.core.rmem_max, or use a Unix socket")
 	}
-	r.input.status.update(func(s *Status) {
+	r.reportProgress(func(s *Status) {
 		s.State = Following
-		s.Lines += uint64(lines)
-		s.Truncated += r.truncatedLines
 		s.Dropped += r.dropped
 		s.Untrusted += r.untrusted
-		s.Suppressed += r.suppressed
-		r.truncatedLines, r.dropped, r.untrusted, r.suppressed = 0, 0, 0, 0
-		if lines > 0 {
-			s.LastLineAt = time.Now()
-		}
+		r.dropped, r.untrusted = 0, 0
 		s.Detail, s.TimeZoneNote = "", r.zones.describe(time.Now())
 		if s.Untrusted > 0 {
 			s.Detail = fmt.Sprintf("ignored %s from untrusted senders", hint.Count(s.Untrusted, "datagram", "datagrams"))

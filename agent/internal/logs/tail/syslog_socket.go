@@ -92,7 +92,7 @@ func (r *syslogReader) bind(fd int, path string) error {
 			gid = n
 		}
 	} else {
-		r.input.opts.Log.Warn("group does not exist; only root can write to the syslog socket", "input", r.input.ID(), "group", r.input.opts.Group)
+		r.log.Warn("group does not exist; only root can write to the syslog socket", "input", r.id, "group", r.input.opts.Group)
 	}
 	fi, err := os.Lstat(path)
 	if err == nil && int(fi.Sys().(*syscall.Stat_t).Gid) != gid { // the group may already be inherited from GroupDir

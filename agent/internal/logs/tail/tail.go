@@ -6,8 +6,6 @@ import (
 	"log/slog"
 	"sync"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // These constants limit the size of a batch and of a line. Lines longer than maxLine bytes are truncated. Batches are
@@ -88,14 +86,6 @@ type Input interface {
 	ID() string
 }
 
-// describeError formats an error and its hint as one string for Status.
-func describeError(err error) string {
-	if h := hint.Of(err); h != "" {
-		return err.Error() + " (" + h + ")"
-	}
-	return err.Error()
-}
-
 // statusHolder guards an input's Status with a mutex.
 type statusHolder struct {
 	mu      sync.Mutex
@@ -112,52 +102,6 @@ func (b *statusHolder) get() Status {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.current
-}
-
-// batchBuilder collects the lines of the next batch.
-type batchBuilder struct {
-	buf      []byte
-	lineEnds []int          // end offset of each line in buf
-	zone     *time.Location // time zone of the lines' timestamps; nil means the host's zone
-}
-
-// hasRoom reports whether a line of n bytes fits into the batch.
-func (g *batchBuilder) hasRoom(n int) bool {
-	return len(g.lineEnds) < maxBatchLines && (len(g.lineEnds) == 0 || len(g.buf)+n <= maxBatchBytes)
-}
-
-// acceptsZone reports whether a line in the given time zone may be added to the batch. All lines of a batch must have
-// the same time zone.
-func (g *batchBuilder) acceptsZone(zone *time.Location) bool {
-	return len(g.lineEnds) == 0 || g.zone == zone
-}
-
-// inBatchZone converts t to the time zone of the batch's lines.
-func (g *batchBuilder) inBatchZone(t time.Time) time.Time {
-	if g.zone == nil {
-		return t
-	}
-	return t.In(g.zone)
-}
-
-func (g *batchBuilder) add(line []byte) {
-	g.buf = append(g.buf, line...)
-	g.lineEnds = append(g.lineEnds, len(g.buf))
-}
-
-// takeLines returns the collected lines and resets the builder. The caller owns their memory.
-func (g *batchBuilder) takeLines() [][]byte {
-	if len(g.lineEnds) == 0 {
-		return nil
-	}
-	lines := make([][]byte, len(g.lineEnds))
-	start := 0
-	for i, end := range g.lineEnds {
-		lines[i] = g.buf[start:end:end]
-		start = end
-	}
-	g.buf, g.lineEnds = nil, g.lineEnds[:0]
-	return lines
 }
 
 // suppressionMonitor detects notices from syslog daemons that messages were dropped by rate limiting, which mostly
