@@ -72,31 +72,25 @@ func (s *Server) registerReportRoutes(mux *http.ServeMux) {
 	if !ok {
 		return
 	}
-	mux.HandleFunc("GET /v1/report", func(w http.ResponseWriter, r *http.Request) {
-		p, err := parsePrefix(r.URL.Query().Get("address"))
-		if err == nil && !p.IsSingleIP() {
-			err = badRequest(p.String()+" is not a single IP address", "report one IP address in the range; each network is reported at most once a day")
-		}
+	s.handle(mux, "GET /v1/report", func(r *http.Request) (any, error) {
+		q := r.URL.Query()
+		a, err := parseAddr(q.Get("address"), "report one IP address in the range; each network is reported at most once a day")
 		if err != nil {
-			s.reply(w, nil, err)
-			return
+			return nil, err
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), reportTimeout)
 		defer cancel()
-		v, err := agent.WriteReport(ctx, p.Addr(), r.URL.Query().Get("to"))
-		s.reply(w, v, err)
+		return agent.WriteReport(ctx, a, q.Get("to"))
 	})
 	if spam, ok := s.agent.(SpamReporter); ok {
-		mux.HandleFunc("POST /v1/report/spam", func(w http.ResponseWriter, r *http.Request) {
+		s.handle(mux, "POST /v1/report/spam", func(r *http.Request) (any, error) {
 			c, err := readComplaint(r)
 			if err != nil || c.Address.IsValid() {
-				s.reply(w, nil, cmp.Or(err, badRequest("the request must contain the spam message, including its headers", "")))
-				return
+				return nil, cmp.Or(err, badRequest("the request must contain the spam message, including its headers", ""))
 			}
 			ctx, cancel := context.WithTimeout(r.Context(), reportTimeout)
 			defer cancel()
-			v, err := spam.WriteSpamReport(ctx, c.Text, r.URL.Query().Get("to"))
-			s.reply(w, v, err)
+			return spam.WriteSpamReport(ctx, c.Text, r.URL.Query().Get("to"))
 		})
 	}
 	handlePostWithCreds(mux, s, "/v1/report", func(ctx context.Context, by clientCreds, r SendRequest) (any, error) {

@@ -3,7 +3,6 @@ package control
 import (
 	"net/http"
 	"net/netip"
-	"net/url"
 	"strings"
 	"time"
 )
@@ -116,23 +115,20 @@ type ClearRequest struct {
 const maxLoginLen = 320
 
 // registerAccountRoutes adds the account routes if the agent implements AccountAgent.
-func (s *Server) registerAccountRoutes(mux *http.ServeMux, get func(string, func(url.Values) (any, error))) {
+func (s *Server) registerAccountRoutes(mux *http.ServeMux) {
 	agent, ok := s.agent.(AccountAgent)
 	if !ok {
 		return
 	}
-	get("/v1/accounts", func(q url.Values) (any, error) {
-		login := q.Get("login")
+	s.handle(mux, "GET /v1/accounts", func(r *http.Request) (any, error) {
+		login := r.URL.Query().Get("login")
 		if err := checkLogin(login); err != nil {
 			return nil, err
 		}
 		return agent.Accounts(login)
 	})
 	handlePost(mux, s, "/v1/accounts/forget", func(actor string, r AccountRequest) (any, error) {
-		if strings.TrimSpace(r.Login) == "" {
-			return nil, badRequest("no login given", "run `mxshieldctl accounts` to list logins")
-		}
-		if err := checkLogin(r.Login); err != nil {
+		if err := requireLogin(r.Login); err != nil {
 			return nil, err
 		}
 		return agent.ForgetAccount(actor, r.Login)
@@ -145,10 +141,7 @@ func (s *Server) registerAccountClearRoute(mux *http.ServeMux) {
 		return
 	}
 	handlePost(mux, s, "/v1/accounts/clear", func(actor string, r ClearRequest) (any, error) {
-		if strings.TrimSpace(r.Login) == "" {
-			return nil, badRequest("no login given", "run `mxshieldctl accounts` to list logins")
-		}
-		if err := checkLogin(r.Login); err != nil {
+		if err := requireLogin(r.Login); err != nil {
 			return nil, err
 		}
 		return agent.ClearAccount(actor, r.Login, r.WasHim)
@@ -160,4 +153,11 @@ func checkLogin(login string) error {
 		return badRequest("login is too long", "give the login as it appears in the mail log, such as anna or anna@example.org")
 	}
 	return nil
+}
+
+func requireLogin(login string) error {
+	if strings.TrimSpace(login) == "" {
+		return badRequest("no login given", "run `mxshieldctl accounts` to list logins")
+	}
+	return checkLogin(login)
 }

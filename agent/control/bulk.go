@@ -134,27 +134,25 @@ func (s *Server) registerOrderRoute(mux *http.ServeMux) {
 	if !ok {
 		return
 	}
-	mux.HandleFunc("POST /v1/orders", func(w http.ResponseWriter, r *http.Request) {
-		s.serveBulk(w, r, func() (any, error) {
-			list, err := readOrders(http.MaxBytesReader(w, r.Body, maxBulkBodySize))
-			if err != nil {
-				return nil, err
-			}
-			if clientDisconnected(r.Context()) {
-				return nil, errClientDisconnected
-			}
-			actor := credsFromContext(r.Context()).String()
-			if !slices.ContainsFunc(list, func(o Order) bool { return o.Kind == block.Clear }) {
-				return agent.Orders(actor, list)
-			}
-			var sum OrderSummary
-			confirmation, err := s.applyAndConfirm(r.Context(), func() (err error) {
-				sum, err = agent.Orders(actor, list)
-				return err
-			})
-			sum.Cluster = confirmation
-			return sum, err
+	s.handleBulk(mux, "POST /v1/orders", func(r *http.Request) (any, error) {
+		list, err := readOrders(http.MaxBytesReader(nil, r.Body, maxBulkBodySize))
+		if err != nil {
+			return nil, err
+		}
+		if clientDisconnected(r.Context()) {
+			return nil, errClientDisconnected
+		}
+		actor := credsFromContext(r.Context()).String()
+		if !slices.ContainsFunc(list, func(o Order) bool { return o.Kind == block.Clear }) {
+			return agent.Orders(actor, list)
+		}
+		var sum OrderSummary
+		confirmation, err := s.applyAndConfirm(r.Context(), func() (err error) {
+			sum, err = agent.Orders(actor, list)
+			return err
 		})
+		sum.Cluster = confirmation
+		return sum, err
 	})
 }
 
@@ -166,19 +164,16 @@ const (
 	bulkReadTimeout  = 30 * time.Second
 )
 
-// serveBulk handles a request that uploads or processes a large list. Only a few such requests may run at once, so it
-// first waits for a free slot. It also extends the connection's deadlines.
-func (s *Server) serveBulk(w http.ResponseWriter, r *http.Request, answer func() (any, error)) {
-	release, err := s.limiter.acquire(r.Context())
-	if err != nil {
-		s.reply(w, nil, err)
-		return
-	}
-	defer release()
-	c, now := http.NewResponseController(w), time.Now()
-	_, _ = c.SetReadDeadline(now.Add(bulkReadTimeout)), c.SetWriteDeadline(now.Add(bulkWriteTimeout))
-	v, err := answer()
-	s.reply(w, v, err)
+// handleBulk registers a route that uploads or processes a large list. It is served like a large response, but with
+// longer deadlines.
+func (s *Server) handleBulk(mux *http.ServeMux, pattern string, h handler) {
+	mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+		s.serveLarge(w, r, func(r *http.Request) (any, error) {
+			c, now := http.NewResponseController(w), time.Now()
+			_, _ = c.SetReadDeadline(now.Add(bulkReadTimeout)), c.SetWriteDeadline(now.Add(bulkWriteTimeout))
+			return h(r)
+		})
+	})
 }
 
 func readOrders(body io.Reader) (list []Order, err error) {

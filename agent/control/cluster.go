@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"net/url"
 	"time"
 )
 
@@ -112,9 +111,9 @@ type OriginRequest struct {
 	Node string `json:"node"`
 }
 
-func (s *Server) registerClusterRoutes(mux *http.ServeMux, get func(path string, f func(q url.Values) (any, error))) {
-	get("/v1/peers", func(url.Values) (any, error) { return s.agent.Peers(), nil })
-	get("/v1/cluster/keys", func(url.Values) (any, error) {
+func (s *Server) registerClusterRoutes(mux *http.ServeMux) {
+	s.handle(mux, "GET /v1/peers", func(*http.Request) (any, error) { return s.agent.Peers(), nil })
+	s.handle(mux, "GET /v1/cluster/keys", func(*http.Request) (any, error) {
 		list, err := s.agent.Keys()
 		return Keys{list}, err
 	})

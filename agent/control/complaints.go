@@ -74,16 +74,14 @@ func (s *Server) registerComplaintRoute(mux *http.ServeMux) {
 	if !ok {
 		return
 	}
-	mux.HandleFunc("POST /v1/complain", func(w http.ResponseWriter, r *http.Request) {
+	s.handle(mux, "POST /v1/complain", func(r *http.Request) (any, error) {
 		c, err := readComplaint(r)
 		if err != nil {
-			s.reply(w, nil, err)
-			return
+			return nil, err
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), complaintTimeout)
 		defer cancel()
-		v, err := agent.Complain(ctx, credsFromContext(r.Context()).String(), c)
-		s.reply(w, v, err)
+		return agent.Complain(ctx, credsFromContext(r.Context()).String(), c)
 	})
 }
 
@@ -94,15 +92,8 @@ func readComplaint(r *http.Request) (c Complaint, err error) {
 		return c, badRequest("reporter name is too long", fmt.Sprintf("use at most %d bytes", maxReporterLen))
 	}
 	if t := q.Get("address"); t != "" {
-		p, err := parsePrefix(t)
-		if err != nil {
-			return c, err
-		}
-		if !p.IsSingleIP() {
-			return c, badRequest(p.String()+" is not a single IP address", "give the IP address that the message came from")
-		}
-		c.Address = p.Addr()
-		return c, nil
+		c.Address, err = parseAddr(t, "give the IP address that the message came from")
+		return c, err
 	}
 	if c.Text, err = io.ReadAll(io.LimitReader(r.Body, MaxComplaint)); err != nil {
 		return c, badRequest("cannot read the complaint: "+truncateError(err), "")

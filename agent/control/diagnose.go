@@ -2,10 +2,7 @@ package control
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/netip"
 	"strings"
@@ -118,25 +115,18 @@ type LogSearchExtent struct {
 // registerAskRoute adds POST /v1/ask.
 func (s *Server) registerAskRoute(mux *http.ServeMux) {
 	slots := make(chan struct{}, maxConcurrentAsks)
-	mux.HandleFunc("POST /v1/ask", func(w http.ResponseWriter, r *http.Request) {
-		v, err := s.handleAsk(r, w, slots)
-		s.reply(w, v, err)
-	})
+	s.handle(mux, "POST /v1/ask", func(r *http.Request) (any, error) { return s.handleAsk(r, slots) })
 }
 
-func (s *Server) handleAsk(r *http.Request, w http.ResponseWriter, slots chan struct{}) (any, error) {
+func (s *Server) handleAsk(r *http.Request, slots chan struct{}) (any, error) {
 	a, ok := s.agent.(AskAgent)
 	if !ok {
 		return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent cannot look up domains, email addresses or bounces", Hint: "look up the IP address instead"}
 	}
 	var q AskRequest
-	d := json.NewDecoder(http.MaxBytesReader(w, r.Body, 6*MaxAsk+1000)) // JSON escapes some characters as six bytes
-	d.DisallowUnknownFields()
-	if err := d.Decode(&q); err != nil {
-		return nil, badRequest("invalid request: "+truncateError(err), `send a JSON object such as {"text": "..."}`)
-	}
-	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return nil, badRequest("invalid request: more than one JSON value", "")
+	const maxSize = 6*MaxAsk + 1000 // JSON escapes some characters as six bytes
+	if err := decodeRequest(r, maxSize, &q, `send a JSON object such as {"text": "..."}`); err != nil {
+		return nil, err
 	}
 	switch {
 	case len(q.Text) > MaxAsk:

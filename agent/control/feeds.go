@@ -72,33 +72,28 @@ func (s *Server) registerFeedRoutes(mux *http.ServeMux) {
 	if !ok {
 		return
 	}
-	mux.HandleFunc("GET /v1/feeds", func(w http.ResponseWriter, r *http.Request) {
-		s.reply(w, agent.Feeds(), nil)
+	s.handle(mux, "GET /v1/feeds", func(*http.Request) (any, error) { return agent.Feeds(), nil })
+	s.handleBulk(mux, "PUT /v1/feeds/{name}", func(r *http.Request) (any, error) {
+		req, list, err := readFeed(r)
+		if err != nil {
+			return nil, err
+		}
+		if clientDisconnected(r.Context()) {
+			return nil, errClientDisconnected
+		}
+		return agent.SetFeed(credsFromContext(r.Context()).String(), req, list)
 	})
-	mux.HandleFunc("PUT /v1/feeds/{name}", func(w http.ResponseWriter, r *http.Request) {
-		s.serveBulk(w, r, func() (any, error) {
-			req, list, err := readFeed(w, r)
-			if err != nil {
-				return nil, err
-			}
-			if clientDisconnected(r.Context()) {
-				return nil, errClientDisconnected
-			}
-			return agent.SetFeed(credsFromContext(r.Context()).String(), req, list)
-		})
-	})
-	mux.HandleFunc("DELETE /v1/feeds/{name}", func(w http.ResponseWriter, r *http.Request) {
+	s.handle(mux, "DELETE /v1/feeds/{name}", func(r *http.Request) (any, error) {
 		name := r.PathValue("name")
 		err := agent.RemoveFeed(credsFromContext(r.Context()).String(), name)
-		s.reply(w, Done{Words: "feed " + name + " removed"}, err)
+		return Done{Words: "feed " + name + " removed"}, err
 	})
-	mux.HandleFunc("POST /v1/feeds/{name}/accept", func(w http.ResponseWriter, r *http.Request) {
-		done, err := agent.AcceptFeed(credsFromContext(r.Context()).String(), r.PathValue("name"))
-		s.reply(w, done, err)
+	s.handle(mux, "POST /v1/feeds/{name}/accept", func(r *http.Request) (any, error) {
+		return agent.AcceptFeed(credsFromContext(r.Context()).String(), r.PathValue("name"))
 	})
 }
 
-func readFeed(w http.ResponseWriter, r *http.Request) (req FeedRequest, list block.Prefixes, err error) {
+func readFeed(r *http.Request) (req FeedRequest, list block.Prefixes, err error) {
 	q := r.URL.Query()
 	req = FeedRequest{Name: r.PathValue("name"), Reason: q.Get("reason"), DryRun: q.Get("dry_run") == "1", For: defaultFeedTTL}
 	if !block.IsFeedName(req.Name) {
@@ -116,7 +111,7 @@ func readFeed(w http.ResponseWriter, r *http.Request) (req FeedRequest, list blo
 			return req, list, badRequest(fmt.Sprintf("invalid duration %.40q", t), "use a value such as 3d, 2w or forever")
 		}
 	}
-	list, err = ReadPrefixes(http.MaxBytesReader(w, r.Body, maxFeedSize))
+	list, err = ReadPrefixes(http.MaxBytesReader(nil, r.Body, maxFeedSize))
 	// Reject an empty list. It may be the result of a failed download, and would remove all blocks of the previous
 	// list.
 	if err == nil && list.Len() == 0 {

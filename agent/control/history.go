@@ -27,11 +27,11 @@ type HistorySample struct {
 
 // registerHistoryRoute adds GET /v1/history.
 func (s *Server) registerHistoryRoute(mux *http.ServeMux) {
-	mux.HandleFunc("GET /v1/history", func(w http.ResponseWriter, _ *http.Request) {
+	s.handle(mux, "GET /v1/history", func(*http.Request) (any, error) {
 		if a, ok := s.agent.(HistoryAgent); ok {
-			s.reply(w, a.History(), nil)
-			return
+			return a.History(), nil
 		}
-		s.reply(w, nil, &Error{Status: http.StatusNotImplemented, Text: "this agent does not record traffic history", Hint: "run `mxshieldctl status` for the current counters"})
+		return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent does not record traffic history",
+			Hint: "run `mxshieldctl status` for the current counters"}
 	})
 }

@@ -1,9 +1,7 @@
 package control
 
 import (
-	"fmt"
 	"net/url"
-	"strconv"
 
 	"github.com/mxshield/mxshield/agent/block"
 )
@@ -32,9 +30,9 @@ func (s *Server) addLiveData(t *Top, q url.Values) error {
 	if !q.Has("newest") {
 		return nil
 	}
-	newest, err := strconv.Atoi(q.Get("newest"))
-	if err != nil || newest < 0 || newest > block.MaxLatest {
-		return badRequest(fmt.Sprintf("newest %.20q is out of range", q.Get("newest")), fmt.Sprintf("use a value from 0 to %d", block.MaxLatest))
+	newest, err := parseCount("newest", q.Get("newest"), 0, block.MaxLatest)
+	if err != nil {
+		return err
 	}
 	if a, ok := s.agent.(LiveAgent); ok {
 		live := a.Live(newest)

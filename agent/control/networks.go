@@ -126,17 +126,13 @@ func (s *Server) registerNetworkRoutes(mux *http.ServeMux) {
 	if !ok {
 		return
 	}
-	mux.HandleFunc("GET /v1/groups", func(w http.ResponseWriter, r *http.Request) {
-		s.serveBulk(w, r, func() (any, error) { return queryGroups(agent, r.URL.Query()) })
-	})
-	mux.HandleFunc("GET /v1/writers", func(w http.ResponseWriter, r *http.Request) {
-		s.serveBulk(w, r, func() (any, error) {
-			of, err := parseNetworkSelector(r.URL.Query())
-			if err != nil {
-				return nil, err
-			}
-			return agent.Writers(r.Context(), of)
-		})
+	s.handleBulk(mux, "GET /v1/groups", func(r *http.Request) (any, error) { return queryGroups(agent, r.URL.Query()) })
+	s.handleBulk(mux, "GET /v1/writers", func(r *http.Request) (any, error) {
+		of, err := parseNetworkSelector(r.URL.Query())
+		if err != nil {
+			return nil, err
+		}
+		return agent.Writers(r.Context(), of)
 	})
 	handlePostWithCreds(mux, s, "/v1/as", func(ctx context.Context, by clientCreds, r ASRequest) (any, error) {
 		b := BlockRequest{For: r.For, Reason: r.Reason}

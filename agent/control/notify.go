@@ -41,9 +41,8 @@ type NotifyAnswer struct {
 // registerNotifyRoute adds POST /v1/notify/test if the agent implements NotifyAgent.
 func (s *Server) registerNotifyRoute(mux *http.ServeMux) {
 	if agent, ok := s.agent.(NotifyAgent); ok {
-		mux.HandleFunc("POST /v1/notify/test", func(w http.ResponseWriter, r *http.Request) {
-			v, err := agent.TestNotify(r.Context())
-			s.reply(w, v, err)
+		s.handle(mux, "POST /v1/notify/test", func(r *http.Request) (any, error) {
+			return agent.TestNotify(r.Context())
 		})
 	}
 }

@@ -120,9 +120,8 @@ func (s *Server) registerPublicPageRoutes(mux *http.ServeMux) {
 	if !ok {
 		return
 	}
-	mux.HandleFunc("GET /v1/policy", func(w http.ResponseWriter, _ *http.Request) {
-		p, err := a.Policy()
-		s.reply(w, p, err)
+	s.handle(mux, "GET /v1/policy", func(*http.Request) (any, error) {
+		return a.Policy()
 	})
 	handlePost(mux, s, "/v1/policy/message", func(_ string, r Message) (any, error) {
 		return a.ReadMessage(r.Text[:min(len(r.Text), maxMessageSize)])

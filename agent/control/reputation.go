@@ -3,11 +3,9 @@ package control
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net/http"
 	"net/netip"
 	"net/url"
-	"strconv"
 	"time"
 )
 
@@ -90,15 +88,11 @@ func (s *Server) handleReputation(w http.ResponseWriter, r *http.Request) {
 		s.reply(w, nil, err)
 		return
 	}
-	release, err := s.limiter.acquire(r.Context())
-	if err != nil {
-		s.reply(w, nil, err)
-		return
-	}
-	defer release()
-	rep, err := s.agent.Reputation(a, limit)
-	rep.About = about
-	s.reply(w, rep, err)
+	s.serveLarge(w, r, func(*http.Request) (any, error) {
+		rep, err := s.agent.Reputation(a, limit)
+		rep.About = about
+		return rep, err
+	})
 }
 
 func (s *Server) lookupOwnAddress(ctx context.Context, agent OwnAgent, a netip.Addr) (*OwnAddressDetails, error) {
@@ -114,19 +108,9 @@ func (s *Server) lookupOwnAddress(ctx context.Context, agent OwnAgent, a netip.A
 }
 
 func parseReputationQuery(q url.Values) (a netip.Addr, limit int, err error) {
-	limit, err = strconv.Atoi(cmp.Or(q.Get("limit"), "100"))
-	if err != nil || limit < 0 || limit > maxReputationEvents {
-		return a, 0, badRequest(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("use a value from 0 to %d", maxReputationEvents))
+	limit, err = parseCount("limit", cmp.Or(q.Get("limit"), "100"), 0, maxReputationEvents)
+	if t := q.Get("address"); t != "" && err == nil {
+		a, err = parseAddr(t, "give one IP address, or omit it to list all monitored IP addresses")
 	}
-	if t := q.Get("address"); t != "" {
-		p, err := parsePrefix(t)
-		if err != nil {
-			return a, 0, err
-		}
-		if !p.IsSingleIP() {
-			return a, 0, badRequest(p.String()+" is not a single IP address", "give one IP address, or omit it to list all monitored IP addresses")
-		}
-		a = p.Addr()
-	}
-	return a, limit, nil
+	return a, limit, err
 }

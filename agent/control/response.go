@@ -2,6 +2,7 @@ package control
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"io"
 	"net/http"
@@ -14,35 +15,26 @@ func writeJSON(to io.Writer, v any) error {
 	w := &rowWriter{w: bufio.NewWriter(to)}
 	switch v := v.(type) {
 	case List:
-		w.writeString(`{"entries":`)
-		writeRows(w, v.Entries)
-		w.writeString(`,"total":`)
-		w.writeValue(v.Total)
+		writeRows(w, `{"entries":`, v.Entries)
+		w.writeValue(`,"total":`, v.Total)
 		if v.LeftOut > 0 {
-			w.writeString(`,"left_out":`)
-			w.writeValue(v.LeftOut)
+			w.writeValue(`,"left_out":`, v.LeftOut)
 		}
 		if v.Next != "" {
-			w.writeString(`,"next":`)
-			w.writeValue(v.Next)
+			w.writeValue(`,"next":`, v.Next)
 		}
 		w.writeString("}\n")
 	case Reputation:
-		w.writeString(`{"now":`)
-		w.writeValue(v.Now)
-		w.writeString(`,"own":`)
-		writeRows(w, v.Own)
-		w.writeString(`,"events":`)
-		writeRows(w, v.Events)
-		w.writeString(`,"listings":`)
-		writeRows(w, v.Listings)
+		w.writeValue(`{"now":`, v.Now)
+		writeRows(w, `,"own":`, v.Own)
+		writeRows(w, `,"events":`, v.Events)
+		writeRows(w, `,"listings":`, v.Listings)
 		if v.About != nil {
-			w.writeString(`,"about":`)
-			w.writeValue(v.About)
+			w.writeValue(`,"about":`, v.About)
 		}
 		w.writeString("}\n")
 	default:
-		w.writeValue(v)
+		w.writeValue("", v)
 		w.writeString("\n")
 	}
 	if w.err != nil {
@@ -63,30 +55,28 @@ func (w *rowWriter) writeString(s string) {
 	}
 }
 
-func (w *rowWriter) writeValue(v any) {
-	if w.err != nil {
-		return
-	}
+// writeValue writes prefix, followed by v in JSON.
+func (w *rowWriter) writeValue(prefix string, v any) {
+	w.writeString(prefix)
 	b, err := json.Marshal(v)
-	if w.err = err; err == nil {
+	w.err = cmp.Or(w.err, err)
+	if w.err == nil {
 		_, w.err = w.w.Write(b)
 	}
 }
 
-func writeRows[T any](w *rowWriter, list []T) {
-	if list == nil {
-		w.writeString("null")
+func writeRows[T any](w *rowWriter, prefix string, list []T) {
+	if len(list) == 0 {
+		w.writeValue(prefix, list)
 		return
 	}
-	w.writeString("[")
+	prefix += "["
 	for i := range list {
 		if w.err != nil {
 			return // skip the remaining rows after a write error
 		}
-		if i > 0 {
-			w.writeString(",")
-		}
-		w.writeValue(&list[i])
+		w.writeValue(prefix, &list[i])
+		prefix = ","
 	}
 	w.writeString("]")
 }

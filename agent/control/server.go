@@ -196,8 +196,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	}
 	end, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	err := srv.Shutdown(end)
-	if err != nil {
+	if srv.Shutdown(end) != nil {
 		srv.Close()
 	}
 	<-done
@@ -212,41 +211,20 @@ func (s *Server) Handler() http.Handler {
 // newMux returns a mux with every route that the agent supports.
 func (s *Server) newMux() *http.ServeMux {
 	mux := http.NewServeMux()
-	get := func(path string, f func(q url.Values) (any, error)) {
-		mux.HandleFunc("GET "+path, func(w http.ResponseWriter, r *http.Request) {
-			v, err := f(r.URL.Query())
-			s.reply(w, v, err)
-		})
-	}
-	long := func(path string, f func(q url.Values) (any, error)) {
-		mux.HandleFunc("GET "+path, func(w http.ResponseWriter, r *http.Request) {
-			release, err := s.limiter.acquire(r.Context())
-			if err != nil {
-				s.reply(w, nil, err)
-				return
-			}
-			defer release()
-			v, err := f(r.URL.Query())
-			s.reply(w, v, err)
-		})
-	}
-	get("/v1/status", func(url.Values) (any, error) { return s.agent.Status(), nil })
-	long("/v1/list", s.handleList)
-	get("/v1/why", func(q url.Values) (any, error) {
-		p, err := parsePrefix(q.Get("prefix"))
+	s.handle(mux, "GET /v1/status", func(*http.Request) (any, error) { return s.agent.Status(), nil })
+	mux.HandleFunc("GET /v1/list", func(w http.ResponseWriter, r *http.Request) { s.serveLarge(w, r, s.handleList) })
+	s.handle(mux, "GET /v1/why", func(r *http.Request) (any, error) {
+		p, err := parsePrefix(r.URL.Query().Get("prefix"))
 		if err != nil {
 			return nil, err
 		}
 		return s.agent.Why(p)
 	})
-	get("/v1/top", s.handleTop)
+	s.handle(mux, "GET /v1/top", s.handleTop)
 	mux.HandleFunc("GET /v1/reputation", s.handleReputation)
-	mux.HandleFunc("GET /v1/lookup", func(w http.ResponseWriter, r *http.Request) {
-		v, err := s.handleLookup(r)
-		s.reply(w, v, err)
-	})
+	s.handle(mux, "GET /v1/lookup", s.handleLookup)
 	s.registerManualRoutes(mux)
-	s.registerClusterRoutes(mux, get)
+	s.registerClusterRoutes(mux)
 	s.registerFeedRoutes(mux)
 	s.registerOrderRoute(mux)
 	s.registerHistoryRoute(mux)
@@ -259,7 +237,7 @@ func (s *Server) newMux() *http.ServeMux {
 	s.registerPublicPageRoutes(mux)
 	s.registerNetworkRoutes(mux)
 	s.registerComplaintRoute(mux)
-	s.registerAccountRoutes(mux, get)
+	s.registerAccountRoutes(mux)
 	s.registerAccountClearRoute(mux)
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		// mxshieldctl matches the start of this text to detect an agent that is too old for a request.
@@ -320,10 +298,11 @@ func (s *Server) registerManualRoutes(mux *http.ServeMux) {
 	})
 }
 
-func (s *Server) handleTop(q url.Values) (any, error) {
-	limit, err := strconv.Atoi(cmp.Or(q.Get("limit"), "20"))
-	if err != nil || limit < 1 || limit > maxTopRows {
-		return nil, badRequest(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("use a value from 1 to %d", maxTopRows))
+func (s *Server) handleTop(r *http.Request) (any, error) {
+	q := r.URL.Query()
+	limit, err := parseCount("limit", cmp.Or(q.Get("limit"), "20"), 1, maxTopRows)
+	if err != nil {
+		return nil, err
 	}
 	t, err := s.agent.Top(limit)
 	if err != nil {
@@ -366,8 +345,8 @@ func singleResult(r block.Result, err error) (any, error) {
 	return Done{Results: []block.Result{r}}, err
 }
 
-func (s *Server) handleList(q url.Values) (any, error) {
-	bq, err := parseListQuery(q)
+func (s *Server) handleList(r *http.Request) (any, error) {
+	bq, err := parseListQuery(r.URL.Query())
 	if err != nil {
 		return nil, err
 	}
@@ -415,6 +394,30 @@ func parseListQuery(q url.Values) (bq block.Query, err error) {
 	return bq, nil
 }
 
+// A handler returns the response to a request.
+type handler func(*http.Request) (any, error)
+
+// handle registers a route whose response is the result of h.
+func (s *Server) handle(mux *http.ServeMux, pattern string, h handler) {
+	mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+		v, err := h(r)
+		s.reply(w, v, err)
+	})
+}
+
+// serveLarge responds with the result of h. Only a few large responses may be in memory at once, so it first waits for
+// a free slot, which it keeps until the response is written.
+func (s *Server) serveLarge(w http.ResponseWriter, r *http.Request, h handler) {
+	release, err := s.limiter.acquire(r.Context())
+	if err != nil {
+		s.reply(w, nil, err)
+		return
+	}
+	defer release()
+	v, err := h(r)
+	s.reply(w, v, err)
+}
+
 func handlePost[R any](mux *http.ServeMux, s *Server, path string, f func(actor string, r R) (any, error)) {
 	handlePostWithCreds(mux, s, path, func(_ context.Context, p clientCreds, r R) (any, error) { return f(p.String(), r) })
 }
@@ -422,25 +425,49 @@ func handlePost[R any](mux *http.ServeMux, s *Server, path string, f func(actor 
 // handlePostWithCreds registers a JSON POST route, like handlePost. It also passes the client's credentials and the
 // request context to f, for handlers that check permissions or take a long time.
 func handlePostWithCreds[R any](mux *http.ServeMux, s *Server, path string, f func(ctx context.Context, p clientCreds, r R) (any, error)) {
-	mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
+	const help = "check that mxshieldctl and the agent are the same version; for the request format, see `mxshieldctl manual api`"
+	s.handle(mux, "POST "+path, func(r *http.Request) (any, error) {
 		var req R
-		d := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBodySize))
-		d.DisallowUnknownFields()
-		if err := d.Decode(&req); err != nil {
-			s.reply(w, nil, badRequest("invalid request: "+truncateError(err), "check that mxshieldctl and the agent are the same version; for the request format, see `mxshieldctl manual api`"))
-			return
-		}
-		if _, err := d.Token(); !errors.Is(err, io.EOF) {
-			s.reply(w, nil, badRequest("invalid request: more than one JSON value", ""))
-			return
+		if err := decodeRequest(r, maxBodySize, &req, help); err != nil {
+			return nil, err
 		}
 		if clientDisconnected(r.Context()) {
-			s.reply(w, nil, errClientDisconnected)
-			return
+			return nil, errClientDisconnected
 		}
-		v, err := f(r.Context(), credsFromContext(r.Context()), req)
-		s.reply(w, v, err)
+		return f(r.Context(), credsFromContext(r.Context()), req)
 	})
+}
+
+// decodeRequest decodes the body of r, which must be one JSON value of at most maxSize bytes, into v. help is the hint
+// for a malformed value.
+func decodeRequest(r *http.Request, maxSize int64, v any, help string) error {
+	d := json.NewDecoder(http.MaxBytesReader(nil, r.Body, maxSize))
+	d.DisallowUnknownFields()
+	if err := d.Decode(v); err != nil {
+		return badRequest("invalid request: "+truncateError(err), help)
+	}
+	if _, err := d.Token(); !errors.Is(err, io.EOF) {
+		return badRequest("invalid request: more than one JSON value", "")
+	}
+	return nil
+}
+
+// parseCount parses the value of a query parameter that must be in the range from low to high.
+func parseCount(name, value string, low, high int) (int, error) {
+	n, err := strconv.Atoi(value)
+	if err != nil || n < low || n > high {
+		return 0, badRequest(fmt.Sprintf("%s %.20q is out of range", name, value), fmt.Sprintf("use a value from %d to %d", low, high))
+	}
+	return n, nil
+}
+
+// parseAddr parses a single IP address. help is the hint for a range.
+func parseAddr(s, help string) (netip.Addr, error) {
+	p, err := parsePrefix(s)
+	if err == nil && !p.IsSingleIP() {
+		err = badRequest(p.String()+" is not a single IP address", help)
+	}
+	return p.Addr(), err
 }
 
 // truncateError returns the text of err, cut to 200 bytes, because JSON decoder errors can echo the client's input.

@@ -74,18 +74,10 @@ func (tw *terminalWriter) Write(b []byte) (int, error) {
 	if len(tw.partialRune) == 0 && !slices.ContainsFunc(b, func(c byte) bool { return (c < ' ' || c > '~') && c != '\n' && c != '\t' }) {
 		return tw.w.Write(b) // fast path for plain ASCII, such as the bulk output of a log replay
 	}
-	text := append(tw.partialRune, b...)
-	end := len(text)
-	for i := 1; i < utf8.UTFMax && i <= len(text); i++ {
-		if c := text[len(text)-i]; utf8.RuneStart(c) {
-			if !utf8.FullRune(text[len(text)-i:]) {
-				end -= i
-			}
-			break
-		}
-	}
-	tw.partialRune = append([]byte(nil), text[end:]...)
-	if _, err := io.WriteString(tw.w, escapeControls(string(text[:end]), "\n\t")); err != nil {
+	text := string(tw.partialRune) + string(b)
+	whole := trimPartialRune(text)
+	tw.partialRune = []byte(text[len(whole):])
+	if _, err := io.WriteString(tw.w, escapeControls(whole, "\n\t")); err != nil {
 		return 0, err
 	}
 	return len(b), nil
