@@ -272,7 +272,5 @@ func (a *Agent) addEvidenceAndHistory(w *control.Why) {
 	if err != nil {
 		w.Warnings = append(w.Warnings, "the block history may be incomplete: "+err.Error())
 	}
-	for _, h := range history {
-		w.History = append(w.History, control.Audit(h))
-	}
+	w.History = history
 }

@@ -124,16 +124,14 @@ func writeAudit(tx *bolt.Tx, list []Audit, counts [2]int, trustedNow time.Time) 
 			continue
 		}
 		b := tx.Bucket(name)
-		var old [][]byte
+		evicted := map[string][]byte{}
 		c := b.Cursor()
 		for k, _ := c.First(); k != nil && counts[which] > maxAuditRecords; k, _ = c.Next() {
-			old = append(old, append([]byte(nil), k...))
+			evicted[string(k)] = nil
 			counts[which]--
 		}
-		for _, k := range old {
-			if err := b.Delete(k); err != nil {
-				return counts, err
-			}
+		if err := putAll(b, evicted); err != nil {
+			return counts, err
 		}
 	}
 	return counts, nil

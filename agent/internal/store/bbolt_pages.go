@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -78,10 +79,7 @@ func readSnapshots(f io.ReaderAt) (list []snapshot, err error) {
 		}
 	}
 	slices.SortStableFunc(list, func(a, b snapshot) int {
-		if a.checksumOK != b.checksumOK {
-			return boolToInt(b.checksumOK) - boolToInt(a.checksumOK)
-		}
-		return boolToInt(a.txid < b.txid) - boolToInt(a.txid > b.txid)
+		return cmp.Or(boolToInt(b.checksumOK)-boolToInt(a.checksumOK), cmp.Compare(b.txid, a.txid))
 	})
 	return list, nil
 }
@@ -108,7 +106,6 @@ func (g *keyRange) contains(k []byte) bool {
 type pageWalker struct {
 	snapshot
 	file             io.ReaderAt
-	fileSize         int64    // file size in bytes
 	visited          []uint64 // bitmap of visited pages
 	buffers          [maxTreeDepth][]byte
 	onRecord         func(visitBucket string, k, v []byte) // optional; k and v are valid only during the call
@@ -125,7 +122,7 @@ func newPageWalker(f *os.File, t snapshot) (*pageWalker, error) {
 		return nil, err
 	}
 	t.highWater = min(t.highWater, uint64(fi.Size()/t.pageSize)+1) // a truncated file has fewer pages than its meta page claims
-	return &pageWalker{snapshot: t, file: f, fileSize: fi.Size(), visited: make([]uint64, t.highWater/64+1), recordCounts: map[string]int{}}, nil
+	return &pageWalker{snapshot: t, file: f, visited: make([]uint64, t.highWater/64+1), recordCounts: map[string]int{}}, nil
 }
 
 // walk visits all records and then checks the freelist.
@@ -385,4 +382,16 @@ func (w *pageWalker) readFreelist() ([]uint64, error) {
 		ids[i] = nativeEndian.Uint64(p[at+8*i:])
 	}
 	return ids, nil
+}
+
+// newestSnapshot returns the snapshot that bbolt would use.
+func newestSnapshot(f io.ReaderAt) (snapshot, error) {
+	list, err := readSnapshots(f)
+	if err != nil {
+		return snapshot{}, err
+	}
+	if len(list) == 0 || !list[0].checksumOK {
+		return snapshot{}, fmt.Errorf("%w: invalid header", ErrDamaged)
+	}
+	return list[0], nil
 }

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"time"
@@ -29,46 +28,25 @@ func (s *Store) Purge(ctx context.Context, before time.Time) error {
 func (s *Store) editAuditAndCopyFile(ctx context.Context, edit func(*storedAudit) (keep bool)) error {
 	s.compactMu.Lock()
 	defer s.compactMu.Unlock()
-	for which := range auditBuckets {
-		for from := []byte{}; from != nil; {
-			if err := ctx.Err(); err != nil {
-				return err
-			}
-			changes, next, err := s.findAuditChanges(which, from, edit)
-			if err == nil && len(changes) > 0 {
-				err = s.writeAuditChanges(which, changes)
-			}
-			if err != nil {
-				return err
-			}
-			from = next
+	editRecord := func(k, v []byte, changes map[string][]byte) (err error) {
+		var a storedAudit
+		if json.Unmarshal(v, &a) != nil {
+			return nil
+		}
+		if detail := a.Detail; !edit(&a) {
+			changes[string(k)] = nil
+		} else if a.Detail != detail {
+			changes[string(k)], err = json.Marshal(a)
+		}
+		return err
+	}
+	for which, bucket := range auditBuckets {
+		write := func(changes map[string][]byte) error { return s.writeAuditChanges(which, changes) }
+		if err := s.findChanges(ctx, bucket, editRecord, write); err != nil {
+			return err
 		}
 	}
 	return s.replaceWithCopy(ctx)
-}
-
-// findAuditChanges calls edit for up to compactBatchSize records, starting at the key from. It returns the new values of
-// the changed records, with nil for a deleted one, and the key at which to continue, which is nil at the end.
-func (s *Store) findAuditChanges(which int, from []byte, edit func(*storedAudit) bool) (changes map[string][]byte, next []byte, err error) {
-	changes = map[string][]byte{}
-	err = s.view(func(tx *bolt.Tx) (err error) {
-		c := tx.Bucket(auditBuckets[which]).Cursor()
-		k, v := c.Seek(from)
-		for n := 0; k != nil && n < compactBatchSize && err == nil; n++ {
-			var a storedAudit
-			if json.Unmarshal(v, &a) == nil {
-				if detail := a.Detail; !edit(&a) {
-					changes[string(k)] = nil
-				} else if a.Detail != detail {
-					changes[string(k)], err = json.Marshal(a)
-				}
-			}
-			k, v = c.Next()
-		}
-		next = bytes.Clone(k)
-		return err
-	})
-	return changes, next, err
 }
 
 func (s *Store) writeAuditChanges(which int, changes map[string][]byte) error {

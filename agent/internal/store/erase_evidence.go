@@ -1,9 +1,10 @@
 package store
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
+	"iter"
+	"maps"
 
 	bolt "go.etcd.io/bbolt"
 )
@@ -15,46 +16,22 @@ const evidenceLinesKey = "samples"
 func (s *Store) editEvidence(ctx context.Context, edit func(line string) string) error {
 	s.compactMu.Lock()
 	defer s.compactMu.Unlock()
-	for from := []byte{}; from != nil; {
-		if err := ctx.Err(); err != nil {
-			return err
+	editRecord := func(k, v []byte, changes map[string][]byte) error {
+		if edited := editEvidenceRecord(v, edit); edited != nil {
+			changes[string(k)] = edited
 		}
-		keys, next, err := s.findEvidenceChanges(from, edit)
-		if err == nil && len(keys) > 0 {
-			err = s.writeEvidenceChanges(keys, edit)
-		}
-		if err != nil {
-			return err
-		}
-		from = next
-	}
-	return nil
-}
-
-// findEvidenceChanges examines up to compactBatchSize records, starting at the key from. It returns the keys of those
-// that edit changes, and the key at which to continue, which is nil at the end.
-func (s *Store) findEvidenceChanges(from []byte, edit func(string) string) (keys []string, next []byte, err error) {
-	err = s.view(func(tx *bolt.Tx) error {
-		c := tx.Bucket(bucketEvidence).Cursor()
-		k, v := c.Seek(from)
-		for n := 0; k != nil && n < compactBatchSize; n++ {
-			if editEvidenceRecord(v, edit) != nil {
-				keys = append(keys, string(k))
-			}
-			k, v = c.Next()
-		}
-		next = bytes.Clone(k)
 		return nil
-	})
-	return keys, next, err
+	}
+	write := func(changes map[string][]byte) error { return s.writeEvidenceChanges(maps.Keys(changes), edit) }
+	return s.findChanges(ctx, bucketEvidence, editRecord, write)
 }
 
 // writeEvidenceChanges reads the records again, because a commit may have replaced them meanwhile.
-func (s *Store) writeEvidenceChanges(keys []string, edit func(string) string) error {
+func (s *Store) writeEvidenceChanges(keys iter.Seq[string], edit func(string) string) error {
 	defer s.lockCommits()()
 	return s.update(func(tx *bolt.Tx) error {
 		b, changes := tx.Bucket(bucketEvidence), map[string][]byte{}
-		for _, k := range keys {
+		for k := range keys {
 			if v := editEvidenceRecord(b.Get([]byte(k)), edit); v != nil {
 				changes[k] = v
 			}

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"bytes"
 	"fmt"
 	"slices"
 	"strings"
@@ -53,38 +52,16 @@ func (s *Store) SetNode(name string) (renamed int, err error) {
 			return fail(err)
 		}
 	}
-	var at []byte
-	for done := false; !done; {
-		if err := s.update(func(tx *bolt.Tx) error {
-			b := tx.Bucket(bucketEntries)
-			b.FillPercent = 1
-			c := b.Cursor()
-			k, v := c.Seek(at)
-			type change struct{ k, v []byte }
-			var list []change
-			for n := 0; k != nil && n < compactBatchSize; n++ {
-				var e block.Entry
-				if e.UnmarshalBinary(v) == nil && e.Origin != name && (names == nil || slices.Contains(names, e.Origin)) {
-					e.Origin = name
-					w, err := e.MarshalBinary()
-					if err != nil {
-						return err
-					}
-					list = append(list, change{bytes.Clone(k), w})
-				}
-				k, v = c.Next()
-			}
-			at, done = bytes.Clone(k), k == nil
-			for _, x := range list {
-				if err := b.Put(x.k, x.v); err != nil {
-					return err
-				}
-			}
-			renamed += len(list)
-			return nil
-		}); err != nil {
-			return fail(err)
+	renamed, err = s.rewrite(bucketEntries, 1, func(k, v []byte, changes map[string][]byte) (err error) {
+		var e block.Entry
+		if e.UnmarshalBinary(v) == nil && e.Origin != name && (names == nil || slices.Contains(names, e.Origin)) {
+			e.Origin = name
+			changes[string(k)], err = e.MarshalBinary()
 		}
+		return err
+	})
+	if err != nil {
+		return fail(err)
 	}
 	if err := put(name); err != nil {
 		return fail(err)

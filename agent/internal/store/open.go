@@ -245,14 +245,11 @@ func verifyFile(f *os.File) (records map[string]int, err error) {
 	if err != nil || fi.Size() == 0 { // an empty file is a new database
 		return nil, err
 	}
-	list, err := readSnapshots(f)
+	t, err := newestSnapshot(f)
 	if err != nil {
 		return nil, err
 	}
-	if len(list) == 0 || !list[0].checksumOK {
-		return nil, fmt.Errorf("%w: invalid header", ErrDamaged)
-	}
-	w, err := newPageWalker(f, list[0])
+	w, err := newPageWalker(f, t)
 	if err != nil {
 		return nil, err
 	}

@@ -46,33 +46,24 @@ func (r *Reader) ModTime() time.Time {
 // records may be missing or wrong: the file is corrupt (ErrDamaged), or it was modified meanwhile (ErrConcurrentWrite),
 // in which case a retry may succeed.
 func (r *Reader) forEachRecord(bucket []byte, f func(k, v []byte)) error {
-	newest := func() (t snapshot, err error) {
-		list, err := readSnapshots(r.file)
-		if err == nil && (len(list) == 0 || !list[0].checksumOK) {
-			err = ErrDamaged
-		}
-		if err != nil {
-			return t, fmt.Errorf("cannot read state file %s: %w", r.path, err)
-		}
-		return list[0], nil
-	}
-	t, err := newest()
+	fail := func(err error) error { return fmt.Errorf("cannot read state file %s: %w", r.path, err) }
+	t, err := newestSnapshot(r.file)
 	if err != nil {
-		return err
+		return fail(err)
 	}
 	w, err := newPageWalker(r.file, t)
 	if err != nil {
-		return fmt.Errorf("cannot read state file %s: %w", r.path, err)
+		return fail(err)
 	}
 	w.onlyBucket, w.onRecord = string(bucket), func(_ string, k, v []byte) { f(k, v) }
 	w.visitSubtree(nil, w.root, keyRange{}, 0)
 	// bbolt leaves the pages just read intact during the next write transaction, but the one after that may overwrite
 	// them.
-	if now, err := newest(); err != nil || now.txid > t.txid+1 {
-		return cmp.Or(err, fmt.Errorf("cannot read state file %s: %w", r.path, ErrConcurrentWrite))
+	if now, err := newestSnapshot(r.file); err != nil || now.txid > t.txid+1 {
+		return fail(cmp.Or(err, ErrConcurrentWrite))
 	}
 	if w.firstErr != nil {
-		return fmt.Errorf("cannot read state file %s: %w: %w", r.path, ErrDamaged, w.firstErr)
+		return fail(fmt.Errorf("%w: %w", ErrDamaged, w.firstErr))
 	}
 	return nil
 }

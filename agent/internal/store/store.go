@@ -40,6 +40,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 )
 
 var (
@@ -79,13 +80,7 @@ type Store struct {
 }
 
 // Audit is one record of the audit trail.
-type Audit struct {
-	Time   time.Time    `json:"time"`
-	Who    string       `json:"who"`    // the actor: "agent", "node mx2", or the name and UID of a local user
-	Action string       `json:"action"` // block, unblock, allow, disallow, off, on
-	Prefix netip.Prefix `json:"prefix,omitzero"`
-	Detail string       `json:"detail,omitempty"`
-}
+type Audit = control.Audit
 
 // LossSummary describes what may be missing after Open has repaired a damaged file.
 func (s *Store) LossSummary() string { return s.lossSummary }
@@ -137,9 +132,7 @@ func (b *Batch) Put(name string, v []byte) {
 }
 
 // Empty reports whether the batch contains no changes.
-func (b *Batch) Empty() bool {
-	return len(b.Entries) == 0 && len(b.ScoreRecords) == 0 && len(b.LegacyScores) == 0 && len(b.Checkpoints) == 0 && len(b.Evidence) == 0 && len(b.Extra) == 0 && len(b.Audit) == 0
-}
+func (b *Batch) Empty() bool { return countRecords(b) == 0 }
 
 // lockCommits excludes other commits until unlock is called.
 func (s *Store) lockCommits() (unlock func()) {
@@ -346,31 +339,15 @@ func (s *Store) compactNow(liveEntries int, inTable func(*block.Entry) bool, kee
 	defer s.compactMu.Unlock()
 	before := s.obsoleteCount.Load()
 	sweep := func(bucket []byte, obsolete func(k, v []byte) bool) error {
-		var at []byte
-		for done := false; !done; {
-			err := s.update(func(tx *bolt.Tx) error {
-				b := tx.Bucket(bucket)
-				c := b.Cursor()
-				k, v := c.Seek(at)
-				var del [][]byte
-				for n := 0; k != nil && n < compactBatchSize; n++ {
-					if obsolete(k, v) {
-						del = append(del, bytes.Clone(k))
-					}
-					k, v = c.Next()
-				}
-				at, done = bytes.Clone(k), k == nil
-				for _, k := range del {
-					if err := b.Delete(k); err != nil {
-						return err
-					}
-				}
-				removed += len(del)
-				return nil
-			})
-			if err != nil {
-				return fmt.Errorf("cannot compact state file %s: %w", s.path, err)
+		n, err := s.rewrite(bucket, bolt.DefaultFillPercent, func(k, v []byte, changes map[string][]byte) error {
+			if obsolete(k, v) {
+				changes[string(k)] = nil
 			}
+			return nil
+		})
+		removed += n
+		if err != nil {
+			return fmt.Errorf("cannot compact state file %s: %w", s.path, err)
 		}
 		return nil
 	}

@@ -162,9 +162,7 @@ func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 	}
 	if w.seed == 0 {
 		var b [8]byte
-		if _, err := rand.Read(b[:]); err != nil {
-			return nil, err
-		}
+		_, _ = rand.Read(b[:]) // never fails
 		w.seed = binary.BigEndian.Uint64(b[:])
 		w.Put("seed", b[:])
 	}

@@ -78,9 +78,7 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	if err != nil {
 		w.Warnings = append(w.Warnings, "cannot read the block history: "+err.Error())
 	}
-	for _, a := range history {
-		w.History = append(w.History, control.Audit(a))
-	}
+	w.History = history
 	off := h.addScoreDetails(&w, p, now)
 	w.Before = h.opts.Preaccept.Explain(p)
 	if w.NoWait = h.opts.Floods.ExplainKnownSender(p.Addr()); !w.Decision.Drop && w.NoWait == "" {
