@@ -30,19 +30,19 @@ func LocalTime(t time.Time) string {
 	return t.Local().Format("2006-01-02 15:04:05 MST")
 }
 
-// FormatDuration formats d without trailing zero units. Durations of an hour or more are rounded to minutes.
+// FormatDuration formats d rounded to its two largest units, and omits a zero unit. Examples are "5s", "1h30m" and
+// "2d3h". Days are used from two days.
 func FormatDuration(d time.Duration) string {
-	if d >= time.Hour {
-		d = d.Round(time.Minute)
+	const day = 24 * time.Hour
+	switch hours := d.Round(time.Hour); {
+	case d >= 2*day && hours%day != 0:
+		return hint.Duration(hours.Truncate(day)) + hint.Duration(hours%day)
+	case d >= 2*day:
+		return hint.Duration(hours)
+	case d >= time.Hour:
+		return hint.Duration(d.Round(time.Minute))
 	}
-	s := d.Round(time.Second).String()
-	if strings.HasSuffix(s, "m0s") {
-		s = strings.TrimSuffix(s, "0s")
-	}
-	if strings.HasSuffix(s, "h0m") {
-		s = strings.TrimSuffix(s, "0m")
-	}
-	return s
+	return hint.Duration(d.Round(time.Second))
 }
 
 // FormatClock formats t for use in a sentence: to the minute, and without the date if that is today.

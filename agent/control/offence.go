@@ -70,7 +70,7 @@ func (w *Why) BlockReason() string {
 }
 
 // DescribeBlock returns a sentence about a blocked source, such as "192.0.2.7 is BLOCKED on port 25 until 10:30 on
-// 2026-12-26 (71h left) because it ...".
+// 2026-12-26 (2d23h left) because it ...".
 func (w *Why) DescribeBlock(now time.Time) string {
 	d, in, end := &w.Decision, "", "indefinitely"
 	if d.By.Prefix != w.Prefix {

@@ -32,7 +32,7 @@ func TestFeedOutputShowsExemptSendersAndErrors(t *testing.T) {
 			"the server returned 404 Not Found; next attempt at ",
 		},
 		// The status command reports the other details as warnings.
-		&status: {"bad, 500 prefixes, checked 3h00m ago, 14 known senders exempt", "the server returned 404 Not Found; next attempt at "},
+		&status: {"bad, 500 prefixes, checked 3h ago, 14 known senders exempt", "the server returned 404 Not Found; next attempt at "},
 	} {
 		for _, want := range words {
 			if !strings.Contains(out.String(), want) {

@@ -57,7 +57,7 @@ func statusText(s *control.Status, long bool) string {
 
 func TestStatusFitsOnScreen(t *testing.T) {
 	const want = `filter       on
-node         mx1, agent 0.3.0, up 2d02h
+node         mx1, agent 0.3.0, up 2d2h
 interface    eth0
 ports        SMTP 25; submission 465, 587; IMAP/POP3 110, 143, 993, 995
 blocks       1234 active (2 manual); 1 recently unblocked
@@ -65,7 +65,7 @@ allowlist    1 manual, 15 large providers; DNS lookup failed for 14
 packets      90000 dropped, 15 passed
 connections  3 open connections of blocked clients closed
 log          file:/var/log/mail.log, following, 123456 lines, last 3s ago
-log          file:/var/log/dovecot.log, following, 1 line, last 1m00s ago
+log          file:/var/log/dovecot.log, following, 1 line, last 1m ago
 DNSBL        zen.spamhaus.org (from the MTA): blocks for 3h after 2 rejects
 DNSBL        bl.example.net (from the MTA): being tested
 cluster      1 of 1 peer reachable; in sync

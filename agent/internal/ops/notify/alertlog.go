@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/control"
 )
 
 // Topic is a category of alerts. Each message covers one topic.
@@ -264,7 +264,7 @@ func resolvedMessage(now time.Time, t *Topic, list []*alertRecord) Message {
 			last = r.ResolvedAt
 		}
 	}
-	lasted := FormatDuration(last.Sub(first))
+	lasted := control.FormatDuration(max(last.Sub(first).Round(time.Minute), time.Minute))
 	m := Message{ID: newID(), Time: now, Event: t.Name, State: StateEnds, InReplyTo: list[0].MessageID, Subject: fmt.Sprintf("resolved after %s: %s", lasted, t.Subject)}
 	m.Lines = append([]string{fmt.Sprintf("Resolved. This lasted %s, from %s to %s. No action is needed.", lasted, formatTime(first), formatTime(last)), "Original alert:"}, alertLines(list, false)...)
 	return m
@@ -286,22 +286,3 @@ func alertLines(list []*alertRecord, withHints bool) (lines []string) {
 
 // formatTime formats t for display in the local time zone.
 func formatTime(t time.Time) string { return t.Local().Format("Mon 2 Jan 15:04 MST") }
-
-// FormatDuration formats d for display, using its two largest units.
-func FormatDuration(d time.Duration) string {
-	m := int(d.Round(time.Minute) / time.Minute)
-	switch days, hours := m/1440, m/60%24; {
-	case m < 1:
-		return "less than a minute"
-	case m < 60:
-		return fmt.Sprintf("%d min", m)
-	case days == 0 && m%60 == 0:
-		return fmt.Sprintf("%d h", hours)
-	case days == 0:
-		return fmt.Sprintf("%d h %d min", hours, m%60)
-	case hours == 0:
-		return hint.Count(days, "day", "days")
-	default:
-		return fmt.Sprintf("%s %d h", hint.Count(days, "day", "days"), hours)
-	}
-}

@@ -86,7 +86,7 @@ func TestAlertIsSentOnceAndResolvedAcrossRestarts(t *testing.T) {
 	d.wantSubjects(d.advance(20 * time.Minute))
 	d.restart() // the restart resets the resolve timeout
 	d.wantSubjects(d.advance(20 * time.Minute))
-	d.wantSubjects(d.advance(20*time.Minute), "resolved after 6 h 20 min: own IP address listed on a DNSBL")
+	d.wantSubjects(d.advance(20*time.Minute), "resolved after 6h20m: own IP address listed on a DNSBL")
 	d.wantSubjects(d.advance(48 * time.Hour))
 }
 
@@ -102,7 +102,7 @@ func TestFlappingAlertSendsFewMessages(t *testing.T) {
 		all = append(all, d.advance(20*time.Minute)...)
 	}
 	d.wantSubjects(all, "action required: mail log is not being read")
-	d.wantSubjects(d.advance(time.Hour), "resolved after 19 h 40 min: mail log is not being read")
+	d.wantSubjects(d.advance(time.Hour), "resolved after 19h40m: mail log is not being read")
 	all = nil
 	for range 24 { // flaps every two hours for two days
 		all = append(all, d.advance(time.Hour, x)...)
@@ -123,7 +123,7 @@ func TestSimultaneousAlertsAreGrouped(t *testing.T) {
 	d.wantSubjects(d.advance(time.Minute, many[:200]...), "action required: own IP address listed on a DNSBL (200)")
 	d.wantSubjects(d.advance(58*time.Minute, many...))
 	d.wantSubjects(d.advance(2*time.Minute, many...), "action required: own IP address listed on a DNSBL (100)")
-	d.wantSubjects(d.advance(time.Hour), "resolved after 1 h 1 min: own IP address listed on a DNSBL")
+	d.wantSubjects(d.advance(time.Hour), "resolved after 1h1m: own IP address listed on a DNSBL")
 }
 
 func TestOneShotAlertIsSentOnceAcrossRestart(t *testing.T) {
@@ -150,7 +150,7 @@ func (d *notifierFixture) blockSources(n int, each time.Duration) (all []string)
 func TestAttackSendsOneMessageWithCorrectCounts(t *testing.T) {
 	d := newNotifierFixture(t)
 	d.wantSubjects(append(d.blockSources(10_000, 30*time.Second), d.advance(time.Hour)...),
-		"under attack: 600 clients blocked, from 3 networks; mitigated, no action needed", "resolved after 1 h: attack")
+		"under attack: 600 clients blocked, from 3 networks; mitigated, no action needed", "resolved after 1h: attack")
 
 	d = newNotifierFixture(t)
 	for range 30 { // builds a baseline of 30 hours with 60 blocks each
@@ -182,7 +182,7 @@ func TestDropCountSurvivesRestartAndCounterReset(t *testing.T) {
 		t.Errorf("%d dropped", d.weeklySummary.Dropped)
 	}
 	d.packets += 1_000_000
-	d.wantSubjects(d.advance(time.Hour), "under attack: 1.0 million packets dropped; mitigated, no action needed", "resolved after 10 min: attack")
+	d.wantSubjects(d.advance(time.Hour), "under attack: 1.0 million packets dropped; mitigated, no action needed", "resolved after 10m: attack")
 }
 
 func TestWeeklySummaryIsSentOnMonday(t *testing.T) {
@@ -241,7 +241,7 @@ func TestOnlyOneNodeSendsClusterWideAlert(t *testing.T) {
 	all = nil
 	members = append(members[:20], members[21:]...) // a node that sent nothing leaves the cluster
 	pass(100, Alert{Topic: testListedTopic})
-	if len(all) != 1 || all[0] != "0 resolved after 50 min: all see it" {
+	if len(all) != 1 || all[0] != "0 resolved after 50m: all see it" {
 		t.Errorf("%d messages: %q", len(all), all)
 	}
 }
@@ -289,7 +289,7 @@ func TestNodeNotifiesAfterPeerStopsAnnouncingAlert(t *testing.T) {
 	d.wantSubjects(advance(2*time.Minute, PeerState{Delay: time.Minute}), "attack")
 	d.wantSubjects(advance(2*time.Hour, PeerState{}))
 	alert.Key = "something else"
-	d.wantSubjects(advance(time.Hour, notified), "attack", "resolved after 9 h 22 min: attack")
+	d.wantSubjects(advance(time.Hour, notified), "attack", "resolved after 9h22m: attack")
 }
 
 func TestNotifierToleratesCorruptStateAndClockJump(t *testing.T) {
@@ -298,19 +298,8 @@ func TestNotifierToleratesCorruptStateAndClockJump(t *testing.T) {
 	d.wantSubjects(d.advance(time.Minute, Alert{Topic: testListedTopic}), "action required: own IP address listed on a DNSBL")
 	d.now = d.now.Add(-1000 * day)
 	d.wantSubjects(d.advance(time.Hour, Alert{Topic: testListedTopic}))
-	d.wantSubjects(d.advance(time.Hour), "resolved after less than a minute: own IP address listed on a DNSBL")
+	d.wantSubjects(d.advance(time.Hour), "resolved after 1m: own IP address listed on a DNSBL")
 	d.wantSubjects(d.advance(time.Minute, Alert{Topic: testLogsTopic}, Alert{Topic: testListedTopic, Key: "other"}), "action required: own IP address listed on a DNSBL")
-}
-
-func TestFormatDuration(t *testing.T) {
-	for d, want := range map[time.Duration]string{
-		20 * time.Second: "less than a minute", 59 * time.Minute: "59 min", time.Hour: "1 h", 90 * time.Minute: "1 h 30 min",
-		23*time.Hour + 59*time.Minute: "23 h 59 min", day: "1 day", 49 * time.Hour: "2 days 1 h", -time.Hour: "less than a minute",
-	} {
-		if got := FormatDuration(d); got != want {
-			t.Errorf("FormatDuration(%s) = %q, want %q", d, got, want)
-		}
-	}
 }
 
 func TestSanitizeRemovesControlCharactersAndTruncates(t *testing.T) {
@@ -337,6 +326,6 @@ func TestResolvedAlertIsRemovedFromQueue(t *testing.T) {
 		return subjects
 	}
 	d.wantSubjects(advance(time.Hour, x, y), "action required: own IP address listed on a DNSBL (2)")
-	d.wantSubjects(advance(time.Hour, y), "action required: own IP address listed on a DNSBL (2)", "resolved after 1 h: own IP address listed on a DNSBL")
-	d.wantSubjects(advance(time.Hour), "resolved after 1 h: own IP address listed on a DNSBL", "resolved after 2 h: own IP address listed on a DNSBL")
+	d.wantSubjects(advance(time.Hour, y), "action required: own IP address listed on a DNSBL (2)", "resolved after 1h: own IP address listed on a DNSBL")
+	d.wantSubjects(advance(time.Hour), "resolved after 1h: own IP address listed on a DNSBL", "resolved after 2h: own IP address listed on a DNSBL")
 }

@@ -2,7 +2,6 @@ package notify
 
 import (
 	"testing"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 )
@@ -13,8 +12,6 @@ func TestMessageFormatting(t *testing.T) {
 	for _, c := range []struct{ got, want string }{
 		{formatQuantity(1, "client", "clients"), "1 client"},
 		{formatQuantity(1200, "client", "clients"), "1,200 clients"},
-		{FormatDuration(48 * time.Hour), "2 days"},
-		{FormatDuration(25 * time.Hour), "1 day 1 h"},
 		{describeChannel("mail", "a@example.org"), "mail notifications to a@example.org"},
 		{describeChannel(accountHook, "/bin/lock"), "account_hook /bin/lock"},
 		{split[0].Text, "This node can reach 0 of 1 peer."},
