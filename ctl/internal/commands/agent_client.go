@@ -152,9 +152,8 @@ func (a *agentClient) sendOnce(ctx context.Context, client *control.Client, send
 // isAgentAlive reports whether the agent responds at all. It requests an API path that does not exist, so an error
 // response also proves that the agent is alive.
 func (a *agentClient) isAgentAlive(ctx context.Context) bool {
-	var apiErr *control.Error
 	err := control.NewClient(a.socket, livenessTimeout).Get(ctx, "/v1/alive", nil, new(struct{}))
-	return err == nil || errors.As(err, &apiErr) && apiErr.Status != 0
+	return err == nil || statusOf(err) != 0
 }
 
 // request sends a request to the agent, or to the offline fallback if the agent is unreachable.
@@ -174,8 +173,7 @@ func (a *agentClient) request(ctx context.Context, client *control.Client, path 
 		return a.fallback.err
 	}
 	err = send(ctx, a.fallback.client)
-	var apiErr *control.Error
-	if errors.As(err, &apiErr) && apiErr.Status == http.StatusNotImplemented {
+	if statusOf(err) == http.StatusNotImplemented {
 		return hint.New("run `systemctl start mxshield-agent`", "%w; this command requires a running agent", a.fallback.err)
 	}
 	if err == nil && !a.fallback.noticeShown {
@@ -282,4 +280,21 @@ func (a *agentClient) send(ctx context.Context, method, path string, q url.Value
 	return a.sanitizeResponse(a.request(ctx, a.client, path, func(ctx context.Context, client *control.Client) error {
 		return client.Send(ctx, method, path, q, bytes.NewReader(body), v)
 	}), v)
+}
+
+// show gets a response from the agent and prints it as JSON or with printText.
+func show[T any](c *ctl, x *cli.Context, path string, q url.Values, printText func(*T)) error {
+	var v T
+	if err := c.get(x.Context, path, q, &v); err != nil {
+		return err
+	}
+	return c.render(v, func() { printText(&v) })
+}
+
+// statusOf returns the HTTP status of an error response from the agent, or 0 for any other error.
+func statusOf(err error) int {
+	if e, ok := errors.AsType[*control.Error](err); ok {
+		return e.Status
+	}
+	return 0
 }

@@ -77,7 +77,6 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	}
 	control.PrintError(stderr, err)
 	var usage usageError
-	var apiErr *control.Error
 	switch {
 	// Monitoring systems interpret exit code 2 (exitUsage) as CRITICAL, so a failed `status --check` exits with
 	// UNKNOWN.
@@ -88,9 +87,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	case errors.Is(err, control.ErrUnreachable):
 		c.printStillDroppedCount(err)
 		return exitNoAgent
-	case errors.As(err, &apiErr) && (apiErr.Status == http.StatusConflict || apiErr.Status == http.StatusForbidden):
+	case statusOf(err) == http.StatusConflict, statusOf(err) == http.StatusForbidden:
 		return exitRefused
-	case errors.As(err, &apiErr) && apiErr.Status == http.StatusBadRequest:
+	case statusOf(err) == http.StatusBadRequest:
 		return exitUsage
 	}
 	return exitFailed
@@ -293,4 +292,14 @@ func checkArgCount(x *cli.Context, min, max int, synopsis string) error {
 		return newUsageError(helpHint(x), "usage: mxshieldctl %s", synopsis)
 	}
 	return nil
+}
+
+// withArgs returns an action that checks the number of arguments with checkArgCount and then calls action.
+func withArgs(min, max int, synopsis string, action cli.ActionFunc) cli.ActionFunc {
+	return func(x *cli.Context) error {
+		if err := checkArgCount(x, min, max, synopsis); err != nil {
+			return err
+		}
+		return action(x)
+	}
 }

@@ -23,14 +23,11 @@ func abuseReportCommand(c *ctl) *cli.Command {
 			&cli.StringFlag{Name: "to", Usage: "send the report to `EMAIL` instead of the network's abuse contact"},
 			&cli.BoolFlag{Name: "yes", Usage: "do not prompt for confirmation"},
 		},
-		Action: func(x *cli.Context) error { return runAbuseReport(c, x) },
+		Action: withArgs(1, 1, "report ADDR|FILE|- [--send] [--to EMAIL]", func(x *cli.Context) error { return runAbuseReport(c, x) }),
 	}
 }
 
 func runAbuseReport(c *ctl, x *cli.Context) error {
-	if err := checkArgCount(x, 1, 1, "report ADDR|FILE|- [--send] [--to EMAIL]"); err != nil {
-		return err
-	}
 	var r control.AbuseReport
 	if err := draftAbuseReport(c, x, x.Args().First(), url.Values{"to": {x.String("to")}}, &r); err != nil {
 		return err

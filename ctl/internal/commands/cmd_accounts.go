@@ -17,35 +17,21 @@ func accountCommands(c *ctl) []*cli.Command {
 		Name: "accounts", Usage: "show compromised or attacked accounts, or the login history of one account", ArgsUsage: "[LOGIN]",
 		Description: "Without LOGIN, lists the accounts that need attention. With LOGIN, shows the networks from which the account logs in\n" +
 			"and its failed logins. A LOGIN without a domain matches that user name in every domain.",
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 0, 1, "accounts [LOGIN]"); err != nil {
-				return err
-			}
+		Action: withArgs(0, 1, "accounts [LOGIN]", func(x *cli.Context) error {
 			login := x.Args().First()
-			var a control.Accounts
-			if err := c.get(x.Context, "/v1/accounts", url.Values{"login": {login}}, &a); err != nil {
-				return err
-			}
-			return c.render(a, func() {
+			return show(c, x, "/v1/accounts", url.Values{"login": {login}}, func(a *control.Accounts) {
 				if login == "" {
-					printAccounts(c.terminal, &a)
+					printAccounts(c.terminal, a)
 				} else {
-					printMatchingAccounts(c.terminal, &a, login)
+					printMatchingAccounts(c.terminal, a, login)
 				}
 			})
-		},
+		}),
 		Subcommands: []*cli.Command{accountsClearCommand(c), {
 			Name: "forget", Usage: "delete all stored data about an account", ArgsUsage: "LOGIN",
-			Action: func(x *cli.Context) error {
-				if err := checkArgCount(x, 1, 1, "accounts forget LOGIN"); err != nil {
-					return err
-				}
-				var d control.Done
-				if err := c.post(x.Context, c.client, "/v1/accounts/forget", control.AccountRequest{Login: x.Args().First()}, &d); err != nil {
-					return err
-				}
-				return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
-			},
+			Action: withArgs(1, 1, "accounts forget LOGIN", func(x *cli.Context) error {
+				return postChange(c, x, "/v1/accounts/forget", control.AccountRequest{Login: x.Args().First()})
+			}),
 		}, accountsQueueCommand(c)},
 	}}
 }

@@ -26,20 +26,13 @@ func accountsClearCommand(c *ctl) *cli.Command {
 			&cli.BoolFlag{Name: "was-him", Hidden: true},
 			&cli.BoolFlag{Name: "mended", Hidden: true},
 		},
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 1, 1, "accounts clear LOGIN --false-positive|--fixed"); err != nil {
-				return err
-			}
+		Action: withArgs(1, 1, "accounts clear LOGIN --false-positive|--fixed", func(x *cli.Context) error {
 			falsePositive, fixed := x.Bool("false-positive") || x.Bool("was-him"), x.Bool("fixed") || x.Bool("mended")
 			if falsePositive == fixed {
 				return newUsageError("use --false-positive if the owner sent the mail, or --fixed if the account was compromised and is now secured", "exactly one of --false-positive and --fixed is required")
 			}
-			var d control.Done
-			if err := c.post(x.Context, c.client, "/v1/accounts/clear", control.ClearRequest{Login: x.Args().First(), WasHim: falsePositive}, &d); err != nil {
-				return err
-			}
-			return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
-		},
+			return postChange(c, x, "/v1/accounts/clear", control.ClearRequest{Login: x.Args().First(), WasHim: falsePositive})
+		}),
 	}
 }
 
@@ -49,10 +42,7 @@ func accountsQueueCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name: "queue", Usage: "print the queue IDs of the messages in an account's incidents", ArgsUsage: "LOGIN",
 		Description: "Prints one queue ID per line, as input for the command that removes messages from the mail queue.\n`mxshieldctl accounts LOGIN` shows that command for the local mail server.",
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 1, 1, "accounts queue LOGIN"); err != nil {
-				return err
-			}
+		Action: withArgs(1, 1, "accounts queue LOGIN", func(x *cli.Context) error {
 			var a control.Accounts
 			if err := c.get(x.Context, "/v1/accounts", url.Values{"login": {x.Args().First()}}, &a); err != nil {
 				return err
@@ -68,7 +58,7 @@ func accountsQueueCommand(c *ctl) *cli.Command {
 					fmt.Fprintln(c.out, id)
 				}
 			})
-		},
+		}),
 	}
 }
 

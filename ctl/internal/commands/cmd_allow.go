@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"cmp"
 	"fmt"
 	"net/url"
 	"slices"
@@ -26,17 +27,14 @@ func allowCommands(c *ctl) []*cli.Command {
 			},
 			{
 				Name: "remove", Usage: "remove an allowlist entry", ArgsUsage: "PREFIX|NAME",
-				Action: func(x *cli.Context) error {
-					if err := checkArgCount(x, 1, 1, "allow remove PREFIX|NAME"); err != nil {
-						return err
-					}
+				Action: withArgs(1, 1, "allow remove PREFIX|NAME", func(x *cli.Context) error {
 					return postChange(c, x, "/v1/disallow", control.BlockRequest{Prefix: trimBrackets(x.Args().First())})
-				},
+				}),
 			},
 			{
 				Name: "list", Usage: "list the allowlist entries, including those from the config",
 				Flags:  []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "also list built-in entries, such as own IP addresses, private ranges and large providers"}},
-				Action: func(x *cli.Context) error { return listAllows(c, x) },
+				Action: withArgs(0, 0, "allow list [--all]", func(x *cli.Context) error { return listAllows(c, x) }),
 			},
 		},
 	}}
@@ -78,17 +76,13 @@ func printNameAllowResult(to *terminal, path string, r *control.Sender) {
 // warnNotReplicated warns that a change to a DNS-based allowlist entry applies only to this node. It prints nothing if
 // the node has no peers.
 func warnNotReplicated(c *ctl, x *cli.Context) {
-	var s control.Status
-	if c.get(x.Context, "/v1/status", nil, &s) == nil && s.Cluster != nil && s.Cluster.Peers > 0 {
+	if s := fetchStatus(c, x); s != nil && s.Cluster != nil && s.Cluster.Peers > 0 {
 		fmt.Fprintln(c.out, "  DNS-based entries are not replicated: run the same command on the other nodes")
 	}
 }
 
 // listAllows implements `allow list`.
 func listAllows(c *ctl, x *cli.Context) error {
-	if err := checkArgCount(x, 0, 0, "allow list [--all]"); err != nil {
-		return err
-	}
 	allows := []control.Listed{}
 	if _, err := c.fetchEntries(x.Context, url.Values{"kind": {"allow"}}, 0, func(part []control.Listed) error {
 		allows = append(allows, part...)
@@ -138,7 +132,8 @@ func printAllows(to *terminal, s *control.Status, allows []control.Listed, confi
 	var reviewHints []string
 	for i := range allows {
 		e := &allows[i]
-		rows[allowSourceManual] = append(rows[allowSourceManual], fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s\t%s", formatEntryPrefix(e.Entry), formatTimeCell(e.Since), formatExpiryCell(e.Until), e.Used, dashIfEmpty(e.By), e.Origin, quoteIfNonEmpty(e.Reason)))
+		rows[allowSourceManual] = append(rows[allowSourceManual], fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s\t%s", formatEntryPrefix(e.Entry),
+			formatTimeCell(e.Since), formatExpiryCell(e.Until), e.Used, cmp.Or(e.By, "-"), e.Origin, quoteIfNonEmpty(e.Reason)))
 		reviewHints = append(reviewHints, allowReviewHint(formatEntryPrefix(e.Entry), e.Until, e.Used, s.Now))
 	}
 	for i := range s.Senders {
@@ -153,7 +148,8 @@ func printAllows(to *terminal, s *control.Status, allows []control.Listed, confi
 		if since.IsZero() {
 			since = r.Refreshed
 		}
-		rows[from] = append(rows[from], fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s\t%s", r.Rule, formatSinceCell(since), formatExpiryCell(r.Until), r.Used, dashIfEmpty(r.By), nameAllowOrigin(r, s.Node), formatNameAllowReason(r)))
+		rows[from] = append(rows[from], fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s\t%s", r.Rule, formatSinceCell(since),
+			formatExpiryCell(r.Until), r.Used, cmp.Or(r.By, "-"), nameAllowOrigin(r, s.Node), formatNameAllowReason(r)))
 	}
 	for _, n := range config {
 		from, by, used := allowSourceBuiltin, "built-in", "-"
@@ -187,10 +183,7 @@ const (
 
 // allowReviewHint returns a suggestion to review an allowlist entry, or "" if the entry needs no review.
 func allowReviewHint(name string, until time.Time, used uint64, now time.Time) string {
-	times := fmt.Sprintf("%s has prevented %d blocks", name, used)
-	if used == 1 {
-		times = name + " has prevented 1 block"
-	}
+	times := name + " has prevented " + hint.Count(used, "block", "blocks")
 	switch {
 	case used > 0 && !until.IsZero() && until.Sub(now) < reviewExpiryWindow:
 		return fmt.Sprintf("%s and expires soon; to extend it, run: mxshieldctl allow add %s --for 30d", times, name)

@@ -31,7 +31,7 @@ func blockCommands(c *ctl) []*cli.Command {
 				if isBulkChange(x) {
 					return runBulkChange(c, x, "block", block.Block, x.String("for"))
 				}
-				return blockSinglePrefix(c, x, "block", "/v1/block")
+				return blockSinglePrefix(c, x)
 			},
 		},
 		unblockCommand(c),
@@ -39,18 +39,18 @@ func blockCommands(c *ctl) []*cli.Command {
 }
 
 // blockSinglePrefix blocks the single prefix that is given as the command's argument.
-func blockSinglePrefix(c *ctl, x *cli.Context, command, path string) error {
-	if err := checkArgCount(x, 1, 1, command+" PREFIX [--for DURATION] [--reason TEXT]"); err != nil {
+func blockSinglePrefix(c *ctl, x *cli.Context) error {
+	if err := checkArgCount(x, 1, 1, "block PREFIX [--for DURATION] [--reason TEXT]"); err != nil {
 		return err
 	}
-	p, err := c.requireAddrs(x.Context, command, x.Args().Slice())
+	p, err := c.requireAddrs(x.Context, "block", x.Args().Slice())
 	if err != nil {
 		return err
 	}
-	if command == "block" && !c.confirmNetworkBlock(x, p[0]) {
+	if !c.confirmNetworkBlock(x, p[0]) {
 		return nil
 	}
-	return postChange(c, x, path, control.BlockRequest{Prefix: p[0], For: x.String("for"), Reason: x.String("reason")})
+	return postChange(c, x, "/v1/block", control.BlockRequest{Prefix: p[0], For: x.String("for"), Reason: x.String("reason")})
 }
 
 // printReplicationAndWarnings prints whether a change has reached the other nodes. After a new block, it also warns if

@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -17,16 +18,9 @@ func clusterCommands(c *ctl) []*cli.Command {
 		{
 			Name: "peers", Usage: "show the nodes of the cluster and their replication state",
 			Description: "BLOCKS counts the entries (blocks, unblocks and allowlist entries) that this node holds from each node, and MISSING those\nit has yet to receive. CLOCK is how far the peer's clock is ahead. PROTOCOL is the negotiated protocol version.",
-			Action: func(x *cli.Context) error {
-				if err := checkArgCount(x, 0, 0, "peers"); err != nil {
-					return err
-				}
-				var p control.Peers
-				if err := c.get(x.Context, "/v1/peers", nil, &p); err != nil {
-					return err
-				}
-				return c.render(p, func() { printPeers(c.terminal, &p) })
-			},
+			Action: withArgs(0, 0, "peers", func(x *cli.Context) error {
+				return show(c, x, "/v1/peers", nil, func(p *control.Peers) { printPeers(c.terminal, p) })
+			}),
 		},
 		{
 			Name: "cluster", Usage: "manage the cluster's encryption keys",
@@ -50,12 +44,9 @@ func clusterCommands(c *ctl) []*cli.Command {
 func originCommand(c *ctl, do, usage string) *cli.Command {
 	return &cli.Command{
 		Name: do, Usage: usage, ArgsUsage: "NODE",
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 1, 1, "origin "+do+" NODE"); err != nil {
-				return err
-			}
+		Action: withArgs(1, 1, "origin "+do+" NODE", func(x *cli.Context) error {
 			return postChange(c, x, "/v1/origin", control.OriginRequest{Do: do, Node: x.Args().First()})
-		},
+		}),
 	}
 }
 
@@ -64,12 +55,9 @@ func keyCommands(c *ctl) []*cli.Command {
 	byID := func(do, usage string) *cli.Command {
 		return &cli.Command{
 			Name: do, Usage: usage, ArgsUsage: "ID", Flags: []cli.Flag{force},
-			Action: func(x *cli.Context) error {
-				if err := checkArgCount(x, 1, 1, "cluster key "+do+" ID [--force]"); err != nil {
-					return err
-				}
+			Action: withArgs(1, 1, "cluster key "+do+" ID [--force]", func(x *cli.Context) error {
 				return postChange(c, x, "/v1/cluster/key", control.KeyRequest{Do: do, ID: x.Args().First(), Force: x.Bool("force")})
-			},
+			}),
 		}
 	}
 	return []*cli.Command{
@@ -77,31 +65,21 @@ func keyCommands(c *ctl) []*cli.Command {
 		{
 			Name: "add", Usage: "add a key that this node accepts", ArgsUsage: "[FILE]",
 			Description: "Reads the key from FILE or standard input, because other users could see a key on the command line.",
-			Action: func(x *cli.Context) error {
-				if err := checkArgCount(x, 0, 1, "cluster key add [FILE]"); err != nil {
-					return err
-				}
+			Action: withArgs(0, 1, "cluster key add [FILE]", func(x *cli.Context) error {
 				k, err := readKey(c.terminal, x.Args().First())
 				if err != nil {
 					return err
 				}
 				return postChange(c, x, "/v1/cluster/key", control.KeyRequest{Do: "add", Key: k})
-			},
+			}),
 		},
 		byID("use", "encrypt this node's traffic with a key; requires that all nodes have the key"),
 		byID("remove", "remove a key; requires that no node uses the key"),
 		{
 			Name: "list", Usage: "list the keys and the nodes that have them",
-			Action: func(x *cli.Context) error {
-				if err := checkArgCount(x, 0, 0, "cluster key list"); err != nil {
-					return err
-				}
-				var k control.Keys
-				if err := c.get(x.Context, "/v1/cluster/keys", nil, &k); err != nil {
-					return err
-				}
-				return c.render(k, func() { printKeys(c.terminal, k.Keys) })
-			},
+			Action: withArgs(0, 0, "cluster key list", func(x *cli.Context) error {
+				return show(c, x, "/v1/cluster/keys", nil, func(k *control.Keys) { printKeys(c.terminal, k.Keys) })
+			}),
 		},
 	}
 }
@@ -187,7 +165,8 @@ func printPeers(to *terminal, p *control.Peers) {
 		if m.Self {
 			lag = "-"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\n", m.Name, state, dashIfEmpty(m.Addr), m.Entries, lag, clock, rtt, dashIfEmpty(m.Key), dashIfEmpty(m.Version), wire)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\n", m.Name, state, cmp.Or(m.Addr, "-"), m.Entries, lag, clock, rtt,
+			cmp.Or(m.Key, "-"), cmp.Or(m.Version, "-"), wire)
 	}
 	w.Flush()
 	if p.Addr == "" {
@@ -208,11 +187,4 @@ func printPeers(to *terminal, p *control.Peers) {
 	for w := range slices.Values(p.Warnings) {
 		fmt.Fprintf(to.out, "WARNING: %s\n", w)
 	}
-}
-
-func dashIfEmpty(s string) string {
-	if s == "" {
-		return "-"
-	}
-	return s
 }

@@ -25,10 +25,7 @@ func newKeyCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name: "new", Usage: "create a key (does not require the agent)", ArgsUsage: "[FILE]",
 		Description: "Writes a new key to FILE, such as /etc/mxshield/cluster.key, readable only by its owner. Copy the file to every node.\nWithout FILE, the key is printed.",
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 0, 1, "cluster key new [FILE]"); err != nil {
-				return err
-			}
+		Action: withArgs(0, 1, "cluster key new [FILE]", func(x *cli.Context) error {
 			path := x.Args().First()
 			if path == "" || path == "-" {
 				return printKey(c.terminal)
@@ -41,7 +38,7 @@ func newKeyCommand(c *ctl) *cli.Command {
 			}{path}, func() {
 				fmt.Fprintf(c.out, "wrote a new key to %s; copy the file to every node and set cluster.key_file in the config\n", quoteIfUnsafe(path))
 			})
-		},
+		}),
 	}
 }
 

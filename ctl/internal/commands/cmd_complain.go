@@ -34,12 +34,9 @@ func complainCommands(c *ctl) []*cli.Command {
 			&cli.BoolFlag{Name: "not-spam", Usage: "withdraw the reporter's complaint"},
 			&cli.BoolFlag{Name: "later", Usage: "return without waiting for the log search"},
 		},
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 0, 1, "complain [ADDR|FILE|-] [--reporter LOGIN] [--not-spam] [--later]"); err != nil {
-				return err
-			}
+		Action: withArgs(0, 1, "complain [ADDR|FILE|-] [--reporter LOGIN] [--not-spam] [--later]", func(x *cli.Context) error {
 			return runComplain(c, x)
-		},
+		}),
 	}}
 }
 

@@ -27,30 +27,24 @@ func shellCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
 		Name: "completion", Usage: "print a completion script for bash, zsh or fish", ArgsUsage: "[SHELL]",
 		Description: "Run `source <(mxshieldctl completion)` to enable completion in the current bash session.\nThe packages and `make install` install the scripts for all three shells.",
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 0, 1, "completion [bash|zsh|fish]"); err != nil {
-				return err
-			}
+		Action: withArgs(0, 1, "completion [bash|zsh|fish]", func(x *cli.Context) error {
 			shell := cmp.Or(x.Args().First(), "bash")
 			if !slices.Contains(cmdline.Shells, shell) {
 				return newUsageError("use one of: "+strings.Join(cmdline.Shells, ", "), "unsupported shell %.20q", shell)
 			}
 			fmt.Fprint(c.out, cmdline.Script(shell, "mxshieldctl"))
 			return nil
-		},
+		}),
 	}, {
 		Name: "man", Hidden: true, Usage: "print a man page (used by `make install` and the packages)", ArgsUsage: "[PAGE]",
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 0, 1, "man [PAGE]"); err != nil {
-				return err
-			}
+		Action: withArgs(0, 1, "man [PAGE]", func(x *cli.Context) error {
 			write := manPages[cmp.Or(x.Args().First(), "mxshieldctl.1")]
 			if write == nil {
 				return newUsageError("use one of: "+strings.Join(slices.Sorted(maps.Keys(manPages)), ", "), "unknown man page %.40q", x.Args().First())
 			}
 			fmt.Fprint(c.out, write(x.App))
 			return nil
-		},
+		}),
 	}}
 }
 

@@ -38,21 +38,15 @@ func exportImportCommands(c *ctl) []*cli.Command {
 		{
 			Name: "export", Usage: "print all blocks and allowlist entries for import on another host",
 			Description: "Prints one JSON object per line. Feeds and allowlist entries from the config are not included.",
-			Action: func(x *cli.Context) error {
-				if err := checkArgCount(x, 0, 0, "export >FILE"); err != nil {
-					return err
-				}
+			Action: withArgs(0, 0, "export >FILE", func(x *cli.Context) error {
 				return exportAll(c, x)
-			},
+			}),
 		},
 		{
 			Name: "import", Usage: "import blocks and allowlist entries from the output of export", ArgsUsage: "FILE",
 			Description: "Use - for standard input. Imported entries count as manual, keep their expiry and are replicated to the cluster.",
 			Flags:       []cli.Flag{skipKnownFlag},
-			Action: func(x *cli.Context) error {
-				if err := checkArgCount(x, 1, 1, "import FILE"); err != nil {
-					return err
-				}
+			Action: withArgs(1, 1, "import FILE", func(x *cli.Context) error {
 				f, err := openList(x.Args().First())
 				if err != nil {
 					return err
@@ -66,7 +60,7 @@ func exportImportCommands(c *ctl) []*cli.Command {
 					return newUsageError("create the file with `mxshieldctl export`", "%s contains no entries", x.Args().First())
 				}
 				return sendOrders(c, x, body, "imported")
-			},
+			}),
 		},
 	}
 }

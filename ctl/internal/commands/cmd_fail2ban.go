@@ -165,9 +165,7 @@ func (j jail) postBlock(r control.BlockRequest, message string) error {
 	return j.printMessage(message)
 }
 
-func (j jail) printMessage(message string) error {
-	return j.render(control.Done{Words: message}, func() { fmt.Fprintln(j.out, message) })
-}
+func (j jail) printMessage(message string) error { return j.renderDone(control.Done{Words: message}) }
 
 // unbanDuration is the remaining lifetime that a fail2ban unban gives to the block. The block is shortened rather than
 // unblocked, because an unblock would also end mxshield's automatic blocks and suppress new ones.

@@ -24,10 +24,7 @@ func feedCommands(c *ctl) []*cli.Command {
 				Name: "set", Usage: "create or replace a feed from a list", ArgsUsage: "NAME",
 				Description: "A feed blocks port 25 on this node only and exempts known senders. It expires after 7 days unless --for is given, so\nreplace it daily.",
 				Flags:       []cli.Flag{fileFlag, durationFlag, reasonFlag, dryRunFlag},
-				Action: func(x *cli.Context) error {
-					if err := checkArgCount(x, 1, 1, "feed set NAME --file FILE"); err != nil {
-						return err
-					}
+				Action: withArgs(1, 1, "feed set NAME --file FILE", func(x *cli.Context) error {
 					if x.String("file") == "" {
 						return newUsageError("run `mxshieldctl feed set NAME --file FILE`, or use --file - for standard input", "feed set requires --file")
 					}
@@ -36,47 +33,26 @@ func feedCommands(c *ctl) []*cli.Command {
 						return err
 					}
 					return putFeed(c, x, x.Args().First(), list)
-				},
+				}),
 			},
 			{
 				Name: "list", Usage: "list the feeds",
-				Action: func(x *cli.Context) error {
-					if err := checkArgCount(x, 0, 0, "feed list"); err != nil {
-						return err
-					}
-					var all []control.Feed
-					if err := c.get(x.Context, "/v1/feeds", nil, &all); err != nil {
-						return wrapOldAgentError(err)
-					}
-					return c.render(all, func() { printFeeds(c.terminal, all) })
-				},
+				Action: withArgs(0, 0, "feed list", func(x *cli.Context) error {
+					return wrapOldAgentError(show(c, x, "/v1/feeds", nil, func(all *[]control.Feed) { printFeeds(c.terminal, *all) }))
+				}),
 			},
 			{
 				Name: "accept", Usage: "approve a feed update that is on hold", ArgsUsage: "NAME",
 				Description: "The agent holds an update that contains many known senders or differs greatly from the previous version.\n`mxshieldctl feed list` shows the reason.",
-				Action: func(x *cli.Context) error {
-					if err := checkArgCount(x, 1, 1, "feed accept NAME"); err != nil {
-						return err
-					}
-					var d control.Done
-					if err := c.send(x.Context, http.MethodPost, "/v1/feeds/"+url.PathEscape(x.Args().First())+"/accept", nil, nil, &d); err != nil {
-						return wrapOldAgentError(err)
-					}
-					return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
-				},
+				Action: withArgs(1, 1, "feed accept NAME", func(x *cli.Context) error {
+					return changeFeed(c, x, http.MethodPost, "/accept")
+				}),
 			},
 			{
 				Name: "remove", Usage: "remove a feed", ArgsUsage: "NAME",
-				Action: func(x *cli.Context) error {
-					if err := checkArgCount(x, 1, 1, "feed remove NAME"); err != nil {
-						return err
-					}
-					var d control.Done
-					if err := c.send(x.Context, http.MethodDelete, "/v1/feeds/"+url.PathEscape(x.Args().First()), nil, nil, &d); err != nil {
-						return wrapOldAgentError(err)
-					}
-					return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
-				},
+				Action: withArgs(1, 1, "feed remove NAME", func(x *cli.Context) error {
+					return changeFeed(c, x, http.MethodDelete, "")
+				}),
 			},
 		},
 	}}
@@ -176,11 +152,20 @@ func putFeed(c *ctl, x *cli.Context, name string, list []netip.Prefix) error {
 func formatFirstPrefixes(list []netip.Prefix, total int) string {
 	var t []string
 	for _, p := range list[:min(10, len(list))] {
-		t = append(t, formatEntryPrefix(block.Entry{Prefix: p}))
+		t = append(t, control.ShortPrefix(p))
 	}
 	words := strings.Join(t, " ")
 	if total > len(t) {
 		words += " ..."
 	}
 	return words
+}
+
+// changeFeed sends a request for the feed that the argument names, and prints the result. suffix ends the path.
+func changeFeed(c *ctl, x *cli.Context, method, suffix string) error {
+	var d control.Done
+	if err := c.send(x.Context, method, "/v1/feeds/"+url.PathEscape(x.Args().First())+suffix, nil, nil, &d); err != nil {
+		return wrapOldAgentError(err)
+	}
+	return c.renderDone(d)
 }

@@ -28,15 +28,12 @@ func listCommands(c *ctl) []*cli.Command {
 				&cli.BoolFlag{Name: "all", Usage: "include expired, removed and overridden blocks"},
 				&cli.IntFlag{Name: "limit", Value: 1000, Usage: "print at most `N` rows, or all rows if 0"},
 			},
-			Action: func(x *cli.Context) error { return runList(c, x) },
+			Action: withArgs(0, 1, "list [PREFIX]", func(x *cli.Context) error { return runList(c, x) }),
 		},
 	}
 }
 
 func runList(c *ctl, x *cli.Context) error {
-	if err := checkArgCount(x, 0, 1, "list [PREFIX]"); err != nil {
-		return err
-	}
 	q := url.Values{"cause": {x.String("cause")}, "origin": {x.String("origin")}}
 	if x.NArg() == 1 {
 		q.Set("within", trimBrackets(x.Args().First()))

@@ -175,7 +175,7 @@ func formatAffectedSenders(area string, w *control.KnownSenders) string {
 	}
 	var names []string
 	for _, l := range w.Latest {
-		name := formatEntryPrefix(block.Entry{Prefix: l.Source})
+		name := control.ShortPrefix(l.Source)
 		if l.Name != "" {
 			name = quoteIfUnsafe(l.Name) + " (" + name + ")"
 		}

@@ -3,7 +3,6 @@ package commands
 import (
 	"fmt"
 	"net/url"
-	"strings"
 
 	"github.com/urfave/cli/v2"
 
@@ -16,18 +15,11 @@ func lookupCommands(c *ctl) []*cli.Command {
 		Description: "Shows each DNSBL's return code, its meaning and the delisting page, the PTR records and their FCrDNS result, and whether\n" +
 			"the IP address is blocked or allowlisted. Queries the DNSBLs in dns.lists or, if none are configured, the DNSBLs\n" +
 			"that the mail server uses to reject clients.",
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 1, -1, "lookup ADDR..."); err != nil {
-				return err
-			}
+		Action: withArgs(1, -1, "lookup ADDR...", func(x *cli.Context) error {
 			return c.forEachAddrArg(x, func(a string) error {
-				var l control.Lookup
-				if err := c.get(x.Context, "/v1/lookup", url.Values{"address": {a}}, &l); err != nil {
-					return err
-				}
-				return c.render(l, func() { printLookup(c.terminal, &l) })
+				return show(c, x, "/v1/lookup", url.Values{"address": {a}}, func(l *control.Lookup) { printLookup(c.terminal, l) })
 			})
-		},
+		}),
 	}, reputationCommand(c)}
 }
 
@@ -50,11 +42,7 @@ func printLookup(to *terminal, l *control.Lookup) {
 		case "unknown":
 			t += "no result: " + r.Why
 		default:
-			var codes []string
-			for _, a := range r.Codes {
-				codes = append(codes, a.String())
-			}
-			t += fmt.Sprintf("%s, %s", displayName(listResultNames, r.Says), strings.Join(codes, " "))
+			t += fmt.Sprintf("%s, %s", displayName(listResultNames, r.Says), join(r.Codes, " "))
 			if r.Words != "" {
 				t += " (" + r.Words + ")"
 			}

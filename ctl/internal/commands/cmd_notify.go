@@ -15,10 +15,7 @@ func notifyCommands(c *ctl) []*cli.Command {
 		Name: "notify", Usage: "test notifications",
 		Subcommands: []*cli.Command{{
 			Name: "test", Usage: "send a test notification to every configured recipient",
-			Action: func(x *cli.Context) error {
-				if err := checkArgCount(x, 0, 0, "notify test"); err != nil {
-					return err
-				}
+			Action: withArgs(0, 0, "notify test", func(x *cli.Context) error {
 				var t control.NotifyTest
 				if err := c.post(x.Context, c.client, "/v1/notify/test", struct{}{}, &t); err != nil {
 					return err
@@ -32,7 +29,7 @@ func notifyCommands(c *ctl) []*cli.Command {
 					}
 				}
 				return nil
-			},
+			}),
 		}},
 	}}
 }

@@ -29,21 +29,15 @@ func onOffCommands(c *ctl) []*cli.Command {
 				reasonFlag,
 				&cli.BoolFlag{Name: "purge", Usage: "also remove the pinned BPF maps and programs (fixes stale or foreign pins)"},
 			}, locationFlags()...),
-			Action: func(x *cli.Context) error {
-				if err := checkArgCount(x, 0, 0, "off [--reason TEXT] [--purge]"); err != nil {
-					return err
-				}
+			Action: withArgs(0, 0, "off [--reason TEXT] [--purge]", func(x *cli.Context) error {
 				return switchOff(c, x)
-			},
+			}),
 		},
 		{
 			Name: "on", Usage: "resume dropping packets after `off` (works without the agent)", Flags: locationFlags(),
-			Action: func(x *cli.Context) error {
-				if err := checkArgCount(x, 0, 0, "on"); err != nil {
-					return err
-				}
+			Action: withArgs(0, 0, "on", func(x *cli.Context) error {
 				return switchOn(c, x)
-			},
+			}),
 		},
 	}
 }
@@ -53,7 +47,7 @@ func switchOff(c *ctl, x *cli.Context) error {
 	var d control.Done
 	err := c.post(x.Context, client, "/v1/off", control.OffRequest{Reason: x.String("reason")}, &d)
 	if err == nil && !x.Bool("purge") {
-		return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
+		return c.renderDone(d)
 	}
 	agent := "the agent is unreachable"
 	if err == nil {
@@ -85,7 +79,7 @@ func switchOff(c *ctl, x *cli.Context) error {
 	if purge {
 		d.Words += "\nthe pinned BPF objects were removed; the agent rebuilds them from the state file when it starts"
 	}
-	return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
+	return c.renderDone(d)
 }
 
 // pauseWatchers creates the file that pauses all running watch commands, and returns once they have had time to notice
@@ -156,14 +150,14 @@ func switchOn(c *ctl, x *cli.Context) error {
 	var apiErr *control.Error
 	switch {
 	case err == nil:
-		return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
+		return c.renderDone(d)
 	case !errors.Is(err, control.ErrUnreachable) && errors.As(err, &apiErr): // A busy agent counts as unreachable.
 		return err // The agent responded with an error.
 	}
 	if d.Words, err = attachWithoutAgent(c); err != nil {
 		return wrapPermissionError("turn filtering on while the agent is unreachable", err)
 	}
-	return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
+	return c.renderDone(d)
 }
 
 // attachWithoutAgent reattaches the pinned eBPF programs directly, and returns a message that describes the result.

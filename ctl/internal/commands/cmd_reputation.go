@@ -2,7 +2,6 @@ package commands
 
 import (
 	"fmt"
-	"net/netip"
 	"net/url"
 	"strconv"
 	"strings"
@@ -19,27 +18,20 @@ func reputationCommand(c *ctl) *cli.Command {
 		Description: "Covers the IP addresses in dns.own. Without ADDR, shows those that are listed. With ADDR, shows its listing history,\n" +
 			"other problems that may get its mail rejected, and whether it is suitable for sending mail.",
 		Flags: []cli.Flag{&cli.IntFlag{Name: "limit", Value: 50, Usage: "print at most `N` events and listings"}, &cli.BoolFlag{Name: "json", Usage: "print JSON (same as -o json)"}},
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 0, 1, "reputation [ADDR]"); err != nil {
-				return err
-			}
+		Action: withArgs(0, 1, "reputation [ADDR]", func(x *cli.Context) error {
 			c.jsonMode = c.jsonMode || x.Bool("json")
 			q := url.Values{"limit": {strconv.Itoa(x.Int("limit"))}}
 			if x.NArg() == 1 {
 				q.Set("address", x.Args().First())
 			}
-			var r control.Reputation
-			if err := c.get(x.Context, "/v1/reputation", q, &r); err != nil {
-				return err
-			}
-			return c.render(r, func() {
+			return show(c, x, "/v1/reputation", q, func(r *control.Reputation) {
 				if r.About != nil {
-					printOwnAddressReputation(c.terminal, &r)
+					printOwnAddressReputation(c.terminal, r)
 					return
 				}
-				printReputation(c.terminal, &r, x.NArg() == 1)
+				printReputation(c.terminal, r, x.NArg() == 1)
 			})
-		},
+		}),
 	}
 }
 
@@ -72,7 +64,7 @@ func printOwnAddressReputation(to *terminal, r *control.Reputation) {
 		if l.Open {
 			until = "last seen " + until
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", l.List, formatTimeCell(l.From), until, strings.TrimSpace(joinAddrs(l.Codes)+" "+l.Words))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", l.List, formatTimeCell(l.From), until, strings.TrimSpace(join(l.Codes, " ")+" "+l.Words))
 	}
 	w.Flush()
 }
@@ -92,17 +84,15 @@ func printSPF(p fieldPrinter, list []control.OwnSPF) {
 			p("SPF", "%s: %s", quoteIfUnsafe(s.Domain), s.Result)
 		}
 	}
-	if n := len(pass); n > maxSPFPassDomains {
-		p("SPF", "%s and %d more: pass", strings.Join(pass[:maxSPFPassDomains], ", "), n-maxSPFPassDomains)
-	} else if n > 0 {
-		p("SPF", "%s: pass", strings.Join(pass, ", "))
+	if len(pass) > 0 {
+		p("SPF", "%s: pass", hint.JoinFirst(pass, maxSPFPassDomains))
 	}
 }
 
 func printDNSBLStatus(p fieldPrinter, l *control.OwnListStatus) {
 	result := displayName(listResultNames, l.Says)
 	if l.Says == "listed" {
-		result += ", " + joinAddrs(l.Codes)
+		result += ", " + join(l.Codes, " ")
 	}
 	if l.Words != "" {
 		result += " (" + l.Words + ")"
@@ -120,14 +110,6 @@ func printDNSBLStatus(p fieldPrinter, l *control.OwnListStatus) {
 	if l.Page != "" {
 		p("", "see %s", l.Page)
 	}
-}
-
-func joinAddrs(codes []netip.Addr) string {
-	list := make([]string, len(codes))
-	for i, a := range codes {
-		list[i] = a.String()
-	}
-	return strings.Join(list, " ")
 }
 
 // maxSPFPassDomains is the maximum number of domains with an SPF pass that are printed by name.
@@ -201,7 +183,7 @@ func printReputation(to *terminal, r *control.Reputation, all bool) {
 		if e.TXT != "" {
 			meaning += " " + quoteText(e.TXT)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", formatTimeCell(e.Time), e.Address, e.What, e.List, joinAddrs(e.Codes), meaning)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", formatTimeCell(e.Time), e.Address, e.What, e.List, join(e.Codes, " "), meaning)
 	}
 	w.Flush()
 }

@@ -21,10 +21,7 @@ func statusCommands(c *ctl) []*cli.Command {
 			&cli.BoolFlag{Name: "long", Usage: "also show settings, idle features and internal counters"},
 			&cli.BoolFlag{Name: "check", Usage: "run as a Nagios plugin: exit with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3 (UNKNOWN)"},
 		},
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 0, 0, "status [--long] [--check]"); err != nil {
-				return err
-			}
+		Action: withArgs(0, 0, "status [--long] [--check]", func(x *cli.Context) error {
 			if x.Bool("check") {
 				return checkHealth(x.Context, c)
 			}
@@ -33,7 +30,7 @@ func statusCommands(c *ctl) []*cli.Command {
 				return printOfflineStatus(c, err)
 			}
 			return c.render(s, func() { printStatus(c.terminal, &s, x.Bool("long")) })
-		},
+		}),
 	}}
 }
 

@@ -25,10 +25,7 @@ func topCommands(c *ctl) []*cli.Command {
 			"With --limit, -o json or a pipe, prints one table and exits.\n" +
 			"Rates are averaged over about 10 seconds. They are exact for blocks, and estimated from a sample of about 1 in 1024\npackets for rate limits and floods. DROPS is the total for the whole block.",
 		Flags: []cli.Flag{&cli.IntFlag{Name: "limit", Value: 20, Usage: "print at most `N` rows"}},
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 0, 0, "top"); err != nil {
-				return err
-			}
+		Action: withArgs(0, 0, "top", func(x *cli.Context) error {
 			q := url.Values{"limit": {strconv.Itoa(x.Int("limit"))}}
 			draw := !c.jsonMode && !x.IsSet("limit") && screen.IsInteractive(os.Stdin, c.file)
 			if draw {
@@ -42,7 +39,7 @@ func topCommands(c *ctl) []*cli.Command {
 				return runInteractiveTop(x, c, &t)
 			}
 			return c.render(t, func() { printTop(c.terminal, &t) })
-		},
+		}),
 	}}
 }
 
@@ -54,15 +51,12 @@ func printTop(to *terminal, t *control.Top) {
 	w := to.newTable()
 	fmt.Fprintln(w, "CLIENT\tPACKETS/S\tREASON\tPORTS\tLAST\tDROPS\tBLOCK")
 	for _, k := range t.Talkers {
-		var names []string
-		for p := range slices.Values(k.Ports) {
-			names = append(names, strconv.Itoa(int(p)))
-		}
 		block, drops := "-", "-"
 		if k.Block.IsValid() {
 			block, drops = control.ShortPrefix(k.Block)+" "+k.Cause, strconv.FormatUint(k.Drops, 10)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s ago\t%s\t%s\n", control.ShortPrefix(k.Source), formatRate(k.Rate), formatDropReasons(k.Reasons), cmp.Or(strings.Join(names, ","), "-"), formatDuration(t.Now.Sub(k.Last)), drops, block)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s ago\t%s\t%s\n", control.ShortPrefix(k.Source), formatRate(k.Rate), formatDropReasons(k.Reasons),
+			cmp.Or(join(k.Ports, ","), "-"), formatDuration(t.Now.Sub(k.Last)), drops, block)
 	}
 	w.Flush()
 	sum := 0.0
@@ -86,12 +80,7 @@ func formatRate(n float64) string {
 
 // formatDropReasons formats drop reasons with their rates, highest rate first.
 func formatDropReasons(m map[string]float64) string {
-	keys := slices.SortedFunc(maps.Keys(m), func(a, b string) int {
-		if r := cmp.Compare(m[b], m[a]); r != 0 {
-			return r
-		}
-		return cmp.Compare(a, b)
-	})
+	keys := slices.SortedFunc(maps.Keys(m), func(a, b string) int { return cmp.Or(cmp.Compare(m[b], m[a]), cmp.Compare(a, b)) })
 	for i, k := range keys {
 		name := strings.TrimPrefix(displayName(dropReasonNames, k), "drop_")
 		keys[i] = name

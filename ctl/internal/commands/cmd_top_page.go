@@ -5,7 +5,6 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
@@ -186,12 +185,8 @@ func talkerRow(k *control.Talker) topRow {
 	} else {
 		why = formatDropReasons(k.Reasons)
 	}
-	var ports []string
-	for _, port := range k.Ports {
-		ports = append(ports, strconv.Itoa(int(port)))
-	}
-	if len(ports) > 0 {
-		why += ", port " + strings.Join(ports, ",")
+	if len(k.Ports) > 0 {
+		why += ", port " + join(k.Ports, ",")
 	}
 	return topRow{k.Source, false, []string{control.ShortPrefix(k.Source), formatRate(k.Rate), drops, why}}
 }

@@ -121,18 +121,17 @@ func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 		var w control.WatchResponse
 		query := url.Values{"after": {cursor}, "wait": {fmt.Sprint(int(watchPollTimeout.Seconds()))}, "program": {s.program}}
 		err := s.sanitizeResponse(client.Get(ctx, "/v1/watch", query, &w), &w)
-		var apiErr *control.Error
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case s.hasWritten && errors.Is(err, control.ErrUnreachable), errors.As(err, &apiErr) && apiErr.Status == http.StatusServiceUnavailable:
+		case s.hasWritten && errors.Is(err, control.ErrUnreachable), statusOf(err) == http.StatusServiceUnavailable:
 			if !lost {
 				fmt.Fprintln(s.err, "the agent is unreachable; waiting to reconnect")
 			}
 			lost = true
 			sleepContext(ctx, watchRetryInterval)
 			continue
-		case errors.As(err, &apiErr) && apiErr.Status == http.StatusNotFound:
+		case statusOf(err) == http.StatusNotFound:
 			return hint.New("run `systemctl restart mxshield-agent`", "the running agent is older than mxshieldctl and does not support watch")
 		case err != nil:
 			return err

@@ -27,10 +27,7 @@ func webCommands(c *ctl) []*cli.Command {
 			&cli.BoolFlag{Name: "senders", Usage: "serve only the self-service page for blocked senders; --listen then defaults to " + web.DefaultSenderListen},
 			&cli.StringSliceFlag{Name: "proxy-user", Usage: "trust the login names passed by a reverse proxy that runs as `USER` (default: www-data, nginx, apache and caddy)", EnvVars: []string{"MXSHIELD_WEB_PROXY_USER"}},
 		},
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 0, 0, "web"); err != nil {
-				return err
-			}
+		Action: withArgs(0, 0, "web", func(x *cli.Context) error {
 			defer signals.DelayExit()() // requests in progress have two seconds to complete
 			o := web.Options{Listen: x.String("listen"), Socket: inheritedFlag(x, "socket"), Log: slog.New(slog.NewTextHandler(c.err, nil))}
 			var err error
@@ -45,7 +42,7 @@ func webCommands(c *ctl) []*cli.Command {
 			}
 			o.OnListen = c.announceURL
 			return web.New(o).Run(x.Context)
-		},
+		}),
 	}}
 }
 

@@ -28,10 +28,7 @@ func whyCommand(c *ctl) *cli.Command {
 			&cli.BoolFlag{Name: "long", Usage: "show all details: entries, scores, log lines, DNSBL results and history"},
 			&cli.BoolFlag{Name: "exit-code", Usage: "exit with status 5 if any sender is blocked"},
 		},
-		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 1, -1, "why SENDER..."); err != nil {
-				return err
-			}
+		Action: withArgs(1, -1, "why SENDER...", func(x *cli.Context) error {
 			c.longOutput = x.Bool("long")
 			blocked := false
 			for i, s := range x.Args().Slice() {
@@ -48,7 +45,7 @@ func whyCommand(c *ctl) *cli.Command {
 				return errBlocked
 			}
 			return nil
-		},
+		}),
 	}
 }
 

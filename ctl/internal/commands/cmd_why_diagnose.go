@@ -2,7 +2,6 @@ package commands
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -11,7 +10,6 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 )
 
@@ -20,7 +18,7 @@ import (
 // needsDiagnosis reports whether s is a name, email address, URL or free text that the agent must diagnose. It returns
 // false for IP addresses, which are explained directly, and for other input, which is rejected.
 func needsDiagnosis(s string) bool {
-	if _, err := block.ParsePrefix(trimBrackets(s)); err == nil {
+	if isAddress(s) {
 		return false
 	}
 	return isDomainName(s) || strings.ContainsAny(s, "@ \n") || strings.Contains(s, "://") || strings.ContainsFunc(s, func(r rune) bool { return r >= 0x80 }) && strings.Contains(s, ".")
@@ -45,8 +43,7 @@ func readPastedText(from *os.File, to *terminal) (string, error) {
 // diagnose sends text to the agent for diagnosis. ok is false if the agent is too old to support the request.
 func (c *ctl) diagnose(ctx context.Context, text string) (a control.Answer, ok bool, err error) {
 	err = c.post(ctx, c.client, "/v1/ask", control.AskRequest{Text: text}, &a)
-	var apiErr *control.Error
-	if errors.As(err, &apiErr) && (apiErr.Status == http.StatusNotFound || apiErr.Status == http.StatusNotImplemented) {
+	if status := statusOf(err); status == http.StatusNotFound || status == http.StatusNotImplemented {
 		return a, false, nil
 	}
 	return a, err == nil, err
@@ -125,10 +122,7 @@ func formatSenderRelations(known []string) string {
 	words := map[string]string{"address": "A/AAAA record", "spf": "SPF record", "mx": "MX record", "text": "found in the text", "mail_from": "seen in MAIL FROM"}
 	var list []string
 	for _, k := range known {
-		if w := words[k]; w != "" {
-			k = w
-		}
-		list = append(list, k)
+		list = append(list, displayName(words, k))
 	}
 	return strings.Join(list, ", ")
 }

@@ -1,6 +1,12 @@
 package commands
 
-import "github.com/mxshield/mxshield/agent/block"
+import (
+	"cmp"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
+)
 
 // This file maps identifiers of the control API, which cannot change, to the terms that text output uses.
 
@@ -30,12 +36,7 @@ var (
 )
 
 // displayName returns the term for id in names, or id itself if there is none.
-func displayName[ID ~string](names map[ID]string, id ID) string {
-	if name, ok := names[id]; ok {
-		return name
-	}
-	return string(id)
-}
+func displayName[ID ~string](names map[ID]string, id ID) string { return cmp.Or(names[id], string(id)) }
 
 // formatScope names the ports that a block closes.
 func formatScope(s block.Scope) string {
@@ -53,4 +54,9 @@ var signNames = map[string]string{
 	"new networks":                 "new providers",
 	"other networks":               "new networks",
 	"many recipients":              "high volume",
+}
+
+// join formats values with sep between them.
+func join[T any](values []T, sep string) string {
+	return strings.ReplaceAll(hint.List(values), ", ", sep)
 }

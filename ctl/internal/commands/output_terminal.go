@@ -60,3 +60,8 @@ func (t *terminal) newFieldPrinter(indent string, width int) fieldPrinter {
 		fmt.Fprintf(t.out, "%s%-*s %s\n", indent, width, name, fmt.Sprintf(format, a...))
 	}
 }
+
+// renderDone prints d as JSON, or its message as text.
+func (t *terminal) renderDone(d control.Done) error {
+	return t.render(d, func() { fmt.Fprintln(t.out, d.Words) })
+}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // toSentence capitalizes a clause and appends a period.
@@ -91,21 +92,15 @@ func formatDate(t time.Time) string { return t.Local().Format("2 January 2006") 
 
 // formatTimeSpan formats the approximate duration between two times.
 func formatTimeSpan(from, to time.Time) string {
-	plural := func(n int, unit string) string {
-		if n == 1 {
-			return "1 " + unit
-		}
-		return fmt.Sprintf("%d %ss", n, unit)
-	}
 	switch d := to.Sub(from); {
 	case d < 2*time.Minute:
 		return "a minute"
 	case d < 2*time.Hour:
-		return plural(int(d.Minutes()), "minute")
+		return hint.Count(int(d.Minutes()), "minute", "minutes")
 	case d < 48*time.Hour:
-		return plural(int(d.Hours()+0.5), "hour")
+		return hint.Count(int(d.Hours()+0.5), "hour", "hours")
 	default:
-		return plural(int(d.Hours()/24+0.5), "day")
+		return hint.Count(int(d.Hours()/24+0.5), "day", "days")
 	}
 }
 

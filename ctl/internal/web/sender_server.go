@@ -2,7 +2,6 @@ package web
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -141,10 +140,7 @@ func (s *SenderServer) post(ctx context.Context, slots chan struct{}, route stri
 }
 
 // isNotFound reports whether the agent responded with status 404, as it does for an invalid token.
-func isNotFound(err error) bool {
-	var e *control.Error
-	return errors.As(err, &e) && e.Status == http.StatusNotFound
-}
+func isNotFound(err error) bool { return httpStatus(err) == http.StatusNotFound }
 
 func (s *SenderServer) renderAgentError(w http.ResponseWriter, t *language, err error) {
 	if minute := time.Now().Unix() / 60; s.lastWarnMinute.Swap(minute) != minute {

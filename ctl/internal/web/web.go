@@ -165,8 +165,7 @@ func (s *Server) callAgent(ctx context.Context, f func(ctx context.Context) erro
 
 // httpStatus returns the HTTP status code for an error.
 func httpStatus(err error) int {
-	var e *control.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*control.Error](err); ok {
 		return cmp.Or(e.Status, http.StatusServiceUnavailable)
 	}
 	return http.StatusServiceUnavailable
