@@ -44,7 +44,7 @@ func (b *bulkWriter) flush() {
 		needed := 0
 		err := b.shield.withTables(func(t *blockTables) (err error) {
 			if done, err = b.writePending(t, done); err != nil {
-				x, _ := t.exactTable(b.pending[done].prefix)
+				x, _ := t.gen.exactTable(b.pending[done].prefix)
 				needed = x.entryCount + max(1, min(b.remaining-done, t.maxExactEntries-x.entryCount))
 			}
 			return err
@@ -84,7 +84,7 @@ func (b *bulkWriter) flush() {
 func (b *bulkWriter) writePending(t *blockTables, from int) (done int, err error) {
 	for i := from; i < len(b.pending); i++ {
 		if p := b.pending[i].prefix; p.IsValid() && isExactSize(p) {
-			x, key := t.exactTable(p)
+			x, key := t.gen.exactTable(p)
 			b.keys[i], b.locations[i] = key, x.locate(key)
 			b.prefetchSum += x.prefetch(b.locations[i : i+1])
 		}
@@ -95,7 +95,7 @@ func (b *bulkWriter) writePending(t *blockTables, from int) (done int, err error
 		switch {
 		case err != nil:
 		case t.belongsInExact(e.prefix, e.scope):
-			x, _ := t.exactTable(e.prefix)
+			x, _ := t.gen.exactTable(e.prefix)
 			err = t.putExactAt(e.prefix, entry{expiryAndScope: t.packExpiryAndScope(e.scope, e.until)}, x, b.keys[i], b.locations[i])
 		default:
 			err = t.set(e.prefix, t.packExpiryAndScope(e.scope, e.until))

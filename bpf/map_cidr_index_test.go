@@ -302,7 +302,7 @@ func TestOfflineUnblockWithDamagedIndex(t *testing.T) {
 			return os.Remove(tables.gen.pinPath(pinName(cidrRegionsMap)))
 		}, PassHole},
 		{"agent was killed during a delete", func(tables *blockTables) error {
-			trie, key := tables.cidrTable(p)
+			trie, key := tables.gen.cidrTable(p)
 			return trie.Delete(key)
 		}, PassNotBlocked},
 	} {

@@ -15,20 +15,20 @@ import (
 // the in-memory state that mirrors them.
 
 // exactTable returns the exact-match hash table and the key for an IPv4 /32 or IPv6 /64.
-func (t *blockTables) exactTable(p netip.Prefix) (*exactTable, uint64) {
-	return t.gen.exactTableFor(p.Addr().Is4()), exactKey(p)
+func (g *generation) exactTable(p netip.Prefix) (*exactTable, uint64) {
+	return g.exactTableFor(p.Addr().Is4()), exactKey(p)
 }
 
 // cidrTable returns the trie and the key for a prefix.
-func (t *blockTables) cidrTable(p netip.Prefix) (m *ebpf.Map, key any) {
+func (g *generation) cidrTable(p netip.Prefix) (m *ebpf.Map, key any) {
 	if p.Addr().Is4() {
-		return t.gen.maps[shieldMapCidrV4], cidrV4Key(p)
+		return g.maps[shieldMapCidrV4], cidrV4Key(p)
 	}
-	return t.gen.maps[shieldMapCidrV6], cidrV6Key(p)
+	return g.maps[shieldMapCidrV6], cidrV6Key(p)
 }
 
 func (t *blockTables) getExact(p netip.Prefix) (entry, bool) {
-	x, key := t.exactTable(p)
+	x, key := t.gen.exactTable(p)
 	line, slot, ok := x.find(key)
 	if !ok {
 		return entry{}, false
@@ -40,7 +40,7 @@ func (t *blockTables) getExact(p netip.Prefix) (entry, bool) {
 // getCIDR reads the entry of a prefix from the LPM trie. The prefix must be in t.cidrs, because otherwise the trie
 // would return the entry of a wider prefix.
 func (t *blockTables) getCIDR(p netip.Prefix) (entry, bool, error) {
-	m, key := t.cidrTable(p)
+	m, key := t.gen.cidrTable(p)
 	var v shieldCidrValue
 	err := m.Lookup(key, &v)
 	if errors.Is(err, ebpf.ErrKeyNotExist) {
@@ -54,7 +54,7 @@ func (t *blockTables) getCIDR(p netip.Prefix) (entry, bool, error) {
 
 // putExact writes an entry to the exact-match table. If the entry exists, e.drops is added to its drop count.
 func (t *blockTables) putExact(p netip.Prefix, e entry) error {
-	x, key := t.exactTable(p)
+	x, key := t.gen.exactTable(p)
 	return t.putExactAt(p, e, x, key, x.locate(key))
 }
 
@@ -105,17 +105,11 @@ func (t *blockTables) collectDrops(now time.Time) {
 		return
 	}
 	t.dropsCollectedAt = now
-	for _, c := range []struct {
-		x      *exactTable
-		prefix func(uint64) netip.Prefix
-	}{
-		{t.gen.v4, func(k uint64) netip.Prefix { return exactV4Prefix(uint32(k)) }},
-		{t.gen.v6, exactV6Prefix},
-	} {
-		c.x.forEach(func(line, slot int, key uint64, _ uint32) {
-			if n := c.x.dropCounter(line, slot); atomic.LoadUint32(n) >= maxKernelDrops {
+	for _, x := range []*exactTable{t.gen.v4, t.gen.v6} {
+		x.forEach(func(line, slot int, key uint64, _ uint32) {
+			if n := x.dropCounter(line, slot); atomic.LoadUint32(n) >= maxKernelDrops {
 				atomic.AddUint32(n, ^uint32(maxKernelDrops-1))
-				t.overflowDrops[c.prefix(key)] += maxKernelDrops
+				t.overflowDrops[x.prefixOf(key)] += maxKernelDrops
 			}
 		})
 	}
@@ -129,7 +123,7 @@ func (t *blockTables) collectDrops(now time.Time) {
 }
 
 func (t *blockTables) deleteExact(p netip.Prefix) {
-	x, key := t.exactTable(p)
+	x, key := t.gen.exactTable(p)
 	if x.remove(key) {
 		delete(t.overflowDrops, p)
 	}
@@ -137,7 +131,7 @@ func (t *blockTables) deleteExact(p netip.Prefix) {
 
 // putCIDR writes an entry to the trie and the CIDR index. The trie gets the whole drop count.
 func (t *blockTables) putCIDR(p netip.Prefix, e entry) error {
-	m, key := t.cidrTable(p)
+	m, key := t.gen.cidrTable(p)
 	isNew := !t.cidrs.has(p)
 	// Keep one slot free, because kernels before 6.13 cannot update an entry of a full trie.
 	if limit := int(m.MaxEntries()) - 1; isNew && t.cidrs.count(p.Addr().Is4()) >= limit {
@@ -153,7 +147,7 @@ func (t *blockTables) putCIDR(p netip.Prefix, e entry) error {
 }
 
 func (t *blockTables) deleteCIDR(p netip.Prefix) error {
-	m, key := t.cidrTable(p)
+	m, key := t.gen.cidrTable(p)
 	if err := m.Delete(key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
 		return err
 	}

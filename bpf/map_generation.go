@@ -278,16 +278,25 @@ func mmapArray(m *ebpf.Map, name string) ([]byte, error) {
 	return mem, nil
 }
 
+// mmap maps the named array into this process's memory until g is closed, and returns its address.
+func (g *generation) mmap(name string) (unsafe.Pointer, error) {
+	mem, err := mmapArray(g.maps[name], name)
+	if err != nil {
+		return nil, err
+	}
+	g.mappings = append(g.mappings, mem)
+	return unsafe.Pointer(&mem[0]), nil
+}
+
 // mmapTables memory-maps the tables that the agent writes directly.
 func (g *generation) mmapTables() error {
 	at := map[string]unsafe.Pointer{}
 	for _, name := range []string{shieldMapState, shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6} {
-		mem, err := mmapArray(g.maps[name], name)
+		p, err := g.mmap(name)
 		if err != nil {
 			return err
 		}
-		g.mappings = append(g.mappings, mem)
-		at[name] = unsafe.Pointer(&mem[0])
+		at[name] = p
 	}
 	g.state = (*shieldStateValue)(at[shieldMapState])
 	lines4, lines6 := g.maps[shieldMapExactV4].MaxEntries(), g.maps[shieldMapExactV6].MaxEntries()
@@ -309,11 +318,11 @@ func (g *generation) mmapTables() error {
 func (g *generation) mmapCIDRIndex(shared *cidrIndex) error {
 	var at [2]unsafe.Pointer
 	for i, name := range []string{cidrRegionsMap, shieldMapCidrHash} {
-		mem, err := mmapArray(g.maps[name], name)
+		p, err := g.mmap(name)
 		if err != nil {
 			return err
 		}
-		g.mappings, at[i] = append(g.mappings, mem), unsafe.Pointer(&mem[0])
+		at[i] = p
 	}
 	regions, lines := unsafe.Slice((*uint64)(at[0]), regionsEnd), unsafe.Slice((*shieldLineV6)(at[1]), g.maps[shieldMapCidrHash].MaxEntries())
 	if g.cidrIndex = openCIDRIndex(regions, lines); shared != nil {

@@ -81,3 +81,11 @@ func cidrV6Prefix(k shieldCidrV6Key) netip.Prefix {
 	}
 	return netip.PrefixFrom(netip.AddrFrom16(a), int(k.Bits))
 }
+
+// prefixOf is the inverse of exactKey for the address family of the table.
+func (t *exactTable) prefixOf(key uint64) netip.Prefix {
+	if t.v6 != nil {
+		return exactV6Prefix(key)
+	}
+	return exactV4Prefix(uint32(key))
+}

@@ -140,7 +140,7 @@ func (t *blockTables) set(p netip.Prefix, word uint32) error {
 // maxBlockedCIDRs returns the number of entries from which the trie for p accepts only exceptions. It reserves 1,024 of every
 // 65,536 entries for them.
 func (t *blockTables) maxBlockedCIDRs(p netip.Prefix) int {
-	m, _ := t.cidrTable(p)
+	m, _ := t.gen.cidrTable(p)
 	capacity := int(m.MaxEntries()) - 1 // see putCIDR
 	return capacity - capacity/65536*1024
 }
@@ -228,7 +228,7 @@ func (t *blockTables) belongsInExact(p netip.Prefix, scope uint8) bool {
 // restore rebuilds the in-memory state from the pinned maps of an earlier process. If that process was killed while it
 // moved a prefix between the exact table and the trie, restore also removes the duplicate.
 func (t *blockTables) restore() error {
-	if err := t.readCIDRs(); err != nil {
+	if err := t.gen.forEachCIDR(t.cidrs.put); err != nil {
 		return err
 	}
 	t.storeCIDRCounts()
@@ -264,24 +264,21 @@ func (t *blockTables) restoreClock() (err error) {
 	return err
 }
 
-// readCIDRs loads the prefixes in the tries into t.cidrs.
-func (t *blockTables) readCIDRs() error {
+// forEachCIDR calls f with each prefix in the tries and its packed expiry and scope.
+func (g *generation) forEachCIDR(f func(p netip.Prefix, word uint32)) error {
 	var v shieldCidrValue
 	var k4 shieldCidrV4Key
-	it := t.gen.maps[shieldMapCidrV4].Iterate()
-	for it.Next(&k4, &v) {
-		t.cidrs.put(cidrV4Prefix(k4), v.Until)
-	}
-	if err := it.Err(); err != nil {
-		return fmt.Errorf("read cidr_v4: %w", err)
+	v4 := g.maps[shieldMapCidrV4].Iterate()
+	for v4.Next(&k4, &v) {
+		f(cidrV4Prefix(k4), v.Until)
 	}
 	var k6 shieldCidrV6Key
-	it = t.gen.maps[shieldMapCidrV6].Iterate()
-	for it.Next(&k6, &v) {
-		t.cidrs.put(cidrV6Prefix(k6), v.Until)
+	v6 := g.maps[shieldMapCidrV6].Iterate()
+	for v6.Next(&k6, &v) {
+		f(cidrV6Prefix(k6), v.Until)
 	}
-	if err := it.Err(); err != nil {
-		return fmt.Errorf("read cidr_v6: %w", err)
+	if err := errors.Join(v4.Err(), v6.Err()); err != nil {
+		return fmt.Errorf("read CIDR maps: %w", err)
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package bpf
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -41,27 +42,17 @@ func (o Options) withDefaults() Options {
 	if len(o.Interfaces) == 0 {
 		o.Interfaces = []string{"auto"}
 	}
-	if o.Attach == "" {
-		o.Attach = Auto
-	}
+	o.Attach = cmp.Or(o.Attach, Auto)
 	if o.MXPorts == nil {
 		o.MXPorts = []uint16{25}
 	}
 	if o.SubmissionPorts == nil {
 		o.SubmissionPorts = []uint16{465, 587}
 	}
-	if o.MaxExact == 0 {
-		o.MaxExact = 1 << 24
-	}
-	if o.MaxCIDRs == 0 {
-		o.MaxCIDRs = 1 << 18
-	}
-	if o.HoldBudget == 0 {
-		o.HoldBudget = defaultHoldBudget
-	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
+	o.MaxExact = cmp.Or(o.MaxExact, 1<<24)
+	o.MaxCIDRs = cmp.Or(o.MaxCIDRs, 1<<18)
+	o.HoldBudget = cmp.Or(o.HoldBudget, defaultHoldBudget)
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	return o
 }
 

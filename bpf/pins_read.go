@@ -1,7 +1,6 @@
 package bpf
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,7 +12,6 @@ import (
 	"unsafe"
 
 	"github.com/cilium/ebpf"
-	"golang.org/x/sys/unix"
 )
 
 // Pinned gives access to the pinned block tables while the agent is not responding. The agent is normally their only
@@ -30,12 +28,9 @@ type Pinned struct {
 
 // pinnedTables holds the block tables that are pinned in one gen-N directory.
 type pinnedTables struct {
-	maps     map[string]*ebpf.Map
-	mappings [][]byte
-	state    *shieldStateValue
-	v4, v6   *exactTable
-	cidrs    map[netip.Prefix]struct{}
-	regions  cidrRegions // nil if the programs have no CIDR index
+	generation
+	cidrs   map[netip.Prefix]struct{}
+	regions cidrRegions // nil if the programs have no CIDR index
 }
 
 // OpenPinned opens the tables that an agent has pinned. It returns fs.ErrNotExist if there are none, and ErrPermission
@@ -68,7 +63,7 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 			// Skip a partly removed directory. The map "state" is always unpinned first.
 			continue
 		}
-		t := &pinnedTables{maps: map[string]*ebpf.Map{}, cidrs: map[netip.Prefix]struct{}{}}
+		t := &pinnedTables{generation: generation{maps: map[string]*ebpf.Map{}}, cidrs: map[netip.Prefix]struct{}{}}
 		p.generations = append(p.generations, t)
 		if err := t.open(dir, object); err != nil {
 			return nil, err
@@ -85,14 +80,10 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 // Close releases the tables.
 func (p *Pinned) Close() {
 	for _, t := range p.generations {
-		for _, mem := range t.mappings {
-			_ = unix.Munmap(mem)
-		}
-		for _, m := range t.maps {
-			m.Close()
-		}
+		t.close(nil)
 	}
-	if p.generations = nil; p.jiffies != nil {
+	p.generations = nil
+	if p.jiffies != nil {
 		p.jiffies.prog.Close()
 	}
 }
@@ -105,34 +96,19 @@ func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
 		}
 		t.maps[name] = m
 	}
-	state, _, err := t.mmapArray(shieldMapState)
-	if err != nil {
-		return err
-	}
-	t.state = (*shieldStateValue)(state)
-	t.v4, t.v6 = &exactTable{seeds: t.state.V4}, &exactTable{seeds: t.state.V6}
-	lines, n, err := t.mmapArray(shieldMapExactV4)
-	if err != nil {
-		return err
-	}
-	t.v4.v4 = unsafe.Slice((*shieldLineV4)(lines), n)
-	if lines, n, err = t.mmapArray(shieldMapExactV6); err != nil {
-		return err
-	}
-	t.v6.v6 = unsafe.Slice((*shieldLineV6)(lines), n)
-	for name, x := range map[string]*exactTable{shieldMapBloomV4: t.v4, shieldMapBloomV6: t.v6} {
-		words, n, err := t.mmapArray(name)
-		if err != nil {
-			return err
-		}
-		if x.bloom = unsafe.Slice((*uint64)(words), n); n != len(x.v4)+len(x.v6) {
-			return withHint(fmt.Errorf("open pinned map %s: size does not match its hash table", name), resetPinsHint)
+	for bloom, table := range map[string]string{shieldMapBloomV4: shieldMapExactV4, shieldMapBloomV6: shieldMapExactV6} {
+		if t.maps[bloom].MaxEntries() != t.maps[table].MaxEntries() {
+			return withHint(fmt.Errorf("open pinned map %s: size does not match its hash table", bloom), resetPinsHint)
 		}
 	}
+	if err := t.mmapTables(); err != nil {
+		return err
+	}
+	t.v4.seeds, t.v6.seeds = t.state.V4, t.state.V6
 	if err := t.openRegions(dir, object); err != nil {
 		return err
 	}
-	return t.readCIDRs()
+	return t.forEachCIDR(func(p netip.Prefix, _ uint32) { t.cidrs[p] = struct{}{} })
 }
 
 // openRegions opens the regions of the CIDR index. Generations of releases up to 0.3.0 have none.
@@ -145,42 +121,11 @@ func (t *pinnedTables) openRegions(dir string, object *ebpf.CollectionSpec) erro
 		return err
 	}
 	t.maps[cidrRegionsMap] = m
-	regions, _, err := t.mmapArray(cidrRegionsMap)
+	regions, err := t.mmap(cidrRegionsMap)
 	if err == nil {
 		t.regions = unsafe.Slice((*uint64)(regions), regionsEnd)
 	}
 	return err
-}
-
-// mmapArray maps an array map into this process's memory and returns its address and its number of values.
-func (t *pinnedTables) mmapArray(name string) (at unsafe.Pointer, n int, err error) {
-	m := t.maps[name]
-	n = int(m.MaxEntries())
-	page := os.Getpagesize()
-	mem, err := unix.Mmap(m.FD(), 0, (n*int(m.ValueSize())+page-1)/page*page, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
-	if err != nil {
-		return nil, 0, fmt.Errorf("mmap BPF map %s: %w", name, err)
-	}
-	t.mappings = append(t.mappings, mem)
-	return unsafe.Pointer(&mem[0]), n, nil
-}
-
-func (t *pinnedTables) readCIDRs() error {
-	var v shieldCidrValue
-	var k4 shieldCidrV4Key
-	v4 := t.maps[shieldMapCidrV4].Iterate()
-	for v4.Next(&k4, &v) {
-		t.cidrs[cidrV4Prefix(k4)] = struct{}{}
-	}
-	var k6 shieldCidrV6Key
-	v6 := t.maps[shieldMapCidrV6].Iterate()
-	for v6.Next(&k6, &v) {
-		t.cidrs[cidrV6Prefix(k6)] = struct{}{}
-	}
-	if err := errors.Join(v4.Err(), v6.Err()); err != nil {
-		return fmt.Errorf("read pinned CIDR maps: %w", err)
-	}
-	return nil
 }
 
 // Attachments returns the interfaces to which the programs are attached. If there are none, no packets are dropped.
@@ -190,12 +135,9 @@ func (p *Pinned) Attachments() ([]Attachment, error) { return Attachments(p.pinD
 func (p *Pinned) Each(f func(Rule) bool) error {
 	t := p.generations[len(p.generations)-1]
 	on := true
-	for _, x := range []struct {
-		table  *exactTable
-		prefix func(uint64) netip.Prefix
-	}{{t.v4, func(k uint64) netip.Prefix { return exactV4Prefix(uint32(k)) }}, {t.v6, exactV6Prefix}} {
-		x.table.forEach(func(line, slot int, key uint64, word uint32) {
-			on = on && f(p.toRule(t, x.prefix(key), word, uint64(atomic.LoadUint32(x.table.dropCounter(line, slot)))))
+	for _, x := range []*exactTable{t.v4, t.v6} {
+		x.forEach(func(line, slot int, key uint64, word uint32) {
+			on = on && f(p.toRule(t, x.prefixOf(key), word, uint64(atomic.LoadUint32(x.dropCounter(line, slot)))))
 		})
 	}
 	for prefix := range t.cidrs {
@@ -226,7 +168,7 @@ func (p *Pinned) Lookup(prefix netip.Prefix) (r Rule, found bool, err error) {
 	}
 	t := p.generations[len(p.generations)-1]
 	if isExactSize(prefix) {
-		x, key := t.exactTableFor(prefix)
+		x, key := t.exactTable(prefix)
 		if line, slot, ok := x.find(key); ok {
 			_, word := x.get(line, slot)
 			return p.toRule(t, prefix, word, uint64(atomic.LoadUint32(x.dropCounter(line, slot)))), true, nil
@@ -236,35 +178,12 @@ func (p *Pinned) Lookup(prefix netip.Prefix) (r Rule, found bool, err error) {
 	return p.cidrRule(t, prefix, v), found, err
 }
 
-// exactTableFor returns the exact-match table and the key for an IPv4 /32 or IPv6 /64.
-func (t *pinnedTables) exactTableFor(p netip.Prefix) (*exactTable, uint64) {
-	if p.Addr().Is4() {
-		a := p.Addr().As4()
-		return t.v4, uint64(binary.NativeEndian.Uint32(a[:]))
-	}
-	a := p.Addr().As16()
-	return t.v6, binary.NativeEndian.Uint64(a[:8])
-}
-
-// cidrTableFor returns the CIDR table and the key for a prefix.
-func (t *pinnedTables) cidrTableFor(p netip.Prefix) (*ebpf.Map, any) {
-	if p.Addr().Is4() {
-		a := p.Addr().As4()
-		return t.maps[shieldMapCidrV4], &shieldCidrV4Key{Bits: uint32(p.Bits()), Addr: binary.NativeEndian.Uint32(a[:])}
-	}
-	k, a := &shieldCidrV6Key{Bits: uint32(p.Bits())}, p.Addr().As16()
-	for i := range k.Addr {
-		k.Addr[i] = binary.NativeEndian.Uint32(a[4*i:])
-	}
-	return t.maps[shieldMapCidrV6], k
-}
-
 // getCIDR reads the trie entry for exactly p. It checks t.cidrs first, because the trie would return a wider match.
 func (t *pinnedTables) getCIDR(p netip.Prefix) (v shieldCidrValue, found bool, err error) {
 	if _, found = t.cidrs[p]; !found {
 		return v, false, nil
 	}
-	m, key := t.cidrTableFor(p)
+	m, key := t.cidrTable(p)
 	if err := m.Lookup(key, &v); err != nil {
 		return v, false, fmt.Errorf("read %s from BPF map: %w", p, err)
 	}
@@ -283,7 +202,7 @@ func (p *Pinned) End(prefix netip.Prefix) error {
 	for _, t := range p.generations {
 		now := uint32((j-bootJiffies(p.jiffies.hz))>>p.jiffies.shift + t.state.Skew) // current BPF clock; see c/clock.h
 		if isExactSize(prefix) {
-			x, key := t.exactTableFor(prefix)
+			x, key := t.exactTable(prefix)
 			x.expire(key, now)
 		}
 		// Only the agent can update the CIDR index, so make the trie decide. That also covers an entry that a killed
@@ -333,7 +252,7 @@ func (p *Pinned) Pass(prefix netip.Prefix, until time.Time) error {
 }
 
 func (t *pinnedTables) putCIDR(p netip.Prefix, v *shieldCidrValue) error {
-	m, key := t.cidrTableFor(p)
+	m, key := t.cidrTable(p)
 	if err := m.Put(key, v); err != nil {
 		return withHint(fmt.Errorf("cannot update %s in the BPF map: %w", p, err), "run `mxshieldctl off` to stop dropping packets altogether")
 	}

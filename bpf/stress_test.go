@@ -254,7 +254,7 @@ func TestIPv6VerdictsStayCorrectDuringWrites(t *testing.T) {
 	s := openTestShield(t, Options{MaxExact: 12}) // only 16 lines, so entries often share a line
 	p := netip.MustParsePrefix("2001:db8:0:1::/64")
 	must(t, s.Set(p, ScopeAll, time.Time{}))
-	_, key := s.tables.exactTable(p)
+	_, key := s.tables.gen.exactTable(p)
 	stop, done := make(chan struct{}), make(chan error, 1)
 	go func() {
 		done <- func() error {
