@@ -16,11 +16,12 @@ func (x *Ops) initServer() {
 		Rules: c.AllowlistRules, Registry: c.AllowlistRegistry, Names: c.DNSAllowlist, Preaccept: c.Preaccept, Alerts: x.Alerts, Feeds: x.Feeds,
 	})
 	x.Server = &api.Server{
-		Watchers:       watchers,
-		Networks:       networks,
-		Editor:         editor,
-		ClusterHandler: api.NewClusterHandler(c.Cluster),
-		FeedHandler:    api.NewFeedHandler(x.Feeds),
+		Watchers:     watchers,
+		Networks:     networks,
+		Editor:       editor,
+		ClusterAgent: c.Cluster,
+		ConfirmAgent: c.Cluster,
+		FeedAgent:    x.Feeds,
 		StatusHandler: api.NewStatusHandler(api.StatusOptions{
 			Config: o.Config, Node: o.Node, Started: c.StartTime, Settings: o.Config.Settings(), Warnings: o.Warnings,
 			Panics: o.Panics, Table: c.Table, Shield: o.Shield, Attachment: c.Attachment, History: c.History, Evidence: c.Evidence,

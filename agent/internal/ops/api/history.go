@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"log/slog"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -80,17 +79,12 @@ func (c *DropHistory) RecordTotals(now time.Time) {
 }
 
 // totalDrops returns the total number of packets that the eBPF program has dropped.
-func (c *DropHistory) totalDrops() (sum uint64, err error) {
+func (c *DropHistory) totalDrops() (uint64, error) {
 	if c.opts.Shield == nil {
 		return 0, nil // a dry run drops nothing
 	}
 	counters, err := c.opts.Shield.Counters()
-	for r, n := range counters {
-		if strings.HasPrefix(bpf.Reason(r).String(), "drop") {
-			sum += n
-		}
-	}
-	return sum, err
+	return counters.Drops(), err
 }
 
 // History serves `mxshieldctl history`.

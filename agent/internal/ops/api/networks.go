@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -108,12 +109,12 @@ func (n *Networks) newBlockGrouper(by string) (blockGrouper, error) {
 		if !ases {
 			return nil, n.missingDatabaseError("AS data is loaded")
 		}
-		return asGrouper{groupTotals{}, geo, map[uint64]string{}}, nil
+		return ownerGrouper{groupTotals: groupTotals{}, geo: geo, owners: map[uint64]control.Owner{}}, nil
 	case "country":
 		if !countries {
 			return nil, n.missingDatabaseError("country data is loaded")
 		}
-		return countryGrouper{groupTotals{}, geo}, nil
+		return ownerGrouper{groupTotals: groupTotals{}, geo: geo, byCountry: true, owners: map[uint64]control.Owner{}}, nil
 	}
 	return causeGrouper{groupTotals{}, func(a netip.Addr) block.Decision { return n.opts.Table.Decide(n.opts.Config.SourceOf(a), time.Now()) }}, nil
 }
@@ -171,13 +172,7 @@ func (n *Networks) Writers(ctx context.Context, area control.NetworkSelector) (w
 // of days with deliveries.
 func mostRecentSenders(list []control.KnownSender) []control.KnownSender {
 	slices.SortFunc(list, func(a, b control.KnownSender) int {
-		if c := b.Last.Compare(a.Last); c != 0 {
-			return c
-		}
-		if a.Days != b.Days {
-			return b.Days - a.Days
-		}
-		return a.Source.Compare(b.Source)
+		return cmp.Or(b.Last.Compare(a.Last), b.Days-a.Days, a.Source.Compare(b.Source))
 	})
 	return list[:min(len(list), maxRecentSenders)]
 }

@@ -97,57 +97,37 @@ func (causeGrouper) describe(group uint64) control.Group {
 	return control.Group{Cause: block.Cause(group)}
 }
 
-// asGrouper groups blocks by autonomous system.
-type asGrouper struct {
+// ownerGrouper groups blocks by autonomous system or by country.
+type ownerGrouper struct {
 	groupTotals
-	geo   *geoip.Reader
-	names map[uint64]string
+	geo       *geoip.Reader
+	byCountry bool
+	owners    map[uint64]control.Owner // description of each group
 }
 
-func (g asGrouper) groupKey(a netip.Addr) uint64 {
+func (g ownerGrouper) groupKey(a netip.Addr) (key uint64) {
 	n := g.geo.Lookup(a)
-	if _, named := g.names[uint64(n.AS)]; !named {
-		g.names[uint64(n.AS)] = n.Name
+	owner := control.Owner{Country: n.Country}
+	switch {
+	case !g.byCountry:
+		key, owner = uint64(n.AS), control.Owner{AS: n.AS, Name: n.Name}
+	case n.Country != "":
+		key = uint64(n.Country[0])<<8 | uint64(n.Country[1])
 	}
-	return uint64(n.AS)
+	if _, ok := g.owners[key]; !ok {
+		g.owners[key] = owner
+	}
+	return key
 }
 
-func (g asGrouper) addBlock(b *block.Blocked, drops uint64) {
+func (g ownerGrouper) addBlock(b *block.Blocked, drops uint64) {
 	g.add(g.groupKey(b.Prefix.Addr()), groupCounts{blocks: 1, drops: drops})
 }
 
-func (g asGrouper) groupOfSender(a netip.Addr) (group uint64, ok bool) { return g.groupKey(a), true }
+func (g ownerGrouper) groupOfSender(a netip.Addr) (group uint64, ok bool) { return g.groupKey(a), true }
 
-func (g asGrouper) describe(group uint64) control.Group {
-	return control.Group{Owner: control.Owner{AS: uint32(group), Name: g.names[group]}}
-}
-
-// countryGrouper groups blocks by country.
-type countryGrouper struct {
-	groupTotals
-	geo *geoip.Reader
-}
-
-func (g countryGrouper) groupKey(a netip.Addr) uint64 {
-	if c := g.geo.Lookup(a).Country; c != "" {
-		return uint64(c[0])<<8 | uint64(c[1])
-	}
-	return 0
-}
-
-func (g countryGrouper) addBlock(b *block.Blocked, drops uint64) {
-	g.add(g.groupKey(b.Prefix.Addr()), groupCounts{blocks: 1, drops: drops})
-}
-
-func (g countryGrouper) groupOfSender(a netip.Addr) (group uint64, ok bool) {
-	return g.groupKey(a), true
-}
-
-func (g countryGrouper) describe(group uint64) control.Group {
-	if group == 0 {
-		return control.Group{}
-	}
-	return control.Group{Owner: control.Owner{Country: string([]byte{byte(group >> 8), byte(group)})}}
+func (g ownerGrouper) describe(group uint64) control.Group {
+	return control.Group{Owner: g.owners[group]}
 }
 
 // networkGrouper groups blocks by network: /24 or /16 for IPv4, and /48 for IPv6. A wider block forms its own group.

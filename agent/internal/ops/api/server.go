@@ -35,8 +35,9 @@ type Server struct {
 	*ReportHandler
 	*PublicHandler
 	*Networks
-	*ClusterHandler
-	*FeedHandler
+	control.ClusterAgent
+	control.ConfirmAgent
+	control.FeedAgent
 }
 
 // This compile-time check is needed because a missing or ambiguous method would otherwise silently disable its route.

@@ -22,13 +22,15 @@ type TopOptions struct {
 // TopHandler reports the sources with the most dropped packets.
 type TopHandler struct {
 	opts         TopOptions
-	samples      *dropSamples
 	dropCounters *dropCounterPoller // nil in dry-run mode
+
+	mu      sync.Mutex
+	samples *Talkers // samples of dropped packets by source; guarded by mu
 }
 
 // NewTopHandler returns a new TopHandler that uses the dependencies in o.
 func NewTopHandler(o TopOptions) *TopHandler {
-	h := &TopHandler{opts: o, samples: newDropSamples(o.Shield, o.Warnings)}
+	h := &TopHandler{opts: o, samples: NewTalkers(maxTalkers)}
 	if o.Shield != nil {
 		h.dropCounters = newDropCounterPoller(o.Shield)
 	}
@@ -37,37 +39,6 @@ func NewTopHandler(o TopOptions) *TopHandler {
 
 // maxTalkers is the maximum number of sources whose dropped packets are tracked individually for `mxshieldctl top`.
 const maxTalkers = 1024
-
-// dropSamples counts samples of dropped packets by source.
-type dropSamples struct {
-	shield   *bpf.Shield
-	warnings *health.Warnings
-
-	mu      sync.Mutex
-	talkers *Talkers // guarded by mu
-}
-
-func newDropSamples(shield *bpf.Shield, warnings *health.Warnings) *dropSamples {
-	return &dropSamples{shield: shield, warnings: warnings, talkers: NewTalkers(maxTalkers)}
-}
-
-// Run reads the samples until ctx is done. A failure affects only `mxshieldctl top`.
-func (s *dropSamples) Run(ctx context.Context) {
-	err := s.shield.Samples(ctx, func(x bpf.Sample) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.talkers.Add(x.Source, x.Reason.String(), x.Port, x.Time)
-	})
-	if err != nil {
-		s.warnings.Warn("samples", "packet sampling has stopped, so `mxshieldctl top` is incomplete", err)
-	}
-}
-
-func (s *dropSamples) top(limit int, now time.Time) ([]Talker, map[string]float64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.talkers.Top(limit, now)
-}
 
 // Top serves `mxshieldctl top`.
 func (h *TopHandler) Top(limit int) (control.Top, error) {
@@ -85,12 +56,9 @@ func (h *TopHandler) Top(limit int) (control.Top, error) {
 	}
 	exact, reasons := h.dropCounters.Top(limit, now)
 	t.Reasons = reasons
-	list, _ := h.samples.top(limit, now)
-	for _, k := range list {
+	for _, k := range h.topSamples(limit, now) {
 		row := control.Talker{Source: k.Source, Rate: k.Rate * bpf.SampleEvery, Error: k.Error * bpf.SampleEvery, Reasons: k.Reasons, Ports: k.Ports, Last: k.LastSeen.UTC()}
-		for r := range row.Reasons {
-			row.Reasons[r] *= bpf.SampleEvery
-		}
+		scaleValues(row.Reasons, bpf.SampleEvery)
 		t.Talkers = append(t.Talkers, row)
 	}
 	t.Talkers = mergeExactRates(t.Talkers, exact, limit)
@@ -103,8 +71,25 @@ func (h *TopHandler) Top(limit int) (control.Top, error) {
 	return t, nil
 }
 
-// RunSamples reads the samples of dropped packets until ctx ends. It must not be called in a dry run.
-func (h *TopHandler) RunSamples(ctx context.Context) { h.samples.Run(ctx) }
+// RunSamples reads the samples of dropped packets until ctx ends. It must not be called in a dry run. A failure affects
+// only `mxshieldctl top`.
+func (h *TopHandler) RunSamples(ctx context.Context) {
+	err := h.opts.Shield.Samples(ctx, func(x bpf.Sample) {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.samples.Add(x.Source, x.Reason.String(), x.Port, x.Time)
+	})
+	if err != nil {
+		h.opts.Warnings.Warn("samples", "packet sampling has stopped, so `mxshieldctl top` is incomplete", err)
+	}
+}
+
+func (h *TopHandler) topSamples(limit int, now time.Time) []Talker {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	list, _ := h.samples.Top(limit, now)
+	return list
+}
 
 // RunCounters polls the drop counters of the blocks until ctx ends. It must not be called in a dry run.
 func (h *TopHandler) RunCounters(ctx context.Context) { h.dropCounters.Run(ctx) }
