@@ -8,6 +8,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/gossip"
 	"github.com/mxshield/mxshield/gossip/replica"
 )
@@ -84,10 +85,8 @@ func (c *Cluster) openGossip(ctx context.Context, respond QueryHandler) *gossip.
 			return g
 		}
 		c.warnings.Warn("cluster", "this node cannot join the cluster; it runs standalone and keeps retrying", err)
-		select {
-		case <-ctx.Done():
+		if !task.Sleep(ctx, joinRetryInterval) {
 			return nil
-		case <-time.After(joinRetryInterval):
 		}
 	}
 }

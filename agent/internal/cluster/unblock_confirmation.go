@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // Confirm waits at most confirmTimeout for the peers to acknowledge a change. The interval at which it polls them
@@ -36,10 +37,7 @@ func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Co
 	defer cancel()
 	confirmed := c.replica.Confirmed(from, to)
 	for pause := minConfirmInterval; len(confirmed) < len(c.transport.Peers()) && ctx.Err() == nil; pause = min(2*pause, maxConfirmInterval) {
-		select {
-		case <-ctx.Done():
-		case <-time.After(pause):
-		}
+		task.Sleep(ctx, pause)
 		confirmed = c.replica.Confirmed(from, to)
 	}
 	result := &control.Confirmation{Confirmed: len(confirmed)}

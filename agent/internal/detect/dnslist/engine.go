@@ -26,6 +26,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
 // Resolver is the subset of resolve.Resolver that this package uses.
@@ -65,8 +66,8 @@ type Engine struct {
 	batchedCount   atomic.Int64       // number of sources in unprocessed batches
 	batchDropCount atomic.Uint64      // number of sources dropped because too many batches were waiting
 
-	setListsMu   sync.Mutex    // serializes SetLists
-	listsChanged chan struct{} // signals Run that the lists have changed
+	setListsMu   sync.Mutex  // serializes SetLists
+	listsChanged wake.Signal // signals Run that the lists have changed
 	mu           sync.Mutex
 	queue        sourceQueue
 	sources      sourceCache
@@ -107,7 +108,7 @@ func NewEngine(o Options) *Engine {
 	}
 	e := &Engine{
 		opts: o, queue: newSourceQueue(o.QueueSize), rdnsSlots: make(chan struct{}, maxRDNSLookups), sources: newSourceCache(o.MaxSources),
-		batches: make(chan []compactAddr, maxBatches), freeBatches: make(chan []compactAddr, 16), listsChanged: make(chan struct{}, 1),
+		batches: make(chan []compactAddr, maxBatches), freeBatches: make(chan []compactAddr, 16), listsChanged: wake.New(),
 	}
 	e.zones.Store(new([]*zone))
 	e.SetLists(o.Lists)
@@ -146,10 +147,7 @@ func (e *Engine) SetLists(lists []List) {
 		now = append(now, z)
 	}
 	e.zones.Store(&now)
-	select {
-	case e.listsChanged <- struct{}{}:
-	default:
-	}
+	e.listsChanged.Notify()
 	if unchanged < len(was) {
 		e.invalidateFindings()
 	}

@@ -110,7 +110,7 @@ func (t *Tracker) readSettings(ctx context.Context) time.Duration {
 			delete(t.lists, zone)
 		}
 	}
-	notifyNonBlocking(t.listsChanged) // a list may no longer be in use
+	t.listsChanged.Notify() // a list may no longer be in use
 	return settingsReloadInterval
 }
 

@@ -29,6 +29,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
 // BlockDuration is how long a source is blocked after a confirmed rejection.
@@ -76,8 +77,8 @@ type Tracker struct {
 	opts            Options
 	engine          *dnslist.Engine
 	confirmRequests chan confirmRequest
-	listsChanged    chan struct{} // signals Run that the lists have changed
-	settingsChanged chan struct{} // signals Run to reread the MTA's configuration
+	listsChanged    wake.Signal // signals Run that the lists have changed
+	settingsChanged wake.Signal // signals Run to reread the MTA's configuration
 
 	engineListsMu sync.Mutex // serializes updateEngineLists
 
@@ -124,8 +125,8 @@ func New(o Options) *Tracker {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	t := &Tracker{opts: o, confirmRequests: make(chan confirmRequest, maxPendingRequests), listsChanged: make(chan struct{}, 1),
-		settingsChanged: make(chan struct{}, 1), lists: map[string]*trackedList{}, sources: newSourceCache()}
+	t := &Tracker{opts: o, confirmRequests: make(chan confirmRequest, maxPendingRequests), listsChanged: wake.New(),
+		settingsChanged: wake.New(), lists: map[string]*trackedList{}, sources: newSourceCache()}
 	budgets := t.restore(o.Saved)
 	if t.countersHalvedAt == 0 {
 		t.countersHalvedAt = o.Now().Unix() // the first weekly halving of the counters is a week from now
@@ -214,7 +215,7 @@ func (t *Tracker) ListByNumber(n uint16) (name, page string) {
 // ScheduleSettingsReload makes Run reread the MTA's configuration.
 func (t *Tracker) ScheduleSettingsReload() {
 	if t != nil {
-		notifyNonBlocking(t.settingsChanged)
+		t.settingsChanged.Notify()
 	}
 }
 
@@ -246,16 +247,8 @@ func (t *Tracker) findOrAddListLocked(name string) *trackedList {
 		t.lists[n.Zone] = l
 	}
 	l.List = n
-	notifyNonBlocking(t.listsChanged)
+	t.listsChanged.Notify()
 	return l
-}
-
-// notifyNonBlocking sends on c, a channel with a buffer of one, without blocking.
-func notifyNonBlocking(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 // maxAcceptedRatio limits the fraction of the sources rejected by a DNSBL from which the MTA later accepts mail. A few

@@ -23,6 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/store"
@@ -135,10 +136,8 @@ func (t *Tracker) watch(ctx context.Context, d time.Duration) {
 			t.opts.Warnings.Check("proxy connections", "cannot find the proxies that connect to the mail server; add them to `allow` in the config", err)
 			t.observeEnds(ended, time.Now())
 		}
-		select {
-		case <-ctx.Done():
+		if !task.Sleep(ctx, pause) {
 			return
-		case <-time.After(pause):
 		}
 	}
 }

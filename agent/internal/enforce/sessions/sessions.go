@@ -22,6 +22,8 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
 // Options configures a Closer.
@@ -51,7 +53,7 @@ const (
 // A Closer closes the sessions of blocked sources. AddPrefix, ScanAll and Status are safe for concurrent use.
 type Closer struct {
 	opts   Options
-	wakeup chan struct{}
+	wakeup wake.Signal
 
 	mu              sync.Mutex
 	pendingPrefixes map[netip.Prefix]int // remaining scans for each newly blocked prefix
@@ -69,7 +71,7 @@ func New(o Options) *Closer {
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
-	return &Closer{opts: o, wakeup: make(chan struct{}, 1), pendingPrefixes: map[netip.Prefix]int{}}
+	return &Closer{opts: o, wakeup: wake.New(), pendingPrefixes: map[netip.Prefix]int{}}
 }
 
 // AddPrefix schedules a scan for the sessions of the newly blocked prefix p. It does not block.
@@ -81,7 +83,7 @@ func (cl *Closer) AddPrefix(p netip.Prefix) {
 		cl.fullScansLeft = maxScans
 	}
 	cl.mu.Unlock()
-	cl.wake()
+	cl.wakeup.Notify()
 }
 
 // ScanAll schedules a scan that closes the sessions of all blocked sources, including those that were blocked while the
@@ -90,14 +92,7 @@ func (cl *Closer) ScanAll() {
 	cl.mu.Lock()
 	cl.fullScansLeft = maxScans
 	cl.mu.Unlock()
-	cl.wake()
-}
-
-func (cl *Closer) wake() {
-	select {
-	case cl.wakeup <- struct{}{}:
-	default:
-	}
+	cl.wakeup.Notify()
 }
 
 // Status holds the statistics of a Closer.
@@ -124,12 +119,10 @@ func (cl *Closer) Run(ctx context.Context) error {
 		}
 		start := time.Now()
 		if cl.scan() {
-			cl.wake()
+			cl.wakeup.Notify()
 		}
-		select {
-		case <-ctx.Done():
+		if !task.Sleep(ctx, cl.opts.Interval-time.Since(start)) {
 			return nil
-		case <-time.After(cl.opts.Interval - time.Since(start)):
 		}
 	}
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
@@ -291,10 +292,7 @@ func (in *Inbox) Run(ctx context.Context) {
 // log a day and receives complaints every minute. Complaints that arrive during the pause are verified together in the
 // next search.
 func (in *Inbox) throttle(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
+	task.Sleep(ctx, d)
 }
 
 func (in *Inbox) save() {

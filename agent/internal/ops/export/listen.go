@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/gossip"
 )
 
@@ -53,10 +54,8 @@ func ServeWithRetry(ctx context.Context, warnings *health.Warnings, key, text st
 			return
 		}
 		warnings.Warn(key, text, hint.Add(err, listenHint(err)))
-		select {
-		case <-ctx.Done():
+		if !task.Sleep(ctx, listenRetryInterval) {
 			return
-		case <-time.After(listenRetryInterval):
 		}
 	}
 }

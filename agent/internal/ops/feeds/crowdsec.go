@@ -11,6 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/listfile"
 )
 
@@ -127,7 +128,7 @@ func (w *feedWorker) pollCrowdSec(ctx context.Context) {
 	f := newCrowdSecPoller(w, time.Now())
 	for {
 		wait := f.poll(ctx, time.Now())
-		if !sleep(ctx, wait) {
+		if !task.Sleep(ctx, wait) {
 			return
 		}
 	}

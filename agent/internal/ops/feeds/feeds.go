@@ -32,6 +32,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
 // Feed is the configuration of one external blocklist.
@@ -69,7 +70,7 @@ type Options struct {
 // Feeds keeps the configured lists up to date. It is safe for concurrent use.
 type Feeds struct {
 	opts          Options
-	configChanged chan struct{}
+	configChanged wake.Signal
 	applyMu       sync.Mutex // held while a list is assessed and activated
 
 	mu      sync.Mutex // guards the fields below
@@ -93,7 +94,7 @@ func New(o Options) *Feeds {
 	if o.TrustedNow == nil {
 		o.TrustedNow = func(now time.Time) time.Time { return now }
 	}
-	f := &Feeds{opts: o, configChanged: make(chan struct{}, 1), records: decodeRecords(o.Saved)}
+	f := &Feeds{opts: o, configChanged: wake.New(), records: decodeRecords(o.Saved)}
 	f.Configure(o.Feeds)
 	return f
 }
@@ -115,10 +116,7 @@ func (f *Feeds) Configure(list []Feed) {
 			f.records[x.SourceHash()] = &sourceRecord{}
 		}
 	}
-	select {
-	case f.configChanged <- struct{}{}:
-	default:
-	}
+	f.configChanged.Notify()
 }
 
 func (f *Feeds) currentWorkers() []*feedWorker {
@@ -295,20 +293,8 @@ func (w *feedWorker) run(ctx context.Context) {
 			first = time.Time{}
 			wait = time.Second
 		}
-		if !sleep(ctx, min(wait, time.Minute)) { // wakes each minute to notice clock changes and suspends
+		if !task.Sleep(ctx, min(wait, time.Minute)) { // wakes each minute to notice clock changes and suspends
 			return
 		}
-	}
-}
-
-// sleep waits for d. It returns false if ctx is canceled first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
 	}
 }

@@ -25,6 +25,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
 // Channel is a destination for notifications. Create one with [MailChannel], [WebhookChannel], [CommandChannel] or
@@ -111,7 +112,7 @@ func New(o Options) *Notifier {
 	n := &Notifier{opts: o, alertLog: was.AlertLog, attackDetector: was.Attacks, weeklySummary: was.Week, lastDropTotal: was.LastDropTotal}
 	for i := range o.Channels {
 		w := &o.Channels[i]
-		n.outboxes = append(n.outboxes, &outbox{channel: w, queue: was.Queued[w.Kind+" "+w.To], wakeup: make(chan struct{}, 1)})
+		n.outboxes = append(n.outboxes, &outbox{channel: w, queue: was.Queued[w.Kind+" "+w.To], wakeup: wake.New()})
 	}
 	return n
 }

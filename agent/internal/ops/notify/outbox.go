@@ -6,6 +6,8 @@ import (
 	"errors"
 	"slices"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
 const (
@@ -33,7 +35,7 @@ func (e permanentError) Unwrap() error { return e.error }
 type outbox struct {
 	channel     *Channel
 	queue       []*Message // undelivered messages, oldest first
-	wakeup      chan struct{}
+	wakeup      wake.Signal
 	attempts    int // consecutive failed attempts for the oldest message
 	nextAttempt time.Time
 
@@ -72,7 +74,7 @@ func (b *outbox) addLocked(m *Message) {
 		b.queue = b.queue[1:]
 		b.discardedCount++
 	}
-	b.wake()
+	b.wakeup.Notify()
 }
 
 // dropResolvedLocked removes undelivered messages whose alerts have all resolved, because the message that reports the
@@ -161,14 +163,7 @@ func (b *outbox) redact(edit func(string) string) {
 // resetBackoffLocked clears the error state of the channel, so that queued messages are sent immediately.
 func (b *outbox) resetBackoffLocked() {
 	b.attempts, b.nextAttempt, b.lastError, b.failingSince = 0, time.Time{}, "", time.Time{}
-	b.wake()
-}
-
-func (b *outbox) wake() {
-	select {
-	case b.wakeup <- struct{}{}:
-	default:
-	}
+	b.wakeup.Notify()
 }
 
 // recordAttempt updates the outbox with the result of a delivery attempt.

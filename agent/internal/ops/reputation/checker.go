@@ -24,6 +24,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 const (
@@ -167,12 +168,8 @@ func (c *Checker) Run(ctx context.Context) {
 		} else {
 			wait = max(wait, min(at.Sub(c.opts.Now()), time.Minute)) // wakes each minute to notice clock changes
 		}
-		t := time.NewTimer(wait)
-		select {
-		case <-ctx.Done():
-			t.Stop()
+		if !task.Sleep(ctx, wait) {
 			return
-		case <-t.C:
 		}
 		if own == nil || c.opts.Now().Before(at) && at.Sub(c.opts.Now()) <= 2*c.checkInterval {
 			continue
