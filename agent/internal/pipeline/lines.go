@@ -13,15 +13,22 @@ import (
 // Run processes batches of lines until ctx is done. The watchdog sends on the channel named probe to check that the
 // loop is running.
 func (p *Pipeline) Run(ctx context.Context, lines <-chan tail.Batch, probe <-chan struct{}) {
+	idle := time.NewTimer(heldEventInterval)
+	defer idle.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-probe:
+		case <-idle.C:
+			if p.releaseWhileIdle() {
+				idle.Reset(heldEventInterval)
+			}
 		case b := <-lines:
 			p.opts.Floods.ObserveLines(len(b.Lines))
 			p.Process(&b)
 			p.opts.State.WaitForDisk(ctx)
+			idle.Reset(heldEventInterval)
 		}
 	}
 }
@@ -56,6 +63,9 @@ func (p *Pipeline) processChunk(b *tail.Batch, lines [][]byte, at *engine.Clock)
 	var e maillog.Event // reused for all lines
 	recognized := 0
 	for _, line := range lines {
+		if p.parser.HasHeldEvents() {
+			p.releaseBeforeLocked(line, b.ReadTime, &e, at)
+		}
 		if p.processLineLocked(line, b.ReadTime, &e, at) {
 			last = e.Time
 			recognized++
@@ -63,6 +73,7 @@ func (p *Pipeline) processChunk(b *tail.Batch, lines [][]byte, at *engine.Clock)
 			recognized++ // the line is not an event, but shows that the input is a mail log
 		}
 	}
+	p.releaseDueLocked(b.ReadTime, &e, at)
 	p.opts.SelfCheck.CountLines(b.Input, len(lines), recognized)
 	return last
 }
@@ -75,6 +86,12 @@ func (p *Pipeline) processLineLocked(line []byte, read time.Time, e *maillog.Eve
 		p.driver.notify(func(o Observer) { o.OnLine(p.parser, nil, at) })
 		return false
 	}
+	p.processEventLocked(line, e, at)
+	return true
+}
+
+// processEventLocked counts and scores the event of a line, and passes it to the observers.
+func (p *Pipeline) processEventLocked(line []byte, e *maillog.Event, at *engine.Clock) {
 	dated := &p.datedEvent
 	*dated = *e
 	dated.Time = at.LineTime(e.Time)
@@ -87,7 +104,6 @@ func (p *Pipeline) processLineLocked(line []byte, read time.Time, e *maillog.Eve
 		p.driver.Submit(engine.TrialPassed(source))
 	}
 	p.driver.notify(func(o Observer) { o.OnLine(p.parser, dated, at) })
-	return true
 }
 
 // startQueriesLocked asks the DNSBLs and the peers about the client of an event, as the engine has requested.

@@ -2,6 +2,7 @@ package pipeline_test
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -51,4 +52,22 @@ func TestBlockAndEvidenceShareTransaction(t *testing.T) {
 			t.Fatalf("the block of %s was saved without its evidence or its score", b.Prefix)
 		}
 	}
+}
+
+// A password database's rejections count after a while, even if the client keeps its connections open and the log stays
+// silent.
+func TestHeldFailuresCountWithoutFurtherLines(t *testing.T) {
+	t.Parallel()
+	d := agenttest.New(t)
+	batch := tail.Batch{Input: "file:/log", ReadTime: time.Now().Add(-time.Minute), Checkpoint: []byte("1")}
+	for i := range 12 {
+		const format = "%s mx dovecot: auth: sql(user%d,198.18.0.7,<s%[2]d>): unknown user"
+		batch.Lines = append(batch.Lines, fmt.Appendf(nil, format, batch.ReadTime.Format(time.RFC3339), i))
+	}
+	d.Pipeline.Process(&batch)
+	if d.Drops("198.18.0.7") {
+		t.Fatal("the client was blocked before another database could accept its logins")
+	}
+	agenttest.Go(t, func(ctx context.Context) { d.Pipeline.Run(ctx, nil, nil) })
+	agenttest.Eventually(t, "the client is blocked", func() bool { return d.Drops("198.18.0.7") })
 }

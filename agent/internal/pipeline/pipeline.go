@@ -67,6 +67,7 @@ func New(d *Driver, o Options) *Pipeline {
 	cfg, state := d.opts.Config, d.opts.State
 	// All inputs share one parser, because a login or a rejection may appear in several logs and must count once.
 	p.parserOptions = maillog.Options{
+		HoldEvents:        true,
 		Seed:              state.Seed(),
 		MultipleLogs:      o.Inputs.HasMultipleLogs(),
 		Formats:           cfg.Formats,

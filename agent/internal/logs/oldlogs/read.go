@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -24,7 +25,8 @@ type Options struct {
 	MaxBytes int64
 
 	// OnLine is called for each line after it has been parsed. It may change the line's event, and reports whether to
-	// pass the event to OnEvent. The Line is valid only during the call.
+	// pass the event to OnEvent. The Line is valid only during the call. If the parser has held the event, OnLine is
+	// called again when it is released, with the file and number of a later line.
 	OnLine func(*Line) bool
 	// OnEvent is called for each event, in order, in a second goroutine. The times of events that were logged while the
 	// clock was briefly wrong have been corrected. The Event is valid only during the call.
@@ -88,6 +90,7 @@ func Read(ctx context.Context, o Options) (lines int, err error) {
 	r.events = startEventQueue(o.OnEvent)
 	defer r.events.close()
 	err = r.merge(ctx, logs)
+	r.releaseAll()
 	return r.lineCount, err
 }
 
@@ -145,11 +148,33 @@ func (r *reader) parseLine(l *cursor) {
 		r.notef("%s, line %d: a carriage return (CR) without a line feed does not end a line here; "+
 			`if it should, convert the log with: tr '\r' '\n'`, l.Name, l.lineNumber)
 	}
+	for r.opts.Parser.HasHeldEvents() {
+		e := r.events.next()
+		held := r.opts.Parser.ReleaseBefore(l.line, l.RefTime, e)
+		if held == nil {
+			break
+		}
+		r.deliver(held, e)
+	}
 	e := r.events.next()
 	if !r.opts.Parser.Parse(l.line, l.RefTime, e) {
 		e = nil
 	}
-	r.line.Number, r.line.Text, r.line.Event = l.lineNumber, l.line, e
+	r.line.Number = l.lineNumber
+	r.deliver(l.line, e)
+}
+
+// releaseAll passes the events that the parser still holds to the callbacks.
+func (r *reader) releaseAll() {
+	for r.opts.Parser.HasHeldEvents() {
+		e := r.events.next()
+		r.deliver(r.opts.Parser.ReleaseAt(time.Time{}, e), e)
+	}
+}
+
+// deliver passes a line to the callbacks. Its event e is nil or the result of r.events.next.
+func (r *reader) deliver(text []byte, e *maillog.Event) {
+	r.line.Text, r.line.Event = text, e
 	if r.opts.OnLine != nil && !r.opts.OnLine(&r.line) {
 		return
 	}

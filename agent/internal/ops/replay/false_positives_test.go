@@ -262,7 +262,7 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 			})
 		}},
 		{"pregreet once a day", block.ScopeMX,
-			slowly(day, 3, "postfix/postscreen[7]", `PREGREET 9 after 0 from [192.0.2.7]:4711: EHLO pc\r\nQUIT\r\n`)},
+			slowly(day, 3, "postfix/postscreen[7]", `PREGREET 9 after 0 from [192.0.2.7]:4711: EHLO pc\r\n`)},
 		{"the wizard's greeting with a message after it", block.ScopeMX,
 			slowly(0, 2, "postfix/postscreen[7]", `PREGREET 50 after 0 from [192.0.2.7]:4711: EHLO we-guess.mozilla.org\r\nMAIL FROM:<>\r\n`)},
 		{"relay attempts in separate sessions", block.ScopeMX, func(s *scenario) {

@@ -197,6 +197,7 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 			Formats:           cfg.Formats,
 			Traps:             traps,
 			Recipients:        true,
+			HoldEvents:        !o.printEvents, // --events shows each line by itself
 			AbuseReportSender: cfg.Report.From,
 		}),
 		weights:        cfg.Weights,

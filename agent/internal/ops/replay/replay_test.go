@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -208,6 +209,8 @@ func TestSkippingNoOpEventsKeepsResult(t *testing.T) {
 				t.Fatal(err)
 			}
 			got, _, _ := strings.Cut(out.String(), `,"seconds":`)
+			// A warning is dated by the newest event so far, which in a shuffled log may be a skipped one.
+			got = regexp.MustCompile(`,"since":"[^"]*"`).ReplaceAllString(got, "")
 			if len(r.blocks) == 0 || !all && got != last {
 				t.Fatalf("weight %v, %d blocks: with skipped events got\n%s\nwant\n%s", connect, len(r.blocks), got, last)
 			}

@@ -131,7 +131,8 @@ func (p *courierParser) parseRejectedCommand(b []byte, e *Event) {
 	if _, login, ok := bytes.Cut(b, []byte(`",cmd: AUTH `)); ok {
 		// The AUTH arguments are "MECHANISM[ INITIAL-RESPONSE][ USER]". If one word follows the mechanism, it is taken
 		// as the user name. If more follow, the first is skipped and the rest is the user name.
-		_, user, _ := bytes.Cut(login, []byte(" "))
+		mechanism, user, _ := bytes.Cut(login, []byte(" "))
+		p.step.mechanism = mechanism
 		_, u, both := bytes.Cut(user, []byte(" "))
 		if both {
 			user = u

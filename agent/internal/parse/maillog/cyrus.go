@@ -5,9 +5,9 @@ import "bytes"
 // parseCyrus parses "badlogin: NAME [IP] MECH ..." and "login: NAME [IP] USER MECH User logged in...". NAME comes from
 // a PTR record, and the C library accepts only valid host names there. Early versions omit the space after it. No other
 // client-controlled text precedes the address. For the format used since 3.13, see parseCyrusEvent.
-func (n *nameHasher) parseCyrus(m []byte, e *Event) bool {
+func (s *commonState) parseCyrus(m []byte, e *Event) bool {
 	if b, ok := cutPrefix(m, "event=login."); ok {
-		return n.parseCyrusEvent(b, e)
+		return s.parseCyrusEvent(b, e)
 	}
 	b, failed := cutPrefix(m, "badlogin: ")
 	if !failed {
@@ -30,12 +30,13 @@ func (n *nameHasher) parseCyrus(m []byte, e *Event) bool {
 			return false
 		}
 		e.Kind = AuthSuccess
-		n.setLogin(rest[:i], e)
+		s.setLogin(rest[:i], e)
 		return true
 	}
+	s.step.mechanism = rest[:wordLen(rest)]
 	u, reason := splitCyrusFailure(rest)
 	if e.Kind = classifyCyrusReason(reason); e.Kind == AuthFailure && len(u) > 0 {
-		n.setLogin(u, e)
+		s.setLogin(u, e)
 	}
 	return true
 }

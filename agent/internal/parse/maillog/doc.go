@@ -1,6 +1,6 @@
 // Package maillog parses each line of a mail server's log into at most one Event. It does not tail files, query DNS or
 // apply policy; package score evaluates the events. It can also report the delivery results of locally originated mail;
-// see Outgoing.
+// see Outgoing. An event that the rest of its session may show to be harmless can be held back; see Options.HoldEvents.
 //
 //	line -> headerParser (header.go) -> Parser (parser.go) -> per-server parser (postfix.go, ...) -> Event
 //
@@ -28,6 +28,7 @@
 //	format*       events from user-defined patterns; see package format
 //	state*        state kept between lines (queue IDs, logins, senders), and its encoding for restarts
 //	dnsbl*        DNSBL rejections; smtp_reply.go: SMTP replies; harmless_errors.go: errors that are not offences
+//	held*         offences that wait for the rest of their session; greetings.go: sessions that only greet
 //	outgoing.go   outgoing mail; remote_reject.go: its rejection by other servers
 //	mua*          fingerprints of mail clients
 //	spamtraps.go  spamtrap addresses

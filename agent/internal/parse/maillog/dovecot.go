@@ -160,6 +160,7 @@ func (p *dovecotParser) parseLogin(b []byte, e *Event) bool {
 			user, fields = user[:k], b[i-len(user)+k:]
 		}
 	}
+	p.step.session = p.loginSession(b[i:])
 	proxy, isProxy := cutPrefix(head, "proxy(")
 	if isProxy && !startedProxying(proxy, user) {
 		e.Kind = Other
@@ -174,11 +175,44 @@ func (p *dovecotParser) parseLogin(b []byte, e *Event) bool {
 	if kind == AuthFailure && p.isCleartextRejection(head, user, fields) {
 		kind = Other
 	}
-	if e.Kind = kind; kind == AuthFailure {
+	e.Kind = kind
+	switch {
+	case kind == AuthFailure:
 		p.setLogin(user, e)
 		e.Count *= max(1, n)
+	case len(user) > 0 && containsFold(head, passwordNotRejectedPhrases...):
+		p.step.kind, p.step.login = stepNotRejected, user
 	}
 	return true
+}
+
+// passwordNotRejectedPhrases mark the end of a session whose password was right, or could not be checked.
+var passwordNotRejectedPhrases = []string{"maximum number of connections", "internal failure", "internal login failure", "temporary failure"}
+
+// loginSession returns the key of the session=<S> field in b, or 0 if there is none.
+func (p *dovecotParser) loginSession(b []byte) uint64 {
+	i := lastIndex(b, ", session=<")
+	if i < 0 {
+		return 0
+	}
+	return p.sessionKey(untilClosingAngle(b[i+len(", session=<"):]))
+}
+
+// authSession returns the key of the session in the text between the user and the reason of an auth message, or 0 if
+// there is none. A worker of Dovecot 2.4 logs its PID in the same way, before the session.
+func (p *dovecotParser) authSession(b []byte) uint64 {
+	id := untilClosingAngle(b[bytes.LastIndexByte(b, '<')+1:])
+	if countLeading(id, classDigit, len(id)) == len(id) {
+		return 0
+	}
+	return p.sessionKey(id)
+}
+
+func (p *dovecotParser) sessionKey(id []byte) uint64 {
+	if len(id) == 0 {
+		return 0
+	}
+	return p.queueKey(id)
 }
 
 // startedProxying reports whether b, the text after "proxy(", is "U[,HOST:PORT]): Started proxying to ...", which a
@@ -326,10 +360,11 @@ func (p *dovecotParser) parseAuthService(h *header, m, b []byte, e *Event) bool 
 	return ok && p.parseAuth(h, b, e)
 }
 
-// parseAuth parses these messages of the auth process, the second of which is used since 2.4:
+// parseAuth parses these messages of the auth process, the last two of which are used since 2.4:
 //
 //	[conn unix:auth-worker (...): auth-worker<7>: ]DRIVER(U,IP[,<S>]): REASON
 //	auth(U,IP,sasl:mech)<S>: [Info: ]DRIVER: REASON
+//	auth-worker(U,IP)<PID><S>: [Info: ]request [7]: DRIVER: REASON
 //
 // The user name U precedes the address and the password may follow it. The line must therefore contain exactly one IP
 // address between a comma and a closing parenthesis. A client can make the line ambiguous with a crafted name, but the
@@ -370,10 +405,14 @@ func (p *dovecotParser) parseAuth(h *header, b []byte, e *Event) bool {
 	if !ok {
 		return false
 	}
+	p.step.session = p.authSession(b[n+1+len(user) : len(b)-len(reason)])
 	if reason, ok = cutInfoLevel(reason); !ok {
 		return false
 	}
 	if string(driver) == "auth" || string(driver) == "auth-worker" { // Dovecot 2.4 logs the driver after the client
+		if c, ok := cutPrefix(reason, "request ["); ok {
+			reason, _ = cutPrefix(c[countLeading(c, classDigit, 10):], "]: ")
+		}
 		i := bytes.Index(reason[:min(len(reason), 40)], []byte(": "))
 		if i < 0 {
 			return false
@@ -387,6 +426,7 @@ func (p *dovecotParser) parseAuth(h *header, b []byte, e *Event) bool {
 		}
 		if !isPAMCredentialFailure(reason) {
 			e.Kind = Other // a local PAM error, not a wrong password
+			p.step.kind, p.step.login = stepNotRejected, user
 			return true
 		}
 	}
@@ -423,7 +463,11 @@ func findAuthClient(b []byte, e *Event) (user, reason []byte, ok bool) {
 // examines at most a few hundred bytes on either side of i.
 func matchAuthClientAt(b []byte, i int) (at, n int, reason []byte, ok bool) {
 	rest := b[i+1:]
-	if c, session := cutPrefix(rest, "<"); session {
+	for range 2 { // the PID and the session
+		c, found := cutPrefix(rest, "<")
+		if !found {
+			break
+		}
 		k := bytes.IndexByte(c[:min(len(c), 100)], '>')
 		if k < 0 {
 			return 0, 0, nil, false
@@ -504,7 +548,8 @@ func (c *driverCache) hash(seed uint64, driver []byte) uint32 {
 //	pam_MODULE(dovecot:auth): authentication failure; logname=.. uid=.. euid=.. tty=dovecot ruser=U rhost=IP[ user=U2]
 //
 // pam_unix logs U2 only for an existing user, so no client text follows its last rhost=. Other modules, such as
-// pam_sss, repeat the client's input, so their lines must contain only one rhost=.
+// pam_sss, repeat the client's input, so their lines must contain only one rhost=. pam_sss logs a success in the same
+// form.
 func (p *dovecotParser) parsePAM(h *header, b []byte, e *Event) bool {
 	n := 0
 	for n < len(b) && n < 32 && (isAlnum(b[n]) || b[n] == '_') {
@@ -512,6 +557,11 @@ func (p *dovecotParser) parsePAM(h *header, b []byte, e *Event) bool {
 	}
 	module := b[:n]
 	b, ok := cutPrefix(b[n:], "(dovecot:auth): authentication failure; ")
+	accepted := false
+	if !ok {
+		b, accepted = cutPrefix(b, "(dovecot:auth): authentication success; ")
+		ok = accepted
+	}
 	i := lastIndex(b, " rhost=")
 	if !ok || i < 0 || len(b) > maxUntruncatedLen || string(module) != "pam_unix" && lastIndex(b[:i], " rhost=") >= 0 {
 		return false
@@ -531,6 +581,10 @@ func (p *dovecotParser) parsePAM(h *header, b []byte, e *Event) bool {
 	e.Kind, e.Source = AuthFailure, a
 	if j := bytes.Index(b[:i], []byte(" ruser=")); j >= 0 {
 		p.setLogin(b[j+len(" ruser="):i], e)
+	}
+	if accepted { // not a login yet, because a later module may still reject it
+		p.step.kind, p.step.login = stepNotRejected, e.Login
+		e.Kind = Other
 	}
 	return true
 }

@@ -224,6 +224,7 @@ func (p *eximParser) parseMessage(start eximMessageStart, m []byte, e *Event) bo
 	case eximStartMessageID:
 		return p.parseAfterMessageID(m[:start.prefixLen-1], b, e)
 	case eximStartAuthFailure:
+		p.step.mechanism = m[:wordLen(m)]
 		return p.parseAuthFailure(b, e)
 	case eximStartSMTP:
 		return p.parseSMTP(b, e)
@@ -379,15 +380,16 @@ func (p *eximParser) parseConnection(b []byte, e *Event) bool {
 // input="TEXT"`.
 func isEximProbe(b []byte) bool {
 	i := lastIndex(b, `input="`)
-	if i < 0 || !isLivenessProbe(b[i+len(`input="`):]) {
+	if i < 0 {
 		return false
 	}
-	for _, s := range [...]string{"connection from ", `"EHLO `, `"HELO `, `"NOOP`, `"QUIT`} {
-		if hasPrefix(b, s) {
-			return true
-		}
+	text, _, _ := bytes.Cut(b[i+len(`input="`):], []byte(`"`))
+	command, quoted := cutPrefix(b, `"`)
+	if !quoted {
+		command = []byte("CONNECT")
 	}
-	return false
+	kind := classifyPipelinedInput(command, text)
+	return kind == stepQuit || kind == stepWizardGreeting
 }
 
 // rareEximLineRules match infrequent Exim messages that consist of a literal prefix and the client's name and address.

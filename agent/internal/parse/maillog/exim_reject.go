@@ -371,9 +371,11 @@ func (p *eximParser) parseAuthFailure(b []byte, e *Event) bool {
 	switch {
 	case standard:
 		if containsFold(c, "temporary", "internal error") { // the authentication backend failed, so the client is not at fault
+			p.step.kind = stepNotRejected
 			return true
 		}
 	case !hasPrefix(b, "5") || isAuthBackendError(b[min(4, len(b)):]):
+		p.step.kind = stepNotRejected
 		return true // for example "435 Unable to authenticate at present"
 	case hasPrefix(b, "501 "):
 		// No password was checked for "501 Authentication cancelled" or "501 Invalid base64 data".

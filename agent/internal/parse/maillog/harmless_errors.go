@@ -3,26 +3,12 @@ package maillog
 // This file recognizes SMTP errors that legitimate clients also cause, and that give an attacker no information. They
 // yield events of kind Other, which do not count against the client.
 
-// thunderbirdHelo is what Thunderbird's account wizard sends to each SMTP port without waiting for the greeting, with
-// the line end escaped as in a log.
-const thunderbirdHelo = `EHLO we-guess.mozilla.org\r\n`
-
-// isLivenessProbe reports whether text, which a client sent without waiting for the server, is only a check that the
-// server is up. It recognizes a monitor's QUIT, and the EHLO and QUIT of Thunderbird's account wizard.
-func isLivenessProbe(text []byte) bool {
-	text, wizard := cutPrefix(text, thunderbirdHelo)
-	if wizard && (len(text) == 0 || text[0] == '"') { // Exim puts the text in quotes
-		return true
-	}
-	return len(text) >= 4 && hasPrefixFold(text, "quit") && (len(text) == 4 || !isAlnum(text[4]))
-}
-
 // isTransactionCommand reports whether b begins with a command or stage of a mail transaction, or with ETRN. Errors in
 // these commands are not offences, because they come from a mistyped address or follow a rejection that was already
 // counted.
 func isTransactionCommand(b []byte) bool {
 	for _, name := range [...]string{"mail", "rcpt", "data", "bdat", "etrn", "end-of-message"} {
-		if n := len(name); len(b) >= n && hasPrefixFold(b, name) && (len(b) == n || !isAlnum(b[n])) {
+		if startsWithCommand(b, name) {
 			return true
 		}
 	}

@@ -208,6 +208,11 @@ func (p *opensmtpdParser) parseSessionEvent(h *header, what, b []byte, e *Event)
 		}
 	case "bad-input":
 		e.Kind = ProtocolError
+		// OpenSMTPD closes the session without running the pipelined commands, and does not log them. They may be a
+		// monitor's EHLO and QUIT.
+		if bytes.HasSuffix(b, []byte(`: Pipelining not supported"`)) {
+			e.Kind = Other
+		}
 	case "authentication":
 		return p.parseAuthentication(h, b, e)
 	case "failed-command":

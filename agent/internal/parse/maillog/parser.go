@@ -43,6 +43,9 @@ type Options struct {
 	// MultipleLogs indicates that more than one log is read; see Parser.SwitchLog. A rejection that Exim writes to both
 	// its main log and its reject log then counts once.
 	MultipleLogs bool
+	// HoldEvents delays the offences that the rest of their session may show to be harmless. The caller must collect
+	// them with Parser.ReleaseBefore and Parser.ReleaseAt. Without it, every line yields its event at once.
+	HoldEvents bool
 }
 
 // A Parser parses the mail logs of one host. The lines of each log must be passed in order, because some lines depend
@@ -54,6 +57,7 @@ type Parser struct {
 	commonState
 	headers headerParser
 	streams logStreams
+	holder  eventHolder
 
 	postfix   postfixParser
 	exim      eximParser
@@ -71,6 +75,8 @@ type commonState struct {
 	logins              loginDeduplicator // failed logins that were already counted
 	traps               *Traps            // nil if no spamtraps are configured
 	lastRelayDenied     repeatDetector    // most recent RelayDenied event; see Event.SameMessage
+	currentLine         []byte            // the line that Parse was called with
+	step                sessionStep       // what the current line shows about its session
 	outgoingState       *outgoingTracker
 	lineHasOutgoing     bool // the current line produced a delivery result for outgoing mail
 	lineProvidesContext bool // the current line provides context for later lines
@@ -106,6 +112,7 @@ func New(o Options) *Parser {
 
 	p.postfix.commonState, p.exim.commonState, p.sendmail.commonState = &p.commonState, &p.commonState, &p.commonState
 	p.opensmtpd.commonState, p.dovecot.commonState, p.courier.commonState = &p.commonState, &p.commonState, &p.commonState
+	p.holder.init(&p.commonState, &o)
 	p.postfix.clientsByQueueID.init(n, age)
 	p.sendmail.rejectedRecipients.init(n, age)
 	p.sendmail.processLogins.init(n, age)
@@ -127,6 +134,7 @@ func New(o Options) *Parser {
 // an event in UTC.
 func (p *Parser) Parse(line []byte, ref time.Time, e *Event) bool {
 	p.lineHasOutgoing, p.lineProvidesContext = false, false
+	p.currentLine = line
 	s := p.streams.current
 	s.lineCount++
 	if s.untrustedBytes > 0 {
@@ -180,6 +188,7 @@ func (p *Parser) dispatch(h *header, e *Event) bool {
 	p.setHost(h.host)
 	s := p.streams.current
 	if h.isRepeatNotice {
+		p.step = sessionStep{}
 		return p.repeatLastEvent(h, e)
 	}
 	mta := h.role.mta
@@ -208,6 +217,7 @@ func (p *Parser) dispatch(h *header, e *Event) bool {
 	}
 	*ev = Event{Count: h.repeatCount, MTA: mta, Time: at}
 	h.logID = s.id
+	p.step = sessionStep{}
 	ok = false
 	switch mta {
 	case Postfix:
@@ -250,10 +260,22 @@ func (p *Parser) dispatch(h *header, e *Event) bool {
 		s.lastLogin = append(s.lastLogin[:0], ev.Login...)
 		ev.Login = nil
 	}
-	if e.Kind == AuthFailure && !e.PasswordUnchecked {
-		p.logins.deduplicate(h, e)
-	}
+	p.finishEvent(h, e)
 	return true
+}
+
+// finishEvent changes e to an Other event if it is held, or if it is a failed login that has already been counted.
+func (p *Parser) finishEvent(h *header, e *Event) {
+	isFailure := e.Kind == AuthFailure && !e.PasswordUnchecked
+	if isFailure && e.MTA == Postfix {
+		p.logins.getOrCreate(e.Source.As16()).recordReported(e.Count, e.Time.Unix())
+	}
+	switch {
+	case p.holder.enabled && p.holder.observe(h, e):
+		e.Kind, e.Count, e.Login = Other, 1, nil
+	case isFailure:
+		p.logins.deduplicate(h.loginReport, e)
+	}
 }
 
 // repeatLastEvent handles "last message repeated N times" by returning the previous event with a count of N. Both lines
@@ -284,8 +306,7 @@ func (p *Parser) repeatLastEvent(h *header, e *Event) bool {
 	if e.Kind == AuthFailure && len(s.lastLogin) > 0 {
 		e.Login = s.lastLogin
 	}
-	if h.loginReport = s.lastReport; e.Kind == AuthFailure && !e.PasswordUnchecked {
-		p.logins.deduplicate(h, e)
-	}
+	h.loginReport = s.lastReport
+	p.finishEvent(h, e)
 	return true
 }

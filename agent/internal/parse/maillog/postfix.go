@@ -153,7 +153,7 @@ func (p *postfixParser) parseSMTPD(h *header, e *Event) bool {
 		}
 	case 'i':
 		if b, ok := cutPrefix(m, "improper command pipelining after "); ok {
-			return parseClientAfterCommand(classifyPipelining(b), b, ':', e)
+			return p.parsePipelining(b, e)
 		}
 	case 'b':
 		if b, ok := cutPrefix(m, "bare <LF> received after "); ok {
@@ -323,6 +323,7 @@ func (p *postfixParser) parseDisconnect(b []byte, e *Event) bool {
 	if !ok || !atFieldEnd(b, ' ') {
 		return false
 	}
+	p.step.kind = classifySessionEnd(b)
 	n := 0
 	if len(b) == 0 {
 		if c := p.currentClient; c.disconnectedAfterAuth && c.addr == e.Source {
@@ -374,26 +375,23 @@ func (p *postfixParser) parseLostConnection(m []byte, e *Event) bool {
 		return false
 	}
 	rest, ok := p.parseClientCached(kind, c, e)
+	p.step.kind = stepEnded
 	if disconnected && hasPrefix(b, "AUTH from ") {
 		p.currentClient.disconnectedAfterAuth = ok
 	}
 	return ok && atFieldEnd(rest, 0)
 }
 
-// classifyPipelining returns the event kind for the rest of Postfix's "improper command pipelining after" line,
-// "COMMAND from CLIENT[: TEXT]". TEXT is what the client sent without waiting for the reply.
-func classifyPipelining(b []byte) Kind {
-	n := commandLen(b)
-	switch string(b[:n]) {
-	case "QUIT":
-		return Other
-	case "CONNECT", "EHLO", "HELO", "NOOP", "STARTTLS":
-		_, text, _ := bytes.Cut(b, []byte("]")) // skip past the client address
-		if _, text, ok := bytes.Cut(text, []byte(": ")); ok && isLivenessProbe(text) {
-			return Other
-		}
+// parsePipelining parses the rest of Postfix's "improper command pipelining after" line, "COMMAND from CLIENT[: TEXT]".
+// TEXT is what the client sent without waiting for the reply.
+func (p *postfixParser) parsePipelining(b []byte, e *Event) bool {
+	if !parseClientAfterCommand(ProtocolError, b, ':', e) {
+		return false
 	}
-	return ProtocolError
+	_, text, _ := bytes.Cut(b, []byte("]")) // skip past the client address
+	_, text, _ = bytes.Cut(text, []byte(": "))
+	p.applyEarlyInput(classifyPipelinedInput(b[:commandLen(b)], text), e)
+	return true
 }
 
 // ---- Accepted messages
@@ -420,7 +418,7 @@ func (p *postfixParser) parseClientLine(h *header, id, b []byte, e *Event) bool 
 		if i < 0 {
 			return false
 		}
-		rest = m[i:]
+		p.step.mechanism, rest = m[:i], m[i:]
 	}
 	u, ok := cutPrefix(rest, ", sasl_username=")
 	if !ok {

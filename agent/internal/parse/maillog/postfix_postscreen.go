@@ -17,7 +17,7 @@ var postscreenLineRules = [...]struct {
 	{"PREGREET ", []byte(" from "), Pregreet},
 	{"DNSBL rank ", []byte(" for "), DNSBLReject},
 	{"HANGUP after ", []byte(" from "), LostConnection},
-	{"BARE NEWLINE from ", nil, ProtocolError},
+	{postscreenNewlinePrefix, nil, ProtocolError},
 	{"COMMAND TIME LIMIT from ", nil, ProtocolError},
 	{"COMMAND COUNT LIMIT from ", nil, ProtocolError},
 	{"COMMAND LENGTH LIMIT from ", nil, ProtocolError},
@@ -33,14 +33,35 @@ var postscreenLineRules = [...]struct {
 	{"ALLOWLIST VETO ", nil, Other},
 }
 
-const postscreenPipeliningPrefix = "COMMAND PIPELINING from "
+const (
+	postscreenNewlinePrefix    = "BARE NEWLINE from "
+	postscreenPipeliningPrefix = "COMMAND PIPELINING from "
+)
 
-// isPipelinedProbe reports whether a postscreen pipelining warning, " after CMD: TEXT", comes from a client that only
-// checks that the server is up, such as a monitor that sends QUIT early.
-func isPipelinedProbe(b []byte) bool {
-	b, ok := cutPrefix(b, " after ")
-	text, hasText := cutPrefix(b[commandLen(b):], ": ")
-	return ok && hasText && isLivenessProbe(text)
+// classifyPostscreenStep records what a line with the given prefix shows about its session. The line's client is
+// "[IP]:PORT", and rest is the text after it.
+func (p *postfixParser) classifyPostscreenStep(prefix string, client, rest []byte, e *Event) {
+	switch {
+	case e.Kind == Pregreet:
+		text, _ := cutPrefix(rest, ": ")
+		p.applyEarlyInput(classifyEarlyInput(text), e)
+	case prefix == postscreenPipeliningPrefix:
+		rest, _ = cutPrefix(rest, " after ")
+		command, text, _ := bytes.Cut(rest, []byte(": "))
+		p.applyEarlyInput(classifyPipelinedInput(command, text), e)
+		if startsWithCommand(text, "quit") { // the command before it has its own line if it was an offence
+			e.Kind = Other
+		}
+	case prefix == postscreenNewlinePrefix:
+		p.step.kind = stepEarlyGreeting // the line does not show the command
+	case e.Kind == LostConnection:
+		p.step.kind = stepEnded
+	case e.Kind == Disconnect:
+		p.step.kind = stepClosed
+	}
+	if p.step.kind != stepNone {
+		p.step.session = p.queueKey(client)
+	}
 }
 
 func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
@@ -78,11 +99,7 @@ func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
 			return false
 		}
 		e.Kind, e.Source, e.FromPostscreen = l.kind, a, l.kind == DNSBLReject
-		if l.kind == Pregreet && hasPrefix(rest, ": ") && isLivenessProbe(rest[2:]) {
-			e.Kind = Other
-		} else if l.prefix == postscreenPipeliningPrefix && isPipelinedProbe(rest) {
-			e.Kind = Other
-		}
+		p.classifyPostscreenStep(l.prefix, b[:len(b)-len(rest)], rest, e)
 		return true
 	}
 	return false

@@ -59,7 +59,7 @@ func (p *postfixParser) parseWarning(h *header, b []byte, e *Event) bool {
 		return false
 	}
 	// Record that this failure had its own log line, so that it is not counted again from the totals in the session's
-	// disconnect line. For an AuthFailure event, loginDeduplicator.deduplicate records this instead.
+	// disconnect line. For an AuthFailure event, Parser.finishEvent records this instead.
 	if e.Kind != AuthFailure {
 		p.logins.getOrCreate(e.Source.As16()).recordReported(e.Count, e.Time.Unix())
 	} else if name := p.saslNames.takeName(h.logHostKey(), e.Time.Unix(), e.Count); e.User == 0 && name != nil {
@@ -76,6 +76,7 @@ func (p *postfixParser) parseSASLFailure(b []byte, e *Event) bool {
 	if i < 0 {
 		return false
 	}
+	p.step.mechanism = b[:i]
 	b = b[i:]
 	if hasPrefix(b, " authentication aborted") {
 		e.Kind = Other
@@ -95,7 +96,11 @@ func (p *postfixParser) parseSASLFailure(b []byte, e *Event) bool {
 		}
 		r = r[:u]
 	}
-	if isAuthBackendError(r) || failedBeforePasswordCheck(r) {
+	switch {
+	case isAuthBackendError(r):
+		p.step.kind, p.step.login = stepNotRejected, e.Login
+		e.Kind, e.User = Other, 0
+	case failedBeforePasswordCheck(r):
 		e.Kind, e.User = Other, 0
 	}
 	return true

@@ -250,6 +250,7 @@ func (p *sendmailParser) parseLogin(h *header, b []byte, e *Event) bool {
 	e.Kind = AuthSuccess
 	if i := lastIndex(b, ", mech="); i >= 0 {
 		p.setLogin(b[:i], e)
+		p.step.mechanism, _, _ = bytes.Cut(b[i+len(", mech="):], []byte(","))
 	}
 	if p.outgoingState.enabled && len(h.pid) > 0 {
 		w := p.processLogins.add(p.processKey(h), e.Source, e.Time.Unix(), true)
@@ -267,7 +268,8 @@ func (p *sendmailParser) parseAuthFailure(b []byte, e *Event) bool {
 		return false
 	}
 	e.Kind = AuthFailure
-	if _, reason, ok := bytes.Cut(head, []byte("): ")); ok {
+	if mechanism, reason, ok := bytes.Cut(head, []byte("): ")); ok {
+		p.step.mechanism = mechanism
 		if isAuthBackendError(reason) || failedBeforePasswordCheck(reason) || hasPrefix(reason, "no connection") || hasPrefix(reason, "can't connect") || hasPrefix(reason, "remote authentication server unavailable") {
 			e.Kind = Other
 			return true

@@ -97,13 +97,10 @@ type databaseFailure struct {
 
 // deduplicate reduces e.Count to the failures that have not been counted yet. If none remain, it changes the event's
 // kind to Other.
-func (t *loginDeduplicator) deduplicate(h *header, e *Event) {
+func (t *loginDeduplicator) deduplicate(report loginReport, e *Event) {
 	now := e.Time.Unix()
 	l := t.getOrCreate(e.Source.As16())
-	if e.MTA == Postfix {
-		l.recordReported(e.Count, now)
-	}
-	n := l.countNewFailures(h, e.User, e.Count, now)
+	n := l.countNewFailures(report, e.User, e.Count, now)
 	if n > 0 {
 		if e.Count = n; e.Login == nil {
 			l.unnamedCount = uint16(min(int(l.unnamedCount)+n, math.MaxUint16))
@@ -159,25 +156,25 @@ func (l *loginFailures) countUnreported(n int, now int64) int {
 	return n - known
 }
 
-func (l *loginFailures) countNewFailures(h *header, user uint64, n int, now int64) int {
+func (l *loginFailures) countNewFailures(report loginReport, user uint64, n int, now int64) int {
 	if d := now - l.lastCountedAt; d > loginWindowSeconds || d < -loginWindowSeconds {
 		*l = loginFailures{lastCountedAt: now, reportedCount: l.reportedCount, reportedAt: l.reportedAt}
 	}
-	if h.loginReport.reporter != reporterServer && user != 0 {
-		s := &l.lastDBFailure[h.loginReport.reporter-reporterAuth]
-		if user == s.user && h.loginReport.database != s.database && now-s.failedAt <= 1 && s.failedAt-now <= 1 {
+	if report.reporter != reporterServer && user != 0 {
+		s := &l.lastDBFailure[report.reporter-reporterAuth]
+		if user == s.user && report.database != s.database && now-s.failedAt <= 1 && s.failedAt-now <= 1 {
 			return 0
 		}
-		*s = databaseFailure{user, now, h.loginReport.database}
+		*s = databaseFailure{user, now, report.database}
 	}
-	known := min(n, int(l.expectedReports[h.loginReport.reporter]))
-	l.expectedReports[h.loginReport.reporter] -= uint16(known)
+	known := min(n, int(l.expectedReports[report.reporter]))
+	l.expectedReports[report.reporter] -= uint16(known)
 	if n -= known; n == 0 {
 		return 0
 	}
 	l.lastCountedAt = now
 	for r := range l.expectedReports {
-		if loginReporter(r) != h.loginReport.reporter {
+		if loginReporter(r) != report.reporter {
 			l.expectedReports[r] = uint16(min(int(l.expectedReports[r])+n, 1<<16-1))
 		}
 	}

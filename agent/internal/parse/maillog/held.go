@@ -1,0 +1,164 @@
+package maillog
+
+import (
+	"net/netip"
+	"time"
+)
+
+// Some offences are harmless if the session goes on in a certain way: another password database accepts the login
+// (held_logins.go), or a client that greeted too early only says QUIT (held_greetings.go). With Options.HoldEvents, the
+// line of such an offence yields an Other event, and its own event is held until one of three things happens:
+//
+//   - A later line shows that it was harmless. The event is dropped.
+//   - A later line confirms it. The event is released at once.
+//   - Its deadline passes. The event is released, so a client gains nothing by keeping the connection open.
+//
+// Held events are not part of the saved state.
+
+// holdTime is how long an event is normally held. Dovecot delays a failure by two seconds and the client's next attempt
+// by four more, and PAM delays the next database by up to three.
+const holdTime = 10 * time.Second
+
+// A sessionStep is what a line shows about its session, in addition to its event.
+type sessionStep struct {
+	kind    stepKind
+	session uint64 // set for Dovecot and postscreen; other servers have a process for each session
+	// mechanism is the SASL mechanism of a login that a server reports, or the name of Exim's authenticator.
+	mechanism []byte
+	login     []byte // login name for stepNotRejected, if the line has one
+}
+
+type stepKind uint8
+
+const (
+	stepNone           stepKind = iota
+	stepNotRejected             // a login attempt ended without a session, but its password was not found wrong
+	stepEarlyGreeting           // the event is a protocol error, but the client has only greeted so far
+	stepWizardGreeting          // like stepEarlyGreeting, for Thunderbird's account wizard
+	stepQuit                    // the client has only greeted, and has sent QUIT
+	stepClosed                  // the session ended, and the line shows no further command
+	stepEnded                   // the session ended in any other way
+)
+
+// eventHolder decides which events are held, dropped and confirmed.
+type eventHolder struct {
+	*commonState
+	enabled      bool
+	queue        heldQueue
+	recentLogins pendingTable // see recordLogin
+	quitSessions pendingTable // postscreen sessions that have reached stepQuit
+}
+
+func (t *eventHolder) init(common *commonState, o *Options) {
+	t.commonState = common
+	t.enabled = o.HoldEvents
+	t.recentLogins.init(min(o.MaxPending, maxRecentLogins), recentLoginSeconds)
+	t.quitSessions.init(initialRingSize, int64(holdTime/time.Second))
+}
+
+// observe applies a line's event to the held events of its client. It reports whether the event itself is held or
+// dropped.
+func (t *eventHolder) observe(h *header, e *Event) (withheld bool) {
+	switch {
+	case e.Kind == AuthFailure && !e.PasswordUnchecked:
+		return t.observeFailure(h, e)
+	case e.Kind == AuthSuccess:
+		t.observeSuccess(h, e)
+	case t.step.kind == stepNotRejected:
+		t.dropBackendFailures(e.Source, t.nameKey(t.step.login))
+	case t.step.kind == stepEarlyGreeting || t.step.kind == stepWizardGreeting:
+		t.holdGreeting(h, e)
+		return true
+	case e.Kind == Connect && h.role.daemon == daemonSMTPD && !e.Submission:
+		t.passGreetingToSMTPD(h, e)
+	}
+	if t.step.kind >= stepQuit {
+		t.endSession(h, e)
+	}
+	return false
+}
+
+// sessionOf returns the key of the current line's session, or 0 if the line does not identify it.
+func (t *eventHolder) sessionOf(h *header, e *Event) uint64 {
+	if t.step.session != 0 || e.MTA == Dovecot || len(h.pid) == 0 {
+		return t.step.session
+	}
+	return t.processKey(h)
+}
+
+// endSession confirms the held events of a session, except for greetings that the end shows to be harmless.
+func (t *eventHolder) endSession(h *header, e *Event) {
+	if t.step.kind == stepQuit && h.role.daemon == daemonPostscreen {
+		t.quitSessions.add(t.step.session, e.Source, e.Time.Unix(), false)
+	}
+	if t.queue.isEmpty() {
+		return
+	}
+	session := t.sessionOf(h, e)
+	for w := range t.queue.undecided(e.Source) {
+		switch {
+		case session == 0 || w.session != session && w.smtpdSession != session:
+		case w.isHarmlessGreeting(t.step.kind):
+			t.queue.remove(w)
+		default:
+			t.queue.confirm(w, e.Time)
+		}
+	}
+}
+
+// hold adds the current line's event to the queue, to be released after d.
+func (t *eventHolder) hold(h *header, e *Event, reason holdReason, d time.Duration) *heldEvent {
+	w := t.queue.add(e, t.currentLine, e.Time.Add(d), h.readTime.Add(d))
+	w.reason = reason
+	w.session = t.sessionOf(h, e)
+	w.report = h.loginReport
+	return w
+}
+
+// addrKey returns a key for a pendingTable that combines an address with a hash.
+func (t *eventHolder) addrKey(a netip.Addr, h uint64) uint64 {
+	b := a.As16()
+	return max(1, hash(t.seed^h, b[:], false))
+}
+
+// HasHeldEvents reports whether any events await release; see Options.HoldEvents.
+func (p *Parser) HasHeldEvents() bool { return !p.holder.queue.isEmpty() }
+
+// ReleaseBefore fills e with a held event that is due by the timestamp of next, the line that will be parsed next. It
+// returns the event's own line, or nil if no event is due. Call it until it returns nil before each call of Parse.
+//
+// The event's time is that at which it became due. The line and e.Login are valid until the next call of Parse.
+func (p *Parser) ReleaseBefore(next []byte, ref time.Time, e *Event) (line []byte) {
+	w := p.holder.queue.first()
+	if w == nil {
+		return nil
+	}
+	if !w.confirmed {
+		at, ok := p.Timestamp(next, ref)
+		if !ok || !at.After(w.deadline) {
+			return nil
+		}
+	}
+	return p.release(w, e)
+}
+
+// ReleaseAt is like ReleaseBefore, for use when there is no next line. It compares now with the reference times at
+// which the events were parsed. At the end of the logs, the zero time releases all events.
+func (p *Parser) ReleaseAt(now time.Time, e *Event) (line []byte) {
+	w := p.holder.queue.first()
+	if w == nil || !w.confirmed && !now.IsZero() && now.Before(w.readDeadline) {
+		return nil
+	}
+	return p.release(w, e)
+}
+
+func (p *Parser) release(w *heldEvent, e *Event) (line []byte) {
+	p.lineHasOutgoing, p.lineProvidesContext = false, false
+	p.holder.queue.remove(w)
+	*e = w.event
+	if e.Kind == AuthFailure {
+		p.logins.deduplicate(w.report, e)
+	}
+	e.Time = w.deadline
+	return w.line
+}

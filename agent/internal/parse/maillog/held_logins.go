@@ -1,0 +1,217 @@
+package maillog
+
+import (
+	"net/netip"
+	"time"
+)
+
+// This file holds the failed logins that the same session may still make good; see held.go.
+//
+// A backend, which is one of Dovecot's password databases or a PAM module, logs its own rejection although the next
+// backend may accept the password. That is always held. The server's own report of a failure confirms it.
+//
+// The server's report is held only if the client may go on to succeed: the mechanism sends no password, so that it can
+// fail although the password is right, or the user has recently logged in from the address. Any other report counts at
+// once.
+
+const (
+	maxRecentLogins    = 1 << 14
+	recentLoginSeconds = 7 * 24 * 3600
+	// smtpHoldTime replaces holdTime for a backend's rejection of a user who has recently logged in from the address,
+	// if the line names no IMAP or POP3 session. Postfix logs a login only with the first recipient, and Exim with the
+	// message. It is shorter than loginWindowSeconds.
+	smtpHoldTime = 3 * time.Minute
+)
+
+// A nameKey identifies a login name. The zero value means that the name is unknown.
+type nameKey struct{ local, domain uint64 }
+
+func (t *eventHolder) nameKey(login []byte) nameKey {
+	local, domain := splitAddressAt(login, lastAtSign(login))
+	return nameKey{t.userHash(local), t.userHash(domain)}
+}
+
+func (k nameKey) isUnknown() bool { return k == nameKey{} }
+
+// matches reports whether two names are the same account. A backend may remove the domain or add a default one.
+func (k nameKey) matches(o nameKey) bool {
+	return k.local == o.local && (k.domain == o.domain || k.domain == 0 || o.domain == 0)
+}
+
+// challengeMechanisms are parts of the names of the SASL mechanisms that send no password.
+var challengeMechanisms = []string{"cram", "digest", "ntlm", "spa", "gss", "oauth", "apop"}
+
+// recordLogin remembers a login under its name, and under the unknown name.
+func (t *eventHolder) recordLogin(e *Event, name nameKey) {
+	t.recentLogins.add(t.addrKey(e.Source, 0), e.Source, e.Time.Unix(), false)
+	if !name.isUnknown() {
+		t.recentLogins.add(t.addrKey(e.Source, name.local), e.Source, e.Time.Unix(), false)
+	}
+}
+
+// lastLogin returns the record of the last login of a name from the source of e, or nil.
+func (t *eventHolder) lastLogin(e *Event, name nameKey) *pendingEntry {
+	return t.recentLogins.getUnexpired(t.addrKey(e.Source, name.local), e.Time.Unix())
+}
+
+// observeFailure reports whether a failed login is held or dropped.
+func (t *eventHolder) observeFailure(h *header, e *Event) bool {
+	if e.MTA == Dovecot && h.loginReport.reporter != reporterServer {
+		return t.observeBackendFailure(h, e)
+	}
+	return t.observeServerFailure(h, e)
+}
+
+func (t *eventHolder) observeBackendFailure(h *header, e *Event) bool {
+	name := t.nameKey(e.Login)
+	if name.isUnknown() {
+		return false // no login could be matched with it
+	}
+	d := holdTime
+	if login := t.lastLogin(e, name); login != nil {
+		// The login may have been read first, because the backend is another process and may have another log.
+		if lead := login.addedAt - e.Time.Unix(); lead >= 0 && lead <= int64(holdTime/time.Second) {
+			return true
+		}
+		if t.step.session == 0 {
+			d = smtpHoldTime
+		}
+	}
+	for w := range t.queue.undecided(e.Source) {
+		switch {
+		case w.session == 0 || w.session != t.step.session:
+		case w.name.local != name.local: // the client has failed with the earlier name, or it would not try another
+			t.queue.confirm(w, e.Time)
+		case w.report.reporter == h.loginReport.reporter && w.report.database != h.loginReport.database:
+			return true // another backend rejects the same attempt
+		}
+	}
+	w := t.hold(h, e, heldBackendFailure, d)
+	w.name = name
+	return true
+}
+
+func (t *eventHolder) observeServerFailure(h *header, e *Event) bool {
+	session := t.sessionOf(h, e)
+	mechanism := t.userHash(t.step.mechanism)
+	name := t.nameOrOldestHeld(e.Source, t.nameKey(e.Login))
+	reason := t.serverFailureReason(e, name)
+
+	// A client that falls back to other mechanisms tries each once, and keeps its name.
+	isRetry := false
+	for w := range t.queue.undecided(e.Source) {
+		if w.isServerFailure() && w.session == session && session != 0 {
+			isRetry = isRetry || w.mechanism == mechanism || !w.name.isUnknown() && !name.isUnknown() && !w.name.matches(name)
+		}
+	}
+	if isRetry {
+		reason = heldInOrder
+	}
+	if reason != heldInOrder {
+		t.holdServerFailure(h, e, reason, name)
+		return true
+	}
+	confirmedAny := false
+	for w := range t.queue.undecided(e.Source) {
+		if w.session == session && session != 0 || w.isBackendFailureOf(name, t.step.session) {
+			t.queue.confirm(w, e.Time)
+			confirmedAny = true
+		}
+	}
+	if confirmedAny { // the backend's line must count first, because the server's may lack the name
+		w := t.hold(h, e, heldInOrder, 0)
+		t.queue.confirm(w, e.Time)
+	}
+	return confirmedAny
+}
+
+// serverFailureReason returns the reason to hold a failure that a server reports, or heldInOrder if there is none.
+func (t *eventHolder) serverFailureReason(e *Event, name nameKey) holdReason {
+	switch {
+	case len(t.step.mechanism) == 0 || e.Count > 1:
+		return heldInOrder
+	case containsFold(t.step.mechanism, challengeMechanisms...):
+		return heldChallengeFailure
+	case t.lastLogin(e, name) != nil:
+		return heldUserFailure
+	}
+	return heldInOrder
+}
+
+// holdServerFailure holds a server's report, and ties the backends' lines for the same attempt to it.
+func (t *eventHolder) holdServerFailure(h *header, e *Event, reason holdReason, name nameKey) {
+	failure := t.hold(h, e, reason, holdTime)
+	failure.name = name
+	failure.mechanism = t.userHash(t.step.mechanism)
+	for w := range t.queue.undecided(e.Source) {
+		if w.session == 0 && w.isBackendFailureOf(name, 0) {
+			w.reason, w.session, w.mechanism = reason, failure.session, failure.mechanism
+			t.queue.postpone(w, failure)
+		}
+	}
+}
+
+func (w *heldEvent) isServerFailure() bool {
+	return w.reason == heldChallengeFailure || w.reason == heldUserFailure
+}
+
+// isBackendFailureOf reports whether w is a backend's rejection of a name. Lines with different Dovecot sessions do not
+// match.
+func (w *heldEvent) isBackendFailureOf(name nameKey, dovecotSession uint64) bool {
+	sessionsDiffer := w.session != 0 && dovecotSession != 0 && w.session != dovecotSession
+	return w.reason == heldBackendFailure && w.name.matches(name) && !sessionsDiffer
+}
+
+// nameOrOldestHeld returns name if it is known. Otherwise it returns the name in the client's oldest held rejection by
+// a backend that can belong to an SMTP session.
+func (t *eventHolder) nameOrOldestHeld(client netip.Addr, name nameKey) nameKey {
+	if !name.isUnknown() {
+		return name
+	}
+	for w := range t.queue.undecided(client) {
+		if w.reason == heldBackendFailure && w.session == 0 {
+			return w.name
+		}
+	}
+	return name
+}
+
+// dropBackendFailures drops the backends' rejections of a name. If they were right after all, the server's report of
+// the failure still counts.
+func (t *eventHolder) dropBackendFailures(client netip.Addr, name nameKey) {
+	name = t.nameOrOldestHeld(client, name)
+	for w := range t.queue.undecided(client) {
+		if w.isBackendFailureOf(name, 0) {
+			t.queue.remove(w)
+		}
+	}
+}
+
+// observeSuccess drops the failures that a login makes good.
+func (t *eventHolder) observeSuccess(h *header, e *Event) {
+	name := t.nameKey(e.Login)
+	t.recordLogin(e, name)
+	if t.queue.isEmpty() {
+		return
+	}
+	t.dropBackendFailures(e.Source, name)
+	session := t.sessionOf(h, e)
+	mechanism := t.userHash(t.step.mechanism)
+	for w := range t.queue.undecided(e.Source) {
+		if w.isServerFailure() && w.session == session && w.isMadeGoodBy(name, mechanism) {
+			t.queue.remove(w)
+		}
+	}
+}
+
+// isMadeGoodBy reports whether a later login in the same session shows that the failure w was no guess. An attacker
+// that owns an account must not be able to hide a guess by logging in after it.
+func (w *heldEvent) isMadeGoodBy(name nameKey, mechanism uint64) bool {
+	switch {
+	case !w.name.isUnknown():
+		return name.isUnknown() || name.matches(w.name)
+	case mechanism == 0:
+		return w.reason == heldChallengeFailure
+	}
+	return mechanism != w.mechanism
+}
