@@ -1,6 +1,9 @@
 package maillog
 
-import "bytes"
+import (
+	"bytes"
+	"net/netip"
+)
 
 // sendmailParser parses the log lines of Sendmail 8. They begin with a queue ID and identify the client as RELAY, which
 // is "[ident@]NAME [IP][ (may be forged)]" or "[IP]", with IPv6 as [IPv6:...]. Lines that print NAME and IP separately
@@ -20,6 +23,20 @@ type sendmailParser struct {
 	processLogins      pendingTable // maps a process to its authenticated user, if Options.Outgoing is set
 
 	lastPregreet repeatDetector
+	// lastSenders holds the sender of each client's last message that had no accepted recipient. Sendmail logs a sender
+	// only after the rejections, so a RelayDenied event gets the sender of the client's previous attempt.
+	lastSenders [256]clientSender
+}
+
+type clientSender struct {
+	client netip.Addr
+	sender uint32
+}
+
+// lastSender returns the element of lastSenders for a client, which may be in use by another client.
+func (p *sendmailParser) lastSender(client netip.Addr) *clientSender {
+	a := client.As16()
+	return &p.lastSenders[a[7]^a[14]^a[15]]
 }
 
 // dataAbortedFlag is a bit in the stored count of rejected recipients. It is set if the client disconnected while
@@ -328,6 +345,9 @@ func (p *sendmailParser) parseMessageRuleset(id, b []byte, e *Event) bool {
 		e.User = p.recipientHash(to)
 	case e.Kind == RelayDenied:
 		e.User, e.SameMessage = p.relayRecipientHash(to, lastAtSign(to)), p.lastRelayDenied.isRepeat(e, p.queueKey(id))
+		if last := p.lastSender(e.Source); last.client == e.Source {
+			e.Sender = last.sender
+		}
 	}
 	if r, ok := cutPrefix(b, "check_rcpt, arg1=<"); ok && p.traps.match(untilClosingAngle(r)) {
 		// Only note the spamtrap hit here, without an event. The message's later from= line shows whether the sender is
@@ -442,6 +462,9 @@ func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
 	sender, _, ok := bytes.Cut(b, []byte(","))
 	if ok {
 		sender = trimAngleBrackets(sender)
+	}
+	if accepted == 0 && rejected == 0 {
+		*p.lastSender(e.Source) = clientSender{e.Source, p.envelopeSenderHash(sender)}
 	}
 	bounce := isAutomatedSender(sender)
 	login, msa := parseSubmissionInfo(head)
