@@ -111,7 +111,7 @@ func checkBlocksOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
 		},
 		{
 			prefix:   "2001:db8:6::bad/128",
-			reason:   "dictionary attack, 104 points: initial score -16, unknown-recipient 12x +120",
+			reason:   "dictionary attack, 104 points: earlier credit -16, unknown-recipient 12x +120",
 			evidence: "12 unknown recipients, 3 messages accepted, in 0 s",
 		},
 	} {

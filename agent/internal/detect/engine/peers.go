@@ -79,7 +79,7 @@ func (in PeerScore) apply(e *Engine) {
 		e.peers.record(in.Client, e.at.Now)
 	}
 	if v, ok := e.opts.History.SetPeerScore(in.Client, in.Points, in.Accepted, e.at.Now); ok {
-		e.decideScored(&v, in.Client)
+		e.decideScored(&v, v.Offender)
 	}
 }
 

@@ -60,7 +60,7 @@ func (h *History) WithAcceptedMail(yield func(netip.Prefix) bool) {
 	}
 }
 
-// AddSample may keep a copy of a log line that shows an offence by source.
+// AddSample keeps a copy of a log line that shows an offence by source.
 func (h *History) AddSample(source netip.Prefix, line []byte) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

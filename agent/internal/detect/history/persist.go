@@ -24,6 +24,14 @@ func (h *History) Load(state *store.Writer, reject func(error), now time.Time) (
 	if err := state.LoadScores(counting(h.scorer.LoadLegacy), counting(h.scorer.Load)); err != nil {
 		return 0, err
 	}
+	loadDetails := func(key, val []byte) {
+		if err := h.scorer.LoadDetails(key, val); err != nil {
+			reject(err)
+		}
+	}
+	if err := state.LoadScores(loadDetails, nil); err != nil {
+		return 0, err
+	}
 	h.savedInstallTime = parseInstallTime(state.TakePersistedValue(installTimeKey))
 	if !h.savedInstallTime.IsZero() {
 		h.scorer.SetInstallTime(h.savedInstallTime)

@@ -35,7 +35,7 @@ func (h *History) Standing(a netip.Addr, now time.Time) Standing {
 
 // HasAcceptedMail reports whether the client has credit for accepted mail that offences have not used up. Such clients
 // skip the pre-accept lookup, and a DNSBL, feed or peer that would block many of them is suspended.
-func (s Standing) HasAcceptedMail() bool { return s.Evidence.Accepted > 0 }
+func (s Standing) HasAcceptedMail() bool { return s.MailCredit > 0 }
 
 // IsKnownSender reports whether this node or a peer has exchanged mail with the client or seen a login from it; package
 // known has the periods. Offences do not end this. A known sender is not delayed in a flood, and complaints alone do
@@ -66,7 +66,7 @@ func (s Standing) MailVolume() replica.MailVolume {
 	switch {
 	case !s.HasAcceptedMail() || s.Evidence.Score >= s.Evidence.Threshold/4:
 		return replica.NoMail
-	case s.Evidence.Accepted >= manyMessages:
+	case s.MailCredit >= manyMessages:
 		return replica.MuchMail
 	}
 	return replica.SomeMail

@@ -16,6 +16,9 @@ func (h *History) Observe(e *maillog.Event, now, trustedNow time.Time, v *score.
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	hasVerdict := h.scorer.ObserveInto(e, now, v)
+	if hasVerdict {
+		h.samples.KeepLatest(v.Source, now)
+	}
 	changesSenders := e.RevokesDelivery
 	switch e.Kind {
 	case maillog.Delivered, maillog.AuthSuccess:

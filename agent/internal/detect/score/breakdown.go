@@ -19,15 +19,17 @@ type Breakdowns []Breakdown
 type Breakdown struct {
 	Category string          `json:"charge"`
 	Points   float64         `json:"points"`
-	Initial  float64         `json:"before,omitempty"` // score before the first offence
+	Initial  float64         `json:"before,omitempty"` // score before the first offence on record
 	Rules    []BreakdownItem `json:"rules,omitempty"`
 	Decayed  float64         `json:"faded,omitempty"` // change due to decay since the first offence
+
+	isTruncated bool // Decayed includes the points of rules that are not listed
 }
 
 // A BreakdownItem holds the points that one rule added to a score.
 type BreakdownItem struct {
 	Rule   string  `json:"rule"`
-	Times  uint32  `json:"times"`
+	Times  uint32  `json:"times"` // 0 if the points do not come from a number of events
 	Points float64 `json:"points"`
 }
 
@@ -40,29 +42,37 @@ func (s Breakdown) Describe() string {
 		b = fmt.Appendf(append(b, sep...), format, a...)
 		sep = ", "
 	}
-	if s.Initial != 0 {
-		appendItem("initial score %+.0f", s.Initial)
+	if s.Initial < 0 {
+		appendItem("earlier credit %+.0f", s.Initial)
+	} else if s.Initial > 0 {
+		appendItem("earlier offences (details not kept) %+.0f", s.Initial)
 	}
+	// The decay is recomputed from the rounded points, so that the displayed numbers add up to the total.
+	decay := math.Round(s.Points) - math.Round(s.Initial)
 	for _, i := range s.Rules {
-		switch i.Rule {
-		case ruleRepeatedMistake.String():
+		switch {
+		case i.Rule == ruleRepeatedMistake.String():
 			appendItem("%s not counted", hint.Count(i.Times, "repeat", "repeats"))
-		case ruleRecentRecipient.String():
+		case i.Rule == ruleRecentRecipient.String():
 			appendItem("%s not counted", hint.Count(i.Times, "recently valid recipient", "recently valid recipients"))
+		case i.Times == 0:
+			appendItem("%s", i.Rule)
 		default:
 			appendItem("%s %dx", i.Rule, i.Times)
 		}
 		if p := math.Round(i.Points); p != 0 {
 			b = fmt.Appendf(b, " %+.0f", p)
+			decay -= p
 		}
 	}
-	if math.Round(s.Decayed) != 0 {
-		// The decay is recomputed from the rounded points, so that the displayed numbers add up to the total.
-		left := s.Points - s.Initial
-		for _, i := range s.Rules {
-			left -= math.Round(i.Points)
-		}
-		appendItem("decay %+.0f", left)
+	switch {
+	case decay == 0:
+	case s.isTruncated:
+		appendItem("other rules and decay %+.0f", decay)
+	case math.Abs(s.Decayed) < 1 && math.Abs(decay) <= 1:
+		appendItem("rounding %+.0f", decay)
+	default:
+		appendItem("decay %+.0f", decay)
 	}
 	return string(b)
 }
@@ -78,7 +88,7 @@ type scoreSnapshot struct {
 	// ignoredCredit is added to the spam score to cancel all points other than those from user complaints. It is
 	// nonzero only if complaints alone determine the score.
 	ignoredCredit float32
-	history       offenceHistory
+	history       offenceCounts
 }
 
 // addComplaints adds user complaints to the evidence. If complaintsOnly is true, the complaints determine the spam
@@ -143,29 +153,57 @@ func (e *Evidence) Breakdowns() (all Breakdowns) {
 }
 
 func (s *scoreSnapshot) breakdown(c Category) Breakdown {
-	points, left := float64(s.localPoints(c)+s.peerPointsFor(c)), float64(s.scores[c])-float64(s.history.initialScores[c])
-	sum := Breakdown{Category: c.String(), Initial: math.Round(float64(s.history.initialScores[c]))}
-	item := func(rule Rule, times uint32, points float64) {
-		sum.Rules = append(sum.Rules, BreakdownItem{rule.String(), times, math.Round(10*points) / 10})
+	sum := Breakdown{
+		Category: c.String(),
+		Points:   math.Round(float64(s.localPoints(c) + s.peerPointsFor(c))),
+		Initial:  math.Round(float64(s.initialPoints(c))),
 	}
-	for i, n := range s.history.ruleCounts {
-		if p := float64(s.rules[i].points[c]); n > 0 && (p != 0 || c == CategoryDictionary && (Rule(i) == ruleRecentRecipient || Rule(i) == ruleRepeatedMistake)) {
-			item(Rule(i), uint32(n), p*float64(n))
-			left -= p * float64(n)
+	left := sum.Points - sum.Initial
+	for rule := range numRules {
+		points, times := s.rulePoints(rule, c)
+		// Events without points are listed in one category.
+		isListed := rule == ruleRecentRecipient && c == CategoryDictionary ||
+			rule == ruleRepeatedMistake && c == s.highestCategory(CategoryBruteForce)
+		if points != 0 || isListed && times > 0 {
+			item := BreakdownItem{rule.String(), uint32(times), roundToTenths(float64(points))}
+			sum.Rules = append(sum.Rules, item)
+			left -= item.Points
 		}
 	}
-	if c == CategorySpam && s.dnsblPoints > 0 {
-		item(ruleDNSBLListed, 1, float64(s.dnsblPoints))
-	}
-	if c == CategorySpam && s.complaintPoints > 0 {
-		item(ruleComplaint, s.reporterCount, float64(s.complaintPoints))
-		left += float64(s.ignoredCredit)
-	}
-	if points := s.peerPointsFor(c); points != 0 {
-		item(rulePeerScore, 1, float64(points))
-	}
-	sum.Points, sum.Decayed = math.Round(points), math.Round(left)
+	sum.Decayed = roundToTenths(left)
 	return sum
+}
+
+func roundToTenths(points float64) float64 { return float64(int64(math.Round(10*points))) / 10 } // never negative zero
+
+// initialPoints returns the score of a category before the first offence on record.
+func (s *scoreSnapshot) initialPoints(c Category) float32 {
+	if c == CategorySpam && s.ignoredCredit != 0 {
+		return 0
+	}
+	return s.history.initialScores[c]
+}
+
+// rulePoints returns the points that a rule added to a category, and the number of events to which it applied. That
+// number is 0 for points that do not come from a number of events.
+func (s *scoreSnapshot) rulePoints(rule Rule, c Category) (points float32, times int) {
+	times = int(s.history.ruleCounts[rule])
+	points = s.rules[rule].points[c] * float32(times)
+	switch {
+	case rule == ruleComplaint && c == CategorySpam:
+		return s.complaintPoints, int(s.reporterCount)
+	case c == CategorySpam && s.ignoredCredit != 0:
+		return 0, 0
+	case rule == rulePeerScore:
+		return s.peerPointsFor(c), 0
+	case rule == ruleDNSBLListed && c == CategorySpam && times > 0:
+		return points + s.dnsblPoints, int(s.history.eventCounts[maillog.DNSBLReject])
+	case rule == ruleDNSBLListed && c == CategorySpam:
+		return s.dnsblPoints, 0
+	case rule == ruleMissingPTR || rule == ruleCustomWeight || rule == ruleViolationForgiven: // these count points
+		return points, 0
+	}
+	return points, times
 }
 
 // Reason returns the names of the rules that contributed the most points to the highest category score. See

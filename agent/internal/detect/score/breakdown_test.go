@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -85,5 +86,33 @@ func TestPeerAndDNSBLPointsUseConfiguredWeights(t *testing.T) {
 	x.ObserveListing(src, 60, "bl.example.net", x.now)
 	if a, _ := x.Lookup(src, x.now); a.Evidence.Score != 40 {
 		t.Errorf("%v points, want 10 and half of 60", a.Evidence.Score)
+	}
+}
+
+func TestEvidenceCoversWholePeriod(t *testing.T) {
+	x := newServer()
+	x.addBackgroundMail(300)
+	x.repeat(12, day, func(int) { x.deliver(src, 1) })
+	x.emit(maillog.UnknownRecipient, 2, 0) // these points are gone before the block
+	for len(x.blocks) == 0 {
+		x.emit(maillog.AuthFailure, 1, 30*time.Hour)
+		x.restart(t)
+	}
+	e := &x.blocks[0].Evidence
+	if got, want := e.Describe(), "2 unknown recipients, 8 failed logins (8 names), 12 messages accepted, in 8 days"; got != want {
+		t.Errorf("got  %q\nwant %q", got, want)
+	}
+	if got, want := e.Breakdowns()[0].Describe(), "brute force, 102 points: wrong-login 8x +120, decay -18"; got != want {
+		t.Errorf("got  %q\nwant %q", got, want)
+	}
+}
+
+func TestDecayedOffenceDoesNotDetermineCause(t *testing.T) {
+	x := newServer()
+	x.emit(maillog.AuthFailure, 3, 0)
+	x.emit(maillog.Trap, 1, 4*day)
+	x.emit(maillog.UnknownRecipient, 10, 0)
+	if got := x.blocks[1].Evidence.Reason(); got != "unknown-recipient 10x" || x.blocks[1].Cause != block.Dictionary {
+		t.Errorf("second block has cause %v and reason %q, want a dictionary attack", x.blocks[1].Cause, got)
 	}
 }

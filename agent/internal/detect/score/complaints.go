@@ -96,9 +96,9 @@ func (s *Scorer) SetComplaints(source netip.Addr, reporters int, weight float64,
 	if reporters <= 0 {
 		return v, false
 	}
-	slot, r, _ := s.sources.getOrCreate(k, s.keys.hash(k), at, false)
+	_, r, _ := s.sources.getOrCreate(k, s.keys.hash(k), at, false)
 	s.rules.decay(r, at, at)
-	ok = s.evaluate(k, r, s.sources.history(slot, s.keys.hash(k), r), CategorySpam, at, at, now, &v)
+	ok = s.evaluate(k, r, s.sources.history(r), CategorySpam, at, at, now, &v)
 	return v, ok
 }
 

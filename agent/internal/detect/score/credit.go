@@ -12,6 +12,7 @@ import (
 // credit, and its recipients are not treated as local.
 func (s *Scorer) observeCredit(k sourceKey, h uint64, e *maillog.Event, at, now uint32) {
 	if e.Submission && e.Kind != maillog.AuthSuccess {
+		s.countSubmission(k, h, e)
 		return
 	}
 	s.site.sharedAddrs.observe(k, h, e, at, now)
@@ -20,18 +21,23 @@ func (s *Scorer) observeCredit(k sourceKey, h uint64, e *maillog.Event, at, now 
 		if _, slot, found := s.sources.find(k, h); found {
 			r := s.sources.recordAt(slot)
 			decayFactor := s.rules.creditDecay.factor(s.rules.decay(r, at, now))
-			s.rules.creditRecipient(r, s.sources.history(slot, h, r), e, decayFactor)
+			s.rules.creditRecipient(r, s.sources.history(r), e, decayFactor)
 			s.sources.dirty.add(slot)
 		}
 		return
 	}
-	slot, r, _ := s.sources.getOrCreate(k, h, at, true)
+	_, r, _ := s.sources.getOrCreate(k, h, at, true)
 	decayFactor := s.rules.creditDecay.factor(s.rules.decay(r, at, now))
 	hadLogin := r.flags&flagLoginToday != 0
 	s.lastEventWasFirstOfDay = r.markFirstOfDay(e, at)
 	s.site.recordLegitimate(k, e, at)
-	hist := s.sources.history(slot, h, r)
+	hist := s.sources.history(r)
+	n := eventCount(e)
+	if e.Kind == maillog.Delivered || e.WithMessage {
+		r.countUsage(uint32(n), 0)
+	}
 	if e.Kind == maillog.AuthSuccess {
+		r.countUsage(0, uint32(n))
 		dailyUsers := 0
 		if !hadLogin && r.flags&flagLoginToday != 0 {
 			dailyUsers = max(1, s.site.userCount(k, at))
@@ -39,10 +45,27 @@ func (s *Scorer) observeCredit(k sourceKey, h uint64, e *maillog.Event, at, now 
 		s.rules.creditLogin(r, hist, e, dailyUsers, decayFactor)
 		return
 	}
-	n := min(max(e.Count, 1), maxEventsPerLine)
 	s.site.volume.add(k, uint32(n), at, now)
 	s.site.correspondents.recordInbound(uint32(e.User), at)
 	s.rules.creditMail(r, hist, n, decayFactor)
+}
+
+// countSubmission updates the message count of a source for the mail of an authenticated user.
+func (s *Scorer) countSubmission(k sourceKey, h uint64, e *maillog.Event) {
+	if e.Kind != maillog.Delivered && !e.RevokesDelivery {
+		return
+	}
+	_, slot, found := s.sources.find(k, h)
+	if !found {
+		return
+	}
+	r := s.sources.recordAt(slot)
+	if e.RevokesDelivery {
+		r.messageCount -= min(1, r.messageCount)
+	} else {
+		r.countUsage(uint32(eventCount(e)), 0)
+	}
+	s.sources.dirty.add(slot)
 }
 
 // revokeCredit cancels the credit for a message that was rejected or discarded after it was accepted. See
@@ -51,8 +74,9 @@ func (s *Scorer) revokeCredit(k sourceKey, h uint64, at, now uint32) {
 	s.site.volume.removeMessage(k, at, now)
 	if _, slot, ok := s.sources.find(k, h); ok {
 		r := s.sources.recordAt(slot)
-		s.rules.revokeCredit(r, s.sources.history(slot, h, r))
+		s.rules.revokeCredit(r, s.sources.history(r))
 		r.flags &^= flagMailToday
+		r.messageCount -= min(1, r.messageCount)
 		s.sources.dirty.add(slot)
 	}
 }

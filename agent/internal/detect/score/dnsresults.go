@@ -50,7 +50,9 @@ func (s *Scorer) ObserveConfirmedRejects(source netip.Addr, n int, points float6
 		return v, false
 	}
 	ok = s.evaluateDNSResult(source, maillog.DNSBLReject, now, &v, func(r *sourceRecord, hist *offenceHistory) Category {
-		return s.rules.applyRule(r, hist, ruleDNSBLListed, min(points, 1e6)*float64(min(max(n, 1), maxEventsPerLine)), 1)
+		count := min(max(n, 1), maxEventsPerLine)
+		hist.addEvents(maillog.DNSBLReject, count-1) // evaluateDNSResult has counted one
+		return s.rules.applyRule(r, hist, ruleDNSBLListed, min(points, 1e6)*float64(count), 1)
 	})
 	return v, ok
 }
@@ -62,9 +64,11 @@ func (s *Scorer) evaluateDNSResult(source netip.Addr, kind maillog.Kind, now tim
 	h := s.keys.hash(k)
 	slot, r, _ := s.sources.getOrCreate(k, h, at, false)
 	s.rules.decay(r, at, at)
-	hist := s.sources.histories.getOrCreate(slot, h, r, at)
+	hist := s.recordOffence(slot, at)
+	hist.setOffender(source)
 	hist.addEvents(kind, 1)
 	before := r.highestScore()
 	category := change(r, hist)
-	return s.evaluateNetworks(k, r, hist, networkPoints(before, r.highestScore()-before, false), at, at, now, v) || s.evaluate(k, r, hist, category, at, at, now, v)
+	forNetwork := networkPoints(before, r.highestScore()-before, false)
+	return s.evaluateNetworks(k, r, hist, forNetwork, 0, at, at, now, v) || s.evaluate(k, r, hist, category, at, at, now, v)
 }

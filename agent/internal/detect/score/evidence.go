@@ -17,10 +17,10 @@ type Evidence struct {
 	Score     float64 `json:"score"` // points in the highest-scoring category
 	Threshold float64 `json:"threshold"`
 	Counts    Counts  `json:"counts"` // number of events of each kind since the source's first offence
-	// Accepted is the number of messages accepted from the source, less those rejected as spam. It halves every 7 days.
+	// Accepted is the number of messages accepted from the source, less those that were then rejected or discarded.
+	// Like Logins, it covers the whole time for which the source has had a score.
 	Accepted uint32 `json:"accepted"`
-	// Logins is the number of successful logins, counted once per user and day. It halves every 7 days.
-	Logins uint32 `json:"logins,omitempty"`
+	Logins   uint32 `json:"logins,omitempty"` // successful logins; 65535 means that many or more
 	// Offenders is the number of offending hosts or subnets in a network. It is set only in a verdict on a network.
 	Offenders  int    `json:"parts,omitempty"`
 	LoginNames int    `json:"names,omitempty"`  // distinct login names that failed
@@ -87,7 +87,7 @@ func (e *Evidence) Describe() string {
 		if n == 0 || label.Singular == "" {
 			continue
 		}
-		appendNumber("", int64(n), " ")
+		appendNumber(lowerBound(n), int64(n), " ")
 		if n == 1 {
 			b = append(b, label.Singular...)
 		} else {
@@ -110,7 +110,7 @@ func (e *Evidence) Describe() string {
 	}
 	appendCount("", e.Accepted, " message accepted", " messages accepted")
 	if e.Logins > 0 {
-		appendCount(", ", e.Logins, " successful login", " successful logins")
+		appendCount(", "+lowerBound(e.Logins), e.Logins, " successful login", " successful logins")
 	}
 	if e.Lists != "" {
 		b = append(append(b, ", listed on "...), e.Lists...)
@@ -121,15 +121,25 @@ func (e *Evidence) Describe() string {
 	return string(b)
 }
 
-// formatDuration formats a duration in whole seconds, minutes or hours.
+// lowerBound returns the words that precede a count that may have reached the limit of its counter.
+func lowerBound(count uint32) string {
+	if count == math.MaxUint16 {
+		return "at least "
+	}
+	return ""
+}
+
+// formatDuration formats a duration in whole seconds, minutes, hours or days.
 func formatDuration(d time.Duration) string {
 	switch {
 	case d < 2*time.Minute:
 		return fmt.Sprintf("%d s", int(d.Seconds()))
 	case d < 2*time.Hour:
 		return fmt.Sprintf("%d min", int(d.Minutes()))
-	default:
+	case d < 72*time.Hour:
 		return fmt.Sprintf("%d h", int(d.Hours()))
+	default:
+		return fmt.Sprintf("%d days", int(d.Hours())/24)
 	}
 }
 
@@ -141,6 +151,8 @@ type SourceStatus struct {
 	Cause        block.Cause `json:"cause"`
 	PriorBlocks  int         `json:"repeat"`           // number of earlier blocks
 	ExemptReason string      `json:"spared,omitempty"` // why the source is exempt from blocks; empty if it is not
+	// MailCredit is the source's credit for accepted mail, in messages. It halves every 7 days, and offences use it up.
+	MailCredit uint32 `json:"-"`
 }
 
 // Lookup returns the current status of the source that contains the address a. It does not modify the scorer.
@@ -156,6 +168,7 @@ func (s *Scorer) Lookup(a netip.Addr, now time.Time) (SourceStatus, bool) {
 	r, sec := *rec, s.clock.seconds(now)
 	s.rules.decay(&r, sec, sec)
 	acc := SourceStatus{Prefix: s.keys.prefix(k), PriorBlocks: int(r.priorBlocks), ExemptReason: s.exemptionReason(k, block.ScopeMX, sec)}
+	acc.MailCredit = r.acceptedMessages()
 	s.fillEvidence(k, &r, hist, &acc.Evidence)
 	if c, points := s.decidingScore(k, &r, r.highestCategory()); points > 0 {
 		acc.Cause = s.blockCause(k, &r, hist, c)
@@ -179,13 +192,13 @@ func (r *sourceRecord) highestCategory() (best Category) {
 // fillEvidence sets e to the evidence for the scores in r.
 func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory, e *Evidence) {
 	_, score := s.decidingScore(k, r, r.highestCategory())
-	*e = Evidence{Score: max(0, score), Threshold: s.cfg.Threshold, Accepted: r.acceptedMessages(), Logins: r.loginCredit()}
+	*e = Evidence{Score: max(0, score), Threshold: s.cfg.Threshold, Accepted: r.messageCount, Logins: uint32(r.loginCount)}
 	e.snapshot = scoreSnapshot{rules: &s.rules.defs, scores: r.scores, dnsblPoints: r.dnsblPoints}
 	e.snapshot.peerPoints = float32(s.peers.netPoints(k, r.updatedAt))
 	if hist != nil {
-		e.addHistory(hist)
+		e.addCounts(&hist.offenceCounts)
 		s.clock.toSystemTime(e)
-		e.snapshot.history = *hist
+		e.snapshot.history = hist.offenceCounts
 	} else {
 		e.snapshot.history.initialScores = r.scores
 	}

@@ -2,24 +2,91 @@ package score
 
 import (
 	"math"
+	"net/netip"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// An offenceHistory holds the scores of a source before its first offence, and the number of times each rule has
-// matched since. It is the basis of the evidence, and it also affects decisions: it determines the cause and scope of a
-// block, the protocol violations that can be forgiven, and the time between a failed login and the previous offence.
-// Only the most recent offenders have a history, because memory is reserved for only one history per 55 tracked sources.
+// An offenceHistory holds what only offenders need. It is the basis of the evidence, and it also affects decisions: it
+// determines which attempts are repeats, the cause and scope of a block, and the protocol violations that can be
+// forgiven. A source can lose its history to other offenders; see historyCache.
 type offenceHistory struct {
+	offenceCounts
+	names nameList
+
+	lastAddress   uint64 // last 64 bits of the IPv6 address that offended last, if hasAddress is set
+	hasAddress    bool
+	wasReassigned bool // allowForNewUser has lowered the score since the last block
+
+	decayFloor uint8  // the source's higher decay floor before its last offence
+	slot       uint32 // position of the source in the sourceTable
+}
+
+// offenceCounts holds the scores of a source at the start of a period of offences, and what has happened since.
+type offenceCounts struct {
 	firstOffence, lastOffence uint32 // times of the first and the last offence
 	initialScores             [numCategories]float32
 	ruleCounts                [numRules]uint16
 	eventCounts               [maillog.NumKinds]uint16 // zero for kinds without the trait maillog.Counted
+	loginNames                uint16                   // distinct login names that failed
 }
 
-// historyTTL is the number of seconds without an offence after which a source's next offence starts a new history.
-const historyTTL = 86400
+const (
+	// periodGapSeconds is the time without an offence that ends a period of offences, unless points are left.
+	periodGapSeconds = 86400
+	// minVisiblePoints is the lowest score that is not displayed as zero.
+	minVisiblePoints = 0.5
+)
+
+// recordOffence returns the history of the source in a slot, updated for an offence at the given time. Decay must have
+// been applied to the source.
+func (s *Scorer) recordOffence(slot int, at uint32) *offenceHistory {
+	r := s.sources.recordAt(slot)
+	hist := s.sources.history(r)
+	switch {
+	case hist == nil:
+		hist = s.sources.addHistory(slot, at)
+	case hist.lastOffence+periodGapSeconds >= at:
+	case r.highestScore() < minVisiblePoints:
+		hist.restart(r, at)
+	default:
+		hist.dropDecayedRules(r)
+	}
+	hist.firstOffence = min(hist.firstOffence, at)
+	hist.lastOffence = max(hist.lastOffence, at)
+	hist.decayFloor = max(r.decayFloorPercent[0], r.decayFloorPercent[1])
+	return hist
+}
+
+// restart starts a new period of offences.
+func (h *offenceHistory) restart(r *sourceRecord, at uint32) {
+	h.offenceCounts = offenceCounts{firstOffence: at, lastOffence: at, initialScores: r.scores}
+	for i := range h.names.all() {
+		h.names.names[i].counted = false
+	}
+}
+
+// dropDecayedRules removes the penalties in the categories that have no points left. Otherwise, a spamtrap hit from
+// weeks ago would determine the cause of the next block.
+func (h *offenceHistory) dropDecayedRules(r *sourceRecord) {
+	for rule := range numRules {
+		def := &defaultRules[rule]
+		if def.cause == block.NoCause && rule != ruleViolationForgiven {
+			continue
+		}
+		for c, points := range def.points {
+			if points != 0 && r.scores[c] < minVisiblePoints {
+				h.ruleCounts[rule] = 0
+			}
+		}
+	}
+}
+
+// setOffender records which address of the source has offended.
+func (h *offenceHistory) setOffender(a netip.Addr) {
+	h.lastAddress, h.hasAddress = addressKey(a).lo, true
+}
 
 // addRule records that a rule matched the given number of times. It does nothing on a nil history.
 func (h *offenceHistory) addRule(rule Rule, times float64) {
@@ -55,90 +122,3 @@ func (h *offenceHistory) dominantCause(defs *[numRules]ruleDef, c Category, list
 
 // defaultCause is the block cause of each category for a source without an offenceHistory.
 var defaultCause = [numCategories]block.Cause{CategoryDictionary: block.Dictionary, CategorySpam: block.ProtocolAbuse, CategoryProtocol: block.ProtocolAbuse, CategoryBruteForce: block.AuthBrute}
-
-// historyCache is a four-way set-associative cache of offence histories. The hash of a source selects the set.
-type historyCache struct {
-	sets []historySet
-}
-
-// A historySet is one four-entry set of the set-associative historyCache. The fields that a lookup reads come first, so
-// that they share a CPU cache line.
-type historySet struct {
-	// sourceSlots identifies the source that owns each of the four cache entries, by its index in the sourceTable plus
-	// one. Zero marks a free entry.
-	sourceSlots [4]uint32
-	lastOffence [4]uint32 // time of each source's last offence
-	histories   [4]offenceHistory
-}
-
-func (t *historyCache) init(limit int) { t.sets = make([]historySet, max(64, limit/220)) }
-
-func (t *historyCache) setFor(h uint64) *historySet { return &t.sets[bucketIndex(h, len(t.sets))] }
-
-func (set *historySet) find(slot int) int {
-	for i, o := range set.sourceSlots {
-		if o == uint32(slot+1) {
-			return i
-		}
-	}
-	return -1
-}
-
-// oldestIndex returns the index of the cache entry whose source has gone the longest without an offence.
-func (set *historySet) oldestIndex() (i int) {
-	for j, u := range set.lastOffence {
-		if u < set.lastOffence[i] {
-			i = j
-		}
-	}
-	return i
-}
-
-// get returns the history of a source, or nil if it has none.
-func (t *historyCache) get(slot int, h uint64) *offenceHistory {
-	set := t.setFor(h)
-	if i := set.find(slot); i >= 0 {
-		return &set.histories[i]
-	}
-	return nil
-}
-
-// getOrCreate returns the offence history of a source, updated for an offence at the given time. If the source has
-// none, a new history replaces the oldest one in its cache set.
-func (t *historyCache) getOrCreate(slot int, h uint64, r *sourceRecord, at uint32) *offenceHistory {
-	set := t.setFor(h)
-	i := set.find(slot)
-	if i < 0 || set.histories[i].lastOffence+historyTTL < at {
-		if i < 0 {
-			i = set.oldestIndex()
-		}
-		set.sourceSlots[i], set.histories[i] = uint32(slot+1), offenceHistory{firstOffence: at, lastOffence: at, initialScores: r.scores}
-	}
-	r.flags |= flagHasHistory
-	hist := &set.histories[i]
-	hist.firstOffence, hist.lastOffence = min(hist.firstOffence, at), max(hist.lastOffence, at)
-	set.lastOffence[i] = hist.lastOffence
-	return hist
-}
-
-func (t *historyCache) remove(slot int, h uint64) {
-	set := t.setFor(h)
-	if i := set.find(slot); i >= 0 {
-		set.sourceSlots[i], set.lastOffence[i], set.histories[i] = 0, 0, offenceHistory{}
-	}
-}
-
-// move records that a source has moved to another slot of the sourceTable.
-func (t *historyCache) move(from, to int, h uint64) {
-	set := t.setFor(h)
-	if i := set.find(from); i >= 0 {
-		set.sourceSlots[i] = uint32(to + 1)
-	}
-}
-
-// put adds an offence history that was loaded from the state file to the cache. The source must not have one yet.
-func (t *historyCache) put(slot int, h uint64, hist offenceHistory) {
-	set := t.setFor(h)
-	i := set.oldestIndex()
-	set.sourceSlots[i], set.lastOffence[i], set.histories[i] = uint32(slot+1), hist.lastOffence, hist
-}

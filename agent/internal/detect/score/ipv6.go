@@ -1,6 +1,7 @@
 package score
 
 import (
+	"encoding/binary"
 	"net/netip"
 	"time"
 
@@ -33,6 +34,21 @@ func (s *Scorer) isBlockedIndividually(k sourceKey, e *maillog.Event, now time.T
 	}
 	return s.cfg.Blocked != nil && s.cfg.Blocked(netip.PrefixFrom(e.Source, 128), scope, now) &&
 		!s.cfg.Blocked(s.keys.prefix(k), scope, now)
+}
+
+// offenderIn returns the address that a verdict on source k is about. That is a, unless a only stands for the prefix. It
+// returns false if the address is unknown, or is already blocked individually.
+func (s *Scorer) offenderIn(k sourceKey, a netip.Addr, hist *offenceHistory, now time.Time) (netip.Addr, bool) {
+	if !s.keys.isMultiAddress(k) || a != s.keys.prefix(k).Addr() {
+		return a, true
+	}
+	if hist == nil || !hist.hasAddress {
+		return a, false
+	}
+	address := a.As16()
+	binary.BigEndian.PutUint64(address[8:], hist.lastAddress)
+	a = netip.AddrFrom16(address)
+	return a, !s.isBlockedIndividually(k, &maillog.Event{Source: a}, now)
 }
 
 // isPenalizedForNeighbors reports whether blocking the IPv6 address a would punish it for the offences of other

@@ -46,7 +46,7 @@ func (s *Scorer) LoadLegacy(key, val []byte) error {
 	case name == legacyNetworkKeyTag && len(k) == 9 && len(val) > 19:
 		return s.networks.loadLegacy(k, val)
 	}
-	return nil // other record types, such as warnings, are no longer used
+	return nil // details are read by LoadDetails, and other record types, such as warnings, are no longer used
 }
 
 func (t *sourceTable) loadLegacy(key, val []byte) error {
@@ -113,7 +113,7 @@ func parseLegacyRecord(k sourceKey, val []byte) (sourceRecord, error) {
 
 // parseLegacyHistory decodes the event counts of a 0.1.0 record into a history. It also loads the source's rejected
 // names and delivered recipients into r.
-func (r *sourceRecord) parseLegacyHistory(val []byte) (*offenceHistory, error) {
+func (r *sourceRecord) parseLegacyHistory(val []byte) (*offenceCounts, error) {
 	le := binary.LittleEndian
 	n, rest := int(val[49]), val[legacyFixedSize:]
 	if n == 0 && len(rest) == 0 {
@@ -123,7 +123,7 @@ func (r *sourceRecord) parseLegacyHistory(val []byte) (*offenceHistory, error) {
 	if n == 0 || len(rest) != size && len(rest) != size+legacyDeliveriesSize {
 		return nil, fmt.Errorf("%w: wrong length", errInvalidRecord)
 	}
-	hist := &offenceHistory{firstOffence: le.Uint32(rest), lastOffence: le.Uint32(rest[4:]), initialScores: r.scores}
+	hist := &offenceCounts{firstOffence: le.Uint32(rest), lastOffence: le.Uint32(rest[4:]), initialScores: r.scores}
 	if hist.firstOffence == 0 || hist.lastOffence < hist.firstOffence {
 		return nil, fmt.Errorf("%w: invalid timestamps", errInvalidRecord)
 	}

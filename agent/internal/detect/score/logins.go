@@ -1,6 +1,10 @@
 package score
 
-import "github.com/mxshield/mxshield/agent/internal/parse/maillog"
+import (
+	"math"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
 
 // This file scores failed and successful logins.
 //
@@ -29,11 +33,24 @@ func (s *siteProfile) hasUsers(k sourceKey, r *sourceRecord) bool {
 // IsNewLoginName reports whether a failed login has a name that its source has not tried recently, and that has not
 // logged in from the source's network. It must be called before the event is observed.
 func (s *Scorer) IsNewLoginName(e *maillog.Event) bool {
-	if e.User == 0 || e.PasswordUnchecked || s.site.legitimateClients.has(s.site.loginHash(e)) {
+	if e.User == 0 || e.PasswordUnchecked || s.site.legitimateClients.hasConfirmed(s.site.loginHash(e)) {
 		return false
 	}
-	source := uint32(s.keys.hash(s.keys.sourceKey(e.Source)))
-	return !s.site.rejectedNames.has(uint32(e.User>>32) ^ source)
+	k := s.keys.sourceKey(e.Source)
+	_, r, hist := s.sources.get(k)
+	if r == nil {
+		return true
+	}
+	now := r.updatedAt
+	if !e.Time.IsZero() {
+		now = max(now, unixSeconds(e.Time))
+	}
+	names := newNameList(r, now)
+	if hist != nil {
+		names = hist.names
+	}
+	src := offenderState{sourceRecord: r, key: k, hash: s.keys.hash(k)}
+	return names.index(loginName, uint32(e.User>>32), now) < 0 && !s.site.triedBeforeList(src, &names, loginName, e.User, now)
 }
 
 // classifyFailedLogin selects the scoring rule for a failed login, and stores it in o.
@@ -43,9 +60,7 @@ func (s *siteProfile) classifyFailedLogin(o *offence, r offenderState, e *maillo
 	case e.PasswordUnchecked:
 		o.classifyAuthNotOffered(r, e)
 	case e.User == 0:
-		s.classifyRepeatedFailure(o, r, ruleFailedLoginNoName)
-	case s.legitimateClients.has(s.loginHash(e)):
-		o.rule = ruleRepeatedMistake
+		s.classifyNamelessFailure(o, r)
 	default:
 		s.classifyNamedFailure(o, r, e)
 	}
@@ -55,60 +70,86 @@ func (s *siteProfile) classifyFailedLogin(o *offence, r offenderState, e *maillo
 // AUTH. No password was checked, so the attempt does not count as brute force, and a resulting block closes only port
 // 25.
 func (o *offence) classifyAuthNotOffered(r offenderState, e *maillog.Event) {
-	if o.rule = ruleAuthNotOffered; e.Submission {
-		o.rule = ruleAuthBeforeTLS
+	if !e.Submission {
+		o.rule, o.raisesFloor = ruleAuthNotOffered, true
+		return
 	}
-	if !e.Submission && r.acceptedMessages() == 0 {
-		o.raisesFloor = true
-		// An isolated attempt probably comes from a mail client without TLS, or from a printer that shares its IP
-		// address with a mail server, so it adds no points.
-	} else if r.secondsSinceOffence >= burstGapSeconds {
+	o.rule = ruleAuthBeforeTLS
+	if r.secondsSinceOffence >= burstGapSeconds { // an isolated attempt probably comes from a mail client without TLS
 		o.multiplier = 0
 	}
 }
 
-// classifyNamedFailure selects the rule for a failed login under a name that has never logged in from the source's
-// network.
+// classifyNamelessFailure selects the scoring rule for a failed login whose name is not logged. Such failures may all be
+// under different names, so a few accepted messages are not enough to treat them as one repeated mistake.
+func (s *siteProfile) classifyNamelessFailure(o *offence, r offenderState) {
+	if r.isActiveSender() || s.hasUsers(r.key, r.sourceRecord) {
+		a := s.recordAttempt(r, ruleName, uint64(ruleFailedLoginNoName)<<32)
+		a.pause *= uint32(max(1, s.userCount(r.key, r.updatedAt))) // the devices of all users may be failing
+		o.rule, o.rapidRetries = ruleFailedLoginNoName, a.countGuesses(a.repeats(o.eventCount))
+		o.countOnce(a)
+		return
+	}
+	o.rule, o.rapidRetries = ruleFailedLoginNoName, r.countRapidRetries(loginName, o.eventCount, r.secondsSinceOffence)
+	o.isRetry = o.rapidRetries == 0
+	o.mayBeNewUser = true
+}
+
+// classifyNamedFailure selects the scoring rule for a failed login whose name is logged.
 func (s *siteProfile) classifyNamedFailure(o *offence, r offenderState, e *maillog.Event) {
 	network := s.keys.parentNets(r.key)[0].hash()
-	seen, seenInNetwork := s.recordReject(e.User, uint32(r.hash), r.updatedAt), s.recordReject(e.User, network, r.updatedAt)
-	// A failed login name is always recorded in the Bloom filter for both the source and its network. If the name is
-	// found for the source but not for the network, the match is a false positive.
-	seen = seen && seenInNetwork
-	// A full Bloom filter records no more names. Fall back to the source's own set of names, or each retry by a phone
-	// with an outdated password would count as a new name.
-	if s.rejectedNames.isFull() {
-		seen, seenInNetwork = seen || r.hasTried(e.User), true
+	a := s.recordAttempt(r, loginName, e.User)
+	r.history.countLoginName(a)
+	s.recordReject(e.User, uint32(r.hash), r.updatedAt)
+	o.loginRepeatedInNetwork = s.recordReject(e.User, network, r.updatedAt) || s.rejectedNames.isFull()
+	o.loginNewToNetwork = !o.loginRepeatedInNetwork
+
+	isUserOfNetwork := s.legitimateClients.hasConfirmed(s.loginHash(e))
+	isKnown := isUserOfNetwork || s.isKnown(r)
+	if isKnown {
+		o.rapidRetries = a.countGuesses(a.repeats(o.eventCount))
+	} else {
+		o.rapidRetries = r.countRapidRetries(loginName, a.repeats(o.eventCount), r.secondsSinceOffence)
 	}
-	r.triedNames.Add(e.User)
-	switch {
-	case !seen:
-		o.multiplier, o.raisesFloor, o.loginNewToNetwork = 1, true, !seenInNetwork
-		if o.eventCount > 1 {
-			o.rapidRetries = r.countRapidRetries(o.eventCount-1, r.secondsSinceOffence)
-		}
-	case r.secondsSinceOffence >= burstGapSeconds && !s.legitimateClients.has(network^loginSalt):
-		s.classifyRepeatedFailure(o, r, ruleFailedLoginNoName)
-	default:
-		s.classifyRepeatedFailure(o, r, ruleRepeatedMistake)
+	if !a.isRepeat && !isUserOfNetwork {
+		o.multiplier, o.raisesFloor = 1, true
+		o.mayBeNewUser = s.legitimateClients.hasConfirmed(accountHash(e))
+		a.penalized = true
+		return
+	}
+	o.rule = ruleRepeatedMistake
+	o.isRetry = o.rapidRetries == 0 && a.position >= 0 && a.position < maxDevicesPerSource
+	// A small penalty for each burst catches an attacker that pauses just long enough.
+	startsBurst := r.secondsSinceOffence >= burstGapSeconds
+	if startsBurst && !isKnown && !s.legitimateClients.has(network^loginSalt) && !(o.isRetry && r.isOnlyHeldByFloor()) {
+		o.rule = ruleFailedLoginNoName
 	}
 }
 
-// classifyRepeatedFailure selects the scoring rule for a failed login whose name is repeated or not logged. The given
-// rule applies if at most one user logs in from the source.
-//
-// If the source has several users, one misconfigured device must not lock out the others. A failure then adds the
-// smallest penalty, and only if it closely follows the previous one: within 11 s for two users, 5 s for three, or 2 s
-// for four.
-func (s *siteProfile) classifyRepeatedFailure(o *offence, r offenderState, rule Rule) {
-	switch users := s.userCount(r.key, r.updatedAt); {
-	case users < 2:
-		o.rule, o.rapidRetries = rule, r.countRapidRetries(o.eventCount, r.secondsSinceOffence)
-	case r.secondsSinceOffence < int64(burstGapSeconds/(users*users)):
-		o.rule = ruleFailedLoginNoName
-	default:
-		o.rule = ruleRepeatedMistake
+// countLoginName counts the name of a failed login, unless it has already failed in the current period of offences.
+func (h *offenceHistory) countLoginName(a attempt) {
+	hasLeftList := a.isRepeat && a.position < 0
+	if !a.counted && (!hasLeftList || h.loginNames == 0) && h.loginNames < math.MaxUint16 {
+		h.loginNames++
 	}
+	a.counted = true
+}
+
+// takePenalty reports whether a login name has added points that no successful login has cancelled yet. They then count
+// as cancelled.
+func (h *offenceHistory) takePenalty(name uint64, now uint32) bool {
+	if h == nil {
+		return false
+	}
+	i := h.names.index(loginName, uint32(name>>32), now)
+	if i < 0 { // the name may have failed before the list was created
+		wasTried := h.names.earlierNames.Has(name)
+		h.names.earlierNames.Remove(name)
+		return wasTried
+	}
+	wasPenalized := h.names.names[i].penalized
+	h.names.names[i].penalized = false
+	return wasPenalized
 }
 
 // creditLogin lowers a source's scores for a successful login. For the source's first login of the day, dailyUsers is
@@ -116,8 +157,7 @@ func (s *siteProfile) classifyRepeatedFailure(o *offence, r offenderState, rule 
 // attacker with a valid account could otherwise offset each guess by logging in.
 func (rs *ruleSet) creditLogin(r *sourceRecord, hist *offenceHistory, e *maillog.Event, dailyUsers int, decayFactor float64) {
 	before := r.scores[CategoryBruteForce]
-	if e.User != 0 && r.triedNames.Has(e.User) && r.scores[CategoryBruteForce] > 0 {
-		r.triedNames.Remove(e.User)
+	if e.User != 0 && r.scores[CategoryBruteForce] > 0 && hist.takePenalty(e.User, r.updatedAt) {
 		rs.applyRule(r, hist, ruleMistypedPassword, 1, decayFactor)
 	}
 	if isNew := r.addLoginName(e.User) && e.User != 0; isNew || dailyUsers > 0 {

@@ -3,16 +3,23 @@ package score
 import (
 	"container/list"
 	"net/netip"
+	"slices"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 const (
 	maxSamplePrefixes = 4096
-	maxSampleLines    = 5 // lines kept per prefix
-	// sampleInterval controls how often a prefix's stored log lines are refreshed: once five are stored, every 64th new
-	// line replaces the oldest.
+	maxSampleLines    = 4 // lines kept per prefix, besides the latest
+	// sampleInterval controls how often a prefix's stored log lines are refreshed: once there are maxSampleLines, every
+	// 64th new line replaces the second oldest.
 	sampleInterval = 64
+	// maxLatestLen is the length at which the latest line is cut. It exceeds what maillog.Redact examines, so that Redact
+	// recognizes a line that may end within an email address.
+	maxLatestLen = 2048 + 1
+	// verdictGap is the time after which a verdict no longer counts as a repeat of the previous one.
+	verdictGap = time.Minute
 )
 
 // Samples keeps up to 5 log lines for each of the last 4096 offending prefixes, so that an operator can verify
@@ -25,9 +32,10 @@ type Samples struct {
 
 type prefixSamples struct {
 	prefix    netip.Prefix
-	lines     []sampleLine // used as a ring buffer once it is full
-	nextIndex int
+	lines     []sampleLine // oldest first
 	linesSeen uint
+	latest    []byte    // the latest line, unless it is in lines; the buffer is reused
+	verdictAt time.Time // when KeepLatest last kept a line
 }
 
 // A sampleLine is redacted only when it is read, because that is slow and most samples never are. A line longer than
@@ -46,8 +54,8 @@ func newSampleLine(line []byte) sampleLine {
 	return sampleLine{text: string(line)}
 }
 
-// Add may store a copy of an offence's log line as a sample for prefix p. The first 5 lines are always stored.
-// After that, every 64th line replaces the oldest, so that the samples stay recent and a flood costs almost nothing.
+// Add records an offence's log line as the latest sample for prefix p. The first lines are kept. After that, every 64th
+// line replaces the second oldest, so that the samples stay recent and a flood costs almost nothing.
 // Add does not retain the slice.
 func (s *Samples) Add(p netip.Prefix, line []byte) {
 	el := s.byPrefix[p]
@@ -67,13 +75,34 @@ func (s *Samples) Add(p netip.Prefix, line []byte) {
 	}
 	x := el.Value.(*prefixSamples)
 	x.linesSeen++
-	if len(x.lines) < maxSampleLines {
-		x.lines = append(x.lines, newSampleLine(line))
+	x.latest = append(x.latest[:0], line[:min(len(line), maxLatestLen)]...)
+	if len(x.lines) < maxSampleLines || x.linesSeen%sampleInterval == 0 {
+		x.keepLatest()
+	}
+}
+
+func (x *prefixSamples) keepLatest() {
+	if len(x.lines) == maxSampleLines {
+		x.lines = slices.Delete(x.lines, 1, 2)
+	}
+	x.lines = append(x.lines, newSampleLine(x.latest))
+	x.latest = x.latest[:0]
+}
+
+// KeepLatest keeps the latest line for prefix p, because it has caused a verdict. More lines may follow while the verdict
+// waits for a DNS lookup or for peers.
+func (s *Samples) KeepLatest(p netip.Prefix, now time.Time) {
+	el := s.byPrefix[p]
+	if el == nil {
 		return
 	}
-	if x.linesSeen%sampleInterval == 0 {
-		x.lines[x.nextIndex] = newSampleLine(line)
-		x.nextIndex = (x.nextIndex + 1) % maxSampleLines
+	x := el.Value.(*prefixSamples)
+	if now.Sub(x.verdictAt).Abs() < verdictGap {
+		return
+	}
+	x.verdictAt = now
+	if len(x.latest) > 0 {
+		x.keepLatest()
 	}
 }
 
@@ -86,11 +115,14 @@ func (s *Samples) Get(p netip.Prefix) []string {
 	x := el.Value.(*prefixSamples)
 	lines := make([]string, len(x.lines))
 	for i := range lines {
-		l := &x.lines[(x.nextIndex+i)%len(lines)]
+		l := &x.lines[i]
 		if !l.redacted {
 			*l = sampleLine{maillog.Redact([]byte(l.text)), true}
 		}
 		lines[i] = l.text
+	}
+	if len(x.latest) > 0 {
+		lines = append(lines, maillog.Redact(x.latest))
 	}
 	return lines
 }
@@ -98,9 +130,10 @@ func (s *Samples) Get(p netip.Prefix) []string {
 // Edit replaces each stored line with the result of edit.
 func (s *Samples) Edit(edit func(line string) string) {
 	for _, el := range s.byPrefix {
-		lines := el.Value.(*prefixSamples).lines
-		for i := range lines {
-			lines[i].text = edit(lines[i].text)
+		x := el.Value.(*prefixSamples)
+		for i := range x.lines {
+			x.lines[i].text = edit(x.lines[i].text)
 		}
+		x.latest = []byte(edit(string(x.latest)))
 	}
 }

@@ -3,6 +3,7 @@ package score
 import (
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -22,5 +23,19 @@ func TestSamplesAreRedacted(t *testing.T) {
 		if got := s.Get(p); !slices.Equal(got, want) || strings.Contains(got[0], "alice") {
 			t.Errorf("got %q, want %q", got, want)
 		}
+	}
+}
+
+func TestSamplesIncludeLineThatCausedVerdict(t *testing.T) {
+	var s Samples
+	p := netip.MustParsePrefix("192.0.2.1/32")
+	for i := range 40 {
+		s.Add(p, []byte(strconv.Itoa(i)))
+		if i >= 9 {
+			s.KeepLatest(p, t0)
+		}
+	}
+	if got, want := s.Get(p), []string{"0", "2", "3", "9", "39"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

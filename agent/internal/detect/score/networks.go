@@ -167,13 +167,15 @@ func networkPoints(before, increase float32, newLoginName bool) float32 {
 }
 
 // evaluateNetworks adds points to the networks that contain a source. If one of them must be blocked, it writes the
-// verdict to v and returns true.
-func (s *Scorer) evaluateNetworks(k sourceKey, r *sourceRecord, hist *offenceHistory, more float32, at, nowSec uint32, now time.Time, v *Verdict) bool {
+// verdict to v and returns true. If name is not 0, a network that has already tried that name gets no points.
+func (s *Scorer) evaluateNetworks(
+	k sourceKey, r *sourceRecord, hist *offenceHistory, more float32, name uint64, at, nowSec uint32, now time.Time, v *Verdict,
+) bool {
 	if more <= 0 {
 		return false
 	}
 	for _, lv := range s.keys.parentNets(k) {
-		if lv.prefixLen == 0 {
+		if lv.prefixLen == 0 || s.isRepeatInNetwork(lv, name, at) {
 			continue
 		}
 		n := s.networks.add(lv, more, at, nowSec)
@@ -206,42 +208,62 @@ func (s *Scorer) evaluateNetworks(k sourceKey, r *sourceRecord, hist *offenceHis
 	return false
 }
 
-// addNetworkEvidence adds the offences of all sources in a network to e.
+// isRepeatInNetwork records that a network has tried a name, and reports whether it has done so before. The servers of a
+// pool take turns to retry one message. Most networks have a single offender, so names are recorded only once a network
+// has as many points as one source can add.
+func (s *Scorer) isRepeatInNetwork(network parentNet, name uint64, at uint32) bool {
+	if name == 0 {
+		return false
+	}
+	n, _ := s.networks.find(network.prefixKey, network.prefixLen, false)
+	return n != nil && n.points >= maxPointsPerSource && s.site.recordReject(name, ^network.hash(), at)
+}
+
+// addNetworkEvidence adds to e the offences of the sources in a network that have offended within the last day.
 func (t *sourceTable) addNetworkEvidence(n *networkScore, e *Evidence) {
-	switch {
-	case t.keys.ipv6Bits > 64: // no evidence is added, because finding the sources would need a full table scan
-	case n.prefixLen == 48:
+	if t.keys.ipv6Bits > 64 { // finding the sources would need a full table scan
+		return
+	}
+	subnets := []uint64{n.prefixKey}
+	if n.prefixLen == 48 {
+		subnets = nil
 		for part := range uint64(256) {
 			if n.offenders.Has(uint8(part)) {
-				t.addSubnetEvidence(n.prefixKey|part<<8, e)
+				subnets = append(subnets, n.prefixKey|part<<8)
 			}
 		}
-	default:
-		t.addSubnetEvidence(n.prefixKey, e)
 	}
-}
-
-// addSubnetEvidence adds the offences of the 256 sources in a /24 or /56 to e.
-func (t *sourceTable) addSubnetEvidence(net uint64, e *Evidence) {
-	for i := range uint64(256) {
-		if _, _, hist := t.get(sourceKey{hi: net | i}); hist != nil {
-			e.addHistory(hist)
+	loginNames := map[uint32]bool{}
+	for _, subnet := range subnets {
+		for i := range uint64(256) {
+			_, _, hist := t.get(sourceKey{hi: subnet | i})
+			if hist == nil || hasAge(hist.lastOffence, periodGapSeconds, n.updatedAt) {
+				continue
+			}
+			e.addCounts(&hist.offenceCounts)
+			for _, name := range hist.names.all() {
+				if name.counted && loginNames[name.hash] {
+					e.LoginNames--
+				} else if name.counted {
+					loginNames[name.hash] = true
+				}
+			}
 		}
 	}
 }
 
-func (e *Evidence) addHistory(hist *offenceHistory) {
-	if first := timeFromUnix(hist.firstOffence); e.First.IsZero() || first.Before(e.First) {
+func (e *Evidence) addCounts(counts *offenceCounts) {
+	if first := timeFromUnix(counts.firstOffence); e.First.IsZero() || first.Before(e.First) {
 		e.First = first
 	}
-	if last := timeFromUnix(hist.lastOffence); last.After(e.Last) {
+	if last := timeFromUnix(counts.lastOffence); last.After(e.Last) {
 		e.Last = last
 	}
-	for k, n := range hist.eventCounts {
+	for k, n := range counts.eventCounts {
 		e.Counts[k] += uint32(n)
 	}
-	e.LoginNames += int(hist.ruleCounts[ruleFailedLogin])
-	e.Stalls += hist.stallCount()
+	e.LoginNames += int(counts.loginNames)
+	e.Stalls += counts.stallCount()
 }
 
 // recordBlock increments the block count of a network.

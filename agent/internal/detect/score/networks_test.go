@@ -45,12 +45,12 @@ func TestNetworkWithManyOffendersIsBlocked(t *testing.T) {
 		t.Run(c.want+" "+c.kind.String(), func(t *testing.T) {
 			x := newServer()
 			x.addBackgroundMail(300)
-			x.offendFromEach(c.kind, 0, 12, c.part) // stay two below the limit, because hashed names may collide
+			x.offendFromEach(c.kind, 0, 13, c.part)
 			if len(x.blocks) > 0 {
 				t.Fatalf("blocked too early: %+v", x.blocks)
 			}
 			x.restart(t)
-			x.offendFromEach(c.kind, 12, 20, c.part)
+			x.offendFromEach(c.kind, 13, 20, c.part)
 			if len(x.blocks) != 1 {
 				t.Fatalf("%d blocks", len(x.blocks))
 			}

@@ -14,16 +14,24 @@ type offence struct {
 	rapidRetryRule Rule
 	rapidRetries   int // number of retries that rapidRetryRule penalizes
 
-	raisesFloor       bool // the points also raise the level below which the score does not decay
-	loginNewToNetwork bool // this login name has not failed before anywhere in the source's network
+	raisesFloor  bool // the points also raise the level below which the score does not decay
+	isRetry      bool // the offence is a failed login that a device with an outdated password may have repeated
+	mayBeNewUser bool // the offence is a failed login that may be the typo of a user who is new to the address
+
+	// name is the recipient or relay domain of the offence, or 0. It adds points to a network only once.
+	name                   uint64
+	loginNewToNetwork      bool // the login name has not failed before anywhere in the source's network
+	loginRepeatedInNetwork bool // it has; both fields are false if the name is not logged
 }
 
 // An offenderState is the state of a source just before an offence is scored.
 type offenderState struct {
 	*sourceRecord
-	key  sourceKey
-	hash uint64
+	key     sourceKey
+	hash    uint64
+	history *offenceHistory
 
+	isOverThreshold   bool  // the source has already reached the block threshold
 	secondsSinceEvent int64 // seconds since the source's last event
 	// secondsSinceOffence is the time since the source's last offence or, if that is unknown, since its last event.
 	secondsSinceOffence int64
@@ -32,7 +40,7 @@ type offenderState struct {
 // classify selects the scoring rule for an offending event. The weight argument is the configured weight of the event's
 // kind.
 func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64) offence {
-	n := min(max(e.Count, 1), maxEventsPerLine)
+	n := eventCount(e)
 	o := offence{rule: defaultRuleFor[e.Kind], eventCount: n, multiplier: float64(n)}
 	switch e.Kind {
 	case maillog.UnknownRecipient:
@@ -42,21 +50,14 @@ func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64
 	case maillog.AuthFailure:
 		s.classifyFailedLogin(&o, r, e)
 	case maillog.Trap:
-		if e.User != 0 && s.recipients.has(uint32(e.User>>32)) { // an active mailbox or domain is listed as a spamtrap by mistake
-			o.rule = ruleRecentRecipient
-		}
+		s.classifyTrap(&o, r, e)
 	case maillog.SpamReject:
 		// Spam from an authenticated user is attributed to the account, so the client's IP address gets no points.
 		if e.Submission {
 			o.rule = ruleRepeatedMistake
 		}
 	case maillog.Pregreet:
-		o.raisesFloor = r.acceptedMessages() == 0
-	case maillog.ProtocolError:
-		// An occasional protocol error from a source whose mail is accepted is probably a bug in a legitimate device.
-		if r.secondsSinceEvent >= burstGapSeconds && r.isActiveSender() {
-			o.rule = ruleRepeatedMistake
-		}
+		o.raisesFloor = true
 	case maillog.RateLimit:
 		// Ignore rate limit hits within the same second. A large provider may open a hundred connections at once, and
 		// have fifty of them rejected before its first accepted message earns it any credit.
@@ -70,7 +71,8 @@ func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64
 		}
 	case maillog.DNSBLReject:
 		// Rejected bounces add no points, because the MTA may be using a DNSBL that applies only to bounces.
-		if o.rule, o.multiplier = ruleDNSBLListed, float64(n)*weight; e.AutomatedSender {
+		o.rule, o.multiplier = ruleDNSBLListed, float64(n)*weight
+		if e.AutomatedSender {
 			o.multiplier = 0
 		}
 	}
@@ -82,18 +84,38 @@ func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64
 	if o.rule == noRule {
 		o.rule, o.multiplier = ruleCustomWeight, float64(n)*weight
 	}
-	// Protocol violations add no points if users log in from the source, because mail clients do not behave like MTAs.
-	if defaultRules[o.rule].points[CategoryProtocol] > 0 && s.hasUsers(r.key, r.sourceRecord) {
-		o.rule, o.multiplier, o.raisesFloor = ruleRepeatedMistake, float64(n), false
+	if defaultRules[o.rule].points[CategoryProtocol] > 0 {
+		s.excuseViolation(&o, r)
+	}
+	if o.rule == ruleRepeatedMistake {
+		o.multiplier = float64(n - o.rapidRetries)
 	}
 	return o
 }
 
+// excuseViolation lowers the penalty for a protocol violation by a known source.
+func (s *siteProfile) excuseViolation(o *offence, r offenderState) {
+	if !s.isKnown(r) {
+		return
+	}
+	o.raisesFloor = false
+	switch {
+	case s.hasUsers(r.key, r.sourceRecord): // mail clients do not behave like MTAs
+		o.rule = ruleRepeatedMistake
+	case o.rule == ruleRelayAttempt || o.rule == ruleCustomWeight || o.multiplier == 0:
+	default:
+		a := s.recordAttempt(r, ruleName, uint64(o.rule)<<32)
+		o.rapidRetryRule = o.rule
+		o.rapidRetries = a.countGuesses(a.repeats(o.eventCount))
+		o.countOnce(a)
+	}
+}
+
 func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *maillog.Event) {
-	o.rapidRetryRule = ruleRapidRecipientRetry
+	o.name = e.User
 	recipient := uint32(e.User >> 32)
 	switch {
-	case e.User != 0 && s.recipients.has(recipient):
+	case e.User != 0 && s.recipients.hasConfirmed(recipient):
 		o.rule = ruleRecentRecipient
 	// This is probably a local user's typo. Most Postfix versions do not log the login name with a rejection, so the
 	// user is recognized by earlier logins from the source.
@@ -103,24 +125,36 @@ func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *m
 		s.classifyBounce(o, r, e.User)
 	case s.correspondents.contains(r.hash):
 		o.rule = ruleUnknownFromCorrespondent
-	case e.User != 0 && s.formerRecipients.has(recipient):
+		s.countRecipientOnce(o, r, e.User)
+	case e.User != 0 && s.formerRecipients.hasConfirmed(recipient):
 		o.rule = ruleFormerRecipient
-		o.countRecipientOnce(r, e.User)
+		s.countRecipientOnce(o, r, e.User)
 	default:
 		if e.AfterAcceptedRecipient {
 			o.rule = ruleUnknownWithValidRecipient
 		}
-		o.countRecipientOnce(r, e.User)
+		s.countRecipientOnce(o, r, e.User)
 		if r.isTrusted() && o.rule != ruleRepeatedMistake && e.User != 0 {
-			s.formerRecipients.add(recipient, r.updatedAt)
+			s.formerRecipients.addConfirmed(recipient, r.updatedAt)
 		}
 	}
-	// Do not penalize rapid retries from legitimate sources, such as a monitor that alerts a deleted mailbox or a mail
-	// client with a message stuck in its outbox.
-	if o.rapidRetries > 0 && (r.isActiveSender() || s.hasUsers(r.key, r.sourceRecord)) {
-		o.rapidRetries = 0
-	}
 	s.sharedAddrs.addRejects(r.key, r.hash, o.eventCount, r.updatedAt)
+}
+
+// countRecipientOnce adjusts the offence so that a rejected recipient adds points only the first time. Rapid retries
+// add points only for an unknown source. A known one may be a monitor that alerts a deleted mailbox, or a mail client
+// with a message stuck in its outbox.
+func (s *siteProfile) countRecipientOnce(o *offence, r offenderState, recipient uint64) {
+	if recipient == 0 {
+		return
+	}
+	isCorrespondent := o.rule == ruleUnknownFromCorrespondent
+	a := s.recordAttempt(r, recipientName, recipient)
+	o.countOnce(a)
+	if repeats := a.repeats(o.eventCount); repeats > 0 && !isCorrespondent && !s.isKnown(r) {
+		o.rapidRetryRule = ruleRapidRecipientRetry
+		o.rapidRetries = r.countRapidRetries(recipientName, repeats, r.secondsSinceEvent)
+	}
 }
 
 // classifyBounce selects the scoring rule for a bounce or a sender verification callout to an unknown recipient. Each
@@ -128,57 +162,90 @@ func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *m
 // higher penalty, unless the source's mail was recently accepted, which suggests backscatter from a legitimate server.
 func (s *siteProfile) classifyBounce(o *offence, r offenderState, recipient uint64) {
 	if recipient != 0 {
-		if s.recordReject(recipient, ^uint32(r.hash), r.updatedAt) {
-			o.rule = ruleRepeatedMistake
+		a := s.recordAttempt(r, bounceRecipientName, recipient)
+		o.countOnce(a)
+		if a.isRepeat {
 			return
 		}
-		o.multiplier = 1
 	}
-	if o.rule = ruleBounceToUnknown; r.addBounces(int(o.multiplier), r.secondsSinceEvent) && !r.isActiveSender() {
+	o.rule = ruleBounceToUnknown
+	if r.addBounces(int(o.multiplier), r.secondsSinceEvent) && !r.isActiveSender() {
 		o.rule = ruleBounceBurst
 	}
 }
 
+// A sender's accepted mail protects it from a few spamtraps, because address lists contain old addresses.
+const (
+	messagesPerTrap = 40
+	maxExcusedTraps = 5
+)
+
+// classifyTrap selects the scoring rule for mail to a spamtrap.
+func (s *siteProfile) classifyTrap(o *offence, r offenderState, e *maillog.Event) {
+	o.name = e.User
+	trap, names := uint32(e.User>>32), &r.history.names
+	if e.User != 0 && s.recipients.hasConfirmed(trap) { // an active mailbox or domain is listed as a spamtrap by mistake
+		o.rule = ruleRecentRecipient
+		return
+	}
+	if r.acceptedMessages() == 0 {
+		return
+	}
+	excusable := int(min(r.messageCount/messagesPerTrap, maxExcusedTraps))
+	if names.index(trapName, trap, r.updatedAt) >= 0 || names.count(trapName, r.updatedAt) < excusable {
+		o.rule = ruleUnknownRecipient
+		o.countOnce(s.recordAttempt(r, trapName, e.User))
+	}
+}
+
+// classifyRelayDenied selects the scoring rule for a denied relay attempt. A domain counts once, because a user who
+// forgot to authenticate retries the same message.
 func (s *siteProfile) classifyRelayDenied(o *offence, r offenderState, e *maillog.Event) {
 	if e.User == 0 {
 		return
 	}
-	domain, domainBits := uint32(e.User), e.User<<32 // the lower 32 bits of the hash identify the domain
-	if r.isTrusted() && !s.recipients.has(domain) && s.notices.strayDomain.addReject(domain, r.hash, r.updatedAt) {
-		s.notices.enqueue(s.notices.strayDomain.buildNotice())
-	}
-	switch {
-	case s.recipients.has(domain):
+	domain := uint32(e.User) // the lower 32 bits of the hash identify the domain
+	o.name = e.User << 32
+	isLocal, isFormer := s.recipients.has(domain), s.formerRecipients.has(domain)
+	if isLocal {
 		o.rule = ruleRecentRecipient
-	case e.SameMessage || r.hasTried(domainBits): // probably a user who forgot to authenticate
-		o.rule = ruleRelaySameDomain
-	case s.formerRecipients.has(domain):
-		o.rule = ruleRelayFormerDomain
+		return
 	}
-	if r.isTrusted() && o.rule != ruleRecentRecipient {
+	if r.isTrusted() {
 		s.formerRecipients.add(domain, r.updatedAt)
+		if s.notices.strayDomain.addReject(domain, r.hash, r.updatedAt) {
+			s.notices.enqueue(s.notices.strayDomain.buildNotice())
+		}
 	}
-	// Record only the first recipient domain of a message, because a message with many recipients would fill the small
-	// triedNames bitmap.
-	if !e.SameMessage {
-		r.triedNames.Add(domainBits)
+	if e.SameMessage {
+		o.rule = ruleRelaySameDomain
+		return
+	}
+	a := s.recordAttempt(r, domainName, o.name)
+	changesSender := s.changesSender(r, e, a)
+	switch {
+	case changesSender && !isFormer && !s.isKnown(r):
+		o.multiplier = 1
+	case a.isRepeat:
+		o.rule = ruleRelaySameDomain
+	case isFormer:
+		o.rule = ruleRelayFormerDomain
 	}
 }
 
-// countRecipientOnce adjusts the offence so that a rejected recipient adds points only the first time. Later attempts
-// add points only if the source retries many times without a pause.
-func (o *offence) countRecipientOnce(r offenderState, name uint64) {
-	if name == 0 {
-		return
+// senderChangeSeconds is the time within which a relay tester tries its recipient again with another sender.
+const senderChangeSeconds = 120
+
+// changesSender records the sender and recipient of a relay attempt, and reports whether the source has just tried that
+// recipient and now uses a new sender. A mailing list also has a new sender address for each message, but it writes to
+// one recipient less often.
+func (s *siteProfile) changesSender(r offenderState, e *maillog.Event, a attempt) bool {
+	recipient := uint16(e.User >> 32)
+	isSameRecipient := a.position >= 0 && a.recipient == recipient
+	a.recipient = recipient
+	if e.Sender == 0 || r.isOverThreshold || s.rejectedNames.isFull() {
+		return false
 	}
-	if r.hasTried(name) {
-		o.rule = ruleRepeatedMistake
-		o.rapidRetries = r.countRapidRetries(o.eventCount, r.secondsSinceEvent)
-		return
-	}
-	r.triedNames.Add(name)
-	o.multiplier = 1
-	if o.eventCount > 1 {
-		o.rapidRetries = r.countRapidRetries(o.eventCount-1, r.secondsSinceEvent)
-	}
+	isNewSender := !s.recordReject(uint64(e.Sender)<<32, ^uint32(r.hash), r.updatedAt)
+	return isNewSender && isSameRecipient && a.pause < senderChangeSeconds
 }

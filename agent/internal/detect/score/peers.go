@@ -83,6 +83,9 @@ func evictOldest[V any](entries map[sourceKey]V, at func(V) uint32) {
 // the previous values. Shared scores let the cluster detect an attacker that spreads its attempts over all nodes, and
 // give a host that delivers to one node credit on all of them. SetPeerScore returns no verdict for a source that has
 // not offended on this node, because the peers that it attacks can block it themselves.
+//
+// Peers report an IPv6 source by the first address of its prefix. The verdict's Offender is then the address that last
+// offended on this node.
 func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() {
 		return v, false
@@ -106,15 +109,19 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	s.sources.dirty.add(slot)
 	c := CategoryDictionary
 	for x := range CategoryBruteForce {
-		if r.scores[x] > r.scores[c] {
+		if r.categoryPoints(x) > r.categoryPoints(c) {
 			c = x
 		}
 	}
-	if r.scores[c] < 1 && s.untrustedComplaintPoints(k, r) == 0 {
+	if r.categoryPoints(c) < 1 && s.untrustedComplaintPoints(k, r) == 0 {
 		return v, false
 	}
-	ok = s.evaluate(k, r, hist, c, at, at, now, &v)
-	return v, ok
+	offender, ok := s.offenderIn(k, source, hist, now)
+	if !ok || !s.evaluate(k, r, hist, c, at, at, now, &v) {
+		return v, false
+	}
+	v.Offender = offender
+	return v, true
 }
 
 // LocalScore returns this node's own view of a source, for replication to peers. The results are its highest score in

@@ -28,7 +28,8 @@ import (
 //	number of rules (1), and for each its number (1) and count (2), then the same for storedKinds
 //
 // All other records have keys that start with 0xff, and are described in networks.go, recentset.go, mailvolume.go and
-// sharedaddr.go. The last two still use the format of 0.1.0 and are read by LoadLegacy.
+// sharedaddr.go. The last two still use the format of 0.1.0 and are read by LoadLegacy. What later releases have added to
+// a source is described in details.go.
 const (
 	storeVersion           = 2
 	storeVersionWithFloors = 3
@@ -52,8 +53,9 @@ var storedKinds = func() (list []maillog.Kind) {
 
 // SaveChanges passes each record that has changed since the last call to one of two callbacks. Records in the current
 // format go to fn, and are restored by Load. Records in the format of release 0.1.0 go to legacy, and are restored by
-// LoadLegacy. Source and network records go to legacy only to be deleted. A nil val means that the record must be
-// deleted. The key and val slices are valid only during the callback.
+// LoadLegacy. Source and network records go to legacy only to be deleted. The details of sources go to legacy too, and
+// are restored by LoadDetails. A nil val means that the record must be deleted. The key and val slices are valid only
+// during the callback.
 //
 // SaveChanges stops after limit sources. The next call continues with the others.
 func (s *Scorer) SaveChanges(limit int, fn, legacy func(key, val []byte)) {
@@ -81,7 +83,8 @@ func (s *Scorer) Load(key, val []byte) error {
 // save passes each changed or evicted source to the callbacks that write the state file: fn for the current format, and
 // legacy for the format of release 0.1.0. See Scorer.SaveChanges.
 func (t *sourceTable) save(limit int, fn, legacy func(key, val []byte)) {
-	var kb [17]byte
+	var kb [19]byte
+	var details [maxDetailsSize]byte
 	var vb [storedRecordSize + storedFloorsSize + 8 + 16 + 2 + 3*(int(numRules)+int(maillog.NumKinds))]byte
 	// Deletions come first, so that the state file never has more sources than the table.
 	deletions := min(len(t.evictedKeys), limit)
@@ -97,6 +100,7 @@ func (t *sourceTable) save(limit int, fn, legacy func(key, val []byte)) {
 		// Delete the source's record in the format of release 0.1.0, even if the source was added again after its
 		// eviction. The re-added source lacks flagHasLegacyRecord, so nothing else would delete that record.
 		legacy(t.keys.appendKey(kb[:0], k), nil)
+		legacy(t.keys.appendDetailsKey(kb[:0], k), nil)
 	}
 	t.evictedKeys = t.evictedKeys[:len(t.evictedKeys)-deletions]
 	for _, key := range t.expiredKeys {
@@ -111,7 +115,12 @@ func (t *sourceTable) save(limit int, fn, legacy func(key, val []byte)) {
 			legacy(key, nil)
 		}
 		r.flags = r.flags&^flagHasLegacyRecord | flagInStateFile
-		fn(key, t.appendRecord(vb[:0], slot, k, r))
+		fn(key, appendRecord(vb[:0], r, t.history(r)))
+		val := appendDetails(details[:0], r, t.history(r))
+		if val != nil || r.hasStoredDetails {
+			legacy(t.keys.appendDetailsKey(kb[:0], k), val)
+		}
+		r.hasStoredDetails = val != nil
 	})
 }
 
@@ -175,7 +184,7 @@ func (t *sourceTable) load(key, val []byte) error {
 	return nil
 }
 
-func (t *sourceTable) appendRecord(b []byte, slot int, k sourceKey, r *sourceRecord) []byte {
+func appendRecord(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 	le := binary.LittleEndian
 	version := byte(storeVersion)
 	if r.decayFloorPercent != [2]uint8{} || r.flags&savedFlags != 0 {
@@ -194,7 +203,6 @@ func (t *sourceTable) appendRecord(b []byte, slot int, k sourceKey, r *sourceRec
 	if version == storeVersionWithFloors {
 		b = append(b, r.decayFloorPercent[0], r.decayFloorPercent[1], r.flags&savedFlags)
 	}
-	hist := t.history(slot, t.keys.hash(k), r)
 	if hist == nil {
 		return b
 	}
@@ -272,8 +280,8 @@ func isValidScore(v float32) bool { return v >= minScore && v <= 1e6 } // also r
 
 func isValidTime(at uint32) bool { return at != 0 && at <= math.MaxUint32-1<<19 }
 
-// parseHistory decodes a stored offenceHistory. It returns nil and true for empty input.
-func parseHistory(b []byte) (hist *offenceHistory, ok bool) {
+// parseHistory decodes the stored counts of an offenceHistory. It returns nil and true for empty input.
+func parseHistory(b []byte) (hist *offenceCounts, ok bool) {
 	if len(b) == 0 {
 		return nil, true
 	}
@@ -281,7 +289,7 @@ func parseHistory(b []byte) (hist *offenceHistory, ok bool) {
 		return nil, false
 	}
 	le := binary.LittleEndian
-	hist = &offenceHistory{firstOffence: le.Uint32(b), lastOffence: le.Uint32(b[4:])}
+	hist = &offenceCounts{firstOffence: le.Uint32(b), lastOffence: le.Uint32(b[4:])}
 	for c := range hist.initialScores {
 		if hist.initialScores[c] = math.Float32frombits(le.Uint32(b[8+4*c:])); !isValidScore(hist.initialScores[c]) {
 			return nil, false
@@ -299,20 +307,24 @@ func parseHistory(b []byte) (hist *offenceHistory, ok bool) {
 	return hist, ok && len(b) == 0 && hist.firstOffence > 0 && hist.lastOffence >= hist.firstOffence
 }
 
-// restore adds a source that was decoded from the state file, and its offence history, to the source table.
-func (t *sourceTable) restore(k sourceKey, r sourceRecord, hist *offenceHistory) {
+// restore adds a source that was decoded from the state file, and the counts of its offence history, to the source
+// table. It estimates what only LoadDetails can restore.
+func (t *sourceTable) restore(k sourceKey, r sourceRecord, counts *offenceCounts) {
 	slot, known := t.lookup(k)
 	if !known {
 		slot = t.insert(k, r.updatedAt)
 	}
-	r.flags |= t.recordAt(slot).flags & (flagHasLegacyRecord | useMask)
+	old := t.recordAt(slot)
+	t.removeHistory(old)
+	r.flags |= old.flags & (flagHasLegacyRecord | useMask)
 	t.touch(&r, r.acceptedMessages() > 0 || r.loginCredit() > 0)
-	h := t.keys.hash(k)
-	t.histories.remove(slot, h)
-	if hist != nil {
-		r.flags |= flagHasHistory
-		t.histories.put(slot, h, *hist)
+	r.countUsage(r.acceptedMessages(), r.loginCredit())
+	*old = r
+	if counts != nil {
+		hist := t.addHistory(slot, r.updatedAt)
+		hist.offenceCounts = *counts
+		hist.loginNames = counts.ruleCounts[ruleFailedLogin]
+		hist.decayFloor = max(r.decayFloorPercent[0], r.decayFloorPercent[1])
 	}
-	*t.recordAt(slot) = r
 	t.dirty.remove(slot)
 }

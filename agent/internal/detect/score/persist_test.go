@@ -50,6 +50,11 @@ func (m memStore) load(t interface{ Fatalf(string, ...any) }, cfg Config) *Score
 			t.Fatalf("%x: %v", k, err)
 		}
 	}
+	for k, v := range m.legacy {
+		if err := s.LoadDetails([]byte(k), []byte(v)); err != nil {
+			t.Fatalf("details %x: %v", k, err)
+		}
+	}
 	return s
 }
 
@@ -156,9 +161,9 @@ func TestLoadLegacyRestoresScores(t *testing.T) {
 		"198.51.100.1": {repeat: 2},
 		"198.51.100.2": {points: 70},
 		"198.51.100.3": {points: 30},
-		"192.0.2.1":    {accepted: 237, exemption: "it sent 85% or more"},
+		"192.0.2.1":    {accepted: 250, exemption: "it sent 85% or more"},
 		"192.0.2.2":    {accepted: 4},
-		"192.0.2.3":    {logins: 39, exemption: "5 or more users logged in"},
+		"192.0.2.3":    {logins: 40, exemption: "5 or more users logged in"},
 		"2001:db8::1":  {accepted: 39, exemption: "it sent 10% or more"},
 	} {
 		acc, ok := x.Lookup(netip.MustParseAddr(a), x.now)
@@ -217,7 +222,7 @@ func TestLegacyRecordIsDeletedOnChange(t *testing.T) {
 	if a, ok := x.Lookup(unblocked.Addr(), x.now); !ok || a.PriorBlocks != 0 {
 		t.Errorf("the source that was reset: %v, %+v", ok, a)
 	}
-	if a, ok := x.Lookup(netip.MustParseAddr("192.0.2.1"), x.now); !ok || a.Evidence.Accepted != 237 {
+	if a, ok := x.Lookup(netip.MustParseAddr("192.0.2.1"), x.now); !ok || a.Evidence.Accepted != 250 {
 		t.Errorf("an unchanged source: %v, %+v", ok, a)
 	}
 }
@@ -251,8 +256,8 @@ func TestSaveChangesWritesOnlyDirtyRecords(t *testing.T) {
 	for i := range 100 {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: hostIn24(i)})
 	}
-	if x.SaveChanges(math.MaxInt, count, count); n != 101 { // 100 sources and their network
-		t.Errorf("%d records saved for 100 sources, want 101", n)
+	if x.SaveChanges(math.MaxInt, count, count); n != 201 { // 100 sources, their details and their network
+		t.Errorf("%d records saved for 100 sources, want 201", n)
 	}
 	n = 0
 	x.SaveChanges(math.MaxInt, count, count)
@@ -330,6 +335,13 @@ func FuzzLoad(f *testing.F) {
 		}
 		if err := load(k, v); err != nil && s.Len() > 0 {
 			t.Errorf("loading failed with %v, but added a source", err)
+		}
+		if old {
+			offender := newServer()
+			offender.configure(cfg)
+			offender.login(1, false)
+			offender.LoadDetails(k, v) // any value must leave the source usable
+			offender.login(1, false)
 		}
 		now, source := t0, src
 		if s.Len() > 0 {

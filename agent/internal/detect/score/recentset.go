@@ -10,7 +10,7 @@ import (
 
 // A recentSet holds the keys that were added in the last two to four weeks. It consists of one Bloom filter for the
 // current two-week period and one for the previous period. Callers must tolerate a false positive rate of a few
-// percent.
+// percent, or use addConfirmed and hasConfirmed.
 //
 // It does not use a third-party Bloom filter, because it must save only the changed chunks of a filter, and must grow
 // without access to the keys that were added.
@@ -58,13 +58,56 @@ func (t *recentSet) has(x uint32) bool {
 func (t *recentSet) add(x uint32, at uint32) {
 	t.rotateIfDue(at)
 	g, params := &t.generations[0], &recentFilterParams
+	if len(g.Layers) == 0 {
+		for _, salt := range confirmationSalts {
+			g.add(params, confirmationMarker^salt)
+		}
+	}
 	if t.isFull() && t.generations[1].has(x) {
 		params = &overfullFilterParams
 	}
+	g.add(params, x)
+}
+
+func (g *bloomGeneration) add(params *sketch.BloomParams, x uint32) {
 	if layer, word, ok := g.Add(params, x); ok {
 		g.growDirtySet()
 		g.dirty.add(1<<layer - 1 + word/recentChunkWords)
 	}
+}
+
+// confirmationSalts are XORed with a key to form the further keys that addConfirmed adds.
+var confirmationSalts = [...]uint32{0x5bd1e995, 0xcc9e2d51, 0x85ebca6b}
+
+// confirmationMarker is a key whose confirmations are added to each new Bloom filter. A filter without them was started
+// by release 0.4.0 or earlier, so its keys cannot be confirmed.
+const confirmationMarker = 0x6d61726b
+
+// addConfirmed inserts a key so that hasConfirmed finds it. That takes four times the space of add.
+func (t *recentSet) addConfirmed(x uint32, at uint32) {
+	t.add(x, at)
+	for _, salt := range confirmationSalts {
+		t.add(x^salt, at)
+	}
+}
+
+// hasConfirmed reports whether addConfirmed was called for a key. False positives are very rare.
+func (t *recentSet) hasConfirmed(x uint32) bool {
+	previous := &t.generations[1]
+	return t.generations[0].hasConfirmed(x) || previous.period+1 >= t.generations[0].period && previous.hasConfirmed(x)
+}
+
+func (g *bloomGeneration) hasConfirmed(x uint32) bool {
+	return g.has(x) && (g.hasConfirmations(x) || !g.hasConfirmations(confirmationMarker))
+}
+
+func (g *bloomGeneration) hasConfirmations(x uint32) bool {
+	for _, salt := range confirmationSalts {
+		if !g.has(x ^ salt) {
+			return false
+		}
+	}
+	return true
 }
 
 // isFull reports whether the current Bloom filter has reached its maximum size. If so, new keys are ignored until the

@@ -9,6 +9,8 @@ import (
 // TestBloomFilterFormatIsStable checks that the state file encoding of a recentSet does not change.
 func TestBloomFilterFormatIsStable(t *testing.T) {
 	var r recentSet
+	r.rotateIfDue(1_800_000_000)
+	r.generations[0].add(&recentFilterParams, 0) // a filter that release 0.4.0 started has no confirmationMarker
 	for x := range uint32(20_000) {
 		r.add(x*7919, 1_800_000_000)
 	}

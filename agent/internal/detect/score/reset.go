@@ -99,8 +99,7 @@ func (s *Scorer) resetSlot(slot int) bool {
 		r.scores[c] = min(0, r.scores[c])
 	}
 	r.dnsblPoints, r.priorBlocks, r.burstLen, r.triedNames, r.decayFloorPercent = 0, 0, 0, 0, [2]uint8{}
-	r.flags &^= flagHasHistory
-	s.sources.histories.remove(slot, s.keys.hash(k))
+	s.sources.removeHistory(r)
 	s.sources.dirty.add(slot)
 	return true
 }

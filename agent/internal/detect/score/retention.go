@@ -43,12 +43,16 @@ func hasAge(at, seconds, now uint32) bool { return now > at && now-at >= seconds
 func (t *sourceTable) expire(now uint32) {
 	for slot := t.usedSlots - 1; slot >= 0; slot-- { // backward, because remove moves the last record
 		r := t.recordAt(slot)
-		hasNames := r.triedNames != 0 || r.recipients != sketch.Hashes128{}
-		switch {
-		case hasAge(r.updatedAt, scoreRetentionSeconds, now):
+		if hasAge(r.updatedAt, scoreRetentionSeconds, now) {
 			t.remove(slot)
-		case hasNames && hasAge(r.updatedAt, nameRetentionDays*86400, now): // the next event would clear them too
+			continue
+		}
+		hasNames := r.triedNames != 0 || r.recipients != sketch.Hashes128{}
+		if hasNames && hasAge(r.updatedAt, nameRetentionDays*86400, now) { // the next event would clear them too
 			r.triedNames, r.recipients = 0, sketch.Hashes128{}
+			t.dirty.add(slot)
+		}
+		if hist := t.history(r); hist != nil && hist.names.expire(now) {
 			t.dirty.add(slot)
 		}
 	}
@@ -59,6 +63,22 @@ func (t *sourceTable) expire(now uint32) {
 		t.expiredKeys = append(t.expiredKeys, key)
 		return true
 	})
+}
+
+// expire removes the names that have reached their maximum age, and reports whether there were any.
+func (l *nameList) expire(now uint32) bool {
+	changed := l.removeFunc(func(n triedName) bool { return n.hasExpired(now) })
+	if l.earlierNames != 0 && hasAge(l.replacedAt, loginName.retention(), now) {
+		l.earlierNames, changed = 0, true
+	}
+	return changed
+}
+
+// forget removes a name of any kind, and reports whether the list had it.
+func (l *nameList) forget(hash uint64) bool {
+	changed := l.earlierNames.Has(hash)
+	l.earlierNames.Remove(hash)
+	return l.removeFunc(func(n triedName) bool { return n.hash == uint32(hash>>32) }) || changed
 }
 
 func (t *networkTable) expire(now uint32) {
@@ -93,12 +113,16 @@ func (m *mailVolume) expire(now uint32) {
 	}
 }
 
-// ForgetName removes the hash of a login name or recipient from the records of all sources. The records hold only six
-// or seven bits of each hash, so other names are removed with it and count as new when they next appear. A name cannot
-// be removed from the Bloom filters of the site profile, and expires there within four weeks.
+// ForgetName removes the hash of a login name or recipient from the records of all sources. Their bitmaps hold only six
+// or seven bits of each hash, so other names are removed with it and may count as new when they next appear. A name
+// cannot be removed from the Bloom filters of the site profile, and expires there within four weeks.
 func (s *Scorer) ForgetName(hash uint64) {
 	for slot := range s.sources.usedSlots {
-		if r := s.sources.recordAt(slot); r.triedNames.Has(hash) || r.recipients.Has(hash) {
+		r := s.sources.recordAt(slot)
+		if hist := s.sources.history(r); hist != nil && hist.names.forget(hash) {
+			s.sources.dirty.add(slot)
+		}
+		if r.triedNames.Has(hash) || r.recipients.Has(hash) {
 			r.triedNames.Remove(hash)
 			r.recipients.Remove(hash)
 			s.sources.dirty.add(slot)

@@ -16,7 +16,8 @@ func storedHasNames(t *testing.T, x *server, m memStore, a netip.Addr) bool {
 	if err != nil {
 		t.Fatalf("stored record of %s: %v", a, err)
 	}
-	return r.triedNames != 0 || r.recipients != sketch.Hashes128{}
+	details := m.legacy[string(x.keys.appendDetailsKey(nil, k))]
+	return len(details) > storedCountsSize+storedHistoryDetailsSize || r.triedNames != 0 || r.recipients != sketch.Hashes128{}
 }
 
 func TestExpireDeletesDataOfInactiveHost(t *testing.T) {
@@ -40,8 +41,8 @@ func TestExpireDeletesDataOfInactiveHost(t *testing.T) {
 	if storedHasNames(t, x, m, src) {
 		t.Error("after 28 days, the source still has hashes of names, want none")
 	}
-	if len(m.current) != 2 || len(m.legacy) != 0 {
-		t.Errorf("after 28 days, %d + %d records are stored, want 2 + 0: the scores of the source and its network",
+	if len(m.current) != 2 || len(m.legacy) != 1 {
+		t.Errorf("after 28 days, %d + %d records are stored, want 2 + 1: the source, its network and its details",
 			len(m.current), len(m.legacy))
 	}
 	expireAfter(-400)
@@ -49,8 +50,8 @@ func TestExpireDeletesDataOfInactiveHost(t *testing.T) {
 		t.Errorf("with the clock set back, %d sources are left, want 1", x.Len())
 	}
 	expireAfter(90)
-	if len(m.current) != 0 || x.Len() != 0 {
-		t.Errorf("after 90 days, %d records are stored and %d sources tracked, want none", len(m.current), x.Len())
+	if len(m.current)+len(m.legacy) != 0 || x.Len() != 0 {
+		t.Errorf("after 90 days, %d records are stored and %d sources tracked, want none", len(m.current)+len(m.legacy), x.Len())
 	}
 }
 

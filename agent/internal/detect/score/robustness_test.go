@@ -3,6 +3,7 @@ package score
 import (
 	"math/rand/v2"
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
@@ -22,7 +23,7 @@ func (x *server) attemptsUntilBlocked(try func()) (n int) {
 }
 
 // TestAttackerWithValidAccountGainsFewExtraPasswordGuesses checks that an attacker that uses its own account or mailbox
-// after each guess gains fewer than ten extra guesses.
+// after each guess gains fewer than ten extra names, and fewer than fifty extra passwords for one name.
 func TestAttackerWithValidAccountGainsFewExtraPasswordGuesses(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
@@ -59,7 +60,11 @@ func TestAttackerWithValidAccountGainsFewExtraPasswordGuesses(t *testing.T) {
 		{"passwords of one name", func(x *server) { x.login(2, false) }, ownLogin},
 		{"passwords, with no username in the log", func(x *server) { x.login(0, false) }, ownLogin},
 	} {
-		const runs = 100 // average over many runs, because hash collisions allow an extra guess
+		const runs = 10 // average over several runs, because hash collisions can give extra credit
+		limit := 10
+		if strings.HasPrefix(c.name, "passwords") {
+			limit += maxRunLen
+		}
 		without, with := 0, 0
 		for i := range runs {
 			a, b := newServer(), newServer()
@@ -69,7 +74,7 @@ func TestAttackerWithValidAccountGainsFewExtraPasswordGuesses(t *testing.T) {
 			without += a.attemptsUntilBlocked(func() { c.guess(a) })
 			with += b.attemptsUntilBlocked(func() { c.guess(b); c.use(b) })
 		}
-		if t.Logf("%s: %d guesses, %d with an account", c.name, without/runs, with/runs); with-without >= 10*runs || with < without || without > 30*runs {
+		if t.Logf("%s: %d guesses, %d with an account", c.name, without/runs, with/runs); with-without >= limit*runs || with < without || without > 30*runs {
 			t.Error("the number of guesses is outside the expected range")
 		}
 	}

@@ -127,13 +127,13 @@ var defaultRules [numRules]ruleDef = [...]ruleDef{
 	ruleBounceToUnknown:           {"unknown-to-bounce", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, retained, "A bounce or a sender verification callout is addressed to an unknown recipient."},
 	ruleUnknownFromCorrespondent:  {"unknown-from-correspondent", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, retained, "A client to which three local users have sent mail, on three days, sends to an unknown recipient."},
 	ruleBounceBurst:               {"unknown-in-a-rush", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, retained, "A burst of bounces or callouts goes to more than three unknown recipients, and the client has little or no recently accepted mail."},
-	ruleSpamtrap:                  {"trap", pointsIn(CategoryDictionary, 1000), maillog.Trap, block.Trap, retained, "The client sends to a spamtrap."},
+	ruleSpamtrap:                  {"trap", pointsIn(CategoryDictionary, 1000), maillog.Trap, block.Trap, retained, "The client sends to a spamtrap, and its accepted mail does not [protect it](scoring.md#spamtraps)."},
 
 	ruleSpam:        {"spam", pointsIn(CategorySpam, 10), maillog.SpamReject, block.ProtocolAbuse, retained, "A content filter rejects or discards a message from the client."},
 	ruleDNSBLListed: {"listed", pointsIn(CategorySpam, 1), maillog.None, block.DNSBL, retained, "The client is listed on a DNSBL. The points are multiplied by those of the listing, or by the weight of `dnsbl_reject`."},
 
 	rulePregreet:          {"talks-first", pointsIn(CategoryProtocol, 50), maillog.Pregreet, block.ProtocolAbuse, forgivable, "The client sends before the server's greeting (pregreet)."},
-	ruleRelayAttempt:      {"relay", pointsIn(CategoryProtocol, 15), maillog.RelayDenied, block.RelayProbe, retained, "The client attempts to relay mail and is denied."},
+	ruleRelayAttempt:      {"relay", pointsIn(CategoryProtocol, 15), maillog.RelayDenied, block.RelayProbe, retained, "The client is denied relaying to a new domain, or tries one recipient with a [series of senders](scoring.md#relay-attempts)."},
 	ruleRelaySameDomain:   {"relay-same-domain", pointsIn(CategoryProtocol, 0.25), maillog.RelayDenied, block.RelayProbe, retained, "A relay attempt is for a domain that the client has already tried, or for a further recipient of the same message."},
 	ruleRelayFormerDomain: {"relay-former", pointsIn(CategoryProtocol, 1), maillog.RelayDenied, block.RelayProbe, retained, "A relay attempt is for a domain that a known sender has also tried (its MX record may still point here)."},
 	ruleTooManyErrors:     {"too-many-errors", pointsIn(CategoryProtocol, 20), maillog.TooManyErrors, block.ProtocolAbuse, forgivable, "The mail server disconnects the client after too many errors outside a mail transaction."},
@@ -143,18 +143,18 @@ var defaultRules [numRules]ruleDef = [...]ruleDef{
 	ruleHeloRejected:      {"greeting-refused", pointsIn(CategoryProtocol, 1), maillog.HeloReject, block.ProtocolAbuse, forgivable, "The mail server rejects the client's HELO name."},
 	ruleSenderRejected:    {"sender-refused", pointsIn(CategoryProtocol, 1), maillog.SenderReject, block.ProtocolAbuse, forgivable, "The mail server rejects the sender address."},
 	ruleRateLimit:         {"over-limit", pointsIn(CategoryProtocol, 0.5), maillog.RateLimit, block.Flood, forgivable, "The client exceeds a per-client connection or rate limit of the mail server."},
-	ruleAuthNotOffered:    {"login-not-offered", pointsIn(CategoryProtocol, 15), maillog.AuthFailure, block.ProtocolAbuse, forgivable, "The client sends AUTH where it is not offered. For a client with accepted mail, this counts only within 45 seconds of its previous penalized event."},
-	ruleAuthBeforeTLS:     {"login-too-early", pointsIn(CategoryProtocol, 2), maillog.AuthFailure, block.ProtocolAbuse, retained, "The client sends AUTH on a submission port before STARTTLS, within 45 seconds of its previous penalized event."},
+	ruleAuthNotOffered:    {"login-not-offered", pointsIn(CategoryProtocol, 15), maillog.AuthFailure, block.ProtocolAbuse, forgivable, "The client sends AUTH where it is not offered."},
+	ruleAuthBeforeTLS:     {"login-too-early", pointsIn(CategoryProtocol, 2), maillog.AuthFailure, block.ProtocolAbuse, retained, "The client sends AUTH on a submission port before STARTTLS, within 45 seconds of its previous offence."},
 	ruleCustomWeight:      {"weighted", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, retained, "An event has no rule of its own, but its kind has a weight in the config. The points are multiplied by that weight."},
 
 	ruleStalled:           {"stalled", pointsIn(CategoryProtocol, 40), maillog.None, block.Flood, forgivable, "During a [flood](flood.md#stalled-sessions), a session of a client without accepted mail or logins is closed because it makes no progress."},
 	ruleStalledNoName:     {"stalled-no-name", pointsIn(CategoryProtocol, 60), maillog.None, block.Flood, forgivable, "Replaces `stalled` if DNS shows that the client has no mail server's name."},
 	ruleStalledSubmission: {"stalled-submission", pointsIn(CategoryProtocol, 40), maillog.None, block.Flood, retained, "Replaces `stalled` on a submission port. The block then closes all protected ports."},
 
-	ruleFailedLogin:         {"wrong-login", pointsIn(CategoryBruteForce, 15), maillog.AuthFailure, block.AuthBrute, retained, "A login fails with a username that the client has not tried in the last two to four weeks."},
-	ruleFailedLoginNoName:   {"wrong-login-nameless", pointsIn(CategoryBruteForce, 0.7), maillog.AuthFailure, block.AuthBrute, retained, "A login fails, and the username is not logged or was tried before."},
-	ruleRapidLoginRetry:     {"hammers-login", pointsIn(CategoryBruteForce, 7), maillog.AuthFailure, block.AuthBrute, retained, "A login with a repeated or unlogged username fails more than six times without a pause of 45 seconds."},
-	ruleRapidRecipientRetry: {"hammers-recipient", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, retained, "The client retries an unknown recipient more than six times without a pause of 45 seconds."},
+	ruleFailedLogin:         {"wrong-login", pointsIn(CategoryBruteForce, 15), maillog.AuthFailure, block.AuthBrute, retained, "A login fails with a username that the client has not tried in the last 14 days."},
+	ruleFailedLoginNoName:   {"wrong-login-nameless", pointsIn(CategoryBruteForce, 0.7), maillog.AuthFailure, block.AuthBrute, retained, "A login from an unknown client fails, and the username is not logged or was tried before."},
+	ruleRapidLoginRetry:     {"hammers-login", pointsIn(CategoryBruteForce, 7), maillog.AuthFailure, block.AuthBrute, retained, "A login with a repeated or unlogged username fails [rapidly](scoring.md#repeats)."},
+	ruleRapidRecipientRetry: {"hammers-recipient", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, retained, "An unknown client retries an unknown recipient [rapidly](scoring.md#repeats)."},
 
 	rulePeerScore:       {"elsewhere", [numCategories]float32{CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1}, maillog.None, block.Dictionary, retained, "Cluster peers have scored the client. Their points are added to the highest of these three scores: at most 50 from one peer, and 75 from all peers together."},
 	ruleRecentRecipient: {"known", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "Not counted: the rejected recipient has recently received mail, so the fault is probably the server's."},
@@ -191,19 +191,14 @@ func (r Rule) String() string {
 const (
 	// minScore is the lowest possible score, and thus limits a source's credit. That credit offsets 500 unknown
 	// recipients, so a long-trusted host can still be blocked if it is compromised.
-	minScore          = -5000
-	nameRetentionDays = 4 // days after which a source's accepted recipients and rejected names are cleared
+	minScore           = -5000
+	nameRetentionDays  = 4  // days after which a source's accepted recipients and rejected names are cleared
+	loginRetentionDays = 14 // days after which a login name that failed counts as new again
 	// thresholdTolerance is the fraction by which a score may fall short of the block threshold and still count as
 	// reaching it. It allows for rounding errors.
 	thresholdTolerance = 1.0 / 128
 
-	// maxRetriesPerName is the number of rapid retries of one recipient or login name that are not penalized.
-	maxRetriesPerName = 6
-	// maxDevicesPerSource limits how many different rejected names from one source each get their own allowance of
-	// unpenalized rapid retries. It is 4, because a household may have four misconfigured phones.
-	maxDevicesPerSource = 4
-	burstGapSeconds     = 45  // seconds without an event that end a burst of retries
-	queueRetrySeconds   = 240 // typical seconds between two retries by an MTA or a monitoring system
+	queueRetrySeconds = 240 // typical seconds between two retries by an MTA or a monitoring system
 	// maxBounceBurst is the number of rejected bounces or sender verification callouts that a source may send at most a
 	// second apart. Further ones count as a dictionary attack.
 	maxBounceBurst = 3

@@ -60,7 +60,7 @@ var ruleTests = [numRules]struct {
 			x.ObserveListing(src, 60, "bl.example.net", x.now)
 		}
 		x.ObserveConfirmedRejects(src, 2, 10, x.now) // each confirmed rejection counts
-	}, "sends spam 20x +20, sends spam 1x +60"},
+	}, "sends spam 2x +80"},
 
 	rulePregreet: {func(x *server) { x.observe(maillog.Event{Kind: maillog.Pregreet}) }, "is no mail server 1x +50"},
 	ruleRelayAttempt: {func(x *server) {
@@ -78,7 +78,7 @@ var ruleTests = [numRules]struct {
 	}, "is no mail server 1x +1"},
 	ruleTooManyErrors:  {func(x *server) { x.observe(maillog.Event{Kind: maillog.TooManyErrors}) }, "is no mail server 1x +20"},
 	ruleProtocolError:  {func(x *server) { x.observe(maillog.Event{Kind: maillog.ProtocolError}) }, "is no mail server 1x +10"},
-	ruleMissingPTR:     {func(x *server) { x.ObserveMissingPTR(src, 5, x.now); x.ObserveMissingPTR(src, 5, x.now) }, "is no mail server 5x +5"},
+	ruleMissingPTR:     {func(x *server) { x.ObserveMissingPTR(src, 5, x.now); x.ObserveMissingPTR(src, 5, x.now) }, "is no mail server 0x +5"},
 	rulePTRRejected:    {func(x *server) { x.observe(maillog.Event{Kind: maillog.NoRDNS}) }, "is no mail server 1x +1"},
 	ruleHeloRejected:   {func(x *server) { x.observe(maillog.Event{Kind: maillog.HeloReject}) }, "is no mail server 1x +1"},
 	ruleSenderRejected: {func(x *server) { x.observe(maillog.Event{Kind: maillog.SenderReject}) }, "is no mail server 1x +1"},
@@ -101,7 +101,7 @@ var ruleTests = [numRules]struct {
 		cfg.Weights[maillog.Greylisted] = 3
 		x.configure(cfg)
 		x.observe(maillog.Event{Kind: maillog.Greylisted})
-	}, "is no mail server 3x +3"},
+	}, "is no mail server 0x +3"},
 
 	ruleFailedLogin:       {func(x *server) { x.login(1, false); x.login(2, false) }, "guesses passwords 2x +30"},
 	ruleFailedLoginNoName: {func(x *server) { x.login(0, false) }, "guesses passwords 1x +0.7"},
@@ -125,7 +125,7 @@ var ruleTests = [numRules]struct {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
 		x.SetPeerScore(src, 40, 0, x.now)
 		x.SetPeerScore(src, 500, 0, x.now) // replaces the earlier 40 points
-	}, "guesses recipients 1x +75"},
+	}, "guesses recipients 0x +75"},
 	ruleRecentRecipient: {func(x *server) {
 		x.deliver(trustedAddr, 5)
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: addressAt(ownDomain, 5)})
@@ -172,7 +172,7 @@ var ruleTests = [numRules]struct {
 	ruleViolationForgiven: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.Pregreet})
 		x.observe(maillog.Event{Kind: maillog.Delivered})
-	}, "is no mail server 50x -50"},
+	}, "is no mail server 0x -50"},
 	ruleCreditRevoked: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RateLimit})
 		x.observe(maillog.Event{Kind: maillog.Delivered})

@@ -27,7 +27,7 @@ type Config struct {
 	IPv6Prefix       int                       // prefix length of an IPv6 source, 16 to 128
 	Weights          [maillog.NumKinds]float64 // weight of each event kind, relative to DefaultWeights
 	Points           map[string]float64        // overrides the points of rules, by rule name
-	MaxSources       int                       // maximum number of tracked sources; each takes about 70 bytes
+	MaxSources       int                       // maximum number of tracked sources; each takes about 90 bytes
 	Seed             uint64                    // hash seed; secret, so that attackers cannot force collisions
 	// TrustedNow, if not nil, converts a reading of the system clock to the time by which records are dated and aged;
 	// see block.Table.TrustedNow. The methods of Scorer take the system clock as now, but the trusted time in events.
@@ -107,6 +107,10 @@ type Verdict struct {
 	// List is nonzero if the verdict is based on a DNSBL listing instead of a score. See block.Entry.List.
 	List     uint16   `json:"list,omitzero"`
 	Evidence Evidence `json:"evidence"`
+	// Offender is the address in Source that the verdict is about. Only SetPeerScore sets it.
+	Offender netip.Addr `json:"-"`
+
+	isRetry bool // see offence.isRetry
 }
 
 // A Scorer keeps the scores of all sources. It is not safe for concurrent use.
@@ -177,7 +181,9 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 		s.site.recordOutbound(h, e, at)
 		return false
 	}
-	if e.RevokesDelivery && !e.Submission {
+	if e.RevokesDelivery && e.Submission {
+		s.countSubmission(k, h, e)
+	} else if e.RevokesDelivery {
 		s.revokeCredit(k, h, at, nowSec)
 	}
 	if !s.rules.affectsScore(e.Kind) {
@@ -192,20 +198,24 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	if isNew {
 		src.secondsSinceEvent = math.MaxInt32
 	}
-	if src.secondsSinceOffence = src.secondsSinceEvent; e.Kind == maillog.AuthFailure {
-		if hist := s.sources.history(slot, h, r); hist != nil {
-			// The time since the last offence cannot be shorter than the time since the last event. It may appear so if
-			// the system clock was wrong when the offence was recorded.
-			src.secondsSinceOffence = max(src.secondsSinceEvent, int64(at)-int64(hist.lastOffence))
-		}
+	src.secondsSinceOffence = src.secondsSinceEvent
+	if hist := s.sources.history(r); hist != nil {
+		// The time since the last offence cannot be shorter than the time since the last event. It may appear so if the
+		// system clock was wrong when the offence was recorded.
+		src.secondsSinceOffence = max(src.secondsSinceEvent, int64(at)-int64(hist.lastOffence))
 	}
 	// Network points are based on the source's score after full decay, ignoring the lower bounds at which decay
 	// normally stops.
 	decayed := r.highestScore() * float32(s.rules.penaltyDecay.factor(uint32(max(0, src.secondsSinceEvent))))
 	decayFactor := s.rules.penaltyDecay.factor(s.rules.decay(r, at, nowSec))
-	before := r.highestScore()
+	hist := s.recordOffence(slot, at)
+	src.history = hist
+	src.isOverThreshold = s.rules.reachesThreshold(float64(r.highestScore()))
 	o := s.site.classify(src, e, s.cfg.Weights[e.Kind])
-	hist := s.sources.histories.getOrCreate(slot, h, r, at)
+	if o.mayBeNewUser {
+		s.rules.allowForNewUser(src)
+	}
+	before := r.highestScore()
 	hist.addEvents(e.Kind, o.eventCount)
 	oldScores := r.scores
 	category := s.rules.applyRule(r, hist, o.rule, o.multiplier, decayFactor)
@@ -215,11 +225,24 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	if o.rapidRetries > 0 {
 		category = s.rules.applyRule(r, hist, o.rapidRetryRule, float64(o.rapidRetries), decayFactor)
 	}
-	if s.keys.isMultiAddress(k) && s.isPenalizedForNeighbors(r, e.Source, before) {
+	if s.keys.isMultiAddress(k) {
+		if s.isPenalizedForNeighbors(r, e.Source, before) {
+			return false
+		}
+		hist.setOffender(e.Source)
+	}
+	var forNetwork float32
+	if !o.loginRepeatedInNetwork {
+		forNetwork = networkPoints(decayed, r.highestScore()-before, o.loginNewToNetwork)
+	}
+	if s.evaluateNetworks(k, r, hist, forNetwork, o.name, at, nowSec, now, v) {
+		return true
+	}
+	if !s.evaluate(k, r, hist, category, at, nowSec, now, v) {
 		return false
 	}
-	more := networkPoints(decayed, r.highestScore()-before, o.loginNewToNetwork)
-	return s.evaluateNetworks(k, r, hist, more, at, nowSec, now, v) || s.evaluate(k, r, hist, category, at, nowSec, now, v)
+	v.isRetry = o.isRetry
+	return true
 }
 
 // evaluate checks whether a source has reached the block threshold. If so, it writes the verdict to v and returns true.
@@ -294,12 +317,15 @@ func (s *Scorer) RecordBlock(v *Verdict) {
 	if r.priorBlocks < math.MaxUint8 {
 		r.priorBlocks++
 	}
+	if hist := s.sources.history(r); hist != nil {
+		hist.wasReassigned = false
+	}
 	if v.Prefix.Bits() > s.keys.sourceBits(v.Prefix) {
 		// Only part of the source was blocked. Halve its score, so that its other addresses are not blocked for the
 		// same offences.
 		s.rules.halveScores(r)
 	} else {
-		s.rules.setFloorsAfterBlock(r, s.site.hasUsers(k, r))
+		s.rules.setFloorsAfterBlock(r, s.site.hasUsers(k, r), v.isRetry)
 	}
 	s.sources.dirty.add(slot)
 }

@@ -232,7 +232,7 @@ func TestEvidenceTextAndJSON(t *testing.T) {
 	if got, want := a.Evidence.Describe(), "52 unknown recipients, 1 failed login (1 name), 1 message accepted, in 52 s"; got != want {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}
-	if got, want := a.Evidence.Breakdowns()[0].Describe(), "dictionary attack, 215 points: unknown-recipient 2x +20, hammers-recipient 44x +220, 50 repeats not counted, accepted 1x -24, decay -1"; got != want {
+	if got, want := a.Evidence.Breakdowns()[0].Describe(), "dictionary attack, 215 points: unknown-recipient 2x +20, hammers-recipient 44x +220, 6 repeats not counted, accepted 1x -24, decay -1"; got != want {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}
 	b, err := json.Marshal(a.Evidence)
@@ -270,7 +270,7 @@ func TestDescriptionsUseSingularForOne(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	b := Breakdown{Category: CategoryDictionary.String(), Points: 1, Initial: 1, Rules: []BreakdownItem{{"again", 1, 0}, {"known", 1, 0}}}
-	if got, want := b.Describe(), "dictionary attack, 1 point: initial score +1, 1 repeat not counted, 1 recently valid recipient not counted"; got != want {
+	if got, want := b.Describe(), "dictionary attack, 1 point: earlier offences (details not kept) +1, 1 repeat not counted, 1 recently valid recipient not counted"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -281,8 +281,8 @@ func TestStoredConstantsAreStable(t *testing.T) {
 	if maillog.Other != 19 || maillog.DNSListed != 22 || block.Manual != 10 || ruleSpamtrap != 7 || ruleMistypedPassword != 40 || numCategories != 4 {
 		t.Errorf("the numbers of kinds, rules or causes have changed: %d %d %d %d %d %d", maillog.Other, maillog.DNSListed, block.Manual, ruleSpamtrap, ruleMistypedPassword, numCategories)
 	}
-	if n := unsafe.Sizeof(sourceRecord{}); n != 64 {
-		t.Errorf("a record has %d bytes, want one CPU cache line of 64", n)
+	if n := unsafe.Sizeof(sourceRecord{}); n != 72 {
+		t.Errorf("a record has %d bytes, want 72", n)
 	}
 }
 
@@ -306,7 +306,7 @@ func TestSamplesKeepFirstAndRecentLines(t *testing.T) {
 	for i := range 200 {
 		s.Add(p, fmt.Appendf(nil, "%d to=<alice@example.org>", i))
 	}
-	if got := s.Get(p); len(got) != 5 || got[4] != "191 to=<a***@example.org>" || got[0] != "3 to=<a***@example.org>" {
+	if got := s.Get(p); len(got) != 5 || got[4] != "199 to=<a***@example.org>" || got[0] != "0 to=<a***@example.org>" {
 		t.Errorf("got %q", got)
 	}
 	for i := range 5000 {

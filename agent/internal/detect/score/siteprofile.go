@@ -19,8 +19,9 @@ type siteProfile struct {
 	// legitimateClients holds the networks, IPv6 addresses and login names that were seen in accepted mail or
 	// successful logins.
 	legitimateClients recentSet
-	// rejectedNames holds the login names that failed and the unknown recipients of bounces. Each key combines the
-	// name's hash with the hash of the source or network that tried it.
+	// rejectedNames holds the login names that failed, the senders of relay attempts, the names that networks have
+	// tried, and the names that do not fit in a nameList. Each key combines the name's hash with the hash of the source
+	// or network that tried it.
 	rejectedNames    recentSet
 	formerRecipients recentSet // nonexistent recipients and domains that trusted senders still use
 	volume           mailVolume
@@ -66,15 +67,19 @@ func (s *siteProfile) load(tag byte, k, val []byte) error {
 // source or network. recordReject reports whether the same name was already rejected for that client in the last two to
 // four weeks.
 func (s *siteProfile) recordReject(name uint64, client uint32, at uint32) bool {
-	k := uint32(name>>32) ^ client
-	seen := s.rejectedNames.has(k)
-	s.rejectedNames.add(k, at)
+	seen := s.wasRejected(name, client)
+	s.rejectedNames.add(uint32(name>>32)^client, at)
 	return seen
+}
+
+// wasRejected is like recordReject, but records nothing.
+func (s *siteProfile) wasRejected(name uint64, client uint32) bool {
+	return s.rejectedNames.has(uint32(name>>32) ^ client)
 }
 
 // recordRecipient records the recipient of a delivered message, and its domain, as local.
 func (s *siteProfile) recordRecipient(e *maillog.Event, at uint32) {
-	s.recipients.add(uint32(e.OrigRecipient>>32), at)
+	s.recipients.addConfirmed(uint32(e.OrigRecipient>>32), at)
 	// Do not record the domain for mail from a private address, because a local webmail server also sends to external
 	// domains.
 	if !e.Source.IsPrivate() && !e.Source.IsLoopback() {
@@ -98,15 +103,19 @@ func (s *siteProfile) recordLegitimate(k sourceKey, e *maillog.Event, at uint32)
 	}
 	s.legitimateClients.add(s.keys.parentNets(k)[0].hash()^loginSalt, at)
 	if e.User != 0 {
-		s.legitimateClients.add(s.loginHash(e), at)
+		s.legitimateClients.addConfirmed(s.loginHash(e), at)
+		s.legitimateClients.addConfirmed(accountHash(e), at)
 	}
 }
 
 // loginSalt is XORed with the hash of a network to form the key that marks a successful login from that network.
 const loginSalt = 0x6c6f6769
 
+// accountHash returns the Bloom filter key that records a successful login under the event's login name from anywhere.
+func accountHash(e *maillog.Event) uint32 { return uint32(e.User>>32) ^ loginSalt }
+
 // loginHash returns the Bloom filter key that records a successful login under the event's login name from the event's
-// network. Later failures under that name from that network are not penalized, because a phone with an outdated
+// network. Later failures under that name from that network count as repeats, because a phone with an outdated
 // password retries for days.
 func (s *siteProfile) loginHash(e *maillog.Event) uint32 {
 	return uint32(e.User>>32) ^ s.keys.parentNets(s.keys.sourceKey(e.Source))[0].hash()

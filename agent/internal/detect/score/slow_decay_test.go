@@ -25,9 +25,10 @@ func TestAttackerIsReblockedByOneFailedLoginAfterBlockExpires(t *testing.T) {
 	}{
 		{name: "new name", attack: names, next: names, pause: 7 * day, blocked: true},
 		{name: "same name", attack: oneName, next: oneName, pause: 7 * day, blocked: true},
-		{name: "no name in the log", attack: nameless, next: nameless, pause: time.Hour, blocked: true},
+		{name: "no name in the log", attack: nameless, next: func(x *server) { x.repeat(10, time.Second, func(int) { nameless(x) }) }, blocked: true},
 		{name: "AUTH not offered", attack: notOffered, next: notOffered, pause: 7 * day, blocked: true},
 
+		{name: "one failure without a name in the log", attack: names, next: nameless},
 		{name: "two months later", attack: names, next: names, pause: 60 * day},
 		{name: "another kind of offence", attack: names, next: recipients},
 		{name: "dictionary attack", attack: recipients, next: recipients},
@@ -112,5 +113,57 @@ func TestMissingPTRDoesNotPenalizeAddressWithLogins(t *testing.T) {
 	x.login(1, true)
 	if v, blocked := x.ObserveMissingPTR(src, 100, x.now); blocked {
 		t.Errorf("%+v", v)
+	}
+}
+
+func TestReassignedAddressAllowsOneTypo(t *testing.T) {
+	x := newServer()
+	x.emit(maillog.AuthFailure, 7, time.Minute)
+	x.wait(10 * day)
+	for account := range 2 {
+		x.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: trustedAddr, User: nameHash(account + 1)})
+	}
+	x.repeat(5, 20*time.Second, func(int) { x.login(1, false) })
+	if len(x.blocks) != 1 {
+		t.Fatalf("the typos of one user caused a block: %s", x.explain())
+	}
+	x.restart(t)
+	x.wait(day)
+	x.login(2, false)
+	x.login(3, false)
+	if len(x.blocks) != 2 {
+		t.Errorf("further names caused no block: %s", x.explain())
+	}
+}
+
+func TestRetriesAfterBlock(t *testing.T) {
+	for _, c := range []struct {
+		name         string
+		first, names int // the names that are retried; 1 to 7 have caused the first block
+		pause        time.Duration
+		blocked      bool
+	}{
+		{"phone, every hour", 7, 1, time.Hour, false},
+		{"phone, every five minutes", 7, 1, 5 * time.Minute, false},
+		{"two phones", 6, 2, 30 * time.Minute, false},
+		{"attacker that cycles through its names", 1, 7, time.Hour, true},
+		{"attacker with one name", 7, 1, 50 * time.Second, true},
+	} {
+		x := newServer()
+		x.repeat(7, time.Minute, func(i int) { x.login(i+1, false) })
+		x.now = x.blocks[0].Until
+		x.repeat(1000, c.pause, func(i int) { x.login(c.first+i%c.names, false) })
+		if got := len(x.blocks) > 1; got != c.blocked {
+			t.Errorf("%s: blocked again %t, want %t: %s", c.name, got, c.blocked, x.explain())
+		}
+	}
+}
+
+func TestDeviceThatOnceRetriedRapidlyIsNotBlockedForever(t *testing.T) {
+	x := newServer()
+	x.attemptsUntilBlocked(func() { x.login(1, false) })
+	x.repeat(30*24, time.Hour, func(int) { x.login(1, false) })
+	if last := x.blocks[len(x.blocks)-1]; last.Since.After(t0.Add(16 * day)) {
+		t.Errorf("last block at %v, want none after 16 days", last.Since)
 	}
 }

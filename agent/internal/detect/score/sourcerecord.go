@@ -8,14 +8,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A sourceRecord holds the scoring state of one source. It occupies 64 bytes, which is one CPU cache line, and contains
-// no pointers. Times are in Unix seconds.
+// A sourceRecord holds the scoring state of one source. It occupies 72 bytes and contains no pointers. Times are in
+// Unix seconds.
 type sourceRecord struct {
 	key                   uint64                 // first 64 bits of the source's key
 	updatedAt             uint32                 // time at which decay was last applied to the scores
 	scores                [numCategories]float32 // penalty minus credit, by category; decays towards 0
 	dnsblPoints           float32                // DNSBL points, stored separately so that a listing counts only once
-	triedNames            sketch.Hashes64        // rejected recipients, relay domains and login names
+	triedNames            sketch.Hashes64        // approximates offenceHistory.names, in case the history is lost
 	recipients            sketch.Hashes128       // recipients of accepted mail, and names that logged in
 	decayFloorPercent     [2]uint8               // lower bounds for the decay of the protocol and brute-force scores
 	namesClearedDay       uint8                  // day on which triedNames and recipients were last cleared, modulo 256
@@ -23,13 +23,17 @@ type sourceRecord struct {
 	burstLen              uint8                  // number of rejections in the source's current burst of attempts
 	mailAwaitingRecipient uint8                  // accepted messages whose recipients are not yet logged
 	flags                 uint8
+	hasStoredDetails      bool // the state file has details for the source; see details.go
+	historyID             historyID
+	loginCount            uint16 // successful logins; the maximum means that many or more
+	messageCount          uint32 // accepted messages, less those that were then rejected or discarded
 }
 
 const (
 	useMask             = 3      // the two bits that decide on eviction; see useIdle
 	flagInStateFile     = 1 << 2 // the source is in the state file
 	flagHasLegacyRecord = 1 << 3 // the state file has a record for the source in the format of release 0.1.0
-	flagHasHistory      = 1 << 4 // the source has, or had, an offenceHistory
+	flagHadHistory      = 1 << 4 // the source has, or had, an offenceHistory
 	flagMailToday       = 1 << 5 // mail from the source was accepted on the day of the record's last update
 	flagLoginToday      = 1 << 6 // a user logged in from the source on the day of the record's last update
 	// flagUnknownNeighbor means that some of an IPv6 prefix's points come from an address that has neither delivered
@@ -37,10 +41,15 @@ const (
 	flagUnknownNeighbor = 1 << 7
 )
 
-// hasTried reports whether the source was already rejected for this recipient, domain or login name. The set of names
-// is a 64-bit bitmap that gives too many false positives once it fills up, so hasTried then always returns false.
-func (r *sourceRecord) hasTried(name uint64) bool {
-	return r.triedNames.Has(name) && r.triedNames.Len() <= maxTriedNameBits
+// mayHaveTriedNames reports whether the record shows that the source was rejected for a name.
+func (r *sourceRecord) mayHaveTriedNames() bool {
+	return r.triedNames != 0 || r.scores[CategoryBruteForce] > 0
+}
+
+// countUsage adds accepted messages and successful logins to the counts that the evidence shows.
+func (r *sourceRecord) countUsage(messages, logins uint32) {
+	r.messageCount = uint32(min(math.MaxUint32, uint64(r.messageCount)+uint64(messages)))
+	r.loginCount = uint16(min(math.MaxUint16, uint32(r.loginCount)+logins))
 }
 
 // isTrusted reports whether the source has enough credit that an unknown recipient in its mail is assumed to be a
@@ -50,18 +59,6 @@ func (r *sourceRecord) isTrusted() bool { return r.scores[CategoryDictionary] < 
 // isActiveSender reports whether mail from the source was recently accepted. Unlike isTrusted, it ignores the number of
 // recipients, because a monitoring system may send all its alerts to one recipient.
 func (r *sourceRecord) isActiveSender() bool { return r.scores[CategorySpam] < -minActiveSenderCredit }
-
-// countRapidRetries records n rejections of a recipient or login name that was rejected before. A misconfigured client
-// is allowed a few retries in one burst, and the result is how many of the n exceed that allowance. The gap argument is
-// the number of seconds since the source's last event.
-func (r *sourceRecord) countRapidRetries(n int, gap int64) int {
-	if gap >= burstGapSeconds {
-		r.burstLen = 0
-	}
-	free := max(0, maxRetriesPerName*max(1, min(maxDevicesPerSource, r.triedNames.Len()))-int(r.burstLen))
-	r.burstLen = uint8(min(math.MaxUint8, int(r.burstLen)+n))
-	return max(0, n-free)
-}
 
 // addBounces records n rejected bounces or callouts, and reports whether they arrive faster than an MTA would send
 // them.
@@ -114,6 +111,9 @@ func (r *sourceRecord) highestScore() (points float32) {
 	}
 	return max(points, r.dnsblPoints)
 }
+
+// eventCount returns the number of events that a log line represents.
+func eventCount(e *maillog.Event) int { return min(max(e.Count, 1), maxEventsPerLine) }
 
 // eventTime returns when an event occurred, in Unix seconds. An event with a timestamp in the future is treated as
 // occurring now.

@@ -29,7 +29,7 @@ type sourceTable struct {
 	// unusable holds the state file keys and update times of the records for another IPv6 prefix length than the
 	// configured one. They are not loaded, but expire.
 	unusable    map[string]uint32
-	expiredKeys []string // keys from unusable that must still be deleted from the state file
+	expiredKeys []string // keys of unusable records that must still be deleted from the state file
 }
 
 const recordsPerChunk = 4096
@@ -90,12 +90,11 @@ func (t *sourceTable) lookup(k sourceKey) (slot int, ok bool) {
 
 // get returns the slot, record and history of a source. r is nil if the source is not in the table.
 func (t *sourceTable) get(k sourceKey) (slot int, r *sourceRecord, hist *offenceHistory) {
-	h := t.keys.hash(k)
-	_, slot, ok := t.find(k, h)
+	slot, ok := t.lookup(k)
 	if !ok {
 		return 0, nil, nil
 	}
-	return slot, t.recordAt(slot), t.histories.get(slot, h)
+	return slot, t.recordAt(slot), t.history(t.recordAt(slot))
 }
 
 // insert creates a record for a key that is not in the table, and returns its slot.
@@ -151,7 +150,7 @@ func (t *sourceTable) vacate(slot int) {
 	}
 	t.setUse(r, useIdle)
 	t.removeFromIndex(k)
-	t.histories.remove(slot, t.keys.hash(k))
+	t.removeHistory(r)
 	t.dirty.remove(slot)
 }
 
@@ -165,7 +164,9 @@ func (t *sourceTable) remove(slot int) {
 		pos, _, _ := t.find(k, h)
 		t.index[pos] = t.indexEntry(h, slot)
 		t.setRecord(slot, k, *t.recordAt(last))
-		t.histories.move(last, slot, h)
+		if hist := t.history(t.recordAt(slot)); hist != nil {
+			hist.slot = uint32(slot)
+		}
 		if t.dirty.has(last) {
 			t.dirty.remove(last)
 			t.dirty.add(slot)
@@ -217,14 +218,6 @@ func (t *sourceTable) getOrCreate(k sourceKey, h uint64, at uint32, legitimate b
 	return slot, r, !found
 }
 
-// history returns the offenceHistory of a source, or nil if it has none.
-func (t *sourceTable) history(slot int, h uint64, r *sourceRecord) *offenceHistory {
-	if r.flags&flagHasHistory == 0 {
-		return nil
-	}
-	return t.histories.get(slot, h)
-}
-
 // countUnscoredEvent counts an event that carries no points, such as a lost connection, in the offence history of its
 // source. It does nothing if the source has no history. The counts help operators understand a verdict.
 func (t *sourceTable) countUnscoredEvent(k sourceKey, h uint64, e *maillog.Event) {
@@ -232,8 +225,8 @@ func (t *sourceTable) countUnscoredEvent(k sourceKey, h uint64, e *maillog.Event
 		return
 	}
 	if _, slot, ok := t.find(k, h); ok {
-		if hist := t.history(slot, h, t.recordAt(slot)); hist != nil {
-			hist.addEvents(e.Kind, min(max(e.Count, 1), maxEventsPerLine))
+		if hist := t.history(t.recordAt(slot)); hist != nil {
+			hist.addEvents(e.Kind, eventCount(e))
 			t.dirty.add(slot)
 		}
 	}

@@ -31,7 +31,8 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 	h := s.keys.hash(k)
 	slot, r, _ := s.sources.getOrCreate(k, h, at, false)
 	s.rules.decay(r, at, at)
-	hist := s.sources.histories.getOrCreate(slot, h, r, at)
+	hist := s.recordOffence(slot, at)
+	hist.setOffender(stall.Source)
 	before := r.highestScore()
 	s.rules.applyRule(r, hist, rule, 1, 1)
 
@@ -40,11 +41,11 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 	if rule == ruleStalledNoName {
 		forNetwork = networkPoints(before, r.highestScore()-before, false)
 	}
-	ok = s.evaluateNetworks(k, r, hist, forNetwork, at, at, now, &v) || s.evaluate(k, r, hist, CategoryProtocol, at, at, now, &v)
+	ok = s.evaluateNetworks(k, r, hist, forNetwork, 0, at, at, now, &v) || s.evaluate(k, r, hist, CategoryProtocol, at, at, now, &v)
 	return v, ok
 }
 
-func (h *offenceHistory) stallCount() (n uint32) {
+func (h *offenceCounts) stallCount() (n uint32) {
 	for _, rule := range [...]Rule{ruleStalled, ruleStalledNoName, ruleStalledSubmission} {
 		n += uint32(h.ruleCounts[rule])
 	}

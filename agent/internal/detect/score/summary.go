@@ -61,7 +61,9 @@ func (e *Evidence) Summary() (g Summary) {
 		g.Offenders = e.Offenders
 	case x.rules != nil:
 		c := x.highestCategory(CategoryBruteForce)
-		g.Category, g.Points, g.Initial = c, roundPoints(x.localPoints(c)+x.peerPointsFor(c)), roundPoints(x.history.initialScores[c])
+		g.Category = c
+		g.Points = roundPoints(x.localPoints(c) + x.peerPointsFor(c))
+		g.Initial = roundPoints(x.initialPoints(c))
 		for i := range numRules {
 			if points, times := x.rulePoints(i, c); points != 0 {
 				g.Rules = append(g.Rules, SummaryRule{i, times, roundPoints(points)})
@@ -81,21 +83,6 @@ func (e *Evidence) Summary() (g Summary) {
 		}
 	}
 	return g
-}
-
-// rulePoints returns the points that a rule added to a category, and the number of times the rule matched.
-func (s *scoreSnapshot) rulePoints(i Rule, c Category) (points float32, times int) {
-	times = int(s.history.ruleCounts[i])
-	points = s.rules[i].points[c] * float32(times)
-	switch {
-	case i == rulePeerScore:
-		return s.peerPointsFor(c), 0
-	case i == ruleDNSBLListed && c == CategorySpam:
-		points += s.dnsblPoints
-	case i == ruleComplaint && c == CategorySpam:
-		return s.complaintPoints, int(s.reporterCount)
-	}
-	return points, times
 }
 
 // isPenalty reports whether the rule penalized the source, as opposed to giving or cancelling credit.
@@ -290,12 +277,10 @@ func (sm *Summary) Breakdown() Breakdown {
 	s := Breakdown{Category: sm.Category.String(), Points: float64(sm.Points), Initial: float64(sm.Initial)}
 	left := sm.Points - sm.Initial
 	for _, r := range sm.Rules {
-		s.Rules = append(s.Rules, BreakdownItem{r.Rule.String(), uint32(max(1, r.Times)), float64(r.Points)})
+		s.Rules = append(s.Rules, BreakdownItem{r.Rule.String(), uint32(r.Times), float64(r.Points)})
 		left -= r.Points
 	}
-	if !sm.Truncated {
-		s.Decayed = float64(left)
-	}
+	s.Decayed, s.isTruncated = float64(left), sm.Truncated
 	return s
 }
 
@@ -309,8 +294,6 @@ func (sm *Summary) Describe() string {
 		return strconv.Itoa(sm.Offenders) + " offending hosts or subnets in this network"
 	case sm.Points == 0:
 		return ""
-	case sm.Truncated:
-		return sm.Breakdown().Describe() + ", and other rules"
 	}
 	return sm.Breakdown().Describe()
 }

@@ -24,10 +24,10 @@ func TestSummaryMatchesEvidence(t *testing.T) {
 		{"dictionary attack", "00020a", "dictionary attack, 100 points: unknown-recipient 10x +100", "unknown-recipient 10x", func(x *server) {
 			x.emit(maillog.UnknownRecipient, 11, time.Second)
 		}},
-		{"listed", "09091300c801", "spam, 100 points: listed 1x +100", "listed", func(x *server) {
+		{"listed", "09091300c801", "spam, 100 points: listed +100", "listed", func(x *server) {
 			x.enforceIf(x.ObserveListing(src, 100, "bl.example.net", x.now))
 		}},
-		{"relay attempts and points from peers", "", "protocol violations, 110 points: relay 4x +60, elsewhere 1x +50", "relay 4x, elsewhere", func(x *server) {
+		{"relay attempts and points from peers", "", "protocol violations, 110 points: relay 4x +60, elsewhere +50", "relay 4x, elsewhere", func(x *server) {
 			x.emit(maillog.RelayDenied, 4, 0)
 			x.enforceIf(x.SetPeerScore(src, 50, 0, x.now))
 		}},

@@ -117,7 +117,7 @@ func TestReplayReportsBlocksAndExemptions(t *testing.T) {
 		}
 	}
 	out, _, _ := runReplay(t, "-o", "json", "--year", "2024", "LOG")
-	if !strings.Contains(out, `"at":"2025-01-01T00:00:21Z","first":"2024-12-31T`) {
+	if !strings.Contains(out, `"at":"2025-01-01T00:00:19Z","first":"2024-12-31T`) {
 		t.Errorf("--year 2024:\n%s", out)
 	}
 	out, _, _ = runReplay(t, "LOG")

@@ -1,0 +1,121 @@
+package score
+
+import (
+	"slices"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
+)
+
+// This file stores what an offender has been rejected for. The rules that use it are in repeats.go.
+
+// A nameKind tells what a triedName identifies. The values are stored in the state file.
+type nameKind uint8
+
+const (
+	recipientName       nameKind = iota // unknown recipient
+	bounceRecipientName                 // unknown recipient of a bounce or a callout
+	trapName                            // spamtrap that was scored as an unknown recipient
+	domainName                          // domain to which relaying was denied
+	loginName                           // login name that failed
+	ruleName                            // the hash is the number of a Rule, for a mistake that involves no name
+)
+
+// retention returns the number of seconds after the last attempt for which a name is remembered.
+func (k nameKind) retention() uint32 {
+	if k == loginName {
+		return loginRetentionDays * 86400
+	}
+	return nameRetentionDays * 86400
+}
+
+// A triedName is a name for which a source was rejected.
+type triedName struct {
+	hash      uint32
+	triedAt   uint32 // time of the last attempt
+	recipient uint16 // for a domainName, part of the hash of the last recipient
+	kind      nameKind
+	runLen    uint8 // recent attempts that no pause has made up for; see countGuesses
+	penalized bool  // a loginName has added points that a successful login can cancel
+	counted   bool  // a loginName is included in offenceCounts.loginNames
+}
+
+func (n *triedName) hasExpired(now uint32) bool { return hasAge(n.triedAt, n.kind.retention(), now) }
+
+// maxTriedNames is the capacity of a nameList. It is twice the number of unknown recipients that cause a block.
+const maxTriedNames = 20
+
+// A nameList holds the names that a source has tried, most recent first.
+type nameList struct {
+	names [maxTriedNames]triedName
+	len   uint8
+
+	// The list is incomplete for a while after these times, which are 0 if the event has not occurred.
+	overflowedAt uint32 // a name was moved to siteProfile.rejectedNames, because the list was full
+	replacedAt   uint32 // the list was created for a source whose earlier list was lost
+	// earlierNames is the value of sourceRecord.triedNames at the time replacedAt.
+	earlierNames sketch.Hashes64
+}
+
+// newNameList returns an empty list for a source that has no history.
+func newNameList(r *sourceRecord, now uint32) nameList {
+	if r.flags&flagHadHistory != 0 || r.mayHaveTriedNames() {
+		return nameList{replacedAt: now, earlierNames: r.triedNames}
+	}
+	return nameList{}
+}
+
+func (l *nameList) all() []triedName { return l.names[:l.len] }
+
+// index returns the position of a name, which is the number of other names that were tried since, or -1.
+func (l *nameList) index(kind nameKind, hash, now uint32) int {
+	for i := range l.all() {
+		n := &l.names[i]
+		if n.hash == hash && n.kind == kind && !n.hasExpired(now) {
+			return i
+		}
+	}
+	return -1
+}
+
+// count returns the number of names of one kind.
+func (l *nameList) count(kind nameKind, now uint32) (count int) {
+	for i := range l.all() {
+		if n := &l.names[i]; n.kind == kind && !n.hasExpired(now) {
+			count++
+		}
+	}
+	return count
+}
+
+// moveToFront makes the name at position i the most recent one.
+func (l *nameList) moveToFront(i int) {
+	n := l.names[i]
+	copy(l.names[1:], l.names[:i])
+	l.names[0] = n
+}
+
+// push adds a name as the most recent one. If the list is full, it removes and returns the least recent name.
+func (l *nameList) push(n triedName) (removed triedName, wasFull bool) {
+	if l.len == maxTriedNames {
+		l.removeFunc(func(old triedName) bool { return old.hasExpired(n.triedAt) })
+	}
+	wasFull = l.len == maxTriedNames
+	if !wasFull {
+		l.len++
+	}
+	last := int(l.len) - 1
+	removed = l.names[last]
+	l.names[last] = n
+	l.moveToFront(last)
+	return removed, wasFull
+}
+
+// removeFunc removes the names for which remove returns true, and reports whether there were any.
+func (l *nameList) removeFunc(remove func(triedName) bool) bool {
+	before := l.len
+	l.len = uint8(len(slices.DeleteFunc(l.all(), remove)))
+	return l.len < before
+}
+
+// isWithin reports whether the time at is set, and less than the given number of seconds before now.
+func isWithin(at, seconds, now uint32) bool { return at != 0 && !hasAge(at, seconds, now) }

@@ -1,0 +1,122 @@
+package score
+
+import "math"
+
+// This file tells a repeated mistake from a new offence. A name counts once, however often a source repeats it. The
+// repeats add points only if they are rapid, and what is rapid depends on whether the source is known.
+
+const (
+	// maxRetriesPerName is the number of retries of one name that an unknown source may make in one burst.
+	maxRetriesPerName = 6
+	// maxDevicesPerSource limits how many names of one source each get that allowance. It is 4, because a household may
+	// have four misconfigured phones.
+	maxDevicesPerSource = 4
+	burstGapSeconds     = 45 // seconds without an event that end a burst of retries
+
+	// A device of a known source may open many connections at once, but it pauses between its polls. It may repeat a
+	// mistake maxRunLen times, and a pause of at least minPauseSeconds allows one more repeat for each secondsPerRetry.
+	maxRunLen       = 40
+	minPauseSeconds = 10
+	secondsPerRetry = 3
+)
+
+// isKnown reports whether mail or a login from a source was recently accepted. Offences can use up the credit for that,
+// so a source that has had any also stays known for as long as its network does.
+func (s *siteProfile) isKnown(r offenderState) bool {
+	if r.acceptedMessages() > 0 || s.hasUsers(r.key, r.sourceRecord) {
+		return true
+	}
+	return (r.messageCount > 0 || r.loginCount > 0) && s.legitimateClients.has(s.keys.parentNets(r.key)[0].hash())
+}
+
+// An attempt is the result of recording that a source has tried a name.
+type attempt struct {
+	*triedName        // valid until the next name is recorded
+	isRepeat   bool   // the source has tried the name before
+	position   int    // number of other names that it has tried since, or -1 if the name was not in its list
+	pause      uint32 // seconds since it last tried the name, if the name was in its list
+}
+
+// recordAttempt records that a source has tried a name, of which the upper 32 bits are used. The result is exact while
+// the source's nameList is complete. Otherwise, a new name may be mistaken for a repeat.
+func (s *siteProfile) recordAttempt(r offenderState, kind nameKind, name uint64) attempt {
+	list, hash, now := &r.history.names, uint32(name>>32), r.updatedAt
+	a := attempt{triedName: &list.names[0], position: list.index(kind, hash, now)}
+	if a.position >= 0 {
+		list.moveToFront(a.position)
+		a.isRepeat = true
+		a.pause = now - min(now, a.triedAt)
+		a.triedAt = now
+	} else {
+		a.isRepeat = s.triedBeforeList(r, list, kind, name, now)
+		removed, wasFull := list.push(triedName{hash: hash, kind: kind, triedAt: now})
+		if wasFull {
+			list.overflowedAt = now
+		}
+		if wasFull && !r.isOverThreshold { // the names of a dictionary attack would only fill the filter
+			s.rejectedNames.add(removed.hash^uint32(r.hash), now)
+		}
+	}
+	if kind == recipientName || kind == domainName || kind == loginName {
+		r.triedNames.Add(name)
+	}
+	return a
+}
+
+// triedBeforeList reports whether a source has probably tried a name that is missing from its nameList.
+func (s *siteProfile) triedBeforeList(r offenderState, list *nameList, kind nameKind, name uint64, now uint32) bool {
+	hasOverflowed := isWithin(list.overflowedAt, kind.retention(), now)
+	wasReplaced := isWithin(list.replacedAt, kind.retention(), now)
+	if kind == loginName && (hasOverflowed || wasReplaced) && !s.rejectedNames.isFull() {
+		// Each failed login name is recorded for both the source and its network, which exposes most false positives.
+		network := s.keys.parentNets(r.key)[0].hash()
+		return s.wasRejected(name, uint32(r.hash)) && s.wasRejected(name, network)
+	}
+	if hasOverflowed && !r.isOverThreshold && s.wasRejected(name, uint32(r.hash)) {
+		return true
+	}
+	return wasReplaced && list.earlierNames.Has(name) && list.earlierNames.Len() <= maxTriedNameBits
+}
+
+// repeats returns how many of the n events of an attempt repeat an earlier one.
+func (a attempt) repeats(n int) int {
+	if a.isRepeat {
+		return n
+	}
+	return n - 1
+}
+
+// countOnce adjusts an offence so that only the first attempt with a name adds the points of its rule.
+func (o *offence) countOnce(a attempt) {
+	if a.isRepeat {
+		o.rule = ruleRepeatedMistake
+	} else {
+		o.multiplier = 1
+	}
+}
+
+// countGuesses records n repeats by a known source, and returns how many of them were as fast as password guessing.
+func (a attempt) countGuesses(n int) int {
+	run := int(a.runLen)
+	if a.pause >= minPauseSeconds {
+		run -= min(run, int(a.pause/secondsPerRetry))
+	}
+	run += n
+	a.runLen = uint8(min(run, maxRunLen))
+	return max(0, run-maxRunLen)
+}
+
+// countRapidRetries records n repeats of a name by an unknown source, and returns how many of them exceed its allowance
+// for one burst. The gap argument is the number of seconds since the source's previous attempt.
+func (r offenderState) countRapidRetries(kind nameKind, n int, gap int64) int {
+	if n == 0 {
+		return 0
+	}
+	if gap >= burstGapSeconds {
+		r.burstLen = 0
+	}
+	devices := min(max(r.history.names.count(kind, r.updatedAt), 1), maxDevicesPerSource)
+	free := max(0, maxRetriesPerName*devices-int(r.burstLen))
+	r.burstLen = uint8(min(math.MaxUint8, int(r.burstLen)+n))
+	return max(0, n-free)
+}
