@@ -11,7 +11,7 @@ import (
 
 const (
 	maxSamplePrefixes = 4096
-	maxSampleLines    = 4 // lines kept per prefix, besides the latest
+	maxSampleLines    = 5 // lines per prefix
 	// sampleInterval controls how often a prefix's stored log lines are refreshed: once there are maxSampleLines, every
 	// 64th new line replaces the second oldest.
 	sampleInterval = 64
@@ -82,11 +82,16 @@ func (s *Samples) Add(p netip.Prefix, line []byte) {
 }
 
 func (x *prefixSamples) keepLatest() {
-	if len(x.lines) == maxSampleLines {
-		x.lines = slices.Delete(x.lines, 1, 2)
-	}
-	x.lines = append(x.lines, newSampleLine(x.latest))
+	x.lines = append(makeRoom(x.lines), newSampleLine(x.latest))
 	x.latest = x.latest[:0]
+}
+
+// makeRoom removes the second oldest line if there is no room for another. The oldest line shows how the offences began.
+func makeRoom[Line any](lines []Line) []Line {
+	if len(lines) < maxSampleLines {
+		return lines
+	}
+	return slices.Delete(lines, 1, 2)
 }
 
 // KeepLatest keeps the latest line for prefix p, because it has caused a verdict. More lines may follow while the verdict
@@ -122,7 +127,7 @@ func (s *Samples) Get(p netip.Prefix) []string {
 		lines[i] = l.text
 	}
 	if len(x.latest) > 0 {
-		lines = append(lines, maillog.Redact(x.latest))
+		lines = append(makeRoom(lines), maillog.Redact(x.latest))
 	}
 	return lines
 }

@@ -35,7 +35,7 @@ func TestSamplesIncludeLineThatCausedVerdict(t *testing.T) {
 			s.KeepLatest(p, t0)
 		}
 	}
-	if got, want := s.Get(p), []string{"0", "2", "3", "9", "39"}; !slices.Equal(got, want) {
+	if got, want := s.Get(p), []string{"0", "3", "4", "9", "39"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
