@@ -37,3 +37,22 @@ func TestBuiltinRangesApplyUntilFirstDNSAnswer(t *testing.T) {
 		t.Error("the first answer did not replace the built-in ranges")
 	}
 }
+
+func TestForwardingRangesOutlastDNSAnswers(t *testing.T) {
+	zone := newZone(t, `spf.protection.outlook.com. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`)
+	s := New(Options{Senders: Preset(), Resolver: zone, Log: slog.New(slog.DiscardHandler)})
+	s.RefreshAll(t.Context())
+	for addr, want := range map[string]string{
+		"40.95.3.4":        "spf:spf.protection.outlook.com",
+		"108.177.17.9":     "spf:_spf.google.com",
+		"2600:1901:101::5": "spf:_spf.google.com",
+		"40.96.0.1":        "",
+	} {
+		a := netip.MustParseAddr(addr)
+		got, _ := s.Covers(a)
+		listed := slices.ContainsFunc(s.Ranges(), func(r Range) bool { return r.Prefix.Contains(a) })
+		if got != want || listed != (want != "") {
+			t.Errorf("%s: Covers returned %q and Ranges contains it: %t; want the rule %q", addr, got, listed, want)
+		}
+	}
+}

@@ -162,7 +162,7 @@ func (s *Set) Ranges() []Range {
 	defer s.mu.Unlock()
 	var list []Range
 	for _, e := range s.rangeRules {
-		for _, p := range e.ranges {
+		for _, p := range slices.Concat(e.ranges, forwardingRanges[e.Rule]) {
 			list = append(list, Range{p, e.Rule})
 		}
 	}
@@ -186,6 +186,9 @@ func (s *Set) Covers(a netip.Addr) (rule string, ok bool) {
 	for _, e := range s.rangeRules {
 		i, found := slices.BinarySearchFunc(e.ranges, a, func(p netip.Prefix, a netip.Addr) int { return p.Addr().Compare(a) })
 		if found || i > 0 && e.ranges[i-1].Contains(a) {
+			return e.Rule, true
+		}
+		if slices.ContainsFunc(forwardingRanges[e.Rule], func(p netip.Prefix) bool { return p.Contains(a) }) {
 			return e.Rule, true
 		}
 	}
