@@ -201,7 +201,7 @@ func (a *attempt) matchRest(i int) bool {
 func (a *attempt) findEnd(x *segment, b []byte) int {
 	switch {
 	case x.placeholder == fieldIP:
-		return x.findAddrEnd(b, a.segment == len(a.pattern.segments)-1)
+		return x.findAddrEnd(b, a.pattern.segments[a.segment+1:])
 	case x.word:
 		return wordLen(b) - wordLen(x.suffix)
 	case x.endsAtDot():
@@ -251,8 +251,9 @@ func (a *attempt) anchorFollows() bool {
 }
 
 // findAddrEnd returns the length of the IP address at the start of b, or -1. It takes care not to include a literal
-// colon that follows the address, or the text after that colon. If last is set, no placeholder follows.
-func (x *segment) findAddrEnd(b []byte, last bool) int {
+// colon that follows the address, or the text after that colon. The following argument holds the
+// segments after x.
+func (x *segment) findAddrEnd(b []byte, following []segment) int {
 	if len(b) > 0 && b[0] == '[' {
 		return bytes.IndexByte(b[:min(len(b), 100)], ']') + 1
 	}
@@ -264,10 +265,19 @@ func (x *segment) findAddrEnd(b []byte, last bool) int {
 	if i := bytes.IndexByte(v4, ':'); i > 0 && bytes.IndexByte(v4[:i], '.') >= 0 {
 		return n - len(v4) + i
 	}
-	if x.valueBytes().leading(x.suffix) == len(x.suffix) && !last {
+	if len(x.suffix) == 1 && len(following) > 0 && following[0].isPort() {
+		return bytes.LastIndexByte(b[:n], ':')
+	}
+	if x.valueBytes().leading(x.suffix) == len(x.suffix) && len(following) > 0 {
 		return -1 // the next value could look like more groups of the IPv6 address
 	}
 	return n - x.valueBytes().leading(x.suffix)
+}
+
+// isPort reports whether the segment is a number that ends at a space. After an IPv6 address and a colon, its value is
+// therefore the last group.
+func (x *segment) isPort() bool {
+	return x.placeholder == fieldNumber && bytes.HasPrefix(x.suffix, []byte(" "))
 }
 
 // findStart scans backwards from the end of b and returns the offset at which the placeholder's value starts. The

@@ -148,10 +148,29 @@ func (p *formatParser) parse(h *header, s *logStream, e *Event) bool {
 	p.countLine(m.Format, 1)
 	e.Kind, e.Source = Kind(m.Kind), source
 	p.setEventUser(m, e)
+	if m.Session != nil {
+		p.trackAuthentication(m.Session, e)
+	}
 	if m.MayContinue() && !p.isSample {
 		p.deferUntilConfirmed(s, e)
 	}
 	return e.Kind != None
+}
+
+// trackAuthentication records the sessions in which a user has logged in, and changes their rejections to Other events,
+// because a mistake by an authenticated user is not an offence. The key includes the client, so that the client's port
+// can serve as the session ID.
+func (p *formatParser) trackAuthentication(session []byte, e *Event) {
+	switch e.Kind {
+	case AuthSuccess:
+		p.sessions.add(p.addrKey(e.Source, p.queueKey(session)), e.Source, e.Time.Unix(), true)
+	case UnknownRecipient, RelayDenied, SenderReject, SpamReject, Trap:
+		for _, id := range [...][]byte{session, format.TrimTransaction(session)} {
+			if p.sessions.getUnexpired(p.addrKey(e.Source, p.queueKey(id)), e.Time.Unix()) != nil {
+				e.Kind, e.User, e.Sender = Other, 0, 0
+			}
+		}
+	}
 }
 
 // findSource returns the client of a matching line. It returns the zero Addr if the line's address is invalid, or if no

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"math"
 	"math/bits"
+	"net/netip"
 )
 
 // nameHasher hashes user names, email addresses and queue IDs. Events and tables hold these hashes instead of the
@@ -53,6 +54,12 @@ func (n *nameHasher) envelopeSenderHash(sender []byte) uint32 {
 // wrong client if two instances on one host use the same short queue ID within half an hour.
 func (n *nameHasher) queueKey(id []byte) uint64 {
 	return max(1, hashFromState(n.queueHashState, id, false))
+}
+
+// addrKey returns a key for a pendingTable that combines an address with a hash.
+func (n *nameHasher) addrKey(a netip.Addr, h uint64) uint64 {
+	b := a.As16()
+	return max(1, hash(n.seed^h, b[:], false))
 }
 
 // processKey returns a hash that identifies the process that wrote a line. A process serves one client at a time.

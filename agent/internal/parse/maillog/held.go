@@ -1,9 +1,6 @@
 package maillog
 
-import (
-	"net/netip"
-	"time"
-)
+import "time"
 
 // Some offences are harmless if the session goes on in a certain way: another password database accepts the login
 // (held_logins.go), or a client that greeted too early only says QUIT (held_greetings.go). With Options.HoldEvents, the
@@ -113,12 +110,6 @@ func (t *eventHolder) hold(h *header, e *Event, reason holdReason, d time.Durati
 	w.session = t.sessionOf(h, e)
 	w.report = h.loginReport
 	return w
-}
-
-// addrKey returns a key for a pendingTable that combines an address with a hash.
-func (t *eventHolder) addrKey(a netip.Addr, h uint64) uint64 {
-	b := a.As16()
-	return max(1, hash(t.seed^h, b[:], false))
 }
 
 // HasHeldEvents reports whether any events await release; see Options.HoldEvents.
