@@ -199,6 +199,7 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 			Recipients:        true,
 			HoldEvents:        !o.printEvents, // --events shows each line by itself
 			AbuseReportSender: cfg.Report.From,
+			Domains:           cfg.OwnDomains,
 		}),
 		weights:        cfg.Weights,
 		table:          block.New(block.Options{Origin: nodeName}),

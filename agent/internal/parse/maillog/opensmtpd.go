@@ -284,13 +284,25 @@ func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
 	}
 	e.Kind = classifyFailedCommand(command, result)
 	_, r, _ := bytes.Cut(command, []byte(":<"))
-	switch to := untilClosingAngle(r); {
+	to := untilClosingAngle(r)
+	if e.Kind == UnknownRecipient && p.isDeniedRelaying(to, result) {
+		e.Kind = RelayDenied
+	}
+	switch {
 	case len(to) == 0:
 	case e.Kind == UnknownRecipient:
 		e.User = p.recipientHash(to)
 	case e.Kind == RelayDenied:
 		e.User, e.SameMessage = p.relayRecipientHash(to, lastAtSign(to)), p.lastRelayDenied.isRepeat(e, 0)
 	}
+}
+
+// isDeniedRelaying reports whether a reply rejects a recipient in a foreign domain. OpenSMTPD replies "Invalid
+// recipient" both to an unknown user and if no match rule applies. Until a local domain is known, all count as local.
+func (p *opensmtpdParser) isDeniedRelaying(to, result []byte) bool {
+	_, text := splitReply(result)
+	isForeign := lastAtSign(to) >= 0 && !p.acceptedDomains.isEmpty() && !p.isAcceptedDomain(to)
+	return isForeign && hasPrefix(text, "Invalid recipient")
 }
 
 // classifyFailedCommand returns the event kind for a command that OpenSMTPD rejected with result.
@@ -306,8 +318,7 @@ func classifyFailedCommand(command, result []byte) Kind {
 		return Other
 	}
 	if hasPrefix(text, "Invalid recipient") || hasPrefix(result, "524 5.2.4 Mailing list expansion problem") {
-		// OpenSMTPD also replies "Invalid recipient" if no match rule applies, so denied relaying counts as an unknown
-		// recipient. It replies 524 for an address that is missing from a virtual user table.
+		// OpenSMTPD replies 524 for an address that is missing from a virtual user table. See also isDeniedRelaying.
 		return UnknownRecipient
 	}
 	switch string(result[:3]) {

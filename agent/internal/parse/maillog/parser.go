@@ -35,8 +35,8 @@ type Options struct {
 	// Networks are the public networks of trusted hosts that relay without authenticating. They are used only if the
 	// Outgoing option is set.
 	Networks []netip.Prefix
-	// Domains are domains that this host receives mail for. The parser learns further ones from the logs. They are used
-	// only if the Outgoing option is set.
+	// Domains are domains that this host receives mail for. The parser learns further ones from the logs, if the
+	// Recipients or Outgoing option is set.
 	Domains []string
 	// Formats are user-defined patterns for programs without a built-in parser. Formats may be nil.
 	Formats *format.Set
@@ -77,6 +77,7 @@ type commonState struct {
 	lastRelayDenied     repeatDetector    // most recent RelayDenied event; see Event.SameMessage
 	currentLine         []byte            // the line that Parse was called with
 	step                sessionStep       // what the current line shows about its session
+	acceptedDomains     domainSet
 	outgoingState       *outgoingTracker
 	lineHasOutgoing     bool // the current line produced a delivery result for outgoing mail
 	lineProvidesContext bool // the current line provides context for later lines
@@ -104,7 +105,9 @@ func New(o Options) *Parser {
 	p.transit.init(n, age)
 	p.outgoingState.enabled, p.outgoingState.trustedNetworks, p.outgoingState.localDomains = o.Outgoing, o.Networks, map[uint64]struct{}{}
 	for _, name := range o.Domains {
-		p.addLocalDomain([]byte("@" + name))
+		domain := []byte("@" + name)
+		p.addLocalDomain(domain)
+		p.acceptedDomains.add(uint32(p.domainHashes.hash(p.seed, domain)))
 	}
 	p.outgoingState.deferredRecipients.init(n, age)
 	p.outgoingState.reinjectedMessages.init(n, age)
@@ -242,6 +245,9 @@ func (p *Parser) dispatch(h *header, e *Event) bool {
 	if !ok {
 		ev.Kind = None
 		return false
+	}
+	if ev.Kind == Recipient {
+		p.learnDomain(ev)
 	}
 	s.lastReport, s.lastHost = h.loginReport, h.host
 	if ev.Login != nil && ev.Kind != AuthFailure && ev.Kind != AuthSuccess {

@@ -478,8 +478,13 @@ func (p *postfixParser) parseProxyResult(h *header, b []byte, e *Event) bool {
 		}
 		return true
 	}
-	if reply, _ := cutPrefix(b, proxyAcceptPrefix); len(reply) == 0 || reply[0] != '2' {
+	reply, _ := cutPrefix(b, proxyAcceptPrefix)
+	if len(reply) == 0 || reply[0] != '2' {
 		return false
+	}
+	verdict, _, _ := bytes.Cut(reply, postfixFromMarker)
+	if reason, discarded := cutDiscardReply(verdict); discarded {
+		return p.parseProxyDiscard(h, reply, reason, e)
 	}
 	w, ok := p.emitDelivered(p.processKey(h), e)
 	if id := extractQueuedAsID(h.msg); ok && p.outgoingState.enabled && len(id) > 0 {
@@ -490,6 +495,25 @@ func (p *postfixParser) parseProxyResult(h *header, b []byte, e *Event) bool {
 		e.Kind = Trap
 	}
 	return ok
+}
+
+// parseProxyDiscard fills e for a message that a before-queue filter has accepted and discarded.
+func (p *postfixParser) parseProxyDiscard(h *header, reply, reason []byte, e *Event) bool {
+	w, ok := p.clientsByQueueID.take(p.processKey(h), e.Time.Unix())
+	if !ok {
+		return false
+	}
+	w.copyClientTo(e)
+	from, to, _, _ := parseEnvelope(reply)
+	w.trapExempt = w.trapExempt || isAutomatedSender(from)
+	e.Kind = classifyDiscard(&w, reason)
+	if p.outgoingState.enabled {
+		p.recordLocalRejection(p.outgoingState.senderNames.lookup(w.senderHash), nil, to, e)
+	}
+	if !w.trapExempt && p.traps.matchPostfixReply(reply) {
+		e.Kind = Trap
+	}
+	return true
 }
 
 // emitDelivered fills e with a Delivered event for an accepted message. A message counts once, regardless of its number

@@ -301,43 +301,59 @@ func isInternalHost(b []byte) bool {
 }
 
 // isDiscardedByFilter reports whether an after-queue content filter on an internal host discarded or rejected a
-// message. The statuses are:
-//
-//	sent (250 2.7.0 Ok, discarded, id=19-9 - spam)                   amavis
-//	bounced (host H[A] said: 554 5.7.0 Reject, id=19-9 - spam ...    amavis
-//	sent (250 2.7.0 BLOCKED (1A2B))                                  Proxmox Mail Gateway
+// message. The status is "sent (REPLY)", or "bounced (host H[A] said: 554 5.7.0 Reject, id=19-9 - spam ..." for amavis.
 func isDiscardedByFilter(relay, status []byte) (reason []byte, ok bool) {
-	c, ok := cutPrefix(status, "sent (250 2.7.")
-	if !ok {
-		if c, ok = cutPrefix(status, "bounced (host "); !ok {
-			return nil, false
-		}
-		if _, c, ok = bytes.Cut(c, []byte("] said: 554 5.7.")); !ok {
-			return nil, false
+	if reply, sent := cutPrefix(status, "sent ("); sent {
+		reason, ok = cutDiscardReply(reply)
+	} else if hasPrefix(status, "bounced (host ") {
+		_, reply, _ := bytes.Cut(status, []byte("] said: "))
+		if matchesLayout(reply, "000 0.0.0 Reject, id=") && hasPrefix(reply, "554 5.7.") {
+			reason, ok = reply[len("554 5.7.0 Reject, id="):], true
 		}
 	}
-	if len(c) == 0 || !isDigit(c[0]) {
+	if !ok {
 		return nil, false
 	}
-	for _, words := range [...]string{" Ok, discarded, ", " Reject, id=", " BLOCKED ("} {
-		if reason, ok = cutPrefix(c[1:], words); ok {
-			i := bytes.IndexByte(relay, '[')
-			return reason, i >= 0 && hasPrefix(relay, "relay=") && isInternalHost(relay[i:])
-		}
+	i := bytes.IndexByte(relay, '[')
+	return reason, i >= 0 && hasPrefix(relay, "relay=") && isInternalHost(relay[i:])
+}
+
+// cutDiscardReply reports whether a content filter's reply accepts a message that the filter does not pass on, and
+// returns the text of the reply. For example:
+//
+//	250 2.7.0 Ok, discarded, id=19-9 - spam   amavis
+//	250 2.5.0 Ok, id=19-9, BOUNCE             amavis
+//	250 2.7.0 BLOCKED (1A2B)                  Proxmox Mail Gateway
+//
+// The reply for a message that is passed on quotes that of the next hop, which has a queue ID.
+func cutDiscardReply(reply []byte) (reason []byte, ok bool) {
+	if !hasPrefix(reply, "250 ") {
+		return nil, false
 	}
-	return nil, false
+	rc, text := splitReply(reply)
+	if rc.subject == '0' && bytes.Contains(text, []byte("queued as ")) {
+		return nil, false
+	}
+	// The verdict comes first. Later text, such as the name of an attachment or a recipient, is the client's.
+	verdict := text[:min(indexAngleBracket(text), 48)]
+	return text, containsFold(verdict, "discard", "blocked", "quarantined", ", bounce")
+}
+
+// classifyDiscard returns the kind of event for a message that a filter has discarded for the given reason.
+func classifyDiscard(w *pendingEntry, reason []byte) Kind {
+	isSpam := mentionsSpam(reason) || bytes.Contains(reason, []byte("UBE,")) || containsFold(reason, "infected")
+	if isSpam && !w.trapExempt {
+		return SpamReject
+	}
+	return Other // the message is a bounce, is from a local user, or has a forbidden attachment
 }
 
 // revokeDelivery fills e with an event that cancels the Delivered event of a message that a filter discarded. Only the
 // message's first recipient yields this event.
 func (p *postfixParser) revokeDelivery(key uint64, w *pendingEntry, origTo, reason []byte, e *Event) bool {
 	p.transit.emitRecipient(w, nil, origTo, false, e)
-	switch {
-	case e.Kind == Trap:
-	case !w.trapExempt && (mentionsSpam(reason) || hasPrefix(reason, "UBE,") || containsFold(reason, "infected")):
-		e.Kind = SpamReject
-	default: // the message is a bounce, is from a local user, or has a forbidden attachment
-		e.Kind = Other
+	if e.Kind != Trap {
+		e.Kind = classifyDiscard(w, reason)
 	}
 	e.RevokesDelivery = true
 	p.transit.remove(key)

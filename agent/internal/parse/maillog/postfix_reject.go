@@ -50,6 +50,9 @@ func (p *postfixParser) parseActionDetails(id, b []byte, rejected, content bool,
 			e.DNSBLUnnamed = e.Kind == DNSBLReject && e.DNSBLZone == nil && isClientHostReply(reply, e.Source)
 		}
 	}
+	if rejected && !content && e.Kind == Other && !e.Submission && p.isDeniedLocalRecipient(reply) {
+		e.Kind = UnknownRecipient
+	}
 	var login []byte
 	if n := len(reply); n > 0 && reply[n-1] != '>' {
 		login = trailingSASLUsername(reply)
@@ -91,6 +94,19 @@ func (p *postfixParser) parseActionDetails(id, b []byte, rejected, content bool,
 		e.Kind = Trap
 	}
 	return true
+}
+
+// isDeniedLocalRecipient reports whether an access map or a final "reject" has permanently rejected a recipient in a
+// local domain, as on a gateway that lists its valid recipients. In a foreign domain, the same reply goes to a user who
+// has not authenticated.
+func (p *postfixParser) isDeniedLocalRecipient(reply []byte) bool {
+	rc, text := splitReply(reply)
+	text, _ = skipEchoedInput(text)
+	if !rc.permanent || !hasPrefix(text, "Recipient address rejected: Access denied; ") {
+		return false
+	}
+	_, to, _, _ := parseEnvelope(text)
+	return p.isAcceptedDomain(to)
 }
 
 // isAuthenticated reports whether the message with this queue ID came from an authenticated client or through a

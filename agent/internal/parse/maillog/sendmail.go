@@ -362,7 +362,7 @@ func classifySendmailReply(rc replyCode, text []byte) Kind {
 	switch {
 	case hasPrefix(text, "Connection rate limit exceeded"), hasPrefix(text, "Too many open connections"), hasPrefix(text, "Too many errors"):
 		return RateLimit
-	case hasPrefix(text, "User unknown"), hasPrefix(text, "No such user"):
+	case hasPrefix(text, "User unknown"), hasPrefix(text, "No such user"), hasPrefix(text, "Mailbox disabled for this recipient"):
 		if rc.permanent {
 			return UnknownRecipient
 		}

@@ -59,8 +59,9 @@ func (p *Parser) pendingTables() [6]*pendingTable {
 //
 // The state contains accepted recipients whose message has not arrived yet, open OpenSMTPD sessions, recipients
 // rejected by Sendmail, in-transit messages of the last minute, failed logins and rejections that were already counted,
-// and the last event of each log. Expired entries are omitted. A busy server has a few dozen entries for messages that
-// have not arrived yet, at 33 bytes each. Sessions that never send a message remain for Options.PendingAge.
+// the domains of accepted mail, and the last event of each log. Expired entries are omitted. A busy server has a few
+// dozen entries for messages that have not arrived yet, at 33 bytes each. Sessions that never send a message remain for
+// Options.PendingAge.
 func (p *Parser) MarshalState() []byte {
 	b := make([]byte, stateHeaderSize, 1024)
 	copy(b, stateMagic)
@@ -197,7 +198,7 @@ func (p *Parser) appendState(b []byte) []byte {
 		}
 	}
 	none := logStream{lastEvent: Event{Kind: Connect, Source: netip.IPv6LinkLocalAllNodes()}}
-	for _, name := range p.encodeSenders() {
+	for _, name := range append(p.acceptedDomains.encode(), p.encodeSenders()...) {
 		if n < maxStreams {
 			b = appendStream(b, name, &none)
 			n++
@@ -315,7 +316,7 @@ func (p *Parser) applyState(s *savedState) {
 	clear(p.streams.byName)
 	p.streams.current = &p.streams.defaultStream
 	for name, st := range s.streams {
-		if p.restoreSenders(name) {
+		if p.restoreSenders(name) || p.acceptedDomains.restore(name) {
 			continue
 		}
 		added := p.streams.add(name, p.seed)
