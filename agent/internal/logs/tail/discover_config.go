@@ -59,13 +59,13 @@ func findDirectLogs(ctx context.Context, opts *DiscoverOptions) (logs []directLo
 
 // isWrittenBySyslog reports whether the last line of a Dovecot log was written by syslog rather than by Dovecot itself.
 // The file name does not show this, because some hosts have syslog write Dovecot's lines to one of Dovecot's default
-// log paths. Only syslog adds the prefix "HOST dovecot: ".
+// log paths. Only syslog adds the prefix "HOST INSTANCE: ".
 func isWrittenBySyslog(path string) bool {
 	text := bytes.TrimSpace(sampleLog(path).text)
 	words := bytes.Fields(text[bytes.LastIndexByte(text, '\n')+1:])
 	// Only the first syslog tag counts, because a client may control the text after it.
 	tag := slices.IndexFunc(words, func(w []byte) bool { return w[len(w)-1] == ':' })
-	return tag > 0 && string(words[tag]) == "dovecot:"
+	return tag > 0 && isDovecotInstance(words[tag], bytes.Join(words[tag+1:], []byte(" ")))
 }
 
 // postfixLog returns the file that Postfix (3.4 or later) writes directly, or "" if Postfix logs to syslog or standard

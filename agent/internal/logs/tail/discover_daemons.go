@@ -2,6 +2,7 @@ package tail
 
 import (
 	"bytes"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -109,13 +110,27 @@ func daemonForLine(line []byte) (server int, message []byte) {
 		if server = daemonForTag(name); server >= 0 {
 			return server, after
 		}
-		if word[len(word)-1] == ':' { // this word was the tag, and it belongs to no mail server
+		if word[len(word)-1] == ':' { // this word was the tag, and it is not a known one
+			if isDovecotInstance(word, after) {
+				return dovecot, after
+			}
 			break
 		}
 		rest = after
 	}
 	return -1, nil
 }
+
+// isDovecotInstance reports whether a syslog tag is Dovecot's instance_name. As in package maillog, a name that does not
+// contain "dovecot" must lack a PID and precede the message of a login or auth process.
+func isDovecotInstance(tag, message []byte) bool {
+	if bytes.Contains(bytes.ToLower(tag), []byte("dovecot")) {
+		return true
+	}
+	return bytes.IndexByte(tag, '[') < 0 && dovecotServicePattern.Match(message)
+}
+
+var dovecotServicePattern = regexp.MustCompile(`^((imap|pop3|managesieve|submission)-login|auth|auth-worker)(: |\()`)
 
 func daemonForTag(name string) int {
 	if first, last, ok := strings.Cut(name, "/"); ok && first != "cyrus" {

@@ -43,3 +43,16 @@ func TestDaemonTableListsEverySupportedMTA(t *testing.T) {
 		}
 	}
 }
+
+func TestDiscoveryRecognizesDovecotInstances(t *testing.T) {
+	for text, want := range map[string]int{
+		"dovecot2[7]: master: starting up":     dovecot,
+		"backend: imap-login: Login: user=<a>": dovecot,
+		"backend: job done":                    -1,
+		"tickets[7]: imap-login: Login":        -1,
+	} {
+		if got, _ := daemonForLine([]byte("Mar  2 10:00:00 mx1 " + text)); got != want {
+			t.Errorf("daemonForLine(%q) = %d, want %d", text, got, want)
+		}
+	}
+}

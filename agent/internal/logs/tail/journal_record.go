@@ -102,6 +102,10 @@ func decodeRecord(b []byte) (journalRecord, error) {
 		ident = fieldString(fields.get("_COMM"))
 	}
 	pid := fieldString(fields.get("_PID"))
+	// Dovecot's log process is named "log". With journald's PID, the parser would not recognize every instance_name.
+	if fieldString(fields.get("_COMM")) == "log" && daemonForTag(ident) < 0 {
+		pid = ""
+	}
 	if pid == "" {
 		pid = fieldString(fields.get("SYSLOG_PID"))
 	}

@@ -41,6 +41,7 @@ func TestDecodeRecordBuildsSanitizedLine(t *testing.T) {
 		uid  int64
 	}{
 		{journalJSON(), at + "mx1 postfix/smtpd[4711]: hello", 0},
+		{journalJSON("SYSLOG_IDENTIFIER", "backend", "_COMM", "log"), at + "mx1 backend: hello", 0}, // a Dovecot instance
 		{journalJSON("_UID", "108"), at + "mx1 postfix/smtpd[4711]: hello", 108},
 		{journalJSON("_UID", nil), at + "mx1 postfix/smtpd[4711]: hello", -1},
 		{journalJSON("_UID", "-1"), at + "mx1 postfix/smtpd[4711]: hello", -1},

@@ -23,8 +23,8 @@ var loginServices = [...]string{"imap-login: ", "pop3-login: ", "managesieve-log
 
 func (p *dovecotParser) parse(h *header, e *Event) bool {
 	m := h.msg
-	if len(h.tag) > 0 && string(h.tag) != "dovecot" {
-		// The tag is the name of a Dovecot service. PAM also logs under the tag of the calling program.
+	if isDovecotServiceTag(h.tag) {
+		// PAM also logs under the tag of the calling program.
 		if hasPrefix(m, "pam_") {
 			return p.parsePAM(h, m, e)
 		}
@@ -66,6 +66,21 @@ func (p *dovecotParser) parse(h *header, e *Event) bool {
 		}
 	}
 	return false
+}
+
+// isDovecotServiceTag reports whether a syslog tag is the name of one of Dovecot's services, not that of the instance.
+func isDovecotServiceTag(tag []byte) bool {
+	switch string(tag) {
+	case "dovecot-auth", "auth", "auth-worker", "imap-login", "pop3-login", "managesieve-login", "submission-login":
+		return true
+	}
+	return false
+}
+
+// isDovecotInstanceLine reports whether a syslog line with an unknown tag is from Dovecot, whose instance_name can be
+// any word. Unlike most daemons, Dovecot logs no PID. A container's output has none either, and may be any program's.
+func isDovecotInstanceLine(h *header, line []byte) bool {
+	return len(h.pid) == 0 && len(h.tag) > 0 && h.host != 0 && hasDovecotService(h.msg) && !hasContainerHeader(line)
 }
 
 // ---- Detection of Dovecot's own log file

@@ -203,6 +203,9 @@ func (p *Parser) dispatch(h *header, e *Event) bool {
 			mta = Format
 		}
 	}
+	if mta == Auto && isDovecotInstanceLine(h, p.currentLine) {
+		mta = Dovecot
+	}
 	ev := &s.lastEvent
 	ev.Kind = None
 	if mta == Auto && string(h.tag) == "php" {

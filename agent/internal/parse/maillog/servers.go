@@ -62,8 +62,6 @@ func mtaForTag(tag []byte) MTA {
 		return Postfix
 	case "exim", "exim4":
 		return Exim
-	case "dovecot", "dovecot-auth", "auth", "auth-worker", "imap-login", "pop3-login", "managesieve-login", "submission-login":
-		return Dovecot
 	case "smtpd", "opensmtpd":
 		return OpenSMTPD
 	case "sendmail":
@@ -73,6 +71,8 @@ func mtaForTag(tag []byte) MTA {
 		return Courier
 	}
 	switch {
+	case isDovecotServiceTag(tag), containsFold(tag, "dovecot"): // the tag is its instance_name
+		return Dovecot
 	case hasPrefix(tag, "sm-"):
 		return Sendmail // for example sm-mta, sm-msp-queue or sm-acceptingconnections
 	case hasPrefix(tag, "exim"):
