@@ -17,7 +17,7 @@ type offenceHistory struct {
 
 	lastAddress   uint64 // last 64 bits of the IPv6 address that offended last, if hasAddress is set
 	hasAddress    bool
-	wasReassigned bool // allowForNewUser has lowered the score since the last block
+	wasReassigned bool // a failed login was excused since the last block; see mayBeReassigned
 
 	decayFloor uint8  // the source's higher decay floor before its last offence
 	slot       uint32 // position of the source in the sourceTable

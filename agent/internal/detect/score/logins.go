@@ -119,9 +119,12 @@ func (s *siteProfile) classifyNamedFailure(o *offence, r offenderState, e *maill
 	}
 	o.rule = ruleRepeatedMistake
 	o.isRetry = o.rapidRetries == 0 && a.position >= 0 && a.position < maxDevicesPerSource
-	// A small penalty for each burst catches an attacker that pauses just long enough.
-	startsBurst := r.secondsSinceOffence >= burstGapSeconds
-	if startsBurst && !isKnown && !s.legitimateClients.has(network^loginSalt) && !(o.isRetry && r.isOnlyHeldByFloor()) {
+	switch {
+	case isKnown || r.secondsSinceOffence < burstGapSeconds || s.legitimateClients.has(network^loginSalt):
+	case o.isRetry && r.isOnlyHeldByFloor():
+	case r.mayBeReassigned() && s.legitimateClients.hasConfirmed(accountHash(e)): // the attacker has tried this user's name too
+		r.history.wasReassigned = true
+	default: // a small penalty for each burst catches an attacker that pauses just long enough
 		o.rule = ruleFailedLoginNoName
 	}
 }

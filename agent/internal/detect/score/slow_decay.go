@@ -86,11 +86,17 @@ func (r offenderState) isOnlyHeldByFloor() bool {
 	return *r.floor(CategoryBruteForce) >= maxDecayFloor && r.secondsSinceOffence >= slowRetrySeconds && !wasRapid
 }
 
-// allowForNewUser lowers the brute-force score of a source that was blocked and has been silent for a day, because its
-// address may have been reassigned. It does so once for each block, so an attacker gains one login name.
+// mayBeReassigned reports whether a user may have been given the address of an attacker. That is assumed once for each
+// block, when the source has been silent for a day.
+func (r offenderState) mayBeReassigned() bool {
+	return r.priorBlocks > 0 && !r.history.wasReassigned && r.secondsSinceOffence >= periodGapSeconds
+}
+
+// allowForNewUser lowers the brute-force score of a source whose address may have been reassigned, so that one typo does
+// not block it. An attacker gains one login name.
 func (rs *ruleSet) allowForNewUser(r offenderState) {
 	floor := r.floor(CategoryBruteForce)
-	if r.priorBlocks == 0 || r.history.wasReassigned || r.secondsSinceOffence < periodGapSeconds || *floor <= floorForNewUser {
+	if !r.mayBeReassigned() || *floor <= floorForNewUser {
 		return
 	}
 	r.history.wasReassigned = true

@@ -167,3 +167,28 @@ func TestDeviceThatOnceRetriedRapidlyIsNotBlockedForever(t *testing.T) {
 		t.Errorf("last block at %v, want none after 16 days", last.Since)
 	}
 }
+
+func TestReassignedAddressAllowsTypoUnderNameThatAttackerTried(t *testing.T) {
+	x := newServer()
+	x.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: trustedAddr, User: nameHash(1)})
+	x.repeat(7, time.Minute, func(i int) { x.login(i+1, false) })
+	x.wait(10 * day)
+	x.repeat(3, time.Minute, func(int) { x.login(1, false) })
+	if len(x.blocks) != 1 {
+		t.Fatalf("the typos of one user caused a block: %s", x.explain())
+	}
+	x.login(2, false)
+	if len(x.blocks) != 2 {
+		t.Errorf("the attacker's next name caused no block: %s", x.explain())
+	}
+}
+
+func TestOneNameDoesNotBlockAfterLift(t *testing.T) {
+	x := newServer()
+	x.emit(maillog.AuthFailure, 7, time.Minute)
+	x.blocks = nil
+	x.HalveScore(netip.PrefixFrom(src, 32), x.now)
+	if n := x.attemptsUntilBlocked(func() { x.emit(maillog.AuthFailure, 1, 0) }); n != 4 {
+		t.Errorf("blocked again after %d names, want 4", n)
+	}
+}
