@@ -141,15 +141,19 @@ func checkScoresOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
 	for _, want := range []struct {
 		addr             string
 		failures         uint32
+		names            int
 		score, weekLater float64
 	}{
-		{addr: "198.18.4.4", failures: 4, score: 52, weekLater: 38}, // one new login name a day
-		{addr: "198.18.5.5", failures: 4, score: 52, weekLater: 38}, // one AUTH a day where it is not offered
+		{addr: "198.18.4.4", failures: 4, names: 4, score: 52, weekLater: 38}, // one new login name a day
+		{addr: "198.18.5.5", failures: 4, score: 52, weekLater: 38},           // one AUTH a day where it is not offered
 	} {
 		addr := netip.MustParseAddr(want.addr)
 		current, _ := d.LookupScore(addr, now)
 		if got := current.Evidence.Counts[maillog.AuthFailure]; got != want.failures {
 			t.Errorf("%s: %d failed logins, want %d", addr, got, want.failures)
+		}
+		if got := current.Evidence.LoginNames; got != want.names {
+			t.Errorf("%s: %d login names, want %d", addr, got, want.names)
 		}
 		if got := math.Round(current.Evidence.Score); got != want.score {
 			t.Errorf("%s: score %v, want %v", addr, got, want.score)

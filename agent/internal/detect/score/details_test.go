@@ -39,7 +39,6 @@ func TestOutdatedDetailsAreReplaced(t *testing.T) {
 	x.wait(time.Minute)
 	x.login(2, false)
 	x.SaveChanges(math.MaxInt, func(k, v []byte) { m.current[string(k)] = string(v) }, func(_, _ []byte) {})
-	maps.DeleteFunc(m.current, func(_, v string) bool { return v == "" })
 	deleted := x.keys.sourceKey(trustedAddr)
 	delete(m.current, string(x.keys.appendKey(nil, deleted)))
 
