@@ -152,7 +152,7 @@ var defaultRules [numRules]ruleDef = [...]ruleDef{
 	ruleStalledSubmission: {"stalled-submission", pointsIn(CategoryProtocol, 40), maillog.None, block.Flood, retained, "Replaces `stalled` on a submission port. The block then closes all protected ports."},
 
 	ruleFailedLogin:         {"wrong-login", pointsIn(CategoryBruteForce, 15), maillog.AuthFailure, block.AuthBrute, retained, "A login fails with a username that the client has not tried in the last 14 days."},
-	ruleFailedLoginNoName:   {"wrong-login-nameless", pointsIn(CategoryBruteForce, 0.7), maillog.AuthFailure, block.AuthBrute, retained, "A login from an unknown client fails, and the username is not logged or was tried before."},
+	ruleFailedLoginNoName:   {"wrong-login-nameless", pointsIn(CategoryBruteForce, 0.7), maillog.AuthFailure, block.AuthBrute, retained, "A login fails, and the username is not logged or was tried before. [Repeats](scoring.md#repeats) has the conditions."},
 	ruleRapidLoginRetry:     {"hammers-login", pointsIn(CategoryBruteForce, 7), maillog.AuthFailure, block.AuthBrute, retained, "A login with a repeated or unlogged username fails [rapidly](scoring.md#repeats)."},
 	ruleRapidRecipientRetry: {"hammers-recipient", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, retained, "An unknown client retries an unknown recipient [rapidly](scoring.md#repeats)."},
 
