@@ -63,8 +63,8 @@ func (c *historyCache) leastNeeded(now uint32) (victim *offenceHistory) {
 	return victim
 }
 
-// evictionPriority ranks a history; higher values are kept longer. Active offenders come first. The others are ranked by
-// the time at which their points will be gone.
+// evictionPriority ranks a history; higher values are kept longer. Active offenders come first. The others are ranked
+// by the time at which their points will be gone.
 func (h *offenceHistory) evictionPriority(now uint32) uint64 {
 	if !hasAge(h.lastOffence, activeSeconds, now) {
 		return 1<<33 + uint64(h.lastOffence)

@@ -36,8 +36,8 @@ func (s *Scorer) isBlockedIndividually(k sourceKey, e *maillog.Event, now time.T
 		!s.cfg.Blocked(s.keys.prefix(k), scope, now)
 }
 
-// offenderIn returns the address that a verdict on source k is about. That is a, unless a only stands for the prefix. It
-// returns false if the address is unknown, or is already blocked individually.
+// offenderIn returns the address that a verdict on source k is about. That is a, unless a only stands for the prefix.
+// It returns false if the address is unknown, or is already blocked individually.
 func (s *Scorer) offenderIn(k sourceKey, a netip.Addr, hist *offenceHistory, now time.Time) (netip.Addr, bool) {
 	if !s.keys.isMultiAddress(k) || a != s.keys.prefix(k).Addr() {
 		return a, true

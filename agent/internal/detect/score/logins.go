@@ -80,8 +80,8 @@ func (o *offence) classifyAuthNotOffered(r offenderState, e *maillog.Event) {
 	}
 }
 
-// classifyNamelessFailure selects the scoring rule for a failed login whose name is not logged. Such failures may all be
-// under different names, so a few accepted messages are not enough to treat them as one repeated mistake.
+// classifyNamelessFailure selects the scoring rule for a failed login whose name is not logged. Such failures may all
+// be under different names, so a few accepted messages are not enough to treat them as one repeated mistake.
 func (s *siteProfile) classifyNamelessFailure(o *offence, r offenderState) {
 	if r.isActiveSender() || s.hasUsers(r.key, r.sourceRecord) {
 		a := s.recordAttempt(r, ruleName, uint64(ruleFailedLoginNoName)<<32)

@@ -15,8 +15,8 @@ const (
 	// sampleInterval controls how often a prefix's stored log lines are refreshed: once there are maxSampleLines, every
 	// 64th new line replaces the second oldest.
 	sampleInterval = 64
-	// maxLatestLen is the length at which the latest line is cut. It exceeds what maillog.Redact examines, so that Redact
-	// recognizes a line that may end within an email address.
+	// maxLatestLen is the length at which the latest line is cut. It exceeds what maillog.Redact examines, so that
+	// Redact recognizes a line that may end within an email address.
 	maxLatestLen = 2048 + 1
 	// verdictGap is the time after which a verdict no longer counts as a repeat of the previous one.
 	verdictGap = time.Minute
@@ -86,7 +86,8 @@ func (x *prefixSamples) keepLatest() {
 	x.latest = x.latest[:0]
 }
 
-// makeRoom removes the second oldest line if there is no room for another. The oldest line shows how the offences began.
+// makeRoom removes the second oldest line if there is no room for another. The oldest line shows how the offences
+// began.
 func makeRoom[Line any](lines []Line) []Line {
 	if len(lines) < maxSampleLines {
 		return lines
@@ -94,8 +95,8 @@ func makeRoom[Line any](lines []Line) []Line {
 	return slices.Delete(lines, 1, 2)
 }
 
-// KeepLatest keeps the latest line for prefix p, because it has caused a verdict. More lines may follow while the verdict
-// waits for a DNS lookup or for peers.
+// KeepLatest keeps the latest line for prefix p, because it has caused a verdict. More lines may follow while the
+// verdict waits for a DNS lookup or for peers.
 func (s *Samples) KeepLatest(p netip.Prefix, now time.Time) {
 	el := s.byPrefix[p]
 	if el == nil {

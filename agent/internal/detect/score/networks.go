@@ -208,9 +208,9 @@ func (s *Scorer) evaluateNetworks(
 	return false
 }
 
-// isRepeatInNetwork records that a network has tried a name, and reports whether it has done so before. The servers of a
-// pool take turns to retry one message. Most networks have a single offender, so names are recorded only once a network
-// has as many points as one source can add.
+// isRepeatInNetwork records that a network has tried a name, and reports whether it has done so before. The servers of
+// a pool take turns to retry one message. Most networks have a single offender, so names are recorded only once a
+// network has as many points as one source can add.
 func (s *Scorer) isRepeatInNetwork(network parentNet, name uint64, at uint32) bool {
 	if name == 0 {
 		return false

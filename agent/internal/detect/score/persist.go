@@ -28,8 +28,8 @@ import (
 //	number of rules (1), and for each its number (1) and count (2), then the same for storedKinds
 //
 // All other records have keys that start with 0xff, and are described in networks.go, recentset.go, mailvolume.go and
-// sharedaddr.go. The last two still use the format of 0.1.0 and are read by LoadLegacy. What later releases have added to
-// a source is described in details.go.
+// sharedaddr.go. The last two still use the format of 0.1.0 and are read by LoadLegacy. What later releases have added
+// to a source is described in details.go.
 const (
 	storeVersion           = 2
 	storeVersionWithFloors = 3
@@ -129,8 +129,8 @@ type keyedSlot struct {
 	slot int
 }
 
-// drainDirty calls fn for up to limit dirty slots, and marks them as saved. If there are more, it takes them in the order
-// of their keys, so that each transaction changes few pages of the state file.
+// drainDirty calls fn for up to limit dirty slots, and marks them as saved. If there are more, it takes them in the
+// order of their keys, so that each transaction changes few pages of the state file.
 func (t *sourceTable) drainDirty(limit int, fn func(slot int)) {
 	count := t.dirty.len()
 	if count <= limit {

@@ -90,7 +90,8 @@ func TestRepeatedMistakeOfKnownClientCountsOnlyIfRapid(t *testing.T) {
 			c.setUp(x)
 			x.repeat(200, pace.pause, func(int) { x.repeat(pace.connections, 0, func(int) { x.observe(c.mistake) }) })
 			if got := len(x.blocks)+len(x.exempted) > 0; got != pace.blocked {
-				t.Errorf("%s, %d times every %v: blocked %t, want %t: %s", name, pace.connections, pace.pause, got, pace.blocked, x.explain())
+				t.Errorf("%s, %d times every %v: blocked %t, want %t: %s",
+					name, pace.connections, pace.pause, got, pace.blocked, x.explain())
 			}
 		}
 	}
@@ -101,7 +102,9 @@ func TestNetworkCountsEachNameOnce(t *testing.T) {
 		for _, host := range []func(int) netip.Addr{hostIn24, subnetIn56, subnetIn48} {
 			for names, want := range map[int]int{1: 0, 8: 0, 200: 1} {
 				x := newServer()
-				x.repeat(200, 5*time.Second, func(i int) { x.observe(maillog.Event{Kind: kind, Source: host(i), User: nameHash(1 + i%names)}) })
+				x.repeat(200, 5*time.Second, func(i int) {
+					x.observe(maillog.Event{Kind: kind, Source: host(i), User: nameHash(1 + i%names)})
+				})
 				if len(x.blocks) != want {
 					t.Errorf("%s, %d names from the network of %s: %d blocks, want %d", kind, names, host(0), len(x.blocks), want)
 				}
@@ -136,7 +139,8 @@ func TestRelayAttemptsWithChangingSenders(t *testing.T) {
 	} {
 		x := newServer()
 		x.repeat(60, c.pause, func(i int) {
-			x.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(1, 1+i%c.recipients), Sender: uint32(nameHash(1 + i%c.senders))})
+			sender := uint32(nameHash(1 + i%c.senders))
+			x.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(1, 1+i%c.recipients), Sender: sender})
 		})
 		if got := len(x.blocks) > 0; got != c.blocked {
 			t.Errorf("%s: blocked %t, want %t: %s", c.name, got, c.blocked, x.explain())

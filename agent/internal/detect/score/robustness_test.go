@@ -74,7 +74,8 @@ func TestAttackerWithValidAccountGainsFewExtraPasswordGuesses(t *testing.T) {
 			without += a.attemptsUntilBlocked(func() { c.guess(a) })
 			with += b.attemptsUntilBlocked(func() { c.guess(b); c.use(b) })
 		}
-		if t.Logf("%s: %d guesses, %d with an account", c.name, without/runs, with/runs); with-without >= limit*runs || with < without || without > 30*runs {
+		t.Logf("%s: %d guesses, %d with an account", c.name, without/runs, with/runs)
+		if with-without >= limit*runs || with < without || without > 30*runs {
 			t.Error("the number of guesses is outside the expected range")
 		}
 	}

@@ -2,7 +2,7 @@
 // of package maillog, DNS results, complaints and the scores of peers, and returns a Verdict. Package engine decides
 // whether a verdict becomes a block.
 //
-//	event -> rule (offence.go, credit.go) -> points (rules.go) -> scores (ruleset.go) -> Verdict (score.go)
+//	event -> rule (offence.go, repeats.go, credit.go) -> points (rules.go) -> scores (ruleset.go) -> Verdict (score.go)
 //
 // A source is an IPv4 address or, by default, an IPv6 /64. It has one score for each Category. Offences raise a score,
 // accepted mail and logins lower it, and it decays exponentially. A verdict is returned when a score reaches the

@@ -23,8 +23,8 @@ const (
 	// block and the following week.
 	floorAfterBlock = 130
 
-	// floorForNewUser is the level to which allowForNewUser lowers a score, in percent of the block threshold. It leaves
-	// room for one login name and a few retries.
+	// floorForNewUser is the level to which allowForNewUser lowers a score, in percent of the block threshold. It
+	// leaves room for one login name and a few retries.
 	floorForNewUser = 80
 
 	// slowRetrySeconds is the time in which a score near the threshold loses the points for a repeated failed login.
@@ -63,8 +63,8 @@ func (r *sourceRecord) decayFloors(days uint32) {
 
 // setFloorsAfterBlock sets the minimum levels to which the scores of a newly blocked source can decay. If no users log
 // in from the source, the levels are so high that its first attempt after the block expires blocks it again. Otherwise
-// they are cleared, so that one misconfigured device cannot lock the users out again before they can log in. A block for
-// the retry of a device does not renew the level, or the device would stay blocked forever.
+// they are cleared, so that one misconfigured device cannot lock the users out again before they can log in. A block
+// for the retry of a device does not renew the level, or the device would stay blocked forever.
 func (rs *ruleSet) setFloorsAfterBlock(r *sourceRecord, hasUsers, isRetry bool) {
 	if hasUsers {
 		r.decayFloorPercent = [2]uint8{}
@@ -92,8 +92,8 @@ func (r offenderState) mayBeReassigned() bool {
 	return r.priorBlocks > 0 && !r.history.wasReassigned && r.secondsSinceOffence >= periodGapSeconds
 }
 
-// allowForNewUser lowers the brute-force score of a source whose address may have been reassigned, so that one typo does
-// not block it. An attacker gains one login name.
+// allowForNewUser lowers the brute-force score of a source whose address may have been reassigned, so that one typo
+// does not block it. An attacker gains one login name.
 func (rs *ruleSet) allowForNewUser(r offenderState) {
 	floor := r.floor(CategoryBruteForce)
 	if !r.mayBeReassigned() || *floor <= floorForNewUser {

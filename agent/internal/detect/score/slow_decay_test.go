@@ -14,6 +14,7 @@ func TestAttackerIsReblockedByOneFailedLoginAfterBlockExpires(t *testing.T) {
 	names := func(x *server) { x.emit(maillog.AuthFailure, 1, 0) }
 	oneName := func(x *server) { x.login(1, false) }
 	nameless := func(x *server) { x.login(0, false) }
+	tenNameless := func(x *server) { x.repeat(10, time.Second, func(int) { nameless(x) }) }
 	notOffered := func(x *server) { x.observe(maillog.Event{Kind: maillog.AuthFailure, PasswordUnchecked: true}) }
 	recipients := func(x *server) { x.emit(maillog.UnknownRecipient, 1, 0) }
 	for _, c := range []struct {
@@ -25,7 +26,7 @@ func TestAttackerIsReblockedByOneFailedLoginAfterBlockExpires(t *testing.T) {
 	}{
 		{name: "new name", attack: names, next: names, pause: 7 * day, blocked: true},
 		{name: "same name", attack: oneName, next: oneName, pause: 7 * day, blocked: true},
-		{name: "no name in the log", attack: nameless, next: func(x *server) { x.repeat(10, time.Second, func(int) { nameless(x) }) }, blocked: true},
+		{name: "no name in the log", attack: nameless, next: tenNameless, blocked: true},
 		{name: "AUTH not offered", attack: notOffered, next: notOffered, pause: 7 * day, blocked: true},
 
 		{name: "one failure without a name in the log", attack: names, next: nameless},

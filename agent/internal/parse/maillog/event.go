@@ -42,8 +42,8 @@ type Event struct {
 	// old clients whenever they have mail to send.
 	PasswordUnchecked bool
 	// Sender is a hash of the envelope sender of a RelayDenied event, or 0 if the line has none, as with OpenSMTPD. For
-	// Sendmail, it is the sender of the client's previous attempt. The null sender has a hash too. Letter case and a +tag
-	// are ignored.
+	// Sendmail, it is the sender of the client's previous attempt. The null sender has a hash too. Letter case and a
+	// +tag are ignored.
 	Sender uint32
 	// User is a hash of the name that the event concerns, or 0 if the line has none:
 	//
