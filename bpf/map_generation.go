@@ -52,6 +52,7 @@ var mapNames = []string{
 	shieldMapCidrNear, cidrRegionsMap, shieldMapCidrHash, shieldMapState, shieldMapCounters,
 	shieldMapAdmission, shieldMapAllowed, shieldMapBuckets, shieldMapSeen, shieldMapFirsts, shieldMapSamples, shieldMapSamplesLost,
 	shieldMapKnownSenders, shieldMapPriorities, shieldMapAnswering, shieldMapVisits, shieldMapKnocks, shieldMapWaits, shieldMapWaiting,
+	shieldMapTrialState, shieldMapTrials, shieldMapTrialSyns,
 }
 
 // unpinnedMaps lists the maps that each process recreates, because their contents are useless to the next process.
@@ -60,6 +61,7 @@ var unpinnedMaps = []string{
 	shieldMapCidrHash,
 	shieldMapAdmission, shieldMapAllowed, shieldMapBuckets, shieldMapFirsts, shieldMapSamples, shieldMapSamplesLost,
 	shieldMapKnownSenders, shieldMapPriorities, shieldMapAnswering, shieldMapVisits, shieldMapKnocks, shieldMapWaits, shieldMapWaiting,
+	shieldMapTrialState, shieldMapTrials, shieldMapTrialSyns,
 }
 
 func isPinned(mapName string) bool { return !slices.Contains(unpinnedMaps, mapName) }

@@ -2,12 +2,9 @@ package bpf
 
 import (
 	"net/netip"
-	"runtime"
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/cilium/ebpf"
 )
 
 // A probe lets exactly one connection of a blocked source pass, from its SYN to its FIN.
@@ -80,34 +77,5 @@ func TestProbeAllowsOneOfManyConcurrentConnections(t *testing.T) {
 	all.Wait()
 	if served != 1 {
 		t.Errorf("%d connections were served", served)
-	}
-}
-
-// BenchmarkChances measures a dropped SYN with probes disabled, enabled but unused, and in use by another source. The
-// measurements are interleaved, so that their ratios are meaningful.
-func BenchmarkChances(b *testing.B) {
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	names := []string{"off", "nobody", "other"}
-	took := map[string]time.Duration{}
-	labs := map[string]*admissionFixture{}
-	for _, n := range names {
-		labs[n] = newAdmissionFixture(b, Options{Chances: n != "off"}, testRules).onlyProgram("xdp")
-	}
-	must(b, labs["other"].shield.AllowProbe(netip.MustParseAddr("198.18.0.1"), time.Hour))
-	for range b.N {
-		for _, n := range names {
-			if n == "other" {
-				must(b, labs[n].shield.Answering(time.Now().Add(30*time.Second)))
-			}
-			start := threadTime(b)
-			_, err := labs[n].progs["xdp"].Run(&ebpf.RunOptions{Data: synPacket("198.18.0.2"), Repeat: 300_000})
-			must(b, err)
-			took[n] += threadTime(b) - start
-		}
-	}
-	b.ReportMetric(0, "ns/op")
-	for _, n := range names {
-		b.ReportMetric(float64(took[n].Nanoseconds())/float64(b.N)/300_000, n+"-ns/pkt")
 	}
 }

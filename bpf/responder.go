@@ -49,7 +49,11 @@ func setResponderConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) erro
 		on |= 1 // RESPONDER_ENABLED in c/responder.h
 		spec.Maps[shieldMapVisits].MaxEntries = maxResponderSources
 	}
+	if o.Trials {
+		on |= 4 // TRIALS_ENABLED in c/responder.h
+	}
 	return errors.Join(
+		setTrialConstants(spec, o, hz),
 		spec.Variables[shieldVarAnswers].Set(on),
 		spec.Variables[shieldVarAnswerBudget].Set(tokenBucketParams(AnswersPerSecond, AnswersPerSecond, hz)),
 	)
@@ -255,6 +259,10 @@ func (s *Shield) withResponder(f func(g *generation, now uint64) error) error {
 	if !s.builder.opts.Answers && !s.builder.opts.Chances {
 		return errResponderDisabled
 	}
+	return s.withJiffies(f)
+}
+
+func (s *Shield) withJiffies(f func(g *generation, now uint64) error) error {
 	return s.withTables(func(t *blockTables) error {
 		now, err := s.admission.nowJiffies()
 		if err != nil {

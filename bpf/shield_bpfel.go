@@ -86,6 +86,15 @@ type shieldClock struct {
 	Pad   uint32
 }
 
+type shieldConnection struct {
+	_       structs.HostLayout
+	Src     [4]uint32
+	Ipv6    uint16
+	IsOpen  uint16
+	SrcPort uint16
+	DstPort uint16
+}
+
 type shieldExemptV4 struct {
 	_    structs.HostLayout
 	Addr uint32
@@ -210,6 +219,13 @@ type shieldStateValue struct {
 	}
 }
 
+type shieldTrial struct {
+	_       structs.HostLayout
+	Until   uint64
+	Offers  uint32
+	IsOffer uint32
+}
+
 type shieldVisit struct {
 	_       structs.HostLayout
 	Until   uint64
@@ -254,6 +270,9 @@ const (
 	shieldMapSamplesLost       = "samples_lost"
 	shieldMapSeen              = "seen"
 	shieldMapState             = "state"
+	shieldMapTrialState        = "trial_state"
+	shieldMapTrialSyns         = "trial_syns"
+	shieldMapTrials            = "trials"
 	shieldMapVisits            = "visits"
 	shieldMapWaiting           = "waiting"
 	shieldMapWaits             = "waits"
@@ -279,6 +298,8 @@ const (
 	shieldVarPortBits          = "port_bits"
 	shieldVarPorts             = "ports"
 	shieldVarRetryReportBudget = "retry_report_budget"
+	shieldVarTrialBudget       = "trial_budget"
+	shieldVarTrialLease        = "trial_lease"
 )
 
 // loadShield returns the embedded CollectionSpec for shield.
@@ -354,6 +375,9 @@ type shieldMapSpecs struct {
 	SamplesLost  *ebpf.MapSpec `ebpf:"samples_lost"`
 	Seen         *ebpf.MapSpec `ebpf:"seen"`
 	State        *ebpf.MapSpec `ebpf:"state"`
+	TrialState   *ebpf.MapSpec `ebpf:"trial_state"`
+	TrialSyns    *ebpf.MapSpec `ebpf:"trial_syns"`
+	Trials       *ebpf.MapSpec `ebpf:"trials"`
 	Visits       *ebpf.MapSpec `ebpf:"visits"`
 	Waiting      *ebpf.MapSpec `ebpf:"waiting"`
 	Waits        *ebpf.MapSpec `ebpf:"waits"`
@@ -381,6 +405,8 @@ type shieldVariableSpecs struct {
 	PortBits          *ebpf.VariableSpec `ebpf:"port_bits"`
 	Ports             *ebpf.VariableSpec `ebpf:"ports"`
 	RetryReportBudget *ebpf.VariableSpec `ebpf:"retry_report_budget"`
+	TrialBudget       *ebpf.VariableSpec `ebpf:"trial_budget"`
+	TrialLease        *ebpf.VariableSpec `ebpf:"trial_lease"`
 }
 
 // shieldObjects contains all objects after they have been loaded into the kernel.
@@ -424,6 +450,9 @@ type shieldMaps struct {
 	SamplesLost  *ebpf.Map `ebpf:"samples_lost"`
 	Seen         *ebpf.Map `ebpf:"seen"`
 	State        *ebpf.Map `ebpf:"state"`
+	TrialState   *ebpf.Map `ebpf:"trial_state"`
+	TrialSyns    *ebpf.Map `ebpf:"trial_syns"`
+	Trials       *ebpf.Map `ebpf:"trials"`
 	Visits       *ebpf.Map `ebpf:"visits"`
 	Waiting      *ebpf.Map `ebpf:"waiting"`
 	Waits        *ebpf.Map `ebpf:"waits"`
@@ -452,6 +481,9 @@ func (m *shieldMaps) Close() error {
 		m.SamplesLost,
 		m.Seen,
 		m.State,
+		m.TrialState,
+		m.TrialSyns,
+		m.Trials,
 		m.Visits,
 		m.Waiting,
 		m.Waits,
@@ -480,6 +512,8 @@ type shieldVariables struct {
 	PortBits          *ebpf.Variable `ebpf:"port_bits"`
 	Ports             *ebpf.Variable `ebpf:"ports"`
 	RetryReportBudget *ebpf.Variable `ebpf:"retry_report_budget"`
+	TrialBudget       *ebpf.Variable `ebpf:"trial_budget"`
+	TrialLease        *ebpf.Variable `ebpf:"trial_lease"`
 }
 
 // shieldPrograms contains all programs after they have been loaded into the kernel.

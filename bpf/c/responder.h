@@ -25,16 +25,17 @@
  * If the feature is disabled, the verifier removes this code, because answers is a constant. If it is enabled, each
  * dropped packet to an MX port costs one more map lookup.
  *
- * This file also implements probe connections, which let a known source prove that its block was a false positive. The
- * agent writes an entry with the field chance set. The source's next connection then reaches the MTA, but a second
- * concurrent one does not. The agent revokes the entry when the connection has served its purpose.
+ * This file also implements Shield.AllowProbe, which the agent does not use; its trial connections are in trials.h.
+ * The caller writes an entry with the field chance set. The source's next connection then reaches the MTA, but a second
+ * concurrent one does not.
  */
 #pragma once
 #include "rate_limit.h"
 #include "redirect_map.h"
+#include "trials.h"
 
-enum { RESPONDER_ENABLED = 1, PROBES_ENABLED = 2 };
-volatile const __u32 answers;		/* bit mask of RESPONDER_ENABLED and PROBES_ENABLED */
+enum { RESPONDER_ENABLED = 1, PROBES_ENABLED = 2, TRIALS_ENABLED = 4 };
+volatile const __u32 answers;		/* bit mask of the constants above */
 volatile const struct rate answer_budget; /* rate limit for SYNs reported to the agent */
 
 /* The answering map holds the expiry of the agent's heartbeat, in jiffies, and the token bucket of answer_budget. */
@@ -61,8 +62,8 @@ struct {
 } knocks SEC(".maps");
 
 /*
- * needs_redirect_check reports whether a packet that is dropped for this reason may belong to a responder or probe
- * connection.
+ * needs_redirect_check reports whether a packet that is dropped for this reason may belong to a responder, probe or
+ * trial connection.
  */
 static __always_inline int needs_redirect_check(enum reason reason)
 {
@@ -71,7 +72,11 @@ static __always_inline int needs_redirect_check(enum reason reason)
 
 	if (!answers || (reason != DROP_EXACT && reason != DROP_CIDR))
 		return 0;
-	/* Usually the responder is idle and no probe is open. This lookup is then the only extra cost of a drop. */
+	/* In a flood, trials and the responder are inactive. These lookups are then the only extra cost of a drop. */
+	if ((answers & TRIALS_ENABLED) && trials_are_active())
+		return 1;
+	if (!(answers & (RESPONDER_ENABLED | PROBES_ENABLED)))
+		return 0;
 	until = bpf_map_lookup_elem(&answering, &index);
 	return until && *(volatile __u64 *)until;
 }
@@ -109,11 +114,14 @@ static __always_inline enum reason check_redirect_parsed(const struct packet *p,
 	struct visit *v;
 
 	/* Source port 0 is dropped, because it means "unset" in the map. No legitimate server uses it. */
-	if (!until || !a || !p->src_port || port_scope(p->dst_port) != SCOPE_MX)
+	if (!until || !a || !p->src_port)
 		return reason;
 	now = a->frozen ? a->frozen : bpf_jiffies64();
-	/* Drop: the agent's heartbeat has expired. */
-	if (now >= *(volatile __u64 *)until)
+	/* Pass: the agent has admitted this trial connection. */
+	if ((answers & TRIALS_ENABLED) && trials_are_active() && check_trial(p, is_syn, now))
+		return PASS_HOLE;
+	/* Drop: the agent's heartbeat has expired, or the port is no MX port. */
+	if (now >= *(volatile __u64 *)until || port_scope(p->dst_port) != SCOPE_MX)
 		return reason;
 	key.net[0] = p->src[0];
 	key.net[1] = p->src[1]; /* 0 for IPv4 */

@@ -1,0 +1,116 @@
+package bpf
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"math/bits"
+	"net/netip"
+	"os"
+	"time"
+
+	"github.com/cilium/ebpf"
+)
+
+// This file admits trial connections of blocked sources. c/trials.h describes the kernel side.
+
+const (
+	trialSYNsPerSecond = 200
+	maxTrialEntries    = 1 << 15
+	trialLeaseSeconds  = 5
+	connectionSize     = 24 // size of struct connection
+	trialActiveIndex   = 0  // TRIAL_ACTIVE in c/trials.h
+)
+
+// setTrialConstants writes the constants of c/trials.h and sizes its maps.
+func setTrialConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
+	spec.Maps[shieldMapTrialSyns].MaxEntries = uint32(max(os.Getpagesize(), 1<<14)) // holds more than one burst
+	if o.Trials {
+		spec.Maps[shieldMapTrials].MaxEntries = maxTrialEntries
+	}
+	return errors.Join(
+		spec.Variables[shieldVarTrialBudget].Set(tokenBucketParams(trialSYNsPerSecond, trialSYNsPerSecond, hz)),
+		spec.Variables[shieldVarTrialLease].Set(trialLeaseSeconds*hz),
+	)
+}
+
+// ActivateTrials sets whether [Shield.TrialSYNs] reports SYNs and admitted connections pass. They are inactive after
+// Open. While they are active, dropping a packet takes longer.
+func (s *Shield) ActivateTrials(active bool) error {
+	var word uint64
+	if active {
+		word = 1
+	}
+	return s.withTrials(func(g *generation, _ uint64) error {
+		return g.maps[shieldMapTrialState].Put(uint32(trialActiveIndex), word)
+	})
+}
+
+// TrialSYNs calls f with the sender and the destination port of SYNs from blocked sources, until ctx is done. If isOpen
+// is true, the SYN has taken an offer, and its connection passes for five seconds. Otherwise it was dropped; at most
+// 200 of these are reported per second. The source address may be spoofed.
+func (s *Shield) TrialSYNs(ctx context.Context, f func(peer netip.AddrPort, port uint16, isOpen bool)) error {
+	var r *ringReader
+	err := s.withTrials(func(g *generation, _ uint64) (err error) {
+		r, err = openRing(ctx, g.maps[shieldMapTrialSyns], shieldMapTrialSyns)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return r.forEach(ctx, "trial SYN events", connectionSize, func(b []byte) error {
+		peer := netip.AddrPortFrom(decodeAddr(b, b[16] != 0), binary.BigEndian.Uint16(b[20:]))
+		f(peer, binary.BigEndian.Uint16(b[22:]), b[18] != 0)
+		return nil
+	})
+}
+
+// OfferTrial lets the next n connections of a blocked address pass, if they are opened within d. It does nothing while
+// an earlier offer is valid, so that a late report does not renew it.
+func (s *Shield) OfferTrial(source netip.Addr, n int, d time.Duration) error {
+	key := connectionKey(netip.AddrPortFrom(source, 0), 0)
+	return s.withTrials(func(g *generation, now uint64) error {
+		var old shieldTrial
+		if err := g.maps[shieldMapTrials].Lookup(&key, &old); err == nil && old.IsOffer != 0 && now < old.Until {
+			return nil
+		}
+		return g.maps[shieldMapTrials].Put(&key, &shieldTrial{Until: now + s.toJiffies(d), Offers: uint32(n), IsOffer: 1})
+	})
+}
+
+// DeferTrial withdraws the offer to an address, and keeps [Shield.TrialSYNs] from reporting its SYNs for d.
+func (s *Shield) DeferTrial(source netip.Addr, d time.Duration) error {
+	return s.AdmitTrial(netip.AddrPortFrom(source, 0), 0, d)
+}
+
+// AdmitTrial lets the packets from peer to port pass for d, although peer is blocked. A duration of 0 revokes that.
+func (s *Shield) AdmitTrial(peer netip.AddrPort, port uint16, d time.Duration) error {
+	key := connectionKey(peer, port)
+	return s.withTrials(func(g *generation, now uint64) error {
+		var value shieldTrial
+		if d > 0 {
+			value.Until = now + s.toJiffies(d)
+		}
+		return g.maps[shieldMapTrials].Put(&key, &value)
+	})
+}
+
+func connectionKey(peer netip.AddrPort, port uint16) shieldConnection {
+	key := shieldConnection{SrcPort: bits.ReverseBytes16(peer.Port()), DstPort: bits.ReverseBytes16(port)}
+	addr := peer.Addr().Unmap()
+	if addr.Is6() {
+		key.Ipv6 = 1
+	}
+	raw := addr.AsSlice()
+	for i := range len(raw) / 4 {
+		key.Src[i] = binary.NativeEndian.Uint32(raw[4*i:])
+	}
+	return key
+}
+
+func (s *Shield) withTrials(f func(g *generation, now uint64) error) error {
+	if !s.builder.opts.Trials {
+		return errors.New("filter was opened without Options.Trials")
+	}
+	return s.withJiffies(f)
+}

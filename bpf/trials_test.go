@@ -1,0 +1,134 @@
+package bpf
+
+import (
+	"context"
+	"net/netip"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/cilium/ebpf"
+)
+
+type trialSYN struct {
+	peer   netip.AddrPort
+	port   uint16
+	isOpen bool
+}
+
+// collectTrialSYNs returns a channel that receives the reported SYNs until the test ends.
+func collectTrialSYNs(t *testing.T, s *Shield) <-chan trialSYN {
+	t.Helper()
+	ctx, cancel := context.WithCancel(context.Background())
+	c, done := make(chan trialSYN, 1<<12), make(chan error, 1)
+	go func() {
+		done <- s.TrialSYNs(ctx, func(peer netip.AddrPort, port uint16, isOpen bool) { c <- trialSYN{peer, port, isOpen} })
+	}()
+	t.Cleanup(func() { cancel(); must(t, <-done) })
+	return c
+}
+
+// wantReport checks the next reported SYN. Reports arrive in order, so this also shows that none was made in between.
+func wantReport(t *testing.T, reports <-chan trialSYN, from *blockedClient, isOpen bool) {
+	t.Helper()
+	want := trialSYN{from.peer(), 25, isOpen}
+	select {
+	case got := <-reports:
+		if got != want {
+			t.Fatalf("the next reported SYN is %v, want %v", got, want)
+		}
+	case <-time.After(time.Minute):
+		t.Fatalf("the SYN from %s was not reported", want.peer)
+	}
+}
+
+func TestTrialAdmitsOnlyItsConnection(t *testing.T) {
+	for _, prog := range []string{"xdp", "tc", "ip"} {
+		t.Run(prog, func(t *testing.T) {
+			l := newAdmissionFixture(t, Options{Trials: true, Answers: prog == "tc"}, testRules).onlyProgram(prog)
+			reports := collectTrialSYNs(t, l.shield)
+			for _, src := range []string{"198.18.0.1", "198.18.1.1", "2001:db8:0:1::9", "2001:db8:1::9"} {
+				client, other := &blockedClient{l, prog, src, 40001}, &blockedClient{l, prog, src, 40002}
+				blocked := other.send(t, tcpSYN) // not reported, because trials are inactive
+				must(t, l.shield.ActivateTrials(true))
+				other.expectVerdict(t, tcpACK, blocked) // not reported, because it is no SYN
+				client.expectVerdict(t, tcpSYN, blocked)
+				wantReport(t, reports, client, false)
+
+				must(t, l.shield.OfferTrial(client.peer().Addr(), 2, time.Minute))
+				third := &blockedClient{l, prog, src, 40003}
+				for _, c := range []*blockedClient{third, client} {
+					c.expectVerdict(t, tcpACK, blocked)
+					c.expectVerdict(t, tcpSYN, PassHole)
+					c.expectVerdict(t, tcpACK, PassHole)
+					wantReport(t, reports, c, true)
+				}
+				must(t, l.shield.OfferTrial(client.peer().Addr(), 2, time.Minute)) // for a late report
+				other.expectVerdict(t, tcpSYN, blocked)
+				must(t, l.shield.DeferTrial(client.peer().Addr(), time.Minute))
+				must(t, l.shield.AdmitTrial(client.peer(), 25, time.Minute))
+				must(t, l.shield.AdmitTrial(third.peer(), 587, time.Minute))
+				l.advanceClock(trialLeaseSeconds * l.model.hz)
+				third.expectVerdict(t, tcpACK, blocked)
+				for _, flags := range []byte{tcpSYN, tcpACK, tcpACK | tcpFIN} {
+					client.expectVerdict(t, flags, PassHole)
+					other.expectVerdict(t, flags, blocked)
+				}
+				(&blockedClient{l, prog, src, 0}).expectVerdict(t, tcpACK, blocked)
+
+				must(t, l.shield.AdmitTrial(client.peer(), 25, 0))
+				client.expectVerdict(t, tcpACK, blocked)
+				must(t, l.shield.AdmitTrial(client.peer(), 25, time.Minute))
+				l.advanceClock(61 * l.model.hz)
+				client.expectVerdict(t, tcpSYN, blocked)
+				wantReport(t, reports, client, false)
+
+				must(t, l.shield.AdmitTrial(client.peer(), 25, time.Minute))
+				must(t, l.shield.ActivateTrials(false))
+				client.expectVerdict(t, tcpACK, blocked)
+			}
+		})
+	}
+}
+
+func TestTrialReportsAreRateLimited(t *testing.T) {
+	l := newAdmissionFixture(t, Options{Trials: true}, testRules).onlyProgram("xdp")
+	reports := collectTrialSYNs(t, l.shield)
+	must(t, l.shield.ActivateTrials(true))
+	flooder, later := &blockedClient{l, "xdp", "198.18.0.1", 40001}, &blockedClient{l, "xdp", "198.18.1.1", 40002}
+	for range 2 * trialSYNsPerSecond {
+		flooder.send(t, tcpSYN)
+	}
+	l.advanceClock(l.model.hz)
+	later.send(t, tcpSYN)
+	for range trialSYNsPerSecond {
+		wantReport(t, reports, flooder, false)
+	}
+	wantReport(t, reports, later, false)
+}
+
+// BenchmarkTrials measures a dropped SYN with trials disabled, suspended as in a flood, and active. The measurements are
+// interleaved, so that their ratios are meaningful.
+func BenchmarkTrials(b *testing.B) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	names := []string{"off", "suspended", "active"}
+	took := map[string]time.Duration{}
+	labs := map[string]*admissionFixture{}
+	for _, n := range names {
+		labs[n] = newAdmissionFixture(b, Options{Trials: n != "off"}, testRules).onlyProgram("xdp")
+	}
+	must(b, labs["active"].shield.ActivateTrials(true))
+	for range b.N {
+		for _, n := range names {
+			start := threadTime(b)
+			_, err := labs[n].progs["xdp"].Run(&ebpf.RunOptions{Data: synPacket("198.18.0.2"), Repeat: 300_000})
+			must(b, err)
+			took[n] += threadTime(b) - start
+		}
+	}
+	b.ReportMetric(0, "ns/op")
+	for _, n := range names {
+		b.ReportMetric(float64(took[n].Nanoseconds())/float64(b.N)/300_000, n+"-ns/pkt")
+	}
+}
