@@ -18,7 +18,8 @@
 # A client is blocked when its score reaches threshold. Penalties decay by half every half_life. A first block lasts as
 # long as "for", and blocks of repeat offenders up to max. ipv6_prefix is the size of the IPv6 network that counts as
 # one client, and private allows automatic blocks of private IP addresses. See `mxshieldctl manual scoring`.
-#block: {for: 72h, max: 7d, threshold: 100, half_life: 90m, ipv6_prefix: 64, private: false}
+# probation selects the blocked clients that get trial connections: all, known or off. See `mxshieldctl manual probation`.
+#block: {for: 72h, max: 7d, threshold: 100, half_life: 90m, ipv6_prefix: 64, private: false, probation: all}
 # Allowlist the built-in large providers. See `mxshieldctl manual allowlist`.
 #big_senders: true
 # New connections per second from one client and from all clients combined; 0 means no limit. With flood: auto, unknown

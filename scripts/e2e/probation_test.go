@@ -1,9 +1,16 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
+	"net/netip"
 	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -12,10 +19,10 @@ import (
 
 // TestBlockedKnownSenderDeliversOnProbation blocks a real MTA that has delivered mail on earlier days. When its queue
 // retries, its mail must arrive without any operator action, which takes seconds instead of minutes with the scaled
-// timers. With tell_blocked enabled, the probe connection must go to the MTA and not to the responder.
+// timers. With tell_blocked enabled, the trial connection must go to the MTA and not to the responder.
 func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 	runFirst(t)
-	fast := buildWithTimeScale(t, 60)
+	fast := buildWithTimeScale(t, 300)
 	for name, config := range map[string]string{"silent": "big_senders: false\n", "tell_blocked": responderConfig} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, lab.Options{}, config)
@@ -28,10 +35,10 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 				r.startWithResponder()
 			}
 			lab.RunDictionaryAttack(t.Context(), r.topology.Net, from, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 200})
-			if w := r.awaitBlock(from); !strings.Contains(w.Parole, "on 9 earlier days") {
+			if w := r.awaitBlock(from); !strings.Contains(w.Parole, "an accepted message in a trial") {
 				t.Fatalf("%q", w.Parole)
 			}
-			// The attack's last connection can reach the responder between the block and the start of probation.
+			r.awaitTrial(from) // until then, the responder answers
 			attackSessions := r.responderSessions()
 			s := mailers[0].start(r, from)
 			s.mustRun(s.sendCommand)
@@ -44,7 +51,7 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 				b, _ := os.ReadFile(r.mta.LogPath())
 				return strings.Contains(string(b), "from=<a@example.net>") && strings.Contains(string(b), "status=sent")
 			})
-			t.Logf("after %v, which stands for %v", time.Since(startTime).Round(time.Second), 60*time.Since(startTime).Round(time.Second))
+			t.Logf("after %v, which stands for %v", time.Since(startTime).Round(time.Second), 300*time.Since(startTime).Round(time.Second))
 			r.eventually("the block has ended", func() bool { return !r.why(from).Decision.Drop })
 			if w := r.why(from); len(w.History) == 0 || !strings.Contains(w.History[0].Detail, "accepted on probation") {
 				t.Errorf("%+v", w.History)
@@ -53,6 +60,172 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 				t.Errorf("the sender also reached the responder %d times", n)
 			}
 		})
+	}
+}
+
+// awaitTrial waits until the next connection of a blocked client starts a trial.
+func (r *rig) awaitTrial(a netip.Addr) {
+	r.t.Helper()
+	r.eventually("a trial is due", func() bool { return strings.Contains(r.why(a).Parole, "with the client's next connection") })
+}
+
+// newProbationCluster starts established nodes with Postfix and Dovecot, whose pauses are divided by timeScale.
+func newProbationCluster(t *testing.T, nodes, timeScale int) *cluster {
+	t.Helper()
+	runFirst(t)
+	fast := buildWithTimeScale(t, timeScale)
+	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindDovecot, func(s string) { t.Log(s) })
+	if err != nil {
+		t.Skipf("skipped: %v", err)
+	}
+	c := newCluster(t, 0, 0, 2, "")
+	for range nodes {
+		r := c.addNode(c.key, "", "big_senders: false\n")
+		r.binDir = fast
+		m, err := lab.StartPostfix(t.Context(), r.host, root, filepath.Join(r.dir, "mta"), lab.Options{Syslog: "iso", Mailboxes: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.mta = m
+		r.writeConfig(fmt.Sprintf("cluster: {name: %s, peers: [%s], key_file: %s/cluster.key}\nbig_senders: false\nlogs: [{file: %s}]\n",
+			r.host.Name(), lab.MXAddr4(0), r.dir, m.LogPath()))
+		r.logPastDeliveries("198.18.200.1", 9)
+	}
+	c.startAll(c.nodes...)
+	c.awaitMembership(c.nodes...)
+	return c
+}
+
+func (r *rig) port(n uint16) netip.AddrPort { return netip.AddrPortFrom(r.smtpAddr(lab.MX4).Addr(), n) }
+
+// logIn tries one IMAP login and reports whether it succeeded.
+func (r *rig) logIn(ctx context.Context, from netip.Addr, user, password string) bool {
+	o := lab.MailboxOptions{Talk: trialTimeouts, Attempts: 1, Users: []string{user}, Password: password}
+	return lab.RunMailboxBruteForce(ctx, r.topology.Net, from, r.port(143), o).Accepted == 1
+}
+
+// trialTimeouts allow for the retransmitted SYN with which a trial connection begins.
+var trialTimeouts = lab.Talk{Connect: 20 * time.Second, Reply: 5 * time.Second}
+
+// guessUntilBlocked tries new names on the submission port, one at a time.
+func (r *rig) guessUntilBlocked(from netip.Addr) {
+	r.t.Helper()
+	n := 0
+	r.eventually("the guesser is blocked", func() bool {
+		n++
+		o := lab.SASLOptions{Talk: shortTimeouts, Attempts: 1, Users: []string{fmt.Sprintf("early%d@example.org", n)}}
+		lab.RunSASLBruteForce(r.t.Context(), r.topology.Net, from, r.port(587), o)
+		r.awaitLogRead()
+		return r.why(from).Decision.Drop
+	})
+}
+
+func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
+	c := newProbationCluster(t, 2, 300)
+	first, ctx := c.nodes[0], t.Context()
+	office, sender := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.2.1")
+	if !first.logIn(ctx, office, "user1@example.org", "secret") {
+		t.Fatal("the office cannot log in before its block")
+	}
+	first.guessUntilBlocked(office)
+	lab.RunDictionaryAttack(ctx, c.topology.Net, sender, first.port(25), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 12, PerSession: 12})
+	for _, r := range c.nodes {
+		r.awaitBlock(office)
+		r.awaitBlock(sender)
+	}
+
+	first.awaitTrial(office)
+	first.logIn(ctx, office, "user1@example.org", "outdated") // one device keeps failing
+	if !first.why(office).Decision.Drop {
+		t.Error("a failed login has lifted the block")
+	}
+	first.awaitLogRead()
+	if !first.logIn(ctx, office, "user2@example.org", "secret") {
+		t.Errorf("the office cannot log in during its trial: %s", first.why(office).Parole)
+	}
+	first.awaitTrial(sender)
+	if x := lab.SendLegitimateMail(ctx, c.topology.Net, sender, first.port(25), lab.LegitimateOptions{Talk: trialTimeouts}); x.Accepted != 1 {
+		t.Errorf("the sender cannot deliver during its trial: %+v", x)
+	}
+	for _, r := range c.nodes {
+		r.eventually("both blocks are lifted", func() bool { return !r.why(office).Decision.Drop && !r.why(sender).Decision.Drop })
+		if !r.logIn(ctx, office, "user1@example.org", "secret") {
+			t.Errorf("the office cannot log in at %s", r.host.Name())
+		}
+		if x := lab.SendLegitimateMail(ctx, c.topology.Net, sender, r.port(25), lab.LegitimateOptions{Talk: trialTimeouts}); x.Accepted != 1 {
+			t.Errorf("the sender cannot deliver to %s: %+v", r.host.Name(), x)
+		}
+	}
+}
+
+// TestGuessersGainFewNamesFromTrials runs the pauses of a day in 24 seconds, or those of three days in a long test. The
+// connections themselves are not faster, so the tests of package engine find the higher figures.
+func TestGuessersGainFewNamesFromTrials(t *testing.T) {
+	c := newProbationCluster(t, 1, 3600)
+	r, days := c.nodes[0], 1
+	if longTests {
+		days = 3
+	}
+	guessers := []struct {
+		name              string
+		from              netip.Addr
+		port              uint16
+		hasAccount        bool
+		connections, want int
+	}{
+		{"smtp", netip.MustParseAddr("198.18.1.1"), 587, false, 100, 20},
+		{"imap", netip.MustParseAddr("198.18.2.1"), 143, false, 100, 20},
+		{"owner", netip.MustParseAddr("198.18.3.1"), 587, true, 100, 100 * days},
+		{"lifter", netip.MustParseAddr("198.18.4.1"), 587, true, 1, 100 * days},
+	}
+	for _, g := range guessers {
+		if g.hasAccount && !r.logIn(t.Context(), g.from, "user1@example.org", "secret") {
+			t.Fatalf("%s cannot log in", g.name)
+		}
+		r.guessUntilBlocked(g.from)
+	}
+	ctx, stop := context.WithTimeout(t.Context(), time.Duration(days)*24*time.Second)
+	defer stop()
+	var all sync.WaitGroup
+	for _, g := range guessers {
+		for connection := range g.connections {
+			all.Go(func() {
+				for n := 0; ctx.Err() == nil; n++ {
+					o := lab.SASLOptions{Talk: lab.Talk{Reply: 2 * time.Second}, Attempts: 3, Mechanism: "PLAIN"}
+					for i := range o.Attempts {
+						o.Users = append(o.Users, fmt.Sprintf("%s-%d-%d-%d@example.org", g.name, connection, n, i))
+					}
+					if g.name == "lifter" && !r.logIn(ctx, g.from, "user1@example.org", "secret") {
+						continue
+					}
+					if g.port == 143 {
+						lab.RunMailboxBruteForce(ctx, c.topology.Net, g.from, r.port(g.port), o)
+					} else {
+						lab.RunSASLBruteForce(ctx, c.topology.Net, g.from, r.port(g.port), o)
+					}
+				}
+			})
+		}
+	}
+	all.Wait()
+	r.awaitLogRead()
+	log, err := os.ReadFile(r.mta.LogPath())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, g := range guessers {
+		names := strings.Count(string(log), "sasl_username="+g.name+"-")
+		for _, m := range regexp.MustCompile(`auth failed, (\d+) attempts.* user=<`+g.name+`-`).FindAllSubmatch(log, -1) {
+			n, _ := strconv.Atoi(string(m[1]))
+			names += n
+		}
+		t.Logf("%s: %d new names in %d days; %s", g.name, names, days, r.why(g.from).Parole)
+		if names == 0 || names > g.want {
+			t.Errorf("%s tried %d new names after its block, want 1 to %d", g.name, names, g.want)
+		}
+	}
+	if bypass := slices.IndexFunc(r.status().Warnings, func(w string) bool { return strings.Contains(w, "198.18.") }); bypass >= 0 {
+		t.Errorf("the trials raised a warning: %s", r.status().Warnings[bypass])
 	}
 }
 

@@ -75,7 +75,7 @@ func remoteAuditRecord(e *block.Entry, now time.Time) store.Audit {
 	case e.SelfService(): // releases up to 0.3.0 do not distinguish probation from self-service
 		a.Detail = SelfServiceReason + ", or after its mail was accepted on probation"
 	case e.IsDelisting():
-		a.Detail = "its mail was accepted on probation, or a DNSBL no longer lists it"
+		a.Detail = "its mail or login was accepted on probation, or a DNSBL no longer lists it"
 	}
 	return a
 }

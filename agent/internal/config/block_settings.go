@@ -56,7 +56,19 @@ func (c *checker) checkBlock(f *rawConfig) {
 		b.IPv6Prefix = *n
 	}
 	b.IncludePrivate = f.Block.Private
+	switch f.Block.Probation {
+	case nil, true, "all":
+	case "known":
+		b.Probation = ProbationKnown
+	case false:
+		b.Probation = ProbationOff
+	default:
+		c.errorf("$.block.probation", "write probation: all, known or off", "expected all, known or off, got %s", describeValue(f.Block.Probation))
+	}
 }
+
+// GivesTrials reports whether this node gives trial connections. Without logs, it could not see their outcome.
+func (c *Config) GivesTrials() bool { return c.Block.Probation != ProbationOff && !c.NoLogs }
 
 // checkWeights validates the weights key, which assigns points to event kinds and scoring rules.
 func (c *checker) checkWeights(list map[string]float64) {

@@ -106,7 +106,18 @@ type Block struct {
 	Threshold                       float64
 	IPv6Prefix                      int
 	IncludePrivate                  bool // whether private address ranges may be blocked
+	Probation                       Probation
 }
+
+// Probation selects the blocked clients that get trial connections.
+type Probation uint8
+
+// These are the values of block.probation.
+const (
+	ProbationAll   Probation = iota
+	ProbationKnown           // only clients with accepted mail or logins
+	ProbationOff
+)
 
 // Limits holds the rate limits for new connections (SYNs per second) to the protected ports. Zero means no limit.
 type Limits struct {
@@ -161,6 +172,7 @@ type rawConfig struct {
 		HalfLife   string   `yaml:"half_life"`
 		IPv6Prefix *int     `yaml:"ipv6_prefix"`
 		Private    bool     `yaml:"private"`
+		Probation  any      `yaml:"probation"`
 	} `yaml:"block"`
 	Weights    map[string]float64 `yaml:"weights"`
 	Traps      []string           `yaml:"traps"`

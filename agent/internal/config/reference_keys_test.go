@@ -66,6 +66,8 @@ var keyDocs = []keyDoc{
 		meaning: "Prefix length of the IPv6 network that counts as one client."},
 	{key: "block.private", def: "false", example: "true",
 		meaning: "Allow automatic blocks of private IP addresses."},
+	{key: "block.probation", typ: "`all`, `known` or `off`", def: "all", example: "known",
+		meaning: "Which blocked clients get [trial connections](probation.md): all, only those with accepted mail or logins, or none."},
 	{key: "weights", def: "{}", limit: numbers(0, 10_000).each("{pregreet: %s}"), example: "{pregreet: 1}",
 		meaning: "Points by event kind or [rule](rules.md), replacing the built-in points."},
 	{key: "traps", def: "[]", example: "[honeypot@example.org]",

@@ -16,7 +16,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
-	"github.com/mxshield/mxshield/agent/internal/enforce/probation"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -55,8 +54,7 @@ type DriverOptions struct {
 	PTRLookups *PTRLookups
 	Registry   *allowlist.Registry
 	Ports      *datapath.Ports
-	Probation  *probation.Tracker // nil in a dry run
-	Observer   Observer           // may be nil
+	Observer   Observer // may be nil
 
 	NewEntries   wake.Signal // tells the cluster to send this node's new entries
 	AwaitsPeers  wake.Signal // tells the cluster that a verdict waits for the peers
@@ -75,12 +73,12 @@ const DeferredVerdictsKey = "held"
 // NewDriver returns a Driver.
 func NewDriver(o DriverOptions) *Driver {
 	o.State.Register(DeferredVerdictsKey, o.Engine.SaveDeferred)
+	o.State.RegisterMany(o.Engine.SaveTrials)
 	return &Driver{opts: o}
 }
 
 // Resume continues the work that the previous agent process left unfinished. Call it once.
 func (d *Driver) Resume() {
-	d.opts.Probation.EnrollAll(d.opts.Table, time.Now())
 	saved := d.opts.State.TakePersistedValue(DeferredVerdictsKey)
 	if len(saved) == 0 {
 		return
@@ -109,6 +107,12 @@ func (d *Driver) clock() *engine.Clock {
 // step processes an input and carries out its effects, except for those that only a log event can have.
 func (d *Driver) step(at *engine.Clock, in engine.Input, out *engine.Effects) {
 	d.opts.Engine.Step(at, in, out)
+	if out.Admission != nil {
+		d.opts.Ports.ApplyAdmission(out.Admission)
+	}
+	for _, c := range out.Revoked {
+		d.opts.Ports.CloseTrial(c)
+	}
 	for i := range out.Decisions {
 		if x := &out.Decisions[i]; x.Gate == nil {
 			d.recordBlock(x, at.Now)
@@ -184,7 +188,6 @@ func (d *Driver) recordBlock(x *engine.Decision, now time.Time) {
 // enforce acts on a new block of this node or of a peer.
 func (d *Driver) enforce(entry *block.Entry, now time.Time) {
 	d.opts.Ports.CloseSessions(entry.Prefix)
-	d.opts.Probation.Enroll(entry, now)
 	d.opts.Registry.CountUse(entry.Prefix, now) // an allowlist entry may override the block
 }
 

@@ -99,10 +99,7 @@ func (p *Pipeline) processEventLocked(line []byte, e *maillog.Event, at *engine.
 	p.opts.MTARejects.Observe(dated, at.Trusted())
 	p.driver.step(at, engine.Event{Event: dated}, &p.effects)
 	p.startQueriesLocked(e, at.Now)
-	isOffence := p.opts.Config.Weights[e.Kind] > 0 && e.Kind != maillog.DNSBLReject
-	if source, passed := p.opts.Probation.ObserveEvent(e, isOffence, at.Now); passed {
-		p.driver.Submit(engine.TrialPassed(source))
-	}
+	p.opts.SelfCheck.ObserveSession(e, p.effects.InTrial, at.Now)
 	p.driver.notify(func(o Observer) { o.OnLine(p.parser, dated, at) })
 }
 
@@ -121,11 +118,10 @@ func (p *Pipeline) startQueriesLocked(e *maillog.Event, now time.Time) {
 }
 
 // countEventLocked records an event before it is scored. It updates the event counters and the source's sample log
-// lines, and checks that no blocked source has bypassed the BPF program.
+// lines.
 func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time) {
 	p.eventCounts[e.MTA][e.Kind] += uint64(e.Count)
 	p.loginNames.Observe(e)
-	p.opts.SelfCheck.ObserveSession(e, now)
 	p.opts.Proxies.ObserveEvent(e, now)
 	if p.opts.Config.Weights[e.Kind] > 0 || e.Kind == maillog.NoRDNS { // no_rdns is scored without a weight
 		p.opts.History.AddSample(p.opts.Config.SourceOf(e.Source), line)

@@ -11,6 +11,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
+	"github.com/mxshield/mxshield/agent/internal/enforce/probation"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
@@ -19,6 +21,7 @@ import (
 type LoadedState struct {
 	History     *history.History
 	Logins      *accounts.Tracker
+	Trials      *trials.Schedule
 	Checkpoints map[string][]byte // read position of each log input
 	FirstStart  time.Time         // start time of the agent if it has never run before; otherwise zero
 }
@@ -62,7 +65,11 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	l := &LoadedState{
 		History:     history.New(scoring),
 		Logins:      accounts.NewShared(o.Config.Privacy.Retention, o.HashLogin),
+		Trials:      probation.NewSchedule(),
 		Checkpoints: checkpoints,
+	}
+	if err := l.Trials.Restore(o.State.TakePersistedValue); err != nil {
+		reject(err)
 	}
 	scores, err := l.History.Load(o.State, reject, now)
 	if err != nil {

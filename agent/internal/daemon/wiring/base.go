@@ -27,7 +27,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/enforce/dnszone"
-	"github.com/mxshield/mxshield/agent/internal/enforce/probation"
 	"github.com/mxshield/mxshield/agent/internal/enforce/proxies"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/health"
@@ -72,7 +71,6 @@ type Base struct {
 	Ports             *datapath.Ports
 	SelfCheck         *datapath.SelfCheck
 	Engine            *engine.Engine
-	Probation         *probation.Tracker // nil in dry-run mode
 
 	StartTime    time.Time
 	RulesChanged wake.Signal // signals that the allowlist needs a refresh
@@ -108,21 +106,16 @@ func NewBase(o Options) (*Base, error) {
 		Node: o.Node, SourceOf: o.Config.SourceOf, State: b.State, History: b.History,
 		Lists: []evidence.ListNamer{b.DNSLists.Engine(), b.MTARejects},
 	}
+	b.Engine = engine.New(engine.Options{
+		Config: o.Config, Node: o.Node, Table: b.Table, History: b.History, Logins: b.Logins, Trials: b.Trials,
+		Allowlist: b.DNSAllowlist, Listings: b.DNSLists,
+	})
 	b.Attachment, b.Ports, b.SelfCheck = datapath.New(datapath.Options{
 		Config: o.Config, Shield: o.Shield, OffMarker: o.OffMarker, Table: b.Table, State: b.State, Warnings: o.Warnings,
 		Log: o.Log, IsResponding: b.redirected.Has, Sessions: o.Containers.Sessions(), Unprotected: o.Containers.Unprotected,
-		Resync: func() error { return datapath.Resync(o.Shield, b.Table, false, o.Log) },
+		HasTrialConnection: b.Engine.HasTrialConnection,
+		Resync:             func() error { return datapath.Resync(o.Shield, b.Table, false, o.Log) },
 	})
-	b.Engine = engine.New(engine.Options{
-		Config: o.Config, Node: o.Node, Table: b.Table, History: b.History, Logins: b.Logins,
-		Allowlist: b.DNSAllowlist, Listings: b.DNSLists,
-	})
-	if o.Shield != nil {
-		b.Probation = probation.New(probation.Options{
-			Kernel: o.Shield, Log: o.Log, CloseSessions: b.Ports.CloseSessions,
-			Standing: b.History.Standing, LookupBlock: b.Engine.LiftableBlock,
-		})
-	}
 	return b, nil
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
+	"github.com/mxshield/mxshield/agent/internal/enforce/probation"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
@@ -24,8 +25,9 @@ type Core struct {
 	Driver         *pipeline.Driver
 	Cluster        *cluster.Cluster
 	AllowlistRules *allowlist.Rules
-	Preaccept      *preaccept.Checker // nil unless dns.before_accept is set
-	FloodControl   flood.PortGroups   // nil if limits.flood is off
+	Preaccept      *preaccept.Checker  // nil unless dns.before_accept is set
+	FloodControl   flood.PortGroups    // nil if limits.flood is off
+	Probation      *probation.Listener // nil if this node gives no trials
 	Inputs         *inputs.Logs
 	Pipeline       *pipeline.Pipeline
 
@@ -51,7 +53,7 @@ func NewCore(ctx context.Context, b *Base, observer pipeline.Observer) (*Core, e
 	c.Driver = pipeline.NewDriver(pipeline.DriverOptions{
 		Config: o.Config, FirstStart: b.FirstStart, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics,
 		State: b.State, Table: b.Table, History: b.History, Engine: b.Engine, PTRLookups: b.PTRLookups,
-		Registry: b.AllowlistRegistry, Ports: b.Ports, Probation: b.Probation, Observer: observer,
+		Registry: b.AllowlistRegistry, Ports: b.Ports, Observer: observer,
 		NewEntries: b.newEntries, AwaitsPeers: awaitsPeers, RulesChanged: b.RulesChanged,
 	})
 	submit := c.Driver.Submit
@@ -83,6 +85,12 @@ func NewCore(ctx context.Context, b *Base, observer pipeline.Observer) (*Core, e
 		IsOff: b.isSwitchedOff, IsResponding: b.redirected.Has, MTAChanged: c.mtaChanged,
 		OnStall: func(s score.Stall) { submit(engine.Stall(s)) },
 	})
+	if o.Shield != nil && o.Config.GivesTrials() {
+		c.Probation = probation.New(probation.Options{
+			Config: o.Config, Kernel: o.Shield, Table: b.Table, Floods: c.FloodControl, Warnings: o.Warnings,
+			HasOpenTrials: b.Engine.HasOpenTrials, Submit: submit,
+		})
+	}
 	c.Inputs = inputs.New(o.Config, o.Sockets, o.Log, o.Warnings)
 	c.Inputs.Open(ctx, b.Checkpoints, b.JournalBackfillPeriod())
 	c.Pipeline = pipeline.New(c.Driver, pipeline.Options{

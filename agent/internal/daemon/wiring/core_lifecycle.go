@@ -113,7 +113,7 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 		NewTask("proxies", c.Proxies.Run),
 		NewTask("pre-accept DNSBL lookups", c.Preaccept.Run),
 		NewTask("flood protection", c.FloodControl.Run),
-		NewTask("probation", func(ctx context.Context) { c.Probation.Run(ctx, c.FloodControl.Active) }),
+		NewTask("probation", c.Probation.Run),
 	)
 }
 

@@ -50,7 +50,7 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 	x.Responder = responder.New(responder.Options{
 		Config: o.Config, Node: o.Node, Shield: o.Shield, Resolver: o.Resolver, Warnings: o.Warnings, Panics: o.Panics,
 		Log: o.Log, Table: c.Table, History: c.History, Evidence: c.Evidence, MXs: c.OwnMXs, Sessions: &c.redirected,
-		IsShieldOff: c.isSwitchedOff, IsFlooded: c.FloodControl.Active,
+		IsShieldOff: c.isSwitchedOff, IsFlooded: c.FloodControl.Active, IsTrialDue: c.Engine.IsTrialDue,
 		Peers: c.Cluster.PeerRules, OwnAddrs: c.Engine.HostAddrs, Link: x.BlockedSenderPage.Link,
 	})
 	x.ComplaintInbox = complaints.NewInbox(complaints.InboxOptions{

@@ -38,7 +38,8 @@ func (x *Ops) initServer() {
 			Config: o.Config, Node: o.Node, State: c.State, Table: c.Table, Shield: o.Shield, Attachment: c.Attachment,
 			Ports: c.Ports, History: c.History, Evidence: c.Evidence, Inputs: c.Inputs, Cluster: c.Cluster, Resolver: o.Resolver,
 			Lists: c.DNSLists, MTARejects: c.MTARejects, Names: c.DNSAllowlist, MXs: c.OwnMXs, Preaccept: c.Preaccept,
-			Floods: c.FloodControl, Probation: c.Probation, Reporter: x.AbuseReporter, Page: x.BlockedSenderPage, Networks: networks,
+			Engine: c.Engine, Probation: c.Probation,
+			Floods: c.FloodControl, Reporter: x.AbuseReporter, Page: x.BlockedSenderPage, Networks: networks,
 			Accounts: x.Accounts,
 		}),
 		Switch: api.NewSwitch(api.SwitchOptions{

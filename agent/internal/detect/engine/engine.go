@@ -9,6 +9,7 @@
 //	dns.go          DNSBL and PTR results
 //	brute_force.go  distributed brute force
 //	peers.go        scores and entries of other nodes
+//	probation.go    trial connections of blocked clients
 //	unblocks.go     the end of blocks
 //	policy.go       the path from a verdict, which is a proposed block, to a block or an exemption
 //	deferred.go     verdicts that wait for peers or for a PTR lookup
@@ -27,6 +28,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -37,6 +39,7 @@ type Options struct {
 	Table     *block.Table
 	History   *history.History
 	Logins    *accounts.Tracker
+	Trials    *trials.Schedule // only the engine may use it
 	Allowlist DNSAllowlist
 	Listings  Listings // nil if the driver queries no DNSBLs
 }
@@ -64,6 +67,10 @@ type Effects struct {
 	PeerDelistings []*block.Entry // elements of PeerEntries that come from the self-service page
 	Cases          []control.AccountCase
 	Notices        []score.Notice
+
+	Admission *trials.Admission   // answer to an Attempt, or the withdrawal of an offer
+	Revoked   []trials.Connection // trial connections that the driver must close
+	InTrial   bool                // the event comes from a trial connection
 
 	PTRQueries []PTRQuery // the driver must answer each with PTRResult
 	// QueryLists asks for the DNSBL results of the event's client. The driver may answer with DNSResult.
@@ -136,6 +143,7 @@ func (Tick) apply(e *Engine) {
 		e.pendingResets = nil
 	}
 	e.expireLogins()
+	e.out.Revoked = e.opts.Trials.Expire(e.at.Now, e.at.Trusted())
 }
 
 // OwnAddrs is the input that names the addresses of this site.

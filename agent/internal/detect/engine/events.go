@@ -12,7 +12,21 @@ import (
 type Event struct{ *maillog.Event }
 
 func (in Event) apply(e *Engine) {
-	event, now := in.Event, e.at.Now
+	if e.observeTrial(in.Event) {
+		e.observe(in.Event)
+	} else if in.Login != nil {
+		e.observeLogin(in.Event)
+	}
+}
+
+// PreventedEvent is like Event, for an event in an old log that a block would have prevented. It is scored, as it is in
+// a dry run, but is no part of a trial.
+type PreventedEvent Event
+
+func (in PreventedEvent) apply(e *Engine) { e.observe(in.Event) }
+
+func (e *Engine) observe(event *maillog.Event) {
+	now := e.at.Now
 	if e.at.Backfill {
 		if event.Time.After(e.backfillTime) {
 			e.backfillTime = event.Time.Round(0) // without a monotonic reading, so that it is not converted again

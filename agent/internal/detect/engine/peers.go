@@ -94,7 +94,9 @@ func (in PeerEntries) apply(e *Engine) {
 			if !isUnusedList && !e.exemptFromPeerBlock(entry) {
 				e.out.PeerBlocks = append(e.out.PeerBlocks, entry)
 			}
-		case entry.Kind == block.Clear && entry.IsDelisting():
+		case entry.IsDelisting() && entry.Cause == block.DNSBL && !entry.SelfService(): // a listing has ended
+			e.opts.History.HalveScore(entry.Prefix, e.at.Now)
+		case entry.IsDelisting():
 			Delisted(entry.Prefix).apply(e)
 			if entry.SelfService() {
 				e.out.PeerDelistings = append(e.out.PeerDelistings, entry)

@@ -33,6 +33,8 @@ type Decision struct {
 	Gate    *Gate        // check that exempted the client; nil if the client was blocked
 	Reason  string       // why Gate exempted the client
 	Result  block.Result // the new block, if Gate is nil
+	// MayBeLegitimate reports that the blocked client has accepted mail or logins.
+	MayBeLegitimate bool
 }
 
 // decideScored decides on a verdict that the scores of peers can change.
@@ -87,7 +89,8 @@ func (e *Engine) blockUnlessExempt(v *score.Verdict, client netip.Addr, needsNam
 		e.exempt(v, client, GateTable, err.Error())
 	case result.Entry.Cause != block.Manual: // otherwise, an operator has already blocked the client
 		e.opts.History.RecordBlock(v)
-		e.out.Decisions = append(e.out.Decisions, Decision{Verdict: *v, Client: client, Result: result})
+		mayBeLegitimate := v.Prefix == v.Source && e.standing(client).HasMailOrLogins(e.at.Trusted())
+		e.out.Decisions = append(e.out.Decisions, Decision{Verdict: *v, Client: client, Result: result, MayBeLegitimate: mayBeLegitimate})
 	}
 }
 

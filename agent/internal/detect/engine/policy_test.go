@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -27,6 +28,7 @@ type fixture struct {
 	allowRule  string // if set, this entry covers every client
 	listPoints float64
 	recipients uint64
+	sourcePort int
 }
 
 func (x *fixture) Covers(netip.Addr) (string, bool) { return x.allowRule, x.allowRule != "" }
@@ -40,7 +42,7 @@ func newFixture(t *testing.T) *fixture {
 	cfg, table := config.Default(), block.New(block.Options{Origin: "mx1"})
 	x.Engine = New(Options{
 		Config: cfg, Node: "mx1", Table: table, History: history.New(Scoring(cfg, table, 0)),
-		Logins: accounts.New(cfg.Privacy.Retention), Allowlist: x, Listings: x,
+		Logins: accounts.New(cfg.Privacy.Retention), Trials: trials.New(1), Allowlist: x, Listings: x,
 	})
 	return x
 }

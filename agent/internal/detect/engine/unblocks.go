@@ -18,6 +18,7 @@ func AllUnblocked() Unblocked {
 
 func (in Unblocked) apply(e *Engine) {
 	e.opts.History.ResetMany(in)
+	e.opts.Trials.Forget(in)
 	for _, p := range in {
 		if source := e.opts.Config.SourceOf(p.Addr()); p.Bits() > source.Bits() {
 			p = source
@@ -44,7 +45,12 @@ func (e *Engine) scheduleReset(p netip.Prefix) {
 // Delisted is the input for a client whose block has ended without an operator. It keeps half of its score.
 type Delisted netip.Prefix
 
-func (in Delisted) apply(e *Engine) { e.opts.History.HalveScore(netip.Prefix(in), e.at.Now) }
+func (in Delisted) apply(e *Engine) {
+	client, now := netip.Prefix(in), e.at.Now
+	revoked := e.opts.Trials.RecordLift(client, pastOf(e.standing(client.Addr()), now), now)
+	e.out.Revoked = append(e.out.Revoked, revoked...)
+	e.opts.History.HalveScore(client, now)
+}
 
 // A Lift is the end of a block on all nodes, without a grace period.
 type Lift struct {
@@ -54,36 +60,14 @@ type Lift struct {
 
 // lift ends the block of source and reports whether that succeeded.
 func (e *Engine) lift(source netip.Prefix, cause block.Cause, reason string) bool {
-	entry := block.Entry{Prefix: source, Kind: block.Clear, Cause: cause, Hits: 1, Until: e.at.Now, Reason: reason}
+	until := e.at.Now.Truncate(time.Second) // the table would round up, which would be a grace period
+	entry := block.Entry{Prefix: source, Kind: block.Clear, Cause: cause, Hits: 1, Until: until, Reason: reason}
 	result, err := e.opts.Table.Apply(entry, e.at.Now)
 	if err == nil {
 		entry = result.Entry
 	}
 	e.out.Lifts = append(e.out.Lifts, Lift{entry, err})
 	return err == nil
-}
-
-// TrialPassed is the input for a blocked client whose mail was accepted on a trial connection.
-type TrialPassed netip.Prefix
-
-func (in TrialPassed) apply(e *Engine) {
-	source := netip.Prefix(in)
-	by := e.opts.Table.Decide(source, e.at.Now).By
-	if by != nil && e.lift(source, by.Cause, "known sender whose mail was accepted on probation") {
-		Delisted(source).apply(e)
-	}
-}
-
-// LiftableBlock returns the entry that blocks source, and reports whether a trial connection to this node may lift it.
-// A node that has never rejected a recipient may be a backup MX that accepts all mail, so it lifts only its own blocks.
-func (e *Engine) LiftableBlock(source netip.Prefix, now time.Time) (*block.Entry, bool) {
-	x := e.opts.Table.Decide(source, now)
-	if !x.Drop || x.By == nil || e.opts.Table.OverlapsManual(source, now) {
-		return x.By, false
-	}
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return x.By, x.By.Origin == e.opts.Node || e.checksRecipients
 }
 
 // Proxy is the input for a proxy in front of the mail server. It lifts a block that this node made for the proxy's

@@ -16,16 +16,17 @@ type Standing struct {
 	score.SourceStatus      // score, evidence and earlier blocks
 	IsScored           bool // the scorer has a record of the client; otherwise SourceStatus is zero
 
-	Reasons         known.Reasons // why the client is a known sender
-	EarlierMailDays int           // days in the last four weeks, except today, on which its mail was accepted
+	Reasons known.Reasons // why the client is a known sender
 
-	hasCredit bool // it has credit for accepted mail or logins, or users log in from it
+	lastMail, lastLogin time.Time // start of the last day with accepted mail, and with a login
+	hasCredit           bool      // it has credit for accepted mail or logins, or users log in from it
 }
 
 // Standing returns what is known about the client with address a.
 func (h *History) Standing(a netip.Addr, now time.Time) Standing {
 	trusted := h.trustedNow(now)
-	s := Standing{Reasons: h.Senders.Lookup(a, trusted), EarlierMailDays: h.Senders.EarlierMailDays(a, trusted)}
+	s := Standing{Reasons: h.Senders.Lookup(a, trusted)}
+	s.lastMail, s.lastLogin = h.Senders.LastActive(a)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s.SourceStatus, s.IsScored = h.scorer.Lookup(a, now)
@@ -55,9 +56,24 @@ func (s Standing) HasLegitimateHistory() bool { return s.hasCredit || s.IsKnownS
 // accepted mail, or a peer knows it.
 func (s Standing) MayDelistItself() bool { return s.Reasons.MailDays > 0 || s.Reasons.Peers }
 
-// IsRegularSender reports whether mail from the client was accepted on at least two earlier days. If it is blocked, it
-// gets trial connections.
-func (s Standing) IsRegularSender() bool { return s.EarlierMailDays >= 2 }
+// probationHistory is how long accepted mail and logins count for probation: 30 days, and the day on which they start.
+const probationHistory = 31 * 24 * time.Hour
+
+// HadMailBefore reports whether the client's mail was accepted in the 30 days before t, or a peer knows it. If it is
+// blocked at t, it gets more trial connections, except for brute force.
+func (s Standing) HadMailBefore(t time.Time) bool {
+	return t.Sub(s.lastMail) < probationHistory || s.Reasons.Peers
+}
+
+// HadLoginBefore reports whether a user has logged in from the client in the 30 days before t. If it is blocked at t,
+// it gets more trial connections.
+func (s Standing) HadLoginBefore(t time.Time) bool { return t.Sub(s.lastLogin) < probationHistory }
+
+// HasMailOrLogins reports whether the client has accepted mail or logins. Its block raises an alert, and is not reported
+// to AbuseIPDB.
+func (s Standing) HasMailOrLogins(now time.Time) bool {
+	return s.hasCredit || s.HadLoginBefore(now) || now.Sub(s.lastMail) < probationHistory
+}
 
 // MailVolume rates the client's accepted mail for the circuit breaker that suspends a peer. Mail does not count if the
 // client has reached a quarter of the block threshold here.

@@ -32,6 +32,13 @@ func (h *History) Observe(e *maillog.Event, now, trustedNow time.Time, v *score.
 	return hasVerdict, h.scorer.DrainNotices()
 }
 
+// IsNewLoginName reports whether a failed login that has not been observed yet has a new name.
+func (h *History) IsNewLoginName(e *maillog.Event) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.IsNewLoginName(e)
+}
+
 // CheckCollateral returns why a block would affect the mail or logins of third parties, or "" if it would not.
 func (h *History) CheckCollateral(v *score.Verdict, now time.Time) (string, []score.Notice) {
 	h.mu.Lock()

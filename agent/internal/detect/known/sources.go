@@ -30,6 +30,7 @@ import (
 
 const (
 	historyDays    = 28 // days of history kept for each source
+	retentionDays  = 38 // days for which probation needs the last mail and login: 30 before a block, and its week
 	minMailDays    = 2  // days with accepted mail that make a source known
 	newHostDays    = 7  // during this host's first days of mail, a single day with accepted mail makes a source known
 	peerReportDays = 7  // days for which a peer's report of a known sender is valid; peers resend hourly
@@ -179,19 +180,24 @@ func (s *Sources) Lookup(a netip.Addr, now time.Time) Reasons {
 	return s.knownReasons(&r)
 }
 
-// EarlierMailDays returns the number of days in the last four weeks, excluding today, on which mail from a was
-// accepted.
-func (s *Sources) EarlierMailDays(a netip.Addr, now time.Time) int {
+// LastActive returns the start of the last day on which mail from a was accepted, and of the last day on which a user
+// logged in from it. A result is the zero time if there is no such day on record.
+func (s *Sources) LastActive(a netip.Addr) (mail, login time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.advanceDay(now)
 	k := netkey.Of(a)
-	r, ok := s.shardFor(s.hash(k)).records[k]
-	if !ok || r.lastMailDay > s.today {
-		return 0
+	r := s.shardFor(s.hash(k)).records[k]
+	r.clearDaysAfter(s.today + 1)
+	if days := r.mailDays & mailDaysMask; days != 0 {
+		mail = startOfDay(r.lastMailDay - uint16(bits.TrailingZeros32(days)))
 	}
-	return bits.OnesCount32(r.mailDaysAt(s.today) &^ 1)
+	if r.lastLoginDay != 0 && !s.hasTooManySources(r.account) {
+		login = startOfDay(r.lastLoginDay)
+	}
+	return mail, login
 }
+
+func startOfDay(day uint16) time.Time { return time.Unix(int64(day)*86400, 0).UTC() }
 
 // Observe records a log event that was read at time now. The caller must pass OutboundDelivery events only for mail
 // from local users. To save time, the caller may skip an event if it has already passed an equivalent one for the same
@@ -210,7 +216,7 @@ func (s *Sources) Observe(e *maillog.Event, now time.Time) {
 		day = min(day, unixDay(e.Time))
 	}
 	k := netkey.Of(e.Source)
-	if k == hostKey || e.Source.IsLoopback() || day+historyDays <= s.today {
+	if k == hostKey || e.Source.IsLoopback() || day+retentionDays <= s.today {
 		return
 	}
 	if e.RevokesDelivery {

@@ -47,7 +47,7 @@ func (s *Sources) ForceSave() {
 }
 
 // encodeShard returns shard n in its stored format. It also deletes the records of sources that are not known and have
-// had no mail accepted in the last four weeks.
+// had no accepted mail or login for retentionDays.
 func (s *Sources) encodeShard(n int) []byte {
 	x := &s.shards[n]
 	b := make([]byte, 1, 1+storedRecordSize*(len(x.records)+1))
@@ -60,7 +60,8 @@ func (s *Sources) encodeShard(n int) []byte {
 			r.lastLoginDay, r.account = 0, 0
 			x.records[k] = r
 		}
-		if r.mailDaysAt(s.today) == 0 && !s.knownReasons(&r).Known() {
+		isRecent := max(r.lastMailDay, r.lastLoginDay)+retentionDays > s.today
+		if !isRecent && !s.knownReasons(&r).Known() {
 			s.remove(x, k, &r)
 			continue
 		}

@@ -6,6 +6,7 @@ package datapath
 import (
 	"log/slog"
 	"net/netip"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -29,6 +30,8 @@ type Options struct {
 	// IsResponding reports whether the agent itself is sending an SMTP rejection to a blocked source. Such a session is
 	// intended and does not mean that the source bypassed its block.
 	IsResponding func(netip.Addr) bool
+	// HasTrialConnection reports whether a blocked source has a trial connection, which must not be closed.
+	HasTrialConnection func(netip.Addr, time.Time) bool
 	// Unprotected describes the SMTP listeners that blocked clients can still reach, each with a remedy.
 	Unprotected func() []string
 	// Resync updates the BPF maps to match the block table.

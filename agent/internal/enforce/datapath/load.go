@@ -29,7 +29,8 @@ func OpenShield(cfg *config.Config, holdBudget int, log *slog.Logger, warnings *
 	return OpenWithFallback(bpf.Open, bpf.Options{
 		Pins: cfg.Pins, Interfaces: cfg.Interfaces, Attach: bpf.Mode(cfg.Attach),
 		MXPorts: cfg.MXPorts, SubmissionPorts: cfg.SubmissionPorts, Exempt: cfg.Exempt, Log: log,
-		SYNPerSource: cfg.Limits.SYNPerSource, SYNTotal: cfg.Limits.SYNTotal, Flood: cfg.Limits.Flood, Answers: cfg.TellBlocked.Enabled, Chances: true,
+		SYNPerSource: cfg.Limits.SYNPerSource, SYNTotal: cfg.Limits.SYNTotal, Flood: cfg.Limits.Flood,
+		Answers: cfg.TellBlocked.Enabled, Trials: cfg.GivesTrials(),
 		Hold: cfg.DNS.BeforeAccept, HoldBudget: holdBudget,
 	}, warnings)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 )
 
@@ -43,6 +44,31 @@ func (ps *Ports) CloseSessions(p netip.Prefix) {
 	if ps.closer != nil && ps.attachment.OffMarker() == nil {
 		ps.closer.AddPrefix(p)
 	}
+}
+
+// ApplyAdmission passes the engine's answer to the connection attempt of a blocked client to the kernel.
+func (ps *Ports) ApplyAdmission(a *trials.Admission) {
+	switch {
+	case a.Duration > 0:
+		ps.checkTrial(ps.opts.Shield.AdmitTrial(a.Peer, a.Port, a.Duration))
+	case a.IsOpen:
+		ps.CloseTrial(a.Connection)
+	}
+	if a.Offers > 0 {
+		ps.checkTrial(ps.opts.Shield.OfferTrial(a.Peer.Addr(), a.Offers, a.Wait))
+	} else {
+		ps.checkTrial(ps.opts.Shield.DeferTrial(a.Peer.Addr(), a.Wait))
+	}
+}
+
+// CloseTrial drops the packets of a trial connection again, and schedules its session to be closed.
+func (ps *Ports) CloseTrial(c trials.Connection) {
+	ps.checkTrial(ps.opts.Shield.AdmitTrial(c.Peer, c.Port, 0))
+	ps.CloseSessions(netip.PrefixFrom(c.Peer.Addr(), c.Peer.Addr().BitLen()))
+}
+
+func (ps *Ports) checkTrial(err error) {
+	ps.opts.Warnings.Check("trials map", "cannot admit or close trial connections in the eBPF filter", err)
 }
 
 // CloseBlockedSessions schedules the open sessions of all blocked sources to be closed. It is called after many blocks
@@ -78,7 +104,7 @@ func (ps *Ports) shouldClose(local netip.AddrPort, peer netip.Addr) bool {
 	if ps.attachment.OffMarker() != nil || ps.opts.IsResponding(peer) || slices.ContainsFunc(ps.opts.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(local.Addr()) }) {
 		return false
 	}
-	if slices.Contains(ps.unfilteredPorts(), local.Port()) {
+	if slices.Contains(ps.unfilteredPorts(), local.Port()) || ps.opts.HasTrialConnection(peer, time.Now()) {
 		return false
 	}
 	decision := ps.opts.Table.Decide(netip.PrefixFrom(peer, peer.BitLen()), time.Now())

@@ -46,12 +46,12 @@ func (s *SelfCheck) CountLines(input string, lines, events int) {
 	s.withLock(func() { s.detector.CountLines(input, lines, events) })
 }
 
-// ObserveSession records an event from the log. If it is a connect event and its source is blocked, packets are
-// bypassing the BPF program. That check is skipped if the config excludes some of this host's addresses from
-// protection, because the log does not show whether the client connected to one of them.
-func (s *SelfCheck) ObserveSession(e *maillog.Event, now time.Time) {
+// ObserveSession records an event from the log. If it is a connect event and its source is blocked and not in
+// a trial, packets are bypassing the BPF program. That check is skipped if the config excludes some of this host's
+// addresses from protection, because the log does not show whether the client connected to one of them.
+func (s *SelfCheck) ObserveSession(e *maillog.Event, inTrial bool, now time.Time) {
 	s.logs.observeEvent(e)
-	if e.Kind != maillog.Connect || s.opts.Shield == nil || s.attachment.OffMarker() != nil || len(s.opts.Config.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
+	if inTrial || e.Kind != maillog.Connect || s.opts.Shield == nil || s.attachment.OffMarker() != nil || len(s.opts.Config.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
 		return
 	}
 	on := s.opts.Table.Decide(netip.PrefixFrom(e.Source, e.Source.BitLen()), now)

@@ -51,6 +51,23 @@ func New(o Options) (groups PortGroups) {
 // Active reports whether a flood is in progress on the MX ports.
 func (groups PortGroups) Active() bool { return len(groups) > 0 && groups[0].isActive() }
 
+// AnyActive reports whether a flood is in progress on any group of ports.
+func (groups PortGroups) AnyActive() bool { return slices.ContainsFunc(groups, (*controller).isActive) }
+
+// HasServerName reports whether a client is known to have a mail server's name. If it starts a lookup and that finds
+// such a name, it calls onFound later.
+func (groups PortGroups) HasServerName(ctx context.Context, a netip.Addr, onFound func()) bool {
+	if len(groups) == 0 {
+		return false
+	}
+	onResult := func(id identity) {
+		if id.name == serverName {
+			onFound()
+		}
+	}
+	return groups[0].priorities.lookups.get(ctx, a, true, onResult).name == serverName
+}
+
 // The known senders are refreshed every refreshInterval, and every floodRefreshInterval during a flood. The short
 // interval ensures that a user who has just logged in to read mail from a new address is not delayed when sending mail.
 const (
@@ -77,7 +94,7 @@ func (groups PortGroups) Run(ctx context.Context) {
 	learned := time.Now()
 	task.Every(ctx, floodRefreshInterval, func(now time.Time) {
 		priorities.expire(now)
-		if now.Sub(learned) < refreshInterval && !slices.ContainsFunc(groups, (*controller).isActive) {
+		if now.Sub(learned) < refreshInterval && !groups.AnyActive() {
 			return
 		}
 		for _, f := range groups {

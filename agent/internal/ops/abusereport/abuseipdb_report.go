@@ -56,7 +56,7 @@ var reportableCauses = map[block.Cause]bool{block.Dictionary: true, block.RelayP
 // based on old log lines.
 func (r *Reporter) ReportBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
 	switch {
-	case r == nil || r.Outbox == nil || r.opts.IsFilteringOff() || res.Already || !reportableCauses[v.Cause] || v.Evidence.Accepted > 0:
+	case r == nil || r.Outbox == nil || r.opts.IsFilteringOff() || res.Already || !reportableCauses[v.Cause]:
 		return
 	case now.Sub(v.Evidence.Last) >= notify.MaxAttackEventAge || v.Prefix != v.Source || !v.Source.Contains(source) || source.IsPrivate():
 		return

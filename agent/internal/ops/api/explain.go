@@ -14,6 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
@@ -51,7 +52,8 @@ type ExplainerOptions struct {
 	MXs        *allowlist.OwnMXs
 	Preaccept  *preaccept.Checker // nil unless dns.before_accept is set
 	Floods     flood.PortGroups   // nil if limits.flood is off
-	Probation  *probation.Tracker // nil in dry-run mode
+	Engine     *engine.Engine
+	Probation  *probation.Listener // nil if this node gives no trials
 	Reporter   *abusereport.Reporter
 	Page       *responder.Page // nil unless blocked_page is set
 	Networks   *Networks
@@ -105,10 +107,8 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	}
 	if w.Decision.Drop {
 		w.AddPassWarning(off != nil, h.opts.Config.DryRun)
-		if by := w.Decision.By; by != nil {
-			w.Parole = h.opts.Probation.Explain(by.Prefix, now)
-		}
 		if p.Bits() >= h.opts.Config.SourceOf(p.Addr()).Bits() {
+			w.Parole = h.explainProbation(p.Addr(), now)
 			w.Page = h.opts.Page.Link(p.Addr(), w.Decision.Until)
 		}
 		everywhere := ""

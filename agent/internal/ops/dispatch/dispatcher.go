@@ -53,9 +53,11 @@ func (d *Dispatcher) OnCase(c *control.AccountCase, now time.Time) {
 // OnBlock forwards a block to the alert collector and the abuse reporter.
 func (d *Dispatcher) OnBlock(x *engine.Decision, now time.Time) {
 	if !x.Result.Already {
-		d.opts.Alerts.RecordBlock(&x.Verdict, &x.Result.Entry, now)
+		d.opts.Alerts.RecordBlock(&x.Verdict, &x.Result.Entry, x.MayBeLegitimate, now)
 	}
-	d.opts.Reporter.ReportBlock(&x.Verdict, x.Client, &x.Result, now)
+	if !x.MayBeLegitimate {
+		d.opts.Reporter.ReportBlock(&x.Verdict, x.Client, &x.Result, now)
+	}
 }
 
 // OnExempt counts a source that was exempted from a block, for the weekly summary notification.

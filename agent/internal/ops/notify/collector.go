@@ -287,13 +287,13 @@ func recommendedAction(s *control.Status, alerts []Alert) string {
 	return ""
 }
 
-// RecordBlock counts a new block, and raises an alert if mail from the source was accepted before.
-func (c *Collector) RecordBlock(v *score.Verdict, e *block.Entry, now time.Time) {
+// RecordBlock counts a new block, and raises an alert if its client has accepted mail or logins.
+func (c *Collector) RecordBlock(v *score.Verdict, e *block.Entry, mayBeLegitimate bool, now time.Time) {
 	if !c.Notifier.HasRecipients() {
 		return // record nothing, so that a recipient added later gets no stale alerts
 	}
 	c.Notifier.RecordBlock(v.Prefix, now, now.Sub(v.Evidence.Last) < MaxAttackEventAge)
-	if v.Evidence.Accepted > 0 {
+	if mayBeLegitimate {
 		who := control.ShortPrefix(v.Prefix)
 		c.Notifier.AddOneShot(now, Alert{
 			Topic: blockedSenderTopic, Key: v.Prefix.String(), Text: fmt.Sprintf("%s is blocked until %s: %s.", who, control.LocalTime(e.Until), v.Evidence.Describe()),

@@ -9,6 +9,7 @@ import (
 
 // indexBlock adds a block to the index that coveringBlocks searches.
 func (r *replay) indexBlock(b *simulatedBlock) {
+	b.previous = r.blockByPrefix[b.Prefix]
 	r.blockByPrefix[b.Prefix], r.hasNetworkBlock = b, r.hasNetworkBlock || b.isNetwork
 	r.lastLookup.addr, r.newestBlock = netip.Addr{}, b
 	a, hosts := b.Prefix.Addr(), 1

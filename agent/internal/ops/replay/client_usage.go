@@ -51,9 +51,9 @@ func (u *usageCounts) add(x usageCounts) {
 // only once it is blocked, starting from the scorer's estimate of its earlier activity.
 const maxClients = 1 << 16
 
-// countUsage adds an event to its client's counts of accepted messages and logins. If a simulated block would have
-// prevented the event, the event is also counted for that block.
-func (r *replay) countUsage(e *maillog.Event, at time.Time) {
+// countUsage adds an event to its client's counts of accepted messages and logins. If preventedBy is not nil, the
+// event is also counted for that block.
+func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at time.Time) {
 	u := usageOf(e)
 	if u != (usageCounts{}) {
 		r.totalUsage.add(u)
@@ -65,18 +65,13 @@ func (r *replay) countUsage(e *maillog.Event, at time.Time) {
 		if r.bans != nil && u.Accepted != 0 {
 			r.bans.countAccepted(e.Source, at, int(u.Accepted))
 		}
-	} else if r.weights[e.Kind] == 0 {
-		return
 	}
-	for _, b := range r.coveringBlocks(e.Source) {
-		if !at.Before(b.Until) || !r.blocksService(b.Scope, e.Service()) {
-			continue
-		}
-		b.AcceptedWhileBlocked, b.LoginsWhileBlocked = max(0, b.AcceptedWhileBlocked+int(u.Accepted)), b.LoginsWhileBlocked+int(u.Logins)
+	if b := preventedBy; b != nil {
+		b.AcceptedWhileBlocked = max(0, b.AcceptedWhileBlocked+int(u.Accepted))
+		b.LoginsWhileBlocked += int(u.Logins)
 		if r.weights[e.Kind] > 0 {
 			b.LaterOffences += e.Count
 		}
-		return
 	}
 }
 

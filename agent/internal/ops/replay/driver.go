@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -31,7 +32,7 @@ func (r *replay) initEngine() {
 	scoring.MaxSources = maxSources
 	scoring.Blocked = func(p netip.Prefix, scope block.Scope, now time.Time) bool {
 		// Most calls concern the newest block, so check it first to save a table lookup.
-		if b := r.newestBlock; b != nil && b.Prefix == p && b.Scope >= scope && now.Before(b.Until) {
+		if b := r.newestBlock; b != nil && b.Prefix == p && b.Scope >= scope && b.isInForce(now) {
 			return true
 		}
 		return r.table.Blocks(p, scope, now)
@@ -53,6 +54,7 @@ func (r *replay) initEngine() {
 		Table:     r.table,
 		History:   r.history,
 		Logins:    accounts.New(r.cfg.Privacy.Retention),
+		Trials:    trials.New(1),
 		Allowlist: &r.allowlist,
 	})
 	if r.cfg.DNS.DetectLists && r.cfg.Weights[maillog.DNSBLReject] > 0 {
@@ -96,11 +98,19 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 		}
 		r.now = at
 	}
-	r.countUsage(e, at)
+	preventedBy := r.blockOf(e, at)
+	if preventedBy != nil && r.isInTrial(preventedBy, e, at) {
+		preventedBy = nil
+	}
+	r.countUsage(e, preventedBy, at)
 	if e.Kind == maillog.AuthFailure && isInternal(e.Source) {
 		r.countProxyFailures(e)
 	}
-	r.step(engine.Event{Event: e})
+	if preventedBy != nil {
+		r.step(engine.PreventedEvent{Event: e})
+	} else {
+		r.step(engine.Event{Event: e})
+	}
 	if r.effects.ConfirmRejection && r.opts.trustDNSBLs && len(r.cfg.DNS.Lists) > 0 {
 		r.step(engine.ConfirmedRejections{Client: e.Source, Count: e.Count})
 	}
@@ -116,6 +126,7 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 func (r *replay) step(in engine.Input) {
 	r.engine.Step(&r.clock, in, &r.effects)
 	r.notices = append(r.notices, r.effects.Notices...)
+	r.recordTrialEffects()
 	for i := range r.effects.Decisions {
 		if d := &r.effects.Decisions[i]; d.Gate == nil {
 			r.recordBlock(d)
@@ -169,6 +180,7 @@ func (r *replay) recordBlock(d *engine.Decision) {
 		Rules:        v.Evidence.Reason(),
 		source:       d.Client,
 		isNetwork:    v.Prefix != v.Source,
+		isDNSBL:      v.List != 0,
 	}
 	b.SecondsToBlock = max(0, at.Sub(b.FirstOffence).Seconds())
 	r.estimateUsage(d.Client, &v.Evidence)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -70,16 +71,22 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 		r.printEvent(line)
 		return false
 	}
-	switch e.Kind {
-	case maillog.DNSBLReject:
-		r.rejectedClients.add(e.Source)
+	if e.Kind == maillog.DNSBLReject || r.cfg.Weights[e.Kind] > 0 {
+		r.offenders.add(networkOf(e.Source))
 		return true
-	case maillog.Disconnect, maillog.LostConnection:
-		if r.rejectedClients.mayContain(e.Source) { // DNSBL rejections are counted by session
-			return true
-		}
 	}
-	return !r.skipKinds[e.Kind] || e.RevokesDelivery || e.Login != nil
+	// The trials and the DNSBL rejections of an offender are counted by session, so all of its events matter.
+	return !r.skipKinds[e.Kind] || e.RevokesDelivery || e.Login != nil || r.offenders.mayContain(networkOf(e.Source))
+}
+
+// networkOf returns the key of a in an addrFilter that must also find the other clients of a blocked network.
+func networkOf(a netip.Addr) netip.Addr {
+	if a.Is6() {
+		return a // the filter uses its /48
+	}
+	b := a.As4()
+	b[3] = 0
+	return netip.AddrFrom4(b)
 }
 
 // addNotFoundHint adds a hint about the likely cause to a "file not found" error.

@@ -58,17 +58,17 @@ const nodeName = "replay"
 
 // A replay reports which sources a config would have blocked. It neither reads the state file nor touches the kernel.
 type replay struct {
-	opts            options
-	cfg             *config.Config
-	stdin           io.Reader // standard input
-	stdout          *bufio.Writer
-	stderr          io.Writer
-	terminal        *os.File // standard error, for the progress bar
-	parser          *maillog.Parser
-	lineCount       int
-	eventCount      int                    // number of events parsed
-	skipKinds       [maillog.NumKinds]bool // event kinds that cannot affect the result
-	rejectedClients addrFilter             // clients with a DNSBL rejection
+	opts       options
+	cfg        *config.Config
+	stdin      io.Reader // standard input
+	stdout     *bufio.Writer
+	stderr     io.Writer
+	terminal   *os.File // standard error, for the progress bar
+	parser     *maillog.Parser
+	lineCount  int
+	eventCount int                    // number of events parsed
+	skipKinds  [maillog.NumKinds]bool // event kinds that cannot affect the result
+	offenders  addrFilter             // networks of the clients with an offence; see networkOf
 
 	// The parsing goroutine writes eventCount, and the scoring goroutine writes the fields below. The padding prevents
 	// false sharing.
@@ -132,11 +132,16 @@ type simulatedBlock struct {
 	AcceptedWhileBlocked int `json:"accepted_while_blocked"` // messages accepted on the blocked ports during the block
 	LoginsWhileBlocked   int `json:"logins_while_blocked"`
 	// MissingLookups lists the failed or skipped DNS lookups, whose results might have exempted the source.
-	MissingLookups []string `json:"not_asked,omitempty"`
+	MissingLookups []string          `json:"not_asked,omitempty"`
+	Trials         []*simulatedTrial `json:"trials,omitempty"`
+	Lifted         time.Time         `json:"lifted,omitzero"` // time at which a passed trial ended the block
 
-	source        netip.Addr                   // address whose offence triggered the block
-	isNetwork     bool                         // whether the block covers a network, not just one source
-	usageBySource map[netip.Prefix]usageCounts // accepted messages and logins of each source within the block
+	source        netip.Addr                    // address whose offence triggered the block
+	isNetwork     bool                          // whether the block covers a network, not just one source
+	previous      *simulatedBlock               // earlier block of the same prefix
+	isDNSBL       bool                          // whether the block is based on a DNSBL alone
+	clients       map[netip.Addr]*blockedClient // see clientKey
+	usageBySource map[netip.Prefix]usageCounts  // accepted messages and logins of each source within the block
 }
 
 // exemptSource is a source that would have been blocked but for an exemption.

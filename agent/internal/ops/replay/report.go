@@ -91,6 +91,13 @@ func (b *simulatedBlock) appendJSON(to []byte) []byte {
 	if len(b.MissingLookups) > 0 {
 		to = append(to, ']')
 	}
+	if len(b.Trials) > 0 {
+		trials, _ := json.Marshal(b.Trials)
+		to = append(append(to, `,"trials":`...), trials...)
+	}
+	if !b.Lifted.IsZero() {
+		to = append(b.Lifted.AppendFormat(append(to, `,"lifted":"`...), time.RFC3339Nano), '"')
+	}
 	return append(to, "}\n"...)
 }
 
@@ -154,7 +161,7 @@ func (r *replay) printReport(took time.Duration) {
 		fmt.Fprintln(w, "TIME\tPREFIX\tCAUSE\tPORTS\tBLOCKED AFTER\tLINES SAVED\tACCEPTED\tLOGINS\tEVIDENCE")
 		for _, b := range r.blocks {
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s%s%s\n", formatLocalTime(b.BlockedAt), control.ShortPrefix(b.Prefix), b.Cause, r.blockedPorts(b.Scope),
-				hint.Duration(time.Duration(b.SecondsToBlock*float64(time.Second)).Round(time.Second)), b.LaterOffences, b.Accepted, b.Logins, b.Evidence, b.rulesSuffix(), b.missingLookupsSuffix())
+				hint.Duration(time.Duration(b.SecondsToBlock*float64(time.Second)).Round(time.Second)), b.LaterOffences, b.Accepted, b.Logins, b.Evidence, b.rulesSuffix(), b.liftedSuffix()+b.missingLookupsSuffix())
 		}
 		w.Flush()
 	}
@@ -191,6 +198,14 @@ func (b *simulatedBlock) rulesSuffix() string {
 		return ""
 	}
 	return " (" + b.Rules + ")"
+}
+
+// liftedSuffix returns the time at which a trial ended the block, formatted to follow the evidence.
+func (b *simulatedBlock) liftedSuffix() string {
+	if b.Lifted.IsZero() {
+		return ""
+	}
+	return "; lifted by a trial at " + formatLocalTime(b.Lifted)
 }
 
 // missingLookupsSuffix returns the failed or skipped DNS lookups, formatted to follow the evidence.

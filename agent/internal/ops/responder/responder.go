@@ -88,10 +88,11 @@ type Options struct {
 	Warnings    *health.Warnings
 	Panics      *health.Panics
 	Log         *slog.Logger
-	IsShieldOff func() bool          // reports whether packet filtering is switched off
-	IsFlooded   func() bool          // reports whether admission control is delaying unknown clients
-	OwnAddrs    func() []netip.Addr  // returns the addresses of this host
-	Peers       func() []block.Never // returns the other nodes of the cluster
+	IsShieldOff func() bool                      // reports whether packet filtering is switched off
+	IsFlooded   func() bool                      // reports whether admission control is delaying unknown clients
+	IsTrialDue  func(netip.Addr, time.Time) bool // if so, the connection must go to the mail server
+	OwnAddrs    func() []netip.Addr              // returns the addresses of this host
+	Peers       func() []block.Never             // returns the other nodes of the cluster
 	// Link returns the URL of the page for blocked senders, or "" if there is none.
 	Link func(source netip.Addr, until time.Time) string
 }
@@ -297,6 +298,7 @@ func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
 	var err error
 	invited := false
 	switch {
+	case mayReply && r.opts.IsTrialDue(peer.Addr(), time.Now()):
 	case mayReply:
 		invited = true
 		err = r.shield.Invite(peer, inviteTTL)

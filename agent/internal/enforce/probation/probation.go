@@ -1,0 +1,130 @@
+// Package probation passes the connection attempts of blocked clients from the kernel to the engine, which decides
+// whether a trial is due. Package trials has the rules, and bpf/c/trials.h describes the kernel side.
+package probation
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// timeScale is the factor by which the pauses between trials are shortened. End-to-end tests override it with the
+// linker's -X flag.
+var timeScale = "1"
+
+// NewSchedule returns an empty schedule for the agent.
+func NewSchedule() *trials.Schedule {
+	speedup, _ := strconv.Atoi(timeScale)
+	return trials.New(speedup)
+}
+
+// maxDropRate is the number of dropped packets per second above which trials are suspended, because looking for trial
+// connections makes each drop slower.
+const maxDropRate = 20_000
+
+// A Kernel is the part of [bpf.Shield] that reports connection attempts.
+type Kernel interface {
+	ActivateTrials(active bool) error
+	TrialSYNs(ctx context.Context, f func(peer netip.AddrPort, port uint16, isOpen bool)) error
+	Counters() (bpf.Counters, error)
+}
+
+// Floods is the part of flood control that trials depend on.
+type Floods interface {
+	AnyActive() bool
+	HasServerName(ctx context.Context, a netip.Addr, onFound func()) bool
+}
+
+// Options holds the dependencies of a Listener.
+type Options struct {
+	Config        *config.Config
+	Kernel        Kernel
+	Table         *block.Table
+	Floods        Floods
+	Warnings      *health.Warnings
+	HasOpenTrials func(now time.Time) bool
+	Submit        func(engine.Input)
+}
+
+// A Listener submits the connection attempts of blocked clients, except during a flood. A nil Listener does nothing.
+type Listener struct {
+	opts        Options
+	isSuspended atomic.Bool
+
+	// Only update uses these fields.
+	isActive   bool // state of the kernel
+	drops      uint64
+	lastUpdate time.Time
+}
+
+// New returns a Listener.
+func New(o Options) *Listener { return &Listener{opts: o} }
+
+// IsSuspended reports whether a flood suspends trials.
+func (l *Listener) IsSuspended() bool { return l != nil && l.isSuspended.Load() }
+
+// Run submits connection attempts until ctx is canceled.
+func (l *Listener) Run(ctx context.Context) {
+	if l == nil {
+		return
+	}
+	var all task.Group
+	defer all.Wait()
+	all.Go(func() {
+		err := l.opts.Kernel.TrialSYNs(ctx, func(peer netip.AddrPort, port uint16, isOpen bool) { l.submit(ctx, peer, port, isOpen) })
+		l.opts.Warnings.Check("trials reader", "cannot read connection attempts, so blocked clients get no trials", err)
+	})
+	l.update(time.Now())
+	task.Every(ctx, time.Second, l.update)
+	_ = l.opts.Kernel.ActivateTrials(false) // after an error, the admitted connections still expire
+}
+
+// update suspends or resumes trials. The connections that are open when a flood begins may finish.
+func (l *Listener) update(now time.Time) {
+	isFlooded := l.opts.Floods.AnyActive()
+	if counters, err := l.opts.Kernel.Counters(); err == nil {
+		drops := counters.Drops()
+		limit := maxDropRate * now.Sub(l.lastUpdate).Seconds()
+		isFlooded = isFlooded || drops > l.drops && float64(drops-l.drops) > limit
+		l.drops, l.lastUpdate = drops, now
+	}
+	l.isSuspended.Store(isFlooded)
+	if active := !isFlooded || l.opts.HasOpenTrials(now); active != l.isActive {
+		err := l.opts.Kernel.ActivateTrials(active)
+		l.opts.Warnings.Check("trials switch", "cannot switch trial connections on or off in the eBPF filter", err)
+		if err == nil {
+			l.isActive = active
+		}
+	}
+}
+
+func (l *Listener) submit(ctx context.Context, peer netip.AddrPort, port uint16, isOpen bool) {
+	if !isOpen && (l.IsSuspended() || l.opts.Floods.AnyActive()) {
+		return
+	}
+	connection := trials.Connection{Peer: peer, Port: port, Service: maillog.ServiceSubmission}
+	if slices.Contains(l.opts.Config.MXPorts, port) {
+		connection.Service = maillog.ServiceMX
+	} else if slices.Contains(config.MailboxPorts, port) {
+		connection.Service = maillog.ServiceMailbox
+	}
+	a, hasName := peer.Addr(), false
+	if by := l.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), time.Now()).By; by != nil && by.Cause == block.Flood {
+		hasName = l.opts.Floods.HasServerName(ctx, a, func() {
+			l.opts.Submit(engine.Attempt{Connection: connection, HasServerName: true})
+		})
+	}
+	l.opts.Submit(engine.Attempt{Connection: connection, IsOpen: isOpen, HasServerName: hasName})
+}
