@@ -680,7 +680,14 @@ func FuzzVerdict(f *testing.F) {
 
 // The verifier accepts all programs, and its work stays well below the limit.
 func TestVerifierAcceptsAllPrograms(t *testing.T) {
-	s := openTestShield(t, Options{})
+	t.Run("no features", func(t *testing.T) { checkVerifierWork(t, Options{}) })
+	t.Run("all features", func(t *testing.T) {
+		checkVerifierWork(t, Options{SYNPerSource: 2, SYNTotal: 64, Hold: true, Flood: true, Answers: true, Trials: true})
+	})
+}
+
+func checkVerifierWork(t *testing.T, o Options) {
+	s := openTestShield(t, o)
 	for _, name := range programNames {
 		spec, err := s.builder.programSpec(name, s.tables.gen)
 		must(t, err)

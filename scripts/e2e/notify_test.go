@@ -91,6 +91,9 @@ func TestNotificationIsDeliveredToPostfix(t *testing.T) {
 	}
 }
 
+// scaledBuilds lets tests share the result of buildWithTimeScale.
+var scaledBuilds sync.Mutex
+
 // buildWithTimeScale builds an agent whose notification and probation timers run faster by the given factor. It returns
 // a directory with that agent and mxshieldctl.
 func buildWithTimeScale(t *testing.T, times int) (dir string) {
@@ -98,7 +101,12 @@ func buildWithTimeScale(t *testing.T, times int) (dir string) {
 	if binDir == "" {
 		t.Skip("skipped: " + skipReason)
 	}
-	dir = t.TempDir()
+	scaledBuilds.Lock()
+	defer scaledBuilds.Unlock()
+	dir = filepath.Join(binDir, fmt.Sprint("scale", times))
+	if _, err := os.Stat(filepath.Join(dir, "mxshieldctl")); err == nil {
+		return dir
+	}
 	flags := fmt.Sprintf("-w -X github.com/mxshield/mxshield/agent/internal/ops/notify.timeScale=%[1]d -X github.com/mxshield/mxshield/agent/internal/enforce/probation.timeScale=%[1]d", times)
 	if out, err := exec.Command("go", "build", "-buildvcs=false", "-ldflags", flags, "-o", filepath.Join(dir, "mxshield-agent"), "github.com/mxshield/mxshield/agent").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

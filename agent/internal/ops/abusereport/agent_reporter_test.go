@@ -181,6 +181,10 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	try("198.18.0.1", "is not blocked")
 
 	guessUntilBlocked(t, agent, "198.18.0.2")
+	var office agenttest.MailLog // a client with logins is not reported
+	office.Login(time.Now(), "anna@example.org", "198.18.9.1")
+	agent.ProcessLog(&office)
+	guessUntilBlocked(t, agent, "198.18.9.1")
 	if _, err := agent.Server.Unblock("root", []netip.Prefix{netip.MustParsePrefix("198.18.0.2/32")}, time.Hour, ""); err != nil {
 		t.Fatal(err)
 	}

@@ -21,8 +21,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/detect/engine"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
@@ -158,15 +156,18 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	want(pass(20 * time.Hour))
 }
 
-// A block of a sender with accepted mail causes a message, and the weekly summary counts its manual unblock.
-func TestBlockOfKnownSenderIsReported(t *testing.T) {
+// A block of a client with logins causes a message, and the weekly summary counts its manual unblock.
+func TestBlockOfKnownClientIsReported(t *testing.T) {
 	t.Parallel()
 	agent, in := newWebhookAgent(t)
 
 	sender, now := netip.MustParsePrefix("198.18.0.7/32"), time.Now()
-	v := &score.Verdict{Prefix: sender, Source: sender, Cause: block.Trap, Scope: block.ScopeMX, Since: now, Until: now.Add(time.Hour)}
-	v.Evidence.Accepted, v.Evidence.Last = 3, now
-	agent.Driver.Submit(engine.SavedVerdicts{{Verdict: v, Client: sender.Addr()}})
+	var log agenttest.MailLog
+	log.Login(now, "anna@example.org", sender.Addr().String())
+	for i := range 12 {
+		log.FailedLogin(now, fmt.Sprintf("guess%d@example.org", i), sender.Addr().String())
+	}
+	agent.ProcessLog(&log)
 	agent.Alerts.Collect(agent.AlertSources(), now)
 	if _, err := agent.Server.Unblock("root", []netip.Prefix{sender, netip.MustParsePrefix("198.18.0.8/32")}, time.Hour, ""); err != nil {
 		t.Fatal(err)
