@@ -122,7 +122,7 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 		}
 		return outcome{rule: rule, neverBlockRule: n}
 	}
-	covering := d.records.coveringRecords(k)
+	covering := d.records.applicableRecords(k)
 	var manual, auto, cleared, clear, foreign uint32
 	for _, i := range covering {
 		n := d.records.at(i)
@@ -153,6 +153,9 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 		return outcome{rule: RuleManualAllow, recordID: manual}
 	}
 	feed, part := d.feeds.findBlocking(k, at)
+	if _, translated := k.untranslate(); translated && part != k {
+		feed = nil
+	}
 	if n := d.neverBlock.dnsAllowRule(k); n != nil {
 		// The outcome also records the automatic block, if any, that would apply without the allowlist entry.
 		return outcome{rule: RuleSender, neverBlockRule: n, recordID: auto, feed: feed, feedPrefix: part}

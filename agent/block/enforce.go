@@ -101,6 +101,7 @@ func (enf *enforcer) affectedPrefixes(keys []prefixKey) []prefixKey {
 			}
 		}
 	}
+	list = records.appendTranslatedAllows(list, keys)
 	if len(list) > 1 {
 		slices.SortFunc(list, comparePrefixKeys)
 		list = slices.Compact(list)

@@ -41,10 +41,10 @@ func BuiltinNever(private bool) []Never {
 		{Prefix: netip.MustParsePrefix("::/127"), Rule: "loopback"},
 		{Prefix: netip.MustParsePrefix("fe80::/10"), Rule: "link-local"},
 		{Prefix: netip.MustParsePrefix("ff00::/8"), Rule: "multicast"},
-		// In each NAT64 range, a single /64 maps all IPv4 addresses (RFC 6052, RFC 8215), and an IPv6 block covers a
-		// whole /64.
-		{Prefix: netip.MustParsePrefix("64:ff9b::/64"), Rule: "NAT64"},
-		{Prefix: netip.MustParsePrefix("64:ff9b:1::/48"), Rule: "NAT64"},
+		// In each NAT64 range, a single /64 maps all IPv4 addresses (RFC 6052, RFC 8215). These rules prevent
+		// blocks of networks, but not of single translated addresses; see never_block_nat64.go.
+		{Prefix: netip.MustParsePrefix("64:ff9b::/64"), Rule: ruleNAT64},
+		{Prefix: netip.MustParsePrefix("64:ff9b:1::/48"), Rule: ruleNAT64},
 	}
 	if private {
 		return list
@@ -69,6 +69,7 @@ func (t *Table) SetNever(list []Never, now time.Time) error {
 			t.records.eachCovering(o, func(w prefixKey) { changed = append(changed, w) })
 		}
 	}
+	changed = t.records.appendTranslated(changed, changed)
 	return t.enforcer.refresh(ceilUnix32(now), changed...)
 }
 
@@ -111,6 +112,9 @@ func (e *NeverError) HintText() string {
 	}
 	if e.By.Config {
 		return "to block it, remove the allowlist entry from the config and reload the agent"
+	}
+	if e.By.Rule == ruleNAT64 {
+		return "block one translated address at a time, such as 64:ff9b::192.0.2.1"
 	}
 	if e.By.Rule == rulePrivate {
 		return "to block private ranges, set `block: {private: true}` in the config"

@@ -16,6 +16,7 @@ type neverBlockRules struct {
 	senderPrefixes      [2][]prefixKey // DNS-based allowlist entries for all ports
 	portLimitedPrefixes [2][]prefixKey // DNS-based allowlist entries for some ports only
 	ownAddrs            []prefixKey
+	nat64Prefixes       []prefixKey // the built-in NAT64 ranges, which are in none of the lists above
 }
 
 func newNeverBlockRules(list []Never) *neverBlockRules {
@@ -28,7 +29,7 @@ func newNeverBlockRules(list []Never) *neverBlockRules {
 		k := newPrefixKey(n.Prefix)
 		if was, dup := s.rules[k]; !dup {
 			s.keys = append(s.keys, k)
-		} else if !was.Sender || n.Sender {
+		} else if !was.Sender && was.Rule != ruleNAT64 || n.Sender {
 			continue
 		}
 		s.rules[k] = &n
@@ -42,6 +43,8 @@ func newNeverBlockRules(list []Never) *neverBlockRules {
 	for _, k := range s.keys { // of two keys with the same address, the wider one comes first
 		w := &s.absolutePrefixes[familyIndex(k)]
 		switch n := s.rules[k]; {
+		case n.Rule == ruleNAT64:
+			w = &s.nat64Prefixes
 		case n.Sender && n.Ports != 0:
 			w = &s.portLimitedPrefixes[familyIndex(k)]
 		case n.Sender:
@@ -100,17 +103,23 @@ func (s *neverBlockRules) rulesInside(k prefixKey, manual bool) (list []Never) {
 
 // absoluteRule returns the widest rule that covers k and that no block can override, or nil.
 func (s *neverBlockRules) absoluteRule(k prefixKey) *Never {
-	return s.find(s.absolutePrefixes[familyIndex(k)], k)
+	if n := s.findInEitherForm(&s.absolutePrefixes, k); n != nil || k.is4() {
+		return n
+	}
+	if _, translated := k.untranslate(); translated {
+		return nil
+	}
+	return s.find(s.nat64Prefixes, k)
 }
 
 // dnsAllowRule returns the widest DNS-based allowlist entry that covers k, or nil.
 func (s *neverBlockRules) dnsAllowRule(k prefixKey) *Never {
-	return s.find(s.senderPrefixes[familyIndex(k)], k)
+	return s.findInEitherForm(&s.senderPrefixes, k)
 }
 
 // portLimitedRule returns the DNS-based allowlist entry that keeps only some ports open for k, or nil.
 func (s *neverBlockRules) portLimitedRule(k prefixKey) *Never {
-	return s.find(s.portLimitedPrefixes[familyIndex(k)], k)
+	return s.findInEitherForm(&s.portLimitedPrefixes, k)
 }
 
 // exemptingRule returns the rule that prevents an automatic block of k, or nil.

@@ -8,13 +8,20 @@ type recordSet struct {
 	index        prefixIndex
 	lengths      [2]prefixLengthCounts  // number of prefixes by address family and length
 	longPrefixes map[uint64][]prefixKey // IPv6 prefixes longer than /64, keyed by their /64
+	translators  map[uint64]bool        // the keys of longPrefixes that have had a NAT64 address
 	reasons      map[uint32]string      // operator comments on manual entries, by record ID
 	evidencePool
 	scratch []uint32 // scratch buffer reused by coveringRecords
 }
 
 func newRecordSet(o *originRegistry) recordSet {
-	return recordSet{origins: o, index: newPrefixIndex(), longPrefixes: map[uint64][]prefixKey{}, reasons: map[uint32]string{}}
+	return recordSet{
+		origins:      o,
+		index:        newPrefixIndex(),
+		longPrefixes: map[uint64][]prefixKey{},
+		translators:  map[uint64]bool{},
+		reasons:      map[uint32]string{},
+	}
 }
 
 // recordRole holds the attributes that tell apart the records of one prefix. A prefix has at most one record for each
@@ -56,6 +63,9 @@ func (r *recordSet) add(k prefixKey, kind Kind) uint32 {
 		r.lengths[familyIndex(k)].add(k.bits, 1)
 		if !k.is4() && k.bits > 64 {
 			r.longPrefixes[k.hi] = append(r.longPrefixes[k.hi], k)
+		}
+		if _, ok := k.untranslate(); ok {
+			r.translators[k.hi] = true
 		}
 	}
 	return i

@@ -12,7 +12,8 @@ type source uint64
 
 func sourceOf(a netip.Addr) source { return source(netkey.Of(a)) }
 
-func (s source) is4() bool { return netkey.Is4(uint64(s)) }
+// is4 reports whether s is an IPv4 client, which may be behind NAT64.
+func (s source) is4() bool { return netkey.Is4(uint64(s)) || netkey.IsTranslatedKey(uint64(s)) }
 
 // network returns s with the bits below its /24 or /48 cleared.
 func (s source) network() source {
@@ -34,14 +35,14 @@ func (s source) addr() netip.Addr { return netkey.Addr(uint64(s)) }
 
 func (s source) prefix() netip.Prefix {
 	if s.is4() {
-		return netip.PrefixFrom(s.addr(), 32)
+		return netip.PrefixFrom(s.addr(), s.addr().BitLen())
 	}
 	return netip.PrefixFrom(s.addr(), 64)
 }
 
 func (s source) networkPrefix() netip.Prefix {
 	if s.is4() {
-		return netip.PrefixFrom(s.network().addr(), 24)
+		return netip.PrefixFrom(s.network().addr(), s.addr().BitLen()-8)
 	}
 	return netip.PrefixFrom(s.network().addr(), 48)
 }

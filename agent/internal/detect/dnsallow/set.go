@@ -29,6 +29,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
@@ -178,6 +179,9 @@ func (s *Set) Ranges() []Range {
 
 // Covers returns the rule that allows a, if there is one. It makes no DNS query.
 func (s *Set) Covers(a netip.Addr) (rule string, ok bool) {
+	if netkey.IsTranslated(a) {
+		a = netkey.Untranslate(a)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p, ok := s.verifiedAddrs[sourcePrefix(a).Addr()]; ok && s.opts.Now().Before(p.expiresAt) {
@@ -212,7 +216,7 @@ func (s *Set) HasRangeRules() bool {
 // ObserveNames matches the reverse DNS names of a source against the domain: rules. It returns the matching rule and
 // reports whether the match is new.
 func (s *Set) ObserveNames(a netip.Addr, n *resolve.Names) (rule string, isNew bool) {
-	a = a.Unmap()
+	a = netkey.Untranslate(a)
 	if n.State != resolve.StateVerified {
 		return "", false // an earlier match stays valid until it expires, because DNS may fail temporarily
 	}

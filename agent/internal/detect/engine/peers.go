@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -45,9 +46,10 @@ func (q *peerQueries) record(client netip.Addr, now time.Time) (deadline time.Ti
 }
 
 // SharesScoreOf reports whether the score of a client is exchanged with the peers. It is not if this node scores IPv6
-// prefixes wider than /64, which the peers cannot use.
+// prefixes wider than /64, which the peers cannot use, or if the client is behind NAT64, because shared scores identify
+// an IPv6 client by its /64.
 func (e *Engine) SharesScoreOf(client netip.Addr) bool {
-	return client.Is4() || e.opts.Config.Block.IPv6Prefix >= block.SourceBits6
+	return client.Is4() || e.opts.Config.Block.IPv6Prefix >= block.SourceBits6 && !netkey.IsTranslated(client)
 }
 
 // concernsPeers reports whether an event changes a score that the peers should know. Failed logins are not shared.

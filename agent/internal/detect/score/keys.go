@@ -11,7 +11,7 @@ import (
 )
 
 // A sourceKey identifies a source by its masked prefix. For IPv6, hi holds the first 64 bits of the address, and lo
-// holds the rest if Config.IPv6Prefix is longer than 64. For IPv4, hi holds the result of netkey.Of.
+// holds the rest if Config.IPv6Prefix is longer than 64. For IPv4 and its NAT64 form, hi holds the result of netkey.Of.
 type sourceKey struct{ hi, lo uint64 }
 
 // A keyCodec converts addresses to keys and keys to prefixes.
@@ -25,6 +25,9 @@ func (c keyCodec) sourceKey(a netip.Addr) sourceKey {
 	if a = a.Unmap(); a.Is4() {
 		b := a.As4()
 		return sourceKey{hi: netkey.IPv4Tag | uint64(b[0])<<24 | uint64(b[1])<<16 | uint64(b[2])<<8 | uint64(b[3])}
+	}
+	if netkey.IsTranslated(a) {
+		return sourceKey{hi: netkey.Of(a)}
 	}
 	k := addressKey(a)
 	if c.ipv6Bits <= 64 {
@@ -42,12 +45,13 @@ func addressKey(a netip.Addr) sourceKey {
 
 // isMultiAddress reports whether the source with key k covers more than one address.
 func (c keyCodec) isMultiAddress(k sourceKey) bool {
-	return !netkey.Is4(k.hi) && c.ipv6Bits < 128
+	return !netkey.Is4(k.hi) && !netkey.IsTranslatedKey(k.hi) && c.ipv6Bits < 128
 }
 
 func (c keyCodec) prefix(k sourceKey) netip.Prefix {
-	if netkey.Is4(k.hi) {
-		return netip.PrefixFrom(netkey.Addr(k.hi), 32)
+	if netkey.Is4(k.hi) || netkey.IsTranslatedKey(k.hi) {
+		a := netkey.Addr(k.hi)
+		return netip.PrefixFrom(a, a.BitLen())
 	}
 	var b [16]byte
 	for i := range 8 {
@@ -71,8 +75,8 @@ func bucketIndex(h uint64, n int) int {
 
 // sourceBits returns the prefix length of a source in the address family of p.
 func (c keyCodec) sourceBits(p netip.Prefix) int {
-	if p.Addr().Is4() {
-		return 32
+	if a := p.Addr(); a.Is4() || netkey.IsTranslated(a) {
+		return a.BitLen()
 	}
 	return c.ipv6Bits
 }
@@ -100,7 +104,7 @@ func (c keyCodec) parseKey(b []byte) (sourceKey, error) {
 		}
 	case 17:
 		p = netip.PrefixFrom(netip.AddrFrom16([16]byte(b[1:])), int(b[0]))
-		if int(b[0]) != c.ipv6Bits {
+		if int(b[0]) != c.sourceBits(p) {
 			return sourceKey{}, fmt.Errorf("%w: IPv6 prefix length is /%d, but /%d is configured", errInvalidRecord, b[0], c.ipv6Bits)
 		}
 	default:

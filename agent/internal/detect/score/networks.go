@@ -68,6 +68,8 @@ func (c keyCodec) parentNets(k sourceKey) (l [2]parentNet) {
 	switch {
 	case netkey.Is4(k.hi):
 		l[0] = parentNet{k.hi &^ 0xff, 24, uint8(k.hi)}
+	case netkey.IsTranslatedKey(k.hi): // has a history of logins, but no score
+		l[0] = parentNet{k.hi &^ 0xff, netkey.TranslatedNetworkBits, uint8(k.hi)}
 	case c.ipv6Bits >= 60:
 		l[1] = parentNet{k.hi &^ 0xff, 56, uint8(k.hi)}
 		fallthrough
@@ -175,7 +177,7 @@ func (s *Scorer) evaluateNetworks(
 		return false
 	}
 	for _, lv := range s.keys.parentNets(k) {
-		if lv.prefixLen == 0 || s.isRepeatInNetwork(lv, name, at) {
+		if lv.prefixLen == 0 || lv.prefixLen == netkey.TranslatedNetworkBits || s.isRepeatInNetwork(lv, name, at) {
 			continue
 		}
 		n := s.networks.add(lv, more, at, nowSec)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -131,6 +132,9 @@ func rankOf(source netip.Prefix, id identity) rank {
 func networkOf(source netip.Prefix) netip.Prefix {
 	if source.Addr().Is4() {
 		return netip.PrefixFrom(source.Addr(), 24).Masked()
+	}
+	if netkey.IsTranslated(source.Addr()) {
+		return netip.PrefixFrom(source.Addr(), netkey.TranslatedNetworkBits).Masked()
 	}
 	return netip.PrefixFrom(source.Addr(), 48).Masked()
 }

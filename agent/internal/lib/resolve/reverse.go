@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
 // State is the result of a forward-confirmed reverse DNS (FCrDNS) check.
@@ -51,7 +53,7 @@ type Names struct {
 // LookupPTR returns the unverified PTR names of an address, in lower case without the trailing dot. It returns at most
 // max names, and also the total number of names.
 func (r *Resolver) LookupPTR(ctx context.Context, a netip.Addr, max int) (names []string, all int, ttl time.Duration, err error) {
-	rev, err := dns.ReverseAddr(a.Unmap().WithZone("").String())
+	rev, err := dns.ReverseAddr(netkey.Untranslate(a).WithZone("").String())
 	if err != nil {
 		return nil, 0, 0, &Error{Kind: BadName, Type: dns.TypePTR}
 	}
@@ -75,10 +77,10 @@ func (r *Resolver) LookupPTR(ctx context.Context, a netip.Addr, max int) (names 
 	return names, all, ans.TTL, nil
 }
 
-// FCrDNS looks up the PTR names of an address and checks which of them resolve to it. It treats IPv4-mapped addresses
-// as IPv4.
+// FCrDNS looks up the PTR names of an address and checks which of them resolve to it. It treats IPv4-mapped and NAT64
+// addresses as IPv4.
 func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
-	a = a.Unmap().WithZone("")
+	a = netkey.Untranslate(a).WithZone("")
 	qtype := dns.TypeA
 	if a.Is6() {
 		qtype = dns.TypeAAAA

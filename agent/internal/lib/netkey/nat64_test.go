@@ -1,0 +1,24 @@
+package netkey
+
+import (
+	"net/netip"
+	"testing"
+)
+
+func TestTranslatedAddressesHaveTheirOwnKeys(t *testing.T) {
+	for text, want := range map[string]struct{ first, untranslated string }{
+		"64:ff9b::c633:6407":        {"64:ff9b::c633:6407", "198.51.100.7"},
+		"64:ff9b:1::c633:6407":      {"64:ff9b:1::c633:6407", "198.51.100.7"},
+		"64:ff9b:1:fffe::c633:6407": {"64:ff9b:1:fffe::c633:6407", "198.51.100.7"},
+		"64:ff9b::":                 {"64:ff9b::", "64:ff9b::"},
+		"64:ff9b:1:0:c6:3364:700:0": {"64:ff9b:1::", "64:ff9b:1:0:c6:3364:700:0"}, // a translator with a /64
+		"2001:db8::c633:6407":       {"2001:db8::", "2001:db8::c633:6407"},
+		"::ffff:198.51.100.7":       {"198.51.100.7", "198.51.100.7"},
+	} {
+		a := netip.MustParseAddr(text)
+		first, untranslated := Addr(Of(a)).String(), Untranslate(a).String()
+		if first != want.first || untranslated != want.untranslated {
+			t.Errorf("%s: Addr(Of) = %s and Untranslate = %s, want %s and %s", a, first, untranslated, want.first, want.untranslated)
+		}
+	}
+}
