@@ -202,7 +202,9 @@ func (p *dovecotParser) parseLogin(b []byte, e *Event) bool {
 }
 
 // passwordNotRejectedPhrases mark the end of a session whose password was right, or could not be checked.
-var passwordNotRejectedPhrases = []string{"maximum number of connections", "internal failure", "internal login failure", "temporary failure"}
+var passwordNotRejectedPhrases = []string{
+	"maximum number of connections", "internal failure", "internal login failure", "temporary failure",
+}
 
 // loginSession returns the key of the session=<S> field in b, or 0 if there is none.
 func (p *dovecotParser) loginSession(b []byte) uint64 {

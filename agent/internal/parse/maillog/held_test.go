@@ -135,7 +135,9 @@ func TestBackendRejectionCountsUnlessOverridden(t *testing.T) {
 		{"all backends reject", "auth_failure:ines@5", []timedLine{
 			{0, passdbLine("ldap", "ines", "a")}, {3, passdbLine("sql", "ines", "a")}, {5, imapLine(failedOnce, "ines", "a")},
 		}},
-		{"Postfix omits the name", "auth_failure:ines@2", []timedLine{{0, passdbLine("sql", "ines", "")}, {2, saslFailureLine(1, "LOGIN", "")}}},
+		{"Postfix omits the name", "auth_failure:ines@2", []timedLine{
+			{0, passdbLine("sql", "ines", "")}, {2, saslFailureLine(1, "LOGIN", "")},
+		}},
 		{"one of two devices fails", "auth_failure:olaf@2", []timedLine{
 			{0, pamLine("pam_unix", "failure", "ines")}, {0, pamLine("pam_unix", "failure", "olaf")},
 			{2, imapLine(failedOnce, "olaf", "b")}, {3, imapLine("Login", "ines", "a")},
@@ -161,7 +163,9 @@ func TestFallbackToAnotherMechanismIsNoFailure(t *testing.T) {
 		{"a recent user", "", []timedLine{
 			{0, saslLoginLine(1, "LOGIN", "ines")}, {60, saslFailureLine(2, "PLAIN", "")}, {64, saslLoginLine(2, "LOGIN", "ines")},
 		}},
-		{"Sendmail", "", []timedLine{{0, sendmailFailure}, {1, "sm-mta[5]: AUTH=server, relay=[192.0.2.7], authid=ines, mech=PLAIN, bits=0"}}},
+		{"Sendmail", "", []timedLine{
+			{0, sendmailFailure}, {1, "sm-mta[5]: AUTH=server, relay=[192.0.2.7], authid=ines, mech=PLAIN, bits=0"},
+		}},
 		{"Exim", "", []timedLine{
 			{0, "exim[3]: cram_md5 authenticator failed for (pc) [192.0.2.7]: 535 Incorrect authentication data (set_id=ines)"},
 			{1, "exim[3]: 1rgXyz-0001Ab-Cd <= ines@example.org H=(pc) [192.0.2.7] P=esmtpsa A=plain:ines S=900"},
@@ -207,9 +211,12 @@ func TestEarlyGreetingIsHarmlessOnlyWithQuit(t *testing.T) {
 			pregreet(1, `ehlo probe\r\n`), {0, postscreenLine(1, `COMMAND PIPELINING from CLIENT after ehlo: quit\r\n`)}, closed,
 		}},
 		{"smtpd continues the session", "", []timedLine{
-			pregreet(1, `EHLO probe\r\n`), {0, smtpdLine(1, "connect from CLIENT")}, early(`EHLO probe\r\n`), end("ehlo=1 quit=1 commands=2"),
+			pregreet(1, `EHLO probe\r\n`), {0, smtpdLine(1, "connect from CLIENT")},
+			early(`EHLO probe\r\n`), end("ehlo=1 quit=1 commands=2"),
 		}},
-		{"bare newlines", "", []timedLine{pregreet(1, `HELO probe\nQUIT\n`), {0, postscreenLine(1, "BARE NEWLINE from CLIENT after HELO probe")}, closed}},
+		{"bare newlines", "", []timedLine{
+			pregreet(1, `HELO probe\nQUIT\n`), {0, postscreenLine(1, "BARE NEWLINE from CLIENT after HELO probe")}, closed,
+		}},
 		{"Exim", "", exim(`ehlo probe\r\nquit\r\n`)},
 		{"the server closes the wizard's session", "", []timedLine{pregreet(1, wizardGreeting), closed}},
 		{"the wizard's name and a hang-up", "pregreet@1", []timedLine{pregreet(1, wizardGreeting), hangup, closed}},
@@ -255,7 +262,8 @@ func TestHeldEventsAreBoundedAndNotLost(t *testing.T) {
 		}
 		held := len(p.holder.queue.byDeadline)
 		if held > maxHeldEvents || held+released != total {
-			t.Errorf("%d clients: %d events held and %d released, want at most %d held and %d in all", clients, held, released, maxHeldEvents, total)
+			t.Errorf("%d clients: %d events held and %d released, want at most %d held and %d in all",
+				clients, held, released, maxHeldEvents, total)
 		}
 	}
 }
