@@ -62,7 +62,7 @@ var addrPatterns = map[MTA][]*regexp.Regexp{
 }
 
 // authRE matches the client address in a line from Dovecot's auth process. It must match exactly once.
-var authRE = regexp.MustCompile(`,` + ipRE + `(?:,<[^,]*>|,sasl:[^,]*|,master|,)*\)(?:<[^>]*>)?: `)
+var authRE = regexp.MustCompile(`,` + ipRE + `(?:,<[^,]*>|,sasl:[^,]*|,master|,)*\)(?:<[^>]*>){0,2}: `)
 
 // inTrustedPosition reports whether address a appears in a trusted position of msg.
 func inTrustedPosition(mta MTA, msg string, a netip.Addr) bool {
@@ -207,6 +207,7 @@ var lineTemplates = map[MTA][]lineTemplate{
 		{"dovecot", "auth: passwd-file(@,192.0.2.1): Password mismatch (given password: @)", false, 0},
 		{"dovecot", "auth-worker(1): conn unix:auth-worker (pid=1,uid=2): auth-worker<7>: sql(@,192.0.2.1,<x>): unknown user", false, 0},
 		{"dovecot", "auth(@,192.0.2.1,sasl:plain)<x>: Info: sql: Password mismatch (given password: @)", false, 0},
+		{"dovecot", "auth-worker(@,192.0.2.1)<72><x>: request [1]: sql: Password mismatch (given password: @)", false, 0},
 		{"auth", "pam_unix(dovecot:auth): authentication failure; logname= uid=0 euid=0 tty=dovecot ruser=@ rhost=192.0.2.1  user=x", false, 0},
 	},
 	Courier: {
