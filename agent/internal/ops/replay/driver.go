@@ -21,10 +21,10 @@ import (
 
 // This file drives the decision engine with the events and the time of the logs.
 
-// maxSources is the number of sources that the history tracks at a time, which takes 35 MB. It is half the live agent's
-// limit. Evicting an offender loses little, because its score has decayed by the time that many other sources have been
+// maxSources is the number of sources that the history tracks at a time, which takes 36 MB. The live agent tracks more.
+// Evicting an offender loses little, because its score has decayed by the time that many other sources have been
 // active. Offenders do not evict sources with credit.
-const maxSources = 1 << 19
+const maxSources = 400_000
 
 // initEngine creates the engine with an empty history.
 func (r *replay) initEngine() {
