@@ -61,8 +61,11 @@ func logSessions(t *Tracker, lines []string) {
 }
 
 func TestCommonSetups(t *testing.T) {
-	weighted := Settings{Sites: []Site{{barracuda, "127.0.0.2", 2}, {zenZone, "127.0.0.[2..11]", 3}}, Threshold: 2}
-	summed := Settings{Sites: []Site{{zenZone, "", 2}, {barracuda, "", 1}, {spamcop, "", 1}}, Threshold: 2}
+	weighted := Settings{Threshold: 2, Sites: []Site{
+		{Name: barracuda, Filter: "127.0.0.2", Weight: 2},
+		{Name: zenZone, Filter: "127.0.0.[2..11]", Weight: 3},
+	}}
+	summed := Settings{Sites: []Site{{Name: zenZone, Weight: 2}, {Name: barracuda, Weight: 1}, {Name: spamcop, Weight: 1}}, Threshold: 2}
 	dqsAndSpamcop := Settings{Sites: []Site{{Name: dqsZone}, {Name: spamcop}}}
 	type answers = map[string]string // return code by zone; an error code applies to all addresses
 	for _, c := range []struct {
@@ -83,7 +86,8 @@ func TestCommonSetups(t *testing.T) {
 		{"postscreen ignores the result", Settings{PostscreenLogsOnly: true}, postscreenDrop(), nil, "", "", "set to ignore"},
 		{"postscreen's settings are unknown", Settings{}, postscreenDrop(), nil, "", "unknown", "failed postscreen's DNSBL test in 2 sessions"},
 
-		{"postscreen hides the key", Settings{Sites: []Site{{dqsZone, "", 1}}, Threshold: 1}, postscreenEnforce(zenZone), answers{dqsZone: "127.0.0.4", zenZone: listFails}, "zen.dq.spamhaus.net (XBL)", "", "zen.dq"},
+		{"postscreen hides the key", Settings{Sites: []Site{{Name: dqsZone, Weight: 1}}, Threshold: 1}, postscreenEnforce(zenZone),
+			answers{dqsZone: "127.0.0.4", zenZone: listFails}, "zen.dq.spamhaus.net (XBL)", "", "zen.dq"},
 		{"smtpd logs the public zone", dqsAndSpamcop, smtpdBlocked(zenZone), answers{dqsZone: "127.0.0.4", zenZone: listFails}, "zen.dq.spamhaus.net (XBL)", "", "zen.dq"},
 		{"smtpd logs a word", dqsAndSpamcop, smtpdReply("554 5.7.1 Client host 198.18.0.7 blocked using ZEN - see there"), answers{dqsZone: "127.0.0.4"}, "zen.dq.spamhaus.net (XBL)", "", "zen.dq"},
 		{"smtpd logs no name", dqsAndSpamcop, smtpdReply("554 5.7.1 Service unavailable; Client host [198.18.0.7] is not welcome"), answers{spamcop: "127.0.0.2"}, spamcop + " (SpamCop)", "", spamcop},
@@ -219,7 +223,7 @@ func TestRecordOnlyTrackerExplainsButTracksNoList(t *testing.T) {
 func TestUnnamedRejectionsBeforeSettingsAreRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, listOnly("127.0.0.4", botAddr))
-		h.settings, h.settingsDelay = Settings{Sites: []Site{{zenZone, "", 1}}, Threshold: 1}, time.Hour
+		h.settings, h.settingsDelay = Settings{Sites: []Site{{Name: zenZone, Weight: 1}}, Threshold: 1}, time.Hour
 		defer h.start(nil).stop()
 		for i := range byte(2 * minUnattributedSources) {
 			h.rejectSession(netip.AddrFrom4([4]byte{198, 18, 1, i}), "", 1)
@@ -282,7 +286,7 @@ func TestRemovingBrokenListClearsItsProblem(t *testing.T) {
 		h := newTestHost(t, func(zone string, _ netip.Addr) string { return map[string]string{zenZone: listFails}[zone] })
 		var first atomic.Int32
 		h.readSettings = func() Settings {
-			return Settings{Sites: []Site{{zenZone, "", 1}, {spamcop, "", 1}}[first.Load():], Threshold: 1}
+			return Settings{Sites: []Site{{Name: zenZone, Weight: 1}, {Name: spamcop, Weight: 1}}[first.Load():], Threshold: 1}
 		}
 		defer h.start(nil).stop()
 		logSessions(h.tracker, postscreenDrop())

@@ -7,6 +7,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 )
 
 // rejectedSource is an IPv4 address or IPv6 /64 that the MTA has rejected because of a DNSBL.
@@ -27,11 +28,10 @@ type rejectedSource struct {
 	countedForLists, countedAsUnattributed, acceptanceUncounted bool
 }
 
-// sourceCache remembers rejected sources for 12 to 24 hours in two maps. When the current map is full or too old, it
-// replaces the previous map, and a new current map is started.
+// sourceCache remembers rejected sources for 12 to 24 hours, or less if a generation fills up.
 type sourceCache struct {
-	current, previous map[uint64]*rejectedSource
-	rotatedAt         int64
+	records   recent.Map[uint64, *rejectedSource]
+	rotatedAt int64
 }
 
 const (
@@ -39,35 +39,28 @@ const (
 	generationSeconds = int64(12 * time.Hour / time.Second)
 )
 
-func newSourceCache() sourceCache {
-	return sourceCache{current: map[uint64]*rejectedSource{}, previous: map[uint64]*rejectedSource{}}
-}
-
 // get returns the record of a source, or nil.
 func (s *sourceCache) get(a netip.Addr) *rejectedSource {
-	if len(s.current)+len(s.previous) == 0 {
+	if s.records.Len() == 0 {
 		return nil
 	}
-	k := netkey.Of(a)
-	if x := s.current[k]; x != nil {
-		return x
-	}
-	return s.previous[k]
+	x, _ := s.records.Get(netkey.Of(a))
+	return x
 }
 
 // getOrCreate returns the record of a source and creates it if necessary.
 func (s *sourceCache) getOrCreate(a netip.Addr, at int64) *rejectedSource {
 	// The age is negative if the clock was set back.
-	if age := at - s.rotatedAt; len(s.current) >= maxGenerationSize || age >= generationSeconds || age <= -generationSeconds {
-		s.current, s.previous, s.rotatedAt = map[uint64]*rejectedSource{}, s.current, at
+	if age := at - s.rotatedAt; age >= generationSeconds || age <= -generationSeconds {
+		s.records.Rotate()
+		s.rotatedAt = at
 	}
-	k := netkey.Of(a)
-	x := s.current[k]
+	x := s.get(a)
 	if x == nil {
-		if x = s.previous[k]; x == nil {
-			x = &rejectedSource{firstRejected: at}
-		}
-		s.current[k] = x
+		x = &rejectedSource{firstRejected: at}
+	}
+	if s.records.Put(netkey.Of(a), x, maxGenerationSize) {
+		s.rotatedAt = at
 	}
 	return x
 }

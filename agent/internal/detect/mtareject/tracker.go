@@ -30,25 +30,17 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
 // BlockDuration is how long a source is blocked after a confirmed rejection.
 const BlockDuration = 3 * time.Hour
 
 // Settings holds the MTA's DNSBL configuration.
-type Settings struct {
-	Sites              []Site
-	Threshold          int  // sum of weights at which postscreen rejects; 0 if it does not reject by DNSBL
-	PostscreenLogsOnly bool // postscreen queries DNSBLs but ignores the result
-	CustomReplies      bool // smtpd's replies may name a list differently
-}
+type Settings = mtaconf.DNSBLSettings
 
 // A Site is a DNSBL in the MTA's configuration.
-type Site struct {
-	Name   string // zone name, which may start with a secret access key
-	Filter string // return codes that count, in dnslist.ParsePattern syntax; empty for any
-	Weight int    // postscreen weight; 0 if a listing on this list alone causes a rejection
-}
+type Site = mtaconf.DNSBL
 
 // Options configures a Tracker. QueryPrivate, Log and Now are optional.
 type Options struct {
@@ -126,7 +118,7 @@ func New(o Options) *Tracker {
 		o.Now = time.Now
 	}
 	t := &Tracker{opts: o, confirmRequests: make(chan confirmRequest, maxPendingRequests), listsChanged: wake.New(),
-		settingsChanged: wake.New(), lists: map[string]*trackedList{}, sources: newSourceCache()}
+		settingsChanged: wake.New(), lists: map[string]*trackedList{}}
 	budgets := t.restore(o.Saved)
 	if t.countersHalvedAt == 0 {
 		t.countersHalvedAt = o.Now().Unix() // the first weekly halving of the counters is a week from now

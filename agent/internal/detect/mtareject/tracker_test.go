@@ -471,9 +471,13 @@ func TestConfirmationUsesPostfixFiltersAndWeights(t *testing.T) {
 		"any answer":               {Settings{Sites: []Site{{Name: zenZone}}}, zenZone, 1},
 		"the filter leaves it out": {Settings{Sites: []Site{{Name: zenZone, Filter: "127.0.0.[2..9]"}}}, zenZone, 0},
 		"one of two filters":       {Settings{Sites: []Site{{Name: zenZone, Filter: "127.0.0.2"}, {Name: zenZone, Filter: "127.0.0.[10;11]"}}}, zenZone, 1},
-		"postscreen adds up":       {Settings{Sites: []Site{{zenZone, "", 2}, {other, "", 1}}, Threshold: 3}, zenZone, 1},
-		"it is not enough":         {Settings{Sites: []Site{{zenZone, "", 2}, {other, "127.0.0.3", 1}}, Threshold: 3}, zenZone, 0},
-		"the log has only the sum": {Settings{Sites: []Site{{other, "", 1}, {zenZone, "", 2}}, Threshold: 3}, "", 1},
+		"postscreen adds up": {
+			Settings{Sites: []Site{{Name: zenZone, Weight: 2}, {Name: other, Weight: 1}}, Threshold: 3}, zenZone, 1,
+		},
+		"it is not enough": {
+			Settings{Sites: []Site{{Name: zenZone, Weight: 2}, {Name: other, Filter: "127.0.0.3", Weight: 1}}, Threshold: 3}, zenZone, 0,
+		},
+		"the log has only the sum": {Settings{Sites: []Site{{Name: other, Weight: 1}, {Name: zenZone, Weight: 2}}, Threshold: 3}, "", 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -579,7 +583,7 @@ func TestFloodOfSourcesUsesBoundedMemory(t *testing.T) {
 			h.tracker.RecordSessionEnd(a)
 		}
 	}
-	if n := len(h.tracker.sources.current) + len(h.tracker.sources.previous); n > 2*maxGenerationSize {
+	if n := h.tracker.sources.records.Len(); n > 2*maxGenerationSize {
 		t.Errorf("%d sources are stored", n)
 	}
 	if len(h.tracker.confirmRequests) != maxPendingRequests || h.tracker.droppedRequests == 0 {

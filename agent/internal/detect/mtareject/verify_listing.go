@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
@@ -54,9 +55,7 @@ type listing struct {
 
 func newRejection(a netip.Addr, s *rejectedSource, l listing) Rejection {
 	r := Rejection{Source: a, List: l.list.Zone, Description: l.list.Name, Sessions: int(s.sessionCount), First: time.Unix(s.firstRejected, 0), Last: time.Unix(s.lastRejected, 0)}
-	if l.result.Description != "" {
-		r.Description += " (" + l.result.Description + ")"
-	}
+	r.Description += control.Parenthesize(l.result.Description)
 	if l.result.Residential {
 		r.List = cmp.Or(l.list.ResidentialZone(), r.List)
 	}

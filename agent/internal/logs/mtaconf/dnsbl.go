@@ -9,16 +9,16 @@ import (
 
 // A DNSBL is a DNS blocklist that Postfix uses to reject clients.
 type DNSBL struct {
-	Zone   string // zone as configured; may start with a secret API key
+	Name   string // zone as configured; may start with a secret API key
 	Filter string // reply filter such as 127.0.0.[2..11]; empty matches any reply
 	Weight int    // weight in postscreen_dnsbl_sites; 0 if smtpd uses the list
 }
 
 // DNSBLSettings describes how Postfix uses DNSBLs on port 25.
 type DNSBLSettings struct {
-	Lists     []DNSBL // lists by which it rejects clients
-	Threshold int     // total weight at which postscreen rejects a client; 0 if postscreen does not reject by DNSBL
-	LogsOnly  bool    // a postscreen service queries DNSBLs but ignores the result
+	Sites              []DNSBL // lists by which it rejects clients
+	Threshold          int     // total weight at which postscreen rejects a client; 0 if postscreen does not reject by DNSBL
+	PostscreenLogsOnly bool    // a postscreen service queries DNSBLs but ignores the result
 	// CustomReplies reports that rbl_reply_maps is set, usually to hide an access key. The name in the log
 	// can then be another zone or a word, as in "blocked using ZEN".
 	CustomReplies bool
@@ -27,12 +27,11 @@ type DNSBLSettings struct {
 // RejectingDNSBLs returns Postfix's DNSBL settings. The error wraps exec.ErrNotFound if Postfix is not installed. If
 // only some Postfix instances respond, their settings are returned along with the error.
 func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (s DNSBLSettings, err error) {
-	o.setDefaults()
 	params := append([]string{"postscreen_dnsbl_action", "postscreen_dnsbl_sites", "postscreen_dnsbl_threshold",
 		"smtpd_restriction_classes", "rbl_reply_maps"}, restrictionParams...)
 	err = eachPostfixInstance(ctx, &o, params, func(p *postfixSettings) { p.addDNSBLSettings(&s) })
 	seen := map[DNSBL]bool{}
-	s.Lists = slices.DeleteFunc(s.Lists, func(l DNSBL) bool {
+	s.Sites = slices.DeleteFunc(s.Sites, func(l DNSBL) bool {
 		duplicate := seen[l]
 		seen[l] = true
 		return duplicate
@@ -53,11 +52,11 @@ func (p *postfixSettings) addDNSBLSettings(s *DNSBLSettings) {
 			continue
 		}
 		if a := strings.ToLower(p.serviceParam(service, "postscreen_dnsbl_action")); a != "enforce" && a != "drop" {
-			s.LogsOnly = true
+			s.PostscreenLogsOnly = true
 			continue
 		}
 		n, _ := strconv.Atoi(p.serviceParam(service, "postscreen_dnsbl_threshold"))
-		s.Lists, s.Threshold = append(s.Lists, sites...), minNonZeroLimit(s.Threshold, max(n, 1))
+		s.Sites, s.Threshold = append(s.Sites, sites...), minNonZeroLimit(s.Threshold, max(n, 1))
 	}
 	var values []string
 	for _, service := range smtpds {
@@ -68,30 +67,22 @@ func (p *postfixSettings) addDNSBLSettings(s *DNSBLSettings) {
 		}
 		s.CustomReplies = s.CustomReplies || p.serviceParam(service, "rbl_reply_maps") != ""
 	}
-	s.Lists = append(s.Lists, p.smtpdDNSBLs(values)...)
+	s.Sites = append(s.Sites, p.smtpdDNSBLs(values)...)
 }
 
 // port25Services returns the postscreen and smtpd services that handle port 25. postscreen hands its clients to an
 // smtpd service of type "pass".
 func (p *postfixSettings) port25Services() (screens, smtpds []string) {
 	var passServices []string
-	for line := range strings.Lines(p.masterCF) {
-		f := strings.Fields(line) // master.cf columns: 0 is the service, 1 the type, 7 the command
-		if len(f) < 8 {
-			continue
-		}
-		name := f[0] + "/" + f[1]
-		if f[1] == "pass" && f[7] == "smtpd" {
-			passServices = append(passServices, name)
-		}
-		if port, _ := servicePort(f[0]); f[1] != "inet" || port != 25 {
-			continue
-		}
-		switch f[7] {
-		case "postscreen":
-			screens = append(screens, name)
-		case "smtpd":
-			smtpds = append(smtpds, name)
+	for _, s := range smtpServices(p.masterCF) {
+		switch port, ok := s.tcpPort(); {
+		case s.kind == "pass" && s.command == "smtpd":
+			passServices = append(passServices, s.id())
+		case !ok || port != 25:
+		case s.command == "postscreen":
+			screens = append(screens, s.id())
+		default:
+			smtpds = append(smtpds, s.id())
 		}
 	}
 	if len(screens) > 0 {

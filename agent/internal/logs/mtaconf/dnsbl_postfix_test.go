@@ -82,10 +82,10 @@ submission inet n - n - - smtpd
 		}
 	}
 	s, err := mtaconf.RejectingDNSBLs(t.Context(), mtaconf.DiscoverOptions{Postconf: filepath.Join(p.Bin(), "postconf")})
-	got, threshold := s.Lists, s.Threshold
+	got, threshold := s.Sites, s.Threshold
 	want := []mtaconf.DNSBL{
-		{Zone: "key.zen.example.net", Filter: "127.0.0.[2..11]", Weight: 3}, {Zone: "bl.example.net", Weight: 2}, {Zone: "bl.example.net"},
-		{Zone: "own.example.net"}, {Zone: "secret.zen.example.net", Filter: "127.0.0.[2..11]"}, {Zone: "strict.example.net"},
+		{Name: "key.zen.example.net", Filter: "127.0.0.[2..11]", Weight: 3}, {Name: "bl.example.net", Weight: 2}, {Name: "bl.example.net"},
+		{Name: "own.example.net"}, {Name: "secret.zen.example.net", Filter: "127.0.0.[2..11]"}, {Name: "strict.example.net"},
 	}
 	if err != nil || threshold != 4 || !slices.Equal(got, want) {
 		t.Errorf("got  %v, %d, %v\nwant %v, 4", got, threshold, err, want)

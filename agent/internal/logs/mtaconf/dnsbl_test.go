@@ -37,15 +37,16 @@ const (
 )
 
 func TestDNSBLsAreParsedFromPostfixConfig(t *testing.T) {
-	zen := DNSBL{Zone: "zen.example.net", Filter: "127.0.0.[2..11]"}
-	bl := DNSBL{Zone: "bl.example.net"}
+	zen := DNSBL{Name: "zen.example.net", Filter: "127.0.0.[2..11]"}
+	bl := DNSBL{Name: "bl.example.net"}
 	for _, c := range []struct {
 		name, main, master, overrides string
 		want                          []DNSBL
 		threshold                     int
 	}{
 		{name: "nothing", master: masterSMTPD},
-		{name: "each restriction", master: masterSMTPD, want: []DNSBL{zen, bl, {Zone: "c.example.net"}, {Zone: "d.example.net"}, {Zone: "e.example.net"}, {Zone: "f.example.net"}},
+		{name: "each restriction", master: masterSMTPD,
+			want: []DNSBL{zen, bl, {Name: "c.example.net"}, {Name: "d.example.net"}, {Name: "e.example.net"}, {Name: "f.example.net"}},
 			main: `smtpd_client_restrictions = permit_mynetworks, reject_rbl_client zen.example.net=127.0.0.[2..11], Reject_RBL_Client	bl.example.net
 smtpd_helo_restrictions = reject_rbl_client bl.example.net,reject_rbl_client c.example.net
 smtpd_sender_restrictions = reject_rbl_client d.example.net permit
@@ -80,7 +81,7 @@ smtpd_client_restrictions = reject_rbl_client bl.example.net`},
 	} {
 		main := strings.ReplaceAll(c.main, "\n wl.", " wl.") // postconf joins continuation lines
 		s, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: fakePostconf(t, main, c.master, c.overrides)})
-		lists, threshold := s.Lists, s.Threshold
+		lists, threshold := s.Sites, s.Threshold
 		if err != nil || threshold != c.threshold || !slices.Equal(lists, c.want) {
 			t.Errorf("%s:\ngot  %v, %d, %v\nwant %v, %d", c.name, lists, threshold, err, c.want, c.threshold)
 		}
@@ -88,7 +89,8 @@ smtpd_client_restrictions = reject_rbl_client bl.example.net`},
 }
 
 func TestDNSBLQueryWithoutPostfixInstalled(t *testing.T) {
-	if s, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: "no-such-postconf"}); s.Lists != nil || !errors.Is(err, exec.ErrNotFound) {
+	s, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: "no-such-postconf"})
+	if s.Sites != nil || !errors.Is(err, exec.ErrNotFound) {
 		t.Errorf("got %v, %v", s, err)
 	}
 }
@@ -103,7 +105,7 @@ func TestDNSBLSettingsReportIgnoredResultsAndCustomReplies(t *testing.T) {
 		{"postscreen_dnsbl_action = DROP\npostscreen_dnsbl_sites = bl.example.net\nrbl_reply_maps = hash:/etc/postfix/replies", false, true},
 	} {
 		s, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: fakePostconf(t, c.main, masterPostscreen, "")})
-		if err != nil || s.LogsOnly != c.logsOnly || s.CustomReplies != c.customReplies {
+		if err != nil || s.PostscreenLogsOnly != c.logsOnly || s.CustomReplies != c.customReplies {
 			t.Errorf("%q: got %+v, %v", c.main, s, err)
 		}
 	}

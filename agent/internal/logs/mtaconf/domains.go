@@ -23,7 +23,6 @@ const (
 // that could not be read, such as databases and directory services. The error wraps exec.ErrNotFound if Postfix is not
 // installed.
 func MailDomains(ctx context.Context, opts DiscoverOptions) (domains, notes []string, err error) {
-	opts.setDefaults()
 	value, err := opts.postconf(ctx, append([]string{"-x", "-h"}, domainParams...)...)
 	if err != nil {
 		return nil, nil, err

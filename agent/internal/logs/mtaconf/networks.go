@@ -12,7 +12,6 @@ import (
 // about each item that could not be used: tables, files and exclusions. The error wraps exec.ErrNotFound if Postfix is
 // not installed.
 func MyNetworks(ctx context.Context, opts DiscoverOptions) (nets []netip.Prefix, notes []string, err error) {
-	opts.setDefaults()
 	value, err := opts.postconf(ctx, "-x", "-h", "mynetworks")
 	if err != nil {
 		return nil, nil, err

@@ -23,12 +23,11 @@ func IsOverbroadNetwork(p netip.Prefix) bool {
 // CheckOpenRelay inspects the Postfix or Exim configuration and describes the setting that makes this host an open
 // relay. It returns "" if it finds no such setting.
 func CheckOpenRelay(ctx context.Context, opts DiscoverOptions) string {
-	opts.setDefaults()
 	var values [3]string
 	for i, name := range []string{"mynetworks", "smtpd_relay_restrictions", "smtpd_recipient_restrictions"} {
 		v, err := opts.postconf(ctx, "-x", "-h", name)
 		if err != nil {
-			return checkEximRelay(ctx, opts.Exim)
+			return checkEximRelay(ctx, opts.eximPrograms())
 		}
 		values[i] = v
 	}
@@ -89,16 +88,10 @@ func checkEximRelay(ctx context.Context, programs []string) string {
 	return ""
 }
 
-// checkRelayFromHosts checks a line such as "hostlist relay_from_hosts = 127.0.0.1 : 192.0.2.0/24". A leading "<"
-// selects another list separator (Exim's spec.txt, section 6.21).
+// checkRelayFromHosts checks a line such as "hostlist relay_from_hosts = 127.0.0.1 : 192.0.2.0/24".
 func checkRelayFromHosts(value string) string {
 	_, list, _ := strings.Cut(value, "=")
-	list, separator := strings.TrimSpace(list), ":"
-	if len(list) > 1 && list[0] == '<' {
-		list, separator = list[2:], list[1:2]
-	}
-	for word := range strings.SplitSeq(list, separator) {
-		word = strings.TrimSpace(word)
+	for _, word := range splitEximList(list) {
 		if p, ok := parseNetwork(word); word == "*" || ok && IsOverbroadNetwork(p) {
 			return fmt.Sprintf(openRelayWarning+"relay_from_hosts in the Exim config contains %s; restrict it to your own networks", word)
 		}

@@ -30,7 +30,6 @@ type ProcessLimit struct {
 // accept queue when it runs out of file descriptors (smtp_accept in its smtp.c). After an error, the result may have
 // defaults in place of the settings that could not be read.
 func QueryProcessLimit(ctx context.Context, ports []uint16, opts DiscoverOptions) (ProcessLimit, error) {
-	opts.setDefaults()
 	r, err := postfixProcessLimit(ctx, ports, &opts)
 	if r.Server != "" || err != nil && !IsNotInstalled(err) {
 		return r, err
@@ -120,33 +119,27 @@ func servicePort(service string) (port uint16, ok bool) {
 	return port, ok
 }
 
-// parseServices parses master.cf, whose columns are service, type, private, unprivileged, chroot, wakeup, maxproc and
-// command (see master(5)). If several services listen on the ports, the lowest process limit applies. postscreens holds
-// the names of the postscreen services on the ports. They accept all clients at once and hand them to the smtpd service
-// of type "pass".
+// parseServices returns the process limit that master.cf sets for the ports. If several services listen on them, the
+// lowest limit applies. postscreens holds the names of the postscreen services on the ports. They accept all clients at
+// once and hand them to the smtpd service of type "pass".
 func parseServices(services string, ports []uint16, defaultValue int) (r ProcessLimit, postscreens []string) {
 	limits := map[string]int{}
-	for line := range strings.Lines(services) {
-		f := strings.Fields(line)
-		if len(f) < 8 || f[7] != "smtpd" && f[7] != "postscreen" {
-			continue
-		}
-		n, err := strconv.Atoi(f[6])
+	for _, s := range smtpServices(services) {
+		n, err := strconv.Atoi(s.maxProcesses)
 		if err != nil {
 			n = defaultValue
 		}
-		kind := f[1]
-		if kind == "inet" {
-			if port, ok := servicePort(f[0]); !ok || !slices.Contains(ports, port) {
+		if s.kind == "inet" {
+			if port, ok := s.tcpPort(); !ok || !slices.Contains(ports, port) {
 				continue
 			}
 			r.Server = "Postfix"
-			if f[7] == "postscreen" {
-				postscreens = append(postscreens, f[0]+"/"+kind)
+			if s.command == "postscreen" {
+				postscreens = append(postscreens, s.id())
 				continue
 			}
 		}
-		limits[kind] = minNonZeroLimit(limits[kind], max(n, 0))
+		limits[s.kind] = minNonZeroLimit(limits[s.kind], max(n, 0))
 	}
 	r.Limit = limits["inet"]
 	if len(postscreens) > 0 {

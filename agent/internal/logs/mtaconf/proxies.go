@@ -1,6 +1,7 @@
 package mtaconf
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,7 +38,6 @@ type ProxyListener struct {
 // QueryProxies reads the proxy settings of Postfix, Exim, OpenSMTPD and Dovecot. A server that is not installed is not
 // an error.
 func QueryProxies(ctx context.Context, o DiscoverOptions) (p Proxies, err error) {
-	o.setDefaults()
 	err = eachPostfixInstance(ctx, &o, postfixProxyParams, p.addPostfix)
 	if IsNotInstalled(err) {
 		err = nil
@@ -88,20 +88,14 @@ var postfixProxyParams = []string{
 
 // addPostfix adds the settings of one instance. Postfix has a list of hosts for XCLIENT, but none for the PROXY
 // protocol.
-func (p *Proxies) addPostfix(s *postfixSettings) {
-	for line := range strings.Lines(s.masterCF) {
-		f := strings.Fields(line) // master.cf columns: 0 is the service, 1 the type, 7 the command
-		if len(f) < 8 || f[7] != "smtpd" && f[7] != "postscreen" {
-			continue
-		}
-		service, command := f[0]+"/"+f[1], f[7]
-		if command == "smtpd" {
+func (p *Proxies) addPostfix(settings *postfixSettings) {
+	for _, s := range smtpServices(settings.masterCF) {
+		if s.command == "smtpd" {
 			const name = "smtpd_authorized_xclient_hosts"
-			p.trust("Postfix "+name, splitList(s.serviceParam(service, name)))
+			p.trust("Postfix "+name, splitList(settings.serviceParam(s.id(), name)))
 		}
-		port, ok := servicePort(f[0])
-		if ok && f[1] == "inet" && s.serviceParam(service, command+"_upstream_proxy_protocol") != "" {
-			p.addListener(f[0][:max(0, strings.LastIndex(f[0], ":"))], port)
+		if port, ok := s.tcpPort(); ok && settings.serviceParam(s.id(), s.command+"_upstream_proxy_protocol") != "" {
+			p.addListener(s.name[:max(0, strings.LastIndex(s.name, ":"))], port)
 		}
 	}
 }
@@ -219,7 +213,7 @@ var dovecotProxiesPattern = regexp.MustCompile(`(?m)^[ \t]*haproxy_trusted_netwo
 // private key, the config files are read instead. Only a timeout is an error.
 func (p *Proxies) addDovecot(ctx context.Context, o *DiscoverOptions) error {
 	const name = "haproxy_trusted_networks"
-	value, err := privsep.Output(ctx, o.Doveconf, "-h", name)
+	value, err := privsep.Output(ctx, cmp.Or(o.Doveconf, "doveconf"), "-h", name)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}

@@ -45,7 +45,8 @@ func TestSnapshotAnswersAllQueries(t *testing.T) {
 	if strings.Contains(fmt.Sprint(o.Container.Domains), "anna") {
 		t.Errorf("the snapshot has an email address: %v", o.Container.Domains)
 	}
-	if s, err := RejectingDNSBLs(ctx, o); s.Threshold != 1 || !slices.Equal(s.Lists, []DNSBL{{"bl.example.net", "", 2}, {"own.example.net", "", 0}}) {
+	if s, err := RejectingDNSBLs(ctx, o); s.Threshold != 1 ||
+		!slices.Equal(s.Sites, []DNSBL{{"bl.example.net", "", 2}, {"own.example.net", "", 0}}) {
 		t.Errorf("DNSBLs: %+v, %v", s, err)
 	}
 	for port, want := range map[uint16]ProcessLimit{25: {Server: "postscreen", Limit: 40, RejectsExcess: true, GreetWait: defaultGreetWait}, 587: {Server: "Postfix", Limit: 7}, 465: {}} {
