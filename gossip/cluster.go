@@ -188,20 +188,12 @@ func Open(o Options) (*Cluster, error) {
 		return nil, fmt.Errorf("cannot start the cluster: %w", err)
 	}
 	c.memberlist = list
-	c.spawn(func() { c.inbox.run(c.runCallback) })
-	c.spawn(func() { c.rejoiner.run(ctx) })
-	c.spawn(func() { (&conflictResolver{cluster: c}).run(ctx) })
-	c.spawn(func() { c.publishMetaLoop(ctx) })
-	c.spawn(func() { c.udpMonitor.run(ctx) })
+	c.wg.Go(func() { c.inbox.run(c.runCallback) })
+	c.wg.Go(func() { c.rejoiner.run(ctx) })
+	c.wg.Go(func() { (&conflictResolver{cluster: c}).run(ctx) })
+	c.wg.Go(func() { c.publishMetaLoop(ctx) })
+	c.wg.Go(func() { c.udpMonitor.run(ctx) })
 	return c, nil
-}
-
-func (c *Cluster) spawn(f func()) {
-	c.wg.Add(1)
-	go func() {
-		defer c.wg.Done()
-		f()
-	}()
 }
 
 // Leave announces that this node is leaving, so that peers do not consider it failed. It waits until one peer has been

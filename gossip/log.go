@@ -5,8 +5,10 @@ import (
 	"context"
 	"log"
 	"log/slog"
-	"sync"
+	"sync/atomic"
 	"time"
+
+	"golang.org/x/time/rate"
 )
 
 // memberlistLogWriter forwards memberlist's log lines, of the form "[LEVEL] memberlist: text", to slog. Remote hosts
@@ -16,12 +18,7 @@ type memberlistLogWriter struct {
 	log      *slog.Logger
 	counters *counters
 	panics   *panicHandler
-	now      func() time.Time
-
-	mu         sync.Mutex
-	tokens     float64 // tokens left in the rate limiter's bucket
-	lastRefill time.Time
-	suppressed uint64
+	limit    logLimiter
 }
 
 const (
@@ -31,7 +28,7 @@ const (
 )
 
 func newMemberlistLogger(to *slog.Logger, count *counters, crash *panicHandler) *log.Logger {
-	return log.New(&memberlistLogWriter{log: to, counters: count, panics: crash, now: time.Now, tokens: logBurst}, "", 0)
+	return log.New(&memberlistLogWriter{log: to, counters: count, panics: crash, limit: newLogLimiter(logRefillInterval, logBurst)}, "", 0)
 }
 
 func (w *memberlistLogWriter) Write(line []byte) (int, error) {
@@ -64,7 +61,7 @@ func (w *memberlistLogWriter) Write(line []byte) (int, error) {
 	if !w.log.Enabled(ctx, level) {
 		return n, nil
 	}
-	suppressed, ok := w.allowLog()
+	suppressed, ok := w.limit.allow()
 	if !ok {
 		w.counters.logDropped.Add(1)
 		return n, nil
@@ -77,19 +74,22 @@ func (w *memberlistLogWriter) Write(line []byte) (int, error) {
 	return n, nil
 }
 
-func (w *memberlistLogWriter) allowLog() (suppressed uint64, ok bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	now := w.now()
-	if !w.lastRefill.IsZero() {
-		w.tokens = min(logBurst, w.tokens+now.Sub(w.lastRefill).Seconds()/logRefillInterval.Seconds())
-	}
-	w.lastRefill = now
-	if w.tokens < 1 {
-		w.suppressed++
+// A logLimiter limits the rate of log messages.
+type logLimiter struct {
+	tokens     *rate.Limiter
+	now        func() time.Time
+	suppressed atomic.Uint64
+}
+
+func newLogLimiter(interval time.Duration, burst int) logLimiter {
+	return logLimiter{tokens: rate.NewLimiter(rate.Every(interval), burst), now: time.Now}
+}
+
+// allow reports whether a message may be logged, and if so, how many were suppressed since the previous one.
+func (l *logLimiter) allow() (suppressed uint64, ok bool) {
+	if !l.tokens.AllowN(l.now(), 1) {
+		l.suppressed.Add(1)
 		return 0, false
 	}
-	w.tokens--
-	suppressed, w.suppressed = w.suppressed, 0
-	return suppressed, true
+	return l.suppressed.Swap(0), true
 }

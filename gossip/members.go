@@ -275,24 +275,16 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 		t.adjustAddrCountLocked(m.addr().Addr(), -1)
 	}
 	t.liveChecksum ^= m.checksum()
-	var used KeyID
-	if len(m.meta.keys) > 0 {
-		used = m.meta.keys[0]
-	}
 	m.node = *n
 	m.node.Addr = slices.Clone(n.Addr)
 	m.node.Meta = nil
 	previous := m.meta.session
-	// If the metadata is invalid, the member's protocol version stays zero, which marks it as incompatible.
-	m.meta, _ = parseMeta(n.Meta)
+	m.setMeta(n.Meta)
 	if m.sentGoodbye && m.meta.session != previous {
 		m.endedSession = previous
 	}
 	m.hasNewSession = m.state == Alive && state == Alive && n.Name != t.selfName && (m.hasNewSession || m.meta.session != previous)
 	t.adjustAddrCountLocked(m.addr().Addr(), 1)
-	if len(m.meta.keys) > 0 && (m.activeKeySince.IsZero() || used != m.meta.keys[0]) {
-		m.activeKeySince = time.Now()
-	}
 	if m.state != state {
 		joined = state == Alive
 		m.state, m.stateSince = state, now
@@ -387,18 +379,21 @@ func (t *memberTable) hasSentGoodbye(name string) bool {
 	return m != nil && m.sentGoodbye
 }
 
+// setMeta stores the member's encoded metadata. If it is invalid, the member's protocol version stays zero, which marks
+// it as incompatible.
+func (m *member) setMeta(b []byte) {
+	oldKeys := m.meta.keys
+	m.meta, _ = parseMeta(b)
+	if len(m.meta.keys) > 0 && (len(oldKeys) == 0 || oldKeys[0] != m.meta.keys[0]) {
+		m.activeKeySince = time.Now()
+	}
+}
+
 func (t *memberTable) setSelfMeta(b []byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if m := t.members[t.selfName]; m != nil {
-		var used KeyID
-		if len(m.meta.keys) > 0 {
-			used = m.meta.keys[0]
-		}
-		m.meta, _ = parseMeta(b)
-		if len(m.meta.keys) > 0 && used != m.meta.keys[0] {
-			m.activeKeySince = time.Now()
-		}
+		m.setMeta(b)
 	}
 }
 

@@ -54,8 +54,7 @@ func (o *outbox) push(peer string, msg []byte) bool {
 	if q == nil {
 		q = &sendQueue{}
 		o.queues[peer] = q
-		o.wg.Add(1)
-		go o.drainQueue(peer, q)
+		o.wg.Go(func() { o.drainQueue(peer, q) })
 	}
 	q.messages = append(q.messages, msg)
 	q.bytes += len(msg)
@@ -109,7 +108,6 @@ func (o *outbox) dequeue(q *sendQueue, n, size int) {
 }
 
 func (o *outbox) drainQueue(peer string, q *sendQueue) {
-	defer o.wg.Done()
 	for {
 		batch, n, size := o.nextBatch(peer, q)
 		if n == 0 {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime/debug"
-	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -19,11 +18,7 @@ import (
 type panicHandler struct {
 	log   *slog.Logger
 	count *atomic.Uint64
-	now   func() time.Time
-
-	mu         sync.Mutex
-	lastLogged time.Time // time at which a panic was last logged
-	suppressed int       // number of panics not logged since lastLogged
+	limit logLimiter
 }
 
 const (
@@ -41,7 +36,7 @@ func (h *panicHandler) recoverPanic() {
 		return
 	}
 	h.count.Add(1)
-	suppressed, ok := h.allowLog()
+	suppressed, ok := h.limit.allow()
 	if !ok {
 		return
 	}
@@ -49,16 +44,4 @@ func (h *panicHandler) recoverPanic() {
 	h.log.Error("recovered from a panic while handling a peer's message; message dropped",
 		"panic", fmt.Sprintf("%.300v", r), "left_out", suppressed, "stack", string(stack[:min(len(stack), maxStackBytes)]),
 		"hint", "report this bug with this log line; a newer release may fix it")
-}
-
-func (h *panicHandler) allowLog() (suppressed int, ok bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	now := h.now()
-	if !h.lastLogged.IsZero() && now.Sub(h.lastLogged) < panicLogInterval {
-		h.suppressed++
-		return 0, false
-	}
-	suppressed, h.suppressed, h.lastLogged = h.suppressed, 0, now
-	return suppressed, true
 }

@@ -109,7 +109,8 @@ func TestPanicInDelegateReleasesLocks(t *testing.T) {
 func TestTransportRecoversFromPanic(t *testing.T) {
 	t.Parallel()
 	var count counters
-	tr := &transport{codec: &frameCodec{label: defaultLabel}, counters: &count, panics: &panicHandler{log: slog.New(slog.DiscardHandler), count: &count.panics, now: time.Now}}
+	panics := &panicHandler{log: slog.New(slog.DiscardHandler), count: &count.panics, limit: newLogLimiter(panicLogInterval, 1)}
+	tr := &transport{codec: &frameCodec{label: defaultLabel}, counters: &count, panics: panics}
 	tcp, udp, err := (&Options{ListenTCP: net.ListenTCP, ListenUDP: net.ListenUDP}).listen(netip.MustParseAddrPort("127.0.0.1:0"))
 	if err != nil {
 		t.Fatal(err)
@@ -140,7 +141,8 @@ func TestPanicLogIsRateLimited(t *testing.T) {
 	var out bytes.Buffer
 	var n atomic.Uint64
 	now := time.Unix(0, 0)
-	c := &panicHandler{log: slog.New(slog.NewTextHandler(&out, nil)), count: &n, now: func() time.Time { return now }}
+	c := &panicHandler{log: slog.New(slog.NewTextHandler(&out, nil)), count: &n, limit: newLogLimiter(panicLogInterval, 1)}
+	c.limit.now = func() time.Time { return now }
 	for range 150 { // one panic per second
 		func() {
 			defer c.recoverPanic()

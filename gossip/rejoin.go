@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -312,9 +313,7 @@ func (r *rejoiner) resolveNames(ctx context.Context) {
 		if !missing && time.Since(p.resolvedAt) < resolveInterval {
 			continue
 		}
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			addrs, err := r.lookupHost(ctx, p.host)
 			r.mu.Lock()
 			defer r.mu.Unlock()
@@ -328,7 +327,7 @@ func (r *rejoiner) resolveNames(ctx context.Context) {
 					p.addrs = append(p.addrs, netip.AddrPortFrom(a, p.port))
 				}
 			}
-		}()
+		})
 	}
 }
 
@@ -381,9 +380,7 @@ func (r *rejoiner) unreachedPeers(members []Member) (list []Member) {
 		if reached {
 			continue
 		}
-		if problem == nil {
-			problem = p.err
-		}
+		problem = cmp.Or(problem, p.err)
 		m := Member{Name: p.configText, State: Unreached}
 		if problem != nil {
 			m.Problem = sanitizeForTerminal(problem.Error())

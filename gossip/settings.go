@@ -45,15 +45,17 @@ func CheckLabel(s string) error {
 	return nil
 }
 
+// parseAddrWithPort parses an IP address with an optional port.
+func parseAddrWithPort(s string, defaultPort uint16) (netip.AddrPort, error) {
+	if ip, err := netip.ParseAddr(s); err == nil {
+		return netip.AddrPortFrom(ip, defaultPort), nil
+	}
+	return netip.ParseAddrPort(s)
+}
+
 // ParseBind parses a listen address. The port defaults to DefaultPort.
 func ParseBind(s string) (netip.AddrPort, error) {
-	a, err := netip.ParseAddrPort(s)
-	if err != nil {
-		var ip netip.Addr
-		if ip, err = netip.ParseAddr(s); err == nil {
-			a = netip.AddrPortFrom(ip, DefaultPort)
-		}
-	}
+	a, err := parseAddrWithPort(s, DefaultPort)
 	if err != nil || a.Addr().IsMulticast() {
 		return a, withHint(fmt.Errorf("invalid listen address %.80q", s), "use an IP address and port, such as 0.0.0.0:7946 or [::]:7946; host names are allowed only in peers")
 	}
@@ -62,13 +64,7 @@ func ParseBind(s string) (netip.AddrPort, error) {
 
 // ParseAdvertise parses the address at which peers reach this node. The port is 0 if s has none.
 func ParseAdvertise(s string) (netip.AddrPort, error) {
-	a, err := netip.ParseAddrPort(s)
-	if err != nil {
-		var ip netip.Addr
-		if ip, err = netip.ParseAddr(s); err == nil {
-			a = netip.AddrPortFrom(ip, 0)
-		}
-	}
+	a, err := parseAddrWithPort(s, 0)
 	if err != nil || a.Addr().IsUnspecified() || a.Addr().IsMulticast() {
 		return a, withHint(fmt.Errorf("invalid advertise address %.80q", s), "use the IP address at which peers reach this node, such as 192.0.2.25 or 192.0.2.25:7946")
 	}
@@ -79,11 +75,9 @@ func ParseAdvertise(s string) (netip.AddrPort, error) {
 func (c *Cluster) applyOptions() error {
 	o := &c.opts
 	c.tuning = o.tuning
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	c.log = o.Log
-	c.panics = &panicHandler{log: o.Log, count: &c.counters.panics, now: time.Now}
+	c.panics = &panicHandler{log: o.Log, count: &c.counters.panics, limit: newLogLimiter(panicLogInterval, 1)}
 	if o.Now == nil {
 		o.Now = time.Now
 	}
@@ -96,28 +90,19 @@ func (c *Cluster) applyOptions() error {
 	if o.ListenUDP == nil {
 		o.ListenUDP = net.ListenUDP
 	}
-	if o.Label == "" {
-		o.Label = defaultLabel
-	}
+	o.Label = cmp.Or(o.Label, defaultLabel)
 	if err := errors.Join(CheckName(o.Name), CheckLabel(o.Label)); err != nil {
 		return err
 	}
-	if o.Wire == (Wire{}) {
-		o.Wire = Wire{1, 1}
-	}
+	o.Wire = cmp.Or(o.Wire, Wire{1, 1})
 	if o.Wire.Min == 0 || o.Wire.Min > o.Wire.Max {
 		return fmt.Errorf("invalid protocol version range %d to %d", o.Wire.Min, o.Wire.Max)
 	}
-	def := func(d *time.Duration, v time.Duration) {
-		if *d == 0 {
-			*d = v
-		}
-	}
-	def(&c.tuning.rejoinInterval, 10*time.Second)
-	def(&c.tuning.keyRemovalDelay, keyRemovalDelay)
-	def(&c.tuning.probeInterval, time.Second)
-	def(&c.tuning.pushPullInterval, time.Minute)
-	def(&c.tuning.gossipToDeadTime, 30*time.Second)
+	c.tuning.rejoinInterval = cmp.Or(c.tuning.rejoinInterval, 10*time.Second)
+	c.tuning.keyRemovalDelay = cmp.Or(c.tuning.keyRemovalDelay, keyRemovalDelay)
+	c.tuning.probeInterval = cmp.Or(c.tuning.probeInterval, time.Second)
+	c.tuning.pushPullInterval = cmp.Or(c.tuning.pushPullInterval, time.Minute)
+	c.tuning.gossipToDeadTime = cmp.Or(c.tuning.gossipToDeadTime, 30*time.Second)
 	if c.tuning.lookupHost == nil {
 		c.tuning.lookupHost = func(ctx context.Context, host string) ([]netip.Addr, error) {
 			return net.DefaultResolver.LookupNetIP(ctx, "ip", host)

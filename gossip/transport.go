@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -126,13 +128,11 @@ func (t *transport) start() {
 	t.conns = map[*streamConn]struct{}{}
 	t.memberSlots, t.nonMemberSlots = door.New(maxMemberStreams), door.New(maxNonMemberStreams)
 	t.ctx, t.cancel = context.WithCancel(context.Background())
-	t.wg.Add(2)
-	go t.readPackets()
-	go t.acceptLoop()
+	t.wg.Go(t.readPackets)
+	t.wg.Go(t.acceptLoop)
 }
 
 func (t *transport) readPackets() {
-	defer t.wg.Done()
 	buf := make([]byte, 64<<10)
 	scratch := make([]byte, 0, maxUDPPayload)
 	for {
@@ -200,7 +200,6 @@ func (t *transport) sleep(d time.Duration) bool {
 }
 
 func (t *transport) acceptLoop() {
-	defer t.wg.Done()
 	for {
 		c, err := t.tcp.AcceptTCP()
 		if err != nil {
@@ -215,11 +214,9 @@ func (t *transport) acceptLoop() {
 			stream.Close()
 			continue
 		}
-		t.wg.Add(1)
-		go func() {
-			defer t.wg.Done()
+		t.wg.Go(func() {
 			t.receive(stream)
-		}()
+		})
 	}
 }
 
@@ -473,10 +470,7 @@ func (t *transport) StreamCh() <-chan net.Conn           { return t.streams }
 func (t *transport) Shutdown() error {
 	t.mu.Lock()
 	t.cancel()
-	var open []*streamConn
-	for stream := range t.conns {
-		open = append(open, stream)
-	}
+	open := slices.Collect(maps.Keys(t.conns))
 	t.mu.Unlock()
 	err := errors.Join(t.tcp.Close(), t.udp.Close())
 	for _, stream := range open {

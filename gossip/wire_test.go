@@ -361,7 +361,9 @@ func TestMemberlistLogIsSanitizedAndRateLimited(t *testing.T) {
 	var out bytes.Buffer
 	var count counters
 	now := time.Unix(1e9, 0)
-	w := &memberlistLogWriter{log: slog.New(slog.NewTextHandler(&out, nil)), counters: &count, panics: &panicHandler{}, now: func() time.Time { return now }, tokens: logBurst}
+	w := &memberlistLogWriter{log: slog.New(slog.NewTextHandler(&out, nil)), counters: &count, panics: &panicHandler{}}
+	w.limit = newLogLimiter(logRefillInterval, logBurst)
+	w.limit.now = func() time.Time { return now }
 	writeLine := func(s string) {
 		if n, err := w.Write([]byte(s)); n != len(s) || err != nil {
 			t.Fatal(n, err)

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -106,9 +107,5 @@ func (c *clockMonitor) isMuted(now time.Time) bool {
 }
 
 func (c *clockMonitor) sweep(now time.Time) {
-	for name, p := range c.peers {
-		if now.Sub(p.receivedAt).Abs() > clockSampleTTL {
-			delete(c.peers, name)
-		}
-	}
+	maps.DeleteFunc(c.peers, func(_ string, p *peerClock) bool { return now.Sub(p.receivedAt).Abs() > clockSampleTTL })
 }

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"encoding/binary"
 	"maps"
 	"math"
@@ -91,18 +92,10 @@ type evidenceStore struct {
 }
 
 func (s *evidenceStore) init(o EvidenceOptions) {
-	if o.Threshold == 0 {
-		o.Threshold = 100
-	}
-	if o.HalfLife == 0 {
-		o.HalfLife = time.Hour
-	}
-	if o.Floor == 0 {
-		o.Floor = 10
-	}
-	if o.Max == 0 {
-		o.Max = 200_000
-	}
+	o.Threshold = cmp.Or(o.Threshold, 100)
+	o.HalfLife = cmp.Or(o.HalfLife, time.Hour)
+	o.Floor = cmp.Or(o.Floor, 10)
+	o.Max = cmp.Or(o.Max, 200_000)
 	s.opts, s.firstRecord, s.originIDs, s.recordCounts, s.queued = o, map[sourceKey]uint32{}, map[string]uint16{}, map[uint16]int{}, map[sourceKey]bool{}
 }
 

@@ -147,17 +147,3 @@ func (s *knownSenderSync) allowMessage(from string, now time.Time) bool {
 	s.quotaUsedUntil[from] = at.Add(minKnownSendersInterval)
 	return true
 }
-
-// sweep removes the state of former members.
-func (s *knownSenderSync) sweep(members memberList) {
-	for name := range s.cursors {
-		if !members.contains(name) {
-			delete(s.cursors, name)
-		}
-	}
-	for name := range s.quotaUsedUntil {
-		if !members.contains(name) {
-			delete(s.quotaUsedUntil, name)
-		}
-	}
-}

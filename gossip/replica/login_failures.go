@@ -89,12 +89,3 @@ func (n *Node) onLoginFailures(from string, r *reader, now time.Time) error {
 	x.pending = append(x.pending, loginFailureReport{from, list})
 	return nil
 }
-
-// sweep removes the state of former members.
-func (s *loginFailureSync) sweep(members memberList) {
-	for name := range s.lastReceived {
-		if !members.contains(name) {
-			delete(s.lastReceived, name)
-		}
-	}
-}

@@ -260,19 +260,13 @@ func New(o Options) (*Node, error) {
 	if o.Datagram == 0 || o.Datagram > MaxDatagram {
 		o.Datagram = MaxDatagram
 	}
-	if o.Wire == 0 {
-		o.Wire = WireVersion
-	}
+	o.Wire = cmp.Or(o.Wire, WireVersion)
 	o.Datagram = max(o.Datagram, 512) // leave room for at least the message header
 	if o.News == nil && o.Learned != nil {
 		o.News = func(list []block.Entry) { o.Learned(slices.Clone(list)) }
 	}
-	if o.BreakerHosts == 0 {
-		o.BreakerHosts = 10
-	}
-	if o.BreakerTime == 0 {
-		o.BreakerTime = 10 * time.Minute
-	}
+	o.BreakerHosts = cmp.Or(o.BreakerHosts, 10)
+	o.BreakerTime = cmp.Or(o.BreakerTime, 10*time.Minute)
 	n := &Node{
 		opts: o, table: o.Table, logs: originLogMap{}, newestEpoch: map[string]uint64{}, rtts: map[string]*rttEstimator{}, receipts: map[string]receipt{}, alarms: alarmSet{},
 	}
@@ -423,6 +417,11 @@ func (m memberList) contains(name string) bool {
 	return ok
 }
 
+// deleteNonMembers removes the state of former members.
+func deleteNonMembers[V any](byName map[string]V, members memberList) {
+	maps.DeleteFunc(byName, func(name string, _ V) bool { return !members.contains(name) })
+}
+
 func (n *Node) queueMessage(to string, msg []byte) {
 	n.outbox = append(n.outbox, outgoingMessage{to, msg, len(msg) > n.opts.Datagram})
 }
@@ -534,13 +533,17 @@ func (n *Node) flushLog(l *originLog, now time.Time) {
 	}
 }
 
+// recordsHeader encodes the start of a kindRecords message for one of this node's logs, whose last entry is top.
+func (n *Node) recordsHeader(l *originLog, top uint64, now time.Time) []byte {
+	b := appendString(appendHeader(nil, kindRecords), n.opts.Node)
+	b = binary.BigEndian.AppendUint64(b, l.epoch)
+	b = binary.AppendUvarint(b, unixMillis(now))
+	return binary.AppendUvarint(b, top)
+}
+
 // encodePackets encodes an inclusive range of this node's own entries as datagrams, and also returns their total size.
 func (n *Node) encodePackets(l *originLog, from, to uint64, now time.Time) (packets [][]byte, total int) {
-	head := appendHeader(nil, kindRecords)
-	head = appendString(head, n.opts.Node)
-	head = binary.BigEndian.AppendUint64(head, l.epoch)
-	head = binary.AppendUvarint(head, unixMillis(now))
-	head = binary.AppendUvarint(head, to)
+	head := n.recordsHeader(l, to, now)
 	w := recordWriter{omitSummaries: len(n.v3Members) == 0}
 	finishPacket := func() {
 		if w.count > 0 {
@@ -590,13 +593,7 @@ func (n *Node) announceLastSeq(l *originLog, now time.Time) {
 		return
 	}
 	l.announcementsLeft--
-	b := appendHeader(nil, kindRecords)
-	b = appendString(b, n.opts.Node)
-	b = binary.BigEndian.AppendUint64(b, l.epoch)
-	b = binary.AppendUvarint(b, unixMillis(now))
-	b = binary.AppendUvarint(b, l.sentSeq)
-	var w recordWriter
-	w.buf = b
+	w := recordWriter{buf: n.recordsHeader(l, l.sentSeq, now)}
 	w.start(l.sentSeq, 0)
 	for _, to := range n.recipients(l) {
 		n.queueMessage(to, w.buf)
@@ -653,14 +650,9 @@ func (n *Node) Tick(now time.Time) {
 
 // sorted returns the logs ordered by origin and epoch, so that iteration is deterministic.
 func (m originLogMap) sorted() []*originLog {
-	list := make([]*originLog, 0, len(m))
-	for _, l := range m {
-		list = append(list, l)
-	}
-	slices.SortFunc(list, func(a, b *originLog) int {
+	return slices.SortedFunc(maps.Values(m), func(a, b *originLog) int {
 		return cmp.Or(strings.Compare(a.origin, b.origin), cmp.Compare(a.epoch, b.epoch))
 	})
-	return list
 }
 
 func (n *Node) sweep(now time.Time) {
@@ -683,16 +675,13 @@ func (n *Node) sweep(now time.Time) {
 		n.newestEpoch[k.origin] = max(n.newestEpoch[k.origin], l.baseEpoch())
 	}
 	n.clock.sweep(now)
-	maps.DeleteFunc(n.rtts, func(name string, _ *rttEstimator) bool { return !n.members.contains(name) })
-	maps.DeleteFunc(n.receipts, func(name string, _ receipt) bool { return !n.members.contains(name) })
-	for k, a := range n.alarms {
-		if now.Sub(a.Last).Abs() > 10*time.Minute {
-			delete(n.alarms, k)
-		}
-	}
+	deleteNonMembers(n.rtts, n.members)
+	deleteNonMembers(n.receipts, n.members)
+	maps.DeleteFunc(n.alarms, func(_ string, a Alarm) bool { return now.Sub(a.Last).Abs() > 10*time.Minute })
 	n.evidence.sweep(now)
-	n.knownSenders.sweep(n.members)
-	n.loginFailures.sweep(n.members)
+	deleteNonMembers(n.knownSenders.cursors, n.members)
+	deleteNonMembers(n.knownSenders.quotaUsedUntil, n.members)
+	deleteNonMembers(n.loginFailures.lastReceived, n.members)
 }
 
 // These are the format versions of the saved replication state. Version 2 differs only in that it includes the separate

@@ -1,6 +1,9 @@
 package replica
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // Stats describes the state of replication. The counters start at zero when the node starts.
 type Stats struct {
@@ -92,12 +95,11 @@ func (n *Node) Stats() Stats {
 	n.evidence.mu.Lock()
 	s.Evidence, s.EvidenceDropped = len(n.evidence.records)-n.evidence.freeCount, n.evidence.droppedCount
 	n.evidence.mu.Unlock()
-	suspended := map[string]bool{}
-	for _, name := range n.table.Suspended() {
-		suspended[name] = true
-	}
+	suspended := n.table.Suspended()
 	for _, l := range n.logs.sorted() {
-		o := OriginStats{Origin: l.origin, Epoch: l.epoch, Live: n.table.LogLen(l.origin, l.epoch), Top: max(l.highestSeq, l.known.highest()), Suspended: suspended[l.origin]}
+		o := OriginStats{Origin: l.origin, Epoch: l.epoch, Live: n.table.LogLen(l.origin, l.epoch)}
+		o.Top = max(l.highestSeq, l.known.highest())
+		o.Suspended = slices.Contains(suspended, l.origin)
 		if o.Lag = n.missingSeqs(l, now).count(); o.Lag > 0 {
 			o.LagSince = l.lag.since
 		}
