@@ -1,6 +1,7 @@
 package bpf
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -159,9 +160,7 @@ func (a *admission) setHoldBudget(perSecond int) error {
 	if err := checkHoldBudget(perSecond); err != nil {
 		return err
 	}
-	if perSecond == 0 {
-		perSecond = defaultHoldBudget
-	}
+	perSecond = cmp.Or(perSecond, defaultHoldBudget)
 	return a.withSYNDelay(func() error { a.storeHoldBudget(perSecond); return nil })
 }
 

@@ -96,22 +96,14 @@ func setAdmissionConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) erro
 		backlog = kernelOffsets().acceptBacklog
 		jiffiesPerSecond = hz
 	}
-	for _, v := range []struct {
-		name string
-		to   any
-	}{
-		{shieldVarNewConnections, on},
-		{shieldVarJiffiesPerSecond, jiffiesPerSecond},
-		{shieldVarFirstReportBudget, tokenBucketParams(waitingReportRate, waitingReportRate/2, hz)},
-		{shieldVarRetryReportBudget, tokenBucketParams(waitingReportRate, waitingReportRate, hz)},
-		{shieldVarBacklogAt, backlog},
-		{shieldVarLimitSource, tokenBucketParams(o.SYNPerSource, SourceBurst*o.SYNPerSource, hz)},
-		{shieldVarLimitTotal, tokenBucketParams(o.SYNTotal, TotalBurst*o.SYNTotal, hz)},
-		{shieldVarHoldFor, hold},
-	} {
-		if err := spec.Variables[v.name].Set(v.to); err != nil {
-			return fmt.Errorf("set %s: %w", v.name, err)
-		}
-	}
-	return nil
+	return setVariables(spec, map[string]any{
+		shieldVarNewConnections:    on,
+		shieldVarJiffiesPerSecond:  jiffiesPerSecond,
+		shieldVarFirstReportBudget: tokenBucketParams(waitingReportRate, waitingReportRate/2, hz),
+		shieldVarRetryReportBudget: tokenBucketParams(waitingReportRate, waitingReportRate, hz),
+		shieldVarBacklogAt:         backlog,
+		shieldVarLimitSource:       tokenBucketParams(o.SYNPerSource, SourceBurst*o.SYNPerSource, hz),
+		shieldVarLimitTotal:        tokenBucketParams(o.SYNTotal, TotalBurst*o.SYNTotal, hz),
+		shieldVarHoldFor:           hold,
+	})
 }

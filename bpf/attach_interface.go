@@ -207,14 +207,19 @@ func (a *attacher) updateProgram(dev netlink.Link, old hook, at Attachment) (Att
 	if err := old.Update(prog); err != nil {
 		return Attachment{}, explainAttachError(dev, at.Mode, err)
 	}
-	at, ok := old.attachment()
+	return liveAttachment(old)
+}
+
+var errInterfaceRemoved = errors.New("interface was removed")
+
+// liveAttachment returns the attachment of a hook that has just been created or updated.
+func liveAttachment(h hook) (Attachment, error) {
+	at, ok := h.attachment()
 	if !ok {
 		return Attachment{}, errInterfaceRemoved
 	}
 	return at, nil
 }
-
-var errInterfaceRemoved = errors.New("interface was removed")
 
 // switchXDPMode switches between native and generic XDP. The kernel does not allow both at once, so the interface is
 // briefly unprotected. If the new mode fails, the old one is restored.
@@ -317,11 +322,7 @@ func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment
 				a.log.Warn("cannot detach the old BPF program", "interface", dev.Attrs().Name, "err", err)
 			}
 		}
-		at, ok := f.attachment()
-		if !ok {
-			return Attachment{}, errInterfaceRemoved
-		}
-		return at, nil
+		return liveAttachment(f)
 	}
 	l, err := a.createLink(dev, mode, prog)
 	if err != nil {
@@ -373,9 +374,5 @@ func (a *attacher) pinLink(l link.Link, old hook, name string) (Attachment, erro
 		return Attachment{}, err
 	}
 	defer pinned.Close()
-	at, ok := pinned.attachment()
-	if !ok {
-		return Attachment{}, errInterfaceRemoved
-	}
-	return at, nil
+	return liveAttachment(pinned)
 }

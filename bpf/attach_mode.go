@@ -3,6 +3,7 @@ package bpf
 import (
 	"errors"
 	"fmt"
+	"unsafe"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/features"
@@ -119,13 +120,8 @@ func hasEthernet(dev netlink.Link) bool {
 // driverInfo returns the name and version of a device's driver. It uses the ethtool ioctl, because /sys shows the
 // devices of the network namespace in which it was mounted.
 func driverInfo(dev netlink.Link) (name, version string) {
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return "", ""
-	}
-	defer unix.Close(fd)
-	info, err := unix.IoctlGetEthtoolDrvinfo(fd, dev.Attrs().Name)
-	if err != nil {
+	info := unix.EthtoolDrvinfo{Cmd: unix.ETHTOOL_GDRVINFO}
+	if ethtool(dev.Attrs().Name, unsafe.Pointer(&info)) != nil {
 		return "", ""
 	}
 	return unix.ByteSliceToString(info.Driver[:]), unix.ByteSliceToString(info.Version[:])

@@ -1,6 +1,11 @@
 package bpf
 
-import "github.com/cilium/ebpf"
+import (
+	"maps"
+	"slices"
+
+	"github.com/cilium/ebpf"
+)
 
 // These are the pin names of the programs.
 const (
@@ -16,12 +21,7 @@ var programNames = map[string]string{xdpProgramPin: shieldProgMxshieldXdp, tcPro
 
 // isOwnProgram reports whether a program name from the kernel is that of an mxshield program.
 func isOwnProgram(name string) bool {
-	for _, own := range programNames {
-		if name == own {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(slices.Collect(maps.Values(programNames)), name)
 }
 
 // programs maps pin names to loaded programs.

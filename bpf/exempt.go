@@ -3,6 +3,7 @@ package bpf
 import (
 	"encoding/binary"
 	"fmt"
+	"net"
 	"net/netip"
 
 	"github.com/cilium/ebpf"
@@ -49,33 +50,15 @@ func setExemptConstants(spec *ebpf.CollectionSpec, list []netip.Prefix) error {
 	}
 	for _, p := range list {
 		// Build the netmask by truncating an all-ones address to the prefix length.
-		ones := netip.AddrFrom4([4]byte{255, 255, 255, 255})
-		if p.Addr().Is6() {
-			ones = netip.AddrFrom16([16]byte{255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255})
-		}
-		mask, err := ones.Prefix(p.Bits())
-		if err != nil {
-			return fmt.Errorf("exempt %s: %w", p, err)
-		}
+		mask := net.CIDRMask(p.Bits(), p.Addr().BitLen())
 		if p.Addr().Is4() {
-			var addr, m [1]uint32
-			words(p.Addr().AsSlice(), addr[:])
-			words(mask.Addr().AsSlice(), m[:])
-			v4[n4] = shieldExemptV4{Addr: addr[0], Mask: m[0]}
+			v4[n4] = shieldExemptV4{Addr: binary.NativeEndian.Uint32(p.Addr().AsSlice()), Mask: binary.NativeEndian.Uint32(mask)}
 			n4++
 		} else {
 			words(p.Addr().AsSlice(), v6[n6].Addr[:])
-			words(mask.Addr().AsSlice(), v6[n6].Mask[:])
+			words(mask, v6[n6].Mask[:])
 			n6++
 		}
 	}
-	for _, v := range []struct {
-		name string
-		to   any
-	}{{shieldVarExemptV4, v4}, {shieldVarExemptV6, v6}, {shieldVarExemptsV4, n4}, {shieldVarExemptsV6, n6}} {
-		if err := spec.Variables[v.name].Set(v.to); err != nil {
-			return fmt.Errorf("set %s: %w", v.name, err)
-		}
-	}
-	return nil
+	return setVariables(spec, map[string]any{shieldVarExemptV4: v4, shieldVarExemptV6: v6, shieldVarExemptsV4: n4, shieldVarExemptsV6: n6})
 }

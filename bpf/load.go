@@ -42,6 +42,16 @@ func parseELF() (*ebpf.CollectionSpec, error) {
 	return spec, nil
 }
 
+// setVariables sets global variables of the BPF programs by name.
+func setVariables(spec *ebpf.CollectionSpec, values map[string]any) error {
+	for name, value := range values {
+		if err := spec.Variables[name].Set(value); err != nil {
+			return fmt.Errorf("set %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
 // configuredSpec returns a copy of the ELF object with the options applied.
 func (b *generationBuilder) configuredSpec() (*ebpf.CollectionSpec, error) {
 	spec := b.elfSpec.Copy()

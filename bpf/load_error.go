@@ -30,8 +30,7 @@ const (
 
 // explainAttachError adds the likely cause and a hint to an error from attaching a program.
 func explainAttachError(dev netlink.Link, mode Mode, err error) error {
-	var errno unix.Errno
-	if errors.As(err, &errno) {
+	if errno, ok := errors.AsType[unix.Errno](err); ok {
 		// Keep only the errno, without the text that libraries wrap around it.
 		err = errno
 	}
@@ -163,12 +162,8 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 
 // mayBeMTUError reports whether err is one of the errors with which drivers reject XDP because the MTU is too large.
 func mayBeMTUError(err error) bool {
-	for _, e := range []error{unix.ERANGE, unix.EINVAL, unix.EFAULT, unix.E2BIG} {
-		if errors.Is(err, e) {
-			return true
-		}
-	}
-	return isXDPUnsupported(err)
+	return isXDPUnsupported(err) ||
+		errors.Is(err, unix.ERANGE) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EFAULT) || errors.Is(err, unix.E2BIG)
 }
 
 func readNICSettings(dev netlink.Link) nicSettings {

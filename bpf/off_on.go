@@ -1,6 +1,7 @@
 package bpf
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -107,9 +108,7 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 	var now []Attachment
 	var errs []error
 	for _, w := range want {
-		if w.Mode == "" {
-			w.Mode = Auto
-		}
+		w.Mode = cmp.Or(w.Mode, Auto)
 		at, err := a.attach(w.Interface, w.Mode)
 		if err != nil {
 			errs = append(errs, err)
