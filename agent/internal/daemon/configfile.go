@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -11,12 +12,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/google/renameio/v2"
-
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
 // A configFile manages the config file and a backup of its last valid version. An invalid file is an error when an
@@ -117,18 +117,9 @@ func (f *configFile) saveBackup() error {
 	return replacePrivateFile(f.backupPath, b)
 }
 
-// replacePrivateFile atomically replaces path with a file of mode 0600. Unlike renameio.WriteFile, it does not keep the
-// mode of the previous file.
+// replacePrivateFile atomically replaces path with a file of mode 0600.
 func replacePrivateFile(path string, data []byte) error {
-	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithPermissions(0o600))
-	if err != nil {
-		return err
-	}
-	defer f.Cleanup()
-	if _, err := f.Write(data); err != nil {
-		return err
-	}
-	return f.CloseAtomicallyReplace()
+	return store.WriteAtomically(path, func(w io.Writer) { _, _ = w.Write(data) }) // WriteAtomically reports write errors
 }
 
 // onStarted is called once the agent is running. It saves the backup, or warns that the agent is running on a fallback

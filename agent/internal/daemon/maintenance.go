@@ -70,11 +70,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 			lastExpire = now.Round(0)
 			m.core.Driver.Submit(engine.Tick{})
 			gc.adjust()
-			if text := m.core.Table.ClockProblem(); text == "" {
-				m.warnings.Clear("clock")
-			} else {
-				m.warnings.Warn("clock", text, nil)
-			}
+			m.warnings.Warn("clock", m.core.Table.ClockProblem(), nil)
 			if !orphansRemoved && !m.cfg.Frozen && !m.features.IsLoadingFeeds() && (m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil || now.Sub(m.core.StartTime) > maxOrphanCleanupDelay) {
 				// By now, the log lines from before a crash have been reread and the peers have resent their blocks, so
 				// the block table is complete. BPF map entries that are missing from the block table can be removed.

@@ -32,9 +32,9 @@ func NewWarnings(log *slog.Logger) *Warnings {
 	return &Warnings{log: log, warnings: map[string]string{}, lastLogged: map[string]time.Time{}}
 }
 
-// Warn raises a persistent warning in the status, and logs it if its text has changed.
+// Warn raises a persistent warning in the status, and logs it if its text has changed. An empty text removes it.
 func (w *Warnings) Warn(key, text string, err error) {
-	if w.Set(key, text, err) {
+	if w.Set(key, text, err) && text != "" {
 		args := []any{}
 		if err != nil {
 			args = append(args, "error", err)
@@ -43,6 +43,14 @@ func (w *Warnings) Warn(key, text string, err error) {
 			}
 		}
 		w.log.Warn(text, args...)
+	}
+}
+
+// WarnUnenforced raises the warning for a failed update of the BPF maps, unless err is nil. The block table retries
+// such an update, so the caller need not fail.
+func (w *Warnings) WarnUnenforced(err error) {
+	if err != nil {
+		w.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 	}
 }
 

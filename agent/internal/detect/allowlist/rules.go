@@ -88,9 +88,7 @@ func (r *Rules) Refresh(ctx context.Context, postfix bool) {
 	if slices.Equal(r.opts.Table.Never(), normalizeRules(list)) {
 		return
 	}
-	if err := r.opts.Table.SetNever(list, time.Now()); err != nil {
-		warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
-	}
+	warnings.WarnUnenforced(r.opts.Table.SetNever(list, time.Now()))
 	r.opts.OnChange(OwnAddrs(list), ownMXAddrs(list))
 }
 
@@ -142,11 +140,7 @@ func (r *Rules) queryPostfix(ctx context.Context) {
 			warnings.Clear("mynetworks")
 		}
 	}
-	if open := mtaconf.CheckOpenRelay(ctx, mta); open != "" {
-		warnings.Warn("open relay", open, nil)
-	} else {
-		warnings.Clear("open relay")
-	}
+	warnings.Warn("open relay", mtaconf.CheckOpenRelay(ctx, mta), nil)
 }
 
 // OwnAddrs returns this host's addresses and gateways, taken from the never-block rules in list. Package engine uses

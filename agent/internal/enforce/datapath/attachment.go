@@ -175,10 +175,8 @@ func (att *Attachment) attachLocked() (int, error) {
 	att.attached, att.scannedAt = on, time.Now()
 	if err = errors.Join(err, aerr); err != nil {
 		att.attached = nil
-		att.warnings.Warn("attach", "some interfaces are not protected by the eBPF filter", err)
-	} else {
-		att.warnings.Clear("attach")
 	}
+	att.warnings.Check("attach", "some interfaces are not protected by the eBPF filter", err)
 	var generic []string
 	for _, a := range on {
 		// If the config selects generic XDP, the status shows a note instead of a warning.

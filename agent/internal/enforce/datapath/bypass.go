@@ -3,6 +3,7 @@ package datapath
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -115,11 +116,7 @@ func (d *BypassDetector) bypassWarning() string {
 	for _, p := range d.bypasses {
 		paths[p.path]++
 	}
-	var list []string
-	for path := range paths {
-		list = append(list, path)
-	}
-	slices.SortFunc(list, func(a, b string) int { return cmp.Or(paths[b]-paths[a], strings.Compare(a, b)) })
+	list := slices.SortedFunc(maps.Keys(paths), func(a, b string) int { return cmp.Or(paths[b]-paths[a], strings.Compare(a, b)) })
 	last := slices.MaxFunc(d.bypasses, func(a, b bypass) int { return a.at.Compare(b.at) })
 	return fmt.Sprintf("%s reached the mail server in the last hour, most recently %s at %s: %s",
 		hint.Count(len(d.bypasses), "blocked client", "blocked clients"), last.source, last.at.Local().Format("15:04:05"), list[0])

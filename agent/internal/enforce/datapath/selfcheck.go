@@ -27,7 +27,6 @@ const SelfCheckInterval = time.Minute
 type SelfCheck struct {
 	opts       *Options
 	attachment *Attachment
-	ports      *Ports
 	logs       logMonitor
 
 	mu       sync.Mutex
@@ -142,10 +141,7 @@ func (s *SelfCheck) readCounters() (c PacketCounts, err error) {
 	if err != nil {
 		return c, err
 	}
-	for _, n := range counters {
-		c.Processed += n
-	}
-	c.Processed -= counters[bpf.PassTruncated] // a driver may put the headers where the program cannot read them
+	c.Processed = counters.Packets() - counters[bpf.PassTruncated] // a driver may put the headers where the program cannot read them
 	on, err := s.opts.Shield.Attachments()
 	if err != nil {
 		return c, err

@@ -102,9 +102,7 @@ func (h *Editor) applyAndSync(who string, e block.Entry) (block.Result, error) {
 
 // Block serves `mxshieldctl block`.
 func (h *Editor) Block(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
-	if dur == 0 {
-		dur = h.opts.Config.Block.Duration
-	}
+	dur = cmp.Or(dur, h.opts.Config.Block.Duration)
 	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Block, Until: expiryAfter(dur, forever), Reason: reason})
 }
 

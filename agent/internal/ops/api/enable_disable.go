@@ -81,9 +81,7 @@ func (h *Switch) On(who string) (string, error) {
 		return "", err
 	}
 	if h.opts.Shield != nil {
-		if err := datapath.Resync(h.opts.Shield, h.opts.Table, true, h.opts.Log); err != nil {
-			h.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
-		}
+		h.opts.Warnings.WarnUnenforced(datapath.Resync(h.opts.Shield, h.opts.Table, true, h.opts.Log))
 	}
 	if err := h.opts.Attachment.Attach(); err != nil {
 		return "", err

@@ -165,8 +165,7 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 		p.decisionSet.apply(new(decisionStream), false, now) // drops the decisions that have expired
 		p.applyDecisions(&p.decisionSet, err, now)
 		p.lastFullSync = time.Time{}
-		var later *fetch.RetryAfterError
-		if errors.As(err, &later) {
+		if later, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
 			return time.Until(later.Until)
 		}
 		p.failures++

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 )
 
 // lapiFixture combines a fake CrowdSec LAPI with a poller that queries it.
@@ -81,7 +82,7 @@ func (l *lapiFixture) poll(now time.Time) string {
 func (l *lapiFixture) blocked() string {
 	var all []string
 	list := l.table.lists["bad"].List
-	list.Each(func(p netip.Prefix) bool { all = append(all, formatPrefix(p)); return true })
+	list.Each(func(p netip.Prefix) bool { all = append(all, control.ShortPrefix(p)); return true })
 	return strings.Join(all, " ")
 }
 

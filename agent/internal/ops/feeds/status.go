@@ -2,9 +2,10 @@ package feeds
 
 import (
 	"fmt"
-	"net/netip"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
 )
 
 // State is the current status of a configured feed.
@@ -72,18 +73,10 @@ func formatKnownSenders(w *PendingList) string {
 	}
 	var list []string
 	for _, p := range w.Senders {
-		list = append(list, formatPrefix(p))
+		list = append(list, control.ShortPrefix(p))
 	}
 	if w.KnownSenders > len(list) {
 		list = append(list, "...")
 	}
 	return " (" + strings.Join(list, ", ") + ")"
-}
-
-// formatPrefix formats p, omitting the prefix length for a single address.
-func formatPrefix(p netip.Prefix) string {
-	if p.IsSingleIP() {
-		return p.Addr().String()
-	}
-	return p.String()
 }

@@ -138,8 +138,7 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 		return done, err
 	}
 	if err != nil {
-		// The block table retries the kernel update, so a warning is enough.
-		s.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
+		s.opts.Warnings.WarnUnenforced(err)
 		done.Unenforced = err.Error()
 	}
 	done.Feed = info
@@ -207,9 +206,7 @@ func (s *Store) RemoveFeed(user, name string) error {
 	if !found {
 		return &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("unknown feed %.64q", name), Hint: "run `mxshieldctl feed list` to see all feeds"}
 	}
-	if err != nil {
-		s.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
-	}
+	s.opts.Warnings.WarnUnenforced(err)
 	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, name+": removed")
 	if writeErr != nil {
 		return s.opts.State.WrapWriteError(writeErr)

@@ -72,10 +72,7 @@ func (s *Store) Put(list block.FeedList, write bool) (stored bool, err error) {
 	if err != nil && info.Name == "" {
 		return false, err
 	}
-	if err != nil {
-		// The block table retries the kernel update, so a warning is enough.
-		s.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
-	}
+	s.opts.Warnings.WarnUnenforced(err)
 	if writeErr != nil {
 		s.opts.Log.Warn("cannot save feed; after a restart it will be inactive until it is fetched again", "feed", list.Name, "error", writeErr)
 	}
@@ -85,9 +82,7 @@ func (s *Store) Put(list block.FeedList, write bool) (stored bool, err error) {
 // Remove removes a feed that is no longer configured.
 func (s *Store) Remove(name string) {
 	_, err, writeErr := s.removeFeedAndFile(name, time.Now())
-	if err != nil {
-		s.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
-	}
+	s.opts.Warnings.WarnUnenforced(err)
 	if writeErr != nil {
 		s.opts.Log.Warn("cannot delete feed file", "feed", name, "error", writeErr)
 	}
