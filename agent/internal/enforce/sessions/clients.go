@@ -18,7 +18,8 @@ type Client struct {
 // Clients returns the clients with an open connection to one of the ports.
 func (set *Set) Clients(ports []uint16) (list []Client, err error) {
 	err = set.dump(true, extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
-		list = append(list, Client{s.local.Port(), s.remote, hasReceivedData(findAttribute(attributes, attrInfo))})
+		info := parseTCPInfo(findAttribute(attributes, attrInfo))
+		list = append(list, Client{s.local.Port(), s.remote, hasReceivedData(&info)})
 	})
 	return list, err
 }
@@ -30,22 +31,12 @@ const (
 
 // hasReceivedData reports whether a struct tcp_info shows that data was received. It requires more than one byte,
 // because the kernel counts a FIN as one byte and every command of a mail protocol is longer.
-func hasReceivedData(info []byte) bool { return parseBytesReceived(info) > 1 }
+func hasReceivedData(info *unix.TCPInfo) bool { return info.Bytes_received > 1 }
 
-func parseBytesReceived(info []byte) uint64 {
-	return parseCounter(info, unsafe.Offsetof(unix.TCPInfo{}.Bytes_received))
-}
-
-func parseBytesSent(info []byte) uint64 {
-	return parseCounter(info, unsafe.Offsetof(unix.TCPInfo{}.Bytes_sent))
-}
-
-// parseCounter returns the 64-bit field at the given offset of a struct tcp_info, or 0 if the struct is too short.
-func parseCounter(info []byte, at uintptr) uint64 {
-	if len(info) < int(at)+8 {
-		return 0
-	}
-	return binary.NativeEndian.Uint64(info[at:])
+// parseTCPInfo decodes a struct tcp_info. The fields that an older kernel does not send are zero.
+func parseTCPInfo(b []byte) (info unix.TCPInfo) {
+	copy(unsafe.Slice((*byte)(unsafe.Pointer(&info)), unsafe.Sizeof(info)), b)
+	return info
 }
 
 // findAttribute returns the payload of the first netlink attribute of the given kind in b, or nil if there is none.

@@ -192,16 +192,16 @@ func (c *diagConn) appendEnded(list []Ended) []Ended {
 		if !s.parse(body) || s.remote.Port() == 0 { // a listening socket has no peer
 			continue
 		}
-		info := findAttribute(body[sizeofDiagMsg:], attrInfo)
-		segments, _ := parseSentSegments(info)
+		info := parseTCPInfo(findAttribute(body[sizeofDiagMsg:], attrInfo))
+		segments, _ := parseSentSegments(&info)
 		list = append(list, Ended{
 			Local:         s.local,
 			Peer:          s.remote.Addr(),
 			PeerPort:      s.remote.Port(),
-			PeerSentData:  hasReceivedData(info),
+			PeerSentData:  hasReceivedData(&info),
 			SentSegments:  segments,
-			SentBytes:     parseBytesSent(info),
-			ReceivedBytes: parseBytesReceived(info),
+			SentBytes:     info.Bytes_sent,
+			ReceivedBytes: info.Bytes_received,
 		})
 	}
 	return list

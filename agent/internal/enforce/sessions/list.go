@@ -1,11 +1,9 @@
 package sessions
 
 import (
-	"encoding/binary"
 	"errors"
 	"net/netip"
 	"time"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -44,20 +42,20 @@ func (s *Session) SocketAddr() (local netip.AddrPort, inContainer bool) {
 // List returns the open connections to the ports.
 func (set *Set) List(ports []uint16) (list []Session, err error) {
 	err = set.dump(true, extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
-		info := findAttribute(attributes, attrInfo)
-		sent, received, silent := parseIdleTimes(info)
+		info := parseTCPInfo(findAttribute(attributes, attrInfo))
+		sent, received, silent := parseIdleTimes(&info)
 		queued := sent
 		if s.inode != 0 {
 			queued = 0
 		}
-		segments, hasSent := parseSentSegments(info)
+		segments, hasSent := parseSentSegments(&info)
 		list = append(list, Session{
 			ID:        s.id,
-			Client:    Client{s.local.Port(), s.remote, hasReceivedData(info)},
+			Client:    Client{s.local.Port(), s.remote, hasReceivedData(&info)},
 			Local:     s.local.Addr(),
 			Accepted:  s.inode != 0, // a connection in the accept queue has no inode yet
 			QueueTime: queued, IdleTime: silent, SinceLastReply: sent, SinceReceived: received,
-			SentSegments: segments, HasSentData: hasSent, BytesReceived: parseBytesReceived(info),
+			SentSegments: segments, HasSentData: hasSent, BytesReceived: info.Bytes_received,
 			HasUnreadData: s.receiveQueue > 0, HasUnackedData: s.sendQueue > 0,
 			socket: *s,
 		})
@@ -68,35 +66,23 @@ func (set *Set) List(ports []uint16) (list []Session, err error) {
 // parseIdleTimes reads from a struct tcp_info how long ago this host last sent and received data, and how long the
 // client has been idle. Without such data, the times count from the creation of the connection (see
 // tcp_create_openreq_child in the kernel's net/ipv4/tcp_minisocks.c).
-func parseIdleTimes(info []byte) (sent, received, silent time.Duration) {
-	var i unix.TCPInfo
-	if len(info) < int(unsafe.Offsetof(i.Data_segs_out))+4 { // tcpi_data_segs_out was added in Linux 4.6
-		return 0, 0, 0
-	}
-	field := func(at uintptr) uint32 { return binary.NativeEndian.Uint32(info[at:]) }
-	sentAgo, receivedAgo := field(unsafe.Offsetof(i.Last_data_sent)), field(unsafe.Offsetof(i.Last_data_recv))
+func parseIdleTimes(info *unix.TCPInfo) (sent, received, silent time.Duration) {
+	sentAgo, receivedAgo := info.Last_data_sent, info.Last_data_recv
 	sent, received = time.Duration(sentAgo)*time.Millisecond, time.Duration(receivedAgo)*time.Millisecond
 	// Determine whether the server sent data last. The send and receive times can be equal, because the kernel's clock
 	// ticks in steps of up to 10 ms and a mail server replies faster than that. In that case, compare the segment
 	// counts: the server sends the greeting first, so it has sent more segments than the client if it has replied to
 	// every command.
-	last := sentAgo < receivedAgo || sentAgo == receivedAgo && field(unsafe.Offsetof(i.Data_segs_out)) > field(unsafe.Offsetof(i.Data_segs_in))
-	if last {
+	if sentAgo < receivedAgo || sentAgo == receivedAgo && info.Data_segs_out > info.Data_segs_in {
 		silent = sent
 	}
 	return sent, received, silent
 }
 
 // parseSentSegments reads Session.SentSegments and Session.HasSentData from a struct tcp_info.
-func parseSentSegments(info []byte) (segments int, hasSent bool) {
-	var i unix.TCPInfo
-	if len(info) < int(unsafe.Offsetof(i.Data_segs_out))+4 {
-		return 0, false
-	}
-	field := func(at uintptr) int { return int(binary.NativeEndian.Uint32(info[at:])) }
-	sent := field(unsafe.Offsetof(i.Data_segs_out))
+func parseSentSegments(info *unix.TCPInfo) (segments int, hasSent bool) {
 	// The retransmissions include those of the SYN-ACK, so the difference can be too low.
-	return max(0, sent-field(unsafe.Offsetof(i.Total_retrans))), sent > 0
+	return max(0, int(info.Data_segs_out)-int(info.Total_retrans)), info.Data_segs_out > 0
 }
 
 // Close closes the sessions and returns how many it closed. Their processes get an error and their clients a TCP reset.

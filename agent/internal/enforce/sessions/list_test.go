@@ -96,12 +96,12 @@ func TestClientIsIdleOnlyAfterServerReply(t *testing.T) {
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Last_data_recv):], c.received)
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Data_segs_out):], c.timesSent)
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Data_segs_in):], c.timesRecv)
-		sent, received, got := parseIdleTimes(info)
+		sent, received, got := parseIdleTimes(new(parseTCPInfo(info)))
 		if got != c.want || sent.Milliseconds() != int64(c.sent) || received.Milliseconds() != int64(c.received) {
 			t.Errorf("sent %d, received %d ms ago: got %s, %s and idle for %s, want %s", c.sent, c.received, sent, received, got, c.want)
 		}
 	}
-	if sent, received, silent := parseIdleTimes(info[:40]); sent != 0 || received != 0 || silent != 0 {
+	if sent, received, silent := parseIdleTimes(new(parseTCPInfo(info[:40]))); sent != 0 || received != 0 || silent != 0 {
 		t.Error("the short tcp_info of an old kernel was misread")
 	}
 }
@@ -112,7 +112,7 @@ func TestSentSegmentsExcludeRetransmissions(t *testing.T) {
 	for _, c := range [][3]uint32{{1, 0, 1}, {3, 2, 1}, {0, 1, 0}, {1, 1, 0}} { // sent, retransmitted, result
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Data_segs_out):], c[0])
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Total_retrans):], c[1])
-		if got, hasSent := parseSentSegments(info); got != int(c[2]) || hasSent != (c[0] > 0) {
+		if got, hasSent := parseSentSegments(new(parseTCPInfo(info))); got != int(c[2]) || hasSent != (c[0] > 0) {
 			t.Errorf("%d sent, %d retransmitted: got %d and %v, want %d and %v", c[0], c[1], got, hasSent, c[2], c[0] > 0)
 		}
 	}

@@ -10,6 +10,7 @@
 package sessions
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,12 +66,8 @@ type Closer struct {
 
 // New returns a Closer. It does nothing until Run is called.
 func New(o Options) *Closer {
-	if o.Interval == 0 {
-		o.Interval = time.Second
-	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
+	o.Interval = cmp.Or(o.Interval, time.Second)
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	return &Closer{opts: o, wakeup: wake.New(), pendingPrefixes: map[netip.Prefix]int{}}
 }
 

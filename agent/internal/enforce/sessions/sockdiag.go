@@ -40,7 +40,6 @@ const (
 // socket describes one TCP socket in a sock_diag dump.
 type socket struct {
 	family        uint8
-	state         uint8
 	local, remote netip.AddrPort // IPv4-mapped addresses are converted to IPv4
 	id            ID
 	receiveQueue  uint32 // unread bytes or, for a listening socket, the length of the accept queue
@@ -223,7 +222,7 @@ func (s *socket) parse(b []byte) bool {
 	if len(b) < sizeofDiagMsg {
 		return false
 	}
-	s.family, s.state = b[0], b[1]
+	s.family = b[0]
 	copy(s.id[:], b[4:])
 	s.receiveQueue = binary.NativeEndian.Uint32(b[56:])
 	s.sendQueue = binary.NativeEndian.Uint32(b[60:])
