@@ -8,13 +8,7 @@ import "time"
 type Stamp uint64
 
 // StampAt returns the first HLC timestamp in the millisecond of t.
-func StampAt(t time.Time) Stamp {
-	ms := t.UnixMilli()
-	if ms < 0 {
-		ms = 0
-	}
-	return Stamp(ms) << 16
-}
+func StampAt(t time.Time) Stamp { return Stamp(max(t.UnixMilli(), 0)) << 16 }
 
 // Time returns the wall-clock part of the timestamp, in UTC.
 func (s Stamp) Time() time.Time { return time.UnixMilli(int64(s >> 16)).UTC() }
@@ -36,19 +30,11 @@ const MaxAhead = time.Minute
 type hybridClock struct{ last Stamp }
 
 func (c *hybridClock) next(now time.Time) Stamp {
-	if s := StampAt(now); s > c.last {
-		c.last = s
-	} else {
-		c.last++ // a counter overflow carries into the milliseconds, which preserves the order
-	}
+	c.last = max(StampAt(now), c.last+1) // a counter overflow carries into the milliseconds, which preserves the order
 	return c.last
 }
 
-func (c *hybridClock) observe(s Stamp) {
-	if s > c.last {
-		c.last = s
-	}
-}
+func (c *hybridClock) observe(s Stamp) { c.last = max(c.last, s) }
 
 // NewEpoch returns the ID of a replication epoch, which is one run of a node's sequence numbers, that starts now. The
 // ID is a hybrid logical clock timestamp whose counter is taken from r, which should be random.

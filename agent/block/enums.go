@@ -2,6 +2,7 @@ package block
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -124,17 +125,10 @@ func enumName(names []string, i uint8) string {
 }
 
 func parseEnumName(to *uint8, names []string, what string, b []byte) error {
-	for i, n := range names {
-		if n != "" && n == string(b) {
-			*to = uint8(i)
-			return nil
-		}
+	if i := slices.Index(names, string(b)); i >= 0 && len(b) > 0 {
+		*to = uint8(i)
+		return nil
 	}
-	known := make([]string, 0, len(names))
-	for _, n := range names {
-		if n != "" {
-			known = append(known, n)
-		}
-	}
+	known := slices.DeleteFunc(slices.Clone(names), func(n string) bool { return n == "" })
 	return fmt.Errorf("unknown %s %q (valid values: %s)", what, b, strings.Join(known, ", "))
 }

@@ -81,22 +81,15 @@ func (s *Prefixes) sort() {
 	slices.Sort(s.v4)
 	slices.SortFunc(s.v6, comparePrefixKeys)
 	var last prefixKey
-	outside := func(k prefixKey) bool {
+	isCovered := func(k prefixKey) bool {
 		if last.bits > 0 && last.covers(k) {
-			return false
+			return true
 		}
 		last = k
-		return true
+		return false
 	}
-	n := 0
-	for _, v := range s.v4 {
-		if outside(decodeKey4(v)) {
-			s.v4[n] = v
-			n++
-		}
-	}
-	s.v4 = slices.Clip(s.v4[:n])
-	s.v6 = slices.Clip(slices.DeleteFunc(s.v6, func(k prefixKey) bool { return !outside(k) }))
+	s.v4 = slices.Clip(slices.DeleteFunc(s.v4, func(v uint64) bool { return isCovered(decodeKey4(v)) }))
+	s.v6 = slices.Clip(slices.DeleteFunc(s.v6, isCovered))
 }
 
 // Covers reports whether a prefix in the set covers p.

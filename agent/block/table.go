@@ -1,6 +1,7 @@
 package block
 
 import (
+	"cmp"
 	"errors"
 	"math"
 	"sync"
@@ -53,9 +54,7 @@ type Table struct {
 
 // New returns an empty table.
 func New(o Options) *Table {
-	if o.MaxEntries == 0 {
-		o.MaxEntries = 2 << 20
-	}
+	o.MaxEntries = cmp.Or(o.MaxEntries, 2<<20)
 	if o.Budget == (Budget{}) {
 		o.Budget = DefaultBudget
 	}

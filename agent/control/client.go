@@ -69,8 +69,7 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 	}
 	resp, err := c.http.Do(r)
 	if err != nil {
-		var u *url.Error
-		if errors.As(err, &u) {
+		if u, ok := errors.AsType[*url.Error](err); ok {
 			err = u.Err // omit the dummy URL http://mxshield from the message
 		}
 		var op *net.OpError

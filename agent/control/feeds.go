@@ -140,8 +140,7 @@ func ReadPrefixes(r io.Reader) (list block.Prefixes, err error) {
 		}
 	}
 	if err := in.Err(); err != nil {
-		var long *http.MaxBytesError
-		if errors.As(err, &long) {
+		if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 			return list, badRequest(fmt.Sprintf("the list is larger than %d MB", maxFeedSize>>20), "")
 		}
 		return list, badRequest(fmt.Sprintf("line %d: %s", n+1, truncateError(err)), "")

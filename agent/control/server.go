@@ -482,9 +482,7 @@ func truncateError(err error) string {
 func toAPIError(err error) *Error {
 	var e *Error
 	if errors.As(err, &e) {
-		if e.Status == 0 {
-			e.Status = http.StatusInternalServerError
-		}
+		e.Status = cmp.Or(e.Status, http.StatusInternalServerError)
 		return e
 	}
 	e = &Error{Status: http.StatusInternalServerError, Text: err.Error(), Hint: hint.Of(err)}

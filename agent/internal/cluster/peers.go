@@ -97,24 +97,20 @@ func findOrAddPeer(p *control.Peers, name string) *control.Peer {
 }
 
 func addGossipCounters(to map[string]uint64, c gossip.Counters) {
-	for k, n := range map[string]uint64{
+	maps.Copy(to, map[string]uint64{
 		"packets": c.Packets, "streams": c.Streams, "sent_packets": c.SentPackets, "sent_messages": c.SentMessages, "sent_streams": c.SentBatches,
 		"refused": c.Refused, "malformed": c.Malformed, "busy": c.Busy, "stranger": c.Stranger, "inbox_full": c.InboxFull,
 		"queue_full": c.QueueFull, "unsent": c.Unsent, "send_errors": c.SendErrors, "crashed": c.Crashed,
-	} {
-		to[k] = n
-	}
+	})
 }
 
 func addReplicaCounters(to map[string]uint64, s *replica.Stats) {
-	for k, n := range map[string]uint64{
+	maps.Copy(to, map[string]uint64{
 		"entries_merged": s.Merged, "entries_repaired": s.Repaired, "entries_early": s.Early, "entries_refused": s.Refused, "bursts_cut": s.Dropped,
 		"unknown_version": s.UnknownVersion, "unknown_kind": s.UnknownKind, "unknown_records": s.UnknownRecords, "messages_malformed": s.Malformed,
 		"pulls": s.Pulls, "pull_timeouts": s.Timeouts, "conflicts": s.Conflicts, "suspensions": s.Suspensions,
 		"evidence": uint64(s.Evidence), "evidence_dropped": s.EvidenceDropped,
-	} {
-		to[k] = n
-	}
+	})
 }
 
 // addWarnings adds warnings about cluster problems, such as unreachable peers or replication lag, to the given map.
@@ -244,8 +240,7 @@ var errNoCluster = &control.Error{Status: http.StatusConflict, Text: "this host 
 // toConflictError converts a gossip error that has a hint to an API error with status 409. It returns other errors
 // unchanged.
 func toConflictError(err error) error {
-	var h *gossip.HintError
-	if errors.As(err, &h) {
+	if h, ok := errors.AsType[*gossip.HintError](err); ok {
 		return &control.Error{Status: http.StatusConflict, Text: err.Error(), Hint: h.Hint}
 	}
 	return err

@@ -93,8 +93,7 @@ func isDomainName(s string) bool {
 func lookupHost(ctx context.Context, name string) (list []string, err error) {
 	found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
 	if err != nil {
-		var d *net.DNSError
-		if errors.As(err, &d) {
+		if d, ok := errors.AsType[*net.DNSError](err); ok {
 			return nil, errors.New(d.Err)
 		}
 		return nil, err

@@ -206,8 +206,7 @@ func firstLines(text []byte, n int) []byte {
 
 // wrapOldAgentError replaces the "no such request" error of a 0.1.0 agent with a hint to restart the agent.
 func wrapOldAgentError(err error) error {
-	var e *control.Error
-	if errors.As(err, &e) && e.Status == http.StatusNotFound && strings.HasPrefix(e.Text, "no such request") {
+	if e, ok := errors.AsType[*control.Error](err); ok && e.Status == http.StatusNotFound && strings.HasPrefix(e.Text, "no such request") {
 		return hint.New("run `systemctl restart mxshield-agent`", "the running agent is older than mxshieldctl and does not support this command")
 	}
 	return err

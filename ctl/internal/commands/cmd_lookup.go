@@ -43,9 +43,7 @@ func printLookup(to *terminal, l *control.Lookup) {
 			t += "no result: " + r.Why
 		default:
 			t += fmt.Sprintf("%s, %s", displayName(listResultNames, r.Says), join(r.Codes, " "))
-			if r.Words != "" {
-				t += " (" + r.Words + ")"
-			}
+			t += control.Parenthesize(r.Words)
 			if r.Points != 0 {
 				t += ", " + formatPoints(r.Points)
 			}

@@ -94,9 +94,7 @@ func printDNSBLStatus(p fieldPrinter, l *control.OwnListStatus) {
 	if l.Says == "listed" {
 		result += ", " + join(l.Codes, " ")
 	}
-	if l.Words != "" {
-		result += " (" + l.Words + ")"
-	}
+	result += control.Parenthesize(l.Words)
 	if !l.Checked.IsZero() {
 		result += ", checked " + formatTime(l.Checked)
 	}
@@ -137,9 +135,7 @@ func printReputation(to *terminal, r *control.Reputation, all bool) {
 				continue
 			}
 			result := displayName(listResultNames, l.Says)
-			if l.Words != "" {
-				result += " (" + l.Words + ")"
-			}
+			result += control.Parenthesize(l.Words)
 			if l.Why != "" {
 				result += "; latest query failed: " + l.Why
 			}

@@ -2,6 +2,7 @@ package web
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"embed"
 	"errors"
@@ -206,9 +207,7 @@ func (s *Server) serveAnswer(w http.ResponseWriter, r *http.Request, p pageData)
 func (s *Server) serveUnblock(w http.ResponseWriter, r *http.Request, p pageData) {
 	f := r.PostForm
 	req := control.UnblockRequest{Prefixes: []string{f.Get("prefix")}, Allow: f.Get("for"), Ticket: f.Get("ticket"), Person: p.Visitor.Name, Reason: f.Get("note")}
-	if req.Person == "" {
-		req.Person = f.Get("person")
-	}
+	req.Person = cmp.Or(req.Person, f.Get("person"))
 	s.submitChange(w, r, p, "/v1/unblock", req, url.Values{"q": {f.Get("prefix")}})
 }
 

@@ -1,6 +1,7 @@
 package accounts
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -68,9 +69,7 @@ func (p *accountSet) mergeAccounts(short, long string) {
 			y.FirstLogin, y.LastLogin, y.ActiveDays = min(x.FirstLogin, y.FirstLogin), max(x.LastLogin, y.LastLogin), max(x.ActiveDays, y.ActiveDays)
 		}
 	}
-	if to.EvictedNetworks == nil {
-		to.EvictedNetworks = from.EvictedNetworks
-	}
+	to.EvictedNetworks = cmp.Or(to.EvictedNetworks, from.EvictedNetworks)
 	newest := func(a, b uint32) int { return int(int64(b) - int64(a)) }
 	slices.SortFunc(to.Networks, func(x, y loginNetwork) int { return newest(x.LastLogin, y.LastLogin) })
 	to.Networks = to.Networks[:min(len(to.Networks), maxLoginNetworks)]

@@ -1,6 +1,9 @@
 package accounts
 
-import "net/netip"
+import (
+	"maps"
+	"net/netip"
+)
 
 // These are the trust levels of a source that fails to log in.
 const (
@@ -47,11 +50,7 @@ func (t *attemptLimiter) consumeAttempts(k attemptKey, kind, n int, now uint32) 
 
 // evict removes the buckets that are full again, and then arbitrary ones if that frees too little space.
 func (t *attemptLimiter) evict(now uint32) {
-	for k, free := range *t {
-		if free <= now {
-			delete(*t, k)
-		}
-	}
+	maps.DeleteFunc(*t, func(_ attemptKey, free uint32) bool { return free <= now })
 	for k := range *t {
 		if len(*t) < maxAttemptBuckets*7/8 {
 			return

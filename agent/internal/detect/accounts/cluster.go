@@ -1,6 +1,7 @@
 package accounts
 
 import (
+	"maps"
 	"slices"
 	"time"
 )
@@ -51,11 +52,7 @@ func (m peerReports) countFailingSources(hashLogin func(string) LoginHash, name 
 }
 
 func (m peerReports) sweep(now uint32) {
-	for name, h := range m {
-		if !isRecent(h.receivedAt, now, peerReportTTL) {
-			delete(m, name)
-		}
-	}
+	maps.DeleteFunc(m, func(_ string, h peerReport) bool { return !isRecent(h.receivedAt, now, peerReportTTL) })
 }
 
 // MergeLoginFailures stores the failure counts of a peer, replacing its previous ones.

@@ -2,6 +2,7 @@ package accounts
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -72,7 +73,7 @@ func (tr *Tracker) matchingNames(login string) (names []string) {
 }
 
 // namesNeedingAttention returns the accounts that an operator should review, most recently affected first.
-func (tr *Tracker) namesNeedingAttention(now uint32) (names []string) {
+func (tr *Tracker) namesNeedingAttention(now uint32) []string {
 	last := map[string]uint32{}
 	record := func(name string, at uint32) { last[name] = max(last[name], at) }
 	for _, c := range tr.cases {
@@ -94,11 +95,7 @@ func (tr *Tracker) namesNeedingAttention(now uint32) (names []string) {
 			}
 		}
 	}
-	for name := range last {
-		names = append(names, name)
-	}
-	slices.SortFunc(names, func(a, b string) int { return cmp.Or(cmp.Compare(last[b], last[a]), cmp.Compare(a, b)) })
-	return names
+	return slices.SortedFunc(maps.Keys(last), func(a, b string) int { return cmp.Or(cmp.Compare(last[b], last[a]), cmp.Compare(a, b)) })
 }
 
 // looksLikeSavedPassword reports whether the failures look like an outdated saved password rather than a user who

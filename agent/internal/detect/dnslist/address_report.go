@@ -3,6 +3,7 @@ package dnslist
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -93,14 +94,7 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 // isPolicyListing reports whether one of the return codes marks a policy listing, such as an end-user range in the
 // Spamhaus PBL. Such a listing is not evidence of abuse, but a mail server's address should not have one.
 func (l *List) isPolicyListing(codes []netip.Addr) bool {
-	for i := range l.Codes {
-		for _, a := range codes {
-			if l.Codes[i].isPolicy && l.Codes[i].Pattern.Match(a) {
-				return true
-			}
-		}
-	}
-	return false
+	return slices.ContainsFunc(l.Codes, func(c Code) bool { return c.isPolicy && slices.ContainsFunc(codes, c.Pattern.Match) })
 }
 
 // lookupTXT returns the list's TXT record for an address.

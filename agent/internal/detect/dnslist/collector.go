@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"time"
 )
 
@@ -107,10 +108,8 @@ func (c *Collector) Flush() {
 // enqueueBatch queues the new sources of a batch.
 func (e *Engine) enqueueBatch(list []compactAddr) {
 	now := e.opts.Now()
-	for rest := list; len(rest) > 0; {
-		n := min(len(rest), sourcesPerLock)
-		e.enqueueChunk(rest[:n], now)
-		rest = rest[n:]
+	for chunk := range slices.Chunk(list, sourcesPerLock) {
+		e.enqueueChunk(chunk, now)
 	}
 	select {
 	case e.freeBatches <- list:

@@ -12,6 +12,7 @@
 package dnslist
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -83,23 +84,14 @@ type Engine struct {
 
 // NewEngine returns an Engine, with defaults for unset options. It starts no goroutine.
 func NewEngine(o Options) *Engine {
-	def := func(n *int, v int) {
-		if *n <= 0 {
-			*n = v
-		}
-	}
-	def(&o.QueueSize, 10_000)
-	def(&o.Workers, 32)
-	def(&o.MaxSources, 32_768)
-	if o.Timeout <= 0 {
-		o.Timeout = 5 * time.Second
-	}
+	o.QueueSize = cmp.Or(max(o.QueueSize, 0), 10_000)
+	o.Workers = cmp.Or(max(o.Workers, 0), 32)
+	o.MaxSources = cmp.Or(max(o.MaxSources, 0), 32_768)
+	o.Timeout = cmp.Or(max(o.Timeout, 0), 5*time.Second)
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	if o.Skip == nil {
 		o.Skip = func(netip.Addr) bool { return false }
 	}
@@ -126,12 +118,8 @@ func (e *Engine) SetLists(lists []List) {
 	now := make([]*zone, 0, len(lists))
 	unchanged := 0
 	for _, l := range lists {
-		if l.Rate <= 0 {
-			l.Rate = DefaultRate
-		}
-		if l.DailyBudget <= 0 {
-			l.DailyBudget = DefaultDailyBudget
-		}
+		l.Rate = cmp.Or(max(l.Rate, 0), DefaultRate)
+		l.DailyBudget = cmp.Or(max(l.DailyBudget, 0), DefaultDailyBudget)
 		z := &zone{List: l, engine: e}
 		for i := range z.families {
 			z.families[i].state, z.families[i].firstCheckDone = Untested, make(chan struct{})

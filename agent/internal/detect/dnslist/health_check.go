@@ -90,10 +90,8 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 		return a
 	}
 	if !z.lacksListedTestEntry {
-		o := z.query(ctx, at(listedTestAddr), true)
+		o := z.testQuery(ctx, at(listedTestAddr), "the query for the list's test entry")
 		switch {
-		case o.err != nil:
-			return "the query for the list's test entry failed: " + o.err.Redacted(), z.lookupErrorHint(o.err), false
 		case o.reason != "":
 			return o.reason, o.hint, false
 		case o.unlisted && fam == 1:
@@ -108,10 +106,8 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 	if reason, hint = z.checkMTAList(ctx); reason != "" {
 		return reason, hint, false
 	}
-	o := z.query(ctx, at(unlistedTestAddr), true)
+	o := z.testQuery(ctx, at(unlistedTestAddr), "the query for the list's test entry")
 	switch {
-	case o.err != nil:
-		return "the query for the list's test entry failed: " + o.err.Redacted(), z.lookupErrorHint(o.err), false
 	case o.reason != "":
 		return o.reason, o.hint, false
 	case !o.unlisted:
@@ -132,10 +128,8 @@ func (z *zone) checkCanary(ctx context.Context, fam int) (reason, hint string) {
 	if fam == 1 {
 		a = toMappedIPv6(a)
 	}
-	o := z.query(ctx, a, true)
+	o := z.testQuery(ctx, a, "the list's health check")
 	switch {
-	case o.err != nil:
-		return "the list's health check failed: " + o.err.Redacted(), z.lookupErrorHint(o.err)
 	case o.reason != "":
 		return o.reason, o.hint
 	case !o.unlisted:
@@ -180,4 +174,13 @@ func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 		z.suspend(fam, reason, hint, 0)
 	}
 	return false
+}
+
+// testQuery queries a test address, bypassing the cache. A failed query is reported in the result's reason and hint.
+func (z *zone) testQuery(ctx context.Context, a netip.Addr, what string) queryResult {
+	o := z.query(ctx, a, true)
+	if o.err != nil {
+		o.reason, o.hint = what+" failed: "+o.err.Redacted(), z.lookupErrorHint(o.err)
+	}
+	return o
 }

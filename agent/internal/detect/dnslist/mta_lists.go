@@ -150,10 +150,8 @@ func (z *zone) checkMTAList(ctx context.Context) (reason, hint string) {
 		return "the list is published by mxshield, so blocks would confirm themselves", "no action is needed; the nodes of a cluster replicate their blocks directly"
 	}
 	for range maxRandomListed {
-		o := z.query(ctx, randomAddr(), true)
+		o := z.testQuery(ctx, randomAddr(), "the list's health check")
 		switch {
-		case o.err != nil:
-			return "the list's health check failed: " + o.err.Redacted(), z.lookupErrorHint(o.err)
 		case o.reason != "":
 			return o.reason, o.hint
 		case o.unlisted:

@@ -202,11 +202,7 @@ func (l *List) ErrorCode(a netip.Addr) (reason, hint string, ok bool) {
 	}
 	for i := range l.errorCodes {
 		if e := &l.errorCodes[i]; e.pattern.Match(a) {
-			hint = e.hint
-			if l.hint != "" {
-				hint = l.hint
-			}
-			return e.reason, hint, true
+			return e.reason, cmp.Or(l.hint, e.hint), true
 		}
 	}
 	return "", "", false

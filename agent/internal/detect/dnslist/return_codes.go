@@ -109,14 +109,11 @@ func (p *Pattern) addRange(i int, lo, hi string) error {
 }
 
 func parseOctet(s string) (int, error) {
-	if len(s) == 0 || len(s) > 3 || strings.Trim(s, "0123456789") != "" {
+	n, err := strconv.ParseUint(s, 10, 8)
+	if err != nil || len(s) > 3 {
 		return 0, fmt.Errorf("%q is not a number from 0 to 255", s)
 	}
-	n, _ := strconv.Atoi(s)
-	if n > 255 {
-		return 0, fmt.Errorf("%q is not a number from 0 to 255", s)
-	}
-	return n, nil
+	return int(n), nil
 }
 
 // PointsPerWeight is the score for a listing on a DNSBL that has weight 1 in postscreen's syntax. By default,

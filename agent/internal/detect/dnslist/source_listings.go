@@ -3,6 +3,7 @@ package dnslist
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -43,12 +44,7 @@ const (
 
 // Listed reports whether at least one list penalizes the source.
 func (f *Finding) Listed() bool {
-	for i := range f.Listings {
-		if f.Listings[i].Points > 0 {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(f.Listings, func(l Listing) bool { return l.Points > 0 })
 }
 
 // Describe formats the listings for display, as in "zen.spamhaus.org (SBL, XBL) +140".

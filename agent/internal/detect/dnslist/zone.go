@@ -13,6 +13,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 const (
@@ -157,15 +158,9 @@ func (z *zone) query(ctx context.Context, a netip.Addr, fresh bool) queryResult 
 	if !ok {
 		return queryResult{err: &resolve.Error{Kind: resolve.Stopped, Err: errOverBudget}}
 	}
-	if wait > 0 {
-		t := time.NewTimer(wait)
-		defer t.Stop()
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			z.releaseQuery(familyIndex(a))
-			return queryResult{err: &resolve.Error{Kind: resolve.Stopped, Err: errOverBudget}}
-		}
+	if wait > 0 && !task.Sleep(ctx, wait) {
+		z.releaseQuery(familyIndex(a))
+		return queryResult{err: &resolve.Error{Kind: resolve.Stopped, Err: errOverBudget}}
 	}
 	lookup := z.engine.opts.Resolver.Lookup
 	if fresh {

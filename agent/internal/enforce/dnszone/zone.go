@@ -26,6 +26,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -424,29 +425,12 @@ func parseReversedAddr(subdomain string) (a netip.Addr, partial bool) {
 }
 
 func parseNibble(l string) (byte, bool) {
-	if len(l) != 1 {
-		return 0, false
-	}
-	switch c := l[0]; {
-	case '0' <= c && c <= '9':
-		return c - '0', true
-	case 'a' <= c && c <= 'f':
-		return c - 'a' + 10, true
-	}
-	return 0, false
+	n := strings.Index("0123456789abcdef", l)
+	return byte(n), len(l) == 1 && n >= 0
 }
 
 // parseOctet parses a decimal number from 0 to 255 without leading zeros.
 func parseOctet(l string) (byte, bool) {
-	if len(l) == 0 || len(l) > 3 || len(l) > 1 && l[0] == '0' {
-		return 0, false
-	}
-	n := 0
-	for _, c := range []byte(l) {
-		if c < '0' || c > '9' {
-			return 0, false
-		}
-		n = n*10 + int(c-'0')
-	}
-	return byte(n), n <= 255
+	n, err := strconv.ParseUint(l, 10, 8)
+	return byte(n), err == nil && (len(l) == 1 || l[0] != '0')
 }

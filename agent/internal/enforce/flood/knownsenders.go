@@ -9,6 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/bpf"
 )
 
 // clientClass determines how a source is treated during a flood.
@@ -37,11 +38,7 @@ func (ctl *controller) syncKnownSenders(context.Context) {
 		known, _ = senders.Changes(now, true)
 		err = ctl.shield.SetKnownSenders(appendExempt(known, exempt))
 	}
-	if err != nil {
-		ctl.warnings.Warn("flood known", "cannot write the known senders to the eBPF filter, so they may be delayed in a flood", err)
-	} else {
-		ctl.warnings.Clear("flood known")
-	}
+	ctl.warnings.Check("flood known", "cannot write the known senders to the eBPF filter, so they may be delayed in a flood", err)
 	if n := senders.EvictedToday(); n > 0 {
 		ctl.warnings.Warn("flood room", fmt.Sprintf("the table of known senders is full: %s evicted today and may be delayed in a flood", hint.Count(n, "sender was", "senders were")), nil)
 	} else {
@@ -52,12 +49,11 @@ func (ctl *controller) syncKnownSenders(context.Context) {
 	ctl.clientClasses, ctl.stats.Known = exempt, senders.ReportedCount()
 }
 
-// exemptSources returns the sources that the scorer exempts from automatic blocks, except those that are exempt only on
-// the submission ports.
+// exemptSources returns the sources that the scorer exempts from automatic blocks on the group's ports.
 func (ctl *controller) exemptSources(now time.Time) map[netip.Prefix]clientClass {
 	all := map[netip.Prefix]clientClass{}
 	for _, s := range ctl.opts.History.Exemptions(now) {
-		if !s.SubmissionOnly {
+		if !s.SubmissionOnly || ctl.group.scope == bpf.ScopeSubmission {
 			all[sourceOf(s.Prefix.Addr())] = exemptClient
 		}
 	}
@@ -92,9 +88,6 @@ func (ctl *controller) classify(a netip.Addr) clientClass {
 
 // explainKnownSender returns the reason why a source is never delayed during a flood, or "" if it may be delayed.
 func (ctl *controller) explainKnownSender(a netip.Addr) string {
-	if ctl == nil {
-		return ""
-	}
 	if s := ctl.opts.History.Standing(a, time.Now()); s.IsKnownSender() {
 		return "known sender, never delayed: " + s.Reasons.String()
 	}

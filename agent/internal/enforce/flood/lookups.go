@@ -3,6 +3,7 @@ package flood
 import (
 	"context"
 	"errors"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -197,11 +198,7 @@ func (l *lookups) storeLocked(a netip.Addr, id identity, expiresAt time.Time) {
 func (l *lookups) expire(now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for a, c := range l.cache {
-		if now.After(c.expiresAt) {
-			delete(l.cache, a)
-		}
-	}
+	maps.DeleteFunc(l.cache, func(_ netip.Addr, c cachedIdentity) bool { return now.After(c.expiresAt) })
 	if len(l.cache) == 0 {
 		l.cache = nil // frees the map's memory
 	}

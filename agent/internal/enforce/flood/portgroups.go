@@ -131,10 +131,7 @@ func (ctl *controller) refresh(ctx context.Context) {
 // are exempt from blocks because many users log in from them. An address with fewer users is only a known sender; see
 // syncKnownSenders.
 func (ctl *controller) refreshExemptSources(now time.Time) {
-	all := map[netip.Prefix]clientClass{}
-	for _, s := range ctl.opts.History.Exemptions(now) {
-		all[sourceOf(s.Prefix.Addr())] = exemptClient
-	}
+	all := ctl.exemptSources(now)
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	ctl.clientClasses, ctl.stats.Known = all, ctl.opts.History.Senders.ReportedCount()

@@ -12,9 +12,6 @@ import (
 
 // addStatus adds the flood statistics and warnings of this port group to the status.
 func (ctl *controller) addStatus(to *control.Status, warnings map[string]string) {
-	if ctl == nil {
-		return
-	}
 	ctl.addDetectabilityNote(to)
 	ctl.mu.Lock()
 	s := ctl.stats
@@ -35,9 +32,6 @@ func (ctl *controller) addStatus(to *control.Status, warnings map[string]string)
 // explainDelay describes how the flood affects an address, as a phrase such as "is delayed until ...". It returns ""
 // if the address is not affected.
 func (ctl *controller) explainDelay(a netip.Addr) string {
-	if ctl == nil {
-		return ""
-	}
 	now := time.Now()
 	ctl.mu.Lock()
 	state := ctl.state

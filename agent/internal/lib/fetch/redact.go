@@ -25,8 +25,7 @@ func (f *redactedError) Unwrap() error { return f.kind }
 // redactError returns a version of err that is safe to display. Errors from package http contain the whole URL, and
 // some contain the proxy's password.
 func (c *Client) redactError(ctx context.Context, err error) error {
-	var u *url.Error
-	if errors.As(err, &u) {
+	if u, ok := errors.AsType[*url.Error](err); ok {
 		err = u.Err
 	}
 	if ctx.Err() == context.DeadlineExceeded {

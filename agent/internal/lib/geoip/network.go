@@ -4,6 +4,7 @@
 package geoip
 
 import (
+	"cmp"
 	"strconv"
 	"strings"
 	"unicode"
@@ -21,9 +22,7 @@ func (n *Network) fillMissing(o Network) {
 	if n.AS == 0 {
 		n.AS, n.Name = o.AS, o.Name
 	}
-	if n.Country == "" {
-		n.Country = o.Country
-	}
+	n.Country = cmp.Or(n.Country, o.Country)
 }
 
 // parseRecord extracts a Network from a database record. Field names vary by vendor. MaxMind and DB-IP use

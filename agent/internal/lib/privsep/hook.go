@@ -162,7 +162,7 @@ func (c *HookCall) run(ctx context.Context, uid int) (output string, err error) 
 	cmd := Command(ctx, path, c.Args...)
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "MXSHIELD_NODE=" + c.Node}
 	cmd.Dir = "/"
-	var head cappedBuffer
+	head := headBuffer{limit: 200}
 	var tail TailBuffer
 	cmd.Stdout = io.MultiWriter(&head, &tail)
 	cmd.Stderr = cmd.Stdout
@@ -191,13 +191,3 @@ func ResolveHookProgram(path string, uid int) (string, error) {
 	}
 	return path, nil
 }
-
-// cappedBuffer keeps the first 200 bytes written to it.
-type cappedBuffer struct{ buf bytes.Buffer }
-
-func (c *cappedBuffer) Write(p []byte) (int, error) {
-	c.buf.Write(p[:min(len(p), 200-c.buf.Len())])
-	return len(p), nil
-}
-
-func (c *cappedBuffer) String() string { return c.buf.String() }

@@ -14,7 +14,7 @@ func Output(ctx context.Context, name string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	cmd := Command(ctx, name, args...)
-	var out headBuffer
+	out := headBuffer{limit: 64 << 10}
 	var stderr TailBuffer
 	cmd.Stdout, cmd.Stderr = &out, &stderr
 	if err := cmd.Run(); err != nil {
@@ -29,12 +29,15 @@ func Output(ctx context.Context, name string, args ...string) (string, error) {
 	return out.String(), nil
 }
 
-// headBuffer keeps the first 64 KiB written to it. The buffer is not embedded, because its ReadFrom method would bypass
-// the limit.
-type headBuffer struct{ buf bytes.Buffer }
+// headBuffer keeps the first limit bytes written to it. The buffer is not embedded, because its ReadFrom method would
+// bypass the limit.
+type headBuffer struct {
+	buf   bytes.Buffer
+	limit int
+}
 
 func (f *headBuffer) Write(p []byte) (int, error) {
-	f.buf.Write(p[:min(len(p), 64<<10-f.buf.Len())])
+	f.buf.Write(p[:min(len(p), f.limit-f.buf.Len())])
 	return len(p), nil
 }
 

@@ -23,6 +23,7 @@
 package resolve
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -210,15 +211,9 @@ func New(o Options) (*Resolver, error) {
 	def(&o.MinTTL, time.Minute)
 	def(&o.MaxTTL, time.Hour)
 	def(&o.NegativeTTL, time.Hour)
-	if o.Concurrency <= 0 {
-		o.Concurrency = 128
-	}
-	if o.CacheBytes <= 0 {
-		o.CacheBytes = 16 << 20
-	}
-	if o.ResolvConf == "" {
-		o.ResolvConf = ConfPath
-	}
+	o.Concurrency = cmp.Or(max(o.Concurrency, 0), 128)
+	o.CacheBytes = cmp.Or(max(o.CacheBytes, 0), 16<<20)
+	o.ResolvConf = cmp.Or(o.ResolvConf, ConfPath)
 	if o.Dial == nil {
 		o.Dial = (&net.Dialer{}).DialContext
 	}
@@ -347,15 +342,13 @@ func (r *Resolver) joinOrStartQuery(q question, fresh, hasSlot bool) (*inflightQ
 	f := &inflightQuery{done: make(chan struct{})}
 	r.inflight[q] = f
 	order := r.serverOrderLocked(now)
-	r.wg.Add(1)
-	go func() {
-		defer r.wg.Done()
+	r.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(r.ctx, r.opts.TotalTimeout)
 		f.answer, f.err = r.queryWithRecover(ctx, q, order)
 		cancel()
 		<-r.slots
 		r.finishQuery(q, f)
-	}()
+	})
 	return f, nil, nil
 }
 

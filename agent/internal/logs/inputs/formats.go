@@ -78,7 +78,8 @@ func CheckFormats(ctx context.Context, cfg *config.Config, opened []tail.Input, 
 		}
 		parser := maillog.New(maillog.Options{Formats: cfg.Formats})
 		parser.SwitchLog(in.ID(), mta)
-		kinds, lines := parseLastBlock(ctx, in, parser)
+		kinds := map[maillog.Kind]bool{}
+		lines := parseLastBlock(ctx, in, parser, func(e *maillog.Event) { kinds[e.Kind] = true })
 		namesInput := func(l format.Log) bool { return in.ID() == "file:"+l.File || in.ID() == "journal:"+l.Unit }
 		for _, f := range cfg.Formats.Formats {
 			if lines == 0 || !parser.MatchedFormat(f.Name) && !slices.ContainsFunc(f.Logs, namesInput) {
@@ -93,20 +94,19 @@ func CheckFormats(ctx context.Context, cfg *config.Config, opened []tail.Input, 
 	}
 }
 
-// parseLastBlock parses the end of a log. It returns the kinds of the events and the number of lines.
-func parseLastBlock(ctx context.Context, in tail.Input, parser *maillog.Parser) (kinds map[maillog.Kind]bool, lines int) {
-	ctx, stop := context.WithTimeout(ctx, 5*time.Second)
+// parseLastBlock parses the end of a log and calls f for each event. It returns the number of lines.
+func parseLastBlock(ctx context.Context, in tail.Input, parser *maillog.Parser, f func(*maillog.Event)) (lines int) {
+	ctx, stop := context.WithTimeout(ctx, 5*time.Second) // journalctl can be slow
 	defer stop()
-	kinds = map[maillog.Kind]bool{}
 	blocks, _ := tail.ReadBackward(ctx, []tail.Input{in}, func([]byte) bool { return true }, nil)
 	for b := range blocks {
 		var e maillog.Event
 		for line := range bytes.Lines(b.Text) {
 			if lines++; parser.Parse(line, b.RefTime, &e) {
-				kinds[e.Kind] = true
+				f(&e)
 			}
 		}
 		break
 	}
-	return kinds, lines
+	return lines
 }

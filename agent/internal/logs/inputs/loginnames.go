@@ -1,10 +1,7 @@
 package inputs
 
 import (
-	"bytes"
 	"context"
-	"iter"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -60,19 +57,7 @@ func CheckLoginNames(ctx context.Context, inputs []tail.Input, p func(name, form
 		return
 	}
 	var names LoginNameStats
-	var e maillog.Event
-	parser := maillog.New(maillog.Options{})
-	ctx, stop := context.WithTimeout(ctx, 5*time.Second) // journalctl can be slow
-	defer stop()
-	blocks, _ := tail.ReadBackward(ctx, inputs, func([]byte) bool { return true }, nil)
-	next, end := iter.Pull(blocks)
-	defer end()
-	newest, _ := next() // an empty block if the log is empty
-	for line := range bytes.Lines(newest.Text) {
-		if parser.Parse(line, newest.RefTime, &e) {
-			names.Observe(&e)
-		}
-	}
+	parseLastBlock(ctx, inputs[0], maillog.New(maillog.Options{}), names.Observe)
 	for _, text := range names.Warnings() {
 		p("", "note: %s", text)
 	}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -121,15 +122,7 @@ func decodeCheckpoint(b []byte) (checkpoint, error) {
 
 // validCursor reports whether s is safe to pass to journalctl: it must be empty, or printable ASCII without spaces.
 func validCursor(s string) bool {
-	if len(s) > maxCursorLen {
-		return false
-	}
-	for i := range len(s) {
-		if s[i] <= ' ' || s[i] >= 0x7f {
-			return false
-		}
-	}
-	return true
+	return len(s) <= maxCursorLen && !strings.ContainsFunc(s, func(c rune) bool { return c <= ' ' || c >= 0x7f })
 }
 
 func headHash(head []byte) string {

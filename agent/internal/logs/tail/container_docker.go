@@ -1,10 +1,12 @@
 package tail
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -14,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/bounded"
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
@@ -65,15 +68,7 @@ func newContainerStore(root string) *containerStore {
 }
 
 func readJSON(path string, v any) error {
-	const maxSize = 4 << 20
-	fi, err := os.Stat(path)
-	if err != nil {
-		return err
-	}
-	if !fi.Mode().IsRegular() || fi.Size() > maxSize {
-		return fmt.Errorf("read %s: not a regular file, or too large", path)
-	}
-	b, err := os.ReadFile(path)
+	b, err := bounded.ReadFile(path, 4<<20)
 	if err != nil {
 		return err
 	}
@@ -107,11 +102,7 @@ func (d *containerStore) list() (all []container, err error) {
 			}
 		}
 	}
-	for dir := range d.cache {
-		if !seen[dir] {
-			delete(d.cache, dir)
-		}
-	}
+	maps.DeleteFunc(d.cache, func(dir string, _ cachedContainer) bool { return !seen[dir] })
 	return append(all, d.listPodman()...), errors.Join(errs...)
 }
 
@@ -126,10 +117,10 @@ func (d *containerStore) readDockerContainer(dir string) (container, error) {
 		return k.container, nil
 	}
 	var conf struct {
-		ID, Name, Path, LogPath string
-		Args                    []string
-		State                   struct{ Running bool }
-		Config                  struct {
+		ID, Name, Path string
+		Args           []string
+		State          struct{ Running bool }
+		Config         struct {
 			ExposedPorts map[string]struct{}
 			Labels       map[string]string
 		}
@@ -237,9 +228,7 @@ func mailContainers(all []container) (mail, proxies []container) {
 	named := map[string]bool{}
 	called := func(c container) bool {
 		word := c.service
-		if word == "" {
-			word = c.name
-		}
+		word = cmp.Or(word, c.name)
 		return mailServerNamePattern.MatchString(word) && !auxiliaryNamePattern.MatchString(word)
 	}
 	for _, c := range all {

@@ -148,13 +148,11 @@ func (a *AutoDiscovery) Run(ctx context.Context, _ []byte, out chan<- Batch) err
 				return nil
 			}
 		case <-timer.C:
-			discovering.Add(1)
-			go func() {
-				defer discovering.Done()
+			discovering.Go(func() {
 				if found, err := Discover(ctx, a.opts.Discover); err == nil { // Discover fails only if ctx is done
 					results <- found
 				}
-			}()
+			})
 		case found := <-results:
 			a.mu.Lock()
 			busy := time.Since(a.lastLineAt) < pause

@@ -3,6 +3,7 @@ package tail
 import (
 	"bytes"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -79,13 +80,7 @@ func readFileEnd(f *os.File, n int64) ([]byte, time.Time, error) {
 }
 
 // serverIndexes returns the indexes in daemons of the mail servers that have lines in the sample.
-func (p *logSample) serverIndexes() (list []int) {
-	for server := range p.lastMessages {
-		list = append(list, server)
-	}
-	slices.Sort(list)
-	return list
-}
+func (p *logSample) serverIndexes() []int { return slices.Sorted(maps.Keys(p.lastMessages)) }
 
 // sharesLines reports whether p contains one of the last lines that the mail server has in the sample o. Syslog can
 // write the same line to several files.

@@ -116,21 +116,14 @@ func (g *Glob) Status() Status {
 		if p.State == Failed || p.State == Reading && s.State == Following {
 			s.State = p.State
 		}
-		if p.LastError != "" {
-			s.LastError = p.LastError
-		}
+		s.LastError = cmp.Or(p.LastError, s.LastError)
 	}
 	return s
 }
 
 // Parts returns the status of each file, sorted by path.
 func (g *Glob) Parts() []Status {
-	g.mu.Lock()
-	list := make([]*globFile, 0, len(g.files))
-	for _, p := range g.files {
-		list = append(list, p)
-	}
-	g.mu.Unlock()
+	list := g.followedFiles()
 	slices.SortFunc(list, func(a, b *globFile) int { return strings.Compare(a.path, b.path) })
 	out := make([]Status, len(list))
 	for i, p := range list {
@@ -157,7 +150,7 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	w.opts.File.hub = hub
 	defer func() {
 		stop()
-		for _, p := range w.followedFiles() {
+		for _, p := range w.glob.followedFiles() {
 			<-p.done
 		}
 		g.updateStatus(func(s *Status) { s.State, s.Detail = Stopped, "" })
@@ -238,14 +231,10 @@ func (w *globRunner) collectFinalPositions() {
 	}
 }
 
-func (w *globRunner) followedFiles() []*globFile {
-	w.glob.mu.Lock()
-	defer w.glob.mu.Unlock()
-	out := make([]*globFile, 0, len(w.glob.files))
-	for _, p := range w.glob.files {
-		out = append(out, p)
-	}
-	return out
+func (g *Glob) followedFiles() []*globFile {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return slices.Collect(maps.Values(g.files))
 }
 
 // forward sends a file's batch to out. It returns false when ctx is done.
@@ -274,7 +263,7 @@ func (w *globRunner) sendCaughtUp(out chan<- Batch) bool {
 	if w.caughtUp {
 		return true
 	}
-	for _, p := range w.followedFiles() {
+	for _, p := range w.glob.followedFiles() {
 		if p.caughtUp {
 			continue
 		}

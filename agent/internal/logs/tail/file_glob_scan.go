@@ -70,7 +70,7 @@ func (w *globRunner) forgetDeletedExcess(present map[string]bool, out chan<- Bat
 // rotated logs. It returns false when ctx is done.
 func (w *globRunner) forgetObsolete(present map[string]bool, out chan<- Batch) bool {
 	now := time.Now()
-	for _, p := range w.followedFiles() {
+	for _, p := range w.glob.followedFiles() {
 		select {
 		case err := <-p.done: // Run has returned, so the path is not a regular file
 			p.done <- err
@@ -147,7 +147,7 @@ func (w *globRunner) missingLogs(present map[string]bool) (found []globMatch) {
 // selectFiles returns the files in found that fit within MaxFiles, preferring the most recently written, and the number
 // of files left out. It fails only if ctx is done.
 func (w *globRunner) selectFiles(found []globMatch, out chan<- Batch) (chosen []globMatch, left int, err error) {
-	left = max(0, len(found)+len(w.followedFiles())-w.opts.MaxFiles)
+	left = max(0, len(found)+len(w.glob.followedFiles())-w.opts.MaxFiles)
 	if left == 0 {
 		return found, 0, nil
 	}
@@ -190,7 +190,7 @@ func (w *globRunner) startFiles(found []globMatch) {
 
 // updateStatus updates the status of the glob itself.
 func (w *globRunner) updateStatus(ignored, left int) {
-	n := len(w.followedFiles())
+	n := len(w.glob.followedFiles())
 	w.glob.updateStatus(func(s *Status) {
 		s.State, s.Detail = Following, hint.Count(n, "file", "files")
 		s.Missing, s.HiddenByProtectHome = n == 0, false
@@ -272,7 +272,7 @@ func rotatedBases(name string) (out []string) {
 // file, it stops following an older one that has been read to the end, and keeps that file's checkpoint.
 func (w *globRunner) makeRoom(found []globMatch, out chan<- Batch) ([]globMatch, error) {
 	idle := map[*globFile]time.Time{}
-	for _, p := range w.followedFiles() {
+	for _, p := range w.glob.followedFiles() {
 		if fi, err := os.Stat(p.path); err == nil {
 			if st := p.input.Status(); st.State == Following && st.Lag == 0 && st.Detail == "" && p.checkpoint != nil {
 				idle[p] = fi.ModTime()
@@ -280,7 +280,7 @@ func (w *globRunner) makeRoom(found []globMatch, out chan<- Batch) ([]globMatch,
 		}
 	}
 	for i, m := range found {
-		if len(w.followedFiles())+i < w.opts.MaxFiles {
+		if len(w.glob.followedFiles())+i < w.opts.MaxFiles {
 			continue
 		}
 		var oldest *globFile
@@ -305,7 +305,7 @@ func (w *globRunner) makeRoom(found []globMatch, out chan<- Batch) ([]globMatch,
 // symlink may just have changed.
 func (w *globRunner) inodesInUse() map[uint64]bool {
 	inos := map[uint64]bool{}
-	for _, p := range w.followedFiles() {
+	for _, p := range w.glob.followedFiles() {
 		for _, ino := range p.inodes {
 			inos[ino] = true
 		}

@@ -392,7 +392,7 @@ func TestGlobSkipsNewTargetOfFollowedSymlink(t *testing.T) {
 	must(t, os.Symlink("new.log", at("linked.log")))
 	appendTo(t, at("new.log"), "2\n")
 	w.scan(out)
-	if p := w.followedFiles(); len(p) != 1 || p[0].path != at("linked.log") {
+	if p := w.glob.followedFiles(); len(p) != 1 || p[0].path != at("linked.log") {
 		t.Errorf("%d files are followed, %s", len(p), p[0].path)
 	}
 }
@@ -412,8 +412,8 @@ func TestGlobResumesFileRenamedJustBeforeScan(t *testing.T) {
 	if !w.scan(make(chan Batch, 1)) {
 		t.Fatal("scan returned false")
 	}
-	if m, err := decodeCheckpoint(w.followedFiles()[0].checkpoint); err != nil || len(m.Files) != 1 || m.Files[0].Offset != 2 {
-		t.Errorf("checkpoint %s, %v", w.followedFiles()[0].checkpoint, err)
+	if m, err := decodeCheckpoint(w.glob.followedFiles()[0].checkpoint); err != nil || len(m.Files) != 1 || m.Files[0].Offset != 2 {
+		t.Errorf("checkpoint %s, %v", w.glob.followedFiles()[0].checkpoint, err)
 	}
 }
 

@@ -2,6 +2,7 @@ package tail
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -121,25 +122,16 @@ func decodeRecord(b []byte) (journalRecord, error) {
 		line = append(line, ']')
 	}
 	line = append(line, ": "...)
-	for _, c := range message {
-		switch {
-		case c == '\n' || c == '\r' || c == '\t':
-			c = ' '
-		case c < ' ' || c == 0x7f:
-			c = '?'
-		}
-		line = append(line, c)
-	}
-	r.line = line
+	start := len(line)
+	r.line = append(line, message...)
+	replaceControlChars(r.line[start:])
 	return r, nil
 }
 
 // appendWord appends at most limit bytes of s as one word of a log line header. Spaces, brackets, colons and bytes that
 // are not printable ASCII become underscores. If s is empty, fallback is used.
 func appendWord(b []byte, s, fallback string, limit int) []byte {
-	if s == "" {
-		s = fallback
-	}
+	s = cmp.Or(s, fallback)
 	for i := range min(len(s), limit) {
 		c := s[i]
 		if c <= ' ' || c >= 0x7f || c == '[' || c == ']' || c == ':' {

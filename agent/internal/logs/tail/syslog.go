@@ -252,6 +252,12 @@ func (r *syslogReader) receive(ctx context.Context) error {
 // senders append, and replaces control characters that could start a second line.
 func cleanDatagram(b []byte) []byte {
 	b = bytes.TrimRight(b, "\r\n\x00")
+	replaceControlChars(b)
+	return b
+}
+
+// replaceControlChars replaces line breaks and tabs with spaces, and other control characters with question marks.
+func replaceControlChars(b []byte) {
 	for i, c := range b {
 		switch {
 		case c == '\n' || c == '\r' || c == '\t':
@@ -260,7 +266,6 @@ func cleanDatagram(b []byte) []byte {
 			b[i] = '?'
 		}
 	}
-	return b
 }
 
 // skipPRI returns b without its leading syslog <PRI> field.

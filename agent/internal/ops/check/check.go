@@ -236,6 +236,7 @@ func (c *checker) printPaths() {
 // describePlan describes how the BPF program would be attached to an interface, for example "eth0: native XDP,
 // falling back to tcx".
 func describePlan(plan bpf.Plan) string {
+	xdpNames := map[bpf.Mode]string{bpf.Native: "native XDP", bpf.Generic: "generic XDP"}
 	var modes []string
 	if plan.Under != "" {
 		modes = append(modes, "native XDP on parent interface "+plan.Under)
@@ -244,18 +245,13 @@ func describePlan(plan bpf.Plan) string {
 		if mode == bpf.Native && plan.Under != "" {
 			continue // native XDP was already listed for the VLAN's parent device
 		}
-		modes = append(modes, map[bpf.Mode]string{bpf.Native: "native XDP", bpf.Generic: "generic XDP"}[mode])
-		if modes[len(modes)-1] == "" {
-			modes[len(modes)-1] = string(mode)
-		}
+		modes = append(modes, cmp.Or(xdpNames[mode], string(mode)))
 	}
 	text := plan.Interface + ": " + modes[0]
 	if len(modes) > 1 {
 		text += ", falling back to " + strings.Join(modes[1:], ", then ")
 	}
-	if plan.Why != "" {
-		text += " (" + plan.Why + ")"
-	}
+	text += control.Parenthesize(plan.Why)
 	if plan.Under != "" || plan.Ways[0] == bpf.Native {
 		text += "; with some drivers, the first native attach briefly takes the link down"
 	}

@@ -3,6 +3,7 @@ package complaints
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -158,13 +159,10 @@ func (c *Counter) Len() int {
 }
 
 // Sources returns all sources with complaints.
-func (c *Counter) Sources() (list []netip.Prefix) {
+func (c *Counter) Sources() []netip.Prefix {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for source := range c.sources {
-		list = append(list, source)
-	}
-	return list
+	return slices.Collect(maps.Keys(c.sources))
 }
 
 // Expire removes complaints that are older than a day.
@@ -178,11 +176,7 @@ func (c *Counter) expireLocked(now time.Time) {
 	for source := range c.sources {
 		c.filterEntries(source, func(e *complaintRecord) bool { return isRecent(e.At, now) })
 	}
-	for r, a := range c.reporters {
-		if !isRecent(a.windowStart, now) {
-			delete(c.reporters, r)
-		}
-	}
+	maps.DeleteFunc(c.reporters, func(_ uint64, a reporterActivity) bool { return !isRecent(a.windowStart, now) })
 }
 
 // filterEntries removes those complaints about a source for which keep returns false.

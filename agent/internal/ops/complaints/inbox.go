@@ -1,6 +1,7 @@
 package complaints
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -154,9 +155,7 @@ func (in *Inbox) submit(ctx context.Context, caller string, r control.Complaint)
 // parseRequest determines which client and message a complaint is about.
 func (in *Inbox) parseRequest(caller string, r control.Complaint) (*pendingComplaint, error) {
 	name := strings.ToLower(r.Reporter)
-	if name == "" {
-		name = caller
-	}
+	name = cmp.Or(name, caller)
 	a := &pendingComplaint{done: make(chan struct{}), reporter: in.reporterID(name)}
 	if r.Address.IsValid() {
 		if in.isInternal(r.Address) {

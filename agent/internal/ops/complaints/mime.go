@@ -7,6 +7,7 @@ import (
 	"mime"
 	"mime/multipart"
 	"mime/quotedprintable"
+	"slices"
 	"strings"
 )
 
@@ -77,12 +78,7 @@ func splitMail(text []byte) (h header, body []byte) {
 
 // isFieldName reports whether b is a valid header field name (RFC 5322, section 2.2).
 func isFieldName(b []byte) bool {
-	for _, c := range b {
-		if c <= ' ' || c > '~' {
-			return false
-		}
-	}
-	return len(b) > 0
+	return len(b) > 0 && !slices.ContainsFunc(b, func(c byte) bool { return c <= ' ' || c > '~' })
 }
 
 // trimPreamble removes what programs put before a message: a byte order mark, empty lines and the mbox "From " line.
@@ -142,12 +138,7 @@ func (p *mimeParts) collectParts(h header, body io.Reader, depth int) {
 // isMailFile reports whether a part is an .eml file. Outlook attaches messages in this form.
 func isMailFile(h header, params map[string]string) bool {
 	_, more, _ := mime.ParseMediaType(h.get("content-disposition"))
-	for _, name := range []string{params["name"], more["filename"]} {
-		if strings.HasSuffix(strings.ToLower(name), ".eml") {
-			return true
-		}
-	}
-	return false
+	return strings.HasSuffix(strings.ToLower(params["name"]), ".eml") || strings.HasSuffix(strings.ToLower(more["filename"]), ".eml")
 }
 
 // decodeBody undoes a part's transfer encoding. If the part is damaged, it returns the content before the damage.

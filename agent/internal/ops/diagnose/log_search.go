@@ -36,7 +36,7 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 	}
 	c.answer.Passed, c.answer.Refused = toAPILogMatch(found.Accepted), toAPILogMatch(found.Rejected)
 	if r := found.Rejected; r != nil {
-		c.loggedRejectionVerb = rejectionVerb(r.Kind, Reply(r.Line))
+		c.loggedRejectionVerb = rejectionVerb(r.Kind, FindReply(r.Line))
 	}
 	return found.Sources
 }

@@ -25,7 +25,7 @@ func parseLoggedRejections(text string) (list []Rejection) {
 		if len(list) == maxMatches || !parser.Parse([]byte(line), time.Now(), &e) || !isRejection(e.Kind) && !e.DNSBLFailed || bytes.Contains([]byte(line), eximPTRWarning) {
 			continue
 		}
-		r := Rejection{Client: Host{Addr: e.Source}, Reply: findReply(line), Kind: e.Kind, DNSBLFailed: e.DNSBLFailed}
+		r := Rejection{Client: Host{Addr: e.Source}, Reply: FindReply(line), Kind: e.Kind, DNSBLFailed: e.DNSBLFailed}
 		if m := syslogHost().FindStringSubmatch(line); m != nil {
 			r.By.Name = strings.ToLower(m[1])
 		}
@@ -149,11 +149,12 @@ func parseReportedRejections(flatText, reporter string) (list []Rejection) {
 			h := hostFromMatch(flatText, m)
 			// In "the mail system at host ...", Postfix refers to itself, not to the destination.
 			if h.Known() && !strings.HasSuffix(flatText[:m[0]], "system at ") {
-				list = mergeRejection(list, Rejection{By: h, Reply: findReply(textAfter(flatText, m[1])), NoResponse: isConnectionFailure(flatText, m[0], m[1])})
+				reply := FindReply(textAfter(flatText, m[1]))
+				list = mergeRejection(list, Rejection{By: h, Reply: reply, NoResponse: isConnectionFailure(flatText, m[0], m[1])})
 			}
 		}
 	}
-	reply := findReply(flatText)
+	reply := FindReply(flatText)
 	for i := range list {
 		if list[i].Reply == "" && !list[i].NoResponse {
 			list[i].Reply = reply
@@ -232,15 +233,9 @@ func mergeRejection(list []Rejection, r Rejection) []Rejection {
 	for i := range list {
 		o := &list[i]
 		if o.By.Name != "" && o.By.Name == r.By.Name || o.By.Addr.IsValid() && o.By.Addr == r.By.Addr {
-			if !o.By.Addr.IsValid() {
-				o.By.Addr = r.By.Addr
-			}
-			if o.By.Name == "" {
-				o.By.Name = r.By.Name
-			}
-			if o.Reply == "" {
-				o.Reply = r.Reply
-			}
+			o.By.Addr = cmp.Or(o.By.Addr, r.By.Addr)
+			o.By.Name = cmp.Or(o.By.Name, r.By.Name)
+			o.Reply = cmp.Or(o.Reply, r.Reply)
 			o.NoResponse = o.Reply == "" && (o.NoResponse || r.NoResponse)
 			return list
 		}
@@ -264,7 +259,7 @@ var connectionFailurePattern = lazyRegexp(`(?i)timed? ?out|timeout|no route to h
 
 func isConnectionFailure(flatText string, from, to int) bool {
 	text := flatText[max(0, from-40):min(len(flatText), to+120)]
-	return connectionFailurePattern().MatchString(text) && findReply(text) == ""
+	return connectionFailurePattern().MatchString(text) && FindReply(text) == ""
 }
 
 // These patterns match an SMTP reply: a reply code, an enhanced status code (RFC 3463) or both, followed by text.
@@ -277,8 +272,8 @@ var (
 
 const maxReplyLength, maxDNSBLErrorLength = 200, 512
 
-// findReply returns the first SMTP reply in text.
-func findReply(text string) string {
+// FindReply returns the first SMTP reply in text.
+func FindReply(text string) string {
 	text = strings.TrimSpace(text)
 	m := basicReplyPattern().FindStringSubmatch(text)
 	if m == nil {
@@ -302,6 +297,3 @@ func findReply(text string) string {
 	}
 	return strings.TrimRight(replyText, " '\")>")
 }
-
-// Reply returns the SMTP reply in a log line, including its code, or "" if there is none.
-func Reply(line string) string { return findReply(line) }

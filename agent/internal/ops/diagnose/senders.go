@@ -182,8 +182,7 @@ func (f *senderFinder) isSPFStrict(name string) bool {
 const maxRedirects = 10
 
 func describeDNSError(err error) string {
-	var e *resolve.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*resolve.Error](err); ok {
 		return e.Kind.String()
 	}
 	return err.Error()

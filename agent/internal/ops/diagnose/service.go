@@ -6,6 +6,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -116,10 +117,7 @@ func (c *inquiry) diagnosePrefix(p netip.Prefix) {
 
 // diagnoseName diagnoses a helpdesk query about a host name, a mail domain or one email address in that domain.
 func (c *inquiry) diagnoseName(name, mailbox string) {
-	c.answer.About = name
-	if mailbox != "" {
-		c.answer.About = mailbox
-	}
+	c.answer.About = cmp.Or(mailbox, name)
 	// Check first whether the name belongs to this site, because the DNS timeout may expire during the log search.
 	own := c.Site.hasName(name) || c.acceptsMailFor(name)
 	unknown := c.checkSendersOf(name, mailbox)

@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"regexp"
@@ -91,7 +92,7 @@ func describeLogEvent(f *logsearch.Match) string {
 	if f.Node != "" && describeKind(f.Kind) == "" {
 		return "see the log on " + f.Node + " for the reason"
 	}
-	return describeRejection(f.Kind, Reply(f.Line))
+	return describeRejection(f.Kind, FindReply(f.Line))
 }
 
 // concludeFromFindings sets the diagnosis's result code and summary sentence, based on the sending hosts and log events
@@ -392,9 +393,7 @@ func (c *inquiry) lastBlockedSender() (sender string, at time.Time) {
 }
 
 func externalRejectionText(by string, r Rejection) string {
-	if by == "" {
-		by = "another server"
-	}
+	by = cmp.Or(by, "another server")
 	if r.NoResponse {
 		return "There was no response from " + by + ". That is not one of your servers."
 	}

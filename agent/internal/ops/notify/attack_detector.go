@@ -2,6 +2,7 @@ package notify
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -182,11 +183,7 @@ func (a *attackDetector) isOngoing(now time.Time) bool {
 	if !a.StartedAt.IsZero() && now.Sub(a.LastActive) < resolveTimeout {
 		return a.BlockRate.exceedsBaseline(ongoingAttackFactor, minAttackBlocks/2) || a.DropRate.exceedsBaseline(ongoingAttackFactor, minAttackDroppedPackets/2)
 	}
-	for n, last := range a.lastBlockByNetwork {
-		if now.Sub(last) > windowMinutes*time.Minute {
-			delete(a.lastBlockByNetwork, n)
-		}
-	}
+	maps.DeleteFunc(a.lastBlockByNetwork, func(_ netip.Prefix, last time.Time) bool { return now.Sub(last) > windowMinutes*time.Minute })
 	a.StartedAt = time.Time{}
 	if !a.BlockRate.exceedsBaseline(minAttackFactor, minAttackBlocks) && !a.DropRate.exceedsBaseline(minAttackFactor, minAttackDroppedPackets) {
 		return false

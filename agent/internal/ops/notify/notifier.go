@@ -119,12 +119,7 @@ func New(o Options) *Notifier {
 
 // HasRecipients reports whether any channel other than a hook is configured.
 func (n *Notifier) HasRecipients() bool {
-	for _, b := range n.outboxes {
-		if !b.channel.isHook {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(n.outboxes, func(b *outbox) bool { return !b.channel.isHook })
 }
 
 // RecordBlock counts a source that this host has blocked. The block counts toward attack detection only if fresh is
@@ -322,20 +317,12 @@ func (n *Notifier) SendTest(ctx context.Context, now time.Time) []TestResult {
 		ID: newID(), Time: now, Event: "test", State: StateReport, Subject: "test notification; no action needed",
 		Lines: []string{"This is a test notification from mxshield on " + Sanitize(n.opts.Node, 64) + ". Alerts will be delivered the same way."},
 	}
-	var list []TestResult
-	for _, b := range n.outboxes {
-		if !b.channel.isHook {
-			list = append(list, TestResult{Kind: b.channel.Kind, To: b.channel.To})
-		}
-	}
+	outboxes := slices.DeleteFunc(slices.Clone(n.outboxes), func(b *outbox) bool { return b.channel.isHook })
+	list := make([]TestResult, len(outboxes))
 	var all task.Group
-	i := 0
-	for _, b := range n.outboxes {
-		if b.channel.isHook {
-			continue
-		}
+	for i, b := range outboxes {
 		a := &list[i]
-		i++
+		a.Kind, a.To = b.channel.Kind, b.channel.To
 		all.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 			defer cancel()

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/timetext"
 )
@@ -56,7 +57,8 @@ func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, responsePerio
 	var on, by []string
 	for _, s := range lists {
 		if s.Result == dnslist.Listed && now.Sub(s.Checked) <= h.maxGap { // ignores stale listings, such as from a defunct DNSBL
-			on, by = append(on, s.List), append(by, fmt.Sprintf("%s%s since %s", s.List, inParentheses(s.Answer.Description), formatDate(s.Since)))
+			on = append(on, s.List)
+			by = append(by, fmt.Sprintf("%s%s since %s", s.List, control.Parenthesize(s.Answer.Description), formatDate(s.Since)))
 		}
 	}
 	before := describeEndedListings(slices.DeleteFunc(slices.Clone(x.Listings), func(l Listing) bool { return l.Open && slices.Contains(on, l.List) }))
@@ -111,13 +113,6 @@ func (h *historyStore) unresponsiveLists(lists []ListStatus, now time.Time) stri
 
 func (h *historyStore) isUnresponsive(s *ListStatus, now time.Time) bool {
 	return s.Result == dnslist.Unknown || s.Result != dnslist.NoIPv6 && now.Sub(s.Checked).Abs() > h.maxGap
-}
-
-func inParentheses(s string) string {
-	if s == "" {
-		return ""
-	}
-	return " (" + s + ")"
 }
 
 func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }

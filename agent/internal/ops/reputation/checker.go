@@ -22,6 +22,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
@@ -55,16 +56,8 @@ const (
 	Changed  = "changed" // still listed, but with different return codes
 )
 
-// An Event records that a DNSBL listing started, ended or changed.
-type Event struct {
-	Time    time.Time    `json:"time"`
-	Address netip.Addr   `json:"address"`
-	List    string       `json:"list"`
-	What    string       `json:"what"`
-	Codes   []netip.Addr `json:"codes,omitempty"`
-	Words   string       `json:"words,omitempty"`
-	TXT     string       `json:"txt,omitempty"` // the DNSBL's TXT record; untrusted, so quote it for display
-}
+// An Event records that a DNSBL listing started, ended or changed. Its TXT is untrusted, so quote it for display.
+type Event = control.ReputationEvent
 
 // ListStatus is the status of one address on one DNSBL.
 type ListStatus struct {

@@ -139,9 +139,7 @@ func (m *Monitor) Report(a netip.Addr, limit int) (control.Reputation, error) {
 		}
 		rep.Own = append(rep.Own, x)
 	}
-	for _, e := range w.Events(a, limit) {
-		rep.Events = append(rep.Events, control.ReputationEvent(e))
-	}
+	rep.Events = append(rep.Events, w.Events(a, limit)...)
 	for _, l := range w.Listings(a, limit) {
 		rep.Listings = append(rep.Listings, control.OwnListing{Address: l.Address, List: l.List, From: l.From, Until: l.Until, Open: l.Open, Codes: l.Codes, Words: l.Words})
 	}
