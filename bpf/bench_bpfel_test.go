@@ -38,6 +38,9 @@ const (
 	benchMapSamplesLost       = "samples_lost"
 	benchMapSeen              = "seen"
 	benchMapState             = "state"
+	benchMapTrialState        = "trial_state"
+	benchMapTrialSyns         = "trial_syns"
+	benchMapTrials            = "trials"
 	benchMapVisits            = "visits"
 	benchMapWaiting           = "waiting"
 	benchMapWaits             = "waits"
@@ -73,6 +76,8 @@ const (
 	benchVarPortBits          = "port_bits"
 	benchVarPorts             = "ports"
 	benchVarRetryReportBudget = "retry_report_budget"
+	benchVarTrialBudget       = "trial_budget"
+	benchVarTrialLease        = "trial_lease"
 )
 
 // loadBench returns the embedded CollectionSpec for bench.
@@ -151,6 +156,9 @@ type benchMapSpecs struct {
 	SamplesLost  *ebpf.MapSpec `ebpf:"samples_lost"`
 	Seen         *ebpf.MapSpec `ebpf:"seen"`
 	State        *ebpf.MapSpec `ebpf:"state"`
+	TrialState   *ebpf.MapSpec `ebpf:"trial_state"`
+	TrialSyns    *ebpf.MapSpec `ebpf:"trial_syns"`
+	Trials       *ebpf.MapSpec `ebpf:"trials"`
 	Visits       *ebpf.MapSpec `ebpf:"visits"`
 	Waiting      *ebpf.MapSpec `ebpf:"waiting"`
 	Waits        *ebpf.MapSpec `ebpf:"waits"`
@@ -186,6 +194,8 @@ type benchVariableSpecs struct {
 	PortBits          *ebpf.VariableSpec `ebpf:"port_bits"`
 	Ports             *ebpf.VariableSpec `ebpf:"ports"`
 	RetryReportBudget *ebpf.VariableSpec `ebpf:"retry_report_budget"`
+	TrialBudget       *ebpf.VariableSpec `ebpf:"trial_budget"`
+	TrialLease        *ebpf.VariableSpec `ebpf:"trial_lease"`
 }
 
 // benchObjects contains all objects after they have been loaded into the kernel.
@@ -230,6 +240,9 @@ type benchMaps struct {
 	SamplesLost  *ebpf.Map `ebpf:"samples_lost"`
 	Seen         *ebpf.Map `ebpf:"seen"`
 	State        *ebpf.Map `ebpf:"state"`
+	TrialState   *ebpf.Map `ebpf:"trial_state"`
+	TrialSyns    *ebpf.Map `ebpf:"trial_syns"`
+	Trials       *ebpf.Map `ebpf:"trials"`
 	Visits       *ebpf.Map `ebpf:"visits"`
 	Waiting      *ebpf.Map `ebpf:"waiting"`
 	Waits        *ebpf.Map `ebpf:"waits"`
@@ -259,6 +272,9 @@ func (m *benchMaps) Close() error {
 		m.SamplesLost,
 		m.Seen,
 		m.State,
+		m.TrialState,
+		m.TrialSyns,
+		m.Trials,
 		m.Visits,
 		m.Waiting,
 		m.Waits,
@@ -295,6 +311,8 @@ type benchVariables struct {
 	PortBits          *ebpf.Variable `ebpf:"port_bits"`
 	Ports             *ebpf.Variable `ebpf:"ports"`
 	RetryReportBudget *ebpf.Variable `ebpf:"retry_report_budget"`
+	TrialBudget       *ebpf.Variable `ebpf:"trial_budget"`
+	TrialLease        *ebpf.Variable `ebpf:"trial_lease"`
 }
 
 // benchPrograms contains all programs after they have been loaded into the kernel.

@@ -37,6 +37,9 @@ const (
 	brokenMapSamplesLost       = "samples_lost"
 	brokenMapSeen              = "seen"
 	brokenMapState             = "state"
+	brokenMapTrialState        = "trial_state"
+	brokenMapTrialSyns         = "trial_syns"
+	brokenMapTrials            = "trials"
 	brokenMapVisits            = "visits"
 	brokenMapWaiting           = "waiting"
 	brokenMapWaits             = "waits"
@@ -71,6 +74,8 @@ const (
 	brokenVarPortBits          = "port_bits"
 	brokenVarPorts             = "ports"
 	brokenVarRetryReportBudget = "retry_report_budget"
+	brokenVarTrialBudget       = "trial_budget"
+	brokenVarTrialLease        = "trial_lease"
 )
 
 // loadBroken returns the embedded CollectionSpec for broken.
@@ -147,6 +152,9 @@ type brokenMapSpecs struct {
 	SamplesLost  *ebpf.MapSpec `ebpf:"samples_lost"`
 	Seen         *ebpf.MapSpec `ebpf:"seen"`
 	State        *ebpf.MapSpec `ebpf:"state"`
+	TrialState   *ebpf.MapSpec `ebpf:"trial_state"`
+	TrialSyns    *ebpf.MapSpec `ebpf:"trial_syns"`
+	Trials       *ebpf.MapSpec `ebpf:"trials"`
 	Visits       *ebpf.MapSpec `ebpf:"visits"`
 	Waiting      *ebpf.MapSpec `ebpf:"waiting"`
 	Waits        *ebpf.MapSpec `ebpf:"waits"`
@@ -182,6 +190,8 @@ type brokenVariableSpecs struct {
 	PortBits          *ebpf.VariableSpec `ebpf:"port_bits"`
 	Ports             *ebpf.VariableSpec `ebpf:"ports"`
 	RetryReportBudget *ebpf.VariableSpec `ebpf:"retry_report_budget"`
+	TrialBudget       *ebpf.VariableSpec `ebpf:"trial_budget"`
+	TrialLease        *ebpf.VariableSpec `ebpf:"trial_lease"`
 }
 
 // brokenObjects contains all objects after they have been loaded into the kernel.
@@ -225,6 +235,9 @@ type brokenMaps struct {
 	SamplesLost  *ebpf.Map `ebpf:"samples_lost"`
 	Seen         *ebpf.Map `ebpf:"seen"`
 	State        *ebpf.Map `ebpf:"state"`
+	TrialState   *ebpf.Map `ebpf:"trial_state"`
+	TrialSyns    *ebpf.Map `ebpf:"trial_syns"`
+	Trials       *ebpf.Map `ebpf:"trials"`
 	Visits       *ebpf.Map `ebpf:"visits"`
 	Waiting      *ebpf.Map `ebpf:"waiting"`
 	Waits        *ebpf.Map `ebpf:"waits"`
@@ -253,6 +266,9 @@ func (m *brokenMaps) Close() error {
 		m.SamplesLost,
 		m.Seen,
 		m.State,
+		m.TrialState,
+		m.TrialSyns,
+		m.Trials,
 		m.Visits,
 		m.Waiting,
 		m.Waits,
@@ -289,6 +305,8 @@ type brokenVariables struct {
 	PortBits          *ebpf.Variable `ebpf:"port_bits"`
 	Ports             *ebpf.Variable `ebpf:"ports"`
 	RetryReportBudget *ebpf.Variable `ebpf:"retry_report_budget"`
+	TrialBudget       *ebpf.Variable `ebpf:"trial_budget"`
+	TrialLease        *ebpf.Variable `ebpf:"trial_lease"`
 }
 
 // brokenPrograms contains all programs after they have been loaded into the kernel.
