@@ -13,22 +13,21 @@ import (
 // Run processes batches of lines until ctx is done. The watchdog sends on the channel named probe to check that the
 // loop is running.
 func (p *Pipeline) Run(ctx context.Context, lines <-chan tail.Batch, probe <-chan struct{}) {
-	idle := time.NewTimer(heldEventInterval)
-	defer idle.Stop()
+	var idle <-chan time.Time // nil until the first batch
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-probe:
-		case <-idle.C:
+		case <-idle:
 			if p.releaseWhileIdle() {
-				idle.Reset(heldEventInterval)
+				idle = time.After(heldEventInterval)
 			}
 		case b := <-lines:
 			p.opts.Floods.ObserveLines(len(b.Lines))
 			p.Process(&b)
 			p.opts.State.WaitForDisk(ctx)
-			idle.Reset(heldEventInterval)
+			idle = time.After(heldEventInterval)
 		}
 	}
 }
