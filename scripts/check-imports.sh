@@ -16,9 +16,11 @@ stages="$base $in/logs/* $in/detect/* $in/enforce/* $in/cluster"
 allowed() {
 	case $1 in
 	agent | agent/mxshield-agent) echo $in/daemon ;;
+	agent/block) echo $in/lib/netkey ;;
 	agent/control) echo agent/block agent/door ;;
 	agent/listfile) echo agent/block ;;
 	agent/offline) echo agent/block agent/control bpf $in/ops/diagnose $in/detect/evidence $in/lib/resolve $in/store ;;
+	"$in"/lib/netkey) ;;
 	"$in"/lib/*) echo "$exported $in/lib/*" ;;
 	"$in"/parse/*) echo "$in/parse/* $in/lib/dnsblkey" ;;
 	"$in"/logs/*) echo "$base $in/logs/*" ;;
