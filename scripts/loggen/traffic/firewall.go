@@ -4,12 +4,14 @@ import (
 	"container/heap"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 )
 
 // This file replays a log as if a firewall were in front of the MTA. A blocked client produces no log lines. A blocked
 // legitimate MTA keeps its message queued and retries. If the retry is rejected, that can get it blocked a second time.
-// All other clients return at their originally scheduled times.
+// All other clients return at their originally scheduled times. If a connection is closed early, the MTA does not retry
+// the recipients that were permanently rejected before that.
 
 // A connection is one client connection, with its log lines and the messages, logins and offences that occurred in it.
 type connection struct {
@@ -22,6 +24,7 @@ type connection struct {
 	messageTimes []time.Duration
 	loginTimes   []time.Duration
 	offences     []offence
+	failureTimes []time.Duration // times of rejections, failed logins and protocol errors, also of legitimate hosts
 }
 
 type offence struct {
@@ -66,12 +69,21 @@ type Firewall interface {
 	Leave(addr netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool)
 }
 
+// A TrialFirewall is a Firewall that admits some connections of blocked clients as trials. If a connection fails while
+// its client is blocked, it is closed at once.
+type TrialFirewall interface {
+	Firewall
+	// IsBlocked reports whether a block applies at the given time, which may be later than that of the next Enter call.
+	IsBlocked(addr netip.Addr, login bool, at time.Duration) bool
+}
+
 // An attempt is a connection that is scheduled for a particular time when a log is replayed behind a firewall.
 type attempt struct {
 	*connection
-	now         time.Duration
-	timeInQueue time.Duration // time since the message was first blocked
-	seq         int           // creation order, which breaks ties between simultaneous attempts
+	now          time.Duration
+	timeInQueue  time.Duration // time since the message was first blocked
+	seq          int           // creation order, which breaks ties between simultaneous attempts
+	linesReached int           // number of the connection's lines that earlier attempts reached before they were interrupted
 }
 
 type attemptHeap []attempt
@@ -92,7 +104,7 @@ func (h *attemptHeap) Pop() any {
 // WithFirewall returns the log that the mail server would write behind the firewall fw. It only works on logs from
 // NewRandomized, which record the connection of each line.
 func (l *Log) WithFirewall(fw Firewall) *Log {
-	g := &generator{opts: Options{Seed: l.Truth.Seed}, end: l.end}
+	g := &generator{opts: Options{Seed: l.Truth.Seed}, end: l.end, lines: make([]logEntry, 0, len(l.Lines))}
 	hosts := map[*Host]*Host{}
 	var pending attemptHeap
 	for _, v := range l.connections {
@@ -130,8 +142,14 @@ func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more boo
 		if cut, ok := fw.Leave(a.addr, a.isLoginPort, a.now, until); ok {
 			open, until = false, cut
 		}
+		if cut, ok := a.failedTrial(fw, shift); ok && cut < until {
+			open, until = false, cut
+		}
 		a.record(g, h, shift, until)
-		open = open || len(a.messageTimes) > 0 && a.messageTimes[len(a.messageTimes)-1]+shift <= until
+		for a.linesReached < len(a.lines) && a.lines[a.linesReached].at+shift <= until {
+			a.linesReached++
+		}
+		open = open || a.hasFinalReply(until-shift)
 	}
 	if a.queue == nil {
 		return a, false
@@ -156,13 +174,45 @@ func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more boo
 	return a, true
 }
 
+// failedTrial returns the time of the attempt's first failure, if the firewall closes the connection at that time.
+func (a attempt) failedTrial(fw Firewall, shift time.Duration) (cut time.Duration, ok bool) {
+	trials, ok := fw.(TrialFirewall)
+	if !ok {
+		return 0, false
+	}
+	for i, x := range a.lines {
+		if slices.Contains(a.failureTimes, x.at) && !a.omitsLine(i) {
+			return x.at + shift, trials.IsBlocked(a.addr, a.isLoginPort, x.at+shift)
+		}
+	}
+	return 0, false
+}
+
+// omitsLine reports whether line i of the connection is a permanent rejection that an earlier attempt has received.
+func (a attempt) omitsLine(i int) bool { return i < a.linesReached && isPermanentRejection(a.lines[i]) }
+
+// hasFinalReply reports whether a connection that was interrupted at the given time of the original log leaves nothing
+// to retry, because its message has been accepted, or because it has received all of its permanent rejections.
+func (a attempt) hasFinalReply(cut time.Duration) bool {
+	if n := len(a.messageTimes); n > 0 {
+		return a.messageTimes[n-1] <= cut
+	}
+	received, remaining := a.lines[:a.linesReached], a.lines[a.linesReached:]
+	return slices.ContainsFunc(received, isPermanentRejection) && !slices.ContainsFunc(remaining, isPermanentRejection)
+}
+
+// isPermanentRejection reports whether a line logs a 5xx reply to a recipient or a message.
+func isPermanentRejection(x logEntry) bool {
+	return strings.Contains(x.text, "reject: ") && strings.Contains(x.text, "]: 5")
+}
+
 // record adds the connection's log lines, messages, logins and offences to the new log, each delayed by the shift
 // argument. It omits events that happen after the time in the until argument.
 func (a attempt) record(g *generator, h *Host, shift, until time.Duration) {
 	in := func(at time.Duration) bool { return at+shift <= until && !g.isAfterEnd(at+shift) }
-	for _, x := range a.lines {
-		if in(x.at) {
-			g.lines = append(g.lines, logEntry{at: x.at + shift, text: x.text})
+	for i, x := range a.lines {
+		if in(x.at) && !a.omitsLine(i) {
+			g.lines = append(g.lines, x.delayedBy(shift))
 			h.hasLines = true
 		}
 	}

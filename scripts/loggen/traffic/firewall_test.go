@@ -86,3 +86,32 @@ func TestWithFirewallDelaysMailOfBlockedHosts(t *testing.T) {
 		}
 	}
 }
+
+// endlessTrial is a TrialFirewall that blocks every client and admits every connection as a trial.
+type endlessTrial struct{ timedFirewall }
+
+func (*endlessTrial) IsBlocked(netip.Addr, bool, time.Duration) bool { return true }
+
+func TestTrialEndsAtRejectionAndOnlyOtherRecipientsAreRetried(t *testing.T) {
+	for _, c := range []struct {
+		to                          []string
+		wantConnects, wantDelivered int
+	}{
+		{[]string{"try1@example.org"}, 1, 0},
+		{[]string{"try1@example.org", "u1@example.org"}, 2, 1},
+	} {
+		s := newSite(RandomizedOptions{Seed: 1, Days: 1})
+		s.greylistDelay, s.bouncesUnknownRecipients, s.defersUnknownRecipients = 0, false, false
+		s.userDBOutage = [2]time.Duration{}
+		a := s.newActor("198.18.0.1", "sender", false)
+		s.attemptDelivery(a, message{from: "s@example.net", to: c.to})
+		filtered := s.buildLog().WithFirewall(&endlessTrial{timedFirewall{t: t}})
+		text := strings.Join(filtered.Lines, "\n")
+		connects, rejections := strings.Count(text, ": connect from"), strings.Count(text, "reject: RCPT")
+		delivered := len(filtered.Truth.Hosts[0].Messages)
+		if connects != c.wantConnects || rejections != 1 || delivered != c.wantDelivered {
+			t.Errorf("message to %v: got %d connections, %d rejections and %d deliveries, want %d, 1 and %d",
+				c.to, connects, rejections, delivered, c.wantConnects, c.wantDelivered)
+		}
+	}
+}

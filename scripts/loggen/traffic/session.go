@@ -248,6 +248,7 @@ func (a *actor) recordOffence(what string) {
 		return
 	}
 	a.host.Refused++
+	a.conn.failureTimes = append(a.conn.failureTimes, a.now)
 	if a.host.Attacker {
 		a.host.Offences = append(a.host.Offences, Offence{int(a.now / time.Second), what})
 		a.conn.offences = append(a.conn.offences, offence{a.now, what})

@@ -83,7 +83,16 @@ const day = 24 * time.Hour
 
 type logEntry struct {
 	at   time.Duration
-	text string
+	text string // the whole line, including its header
+}
+
+// delayedBy returns the entry as it would be logged d later.
+func (x logEntry) delayedBy(d time.Duration) logEntry {
+	if d == 0 {
+		return x
+	}
+	header := LineHeader(Start.Add(x.at + d))
+	return logEntry{at: x.at + d, text: header + x.text[len(header):]}
 }
 
 type generator struct {
@@ -133,13 +142,16 @@ func (g *generator) buildLog() *Log {
 	slices.SortStableFunc(g.lines, func(a, b logEntry) int { return int(a.at - b.at) })
 	l := &Log{Lines: make([]string, len(g.lines)), Truth: Truth{Seed: g.opts.Seed, Lines: len(g.lines)}, connections: g.connections, end: g.end}
 	for i, x := range g.lines {
-		l.Lines[i] = Start.Add(x.at).Format("2006-01-02T15:04:05.000000-07:00") + " mx1 " + x.text
+		l.Lines[i] = x.text
 	}
 	for _, h := range g.hosts {
 		l.Truth.Hosts = append(l.Truth.Hosts, *h)
 	}
 	return l
 }
+
+// LineHeader returns the timestamp and the host name with which a line begins that is logged at the given time.
+func LineHeader(at time.Time) string { return at.Format("2006-01-02T15:04:05.000000-07:00") + " mx1 " }
 
 // An actor is a simulated client that generates the log lines of one host, using its own clock. Its address may change
 // within the host's prefix.
@@ -183,7 +195,7 @@ func (a *actor) logPostfix(tag, format string, args ...any) {
 func (a *actor) logLine(format string, args ...any) {
 	if !a.gen.isAfterEnd(a.now) {
 		a.host.hasLines = true
-		l := logEntry{a.now, fmt.Sprintf(format, args...)}
+		l := logEntry{a.now, LineHeader(Start.Add(a.now)) + fmt.Sprintf(format, args...)}
 		a.gen.lines = append(a.gen.lines, l)
 		if a.conn != nil {
 			a.conn.lines = append(a.conn.lines, l)
