@@ -131,7 +131,7 @@ footprint: ## compare the agent's CPU usage and time to block with release 0.3.0
 # Flags of scripts/bench/score, as in SCORE_FLAGS='-old HEAD -v'. SCORE_FLAGS=-h lists them.
 SCORE_FLAGS ?= $(JUDGE)
 
-bench-score: go ## compare false positives and missed attackers with release 0.3.0 on ten new synthetic logs
+bench-score: go ## compare lockouts and missed attackers with release 0.4.0 on ten new synthetic logs
 	"$(GO)" run ./scripts/bench/score $(SCORE_FLAGS)
 	$(call restore_owner,bin)
 

@@ -15,6 +15,7 @@ import (
 type comparison struct {
 	statsByLog     [2][]map[string]stats
 	falsePositives []string // legitimate hosts that the new build blocked, with the reasons
+	unsettled      [2]int   // number of prefixes whose blocks had not settled, over all logs
 }
 
 func (b *buildPair) compare(ctx context.Context, o options, progress io.Writer) (*comparison, error) {
@@ -29,7 +30,8 @@ func (b *buildPair) compare(ctx context.Context, o options, progress io.Writer) 
 			return nil, err
 		}
 		for j, out := range outs {
-			c.statsByLog[j] = append(c.statsByLog[j], measureByRole(l.Truth.Hosts, out, o.firstDay))
+			c.statsByLog[j] = append(c.statsByLog[j], measureByRole(l.Truth.Hosts, out, o.firstDay, o.days))
+			c.unsettled[j] += len(out.unsettled)
 			if j == 1 {
 				c.falsePositives = append(c.falsePositives, falsePositives(o.seed+uint64(i), l.Truth.Hosts, blocksSince(out.blocks, o.firstDay))...)
 			}
@@ -49,6 +51,8 @@ var metrics = []struct {
 	needsTimes bool
 	value      func(stats) float64
 }{
+	{"hours of legitimate hosts locked out", true, true, func(f stats) float64 { return f.lockedOut.Hours() }},
+	{"the same without 0.4.0's probation cases", false, true, func(f stats) float64 { return f.lockedOutWithoutOldProbation.Hours() }},
 	{"legitimate messages delayed 4 h or more", true, true, func(f stats) float64 { return float64(f.delayedMessages[1]) }},
 	{"legitimate messages delayed a day or bounced", true, true, func(f stats) float64 { return float64(f.delayedMessages[2]) }},
 	{"legitimate messages delayed at all", true, true, func(f stats) float64 { return float64(f.delayedMessages[0]) }},
@@ -86,8 +90,22 @@ func (c *comparison) report(out io.Writer, personas bool) (worse []string) {
 		all.add(sumRoles(byRole))
 	}
 	fmt.Fprintf(out, "%d legitimate hosts and %d attackers in %s. Differences below two standard errors are not significant.\n", all.legitimateHosts, all.attackers, hint.Count(len(c.statsByLog[0]), "log", "logs"))
+	if !personas {
+		fmt.Fprint(out, oldProbationNote)
+	}
+	for i, n := range c.unsettled {
+		if n > 0 {
+			prefixes := hint.Count(n, "prefix", "prefixes")
+			fmt.Fprintf(out, "%s build: the blocks of %s still changed after %d rounds.\n", buildNames[i], prefixes, maxSimulationRounds)
+		}
+	}
 	return worse
 }
+
+const oldProbationNote = `Release 0.4.0 gives trials to senders with accepted mail on two earlier days (port 25 blocks,
+except for spamtraps and networks). Its replay does not show these trials, so they are not
+simulated. The second row omits such blocks for both builds.
+`
 
 func sumRoles(byRole map[string]stats) stats {
 	var all stats
@@ -119,10 +137,12 @@ func (c *comparison) printByRole(out io.Writer) {
 		}
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "LEGITIMATE\tHOSTS\tBLOCKED\tMESSAGES DELAYED 4 H\tLOGINS BLOCKED")
+	fmt.Fprintln(w, "LEGITIMATE\tHOSTS\tBLOCKED\tHOURS LOCKED OUT\tMESSAGES DELAYED 4 H\tLOGINS BLOCKED")
 	for _, kind := range slices.Sorted(maps.Keys(all[0])) {
 		if o, n := all[0][kind], all[1][kind]; o.legitimateHosts > 0 {
-			fmt.Fprintf(w, "%s\t%d\t%d -> %d\t%d -> %d\t%d -> %d\n", kind, o.legitimateHosts, o.falsePositives, n.falsePositives, o.delayedMessages[1], n.delayedMessages[1], o.lostLogins, n.lostLogins)
+			fmt.Fprintf(w, "%s\t%d\t%d -> %d\t", kind, o.legitimateHosts, o.falsePositives, n.falsePositives)
+			fmt.Fprintf(w, "%.0f -> %.0f\t", o.lockedOut.Hours(), n.lockedOut.Hours())
+			fmt.Fprintf(w, "%d -> %d\t%d -> %d\n", o.delayedMessages[1], n.delayedMessages[1], o.lostLogins, n.lostLogins)
 		}
 	}
 	fmt.Fprintln(w, "\nATTACKERS\tHOSTS\tMISSED\tEVENTS\tMEDIAN EVENTS BEFORE BLOCK")

@@ -53,7 +53,10 @@ func (b *buildPair) explainHost(ctx context.Context, o options, out io.Writer) e
 	fmt.Fprintf(out, "\n%s: %s (%s)\n", h.Prefix, h.Role, describeHost(h))
 	for i, x := range e.outcomes {
 		for _, k := range blocksAffecting(h, x.blocks) {
-			fmt.Fprintf(out, "%s: %s until %s\n", buildNames[i], k, k.Until.Format(time.DateTime))
+			fmt.Fprintf(out, "%s: %s until %s\n", buildNames[i], k, k.end().Format(time.DateTime))
+			for _, trial := range k.Trials {
+				fmt.Fprintf(out, "  trial at %s\n", trial.From.Format(time.DateTime))
+			}
 		}
 	}
 	return nil

@@ -2,17 +2,17 @@
 // It generates synthetic logs with loggen, replays them with both builds, and compares the resulting blocks with the
 // ground truth:
 //
-//	go run ./scripts/bench/score                           # release 0.3.0 against the working tree, ten new seeds
+//	go run ./scripts/bench/score                           # release 0.4.0 against the working tree, ten new seeds
 //	go run ./scripts/bench/score -old HEAD -seeds 20 -v    # effect of uncommitted changes, by host role
 //	go run ./scripts/bench/score -seed 7 -role newsletter  # each newsletter host of seed 7, and why it was blocked
 //	go run ./scripts/bench/score -seed 7 -host 198.18.3.4  # the lines of one host, and its blocks by both builds
 //
-// The exit status is 1 if the new build is significantly worse, and 2 if the comparison could not be run. With ten logs
-// and four metrics, about one in ten comparisons of equally good builds still fails. In that case, repeat it with more
-// logs.
+// The exit status is 1 if the new build is significantly worse, and 2 if the comparison could not be run. With ten
+// logs, a comparison of equally good builds sometimes fails by chance. In that case, repeat it with more logs.
 //
 // Blocks affect the simulated clients (see simulate.go). A blocked attacker's lines disappear from the log. A
-// legitimate MTA retries for five days, and is rejected again if its message would have been rejected.
+// legitimate MTA retries for five days, and is rejected again if its message would have been rejected. A blocked
+// host reaches the MTA in the trials that the build's replay command reports (see probes.go).
 package main
 
 import (
@@ -30,8 +30,8 @@ import (
 // errNewBuildWorse is returned if the new build performs worse than the old one.
 var errNewBuildWorse = errors.New("the new build is worse")
 
-// baselineCommit is the commit of release 0.3.0.
-const baselineCommit = "3087e3ec"
+// baselineCommit is the commit of release 0.4.0.
+const baselineCommit = "78334caf"
 
 type options struct {
 	oldBuild, newBuild string
@@ -72,7 +72,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	f.Uint64Var(&o.seed, "seed", 0, "first random seed (default: the current time)")
 	f.IntVar(&o.seedCount, "seeds", 10, "number of synthetic logs")
 	f.IntVar(&o.days, "days", 10, "length of each log in days")
-	f.IntVar(&o.firstDay, "from", 3, "ignore this many days at the start of each log, while a new installation blocks conservatively")
+	f.IntVar(&o.firstDay, "from", 3, "ignore this many days at the start of each log, while a new installation blocks no networks")
 	f.BoolVar(&o.useScriptedHosts, "scripted", false, "use the scripted hosts on which the scoring was tuned, instead of randomized hosts")
 	f.BoolVar(&o.verbose, "v", false, "show results for each host role")
 	f.StringVar(&o.host, "host", "", "print the log lines and blocks of this IP address in the first log, and skip the comparison")

@@ -13,6 +13,9 @@ import (
 type stats struct {
 	legitimateHosts, attackers int // numbers of legitimate hosts and of attackers
 	falsePositives             int // number of legitimate hosts that were blocked
+	// lockedOut is the total time for which legitimate hosts were blocked. lockedOutWithoutOldProbation omits the
+	// blocks for which release 0.4.0 gives trials.
+	lockedOut, lockedOutWithoutOldProbation time.Duration
 	// delayedMessages[i] is the number of legitimate messages that were delayed by at least delayHours[i] hours.
 	delayedMessages     [3]int
 	lostLogins          int   // number of legitimate logins that a block prevented
@@ -21,11 +24,15 @@ type stats struct {
 	offencesBeforeBlock []int // for each attacker, the number of offences before its first block
 }
 
+const secondsPerDay = 86400
+
 var delayHours = [3]int{0, 4, 24}
 
 func (s *stats) add(o stats) {
 	s.legitimateHosts, s.attackers, s.falsePositives, s.missedAttackers = s.legitimateHosts+o.legitimateHosts, s.attackers+o.attackers, s.falsePositives+o.falsePositives, s.missedAttackers+o.missedAttackers
 	s.lostLogins, s.offences, s.offencesBeforeBlock = s.lostLogins+o.lostLogins, s.offences+o.offences, append(s.offencesBeforeBlock, o.offencesBeforeBlock...)
+	s.lockedOut += o.lockedOut
+	s.lockedOutWithoutOldProbation += o.lockedOutWithoutOldProbation
 	for i, n := range o.delayedMessages {
 		s.delayedMessages[i] += n
 	}
@@ -42,8 +49,8 @@ func (f stats) medianOffencesBeforeBlock() float64 {
 }
 
 // measureByRole compares a build's blocks with what the hosts really are (attackers or legitimate), and returns
-// statistics by host role. Days before the day number from are ignored.
-func measureByRole(hosts []traffic.Host, out *replayOutcome, from int) map[string]stats {
+// statistics by host role. Days before the day number from are ignored, and the log has the given number of days.
+func measureByRole(hosts []traffic.Host, out *replayOutcome, from, days int) map[string]stats {
 	after := map[netip.Prefix]traffic.Host{}
 	for _, h := range out.log.Truth.Hosts {
 		after[h.Prefix] = h
@@ -51,7 +58,7 @@ func measureByRole(hosts []traffic.Host, out *replayOutcome, from int) map[strin
 	byRole := map[string]stats{}
 	for _, h := range hosts {
 		f := byRole[h.Role]
-		f.add(evaluateHost(h, after[h.Prefix], out.blocks, from))
+		f.add(evaluateHost(h, after[h.Prefix], out.blocks, from, days))
 		byRole[h.Role] = f
 	}
 	return byRole
@@ -59,13 +66,16 @@ func measureByRole(hosts []traffic.Host, out *replayOutcome, from int) map[strin
 
 // evaluateHost returns the statistics for one host. It compares the host's activity without blocks (parameter h) with
 // its activity when the blocks are in force (parameter after).
-func evaluateHost(h, after traffic.Host, blocks []replayBlock, from int) stats {
-	hostBlocks, begin := blocksAffecting(h, blocks), from*86400
+func evaluateHost(h, after traffic.Host, blocks []replayBlock, from, days int) stats {
+	hostBlocks, begin := blocksAffecting(h, blocks), from*secondsPerDay
 	include := func(at int) bool { return at >= begin }
 	if h.Attacker {
 		return stats{attackers: 1, missedAttackers: 1 - min(1, len(hostBlocks)), offences: countFunc(after.Offences, func(o traffic.Offence) bool { return include(o.At) }), offencesBeforeBlock: []int{countOffencesBeforeBlock(after.Offences, hostBlocks)}}
 	}
 	f := stats{legitimateHosts: 1, falsePositives: min(1, len(blocksSince(hostBlocks, from))), lostLogins: countFunc(h.Logins, include) - countFunc(after.Logins, include)}
+	end := logTime(days * secondsPerDay)
+	f.lockedOut = lockedOutTime(hostBlocks, logTime(begin), end)
+	f.lockedOutWithoutOldProbation = lockedOutTime(withoutOldProbation(after, hostBlocks), logTime(begin), end)
 	for _, m := range after.Late {
 		for i, hours := range delayHours {
 			if m.By >= hours*3600 && include(m.At) {
@@ -87,16 +97,16 @@ func countFunc[T any](list []T, include func(T) bool) (n int) {
 
 // blocksSince returns the blocks that were made on or after the given day.
 func blocksSince(blocks []replayBlock, day int) []replayBlock {
-	return slices.DeleteFunc(slices.Clone(blocks), func(b replayBlock) bool { return b.At.Before(logTime(day * 86400)) })
+	return slices.DeleteFunc(slices.Clone(blocks), func(b replayBlock) bool { return b.At.Before(logTime(day * secondsPerDay)) })
 }
 
-// blocksAffecting returns the blocks that close a port that h uses. A block of port 25 does not affect a host that only
-// logs in.
+// blocksAffecting returns the blocks that close a port that h uses, as they apply to h. A block of port 25 does not
+// affect a host that only logs in.
 func blocksAffecting(h traffic.Host, blocks []replayBlock) []replayBlock {
 	var hostBlocks []replayBlock
 	for _, b := range blocks {
 		if b.Prefix.Overlaps(h.Prefix) && (b.Scope == "all" || !onlyLogsIn(h)) {
-			hostBlocks = append(hostBlocks, b)
+			hostBlocks = append(hostBlocks, b.forClient(traffic.SourcePrefix(h.Prefix.Addr())))
 		}
 	}
 	return hostBlocks

@@ -20,7 +20,7 @@ func (b *buildPair) checkEventsMatchTruth(t *testing.T, o options) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	log, err := b.writeLog(l, 0)
+	log, err := b.writeLog(l.Lines, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,33 +1,20 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
-
-// replayBlock is a block in the JSON output of the replay command. Replay keeps reading the lines of a blocked host, so
-// one host may have several blocks.
-type replayBlock struct {
-	Prefix   netip.Prefix `json:"prefix"`
-	Cause    string       `json:"cause"`
-	Scope    string       `json:"scope"`
-	At       time.Time    `json:"at"`
-	Until    time.Time    `json:"until"`
-	Evidence string       `json:"evidence"`
-}
 
 // generateLog generates a synthetic log and writes the matching config files for both builds.
 func (b *buildPair) generateLog(o options, seed uint64) (l *traffic.Log, err error) {
@@ -42,10 +29,19 @@ func (b *buildPair) generateLog(o options, seed uint64) (l *traffic.Log, err err
 	return l, b.writeConfigs(l.Truth.Hosts)
 }
 
-// writeLog writes l to the log file of the old (0) or the new (1) build, and returns the path.
-func (b *buildPair) writeLog(l *traffic.Log, which int) (path string, err error) {
+// writeLog writes the lines to the log file of the old (0) or the new (1) build, and returns the path.
+func (b *buildPair) writeLog(lines []string, which int) (path string, err error) {
 	path = filepath.Join(b.dir, fmt.Sprintf("mail%d.log", which))
-	return path, os.WriteFile(path, []byte(strings.Join(l.Lines, "\n")+"\n"), 0o600)
+	f, err := os.Create(path)
+	if err != nil {
+		return "", err
+	}
+	w := bufio.NewWriterSize(f, 1<<20)
+	for _, line := range lines {
+		_, _ = w.WriteString(line) // Flush returns the first error
+		_ = w.WriteByte('\n')
+	}
+	return path, errors.Join(w.Flush(), f.Close())
 }
 
 // replay runs the replay command of the old (0) or the new (1) agent and returns the blocks that it would have made.

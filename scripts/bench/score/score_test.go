@@ -59,7 +59,7 @@ func TestMeasureCountsFalsePositivesAndMissedAttackers(t *testing.T) {
 	} {
 		var l traffic.Log
 		l.Truth.Hosts = []traffic.Host{c.after}
-		got := measureByRole([]traffic.Host{c.before}, &replayOutcome{[]replayBlock{c.block}, &l}, 0)["k"]
+		got := measureByRole([]traffic.Host{c.before}, &replayOutcome{blocks: []replayBlock{c.block}, log: &l}, 0, 0)["k"]
 		if !reflect.DeepEqual(got, c.want) {
 			t.Errorf("%s: got %+v, want %+v", c.spec, got, c.want)
 		}
@@ -114,7 +114,12 @@ func TestAgentParsesAllOffencesAndLowThresholdFailsComparison(t *testing.T) {
 		t.Skip("skipped: ", err)
 	}
 	ctx, dir := t.Context(), t.TempDir()
-	o := options{oldBuild: filepath.Join("..", "..", ".."), newBuild: filepath.Join(dir, "agent"), extraConfig: "block: {threshold: 20}", days: 1}
+	o := options{
+		oldBuild:    filepath.Join("..", "..", ".."),
+		newBuild:    filepath.Join(dir, "agent"),
+		extraConfig: "block: {threshold: 20, probation: off}",
+		days:        1,
+	}
 	b, err := prepareBuilds(ctx, dir, o)
 	if err != nil {
 		t.Fatal(err)
@@ -123,6 +128,7 @@ func TestAgentParsesAllOffencesAndLowThresholdFailsComparison(t *testing.T) {
 	// later does not show every offence.
 	o.seed = 1
 	b.checkEventsMatchTruth(t, o)
+	b.checkProbes(t)
 	o.seedCount = 2
 	c, err := b.compare(ctx, o, io.Discard)
 	if err != nil {

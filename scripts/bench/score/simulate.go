@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
@@ -15,6 +14,8 @@ import (
 type replayOutcome struct {
 	blocks []replayBlock
 	log    *traffic.Log // the log as the MTA would write it with these blocks in force
+	// unsettled holds the prefixes whose blocks or trials still changed in the last round of the simulation.
+	unsettled []netip.Prefix
 }
 
 // simulateBoth runs simulate for the old and the new build concurrently.
@@ -29,19 +30,22 @@ func (b *buildPair) simulateBoth(ctx context.Context, l *traffic.Log, personas b
 }
 
 // maxSimulationRounds limits how many times the simulate method regenerates and replays a log. Each block changes the
-// host's later log lines, so a host that is blocked n times needs n rounds.
-const maxSimulationRounds = 8
+// host's later log lines and needs one round. A block that a trial lifts needs about three. A few hosts
+// never settle, so the report counts them.
+const maxSimulationRounds = 24
 
 // simulate returns the blocks that a build makes when the blocks affect the clients. The replay command reads the whole
 // log, including the lines of hosts that it would have blocked. simulate therefore regenerates the log as the MTA would
-// have written it with those blocks in force, and repeats until the blocks no longer change.
+// have written it with those blocks in force, and repeats until the blocks and their trials no longer change. If the
+// build gives trials, the replayed log also has probes for the dropped connections (see probes.go).
 //
 // Logs of scripted hosts (personas) do not record which host produced each line, so they are replayed only once.
 func (b *buildPair) simulate(ctx context.Context, which int, l *traffic.Log, personas bool) (*replayOutcome, error) {
-	current := l
-	var last []replayBlock
+	out := &replayOutcome{log: l}
+	lines := l.Lines
+	givesTrials := false
 	for range maxSimulationRounds {
-		path, err := b.writeLog(current, which)
+		path, err := b.writeLog(lines, which)
 		if err != nil {
 			return nil, err
 		}
@@ -49,52 +53,41 @@ func (b *buildPair) simulate(ctx context.Context, which int, l *traffic.Log, per
 		if err != nil {
 			return nil, err
 		}
-		if slices.EqualFunc(blocks, last, func(x, y replayBlock) bool { return x.Prefix == y.Prefix && x.At.Equal(y.At) && x.Until.Equal(y.Until) }) {
+		if personas {
+			out.blocks = blocks
 			break
 		}
-		if last = blocks; personas {
+		out.unsettled = changedPrefixes(out.blocks, blocks)
+		out.blocks = blocks
+		if len(out.unsettled) == 0 {
 			break
 		}
-		current = l.WithFirewall(newBlocklist(l.Truth.Hosts, blocks))
+		firewall := newBlocklist(l.Truth.Hosts, blocks)
+		out.log = l.WithFirewall(firewall)
+		lines = out.log.Lines
+		givesTrials = givesTrials || slices.ContainsFunc(blocks, func(b replayBlock) bool { return len(b.Trials) > 0 })
+		if givesTrials {
+			lines = withProbes(lines, firewall.attempts)
+		}
 	}
-	return &replayOutcome{last, current}, nil
+	return out, nil
 }
 
-// blocklist implements traffic.Firewall. It admits every connection that no block covers.
-type blocklist map[netip.Prefix][]replayBlock // blocks by source prefix (see traffic.SourcePrefix)
-
-func newBlocklist(hosts []traffic.Host, blocks []replayBlock) blocklist {
-	d := blocklist{}
-	for _, h := range hosts {
+// changedPrefixes returns the prefixes that have different blocks or trials in x and y.
+func changedPrefixes(x, y []replayBlock) []netip.Prefix {
+	byPrefix := map[netip.Prefix][2][]replayBlock{}
+	for i, blocks := range [2][]replayBlock{x, y} {
 		for _, b := range blocks {
-			// Start the block slightly later, so that the line that caused it stays in the log. That line's timestamp
-			// is rounded down.
-			b.At = b.At.Add(time.Microsecond)
-			if area := traffic.SourcePrefix(h.Prefix.Addr()); b.Prefix.Overlaps(h.Prefix) {
-				d[area] = append(d[area], b)
-			}
+			pair := byPrefix[b.Prefix]
+			pair[i] = append(pair[i], b)
+			byPrefix[b.Prefix] = pair
 		}
 	}
-	return d
-}
-
-// firstBlock returns the earliest block that would drop a connection from the given address during the given time
-// range.
-func (l blocklist) firstBlock(a netip.Addr, login bool, from, to time.Duration) (first replayBlock, ok bool) {
-	for _, b := range l[traffic.SourcePrefix(a)] {
-		if b.Prefix.Contains(a) && (b.Scope == "all" || !login) && b.At.Before(traffic.Start.Add(to)) && b.Until.After(traffic.Start.Add(from)) && (!ok || b.At.Before(first.At)) {
-			first, ok = b, true
+	var changed []netip.Prefix
+	for prefix, pair := range byPrefix {
+		if !slices.EqualFunc(pair[0], pair[1], replayBlock.hasSameEffect) {
+			changed = append(changed, prefix)
 		}
 	}
-	return first, ok
-}
-
-func (l blocklist) Enter(a netip.Addr, login bool, now time.Duration) bool {
-	_, isBlocked := l.firstBlock(a, login, now, now)
-	return !isBlocked
-}
-
-func (l blocklist) Leave(a netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool) {
-	b, ok := l.firstBlock(a, login, from, to)
-	return b.At.Sub(traffic.Start), ok
+	return changed
 }

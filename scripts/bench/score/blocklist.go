@@ -1,0 +1,101 @@
+package main
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/scripts/loggen/traffic"
+)
+
+// A blocklist implements traffic.TrialFirewall. It admits the connections that no block covers, and those that begin
+// during a trial. The output of replay does not identify connections, so a trial also admits parallel ones that the
+// agent would drop.
+type blocklist struct {
+	blocks    map[netip.Prefix][]replayBlock // by source prefix (see traffic.SourcePrefix)
+	attempts  []blockedAttempt               // in chronological order
+	lastTrial map[netip.Prefix]time.Time     // start of the latest connection that a trial has admitted, by source prefix
+}
+
+// A blockedAttempt is a connection attempt of a blocked client.
+type blockedAttempt struct {
+	addr    netip.Addr
+	login   bool // whether it is to an IMAP or submission port
+	at      time.Time
+	isTrial bool
+}
+
+func newBlocklist(hosts []traffic.Host, blocks []replayBlock) *blocklist {
+	l := &blocklist{blocks: map[netip.Prefix][]replayBlock{}, lastTrial: map[netip.Prefix]time.Time{}}
+	for _, h := range hosts {
+		source := traffic.SourcePrefix(h.Prefix.Addr())
+		for _, b := range blocks {
+			if b.Prefix.Overlaps(h.Prefix) {
+				l.blocks[source] = append(l.blocks[source], b.forClient(source))
+			}
+		}
+	}
+	return l
+}
+
+// loggedTime returns the timestamp of a line that is logged at the given offset from the start of the log.
+func loggedTime(offset time.Duration) time.Time {
+	return traffic.Start.Add(offset).Truncate(time.Microsecond)
+}
+
+// lastOffset returns the latest offset from the start of the log that has the timestamp t.
+func lastOffset(t time.Time) time.Duration {
+	return t.Sub(traffic.Start) + time.Microsecond - 1
+}
+
+// blocksAt returns the blocks that apply to a connection at the given time. A block does not yet apply to the line that
+// causes it, and still applies to the line that lifts it, so that both are logged as they were in the previous round.
+func (l *blocklist) blocksAt(a netip.Addr, login bool, at time.Time) []replayBlock {
+	var blocks []replayBlock
+	for _, b := range l.blocks[traffic.SourcePrefix(a)] {
+		if b.covers(a, login) && at.After(b.At) && !at.After(b.end()) {
+			blocks = append(blocks, b)
+		}
+	}
+	return blocks
+}
+
+func (l *blocklist) IsBlocked(a netip.Addr, login bool, at time.Duration) bool {
+	return len(l.blocksAt(a, login, loggedTime(at))) > 0
+}
+
+func (l *blocklist) Enter(a netip.Addr, login bool, now time.Duration) bool {
+	at := loggedTime(now)
+	blocks := l.blocksAt(a, login, at)
+	if len(blocks) == 0 {
+		return true
+	}
+	source := traffic.SourcePrefix(a)
+	isTrial := slices.ContainsFunc(blocks, func(b replayBlock) bool { return trialAdmits(b, at, l.lastTrial[source]) })
+	if isTrial {
+		l.lastTrial[source] = at
+	}
+	l.attempts = append(l.attempts, blockedAttempt{addr: a, login: login, at: at, isTrial: isTrial})
+	return isTrial
+}
+
+// trialAdmits reports whether a trial of b admits a connection that begins at the given time. last is the start of the
+// client's previous trial connection. The attempt for which replay gave a trial may no longer exist, because an earlier
+// trial has removed its message from the queue. The next attempt then takes its place, which saves a round for each
+// trial.
+func trialAdmits(b replayBlock, at, last time.Time) bool {
+	return slices.ContainsFunc(b.Trials, func(t replayTrial) bool {
+		isUnused := last.Before(t.From)
+		return !at.Before(t.From) && (isUnused || !at.After(t.Until))
+	})
+}
+
+func (l *blocklist) Leave(a netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool) {
+	cut = to
+	for _, b := range l.blocks[traffic.SourcePrefix(a)] {
+		if b.covers(a, login) && !b.At.Before(loggedTime(from)) {
+			cut = min(cut, lastOffset(b.At))
+		}
+	}
+	return cut, cut < to
+}
