@@ -68,6 +68,8 @@ func TestHeldFailuresCountWithoutFurtherLines(t *testing.T) {
 	if d.Drops("198.18.0.7") {
 		t.Fatal("the client was blocked before another database could accept its logins")
 	}
-	agenttest.Go(t, func(ctx context.Context) { d.Pipeline.Run(ctx, nil, nil) })
+	batches := make(chan tail.Batch, 1)
+	batches <- tail.Batch{Input: batch.Input, Checkpoint: batch.Checkpoint} // starts the timer, but releases nothing
+	agenttest.Go(t, func(ctx context.Context) { d.Pipeline.Run(ctx, batches, nil) })
 	agenttest.Eventually(t, "the client is blocked", func() bool { return d.Drops("198.18.0.7") })
 }
