@@ -11,8 +11,6 @@
 //	accounts.go        mail accounts
 //	reports.go         reputation, abuse reports and complaints
 //	blocked_page.go    the page for blocked senders; blocked_page_check.go runs its DNS checks
-//	cluster.go         peers, keys and origins
-//	feeds.go           external blocklist feeds
 //	sockets.go         the Unix sockets
 package api
 
