@@ -25,10 +25,11 @@ func (r *replay) newInstallationNotice() []score.Notice {
 	for _, p := range slices.SortedFunc(maps.Keys(r.withheldBlocks), netip.Prefix.Compare) {
 		names = append(names, p.String())
 	}
+	const text = "replay treats the first three days of the logs as a new installation, which prevented blocking "
 	return []score.Notice{{
 		Key:   "new installation",
 		Since: slices.MinFunc(slices.Collect(maps.Values(r.withheldBlocks)), time.Time.Compare).UTC(),
-		Text:  "replay treats the first three days of the logs as a new installation, which prevented blocking " + hint.JoinWithAnd(names),
+		Text:  text + hint.JoinFirst(names, 20),
 	}}
 }
 
