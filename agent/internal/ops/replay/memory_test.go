@@ -23,7 +23,8 @@ func TestReplayMemoryHelperProcess(t *testing.T) {
 	if conf == "" {
 		t.Skip("run only as a child of TestReplayMemoryIsBounded")
 	}
-	code := runProgram(context.Background(), []string{"mxshield-agent", "--config", conf, "replay", "-o", "json", "-"}, os.Stdout, io.Discard)
+	args := []string{"mxshield-agent", "--config", conf, "replay", "--no-dns", "-o", "json", "-"}
+	code := runProgram(context.Background(), args, os.Stdout, io.Discard)
 	status, err := os.ReadFile("/proc/self/status")
 	if err != nil {
 		t.Fatal(err)
