@@ -54,7 +54,7 @@ func replayFiles(t *testing.T, args ...string) (stdout, stderr string, code int)
 		t.Fatal(err)
 	}
 	var out, errs bytes.Buffer
-	code = runProgram(context.Background(), append([]string{"mxshield-agent", "--config", conf, "replay"}, args...), &out, &errs)
+	code = runProgram(context.Background(), append([]string{"mxshield-agent", "--config", conf, "replay", "--no-dns"}, args...), &out, &errs)
 	return out.String(), errs.String(), code
 }
 
@@ -221,7 +221,7 @@ func TestReplayReadsOrReportsCRLineEnds(t *testing.T) {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		stdout, stderr, _ = replayFiles(t, "--no-dns", "--events", path)
+		stdout, stderr, _ = replayFiles(t, "--events", path)
 		return stdout, stderr
 	}
 	for _, n := range []int{2, 1000} {
