@@ -1,0 +1,160 @@
+package replay
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// The manual_*_test.go files check the numbers and promises of scoring.md and the README.
+//
+// A claim quotes a passage and has the steps that check it. The steps in manual_log_test.go write a log, and those in
+// manual_checks_test.go replay the lines so far and check the result. A passage that a replay cannot check is listed in
+// manual_elsewhere_test.go. After changing a page, change the quote and the steps of the claim that then fails.
+
+const (
+	repositoryRoot = "../../../.."
+	scoringPage    = "ctl/manual/scoring.md"
+	readmePage     = "README.md"
+)
+
+// A claim is a passage of a page, and the steps that check it.
+type claim struct {
+	quote string // as in the page, but without line wrapping, backquotes, bold type and link targets
+	steps []logStep
+}
+
+func says(quote string, steps ...logStep) claim { return claim{quote, steps} }
+
+func claimsByPage() map[string][]claim {
+	return map[string][]claim{
+		scoringPage: slices.Concat(termClaims, thresholdClaims, creditClaims, repeatClaims, relayClaims, slowAttackClaims,
+			notCountedClaims, spamtrapClaims, durationClaims, networkClaims, exemptionClaims, evidenceClaims),
+		readmePage: readmeClaims,
+	}
+}
+
+var markup = regexp.MustCompile("`|\\*\\*|\\[|\\](\\([^)]*\\))?")
+
+// plainText removes the line wrapping and the inline markup from Markdown.
+func plainText(markdown string) string {
+	return strings.Join(strings.Fields(markup.ReplaceAllString(markdown, "")), " ")
+}
+
+func readPage(t *testing.T, page string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(repositoryRoot, page))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// newManualLog returns the log of an installation that is old enough to block networks.
+func newManualLog(t *testing.T) *manualLog {
+	t.Setenv("PATH", "") // a replay would otherwise ask this host's postconf for the local domains
+	l := &manualLog{t: t, client: manualClient}
+	l.run(advanceTo(-4*day), fromAddr("203.0.113.1", loginAs("postmaster")), advanceTo(0))
+	return l
+}
+
+func TestManualClaimsHoldInReplay(t *testing.T) {
+	for page, claims := range claimsByPage() {
+		text := plainText(readPage(t, page))
+		for _, c := range claims {
+			quote := plainText(c.quote)
+			t.Run(filepath.Base(page)+"/"+subtestName(quote), func(t *testing.T) {
+				if n := strings.Count(text, quote); n != 1 {
+					t.Errorf("%s has this passage %d times, want once: %s", page, n, quote)
+				}
+				newManualLog(t).run(c.steps...)
+			})
+		}
+	}
+}
+
+var wordPattern = regexp.MustCompile(`\w+`)
+
+// subtestName returns the first words of a quote, without the characters that are special to go test -run.
+func subtestName(quote string) string { return strings.Join(wordPattern.FindAllString(quote, 8), " ") }
+
+// numberPattern matches digits, number words, and periods such as "a minute".
+var numberPattern = regexp.MustCompile(`(?i)\b(\d+|` +
+	`(zero|one|two|three|four|five|six|seven|eight|nine|ten|eleven|twelve|[a-z]+teen|` +
+	`(twen|thir|for|fif|six|seven|eigh|nine)ty|dozen|hundred|thousand|million|` +
+	`second|third|(four|fif|six|seven|eigh|nin|ten)th|` +
+	`once|twice|double[sd]?|half|halve[sd]|quarters?|(a|an|each|every) (minute|hour|day|week|month))\b)`)
+
+// textBetween returns the part of text from the start of first to the start of next.
+func textBetween(t *testing.T, text, first, next string) string {
+	t.Helper()
+	start, end := strings.Index(text, first), strings.Index(text, next)
+	if start < 0 || end < start {
+		t.Fatalf("found no passage from %q to %q", first, next)
+	}
+	return text[start:end]
+}
+
+func TestEveryNumberInManualIsChecked(t *testing.T) {
+	readme := readPage(t, readmePage)
+	for page, markdown := range map[string]string{
+		scoringPage: readPage(t, scoringPage),
+		readmePage: textBetween(t, readme, "# mxshield", "To see what") +
+			textBetween(t, readme, "## How it works", "## Performance"),
+	} {
+		var quotes []string
+		for _, c := range claimsByPage()[page] {
+			quotes = append(quotes, c.quote)
+		}
+		for _, p := range checkedElsewhere[page] {
+			quotes = append(quotes, p.quote)
+		}
+		text := plainText(markdown)
+		isQuoted := make([]bool, len(text))
+		for _, quote := range quotes {
+			quote = plainText(quote)
+			if start := strings.Index(text, quote); start >= 0 {
+				copy(isQuoted[start:], slices.Repeat([]bool{true}, len(quote)))
+			}
+		}
+		for _, match := range numberPattern.FindAllStringIndex(text, -1) {
+			start, end := match[0], match[1]
+			if slices.Contains(isQuoted[start:end], false) {
+				context := text[max(0, start-50):min(len(text), end+50)]
+				t.Errorf("%s: no claim quotes %q in: %s", page, text[start:end], context)
+			}
+		}
+	}
+}
+
+func TestPassagesCheckedElsewhereNameExistingTests(t *testing.T) {
+	for page, passages := range checkedElsewhere {
+		text := plainText(readPage(t, page))
+		for _, p := range passages {
+			if n := strings.Count(text, plainText(p.quote)); n != 1 {
+				t.Errorf("%s has this passage %d times, want once: %s", page, n, plainText(p.quote))
+			}
+			for _, test := range p.tests {
+				if !testExists(t, test) {
+					t.Errorf("there is no test %s to check: %s", test, plainText(p.quote))
+				}
+			}
+		}
+	}
+}
+
+// testExists reports whether a test such as "bpf.TestBlockExpiresOnTime" is declared in the directory that it names.
+func testExists(t *testing.T, test string) bool {
+	dir, name, _ := strings.Cut(test, ".")
+	files, err := fs.Glob(os.DirFS(repositoryRoot), dir+"/*_test.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return slices.ContainsFunc(files, func(file string) bool {
+		return strings.Contains(readPage(t, file), "\nfunc "+name+"(t *testing.T)")
+	})
+}

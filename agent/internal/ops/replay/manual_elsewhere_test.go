@@ -1,0 +1,99 @@
+package replay
+
+import (
+	"testing"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+)
+
+// This file lists the passages that a replay cannot check. See manual_claims_test.go.
+
+// A passage is a quote from a page, and the tests that check it.
+type passage struct {
+	quote string
+	tests []string // each is a directory and the name of a test in it, separated by a dot
+}
+
+func checkedBy(quote string, tests ...string) passage { return passage{quote, tests} }
+
+const (
+	scoreTests  = "agent/internal/detect/score."
+	engineTests = "agent/internal/detect/engine."
+	replayTests = "agent/internal/ops/replay."
+	e2eTests    = "scripts/e2e."
+)
+
+var checkedElsewhere = map[string][]passage{
+	scoringPage: {
+		// These passages need a running agent or an operator.
+		checkedBy(`mxshieldctl why --long 198.51.100.7`, "ctl/internal/commands.TestDocumentedCommandsHaveValidSyntax"),
+		checkedBy(`A log line that is more than 90 minutes old when it is read adds points, but causes no block.`,
+			scoreTests+"TestEventTimestampsAffectDecay"),
+		checkedBy(`An unblock by an operator clears all points.`, scoreTests+"TestRepeatedBlocksDoubleInDuration"),
+		checkedBy(`An unblock by an operator resets this count`, scoreTests+"TestRepeatedBlocksDoubleInDuration"),
+		checkedBy(`| Grace period | Recently unblocked clients. |`, engineTests+"TestEachGateCanExemptClient"),
+		checkedBy(`and check reports an error.`, "agent/internal/daemon.TestCheckRejectsOwnDomainAsSpamtrap"),
+		checkedBy(`They survive a restart.`, scoreTests+"TestThresholdsAreExact"),
+		checkedBy(`The log lines are up to five, including the one that caused the block.`,
+			scoreTests+"TestSamplesIncludeLineThatCausedVerdict"),
+		checkedBy(`The agent deletes them after at most four weeks.`, scoreTests+"TestExpireDeletesDataOfInactiveHost"),
+		checkedBy(`A score is deleted after 90 days without activity.`, scoreTests+"TestExpireDeletesDataOfInactiveHost"),
+		checkedBy(`For a client from release 0.4.0 or earlier, the count starts at an estimate.`,
+			scoreTests+"TestLoadLegacyRestoresScores"),
+
+		// These passages need peers.
+		checkedBy(`at most 50 from one peer and 75 from all, and never for brute force. Mail that peers have accepted
+			subtracts up to 500 points.`,
+			"gossip/replica.TestEvidenceAddsUpAndDecays", scoreTests+"TestPeerScoresCombineWithLocalScore",
+			scoreTests+"TestLocalScoreExcludesPeersDNSBLsAndLogins"),
+		checkedBy(`It applies only on the node that made it.`, "gossip/replica.TestOverlyWidePrefixesAreRejected"),
+
+		// These passages need a flood, DNS or the settings of the host.
+		checkedBy(`Only brute force and a flood of the submission ports close all ports`,
+			scoreTests+"TestRepeatedStallsBlockFloodedPorts"),
+		checkedBy(`A client on a DNSWL needs as many more points as the DNSWL's weight, up to twice the threshold.`,
+			"agent/internal/pipeline.TestDNSWLRaisesThreshold"),
+		checkedBy(`This host's network as a whole, but not individual clients in it.`,
+			engineTests+"TestBlockInOwnNetworkIsNarrowed"),
+		checkedBy(`The MX hosts of your domains`, replayTests+"TestReplayAppliesExemptions"),
+		checkedBy(`this host's own IP addresses, gateways, resolvers, mynetworks and proxies.`,
+			"agent/internal/detect/allowlist.TestRefreshPassesRulesToTable", e2eTests+"TestProxyIsNeverBlocked"),
+		checkedBy(`If one of your domains expires, remove it from Postfix and from own_domains.`,
+			replayTests+"TestReplayAppliesExemptions"),
+
+		// These passages would need a log with a million clients.
+		checkedBy(`The agent keeps the scores of about a million clients, and replay of 400,000.`,
+			replayTests+"TestManualStatesTableSizes"),
+		checkedBy(`If the table is full, a new client replaces one without accepted mail or logins. Clients with accepted
+			mail or logins can take three quarters of the table. Above that, those with the least credit can be replaced too,
+			first in any IPv6 /32 or IPv4 /16 that holds more than a 64th of them.`,
+			scoreTests+"TestFloodDoesNotEvictLegitimateClients"),
+		checkedBy(`The agent keeps the counts and the last 20 names of 32,768 offenders`,
+			replayTests+"TestManualStatesTableSizes", scoreTests+"TestRepeatsAreRecognizedWithoutCompleteList"),
+	},
+	readmePage: {
+		checkedBy(`replicated to the other MX hosts of a cluster.`,
+			"agent/internal/cluster.TestBlocksAndUnblocksAreReplicated"),
+		checkedBy(`Only mail ports are filtered, so SSH and HTTP are not affected.`,
+			"bpf.TestVerdictPassesUnprotectedPorts"),
+		checkedBy(`The kernel enforces blocks and their expiry even if the agent is stopped.`,
+			"bpf.TestBlockExpiresOnTime"),
+		checkedBy(`The host's own IP addresses, gateways, resolvers, mynetworks, proxies, private ranges, your other
+			MX hosts`,
+			"agent/internal/detect/allowlist.TestRefreshPassesRulesToTable", e2eTests+"TestProxyIsNeverBlocked"),
+		checkedBy(`the filter admits known senders first and other mail servers next. Clients whose sessions keep stalling
+			are blocked.`,
+			e2eTests+"TestMailServersAreAdmittedFirstInFlood", e2eTests+"TestFloodEndsWhenAttackersAreBlocked"),
+	},
+}
+
+func TestManualStatesTableSizes(t *testing.T) {
+	const clientsPerOffender = maxSources / 12_500 // a claim replays a log with that many offenders
+	agentSources := score.DefaultConfig().MaxSources
+	if maxSources != 400_000 {
+		t.Errorf("replay keeps %d clients, but the manual says 400,000", maxSources)
+	}
+	if agentSources/clientsPerOffender != 32_768 {
+		t.Errorf("the agent keeps %d clients, but the manual says about a million, and 32,768 offenders", agentSources)
+	}
+}

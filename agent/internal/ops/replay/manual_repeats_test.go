@@ -1,0 +1,214 @@
+package replay
+
+import "time"
+
+// This file has the claims of scoring.md on repeats, relay attempts and slow attacks.
+
+var (
+	oldPassword = failAs("phone")
+	// knownSender makes the client known, and gives it no credit against failed logins.
+	knownSender = mailTo("anna")
+)
+
+var repeatClaims = []claim{
+	says(`A name counts once for each client.`,
+		adds(inDictionary, 10, atOnce(3, rcptUnknown("former"))), adds(inBruteForce, 15, atOnce(3, oldPassword)),
+		fromAddr(neighborAddr, adds(inDictionary, 10, rcptUnknown("former")), adds(inBruteForce, 15, oldPassword))),
+	says(`A recipient or relay domain counts again only after four days in which the client has not tried it, and a login
+		name after 14 days.`,
+		branch(rcptUnknown("former"),
+			elapse(4*day-time.Second), adds(inDictionary, 0, rcptUnknown("former")),
+			elapse(4*day-time.Second), adds(inDictionary, 0, rcptUnknown("former")),
+			elapse(4*day), adds(inDictionary, 10, rcptUnknown("former"))),
+		branch(relayAttempt("sender", "other"),
+			elapse(4*day-time.Second), adds(inProtocol, 0.25, relayAttempt("sender", "other")),
+			elapse(4*day), adds(inProtocol, 15, relayAttempt("sender", "other"))),
+		branch(oldPassword,
+			elapse(14*day-time.Second), adds(inBruteForce, 0.7, oldPassword),
+			elapse(14*day), adds(inBruteForce, 15, oldPassword))),
+	says(`A login name that has logged in from the client's /24 or /48 in the last two to four weeks does not count even
+		once.`,
+		forTwoToFourWeeks(fromAddr(neighborAddr, loginAs("anna")),
+			addsNothing(failAs("anna")), adds(inBruteForce, 15, failAs("anna"))),
+		fromAddr("2001:db8:1:ff00::1", loginAs("anna")),
+		fromAddr("2001:db8:1::1", addsNothing(failAs("anna"))),
+		fromAddr("2001:db8:2::1", adds(inBruteForce, 15, failAs("anna"))),
+		adds(inBruteForce, 15, failAs("anna"))),
+	says(`Each message that a content filter rejects counts, even if the client has sent it before.`,
+		knownSender, loginAs("anna"), adds(inSpam, 5*10, every(time.Second, 5, spamRejected))),
+
+	says(`One repeated mistake counts once, however many connections repeat it, unless it is as fast as password guessing.
+		This applies to: - each login name that fails.`,
+		knownSender, adds(inBruteForce, 2*15, atOnce(30, oldPassword, failAs("tablet")))),
+	says(`For a name that has logged in from the client's /24 or /48, it applies even if the client is unknown.`,
+		fromAddr(neighborAddr, loginAs("phone")), isUnknown(),
+		addsNothing(atOnce(41, oldPassword)), adds(inBruteForce, 7, oldPassword)),
+	says(`failed logins whose name is not logged, as one mistake, if the client has users or credit for more than five
+		messages. Otherwise they count as for an unknown client.`,
+		branch(loginWithoutCredit, adds(inBruteForce, 0.7, atOnce(30, namelessFailure))),
+		branch(atOnce(6, mailTo("anna")), adds(inBruteForce, 0.7, atOnce(30, namelessFailure))),
+		branch(atOnce(5, mailTo("anna")), adds(inBruteForce, 5*0.7, atOnce(5, namelessFailure)))),
+	says(`each kind of protocol violation, such as pregreet or a protocol error. Each new relay domain still counts.`,
+		knownSender, adds(inProtocol, 50+10, atOnce(30, pregreetAndDrop, smtpError)),
+		adds(inProtocol, 2*15, atOnce(2, newRelayDomain))),
+	says(`A client may repeat each mistake 40 times. A pause of at least ten seconds restores one of these repeats for
+		every three seconds of the pause. Each repeat beyond that allowance adds 7 points for a failed login, and the usual
+		points for a protocol violation.`,
+		knownSender,
+		branch(pregreetAndDrop, addsNothing(atOnce(40, pregreetAndDrop)), adds(inProtocol, 50, pregreetAndDrop)),
+		oldPassword, addsNothing(atOnce(40, oldPassword)),
+		branch(elapse(9*time.Second), adds(inBruteForce, 7, oldPassword)),
+		branch(elapse(10*time.Second), addsNothing(atOnce(3, oldPassword)), adds(inBruteForce, 7, oldPassword)),
+		branch(elapse(30*time.Second), addsNothing(atOnce(10, oldPassword)), adds(inBruteForce, 7, oldPassword))),
+	says(`| Repeats of one mistake | Result | |---|---| | one every 10 seconds, or slower | never blocked |`,
+		knownSender, neverBlocked(10*time.Second, oldPassword)),
+	says(`| 20 at once, every minute | never blocked |`,
+		knownSender, neverBlocked(time.Minute, atOnce(20, oldPassword)),
+		every(time.Minute, 60, atOnce(21, oldPassword)), hasBlocks(1)),
+	says(`| 40 at once, every two minutes or slower | never blocked |`,
+		knownSender, neverBlocked(2*time.Minute, atOnce(40, oldPassword)),
+		every(2*time.Minute, 30, atOnce(41, oldPassword)), hasBlocks(1)),
+	says(`| one every 9 seconds, or faster | blocked; for failed logins after about 55 attempts, plus 3 for each login's
+		credit |`,
+		branch(knownSender, blockedBetween(54, 56, 9*time.Second, oldPassword)),
+		branch(loginOfEach(3), blockedBetween(54+3*3-1, 56+3*3, 9*time.Second, oldPassword)),
+		branch(knownSender, every(9*time.Second, 60, smtpError), hasBlocks(1))),
+	says(`If names are not logged, pauses are multiplied by the number of the client's users.`,
+		loginOfEach(2), neverBlocked(5*time.Second, namelessFailure),
+		every(4*time.Second, 100, namelessFailure), hasBlocks(1)),
+	says(`Retries of an unknown recipient by a known client never add points.`,
+		knownSender, rcptUnknown("former"), addsNothing(atOnce(500, rcptUnknown("former")))),
+
+	says(`A burst is a series of attempts without a pause of 45 seconds.`,
+		atOnce(1+6, rcptUnknown("former")),
+		branch(elapse(44*time.Second), adds(inDictionary, 5, rcptUnknown("former"))),
+		branch(elapse(45*time.Second), addsNothing(rcptUnknown("former")))),
+	says(`In one burst, an unknown client may make six retries for each name that it has tried, up to 24. Each further
+		retry adds 7 points for a failed login and 5 for an unknown recipient.`,
+		branch(oldPassword, addsNothing(atOnce(6, oldPassword)), adds(inBruteForce, 7, oldPassword)),
+		branch(newLoginName, oldPassword, addsNothing(atOnce(12, oldPassword)), adds(inBruteForce, 7, oldPassword)),
+		branch(atOnce(5, newUnknownRcpt), rcptUnknown("former"), addsNothing(atOnce(24, rcptUnknown("former"))),
+			adds(inDictionary, 5, rcptUnknown("former")))),
+	says(`A new client that retries one name without a pause is blocked at the 20th failed login, or at the 25th unknown
+		recipient, if these are within about a minute.`,
+		branch(blockedAt(20, 3*time.Second, oldPassword)),
+		branch(blockedAt(25, 2500*time.Millisecond, rcptUnknown("former")))),
+	says(`A retry of a login name that starts a new burst adds 0.7 points, unless someone has logged in from the client's
+		/24 or /48 in the last two to four weeks.`,
+		branch(oldPassword, elapse(45*time.Second), adds(inBruteForce, 0.7, oldPassword), addsNothing(oldPassword)),
+		forTwoToFourWeeks(fromAddr(neighborAddr, loginAs("anna")),
+			sequence(oldPassword, elapse(45*time.Second), addsNothing(oldPassword)),
+			sequence(oldPassword, elapse(45*time.Second), adds(inBruteForce, 0.7, oldPassword)))),
+	says(`Each failed login whose name is not logged adds 0.7 points too, and counts as a retry.`,
+		adds(inBruteForce, 6*0.7, atOnce(6, namelessFailure)), adds(inBruteForce, 0.7+7, namelessFailure)),
+	says(`One attempt every 50 seconds therefore leads to a block after about five hours, but a phone that retries once a
+		minute is never blocked.`,
+		branch(blockedBetween(4.5*3600/50, 5.5*3600/50, 50*time.Second, oldPassword)),
+		branch(blockedBetween(4.5*3600/50, 5.5*3600/50, 50*time.Second, namelessFailure)),
+		neverBlocked(time.Minute, oldPassword), neverBlocked(time.Minute, namelessFailure)),
+	says(`If names are logged, that phone may open up to six connections each time.`,
+		neverBlocked(time.Minute, atOnce(6, oldPassword)),
+		every(time.Minute, 30, atOnce(7, oldPassword)), hasBlocks(1)),
+	says(`Repeated protocol violations of an unknown client each add the points of their rule.`,
+		adds(inProtocol, 3*10+2*15, atOnce(3, smtpError), atOnce(2, authNotOffered))),
+}
+
+var relayClaims = []claim{
+	says(`A relay attempt adds 15 points for a new domain. It adds 0.25 for a domain that the client has already tried,
+		and for each further recipient of the same message, because a user who forgot to authenticate retries one message.`,
+		adds(inProtocol, 15, relayAttempt("sender", "other")), adds(inProtocol, 0.25, relayAttempt("sender", "other")),
+		adds(inProtocol, 15+2*0.25, relayAttempt("sender", anyNew, anyNew, anyNew))),
+	says(`A domain that a sender with more than 80 points of dictionary credit has tried in the last two to four weeks
+		adds only 1 point.`,
+		branch(fromAddr(distantAddr, mailTo("anna"), relayAttempt("sender", "former")), relayAttempt("sender", "former"),
+			withConfig("weights: {accepted: 80}"), hasPoints(inProtocol, 15),
+			withConfig("weights: {accepted: 81}"), hasPoints(inProtocol, 1)),
+		forTwoToFourWeeks(fromAddr(distantAddr, mailToEach(5), relayAttempt("sender", "former")),
+			adds(inProtocol, 1, relayAttempt("sender", "former")), adds(inProtocol, 15, relayAttempt("sender", "former")))),
+	says(`A domain for which this host has received mail in that time adds none.`,
+		forTwoToFourWeeks(fromAddr(distantAddr, mailTo("anna@hosted.example")),
+			addsNothing(relayAttempt("sender", "hosted")), adds(inProtocol, 15, relayAttempt("sender", "hosted")))),
+	says(`A relay tester tries one recipient with many forged senders. If an unknown client tries the same recipient again
+		within two minutes and with a new sender, that adds 15 points, so seven senders in five minutes lead to a block.`,
+		branch(blockedAt(7, 50*time.Second, relayAttempt(anyNew, "other"))),
+		branch(mailWithoutCredit, atOnce(30, relayAttempt(anyNew, "other")), hasBlocks(0)),
+		relayAttempt(anyNew, "other"),
+		branch(elapse(2*time.Minute-time.Second), adds(inProtocol, 15, relayAttempt(anyNew, "other"))),
+		branch(elapse(2*time.Minute), adds(inProtocol, 0.25, relayAttempt(anyNew, "other")))),
+	says(`Sendmail logs the sender after the rejection, so each attempt is scored with the sender of the previous one.
+		The first retry within two minutes then adds 15 points even if the sender is unchanged.`,
+		branch(blockedAt(7, 50*time.Second, sendmailRelayAttempt("NEWID"))),
+		adds(inProtocol, 2*15, atOnce(2, sendmailRelayAttempt("sender"))),
+		adds(inProtocol, 0.25, sendmailRelayAttempt("sender"))),
+}
+
+func sendmailRelayAttempt(sender string) logStep {
+	return logLines(
+		"sm-mta[7]: 52D0NEWID: ruleset=check_rcpt, arg1=<info@other.example>, relay=[ADDR], "+
+			"reject=550 5.7.1 <info@other.example>... Relaying denied",
+		"sm-mta[7]: 52D0NEWID: from=<"+sender+"@partner.example>, size=0, class=0, nrcpts=0, proto=ESMTP, daemon=MTA, "+
+			"relay=[ADDR]")
+}
+
+var (
+	// blockExpires waits until the end of a first block.
+	blockExpires = elapse(3 * day)
+	// attackOnFourNames blocks a new client for brute force. Its fourth name from the end is that of
+	// oldPassword, and the one before is "fifth".
+	attackOnFourNames = sequence(atOnce(2, newLoginName), failAs("fifth"), oldPassword, atOnce(3, newLoginName))
+)
+
+var slowAttackClaims = []claim{
+	says(`Points for new login names decay by only 2 a day, at midnight UTC, regardless of accepted mail.`,
+		atOnce(4, newLoginName), mailToEach(5),
+		advanceTo(day-time.Second), hasPoints(inBruteForce, 60),
+		advanceTo(day), hasPoints(inBruteForce, 58),
+		advanceTo(10*day), hasPoints(inBruteForce, 40)),
+	says(`For an unknown client, so do the points for pregreet and for AUTH on port 25 where it is not offered.`,
+		branch(pregreetAndDrop, authNotOffered, elapse(2*day), hasPoints(inProtocol, 50+15-2*2)),
+		branch(knownSender, pregreetAndDrop, authNotOffered, elapse(2*day), hasPoints(inProtocol, 0))),
+	says(`A new login name every 30 hours leads to a block at the eighth.`,
+		branch(blockedAt(8, 30*time.Hour, newLoginName)),
+		branch(advanceTo(day-time.Minute), blockedAt(8, 30*time.Hour, newLoginName))),
+	says(`For 15 days from the start of such a block, and of any block for brute force, the score stays at 99, and after
+		that it decays by 2 a day.`,
+		branch(atOnce(2, pregreetAndDrop), elapse(15*day), hasPoints(inProtocol, 99),
+			elapse(day), hasPoints(inProtocol, 98)),
+		branch(atOnce(10, smtpError), elapse(day), hasPoints(inProtocol, 0)),
+		atOnce(20, oldPassword), elapse(15*day), hasPoints(inBruteForce, 99),
+		elapse(day), hasPoints(inBruteForce, 98), elapse(day), hasPoints(inBruteForce, 96)),
+	says(`Once the block has expired, a single attempt therefore blocks the client again, and starts another 15 days.`,
+		bruteForceAttack, elapse(15*day), blockedAt(1, 0, newLoginName),
+		elapse(15*day), hasPoints(inBruteForce, 99), elapse(day), hasPoints(inBruteForce, 98)),
+	says(`The client has users when it is blocked. Its points then decay as usual.`,
+		loginAs("anna"), blockedAt(8, 0, newLoginName), elapse(90*time.Minute), hasPoints(inBruteForce, 50)),
+	says(`A retry of one of the last four names that the client has tried adds no points if it comes at least 55 seconds
+		after the previous offence.`,
+		attackOnFourNames, blockExpires,
+		branch(blockedAt(1, 0, failAs("fifth"))),
+		addsNothing(oldPassword),
+		branch(elapse(55*time.Second), addsNothing(oldPassword), hasBlocks(1)),
+		branch(elapse(54*time.Second), blockedAt(1, 0, oldPassword))),
+	says(`If the client has had points for rapid retries, or if names are not logged, the retry does block it again, but
+		does not start another 15 days.`,
+		branch(atOnce(20, oldPassword), blockExpires, blockedAt(1, 0, oldPassword),
+			advanceTo(16*day), hasPoints(inBruteForce, 98)),
+		branch(atOnce(20, namelessFailure), every(12*time.Hour, 7, namelessFailure), hasBlocks(2),
+			advanceTo(16*day), hasPoints(inBruteForce, 98))),
+	says(`After a day without offences, one failed login does not cause a block if its name has logged in to this host in
+		the last two to four weeks, or is not logged. If the name is new for the client or is not logged, the score first
+		drops to 80. This applies once after each block.`,
+		forTwoToFourWeeks(sequence(fromAddr(distantAddr, loginAs("anna")), advanceTo(20*day), bruteForceAttack),
+			sequence(failAs("anna"), hasBlocks(1)), blockedAt(1, 0, failAs("anna"))),
+		fromAddr(distantAddr, loginAs("anna"), loginAs("ben"), loginAs("fifth")), attackOnFourNames,
+		branch(advanceTo(2*day+time.Minute), newLoginName, advanceTo(3*day), blockedAt(1, 0, failAs("anna"))),
+		blockExpires,
+		branch(namelessFailure, hasPoints(inBruteForce, 80+0.7), hasBlocks(1)),
+		branch(failAs("fifth"), hasPoints(inBruteForce, 99), hasBlocks(1)),
+		failAs("anna"), hasPoints(inBruteForce, 80+15), hasBlocks(1),
+		elapse(day), blockedAt(1, 0, failAs("ben"))),
+	says(`The client keeps half of the points that it had at its last offence, at most 50, which decay as usual.`,
+		atOnce(4, spamRejected), atOnce(20, newLoginName), elapse(15*time.Minute), loginAs("anna"), blockIsLifted(true),
+		hasPoints(inSpam, 20), hasPoints(inBruteForce, 50),
+		elapse(90*time.Minute), hasPoints(inBruteForce, 25)),
+}
