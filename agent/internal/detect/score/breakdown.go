@@ -163,7 +163,7 @@ func (s *scoreSnapshot) breakdown(c Category) Breakdown {
 		points, times := s.rulePoints(rule, c)
 		// Events without points are listed in one category.
 		isListed := rule == ruleRecentRecipient && c == CategoryDictionary ||
-			rule == ruleRepeatedMistake && c == s.highestCategory(CategoryBruteForce)
+			rule == ruleRepeatedMistake && c == s.categoryOfRepeats()
 		if points != 0 || isListed && times > 0 {
 			item := BreakdownItem{rule.String(), uint32(times), roundToTenths(float64(points))}
 			sum.Rules = append(sum.Rules, item)
@@ -172,6 +172,15 @@ func (s *scoreSnapshot) breakdown(c Category) Breakdown {
 	}
 	sum.Decayed = roundToTenths(left)
 	return sum
+}
+
+// categoryOfRepeats returns the category that lists the repeats without points. Their number is not kept by category.
+func (s *scoreSnapshot) categoryOfRepeats() Category {
+	highest := s.highestCategory(CategoryBruteForce)
+	if s.localPoints(highest) <= 0 && s.history.eventCounts[maillog.AuthFailure] > 0 {
+		return CategoryBruteForce
+	}
+	return highest
 }
 
 func roundToTenths(points float64) float64 { return float64(int64(math.Round(10*points))) / 10 } // never negative zero
