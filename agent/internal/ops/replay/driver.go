@@ -96,6 +96,9 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 		if at.Unix()/60 != r.now.Unix()/60 {
 			r.step(engine.Tick{})
 		}
+		if at.Unix()/86400 != r.now.Unix()/86400 { // less often than in the agent, because it scans all tables
+			r.history.Expire(at)
+		}
 		r.now = at
 	}
 	preventedBy := r.blockOf(e, at)

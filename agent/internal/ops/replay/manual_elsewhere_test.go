@@ -36,7 +36,6 @@ var checkedElsewhere = map[string][]passage{
 		checkedBy(`They survive a restart.`, scoreTests+"TestThresholdsAreExact"),
 		checkedBy(`The log lines are up to five, including the one that caused the block.`,
 			scoreTests+"TestSamplesIncludeLineThatCausedVerdict"),
-		checkedBy(`The agent deletes them after at most four weeks.`, scoreTests+"TestExpireDeletesDataOfInactiveHost"),
 		checkedBy(`A score is deleted after 90 days without activity.`, scoreTests+"TestExpireDeletesDataOfInactiveHost"),
 		checkedBy(`For a client from release 0.4.0 or earlier, the count starts at an estimate.`,
 			scoreTests+"TestLoadLegacyRestoresScores"),

@@ -225,6 +225,10 @@ var exemptionClaims = []claim{
 			branch(advanceTo(128*time.Hour-time.Minute), mailTo("anna"), isSharedAddr()),
 			branch(advanceTo(128*time.Hour), mailTo("anna"), notExempt(bruteForceAttack))),
 		loginOfEach(5), elapse(14*day), exemptBy(engine.GateOthers, atOnce(30, newLoginName))),
+	says(`The agent deletes them after at most four weeks.`,
+		loginOfEach(5),
+		branch(elapse(21*day), exemptBy(engine.GateOthers, atOnce(30, newLoginName))),
+		elapse(28*day), notExempt(atOnce(30, newLoginName))),
 	says(`The names are counted by short hashes, and two of them can count as one. Five users are therefore enough for six
 		of seven clients, and a relay may need a few more than 12 domains and recipients.`,
 		fromEach("198.18.%d.1", 210, atOnce(5, loginAs(anyNew)), atOnce(14, newLoginName)),
