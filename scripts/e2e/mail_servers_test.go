@@ -325,6 +325,9 @@ func (x expectations) verify(t *testing.T, r *rig) {
 		if n := got[w.source][w.event]; n != w.count {
 			t.Errorf("replay, %s from %s: %d %s events, want %d; all: %v", w.what, w.source, n, w.event, w.count, got[w.source])
 		}
+		if w.event == "auth_failure" { // it is held back for ten seconds if its session may still succeed
+			r.eventually(w.what+" is counted", func() bool { return int(eventCount(r.why(w.source), w.event)) >= w.count })
+		}
 		known := r.why(w.source)
 		n := int(eventCount(known, w.event))
 		switch w.event {

@@ -30,6 +30,7 @@ listen smtp
 // TestProxyIsNeverBlocked puts HAProxy on a public address in front of postscreen. The agent is installed after the
 // health checks have begun, so that it finds their pregreets in the log before it has seen a connection.
 func TestProxyIsNeverBlocked(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		header    string
 		proxy, mx netip.Addr
