@@ -120,6 +120,9 @@ func TestExactTableInsertRemoveAndRepair(t *testing.T) {
 // The owner of an IPv6 /32 can choose any of its 2^32 networks as sources. Without the seeds, no pattern of keys may
 // make an insert fail.
 func TestExactTableResistsHashCollisionAttack(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	const n = 100_000
 	prefix := uint64(0xb80d0120) // 2001:db8::/32 in memory order; the attacker chooses the upper half
 	patterns := map[string]func(i uint64) uint64{

@@ -89,6 +89,9 @@ func TestReadSubtractsExceptions(t *testing.T) {
 // TestReadBoundsMemoryUse checks that pathological input of several megabytes costs little more than a valid list of
 // the same size.
 func TestReadBoundsMemoryUse(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	const size = 4 << 20
 	for _, text := range []string{"[" + strings.Repeat(`{"":0},`, size/7) + "0]", strings.Repeat("x", 10*size), `{"":` + strings.Repeat("[", size)} {
 		var before, after runtime.MemStats
@@ -155,6 +158,9 @@ func FuzzRead(f *testing.F) {
 
 // TestReadLimitsPrefixCount checks that a short file of wide ranges cannot exhaust memory.
 func TestReadLimitsPrefixCount(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	line := "2001:db8::1-2001:db8:ffff:ffff:ffff:ffff:ffff:fffe\n"
 	l, err := Read(strings.NewReader(strings.Repeat(line, 25_000)))
 	if err == nil || !strings.Contains(err.Error(), "more than") || len(l.Prefixes) > maxPrefixes {

@@ -123,6 +123,9 @@ func repeatToSize(piece string, n int) string {
 // load on the machine does not affect. Without the limits, the worst input took 1 GB, and 90 GB at the maximum file
 // size.
 func TestPathologicalYAMLUsesBoundedMemory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	laughs := "x: &a0 [x,x,x,x,x,x,x,x,x]\n"
 	for i := range 9 {
 		laughs += fmt.Sprintf("x%d: &a%d [%s]\n", i, i+1, strings.TrimSuffix(strings.Repeat(fmt.Sprintf("*a%d,", i), 9), ","))

@@ -29,6 +29,9 @@ func addAuditRecords(t *testing.T, s *Store, who string, n int) {
 // A flood of automatic blocks must not evict the audit record of a manual change, and searching for that record must
 // not decode all the others.
 func TestAutomaticBlocksDoNotEvictManualAuditRecords(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
 	p := netip.MustParsePrefix("203.0.113.7/32")

@@ -186,6 +186,9 @@ func TestReturningClientsShareTrials(t *testing.T) {
 }
 
 func TestGuessersGainLittleFromTrials(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	const account = 1 << 40
 	for _, c := range []struct {
 		name                string

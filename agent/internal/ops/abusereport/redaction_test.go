@@ -147,6 +147,9 @@ func decodeMail(t *testing.T, raw []byte) string {
 // No local name reaches a report mail, its attachment or an AbuseIPDB report, wherever it appears in the log line of
 // any MTA.
 func TestReportsDoNotLeakLocalNames(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	lines, sources := loadCorpus(t)
 	now := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)

@@ -24,12 +24,13 @@ func newHoldoutMonth(seed uint64, users int) *simulation {
 
 // Sites of every size have few false alarms, about one a month per 500 users, and all attacks are detected.
 func TestFalseAlarmRateIsLowAtAllSiteSizes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	seed := seeds.ForTest(t)
 	sizes := map[int]int{50: 2, 500: 1} // number of simulations by user count
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		sizes = map[int]int{50: 100, 500: 20, 5000: 3}
-	} else if testing.Short() {
-		sizes = map[int]int{50: 1}
 	}
 	for users, runs := range sizes {
 		sum := simulationResults{detectedAfter: map[string][]int{}}

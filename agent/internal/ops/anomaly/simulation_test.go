@@ -29,6 +29,9 @@ type simulationResults struct {
 // Users and machines with random profiles send mail for a month. Hardly any legitimate account raises an alarm, and
 // compromised accounts are detected.
 func TestSimulatedAttacksAreDetectedWithFewFalseAlarms(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	seed, runs, users := seeds.ForTest(t), 1, 80
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		runs, users = 50, 200

@@ -230,6 +230,9 @@ func TestCrowdSecDuplicateBanUsesLatestExpiry(t *testing.T) {
 
 // A LAPI response may exceed the size limit of other downloads. A truncated response changes nothing.
 func TestCrowdSecAcceptsLargeAndIgnoresTruncatedResponse(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	l := newLAPIFixture(t)
 	const more = 20_000
 	long := strings.Repeat("x", 4000)

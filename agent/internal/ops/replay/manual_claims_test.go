@@ -63,6 +63,9 @@ func newManualLog(t *testing.T) *manualLog {
 }
 
 func TestManualClaimsHoldInReplay(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	for page, claims := range claimsByPage() {
 		text := plainText(readPage(t, page))
 		for _, c := range claims {

@@ -259,6 +259,9 @@ func TestUnconfirmedListingExpiresWhenDNSBLBreaks(t *testing.T) {
 
 // The queries for a /20 stay within the daily limit, and every address is checked despite restarts.
 func TestQueriesForLargeNetworkAreSpreadOverDay(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeLists{results: map[string]dnslist.Answer{}, lists: []string{"a.test"}}
 		o := Options{Own: prefixes("198.18.0.0/20"), Lists: f, DailyLimit: 6000, Log: slog.New(slog.DiscardHandler)}
