@@ -3,7 +3,9 @@
 # sudo's PATH often lacks Go, so search the usual locations and the home directory of the calling user.
 GO := $(or $(shell command -v go 2>/dev/null),$(firstword $(wildcard /usr/local/go/bin/go /usr/lib/go/bin/go /snap/bin/go $(if $(SUDO_USER),$(shell getent passwd '$(SUDO_USER)' | cut -d: -f6)/go/bin/go $(shell getent passwd '$(SUDO_USER)' | cut -d: -f6)/sdk/go*/bin/go))))
 export GO
-export GOFLAGS := -buildvcs=false $(GOFLAGS)
+# The linters and tests use the settings of the shipped programs, so that each package is compiled only once.
+export GOFLAGS := -buildvcs=false -trimpath $(GOFLAGS)
+export CGO_ENABLED := 0
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -36,7 +38,7 @@ ldflags = -ldflags '-s -w -buildid= -X github.com/mxshield/mxshield/agent/contro
 BIN ?= bin
 
 build: go ## build bin/mxshield-agent and bin/mxshieldctl
-	CGO_ENABLED=0 "$(GO)" build -trimpath $(ldflags) -o $(BIN)/ ./agent/mxshield-agent ./ctl/mxshieldctl
+	"$(GO)" build $(ldflags) -o $(BIN)/ ./agent/mxshield-agent ./ctl/mxshieldctl
 	$(call restore_owner,bin)
 
 # The date of man pages and packages is that of the commit.
@@ -47,7 +49,7 @@ pages: build
 	$(call restore_owner,bin)
 
 demo: build ## run a 30-second demo: 100 attackers against a three-node cluster (run as root to see real packet drops)
-	"$(GO)" build -trimpath -o bin/demo ./scripts/demo
+	"$(GO)" build -o bin/demo ./scripts/demo
 	$(call restore_owner,bin)
 	bin/demo
 
@@ -66,7 +68,7 @@ soak: build ## run the long test variants, such as 100 crashes under load and a 
 	MXSHIELD_TEST_LONG=1 $(gotest) --packages "$(SOAK)" -- -p 1 -count 1 -timeout 3h
 
 race: build ## run all tests with the race detector (needs a C compiler)
-	$(gotest) --packages ./... -- -race -p 1 -timeout 1200s
+	CGO_ENABLED=1 $(gotest) --packages ./... -- -race -p 1 -timeout 1200s
 
 # By default, a program that is built with -race sleeps for a second when it exits.
 race-short: go ## run the tests of make check with the race detector, except those in scripts/ (needs a C compiler)
@@ -118,7 +120,7 @@ DURATION ?= 150s
 FLOOD_FLAGS ?=
 
 bench-flood: build ## measure the mail that a flooded Postfix receives: unprotected, with fail2ban, postscreen and mxshield (needs root; 12 minutes)
-	"$(GO)" build -trimpath -o bin/bench-flood ./scripts/bench/flood
+	"$(GO)" build -o bin/bench-flood ./scripts/bench/flood
 	$(call restore_owner,bin)
 	bin/bench-flood -floods '$(FLOODS)' -defenses '$(DEFENSES)' -servers '$(SERVERS)' -agents '$(AGENTS)' -duration '$(DURATION)' $(FLOOD_FLAGS)
 
@@ -126,7 +128,7 @@ bench-housekeeping: go ## compare waits during a start, the weekly copy and a hu
 	MXSHIELD_HOUSEKEEPING=1 "$(GO)" test -count 1 -run '^TestHousekeepingWaitsComparedWithRelease030$$' -v ./scripts/e2e
 
 footprint: ## compare the agent's CPU usage and time to block with release 0.3.0 (needs root; 4 minutes)
-	CGO_ENABLED=0 MXSHIELD_FOOTPRINT=1 "$(GO)" test -count 1 -run '^TestCPUFootprintComparedWithRelease030$$' -v ./scripts/e2e
+	MXSHIELD_FOOTPRINT=1 "$(GO)" test -count 1 -run '^TestCPUFootprintComparedWithRelease030$$' -v ./scripts/e2e
 
 # Flags of scripts/bench/score, as in SCORE_FLAGS='-old HEAD -v'. SCORE_FLAGS=-h lists them.
 SCORE_FLAGS ?= $(JUDGE)
