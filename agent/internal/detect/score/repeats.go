@@ -109,9 +109,6 @@ func (a attempt) countGuesses(n int) int {
 // countRapidRetries records n repeats of a name by an unknown source, and returns how many of them exceed its allowance
 // for one burst. The gap argument is the number of seconds since the source's previous attempt.
 func (r offenderState) countRapidRetries(kind nameKind, n int, gap int64) int {
-	if n == 0 {
-		return 0
-	}
 	if gap >= burstGapSeconds {
 		r.burstLen = 0
 	}

@@ -137,6 +137,17 @@ func TestReassignedAddressAllowsOneTypo(t *testing.T) {
 	}
 }
 
+func TestReassignedAddressStartsNewBurst(t *testing.T) {
+	x := newServer()
+	x.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: trustedAddr, User: nameHash(1)})
+	x.repeat(60, time.Second, func(i int) { x.login(100+i/6, false) })
+	x.wait(10 * day)
+	x.repeat(3, 2*time.Second, func(int) { x.login(1, false) }) // a mail client tries each mechanism
+	if len(x.blocks) != 1 {
+		t.Errorf("the retries of a user continued the attacker's burst: %s", x.explain())
+	}
+}
+
 func TestRetriesAfterBlock(t *testing.T) {
 	for _, c := range []struct {
 		name         string
