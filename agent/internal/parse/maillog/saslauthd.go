@@ -76,11 +76,10 @@ func (p *postfixParser) parseSaslauthd(h *header, now int64) {
 		}
 	}
 	// Cyrus saslauthd logs "do_auth : auth failure: [user=U] [service=smtp] [realm=R] [mech=M] [reason=..]".
-	b, ok := cutPrefix(h.msg, "do_auth")
+	// Some builds log only spaces in place of the function name.
+	b, _ := cutPrefix(h.msg, "do_auth")
+	b, ok := cutPrefix(bytes.TrimLeft(b, " "), ": auth failure: [user=")
 	if !ok {
-		return
-	}
-	if b, ok = cutPrefix(bytes.TrimLeft(b, " "), ": auth failure: [user="); !ok {
 		return
 	}
 	user, b, ok := bytes.Cut(b, []byte("] [service=smtp] [realm="))
