@@ -145,8 +145,12 @@ func (p *courierParser) parseLogin(tag, m []byte, l *courierDaemonLog, trusted b
 	if !ok || len(rest) > 0 && (failed || !hasPrefix(rest, ", protocol=") && !hasPrefix(rest, ", stls=")) {
 		return false
 	}
-	if l.logsConnections && !p.daemons.hasConnection(p.connectionHash(tag, a, port)) && !p.daemons.hasConnection(p.connectionHash(tag, a, nil)) {
-		return false
+	connection := p.connectionHash(tag, a, port)
+	if l.logsConnections && !p.daemons.hasConnection(connection) {
+		connection = p.connectionHash(tag, a, nil) // older versions log the port only for a successful login
+		if !p.daemons.hasConnection(connection) {
+			return false
+		}
 	}
 	if l.lastLineMaybeSplit = false; !trusted {
 		return false
@@ -158,6 +162,10 @@ func (p *courierParser) parseLogin(tag, m []byte, l *courierDaemonLog, trusted b
 	if u, named := cutPrefix(b[:i], "user="); named {
 		p.setLogin(u, e)
 	}
+	if mechanism, ok := cutPrefix(b[:i], "method="); ok {
+		p.step.mechanism = mechanism
+	}
+	p.step.session = connection
 	return true
 }
 

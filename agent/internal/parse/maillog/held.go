@@ -19,7 +19,7 @@ const holdTime = 10 * time.Second
 // A sessionStep is what a line shows about its session, in addition to its event.
 type sessionStep struct {
 	kind    stepKind
-	session uint64 // set for Dovecot and postscreen; other servers have a process for each session
+	session uint64 // set for Dovecot, postscreen and Courier's IMAP and POP3; otherwise the PID identifies it
 	// mechanism is the SASL mechanism of a login that a server reports, or the name of Exim's authenticator.
 	mechanism []byte
 	login     []byte // login name for stepNotRejected, if the line has one

@@ -174,6 +174,19 @@ func TestFallbackToAnotherMechanismIsNoFailure(t *testing.T) {
 			{0, "cyrus/imap[4]: badlogin: [192.0.2.7] CRAM-MD5 [SASL(-13): user not found: no secret in database]"},
 			{3, "cyrus/imap[4]: login: [192.0.2.7] ines plaintext+TLS User logged in"},
 		}},
+		{"Courier", "", []timedLine{
+			{0, "imapd: LOGIN FAILED, method=CRAM-MD5, ip=[::ffff:192.0.2.7], port=[4711]"},
+			{5, "imapd: LOGIN, user=ines, ip=[::ffff:192.0.2.7], port=[4711], protocol=IMAP"},
+		}},
+		{"Courier without ports", "", []timedLine{
+			{0, "imapd: Connection, ip=[::ffff:192.0.2.7]"},
+			{0, "imapd: LOGIN FAILED, method=CRAM-MD5, ip=[::ffff:192.0.2.7]"},
+			{5, "imapd: LOGIN, user=ines, ip=[::ffff:192.0.2.7], port=[4711], protocol=IMAP"},
+		}},
+		{"Courier, another connection", "auth_failure@10", []timedLine{
+			{0, "imapd: LOGIN FAILED, method=CRAM-MD5, ip=[::ffff:192.0.2.7], port=[4711]"},
+			{5, "imapd: LOGIN, user=ines, ip=[::ffff:192.0.2.7], port=[4712], protocol=IMAP"},
+		}},
 		{"a password counts at once", "auth_failure:ines@0", []timedLine{{0, saslFailureLine(1, "PLAIN", "ines")}}},
 		{"the client gives up", "auth_failure:ines@1", []timedLine{
 			{0, saslFailureLine(1, "CRAM-MD5", "ines")}, {1, smtpdLine(1, "disconnect from CLIENT ehlo=1 auth=0/1 quit=1 commands=2/3")},
