@@ -29,9 +29,6 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 	if p.outgoingState.enabled {
 		p.recordOutgoingRejection(id, to, c, e)
 	}
-	if e.Kind == RelayDenied {
-		e.SameMessage = p.lastRelayDenied.isRepeat(e, 0)
-	}
 	if e.Kind != UnknownRecipient && e.Kind != RelayDenied && e.Kind != DNSBLReject && (p.traps == nil || e.Submission) {
 		return true
 	}
@@ -47,6 +44,7 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 		if hasSender {
 			e.Sender = p.envelopeSenderHash(from)
 		}
+		e.SameMessage = p.lastRelayDenied.isRepeat(e, 0)
 		if len(to) > 0 {
 			e.User = p.relayRecipientHash(to, at)
 		}

@@ -683,3 +683,26 @@ func TestSessionTablesAreBounded(t *testing.T) {
 		t.Errorf("two-hour-old session did not expire: %v", e)
 	}
 }
+
+func TestNewSenderStartsNewMessage(t *testing.T) {
+	for name, format := range map[string]string{
+		"Postfix": smtpdLine(1, "NOQUEUE: reject: RCPT from CLIENT: 554 5.7.1 <box%[2]d@other.example>: Relay access denied; "+
+			"from=<%[1]s@example.com> to=<box%[2]d@other.example> proto=ESMTP helo=<pc>"),
+		"Exim": "exim[3]: H=(pc) [192.0.2.7] F=<%[1]s@example.com> rejected RCPT <box%[2]d@other.example>: relay not permitted",
+		"Courier": "courieresmtpd: error,relay=192.0.2.7,port=4711,from=<%[1]s@example.com>,to=<box%[2]d@other.example>: " +
+			"513 Relaying denied.",
+	} {
+		p := New(Options{})
+		var e Event
+		p.Parse(timedLine{0, smtpdLine(1, "connect from CLIENT")}.bytes(), corpusRef, &e)
+		for i, c := range []struct {
+			sender      string
+			sameMessage bool
+		}{{"ines", false}, {"ines", true}, {"olaf", false}, {"olaf", true}} {
+			ok := p.Parse(timedLine{0, fmt.Sprintf(format, c.sender, i)}.bytes(), corpusRef, &e)
+			if !ok || e.Kind != RelayDenied || e.SameMessage != c.sameMessage {
+				t.Errorf("%s, attempt %d: got %s, want SameMessage %t", name, i+1, describeEvent(&e, ok), c.sameMessage)
+			}
+		}
+	}
+}

@@ -34,7 +34,8 @@ type smtpdClient struct {
 type smtpdSession struct {
 	connected             bool // the session's "connect from" line was seen
 	disconnectedAfterAuth bool // the client disconnected after AUTH
-	relayDenied           bool // a recipient was rejected with "Relay access denied"
+	// relaySender is the Event.Sender of the session's last "Relay access denied" rejection, or 0.
+	relaySender uint32
 	// senderHash is the hash of the user who authenticated and sent a message in this session. It is 0 unless
 	// Options.Outgoing is enabled.
 	senderHash uint32

@@ -64,9 +64,6 @@ func (p *postfixParser) parseActionDetails(id, b []byte, rejected, content bool,
 		e.Kind = Other // a mistake by an authenticated user is not an offence
 		return true
 	}
-	if c := p.currentClient; e.Kind == RelayDenied && c.connected {
-		e.SameMessage, c.relayDenied = c.relayDenied, true
-	}
 	if e.Kind != UnknownRecipient && e.Kind != RelayDenied && e.Kind != DNSBLReject && (e.Submission || p.traps == nil) {
 		return true
 	}
@@ -85,6 +82,10 @@ func (p *postfixParser) parseActionDetails(id, b []byte, rejected, content bool,
 		}
 	case RelayDenied:
 		e.Sender = p.envelopeSenderHash(from)
+		if c := p.currentClient; c.connected {
+			e.SameMessage = e.Sender == c.relaySender
+			c.relaySender = e.Sender
+		}
 		if len(to) > 0 {
 			e.User = p.relayRecipientHash(to, at)
 		}

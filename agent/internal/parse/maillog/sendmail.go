@@ -164,7 +164,7 @@ func (p *sendmailParser) parsePregreet(b []byte, e *Event) bool {
 		return false
 	}
 	c, ok = parseNameAndAddr(c, e)
-	if e.Kind = ProtocolError; p.lastPregreet == (repeatDetector{e.Source, 0, e.Time.Unix()}) {
+	if e.Kind = ProtocolError; p.lastPregreet == (repeatDetector{source: e.Source, lastEventAt: e.Time.Unix()}) {
 		e.Kind = Other
 	}
 	return ok && hasPrefix(c, " due to traffic before response")
