@@ -20,6 +20,7 @@ type offence struct {
 
 	// name is the recipient or relay domain of the offence, or 0. It adds points to a network only once.
 	name                   uint64
+	isRecipientList        bool // the name stands for eventCount different recipients, which are repeated only together
 	loginNewToNetwork      bool // the login name has not failed before anywhere in the source's network
 	loginRepeatedInNetwork bool // it has; both fields are false if the name is not logged
 }
@@ -112,7 +113,7 @@ func (s *siteProfile) excuseViolation(o *offence, r offenderState) {
 }
 
 func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *maillog.Event) {
-	o.name = e.User
+	o.name, o.isRecipientList = e.User, e.SameMessage
 	recipient := uint32(e.User >> 32)
 	switch {
 	case e.User != 0 && s.recipients.hasConfirmed(recipient):
@@ -151,6 +152,9 @@ func (s *siteProfile) countRecipientOnce(o *offence, r offenderState, recipient 
 	isCorrespondent := o.rule == ruleUnknownFromCorrespondent
 	a := s.recordAttempt(r, recipientName, recipient)
 	o.countOnce(a)
+	if o.isRecipientList && !a.isRepeat {
+		return
+	}
 	if repeats := a.repeats(o.eventCount); repeats > 0 && !isCorrespondent && !s.isKnown(r) {
 		o.rapidRetryRule = ruleRapidRecipientRetry
 		o.rapidRetries = r.countRapidRetries(recipientName, repeats, r.secondsSinceEvent)

@@ -90,7 +90,7 @@ func (a attempt) repeats(n int) int {
 func (o *offence) countOnce(a attempt) {
 	if a.isRepeat {
 		o.rule = ruleRepeatedMistake
-	} else {
+	} else if !o.isRecipientList {
 		o.multiplier = 1
 	}
 }

@@ -36,6 +36,11 @@ var repeatClaims = []claim{
 		adds(inBruteForce, 15, failAs("anna"))),
 	says(`Each message that a content filter rejects counts, even if the client has sent it before.`,
 		knownSender, loginAs("anna"), adds(inSpam, 5*10, every(time.Second, 5, spamRejected))),
+	says(`Sendmail logs the client only after all recipients of a message. Several unknown recipients of one message are
+		therefore a repeat only if the client has tried the same set of recipients before.`,
+		adds(inDictionary, 3*10, sendmailUnknown("former", "left", "retired")),
+		addsNothing(sendmailUnknown("retired", "former", "left")),
+		adds(inDictionary, 2*10, sendmailUnknown("former", "left"))),
 
 	says(`One repeated mistake counts once, however many connections repeat it, unless it is as fast as password guessing.
 		This applies to: - each login name that fails.`,
@@ -140,6 +145,16 @@ var relayClaims = []claim{
 		branch(blockedAt(7, 50*time.Second, sendmailRelayAttempt("NEWID"))),
 		adds(inProtocol, 2*15, atOnce(2, sendmailRelayAttempt("sender"))),
 		adds(inProtocol, 0.25, sendmailRelayAttempt("sender"))),
+}
+
+// sendmailUnknown logs a message whose recipients are all unknown.
+func sendmailUnknown(recipients ...string) logStep {
+	var lines []string
+	for _, name := range recipients {
+		lines = append(lines, "sm-mta[7]: 52D0NEWID: <"+name+"@example.org>... User unknown")
+	}
+	return logLines(append(lines, "sm-mta[7]: 52D0NEWID: from=<sender@partner.example>, size=0, class=0, nrcpts=0, "+
+		"proto=ESMTP, daemon=MTA, relay=[ADDR]")...)
 }
 
 func sendmailRelayAttempt(sender string) logStep {

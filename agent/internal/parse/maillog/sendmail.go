@@ -411,19 +411,31 @@ func (p *sendmailParser) countRejectedRecipient(h *header, id, to []byte, e *Eve
 	}
 }
 
-// addRejections adds n to the number of rejected recipients of a message. The recipient's hash is kept only if every
-// rejection was for the same recipient. Set trap if the recipient is a spamtrap.
+// addRejections adds n to the number of rejected recipients of a message. Set trap if the recipient is a spamtrap.
 func (p *sendmailParser) addRejections(id []byte, n int, rcptHash uint64, trap bool, e *Event) {
 	key, now := p.queueKey(id), e.Time.Unix()
 	if w := p.rejectedRecipients.getUnexpired(key, now); w != nil {
 		n = min(n+w.storedCount()%dataAbortedFlag, dataAbortedFlag-1)
 		trap = trap || w.submission
-		if w.recipientHash() != rcptHash {
-			rcptHash = 0
-		}
+		rcptHash = combineRecipients(w.recipientHash(), rcptHash)
 	}
 	p.rejectedRecipients.addRejectionCount(key, n, rcptHash, trap, now)
 }
+
+// combineRecipients adds a recipient's hash to that of the earlier recipients of a message. The result is 0 if either
+// is unknown. The hash of several recipients does not depend on their order, and its low 32 bits are 0.
+func combineRecipients(earlier, next uint64) uint64 {
+	switch {
+	case earlier == 0 || next == 0:
+		return 0
+	case earlier == next:
+		return next
+	}
+	return (earlier>>32 + next>>32) << 32
+}
+
+// isRecipientList reports whether a result of combineRecipients stands for several recipients.
+func isRecipientList(hash uint64) bool { return hash != 0 && uint32(hash) == 0 }
 
 // ---- Messages
 
@@ -477,6 +489,7 @@ func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
 		e.Kind, e.Count, trapExempt = Trap, 1, true
 	case rejected > accepted || rejected > 0 && !hasMessage:
 		e.Kind, e.Count, e.AutomatedSender, e.User = UnknownRecipient, rejected, bounce, rcptHash
+		e.SameMessage = isRecipientList(rcptHash)
 	case hasMessage:
 		e.Kind, e.Count, e.User = Delivered, 1, p.senderDomainHash(sender)
 	default:
