@@ -128,7 +128,7 @@ func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
 	for _, a := range attackers {
 		all.Go(func() { idleOnPort(ctx, r.topology.Net, a, mxAddr) })
 	}
-	r.eventually("the agent closes connections", func() bool { return r.status().Flood.Ended > 0 })
+	r.eventually("the flood is detected", func() bool { return r.status().Flood.Floods > 0 })
 	tooLate := isLogged("PASS NEW")
 	if got := <-result; got.Accepted != 1 {
 		t.Errorf("the message was not accepted: %+v", got)
