@@ -69,11 +69,16 @@ func (e *Engine) blockUnlessExempt(v *score.Verdict, client netip.Addr, needsNam
 		e.exempt(v, client, GateNames, rule)
 		return
 	}
+	e.narrowToExemptAddress(v, client)
+	// An exempt client gets a verdict for each further offence, so it must not cost a PTR lookup each time.
+	if d := e.opts.Table.Decide(v.Prefix, e.at.Now); d.Rule == block.RuleNever || d.Rule == block.RuleConfig {
+		e.exempt(v, client, GateNever, d.Never.Rule)
+		return
+	}
 	if needsName {
 		e.deferForPTR(v, client)
 		return
 	}
-	e.narrowToExemptAddress(v, client)
 	result, err := e.opts.Table.Apply(e.entryFor(v), e.at.Now)
 	var never *block.NeverError
 	var held *block.HeldError

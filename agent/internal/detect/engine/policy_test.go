@@ -216,3 +216,13 @@ func TestOrdinaryEventDoesNotAllocate(t *testing.T) {
 		t.Errorf("a step makes %v allocations, want 0", n)
 	}
 }
+
+func TestBuiltInExemptionNeedsNoPTRLookup(t *testing.T) {
+	x := newFixture(t)
+	x.needsPTR = true
+	x.must(x.opts.Table.SetNever([]block.Never{{Prefix: prefix("198.51.100.0/24"), Rule: "mynetworks"}}, x.now))
+	out := x.attack("198.51.100.7")
+	if len(out.PTRQueries) > 0 || len(out.Decisions) != 1 || out.Decisions[0].Gate != GateNever {
+		t.Errorf("got PTR queries %v and decisions %+v, want only an exemption", out.PTRQueries, out.Decisions)
+	}
+}
