@@ -32,7 +32,7 @@ type Options struct {
 	Flood           bool           // enables admission control; see [Shield.Admit]
 	Answers         bool           // enables redirection to the SMTP responder; see [Shield.Invite]
 	Chances         bool           // lets a blocked source connect once on request; see [Shield.AllowProbe]
-	Trials          bool           // admits single connections of blocked sources; see [Shield.OfferTrial]
+	Trials          bool           // enables [Shield.OfferTrial] and [Shield.Drain]
 	HoldBudget      int            // maximum number of first SYNs delayed per second; default 200
 	Log             *slog.Logger   // logger; by default, log output is discarded
 }

@@ -24,9 +24,10 @@ type Shield struct {
 	builder    generationBuilder
 	interfaces *interfaceManager
 
-	mu     sync.Mutex // guards closed and tables
-	closed bool
-	tables blockTables
+	mu         sync.Mutex // guards the next three fields
+	closed     bool
+	trialFlags uint64 // copy of TRIAL_FLAGS
+	tables     blockTables
 
 	admission *admission // guarded by its own lock
 }

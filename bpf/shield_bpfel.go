@@ -220,10 +220,11 @@ type shieldStateValue struct {
 }
 
 type shieldTrial struct {
-	_       structs.HostLayout
-	Until   uint64
-	Offers  uint32
-	IsOffer uint32
+	_         structs.HostLayout
+	Until     uint64
+	Offers    uint32
+	IsOffer   uint16
+	IsDrained uint16
 }
 
 type shieldVisit struct {

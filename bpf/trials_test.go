@@ -70,6 +70,11 @@ func TestTrialAdmitsOnlyItsConnection(t *testing.T) {
 				must(t, l.shield.AdmitTrial(third.peer(), 587, time.Minute))
 				l.advanceClock(trialLeaseSeconds * l.model.hz)
 				third.expectVerdict(t, tcpACK, blocked)
+				for c, want := range map[*blockedClient]bool{client: true, third: false, other: false} {
+					if got := l.shield.IsAdmitted(c.peer(), 25); got != want {
+						t.Errorf("IsAdmitted(%s) = %t, want %t", c.peer(), got, want)
+					}
+				}
 				for _, flags := range []byte{tcpSYN, tcpACK, tcpACK | tcpFIN} {
 					client.expectVerdict(t, flags, PassHole)
 					other.expectVerdict(t, flags, blocked)
@@ -88,6 +93,50 @@ func TestTrialAdmitsOnlyItsConnection(t *testing.T) {
 				client.expectVerdict(t, tcpACK, blocked)
 			}
 		})
+	}
+}
+
+// withData returns a packet with one byte of TCP data.
+func withData(f frame) []byte {
+	packet := append(f.bytes(), 'x')
+	if netip.MustParseAddr(f.src).Is4() {
+		packet[14+3]++
+	} else {
+		packet[14+5]++
+	}
+	return packet
+}
+
+func TestDrainedConnectionPassesOnlySegmentsWithoutData(t *testing.T) {
+	for _, prog := range []string{"xdp", "tc", "ip"} {
+		l := newAdmissionFixture(t, Options{Trials: true, Flood: true}, testRules).onlyProgram(prog)
+		must(t, l.shield.ActivateDraining(true))
+		must(t, l.shield.AdmitByPriority(ScopeMX, [Priorities]AdmissionLimit{}, time.Now().Add(time.Minute)))
+
+		for src, isBlocked := range map[string]bool{"198.18.0.1": true, "2001:db8:0:1::9": true, "192.0.2.9": false, "2001:db9::9": false} {
+			wantPass := func(what string, packet []byte, want bool) {
+				t.Helper()
+				if reason, _ := l.run(t, prog, packet); reason.Drop() == want {
+					t.Errorf("%s, %s: %s gets %s, want it to pass: %t", prog, src, what, reason, want)
+				}
+			}
+			peer := netip.AddrPortFrom(netip.MustParseAddr(src), 40000)
+			ack := frame{src: src, port: 25, flags: tcpACK, ihl: 6}
+			fragment := frame{src: src, port: 25, flags: tcpACK, frag: 0x2000, exts: []extHeader{{typ: protoFragment, frag: 1}}}
+
+			must(t, l.shield.Drain(peer, 25, time.Minute))
+			wantPass("an ACK", ack.bytes(), true)
+			wantPass("an ACK with Ethernet padding", append(ack.bytes(), 0, 0), true)
+			wantPass("data", withData(ack), false)
+			wantPass("a first fragment", fragment.bytes(), false)
+			if l.shield.IsAdmitted(peer, 25) {
+				t.Errorf("%s, %s: a drained connection counts as admitted", prog, src)
+			}
+
+			must(t, l.shield.Drain(peer, 25, 0))
+			wantPass("an ACK after the draining", ack.bytes(), !isBlocked)
+			wantPass("data after the draining", withData(ack), !isBlocked)
+		}
 	}
 }
 

@@ -2,10 +2,10 @@
 /*
  * This file applies admission control, rate limits and the first-SYN delay to packets that the blocklist lets pass.
  *
- * Only a SYN without ACK opens a connection. Other packets belong to a session that was already admitted and are not
- * checked, and neither are allowlisted sources. A packet whose ports are hidden by too many extension headers could be
- * a SYN to a mail port, so it is treated as one. No real session uses such packets, and they would otherwise bypass the
- * checks.
+ * Only a SYN without ACK opens a connection. Other packets belong to a session that was already admitted and pass unless
+ * flood control is closing it. Allowlisted sources are not checked. A packet whose ports are hidden by too many
+ * extension headers could be a SYN to a mail port, so it is treated as one. No real session uses such packets, and they
+ * would otherwise bypass the checks.
  *
  * If the features are disabled, the verifier removes this code, because new_connections is a constant. If they are
  * enabled, the packet is parsed a second time. That avoids carrying flags and addresses through the main path, which
@@ -14,6 +14,7 @@
 #pragma once
 #include "syn_delay.h"
 #include "flood_admission.h"
+#include "trials.h"
 
 /* new_connections is 1 if a rate limit or the first-SYN delay is enabled. */
 volatile const __u32 new_connections;
@@ -37,17 +38,17 @@ static __always_inline enum reason check_admission_parsed(void *ctx, const struc
 	__u64 now;
 	__u8 scope;
 
-	/* Pass: the packet does not open a connection. */
-	if (!p->ports_hidden && (p->flags & (TCP_SYN | TCP_ACK)) != TCP_SYN)
-		return 0;
 	a = bpf_map_lookup_elem(&admission, &zero);
 	/* An array lookup with a valid index cannot fail, but the verifier requires the check. */
 	if (!a)
 		return 0;
+	now = a->frozen ? a->frozen : bpf_jiffies64();
+	/* The packet does not open a connection. It passes, unless the agent is closing its connection. */
+	if (!p->ports_hidden && (p->flags & (TCP_SYN | TCP_ACK)) != TCP_SYN)
+		return is_drained_data(p, now) ? DROP_STRANGER : 0;
 	/* Pass: allowlisted sources are never limited or delayed. */
 	if (is_allowed(p))
 		return 0;
-	now = a->frozen ? a->frozen : bpf_jiffies64();
 	key.ipv6 = p->ipv6;
 	key.net[0] = p->src[0];
 	key.net[1] = p->src[1]; /* 0 for IPv4 */

@@ -33,13 +33,13 @@ static __always_inline int load_bytes(const struct reader *r, __u32 pos, void *t
  * load_tcp reads the ports, and the flags in the same way as read_tcp_flags(). It returns 0 if the ports are
  * unreadable.
  */
-static __always_inline int load_tcp(const struct reader *r, __u32 pos, struct packet *p)
+static __always_inline int load_tcp(const struct reader *r, __u32 pos, __u32 segment_size, struct packet *p)
 {
 	__u8 tcp[TCP_FLAGS + 1] = {};
 
 	p->flags = TCP_SYN;
 	if (load_bytes(r, pos, tcp, sizeof(tcp)))
-		p->flags = tcp[TCP_FLAGS];
+		set_tcp_flags(p, tcp, segment_size);
 	else if (!load_bytes(r, pos, tcp, sizeof(struct tcpports)))
 		return 0;
 	p->dst_port = ((struct tcpports *)tcp)->dst;
@@ -57,7 +57,7 @@ static __always_inline enum reason load_ipv4(const struct reader *r, struct pack
 	reason = check_ipv4(&ip);
 	if (reason != UNDECIDED)
 		return reason;
-	if (!load_tcp(r, (ip.version_ihl & 0x0f) * 4, p))
+	if (!load_tcp(r, (ip.version_ihl & 0x0f) * 4, ipv4_segment_size(&ip), p))
 		return PASS_TRUNCATED;
 	p->src[0] = ip.src;
 	p->dst[0] = ip.dst;
@@ -80,7 +80,7 @@ static __always_inline enum reason load_ipv6(const struct reader *r, struct pack
 		struct exthdr ext;
 
 		if (next == NEXT_TCP) {
-			if (load_tcp(r, pos, p))
+			if (load_tcp(r, pos, ipv6_segment_size(&ip), p))
 				return UNDECIDED;
 			if (i == 0)
 				return PASS_TRUNCATED;

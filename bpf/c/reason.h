@@ -27,7 +27,7 @@ enum reason {
 	DROP_LIMITED_SOURCE = 15, /* SYN exceeds the per-source rate limit */
 	DROP_LIMITED_TOTAL = 16, /* SYN exceeds the total rate limit */
 	DROP_HELD = 17,		/* first SYN of a new source, dropped once while the agent checks the source */
-	DROP_STRANGER = 18,	/* SYN of an unknown client, dropped by admission control; a retry may pass */
+	DROP_STRANGER = 18,	/* SYN that admission control rejects, or data of a session that it is closing */
 	PASS_ANSWERED = 19,	/* packet of a blocked source that is redirected to the agent's SMTP responder */
 	REASONS = 20,
 };

@@ -73,7 +73,7 @@ static __always_inline int needs_redirect_check(enum reason reason)
 	if (!answers || (reason != DROP_EXACT && reason != DROP_CIDR))
 		return 0;
 	/* In a flood, trials and the responder are inactive. These lookups are then the only extra cost of a drop. */
-	if ((answers & TRIALS_ENABLED) && trials_are_active())
+	if ((answers & TRIALS_ENABLED) && trial_flags())
 		return 1;
 	if (!(answers & (RESPONDER_ENABLED | PROBES_ENABLED)))
 		return 0;
@@ -117,8 +117,8 @@ static __always_inline enum reason check_redirect_parsed(const struct packet *p,
 	if (!until || !a || !p->src_port)
 		return reason;
 	now = a->frozen ? a->frozen : bpf_jiffies64();
-	/* Pass: the agent has admitted this trial connection. */
-	if ((answers & TRIALS_ENABLED) && trials_are_active() && check_trial(p, is_syn, now))
+	/* Pass: the agent has admitted this trial connection, or is closing it. */
+	if ((answers & TRIALS_ENABLED) && check_trial(p, is_syn, now))
 		return PASS_HOLE;
 	/* Drop: the agent's heartbeat has expired, or the port is no MX port. */
 	if (now >= *(volatile __u64 *)until || port_scope(p->dst_port) != SCOPE_MX)

@@ -196,7 +196,7 @@ struct exthdr {
 };
 _Static_assert(sizeof(struct exthdr) == 8, "an extension header has at least 8 bytes (RFC 8200, RFC 4302: 12)");
 
-enum { TCP_FLAGS = 13 /* byte offset in the header */, TCP_SYN = 0x02, TCP_ACK = 0x10 };
+enum { TCP_DATA_OFFSET = 12, TCP_FLAGS = 13 /* byte offsets in the header */, TCP_SYN = 0x02, TCP_ACK = 0x10 };
 
 struct tcpports {
 	__u16 src;
