@@ -117,8 +117,6 @@ type Options struct {
 	Submit      func(engine.Input)
 	NewEntries  wake.Signal // signals that this node has new entries or scores to send
 	AwaitsPeers wake.Signal // signals that a verdict waits for the scores of peers
-	// OnBulkBlock is called when many sources may have become blocked at once.
-	OnBulkBlock func()
 	// OnPeersChanged is called when the addresses of the peers have changed.
 	OnPeersChanged func()
 }

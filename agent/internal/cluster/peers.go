@@ -379,7 +379,6 @@ func (c *Cluster) ChangeOrigin(user string, r control.OriginRequest) (string, er
 		if !c.replica.Resume(r.Node) {
 			return fmt.Sprintf("peer %s is not suspended on this node", r.Node), nil
 		}
-		c.opts.OnBulkBlock()
 		c.state.RecordManual(user, "origin resume", netip.Prefix{}, r.Node)
 		return fmt.Sprintf("peer %s resumed: this node enforces its %s again", r.Node, hint.Count(m.Entries, "entry", "entries")), c.state.SyncAll()
 	}

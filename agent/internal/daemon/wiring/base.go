@@ -76,17 +76,18 @@ type Base struct {
 	StartTime    time.Time
 	RulesChanged wake.Signal // signals that the allowlist needs a refresh
 
-	opts        Options
-	newEntries  wake.Signal                           // signals that this node has entries for its peers
-	loginHasher *cluster.LoginHasher                  // nil without a cluster
-	hashLogin   func(login string) accounts.LoginHash // nil without a cluster
-	transport   cluster.Transport
-	redirected  sessions.Redirected
+	opts          Options
+	newEntries    wake.Signal                           // signals that this node has entries for its peers
+	blocksChanged wake.Signal                           // signals that the rules in the kernel have changed
+	loginHasher   *cluster.LoginHasher                  // nil without a cluster
+	hashLogin     func(login string) accounts.LoginHash // nil without a cluster
+	transport     cluster.Transport
+	redirected    sessions.Redirected
 }
 
 // NewBase reads the state file and constructs the components of a Base. The caller must close Base.State.
 func NewBase(o Options) (*Base, error) {
-	b := &Base{opts: o, StartTime: time.Now(), RulesChanged: wake.New(), newEntries: wake.New()}
+	b := &Base{opts: o, StartTime: time.Now(), RulesChanged: wake.New(), newEntries: wake.New(), blocksChanged: wake.New()}
 	if err := b.loadState(); err != nil {
 		return nil, err
 	}
@@ -115,8 +116,8 @@ func NewBase(o Options) (*Base, error) {
 	b.Attachment, b.Ports, b.SelfCheck = datapath.New(datapath.Options{
 		Config: o.Config, Shield: o.Shield, OffMarker: o.OffMarker, Table: b.Table, State: b.State, Warnings: o.Warnings,
 		Log: o.Log, IsResponding: b.redirected.Has, Sessions: o.Containers.Sessions(), Unprotected: o.Containers.Unprotected,
-		HasTrialConnection: b.Engine.HasTrialConnection,
-		Resync:             func() error { return datapath.Resync(o.Shield, b.Table, false, o.Log) },
+		BlocksChanged: b.blocksChanged,
+		Resync:        func() error { return datapath.Resync(o.Shield, b.Table, false, o.Log) },
 	})
 	return b, nil
 }
@@ -125,7 +126,7 @@ func (b *Base) loadState() error {
 	o := &b.opts
 	table := block.Options{Origin: o.Node, Unshared: !o.Config.Cluster.SharesBlocks()}
 	if o.Shield != nil {
-		table.Sink = datapath.Sink{Shield: o.Shield}
+		table.Sink = datapath.Sink{Shield: o.Shield, Changed: b.blocksChanged}
 	}
 	b.Table = block.New(table)
 	state, renamed, err := store.OpenWriter(store.WriterOptions{

@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -80,9 +81,12 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 	}
 	if c.opts.Shield != nil {
 		tasks = append(tasks,
-			Task{"ports", c.Ports.Run},
+			Task{"ports", c.Ports.Closer().Run},
 			NewTask("interfaces", func(ctx context.Context) { bpf.Watch(ctx, c.opts.Log, c.Attachment.Rescan) }),
 		)
+	}
+	if c.opts.Shield != nil && c.FloodControl == nil {
+		tasks = append(tasks, NewTask("process limit", c.followProcessLimit))
 	}
 	if c.opts.Containers != nil {
 		tasks = append(tasks, NewTask("containers", func(ctx context.Context) { c.opts.Containers.Run(ctx, c.opts.Log, c.ContainersChanged.Notify) }))
@@ -115,6 +119,20 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 		NewTask("flood protection", c.FloodControl.Run),
 		NewTask("probation", c.Probation.Run),
 	)
+}
+
+// followProcessLimit passes the mail server's process limit to the Closer, in place of flood control.
+func (c *Core) followProcessLimit(ctx context.Context) {
+	for {
+		if r, err := mtaconf.QueryProcessLimit(ctx, c.opts.Config.MXPorts, c.Containers.MTA()); err == nil {
+			c.Ports.Closer().SetProcessLimit(r.Limit)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.mtaChanged:
+		}
+	}
 }
 
 // RereadMTASettings reads the mail server's mynetworks and proxies again, and has flood control reread its limits.

@@ -11,7 +11,7 @@ func (x *Ops) initServer() {
 		GeoIP: x.GeoIP,
 	})
 	editor := api.NewEditor(api.EditorOptions{
-		Config: o.Config, State: c.State, Table: c.Table, Ports: c.Ports, Resolver: o.Resolver,
+		Config: o.Config, State: c.State, Table: c.Table, Resolver: o.Resolver,
 		Submit: c.Driver.Submit, PTRLookups: c.PTRLookups,
 		Rules: c.AllowlistRules, Registry: c.AllowlistRegistry, Names: c.DNSAllowlist, Preaccept: c.Preaccept, Alerts: x.Alerts, Feeds: x.Feeds,
 	})

@@ -2,7 +2,9 @@ package engine
 
 import (
 	"fmt"
+	"math"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -53,7 +55,7 @@ func smtpConnection(from string, port int) trials.Connection {
 func (x *fixture) connect(from string, n int) (admitted int) {
 	for range n {
 		x.sourcePort = x.sourcePort%60000 + 1
-		if x.step(Attempt{Connection: smtpConnection(from, x.sourcePort), IsOpen: true}).Admission.Duration > 0 {
+		if x.step(Attempt{Connection: smtpConnection(from, x.sourcePort), IsOpen: true}).Trials.Grants[0].Duration > 0 {
 			admitted++
 		}
 	}
@@ -101,65 +103,192 @@ func TestStalledClientNeedsServerName(t *testing.T) {
 	}
 	x.wait(15 * time.Minute)
 	x.wantAdmitted(client, 0)
-	if x.step(Attempt{Connection: smtpConnection(client, 1), HasServerName: true}).Admission.Offers == 0 {
+	if x.step(Attempt{Connection: smtpConnection(client, 1), HasServerName: true}).Trials.Offers[0].Count == 0 {
 		t.Error("a stalled client with a mail server's name gets no trial")
 	}
 }
 
-func TestTrialConnectionIsRevokedAtFailureOrDeadline(t *testing.T) {
+// newTrialFixture returns a fixture whose client is blocked for an offence, and whose first trial is due. Unless past
+// is maillog.None, the client had such an event on the day before.
+func newTrialFixture(t *testing.T, past, offence maillog.Kind) *fixture {
 	x := newFixture(t)
-	x.repeatUntilBlocked(maillog.UnknownRecipient, client)
-	x.wait(10 * time.Minute)
-	if wait := x.step(Attempt{Connection: smtpConnection(client, 1)}).Admission.Wait; wait != 5*time.Minute {
-		t.Errorf("attempts are suppressed for %s, want 5m", wait)
+	if past != maillog.None {
+		x.logName(past, client, ownName)
+		x.wait(day)
 	}
-	x.wait(5 * time.Minute)
-	x.wantAdmitted(client, 1)
-	if got := x.log(maillog.UnknownRecipient, client).Revoked; len(got) != 1 || x.HasTrialConnection(addr(client), x.now) {
-		t.Errorf("a failure revoked %v, want the one connection", got)
-	}
-	x.log(maillog.Delivered, client) // the client was faster than the agent
-	x.wantBlocked(client, true)
+	x.repeatUntilBlocked(offence, client)
+	x.wait(15 * time.Minute)
+	return x
+}
 
-	x.wait(time.Hour)
-	x.wantAdmitted(client, 1)
-	if early, late := x.wait(299*time.Second).Revoked, x.wait(time.Second).Revoked; len(early) != 0 || len(late) != 1 {
-		t.Errorf("revoked %v before five minutes and %v after them, want none and one", early, late)
+// ownName is the hash of the client's account or domain.
+const ownName = 1 << 40
+
+func (x *fixture) probation() Probation {
+	x.t.Helper()
+	p, ok := x.ProbationOf(addr(client), x.now)
+	if !ok {
+		x.t.Fatal("the client is not on probation")
 	}
+	return p
+}
+
+func (x *fixture) wantPause(want time.Duration) {
+	x.t.Helper()
+	if got := x.probation().Next.Sub(x.now); got != want {
+		x.t.Fatalf("the next trial is due in %s, want %s", got, want)
+	}
+}
+
+func (x *fixture) wantRevoked(out Effects, want int) {
+	x.t.Helper()
+	revoked := slices.DeleteFunc(out.Trials.Grants, func(g trials.Grant) bool { return g.Duration > 0 })
+	if len(revoked) != want {
+		x.t.Fatalf("the revoked connections are %v, want %d", revoked, want)
+	}
+}
+
+func (x *fixture) disconnect() Effects { return x.step(ConnectionsEnded(x.OpenTrialConnections())) }
+
+// restart replaces the schedule with its saved state.
+func (x *fixture) restart() {
+	saved := map[string][]byte{}
+	x.SaveTrials(func(name string, value []byte) { saved[name] = value })
+	x.opts.Trials = trials.New(1)
+	x.must(x.opts.Trials.Restore(func(name string) []byte { return saved[name] }))
+	x.checksRecipients = false
+}
+
+func TestBudgetOfATrial(t *testing.T) {
+	const newName = math.MaxUint64
+	for _, c := range []struct {
+		what          string
+		past, offence maillog.Kind
+		name          uint64
+		want          int // offences until the trial fails
+	}{
+		{"unknown recipients", maillog.None, maillog.UnknownRecipient, newName, 20},
+		{"unknown recipients of a known sender", maillog.Delivered, maillog.UnknownRecipient, newName, 20},
+		{"spam", maillog.None, maillog.SpamReject, 0, 5},
+		{"pregreet", maillog.None, maillog.Pregreet, 0, 1},
+		{"new login name", maillog.None, maillog.AuthFailure, newName, 1},
+		{"unlogged login name", maillog.None, maillog.AuthFailure, 0, 1},
+		{"new login names after a login", maillog.AuthSuccess, maillog.AuthFailure, newName, 4},
+	} {
+		t.Run(c.what, func(t *testing.T) {
+			x := newTrialFixture(t, c.past, c.offence)
+			x.connect(client, 1)
+
+			var out Effects
+			offences := 0
+			for ; x.IsInTrial(addr(client), x.now) && offences < 100; offences++ {
+				if c.name == newName {
+					out = x.log(c.offence, client)
+				} else {
+					out = x.logName(c.offence, client, c.name)
+				}
+			}
+			if offences != c.want {
+				t.Errorf("the trial ended after %d offences, want %d", offences, c.want)
+			}
+			x.wantRevoked(out, 1)
+			if last := x.probation().Last; last.Outcome != trials.Failed || last.Offence != c.offence {
+				t.Errorf("the last trial is %+v, want one that failed by %s", last, c.offence)
+			}
+
+			x.log(maillog.Delivered, client) // the client was faster than the agent
+			x.wantBlocked(client, true)
+		})
+	}
+}
+
+// The scorer ignores the events of an IPv6 address that is blocked without its neighbors.
+func TestSingleIPv6AddressUsesUpItsBudget(t *testing.T) {
+	const address = "2001:db8::1"
+	x := newFixture(t)
+	x.log(maillog.Delivered, "2001:db8::2")
+	x.repeatUntilBlocked(maillog.UnknownRecipient, address)
+	x.wantBlocked("2001:db8::2", false)
+	x.wait(15 * time.Minute)
+
+	x.connect(address, 1)
+	for range 19 {
+		x.log(maillog.UnknownRecipient, address)
+	}
+	x.wantRevoked(x.log(maillog.UnknownRecipient, address), 1)
+}
+
+func TestEndedConnectionsAreReplacedUntilThePeriodEnds(t *testing.T) {
+	x := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	x.wantAdmitted(client, 2)
+	x.wait(20 * time.Minute)
+	if offers := x.disconnect().Trials.Offers; len(offers) == 0 || offers[0].Count == 0 {
+		t.Errorf("the end of the connections leads to the offers %+v, want a new one", offers)
+	}
+	x.wantAdmitted(client, 2)
+	x.log(maillog.UnknownRecipient, client)
+
+	x.wantRevoked(x.wait(10*time.Minute-time.Second), 0)
+	x.wantRevoked(x.wait(time.Second), 4)
+	x.wantAdmitted(client, 0)
+	if got := x.probation().Last.Outcome; got != trials.Expired {
+		t.Errorf("the outcome is %d, want Expired", got)
+	}
+
+	x.log(maillog.Delivered, client) // a slow filter has accepted the last message
+	x.wantBlocked(client, false)
 }
 
 // The SYN that the kernel reports may be the last one of its connection attempt.
 func TestUnusedOfferCostsNoTrial(t *testing.T) {
-	x := newFixture(t)
-	x.repeatUntilBlocked(maillog.UnknownRecipient, client)
-	x.wait(15 * time.Minute)
+	x := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	dropped := Attempt{Connection: smtpConnection(client, 61000)}
 	for range 3 {
-		if got := x.step(Attempt{Connection: smtpConnection(client, 61000)}).Admission; got.Offers != 1 || got.Duration != 0 {
-			t.Errorf("a dropped SYN gets %+v, want one offer", got)
-		}
 		x.wait(3 * time.Minute)
+		for _, isRepeat := range []bool{false, true} {
+			want := []trials.Offer{{Addr: addr(client), Count: 2, Duration: 2 * time.Minute, IsRepeat: isRepeat}}
+			if got := x.step(dropped).Trials.Offers; !slices.Equal(got, want) {
+				t.Errorf("a dropped SYN gets %+v, want %+v", got, want)
+			}
+		}
 	}
-	x.wantAdmitted(client, 1)
-	if out := x.log(maillog.Delivered, client); len(out.Revoked) != 1 || out.Admission == nil || out.Admission.Offers > 0 {
-		t.Errorf("the lift revokes %v with the admission %+v, want the connection and no offers", out.Revoked, out.Admission)
+	if got := x.probation().Trials; got != 0 {
+		t.Errorf("%d trials are counted, want 0", got)
+	}
+
+	out := x.log(maillog.Delivered, client) // the line is read before its connection is reported
+	x.wantBlocked(client, false)
+	if want := []trials.Offer{{Addr: addr(client)}}; !slices.Equal(out.Trials.Offers, want) {
+		t.Errorf("the lift leads to %+v, want the withdrawal %+v", out.Trials.Offers, want)
 	}
 }
 
-// A household's laptop connects while the connection of its failing phone is being closed.
-func TestRevokedConnectionMayTryAgain(t *testing.T) {
-	x := newFixture(t)
-	x.logName(maillog.AuthSuccess, client, 1<<40)
+func TestOtherBlockDuringATrialIsNotLifted(t *testing.T) {
+	for cause, wantRevoked := range map[block.Cause]int{block.Manual: 1, block.Feed: 1, block.AuthBrute: 0} {
+		t.Run(cause.String(), func(t *testing.T) {
+			x := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+			x.connect(client, 1)
+			x.apply(block.Entry{Prefix: prefix("198.18.0.0/24"), Cause: cause})
+
+			x.log(maillog.Delivered, client)
+			x.wantBlocked(client, true)
+			x.wantRevoked(x.wait(time.Second), wantRevoked)
+		})
+	}
+}
+
+func TestUnblockDuringATrialLeavesAnOfficeKnown(t *testing.T) {
+	x := newTrialFixture(t, maillog.AuthSuccess, maillog.AuthFailure)
+	x.connect(client, 1)
+	_, err := x.opts.Table.Apply(block.Entry{Prefix: prefix(client + "/32"), Kind: block.Clear}, x.now)
+	x.must(err)
+	x.wantRevoked(x.step(Unblocked{prefix(client + "/32")}), 1)
+
+	x.logName(maillog.AuthFailure, client, ownName)
+	x.wait(time.Second)
 	x.repeatUntilBlocked(maillog.AuthFailure, client)
 	x.wait(15 * time.Minute)
-	laptop := Attempt{Connection: smtpConnection(client, 61000), IsOpen: true}
-	x.connect(client, 1)
-	x.step(laptop)
-	x.logName(maillog.AuthFailure, client, 1<<40)
-	x.step(laptop)
-	x.log(maillog.Disconnect, client)
-	if !x.HasTrialConnection(addr(client), x.now) {
-		t.Error("the laptop's retransmitted SYN is not admitted again")
-	}
+	x.wantAdmitted(client, 10)
 }
 
 func TestReturningClientsShareTrials(t *testing.T) {
@@ -173,121 +302,29 @@ func TestReturningClientsShareTrials(t *testing.T) {
 	for round, want := range []int{20, 20, 10} {
 		admitted := 0
 		for i := range 50 {
-			admitted += x.connect(host(i), 1)
+			if !x.IsInTrial(addr(host(i)), x.now) {
+				admitted += x.connect(host(i), 1)
+			}
 		}
 		if admitted != want {
 			t.Errorf("round %d: %d unknown clients are admitted, want %d", round, admitted, want)
 		}
 		if round == 0 {
-			x.wantAdmitted(host(50), 1)
+			x.wantAdmitted(host(50), 2)
 		}
 		x.wait(30 * time.Second)
 	}
 }
 
-func TestGuessersGainLittleFromTrials(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
-	const account = 1 << 40
-	for _, c := range []struct {
-		name                string
-		hasAccount          bool
-		namesPerConnection  int
-		logsIn              func(trial int) bool
-		maxPerDay, maxInAll int
-	}{
-		{"no account", false, 1, nil, 20, 20},
-		{"no account, five names before the first log line", false, 5, nil, 20, 20},
-		{"account, never used", true, 1, nil, 100, 200},
-		{"account, four names before the first log line", true, 4, nil, 100, 200},
-		{"account, used in each trial", true, 1, func(int) bool { return true }, 100, 200},
-		{"account, used in every other trial", true, 1, func(n int) bool { return n%2 == 0 }, 100, 200},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			x := newFixture(t)
-			if c.hasAccount {
-				x.logName(maillog.AuthSuccess, client, account)
-			}
-			x.repeatUntilBlocked(maillog.AuthFailure, client)
-			total, trial := 0, 0
-			for d := range 3 {
-				names := 0
-				for range 24 * 60 {
-					x.wait(time.Minute)
-					n := x.connect(client, 11)
-					if n == 0 {
-						continue
-					}
-					trial++
-					logsIn := c.logsIn != nil && c.logsIn(trial)
-					if logsIn {
-						n--
-					}
-					for range n * c.namesPerConnection {
-						x.log(maillog.AuthFailure, client)
-						names++
-					}
-					if logsIn {
-						x.logName(maillog.AuthSuccess, client, account)
-						x.wantBlocked(client, false)
-						names += x.repeatUntilBlocked(maillog.AuthFailure, client)
-					}
-				}
-				total += names
-				if names > c.maxPerDay {
-					t.Errorf("day %d: %d new names, want at most %d", d, names, c.maxPerDay)
-				}
-			}
-			t.Logf("%d names in %d trials", total, trial)
-			if total == 0 || total > c.maxInAll {
-				t.Errorf("%d new names in all, want 1 to %d", total, c.maxInAll)
-			}
-		})
-	}
-}
-
-// The attacker delivers mail for three days, and then starts each trial with a legitimate message.
-func TestKnownSenderGainsFewRecipientsFromTrials(t *testing.T) {
-	x := newFixture(t)
-	deliver := func() {
-		x.log(maillog.Delivered, client)
-		x.log(maillog.Recipient, client)
-	}
-	for range 15 {
-		deliver()
-		x.wait(5 * time.Hour)
-	}
-	x.repeatUntilBlocked(maillog.UnknownRecipient, client)
-	guesses := 0
-	for range 28 * 24 * 4 {
-		x.wait(15 * time.Minute)
-		if x.connect(client, 1) > 0 {
-			deliver()
-			guesses += x.repeatUntilBlocked(maillog.UnknownRecipient, client)
-		}
-	}
-	t.Logf("%d recipients", guesses)
-	if guesses == 0 || guesses > 500 {
-		t.Errorf("the attacker tried %d recipients in four weeks, want 1 to 500", guesses)
-	}
-}
-
 func TestParallelGuessesAfterLiftPostponeTrial(t *testing.T) {
-	x := newFixture(t)
-	x.logName(maillog.AuthSuccess, client, 1<<40)
-	x.repeatUntilBlocked(maillog.AuthFailure, client)
-	x.wait(15 * time.Minute)
+	x := newTrialFixture(t, maillog.AuthSuccess, maillog.AuthFailure)
 	x.connect(client, 1)
-	x.logName(maillog.AuthSuccess, client, 1<<40)
-	x.repeatUntilBlocked(maillog.AuthFailure, client)
-	for range 20 {
+	x.logName(maillog.AuthSuccess, client, ownName)
+	x.wait(time.Second)
+	for range 10 {
 		x.log(maillog.AuthFailure, client)
 	}
-	x.wait(10*time.Hour - time.Second)
-	x.wantAdmitted(client, 0)
-	x.wait(time.Second)
-	x.wantAdmitted(client, 10)
+	x.wantPause(2 * time.Hour) // 150 points
 }
 
 func TestConnectionTimes(t *testing.T) {
@@ -296,9 +333,9 @@ func TestConnectionTimes(t *testing.T) {
 		hasLogin bool
 		want     time.Duration
 	}{
-		{maillog.ServiceMX, false, 5 * time.Minute},
+		{maillog.ServiceMX, false, 30 * time.Minute},
 		{maillog.ServiceSubmission, false, 30 * time.Second},
-		{maillog.ServiceMailbox, false, 10 * time.Second},
+		{maillog.ServiceMailbox, false, 30 * time.Second},
 		{maillog.ServiceMailbox, true, 30 * time.Second},
 	} {
 		x := newFixture(t)
@@ -309,41 +346,74 @@ func TestConnectionTimes(t *testing.T) {
 		x.wait(15 * time.Minute)
 		attempt := Attempt{Connection: smtpConnection(client, 1), IsOpen: true}
 		attempt.Service = c.service
-		if got := x.step(attempt).Admission.Duration; got != c.want {
+		if got := x.step(attempt).Trials.Grants[0].Duration; got != c.want {
 			t.Errorf("service %d, earlier login %t: admitted for %s, want %s", c.service, c.hasLogin, got, c.want)
 		}
 	}
 }
 
-func TestLiftByPeerEndsTrialsOfUnknownClient(t *testing.T) {
-	x := newFixture(t)
-	lift := block.Entry{Origin: "mx2", Prefix: prefix(client + "/32"), Kind: block.Clear, Cause: block.Dictionary, Hits: 1}
-	x.step(PeerEntries{lift})
-	x.log(maillog.Delivered, client)
-	x.repeatUntilBlocked(maillog.UnknownRecipient, client)
-	x.wait(time.Hour)
-	x.wantAdmitted(client, 0)
+func TestRelapseResumesTheLiftedBlock(t *testing.T) {
+	for name, lift := range map[string]func(*fixture){
+		"on this node": func(x *fixture) {
+			x.connect(client, 1)
+			x.log(maillog.Delivered, client)
+		},
+		"on a peer": func(x *fixture) {
+			entry := block.Entry{Prefix: prefix(client + "/32"), Kind: block.Clear, Cause: block.Dictionary, Hits: 1}
+			_, err := x.opts.Table.Apply(entry, x.now)
+			x.must(err)
+			x.step(PeerEntries{entry})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+			until := x.probation().Until
+			for _, pause := range []time.Duration{30 * time.Minute, time.Hour, 2 * time.Hour} {
+				lift(x)
+				x.wantBlocked(client, false)
+				x.restart()
+				x.wait(time.Second)
 
-	x.step(Unblocked{lift.Prefix}) // an operator vouches for the client
-	x.wantAdmitted(client, 1)
+				x.repeatUntilBlocked(maillog.UnknownRecipient, client)
+				if got := x.probation().Until; !got.Equal(until) {
+					t.Errorf("the relapse lasts until %v, want %v", got, until)
+				}
+				x.wantPause(pause)
+				x.wait(pause)
+			}
+			if got := x.standing(addr(client)).PriorBlocks; got != 1 {
+				t.Errorf("%d blocks are on record, want 1", got)
+			}
+		})
+	}
 }
 
-func TestScheduleSurvivesRestartAndWrongClock(t *testing.T) {
-	x := newFixture(t)
-	x.repeatUntilBlocked(maillog.UnknownRecipient, client)
-	x.wait(15 * time.Minute)
-	x.wantAdmitted(client, 1)
-	saved := map[string][]byte{}
-	x.SaveTrials(func(name string, value []byte) { saved[name] = value })
-	x.opts.Trials = trials.New(1)
-	if err := x.opts.Trials.Restore(func(name string) []byte { return saved[name] }); err != nil || len(saved) != 1 {
-		t.Fatalf("Restore = %v with %d saved shards, want nil and 1", err, len(saved))
+func TestTrialKeepsItsBudgetAcrossARestart(t *testing.T) {
+	x := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	x.connect(client, 1)
+	for range 19 {
+		x.log(maillog.UnknownRecipient, client)
 	}
-	x.Step(&Clock{Now: x.now.Add(90 * day), Offset: -90 * day}, Tick{}, new(Effects))
-	x.wait(time.Hour)
-	x.wantAdmitted(client, 0)
-	x.wait(5 * time.Minute) // the interrupted connection counts in full
-	x.wantAdmitted(client, 1)
+
+	x.restart()
+	x.wait(time.Minute)
+	x.wantAdmitted(client, 2)
+	x.wantRevoked(x.log(maillog.UnknownRecipient, client), 2)
+
+	x.restart()
+	x.Step(&Clock{Now: x.now.Add(90 * day), Offset: -90 * day}, Tick{}, new(Effects)) // a wrong clock deletes nothing
+	x.wantPause(30 * time.Minute)
+}
+
+func TestMessageAcceptedWhileTheAgentWasDownLiftsTheBlock(t *testing.T) {
+	x := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	x.connect(client, 1)
+	accepted := &maillog.Event{Kind: maillog.Delivered, Source: addr(client), Time: x.now, Count: 1}
+
+	x.restart()
+	x.wait(3 * time.Hour)
+	x.step(Event{accepted})
+	x.wantBlocked(client, false)
 }
 
 func TestBlockOfClientWithLoginsMayBeLegitimate(t *testing.T) {

@@ -1,11 +1,13 @@
 package engine
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
 // Unblocked is the input for prefixes that an operator has unblocked. Their old offences must not cause a new block.
@@ -18,7 +20,7 @@ func AllUnblocked() Unblocked {
 
 func (in Unblocked) apply(e *Engine) {
 	e.opts.History.ResetMany(in)
-	e.opts.Trials.Forget(in)
+	e.opts.Trials.Forget(in, e.at.Now)
 	for _, p := range in {
 		if source := e.opts.Config.SourceOf(p.Addr()); p.Bits() > source.Bits() {
 			p = source
@@ -47,9 +49,28 @@ type Delisted netip.Prefix
 
 func (in Delisted) apply(e *Engine) {
 	client, now := netip.Prefix(in), e.at.Now
-	revoked := e.opts.Trials.RecordLift(client, pastOf(e.standing(client.Addr()), now), now)
-	e.out.Revoked = append(e.out.Revoked, revoked...)
 	e.opts.History.HalveScore(client, now)
+
+	var lifted *block.Entry
+	for _, b := range e.opts.Table.CoveringEntries(client) {
+		if isScored(&b) && (lifted == nil || cmp.Or(b.Until.Compare(lifted.Until), b.Since.Compare(lifted.Since)) > 0) {
+			lifted = &b
+		}
+	}
+	if lifted != nil {
+		b := e.trialBlock(client, lifted, now)
+		e.opts.Trials.RecordLift(&b, pastOf(e.standing(client.Addr()), b.Since), now)
+	}
+}
+
+// resumeLiftedBlock makes a verdict end no later than the lifted block of its client, so that a pass does not leave
+// the client worse off.
+func (e *Engine) resumeLiftedBlock(v *score.Verdict) {
+	until := e.opts.Trials.LiftedUntil(v.Prefix)
+	v.IsRelapse = v.List == 0 && until.After(e.at.Now)
+	if v.IsRelapse && v.Until.After(until) {
+		v.Until = until
+	}
 }
 
 // A Lift is the end of a block on all nodes, without a grace period.

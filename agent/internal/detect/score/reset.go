@@ -49,8 +49,8 @@ func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
 }
 
 // HalveScore sets the score of source p to half of the points for which it was blocked, but to no more than half of the
-// block threshold. It is called after a self-service delisting, so that a sender that continues to offend is blocked
-// again sooner and for longer. The new score starts to decay at the time now.
+// block threshold. It is called after a lift, so that a sender that continues to offend is blocked again sooner.
+// The new score starts to decay at the time now.
 func (s *Scorer) HalveScore(p netip.Prefix, now time.Time) {
 	s.networks.reset(p, nil)
 	k := s.keys.sourceKey(p.Addr())

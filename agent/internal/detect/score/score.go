@@ -109,6 +109,8 @@ type Verdict struct {
 	Evidence Evidence `json:"evidence"`
 	// Offender is the address in Source that the verdict is about. Only SetPeerScore sets it.
 	Offender netip.Addr `json:"-"`
+	// IsRelapse reports that the block resumes a lifted one, so that it does not count as another block.
+	IsRelapse bool `json:"-"`
 
 	isRetry bool // see offence.isRetry
 }
@@ -125,6 +127,7 @@ type Scorer struct {
 	peers                  peerScoreTable // scores reported by peers
 	complaints             complaintTable // complaints from local users
 	lastEventWasFirstOfDay bool           // whether the last event was its source's first mail or login of the day
+	lastPenalty            float64        // penalty points of the last event
 	installedAt            uint32         // install time in Unix seconds; if 0, the installation never counts as new
 }
 
@@ -165,6 +168,7 @@ func (s *Scorer) IsRelevant(k maillog.Kind) bool {
 // ObserveInto is like Observe, but writes the verdict to v, and only if there is one. This avoids copying a large
 // struct for every event.
 func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
+	s.lastPenalty = 0
 	if e.Kind == maillog.None || e.Kind >= maillog.NumKinds || !e.Source.IsValid() {
 		return false
 	}
@@ -191,6 +195,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 		return false
 	}
 	if s.keys.isMultiAddress(k) && s.isBlockedIndividually(k, e, now) {
+		s.lastPenalty = s.rules.penalty(defaultRuleFor[e.Kind], float64(eventCount(e)))
 		return false
 	}
 	slot, r, isNew := s.sources.getOrCreate(k, h, at, false)
@@ -212,6 +217,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	src.history = hist
 	src.isOverThreshold = s.rules.reachesThreshold(float64(r.highestScore()))
 	o := s.site.classify(src, e, s.cfg.Weights[e.Kind])
+	s.lastPenalty = s.rules.penalty(o.rule, o.multiplier) + s.rules.penalty(o.rapidRetryRule, float64(o.rapidRetries))
 	if o.mayBeNewUser {
 		s.rules.allowForNewUser(src)
 	}
@@ -244,6 +250,9 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	v.isRetry = o.isRetry
 	return true
 }
+
+// LastPenalty returns the points of the last observed event, or 0 if it was no offence.
+func (s *Scorer) LastPenalty() float64 { return s.lastPenalty }
 
 // evaluate checks whether a source has reached the block threshold. If so, it writes the verdict to v and returns true.
 // The category argument is the category of the source's latest offence.
@@ -314,7 +323,7 @@ func (s *Scorer) RecordBlock(v *Verdict) {
 		return
 	}
 	r := s.sources.recordAt(slot)
-	if r.priorBlocks < math.MaxUint8 {
+	if r.priorBlocks < math.MaxUint8 && !v.IsRelapse {
 		r.priorBlocks++
 	}
 	if hist := s.sources.history(r); hist != nil {

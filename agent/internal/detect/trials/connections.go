@@ -8,27 +8,35 @@ import (
 )
 
 const (
-	// mailConnectionTime limits a connection to an MX port. It must be long enough for a large message.
-	mailConnectionTime = 5 * time.Minute
-	// loginConnectionTime limits a connection to any other port. By default, Dovecot logs failed logins only when the
-	// connection ends, so this is what limits the guesses. It allows for Dovecot's delay of up to 15 s after failures.
-	loginConnectionTime = 30 * time.Second
-	// firstLoginTime replaces it on the mailbox ports for a client without logins, whose one connection is not delayed.
-	firstLoginTime = 10 * time.Second
-	// offerTime is how long the client has to open its first connection. TCP retransmits a SYN after up to 64 s.
+	period    = 30 * time.Minute
+	minPeriod = time.Minute // limits the speedup, which does not apply to the mail server
+
+	// A connection to an MX port may last until the end of the period, but at least minMailTime.
+	minMailTime = 5 * time.Minute
+	// loginTime limits a connection to any other port. By default, Dovecot logs failed logins only when the connection
+	// ends, so this is what limits the guesses. It allows for Dovecot's delay of up to 15 s after failures.
+	loginTime = 30 * time.Second
+	// offerTime is how long an offer is valid. TCP retransmits a SYN after up to 64 s.
 	offerTime = 2 * time.Minute
-	// lateLineTime is how long after the end of a connection the mail server may log its outcome.
-	lateLineTime = 15 * time.Second
+	// lateLineTime is how long after the end of a trial the mail server may still log its events.
+	lateLineTime = 2 * time.Minute
 
-	// An address with an earlier login gets more connections, because mail clients open several, and one device may
-	// keep failing. It can open them within basePause after the first.
-	connectionsAfterLogin = 10
+	// maxOfferedAddrs limits the addresses of an IPv6 client that hold an offer.
+	maxOfferedAddrs = 256
 
-	// Trials of unknown clients wait while maxRecentTrials are offered or open that began within recentTrialTime. Otherwise the
-	// clients that were blocked in a flood would return together.
+	// Trials of unknown clients wait while maxRecentTrials that began within recentTrialTime are offered or have a
+	// connection. Otherwise the clients that were blocked in a flood would return together.
 	maxRecentTrials = 20
 	recentTrialTime = 30 * time.Second
 )
+
+// maxConnections returns how many connections the client may hold at a time. Mail clients open several each.
+func (r *record) maxConnections() int {
+	if r.HadLogin {
+		return 10
+	}
+	return 2
+}
 
 // A Connection is a TCP connection of a blocked client. A replay does not know the client's port and sets it to 0.
 type Connection struct {
@@ -37,213 +45,260 @@ type Connection struct {
 	Service maillog.Service
 }
 
-// A trial exists from the offer of its first connection until no more connections or log lines can follow.
-type trial struct {
-	block       Block
-	start       time.Time
-	admitsUntil time.Time
-	unused      int          // connections that the client may still open
-	connections []Connection // admitted so far
-	revoked     int          // number of leading connections that have been revoked
-	open        int          // connections whose end has not been logged
-	openUntil   time.Time    // end of the last connection
-	hasFailed   bool
-	newNames    int
-}
-
-func (t *trial) isOpen(now time.Time) bool     { return now.Before(t.openUntil) }
-func (t *trial) admitsMore(now time.Time) bool { return t.unused > 0 && now.Before(t.admitsUntil) }
-
-// expectsLines reports whether a log line about the client may come from one of the trial's connections.
-func (t *trial) expectsLines(now time.Time) bool { return now.Before(t.openUntil.Add(lateLineTime)) }
-
-func (r *record) connectionsPerTrial() int {
-	if r.hadLogin {
-		return connectionsAfterLogin
-	}
-	return 1
-}
-
-func (r *record) connectionTime(service maillog.Service) time.Duration {
-	switch {
-	case service == maillog.ServiceMX:
-		return mailConnectionTime
-	case service == maillog.ServiceMailbox && !r.hadLogin:
-		return firstLoginTime
-	}
-	return loginConnectionTime
-}
-
-// An Admission is the answer to a connection attempt.
-type Admission struct {
+// A Grant lets a connection pass the block for some time. A Duration of 0 revokes that.
+type Grant struct {
 	Connection
-	IsOpen      bool          // see Schedule.Admit
-	Duration    time.Duration // how long an open connection may last; 0 if it must be revoked
-	StartsTrial bool          // the connection is the first of a trial
-	Offers      int           // further connections that the client may open
-	Wait        time.Duration // how long the offers are valid or, if there are none, the minimum time until the next
+	Duration time.Duration
 }
 
-// NoTrial returns the Admission of a client that gets no trials. The wait is limited, because the block may change.
-func (s *Schedule) NoTrial(c Connection, isOpen bool) Admission {
-	return Admission{Connection: c, IsOpen: isOpen, Wait: basePause / s.speedup / 2}
+// An Offer lets the next Count connections of an address pass, if they open within Duration. If Count is 0, it
+// withdraws earlier offers, and the attempts of the address need not be submitted for Duration.
+type Offer struct {
+	Addr     netip.Addr
+	Count    int
+	Duration time.Duration
+	IsRepeat bool // the offer was made before, and must not restore connections that have been taken since
+}
+
+// Changes holds what the filter must be told, and the clients whose trial has started.
+type Changes struct {
+	Grants  []Grant
+	Offers  []Offer
+	Started []netip.Prefix
+}
+
+// TakeChanges returns the changes since its last call.
+func (s *Schedule) TakeChanges() Changes {
+	changes := s.changes
+	s.changes = Changes{}
+	return changes
+}
+
+// An access holds what the filter has been told about a client. It exists from the offer of a trial until no more
+// log lines can follow.
+type access struct {
+	attempt    Connection // the latest one
+	offeredAt  time.Time
+	isPending  bool      // a trial is offered, but has not started
+	linesUntil time.Time // zero after a restart, until the first Expire
+
+	offers    map[netip.Addr]int       // connections that each address has not taken yet
+	deadlines map[Connection]time.Time // granted connections
+	open      map[Connection]bool      // those that are not known to have ended
+}
+
+func newAccess() *access {
+	return &access{offers: map[netip.Addr]int{}, deadlines: map[Connection]time.Time{}, open: map[Connection]bool{}}
+}
+
+func (a *access) expectLinesUntil(t time.Time) {
+	a.linesUntil = later(a.linesUntil, t.Add(lateLineTime))
 }
 
 // Admit decides on a connection attempt of a blocked client. If isOpen is false, the attempt was dropped and can only
-// lead to an offer. A trial counts from its first open connection, because the client may have given up the attempt.
-func (s *Schedule) Admit(b *Block, past Past, c Connection, isOpen bool, now time.Time) Admission {
+// lead to an offer. A trial starts with its first open connection, because the client may have given up the attempt.
+func (s *Schedule) Admit(b *Block, past Past, c Connection, isOpen bool, now time.Time) {
 	r := s.current(b, past, now)
 	s.records.put(b.Client, r)
-	answer := s.NoTrial(c, isOpen)
-	t := s.running[b.Client]
-	switch {
-	case t != nil && t.admitsMore(now):
-	case t != nil && t.isOpen(now):
-		answer.Wait = min(answer.Wait, lateLineTime)
-		return answer
-	case s.denial(&r, b) != 0:
-		return answer
-	case now.Before(r.next):
-		answer.Wait = min(answer.Wait, r.next.Sub(now))
-		return answer
-	case !r.isKnown(b) && s.countRecent(now) >= maxRecentTrials:
-		answer.Wait = min(answer.Wait, lateLineTime)
-		return answer
+
+	a := s.active[b.Client]
+	isOffered := a != nil && (a.isPending || r.last.isRunning(now))
+	switch status := s.status(b, &r, now); {
+	case status.IsDenied:
+		s.Reject(c, isOpen)
+		return
+	case now.Before(status.Next):
+		s.postpone(c, isOpen, status.Next.Sub(now))
+		return
+	case isOffered:
+	case !r.isKnown() && s.countRecent(now) >= maxRecentTrials:
+		s.postpone(c, isOpen, recentTrialTime/2)
+		return
 	default:
-		t = &trial{block: *b, start: now, admitsUntil: now.Add(offerTime), unused: r.connectionsPerTrial()}
-		s.running[b.Client] = t
-	}
-	if isOpen {
-		answer.StartsTrial = len(t.connections) == 0
-		if answer.StartsTrial {
-			t.admitsUntil = now.Add(basePause)
-			r.trials = saturate(int(r.trials) + 1)
+		if a == nil {
+			a = newAccess()
+			s.active[b.Client] = a
 		}
-		answer.Duration = r.connectionTime(c.Service)
-		t.add(c, now, answer.Duration)
-		s.scheduleNext(t, r)
+		a.isPending = true
+		a.offeredAt = now
+		a.expectLinesUntil(now)
 	}
-	answer.Offers, answer.Wait = t.unused, min(answer.Wait, lateLineTime)
-	if t.unused > 0 {
-		answer.Wait = min(offerTime, t.admitsUntil.Sub(now))
+
+	a.attempt = c
+	if isOpen {
+		s.start(b.Client, a, &r, now)
+		s.grant(a, &r, c, now)
 	}
-	return answer
+	s.offer(a, &r, c.Peer.Addr())
 }
 
-func (t *trial) add(c Connection, now time.Time, d time.Duration) {
-	t.open++
-	t.unused--
-	t.connections = append(t.connections, c)
-	t.openUntil = later(t.openUntil, now.Add(d))
+// Reject answers a connection attempt of a client that gets no trials.
+func (s *Schedule) Reject(c Connection, isOpen bool) { s.postpone(c, isOpen, maxPause) }
+
+// postpone answers a connection attempt that comes too early. The wait is limited, because the block may change.
+func (s *Schedule) postpone(c Connection, isOpen bool, wait time.Duration) {
+	if isOpen {
+		s.changes.Grants = append(s.changes.Grants, Grant{Connection: c})
+	}
+	wait = min(wait, basePause/s.speedup/2)
+	s.changes.Offers = append(s.changes.Offers, Offer{Addr: c.Peer.Addr(), Duration: wait})
 }
 
 func (s *Schedule) countRecent(now time.Time) (n int) {
-	for _, t := range s.running {
-		if (t.isOpen(now) || len(t.connections) == 0) && now.Sub(t.start) < recentTrialTime {
+	for _, a := range s.active {
+		if (a.isPending || len(a.open) > 0) && now.Sub(a.offeredAt) < recentTrialTime {
 			n++
 		}
 	}
 	return n
 }
 
-// scheduleNext stores the record with the time of the trial after t. It is called whenever t changes, so that a restart
-// during a trial does not shorten the pause.
-func (s *Schedule) scheduleNext(t *trial, r record) {
-	b := &t.block
-	pause := s.pause(&r, b, t.newNames)
-	if r.isKnown(b) && !t.hasFailed && !b.NeedsLogin && r.blocks <= blocksWithoutBackoff {
-		pause = s.limit(retryPause, b)
+// start starts the trial that has been offered to a client, if any.
+func (s *Schedule) start(client netip.Prefix, a *access, r *record, now time.Time) {
+	if !a.isPending {
+		return
 	}
-	r.next = t.openUntil.Add(pause)
-	s.records.put(b.Client, r)
+	r.trials++
+	r.last = Trial{Outcome: Running, End: now.Add(max(period/s.speedup, minPeriod))}
+	s.records.put(client, *r)
+
+	a.isPending = false
+	a.expectLinesUntil(r.last.End)
+	s.changes.Started = append(s.changes.Started, client)
 }
 
-// Running returns the block of a client if a log line about the client may come from a trial. Otherwise it returns nil.
-func (s *Schedule) Running(client netip.Prefix, now time.Time) *Block {
-	if t := s.running[client]; t != nil && t.expectsLines(now) {
-		return &t.block
+// grant sets the deadline of a connection that has taken an offer, or revokes it if the client has too many.
+func (s *Schedule) grant(a *access, r *record, c Connection, now time.Time) {
+	if a.offers[c.Peer.Addr()] > 0 {
+		a.offers[c.Peer.Addr()]--
 	}
-	return nil
+
+	grant := Grant{Connection: c}
+	if a.open[c] || len(a.open) < r.maxConnections() {
+		grant.Duration = loginTime
+		if c.Service == maillog.ServiceMX {
+			grant.Duration = max(r.last.End.Sub(now), minMailTime)
+		}
+		a.open[c] = true
+		a.deadlines[c] = now.Add(grant.Duration)
+		a.expectLinesUntil(a.deadlines[c])
+	}
+	s.changes.Grants = append(s.changes.Grants, grant)
 }
 
-// IsOpen reports whether a connection of the client is admitted now.
-func (s *Schedule) IsOpen(client netip.Prefix, now time.Time) bool {
-	t := s.running[client]
-	return t != nil && t.isOpen(now)
+// offer offers an address the connections that its client may still open. A new offer waits until the previous one is
+// used up, because the filter may have admitted connections that it has not reported yet.
+func (s *Schedule) offer(a *access, r *record, addr netip.Addr) {
+	unused, hadOffer := a.offers[addr]
+	offer := Offer{Addr: addr, Count: unused, Duration: offerTime, IsRepeat: unused > 0}
+	if unused == 0 && (hadOffer || len(a.offers) < maxOfferedAddrs) {
+		offer.Count = r.maxConnections() - len(a.open)
+		a.offers[addr] = offer.Count
+	}
+	if offer.Count == 0 {
+		offer.Duration = time.Second
+	}
+	s.changes.Offers = append(s.changes.Offers, offer)
 }
 
-// AnyOpen reports whether a connection of any client is admitted now.
-func (s *Schedule) AnyOpen(now time.Time) bool {
-	for _, t := range s.running {
-		if t.isOpen(now) {
-			return true
+// Open returns the granted connections that are not known to have ended.
+func (s *Schedule) Open() (list []Connection) {
+	for _, a := range s.active {
+		for c := range a.open {
+			list = append(list, c)
 		}
 	}
-	return false
+	return list
 }
 
-// IsIdle reports whether no trial is running.
-func (s *Schedule) IsIdle() bool { return len(s.running) == 0 }
+// Release lets a client open another connection in place of c. It does not revoke c, which only seems to have ended if
+// the mail server runs on another host.
+func (s *Schedule) Release(client netip.Prefix, c Connection, now time.Time) {
+	a := s.active[client]
+	if a == nil {
+		return
+	}
+	delete(a.open, c)
+	if r, _ := s.records.get(client); r.last.isRunning(now) {
+		s.offer(a, &r, c.Peer.Addr())
+	}
+}
 
-// Fail records a failure in the running trial of a client, in which newNames new login names were tried. It returns
-// the connections to revoke. These are all of them, because the log does not show which one has failed.
-func (s *Schedule) Fail(client netip.Prefix, newNames int, now time.Time) []Connection {
-	t := s.running[client]
+// IsActive reports whether a log line about a client may come from a trial.
+func (s *Schedule) IsActive(client netip.Prefix) bool { return s.active[client] != nil }
+
+// IsRunning reports whether a client is in the period of a trial.
+func (s *Schedule) IsRunning(client netip.Prefix, now time.Time) bool {
+	if !s.IsActive(client) {
+		return false
+	}
 	r, _ := s.records.get(client)
-	t.hasFailed, t.revoked = true, len(t.connections)
-	t.newNames += newNames
-	if t.isOpen(now) {
-		t.openUntil = now
-	}
-	if b := &t.block; newNames > 0 && !r.isKnown(b) && !b.IsNewInstall {
-		total := s.network(b)
-		if b.Prefix == client {
-			total = r
-		}
-		total.newNames = saturate(int(total.newNames) + newNames)
-		total.blockedUntil = later(total.blockedUntil, b.Until)
-		s.records.put(b.Prefix, total)
-		r, _ = s.records.get(client)
-	}
-	s.scheduleNext(t, r)
-	return t.connections
+	return r.last.isRunning(now)
 }
 
-// Observe records an event in the running trial of a client that is no failure, and reports whether the client has
-// passed.
-func (s *Schedule) Observe(client netip.Prefix, e *maillog.Event, now time.Time) (passed bool) {
-	t := s.running[client]
-	r, _ := s.records.get(client)
-	isLogin := e.Kind == maillog.AuthSuccess
-	isClean := t.isOpen(now) || !t.hasFailed
-	switch {
-	case isLogin && t.block.AllPorts:
-		return isClean || r.hadLogin // another device of the household may have failed just before
-	case e.Kind == maillog.Delivered || isLogin && e.WithMessage:
-		return isClean && !t.block.NeedsLogin
-	case e.Kind == maillog.Disconnect && t.isOpen(now) && !t.hasFailed: // otherwise it may be that of a revoked connection
-		t.open--
-		if t.open == 0 {
-			t.openUntil = now
-			s.scheduleNext(t, r)
-		}
-	}
-	return false
+func (s *Schedule) revoke(a *access, c Connection) {
+	delete(a.deadlines, c)
+	delete(a.open, c)
+	s.changes.Grants = append(s.changes.Grants, Grant{Connection: c})
 }
 
-// Expire ends the trials that are over and deletes old records. It returns the connections whose time is up.
-// Records age by the trusted clock, so that a wrong system clock does not delete them.
-func (s *Schedule) Expire(now, trustedNow time.Time) (revoked []Connection) {
-	for client, t := range s.running {
-		isAhead := t.start.Sub(now) > time.Hour // the clock was wrong
-		if !t.isOpen(now) {
-			revoked = append(revoked, t.connections[t.revoked:]...)
-			t.revoked = len(t.connections)
+func (s *Schedule) withdrawOffers(a *access) {
+	for addr := range a.offers {
+		s.changes.Offers = append(s.changes.Offers, Offer{Addr: addr})
+	}
+	clear(a.offers)
+}
+
+func (s *Schedule) revokeAll(a *access) {
+	s.withdrawOffers(a)
+	for c := range a.deadlines {
+		s.revoke(a, c)
+	}
+}
+
+// cancel ends the trial of a client, if it has one. Further log lines are no part of it.
+func (s *Schedule) cancel(client netip.Prefix, now time.Time) {
+	a := s.active[client]
+	if a == nil {
+		return
+	}
+	s.revokeAll(a)
+	delete(s.active, client)
+
+	if r, _ := s.records.get(client); r.last.Outcome == Running {
+		r.last.Outcome = Expired
+		if now.Before(r.last.End) {
+			r.last.End = now
 		}
-		if isAhead || !t.expectsLines(now) && !t.admitsMore(now) {
-			delete(s.running, client)
+		s.records.put(client, r)
+	}
+}
+
+// Expire revokes the connections and offers whose time is up, and deletes old records. It also cancels a trial if
+// getsTrials no longer holds for its latest attempt, as after a manual block. Records age by the trusted clock, so
+// that a wrong system clock does not delete them.
+func (s *Schedule) Expire(now, trustedNow time.Time, getsTrials func(Connection) bool) {
+	for client, a := range s.active {
+		r, _ := s.records.get(client)
+		if a.linesUntil.IsZero() { // the lines that were logged while the agent was down are still to be read
+			a.expectLinesUntil(later(now, r.last.End))
+		}
+
+		clockWasAhead := a.linesUntil.Sub(now) > 2*period
+		isInUse := len(a.offers)+len(a.deadlines) > 0
+		if clockWasAhead || !now.Before(a.linesUntil) || isInUse && !getsTrials(a.attempt) {
+			s.cancel(client, now)
+			continue
+		}
+
+		if !a.isPending && !r.last.isRunning(now) {
+			s.withdrawOffers(a)
+		}
+		for c, deadline := range a.deadlines {
+			if !now.Before(deadline) {
+				s.revoke(a, c)
+			}
 		}
 	}
 	s.records.expire(trustedNow)
-	return revoked
 }

@@ -1,168 +1,161 @@
 package trials
 
 import (
+	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
-	"maps"
+	"io"
 	"net/netip"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-const (
-	numShards          = 256
-	maxRecordsPerShard = 512
-	// retention is how long a record is kept after the end of its block. The next block then counts as the first.
-	retention = 30 * 24 * time.Hour
-)
-
-// A recordSet holds the records in shards, so that a change does not save all of them.
-type recordSet struct {
-	shards     [numShards]map[netip.Prefix]record
-	unsaved    [numShards]bool
-	lastExpiry time.Time
-}
-
-func shardOf(p netip.Prefix) int {
-	a := p.Addr().As16()
-	return int(crc32.ChecksumIEEE(a[:]) % numShards)
-}
-
-func (s *recordSet) get(p netip.Prefix) (record, bool) {
-	r, ok := s.shards[shardOf(p)][p]
-	return r, ok
-}
-
-// put stores a record. In a full shard, it replaces the record whose block ends first.
-func (s *recordSet) put(p netip.Prefix, r record) {
-	n := shardOf(p)
-	if s.shards[n] == nil {
-		s.shards[n] = map[netip.Prefix]record{}
-	}
-	shard := s.shards[n]
-	old, found := shard[p]
-	if !found && len(shard) >= maxRecordsPerShard {
-		delete(shard, earliest(shard))
-	}
-	shard[p] = r
-	s.unsaved[n] = s.unsaved[n] || old != r
-}
-
-func earliest(shard map[netip.Prefix]record) (first netip.Prefix) {
-	var until time.Time
-	for p, r := range shard {
-		order := r.blockedUntil.Compare(until)
-		if !first.IsValid() || order < 0 || order == 0 && p.Compare(first) < 0 {
-			first, until = p, r.blockedUntil
-		}
-	}
-	return first
-}
-
-func (s *recordSet) removeIf(remove func(netip.Prefix, record) bool) {
-	for n, shard := range s.shards {
-		before := len(shard)
-		maps.DeleteFunc(shard, remove)
-		s.unsaved[n] = s.unsaved[n] || len(shard) < before
-	}
-}
-
-// removeWithin deletes the records of the given prefixes and of the prefixes inside them.
-func (s *recordSet) removeWithin(list []netip.Prefix) {
-	var networks netkey.PrefixSet
-	for _, p := range list {
-		if _, found := s.get(p); found {
-			delete(s.shards[shardOf(p)], p)
-			s.unsaved[shardOf(p)] = true
-		}
-		if !p.IsSingleIP() {
-			networks.Add(p)
-		}
-	}
-	if networks.Len() > 0 {
-		s.removeIf(func(p netip.Prefix, _ record) bool {
-			_, isInside := networks.Covering(p)
-			return isInside
-		})
-	}
-}
-
-// expire deletes the old records, once a day.
-func (s *recordSet) expire(now time.Time) {
-	if now.Sub(s.lastExpiry).Abs() < 24*time.Hour {
-		return
-	}
-	s.lastExpiry = now
-	s.removeIf(func(_ netip.Prefix, r record) bool { return now.Sub(r.blockedUntil) > retention })
-}
-
-// A stored shard is a version byte followed by its records, in little endian.
+// A stored shard is a version byte followed by its records, in little endian. Each record is followed by its names.
 type storedRecord struct {
-	Addr                         [16]byte // an IPv4 address is mapped
-	Bits                         uint8
-	HadMail, HadLogin, WasLifted bool
-	Blocks, Trials, NewNames     uint8
-	BlockedUntil, Next           int64 // Unix milliseconds
+	Addr [16]byte // an IPv4 address is mapped
+	Bits uint8
+	Past
+	NeedsLogin, IsLifted, WasLifted bool
+	Since, Until, Next, TrialEnd    int64 // Unix milliseconds
+	Spent, TrialPoints              float64
+	Outcome                         Outcome
+	Offence                         maillog.Kind
+	Trials, Names                   uint16
+}
+
+// A legacyRecord is a record of release 0.5.0. Its shards have other keys, so that a downgrade finds no invalid ones.
+type legacyRecord struct {
+	Addr [16]byte
+	Bits uint8
+	Past
+	WasLifted                bool
+	Blocks, Trials, NewNames uint8
+	Until, Next              int64
 }
 
 const storeVersion = 1
 
-func shardKey(n int) string { return fmt.Sprintf("trials/%02x", n) }
+var errInvalidRecord = errors.New("invalid probation record")
+
+func shardKey(n int) string  { return fmt.Sprintf("probation/%02x", n) }
+func legacyKey(n int) string { return fmt.Sprintf("trials/%02x", n) }
+
+func (r *record) stored(p netip.Prefix) storedRecord {
+	return storedRecord{
+		Addr:        p.Addr().As16(),
+		Bits:        uint8(p.Bits()),
+		Past:        r.Past,
+		NeedsLogin:  r.needsLogin,
+		IsLifted:    r.isLifted,
+		WasLifted:   r.wasLifted,
+		Since:       r.since.UnixMilli(),
+		Until:       r.until.UnixMilli(),
+		Next:        r.next.UnixMilli(),
+		TrialEnd:    r.last.End.UnixMilli(),
+		Spent:       r.spent,
+		TrialPoints: r.last.Points,
+		Outcome:     r.last.Outcome,
+		Offence:     r.last.Offence,
+		Trials:      uint16(r.trials),
+		Names:       uint16(len(r.names)),
+	}
+}
 
 // Save calls put for each shard that has changed. A nil value means that the shard is empty.
 func (s *Schedule) Save(put func(name string, value []byte)) {
 	for n, shard := range s.records.shards {
 		if s.records.unsaved[n] {
-			s.records.unsaved[n] = false
 			put(shardKey(n), encodeShard(shard))
 		}
+		if s.records.isLegacy[n] {
+			put(legacyKey(n), nil)
+		}
 	}
+	clear(s.records.unsaved[:])
+	clear(s.records.isLegacy[:])
 }
 
 func encodeShard(shard map[netip.Prefix]record) []byte {
 	if len(shard) == 0 {
 		return nil
 	}
-	list := make([]storedRecord, 0, len(shard))
-	for p, r := range shard {
-		list = append(list, storedRecord{
-			Addr: p.Addr().As16(), Bits: uint8(p.Bits()),
-			HadMail: r.hadMail, HadLogin: r.hadLogin, WasLifted: r.wasLifted,
-			Blocks: r.blocks, Trials: r.trials, NewNames: r.newNames,
-			BlockedUntil: r.blockedUntil.UnixMilli(), Next: r.next.UnixMilli(),
-		})
+	b := []byte{storeVersion}
+	for p, r := range shard { // Append cannot fail, because all fields have a fixed size
+		b, _ = binary.Append(b, binary.LittleEndian, r.stored(p))
+		b, _ = binary.Append(b, binary.LittleEndian, r.names)
 	}
-	b, _ := binary.Append([]byte{storeVersion}, binary.LittleEndian, list) // all fields have a fixed size
 	return b
 }
 
-// Restore loads the shards that Save wrote; saved returns nil for a missing one. It skips corrupt shards, which the
-// next Save replaces, and then returns an error.
+// Restore loads the shards that Save wrote, and continues their trials; saved returns nil for a missing shard. It
+// skips the rest of a corrupt shard, which the next Save replaces, and then returns an error.
 func (s *Schedule) Restore(saved func(name string) []byte) (err error) {
-	var corrupt [numShards]bool
-	size := binary.Size(storedRecord{})
 	for n := range numShards {
-		b := saved(shardKey(n))
-		if b == nil {
-			continue
+		legacy := saved(legacyKey(n))
+		shardErr := cmp.Or(s.restoreShard(saved(shardKey(n)), readRecord), s.restoreShard(legacy, readLegacyRecord))
+		s.records.isLegacy[n] = legacy != nil
+		s.records.unsaved[n] = legacy != nil || shardErr != nil
+		err = cmp.Or(err, shardErr)
+	}
+	return err
+}
+
+func (s *Schedule) restoreShard(b []byte, read func(io.Reader) (netip.Prefix, record, error)) error {
+	if b == nil {
+		return nil
+	}
+	if len(b) == 0 || b[0] != storeVersion {
+		return errInvalidRecord
+	}
+
+	for in := bytes.NewReader(b[1:]); in.Len() > 0; {
+		client, r, err := read(in)
+		if err != nil || !client.IsValid() || r.last.Offence >= maillog.NumKinds {
+			return errInvalidRecord
 		}
-		if len(b)%size != 1 || b[0] != storeVersion {
-			err, corrupt[n] = errors.New("invalid probation record"), true
-			continue
-		}
-		list := make([]storedRecord, len(b)/size)
-		_, _ = binary.Decode(b[1:], binary.LittleEndian, list) // the length is checked above
-		for _, x := range list {
-			s.records.put(netip.PrefixFrom(netip.AddrFrom16(x.Addr).Unmap(), int(x.Bits)), record{
-				hadMail: x.HadMail, hadLogin: x.HadLogin, wasLifted: x.WasLifted,
-				blocks: x.Blocks, trials: x.Trials, newNames: x.NewNames,
-				blockedUntil: time.UnixMilli(x.BlockedUntil), next: time.UnixMilli(x.Next),
-			})
+		s.records.put(client, r)
+		if r.last.Outcome == Running {
+			s.active[client] = newAccess()
 		}
 	}
-	s.records.unsaved = corrupt
-	return err
+	return nil
+}
+
+func readRecord(in io.Reader) (netip.Prefix, record, error) {
+	var x storedRecord
+	if err := binary.Read(in, binary.LittleEndian, &x); err != nil {
+		return netip.Prefix{}, record{}, err
+	}
+	r := record{
+		Past:       x.Past,
+		since:      time.UnixMilli(x.Since),
+		until:      time.UnixMilli(x.Until),
+		needsLogin: x.NeedsLogin,
+		isLifted:   x.IsLifted,
+		wasLifted:  x.WasLifted,
+		trials:     int(x.Trials),
+		last:       Trial{Outcome: x.Outcome, End: time.UnixMilli(x.TrialEnd), Points: x.TrialPoints, Offence: x.Offence},
+		spent:      x.Spent,
+		next:       time.UnixMilli(x.Next),
+		names:      make([]uint32, x.Names),
+	}
+	return storedPrefix(x.Addr, x.Bits), r, binary.Read(in, binary.LittleEndian, r.names)
+}
+
+// readLegacyRecord keeps the time of the next trial, and counts each trial or name of an unknown client as one budget.
+func readLegacyRecord(in io.Reader) (netip.Prefix, record, error) {
+	var x legacyRecord
+	err := binary.Read(in, binary.LittleEndian, &x)
+	r := record{Past: x.Past, until: time.UnixMilli(x.Until), trials: int(x.Trials), next: time.UnixMilli(x.Next)}
+	if !r.isKnown() {
+		r.spent = Budget * float64(max(x.Trials, x.NewNames))
+	}
+	return storedPrefix(x.Addr, x.Bits), r, err
+}
+
+func storedPrefix(addr [16]byte, bits uint8) netip.Prefix {
+	return netip.PrefixFrom(netip.AddrFrom16(addr).Unmap(), int(bits))
 }

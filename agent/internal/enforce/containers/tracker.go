@@ -381,7 +381,12 @@ func (t *Tracker) selectLocked() (changed bool) {
 	for i, c := range t.tracked {
 		translated := maps.Clone(c.Forwarded)
 		maps.DeleteFunc(translated, func(inner, _ uint16) bool { return slices.Contains(t.cfg.CandidatePorts(), inner) })
-		members[i] = sessions.Container{Namespace: c.namespace, Serving: slices.Contains(t.selected.serving, c.Container), PublicPorts: translated}
+		members[i] = sessions.Container{
+			Namespace:   c.namespace,
+			NetnsID:     c.NetnsID,
+			Serving:     slices.Contains(t.selected.serving, c.Container),
+			PublicPorts: translated,
+		}
 	}
 	t.sessions.Replace(members)
 	before := t.mta

@@ -6,13 +6,13 @@ package datapath
 import (
 	"log/slog"
 	"net/netip"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -30,8 +30,8 @@ type Options struct {
 	// IsResponding reports whether the agent itself is sending an SMTP rejection to a blocked source. Such a session is
 	// intended and does not mean that the source bypassed its block.
 	IsResponding func(netip.Addr) bool
-	// HasTrialConnection reports whether a blocked source has a trial connection, which must not be closed.
-	HasTrialConnection func(netip.Addr, time.Time) bool
+	// BlocksChanged is the signal of the table's Sink.
+	BlocksChanged wake.Signal
 	// Unprotected describes the SMTP listeners that blocked clients can still reach, each with a remedy.
 	Unprotected func() []string
 	// Resync updates the BPF maps to match the block table.

@@ -30,8 +30,9 @@ func OpenShield(cfg *config.Config, holdBudget int, log *slog.Logger, warnings *
 		Pins: cfg.Pins, Interfaces: cfg.Interfaces, Attach: bpf.Mode(cfg.Attach),
 		MXPorts: cfg.MXPorts, SubmissionPorts: cfg.SubmissionPorts, Exempt: cfg.Exempt, Log: log,
 		SYNPerSource: cfg.Limits.SYNPerSource, SYNTotal: cfg.Limits.SYNTotal, Flood: cfg.Limits.Flood,
-		Answers: cfg.TellBlocked.Enabled, Trials: cfg.GivesTrials(),
-		Hold: cfg.DNS.BeforeAccept, HoldBudget: holdBudget,
+		Answers: cfg.TellBlocked.Enabled,
+		Trials:  true, // closing connections needs it too
+		Hold:    cfg.DNS.BeforeAccept, HoldBudget: holdBudget,
 	}, warnings)
 }
 

@@ -75,7 +75,7 @@ func (ps *Ports) DetectMailboxPorts() {
 	if err := ps.opts.Resync(); err != nil { // update the BPF maps, because older manual blocks must leave these ports open
 		ps.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 	}
-	ps.closer.ScanAll()
+	ps.CloseBlockedSessions()
 }
 
 // protectMailboxPorts passes the IMAP/POP3 ports to the BPF program and reports whether that succeeded.

@@ -6,11 +6,34 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/bpf"
 )
 
 // Sink is the block.Sink of the agent. The block table can also read its rules.
-type Sink struct{ *bpf.Shield }
+type Sink struct {
+	*bpf.Shield
+	// Changed is notified of each change, so that the sessions of a blocked client are closed whatever has blocked it.
+	Changed wake.Signal
+}
+
+// Set implements block.Sink.
+func (s Sink) Set(p netip.Prefix, scope uint8, until time.Time) error {
+	defer s.Changed.Notify()
+	return s.Shield.Set(p, scope, until)
+}
+
+// SetMany is like Set for many prefixes.
+func (s Sink) SetMany(sizeHint int, entries func(func(netip.Prefix, uint8, time.Time) bool), failed func(netip.Prefix, error)) {
+	defer s.Changed.Notify()
+	s.Shield.SetMany(sizeHint, entries, failed)
+}
+
+// Remove implements block.Sink. The rule may be an exception to a block.
+func (s Sink) Remove(p netip.Prefix) error {
+	defer s.Changed.Notify()
+	return s.Shield.Remove(p)
+}
 
 // DropsAround reports whether the longest entry that is wider than p and contains it is a block.
 func (s Sink) DropsAround(p netip.Prefix) bool {

@@ -101,8 +101,7 @@ func (l sessionLimits) selectOverClientLimit(all []*session, othersWait bool) (l
 	return list
 }
 
-// isBusy reports whether a client is sending data or waiting for the mail server's reply. Closing such a session could
-// cause the message to be sent twice.
+// isBusy reports whether a client is sending data or waiting for the mail server's reply.
 func (s *session) isBusy() bool { return s.SentData && s.IdleTime == 0 }
 
 // isQueueStuck reports whether the accept queue holds up known senders. That is so if it hardly moves, and either has a

@@ -118,7 +118,6 @@ func TestAllowlistedAddressIsNeverEvicted(t *testing.T) {
 			Config: &config.Config{}, Table: table, History: history.New(score.DefaultConfig()),
 			IsResponding: func(netip.Addr) bool { return false },
 		},
-		probe: func() *bpf.ProcessProbe { return nil },
 	}
 	var all []sessions.Session
 	for i := range 120 {

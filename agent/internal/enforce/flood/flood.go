@@ -17,6 +17,7 @@ import (
 	"context"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,6 +40,7 @@ import (
 type Options struct {
 	Config     *config.Config
 	Shield     *bpf.Shield
+	Closer     *sessions.Closer
 	Table      *block.Table
 	History    *history.History
 	Containers *containers.Tracker // may be nil
@@ -79,8 +81,7 @@ type controller struct {
 	logIsBusy        wake.Signal  // notified when linesSinceSample reaches minActivityLines; shared by all port groups
 
 	// The following fields are used only by the sampling loop.
-	processLimit mtaconf.ProcessLimit     // copy of latestLimit
-	probe        func() *bpf.ProcessProbe // loads the probe at the first call
+	processLimit mtaconf.ProcessLimit // copy of latestLimit
 	schedule     sampleSchedule
 	detector     Detector
 	lastSnapshot sessionSnapshot
@@ -156,6 +157,7 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, c *Sam
 	}
 	ctl.priorities.limitNetworks(list, now)
 
+	list = slices.DeleteFunc(list, func(s *session) bool { return ctl.opts.Closer.IsClosing(s.ID) })
 	stalled, excess := ctl.detector.sessionLimits(ctl.group.maxSessions).selectEvictions(list, *c)
 	stalled = ctl.evict(stalled)
 	ctl.evict(excess)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+	"github.com/mxshield/mxshield/bpf"
 )
 
 // This file handles mail servers that accept every connection immediately and reject clients when they are full: Exim,
@@ -31,6 +32,9 @@ func (ctl *controller) loadProcessLimit(ctx context.Context) {
 		defer ctl.log.Info("the limits of "+ctl.group.name+" have changed", "process_limit", r.Limit, "greet_wait", r.GreetWait)
 	}
 	ctl.latestLimit.Store(&r)
+	if ctl.group.scope == bpf.ScopeMX {
+		ctl.opts.Closer.SetProcessLimit(r.Limit)
+	}
 }
 
 // applyProcessLimit makes the sampling loop use the result of loadProcessLimit.

@@ -8,7 +8,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
-	"github.com/mxshield/mxshield/bpf"
 )
 
 // This file decides when the mail server's sessions are sampled.
@@ -49,19 +48,6 @@ func (s *sampleSchedule) advance() {
 // runSampling samples the mail server's sessions until ctx is canceled. All port groups share one timer, because waking
 // the goroutine costs more CPU time than taking a sample.
 func (groups PortGroups) runSampling(ctx context.Context) {
-	var probe *bpf.ProcessProbe
-	defer func() { probe.Close() }()
-	loadProbe := sync.OnceValue(func() *bpf.ProcessProbe {
-		var err error
-		probe, err = bpf.NewProcessProbe()
-		if err != nil {
-			groups[0].recordProbeError(err)
-		}
-		return probe
-	})
-	for _, f := range groups {
-		f.probe = loadProbe
-	}
 	var queues sessions.AcceptQueues
 	defer queues.Close()
 	timer := time.NewTimer(0)

@@ -42,7 +42,11 @@ func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, list []
 			continue // the agent itself is rejecting this client, so no mail server process is occupied
 		}
 		s.class = ctl.classify(s.Peer.Addr())
-		s.interpret(ctl.processState(&s.Session), ctl.processLimit.GreetWait)
+		process, err := s.ProcessState()
+		if err != nil && ctl.group.scope == bpf.ScopeMX {
+			ctl.recordProbeError(err)
+		}
+		s.interpret(process, ctl.processLimit.GreetWait)
 		c.add(s)
 		list = append(list, s)
 		if s.class == unknownClient {
@@ -69,19 +73,6 @@ func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, list []
 // isExemptAddr reports whether the config excludes a local address from protection.
 func (ctl *controller) isExemptAddr(local netip.Addr) bool {
 	return slices.ContainsFunc(ctl.opts.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(local) })
-}
-
-// processState asks the kernel what the process that serves a session is doing.
-func (ctl *controller) processState(s *sessions.Session) bpf.ProcessState {
-	if !s.Accepted {
-		return bpf.ProcessUnknown
-	}
-	netnsID := -1
-	local, inContainer := s.SocketAddr()
-	if inContainer {
-		netnsID = ctl.opts.Containers.ServerNetnsID()
-	}
-	return ctl.probe().State(netnsID, local, s.Peer)
 }
 
 func (c *Sample) add(s *session) {
@@ -123,23 +114,15 @@ func hasDominantSources(bySource map[netip.Prefix]int) bool {
 	return 2*topSessions > unknown
 }
 
-// evict closes the given sessions, and returns those that it has closed.
+// evict starts to close the given sessions, except for exempt ones, and returns those that it closes.
 func (ctl *controller) evict(list []*session) (closed []*session) {
 	for _, s := range list {
 		// sampleSessions does not see the public address of a container.
 		if len(ctl.opts.Config.Exempt) > 0 && ctl.isExemptAddr(s.PublicAddr()) {
 			continue
 		}
-		n, err := sessions.Close([]sessions.Session{s.Session})
-		if err != nil {
-			if ctl.warnings.ShouldLog("flood end", time.Minute, time.Now()) {
-				ctl.log.Warn("cannot close the connections of unknown clients", "error", err)
-			}
-			break
-		}
-		if n > 0 {
-			closed = append(closed, s)
-		}
+		ctl.opts.Closer.Close(&s.Session)
+		closed = append(closed, s)
 	}
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()

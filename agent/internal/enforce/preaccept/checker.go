@@ -101,8 +101,6 @@ type Options struct {
 	IsOff func() bool
 	// HostAddrs returns the addresses and gateways of this host.
 	HostAddrs func() []netip.Addr
-	// OnBlock is called for each new block.
-	OnBlock func(netip.Prefix)
 	// RetryNameLookup schedules another hostname lookup for a blocked source after a temporary failure.
 	RetryNameLookup func(netip.Addr)
 }
@@ -402,7 +400,6 @@ func (c *Checker) blockListedSource(result *lookupResult, now time.Time) error {
 	}
 	result.blockExpiry = e.Until
 	c.warnings.LogBlock(res.Entry, "pre-accept DNSBL lookup: "+f.Describe(), "", now)
-	c.opts.OnBlock(e.Prefix)
 	return nil
 }
 

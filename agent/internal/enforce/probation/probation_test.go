@@ -10,6 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/bpf"
@@ -35,13 +37,21 @@ func (x *fixture) HasServerName(_ context.Context, _ netip.Addr, onFound func())
 	return false
 }
 
+func (x *fixture) listSessions([]uint16) ([]sessions.Session, error) {
+	if !x.running {
+		return nil, nil
+	}
+	return []sessions.Session{{Client: sessions.Client{Peer: peer, Port: 25}}}, nil
+}
+
 func newFixture() *fixture {
 	x := &fixture{}
 	x.Listener = New(Options{
 		Config: config.Default(), Kernel: x, Floods: x, Table: block.New(block.Options{Origin: "mx1"}),
-		Warnings:      health.NewWarnings(slog.New(slog.DiscardHandler)),
-		HasOpenTrials: func(time.Time) bool { return x.running },
-		Submit:        func(in engine.Input) { x.attempts = append(x.attempts, in.(engine.Attempt)) },
+		Warnings:        health.NewWarnings(slog.New(slog.DiscardHandler)),
+		OpenConnections: func() []trials.Connection { return []trials.Connection{{Peer: peer, Port: 25}} },
+		ListSessions:    x.listSessions,
+		Submit:          func(in engine.Input) { x.attempts = append(x.attempts, in.(engine.Attempt)) },
 	})
 	return x
 }

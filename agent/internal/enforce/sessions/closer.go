@@ -1,9 +1,9 @@
-// Package sessions closes the open TCP sessions of newly blocked sources. Their packets are dropped from then on, so
-// the mail server would otherwise keep a process for each session until it times out.
+// Package sessions lists the mail server's connections with sock_diag(7), and closes them without losing a reply.
 //
-// The caller reports blocked prefixes with Closer.AddPrefix and decides for each connection whether to close it
-// (Options.ShouldClose). The package lists the kernel's sockets with sock_diag(7), at most once per Options.Interval
-// and for all new prefixes together, and closes connections with SOCK_DESTROY.
+// A Closer closes the sessions of blocked clients, for which the mail server would otherwise keep a process until it
+// times out, and those that flood control selects. It first has the filter drain a session: the client's data is
+// dropped, but its acknowledgements pass. When the server owes no more replies (closing.go), it resets the connection
+// with SOCK_DESTROY.
 //
 // Only connections to the protected local ports are closed, never the mail server's outgoing connections. A Set selects
 // the network namespaces that are searched: that of the calling thread, and those of containers.
@@ -16,85 +16,78 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
+// A Filter is the part of bpf.Shield that drains connections.
+type Filter interface {
+	ActivateDraining(active bool) error
+	Drain(peer netip.AddrPort, port uint16, d time.Duration) error
+}
+
 // Options configures a Closer.
 type Options struct {
-	// Ports are the protected local ports.
-	Ports []uint16
+	// SMTPPorts and MailboxPorts are the protected local ports. A session on one of the latter is reset at once.
+	SMTPPorts, MailboxPorts []uint16
 	// Namespaces holds the network namespaces to search. It may be nil.
 	Namespaces *Set
-	// ShouldClose reports whether the connection from peer to local must be closed. For a container, local is the
-	// destination before translation. The addresses are never IPv4-mapped. It is called on the goroutine of Run with no locks held.
-	ShouldClose func(local netip.AddrPort, peer netip.Addr) bool
-	// Interval is the minimum time between two socket scans. The default is one second.
-	Interval time.Duration
-	Log      *slog.Logger
+	Filter     Filter
+	// IsBlocked reports whether a block applies to a session. It is called on the goroutine of Run with no locks held.
+	IsBlocked func(*Session) bool
+	// Changed must be notified when IsBlocked may have become true for a session.
+	Changed wake.Signal
+	Log     *slog.Logger
 }
 
 const (
-	// maxPendingPrefixes limits the prefixes that are remembered until the next scan. If there are more, the scan
-	// checks every source.
-	maxPendingPrefixes = 1 << 16
-	// maxScans limits how often the sockets are scanned for the sessions of one blocked prefix. One scan is not enough,
-	// because a packet in flight may just have completed a handshake, and a scan of a busy socket table may miss a
-	// socket.
-	maxScans = 3
+	// A scan takes milliseconds, so changes cause at most one in each scanInterval. While sessions are being closed,
+	// the SMTP ports are scanned every closingInterval.
+	scanInterval    = time.Second
+	closingInterval = 100 * time.Millisecond
+	// scansPerChange allows for a handshake that a packet in flight has just completed, and for a scan of a busy socket
+	// table that misses a socket.
+	scansPerChange = 2
 )
 
-// A Closer closes the sessions of blocked sources. AddPrefix, ScanAll and Status are safe for concurrent use.
+// A Closer closes sessions. It is safe for concurrent use.
 type Closer struct {
-	opts   Options
-	wakeup wake.Signal
+	opts      Options
+	requested wake.Signal
 
-	mu              sync.Mutex
-	pendingPrefixes map[netip.Prefix]int // remaining scans for each newly blocked prefix
-	fullScansLeft   int                  // number of remaining scans that cover all sources, not only newly blocked ones
-	closedCount     uint64
-	lastErr         error // error of the last scan
-	unsupported     bool  // this host cannot close sessions at all
+	mu         sync.Mutex
+	closings   map[ID]*closing
+	maxWaiting int
+	isDraining bool // state of the filter
+	status     Status
 }
 
 // New returns a Closer. It does nothing until Run is called.
 func New(o Options) *Closer {
-	o.Interval = cmp.Or(o.Interval, time.Second)
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
-	return &Closer{opts: o, wakeup: wake.New(), pendingPrefixes: map[netip.Prefix]int{}}
+	return &Closer{opts: o, requested: wake.New(), closings: map[ID]*closing{}, maxWaiting: maxWaiting}
 }
 
-// AddPrefix schedules a scan for the sessions of the newly blocked prefix p. It does not block.
-func (cl *Closer) AddPrefix(p netip.Prefix) {
+// SetProcessLimit sets the number of clients that the mail server serves at a time. It is 0 if that is unknown.
+func (cl *Closer) SetProcessLimit(limit int) {
 	cl.mu.Lock()
-	if len(cl.pendingPrefixes) < maxPendingPrefixes {
-		cl.pendingPrefixes[p] = maxScans
-	} else {
-		cl.fullScansLeft = maxScans
+	defer cl.mu.Unlock()
+	cl.maxWaiting = maxWaiting
+	if limit > 0 {
+		cl.maxWaiting = min(maxWaiting, max(1, limit/processesPerWaiting))
 	}
-	cl.mu.Unlock()
-	cl.wakeup.Notify()
-}
-
-// ScanAll schedules a scan that closes the sessions of all blocked sources, including those that were blocked while the
-// shield was not dropping packets.
-func (cl *Closer) ScanAll() {
-	cl.mu.Lock()
-	cl.fullScansLeft = maxScans
-	cl.mu.Unlock()
-	cl.wakeup.Notify()
 }
 
 // Status holds the statistics of a Closer.
 type Status struct {
-	Closed uint64 // number of sessions closed
+	Closed uint64 // number of closed sessions of blocked clients
 	Err    error  // error of the last scan, with a hint if the operator can fix it
 }
 
@@ -102,104 +95,195 @@ type Status struct {
 func (cl *Closer) Status() Status {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
-	return Status{cl.closedCount, cl.lastErr}
+	return cl.status
 }
 
-// Run closes sessions until ctx is canceled. It scans as soon as a prefix is blocked, but at most once per
-// Options.Interval.
+// Close starts to close a session, whether or not its client is blocked.
+func (cl *Closer) Close(s *Session) {
+	c := &closing{Session: *s, isRequested: true}
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	if cl.closings[s.ID] != nil {
+		return
+	}
+
+	cl.closings[s.ID] = c
+	if err := cl.advanceLocked([]Session{*s}, time.Now()); err != nil {
+		cl.recordErrorLocked(err)
+	}
+	if cl.closings[s.ID] != nil {
+		cl.requested.Notify()
+	}
+}
+
+// IsClosing reports whether a session is being closed.
+func (cl *Closer) IsClosing(id ID) bool {
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	return cl.closings[id] != nil
+}
+
+// Run closes sessions until ctx is canceled. The filter then goes on draining those that are left.
 func (cl *Closer) Run(ctx context.Context) error {
+	var lastFullScan time.Time
+	fullScans := 0
+	isClosing := false
 	for {
+		var due <-chan time.Time
+		if isClosing {
+			due = time.After(0)
+		} else if fullScans > 0 {
+			due = time.After(scanInterval - time.Since(lastFullScan))
+		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-cl.wakeup:
+		case <-cl.opts.Changed:
+			fullScans = scansPerChange
+		case <-cl.requested:
+			isClosing = true
+		case <-due:
 		}
-		start := time.Now()
-		if cl.scan() {
-			cl.wakeup.Notify()
+
+		if fullScans > 0 && time.Since(lastFullScan) >= scanInterval {
+			lastFullScan = time.Now()
+			fullScans--
+			isClosing = cl.scan(slices.Concat(cl.opts.SMTPPorts, cl.opts.MailboxPorts))
+		} else if isClosing {
+			isClosing = cl.scan(cl.opts.SMTPPorts)
 		}
-		if !task.Sleep(ctx, cl.opts.Interval-time.Since(start)) {
+		if !task.Sleep(ctx, closingInterval) {
 			return nil
 		}
 	}
 }
 
-// scan checks all sockets once and reports whether another scan is needed.
-func (cl *Closer) scan() (again bool) {
-	cl.mu.Lock()
-	pending, all, permanent := cl.pendingPrefixes, cl.fullScansLeft, cl.unsupported
-	cl.pendingPrefixes, cl.fullScansLeft = map[netip.Prefix]int{}, 0
-	cl.mu.Unlock()
-	if permanent || len(pending) == 0 && all == 0 {
-		return false
+// scan checks the sessions on the ports, and reports whether any are being closed.
+func (cl *Closer) scan(ports []uint16) bool {
+	start := time.Now()
+	all, err := cl.opts.Namespaces.list(false, stateOpen|stateShutDown, ports) // after an error, it is incomplete
+	isBlocked := make([]bool, len(all))
+	for i := range all {
+		isBlocked[i] = cl.opts.IsBlocked(&all[i])
 	}
-	ended, found, err := cl.closeMatching(pending, all > 0)
 
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
-	cl.closedCount += uint64(ended)
-	old := cl.lastErr
-	cl.lastErr, cl.unsupported = classifyError(err)
-	if cl.lastErr != nil && (old == nil || old.Error() != cl.lastErr.Error()) {
-		cl.opts.Log.Warn("cannot close the open connections of blocked clients; their packets are still dropped", "error", cl.lastErr)
-	}
-	if cl.unsupported {
-		return false
-	}
-	for p, left := range pending {
-		if _, newer := cl.pendingPrefixes[p]; !newer && left > 1 && (err != nil || found[p]) {
-			cl.pendingPrefixes[p] = left - 1
-			again = true
+	var selected []Session
+	isSelected := map[ID]bool{}
+	for i, s := range all {
+		if isBlocked[i] && cl.closings[s.ID] == nil {
+			cl.closings[s.ID] = &closing{Session: s}
 		}
-	}
-	if all > 1 && cl.fullScansLeft == 0 && (err != nil || found[netip.Prefix{}]) {
-		cl.fullScansLeft = all - 1
-		again = true
-	}
-	return again
-}
-
-// closeMatching closes the sessions for which Options.ShouldClose returns true. It checks the clients in the pending
-// prefixes or, if the all argument is true, every client. The returned map holds each pending prefix in which it found
-// a session to close, and the zero prefix if it found one elsewhere.
-func (cl *Closer) closeMatching(pending map[netip.Prefix]int, all bool) (ended int, found map[netip.Prefix]bool, err error) {
-	var prefixes netkey.PrefixSet
-	for p := range pending {
-		prefixes.Add(p)
-	}
-	found = map[netip.Prefix]bool{}
-	var list []socket
-	err = cl.opts.Namespaces.dump(false, 0, stateEstablished|stateSynRecv|stateCloseWait, cl.opts.Ports, func(s *socket, _ []byte) {
-		client := s.remote.Addr()
-		p, ok := prefixes.Covering(netip.PrefixFrom(client, client.BitLen()))
-		if (ok || all) && cl.opts.ShouldClose(s.publicDestination(), client) {
-			list = append(list, *s)
-			found[p] = true
-		}
-	})
-	// If the dump fails partway, the sockets found so far are still valid.
-	errs := []error{err}
-	var c destroyer
-	defer c.close()
-	for i := range list {
-		switch err := c.destroy(&list[i]); {
-		case err == nil:
-			ended++
-		case errors.Is(err, unix.ENOENT): // the session has already ended
-		default:
-			errs = append(errs, fmt.Errorf("cannot close a connection: %w", err))
-			if _, permanent := classifyError(err); permanent {
-				return ended, found, errors.Join(errs...)
+		if c := cl.closings[s.ID]; c != nil && (isBlocked[i] || c.isRequested) && !isSelected[s.ID] {
+			isSelected[s.ID] = true
+			if c.start.Before(start) { // otherwise Close has seen a later state
+				selected = append(selected, s)
 			}
 		}
-		if len(errs) > 10 {
-			break // the remaining sockets would fail in the same way
+	}
+	for id, c := range cl.closings {
+		if err == nil && !isSelected[id] && c.start.Before(start) { // the session or its block has ended
+			cl.forgetLocked(c)
 		}
 	}
-	if ended > 0 {
-		cl.opts.Log.Debug("open connections of blocked clients closed", "connections", ended)
+
+	err = errors.Join(err, cl.advanceLocked(selected, time.Now()))
+	isClosing := false
+	for _, c := range cl.closings {
+		isClosing = isClosing || !c.isAbandoned
 	}
-	return ended, found, errors.Join(errs...)
+	cl.recordErrorLocked(errors.Join(err, cl.setDrainingLocked(isClosing)))
+	return isClosing
+}
+
+// advanceLocked drains the sessions, and resets those that need not or may not wait.
+func (cl *Closer) advanceLocked(list []Session, now time.Time) (err error) {
+	// The more a client has sent, the more likely it has sent a message, so it is the first to get a place.
+	slices.SortStableFunc(list, func(a, b Session) int { return cmp.Compare(b.BytesReceived, a.BytesReceived) })
+
+	var due []*closing
+	waiting := 0
+	for i := range list {
+		s := &list[i]
+		c := cl.closings[s.ID]
+		isServed := s.Accepted || s.socket.isShutDown()
+		if c.isAbandoned {
+			continue
+		}
+		if !isServed || !s.SentData || !slices.Contains(cl.opts.SMTPPorts, s.Port) {
+			c.Session = *s
+			due = append(due, c)
+			continue
+		}
+
+		err = cmp.Or(err, cl.opts.Filter.Drain(s.Peer, s.Port, maxFilterTime), cl.setDrainingLocked(true))
+		process, _ := s.ProcessState()
+		switch need := c.update(s, process, now); {
+		case need == needsNothing:
+			due = append(due, c)
+		case s.socket.isShutDown(): // it occupies no process
+		case need == needsReply && waiting >= cl.maxWaiting:
+			due = append(due, c)
+		default:
+			waiting++
+		}
+	}
+	return errors.Join(err, cl.resetLocked(due))
+}
+
+// resetLocked resets the sessions. Their processes get an error and their clients a TCP reset.
+func (cl *Closer) resetLocked(list []*closing) (first error) {
+	var d destroyer
+	defer d.close()
+	for _, c := range list {
+		if c.socket.isShutDown() {
+			c.isAbandoned = true
+			continue
+		}
+
+		err := d.destroy(&c.socket)
+		if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT means that the session has already ended
+			c.isAbandoned = true
+			first = cmp.Or(first, fmt.Errorf("cannot close a connection: %w", err))
+			continue
+		}
+		if err == nil && !c.isRequested {
+			cl.status.Closed++
+		}
+		cl.forgetLocked(c)
+	}
+	return first
+}
+
+func (cl *Closer) forgetLocked(c *closing) {
+	delete(cl.closings, c.ID)
+	if !c.start.IsZero() {
+		_ = cl.opts.Filter.Drain(c.Peer, c.Port, 0) // after an error, the entry expires
+	}
+}
+
+func (cl *Closer) setDrainingLocked(active bool) error {
+	if active == cl.isDraining {
+		return nil
+	}
+	if err := cl.opts.Filter.ActivateDraining(active); err != nil {
+		return err
+	}
+	cl.isDraining = active
+	return nil
+}
+
+// recordErrorLocked sets the error of the status, unless that has a permanent one.
+func (cl *Closer) recordErrorLocked(err error) {
+	old := cl.status.Err
+	if _, isPermanent := classifyError(old); isPermanent {
+		return
+	}
+	cl.status.Err, _ = classifyError(err)
+	if err != nil && (old == nil || old.Error() != cl.status.Err.Error()) {
+		cl.opts.Log.Warn("cannot close the open connections of blocked clients; their packets are still dropped", "error", cl.status.Err)
+	}
 }
 
 // classifyError adds a hint to a sock_diag error and reports whether the error is permanent.

@@ -60,10 +60,10 @@ func TestQueuedSessionsAreListedAndCanBeClosed(t *testing.T) {
 			t.Errorf("%+v", s)
 		}
 		if s.Peer.Addr().String() == "198.18.0.3" {
-			n, err := Close([]Session{s, s})
-			if n != 1 || err != nil {
-				t.Errorf("closed %d sessions: %v", n, err)
-			}
+			cl := newCloser(always)
+			cl.Close(&s)
+			cl.Close(&s) // a session that has ended is no error
+			must(t, cl.Status().Err)
 		}
 	}
 	if !awaitReset(waits[1]) {

@@ -93,6 +93,7 @@ func (n *Namespace) readSNMP() ([]byte, error) {
 // A Container is a member of a Set.
 type Container struct {
 	*Namespace
+	NetnsID int // ID of the namespace as seen from the host, or -1 for the host's own
 	// Serving reports whether the protected ports are forwarded to this container. Connections of blocked clients are
 	// closed in all containers, but only those that serve count as the mail server's load.
 	Serving bool
@@ -108,7 +109,9 @@ func (m *Container) dump(ext uint8, states uint32, ports []uint16, each func(*so
 	}
 	defer c.close()
 	return c.dumpWithExtensions(ext, states, m.innerPorts(ports), func(s *socket, attributes []byte) {
-		s.namespace, s.innerPort = m.Namespace, s.local.Port()
+		s.namespace = m.Namespace
+		s.netnsID = m.NetnsID
+		s.innerPort = s.local.Port()
 		if public, ok := m.PublicPorts[s.innerPort]; ok {
 			s.local = netip.AddrPortFrom(s.local.Addr(), public)
 		}
@@ -142,7 +145,7 @@ func (set *Set) Replace(containers []Container) {
 
 // members returns the local namespace, as a Container without a Namespace, followed by the containers.
 func (set *Set) members(servingOnly bool) []Container {
-	all := []Container{{Serving: true}}
+	all := []Container{{NetnsID: -1, Serving: true}}
 	if set != nil {
 		set.mu.Lock()
 		all = append(all, set.containers...)

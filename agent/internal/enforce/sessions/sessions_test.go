@@ -25,6 +25,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
 func must(t testing.TB, err error) {
@@ -199,11 +200,39 @@ func (tn *testNet) startCloser(e *Closer) {
 
 var ports = []uint16{25, 587}
 
-func prefix(s string) netip.Prefix { return netip.MustParsePrefix(s) }
+// A fakeFilter holds the peers whose connections are drained.
+type fakeFilter struct {
+	drained  sync.Map
+	isActive atomic.Bool
+}
 
-// The sessions of newly blocked prefixes are closed for IPv4, IPv6 and IPv4-mapped addresses. Sessions that ShouldClose
-// exempts stay open, as do those on other ports, those of other sources, and outgoing connections to a blocked source.
-func TestCloserClosesOnlySessionsOfBlockedPrefixes(t *testing.T) {
+func (f *fakeFilter) ActivateDraining(active bool) error {
+	f.isActive.Store(active)
+	return nil
+}
+
+func (f *fakeFilter) Drain(peer netip.AddrPort, _ uint16, d time.Duration) error {
+	f.drained.Store(peer.String(), d > 0)
+	return nil
+}
+
+func (f *fakeFilter) drains(client net.Conn) bool {
+	isDrained, _ := f.drained.Load(client.LocalAddr().String())
+	return isDrained == true && f.isActive.Load()
+}
+
+// newCloser returns a Closer for which a change is pending. It resets sessions at once.
+func newCloser(isBlocked func(*Session) bool) *Closer {
+	cl := New(Options{MailboxPorts: append(ports, 588), Filter: &fakeFilter{}, IsBlocked: isBlocked, Changed: wake.New()})
+	cl.opts.Changed.Notify()
+	return cl
+}
+
+func always(*Session) bool { return true }
+
+// Blocked sessions are closed for IPv4, IPv6 and IPv4-mapped addresses. Sessions on other ports stay open, as do those
+// of other sources, and outgoing connections to a blocked source.
+func TestCloserClosesOnlyBlockedSessions(t *testing.T) {
 	t.Parallel()
 	p := newTestNet(t)
 	p.listen("tcp4", "192.0.2.25:25")
@@ -245,31 +274,24 @@ func TestCloserClosesOnlySessionsOfBlockedPrefixes(t *testing.T) {
 	stay := []session{
 		open("another source", "198.18.0.67", host4+":25"), open("another /64", "2001:db8:bad:2::7", "["+host6+"]:25"),
 		open("another port", "198.18.0.66", host4+":2525"), open("exception in the CIDR range", "198.18.7.7", host4+":25"),
-		open("blocked long ago", "198.18.9.9", host4+":25"), open("of another scope", "198.18.0.99", host4+":588"),
+		open("blocked later", "198.18.9.9", host4+":25"), open("of another scope", "198.18.0.99", host4+":588"),
 		{"outgoing connection", outgoing},
 	}
-	var log bytes.Buffer
-	var fullScan atomic.Bool
-	e := New(Options{Ports: append(ports, 588), Log: slog.New(slog.NewTextHandler(&log, nil)), ShouldClose: func(local netip.AddrPort, peer netip.Addr) bool {
-		if local.Addr().Is4In6() || peer.Is4In6() {
-			t.Errorf("mapped: %s %s", local, peer)
+	var isLater atomic.Bool
+	e := newCloser(func(s *Session) bool {
+		if s.Local.Is4In6() || s.Peer.Addr().Is4In6() {
+			t.Errorf("the session from %s to %s has a mapped address", s.Peer, s.Local)
 		}
-		switch peer.String() {
-		case "198.18.7.7":
+		switch s.Peer.Addr().String() {
+		case "198.18.7.7", "198.18.0.67", "2001:db8:bad:2::7":
 			return false
 		case "198.18.0.99":
-			return local.Port() == 25
-		case "198.18.0.67", "2001:db8:bad:2::7":
-			if !fullScan.Load() {
-				t.Errorf("ShouldClose was called for %s, which is not newly blocked", peer)
-			}
-			return false
+			return s.Port == 25
+		case "198.18.9.9":
+			return isLater.Load()
 		}
 		return true
-	}})
-	for _, f := range []string{"198.18.0.66/32", "2001:db8:bad:1::/64", "198.18.7.0/24", "198.18.0.99/32", "198.18.200.1/32"} {
-		e.AddPrefix(prefix(f))
-	}
+	})
 	p.startCloser(e)
 	for _, s := range end {
 		if !awaitReset(s.c) {
@@ -283,11 +305,10 @@ func TestCloserClosesOnlySessionsOfBlockedPrefixes(t *testing.T) {
 		}
 	}
 
-	// A full scan also finds the sources that were blocked while no packets were dropped.
-	fullScan.Store(true)
-	e.ScanAll()
+	isLater.Store(true)
+	e.opts.Changed.Notify()
 	for _, s := range stay {
-		if strings.HasPrefix(s.what, "blocked long ago") {
+		if strings.HasPrefix(s.what, "blocked later") {
 			if !awaitReset(s.c) {
 				t.Errorf("still open: %s", s.what)
 			}
@@ -344,8 +365,7 @@ func TestCloserClosesQueuedAndHalfClosedConnections(t *testing.T) {
 		return n
 	}
 	eventually(t, "both connections exist", func() bool { return count() == 2 })
-	e := New(Options{Ports: ports, ShouldClose: func(netip.AddrPort, netip.Addr) bool { return true }})
-	e.AddPrefix(prefix("198.18.0.66/32"))
+	e := newCloser(always)
 	p.startCloser(e)
 	if !awaitReset(waiting) || !awaitReset(half) {
 		t.Error("the connections are still open")
@@ -353,80 +373,38 @@ func TestCloserClosesQueuedAndHalfClosedConnections(t *testing.T) {
 	eventually(t, "both connections are closed", func() bool { return count() == 0 && e.Status().Closed == 2 })
 }
 
-// The sockets are scanned at most once per interval, however many prefixes are blocked. Prefixes that are added between
-// scans are not lost.
 func TestCloserScansAtMostOncePerInterval(t *testing.T) {
+	t.Parallel()
 	p := newTestNet(t)
 	p.listen("tcp4", "192.0.2.25:25")
 	p.dial("198.18.0.1", host4+":25")
-	late := p.dial("198.18.0.2", host4+":25")
-	var mu sync.Mutex
-	var calls []time.Time
-	const interval = 200 * time.Millisecond
-	e := New(Options{Ports: ports, Interval: interval, ShouldClose: func(_ netip.AddrPort, peer netip.Addr) bool {
-		if peer.String() == "198.18.0.1" { // this session stays open, so every scan checks it
-			mu.Lock()
-			calls = append(calls, time.Now())
-			mu.Unlock()
-			return false
-		}
-		return true
-	}})
-	p.startCloser(e)
-	start := time.Now()
-	eventually(t, "four scans have run", func() bool {
-		e.AddPrefix(prefix("198.18.0.1/32"))
-		mu.Lock()
-		defer mu.Unlock()
-		return len(calls) >= 4
+	var scans atomic.Int64
+	e := newCloser(func(*Session) bool {
+		scans.Add(1)
+		return false
 	})
-	e.AddPrefix(prefix("198.18.0.2/32"))
-	if !awaitReset(late) {
-		t.Error("the session of the last prefix is still open")
-	}
-	mu.Lock()
-	defer mu.Unlock()
-	// Compare with the start time and not with the previous scan, because the callback can run at any point of a scan.
-	for i, at := range calls {
-		if d := at.Sub(start); d < time.Duration(i)*interval {
-			t.Errorf("scan %d ran after only %s", i, d)
-		}
+
+	start := time.Now()
+	p.startCloser(e)
+	eventually(t, "three scans have run", func() bool {
+		e.opts.Changed.Notify()
+		return scans.Load() >= 3
+	})
+	if took := time.Since(start); took < 2*scanInterval {
+		t.Errorf("three scans ran in %s, want at least %s", took, 2*scanInterval)
 	}
 }
 
-// A prefix is rescanned a few times while it has sessions, because a handshake may have been in progress.
-func TestCloserRescansPrefixWithOpenSessions(t *testing.T) {
+// A handshake may have been in progress during the first scan.
+func TestCloserScansAgainAfterAChange(t *testing.T) {
+	t.Parallel()
 	p := newTestNet(t)
 	p.listen("tcp4", "192.0.2.25:25")
-	var found, probed atomic.Int64
-	scanning, dialed := make(chan bool), make(chan bool)
-	e := New(Options{Ports: ports, Interval: 100 * time.Millisecond, ShouldClose: func(_ netip.AddrPort, peer netip.Addr) bool {
-		if peer.String() == "198.18.0.2" { // this session stays open
-			probed.Add(1)
-			return false
-		}
-		if found.Add(1) == 1 { // lets the test open another session during the first scan
-			scanning <- true
-			<-dialed
-		}
-		return true
-	}})
-	first := p.dial("198.18.0.1", host4+":25")
-	p.dial("198.18.0.2", host4+":25")
-	e.AddPrefix(prefix("198.18.0.1/32"))
-	p.startCloser(e)
-	<-scanning
-	second := p.dial("198.18.0.1", host4+":25") // no BPF program drops the SYN in this test
-	dialed <- true
-	if !awaitReset(first) || !awaitReset(second) {
-		t.Fatal("a session is still open")
-	}
-	eventually(t, "three more scans have run", func() bool { // the prefix's last rescan is over by then
-		e.AddPrefix(prefix("198.18.0.2/32"))
-		return probed.Load() >= 3
-	})
-	if third := p.dial("198.18.0.1", host4+":25"); found.Load() != 2 || !isAlive(third) {
-		t.Errorf("ShouldClose matched %d sessions, want 2", found.Load())
+	c := p.dial("198.18.0.1", host4+":25")
+	var scans atomic.Int64
+	p.startCloser(newCloser(func(*Session) bool { return scans.Add(1) > 1 }))
+	if !awaitReset(c) {
+		t.Error("the session that the first scan missed is still open")
 	}
 }
 
@@ -436,9 +414,8 @@ func TestCloserWarnsOnceWithoutCapNetAdmin(t *testing.T) {
 	p.listen("tcp4", "192.0.2.25:25")
 	c := p.dial("198.18.0.1", host4+":25")
 	var log bytes.Buffer
-	var calls int
-	e := New(Options{Ports: ports, Interval: time.Millisecond, Log: slog.New(slog.NewTextHandler(&log, nil)),
-		ShouldClose: func(netip.AddrPort, netip.Addr) bool { calls++; return true }})
+	e := newCloser(always)
+	e.opts.Log = slog.New(slog.NewTextHandler(&log, nil))
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -454,8 +431,9 @@ func TestCloserWarnsOnceWithoutCapNetAdmin(t *testing.T) {
 			return
 		}
 		for range 5 {
-			e.AddPrefix(prefix("198.18.0.1/32"))
-			e.scan()
+			if e.scan(ports) {
+				t.Error("the scan asks for another one")
+			}
 		}
 	}()
 	<-done
@@ -463,8 +441,8 @@ func TestCloserWarnsOnceWithoutCapNetAdmin(t *testing.T) {
 	if st.Err == nil || !strings.Contains(hint.Of(st.Err), "CAP_NET_ADMIN") || st.Closed != 0 {
 		t.Errorf("%+v", st)
 	}
-	if n := strings.Count(log.String(), "level=WARN"); n != 1 || calls != 1 {
-		t.Errorf("ShouldClose was called %d times; %d warnings: %s", calls, n, log.String())
+	if n := strings.Count(log.String(), "level=WARN"); n != 1 {
+		t.Errorf("%d warnings, want 1: %s", n, log.String())
 	}
 	if !isAlive(c) {
 		t.Error("the session was closed without permission")
@@ -567,14 +545,8 @@ func FuzzParse(f *testing.F) {
 
 // BenchmarkWalk measures a scan that finds no session to close, which is the cost of a block on a busy mail host.
 func BenchmarkWalk(b *testing.B) {
-	pending := map[netip.Prefix]int{}
-	for i := range 1000 {
-		pending[netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)] = 1
-	}
-	e := New(Options{Ports: ports, ShouldClose: func(netip.AddrPort, netip.Addr) bool { return false }})
+	e := newCloser(func(*Session) bool { return false })
 	for b.Loop() {
-		if _, _, err := e.closeMatching(pending, false); err != nil {
-			b.Fatal(err)
-		}
+		e.scan(ports)
 	}
 }

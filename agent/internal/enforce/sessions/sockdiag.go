@@ -28,18 +28,24 @@ const (
 	opSourceLE     = 3  // INET_DIAG_BC_S_LE
 )
 
-// These bit masks select the TCP states in which a local process has, or will have, a live connection. FIN_WAIT is
-// omitted: an orphaned connection occupies no process, and kernels before 6.12 may keep it forever if it is destroyed.
+// These bit masks select TCP states.
 const (
 	stateEstablished = 1 << 1
 	stateSynRecv     = 1<<3 | 1<<12 // the kernel reports TCP_SYN_RECV, but stores TCP_NEW_SYN_RECV
 	stateCloseWait   = 1 << 8
 	stateListen      = 1 << 10
+
+	// In stateOpen, a local process has, or will have, a live connection.
+	stateOpen = stateEstablished | stateSynRecv | stateCloseWait
+	// stateShutDown holds FIN_WAIT1, LAST_ACK and CLOSING: the server has closed the connection, but its last replies
+	// may not have arrived. Such a socket must not be destroyed, because kernels before 6.12 may then keep it forever.
+	stateShutDown = 1<<4 | 1<<9 | 1<<11
 )
 
 // socket describes one TCP socket in a sock_diag dump.
 type socket struct {
 	family        uint8
+	state         uint8
 	local, remote netip.AddrPort // IPv4-mapped addresses are converted to IPv4
 	id            ID
 	receiveQueue  uint32 // unread bytes or, for a listening socket, the length of the accept queue
@@ -47,8 +53,11 @@ type socket struct {
 	inode         uint32 // inode of the socket's file; 0 until a process accepts it
 
 	namespace *Namespace // the socket's container, or nil
+	netnsID   int        // see Container.NetnsID
 	innerPort uint16     // local port in the container; local has the public port
 }
+
+func (s *socket) isShutDown() bool { return stateShutDown&(1<<s.state) != 0 }
 
 // diagConn is a sock_diag netlink socket in the network namespace of the thread that opened it.
 type diagConn struct {
@@ -223,6 +232,7 @@ func (s *socket) parse(b []byte) bool {
 		return false
 	}
 	s.family = b[0]
+	s.state = b[1]
 	copy(s.id[:], b[4:])
 	s.receiveQueue = binary.NativeEndian.Uint32(b[56:])
 	s.sendQueue = binary.NativeEndian.Uint32(b[60:])

@@ -13,7 +13,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
-	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/ops/feeds"
@@ -30,7 +29,6 @@ type EditorOptions struct {
 	Config     *config.Config
 	State      *store.Writer
 	Table      *block.Table
-	Ports      *datapath.Ports
 	Submit     func(engine.Input)
 	PTRLookups *pipeline.PTRLookups
 	Resolver   *resolve.Resolver
@@ -65,8 +63,6 @@ func (h *Editor) applyEntry(who string, e block.Entry, at time.Time) (block.Resu
 		return r, err
 	}
 	switch e.Kind {
-	case block.Block:
-		h.opts.Ports.CloseSessions(e.Prefix)
 	case block.Clear:
 		h.opts.Preaccept.StopHolding(e.Prefix)
 	case block.Allow:

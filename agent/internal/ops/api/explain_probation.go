@@ -7,7 +7,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 )
 
 // explainProbation tells when a blocked address gets its next trial, or why it gets none. It returns "" for a block
@@ -23,12 +22,8 @@ func (h *Explainer) explainProbation(a netip.Addr, now time.Time) string {
 	}
 	unknown := "no trials, because the client had no " + history + " before its first block, and "
 	switch {
-	case p.Denial == trials.KnownOnly:
+	case p.IsDenied:
 		return unknown + "either block.probation is `known` or the cause is a spamtrap or a DNSBL listing"
-	case p.Denial == trials.BlockedAgain:
-		return unknown + "it was blocked again after passing a trial"
-	case p.Denial == trials.TooManyNames:
-		return unknown + "too many new login names have failed in trials"
 	case p.OtherNode != "":
 		return fmt.Sprintf("no trials on this node, because it has not rejected an unknown recipient since its start; ask node %.64s", p.OtherNode)
 	case !p.Next.Before(p.Until):

@@ -22,19 +22,16 @@ var durationClaims = []claim{
 		blockedAt(2, time.Minute, dnsblSession), blockLasts(3*time.Hour), hasPoints(inSpam, 0)),
 	says(`A block for distributed brute force lasts an hour.`,
 		distributedAttack, blockLasts(time.Hour)),
-	says(`A client that was blocked because of its score gets trial connections, and the block is lifted if it delivers a
+	says(`A client that was blocked because of its score gets trials, and the block is lifted if it delivers a
 		message or logs in.`,
 		branch(dictionaryAttack, elapse(15*time.Minute), mailTo("anna"), blockIsLifted(true)),
 		branch(bruteForceAttack, elapse(15*time.Minute), loginAs("anna"), blockIsLifted(true))),
-	says(`An unknown client gets no trials after a spamtrap hit, or if it is blocked again after a lift.`,
-		noTrialAfterLift, noTrialAfterSpamtrap),
+	says(`An unknown client gets no trials after a spamtrap hit.`,
+		withSpamtraps, spamtrapHit, elapse(day), mailTo("anna"), blockIsLifted(false)),
+	says(`A relapse resumes the lifted block.`,
+		dictionaryAttack, elapse(15*time.Minute), mailTo("anna"), elapse(time.Minute),
+		dictionaryAttack, hasBlocks(2), blockLasts(3*day-16*time.Minute)),
 }
-
-var (
-	noTrialAfterSpamtrap = branch(withSpamtraps, spamtrapHit, elapse(day), mailTo("anna"), blockIsLifted(false))
-	noTrialAfterLift     = branch(dictionaryAttack, elapse(15*time.Minute), mailTo("anna"), elapse(time.Minute),
-		dictionaryAttack, elapse(day), mailTo("anna"), hasBlocks(2), blockIsLifted(false))
-)
 
 const networkAddrs = "198.51.100.%d"
 
@@ -155,7 +152,7 @@ var evidenceClaims = []claim{
 			showsEvidence("brute force, -20 points: earlier credit -20, 3 repeats not counted"))),
 	says(`decay includes the points that were removed when a block was lifted.`,
 		atOnce(20, newLoginName), elapse(15*time.Minute), loginAs("anna"),
-		showsEvidence("brute force, 50 points: 20 failed logins with new names [wrong-login] +300, decay -250")),
+		showsEvidence("brute force, 50 points: 20 failed logins with new names [wrong-login] +300, 1 login credit [login] -20, decay -230")),
 	says(`and replay of 12,500.`,
 		newLoginName, elapse(time.Minute), fromEach("2001:db8:%x::1", 12_499, smtpError),
 		branch(showsEvidence("1 failed login with a new name [wrong-login] +15")),

@@ -119,21 +119,16 @@ var weightClaims = []claim{
 		withConfig("weights: {auth_failure: 40}"), adds(inBruteForce, 30, newLoginName)),
 }
 
-// probationExample is the log of the example in probation.md, from 10:00 to 10:30.
-var probationExample = sequence(atOnce(15, newUnknownRcpt),
-	elapse(5*time.Minute), newUnknownRcpt,
-	elapse(10*time.Minute), newUnknownRcpt,
-	elapse(15*time.Minute), mailTo("anna"))
-
 var probationClaims = []claim{
 	says(`| Time | What happens |
 		|---|---|
-		| 10:00 | The server is blocked for a dictionary attack. |
+		| 10:00 | Ten messages are rejected, and the server is blocked for a dictionary attack. |
 		| 10:05 | It connects again. No trial is due yet, so its packets are dropped. |
-		| 10:15 | It connects and gets a trial. Its first recipient does not exist, so the connection is closed. |
-		| 10:30 | It gets the next trial, and a message is accepted. The block is lifted. |
-		A server without earlier mail would have had to wait until 11:15 for its second trial.`,
-		branch(mailTo("anna"), elapse(7*day), probationExample, blockHasTrials(15, 15), blockIsLifted(true)),
-		probationExample, blockIsLifted(false),
-		elapse(45*time.Minute), mailTo("anna"), blockHasTrials(15, 60), blockIsLifted(true)),
+		| 10:15 | It gets a trial. Twenty more rejections use up the budget, which doubles the pause. |
+		| 10:45 | In the next trial, the last ten are rejected and the good message is accepted. The block is lifted. |`,
+		blockedAt(10, 0, newUnknownRcpt),
+		elapse(5*time.Minute), newUnknownRcpt,
+		elapse(10*time.Minute), atOnce(20, newUnknownRcpt),
+		branch(elapse(29*time.Minute), mailTo("anna"), blockIsLifted(false)),
+		elapse(30*time.Minute), atOnce(10, newUnknownRcpt), mailTo("anna"), blockHasTrials(15, 30), blockIsLifted(true)),
 }

@@ -44,18 +44,12 @@ var readmeClaims = []claim{
 	says(`large providers and your allowlist are never blocked automatically.`,
 		fromAddr("40.107.0.41", exemptBy(engine.GateNames, dictionaryAttack)), // in a built-in range
 		withConfig("allow: [198.51.100.7]"), exemptBy(engine.GateNever, bruteForceAttack)),
-	says(`A block from scoring ends by itself if the client delivers a message or logs in during a trial connection.`,
+	says(`A block from scoring ends by itself if the client delivers a message or logs in during a trial.`,
 		branch(dictionaryAttack, elapse(14*time.Minute), mailTo("anna"), blockIsLifted(false)),
 		branch(dictionaryAttack, elapse(15*time.Minute), mailTo("anna"), blockIsLifted(true)),
 		branch(bruteForceAttack, elapse(15*time.Minute), loginAs("anna"), blockIsLifted(true))),
-	says(`Trials are normally due every 15 minutes for a client with recent mail or logins, and after pauses of 15 minutes
-		and 1, 4 and 16 hours for others, which get none after a spamtrap or an earlier lift.`,
-		noTrialAfterLift, noTrialAfterSpamtrap,
-		branch(mailTo("anna"), atOnce(13, newUnknownRcpt), every(time.Minute, 61, failedSession),
-			blockHasTrials(15, 15, 15, 15)),
-		branch(loginAs("anna"), dictionaryAttack, every(time.Minute, 100, failedSession), blockHasTrials(15, 15, 15, 15)),
-		branch(dictionaryAttack, every(5*time.Minute, 40*12, failedSession),
-			blockHasTrials(15, 60, 4*60, 16*60, 16*60))),
+	says(`The first trial is due after 15 minutes, and each failed one doubles the pause, up to 16 hours.`,
+		dictionaryAttack, every(time.Minute, 51*60, failedSession), blockHasTrials(15, 30, 60, 2*60, 4*60, 8*60, 16*60, 16*60)),
 	says(`Failed logins can block a shared IP address and lock out its users, unless about five or more users log in
 		from it.`,
 		loginOfEach(4), notExempt(atOnce(30, newLoginName)),

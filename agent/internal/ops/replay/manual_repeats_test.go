@@ -223,8 +223,8 @@ var slowAttackClaims = []claim{
 		branch(failAs("fifth"), hasPoints(inBruteForce, 99), hasBlocks(1)),
 		failAs("anna"), hasPoints(inBruteForce, 80+15), hasBlocks(1),
 		elapse(day), blockedAt(1, 0, failAs("ben"))),
-	says(`The client keeps half of the points that it had at its last offence, at most 50, which decay as usual.`,
+	says(`The client keeps half of the points that it had at its last event, at most 50, which decay as usual.`,
 		atOnce(4, spamRejected), atOnce(20, newLoginName), elapse(15*time.Minute), loginAs("anna"), blockIsLifted(true),
-		hasPoints(inSpam, 20), hasPoints(inBruteForce, 50),
+		hasPoints(inSpam, 18), hasPoints(inBruteForce, 50),
 		elapse(90*time.Minute), hasPoints(inBruteForce, 25)),
 }

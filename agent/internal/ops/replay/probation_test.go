@@ -111,7 +111,8 @@ func TestPausesBetweenTrials(t *testing.T) {
 		bruteForce      = (*probationLog).bruteForce
 		recipient       = (*probationLog).tryRecipient
 		guess           = (*probationLog).guess
-		unknown         = []int{15, 60, 240, 960, 960}
+		spamtrap        = (*probationLog).hitSpamtrap
+		doubling        = []int{15, 30, 60, 120, 240, 480, 960, 960}
 	)
 	for _, c := range []struct {
 		name, config   string
@@ -121,18 +122,18 @@ func TestPausesBetweenTrials(t *testing.T) {
 		period         time.Duration
 		want           []int
 	}{
-		{"unknown sender", "", nothing, 4 * day, dictionary, recipient, 40 * time.Hour, unknown},
-		{"unknown guesser", "", nothing, 4 * day, bruteForce, guess, 40 * time.Hour, unknown},
-		{"new installation", "", nothing, 0, bruteForce, guess, 8 * time.Hour, []int{15, 60, 180, 180}},
-		{"mail 30 days ago", "", mail, 30 * day, dictionary, recipient, time.Hour, []int{15, 15, 15, 15}},
-		{"mail 31 days ago", "", mail, 31 * day, dictionary, recipient, 2 * time.Hour, unknown[:2]},
-		{"mail, but brute force", "", mail, 4 * day, bruteForce, guess, 2 * time.Hour, unknown[:2]},
-		{"login 31 days ago", "", login, 31 * day, bruteForce, guess, 2 * time.Hour, unknown[:2]},
-		{"login, and an old password", "", login, 4 * day, bruteForce, (*probationLog).oldPassword, time.Hour, []int{15, 15}},
-		{"login 30 days ago, and ten new names", "", login, 30 * day, bruteForce, guess, 6 * time.Hour, []int{15, 300}},
-		{"greylisted known sender", "", mail, 4 * day, dictionary, func(l *probationLog) { l.smtp() }, 17 * time.Minute, []int{15, 1, 1}},
-		{"spamtrap", "", nothing, 4 * day, (*probationLog).hitSpamtrap, recipient, 2 * time.Hour, nil},
-		{"spamtrap after mail", "", mail, 4 * day, (*probationLog).hitSpamtrap, recipient, 30 * time.Minute, []int{15, 15}},
+		{"unknown sender", "", nothing, 4 * day, dictionary, recipient, 51 * time.Hour, doubling},
+		{"known sender", "", mail, 4 * day, dictionary, recipient, 51 * time.Hour, doubling},
+		{"unknown guesser", "", nothing, 4 * day, bruteForce, guess, 51 * time.Hour, doubling},
+		{"new installation", "", nothing, 0, bruteForce, guess, 10 * time.Hour, []int{15, 30, 60, 120, 180, 180}},
+		{"mail, but brute force", "", mail, 4 * day, bruteForce, guess, 2 * time.Hour, doubling[:3]},
+		{"login 31 days ago", "", login, 31 * day, bruteForce, guess, 2 * time.Hour, doubling[:3]},
+		{"login 30 days ago, so four names in each trial", "", login, 30 * day, bruteForce, guess, 6 * time.Hour, []int{15, 35, 80, 182}},
+		{"login, and an old password", "", login, 4 * day, bruteForce, (*probationLog).oldPassword, 90 * time.Minute, []int{15, 1, 1}},
+		{"sessions without an offence", "", nothing, 4 * day, dictionary, func(l *probationLog) { l.smtp() }, 90 * time.Minute, []int{15, 1, 1}},
+		{"spamtrap", "", nothing, 4 * day, spamtrap, recipient, 2 * time.Hour, nil},
+		{"spamtrap 30 days after mail", "", mail, 30 * day, spamtrap, recipient, 2 * time.Hour, doubling[:2]},
+		{"spamtrap 31 days after mail", "", mail, 31 * day, spamtrap, recipient, 2 * time.Hour, nil},
 		{"only known clients, unknown", "block: {probation: known}", nothing, 4 * day, dictionary, recipient, time.Hour, nil},
 		{"only known clients, known", "block: {probation: known}", mail, 4 * day, dictionary, recipient, 20 * time.Minute, []int{15}},
 		{"off", "block: {probation: off}", mail, 4 * day, dictionary, recipient, time.Hour, nil},
@@ -157,6 +158,9 @@ func TestPausesBetweenTrials(t *testing.T) {
 func TestWhatLiftsABlock(t *testing.T) {
 	type step = func(*probationLog)
 	nothing := func(*probationLog) {}
+	rejectionsThenMessage := func(n int) step {
+		return func(l *probationLog) { l.smtp(append(slices.Repeat([]func(){l.unknownRecipient}, n), l.message)...) }
+	}
 	failuresThenLogin := func(n int) step {
 		return func(l *probationLog) {
 			l.repeat(20*time.Second, n, func(int) { l.oldPassword() })
@@ -173,15 +177,13 @@ func TestWhatLiftsABlock(t *testing.T) {
 			l.smtp()
 			l.message()
 		}, true},
-		{"message after a rejection", nothing, (*probationLog).dictionary, func(l *probationLog) { l.smtp(l.unknownRecipient, l.message) }, false},
-		{"message after a rejection, with logins", (*probationLog).login, (*probationLog).dictionary,
-			func(l *probationLog) { l.smtp(l.unknownRecipient, l.message) }, false},
+		{"message after 19 rejections", nothing, (*probationLog).dictionary, rejectionsThenMessage(19), true},
+		{"message after 20 rejections", nothing, (*probationLog).dictionary, rejectionsThenMessage(20), false},
 		{"login on a port that is not blocked", nothing, (*probationLog).dictionary, (*probationLog).login, false},
 		{"login", nothing, (*probationLog).bruteForce, (*probationLog).login, true},
 		{"message despite brute force", nothing, (*probationLog).bruteForce, (*probationLog).deliver, false},
 		{"second connection of an unknown client", nothing, (*probationLog).bruteForce, failuresThenLogin(1), false},
-		{"tenth connection of a household", (*probationLog).login, (*probationLog).bruteForce, failuresThenLogin(9), true},
-		{"eleventh connection of a household", (*probationLog).login, (*probationLog).bruteForce, failuresThenLogin(10), false},
+		{"household with a failing device", (*probationLog).login, (*probationLog).bruteForce, failuresThenLogin(60), true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			l := newProbationLog(4 * day)
@@ -199,7 +201,7 @@ func TestWhatLiftsABlock(t *testing.T) {
 func TestPausesAfterLifts(t *testing.T) {
 	l := newProbationLog(4 * day)
 	l.deliver()
-	want := []int{15, 15, 15, 30, 60, 120, 240, 480, 960, 1440, 1440}
+	want := []int{15, 30, 60, 120, 240, 480, 960, 960}
 	for _, minutes := range want {
 		l.dictionary()
 		l.wait(time.Duration(minutes-1) * time.Minute)
@@ -212,18 +214,14 @@ func TestPausesAfterLifts(t *testing.T) {
 	}
 }
 
-func TestUnknownClientKeepsHalfItsPointsAndGetsOneLift(t *testing.T) {
+func TestUnknownClientKeepsHalfItsPoints(t *testing.T) {
 	for _, c := range []struct{ names, blocks int }{{3, 1}, {4, 2}} {
 		l := newProbationLog(4 * day)
 		l.bruteForce()
 		l.wait(15 * time.Minute)
 		l.login()
 		l.repeat(0, c.names, func(int) { l.guess() }) // 50 points, and 15 for each name
-		l.everyMinute(2*time.Hour, l.login)
-		blocks := l.replay(t, "", c.blocks)
-		if last := blocks[c.blocks-1]; c.blocks == 2 && len(last.Trials) > 0 {
-			t.Errorf("the second block has trials after %v minutes, want none", pauses(last))
-		}
+		l.replay(t, "", c.blocks)
 	}
 }
 
@@ -233,10 +231,10 @@ func TestMailInATrialDoesNotMakeAClientKnown(t *testing.T) {
 	l.wait(15 * time.Minute)
 	l.deliver()
 	l.wait(4 * day)
-	l.dictionary()
+	l.hitSpamtrap()
 	l.everyMinute(2*time.Hour, l.tryRecipient)
-	if got := pauses(l.replay(t, "", 2)[1]); !slices.Equal(got, []int{15, 60}) {
-		t.Errorf("pauses of %v minutes, want those of an unknown client", got)
+	if got := pauses(l.replay(t, "", 2)[1]); len(got) > 0 {
+		t.Errorf("pauses of %v minutes, want no trials after a spamtrap", got)
 	}
 }
 

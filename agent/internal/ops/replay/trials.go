@@ -94,19 +94,22 @@ func (r *replay) isInTrial(b *simulatedBlock, e *maillog.Event, at time.Time) bo
 	if c.trial != nil && at.Before(c.trial.From) { // the log is out of order
 		return false
 	}
-	isOpen := c.trial != nil && r.engine.HasTrialConnection(e.Source, at)
+
+	// The limit on parallel connections is not simulated, because the others would only open a little later.
+	isAdmitted := c.trial != nil && r.engine.IsInTrial(e.Source, at)
 	isInSession := at.Before(c.sessionUntil) && e.Service() != maillog.ServiceMailbox
-	isAdmitted := isOpen
 	switch {
 	case e.Kind == maillog.Connect:
-		isAdmitted = r.attempt(b, c, e, at)
-		c.isAdmitted, c.sessionUntil = isAdmitted || isOpen, at.Add(maxSessionTime)
-	case isOpen:
+		isAdmitted = isAdmitted || r.attempt(b, c, e, at)
+		c.isAdmitted = isAdmitted
+		c.sessionUntil = at.Add(maxSessionTime)
+	case isAdmitted:
 	case isInSession || e.Kind == maillog.Disconnect || e.Kind == maillog.Recipient:
 		isAdmitted = c.isAdmitted && isInSession
 	default: // the server logs no connects
 		isAdmitted = r.attempt(b, c, e, at)
 	}
+
 	if e.Kind == maillog.Disconnect && isInSession {
 		c.sessionUntil = at.Add(queueDelay)
 	}
@@ -123,11 +126,13 @@ func (r *replay) attempt(b *simulatedBlock, c *blockedClient, e *maillog.Event, 
 	}
 	connection := trials.Connection{Peer: netip.AddrPortFrom(e.Source, 0), Service: e.Service()}
 	r.step(engine.Attempt{Connection: connection, IsOpen: true})
-	answer := r.effects.Admission
-	if answer.Offers == 0 {
-		c.waitsUntil = at.Add(answer.Wait)
+	answer := r.effects.Trials
+	if answer.Grants[0].Duration == 0 {
+		c.waitsUntil = at.Add(answer.Offers[0].Duration)
+		return false
 	}
-	if answer.StartsTrial || answer.Duration > 0 && c.trial == nil {
+
+	if len(answer.Started) > 0 || c.trial == nil {
 		c.trial = &simulatedTrial{From: at.UTC(), Until: at.UTC()}
 		if b.isNetwork {
 			c.trial.Client = e.Source
@@ -136,16 +141,15 @@ func (r *replay) attempt(b *simulatedBlock, c *blockedClient, e *maillog.Event, 
 			other.Trials = append(other.Trials, c.trial)
 		}
 	}
-	return answer.Duration > 0
+	return true
 }
 
-// recordTrialEffects applies the revoked connections and the lifts of the last step to the blocks.
+// recordTrialEffects applies the failed trials and the lifts of the last step to the blocks.
 func (r *replay) recordTrialEffects() {
-	for _, connection := range r.effects.Revoked {
-		a := connection.Peer.Addr()
-		for _, b := range r.coveringBlocks(a) {
-			if c := r.findClient(b, a); c != nil && r.effects.InTrial {
-				c.isAdmitted, c.waitsUntil = false, time.Time{}
+	for _, offer := range r.effects.Trials.Offers {
+		for _, b := range r.coveringBlocks(offer.Addr) {
+			if c := r.findClient(b, offer.Addr); c != nil && r.effects.InTrial { // the event has ended its trial
+				c.isAdmitted = false
 			}
 		}
 	}

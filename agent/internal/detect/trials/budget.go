@@ -1,0 +1,157 @@
+package trials
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// Budget is the number of points at which a trial fails. As many points double the pause.
+const Budget = 50
+
+const (
+	// recipientFactor scales the points of an unknown recipient. The mail that caused a block comes first in its
+	// sender's queue, and must be rejected before the good mail is tried.
+	recipientFactor = 0.25
+	// loginNamePoints is the cost of a new login name for a client that has logged in.
+	loginNamePoints = 15
+	// networkLoginNames is the number of login names after which the unknown clients of a network share a pause,
+	// because an attacker may use another address for each guess.
+	networkLoginNames = 15
+	// maxNames limits record.names. The trials of a first block have room for about 250 unknown recipients.
+	maxNames = 512
+)
+
+// An Offence is a log event that counts against its client.
+type Offence struct {
+	*maillog.Event
+	Points     float64 // what it has added to the client's score
+	IsNewLogin bool    // it is a failed login with a name that the client has not used recently
+}
+
+// newLogins returns the number of new login names that may have failed. A line for several attempts has only the last.
+func (o Offence) newLogins() float64 {
+	if !o.IsNewLogin {
+		return 0
+	}
+	return float64(o.Count)
+}
+
+// mayBeGuess reports whether the offence is a failed login with a new or unlogged name.
+func (o Offence) mayBeGuess() bool {
+	return o.IsNewLogin || o.Kind == maillog.AuthFailure && o.User == 0
+}
+
+// cost returns the part of the budget that an offence uses.
+func (r *record) cost(o Offence) float64 {
+	switch {
+	case o.Kind == maillog.UnknownRecipient:
+		return o.Points * recipientFactor
+	case o.mayBeGuess() && !r.HadLogin:
+		return Budget * float64(o.Count)
+	case r.isKnown():
+		return max(o.Points, loginNamePoints*o.newLogins())
+	}
+	return max(o.Points, float64(o.Count)) // free repeats would allow thousands of passwords for one name
+}
+
+func recipientHash(e *maillog.Event) (hash uint32, ok bool) {
+	return uint32(e.User >> 32), e.Kind == maillog.UnknownRecipient && e.User != 0
+}
+
+// IsCharged reports whether an event is the retry of an unknown recipient that a trial has charged during the client's
+// block. The scorer remembers too few names to recognize the retries of a whole queue.
+func (s *Schedule) IsCharged(client netip.Prefix, e *maillog.Event, now time.Time) bool {
+	hash, ok := recipientHash(e)
+	if !ok {
+		return false
+	}
+	r, _ := s.records.get(client)
+	return now.Before(r.until) && slices.Contains(r.names, hash)
+}
+
+// Charge charges an offence to the trial of an active client. The trial fails if that uses up its budget.
+func (s *Schedule) Charge(b *Block, o Offence, now time.Time) {
+	a := s.active[b.Client]
+	r := s.current(b, Past{}, now)
+	s.start(b.Client, a, &r, now) // a log line can arrive before the report of its connection
+
+	if hash, ok := recipientHash(o.Event); ok && len(r.names) < maxNames {
+		r.names = append(r.names, hash)
+	}
+	if cost := r.cost(o); cost > 0 {
+		r.last.Points += cost
+		r.last.Offence = o.Kind
+		if r.paysOnlyForNames() {
+			cost = loginNamePoints * o.newLogins()
+		}
+		r.spent += cost
+		r.next = now.Add(s.pause(r.spent, b))
+	}
+
+	if r.last.Outcome == Running && r.last.Points >= Budget {
+		r.last.Outcome = Failed
+		r.last.End = now
+		a.linesUntil = now.Add(lateLineTime)
+		s.revokeAll(a)
+	}
+	s.records.put(b.Client, r)
+
+	if o.mayBeGuess() && b.Prefix != b.Client && !r.isKnown() {
+		s.chargeNetwork(b, r.cost(o), now)
+	}
+}
+
+func (s *Schedule) chargeNetwork(b *Block, cost float64, now time.Time) {
+	network := s.network(b)
+	network.until = b.Until
+	network.spent += cost
+	if network.spent >= networkLoginNames*Budget {
+		network.next = now.Add(s.pause(network.spent, b))
+	}
+	s.records.put(b.Prefix, network)
+}
+
+// WasLiftedByLogin reports whether a client's block for brute force has been lifted, and has not expired yet.
+func (s *Schedule) WasLiftedByLogin(client netip.Prefix, now time.Time) bool {
+	r, _ := s.records.get(client)
+	return r.wasLifted && r.needsLogin && now.Before(r.until)
+}
+
+// ChargeAfterLift charges new login names that fail outside of a trial, if WasLiftedByLogin holds. An attacker with an
+// account could otherwise try a name on each of many parallel connections after every lift. relapse is the client's
+// block, or nil if it is not blocked.
+func (s *Schedule) ChargeAfterLift(client netip.Prefix, relapse *Block, names int, now time.Time) {
+	r, _ := s.records.get(client)
+	if relapse != nil {
+		r = s.current(relapse, Past{}, now)
+	}
+	r.spent += float64(loginNamePoints * names)
+	if relapse != nil {
+		r.next = now.Add(s.pause(r.spent, relapse))
+	}
+	s.records.put(client, r)
+}
+
+// Pass reports whether an event passes the trial of an active client, and if so records that.
+func (s *Schedule) Pass(b *Block, e *maillog.Event, now time.Time) bool {
+	isLogin := e.Kind == maillog.AuthSuccess && b.AllPorts
+	isMessage := e.Kind == maillog.Delivered || e.Kind == maillog.AuthSuccess && e.WithMessage
+	if !isLogin && (!isMessage || b.NeedsLogin) {
+		return false
+	}
+
+	r := s.current(b, Past{}, now)
+	s.start(b.Client, s.active[b.Client], &r, now)
+	isOtherDevice := isLogin && r.HadLogin // it may have logged in while a failing device used up the budget
+	if r.last.Outcome != Running && !isOtherDevice {
+		return false
+	}
+
+	r.last.Outcome = Passed
+	r.last.End = now
+	s.records.put(b.Client, r)
+	return true
+}
