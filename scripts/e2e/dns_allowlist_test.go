@@ -53,7 +53,9 @@ func TestLargeProvidersAreAllowlistedBySPFAndDomain(t *testing.T) {
 		}
 		return s
 	}
-	r := newRig(t, lab.Options{Resolver: "127.0.0.1"}, "big_senders: false\nallow: [\"spf:google.example\", \"domain:yahoo.example\"]\ndns: {resolvers: [127.0.0.1]}\n")
+	// With the error delay, the 500 unknown recipients of each provider would take four minutes.
+	options := lab.Options{Resolver: "127.0.0.1", Main: map[string]string{"smtpd_error_sleep_time": "0"}}
+	r := newRig(t, options, "big_senders: false\nallow: [\"spf:google.example\", \"domain:yahoo.example\"]\ndns: {resolvers: [127.0.0.1]}\n")
 	r.serveDNSRecords(
 		`google.example. 300 IN TXT "v=spf1 include:_netblocks.google.example ~all"`,
 		`_netblocks.google.example. 300 IN TXT "v=spf1 ip4:`+google.String()+`/32 ip6:2001:db8:60::/48 ~all"`,

@@ -37,6 +37,9 @@ func TestUserMistakesBehindNATCauseNoBlock(t *testing.T) {
 					"postscreen_greet_wait": "1s", "smtpd_peername_lookup": "yes",
 					"smtpd_relay_restrictions": "permit_sasl_authenticated, reject_unauth_destination",
 					"header_checks":            "regexp:{{/^Subject: offer/ REJECT spam}}",
+
+					// The error delay would add a minute, in which the points for the mistakes would decay.
+					"smtpd_error_sleep_time": "0",
 				},
 			}}
 			r := d.newRig(t)

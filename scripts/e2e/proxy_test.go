@@ -84,7 +84,7 @@ func TestProxyIsNeverBlocked(t *testing.T) {
 			r.stop()
 			r.start()
 			attacker, direct := lab.Sources(lab.Attack4, 1)[0], tt.proxy.Next()
-			lab.RunDictionaryAttack(t.Context(), r.topology.Net, attacker, front, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30, PerSession: 15})
+			lab.RunDictionaryAttack(t.Context(), r.topology.Net, attacker, front, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30})
 			r.awaitBlock(attacker)
 			network := netip.PrefixFrom(tt.proxy, tt.proxy.BitLen()-4).Masked()
 			feed := filepath.Join(r.dir, "feed.txt")

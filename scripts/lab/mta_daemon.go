@@ -21,8 +21,8 @@ import (
 )
 
 // Daemon is a running Exim, OpenSMTPD, Sendmail, Courier or Cyrus server. Like the lab's Postfix, it accepts mail and
-// logins for user1@example.org to userN@example.org on ports 25 and 587. It discards the mail. Cyrus does not serve
-// SMTP, and its user names have no domain.
+// logins for user1@example.org to userN@example.org on ports 25 and 587. Exim delivers to mail/ADDRESS/Maildir in its
+// working directory, and the others discard the mail. Cyrus does not serve SMTP, and its user names have no domain.
 type Daemon struct {
 	server
 	kind       Kind
@@ -47,9 +47,11 @@ type daemonRecipe struct {
 var daemonRecipes = map[Kind]daemonRecipe{
 	KindExim: {
 		displayName: "Exim", packageName: "exim4-daemon-light",
-		bindMounts: []string{"conf:etc/exim4", "log:var/log"}, configFiles: eximFiles, logFile: "log/exim/mainlog",
+		bindMounts:  []string{"conf:etc/exim4", "log:var/log", "mail:var/vmail"},
+		configFiles: eximFiles, logFile: "log/exim/mainlog",
 		startScript: `
 			install -d -o Debian-exim -g Debian-exim -m 755 /var/log/exim
+			install -d -o vmail -g vmail -m 700 /var/vmail
 			exec /usr/sbin/exim4 -bdf -q30m`,
 	},
 	KindCourier:    courierRecipe,
@@ -143,7 +145,7 @@ var opensmtpdRecipe = daemonRecipe{
 
 // StartDaemon starts the mail server from rootDir (see Root) on host, like StartPostfix. It returns once ports 25 and
 // 587 send a greeting. For Courier it also waits for ports 143 and 110, and for Cyrus it waits only for 143, 110 and
-// 4190. It uses the options Recipients, Password, Hostname, Resolver, Syslog and Extra.
+// 4190. It uses the options Recipients, Password, Hostname, Resolver, Syslog, Extra and Edit, and for Exim also TLS.
 func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir string, o Options) (*Daemon, error) {
 	r, ok := daemonRecipes[kind]
 	if !ok {
@@ -229,7 +231,7 @@ func (d *Daemon) Rotate() error {
 	return os.Rename(d.LogPath(), d.LogPath()+".1")
 }
 
-// inboxPath returns the file to which Exim, OpenSMTPD and Courier deliver mail.
+// inboxPath returns the file to which OpenSMTPD and Courier deliver mail.
 func (o Options) inboxPath() string {
 	if o.Inbox {
 		return "/tmp/inbox"
@@ -237,8 +239,18 @@ func (o Options) inboxPath() string {
 	return "/dev/null"
 }
 
-// Inbox returns the concatenated text of all delivered messages. It requires Options.Inbox.
+// Inbox returns the concatenated text of all delivered messages. Except for Exim, it requires Options.Inbox.
 func (d *Daemon) Inbox() string {
+	if d.kind == KindExim {
+		var all []byte
+		paths, _ := filepath.Glob(d.path("mail/*/Maildir/new/*"))
+		for _, path := range paths {
+			text, _ := os.ReadFile(path)
+			all = append(all, text...)
+		}
+		return string(all)
+	}
+
 	// The inbox file is in the upper directory of the overlay file system or, without an overlay, in the copy of the
 	// root file system.
 	for _, root := range []string{"upper", "root"} {
@@ -279,15 +291,28 @@ acl_lab_connect:
           delay = 1s
   accept
 `
+
+	tls := "tls_advertise_hosts ="
+	var cert, key string
+	if o.TLS {
+		var err error
+		cert, key, err = selfSignedCert(o.Hostname)
+		if err != nil {
+			return nil, err
+		}
+		tls = "tls_certificate = /etc/exim4/mx.pem"
+	}
+
 	return map[string]string{
-		"conf/users": formatLocalParts(o, "%s\n"),
+		"conf/mx.pem": cert + key,
+		"conf/users":  formatLocalParts(o, "%[1]s: %[1]s\n"),
 		"conf/exim4.conf": `primary_hostname = ` + o.Hostname + `
 domainlist local_domains = example.org
 acl_smtp_rcpt = acl_check_rcpt
 acl_smtp_connect = acl_lab_connect
 daemon_smtp_ports = 25 : 587
 rfc1413_hosts =
-tls_advertise_hosts =
+` + tls + `
 never_users = root
 ignore_bounce_errors_after = 0s
 ` + log + "\n" + main + `
@@ -298,13 +323,14 @@ local:
   driver = accept
   domains = +local_domains
   local_parts = lsearch;/etc/exim4/users
-  transport = drop
+  transport = mailbox
 
 begin transports
-drop:
+mailbox:
   driver = appendfile
-  file = ` + o.inboxPath() + `
-  user = Debian-exim
+  directory = /var/vmail/$local_part_data@example.org/Maildir
+  maildir_format
+  user = vmail
 
 begin retry
 *  *  F,2h,15m

@@ -48,8 +48,12 @@ type Options struct {
 	// Postfix, Dovecot and Exim write their own log files, and the other servers use "iso".
 	Syslog    string
 	Mailboxes bool   // also serve IMAP and POP3; needs a root file system of kind KindDovecot
-	Inbox     bool   // keep delivered mail for Daemon.Inbox (Exim, OpenSMTPD and Courier only)
+	Inbox     bool   // keep delivered mail for Daemon.Inbox (OpenSMTPD and Courier; Exim always does)
 	Extra     string // extra config lines for Dovecot (StartPostfix) or the mail server (StartDaemon)
+
+	// Edit, if set, can change the generated files before the server starts. The keys are paths in the working
+	// directory, such as conf/master.cf or conf/exim4.conf.
+	Edit func(files map[string]string)
 
 	copyRoot bool // copy the root file system instead of using an overlay; for tests
 }
@@ -99,7 +103,7 @@ type Postfix struct {
 
 // StartPostfix starts the Postfix from rootDir (see PostfixRoot) on host and returns once ports 25 and 587 send a
 // greeting. workDir is created if necessary. It must not contain another server's files, and its path must not contain
-// a colon or comma. Mail for user1@example.org to userN@example.org is delivered to mailboxes inside the private root,
+// a colon or comma. Mail for user1@example.org to userN@example.org is delivered to mail/ADDRESS/Maildir in workDir,
 // because the agent does not count mail sent to the discard service as delivered. All other mail is discarded, so
 // nothing leaves the lab.
 //
@@ -120,7 +124,7 @@ func StartPostfix(ctx context.Context, host *Host, rootDir, workDir string, o Op
 	}
 	p := &Postfix{version: info.version("postfix"), syslogFormat: o.Syslog, server: server{
 		host: host, workDir: workDir, name: "Postfix", diagnosticLogs: []string{"console.log", "log/dovecot.log", "log/mail.log"},
-		bindMounts: []string{"conf:etc/postfix", "dovecot:etc/dovecot", "log:var/log"},
+		bindMounts: []string{"conf:etc/postfix", "dovecot:etc/dovecot", "log:var/log", "mail:var/vmail"},
 	}}
 	if err := p.writeFiles(info, rootDir, o); err != nil {
 		return nil, fmt.Errorf("configure Postfix: %w", err)
@@ -257,7 +261,6 @@ func (p *Postfix) mainCf(info rootInfo, o Options) string {
 		"local_recipient_maps":    "",
 
 		"smtpd_peername_lookup":       "no",
-		"smtpd_error_sleep_time":      "0",
 		"smtpd_hard_error_limit":      fmt.Sprint(o.HardErrorLimit),
 		"smtpd_relay_restrictions":    "permit_mynetworks, reject_unauth_destination",
 		"smtpd_sasl_type":             "dovecot",

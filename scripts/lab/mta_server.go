@@ -80,6 +80,10 @@ func (s *server) writeWorkDir(files map[string]string, o Options) error {
 		files["localtime"] = string(text)
 	}
 	files["resolv.conf"] = "nameserver " + o.Resolver + "\noptions timeout:1 attempts:1\n"
+	if o.Edit != nil {
+		o.Edit(files)
+	}
+
 	dirs := []string{"root", "upper", "work", "log", "bin"}
 	for _, d := range s.bindMounts {
 		if d, _, _ = strings.Cut(d, ":"); !filepath.IsAbs(d) { // the caller creates directories that have an absolute path
