@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -122,12 +123,12 @@ func runBots(ctx context.Context, h *lab.Host, f flood) botCounts {
 	var bots sync.WaitGroup
 	for range f.Concurrent {
 		bots.Go(func() {
-			sleep(ctx, rand.N(3*time.Second))
+			harness.Sleep(ctx, rand.N(3*time.Second))
 			for ctx.Err() == nil {
 				// If rejected bots retried at once, the result would depend mostly on the speed of the machine.
 				retryAt := time.Now().Add(randomDuration(5*time.Second, 10*time.Second))
 				if !attempt() {
-					sleep(ctx, time.Until(retryAt))
+					harness.Sleep(ctx, time.Until(retryAt))
 				}
 			}
 		})

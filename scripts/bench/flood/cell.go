@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -120,7 +121,7 @@ func (r *rig) startMailHost(ctx context.Context, l *lab.Lab) (err error) {
 		return err
 	}
 	// The first sender always has a name, which the MTA logs only if it is forward-confirmed.
-	err = await(ctx, "the MTA logs a client's name", func() error {
+	err = harness.Await(ctx, "the MTA logs a client's name", func() error {
 		return r.server.verifyLogged("client="+f.senderName(0).host, "H="+f.senderName(0).host)
 	})
 	if err != nil {
@@ -150,7 +151,7 @@ func (r *rig) startDefense(ctx context.Context, dir string) (err error) {
 		r.fail2ban, err = startFail2ban(ctx, r.network, filepath.Join(dir, "fail2ban"), r.server.LogPath())
 	case d.AgentPath != "":
 		r.agent, err = startAgent(ctx, r.network.mx, filepath.Join(dir, "agent"), r.cell, r.server)
-		sleep(ctx, 3*time.Second) // the agent samples the idle server first, as it would in production
+		harness.Sleep(ctx, 3*time.Second) // the agent samples the idle server first, as it would in production
 	}
 	return err
 }
@@ -208,7 +209,7 @@ func (r *rig) blocks(ctx context.Context) (blocked prefixSet, keptOut int, err e
 	case r.fail2ban != nil:
 		blocked, err = bannedPrefixes(r.fail2ban)
 	case r.agent != nil:
-		status, statusErr := r.agent.status(ctx)
+		status, statusErr := r.agent.Status(ctx)
 		if statusErr != nil {
 			return nil, 0, fmt.Errorf("get the agent's status: %w", statusErr)
 		}

@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"time"
 
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -33,7 +34,7 @@ func startFail2ban(ctx context.Context, n *network, dir, mailLog string) (*lab.F
 	to := netip.AddrPortFrom(lab.MX4, 25)
 	talk := lab.Talk{Connect: 10 * time.Second, Reply: 10 * time.Second}
 	lab.SendCommands(ctx, n.bots, probeAddr, to, talk, []string{botHello, "MAIL FROM:<>", guesses + "QUIT"})
-	return f, await(ctx, "fail2ban bans a dictionary attacker", func() error {
+	return f, harness.Await(ctx, "fail2ban bans a dictionary attacker", func() error {
 		if f.BanCount() == 0 {
 			return errors.New("it has logged no ban")
 		}

@@ -26,6 +26,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -33,8 +34,8 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	var err error
-	if len(os.Args) == 2 && os.Args[1] == cellArgument {
-		err = serveCell(ctx, os.Stdin, os.Stdout)
+	if harness.IsChild() {
+		err = harness.Serve(ctx, cell.run)
 	} else {
 		err = run(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	}
@@ -127,7 +128,7 @@ func runCells(ctx context.Context, cells []cell, parallel int, progress io.Write
 	var workers sync.WaitGroup
 	for n := range min(parallel, len(cells)) {
 		workers.Go(func() {
-			sleep(ctx, time.Duration(n)*2*time.Second) // the setup of a cell takes more CPU time than its flood
+			harness.Sleep(ctx, time.Duration(n)*2*time.Second) // the setup of a cell takes more CPU time than its flood
 			for i := range queue {
 				if ctx.Err() != nil {
 					return
@@ -141,4 +142,16 @@ func runCells(ctx context.Context, cells []cell, parallel int, progress io.Write
 	}
 	workers.Wait()
 	return results
+}
+
+// runIsolated runs a cell in a process of its own.
+func runIsolated(ctx context.Context, c cell) result {
+	ctx, cancel := context.WithTimeout(ctx, c.Duration+10*time.Minute)
+	defer cancel()
+
+	r, err := harness.RunIsolated[result](ctx, c)
+	if err != nil {
+		return result{Cell: c, Error: err.Error()}
+	}
+	return r
 }

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -140,7 +141,7 @@ func deliver(ctx context.Context, h *lab.Host, f flood, m message) (time.Duratio
 
 // warmUp delivers a message from each known sender, so that it is in the mail log and in postscreen's cache.
 func warmUp(ctx context.Context, h *lab.Host, f flood) error {
-	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
+	ctx, cancel := context.WithTimeout(ctx, harness.SetupTimeout)
 	defer cancel()
 	errs := make([]error, knownSenders)
 	var all sync.WaitGroup
@@ -173,7 +174,7 @@ func sendMessages(ctx context.Context, h *lab.Host, f flood, messages []message)
 	var all sync.WaitGroup
 	for i, m := range messages {
 		all.Go(func() {
-			sleep(ctx, m.start)
+			harness.Sleep(ctx, m.start)
 			delay, err := deliver(ctx, h, f, m)
 			if err != nil && ctx.Err() != nil {
 				err = errFloodEnded
@@ -188,3 +189,5 @@ func sendMessages(ctx context.Context, h *lab.Host, f flood, messages []message)
 	all.Wait()
 	return deliveries
 }
+
+func randomDuration(low, high time.Duration) time.Duration { return low + rand.N(high-low) }

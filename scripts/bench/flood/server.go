@@ -11,19 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
-
-// stockPostfixSettings restores the defaults of Postfix that the lab overrides to make tests fast.
-var stockPostfixSettings = map[string]string{
-	"smtpd_peername_lookup":  "yes",
-	"smtpd_error_sleep_time": "1s",
-	"smtpd_hard_error_limit": "${stress?{1}:{20}}",
-	"postscreen_greet_wait":  "${stress?{2}:{6}}s",
-
-	// The default, ignore, would reject no client. The action drop frees a slot sooner than enforce does.
-	"postscreen_greet_action": "drop",
-}
 
 // A mailServer is the MTA of a cell.
 type mailServer struct {
@@ -72,9 +62,9 @@ func startServer(ctx context.Context, h *lab.Host, dir string, c cell) (*mailSer
 		if err != nil {
 			return nil, err
 		}
-		return &mailServer{exim, h}, writeEximWrapper(exim.Bin(), root, filepath.Join(dir, "conf"))
+		return &mailServer{exim, h}, harness.WriteEximWrapper(exim.Bin(), root, filepath.Join(dir, "conf"))
 	}
-	options.Main = stockPostfixSettings
+	options.Main = harness.StockPostfixSettings
 	options.Postscreen = c.Defense.Postscreen
 	options.AuthOnMX = c.Flood.Kind == "password"
 	postfix, err := lab.StartPostfix(ctx, h, root, dir, options)
@@ -84,26 +74,18 @@ func startServer(ctx context.Context, h *lab.Host, dir string, c cell) (*mailSer
 	return &mailServer{postfix, h}, nil
 }
 
-// writeEximWrapper creates the exim4 command with which the agent reads the connection limit.
-func writeEximWrapper(binDir, root, confDir string) error {
-	script := fmt.Sprintf(`#!/bin/sh
-exec unshare -m sh -c 'mount --bind %s %s/etc/exim4 && exec chroot %[2]s /usr/sbin/exim4 "$@"' sh "$@"
-`, confDir, root)
-	return os.WriteFile(filepath.Join(binDir, "exim4"), []byte(script), 0o755)
-}
-
 // prefork makes Postfix start 90 of its 100 processes, so that the first seconds of the flood depend less on how fast
 // the machine starts programs. Idle processes exit after 100 s.
 func (m *mailServer) prefork(ctx context.Context, port uint16) error {
 	loopback := netip.AddrFrom4([4]byte{127, 0, 0, 1})
 	for range 90 {
-		conn, err := dial(ctx, m.host, loopback, netip.AddrPortFrom(loopback, port), setupTimeout)
+		conn, err := dial(ctx, m.host, loopback, netip.AddrPortFrom(loopback, port), harness.SetupTimeout)
 		if err != nil {
 			return fmt.Errorf("start the smtpd processes: %w", err)
 		}
 		defer conn.Close()
 		s := newSession(conn, 0)
-		s.awaitGreeting(setupTimeout)
+		s.awaitGreeting(harness.SetupTimeout)
 		if s.err != nil {
 			return fmt.Errorf("start the smtpd processes: %w", s.err)
 		}
@@ -133,7 +115,7 @@ func (m *mailServer) verifySaturated() error {
 
 // verifyPostscreen checks that postscreen drops a client that pregreets, and has tested the known senders.
 func (m *mailServer) verifyPostscreen(ctx context.Context, n *network, f flood) error {
-	options := lab.PregreetOptions{Talk: lab.Talk{Connect: 10 * time.Second, Reply: setupTimeout}}
+	options := lab.PregreetOptions{Talk: lab.Talk{Connect: 10 * time.Second, Reply: harness.SetupTimeout}}
 	got := lab.Pregreet(ctx, n.bots, probeAddr, netip.AddrPortFrom(lab.MX4, 25), options)
 	if got.Ended != 1 {
 		return fmt.Errorf("postscreen did not drop a client that pregreets: %+v", got)
@@ -143,7 +125,7 @@ func (m *mailServer) verifyPostscreen(ctx context.Context, n *network, f flood) 
 	}
 	for sender := range knownSenders {
 		line := fmt.Sprintf("PASS NEW [%s]", f.senderAddr(sender))
-		err := await(ctx, "postscreen has cached the known senders", func() error { return m.verifyLogged(line) })
+		err := harness.Await(ctx, "postscreen has cached the known senders", func() error { return m.verifyLogged(line) })
 		if err != nil {
 			return err
 		}
