@@ -19,7 +19,7 @@ BENCHTIME ?= 1s
 gotest = "$(GO)" tool -modfile=scripts/tools/go.mod gotestsum --format standard-quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo check test soak race race-short lint vulnerable generate check-generated references screenshots kernels bench bench-flood bench-housekeeping bench-score fire footprint judge fuzz sim install uninstall packages image release pages files clean go
+.PHONY: help build demo check test soak race race-short lint vulnerable generate check-generated references screenshots kernels bench bench-delivery bench-flood bench-housekeeping bench-score fire footprint judge fuzz sim install uninstall packages image release pages files clean go
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -123,6 +123,14 @@ bench-flood: build ## measure the mail that a flooded Postfix receives: unprotec
 	"$(GO)" build -o bin/bench-flood ./scripts/bench/flood
 	$(call restore_owner,bin)
 	bin/bench-flood -floods '$(FLOODS)' -defenses '$(DEFENSES)' -servers '$(SERVERS)' -agents '$(AGENTS)' -duration '$(DURATION)' $(FLOOD_FLAGS)
+
+# Flags of scripts/bench/delivery, as in DELIVERY_FLAGS='-only 7,12 -logs bin/delivery'. DELIVERY_FLAGS=-h lists them.
+DELIVERY_FLAGS ?=
+
+bench-delivery: go ## compare what real mail queues deliver through a wrong block and without mxshield (needs root; 10 minutes)
+	"$(GO)" build -o bin/bench-delivery ./scripts/bench/delivery
+	$(call restore_owner,bin)
+	bin/bench-delivery $(DELIVERY_FLAGS)
 
 bench-housekeeping: go ## compare waits during a start, the weekly copy and a hung disk with release 0.3.0 (needs root; 3 minutes)
 	MXSHIELD_HOUSEKEEPING=1 "$(GO)" test -count 1 -run '^TestHousekeepingWaitsComparedWithRelease030$$' -v ./scripts/e2e

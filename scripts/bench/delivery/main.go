@@ -1,0 +1,196 @@
+//go:build linux
+
+// Command delivery sends the same mail from real queues to a site with and without mxshield, and prints a Markdown table
+// of what became of the recipients. It fails if any recipient ends differently. It needs root, and runs in the top
+// directory of the checkout. See ctl/manual/testing.md.
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/mxshield/mxshield/scripts/internal/delivery"
+	"github.com/mxshield/mxshield/scripts/internal/harness"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+var (
+	seed     = flag.Uint64("seed", 1, "seed that chooses the situations")
+	count    = flag.Int("n", 100, "number of situations")
+	only     = flag.String("only", "", "run only the situations with these `numbers`, separated by commas")
+	list     = flag.Bool("list", false, "print the situations without running them")
+	agent    = flag.String("agent", ".", "source directory or git revision of the agent, or a binary linked for the same -scale")
+	scale    = flag.Int("scale", 150, "divisor of the agent's pauses and the senders' retry intervals; 1 keeps the defaults")
+	timeout  = flag.Duration("timeout", 0, "how long a sender may retry (default 2m, plus 8h divided by the scale)")
+	logDir   = flag.String("logs", "", "`directory` in which to keep the logs")
+	parallel = flag.Int("parallel", 12*runtime.NumCPU(), "number of situations that run at once")
+)
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+
+	if err := run(ctx); err != nil {
+		fmt.Fprintln(os.Stderr, "error:", err)
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context) error {
+	if harness.IsChild() {
+		return harness.Serve(ctx, runInNewLab)
+	}
+
+	comparisons, err := parseFlags()
+	if err != nil {
+		return err
+	}
+	if *list {
+		for _, c := range comparisons {
+			fmt.Printf("%d: %s\n", c.number, c.situation)
+		}
+		return nil
+	}
+
+	if os.Geteuid() != 0 {
+		return lab.ErrNotRoot
+	}
+	for _, kind := range delivery.RootKinds { // an isolated process cannot download them
+		if _, err := lab.Root(ctx, lab.CacheDir(), kind, func(s string) { fmt.Fprintln(os.Stderr, s) }); err != nil {
+			return err
+		}
+	}
+
+	dir, err := os.MkdirTemp("", "mxshield-delivery-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	agentPath, err := buildAgent(ctx, *agent, dir)
+	if err != nil {
+		return err
+	}
+
+	runAll(ctx, comparisons, agentPath)
+	if ctx.Err() != nil {
+		return errors.New("interrupted")
+	}
+	fmt.Printf("Seed %d, with pauses and retry intervals divided by %d. Delays are in real time.\n\n", *seed, *scale)
+	return report(os.Stdout, comparisons)
+}
+
+// parseFlags returns the selected situations.
+func parseFlags() ([]*comparison, error) {
+	flag.Parse()
+	if flag.NArg() > 0 {
+		return nil, fmt.Errorf("unexpected argument %q", flag.Arg(0))
+	}
+	if min(*count, *scale, *parallel) < 1 {
+		return nil, errors.New("-n, -scale and -parallel must be at least 1")
+	}
+	*timeout = cmp.Or(*timeout, 2*time.Minute+8*time.Hour/time.Duration(*scale))
+
+	var selected []*comparison
+	add := func(n int) { selected = append(selected, &comparison{number: n, situation: delivery.Choose(*seed, n)}) }
+	if *only == "" {
+		for i := range *count {
+			add(i + 1)
+		}
+		return selected, nil
+	}
+
+	for item := range strings.SplitSeq(*only, ",") {
+		n, err := strconv.Atoi(item)
+		if err != nil || n < 1 {
+			return nil, fmt.Errorf("-only: %q is not the number of a situation", item)
+		}
+		add(n)
+	}
+	return selected, nil
+}
+
+// buildAgent returns the binary for a value of -agent. It builds in dir.
+func buildAgent(ctx context.Context, source, dir string) (string, error) {
+	info, err := os.Stat(source)
+	if err == nil && !info.IsDir() {
+		return filepath.Abs(source)
+	}
+
+	var steps [][]string
+	if err != nil {
+		archive := filepath.Join(dir, "source.tar")
+		steps = [][]string{{"git", "archive", "-o", archive, source}, {"tar", "-xf", archive, "-C", dir}}
+		source = dir
+	}
+	path := filepath.Join(dir, "mxshield-agent")
+	goTool := cmp.Or(os.Getenv("GO"), "go")
+	ldflags := fmt.Sprint("-ldflags=-w -X github.com/mxshield/mxshield/agent/internal/enforce/probation.timeScale=", *scale)
+	steps = append(steps, []string{goTool, "build", "-C", source, "-buildvcs=false", ldflags, "-o", path, "./agent"})
+
+	for _, step := range steps {
+		if output, err := exec.CommandContext(ctx, step[0], step[1:]...).CombinedOutput(); err != nil {
+			return "", fmt.Errorf("build the agent: %s: %w\n%s", step[0], err, output)
+		}
+	}
+	return path, nil
+}
+
+// runAll runs each situation with and without the agent, and prints a line when both runs have ended.
+func runAll(ctx context.Context, comparisons []*comparison, agentPath string) {
+	var all sync.WaitGroup
+	defer all.Wait()
+
+	slots := make(chan struct{}, *parallel)
+	for _, c := range comparisons {
+		slots <- struct{}{}
+		if ctx.Err() != nil {
+			return
+		}
+
+		all.Go(func() {
+			var both sync.WaitGroup
+			var errWith, errWithout error
+			both.Go(func() { c.with, errWith = c.runIsolated(ctx, "with", agentPath) })
+			both.Go(func() { c.without, errWithout = c.runIsolated(ctx, "without", "") })
+			both.Wait()
+
+			c.err = errors.Join(errWith, errWithout)
+			fmt.Fprintln(os.Stderr, c)
+			<-slots
+		})
+		harness.Sleep(ctx, 5*time.Second/time.Duration(runtime.NumCPU())) // the start takes most of the CPU time
+	}
+}
+
+func (c *comparison) runIsolated(ctx context.Context, name, agentPath string) (delivery.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, *timeout+5*time.Minute)
+	defer cancel()
+
+	job := delivery.Job{Situation: c.situation, AgentPath: agentPath, Scale: *scale, Timeout: *timeout}
+	if *logDir != "" {
+		job.LogDir = filepath.Join(*logDir, strconv.Itoa(c.number), name)
+	}
+	return harness.RunIsolated[delivery.Result](ctx, job)
+}
+
+// runInNewLab runs in the isolated process, whose end removes the lab.
+func runInNewLab(job delivery.Job, ctx context.Context) (delivery.Result, error) {
+	l, err := lab.New()
+	if err != nil {
+		return delivery.Result{}, err
+	}
+	return job.Run(ctx, l)
+}

@@ -1,0 +1,322 @@
+//go:build linux
+
+// Package delivery lets a real mail server send its queue to a site in the lab, and reports what became of each
+// recipient. Copies are counted in the mailboxes, and the state of the queue comes from the sender's log. The delivery
+// benchmark and the end-to-end tests use it.
+package delivery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/gossip"
+	"github.com/mxshield/mxshield/scripts/internal/harness"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// These are messages of the agent's log.
+const (
+	blockMessage = "client blocked"
+	trialMessage = "trial started"
+)
+
+// A Job is one run of a situation.
+type Job struct {
+	Situation
+	AgentPath string        // empty for a run without mxshield
+	Scale     int           // the timeScale with which the agent was linked; it also divides the sender's retry intervals
+	Timeout   time.Duration // how long the sender may retry
+	LogDir    string        // empty if the logs are discarded
+}
+
+func (j Job) scaled(d time.Duration) time.Duration { return max(d/time.Duration(j.Scale), time.Second) }
+
+// An Outcome is what became of a recipient.
+type Outcome string
+
+// These are the outcomes.
+const (
+	Once       Outcome = "delivered once"
+	Duplicated Outcome = "duplicated"
+	Bounced    Outcome = "bounced"
+	Queued     Outcome = "still queued" // also if a copy has arrived, but the sender will send another
+	Lost       Outcome = "lost"         // accepted, but not in the mailbox
+)
+
+// A Result holds the measurements of a job.
+type Result struct {
+	Outcomes map[string]Outcome // by recipient
+	Delays   []time.Duration    // from submission to the first copy, for each recipient that has one
+	Blocked  bool
+	Trials   int // those that began, on all MX hosts, until every valid recipient had a copy
+}
+
+// Expected returns the outcome that a recipient must have without mxshield.
+func (s Situation) Expected(recipient string) Outcome {
+	switch {
+	case isValid(recipient):
+		return Once
+	case s.DeferStale:
+		return Queued
+	}
+	return Bounced
+}
+
+// A server is a lab.Postfix or a lab.Daemon.
+type server interface {
+	lab.MTA
+	Run(args ...string) ([]byte, error)
+}
+
+// A rig holds the running parts of a job.
+type rig struct {
+	Job
+	lab        *lab.Lab
+	topology   *lab.Topology
+	senderHost *lab.Host
+	sender     server
+	agents     []*harness.Agent
+
+	logs          map[string]string    // paths, by their names in LogDir
+	submitted     map[string]time.Time // by recipient
+	finished      map[string]string    // the final status in the sender's log, by recipient
+	senderLogRead int                  // in bytes
+	firstAttempts sync.Map             // the time.Time of each recipient, for greylisting
+}
+
+// Run runs the job in an empty lab. The servers and agents run until the caller closes the lab.
+func (j Job) Run(ctx context.Context, l *lab.Lab) (result Result, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	r := &rig{Job: j, lab: l, logs: map[string]string{}, submitted: map[string]time.Time{}, finished: map[string]string{}}
+	err = r.start(ctx)
+	if err == nil {
+		result, err = r.measure(ctx)
+	}
+	return result, errors.Join(err, r.saveLogs())
+}
+
+func (r *rig) path(host, name string) string { return filepath.Join(r.lab.Dir(), host, name) }
+
+func (r *rig) start(ctx context.Context) error {
+	if err := r.createNetwork(); err != nil {
+		return err
+	}
+	if err := r.serveDNS(ctx); err != nil {
+		return err
+	}
+	if err := r.startSender(ctx); err != nil {
+		return err
+	}
+
+	clusterKey := gossip.NewKey()
+	for i := range r.topology.MX {
+		if err := r.startMX(ctx, i, clusterKey); err != nil {
+			return err
+		}
+	}
+	if r.AgentPath == "" {
+		return nil
+	}
+	return r.prepareAgents(ctx)
+}
+
+// startServer starts a mail server. The given files replace those that the lab generates.
+func (r *rig) startServer(ctx context.Context, h *lab.Host, name string, o lab.Options, files map[string]string) (server, error) {
+	root, err := lab.Root(ctx, lab.CacheDir(), RootKinds[name], nil)
+	if err != nil {
+		return nil, err
+	}
+	o.Edit = func(generated map[string]string) {
+		maps.Copy(generated, files)
+		generated["resolv.conf"] = fmt.Sprintln("nameserver", lab.Router4) // with the stock timeouts
+	}
+
+	var s server
+	dir := r.path(h.Name(), "mta")
+	if name == Postfix {
+		s, err = lab.StartPostfix(ctx, h, root, dir, o)
+	} else {
+		s, err = lab.StartDaemon(ctx, h, RootKinds[name], root, dir, o)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	r.logs[h.Name()+".log"] = s.LogPath()
+	if name == Exim {
+		err = harness.WriteEximWrapper(s.Bin(), root, filepath.Join(dir, "conf"))
+	}
+	return s, err
+}
+
+// prepareAgents brings the agents into the state in which the situation begins.
+func (r *rig) prepareAgents(ctx context.Context) error {
+	if r.TwoMX {
+		// A node gives trials for the blocks of its peers only after it has rejected an unknown recipient.
+		tryUnknownRecipients(ctx, r.topology.Net, lab.Legitimate4, netip.AddrPortFrom(lab.MXAddr4(1), 25), 1)
+	}
+	if r.BlockedBefore {
+		tryUnknownRecipients(ctx, r.senderHost, r.senderAddr(), r.mxAddr(0), 13)
+	}
+
+	return harness.Await(ctx, "the agent has the sender's history", func() error {
+		var why control.Why
+		err := r.agents[0].Client.Get(ctx, "/v1/why", url.Values{"prefix": {r.senderAddr().String()}}, &why)
+		switch {
+		case err != nil:
+			return err
+		case r.Known && why.Activity == nil:
+			return errors.New("it has no earlier mail")
+		case r.BlockedBefore && !why.Decision.Drop:
+			return errors.New("it is not blocked")
+		}
+		return nil
+	})
+}
+
+// measure submits the mail, and watches it until the timeout or until no outcome is expected to change.
+func (r *rig) measure(ctx context.Context) (Result, error) {
+	if err := r.submit(ctx, r.messages()...); err != nil {
+		return Result{}, err
+	}
+	go r.runQueue(ctx)
+
+	var result Result
+	needsFollowUp := r.FollowUp
+	needsRestart := r.RestartAt != ""
+	start := time.Now()
+	lastPending := start
+	quietTime := r.Filter + 2*time.Second // a further copy may be in the filter or in the receiver's queue
+
+	for ctx.Err() == nil {
+		harness.Sleep(ctx, 500*time.Millisecond)
+
+		if needsRestart && r.countLogged(r.RestartAt) > 0 {
+			needsRestart = false
+			if err := r.restartAgents(ctx); err != nil {
+				return result, err
+			}
+		}
+		// The first ten seconds are for postscreen and the error delay, which are not scaled.
+		if needsFollowUp && time.Since(start) > 10*time.Second {
+			needsFollowUp = false
+			if err := r.submit(ctx, addresses("user", r.Valid+1)[r.Valid:]); err != nil {
+				return result, err
+			}
+		}
+
+		r.update(&result)
+		if needsFollowUp || r.isPending(result) {
+			lastPending = time.Now()
+		}
+		if time.Since(lastPending) > quietTime || time.Since(start) > r.Timeout {
+			break
+		}
+	}
+	return result, ctx.Err()
+}
+
+func (r *rig) isPending(result Result) bool {
+	for recipient, outcome := range result.Outcomes {
+		if outcome == Lost || (outcome == Queued && r.Expected(recipient) != Queued) {
+			return true
+		}
+	}
+	return false
+}
+
+func (r *rig) restartAgents(ctx context.Context) error {
+	for _, agent := range r.agents {
+		if err := agent.Stop(); err != nil {
+			return err
+		}
+		if err := agent.Start(ctx, harness.VerifyLogRead); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// update reads the mailboxes and the logs into the result.
+func (r *rig) update(result *Result) {
+	if len(result.Delays) < len(r.submitted)-r.Stale {
+		result.Trials = r.countLogged(trialMessage)
+	}
+	result.Blocked = r.countLogged(blockMessage) > 0
+	result.Outcomes = map[string]Outcome{}
+	result.Delays = nil
+
+	r.readSenderLog()
+	for recipient, submitted := range r.submitted {
+		copies := r.arrivals(recipient)
+		if len(copies) > 0 {
+			result.Delays = append(result.Delays, slices.MinFunc(copies, time.Time.Compare).Sub(submitted))
+		}
+		result.Outcomes[recipient] = outcomeOf(r.finished[recipient], len(copies))
+	}
+}
+
+// outcomeOf combines the sender's final status for a recipient, if it has one, with the copies in the mailbox.
+func outcomeOf(status string, copies int) Outcome {
+	switch {
+	case copies > 1:
+		return Duplicated
+	case status == "":
+		return Queued
+	case slices.Contains(bounceStatuses, status):
+		return Bounced
+	case copies == 0:
+		return Lost
+	}
+	return Once
+}
+
+// arrivals returns the times of the messages in a recipient's mailboxes on all MX hosts.
+func (r *rig) arrivals(recipient string) []time.Time {
+	var times []time.Time
+	for _, host := range r.topology.MX {
+		files, _ := os.ReadDir(r.path(host.Name(), "mta/mail/"+recipient+"/Maildir/new")) // the first message creates it
+		for _, file := range files {
+			if info, err := file.Info(); err == nil {
+				times = append(times, info.ModTime())
+			}
+		}
+	}
+	return times
+}
+
+// countLogged returns how often the agents have logged a message.
+func (r *rig) countLogged(message string) int {
+	count := 0
+	for _, agent := range r.agents {
+		log, _ := os.ReadFile(agent.LogPath())
+		count += strings.Count(string(log), `"`+message+`"`)
+	}
+	return count
+}
+
+func (r *rig) saveLogs() error {
+	if r.LogDir == "" {
+		return nil
+	}
+
+	errs := []error{os.MkdirAll(r.LogDir, 0o755)}
+	for name, path := range r.logs {
+		text, err := os.ReadFile(path)
+		errs = append(errs, err, os.WriteFile(filepath.Join(r.LogDir, name), text, 0o644))
+	}
+	return errors.Join(errs...)
+}

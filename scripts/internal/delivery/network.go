@@ -1,0 +1,115 @@
+//go:build linux
+
+package delivery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+
+	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+const senderName = "mail.example.net"
+
+// The sender's addresses are not private, because those are never blocked.
+var (
+	sender4 = netip.MustParsePrefix("198.51.100.2/24")
+	sender6 = netip.MustParsePrefix("2001:db8:5e::2/64")
+)
+
+func (s Situation) senderAddr() netip.Addr {
+	if s.IPv6 {
+		return sender6.Addr()
+	}
+	return sender4.Addr()
+}
+
+func (s Situation) mxAddr(i int) netip.AddrPort {
+	if s.IPv6 {
+		return netip.AddrPortFrom(lab.MXAddr6(i), 25)
+	}
+	return netip.AddrPortFrom(lab.MXAddr4(i), 25)
+}
+
+func mxName(i int) string { return fmt.Sprintf("mx%d.example.org", i+1) }
+
+// createNetwork creates the MX hosts and the sender's host, with a router between them.
+func (r *rig) createNetwork() (err error) {
+	mxCount := 1
+	if r.TwoMX {
+		mxCount = 2
+	}
+	r.topology, err = r.lab.Cluster(mxCount)
+	if err != nil {
+		return err
+	}
+	r.senderHost, err = r.lab.NewHost("sender")
+	if err != nil {
+		return err
+	}
+
+	router := r.topology.Net
+	route := func(p netip.Prefix) error {
+		gateway := p.Addr().Prev()
+		return errors.Join(
+			router.AddAddr("sender", netip.PrefixFrom(gateway, p.Bits())),
+			r.senderHost.AddAddr("eth0", p),
+			r.senderHost.AddRoute("eth0", netip.PrefixFrom(gateway, 0).Masked(), gateway),
+		)
+	}
+	return errors.Join(
+		r.lab.Link(r.senderHost, "eth0", router, "sender"),
+		route(sender4),
+		route(sender6),
+		router.Sysctl("net/ipv4/ip_forward", "1"),
+		router.Sysctl("net/ipv6/conf/all/forwarding", "1"),
+	)
+}
+
+// serveDNS serves the MX records and the sender's forward-confirmed name on the router, until ctx ends.
+func (r *rig) serveDNS(ctx context.Context) error {
+	addrType := "A"
+	if r.IPv6 {
+		addrType = "AAAA"
+	}
+	reverse, _ := dns.ReverseAddr(r.senderAddr().String())
+	zone := fmt.Sprintf("%s PTR %s\n%[2]s %s %s\n", reverse, senderName, addrType, r.senderAddr())
+	for i := range r.topology.MX {
+		zone += fmt.Sprintf("example.org MX %d %s\n%[2]s %s %s\n", 10*(i+1), mxName(i), addrType, r.mxAddr(i).Addr())
+	}
+
+	records := map[string][]dns.RR{}
+	for line := range strings.Lines(zone) {
+		record, err := dns.NewRR(line)
+		if err != nil {
+			return err
+		}
+		name := record.Header().Name
+		records[name] = append(records[name], record)
+	}
+
+	handler := func(w dns.ResponseWriter, query *dns.Msg) {
+		reply := new(dns.Msg).SetRcode(query, dns.RcodeNameError)
+		reply.RecursionAvailable = true
+		for _, record := range records[strings.ToLower(query.Question[0].Name)] {
+			reply.Rcode = dns.RcodeSuccess
+			if record.Header().Rrtype == query.Question[0].Qtype {
+				reply.Answer = append(reply.Answer, record)
+			}
+		}
+		_ = w.WriteMsg(reply) // the client may have given up
+	}
+
+	conn, err := r.topology.Net.ListenPacket(ctx, lab.Router4.String()+":53")
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { conn.Close() })
+	go func() { _ = dns.ActivateAndServe(nil, conn, dns.HandlerFunc(handler)) }()
+	return nil
+}

@@ -1,0 +1,161 @@
+//go:build linux
+
+package delivery
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net/netip"
+	"os"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/scripts/internal/harness"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// eximSender has the routing and the retry rule of Exim's default configuration. The arguments are the times of the rule.
+const eximSender = `primary_hostname = ` + senderName + `
+daemon_smtp_ports = 25 : 587
+log_file_path = /var/log/exim/%%slog
+tls_advertise_hosts =
+keep_environment =
+acl_smtp_rcpt = accept
+
+begin routers
+bounces:
+  driver = redirect
+  domains = example.net
+  data = :blackhole:
+dnslookup:
+  driver = dnslookup
+  transport = remote_smtp
+
+begin transports
+remote_smtp:
+  driver = smtp
+  # The root file system has no CA certificates.
+  tls_verify_certificates =
+
+begin retry
+* * F,%s,%s; G,%s,%s,1.5; F,4d,%s
+`
+
+const openSMTPDSender = `action bounces mda "/bin/cat >/dev/null" virtual { "@" = vmail }
+action send relay
+match for domain example.net action bounces
+match for any action send
+`
+
+// openSMTPDRetry resumes the routes that OpenSMTPD has suspended after a failure, and retries all mail.
+const openSMTPDRetry = `smtpctl show routes | while IFS=. read -r id rest; do smtpctl resume route "$id"; done
+smtpctl schedule all`
+
+// finalStatusLines matches the log line with which each sender removes a recipient from its queue.
+var finalStatusLines = map[string]*regexp.Regexp{
+	Postfix:   regexp.MustCompile(` to=<(?P<to>\S+)>.* status=(?P<status>sent|bounced)`),
+	Exim:      regexp.MustCompile(` (?P<status>=>|->|\*\*) (?P<to>[\w@.]+)`),
+	OpenSMTPD: regexp.MustCompile(` to=<(?P<to>\S+)>.* result="(?P<status>Ok|PermFail)"`),
+}
+
+var bounceStatuses = []string{"bounced", "**", "PermFail"}
+
+// readSenderLog adds the new lines of the sender's log to r.finished.
+func (r *rig) readSenderLog() {
+	log, _ := os.ReadFile(r.sender.LogPath())
+	end := bytes.LastIndexByte(log, '\n') + 1
+	if end <= r.senderLogRead {
+		return
+	}
+
+	pattern := finalStatusLines[r.Sender]
+	for _, match := range pattern.FindAllStringSubmatch(string(log[r.senderLogRead:end]), -1) {
+		r.finished[match[pattern.SubexpIndex("to")]] = match[pattern.SubexpIndex("status")]
+	}
+	r.senderLogRead = end
+}
+
+// startSender starts the sending server, with its stock retry intervals divided by the scale. It discards its bounces.
+func (r *rig) startSender(ctx context.Context) (err error) {
+	if r.Scale > 1 {
+		// OpenSMTPD has no setting for the connect timeout, and Exim ignores its own with TCP Fast Open. The kernel now
+		// sends SYNs after 0, 1 and 2 s, and gives up after 4 s. Before Linux 6.5, it sends two and gives up after 3 s.
+		_ = r.senderHost.Sysctl("net/ipv4/tcp_syn_linear_timeouts", "1")
+		if err := r.senderHost.Sysctl("net/ipv4/tcp_syn_retries", "1"); err != nil {
+			return err
+		}
+	}
+
+	scaled := func(d time.Duration) string { return fmt.Sprintf("%.0fs", r.scaled(d).Seconds()) }
+	options := lab.Options{Hostname: senderName}
+	files := map[string]string{}
+	switch r.Sender {
+	case Postfix:
+		options.Main = map[string]string{
+			"virtual_mailbox_domains": "",
+			"default_transport":       "smtp",
+			"transport_maps":          "inline:{example.net=discard:}",
+			"smtp_tls_security_level": "may",
+			"queue_run_delay":         scaled(300 * time.Second),
+			"minimal_backoff_time":    scaled(300 * time.Second),
+			"maximal_backoff_time":    scaled(4000 * time.Second),
+		}
+	case Exim:
+		files["conf/exim4.conf"] = fmt.Sprintf(eximSender,
+			scaled(2*time.Hour), scaled(15*time.Minute), scaled(16*time.Hour), scaled(time.Hour), scaled(6*time.Hour))
+	case OpenSMTPD:
+		options.Extra = openSMTPDSender
+	}
+
+	r.sender, err = r.startServer(ctx, r.senderHost, r.Sender, options, files)
+	return err
+}
+
+// runQueue starts the retries that the sender's configuration cannot shorten, until ctx ends. If a command fails, the
+// mail stays queued, which the result shows.
+func (r *rig) runQueue(ctx context.Context) {
+	if r.Scale == 1 || r.Sender == Postfix {
+		return
+	}
+
+	for attempt := 1; ctx.Err() == nil; attempt++ {
+		if r.Sender == Exim {
+			harness.Sleep(ctx, r.scaled(30*time.Minute)) // Debian's interval
+			_, _ = r.sender.Run("exim4", "-q")
+			continue
+		}
+
+		// OpenSMTPD's intervals grow by about 400 s with each attempt.
+		harness.Sleep(ctx, r.scaled(time.Duration(attempt)*400*time.Second))
+		_, _ = r.sender.Run("sh", "-c", openSMTPDRetry)
+	}
+}
+
+// submit passes messages to the sender in one connection, as a mailing list manager does.
+func (r *rig) submit(ctx context.Context, messages ...[]string) error {
+	commands := []string{"EHLO localhost"}
+	for _, recipients := range messages {
+		commands = append(commands, "MAIL FROM:<news@example.net>")
+		for _, address := range recipients {
+			commands = append(commands, "RCPT TO:<"+address+">")
+			r.submitted[address] = time.Now()
+		}
+		commands = append(commands, "DATA", "From: news@example.net\r\nSubject: News\r\n\r\nHello.\r\n.")
+	}
+	commands = append(commands, "QUIT")
+
+	local := netip.MustParseAddrPort("127.0.0.1:25")
+	replies := lab.SendCommands(ctx, r.senderHost, local.Addr(), local, lab.Talk{Reply: harness.SetupTimeout}, commands)
+	accepted := 0
+	for _, reply := range replies {
+		if strings.HasPrefix(reply, "2") || strings.HasPrefix(reply, "354") {
+			accepted++
+		}
+	}
+	if accepted < len(commands) {
+		return fmt.Errorf("the sender did not accept the mail: %q", replies)
+	}
+	return nil
+}

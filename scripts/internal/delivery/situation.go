@@ -1,0 +1,157 @@
+//go:build linux
+
+package delivery
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// These are the mail servers. OpenSMTPD only sends.
+const (
+	Postfix   = "Postfix"
+	Exim      = "Exim"
+	OpenSMTPD = "OpenSMTPD"
+)
+
+// RootKinds has the root file system of each mail server.
+var RootKinds = map[string]lab.Kind{Postfix: lab.KindPostfix, Exim: lab.KindExim, OpenSMTPD: lab.KindOpenSMTPD7}
+
+// A Layout is the way in which the recipients are divided among messages.
+type Layout string
+
+// In StaleFirst and Interleaved, each message has one recipient.
+const (
+	OneMessage  Layout = "in one message"
+	StaleFirst  Layout = "with the stale messages first"
+	Interleaved Layout = "in interleaved messages"
+	StaleCc     Layout = "in messages with a stale Cc" // needs as many stale recipients as valid ones
+)
+
+// A Situation describes a sender, its mail and the receiving site.
+type Situation struct {
+	Sender, Receiver string
+
+	Stale, Valid int // numbers of deleted and existing mailboxes
+	Layout       Layout
+	FollowUp     bool // a message to a further valid recipient follows, usually during the block
+
+	Known         bool // the site has accepted a message from the sender a week ago
+	BlockedBefore bool // the sender's address tries unknown recipients before its queue starts
+
+	DeferStale  bool // stale recipients get 450 instead of 550; only for Postfix, because Exim's deferrals add no points
+	Greylisting bool
+	Filter      time.Duration // delay of the reply to each message
+	TLS         bool
+	BDAT        bool // the site offers CHUNKING, which only Exim uses
+	Postscreen  bool
+	IPv6        bool
+	TwoMX       bool   // a second MX host, whose agent is in a cluster with the first
+	RestartAt   string // the agents restart when one of them first logs this message
+}
+
+// Choose returns situation n of a seed. Any six consecutive situations have all pairs of sender and receiver.
+func Choose(seed uint64, n int) Situation {
+	r := rand.New(rand.NewPCG(seed, uint64(n)))
+	oneIn := func(n int) bool { return r.IntN(n) == 0 }
+	s := Situation{
+		Sender:        []string{Postfix, Exim, OpenSMTPD}[n%3],
+		Receiver:      []string{Postfix, Exim}[n%2],
+		Stale:         15 + r.IntN(16),
+		Valid:         1 + r.IntN(5), // 20 accepted messages could exempt the client as a major sender
+		Layout:        []Layout{OneMessage, StaleFirst, Interleaved, StaleCc}[r.IntN(4)],
+		FollowUp:      oneIn(2),
+		Known:         oneIn(2),
+		BlockedBefore: oneIn(4),
+		Greylisting:   oneIn(4),
+		TLS:           oneIn(2),
+		IPv6:          oneIn(4),
+		TwoMX:         oneIn(5),
+	}
+
+	s.BDAT = s.Sender == Exim && !oneIn(4)
+	s.DeferStale = s.Receiver == Postfix && oneIn(2)
+	s.Postscreen = s.Receiver == Postfix && oneIn(3)
+	if oneIn(2) {
+		s.Filter = time.Duration(1+r.IntN(4)) * time.Second
+	}
+	if oneIn(5) {
+		s.RestartAt = []string{blockMessage, trialMessage}[r.IntN(2)]
+	}
+
+	switch s.Layout {
+	case OneMessage:
+		s.Stale = 12 + r.IntN(7-s.Valid) // Postfix disconnects after 20 errors, also without mxshield
+	case Interleaved:
+		s.Valid = s.Stale / 7 // the credit for more would prevent the block
+	case StaleCc:
+		s.Stale = s.Valid
+		s.BlockedBefore = true // such mail causes no block
+	}
+	return s
+}
+
+// String describes the situation in one line.
+func (s Situation) String() string {
+	text := fmt.Sprintf("%s to %s, %d stale and %d valid %s", s.Sender, s.Receiver, s.Stale, s.Valid, s.Layout)
+	add := func(applies bool, name string) {
+		if applies {
+			text += ", " + name
+		}
+	}
+
+	add(s.FollowUp, "follow-up")
+	add(s.Known, "earlier mail")
+	add(s.BlockedBefore, "blocked before")
+	add(s.DeferStale, "450")
+	add(s.Greylisting, "greylisting")
+	add(s.Filter > 0, s.Filter.String()+" filter")
+	add(s.TLS, "STARTTLS")
+	add(s.BDAT, "BDAT")
+	add(s.Postscreen, "postscreen")
+	add(s.IPv6, "IPv6")
+	add(s.TwoMX, "two MX hosts")
+	add(s.RestartAt != "", fmt.Sprintf("restart at %q", s.RestartAt))
+	return text
+}
+
+// messages returns the recipients of each message, except for the follow-up. No recipient occurs twice.
+func (s Situation) messages() [][]string {
+	stale := addresses("stale", s.Stale)
+	valid := addresses("user", s.Valid)
+	all := slices.Concat(stale, valid)
+
+	perMessage := 1
+	switch s.Layout {
+	case OneMessage:
+		perMessage = len(all)
+	case Interleaved:
+		all = nil
+		for i, address := range valid {
+			all = append(all, stale[i*s.Stale/s.Valid:(i+1)*s.Stale/s.Valid]...)
+			all = append(all, address)
+		}
+	case StaleCc:
+		all = nil
+		perMessage = 2
+		for i, address := range valid {
+			all = append(all, address, stale[i])
+		}
+	}
+	return slices.Collect(slices.Chunk(all, perMessage))
+}
+
+func addresses(prefix string, n int) []string {
+	var list []string
+	for i := range n {
+		list = append(list, fmt.Sprintf("%s%d@example.org", prefix, i+1))
+	}
+	return list
+}
+
+func isValid(address string) bool { return strings.HasPrefix(address, "user") }
