@@ -21,7 +21,7 @@ func (r *rig) expectCtlOutput(command, pattern string) (output string) {
 }
 
 func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
-	c := newProbationCluster(t, 2, 300)
+	c := newProbationCluster(t, 2, 300, nil)
 	dry, enforcing, ctx := c.nodes[0], c.nodes[1], t.Context()
 	restartInDryRun := func(clusterKeys string) {
 		dry.stop()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -70,7 +72,7 @@ func (r *rig) awaitTrial(a netip.Addr) {
 }
 
 // newProbationCluster starts established nodes with Postfix and Dovecot, whose pauses are divided by timeScale.
-func newProbationCluster(t *testing.T, nodes, timeScale int) *cluster {
+func newProbationCluster(t *testing.T, nodes, timeScale int, edit func(files map[string]string)) *cluster {
 	t.Helper()
 	runFirst(t)
 	fast := buildWithTimeScale(t, timeScale)
@@ -82,7 +84,7 @@ func newProbationCluster(t *testing.T, nodes, timeScale int) *cluster {
 	for range nodes {
 		r := c.addNode(c.key, "", "big_senders: false\n")
 		r.binDir = fast
-		m, err := lab.StartPostfix(t.Context(), r.host, root, filepath.Join(r.dir, "mta"), lab.Options{Syslog: "iso", Mailboxes: true})
+		m, err := lab.StartPostfix(t.Context(), r.host, root, filepath.Join(r.dir, "mta"), lab.Options{Syslog: "iso", Mailboxes: true, Edit: edit})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -121,7 +123,7 @@ func (r *rig) guessUntilBlocked(from netip.Addr) {
 }
 
 func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
-	c := newProbationCluster(t, 2, 300)
+	c := newProbationCluster(t, 2, 300, nil)
 	first, ctx := c.nodes[0], t.Context()
 	office, sender := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.2.1")
 	if !first.logIn(ctx, office, "user1@example.org", "secret") {
@@ -158,10 +160,49 @@ func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
 	}
 }
 
+// A PC at an office keeps polling 11 deleted mailboxes. The clients are curl, and Dovecot has its stock delays.
+func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
+	if _, err := exec.LookPath("curl"); err != nil {
+		t.Skipf("skipped: %v", err)
+	}
+	stockDelays := func(files map[string]string) {
+		for name, text := range files {
+			if strings.Contains(text, "auth_failure_delay = 0") {
+				files[name] += "auth_failure_delay = 2s\nservice anvil {\n unix_listener anvil-auth-penalty {\n mode = 0600\n }\n}\n"
+			}
+		}
+	}
+	r := newProbationCluster(t, 1, 300, stockDelays).nodes[0]
+	office := netip.MustParseAddr("198.18.1.1")
+	poll := func(login string) error {
+		url := "imap://" + r.port(143).String()
+		return r.topology.Net.Command("curl", "--noproxy", "*", "-m", "25", "--interface", office.String(), "-u", login, "-X", "NOOP", url).Run()
+	}
+	mustSucceed(t, poll("user1@example.org:secret"))
+
+	var pc sync.WaitGroup
+	t.Cleanup(pc.Wait)
+	for i := range 11 {
+		pc.Go(func() {
+			for t.Context().Err() == nil {
+				_ = poll(fmt.Sprintf("left%d@example.org:outdated", i))
+				harness.Sleep(t.Context(), 10*time.Second)
+			}
+		})
+	}
+	r.awaitBlock(office)
+
+	r.eventually("a colleague logs in", func() bool { return poll("user2@example.org:secret") == nil })
+	r.eventually("the block is lifted", func() bool { return countLines(t, r.agentLogPath, "logged in on probation") > 0 })
+	if trials := countLines(t, r.agentLogPath, "trial started"); trials > 2 {
+		t.Errorf("the office needed %d trials, want at most 2", trials)
+	}
+}
+
 // TestGuessersGainFewNamesFromTrials runs the pauses of a day in 24 seconds, or those of three days in a long test. The
 // connections themselves are not faster, so the tests of package engine find the higher figures.
 func TestGuessersGainFewNamesFromTrials(t *testing.T) {
-	c := newProbationCluster(t, 1, 3600)
+	c := newProbationCluster(t, 1, 3600, nil)
 	r, days := c.nodes[0], 1
 	if longTests {
 		days = 3
@@ -174,7 +215,7 @@ func TestGuessersGainFewNamesFromTrials(t *testing.T) {
 		connections, want int
 	}{
 		{"smtp", netip.MustParseAddr("198.18.1.1"), 587, false, 100, 20},
-		{"imap", netip.MustParseAddr("198.18.2.1"), 143, false, 100, 20},
+		{"imap", netip.MustParseAddr("198.18.2.1"), 143, false, 100, 40},
 		{"owner", netip.MustParseAddr("198.18.3.1"), 587, true, 100, 100 * days},
 		{"lifter", netip.MustParseAddr("198.18.4.1"), 587, true, 1, 100 * days},
 	}

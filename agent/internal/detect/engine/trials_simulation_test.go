@@ -176,3 +176,29 @@ func TestOfficeWithAFailingDevicePassesItsFirstTrial(t *testing.T) {
 		}
 	})
 }
+
+// A colleague polls every five minutes, and the device fails at a fixed interval all day.
+func TestShareOfADayInWhichAnOfficeCanLogIn(t *testing.T) {
+	for _, c := range []struct{ mailboxes, seconds, minPercent int }{{11, 60, 98}, {11, 20, 98}, {1, 60, 98}, {1, 5, 15}} {
+		x := newTrialFixture(t, maillog.AuthSuccess, maillog.AuthFailure)
+		var usable time.Duration
+		for second := 15 * 60; second < 24*3600; second += 5 {
+			for i := 0; second%c.seconds == 0 && i < c.mailboxes; i++ {
+				x.session(maillog.ServiceMailbox, maillog.AuthFailure, nthName(i+1))
+			}
+			if second%300 == 150 {
+				x.session(maillog.ServiceMailbox, maillog.AuthSuccess, ownName)
+			}
+			if !x.isBlocked(client) || x.IsTrialDue(addr(client), x.now) {
+				usable += 5 * time.Second
+			}
+			x.wait(5 * time.Second)
+		}
+
+		percent := int(100 * usable / day)
+		t.Logf("%d mailboxes every %d s: %d%% of the day", c.mailboxes, c.seconds, percent)
+		if percent < c.minPercent {
+			t.Errorf("want at least %d%%", c.minPercent)
+		}
+	}
+}

@@ -1,0 +1,182 @@
+//go:build linux
+
+package e2e
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"net/textproto"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/scripts/internal/harness"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// greet opens an SMTP session that ends with ctx, and reads the greeting and the reply to EHLO.
+func (r *rig) greet(ctx context.Context, from netip.Addr, to netip.AddrPort) (*textproto.Conn, error) {
+	conn, err := r.topology.Net.Dial(ctx, from, to)
+	if err != nil {
+		return nil, err
+	}
+	context.AfterFunc(ctx, func() { conn.Close() })
+
+	session := textproto.NewConn(conn)
+	if _, _, err := session.ReadResponse(220); err != nil {
+		return nil, err
+	}
+	_ = session.PrintfLine("EHLO client.example.net") // reading the reply fails too
+	_, _, err = session.ReadResponse(250)
+	return session, err
+}
+
+// unknownRecipients returns a MAIL command and n RCPT commands.
+func unknownRecipients(from netip.Addr, n int) string {
+	commands := "MAIL FROM:<a@example.net>\r\n"
+	for i := range n {
+		commands += fmt.Sprintf("RCPT TO:<guess%d.%x@example.org>\r\n", i, from.AsSlice())
+	}
+	return commands
+}
+
+// startPipeliningBots starts a new bot at each interval until the test ends. A bot sends 20 names at once.
+func (r *rig) startPipeliningBots(interval time.Duration) {
+	var all sync.WaitGroup
+	r.t.Cleanup(all.Wait)
+	run := func(from netip.Addr) {
+		ctx, cancel := context.WithTimeout(r.t.Context(), 30*time.Second)
+		defer cancel()
+		if session, err := r.greet(ctx, from, mxAddr); err == nil {
+			_ = session.PrintfLine("%sQUIT", unknownRecipients(from, 20))
+			_, _ = io.Copy(io.Discard, session.R)
+		}
+	}
+
+	all.Go(func() {
+		ticks := time.Tick(interval)
+		for i := 0; r.t.Context().Err() == nil; i++ {
+			all.Go(func() { run(netip.AddrFrom4([4]byte{198, 18, byte(i % 200), byte(1 + i/200)})) })
+			<-ticks
+		}
+	})
+}
+
+// serveSlowFilter serves Postfix's policy protocol. It counts the requests, and answers them once release is closed.
+func (r *rig) serveSlowFilter(addr string, release <-chan struct{}) *atomic.Int64 {
+	var requests atomic.Int64
+	r.serveTCP(addr, func(conn net.Conn) {
+		defer conn.Close()
+		for lines := bufio.NewScanner(conn); lines.Scan(); {
+			if lines.Text() == "" {
+				requests.Add(1)
+				<-release
+				fmt.Fprint(conn, "action=DUNNO\n\n")
+			}
+		}
+	})
+	return &requests
+}
+
+// Clients are blocked while their messages are in a filter, and bots take all places of the waiting connections.
+func TestMessageInASlowFilterGetsItsReply(t *testing.T) {
+	runFirst(t)
+	filter := netip.AddrPortFrom(lab.MX4, 10023).String()
+	options := lab.Options{ProcessLimit: 40, Main: map[string]string{"smtpd_end_of_data_restrictions": "check_policy_service inet:" + filter}}
+	const config = "block: {probation: off}\n"
+
+	t.Run("host", func(t *testing.T) { newRig(t, options, config).testSlowFilter(filter) })
+	t.Run("container", func(t *testing.T) {
+		r, l := newContainerRig(t, config)
+		r.startPostfixInContainer(l, "postfix1", options)
+		r.publishPort(25, 0, 25)
+		r.testSlowFilter(filter)
+	})
+}
+
+func (r *rig) testSlowFilter(filter string) {
+	t := r.t
+	ctx, cancel := context.WithTimeout(t.Context(), 4*waitTimeout)
+	defer cancel()
+	filtering, release := context.WithCancel(ctx)
+	defer release()
+	messages := r.serveSlowFilter(filter, filtering.Done())
+	r.start()
+
+	const message = "From: a@example.net\r\nDate: Mon, 2 Mar 2026 12:00:00 +0000\r\n\r\nHello\r\n"
+	senders := map[netip.Addr]*textproto.Conn{}
+	for from, to := range map[netip.Addr]netip.AddrPort{lab.Legitimate4: mxAddr, lab.Legitimate6: mxAddr6} {
+		session, err := r.greet(ctx, from, to)
+		mustSucceed(t, err)
+		fmt.Fprintf(session.W, "%sRCPT TO:<user1@example.org>\r\nBDAT %d LAST\r\n%s", unknownRecipients(from, 1), len(message), message)
+		mustSucceed(t, session.W.Flush())
+		senders[from] = session
+	}
+	r.eventually("both messages are in the filter", func() bool { return messages.Load() == 2 })
+	start := time.Now()
+
+	r.mustCtl("block", lab.Legitimate4.String(), lab.Legitimate6.String(), "--yes")
+	r.startPipeliningBots(400 * time.Millisecond)
+	r.eventually("bots without a place are closed", func() bool { return r.status().Ended >= 3 })
+	if longTests {
+		time.Sleep(90*time.Second - time.Since(start))
+	}
+	for _, session := range senders {
+		mustSucceed(t, session.PrintfLine("NOOP"))
+	}
+	release()
+
+	for from, session := range senders {
+		replies, err := io.ReadAll(session.R)
+		lines := strings.Split(strings.TrimSpace(string(replies)), "\n")
+		if len(lines) != 4 || !strings.Contains(lines[3], "queued as") || ctx.Err() != nil {
+			t.Errorf("%s got %q and then %v, want four replies up to that for its message, and then a reset", from, lines, err)
+		}
+	}
+}
+
+// TestBlockedBotsDoNotFillTheServer counts the first-time senders that are greeted within two seconds while 20 new bots
+// arrive each second.
+func TestBlockedBotsDoNotFillTheServer(t *testing.T) {
+	if !longTests {
+		t.Skip("skipped: a long test, which make soak runs")
+	}
+	runAlone(t)
+	for server, start := range map[string]func(*testing.T) *rig{
+		"postfix": func(t *testing.T) *rig { return newRig(t, lab.Options{Main: harness.StockPostfixSettings}, "") },
+		"exim":    func(t *testing.T) *rig { return serversWithoutBacklog[0].start(t, "auto") },
+	} {
+		t.Run(server, func(t *testing.T) {
+			r := start(t)
+			r.start()
+			r.startPipeliningBots(50 * time.Millisecond)
+			time.Sleep(10 * time.Second)
+
+			var all sync.WaitGroup
+			var greeted atomic.Int64
+			for i := range 100 {
+				all.Go(func() {
+					ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+					defer cancel()
+					if _, err := r.greet(ctx, netip.AddrFrom4([4]byte{198, 18, 250, byte(1 + i)}), mxAddr); err == nil {
+						greeted.Add(1)
+					}
+				})
+				time.Sleep(300 * time.Millisecond)
+			}
+			all.Wait()
+
+			status := r.status()
+			t.Logf("%d of 100 senders were greeted; %d floods, %d connections closed", greeted.Load(), status.Flood.Floods, status.Ended)
+			if greeted.Load() < 95 {
+				t.Error("want at least 95 senders to be greeted")
+			}
+		})
+	}
+}
