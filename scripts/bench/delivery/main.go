@@ -34,7 +34,7 @@ var (
 	list     = flag.Bool("list", false, "print the situations without running them")
 	agent    = flag.String("agent", ".", "source directory or git revision of the agent, or a binary linked for the same -scale")
 	scale    = flag.Int("scale", 150, "divisor of the agent's pauses and the senders' retry intervals; 1 keeps the defaults")
-	timeout  = flag.Duration("timeout", 0, "how long a sender may retry (default 2m, plus 8h divided by the scale)")
+	timeout  = flag.Duration("timeout", 0, "how long a sender may retry (default 5m, plus 8h divided by the scale)")
 	logDir   = flag.String("logs", "", "`directory` in which to keep the logs")
 	parallel = flag.Int("parallel", 12*runtime.NumCPU(), "number of situations that run at once")
 )
@@ -101,7 +101,8 @@ func parseFlags() ([]*comparison, error) {
 	if min(*count, *scale, *parallel) < 1 {
 		return nil, errors.New("-n, -scale and -parallel must be at least 1")
 	}
-	*timeout = cmp.Or(*timeout, 2*time.Minute+8*time.Hour/time.Duration(*scale))
+	// If a connection is dropped without a reset, the sender waits five minutes for the reply to a command.
+	*timeout = cmp.Or(*timeout, 5*time.Minute+8*time.Hour/time.Duration(*scale))
 
 	var selected []*comparison
 	add := func(n int) { selected = append(selected, &comparison{number: n, situation: delivery.Choose(*seed, n)}) }
@@ -187,7 +188,7 @@ func (c *comparison) runIsolated(ctx context.Context, name, agentPath string) (d
 }
 
 // runInNewLab runs in the isolated process, whose end removes the lab.
-func runInNewLab(job delivery.Job, ctx context.Context) (delivery.Result, error) {
+func runInNewLab(ctx context.Context, job delivery.Job) (delivery.Result, error) {
 	l, err := lab.New()
 	if err != nil {
 		return delivery.Result{}, err

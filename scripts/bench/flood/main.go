@@ -35,7 +35,7 @@ func main() {
 	defer stop()
 	var err error
 	if harness.IsChild() {
-		err = harness.Serve(ctx, cell.run)
+		err = harness.Serve(ctx, func(ctx context.Context, c cell) (result, error) { return c.run(ctx) })
 	} else {
 		err = run(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	}

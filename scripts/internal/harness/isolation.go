@@ -67,7 +67,7 @@ func RunIsolated[Result any](ctx context.Context, job any) (Result, error) {
 func IsChild() bool { return os.Getpid() == 1 && len(os.Args) == 2 && os.Args[1] == childArgument }
 
 // Serve runs the job of the child process, and passes the result to RunIsolated.
-func Serve[Job, Result any](ctx context.Context, run func(Job, context.Context) (Result, error)) error {
+func Serve[Job, Result any](ctx context.Context, run func(context.Context, Job) (Result, error)) error {
 	var job Job
 	if err := json.NewDecoder(os.Stdin).Decode(&job); err != nil {
 		return err
@@ -76,7 +76,7 @@ func Serve[Job, Result any](ctx context.Context, run func(Job, context.Context) 
 		return err
 	}
 
-	result, err := run(job, ctx)
+	result, err := run(ctx, job)
 	r := response[Result]{Result: result}
 	if err != nil {
 		r.Error = err.Error()
