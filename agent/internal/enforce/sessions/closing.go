@@ -29,6 +29,12 @@ const (
 	// ackTime allows for some retransmissions of the reply to a message.
 	ackTime = 5 * time.Second
 
+	// A server that waits for the client may still hold back a reply: after a pipelined QUIT, Exim waits 200 ms for the
+	// client to close the connection, and only then confirms the message. It therefore counts as idle after settleTime
+	// or, if it has not replied since it was busy or got data, after unansweredSettleTime.
+	settleTime           = 300 * time.Millisecond
+	unansweredSettleTime = 2 * time.Second
+
 	// If the state of the server's process is unknown, it counts as busy for assumedFilterTime after data from the
 	// client, and may send further replies for assumedReplyGap after its last one.
 	assumedFilterTime = 2 * time.Minute
@@ -54,9 +60,10 @@ type closing struct {
 	isRequested bool      // it is closed although its client is not blocked
 	isAbandoned bool      // it cannot be reset, and is left to end by itself
 
-	lastBusy time.Time
-	replies  int  // scans that found new replies
-	wasIdle  bool // the server was not busy in the last scan
+	lastBusy   time.Time
+	quietSince time.Time // first of the scans in which the server was not busy and nothing changed
+	replies    int       // scans that found new replies
+	owesReply  bool      // the server has not replied since it was busy
 }
 
 // update records the session's state in a new scan, and returns what its client needs.
@@ -68,21 +75,23 @@ func (c *closing) update(s *Session, process bpf.ProcessState, now time.Time) ne
 		c.start = now
 	}
 
-	// The counters and the process are not read at the same instant, and data may have passed the filter just before
-	// the first scan. The server therefore counts as idle only if two scans agree.
-	isBusy := s.isServerBusy(process)
-	isIdle := !isBusy && c.wasIdle && !hasChanged
-	c.wasIdle = !isBusy
-	if isBusy {
-		c.lastBusy = now
-	}
 	if hasReplied {
 		c.replies++
+		c.owesReply = false
+	}
+	isBusy := s.isServerBusy(process)
+	if isBusy {
+		c.lastBusy = now
+		c.owesReply = true
+		c.quietSince = time.Time{}
+	} else if hasChanged || c.quietSince.IsZero() {
+		c.quietSince = now
 	}
 
 	// One reply proves nothing, because a client may send a message with BDAT before its recipients are answered.
 	isPipelining := isBusy && hasReplied && c.replies > 1
 	mayHaveMessage := s.BytesReceived >= minMessageBytes
+	isIdle := !isBusy && now.Sub(c.quietSince) > c.settleTime()
 	isJustAnswered := s.HasUnackedData && now.Sub(c.lastBusy) < ackTime
 	mayReplyAgain := process == bpf.ProcessUnknown && mayHaveMessage && s.SinceLastReply < assumedReplyGap
 
@@ -95,6 +104,18 @@ func (c *closing) update(s *Session, process bpf.ProcessState, now time.Time) ne
 		return needsReply
 	}
 	return needsNothing
+}
+
+// settleTime returns how long the session must be quiet until the server counts as idle. Even 0 takes a second scan,
+// because the counters and the process are not read at the same instant, and data may just have passed the filter.
+func (c *closing) settleTime() time.Duration {
+	switch {
+	case c.BytesReceived < minMessageBytes:
+		return 0
+	case c.owesReply || c.IdleTime == 0:
+		return unansweredSettleTime
+	}
+	return settleTime
 }
 
 // isServerBusy reports whether the server may be working on a command.

@@ -12,7 +12,7 @@ import (
 func TestNeedsOfAClosingSession(t *testing.T) {
 	const busy, waiting, unknown = bpf.ProcessBusy, bpf.ProcessWaiting, bpf.ProcessUnknown
 	type scan struct {
-		second    int // since the client's last data
+		second    float64 // since the client's last data
 		process   bpf.ProcessState
 		replies   int // since then
 		isUnacked bool
@@ -29,7 +29,17 @@ func TestNeedsOfAClosingSession(t *testing.T) {
 		}},
 		{"half a message", 5000, []scan{
 			{0, waiting, 0, false, needsMessageReply},
-			{1, waiting, 0, false, needsNothing},
+			{3, waiting, 0, false, needsNothing},
+		}},
+		{"Exim holds back the reply after a pipelined QUIT", 500, []scan{
+			{1, busy, 1, false, needsMessageReply},
+			{2, waiting, 1, false, needsMessageReply},
+			{3, waiting, 1, false, needsMessageReply},
+		}},
+		{"the same, and the filter has ended before the block", 500, []scan{
+			{2, waiting, 1, false, needsMessageReply},
+			{2.2, waiting, 1, false, needsMessageReply},
+			{2.4, waiting, 1, false, needsNothing},
 		}},
 		{"slow filter, and the reply is lost once", 500, []scan{
 			{0, busy, 0, false, needsMessageReply},
@@ -69,7 +79,7 @@ func TestNeedsOfAClosingSession(t *testing.T) {
 			{0, unknown, 0, false, needsMessageReply},
 			{119, unknown, 0, false, needsMessageReply},
 			{120, unknown, 0, false, needsMessageReply},
-			{121, unknown, 0, false, needsNothing},
+			{123, unknown, 0, false, needsNothing},
 		}},
 		{"unknown state after a reply", 500, []scan{
 			{1, unknown, 1, false, needsMessageReply},
@@ -79,7 +89,7 @@ func TestNeedsOfAClosingSession(t *testing.T) {
 	} {
 		var state closing
 		for _, scan := range c.scans {
-			elapsed := time.Duration(scan.second) * time.Second
+			elapsed := time.Duration(scan.second * float64(time.Second))
 			s := Session{
 				BytesReceived:  c.received,
 				SentSegments:   2 + scan.replies,
@@ -91,7 +101,7 @@ func TestNeedsOfAClosingSession(t *testing.T) {
 				s.IdleTime = elapsed
 			}
 			if got := state.update(&s, scan.process, time.Unix(0, 0).Add(elapsed)); got != scan.want {
-				t.Errorf("%s: the need at second %d is %d, want %d", c.name, scan.second, got, scan.want)
+				t.Errorf("%s: the need at second %g is %d, want %d", c.name, scan.second, got, scan.want)
 			}
 		}
 	}
