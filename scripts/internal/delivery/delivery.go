@@ -59,7 +59,7 @@ type Result struct {
 	Outcomes map[string]Outcome // by recipient
 	Delays   []time.Duration    // from submission to the first copy, for each recipient that has one
 	Blocked  bool
-	Trials   int // those that began, on all MX hosts, until every valid recipient had a copy
+	Trials   int // the most that began on one MX host until every valid recipient had a copy
 }
 
 // Expected returns the outcome that a recipient must have without mxshield.
@@ -298,12 +298,12 @@ func (r *rig) arrivals(recipient string) []time.Time {
 	return times
 }
 
-// countLogged returns how often the agents have logged a message.
+// countLogged returns the highest number of times that an agent has logged a message.
 func (r *rig) countLogged(message string) int {
 	count := 0
 	for _, agent := range r.agents {
 		log, _ := os.ReadFile(agent.LogPath())
-		count += strings.Count(string(log), `"`+message+`"`)
+		count = max(count, strings.Count(string(log), `"`+message+`"`))
 	}
 	return count
 }
