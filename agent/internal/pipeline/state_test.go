@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
@@ -20,7 +21,7 @@ import (
 )
 
 // openFixture starts an agent on a copy of a compressed state file. No record may be rejected.
-func openFixture(t *testing.T, path string) *agenttest.Agent {
+func openFixture(t *testing.T, path string, options ...agenttest.Option) *agenttest.Agent {
 	t.Helper()
 	f, err := os.Open(path)
 	if err != nil {
@@ -35,11 +36,58 @@ func openFixture(t *testing.T, path string) *agenttest.Agent {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := agenttest.Open(t, b, agenttest.WithSpamtrap)
+	d := agenttest.Open(t, b, append(options, agenttest.WithSpamtrap)...)
 	if w := d.Warnings.All()["state"]; w != "" {
 		t.Errorf("%s", w)
 	}
 	return d
+}
+
+// TestLoadsStateOfRelease050 opens a state file that commit 180733ad wrote after blocking five clients and giving each
+// a trial.
+func TestLoadsStateOfRelease050(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		at := func(hour, minute, second int) time.Time {
+			return time.Date(2026, 12, 28, hour, minute, second, 0, time.UTC)
+		}
+		now := at(10, 26, 0)
+		time.Sleep(time.Until(now))
+		agent := openFixture(t, "testdata/state-0.5.0.db.gz", func(o *wiring.Options) { o.Node = "mx1" })
+
+		type state struct {
+			Rule    block.Rule
+			HasLift bool
+			Next    time.Time
+			Trials  int
+			IsKnown bool
+		}
+		for _, c := range []struct {
+			name, addr string
+			want       state
+		}{
+			{"failed trial", "198.18.1.1", state{Rule: block.RuleBlock, Next: at(11, 25, 22), Trials: 1}},
+			{"lifted", "198.18.2.2", state{Rule: block.RuleCleared, HasLift: true}},
+			{"blocked after a lift", "198.18.4.4", state{Rule: block.RuleBlock, HasLift: true, Next: at(10, 40, 33), IsKnown: true}},
+			{"office with logins", "198.18.5.5", state{Rule: block.RuleBlock, Next: at(10, 40, 35), Trials: 1, IsKnown: true}},
+			{"lifted after a manual block and unblock", "198.18.6.6", state{Rule: block.RuleCleared, HasLift: true}},
+		} {
+			client := netip.MustParsePrefix(c.addr + "/32")
+			got := state{Rule: agent.Table.Decide(client, now).Rule}
+			for _, e := range agent.Table.CoveringEntries(client) {
+				got.HasLift = got.HasLift || e.IsDelisting()
+			}
+			if p, ok := agent.Engine.ProbationOf(client.Addr(), now); ok {
+				got.Next = p.Next.UTC().Truncate(time.Second)
+				got.Trials = p.Trials
+				got.IsKnown = p.IsKnown
+			}
+
+			if got != c.want {
+				t.Errorf("%s: got %+v, want %+v", c.name, got, c.want)
+			}
+		}
+	})
 }
 
 // TestLoadsStateOfRelease040 opens a state file that commit 78334caf wrote after reading five days of a synthetic log,
