@@ -20,7 +20,7 @@ func (e *HeldError) Error() string {
 	return fmt.Sprintf("%s was unblocked and cannot be blocked automatically until its grace period ends at %s", e.Prefix, e.Clear.Until.Format(time.RFC3339))
 }
 
-// ErrManualBlock is returned for an unblock that would cancel a manual block but was not made by an operator.
+// ErrManualBlock is returned for a lift that overlaps a manual block, which peers up to release 0.5.0 would cancel.
 var ErrManualBlock = errors.New("only an operator can remove a manual block")
 
 // Apply adds a block, allow or unblock that this node creates to the block table. The caller sets the Prefix and Kind
@@ -70,7 +70,7 @@ func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 		autoRole.automatic = true
 		auto, hasAutomatic := t.decider.findActiveBlock(k, autoRole, at)
 		if hasAutomatic && e.Automatic() {
-			e.extendFrom(t.records.at(auto), t.records.evidenceOf(t.records.at(auto)).hits, now)
+			e.extendFrom(t.records.at(auto), t.records.evidenceOf(t.records.at(auto)), now)
 		}
 		res.Already = hasManual || hasAutomatic
 		res.Open = t.decider.neverBlock.rulesInside(k, e.Cause == Manual)
@@ -106,13 +106,17 @@ func (l *entryStore) fillDefaults(e *Entry, now time.Time) {
 	if e.Since.IsZero() {
 		e.Since = now
 	}
+	if e.IsDelisting() {
+		e.Until = now.Truncate(time.Second) // rounding up would be a grace period on peers up to release 0.5.0
+	}
 	switch {
 	case e.Kind == Clear && e.Until.IsZero():
 		e.Until = now
 	case e.Kind == Clear:
 		e.Until = earlierTime(e.Until, now.Add(MaxHold))
-		// A repeated unblock never shortens the grace period.
-		if old, ok := l.records.find(newPrefixKey(e.Prefix), entryRole(e, 0)); ok {
+		// A repeated unblock never shortens the grace period. A lift carries its end too, because peers up to release
+		// 0.5.0 replace the operator's record with the lift.
+		if old, ok := l.records.find(newPrefixKey(e.Prefix), recordRole{kind: Clear}); ok {
 			if u := fromUnix32(l.records.at(old).until); u.After(e.Until) {
 				e.Until = u
 			}
@@ -137,7 +141,7 @@ func (t *Table) checkAllowedLocked(e *Entry, k prefixKey, now time.Time) error {
 				"too many manual blocks and allowlist entries (%d, the limit is %d)", n, MaxManual)
 		}
 	}
-	if e.IsDelisting() && e.Cause != Manual && t.decider.overlapsManual(k, ceilUnix32(now)) {
+	if e.IsDelisting() && t.decider.overlapsManual(k, ceilUnix32(now)) {
 		return ErrManualBlock
 	}
 	if e.Kind != Block {
@@ -162,16 +166,21 @@ func (t *Table) checkAllowedLocked(e *Entry, k prefixKey, now time.Time) error {
 }
 
 // extendFrom makes the automatic block e continue old, an earlier block of the same prefix, by taking over its start
-// time, scope and expiry. hits is the number of log events that led to old.
-func (e *Entry) extendFrom(old *record, hits uint32, now time.Time) {
+// time, scope and expiry. oldEvidence is the evidence that led to old.
+func (e *Entry) extendFrom(old *record, oldEvidence evidence, now time.Time) {
 	e.Since = fromUnix32(old.since)
 	if e.Local || e.List != 0 { // a block based on a DNSBL response keeps its own expiry
 		return
 	}
 	e.Scope |= old.scope
+	if old.cause == AuthBrute && e.Cause != AuthBrute { // the block must still need a login to be lifted
+		e.Cause = AuthBrute
+		e.Grounds = oldEvidence.summary
+		e.Reason = ""
+	}
 	// The clock may have been wrong when the old block was created, so its expiry is capped too.
 	if u := fromUnix32(min(old.until, ceilUnix32(now.Add(MaxAutomatic)))); u.After(e.Until) {
 		e.Until = u
 	}
-	e.Hits = max(e.Hits, hits) // the new count already includes the old events, so do not add
+	e.Hits = max(e.Hits, oldEvidence.hits) // the new count already includes the old events, so do not add
 }

@@ -101,12 +101,14 @@ func (r *Result) describeEffects(d *decider, k prefixKey, touched []overlappingB
 			*to = append(*to, d.records.entry(b.recordID))
 		}
 	}
+	added := newRecord(&r.Entry)
 	for i := range touched {
 		b := &touched[i]
+		outlastsLift := added.isLift() && (b.feed != nil || !added.cancels(d.records.at(b.recordID)))
 		switch o := d.decide(b.overlap, at); {
-		case o.drop && o.recordID == b.recordID && o.feed == b.feed:
+		case o.drop && o.recordID == b.recordID && o.feed == b.feed, o.drop && outlastsLift:
 			appendTo(&r.Remaining, &r.RemainingTotal, b)
-		case r.Entry.Kind == Clear:
+		case r.Entry.Kind == Clear && !outlastsLift:
 			appendTo(&r.Cancelled, &r.CancelledTotal, b)
 		case b.wasDropping && !o.drop:
 			appendTo(&r.Overridden, &r.OverriddenTotal, b)
@@ -115,7 +117,7 @@ func (r *Result) describeEffects(d *decider, k prefixKey, touched []overlappingB
 	switch e := &r.Entry; {
 	case e.Kind == Clear:
 		for _, i := range d.records.coveringRecords(k) {
-			if c := d.records.at(i); c.kind == Clear && fromUnix32(c.until).After(r.Held) {
+			if c := d.records.at(i); c.isManualUnblock() && fromUnix32(c.until).After(r.Held) {
 				r.Held = fromUnix32(c.until)
 			}
 		}

@@ -79,8 +79,29 @@ func (t *Table) CoveringEntries(p netip.Prefix) []Entry {
 	return list
 }
 
+// CoveringBlocks returns the blocks among the CoveringEntries of p that have not expired and are not cancelled for p. It
+// includes those that are overridden or ignored on this node.
+func (t *Table) CoveringBlocks(p netip.Prefix, now time.Time) []Entry {
+	entries := t.CoveringEntries(p)
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	covering := t.records.coveringRecords(newPrefixKey(p))
+	return slices.DeleteFunc(entries, func(e Entry) bool {
+		if e.Kind != Block || !e.Until.IsZero() && !e.Until.After(now) {
+			return true
+		}
+		if e.Cause == Feed {
+			return t.decider.feedCancelledBy(e.Stamp, covering) != 0
+		}
+		n := newRecord(&e)
+		return t.decider.cancelledBy(&n, covering) != 0
+	})
+}
+
 // ClearedAt returns the timestamp of the newest unblock record that covers p and is not ignored on this node, or 0 if
-// there is none. Offences from before that timestamp no longer count towards a block.
+// there is none. Offences from before that timestamp no longer count towards a block. The record may be a lift, so
+// older blocks may still apply; see CoveringBlocks.
 func (t *Table) ClearedAt(p netip.Prefix) (newest Stamp) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -135,7 +156,9 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 		switch {
 		case by != 0 && n.kind == Allow:
 		case by != 0:
-			cleared, clear = i, by
+			if cleared == 0 || n.stamp >= d.records.at(cleared).stamp {
+				cleared, clear = i, by
+			}
 		case !n.isAutomatic():
 			if manual == 0 || n.overrides(d.records.at(manual)) {
 				manual = i
@@ -196,29 +219,41 @@ func (d *decider) decideFeed(k prefixKey, f *activeFeed, part prefixKey, coverin
 	if f.Known.coveringIndex(k) >= 0 {
 		return outcome{rule: RuleSender, neverBlockRule: &Never{Prefix: k.prefix(), Rule: "its history of accepted mail", Sender: true}, feed: f, feedPrefix: part}
 	}
-	for _, i := range covering {
-		if c := d.records.at(i); c.kind == Clear && c.stamp >= f.stamp {
-			return outcome{rule: RuleCleared, unblockID: i, feed: f, feedPrefix: part}
-		}
+	if i := d.feedCancelledBy(f.stamp, covering); i != 0 {
+		return outcome{rule: RuleCleared, unblockID: i, feed: f, feedPrefix: part}
 	}
 	return d.applyPortExemptions(k, outcome{drop: true, scope: Feed.Scope(), until: f.until, rule: RuleBlock, feed: f, feedPrefix: part})
 }
 
-// cancelledBy returns the ID of the record in covering that cancels n, or 0. A Clear entry cancels a block, and a
-// Disallow entry cancels an allow.
-func (d *decider) cancelledBy(n *record, covering []uint32) uint32 {
+// feedCancelledBy returns the ID of a record in covering that cancels the entries of a feed with the given timestamp,
+// or 0.
+func (d *decider) feedCancelledBy(stamp Stamp, covering []uint32) uint32 {
 	for _, i := range covering {
-		if c := d.records.at(i); c.kind != Block && c.cancels(n) {
+		if c := d.records.at(i); c.isManualUnblock() && c.stamp >= stamp {
 			return i
 		}
 	}
 	return 0
 }
 
+// cancelledBy returns the ID of the newest record in covering that cancels n, or 0. A Clear entry cancels a block, and a
+// Disallow entry cancels an allow.
+func (d *decider) cancelledBy(n *record, covering []uint32) (newest uint32) {
+	for _, i := range covering {
+		c := d.records.at(i)
+		if c.kind != Block && c.cancels(n) && (newest == 0 || c.stamp > d.records.at(newest).stamp) {
+			newest = i
+		}
+	}
+	return newest
+}
+
 // cancels reports whether record c cancels record n for the addresses that both cover. An unblock can cancel a block,
 // and a Disallow record can cancel an allow.
 func (c *record) cancels(n *record) bool {
 	switch {
+	case c.isLift() && n.kind == Block:
+		return c.stamp >= n.stamp && c.lifts(n)
 	case c.kind == Clear && n.kind == Block:
 		return c.stamp >= n.stamp || n.isAutomatic() && stampAtUnix32(c.until) > n.stamp
 	case c.kind == Disallow && n.kind == Allow:
@@ -286,7 +321,7 @@ func (d *decider) hasCoveringPrefix(k prefixKey) bool {
 // findGracePeriod returns the ID of an unblock record that still protects k from automatic blocks at the time stamp.
 func (d *decider) findGracePeriod(k prefixKey, stamp Stamp) (uint32, bool) {
 	for _, i := range d.records.coveringRecords(k) {
-		if c := d.records.at(i); c.kind == Clear && stampAtUnix32(c.until) > stamp {
+		if c := d.records.at(i); c.isManualUnblock() && stampAtUnix32(c.until) > stamp {
 			return i, true
 		}
 	}

@@ -14,7 +14,9 @@
 //	> automatic blocks that no unblock cancels (the one that lasts longest)
 //
 // An unblock creates an unblock record, an entry of kind Clear. It covers every address in its prefix, cancels older
-// blocks, and prevents automatic blocks during a grace period (called "hold" in the API).
+// blocks, and prevents automatic blocks during a grace period (called "hold" in the API). A lift is an unblock
+// record that the client has earned, for example in a trial. It cancels only one class of automatic blocks, has no
+// grace period, and is removed after a week.
 //
 // The package does no I/O. An entry passes through these components in order:
 //
@@ -31,6 +33,7 @@
 //	entry*         Entry, its encoding and its timestamp; enums.go: kinds, causes and scopes
 //	apply*         local changes and their results; expire.go, wallclock.go: expiry and clock errors
 //	decide.go      which entry applies to an address; mailbox_ports.go, dnsbl_blocks.go: mailbox ports and DNSBL blocks
+//	lift.go        which blocks a lift cancels
 //	never*         never-block rules
 //	store_*        storage and indexes for the entries
 //	replication_*  merging and comparing entries, and the replication logs; node_registry.go: the known nodes

@@ -11,7 +11,8 @@ import (
 //
 // Its key is (Origin, Prefix, Kind), or (Origin, Target, Kind) for an OriginClear entry. Of two entries with the same
 // key, the one with the higher (Stamp, Epoch, Seq) wins. Manual and automatic blocks count as different kinds, so that
-// an automatic block never replaces an operator's decision.
+// an automatic block never replaces an operator's decision. So do an operator's unblock and the lifts of each cause and
+// scope.
 type Entry struct {
 	Origin string       `json:"origin"`         // name of the node that created the entry
 	Prefix netip.Prefix `json:"prefix"`         // IP address or network that the entry applies to
@@ -55,9 +56,17 @@ func (e *Entry) Automatic() bool { return e.Kind == Block && e.Cause != Manual }
 // CanUnblock reports whether e is of a kind that can cancel or override blocks.
 func (e *Entry) CanUnblock() bool { return e.Kind == Clear || e.Kind == Allow || e.Kind == OriginClear }
 
-// IsDelisting reports whether e is an unblock triggered by the blocked sender itself. Such a record carries the cause
-// of the cancelled block and has no grace period.
-func (e *Entry) IsDelisting() bool { return e.Kind == Clear && e.Cause != NoCause }
+// IsDelisting reports whether e is a lift, an unblock triggered by the blocked sender itself. A lift has no grace period.
+// It carries the cause of the block that it is for, and a scope if that block comes from scoring. It cancels the older
+// blocks of the same class, from all nodes. The classes are blocks for brute force, other blocks from scoring, and
+// blocks for a DNSBL listing. A lift never cancels a manual block or a feed's entry.
+func (e *Entry) IsDelisting() bool { return isLift(e.Kind, e.Cause) }
+
+// Cancels reports whether e cancels the other entry for the addresses that both cover.
+func (e *Entry) Cancels(other *Entry) bool {
+	a, b := newRecord(e), newRecord(other)
+	return a.cancels(&b)
+}
 
 // SelfService reports whether e is an unblock that the blocked sender requested without any supporting evidence. If an
 // accepted message or a DNSBL response supports an unblock, its Hits field is nonzero.

@@ -11,7 +11,8 @@ const (
 )
 
 // unblockRetention is the minimum time, in seconds, for which an unblock record is kept after its grace period. By then
-// every automatic block that it might have to cancel has expired, even one that arrives after a network partition.
+// every automatic block that it might have to cancel has expired, even one that arrives after a network partition. A lift is
+// removed then.
 //
 // Normally, manual entries are kept forever, even after they expire, because
 //   - an unblock record must still cancel a permanent manual block that arrives after a long partition;
@@ -146,7 +147,7 @@ func (s *expirySweep) checkExpired(i uint32, n *record) {
 		}
 	case full || len(s.toRemove) >= maxExpirePerCall:
 		l.nextSweep.schedule(s.now)
-	case !n.isAutomatic() && l.manualCount <= s.maxRetainedManual:
+	case !n.isAutomatic() && !n.isLift() && l.manualCount <= s.maxRetainedManual:
 		s.retainExpired(n)
 	case n.kind == Clear:
 		l.counter.setCounted(n, false)
@@ -186,7 +187,7 @@ func (s *expirySweep) unblockRemovalTime(i uint32) uint32 {
 	}
 	k := c.key()
 	s.lookupsLeft -= records.subnetLookupCost(k)
-	needed := s.feeds.overlaps(k, s.now)
+	needed := c.isManualUnblock() && s.feeds.overlaps(k, s.now)
 	check := func(j uint32) {
 		b := records.at(j)
 		needed = needed || !b.isExpired(s.now) && c.cancels(b)

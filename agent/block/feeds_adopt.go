@@ -87,13 +87,13 @@ func (t *Table) findUnexplainedRules(feeds []FeedList, each func(yield func(Enfo
 	return groups, exceptions, err
 }
 
-// oldestUnblockTime returns the time of the oldest unblock record, or now if that is earlier. If a feed starts at that
+// oldestUnblockTime returns the time of the oldest manual unblock, or now if that is earlier. If a feed starts at that
 // time, all unblocks apply to it.
 func (t *Table) oldestUnblockTime(now time.Time) time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := uint32(1); i <= t.records.maxID; i++ {
-		if n := t.records.at(i); n.kind == Clear {
+		if n := t.records.at(i); n.isManualUnblock() {
 			now = earlierTime(now, n.stamp.Time())
 		}
 	}

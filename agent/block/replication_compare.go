@@ -42,7 +42,7 @@ func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() 
 		for id = from; id < from+compareBatchSize && id <= t.records.maxID; id++ {
 			n := t.records.at(id)
 			isShared := n.kind != 0 && n.seq != 0 && !isStandaloneEpoch(t.origins.logs[n.log].epoch)
-			if isShared && n.stamp <= newest && n.isCompared(horizon, c.Pruning) {
+			if isShared && n.stamp <= newest && n.isCompared(horizon, c.Pruning) && !t.records.hasNewerUnblock(n, horizon) {
 				role := uint64(n.bits)<<32 | uint64(n.kind)<<24 | uint64(n.cause)<<16 | uint64(n.dnsblID())
 				visit(hashWords(names[t.origins.originID(n)], n.hi, n.lo, role, uint64(n.stamp), t.origins.logs[n.log].epoch, n.seq), entry)
 			}
@@ -65,6 +65,8 @@ func (n *record) isCompared(horizon uint32, pruning bool) bool {
 	switch {
 	case n.isAutomatic():
 		return !n.isExpired(horizon)
+	case n.isLift():
+		return !n.isObsoleteLift(horizon)
 	case !pruning:
 		return true
 	case n.kind == Clear:
@@ -73,6 +75,23 @@ func (n *record) isCompared(horizon uint32, pruning bool) bool {
 		return false
 	}
 	return !n.isExpired(horizon)
+}
+
+// hasNewerUnblock reports whether n is an unblock record, and its node has made a newer one for the same prefix that is
+// kept until the time horizon. Release 0.5.0 keeps only the newest, even if it is a lift, so only that is compared.
+func (r *recordSet) hasNewerUnblock(n *record, horizon uint32) bool {
+	if n.kind != Clear {
+		return false
+	}
+
+	for i := r.firstRecord(n.key()); i != 0; i = r.at(i).next {
+		other := r.at(i)
+		isNewer := other.kind == Clear && other.stamp > n.stamp && r.origins.originID(other) == r.origins.originID(n)
+		if isNewer && other.flags&flagFutureDated == n.flags&flagFutureDated && !other.isObsoleteLift(horizon) {
+			return true
+		}
+	}
+	return false
 }
 
 // nameHashes returns a hash of each node's name, by ID.

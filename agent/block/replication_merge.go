@@ -54,6 +54,10 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(i int, isNew b
 // mergeUnblockingEntry merges an entry that can lift blocks, and adds the number of lifted blocks to the counter of the
 // node that created it.
 func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isNew bool, err error) {
+	if lift := newRecord(e); lift.isObsoleteLift(ceilUnix32(now)) {
+		return false, nil // peers up to release 0.5.0 keep lifts forever
+	}
+
 	t.counter.recountIfStale(ceilUnix32(now))
 	before := t.counter.counts.Blocks
 	n, err := t.store.merge(e, maxValidStamp(now))

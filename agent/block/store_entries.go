@@ -17,7 +17,7 @@ type entryStore struct {
 	clock           hybridClock
 	maxLoadedStamp  Stamp // latest timestamp among the peer entries in the state file
 	maxEntries      int   // maximum number of stored entries
-	manualCount     int   // number of entries other than automatic blocks
+	manualCount     int   // number of entries other than automatic blocks and lifts
 	manualRuleCount int   // number of manual blocks and allows
 	unsaved         journal
 	nextSweep       wakeTime
@@ -207,7 +207,7 @@ func (l *entryStore) removeFromLog(i uint32, n *record) {
 }
 
 func (l *entryStore) countManual(n *record, by int) {
-	if n.isAutomatic() {
+	if n.isAutomatic() || n.isLift() {
 		return
 	}
 	l.manualCount += by

@@ -33,11 +33,20 @@ type recordRole struct {
 	local       bool
 	unshared    bool // peers keep a block that was shared earlier, so an unshared one must not replace it
 	dnsblID     uint16
+	lift        liftRole
 	futureDated bool // whether the timestamp is in the future; stored beside the current record
 }
 
 func entryRole(e *Entry, origin uint16) recordRole {
-	return recordRole{origin: origin, kind: e.Kind, automatic: e.Automatic(), local: e.Local, unshared: isUnshared(e.Automatic(), e.Cause, e.Seq), dnsblID: e.List}
+	return recordRole{
+		origin:    origin,
+		kind:      e.Kind,
+		automatic: e.Automatic(),
+		local:     e.Local,
+		unshared:  isUnshared(e.Automatic(), e.Cause, e.Seq),
+		dnsblID:   e.List,
+		lift:      liftRoleOf(e.Kind, e.Cause, e.Scope),
+	}
 }
 
 // isUnshared reports whether an entry is an automatic block that is in no replication log, other than that of a feed.
@@ -54,7 +63,7 @@ func (r *recordSet) find(k prefixKey, want recordRole) (uint32, bool) {
 		n := r.at(i)
 		if n.kind == want.kind && n.isAutomatic() == want.automatic && (n.flags&flagFutureDated != 0) == want.futureDated &&
 			(n.flags&flagLocal != 0) == want.local && isUnshared(n.isAutomatic(), n.cause, n.seq) == want.unshared &&
-			n.dnsblID() == want.dnsblID && r.origins.originID(n) == want.origin {
+			n.dnsblID() == want.dnsblID && liftRoleOf(n.kind, n.cause, n.scope) == want.lift && r.origins.originID(n) == want.origin {
 			return i, true
 		}
 		i = n.next

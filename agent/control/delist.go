@@ -40,7 +40,7 @@ type OwnBlock struct {
 	Cause   block.Cause  `json:"cause,omitzero"`   // cause of the block, such as dictionary or dnsbl
 	Since   time.Time    `json:"since,omitzero"`   // start of the block
 	Until   time.Time    `json:"until,omitzero"`   // expiry of the block; zero means never
-	// Stays is why the sender cannot lift the block: StaysByHand (a manual block), StaysLogins (brute force),
+	// Stays is why the sender cannot lift the block: StaysByHand (a manual block or a feed), StaysLogins (brute force),
 	// StaysUnknown (no recent accepted mail), StaysMonth (its network was delisted within the last month) or StaysToday
 	// (the daily limit is reached). It is empty if the sender can lift the block.
 	Stays   DelistDenial `json:"stays,omitempty"`
@@ -52,7 +52,7 @@ type DelistDenial string
 
 // These are the values of DelistDenial. Clients should treat unknown values like StaysUnknown.
 const (
-	StaysByHand  DelistDenial = "by_hand" // the block is manual, so only an operator can lift it
+	StaysByHand  DelistDenial = "by_hand" // the block is manual or from a feed, so only an operator can lift it
 	StaysLogins  DelistDenial = "logins"  // the block is for password guessing and also closes the login ports
 	StaysUnknown DelistDenial = "unknown" // no recent mail from the source was accepted
 	StaysMonth   DelistDenial = "month"   // the network has already been delisted within the last month

@@ -102,6 +102,10 @@ type peerComparison struct {
 	// it restarts whenever the bucket that contains the hash witness matches.
 	differsSince time.Time
 	witness      uint64
+
+	// keepsLifts is set once the member has sent an expired lift in a repair. Release 0.5.0 keeps lifts forever, and
+	// leaves the expired ones out of a checksum only with checksumsPruning.
+	keepsLifts bool
 }
 
 // isDue reports whether now has reached t. That is also assumed if the clock has been set back.
@@ -141,7 +145,7 @@ func (n *Node) compareEntries(members memberList, now time.Time) {
 func (n *Node) requestChecksums(peer string, now time.Time) {
 	p := n.comparer.peers[peer]
 	request := checksums{at: time.UnixMilli(now.UnixMilli()), sums: make([]uint64, 1)}
-	if n.table.MayPruneManual() {
+	if n.needsPruning(p) {
 		request.flags |= checksumsPruning
 	}
 	if !p.differsSince.IsZero() && now.Sub(p.since).Abs() >= repairDelay && !n.isCatchingUp(now) {
@@ -155,6 +159,9 @@ func (n *Node) requestChecksums(peer string, now time.Time) {
 	p.retryAt = now.Add(min(max(now.Sub(p.since)/4, minCompareRetry)+jitter, maxCompareRetry))
 	n.queueMessage(peer, request.encode())
 }
+
+// needsPruning reports whether the comparisons with a member must have the flag checksumsPruning.
+func (n *Node) needsPruning(p *peerComparison) bool { return p.keepsLifts || n.table.MayPruneManual() }
 
 func (n *Node) entryCount() (count int) {
 	for _, l := range n.table.Logs() {
@@ -199,7 +206,7 @@ func (n *Node) onChecksums(from string, r *reader, now time.Time) error {
 		p.pending = time.Time{}
 	case isReply, !isDue(n.comparer.nextScan, now), n.isCatchingUp(now), now.Sub(n.msgArrivedAt) > pullDelay:
 		return nil
-	case n.table.MayPruneManual() && theirs.flags&checksumsPruning == 0:
+	case n.needsPruning(p) && theirs.flags&checksumsPruning == 0:
 		n.requestChecksums(from, now) // with the flag
 		return nil
 	}
@@ -288,12 +295,18 @@ func encodeRepair(list []block.Entry) (packets [][]byte) {
 	return packets
 }
 
-func (n *Node) onRepair(r *reader, now time.Time) error {
+func (n *Node) onRepair(from string, r *reader, now time.Time) error {
 	origin, epoch := r.readName(), r.readUint64()
 	records := r.readRecords(origin, epoch, nil)
 	if r.failed {
 		return malformedError(kindRepair)
 	}
+
+	isExpiredLift := func(e block.Entry) bool { return e.IsDelisting() && now.Sub(e.Until) > block.MaxAutomatic }
+	if p := n.comparer.peers[from]; p != nil && slices.ContainsFunc(records.entries, isExpiredLift) {
+		p.keepsLifts = true
+	}
+
 	if l := n.admitLog(origin, epoch, now); l != nil {
 		n.stats.Repaired += uint64(n.applyRecords(l, records, now))
 	}

@@ -182,3 +182,37 @@ func TestChecksumIsStable(t *testing.T) {
 		t.Errorf("%d entries have the checksum %#x, want %d entries and the checksum of release 0.5.0", count, c.sums[0], len(sampleEntries()))
 	}
 }
+
+// Release 0.5.0 keeps lifts forever, and would send the expired ones in a repair after every comparison.
+func TestExpiredLiftOfAPeerIsLeftOutOfComparisons(t *testing.T) {
+	w := newSimCluster(5, 2)
+	w.startAll()
+	origin, receiver := w.hosts[0], w.hosts[1]
+	origin.applyEntry(t, block.Entry{Prefix: testPrefix(0), Kind: block.Clear, Cause: block.Dictionary, Hits: 1})
+	repair := encodeRepair(origin.table.CoveringEntries(testPrefix(0)))[0]
+	w.run(time.Minute)
+	w.fastForward(block.MaxAutomatic+time.Hour, 10)
+
+	var isPruning bool
+	w.onWire = func(from, _ string, msg []byte, _ bool) {
+		if from == receiver.name && msg[1] == kindChecksums {
+			isPruning = msg[3]&checksumsPruning != 0
+		}
+	}
+	check := func(wantPruning bool) {
+		t.Helper()
+		w.run(2 * compareInterval)
+		if isPruning != wantPruning {
+			t.Errorf("checksums have the pruning flag: %v, want %v", isPruning, wantPruning)
+		}
+		for _, h := range w.hosts {
+			if got := h.table.Count(w.now).Entries; got != 0 || !h.reportsInSync() {
+				t.Errorf("%s has %d entries and in sync = %v, want 0 and true", h.name, got, h.reportsInSync())
+			}
+		}
+	}
+
+	check(false)
+	receiver.node.Receive(origin.name, repair)
+	check(true)
+}

@@ -68,7 +68,7 @@ func (n *Node) dispatch(from string, kind byte, r *reader, now time.Time, outer 
 	case kindChecksums:
 		return n.onChecksums(from, r, now)
 	case kindRepair:
-		return n.onRepair(r, now)
+		return n.onRepair(from, r, now)
 	case kindBundle:
 		if !outer {
 			return malformedError(kind)

@@ -79,8 +79,6 @@ func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
 	})
 	expectBlocked(a, neighbour, control.StaysMonth)
 
-	// The unblock record suppresses events from the second in which it was created, so wait for the next one.
-	a.Await("the next second", func() bool { return time.Now().After(w.Decision.Clear.Until) })
 	a.LogDictionaryAttack(source, 40)
 	c.AwaitRule(source, block.RuleBlock)
 	expectBlocked(a, source, control.StaysMonth)

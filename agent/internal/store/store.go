@@ -355,9 +355,6 @@ func (s *Store) compactNow(liveEntries int, inTable func(*block.Entry) bool, kee
 	seed := maphash.MakeSeed()
 	parts := uint64(max(before, 0))/s.maxCompactKeys + 1
 	partOf := func(k entryKey) uint64 { return maphash.Comparable(seed, k.prefix) % parts }
-	keyOf := func(e *block.Entry) entryKey {
-		return entryKey{unique.Make(e.Origin), e.Prefix, e.Kind, e.Automatic(), e.Seq == 0 && e.Cause != block.Feed, e.List, unique.Make(e.Target)}
-	}
 	for part := range parts {
 		newest := map[entryKey]recordVersion{}
 		if err := s.view(func(tx *bolt.Tx) error {
@@ -366,7 +363,7 @@ func (s *Store) compactNow(liveEntries int, inTable func(*block.Entry) bool, kee
 				if e.UnmarshalBinary(v) != nil {
 					return nil
 				}
-				if k := keyOf(&e); partOf(k) == part {
+				if k := entryKeyOf(&e); partOf(k) == part {
 					if n := (recordVersion{e.Stamp, e.Epoch, e.Seq, keySeq(at)}); newest[k].before(n) {
 						newest[k] = n
 					}
@@ -384,7 +381,7 @@ func (s *Store) compactNow(liveEntries int, inTable func(*block.Entry) bool, kee
 				return true
 			}
 			// For keys outside the current hash partition, the newest map has no value, so their records are kept.
-			return recordVersion{e.Stamp, e.Epoch, e.Seq, keySeq(at)}.before(newest[keyOf(&e)])
+			return recordVersion{e.Stamp, e.Epoch, e.Seq, keySeq(at)}.before(newest[entryKeyOf(&e)])
 		}); err != nil {
 			return removed, err
 		}
@@ -416,6 +413,24 @@ type entryKey struct {
 	unshared   bool                  // see block.Options.Unshared
 	listNumber uint16                // number of the DNSBL that caused the block; see block.Entry.List
 	target     unique.Handle[string] // for a command that withdraws all of one node's entries, that node
+	liftCause  block.Cause
+	liftScope  block.Scope
+}
+
+func entryKeyOf(e *block.Entry) entryKey {
+	k := entryKey{
+		origin:     unique.Make(e.Origin),
+		prefix:     e.Prefix,
+		kind:       e.Kind,
+		automatic:  e.Automatic(),
+		unshared:   e.Seq == 0 && e.Cause != block.Feed,
+		listNumber: e.List,
+		target:     unique.Make(e.Target),
+	}
+	if e.IsDelisting() {
+		k.liftCause, k.liftScope = e.Cause, e.Scope
+	}
+	return k
 }
 
 // recordVersion determines which of several stored versions of the same block entry is the newest.

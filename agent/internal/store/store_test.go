@@ -404,3 +404,23 @@ func TestCommitsAreAtomicAndDurableAcrossKill(t *testing.T) {
 		s.Close()
 	}
 }
+
+func TestCompactKeepsUnblockBesideLifts(t *testing.T) {
+	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
+	table := block.New(block.Options{Origin: "mx1"})
+	for _, cause := range []block.Cause{block.NoCause, block.Dictionary, block.AuthBrute, block.Dictionary} {
+		if _, err := table.Apply(block.Entry{Prefix: testEntry(1).Prefix, Kind: block.Clear, Cause: cause}, t0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := s.Commit(&Batch{Entries: table.Drain()}); err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := s.compactNow(3, table.Contains, nil); err != nil {
+		t.Fatal(err)
+	}
+	if got := loadAll(t, s).entries; len(got) != 3 {
+		t.Errorf("entries after compaction = %+v, want the unblock and one lift for each cause", got)
+	}
+}

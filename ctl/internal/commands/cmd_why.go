@@ -417,7 +417,7 @@ func isObsolete(w *control.Why, e *block.Entry) bool {
 	if !e.Until.IsZero() && !e.Until.After(w.Now) {
 		return true
 	}
-	return e.Kind == block.Block && slices.ContainsFunc(w.Entries, func(c block.Entry) bool { return c.Kind == block.Clear && c.Stamp > e.Stamp })
+	return e.Kind == block.Block && slices.ContainsFunc(w.Entries, func(c block.Entry) bool { return c.Cancels(e) })
 }
 
 // formatEntry describes a block table entry in one line.

@@ -96,7 +96,7 @@ func (in PeerEntries) apply(e *Engine) {
 			if !isUnusedList && !e.exemptFromPeerBlock(entry) {
 				e.out.PeerBlocks = append(e.out.PeerBlocks, entry)
 			}
-		case entry.IsDelisting() && entry.Cause == block.DNSBL && !entry.SelfService(): // a listing has ended
+		case entry.IsDelisting() && entry.Cause == block.DNSBL && entry.Scope == block.ScopeNone && !entry.SelfService(): // a listing has ended
 			e.opts.History.HalveScore(entry.Prefix, e.at.Now)
 		case entry.IsDelisting():
 			Delisted(entry.Prefix).apply(e)

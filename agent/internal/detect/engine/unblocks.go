@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
@@ -79,10 +78,19 @@ type Lift struct {
 	Err   error // the block table has rejected the entry
 }
 
-// lift ends the block of source and reports whether that succeeded.
+// lift ends the blocks from scoring of source that are of the same class as one with the given cause; see
+// block.Entry.IsDelisting. It reports whether it has ended any. Other blocks may still apply to source.
 func (e *Engine) lift(source netip.Prefix, cause block.Cause, reason string) bool {
-	until := e.at.Now.Truncate(time.Second) // the table would round up, which would be a grace period
-	entry := block.Entry{Prefix: source, Kind: block.Clear, Cause: cause, Hits: 1, Until: until, Reason: reason}
+	entry := block.Entry{Prefix: source, Kind: block.Clear, Cause: cause, Scope: cause.Scope(), Hits: 1, Reason: reason}
+	wouldEnd := func(b block.Entry) bool {
+		lift := entry
+		lift.Stamp = b.Stamp // the table will assign a later one
+		return lift.Cancels(&b)
+	}
+	if !slices.ContainsFunc(e.opts.Table.CoveringBlocks(source, e.at.Now), wouldEnd) {
+		return false
+	}
+
 	result, err := e.opts.Table.Apply(entry, e.at.Now)
 	if err == nil {
 		entry = result.Entry
@@ -97,10 +105,8 @@ type Proxy netip.Addr
 
 func (in Proxy) apply(e *Engine) {
 	source := e.opts.Config.SourceOf(netip.Addr(in))
-	cleared := e.opts.Table.ClearedAt(source)
-	isBlocked := slices.ContainsFunc(e.opts.Table.CoveringEntries(source), func(b block.Entry) bool {
-		isOwn := b.Kind == block.Block && b.Origin == e.opts.Node && b.Prefix == source
-		return isOwn && b.Cause == block.ProtocolAbuse && b.Stamp > cleared && b.Until.After(e.at.Now)
+	isBlocked := slices.ContainsFunc(e.opts.Table.CoveringBlocks(source, e.at.Now), func(b block.Entry) bool {
+		return b.Origin == e.opts.Node && b.Prefix == source && b.Cause == block.ProtocolAbuse
 	})
 	if isBlocked {
 		e.lift(source, block.ProtocolAbuse, "proxy that was blocked for its health checks")

@@ -145,13 +145,17 @@ func (r *Reporter) checkResponsibleNode(a netip.Addr, now time.Time) error {
 // responsible for reporting the source. All nodes have the same entries, so they agree on the result.
 func FirstBlock(entries []block.Entry, now time.Time) (first block.Entry) {
 	var unblockedAt block.Stamp // latest unblock, which cancels earlier blocks
+	var lifts []block.Entry
 	for _, e := range entries {
-		if e.CanUnblock() {
+		if e.IsDelisting() {
+			lifts = append(lifts, e)
+		} else if e.CanUnblock() {
 			unblockedAt = max(unblockedAt, e.Stamp)
 		}
 	}
 	entries = slices.DeleteFunc(entries, func(e block.Entry) bool {
-		return !e.Automatic() || e.Local || e.List != 0 || e.Cause == block.Feed || !e.Until.After(now) || e.Stamp < unblockedAt
+		isLifted := slices.ContainsFunc(lifts, func(lift block.Entry) bool { return lift.Cancels(&e) })
+		return isLifted || !e.Automatic() || e.Local || e.List != 0 || e.Cause == block.Feed || !e.Until.After(now) || e.Stamp < unblockedAt
 	})
 	if len(entries) == 0 {
 		return first

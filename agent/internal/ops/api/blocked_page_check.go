@@ -201,12 +201,9 @@ func cleanLists(answers []dnslist.Answer) map[uint16]bool {
 // DNSBL that no longer lists it. The answers say nothing about a block of a network, because another address may have
 // caused it.
 func (h *PublicHandler) isDelisted(sender netip.Prefix, answers []dnslist.Answer, now time.Time) bool {
-	clean, clearedAt := cleanLists(answers), h.opts.Table.ClearedAt(sender)
-	return !slices.ContainsFunc(h.opts.Table.CoveringEntries(sender), func(e block.Entry) bool {
-		switch {
-		case e.Kind != block.Block || !e.Until.IsZero() && !e.Until.After(now) || e.Stamp < clearedAt:
-			return false
-		case e.List == 0:
+	clean := cleanLists(answers)
+	return !slices.ContainsFunc(h.opts.Table.CoveringBlocks(sender, now), func(e block.Entry) bool {
+		if e.List == 0 {
 			return true
 		}
 		return h.opts.Table.RejectsByList(e.List) && (e.Prefix != sender || !clean[e.List])
@@ -223,7 +220,7 @@ func (h *PublicHandler) unblockIfDelisted(sender netip.Prefix, answers []dnslist
 	}
 	// Scripts may compare who in the audit trail, so it must not change.
 	const who, why = "the check of the blocked sender", "no longer listed on the DNSBL"
-	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: sender, Kind: block.Clear, Cause: d.By.Cause, Hits: 1, Until: now, Reason: why}, now)
+	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: sender, Kind: block.Clear, Cause: d.By.Cause, Hits: 1, Reason: why}, now)
 	if err != nil {
 		return false
 	}

@@ -1,6 +1,8 @@
 package api
 
 import (
+	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -36,15 +38,38 @@ func (h *PublicHandler) EndOwnBlock(token string) (o control.OwnBlock, err error
 		return o, nil
 	}
 	const who = "the blocked sender" // scripts may compare this value in the audit trail
-	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: o.Source, Kind: block.Clear, Cause: o.Cause, Until: now, Reason: cluster.SelfServiceReason}, now)
+	lifts, err := h.liftMXBlocks(who, o.Source, now)
 	if err != nil {
 		return o, err
 	}
+
 	h.opts.Submit(engine.Delisted(o.Source))
 	h.opts.State.LogManual(who, "unblock", o.Source, cluster.SelfServiceReason)
-	if err := h.opts.State.Sync(r.Entry); err != nil {
+	if err := h.opts.State.Sync(lifts...); err != nil {
 		// The unblock is in effect even though it was not persisted.
 		h.opts.Log.Warn("cannot save a self-service unblock to the state file", "error", err)
 	}
 	return h.blockInfo(t.Source, time.Now()), nil
+}
+
+// liftMXBlocks ends the automatic blocks of source on the MX ports, except those of feeds, and returns the lifts. A block
+// from scoring and one for a DNSBL listing need a lift each.
+func (h *PublicHandler) liftMXBlocks(who string, source netip.Prefix, now time.Time) (lifts []block.Entry, err error) {
+	for _, b := range h.opts.Table.CoveringBlocks(source, now) {
+		isLifted := slices.ContainsFunc(lifts, func(lift block.Entry) bool { return lift.Cancels(&b) })
+		if isLifted || !b.Automatic() || b.Cause == block.Feed || b.Scope != block.ScopeMX {
+			continue
+		}
+
+		lift := block.Entry{Prefix: source, Kind: block.Clear, Cause: b.Cause, Reason: cluster.SelfServiceReason}
+		if b.List == 0 && !b.Local {
+			lift.Scope = b.Scope
+		}
+		result, err := h.opts.Editor.applyEntry(who, lift, now)
+		if err != nil {
+			return nil, err
+		}
+		lifts = append(lifts, result.Entry)
+	}
+	return lifts, nil
 }

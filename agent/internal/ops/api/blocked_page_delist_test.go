@@ -132,3 +132,35 @@ func TestSelfDelistingOfIPv6Sender(t *testing.T) {
 		}
 	}
 }
+
+func TestSelfDelistingEndsScoredBlockAndListingButNoFeed(t *testing.T) {
+	t.Parallel()
+	agent := newPageAgent(t)
+	now := time.Now()
+	until := now.Add(time.Hour)
+	sender := netip.MustParsePrefix("198.18.0.1/32")
+	agent.History.Senders.MergeFromPeer([]netip.Addr{sender.Addr()}, now)
+
+	feed := block.FeedList{Name: "own"}
+	if err := feed.List.Add(sender); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := agent.Table.SetFeed(feed, now); err != nil {
+		t.Fatal(err)
+	}
+	agent.Table.SetRejectingLists([]uint16{3}, now)
+	for cause, list := range map[block.Cause]uint16{block.Dictionary: 0, block.DNSBL: 3} {
+		e := block.Entry{Prefix: sender, Kind: block.Block, Cause: cause, Scope: block.ScopeMX, Until: until, List: list}
+		if _, err := agent.Table.Apply(e, now); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	got, err := agent.Server.EndOwnBlock(path.Base(agent.BlockedSenderPage.Link(sender.Addr(), until)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got.Cause != block.Feed || got.Stays != control.StaysByHand {
+		t.Errorf("EndOwnBlock = %+v, want a feed's block that only an operator can end", got)
+	}
+}

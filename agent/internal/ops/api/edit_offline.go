@@ -130,7 +130,7 @@ func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (b
 // compares creation times and not HLC timestamps, which may be ahead of the wall clock.
 func newerManualEntry(about []block.Entry, p netip.Prefix, at time.Time) *block.Entry {
 	for i := range about {
-		if e := &about[i]; e.Prefix == p && !e.Automatic() && e.Since.After(at) {
+		if e := &about[i]; e.Prefix == p && !e.Automatic() && !e.IsDelisting() && e.Since.After(at) {
 			return e
 		}
 	}

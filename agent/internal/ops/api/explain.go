@@ -132,15 +132,13 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 
 // enforcingPeers returns the peers that enforce a block of p.
 func enforcingPeers(table *block.Table, peers *cluster.Cluster, p netip.Prefix, now time.Time) []string {
-	unblockedAt := table.ClearedAt(p)
 	isShared := func(e block.Entry) bool {
-		isActive := e.Kind == block.Block && e.Stamp > unblockedAt && (e.Until.IsZero() || e.Until.After(now))
 		// Peers ignore automatic blocks of networks.
 		isNetwork := e.Automatic() && e.Prefix.Bits() < block.SourceOf(e.Prefix.Addr(), block.SourceBits6).Bits()
 		isReplicated := e.Seq != 0 && block.ListEpoch(e.Epoch) != block.ListEpoch(0)
-		return isActive && isReplicated && !isNetwork
+		return isReplicated && !isNetwork
 	}
-	if !slices.ContainsFunc(table.CoveringEntries(p), isShared) {
+	if !slices.ContainsFunc(table.CoveringBlocks(p, now), isShared) {
 		return nil
 	}
 	return peers.EnforcingPeers()

@@ -90,7 +90,7 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 	}
 	o.Blocked, o.Cause, o.Since, o.Until = true, d.By.Cause, d.By.Since.UTC(), d.Until.UTC()
 	switch {
-	case p.opts.Table.OverlapsManual(source, now):
+	case p.opts.Table.OverlapsManual(source, now) || d.By.Cause == block.Feed:
 		o.Stays = control.StaysByHand
 	// Use the scope of the block entry, because d.Scope omits the ports that a DNS-based allowlist entry keeps open.
 	case d.By.Scope != block.ScopeMX || p.containsLoginBlock(source, now):
@@ -105,8 +105,8 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 	return o
 }
 
-// containsLoginBlock reports whether an address in source has its own block that closes the login ports. An unblock of
-// source would remove that block too.
+// containsLoginBlock reports whether an address in source has its own block that closes the login ports. A lift of
+// source could cancel that block too.
 func (p *Page) containsLoginBlock(source netip.Prefix, now time.Time) bool {
 	if source.IsSingleIP() {
 		return false

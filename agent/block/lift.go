@@ -1,0 +1,75 @@
+package block
+
+// A lift is an unblock record that a client has earned; see Entry.IsDelisting. It stands for one kind of proof, and
+// cancels only the older blocks that need this proof. That depends on the two entries alone, so all nodes reach the
+// same result in any order of arrival.
+
+// A proof is what ends a block without an operator.
+type proof uint8
+
+const (
+	noProof        proof = iota // only an operator ends the block
+	proofMail                   // the client sends legitimate mail
+	proofLogin                  // the client can log in
+	proofNotListed              // the client's DNSBL listing no longer applies
+)
+
+// neededProof returns the proof that ends the block n.
+func (n *record) neededProof() proof {
+	switch {
+	case n.cause == Manual || n.cause == Feed:
+		return noProof
+	case n.flags&(flagDNSBLOnly|flagLocal) != 0:
+		return proofNotListed
+	case n.scope == ScopeAll && n.cause != Flood:
+		// Releases up to 0.5.0 change the cause of a brute-force block when they extend it, but keep its scope.
+		return proofLogin
+	}
+	return proofMail
+}
+
+// givenProof returns the proof that the lift n stands for.
+func (n *record) givenProof() proof {
+	switch {
+	case n.cause == Feed:
+		return noProof
+	case n.cause == DNSBL && n.scope == ScopeNone:
+		return proofNotListed
+	case n.cause == AuthBrute:
+		return proofLogin
+	}
+	return proofMail
+}
+
+// lifts reports whether the lift n gives the proof that the block b needs.
+func (n *record) lifts(b *record) bool {
+	given, needed := n.givenProof(), b.neededProof()
+	if given == proofNotListed && needed == proofMail {
+		// Releases up to 0.5.0 set no scope, so they write the same lift for a block from scoring with this cause.
+		return b.cause == DNSBL
+	}
+	return given != noProof && given == needed
+}
+
+func isLift(kind Kind, cause Cause) bool { return kind == Clear && cause != NoCause && cause != Manual }
+
+func (n *record) isLift() bool { return isLift(n.kind, n.cause) }
+
+// isManualUnblock reports whether n is an operator's unblock record.
+func (n *record) isManualUnblock() bool { return n.kind == Clear && !n.isLift() }
+
+// isObsoleteLift reports whether n is a lift so old that every block that it can cancel has expired.
+func (n *record) isObsoleteLift(at uint32) bool { return n.isLift() && n.until+unblockRetention <= at }
+
+// A liftRole keeps a lift from replacing an unblock record that cancels other blocks. It is zero for other entries.
+type liftRole struct {
+	cause Cause
+	scope Scope
+}
+
+func liftRoleOf(kind Kind, cause Cause, scope Scope) liftRole {
+	if !isLift(kind, cause) {
+		return liftRole{}
+	}
+	return liftRole{cause, scope}
+}
