@@ -42,5 +42,5 @@ type Options struct {
 func New(o Options) (*Attachment, *Ports, *SelfCheck) {
 	ports := newPorts(&o)
 	ports.attachment = newAttachment(&o, ports.CloseBlockedSessions)
-	return ports.attachment, ports, &SelfCheck{opts: &o, attachment: ports.attachment, logs: logMonitor{opts: &o}}
+	return ports.attachment, ports, &SelfCheck{opts: &o, attachment: ports.attachment, logs: logMonitor{opts: &o, ports: ports}}
 }

@@ -40,6 +40,8 @@ const (
 	maxMeanReplySize = 125
 	// maxHealthCheckBytes is more than the client sends in a TLS handshake and a few commands.
 	maxHealthCheckBytes = 4096
+	// maxHealthCheckReplyBytes is more than the server sends in a TLS handshake and a few replies.
+	maxHealthCheckReplyBytes = 16 << 10
 )
 
 // A connID identifies a connection to one of the mail server's ports.
@@ -136,7 +138,7 @@ func (d *silenceDetector) classify(now time.Time, c *clientConn, logged []netip.
 	addr := c.peer.Addr()
 	isNew := d.recordClient(addr, now)
 	hasRecipient := c.replies() >= rcptReplies
-	isLong := c.replies() > rcptReplies || c.receivedBytes > maxHealthCheckBytes
+	isLong := c.replies() > rcptReplies || c.receivedBytes > maxHealthCheckBytes || c.sentBytes > maxHealthCheckReplyBytes
 	wasLogged := c.ended && slices.Contains(logged, addr)
 
 	isMissing := isLong || len(logged) > 0 && (isNew || hasRecipient || wasLogged)

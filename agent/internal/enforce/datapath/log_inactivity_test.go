@@ -14,6 +14,7 @@ var (
 	oneRcpt     = clientConn{ended: true, sentData: true, receivedBytes: 90, sentBytes: 380, sentSegments: 5}
 	dictionary  = clientConn{ended: true, sentData: true, receivedBytes: 250, sentBytes: 900, sentSegments: 9}
 	tlsDelivery = clientConn{ended: true, sentData: true, receivedBytes: 9000, sentBytes: 4000, sentSegments: 12}
+	tlsFetch    = clientConn{ended: true, sentData: true, receivedBytes: 1200, sentBytes: 30000, sentSegments: 30}
 )
 
 func clientAddr(i int) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}) }
@@ -38,6 +39,7 @@ func TestSilenceDetectorDistinguishesStoppedLogFromHealthChecks(t *testing.T) {
 	}{
 		{"one attacker", dictionary, 1, time.Second, nil, true},
 		{"a message every 30 seconds", tlsDelivery, 1, 30 * time.Second, nil, true},
+		{"a user who fetches mail", tlsFetch, 1, 30 * time.Second, nil, true},
 		{"a botnet that only greets", ehloCheck, many, 10 * time.Second, nil, true},
 		{"a few attackers with one recipient", oneRcpt, 5, time.Second, nil, true},
 		{"one attacker with one recipient, and connections are logged", oneRcpt, 1, time.Second, other, true},

@@ -17,12 +17,19 @@ const silentLogWarning = "clients are connecting to the mail server, but no log 
 	"set `logs` in the config to the mail server's log (`mxshield-agent check` lists the logs that it finds), " +
 	"or set `logs: none` if this is intended"
 
-// A logMonitor detects that the logs have stopped. Only observeEvent is safe for concurrent use.
+const unseenLoginsWarning = "blocks close the IMAP/POP3 ports, but no log shows the logins there, " +
+	"so password guessing is not detected and a correct login cannot lift a block; " +
+	"add the IMAP/POP3 server's log to `logs` in the config (an unsupported server needs a format file), " +
+	"or set `ports` to the SMTP ports alone"
+
+// A logMonitor detects that the logs have stopped, or do not include that of the IMAP/POP3 server. Only observeEvent is safe for concurrent use.
 type logMonitor struct {
-	opts *Options
+	opts  *Options
+	ports *Ports
 	// The MX ports have their own detector, so that Dovecot's log does not hide that the MTA's has stopped. On the
 	// other ports, any program may be the server.
 	mx, other silenceDetector
+	mailbox   silenceDetector      // runs only until eventSummary.showsLogins is set
 	watcher   *sessions.EndWatcher // nil unless a detector needs it, because it slows the closing of every TCP socket
 	nextScan  time.Time
 
@@ -34,6 +41,7 @@ type logMonitor struct {
 type eventSummary struct {
 	total, dovecot uint64
 	showsMailboxes bool // a server of IMAP or POP3 has logged an event
+	showsLogins    bool // a log is read that shows the logins on the IMAP and POP3 ports
 	connects       uint64
 	loggedClients  [maxLoggedClients]netip.Addr // ring buffer with the clients of the last connect events
 }
@@ -43,6 +51,12 @@ func (m *logMonitor) observeEvent(e *maillog.Event) {
 	defer m.mu.Unlock()
 	s := &m.events
 	s.total++
+
+	// A format file does not tell the service, so any login in such a log may be one with IMAP.
+	if e.Service() == maillog.ServiceMailbox || e.MTA == maillog.Format && e.Kind == maillog.AuthSuccess {
+		s.showsLogins = true
+	}
+
 	switch e.MTA {
 	case maillog.Dovecot:
 		s.dovecot++
@@ -57,40 +71,49 @@ func (m *logMonitor) observeEvent(e *maillog.Event) {
 	}
 }
 
-// hasStopped looks for unlogged connections and reports whether the logs have stopped. It must be called every few
-// seconds.
-func (m *logMonitor) hasStopped(now time.Time) bool {
+// check looks for unlogged connections. It reports whether the logs have stopped, and whether they lack the logins on
+// the protected IMAP and POP3 ports. It must be called every few seconds.
+func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 	if m.opts.Config.NoLogs {
-		return false
+		return false, false
 	}
+
 	m.mu.Lock()
 	events := m.events
 	m.mu.Unlock()
 	scanMX := m.mx.needsScan(events.total - events.dovecot)
 	scanOther := m.other.needsScan(events.total)
-	if !scanMX && !scanOther {
+	mailboxPorts := m.ports.protectedMailboxPorts()
+	scanMailbox := len(mailboxPorts) > 0 && !events.showsLogins && !m.mailbox.confirmed
+
+	if !scanMX && !scanOther && !scanMailbox {
 		m.close()
 	} else if !now.Before(m.nextScan) {
 		start := time.Now()
-		mx, other := m.listConnections(now, &events)
+		conns := slices.Concat(m.listEnded(), m.listOpen())
+		mx, other := m.groupConnections(conns, now, &events)
 		if scanMX {
 			m.mx.observe(now, mx, events.loggedClients[:min(events.connects, maxLoggedClients)])
 		}
 		if scanOther {
 			m.other.observe(now, other, nil)
 		}
+		if scanMailbox {
+			conns = slices.DeleteFunc(conns, func(c clientConn) bool { return !slices.Contains(mailboxPorts, c.port) })
+			m.mailbox.observe(now, conns, nil)
+		}
 		// Wait 20 times as long as this scan took, which limits the cost on a host with thousands of connections.
 		m.nextScan = now.Add(20 * time.Since(start))
 	}
-	return m.mx.confirmed || m.other.confirmed
+	return m.mx.confirmed || m.other.confirmed, m.mailbox.confirmed && !events.showsLogins
 }
 
-// listConnections returns the connections that are open or have ended since the last call, by group of ports.
-func (m *logMonitor) listConnections(now time.Time, events *eventSummary) (mx, other []clientConn) {
+// groupConnections returns the connections that the mail server has served, by group of ports.
+func (m *logMonitor) groupConnections(conns []clientConn, now time.Time, events *eventSummary) (mx, other []clientConn) {
 	cfg := m.opts.Config
-	// The agent need not read the log of the IMAP server. If it has read only other logs, these ports are ignored.
+	// A log of the IMAP server that was never read has not stopped. The mailbox detector reports that case.
 	watchMailboxes := events.showsMailboxes || events.total == 0
-	for _, c := range slices.Concat(m.listEnded(), m.listOpen()) {
+	for _, c := range conns {
 		switch {
 		case m.isHandledByAgent(c.peer.Addr(), now):
 		case slices.Contains(cfg.MXPorts, c.port):

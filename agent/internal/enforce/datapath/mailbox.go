@@ -31,6 +31,15 @@ func (ps *Ports) detectedMailboxes() mailboxState {
 	return mailboxState{}
 }
 
+// protectedMailboxPorts returns the IMAP/POP3 ports that blocks close, whether detected or listed in the config.
+func (ps *Ports) protectedMailboxPorts() []uint16 {
+	if ps.opts.Shield == nil {
+		return nil
+	}
+	ports := slices.Concat(ps.detectedMailboxes().Ports, ps.opts.Config.SubmissionPorts)
+	return slices.DeleteFunc(ports, func(p uint16) bool { return !slices.Contains(config.MailboxPorts, p) })
+}
+
 // RestoreMailboxPorts protects the IMAP/POP3 ports that a previous agent detected.
 func (ps *Ports) RestoreMailboxPorts() {
 	b := ps.opts.State.TakePersistedValue(mailboxKey)

@@ -126,8 +126,12 @@ func (s *SelfCheck) CompareCounters() {
 func (s *SelfCheck) UpdateWarnings(now time.Time) {
 	var all map[string]string
 	s.withLock(func() { all = s.detector.Warnings(now) })
-	if s.logs.hasStopped(now) {
+	hasStopped, lacksLogins := s.logs.check(now)
+	if hasStopped {
 		all["silent"] = silentLogWarning
+	}
+	if lacksLogins {
+		all["logins"] = unseenLoginsWarning
 	}
 	s.opts.Warnings.WarnAll("blind ", all)
 }

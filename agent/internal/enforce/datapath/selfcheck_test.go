@@ -92,6 +92,60 @@ func TestWarnsWhenLogStops(t *testing.T) {
 	}
 }
 
+func TestWarnsWhenMailboxLoginsAreNotLogged(t *testing.T) {
+	const postfixLine = "postfix/smtpd[7]: connect from unknown[198.18.0.1]"
+	const dovecotLine = "dovecot: imap-login: Login: user=<u>, method=PLAIN, rip=198.18.0.1, lip=192.0.2.25, mpid=7"
+	for _, c := range []struct {
+		name        string
+		replies     int // number of replies in each session; 0 for no sessions
+		firstLine   string
+		unprotected bool
+		want        bool
+	}{
+		{name: "the IMAP log is not read", replies: 7, want: true},
+		{name: "the IMAP log is read", replies: 7, firstLine: dovecotLine},
+		{name: "the port is not protected", replies: 7, unprotected: true},
+		{name: "health checks", replies: 3},
+		{name: "no clients"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			agent := newStallFixture(t, "tap", bpf.Auto).d
+			defer agent.SelfCheck.Close()
+			l, err := net.Listen("tcp4", ":143")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer l.Close()
+			if !c.unprotected {
+				agent.Ports.DetectMailboxPorts()
+			}
+
+			now := time.Now()
+			warnsAfter := func(line string) bool {
+				if c.replies > 0 {
+					runSession(t, l, net.IPv4(127, 0, 1, 1), c.replies, false)
+				}
+				line = time.Now().Format(time.RFC3339) + " mx1 " + line
+				agent.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: [][]byte{[]byte(line)}, ReadTime: time.Now()})
+				now = now.Add(5 * time.Second)
+				agent.SelfCheck.UpdateWarnings(now)
+				return agent.Warnings.All()["blind logins"] != ""
+			}
+
+			warnsAfter(c.firstLine)
+			if c.want {
+				agenttest.Eventually(t, "the agent warns", func() bool { return warnsAfter(postfixLine) })
+				warnsAfter(dovecotLine)
+			}
+			for range 40 {
+				if warnsAfter(postfixLine) {
+					t.Fatal("the agent warns about the logins, want no warning")
+				}
+			}
+		})
+	}
+}
+
 // runSession connects to l and exchanges commands and replies.
 func runSession(t *testing.T, l net.Listener, from net.IP, replies int, keepOpen bool) {
 	t.Helper()
