@@ -383,10 +383,12 @@ type Why struct {
 	NoWait   string   `json:"no_wait,omitempty"`  // reason why the client is never delayed in a flood
 	History  []Audit  `json:"history,omitempty"`  // audit trail of the prefix
 	Unblock  string   `json:"unblock,omitempty"`  // description of what an unblock would do
-	Parole   string   `json:"parole,omitempty"`   // how the client can get its block lifted early (probation)
+	Parole   string   `json:"parole,omitempty"`   // the client's last and next trial, as text
 	Page     string   `json:"page,omitempty"`     // URL of the page that explains the block to the sender
 	Warnings []string `json:"warnings,omitempty"` // caveats, such as an exemption or a change that is not enforced yet
 
+	// Probation has the client's last and next trial; nil unless a single client is blocked because of a score.
+	Probation *Probation `json:"probation,omitempty"`
 	// Activity is the client's accepted mail and logins; nil if it has neither and no peer knows it.
 	Activity *Activity `json:"activity,omitempty"`
 	// EnforcedBy lists the peers that enforce the block while this node is in a dry run or switched off.

@@ -21,6 +21,8 @@ func describeDecision(w *control.Why, now time.Time) string {
 			subject, control.ShortPrefix(d.By.Prefix), control.FormatClock(d.By.Since, now))
 	case d.Rule == block.RuleManualAllow:
 		return fmt.Sprintf("%s is not blocked: %s has been allowlisted since %s", subject, d.By.Prefix, control.FormatClock(d.By.Since, now))
+	case d.Rule == block.RuleCleared && d.Clear.IsDelisting():
+		return subject + " is not blocked: its block was lifted " + control.DescribeLift(d.Clear, now)
 	case d.Rule == block.RuleCleared:
 		return fmt.Sprintf("%s is not blocked: it was unblocked at %s", subject, control.FormatClock(d.Clear.Since, now))
 	}

@@ -267,14 +267,17 @@ func printWhyLong(to *terminal, w *control.Why) {
 		p("network", "%s", w.Owner.Words())
 	}
 	samples := map[string]bool{}
-	printEvidence("evidence", w.Evidence, samples, p)
+	isLifted := w.Decision.Clear != nil && w.Decision.Clear.IsDelisting()
+	if !isLifted { // the evidence of a lifted block lacks the mail or login that ended it
+		printEvidence("evidence", w.Evidence, samples, p)
+	}
 	printEvidence("now", w.Known, samples, p)
 	if w.Activity != nil {
 		p("activity", "%s", formatActivity(w.Activity))
 	}
 	if w.Grounds != nil {
 		// If only another node has the full evidence for the block, print the summary that it replicated.
-		if w.Evidence == nil {
+		if w.Evidence == nil && !isLifted {
 			p("evidence", "%s", w.Grounds.Words)
 		}
 		for _, l := range w.Grounds.Lists {
@@ -308,7 +311,11 @@ func printWhyLong(to *terminal, w *control.Why) {
 		if i == 0 {
 			name = "history"
 		}
-		p(name, "%s %s %s by %s%s", formatTime(h.Time), displayName(auditActionNames, h.Action), h.Prefix, h.By(), parenthesize(h.Detail))
+		action := displayName(auditActionNames, h.Action)
+		if h.IsLift() {
+			action = "lift"
+		}
+		p(name, "%s %s %s by %s%s", formatTime(h.Time), action, h.Prefix, h.By(), parenthesize(h.Detail))
 	}
 	if w.Unblock != "" {
 		p("unblock", "%s", w.Unblock)
@@ -428,6 +435,9 @@ func formatEntry(e *block.Entry) string {
 	}
 	switch e.Kind {
 	case block.Clear:
+		if e.IsDelisting() {
+			return fmt.Sprintf("lift %s by node %s, at %s", e.Prefix, e.Origin, formatTime(e.Since))
+		}
 		return fmt.Sprintf("unblock %s by node %s, since %s, grace period %s", e.Prefix, e.Origin, formatTime(e.Since), formatExpiry(e.Until))
 	case block.Block:
 		return fmt.Sprintf("block %s (%s, ports: %s) by node %s, since %s, %s", e.Prefix, control.DescribeCause(e.Cause), formatScope(e.Scope), e.Origin, formatTime(e.Since), expiry)

@@ -58,6 +58,11 @@ func printDiagnosis(to *terminal, a *control.Answer, long bool) {
 		p("reply", "%s replied %s", hostOrPlaceholder(r.By), quoteText(r.Reply))
 	}
 	printSenders(a, long, p)
+	for _, s := range a.Senders {
+		if s.Why != nil && s.Why.Parole != "" {
+			p("probation", "%s: %s", control.ShortPrefix(s.Prefix), s.Why.Parole)
+		}
+	}
 	printLogMatches(a, long, p)
 	name := "note"
 	for _, n := range a.Notes {

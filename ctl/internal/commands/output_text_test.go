@@ -3,6 +3,7 @@ package commands
 import (
 	"bytes"
 	"io"
+	"net/netip"
 	"regexp"
 	"strings"
 	"testing"
@@ -87,5 +88,18 @@ func TestWhyDoesNotRepeatSummaryAsWarning(t *testing.T) {
 		if want := w.Words + "\n  WARNING    cannot read the block history\n"; out.String() != want {
 			t.Errorf("got %q, want %q", &out, want)
 		}
+	}
+}
+
+func TestDiagnosisShowsProbation(t *testing.T) {
+	sender := control.AskSender{
+		Prefix:  netip.MustParsePrefix("192.0.2.7/32"),
+		Blocked: true,
+		Why:     &control.Why{Parole: "the last trial failed"},
+	}
+	var out strings.Builder
+	printDiagnosis(&terminal{out: &out}, &control.Answer{Senders: []control.AskSender{sender}}, false)
+	if want := "probation  192.0.2.7: the last trial failed"; !strings.Contains(out.String(), want) {
+		t.Errorf("output = %q, want it to contain %q", out.String(), want)
 	}
 }

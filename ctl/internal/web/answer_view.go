@@ -47,6 +47,7 @@ var (
 
 	// unblockedBanner has no next step, because the agent's response already states when mail will arrive.
 	unblockedBanner = banner{"good", "✓", "This sender has been unblocked", ""}
+	liftedBanner    = banner{"good", "✓", "The block of this sender has been lifted", ""}
 )
 
 const accountAdvice = "Contact the mail server administrator."
@@ -121,6 +122,8 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 		if f := newUnblockForm(p.NotBlocked.Prefix, v); f.UnblockPrefix != "" {
 			p.DelayedForm = &f
 		}
+	case !a.LetIn.IsZero() && slices.ContainsFunc(a.Senders, isLifted):
+		p.banner = liftedBanner
 	case !a.LetIn.IsZero():
 		p.banner = unblockedBanner
 	case a.Result == control.ResultFree && a.Refusal != nil:
@@ -130,6 +133,10 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 		p.BlockablePrefix = control.ShortPrefix(prefix)
 	}
 	return p
+}
+
+func isLifted(s control.AskSender) bool {
+	return s.Why != nil && s.Why.Decision.Clear != nil && s.Why.Decision.Clear.IsDelisting()
 }
 
 func newBlockedSender(x *control.AskSender, v visitor) blockedSender {

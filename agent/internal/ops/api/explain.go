@@ -125,7 +125,7 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 		if h.opts.Config.Cluster != nil {
 			everywhere = " on all nodes"
 		}
-		w.Unblock = "run `mxshieldctl unblock " + control.ShortPrefix(p) + "` to lift the block immediately" + everywhere + ", reset the score to 0 and start a 1h grace period without automatic blocks (see --hold)"
+		w.Unblock = "run `mxshieldctl unblock " + control.ShortPrefix(p) + "` to end the block immediately" + everywhere + ", reset the score to 0 and start a 1h grace period without automatic blocks (see --hold)"
 	}
 	return w, nil
 }
@@ -201,6 +201,10 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 		}
 		return fmt.Sprintf("%s is not blocked: %s been allowlisted%s since %s%s", subject, by, on(d.By), control.FormatClock(d.By.Since, now), deliveryNoticeOrDefault(d, now, seeMTALog))
 	case block.RuleCleared:
+		if d.Clear.IsDelisting() {
+			return fmt.Sprintf("%s is not blocked: its block was lifted%s %s%s",
+				subject, on(d.Clear), control.DescribeLift(d.Clear, now), deliveryNoticeOrDefault(d, now, seeMTALog))
+		}
 		hold := ""
 		if d.Clear.Until.Sub(now) > time.Second { // the end is rounded up to a whole second
 			hold = " and is exempt from automatic blocks until " + control.FormatClock(d.Clear.Until, now)

@@ -32,12 +32,16 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 	cleared := block.Decision{Rule: block.RuleCleared, Clear: &block.Entry{Kind: block.Clear, Origin: "mx1", Since: now.Add(-time.Minute), Until: now.Add(time.Hour)}}
 	old := cleared
 	old.Clear = &block.Entry{Kind: block.Clear, Origin: "mx2", Since: now.AddDate(0, 0, -2), Until: now.AddDate(0, 0, -1)}
+	lifted := cleared
+	lifted.Clear = &block.Entry{Kind: block.Clear, Origin: "mx2", Cause: block.Dictionary, Hits: 1, Since: now, Until: now}
 	for _, c := range []struct {
 		w    control.Why
 		want string
 	}{
 		{control.Why{Decision: cleared}, "198.18.1.165 is not blocked: it was unblocked at 02:09 and is exempt from automatic blocks until 03:10. Queued mail will arrive when the sending server retries, usually within an hour"},
 		{control.Why{Decision: old}, "198.18.1.165 is not blocked: it was unblocked on node mx2 at 02:10 on 2026-12-22. If its mail is being rejected, check the mail server's log"},
+		{control.Why{Decision: lifted}, "198.18.1.165 is not blocked: its block was lifted on node mx2 at 02:10 after it passed a trial. " +
+			"Queued mail will arrive when the sending server retries, usually within an hour"},
 		{control.Why{Waits: "is delayed until 02:17 because it tried to send mail to nonexistent recipients"},
 			"198.18.1.165 is delayed until 02:17 because it tried to send mail to nonexistent recipients. It will retry automatically. To admit it immediately, run: mxshieldctl allow add 198.18.1.165 --for 1d"},
 		{control.Why{}, "198.18.1.165 is not blocked: there is no evidence against it. If its mail is being rejected, check the mail server's log"},

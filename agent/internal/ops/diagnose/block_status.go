@@ -92,19 +92,26 @@ func (c *inquiry) senderEntries(p netip.Prefix, name string, known []string) []c
 	return list
 }
 
-// maxExplainedSenders limits how many blocked senders get a full explanation, because the history of each is read from
+// maxExplainedSenders limits how many senders get a full explanation, because the history of each is read from
 // disk.
 const maxExplainedSenders = 5
 
 func (c *inquiry) explainSenders() {
+	explained := 0
 	for i := range c.answer.Senders {
 		s := &c.answer.Senders[i]
 		if s.Blocked {
 			s.Undo = "mxshieldctl unblock " + control.ShortPrefix(s.Prefix)
 		}
-		if s.Why != nil || i >= maxExplainedSenders || !s.Blocked && len(c.answer.Senders) > 1 {
+
+		if !s.Blocked && len(c.answer.Senders) > 1 && c.liftOf(s.Prefix) == nil {
 			continue
 		}
+		explained++
+		if s.Why != nil || explained > maxExplainedSenders {
+			continue
+		}
+
 		if w, err := c.Blocklist.Why(s.Prefix); err != nil {
 			c.addNote("Details are unavailable for " + control.ShortPrefix(s.Prefix) + ": " + err.Error())
 		} else {

@@ -40,6 +40,9 @@ func (c *inquiry) findBlockedLogins(login string, isLocal bool) (f loginFindings
 	}
 	sources := c.Logins.LoginSources(func(key string) bool { return slices.Contains(keys, key) })
 	f.hasAccount, f.blockedOn = len(sources) > 0, map[netip.Prefix]string{}
+	for _, source := range sources {
+		c.noteLift(source)
+	}
 	prefixes := c.blockedAmong(sources)
 	for _, peer := range c.askPeersAboutLogin(keys) {
 		f.askedPeers = true
@@ -116,7 +119,7 @@ func (c *inquiry) concludeBlockedLogin(f *loginFindings) {
 		}
 		if by := w.Decision.By; by != nil && by.Cause == block.AuthBrute {
 			c.addNote(fmt.Sprintf("The failed logins may be those of another user or device at that IP address. "+
-				"`mxshieldctl why --long %s` on %.64s shows them, and the time of the next trial.", all[0], by.Origin))
+				"`mxshieldctl why --long %s` on %.64s shows them, and the trials on that node.", all[0], by.Origin))
 		}
 		if w.Decision.Scope == block.ScopeMX {
 			text += ". Only the port for incoming mail is closed, so logins on the other ports work"

@@ -387,3 +387,24 @@ func TestOwnDomainDetectedDespiteSlowLogSearch(t *testing.T) {
 		}
 	})
 }
+
+func TestDiagnosisMentionsALiftOnce(t *testing.T) {
+	sender := netip.MustParsePrefix("192.0.2.20/32")
+	accepted := &logsearch.Match{Time: now, Kind: maillog.Delivered}
+	for _, logs := range []logsearch.Result{{}, {Accepted: accepted}} {
+		service := newTestService(t, logs)
+		lift := block.Entry{Prefix: sender, Kind: block.Clear, Cause: block.Dictionary, Hits: 1}
+		if _, err := service.Blocklist.(fakeShield).Apply(lift, now); err != nil {
+			t.Fatal(err)
+		}
+
+		for _, query := range []string{"192.0.2.20", "partner.example", "anna@partner.example"} {
+			answer := service.Diagnose(t.Context(), query)
+			got := answer.Words + " " + strings.Join(answer.Notes, " ")
+			const want = "The block of 192.0.2.20 was lifted at 10:30 after it passed a trial."
+			if strings.Count(got, want) != 1 {
+				t.Errorf("Diagnose(%s) = %q, want it to contain %q once", query, got, want)
+			}
+		}
+	}
+}

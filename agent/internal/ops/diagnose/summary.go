@@ -128,6 +128,11 @@ func (c *inquiry) concludeFromFindings() {
 			return
 		}
 	}
+	for _, s := range c.answer.Senders {
+		if s.Why != nil {
+			c.noteLift(s.Prefix)
+		}
+	}
 	switch {
 	case rejected != nil && (passed == nil || !rejected.Time.Before(passed.Time)):
 		c.answer.Result = control.ResultRefused
@@ -170,6 +175,10 @@ func (c *inquiry) lastUnblock(rejected *control.LogMatch) (sender netip.Prefix, 
 
 // unblockedText returns the summary for a sender that was recently unblocked or allowlisted.
 func (c *inquiry) unblockedText(sender netip.Prefix, at time.Time) string {
+	if lift := c.liftOf(sender); lift != nil {
+		return fmt.Sprintf("%s. %s %s", c.notBlockedText(), c.liftText(sender, lift), control.RetryNotice)
+	}
+
 	subject, action := control.ShortPrefix(sender), "unblocked"
 	if subject == c.answer.About {
 		subject = "it"
@@ -178,6 +187,25 @@ func (c *inquiry) unblockedText(sender netip.Prefix, at time.Time) string {
 		action = "allowlisted"
 	}
 	return fmt.Sprintf("%s: %s was %s at %s. %s", c.notBlockedText(), subject, action, control.FormatClock(at, c.now), control.RetryNotice)
+}
+
+// liftOf returns the lift that has ended the block of a client, or nil.
+func (c *inquiry) liftOf(client netip.Prefix) *block.Entry {
+	if e := c.Blocklist.Decide(client).Clear; e != nil && e.IsDelisting() {
+		return e
+	}
+	return nil
+}
+
+func (c *inquiry) liftText(client netip.Prefix, lift *block.Entry) string {
+	return fmt.Sprintf("The block of %s was lifted %s.", control.ShortPrefix(client), control.DescribeLift(lift, c.now))
+}
+
+// noteLift adds a note if a lift has ended the block of a client.
+func (c *inquiry) noteLift(client netip.Prefix) {
+	if lift := c.liftOf(client); lift != nil {
+		c.addNote(c.liftText(client, lift))
+	}
 }
 
 // delayedSender returns a sender whose connections are being delayed by flood protection, and the reason.

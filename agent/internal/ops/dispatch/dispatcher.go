@@ -63,6 +63,9 @@ func (d *Dispatcher) OnBlock(x *engine.Decision, now time.Time) {
 // OnExempt counts a source that was exempted from a block, for the weekly summary notification.
 func (d *Dispatcher) OnExempt() { d.opts.Alerts.RecordExemption() }
 
+// OnLift counts a lifted block for the weekly summary.
+func (d *Dispatcher) OnLift() { d.opts.Alerts.RecordLift() }
+
 // OnReset discards the spam complaints about sources that were unblocked.
 func (d *Dispatcher) OnReset(list []netip.Prefix) { d.opts.Complaints.Forget(list) }
 

@@ -312,6 +312,9 @@ func (c *Collector) RecordBlock(v *score.Verdict, e *block.Entry, mayBeLegitimat
 // RecordExemption counts a source that would have been blocked but is exempt.
 func (c *Collector) RecordExemption() { c.Notifier.AddCounts(WeeklyCounts{Exempted: 1}) }
 
+// RecordLift counts a block that the engine has lifted.
+func (c *Collector) RecordLift() { c.Notifier.AddCounts(WeeklyCounts{Lifted: 1}) }
+
 // RecordUnblock updates the weekly summary after an unblock. Automatic blocks that an operator removed are counted as
 // false positives. For a self-service delisting, the sender's address is recorded instead.
 func (c *Collector) RecordUnblock(r *block.Result) {

@@ -15,9 +15,10 @@ const weeklySummaryHour = 7
 
 // WeeklyCounts holds the totals of a period.
 type WeeklyCounts struct {
-	Dropped   uint64 `json:"dropped"` // packets dropped
-	Blocked   uint64 `json:"blocked"` // sources blocked by this host
-	Unblocked uint64 `json:"let_in"`  // sources unblocked by an operator (false positives)
+	Dropped   uint64 `json:"dropped"`          // packets dropped
+	Blocked   uint64 `json:"blocked"`          // sources blocked by this host
+	Unblocked uint64 `json:"let_in"`           // sources unblocked by an operator (false positives)
+	Lifted    uint64 `json:"lifted,omitempty"` // blocks that the engine has lifted
 	// Exempted counts the sources that scored high enough for a block but were exempt from blocking. Each source is
 	// counted at most once an hour.
 	Exempted uint64 `json:"spared"`
@@ -29,8 +30,9 @@ func (c *WeeklyCounts) add(more WeeklyCounts) {
 	c.Dropped += more.Dropped
 	c.Blocked += more.Blocked
 	c.Unblocked += more.Unblocked
+	c.Lifted += more.Lifted
 	c.Exempted += more.Exempted
-	c.SelfDelisted = append(c.SelfDelisted, more.SelfDelisted...)
+	c.SelfDelisted = slices.Compact(append(c.SelfDelisted, more.SelfDelisted...)) // one request can make two lifts
 }
 
 // A period holds the counts of one day. In a state file of a release up to 0.4.0, it covers up to a week.
@@ -68,7 +70,8 @@ func sum(periods []period, now time.Time, next string, dryRun bool) control.Summ
 	}
 	s := control.Summary{
 		Since: periods[0].Since.UTC(), Now: now.UTC(), DryRun: dryRun, NextStep: Sanitize(next, maxLineLength),
-		Dropped: c.Dropped, Blocked: c.Blocked, Unblocked: c.Unblocked, Exempted: c.Exempted, SelfDelisted: append([]string{}, c.SelfDelisted...),
+		Dropped: c.Dropped, Blocked: c.Blocked, Unblocked: c.Unblocked, Lifted: c.Lifted, Exempted: c.Exempted,
+		SelfDelisted: append([]string{}, c.SelfDelisted...),
 	}
 	blocked := "blocked"
 	if dryRun {
@@ -79,6 +82,7 @@ func sum(periods []period, now time.Time, next string, dryRun bool) control.Summ
 		formatQuantity(c.Dropped, "packet", "packets") + " dropped",
 		formatQuantity(c.Blocked, "client", "clients") + " " + blocked,
 		FormatCount(c.Unblocked) + " manually unblocked (false positives)",
+		formatQuantity(c.Lifted, "block", "blocks") + " lifted automatically (the client proved legitimate)",
 		FormatCount(c.Exempted) + " exempted (reached the threshold, but were not blocked)",
 	}
 	if len(c.SelfDelisted) > 0 {

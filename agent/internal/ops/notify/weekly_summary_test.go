@@ -72,3 +72,11 @@ func TestSummaryIncludesCountsOfEarlierRelease(t *testing.T) {
 		t.Errorf("due: %t, subject: %q", due, m.Subject)
 	}
 }
+
+func TestSummaryCountsLifts(t *testing.T) {
+	day := period{WeeklyCounts: WeeklyCounts{Lifted: 2}}
+	got := sum([]period{day, day}, time.Time{}, "", false)
+	if got.Lifted != 4 || !strings.Contains(strings.Join(got.Lines, "\n"), "4 blocks lifted") {
+		t.Errorf("summary = %+v, want 4 lifted blocks in its field and its text", got)
+	}
+}

@@ -1,0 +1,45 @@
+package control
+
+import (
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// Probation describes the trials that this node gives a blocked client.
+type Probation struct {
+	Trials int `json:"trials"` // number of trials during this block
+	// LastOutcome is the outcome of the latest trial: `running`, `passed`, `failed` (its budget was used up) or `expired`
+	// (its period ended). It is empty if no outcome is on record.
+	LastOutcome string    `json:"last_outcome,omitempty"`
+	LastEnd     time.Time `json:"last_end,omitzero"` // end of the latest trial; in the future while it is running
+	Next        time.Time `json:"next,omitzero"`     // earliest start of the next trial; zero if one is running or none will follow
+}
+
+// DescribeLift returns when and why a lift has ended a block, such as "at 12:05 after it passed a trial".
+func DescribeLift(lift *block.Entry, now time.Time) string {
+	// These lifts can have two reasons, and only the node that made one knows which.
+	mayBeDelisted := lift.Cause == block.DNSBL && lift.Scope == block.ScopeNone
+	mayBeProxy := lift.Cause == block.ProtocolAbuse
+
+	reason := "after it passed a trial"
+	switch {
+	case lift.SelfService():
+		reason = "through the self-service page"
+	case (mayBeDelisted || mayBeProxy) && lift.Reason != "":
+		reason = "(" + lift.Reason + ")"
+	case mayBeDelisted:
+		reason = "after its DNSBL listing ended or it passed a trial"
+	case mayBeProxy:
+		reason += " or was recognized as a proxy"
+	}
+	return "at " + FormatClock(lift.Since, now) + " " + reason
+}
+
+// IsLift reports whether the record is about an unblock that no operator has made.
+func (a *Audit) IsLift() bool {
+	isLocal := a.Who == "agent" || a.Who == "the blocked sender" || a.Who == "the check of the blocked sender"
+	isFromPeer := strings.HasPrefix(a.Who, "node ") && a.Detail != "" // an operator's comment is not replicated
+	return a.Action == "unblock" && (isLocal || isFromPeer)
+}
