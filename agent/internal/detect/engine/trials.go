@@ -117,7 +117,7 @@ func (e *Engine) observeInTrial(b *trials.Block, event *maillog.Event) {
 	case weight > 0 || offence.Points > 0:
 		e.opts.Trials.Charge(b, offence, e.at.Now)
 	case e.opts.Trials.Pass(b, event, e.at.Now):
-		e.passTrial(b.Client, event)
+		e.passTrial(b, event)
 	}
 }
 
@@ -138,13 +138,21 @@ func (e *Engine) chargeAfterLift(event *maillog.Event) {
 	e.opts.Trials.ChargeAfterLift(client, relapse, event.Count, now)
 }
 
-func (e *Engine) passTrial(client netip.Prefix, event *maillog.Event) {
+func (e *Engine) passTrial(b *trials.Block, event *maillog.Event) {
 	reason := "client whose mail was accepted on probation"
 	if event.Kind == maillog.AuthSuccess {
 		reason = "client that logged in on probation"
 	}
 	by := e.opts.Table.Decide(singleAddress(event.Source), e.at.Now).By
-	if by != nil && isScored(by) && e.lift(client, by.Cause, reason) {
-		Delisted(client).apply(e)
+	if by == nil || !isScored(by) {
+		return
+	}
+
+	cause := by.Cause
+	if b.NeedsLogin {
+		cause = block.AuthBrute
+	}
+	if e.lift(b.Client, cause, reason) {
+		Delisted(b.Client).apply(e)
 	}
 }

@@ -51,8 +51,10 @@ func (in Delisted) apply(e *Engine) {
 	e.opts.History.HalveScore(client, now)
 
 	var lifted *block.Entry
+	remaining := e.opts.Table.CoveringBlocks(client, now)
 	for _, b := range e.opts.Table.CoveringEntries(client) {
-		if isScored(&b) && (lifted == nil || cmp.Or(b.Until.Compare(lifted.Until), b.Since.Compare(lifted.Since)) > 0) {
+		hasEnded := isScored(&b) && !slices.Contains(remaining, b)
+		if hasEnded && (lifted == nil || cmp.Or(b.Until.Compare(lifted.Until), b.Since.Compare(lifted.Since)) > 0) {
 			lifted = &b
 		}
 	}
