@@ -370,3 +370,30 @@ func TestTemplateFormattingFunctions(t *testing.T) {
 		}
 	}
 }
+
+func TestAnswerPageShowsTrialsAndLifts(t *testing.T) {
+	blocked := &control.Why{Decision: block.Decision{Drop: true}, Parole: "the last trial failed"}
+	lifted := &control.Why{
+		Decision: block.Decision{Clear: &block.Entry{Kind: block.Clear, Cause: block.Dictionary}},
+		Evidence: &control.Evidence{Words: "0 messages accepted"},
+		History:  []control.Audit{{Who: "agent", Action: "unblock"}},
+	}
+	for want, answer := range map[string]*control.Answer{
+		"<dd>the last trial failed": {Result: control.ResultBlocked, Senders: []control.AskSender{{Blocked: true, Why: blocked}}},
+		"has been lifted":           {Result: control.ResultFree, LetIn: time.Now(), Senders: []control.AskSender{{Why: lifted}}},
+	} {
+		var page strings.Builder
+		if err := templates.ExecuteTemplate(&page, "answer", pageData{Answer: newAnswerView(answer, visitor{})}); err != nil {
+			t.Fatal(err)
+		}
+
+		if !strings.Contains(page.String(), want) {
+			t.Errorf("page = %s, want it to contain %q", &page, want)
+		}
+		for _, unwanted := range []string{"0 messages accepted", "unblocked"} {
+			if strings.Contains(page.String(), unwanted) {
+				t.Errorf("page = %s, want it without %q", &page, unwanted)
+			}
+		}
+	}
+}

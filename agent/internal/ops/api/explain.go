@@ -117,8 +117,8 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 			w.EnforcedBy = enforcingPeers(h.opts.Table, h.opts.Cluster, p, now)
 		}
 		w.AddPassWarning(off != nil, h.opts.Config.DryRun)
+		h.addProbation(&w, now)
 		if p.Bits() >= h.opts.Config.SourceOf(p.Addr()).Bits() {
-			w.Parole = h.explainProbation(p.Addr(), now)
 			w.Page = h.opts.Page.Link(p.Addr(), w.Decision.Until)
 		}
 		everywhere := ""

@@ -1,0 +1,47 @@
+package api
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+func TestProbationShowsLastAndNextTrial(t *testing.T) {
+	now := time.Date(2026, 12, 28, 12, 0, 0, 0, time.UTC)
+	next := now.Add(time.Hour)
+	end := control.LocalTime(now)
+	for _, c := range []struct {
+		outcome    trials.Outcome
+		name, text string
+		next       time.Time
+	}{
+		{0, "", "the next trial is allowed", next},
+		{trials.Running, "running", "a trial is running until " + end, time.Time{}},
+		{trials.Expired, "expired", "the last trial ended at " + end + " without an accepted message", next},
+		{trials.Failed, "failed", "the last trial failed at " + end + " (50 points against a budget of 50, most recently for unknown", next},
+		{trials.Passed, "passed", "the client passed its last trial at " + end, next},
+	} {
+		var p engine.Probation
+		p.Until = now.AddDate(0, 0, 1)
+		p.Next = next
+		p.Last = trials.Trial{Outcome: c.outcome, End: now, Points: 50, Offence: maillog.UnknownRecipient}
+
+		want := control.Probation{LastOutcome: c.name, LastEnd: now, Next: c.next}
+		if got := probationFields(&p); *got != want {
+			t.Errorf("fields = %+v, want %+v", *got, want)
+		}
+
+		text := describeLastTrial(&p) + describeNextTrial(&p, false, now)
+		if !strings.HasPrefix(text, c.text) {
+			t.Errorf("text = %q, want it to start with %q", text, c.text)
+		}
+		if !c.next.IsZero() && !strings.Contains(text, control.LocalTime(next)) {
+			t.Errorf("text = %q, want the time of the next trial in it", text)
+		}
+	}
+}
