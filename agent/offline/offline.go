@@ -249,7 +249,7 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 		w.AddPassWarning(true, false)
 	}
 	if d.Drop {
-		w.Unblock = fmt.Sprintf("run `mxshieldctl unblock %s` to lift the block immediately; the agent records the change at its next start", control.ShortPrefix(p))
+		w.Unblock = fmt.Sprintf("run `mxshieldctl unblock %s` to end the block immediately; the agent records the change at its next start", control.ShortPrefix(p))
 	}
 	return w, nil
 }

@@ -54,11 +54,11 @@ var exampleClaims = []claim{
 		not counted
 		activity 1 message accepted (last on 2026-12-28)
 		DNS PTR lookup failed temporarily
-		probation the next trial is allowed at 2026-12-28 04:35:36 UTC; an accepted message in a trial (1
-		connection) lifts the block
+		probation the next trial is allowed at 2026-12-28 04:35:36 UTC; an accepted message in a trial
+		lifts the block
 		history 2026-12-28 04:20:36 UTC block 198.51.100.7/32 by agent ("dictionary attack: 15 unknown recipients, 1
 		message accepted, in 1 s")
-		unblock run mxshieldctl unblock 198.51.100.7 to lift the block immediately, reset the score to 0 and start a
+		unblock run mxshieldctl unblock 198.51.100.7 to end the block immediately, reset the score to 0 and start a
 		1h grace period without automatic blocks (see --hold)`,
 		whyExampleStart, elapse(time.Second), atOnce(5, newUnknownRcpt), blockCloses(block.ScopeMX), blockLasts(3*day),
 		showsEvidence("15 unknown recipients, 1 message accepted, in 1 s\ndictionary attack, 106 points: "+
