@@ -5,6 +5,7 @@ import (
 	"math"
 	"net/netip"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -260,6 +261,20 @@ func TestUnusedOfferCostsNoTrial(t *testing.T) {
 	x.wantBlocked(client, false)
 	if want := []trials.Offer{{Addr: addr(client)}}; !slices.Equal(out.Trials.Offers, want) {
 		t.Errorf("the lift leads to %+v, want the withdrawal %+v", out.Trials.Offers, want)
+	}
+}
+
+func TestMessageInATrialIsCountedWithoutCredit(t *testing.T) {
+	x := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	x.connect(client, 1)
+	x.log(maillog.Delivered, client)
+
+	standing := x.standing(addr(client))
+	if text := standing.Evidence.Describe(); !strings.Contains(text, "1 message accepted") {
+		t.Errorf("the evidence is %q, want 1 message accepted", text)
+	}
+	if standing.HasAcceptedMail() {
+		t.Error("the client has mail credit, want none")
 	}
 }
 

@@ -105,7 +105,11 @@ func (e *Engine) isChargedRetry(event *maillog.Event) bool {
 func (e *Engine) observeInTrial(b *trials.Block, event *maillog.Event) {
 	e.out.InTrial = true
 	offence := trials.Offence{Event: event, IsNewLogin: e.opts.History.IsNewLoginName(event)}
-	offence.Points = e.observe(event)
+	if event.Kind == maillog.Delivered {
+		e.opts.History.CountMessage(event) // credit would exempt the client from feeds
+	} else {
+		offence.Points = e.observe(event)
+	}
 
 	weight := e.opts.Config.Weights[event.Kind]
 	if event.Kind == maillog.DNSBLReject {

@@ -12,7 +12,7 @@ import (
 // credit, and its recipients are not treated as local.
 func (s *Scorer) observeCredit(k sourceKey, h uint64, e *maillog.Event, at, now uint32) {
 	if e.Submission && e.Kind != maillog.AuthSuccess {
-		s.countSubmission(k, h, e)
+		s.CountMessage(e)
 		return
 	}
 	s.site.sharedAddrs.observe(k, h, e, at, now)
@@ -50,12 +50,12 @@ func (s *Scorer) observeCredit(k sourceKey, h uint64, e *maillog.Event, at, now 
 	s.rules.creditMail(r, hist, n, decayFactor)
 }
 
-// countSubmission updates the message count of a source for the mail of an authenticated user.
-func (s *Scorer) countSubmission(k sourceKey, h uint64, e *maillog.Event) {
+// CountMessage updates the message count of a source for mail that earns no credit.
+func (s *Scorer) CountMessage(e *maillog.Event) {
 	if e.Kind != maillog.Delivered && !e.RevokesDelivery {
 		return
 	}
-	_, slot, found := s.sources.find(k, h)
+	slot, found := s.sources.lookup(s.keys.sourceKey(e.Source))
 	if !found {
 		return
 	}

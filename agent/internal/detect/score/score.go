@@ -186,7 +186,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 		return false
 	}
 	if e.RevokesDelivery && e.Submission {
-		s.countSubmission(k, h, e)
+		s.CountMessage(e)
 	} else if e.RevokesDelivery {
 		s.revokeCredit(k, h, at, nowSec)
 	}
