@@ -220,11 +220,12 @@ type shieldStateValue struct {
 }
 
 type shieldTrial struct {
-	_         structs.HostLayout
-	Until     uint64
-	Offers    uint32
-	IsOffer   uint16
-	IsDrained uint16
+	_             structs.HostLayout
+	Until         uint64
+	Offers        uint32
+	IsOffer       uint16
+	IsDrained     uint8
+	IsEstablished uint8
 }
 
 type shieldVisit struct {

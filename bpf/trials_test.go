@@ -79,6 +79,7 @@ func TestTrialAdmitsOnlyItsConnection(t *testing.T) {
 					client.expectVerdict(t, flags, PassHole)
 					other.expectVerdict(t, flags, blocked)
 				}
+				client.expectVerdict(t, tcpSYN, blocked) // a new connection from the same port needs an offer
 				(&blockedClient{l, prog, src, 0}).expectVerdict(t, tcpACK, blocked)
 
 				must(t, l.shield.AdmitTrial(client.peer(), 25, 0))

@@ -229,8 +229,8 @@ func TestEndedConnectionsAreReplacedUntilThePeriodEnds(t *testing.T) {
 	x.wantAdmitted(client, 2)
 	x.log(maillog.UnknownRecipient, client)
 
-	x.wantRevoked(x.wait(10*time.Minute-time.Second), 0)
-	x.wantRevoked(x.wait(time.Second), 4)
+	x.wantRevoked(x.wait(10*time.Minute-time.Second), 2) // the ended ones
+	x.wantRevoked(x.wait(time.Second), 2)
 	x.wantAdmitted(client, 0)
 	if got := x.probation().Last.Outcome; got != trials.Expired {
 		t.Errorf("the outcome is %d, want Expired", got)

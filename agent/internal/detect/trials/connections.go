@@ -211,14 +211,18 @@ func (s *Schedule) Open() (list []Connection) {
 	return list
 }
 
-// Release lets a client open another connection in place of c. It does not revoke c, which only seems to have ended if
-// the mail server runs on another host.
+// Release lets a client open another connection in place of c. It revokes c only after minMailTime, because c only
+// seems to have ended if the mail server runs on another host.
 func (s *Schedule) Release(client netip.Prefix, c Connection, now time.Time) {
 	a := s.active[client]
 	if a == nil {
 		return
 	}
 	delete(a.open, c)
+	if limit := now.Add(minMailTime); a.deadlines[c].After(limit) {
+		a.deadlines[c] = limit
+	}
+
 	if r, _ := s.records.get(client); r.last.isRunning(now) {
 		s.offer(a, &r, c.Peer.Addr())
 	}
