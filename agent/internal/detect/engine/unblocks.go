@@ -50,27 +50,35 @@ func (in Delisted) apply(e *Engine) {
 	client, now := netip.Prefix(in), e.at.Now
 	e.opts.History.HalveScore(client, now)
 
-	var lifted *block.Entry
-	remaining := e.opts.Table.CoveringBlocks(client, now)
-	for _, b := range e.opts.Table.CoveringEntries(client) {
-		hasEnded := isScored(&b) && !slices.Contains(remaining, b)
-		if hasEnded && (lifted == nil || cmp.Or(b.Until.Compare(lifted.Until), b.Since.Compare(lifted.Since)) > 0) {
-			lifted = &b
-		}
-	}
-	if lifted != nil {
+	if lifted := e.liftedBlock(client); lifted != nil {
 		b := e.trialBlock(client, lifted, now)
 		e.opts.Trials.RecordLift(&b, pastOf(e.standing(client.Addr()), b.Since), now)
 	}
 }
 
+// liftedBlock returns the longest block from scoring that would still apply to a client without its lifts, or nil.
+func (e *Engine) liftedBlock(client netip.Prefix) (longest *block.Entry) {
+	entries := e.opts.Table.CoveringEntries(client)
+	for _, b := range entries {
+		isLifted := slices.ContainsFunc(entries, func(c block.Entry) bool { return c.IsDelisting() && c.Cancels(&b) })
+		isUnblocked := slices.ContainsFunc(entries, func(c block.Entry) bool { return !c.IsDelisting() && c.Cancels(&b) })
+		if !isScored(&b) || !isLifted || isUnblocked || !b.Until.After(e.at.Now) {
+			continue
+		}
+		if longest == nil || cmp.Or(b.Until.Compare(longest.Until), b.Since.Compare(longest.Since)) > 0 {
+			longest = &b
+		}
+	}
+	return longest
+}
+
 // resumeLiftedBlock makes a verdict end no later than the lifted block of its client, so that a pass does not leave
-// the client worse off.
+// the client worse off. An offence on ports that this block had left open is no relapse.
 func (e *Engine) resumeLiftedBlock(v *score.Verdict) {
-	until := e.opts.Trials.LiftedUntil(v.Prefix)
-	v.IsRelapse = v.List == 0 && until.After(e.at.Now)
-	if v.IsRelapse && v.Until.After(until) {
-		v.Until = until
+	lifted := e.liftedBlock(v.Prefix)
+	v.IsRelapse = lifted != nil && v.List == 0 && v.Scope <= lifted.Scope
+	if v.IsRelapse && v.Until.After(lifted.Until) {
+		v.Until = lifted.Until
 	}
 }
 

@@ -24,8 +24,20 @@ func TestLiftThatEndsNothingIsNotRecorded(t *testing.T) {
 	}
 
 	x.step(Delisted(prefix(client + "/32")))
-	if got := x.opts.Trials.LiftedUntil(prefix(client + "/32")); !got.IsZero() {
-		t.Errorf("LiftedUntil = %v, want the zero time", got)
+	if x.opts.Trials.WasLiftedByLogin(prefix(client+"/32"), x.now) {
+		t.Error("the schedule has recorded a lift, want none")
+	}
+}
+
+func TestBruteForceAfterALiftOfPort25IsANewBlock(t *testing.T) {
+	x := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	x.connect(client, 1)
+	x.log(maillog.Delivered, client)
+	x.wait(2 * day)
+
+	x.repeatUntilBlocked(maillog.AuthFailure, client)
+	if got := x.probation().Until.Sub(x.now); got != 6*day {
+		t.Errorf("the block lasts %s, want six days, as without the lift", got)
 	}
 }
 
