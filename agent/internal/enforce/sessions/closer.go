@@ -175,7 +175,7 @@ func (cl *Closer) scan(ports []uint16) bool {
 		if isBlocked[i] && cl.closings[s.ID] == nil {
 			cl.closings[s.ID] = &closing{Session: s}
 		}
-		if c := cl.closings[s.ID]; c != nil && (isBlocked[i] || c.isRequested) && !isSelected[s.ID] {
+		if c := cl.closings[s.ID]; c != nil && (isBlocked[i] || c.isStillRequested(&s, start)) && !isSelected[s.ID] {
 			isSelected[s.ID] = true
 			if c.start.Before(start) { // otherwise Close has seen a later state
 				selected = append(selected, s)

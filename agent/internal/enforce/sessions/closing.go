@@ -63,6 +63,7 @@ type closing struct {
 	lastBusy   time.Time
 	quietSince time.Time // first of the scans in which the server was not busy and nothing changed
 	replies    int       // scans that found new replies
+	repliedAt  time.Time // scan that found a reply which checkPipelining has not reported yet
 	owesReply  bool      // the server has not replied since it was busy
 }
 
@@ -76,7 +77,6 @@ func (c *closing) update(s *Session, process bpf.ProcessState, now time.Time) ne
 	}
 
 	if hasReplied {
-		c.replies++
 		c.owesReply = false
 	}
 	isBusy := s.isServerBusy(process)
@@ -88,8 +88,7 @@ func (c *closing) update(s *Session, process bpf.ProcessState, now time.Time) ne
 		c.quietSince = now
 	}
 
-	// One reply proves nothing, because a client may send a message with BDAT before its recipients are answered.
-	isPipelining := isBusy && hasReplied && c.replies > 1
+	isPipelining := c.checkPipelining(isBusy, hasReplied, now)
 	mayHaveMessage := s.BytesReceived >= minMessageBytes
 	isIdle := !isBusy && now.Sub(c.quietSince) > c.settleTime()
 	isJustAnswered := s.HasUnackedData && now.Sub(c.lastBusy) < ackTime
@@ -104,6 +103,30 @@ func (c *closing) update(s *Session, process bpf.ProcessState, now time.Time) ne
 		return needsReply
 	}
 	return needsNothing
+}
+
+// checkPipelining reports whether the server is still busy settleTime after a reply, once for each reply. The first one
+// proves nothing, because a client may send a message with BDAT before its recipients are answered.
+func (c *closing) checkPipelining(isBusy, hasReplied bool, now time.Time) bool {
+	if hasReplied {
+		c.replies++
+	}
+	if hasReplied && c.replies > 1 && c.repliedAt.IsZero() {
+		c.repliedAt = now
+	}
+
+	isPipelining := isBusy && !c.repliedAt.IsZero() && now.Sub(c.repliedAt) >= settleTime
+	if isPipelining || !isBusy {
+		c.repliedAt = time.Time{}
+	}
+	return isPipelining
+}
+
+// isStillRequested reports whether a session that flood control has selected must still be closed. It need not be if
+// the flood has ended, so that the filter passes its data again.
+func (c *closing) isStillRequested(s *Session, now time.Time) bool {
+	hasNewData := s.BytesReceived > c.BytesReceived+1 // a FIN counts as a byte
+	return c.isRequested && (!hasNewData || now.Sub(c.start) < time.Second)
 }
 
 // settleTime returns how long the session must be quiet until the server counts as idle. Even 0 takes a second scan,

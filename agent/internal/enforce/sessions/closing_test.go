@@ -63,8 +63,16 @@ func TestNeedsOfAClosingSession(t *testing.T) {
 		{"error delay", 700, []scan{
 			{0, busy, 0, false, needsMessageReply},
 			{1, busy, 1, false, needsMessageReply},
-			{2, busy, 2, false, needsReply},
-			{60, busy, 3, false, needsNothing},
+			{2, busy, 2, false, needsMessageReply},
+			{2.5, busy, 2, false, needsReply},
+			{60, busy, 3, false, needsMessageReply},
+			{60.5, busy, 3, false, needsNothing},
+		}},
+		{"BDAT, and the server is busy for a moment after its last reply", 500, []scan{
+			{0, busy, 0, false, needsMessageReply},
+			{1, busy, 1, false, needsMessageReply},
+			{90, busy, 2, true, needsMessageReply},
+			{91, waiting, 2, true, needsMessageReply},
 		}},
 		{"tarpit before any message", 80, []scan{
 			{0, busy, 0, false, needsReply},
@@ -172,4 +180,10 @@ func TestEndOfABlockReleasesItsSessionsUnlessTheirCloseWasRequested(t *testing.T
 	must(t, err)
 	cl.Close(&list[0])
 	wantDrained("after Close", true)
+
+	cl.closings[list[0].ID].start = time.Now().Add(-time.Minute)
+	_, err = client.Write([]byte("RSET\r\n"))
+	must(t, err)
+	eventually(t, "data that passes the filter ends the closing", func() bool { return !cl.scan(ports) })
+	wantDrained("after the flood", false)
 }
