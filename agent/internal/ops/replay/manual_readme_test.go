@@ -48,7 +48,7 @@ var readmeClaims = []claim{
 		branch(dictionaryAttack, elapse(14*time.Minute), mailTo("anna"), blockIsLifted(false)),
 		branch(dictionaryAttack, elapse(15*time.Minute), mailTo("anna"), blockIsLifted(true)),
 		branch(bruteForceAttack, elapse(15*time.Minute), loginAs("anna"), blockIsLifted(true))),
-	says(`The first trial is due after 15 minutes, and each failed one doubles the pause, up to 16 hours.`,
+	says(`The first trial is due after 15 minutes, and a failed one normally doubles the pause, up to 16 hours.`,
 		dictionaryAttack, every(time.Minute, 51*60, failedSession), blockHasTrials(15, 30, 60, 2*60, 4*60, 8*60, 16*60, 16*60)),
 	says(`Failed logins can block a shared IP address and lock out its users, unless about five or more users log in
 		from it.`,
