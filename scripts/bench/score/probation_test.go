@@ -69,6 +69,8 @@ func TestProbesReplaceOnlyDroppedSessions(t *testing.T) {
 	want := []string{
 		line(1, "postfix/smtpd[1]: connect"),
 		line(1, "postfix/smtpd[1]: NOQUEUE: reject"),
+		line(1, "postfix/smtpd[1]: NOQUEUE: reject"),
+		line(1, "postfix/smtpd[1]: NOQUEUE: reject"),
 		line(2, "postfix/smtpd[7]: connect"),
 		line(3, "postfix/submission/smtpd[1]: connect"),
 		line(3, "dovecot: imap-login: Login"),

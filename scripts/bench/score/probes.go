@@ -8,19 +8,19 @@ import (
 )
 
 // The agent learns of a blocked client's connection attempts from the kernel, but replay sees only those in the log.
-// The log therefore gets a probe for each dropped connection: a connect and a DNSBL rejection with the same timestamp.
+// The log therefore gets a probe for each dropped connection: a connect and three DNSBL rejections with the same timestamp.
 // If replay reports a trial at that time, the next round admits the real session in place of the probe. When the
 // simulation has settled, no probe is a trial.
 //
 // The real session cannot serve as the probe, because replay also scores the lines that a block would have prevented. A
-// DNSBL rejection is not scored. It does fail a trial, so one round predicts all trials of a client that keeps failing.
+// DNSBL rejection is not scored. Three fail a trial, so one round predicts all trials of a client that keeps failing.
 
 const probeRejection = "postfix/smtpd[1]: NOQUEUE: reject: RCPT from unknown[%s]: 554 5.7.1 Service unavailable; " +
 	"Client host [%[1]s] blocked using probe.example.net; from=<s@example.net> to=<u0@example.org> proto=ESMTP helo=<example.net>"
 
 // withProbes merges the lines for the attempts into a log. Both must be in chronological order.
 func withProbes(lines []string, attempts []blockedAttempt) []string {
-	merged := make([]string, 0, len(lines)+2*len(attempts))
+	merged := make([]string, 0, len(lines)+4*len(attempts))
 	for _, a := range attempts {
 		header := traffic.LineHeader(a.at)
 		for len(lines) > 0 && lines[0] < header { // timestamps sort as text
@@ -33,7 +33,8 @@ func withProbes(lines []string, attempts []blockedAttempt) []string {
 			merged = append(merged, header+connectLine(a))
 		}
 		if !a.isTrial {
-			merged = append(merged, header+fmt.Sprintf(probeRejection, a.addr))
+			rejection := header + fmt.Sprintf(probeRejection, a.addr)
+			merged = append(merged, rejection, rejection, rejection)
 		}
 	}
 	return append(merged, lines...)

@@ -113,7 +113,7 @@ func (e *Engine) observeInTrial(b *trials.Block, event *maillog.Event) {
 
 	weight := e.opts.Config.Weights[event.Kind]
 	if event.Kind == maillog.DNSBLReject {
-		offence.Points = weight // the scorer waits for a confirmation
+		offence.Points = weight * float64(event.Count) // the scorer waits for a confirmation
 	}
 
 	switch {
