@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -35,13 +36,18 @@ func (m *floodModel) shouldDrop(source netip.Prefix, scope uint8, now, hz uint64
 	if group == nil || now >= group.until || m.known[source] {
 		return false
 	}
-	limit := group.limits[PriorityNormal]
+	priority := PriorityNormal
 	for _, p := range []netip.Prefix{networkPrefix(source), source} {
 		if v := m.priorities[p]; now < v.Until {
-			limit = group.limits[v.Priority]
+			priority = Priority(v.Priority)
 		}
 	}
+	limit := group.limits[priority]
+	isRepeated := slices.Contains(m.attempts[source], now/hz)
 	weight := m.recordAttempt(source, now/hz)
+	if priority < PriorityNormal && (!isRepeated || limit.Queue > 0) {
+		weight = max(weight, 1)
+	}
 	drawn := float64(m.admissionHash(source, now/hz)) / (1 << 32)
 	switch {
 	case weight == 0 || limit.Retries == 0:
@@ -56,7 +62,7 @@ func (m *floodModel) shouldDrop(source netip.Prefix, scope uint8, now, hz uint64
 // recordAttempt returns the weight of a SYN: the sum of the weights of the seconds since the previous one.
 func (m *floodModel) recordAttempt(source netip.Prefix, second uint64) (weight float64) {
 	tries := m.attempts[source]
-	if n := len(tries); n > 0 && second-tries[n-1] <= min(tries[n-1]-tries[0]+4, 128) {
+	if n := len(tries); n > 0 && second-tries[n-1] <= min(tries[n-1]-tries[0]+7, 128) {
 		for waited := tries[n-1] - tries[0] + 1; waited <= second-tries[0]; waited++ {
 			if waited <= 15 {
 				weight += float64(2*waited + 1)
@@ -95,7 +101,7 @@ func splitMix(x uint64) uint64 {
 func (l *admissionFixture) admitMX(t testing.TB, share float64, d time.Duration) {
 	t.Helper()
 	must(t, l.shield.Admit(ScopeMX, share, 1, time.Now().Add(d))) // the queue limit is never reached
-	limit := AdmissionLimit{Share: share, Retries: math.MaxInt}
+	limit := AdmissionLimit{Share: share, Queue: 1, Retries: math.MaxInt}
 	l.syncFloodModel(ScopeMX, [Priorities]AdmissionLimit{limit, limit, limit})
 }
 

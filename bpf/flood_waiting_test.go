@@ -48,6 +48,21 @@ func TestPriorityAdmitsRetransmissionsUpToLimit(t *testing.T) {
 	}
 }
 
+func TestPriorityAppliesToAnyScheduleAndToParallelConnections(t *testing.T) {
+	const server = "192.0.2.1"
+	l := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
+	l.setPriority(t, netip.MustParsePrefix(server+"/32"), PriorityHighest, time.Minute)
+	limits := onlyMailServers(100)
+	limits[PriorityHighest].Queue = 50
+	for _, pause := range []uint64{6, 18} {
+		l.advanceClock(pause * l.model.hz)
+		l.admitByPriority(t, ScopeMX, limits, 10*time.Second)
+		for range 5 {
+			l.expect(t, PassNotBlocked, synPacket(server))
+		}
+	}
+}
+
 // Clients that began to wait together retransmit together, so a high share must not let them exceed the limit.
 func TestEveryRetransmissionCountsTowardsLimit(t *testing.T) {
 	l := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")

@@ -9,7 +9,7 @@
  * reported. The weight grows with the time that the client has waited; see waiting.h. Known senders are always
  * admitted.
  *
- * A high priority and a weight apply only to retransmissions. They can admit many clients at once, so the agent limits
+ * A high priority and a weight apply only to clients that have waited. They can admit many at once, so the agent limits
  * them in one of two ways:
  *
  * - If the MTA has an accept queue, no unknown client is admitted while that queue is too long; see backlog.h.
@@ -142,7 +142,7 @@ static __always_inline int should_drop_unknown_client(void *ctx, const struct pa
 	volatile struct admission_group *group;
 	struct state_value *st;
 	struct retry retry;
-	__u32 zero = 0, drawn, plain_share;
+	__u32 zero = 0, drawn, plain_share, priority;
 	__u64 source, second;
 	int admitted, favored;
 
@@ -158,11 +158,18 @@ static __always_inline int should_drop_unknown_client(void *ctx, const struct pa
 		return 0;
 
 	group = scope == SCOPE_MX ? &a->mx : &a->submission;
-	limit = &group->limits[priority_of(key, now) & (PRIORITIES - 1)];
+	priority = priority_of(key, now) & (PRIORITIES - 1);
+	limit = &group->limits[priority];
 	source = source_hash(key, st->strangers.secret);
 	second = now / jiffies_per_second;
 	drawn = admission_hash(source, second);
 	retry = record_syn(source, second);
+	/*
+	 * A high priority shows that the client has waited, whatever its schedule. It also admits the parallel connections
+	 * of a mail server, unless one spoofed source could use up the number of retransmissions that way.
+	 */
+	if (!retry.weight && priority < PRIORITY_NORMAL && (!retry.repeated || limit->queue))
+		retry.weight = 1;
 
 	plain_share = group->limits[PRIORITY_NORMAL].share;
 	favored = retry.weight && limit->retries;

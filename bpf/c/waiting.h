@@ -43,13 +43,13 @@ struct {
 
 /*
  * is_still_retrying reports whether a SYN at this time would continue the wait. TCP doubles the interval between
- * retransmissions, and old versions of Windows start with 3 seconds.
+ * retransmissions, and OpenBSD starts with 6 seconds.
  */
 static __always_inline int is_still_retrying(const struct wait *w, __u16 second)
 {
 	__u16 pause = second - w->last, waited = w->last - w->since;
 
-	return pause <= waited + 4 && pause <= MAX_PAUSE_SECONDS;
+	return pause <= waited + 7 && pause <= MAX_PAUSE_SECONDS;
 }
 
 /* eviction_rank is lowest for a wait that has ended, and next lowest for the oldest that has had a single SYN. */
