@@ -216,10 +216,10 @@ type Flood struct {
 	Served    int       `json:"served"`                // number of SMTP sessions that the MTA is serving
 	Waiting   int       `json:"waiting"`               // number of connections waiting for an MTA process
 	Strangers int       `json:"strangers"`             // number of served or waiting connections from unknown clients
-	Few       bool      `json:"few_sources,omitempty"` // whether a few addresses cause most of the load (not a flood)
+	Few       bool      `json:"few_sources,omitempty"` // whether a few addresses that may be proxies fill the server
 	Known     int       `json:"known"`                 // number of known senders, which are never delayed
 	Floods    uint64    `json:"floods"`                // floods detected since the agent started
-	Ended     uint64    `json:"ended"`                 // sessions closed during a flood because they stalled or exceeded a limit
+	Ended     uint64    `json:"ended"`                 // sessions closed by flood protection because they stalled or gave way to others
 	KeptOut   int       `json:"kept_out,omitempty"`    // number of waiting clients and networks that have the lowest priority
 }
 

@@ -230,7 +230,7 @@ func TestFloodEndsWhenAttackersAreBlocked(t *testing.T) {
 			r := newRig(t, lab.Options{ProcessLimit: 9}, "")
 			r.serveDNSRecords()
 			r.start()
-			bots := lab.Sources(lab.Attack4, 16)
+			bots := lab.Sources(lab.Attack4, 12)
 			r.startBots(bots, c.to, stayIdle)
 			var reasons []string
 			for _, a := range bots {

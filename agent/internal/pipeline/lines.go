@@ -123,6 +123,7 @@ func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time
 	p.loginNames.Observe(e)
 	p.opts.Containers.ObserveEvent(e)
 	p.opts.Proxies.ObserveEvent(e, now)
+	p.opts.Floods.ObserveEvent(e, now)
 	if p.opts.Config.Weights[e.Kind] > 0 || e.Kind == maillog.NoRDNS { // no_rdns is scored without a weight
 		p.opts.History.AddSample(p.opts.Config.SourceOf(e.Source), line)
 	}

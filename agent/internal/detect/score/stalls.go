@@ -7,7 +7,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A Stall is a session that flood control has closed because its client made no progress.
+// A Stall is a session that has kept a flooded server waiting without bringing mail.
 type Stall struct {
 	Source       netip.Addr
 	Submission   bool // the session was on a submission port

@@ -9,9 +9,9 @@ import (
 // This file detects that unknown clients are overloading the mail server, and that they have stopped.
 //
 // The mail server is full when all its processes are busy and its accept queue does not shrink. That is a flood if most
-// sessions belong to unknown clients. A flood is detected earlier if a sudden burst of unknown clients has sessions for
-// three quarters of the processes and does not shrink. The flood ends when, for 30 seconds, unknown clients have stayed
-// within their quotas and few of their sessions have stalled.
+// sessions belong to unknown clients and bring no mail. It need not be quite full if a sudden burst of them has
+// sessions for three quarters of the processes and does not shrink. The flood ends when, for 30 seconds, few sessions
+// have stalled, and unknown clients have brought mail or stayed within their quotas.
 //
 // A Detector takes no measurements and reads no clock. The caller passes in each sample and its time.
 
@@ -53,8 +53,9 @@ type Sample struct {
 	AwaitingReply         int  // accepted sessions that are waiting for the server's reply
 	RecentlyReplied       int  // accepted sessions in which the server replied recently
 	Queued                int  // connections in the accept queue
-	Full                  bool // whether a server that rejects excess clients is at or near its process limit
+	Full                  bool // whether the server is at or near its process limit, and rejects or queues further clients
 	UnknownClientSessions int  // accepted and queued sessions of unknown clients
+	OnlyBusy              bool // most sessions bring mail, or may still do so
 
 	// The following fields are needed only during a flood.
 	Held    [bpf.Priorities]int // UnknownClientSessions, by the priority with which they were admitted
@@ -128,7 +129,7 @@ func (d *Detector) isFloodStart(now time.Time, c Sample) bool {
 	}
 	d.lastUnknownClients = c.UnknownClientSessions
 	mostlyUnknown := 2*c.UnknownClientSessions > c.Accepted+c.Queued
-	return full && mostlyUnknown || d.congestedSamples == minCongestedSamples
+	return !c.OnlyBusy && (full && mostlyUnknown || d.congestedSamples >= minCongestedSamples)
 }
 
 // isCongested reports whether a sudden burst of unknown clients has sessions for most processes, and is not shrinking.
@@ -163,13 +164,13 @@ func (d *Detector) updateLimits(now time.Time, c Sample) {
 		}
 		share := d.shares[p].update(elapsed, change)
 		d.state.Limits[p] = d.admissionLimit(bpf.Priority(p), share, c)
-		continues = continues || unused < 0
+		continues = continues || unused < 0 && !c.OnlyBusy
 		admitsAll = admitsAll && share == 1
 	}
 	switch {
 	case continues:
 		d.quietSince, d.quietStalls = now, 0
-	case admitsAll && now.Sub(d.quietSince) >= floodEndDelay:
+	case (admitsAll || c.OnlyBusy) && now.Sub(d.quietSince) >= floodEndDelay:
 		d.Reset()
 	}
 }

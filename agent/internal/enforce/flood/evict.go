@@ -2,20 +2,13 @@ package flood
 
 import (
 	"cmp"
-	"net/netip"
 	"slices"
 	"time"
 )
 
-// This file selects the sessions to close during a flood.
+// This file selects the sessions to close.
 
 const (
-	maxSessionsPerUnknownClient = 2 // maximum number of concurrent sessions of an unknown client during a flood
-	// During a flood, a known sender may have minKnownSenderSessionLimit concurrent sessions, or one for every
-	// knownSenderProcessDivisor processes of the mail server, whichever is more.
-	minKnownSenderSessionLimit = 20
-	knownSenderProcessDivisor  = 10
-
 	// One stalled session per slowSessionDivisor processes may exceed its allowance by up to maxOverrun. A slow
 	// legitimate sender is therefore closed only if many sessions are slower or less likely to be legitimate.
 	slowSessionDivisor = 10
@@ -31,28 +24,26 @@ const (
 // sessionLimits holds the settings of a port group that determine which sessions are closed.
 type sessionLimits struct {
 	capacity      int
-	perClient     int     // concurrent sessions of an unknown client
 	maxLoad       float64 // see capacityPlan.max
 	rejectsExcess bool
 }
 
 // sessionLimits returns the limits that apply during a flood.
-func (d *Detector) sessionLimits(perClient int) sessionLimits {
-	return sessionLimits{capacity: d.state.Capacity, perClient: perClient, maxLoad: d.plan().max, rejectsExcess: d.RejectsExcess}
+func (d *Detector) sessionLimits() sessionLimits {
+	return sessionLimits{capacity: d.state.Capacity, maxLoad: d.plan().max, rejectsExcess: d.RejectsExcess}
 }
 
-// selectEvictions returns the sessions to close: those that have stalled, and those that exceed a limit. Only the first
-// kind is the client's fault.
-func (l sessionLimits) selectEvictions(all []*session, c Sample) (stalled, excess []*session) {
+// selectEvictions returns the sessions to close in a flood: those that have stalled, and those that take the room of known
+// senders. Only the first kind is the client's fault.
+func (l sessionLimits) selectEvictions(all []*session) (stalled, excess []*session) {
 	stalled = l.selectStalled(all)
 	rest := without(all, stalled)
-	excess = l.selectOverClientLimit(rest, c.Queued > 0 || c.Full)
 	if l.rejectsExcess || l.isQueueStuck(rest) {
 		stages := map[bool][]*session{} // postscreen and smtpd have separate limits
-		for _, s := range without(rest, excess) {
+		for _, s := range rest {
 			stages[s.screened] = append(stages[s.screened], s)
 		}
-		excess = slices.Concat(excess, l.selectOverTotal(stages[true]), l.selectOverTotal(stages[false]))
+		excess = slices.Concat(l.selectOverTotal(stages[true]), l.selectOverTotal(stages[false]))
 	}
 	return stalled, excess
 }
@@ -61,7 +52,7 @@ func (l sessionLimits) selectEvictions(all []*session, c Sample) (stalled, exces
 func (l sessionLimits) selectStalled(all []*session) (list []*session) {
 	var slow []*session
 	for _, s := range all {
-		isSilent := min(s.SinceLastReply, s.SinceReceived) >= maxSilence
+		isSilent := s.silence() >= maxSilence
 		switch {
 		case s.class != unknownClient || !s.isStalled():
 		case s.allowance < -maxOverrun, isSilent && s.name != serverName:
@@ -81,28 +72,24 @@ func (l sessionLimits) selectStalled(all []*session) (list []*session) {
 	return append(list, slow[kept:]...)
 }
 
-// selectOverClientLimit returns the sessions that exceed the limit per source. A source may keep up to twice as many if
-// they are transferring a message. The limit of a known sender applies only if other clients are waiting.
-func (l sessionLimits) selectOverClientLimit(all []*session, othersWait bool) (list []*session) {
-	accepted := map[netip.Prefix]int{}
+func (s *session) silence() time.Duration { return min(s.SinceLastReply, s.SinceReceived) }
+
+// selectIdle returns the sessions of known and exempt clients that give way to the given number of other clients. As
+// with unknown clients, a few idle ones may stay. An exempt client may be a proxy, whose slow sessions stay too.
+func selectIdle(all []*session, capacity, needed int) (list []*session) {
 	for _, s := range all {
-		if !s.Accepted || s.class == exemptClient || s.class == knownSender && !othersWait {
-			continue
-		}
-		limit := l.perClient
-		if s.class == knownSender {
-			limit = max(minKnownSenderSessionLimit, l.capacity/knownSenderProcessDivisor)
-		}
-		accepted[s.source]++
-		if n := accepted[s.source]; n > 2*limit || n > limit && !s.isBusy() {
+		isIdle := s.turn == clientTurn && s.silence() >= maxSilence
+		if s.class != unknownClient && isIdle || s.class == knownSender && s.isStalled() {
 			list = append(list, s)
 		}
 	}
-	return list
-}
 
-// isBusy reports whether a client is sending data or waiting for the mail server's reply.
-func (s *session) isBusy() bool { return s.SentData && s.IdleTime == 0 }
+	held := countBySource(all)
+	slices.SortFunc(list, func(a, b *session) int {
+		return cmp.Or(cmp.Compare(held[b.source], held[a.source]), cmp.Compare(a.allowance, b.allowance))
+	})
+	return list[:max(0, min(needed, len(list)-capacity/slowSessionDivisor))]
+}
 
 // isQueueStuck reports whether the accept queue holds up known senders. That is so if it hardly moves, and either has a
 // known sender in it or may have no room for one.
@@ -124,8 +111,9 @@ func (l sessionLimits) isQueueStuck(all []*session) bool {
 //
 //  1. Stalled sessions.
 //  2. Clients with the lowest priority.
-//  3. Clients that have not been greeted yet, the newest first, so that the others can finish.
-//  4. The sessions with the smallest allowance.
+//  3. Clients with the most sessions.
+//  4. Clients that have not been greeted yet, the newest first, so that the others can finish.
+//  5. The sessions with the smallest allowance.
 func (l sessionLimits) selectOverTotal(all []*session) []*session {
 	var candidates []*session
 	unknown := 0
@@ -138,10 +126,12 @@ func (l sessionLimits) selectOverTotal(all []*session) []*session {
 			candidates = append(candidates, s)
 		}
 	}
+	held := countBySource(all)
 	slices.SortFunc(candidates, func(a, b *session) int {
 		return cmp.Or(
 			trueFirst(a.isStalled(), b.isStalled()),
 			cmp.Compare(b.currentPriority(), a.currentPriority()),
+			cmp.Compare(held[b.source], held[a.source]),
 			trueFirst(a.turn != clientTurn, b.turn != clientTurn),
 			cmp.Compare(a.allowance, b.allowance),
 			cmp.Compare(a.SinceReceived, b.SinceReceived), // the age of a connection without data from the client

@@ -17,7 +17,8 @@ import (
 // A sessionOption changes a session, which is by default that of an unknown client that has just received a reply.
 type sessionOption func(*session)
 
-func ofKnownSender(s *session)  { s.class, s.progress = knownSender, nil }
+func ofKnownSender(s *session)  { s.class = knownSender }
+func ofProxy(s *session)        { s.class = exemptClient }
 func fromOneSource(s *session)  { s.source = netip.MustParsePrefix("192.0.2.1/32") }
 func awaitingReply(s *session)  { s.turn, s.IdleTime = serverTurn, 0 }
 func withServerName(s *session) { s.name = serverName }
@@ -56,23 +57,26 @@ func TestSelectEvictions(t *testing.T) {
 		rejectsExcess bool
 		groups        []sessionGroup
 	}{
-		"too many sessions of a client":     {false, []sessionGroup{group(5, 3, fromOneSource)}},
-		"the same, transferring messages":   {false, []sessionGroup{group(5, 1, fromOneSource, awaitingReply)}},
-		"known sender uses free processes":  {false, []sessionGroup{group(65, 0, fromOneSource, ofKnownSender)}},
-		"known sender makes others wait":    {false, []sessionGroup{group(65, 45, fromOneSource, ofKnownSender), group(1, 0, queuedFor(0))}},
-		"a few slow sessions":               {false, []sessionGroup{group(10, 0, overrunBy(29*second)), group(1, 1, overrunBy(31*second))}},
-		"a few long pauses":                 {false, []sessionGroup{group(2, 2, overrunBy(second), pausedFor(9*second)), group(2, 0, overrunBy(second), pausedFor(9*second), withServerName)}},
-		"the slowest are closed":            {false, []sessionGroup{group(5, 5, overrunBy(2*second)), group(10, 0, overrunBy(second))}},
-		"a slow mail server is kept":        {false, []sessionGroup{group(20, 11, overrunBy(second)), group(1, 0, overrunBy(20*second), withServerName)}},
-		"silent clients are closed first":   {false, []sessionGroup{group(20, 11, overrunBy(second), silent, withServerName), group(1, 0, overrunBy(20*second))}},
-		"slow, but waiting for the server":  {false, []sessionGroup{group(50, 0, overrunBy(40*second), awaitingReply)}},
-		"full queue that moves":             {false, []sessionGroup{group(100, 0), group(100, 0, queuedFor(2*second))}},
-		"short queue that is stuck":         {false, []sessionGroup{group(100, 0, awaitingReply), group(30, 0, queuedFor(time.Minute))}},
-		"full queue that is stuck":          {false, []sessionGroup{group(100, 8), group(100, 100, queuedFor(4*second))}},
-		"known sender behind a hung filter": {false, []sessionGroup{group(100, 0, awaitingReply), group(5, 5, queuedFor(4*second)), group(1, 0, queuedFor(0), ofKnownSender)}},
-		"Exim is full":                      {true, []sessionGroup{group(10, 0, ofKnownSender), group(3, 3, overrunBy(second)), group(80, 0, withServerName), group(7, 5)}},
-		"postscreen closes the newest":      {true, []sessionGroup{group(90, 0, screenedFor(5*second)), group(10, 8, screenedFor(second))}},
-		"postscreen and smtpd count apart":  {true, []sessionGroup{group(90, 0, screenedFor(second)), group(95, 3)}},
+		"parallel sessions of a client":         {false, []sessionGroup{group(20, 0, fromOneSource)}},
+		"known sender idles in free processes":  {false, []sessionGroup{group(65, 0, ofKnownSender, pausedFor(time.Minute))}},
+		"known sender works while others wait":  {false, []sessionGroup{group(100, 0, ofKnownSender), group(5, 0, queuedFor(0))}},
+		"known sender idles while others wait":  {false, []sessionGroup{group(100, 5, ofKnownSender, pausedFor(9*second)), group(5, 0, queuedFor(0))}},
+		"known senders stall while others wait": {false, []sessionGroup{group(100, 90, ofKnownSender, overrunBy(second)), group(99, 0, queuedFor(0))}},
+		"slow and idle sessions of a proxy":     {false, []sessionGroup{group(50, 0, ofProxy, overrunBy(time.Hour)), group(50, 40, ofProxy, pausedFor(9*second)), group(99, 0, queuedFor(0))}},
+		"one client fills Exim":                 {true, []sessionGroup{group(10, 0), group(90, 8, fromOneSource)}},
+		"a few slow sessions":                   {false, []sessionGroup{group(10, 0, overrunBy(29*second)), group(1, 1, overrunBy(31*second))}},
+		"a few long pauses":                     {false, []sessionGroup{group(2, 2, overrunBy(second), pausedFor(9*second)), group(2, 0, overrunBy(second), pausedFor(9*second), withServerName)}},
+		"the slowest are closed":                {false, []sessionGroup{group(5, 5, overrunBy(2*second)), group(10, 0, overrunBy(second))}},
+		"a slow mail server is kept":            {false, []sessionGroup{group(20, 11, overrunBy(second)), group(1, 0, overrunBy(20*second), withServerName)}},
+		"silent clients are closed first":       {false, []sessionGroup{group(20, 11, overrunBy(second), silent, withServerName), group(1, 0, overrunBy(20*second))}},
+		"slow, but waiting for the server":      {false, []sessionGroup{group(50, 0, overrunBy(40*second), awaitingReply)}},
+		"full queue that moves":                 {false, []sessionGroup{group(100, 0), group(100, 0, queuedFor(2*second))}},
+		"short queue that is stuck":             {false, []sessionGroup{group(100, 0, awaitingReply), group(30, 0, queuedFor(time.Minute))}},
+		"full queue that is stuck":              {false, []sessionGroup{group(100, 8), group(100, 100, queuedFor(4*second))}},
+		"known sender behind a hung filter":     {false, []sessionGroup{group(100, 0, awaitingReply), group(5, 5, queuedFor(4*second)), group(1, 0, queuedFor(0), ofKnownSender)}},
+		"Exim is full":                          {true, []sessionGroup{group(10, 0, ofKnownSender), group(3, 3, overrunBy(second)), group(80, 0, withServerName), group(7, 5)}},
+		"postscreen closes the newest":          {true, []sessionGroup{group(90, 0, screenedFor(5*second)), group(10, 8, screenedFor(second))}},
+		"postscreen and smtpd count apart":      {true, []sessionGroup{group(90, 0, screenedFor(second)), group(95, 3)}},
 	} {
 		var all []*session
 		var sample Sample
@@ -90,9 +94,10 @@ func TestSelectEvictions(t *testing.T) {
 				groupOf[s] = i
 			}
 		}
-		limits := sessionLimits{capacity: 100, perClient: 2, maxLoad: 0.92, rejectsExcess: c.rejectsExcess}
+		limits := sessionLimits{capacity: 100, maxLoad: 0.92, rejectsExcess: c.rejectsExcess}
 		closed := make([]int, len(c.groups))
-		for _, s := range slices.Concat(limits.selectEvictions(all, sample)) {
+		stalled, excess := limits.selectEvictions(all)
+		for _, s := range slices.Concat(stalled, excess, selectIdle(all, 100, sample.Queued)) {
 			closed[groupOf[s]]++
 		}
 		for i, g := range c.groups {
@@ -103,8 +108,8 @@ func TestSelectEvictions(t *testing.T) {
 	}
 }
 
-// An allowlisted address has no session limit, even if unknown clients share its IPv6 network.
-func TestAllowlistedAddressIsNeverEvicted(t *testing.T) {
+// An allowlisted address is no unknown client, even if unknown clients share its IPv6 network.
+func TestAllowlistedAddressIsNotEvictedAsUnknown(t *testing.T) {
 	table := block.New(block.Options{Origin: "test"})
 	var never []block.Never
 	for _, p := range []string{"192.0.2.7/32", "2001:db8::7/128"} {
@@ -127,8 +132,8 @@ func TestAllowlistedAddressIsNeverEvicted(t *testing.T) {
 		all = append(all, s)
 	}
 	sample, list := ctl.sampleSessions(all)
-	ctl.progress.update(list, &sample, time.Now(), normalPriority)
-	closed := slices.Concat(sessionLimits{capacity: 20, perClient: 2, maxLoad: 0.92, rejectsExcess: true}.selectEvictions(list, sample))
+	ctl.progress.update(list, &sample, time.Now(), new(debts), normalPriority)
+	closed := slices.Concat(sessionLimits{capacity: 20, maxLoad: 0.92, rejectsExcess: true}.selectEvictions(list))
 	if len(closed) != 60 {
 		t.Errorf("closed %d sessions, want the 60 of unknown clients", len(closed))
 	}

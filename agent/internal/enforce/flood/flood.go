@@ -7,7 +7,8 @@
 //	shares.go        computes what share of the clients of each priority is admitted
 //	priorities.go    gives waiting clients a priority, from their score and from DNS (lookups.go, servername.go)
 //	progress.go      measures how long each client keeps a process waiting; evict.go selects the sessions to close
-//	evidence.go      decides which stalled sessions count against their client
+//	waste.go         tells a flooded server from a busy one; holders.go reports the clients that fill it
+//	debts.go         decides which sessions count against their client
 //	knownsenders.go  tracks the sources that are never delayed
 //
 // Each type has its own lock and does not call any Options callback while holding it.
@@ -53,7 +54,7 @@ type Options struct {
 	// IsResponding reports whether the SMTP rejection responder is serving a blocked source. Such a session occupies no
 	// mail server process.
 	IsResponding func(netip.Addr) bool
-	// OnStall is called for each session that was closed because its client made no progress.
+	// OnStall is called for each session whose debt counts against its client.
 	OnStall func(score.Stall)
 	// MTAChanged is signaled when the mail server's settings may have changed.
 	MTAChanged wake.Signal
@@ -75,26 +76,29 @@ type controller struct {
 	shield      *bpf.Shield
 	group       portGroup
 	priorities  *priorities                          // shared by all port groups
+	other       *controller                          // the other port group, or nil
+	closeErr    error                                // reason why the kernel cannot close connections
 	latestLimit atomic.Pointer[mtaconf.ProcessLimit] // nil until it has been read
 
 	linesSinceSample atomic.Int64 // log lines since the last sample
 	logIsBusy        wake.Signal  // notified when linesSinceSample reaches minActivityLines; shared by all port groups
 
 	// The following fields are used only by the sampling loop.
-	processLimit mtaconf.ProcessLimit // copy of latestLimit
-	schedule     sampleSchedule
-	detector     Detector
-	lastSnapshot sessionSnapshot
-	progress     progressTracker
-	stalls       stallFilter
-	// fewSourcesDominateSince is the time since which clients have been queued while a few sources hold most sessions.
-	fewSourcesDominateSince time.Time
+	processLimit        mtaconf.ProcessLimit // copy of latestLimit
+	schedule            sampleSchedule
+	detector            Detector
+	lastSnapshot        sessionSnapshot
+	progress            progressTracker
+	usage               usage
+	fullSince, lastFull time.Time             // first and last sample of the latest period in which the server was full
+	debtors             map[netip.Prefix]bool // the first few clients with a stall in this flood
 
 	mu            sync.Mutex // guards the fields below
 	clientClasses map[netip.Prefix]clientClass
 	state         State
 	stats         control.Flood
 
+	holders            string   // the clients that fill the server, if the agent cannot help
 	suspendedNodes     []string // cluster nodes that were suspended when forgetRemoteSenders last checked
 	undetectableReason string   // reason why a flood would not be detected
 	probeNote          string   // reason why the state of the server's processes is unknown
@@ -113,7 +117,7 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 	}
 	waiting, err := queues(ctl.group.ports)
 	var all []sessions.Session
-	if err == nil && (waiting > 0 || ctl.mayBeFull() || ctl.detector.Active()) {
+	if err == nil && (waiting > 0 || ctl.mayBeFull() || ctl.detector.Active() || now.Sub(ctl.lastFull) < recentTime) {
 		all, err = ctl.listSessions()
 	}
 	if err != nil {
@@ -130,9 +134,8 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 		return SuspectedFloodInterval, true
 	}
 	c, list := ctl.sampleSessions(all)
-	if ctl.detector.Active() {
-		ctl.manageSessions(ctx, now, &c, list)
-	}
+	ctl.manageSessions(ctx, now, &c, list)
+	ctl.reportHolders(now, c, list)
 	wasActive := ctl.detector.Active()
 	ctl.applyState(ctl.detector.Observe(now, c))
 	if wasActive && !ctl.processLimit.RejectsExcess {
@@ -145,38 +148,50 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 // lookupAge is the age at which a session's client is looked up, so that the result is known if the session stalls.
 const lookupAge = time.Second
 
-// manageSessions closes the sessions that must not continue during a flood, and adds the fields of a flood to c.
+// manageSessions follows the sessions, closes those that must not continue, and completes the sample c.
 func (ctl *controller) manageSessions(ctx context.Context, now time.Time, c *Sample, list []*session) {
-	ctl.progress.update(list, c, now, func(source netip.Prefix) bpf.Priority {
+	debts := &ctl.priorities.debts
+	ctl.progress.update(list, c, now, debts, func(source netip.Prefix) bpf.Priority {
 		return ctl.priorities.of(source, now).priority
 	})
-	for _, s := range list {
-		if ctl.group.scope == bpf.ScopeMX && s.class == unknownClient && now.Sub(s.firstSeen) >= lookupAge {
+	ended := ctl.progress.settle(now)
+	ctl.usage = ctl.progress.usage(list, debts)
+	c.OnlyBusy = !ctl.isWasted()
+
+	open := slices.DeleteFunc(slices.Clone(list), func(s *session) bool { return s.isEvicted || ctl.opts.Closer.IsClosing(s.ID) })
+	isMX := ctl.group.scope == bpf.ScopeMX
+	if c.Full && (isMX || ctl.detector.Active()) {
+		capacity := ctl.detector.ProcessLimit
+		ctl.evict(selectIdle(open, capacity, len(open)-int(ctl.detector.plan().target*float64(capacity))))
+	}
+	if !ctl.detector.Active() {
+		return
+	}
+
+	for _, s := range open {
+		if isMX && s.class == unknownClient && now.Sub(s.firstSeen) >= lookupAge {
 			s.name = ctl.priorities.lookups.get(ctx, s.Peer.Addr(), false, nil).name
 		}
 	}
-	ctl.priorities.limitNetworks(list, now)
-
-	list = slices.DeleteFunc(list, func(s *session) bool { return ctl.opts.Closer.IsClosing(s.ID) })
-	stalled, excess := ctl.detector.sessionLimits(ctl.group.maxSessions).selectEvictions(list, *c)
-	stalled = ctl.evict(stalled)
+	stalled, excess := ctl.detector.sessionLimits().selectEvictions(open)
+	c.Stalled = len(ctl.evict(stalled))
 	ctl.evict(excess)
-	c.Stalled = len(stalled)
-	for _, s := range ctl.stalls.selectCounted(stalled, list, now) {
-		ctl.opts.OnStall(score.Stall{
-			Source:       s.Peer.Addr(),
-			Submission:   ctl.group.scope == bpf.ScopeSubmission,
-			NoServerName: s.name == noServerName,
-		})
+
+	for _, s := range ended {
+		if debts.charge(s, !isMX, now) && !ctl.mayBeProxy(s.source) {
+			ctl.opts.OnStall(score.Stall{Source: s.Peer.Addr(), Submission: !isMX, NoServerName: s.name == noServerName})
+		}
 	}
 }
 
-// resetSessionStats zeroes the session statistics while sessions are not being counted.
+// resetSessionStats forgets the sessions while they are not being counted.
 func (ctl *controller) resetSessionStats() {
-	ctl.fewSourcesDominateSince = time.Time{}
+	ctl.progress = progressTracker{}
+	ctl.usage = usage{}
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	ctl.stats.Served, ctl.stats.Waiting, ctl.stats.Strangers, ctl.stats.Few = 0, 0, 0, false
+	ctl.holders = ""
 }
 
 // applyState records a new state, logs the start or end of a flood, and updates the limits in the BPF program.
@@ -200,8 +215,7 @@ func (ctl *controller) applyState(state State) {
 	case was.Active() && !state.Active():
 		ctl.log.Info("flood mode ended: "+ctl.group.name+" admits all clients again",
 			"duration", time.Since(was.FloodStart).Round(time.Second))
-		ctl.progress = progressTracker{}
-		ctl.stalls = stallFilter{}
+		ctl.debtors = nil
 	}
 	if state.Active() || was.Active() {
 		ctl.setAdmission(state)

@@ -16,9 +16,9 @@ import (
 type clientClass uint8
 
 const (
-	unknownClient clientClass = iota // a client that may be delayed during a flood and is limited to a few sessions
-	knownSender                      // a client that is never delayed and may use a part of the server's processes
-	exemptClient                     // a client that is never blocked automatically and has no session limit
+	unknownClient clientClass = iota // a client that may be delayed during a flood
+	knownSender                      // a client that is never delayed
+	exemptClient                     // a client that is never blocked automatically
 )
 
 // syncKnownSenders updates the BPF map of known senders with the changes from package known. Sources that are exempt
@@ -68,8 +68,8 @@ func appendExempt(list []netip.Addr, exempt map[netip.Prefix]clientClass) []neti
 }
 
 // classify returns how an address is treated during a flood. It takes an address rather than a prefix, because an
-// allowlist entry may cover only part of an IPv6 /64. A sender that only other cluster nodes know gets no more sessions
-// than an unknown client, because those nodes may report false data.
+// allowlist entry may cover only part of an IPv6 /64. A sender that only other cluster nodes know has the sessions
+// of an unknown client, because those nodes may report false data.
 func (ctl *controller) classify(a netip.Addr) clientClass {
 	a = a.Unmap()
 	now := time.Now()

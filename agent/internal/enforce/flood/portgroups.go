@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -19,10 +21,9 @@ type PortGroups []*controller
 
 // A portGroup holds the settings that differ between the MX ports and the submission ports.
 type portGroup struct {
-	scope       uint8 // bpf.ScopeMX or bpf.ScopeSubmission
-	ports       []uint16
-	name        string // name of the service, for messages
-	maxSessions int    // concurrent sessions allowed per unknown client
+	scope uint8 // bpf.ScopeMX or bpf.ScopeSubmission
+	ports []uint16
+	name  string // name of the service, for messages
 }
 
 // New returns the controllers of the port groups, or nil if flood control is disabled or unavailable.
@@ -32,20 +33,30 @@ func New(o Options) (groups PortGroups) {
 	}
 	logIsBusy := wake.New()
 	priorities := newPriorities(&o)
+	closeErr := sessions.CheckKernel()
 	for _, d := range []portGroup{
-		{scope: bpf.ScopeMX, ports: o.Config.MXPorts, name: "the mail server", maxSessions: maxSessionsPerUnknownClient},
-		// A mail client (MUA) opens several connections at once.
-		{scope: bpf.ScopeSubmission, ports: o.Config.SubmissionPorts, name: "the submission service", maxSessions: 5},
+		{scope: bpf.ScopeMX, ports: o.Config.MXPorts, name: "the mail server"},
+		{scope: bpf.ScopeSubmission, ports: o.Config.SubmissionPorts, name: "the submission service"},
 	} {
 		// Always create the controller for the MX ports, because it also updates the BPF map of known senders.
 		if d.scope == bpf.ScopeMX || len(d.ports) > 0 {
 			groups = append(groups, &controller{
 				opts: &o, log: o.Log, warnings: o.Warnings, shield: o.Shield,
-				group: d, priorities: priorities, logIsBusy: logIsBusy,
+				group: d, priorities: priorities, logIsBusy: logIsBusy, closeErr: closeErr,
 			})
 		}
 	}
+	if len(groups) > 1 {
+		groups[0].other, groups[1].other = groups[1], groups[0]
+	}
 	return groups
+}
+
+// ObserveEvent records the accepted mail and the logins with which clients pay for their sessions.
+func (groups PortGroups) ObserveEvent(e *maillog.Event, now time.Time) {
+	if len(groups) > 0 {
+		groups[0].priorities.debts.observe(e, now)
+	}
 }
 
 // Active reports whether a flood is in progress on the MX ports.
@@ -127,7 +138,7 @@ func (ctl *controller) refresh(ctx context.Context) {
 	ctl.checkDetectability()
 }
 
-// refreshExemptSources updates the set of sources that have no session limit during a flood. It includes addresses that
+// refreshExemptSources updates the set of sources that are exempt during a flood. It includes addresses that
 // are exempt from blocks because many users log in from them. An address with fewer users is only a known sender; see
 // syncKnownSenders.
 func (ctl *controller) refreshExemptSources(now time.Time) {

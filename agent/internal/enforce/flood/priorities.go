@@ -14,10 +14,10 @@ import (
 
 // This file gives unknown clients a priority, each time that the BPF program drops one of their SYNs:
 //
-//	highest  it has a mail server's name, or a DNSWL lists it
-//	high     the same, but its registered domain or its network has used up its places in the highest priority
+//	highest  it has a mail server's name, a DNSWL lists it, or it has just had mail accepted
+//	high     the same, but its network has debts, or that or its domain has used up its places in the highest priority
 //	normal   nothing is known about it
-//	low      it has points for abuse, a DNSBL lists it, or its IPv6 /48 holds many sessions
+//	low      it has points for abuse or debts, a DNSBL lists it, or its network has debts
 //
 // A priority is not evidence. It is renewed with each SYN and expires soon after the last, so it follows an unblock.
 
@@ -28,20 +28,17 @@ const (
 	// A domain or network has one place in the highest priority per placeDivisor processes, and at least minPlaces.
 	placeDivisor, minPlaces = 10, 2
 
-	networkQuotaDivisor = 8  // one IPv6 /48 may hold at most 1/8 of all sessions of unknown clients
-	minNetworkQuota     = 10 // number of sessions that one IPv6 /48 may always have
-
 	// maxUrgentWait is the longest wait after which a retransmission starts an urgent lookup. Spoofed SYNs are rarely
 	// retransmitted, and a client that has waited longer has few attempts left.
-	maxUrgentWait = 4 * time.Second
+	maxUrgentWait = 7 * time.Second
 )
 
-// A rank is the priority of a source or network.
+// A rank is the priority of a source.
 type rank struct {
 	priority  bpf.Priority
 	reason    string    // a clause that explains the priority
 	owners    [2]string // for the highest priority, the network and the registered domain whose places it takes
-	forPoints bool      // the priority results from the score, not from DNS
+	forPoints bool      // the priority results from the score or from debts, not from DNS
 	expiresAt time.Time
 }
 
@@ -56,6 +53,7 @@ type priorities struct {
 	opts    *Options
 	kernel  priorityMap
 	lookups *lookups
+	debts   debts
 
 	mu         sync.Mutex
 	ranks      map[netip.Prefix]rank
@@ -91,7 +89,7 @@ func (ps *priorities) handle(ctx context.Context, c bpf.WaitingClient, places in
 		ps.set(source, rank{priority: bpf.PriorityLow, reason: offence, forPoints: true}, places, time.Now())
 		return
 	}
-	apply := func(id identity) { ps.set(source, rankOf(source, id), places, time.Now()) }
+	apply := func(id identity) { ps.set(source, ps.rankOf(source, id), places, time.Now()) }
 	if c.Scope != bpf.ScopeMX { // users connect from the same access networks as bots
 		apply(identity{})
 		return
@@ -101,8 +99,11 @@ func (ps *priorities) handle(ctx context.Context, c bpf.WaitingClient, places in
 	ps.lookups.get(ctx, c.Source, urgent, apply)
 }
 
-// offenceOf describes the abuse for which a client has the lowest priority. It returns "" if it has too few points.
+// offenceOf describes the abuse for which a client has the lowest priority. It returns "" if there is none.
 func (ps *priorities) offenceOf(a netip.Addr) string {
+	if ps.debts.of(sourceOf(a)).debt >= clientDebtLimit {
+		return "it has kept the server waiting without sending mail"
+	}
 	s := ps.opts.History.Standing(a, time.Now())
 	// A client that has just received exactly that many points has lost a little to decay.
 	if s.Evidence.Score < lowPriorityPoints-1 {
@@ -111,9 +112,11 @@ func (ps *priorities) offenceOf(a netip.Addr) string {
 	return control.Offence(s.Cause, s.Evidence.Reason())
 }
 
-// rankOf returns the rank that DNS gives a source, regardless of free places.
-func rankOf(source netip.Prefix, id identity) rank {
-	r := rank{priority: bpf.PriorityHighest, owners: [2]string{networkOf(source).String()}}
+// rankOf returns the rank of a source without offences, regardless of free places.
+func (ps *priorities) rankOf(source netip.Prefix, id identity) rank {
+	network := networkOf(source)
+	isNetworkInDebt := ps.debts.of(network).debt >= networkDebtLimit
+	r := rank{priority: bpf.PriorityHighest, owners: [2]string{network.String()}}
 	switch {
 	case id.listPoints > 0:
 		return rank{priority: bpf.PriorityLow, reason: "it is listed on a DNSBL"}
@@ -122,8 +125,17 @@ func rankOf(source netip.Prefix, id identity) rank {
 		r.owners[1] = registeredDomain(id.host)
 	case id.listPoints < 0:
 		r.reason = "it is listed on a DNSWL"
+	case !ps.debts.of(source).paidAt.IsZero():
+		r.reason = "it has just had mail accepted or logged in"
+	case isNetworkInDebt:
+		reason := "its network " + network.String() + " has kept the server waiting without sending mail"
+		return rank{priority: bpf.PriorityLow, reason: reason, forPoints: true}
 	default:
 		return rank{priority: bpf.PriorityNormal}
+	}
+
+	if isNetworkInDebt {
+		return rank{priority: bpf.PriorityHigh, reason: r.reason}
 	}
 	return r
 }
@@ -195,32 +207,12 @@ func (ps *priorities) logError(err error, now time.Time) {
 // expire removes the expired ranks and lookup results.
 func (ps *priorities) expire(now time.Time) {
 	ps.lookups.expire(now)
+	ps.debts.expire(now)
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	for p, r := range ps.ranks {
 		if !now.Before(r.expiresAt) {
 			ps.removeLocked(p, now)
-		}
-	}
-}
-
-// limitNetworks gives the lowest priority to each IPv6 /48 that holds too many sessions. An attacker may control the
-// whole /48 and never use a /64 twice. Mail servers in that network keep their own priority.
-func (ps *priorities) limitNetworks(list []*session, now time.Time) {
-	held, total := map[netip.Prefix]int{}, 0
-	for _, s := range list {
-		if s.class != unknownClient {
-			continue
-		}
-		total++
-		if s.source.Addr().Is6() && s.currentPriority() >= bpf.PriorityNormal {
-			held[networkOf(s.source)]++
-		}
-	}
-	for network, n := range held {
-		if n > max(minNetworkQuota, total/networkQuotaDivisor) {
-			reason := "its network " + network.String() + " has too many connections"
-			ps.set(network, rank{priority: bpf.PriorityLow, reason: reason}, 0, now)
 		}
 	}
 }
@@ -238,26 +230,21 @@ func (s *session) currentPriority() bpf.Priority {
 func (ps *priorities) of(source netip.Prefix, now time.Time) rank {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	for _, p := range []netip.Prefix{source, networkOf(source)} {
-		if r := ps.ranks[p]; now.Before(r.expiresAt) {
-			return r
-		}
+	if r := ps.ranks[source]; now.Before(r.expiresAt) {
+		return r
 	}
 	return rank{priority: bpf.PriorityNormal}
 }
 
 // explain returns the rank that a client would get at its next SYN, as far as that is known without a lookup.
-func (ps *priorities) explain(a netip.Addr, now time.Time) rank {
+func (ps *priorities) explain(a netip.Addr) rank {
 	if offence := ps.offenceOf(a); offence != "" {
 		return rank{priority: bpf.PriorityLow, reason: offence}
 	}
-	if r := rankOf(sourceOf(a), ps.lookups.cached(a)); r.priority != bpf.PriorityNormal {
-		return r
-	}
-	return ps.of(networkOf(sourceOf(a)), now)
+	return ps.rankOf(sourceOf(a), ps.lookups.cached(a))
 }
 
-// countLow returns the number of sources and networks that have the lowest priority.
+// countLow returns the number of sources that have the lowest priority.
 func (ps *priorities) countLow() (n int) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()

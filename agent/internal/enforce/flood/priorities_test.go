@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -154,29 +155,27 @@ func TestListingsOverrideName(t *testing.T) {
 		{name: noServerName, listPoints: -20}:                      bpf.PriorityHighest,
 		{name: unknownName}:                                        bpf.PriorityNormal,
 	} {
-		if got := rankOf(netip.MustParsePrefix("192.0.2.1/32"), id).priority; got != want {
+		if got := new(priorities).rankOf(netip.MustParsePrefix("192.0.2.1/32"), id).priority; got != want {
 			t.Errorf("%+v: priority %d, want %d", id, got, want)
 		}
 	}
 }
 
-func TestIPv6NetworkWithManySessionsHasLowestPriority(t *testing.T) {
+func TestDebtsLowerThePriority(t *testing.T) {
 	f := newPrioritiesFixture(t)
-	var list []*session
-	for i := range 20 {
-		for format, priority := range map[string]bpf.Priority{
-			"2001:db8:1:%x::/64":  bpf.PriorityNormal,
-			"2001:db8:2:%x::/64":  bpf.PriorityHigh,
-			"2001:db8:1%03x::/64": bpf.PriorityNormal,
-			"198.18.0.%d/32":      bpf.PriorityNormal,
-		} {
-			list = append(list, &session{source: netip.MustParsePrefix(fmt.Sprintf(format, i)), progress: &progress{priority: priority}})
-		}
-	}
-	f.limitNetworks(list, time.Now())
-	if len(f.kernel) != 1 || f.kernel[netip.MustParsePrefix("2001:db8:1::/48")] != bpf.PriorityLow {
-		t.Errorf("priorities are %v, want only the lowest for 2001:db8:1::/48", f.kernel)
-	}
+	f.name("2001:db8:1:1::1", "mail.one.example", "2001:db8:1:1::1")
+	f.name("2001:db8:1:2::1", "mail.two.example", "2001:db8:1:2::1")
+	idle := &session{source: netip.MustParsePrefix("2001:db8:1:1::/64"), progress: &progress{firstSeen: time.Now(), waited: networkDebtLimit}}
+	f.debts.charge(idle, false, time.Now())
+
+	f.expect("2001:db8:1:1::1", bpf.ScopeMX, bpf.PriorityLow)
+	f.expect("2001:db8:1:2::1", bpf.ScopeMX, bpf.PriorityHigh)
+	f.expect("2001:db8:1:3::1", bpf.ScopeMX, bpf.PriorityLow)
+	f.expect("2001:db8:2::1", bpf.ScopeMX, bpf.PriorityNormal)
+
+	f.debts.observe(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr("2001:db8:1:3::1")}, time.Now())
+	f.expect("2001:db8:1:3::1", bpf.ScopeMX, bpf.PriorityHighest)
+	f.expect("2001:db8:1:2::1", bpf.ScopeMX, bpf.PriorityHighest)
 }
 
 // However many sources are spoofed, the queries stay within the limit, and leave room for clients that retransmit.

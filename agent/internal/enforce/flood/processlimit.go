@@ -101,7 +101,9 @@ func (ctl *controller) listSessions() ([]sessions.Session, error) {
 	return here, nil
 }
 
-// isFull reports whether the mail server is rejecting clients for lack of capacity, or soon will.
-func (ctl *controller) isFull(served int) bool {
-	return ctl.processLimit.RejectsExcess && float64(served) >= nearlyFullFraction*float64(ctl.detector.ProcessLimit)
+// isFull reports whether the mail server is rejecting or queueing clients for lack of capacity, or soon will.
+func (ctl *controller) isFull(c Sample) bool {
+	limit := ctl.detector.ProcessLimit
+	isNearLimit := limit > 0 && float64(c.load()) >= nearlyFullFraction*float64(limit)
+	return isNearLimit && (ctl.processLimit.RejectsExcess || c.Queued > 0)
 }

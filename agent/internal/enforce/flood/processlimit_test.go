@@ -21,7 +21,7 @@ func TestServerWithoutAcceptQueueIsFloodedWhenNearlyFull(t *testing.T) {
 		f := &controller{processLimit: mtaconf.ProcessLimit{Limit: 20, RejectsExcess: c.refuses}, detector: Detector{ProcessLimit: 20}}
 		now := time.Now()
 		for i := range 5 {
-			f.detector.Observe(now.Add(time.Duration(i)*FloodInterval), Sample{Accepted: c.served, UnknownClientSessions: c.unknown, Full: f.isFull(c.served)})
+			f.detector.Observe(now.Add(time.Duration(i)*FloodInterval), Sample{Accepted: c.served, UnknownClientSessions: c.unknown, Full: f.isFull(Sample{Accepted: c.served})})
 		}
 		if f.detector.Active() != c.want {
 			t.Errorf("%+v: flood %v", c, f.detector.Active())

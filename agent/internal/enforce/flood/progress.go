@@ -2,25 +2,28 @@ package flood
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// This file measures how long each unknown client keeps a mail server process waiting.
+// This file measures how long each session keeps a mail server process waiting.
 //
 // A session has an allowance of time. The allowance shrinks while the server waits for the client, and grows with the
 // data that the client sends. Commands are short, so they add next to nothing, whereas a message adds more than its
-// transfer takes. A session whose allowance is used up has stalled.
+// transfer takes. An accepted message or a login renews it. A session whose allowance is used up has stalled.
 
 const (
 	firstCommandAllowance = 3 * time.Second // a mail server replies to the greeting at once
 	// dialogueAllowance is added with the client's first data. It covers the round trips of a distant client, and a
 	// pause for a DNS lookup.
 	dialogueAllowance = 5 * time.Second
-	// minDataRate is the number of bytes that add a second. It is the default of Postfix's smtpd_min_data_rate.
-	minDataRate  = 500
+	// minDataRate is the number of bytes that add a second, which is less than a telephone modem transfers.
+	minDataRate = 2000
+	// slowDataRate is the default of Postfix's smtpd_min_data_rate. A mail server that reaches it is never at fault.
+	slowDataRate = 500
 	maxAllowance = 30 * time.Second
 
 	// unclearSlowdown is how many times longer the allowance lasts while it is unclear whose turn it is.
@@ -65,56 +68,137 @@ func (s *session) interpret(process bpf.ProcessState, greetWait time.Duration) {
 
 // progress holds what is remembered about a session from one sample to the next.
 type progress struct {
-	firstSeen time.Time
-	priority  bpf.Priority // priority of the client when the session was first seen
-	allowance time.Duration
-	received  uint64 // bytes that have been added to the allowance
+	firstSeen, lastSeen time.Time
+	priority            bpf.Priority // priority of the client when the session was first seen
+	allowance           time.Duration
+	waited              time.Duration // total time for which the server has waited for the client
+	received            uint64        // bytes that have been added to the allowance
+
+	renewedAt         time.Time // the payment that has last renewed the allowance
+	receivedAtRenewal uint64
+	mostSessions      int  // the most sessions that the client has held at a time
+	isEvicted         bool // flood control has closed the session
 }
 
 // isStalled reports whether the session has used up its allowance, and is not waiting for the server.
 func (s *session) isStalled() bool { return s.allowance < 0 && s.turn != serverTurn }
 
-// A progressTracker follows the sessions of unknown clients during a flood. The zero value is ready to use.
-type progressTracker struct {
-	lastSampleAt time.Time
-	byID         map[sessions.ID]*progress
+func transferTime(bytes uint64) time.Duration {
+	return time.Duration(bytes) * (time.Second / minDataRate)
 }
 
-// update sets the progress of the unknown clients' sessions in a sample, and counts them in c. It calls priorityOf for
-// new sessions.
-func (t *progressTracker) update(list []*session, c *Sample, now time.Time, priorityOf func(netip.Prefix) bpf.Priority) {
-	current := make(map[sessions.ID]*progress, len(list))
-	for _, s := range list {
-		if s.class != unknownClient {
-			continue
-		}
-		elapsed := min(now.Sub(t.lastSampleAt), maxSampleTime)
-		s.progress = t.byID[s.ID]
-		if s.progress == nil {
-			s.progress = &progress{firstSeen: now, priority: priorityOf(s.source), allowance: firstCommandAllowance}
-			elapsed = min(s.SinceLastReply, s.SinceReceived)
-		}
-		s.updateAllowance(elapsed)
-		c.Held[s.priority]++
-		current[s.ID] = s.progress
+// wasted returns how long the server has waited, apart from the time that the client's data may take.
+func (s *session) wasted() time.Duration { return max(0, s.waited-transferTime(s.BytesReceived)) }
+
+// dialogueTime returns the wait that a client without mail may cause, as in a callout: a round trip for each reply and,
+// once it has got past EHLO, the two seconds for which Postfix caches a connection.
+func (s *session) dialogueTime() time.Duration {
+	const roundTrip = 500 * time.Millisecond
+	if s.SentSegments > 2 {
+		return 4*roundTrip + 2*time.Second
 	}
-	t.lastSampleAt, t.byID = now, current
+	return time.Duration(s.SentSegments) * roundTrip
 }
 
-// updateAllowance credits the data that the client has sent since the last sample, and charges the elapsed time.
-func (s *session) updateAllowance(elapsed time.Duration) {
+// isClientAtFault reports whether the server was certainly waiting for the client. That is uncertain if data is still
+// on its way, or if the server may be working on a pipelined command.
+func (s *session) isClientAtFault() bool {
+	isSlowServer := s.name != noServerName && float64(s.BytesReceived) >= slowDataRate*s.waited.Seconds()
+	if s.turn != clientTurn || s.HasUnackedData || s.HasUnreadData || isSlowServer {
+		return false
+	}
+	return s.process == bpf.ProcessWaiting || !s.SentData
+}
+
+const (
+	// An ended session is kept for recentTime, to predict how the open ones will end.
+	recentTime = 10 * time.Second
+	// A session that is still open evictionTime after its eviction counts as a new one, so that its client is blocked
+	// even if the kernel cannot close connections.
+	evictionTime = 5 * time.Second
+)
+
+// A progressTracker follows the sessions while the server is full or flooded. The zero value is ready to use.
+type progressTracker struct {
+	lastSampleAt   time.Time
+	open           map[sessions.ID]*session // an evicted session keeps the state that it had then
+	ended, settled []*session               // accepted sessions of unknown clients, before and after logDelay
+}
+
+// update sets the progress of the sessions in a sample, and counts them in c. It calls priorityOf for new sessions.
+func (t *progressTracker) update(list []*session, c *Sample, now time.Time, d *debts, priorityOf func(netip.Prefix) bpf.Priority) {
+	held := countBySource(list)
+	current := make(map[sessions.ID]*session, len(list))
+	for _, s := range list {
+		previous := t.open[s.ID]
+		current[s.ID] = s
+		switch {
+		case previous == nil, previous.isEvicted && now.Sub(previous.lastSeen) >= evictionTime:
+			s.progress = &progress{firstSeen: now, priority: priorityOf(s.source), allowance: firstCommandAllowance}
+			s.advance(min(s.SinceLastReply, s.SinceReceived), d.of(s.source).paidAt, now)
+		case previous.isEvicted:
+			s.progress = previous.progress
+			current[s.ID] = previous
+		default:
+			s.progress = previous.progress
+			s.advance(min(now.Sub(t.lastSampleAt), maxSampleTime), d.of(s.source).paidAt, now)
+		}
+
+		s.mostSessions = max(s.mostSessions, held[s.source])
+		if s.class == unknownClient {
+			c.Held[s.priority]++
+		}
+	}
+
+	for id, s := range t.open {
+		hasEnded := current[id] == nil || current[id].progress != s.progress
+		if hasEnded && s.Accepted && s.class == unknownClient {
+			t.ended = append(t.ended, s)
+		}
+	}
+	t.lastSampleAt = now
+	t.open = current
+}
+
+// settle returns the ended sessions whose result the log has just had time to show.
+func (t *progressTracker) settle(now time.Time) (due []*session) {
+	var pending []*session
+	for _, s := range t.ended {
+		if now.Sub(s.lastSeen) < logDelay {
+			pending = append(pending, s)
+		} else {
+			due = append(due, s)
+		}
+	}
+	t.ended = pending
+	t.settled = slices.DeleteFunc(append(t.settled, due...), func(s *session) bool { return now.Sub(s.lastSeen) > recentTime })
+	return due
+}
+
+// advance credits the client's data and payment since the last sample, and charges the elapsed time.
+func (s *session) advance(elapsed time.Duration, paidAt, now time.Time) {
+	s.lastSeen = now
 	if s.SentData {
 		if s.received == 0 {
 			s.allowance += dialogueAllowance
 		}
-		s.allowance += time.Duration(s.BytesReceived-s.received) * (time.Second / minDataRate)
-		s.allowance = min(s.allowance, maxAllowance)
+		s.allowance = min(s.allowance+transferTime(s.BytesReceived-s.received), maxAllowance)
 		s.received = s.BytesReceived
 	}
-	switch s.turn {
-	case clientTurn:
-		s.allowance -= elapsed
-	case unclearTurn:
-		s.allowance -= elapsed / unclearSlowdown
+
+	// The log does not tell which session has paid, so it renews all that have sent something since the last time.
+	if paidAt.After(s.renewedAt) && s.received > s.receivedAtRenewal {
+		s.allowance = max(s.allowance, firstCommandAllowance+dialogueAllowance)
+		s.renewedAt = paidAt
+		s.receivedAtRenewal = s.received
 	}
+
+	switch s.turn {
+	case serverTurn:
+		return
+	case unclearTurn:
+		elapsed /= unclearSlowdown
+	}
+	s.allowance -= elapsed
+	s.waited += elapsed
 }

@@ -65,10 +65,11 @@ func TestSessionStallsOnlyIfClientMakesNoProgress(t *testing.T) {
 		"idle":                     {rate(0, 0), clientTurn, 3 * time.Second},
 		"half a command":           {rate(8, 0), clientTurn, 8 * time.Second},
 		"a command every 5 s":      {rate(20, 6), clientTurn, 8 * time.Second},
-		"two commands a second":    {rate(20, 60), clientTurn, 9 * time.Second},
+		"two commands a second":    {rate(20, 60), clientTurn, 8 * time.Second},
 		"idle after a megabyte":    {rate(1e6, 0), clientTurn, 30 * time.Second},
-		"message at 4800 bit/s":    {rate(200, 600), clientTurn, never},
-		"message with long pauses": {func(s float64) float64 { return 20_000 * float64(1+int(s/25)) }, clientTurn, never},
+		"600 bytes a second":       {rate(200, 600), clientTurn, 11 * time.Second},
+		"message at 16 kbit/s":     {rate(200, 2000), clientTurn, never},
+		"message with long pauses": {func(s float64) float64 { return 60_000 * float64(1+int(s/25)) }, clientTurn, never},
 		"wait for the server":      {rate(100, 0), serverTurn, never},
 		"unclear":                  {rate(2, 0), unclearTurn, 64 * time.Second},
 	} {
@@ -78,7 +79,7 @@ func TestSessionStallsOnlyIfClientMakesNoProgress(t *testing.T) {
 			s := &session{turn: c.turn}
 			s.BytesReceived = uint64(c.received(age.Seconds()))
 			s.SentData = s.BytesReceived > 0
-			tracker.update([]*session{s}, &Sample{}, time.Unix(0, 0).Add(age), normalPriority)
+			tracker.update([]*session{s}, &Sample{}, time.Unix(0, 0).Add(age), new(debts), normalPriority)
 			if s.isStalled() {
 				break
 			}
@@ -93,7 +94,7 @@ func TestPauseOfAgentIsNotChargedToClient(t *testing.T) {
 	var tracker progressTracker
 	s := &session{turn: clientTurn}
 	for _, second := range []int64{0, 60} {
-		tracker.update([]*session{s}, &Sample{}, time.Unix(second, 0), normalPriority)
+		tracker.update([]*session{s}, &Sample{}, time.Unix(second, 0), new(debts), normalPriority)
 	}
 	if s.isStalled() {
 		t.Errorf("the session has stalled after two samples, with an allowance of %s", s.allowance)

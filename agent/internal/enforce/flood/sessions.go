@@ -3,36 +3,25 @@ package flood
 import (
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/bpf"
 )
 
-const (
-	// If at most maxDominantSources sources hold most sessions of unknown clients, they may be proxies and not a flood.
-	maxDominantSources = 8
-	// With fewer than minSessionsForDominance sessions of unknown clients, one source alone must hold most of them to
-	// be treated as a possible proxy.
-	minSessionsForDominance = 20
-	dominanceWarnDelay      = 5 * time.Second // how long a few sources must hold most sessions before the status warns
-)
-
 // A session is a connection to the mail server in one sample.
 type session struct {
 	sessions.Session
-	source    netip.Prefix
-	class     clientClass
-	process   bpf.ProcessState
-	turn      turn
-	screened  bool // the client is in postscreen's greet wait
-	name      nameKind
-	*progress // set only for unknown clients, and only during a flood
+	source   netip.Prefix
+	class    clientClass
+	process  bpf.ProcessState
+	turn     turn
+	screened bool // the client is in postscreen's greet wait
+	name     nameKind
+	*progress
 }
 
 // sampleSessions summarizes the sessions, and returns those that occupy the mail server.
 func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, list []*session) {
-	unknownBySource := map[netip.Prefix]int{}
 	for i := range all {
 		s := &session{Session: all[i], source: sourceOf(all[i].Peer.Addr())}
 		if ctl.isExemptAddr(s.Local) {
@@ -49,24 +38,12 @@ func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, list []
 		s.interpret(process, ctl.processLimit.GreetWait)
 		c.add(s)
 		list = append(list, s)
-		if s.class == unknownClient {
-			unknownBySource[s.source]++
-		}
 	}
-	c.Full = ctl.isFull(c.load())
-	few, now := hasDominantSources(unknownBySource), time.Now()
-	if !few || c.Queued == 0 {
-		ctl.fewSourcesDominateSince = time.Time{}
-	} else if ctl.fewSourcesDominateSince.IsZero() {
-		ctl.fewSourcesDominateSince = now
-	}
+	c.Full = ctl.isFull(c)
+
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.stats.Few = !ctl.fewSourcesDominateSince.IsZero() && now.Sub(ctl.fewSourcesDominateSince) >= dominanceWarnDelay
 	ctl.stats.Served, ctl.stats.Waiting, ctl.stats.Strangers = c.Accepted, c.Queued, c.UnknownClientSessions
-	if few && !ctl.state.Active() {
-		c.UnknownClientSessions = 0
-	}
 	return c, list
 }
 
@@ -95,23 +72,13 @@ func (c *Sample) add(s *session) {
 	}
 }
 
-// hasDominantSources reports whether a few sources hold most sessions, given the number of sessions of each.
-func hasDominantSources(bySource map[netip.Prefix]int) bool {
-	var sizes []int
-	unknown := 0
-	for _, n := range bySource {
-		sizes = append(sizes, n)
-		unknown += n
+// countBySource returns the number of sessions of each source.
+func countBySource(list []*session) map[netip.Prefix]int {
+	counts := map[netip.Prefix]int{}
+	for _, s := range list {
+		counts[s.source]++
 	}
-	slices.Sort(sizes)
-	few, topSessions := maxDominantSources, 0
-	if unknown < minSessionsForDominance {
-		few = 1
-	}
-	for _, n := range sizes[max(0, len(sizes)-few):] {
-		topSessions += n
-	}
-	return 2*topSessions > unknown
+	return counts
 }
 
 // evict starts to close the given sessions, except for exempt ones, and returns those that it closes.
@@ -121,11 +88,16 @@ func (ctl *controller) evict(list []*session) (closed []*session) {
 		if len(ctl.opts.Config.Exempt) > 0 && ctl.isExemptAddr(s.PublicAddr()) {
 			continue
 		}
-		ctl.opts.Closer.Close(&s.Session)
+		if ctl.closeErr == nil {
+			ctl.opts.Closer.Close(&s.Session)
+		}
+		s.isEvicted = true
 		closed = append(closed, s)
 	}
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.stats.Ended += uint64(len(closed))
+	if ctl.closeErr == nil {
+		ctl.stats.Ended += uint64(len(closed))
+	}
 	return closed
 }

@@ -267,9 +267,9 @@ func (sim *simulation) evict(c *Sample) {
 	for s, g := range conns {
 		priorities[s.source] = g.attempt.currentPriority()
 	}
-	sim.progress.update(list, c, sim.time(), func(source netip.Prefix) bpf.Priority { return priorities[source] })
+	sim.progress.update(list, c, sim.time(), new(debts), func(source netip.Prefix) bpf.Priority { return priorities[source] })
 
-	stalled, excess := sim.detector.sessionLimits(maxSessionsPerUnknownClient).selectEvictions(list, *c)
+	stalled, excess := sim.detector.sessionLimits().selectEvictions(list)
 	c.Stalled = len(stalled)
 	for i, s := range slices.Concat(stalled, excess) {
 		isClosed := func(g *simConn) bool { return g == conns[s] }

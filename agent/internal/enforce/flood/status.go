@@ -15,6 +15,7 @@ func (ctl *controller) addStatus(to *control.Status, warnings map[string]string)
 	ctl.addDetectabilityNote(to)
 	ctl.mu.Lock()
 	s := ctl.stats
+	holders := ctl.holders
 	ctl.mu.Unlock()
 	if !s.Since.IsZero() {
 		s.KeptOut = ctl.priorities.countLow()
@@ -25,7 +26,10 @@ func (ctl *controller) addStatus(to *control.Status, warnings map[string]string)
 		to.Flood = &s
 	}
 	if s.Few {
-		warnings["flood few "+ctl.group.name] = "connections are queuing because " + ctl.group.name + " is at capacity, but flood mode stays off because most of them come from a few IP addresses, which may be a proxy; if they are not, block them or set `limits: {syn_per_source: N}`"
+		warnings["flood few "+ctl.group.name] = ctl.group.name + " is full of connections from a few IP addresses, which are not blocked " +
+			"because they may be proxies: " + holders + "; if they are not, block them"
+	} else if holders != "" {
+		to.Notes = append(to.Notes, ctl.group.name+" is full, but not flooded, so consider a higher process limit; the most connections come from "+holders)
 	}
 }
 
@@ -40,7 +44,7 @@ func (ctl *controller) explainDelay(a netip.Addr) string {
 		return ""
 	}
 	full := ctl.group.name + " has been flooded by unknown clients since " + control.FormatClock(state.FloodStart, now)
-	r := ctl.priorities.explain(a, now)
+	r := ctl.priorities.explain(a)
 	switch {
 	case state.Limits[r.priority].Share == 1 && state.Limits[bpf.PriorityNormal].Share == 1:
 		return ""

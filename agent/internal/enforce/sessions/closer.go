@@ -125,6 +125,10 @@ func (cl *Closer) IsClosing(id ID) bool {
 
 // Run closes sessions until ctx is canceled. The filter then goes on draining those that are left.
 func (cl *Closer) Run(ctx context.Context) error {
+	cl.mu.Lock()
+	cl.recordErrorLocked(probeDestroy())
+	cl.mu.Unlock()
+
 	var lastFullScan time.Time
 	fullScans := 0
 	isClosing := false
@@ -284,6 +288,24 @@ func (cl *Closer) recordErrorLocked(err error) {
 	if err != nil && (old == nil || old.Error() != cl.status.Err.Error()) {
 		cl.opts.Log.Warn("cannot close the open connections of blocked clients; their packets are still dropped", "error", cl.status.Err)
 	}
+}
+
+// CheckKernel returns an error with a hint if the kernel cannot close connections. It returns nil if the caller lacks
+// the privileges to find that out.
+func CheckKernel() error {
+	err, _ := classifyError(probeDestroy())
+	return err
+}
+
+// probeDestroy tries to close a connection that cannot exist, because its ports are 0. The kernel checks for support
+// before it looks for the socket (inet_diag_cmd_exact in net/ipv4/inet_diag.c).
+func probeDestroy() error {
+	var d destroyer
+	defer d.close()
+	if err := d.destroy(&socket{family: unix.AF_INET}); errors.Is(err, unix.EOPNOTSUPP) {
+		return err
+	}
+	return nil
 }
 
 // classifyError adds a hint to a sock_diag error and reports whether the error is permanent.

@@ -23,6 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
 	"github.com/mxshield/mxshield/agent/internal/enforce/proxies"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/ops/export"
@@ -270,6 +271,9 @@ func (c *checker) checkFloodProtection(ctx context.Context) {
 	capacity, err := mtaconf.QueryProcessLimit(ctx, c.cfg.MXPorts, c.containers.MTA())
 	if err != nil {
 		c.printLine("", "note: cannot read the mail server's process limit, so the agent will estimate it: %s", hint.OneLine(err))
+	}
+	if err := sessions.CheckKernel(); err != nil {
+		c.printLine("", "WARNING: stalled sessions keep their processes until the mail server's timeout: %s", hint.OneLine(err))
 	}
 	if why := flood.UndetectableReason(c.cfg.MXPorts, capacity, c.containers.Sessions()); why != "" {
 		c.printLine("", "WARNING: %s", why)

@@ -75,7 +75,7 @@ var (
 	floodSessions      = newGauge("flood_sessions", "Mail server sessions of unknown clients (strangers) and known senders (known) at the last count. Outside flood mode, sessions are counted only while connections are queued.", "whose")
 	floodKnownSenders  = newGauge("flood_known_sources", "Known senders, which are exempt from admission control.")
 	floodsDetected     = newCounter("floods", "Times that flood mode started.")
-	floodSessionsEnded = newCounter("flood_sessions_ended", "Sessions closed in flood mode because they stalled or exceeded a limit.")
+	floodSessionsEnded = newCounter("flood_sessions_ended", "Sessions closed by flood protection because they stalled or gave way to others.")
 
 	responderActive         = newGauge("tell_active", "1 while blocked clients receive a reject message (tell_blocked).")
 	responderSourcesByStage = newCounter("tell_sources", "Blocked clients by stage of the reject message: tried to connect (knocked), passed to the responder (invited), started an SMTP session (begun), received the message (heard).", "step")

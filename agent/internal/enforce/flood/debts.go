@@ -1,0 +1,134 @@
+package flood
+
+import (
+	"maps"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file keeps the debts of clients and their networks. The time for which a session has kept the server waiting is
+// a debt, unless its client pays for it with an accepted message or a login. It does not matter who ended the session.
+// A debt first lowers the priority, and then counts as a stall, which adds points.
+
+const (
+	clientDebtLimit  = 2 * time.Second
+	networkDebtLimit = 20 * time.Second
+
+	// logDelay is the time that the log gets to show the result of a session.
+	logDelay = 2 * time.Second
+	// minStallInterval is the least time between two stalls of a client that sends commands. A slow mail server with
+	// several queued messages stalls several sessions in a row for the same reason.
+	minStallInterval = 40 * time.Second
+
+	// On the submission ports, a user may hold a connection or type slowly. A client is taken for a bot only if it holds
+	// more than maxUserSessions at a time, or has sent nothing in more than maxSilentSessions.
+	maxUserSessions   = 7
+	maxSilentSessions = 3
+
+	accountTTL  = 10 * time.Minute
+	maxAccounts = 1 << 17
+)
+
+// An account holds the debt of a client or a network.
+type account struct {
+	debt      time.Duration // since the last payment
+	updatedAt time.Time
+
+	// These fields are used only for a client.
+	paidAt, deferredAt, stalledAt time.Time
+	countedDebt                   time.Duration // debt at stalledAt
+	silentSessions, mostSessions  int
+}
+
+// debts is safe for concurrent use. The zero value is ready to use.
+type debts struct {
+	mu         sync.Mutex
+	accounts   map[netip.Prefix]account
+	hasPayment bool // a public address has paid since the start
+	lastExpiry time.Time
+}
+
+func (d *debts) of(p netip.Prefix) account {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.accounts[p]
+}
+
+func (d *debts) update(p netip.Prefix, now time.Time, change func(*account)) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.accounts == nil || len(d.accounts) >= maxAccounts {
+		d.accounts = map[netip.Prefix]account{}
+	}
+
+	a := d.accounts[p]
+	change(&a)
+	a.updatedAt = now
+	d.accounts[p] = a
+	d.hasPayment = d.hasPayment || !a.paidAt.IsZero() && p.Addr().IsGlobalUnicast() && !p.Addr().IsPrivate()
+}
+
+// observe records a payment or a deferral.
+func (d *debts) observe(e *maillog.Event, now time.Time) {
+	switch {
+	case !e.Source.IsValid():
+	case e.Kind == maillog.Delivered || e.Kind == maillog.AuthSuccess:
+		source := sourceOf(e.Source)
+		d.update(source, now, func(a *account) { *a = account{paidAt: now} })
+		d.update(networkOf(source), now, func(a *account) { a.debt = max(0, a.debt-networkDebtLimit) })
+	case e.Kind == maillog.Greylisted || e.Temporary:
+		d.update(sourceOf(e.Source), now, func(a *account) { a.deferredAt = now })
+	}
+}
+
+// isPaid reports whether a session's client has paid since about the start of the session.
+func (d *debts) isPaid(s *session) bool {
+	return d.of(s.source).paidAt.After(s.firstSeen.Add(-logDelay))
+}
+
+// charge adds the debt of a session that has ended, and reports whether it counts as a stall.
+func (d *debts) charge(s *session, onSubmission bool, now time.Time) (isStall bool) {
+	couldNotPay := d.of(s.source).deferredAt.After(s.firstSeen) || s.isEvicted
+	if d.isPaid(s) || couldNotPay && s.allowance >= 0 {
+		return false
+	}
+
+	d.update(networkOf(s.source), now, func(a *account) { a.debt += s.wasted() })
+	d.update(s.source, now, func(a *account) {
+		a.debt += max(0, s.wasted()-s.dialogueTime())
+		a.mostSessions = max(a.mostSessions, s.mostSessions)
+		if !s.SentData {
+			a.silentSessions++
+		}
+
+		// Sessions that were open at the same time count once, because one network problem stalls them all.
+		isRepeat := !s.firstSeen.After(a.stalledAt) || s.SentData && s.lastSeen.Sub(a.stalledAt) < minStallInterval
+		mayBeUser := onSubmission && a.mostSessions <= maxUserSessions && a.silentSessions <= maxSilentSessions
+		isStall = a.debt-a.countedDebt >= clientDebtLimit && s.isClientAtFault() && !isRepeat && !mayBeUser
+		if isStall {
+			a.stalledAt = s.lastSeen
+			a.countedDebt = a.debt
+		}
+	})
+	return isStall
+}
+
+// hasAnyPayment reports whether a client with a public address has paid since the agent started.
+func (d *debts) hasAnyPayment() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.hasPayment
+}
+
+// expire deletes the old accounts, once a minute.
+func (d *debts) expire(now time.Time) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if now.Sub(d.lastExpiry) >= time.Minute {
+		d.lastExpiry = now
+		maps.DeleteFunc(d.accounts, func(_ netip.Prefix, a account) bool { return now.Sub(a.updatedAt) > accountTTL })
+	}
+}

@@ -1,0 +1,212 @@
+package flood
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// A behavior describes a client that repeats one kind of session, in which the server waits for it.
+type behavior struct {
+	seconds      float64 // duration of a session
+	commands     int
+	dataRate     float64      // bytes per second
+	result       maillog.Kind // logged at the end of each session
+	extra        int          // further parallel sessions
+	onSubmission bool
+	change       func(*session)
+}
+
+// run returns the client's stalls in 100 seconds, and whether its sessions were wasteful in most samples.
+func (b behavior) run() (stalls int, isWasteful bool) {
+	const samples = 500
+	client := netip.MustParseAddr("198.18.0.1")
+	samplesPerSession := int(seconds(b.seconds) / FloodInterval)
+
+	var tracker progressTracker
+	var d debts
+	wasteful := 0
+	for i := range samples {
+		now := time.Unix(1e9, 0).Add(time.Duration(i) * FloodInterval)
+		age := time.Duration(i%samplesPerSession) * FloodInterval
+		if age == 0 && i > 0 {
+			d.observe(&maillog.Event{Kind: b.result, Source: client}, now)
+		}
+
+		var list []*session
+		for n := range 1 + b.extra {
+			s := &session{source: sourceOf(client), turn: clientTurn, process: bpf.ProcessWaiting, name: noServerName}
+			binary.BigEndian.PutUint32(s.ID[:], uint32(i/samplesPerSession*100+n))
+			s.Accepted = true
+			s.SentData = b.commands > 0
+			s.SentSegments = 1 + b.commands
+			s.BytesReceived = uint64(30*float64(b.commands) + b.dataRate*age.Seconds())
+			if b.change != nil {
+				b.change(s)
+			}
+			list = append(list, s)
+		}
+
+		tracker.update(list, &Sample{}, now, &d, normalPriority)
+		for _, s := range tracker.settle(now) {
+			if d.charge(s, b.onSubmission, now) {
+				stalls++
+			}
+		}
+		if tracker.usage(list, &d).isMostlyWasteful() {
+			wasteful++
+		}
+	}
+	return stalls, 2*wasteful > samples
+}
+
+func TestStallsOfAReturningClient(t *testing.T) {
+	withoutProbe := func(s *session) { s.process = bpf.ProcessUnknown }
+	for name, c := range map[string]struct {
+		behavior
+		want int
+	}{
+		"idle":                          {behavior{seconds: 10}, 9},
+		"idle in parallel":              {behavior{seconds: 10, extra: 20}, 9},
+		"idle, without the probe":       {behavior{seconds: 10, change: withoutProbe}, 9},
+		"leaves 6 s after EHLO":         {behavior{seconds: 6, commands: 1}, 3},
+		"leaves 2 s after EHLO":         {behavior{seconds: 2, commands: 1}, 3},
+		"600 bytes a second":            {behavior{seconds: 12, commands: 4, dataRate: 600}, 2},
+		"the same from a mail server":   {behavior{seconds: 12, commands: 4, dataRate: 600, change: withServerName}, 0},
+		"large message that breaks off": {behavior{seconds: 40, commands: 4, dataRate: 2000}, 0},
+		"slow sender":                   {behavior{seconds: 20, commands: 5, result: maillog.Delivered}, 0},
+		"slow and greylisted":           {behavior{seconds: 7, commands: 3, result: maillog.Greylisted}, 0},
+		"idle after greylisting":        {behavior{seconds: 10, commands: 3, result: maillog.Greylisted}, 3},
+		"callouts":                      {behavior{seconds: 3.6, commands: 3, extra: 4}, 0},
+		"maybe a pipelined command":     {behavior{seconds: 10, commands: 1, change: withoutProbe}, 0},
+		"reply may be lost":             {behavior{seconds: 10, change: func(s *session) { s.HasUnackedData = true }}, 0},
+		"process may not have run yet":  {behavior{seconds: 10, change: func(s *session) { s.HasUnreadData = true }}, 0},
+		"user who holds connections":    {behavior{seconds: 10, commands: 1, extra: 4, onSubmission: true}, 0},
+		"silent user who tries again":   {behavior{seconds: 30, onSubmission: true}, 0},
+		"bot that holds submission":     {behavior{seconds: 10, commands: 1, extra: 19, onSubmission: true}, 3},
+		"silent bot on submission":      {behavior{seconds: 10, onSubmission: true}, 6},
+	} {
+		if got, _ := c.run(); got != c.want {
+			t.Errorf("%s: %d stalls, want %d", name, got, c.want)
+		}
+	}
+}
+
+func TestOnlySessionsWithoutMailAreWasteful(t *testing.T) {
+	for name, c := range map[string]struct {
+		behavior
+		want bool
+	}{
+		"idle":           {behavior{seconds: 300}, true},
+		"dictionary":     {behavior{seconds: 1, commands: 7}, true},
+		"tarpit":         {behavior{seconds: 300, commands: 20, change: awaitingReply}, true},
+		"quick mail":     {behavior{seconds: 1, commands: 5, result: maillog.Delivered}, false},
+		"slow mail":      {behavior{seconds: 7, commands: 5, result: maillog.Delivered}, false},
+		"slow filter":    {behavior{seconds: 300, commands: 5, change: awaitingReply}, false},
+		"large messages": {behavior{seconds: 300, commands: 4, dataRate: 2000}, false},
+	} {
+		if _, got := c.run(); got != c.want {
+			t.Errorf("%s: wasteful is %t, want %t", name, got, c.want)
+		}
+	}
+}
+
+func TestSubmissionIsJudgedByAllOfEximsProcesses(t *testing.T) {
+	for _, c := range []struct {
+		onMX, onSubmission float64 // wasteful sessions of 20
+		want               bool
+	}{{0, 8, false}, {16, 4, false}, {10, 10, true}, {0, 20, true}} {
+		ctl := &controller{
+			processLimit: mtaconf.ProcessLimit{SharedByAllPorts: true},
+			lastSnapshot: sessionSnapshot{sessions: 20},
+			usage:        usage{int(c.onSubmission), c.onSubmission},
+			other:        &controller{usage: usage{wasteful: c.onMX}},
+		}
+		if got := ctl.isWasted(); got != c.want {
+			t.Errorf("%g wasteful sessions on port 25 and %g on submission: isWasted = %t, want %t", c.onMX, c.onSubmission, got, c.want)
+		}
+	}
+}
+
+func TestSessionThatCannotBeClosedKeepsStalling(t *testing.T) {
+	var tracker progressTracker
+	var d debts
+	stalls := 0
+	for age := time.Duration(0); age < 20*time.Second; age += FloodInterval {
+		now := time.Unix(1e9, 0).Add(age)
+		s := &session{source: netip.MustParsePrefix("198.18.0.1/32"), turn: clientTurn}
+		s.Accepted = true
+		pausedFor(age)(s)
+		tracker.update([]*session{s}, &Sample{}, now, &d, normalPriority)
+		s.isEvicted = s.isStalled()
+
+		for _, ended := range tracker.settle(now) {
+			if d.charge(ended, false, now) {
+				stalls++
+			}
+		}
+	}
+	if stalls != 3 {
+		t.Errorf("%d stalls in 20 s, want 3", stalls)
+	}
+}
+
+func TestFewClientsMayBeProxiesUntilOthersHaveSentMail(t *testing.T) {
+	newController := func() *controller {
+		return &controller{opts: &Options{History: history.New(score.DefaultConfig())}, priorities: &priorities{}}
+	}
+	client := func(n int) netip.Prefix { return sourceOf(netip.AddrFrom4([4]byte{198, 18, 0, byte(n)})) }
+
+	ctl := newController()
+	for n := 1; n <= 9; n++ {
+		if got, want := ctl.mayBeProxy(client(n)), n <= 8; got != want {
+			t.Errorf("client %d may be a proxy: %t, want %t", n, got, want)
+		}
+	}
+
+	for sender, want := range map[string]bool{"127.0.0.1": true, "192.0.2.1": false} {
+		ctl = newController()
+		ctl.priorities.debts.observe(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr(sender)}, time.Now())
+		got := ctl.mayBeProxy(client(1))
+
+		warnings := map[string]string{}
+		ctl.reportHolders(time.Now(), Sample{}, nil)
+		ctl.addStatus(&control.Status{}, warnings)
+		if isNamed := strings.Contains(warnings["flood few "], "198.18.0.1"); got != want || isNamed != want {
+			t.Errorf("after mail from %s, mayBeProxy = %t with the warnings %q, want %t and a warning only then", sender, got, warnings, want)
+		}
+	}
+}
+
+func TestStatusNamesTheClientsOfAFullServer(t *testing.T) {
+	for _, sources := range []int{1, 20} {
+		var list []*session
+		for i := range 20 {
+			list = append(list, &session{source: sourceOf(netip.AddrFrom4([4]byte{198, 18, 0, byte(1 + i%sources)}))})
+		}
+		ctl := &controller{}
+		for second := range int64(6) {
+			ctl.reportHolders(time.Unix(1e9+second, 0), Sample{Full: true}, list)
+		}
+
+		var status control.Status
+		warnings := map[string]string{}
+		ctl.addStatus(&status, warnings)
+		text := warnings["flood few "]
+		if sources > 1 {
+			text = strings.Join(status.Notes, "")
+		}
+		if !strings.Contains(text, "198.18.0.1 (") || len(warnings)+len(status.Notes) != 1 {
+			t.Errorf("%d sources: warnings %q and notes %q, want one that names 198.18.0.1", sources, warnings, status.Notes)
+		}
+	}
+}
