@@ -11,11 +11,13 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -29,8 +31,9 @@ import (
 
 var (
 	seed     = flag.Uint64("seed", 1, "seed that chooses the situations")
-	count    = flag.Int("n", 100, "number of situations")
-	only     = flag.String("only", "", "run only the situations with these `numbers`, separated by commas")
+	count    = flag.Int("n", 100, "number of situations that the seed chooses")
+	only     = flag.String("only", "", "run only this comma-separated `list` of numbers and names of situations; busy is all names")
+	runs     = flag.Int("runs", 1, "number of runs of each busy situation")
 	list     = flag.Bool("list", false, "print the situations without running them")
 	agent    = flag.String("agent", ".", "source directory or git revision of the agent, or a binary linked for the same -scale")
 	scale    = flag.Int("scale", 150, "divisor of the agent's pauses and the senders' retry intervals; 1 keeps the defaults")
@@ -54,13 +57,16 @@ func run(ctx context.Context) error {
 		return harness.Serve(ctx, runInNewLab)
 	}
 
-	comparisons, err := parseFlags()
+	comparisons, busy, err := parseFlags()
 	if err != nil {
 		return err
 	}
 	if *list {
 		for _, c := range comparisons {
-			fmt.Printf("%d: %s\n", c.number, c.situation)
+			fmt.Printf("%s: %s\n", c.name, c.situation)
+		}
+		for _, b := range busy {
+			fmt.Printf("%s: %s\n", b.name, b.situation())
 		}
 		return nil
 	}
@@ -85,42 +91,59 @@ func run(ctx context.Context) error {
 	}
 
 	runAll(ctx, comparisons, agentPath)
+	runBusy(ctx, busy, agentPath)
 	if ctx.Err() != nil {
 		return errors.New("interrupted")
 	}
-	fmt.Printf("Seed %d, with pauses and retry intervals divided by %d. Delays are in real time.\n\n", *seed, *scale)
-	return report(os.Stdout, comparisons)
+
+	if len(comparisons) > 0 {
+		fmt.Printf("Seed %d, with pauses and retry intervals divided by %d. Delays are in real time.\n\n", *seed, *scale)
+		err = report(os.Stdout, comparisons)
+	}
+	if len(busy) > 0 {
+		fmt.Printf("\nA busy server without an attack. Runs: %d, shown as median [range].\n\n", *runs)
+		err = errors.Join(err, reportBusy(os.Stdout, busy))
+	}
+	return err
 }
 
 // parseFlags returns the selected situations.
-func parseFlags() ([]*comparison, error) {
+func parseFlags() (seeded []*comparison, busy []*busyComparison, err error) {
 	flag.Parse()
 	if flag.NArg() > 0 {
-		return nil, fmt.Errorf("unexpected argument %q", flag.Arg(0))
+		return nil, nil, fmt.Errorf("unexpected argument %q", flag.Arg(0))
 	}
-	if min(*count, *scale, *parallel) < 1 {
-		return nil, errors.New("-n, -scale and -parallel must be at least 1")
+	if min(*count, *runs, *scale, *parallel) < 1 {
+		return nil, nil, errors.New("-n, -runs, -scale and -parallel must be at least 1")
 	}
 	// If a connection is dropped without a reset, the sender waits five minutes for the reply to a command.
 	*timeout = cmp.Or(*timeout, 5*time.Minute+8*time.Hour/time.Duration(*scale))
 
-	var selected []*comparison
-	add := func(n int) { selected = append(selected, &comparison{number: n, situation: delivery.Choose(*seed, n)}) }
+	add := func(n int) {
+		seeded = append(seeded, &comparison{name: strconv.Itoa(n), situation: delivery.Choose(*seed, n)})
+	}
 	if *only == "" {
 		for i := range *count {
 			add(i + 1)
 		}
-		return selected, nil
 	}
 
-	for item := range strings.SplitSeq(*only, ",") {
+	for item := range strings.SplitSeq(cmp.Or(*only, "busy"), ",") {
 		n, err := strconv.Atoi(item)
-		if err != nil || n < 1 {
-			return nil, fmt.Errorf("-only: %q is not the number of a situation", item)
+		switch {
+		case err == nil && n > 0:
+			add(n)
+		case item == "busy":
+			for _, name := range slices.Sorted(maps.Keys(delivery.BusySituations)) {
+				busy = append(busy, &busyComparison{name: name})
+			}
+		case delivery.BusySituations[item].IsBusy():
+			busy = append(busy, &busyComparison{name: item})
+		default:
+			return nil, nil, fmt.Errorf("-only: %q is not the number or name of a situation (-list prints them)", item)
 		}
-		add(n)
 	}
-	return selected, nil
+	return seeded, busy, nil
 }
 
 // buildAgent returns the binary for a value of -agent. It builds in dir.
@@ -182,7 +205,7 @@ func (c *comparison) runIsolated(ctx context.Context, name, agentPath string) (d
 
 	job := delivery.Job{Situation: c.situation, AgentPath: agentPath, Scale: *scale, Timeout: *timeout}
 	if *logDir != "" {
-		job.LogDir = filepath.Join(*logDir, strconv.Itoa(c.number), name)
+		job.LogDir = filepath.Join(*logDir, c.name, name)
 	}
 	return harness.RunIsolated[delivery.Result](ctx, job)
 }

@@ -16,7 +16,7 @@ import (
 
 // A comparison is a situation with the results of its two runs.
 type comparison struct {
-	number        int
+	name          string
 	situation     delivery.Situation
 	with, without delivery.Result
 	err           error
@@ -47,7 +47,10 @@ func (c *comparison) failure() string {
 
 func (c *comparison) String() string {
 	if c.err != nil {
-		return fmt.Sprintf("%d: %s (%s)", c.number, c.failure(), c.situation)
+		return fmt.Sprintf("%s: %s (%s)", c.name, c.failure(), c.situation)
+	}
+	if c.situation.IsBusy() {
+		return fmt.Sprintf("%s: done (%s)", c.name, c.situation)
 	}
 
 	block := "not blocked"
@@ -55,7 +58,7 @@ func (c *comparison) String() string {
 		block = fmt.Sprint("trials ", c.with.Trials)
 	}
 	verdict := cmp.Or(c.failure(), "same")
-	return fmt.Sprintf("%d: %s; %s; delay %s (%s)", c.number, verdict, block, formatDelays(c.with.Delays), c.situation)
+	return fmt.Sprintf("%s: %s; %s; delay %s (%s)", c.name, verdict, block, formatDelays(c.with.Delays), c.situation)
 }
 
 // report prints the table and the situations that failed. It returns an error if there are any.

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/internal/delivery"
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 )
 
 func TestReportFailsUnlessBothRunsDeliverOnce(t *testing.T) {
@@ -30,6 +31,27 @@ func TestReportFailsUnlessBothRunsDeliverOnce(t *testing.T) {
 		err := report(io.Discard, []*comparison{c})
 		if wantErr := tt.want != ""; (err != nil) != wantErr {
 			t.Errorf("%s and %s: report() = %v, want an error: %t", tt.with, tt.without, err, wantErr)
+		}
+	}
+}
+
+func TestBusyReportFailsOnDuplicatesBlocksAndDeferrals(t *testing.T) {
+	without := []delivery.BusyResult{{QueueCounts: harness.QueueCounts{FirstAttempt: 300}}}
+	for _, tt := range []struct {
+		counts  harness.QueueCounts
+		blocks  int
+		wantErr bool
+	}{
+		{harness.QueueCounts{FirstAttempt: 294}, 0, false},
+		{harness.QueueCounts{FirstAttempt: 293}, 0, true},
+		{harness.QueueCounts{FirstAttempt: 299, Duplicated: 1}, 0, true},
+		{harness.QueueCounts{FirstAttempt: 299, Undelivered: 1}, 0, true},
+		{harness.QueueCounts{FirstAttempt: 300}, 1, true},
+	} {
+		with := []delivery.BusyResult{{QueueCounts: tt.counts, Blocks: tt.blocks}}
+		err := reportBusy(io.Discard, []*busyComparison{{name: "backlog", with: with, without: without}})
+		if (err != nil) != tt.wantErr {
+			t.Errorf("reportBusy(%+v) = %v, want an error: %t", with, err, tt.wantErr)
 		}
 	}
 }

@@ -60,6 +60,8 @@ type Result struct {
 	Delays   []time.Duration    // from submission to the first copy, for each recipient that has one
 	Blocked  bool
 	Trials   int // the most that began on one MX host until every valid recipient had a copy
+
+	Busy BusyResult // replaces the other fields if the situation is busy
 }
 
 // Expected returns the outcome that a recipient must have without mxshield.
@@ -102,7 +104,9 @@ func (j Job) Run(ctx context.Context, l *lab.Lab) (result Result, err error) {
 
 	r := &rig{Job: j, lab: l, logs: map[string]string{}, submitted: map[string]time.Time{}, finished: map[string]string{}}
 	err = r.start(ctx)
-	if err == nil {
+	if err == nil && r.IsBusy() {
+		result.Busy, err = r.measureBusy(ctx)
+	} else if err == nil {
 		result, err = r.measure(ctx)
 	}
 	return result, errors.Join(err, r.saveLogs())
@@ -117,8 +121,10 @@ func (r *rig) start(ctx context.Context) error {
 	if err := r.serveDNS(ctx); err != nil {
 		return err
 	}
-	if err := r.startSender(ctx); err != nil {
-		return err
+	if !r.IsBusy() {
+		if err := r.startSender(ctx); err != nil {
+			return err
+		}
 	}
 
 	clusterKey := gossip.NewKey()
@@ -139,7 +145,11 @@ func (r *rig) startServer(ctx context.Context, h *lab.Host, name string, o lab.O
 	if err != nil {
 		return nil, err
 	}
+	edit := o.Edit
 	o.Edit = func(generated map[string]string) {
+		if edit != nil {
+			edit(generated)
+		}
 		maps.Copy(generated, files)
 		generated["resolv.conf"] = fmt.Sprintln("nameserver", lab.Router4) // with the stock timeouts
 	}
@@ -288,8 +298,7 @@ func outcomeOf(status string, copies int) Outcome {
 func (r *rig) arrivals(recipient string) []time.Time {
 	var times []time.Time
 	for _, host := range r.topology.MX {
-		files, _ := os.ReadDir(r.path(host.Name(), "mta/mail/"+recipient+"/Maildir/new")) // the first message creates it
-		for _, file := range files {
+		for _, file := range harness.Mailbox(r.path(host.Name(), "mta"), recipient) {
 			if info, err := file.Info(); err == nil {
 				times = append(times, info.ModTime())
 			}

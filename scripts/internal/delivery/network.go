@@ -11,6 +11,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -71,7 +72,7 @@ func (r *rig) createNetwork() (err error) {
 	)
 }
 
-// serveDNS serves the MX records and the sender's forward-confirmed name on the router, until ctx ends.
+// serveDNS serves the MX records and the senders' forward-confirmed names on the router, until ctx ends.
 func (r *rig) serveDNS(ctx context.Context) error {
 	addrType := "A"
 	if r.IPv6 {
@@ -81,6 +82,10 @@ func (r *rig) serveDNS(ctx context.Context) error {
 	zone := fmt.Sprintf("%s PTR %s\n%[2]s %s %s\n", reverse, senderName, addrType, r.senderAddr())
 	for i := range r.topology.MX {
 		zone += fmt.Sprintf("example.org MX %d %s\n%[2]s %s %s\n", 10*(i+1), mxName(i), addrType, r.mxAddr(i).Addr())
+	}
+	for n := range r.Backlog.Senders {
+		reverse, _ := dns.ReverseAddr(harness.QueueAddr(n).String())
+		zone += fmt.Sprintf("%s PTR %s\n%[2]s A %s\n", reverse, harness.QueueName(n), harness.QueueAddr(n))
 	}
 
 	records := map[string][]dns.RR{}

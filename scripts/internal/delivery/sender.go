@@ -6,10 +6,8 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"net/netip"
 	"os"
 	"regexp"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/internal/harness"
@@ -135,7 +133,7 @@ func (r *rig) runQueue(ctx context.Context) {
 
 // submit passes messages to the sender in one connection, as a mailing list manager does.
 func (r *rig) submit(ctx context.Context, messages ...[]string) error {
-	commands := []string{"EHLO localhost"}
+	var commands []string
 	for _, recipients := range messages {
 		commands = append(commands, "MAIL FROM:<news@example.net>")
 		for _, address := range recipients {
@@ -144,18 +142,5 @@ func (r *rig) submit(ctx context.Context, messages ...[]string) error {
 		}
 		commands = append(commands, "DATA", "From: news@example.net\r\nSubject: News\r\n\r\nHello.\r\n.")
 	}
-	commands = append(commands, "QUIT")
-
-	local := netip.MustParseAddrPort("127.0.0.1:25")
-	replies := lab.SendCommands(ctx, r.senderHost, local.Addr(), local, lab.Talk{Reply: harness.SetupTimeout}, commands)
-	accepted := 0
-	for _, reply := range replies {
-		if strings.HasPrefix(reply, "2") || strings.HasPrefix(reply, "354") {
-			accepted++
-		}
-	}
-	if accepted < len(commands) {
-		return fmt.Errorf("the sender did not accept the mail: %q", replies)
-	}
-	return nil
+	return harness.Submit(ctx, r.senderHost, commands)
 }

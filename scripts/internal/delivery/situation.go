@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -53,6 +54,10 @@ type Situation struct {
 	IPv6        bool
 	TwoMX       bool   // a second MX host, whose agent is in a cluster with the first
 	RestartAt   string // the agents restart when one of them first logs this message
+
+	Backlog      harness.Backlog // replaces Sender and its mail; see BusySituations
+	ProcessLimit int             // of a receiving Postfix; 0 keeps the default
+	Users        int             // slow clients on port 587 during a backlog
 }
 
 // Choose returns situation n of a seed. Any six consecutive situations have all pairs of sender and receiver.
@@ -99,12 +104,17 @@ func Choose(seed uint64, n int) Situation {
 // String describes the situation in one line.
 func (s Situation) String() string {
 	text := fmt.Sprintf("%s to %s, %d stale and %d valid %s", s.Sender, s.Receiver, s.Stale, s.Valid, s.Layout)
+	if s.IsBusy() {
+		text = fmt.Sprintf("%s to %s", s.Backlog, s.Receiver)
+	}
 	add := func(applies bool, name string) {
 		if applies {
 			text += ", " + name
 		}
 	}
 
+	add(s.ProcessLimit > 0, fmt.Sprint("process limit ", s.ProcessLimit))
+	add(s.Users > 0, fmt.Sprint(s.Users, " slow users"))
 	add(s.FollowUp, "follow-up")
 	add(s.Known, "earlier mail")
 	add(s.BlockedBefore, "blocked before")
