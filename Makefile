@@ -116,10 +116,10 @@ DEFENSES ?= $(SHIELDS)
 SERVERS ?=
 AGENTS ?=
 DURATION ?= 150s
-# Further flags of scripts/bench/flood, as in FLOOD_FLAGS='-parallel 4 -logs bin/flood'. FLOOD_FLAGS=-h lists them.
+# Further flags of scripts/bench/flood, as in FLOOD_FLAGS='-runs 3 -logs bin/flood'. FLOOD_FLAGS=-h lists them.
 FLOOD_FLAGS ?=
 
-bench-flood: build ## measure the mail that a flooded Postfix receives: unprotected, with fail2ban, postscreen and mxshield (needs root; 12 minutes)
+bench-flood: build ## measure the mail that a flooded Postfix receives: unprotected, with fail2ban, postscreen and mxshield (needs root; 20 minutes)
 	"$(GO)" build -o bin/bench-flood ./scripts/bench/flood
 	$(call restore_owner,bin)
 	bin/bench-flood -floods '$(FLOODS)' -defenses '$(DEFENSES)' -servers '$(SERVERS)' -agents '$(AGENTS)' -duration '$(DURATION)' $(FLOOD_FLAGS)
@@ -127,7 +127,7 @@ bench-flood: build ## measure the mail that a flooded Postfix receives: unprotec
 # Flags of scripts/bench/delivery, as in DELIVERY_FLAGS='-only 7,12 -logs bin/delivery'. DELIVERY_FLAGS=-h lists them.
 DELIVERY_FLAGS ?=
 
-bench-delivery: go ## compare what real mail queues deliver through a wrong block and without mxshield (needs root; 10 minutes)
+bench-delivery: go ## compare what real mail queues deliver with and without mxshield, through a wrong block or to a busy server (needs root; 12 minutes)
 	"$(GO)" build -o bin/bench-delivery ./scripts/bench/delivery
 	$(call restore_owner,bin)
 	bin/bench-delivery $(DELIVERY_FLAGS)

@@ -16,16 +16,27 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// flushTime is the time of a flood at which the real queues start to send.
+const flushTime = 15 * time.Second
+
 // A cell is one flood against one server with one defense.
 type cell struct {
 	Flood    flood
 	Server   string
 	Defense  defense
 	Duration time.Duration
-	LogDir   string // empty if the logs are discarded
+	Skip     time.Duration // messages that start earlier are left out of the table
+	Run      int           // counts from 1; 0 if there is only one run
+	LogDir   string        // empty if the logs are discarded
 }
 
-func (c cell) String() string { return c.Flood.Name + ", " + c.Server + ", " + c.Defense.Name }
+func (c cell) String() string {
+	text := c.Flood.Name + ", " + c.Server + ", " + c.Defense.Name
+	if c.Run > 0 {
+		text += fmt.Sprint(", run ", c.Run)
+	}
+	return text
+}
 
 func (c cell) serverKind() lab.Kind {
 	if c.Server == serverExim {
@@ -36,22 +47,30 @@ func (c cell) serverKind() lab.Kind {
 
 // rootKinds returns the root file systems that the cell uses.
 func (c cell) rootKinds() []lab.Kind {
+	kinds := []lab.Kind{c.serverKind()}
 	if c.Defense.Fail2ban || c.Server == serverContainer {
-		return []lab.Kind{c.serverKind(), lab.KindFail2ban}
+		kinds = append(kinds, lab.KindFail2ban)
 	}
-	return []lab.Kind{c.serverKind()}
+	if c.Flood.hasQueues() {
+		kinds = append(kinds, lab.KindPostfix)
+	}
+	return kinds
 }
 
-// A result holds the measurements of a cell. They describe the end of the attack, except for FloodMode.
+// A result holds the measurements of a cell. They describe the end of the attack, except for FloodMode and
+// Drained.
 type result struct {
 	Cell  cell
 	Error string // if not empty, there are no measurements
 
 	ServerVersion  string
 	Deliveries     []delivery
+	Queues         harness.QueueCounts
+	Drained        harness.QueueCounts // after the retries that follow the attack
 	Bots           botCounts
 	SpoofedRate    int // SYNs per second that were sent
 	BlockedBots    int
+	AllBlocked     time.Duration // when all bots were first blocked at once; 0 if they never were
 	BlockedSenders int
 	KeptOut        int // clients and networks that flood protection does not admit
 	FloodMode      []period
@@ -66,8 +85,9 @@ type rig struct {
 	messages     []message
 	network      *network
 	server       *mailServer
-	fail2ban     *lab.Fail2ban // nil unless the defense uses it
-	agent        *agent        // nil unless the defense uses it
+	fail2ban     *lab.Fail2ban   // nil unless the defense uses it
+	agent        *agent          // nil unless the defense uses it
+	queues       *harness.Queues // nil unless the flood has them
 	mtaQueries   *queryCounter
 	agentQueries *queryCounter
 }
@@ -89,6 +109,9 @@ func (c cell) run(ctx context.Context) (result, error) {
 	}
 	if err == nil {
 		err = r.verifyAttack(res)
+	}
+	if err == nil && r.queues != nil {
+		res.Drained, err = r.queues.Drain(ctx)
 	}
 	return res, errors.Join(err, saveLogs(c, l.Dir(), res))
 }
@@ -115,6 +138,16 @@ func (r *rig) startMailHost(ctx context.Context, l *lab.Lab) (err error) {
 	}
 	r.server, err = startServer(ctx, serverHost, filepath.Join(l.Dir(), "mta"), r.cell)
 	if err != nil {
+		return err
+	}
+	if f.hasQueues() {
+		r.queues, err = f.Backlog.Start(ctx, l, r.network.bots, filepath.Join(l.Dir(), "mta"))
+		if err != nil {
+			return err
+		}
+	}
+
+	if err := r.server.writeHistory(r.cell); err != nil {
 		return err
 	}
 	if err := warmUp(ctx, r.network.senders, f); err != nil {
@@ -172,12 +205,19 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 	// accepted as the bots disconnect, and the disconnections could cause blocks.
 	attackCtx, stopAttack := context.WithCancel(ctx)
 	defer stopAttack()
-	var spoofErr, watchErr error
+	var spoofErr, watchErr, flushErr error
 	var background sync.WaitGroup
 	background.Go(func() { res.Bots = runBots(attackCtx, r.network.bots, f) })
 	background.Go(func() { res.SpoofedRate, spoofErr = sendSpoofedSYNs(attackCtx, r.network.bots, f) })
 	if r.agent != nil {
 		background.Go(func() { res.FloodMode, watchErr = r.agent.watchFloodMode(ctx, start) })
+	}
+	background.Go(func() { res.AllBlocked = r.awaitAllBlocked(attackCtx, start) })
+	if r.queues != nil {
+		background.Go(func() {
+			harness.Sleep(ctx, flushTime)
+			flushErr = r.queues.Flush()
+		})
 	}
 
 	sendCtx, cancel := context.WithTimeout(ctx, r.cell.Duration)
@@ -185,6 +225,9 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 	res.Deliveries = sendMessages(sendCtx, r.network.senders, f, r.messages)
 	<-sendCtx.Done()
 
+	if r.queues != nil {
+		res.Queues = r.queues.Count()
+	}
 	res.MTAQueries = r.mtaQueries.take()
 	res.AgentQueries = r.agentQueries.take()
 	cpuAfter, cpuErr := lab.MachineCPU()
@@ -200,7 +243,29 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 	res.KeptOut = keptOut
 	res.BlockedBots = blocked.countCovered(sources, f.botAddr)
 	res.BlockedSenders = blocked.countCovered(countSenders(r.messages), f.senderAddr)
-	return res, errors.Join(spoofErr, watchErr, cpuErr, blocksErr, ctx.Err())
+	res.BlockedSenders += blocked.countCovered(f.Backlog.Senders, harness.QueueAddr)
+	return res, errors.Join(spoofErr, watchErr, flushErr, cpuErr, blocksErr, ctx.Err())
+}
+
+// awaitAllBlocked returns the time since start at which all bots are blocked, or 0 if ctx ends first.
+func (r *rig) awaitAllBlocked(ctx context.Context, start time.Time) time.Duration {
+	f := r.cell.Flood
+	if !f.hasBots() || f.IPv6 {
+		return 0
+	}
+	interval := time.Second
+	if f.Sources > 100 { // a long list of blocks takes CPU time from the agent
+		interval = 15 * time.Second
+	}
+
+	for ctx.Err() == nil {
+		harness.Sleep(ctx, interval)
+		blocked, _, _ := r.blocks(ctx) // measure reports an error that lasts
+		if blocked.countCovered(f.Sources, f.botAddr) == f.Sources {
+			return time.Since(start)
+		}
+	}
+	return 0
 }
 
 // blocks returns what the defense currently blocks, and the number of clients that flood protection keeps out.

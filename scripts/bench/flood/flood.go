@@ -9,11 +9,23 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 )
 
-const defaultFloods = "idle/concurrent=3000,rcpt,partial,dictionary,backscatter,pregreet"
+const (
+	botnetFloods = "idle/concurrent=3000,rcpt,partial,dictionary,backscatter,pregreet,idle/concurrent=3000/named=40"
+	backlogFlood = "none/queues=25x12/filter=3s"
 
-const floodsUsage = "comma-separated `list` of floods, each written KIND[/OPTION=VALUE]..., or all" + `
+	// The number of addresses completes these floods.
+	fewAgainstExim    = "idle/server=exim/history=9/concurrent=25/sources="
+	fewAgainstPostfix = "rcpt/server=postfix/history=9/concurrent=120/sources="
+
+	defaultFloods = botnetFloods + "," + fewAgainstExim + "1," + fewAgainstPostfix + "4," + backlogFlood
+)
+
+const floodsUsage = "comma-separated `list` of floods, each written KIND[/OPTION=VALUE]..., or all,\n" +
+	"botnets, backlog, or few (1, 4 and 12 addresses against Postfix and Exim)" + `
 (default ` + defaultFloods + `)
 Kinds:
   idle          send nothing after the greeting
@@ -29,11 +41,15 @@ Options:
   sources=4000     number of IPv4 addresses, or ipv6 for a new /64 in every attempt
   concurrent=300   number of attempts in progress at any time
   gap=5s           time between the commands of rcpt and noop
-  named=2          percentage of bots that have a mail server's name (backscatter: 95)
+  named=15         percentage of bots that have a mail server's name (backscatter: 95)
   domains=many     with one, all named bots are in one registered domain
   port=25          with 587, the submission port is flooded, and the legitimate clients are users
   resolver=up      with down, the agent's DNS queries get no response
-  spoofed=0        additional spoofed SYNs per second, up to 100000`
+  spoofed=0        additional spoofed SYNs per second, up to 100000
+  server=          postfix, exim or container; replaces -servers for this flood
+  history=0        days of earlier mail from the known senders in the log, up to 9
+  queues=          NxM: N real Postfix senders flush M messages each, 15 s into the flood
+  filter=          time that a content filter takes for each message, such as 3s`
 
 // A flood describes the attack in a cell, and the DNS conditions under which it takes place.
 type flood struct {
@@ -47,7 +63,11 @@ type flood struct {
 	OneDomain    bool
 	Port         int
 	ResolverDown bool
-	SpoofedRate  int // SYNs per second
+	SpoofedRate  int    // SYNs per second
+	Server       string // if not empty, the flood is measured only with this server
+	HistoryDays  int
+	Backlog      harness.Backlog
+	Filter       time.Duration
 }
 
 // floodAliases maps the names of lists, and names that earlier releases used, to floods.
@@ -55,8 +75,13 @@ var floodAliases = map[string]string{
 	"":         defaultFloods,
 	"headline": defaultFloods,
 	"all": defaultFloods + ",none,noop/sources=ipv6/concurrent=3000,dictionary/sources=ipv6/concurrent=3000," +
-		"idle/port=587,password/port=587,rcpt/named=20,rcpt/named=20/domains=one,rcpt/resolver=down,rcpt/spoofed=5000",
-	"forged": "none/spoofed=5000",
+		"idle/port=587,password/port=587,rcpt/named=20,rcpt/named=20/domains=one,rcpt/resolver=down,rcpt/spoofed=5000," +
+		"idle/queues=3x40",
+	"few": fewAgainstPostfix + "1," + fewAgainstPostfix + "4," + fewAgainstPostfix + "12," +
+		fewAgainstExim + "1," + fewAgainstExim + "4," + fewAgainstExim + "12",
+	"botnets": botnetFloods,
+	"backlog": backlogFlood,
+	"forged":  "none/spoofed=5000",
 }
 
 func parseFloods(list string) ([]flood, error) {
@@ -94,7 +119,7 @@ func parseFlood(text string) (flood, error) {
 		return flood{}, errors.New("unknown kind")
 	}
 
-	f := flood{Name: text, Kind: kind, Sources: 4000, Concurrent: 300, Gap: 5 * time.Second, NamedPercent: 2, Port: 25}
+	f := flood{Name: text, Kind: kind, Sources: 4000, Concurrent: 300, Gap: 5 * time.Second, NamedPercent: namedBotPercent, Port: 25}
 	if kind == "backscatter" {
 		f.NamedPercent = 95
 	}
@@ -117,10 +142,16 @@ func (f *flood) setOption(name, value string) (err error) {
 	case "concurrent":
 		f.Concurrent, err = parseInRange(value, 1, 10_000)
 	case "gap":
-		f.Gap, err = time.ParseDuration(value)
-		if err != nil || f.Gap <= 0 {
-			err = errors.New("want a positive duration, such as 5s")
-		}
+		f.Gap, err = parsePositiveDuration(value)
+	case "filter":
+		f.Filter, err = parsePositiveDuration(value)
+	case "queues":
+		f.Backlog, err = parseBacklog(value)
+	case "history":
+		f.HistoryDays, err = parseInRange(value, 0, 9)
+	case "server":
+		f.Server = value
+		err = checkChoice(value, serverPostfix, serverExim, serverContainer)
 	case "named":
 		f.NamedPercent, err = parseInRange(value, 0, 100)
 	case "domains":
@@ -142,6 +173,27 @@ func (f *flood) setOption(name, value string) (err error) {
 	return err
 }
 
+func parsePositiveDuration(text string) (time.Duration, error) {
+	d, err := time.ParseDuration(text)
+	if err != nil || d <= 0 {
+		return 0, errors.New("want a positive duration, such as 5s")
+	}
+	return d, nil
+}
+
+func parseBacklog(text string) (b harness.Backlog, err error) {
+	senders, messages, ok := strings.Cut(text, "x")
+	if !ok {
+		return b, errors.New("want the senders and the messages of each, such as 3x40")
+	}
+	b.Senders, err = parseInRange(senders, 1, harness.MaxQueues)
+	if err != nil {
+		return b, err
+	}
+	b.PerSender, err = parseInRange(messages, 1, 200)
+	return b, err
+}
+
 func parseInRange(text string, low, high int) (int, error) {
 	n, err := strconv.Atoi(text)
 	if err != nil || n < low || n > high {
@@ -158,6 +210,7 @@ func checkChoice(value string, choices ...string) error {
 }
 
 func (f flood) hasBots() bool      { return attacks[f.Kind].session != nil }
+func (f flood) hasQueues() bool    { return f.Backlog.Senders > 0 }
 func (f flood) isSubmission() bool { return f.Port == 587 }
 
 // description returns the text for the first column of the table.
@@ -168,13 +221,17 @@ func (f flood) description() string {
 			parts = append(parts, text)
 		}
 	}
-	add(f.hasBots() && !f.IPv6, formatCount(f.Sources)+" sources")
+	add(f.hasBots() && !f.IPv6 && f.Sources == 1, "one source")
+	add(f.hasBots() && !f.IPv6 && f.Sources > 1, formatCount(f.Sources)+" sources")
 	add(f.IPv6, "ever-new IPv6 sources")
 	add(f.hasBots(), formatCount(f.Concurrent)+" concurrent")
-	add(f.NamedPercent != 2, fmt.Sprintf("%d%% named", f.NamedPercent))
+	add(f.NamedPercent != namedBotPercent, fmt.Sprintf("%d%% named", f.NamedPercent))
 	add(f.OneDomain, "one domain")
 	add(f.isSubmission(), "port 587")
 	add(f.ResolverDown, "resolver down")
 	add(f.SpoofedRate > 0, formatCount(f.SpoofedRate)+" spoofed SYNs/s")
+	add(f.HistoryDays > 0, fmt.Sprintf("%d-day log", f.HistoryDays))
+	add(f.hasQueues(), f.Backlog.String())
+	add(f.Filter > 0, fmt.Sprintf("%g s filter", f.Filter.Seconds()))
 	return strings.Join(parts, ", ")
 }

@@ -10,8 +10,14 @@ import (
 	"regexp"
 )
 
-// logFiles are the logs that a cell can have, relative to the lab's directory.
-var logFiles = []string{"mta/log/mail.log", "mta/log/exim/mainlog", "agent/agent.log", "fail2ban/log/fail2ban.log"}
+// logFiles maps the names of the saved logs to their paths in the lab's directory. No cell has all of them.
+var logFiles = map[string]string{
+	"mail.log":     "mta/log/mail.log",
+	"mainlog":      "mta/log/exim/mainlog",
+	"agent.log":    "agent/agent.log",
+	"fail2ban.log": "fail2ban/log/fail2ban.log",
+	"queues.log":   "queues/log/mail.log",
+}
 
 var nameSeparators = regexp.MustCompile(`[^\w.=]+`)
 
@@ -24,15 +30,15 @@ func saveLogs(c cell, labDir string, res result) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	for _, name := range logFiles {
-		text, err := os.ReadFile(filepath.Join(labDir, name))
+	for name, path := range logFiles {
+		text, err := os.ReadFile(filepath.Join(labDir, path))
 		if errors.Is(err, os.ErrNotExist) {
 			continue
 		}
 		if err != nil {
 			return err
 		}
-		if err := os.WriteFile(filepath.Join(dir, filepath.Base(name)), text, 0o644); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, name), text, 0o644); err != nil {
 			return err
 		}
 	}

@@ -22,6 +22,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -55,6 +56,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	flags.StringVar(&s.agents, "agents", "", agentsUsage)
 	flags.DurationVar(&s.duration, "duration", 150*time.Second, "duration of each flood, from 1m to 1h")
 	flags.StringVar(&s.logDir, "logs", "", "`directory` in which to keep the logs and the deliveries of each cell")
+	flags.DurationVar(&s.skip, "skip", 0, "leave messages that start before this time of a flood out of the sender columns")
+	runs := flags.Int("runs", 1, "number of runs of each cell; the table shows their median and range")
 	parallel := flags.Int("parallel", 5*runtime.NumCPU(), "number of cells that run at once")
 	if err := flags.Parse(args); err != nil {
 		return err
@@ -62,8 +65,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if flags.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q; separate the items of a list with commas", flags.Arg(0))
 	}
-	if *parallel < 1 {
-		return errors.New("-parallel must be at least 1")
+	if min(*parallel, *runs) < 1 {
+		return errors.New("-parallel and -runs must be at least 1")
 	}
 	cells, skipped, err := s.cells()
 	if err != nil {
@@ -79,12 +82,13 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 
+	cells = repeatCells(cells, *runs)
 	fmt.Fprintf(stderr, "running %d cells, up to %d at once\n", len(cells), *parallel)
 	results := runCells(ctx, cells, *parallel, stderr)
 	if ctx.Err() != nil {
 		return errors.New("interrupted")
 	}
-	fmt.Fprint(stdout, formatReport(results))
+	fmt.Fprint(stdout, formatReport(slices.Collect(slices.Chunk(row(results), *runs))))
 	var errs []error
 	for _, r := range results {
 		if r.Error != "" {
@@ -92,6 +96,22 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// repeatCells returns the given number of consecutive runs for each cell.
+func repeatCells(cells []cell, runs int) []cell {
+	if runs == 1 {
+		return cells
+	}
+
+	var repeated []cell
+	for _, c := range cells {
+		for run := range runs {
+			c.Run = run + 1
+			repeated = append(repeated, c)
+		}
+	}
+	return repeated
 }
 
 // prepare checks that the agents exist, and downloads the packages, which a cell cannot do without a network.

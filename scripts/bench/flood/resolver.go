@@ -13,6 +13,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -33,6 +34,9 @@ func newResolver(f flood, senderCount int) *resolver {
 	r := &resolver{flood: f, senders: map[netip.Addr]reverseName{}}
 	for n := range senderCount {
 		r.senders[f.senderAddr(n)] = f.senderName(n)
+	}
+	for n := range f.Backlog.Senders {
+		r.senders[harness.QueueAddr(n)] = reverseName{host: harness.QueueName(n)}
 	}
 	return r
 }

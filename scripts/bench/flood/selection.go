@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 )
@@ -45,7 +46,7 @@ func (d defense) isNone() bool { return !d.Fail2ban && !d.Postscreen && d.AgentP
 // A selection holds the flags that determine the cells.
 type selection struct {
 	floods, defenses, servers, agents string
-	duration                          time.Duration
+	duration, skip                    time.Duration
 	logDir                            string
 }
 
@@ -53,6 +54,9 @@ type selection struct {
 func (s selection) cells() (cells []cell, skipped []string, err error) {
 	if s.duration < time.Minute || s.duration > time.Hour {
 		return nil, nil, errors.New("the duration must be from 1m to 1h")
+	}
+	if s.skip < 0 || s.skip >= s.duration-settleTime {
+		return nil, nil, fmt.Errorf("-skip must be from 0 to less than %s, when the last message starts", s.duration-settleTime)
 	}
 	floods, err := parseFloods(s.floods)
 	if err != nil {
@@ -63,32 +67,35 @@ func (s selection) cells() (cells []cell, skipped []string, err error) {
 		return nil, nil, err
 	}
 
-	var setups []cell
-	for i, server := range strings.Split(cmp.Or(s.servers, serverPostfix), ",") {
-		if err := checkChoice(server, serverPostfix, serverExim, serverContainer); err != nil {
-			return nil, nil, fmt.Errorf("server %q: %w", server, err)
-		}
-		for _, d := range defenses {
-			switch {
-			case d.Server != "" && i > 0: // added with the first server
-			case d.Postscreen && server == serverExim:
-				skipped = append(skipped, d.Name+" with exim: postscreen is part of Postfix")
-			case d.Fail2ban && server != serverPostfix:
-				skipped = append(skipped, "fail2ban with "+server+": the lab's jail protects only Postfix on the host")
-			default:
-				setups = append(setups, cell{Server: cmp.Or(d.Server, server), Defense: d})
+	for _, f := range floods {
+		for i, server := range strings.Split(cmp.Or(f.Server, s.servers, serverPostfix), ",") {
+			if err := checkChoice(server, serverPostfix, serverExim, serverContainer); err != nil {
+				return nil, nil, fmt.Errorf("server %q: %w", server, err)
+			}
+			for _, d := range defenses {
+				switch {
+				case d.Server != "" && i > 0: // added with the first server
+				case d.Server != "" && f.Server == serverExim:
+					skipped = append(skipped, "container with exim: the container runs Postfix")
+				case d.Postscreen && server == serverExim:
+					skipped = append(skipped, d.Name+" with exim: postscreen is part of Postfix")
+				case d.Fail2ban && server != serverPostfix:
+					skipped = append(skipped, "fail2ban with "+server+": the lab's jail protects only Postfix on the host")
+				default:
+					cells = append(cells, cell{
+						Flood:    f,
+						Server:   cmp.Or(d.Server, server),
+						Defense:  d,
+						Duration: s.duration,
+						Skip:     s.skip,
+						LogDir:   s.logDir,
+					})
+				}
 			}
 		}
 	}
-	for _, f := range floods {
-		for _, c := range setups {
-			c.Flood = f
-			c.Duration = s.duration
-			c.LogDir = s.logDir
-			cells = append(cells, c)
-		}
-	}
-	return cells, skipped, nil
+	slices.Sort(skipped)
+	return cells, slices.Compact(skipped), nil
 }
 
 // parseDefenses parses the values of the flags -defenses and -agents. The default list includes every agent.

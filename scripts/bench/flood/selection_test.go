@@ -18,6 +18,8 @@ func TestFloodsAreParsed(t *testing.T) {
 		"idle/named=20/domains=one":  "idle, 4,000 sources, 300 concurrent, 20% named, one domain",
 		"partial/sources=ipv6":       "half a command, ever-new IPv6 sources, 300 concurrent",
 		"none/resolver=down":         "no bots, resolver down",
+		"backlog":                    "no bots, 25 Postfix queues of 12 messages, 3 s filter",
+		"idle/sources=1/history=9":   "idle, one source, 300 concurrent, 9-day log",
 		"forged":                     "no bots, 5,000 spoofed SYNs/s",
 		"dictionary-9/spoofed=10000": "dictionary, 9 sources, 300 concurrent, 10,000 spoofed SYNs/s",
 	} {
@@ -49,6 +51,9 @@ func TestInvalidSelectionIsRejected(t *testing.T) {
 		{selection{floods: "idle/spoofed=100001"}, "from 0 to 100000"},
 		{selection{floods: "rcpt/gap=5"}, "positive duration"},
 		{selection{floods: "idle/port=465"}, "25 or 587"},
+		{selection{floods: "idle/queues=3"}, "such as 3x40"},
+		{selection{floods: "idle/queues=65x1"}, "from 1 to 64"},
+		{selection{skip: 25 * time.Second}, "less than 25s"},
 		{selection{defenses: "postscreen+old"}, "unknown defense"},
 		{selection{servers: "sendmail"}, "postfix or exim"},
 		{selection{agents: "/usr/sbin/mxshield-agent"}, "NAME=PATH"},

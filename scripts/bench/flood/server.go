@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -55,16 +56,28 @@ func startServer(ctx context.Context, h *lab.Host, dir string, c cell) (*mailSer
 	if err != nil {
 		return nil, err
 	}
-	options := lab.Options{Recipients: accountCount, Resolver: mtaResolverAddr}
+	policy := harness.Policy{Filter: c.Flood.Filter}
+	if err := policy.Serve(ctx, h); err != nil {
+		return nil, err
+	}
+
+	options := lab.Options{Recipients: c.Flood.Backlog.Accounts(), Resolver: mtaResolverAddr}
 	if c.Server == serverExim {
 		options.Extra = "host_lookup = *\n" // as in Exim's default configuration file
+		if policy.Filter > 0 {
+			options.Extra += harness.EximFilter
+		}
 		exim, err := lab.StartDaemon(ctx, h, lab.KindExim, root, dir, options)
 		if err != nil {
 			return nil, err
 		}
 		return &mailServer{exim, h}, harness.WriteEximWrapper(exim.Bin(), root, filepath.Join(dir, "conf"))
 	}
-	options.Main = harness.StockPostfixSettings
+
+	options.Main = maps.Clone(harness.StockPostfixSettings)
+	if policy.Filter > 0 {
+		options.Main["smtpd_end_of_data_restrictions"] = harness.PostfixPolicyCheck
+	}
 	options.Postscreen = c.Defense.Postscreen
 	options.AuthOnMX = c.Flood.Kind == "password"
 	postfix, err := lab.StartPostfix(ctx, h, root, dir, options)
@@ -72,6 +85,22 @@ func startServer(ctx context.Context, h *lab.Host, dir string, c cell) (*mailSer
 		return nil, err
 	}
 	return &mailServer{postfix, h}, nil
+}
+
+// writeHistory replaces the log with one that has a message from each known sender on each day of the history.
+func (m *mailServer) writeHistory(c cell) error {
+	if c.Flood.HistoryDays == 0 {
+		return nil
+	}
+
+	var log strings.Builder
+	for age := c.Flood.HistoryDays; age > 0; age-- {
+		day := time.Now().AddDate(0, 0, -age)
+		for n := range knownSenders {
+			log.WriteString(harness.LoggedMessage(c.serverKind(), day, age*knownSenders+n, c.Flood.senderAddr(n)))
+		}
+	}
+	return os.WriteFile(m.LogPath(), []byte(log.String()), 0o644)
 }
 
 // prefork makes Postfix start 90 of its 100 processes, so that the first seconds of the flood depend less on how fast
@@ -108,9 +137,10 @@ func (m *mailServer) verifyLogged(texts ...string) error {
 	return fmt.Errorf("the mail log has no line with %q", texts)
 }
 
-// verifySaturated returns an error unless the server has reached its limit of processes or connections.
+// verifySaturated returns an error unless the server has reached its limit of processes or connections, or the limit
+// per client, which keeps a single address from filling Postfix.
 func (m *mailServer) verifySaturated() error {
-	return m.verifyLogged("has reached its process limit", "too many connections")
+	return m.verifyLogged("has reached its process limit", "too many connections", "concurrency limit exceeded")
 }
 
 // verifyPostscreen checks that postscreen drops a client that pregreets, and has tested the known senders.

@@ -12,6 +12,8 @@ import (
 	"os"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 )
 
 // A session is the client side of an SMTP connection. After the first error or unexpected reply, its methods do
@@ -79,10 +81,7 @@ func (s *session) pause(d time.Duration) {
 	}
 }
 
-// accountCount is the number of accounts on the mail server.
-const accountCount = 1000
-
-func account(n int) string { return fmt.Sprintf("user%d@example.org", 1+n%accountCount) }
+func account(n int) string { return fmt.Sprintf("user%d@example.org", 1+n%harness.OtherAccounts) }
 
 func authCommand(user, password string) string {
 	return "AUTH PLAIN " + base64.StdEncoding.EncodeToString([]byte("\x00"+user+"\x00"+password))

@@ -3,11 +3,15 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/internal/harness"
 )
 
 // maxMachineLoad is the CPU usage above which the report warns that the cells may have slowed each other down.
@@ -15,9 +19,15 @@ const maxMachineLoad = 0.8
 
 const notApplicable = "-"
 
+// never is the time of an event that was not observed. It sorts after all other times.
+const never = time.Duration(math.MaxInt64)
+
+// A row holds the results of the runs of one cell. It is not empty.
+type row []result
+
 type column struct {
 	title string
-	value func(r result) string
+	value func(runs row) string
 }
 
 var columns = []column{
@@ -26,21 +36,36 @@ var columns = []column{
 	{"With a name", deliveredColumn(func(d delivery) bool { return !d.Known && d.Named })},
 	{"Without a name", deliveredColumn(func(d delivery) bool { return !d.Known && !d.Named })},
 	{"Bots blocked", formatBlockedBots},
-	{"Legitimate blocked", func(r result) string { return formatCount(r.BlockedSenders) }},
+	{"Legitimate blocked", countColumn(func(r result) int { return r.BlockedSenders })},
 	{"Flood mode", formatFloodMode},
-	{"DNS, MTA", func(r result) string { return formatCount(r.MTAQueries.Total) }},
+	{"DNS, MTA", countColumn(func(r result) int { return r.MTAQueries.Total })},
 	{"DNS, agent (peak/s)", formatAgentQueries},
 }
 
-var spoofedColumn = column{"Spoofed SYNs/s", func(r result) string { return formatCount(r.SpoofedRate) }}
+var spoofedColumn = column{"Spoofed SYNs/s", countColumn(func(r result) int { return r.SpoofedRate })}
 
-// formatReport returns the table and its explanation in Markdown. There must be at least one result.
-func formatReport(results []result) string {
-	return formatTable(results) + "\n" + formatNotes(results)
+var queueColumns = []column{
+	{"Queues, first attempt", queueColumn(formatPercent, func(r result) int {
+		return 100 * r.Queues.FirstAttempt / r.Cell.Flood.Backlog.Messages()
+	})},
+	{"Duplicated", queueColumn(formatCount, func(r result) int { return r.Drained.Duplicated })},
+	{"Undelivered", queueColumn(formatCount, func(r result) int { return r.Drained.Undelivered })},
 }
 
-func formatTable(results []result) string {
+// formatReport returns the table and its explanation in Markdown. There must be at least one row.
+func formatReport(rows []row) string {
+	return formatTable(rows) + "\n" + formatNotes(rows)
+}
+
+func formatTable(rows []row) string {
+	results := slices.Concat(rows...)
 	shown := slices.Clone(columns)
+	if slices.ContainsFunc(results, func(r result) bool { return r.AllBlocked > 0 }) {
+		shown = append(shown, column{"All bots blocked (s)", formatAllBlocked})
+	}
+	if slices.ContainsFunc(results, func(r result) bool { return r.Cell.Flood.hasQueues() }) {
+		shown = append(shown, queueColumns...)
+	}
 	if slices.ContainsFunc(results, func(r result) bool { return r.Cell.Flood.SpoofedRate > 0 }) {
 		shown = append(shown, spoofedColumn)
 	}
@@ -51,20 +76,26 @@ func formatTable(results []result) string {
 
 	var b strings.Builder
 	fmt.Fprintf(&b, "| %s |\n|%s\n", strings.Join(titles, " | "), strings.Repeat("---|", len(titles)))
-	for i, r := range results {
-		row := make([]string, len(titles))
-		if i == 0 || r.Cell.Flood != results[i-1].Cell.Flood {
-			row[0] = r.Cell.Flood.description()
+	for i, runs := range rows {
+		cell := runs[0].Cell
+		fields := make([]string, len(titles))
+		if i == 0 || cell.Flood != rows[i-1][0].Cell.Flood {
+			fields[0] = cell.Flood.description()
 		}
-		row[1] = r.Cell.Defense.Name + serverSuffixes[r.Cell.Server]
-		if r.Error != "" {
-			row[2] = "error"
+		fields[1] = cell.Defense.Name + serverSuffixes[cell.Server]
+
+		measured := slices.DeleteFunc(slices.Clone(runs), func(r result) bool { return r.Error != "" })
+		if len(measured) == 0 {
+			fields[2] = "error"
 		} else {
 			for j, c := range shown {
-				row[2+j] = c.value(r)
+				fields[2+j] = c.value(measured)
+			}
+			if len(measured) < len(runs) {
+				fields[1] += fmt.Sprintf(", %d of %d runs", len(measured), len(runs))
 			}
 		}
-		line := "| " + strings.Join(row, " | ") + " |\n"
+		line := "| " + strings.Join(fields, " | ") + " |\n"
 		b.WriteString(strings.ReplaceAll(line, "  ", " "))
 	}
 	return b.String()
@@ -72,7 +103,8 @@ func formatTable(results []result) string {
 
 var serverSuffixes = map[string]string{serverExim: " (Exim)", serverContainer: " (container)"}
 
-func formatNotes(results []result) string {
+func formatNotes(rows []row) string {
+	results := slices.Concat(rows...)
 	var versions []string
 	load := 0.0
 	for _, r := range results {
@@ -86,24 +118,75 @@ The sender columns show the share of messages delivered on the first attempt, an
 messages in seconds. "Kept out" counts the clients and networks that had the lowest priority at the end. The times of
 flood mode count from the start of the attack.
 
-Assumed, not measured: %d%% of first-time senders and 2%% of bots have a mail server's FCrDNS name (95%% of the sources
-of backscatter), unless a row gives another share. Users on port 587 have none.
+As in real logs, %d%% of first-time senders and %d%% of bots have a mail server's FCrDNS name, unless a row gives
+another share. Users on port 587 have none.
 
 Processes used up to %.0f%% of the machine's CPU time during a flood.
-`, results[0].Cell.Duration.Seconds(), strings.Join(versions, " and "), namedSenderPercent, 100*load)
+`, results[0].Cell.Duration.Seconds(), strings.Join(versions, " and "), namedSenderPercent, namedBotPercent, 100*load)
 	if load > maxMachineLoad {
 		notes += "That may have affected the results; run fewer cells at once.\n"
+	}
+	if skip := results[0].Cell.Skip; skip > 0 {
+		notes += fmt.Sprintf("The sender columns leave out the messages of the first %g s.\n", skip.Seconds())
+	}
+	if runs := len(rows[0]); runs > 1 {
+		notes += fmt.Sprintf("Figures are the median [range] of %d runs. Delays are those of all runs together.\n", runs)
 	}
 	return notes
 }
 
+func (runs row) count(value func(result) int) string {
+	return harness.FormatSpread(runs, value, formatCount)
+}
+
+// seconds summarizes a time, without the unit. It writes never as the given text.
+func (runs row) seconds(neverText string, value func(result) time.Duration) string {
+	return harness.FormatSpread(runs, value, func(d time.Duration) string {
+		if d == never {
+			return neverText
+		}
+		return fmt.Sprintf("%.0f", d.Seconds())
+	})
+}
+
+func countColumn(value func(result) int) func(row) string {
+	return func(runs row) string { return runs.count(value) }
+}
+
+func queueColumn(format func(int) string, value func(result) int) func(row) string {
+	return func(runs row) string {
+		if !runs[0].Cell.Flood.hasQueues() {
+			return notApplicable
+		}
+		return harness.FormatSpread(runs, value, format)
+	}
+}
+
 // deliveredColumn returns a function that summarizes the deliveries for which include reports true.
-func deliveredColumn(include func(delivery) bool) func(result) string {
-	return func(r result) string {
-		total := 0
-		var delays []time.Duration
+func deliveredColumn(include func(delivery) bool) func(row) string {
+	return func(runs row) string {
+		delays, total := runs.delays(include)
+		if total == 0 {
+			return notApplicable
+		}
+		if len(delays) == 0 {
+			return "0%"
+		}
+
+		percent := func(r result) int {
+			delays, total := row{r}.delays(include) // all runs have the same messages
+			return 100 * len(delays) / total        // rounded down, so that 100% means that no message failed
+		}
+		share := harness.FormatSpread(runs, percent, formatPercent)
+		return fmt.Sprintf("%s (%.1f / %.1f)", share, percentile(delays, 50), percentile(delays, 90))
+	}
+}
+
+// delays returns the sorted delays of the included messages that were delivered, and the number of all included ones.
+func (runs row) delays(include func(delivery) bool) (delays []time.Duration, total int) {
+	for _, r := range runs {
 		for _, d := range r.Deliveries {
-			if !include(d) {
+			if !include(d) || d.Start < r.Cell.Skip {
 				continue
 			}
 			total++
@@ -111,16 +194,9 @@ func deliveredColumn(include func(delivery) bool) func(result) string {
 				delays = append(delays, d.Delay)
 			}
 		}
-		if total == 0 {
-			return notApplicable
-		}
-		if len(delays) == 0 {
-			return "0%"
-		}
-		slices.Sort(delays)
-		percent := 100 * len(delays) / total // rounded down, so that 100% means that no message failed
-		return fmt.Sprintf("%d%% (%.1f / %.1f)", percent, percentile(delays, 50), percentile(delays, 90))
 	}
+	slices.Sort(delays)
+	return delays, total
 }
 
 // percentile returns the p-th percentile of the sorted delays in seconds, by the nearest-rank method.
@@ -129,38 +205,57 @@ func percentile(sorted []time.Duration, p int) float64 {
 	return sorted[rank-1].Seconds()
 }
 
-func formatBlockedBots(r result) string {
-	if r.KeptOut == 0 {
-		return formatCount(r.BlockedBots)
+func formatBlockedBots(runs row) string {
+	blocked := runs.count(func(r result) int { return r.BlockedBots })
+	keptOut := runs.count(func(r result) int { return r.KeptOut })
+	if keptOut == "0" {
+		return blocked
 	}
-	return fmt.Sprintf("%s (%s kept out)", formatCount(r.BlockedBots), formatCount(r.KeptOut))
+	return fmt.Sprintf("%s (%s kept out)", blocked, keptOut)
 }
 
-func formatFloodMode(r result) string {
-	if r.Cell.Defense.AgentPath == "" || r.Cell.Defense.FloodOff {
+func formatAllBlocked(runs row) string {
+	if !runs[0].Cell.Flood.hasBots() {
 		return notApplicable
 	}
-	if len(r.FloodMode) == 0 {
+	return runs.seconds("never", func(r result) time.Duration { return cmp.Or(r.AllBlocked, never) })
+}
+
+func formatFloodMode(runs row) string {
+	c := runs[0].Cell
+	if c.Defense.AgentPath == "" || c.Defense.FloodOff {
+		return notApplicable
+	}
+	flooded := slices.DeleteFunc(slices.Clone(runs), func(r result) bool { return len(r.FloodMode) == 0 })
+	if len(flooded) == 0 {
 		return "never"
 	}
-	start := r.FloodMode[0].Start
-	end := r.FloodMode[len(r.FloodMode)-1].End
-	text := fmt.Sprintf("%.0f to %.0f s", start.Seconds(), end.Seconds())
-	if end == 0 {
-		text = fmt.Sprintf("%.0f to over %.0f s", start.Seconds(), (r.Cell.Duration + floodModeTimeout).Seconds())
+
+	late := fmt.Sprintf("over %.0f", (c.Duration + floodModeTimeout).Seconds())
+	start := flooded.seconds(late, func(r result) time.Duration { return r.FloodMode[0].Start })
+	end := flooded.seconds(late, func(r result) time.Duration { return cmp.Or(r.FloodMode[len(r.FloodMode)-1].End, never) })
+	periods := flooded.count(func(r result) int { return len(r.FloodMode) })
+
+	text := fmt.Sprintf("%s to %s s", start, end)
+	if periods != "1" {
+		text += fmt.Sprintf(", in %s periods", periods)
 	}
-	if len(r.FloodMode) > 1 {
-		text += fmt.Sprintf(", in %d periods", len(r.FloodMode))
+	if len(flooded) < len(runs) {
+		text += fmt.Sprintf(", in %d of %d runs", len(flooded), len(runs))
 	}
 	return text
 }
 
-func formatAgentQueries(r result) string {
-	if r.Cell.Defense.AgentPath == "" {
+func formatAgentQueries(runs row) string {
+	if runs[0].Cell.Defense.AgentPath == "" {
 		return notApplicable
 	}
-	return fmt.Sprintf("%s (%s)", formatCount(r.AgentQueries.Total), formatCount(r.AgentQueries.Peak))
+	total := runs.count(func(r result) int { return r.AgentQueries.Total })
+	peak := runs.count(func(r result) int { return r.AgentQueries.Peak })
+	return fmt.Sprintf("%s (%s)", total, peak)
 }
+
+func formatPercent(n int) string { return strconv.Itoa(n) + "%" }
 
 // formatCount formats a number that is not negative with thousands separators, as the manual does.
 func formatCount(n int) string {

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 	"time"
 )
@@ -18,10 +19,10 @@ func TestTableSummarizesResults(t *testing.T) {
 		{Named: true, Delay: time.Second},
 		{Error: "no connection"},
 	}
-	got := formatTable([]result{
-		{Cell: cells[0], Deliveries: []delivery{{Known: true, Error: "no greeting"}}},
-		{Cell: cells[1], Error: "fail2ban did not start"},
-		{
+	got := formatTable([]row{
+		{{Cell: cells[0], Deliveries: []delivery{{Known: true, Error: "no greeting"}}}},
+		{{Cell: cells[1], Error: "fail2ban did not start"}},
+		{{
 			Cell:           cells[2],
 			Deliveries:     deliveries,
 			BlockedBots:    1200,
@@ -30,7 +31,7 @@ func TestTableSummarizesResults(t *testing.T) {
 			FloodMode:      []period{{time.Second, 40 * time.Second}, {50 * time.Second, 0}},
 			MTAQueries:     queryCounts{Total: 70},
 			AgentQueries:   queryCounts{Total: 4000, Peak: 200},
-		},
+		}},
 	})
 	want := "| Flood | Defense | Known | First-time | With a name | Without a name | Bots blocked | " +
 		"Legitimate blocked | Flood mode | DNS, MTA | DNS, agent (peak/s) |\n" +
@@ -41,5 +42,32 @@ func TestTableSummarizesResults(t *testing.T) {
 		"1 to over 105 s, in 2 periods | 70 | 4,000 (200) |\n"
 	if got != want {
 		t.Errorf("got table\n%s\nwant\n%s", got, want)
+	}
+}
+
+func TestTableShowsMedianAndRangeOfRuns(t *testing.T) {
+	s := selection{floods: "idle/queues=2x5", defenses: "mxshield", duration: time.Minute, skip: 15 * time.Second}
+	cells, _, err := s.cells()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	runs := row{{Cell: cells[0], Error: "the agent did not start"}}
+	for i := range 3 {
+		r := result{Cell: cells[0], AllBlocked: time.Duration(i) * 20 * time.Second}
+		r.Deliveries = []delivery{{Error: "no greeting"}, {Start: s.skip, Delay: time.Second}}
+		r.Queues.FirstAttempt = 10 - i
+		r.Drained.Duplicated = i / 2
+		runs = append(runs, r)
+	}
+
+	got := formatTable([]row{runs})
+	for _, want := range []string{
+		"| mxshield, 3 of 4 runs | - | 100% (1.0 / 1.0) |",
+		"| 40 [20 to never] | 90% [80% to 100%] | 0 [0 to 1] | 0 |",
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("got table\n%s\nwant it to contain %q", got, want)
+		}
 	}
 }
