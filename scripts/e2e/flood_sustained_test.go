@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"net/textproto"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -251,6 +252,30 @@ func TestFloodEndsWhenAttackersAreBlocked(t *testing.T) {
 			r.mustCtl("unblock", bots[0].String())
 			if r.connectTimesOut(bots[0], c.to) {
 				t.Errorf("%s cannot connect after an unblock", bots[0])
+			}
+		})
+	}
+}
+
+// One address fills Exim, whereas Postfix gives it only half of its processes.
+func TestOneAddressWithIdleConnectionsIsBlocked(t *testing.T) {
+	t.Parallel()
+	limit := map[string]string{"smtpd_client_connection_count_limit": "10"}
+	for server, start := range map[string]func(*testing.T) *rig{
+		"postfix": func(t *testing.T) *rig {
+			return newRig(t, lab.Options{ProcessLimit: 20, Main: limit}, "weights: {over-limit: 0}\n")
+		},
+		"exim": func(t *testing.T) *rig { return serversWithoutBacklog[0].start(t, "auto") },
+	} {
+		t.Run(server, func(t *testing.T) {
+			r := start(t)
+			r.serveDNSRecords()
+			r.startWithKnownSender()
+
+			bot := lab.Sources(lab.Attack4, 1)
+			r.startBots(slices.Repeat(bot, 22), mxAddr, stayIdle)
+			if why := r.awaitBlock(bot[0]); !strings.Contains(why.Rules(), "stalled") {
+				t.Errorf("the rules of the block are %q, want stalled sessions", why.Rules())
 			}
 		})
 	}

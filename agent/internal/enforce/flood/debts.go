@@ -21,12 +21,16 @@ const (
 	logDelay = 2 * time.Second
 	// minStallInterval is the least time between two stalls of a client that sends commands. A slow mail server with
 	// several queued messages stalls several sessions in a row for the same reason.
-	minStallInterval = 40 * time.Second
+	minStallInterval = 30 * time.Second
 
 	// On the submission ports, a user may hold a connection or type slowly. A client is taken for a bot only if it holds
 	// more than maxUserSessions at a time, or has sent nothing in more than maxSilentSessions.
 	maxUserSessions   = 7
 	maxSilentSessions = 3
+
+	// For limitedTime after a client has reached a per-client limit of the mail server, it incurs debts even without a
+	// flood. One address can hold half of Postfix's processes, but cannot fill it.
+	limitedTime = 2 * time.Minute
 
 	accountTTL  = 10 * time.Minute
 	maxAccounts = 1 << 17
@@ -38,16 +42,17 @@ type account struct {
 	updatedAt time.Time
 
 	// These fields are used only for a client.
-	paidAt, deferredAt, stalledAt time.Time
-	countedDebt                   time.Duration // debt at stalledAt
-	silentSessions, mostSessions  int
+	paidAt, deferredAt, limitedAt, stalledAt time.Time
+	countedDebt                              time.Duration // debt at stalledAt
+	silentSessions, mostSessions             int
 }
 
 // debts is safe for concurrent use. The zero value is ready to use.
 type debts struct {
 	mu         sync.Mutex
 	accounts   map[netip.Prefix]account
-	hasPayment bool // a public address has paid since the start
+	hasPayment bool      // a public address has paid since the start
+	limitedAt  time.Time // the latest of all clients
 	lastExpiry time.Time
 }
 
@@ -68,10 +73,13 @@ func (d *debts) update(p netip.Prefix, now time.Time, change func(*account)) {
 	change(&a)
 	a.updatedAt = now
 	d.accounts[p] = a
+	if a.limitedAt.After(d.limitedAt) {
+		d.limitedAt = a.limitedAt
+	}
 	d.hasPayment = d.hasPayment || !a.paidAt.IsZero() && p.Addr().IsGlobalUnicast() && !p.Addr().IsPrivate()
 }
 
-// observe records a payment or a deferral.
+// observe records a payment, a deferral, or that a client has reached a limit of the mail server.
 func (d *debts) observe(e *maillog.Event, now time.Time) {
 	switch {
 	case !e.Source.IsValid():
@@ -79,6 +87,8 @@ func (d *debts) observe(e *maillog.Event, now time.Time) {
 		source := sourceOf(e.Source)
 		d.update(source, now, func(a *account) { *a = account{paidAt: now} })
 		d.update(networkOf(source), now, func(a *account) { a.debt = max(0, a.debt-networkDebtLimit) })
+	case e.Kind == maillog.RateLimit:
+		d.update(sourceOf(e.Source), now, func(a *account) { a.limitedAt = now })
 	case e.Kind == maillog.Greylisted || e.Temporary:
 		d.update(sourceOf(e.Source), now, func(a *account) { a.deferredAt = now })
 	}
@@ -114,6 +124,18 @@ func (d *debts) charge(s *session, onSubmission bool, now time.Time) (isStall bo
 		}
 	})
 	return isStall
+}
+
+// isLimited reports whether a client has recently reached a per-client limit.
+func (d *debts) isLimited(source netip.Prefix, now time.Time) bool {
+	return now.Sub(d.of(source).limitedAt) < limitedTime
+}
+
+// isAnyLimited reports whether isLimited may hold for any client.
+func (d *debts) isAnyLimited(now time.Time) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return now.Sub(d.limitedAt) < limitedTime
 }
 
 // hasAnyPayment reports whether a client with a public address has paid since the agent started.

@@ -117,7 +117,8 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 	}
 	waiting, err := queues(ctl.group.ports)
 	var all []sessions.Session
-	if err == nil && (waiting > 0 || ctl.mayBeFull() || ctl.detector.Active() || now.Sub(ctl.lastFull) < recentTime) {
+	isTight := waiting > 0 || ctl.mayBeFull() || ctl.detector.Active() || now.Sub(ctl.lastFull) < recentTime
+	if err == nil && (isTight || ctl.priorities.debts.isAnyLimited(now)) {
 		all, err = ctl.listSessions()
 	}
 	if err != nil {
@@ -138,6 +139,9 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 	ctl.reportHolders(now, c, list)
 	wasActive := ctl.detector.Active()
 	ctl.applyState(ctl.detector.Observe(now, c))
+	if !isTight && !ctl.processLimit.RejectsExcess {
+		return IdleInterval, true
+	}
 	if wasActive && !ctl.processLimit.RejectsExcess {
 		return FloodInterval, false
 	}
@@ -164,18 +168,27 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, c *Sam
 		capacity := ctl.detector.ProcessLimit
 		ctl.evict(selectIdle(open, capacity, len(open)-int(ctl.detector.plan().target*float64(capacity))))
 	}
-	if !ctl.detector.Active() {
-		return
-	}
 
+	if !ctl.detector.Active() {
+		isLeftAlone := func(s *session) bool { return s.class != unknownClient || !debts.isLimited(s.source, now) }
+		open = slices.DeleteFunc(open, isLeftAlone)
+		ended = slices.DeleteFunc(ended, isLeftAlone)
+	}
 	for _, s := range open {
 		if isMX && s.class == unknownClient && now.Sub(s.firstSeen) >= lookupAge {
 			s.name = ctl.priorities.lookups.get(ctx, s.Peer.Addr(), false, nil).name
 		}
 	}
-	stalled, excess := ctl.detector.sessionLimits().selectEvictions(open)
-	c.Stalled = len(ctl.evict(stalled))
-	ctl.evict(excess)
+
+	if ctl.detector.Active() {
+		stalled, excess := ctl.detector.sessionLimits().selectEvictions(open)
+		c.Stalled = len(ctl.evict(stalled))
+		ctl.evict(excess)
+	} else {
+		for _, s := range open {
+			s.isEvicted = s.isStalled() // it is charged, but stays open because the server has room
+		}
+	}
 
 	for _, s := range ended {
 		if debts.charge(s, !isMX, now) && !ctl.mayBeProxy(s.source) {
@@ -188,6 +201,7 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, c *Sam
 func (ctl *controller) resetSessionStats() {
 	ctl.progress = progressTracker{}
 	ctl.usage = usage{}
+	ctl.debtors = nil
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	ctl.stats.Served, ctl.stats.Waiting, ctl.stats.Strangers, ctl.stats.Few = 0, 0, 0, false

@@ -77,7 +77,7 @@ type progress struct {
 	renewedAt         time.Time // the payment that has last renewed the allowance
 	receivedAtRenewal uint64
 	mostSessions      int  // the most sessions that the client has held at a time
-	isEvicted         bool // flood control has closed the session
+	isEvicted         bool // flood control has closed the session, or charges it as if it had
 }
 
 // isStalled reports whether the session has used up its allowance, and is not waiting for the server.
