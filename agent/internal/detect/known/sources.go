@@ -180,6 +180,13 @@ func (s *Sources) Lookup(a netip.Addr, now time.Time) Reasons {
 	return s.knownReasons(&r)
 }
 
+// HasAcceptedMail reports whether this host has accepted mail from another host in the last four weeks.
+func (s *Sources) HasAcceptedMail() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.hostRecord.mailDaysAt(s.today) != 0
+}
+
 // LastActive returns the start of the last day on which mail from a was accepted, and of the last day on which a user
 // logged in from it. A result is the zero time if there is no such day on record.
 func (s *Sources) LastActive(a netip.Addr) (mail, login time.Time) {

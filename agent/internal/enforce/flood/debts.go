@@ -25,7 +25,7 @@ const (
 
 	// On the submission ports, a user may hold a connection or type slowly. A client is taken for a bot only if it holds
 	// more than maxUserSessions at a time, or has sent nothing in more than maxSilentSessions.
-	maxUserSessions   = 7
+	maxUserSessions   = 12
 	maxSilentSessions = 3
 
 	// For limitedTime after a client has reached a per-client limit of the mail server, it incurs debts even without a
@@ -51,7 +51,6 @@ type account struct {
 type debts struct {
 	mu         sync.Mutex
 	accounts   map[netip.Prefix]account
-	hasPayment bool      // a public address has paid since the start
 	limitedAt  time.Time // the latest of all clients
 	lastExpiry time.Time
 }
@@ -65,6 +64,9 @@ func (d *debts) of(p netip.Prefix) account {
 func (d *debts) update(p netip.Prefix, now time.Time, change func(*account)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if len(d.accounts) >= maxAccounts {
+		maps.DeleteFunc(d.accounts, func(_ netip.Prefix, a account) bool { return now.Sub(a.paidAt) > time.Minute })
+	}
 	if d.accounts == nil || len(d.accounts) >= maxAccounts {
 		d.accounts = map[netip.Prefix]account{}
 	}
@@ -76,7 +78,6 @@ func (d *debts) update(p netip.Prefix, now time.Time, change func(*account)) {
 	if a.limitedAt.After(d.limitedAt) {
 		d.limitedAt = a.limitedAt
 	}
-	d.hasPayment = d.hasPayment || !a.paidAt.IsZero() && p.Addr().IsGlobalUnicast() && !p.Addr().IsPrivate()
 }
 
 // observe records a payment, a deferral, or that a client has reached a limit of the mail server.
@@ -96,13 +97,14 @@ func (d *debts) observe(e *maillog.Event, now time.Time) {
 
 // isPaid reports whether a session's client has paid since about the start of the session.
 func (d *debts) isPaid(s *session) bool {
-	return d.of(s.source).paidAt.After(s.firstSeen.Add(-logDelay))
+	return d.of(s.source).paidAt.After(s.openedAt.Add(-logDelay))
 }
 
 // charge adds the debt of a session that has ended, and reports whether it counts as a stall.
 func (d *debts) charge(s *session, onSubmission bool, now time.Time) (isStall bool) {
-	couldNotPay := d.of(s.source).deferredAt.After(s.firstSeen) || s.isEvicted
-	if d.isPaid(s) || couldNotPay && s.allowance >= 0 {
+	isDeferred := d.of(s.source).deferredAt.After(s.openedAt.Add(-logDelay))
+	couldNotPay := (isDeferred || s.isEvicted) && s.allowance >= 0
+	if d.isPaid(s) || couldNotPay || s.isTransferring() {
 		return false
 	}
 
@@ -110,14 +112,15 @@ func (d *debts) charge(s *session, onSubmission bool, now time.Time) (isStall bo
 	d.update(s.source, now, func(a *account) {
 		a.debt += max(0, s.wasted()-s.dialogueTime())
 		a.mostSessions = max(a.mostSessions, s.mostSessions)
-		if !s.SentData {
+		if !s.SentData && s.firstSeen.Equal(s.openedAt) {
 			a.silentSessions++
 		}
 
 		// Sessions that were open at the same time count once, because one network problem stalls them all.
 		isRepeat := !s.firstSeen.After(a.stalledAt) || s.SentData && s.lastSeen.Sub(a.stalledAt) < minStallInterval
 		mayBeUser := onSubmission && a.mostSessions <= maxUserSessions && a.silentSessions <= maxSilentSessions
-		isStall = a.debt-a.countedDebt >= clientDebtLimit && s.isClientAtFault() && !isRepeat && !mayBeUser
+		mayBeServer := isDeferred && s.SentData && s.name != noServerName // some bulk senders idle after any reply
+		isStall = a.debt-a.countedDebt >= clientDebtLimit && s.isClientAtFault() && !isRepeat && !mayBeUser && !mayBeServer
 		if isStall {
 			a.stalledAt = s.lastSeen
 			a.countedDebt = a.debt
@@ -136,13 +139,6 @@ func (d *debts) isAnyLimited(now time.Time) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return now.Sub(d.limitedAt) < limitedTime
-}
-
-// hasAnyPayment reports whether a client with a public address has paid since the agent started.
-func (d *debts) hasAnyPayment() bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.hasPayment
 }
 
 // expire deletes the old accounts, once a minute.

@@ -75,25 +75,27 @@ func TestStallsOfAReturningClient(t *testing.T) {
 		behavior
 		want int
 	}{
-		"idle":                          {behavior{seconds: 10}, 9},
-		"idle in parallel":              {behavior{seconds: 10, extra: 20}, 9},
-		"idle, without the probe":       {behavior{seconds: 10, change: withoutProbe}, 9},
-		"leaves 6 s after EHLO":         {behavior{seconds: 6, commands: 1}, 4},
-		"leaves 2 s after EHLO":         {behavior{seconds: 2, commands: 1}, 4},
-		"600 bytes a second":            {behavior{seconds: 12, commands: 4, dataRate: 600}, 3},
-		"the same from a mail server":   {behavior{seconds: 12, commands: 4, dataRate: 600, change: withServerName}, 0},
-		"large message that breaks off": {behavior{seconds: 40, commands: 4, dataRate: 2000}, 0},
-		"slow sender":                   {behavior{seconds: 20, commands: 5, result: maillog.Delivered}, 0},
-		"slow and greylisted":           {behavior{seconds: 7, commands: 3, result: maillog.Greylisted}, 0},
-		"idle after greylisting":        {behavior{seconds: 10, commands: 3, result: maillog.Greylisted}, 3},
-		"callouts":                      {behavior{seconds: 3.6, commands: 3, extra: 4}, 0},
-		"maybe a pipelined command":     {behavior{seconds: 10, commands: 1, change: withoutProbe}, 0},
-		"reply may be lost":             {behavior{seconds: 10, change: func(s *session) { s.HasUnackedData = true }}, 0},
-		"process may not have run yet":  {behavior{seconds: 10, change: func(s *session) { s.HasUnreadData = true }}, 0},
-		"user who holds connections":    {behavior{seconds: 10, commands: 1, extra: 4, onSubmission: true}, 0},
-		"silent user who tries again":   {behavior{seconds: 30, onSubmission: true}, 0},
-		"bot that holds submission":     {behavior{seconds: 10, commands: 1, extra: 19, onSubmission: true}, 3},
-		"silent bot on submission":      {behavior{seconds: 10, onSubmission: true}, 6},
+		"idle":                               {behavior{seconds: 10}, 9},
+		"idle in parallel":                   {behavior{seconds: 10, extra: 20}, 9},
+		"idle, without the probe":            {behavior{seconds: 10, change: withoutProbe}, 9},
+		"leaves 6 s after EHLO":              {behavior{seconds: 6, commands: 1}, 4},
+		"leaves 2 s after EHLO":              {behavior{seconds: 2, commands: 1}, 4},
+		"600 bytes a second":                 {behavior{seconds: 12, commands: 4, dataRate: 600}, 3},
+		"the same from a mail server":        {behavior{seconds: 12, commands: 4, dataRate: 600, change: withServerName}, 0},
+		"large message that breaks off":      {behavior{seconds: 40, commands: 4, dataRate: 2000}, 0},
+		"slow sender":                        {behavior{seconds: 20, commands: 5, result: maillog.Delivered}, 0},
+		"slow and greylisted":                {behavior{seconds: 7, commands: 3, result: maillog.Greylisted}, 0},
+		"idle after greylisting":             {behavior{seconds: 10, commands: 3, result: maillog.Greylisted}, 3},
+		"mail server idle after greylisting": {behavior{seconds: 23, commands: 3, result: maillog.Greylisted, change: withServerName}, 0},
+		"1,000 bytes a second":               {behavior{seconds: 20, commands: 4, dataRate: 1000}, 0},
+		"callouts":                           {behavior{seconds: 3.6, commands: 3, extra: 4}, 0},
+		"maybe a pipelined command":          {behavior{seconds: 10, commands: 1, change: withoutProbe}, 0},
+		"reply may be lost":                  {behavior{seconds: 10, change: func(s *session) { s.HasUnackedData = true }}, 0},
+		"process may not have run yet":       {behavior{seconds: 10, change: func(s *session) { s.HasUnreadData = true }}, 0},
+		"user who holds connections":         {behavior{seconds: 10, commands: 1, extra: 9, onSubmission: true}, 0},
+		"silent user who tries again":        {behavior{seconds: 30, onSubmission: true}, 0},
+		"bot that holds submission":          {behavior{seconds: 10, commands: 1, extra: 19, onSubmission: true}, 3},
+		"silent bot on submission":           {behavior{seconds: 10, onSubmission: true}, 6},
 	} {
 		if got, _ := c.run(); got != c.want {
 			t.Errorf("%s: %d stalls, want %d", name, got, c.want)
@@ -140,8 +142,9 @@ func TestSubmissionIsJudgedByAllOfEximsProcesses(t *testing.T) {
 func TestSessionThatCannotBeClosedKeepsStalling(t *testing.T) {
 	var tracker progressTracker
 	var d debts
+	var ofUser debts
 	stalls := 0
-	for age := time.Duration(0); age < 20*time.Second; age += FloodInterval {
+	for age := time.Duration(0); age < 60*time.Second; age += FloodInterval {
 		now := time.Unix(1e9, 0).Add(age)
 		s := &session{source: netip.MustParsePrefix("198.18.0.1/32"), turn: clientTurn}
 		s.Accepted = true
@@ -150,13 +153,16 @@ func TestSessionThatCannotBeClosedKeepsStalling(t *testing.T) {
 		s.isEvicted = s.isStalled()
 
 		for _, ended := range tracker.settle(now) {
+			if ofUser.charge(ended, true, now) {
+				t.Errorf("one connection on submission counts as a stall after %s", age)
+			}
 			if d.charge(ended, false, now) {
 				stalls++
 			}
 		}
 	}
-	if stalls != 3 {
-		t.Errorf("%d stalls in 20 s, want 3", stalls)
+	if stalls != 11 {
+		t.Errorf("%d stalls in 60 s, want 11", stalls)
 	}
 }
 
@@ -175,11 +181,11 @@ func TestFewClientsMayBeProxiesUntilOthersHaveSentMail(t *testing.T) {
 
 	for sender, want := range map[string]bool{"127.0.0.1": true, "192.0.2.1": false} {
 		ctl = newController()
-		ctl.priorities.debts.observe(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr(sender)}, time.Now())
+		ctl.opts.History.Senders.Observe(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr(sender), Time: time.Now()}, time.Now())
 		got := ctl.mayBeProxy(client(1))
 
 		warnings := map[string]string{}
-		ctl.reportHolders(time.Now(), Sample{}, nil)
+		ctl.reportHolders(time.Now(), Sample{Full: true}, nil)
 		ctl.addStatus(&control.Status{}, warnings)
 		if isNamed := strings.Contains(warnings["flood few "], "198.18.0.1"); got != want || isNamed != want {
 			t.Errorf("after mail from %s, mayBeProxy = %t with the warnings %q, want %t and a warning only then", sender, got, warnings, want)

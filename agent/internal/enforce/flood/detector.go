@@ -30,6 +30,8 @@ const RecentReplyWindow = 2 * FloodInterval
 
 const (
 	floodEndDelay = 30 * time.Second
+	// confirmationTime is how long admission control lasts if the server is only busy from its start.
+	confirmationTime = 6 * time.Second
 
 	// A flood continues while one session per stallDivisor processes stalls in floodEndDelay. Left to the mail server's
 	// timeout of five minutes, that many would fill it again.
@@ -56,6 +58,7 @@ type Sample struct {
 	Full                  bool // whether the server is at or near its process limit, and rejects or queues further clients
 	UnknownClientSessions int  // accepted and queued sessions of unknown clients
 	OnlyBusy              bool // most sessions bring mail, or may still do so
+	MayBeFlood            bool // admission control should start although the server may be only busy
 
 	// The following fields are needed only during a flood.
 	Held    [bpf.Priorities]int // UnknownClientSessions, by the priority with which they were admitted
@@ -90,6 +93,7 @@ type Detector struct {
 	lastUnknownClients int // sessions of unknown clients in the last sample
 
 	shares      [bpf.Priorities]shareController
+	isConfirmed bool      // the server has been more than busy during this flood
 	quietSince  time.Time // time of the last sign that the flood continues
 	quietStalls int       // stalled sessions since quietSince
 }
@@ -129,7 +133,7 @@ func (d *Detector) isFloodStart(now time.Time, c Sample) bool {
 	}
 	d.lastUnknownClients = c.UnknownClientSessions
 	mostlyUnknown := 2*c.UnknownClientSessions > c.Accepted+c.Queued
-	return !c.OnlyBusy && (full && mostlyUnknown || d.congestedSamples >= minCongestedSamples)
+	return (!c.OnlyBusy || c.MayBeFlood) && (full && mostlyUnknown || d.congestedSamples >= minCongestedSamples)
 }
 
 // isCongested reports whether a sudden burst of unknown clients has sessions for most processes, and is not shrinking.
@@ -167,7 +171,11 @@ func (d *Detector) updateLimits(now time.Time, c Sample) {
 		continues = continues || unused < 0 && !c.OnlyBusy
 		admitsAll = admitsAll && share == 1
 	}
+
+	d.isConfirmed = d.isConfirmed || !c.OnlyBusy
 	switch {
+	case !d.isConfirmed && now.Sub(d.state.FloodStart) >= confirmationTime:
+		d.Reset()
 	case continues:
 		d.quietSince, d.quietStalls = now, 0
 	case (admitsAll || c.OnlyBusy) && now.Sub(d.quietSince) >= floodEndDelay:

@@ -56,3 +56,30 @@ func TestBurstIsFloodOnlyIfQueueDoesNotShrink(t *testing.T) {
 		}
 	}
 }
+
+func TestBusyServerIsNotFlooded(t *testing.T) {
+	for name, c := range map[string]struct {
+		isBurst    bool
+		wastedFrom int    // second from which most sessions bring no mail
+		want       string // flood mode in each second
+	}{
+		"backlog":       {false, 99, "........"},
+		"slow flood":    {false, 2, "..xxxxxx"},
+		"burst of mail": {true, 99, "xxxxxx.."},
+		"burst of bots": {true, 2, "xxxxxxxx"},
+	} {
+		d := Detector{ProcessLimit: 20, RejectsExcess: true}
+		got := []byte("........")
+		for second := range got {
+			sample := Sample{Accepted: 20, UnknownClientSessions: 20, Full: true}
+			sample.OnlyBusy = second < c.wastedFrom
+			sample.MayBeFlood = c.isBurst && second == 0
+			if d.Observe(time.Unix(int64(second), 0), sample).Active() {
+				got[second] = 'x'
+			}
+		}
+		if string(got) != c.want {
+			t.Errorf("%s: flood mode by second is %s, want %s", name, got, c.want)
+		}
+	}
+}

@@ -13,8 +13,7 @@ const (
 	// legitimate sender is therefore closed only if many sessions are slower or less likely to be legitimate.
 	slowSessionDivisor = 10
 	maxOverrun         = 30 * time.Second
-	// maxSilence ends the overrun of a client without a mail server's name. It is below Postfix's timeout under stress,
-	// because a session that Postfix closes does not count against its client.
+	// maxSilence ends the overrun of a client without a mail server's name. Any session counts as idle after it.
 	maxSilence = 9 * time.Second
 
 	// maxQueueTime is the time in the accept queue from which the mail server is not working through that queue.
@@ -79,7 +78,7 @@ func (s *session) silence() time.Duration { return min(s.SinceLastReply, s.Since
 func selectIdle(all []*session, capacity, needed int) (list []*session) {
 	for _, s := range all {
 		isIdle := s.turn == clientTurn && s.silence() >= maxSilence
-		if s.class != unknownClient && isIdle || s.class == knownSender && s.isStalled() {
+		if s.class != unknownClient && isIdle || s.class == knownSender && s.isStalled() && !s.isTransferring() {
 			list = append(list, s)
 		}
 	}

@@ -161,16 +161,22 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, c *Sam
 	ended := ctl.progress.settle(now)
 	ctl.usage = ctl.progress.usage(list, debts)
 	c.OnlyBusy = !ctl.isWasted()
+	c.MayBeFlood = ctl.isBurstOfNewClients(list, now)
+	isFlooded := ctl.detector.isConfirmed
 
 	open := slices.DeleteFunc(slices.Clone(list), func(s *session) bool { return s.isEvicted || ctl.opts.Closer.IsClosing(s.ID) })
 	isMX := ctl.group.scope == bpf.ScopeMX
-	if c.Full && (isMX || ctl.detector.Active()) {
+	fillsSharedPool := ctl.processLimit.SharedByAllPorts && 2*len(list) > ctl.processLimit.Limit
+	if c.Full && (isMX || isFlooded || fillsSharedPool) {
 		capacity := ctl.detector.ProcessLimit
 		ctl.evict(selectIdle(open, capacity, len(open)-int(ctl.detector.plan().target*float64(capacity))))
 	}
 
-	if !ctl.detector.Active() {
-		isLeftAlone := func(s *session) bool { return s.class != unknownClient || !debts.isLimited(s.source, now) }
+	if !isFlooded {
+		manySessions := max(minSignificantSessions, ctl.processLimit.Limit/4)
+		isLeftAlone := func(s *session) bool {
+			return s.class != unknownClient || s.mostSessions <= manySessions || !debts.isLimited(s.source, now)
+		}
 		open = slices.DeleteFunc(open, isLeftAlone)
 		ended = slices.DeleteFunc(ended, isLeftAlone)
 	}
@@ -180,10 +186,12 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, c *Sam
 		}
 	}
 
-	if ctl.detector.Active() {
+	if isFlooded {
 		stalled, excess := ctl.detector.sessionLimits().selectEvictions(open)
 		c.Stalled = len(ctl.evict(stalled))
-		ctl.evict(excess)
+		if !ctl.mayAllBeProxies(len(countBySource(list))) {
+			ctl.evict(excess)
+		}
 	} else {
 		for _, s := range open {
 			s.isEvicted = s.isStalled() // it is charged, but stays open because the server has room

@@ -30,15 +30,12 @@ func (ctl *controller) mayBeProxy(source netip.Prefix) bool {
 	if len(ctl.debtors) <= maxProxies {
 		ctl.debtors[source] = true
 	}
-	return ctl.suspectsProxies()
+	return ctl.mayAllBeProxies(len(ctl.debtors))
 }
 
-// suspectsProxies reports whether only a few clients have stalled, and the host has had no mail from others.
-func (ctl *controller) suspectsProxies() bool {
-	if len(ctl.debtors) == 0 || len(ctl.debtors) > maxProxies {
-		return false
-	}
-	return ctl.opts.History.Senders.ReportedCount() == 0 && !ctl.priorities.debts.hasAnyPayment()
+// mayAllBeProxies reports whether that many clients are only a few, and the host has had no mail from others.
+func (ctl *controller) mayAllBeProxies(clients int) bool {
+	return clients > 0 && clients <= maxProxies && !ctl.opts.History.Senders.HasAcceptedMail()
 }
 
 // reportHolders updates the part of the status that names the clients which fill the server.
@@ -53,9 +50,9 @@ func (ctl *controller) reportHolders(now time.Time, c Sample, list []*session) {
 	staysFull := wasFull && ctl.lastFull.Sub(ctl.fullSince) >= fullReportDelay
 
 	holders, areFew := "", false
-	if ctl.suspectsProxies() {
+	if (c.Full || ctl.detector.Active()) && ctl.mayAllBeProxies(len(ctl.debtors)) {
 		holders, areFew = describeHolders(slices.Collect(maps.Keys(ctl.debtors)), countBySource(list)), true
-	} else if staysFull && !ctl.detector.Active() {
+	} else if staysFull && (!ctl.detector.Active() || ctl.closeErr != nil) {
 		holders, areFew = topHolders(list)
 	}
 

@@ -165,7 +165,7 @@ func TestDebtsLowerThePriority(t *testing.T) {
 	f := newPrioritiesFixture(t)
 	f.name("2001:db8:1:1::1", "mail.one.example", "2001:db8:1:1::1")
 	f.name("2001:db8:1:2::1", "mail.two.example", "2001:db8:1:2::1")
-	idle := &session{source: netip.MustParsePrefix("2001:db8:1:1::/64"), progress: &progress{firstSeen: time.Now(), waited: networkDebtLimit}}
+	idle := &session{source: netip.MustParsePrefix("2001:db8:1:1::/64"), progress: &progress{openedAt: time.Now(), waited: networkDebtLimit}}
 	f.debts.charge(idle, false, time.Now())
 
 	f.expect("2001:db8:1:1::1", bpf.ScopeMX, bpf.PriorityLow)

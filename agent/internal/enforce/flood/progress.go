@@ -22,7 +22,7 @@ const (
 	dialogueAllowance = 5 * time.Second
 	// minDataRate is the number of bytes that add a second, which is less than a telephone modem transfers.
 	minDataRate = 2000
-	// slowDataRate is the default of Postfix's smtpd_min_data_rate. A mail server that reaches it is never at fault.
+	// slowDataRate is the default of Postfix's smtpd_min_data_rate.
 	slowDataRate = 500
 	maxAllowance = 30 * time.Second
 
@@ -68,6 +68,7 @@ func (s *session) interpret(process bpf.ProcessState, greetWait time.Duration) {
 
 // progress holds what is remembered about a session from one sample to the next.
 type progress struct {
+	openedAt            time.Time // first sample of the connection; see evictionTime
 	firstSeen, lastSeen time.Time
 	priority            bpf.Priority // priority of the client when the session was first seen
 	allowance           time.Duration
@@ -100,11 +101,19 @@ func (s *session) dialogueTime() time.Duration {
 	return time.Duration(s.SentSegments) * roundTrip
 }
 
+// isTransferring reports whether the client may be sending a large message on a slow line.
+func (s *session) isTransferring() bool {
+	rate := float64(slowDataRate)
+	if s.name == noServerName {
+		rate *= 2
+	}
+	return s.waited >= dialogueAllowance && float64(s.BytesReceived) >= rate*s.waited.Seconds()
+}
+
 // isClientAtFault reports whether the server was certainly waiting for the client. That is uncertain if data is still
 // on its way, or if the server may be working on a pipelined command.
 func (s *session) isClientAtFault() bool {
-	isSlowServer := s.name != noServerName && float64(s.BytesReceived) >= slowDataRate*s.waited.Seconds()
-	if s.turn != clientTurn || s.HasUnackedData || s.HasUnreadData || isSlowServer {
+	if s.turn != clientTurn || s.HasUnackedData || s.HasUnreadData {
 		return false
 	}
 	return s.process == bpf.ProcessWaiting || !s.SentData
@@ -134,7 +143,10 @@ func (t *progressTracker) update(list []*session, c *Sample, now time.Time, d *d
 		current[s.ID] = s
 		switch {
 		case previous == nil, previous.isEvicted && now.Sub(previous.lastSeen) >= evictionTime:
-			s.progress = &progress{firstSeen: now, priority: priorityOf(s.source), allowance: firstCommandAllowance}
+			s.progress = &progress{openedAt: now, firstSeen: now, priority: priorityOf(s.source), allowance: firstCommandAllowance}
+			if previous != nil {
+				s.openedAt = previous.openedAt
+			}
 			s.advance(min(s.SinceLastReply, s.SinceReceived), d.of(s.source).paidAt, now)
 		case previous.isEvicted:
 			s.progress = previous.progress

@@ -29,7 +29,7 @@ func (ctl *controller) addStatus(to *control.Status, warnings map[string]string)
 		warnings["flood few "+ctl.group.name] = ctl.group.name + " is full of connections from a few IP addresses, which are not blocked " +
 			"because they may be proxies: " + holders + "; if they are not, block them"
 	} else if holders != "" {
-		to.Notes = append(to.Notes, ctl.group.name+" is full, but not flooded, so consider a higher process limit; the most connections come from "+holders)
+		to.Notes = append(to.Notes, ctl.group.name+" is full, and the agent cannot make room, so consider a higher process limit; the most connections come from "+holders)
 	}
 }
 

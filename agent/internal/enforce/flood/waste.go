@@ -1,6 +1,7 @@
 package flood
 
 import (
+	"net/netip"
 	"time"
 )
 
@@ -56,6 +57,11 @@ func (t *progressTracker) usage(list []*session, d *debts) (u usage) {
 func (t *progressTracker) unpaidShare(d *debts) float64 {
 	var total, unpaid time.Duration
 	count := 0
+	for _, s := range t.open {
+		if s.Accepted && s.turn == serverTurn && s.SentData { // it may be in a slow filter, and pay later
+			total += s.silence()
+		}
+	}
 	for _, s := range t.settled {
 		duration := s.lastSeen.Sub(s.firstSeen) + SuspectedFloodInterval
 		total += duration
@@ -79,4 +85,17 @@ func (ctl *controller) isWasted() bool {
 		all.wasteful += ctl.other.usage.wasteful
 	}
 	return all.isMostlyWasteful() && 3*ctl.usage.wasteful >= all.wasteful
+}
+
+// isBurstOfNewClients reports whether many different unknown clients have just filled a server that rejects further
+// ones. Delaying those is better for them, so admission control does not wait for the sessions to show their worth.
+func (ctl *controller) isBurstOfNewClients(list []*session, now time.Time) bool {
+	sources := map[netip.Prefix]bool{}
+	for _, s := range list {
+		isNew := now.Sub(s.openedAt) < burstWindow && s.silence() < burstWindow
+		if s.class == unknownClient && isNew && !ctl.priorities.debts.isPaid(s) {
+			sources[s.source] = true
+		}
+	}
+	return ctl.processLimit.RejectsExcess && float64(len(sources)) >= nearlyFullFraction*float64(ctl.processLimit.Limit)
 }

@@ -72,7 +72,7 @@ var (
 
 	floodActive        = newGauge("flood_active", "1 while flood mode is active because unknown clients saturate the mail server.")
 	floodAdmitRatio    = newGauge("flood_strangers_ratio", "Fraction of unknown clients that are admitted at their first SYN, from 0 to 1.")
-	floodSessions      = newGauge("flood_sessions", "Mail server sessions of unknown clients (strangers) and known senders (known) at the last count. Outside flood mode, sessions are counted only while connections are queued.", "whose")
+	floodSessions      = newGauge("flood_sessions", "Mail server sessions of unknown clients (strangers) and known senders (known) at the last count. Outside flood mode, sessions are counted only while the server or a client is near its limit.", "whose")
 	floodKnownSenders  = newGauge("flood_known_sources", "Known senders, which are exempt from admission control.")
 	floodsDetected     = newCounter("floods", "Times that flood mode started.")
 	floodSessionsEnded = newCounter("flood_sessions_ended", "Sessions closed by flood protection because they stalled or gave way to others.")
