@@ -60,6 +60,8 @@ type Sample struct {
 	OnlyBusy              bool // most sessions bring mail, or may still do so
 	MayBeFlood            bool // admission control should start although the server may be only busy
 
+	LongestQueueTime time.Duration // of the connections in the accept queue
+
 	// The following fields are needed only during a flood.
 	Held    [bpf.Priorities]int // UnknownClientSessions, by the priority with which they were admitted
 	Stalled int                 // sessions that are closed because they make no progress

@@ -15,6 +15,7 @@
 package flood
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net/netip"
@@ -168,7 +169,7 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, c *Sam
 	isMX := ctl.group.scope == bpf.ScopeMX
 	fillsSharedPool := ctl.processLimit.SharedByAllPorts && 2*len(list) > ctl.processLimit.Limit
 	if c.Full && (isMX || isFlooded || fillsSharedPool) {
-		capacity := ctl.detector.ProcessLimit
+		capacity := cmp.Or(ctl.detector.ProcessLimit, c.Accepted)
 		ctl.evict(selectIdle(open, capacity, len(open)-int(ctl.detector.plan().target*float64(capacity))))
 	}
 

@@ -104,6 +104,10 @@ func (ctl *controller) listSessions() ([]sessions.Session, error) {
 // isFull reports whether the mail server is rejecting or queueing clients for lack of capacity, or soon will.
 func (ctl *controller) isFull(c Sample) bool {
 	limit := ctl.detector.ProcessLimit
-	isNearLimit := limit > 0 && float64(c.load()) >= nearlyFullFraction*float64(limit)
+	if limit == 0 { // a server with room would have started a process by now
+		return c.Accepted >= minSignificantSessions && c.LongestQueueTime >= sessionPlateauDuration
+	}
+
+	isNearLimit := float64(c.load()) >= nearlyFullFraction*float64(limit)
 	return isNearLimit && (ctl.processLimit.RejectsExcess || c.Queued > 0)
 }

@@ -69,3 +69,23 @@ func TestFailedRereadKeepsProcessLimit(t *testing.T) {
 		}
 	}
 }
+
+func TestServerWithUnknownLimitIsFullOnceClientsWaitLong(t *testing.T) {
+	for _, c := range []struct {
+		accepted  int
+		queueTime time.Duration
+		want      bool
+	}{
+		{40, 6 * time.Second, true},
+		{40, time.Second, false}, // it may be starting processes
+		{0, time.Minute, false},  // it is stopped
+	} {
+		sample := Sample{Accepted: c.accepted}
+		sample.add(&session{Session: sessions.Session{QueueTime: c.queueTime}})
+		sample.add(&session{})
+
+		if got := new(controller).isFull(sample); got != c.want {
+			t.Errorf("with %d sessions and a client queued for %v: isFull = %v, want %v", c.accepted, c.queueTime, got, c.want)
+		}
+	}
+}

@@ -58,6 +58,7 @@ func (c *Sample) add(s *session) {
 	}
 	if !s.Accepted {
 		c.Queued++
+		c.LongestQueueTime = max(c.LongestQueueTime, s.QueueTime)
 		return
 	}
 	c.Accepted++
