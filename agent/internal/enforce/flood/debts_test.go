@@ -2,14 +2,17 @@ package flood
 
 import (
 	"encoding/binary"
+	"errors"
 	"net/netip"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/bpf"
@@ -163,6 +166,46 @@ func TestSessionThatCannotBeClosedKeepsStalling(t *testing.T) {
 	}
 	if stalls != 11 {
 		t.Errorf("%d stalls in 60 s, want 11", stalls)
+	}
+}
+
+// Sessions that are closed to make room are not charged. That must not excuse those which stay open.
+func TestSlowClientStallsBehindAFullQueueIfNothingCanBeClosed(t *testing.T) {
+	stalls := 0
+	start := time.Now()
+	ctl := &controller{
+		opts: &Options{
+			Config:  config.Default(),
+			Closer:  new(sessions.Closer),
+			History: history.New(score.DefaultConfig()),
+			OnStall: func(score.Stall) { stalls++ },
+		},
+		group:      portGroup{scope: bpf.ScopeSubmission},
+		priorities: &priorities{},
+		closeErr:   errors.ErrUnsupported,
+		detector:   Detector{ProcessLimit: 20, isConfirmed: true, state: State{FloodStart: start, Capacity: 20}},
+	}
+	ctl.opts.History.Senders.Observe(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr("192.0.2.1"), Time: start}, start)
+
+	for age := time.Duration(0); age < 2*time.Minute; age += FloodInterval {
+		var list []*session
+		for i := range 60 {
+			s := &session{source: netip.MustParsePrefix("198.18.0.1/32")}
+			s.ID[0] = byte(i)
+			if i < 20 {
+				s.Accepted, s.SentData, s.BytesReceived = true, true, 100
+				s.turn, s.process = clientTurn, bpf.ProcessWaiting
+			} else {
+				s.source = sourceOf(netip.AddrFrom4([4]byte{198, 18, 1, byte(i)}))
+				s.QueueTime = age
+			}
+			list = append(list, s)
+		}
+		ctl.manageSessions(t.Context(), start.Add(age), &Sample{}, list)
+	}
+
+	if stalls < 3 {
+		t.Errorf("%d stalls in two minutes, want at least the 3 that cause a block", stalls)
 	}
 }
 

@@ -190,7 +190,7 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, c *Sam
 	if isFlooded {
 		stalled, excess := ctl.detector.sessionLimits().selectEvictions(open)
 		c.Stalled = len(ctl.evict(stalled))
-		if !ctl.mayAllBeProxies(len(countBySource(list))) {
+		if ctl.closeErr == nil && !ctl.mayAllBeProxies(len(countBySource(list))) {
 			ctl.evict(excess)
 		}
 	} else {
