@@ -17,10 +17,6 @@ const (
 	// the known senders have changed or the active list has expired.
 	pendingRecheckInterval = time.Hour
 	activeRecheckInterval  = 20 * time.Hour // how often an active list is compared with the known senders
-
-	// lapiStoreInterval is how often CrowdSec decisions are written to disk. Rare writes suffice, because the agent
-	// fetches all decisions again after a restart.
-	lapiStoreInterval = 10 * time.Minute
 )
 
 // submitList activates a list, or holds it for approval if it looks suspicious. It must be called within updateRecord.
@@ -90,18 +86,14 @@ func (w *feedWorker) expiry(now time.Time) time.Time {
 // activateList puts a list into the block table, so that it is enforced, and updates the feed's record r.
 func (w *feedWorker) activateList(r *sourceRecord, list *block.Prefixes, t *Impact, now time.Time) {
 	l := block.FeedList{Name: w.Name, Source: w.SourceHash(), Reason: w.Location(), List: *list, Known: t.KnownSenders, Until: w.expiry(now)}
-	store := true
 	if w.LAPI != "" {
 		if old, _ := w.activeList(); old.Until.Sub(now) > lapiListTTL*3/4 {
 			// Keep the old expiry. A new one would rewrite all prefixes in the kernel at every poll, which is every ten
 			// seconds.
 			l.Until = old.Until
 		}
-		if store = now.Sub(w.lastStored).Abs() >= lapiStoreInterval; store {
-			w.lastStored = now
-		}
 	}
-	stored, err := w.feeds.opts.Table.Put(l, store)
+	stored, err := w.feeds.opts.Table.Put(l)
 	// If the list was not activated or not saved, clear the HTTP cache validators so that it is downloaded again.
 	if err != nil || !stored {
 		r.ETag, r.LastModified = "", ""

@@ -102,7 +102,7 @@ func TestFeedDoesNotBlockAllowlistedProvider(t *testing.T) {
 		if trial := agent.Feeds.Assess(&p); trial.AllowRule != want {
 			t.Errorf("%s: %q", list, trial.AllowRule)
 		}
-		if _, err := agent.Feeds.Put(block.FeedList{Name: "bad", Source: "x", List: p}, true); err != nil {
+		if _, err := agent.Feeds.Put(block.FeedList{Name: "bad", Source: "x", List: p}); err != nil {
 			t.Fatal(err)
 		}
 		for a, drop := range map[string]bool{"198.18.4.1/32": false, "198.18.5.1/32": false, "198.18.9.9/32": false, "198.18.9.8/32": true} {

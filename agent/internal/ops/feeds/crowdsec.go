@@ -280,7 +280,7 @@ func (w *feedWorker) removeDeleted(c *decisionSet, now time.Time) {
 		return
 	}
 	l.List = rest
-	if _, err := w.feeds.opts.Table.Put(l, true); err != nil {
+	if _, err := w.feeds.opts.Table.Put(l); err != nil {
 		w.feeds.opts.Log.Warn("cannot remove deleted CrowdSec decisions; they are still enforced", "feed", w.Name, "error", err)
 	}
 }

@@ -42,9 +42,8 @@ type Feed = config.Feed
 type Table interface {
 	Lists() []block.FeedList // callers must not modify the returned prefixes
 	Assess(list *block.Prefixes) Impact
-	// Put activates a list and, if store is true, writes it to disk. If the list was not written, a restart restores
-	// the previous one.
-	Put(list block.FeedList, store bool) (stored bool, err error)
+	// Put activates a list and writes it to disk. If the list was not written, a restart restores the previous one.
+	Put(list block.FeedList) (stored bool, err error)
 	Remove(name string)
 }
 
@@ -85,8 +84,6 @@ type feedWorker struct {
 
 	// pendingList is the list that awaits approval. It is nil after a restart. Feeds.applyMu guards it.
 	pendingList *block.Prefixes
-	// lastStored is when the list was last written to disk. Feeds.applyMu guards it.
-	lastStored time.Time
 }
 
 // New returns a Feeds with the saved state restored. Call Run to start fetching.
@@ -204,7 +201,7 @@ func (f *Feeds) renameList(l block.FeedList, w *feedWorker) {
 	}
 	f.opts.Log.Info("feed renamed", "feed", w.Name, "before", l.Name)
 	l.Name = w.Name
-	if _, err := f.opts.Table.Put(l, true); err != nil {
+	if _, err := f.opts.Table.Put(l); err != nil {
 		f.opts.Log.Warn("cannot rename feed", "feed", l.Name, "error", err)
 	}
 }

@@ -57,11 +57,11 @@ func (ft *fakeTable) Assess(list *block.Prefixes) (t Impact) {
 	return t
 }
 
-func (ft *fakeTable) Put(l block.FeedList, store bool) (stored bool, err error) {
+func (ft *fakeTable) Put(l block.FeedList) (stored bool, err error) {
 	ft.mu.Lock()
 	defer ft.mu.Unlock()
 	ft.lists[l.Name] = l
-	return store && !ft.diskFull, nil
+	return !ft.diskFull, nil
 }
 
 func (ft *fakeTable) Remove(name string) {

@@ -18,9 +18,9 @@ type faultyTable struct {
 	fault tasktest.Fault
 }
 
-func (t *faultyTable) Put(l block.FeedList, store bool) (bool, error) {
+func (t *faultyTable) Put(l block.FeedList) (bool, error) {
 	t.fault.Check()
-	return t.fakeTable.Put(l, store)
+	return t.fakeTable.Put(l)
 }
 
 func TestRunRestartsAfterPanic(t *testing.T) {

@@ -133,7 +133,7 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 	if r.For > 0 {
 		feed.Until = now.Add(r.For).Round(time.Second)
 	}
-	info, err, writeErr := s.setAndWrite(&feed, now, true)
+	info, err, writeErr := s.setAndWrite(&feed, now)
 	if err != nil && info.Name == "" {
 		return done, err
 	}
@@ -163,9 +163,9 @@ func (s *Store) rejectIfFull(name string) error {
 	}
 }
 
-// setAndWrite puts a feed into the block table and, if write is true, writes the feed to its file. An error from the
+// setAndWrite puts a feed into the block table and writes the feed to its file. An error from the
 // block table is returned as err, and an error from writing the file as writeErr.
-func (s *Store) setAndWrite(feed *block.FeedList, now time.Time, write bool) (info block.FeedInfo, err, writeErr error) {
+func (s *Store) setAndWrite(feed *block.FeedList, now time.Time) (info block.FeedInfo, err, writeErr error) {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
 	if err := s.rejectIfFull(feed.Name); err != nil {
@@ -176,9 +176,6 @@ func (s *Store) setAndWrite(feed *block.FeedList, now time.Time, write bool) (in
 		return info, err, nil
 	}
 	s.discardSavedLocked(feed.Name)
-	if !write {
-		return info, err, nil
-	}
 	feed.Since = info.Since
 	return info, err, s.writeFile(*feed)
 }

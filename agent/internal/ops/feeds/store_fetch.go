@@ -65,10 +65,10 @@ func (s *Store) Assess(list *block.Prefixes) Impact {
 	return t
 }
 
-// Put activates a list in the block table and, if write is true, saves it to disk. It reports whether the list was
+// Put activates a list in the block table and saves it to disk. It reports whether the list was
 // saved.
-func (s *Store) Put(list block.FeedList, write bool) (stored bool, err error) {
-	info, err, writeErr := s.setAndWrite(&list, time.Now(), write)
+func (s *Store) Put(list block.FeedList) (stored bool, err error) {
+	info, err, writeErr := s.setAndWrite(&list, time.Now())
 	if err != nil && info.Name == "" {
 		return false, err
 	}
@@ -76,7 +76,7 @@ func (s *Store) Put(list block.FeedList, write bool) (stored bool, err error) {
 	if writeErr != nil {
 		s.opts.Log.Warn("cannot save feed; after a restart it will be inactive until it is fetched again", "feed", list.Name, "error", writeErr)
 	}
-	return write && writeErr == nil, nil
+	return writeErr == nil, nil
 }
 
 // Remove removes a feed that is no longer configured.

@@ -69,7 +69,7 @@ func newRestartedStore(t *testing.T) restartedStore {
 			t.Fatal(err)
 		}
 	}
-	if stored, err := open().Put(feed, true); !stored {
+	if stored, err := open().Put(feed); !stored {
 		t.Fatal(err)
 	}
 	return restartedStore{open(), t, kernel}
@@ -175,7 +175,7 @@ func TestUnreadableFeedStaysInForceUntilItIsReplaced(t *testing.T) {
 				}
 				next := block.FeedList{Name: "drop"}
 				_ = next.List.Add(netip.MustParsePrefix("198.51.100.0/24"))
-				if stored, err := s.Put(next, true); !stored || len(s.opts.Warnings.All()) != 0 {
+				if stored, err := s.Put(next); !stored || len(s.opts.Warnings.All()) != 0 {
 					t.Errorf("%v; warnings: %q", err, s.opts.Warnings.All())
 				}
 				s.wantBlocked(false, "192.0.2.1", "198.51.100.7")
@@ -197,7 +197,7 @@ func TestTooManyFeedsIsAConflict(t *testing.T) {
 	if !errors.As(err, &apiErr) || apiErr.Status != http.StatusConflict || apiErr.Hint == "" {
 		t.Errorf("adding a feed beyond the limit returned %#v, want status 409 with a hint", err)
 	}
-	if _, err := s.Put(block.FeedList{Name: "list0"}, true); err != nil {
+	if _, err := s.Put(block.FeedList{Name: "list0"}); err != nil {
 		t.Errorf("replacing a feed at the limit returned %v, want success", err)
 	}
 }
