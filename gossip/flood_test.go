@@ -113,9 +113,7 @@ func TestStreamIsRetriedWhenPeerHasNoFreeSlot(t *testing.T) {
 	var held []*door.Slot
 	for limiter, n := range map[*door.Limiter]int{a.transport.memberSlots: maxMemberStreams, a.transport.nonMemberSlots: maxNonMemberStreams} {
 		for range n {
-			p := limiter.Acquire(door.ClientAt(b.Addr().Addr()), func() {})
-			p.MarkRequestReceived() // protect the slot from eviction by new connections
-			held = append(held, p)
+			held = append(held, holdSlot(t, limiter, b.Addr().Addr()))
 		}
 	}
 	if b.transport.sendReliable(a.Addr(), []byte("unread")) == nil {
@@ -130,6 +128,22 @@ func TestStreamIsRetriedWhenPeerHasNoFreeSlot(t *testing.T) {
 		p.Release()
 	}
 	waitFor(t, "the message is resent", func() bool { return a.receivedCount("b: hello") > 0 })
+}
+
+// holdSlot returns a slot from which no new connection can evict the caller. The nodes' own connections compete for it.
+func holdSlot(t *testing.T, limiter *door.Limiter, from netip.Addr) (slot *door.Slot) {
+	t.Helper()
+	waitFor(t, "a slot is free", func() bool {
+		var isEvicted atomic.Bool
+		slot = limiter.Acquire(door.ClientAt(from), func() { isEvicted.Store(true) })
+		if slot == nil {
+			return false
+		}
+
+		slot.MarkRequestReceived()
+		return !isEvicted.Load()
+	})
+	return slot
 }
 
 // expectStreamsDelivered checks that a member can deliver messages over 20 consecutive TCP connections.

@@ -71,10 +71,12 @@ const TTL = time.Minute
 
 // These constants limit the resources that TCP clients can use.
 const (
-	maxConns          = 256             // maximum number of TCP connections; a new one evicts the one idle longest
-	idleTimeout       = 5 * time.Second // idle time after which a TCP connection is closed
-	maxQueriesPerConn = 128             // maximum number of queries per TCP connection
+	maxConns          = 256 // maximum number of TCP connections; a new one evicts the one idle longest
+	maxQueriesPerConn = 128 // maximum number of queries per TCP connection
 )
+
+// idleTimeout is the idle time after which a TCP connection is closed. A test changes it.
+var idleTimeout = 5 * time.Second
 
 // ReturnCode returns the DNSBL return code for the cause of a block, from 127.0.0.3 (dictionary attack) to 127.0.0.12
 // (manual block). The code 127.0.0.2 is reserved for the RFC 5782 test entry.

@@ -194,6 +194,9 @@ func dialFrom(s *Server, from netip.Addr) (net.Conn, error) {
 // An allowed client can query over TCP even while unauthorized or idle clients open three times as many connections as
 // there are slots.
 func TestIdleConnectionsDoNotStarveTCPClients(t *testing.T) {
+	defer func(saved time.Duration) { idleTimeout = saved }(idleTimeout)
+	idleTimeout = time.Hour // no slot becomes free by itself
+
 	clientIP := netip.MustParseAddr("127.0.9.9")
 	for what, clients := range map[string]string{"not permitted": "127.0.9.9/32", "clients": "127.0.0.0/8"} {
 		t.Run(what, func(t *testing.T) {
@@ -219,7 +222,6 @@ func TestIdleConnectionsDoNotStarveTCPClients(t *testing.T) {
 					t.Errorf("the connection of an unauthorized client stays open: %d, %v", n, err)
 				}
 			}
-			start := time.Now()
 			c, err := dialFrom(s, clientIP)
 			if err != nil {
 				t.Fatal(err)
@@ -231,9 +233,6 @@ func TestIdleConnectionsDoNotStarveTCPClients(t *testing.T) {
 				if err != nil || len(r.Answer) != 1 {
 					t.Fatalf("a client got %v, %v", r, err)
 				}
-			}
-			if took := time.Since(start); took > idleTimeout/2 {
-				t.Errorf("a client had to wait %s", took)
 			}
 			if n := s.Stats().Refused; n != refused {
 				t.Errorf("%d were refused, want %d", n, refused)

@@ -41,7 +41,7 @@ func (k *fakeKernel) BlockedSYNs(ctx context.Context, f func(netip.AddrPort)) er
 
 func TestRunRestartsAfterPanic(t *testing.T) {
 	t.Parallel()
-	mta, err := net.Listen("tcp", "127.0.0.1:0")
+	mta, err := net.Listen("tcp", ":0") // a listener on loopback does not count as a mail server
 	must(t, err)
 	t.Cleanup(func() { mta.Close() })
 	names, resolver, _ := resolvetest.Serve(t)
@@ -60,7 +60,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	k := new(fakeKernel)
 	r.shield = k
 	if _, risk := r.checkSafety(t.Context()); risk != "" {
-		t.Skip("the responder cannot be enabled on this host:", risk)
+		t.Fatal("the responder cannot be enabled:", risk)
 	}
 
 	k.fault.Arm()
