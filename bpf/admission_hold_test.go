@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // The delay is enabled per address family. Sources marked as seen are not held, and forgotten ones are held again.
@@ -117,7 +119,7 @@ func TestSeenSourcesAreNotEvictedWithinADay(t *testing.T) {
 	hour := 3600 * l.model.hz
 	const legitimate = 1000
 	holds := func(base uint32, n int) {
-		if !longTests() && n > legitimate {
+		if !testenv.Long.IsMet() && n > legitimate {
 			flood := make([]netip.Addr, n)
 			for i := range flood {
 				flood[i] = netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, base+uint32(i))))

@@ -14,6 +14,7 @@ import (
 	"github.com/cilium/ebpf"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 const tcpSYN, tcpACK, tcpRST, tcpFIN = 2, 16, 4, 1
@@ -321,7 +322,7 @@ func TestAdmissionMatchesModel(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	seen := map[Reason]int{}
 	n := 5000
-	if longTests() {
+	if testenv.Long.IsMet() {
 		n = 200_000
 	}
 	for i := 0; i < n && !t.Failed(); i++ {

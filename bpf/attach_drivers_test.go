@@ -21,7 +21,7 @@ import (
 // boots machines with the NICs and sets MXSHIELD_TEST_CARDS. The test does not touch real NICs anywhere else.
 func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 	if os.Getenv("MXSHIELD_TEST_CARDS") == "" {
-		t.Skip("skipped: this is for the emulated machines of make kernels")
+		t.Skip("needs an emulated machine (sudo make kernels)")
 	}
 	requireBPF(t)
 	for _, c := range []struct {

@@ -24,6 +24,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // testLink connects a mail host and an attacker, in two anonymous network namespaces, with a veth pair. The test's
@@ -320,7 +322,7 @@ func TestRestartLeaksNoPackets(t *testing.T) {
 			flowing()
 			var last Attachment
 			restarts := 2
-			if longTests() {
+			if testenv.Long.IsMet() {
 				restarts = 20
 			}
 			for i := range restarts {

@@ -21,6 +21,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // logBuffer collects log output from several goroutines.
@@ -119,9 +121,7 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 			t.Parallel()
 			if mode == TCX {
 				requireTCX(t)
-				if !longTests() {
-					t.Skip("skipped: its links are pinned as those of auto are; MXSHIELD_TEST_LONG=1 runs it")
-				}
+				testenv.Require(t, testenv.Long)
 			}
 			pinned := mode != Clsact && haveTCX() // without tcx, Auto uses clsact, which has no pins
 			w := newVethPair(t)

@@ -3,7 +3,7 @@
 # another directory, since the result must not depend on the path, and compares them byte by byte. It does not need git.
 #
 # Other compilers produce different objects, so the check runs only with the clang version in clang-version.txt. If
-# that version is not installed, the script prints SKIP and exits with status 0.
+# that version is not installed, the script prints SKIP and exits with status 0, or 1 with MXSHIELD_TEST_STRICT=1.
 set -eu
 
 bpf=$(cd "$(dirname "$0")" && pwd)
@@ -14,13 +14,13 @@ for tool in clang-19 llvm-strip-19; do
 	if ! command -v "$tool" >/dev/null 2>&1; then
 		found=$(clang --version 2>/dev/null | sed -n 1p) || true
 		echo "SKIP: $tool is not installed; required: $wanted; found: ${found:-no clang}"
-		exit 0
+		exit "${MXSHIELD_TEST_STRICT:-0}"
 	fi
 done
 found=$(clang-19 --version | sed -n 1p)
 if [ "$found" != "$wanted" ]; then
 	echo "SKIP: the BPF objects were built with a different clang version; required: $wanted; found: $found"
-	exit 0
+	exit "${MXSHIELD_TEST_STRICT:-0}"
 fi
 
 tmp=$(mktemp -d)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // floodModel is the reference model for admission control. It computes the hash for each source and second
@@ -281,7 +282,7 @@ func TestFloodAdmissionMatchesModel(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	seen := map[Reason]int{}
 	n := 4000
-	if longTests() {
+	if testenv.Long.IsMet() {
 		n = 200_000
 	}
 	for i := 0; i < n && !t.Failed(); i++ {

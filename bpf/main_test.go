@@ -14,6 +14,8 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/features"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 const bpffs = "/sys/fs/bpf"
@@ -22,7 +24,7 @@ const bpffs = "/sys/fs/bpf"
 // one there, leaving the host unchanged.
 func TestMain(m *testing.M) {
 	const marker = "MXSHIELD_TEST_OWN_MOUNTS"
-	if os.Geteuid() == 0 && checkBPFFS(bpffs) != nil {
+	if checkBPFFS(bpffs) != nil && testenv.Kernel.IsMet() {
 		if os.Getenv(marker) == "" {
 			cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
 			cmd.Env = append(os.Environ(), marker+"=1")
@@ -60,11 +62,9 @@ func restoreVethDrawback(t testing.TB) {
 // requireBPF skips the test if BPF cannot be used.
 func requireBPF(t testing.TB) {
 	t.Helper()
-	if err := checkCapabilities(); err != nil {
-		t.Skip("skipped:", err)
-	}
+	testenv.Require(t, testenv.Kernel)
 	if err := checkBPFFS(bpffs); err != nil {
-		t.Skip("skipped:", err)
+		t.Fatal(err)
 	}
 }
 

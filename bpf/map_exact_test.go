@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // newHeapTable returns an exact table in Go memory, which no BPF program reads.
@@ -136,7 +137,7 @@ func TestExactTableResistsHashCollisionAttack(t *testing.T) {
 		"palindromes":      func(i uint64) uint64 { return prefix | (i&0xffff|i<<16)<<32 },
 	}
 	draws := 1
-	if longTests() {
+	if testenv.Long.IsMet() {
 		draws = 20
 	}
 	for name, key := range patterns {

@@ -23,6 +23,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // checkSingleGeneration checks that exactly one generation is pinned, with no leftovers of older or incomplete ones.
@@ -322,7 +323,7 @@ func runKillRounds(t *testing.T, mode Mode) {
 	if mode != Native {
 		at = at[2:3] // the modes differ only in how links are switched
 	}
-	if longTests() {
+	if testenv.Long.IsMet() {
 		at = make([]int, 200)
 		for i := 0; i < len(at); i += 2 {
 			at[i] = 1 + r.IntN(2*steps)

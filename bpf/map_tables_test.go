@@ -14,6 +14,7 @@ import (
 	"github.com/cilium/ebpf"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // Shield must implement the Sink interface of the agent's block table.
@@ -55,7 +56,7 @@ func TestLongestMatchingPrefixDeterminesVerdict(t *testing.T) {
 	untils := map[netip.Prefix]time.Time{}
 	drops := map[netip.Prefix]uint64{}
 	steps := 1000
-	if longTests() {
+	if testenv.Long.IsMet() {
 		steps = 30_000
 	}
 	for step := range steps {

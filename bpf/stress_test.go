@@ -4,7 +4,6 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net/netip"
-	"os"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -14,10 +13,8 @@ import (
 	"github.com/cilium/ebpf"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
-
-// longTests reports whether tests should use the larger sizes and round counts required for a release.
-func longTests() bool { return os.Getenv("MXSHIELD_TEST_LONG") != "" }
 
 // stressProgram is a program of c/test/bench.h that runs in stress mode on a shield's tables.
 type stressProgram struct{ coll *ebpf.Collection }
@@ -80,7 +77,7 @@ func (x *exactTable) moveToAlternateLine(key uint64) bool {
 // Sources that stay blocked must always be dropped, and sources that were never blocked must always pass.
 func TestVerdictsStayCorrectDuringWrites(t *testing.T) {
 	size, period := 20_000, time.Second
-	if longTests() {
+	if testenv.Long.IsMet() {
 		size, period = 1_000_000, 60*time.Second
 	}
 	if missed, falseDrops := runStress(t, loadBench, size, size/10, period); missed > 0 || falseDrops > 0 {
@@ -91,9 +88,7 @@ func TestVerdictsStayCorrectDuringWrites(t *testing.T) {
 // The stress test must fail without the lookup retry, or it would be meaningless. It uses few entries, so that each
 // moves often. TestLookupRetryFindsMovingEntry shows the same for a single entry.
 func TestStressTestFailsWithoutLookupRetry(t *testing.T) {
-	if !longTests() {
-		t.Skip("skipped: it may have to wait for a rare moment; MXSHIELD_TEST_LONG=1 runs it")
-	}
+	testenv.Require(t, testenv.Long)
 	missed, falseDrops := runStress(t, loadBroken, 200, 1_000_000, time.Minute)
 	if missed == 0 || falseDrops > 0 {
 		t.Errorf("without the retry, %d packets of blocked sources passed, %d of unblocked sources were dropped", missed, falseDrops)
@@ -235,7 +230,7 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 	good := loadStressProgram(t, s, loadBench, 1, 1000)
 	defer good.coll.Close()
 	n := max(packets*4, 2_000_000)
-	if longTests() {
+	if testenv.Long.IsMet() {
 		n *= 50
 	}
 	for done := uint64(0); done < n; done += 500_000 {

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // referenceFilter is a slow, simple model of the expected verdict, written from the design rather than from the C code.
@@ -649,7 +650,7 @@ func TestVerdictMatchesModelForRandomPackets(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	seen := map[Reason]int{}
 	n := 5000
-	if longTests() {
+	if testenv.Long.IsMet() {
 		n = 200_000
 	}
 	for i := 0; i < n && !t.Failed(); i++ {

@@ -5,13 +5,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // stop stops a node as the agent does, and returns the state for its next run.
@@ -287,9 +288,7 @@ func TestStateChangesOnlyWithMembership(t *testing.T) {
 
 // The nodes use the production intervals, and all join through the first one at the same time.
 func TestFiftyNodesFormCluster(t *testing.T) {
-	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
-		t.Skip("50 nodes need an idle machine; set MXSHIELD_TEST_LONG=1")
-	}
+	testenv.Require(t, testenv.Long)
 	var nodes []*testNode
 	for i := range 50 {
 		nodes = append(nodes, startNode(t, fmt.Sprint("n", i), testKey(1), func(o *Options) {

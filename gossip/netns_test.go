@@ -23,6 +23,7 @@ import (
 
 	"github.com/mxshield/mxshield/gossip"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestMain runs the test binary as a cluster node if MXSHIELD_TEST_NODE is set. Each such node is a separate process in
@@ -187,9 +188,7 @@ func waitForMembership(t *testing.T, nodes ...*nodeProcess) {
 // Nodes run in separate network namespaces and listen on all addresses. The test covers a host with the wrong key, a
 // partition, kill -9 and a graceful leave.
 func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to create network namespaces")
-	}
+	testenv.Require(t, testenv.Kernel)
 	t.Parallel()
 	l, err := lab.New()
 	if err != nil {
@@ -348,9 +347,7 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 
 // An attacker with a /64, or with all /64s of a /48, cannot prevent a new member from joining.
 func TestConnectionFloodFromOnePrefixDoesNotBlockJoin(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to create network namespaces")
-	}
+	testenv.Require(t, testenv.Kernel)
 	l, err := lab.New()
 	if err != nil {
 		t.Fatal(err)

@@ -25,6 +25,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // encryptWith encrypts like memberlist, but accepts any plaintext and either encryption version.
@@ -92,7 +93,7 @@ func sendTo(t testing.TB, addr string, stream bool, b []byte) {
 func TestBareMemberlistHelperProcess(t *testing.T) {
 	what := os.Getenv("MXSHIELD_TEST_POISON")
 	if what == "" {
-		t.Skip("helper process of TestNodeSurvivesFramesThatCrashMemberlist")
+		return // this is not the child process of another test
 	}
 	key, _ := ParseKey(testKey(1))
 	c := memberlist.DefaultLANConfig()
@@ -310,7 +311,7 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 	if testing.Short() {
 		total = 20_000
 	}
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		total = 1_000_000
 	}
 	var rec packetRecorder

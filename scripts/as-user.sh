@@ -3,7 +3,11 @@
 # scripts/as-user.sh`, tests that need kernel privileges are therefore skipped. It runs a copy, because only the caller
 # can read Go's build directory and some tests re-execute their binary.
 set -eu
-[ "$(id -u)" = 0 ] || exec "$@"
+as_nobody() { setpriv --reuid=65534 --regid=65534 --clear-groups "$@"; }
+
+# Run as the caller if it cannot change its user, or if the source is in a private directory such as /root.
+as_nobody test -r "$PWD" 2>/dev/null || exec "$@"
+
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 trap 'exit 143' HUP INT TERM
@@ -12,4 +16,4 @@ chmod 755 "$dir"
 install -m 755 "$1" "$dir/$(basename "$1")"
 program=$dir/$(basename "$1")
 shift
-TMPDIR=$dir/tmp HOME=$dir/tmp setpriv --reuid=65534 --regid=65534 --clear-groups "$program" "$@"
+as_nobody env TMPDIR="$dir/tmp" HOME="$dir/tmp" "$program" "$@"

@@ -27,6 +27,7 @@ allowed() {
 	"$in"/detect/*) echo "$base $in/logs/* $in/detect/*" ;;
 	"$in"/enforce/* | "$in"/cluster | "$in"/pipeline) echo "$stages" ;;
 	"$in"/ops/*) echo "$stages $in/pipeline $in/ops/* agent/offline" ;;
+	"$in"/daemon/agenttest) echo "$exported $in/* scripts/testenv" ;;
 	"$in"/daemon*) echo "$exported $in/* agent/offline" ;;
 	"$in"/config) echo "$exported $in/lib/* $in/parse/* $in/logs/* $in/detect/* $in/enforce/dnszone" ;; # to validate values
 	"$in"/health) echo agent/block agent/control $in/lib/dnsblkey ;;

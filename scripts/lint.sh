@@ -1,21 +1,25 @@
 #!/usr/bin/env bash
 # Checks formatting, import directions and systemd units, and runs vet, staticcheck and shellcheck. It stops after the
-# first step that fails. `lint.sh quick` skips staticcheck, which takes most of the time.
+# first step that fails. `lint.sh quick` skips staticcheck, which takes most of the time, and needs no tool modules.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 go=${GO:-go}
 
 step() { printf '== %s\n' "$*"; }
 
+# sources PATTERN lists the source files with such a name. It also works in a source archive, without git.
+sources() { find agent bpf ctl gossip scripts -type f -name "$1" -print0; }
+
 step gofmt
-bad=$(git ls-files -z --cached --others --exclude-standard '*.go' | xargs -0 "$("$go" env GOROOT)/bin/gofmt" -l)
+bad=$(sources '*.go' | xargs -0 "$("$go" env GOROOT)/bin/gofmt" -l)
 [ -z "$bad" ] || { printf 'not formatted:\n%s\n' "$bad"; exit 1; }
 
 step go vet
 "$go" vet ./...
-"$go" -C scripts/tools vet ./...
 
 if [ "${1:-}" != quick ]; then
+	"$go" -C scripts/tools vet ./...
+
 	step staticcheck
 	"$go" tool -modfile=scripts/tools/go.mod staticcheck ./...
 	"$go" -C scripts/tools tool staticcheck ./...
@@ -26,7 +30,7 @@ scripts/check-imports.sh
 
 step shellcheck
 if command -v shellcheck >/dev/null; then
-	git ls-files -z --cached --others --exclude-standard '*.sh' .ci/run | xargs -0 shellcheck
+	sources '*.sh' | xargs -0 shellcheck .ci/run
 else
 	echo 'SKIP: shellcheck is not installed (apt-get install shellcheck)'
 fi

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestPageEscapesRoffSyntax checks that characters with a special meaning in roff are rendered literally.
@@ -21,9 +23,7 @@ func TestPageEscapesRoffSyntax(t *testing.T) {
 			t.Errorf("text was emitted as a macro: %q", l)
 		}
 	}
-	if _, err := exec.LookPath("groff"); err != nil {
-		t.Skip("skipped: groff is not installed")
-	}
+	testenv.Require(t, testenv.Program("groff"))
 	cmd := exec.Command("groff", "-ww", "-man", "-Tutf8", "-P-cbou")
 	cmd.Stdin = strings.NewReader(source)
 	out, err := cmd.CombinedOutput()

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // fakeAgent is an Agent that records the calls it receives.
@@ -342,9 +343,10 @@ func TestOffMarkerWriteReadAndRemove(t *testing.T) {
 // TestOffMarkerCanBeWrittenOnFullDisk checks that an operator can disable the shield persistently even when the disk is
 // full.
 func TestOffMarkerCanBeWrittenOnFullDisk(t *testing.T) {
+	testenv.Require(t, testenv.Kernel)
 	dir := t.TempDir()
 	if err := unix.Mount("small", dir, "tmpfs", 0, "size=8k"); err != nil {
-		t.Skip("skipped: cannot mount here:", err)
+		t.Fatal("cannot mount here:", err)
 	}
 	t.Cleanup(func() {
 		if err := unix.Unmount(dir, 0); err != nil {

@@ -13,15 +13,17 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/bpf"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // mountBPFFS mounts a BPF file system that is visible only to the calling thread, and returns its path.
 func mountBPFFS(t *testing.T) string {
 	t.Helper()
+	testenv.Require(t, testenv.Kernel)
 	dir := t.TempDir()
 	runtime.LockOSThread() // The thread is never unlocked, so it exits with the test.
 	if err := errors.Join(unix.Unshare(unix.CLONE_NEWNS), unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""), unix.Mount("bpf", dir, "bpf", 0, "")); err != nil {
-		t.Skip("skipped: cannot mount a BPF file system:", err)
+		t.Fatal("cannot mount a BPF file system:", err)
 	}
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
 	return dir
@@ -34,7 +36,7 @@ func TestAgentListsAndEndsKernelBlocks(t *testing.T) {
 	pins := filepath.Join(mountBPFFS(t), "pins")
 	shield, err := bpf.Open(bpf.Options{Pins: pins, Interfaces: []string{"none"}, MaxExact: 1000, MaxCIDRs: 1000})
 	if err != nil {
-		t.Skip("skipped: BPF is unavailable:", err)
+		t.Fatal("BPF is unavailable:", err)
 	}
 	defer shield.Close()
 	until := time.Now().Add(time.Hour)

@@ -3,7 +3,6 @@ package replica
 import (
 	"fmt"
 	"net/netip"
-	"os"
 	"runtime"
 	"slices"
 	"testing"
@@ -12,15 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // These tests measure the cluster's performance in virtual time and bytes, which do not depend on the machine. They run
 // at reduced scale by default, and at full scale with MXSHIELD_TEST_LONG=1.
 
-func isFullScale() bool { return os.Getenv("MXSHIELD_TEST_LONG") != "" }
-
 func byScale(whole, small int) int {
-	if isFullScale() {
+	if testenv.Long.IsMet() {
 		return whole
 	}
 	return small

@@ -20,6 +20,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/gossip"
 	"github.com/mxshield/mxshield/gossip/replica"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // These benchmarks cover the whole path of a block over real, encrypted sockets: from one table, through replication
@@ -453,7 +454,7 @@ func measure(w benchCluster, burst int, timeout time.Duration) (f benchResult) {
 // queue-burst-delivered is the fraction that arrived in that time.
 func BenchmarkSpread(b *testing.B) {
 	burst := 20_000
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		burst = block.DefaultBudget.Minute - singleBlockCount // blocks beyond a node's budget would be delayed
 	}
 	for _, nodes := range []int{5, 20, 50} {

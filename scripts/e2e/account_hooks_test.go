@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // hookExample returns the indented example that follows intro in the comment at the top of a hook.
@@ -183,9 +184,8 @@ func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
 
 // TestUpgradeUpdatesUneditedHookCopies runs the packages' update_hooks on copies of the hooks of release 0.3.0.
 func TestUpgradeUpdatesUneditedHookCopies(t *testing.T) {
-	if postfixRoot == "" {
-		t.Skip("skipped: " + skipReason)
-	}
+	testenv.Require(t, testenv.History)
+	postfixRoot := requireRootFS(t, lab.KindPostfix)
 	common, err := os.ReadFile("../package/common.sh")
 	if err != nil {
 		t.Fatal(err)
@@ -194,7 +194,7 @@ func TestUpgradeUpdatesUneditedHookCopies(t *testing.T) {
 	for _, name := range []string{"lock-account", "unlock-account", "nft.sh", "database.sh", "syslog.sh"} {
 		old, err := exec.Command("git", "show", "3087e3ec:scripts/hooks/"+name).Output()
 		if err != nil {
-			t.Skip("skipped: needs the git history: ", err)
+			t.Fatal(err)
 		}
 		files["old/"+name], files["new/"+name] = string(old), "new "+name
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // awaitWarning waits until the agent's status has a warning that contains all of words.
@@ -86,9 +87,7 @@ func TestWarnsAboutLogWithoutMailEvents(t *testing.T) {
 // TestReattachesWhenForeignProgramBypassesFilter twice attaches another eBPF program that runs before the filter and
 // passes every packet. The agent must notice this from the packet counters, reattach ahead of that program, and warn.
 func TestReattachesWhenForeignProgramBypassesFilter(t *testing.T) {
-	if !longTests {
-		t.Skip("skipped: detection takes minutes; MXSHIELD_TEST_LONG=1 runs it, and a unit test covers it with a fake clock")
-	}
+	testenv.Require(t, testenv.Long)
 	r := newRigWithoutMTA(t, "")
 	path := filepath.Join(r.dir, "mail.log")
 	attacker, legitimate := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.1.2")

@@ -18,6 +18,7 @@ import (
 
 	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // greet opens an SMTP session that ends with ctx, and reads the greeting and the reply to EHLO.
@@ -124,7 +125,7 @@ func (r *rig) testSlowFilter(filter string) {
 	r.mustCtl("block", lab.Legitimate4.String(), lab.Legitimate6.String(), "--yes")
 	r.startPipeliningBots(400 * time.Millisecond)
 	r.eventually("bots without a place are closed", func() bool { return r.status().Ended >= 3 })
-	if longTests {
+	if testenv.Long.IsMet() {
 		time.Sleep(90*time.Second - time.Since(start))
 	}
 	for _, session := range senders {
@@ -144,9 +145,7 @@ func (r *rig) testSlowFilter(filter string) {
 // TestBlockedBotsDoNotFillTheServer counts the first-time senders that are greeted within two seconds while 20 new bots
 // arrive each second.
 func TestBlockedBotsDoNotFillTheServer(t *testing.T) {
-	if !longTests {
-		t.Skip("skipped: a long test, which make soak runs")
-	}
+	testenv.Require(t, testenv.Long)
 	runAlone(t)
 	for server, start := range map[string]func(*testing.T) *rig{
 		"postfix": func(t *testing.T) *rig { return newRig(t, lab.Options{Main: harness.StockPostfixSettings}, "") },

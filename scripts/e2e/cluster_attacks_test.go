@@ -24,6 +24,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // spamtrapAddr is the spamtrap recipient of the cluster attack tests.
@@ -33,7 +34,7 @@ const spamtrapAddr = "apotheker@example.org"
 // change nothing, and that one command undoes the blocks of a malicious node.
 func TestClusterResistsAttacks(t *testing.T) {
 	noise, flood := 20_000, 20_000
-	if longTests {
+	if testenv.Long.IsMet() {
 		noise, flood = 1_000_000, 300_000
 	}
 	c := newCluster(t, 3, 2, 1, "traps: ["+spamtrapAddr+"]\n")
@@ -41,7 +42,7 @@ func TestClusterResistsAttacks(t *testing.T) {
 	c.runSubtest("no personal data is sent", func() { w = c.testNoPersonalDataOnWire() })
 	c.runSubtest("garbage", func() { c.testGarbageTraffic(noise, w) })
 	c.runSubtest("flood", func() { c.testBogusBlockFlood(flood) })
-	if longTests {
+	if testenv.Long.IsMet() {
 		c.runSubtest("idle", c.testIdleCost)
 	}
 }

@@ -17,15 +17,14 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestClusterRecoversFromKillOfAnyTwoNodes kills each pair of nodes with SIGKILL, right after one of them has made a
 // block. Their filters keep dropping while the agents are down. After a restart they still have their own entries and
 // receive those that they missed.
 func TestClusterRecoversFromKillOfAnyTwoNodes(t *testing.T) {
-	if !longTests {
-		t.Skip("skipped: the five-node test kills one pair; MXSHIELD_TEST_LONG=1 (make soak) kills every pair")
-	}
+	testenv.Require(t, testenv.Long)
 	c := newCluster(t, 5, 0, 0, "")
 	for i := range c.nodes {
 		for j := range i {
@@ -78,9 +77,7 @@ func (c *cluster) testKillTwoNodes(i, j int) {
 // TestClusterKeyRotationLosesNoBlocks rotates the cluster key while all nodes are making blocks. No block may be lost
 // and no message rejected, and afterwards a node with only the old key cannot join.
 func TestClusterKeyRotationLosesNoBlocks(t *testing.T) {
-	if !longTests {
-		t.Skip("skipped: an old key can be removed only 30 s after its last use; MXSHIELD_TEST_LONG=1 (make soak) waits for that")
-	}
+	testenv.Require(t, testenv.Long)
 	c := newCluster(t, 5, 0, 0, "")
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()

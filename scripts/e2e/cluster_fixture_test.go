@@ -24,9 +24,6 @@ import (
 // clusterTimeout limits waits that depend on memberlist's timers, such as detecting a failed node and its return.
 const clusterTimeout = 2 * time.Minute
 
-// longTests reports whether to run the long variants of the tests, as make soak does.
-var longTests = os.Getenv("MXSHIELD_TEST_LONG") == "1"
-
 // cluster is a set of mail hosts on one network segment, each with an agent. Attackers and legitimate senders can reach
 // all of them.
 type cluster struct {
@@ -42,8 +39,8 @@ type cluster struct {
 // nodes that run Postfix, and more is the number of spare hosts for addNode.
 func newCluster(t *testing.T, n, mail, more int, config string) *cluster {
 	t.Helper()
-	if mail > 0 && postfixRoot == "" {
-		t.Skip("skipped: " + skipReason)
+	if mail > 0 {
+		requireRootFS(t, lab.KindPostfix)
 	}
 	l := newLab(t)
 	top, err := l.Cluster(n + more)

@@ -11,13 +11,12 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestClusterRecoversFromStarvedNodes suspends both seed nodes until the others have declared them failed.
 func TestClusterRecoversFromStarvedNodes(t *testing.T) {
-	if !longTests {
-		t.Skip("skipped: it waits for failure detection; MXSHIELD_TEST_LONG=1 (make soak) runs it")
-	}
+	testenv.Require(t, testenv.Long)
 	c := newCluster(t, 5, 0, 0, "")
 	c.runSubtest("briefly", func() { c.testStarvation(2, 0) })
 	c.runSubtest("until gossip to them has ended", func() { c.testStarvation(2, time.Minute) })
@@ -64,9 +63,7 @@ func (c *cluster) awaitInSync() {
 
 // TestIdleTrafficOfFiftyNodes measures what the nodes send, including Ethernet headers, after each has made a block.
 func TestIdleTrafficOfFiftyNodes(t *testing.T) {
-	if !longTests {
-		t.Skip("skipped: it takes five minutes; MXSHIELD_TEST_LONG=1 (make soak) runs it")
-	}
+	testenv.Require(t, testenv.Long)
 	const (
 		nodes             = 50
 		maxBytesPerSecond = 2000

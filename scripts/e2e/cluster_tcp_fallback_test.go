@@ -17,10 +17,7 @@ import (
 // nftRunner returns a function that runs nft on the mail host and returns its output.
 func (r *rig) nftRunner() func(args ...string) string {
 	r.t.Helper()
-	root, err := lab.Root(r.t.Context(), lab.CacheDir(), lab.KindHooks, func(s string) { r.t.Log(s) })
-	if err != nil {
-		r.t.Skip("skipped: no nft: ", err)
-	}
+	root := requireRootFS(r.t, lab.KindHooks)
 	return func(args ...string) string {
 		r.t.Helper()
 		out, err := r.host.Command("chroot", append([]string{root, "nft"}, args...)...).CombinedOutput()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestClusterReplicatesBlocksDespiteFailures runs short scenarios on a five-node cluster: replication, a network
@@ -21,7 +22,7 @@ func TestClusterReplicatesBlocksDespiteFailures(t *testing.T) {
 	c.runSubtest("attacked on one, dropped on all", c.testBlockPropagation)
 	c.runSubtest("partition", func() {
 		apart := 2 * time.Second
-		if longTests {
+		if testenv.Long.IsMet() {
 			apart = time.Minute
 		}
 		c.testPartition(apart)

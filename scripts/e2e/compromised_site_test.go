@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"errors"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -25,12 +24,7 @@ cp /var/www/shop/img/x.php /var/www/blog/note.php`
 // Within 50 messages, the agent must report the directory of the spam mailer, and it must not report the other site.
 func TestCompromisedWebSiteIsIdentified(t *testing.T) {
 	r := newRigWithoutMTA(t, "")
-	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindExim, func(s string) { t.Log(s) })
-	if errors.Is(err, lab.ErrNotRoot) {
-		t.Skip("skipped: ", err)
-	} else if err != nil {
-		t.Fatal(err)
-	}
+	root := requireRootFS(t, lab.KindExim)
 	m, err := lab.StartDaemon(t.Context(), r.host, lab.KindExim, root, filepath.Join(r.dir, "mta"), lab.Options{Extra: "log_selector = +arguments +pid\n"})
 	if err != nil {
 		t.Fatal(err)

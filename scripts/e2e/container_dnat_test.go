@@ -23,9 +23,7 @@ import (
 // newContainerRig returns a mail host without a mail server, whose unprivileged agent has a root helper.
 func newContainerRig(t *testing.T, config string) (*rig, *lab.Lab) {
 	t.Helper()
-	if postfixRoot == "" {
-		t.Skip("skipped: " + skipReason)
-	}
+	requireRootFS(t, lab.KindPostfix)
 	l := newLab(t)
 	top, err := l.StandardTopology()
 	if err != nil {

@@ -43,7 +43,7 @@ func (r *rig) publishPort(public uint16, n int, inner uint16) {
 // startPostfixInContainer starts Postfix in a new container with the number 0. The mail host has no postconf.
 func (r *rig) startPostfixInContainer(l *lab.Lab, name string, o lab.Options) *lab.Postfix {
 	r.t.Helper()
-	p, err := lab.StartPostfix(r.t.Context(), r.newContainer(l, name, 0), postfixRoot, filepath.Join(r.dir, name), o)
+	p, err := lab.StartPostfix(r.t.Context(), r.newContainer(l, name, 0), requireRootFS(r.t, lab.KindPostfix), filepath.Join(r.dir, name), o)
 	if err != nil {
 		r.t.Fatal(err)
 	}

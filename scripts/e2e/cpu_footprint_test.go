@@ -28,7 +28,7 @@ const (
 // each kind of input. It prints their resource usage and the time that they take to block an attacker.
 func TestCPUFootprintComparedWithRelease030(t *testing.T) {
 	if os.Getenv("MXSHIELD_FOOTPRINT") == "" {
-		t.Skip("skipped: make footprint runs it")
+		t.Skip("needs an idle machine (sudo make footprint bench-housekeeping)")
 	}
 	old := requireRelease(t, release030)
 	inputs := []*footprintInput{startFileInput(t, old), startSyslogInput(t, old), startJournalInput(t, old)}

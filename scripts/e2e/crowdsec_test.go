@@ -16,10 +16,7 @@ import (
 // CrowdSec lifts the ban, even while CrowdSec is unreachable.
 func TestCrowdSecBansAreEnforced(t *testing.T) {
 	r := newRigWithoutMTA(t, "")
-	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindCrowdSec, func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skip("skipped: no CrowdSec: ", err)
-	}
+	root := requireRootFS(t, lab.KindCrowdSec)
 	dir := filepath.Join(r.dir, "crowdsec")
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
@@ -64,6 +61,10 @@ func TestCrowdSecBansAreEnforced(t *testing.T) {
 	r.start()
 	feed := func() control.Feed { return r.status().Feeds[0] }
 	r.eventually("the agent reports that CrowdSec is unreachable", func() bool { return strings.Contains(feed().Problem, "refused") })
+	r.eventually("the saved bans are loaded", func() bool { return feed().Prefixes > 0 })
+	if r.connectTimesOut(src[0], mxAddr) {
+		t.Error("the deleted ban is enforced again after the restart, want it to stay deleted")
+	}
 	if !r.connectTimesOut(src[1], mxAddr) || feed().Prefixes != 1 {
 		t.Errorf("the ban ended with CrowdSec: %+v", feed())
 	}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/internal/delivery"
-	"github.com/mxshield/mxshield/scripts/lab"
 )
 
 // TestRealQueueDeliversExactlyOnce runs two situations in which the server still owes replies when the agent sees the
@@ -34,9 +33,7 @@ func TestRealQueueDeliversExactlyOnce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := newLab(t)
-			if _, err := lab.Root(t.Context(), lab.CacheDir(), delivery.RootKinds[situation.Sender], nil); err != nil {
-				t.Skip("skipped:", err)
-			}
+			requireRootFS(t, delivery.RootKinds[situation.Sender])
 
 			job := delivery.Job{Situation: situation, AgentPath: agentPath, Scale: scale, Timeout: waitTimeout, LogDir: t.TempDir()}
 			result, err := job.Run(t.Context(), l)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // sprayAttack is a distributed brute-force attack: many addresses guess the password of user1, on one or more hosts.
@@ -34,7 +35,7 @@ const firstRoamingSubnet = 156
 
 func newSprayAttack(t *testing.T, top *lab.Topology, hosts ...netip.AddrPort) *sprayAttack {
 	n := 200
-	if longTests {
+	if testenv.Long.IsMet() {
 		n = 2000
 	}
 	sources := slices.DeleteFunc(lab.Sources(lab.Attack4, 2*n), func(a netip.Addr) bool { return a.As4()[2] >= firstRoamingSubnet })
@@ -66,8 +67,8 @@ func (s *sprayAttack) runRound(n int) {
 func (s *sprayAttack) run() {
 	s.t.Helper()
 	deadline := time.Minute
-	for n := 0; n < 3 || longTests && time.Since(s.start) < 3*time.Minute; n++ {
-		if n == 2 && !longTests {
+	for n := 0; n < 3 || testenv.Long.IsMet() && time.Since(s.start) < 3*time.Minute; n++ {
+		if n == 2 && !testenv.Long.IsMet() {
 			deadline = time.Since(s.start)
 		}
 		s.runRound(n)

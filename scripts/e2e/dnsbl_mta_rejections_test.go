@@ -21,6 +21,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // The tests in this file cover DNSBLs by which the MTA itself rejects clients. These DNSBLs are not in the agent's
@@ -530,9 +531,7 @@ func TestDNSBLDiscoveryCanBeDisabled(t *testing.T) {
 // backlog at the end.
 func TestAgentStaysResponsiveInFloodOfListedSources(t *testing.T) {
 	runAlone(t)
-	if !longTests {
-		t.Skip("skipped: it takes a minute; MXSHIELD_TEST_LONG=1 runs it")
-	}
+	testenv.Require(t, testenv.Long)
 	const sources, visits, duration = 10_000, 4, time.Minute
 	r := newRigWithoutMTA(t, "")
 	path := filepath.Join(r.dir, "mail.log")

@@ -16,10 +16,7 @@ import (
 // serveRBLDNSD serves DNSBLs to both the MTA and the agent with rbldnsd. zones maps each zone to its ip4set entries.
 func (r *rig) serveRBLDNSD(zones map[string]string) {
 	r.t.Helper()
-	root, err := lab.DNSRoot(r.t.Context(), lab.CacheDir(), func(s string) { r.t.Log(s) })
-	if err != nil {
-		r.t.Skipf("skipped: no rbldnsd: %v", err)
-	}
+	root := requireRootFS(r.t, lab.KindDNS)
 	datasets := map[string]map[string]string{}
 	for zone, entries := range zones {
 		datasets[zone] = map[string]string{"ip4set": "$SOA 300 ns.example.net root.example.net 1 600 300 86400 60\n" + entries}

@@ -4,7 +4,6 @@ package e2e
 
 import (
 	"net/netip"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -14,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // This file tests the agent with a real Docker Engine, on the host and in its image.
@@ -29,17 +29,11 @@ type dockerRig struct {
 
 func newDockerRig(t *testing.T) *dockerRig {
 	t.Helper()
-	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
-		t.Skip("skipped: MXSHIELD_TEST_LONG=1 runs the tests with Docker Engine")
-	}
-	if postfixRoot == "" {
-		t.Skip("skipped: " + skipReason)
-	}
-	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindDocker, func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skip("skipped: ", err)
-	}
+	testenv.Require(t, testenv.Long)
+	postfixRoot := requireRootFS(t, lab.KindPostfix)
+	root := requireRootFS(t, lab.KindDocker)
 	r := &dockerRig{rig: newRigWithoutMTA(t, "")}
+	var err error
 	if r.docker, err = lab.StartDocker(t.Context(), r.host, root, postfixRoot, filepath.Join(r.dir, "docker")); err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +58,7 @@ func (r *dockerRig) shell(script string) string {
 
 func (r *dockerRig) runPostfix(network string, trusted netip.Prefix) {
 	r.t.Helper()
-	if err := r.docker.RunPostfix(mailContainer, network, lab.Options{MyNetworks: []netip.Prefix{trusted}}); err != nil {
+	if err := r.docker.StartPostfix(mailContainer, network, lab.Options{MyNetworks: []netip.Prefix{trusted}}); err != nil {
 		r.t.Fatal(err)
 	}
 	r.awaitDelivery()

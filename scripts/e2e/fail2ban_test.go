@@ -32,10 +32,7 @@ action = mxshield[mxshieldctl="/run/mxshield/mxshieldctl --socket /run/mxshield/
 // TestFail2banActionBlocksAndUnblocks runs a real fail2ban with the shipped mxshield action.
 func TestFail2banActionBlocksAndUnblocks(t *testing.T) {
 	r := newRigWithoutMTA(t, "allow: [198.18.7.7]\n")
-	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindFail2ban, func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skip("skipped: no fail2ban: ", err)
-	}
+	root := requireRootFS(t, lab.KindFail2ban)
 	if err := os.Link(filepath.Join(r.binDir, "mxshieldctl"), filepath.Join(r.dir, "mxshieldctl")); err != nil {
 		t.Fatal(err)
 	}

@@ -7,7 +7,6 @@ package e2e
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -27,6 +26,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // waitTimeout limits every wait. It is long because the machine may be busy, and a passing test never waits this long.
@@ -34,8 +34,6 @@ const waitTimeout = time.Minute
 
 var (
 	binDir         string // directory in which TestMain built mxshield-agent and mxshieldctl
-	postfixRoot    string // root directory of the test Postfix, or "" if it is unavailable
-	skipReason     string // explains why binDir or postfixRoot is empty
 	mxAddr         = netip.AddrPortFrom(lab.MX4, 25)
 	mxAddr6        = netip.AddrPortFrom(lab.MX6, 25)
 	submissionAddr = netip.AddrPortFrom(lab.MX4, 587)
@@ -50,8 +48,7 @@ func TestMain(m *testing.M) {
 			}
 			return 0
 		}
-		if os.Getuid() != 0 {
-			skipReason = "not root"
+		if !testenv.Kernel.IsMet() {
 			return m.Run()
 		}
 		dir, err := os.MkdirTemp("", "mxshield-e2e-")
@@ -69,13 +66,18 @@ func TestMain(m *testing.M) {
 			fmt.Fprintf(os.Stderr, "build the programs: %v\n%s", err, out)
 			return 1
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
-		defer cancel()
-		if postfixRoot, err = lab.PostfixRoot(ctx, lab.CacheDir(), func(s string) { fmt.Fprintln(os.Stderr, s) }); err != nil {
-			skipReason = "no Postfix: " + err.Error()
-		}
 		return m.Run()
 	}())
+}
+
+// requireRootFS returns the root file system of the given kind, and skips the test if the lab cannot build or use it.
+func requireRootFS(t *testing.T, kind lab.Kind) string {
+	t.Helper()
+	testenv.Require(t, testenv.Kernel)
+
+	root, err := lab.Root(t.Context(), lab.CacheDir(), kind, func(s string) { t.Log(s) })
+	testenv.Require(t, testenv.Packages(err))
+	return root
 }
 
 // rig is the test fixture for one mail host and its agent.
@@ -97,9 +99,7 @@ type rig struct {
 // newRig creates the network namespaces and starts Postfix. The caller starts the agent with start.
 func newRig(t *testing.T, o lab.Options, config string) *rig {
 	t.Helper()
-	if postfixRoot == "" {
-		t.Skip("skipped: " + skipReason)
-	}
+	requireRootFS(t, lab.KindPostfix)
 	r := newRigWithoutMTA(t, config)
 	r.startPostfix(o)
 	return r
@@ -107,7 +107,7 @@ func newRig(t *testing.T, o lab.Options, config string) *rig {
 
 func (r *rig) startPostfix(o lab.Options) {
 	r.t.Helper()
-	m, err := lab.StartPostfix(r.t.Context(), r.host, postfixRoot, filepath.Join(r.dir, "mta"), o)
+	m, err := lab.StartPostfix(r.t.Context(), r.host, requireRootFS(r.t, lab.KindPostfix), filepath.Join(r.dir, "mta"), o)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -130,9 +130,7 @@ func newRigWithoutMTA(t *testing.T, config string) *rig {
 // because tests mostly wait for a mail server. A test may call newLab only once.
 func newLab(t *testing.T) *lab.Lab {
 	t.Helper()
-	if binDir == "" {
-		t.Skip("skipped: " + skipReason)
-	}
+	testenv.Require(t, testenv.Kernel)
 	schedule(t)
 	l, err := lab.New()
 	if err != nil {

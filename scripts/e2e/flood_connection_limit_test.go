@@ -21,10 +21,7 @@ import (
 // configuration.
 func (r *rig) installMTAProgram(t *testing.T, kind lab.Kind, program, conf, target string) {
 	t.Helper()
-	root, err := lab.Root(t.Context(), lab.CacheDir(), kind, func(string) {})
-	if err != nil {
-		t.Fatal(err)
-	}
+	root := requireRootFS(t, kind)
 	script := fmt.Sprintf("#!/bin/sh\nexec unshare -m sh -c 'mount --bind %s %s%s && exec chroot %[2]s /usr/sbin/%s \"$@\"' x \"$@\"\n",
 		filepath.Join(r.dir, "mta", conf), root, target, program)
 	if err := os.WriteFile(filepath.Join(r.mta.Bin(), program), []byte(script), 0o755); err != nil {

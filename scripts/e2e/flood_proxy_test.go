@@ -82,10 +82,7 @@ func (r *rig) enableSmtpdProxyProtocol() {
 // startPlainHAProxy starts HAProxy without health checks, and returns the address for its clients.
 func (r *rig) startPlainHAProxy(source netip.Addr, header string) netip.AddrPort {
 	r.t.Helper()
-	root, err := lab.Root(r.t.Context(), lab.CacheDir(), lab.KindHAProxy, nil)
-	if err != nil {
-		r.t.Skip("skipped: no HAProxy:", err)
-	}
+	root := requireRootFS(r.t, lab.KindHAProxy)
 
 	front := netip.AddrPortFrom(lab.Router4, 2525)
 	config := fmt.Sprintf(haproxyConfig, front, mxAddr, header, source)

@@ -31,7 +31,7 @@ const (
 // a large agent starts, copies its state file, and has a hung disk.
 func TestHousekeepingWaitsComparedWithRelease030(t *testing.T) {
 	if os.Getenv("MXSHIELD_HOUSEKEEPING") == "" {
-		t.Skip("skipped: make bench-housekeeping runs it")
+		t.Skip("needs an idle machine (sudo make footprint bench-housekeeping)")
 	}
 	situations := []struct {
 		name string

@@ -21,6 +21,7 @@ import (
 // buildImage returns the image of a root with one program, whose file and directory have the given mode.
 func buildImage(t *testing.T, mode os.FileMode) []byte {
 	t.Helper()
+	requirePackaging(t)
 	root, archive := t.TempDir(), filepath.Join(t.TempDir(), "image.tar")
 	if err := errors.Join(os.Mkdir(root+"/bin", mode), os.WriteFile(root+"/bin/program", []byte("code"), mode)); err != nil {
 		t.Fatal(err)

@@ -8,15 +8,19 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestMakeInstallSetsConfigPermissions checks that make install restricts the config to root and the mxshield group. An
 // upgrade tightens the old default permissions, but preserves the contents and any permissions that the operator chose.
 // After make uninstall, only the config remains.
 func TestMakeInstallSetsConfigPermissions(t *testing.T) {
-	if _, err := os.Stat("../../bin/mxshieldctl"); err != nil || os.Getuid() != 0 {
-		t.Skip("skipped: it needs root and what `make build` makes")
+	testenv.Require(t, testenv.Kernel, testenv.Program("make"))
+	if out, err := exec.Command("make", "-s", "-C", "../..", "build").CombinedOutput(); err != nil {
+		t.Fatalf("make build: %v\n%s", err, out)
 	}
+
 	for _, c := range []struct {
 		name          string
 		dir, file     os.FileMode // modes before the installation; 0 if there is no config
@@ -82,9 +86,7 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 // TestPackageVersionsSortInCommitOrder checks that dpkg sorts the version of each commit after earlier commits and the
 // last release, and before the next release.
 func TestPackageVersionsSortInCommitOrder(t *testing.T) {
-	if _, err := exec.LookPath("dpkg"); err != nil {
-		t.Skip("skipped: ", err)
-	}
+	testenv.Require(t, testenv.Program("dpkg"), testenv.Program("git"))
 	dir := t.TempDir()
 	script, err := os.ReadFile("../package/version.sh")
 	if err != nil {

@@ -23,10 +23,7 @@ import (
 // may be counted twice.
 func TestRsyslogForwardingSurvivesRestarts(t *testing.T) {
 	r := newRigWithoutMTA(t, "")
-	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindDovecot, func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skip("skipped: no rsyslog: ", err)
-	}
+	root := requireRootFS(t, lab.KindDovecot)
 	dir := filepath.Join(r.dir, "syslog")
 	if err := errors.Join(os.Mkdir(dir, 0o755), os.Chown(dir, agentUID, agentUID)); err != nil {
 		t.Fatal(err)

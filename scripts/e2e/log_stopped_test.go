@@ -14,15 +14,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 const silentLogWarning = "no log has shown them"
 
 // TestStoppedLogRaisesWarning stops the logging of real mail servers while short sessions keep arriving.
 func TestStoppedLogRaisesWarning(t *testing.T) {
-	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
-		t.Skip("skipped: it takes three minutes; MXSHIELD_TEST_LONG=1 runs it, and unit tests cover it with a fake clock")
-	}
+	testenv.Require(t, testenv.Long)
 	t.Parallel()
 	greet := []string{"EHLO client.example.net", "QUIT"}
 	attack := []string{
@@ -76,9 +75,7 @@ func TestStoppedLogRaisesWarning(t *testing.T) {
 }
 
 func TestFullLogFileSystemRaisesWarning(t *testing.T) {
-	if postfixRoot == "" {
-		t.Skip("skipped: " + skipReason)
-	}
+	requireRootFS(t, lab.KindPostfix)
 	r := newRigWithoutMTA(t, "")
 	dir := filepath.Join(r.dir, "mta", "log")
 	if err := errors.Join(os.MkdirAll(dir, 0o755), unix.Mount("tmpfs", dir, "tmpfs", 0, "size=256k,mode=755")); err != nil {

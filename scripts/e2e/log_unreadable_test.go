@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestUnreadableLogsRaiseWarnings configures a missing log, a log that the systemd sandbox hides, and more files than
@@ -84,9 +85,7 @@ func TestUnreadableLogsRaiseWarnings(t *testing.T) {
 // TestWarnsWhenSyslogStopsForwarding checks that the agent warns when clients keep connecting to the MTA but syslog
 // forwards no log lines.
 func TestWarnsWhenSyslogStopsForwarding(t *testing.T) {
-	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
-		t.Skip("skipped: it takes over a minute; MXSHIELD_TEST_LONG=1 runs it, and a unit test covers it with a fake clock")
-	}
+	testenv.Require(t, testenv.Long)
 	r := newRigWithoutMTA(t, "")
 	path := filepath.Join(r.dir, "log")
 	r.writeConfig(fmt.Sprintf("metrics: %q\nlogs: [{syslog: \"unixgram:%s\"}]\n", metricsAddr, path))

@@ -5,7 +5,6 @@ package e2e
 import (
 	"bufio"
 	"bytes"
-	"context"
 	"encoding/json"
 	"fmt"
 	"net/netip"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // daemon describes a mail server with one configuration, and the kind of event that its log must yield for each attack.
@@ -137,8 +137,8 @@ func TestAttacksAreDetectedOnEachMailServer(t *testing.T) {
 	t.Parallel()
 	for _, d := range daemons {
 		t.Run(d.name, func(t *testing.T) {
-			if d.longOnly && os.Getenv("MXSHIELD_TEST_LONG") == "" {
-				t.Skip("skipped: one setting of each server is enough here; MXSHIELD_TEST_LONG=1 runs all")
+			if d.longOnly {
+				testenv.Require(t, testenv.Long)
 			}
 			startTime := time.Now()
 			if d.scenario != nil {
@@ -155,12 +155,9 @@ func TestAttacksAreDetectedOnEachMailServer(t *testing.T) {
 func (d *daemon) newRig(t *testing.T) *rig {
 	t.Helper()
 	r := newRigWithoutMTA(t, "") // called first so that a download does not delay other tests
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-	defer cancel()
-	root, err := lab.Root(ctx, lab.CacheDir(), d.kind, func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skipf("skipped: no %s: %v", d.kind, err)
-	}
+	root := requireRootFS(t, d.kind)
+	ctx := t.Context()
+	var err error
 	work := filepath.Join(r.dir, "mta")
 	r.writeConfig(fmt.Sprintf("logs: [{file: %q}]\n", filepath.Join(work, d.logPath)) + d.agentConfig)
 	startTime := time.Now()

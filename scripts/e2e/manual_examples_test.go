@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // manualExample returns the indented example on a page of the manual whose text starts with first.
@@ -110,15 +111,7 @@ func TestManualExamplesAreValidServerConfigs(t *testing.T) {
 			if c.wrap != nil {
 				text = c.wrap(text)
 			}
-			if os.Geteuid() != 0 { // a non-root user can read a cached root file system but cannot chroot into it
-				t.Skip("skipped: needs root")
-			}
-			root, err := lab.Root(t.Context(), lab.CacheDir(), c.kind, func(s string) { t.Log(s) })
-			if errors.Is(err, lab.ErrNotRoot) {
-				t.Skip("skipped: ", err)
-			} else if err != nil {
-				t.Fatal(err)
-			}
+			root := requireRootFS(t, c.kind)
 			files := map[string]string{"etc/snippet": text}
 			if c.file != "" {
 				files = map[string]string{c.file: text}
@@ -137,9 +130,7 @@ func TestManualExamplesAreValidServerConfigs(t *testing.T) {
 
 // TestManualExamplesAreValidSystemdUnits checks the unit file examples in the manual with systemd-analyze.
 func TestManualExamplesAreValidSystemdUnits(t *testing.T) {
-	if _, err := exec.LookPath("systemd-analyze"); err != nil {
-		t.Skip("skipped: ", err)
-	}
+	testenv.Require(t, testenv.Program("systemd-analyze"))
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"mxshield-agent.service":              "[Service]\nExecStart=/bin/true\n",

@@ -7,13 +7,13 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestMemoryByNumberOfClients logs the figures of the manual, and checks that memory stays bounded on a slow disk.
 func TestMemoryByNumberOfClients(t *testing.T) {
-	if !longTests {
-		t.Skip("skipped: it takes minutes; MXSHIELD_TEST_LONG=1 (make soak) runs it")
-	}
+	testenv.Require(t, testenv.Long)
 	runAlone(t)
 	for _, clients := range []uint32{10_000, 100_000, 1_000_000} {
 		t.Run(fmt.Sprint(clients), func(t *testing.T) { testMemory(t, clients, 0) })

@@ -22,6 +22,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 var metricsAddr = netip.MustParseAddrPort("127.0.0.1:9725")
@@ -182,9 +183,7 @@ func TestMetricsMatchStatus(t *testing.T) {
 // TestIdleHostFiresNoPrometheusAlerts evaluates the shipped alerting rules against the metrics of an idle host.
 func TestIdleHostFiresNoPrometheusAlerts(t *testing.T) {
 	tool, err := lab.Promtool(t.Context(), func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skip("skipped, because there is no promtool: ", err)
-	}
+	testenv.Require(t, testenv.Packages(err))
 	r := newRig(t, lab.Options{}, "metrics: \""+metricsAddr.String()+"\"\nbig_senders: false\nlimits: {flood: auto}\n")
 	r.start()
 	var page []byte

@@ -6,7 +6,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestUserMistakesBehindNATCauseNoBlock runs an agent with Postfix, postscreen and Dovecot. Users who share one address
@@ -27,9 +27,8 @@ func TestUserMistakesBehindNATCauseNoBlock(t *testing.T) {
 		t.Run(string(kind), func(t *testing.T) {
 			noCleartext := "disable_plaintext_auth = yes\n"
 			if kind == lab.KindDovecot24 {
-				if noCleartext = "auth_allow_cleartext = no\n"; os.Getenv("MXSHIELD_TEST_LONG") == "" {
-					t.Skip("skipped: MXSHIELD_TEST_LONG=1 also runs Dovecot 2.4")
-				}
+				testenv.Require(t, testenv.Long)
+				noCleartext = "auth_allow_cleartext = no\n"
 			}
 			d := daemon{kind: kind, logPath: syslogLog, options: lab.Options{
 				Syslog: "iso", Postscreen: true, AuthOnMX: true, Mailboxes: true, Extra: noCleartext, Resolver: wrongPTRServer,

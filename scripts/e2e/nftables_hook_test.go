@@ -18,10 +18,7 @@ import (
 func TestNftHookMirrorsBlocksToNftables(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
 	nft := r.nftRunner()
-	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindHooks, func(string) {})
-	if err != nil {
-		t.Fatal(err)
-	}
+	root := requireRootFS(t, lab.KindHooks)
 	hook := r.host.Command("../package/hooks/nft.sh", "unshare", "-m", "sh", "-c", `mount --rbind /dev "$1/dev" && mount -t proc proc "$1/proc" && exec chroot "$1" nft -f -`, "sh", root)
 	var output strings.Builder
 	hook.Stdout, hook.Stderr = &output, &output
@@ -89,13 +86,7 @@ allow 2001:db8:bad::2/128 0 none manual mx1 -
 // nftFiles returns the files that add nft to the lab's Debian.
 func nftFiles(t *testing.T) map[string]string {
 	t.Helper()
-	if binDir == "" {
-		t.Skip("skipped: " + skipReason)
-	}
-	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindHooks, func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skip("skipped: no nft: ", err)
-	}
+	root := requireRootFS(t, lab.KindHooks)
 	files := map[string]string{"/usr/sbin/nft": filepath.Join(root, "usr/sbin/nft")}
 	for _, library := range []string{"nftables", "nftnl", "jansson", "edit", "bsd"} {
 		found, _ := filepath.Glob(filepath.Join(root, "usr/lib/*/lib"+library+".so.*"))

@@ -22,6 +22,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // subjectLog records the subjects of notifications. It is also an SMTP backend that records the subject of each
@@ -98,9 +99,7 @@ var scaledBuilds sync.Mutex
 // a directory with that agent and mxshieldctl.
 func buildWithTimeScale(t *testing.T, times int) (dir string) {
 	t.Helper()
-	if binDir == "" {
-		t.Skip("skipped: " + skipReason)
-	}
+	testenv.Require(t, testenv.Kernel)
 	scaledBuilds.Lock()
 	defer scaledBuilds.Unlock()
 	dir = filepath.Join(binDir, fmt.Sprint("scale", times))

@@ -8,15 +8,15 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestMaintainerScriptsHandleUnusualSystems runs the package's maintainer scripts on systems in unusual states. No
 // script may fail, because that would abort dpkg. The scripts run in their own mount namespace with empty /etc, /run,
 // /usr/local, /usr/share and /var/lib. All programs that could affect anything outside it are stubs.
 func TestMaintainerScriptsHandleUnusualSystems(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("skipped: it needs root for a mount namespace")
-	}
+	testenv.Require(t, testenv.Kernel)
 	const (
 		config      = "/etc/mxshield/mxshield.yaml"
 		legacyFiles = "/usr/local/sbin/mxshield-agent /usr/local/lib/systemd/system/mxshield-agent.service"

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // buildPackages builds the deb and rpm packages of this source tree once, and returns their directory.
@@ -28,21 +29,21 @@ var buildPackages = sync.OnceValues(func() (string, error) {
 	return dir, nil
 })
 
+// requirePackaging skips the test unless make can build packages. Their version comes from git, and the tools have
+// modules of their own.
+func requirePackaging(t *testing.T) {
+	t.Helper()
+	testenv.Require(t, testenv.History, testenv.Program("make"))
+	err := exec.Command("go", "-C", "../tools", "list", "-deps", "./...").Run()
+	testenv.Require(t, testenv.Packages(err))
+}
+
 // bootDebian boots a Debian system with its stock Postfix, as the installer leaves them. The map more lists additional
 // files to copy in, from the path in the guest to the path on the host.
 func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *systemdMachine {
 	t.Helper()
-	if binDir == "" {
-		t.Skip("skipped: " + skipReason)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-	defer cancel()
-	root, err := lab.Root(ctx, lab.CacheDir(), kind, func(s string) { t.Log(s) })
-	if err != nil && postfixRoot == "" { // the lab cannot download anything here
-		t.Skip("skipped: ", err)
-	} else if err != nil {
-		t.Fatal(err)
-	}
+	root := requireRootFS(t, kind)
+	requirePackaging(t)
 	dir, err := buildPackages()
 	if err != nil {
 		t.Fatal(err)
@@ -197,8 +198,8 @@ func TestDebianPackageLifecycle(t *testing.T) {
 		long    bool
 	}{{"Debian 12", lab.KindDebian12, false}, {"Debian 13", lab.KindDebian13, true}} {
 		t.Run(c.release, func(t *testing.T) {
-			if c.long && os.Getenv("MXSHIELD_TEST_LONG") == "" {
-				t.Skip("skipped: one release is enough here; MXSHIELD_TEST_LONG=1 runs both")
+			if c.long {
+				testenv.Require(t, testenv.Long)
 			}
 			m := bootDebian(t, c.kind, nftFiles(t))
 			attacker := netip.MustParseAddr("198.18.1.1")
@@ -243,25 +244,11 @@ func TestDebianPackageLifecycle(t *testing.T) {
 	}
 }
 
-// skipUnlessLong skips a test that is too slow for `make test` unless MXSHIELD_TEST_LONG is set and the binaries were
-// built.
-func skipUnlessLong(t *testing.T) {
-	t.Helper()
-	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
-		t.Skip("skipped: MXSHIELD_TEST_LONG=1 runs it")
-	}
-	if binDir == "" {
-		t.Skip("skipped: " + skipReason)
-	}
-}
-
 // makeInRelease runs make with args in a checkout of the given commit, and returns the cached output directory. The
 // placeholder OUT in args stands for that directory.
 func makeInRelease(t *testing.T, commit, name string, args ...string) string {
 	t.Helper()
-	if out, err := exec.Command("git", "cat-file", "-e", commit+"^{commit}").CombinedOutput(); err != nil {
-		t.Skipf("skipped: git does not have the release, commit %s: %s", commit, out)
-	}
+	testenv.Require(t, testenv.History)
 	dir := filepath.Join(lab.CacheDir(), name+"-"+commit)
 	if _, err := os.Stat(dir); err != nil {
 		const script = `commit=$1 dir=$2
@@ -302,7 +289,7 @@ func filesBelow(t *testing.T, dir string) map[string]string {
 // install` with a custom config. The package must replace it without prompting and without letting a blocked packet
 // pass.
 func TestPackageUpgradesSourceInstall(t *testing.T) {
-	skipUnlessLong(t)
+	testenv.Require(t, testenv.Long, testenv.Kernel)
 	old := filesBelow(t, makeInRelease(t, "7ffe728", "installed", "install", "DESTDIR=OUT"))
 	m := bootDebian(t, lab.KindDebian12, old)
 	const config = "/etc/mxshield/mxshield.yaml"
@@ -345,7 +332,7 @@ func TestPackageUpgradesSourceInstall(t *testing.T) {
 // TestPackageUpgradeKeepsEditedFail2banAction upgrades the 0.2.0 package on a host whose fail2ban action was edited.
 // The upgrade must not prompt, must let no blocked packet pass, and must keep the edit.
 func TestPackageUpgradeKeepsEditedFail2banAction(t *testing.T) {
-	skipUnlessLong(t)
+	testenv.Require(t, testenv.Long, testenv.Kernel)
 	dir := makeInRelease(t, "074afcb", "packages", "packages", "PACKAGES=OUT", "VERSION=0.2.0", "KINDS=deb", "SOURCE_DATE_EPOCH=1", "ARCHES="+runtime.GOARCH)
 	m := bootDebian(t, lab.KindDebian12, map[string]string{"/root/old.deb": filepath.Join(dir, "mxshield_0.2.0-1_"+runtime.GOARCH+".deb")})
 	const action = "/etc/fail2ban/action.d/mxshield.conf"
@@ -366,10 +353,9 @@ func TestPackageUpgradeKeepsEditedFail2banAction(t *testing.T) {
 }
 
 func TestPackagePassesLintian(t *testing.T) {
-	if _, err := exec.LookPath("lintian"); err != nil || binDir == "" {
-		t.Skip("skipped: lintian is not installed, or ", skipReason)
-	}
+	testenv.Require(t, testenv.Kernel, testenv.Slow, testenv.Program("lintian"))
 	schedule(t)
+	requirePackaging(t)
 	dir, err := buildPackages()
 	if err != nil {
 		t.Fatal(err)
@@ -383,7 +369,7 @@ func TestPackagePassesLintian(t *testing.T) {
 // TestMakeUninstallDetachesFilter checks that make uninstall stops the agent and removes the filter from the kernel
 // before it deletes the programs.
 func TestMakeUninstallDetachesFilter(t *testing.T) {
-	skipUnlessLong(t)
+	testenv.Require(t, testenv.Long, testenv.Kernel)
 	dir := t.TempDir()
 	if out, err := exec.Command("make", "-s", "-C", "../..", "install", "DESTDIR="+dir).CombinedOutput(); err != nil {
 		t.Fatalf("make install: %v\n%s", err, out)
@@ -409,7 +395,7 @@ func TestMakeUninstallDetachesFilter(t *testing.T) {
 
 // TestRPMPackageLifecycle installs, upgrades and removes the RPM package with the real rpm, on a Debian system.
 func TestRPMPackageLifecycle(t *testing.T) {
-	skipUnlessLong(t)
+	testenv.Require(t, testenv.Long, testenv.Kernel)
 	m := bootDebian(t, lab.KindDebian12, nil)
 	attacker := netip.MustParseAddr("198.18.1.1")
 	m.run("rpm", "-i", "--nodeps", "/root/package.rpm")
@@ -443,7 +429,7 @@ func TestRPMPackageLifecycle(t *testing.T) {
 // TestReleaseIsReproducible checks that two checkouts of one commit, in differently named directories, build identical
 // release files.
 func TestReleaseIsReproducible(t *testing.T) {
-	skipUnlessLong(t)
+	testenv.Require(t, testenv.Long, testenv.Kernel)
 	var sums [2]string
 	for i, name := range []string{"one", "another"} {
 		dir := filepath.Join(t.TempDir(), name)

@@ -27,6 +27,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 const preAcceptConfig = `dns:
@@ -524,7 +525,7 @@ func TestPreAcceptCheckSurvivesMapResize(t *testing.T) {
 	}
 	r.serveDNSBLs(s.code)
 	const full = 1 << 16 // initial capacity of the BPF map
-	if longTests {
+	if testenv.Long.IsMet() {
 		r.start()
 		r.logSpamtrapHits(0, full-2000)
 		r.eventually("all are blocked", func() bool { return r.status().Blocks.Blocks == full-2000 })
@@ -547,7 +548,7 @@ func TestPreAcceptCheckSurvivesMapResize(t *testing.T) {
 	r.eventually("the new budget applies", func() bool { return r.status().Hold.Budget == 200 })
 	r.eventually("the changed list is tested, and sources are held", func() bool { at += 2; return r.countSYNRetransmits(src[at-2], mxAddr) == 1 })
 
-	if !longTests {
+	if !testenv.Long.IsMet() {
 		t.Log("the maps do not grow here, because 67,000 blocks take too long; MXSHIELD_TEST_LONG=1 makes them, and package bpf tests the growth of empty maps")
 		return
 	}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestBlockedKnownSenderDeliversOnProbation blocks a real MTA that has delivered mail on earlier days. When its queue
@@ -76,10 +76,7 @@ func newProbationCluster(t *testing.T, nodes, timeScale int, edit func(files map
 	t.Helper()
 	runFirst(t)
 	fast := buildWithTimeScale(t, timeScale)
-	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindDovecot, func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skipf("skipped: %v", err)
-	}
+	root := requireRootFS(t, lab.KindDovecot)
 	c := newCluster(t, 0, 0, 2, "")
 	for range nodes {
 		r := c.addNode(c.key, "", "big_senders: false\n")
@@ -162,9 +159,7 @@ func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
 
 // A PC at an office keeps polling 11 deleted mailboxes. The clients are curl, and Dovecot has its stock delays.
 func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
-	if _, err := exec.LookPath("curl"); err != nil {
-		t.Skipf("skipped: %v", err)
-	}
+	testenv.Require(t, testenv.Program("curl"))
 	stockDelays := func(files map[string]string) {
 		for name, text := range files {
 			if strings.Contains(text, "auth_failure_delay = 0") {
@@ -204,7 +199,7 @@ func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
 func TestGuessersGainFewNamesFromTrials(t *testing.T) {
 	c := newProbationCluster(t, 1, 3600, nil)
 	r, days := c.nodes[0], 1
-	if longTests {
+	if testenv.Long.IsMet() {
 		days = 3
 	}
 	guessers := []struct {

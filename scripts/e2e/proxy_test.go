@@ -44,10 +44,7 @@ func TestProxyIsNeverBlocked(t *testing.T) {
 			if out, err := r.mta.(*lab.Postfix).Run("sh", "-c", enable); err != nil {
 				t.Fatalf("%s: %v: %s", enable, err, out)
 			}
-			root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindHAProxy, nil)
-			if err != nil {
-				t.Skip("skipped: no HAProxy:", err)
-			}
+			root := requireRootFS(t, lab.KindHAProxy)
 			front, backend := netip.AddrPortFrom(lab.Router4, 2525), netip.AddrPortFrom(tt.mx, 25)
 			server := fmt.Sprintf("%s:25", tt.mx) // HAProxy takes the last colon as the separator
 			config := fmt.Sprintf(haproxyConfig, front, server, tt.header, tt.proxy.String()+":0")

@@ -35,10 +35,7 @@ func (r *rig) queryDNS(at, network, name string, qtype uint16) *dns.Msg {
 // listing, and nothing is listed while the filter is off.
 func TestBlocklistIsPublishedAsDNSBL(t *testing.T) {
 	r := newRig(t, postfixWithDNSBL("bl.mx.example"), "big_senders: false\nexempt: ["+lab.MX4.String()+"]\ndns: {resolvers: [127.0.0.1], publish: {listen: \"127.0.0.1:5353\", zone: bl.mx.example}}\n")
-	root, err := lab.DNSRoot(t.Context(), lab.CacheDir(), func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skipf("skipped: no unbound: %v", err)
-	}
+	root := requireRootFS(t, lab.KindDNS)
 	zone := netip.MustParseAddrPort("127.0.0.1:5353")
 	if _, err := lab.StartUnbound(t.Context(), r.topology.MX[0], root, r.dir, netip.MustParseAddr("127.0.0.1"), map[string]netip.AddrPort{"bl.mx.example": zone}, zone); err != nil {
 		t.Fatal(err)

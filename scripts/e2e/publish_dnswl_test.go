@@ -21,10 +21,7 @@ func TestPublishedDNSWLLetsKnownSenderSkipPostscreen(t *testing.T) {
 		"postscreen_dnsbl_threshold":           "3",
 		"postscreen_dnsbl_allowlist_threshold": "-3",
 	}}, "big_senders: false\ndns: {resolvers: [127.0.0.1], publish: {known: known.mx.example}}\n")
-	root, err := lab.DNSRoot(t.Context(), lab.CacheDir(), func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skipf("skipped: no unbound: %v", err)
-	}
+	root := requireRootFS(t, lab.KindDNS)
 	zone := netip.MustParseAddrPort("127.0.0.1:5353")
 	if _, err := lab.StartUnbound(t.Context(), r.topology.MX[0], root, r.dir, netip.MustParseAddr("127.0.0.1"), map[string]netip.AddrPort{"known.mx.example": zone}, zone); err != nil {
 		t.Fatal(err)

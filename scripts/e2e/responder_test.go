@@ -94,16 +94,13 @@ func (m mailer) start(r *rig, from netip.Addr) *sendingMTA {
 	r.t.Helper()
 	s := &sendingMTA{mailer: m, r: r, dir: filepath.Join(r.dir, "sender")}
 	if m.kind == "" {
-		p, err := lab.StartPostfix(r.t.Context(), r.topology.Net, postfixRoot, s.dir, m.options(from))
+		p, err := lab.StartPostfix(r.t.Context(), r.topology.Net, requireRootFS(r.t, lab.KindPostfix), s.dir, m.options(from))
 		if err != nil {
 			r.t.Fatal(err)
 		}
 		s.run = p.Run
 	} else {
-		root, err := lab.Root(r.t.Context(), lab.CacheDir(), m.kind, nil)
-		if err != nil {
-			r.t.Skip("skipped:", err)
-		}
+		root := requireRootFS(r.t, m.kind)
 		d, err := lab.StartDaemon(r.t.Context(), r.topology.Net, m.kind, root, s.dir, m.options(from))
 		if err != nil {
 			r.t.Fatal(err)

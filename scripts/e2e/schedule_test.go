@@ -62,7 +62,9 @@ func schedule(t *testing.T) {
 	start := time.Now()
 	t.Cleanup(func() {
 		<-labSlots
-		t.Logf("ran for %s after waiting for a slot", time.Since(start).Round(10*time.Millisecond))
+		if !t.Skipped() { // the last message of a skipped test is its reason
+			t.Logf("ran for %s after waiting for a slot", time.Since(start).Round(10*time.Millisecond))
+		}
 	})
 }
 

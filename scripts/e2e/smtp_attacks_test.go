@@ -16,6 +16,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // shortTimeouts is for clients that may get blocked and should not wait long for a dropped reply.
@@ -139,7 +140,7 @@ func TestKillDuringAttackCountsEachLineOnce(t *testing.T) {
 	r := newRig(t, lab.Options{}, "")
 	r.start()
 	all, rounds := lab.Sources(lab.Attack4, 36), 4
-	if longTests {
+	if testenv.Long.IsMet() {
 		all, rounds = lab.Sources(lab.Attack4, 72), 6
 	}
 	light, heavy := all[:len(all)*5/6], all[len(all)*5/6:]
@@ -213,9 +214,7 @@ func countLines(t *testing.T, path, text string) int {
 }
 
 func TestLogRenameDuringAttackLosesNoLines(t *testing.T) {
-	if !longTests {
-		t.Skip("skipped: TestLogrotateLosesNoLines does the same with the real logrotate; MXSHIELD_TEST_LONG=1 runs both")
-	}
+	testenv.Require(t, testenv.Long)
 	r := newRig(t, lab.Options{}, "")
 	r.start()
 	light := lab.Sources(lab.Attack4, 60)
@@ -252,10 +251,7 @@ func TestLogrotateLosesNoLines(t *testing.T) {
 	if !ok {
 		t.Skip("skipped: no Postfix")
 	}
-	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindLogrotate, func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skip("skipped: no logrotate: ", err)
-	}
+	root := requireRootFS(t, lab.KindLogrotate)
 	rotate := func(directives string) {
 		t.Helper()
 		if err := lab.Logrotate(t.Context(), root, filepath.Dir(p.LogPath()), directives); err != nil {
@@ -278,7 +274,7 @@ func TestLogrotateLosesNoLines(t *testing.T) {
 	}
 	sources := lab.Sources(lab.Attack4, 160)
 	attack := func(n int) (wait func()) {
-		if !longTests {
+		if !testenv.Long.IsMet() {
 			n /= 2
 		}
 		some := sources[:n]

@@ -3,15 +3,14 @@
 package e2e
 
 import (
-	"context"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // healthCheckInterval is the interval at which the agent checks the host for problems.
@@ -21,25 +20,16 @@ const healthCheckInterval = 5 * time.Second
 // Dovecot. It must read both logs, raise no warning, and block an IMAP brute-force attack on the IMAP port.
 func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
 	runFirst(t)
-	long := os.Getenv("MXSHIELD_TEST_LONG") != ""
 	for _, c := range []struct {
 		release string
 		kind    lab.Kind
 		long    bool
 	}{{"Debian 12", lab.KindDovecot, false}, {"Debian 13", lab.KindDovecot24, true}} {
 		t.Run(c.release, func(t *testing.T) {
-			if c.long && !long {
-				t.Skip("skipped: one release is enough here; MXSHIELD_TEST_LONG=1 runs both")
+			if c.long {
+				testenv.Require(t, testenv.Long)
 			}
-			if binDir == "" {
-				t.Skip("skipped: " + skipReason)
-			}
-			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-			defer cancel()
-			root, err := lab.Root(ctx, lab.CacheDir(), c.kind, func(s string) { t.Log(s) })
-			if err != nil {
-				t.Skip("skipped: ", err)
-			}
+			root := requireRootFS(t, c.kind)
 			o, err := lab.MailHostOptions(root, lab.Options{})
 			if err != nil {
 				t.Fatal(err)
@@ -73,7 +63,7 @@ func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
 				return ok && s.EventsByMTA["postfix"]["delivered"] > 0 && s.EventsByMTA["dovecot"]["auth_failure"] > 0
 			})
 			quiet := healthCheckInterval + time.Second
-			if long {
+			if testenv.Long.IsMet() {
 				quiet = 12 * time.Minute // the agent searches for other logs after ten minutes
 			}
 			for end := time.Now().Add(quiet); time.Now().Before(end); time.Sleep(time.Second) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // unitProperty returns a systemd property of the agent's unit.
@@ -110,7 +111,7 @@ func TestBlocksSurviveCrashesUnderSystemd(t *testing.T) {
 }
 
 func TestSystemdWatchdogRestartsHungAgent(t *testing.T) {
-	skipUnlessLong(t)
+	testenv.Require(t, testenv.Long, testenv.Kernel)
 	m := bootMachine(t, "", nil)
 	m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
 	m.run("sh", "-ec", `mkdir -p /run/systemd/system/mxshield-agent.service.d

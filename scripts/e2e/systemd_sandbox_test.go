@@ -11,6 +11,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/lab"
 )
 
 // postconfWrapper returns a shell script that runs the postconf binary under root with the machine's /etc/postfix.
@@ -23,9 +24,7 @@ func postconfWrapper(root string) string {
 // private keys or password hashes. Members of the mxshield group can use its sockets without permission to read the
 // config.
 func TestSystemdSandboxHidesSecrets(t *testing.T) {
-	if postfixRoot == "" {
-		t.Skip("skipped: " + skipReason)
-	}
+	postfixRoot := requireRootFS(t, lab.KindPostfix)
 	const secret, private, sasl = "/etc/shadow", "/etc/letsencrypt/live/mx/privkey.pem", "/etc/postfix/sasl_passwd"
 	m := bootMachine(t, "socket: /run/mxshield/for/members/sock\n", nil)
 	write := func(path, mode, text string) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // ctlPath is the path at which the packages install mxshieldctl.
@@ -64,6 +65,7 @@ func bootMachineWithOptions(t *testing.T, config string, o lab.SystemdOptions) *
 		}
 		files[path] += lines
 	}
+	testenv.Require(t, testenv.Program("systemctl"))
 	var err error
 	m.systemd, err = lab.StartSystemd(t.Context(), m.topology.MX[0], filepath.Join(m.dir, "systemd"), lab.SystemdOptions{
 		Units: units,
@@ -72,7 +74,7 @@ func bootMachineWithOptions(t *testing.T, config string, o lab.SystemdOptions) *
 		Copy:  programs,
 	})
 	if err != nil {
-		t.Skip("skipped: ", err)
+		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		if t.Failed() {

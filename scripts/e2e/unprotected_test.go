@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // This file tests mail servers that clients reach at an address or port other than the usual one.
@@ -74,7 +75,7 @@ func TestPostfixOnMacvlanIsProtected(t *testing.T) {
 
 	trusted := netip.MustParsePrefix("203.0.113.128/25")
 	options := lab.Options{HardErrorLimit: 100, MyNetworks: []netip.Prefix{trusted}}
-	postfix, err := lab.StartPostfix(t.Context(), r.newMacvlanContainer(l), postfixRoot, filepath.Join(r.dir, "postfix1"), options)
+	postfix, err := lab.StartPostfix(t.Context(), r.newMacvlanContainer(l), requireRootFS(t, lab.KindPostfix), filepath.Join(r.dir, "postfix1"), options)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -159,14 +160,10 @@ func TestNamesUnprotectedPortOfOtherServers(t *testing.T) {
 		"sendmail":  {lab.KindSendmail, "DAEMON_OPTIONS(`Port=8025, Name=ALT')dnl\n"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if !longTests {
-				t.Skip("skipped: MXSHIELD_TEST_LONG=1 runs it")
-			}
+			testenv.Require(t, testenv.Long)
 			r := newRigWithoutMTA(t, noLogConfig)
-			root, err := lab.Root(t.Context(), lab.CacheDir(), c.kind, func(s string) { t.Log(s) })
-			if err != nil {
-				t.Skip("skipped: ", err)
-			}
+			root := requireRootFS(t, c.kind)
+			var err error
 			_, err = lab.StartDaemon(t.Context(), r.host, c.kind, root, filepath.Join(r.dir, "mta"), lab.Options{Extra: c.extra})
 			if err != nil {
 				t.Fatal(err)

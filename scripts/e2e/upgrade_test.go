@@ -23,6 +23,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // These constants are the Git commits of past releases.
@@ -30,10 +31,9 @@ const (
 	release010 = "7ffe728"
 	release020 = "074afcb"
 	release030 = "3087e3ec"
-)
 
-// errNoRelease indicates that git cannot find the commit of a release, for example because the clone is shallow.
-var errNoRelease = errors.New("git does not find the commit of a release; in a shallow clone, git fetch --unshallow gets it")
+	previousRelease = "180733ad" // 0.5.0
+)
 
 var releaseBuildMu sync.Mutex
 
@@ -44,7 +44,7 @@ func cachedReleaseDir(commit string) (string, error) {
 	defer releaseBuildMu.Unlock()
 	id, err := exec.Command("git", "rev-parse", "--short=12", "--verify", commit+"^{commit}").CombinedOutput()
 	if err != nil {
-		return "", fmt.Errorf("%w: %s", errNoRelease, bytes.TrimSpace(id))
+		return "", fmt.Errorf("git rev-parse: %w: %s", err, bytes.TrimSpace(id))
 	}
 	dir := filepath.Join(lab.CacheDir(), "mxshield-"+strings.TrimSpace(string(id)))
 	if _, err := os.Stat(dir); err == nil {
@@ -96,13 +96,8 @@ func buildRelease(commit, dir string) error {
 
 func requireRelease(t *testing.T, commit string) string {
 	t.Helper()
-	if binDir == "" {
-		t.Skip("skipped: " + skipReason)
-	}
+	testenv.Require(t, testenv.Kernel, testenv.History)
 	dir, err := cachedReleaseDir(commit)
-	if errors.Is(err, errNoRelease) {
-		t.Skip("skipped: ", err)
-	}
 	if err != nil {
 		t.Fatal(err)
 	}

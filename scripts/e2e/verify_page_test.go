@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // A consoleStep is a command in a console example of the manual.
@@ -89,9 +90,7 @@ func (c *cluster) runConsoleStep(s consoleStep) string {
 // TestVerifyPageWorksAsTyped runs the commands of verify.md against two Postfix hosts, and compares their output with
 // the page.
 func TestVerifyPageWorksAsTyped(t *testing.T) {
-	if _, err := exec.LookPath("curl"); err != nil {
-		t.Skip("skipped: ", err)
-	}
+	testenv.Require(t, testenv.Program("curl"))
 	c := newCluster(t, 2, 2, 0, "")
 	for _, s := range parseConsoleSteps(t, readFile(t, "../../ctl/manual/verify.md")) {
 		// The agent needs a moment to read the log and to replicate, so commands that change nothing are retried.

@@ -76,10 +76,7 @@ func TestWatchHooksMirrorBlocklist(t *testing.T) {
 	if err := os.WriteFile(mail, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindHooks, func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skip("skipped: no nft: ", err)
-	}
+	root := requireRootFS(t, lab.KindHooks)
 	r.start()
 	in := []string{"unshare", "-m", "sh", "-c", `mount --bind "$1" "$2/run" && shift && exec chroot "$@"`, "sh", r.dir, root}
 	run := func(args ...string) string {

@@ -22,7 +22,7 @@ import (
 func TestShippedProgramsDropBlockedClients(t *testing.T) {
 	bin := os.Getenv("MXSHIELD_TEST_PROGRAMS")
 	if bin == "" {
-		t.Skip("skipped: this is for the emulated machines of make kernels")
+		t.Skip("needs an emulated machine (sudo make kernels)")
 	}
 	l, err := lab.New()
 	must(t, err)

@@ -4,6 +4,7 @@ package lab
 
 import (
 	"context"
+	"errors"
 	"net/netip"
 	"time"
 )
@@ -287,4 +288,21 @@ func SASLBrute(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort,
 // Deprecated: Use RunMailboxBruteForce.
 func MailboxBrute(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o MailboxOptions) Result {
 	return RunMailboxBruteForce(ctx, h, from, to, o)
+}
+
+// RunPostfix calls [Docker.StartPostfix]. The arguments are the [Options], optionally preceded by the name of a network.
+//
+// Deprecated: Use [Docker.StartPostfix].
+func (d *Docker) RunPostfix(name string, args ...any) error {
+	if len(args) == 1 {
+		args = []any{"bridge", args[0]}
+	}
+	if len(args) == 2 {
+		network, hasNetwork := args[0].(string)
+		options, hasOptions := args[1].(Options)
+		if hasNetwork && hasOptions {
+			return d.StartPostfix(name, network, options)
+		}
+	}
+	return errors.New("the arguments of RunPostfix must be a name, an optional network, and Options")
 }

@@ -88,9 +88,9 @@ func (d *Docker) DataDir() string { return d.path("data") }
 // SharedDir returns the directory that the engine and the docker command see as /shared.
 func (d *Docker) SharedDir() string { return d.path("shared") }
 
-// RunPostfix starts a container with a Postfix that publishes port 25 and logs to standard output. It does not wait for
-// Postfix to accept connections. The container joins the named network; Docker's default is "bridge".
-func (d *Docker) RunPostfix(name, network string, o Options) error {
+// StartPostfix starts a container with a Postfix that publishes port 25 and logs to standard output. It does not wait
+// for Postfix to accept connections. The container joins the named network; Docker's default is "bridge".
+func (d *Docker) StartPostfix(name, network string, o Options) error {
 	info, err := readRootInfo(d.postfixRoot)
 	if err != nil {
 		return err

@@ -23,6 +23,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 var (
@@ -33,10 +35,8 @@ var (
 
 func newLab(t *testing.T) *Lab {
 	t.Helper()
+	testenv.Require(t, testenv.Kernel)
 	l, err := New()
-	if errors.Is(err, ErrNotRoot) {
-		t.Skip("skipped: ", err)
-	}
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,9 +61,7 @@ func newTopology(t *testing.T) (*Lab, *Topology) {
 func postfixRoot(t *testing.T) string {
 	t.Helper()
 	dir, err := PostfixRoot(t.Context(), CacheDir(), func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skip("skipped: Postfix is unavailable: ", err)
-	}
+	testenv.Require(t, testenv.Packages(err))
 	return dir
 }
 
@@ -616,9 +614,7 @@ func TestSweepCleansUpAfterKilledProcess(t *testing.T) {
 // subprocess with a private /run/netns.
 func TestCloseRemovesShadowedNamespaces(t *testing.T) {
 	if os.Getenv("MXSHIELD_LAB_COVERED") == "" {
-		if os.Geteuid() != 0 {
-			t.Skip("skipped: ", ErrNotRoot)
-		}
+		testenv.Require(t, testenv.Kernel)
 		cmd := exec.Command("/proc/self/exe", "-test.run=^TestCloseRemovesShadowedNamespaces$", "-test.v")
 		cmd.Env = append(os.Environ(), "MXSHIELD_LAB_COVERED=1")
 		cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
@@ -659,9 +655,7 @@ func TestInterruptedDownloadLeavesNoPartialRootFS(t *testing.T) {
 	newLab(t)
 	cache := t.TempDir()
 	rel, err := hostRelease()
-	if err != nil {
-		t.Skip("skipped: ", err)
-	}
+	testenv.Require(t, testenv.Packages(err))
 	for _, dir := range []string{"tmp-dead/root/usr", rel.cacheKey() + "without-lab.json"} {
 		if err := os.MkdirAll(filepath.Join(cache, dir), 0o755); err != nil {
 			t.Fatal(err)

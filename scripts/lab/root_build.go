@@ -16,6 +16,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -32,13 +33,22 @@ type rootBuilder struct {
 // packageListTTL is the age after which the apt package lists are downloaded again.
 const packageListTTL = time.Hour
 
+// updateErrors maps a directory of package lists to the error with which their download has finally failed. A process
+// without a network thus waits for the retries only once.
+var updateErrors sync.Map
+
 // download downloads the packages into b.tempDir. It makes up to three attempts and refreshes the package lists before
 // each retry, because networks fail occasionally and a mirror that is being updated returns 404 for listed packages.
 func (b *rootBuilder) download(ctx context.Context) error {
+	if err, hasFailed := updateErrors.Load(b.listsDir); hasFailed {
+		return err.(error)
+	}
+
+	const attempts = 3
 	want := append(slices.Clone(rootPackages[b.kind]), basePackages...)
 	updatedFile := filepath.Join(b.listsDir, "read")
 	var err error
-	for try := range 3 {
+	for try := range attempts {
 		if try > 0 {
 			b.log(fmt.Sprintf("retrying after error: %.200s", err))
 			select {
@@ -50,6 +60,9 @@ func (b *rootBuilder) download(ctx context.Context) error {
 		if st, serr := os.Stat(updatedFile); try > 0 || serr != nil || time.Since(st.ModTime()) > packageListTTL {
 			b.log("updating package lists")
 			if err = b.run(ctx, "apt-get", "-q", "-o", "APT::Update::Error-Mode=any", "update"); err != nil {
+				if try == attempts-1 && ctx.Err() == nil {
+					updateErrors.Store(b.listsDir, err)
+				}
 				continue
 			}
 			if err := os.WriteFile(updatedFile, nil, 0o644); err != nil {
@@ -179,6 +192,7 @@ APT::Install-Suggests "0";
 APT::Sandbox::User "root";
 Acquire::Languages "none";
 Acquire::Retries "3";
+Acquire::Retries::Delay "false";
 `, b.tempDir, acquire, b.release.arch, b.listsDir)
 	return os.WriteFile(filepath.Join(b.tempDir, "apt.conf"), []byte(conf), 0o644)
 }

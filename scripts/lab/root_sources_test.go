@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 const ubuntuOSRelease = "NAME=\"Ubuntu\"\nVERSION_ID=\"24.04\"\nVERSION_CODENAME=noble\nID=ubuntu\nID_LIKE=debian\n"
@@ -35,9 +37,7 @@ func TestEveryDistributionGetsADebianRelease(t *testing.T) {
 func ubuntuBuilder(t *testing.T, suite, mirror string) *rootBuilder {
 	t.Helper()
 	host, err := hostRelease()
-	if err != nil {
-		t.Skip("skipped: ", err)
-	}
+	testenv.Require(t, testenv.Packages(err))
 	t.Setenv("MXSHIELD_LAB_MIRROR", mirror)
 	b := &rootBuilder{suite: suite, tempDir: t.TempDir(), listsDir: t.TempDir(), release: parseRelease(ubuntuOSRelease, host.arch)}
 	if err := b.writeAptConf(t.Context()); err != nil {

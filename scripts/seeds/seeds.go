@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // ForTest returns the random seed for t. The seed is normally fixed, so that test results only depend on the code. Long
@@ -14,7 +16,7 @@ import (
 func ForTest(t testing.TB) uint64 {
 	t.Helper()
 	seed := uint64(1)
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		seed = uint64(time.Now().UnixNano())
 	}
 	if s := os.Getenv("MXSHIELD_TEST_SEED"); s != "" {

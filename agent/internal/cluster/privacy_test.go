@@ -17,6 +17,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // No mailbox, host or user name may be sent to peers. The test runs a scenario without encryption and searches all
@@ -74,14 +75,15 @@ func TestNoPersonalDataOnWire(t *testing.T) {
 // the capture and returns the packets. Capturing requires root.
 func captureLoopback(t *testing.T, network netip.Prefix) func() []byte {
 	t.Helper()
+	testenv.Require(t, testenv.Kernel)
 	lo, err := net.InterfaceByName("lo")
 	if err != nil {
-		t.Skipf("no loopback: %v", err)
+		t.Fatalf("no loopback: %v", err)
 	}
 	const ip4 = 0x0008                                                         // ETH_P_IP, big-endian
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0) // receives nothing until it is bound
 	if err != nil {
-		t.Skipf("cannot capture packets (requires root): %v", err)
+		t.Fatalf("cannot capture packets: %v", err)
 	}
 	const ether = 14
 	filter := []unix.SockFilter{ // accepts packets to network, so that the traffic of other tests cannot fill the buffer

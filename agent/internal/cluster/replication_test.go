@@ -18,6 +18,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/gossip"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // Automatic and manual blocks on one node apply on all nodes. So do unblocks, and both survive a restart.
@@ -252,7 +253,7 @@ func TestNodeThatBlocksKnownSendersIsSuspended(t *testing.T) {
 // MXSHIELD_TEST_LONG=1, the test uses 300,000 blocks.
 func TestPeerSendingManyFalseBlocksIsSuspended(t *testing.T) {
 	flood := 30_000
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		flood = 300_000
 	}
 	c := agenttest.NewCluster(t, daemon.Serve)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // New attackers keep appearing in the log while operators unblock addresses. In the end all other attackers must be
@@ -20,7 +21,7 @@ import (
 // and the agent's memory use.
 func TestUnblockDuringAttackWave(t *testing.T) {
 	sizes := []int{5000}
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		sizes = []int{10_000, 100_000, 1_000_000}
 	}
 	for _, n := range sizes {

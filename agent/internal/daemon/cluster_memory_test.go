@@ -18,15 +18,14 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/gossip"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // An agent that joins five nodes with 200,000 entries each must stay below 500 MB. The test logs the memory per entry
 // and the duration of the join. It runs only with MXSHIELD_TEST_LONG=1.
 func TestJoiningLargeClusterStaysWithinMemoryLimit(t *testing.T) {
 	const origins, each = 5, 200_000
-	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
-		t.Skip("long test; set MXSHIELD_TEST_LONG=1 to run it")
-	}
+	testenv.Require(t, testenv.Long)
 	dir := t.TempDir()
 	// The peers are populated before the agent starts, and keep trying to contact it.
 	c := agenttest.NewCluster(t, Serve)

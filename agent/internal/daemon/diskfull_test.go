@@ -18,6 +18,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // The disk of the state file fills up while log lines arrive. The agent must warn and keep reading, and a SIGKILL and
@@ -91,9 +92,7 @@ func TestFullDiskLosesNoState(t *testing.T) {
 // mountSmallDisk mounts a 1 MB tmpfs that only this test and the agents that it starts can see.
 func mountSmallDisk(t *testing.T, path string, flags uintptr) {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("needs root to mount a tmpfs")
-	}
+	testenv.Require(t, testenv.Kernel)
 	if err := os.Mkdir(path, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +106,7 @@ func mountSmallDisk(t *testing.T, path string, flags uintptr) {
 		err = unix.Mount("small", path, "tmpfs", flags, "size=1m,mode=700")
 	}
 	if err != nil {
-		t.Skip("skipped: cannot mount here:", err)
+		t.Fatal("cannot mount here:", err)
 	}
 	t.Cleanup(func() {
 		if err := unix.Unmount(path, 0); err != nil {

@@ -22,13 +22,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // The agent is killed at random points while two logs are written and rotated. At the end, each source must have the
 // same score as after one uninterrupted pass over all lines. The test runs 5 rounds, or 100 with MXSHIELD_TEST_LONG=1.
 func TestScoresSurviveKillsUnderLoad(t *testing.T) {
 	rounds := 5
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		rounds = 100
 	}
 	seed := seeds.ForTest(t)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // A mailLog builds a synthetic Postfix log.
@@ -144,9 +145,7 @@ func TestLoginFailureInTwoLogsCountsOnce(t *testing.T) {
 
 func TestSyslogInputAppearsInStatus(t *testing.T) {
 	t.Parallel()
-	if os.Getuid() != 0 {
-		t.Skip("needs root: datagrams of other users are not trusted")
-	}
+	testenv.Require(t, testenv.Root)
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")
 	a := startAgent(t, dir, fmt.Sprintf("  - {syslog: \"unixgram:%s\", users: [nobody]}\n  - {file: %s/none.log}\n", path, dir))

@@ -19,7 +19,7 @@ import (
 func TestAgentChild(t *testing.T) {
 	conf := os.Getenv("AGENT_TEST_RUN")
 	if conf == "" {
-		t.Skip("helper process for other tests")
+		return // this is not the child process of another test
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()

@@ -13,6 +13,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // makePopulatedFile creates a realistic state file with two-level trees, values longer than a page, and free pages. It
@@ -85,7 +86,7 @@ func TestOpenRecoversFromRandomBitFlips(t *testing.T) {
 	if testing.Short() {
 		rounds = 30
 	}
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		rounds = 10_000
 	}
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))

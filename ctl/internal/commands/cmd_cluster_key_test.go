@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // runKeyNew runs `cluster key new` without an agent, and returns the exit code and standard error.
@@ -101,9 +103,7 @@ func TestKeyNewRejectsExposedOutputFile(t *testing.T) {
 			}
 		}
 	}
-	if os.Geteuid() != 0 {
-		t.Skip("skipped: changing a file's owner requires root")
-	}
+	testenv.Require(t, testenv.Root)
 	path := filepath.Join(t.TempDir(), "cluster.key")
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/ctl/internal/screen"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // floodedAgent is a fake agent of a host under attack. Its responses differ only in the time and the count of dropped
@@ -73,9 +74,7 @@ type tmuxPane struct {
 
 func newTmuxPane(t *testing.T, width, height int, env ...string) *tmuxPane {
 	t.Helper()
-	if _, err := exec.LookPath("tmux"); err != nil {
-		t.Skip("skipped: tmux is not installed (apt install tmux)")
-	}
+	testenv.Require(t, testenv.Program("tmux"))
 	p := &tmuxPane{t, filepath.Join(t.TempDir(), "tmux")}
 	args := []string{"-f", "/dev/null", "new-session", "-d", "-x", fmt.Sprint(width), "-y", fmt.Sprint(height)}
 	for _, e := range append(env, "PS1=ready> ", "TZ=UTC", "LC_ALL=C.UTF-8") {

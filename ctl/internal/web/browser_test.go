@@ -40,7 +40,7 @@ func openBrowser(t *testing.T) *browser {
 		}
 	}
 	if path == "" {
-		t.Skip("skipped: neither Chromium nor Google Chrome is installed")
+		t.Skip("needs Chromium or Google Chrome (install it)")
 	}
 	args := []string{
 		"--headless", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic",

@@ -3,7 +3,6 @@ package main
 import (
 	"io"
 	"net/netip"
-	"os/exec"
 	"path/filepath"
 	"reflect"
 	"strings"
@@ -11,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 func TestDifferenceSignRequiresTwoStandardErrors(t *testing.T) {
@@ -110,9 +110,7 @@ func TestAgentParsesAllOffencesAndLowThresholdFailsComparison(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: builds the agent")
 	}
-	if _, err := exec.LookPath("go"); err != nil {
-		t.Skip("skipped: ", err)
-	}
+	testenv.Require(t, testenv.Program("go"))
 	ctx, dir := t.Context(), t.TempDir()
 	o := options{
 		oldBuild:    filepath.Join("..", "..", ".."),

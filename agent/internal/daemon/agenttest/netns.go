@@ -1,25 +1,24 @@
 package agenttest
 
 import (
-	"os"
 	"runtime"
 	"testing"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // NewNetns moves the calling test into a new network namespace.
 func NewNetns(t *testing.T) {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("skipped: a network namespace needs root")
-	}
+	testenv.Require(t, testenv.Kernel)
 	runtime.LockOSThread() // never unlocked, so the thread and its namespace end with the goroutine
 	ns, err := netns.New()
 	if err != nil {
-		t.Skip("skipped: cannot create a network namespace:", err)
+		t.Fatal("cannot create a network namespace:", err)
 	}
 	t.Cleanup(func() { ns.Close() })
 	LinkUp(t, "lo")
@@ -41,9 +40,10 @@ func LinkUp(t *testing.T, name string) netlink.Link {
 // MountBPFFS mounts a BPF file system in which a test can pin BPF objects, and returns the mount point.
 func MountBPFFS(t *testing.T) string {
 	t.Helper()
+	testenv.Require(t, testenv.Kernel)
 	dir := t.TempDir()
 	if err := unix.Mount("bpf", dir, "bpf", 0, ""); err != nil {
-		t.Skip("skipped: cannot mount a bpf file system:", err)
+		t.Fatal("cannot mount a bpf file system:", err)
 	}
 	t.Cleanup(func() {
 		if err := unix.Unmount(dir, 0); err != nil {

@@ -21,6 +21,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // zoneHandlers defines the behaviour of the test DNS server for each zone. The first label of a query name is the last
@@ -185,15 +186,11 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
-	if os.Getuid() != 0 {
-		t.Skip("skipped: not root")
-	}
+	testenv.Require(t, testenv.Kernel)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	root, err := lab.DNSRoot(ctx, lab.CacheDir(), func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skipf("skipped: no unbound and rbldnsd: %v", err)
-	}
+	testenv.Require(t, testenv.Packages(err))
 	l, err := lab.New()
 	if err != nil {
 		t.Fatal(err)

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // idleEnv makes the test binary wait until its input ends. It then stands for a server or for a container's init.
@@ -57,10 +58,11 @@ func idleCommand(t *testing.T, name string, args ...string) *exec.Cmd {
 
 func newTestNamespace(t *testing.T) *testNamespace {
 	t.Helper()
+	testenv.Require(t, testenv.Kernel)
 	cmd := idleCommand(t, "init")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET}
 	if err := cmd.Start(); err != nil {
-		t.Skip("skipped: cannot create a network namespace: ", err)
+		t.Fatal("cannot create a network namespace: ", err)
 	}
 	file, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", cmd.Process.Pid))
 	if err != nil {

@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net/netip"
-	"os"
 	"slices"
 	"testing"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/bpf"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // An exemptionFixture is a block table on a real filter with tiny CIDR tables. It is the table's Sink, and sends a SYN from
@@ -102,7 +102,7 @@ func (f *exemptionFixture) start() {
 	f.stop()
 	shield, err := bpf.Open(f.options)
 	if err != nil {
-		f.t.Skip("skipped:", err)
+		f.t.Fatal(err)
 	}
 	f.sink = datapath.Sink{Shield: shield}
 	f.must(shield.Attach())
@@ -184,7 +184,7 @@ func TestExemptAddressIsNeverDropped(t *testing.T) {
 		f.exempt = append(f.exempt, a)
 	}
 	starts := 5
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		starts = 15
 	}
 	for range starts {

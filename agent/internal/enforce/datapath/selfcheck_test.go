@@ -283,7 +283,7 @@ func newStallFixture(t *testing.T, kind string, attach bpf.Mode) *stallFixture {
 	log := slog.New(slog.DiscardHandler)
 	shield, err := bpf.Open(bpf.Options{Pins: dir + "/pins", Interfaces: []string{"eth0", "eth1"}, Attach: attach, MaxExact: 1024, MaxCIDRs: 1024, Log: log})
 	if err != nil {
-		t.Skip("skipped:", err)
+		t.Fatal(err)
 	}
 	t.Cleanup(shield.Close)
 	if err := shield.Attach(); err != nil {

@@ -40,7 +40,7 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 		Hold: true, HoldBudget: preaccept.HoldBudget(lists), Log: log,
 	})
 	if err != nil {
-		t.Skip("skipped:", err)
+		t.Fatal(err)
 	}
 	t.Cleanup(shield.Close)
 

@@ -26,6 +26,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 func must(t testing.TB, err error) {
@@ -58,15 +59,13 @@ const host4, host6 = "192.0.2.25", "2001:db8:25::25"
 
 func newTestNet(t *testing.T) *testNet {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("skipped: network namespaces need root")
-	}
+	testenv.Require(t, testenv.Kernel)
 	runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
 	p := &testNet{t: t}
 	for _, ns := range []*netns.NsHandle{&p.client, &p.host} {
 		h, err := netns.New()
 		if err != nil {
-			t.Skip("skipped: cannot make a network namespace:", err)
+			t.Fatal("cannot make a network namespace:", err)
 		}
 		*ns = h
 		t.Cleanup(func() { h.Close() })

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 const childEnvVar = "MXSHIELD_TEST_INSIDE"
@@ -29,9 +31,7 @@ func TestChildDropsCapabilities(t *testing.T) {
 		}
 		return
 	}
-	if os.Getuid() != 0 {
-		t.Skip("skipped: passing on capabilities requires root")
-	}
+	testenv.Require(t, testenv.Kernel)
 	text, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
 		t.Fatal(err)

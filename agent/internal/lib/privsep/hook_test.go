@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // writeScript writes a shell script and returns its path.
@@ -48,7 +50,7 @@ func TestFaultyOrUnsafeHookIsContained(t *testing.T) {
 	changed(link, os.Symlink(replaced, link))
 	safeLink := filepath.Join(t.TempDir(), "good")
 	changed(safeLink, os.Symlink(writeScript(t, "true"), safeLink))
-	if os.Geteuid() == 0 {
+	if testenv.Root.IsMet() {
 		changed(other, os.Chown(other, 12345, 0))
 	} else {
 		other = open
@@ -59,7 +61,7 @@ func TestFaultyOrUnsafeHookIsContained(t *testing.T) {
 		writeScript(t, `test $# = 5 && test -z "$4$5" && test "$HOME" = ""`): "",
 		writeScript(t, `test "$(env | cut -d= -f1 | grep -vE '^(PWD|SHLVL|_|OLDPWD)$' | sort | tr '\n' ' ')" = "LC_ALL MXSHIELD_NODE PATH "`): "",
 		open: "other than its owner", "/nowhere/hook": "no such file", t.TempDir(): "not an executable file", data: "not an executable file",
-		replaced: "other than its owner", link: "other than its owner", safeLink: "", other: map[bool]string{true: "owned by UID 12345", false: "other than its owner"}[os.Geteuid() == 0],
+		replaced: "other than its owner", link: "other than its owner", safeLink: "", other: map[bool]string{true: "owned by UID 12345", false: "other than its owner"}[testenv.Root.IsMet()],
 	} {
 		if got := run(path); want == "" && got != "" || !strings.Contains(got, want) || len(got) > 500 {
 			t.Errorf("%s: %.500q, want %q", path, got, want)
@@ -74,9 +76,7 @@ func TestFaultyOrUnsafeHookIsContained(t *testing.T) {
 }
 
 func TestServeHookRunsOnlyConfiguredPrograms(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("skipped: the test needs programs owned by root")
-	}
+	testenv.Require(t, testenv.Root)
 	out := filepath.Join(t.TempDir(), "out")
 	named := writeScript(t, `printf '%s|' "$@" "$MXSHIELD_NODE" | tee `+out)
 	call := func(text string) string {

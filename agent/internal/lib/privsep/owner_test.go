@@ -7,6 +7,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 const unprivilegedID = 65534
@@ -23,9 +25,7 @@ func ownerOf(path string) int {
 // rootOnlyDir returns a directory that only root can modify. t.TempDir is unsuitable because it is under /tmp.
 func rootOnlyDir(t *testing.T) string {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("skipped: changing file owners requires root")
-	}
+	testenv.Require(t, testenv.Root)
 	dir, err := os.MkdirTemp("/var/lib", "mxshield-test-")
 	if err != nil {
 		t.Skip("skipped: ", err)

@@ -17,6 +17,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 func TestExhaustedResource(t *testing.T) {
@@ -50,16 +51,17 @@ func statusWarnings(in tail.Input) map[string]string {
 }
 
 func TestStatusWarnsWhileFileSystemIsFull(t *testing.T) {
+	testenv.Require(t, testenv.Kernel)
 	dir := t.TempDir()
 	runtime.LockOSThread() // the thread ends with the test, and its mount namespace with it
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
-		t.Skip("skipped: cannot create a mount namespace:", err)
+		t.Fatal("cannot create a mount namespace:", err)
 	}
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
-		t.Skip("skipped: cannot make the mounts private:", err)
+		t.Fatal("cannot make the mounts private:", err)
 	}
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=64k"); err != nil {
-		t.Skip("skipped: cannot mount a tmpfs:", err)
+		t.Fatal("cannot mount a tmpfs:", err)
 	}
 	defer func() { _ = unix.Unmount(dir, unix.MNT_DETACH) }()
 	in := tail.NewFile(filepath.Join(dir, "mail.log"), tail.FileOptions{})

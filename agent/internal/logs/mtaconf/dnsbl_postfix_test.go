@@ -12,18 +12,15 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestDNSBLsAreReadFromRealPostfix queries a real Postfix with two instances. The second uses variables and overrides
 // in master.cf.
 func TestDNSBLsAreReadFromRealPostfix(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("skipped: not root")
-	}
+	testenv.Require(t, testenv.Kernel)
 	root, err := lab.PostfixRoot(t.Context(), lab.CacheDir(), func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skipf("skipped: no Postfix: %v", err)
-	}
+	testenv.Require(t, testenv.Packages(err))
 	l, err := lab.New()
 	if err != nil {
 		t.Fatal(err)

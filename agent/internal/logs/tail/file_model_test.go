@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestFileRandomRotationScenarios runs random actions of two writers, a log rotator and a crashing reader on real
@@ -25,7 +26,7 @@ import (
 // test runs 100 scenarios, or 20000 with MXSHIELD_TEST_LONG=1.
 func TestFileRandomRotationScenarios(t *testing.T) {
 	seed, n := seeds.ForTest(t), 100
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		n = 20000
 	}
 	var wg sync.WaitGroup

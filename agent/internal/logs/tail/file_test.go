@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 
 	"github.com/mxshield/mxshield/agent/hint"
 )
@@ -371,9 +372,7 @@ func TestFileRecoversFromNonRegularFileAtPath(t *testing.T) {
 }
 
 func TestFileRecoversFromPermissionErrors(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root to become another user")
-	}
+	testenv.Require(t, testenv.Root)
 	if dir := os.Getenv("TAIL_TEST_DENIED"); dir != "" {
 		return // the child process runs only TestPermissionHelperProcess
 	}
@@ -437,7 +436,7 @@ func TestFileRecoversFromPermissionErrors(t *testing.T) {
 func TestPermissionHelperProcess(t *testing.T) {
 	path := os.Getenv("TAIL_TEST_DENIED")
 	if path == "" {
-		t.Skip("run by TestFileRecoversFromPermissionErrors")
+		return // this is not the child process of another test
 	}
 	r := startInput(t, newFastFile(path), nil)
 	s := r.waitStatus("failed", func(s Status) bool { return s.State == Failed })

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // journald is a real systemd-journald in its own mount namespace, with a cgroup that assigns its senders to
@@ -67,13 +68,9 @@ func startJournald(t *testing.T) *journald { return startJournaldWith(t, "volati
 // startJournaldWith starts journald with the given Storage= setting.
 func startJournaldWith(t *testing.T, storage string) *journald {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("needs root for a mount namespace")
-	}
+	testenv.Require(t, testenv.Kernel)
 	for _, c := range []string{"/lib/systemd/systemd-journald", "journalctl", "unshare", "nsenter"} {
-		if _, err := exec.LookPath(c); err != nil {
-			t.Skipf("needs %s", c)
-		}
+		testenv.Require(t, testenv.Program(c))
 	}
 	slice := fmt.Sprintf("tailtest%d.slice", os.Getpid())
 	cmd := exec.Command("unshare", "--mount", "bash", "-c", journaldScript, "journald", slice, storage)
@@ -158,7 +155,7 @@ func (s *journalSender) sendNative(fields ...string) {
 func TestJournalSenderHelperProcess(t *testing.T) {
 	uid, err := strconv.Atoi(os.Getenv("TAIL_TEST_SENDER"))
 	if err != nil {
-		t.Skip("run as a helper process by the journal tests")
+		return // this is not the child process of another test
 	}
 	must(t, syscall.Setgid(uid))
 	must(t, syscall.Setuid(uid))

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // sendAs sends datagrams to a socket as another user, which must have write permission on the socket.
@@ -40,7 +42,7 @@ func senderAs(t *testing.T, uid int, path, text string) *exec.Cmd {
 func TestDatagramSenderHelperProcess(t *testing.T) {
 	path := os.Getenv("TAIL_TEST_SOCKET")
 	if path == "" {
-		t.Skip("run as a helper process by the syslog tests")
+		return // this is not the child process of another test
 	}
 	uid, err := strconv.Atoi(os.Getenv("TAIL_TEST_UID"))
 	must(t, err)
@@ -69,9 +71,7 @@ func worldAccessibleDir(t *testing.T) string {
 }
 
 func TestSyslogAcceptsOnlyTrustedSenders(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root to send as other users")
-	}
+	testenv.Require(t, testenv.Root)
 	path := filepath.Join(worldAccessibleDir(t), "run", "log")
 	in := NewSyslog("unixgram", path, SyslogOptions{TrustedUIDs: []uint32{0, 4242}, RetryInterval: 10 * time.Millisecond, Group: "nogroup"})
 	r := startInput(t, in, nil)
@@ -204,9 +204,7 @@ func TestSyslogDrainsRemovedSocket(t *testing.T) {
 // TestSyslogIgnoresUntrustedFlood floods the socket from untrusted users. Their datagrams must be counted and dropped,
 // and no line from a trusted sender may be lost.
 func TestSyslogIgnoresUntrustedFlood(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root to send as other users")
-	}
+	testenv.Require(t, testenv.Root)
 	path := filepath.Join(worldAccessibleDir(t), "log")
 	r := startInput(t, NewSyslog("unixgram", path, SyslogOptions{TrustedUIDs: []uint32{0}}), nil)
 	r.commitNext()

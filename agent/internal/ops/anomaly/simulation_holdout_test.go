@@ -1,12 +1,12 @@
 package anomaly
 
 import (
-	"os"
 	"slices"
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // newHoldoutMonth returns a simulation whose user profiles were not used to tune the model. Each user mails an old list
@@ -29,7 +29,7 @@ func TestFalseAlarmRateIsLowAtAllSiteSizes(t *testing.T) {
 	}
 	seed := seeds.ForTest(t)
 	sizes := map[int]int{50: 2, 500: 1} // number of simulations by user count
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		sizes = map[int]int{50: 100, 500: 20, 5000: 3}
 	}
 	for users, runs := range sizes {

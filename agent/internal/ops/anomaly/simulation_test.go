@@ -1,13 +1,13 @@
 package anomaly
 
 import (
-	"os"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // attackTypes lists the simulated ways to abuse an account. Attacks from a new network must be detected within 50
@@ -33,7 +33,7 @@ func TestSimulatedAttacksAreDetectedWithFewFalseAlarms(t *testing.T) {
 		t.Skip("skipped in short mode: slow")
 	}
 	seed, runs, users := seeds.ForTest(t), 1, 80
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		runs, users = 50, 200
 	}
 	for _, holdout := range []bool{false, true} {

@@ -1,13 +1,13 @@
 package anomaly
 
 import (
-	"os"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/loggen/month"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // The synthetic log of a month includes newsletters, a Christmas mailing, a new phone and a traveller. Each of its
@@ -17,7 +17,7 @@ func TestSyntheticMonthFlagsOnlyCompromisedAccounts(t *testing.T) {
 		t.Skip("skipped: long")
 	}
 	seed, months := seeds.ForTest(t), uint64(1)
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		months = 25
 	}
 	for i := range months {

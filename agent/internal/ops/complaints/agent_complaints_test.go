@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // testHost is a running agent whose users submit complaints.
@@ -237,7 +237,7 @@ func TestFeedbackReportOpensCaseWithoutBlocking(t *testing.T) {
 func TestComplaintFloodFromOneReporterBlocksNothing(t *testing.T) {
 	t.Parallel()
 	n := 1000
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		n = 10_000
 	}
 	m := newTestHost(t)

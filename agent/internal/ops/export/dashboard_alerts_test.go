@@ -20,6 +20,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 const alertsFile = "share/alerts.yaml"
@@ -27,10 +28,9 @@ const alertsFile = "share/alerts.yaml"
 // findPromtool returns the path of promtool, or skips the test if it is unavailable.
 func findPromtool(t *testing.T) string {
 	t.Helper()
+	testenv.Require(t, testenv.Root)
 	path, err := lab.Promtool(t.Context(), func(s string) { t.Log(s) })
-	if err != nil {
-		t.Skip("skipped, because there is no promtool: ", err)
-	}
+	testenv.Require(t, testenv.Packages(err))
 	return path
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 func TestReplayBlocksDistributedBruteForce(t *testing.T) {
@@ -32,9 +33,7 @@ func TestReplayBlocksDistributedBruteForce(t *testing.T) {
 // TestUnreadableConfigFallsBackToDefaults checks that a user who cannot read the host's config gets the defaults and a
 // note, but that an explicitly named config must be readable.
 func TestUnreadableConfigFallsBackToDefaults(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to change the file system UID")
-	}
+	testenv.Require(t, testenv.Root)
 	path := filepath.Join(t.TempDir(), "mxshield.yaml")
 	if err := os.WriteFile(path, []byte("attach: tcx\n"), 0o600); err != nil {
 		t.Fatal(err)

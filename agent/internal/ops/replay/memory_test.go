@@ -14,6 +14,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestReplayMemoryHelperProcess is the child process of TestReplayMemoryIsBounded. It replays standard input and prints
@@ -21,7 +23,7 @@ import (
 func TestReplayMemoryHelperProcess(t *testing.T) {
 	conf := os.Getenv("AGENT_TEST_REPLAY")
 	if conf == "" {
-		t.Skip("run only as a child of TestReplayMemoryIsBounded")
+		return // this is not the child process of another test
 	}
 	args := []string{"mxshield-agent", "--config", conf, "replay", "--no-dns", "-o", "json", "-"}
 	code := runProgram(context.Background(), args, os.Stdout, io.Discard)
@@ -98,7 +100,7 @@ func TestReplayMemoryIsBounded(t *testing.T) {
 		t.Skip("the race detector increases memory use")
 	}
 	size, limitMB := int64(200<<20), 96
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		size, limitMB = 10<<30, 224 // this also fills the table of known senders, which takes 55 MB
 	}
 	conf := filepath.Join(t.TempDir(), "conf.yaml")

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // replaySyntheticLog generates a synthetic log and replays it.
@@ -49,7 +49,7 @@ func TestSyntheticTrafficBlocksOnlyAttackers(t *testing.T) {
 		t.Skip("skipped: long")
 	}
 	seeds := uint64(3)
-	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+	if testenv.Long.IsMet() {
 		seeds = 20
 	}
 	for seed := range seeds {

@@ -1,0 +1,96 @@
+package testenv
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"runtime"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+)
+
+// The probes try the operations, because user namespaces, seccomp and security modules can deny them to a process that
+// has the capabilities.
+
+func probeRoot() error {
+	if os.Geteuid() != 0 {
+		return errors.New("the user is not root")
+	}
+	err := checkCapabilities(unix.CAP_DAC_OVERRIDE, unix.CAP_FOWNER, unix.CAP_KILL, unix.CAP_SETUID, unix.CAP_SETGID, unix.CAP_SETPCAP)
+	if err != nil {
+		return err
+	}
+
+	file, err := os.CreateTemp("", "mxshield-probe-")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(file.Name())
+	defer file.Close()
+
+	const nobody = 65534
+	return file.Chown(nobody, nobody)
+}
+
+func probeKernel() error {
+	if err := Root.probe(); err != nil {
+		return err
+	}
+	err := checkCapabilities(unix.CAP_SYS_ADMIN, unix.CAP_NET_ADMIN, unix.CAP_NET_RAW, unix.CAP_BPF, unix.CAP_PERFMON, unix.CAP_DAC_READ_SEARCH)
+	if err != nil {
+		return err
+	}
+
+	trie, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.LPMTrie, KeySize: 8, ValueSize: 1, MaxEntries: 1, Flags: unix.BPF_F_NO_PREALLOC})
+	if err != nil {
+		return err
+	}
+	trie.Close()
+
+	return onDisposableThread(probeNamespaces)
+}
+
+func probeNamespaces() error {
+	if err := unix.Unshare(unix.CLONE_NEWNET | unix.CLONE_NEWNS); err != nil {
+		return fmt.Errorf("create namespaces: %w", err)
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		return fmt.Errorf("make the mounts private: %w", err)
+	}
+	if err := unix.Mount("bpf", os.TempDir(), "bpf", 0, ""); err != nil {
+		return fmt.Errorf("mount a BPF file system: %w", err)
+	}
+	return nil
+}
+
+// onDisposableThread calls f on a thread that exits afterwards. That excludes the main thread, which never exits, and
+// whose namespaces /proc/self shows.
+func onDisposableThread(f func() error) error {
+	result := make(chan error)
+	go func() {
+		runtime.LockOSThread()
+		if unix.Gettid() != unix.Getpid() {
+			result <- f()
+			return
+		}
+
+		defer runtime.UnlockOSThread()
+		result <- onDisposableThread(f)
+	}()
+	return <-result
+}
+
+func checkCapabilities(wanted ...int) error {
+	var sets [2]unix.CapUserData
+	if err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
+		return fmt.Errorf("capget: %w", err)
+	}
+
+	for _, c := range wanted {
+		if sets[c/32].Effective&(1<<(c%32)) == 0 {
+			return fmt.Errorf("the process lacks capability %d", c)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,70 @@
+package testenv
+
+import (
+	"errors"
+	"os"
+	"runtime"
+	"sync"
+	"testing"
+)
+
+// recorder records how Require ends a test.
+type recorder struct {
+	testing.TB
+	outcome string
+}
+
+func (r *recorder) Skipf(string, ...any)  { r.end("skipped") }
+func (r *recorder) Fatalf(string, ...any) { r.end("failed") }
+
+func (r *recorder) end(outcome string) {
+	r.outcome = outcome
+	runtime.Goexit()
+}
+
+func TestRequireSkipsUnlessTheRunIsStrict(t *testing.T) {
+	offline := Packages(errors.New("no network"))
+	for _, c := range []struct {
+		requirement Requirement
+		variable    string
+		want        string
+	}{
+		{Packages(nil), "STRICT", "ran"},
+		{offline, "LONG", "skipped"},
+		{offline, "STRICT", "failed"},
+		{Program("no-such-program"), "STRICT", "skipped"},
+		{Slow, "STRICT", "skipped"},
+		{Slow, "SLOW", "ran"},
+		{Slow, "LONG", "ran"},
+		{Long, "SLOW", "skipped"},
+	} {
+		for _, variable := range []string{"STRICT", "SLOW", "LONG"} {
+			t.Setenv("MXSHIELD_TEST_"+variable, "")
+		}
+		t.Setenv("MXSHIELD_TEST_"+c.variable, "1")
+
+		r := &recorder{TB: t, outcome: "ran"}
+		var test sync.WaitGroup
+		test.Go(func() { Require(r, Packages(nil), c.requirement) })
+		test.Wait()
+
+		if r.outcome != c.want {
+			t.Errorf("a test that needs %s, with %s set: %s, want %s", c.requirement.name, c.variable, r.outcome, c.want)
+		}
+	}
+}
+
+func TestKernelProbeLeavesTheProcessInItsNamespace(t *testing.T) {
+	before, _ := os.Readlink("/proc/self/ns/net")
+	Require(t, Kernel)
+
+	for range 20 {
+		if err := probeKernel(); err != nil {
+			t.Fatalf("a repeated probe failed: %v", err)
+		}
+	}
+
+	if after, err := os.Readlink("/proc/self/ns/net"); after != before || err != nil {
+		t.Errorf("the network namespace is %q (%v), want %q", after, err, before)
+	}
+}
