@@ -1,0 +1,107 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"net/netip"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/scripts/internal/harness"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// TestUpgradeFromPreviousReleaseUnderTraffic upgrades two nodes in turn, while a real Postfix sends mail and blocked
+// clients keep connecting.
+func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
+	c := newCluster(t, 0, 1, 2, "")
+	old := requireRelease(t, previousRelease)
+	mx, peer := c.addNode(c.key, "", ""), c.addNode(c.key, "", noLogConfig)
+	mx.binDir, peer.binDir = old, old
+	mx.startPostfix(lab.Options{})
+	c.startAll(c.nodes...)
+	c.awaitMembership(c.nodes...)
+
+	attack := func(from netip.Addr) {
+		lab.RunDictionaryAttack(t.Context(), c.topology.Net, from, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 14})
+	}
+	earlyAttacker := netip.MustParseAddr("198.18.1.7")
+	lateAttacker := netip.MustParseAddr("198.18.2.7")
+	inNetwork := netip.MustParseAddr("198.18.3.7")
+	attack(earlyAttacker)
+	peer.mustCtl("block", "198.18.3.0/24")
+	c.awaitDropping(c.nodes, true, earlyAttacker, inNetwork)
+
+	stopProbing := map[netip.Addr]func() [][]lab.Probe{
+		earlyAttacker: c.startProbing(earlyAttacker, c.nodes...),
+		inNetwork:     c.startProbing(inNetwork, c.nodes...),
+	}
+	sender := mailers[0].start(mx, lab.Legitimate4)
+	stopSending := sender.sendContinuously()
+	delivered := func() int { return len(harness.Mailbox(filepath.Join(mx.dir, "mta"), "user1@example.org")) }
+	awaitMail := func(when string) {
+		before := delivered()
+		c.eventually("mail arrives "+when, func() bool { return delivered() > before })
+	}
+	awaitMail("before the upgrade")
+
+	mx.stop()
+	attack(lateAttacker)
+	awaitMail("while the agent is stopped")
+	mx.binDir = binDir
+	mx.start()
+	c.awaitDropping(c.nodes, true, lateAttacker)
+
+	peer.stop()
+	peer.binDir = binDir
+	peer.start()
+	c.awaitMembership(c.nodes...)
+	awaitMail("after the upgrade")
+
+	for from, stop := range stopProbing {
+		for i, probes := range stop() {
+			if at := lab.FirstResponse(probes); !at.IsZero() {
+				t.Errorf("a SYN of %s passed node %d at %s, want all dropped", from, i, at)
+			}
+		}
+	}
+	peer.mustCtl("unblock", earlyAttacker.String())
+	c.awaitDropping(c.nodes, false, earlyAttacker)
+
+	sent := stopSending()
+	senderLog := filepath.Join(sender.dir, sender.logPath)
+	c.eventually("all mail is delivered", func() bool { return countLines(t, senderLog, "status=sent") == sent && delivered() >= sent })
+	if got := delivered(); got != sent {
+		t.Errorf("the mailbox has %d messages, want %d", got, sent)
+	}
+	if n := countLines(t, senderLog, "status=deferred"); n > 0 {
+		t.Errorf("the sender deferred %d messages, want none", n)
+	}
+}
+
+// sendContinuously queues five messages a second, until the returned function is called. That returns their number.
+func (s *sendingMTA) sendContinuously() (stop func() int) {
+	ctx, cancel := context.WithCancel(s.r.t.Context())
+	var sending sync.WaitGroup
+	s.r.t.Cleanup(sending.Wait)
+
+	sent := 0
+	sending.Go(func() {
+		for ; ctx.Err() == nil; sent++ {
+			if _, err := s.run(s.sendCommand...); err != nil {
+				s.r.t.Errorf("queue a message: %v", err)
+				return
+			}
+			harness.Sleep(ctx, 200*time.Millisecond)
+		}
+	})
+
+	return func() int {
+		cancel()
+		sending.Wait()
+		return sent
+	}
+}
