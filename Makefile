@@ -15,11 +15,15 @@ FUZZTIME ?= 5m
 SIM ?= 10000
 BENCHTIME ?= 1s
 
-# gotestsum lists skipped tests and their reasons, which go test does only with -v.
-gotest = "$(GO)" tool -modfile=scripts/tools/go.mod gotestsum --format standard-quiet
+# A pipeline fails if any of its commands does.
+SHELL := bash
+.SHELLFLAGS := -o pipefail -c
+
+# report turns the output of go test -json into progress lines and a summary.
+report = "$(GO)" run ./scripts/internal/testreport
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo check test soak race race-short lint vulnerable generate check-generated references screenshots kernels bench bench-delivery bench-flood bench-housekeeping bench-score fire footprint judge fuzz sim install uninstall packages image release pages files clean go
+.PHONY: help build demo check test test-slow soak race race-short lint vulnerable generate check-generated check-api references screenshots kernels bench bench-delivery bench-flood bench-housekeeping bench-score fire footprint judge fuzz sim install uninstall packages image release pages files clean go
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -57,18 +61,21 @@ check: go ## run the checks that do not need root: formatting, vet, imports and 
 	scripts/lint.sh quick
 	"$(GO)" test -short -timeout 300s -exec '$(CURDIR)/scripts/as-user.sh' ./...
 
-test: build ## run all tests (without root, tests that need it are skipped)
-	@test "$$(id -u)" = 0 || echo 'note: tests that need root are skipped; run sudo make test to include them'
-	$(gotest) --raw-command -- scripts/test.sh -json $(TESTFLAGS)
+test: build ## run the tests that this machine and user can run (5 minutes as root)
+	scripts/test.sh -json $(TESTFLAGS) | $(report)
+	$(call restore_owner,bin)
 
-# The packages that have long test variants, which MXSHIELD_TEST_LONG=1 enables.
-SOAK ?= ./agent/... ./bpf ./gossip/... ./scripts/e2e
+test-slow: export MXSHIELD_TEST_SLOW = 1
+test-slow: test ## run make test with the slow variants, as .ci/run does (10 minutes)
 
-soak: build ## run the long test variants, such as 100 crashes under load and a 10 GB replay (needs root)
-	MXSHIELD_TEST_LONG=1 $(gotest) --packages "$(SOAK)" -- -p 1 -count 1 -timeout 3h
+# The packages that make soak tests.
+SOAK ?= ./...
+
+soak: build ## run all tests with their long variants, such as 100 crashes under load and a 10 GB replay (needs root)
+	MXSHIELD_TEST_LONG=1 "$(GO)" test -json -vet=off -p 1 -count 1 -timeout 3h $(SOAK) | $(report)
 
 race: build ## run all tests with the race detector (needs a C compiler)
-	CGO_ENABLED=1 $(gotest) --packages ./... -- -race -p 1 -timeout 1200s
+	CGO_ENABLED=1 "$(GO)" test -json -race -p 1 -timeout 1200s ./... | $(report)
 
 # By default, a program that is built with -race sleeps for a second when it exits.
 race-short: go ## run the tests of make check with the race detector, except those in scripts/ (needs a C compiler)
@@ -87,8 +94,11 @@ generate: go ## regenerate the BPF objects and their Go bindings (needs clang-19
 check-generated: go ## check that the committed BPF objects match the C source
 	bpf/check-generated.sh
 
+check-api: go ## check that the exported Go packages are compatible with every release (needs the git history)
+	scripts/check-api.sh
+
 references: go ## regenerate the reference tables of the manual from the code
-	MXSHIELD_UPDATE_REFERENCES=1 "$(GO)" test -count 1 -p 1 -run '^TestReference' $$(git grep --untracked -l '^func TestReference' -- '*_test.go' | sed 's,^,./,; s,/[^/]*$$,,' | sort -u)
+	MXSHIELD_UPDATE_REFERENCES=1 "$(GO)" test -count 1 -p 1 -run '^TestReference' $$(grep -rl --include '*_test.go' '^func TestReference' agent bpf ctl gossip scripts | sed 's,^,./,; s,/[^/]*$$,,' | sort -u)
 
 screenshots: build ## regenerate the screenshots of the manual (needs root, tmux and Chromium)
 	"$(GO)" run ./scripts/screenshots

@@ -1,8 +1,10 @@
-# Tests each push and pull request. A tag vX.Y.Z becomes a release with packages, once the tests have passed.
+# Tests each push and pull request. A tag vX.Y.Z becomes a release with packages, once these and the long tests
+# have passed. A manual run includes the long tests.
 name: ci
 on:
   push:
   pull_request:
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -20,7 +22,6 @@ jobs:
         with:
           go-version-file: go.mod
       - run: sudo .ci/run tools
-      # As root, these tests would run as the user nobody, who may not enter the runner's home directory.
       - run: .ci/run unit
 
   e2e:
@@ -39,10 +40,46 @@ jobs:
           cache: false # root has its own Go caches
       - run: sudo --preserve-env=TESTFLAGS env "PATH=$PATH" .ci/run tools e2e
 
-  kernels:
-    name: kernel matrix
+  container:
+    name: unprivileged container
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 45
+    container: golang:1.26-bookworm # Debian 12 also has the compiler of bpf/clang-version.txt
+    steps:
+      - uses: actions/checkout@v6
+      - name: test as in a source archive, without downloads of modules
+        run: |
+          mv .git "$RUNNER_TEMP/git"
+          go mod download
+          GOPROXY=off make demo check test
+          mv "$RUNNER_TEMP/git" .git
+      - run: apt-get -q update && apt-get -q -y --no-install-recommends install clang-19 llvm-19
+      - run: MXSHIELD_TEST_STRICT=1 make check-generated
+
+  soak:
+    name: long tests
+    if: startsWith(github.ref, 'refs/tags/v') || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: go.mod
+          cache: false
+      - run: sudo .ci/run tools
+      - run: sudo env "PATH=$PATH" MXSHIELD_TEST_STRICT=1 make soak footprint bench-housekeeping
+
+  kernels:
+    name: kernel ${{ matrix.kernel }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        kernel: ["5.10", "6.1", "6.12", "7", arm64]
     steps:
       - uses: actions/checkout@v6
       - uses: actions/setup-go@v6
@@ -50,16 +87,16 @@ jobs:
           go-version-file: go.mod
           cache: false
       - run: sudo apt-get -q update && sudo apt-get -q -y --no-install-recommends install qemu-system-x86 qemu-system-arm
-      - run: sudo env "PATH=$PATH" make kernels
+      - run: sudo env "PATH=$PATH" make kernels KERNELS=${{ matrix.kernel }}
       - if: failure()
         uses: actions/upload-artifact@v6
         with:
-          name: kernel-logs
+          name: kernel-logs-${{ matrix.kernel }}
           path: bin/kernels
 
   release:
     if: startsWith(github.ref, 'refs/tags/v')
-    needs: [unit, e2e, kernels]
+    needs: [unit, e2e, container, soak, kernels]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -1,0 +1,52 @@
+#!/usr/bin/env bash
+# Checks with apidiff that the exported Go packages are compatible with those of every release. It needs the git history.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+go=${GO:-go}
+
+declare -A releases=([0.1.0]=7ffe728 [0.2.0]=074afcb [0.3.0]=3087e3ec [0.4.0]=78334caf [0.5.0]=180733ad)
+
+exceptions=(
+	# The constant is the newest version of the cluster protocol, so its value grows.
+	-e '^- \./gossip/replica\.WireVersion: value changed '
+	# Releases 0.4.0 and 0.5.0 have different parameters. The variadic method accepts the calls of both.
+	-e '^- \./scripts/lab\.\(\*Docker\)\.RunPostfix: changed from .* to func\(string, \.\.\.any\) error$'
+)
+
+module=$("$go" list -m)
+apidiff=$("$go" tool -n -modfile=scripts/tools/go.mod apidiff)
+tmp=$(mktemp -d)
+trap 'rm -rf "$tmp"' EXIT
+
+# remove_unimportable deletes the packages that no other module can reach. They are no API, and slow to compile.
+remove_unimportable() {
+	local reachable dir
+	reachable=$("$go" list -f '{{if ne .Name "main"}}{{if .GoFiles}}{{.ImportPath}}{{end}}{{end}}' ./... |
+		grep -v /internal/ | xargs "$go" list -deps -f '{{.Dir}}')
+	"$go" list -f '{{.Dir}}' ./... | grep -vxF "$reachable" | while read -r dir; do
+		rm "$dir"/*.go
+	done
+}
+
+"$apidiff" -m -w "$tmp/current.api" "$module"
+
+status=0
+for release in "${!releases[@]}"; do
+	mkdir "$tmp/$release"
+	git archive "${releases[$release]}" | tar -x -C "$tmp/$release"
+	(
+		cd "$tmp/$release"
+		remove_unimportable
+		"$apidiff" -m -w "$tmp/released.api" "$module"
+	)
+
+	# apidiff exits with status 0 if it finds changes, and lists the internal packages on standard error.
+	"$apidiff" -m -incompatible "$tmp/released.api" "$tmp/current.api" >"$tmp/changes" 2> >(grep -v '^Ignoring internal' >&2)
+	if grep -vE "${exceptions[@]}" "$tmp/changes"; then
+		echo "error: these changes break programs that were written against release $release" >&2
+		status=1
+	fi
+done
+
+[ $status != 0 ] || echo "the Go API is compatible with all ${#releases[@]} releases"
+exit $status

@@ -1,0 +1,183 @@
+// Testreport reads the output of go test -json. It prints the progress, the output of failed tests, and a summary that
+// groups the skipped tests by reason. It exits with status 1 if anything failed, or if no test passed.
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	modulePrefix     = "github.com/mxshield/mxshield/"
+	progressInterval = 15 * time.Second
+)
+
+func main() {
+	if !run(os.Stdin, os.Stdout) {
+		os.Exit(1)
+	}
+}
+
+// run writes the report, and reports whether the tests have passed.
+func run(in io.Reader, out io.Writer) bool {
+	lines := make(chan string)
+	go func() {
+		defer close(lines)
+		reader := bufio.NewReader(in)
+		for {
+			line, err := reader.ReadString('\n')
+			lines <- line
+			if err != nil {
+				return
+			}
+		}
+	}()
+
+	r := report{out: out, start: time.Now(), output: map[testID][]string{}, skipped: map[string][]testID{}}
+	progress := time.Tick(progressInterval)
+	for {
+		select {
+		case <-progress:
+			fmt.Fprintf(out, "...   %s\n", r.totals())
+		case line, ok := <-lines:
+			if !ok {
+				r.printSummary()
+				return len(r.failed) == 0 && r.passed > 0
+			}
+			r.handleLine(line)
+		}
+	}
+}
+
+// A testID names a test, or a package if Test is empty.
+type testID struct{ Package, Test string }
+
+func (id testID) String() string {
+	return strings.TrimSpace(strings.TrimPrefix(id.Package, modulePrefix) + " " + id.Test)
+}
+
+// An event is described in go doc cmd/test2json and go help buildjson.
+type event struct {
+	testID
+	Action, Output string
+	Elapsed        float64
+}
+
+type report struct {
+	out    io.Writer
+	start  time.Time
+	output map[testID][]string // of the tests and packages that have not ended
+
+	passed  int
+	failed  []testID
+	skipped map[string][]testID // by reason
+}
+
+func (r *report) handleLine(line string) {
+	var e event
+	if json.Unmarshal([]byte(line), &e) != nil {
+		fmt.Fprint(r.out, line)
+		return
+	}
+
+	switch e.Action {
+	case "build-output":
+		fmt.Fprint(r.out, e.Output)
+	case "output":
+		if !strings.HasPrefix(e.Output, "=== ") {
+			r.output[e.testID] = append(r.output[e.testID], e.Output)
+		}
+	case "pass", "fail", "skip":
+		if e.Test == "" {
+			r.endPackage(e)
+		} else {
+			r.endTest(e)
+		}
+	}
+}
+
+func (r *report) takeOutput(id testID) string {
+	defer delete(r.output, id)
+	return strings.Join(r.output[id], "")
+}
+
+func (r *report) endTest(e event) {
+	output := r.takeOutput(e.testID)
+	switch e.Action {
+	case "pass":
+		r.passed++
+	case "fail":
+		r.failed = append(r.failed, e.testID)
+		fmt.Fprintf(r.out, "FAIL  %s\n%s", e.testID, output)
+	case "skip":
+		reason := skipReason(output)
+		r.skipped[reason] = append(r.skipped[reason], e.testID)
+	}
+}
+
+func (r *report) endPackage(e event) {
+	output := r.takeOutput(e.testID)
+	switch e.Action {
+	case "pass":
+		fmt.Fprintf(r.out, "ok    %s (%.0fs)\n", e.testID, e.Elapsed)
+	case "fail":
+		// After a timeout or a crash, the stack trace is in the output of a test that has not ended.
+		for id := range r.output {
+			if id.Package == e.Package {
+				fmt.Fprintf(r.out, "UNFINISHED  %s\n%s", id, r.takeOutput(id))
+			}
+		}
+		fmt.Fprint(r.out, output)
+
+		hasFailedTest := slices.ContainsFunc(r.failed, func(id testID) bool { return id.Package == e.Package })
+		if !hasFailedTest {
+			r.failed = append(r.failed, e.testID)
+		}
+	}
+}
+
+var logLineRE = regexp.MustCompile(`(?m)^ +\S+\.go:\d+: (?:skipped: )?(.*)`)
+
+// skipReason returns the last message of a skipped test, without the details after a colon.
+func skipReason(output string) string {
+	reason := ""
+	for _, match := range logLineRE.FindAllStringSubmatch(output, -1) {
+		reason, _, _ = strings.Cut(match[1], ": ")
+	}
+	return cmp.Or(reason, "no reason given")
+}
+
+func (r *report) totals() string {
+	skipped := 0
+	for _, tests := range r.skipped {
+		skipped += len(tests)
+	}
+
+	elapsed := time.Since(r.start).Round(time.Second)
+	return fmt.Sprintf("%d passed, %d failed, %d skipped in %s", r.passed, len(r.failed), skipped, elapsed)
+}
+
+func (r *report) printSummary() {
+	fmt.Fprintln(r.out)
+	for _, reason := range slices.Sorted(maps.Keys(r.skipped)) {
+		tests := r.skipped[reason]
+		if !strings.HasPrefix(reason, "needs ") { // package testenv names a remedy instead
+			reason += fmt.Sprintf(" (%s)", tests[0])
+		}
+		fmt.Fprintf(r.out, "%4d skipped: %s\n", len(tests), reason)
+	}
+
+	for _, id := range r.failed {
+		fmt.Fprintf(r.out, "FAIL  %s\n", id)
+	}
+	fmt.Fprintln(r.out, r.totals())
+}
