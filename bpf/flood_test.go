@@ -364,6 +364,7 @@ func TestAdmissionControlExpires(t *testing.T) {
 }
 
 func TestAdmissionControlRejectsInvalidArguments(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	s := openTestShield(t, Options{Flood: true})
 	for _, share := range []float64{-0.1, 1.1, math.NaN()} {

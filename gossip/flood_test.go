@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/door"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // MaxJoinTime is how long a new member may take to join during a connection flood. It normally takes 0.1 s.
@@ -190,6 +191,7 @@ func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
 // A UDP flood overflows the socket buffer, so some packets from members are lost too. Members then ping over TCP, so
 // none is declared failed and a new member can join.
 func TestMembershipSurvivesUDPFlood(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	const probe = time.Second // the production default
 	nodes := startClusterWithProbeInterval(t, probe, testKey(1), "a", "b")
 	a, b := nodes[0], nodes[1]

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // The simulator runs random histories of a small cluster. It checks invariants after each step and after all faults
@@ -583,7 +584,7 @@ func simSeed(t *testing.T) uint64 {
 func TestHistoriesKeepInvariantsAndConverge(t *testing.T) {
 	t.Parallel()
 	count := 200
-	if testing.Short() {
+	if !testenv.Slow.IsMet() {
 		count = 10
 	}
 	if s := os.Getenv("MXSHIELD_SIM"); s != "" {

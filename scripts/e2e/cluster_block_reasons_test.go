@@ -12,6 +12,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // listedReason returns the REASON column that the list command shows for a.
@@ -84,6 +85,7 @@ func TestBlockReasonsSurviveOriginFailure(t *testing.T) {
 // their blocks. The block reasons must reach every node that supports them, even if the block first arrived through a
 // node that does not.
 func TestBlockReasonsReplicateInMixedVersionCluster(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	programs := []string{requireRelease(t, release010), requireRelease(t, release020), binDir, binDir}
 	c := newCluster(t, 0, 0, len(programs), "")
 	for i, p := range programs {

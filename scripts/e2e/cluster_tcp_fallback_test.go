@@ -12,6 +12,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // nftRunner returns a function that runs nft on the mail host and returns its output.
@@ -47,6 +48,7 @@ func (c *cluster) runAndAwaitReplication(from *rig, command string, a netip.Addr
 // TestClusterFallsBackToTCPWithoutUDP checks that blocks and unblocks replicate over TCP when a firewall drops UDP, and
 // that status names the affected peer and port.
 func TestClusterFallsBackToTCPWithoutUDP(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runFirst(t)
 	const chain = "add table inet test; add chain inet test %[1]s { type filter hook %[1]s priority 0; }; add rule inet test %[1]s udp dport 7946 %[2]s drop;"
 	for _, x := range []struct{ name, rules, warning string }{
@@ -93,6 +95,7 @@ func TestClusterFallsBackToTCPWithoutUDP(t *testing.T) {
 // TestClusterInteroperatesWithRelease030 checks that probes and confirmations work with a peer that runs 0.3.0, and
 // that the why command reports that this peer cannot search its logs.
 func TestClusterInteroperatesWithRelease030(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	programs := requireRelease(t, release030)
 	c := newCluster(t, 0, 0, 2, "")
 	old, current := c.addNode(c.key, "", noLogConfig), c.addNode(c.key, "", noLogConfig)

@@ -156,6 +156,7 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 // TestDistributedBruteForceAcrossCluster runs a distributed brute-force attack in which each address moves on to the
 // next node of a three-node cluster after each guess.
 func TestDistributedBruteForceAcrossCluster(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	c := newCluster(t, 3, 3, 0, "")
 	var hosts []netip.AddrPort
 	for i, r := range c.nodes {

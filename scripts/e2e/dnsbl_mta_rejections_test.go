@@ -289,6 +289,7 @@ func TestBrokenDNSBLCausesNoBlocks(t *testing.T) {
 // TestPostscreenDNSBLBlocksOnlyWhenEnforced lets postscreen query the DNSBL. If postscreen rejects or drops listed
 // clients, a client that returns is blocked. If it only logs the listing, no client is blocked.
 func TestPostscreenDNSBLBlocksOnlyWhenEnforced(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	for _, action := range []string{"enforce", "drop", "ignore"} {
 		t.Run(action, func(t *testing.T) {
@@ -345,6 +346,7 @@ acl_check_rcpt:
 // TestEximAndSendmailDNSBLRejectionsLeadToBlock checks that repeated DNSBL rejections also lead to a block with Exim
 // and Sendmail, which do not log the end of a session.
 func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	for _, d := range []daemon{
 		{name: "exim", kind: lab.KindExim, logPath: eximLog, options: lab.Options{Extra: eximDNSBLConfig}},

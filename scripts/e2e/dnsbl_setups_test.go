@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // serveRBLDNSD serves DNSBLs to both the MTA and the agent with rbldnsd. zones maps each zone to its ip4set entries.
@@ -48,6 +49,7 @@ const (
 
 // TestPostscreenWithWeightedLists uses the DNSBL settings of iRedMail, with which postscreen logs no list.
 func TestPostscreenWithWeightedLists(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	src := lab.Sources(lab.Attack4, 2)
 	for name, c := range map[string]struct{ zen, first string }{
@@ -76,6 +78,7 @@ func TestPostscreenWithWeightedLists(t *testing.T) {
 
 // TestSpamhausDQS has Postfix query a zone with an access key, which it hides in one of the documented ways or logs.
 func TestSpamhausDQS(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	const key = "abcdefgh0123456789abcdefgh"
 	const zone, site = key + ".zen.dq.spamhaus.net", key + ".zen.dq.spamhaus.net=127.0.0.[2..11]"

@@ -11,12 +11,14 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestBusyHostIsNotMistakenForFlood checks that ordinary mail from unknown clients is not treated as a flood when the
 // machine is busy and Postfix is slow to start processes. It includes a burst like the sender verification callouts
 // that follow a mailing list post, and a Postfix reload.
 func TestBusyHostIsNotMistakenForFlood(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runAlone(t)
 	r := newRig(t, lab.Options{}, "limits: {flood: auto}\n")
 	r.start()

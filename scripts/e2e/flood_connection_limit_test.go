@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // installMTAProgram puts a wrapper on the agent's PATH that runs a program from the MTA's package with the test MTA's
@@ -51,6 +52,7 @@ var serversWithoutBacklog = []struct {
 // use up the connection limit of Exim or postscreen. Without limits.flood it would get hardly any. With it, the sender
 // may still be deferred if unknown clients connect between two polls of the agent.
 func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runAlone(t)
 	for _, c := range serversWithoutBacklog {
 		t.Run(c.name, func(t *testing.T) {
@@ -97,6 +99,7 @@ func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 // while postscreen makes it wait. The greet wait is longer than the time for which a client may be idle, and the agent
 // learns it from a reload.
 func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runAlone(t)
 	r := newRig(t, lab.Options{Postscreen: true, ProcessLimit: 20, Main: map[string]string{"postscreen_greet_wait": "1s"}}, "limits: {flood: auto}\n")
 	r.startWithKnownSender() // the agent reads the greet wait before the known senders

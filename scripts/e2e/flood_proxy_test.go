@@ -15,12 +15,14 @@ import (
 
 	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestProxyIsNotBlockedForIdleFlood fills Postfix with idle clients that connect through HAProxy on a public address.
 // The host also has direct mail, so the agent needs evidence for the proxy: Postfix's settings, or the proxy's share of
 // the mail in the old log.
 func TestProxyIsNotBlockedForIdleFlood(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	for name, header := range map[string]string{"PROXY protocol": "send-proxy", "old log": ""} {
 		t.Run(name, func(t *testing.T) {

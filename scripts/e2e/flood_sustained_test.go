@@ -20,6 +20,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // A botBehavior is what a bot does after it has connected. It returns when the connection is closed.
@@ -68,6 +69,7 @@ func (r *rig) startBots(sources []netip.Addr, to netip.AddrPort, behaviors ...bo
 // TestMailServersAreAdmittedFirstInFlood has first-time senders deliver mail in a flood that admits hardly any other
 // unknown client.
 func TestMailServersAreAdmittedFirstInFlood(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runAlone(t) // if DNS queries time out on a busy machine, the agent suspends the DNSBLs for a minute
 	r := newRig(t, lab.Options{ProcessLimit: 20}, "dns: {resolvers: [127.0.0.1], lists: [bl.example.net, wl.example.net*-2]}\n")
 	senders := lab.Sources(lab.Senders4, 5)
@@ -155,6 +157,7 @@ func (r *rig) sendSlowly(from netip.Addr, to netip.AddrPort, recipient string, d
 // slow and another waits for the server. The config makes a single stall block its client, which shows why each session
 // was closed.
 func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runFirst(t)
 	const config = "weights: {stalled: 100, stalled-no-name: 100}\n"
 	postfix := lab.Options{ProcessLimit: 20, Main: map[string]string{
@@ -220,6 +223,7 @@ func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
 
 // TestFloodEndsWhenAttackersAreBlocked floods a port with idle clients that keep returning.
 func TestFloodEndsWhenAttackersAreBlocked(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runFirst(t)
 	for _, c := range []struct {
 		to         netip.AddrPort

@@ -68,6 +68,7 @@ LoadModule proxy_http_module /usr/lib/apache2/modules/mod_proxy_http.so
 // TestManualExamplesAreValidServerConfigs checks that each configuration example in the manual is accepted unchanged by
 // the server that it is written for.
 func TestManualExamplesAreValidServerConfigs(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	action, err := os.ReadFile("../package/fail2ban/mxshield.conf")
 	if err != nil {

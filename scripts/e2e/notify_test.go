@@ -119,6 +119,7 @@ func buildWithTimeScale(t *testing.T, times int) (dir string) {
 // TestOnlyOneNodeNotifiesAboutSuspendedPeer has three nodes suspend a fourth, and checks that exactly one notification
 // is sent.
 func TestOnlyOneNodeNotifiesAboutSuspendedPeer(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runFirst(t)
 	fast, dir := buildWithTimeScale(t, 10), t.TempDir()
 	hookOutput := filepath.Join(dir, "told")
@@ -155,6 +156,7 @@ func TestOnlyOneNodeNotifiesAboutSuspendedPeer(t *testing.T) {
 // attack, a DNSBL listing of the host and a log without mail events each cause one alert, and another notification when
 // the problem ends. The notification timers run 100 times faster than normal.
 func TestNotificationsReachMailWebhookAndCommand(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runFirst(t)
 	fast := buildWithTimeScale(t, 100)
 	m := bootMachineWithOptions(t, fmt.Sprintf(`logs: [{file: /var/log/mail.log}, {file: /var/log/other.log}]

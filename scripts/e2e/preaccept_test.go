@@ -425,6 +425,7 @@ func TestPreAcceptCheckFailsOpen(t *testing.T) {
 // No client may be delayed by more than a second, no unlisted address may be blocked, and no block may outlast its
 // listing. The flood may use at most half of the DNSBL's query budget, even across restarts.
 func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runAlone(t)
 	const daily = 200
 	few := strings.Replace(preAcceptConfig, "100, ", fmt.Sprintf("100}, daily: %d, rate: 50}, {zone: other.example.net, codes: {", daily), 1)

@@ -23,6 +23,7 @@ import (
 // retries, its mail must arrive without any operator action, which takes seconds instead of minutes with the scaled
 // timers. With tell_blocked enabled, the trial connection must go to the MTA and not to the responder.
 func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runFirst(t)
 	fast := buildWithTimeScale(t, 300)
 	for name, config := range map[string]string{"silent": "big_senders: false\n", "tell_blocked": responderConfig} {
@@ -120,6 +121,7 @@ func (r *rig) guessUntilBlocked(from netip.Addr) {
 }
 
 func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	c := newProbationCluster(t, 2, 300, nil)
 	first, ctx := c.nodes[0], t.Context()
 	office, sender := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.2.1")
@@ -159,6 +161,7 @@ func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
 
 // A PC at an office keeps polling 11 deleted mailboxes. The clients are curl, and Dovecot has its stock delays.
 func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	testenv.Require(t, testenv.Program("curl"))
 	stockDelays := func(files map[string]string) {
 		for name, text := range files {
@@ -197,6 +200,7 @@ func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
 // TestGuessersGainFewNamesFromTrials runs the pauses of a day in 24 seconds, or those of three days in a long test. The
 // connections themselves are not faster, so the tests of package engine find the higher figures.
 func TestGuessersGainFewNamesFromTrials(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	c := newProbationCluster(t, 1, 3600, nil)
 	r, days := c.nodes[0], 1
 	if testenv.Long.IsMet() {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/mxshield/mxshield/bpf"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // mailer describes a real MTA that sends a message to user1@example.org from a blocked address.
@@ -216,6 +217,7 @@ func TestManuallyBlockedAddressGetsPermanentRejection(t *testing.T) {
 // TestResponderFailureKeepsBlockedClientsFromMTA kills or freezes the agent while blocked clients are connected or
 // connecting to the responder. None of them may reach the MTA.
 func TestResponderFailureKeepsBlockedClientsFromMTA(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	for _, how := range []string{"killed", "hangs"} {
 		t.Run(how, func(t *testing.T) {
@@ -261,6 +263,7 @@ func TestResponderFailureKeepsBlockedClientsFromMTA(t *testing.T) {
 // TestResponderStaysWithinBudgetUnderLoad has 10,000 blocked sources connect at once and then stay idle. The responder
 // must serve no more of them than its budget allows, use little memory, and not slow down legitimate mail.
 func TestResponderStaysWithinBudgetUnderLoad(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runAlone(t)
 	const clients, duration = 10_000, 15 * time.Second
 	r := newResponderRig(t)

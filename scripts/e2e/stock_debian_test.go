@@ -19,6 +19,7 @@ const healthCheckInterval = 5 * time.Second
 // TestStockDebianHostWorksWithoutConfig runs the agent with default settings on a host with Debian's stock Postfix and
 // Dovecot. It must read both logs, raise no warning, and block an IMAP brute-force attack on the IMAP port.
 func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runFirst(t)
 	for _, c := range []struct {
 		release string

@@ -57,6 +57,7 @@ func (m *systemdMachine) notBlocked(want []netip.Addr) (list []netip.Addr) {
 // a row. systemd must restart it each time, no packet of a blocked source may pass, no block may be lost, and attackers
 // that arrive meanwhile must be blocked afterwards. With an invalid config, the agent falls back to the last valid one.
 func TestBlocksSurviveCrashesUnderSystemd(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	m := bootMachine(t, "", nil)
 	m.eventually("the agent responds", func() bool { s, ok := m.status(); return ok && len(s.Interfaces) == 1 })
 	attackers := lab.Sources(lab.Attack4, 5)

@@ -11,11 +11,13 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestUpgradeFromRelease030KeepsNetworksBlocked connects from a blocked network throughout an upgrade and a
 // downgrade. The two releases have different maps in front of the tries.
 func TestUpgradeFromRelease030KeepsNetworksBlocked(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	old := requireRelease(t, release030)
 	r := newRigWithoutMTA(t, "")
 	r.serveTCP(mxAddr.String(), func(c net.Conn) { c.Close() })

@@ -107,6 +107,7 @@ func requireRelease(t *testing.T, commit string) string {
 // TestRollingUpgradeFromRelease010 runs a cluster with one node on release 0.1.0 and one on the current version, and
 // then upgrades the first and downgrades the second.
 func TestRollingUpgradeFromRelease010(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	old := requireRelease(t, release010)
 	c := newCluster(t, 0, 0, 2, "")
 	for _, programs := range []string{old, binDir} {
@@ -264,6 +265,7 @@ func (r *rig) comparableEntries() (all []control.Listed) {
 // TestRelease010ConfigIsAccepted checks that the sample config of release 0.1.0 is still valid, both as installed and
 // with all of its settings uncommented.
 func TestRelease010ConfigIsAccepted(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	old := requireRelease(t, release010)
 	sample, err := os.ReadFile(filepath.Join(old, "mxshield.yaml"))
 	if err != nil {

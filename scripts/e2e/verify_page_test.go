@@ -90,6 +90,7 @@ func (c *cluster) runConsoleStep(s consoleStep) string {
 // TestVerifyPageWorksAsTyped runs the commands of verify.md against two Postfix hosts, and compares their output with
 // the page.
 func TestVerifyPageWorksAsTyped(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	testenv.Require(t, testenv.Program("curl"))
 	c := newCluster(t, 2, 2, 0, "")
 	for _, s := range parseConsoleSteps(t, readFile(t, "../../ctl/manual/verify.md")) {

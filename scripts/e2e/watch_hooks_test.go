@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // watchProcess is a `mxshieldctl watch` process that feeds one of the shipped hooks.
@@ -69,6 +70,7 @@ func (w *watchProcess) signalHook(s syscall.Signal) {
 // TestWatchHooksMirrorBlocklist checks that the shipped hooks keep a real nftables set and a real database in sync with
 // the list command, through a burst of 30,000 blocks, a hook that hangs meanwhile, and a restart of the agent.
 func TestWatchHooksMirrorBlocklist(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runAlone(t)
 	r := newRigWithoutMTA(t, "")
 	mail := filepath.Join(r.dir, "mail.log")

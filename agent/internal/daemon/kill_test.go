@@ -28,6 +28,7 @@ import (
 // The agent is killed at random points while two logs are written and rotated. At the end, each source must have the
 // same score as after one uninterrupted pass over all lines. The test runs 5 rounds, or 100 with MXSHIELD_TEST_LONG=1.
 func TestScoresSurviveKillsUnderLoad(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	rounds := 5
 	if testenv.Long.IsMet() {
 		rounds = 100

@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // crashAgent is an agent for crash tests: the test feeds it log lines and decides when it saves.
@@ -87,10 +88,8 @@ func (c *crashAgent) readRemaining(logs map[string][]string, rnd *rand.Rand, aft
 // and during it: with half of the pages written, or with all pages except the file header. The next agent reads the
 // logs in a different order. Each source must end up with the same score as without a crash.
 func TestScoresSurviveCrashAtEverySave(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("skipped: long")
-	}
 	seed := seeds.ForTest(t)
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	h := agenttest.NewBusyHost("", rnd)

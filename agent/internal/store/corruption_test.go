@@ -83,7 +83,7 @@ func openAndExercise(t *testing.T, file []byte) (s *Store, c fileContents, quara
 // After one to three random bit flips, the file must still open and lose only a few records.
 func TestOpenRecoversFromRandomBitFlips(t *testing.T) {
 	rounds := 100
-	if testing.Short() {
+	if !testenv.Slow.IsMet() {
 		rounds = 30
 	}
 	if testenv.Long.IsMet() {

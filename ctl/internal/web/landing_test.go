@@ -19,6 +19,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // landingAgent is a fake agent for the landing page. It interprets a pasted message as the name of the verdict to
@@ -88,6 +89,7 @@ func (a *landingAgent) CheckSender(_ context.Context, _, domain string) (control
 // TestLandingPageExplainsPastedBounce checks that the form is visible without scrolling on a phone, and works by
 // keyboard and without JavaScript.
 func TestLandingPageExplainsPastedBounce(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	b := openBrowser(t)
 	a := newLandingAgent()
 	unknownClient := a.cases["stranger"]

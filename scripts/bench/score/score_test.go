@@ -107,9 +107,7 @@ func TestParseReplayOutputSkipsTotalsAndRejectsTruncatedJSON(t *testing.T) {
 // This test builds the agent of the working tree. The agent must parse every offence that loggen records, and must
 // score worse with a very low block threshold than with the default.
 func TestAgentParsesAllOffencesAndLowThresholdFailsComparison(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped: builds the agent")
-	}
+	testenv.Require(t, testenv.Slow)
 	testenv.Require(t, testenv.Program("go"))
 	ctx, dir := t.Context(), t.TempDir()
 	o := options{

@@ -4,10 +4,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // The same seed must give the same log, sorted by time, and the log must contain the spam listed in the ground truth.
 func TestMonthIsDeterministicAndContainsCompromisedAccounts(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	for _, o := range []Options{{Seed: 1}, {Seed: 1, Exim: true}} {
 		m := New(o)
 		if again := New(o); !slices.Equal(m.Lines, again.Lines) {

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // timedFirewall blocks a set of hosts for a fixed period.
@@ -31,6 +33,7 @@ func (s *timedFirewall) Leave(a netip.Addr, _ bool, from, to time.Duration) (tim
 // A firewall that admits everything must not change the log. A blocked host must produce no lines. Its messages must
 // arrive after the block ends, with the recorded delay, and a one-day block must not lose any.
 func TestWithFirewallDelaysMailOfBlockedHosts(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	l, err := NewRandomized(RandomizedOptions{Seed: 7, Days: 3})
 	if err != nil {
 		t.Fatal(err)

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 func oneDayLog(t *testing.T, seed uint64) *Log {
@@ -17,6 +19,7 @@ func oneDayLog(t *testing.T, seed uint64) *Log {
 }
 
 func TestNewRandomizedIsDeterministicAndValidatesDays(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	a, b, c := oneDayLog(t, 7), oneDayLog(t, 7), oneDayLog(t, 8)
 	if !slices.Equal(a.Lines, b.Lines) || len(a.Truth.Hosts) != len(b.Truth.Hosts) {
 		t.Error("the same seed produced different logs")

@@ -14,6 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // A memStore is an in-memory state file. It holds the output of SaveChanges, in the current format and in that of
@@ -89,9 +90,7 @@ func randomEvent(rnd *rand.Rand, now time.Time) maillog.Event {
 // TestRestartAndSeedDoNotAffectVerdicts checks that a scorer that is saved and reloaded at random, and one with another
 // seed, return the same verdicts as one that runs continuously.
 func TestRestartAndSeedDoNotAffectVerdicts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	rnd, verdicts := rand.New(rand.NewPCG(seeds.ForTest(t), 2)), 0
 	for run := range 300 {

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/bpf"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // daySim simulates an ordinary Monday on a mail host, starting at midnight. It includes every legitimate pattern that
@@ -88,8 +89,8 @@ func TestOrdinaryTrafficIsNotDetectedAsFlood(t *testing.T) {
 	}{{10, 0.1, false}, {30, 0.3, false}, {100, 1, false}, {1000, 2, false}, {10, 0.5, true}, {40, 1.6, true}} {
 		for _, limit := range []int{c.processLimit, 0} {
 			t.Run(fmt.Sprintf("%d processes, traffic %g, limit %d", c.processLimit, c.size, limit), func(t *testing.T) {
-				if testing.Short() && c.processLimit != 30 {
-					t.Skip("a simulated day takes up to a minute with the race detector")
+				if c.processLimit != 30 {
+					testenv.Require(t, testenv.Slow)
 				}
 				t.Parallel()
 				d := newDaySim(c.processLimit, c.size)

@@ -24,9 +24,7 @@ func newHoldoutMonth(seed uint64, users int) *simulation {
 
 // Sites of every size have few false alarms, about one a month per 500 users, and all attacks are detected.
 func TestFalseAlarmRateIsLowAtAllSiteSizes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	seed := seeds.ForTest(t)
 	sizes := map[int]int{50: 2, 500: 1} // number of simulations by user count
 	if testenv.Long.IsMet() {

@@ -13,9 +13,7 @@ import (
 // The synthetic log of a month includes newsletters, a Christmas mailing, a new phone and a traveller. Each of its
 // three compromised accounts is detected within 50 messages, and no other account raises an alarm.
 func TestSyntheticMonthFlagsOnlyCompromisedAccounts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped: long")
-	}
+	testenv.Require(t, testenv.Slow)
 	seed, months := seeds.ForTest(t), uint64(1)
 	if testenv.Long.IsMet() {
 		months = 25

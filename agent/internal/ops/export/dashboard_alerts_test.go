@@ -154,9 +154,7 @@ func TestDashboardQueriesReturnData(t *testing.T) {
 }
 
 func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped: long")
-	}
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	tool := findPromtool(t)
 	if out, err := exec.Command(tool, "check", "rules", alertsFile).CombinedOutput(); err != nil {

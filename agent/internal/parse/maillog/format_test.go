@@ -11,6 +11,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // gatewayFormat is the example format from package format and the manual.
@@ -47,9 +48,7 @@ func allFormats(t testing.TB) *format.Set {
 // TestFormatRejectsForgedClientAddress checks that an event's source is always the real client, for any client input
 // and wherever a logger splits the line.
 func TestFormatRejectsForgedClientAddress(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 1))
 	const client = "192.0.2.1"

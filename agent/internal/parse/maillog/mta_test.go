@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // Each fuzz target has two checks that share no code with the parser. The first parses an arbitrary message and
@@ -412,9 +414,7 @@ var hostileTexts = []string{
 // TestClientTextCannotForgeSource inserts each hostile text, with and without field delimiters, into every line
 // template.
 func TestClientTextCannotForgeSource(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	for mta := range lineTemplates {
 		for _, text := range hostileTexts {
@@ -429,7 +429,7 @@ func TestClientTextCannotForgeSource(t *testing.T) {
 func fuzzMTA(f *testing.F, mta MTA, file string, tags ...string) {
 	for _, file := range []string{file, "testdata/hostile.txt"} {
 		for i, l := range readCorpus(f, file) {
-			if testing.Short() && i%10 != 0 {
+			if !testenv.Slow.IsMet() && i%10 != 0 {
 				continue
 			}
 			_, msg, _ := strings.Cut(string(l), ": ")

@@ -5,13 +5,12 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/loggen/month"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestMessagesInSyntheticLogAreAttributedToLogins parses a synthetic month of mail from 200 users.
 func TestMessagesInSyntheticLogAreAttributedToLogins(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	for _, o := range []month.Options{{Seed: 1}, {Seed: 1, Exim: true}} {
 		m := month.New(o)
