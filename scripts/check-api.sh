@@ -13,6 +13,12 @@ exceptions=(
 	-e '^- \./scripts/lab\.\(\*Docker\)\.RunPostfix: changed from .* to func\(string, \.\.\.any\) error$'
 )
 
+# Releases 0.2.0 and 0.3.0 made these changes. Undoing them would break the programs of the later releases.
+released_changes='- ./bpf.Counters: changed from [18]uint64 to [20]uint64
+- ./scripts/lab.KindExim: value changed from "exim" to "exim+php"
+- ./scripts/lab.KindFail2ban: value changed from "fail2ban" to "fail2ban+nft"
+- ./scripts/loggen/traffic.Host: old is comparable, new is not'
+
 module=$("$go" list -m)
 apidiff=$("$go" tool -n -modfile=scripts/tools/go.mod apidiff)
 tmp=$(mktemp -d)
@@ -42,7 +48,7 @@ for release in "${!releases[@]}"; do
 
 	# apidiff exits with status 0 if it finds changes, and lists the internal packages on standard error.
 	"$apidiff" -m -incompatible "$tmp/released.api" "$tmp/current.api" >"$tmp/changes" 2> >(grep -v '^Ignoring internal' >&2)
-	if grep -vE "${exceptions[@]}" "$tmp/changes"; then
+	if grep -vE "${exceptions[@]}" "$tmp/changes" | grep -vxF -e "$released_changes"; then
 		echo "error: these changes break programs that were written against release $release" >&2
 		status=1
 	fi

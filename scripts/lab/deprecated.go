@@ -306,3 +306,21 @@ func (d *Docker) RunPostfix(name string, args ...any) error {
 	}
 	return errors.New("the arguments of RunPostfix must be a name, an optional network, and Options")
 }
+
+// Start starts Postfix, or the [Fallback] server if Postfix is unavailable. If log is not nil, it receives the reason.
+//
+// Deprecated: Use [StartPostfix] or [StartFallback].
+func Start(ctx context.Context, host *Host, workDir string, o Options, log func(string)) (MTA, error) {
+	root, err := PostfixRoot(ctx, CacheDir(), log)
+	if err == nil {
+		return StartPostfix(ctx, host, root, workDir, o)
+	}
+	if ctx.Err() != nil {
+		return nil, err
+	}
+
+	if log != nil {
+		log("using the built-in SMTP server, because Postfix is unavailable: " + err.Error())
+	}
+	return StartFallback(ctx, host, workDir, o)
+}
