@@ -75,7 +75,7 @@ soak: build ## run all tests with their long variants, such as 100 crashes under
 	MXSHIELD_TEST_LONG=1 "$(GO)" test -json -vet=off -p 1 -count 1 -timeout 3h $(SOAK) | $(report)
 
 race: build ## run all tests with the race detector (needs a C compiler)
-	CGO_ENABLED=1 "$(GO)" test -json -race -p 1 -timeout 1200s ./... | $(report)
+	MXSHIELD_TEST_SLOW=1 CGO_ENABLED=1 "$(GO)" test -json -race -p 1 -timeout 1200s ./... | $(report)
 
 # By default, a program that is built with -race sleeps for a second when it exits.
 race-short: go ## run the tests of make check with the race detector, except those in scripts/ (needs a C compiler)

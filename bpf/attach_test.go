@@ -43,9 +43,10 @@ const hostDev, peerDev = "mx0.25", "attacker0" // the name contains a dot, like 
 
 func newNS(t testing.TB) netns.NsHandle {
 	t.Helper()
+	testenv.Require(t, testenv.Kernel)
 	ns, err := netns.New() // also switches the thread to the new namespace
 	if err != nil {
-		t.Skip("skipped: cannot make a network namespace:", err)
+		t.Fatal("cannot make a network namespace:", err)
 	}
 	t.Cleanup(func() { ns.Close() })
 	return ns

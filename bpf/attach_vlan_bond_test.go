@@ -14,7 +14,7 @@ func addDevice(t *testing.T, l netlink.Link) netlink.Link {
 	t.Helper()
 	err := netlink.LinkAdd(l)
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		t.Skipf("skipped: this kernel has no %s devices", l.Type())
+		t.Skipf("needs an emulated machine (sudo make kernels): this kernel has no %s devices", l.Type())
 	}
 	must(t, err)
 	dev := mustLinkByName(t, l.Attrs().Name)

@@ -252,7 +252,7 @@ func TestBlockedSourceIsRedirectedToResponder(t *testing.T) {
 			t.Parallel()
 			st := newResponderTestbed(t)
 			if err := os.WriteFile("/proc/sys/net/ipv4/tcp_syncookies", []byte(cookies), 0); err != nil {
-				t.Skip("skipped:", err)
+				t.Fatal(err)
 			}
 			if got := st.serverReached(t, attackerIP, timeout); got != "nobody" {
 				t.Errorf("before AnswerAt, a blocked source reached %s", got)

@@ -5,8 +5,11 @@
 set -eu
 as_nobody() { setpriv --reuid=65534 --regid=65534 --clear-groups "$@"; }
 
-# Run as the caller if it cannot change its user, or if the source is in a private directory such as /root.
-as_nobody test -r "$PWD" 2>/dev/null || exec "$@"
+# The caller may be unable to change its user, or the source may be in a private directory such as /root.
+if ! as_nobody test -r "$PWD" 2>/dev/null; then
+	setpriv --bounding-set=-sys_admin true 2>/dev/null || exec "$@"
+	exec setpriv --bounding-set=-sys_admin "$@"
+fi
 
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -19,6 +19,7 @@ released_changes='- ./bpf.Counters: changed from [18]uint64 to [20]uint64
 - ./scripts/lab.KindFail2ban: value changed from "fail2ban" to "fail2ban+nft"
 - ./scripts/loggen/traffic.Host: old is comparable, new is not'
 
+PATH=$("$go" env GOROOT)/bin:$PATH # for apidiff
 module=$("$go" list -m)
 apidiff=$("$go" tool -n -modfile=scripts/tools/go.mod apidiff)
 tmp=$(mktemp -d)

@@ -18,11 +18,12 @@ mapfile -t rest <<<"$list"
 out=$(mktemp)
 trap 'rm -f "$out"' EXIT
 
-# make lint runs vet.
+# make lint runs vet. Go's cache of results ignores privileges, and the programs that tests build.
+set -- -vet=off -count 1 "$@"
 status=0
-"$go" test -vet=off -p 4 "$@" "${slow[@]}" "${rest[@]}" || status=$?
-GOMAXPROCS=1 nice -n 5 "$go" test -vet=off "$@" "${compute[@]}" >"$out" &
-"$go" test -vet=off "$@" ./scripts/e2e || status=$?
+"$go" test -p 4 "$@" "${slow[@]}" "${rest[@]}" || status=$?
+GOMAXPROCS=1 nice -n 5 "$go" test "$@" "${compute[@]}" >"$out" &
+"$go" test "$@" ./scripts/e2e || status=$?
 wait $! || status=$?
 cat "$out"
 exit "$status"

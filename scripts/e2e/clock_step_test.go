@@ -14,6 +14,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestClockStepLosesNothing steps the clock of a running agent by 90 days, corrects it, and restarts the agent.
@@ -105,16 +107,12 @@ func (r *rig) setClockOffset(offset time.Duration) {
 	r.t.Helper()
 	address := findEpochConstant(r.t, filepath.Join(r.binDir, "mxshield-agent"))
 	memory, err := os.OpenFile(fmt.Sprintf("/proc/%d/mem", r.agent.Process.Pid), os.O_WRONLY, 0)
-	if err != nil {
-		r.t.Skip("skipped: cannot open the agent's memory:", err)
-	}
+	testenv.Require(r.t, testenv.Feature("access to the agent's memory", err))
 	defer memory.Close()
 	r.freeze()
 	_, err = memory.WriteAt(binary.LittleEndian.AppendUint32(nil, uint32(epochSeconds+offset/time.Second)), address)
 	r.resume()
-	if err != nil {
-		r.t.Skip("skipped: cannot write to the agent's memory:", err)
-	}
+	testenv.Require(r.t, testenv.Feature("access to the agent's memory", err))
 }
 
 // findEpochConstant returns the virtual address of epochSeconds in the program's time.Now.
@@ -138,7 +136,7 @@ func findEpochConstant(t *testing.T, program string) int64 {
 	mustSucceed(t, err)
 	constant := binary.LittleEndian.AppendUint32(nil, epochSeconds)
 	if n := bytes.Count(code, constant); n != 1 {
-		t.Skipf("skipped: time.Now of this Go version contains its epoch %d times, not once", n)
+		t.Fatalf("time.Now of this Go version contains its epoch %d times, not once", n)
 	}
 	return int64(now.Value) + int64(bytes.Index(code, constant))
 }

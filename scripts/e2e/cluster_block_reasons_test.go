@@ -142,6 +142,7 @@ func TestBlockReasonsReplicateInMixedVersionCluster(t *testing.T) {
 // whose MTA also rejects by that DNSBL. A node running 0.2.0 does not receive the block and does not prevent its
 // replication.
 func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	old := requireRelease(t, release020)
 	c := newCluster(t, 0, 0, 5, "")
 	src := lab.Sources(lab.Attack4, 3)

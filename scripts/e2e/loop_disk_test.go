@@ -13,6 +13,8 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // A loopDisk is a new ext4 file system in a temporary file. While it is frozen, all writes to it block.
@@ -65,7 +67,7 @@ func newLoopDisk(t *testing.T, size int64) *loopDisk {
 	})
 	d.commands, d.replies = in, bufio.NewReader(out)
 	if _, err := d.replies.ReadString('\n'); err != nil {
-		t.Skip("skipped: cannot mount an ext4 image on a loop device")
+		testenv.Require(t, testenv.Feature("ext4 on a loop device", err))
 	}
 	return d
 }

@@ -35,7 +35,7 @@ func requirePackaging(t *testing.T) {
 	t.Helper()
 	testenv.Require(t, testenv.History, testenv.Program("make"))
 	err := exec.Command("go", "-C", "../tools", "list", "-deps", "./...").Run()
-	testenv.Require(t, testenv.Packages(err))
+	testenv.Require(t, testenv.Feature("the modules of scripts/tools", err))
 }
 
 // bootDebian boots a Debian system with its stock Postfix, as the installer leaves them. The map more lists additional

@@ -75,7 +75,6 @@ func (r *rig) awaitTrial(a netip.Addr) {
 // newProbationCluster starts established nodes with Postfix and Dovecot, whose pauses are divided by timeScale.
 func newProbationCluster(t *testing.T, nodes, timeScale int, edit func(files map[string]string)) *cluster {
 	t.Helper()
-	runFirst(t)
 	fast := buildWithTimeScale(t, timeScale)
 	root := requireRootFS(t, lab.KindDovecot)
 	c := newCluster(t, 0, 0, 2, "")
@@ -121,7 +120,7 @@ func (r *rig) guessUntilBlocked(from netip.Addr) {
 }
 
 func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
-	testenv.Require(t, testenv.Slow)
+	runFirst(t)
 	c := newProbationCluster(t, 2, 300, nil)
 	first, ctx := c.nodes[0], t.Context()
 	office, sender := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.2.1")
@@ -201,6 +200,7 @@ func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
 // connections themselves are not faster, so the tests of package engine find the higher figures.
 func TestGuessersGainFewNamesFromTrials(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
+	runAlone(t) // a second stands for an hour, and 300 clients connect at once
 	c := newProbationCluster(t, 1, 3600, nil)
 	r, days := c.nodes[0], 1
 	if testenv.Long.IsMet() {
@@ -242,6 +242,10 @@ func TestGuessersGainFewNamesFromTrials(t *testing.T) {
 						lab.RunMailboxBruteForce(ctx, c.topology.Net, g.from, r.port(g.port), o)
 					} else {
 						lab.RunSASLBruteForce(ctx, c.topology.Net, g.from, r.port(g.port), o)
+					}
+					if g.name == "lifter" {
+						// It is unblocked until the agent reads its failures. A stock server delays it for longer than that takes.
+						r.awaitLogCaughtUp(ctx)
 					}
 				}
 			})
@@ -301,5 +305,16 @@ func (r *rig) logPastDeliveries(from string, days int) {
 	defer f.Close()
 	if _, err := f.WriteAt([]byte(strings.Join(lines, "\n")+"\n"+string(now)), 0); err != nil {
 		r.t.Fatal(err)
+	}
+}
+
+// awaitLogCaughtUp waits until the agent has reached the end of the log, or until ctx ends. Unlike awaitLogRead, it
+// may be called from any goroutine.
+func (r *rig) awaitLogCaughtUp(ctx context.Context) {
+	for ctx.Err() == nil {
+		time.Sleep(100 * time.Millisecond)
+		if inputs := r.tryStatus().Inputs; len(inputs) == 1 && inputs[0].Lag == 0 {
+			return
+		}
 	}
 }

@@ -65,7 +65,6 @@ func bootMachineWithOptions(t *testing.T, config string, o lab.SystemdOptions) *
 		}
 		files[path] += lines
 	}
-	testenv.Require(t, testenv.Program("systemctl"))
 	var err error
 	m.systemd, err = lab.StartSystemd(t.Context(), m.topology.MX[0], filepath.Join(m.dir, "systemd"), lab.SystemdOptions{
 		Units: units,
@@ -73,9 +72,7 @@ func bootMachineWithOptions(t *testing.T, config string, o lab.SystemdOptions) *
 		Files: files,
 		Copy:  programs,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testenv.Require(t, testenv.Feature("systemd in a namespace", err))
 	t.Cleanup(func() {
 		if t.Failed() {
 			out, _ := m.systemd.Run("journalctl", "--no-pager", "-n", "60")

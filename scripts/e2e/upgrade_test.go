@@ -98,9 +98,7 @@ func requireRelease(t *testing.T, commit string) string {
 	t.Helper()
 	testenv.Require(t, testenv.Kernel, testenv.History)
 	dir, err := cachedReleaseDir(commit)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testenv.Require(t, testenv.Feature("builds of earlier releases, which download modules", err))
 	return dir
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestAllUplinksAreProtectedAutomatically checks that an attacker is dropped on every uplink although the config names
@@ -158,7 +159,7 @@ func connectWithTunTap(t *testing.T, mode netlink.TuntapMode, a *lab.Host, aName
 		if err := h.Do(func() error {
 			dev := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: name}, Mode: mode, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1}
 			if err := netlink.LinkAdd(dev); err != nil {
-				t.Skip("skipped: cannot make a tun device: ", err)
+				testenv.Require(t, testenv.Feature("tun devices", err))
 			}
 			wire = dev.Fds[0]
 			t.Cleanup(func() { wire.Close() })

@@ -41,6 +41,7 @@ const doneMarker = "mxshield-kernels: done"
 // that kernel messages do not interleave with test results.
 const initScript = `#!/bin/sh
 export PATH=/bin HOME=/ TMPDIR=/tmp MXSHIELD_TEST_CARDS=1 MXSHIELD_TEST_PROGRAMS=/tests
+export MXSHIELD_TEST_STRICT=1 MXSHIELD_TEST_SLOW=1
 mount -t proc proc /proc
 mount -t sysfs sys /sys
 mount -t devtmpfs dev /dev

@@ -7,6 +7,7 @@ import (
 	"runtime"
 
 	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
 )
 
@@ -42,6 +43,7 @@ func probeKernel() error {
 		return err
 	}
 
+	_ = rlimit.RemoveMemlock() // if the limit matters, the next call fails
 	trie, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.LPMTrie, KeySize: 8, ValueSize: 1, MaxEntries: 1, Flags: unix.BPF_F_NO_PREALLOC})
 	if err != nil {
 		return err
@@ -54,6 +56,9 @@ func probeKernel() error {
 func probeNamespaces() error {
 	if err := unix.Unshare(unix.CLONE_NEWNET | unix.CLONE_NEWNS); err != nil {
 		return fmt.Errorf("create namespaces: %w", err)
+	}
+	if err := os.WriteFile("/proc/sys/net/ipv6/conf/all/accept_dad", []byte("0"), 0); err != nil {
+		return fmt.Errorf("configure IPv6 in a namespace: %w", err)
 	}
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make the mounts private: %w", err)

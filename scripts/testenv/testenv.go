@@ -1,7 +1,7 @@
 // Package testenv probes what tests need from the machine, and skips a test if something is missing.
 //
 // The message of a skip has the form "needs WHAT (REMEDY): DETAILS", by which make test groups the skipped tests. With
-// MXSHIELD_TEST_STRICT=1, a test fails instead if privileges, Debian's packages or the git history are missing.
+// MXSHIELD_TEST_STRICT=1, a test fails instead, unless it only needs more time.
 package testenv
 
 import (
@@ -53,7 +53,7 @@ func Program(name string) Requirement {
 		_, err := exec.LookPath(name)
 		return err
 	}
-	return Requirement{name: name, remedy: "install it", probe: probe, isOptional: true}
+	return Requirement{name: name, remedy: "install it", probe: probe}
 }
 
 // Packages requires that the lab has obtained Debian's packages. err is the result of that attempt.
@@ -63,6 +63,11 @@ func Packages(err error) Requirement {
 		remedy: "sudo make test, on Debian or Ubuntu with a network",
 		probe:  func() error { return err },
 	}
+}
+
+// Feature requires something that a test can probe only by using it. err is the result of that attempt.
+func Feature(name string, err error) Requirement {
+	return Requirement{name: name, remedy: "go test -v shows the cause", probe: func() error { return err }}
 }
 
 // IsMet reports whether the machine meets the requirement.

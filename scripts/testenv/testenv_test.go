@@ -32,7 +32,7 @@ func TestRequireSkipsUnlessTheRunIsStrict(t *testing.T) {
 		{Packages(nil), "STRICT", "ran"},
 		{offline, "LONG", "skipped"},
 		{offline, "STRICT", "failed"},
-		{Program("no-such-program"), "STRICT", "skipped"},
+		{Program("no-such-program"), "STRICT", "failed"},
 		{Slow, "STRICT", "skipped"},
 		{Slow, "SLOW", "ran"},
 		{Slow, "LONG", "ran"},

@@ -17,6 +17,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // AllowName resolves every name except for one misspelled name and one whose DNS lookup times out.
@@ -63,7 +64,7 @@ func runWithoutSocketAccess(ts *testscript.TestScript, _ bool, args []string) {
 	sock := filepath.Join(ts.Getenv("WORK"), "sock")
 	ts.Check(os.Chmod(sock, 0))
 	defer func() { ts.Check(os.Chmod(sock, 0o660)) }()
-	if os.Geteuid() == 0 {
+	if testenv.Root.IsMet() {
 		for _, c := range []uintptr{unix.CAP_DAC_OVERRIDE, unix.CAP_DAC_READ_SEARCH} {
 			ts.Check(unix.Prctl(unix.PR_CAPBSET_DROP, c, 0, 0, 0))
 		}

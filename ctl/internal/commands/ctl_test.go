@@ -22,6 +22,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 var update = flag.Bool("update", false, "rewrite the expected output in testdata")
@@ -39,7 +40,7 @@ func TestMain(m *testing.M) {
 		},
 		// This variant of mxshieldctl runs unprivileged, even if root runs the tests.
 		"nobody": func() {
-			if os.Getuid() == 0 {
+			if testenv.Root.IsMet() {
 				if err := errors.Join(syscall.Setgroups(nil), syscall.Setgid(65534), syscall.Setuid(65534)); err != nil {
 					panic(err)
 				}

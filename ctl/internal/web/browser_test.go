@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // browser drives a headless Chromium with the DevTools protocol, as NUL-terminated JSON messages over two pipes
@@ -40,7 +42,7 @@ func openBrowser(t *testing.T) *browser {
 		}
 	}
 	if path == "" {
-		t.Skip("needs Chromium or Google Chrome (install it)")
+		testenv.Require(t, testenv.Program("chromium"))
 	}
 	args := []string{
 		"--headless", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic",
@@ -77,7 +79,7 @@ func openBrowser(t *testing.T) *browser {
 	}
 	_, _ = in.WriteString(`{"id":0,"method":"Browser.getVersion"}` + "\x00")
 	if _, err := b.out.Peek(1); err != nil {
-		t.Skipf("skipped: %s does not start here, perhaps because it is a snap or its sandbox needs user namespaces", path)
+		testenv.Require(t, testenv.Feature("a browser that starts, unlike a snap", err))
 	}
 	var target struct{ TargetID string }
 	b.call("Target.createTarget", map[string]any{"url": "about:blank"}, &target)

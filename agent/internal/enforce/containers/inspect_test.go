@@ -90,7 +90,7 @@ func (n *testNamespace) do(f func() error) {
 	n.t.Helper()
 	err := runInNamespace(n.file, f)
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		n.t.Skip("skipped: the kernel lacks this type of interface")
+		n.t.Skip("needs an emulated machine (sudo make kernels): this kernel lacks this type of interface")
 	}
 	if err != nil {
 		n.t.Fatal(err)

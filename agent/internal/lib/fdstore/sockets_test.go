@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // fakeSystemd implements systemd's side of the file descriptor store protocol.
@@ -190,6 +192,10 @@ func isPortInUse(at netip.AddrPort) bool {
 func TestPortsStayOpenAcrossRestart(t *testing.T) {
 	for _, host := range []string{"127.0.0.1", "0.0.0.0", "::", "::1"} {
 		t.Run(host, func(t *testing.T) {
+			probe, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
+			testenv.Require(t, testenv.Feature("the address "+host, err))
+			probe.Close()
+
 			s := newFakeSystemd(t)
 			at := netip.AddrPortFrom(netip.MustParseAddr(host), freePort(t))
 			target := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), at.Port())

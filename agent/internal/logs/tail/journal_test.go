@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"encoding/base64"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -87,7 +88,7 @@ func startJournaldWith(t *testing.T, storage string) *journald {
 	})
 	if line, _ := bufio.NewReader(stdout).ReadString('\n'); line != "ready\n" {
 		stdin.Close()
-		t.Skipf("cannot run systemd-journald in a namespace here: %s", stderr.String())
+		testenv.Require(t, testenv.Feature("journald in a namespace", errors.New(stderr.String())))
 	}
 	return &journald{t: t, pid: strconv.Itoa(cmd.Process.Pid), cgroup: "/sys/fs/cgroup/" + slice + "/postfix@-.service"}
 }

@@ -240,13 +240,14 @@ func TestFileDetectsTimeZoneAndPersistsIt(t *testing.T) {
 	r.waitStatus("waiting or following", func(s Status) bool { return s.State == Following || s.State == Waiting })
 	write := func(t time.Time) string { return t.UTC().Format(time.Stamp) + " mail postfix/smtpd[7]: x\n" }
 	for i := range 25 {
-		appendTo(t, path, write(time.Now()))
+		written := time.Now().Truncate(time.Second)
+		appendTo(t, path, write(written))
 		b := r.nextLines()
 		if len(b.Lines) != 1 {
 			t.Fatalf("line %d: %+v", i, b)
 		}
-		if at, ok := parseTestTimestamp(b.Lines[0], b.ReadTime); !ok || time.Since(at) > 2*time.Second {
-			t.Fatalf("line %d was parsed as %s", i, at)
+		if at, ok := parseTestTimestamp(b.Lines[0], b.ReadTime); !ok || !at.Equal(written) {
+			t.Fatalf("line %d was parsed as %s, want %s", i, at, written)
 		}
 		r.commit(b)
 	}
