@@ -160,7 +160,7 @@ fire: bench-flood
 judge: bench-score
 
 sim: go ## run SIM (default 10000) randomized simulations of cluster replication
-	MXSHIELD_SIM=$(SIM) "$(GO)" test -count 1 -timeout 7200s -run 'TestHistories|TestSimulatorFinds' -v ./gossip/replica
+	MXSHIELD_TEST_LONG=1 MXSHIELD_SIM=$(SIM) "$(GO)" test -count 1 -timeout 7200s -run 'TestHistories|TestSimulatorFinds' -v ./gossip/replica
 
 fuzz: go ## run each fuzz target for FUZZTIME (default 5m)
 	scripts/fuzz.sh $(FUZZTIME)

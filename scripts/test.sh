@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 go=${GO:-go}
 
 # go test starts packages in the order given. These take the longest and mostly wait, so they start first.
-slow=(./bpf ./agent/internal/daemon ./agent/internal/cluster ./agent/internal/logs/tail ./gossip ./gossip/replica ./ctl/...)
+slow=(./bpf ./agent/internal/{cluster,daemon,logs/tail,ops/replay,pipeline,store} ./gossip ./scripts/lab ./ctl/...)
 list=$("$go" list -e ./scripts/bench/... ./scripts/loggen/... ./agent/internal/parse/...)
 mapfile -t compute <<<"$list"
 list=$("$go" list -e ./... | grep -vxF "$list" | grep -v '/scripts/e2e$')
@@ -21,7 +21,7 @@ trap 'rm -f "$out"' EXIT
 # make lint runs vet. Go's cache of results ignores privileges, and the programs that tests build.
 set -- -vet=off -count 1 "$@"
 status=0
-"$go" test -p 4 "$@" "${slow[@]}" "${rest[@]}" || status=$?
+"$go" test -p 6 "$@" "${slow[@]}" "${rest[@]}" || status=$?
 GOMAXPROCS=1 nice -n 5 "$go" test "$@" "${compute[@]}" >"$out" &
 "$go" test "$@" ./scripts/e2e || status=$?
 wait $! || status=$?

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
@@ -578,7 +579,7 @@ func simSeed(t *testing.T) uint64 {
 		}
 		return n
 	}
-	return rand.Uint64() >> 16
+	return seeds.ForTest(t)
 }
 
 func TestHistoriesKeepInvariantsAndConverge(t *testing.T) {
@@ -606,9 +607,7 @@ func TestHistoriesKeepInvariantsAndConverge(t *testing.T) {
 // A simulator that never fails proves nothing. This test breaks one rule in the reference model and expects the
 // simulator to notice that the model and the tables disagree. A disk that corrupts entries must be detected too.
 func TestSimulatorFindsInjectedFaults(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	seed := simSeed(t)
 	for name, f := range map[string]injectedFault{

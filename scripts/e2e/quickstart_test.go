@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // documentedClient is the attacker in the examples of the README and the quick start.
@@ -36,6 +37,7 @@ func (m *systemdMachine) runDocumentedCommands(path string, after func(command, 
 // TestDocumentedInstallationsWorkAsTyped follows the quick start on a stock Debian mail server, purges the package, and
 // then follows the README.
 func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	const sample = "../../ctl/manual/mxshield.yaml"
 	m := bootDebian(t, lab.KindDebian12, map[string]string{
 		"/root/checkout/bin/mxshield-agent":       filepath.Join(binDir, "mxshield-agent"),

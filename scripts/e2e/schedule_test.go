@@ -22,7 +22,7 @@ import (
 // The -parallel flag cannot do this, because the testing package starts parallel tests in no particular order.
 
 // maxParallel is the number of labs that exist at a time, not counting those of tests that call runFirst.
-const maxParallel = 9
+const maxParallel = 10
 
 type scheduleClass int
 

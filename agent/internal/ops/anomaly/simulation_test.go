@@ -29,9 +29,7 @@ type simulationResults struct {
 // Users and machines with random profiles send mail for a month. Hardly any legitimate account raises an alarm, and
 // compromised accounts are detected.
 func TestSimulatedAttacksAreDetectedWithFewFalseAlarms(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	seed, runs, users := seeds.ForTest(t), 1, 80
 	if testenv.Long.IsMet() {
 		runs, users = 50, 200
