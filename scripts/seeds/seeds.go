@@ -2,6 +2,7 @@
 package seeds
 
 import (
+	"flag"
 	"os"
 	"strconv"
 	"testing"
@@ -28,4 +29,11 @@ func ForTest(t testing.TB) uint64 {
 	}
 	t.Logf("seed %d", seed)
 	return seed
+}
+
+// ForRapid fixes the seed of package rapid, except in long runs. Call it in TestMain; -rapid.seed still overrides it.
+func ForRapid() {
+	if !testenv.Long.IsMet() {
+		_ = flag.Set("rapid.seed", "1") // fails only if the tests do not use rapid
+	}
 }

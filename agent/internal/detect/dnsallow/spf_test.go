@@ -15,6 +15,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
 // fakeZone is a resolver that serves zone file records by name. Names under .broken.test return SERVFAIL.
@@ -249,9 +250,8 @@ func notFoundIfEmpty[T any](name string, list []T) error {
 // TestExpandMatchesReferenceOnRandomRecords compares Expand with an SPF evaluator, using random addresses in and near
 // the ranges.
 func TestExpandMatchesReferenceOnRandomRecords(t *testing.T) {
-	seed := rand.Uint64()
+	seed := seeds.ForTest(t)
 	r := rand.New(rand.NewPCG(seed, 1))
-	t.Logf("seed %d", seed)
 	pick := func(list ...string) string { return list[r.IntN(len(list))] }
 	term := func(depth int) string {
 		q := pick("", "", "", "+", "-", "~", "?")
@@ -330,7 +330,7 @@ func TestExpandMatchesReferenceAtRangeEdges(t *testing.T) {
 	for _, domain := range []string{
 		"plain.test", "split.test", "other.test", "nets.test", "big.test", "redir.test", "unused.test", "minus.test", "minusinc.test", "late.test", "dmacro.test", "twelve.test",
 	} {
-		seed := rand.Uint64()
+		seed := seeds.ForTest(t)
 		r := rand.New(rand.NewPCG(seed, 1))
 		got, err := Expand(t.Context(), z, domain)
 		if err != nil || len(got.Warnings) > 0 || len(got.Ranges) == 0 {

@@ -18,6 +18,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
 var testExpiry = time.Date(2026, 11, 23, 18, 0, 0, 0, time.UTC)
@@ -244,8 +245,7 @@ func TestIdleConnectionsDoNotStarveTCPClients(t *testing.T) {
 // The server must keep answering valid queries while it receives corrupted UDP queries and truncated TCP queries.
 func TestServerSurvivesMalformedQueries(t *testing.T) {
 	s := startServer(t, Options{})
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := seeds.ForTest(t)
 	r := rand.New(rand.NewPCG(seed, 1))
 	good, err := new(dns.Msg).SetQuestion("7.0.18.198.bl.example.org.", dns.TypeA).SetEdns0(1232, true).Pack()
 	if err != nil {

@@ -26,6 +26,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
@@ -507,8 +508,7 @@ func runFilter(t *testing.T, code []byte, port uint16) bool {
 }
 
 func TestPortFilterAcceptsExactlyGivenPorts(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := seeds.ForTest(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	for n := 1; n <= 16; n++ {
 		list := []uint16{1, 65535}[:min(n, 2)]

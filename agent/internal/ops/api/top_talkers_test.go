@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
 var testStartTime = time.Unix(1_700_000_000, 0)
@@ -56,8 +58,7 @@ func TestTalkerRatesRiseAndDecay(t *testing.T) {
 // Spoofed sources that each appear once must neither hide a source that sends 5% of all packets nor increase memory
 // use.
 func TestSpoofedSourcesDoNotHideTopTalker(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := seeds.ForTest(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	const max = 64
 	x := NewTalkers(max)
