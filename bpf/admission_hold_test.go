@@ -99,8 +99,9 @@ func TestHeldSYNReportsEndOfDelay(t *testing.T) {
 // No source is evicted within a day, and so none is delayed twice, during a spoofed flood at the maximum rate with the
 // map full of older entries. The flood is written directly to the map, or sent as packets if MXSHIELD_TEST_LONG=1.
 func TestSeenSourcesAreNotEvictedWithinADay(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
+		t.Skip("skipped in short mode: too slow for an emulated machine")
 	}
 	l := newAdmissionFixture(t, Options{Hold: true, HoldBudget: maxSYNRate}, nil).onlyProgram("xdp")
 	prog := l.progs["xdp"]

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf16"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestReadSupportedFormats checks that Read accepts the output of each supported tool and rejects malformed lists.
@@ -89,9 +91,7 @@ func TestReadSubtractsExceptions(t *testing.T) {
 // TestReadBoundsMemoryUse checks that pathological input of several megabytes costs little more than a valid list of
 // the same size.
 func TestReadBoundsMemoryUse(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	const size = 4 << 20
 	for _, text := range []string{"[" + strings.Repeat(`{"":0},`, size/7) + "0]", strings.Repeat("x", 10*size), `{"":` + strings.Repeat("[", size)} {
 		var before, after runtime.MemStats
@@ -158,9 +158,7 @@ func FuzzRead(f *testing.F) {
 
 // TestReadLimitsPrefixCount checks that a short file of wide ranges cannot exhaust memory.
 func TestReadLimitsPrefixCount(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	line := "2001:db8::1-2001:db8:ffff:ffff:ffff:ffff:ffff:fffe\n"
 	l, err := Read(strings.NewReader(strings.Repeat(line, 25_000)))
 	if err == nil || !strings.Contains(err.Error(), "more than") || len(l.Prefixes) > maxPrefixes {

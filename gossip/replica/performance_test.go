@@ -68,9 +68,7 @@ func (w *simCluster) runUntilConverged(t testing.TB, n int, timeout time.Duratio
 // The test measures the time from a block on one host to its enforcement on each of the others. Like the daemon, the
 // simulation batches the entries created within 25 ms. The packet delay of 1 to 3 ms is typical within a data centre.
 func TestMeasureSingleBlockLatency(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	for hosts, limit := range map[int]time.Duration{50: 100 * time.Millisecond, byScale(200, 100): 250 * time.Millisecond} {
 		w := newSimCluster(1, hosts)
 		w.net = networkConditions{lossRate: 0.001, delay: 2 * time.Millisecond}
@@ -115,9 +113,7 @@ func cpuTime() time.Duration {
 }
 
 func TestMeasureConvergenceUnderSustainedLoad(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	seconds, rate, hosts := byScale(60, 3), byScale(5000, 2000), byScale(20, 8)
 	w := newSimCluster(1, hosts)
 	w.net = networkConditions{lossRate: 0.05, delay: 5 * time.Millisecond}
@@ -144,9 +140,7 @@ func TestMeasureConvergenceUnderSustainedLoad(t *testing.T) {
 }
 
 func TestMeasureConvergenceAfterBurst(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	for hosts, limit := range map[int]time.Duration{5: 2 * time.Second, 20: 5 * time.Second} {
 		n := byScale(100_000, 10_000)
 		w := newSimCluster(1, hosts)
@@ -164,9 +158,7 @@ func TestMeasureConvergenceAfterBurst(t *testing.T) {
 }
 
 func TestMeasureConvergenceAfterPartition(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	n := byScale(100_000, 5000)
 	w := newSimCluster(1, 6)
 	w.net = networkConditions{lossRate: 0.01, delay: 5 * time.Millisecond}
@@ -191,9 +183,7 @@ func TestMeasureConvergenceAfterPartition(t *testing.T) {
 }
 
 func TestMeasureJoinTimeAndIdleTraffic(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	n := byScale(1_000_000, 50_000)
 	w := newSimCluster(1, 6)
 	w.net = networkConditions{lossRate: 0.01, delay: 2 * time.Millisecond}
@@ -234,9 +224,7 @@ func TestMeasureJoinTimeAndIdleTraffic(t *testing.T) {
 
 // The test compares the memory per entry of a table with sequence numbers to that of a table without them.
 func TestMeasureMemoryPerEntry(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: measures memory")
-	}
+	testenv.Require(t, testenv.Slow)
 	n := byScale(1_000_000, 100_000)
 	heap := func() uint64 {
 		runtime.GC()

@@ -22,6 +22,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // noLogConfig is a config for agents that need no mail log.
@@ -477,6 +478,7 @@ func TestAgentWorksWithSystemdUnitCapabilities(t *testing.T) {
 // TestAgentHonorsOffThatBypassedItsSocket checks that the agent does not reattach the filter after an off command that
 // could not reach its control socket.
 func TestAgentHonorsOffThatBypassedItsSocket(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.start()
 	r.mustCtl("block", "198.18.1.1")

@@ -20,6 +20,7 @@ import (
 
 // TestClockStepLosesNothing steps the clock of a running agent by 90 days, corrects it, and restarts the agent.
 func TestClockStepLosesNothing(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	const quarter = 90 * 24 * time.Hour
 	for direction, step := range map[string]time.Duration{"forward": quarter, "back": -quarter} {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // complaintsExample returns the indented example in the manual's complaints page that follows the line starting with
@@ -202,6 +203,7 @@ func TestComplainAboutDeliveredMessage(t *testing.T) {
 // TestComplainWorksWithOtherMTAs checks that the complain command can match the headers that Exim, OpenSMTPD and
 // Courier add to a message with their log lines.
 func TestComplainWorksWithOtherMTAs(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	for _, d := range daemons {
 		// Sendmail is left out because the lab's Sendmail delivers no mail.

@@ -18,6 +18,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // newContainerRig returns a mail host without a mail server, whose unprivileged agent has a root helper.
@@ -224,6 +225,7 @@ func TestSeparateContainersAndTranslatedPorts(t *testing.T) {
 // TestSandboxedAgentProtectsContainer checks that the shipped units permit the inspection. Debian's Postfix runs in a
 // private network namespace.
 func TestSandboxedAgentProtectsContainer(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	m := bootDebian(t, lab.KindDebian12, nil)
 	m.apt("install", "/root/package.deb")
 	m.run("sh", "-ec", `postconf mynetworks=203.0.113.128/25

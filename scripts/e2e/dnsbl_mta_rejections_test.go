@@ -251,6 +251,7 @@ func TestRepeatedDNSBLRejectionLeadsToBlock(t *testing.T) {
 // TestBrokenDNSBLCausesNoBlocks has the MTA reject all clients because of a DNSBL that is broken or whose listings the
 // agent cannot confirm. No client may be blocked, and status must name the DNSBL and give a hint.
 func TestBrokenDNSBLCausesNoBlocks(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	always := func(code string) func(string, netip.Addr) string {
 		return func(string, netip.Addr) string { return code }
@@ -491,6 +492,7 @@ func TestResidentialListingCausesNoBlocks(t *testing.T) {
 // TestDNSBLDiscoveryCanBeDisabled checks each setting that disables blocking by the MTA's DNSBLs. The agent must then
 // send no query to those DNSBLs.
 func TestDNSBLDiscoveryCanBeDisabled(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	const resolver = "resolvers: [" + agentResolver + "]"
 	for _, c := range []struct{ name, config string }{

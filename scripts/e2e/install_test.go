@@ -48,7 +48,7 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 			}
 			run := func(target string) string {
 				t.Helper()
-				out, err := exec.Command("make", "-s", "-C", "../..", "-o", "build", target, "DESTDIR="+root).CombinedOutput()
+				out, err := exec.Command("make", "-s", "-C", "../..", "-o", "build", target, "PREFIX=/usr/local", "DESTDIR="+root).CombinedOutput()
 				if err != nil {
 					t.Fatalf("make %s: %v\n%s", target, err, out)
 				}

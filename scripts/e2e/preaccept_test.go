@@ -342,6 +342,7 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 // TestPreAcceptCheckFailsOpen checks that legitimate clients can connect if DNS is down, or if the agent is killed or
 // restarted with queries pending.
 func TestPreAcceptCheckFailsOpen(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	r := newRig(t, lab.Options{ProcessLimit: 200}, preAcceptConfig)
 	src := lab.Sources(lab.Attack4, 40)
 	next := func() (a netip.Addr) { a, src = src[0], src[1:]; return a }

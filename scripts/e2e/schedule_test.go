@@ -71,5 +71,5 @@ func schedule(t *testing.T) {
 // pollInterval returns the time to sleep before the next check of a condition that has been awaited since start. It
 // grows because most checks start a process, and frequent checks would take processor time from the other tests.
 func pollInterval(start time.Time) time.Duration {
-	return min(max(time.Since(start)/5, 20*time.Millisecond), 200*time.Millisecond)
+	return min(max(time.Since(start)/3, 40*time.Millisecond), 300*time.Millisecond)
 }

@@ -137,6 +137,7 @@ func TestPregreetClientIsBlocked(t *testing.T) {
 // counted twice. Sources that try many are blocked, are still dropped while no agent runs, and keep their entries after
 // a restart.
 func TestKillDuringAttackCountsEachLineOnce(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	r := newRig(t, lab.Options{}, "")
 	r.start()
 	all, rounds := lab.Sources(lab.Attack4, 36), 4

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // agentPorts are the addresses on which the agent listens, over both UDP and TCP.
@@ -111,6 +112,7 @@ func (m *systemdMachine) expectListed(what string, a netip.Addr) {
 // TestSystemdKeepsPortsBoundAcrossRestarts checks that an unprivileged user can never bind one of the agent's ports
 // while the agent is killed, crashes or restarts. Syslog lines and DNSBL queries must be queued for the next agent.
 func TestSystemdKeepsPortsBoundAcrossRestarts(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	m := bootMachine(t, agentPortsConfig, nil)
 	m.eventually("the agent listens on its ports", func() bool { s, ok := m.status(); return ok && s.Publish != nil && s.Cluster != nil && s.Metrics != "" })
 	blocked := netip.MustParseAddr("198.18.1.1")

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 func addAuditRecords(t *testing.T, s *Store, who string, n int) {
@@ -29,9 +31,7 @@ func addAuditRecords(t *testing.T, s *Store, who string, n int) {
 // A flood of automatic blocks must not evict the audit record of a manual change, and searching for that record must
 // not decode all the others.
 func TestAutomaticBlocksDoNotEvictManualAuditRecords(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
 	p := netip.MustParsePrefix("203.0.113.7/32")

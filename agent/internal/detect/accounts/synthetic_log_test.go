@@ -6,14 +6,13 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/loggen/month"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // A synthetic month of 200 users who mistype and travel triggers no attack detection. At the end, every account that
 // logged in is known.
 func TestNoFalseAttackDetectedInSyntheticMonthOfLogs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped: long")
-	}
+	testenv.Require(t, testenv.Slow)
 	for _, o := range []month.Options{{Seed: 1}} {
 		m := month.New(o)
 		b, p := New(365*24*time.Hour), maillog.New(maillog.Options{Seed: 1})

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/bpf"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // offer simulates n first SYNs per second for the duration d and returns how many of them were held.
@@ -25,9 +26,7 @@ func (l *holdLimiter) offer(now *time.Time, d time.Duration, n int) (held int) {
 // A normal rate of new sources is always held. A flood suspends holding within a minute, each time for longer, but
 // never permanently.
 func TestFloodPausesSYNHoldingWithBackoff(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped: long")
-	}
+	testenv.Require(t, testenv.Slow)
 	now := time.Unix(1_700_000_000, 0)
 	g := newHoldLimiter(50, now)
 	if n := g.offer(&now, time.Minute, 24); n != 60*24 {
@@ -57,9 +56,7 @@ func TestFloodPausesSYNHoldingWithBackoff(t *testing.T) {
 
 // Even without a flood, no more SYNs are held per day than the BPF program can remember.
 func TestHoldLimiterEnforcesDailyLimit(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped: long")
-	}
+	testenv.Require(t, testenv.Slow)
 	now := time.Unix(1_700_000_000, 0)
 	g := newHoldLimiter(50, now)
 	var hours []int

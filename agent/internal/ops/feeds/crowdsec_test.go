@@ -16,6 +16,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // lapiFixture combines a fake CrowdSec LAPI with a poller that queries it.
@@ -230,9 +231,7 @@ func TestCrowdSecDuplicateBanUsesLatestExpiry(t *testing.T) {
 
 // A LAPI response may exceed the size limit of other downloads. A truncated response changes nothing.
 func TestCrowdSecAcceptsLargeAndIgnoresTruncatedResponse(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	l := newLAPIFixture(t)
 	const more = 20_000
 	long := strings.Repeat("x", 4000)

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // The manual_*_test.go files check the numbers and promises of scoring.md and the README.
@@ -67,9 +69,7 @@ func newManualLog(t *testing.T) *manualLog {
 }
 
 func TestManualClaimsHoldInReplay(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	for page, claims := range claimsByPage() {
 		text := plainText(readPage(t, page))
 		for _, c := range claims {

@@ -93,9 +93,7 @@ func writeSyntheticLog(w io.Writer, n int64) (sources int, err error) {
 // TestReplayMemoryIsBounded checks that peak memory does not grow with the log. It replays 200 MB, or 10 GB with
 // MXSHIELD_TEST_LONG=1.
 func TestReplayMemoryIsBounded(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped: long")
-	}
+	testenv.Require(t, testenv.Slow)
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		t.Skip("the race detector increases memory use")
 	}

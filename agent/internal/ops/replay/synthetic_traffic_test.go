@@ -45,9 +45,7 @@ func replayLines(t *testing.T, lines []string) *replay {
 // TestSyntheticTrafficBlocksOnlyAttackers replays a day with many kinds of attackers and suspicious but legitimate
 // hosts. At least 98% of the attackers must be blocked, and no legitimate host.
 func TestSyntheticTrafficBlocksOnlyAttackers(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped: long")
-	}
+	testenv.Require(t, testenv.Slow)
 	seeds := uint64(3)
 	if testenv.Long.IsMet() {
 		seeds = 20

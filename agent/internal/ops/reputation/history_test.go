@@ -16,6 +16,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // fakeZones is a resolver for fake DNSBLs. Each zone maps a query name to a return code, or to "" for NXDOMAIN.
@@ -259,9 +260,7 @@ func TestUnconfirmedListingExpiresWhenDNSBLBreaks(t *testing.T) {
 
 // The queries for a /20 stay within the daily limit, and every address is checked despite restarts.
 func TestQueriesForLargeNetworkAreSpreadOverDay(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
+	testenv.Require(t, testenv.Slow)
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeLists{results: map[string]dnslist.Answer{}, lists: []string{"a.test"}}
 		o := Options{Own: prefixes("198.18.0.0/20"), Lists: f, DailyLimit: 6000, Log: slog.New(slog.DiscardHandler)}
