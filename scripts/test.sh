@@ -21,7 +21,7 @@ trap 'rm -f "$out"' EXIT
 # make lint runs vet. Go's cache of results ignores privileges, and the programs that tests build.
 set -- -vet=off -count 1 "$@"
 status=0
-"$go" test -p 5 "$@" "${slow[@]}" "${rest[@]}" || status=$?
+"$go" test -p 4 "$@" "${slow[@]}" "${rest[@]}" || status=$?
 GOMAXPROCS=1 nice -n 5 "$go" test "$@" "${compute[@]}" >"$out" &
 "$go" test "$@" ./scripts/e2e || status=$?
 wait $! || status=$?

@@ -161,7 +161,13 @@ func TestSyslogInputAppearsInStatus(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s := a.awaitStatus("counted", func(s *control.Status) bool { return s.Events["unknown_recipient"]+s.Inputs[0].Untrusted == 7 })
+	// The status reads the input's counters and the events at different moments.
+	s := a.awaitStatus("counted", func(s *control.Status) bool {
+		return min(s.Events["unknown_recipient"], s.Inputs[0].Lines)+s.Inputs[0].Untrusted >= 7
+	})
+	if got := s.Events["unknown_recipient"]; got != 7 {
+		t.Errorf("%d events, want 7", got)
+	}
 	if in := s.Inputs[0]; in.ID != "syslog:unixgram:"+path || in.Untrusted != 0 || in.Lines != 7 || s.Inputs[1].State != "waiting" {
 		t.Errorf("inputs %+v", s.Inputs)
 	}
