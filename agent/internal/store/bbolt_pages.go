@@ -106,7 +106,8 @@ func (g *keyRange) contains(k []byte) bool {
 type pageWalker struct {
 	snapshot
 	file             io.ReaderAt
-	visited          []uint64 // bitmap of visited pages
+	visited          pageSet
+	firstPages       pageSet // the visited pages that were not only overflow pages
 	buffers          [maxTreeDepth][]byte
 	onRecord         func(visitBucket string, k, v []byte) // optional; k and v are valid only during the call
 	onBucket         func(visitBucket string, sequence uint64)
@@ -122,7 +123,8 @@ func newPageWalker(f *os.File, t snapshot) (*pageWalker, error) {
 		return nil, err
 	}
 	t.highWater = min(t.highWater, uint64(fi.Size()/t.pageSize)+1) // a truncated file has fewer pages than its meta page claims
-	return &pageWalker{snapshot: t, file: f, visited: make([]uint64, t.highWater/64+1), recordCounts: map[string]int{}}, nil
+	words := t.highWater/64 + 1
+	return &pageWalker{snapshot: t, file: f, visited: make(pageSet, words), firstPages: make(pageSet, words), recordCounts: map[string]int{}}, nil
 }
 
 // walk visits all records and then checks the freelist.
@@ -144,10 +146,13 @@ func (w *pageWalker) recordUnreadableRange(g keyRange, err error) {
 	w.unreadableRanges = append(w.unreadableRanges, keyRange{g.bucket, slices.Clone(g.lo), slices.Clone(g.hi)})
 }
 
-// markVisited marks a page as visited and reports whether it already was.
-func (w *pageWalker) markVisited(id uint64) bool {
-	was := w.visited[id/64]>>(id%64)&1 == 1
-	w.visited[id/64] |= 1 << (id % 64)
+// A pageSet is a bitmap of page IDs.
+type pageSet []uint64
+
+// add adds a page and reports whether the set already had it.
+func (s pageSet) add(id uint64) bool {
+	was := s[id/64]>>(id%64)&1 == 1
+	s[id/64] |= 1 << (id % 64)
 	return was
 }
 
@@ -159,9 +164,13 @@ func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 	if depth >= maxTreeDepth {
 		return nil, fmt.Errorf("%w: page %d is nested too deeply", errDamagedPage, id)
 	}
-	if w.markVisited(id) {
+	if w.firstPages.add(id) {
 		return nil, fmt.Errorf("%w: page %d is referenced twice", errDamagedPage, id)
 	}
+	if w.visited.add(id) { // the overflow count of an earlier page may be wrong, so this page is still used
+		w.recordError(fmt.Errorf("%w: page %d is also an overflow page", errDamagedPage, id))
+	}
+
 	b := slices.Grow(w.buffers[depth][:0], int(w.pageSize))[:w.pageSize]
 	w.buffers[depth] = b
 	if _, err := w.file.ReadAt(b, int64(id)*w.pageSize); err != nil {
@@ -177,8 +186,10 @@ func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 		return b, nil
 	}
 	for i := range more {
-		if w.markVisited(id + 1 + i) {
-			return nil, fmt.Errorf("%w: page %d is referenced twice", errDamagedPage, id+1+i)
+		if w.visited.add(id + 1 + i) {
+			w.recordError(fmt.Errorf("%w: page %d is referenced twice", errDamagedPage, id+1+i))
+			more = i
+			break
 		}
 	}
 	b = slices.Grow(b, int(more)*int(w.pageSize))[:int(more+1)*int(w.pageSize)]
@@ -355,7 +366,7 @@ func elementAt(p []byte, i int, leaf bool) (e element, ok bool) {
 func (w *pageWalker) checkFreelist() {
 	ids, err := w.readFreelist()
 	for _, id := range ids {
-		if err == nil && (id < 2 || id >= w.highWater || w.markVisited(id)) {
+		if err == nil && (id < 2 || id >= w.highWater || w.visited.add(id)) {
 			err = fmt.Errorf("%w: freelist contains page %d, which is in use or out of range", errDamagedPage, id)
 		}
 	}

@@ -259,3 +259,19 @@ func TestRemovalWhileOpenIsDetectedAndRepaired(t *testing.T) {
 		t.Errorf("%d entries", len(c.entries))
 	}
 }
+
+// A page whose overflow count is too high claims the pages after it, which are intact.
+func TestWrongOverflowCountLosesNoOtherPages(t *testing.T) {
+	const overflowOffset, claimedPages = 12, 16
+	file, want := makePopulatedFile(t, 1500)
+
+	for page := 2; page < min(8, len(file)/os.Getpagesize()); page++ {
+		damaged := slices.Clone(file)
+		nativeEndian.PutUint32(damaged[page*os.Getpagesize()+overflowOffset:], claimedPages)
+
+		_, got, _ := openAndExercise(t, damaged)
+		if len(got.entries) != len(want.entries) {
+			t.Errorf("with a wrong count in page %d: %d entries, want %d", page, len(got.entries), len(want.entries))
+		}
+	}
+}

@@ -75,7 +75,8 @@ func (w *pageWalker) excludeFreePages() bool {
 		return false
 	}
 	for _, id := range ids {
-		w.markVisited(id)
+		w.visited.add(id)
+		w.firstPages.add(id)
 	}
 	return true
 }
