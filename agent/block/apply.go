@@ -147,22 +147,45 @@ func (t *Table) checkAllowedLocked(e *Entry, k prefixKey, now time.Time) error {
 	if e.Kind != Block {
 		return nil
 	}
-	if by := t.decider.neverBlock.absoluteRule(k); by != nil {
-		return &NeverError{e.Prefix, *by}
+	if err := t.decider.checkNeverBlocked(e.Prefix, e.Automatic(), now); err != nil {
+		return err
 	}
-	if !e.Automatic() {
-		return nil
-	}
-	if by := t.decider.neverBlock.dnsAllowRule(k); by != nil {
-		return &NeverError{e.Prefix, *by}
-	}
-	if c, ok := t.decider.findGracePeriod(k, StampAt(now)); ok {
-		return &HeldError{e.Prefix, t.records.entry(c)}
-	}
-	if n := t.records.usedCount; n >= t.store.maxEntries {
+	if n := t.records.usedCount; n >= t.store.maxEntries && e.Automatic() {
 		return fmt.Errorf("%w: %d entries", ErrFull, n)
 	}
 	return nil
+}
+
+// checkNeverBlocked returns an error if a never-block rule or a grace period forbids a block of p.
+func (d *decider) checkNeverBlocked(p netip.Prefix, isAutomatic bool, now time.Time) error {
+	k := newPrefixKey(p)
+	if by := d.neverBlock.absoluteRule(k); by != nil {
+		return &NeverError{p, *by}
+	}
+	if !isAutomatic {
+		return nil
+	}
+
+	if by := d.neverBlock.dnsAllowRule(k); by != nil {
+		return &NeverError{p, *by}
+	}
+	if c, ok := d.findGracePeriod(k, StampAt(now)); ok {
+		return &HeldError{p, d.records.entry(c)}
+	}
+	return nil
+}
+
+// CheckExemption returns a *NeverError or a *HeldError if all of p is exempt from automatic blocks, and otherwise nil.
+// Unlike Apply, it also reports an Allow entry. Apply stores a block that such an entry overrides.
+func (t *Table) CheckExemption(p netip.Prefix, now time.Time) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	if o := t.decider.decide(newPrefixKey(p), ceilUnix32(now)); o.rule == RuleManualAllow {
+		allowed := t.records.at(o.recordID).key().prefix()
+		return &NeverError{p, Never{Prefix: allowed, Rule: "allowlist entry"}}
+	}
+	return t.decider.checkNeverBlocked(p, true, now)
 }
 
 // extendFrom makes the automatic block e continue old, an earlier block of the same prefix, by taking over its start

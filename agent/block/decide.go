@@ -80,7 +80,7 @@ func (t *Table) CoveringEntries(p netip.Prefix) []Entry {
 }
 
 // CoveringBlocks returns the blocks among the CoveringEntries of p that have not expired and are not cancelled for p. It
-// includes those that are overridden or ignored on this node.
+// includes those that are overridden or ignored on this node, but not a feed that exempts p as a known sender.
 func (t *Table) CoveringBlocks(p netip.Prefix, now time.Time) []Entry {
 	entries := t.CoveringEntries(p)
 
@@ -92,7 +92,8 @@ func (t *Table) CoveringBlocks(p netip.Prefix, now time.Time) []Entry {
 			return true
 		}
 		if e.Cause == Feed {
-			return t.decider.feedCancelledBy(e.Stamp, covering) != 0
+			exempts := func(f *activeFeed) bool { return f.Name == e.Reason && f.Known.coveringIndex(newPrefixKey(p)) >= 0 }
+			return slices.ContainsFunc(t.decider.feeds, exempts) || t.decider.feedCancelledBy(e.Stamp, covering) != 0
 		}
 		n := newRecord(&e)
 		return t.decider.cancelledBy(&n, covering) != 0

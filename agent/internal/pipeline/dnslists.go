@@ -59,7 +59,7 @@ func NewDNSLists(o DNSListsOptions) *DNSLists {
 	l.engine = dnslist.NewEngine(dnslist.Options{
 		Lists: l.loadAccessKeys(cfg.DNS.Lists), Saved: saved, Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, Log: o.Log,
 		HasAcceptedMail: func(a netip.Addr) bool { return o.History.Standing(a, time.Now()).HasAcceptedMail() },
-		Skip:            func(a netip.Addr) bool { return allowlist.IsNeverBlocked(o.Table, cfg.SourceOf(a)) },
+		Skip:            func(a netip.Addr) bool { return allowlist.IsNeverBlocked(o.Table, netip.PrefixFrom(a, a.BitLen())) },
 	})
 	l.collector = l.engine.NewCollector()
 	o.State.Register(queryCountsKey, l.engine.Save)

@@ -43,7 +43,7 @@ func (e *Engine) observeLogin(event *maillog.Event) {
 			Evidence:    standing.Evidence,
 		}
 		v.Evidence.BruteForceSources = max(result.AttackSources, 1)
-		e.decide(&v, client)
+		e.decide(&v, client, e.opts.Allowlist.NeedsReverseDNS())
 	}
 }
 

@@ -84,7 +84,7 @@ func (in PTRResult) apply(e *Engine) {
 	}
 	delete(e.deferred.byPrefix, in.Prefix)
 	e.deferred.unsaved = true
-	e.blockUnlessExempt(d.Verdict, d.Client, false)
+	e.decide(d.Verdict, d.Client, false)
 }
 
 // SaveDeferred encodes the verdicts that wait for a PTR lookup. It returns false if they have not changed.
@@ -114,7 +114,7 @@ func (in SavedVerdicts) apply(e *Engine) {
 		v := d.Verdict
 		isValid := v != nil && d.Client.IsValid() && v.Prefix.IsValid() && v.Source.IsValid() && v.Cause != block.Manual
 		if isValid && v.Until.After(e.at.Now) {
-			e.decide(v, d.Client)
+			e.decide(v, d.Client, e.opts.Allowlist.NeedsReverseDNS())
 		}
 	}
 }

@@ -81,5 +81,47 @@ func (in RejectedClient) apply(e *Engine) {
 		Evidence: score.Evidence{Lists: in.Description, First: in.First, Last: in.Last},
 	}
 	v.Evidence.Counts[maillog.DNSBLReject] = uint32(in.Sessions)
-	e.decide(&v, in.Source)
+	e.decide(&v, in.Source, e.opts.Allowlist.NeedsReverseDNS())
+}
+
+// ListedSYN is the input for a listed client whose first SYN is being held; see dns.before_accept. The SYN may be
+// spoofed, so the block is neither stored nor shared. It must be in place when the SYN is retransmitted, so the engine
+// waits for nothing, and the driver must already have passed the client's PTR names to the DNS-based allowlist.
+type ListedSYN struct {
+	Client netip.Addr
+	TTL    time.Duration // duration of the block
+}
+
+func (in ListedSYN) apply(e *Engine) {
+	if e.standing(in.Client).HasAcceptedMail() {
+		return
+	}
+
+	prefix := e.opts.Config.SourceOf(in.Client)
+	v := score.Verdict{
+		Prefix:        prefix,
+		Source:        prefix,
+		Cause:         block.DNSBL,
+		Scope:         block.DNSBL.Scope(),
+		Since:         e.at.Now,
+		Until:         e.at.Now.Add(in.TTL),
+		IsUnconfirmed: true,
+	}
+	e.decide(&v, in.Client, false)
+}
+
+// CanBlockSYN reports whether a ListedSYN may block a client. If not, there is no need to query the lists.
+func (e *Engine) CanBlockSYN(client netip.Addr, now time.Time) bool {
+	_, isAllowlisted := e.opts.Allowlist.Covers(client)
+	isExempt := isAllowlisted || e.opts.Table.CheckExemption(singleAddress(client), now) != nil
+	return !isExempt && !e.opts.History.Standing(client, now).HasAcceptedMail()
+}
+
+// InvalidListing is the input for a prefix that a ListedSYN has blocked because of a list that is now suspended.
+type InvalidListing netip.Prefix
+
+func (in InvalidListing) apply(e *Engine) {
+	expired := block.Entry{Prefix: netip.Prefix(in), Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: e.at.Now}
+	// The table rejects this only if the prefix has become exempt, and retries a failed update of the kernel.
+	_, _ = e.opts.Table.ApplyLocal(expired, e.at.Now)
 }

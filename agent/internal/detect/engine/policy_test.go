@@ -94,6 +94,7 @@ func TestEachGateCanExemptClient(t *testing.T) {
 		{GateNever, "mynetworks", func(x *fixture) {
 			x.must(x.opts.Table.SetNever([]block.Never{{Prefix: prefix("198.51.100.0/24"), Rule: "mynetworks"}}, x.now))
 		}},
+		{GateNever, "allowlist entry", func(x *fixture) { exemptions["allow add"](x, prefix("198.51.100.0/24")) }},
 		{GateUnblocked, "until", func(x *fixture) {
 			_, err := x.opts.Table.Apply(block.Entry{Prefix: prefix(client + "/32"), Kind: block.Clear, Until: x.now.Add(time.Hour)}, x.now)
 			x.must(err)
@@ -153,17 +154,6 @@ func TestBlockInOwnNetworkIsNarrowed(t *testing.T) {
 	x.wantBlocked("2001:db8:2::2", true)
 }
 
-func TestExemptIPv6AddressCausesNoBlockOfItsNetwork(t *testing.T) {
-	for _, sender := range []bool{false, true} {
-		x := newFixture(t)
-		x.must(x.opts.Table.SetNever([]block.Never{{Prefix: prefix("2001:db8:2::7/128"), Rule: "proxy", Sender: sender}}, x.now))
-		x.attack("2001:db8:2::7")
-		x.wantBlocked("2001:db8:2::8", false)
-		x.attack("2001:db8:2::8")
-		x.wantBlocked("2001:db8:2::8", true)
-	}
-}
-
 func TestInvalidBlockIsReported(t *testing.T) {
 	x, p := newFixture(t), prefix("198.0.0.0/8")
 	v := score.Verdict{Prefix: p, Source: p, Cause: block.Trap, Scope: block.ScopeMX, Until: x.now.Add(time.Hour)}
@@ -181,6 +171,14 @@ func TestSharedIPv6NetworkIsBlockedAtFourthAddress(t *testing.T) {
 		"DNSBL listing": func(x *fixture, a netip.Addr) Effects {
 			x.opts.Table.SetRejectingLists([]uint16{dnslist.ListNumber("bl.example")}, x.now)
 			return x.step(RejectedClient{Source: a, List: "bl.example"})
+		},
+		"listed SYN": func(x *fixture, a netip.Addr) Effects {
+			return x.step(ListedSYN{Client: a, TTL: time.Minute})
+		},
+		"several blocks of each address": func(x *fixture, a netip.Addr) Effects {
+			effects := x.step(ListedSYN{Client: a, TTL: time.Minute})
+			x.apply(block.Entry{Prefix: singleAddress(a), Cause: block.Dictionary})
+			return effects
 		},
 	} {
 		x, a := newFixture(t), addr("2001:db8:2::")

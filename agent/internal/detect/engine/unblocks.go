@@ -76,7 +76,7 @@ func (e *Engine) liftedBlock(client netip.Prefix) (longest *block.Entry) {
 // the client worse off. An offence on ports that this block had left open is no relapse.
 func (e *Engine) resumeLiftedBlock(v *score.Verdict) {
 	lifted := e.liftedBlock(v.Prefix)
-	v.IsRelapse = lifted != nil && v.List == 0 && v.Scope <= lifted.Scope
+	v.IsRelapse = lifted != nil && !v.IsListing() && v.Scope <= lifted.Scope
 	if v.IsRelapse && v.Until.After(lifted.Until) {
 		v.Until = lifted.Until
 	}

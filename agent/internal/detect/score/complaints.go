@@ -98,7 +98,7 @@ func (s *Scorer) SetComplaints(source netip.Addr, reporters int, weight float64,
 	}
 	_, r, _ := s.sources.getOrCreate(k, s.keys.hash(k), at, false)
 	s.rules.decay(r, at, at)
-	ok = s.evaluate(k, r, s.sources.history(r), CategorySpam, at, at, now, &v)
+	ok = s.evaluate(k, source, r, s.sources.history(r), CategorySpam, at, at, now, &v)
 	return v, ok
 }
 

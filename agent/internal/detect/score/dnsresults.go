@@ -70,5 +70,5 @@ func (s *Scorer) evaluateDNSResult(source netip.Addr, kind maillog.Kind, now tim
 	before := r.highestScore()
 	category := change(r, hist)
 	forNetwork := networkPoints(before, r.highestScore()-before, false)
-	return s.evaluateNetworks(k, r, hist, forNetwork, 0, at, at, now, v) || s.evaluate(k, r, hist, category, at, at, now, v)
+	return s.evaluateNetworks(k, r, hist, forNetwork, 0, at, at, now, v) || s.evaluate(k, source, r, hist, category, at, at, now, v)
 }

@@ -36,9 +36,23 @@ func (s *Scorer) isBlockedIndividually(k sourceKey, e *maillog.Event, now time.T
 		!s.cfg.Blocked(s.keys.prefix(k), scope, now)
 }
 
+// isExemptIndividually reports whether an IPv6 address is exempt while the rest of its prefix is not.
+func (s *Scorer) isExemptIndividually(k sourceKey, a netip.Addr, now time.Time) bool {
+	return s.isExempt(netip.PrefixFrom(a, 128), now) && !s.isExempt(s.keys.prefix(k), now)
+}
+
+// isBlocked reports whether the address a of source k is blocked. It may be blocked or unblocked alone.
+func (s *Scorer) isBlocked(k sourceKey, a netip.Addr, scope block.Scope, now time.Time) bool {
+	p := s.keys.prefix(k)
+	if s.keys.isMultiAddress(k) {
+		p = netip.PrefixFrom(a, 128)
+	}
+	return s.cfg.Blocked != nil && s.cfg.Blocked(p, scope, now)
+}
+
 // offenderIn returns the address that a verdict on source k is about. That is a, unless a only stands for the prefix.
-// It returns false if the address is unknown, or is already blocked individually.
-func (s *Scorer) offenderIn(k sourceKey, a netip.Addr, hist *offenceHistory, now time.Time) (netip.Addr, bool) {
+// It returns false if the address is unknown.
+func (s *Scorer) offenderIn(k sourceKey, a netip.Addr, hist *offenceHistory) (netip.Addr, bool) {
 	if !s.keys.isMultiAddress(k) || a != s.keys.prefix(k).Addr() {
 		return a, true
 	}
@@ -47,8 +61,7 @@ func (s *Scorer) offenderIn(k sourceKey, a netip.Addr, hist *offenceHistory, now
 	}
 	address := a.As16()
 	binary.BigEndian.PutUint64(address[8:], hist.lastAddress)
-	a = netip.AddrFrom16(address)
-	return a, !s.isBlockedIndividually(k, &maillog.Event{Source: a}, now)
+	return netip.AddrFrom16(address), true
 }
 
 // isPenalizedForNeighbors reports whether blocking the IPv6 address a would punish it for the offences of other

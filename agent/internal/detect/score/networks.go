@@ -173,7 +173,7 @@ func networkPoints(before, increase float32, newLoginName bool) float32 {
 func (s *Scorer) evaluateNetworks(
 	k sourceKey, r *sourceRecord, hist *offenceHistory, more float32, name uint64, at, nowSec uint32, now time.Time, v *Verdict,
 ) bool {
-	if more <= 0 {
+	if more <= 0 || s.isExempt(s.keys.prefix(k), now) {
 		return false
 	}
 	for _, lv := range s.keys.parentNets(k) {

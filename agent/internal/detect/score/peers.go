@@ -116,8 +116,8 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	if r.categoryPoints(c) < 1 && s.untrustedComplaintPoints(k, r) == 0 {
 		return v, false
 	}
-	offender, ok := s.offenderIn(k, source, hist, now)
-	if !ok || !s.evaluate(k, r, hist, c, at, at, now, &v) {
+	offender, ok := s.offenderIn(k, source, hist)
+	if !ok || !s.evaluate(k, offender, r, hist, c, at, at, now, &v) {
 		return v, false
 	}
 	v.Offender = offender

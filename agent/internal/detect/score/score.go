@@ -34,6 +34,9 @@ type Config struct {
 	TrustedNow func(now time.Time) time.Time
 	// Blocked, if not nil, reports whether a source is already blocked on the ports that scope covers.
 	Blocked func(source netip.Prefix, scope block.Scope, now time.Time) bool
+	// Exempt, if not nil, reports whether all of p is exempt from automatic blocks. The offences of an exempt address
+	// never count against others: they add nothing to a network, or to an IPv6 source that is only partly exempt.
+	Exempt func(p netip.Prefix, now time.Time) bool
 	// OnNetworkSuppressed, if not nil, is called when a network reaches its block threshold but is not blocked, because
 	// the installation is younger than NewInstallPeriod.
 	OnNetworkSuppressed func(network netip.Prefix)
@@ -111,9 +114,14 @@ type Verdict struct {
 	Offender netip.Addr `json:"-"`
 	// IsRelapse reports that the block resumes a lifted one, so that it does not count as another block.
 	IsRelapse bool `json:"-"`
+	// IsUnconfirmed reports that the verdict is based on the DNSBL listing of an address that may be spoofed.
+	IsUnconfirmed bool `json:"-"`
 
 	isRetry bool // see offence.isRetry
 }
+
+// IsListing reports whether the verdict is based on a DNSBL listing instead of a score.
+func (v *Verdict) IsListing() bool { return v.List != 0 || v.IsUnconfirmed }
 
 // A Scorer keeps the scores of all sources. It is not safe for concurrent use.
 type Scorer struct {
@@ -194,7 +202,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 		s.sources.countUnscoredEvent(k, h, e)
 		return false
 	}
-	if s.keys.isMultiAddress(k) && s.isBlockedIndividually(k, e, now) {
+	if s.keys.isMultiAddress(k) && (s.isBlockedIndividually(k, e, now) || s.isExemptIndividually(k, e.Source, now)) {
 		s.lastPenalty = s.rules.penalty(defaultRuleFor[e.Kind], float64(eventCount(e)))
 		return false
 	}
@@ -244,11 +252,15 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	if s.evaluateNetworks(k, r, hist, forNetwork, o.name, at, nowSec, now, v) {
 		return true
 	}
-	if !s.evaluate(k, r, hist, category, at, nowSec, now, v) {
+	if !s.evaluate(k, e.Source, r, hist, category, at, nowSec, now, v) {
 		return false
 	}
 	v.isRetry = o.isRetry
 	return true
+}
+
+func (s *Scorer) isExempt(p netip.Prefix, now time.Time) bool {
+	return s.cfg.Exempt != nil && s.cfg.Exempt(p, now)
 }
 
 // LastPenalty returns the points of the last observed event, or 0 if it was no offence.
@@ -256,14 +268,16 @@ func (s *Scorer) LastPenalty() float64 { return s.lastPenalty }
 
 // evaluate checks whether a source has reached the block threshold. If so, it writes the verdict to v and returns true.
 // The category argument is the category of the source's latest offence.
-func (s *Scorer) evaluate(k sourceKey, r *sourceRecord, hist *offenceHistory, category Category, at, nowSec uint32, now time.Time, v *Verdict) bool {
+func (s *Scorer) evaluate(
+	k sourceKey, offender netip.Addr, r *sourceRecord, hist *offenceHistory, category Category, at, nowSec uint32, now time.Time, v *Verdict,
+) bool {
 	category, points := s.decidingScore(k, r, category)
 	if !s.rules.reachesThreshold(points) || s.cfg.isTooOld(at, nowSec) {
 		return false
 	}
 	cause, p := s.blockCause(k, r, hist, category), s.keys.prefix(k)
 	scope := hist.blockScope(cause)
-	if s.cfg.Blocked != nil && s.cfg.Blocked(p, scope, now) {
+	if s.isBlocked(k, offender, scope, now) {
 		return false
 	}
 	*v = Verdict{Prefix: p, Source: p, Cause: cause, Scope: scope, Since: now, PriorBlocks: int(r.priorBlocks)}
@@ -310,7 +324,7 @@ func (s *Scorer) decidingScore(k sourceKey, r *sourceRecord, preferred Category)
 // block whose only reason is a failed login to an account under a distributed brute-force attack, because that login
 // may have come from the account's owner.
 func (s *Scorer) RecordBlock(v *Verdict) {
-	if v.Evidence.BruteForceSources > 0 || v.List != 0 {
+	if v.Evidence.BruteForceSources > 0 || v.IsListing() {
 		return
 	}
 	if v.Prefix != v.Source {

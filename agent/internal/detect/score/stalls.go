@@ -41,7 +41,7 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 	if rule == ruleStalledNoName {
 		forNetwork = networkPoints(before, r.highestScore()-before, false)
 	}
-	ok = s.evaluateNetworks(k, r, hist, forNetwork, 0, at, at, now, &v) || s.evaluate(k, r, hist, CategoryProtocol, at, at, now, &v)
+	ok = s.evaluateNetworks(k, r, hist, forNetwork, 0, at, at, now, &v) || s.evaluate(k, stall.Source, r, hist, CategoryProtocol, at, at, now, &v)
 	return v, ok
 }
 

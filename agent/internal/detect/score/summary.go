@@ -250,6 +250,11 @@ func DecodeSummary(s block.Grounds) (g Summary, err error) {
 	return g, nil
 }
 
+// IsMainlyForRateLimits reports whether the mail server's rate limits have contributed the most points.
+func (sm *Summary) IsMainlyForRateLimits() bool {
+	return len(sm.Rules) > 0 && sm.Rules[0].Rule == ruleRateLimit
+}
+
 // Reason names the three rules that contributed the most points, such as "unknown-recipient 12x, trap 1x". It omits
 // rules that only cancel credit.
 func (sm *Summary) Reason() string {

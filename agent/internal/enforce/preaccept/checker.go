@@ -3,8 +3,7 @@
 // retransmits the SYN after one second. Within that second the DNSBLs are queried, and the source is blocked or
 // admitted.
 //
-// The source address of a SYN can be spoofed. A listing therefore causes only a local block (block.ApplyLocal), which
-// is not replicated, not persisted and not counted as evidence, and which expires with the listing.
+// The engine decides whether a listing causes a block, and of which prefix; see engine.ListedSYN.
 //
 // The number of SYNs held today is persisted, so that frequent restarts do not raise the daily limit.
 //
@@ -13,6 +12,7 @@
 package preaccept
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,6 +28,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
@@ -78,11 +79,11 @@ type Checker struct {
 
 // lookupResult is the outcome of the pre-accept check of one source.
 type lookupResult struct {
-	startedAt   time.Time
-	duration    time.Duration
-	summary     string
-	finding     dnslist.Finding
-	blockExpiry time.Time // expiry of the resulting block; zero if the source was not blocked
+	startedAt time.Time
+	duration  time.Duration
+	summary   string
+	finding   dnslist.Finding
+	block     block.Entry // the resulting block; zero if the source was not blocked
 }
 
 // Options holds the dependencies and callbacks of a Checker.
@@ -92,15 +93,15 @@ type Options struct {
 	Lists        *dnslist.Engine
 	Resolver     *resolve.Resolver
 	DNSAllowlist *allowlist.DNSEntries
-	Table        *block.Table
+	Engine       *engine.Engine
 	History      *history.History
 	State        *store.Writer
 	Warnings     *health.Warnings
 	Log          *slog.Logger
 	// IsOff reports whether the shield is switched off.
 	IsOff func() bool
-	// HostAddrs returns the addresses and gateways of this host.
-	HostAddrs func() []netip.Addr
+	// Decide passes an input to Engine, and returns the decisions.
+	Decide func(engine.Input) []engine.Decision
 	// RetryNameLookup schedules another hostname lookup for a blocked source after a temporary failure.
 	RetryNameLookup func(netip.Addr)
 }
@@ -225,16 +226,18 @@ func (c *Checker) renewLease() {
 	c.mu.Lock()
 	was := c.stats
 	c.stats.IPv4, c.stats.IPv6, c.stats.Why = v4, v6, why
-	var wrong []*lookupResult
+	var wrong []netip.Prefix
 	for _, a := range c.results {
-		if now.Before(a.blockExpiry) && !c.lists.IsStillValid(&a.finding) {
-			wrong = append(wrong, a)
-			a.blockExpiry, a.summary = time.Time{}, a.summary+"; block lifted because the list was suspended"
+		if now.Before(a.block.Until) && !c.lists.IsStillValid(&a.finding) {
+			wrong = append(wrong, a.block.Prefix)
+			a.block = block.Entry{}
+			a.summary += "; block lifted because the list was suspended"
 		}
 	}
 	c.mu.Unlock()
-	for _, a := range wrong {
-		c.liftBlock(a.finding.Source, now)
+	for _, p := range wrong {
+		c.opts.Decide(engine.InvalidListing(p))
+		c.StopHolding(sourceOf(p.Addr()))
 	}
 	on, wasOn := v4 || v6, was.IPv4 || was.IPv6
 	if on == wasOn && (on || was.Why != "") {
@@ -331,13 +334,8 @@ func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.
 func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 	start := time.Now()
 	result := &lookupResult{startedAt: start, finding: dnslist.Finding{Source: f.Source}}
-	if rule, ok := c.dnsAllowlist.Covers(f.Source); ok {
-		c.finishLookup(result, &c.stats.Spared, "allowlisted by "+rule)
-		return
-	}
-	isNeverBlocked := allowlist.IsNeverBlocked(c.opts.Table, c.opts.Config.SourceOf(f.Source))
-	if isNeverBlocked || c.opts.History.Standing(f.Source, start).HasAcceptedMail() {
-		c.finishLookup(result, &c.stats.Spared, "exempt from DNSBL blocks")
+	if !c.opts.Engine.CanBlockSYN(f.Source, start) {
+		c.finishLookup(result, &c.stats.Spared, exemptSummary)
 		return
 	}
 	until, nameUnresolved := f.Until.Add(-lookupDeadlineMargin), false
@@ -358,10 +356,7 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 	c.lists.CheckBeforeAccept(ctx, f.Source, until, points, func(found dnslist.Finding, listed bool) {
 		if listed && names != nil {
 			n := <-names
-			if rule, _ := c.dnsAllowlist.ObservePTRNames(f.Source, &n); rule != "" {
-				c.finishLookup(result, &c.stats.Spared, "allowlisted by "+rule)
-				return
-			}
+			c.dnsAllowlist.ObservePTRNames(f.Source, &n)
 			nameUnresolved = n.State == resolve.StateTemporary
 		}
 		now := time.Now()
@@ -375,53 +370,35 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 		case !listed:
 			c.finishLookup(result, &c.stats.Clean, "not listed, or below the threshold")
 		default:
-			if err := c.blockListedSource(result, now); err != nil {
-				c.finishLookup(result, &c.stats.Spared, err.Error())
-				return
-			}
-			if nameUnresolved { // a later lookup of the source's PTR name may match an allowlist entry and lift the block
-				c.opts.RetryNameLookup(f.Source)
-			}
-			c.finishLookup(result, &c.stats.Listed, found.Describe())
+			c.submitListing(result, nameUnresolved)
 		}
 	})
 }
 
-// blockListedSource blocks a source that the DNSBLs list. The block applies only to this node.
-func (c *Checker) blockListedSource(result *lookupResult, now time.Time) error {
+const exemptSummary = "exempt from DNSBL blocks"
+
+// submitListing lets the engine decide on a listed source, and completes its check.
+func (c *Checker) submitListing(result *lookupResult, nameUnresolved bool) {
 	f := &result.finding
-	e := block.Entry{Prefix: c.prefixToBlock(f.Source), Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now.Add(max(f.TTL, minBlockDuration)), Hits: 1}
-	res, err := c.opts.Table.ApplyLocal(e, now)
-	if err != nil {
-		return err
+	decisions := c.opts.Decide(engine.ListedSYN{Client: f.Source, TTL: max(f.TTL, minBlockDuration)})
+	if len(decisions) == 0 {
+		c.finishLookup(result, &c.stats.Spared, exemptSummary)
+		return
 	}
-	if res.Unenforced != "" {
-		return fmt.Errorf("cannot write the block to the eBPF filter: %s", res.Unenforced)
-	}
-	result.blockExpiry = e.Until
-	c.warnings.LogBlock(res.Entry, "pre-accept DNSBL lookup: "+f.Describe(), "", now)
-	return nil
-}
 
-// prefixToBlock returns the prefix to block for address a: the address itself for IPv4, or its network for IPv6. If
-// that network contains an address of this host or a gateway, it returns only the single address.
-func (c *Checker) prefixToBlock(a netip.Addr) netip.Prefix {
-	p := block.SourceOf(a, c.opts.Config.Block.IPv6Prefix)
-	if slices.ContainsFunc(c.opts.HostAddrs(), p.Contains) {
-		return netip.PrefixFrom(a, a.BitLen())
+	switch d := &decisions[0]; {
+	case d.Gate != nil:
+		c.finishLookup(result, &c.stats.Spared, "not blocked: "+d.Reason)
+	case d.Result.Unenforced != "":
+		c.finishLookup(result, &c.stats.Spared, "cannot write the block to the eBPF filter: "+d.Result.Unenforced)
+	default:
+		result.block = d.Result.Entry
+		c.warnings.LogBlock(result.block, "pre-accept DNSBL lookup: "+f.Describe(), "", time.Now())
+		if nameUnresolved { // a later lookup of the source's PTR name may match an allowlist entry and lift the block
+			c.opts.RetryNameLookup(f.Source)
+		}
+		c.finishLookup(result, &c.stats.Listed, f.Describe())
 	}
-	return p
-}
-
-// liftBlock ends a block that blockListedSource created. It ignores errors from the block table, which rejects the
-// change only if an unblock or a rule has already put the block out of effect.
-func (c *Checker) liftBlock(a netip.Addr, now time.Time) {
-	p := c.prefixToBlock(a)
-	res, err := c.opts.Table.ApplyLocal(block.Entry{Prefix: p, Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now, Hits: 1}, now)
-	if err == nil && res.Unenforced != "" {
-		c.log.Error("cannot lift a block caused by a suspended DNSBL", "client", a, "error", res.Unenforced)
-	}
-	c.StopHolding(sourceOf(a))
 }
 
 // finishLookup completes the check of one source. It instructs the BPF program to admit the source or, if it was
@@ -430,7 +407,7 @@ func (c *Checker) liftBlock(a netip.Addr, now time.Time) {
 func (c *Checker) finishLookup(result *lookupResult, count *uint64, summary string) {
 	result.summary = summary
 	what := c.shield.Release
-	if !result.blockExpiry.IsZero() {
+	if result.block.Prefix.IsValid() {
 		what = c.shield.Forget
 	}
 	err := what(result.finding.Source)
@@ -447,6 +424,10 @@ func (c *Checker) finishLookup(result *lookupResult, count *uint64, summary stri
 		result.summary += "; cannot update the eBPF filter: " + err.Error()
 	}
 	key := sourceOf(result.finding.Source)
+	address := netip.PrefixFrom(result.finding.Source, result.finding.Source.BitLen())
+	if result.block.Prefix == address || c.results[address] != nil {
+		key = address // the next lookup in its /64 must not replace the result
+	}
 	if _, known := c.results[key]; !known {
 		if len(c.resultKeys) < maxRetainedResults {
 			c.resultKeys = append(c.resultKeys, key)
@@ -476,7 +457,7 @@ func (c *Checker) Explain(p netip.Prefix) string {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	a := c.results[sourceOf(p.Addr())]
+	a := cmp.Or(c.results[p], c.results[sourceOf(p.Addr())])
 	if a == nil {
 		return ""
 	}
