@@ -3,7 +3,8 @@ package block
 import "time"
 
 // Merge adds an entry created by a peer and reports whether it was new. An entry older than the stored one changes
-// nothing. Merge returns an error for an invalid entry.
+// nothing. An operator's entry or a lift is not new either if its node has only renumbered it, as after a restart.
+// Merge returns an error for an invalid entry.
 func (t *Table) Merge(e Entry, now time.Time) (isNew bool, err error) {
 	t.MergeAll([]Entry{e}, now, func(_ int, n bool, e error) { isNew, err = n, e })
 	return isNew, err
@@ -34,10 +35,11 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(i int, isNew b
 	}
 	for i := range list {
 		e := &list[i]
+		isRenumbered := !e.Automatic() && t.store.hasInOtherEpoch(e)
 		if e.CanUnblock() {
 			refresh()
-			isNew, err := t.mergeUnblockingEntry(e, now)
-			done(i, isNew, err)
+			isStored, err := t.mergeUnblockingEntry(e, now)
+			done(i, isStored && !isRenumbered, err)
 			continue
 		}
 		n, err := t.store.merge(e, latest)
@@ -45,7 +47,7 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(i int, isNew b
 			t.store.queueForPersist(n)
 			changed = append(changed, t.records.at(n).key())
 		}
-		done(i, n != 0, err)
+		done(i, n != 0 && !isRenumbered, err)
 	}
 	refresh()
 	t.mergeScratch = changed
@@ -53,7 +55,7 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(i int, isNew b
 
 // mergeUnblockingEntry merges an entry that can lift blocks, and adds the number of lifted blocks to the counter of the
 // node that created it.
-func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isNew bool, err error) {
+func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isStored bool, err error) {
 	if lift := newRecord(e); lift.isObsoleteLift(ceilUnix32(now)) {
 		return false, nil // peers up to release 0.5.0 keep lifts forever
 	}

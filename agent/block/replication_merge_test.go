@@ -12,6 +12,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// A restarted node sends its entries again. Its old unblocks must not reset scores a second time.
+func TestRenumberedOrderIsStoredButNotNew(t *testing.T) {
+	p := mustPrefix("198.51.100.1")
+	for _, e := range []Entry{
+		{Kind: Clear, Prefix: p},
+		{Kind: Block, Prefix: p, Cause: Manual, Scope: ScopeAll},
+		{Kind: OriginClear, Target: "mx3"},
+	} {
+		table, _ := newTable(t)
+		e.Origin, e.Seq, e.Stamp, e.Since, e.Until = "mx2", 1, StampAt(t0), t0, t0.Add(time.Hour)
+
+		for i, want := range []bool{true, false} {
+			e.Epoch = uint64(5 + i)
+			if isNew, err := table.Merge(e, t0); err != nil || isNew != want {
+				t.Errorf("Merge(%v in epoch %d) = %t, %v; want %t", e.Kind, e.Epoch, isNew, err, want)
+			}
+		}
+		if !slices.ContainsFunc(table.Logs(), func(l LogInfo) bool { return l.Epoch == e.Epoch && l.Top == 1 }) {
+			t.Errorf("%v: the logs are %+v, want the entry in epoch %d", e.Kind, table.Logs(), e.Epoch)
+		}
+	}
+}
+
 // TestMergeAllMatchesRepeatedMerge compares the results, the Sink, the counts and the persisted entries.
 func TestMergeAllMatchesRepeatedMerge(t *testing.T) {
 	r := rand.New(rand.NewPCG(17, 7))

@@ -3,6 +3,7 @@ package block
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -98,6 +99,23 @@ func (l *entryStore) contains(e *Entry) bool {
 	as.futureDated = true
 	_, waits := l.records.find(k, as)
 	return ok || waits
+}
+
+// hasInOtherEpoch reports whether the store has the same entry as e, with the number of another epoch.
+func (l *entryStore) hasInOtherEpoch(e *Entry) bool {
+	by, ok := l.origins.find(e.Origin)
+	if !ok {
+		return false
+	}
+	isSame := func(stamp Stamp, log uint16) bool { return stamp == e.Stamp && l.origins.logs[log].epoch != e.Epoch }
+
+	if e.Kind == OriginClear {
+		return slices.ContainsFunc(l.originClears.list, func(c originClear) bool {
+			return l.originClears.authorOf(&c) == by && isSame(c.stamp, c.log)
+		})
+	}
+	i, ok := l.records.find(newPrefixKey(e.Prefix), entryRole(e, by))
+	return ok && isSame(l.records.at(i).stamp, l.records.at(i).log)
 }
 
 // isTooWide reports whether n is an automatic block that covers more than one host. Such blocks from peers are not
