@@ -101,14 +101,29 @@ func firstPrefixes(all *block.Prefixes, limit int) (list []netip.Prefix) {
 	return list
 }
 
-// KnownSendersIn returns the sources in list from which mail has been accepted.
+// KnownSendersIn returns the sources with mail credit that list covers, wholly or in part.
 func (s *Store) KnownSendersIn(list *block.Prefixes) (known block.Prefixes) {
 	if list.Len() == 0 {
 		return known
 	}
+
+	// Add cannot fail here, because it rejects only wide networks.
+	notCovered := map[netip.Prefix]bool{}
 	for source := range s.opts.History.WithAcceptedMail {
 		if list.Covers(source) {
-			_ = known.Add(source) // cannot fail: Add rejects only wide networks
+			_ = known.Add(source)
+		} else if !source.IsSingleIP() {
+			notCovered[source] = true
+		}
+	}
+	if len(notCovered) == 0 {
+		return known
+	}
+
+	for p := range list.Each { // a list may name single addresses of an IPv6 source
+		if source := s.opts.Config.SourceOf(p.Addr()); notCovered[source] {
+			_ = known.Add(source)
+			delete(notCovered, source)
 		}
 	}
 	return known
