@@ -48,6 +48,7 @@ type Options struct {
 	Warnings   *health.Warnings
 	Panics     *health.Panics
 	Shield     *bpf.Shield         // nil in dry-run mode
+	Sink       block.Sink          // for tests without a Shield; otherwise nil
 	OffMarker  *control.Marker     // non-nil if an operator switched filtering off before this start
 	Sockets    *fdstore.Sockets    // may be nil
 	Containers *containers.Tracker // may be nil
@@ -124,7 +125,7 @@ func NewBase(o Options) (*Base, error) {
 
 func (b *Base) loadState() error {
 	o := &b.opts
-	table := block.Options{Origin: o.Node, Unshared: !o.Config.Cluster.SharesBlocks()}
+	table := block.Options{Origin: o.Node, Sink: o.Sink, Unshared: !o.Config.Cluster.SharesBlocks()}
 	if o.Shield != nil {
 		table.Sink = datapath.Sink{Shield: o.Shield, Changed: b.blocksChanged}
 	}

@@ -1,0 +1,112 @@
+package modeltest
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// check compares all that an agent shows with its model.
+func (n *node) check() error {
+	errs := []error{n.checkList(), n.checkCounters(), n.checkAlerts()}
+	for _, a := range n.world.probes() {
+		errs = append(errs, n.checkAddress(a))
+	}
+
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("on %s: %w", n.model.name, err)
+	}
+	return nil
+}
+
+// checkAddress checks the filter and `why`.
+func (n *node) checkAddress(a netip.Addr) error {
+	got := n.filter.closedPorts(a)
+	want, mayBeOpen := n.model.closedPorts(single(a))
+	if got != want && !(mayBeOpen && got == noPorts) {
+		return fmt.Errorf("the filter closes %v to %v, want %v", got, a, want)
+	}
+
+	why, err := n.Server.Why(single(a))
+	if err != nil {
+		return err
+	}
+	if shown := portsOf(why.Decision.Scope); shown != got || why.Decision.Drop != (got != noPorts) {
+		return fmt.Errorf("why %v shows %v (drop: %t), but the filter closes %v", a, shown, why.Decision.Drop, got)
+	}
+
+	isDropped := got != noPorts && !n.model.isOff
+	if strings.Contains(why.Words, "is BLOCKED") != isDropped {
+		return fmt.Errorf("why %v answers %q; its packets are dropped: %t", a, why.Words, isDropped)
+	}
+	return nil
+}
+
+func describeBlock(origin string, p netip.Prefix, closed ports, until time.Time) string {
+	return fmt.Sprintf("%v on %v until %s by %s", p, closed, until.UTC().Format(time.DateTime), origin)
+}
+
+// checkList checks the blocks that `list` shows as effective.
+func (n *node) checkList() error {
+	var got, want []string
+	for _, row := range n.Server.List(block.Query{}).Entries {
+		if _, mayBeOpen := n.model.closedPorts(row.Prefix); row.Effective && !mayBeOpen {
+			got = append(got, describeBlock(row.Origin, row.Prefix, portsOf(row.Scope), row.Until))
+		}
+	}
+	for _, e := range n.model.entries {
+		closed, mayBeOpen := n.model.closedPorts(e.prefix)
+		if e.isBlock() && n.model.applies(e, e.prefix) && closed != noPorts && !mayBeOpen {
+			want = append(want, describeBlock(e.origin, e.prefix, e.ports, e.until))
+		}
+	}
+	return compare("list shows", got, want)
+}
+
+func (n *node) checkCounters() error {
+	var status control.Status
+	n.Driver.Status(&status, nil)
+
+	made := 0
+	for _, count := range status.Made {
+		made += int(count)
+	}
+	if made != n.model.blocksMade {
+		return fmt.Errorf("status counts %d blocks made, want %d", made, n.model.blocksMade)
+	}
+
+	if panics := n.Panics.Counts(); len(panics) > 0 {
+		return fmt.Errorf("the agent has recovered from panics: %v", panics)
+	}
+	return nil
+}
+
+// checkAlerts checks the alerts about blocked clients that have accepted mail or logins.
+func (n *node) checkAlerts() error {
+	var got, want []string
+	n.Alerts.Redact(func(text string) string { // visits the key of each alert
+		if client, ok := strings.CutPrefix(text, "sender "); ok {
+			got = append(got, client)
+		}
+		return text
+	})
+	for p := range n.model.alerts {
+		want = append(want, p.String())
+	}
+	return compare("there are alerts about", got, want)
+}
+
+func compare(what string, got, want []string) error {
+	slices.Sort(got)
+	slices.Sort(want)
+	if !slices.Equal(got, want) {
+		return fmt.Errorf("%s %q, want %q", what, got, want)
+	}
+	return nil
+}

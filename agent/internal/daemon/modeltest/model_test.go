@@ -1,0 +1,419 @@
+package modeltest
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// This file is the reference model. It follows the pages of the manual that its comments name, and uses no code of the
+// product.
+
+const day = 24 * time.Hour
+
+type ports int
+
+const (
+	noPorts ports = iota
+	port25
+	allPorts
+)
+
+func (p ports) String() string { return [...]string{"no ports", "port 25", "all ports"}[p] }
+
+type kind int
+
+const (
+	manualBlock kind = iota
+	scoredBlock
+	networkBlock // like scoredBlock, but not enforced by peers
+	listingBlock // from the pre-accept lookup; neither stored nor replicated
+	allow
+	allowRemoval
+	unblock
+	lift
+)
+
+// An entry is a block, or an order that affects blocks.
+type entry struct {
+	kind    kind
+	origin  string
+	prefix  netip.Prefix
+	ports   ports // the ports that a block closes, or those of the blocks that a lift ends
+	created time.Time
+	until   time.Time // expiry, or the end of an unblock's grace period; zero means never
+}
+
+func (e *entry) isAutomatic() bool {
+	return e.kind == scoredBlock || e.kind == networkBlock || e.kind == listingBlock
+}
+
+func (e *entry) isBlock() bool { return e.kind == manualBlock || e.isAutomatic() }
+
+func (e *entry) isLive() bool { return e.until.IsZero() || time.Now().Before(e.until) }
+
+// cancels reports whether e ends old for the addresses that both cover (replication.md).
+func (e *entry) cancels(old *entry) bool {
+	isNewer := e.created.After(old.created)
+	switch e.kind {
+	case unblock:
+		inGracePeriod := old.isAutomatic() && old.created.Before(e.until)
+		return old.isBlock() && (isNewer || inGracePeriod)
+	case lift:
+		isFromScoring := old.kind == scoredBlock || old.kind == networkBlock
+		return isNewer && isFromScoring && old.ports == e.ports
+	case allowRemoval:
+		return isNewer && old.kind == allow && old.prefix == e.prefix
+	}
+	return false
+}
+
+func covers(outer, inner netip.Prefix) bool {
+	return outer.Bits() <= inner.Bits() && outer.Contains(inner.Addr())
+}
+
+func single(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
+
+// sourceOf returns the client to which an address belongs (scoring.md).
+func sourceOf(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, min(a.BitLen(), 64)).Masked() }
+
+// A record is what a node has seen of a client or a network.
+type record struct {
+	messages, logins int
+	blocks           int       // since the last unblock
+	lastDictionary   time.Time // since the last unblock
+	hasFailedLogins  bool      // since the last unblock
+}
+
+// A feed is an external blocklist on one node.
+type feed struct {
+	listed  netip.Prefix
+	created time.Time
+	exempt  []netip.Prefix // clients that had mail credit when the list was loaded
+}
+
+// A model is the expected state of one node.
+type model struct {
+	name    string
+	entries []*entry
+	records map[netip.Prefix]*record
+
+	configured  map[netip.Prefix]bool // the allow key of the config
+	named       map[string]time.Time  // expiry of each DNS-based entry; zero means never
+	namedRanges map[string][]netip.Prefix
+	feed        *feed
+	isOff       bool
+
+	hasRejectedRecipient bool // since the agent started
+	blocksMade           int  // since the agent started
+	alerts               map[netip.Prefix]bool
+}
+
+func newModel(name string, namedRanges map[string][]netip.Prefix) *model {
+	return &model{
+		name:        name,
+		records:     map[netip.Prefix]*record{},
+		configured:  map[netip.Prefix]bool{},
+		named:       map[string]time.Time{},
+		namedRanges: namedRanges,
+		alerts:      map[netip.Prefix]bool{},
+	}
+}
+
+func (m *model) record(p netip.Prefix) *record {
+	if m.records[p] == nil {
+		m.records[p] = new(record)
+	}
+	return m.records[p]
+}
+
+func (m *model) isKnown(a netip.Addr) bool {
+	r := m.record(sourceOf(a))
+	return r.messages+r.logins > 0
+}
+
+// find returns the entries that cover p and for which matches is true.
+func (m *model) find(p netip.Prefix, matches func(*entry) bool) (found []*entry) {
+	for _, e := range m.entries {
+		if covers(e.prefix, p) && matches(e) {
+			found = append(found, e)
+		}
+	}
+	return found
+}
+
+func (m *model) has(p netip.Prefix, matches func(*entry) bool) bool {
+	return len(m.find(p, matches)) > 0
+}
+
+// applies reports whether a block or an allowlist entry is live and not canceled for p.
+func (m *model) applies(e *entry, p netip.Prefix) bool {
+	isIgnored := e.kind == networkBlock && e.origin != m.name
+	return e.isLive() && !isIgnored && !m.has(p, func(other *entry) bool { return other.cancels(e) })
+}
+
+// add makes an entry of this node or of its peer known.
+func (m *model) add(e *entry) {
+	if slices.Contains(m.entries, e) {
+		return
+	}
+
+	replaces := func(old *entry) bool {
+		isSame := old.origin == e.origin && old.prefix == e.prefix && old.kind == e.kind
+		return isSame && e.kind != unblock && e.kind != lift
+	}
+	m.entries = append(slices.DeleteFunc(m.entries, replaces), e)
+
+	if e.kind != unblock {
+		return
+	}
+	for p, r := range m.records {
+		if covers(e.prefix, p) || p == sourceOf(e.prefix.Addr()) {
+			*r = record{messages: r.messages, logins: r.logins}
+		}
+	}
+}
+
+func (m *model) create(e entry) {
+	e.origin = m.name
+	e.created = time.Now()
+	m.add(&e)
+}
+
+func (m *model) receiveFrom(peer *model) {
+	for _, e := range peer.entries {
+		if e.origin == peer.name && e.kind != listingBlock {
+			m.add(e)
+		}
+	}
+}
+
+func (m *model) restart() {
+	m.entries = slices.DeleteFunc(m.entries, func(e *entry) bool { return e.kind == listingBlock })
+	m.hasRejectedRecipient = false
+	m.blocksMade = 0
+}
+
+// isNeverBlocked reports whether not even an operator can block p (allowlist.md).
+func (m *model) isNeverBlocked(p netip.Prefix) bool {
+	for allowed := range m.configured {
+		if covers(allowed, p) {
+			return true
+		}
+	}
+	return p.Addr().IsPrivate()
+}
+
+// manualEntry returns the most specific, and then the newest, manual block or allowlist entry for p, or nil.
+func (m *model) manualEntry(p netip.Prefix) (best *entry) {
+	for _, e := range m.find(p, func(e *entry) bool { return e.kind == manualBlock || e.kind == allow }) {
+		if !m.applies(e, p) {
+			continue
+		}
+		if best == nil || e.prefix.Bits() > best.prefix.Bits() || e.prefix == best.prefix && e.created.After(best.created) {
+			best = e
+		}
+	}
+	return best
+}
+
+// isNamed reports whether one of the given DNS-based allowlist entries is in force and covers p.
+func (m *model) isNamed(p netip.Prefix, rules ...string) bool {
+	return slices.ContainsFunc(rules, func(rule string) bool {
+		until, exists := m.named[rule]
+		isLive := exists && (until.IsZero() || time.Now().Before(until))
+		return isLive && slices.ContainsFunc(m.namedRanges[rule], func(r netip.Prefix) bool { return covers(r, p) })
+	})
+}
+
+// automaticBlocks returns the automatic blocks that apply to p.
+func (m *model) automaticBlocks(p netip.Prefix) []*entry {
+	return m.find(p, func(e *entry) bool { return e.isAutomatic() && m.applies(e, p) })
+}
+
+// isInFeed reports whether the feed blocks p, unless p is allowlisted (feeds.md).
+func (m *model) isInFeed(p netip.Prefix) bool {
+	f := m.feed
+	if f == nil || !covers(f.listed, p) {
+		return false
+	}
+
+	hadCredit := slices.ContainsFunc(f.exempt, func(client netip.Prefix) bool { return covers(client, p) })
+	isUnblocked := m.has(p, func(e *entry) bool { return e.kind == unblock && e.created.After(f.created) })
+	return !hadCredit && !isUnblocked
+}
+
+// closedPorts returns the ports on which packets from p are dropped. A domain: entry exempts a client only once its PTR
+// name has been looked up, so mayBeOpen reports that no ports may be closed instead.
+func (m *model) closedPorts(p netip.Prefix) (closed ports, mayBeOpen bool) {
+	if m.isNeverBlocked(p) {
+		return noPorts, false
+	}
+	if e := m.manualEntry(p); e != nil {
+		return e.ports, false
+	}
+	if m.isNamed(p, spfRule, hostRule) {
+		return noPorts, false
+	}
+
+	if m.isInFeed(p) {
+		closed = port25
+	}
+	for _, e := range m.automaticBlocks(p) {
+		closed = max(closed, e.ports)
+	}
+	return closed, m.isNamed(p, domainRule)
+}
+
+// isExempt reports whether an address must cause no block (scoring.md, Exemptions).
+func (m *model) isExempt(a netip.Addr) bool {
+	p := single(a)
+	manual := m.manualEntry(p)
+	isAllowed := manual != nil && manual.kind == allow
+	inGracePeriod := m.has(p, func(e *entry) bool { return e.kind == unblock && e.isLive() })
+	return m.isNeverBlocked(p) || isAllowed || m.isNamed(p, spfRule, hostRule, domainRule) || inGracePeriod
+}
+
+// needsBlock reports whether an offence from an address calls for a new block of the given ports.
+func (m *model) needsBlock(a netip.Addr, wanted ports) bool {
+	closed, _ := m.closedPorts(single(a))
+	return closed < wanted && !m.isExempt(a)
+}
+
+// offend records enough offences of a client to reach the threshold (scoring.md, Block duration).
+func (m *model) offend(a netip.Addr, closes ports) {
+	r := m.record(sourceOf(a))
+	if closes == port25 {
+		r.lastDictionary = time.Now()
+		m.hasRejectedRecipient = true
+	} else {
+		r.hasFailedLogins = true
+	}
+	if !m.needsBlock(a, closes) {
+		return
+	}
+
+	b := entry{kind: scoredBlock, prefix: sourceOf(a), ports: closes}
+	if closed, _ := m.closedPorts(b.prefix); m.isKnown(a) || closed >= closes {
+		b.prefix = single(a) // the scenarios have too few addresses for a block of a shared /64
+	}
+	b.until = time.Now().Add(min(3*day<<r.blocks, 7*day))
+
+	if lifted := m.liftedBlock(b.prefix); lifted == nil || lifted.ports < closes {
+		r.blocks++
+	} else if lifted.until.Before(b.until) {
+		b.until = lifted.until // probation.md: the original block resumes
+	}
+	m.block(b, m.isKnown(a))
+}
+
+// block adds a block from scoring, which may extend one of the same prefix.
+func (m *model) block(b entry, isKnown bool) {
+	extended := m.find(b.prefix, func(e *entry) bool {
+		return e.kind == b.kind && e.origin == m.name && e.prefix == b.prefix && m.applies(e, e.prefix)
+	})
+	if len(extended) == 0 {
+		m.blocksMade++
+		if isKnown {
+			m.alerts[b.prefix] = true
+		}
+	}
+
+	for _, old := range extended {
+		b.ports = max(b.ports, old.ports)
+		if old.until.After(b.until) {
+			b.until = old.until
+		}
+	}
+	m.create(b)
+}
+
+// liftedBlock returns the longest block of p that would still apply without its lift, or nil.
+func (m *model) liftedBlock(p netip.Prefix) (longest *entry) {
+	for _, b := range m.find(p, (*entry).isLive) {
+		isLifted := m.has(p, func(e *entry) bool { return e.kind == lift && e.cancels(b) })
+		isUnblocked := m.has(p, func(e *entry) bool { return e.kind == unblock && e.cancels(b) })
+		if isLifted && !isUnblocked && (longest == nil || !b.until.Before(longest.until)) {
+			longest = b
+		}
+	}
+	return longest
+}
+
+// offendTogether records offences from enough addresses, such as attacker, to block their network (scoring.md, Network
+// blocks and IPv6). neighbor is the only other client in the network.
+func (m *model) offendTogether(network netip.Prefix, attacker, neighbor netip.Addr) {
+	m.hasRejectedRecipient = true
+	closed, _ := m.closedPorts(network)
+	if closed != noPorts || m.isExempt(attacker) || m.isKnown(neighbor) {
+		return
+	}
+
+	r := m.record(network)
+	until := time.Now().Add(min(6*time.Hour<<r.blocks, 7*day))
+	r.blocks++
+	m.block(entry{kind: networkBlock, prefix: network, ports: port25, until: until}, false)
+}
+
+// holdListedSYN records a listing from the pre-accept lookup (dnsbl.md).
+func (m *model) holdListedSYN(a netip.Addr, ttl time.Duration) {
+	if !m.isExempt(a) && m.record(sourceOf(a)).messages == 0 {
+		m.create(entry{kind: listingBlock, prefix: single(a), ports: port25, until: time.Now().Add(ttl)})
+	}
+}
+
+func (m *model) setFeed(listed netip.Prefix) {
+	if m.feed == nil {
+		m.feed = &feed{created: time.Now()}
+	}
+	m.feed.listed = listed
+
+	m.feed.exempt = nil
+	for client, r := range m.records {
+		if r.messages > 0 {
+			m.feed.exempt = append(m.feed.exempt, client)
+		}
+	}
+}
+
+// trial returns the lift that a blocked address earns in a trial, or nil if it gets none (probation.md).
+func (m *model) trial(a netip.Addr) *entry {
+	p := single(a)
+	closed, _ := m.closedPorts(p)
+
+	var by *entry
+	for _, e := range m.automaticBlocks(p) {
+		switch {
+		case e.ports != closed:
+		case e.kind == listingBlock:
+			return nil
+		case by == nil || e.until.After(by.until):
+			by = e
+		case e.until.Equal(by.until) && e.prefix.Bits() < by.prefix.Bits():
+			by = e
+		}
+	}
+	if by == nil || closed == port25 && m.isInFeed(p) {
+		return nil
+	}
+
+	client := sourceOf(a)
+	if by.prefix == p {
+		client = p
+	}
+	for _, e := range m.entries {
+		overlap := client
+		if covers(client, e.prefix) {
+			overlap = e.prefix
+		}
+		if e.kind == manualBlock && e.prefix.Overlaps(client) && m.applies(e, overlap) {
+			return nil
+		}
+	}
+
+	mayBeBackupMX := by.origin != m.name && closed == port25 && !m.hasRejectedRecipient
+	if mayBeBackupMX {
+		return nil
+	}
+	return &entry{kind: lift, prefix: client, ports: closed}
+}

@@ -1,0 +1,147 @@
+// Package modeltest tests the features of the agent in combination. It runs random sequences of offences, commands and
+// failures on two agents, and compares the agents with a reference model after each step.
+//
+//	model_test.go     the model
+//	steps_test.go     the steps of a sequence
+//	check_test.go     the comparison
+//	scenario_test.go  the addresses and their DNS records
+//	node_test.go      an agent with a simulated kernel and network
+package modeltest
+
+import (
+	"cmp"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/mxshield/mxshield/scripts/seeds"
+	"github.com/mxshield/mxshield/scripts/testenv"
+)
+
+func TestMain(m *testing.M) {
+	seeds.ForRapid()
+	_ = flag.Set("rapid.shrinktime", "1ms") // see shorten
+	if testenv.Long.IsMet() {
+		_ = flag.Set("rapid.checks", "10000")
+	}
+	os.Exit(m.Run())
+}
+
+func TestAgentsAgreeWithModel(t *testing.T) {
+	// Each command waits for its write to the disk.
+	if dir, err := os.MkdirTemp("/dev/shm", "mxshield-model-"); err == nil {
+		defer os.RemoveAll(dir)
+		t.Setenv("TMPDIR", dir)
+	}
+
+	rapid.Check(t, func(rt *rapid.T) {
+		s := rapid.SampledFrom(scenarios).Draw(rt, "scenario")
+		steps := drawSteps(rt, s)
+
+		if err := run(t, s, steps); err != nil {
+			rt.Fatal(shorten(t, s, steps, err))
+		}
+	})
+}
+
+func run(t *testing.T, s *scenario, steps []step) (err error) {
+	synctest.Test(t, func(t *testing.T) { err = newWorld(t, s).run(steps) })
+	return err
+}
+
+// shorten omits the steps that a failure does not need, and returns the resulting failure. rapid cannot do that below
+// the minimum length of a sequence.
+func shorten(t *testing.T, s *scenario, steps []step, failure error) error {
+	for i := len(steps) - 1; i >= 0; i-- {
+		fewer := slices.Concat(steps[:i], steps[i+1:])
+		if err := run(t, s, fewer); err != nil {
+			steps, failure = fewer, err
+		}
+	}
+	return failure
+}
+
+// A world is a cluster of two nodes.
+type world struct {
+	*scenario
+	t             *testing.T
+	nodes         [2]*node
+	isPartitioned bool
+	names         int // number of names and queue IDs used
+	usedAttackers int
+}
+
+func newWorld(t *testing.T, s *scenario) *world {
+	time.Sleep(time.Until(time.Date(2027, 1, 4, 9, 0, 0, 0, time.UTC)))
+
+	w := &world{scenario: s, t: t}
+	for i := range w.nodes {
+		m := newModel(fmt.Sprintf("mx%d", i+1), s.namedRanges())
+		w.nodes[i] = &node{model: m, world: w, dir: t.TempDir(), filter: filter{}}
+		w.nodes[i].start()
+	}
+	w.nodes[0].peer = w.nodes[1]
+	w.nodes[1].peer = w.nodes[0]
+
+	w.sleep(3 * day) // a new installation blocks no networks
+	return w
+}
+
+// maxAge ends a sequence before the agents can forget accepted mail and logins, which the model never does.
+const maxAge = 9 * day
+
+func (w *world) run(steps []step) error {
+	start := time.Now()
+	var history strings.Builder
+	for _, s := range steps {
+		if time.Since(start) > maxAge {
+			break
+		}
+		fmt.Fprintf(&history, "\n%s %v", time.Now().Format(time.DateTime), s)
+
+		err := s.action.run(w.nodes[s.node], s)
+		w.replicate()
+		if err := cmp.Or(err, errors.Join(w.nodes[0].check(), w.nodes[1].check())); err != nil {
+			return fmt.Errorf("%w\nafter these steps with %v:%s", err, w.scenario, &history)
+		}
+	}
+	return nil
+}
+
+func (w *world) sleep(d time.Duration) {
+	time.Sleep(d)
+	for _, n := range w.nodes {
+		n.maintain()
+		n.History.Expire(time.Now())
+	}
+}
+
+// replicate lets a few seconds pass, which suffice for connected nodes to exchange all entries.
+func (w *world) replicate() {
+	const tick = 250 * time.Millisecond
+	first, second := w.nodes[0], w.nodes[1]
+	for range 7 * time.Second / tick {
+		for _, n := range w.nodes {
+			n.replica.Flush(time.Now())
+			n.replica.Tick(time.Now())
+		}
+		for first.receive() || second.receive() {
+		}
+		time.Sleep(tick)
+	}
+
+	first.maintain()
+	second.maintain()
+	if !w.isPartitioned {
+		first.model.receiveFrom(second.model)
+		second.model.receiveFrom(first.model)
+	}
+}

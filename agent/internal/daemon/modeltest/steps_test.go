@@ -1,0 +1,346 @@
+package modeltest
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// A step is an action with its arguments, of which the action uses those that it needs.
+type step struct {
+	action   action
+	node     int
+	client   netip.Addr
+	prefix   netip.Prefix
+	rule     string
+	duration time.Duration // 0 means forever, or no grace period
+}
+
+// An action changes an agent and its model alike. It does nothing if the manual does not predict the result.
+type action struct {
+	name   string
+	weight int
+	run    func(*node, step) error
+}
+
+var actions = []action{
+	{"dictionary attack", 4, (*node).attackRecipients},
+	{"brute force", 3, (*node).attackLogins},
+	{"mail", 2, (*node).acceptMail},
+	{"login", 1, (*node).acceptLogin},
+	{"trial", 3, (*node).passTrial},
+	{"listed SYN", 1, (*node).holdListedSYN},
+	{"block", 1, (*node).block},
+	{"unblock", 2, (*node).unblock},
+	{"allow add", 2, (*node).allow},
+	{"allow remove", 1, (*node).disallow},
+	{"toggle DNS-based entry", 2, (*node).toggleName},
+	{"toggle config entry", 1, (*node).toggleConfigured},
+	{"feed set", 2, (*node).setFeed},
+	{"feed remove", 1, (*node).removeFeed},
+	{"toggle off", 1, (*node).toggleOff},
+	{"wait", 2, (*node).wait},
+	{"restart", 2, (*node).restart},
+	{"toggle partition", 2, (*node).togglePartition},
+}
+
+func (s step) String() string {
+	return fmt.Sprintf("mx%d: %s (%v, %v, %s, %v)", s.node+1, s.action.name, s.client, s.prefix, s.rule, s.duration)
+}
+
+func drawSteps(t *rapid.T, s *scenario) []step {
+	// A sequence with few kinds of steps is more likely to repeat and combine them.
+	var weighted []action
+	for i, a := range actions {
+		if i == 0 || rapid.Bool().Draw(t, "uses "+a.name) {
+			weighted = append(weighted, slices.Repeat([]action{a}, a.weight)...)
+		}
+	}
+	// rapid prefers small numbers, and the remainder evens that out.
+	const spread = 1 << 20
+
+	one := rapid.Custom(func(t *rapid.T) step {
+		return step{
+			action:   weighted[rapid.IntRange(0, spread).Draw(t, "action")*101%len(weighted)],
+			node:     rapid.IntRange(0, 1).Draw(t, "node"),
+			client:   rapid.SampledFrom(s.clients).Draw(t, "client"),
+			prefix:   rapid.SampledFrom(s.prefixes).Draw(t, "prefix"),
+			rule:     rapid.SampledFrom([]string{spfRule, hostRule, domainRule}).Draw(t, "rule"),
+			duration: rapid.SampledFrom([]time.Duration{0, time.Hour, 13 * time.Hour, 4 * day}).Draw(t, "duration"),
+		}
+	})
+	return rapid.SliceOfN(one, 20, 30).Draw(t, "steps")
+}
+
+func (s step) until() time.Time {
+	if s.duration == 0 {
+		return time.Time{}
+	}
+	return time.Now().Add(s.duration)
+}
+
+// newName returns a recipient or login name that has not been used before.
+func (w *world) newName() string {
+	w.names++
+	return fmt.Sprintf("name%d@example.org", w.names)
+}
+
+func (w *world) logUnknownRecipients(log *agenttest.MailLog, client netip.Addr, count int) {
+	for range count {
+		log.Printf(time.Now(), "smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s>: Recipient address rejected: "+
+			"User unknown in virtual mailbox table; from=<s@example.com> to=<%[2]s> proto=ESMTP helo=<h>", client, w.newName())
+	}
+}
+
+// The model keeps no scores. An attack therefore has enough offences to use up any credit, and takes place only if the
+// client's other score is certain to be low.
+
+func (n *node) attackRecipients(s step) error {
+	if n.world.network.IsValid() {
+		return n.attackFromNetwork()
+	}
+	r := n.model.record(sourceOf(s.client))
+	if r.hasFailedLogins {
+		return nil
+	}
+
+	var log agenttest.MailLog
+	n.world.logUnknownRecipients(&log, s.client, 22+3*r.messages)
+	n.process(&log)
+	n.model.offend(s.client, port25)
+	return nil
+}
+
+func (n *node) attackLogins(s step) error {
+	r := n.model.record(sourceOf(s.client))
+	if n.world.network.IsValid() || time.Since(r.lastDictionary) < 12*time.Hour {
+		return nil
+	}
+
+	var log agenttest.MailLog
+	for range 15 + 2*r.logins {
+		log.FailedLogin(time.Now(), n.world.newName(), s.client.String())
+	}
+	n.process(&log)
+	n.model.offend(s.client, allPorts)
+	return nil
+}
+
+func (n *node) attackFromNetwork() error {
+	const clients, maxClients = 15, 127
+	w := n.world
+	if closed, _ := n.model.closedPorts(w.attackers); closed != noPorts || w.usedAttackers+clients > maxClients {
+		return nil
+	}
+	w.sleep(11 * time.Minute) // a network is checked at most every ten minutes
+
+	var log agenttest.MailLog
+	for range clients {
+		w.usedAttackers++
+		w.logUnknownRecipients(&log, w.attacker(w.usedAttackers), 3)
+	}
+	n.process(&log)
+	n.model.offendTogether(w.network, w.attacker(w.usedAttackers), w.clients[0])
+	return nil
+}
+
+// logSuccess logs an accepted message for port25, or a login for allPorts.
+func (n *node) logSuccess(client netip.Addr, on ports) {
+	var log agenttest.MailLog
+	if on == allPorts {
+		log.Login(time.Now(), "anna@example.org", client.String())
+	} else {
+		n.world.names++
+		id := fmt.Sprintf("4AB%07d", n.world.names)
+		log.Printf(time.Now(), "smtpd[7]: %s: client=unknown[%s]", id, client)
+		log.Printf(time.Now(), "qmgr[8]: %s: from=<s@example.com>, size=2000, nrcpt=1 (queue active)", id)
+	}
+	n.process(&log)
+}
+
+func (n *node) canConnect(client netip.Addr, to ports) bool {
+	closed, _ := n.model.closedPorts(single(client))
+	return closed < to || n.model.isOff
+}
+
+func (n *node) acceptMail(s step) error {
+	const maxMessages = 5 // far from what makes a major sender
+	if r := n.model.record(sourceOf(s.client)); n.canConnect(s.client, port25) && r.messages < maxMessages {
+		n.logSuccess(s.client, port25)
+		r.messages++
+	}
+	return nil
+}
+
+func (n *node) acceptLogin(s step) error {
+	if n.canConnect(s.client, allPorts) {
+		n.logSuccess(s.client, allPorts)
+		n.model.record(sourceOf(s.client)).logins++
+	}
+	return nil
+}
+
+// passTrial lets a blocked client connect when its trial is due. If it is admitted, it delivers a message or logs in.
+func (n *node) passTrial(s step) error {
+	if p, ok := n.Engine.ProbationOf(s.client, time.Now()); ok && p.Next.Before(p.Until) {
+		n.world.sleep(max(0, time.Until(p.Next)).Round(time.Second) + time.Second)
+	}
+	closed, mayBeOpen := n.model.closedPorts(single(s.client))
+	if closed == noPorts || mayBeOpen || n.model.isOff {
+		return nil
+	}
+
+	c := trials.Connection{Peer: netip.AddrPortFrom(s.client, 40000), Port: 25, Service: maillog.ServiceMX}
+	if closed == allPorts {
+		c.Port, c.Service = 587, maillog.ServiceSubmission
+	}
+	var effects engine.Effects
+	n.Engine.Step(&engine.Clock{Now: time.Now()}, engine.Attempt{Connection: c, IsOpen: true}, &effects)
+	isAdmitted := slices.ContainsFunc(effects.Trials.Grants, func(g trials.Grant) bool { return g.Duration > 0 })
+
+	earned := n.model.trial(s.client)
+	if isAdmitted != (earned != nil) {
+		return fmt.Errorf("%v gets a trial: %t, want %t", s.client, isAdmitted, earned != nil)
+	}
+	if !isAdmitted {
+		return nil
+	}
+
+	n.logSuccess(s.client, closed)
+	n.Driver.Submit(engine.ConnectionsEnded{c})
+	n.model.create(*earned)
+	if closed == allPorts {
+		n.model.record(sourceOf(s.client)).logins++
+	}
+
+	n.world.replicate()
+	n.world.sleep(time.Hour) // until the trial is over
+	return nil
+}
+
+func (n *node) holdListedSYN(s step) error {
+	closed, _ := n.model.closedPorts(single(s.client))
+	if closed != noPorts || n.model.isOff {
+		return nil
+	}
+
+	ttl := cmp.Or(s.duration, time.Hour)
+	names := n.Resolver.FCrDNS(n.world.t.Context(), s.client)
+	n.DNSAllowlist.ObservePTRNames(s.client, &names)
+	n.Driver.Decide(engine.ListedSYN{Client: s.client, TTL: ttl})
+	n.model.holdListedSYN(s.client, ttl)
+	return nil
+}
+
+func (n *node) block(s step) error {
+	_, err := n.Server.Block("root", s.prefix, s.duration, s.duration == 0, "")
+	if !n.model.isNeverBlocked(s.prefix) {
+		n.model.create(entry{kind: manualBlock, prefix: s.prefix, ports: allPorts, until: s.until()})
+		return err
+	}
+
+	if err == nil {
+		return fmt.Errorf("blocking %v succeeded, want an error because of the config", s.prefix)
+	}
+	return nil
+}
+
+func (n *node) unblock(s step) error {
+	_, err := n.Server.Unblock("root", []netip.Prefix{s.prefix}, s.duration, "")
+	n.model.create(entry{kind: unblock, prefix: s.prefix, until: time.Now().Add(s.duration)})
+	return err
+}
+
+func (n *node) allow(s step) error {
+	_, err := n.Server.Allow("root", s.prefix, s.duration, s.duration == 0, "")
+	n.model.create(entry{kind: allow, prefix: s.prefix, until: s.until()})
+	return err
+}
+
+func (n *node) disallow(step) error {
+	for _, e := range n.model.entries {
+		if e.kind == allow && n.model.applies(e, e.prefix) && !n.model.configured[e.prefix] {
+			_, err := n.Server.Disallow("root", e.prefix)
+			n.model.create(entry{kind: allowRemoval, prefix: e.prefix})
+			return err
+		}
+	}
+	return nil
+}
+
+func (n *node) toggleName(s step) error {
+	if _, exists := n.model.named[s.rule]; exists {
+		delete(n.model.named, s.rule)
+		_, err := n.Server.DisallowName("root", s.rule)
+		return err
+	}
+
+	n.model.named[s.rule] = s.until()
+	_, err := n.Server.AllowName(n.world.t.Context(), "root", s.rule, s.duration, s.duration == 0, "")
+	return err
+}
+
+func (n *node) toggleConfigured(s step) error {
+	if n.model.configured[s.prefix] {
+		delete(n.model.configured, s.prefix)
+	} else {
+		n.model.configured[s.prefix] = true
+	}
+
+	n.AllowlistRules.Configure(n.configuredAllows())
+	n.RulesChanged.Notify()
+	return nil
+}
+
+func (n *node) setFeed(s step) error {
+	var list block.Prefixes
+	must(n.world.t, list.Add(s.prefix))
+	_, err := n.Feeds.SetFeed("root", control.FeedRequest{Name: "feed"}, list)
+	n.model.setFeed(s.prefix)
+	return err
+}
+
+func (n *node) removeFeed(step) error {
+	if n.model.feed == nil {
+		return nil
+	}
+	n.model.feed = nil
+	return n.Feeds.RemoveFeed("root", "feed")
+}
+
+func (n *node) toggleOff(step) (err error) {
+	n.model.isOff = !n.model.isOff
+	if n.model.isOff {
+		_, err = n.Server.Off("root", "")
+	} else {
+		_, err = n.Server.On("root")
+	}
+	return err
+}
+
+func (n *node) wait(s step) error {
+	n.world.sleep(cmp.Or(s.duration, 20*time.Minute))
+	return nil
+}
+
+func (n *node) restart(step) error {
+	n.start()
+	n.model.restart()
+	return nil
+}
+
+func (n *node) togglePartition(step) error {
+	n.world.isPartitioned = !n.world.isPartitioned
+	return nil
+}
