@@ -189,8 +189,15 @@ func splitScalar(n ast.Node) (list []ast.Node) {
 	if at.Type != token.StringType || !strings.ContainsAny(at.Value, ", ") {
 		return []ast.Node{n}
 	}
+
+	text := strings.TrimLeft(at.Origin, " \t\n") // at.Value has its newlines folded into spaces
 	line := at.Position.Line
-	for l := range strings.Lines(strings.TrimLeft(at.Origin, " \t\n")) { // at.Value has its newlines folded into spaces
+	if at.Prev != nil && at.Prev.Type == token.MappingValueType {
+		// The library may give the position of the last line if a line starts with a hyphen.
+		line = at.Prev.Position.Line + strings.Count(strings.TrimSuffix(at.Origin, text), "\n")
+	}
+
+	for l := range strings.Lines(text) {
 		for v := range strings.SplitSeq(l, ",") {
 			if v = strings.TrimSpace(v); v == "" {
 				continue

@@ -177,6 +177,21 @@ func TestRandomYAMLYieldsConfigOrError(t *testing.T) {
 	}
 }
 
+func TestErrorInListOfSeveralLinesNamesItsLine(t *testing.T) {
+	for src, want := range map[string]int{
+		"allow: 192.0.2.1\n  -192.0.2.2\n":              2,
+		"allow: 192.0.2.1\n  -192.0.2.2\n  192.0.2.3":   2,
+		"allow:\n\n  192.0.2.1\n  - 192.0.2.2\n":        4,
+		"allow:\n  192.0.2.1\n  bad\n\ndry_run: true\n": 3,
+	} {
+		_, err := Parse("f", []byte(src))
+		var got *Error
+		if !errors.As(err, &got) || got.Line != want {
+			t.Errorf("Parse(%q) = %v, want an error in line %d", src, err, want)
+		}
+	}
+}
+
 // checkParseInvariants verifies the properties that Parse must satisfy for any input.
 func checkParseInvariants(t *testing.T, src []byte) {
 	t.Helper()
