@@ -48,6 +48,14 @@ type senderCursor struct {
 
 func (c *senderCursor) isDone() bool { return c.fetchedAll && len(c.unsent) == 0 }
 
+// addRecipient starts the transfer to a member that has sent a hello, which shows that it knows this node. A member that
+// has just joined may not, and would discard the first messages.
+func (s *knownSenderSync) addRecipient(member string, now time.Time) {
+	if s.cursors[member] == nil {
+		s.cursors[member] = &senderCursor{startedAt: now}
+	}
+}
+
 // sendKnownSenders sends the next part of this host's known senders to the member that has waited longest.
 func (n *Node) sendKnownSenders(recipients memberList, now time.Time) {
 	x := &n.knownSenders
@@ -59,8 +67,7 @@ func (n *Node) sendKnownSenders(recipients memberList, now time.Time) {
 	for _, m := range recipients {
 		t := x.cursors[m]
 		if t == nil {
-			t = &senderCursor{startedAt: now}
-			x.cursors[m] = t
+			continue
 		}
 		if t.isDone() && now.Sub(t.startedAt).Abs() >= knownSendersResendInterval {
 			*t = senderCursor{startedAt: now, lastSent: t.lastSent}

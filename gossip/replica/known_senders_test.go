@@ -98,6 +98,22 @@ func TestKnownSendersAreReplicated(t *testing.T) {
 	}
 }
 
+// Two nodes do not learn of each other at the same moment, and a node discards the messages of an unknown one.
+func TestKnownSendersWaitUntilPeerKnowsThisNode(t *testing.T) {
+	w := newSimCluster(1, 2)
+	w.hosts[0].setKnownSenders(10)
+
+	w.net.lossRate = 1
+	w.startAll()
+	w.run(3 * time.Second)
+	w.net.lossRate = 0
+	w.run(10 * time.Second)
+
+	if n := w.hosts[1].countMissingSenders(w.hosts[0]); n > 0 {
+		t.Errorf("mx2 lacks %d known senders, want 0", n)
+	}
+}
+
 // Members that do not support the exchange of known senders must not slow it down for those that do.
 func TestOldPeersDoNotDelayKnownSenders(t *testing.T) {
 	w := newSimCluster(1, 12)

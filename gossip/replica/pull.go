@@ -225,6 +225,7 @@ func (n *Node) onHello(from string, r *reader, now time.Time) error {
 	if r.failed {
 		return malformedError(kindHello)
 	}
+	n.knownSenders.addRecipient(from, now)
 	n.clock.recordPeerClock(from, at, now)
 	if list := n.digestEntries(n.msgFromV3); hashDigest(list) != hash {
 		n.queueMessage(from, n.encodeDigest(list, digestWantsReply, now))
