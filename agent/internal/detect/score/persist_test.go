@@ -66,6 +66,18 @@ func (x *server) restart(t testing.TB) {
 	x.Scorer = m.load(t, x.cfg)
 }
 
+func TestMessageCountOfZeroSurvivesRestart(t *testing.T) {
+	x := newServer()
+	source := netip.MustParseAddr("198.51.100.7")
+	x.Observe(&maillog.Event{Kind: maillog.Delivered, Source: source, Time: x.now, Count: 1}, x.now)
+	x.CountMessage(&maillog.Event{Source: source, RevokesDelivery: true, Submission: true}) // leaves the credit
+	x.restart(t)
+
+	if status, _ := x.Lookup(source, x.now); status.Evidence.Accepted != 0 {
+		t.Errorf("after a restart, the evidence shows %d accepted messages, want 0", status.Evidence.Accepted)
+	}
+}
+
 // randomEvent returns a random event from one of a few sources, dated at or shortly before now.
 func randomEvent(rnd *rand.Rand, now time.Time) maillog.Event {
 	pick := func(n ...int) int { return n[rnd.IntN(len(n))] }
