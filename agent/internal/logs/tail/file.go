@@ -54,8 +54,8 @@ type FileOptions struct {
 // Lines are read twice
 //   - if an edit removes or changes both the first line and the last eight lines read, in a log without timestamps;
 //   - if the agent stops, or the editor pauses for Linger, while the file is being overwritten with a copy;
-//   - if an old file is moved back after the agent has closed it and restarted;
-//   - if a closed old file is appended to or copied, and the newer file is missing at the next start.
+//   - if an old file is moved back, and the agent restarts after it has closed that file or a newer one;
+//   - if a closed old file is appended to or copied, and the newer file is missing or emptied at the next start.
 type File struct {
 	path   string
 	opts   FileOptions

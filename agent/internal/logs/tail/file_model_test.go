@@ -157,6 +157,7 @@ type logModel struct {
 	checkpoint       []byte
 	unordered        bool
 	movedBack        *modelFile // file that was moved back since the last commit
+	wasMovedBack     bool       // any file has been moved back
 	committed        []string   // lines that have been committed
 	uncommitted      []Batch    // batches delivered but not yet committed
 }
@@ -614,6 +615,7 @@ func (w *logModel) recordMoveBack(f *modelFile) {
 		o.closed = true
 	}
 	w.movedBack = f
+	w.wasMovedBack = true
 	if f.partial != nil { // the reader may close f before it notices the move
 		f.partial.allowLoss("moved back when it was to be given up")
 		w.allowedFragments[f.partial.text[:f.partialLen]]++
@@ -794,23 +796,20 @@ func (w *logModel) start() error {
 	return w.step()
 }
 
-// allowRereads models an exception documented at File. If the last file of the checkpoint is missing, older files are
-// read again if they were appended to after being closed, or were copied at the time of the checkpoint.
+// allowRereads models two exceptions documented at File. Closed files and copies may be read again if the newest file is
+// missing, or if an older file was moved back.
 func (w *logModel) allowRereads() {
 	m, err := decodeCheckpoint(w.checkpoint)
-	if err != nil || len(m.Files) == 0 {
+	if err != nil {
 		return
 	}
-	for _, f := range w.files {
-		if !w.isReachable(f) {
-			continue
-		}
-		if s, err := newOpenFile(filepath.Join(w.dir, f.name)); err == nil {
-			is := s.hasPosition(m.Files[len(m.Files)-1])
-			s.close()
-			if is {
-				return
-			}
+	if len(m.Files) > 0 && w.hasFileWith(m.Files[len(m.Files)-1]) && !w.wasMovedBack {
+		return
+	}
+
+	for text := range w.allowedFragments {
+		if w.lines[text] == nil { // a copy may end in the middle of a line
+			w.allowedFragments[text]++
 		}
 	}
 	for _, f := range w.files {
@@ -820,6 +819,20 @@ func (w *logModel) allowRereads() {
 			}
 		}
 	}
+}
+
+func (w *logModel) hasFileWith(p position) bool {
+	return slices.ContainsFunc(w.files, func(f *modelFile) bool {
+		if !w.isReachable(f) {
+			return false
+		}
+		s, err := newOpenFile(filepath.Join(w.dir, f.name))
+		if err != nil {
+			return false
+		}
+		defer s.close()
+		return s.hasPosition(p)
+	})
 }
 
 func (w *logModel) step() error {

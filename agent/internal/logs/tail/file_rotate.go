@@ -119,8 +119,8 @@ func changedSince(t time.Time) func(rotatedFile) bool {
 }
 
 // clockTick is how far file timestamps can lag behind the system clock, because the kernel updates the time that it
-// uses for them only once per timer tick.
-const clockTick = 10 * time.Millisecond
+// uses for them only once per timer tick. On a busy virtual machine, a tick can be late.
+const clockTick = 100 * time.Millisecond
 
 // changedAt returns when the file was last written. For an empty file, which may still receive its first line, it
 // returns the time of the last rename.
