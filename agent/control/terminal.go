@@ -1,11 +1,13 @@
 package control
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"unicode"
 	"unicode/utf8"
 )
@@ -66,11 +68,34 @@ type terminalWriter struct {
 	mu          sync.Mutex // serializes writes, as many goroutines write to the agent's log
 	w           io.Writer
 	partialRune []byte // incomplete UTF-8 sequence, to be continued by the next Write
+	firstErr    error
+}
+
+// OutputError returns the first error in writing to w, which must come from [NewTerminalWriter]. A program checks it
+// before it exits, so that its commands need not check every write. A pipe that its reader has closed is no error.
+func OutputError(w io.Writer) error {
+	tw := w.(*terminalWriter)
+	tw.mu.Lock()
+	defer tw.mu.Unlock()
+
+	if tw.firstErr == nil || errors.Is(tw.firstErr, syscall.EPIPE) {
+		return nil
+	}
+	return fmt.Errorf("cannot write the output: %w", tw.firstErr)
 }
 
 func (tw *terminalWriter) Write(b []byte) (int, error) {
 	tw.mu.Lock()
 	defer tw.mu.Unlock()
+
+	n, err := tw.writeLocked(b)
+	if tw.firstErr == nil {
+		tw.firstErr = err
+	}
+	return n, err
+}
+
+func (tw *terminalWriter) writeLocked(b []byte) (int, error) {
 	if len(tw.partialRune) == 0 && !slices.ContainsFunc(b, func(c byte) bool { return (c < ' ' || c > '~') && c != '\n' && c != '\t' }) {
 		return tw.w.Write(b) // fast path for plain ASCII, such as the bulk output of a log replay
 	}

@@ -35,8 +35,12 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	}
 	err := app.RunContext(ctx, operations.rewriteArgs(moveGlobalFlagsFirst(args)))
 	if err == nil {
+		err = control.OutputError(stdout)
+	}
+	if err == nil {
 		return exitOK
 	}
+
 	control.PrintError(stderr, err)
 	var usage cmdline.UsageError
 	var conf *config.Error

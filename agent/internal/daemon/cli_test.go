@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"bytes"
+	"os"
 	"strings"
 	"testing"
 )
@@ -30,5 +31,18 @@ func TestGlobalFlagsMayFollowSubcommand(t *testing.T) {
 		if got := strings.Join(moveGlobalFlagsFirst(strings.Fields(in)), " "); got != want {
 			t.Errorf("%q: %q, want %q", in, got, want)
 		}
+	}
+}
+
+func TestLostOutputIsFailure(t *testing.T) {
+	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer full.Close()
+
+	var stderr bytes.Buffer
+	if code := run(t.Context(), []string{"mxshield-agent", "--version"}, full, &stderr); code != exitFailed {
+		t.Errorf("exit code %d with %q, want %d", code, &stderr, exitFailed)
 	}
 }

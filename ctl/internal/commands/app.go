@@ -64,23 +64,22 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		err = app.RunContext(ctx, ordered)
 	}
 	defer c.closeFallback()
-	var health healthExitError
-	switch {
-	case err == nil:
-		return exitOK
-	case errors.As(err, &health):
-		return int(health)
-	case errors.Is(err, errBlocked):
-		return exitBlocked
-	case errors.Is(err, errUnknownSenderName):
-		return exitUsage
+
+	code, isResult := resultCode(err)
+	isHealthCheck := errors.As(err, new(healthExitError)) || slices.Contains(args, "status") && slices.Contains(args, "--check")
+	if isResult {
+		err = control.OutputError(c.out)
 	}
+	if err == nil {
+		return code
+	}
+
 	control.PrintError(stderr, err)
 	var usage usageError
 	switch {
 	// Monitoring systems interpret exit code 2 (exitUsage) as CRITICAL, so a failed `status --check` exits with
 	// UNKNOWN.
-	case slices.Contains(args, "status") && slices.Contains(args, "--check"):
+	case isHealthCheck:
 		return int(control.HealthUnknown)
 	case errors.As(err, &usage):
 		return exitUsage
@@ -93,6 +92,20 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return exitUsage
 	}
 	return exitFailed
+}
+
+// resultCode returns the exit code of a command that has printed its result. It returns false if err is a failure.
+func resultCode(err error) (code int, ok bool) {
+	var health healthExitError
+	switch {
+	case errors.As(err, &health):
+		return int(health), true
+	case errors.Is(err, errBlocked):
+		return exitBlocked, true
+	case errors.Is(err, errUnknownSenderName):
+		return exitUsage, true
+	}
+	return exitOK, err == nil
 }
 
 func (c *ctl) newApp() *cli.App {
