@@ -137,7 +137,12 @@ func (v mailShare) percent() int {
 }
 
 func (v mailShare) describe() string {
-	return fmt.Sprintf("it sent %d%% or more of the mail accepted in the last 24 hours and may be a load balancer, NAT gateway or filtering service; if it hides the real clients' IP addresses, they cannot be blocked here: enable the PROXY protocol, or run mxshield on that host", v.percent())
+	share := "all"
+	if v.percent() < 100 {
+		share = fmt.Sprintf("%d%% or more", v.percent())
+	}
+	return "it sent " + share + " of the mail accepted in the last 24 hours and may be a load balancer, NAT gateway or filtering service; " +
+		"if it hides the real clients' IP addresses, they cannot be blocked here: enable the PROXY protocol, or run mxshield on that host"
 }
 
 // The message counts of one hour are stored in the state file as follows (little endian, sizes in bytes): version (1),
