@@ -22,6 +22,9 @@ type Never struct {
 	// Own marks an address of this host or of a gateway. A peer's automatic block that covers such an address is
 	// ignored on this node, because it would also block hosts on the local network, which the peer knows nothing about.
 	Own bool `json:"own,omitempty"`
+
+	MX   bool   `json:"mx,omitempty"`   // whether the address is that of an MX host of a local domain
+	Peer string `json:"peer,omitempty"` // name of the cluster peer that has the address, if any
 }
 
 // ruleLocalNetwork is the rule description shown when a peer's block is ignored because it covers the local network.

@@ -37,7 +37,6 @@ const (
 	MaxMXHosts             = 10              // maximum number of MX hosts per domain
 	maxAddrsPerDomain      = 16              // maximum number of MX addresses per domain
 	ownMXKey               = "own_mx"
-	ownMXRulePrefix        = "MX of "
 )
 
 // OwnMXs tracks the addresses of the MX hosts of the local domains.
@@ -254,7 +253,7 @@ func (o *OwnMXs) Rules() []block.Never {
 // ownMXAddrs returns the addresses of the rules in list that protect an MX of a local domain.
 func ownMXAddrs(list []block.Never) (addrs []netip.Addr) {
 	for _, n := range list {
-		if isOwnMX(n) {
+		if n.MX {
 			addrs = append(addrs, n.Prefix.Addr())
 		}
 	}
@@ -272,17 +271,14 @@ func MXRules(addrsByDomain map[string][]netip.Addr) (rules []block.Never, addrs 
 	}
 	addrs = slices.SortedFunc(maps.Keys(domains), netip.Addr.Compare)
 	for _, a := range addrs {
-		rule := ownMXRulePrefix + domains[a][0]
+		rule := "MX of " + domains[a][0]
 		if n := len(domains[a]) - 1; n > 0 {
 			rule += fmt.Sprintf(" and %d more", n)
 		}
-		rules = append(rules, block.Never{Prefix: netip.PrefixFrom(a, a.BitLen()), Rule: rule, Sender: true})
+		rules = append(rules, block.Never{Prefix: netip.PrefixFrom(a, a.BitLen()), Rule: rule, Sender: true, MX: true})
 	}
 	return rules, addrs
 }
-
-// isOwnMX reports whether a rule protects an MX of a local domain.
-func isOwnMX(n block.Never) bool { return n.Sender && strings.HasPrefix(n.Rule, ownMXRulePrefix) }
 
 // DomainsAndAddrs returns the local domains and the addresses of their MX hosts.
 func (o *OwnMXs) DomainsAndAddrs() (domains []string, addrs []netip.Addr) {

@@ -23,5 +23,5 @@ func PeerRules(c *config.Cluster) (list []block.Never) {
 
 // PeerRule returns the never-block rule for one cluster peer.
 func PeerRule(a netip.Addr, name string) block.Never {
-	return block.Never{Prefix: netip.PrefixFrom(a, a.BitLen()), Rule: "cluster peer " + name}
+	return block.Never{Prefix: netip.PrefixFrom(a, a.BitLen()), Rule: "cluster peer " + name, Peer: name}
 }

@@ -153,7 +153,7 @@ func (m *mxClassifier) isLocal(name string, addrs []netip.Addr) bool {
 // isPeer reports whether an MX is another cluster node, because its name or one of its addresses matches.
 func (m *mxClassifier) isPeer(name string, addrs []netip.Addr) bool {
 	return slices.ContainsFunc(m.peers, func(n block.Never) bool {
-		member := strings.ToLower(strings.TrimPrefix(n.Rule, "cluster peer "))
+		member := strings.ToLower(n.Peer)
 		return member == name || strings.HasPrefix(name, member+".") || slices.ContainsFunc(addrs, n.Prefix.Contains)
 	})
 }
