@@ -29,6 +29,8 @@ type ClusterStatus struct {
 	States      map[string]int    `json:"states"`
 	ClockOffset float64           `json:"clock_offset"` // seconds by which this node's clock is ahead of its peers
 	Counters    map[string]uint64 `json:"counters"`     // message, connection and error totals since startup
+
+	Unshared bool `json:"unshared,omitempty"` // whether `cluster.share_blocks` is false
 }
 
 // Peers describes the cluster and its nodes. It is the response to GET /v1/peers.

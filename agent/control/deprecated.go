@@ -2,6 +2,7 @@ package control
 
 import (
 	"io"
+	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -163,9 +164,27 @@ func (w *Why) Because() string { return w.BlockReason() }
 // Deprecated: Use Why.DescribeBlock.
 func (w *Why) Blocked(now time.Time) string { return w.DescribeBlock(now) }
 
+// AddPassWarning changes "is BLOCKED" to "would be BLOCKED" in the explanation if dropping is switched off or this is a
+// dry run, and adds a warning. If peers enforce the block, the client is still called blocked, and the warning names them.
+//
+// Deprecated: Set Why.PassReason before calling [Why.DescribeBlock].
+func (w *Why) AddPassWarning(off, dryRun bool) {
+	pass := PassReason(off, dryRun)
+	switch {
+	case pass == "":
+		return
+	case len(w.EnforcedBy) > 0:
+		pass += ", but they are dropped on " + SummarizeNames(w.EnforcedBy)
+	default:
+		w.Words = strings.Replace(w.Words, " is BLOCKED", " would be BLOCKED", 1)
+	}
+	w.Words += "; " + pass
+	w.Warnings = append(w.Warnings, pass)
+}
+
 // Passes is the former name of [Why.AddPassWarning].
 //
-// Deprecated: Use Why.AddPassWarning.
+// Deprecated: Set Why.PassReason before calling [Why.DescribeBlock].
 func (w *Why) Passes(off, dryRun bool) { w.AddPassWarning(off, dryRun) }
 
 // NextTry is the former wording of [RetryNotice].

@@ -5,7 +5,6 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -86,23 +85,6 @@ func PortList(ports []uint16) string {
 		return "port " + message[0]
 	}
 	return "ports " + hint.JoinWithAnd(message)
-}
-
-// AddPassWarning changes "is BLOCKED" to "would be BLOCKED" in the explanation if dropping is switched off or this is a
-// dry run, and adds a warning. A user who reads only the first line might otherwise blame the block for missing mail.
-// If peers enforce the block, the client is still called blocked, and the warning names them.
-func (w *Why) AddPassWarning(off, dryRun bool) {
-	pass := PassReason(off, dryRun)
-	switch {
-	case pass == "":
-		return
-	case len(w.EnforcedBy) > 0:
-		pass += ", but they are dropped on " + SummarizeNames(w.EnforcedBy)
-	default:
-		w.Words = strings.Replace(w.Words, " is BLOCKED", " would be BLOCKED", 1)
-	}
-	w.Words += "; " + pass
-	w.Warnings = append(w.Warnings, pass)
 }
 
 // PassReason explains why packets from blocked sources currently pass: dropping is switched off, or this is a dry run.

@@ -70,7 +70,8 @@ func (w *Why) BlockReason() string {
 }
 
 // DescribeBlock returns a sentence about a blocked source, such as "192.0.2.7 is BLOCKED on port 25 until 10:30 on
-// 2026-12-26 (2d23h left) because it ...".
+// 2026-12-26 (2d23h left) because it ...". It says "would be BLOCKED" if no node enforces the block, because a user who
+// reads only the first words would otherwise blame the block for missing mail.
 func (w *Why) DescribeBlock(now time.Time) string {
 	d, in, end := &w.Decision, "", "indefinitely"
 	if d.By.Prefix != w.Prefix {
@@ -79,7 +80,13 @@ func (w *Why) DescribeBlock(now time.Time) string {
 	if !d.Until.IsZero() {
 		end = fmt.Sprintf("until %s (%s left)", FormatClock(d.Until, now), FormatDuration(d.Until.Sub(now)))
 	}
-	return fmt.Sprintf("%s is BLOCKED%s on %s %s because %s", ShortPrefix(w.Prefix), in, cmp.Or(PortList(w.Ports), DescribeScope(d.Scope)), end, w.BlockReason())
+
+	verb := "is"
+	if w.PassReason != "" && len(w.EnforcedBy) == 0 {
+		verb = "would be"
+	}
+	ports := cmp.Or(PortList(w.Ports), DescribeScope(d.Scope))
+	return fmt.Sprintf("%s %s BLOCKED%s on %s %s because %s", ShortPrefix(w.Prefix), verb, in, ports, end, w.BlockReason())
 }
 
 // Rules returns the rules that led to the block, such as "unknown-recipient 12x, trap 1x", or "" if they are unknown.

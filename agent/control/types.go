@@ -76,6 +76,8 @@ type Status struct {
 	Warnings []string          `json:"warnings,omitempty"` // current problems that need the operator's attention
 	Notes    []string          `json:"notes,omitempty"`    // informational messages that need no action
 
+	AttachNotes []string `json:"attach_notes,omitempty"` // those of the `notes` that explain the attach mode of an interface
+
 	Complaints *Complaints `json:"complaints,omitempty"` // spam complaint statistics; nil if there were none
 	Watchers   []Watcher   `json:"watchers,omitempty"`   // processes that follow the blocklist with GET /v1/watch
 	Settings   *Settings   `json:"settings,omitempty"`   // scoring settings that are in effect
@@ -393,6 +395,11 @@ type Why struct {
 	Activity *Activity `json:"activity,omitempty"`
 	// EnforcedBy lists the peers that enforce the block while this node is in a dry run or switched off.
 	EnforcedBy []string `json:"enforced_by,omitempty"`
+	// PassReason is the reason why this node does not drop the packets of the blocked client, such as a dry run. It is
+	// also part of `words`, and one of the `warnings`.
+	PassReason string `json:"passes,omitempty"`
+	// Unshared is set if the peers do not have the block, because this node made it with `cluster.share_blocks: false`.
+	Unshared bool `json:"unshared,omitempty"`
 
 	Shortened string `json:"shortened,omitempty"` // why a new installation shortened the block; set only by releases up to 0.4.0
 }

@@ -12,6 +12,8 @@ import (
 func describeDecision(w *control.Why, now time.Time) string {
 	d, subject := &w.Decision, control.ShortPrefix(w.Prefix)
 	switch {
+	case d.Drop && d.By.Origin == kernelOrigin && w.PassReason != "":
+		return fmt.Sprintf("%s would be BLOCKED: %s", subject, d.By.Reason)
 	case d.Drop && d.By.Origin == kernelOrigin:
 		return fmt.Sprintf("%s is BLOCKED: %s", subject, d.By.Reason)
 	case d.Drop:

@@ -244,9 +244,13 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 			d.Drop, d.Unenforced = false, errNotEnforced.Error()
 		}
 	}
-	w.Words = describeDecision(&w, now)
 	if off, err := control.ReadMarker(a.stateDir); err == nil && off != nil && d.Drop {
-		w.AddPassWarning(true, false)
+		w.PassReason = control.PassReason(true, false)
+		w.Warnings = append(w.Warnings, w.PassReason)
+	}
+	w.Words = describeDecision(&w, now)
+	if w.PassReason != "" {
+		w.Words += "; " + w.PassReason
 	}
 	if d.Drop {
 		w.Unblock = fmt.Sprintf("run `mxshieldctl unblock %s` to end the block immediately; the agent records the change at its next start", control.ShortPrefix(p))

@@ -347,6 +347,9 @@ func (p *statusPrinter) printCluster(k *control.ClusterStatus) {
 	items = appendIf(items, k.Lag > 0, "%s missing", hint.Count(k.Lag, "entry", "entries"))
 	items = appendIf(items, p.long, "%s from peers", hint.Count(k.Learned, "entry", "entries"))
 	p.line("cluster", "%s", strings.Join(items, "; "))
+	if k.Unshared {
+		p.line("", "automatic blocks stay on this node (cluster.share_blocks: false)")
+	}
 }
 
 // printFeeds prints one line per feed. `feed list` shows more detail.
@@ -395,9 +398,7 @@ func (p *statusPrinter) printFeatures() {
 func (p *statusPrinter) printNotesAndWarnings() {
 	s := p.status
 	for _, note := range s.Notes {
-		// A note that starts with the name of an interface explains its attach mode.
-		aboutAttachMode := slices.ContainsFunc(s.Interfaces, func(i control.Interface) bool { return strings.HasPrefix(note, i.Name+": ") })
-		if p.long || !aboutAttachMode {
+		if p.long || !slices.Contains(s.AttachNotes, note) {
 			p.line("note", "%s", note)
 		}
 	}

@@ -40,6 +40,7 @@ func typicalStatus() *control.Status {
 		Settings: &control.Settings{Threshold: 100, ForSeconds: 3 * 86400, MaxSeconds: 7 * 86400},
 		Notes:    []string{"eth0: the driver has no native XDP"},
 	}
+	s.AttachNotes = s.Notes
 	for i := range 15 {
 		s.Senders = append(s.Senders, control.Sender{Preset: true, Ranges: 1})
 		if i > 0 {
@@ -102,5 +103,13 @@ func TestShortStatusShowsProblems(t *testing.T) {
 	}
 	if strings.Contains(got, "/healthy.log") {
 		t.Errorf("a healthy file of a glob is listed:\n%s", got)
+	}
+}
+
+func TestStatusShowsUnsharedBlocks(t *testing.T) {
+	s := typicalStatus()
+	s.Cluster.Unshared = true
+	if got, want := statusText(s, false), "cluster.share_blocks: false"; !strings.Contains(got, want) {
+		t.Errorf("the status is\n%swant it to contain %q", got, want)
 	}
 }

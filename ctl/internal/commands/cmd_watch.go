@@ -10,7 +10,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"strings"
+	"os/exec"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -47,8 +47,10 @@ func watchCommand(c *ctl) *cli.Command {
 			err := h.run(x.Context, func(ctx context.Context, to io.Writer) error {
 				return c.streamChanges(ctx, x.String("after"), program, to)
 			})
-			if err != nil && !errors.Is(err, control.ErrUnreachable) {
-				report(strings.TrimPrefix(err.Error(), program+" exited: "))
+			if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+				report(exit.Error())
+			} else if err != nil && !errors.Is(err, control.ErrUnreachable) {
+				report(err.Error())
 			}
 			return err
 		},

@@ -227,7 +227,7 @@ func formatActivity(a *control.Activity) string {
 // printWhyWarnings prints the warnings that are not already part of the summary sentence.
 func printWhyWarnings(w *control.Why, p fieldPrinter) {
 	for _, t := range w.Warnings {
-		if !strings.Contains(w.Words, t) {
+		if t != w.PassReason {
 			p("WARNING", "%s", t)
 		}
 	}

@@ -73,8 +73,8 @@ func printDiagnosis(to *terminal, a *control.Answer, long bool) {
 
 // printLogMatches prints the accepted and rejected mail that was found in the logs.
 func printLogMatches(a *control.Answer, long bool, p fieldPrinter) {
-	printLogMatch("accepted", a.Passed, long, p)
-	printLogMatch("rejected", a.Refused, long, p)
+	printLogMatch("accepted", a.Passed, false, long, p)
+	printLogMatch("rejected", a.Refused, true, long, p)
 	if a.Logs != nil && (long || a.Passed == nil && a.Refused == nil) {
 		p("logs", "%s", formatLogSearchRange(a.Logs, a.PeersSearched))
 	}
@@ -136,18 +136,19 @@ func formatSenderRelations(known []string) string {
 	return strings.Join(list, ", ")
 }
 
-func printLogMatch(name string, f *control.LogMatch, long bool, p fieldPrinter) {
+func printLogMatch(name string, f *control.LogMatch, withReason, long bool, p fieldPrinter) {
 	if f == nil {
 		return
 	}
-	words := ": " + f.Words
-	if f.Words == name || f.Words == "refused" { // Older agents use "refused" for "rejected".
-		words = ""
-	}
+
+	text := fmt.Sprintf("%s from %s", formatTime(f.Time), f.Source)
 	if f.Node != "" {
-		words = " on " + quoteIfUnsafe(f.Node) + words
+		text += " on " + quoteIfUnsafe(f.Node)
 	}
-	p(name, "%s from %s%s", formatTime(f.Time), f.Source, words)
+	if withReason {
+		text += ": " + f.Words
+	}
+	p(name, "%s", text)
 	if long && f.Line != "" {
 		p("", "| %s", f.Line)
 	}

@@ -85,7 +85,7 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 		w.Warnings = append(w.Warnings, "cannot read the block history: "+err.Error())
 	}
 	w.History = history
-	off := h.addScoreDetails(&w, p, now)
+	h.addScoreDetails(&w, p, now)
 	if p.Bits() >= h.opts.Config.SourceOf(p.Addr()).Bits() {
 		w.Activity = activityOf(h.opts.History, p.Addr(), now)
 	}
@@ -94,14 +94,21 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 		w.Waits = h.opts.Floods.ExplainDelay(p.Addr())
 	}
 	w.Ports = h.opts.Ports.BlockedPorts(&w.Decision)
-	w.Words = DescribeDecision(&w, h.opts.Node, now)
-	w.Lists = h.opts.Lists.Describe(p.Addr())
-	if rejection := h.opts.MTARejects.DescribeRejection(p.Addr()); rejection != "" && p.Bits() >= h.opts.Config.SourceOf(p.Addr()).Bits() {
-		w.Lists = strings.TrimPrefix(w.Lists+"; "+rejection, "; ")
-		if words, ok := strings.CutSuffix(w.Words, seeMTALog); ok {
-			w.Words = strings.TrimSuffix(words, ": "+noEvidence) + "; however, " + rejection
-		}
+	if w.Decision.Drop {
+		h.addEnforcement(&w, now)
 	}
+
+	rejection := ""
+	if p.Bits() >= h.opts.Config.SourceOf(p.Addr()).Bits() {
+		rejection = h.opts.MTARejects.DescribeRejection(p.Addr())
+	}
+	w.Words = DescribeDecision(&w, h.opts.Node, rejection, now)
+	w.Lists = h.opts.Lists.Describe(p.Addr())
+	if w.Lists != "" && rejection != "" {
+		w.Lists += "; "
+	}
+	w.Lists += rejection
+
 	if !p.IsSingleIP() {
 		inside, n := h.opts.Table.Inside(p, 5, now)
 		w.Entries = append(w.Entries, inside...)
@@ -113,10 +120,6 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 		w.Warnings = append(w.Warnings, "this is not yet enforced by the eBPF filter: "+w.Decision.Unenforced)
 	}
 	if w.Decision.Drop {
-		if off != nil || h.opts.Config.DryRun {
-			w.EnforcedBy = enforcingPeers(h.opts.Table, h.opts.Cluster, p, now)
-		}
-		w.AddPassWarning(off != nil, h.opts.Config.DryRun)
 		h.addProbation(&w, now)
 		if p.Bits() >= h.opts.Config.SourceOf(p.Addr()).Bits() {
 			w.Page = h.opts.Page.Link(p.Addr(), w.Decision.Until)
@@ -128,6 +131,24 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 		w.Unblock = "run `mxshieldctl unblock " + control.ShortPrefix(p) + "` to end the block immediately" + everywhere + ", reset the score to 0 and start a 1h grace period without automatic blocks (see --hold)"
 	}
 	return w, nil
+}
+
+// addEnforcement adds to w which nodes enforce its block, if not all of them do.
+func (h *Explainer) addEnforcement(w *control.Why, now time.Time) {
+	if by := w.Decision.By; h.opts.Config.Cluster != nil && by.Cause != block.Feed && !by.Local {
+		isInReplicationLog := func(e block.Entry) bool { return e.Seq != 0 }
+		w.Unshared = !slices.ContainsFunc(h.opts.Table.CoveringBlocks(w.Prefix, now), isInReplicationLog)
+	}
+
+	w.PassReason = control.PassReason(h.opts.Attachment.OffMarker() != nil, h.opts.Config.DryRun)
+	if w.PassReason == "" {
+		return
+	}
+	w.EnforcedBy = enforcingPeers(h.opts.Table, h.opts.Cluster, w.Prefix, now)
+	if len(w.EnforcedBy) > 0 {
+		w.PassReason += ", but they are dropped on " + control.SummarizeNames(w.EnforcedBy)
+	}
+	w.Warnings = append(w.Warnings, w.PassReason)
 }
 
 // enforcingPeers returns the peers that enforce a block of p.
@@ -144,9 +165,8 @@ func enforcingPeers(table *block.Table, peers *cluster.Cluster, p netip.Prefix, 
 	return peers.EnforcingPeers()
 }
 
-// addScoreDetails adds the score and evidence for p to the response w. If filtering is switched off, it returns the
-// marker that records this. Otherwise it returns nil.
-func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Time) *control.Marker {
+// addScoreDetails adds the score and evidence for p to the response w.
+func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Time) {
 	source := h.opts.Config.SourceOf(p.Addr())
 	if a := h.opts.History.Standing(p.Addr(), now); a.IsScored {
 		w.Known = evidence.ForAPI(source, &a.Evidence, h.opts.History.Samples(h.opts.Config.SourceOf(p.Addr())))
@@ -160,16 +180,11 @@ func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Tim
 			w.Warnings = append(w.Warnings, "exempt from automatic blocks: "+a.ExemptReason)
 		}
 	}
-	return h.opts.Attachment.OffMarker()
 }
 
-const (
-	noEvidence = "there is no evidence against it"
-	seeMTALog  = ". If its mail is being rejected, check the mail server's log"
-)
-
-// DescribeDecision returns the decision and its consequences as text that helpdesk staff can read to a customer.
-func DescribeDecision(w *control.Why, node string, now time.Time) string {
+// DescribeDecision returns the decision and its consequences as text that helpdesk staff can read to a customer. The
+// rejection is a clause about why the mail server itself rejects the client, or "".
+func DescribeDecision(w *control.Why, node, rejection string, now time.Time) string {
 	d, subject := &w.Decision, control.ShortPrefix(w.Prefix)
 	on := func(e *block.Entry) string {
 		if e.Origin == node {
@@ -177,6 +192,11 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 		}
 		return fmt.Sprintf(" on node %.64s", e.Origin)
 	}
+	seeMTALog := ". If its mail is being rejected, check the mail server's log"
+	if rejection != "" {
+		seeMTALog = "; however, " + rejection
+	}
+
 	if w.Waits != "" {
 		return fmt.Sprintf("%s %s. It will retry automatically. To admit it immediately, run: mxshieldctl allow add %s --for 1d", subject, w.Waits, subject)
 	}
@@ -211,11 +231,14 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 		}
 		return fmt.Sprintf("%s is not blocked: it was unblocked%s at %s%s%s", subject, on(d.Clear), control.FormatClock(d.Clear.Since, now), hold, deliveryNoticeOrDefault(d, now, seeMTALog))
 	}
-	known := noEvidence
+
+	known := ""
 	if w.Known != nil {
-		known = fmt.Sprintf("its score is %.0f and the threshold is %.0f (%s)", w.Known.Score, w.Known.Threshold, w.Known.Words)
+		known = fmt.Sprintf(": its score is %.0f and the threshold is %.0f (%s)", w.Known.Score, w.Known.Threshold, w.Known.Words)
+	} else if rejection == "" {
+		known = ": there is no evidence against it"
 	}
-	return fmt.Sprintf("%s is not blocked: %s%s", subject, known, seeMTALog)
+	return fmt.Sprintf("%s is not blocked%s%s", subject, known, seeMTALog)
 }
 
 // deliveryNoticeOrDefault returns a sentence about when deferred mail will arrive if the sender was recently unblocked
@@ -238,7 +261,8 @@ func describeOffence(w *control.Why) string {
 	return ""
 }
 
-// blockCaveats returns additional notes about a block: which ports stay open, and which host has more details.
+// blockCaveats returns additional notes about a block: which ports stay open, where it applies, and which host has more
+// details.
 func blockCaveats(w *control.Why, node string) (words string) {
 	d := &w.Decision
 	if d.Never != nil && d.Never.Ports != 0 {
@@ -247,8 +271,13 @@ func blockCaveats(w *control.Why, node string) (words string) {
 	switch by := d.By; {
 	case by.Local:
 		words += "; the block applies only to this node and is lifted when the DNSBL listing ends"
+	case w.Unshared:
+		words += "; the block applies only to this node (cluster.share_blocks: false)"
 	case by.Automatic() && by.Origin != node && w.Grounds == nil:
 		words += fmt.Sprintf("; for details, run `mxshieldctl why` on node %.64s (an older release created or forwarded this block)", by.Origin)
+	}
+	if w.PassReason != "" {
+		words += "; " + w.PassReason
 	}
 	return words
 }

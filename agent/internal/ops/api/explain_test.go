@@ -47,8 +47,17 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 		{control.Why{}, "198.18.1.165 is not blocked: there is no evidence against it. If its mail is being rejected, check the mail server's log"},
 	} {
 		c.w.Prefix = p
-		if got := api.DescribeDecision(&c.w, "mx1", now); got != c.want {
+		if got := api.DescribeDecision(&c.w, "mx1", "", now); got != c.want {
 			t.Errorf("%s\nwant %s", got, c.want)
 		}
+	}
+}
+
+func TestDescribeDecisionNamesRejectionByMailServer(t *testing.T) {
+	t.Parallel()
+	w := control.Why{Prefix: netip.MustParsePrefix("198.18.0.1/32")}
+	got := api.DescribeDecision(&w, "mx1", "the mail server rejects it", time.Now())
+	if want := "198.18.0.1 is not blocked; however, the mail server rejects it"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -81,9 +81,10 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		for _, a := range on {
 			s.Interfaces = append(s.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
 			if a.Note != "" {
-				s.Notes = append(s.Notes, a.Interface+": "+a.Note)
+				s.AttachNotes = append(s.AttachNotes, a.Interface+": "+a.Note)
 			}
 		}
+		s.Notes = append(s.Notes, s.AttachNotes...)
 		counters, err := h.opts.Shield.Counters()
 		if err != nil {
 			warnings["counters"] = "cannot read the packet counters of the eBPF filter: " + err.Error()
@@ -105,6 +106,9 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 	h.opts.Watchers.addToStatus(&s, warnings)
 	for _, report := range h.opts.Sections {
 		h.opts.Panics.Guard("status section", func() { report(&s, warnings) })
+	}
+	if s.Cluster != nil {
+		s.Cluster.Unshared = !h.opts.Config.Cluster.SharesBlocks()
 	}
 	h.opts.Panics.Status(&s, warnings)
 	if s.Blocks.Unenforced > 0 {
