@@ -68,6 +68,17 @@ func TestUnsharedBlocksAndScoresStayOnTheirNode(t *testing.T) {
 			t.Errorf("the peer says: %s", w.Words)
 		}
 	}
+	for client, want := range map[string]bool{"198.18.0.1": true, "198.18.0.3": false, "198.18.0.4": false} {
+		for _, words := range []string{trial.Why(client).Words, ask(trial, client).Words} {
+			if got := strings.Contains(words, "share_blocks: false"); got != want {
+				t.Errorf("%q calls the block unshared: %t, want %t", words, got, want)
+			}
+		}
+	}
+	if onTrial, onPeer := trial.Status().Cluster.Unshared, peer.Status().Cluster.Unshared; !onTrial || onPeer {
+		t.Errorf("the status shows unshared blocks: %t, on the peer: %t; want true, false", onTrial, onPeer)
+	}
+
 	peer.Unblock("198.18.0.1")
 	trial.AwaitRule("198.18.0.1", block.RuleCleared)
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -32,7 +31,7 @@ var resultBanners = map[control.AskResult]banner{
 	control.ResultRefused:   {"warn", "!", "Yes, our mail server did not accept this message", "Tell the caller the reason. If it looks like a mistake, contact the mail server administrator."},
 	control.ResultFree:      {"good", "✓", "No, we are not blocking this sender", "If mail is still missing, ask the caller for the complete error message and paste it above. It shows which server rejected the mail."},
 	control.ResultElsewhere: {"info", "→", "No, the problem is at another mail server", "The caller needs to contact the operator of that server."},
-	control.ResultOwn:       {"info", "i", "This is one of our own servers", "We never block our own servers."},
+	control.ResultOwn:       {"info", "i", "This belongs to our own site", "We never block our own servers."},
 	control.ResultUnclear:   {"info", "?", "We need more information", "Ask the caller for the complete error message and paste it above. The sender's email address or domain also works."},
 }
 
@@ -98,11 +97,6 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 			p.NotBlocked = x.Why
 		}
 	}
-	// Remove the last sentence if it suggests a command for which the page has a button.
-	isBlockedOnlyOnPeer := a.Result == control.ResultBlocked && len(p.Blocked) == 0
-	if i := strings.LastIndex(a.Words, ". "); i >= 0 && !isBlockedOnlyOnPeer && strings.Contains(a.Words[i:], ": mxshieldctl ") {
-		a.Words = a.Words[:i+1]
-	}
 	switch {
 	case a.Lock == control.LockConfirmed:
 		p.banner = lockedAccountBanner
@@ -115,7 +109,7 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 		}
 	case a.Result == control.ResultBlocked && len(a.Senders) > 0 && slices.Contains(a.Senders[0].Known, "login"):
 		p.banner = blockedUserBanner
-	case a.Result == control.ResultOwn && strings.HasPrefix(a.Words, "No IP address from which"):
+	case a.Result == control.ResultOwn && a.Account:
 		p.banner = ownUserBanner
 	case p.NotBlocked != nil && p.NotBlocked.Waits != "":
 		p.banner = delayedBanner
@@ -128,6 +122,9 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 		p.banner = unblockedBanner
 	case a.Result == control.ResultFree && a.Refusal != nil:
 		p.NextStep = newestErrorAdvice
+	}
+	if len(p.Blocked) > 0 || p.DelayedForm != nil { // a button replaces the command
+		a.Words = cmp.Or(a.Summary, a.Words)
 	}
 	if prefix, err := block.ParsePrefix(a.About); err == nil && v.IsAdmin() && a.Result == control.ResultFree {
 		p.BlockablePrefix = control.ShortPrefix(prefix)

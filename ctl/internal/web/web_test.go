@@ -307,8 +307,34 @@ func TestLookupShowsThatTrafficPassesWhileShieldIsOff(t *testing.T) {
 func TestLookupShowsSenderDelayedByFlood(t *testing.T) {
 	w := &control.Why{Prefix: attackerPrefix, Waits: "is delayed until the flood ends"}
 	a := control.Answer{Result: control.ResultRefused, Words: "It is delayed. To admit it immediately, run: mxshieldctl allow add 192.0.2.7 --for 1d", Senders: []control.AskSender{{Why: w}}}
+	a.Summary = "It is delayed."
 	if p := newAnswerView(&a, visitor{}); p.CSSClass != "warn" || !strings.Contains(p.Headline, "is delayed") || p.DelayedForm == nil || p.Words != "It is delayed." {
 		t.Errorf("%+v, %+v, %s", p.banner, p.DelayedForm, p.Words)
+	}
+}
+
+func TestLookupDoesNotDependOnWording(t *testing.T) {
+	blocked := control.AskSender{Prefix: attackerPrefix, Known: []string{"login"}, Blocked: true, Why: &control.Why{Decision: block.Decision{Drop: true}}}
+	blockedOnPeer := blocked
+	blockedOnPeer.Why = &control.Why{}
+
+	for _, tt := range []struct {
+		name       string
+		answer     control.Answer
+		wantBanner banner
+		wantWords  string
+	}{
+		{"user", control.Answer{Result: control.ResultOwn, Account: true}, ownUserBanner, "words"},
+		{"server", control.Answer{Result: control.ResultOwn}, resultBanners[control.ResultOwn], "words"},
+		{"button", control.Answer{Result: control.ResultBlocked, Summary: "summary", Senders: []control.AskSender{blocked}}, blockedUserBanner, "summary"},
+		{"no button", control.Answer{Result: control.ResultBlocked, Summary: "summary", Senders: []control.AskSender{blockedOnPeer}}, blockedUserBanner, "words"},
+		{"older agent", control.Answer{Result: control.ResultBlocked, Senders: []control.AskSender{blocked}}, blockedUserBanner, "words"},
+	} {
+		tt.answer.Words = "words"
+		view := newAnswerView(&tt.answer, visitor{})
+		if view.banner != tt.wantBanner || view.Words != tt.wantWords {
+			t.Errorf("%s: got %q with %q, want %q with %q", tt.name, view.Headline, view.Words, tt.wantBanner.Headline, tt.wantWords)
+		}
 	}
 }
 

@@ -1,7 +1,9 @@
 package accounts
 
 import (
+	"encoding/binary"
 	"hash/fnv"
+	"net/netip"
 	"slices"
 	"strings"
 	"unicode"
@@ -32,8 +34,30 @@ type loginNetwork struct {
 	// Untrusted is set if the account first used this network on a day with too many new networks. Logins from such a
 	// network do not make it trusted for other accounts.
 	Untrusted bool `json:"doubt,omitempty"`
+	// InterfaceID is the lower half of the IPv6 address of the last login. It is 0 for IPv4, and if it is unknown.
+	InterfaceID uint64 `json:"interface_id,omitempty"`
 
 	isIndexed bool
+}
+
+// setSource records the address of the last login.
+func (n *loginNetwork) setSource(from netip.Addr) {
+	n.Source = sourceOf(from)
+	if !n.Source.is4() {
+		address := from.As16()
+		n.InterfaceID = binary.BigEndian.Uint64(address[8:])
+	}
+}
+
+// lastAddress returns the address of the last login, or its /64 if no more is known.
+func (n *loginNetwork) lastAddress() netip.Prefix {
+	if n.InterfaceID == 0 {
+		return n.Source.prefix()
+	}
+
+	address := n.Source.addr().As16()
+	binary.BigEndian.PutUint64(address[8:], n.InterfaceID)
+	return netip.PrefixFrom(netip.AddrFrom16(address), 128)
 }
 
 // A failingNetwork is a network with failed logins to an account.
@@ -235,7 +259,8 @@ func (p *accountSet) evictNetwork(a *account, at uint32) {
 }
 
 // recordLogin records a successful login and reports whether its network is new for the account.
-func (p *accountSet) recordLogin(a *account, s source, at uint32) (isNew bool) {
+func (p *accountSet) recordLogin(a *account, from netip.Addr, at uint32) (isNew bool) {
+	s := sourceOf(from)
 	x := a.findNetwork(s)
 	if x == nil {
 		isNew = !a.hasEvictedNetwork(s, at)
@@ -254,7 +279,8 @@ func (p *accountSet) recordLogin(a *account, s source, at uint32) (isNew bool) {
 		x.ActiveDays++
 		x.Untrusted = x.Untrusted && x.ActiveDays < 2
 	}
-	x.Source, x.LastLogin = s, max(x.LastLogin, at)
+	x.setSource(from)
+	x.LastLogin = max(x.LastLogin, at)
 	p.setIndexed(x, true)
 	a.LastLogin = max(a.LastLogin, at)
 	if a.FirstLogin == 0 || at < a.FirstLogin {

@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/control"
 )
 
 // LoginKeys returns the keys under which LoginSources finds the accounts that an operator means by login. A name
@@ -23,20 +25,28 @@ func LoginKeys(login string, isLocal bool) []string {
 	return []string{name}
 }
 
-// LoginSources returns the clients from which the accounts with a wanted key log in. For each network, these are the
-// client of the last login and the client of the last failed login, which may be the user at a new address.
-func (tr *Tracker) LoginSources(isWanted func(key string) bool) (list []netip.Prefix) {
+// A LoginSource is the origin of an account's last successful login in one network.
+type LoginSource struct {
+	Client  netip.Prefix // an IPv4 address or an IPv6 /64
+	Address netip.Prefix // the address in Client, whose /64 may contain other customers; Client if it is unknown
+}
+
+// LoginSources returns where the users of the accounts with a wanted key log in, and whether there is such an account.
+// Only a successful login identifies a user, because any client can fail to log in under the user's name.
+func (tr *Tracker) LoginSources(isWanted func(key string) bool) (list []LoginSource, hasAccount bool) {
 	for i := range numShards {
 		// isWanted may compute a hash, so it runs without the lock.
 		for _, name := range tr.namesInShard(i) {
 			local, _, hasDomain := strings.Cut(name, "@")
 			if isWanted(name) || hasDomain && isWanted(local+"@") {
 				list = append(list, tr.sourcesOf(name)...)
+				hasAccount = true
 			}
 		}
 	}
-	slices.SortFunc(list, netip.Prefix.Compare)
-	return slices.Compact(list)
+
+	slices.SortFunc(list, func(a, b LoginSource) int { return a.Address.Compare(b.Address) })
+	return slices.Compact(list), hasAccount
 }
 
 func (tr *Tracker) namesInShard(i int) (names []string) {
@@ -48,20 +58,29 @@ func (tr *Tracker) namesInShard(i int) (names []string) {
 	return names
 }
 
-func (tr *Tracker) sourcesOf(name string) (list []netip.Prefix) {
+func (tr *Tracker) sourcesOf(name string) (list []LoginSource) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	a := tr.accounts.find(name)
 	if a == nil {
 		return nil
 	}
 	for _, n := range a.Networks {
-		list = append(list, n.Source.prefix())
-	}
-	for _, f := range a.FailingNetworks {
-		if f.HasLogins {
-			list = append(list, f.Source.prefix())
+		if !tr.mayBeIntruder(a, &n) {
+			list = append(list, LoginSource{Client: n.Source.prefix(), Address: n.lastAddress()})
 		}
 	}
 	return list
+}
+
+// mayBeIntruder reports whether the account first used the network when an attacker may have had its password.
+func (tr *Tracker) mayBeIntruder(a *account, n *loginNetwork) bool {
+	if c := tr.findOpenCase(a.Name, control.CaseNewNetwork); c != nil && n.FirstLogin >= unixSeconds(c.Since) {
+		return true
+	}
+
+	// A compromise is detected by the mail that the attacker sends, which follows its first login.
+	c := tr.findOpenCase(a.Name, control.CaseHacked)
+	return c != nil && n.FirstLogin+day >= unixSeconds(c.Since)
 }

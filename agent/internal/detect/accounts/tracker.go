@@ -80,12 +80,11 @@ func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 	}
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	s := sourceOf(e.Source)
 	if e.Kind == maillog.AuthSuccess {
-		tr.recordLogin(name, s, at, &result)
+		tr.recordLogin(name, e.Source, at, &result)
 		tr.checkLocks(name, e.MTA, at)
 	} else {
-		tr.recordFailures(name, s, max(e.Count, 1), at, &result)
+		tr.recordFailures(name, sourceOf(e.Source), max(e.Count, 1), at, &result)
 	}
 	if read-at > uint32(BlockDuration/time.Second) {
 		return Result{} // the event is too old to cause a block or notification
@@ -95,7 +94,7 @@ func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 
 // recordLogin records a successful login. If it comes from a new network while the account is under attack, recordLogin
 // opens an incident for an operator to review.
-func (tr *Tracker) recordLogin(name string, s source, at uint32, result *Result) {
+func (tr *Tracker) recordLogin(name string, from netip.Addr, at uint32, result *Result) {
 	if tr.firstLogin == 0 || at < tr.firstLogin {
 		tr.firstLogin, tr.metadataDirty = at, true
 	}
@@ -107,7 +106,8 @@ func (tr *Tracker) recordLogin(name string, s source, at uint32, result *Result)
 		tr.failures.promoteToAccount(name)
 	}
 	t := tr.failures.find(a.Name)
-	isNew := tr.accounts.recordLogin(a, s, at)
+	isNew := tr.accounts.recordLogin(a, from, at)
+	s := sourceOf(from)
 	delete(tr.attempts, tr.attemptKeyFor(a.Name, s))
 	if isNew && t != nil && t.attack.isActive(at) && (!isFirst || at > tr.firstLogin+learningPeriod) && !tr.isSharedNetwork(a, s, t.attack.StartedAt, at) {
 		tr.openCase(control.AccountCase{

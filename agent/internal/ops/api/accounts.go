@@ -61,13 +61,23 @@ func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 }
 
 func (h *AccountHandler) markBlocked(a *control.Account) {
-	isBlocked := func(p netip.Prefix) bool { return len(diagnose.BlockedWithin(h.opts.Blocks, p)) > 0 }
 	for i := range a.Networks {
-		a.Networks[i].Blocked = isBlocked(a.Networks[i].Source)
+		a.Networks[i].Blocked = h.hasBlock(a.Networks[i].Source)
 	}
 	for i := range a.Failures {
-		a.Failures[i].Blocked = isBlocked(a.Failures[i].Source)
+		a.Failures[i].Blocked = h.hasBlock(a.Failures[i].Source)
 	}
+}
+
+// hasBlock reports whether a client is blocked, or an address in its IPv6 network.
+func (h *AccountHandler) hasBlock(client netip.Prefix) bool {
+	if isBlocked := h.opts.Blocks.Decide(client).Drop; isBlocked || client.IsSingleIP() {
+		return isBlocked
+	}
+
+	const maxChecked = 20
+	inside, _ := h.opts.Blocks.Inside(client, maxChecked)
+	return slices.ContainsFunc(inside, func(e block.Entry) bool { return h.opts.Blocks.Decide(e.Prefix).Drop })
 }
 
 // otherMatchingLogins returns the logins in list that are neither the given login nor an alias of it. Such entries

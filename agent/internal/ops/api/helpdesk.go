@@ -28,19 +28,11 @@ func (h *Explainer) Ask(ctx context.Context, text string) (control.Answer, error
 		},
 		Peers: h.opts.Cluster, Logins: h.opts.Logins, HashLogin: h.opts.HashLogin,
 		SearchLogs: func(ctx context.Context, q logsearch.Query) logsearch.Result { return logsearch.Search(ctx, inputs, q) },
+		LockNotice: func(address string, isLocal bool) (notice, state string) {
+			return h.opts.Accounts.LockNotice(address, isLocal, h.opts.Table.TrustedNow(time.Now()))
+		},
 	}
-	answer := a.Diagnose(ctx, text)
-	isOwn := answer.Result == control.ResultOwn
-	notice, state := h.opts.Accounts.LockNotice(answer.About, isOwn, h.opts.Table.TrustedNow(time.Now()))
-	answer.Lock = state
-	switch {
-	case notice == "":
-	case isOwn:
-		answer.Words = notice
-	default:
-		answer.Words = notice + " " + answer.Words
-	}
-	return answer, nil
+	return a.Diagnose(ctx, text), nil
 }
 
 // RespondToPeer serves a peer's request for the blocked addresses of an account, or for the senders of a domain in the

@@ -29,7 +29,7 @@ func (c *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
 		}
 		c.addSender(netip.PrefixFrom(s.Addr, s.Addr.BitLen()), "", foundBy)
 	}
-	slices.SortStableFunc(c.answer.Senders, func(a, b control.AskSender) int { return cmp.Compare(senderSortRank(&a), senderSortRank(&b)) })
+	slices.SortStableFunc(c.answer.Senders, func(a, b control.AskSender) int { return cmp.Compare(c.senderSortRank(&a), c.senderSortRank(&b)) })
 	if more := len(c.answer.Senders) - maxSenders; more > 0 {
 		c.answer.More += more
 		c.answer.Senders = c.answer.Senders[:maxSenders]
@@ -44,10 +44,13 @@ func (c *inquiry) addSender(p netip.Prefix, name string, known []string) {
 		for _, s := range c.senderEntries(p, name, known) {
 			if c.senderIndex(s.Prefix) < 0 {
 				c.answer.Senders = append(c.answer.Senders, s)
+				c.isOnlyInRange[s.Prefix] = s.Prefix != p
 			}
 		}
 		return
 	}
+
+	delete(c.isOnlyInRange, p)
 	s := &c.answer.Senders[i]
 	s.Name = cmp.Or(s.Name, name)
 	for _, k := range known {
@@ -61,17 +64,49 @@ func (c *inquiry) senderIndex(p netip.Prefix) int {
 	return slices.IndexFunc(c.answer.Senders, func(s control.AskSender) bool { return s.Prefix == p })
 }
 
-// senderSortRank returns a sort key that puts blocked senders before unblocked ones. Within each of the two groups,
-// senders known only from an unverified MAIL FROM come last.
-func senderSortRank(s *control.AskSender) int {
-	r := 0
-	if !s.Blocked {
-		r += 2
+// evidence is what links a host to the queried sender. Lower values are stronger.
+type evidence int
+
+const (
+	identified evidence = iota // the DNS or the text names the host, or it used the domain and the DNS authorizes it
+	inRange                    // the host is blocked within an authorized network, which other customers may share
+	claimed                    // the host used the domain in MAIL FROM, which any client can do
+)
+
+func (c *inquiry) evidenceFor(s *control.AskSender) evidence {
+	switch {
+	case s.Claimed():
+		return claimed
+	case c.isOnlyInRange[s.Prefix]:
+		return inRange
 	}
-	if s.Claimed() {
-		r++
+	return identified
+}
+
+// senderSortRank returns a sort key that puts blocked senders first, and orders each group by its evidence.
+func (c *inquiry) senderSortRank(s *control.AskSender) evidence {
+	if s.Blocked {
+		return c.evidenceFor(s)
 	}
-	return r
+	return c.evidenceFor(s) + claimed + 1
+}
+
+// sendersToUnblock selects the blocked hosts that the suggested command covers: all that are identified, and otherwise
+// one for each address family, because a dual-stack sender may use either. A host that may have forged the domain is
+// selected only if no other is blocked.
+func (c *inquiry) sendersToUnblock(blocked []control.AskSender) (list []control.AskSender) {
+	if c.answer.About == "" { // the addresses in a text need not belong to one sender
+		return blocked[:1]
+	}
+
+	for _, s := range blocked {
+		hasFamily := slices.ContainsFunc(list, func(o control.AskSender) bool { return o.Prefix.Addr().Is4() == s.Prefix.Addr().Is4() })
+		mayBeForger := s.Claimed() && !blocked[0].Claimed()
+		if c.evidenceFor(&s) == identified || !hasFamily && !mayBeForger {
+			list = append(list, s)
+		}
+	}
+	return list
 }
 
 // senderEntries returns the sender p with its block status. If p is a network that is not blocked as a whole, the

@@ -45,18 +45,25 @@ func (s *Service) AnswerLoginRequest(request []byte) ([]byte, bool) {
 	case q.KeyCheck != s.HashLogin(""):
 		r.Error = "peer uses another cluster key"
 	default:
-		sources := s.Logins.LoginSources(func(key string) bool { return slices.Contains(q.Logins, s.HashLogin(key)) })
+		sources, _ := s.Logins.LoginSources(func(key string) bool { return slices.Contains(q.Logins, s.HashLogin(key)) })
 		r.Blocked = s.blockedAmong(sources)
 	}
 	b, _ := json.Marshal(r) // strings and prefixes always encode
 	return b, true
 }
 
-// blockedAmong returns the blocked prefixes that are among the clients or, for an IPv6 network, inside one.
-func (s *Service) blockedAmong(clients []netip.Prefix) (blocked []netip.Prefix) {
-	for _, p := range clients {
-		blocked = append(blocked, BlockedWithin(s.Blocklist, p)...)
+// blockedAmong returns the blocked ones of an account's login sources. It prefers the /64 to the address in it, because
+// IPv6 hosts change their addresses.
+func (s *Service) blockedAmong(sources []accounts.LoginSource) (blocked []netip.Prefix) {
+	for _, source := range sources {
+		if s.Blocklist.Decide(source.Client).Drop {
+			blocked = append(blocked, source.Client)
+		} else if s.Blocklist.Decide(source.Address).Drop {
+			blocked = append(blocked, source.Address)
+		}
 	}
+
+	blocked = slices.Compact(blocked)
 	return blocked[:min(len(blocked), maxBlockedLogins)]
 }
 

@@ -32,16 +32,21 @@ type loginFindings struct {
 // isAccount reports whether the name is known to be a login name. Peers reveal that only if an address is blocked.
 func (f *loginFindings) isAccount() bool { return f.hasAccount || len(f.blocked) > 0 }
 
+// isLoginSource reports whether the account logs in from the client, and is blocked there.
+func (f *loginFindings) isLoginSource(client netip.Prefix) bool {
+	return slices.ContainsFunc(f.blocked, func(s control.AskSender) bool { return s.Prefix.Overlaps(client) })
+}
+
 // findBlockedLogins looks up the account on this node and on the peers. For isLocal, see accounts.LoginKeys.
 func (c *inquiry) findBlockedLogins(login string, isLocal bool) (f loginFindings) {
 	keys := accounts.LoginKeys(login, isLocal)
 	if c.Logins == nil || len(keys) == 0 || isMistypedAddress(login) {
 		return f
 	}
-	sources := c.Logins.LoginSources(func(key string) bool { return slices.Contains(keys, key) })
-	f.hasAccount, f.blockedOn = len(sources) > 0, map[netip.Prefix]string{}
+	sources, hasAccount := c.Logins.LoginSources(func(key string) bool { return slices.Contains(keys, key) })
+	f = loginFindings{hasAccount: hasAccount, blockedOn: map[netip.Prefix]string{}}
 	for _, source := range sources {
-		c.noteLift(source)
+		c.noteLift(source.Address)
 	}
 	prefixes := c.blockedAmong(sources)
 	for _, peer := range c.askPeersAboutLogin(keys) {
@@ -68,45 +73,48 @@ func (c *inquiry) findBlockedLogins(login string, isLocal bool) (f loginFindings
 	return f
 }
 
-// BlockedWithin returns p if it is blocked, and otherwise the blocked prefixes inside it.
-func BlockedWithin(b BlockChecker, p netip.Prefix) (blocked []netip.Prefix) {
-	if b.Decide(p).Drop {
-		return []netip.Prefix{p}
-	}
-	if p.IsSingleIP() {
-		return nil
-	}
-	inside, _ := b.Inside(p, maxBlocksPerNetwork)
-	for _, e := range inside {
-		if b.Decide(e.Prefix).Drop && !slices.Contains(blocked, e.Prefix) {
-			blocked = append(blocked, e.Prefix)
+// dropUnrelatedSenders removes the senders of a domain that are no evidence about one of this site's users or domains,
+// and names the blocked ones in a note. Colleagues share a domain, and attackers forge the domain of their target more
+// often than any other. If onlyLogins is set, the servers that the DNS lists for the domain are removed too.
+func (c *inquiry) dropUnrelatedSenders(f *loginFindings, onlyLogins bool) {
+	var kept []control.AskSender
+	var blocked []string
+	for _, s := range c.answer.Senders {
+		switch {
+		case f.isLoginSource(s.Prefix): // concludeBlockedLogin lists it
+		case !onlyLogins && c.evidenceFor(&s) == identified:
+			kept = append(kept, s)
+		case s.Blocked:
+			blocked = append(blocked, control.ShortPrefix(s.Prefix))
 		}
 	}
-	return blocked
+	c.answer.Senders = kept
+	c.answer.More = 0
+
+	if len(blocked) > 0 {
+		c.addNote("Other clients that used this domain or that its DNS records cover are blocked: " + control.SummarizeNames(blocked) +
+			". They may be attackers, or other users or hosts of the domain.")
+	}
 }
 
 // concludeBlockedLogin sets the result and the summary for an account that logs in from a blocked address.
 func (c *inquiry) concludeBlockedLogin(f *loginFindings) {
-	isLogin := func(s control.AskSender) bool {
-		return slices.ContainsFunc(f.blocked, func(b control.AskSender) bool { return b.Prefix == s.Prefix })
-	}
-	c.answer.Senders = slices.Concat(f.blocked, slices.DeleteFunc(c.answer.Senders, isLogin))
+	c.answer.Senders = slices.Concat(f.blocked, c.answer.Senders)
 	c.answer.Senders = c.answer.Senders[:min(len(c.answer.Senders), maxSenders)]
 	c.explainSenders()
 	c.notePeerFailures(f)
 
 	first := c.answer.Senders[0]
-	var all []string
-	for _, s := range f.blocked {
-		all = append(all, control.ShortPrefix(s.Prefix))
-	}
-	first.Undo = "mxshieldctl unblock " + strings.Join(all, " ")
+	client := control.ShortPrefix(first.Prefix)
 	c.answer.Result = control.ResultBlocked
-	text := fmt.Sprintf("%s logs in from %s, which ", c.answer.About, all[0])
+	c.answer.Account = true
+	text := fmt.Sprintf("%s logs in from %s, which ", c.answer.About, client)
 	if node := f.blockedOn[first.Prefix]; node != "" {
-		c.answer.Words = fmt.Sprintf("%sis BLOCKED on node %.64s, but not on this one. To unblock it, run: %s", text, node, first.Undo)
+		c.answer.Words = fmt.Sprintf("%sis BLOCKED on node %.64s, but not on this one.", text, node)
+		c.adviseUnblock(f.blocked)
 		return
 	}
+
 	c.answer.Passes = c.passReason(&first)
 	if c.answer.Passes != "" {
 		text += "would be BLOCKED"
@@ -119,22 +127,24 @@ func (c *inquiry) concludeBlockedLogin(f *loginFindings) {
 		}
 		if by := w.Decision.By; by != nil && by.Cause == block.AuthBrute {
 			c.addNote(fmt.Sprintf("The failed logins may be those of another user or device at that IP address. "+
-				"`mxshieldctl why --long %s` on %.64s shows them, and the trials on that node.", all[0], by.Origin))
+				"`mxshieldctl why --long %s` on %.64s shows them, and the trials on that node.", client, by.Origin))
 		}
 		if w.Decision.Scope == block.ScopeMX {
 			text += ". Only the port for incoming mail is closed, so logins on the other ports work"
 		}
 	}
-	if more := len(all) - 1; more > 0 {
+	if more := len(f.blocked) - 1; more > 0 {
 		text += ". " + hint.Count(more, "more of its IP addresses is", "more of its IP addresses are") + " blocked"
 	}
-	c.answer.Words = text + c.expiryAndRemedy(&first)
+	c.answer.Words = text + c.expiryText(&first)
+	c.adviseUnblock(f.blocked)
 }
 
 // noBlockedLoginText returns the sentence for an account that has no blocked address, as far as the nodes responded.
 func (c *inquiry) noBlockedLoginText(login string, f *loginFindings) string {
+	c.answer.Account = true
 	c.notePeerFailures(f)
-	c.addNote("A user on a new network is not found this way. Ask for the current public IP address, and look that up. " +
+	c.addNote("A user at a new IP address is not found this way. Ask for the current public IP address, and look that up. " +
 		"If it is not blocked either, check the password.")
 	text := "No IP address from which " + login + " logs in is blocked"
 	if len(f.failures) == 0 {

@@ -129,7 +129,8 @@ func (c *inquiry) checkRejectedSender(q *Question, r Rejection) {
 		}
 	}
 	add(r.Client.Addr, r.Client.Name)
-	if q.ReportingMTA != "" && !c.Site.hasName(q.ReportingMTA) {
+	isReportedBySender := q.ReportingMTA != "" && !c.Site.hasName(q.ReportingMTA)
+	if isReportedBySender {
 		c.answer.About = q.ReportingMTA
 		for _, a := range c.lookupAddrs(c.dnsCtx, q.ReportingMTA) {
 			add(a, q.ReportingMTA)
@@ -142,7 +143,7 @@ func (c *inquiry) checkRejectedSender(q *Question, r Rejection) {
 	if from < 0 {
 		if r.Client.Addr.IsValid() {
 			c.searchLogs(logsearch.Query{Clients: []netip.Prefix{netip.PrefixFrom(r.Client.Addr, r.Client.Addr.BitLen())}})
-		} else if q.ReportingMTA != "" {
+		} else if isReportedBySender {
 			c.checkSendersOf(q.ReportingMTA, "")
 		} else if hosts = c.externalSenders(q.Addrs); len(hosts) == 0 {
 			if name, _, _ := c.pickSender(q); name != "" {

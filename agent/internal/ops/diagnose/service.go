@@ -52,13 +52,16 @@ type Service struct {
 	// PassReason explains why packets of blocked senders are not being dropped, such as a dry run. It is empty if they
 	// are dropped.
 	PassReason string
+	// LockNotice returns a sentence and the state of the lock if an email address belongs to a compromised account. For
+	// isLocal, see accounts.LoginKeys. The field may be nil.
+	LockNotice func(address string, isLocal bool) (notice, state string)
 	Now        func() time.Time
 }
 
 // Diagnose answers one helpdesk question. It takes at most a few seconds.
 func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 	q := ParseQuestion(control.AskText(text))
-	c := &inquiry{Service: s, ctx: ctx, now: s.Now()}
+	c := &inquiry{Service: s, ctx: ctx, now: s.Now(), isOnlyInRange: map[netip.Prefix]bool{}}
 	// A login name such as john.doe has the form of a domain. It is looked up first, so that it is not sent to the DNS.
 	var logins loginFindings
 	if q.Kind == Name {
@@ -85,6 +88,12 @@ func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 	if r := c.answer.Result; len(c.answer.PeersNotSearched) > 0 && (r == control.ResultFree || r == control.ResultRefused || r == control.ResultUnclear) {
 		c.answer.Words += " The logs on " + control.SummarizeNames(c.answer.PeersNotSearched) + " were not searched, so a blocked server may have been missed."
 	}
+	c.addLockNotice()
+	if c.remedy != "" {
+		c.answer.Summary = c.answer.Words
+		c.answer.Words += " " + c.remedy
+	}
+
 	c.answer.Now = c.now.UTC()
 	if c.answer.Senders == nil {
 		c.answer.Senders = []control.AskSender{}
@@ -106,7 +115,29 @@ type inquiry struct {
 	strictSPF            bool     // the SPF record forbids all hosts that it does not list
 	loggedMailPhrase     string   // how the diagnosis refers to the mail found in the logs, such as "its last mail"
 	loggedRejectionVerb  string   // "rejected" or "deferred", for the logged rejection
-	answer               control.Answer
+	isOwnName            bool     // the queried name belongs to this site
+
+	isOnlyInRange map[netip.Prefix]bool // see inRange
+	remedy        string                // the sentence with a command that ends the answer, if there is one
+	answer        control.Answer
+}
+
+// addLockNotice starts the answer with a notice if it is about a compromised account.
+func (c *inquiry) addLockNotice() {
+	if c.LockNotice == nil {
+		return
+	}
+
+	isOwn := c.answer.Result == control.ResultOwn
+	notice, state := c.LockNotice(c.answer.About, isOwn || c.isOwnName)
+	c.answer.Lock = state
+	switch {
+	case notice == "":
+	case isOwn:
+		c.answer.Words = notice
+	default:
+		c.answer.Words = notice + " " + c.answer.Words
+	}
 }
 
 func (c *inquiry) addNote(text string) {
@@ -133,17 +164,22 @@ func (c *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
 	c.answer.About = cmp.Or(mailbox, name)
 	// Check first whether the name belongs to this site, because the DNS timeout may expire during the log search.
 	own := c.Site.hasName(name) || c.acceptsMailFor(name)
+	c.isOwnName = own
 	unknown := c.checkSendersOf(name, mailbox)
 	if mailbox != "" {
 		logins = c.findBlockedLogins(mailbox, own)
 	}
+	if len(logins.blocked) > 0 && !c.hasBlockedSender() {
+		c.answer.Notes = nil // they are about the servers of the domain
+	}
+	if own || logins.isAccount() {
+		c.dropUnrelatedSenders(&logins, own && logins.isAccount())
+	}
+
 	isAccount := c.Logins != nil && (logins.hasAccount || own && mailbox != "")
 	mayBeAccount := isAccount || c.Logins != nil && mailbox == "" && !hasTopLevelDomain(name)
 	switch {
 	case len(logins.blocked) > 0:
-		if !c.hasBlockedSender() {
-			c.answer.Notes = nil // they are about the servers of the domain
-		}
 		c.concludeBlockedLogin(&logins)
 		return
 	case c.hasBlockedSender():

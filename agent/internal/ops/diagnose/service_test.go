@@ -40,6 +40,10 @@ mx.far.example.        A   198.51.100.99
 hosted.example.        MX  10 mx1.ours.example.
 macro.example.         TXT "v=spf1 ip4:198.51.100.30 include:%{i}.spf.far.example -all"
 parked.example.        TXT "v=spf1 -all"
+isp.ours.example.      TXT "v=spf1 ip4:198.18.8.0/24 -all"
+dual.example.          MX  10 mail.dual.example.
+mail.dual.example.     A   198.18.5.1
+mail.dual.example.     AAAA 2001:db8:5::1
 slow.example.          A   192.0.2.66
 slow.example.          TXT "v=spf1 ip4:192.0.2.20 include:silent.example -all"
 `
@@ -197,7 +201,7 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 		result   control.AskResult
 		words    string
 	}{
-		{"partner.example", logsearch.Result{}, control.ResultBlocked, "Mail from partner.example is BLOCKED: its server 192.0.2.20 (1 of 4) tried to send mail to nonexistent recipients. The block expires at 10:30 on 2026-12-26. To unblock it, run: mxshieldctl unblock 192.0.2.20"},
+		{"partner.example", logsearch.Result{}, control.ResultBlocked, "Mail from partner.example is BLOCKED: its server 192.0.2.20 (1 of 4) is on the blocklist because it tried to send mail to nonexistent recipients. The block expires at 10:30 on 2026-12-26. To unblock it, run: mxshieldctl unblock 192.0.2.20"},
 		{"partner.example", logsearch.Result{Accepted: &logsearch.Match{Time: now.Add(time.Minute), Source: netip.MustParseAddr("192.0.2.10"), Kind: maillog.Delivered}}, control.ResultBlocked, "partner.example is partly BLOCKED: its server 192.0.2.20 (1 of 4)"},
 		{"<gone@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown\nFrom: news@partner.example", logsearch.Result{}, control.ResultBlocked, "Your mail server rejected this message: user unknown. Mail from news@partner.example is BLOCKED"},
 		{"news@Partner.Example", logsearch.Result{}, control.ResultBlocked, "news@partner.example is BLOCKED"},
@@ -206,7 +210,7 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 		{"orders@friend.example", logsearch.Result{Accepted: accepted, Rejected: rejected}, control.ResultRefused, "but your mail server rejected its most recent message at 10:20: user unknown."},
 		{"orders@friend.example", logsearch.Result{Accepted: accepted, FromOtherMailbox: true}, control.ResultFree, "; the most recent message from friend.example was accepted at 10:12."},
 		{"friend.example", logsearch.Result{Sources: forger}, control.ResultFree, "Mail from friend.example is not blocked (1 server checked)"},
-		{"unknown.example", logsearch.Result{Sources: forger}, control.ResultBlocked, "unknown.example is BLOCKED: its server 192.0.2.20 tried to"},
+		{"unknown.example", logsearch.Result{Sources: forger}, control.ResultBlocked, "unknown.example is BLOCKED: its server 192.0.2.20 is on the blocklist"},
 		{"slow.example", logsearch.Result{}, control.ResultBlocked, "slow.example is BLOCKED"},
 		{"[192.0.2.20]", logsearch.Result{}, control.ResultBlocked, "192.0.2.20 is BLOCKED because"},
 		{"198.51.100.7", logsearch.Result{Accepted: accepted}, control.ResultFree, "198.51.100.7 is not blocked; its most recent message was accepted at 10:12."},

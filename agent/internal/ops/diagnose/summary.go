@@ -58,23 +58,35 @@ func isDNSBLErrorReply(reply string) bool {
 // evidence against the client.
 var mailboxFullReply = regexp.MustCompile(`(?i)[45]\.2\.2\b|quota|mailbox (?:is )?full`)
 
-// describeRejection explains in plain words why an MTA rejected a message.
-func describeRejection(kind maillog.Kind, reply string) string {
-	if (kind == maillog.DNSBLReject || kind == maillog.None || kind == maillog.Other) && isDNSBLErrorReply(reply) {
-		return dnsblErrorText
-	}
-	if w := describeKind(kind); w != "" {
-		return w
-	}
-	if mailboxFullReply.MatchString(reply) {
-		return "the mailbox is full"
+// rejectionKind returns the kind of a rejection. If the parser's kind does not determine the outcome, it goes by the
+// words of the reply.
+func rejectionKind(kind maillog.Kind, reply string) maillog.Kind {
+	if describeKind(kind) != "" || mailboxFullReply.MatchString(reply) {
+		return kind
 	}
 	for _, r := range replyKinds {
 		if r.words.MatchString(reply) {
-			return describeKind(r.kind)
+			return r.kind
 		}
 	}
-	if reply == "" {
+	return kind
+}
+
+// isDNSBLFailure reports whether the MTA rejected a message because a DNSBL returned an error code.
+func isDNSBLFailure(kind maillog.Kind, reply string) bool {
+	return (kind == maillog.DNSBLReject || kind == maillog.None || kind == maillog.Other) && isDNSBLErrorReply(reply)
+}
+
+// describeRejection explains in plain words why an MTA rejected a message.
+func describeRejection(kind maillog.Kind, reply string) string {
+	switch words := describeKind(rejectionKind(kind, reply)); {
+	case isDNSBLFailure(kind, reply):
+		return dnsblErrorText
+	case words != "":
+		return words
+	case mailboxFullReply.MatchString(reply):
+		return "the mailbox is full"
+	case reply == "":
 		return "no reason given"
 	}
 	return quoted(reply)
@@ -82,7 +94,8 @@ func describeRejection(kind maillog.Kind, reply string) string {
 
 // IsUnknownRecipient reports whether an MTA rejected a recipient because the mailbox does not exist.
 func IsUnknownRecipient(kind maillog.Kind, reply string) bool {
-	return describeRejection(kind, reply) == describeKind(maillog.UnknownRecipient)
+	k := rejectionKind(kind, reply)
+	return (k == maillog.UnknownRecipient || k == maillog.Trap) && !isDNSBLFailure(kind, reply)
 }
 
 func describeLogEvent(f *logsearch.Match) string {
@@ -101,6 +114,7 @@ func (c *inquiry) concludeFromFindings() {
 	blocked := c.blockedSenders()
 	if len(blocked) > 0 {
 		c.answer.Result, c.answer.Words, c.answer.Passes = control.ResultBlocked, c.blockedText(blocked), c.passReason(&blocked[0])
+		c.adviseUnblock(c.sendersToUnblock(blocked))
 		return
 	}
 	for _, s := range c.answer.Senders {
@@ -113,7 +127,8 @@ func (c *inquiry) concludeFromFindings() {
 	passed, rejected := c.answer.Passed, c.answer.Refused
 	if sender, waits := c.delayedSender(); waits != "" {
 		c.answer.Result = control.ResultRefused
-		c.answer.Words += fmt.Sprintf(", but %s %s. Its mail will arrive after a delay. To admit it immediately, run: mxshieldctl allow add %s --for 1d", sender, waits, sender)
+		c.answer.Words += fmt.Sprintf(", but %s %s. Its mail will arrive after a delay.", sender, waits)
+		c.remedy = "To admit it immediately, run: mxshieldctl allow add " + sender + " --for 1d"
 		return
 	}
 	if sender, at := c.lastUnblock(rejected); !at.IsZero() {
@@ -268,7 +283,7 @@ func (c *inquiry) senderCount() (n int) {
 	return n + c.answer.More
 }
 
-// blockedText describes which senders are blocked, why, until when, and how to unblock them.
+// blockedText describes which senders are blocked, why, and until when.
 func (c *inquiry) blockedText(blocked []control.AskSender) string {
 	first := &blocked[0]
 	sender := control.ShortPrefix(first.Prefix)
@@ -278,13 +293,9 @@ func (c *inquiry) blockedText(blocked []control.AskSender) string {
 	} else if c.isPartlyBlocked(blocked) {
 		is = " is partly BLOCKED"
 	}
-	reason := ""
-	if first.Why != nil {
-		reason = first.Why.BlockReason()
-	}
 	because := ""
-	if reason != "" {
-		because = " because " + reason
+	if first.Why != nil && first.Why.BlockReason() != "" {
+		because = " because " + first.Why.BlockReason()
 	}
 	var text string
 	switch {
@@ -296,13 +307,13 @@ func (c *inquiry) blockedText(blocked []control.AskSender) string {
 		contents := hint.Count(len(blocked)+c.answer.More, "block", "blocks")
 		text = fmt.Sprintf("%s is not blocked as a whole, but it contains %s: %s%s%s", c.answer.About, contents, sender, is, because)
 	default:
-		predicate := "is on the blocklist" + because
-		if action, ok := strings.CutPrefix(reason, "it "); ok {
-			predicate = action
-		}
-		text = fmt.Sprintf("Mail from %s%s: its server %s%s %s", c.answer.About, is, sender, describeServerCount(len(blocked), c.senderCount()), predicate)
+		count := describeServerCount(len(blocked), c.senderCount())
+		text = fmt.Sprintf("Mail from %s%s: its server %s%s is on the blocklist%s", c.answer.About, is, sender, count, because)
 	}
-	return text + c.expiryAndRemedy(first)
+	if first.Claimed() {
+		text += ". That host used the domain, but the DNS does not list it, so confirm with the sender that it is theirs"
+	}
+	return text + c.expiryText(first)
 }
 
 // passReason returns why no node drops the packets of a blocked sender, or "" if one does.
@@ -313,8 +324,8 @@ func (c *inquiry) passReason(s *control.AskSender) string {
 	return c.PassReason
 }
 
-// expiryAndRemedy returns the end of the summary about a blocked sender.
-func (c *inquiry) expiryAndRemedy(s *control.AskSender) (text string) {
+// expiryText returns the end of the summary about a blocked sender: until when and where the block applies.
+func (c *inquiry) expiryText(s *control.AskSender) (text string) {
 	if w := s.Why; w != nil && w.Decision.By != nil {
 		text = ". The block does not expire"
 		if !w.Decision.Until.IsZero() {
@@ -323,11 +334,26 @@ func (c *inquiry) expiryAndRemedy(s *control.AskSender) (text string) {
 		if len(w.EnforcedBy) > 0 {
 			text += ", and is enforced only on " + control.SummarizeNames(w.EnforcedBy)
 		}
+		if w.Unshared {
+			text += ", and applies only to this node (cluster.share_blocks: false)"
+		}
 	}
 	if pass := c.passReason(s); pass != "" {
 		return text + "; " + pass + "."
 	}
-	return text + ". To unblock it, run: " + s.Undo
+	return text + "."
+}
+
+// adviseUnblock ends the answer with the command that unblocks the senders, unless blocks are not enforced.
+func (c *inquiry) adviseUnblock(senders []control.AskSender) {
+	if c.answer.Passes != "" {
+		return
+	}
+
+	c.remedy = "To unblock it, run: mxshieldctl unblock"
+	for _, s := range senders {
+		c.remedy += " " + control.ShortPrefix(s.Prefix)
+	}
 }
 
 // describeServerCount returns a note such as " (1 of 2)" to follow the first blocked server of a domain, or "" if the
@@ -382,6 +408,7 @@ func (c *inquiry) concludeRejection(r Rejection) {
 	default:
 		c.answer.Result = control.ResultRefused
 		c.answer.Words = ownRejectionText(r)
+		c.remedy = ""
 		if known {
 			c.answer.Words += " None of the sender's mail servers is blocked by mxshield."
 		}

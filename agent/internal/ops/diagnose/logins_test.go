@@ -1,0 +1,149 @@
+package diagnose
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// usedBy returns the result of a log search in which the clients have used the domain in MAIL FROM.
+func usedBy(clients ...string) (r logsearch.Result) {
+	for _, client := range clients {
+		r.Sources = append(r.Sources, logsearch.Source{Addr: netip.MustParseAddr(client), LastSeen: now})
+	}
+	return r
+}
+
+// checkAdvice checks that the answer suggests to unblock exactly the clients in want, which are separated by spaces. If
+// want is empty, it checks that nothing in the answer calls the sender blocked.
+func checkAdvice(t *testing.T, a *control.Answer, want string) {
+	t.Helper()
+	if want != "" {
+		wantWords := a.Summary + " To unblock it, run: mxshieldctl unblock " + want
+		if a.Result != control.ResultBlocked || a.Words != wantWords {
+			t.Errorf("got %s: %q, want blocked: %q", a.Result, a.Words, wantWords)
+		}
+		return
+	}
+
+	if a.Result == control.ResultBlocked || strings.Contains(a.Words, "unblock") {
+		t.Errorf("got %s: %q, want no block and no advice to unblock", a.Result, a.Words)
+	}
+	for _, s := range a.Senders {
+		if s.Blocked {
+			t.Errorf("the senders include the blocked client %s, want none", s.Prefix)
+		}
+	}
+}
+
+func TestOnlyEvidenceAboutUserLeadsToUnblock(t *testing.T) {
+	for _, tt := range []struct {
+		name, query string
+		block       string
+		logs        logsearch.Result
+		want        string // clients to unblock
+		note        string
+	}{
+		{name: "own address", query: "anna@ours.example", block: "198.18.1.7/32", want: "198.18.1.7"},
+		{name: "own IPv6 address", query: "anna", block: "2001:db8:1:1::7/128", want: "2001:db8:1:1::7"},
+		{name: "own /64", query: "anna", block: "2001:db8:1:1::/64", want: "2001:db8:1:1::/64"},
+		{name: "guesser in the /24", query: "anna@ours.example", block: "198.18.1.66/32"},
+		{name: "guesser in the /24, by login name", query: "anna", block: "198.18.1.66/32"},
+		{name: "guesser in the /64", query: "anna", block: "2001:db8:1:1::66/128"},
+		{name: "forger", query: "anna@ours.example", block: "198.18.9.9/32", logs: usedBy("198.18.9.9"), note: "198.18.9.9"},
+		{name: "forger of an address without logins", query: "info@ours.example", block: "198.18.9.9/32", logs: usedBy("198.18.9.9"), note: "198.18.9.9"},
+		{name: "forger of the domain", query: "ours.example", block: "198.18.9.9/32", logs: usedBy("198.18.9.9"), note: "198.18.9.9"},
+		{name: "forger of a domain that is known by its logins", query: "eva@unknown.example", block: "198.18.9.9/32", logs: usedBy("198.18.9.9")},
+		{name: "forger in a bounce of our server", block: "198.18.9.9/32", logs: usedBy("198.18.9.9"),
+			query: "Reporting-MTA: dns; mx1.ours.example\n<joe@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown"},
+		{name: "forger and own address", query: "anna@ours.example", block: "198.18.9.9/32 198.18.1.7/32", logs: usedBy("198.18.9.9", "198.18.1.7"), want: "198.18.1.7"},
+		{name: "attacker in the SPF range", query: "info@isp.ours.example", block: "198.18.8.66/32", note: "198.18.8.66"},
+		{name: "colleague in the SPF range", query: "anna@isp.ours.example", block: "198.18.8.7/32", logs: usedBy("198.18.8.7"), note: "198.18.8.7"},
+		{name: "authorized server of an address without logins", query: "shop@isp.ours.example", block: "198.18.8.7/32", logs: usedBy("198.18.8.7"), want: "198.18.8.7"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s := newTestService(t, tt.logs)
+			s.Logins = accounts.New(30 * 24 * time.Hour)
+			observe := func(kind maillog.Kind, login, client string) {
+				s.Logins.Observe(&maillog.Event{Kind: kind, Login: []byte(login), Source: netip.MustParseAddr(client)}, now)
+			}
+			observe(maillog.AuthSuccess, "anna", "198.18.1.7")
+			observe(maillog.AuthSuccess, "anna", "2001:db8:1:1::7")
+			observe(maillog.AuthFailure, "anna", "198.18.1.66")
+			observe(maillog.AuthFailure, "anna", "2001:db8:1:1::66")
+			observe(maillog.AuthSuccess, "eva@unknown.example", "198.18.3.7")
+			for p := range strings.FieldsSeq(tt.block) {
+				s.Blocklist.(fakeShield).block(t, p)
+			}
+
+			a := s.Diagnose(t.Context(), tt.query)
+
+			checkAdvice(t, &a, tt.want)
+			if tt.want != "" && len(a.Senders) > 1 && a.Senders[1].Blocked {
+				t.Errorf("the senders include the blocked client %s, want only %s", a.Senders[1].Prefix, tt.want)
+			}
+			if notes := strings.Join(a.Notes, " "); !strings.Contains(notes, tt.note) {
+				t.Errorf("the notes are %q, want them to name %s", notes, tt.note)
+			}
+			if isUser := strings.Contains(tt.query, "@") && a.Refusal == nil || tt.query == "anna"; a.Account != isUser {
+				t.Errorf("Account = %t, want %t", a.Account, isUser)
+			}
+		})
+	}
+}
+
+func TestUnblockAdviceCoversAllHostsOfSender(t *testing.T) {
+	for _, tt := range []struct {
+		name, query string
+		block       string
+		logs        logsearch.Result
+		want        string
+	}{
+		{name: "dual-stack host", query: "mail.dual.example", block: "198.18.5.1/32 2001:db8:5::/64", want: "198.18.5.1 2001:db8:5::1"},
+		{name: "dual-stack MX", query: "news@dual.example", block: "198.18.5.1/32 2001:db8:5::/64", want: "198.18.5.1 2001:db8:5::1"},
+		{name: "not a forger", query: "dual.example", block: "198.18.5.1/32 2001:db8:9::/64", logs: usedBy("2001:db8:9::9"), want: "198.18.5.1"},
+		{name: "without DNS records", query: "unknown.example", block: "198.18.5.1/32 2001:db8:5::/64", logs: usedBy("198.18.5.1", "2001:db8:5::1"), want: "198.18.5.1 2001:db8:5::1"},
+		{name: "not a neighbor in the SPF range", query: "partner.example", block: "192.0.2.129/32 192.0.2.130/32", logs: usedBy("192.0.2.130"), want: "192.0.2.20 192.0.2.130"},
+		{name: "not other addresses in a text", query: "198.18.5.1 or 198.18.5.2", block: "198.18.5.1/32 198.18.5.2/32", want: "198.18.5.1"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s := newTestService(t, tt.logs)
+			for p := range strings.FieldsSeq(tt.block) {
+				s.Blocklist.(fakeShield).block(t, p)
+			}
+
+			a := s.Diagnose(t.Context(), tt.query)
+
+			checkAdvice(t, &a, tt.want)
+			asksToConfirm := strings.Contains(a.Summary, "confirm with the sender")
+			if want := tt.query == "unknown.example"; asksToConfirm != want {
+				t.Errorf("the summary %q asks for a confirmation: %t, want %t", a.Summary, asksToConfirm, want)
+			}
+		})
+	}
+}
+
+func TestLockNoticeStartsWordsAndSummary(t *testing.T) {
+	s := newTestService(t, logsearch.Result{})
+	s.Logins = accounts.New(30 * 24 * time.Hour)
+	s.Logins.Observe(&maillog.Event{Kind: maillog.AuthSuccess, Login: []byte("anna"), Source: netip.MustParseAddr("192.0.2.20")}, now)
+	s.LockNotice = func(_ string, isLocal bool) (notice, state string) {
+		if !isLocal {
+			return "", ""
+		}
+		return "It is locked.", control.LockConfirmed
+	}
+
+	a := s.Diagnose(t.Context(), "anna@ours.example")
+
+	checkAdvice(t, &a, "192.0.2.20")
+	if !strings.HasPrefix(a.Summary, "It is locked. ") || a.Lock != control.LockConfirmed {
+		t.Errorf("got the lock %q and the summary %q, want both to show the lock", a.Lock, a.Summary)
+	}
+}
