@@ -77,7 +77,7 @@ type Options struct {
 	Now func() time.Time
 
 	// State is the result of Cluster.State from this node's previous run, or nil. The node contacts the members in it
-	// as well as Peers.
+	// as well as Peers, unless Name or Peers has changed since that run.
 	State []byte
 	// TrustedNow returns the time by which missing members age, including those in State. It should not follow a clock
 	// that is temporarily wrong. The default is time.Now.
@@ -116,6 +116,7 @@ type Cluster struct {
 	rejoiner       *rejoiner
 	udpMonitor     *udpMonitor
 	safePacketSize int
+	configHash     string // identifies Options.Name and Options.Peers in the result of State
 
 	bindAddr        netip.Addr
 	addrDetected    bool         // true if the advertised address was detected rather than configured

@@ -23,14 +23,18 @@ func (n *testNode) stop() []byte {
 	return state
 }
 
-// savedNames returns the sorted names in a result of Cluster.State.
-func savedNames(t *testing.T, state []byte) (names []string) {
+func decodeState(t *testing.T, state []byte) (list []savedMember) {
 	t.Helper()
-	var list []savedMember
 	if err := json.Unmarshal(state, &list); err != nil {
 		t.Fatalf("decoding the state %q: %v", state, err)
 	}
-	for _, m := range list {
+	return list
+}
+
+// savedNames returns the sorted names in a result of Cluster.State.
+func savedNames(t *testing.T, state []byte) (names []string) {
+	t.Helper()
+	for _, m := range decodeState(t, state) {
 		names = append(names, m.Name)
 	}
 	slices.Sort(names)
@@ -86,11 +90,45 @@ func TestMemberThatLeftIsContacted(t *testing.T) {
 func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 	t.Parallel()
 	other := startNode(t, "other", testKey(1), nil)
-	state, _ := json.Marshal([]savedMember{{Name: "b", Addr: other.Addr()}})
+	state, _ := json.Marshal([]savedMember{{Name: "b", Addr: other.Addr(), Config: configHash("a", nil)}})
 	a := startNode(t, "a", testKey(1), func(o *Options) { o.State = state })
 	waitFor(t, "a has contacted the address three times", func() bool { return other.Counters().Streams >= 3 || len(a.Peers()) > 0 })
 	if len(a.Members()) != 1 || len(other.Members()) != 1 {
 		t.Errorf("after contacting the address, the nodes list %v and %v, want only themselves", a.Members(), other.Members())
+	}
+}
+
+func TestSavedMembersApplyOnlyToTheirConfig(t *testing.T) {
+	t.Parallel()
+	// Nothing listens at these addresses.
+	seed, second, other := nextLoopbackAddr()+":1", nextLoopbackAddr()+":1", nextLoopbackAddr()+":1"
+	open := func(name string, state []byte, peers ...string) []byte {
+		return startNode(t, name, testKey(1), func(o *Options) { o.Peers, o.State = peers, state }).stop()
+	}
+	released := fmt.Appendf(nil, `[{"name":"seed","addr":%q},{"name":"second","addr":%q}]`, seed, second)
+	current := open("a", released, seed, second)
+
+	for _, c := range []struct {
+		change string
+		state  []byte
+		name   string
+		peers  []string
+		want   int
+	}{
+		{"nothing", current, "a", []string{seed, second}, 2},
+		{"order of the peers", current, "a", []string{second, seed}, 2},
+		{"name", current, "copy", []string{seed, second}, 0},
+		{"other peer", current, "a", []string{other}, 0},
+		{"peer added", current, "a", []string{seed, second, other}, 0},
+		{"peer removed", current, "a", []string{seed}, 0},
+		{"no peers", current, "a", nil, 0},
+		{"upgrade from 0.5.0", released, "a", []string{seed}, 2},
+		{"upgrade from 0.5.0 with another peer", released, "a", []string{other}, 0},
+		{"upgrade from 0.5.0 without peers", released, "a", nil, 0},
+	} {
+		if got := savedNames(t, open(c.name, c.state, c.peers...)); len(got) != c.want {
+			t.Errorf("%s: kept the members %v, want %d members", c.change, got, c.want)
+		}
 	}
 }
 
@@ -128,9 +166,7 @@ func TestMissingMembersExpire(t *testing.T) {
 
 	trusted = trusted.Add(6 * day)
 	restarted := newTable()
-	if err := restarted.restore(state); err != nil {
-		t.Fatal(err)
-	}
+	restarted.restore(decodeState(t, state))
 	check("after a restart on day 6", restarted, "alive", "failed", "left")
 	trusted = trusted.Add(2 * day)
 	check("on day 8 without a restart", running, "alive")
@@ -143,17 +179,15 @@ func TestSavedMembersAreValidatedAndLimited(t *testing.T) {
 	table := newMemberTable("self", Wire{1, 1}, time.Now)
 	const invalid = `[{"name":"self","addr":"192.0.2.1:1"},{"name":"a b","addr":"192.0.2.1:1"},{"name":"a"},
 		{"name":"b","addr":"0.0.0.0:1"},{"name":"c","addr":"192.0.2.1:0"},{"name":"d","addr":"[ff02::1]:1"}]`
-	if err := table.restore([]byte(invalid)); err != nil || len(table.save()) != 0 {
-		t.Errorf("restoring invalid members: got %v and error %v, want neither", table.save(), err)
+	table.restore(decodeState(t, []byte(invalid)))
+	if got := table.save(); len(got) != 0 {
+		t.Errorf("restoring invalid members: got %v, want none", got)
 	}
 	var many []savedMember
 	for i := range 2 * maxSavedMembers {
 		many = append(many, savedMember{Name: fmt.Sprint("n", i), Addr: netip.MustParseAddrPort("[2001:db8::1]:7946")})
 	}
-	state, _ := json.Marshal(many)
-	if err := table.restore(state); err != nil {
-		t.Fatal(err)
-	}
+	table.restore(many)
 	table.update(tableNode("z", 1), Alive)
 	if got := table.save(); len(got) != maxSavedMembers || got[0].Name != "z" {
 		t.Errorf("saved %d members starting with %s, want %d starting with the live member z", len(got), got[0].Name, maxSavedMembers)
@@ -173,7 +207,11 @@ func TestNodeReclaimsNameAtNewAddress(t *testing.T) {
 		waitFor(t, "a has the new metadata of c", func() bool { return nodes[0].member("c").Told != nil })
 		state := nodes[2].State()
 		nodes[2].Close()
-		nodes[2] = startNode(t, "c", key, func(o *Options) { o.State, o.tuning.probeInterval = state, time.Hour })
+		nodes[2] = startNode(t, "c", key, func(o *Options) {
+			o.Peers = []string{nodes[0].Addr().String()}
+			o.State = state
+			o.tuning.probeInterval = time.Hour
+		})
 		waitFor(t, "all nodes have resolved the conflict", func() bool {
 			resolved := true
 			for _, n := range nodes {

@@ -2,15 +2,22 @@ package gossip
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 )
 
 // This file keeps the addresses of members across restarts, so that a node finds the cluster while its configured
 // peers are down. A saved member is only an address to contact. It is not listed as a member until it responds.
+//
+// The config decides to which cluster a node belongs. Saved members are therefore valid only for the node name and the
+// peers with which they were learned. Otherwise a copy of a node with another config would join the original's cluster.
 
 const (
 	// missingMemberTTL is how long a member that failed or left is contacted before it is forgotten. All automatic
@@ -27,6 +34,20 @@ type savedMember struct {
 	// MissingSince is the trusted time at which the member stopped being alive. It is zero for a live member, so the
 	// time during which this node is stopped does not count against that member.
 	MissingSince time.Time `json:"missing_since,omitzero"`
+	// Config is the configHash of the node that saved the member. Release 0.5.0 did not store it.
+	Config string `json:"config,omitempty"`
+}
+
+// configHash identifies a node name and a set of configured peers, regardless of their order.
+func configHash(name string, peers []*configuredPeer) string {
+	var list []string
+	for _, p := range peers {
+		list = append(list, fmt.Sprint(strings.ToLower(p.host), " ", p.port))
+	}
+	slices.Sort(list)
+
+	sum := sha256.Sum256(fmt.Append(nil, name, list))
+	return hex.EncodeToString(sum[:8])
 }
 
 func (m *member) saved() savedMember {
@@ -37,8 +58,39 @@ func (m *member) saved() savedMember {
 // only when the membership does. Call it before Leave: of two nodes that stop at the same time, at least one then saves
 // the other as alive.
 func (c *Cluster) State() []byte {
-	b, _ := json.Marshal(c.members.save()) // cannot fail for this type
+	list := c.members.save()
+	for i := range list {
+		list[i].Config = c.configHash
+	}
+	b, _ := json.Marshal(list) // cannot fail for this type
 	return b
+}
+
+// restoreMembers loads Options.State, unless it was saved with another node name or other configured peers.
+func (c *Cluster) restoreMembers(peers []*configuredPeer) {
+	c.configHash = configHash(c.opts.Name, peers)
+	if len(c.opts.State) == 0 {
+		return
+	}
+
+	var list []savedMember
+	if err := json.Unmarshal(c.opts.State, &list); err != nil {
+		c.log.Warn("cannot read the saved addresses of the members; contacting only the configured peers", "error", err)
+		return
+	}
+
+	matchesConfig := func(m savedMember) bool {
+		if m.Config != "" {
+			return m.Config == c.configHash
+		}
+		// Without a hash, only a member that is also a configured peer shows that this is still the same cluster.
+		return slices.ContainsFunc(peers, func(p *configuredPeer) bool { return slices.Contains(p.addrs, m.Addr) })
+	}
+	if slices.ContainsFunc(list, matchesConfig) {
+		c.members.restore(list)
+	} else if len(list) > 0 {
+		c.log.Info("the saved members do not match the node name and peers in the config; contacting only the configured peers")
+	}
 }
 
 // save returns the members to store. The live ones come first, followed by those that were alive most recently.
@@ -61,15 +113,8 @@ func (t *memberTable) save() []savedMember {
 	return list[:min(len(list), maxSavedMembers)]
 }
 
-// restore loads the result of Cluster.State. It skips invalid members.
-func (t *memberTable) restore(state []byte) error {
-	if len(state) == 0 {
-		return nil
-	}
-	var list []savedMember
-	if err := json.Unmarshal(state, &list); err != nil {
-		return err
-	}
+// restore adds saved members to the table. It skips invalid ones.
+func (t *memberTable) restore(list []savedMember) {
 	now := t.trustedTime()
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -82,7 +127,6 @@ func (t *memberTable) restore(state []byte) error {
 		}
 		t.restored[m.Name] = m
 	}
-	return nil
 }
 
 // trustedTime returns the time by which missing members age, in the form in which it is stored.

@@ -111,9 +111,6 @@ func (c *Cluster) applyOptions() error {
 	c.codec = &frameCodec{label: o.Label, unencrypted: o.KeyFile == ""}
 	c.members = newMemberTable(o.Name, o.Wire, o.Now)
 	c.members.trustedNow = o.TrustedNow
-	if err := c.members.restore(o.State); err != nil {
-		c.log.Warn("cannot read the saved addresses of the members; contacting only the configured peers", "error", err)
-	}
 	if o.KeyFile == "" {
 		return nil
 	}
@@ -167,6 +164,7 @@ func (c *Cluster) listen() error {
 		udp.Close()
 		return err
 	}
+	c.restoreMembers(peers)
 	adv = netip.AddrPortFrom(ip, cmp.Or(adv.Port(), port))
 	var source *net.TCPAddr
 	if !bind.Addr().IsUnspecified() {

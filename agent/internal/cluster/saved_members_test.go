@@ -45,7 +45,9 @@ func savedMembers(t *testing.T, n *agenttest.Node) (members []byte) {
 func TestNodesRestartWhileConfiguredPeerIsDown(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	seed, a, b := c.Add(""), c.Add(""), c.Add("")
+	seed, a, b := c.Add(""), c.Add(""), c.NewNode("")
+	startWithPeer(b, seed)
+	b.Bind = b.Status().Cluster.Addr
 	c.AwaitMembers()
 	for _, n := range c.Nodes {
 		n.Stop()
@@ -83,7 +85,7 @@ func TestConfiguredPeerThatIsDownIsListedOnce(t *testing.T) {
 func TestRemovedNodeIsForgotten(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, b, removed := c.Add(""), c.Add(""), c.Add("")
+	b, a, removed := c.Add(""), c.Add(""), c.Add("") // b is the only configured peer of a
 	c.AwaitMembers()
 	removed.Stop()
 	cfg := removed.Config()
