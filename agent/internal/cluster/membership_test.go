@@ -75,6 +75,19 @@ func TestPeersCommandReportsMemberState(t *testing.T) {
 	}
 }
 
+func TestPeersReportsEncryptionBeforePortIsOpen(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewCluster(t, daemon.Serve).NewNode("")
+	cfg := n.Config()
+	cfg.Cluster.KeyFile = n.Path("missing.key") // keeps the port closed
+	n.Serve(cfg)
+	n.Await("is running", func() bool { _, err := n.TryStatus(); return err == nil })
+
+	if p := n.Peers(); p.Addr != "" || !p.Encrypted {
+		t.Errorf("got address %q and encrypted %t, want no address and encrypted", p.Addr, p.Encrypted)
+	}
+}
+
 // Without a cluster, cluster requests are rejected with a hint, and `peers` reports that there is no cluster.
 func TestClusterRequestsAreRejectedOnStandaloneNode(t *testing.T) {
 	t.Parallel()

@@ -46,9 +46,10 @@ func (c *Cluster) peers(warnings map[string]string) control.Peers {
 	}
 	st := c.replica.Stats()
 	p.Muted = st.Muted
+	p.Encrypted = c.cfg.KeyFile != ""
 	var offset time.Duration
 	if g := c.transport.Gossip.Load(); g != nil {
-		p.Addr, p.Encrypted = g.Addr().String(), c.cfg.KeyFile != ""
+		p.Addr = g.Addr().String()
 		offset, _ = g.ClockOffset()
 		for _, m := range g.Members() {
 			p.Members = append(p.Members, control.Peer{

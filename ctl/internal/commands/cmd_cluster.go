@@ -171,8 +171,7 @@ func printPeers(to *terminal, p *control.Peers) {
 	w.Flush()
 	if p.Addr == "" {
 		fmt.Fprintln(to.out, "the cluster port is not open yet; run `mxshieldctl status` for the reason")
-	}
-	if !p.Encrypted {
+	} else if !p.Encrypted { // agents up to 0.5.0 set the field only once the port is open
 		fmt.Fprintln(to.out, "cluster traffic is not encrypted (loopback only)")
 	}
 	var errorCounts []string
