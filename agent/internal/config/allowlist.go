@@ -43,8 +43,8 @@ func (c *checker) checkAllow(f *rawConfig) {
 			c.errorf(at, "use an IP address, a CIDR range such as 192.0.2.0/24, spf:NAME, domain:NAME or host:NAME", "%v", err)
 			continue
 		}
-		if min := minAllowBits(p); p.Bits() < min {
-			c.errorf(at, "list the networks individually", "%s is wider than /%d", p, min)
+		if isTooWideToAllow(p) {
+			c.errorf(at, "list the networks individually", "%s is wider than /%d", p, minAllowBits(p))
 			continue
 		}
 		cfg.Allow = append(cfg.Allow, Allow{p, c.doc.lineForPath(at)})
@@ -70,6 +70,13 @@ func withBuiltinAllows(list []dnsallow.Sender) []dnsallow.Sender {
 		}
 	}
 	return list
+}
+
+// isTooWideToAllow reports whether p is so wide that it is probably a typo. Private and other built-in ranges may have
+// any width, because they contain no clients on the Internet.
+func isTooWideToAllow(p netip.Prefix) bool {
+	contains := func(n block.Never) bool { return n.Prefix.Bits() <= p.Bits() && n.Prefix.Contains(p.Addr()) }
+	return p.Bits() < minAllowBits(p) && !slices.ContainsFunc(block.BuiltinNever(false), contains)
 }
 
 func minAllowBits(p netip.Prefix) int {

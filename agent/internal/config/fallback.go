@@ -77,7 +77,7 @@ func (m *Fallback) FrozenConfig() *Config {
 func (m *Fallback) addAllowEntries(line string) {
 	for _, word := range strings.FieldsFunc(line, func(r rune) bool { return strings.ContainsRune(" \t,[]\"'", r) }) {
 		if p, err := block.ParsePrefix(word); err == nil {
-			if p.Bits() >= minAllowBits(p) {
+			if !isTooWideToAllow(p) {
 				m.Allow = append(m.Allow, p)
 			}
 		} else if s, err := dnsallow.Parse(word); err == nil && len(m.DNSAllows) < maxDNSAllows && !slices.Contains(m.DNSAllows, s) {

@@ -73,7 +73,7 @@ var keyDocs = []keyDoc{
 	{key: "traps", def: "[]", example: "[honeypot@example.org]",
 		meaning: "[Spamtraps](scoring.md): email addresses, patterns such as `box-*@example.org`, or domains such as `\"@old.example.org\"`."},
 
-	{key: "allow", def: "[]", limit: widest(16, 32).and(maxItems(100, `"spf:d%d.example.org"`).suffix(" that are DNS-based")), example: `[192.0.2.0/24, "spf:example.org"]`,
+	{key: "allow", def: "[]", limit: widest(16, 32).suffix(", except in private and other built-in ranges").and(maxItems(100, `"spf:d%d.example.org"`).suffix(" that are DNS-based")), example: `[192.0.2.0/24, "spf:example.org"]`,
 		meaning: "[Allowlist](allowlist.md): IP addresses, CIDR ranges, `spf:NAME`, `domain:NAME` and `host:NAME`."},
 	{key: "big_senders", def: "true", example: "false",
 		meaning: "[Allowlist](allowlist.md) the built-in large providers."},

@@ -90,7 +90,7 @@ func listOf(n int, item string) string {
 // widest limits the size of the IPv4 and IPv6 networks in a list.
 func widest(bits4, bits6 int) limit {
 	networks := func(less int) []string {
-		return []string{fmt.Sprintf("[10.0.0.0/%d]", bits4-less), fmt.Sprintf(`["2001:db8::/%d"]`, bits6-less)}
+		return []string{fmt.Sprintf("[198.0.0.0/%d]", bits4-less), fmt.Sprintf(`["2001:db8::/%d"]`, bits6-less)}
 	}
 	return limit{fmt.Sprintf("no wider than /%d (IPv6: /%d)", bits4, bits6), networks(0), networks(1)}
 }
