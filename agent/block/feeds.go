@@ -33,6 +33,9 @@ type FeedList struct {
 	Source string   // identifier of the feed's URL or file; empty if uploaded manually
 	List   Prefixes // prefixes that the feed blocks
 	Known  Prefixes // known senders, which are exempt although the feed lists them
+	// Expiries holds the Unix time at which each prefix ends, in the order of List.Each. It is nil if the source gives
+	// no such times. The table only stores it; the feed's owner must replace the feed when a prefix has ended.
+	Expiries []int64
 }
 
 // FeedInfo describes a feed.

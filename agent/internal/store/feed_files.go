@@ -31,6 +31,9 @@ type feedMetadata struct {
 	Until  time.Time `json:"until,omitzero"`
 	Reason string    `json:"reason,omitempty"`
 	Source string    `json:"source,omitempty"`
+	// Expiries is block.FeedList.Expiries. It is in the header because releases up to 0.5.0 ignore unknown fields there,
+	// but reject a line that has more than a prefix.
+	Expiries []int64 `json:"expiries,omitempty"`
 }
 
 // ReadFeed reads a feed file, which has this format:
@@ -69,7 +72,14 @@ func ReadFeed(path string) (list block.FeedList, err error) {
 			return list, fmt.Errorf("cannot read %s: %w", path, err)
 		}
 	}
-	return list, lines.Err()
+	if err := lines.Err(); err != nil {
+		return list, err
+	}
+
+	if len(head.Expiries) == list.List.Len() { // they differ if someone has edited the file
+		list.Expiries = head.Expiries
+	}
+	return list, nil
 }
 
 // tempPatterns match the temporary files of WriteAtomically: ".NAME.SUFFIX" followed by a random number, or ".new-*" in
@@ -88,7 +98,7 @@ func RemoveTempFiles(dir string) {
 
 // WriteFeed atomically writes a feed to path, replacing any previous version.
 func WriteFeed(path string, list *block.FeedList) error {
-	head, err := json.Marshal(feedMetadata{list.Since, list.Until, list.Reason, list.Source})
+	head, err := json.Marshal(feedMetadata{list.Since, list.Until, list.Reason, list.Source, list.Expiries})
 	if err != nil {
 		return err
 	}

@@ -118,6 +118,7 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 				x.Feeds.Run(ctx)
 			}
 		}),
+		NewTask("feed expiry", x.Feeds.RunExpiry),
 		NewTask("queued commands", x.OfflineCommands.Run),
 		NewTask("SMTP responder", x.Responder.Run),
 		NewTask("reputation", x.Reputation.Run),

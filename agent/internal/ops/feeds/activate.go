@@ -19,15 +19,16 @@ const (
 	activeRecheckInterval  = 20 * time.Hour // how often an active list is compared with the known senders
 )
 
-// submitList activates a list, or holds it for approval if it looks suspicious. It must be called within updateRecord.
-func (w *feedWorker) submitList(r *sourceRecord, list *block.Prefixes, now time.Time) {
+// submitList activates a list, or holds it for approval if it looks suspicious. It uses only the fields List and
+// Expiries, and must be called within updateRecord.
+func (w *feedWorker) submitList(r *sourceRecord, list *block.FeedList, now time.Time) {
 	var previous listStats
 	if old, ok := w.activeList(); ok && w.LAPI == "" { // CrowdSec decisions may legitimately all expire at once
 		previous = computeListStats(&old.List, &Impact{KnownSenders: old.Known})
 	}
 	r.LastAssessed = now
-	t := w.feeds.opts.Table.Assess(list)
-	current := computeListStats(list, &t)
+	t := w.feeds.opts.Table.Assess(&list.List)
+	current := computeListStats(&list.List, &t)
 	why := approvalReason(current, &t, previous, r.ApprovedStats)
 	if why == "" {
 		w.activateList(r, list, &t, now)
@@ -63,7 +64,7 @@ func (w *feedWorker) confirmUnchanged(r *sourceRecord, now time.Time) {
 	r.recordSuccess(now)
 	if now.Sub(r.LastActivated).Abs() >= activeRecheckInterval || l.Until.Sub(now) < w.listTTL()/2 {
 		t := w.feeds.opts.Table.Assess(&l.List)
-		w.activateList(r, &l.List, &t, now)
+		w.activateList(r, &l, &t, now)
 	}
 }
 
@@ -74,18 +75,26 @@ func (w *feedWorker) listTTL() time.Duration {
 	return defaultListTTL
 }
 
-// expiry returns when a list expires that is activated now. If the system clock is behind, it counts from the trusted
-// time, because the list would otherwise expire as soon as the clock is corrected.
-func (w *feedWorker) expiry(now time.Time) time.Time {
+// expiry returns when a lifetime that starts now ends. If the system clock is behind, it counts from the trusted time,
+// because the lifetime would otherwise end as soon as the clock is corrected.
+func (w *feedWorker) expiry(now time.Time, lifetime time.Duration) time.Time {
 	if trusted := w.feeds.opts.TrustedNow(now); trusted.After(now) {
 		now = trusted
 	}
-	return now.Add(w.listTTL()).Round(time.Second)
+	return now.Add(lifetime).Round(time.Second)
 }
 
 // activateList puts a list into the block table, so that it is enforced, and updates the feed's record r.
-func (w *feedWorker) activateList(r *sourceRecord, list *block.Prefixes, t *Impact, now time.Time) {
-	l := block.FeedList{Name: w.Name, Source: w.SourceHash(), Reason: w.Location(), List: *list, Known: t.KnownSenders, Until: w.expiry(now)}
+func (w *feedWorker) activateList(r *sourceRecord, list *block.FeedList, t *Impact, now time.Time) {
+	l := block.FeedList{
+		Name:     w.Name,
+		Source:   w.SourceHash(),
+		Reason:   w.Location(),
+		List:     list.List,
+		Expiries: list.Expiries,
+		Known:    t.KnownSenders,
+		Until:    w.expiry(now, w.listTTL()),
+	}
 	if w.LAPI != "" {
 		if old, _ := w.activeList(); old.Until.Sub(now) > lapiListTTL*3/4 {
 			// Keep the old expiry. A new one would rewrite all prefixes in the kernel at every poll, which is every ten
@@ -107,7 +116,7 @@ func (w *feedWorker) activateList(r *sourceRecord, list *block.Prefixes, t *Impa
 	// Reset the prefix count that an operator approved, so that the next list's size is compared with this list's.
 	r.ApprovedStats.Prefixes = 0
 	if w.LAPI == "" {
-		w.feeds.opts.Log.Info("feed activated", "feed", w.Name, "prefixes", list.Len(), "known_senders", t.KnownSenders.Len())
+		w.feeds.opts.Log.Info("feed activated", "feed", w.Name, "prefixes", l.List.Len(), "known_senders", t.KnownSenders.Len())
 	}
 }
 

@@ -29,7 +29,9 @@ const (
 	// minMissingDecisions is how many unexpired bans must be missing from CrowdSec's full list for that list to count
 	// as incomplete. The missing bans must also be at least 10% of all known bans.
 	minMissingDecisions = 10
-	expiryGracePeriod   = time.Minute // delay before an expired decision is dropped locally
+	// expiryTolerance is the assumed error of a decision's expiry. CrowdSec sends only the remaining time, so the result
+	// depends on how long the response took.
+	expiryTolerance = time.Minute
 )
 
 // decision is an active CrowdSec ban.
@@ -51,20 +53,21 @@ type decisionSet struct {
 // apply merges a response from CrowdSec's local API into the set. If full is true, the response replaces the set.
 func (ds *decisionSet) apply(s *decisionStream, full bool, now time.Time) {
 	old := ds.decisions
-	if full || ds.decisions == nil {
+	if full {
 		ds.decisions = make(map[netip.Prefix]decision, len(s.bans))
-	}
-	if !full { // deletions come first, because the same address may have a new ban
+	} else { // deletions come first, because the same address may have a new ban
 		for _, p := range s.deleted {
 			ds.remove(p)
 		}
 	}
 	for _, b := range s.bans {
 		was, found := old[b.prefix]
-		ds.changed = ds.changed || !found
 		until := now.Add(b.duration)
 		if twice := ds.decisions[b.prefix]; twice.expiresAt.After(until) {
 			until = twice.expiresAt
+		}
+		if !full || !found || until.Sub(was.expiresAt).Abs() > expiryTolerance {
+			ds.changed = true
 		}
 		ds.decisions[b.prefix] = decision{origin: b.origin, expiresAt: until, reportedDrops: was.reportedDrops}
 	}
@@ -73,7 +76,7 @@ func (ds *decisionSet) apply(s *decisionStream, full bool, now time.Time) {
 		ds.fullySynced = true
 	}
 	for p, d := range ds.decisions {
-		if now.Sub(d.expiresAt) > expiryGracePeriod {
+		if now.After(d.expiresAt) {
 			ds.remove(p)
 		}
 	}
@@ -84,14 +87,6 @@ func (ds *decisionSet) remove(p netip.Prefix) {
 		delete(ds.decisions, p)
 		ds.changed = true
 	}
-}
-
-func (ds *decisionSet) prefixes() *block.Prefixes {
-	list := new(block.Prefixes)
-	for p := range ds.decisions {
-		_ = list.Add(p) // cannot fail: prefixes that are too wide were dropped during decoding
-	}
-	return list
 }
 
 // prefix returns the banned address or network. ok is false if the decision is not a ban or cannot apply to an SMTP
@@ -162,8 +157,7 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 		return 0
 	}
 	if err != nil {
-		p.decisionSet.apply(new(decisionStream), false, now) // drops the decisions that have expired
-		p.applyDecisions(&p.decisionSet, err, now)
+		p.recordFailure(err, now)
 		p.lastFullSync = time.Time{}
 		if later, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
 			return time.Until(later.Until)
@@ -174,10 +168,7 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 	p.failures = 0
 	if p.lastFullSync.IsZero() {
 		if missing := p.countMissing(s, now); missing > 0 {
-			if p.decisionSet.decisions != nil { // the map is nil after a restart, until the first full sync
-				p.decisionSet.apply(&decisionStream{bans: s.bans}, false, now)
-			}
-			p.applyDecisions(&p.decisionSet, fmt.Errorf("the LAPI response is missing %s, possibly because its database is busy; retrying, and accepting the response if it stays the same", hint.Count(missing, "unexpired decision", "unexpired decisions")), now)
+			p.recordFailure(fmt.Errorf("the LAPI response is missing %s, possibly because its database is busy; retrying, and accepting the response if it stays the same", hint.Count(missing, "unexpired decision", "unexpired decisions")), now)
 			return pollRetryInterval
 		}
 		p.lastFullSync = now
@@ -185,7 +176,7 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 	} else {
 		p.decisionSet.apply(s, false, now)
 	}
-	p.applyDecisions(&p.decisionSet, nil, now)
+	p.applyDecisions(now)
 	p.usageReporter.send(ctx, p.lapi, p.feeds, &p.decisionSet, now)
 	// The delay grows with the duration of the poll, because a million decisions take seconds to process.
 	return min(max(pollInterval, 20*time.Since(start)), maxPollInterval)
@@ -199,23 +190,16 @@ func (p *crowdSecPoller) countMissing(s *decisionStream, now time.Time) (n int) 
 	for _, b := range s.bans {
 		received[b.prefix] = true
 	}
-	known := len(p.decisionSet.decisions)
-	for prefix, d := range p.decisionSet.decisions {
-		if !received[prefix] && d.expiresAt.After(now.Add(expiryGracePeriod)) {
+
+	active, _ := p.activeList()
+	soon := p.expiry(now, expiryTolerance)
+	for i, prefix := range prefixesOf(&active) {
+		if !received[prefix] && !hasExpired(&active, i, soon) {
 			n++
 		}
 	}
-	if p.decisionSet.decisions == nil { // after a restart, compare with the list restored from disk
-		l, _ := p.activeList()
-		known = l.List.Len()
-		l.List.Each(func(prefix netip.Prefix) bool {
-			if !received[prefix] {
-				n++
-			}
-			return true
-		})
-	}
-	if n < minMissingDecisions || n*10 < known {
+
+	if n < minMissingDecisions || n*10 < active.List.Len() {
 		p.partialSince = time.Time{}
 		return 0
 	}
@@ -243,44 +227,50 @@ func (p *crowdSecPoller) fetchDecisions(ctx context.Context) (s *decisionStream,
 	return p.lapi.fetchStream(ctx, p.lastFullSync.IsZero())
 }
 
-// applyDecisions activates the CrowdSec decisions in c if they have changed. If the poll failed, err is its error and
-// is recorded in the feed's state.
-func (w *feedWorker) applyDecisions(c *decisionSet, err error, now time.Time) {
-	_ = w.updateRecord(func(r *sourceRecord) {
-		was := *r
-		switch {
-		case c.changed || err == nil && !w.hasLocalCopy(r):
-			w.submitList(r, c.prefixes(), now)
-			if r.Pending != nil {
-				w.removeDeleted(c, now)
-			}
-			c.changed = false
-		case err == nil:
-			w.confirmUnchanged(r, now)
+// applyDecisions activates the decisions after a successful poll, if they have changed.
+func (p *crowdSecPoller) applyDecisions(now time.Time) {
+	_ = p.updateRecord(func(r *sourceRecord) {
+		if !p.decisionSet.changed && p.hasLocalCopy(r) {
+			p.confirmUnchanged(r, now)
+			return
 		}
-		if err != nil {
-			r.LastConfirmed, r.LastError, r.FailingSince, r.Failures = was.LastConfirmed, was.LastError, was.FailingSince, was.Failures
-			r.recordFailure(now, shortError(err))
+
+		p.submitList(r, p.feedList(now), now)
+		if r.Pending != nil {
+			p.removeDeleted()
 		}
+		p.decisionSet.changed = false
 	})
+}
+
+// feedList returns the banned prefixes and their expiries.
+func (p *crowdSecPoller) feedList(now time.Time) *block.FeedList {
+	l := new(block.FeedList)
+	for prefix := range p.decisionSet.decisions {
+		_ = l.List.Add(prefix) // cannot fail: prefixes that are too wide were dropped during decoding
+	}
+
+	start := p.expiry(now, 0)
+	l.Expiries = make([]int64, 0, l.List.Len())
+	l.List.Each(func(prefix netip.Prefix) bool {
+		remaining := p.decisionSet.decisions[prefix].expiresAt.Sub(now)
+		l.Expiries = append(l.Expiries, start.Add(remaining).Unix())
+		return true
+	})
+	return l
+}
+
+// recordFailure records a failed poll. The active list is not renewed, so it lasts for at most lapiListTTL.
+func (p *crowdSecPoller) recordFailure(err error, now time.Time) {
+	_ = p.updateRecord(func(r *sourceRecord) { r.recordFailure(now, shortError(err)) })
 }
 
 // removeDeleted removes from the active list the bans that CrowdSec has since deleted. It is used while a new list
 // awaits approval.
-func (w *feedWorker) removeDeleted(c *decisionSet, now time.Time) {
-	l, _ := w.activeList()
-	var rest block.Prefixes
-	l.List.Each(func(p netip.Prefix) bool {
-		if _, found := c.decisions[p]; found {
-			_ = rest.Add(p) // cannot fail: p comes from a valid list
-		}
-		return true
+func (p *crowdSecPoller) removeDeleted() {
+	l, _ := p.activeList()
+	p.feeds.removePrefixes(&l, func(_ int, prefix netip.Prefix) bool {
+		_, found := p.decisionSet.decisions[prefix]
+		return !found
 	})
-	if rest.Len() == l.List.Len() {
-		return
-	}
-	l.List = rest
-	if _, err := w.feeds.opts.Table.Put(l); err != nil {
-		w.feeds.opts.Log.Warn("cannot remove deleted CrowdSec decisions; they are still enforced", "feed", w.Name, "error", err)
-	}
 }

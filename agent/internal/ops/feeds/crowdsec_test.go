@@ -74,6 +74,7 @@ func (l *lapiFixture) serveLAPI(w http.ResponseWriter, r *http.Request) {
 func (l *lapiFixture) poll(now time.Time) string {
 	l.t.Helper()
 	l.poller.poll(l.t.Context(), now)
+	l.feeds.removeExpired(now)
 	if text := l.log.String() + fmt.Sprint(l.state(), l.warning(now), l.sourceName()); strings.Contains(text, "s3cret") {
 		l.t.Errorf("the output leaks a secret: %s", text)
 	}
@@ -226,6 +227,50 @@ func TestCrowdSecDuplicateBanUsesLatestExpiry(t *testing.T) {
 	l.override = respondStatus(http.StatusBadGateway)
 	if got := l.poll(testStart.Add(3 * time.Hour)); got != "198.18.0.1" {
 		t.Errorf("blocked after the shorter ban expired: %q", got)
+	}
+}
+
+func timedBanJSON(addr, duration string) string {
+	return strings.Replace(banJSON("Ip", addr, ""), "4h0m0s", duration, 1)
+}
+
+// A ban ends at the last expiry that CrowdSec reported, also if the agent restarts while CrowdSec is down.
+func TestCrowdSecBansExpireAfterRestart(t *testing.T) {
+	l := newLAPIFixture(t)
+	const extended, shortened, long = "198.18.0.1", "198.18.0.2", "2001:db8::3"
+	l.fullResponse = streamJSON(timedBanJSON(long, "100h")+","+timedBanJSON(extended, "2h")+","+timedBanJSON(shortened, "9h"), "")
+	l.poll(testStart)
+	l.fullResponse = streamJSON(timedBanJSON(long, "99h")+","+timedBanJSON(extended, "11h")+","+timedBanJSON(shortened, "2h"), "")
+	l.poll(testStart.Add(fullSyncInterval))
+
+	l.override = respondStatus(http.StatusBadGateway)
+	for _, step := range []struct {
+		hour    time.Duration
+		restart bool
+		want    string
+	}{
+		{2, true, extended + " " + shortened + " " + long},
+		{3, true, extended + " " + long},
+		{12, false, long},
+	} {
+		if step.restart {
+			l.restart()
+		}
+		if got := l.poll(testStart.Add(step.hour * time.Hour)); got != step.want {
+			t.Errorf("after %d hours: blocked %q, want %q", step.hour, got, step.want)
+		}
+	}
+}
+
+func TestCrowdSecListIsNotRenewedDuringOutage(t *testing.T) {
+	l := newLAPIFixture(t)
+	l.fullResponse = streamJSON(timedBanJSON("198.18.0.1", "20h")+","+timedBanJSON("198.18.0.2", "100h"), "")
+	l.poll(testStart)
+
+	l.override = respondStatus(http.StatusBadGateway)
+	l.poll(testStart.Add(21 * time.Hour))
+	if got, want := l.table.lists["bad"].Until, testStart.Add(lapiListTTL); !got.Equal(want) {
+		t.Errorf("the list expires at %s, want %s", got, want)
 	}
 }
 

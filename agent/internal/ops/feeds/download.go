@@ -93,7 +93,7 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 			return
 		}
 		r.ETag, r.LastModified = a.Header.Get("ETag"), a.Header.Get("Last-Modified")
-		w.submitList(r, list, now)
+		w.submitList(r, &block.FeedList{List: *list}, now)
 	})
 }
 
@@ -213,7 +213,7 @@ func (w *feedWorker) pollFile(now time.Time) {
 			return
 		}
 		r.ETag = version
-		w.submitList(r, list, now)
+		w.submitList(r, &block.FeedList{List: *list}, now)
 	})
 }
 

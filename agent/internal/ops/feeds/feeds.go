@@ -12,7 +12,8 @@
 //	store.go                 writes it to a file and to the block table, exempting known senders
 //
 // After any failure, the last good list stays active. It expires a week after it was last confirmed to be current, or
-// immediately when its source is removed from the config. source_record.go defines the state that survives restarts.
+// immediately when its source is removed from the config. expiry.go ends single prefixes that have their own expiry.
+// source_record.go defines the state that survives restarts.
 package feeds
 
 import (
@@ -42,7 +43,7 @@ type Feed = config.Feed
 type Table interface {
 	Lists() []block.FeedList // callers must not modify the returned prefixes
 	Assess(list *block.Prefixes) Impact
-	// Put activates a list and writes it to disk. If the list was not written, a restart restores the previous one.
+	// Put activates a list and writes it to disk. If the list was not written, a restart restores no list.
 	Put(list block.FeedList) (stored bool, err error)
 	Remove(name string)
 }
@@ -83,7 +84,7 @@ type feedWorker struct {
 	feeds *Feeds
 
 	// pendingList is the list that awaits approval. It is nil after a restart. Feeds.applyMu guards it.
-	pendingList *block.Prefixes
+	pendingList *block.FeedList
 }
 
 // New returns a Feeds with the saved state restored. Call Run to start fetching.

@@ -177,7 +177,14 @@ func (s *Store) setAndWrite(feed *block.FeedList, now time.Time) (info block.Fee
 	}
 	s.discardSavedLocked(feed.Name)
 	feed.Since = info.Since
-	return info, err, s.writeFile(*feed)
+	writeErr = s.writeFile(*feed)
+	hasFailed := writeErr != nil && !errors.Is(writeErr, diskio.ErrStalled) // a stalled write may still succeed
+	if hasFailed && feed.Source != "" {
+		// A restart must not restore the previous version, which blocks clients that the source has since removed.
+		// Deleting a file also works on a full disk. A manual feed keeps its file, because its command reports the error.
+		_ = s.removeFile(feed.Name)
+	}
+	return info, err, writeErr
 }
 
 // removeFeedAndFile removes a feed from the block table and deletes its file. An error from the block table is returned

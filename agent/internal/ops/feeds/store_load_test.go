@@ -64,6 +64,9 @@ func newRestartedStore(t *testing.T) restartedStore {
 		})
 	}
 	feed := block.FeedList{Name: "drop", Until: time.Now().Add(time.Hour).Round(time.Second)}
+	for _, minutes := range []time.Duration{10, 30, 20} {
+		feed.Expiries = append(feed.Expiries, time.Now().Add(minutes*time.Minute).Unix())
+	}
 	for _, p := range []string{"192.0.2.1/32", "192.0.2.2/32", "198.51.100.0/24"} {
 		if err := feed.List.Add(netip.MustParsePrefix(p)); err != nil {
 			t.Fatal(err)
@@ -108,6 +111,37 @@ func (s restartedStore) loadFromHungDisk() (resume func()) {
 	}
 	s.Load(time.Now())
 	return func() { close(disk) }
+}
+
+func TestSavedPrefixesExpireInTableAndKernel(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newRestartedStore(t)
+		time.Sleep(15 * time.Minute)
+		s.Load(time.Now())
+		go s.RunExpiry(t.Context())
+		synctest.Wait()
+		s.wantBlocked(false, "192.0.2.1")
+		s.wantBlocked(true, "192.0.2.2", "198.51.100.7")
+
+		time.Sleep(5*time.Minute + expiryCheckInterval)
+		synctest.Wait()
+		s.wantBlocked(false, "198.51.100.7")
+		s.wantBlocked(true, "192.0.2.2")
+	})
+}
+
+func TestOutdatedFileIsDeletedIfFeedCannotBeSaved(t *testing.T) {
+	s := newRestartedStore(t)
+	s.Load(time.Now())
+
+	// The write fails because JSON cannot encode this year.
+	stored, err := s.Put(block.FeedList{Name: "drop", Source: "url", Until: time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC)})
+	if stored || err != nil {
+		t.Fatalf("Put returned %t and %v, want false and no error", stored, err)
+	}
+	if _, err := os.Stat(s.Path("drop")); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("looking for the previous version of the feed returned %v, want no such file", err)
+	}
 }
 
 func TestSlowFeedStaysInForceAndCanBeUnblocked(t *testing.T) {
