@@ -118,13 +118,17 @@ func TestSavedPrefixesExpireInTableAndKernel(t *testing.T) {
 		s := newRestartedStore(t)
 		time.Sleep(15 * time.Minute)
 		s.Load(time.Now())
-		go s.RunExpiry(t.Context())
-		synctest.Wait()
+		runFor := func(d time.Duration) {
+			ctx, cancel := context.WithTimeout(t.Context(), d)
+			defer cancel()
+			s.RunExpiry(ctx)
+		}
+
+		runFor(time.Second)
 		s.wantBlocked(false, "192.0.2.1")
 		s.wantBlocked(true, "192.0.2.2", "198.51.100.7")
 
-		time.Sleep(5*time.Minute + expiryCheckInterval)
-		synctest.Wait()
+		runFor(5*time.Minute + expiryCheckInterval)
 		s.wantBlocked(false, "198.51.100.7")
 		s.wantBlocked(true, "192.0.2.2")
 	})
