@@ -134,8 +134,10 @@ func TestMeasureConvergenceUnderSustainedLoad(t *testing.T) {
 	}
 	took := w.runUntilConverged(t, made, 20*time.Second)
 	t.Logf("%d blocks/s for %d s, %d hosts, 5%% loss: converged %s after the end; %.1f bytes per block and host", rate, seconds, hosts, took, float64(w.sentBytes)/float64(made)/float64(hosts-1))
-	if took > 3*time.Second {
-		t.Errorf("converged after %s, want at most 3 s", took)
+
+	// Among the 380 pairs of 20 hosts, one can lose three requests in a row. The timeouts then add up to 3.5 seconds.
+	if limit := time.Duration(byScale(6, 3)) * time.Second; took > limit {
+		t.Errorf("converged after %s, want at most %s", took, limit)
 	}
 }
 
