@@ -1,7 +1,6 @@
 package inputs
 
 import (
-	"bytes"
 	"context"
 	"path/filepath"
 	"slices"
@@ -101,8 +100,9 @@ func parseLastBlock(ctx context.Context, in tail.Input, parser *maillog.Parser, 
 	blocks, _ := tail.ReadBackward(ctx, []tail.Input{in}, func([]byte) bool { return true }, nil)
 	for b := range blocks {
 		var e maillog.Event
-		for line := range bytes.Lines(b.Text) {
-			if lines++; parser.Parse(line, b.RefTime, &e) {
+		for line, ref := range b.Lines() {
+			lines++
+			if parser.Parse(line, ref, &e) {
 				f(&e)
 			}
 		}

@@ -200,8 +200,8 @@ func (s *messageSearch) searchBlock(b *tail.Block) bool {
 		s.resolveMessageIDs(b.Preceding)
 		s.resolveMessageIDs(b.Text)
 		s.parser = maillog.New(maillog.Options{MaxPending: 1 << 14, Recipients: true, Outgoing: true})
-		s.parseLines(b, b.Preceding)
-		s.parseLines(b, b.Text)
+		s.parseLines(b.PrecedingLines())
+		s.parseLines(b.Lines())
 	}
 	since := s.searchedSince()
 	return !s.allFound() && s.result.BytesSearched < maxSearchBytes && (since.IsZero() || since.After(s.earliestArrival))
@@ -216,12 +216,11 @@ func (s *messageSearch) allFound() bool {
 	return true
 }
 
-func (s *messageSearch) parseLines(b *tail.Block, text []byte) {
+func (s *messageSearch) parseLines(lines iter.Seq2[[]byte, time.Time]) {
 	var e maillog.Event
 	var o maillog.Outgoing
-	for line := range bytes.Lines(text) {
-		line = bytes.TrimRight(line, "\r\n")
-		parsed := s.parser.Parse(line, b.RefTime, &e)
+	for line, ref := range lines {
+		parsed := s.parser.Parse(line, ref, &e)
 		if s.parser.Outgoing(&o) {
 			s.recordOutgoing(&o)
 		}

@@ -9,6 +9,7 @@ package logsearch
 import (
 	"bytes"
 	"context"
+	"iter"
 	"maps"
 	"net/netip"
 	"slices"
@@ -138,8 +139,8 @@ func (s *search) searchBlock(b *tail.Block) bool {
 	s.recordProgress(b)
 	if b.Relevant {
 		s.parser = maillog.New(maillog.Options{MaxPending: 1 << 14, Recipients: true})
-		s.parseLines(b, b.Preceding, false)
-		s.parseLines(b, b.Text, true)
+		s.parseLines(b, b.PrecedingLines(), false)
+		s.parseLines(b, b.Lines(), true)
 	}
 	spent := time.Since(s.startedAt)
 	return s.result.BytesSearched < maxSearchBytes && (s.result.Accepted == nil && s.otherMailboxes.accepted == nil || spent < searchTimeoutAfterMatch)
@@ -147,8 +148,8 @@ func (s *search) searchBlock(b *tail.Block) bool {
 
 // recordProgress records the oldest timestamp that the search has reached in the log that b belongs to.
 func (s *search) recordProgress(b *tail.Block) {
-	for line := range bytes.Lines(b.Text[:min(len(b.Text), 64<<10)]) {
-		if at, ok := s.parser.Timestamp(bytes.TrimRight(line, "\r\n"), b.RefTime); ok {
+	for line, ref := range b.Lines() {
+		if at, ok := s.parser.Timestamp(line, ref); ok {
 			if was, known := s.oldestTimestamps[b.InputID]; !known || at.Before(was) {
 				s.oldestTimestamps[b.InputID] = at
 			}
@@ -169,13 +170,12 @@ func (s *search) searchedSince() (at time.Time) {
 	return times[len(times)-1]
 }
 
-// parseLines parses the log lines in text. If recordMatches is false, the lines are parsed only to rebuild the parser's
+// parseLines parses lines of a block. If recordMatches is false, the lines are parsed only to rebuild the parser's
 // state of open sessions.
-func (s *search) parseLines(b *tail.Block, text []byte, recordMatches bool) {
+func (s *search) parseLines(b *tail.Block, lines iter.Seq2[[]byte, time.Time], recordMatches bool) {
 	var e maillog.Event
-	for line := range bytes.Lines(text) {
-		line = bytes.TrimRight(line, "\r\n")
-		if !s.parser.Parse(line, b.RefTime, &e) || !recordMatches {
+	for line, ref := range lines {
+		if !s.parser.Parse(line, ref, &e) || !recordMatches {
 			continue
 		}
 		if yes, others := s.matchesSender(line, &e); yes {

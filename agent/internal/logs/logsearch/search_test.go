@@ -185,3 +185,16 @@ func TestSearchReportsTruncatedArchive(t *testing.T) {
 		t.Errorf("Complete = %t, ReadErrors = %q; want false and one error about %s", got.Complete, got.ReadErrors, archive)
 	}
 }
+
+func TestSearchDatesContainerLinesByTheirRecords(t *testing.T) {
+	const record = `{"log":"%s 1tPabc-000123-4X <= a@partner.example H=mx.partner.example [192.0.2.10] P=esmtps S=1200\n","stream":"stdout","time":"%s"}` + "\n"
+	want := time.Date(2026, 12, 23, 10, 12, 1, 0, time.UTC)
+	local := want.In(time.FixedZone("", (5*60+45)*60)).Format(time.DateTime)
+	path := tail.LogFiles(writeLogInput(t, fmt.Sprintf(record, local, want.Format(time.RFC3339))))[0]
+	in := tail.NewFile(path, tail.FileOptions{ParseTimestamp: maillog.New(maillog.Options{}).Timestamp})
+
+	got := Search(t.Context(), []tail.Input{in}, Query{Domain: "partner.example"})
+	if got.Accepted == nil || !got.Accepted.Time.Equal(want) {
+		t.Errorf("Search found %+v, want a message at %s", got.Accepted, want)
+	}
+}

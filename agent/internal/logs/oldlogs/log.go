@@ -12,6 +12,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // headSize is the number of bytes at the start of a log that are inspected before it is read.
@@ -33,9 +34,11 @@ type Log struct {
 	maxBytes   int64       // limits the decompressed text unless it is 0
 	lines      *lineReader // nil until the first line is read
 	lineNumber int         // number of the last line read
-	// unwrapper removes the prefix or JSON envelope that grep or a container runtime added to each line. It is nil for
-	// a plain log.
-	unwrapper *maillog.Unwrapper
+	lineRef    time.Time   // reference time for the last line read
+	skipped    error       // why the last line read yielded no log line; nil if it did
+
+	records   record.Options
+	unwrapper *maillog.Unwrapper // nil for a plain log
 }
 
 // readHead sets l.Head and l.openText.
@@ -109,15 +112,21 @@ func (l *Log) CheckEncoding() error {
 // DetectWrapper detects whether grep or a container runtime has wrapped the lines. If so, Next removes the wrapper.
 func (l *Log) DetectWrapper(p *maillog.Parser, mta maillog.MTA) {
 	p.SwitchLog(l.Name, mta) // the log's formats are needed to detect its wrapper
-	l.unwrapper = p.DetectWrapper(l.Head, len(l.Head) < headSize)
+	l.unwrapper = p.DetectWrapper(l.Head, len(l.Head) < headSize, l.records)
 }
 
-// unwrap removes the wrapper of a line. It returns an empty line if the line does not have the expected wrapper.
-func (l *Log) unwrap(line []byte) []byte {
-	if l.unwrapper != nil {
-		line, _ = l.unwrapper.Unwrap(line)
+// unwrap removes the wrapper of a line, and sets l.lineRef and l.skipped. It returns an empty line if there is no log
+// line inside.
+func (l *Log) unwrap(b []byte) []byte {
+	if l.unwrapper == nil {
+		l.lineRef = l.RefTime
+		return b
 	}
-	return line
+
+	line, err := l.unwrapper.Unwrap(b, l.RefTime)
+	l.lineRef = line.RefTime
+	l.skipped = err
+	return line.Text
 }
 
 // Next returns the next line without its line terminator, or io.EOF after the last line. The line is valid until the

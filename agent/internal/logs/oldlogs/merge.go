@@ -11,11 +11,12 @@ import (
 // A cursor is a log with its position in the merge.
 type cursor struct {
 	*Log
-	firstTime time.Time // first timestamp in the log's head, or zero
-	line      []byte    // line that has been read but not parsed, if hasLine is true
-	hasLine   bool
-	lineTime  time.Time // latest timestamp up to and including line
-	notedCR   bool      // a CR within a line has been reported
+	firstTime  time.Time // first timestamp in the log's head, or zero
+	line       []byte    // line that has been read but not parsed, if hasLine is true
+	hasLine    bool
+	lineTime   time.Time // latest timestamp up to and including line
+	notedCR    bool      // a CR within a line has been reported
+	notedSkips []error   // reasons for skipped records that have been reported
 }
 
 // inspectHead detects the wrapper of a log and sets its firstTime field.
@@ -27,7 +28,7 @@ func (r *reader) inspectHead(l *cursor) {
 	}
 	for line := range bytes.Lines(l.Head) {
 		line = l.unwrap(bytes.TrimRight(line, "\r\n"))
-		if at, ok := r.opts.Parser.Timestamp(line, l.RefTime); ok {
+		if at, ok := r.opts.Parser.Timestamp(line, l.lineRef); ok {
 			l.firstTime = at
 			break
 		}
@@ -82,7 +83,7 @@ func (r *reader) oldest(logs []*cursor, needsTime bool) (oldest *cursor, err err
 			}
 			l.hasLine = true
 			if needsTime {
-				if at, ok := r.opts.Parser.Timestamp(l.line, l.RefTime); ok && at.After(l.lineTime) {
+				if at, ok := r.opts.Parser.Timestamp(l.line, l.lineRef); ok && at.After(l.lineTime) {
 					l.lineTime = at
 				}
 			}

@@ -7,15 +7,19 @@ import (
 	"math"
 	"os"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // An Opener opens logs by name. The zero value opens only files.
 type Opener struct {
 	Stdin io.Reader // the log with the name "-"
 	// Streams opens the logs that are not files, such as a range of the journal, by name. A function must return the
-	// same text each time.
+	// same text each time, and only records from trusted users.
 	Streams  map[string]func() (io.ReadCloser, error)
 	Snapshot *Snapshot // if nil, files are read to their current end
+	// Programs holds the programs that containers run, by the name of their log; see record.Options.
+	Programs map[string]string
 
 	// Year is the year of the first line if timestamps lack one. If Year is 0, such timestamps are placed in the twelve
 	// months before the modification time of a regular file, or before Now for other logs.
@@ -26,6 +30,7 @@ type Opener struct {
 // Open opens a log and reads its head. Reading the log fails once ctx is done. The caller must close the log.
 func (o *Opener) Open(ctx context.Context, name string) (*Log, error) {
 	l := &Log{Name: name, RefTime: o.Now}
+	l.records = record.Options{Program: o.Programs[name], Trusted: o.Streams[name] != nil}
 	if err := o.openRaw(l); err != nil {
 		return nil, err
 	}

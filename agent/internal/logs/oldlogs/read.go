@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // Options configures Read. Only Files and Parser are required. Callbacks run in the goroutine that calls Read, unless
@@ -148,16 +149,21 @@ func (r *reader) parseLine(l *cursor) {
 		r.notef("%s, line %d: a carriage return (CR) without a line feed does not end a line here; "+
 			`if it should, convert the log with: tr '\r' '\n'`, l.Name, l.lineNumber)
 	}
+	if l.skipped != nil && l.skipped != record.ErrNoLine && !slices.Contains(l.notedSkips, l.skipped) {
+		l.notedSkips = append(l.notedSkips, l.skipped)
+		r.notef("%s, line %d: %v", l.Name, l.lineNumber, l.skipped)
+	}
+
 	for r.opts.Parser.HasHeldEvents() {
 		e := r.events.next()
-		held := r.opts.Parser.ReleaseBefore(l.line, l.RefTime, e)
+		held := r.opts.Parser.ReleaseBefore(l.line, l.lineRef, e)
 		if held == nil {
 			break
 		}
 		r.deliver(held, e)
 	}
 	e := r.events.next()
-	if !r.opts.Parser.Parse(l.line, l.RefTime, e) {
+	if !r.opts.Parser.Parse(l.line, l.lineRef, e) {
 		e = nil
 	}
 	r.line.Number = l.lineNumber

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // These constants define the version and the size limits of a checkpoint.
@@ -106,7 +108,7 @@ func decodeCheckpoint(b []byte) (checkpoint, error) {
 		return checkpoint{}, fmt.Errorf("%w: too many files (%d)", errBadCheckpoint, len(m.Files))
 	case len(m.Files) > 0 && m.Cursor != "":
 		return checkpoint{}, fmt.Errorf("%w: contains both file positions and a journal cursor", errBadCheckpoint)
-	case !validZones(m.Zones):
+	case !record.ValidZones(m.Zones):
 		return checkpoint{}, fmt.Errorf("%w: invalid time zone data", errBadCheckpoint)
 	case !validCursor(m.Cursor):
 		return checkpoint{}, fmt.Errorf("%w: malformed cursor %.40q", errBadCheckpoint, m.Cursor)

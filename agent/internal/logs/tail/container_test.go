@@ -239,21 +239,6 @@ func TestContainerIgnoresStreamOfNginxMailProxy(t *testing.T) {
 	}
 }
 
-func TestDetectLineFormat(t *testing.T) {
-	for head, want := range map[string]lineFormat{
-		`{"log":"x\n","stream":"stdout","time":"2026-12-10T08:00:00Z"}`: formatDockerJSON,
-		"2026-12-10T08:00:00.1+01:00 stdout F x":                        formatCRI,
-		"2026-12-10T08:00:00Z stderr P:x x":                             formatCRI,
-		"2026-12-10T08:00:00Z mx1 F x":                                  formatPlain,
-		`{"MESSAGE":"x"}`:                                               formatPlain,
-		postfixLine:                                                     formatPlain, eximLine: formatPlain, "": formatPlain,
-	} {
-		if got := detectLineFormat([]byte(head)); got != want {
-			t.Errorf("%s: %d, want %d", head, got, want)
-		}
-	}
-}
-
 // TestContainerFollowsJournaldDriver checks a Docker container and a podman container that log to the journal.
 func TestContainerFollowsJournaldDriver(t *testing.T) {
 	j := startJournald(t)

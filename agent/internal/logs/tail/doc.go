@@ -24,8 +24,8 @@
 //	inotify*         change notifications for directories
 //	pace*            how often an input is read
 //	checkpoint.go    the encoding of checkpoints
-//	timezone.go      detecting the time zone of timestamps
 //	synchronizer.go  keeping several inputs at about the same log time
 //
-// Package oldlogs finds and decompresses rotated files. Package mtaconf queries the other settings of the mail server.
+// Package record decodes the records of containers and of the journal. Package oldlogs finds and decompresses rotated
+// files. Package mtaconf queries the other settings of the mail server.
 package tail

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // FileOptions configures a File. Zero values select the defaults.
@@ -152,10 +153,9 @@ type follower struct {
 	finalPositions []position   // offsets at which reading stopped in closed rotated files
 	dirty          bool         // a read position has changed since the last batch
 
-	zoneDetector *zoneDetector // detects the time zone of the timestamps
-	skipBefore   time.Time     // FileOptions.SkipBefore; cleared once a newer line is read
-	forgeable    forgeableStreams
-	assembler    lineAssembler // reassembles fragmented container lines
+	zoneDetector *record.ZoneDetector // detects the time zone of the timestamps
+	skipBefore   time.Time            // FileOptions.SkipBefore; cleared once a newer line is read
+	decoder      *record.Decoder
 	// synchronizer keeps this file at about the same log time as other logs. It is nil once this file's end is reached.
 	synchronizer *Synchronizer
 	batchStart   time.Time // timestamp of the batch's first line; set only with a synchronizer
@@ -169,16 +169,16 @@ type follower struct {
 }
 
 func (f *File) newFollower(out chan<- Batch) *follower {
+	zones := record.NewZoneDetector(f.opts.ParseTimestamp, f.opts.hostZone)
 	return &follower{
 		output:       newOutput(f.ID(), out, f.opts.Log, &f.status),
 		file:         f,
 		path:         f.path,
 		opts:         f.opts,
 		freshStart:   true,
-		zoneDetector: newZoneDetector(f.opts.ParseTimestamp, f.opts.hostZone),
+		zoneDetector: zones,
 		skipBefore:   f.opts.SkipBefore,
-		forgeable:    forgeableStreams{},
-		assembler:    lineAssembler{},
+		decoder:      record.NewDecoder(zones, record.Options{Program: f.opts.program}),
 		synchronizer: f.opts.Synchronizer,
 	}
 }
@@ -197,7 +197,7 @@ func (fo *follower) restoreCheckpoint(checkpointData []byte) {
 	// the compressed rotated files.
 	fo.freshStart, fo.resumePositions, fo.unreadSince, fo.lastRotationCheck = false, append([]position{}, m.Files...), m.timestamp(), m.timestamp()
 	fo.skipBefore = time.Time{}
-	fo.zoneDetector.load(m.Zones)
+	fo.zoneDetector.Load(m.Zones)
 }
 
 func (fo *follower) close() {
@@ -265,7 +265,7 @@ func (fo *follower) reopen(ctx context.Context, cause error) error {
 		s.close()
 	}
 	fo.files, fo.unreadSince, fo.rotationChecked = nil, fo.lastRotationCheck, false
-	clear(fo.assembler) // incomplete container lines will be reread from the checkpoint
+	fo.decoder.ForgetPending() // incomplete container lines will be reread from the checkpoint
 	return cause
 }
 

@@ -18,19 +18,20 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // openFile is an open log file and its read position. It is used only by the goroutine that executes Run.
 type openFile struct {
 	file         *os.File
 	dev, ino     uint64
-	pos          int64       // offset of a line start; all earlier lines are delivered or in the pending batch
-	format       *lineFormat // container runtime's wrapper around each line; nil until detected
-	partialLine  []byte      // start of the incomplete line at pos, at most maxLine bytes
-	skippedBytes int64       // number of bytes dropped from the incomplete line because it exceeds maxLine
-	pendingBytes int64       // bytes after pos that hold fragments of an incomplete container line
-	size         int64       // file size at the time of the last batch
-	head         []byte      // first bytes of the file, at most maxHeadSize, as of the last read
+	pos          int64          // offset of a line start; all earlier lines are delivered or in the pending batch
+	format       *record.Format // nil until detected
+	partialLine  []byte         // start of the incomplete line at pos, at most maxLine bytes
+	skippedBytes int64          // number of bytes dropped from the incomplete line because it exceeds maxLine
+	pendingBytes int64          // bytes after pos that hold fragments of an incomplete container line
+	size         int64          // file size at the time of the last batch
+	head         []byte         // first bytes of the file, at most maxHeadSize, as of the last read
 
 	fingerprint       fingerprint  // describes the lines that have been read
 	predecessor       *predecessor // the file that this one replaced, until the lines that they share have been skipped
@@ -252,11 +253,10 @@ func (s *openFile) advance(size int64) (cut bool) {
 	return cut
 }
 
-// lineFormat returns the container log format of the file, or formatPlain. The file must contain at least one line.
-func (s *openFile) lineFormat() lineFormat {
+// recordFormat returns the format of the file, which must contain at least one line.
+func (s *openFile) recordFormat() record.Format {
 	if s.format == nil {
-		w := detectLineFormat(s.head)
-		s.format = &w
+		s.format = new(record.Detect(s.head))
 	}
 	return *s.format
 }

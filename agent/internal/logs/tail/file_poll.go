@@ -306,7 +306,7 @@ func (fo *follower) handleTruncation(i int) (more bool, err error) {
 	p := s.position()
 	fo.predecessor = cmp.Or(s.predecessor, s.asPredecessor())
 	s.close()
-	clear(fo.assembler) // incomplete container lines will be reread from position p
+	fo.decoder.ForgetPending() // incomplete container lines will be reread from position p
 	fo.files = fo.files[:i]
 	fo.runTestHook()
 	if rest := findCopy(oldlogs.Locations(fo.path), p, used); rest != nil {

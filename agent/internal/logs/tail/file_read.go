@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // drainAll reads every open file to its end, oldest first. It closes rotated files that have been idle for Linger.
@@ -118,7 +119,7 @@ func (fo *follower) drain(ctx context.Context, s *openFile) (truncated bool, err
 		if n > 0 && s.drained && !s.rotatedAt.IsZero() && len(fo.files) < 16 {
 			s.lastGrowth = time.Now()
 		}
-		fo.zoneDetector.recordArrival(since, time.Now(), chunk[:n])
+		fo.zoneDetector.RecordArrival(since, time.Now(), chunk[:n])
 		if err := fo.addLines(ctx, s, chunk[:n]); err != nil {
 			return false, err
 		}
@@ -165,9 +166,9 @@ const maxPendingBytes = 1 << 20
 // addLine decodes a line, adds it to the batch, and advances s past it.
 func (fo *follower) addLine(ctx context.Context, s *openFile, line []byte, size int64) error {
 	line = bytes.TrimSuffix(line, []byte("\r"))
-	wrap := s.lineFormat()
-	if wrap == formatPlain {
-		zone := fo.zoneDetector.zoneForLine(line)
+	format := s.recordFormat()
+	if format == record.Plain {
+		zone := fo.zoneDetector.ZoneForLine(line)
 		if !fo.skipBefore.IsZero() && fo.isTooOld(line, zone) {
 			s.advance(size)
 			fo.dirty = true
@@ -175,33 +176,27 @@ func (fo *follower) addLine(ctx context.Context, s *openFile, line []byte, size 
 		}
 		return fo.appendToBatch(ctx, s, line, size, zone)
 	}
-	w, ok := wrap.decode(line)
-	if !ok { // the record was truncated, and the next record may continue it
-		for _, stream := range []string{"stdout", "stderr"} {
-			fo.assembler.discard(stream)
-		}
-		fo.truncatedLines++
-		s.advance(size)
-		fo.dirty = true
-		return nil
-	}
-	text, whole := fo.assembler.add(w)
-	if !whole || fo.forgeable.ignores(w.stream, text, fo.status) {
-		if s.advancePending(size); !fo.assembler.hasPending(w.writtenAt) || s.pendingBytes > maxPendingBytes {
+
+	decoded, err := fo.decoder.Decode(format, line)
+	if err != nil {
+		fo.countSkipped(err)
+		s.advancePending(size)
+		if !fo.decoder.HasPending() || s.pendingBytes > maxPendingBytes {
 			s.advance(0)
+			fo.dirty = true
 		}
 		return nil
 	}
-	text, zone := fo.zoneDetector.containerLine(text, w.writtenAt, fo.opts.program)
+
 	// If the container's other output stream has an incomplete line, the checkpoint stays before it. The line added
 	// here may then be read twice after a crash.
-	return fo.appendToBatch(ctx, s, text, size, zone)
+	return fo.appendToBatch(ctx, s, decoded.Text, size, decoded.RefTime.Location())
 }
 
 // isTooOld reports whether a line should be skipped because it is older than FileOptions.SkipBefore. Lines that were
 // just written are never skipped.
 func (fo *follower) isTooOld(line []byte, zone *time.Location) bool {
-	if fo.opts.ParseTimestamp != nil && fo.zoneDetector.arrival.writtenAfter.IsZero() {
+	if fo.opts.ParseTimestamp != nil && !fo.zoneDetector.IsLive() {
 		if at, ok := fo.opts.ParseTimestamp(line, time.Now().In(zone)); !ok || at.Before(fo.skipBefore.Truncate(time.Second)) {
 			return true
 		}
@@ -231,7 +226,7 @@ func (fo *follower) appendToBatch(ctx context.Context, s *openFile, line []byte,
 	}
 	fo.add(line, zone)
 	fo.dirty = true
-	if fo.assembler.hasPending(time.Time{}) {
+	if fo.decoder.HasPending() {
 		s.advancePending(size)
 	} else if s.advance(size) {
 		fo.truncatedLines++
@@ -242,7 +237,7 @@ func (fo *follower) appendToBatch(ctx context.Context, s *openFile, line []byte,
 // flush sends the pending lines with a checkpoint that covers them. end indicates that the end of the input was
 // reached.
 func (fo *follower) flush(ctx context.Context, end bool) error {
-	m := checkpoint{Time: fo.lastRotationCheck.UnixMicro(), Zones: fo.zoneDetector.save()}
+	m := checkpoint{Time: fo.lastRotationCheck.UnixMicro(), Zones: fo.zoneDetector.Save()}
 	if len(fo.files) == 0 {
 		m.Time = fo.unreadSince.UnixMicro()
 	}
@@ -293,7 +288,7 @@ func (fo *follower) hasNoFile() bool {
 // updateStatus updates Status. lag is the number of bytes remaining.
 func (fo *follower) updateStatus(lag int64, end bool) {
 	fo.reportProgress(func(s *Status) {
-		s.Lag, s.TimeZoneNote = lag, fo.zoneDetector.describe(time.Now())
+		s.Lag, s.TimeZoneNote = lag, fo.zoneDetector.Describe(time.Now())
 		s.CRLineEnds = slices.ContainsFunc(fo.files, (*openFile).hasCRLineEnds)
 		if !fo.hasNoFile() {
 			s.Missing, s.HiddenByProtectHome = false, false

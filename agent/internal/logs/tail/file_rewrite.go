@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // This file handles a log that is replaced by an edited copy of itself, as sed -i, an editor, or cp and mv leave it.
@@ -102,7 +103,7 @@ func (fo *follower) isCopy(s *openFile, p *predecessor) bool {
 	// but only if they are written at about the same time.
 	startsInOldPeriod := hasTimes && start >= old.FirstTime
 	_, changedAt := changeTimes(s)
-	mayBeNew := changedAt.Sub(old.readAt) < time.Second && start > old.LastTime-maxLogDelay.Microseconds()
+	mayBeNew := changedAt.Sub(old.readAt) < time.Second && start > old.LastTime-record.MaxLogDelay.Microseconds()
 	return startsInOldPeriod && !mayBeNew || sharesLine()
 }
 

@@ -66,3 +66,15 @@ func UnreadableJournalFile(dirs []string) string {
 	}
 	return ""
 }
+
+// ContainerProgram returns the program that the container of an input runs, or "" for other inputs. It is the syslog tag
+// for the lines that have none; see record.Options.
+func ContainerProgram(in Input) string {
+	c, ok := in.(*Container)
+	if !ok {
+		return ""
+	}
+
+	c.lookup()
+	return c.programFor("")
+}

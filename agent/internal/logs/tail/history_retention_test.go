@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // TestRetainedLogsIncludeRecentRotatedFiles checks that the log comes first, followed by its rotated files, newest
@@ -71,14 +73,12 @@ func TestJournalReadRangeReturnsTrustedRecords(t *testing.T) {
 	now := time.Now()
 	var got []string
 	for line := range strings.Lines(read(now.Add(-time.Hour), now.Add(time.Minute))) {
-		if !strings.HasPrefix(line, " ") { // skip the continuation lines of multi-line messages
-			_, text, _ := strings.Cut(strings.TrimSpace(line), " postfix/smtpd[")
-			_, text, _ = strings.Cut(text, "]: ")
-			got = append(got, text)
-		}
+		rec, _ := record.ParseJournal([]byte(line))
+		decoded, err := record.NewDecoder(record.NewZoneDetector(nil, nil), record.Options{}).Add(rec)
+		must(t, err)
+		got = append(got, string(decoded.Text))
 	}
-	slices.Sort(got) // journald reads several sockets, so the order is undefined
-	if want := []string{"four", "one", "thr\xffee", "two"}; !slices.Equal(got, want) {
+	if want := r.lines; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if text := read(now.Add(-2*time.Hour), now.Add(-time.Hour)); text != "" {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // JournalDirs lists the directories in which journald stores its files.
@@ -185,9 +186,7 @@ type journalReader struct {
 	output
 	journal     *Journal
 	trustedUIDs []uint32
-	zones       *zoneDetector // detects the time zone of container lines
-	forgeable   forgeableStreams
-	assembler   lineAssembler // reassembles fragmented container lines
+	decoder     *record.Decoder
 
 	checkpoint     checkpoint // position after the lines in the pending batch
 	ignoredRecords int        // number of records since the last batch that produced no log line
@@ -203,15 +202,13 @@ func (j *Journal) newReader(out chan<- Batch) *journalReader {
 		output:      newOutput(j.ID(), out, j.opts.Log, &j.status),
 		journal:     j,
 		trustedUIDs: j.trustedUIDs(),
-		zones:       newZoneDetector(j.opts.ParseTimestamp, nil),
-		forgeable:   forgeableStreams{},
-		assembler:   lineAssembler{},
+		decoder:     record.NewDecoder(record.NewZoneDetector(j.opts.ParseTimestamp, nil), record.Options{}),
 	}
 }
 
 // commandLine returns the journalctl command line that selects the records of j, with the given options.
 func (j *Journal) commandLine(options ...string) []string {
-	args := slices.Concat(j.opts.Command, options)
+	args := slices.Concat(j.opts.Command, options, []string{"--no-pager", "--output=json", "--output-fields=" + record.JournalFields})
 	for _, u := range j.units {
 		args = append(args, "--unit="+u)
 	}
@@ -230,13 +227,13 @@ func (r *journalReader) args() []string {
 		// deleted.
 		start = "--cursor=" + r.checkpoint.Cursor
 	}
-	return r.journal.commandLine("--follow", "--no-tail", "--output=json", "--no-pager", "--output-fields="+journalFields, start)
+	return r.journal.commandLine("--follow", "--no-tail", start)
 }
 
 // follow runs journalctl once and delivers its records until it exits or ctx is done.
 func (r *journalReader) follow(ctx context.Context) error {
 	cctx, cancel := context.WithCancel(ctx)
-	entries := make(chan journalEntry, 256)
+	entries := make(chan record.Record, 256)
 	c := &journalctl{args: r.args()}
 	ended := make(chan error, 1)
 	go func() { ended <- c.run(cctx, entries) }() // run closes entries
@@ -308,65 +305,48 @@ func (r *journalReader) handleCaughtUp(c *journalctl) {
 	r.reportRecovery()
 }
 
-func (r *journalReader) addEntry(ctx context.Context, e journalEntry) error {
-	rec := e.record
-	if rec.cursor != "" && sameRecord(rec.cursor, r.checkpoint.Cursor) {
+func (r *journalReader) addEntry(ctx context.Context, rec record.Record) error {
+	if rec.Cursor != "" && sameRecord(rec.Cursor, r.checkpoint.Cursor) {
 		return nil // the record at the checkpoint's cursor has already been delivered
 	}
 	r.recordCount++
-	switch {
-	case e.err != nil && rec.cursor == "":
-		r.status.update(func(s *Status) { s.Truncated++ })
-		return nil // this record has no cursor; the next one will move the checkpoint past it
-	case rec.uid < 0 || !slices.Contains(r.trustedUIDs, uint32(rec.uid)):
-		r.status.update(func(s *Status) { s.Untrusted++ })
+	if rec.Cursor == "" {
+		r.countSkipped(record.ErrDamaged)
+		return nil // the next record will move the checkpoint past this one
+	}
+
+	if line, err := r.decode(rec); err != nil {
+		r.countSkipped(err)
 		r.ignoredRecords++
-	case e.err != nil:
-		r.status.update(func(s *Status) { s.Truncated++ })
-		r.ignoredRecords++
-		if rec.container != "" {
-			r.assembler.discard(rec.container)
-		}
-	default:
-		line, zone, whole := r.recordLine(&rec)
-		if !whole {
-			r.ignoredRecords++
-			break
-		}
-		if !r.accepts(line, zone) {
+	} else {
+		zone := line.RefTime.Location()
+		if !r.accepts(line.Text, zone) {
 			if err := r.flush(ctx, false); err != nil {
 				return err
 			}
 		}
-		r.add(line, zone)
+		r.add(line.Text, zone)
 	}
-	if r.assembler.hasPending(rec.time) {
+
+	if r.decoder.HasPending() {
 		return nil // the checkpoint must stay before an incomplete line
 	}
-	r.checkpoint.Cursor, r.checkpoint.Time = rec.cursor, rec.time.UnixMicro()
+	r.checkpoint.Cursor, r.checkpoint.Time = rec.Cursor, rec.Time.UnixMicro()
 	if r.ignoredRecords >= maxBatchLines { // flush so that the checkpoint advances
 		return r.flush(ctx, false)
 	}
 	return nil
 }
 
-// recordLine returns the log line for a journal record. It adds a syslog header to container output that lacks one, and
-// joins container lines that span several records. whole is false until the line is complete, and for a
-// line that is ignored.
-func (r *journalReader) recordLine(rec *journalRecord) (line []byte, zone *time.Location, whole bool) {
-	if rec.container == "" {
-		return rec.line, nil, true
+// decode returns the line that a record completes, if the record is from a trusted user.
+func (r *journalReader) decode(rec record.Record) (record.Line, error) {
+	if rec.UID < 0 || !slices.Contains(r.trustedUIDs, uint32(rec.UID)) {
+		return record.Line{}, record.ErrUntrusted
 	}
-	text, whole := r.assembler.add(containerRecord{writtenAt: rec.time, stream: rec.container, text: rec.text, partial: rec.partial})
-	if !whole || r.forgeable.ignores(rec.container, text, r.status) {
-		return nil, nil, false
+	if program := r.journal.opts.program; program != nil {
+		r.decoder.Program = program()
 	}
-	program := rec.containerName
-	if r.journal.opts.program != nil {
-		program = r.journal.opts.program()
-	}
-	line, zone = r.zones.containerLine(text, rec.time, program)
-	return line, zone, true
+	return r.decoder.Add(rec)
 }
 
 // flush sends the pending lines as a batch. If there are none, it sends an empty batch only to advance the checkpoint

@@ -17,16 +17,15 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // errJournalctlExited means that journalctl exited with status 0.
 var errJournalctlExited = errors.New("journalctl exited")
 
-// journalEntry is a decoded line of journalctl output: a record, or the error from decoding it.
-type journalEntry struct {
-	record journalRecord
-	err    error
-}
+// maxJournalRecordSize limits the size of one JSON object from journalctl. Without --all, journalctl writes null for
+// fields over 4096 bytes, so even a message encoded as an array of numbers is much shorter than this.
+const maxJournalRecordSize = 256 << 10
 
 // journalctl represents one journalctl process.
 type journalctl struct {
@@ -36,7 +35,7 @@ type journalctl struct {
 
 // run starts journalctl, sends its output to entries, and closes entries when the process has exited. It terminates the
 // process when ctx is done. The returned error is never nil.
-func (c *journalctl) run(ctx context.Context, entries chan<- journalEntry) error {
+func (c *journalctl) run(ctx context.Context, entries chan<- record.Record) error {
 	defer close(entries)
 	// With Pdeathsig, the kernel kills journalctl when the thread that started it exits. Locking the thread keeps it
 	// alive.
@@ -80,7 +79,7 @@ func (c *journalctl) run(ctx context.Context, entries chan<- journalEntry) error
 	})
 	var scanner sync.WaitGroup // a separate goroutine, because waking one that is locked to a thread is expensive
 	scanner.Go(func() {
-		scanEntries(stdout, func(e journalEntry) bool {
+		scanEntries(stdout, func(e record.Record) bool {
 			select {
 			case entries <- e:
 				return true
@@ -105,12 +104,11 @@ func (c *journalctl) run(ctx context.Context, entries chan<- journalEntry) error
 }
 
 // scanEntries reads one JSON object per line and calls fn for each until fn returns false. It skips lines that are not
-// objects. An overlong line yields an entry with an error.
-func scanEntries(in io.Reader, fn func(journalEntry) bool) {
+// objects. An overlong or malformed line yields a record without a cursor.
+func scanEntries(in io.Reader, fn func(record.Record) bool) {
 	br := bufio.NewReaderSize(in, 64<<10)
 	var line []byte
 	long := false
-	splitStreams := map[string]bool{} // streams whose next record is the rest of a line
 	for {
 		part, err := br.ReadSlice('\n')
 		if !long && len(line)+len(part) > maxJournalRecordSize {
@@ -125,26 +123,14 @@ func scanEntries(in io.Reader, fn func(journalEntry) bool) {
 		if err != nil {
 			return // any remaining data is an incomplete line
 		}
-		var e journalEntry
-		switch {
-		case long:
-			e.err = errTooLong
-		case !bytes.HasPrefix(line, []byte("{")):
-			line = line[:0]
-			continue
-		default:
-			e.record, e.err = decodeRecord(line)
-			// A client could choose where a long line is split, and make the rest look like a line of its own.
-			if r := &e.record; splitStreams[r.stream] {
-				delete(splitStreams, r.stream)
-				e.err = errTooLong
-			}
-			if e.record.split {
-				splitStreams[e.record.stream] = true
-			}
+
+		isObject := long || bytes.HasPrefix(line, []byte("{"))
+		r, _ := record.ParseJournal(line)
+		if !validCursor(r.Cursor) {
+			r.Cursor = ""
 		}
 		line, long = line[:0], false
-		if !fn(e) {
+		if isObject && !fn(r) {
 			return
 		}
 	}

@@ -13,12 +13,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
-// ReadRange returns the lines that Run would have delivered between since and until, in syslog format. Closing the
-// reader terminates journalctl. Text output is twice as fast as the JSON output that Run needs for its checkpoint.
+// ReadRange returns the records that Run would have decoded between since and until, in the format record.Journal.
+// Closing the reader terminates journalctl.
 func (j *Journal) ReadRange(since, until time.Time) (io.ReadCloser, error) {
 	ctx, stop := context.WithCancel(context.Background())
-	t := &journalTextReader{stop: stop}
-	args := j.textArgs(since, until)
+	t := &journalRangeReader{stop: stop}
+	args := j.rangeArgs(since, until)
 	t.cmd = privsep.Command(ctx, args[0], args[1:]...)
 	t.cmd.Stderr = &t.stderr
 	t.cmd.Env = append(t.cmd.Env, "SYSTEMD_COLORS=0")
@@ -33,19 +33,18 @@ func (j *Journal) ReadRange(since, until time.Time) (io.ReadCloser, error) {
 	return t, nil
 }
 
-// textArgs returns the journalctl command line for ReadRange. It selects only records from root and the mail server
+// rangeArgs returns the journalctl command line for ReadRange. It selects only records from root and the mail server
 // users, because other users can forge log lines.
-func (j *Journal) textArgs(since, until time.Time) []string {
-	args := j.commandLine("--quiet", "--no-pager", "--all", "--output=short-iso-precise",
-		fmt.Sprintf("--since=@%d", since.Unix()), fmt.Sprintf("--until=@%d", until.Unix()))
+func (j *Journal) rangeArgs(since, until time.Time) []string {
+	args := j.commandLine("--quiet", fmt.Sprintf("--since=@%d", since.Unix()), fmt.Sprintf("--until=@%d", until.Unix()))
 	for _, uid := range j.trustedUIDs() {
 		args = append(args, fmt.Sprintf("_UID=%d", uid))
 	}
 	return args
 }
 
-// journalTextReader is an io.ReadCloser for the text output of journalctl.
-type journalTextReader struct {
+// journalRangeReader is an io.ReadCloser for the output of journalctl.
+type journalRangeReader struct {
 	cmd     *privsep.Cmd
 	out     io.Reader
 	stderr  privsep.TailBuffer
@@ -55,7 +54,7 @@ type journalTextReader struct {
 	readErr error // error that Read returns once the output is exhausted
 }
 
-func (t *journalTextReader) Read(b []byte) (int, error) {
+func (t *journalRangeReader) Read(b []byte) (int, error) {
 	if t.readErr != nil {
 		return 0, t.readErr
 	}
@@ -68,7 +67,7 @@ func (t *journalTextReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-func (t *journalTextReader) wait() {
+func (t *journalRangeReader) wait() {
 	t.once.Do(func() {
 		if err := t.cmd.Wait(); err != nil {
 			t.err = fmt.Errorf("journalctl: %w: %q", err, t.stderr.String())
@@ -77,7 +76,7 @@ func (t *journalTextReader) wait() {
 }
 
 // Close terminates journalctl. It may be called while Read is blocked.
-func (t *journalTextReader) Close() error {
+func (t *journalRangeReader) Close() error {
 	t.stop()
 	t.wait()
 	return nil

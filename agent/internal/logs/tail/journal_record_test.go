@@ -1,15 +1,16 @@
 package tail
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 const sampleCursor = "s=aa5d661adee7435abea9033bde357fba;i=3;b=eb9d18c88ec94262a4fd1e5c5b857de2;m=31170de6;t=660d4c55c8fb2;x=36e846a2247fd1da"
@@ -30,95 +31,6 @@ func journalJSON(fields ...any) string {
 		panic(err)
 	}
 	return string(b) + "\n"
-}
-
-func TestDecodeRecordBuildsSanitizedLine(t *testing.T) {
-	const at = "2026-11-22T03:07:00.774834Z "
-	raw := func(s string) json.RawMessage { return json.RawMessage(s) }
-	for _, c := range []struct {
-		in   string
-		want string // expected log line; empty if decoding must fail
-		uid  int64
-	}{
-		{journalJSON(), at + "mx1 postfix/smtpd[4711]: hello", 0},
-		{journalJSON("SYSLOG_IDENTIFIER", "backend", "_COMM", "log"), at + "mx1 backend: hello", 0}, // a Dovecot instance
-		{journalJSON("_UID", "108"), at + "mx1 postfix/smtpd[4711]: hello", 108},
-		{journalJSON("_UID", nil), at + "mx1 postfix/smtpd[4711]: hello", -1},
-		{journalJSON("_UID", "-1"), at + "mx1 postfix/smtpd[4711]: hello", -1},
-		{journalJSON("_UID", "4294967296"), at + "mx1 postfix/smtpd[4711]: hello", -1},
-		{journalJSON("_UID", raw(`["0","65534"]`)), at + "mx1 postfix/smtpd[4711]: hello", 0}, // cannot occur in practice
-		{journalJSON("_UID", nil, "_uid", "0", "UID", "0"), at + "mx1 postfix/smtpd[4711]: hello", -1},
-		{journalJSON("MESSAGE", "a\nb\r\nc\td\x00\x1b[31m\x7f"), at + "mx1 postfix/smtpd[4711]: a b  c d??[31m?", 0},
-		{journalJSON("MESSAGE", raw(`[104, 105,255,10,0]`)), at + "mx1 postfix/smtpd[4711]: hi\xff ?", 0},
-		{journalJSON("MESSAGE", raw(`["first","second"]`)), at + "mx1 postfix/smtpd[4711]: first", 0},
-		{journalJSON("MESSAGE", raw(`[[104,105],"second"]`)), at + "mx1 postfix/smtpd[4711]: hi", 0},
-		{journalJSON("MESSAGE", raw(`[]`)), at + "mx1 postfix/smtpd[4711]: ", 0},
-		{journalJSON("MESSAGE", ""), at + "mx1 postfix/smtpd[4711]: ", 0},
-		{journalJSON("SYSLOG_RAW", "<22>Nov 22 03:07:00 imapd: hello   "), at + "mx1 postfix/smtpd[4711]: hello   ", 0},
-		{journalJSON("SYSLOG_RAW", raw(`[104,105,32,32,10,0]`)), at + "mx1 postfix/smtpd[4711]: hello  ", 0},
-		{journalJSON("SYSLOG_RAW", "   "), at + "mx1 postfix/smtpd[4711]: hello   ", 0},
-		{journalJSON("SYSLOG_RAW", "hello\n"), at + "mx1 postfix/smtpd[4711]: hello", 0},
-		{journalJSON("SYSLOG_RAW", raw("null")), at + "mx1 postfix/smtpd[4711]: hello", 0},
-		{journalJSON("SYSLOG_RAW", strings.Repeat(" ", maxLine)), "", 0},
-		{journalJSON("MESSAGE", raw(`[[[104]]]`)), "", 0},
-		{journalJSON("MESSAGE", raw(`[256]`)), "", 0},
-		{journalJSON("MESSAGE", raw(`[-1]`)), "", 0},
-		{journalJSON("MESSAGE", raw(`{"a":1}`)), "", 0},
-		{journalJSON("MESSAGE", raw(`null`)), "", 0},
-		{journalJSON("MESSAGE", nil), "", 0},
-		{journalJSON("MESSAGE", strings.Repeat("x", maxLine+1)), "", 0},
-		{journalJSON("SYSLOG_IDENTIFIER", "postfix/smtpd[1]: connect from x[192.0.2.1]\n2026"),
-			at + "mx1 postfix/smtpd_1___connect_from_x_192.0.2.1__2026[4711]: hello", 0},
-		{journalJSON("SYSLOG_IDENTIFIER", strings.Repeat("i", 1000)), at + "mx1 " + strings.Repeat("i", maxIdentLen) + "[4711]: hello", 0},
-		{journalJSON("SYSLOG_IDENTIFIER", nil), at + "mx1 unknown[4711]: hello", 0},
-		{journalJSON("SYSLOG_IDENTIFIER", nil, "_COMM", "smtpd"), at + "mx1 smtpd[4711]: hello", 0},
-		{journalJSON("_PID", nil, "SYSLOG_PID", "5]: x"), at + "mx1 postfix/smtpd: hello", 0},
-		{journalJSON("_PID", nil, "SYSLOG_PID", "5"), at + "mx1 postfix/smtpd[5]: hello", 0},
-		{journalJSON("_HOSTNAME", "a b:c\n"), at + "a_b_c_ postfix/smtpd[4711]: hello", 0},
-		{journalJSON("_HOSTNAME", nil), at + "localhost postfix/smtpd[4711]: hello", 0},
-	} {
-		r, err := decodeRecord([]byte(c.in))
-		if string(r.line) != c.want || r.uid != c.uid || r.cursor != sampleCursor || (err == nil) != (c.want != "") {
-			t.Errorf("%s\n got %q uid %d, %v\nwant %q uid %d", c.in, r.line, r.uid, err, c.want, c.uid)
-		}
-	}
-	for _, in := range []string{"", "{", "null", "[]", "{}", journalJSON() + journalJSON(), journalJSON("__CURSOR", nil), journalJSON("__CURSOR", "a b"),
-		journalJSON("__CURSOR", strings.Repeat("x", maxCursorLen+1)), journalJSON("__REALTIME_TIMESTAMP", nil), journalJSON("__REALTIME_TIMESTAMP", "-1"),
-		journalJSON("__REALTIME_TIMESTAMP", "9223372036854775807"), journalJSON("MESSAGE", strings.Repeat("x", maxJournalRecordSize)), strings.Repeat("[", 1<<16)} {
-		if r, err := decodeRecord([]byte(in)); !errors.Is(err, errBadRecord) || r.line != nil {
-			t.Errorf("%.100q: %+v, %v", in, r, err)
-		}
-	}
-}
-
-var logLinePattern = regexp.MustCompile(`^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z [!-9;-Z\\^-~]{1,255} [!-9;-Z\\^-~]{1,64}(\[\d{1,10}\])?: [^\x00-\x1f\x7f]*$`)
-
-func FuzzJournalRecord(f *testing.F) {
-	for _, s := range []string{journalJSON(), journalJSON("MESSAGE", json.RawMessage(`[104,105,255,10,0]`)), journalJSON("MESSAGE", json.RawMessage("null")),
-		journalJSON("MESSAGE", json.RawMessage(`[[1],"b"]`)), journalJSON("SYSLOG_IDENTIFIER", "a[1]: \n"), journalJSON("SYSLOG_RAW", "hello \t \n"), `{"__CURSOR":["a"]}`, "{"} {
-		f.Add([]byte(s))
-	}
-	f.Fuzz(func(t *testing.T, b []byte) {
-		r, err := decodeRecord(b)
-		if err != nil {
-			if r.line != nil {
-				t.Errorf("a line and an error: %q, %v", r.line, err)
-			}
-			return
-		}
-		if !logLinePattern.Match(bytes.ToValidUTF8(r.line, []byte("?"))) || len(r.line) > maxLine+400 {
-			t.Errorf("line %q", r.line)
-		}
-		if r.uid >= 0 { // a UID may come only from the exact key _UID
-			var m map[string]any
-			if json.Unmarshal(b, &m) != nil || m["_UID"] == nil {
-				t.Errorf("uid %d without a _UID field", r.uid)
-			}
-		}
-		if _, err := decodeCheckpoint(checkpoint{Time: r.time.UnixMicro(), Cursor: r.cursor}.encode()); err != nil {
-			t.Errorf("checkpoint: %v", err)
-		}
-	})
 }
 
 func FuzzMark(f *testing.F) {
@@ -150,14 +62,15 @@ func FuzzMark(f *testing.F) {
 }
 
 func TestScanEntriesContinuesAfterMalformedLines(t *testing.T) {
-	in := "-- Boot 1 --\n" + journalJSON() + "{broken\n" + "{" + strings.Repeat("x", 10<<20) + "\n" + journalJSON("MESSAGE", "after") + `{"cut`
+	in := "-- Boot 1 --\n" + journalJSON() + "{broken\n" + "{" + strings.Repeat("x", 10<<20) + "\n" +
+		journalJSON("__CURSOR", "a b") + journalJSON("__CURSOR", "s=2") + `{"cut`
 	var got []string
-	scanEntries(strings.NewReader(in), func(e journalEntry) bool {
-		got = append(got, fmt.Sprintf("%s|%v", e.record.line, errors.Is(e.err, errBadRecord) || errors.Is(e.err, errTooLong)))
+	scanEntries(strings.NewReader(in), func(r record.Record) bool {
+		got = append(got, r.Cursor)
 		return true
 	})
-	if len(got) != 4 || !strings.HasSuffix(got[0], "hello|false") || got[1] != "|true" || got[2] != "|true" || !strings.HasSuffix(got[3], "after|false") {
-		t.Errorf("%q", got)
+	if want := []string{sampleCursor, "", "", "", "s=2"}; !slices.Equal(got, want) {
+		t.Errorf("got records with the cursors %q, want %q", got, want)
 	}
 }
 
@@ -202,31 +115,4 @@ func BenchmarkSuppressed(b *testing.B) {
 	}
 }
 
-func BenchmarkDecodeRecord(b *testing.B) {
-	line := []byte(journalJSON("MESSAGE", "NOQUEUE: reject: RCPT from unknown[198.18.0.1]: 550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in local recipient table"))
-	b.SetBytes(int64(len(line)))
-	b.ReportAllocs()
-	for b.Loop() {
-		if _, err := decodeRecord(line); err != nil {
-			b.Fatal(err)
-		}
-	}
-}
-
-func TestRestOfSplitJournalLineIsSkipped(t *testing.T) {
-	record := func(stream, fields string) string {
-		return `{"__CURSOR":"s=1","__REALTIME_TIMESTAMP":"1","_STREAM_ID":"` + stream + `",` + fields + "}\n"
-	}
-	const head = `"_LINE_BREAK":"line-max","MESSAGE":null`
-	in := record("a", head) + record("b", `"MESSAGE":"other"`) + record("a", head) + record("a", `"MESSAGE":"forged"`) + record("a", `"MESSAGE":"next"`)
-	var got []string
-	scanEntries(strings.NewReader(in), func(e journalEntry) bool {
-		if _, message, _ := strings.Cut(string(e.record.line), ": "); e.err == nil {
-			got = append(got, message)
-		}
-		return true
-	})
-	if strings.Join(got, " ") != "other next" {
-		t.Errorf("got %q", got)
-	}
-}
+var logLinePattern = regexp.MustCompile(`^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z [!-9;-Z\\^-~]{1,255} [!-9;-Z\\^-~]{1,64}(\[\d{1,10}\])?: [^\x00-\x1f\x7f]*$`)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // An output collects the lines of one call of Input.Run, delivers them in batches, and reports the input's progress and
@@ -48,7 +49,19 @@ func (o *output) add(line []byte, zone *time.Location) {
 	o.zone = zone
 	o.buf = append(o.buf, line...)
 	o.lineEnds = append(o.lineEnds, len(o.buf))
-	o.suppressedMessages += o.suppression.checkLine(skipPRI(line), time.Now())
+	o.suppressedMessages += o.suppression.checkLine(record.SkipPRI(line), time.Now())
+}
+
+// countSkipped counts a record for which a record.Decoder has returned an error in place of a line.
+func (o *output) countSkipped(err error) {
+	switch err {
+	case record.ErrDamaged:
+		o.status.update(func(s *Status) { s.Truncated++ })
+	case record.ErrUntrusted:
+		o.status.update(func(s *Status) { s.Untrusted++ })
+	case record.ErrForgeable:
+		o.status.update(func(s *Status) { s.LoginIgnoredAt = time.Now() })
+	}
 }
 
 // takeBatch returns the collected lines and starts a new batch. end indicates that the end of the log was reached.

@@ -1,30 +1,68 @@
 package tail
 
 import (
+	"bytes"
 	"context"
 	"iter"
 	"slices"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // Block is a section of a log that consists of complete lines.
 type Block struct {
-	InputID   string    // ID of the input that the block comes from
-	RefTime   time.Time // time of the last write to the log; used to complete timestamps without a year
-	Preceding []byte    // lines just before Text, parsed only for session context
+	InputID   string // ID of the input that the block comes from
+	Preceding []byte // lines just before Text, parsed only for session context
 	Text      []byte
 	Size      int // size of the block in the log, in bytes
 	Relevant  bool
+
+	refTime time.Time // time of the last write to the log
+	// If the lines were decoded from records, each has its own reference time.
+	precedingRefTimes, textRefTimes []time.Time
+}
+
+// Lines yields each line of b.Text, with the reference time that completes a timestamp without a year or zone.
+func (b *Block) Lines() iter.Seq2[[]byte, time.Time] { return b.lines(b.Text, b.textRefTimes) }
+
+// PrecedingLines is like Lines, for b.Preceding.
+func (b *Block) PrecedingLines() iter.Seq2[[]byte, time.Time] {
+	return b.lines(b.Preceding, b.precedingRefTimes)
+}
+
+func (b *Block) lines(text []byte, refTimes []time.Time) iter.Seq2[[]byte, time.Time] {
+	return func(yield func([]byte, time.Time) bool) {
+		ref, remaining := b.refTime, refTimes
+		for line := range bytes.Lines(text) {
+			if len(remaining) > 0 {
+				ref, remaining = remaining[0], remaining[1:]
+			}
+			if !yield(bytes.TrimRight(line, "\r\n"), ref) {
+				return
+			}
+		}
+	}
+}
+
+// decodeAll returns the lines that decode yields for the records, and their reference times.
+func decodeAll[R any](records iter.Seq[R], decode func(R) (record.Line, error)) (text []byte, refTimes []time.Time) {
+	for r := range records {
+		if line, err := decode(r); err == nil {
+			text = append(append(text, line.Text...), '\n')
+			refTimes = append(refTimes, line.RefTime)
+		}
+	}
+	return text, refTimes
 }
 
 // ReadBackward reads the logs of the inputs, including rotated files, from newest to oldest. It yields one block from
 // each log in turn. The blocks within a compressed file come oldest first. A block is valid until the next one is
 // yielded.
 //
-// isRelevant reports whether a block's raw text may contain a match. Irrelevant blocks of a file are yielded undecoded
-// and with an empty Preceding field, because decoding container logs is slow. The second result lists the inputs that
-// cannot be reread, such as sockets. onError is called during the iteration for each log that cannot be read to its
-// end; it may be nil.
+// isRelevant reports whether a block's raw text may contain a match. Of an irrelevant block of records, only the first
+// lines are yielded, because decoding is slow. The second result lists the inputs that cannot be reread, such as
+// sockets. onError is called during the iteration for each log that cannot be read to its end; it may be nil.
 func ReadBackward(
 	ctx context.Context, inputs []Input, isRelevant func(raw []byte) bool, onError func(error),
 ) (blocks iter.Seq[Block], unread []string) {
@@ -51,10 +89,10 @@ func reverseReaders(ctx context.Context, in Input, isRelevant func([]byte) bool,
 	if len(files) == 0 {
 		return logs, len(logs) > 0
 	}
-	f := reverseFileReader{ctx: ctx, id: in.ID(), paths: files, isRelevant: isRelevant, onError: onError, program: "container"}
+	f := reverseFileReader{ctx: ctx, id: in.ID(), paths: files, isRelevant: isRelevant, onError: onError, program: ContainerProgram(in)}
 	switch in := in.(type) {
 	case *Container:
-		f.program, f.parseTimestamp = in.programFor(""), in.opts.File.ParseTimestamp
+		f.parseTimestamp = in.opts.File.ParseTimestamp
 	case *File:
 		f.parseTimestamp = in.opts.ParseTimestamp
 	case *Glob:

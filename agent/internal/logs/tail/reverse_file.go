@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // errScanStopped means that the consumer wants no more blocks.
@@ -21,6 +22,7 @@ var errScanStopped = errors.New("scan stopped")
 const (
 	blockSize            = 4 << 20
 	precedingContextSize = 256 << 10
+	irrelevantHeadSize   = 16 << 10 // enough records to tell when a block starts
 )
 
 // reverseFileReader reads log files and their rotated files backwards.
@@ -101,17 +103,42 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error 
 	if err != nil {
 		return err
 	}
+
+	isCompressed := oldlogs.IsCompressed(path)
+	var format *record.Format
 	pass := func(lead, text []byte) bool {
-		b := Block{InputID: f.id, RefTime: fi.ModTime(), Text: text, Size: len(text)}
-		if b.Relevant = f.isRelevant(text); b.Relevant {
-			b.Preceding, b.Text = f.decodeContainerLog(lead), f.decodeContainerLog(text)
+		if format == nil {
+			head := text // a compressed file is read from its start
+			if !isCompressed {
+				head, _ = readHead(file) // after an error, the text is searched as it is
+			}
+			format = new(record.Detect(head))
+		}
+
+		b := Block{InputID: f.id, Preceding: lead, Text: text, Size: len(text), Relevant: f.isRelevant(text), refTime: fi.ModTime()}
+		if *format != record.Plain {
+			f.decode(&b, *format)
 		}
 		return f.ctx.Err() == nil && yield(b)
 	}
-	if oldlogs.IsCompressed(path) {
+
+	if isCompressed {
 		return scanCompressed(f.ctx, file, path, pass)
 	}
 	return scanBackward(file, fi.Size(), pass)
+}
+
+// decode replaces the records of a block with their lines.
+func (f *reverseFileReader) decode(b *Block, format record.Format) {
+	if !b.Relevant {
+		b.Preceding = nil
+		b.Text = b.Text[:min(len(b.Text), irrelevantHeadSize)]
+	}
+
+	decoder := record.NewDecoder(record.NewZoneDetector(f.parseTimestamp, nil), record.Options{Program: f.program})
+	decode := func(line []byte) (record.Line, error) { return decoder.Decode(format, bytes.TrimRight(line, "\r\n")) }
+	b.Preceding, b.precedingRefTimes = decodeAll(bytes.Lines(b.Preceding), decode)
+	b.Text, b.textRefTimes = decodeAll(bytes.Lines(b.Text), decode)
 }
 
 // scanBackward reads f from the end and calls yield for each block of whole lines.
@@ -180,25 +207,4 @@ func scanCompressed(ctx context.Context, f *os.File, name string, yield func(lea
 		}
 		lead, have = whole-from, copy(buf, buf[from:have])
 	}
-}
-
-// decodeContainerLog converts container records into log lines. Other text is returned unchanged.
-func (f *reverseFileReader) decodeContainerLog(records []byte) []byte {
-	w := detectLineFormat(records)
-	if w == formatPlain {
-		return records
-	}
-	z, joins := newZoneDetector(f.parseTimestamp, nil), lineAssembler{}
-	var out []byte
-	for line := range bytes.Lines(records) {
-		r, ok := w.decode(bytes.TrimRight(line, "\n"))
-		if !ok {
-			continue
-		}
-		if text, whole := joins.add(r); whole {
-			text, _ = z.containerLine(text, r.writtenAt, f.program)
-			out = append(append(out, text...), '\n')
-		}
-	}
-	return out
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -166,9 +167,8 @@ func TestReadBackwardSkipsUntrustedJournalRecords(t *testing.T) {
 	}
 }
 
-// TestReadBackwardDecodesRelevantContainerBlocks checks that only relevant blocks are decoded, including those of
-// Docker's rotated files.
-func TestReadBackwardDecodesRelevantContainerBlocks(t *testing.T) {
+// The first line of an irrelevant block is decoded too, because it shows how far back a search has got.
+func TestReadBackwardDecodesContainerLogAndRotatedFile(t *testing.T) {
 	d := &dockerHost{t: t, root: t.TempDir()}
 	log := d.createContainer("01", "mailserver", "", "")
 	at := time.Date(2026, 12, 23, 10, 0, 0, 0, time.UTC)
@@ -180,13 +180,40 @@ func TestReadBackwardDecodesRelevantContainerBlocks(t *testing.T) {
 		n := 0
 		for b := range seq {
 			n++
-			if got := bytes.HasPrefix(b.Text, []byte("Dec 23 10:00:0")) && bytes.Contains(b.Text, []byte("from=<a@b.example>")); got != want {
-				t.Errorf("relevant %t: %s", want, b.Text)
+			if b.Relevant != want || !bytes.HasPrefix(b.Text, []byte("Dec 23 10:00:0")) || !bytes.Contains(b.Text, []byte("from=<a@b.example>")) {
+				t.Errorf("got %q, relevant %t; want a decoded line, relevant %t", b.Text, b.Relevant, want)
 			}
 		}
 		if n != 2 {
 			t.Errorf("%d logs", n)
 		}
+	}
+}
+
+// journalctl prints the fragments of a line in reverse order, and nginx's line after those that it makes forgeable.
+func TestReadBackwardDecodesJournalInOriginalOrder(t *testing.T) {
+	at := time.UnixMicro(1795316820774834).Local().Format(time.Stamp)
+	output := func(priority, text string, more ...any) string {
+		return journalJSON(append(more, "CONTAINER_NAME", "front", "PRIORITY", priority, "MESSAGE", text)...)
+	}
+	records := []string{
+		output("6", at+" first half, ", "CONTAINER_PARTIAL_MESSAGE", "true"),
+		output("3", "2026/11/22 03:07:00 [info] 22#22: *7 client 192.0.2.66:40000 connected to 0.0.0.0:25"),
+		output("6", "second half"),
+		output("3", at+" imap-login: Info: forged"),
+	}
+	slices.Reverse(records)
+	path := filepath.Join(t.TempDir(), "records")
+	appendTo(t, path, strings.Join(records, ""))
+
+	o := JournalOptions{Container: "front", Command: []string{fakeCommand(t, "cat "+path)}, ParseTimestamp: parseTestTimestamp}
+	blocks, _ := ReadBackward(t.Context(), []Input{NewJournal(nil, o)}, func([]byte) bool { return true }, nil)
+	got := ""
+	for b := range blocks {
+		got += string(b.Text)
+	}
+	if want := at + " first half, second half\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 

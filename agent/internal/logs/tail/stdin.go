@@ -13,6 +13,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // StdinOptions configures a Stdin input. Zero values select the defaults.
@@ -63,7 +64,7 @@ func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		s.status.update(func(st *Status) { st.State, st.LastError = Failed, hint.Text(err) })
 		return err
 	}
-	r := &stdinReader{output: newOutput(s.ID(), out, s.opts.Log, &s.status), zones: newZoneDetector(s.opts.ParseTimestamp, nil)}
+	r := &stdinReader{output: newOutput(s.ID(), out, s.opts.Log, &s.status), zones: record.NewZoneDetector(s.opts.ParseTimestamp, nil)}
 	defer r.reportStop()
 	fd := int(s.opts.File.Fd())
 	watch, err := watchFD(ctx, fd)
@@ -93,7 +94,7 @@ func (r *stdinReader) read(ctx context.Context, fd int, pace *pacer) error {
 				return r.handleEOF(ctx, err)
 			}
 			pace.recordRead(pipeFill(n))
-			r.zones.recordArrival(empty, time.Now(), buf[:n])
+			r.zones.RecordArrival(empty, time.Now(), buf[:n])
 			if r.addLines(ctx, buf[:n]) != nil {
 				return nil
 			}
@@ -113,8 +114,10 @@ func (r *stdinReader) read(ctx context.Context, fd int, pace *pacer) error {
 // stdinReader holds the state of one call of Stdin.Run.
 type stdinReader struct {
 	output
-	zones   *zoneDetector
-	lineBuf openFile // used only to buffer the incomplete line
+	zones   *record.ZoneDetector
+	format  record.Format   // format of the first line
+	decoder *record.Decoder // nil until the first line
+	lineBuf openFile        // used only to buffer the incomplete line
 }
 
 // addLines adds the lines in b to the batch. It fails only if ctx is done.
@@ -133,8 +136,13 @@ func (r *stdinReader) addLines(ctx context.Context, b []byte) error {
 }
 
 func (r *stdinReader) addLine(ctx context.Context, line []byte, size int64) error {
-	line = bytes.TrimSuffix(line, []byte("\r"))
-	zone := r.zones.zoneForLine(line)
+	line, zone, err := r.decode(bytes.TrimSuffix(line, []byte("\r")))
+	if err != nil {
+		r.countSkipped(err)
+		r.lineBuf.advance(size)
+		return nil
+	}
+
 	if !r.accepts(line, zone) {
 		if err := r.flush(ctx, false); err != nil {
 			return err
@@ -145,6 +153,20 @@ func (r *stdinReader) addLine(ctx context.Context, line []byte, size int64) erro
 		r.truncatedLines++
 	}
 	return nil
+}
+
+// decode returns the log line in a line of input, and the time zone of its timestamp.
+func (r *stdinReader) decode(b []byte) ([]byte, *time.Location, error) {
+	if r.decoder == nil {
+		r.format = record.Detect(b)
+		r.decoder = record.NewDecoder(r.zones, record.Options{})
+	}
+	if r.format == record.Plain {
+		return b, r.zones.ZoneForLine(b), nil
+	}
+
+	line, err := r.decoder.Decode(r.format, b)
+	return line.Text, line.RefTime.Location(), err
 }
 
 func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
@@ -173,7 +195,7 @@ func (r *stdinReader) flush(ctx context.Context, end bool) error {
 		}
 	}
 	r.reportProgress(func(st *Status) {
-		st.State, st.TimeZoneNote = Reading, r.zones.describe(time.Now())
+		st.State, st.TimeZoneNote = Reading, r.zones.Describe(time.Now())
 		if end {
 			st.State = Following
 		}

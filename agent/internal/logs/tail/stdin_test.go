@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 func TestStdinDeliversLinesUntilEOF(t *testing.T) {
@@ -89,7 +90,7 @@ func TestStdinDeliversSteadyLinesBeforeBatchIsFull(t *testing.T) {
 		defer wr.Close()
 		out := make(chan Batch)
 		to := newOutput("stdin", out, slog.New(slog.DiscardHandler), new(statusHolder))
-		r := &stdinReader{output: to, zones: newZoneDetector(nil, nil)}
+		r := &stdinReader{output: to, zones: record.NewZoneDetector(nil, nil)}
 		pace := newPacer(steadyInput{wr})
 		pace.credit = 0
 		go r.read(t.Context(), int(rd.Fd()), pace)
@@ -109,3 +110,16 @@ func (in steadyInput) isReadable() bool {
 }
 
 func (in steadyInput) waitReadable(time.Time) bool { return in.isReadable() }
+
+func TestStdinDecodesRecords(t *testing.T) {
+	rd, wr, err := os.Pipe()
+	must(t, err)
+	defer rd.Close()
+	_, err = wr.WriteString(journalJSON("_UID", "1000") + journalJSON())
+	must(t, err)
+	defer wr.Close()
+
+	r := startInput(t, NewStdin(StdinOptions{File: rd}), nil)
+	r.wantLines("2026-11-22T03:07:00.774834Z mx1 postfix/smtpd[4711]: hello")
+	r.stop()
+}

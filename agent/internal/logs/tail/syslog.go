@@ -1,7 +1,6 @@
 package tail
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // SyslogOptions configures a Syslog input. Zero values select the defaults.
@@ -86,7 +86,7 @@ func (s *Syslog) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		output:      newOutput(s.ID(), out, s.opts.Log, &s.status),
 		input:       s,
 		trustedUIDs: trustedUIDs(s.opts.TrustedUIDs, s.opts.Passwd, s.opts.Users),
-		zones:       newZoneDetector(s.opts.ParseTimestamp, nil),
+		zones:       record.NewZoneDetector(s.opts.ParseTimestamp, nil),
 		datagram:    make([]byte, maxLine+1),
 		oob:         make([]byte, unix.CmsgSpace(unix.SizeofUcred)),
 	}
@@ -139,7 +139,7 @@ type syslogReader struct {
 	output
 	input       *Syslog
 	trustedUIDs []uint32
-	zones       *zoneDetector
+	zones       *record.ZoneDetector
 	datagram    []byte
 	oob         []byte
 
@@ -233,12 +233,12 @@ func (r *syslogReader) receive(ctx context.Context) error {
 		line = line[:maxLine]
 		r.truncatedLines++
 	}
-	if line = cleanDatagram(line); len(line) == 0 {
+	if line = record.Sanitize(line); len(line) == 0 {
 		return nil
 	}
 	now := time.Now()
-	r.zones.recordArrival(now.Add(-maxDatagramAge), now, nil)
-	zone := r.zones.zoneForLine(line)
+	r.zones.RecordArrival(now.Add(-maxDatagramAge), now, nil)
+	zone := r.zones.ZoneForLine(line)
 	if !r.accepts(line, zone) {
 		if err := r.flush(ctx); err != nil {
 			return err
@@ -246,36 +246,6 @@ func (r *syslogReader) receive(ctx context.Context) error {
 	}
 	r.add(line, zone)
 	return nil
-}
-
-// cleanDatagram converts a datagram into a single line, in place. It removes the trailing newline or NUL that some
-// senders append, and replaces control characters that could start a second line.
-func cleanDatagram(b []byte) []byte {
-	b = bytes.TrimRight(b, "\r\n\x00")
-	replaceControlChars(b)
-	return b
-}
-
-// replaceControlChars replaces line breaks and tabs with spaces, and other control characters with question marks.
-func replaceControlChars(b []byte) {
-	for i, c := range b {
-		switch {
-		case c == '\n' || c == '\r' || c == '\t':
-			b[i] = ' '
-		case c < ' ' || c == 0x7f:
-			b[i] = '?'
-		}
-	}
-}
-
-// skipPRI returns b without its leading syslog <PRI> field.
-func skipPRI(b []byte) []byte {
-	if len(b) > 2 && b[0] == '<' {
-		if i := bytes.IndexByte(b[:min(len(b), 5)], '>'); i > 0 {
-			return b[i+1:]
-		}
-	}
-	return b
 }
 
 // flush sends the pending lines. It fails only if ctx is done.
@@ -303,7 +273,7 @@ func (r *syslogReader) updateStatus() {
 		s.Dropped += r.dropped
 		s.Untrusted += r.untrusted
 		r.dropped, r.untrusted = 0, 0
-		s.Detail, s.TimeZoneNote = "", r.zones.describe(time.Now())
+		s.Detail, s.TimeZoneNote = "", r.zones.Describe(time.Now())
 		if s.Untrusted > 0 {
 			s.Detail = fmt.Sprintf("ignored %s from untrusted senders", hint.Count(s.Untrusted, "datagram", "datagrams"))
 		}

@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
@@ -321,7 +322,7 @@ func FuzzDatagram(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		was := bytes.Clone(b)
-		line := cleanDatagram(b)
+		line := record.Sanitize(b)
 		for i, c := range line {
 			if c < ' ' || c == 0x7f {
 				t.Fatalf("control character in %q, cleaned from %q", line, was)
@@ -330,10 +331,10 @@ func FuzzDatagram(f *testing.F) {
 				t.Fatalf("%q became %q", was, line)
 			}
 		}
-		if rest := skipPRI(line); !bytes.HasSuffix(line, rest) || len(line)-len(rest) > 5 {
-			t.Fatalf("skipPRI returned %q for %q", rest, line)
+		if rest := record.SkipPRI(line); !bytes.HasSuffix(line, rest) || len(line)-len(rest) > 5 {
+			t.Fatalf("SkipPRI returned %q for %q", rest, line)
 		}
-		parseSuppressionNotice(skipPRI(line))
+		parseSuppressionNotice(record.SkipPRI(line))
 	})
 }
 

@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // These constants limit the size of a batch and of a line. Lines longer than maxLine bytes are truncated. Batches are
@@ -204,3 +206,6 @@ func numberBefore(b []byte, word string) uint64 {
 	}
 	return n
 }
+
+// TimestampFunc parses the timestamp of a line.
+type TimestampFunc = record.TimestampFunc

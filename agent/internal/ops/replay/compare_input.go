@@ -104,7 +104,7 @@ func (r *replay) loadComparisonInput(ctx context.Context, files []string) (*conf
 		}
 		logs = append(logs, l)
 		l.DetectWrapper(r.parser, r.opts.mta)
-		if !isFail2banLog(name, l.Head) {
+		if r.opts.journals[name] == nil && !isFail2banLog(name, l.Head) {
 			cfg, err := readComparisonConfig(name, l)
 			if err == nil && len(files) > 1 {
 				err = cmdline.UsageError{Err: fmt.Errorf("--against %s is a config and cannot be combined with other --against files", name)}

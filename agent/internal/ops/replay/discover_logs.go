@@ -30,6 +30,7 @@ type discoveredLogs struct {
 
 // addInputLogs adds to f the files and journals that hold the past lines of a log input.
 func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
+	known := len(f.names)
 	since := o.startTime.Add(-inputs.BackfillPeriod)
 	files, journals, err := tail.RetainedLogs(in, since)
 	if err != nil {
@@ -58,6 +59,13 @@ func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
 		}
 		o.journals[j.ID()] = func() (io.ReadCloser, error) { return j.ReadRange(since, o.startTime) }
 		f.names, f.descriptions = append(f.names, j.ID()), append(f.descriptions, fmt.Sprintf("the last %d days of the journal", int(inputs.BackfillPeriod.Hours()/24)))
+	}
+
+	if o.programs == nil {
+		o.programs = map[string]string{}
+	}
+	for _, name := range f.names[known:] {
+		o.programs[name] = tail.ContainerProgram(in)
 	}
 }
 

@@ -2,9 +2,12 @@ package replay
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
+	"iter"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -14,6 +17,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
@@ -21,7 +25,7 @@ import (
 // A parityLog generates the log of a Postfix and Dovecot host.
 type parityLog struct {
 	at    time.Time
-	lines []string
+	lines []string // each starts with an RFC 3339 timestamp
 }
 
 func (l *parityLog) add(format string, args ...any) {
@@ -35,6 +39,81 @@ func (l *parityLog) rejects(client string, n int, reply string) {
 		l.add("postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: %s; from=<s@example.net> to=<%s> proto=ESMTP helo=<h>",
 			client, strings.NewReplacer("TO", to, "CLIENT", client).Replace(reply), to)
 		l.add("postfix/smtpd[7]: disconnect from unknown[%s] ehlo=1 quit=1 commands=2", client)
+	}
+}
+
+// A logForm returns the record for text that a container wrote to a stream. The last fragment of a line ends in a newline.
+type logForm func(at time.Time, stream, text string) string
+
+var logForms = map[string]logForm{
+	"syslog": nil,
+	"Docker": func(at time.Time, stream, text string) string {
+		return toJSON(map[string]any{"log": text, "stream": stream, "time": at})
+	},
+	"CRI": func(at time.Time, stream, text string) string {
+		text, isLast := strings.CutSuffix(text, "\n")
+		return fmt.Sprintf("%s %s %s %s", at.Format(time.RFC3339Nano), stream, map[bool]string{true: "F", false: "P"}[isLast], text)
+	},
+	"journal": func(at time.Time, stream, text string) string {
+		text, isLast := strings.CutSuffix(text, "\n")
+		return toJSON(map[string]any{
+			"__REALTIME_TIMESTAMP":      fmt.Sprint(at.UnixMicro()),
+			"_COMM":                     "dockerd",
+			"_UID":                      "0",
+			"CONTAINER_NAME":            "mail",
+			"CONTAINER_PARTIAL_MESSAGE": fmt.Sprint(!isLast),
+			"PRIORITY":                  map[string]string{"stdout": "6", "stderr": "3"}[stream],
+			"MESSAGE":                   text,
+		})
+	},
+}
+
+func toJSON(fields map[string]any) string {
+	b, _ := json.Marshal(fields)
+	return string(b)
+}
+
+// encode returns the log as a file. Unless form is nil, it is the log of a container in another time zone. Each line
+// then has two fragments, some lines have no timestamp, and a client forges failed logins in nginx's output.
+func (l *parityLog) encode(form logForm) string {
+	if form == nil {
+		return strings.Join(l.lines, "\n") + "\n"
+	}
+
+	const nginx = "2026/03/02 10:00:00 [info] 22#22: *7 client 192.0.2.66:40000 connected to 0.0.0.0:25\n"
+	const forged = "%s imap-login: Info: Disconnected (auth failed, 1 attempts in 2 secs): user=<u%d>, method=PLAIN, rip=198.18.66.7, lip=192.0.2.1\n"
+	var records []string
+	for i, line := range l.lines {
+		timestamp, text, _ := strings.Cut(line, " mx ")
+		at, _ := time.Parse(time.RFC3339, timestamp)
+		local := at.In(time.FixedZone("", -(9*60+30)*60)).Format(time.Stamp)
+		if !strings.Contains(text, "[198.18.1.7]") {
+			text = local + " mx " + text
+		}
+
+		records = append(records, form(at, "stdout", text[:30]))
+		if i%50 == 0 {
+			records = append(records, form(at, "stderr", nginx), form(at, "stderr", fmt.Sprintf(forged, local, i)))
+		}
+		records = append(records, form(at, "stdout", text[30:]+"\n"))
+	}
+	return strings.Join(records, "\n") + "\n"
+}
+
+// followLog yields a batch for each line that the agent's input reads from its log.
+func followLog(t *testing.T, agent *agenttest.Agent) iter.Seq[*tail.Batch] {
+	batches := make(chan tail.Batch)
+	agenttest.Go(t, func(ctx context.Context) { _ = agent.Inputs.All[0].Run(ctx, nil, batches) })
+
+	return func(yield func(*tail.Batch) bool) {
+		for b := (tail.Batch{}); !b.CaughtUp; {
+			b = <-batches
+			for line := range slices.Chunk(b.Lines, 1) {
+				if !yield(&tail.Batch{Input: b.Input, ReadTime: b.ReadTime, Lines: line}) {
+					return
+				}
+			}
+		}
 	}
 }
 
@@ -74,12 +153,25 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 	log.rejects("198.18.5.7", 2, listed)
 	log.rejects("198.18.4.7", 2, listed)
 
-	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Allow("domain:pool.example"))
+	for name, form := range logForms {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Allow("domain:pool.example"))
+			if err := os.WriteFile(agent.Config.Logs[0].File, []byte(log.encode(form)), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			checkParity(t, agent, resolver)
+		})
+	}
+}
+
+// checkParity compares the blocks that the agent and replay make for the agent's log.
+func checkParity(t *testing.T, agent *agenttest.Agent, resolver *resolve.Resolver) {
 	describe := func(p netip.Prefix, cause block.Cause, scope block.Scope, d time.Duration) string {
 		return fmt.Sprintf("%s %s %s %.0fh", p, cause, scope, d.Hours())
 	}
-	o := options{files: []string{"-"}, resolver: resolver, trustDNSBLs: true}
-	r := newReplay(agent.Config, o, strings.NewReader(strings.Join(log.lines, "\n")), io.Discard, io.Discard)
+	o := options{files: []string{agent.Config.Logs[0].File}, resolver: resolver, trustDNSBLs: true}
+	r := newReplay(agent.Config, o, nil, io.Discard, io.Discard)
 	if err := r.run(context.Background()); err != nil {
 		t.Fatal(err)
 	}
@@ -99,8 +191,8 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 		agent.MTARejects.Run(ctx, func(x mtareject.Rejection) { agent.Driver.Submit(engine.RejectedClient(x)) })
 	})
 	isWaiting := false
-	for _, line := range log.lines {
-		agent.Pipeline.Process(&tail.Batch{Input: "file:test", ReadTime: now, Lines: [][]byte{[]byte(line)}})
+	for line := range followLog(t, agent) {
+		agent.Pipeline.Process(line)
 		agenttest.Eventually(t, "no verdict waits for a PTR lookup", func() bool {
 			if saved, changed := agent.Engine.SaveDeferred(); changed {
 				isWaiting = string(saved) != "[]"

@@ -21,6 +21,7 @@ func (r *replay) opener() oldlogs.Opener {
 	return oldlogs.Opener{
 		Stdin:    r.stdin,
 		Streams:  r.opts.journals,
+		Programs: r.opts.programs,
 		Snapshot: r.opts.snapshot,
 		Year:     r.opts.year,
 		Now:      r.opts.startTime,

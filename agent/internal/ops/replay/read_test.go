@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -235,5 +236,39 @@ func TestReplayReadsOrReportsCRLineEnds(t *testing.T) {
 	}
 	if _, got := replayText(strings.Repeat(line+"\r\n", 5)); strings.Contains(got, "carriage return") {
 		t.Errorf("replay of CRLF line ends printed the notes %q, want none about CR", got)
+	}
+}
+
+// The container's clock is not in the host's time zone, and its log is years older than the file.
+func TestReplayDatesContainerLinesByTheirRecords(t *testing.T) {
+	at := time.Date(2021, 3, 1, 10, 0, 0, 0, time.UTC)
+	forms := maps.Clone(logForms)
+	delete(forms, "syslog")
+	forms["docker logs -t"] = func(at time.Time, _, text string) string { return at.Format(time.RFC3339) + " " + text }
+	forms["journalctl"] = func(at time.Time, _, text string) string { return at.Format(time.RFC3339) + " host mail[700]: " + text }
+
+	attack := parityLog{at: at}
+	attack.rejects("198.18.0.1", 30, "550 5.1.1 <TO>: Recipient address rejected: User unknown in virtual mailbox table")
+	for name, form := range forms {
+		var log strings.Builder
+		for _, line := range attack.lines {
+			_, text, _ := strings.Cut(line, " ")
+			fmt.Fprintln(&log, strings.TrimSpace(form(at, "stdout", "Mar  1 15:45:00 "+text+"\n")))
+		}
+
+		stdout, stderr, _ := replayFiles(t, "-o", "json", newTestHost(t).writeFile("log", log.String()))
+		var block struct{ At time.Time }
+		if err := json.NewDecoder(strings.NewReader(stdout)).Decode(&block); err != nil || !block.At.Equal(at) {
+			t.Errorf("%s: replay printed %.200q and %q, want a block at %s", name, stdout, stderr, at)
+		}
+	}
+}
+
+func TestReplayNotesIgnoredLoginsOnce(t *testing.T) {
+	log := parityLog{at: time.Now().UTC()}
+	log.rejects("198.18.0.1", 60, "550 5.1.1 <TO>: Recipient address rejected: User unknown")
+	_, stderr, _ := replayFiles(t, newTestHost(t).writeFile("log", log.encode(logForms["Docker"])))
+	if n := strings.Count(stderr, "line 3: ignoring Dovecot's logins"); n != 1 || strings.Count(stderr, "ignoring") != 1 {
+		t.Errorf("replay printed the notes %q, want one about the login in line 3", stderr)
 	}
 }

@@ -49,6 +49,7 @@ type options struct {
 	jails           stringList        // fail2ban jails selected with --jail
 	// journals opens the systemd journals to read, keyed by the name under which each appears in the files field.
 	journals        map[string]func() (io.ReadCloser, error)
+	programs        map[string]string // see oldlogs.Opener
 	snapshot        *oldlogs.Snapshot // lets two replays read the same lines; may be nil
 	discoveryErrors []error           // reasons why discovery has omitted logs
 }

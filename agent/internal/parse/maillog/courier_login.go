@@ -93,7 +93,7 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 		return p.parseCyrus(m, e)
 	}
 	trusted := !l.lastLineMaybeSplit
-	l.lastLineMaybeSplit = h.truncated || len(m)+h.trimmedSpaces >= minTruncatedCourierLen
+	l.lastLineMaybeSplit = len(m)+h.trimmedSpaces >= minTruncatedCourierLen
 	if l.lastLineMaybeSplit {
 		return false
 	}

@@ -22,7 +22,7 @@
 //
 //	parser.go     Parser; event.go: Event; kinds.go: the table of event kinds
 //	servers.go    the supported servers and their syslog tags
-//	header*       what precedes the message: syslog headers, timestamps, journal and container records
+//	header*       what precedes the message: syslog headers, timestamps, and prefixes such as grep's
 //	postfix*, exim*, opensmtpd*, courier*, sendmail.go, dovecot.go, cyrus.go, saslauthd.go
 //	              the parser for each server
 //	format*       events from user-defined patterns; see package format

@@ -91,7 +91,7 @@ func (r *headerParser) scanBareTimestamp(b []byte, h *header) int {
 		h.timestampKind, h.timestamp = timestampBSD, b[:15]
 		return 15
 	}
-	s, n := r.journal.timestampBuf[:0], 10
+	s, n := r.timestampBuf[:0], 10
 	switch {
 	case matchesLayout(b, "0000-00-00"), matchesLayout(b, "0000/00/00"):
 		s = append(s, b[:10]...)
@@ -298,7 +298,7 @@ func isFormatLine(text []byte, patterns format.Patterns) bool {
 	return patterns.Match(text, &m) || m.Format != ""
 }
 
-// hasContainerHeader reports whether a line begins with "YYYY-MM-DDTHH:MM:SS.ffffffZ localhost NAME: ". Package tail
+// hasContainerHeader reports whether a line begins with "YYYY-MM-DDTHH:MM:SS.ffffffZ localhost NAME: ". Package record
 // adds this header to container output that has no timestamp. NAME need not be the tag that a format expects, because
 // the operator names the container. Lines from the journal have the same timestamp, but also a PID.
 func hasContainerHeader(line []byte) bool {

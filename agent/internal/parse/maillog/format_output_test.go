@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // These lines each report a failed login of 192.0.2.1.
@@ -90,10 +92,10 @@ func TestFormatsWorkBehindEveryWrapper(t *testing.T) {
 			}
 			p := New(Options{Formats: allFormats(t), MTA: c.mta})
 			lines := []string{wrap(0, c.other), wrap(1, c.other), wrap(2, c.failure)}
-			w := p.DetectWrapper(fmt.Appendln(nil, strings.Join(lines, "\n")), true)
+			w := p.DetectWrapper(fmt.Appendln(nil, strings.Join(lines, "\n")), true, record.Options{})
 			line := []byte(lines[2])
 			if w != nil {
-				line, _ = w.Unwrap(line)
+				line, _ = unwrap(w, line)
 			}
 			if !isExpectedFailure(p, line) {
 				t.Errorf("%s: no event in %q, unwrapped to %q", what, lines[2], line)

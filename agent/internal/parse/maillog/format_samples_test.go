@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 func TestFailingSampleShowsWhereMatchStopped(t *testing.T) {
@@ -49,8 +50,8 @@ func TestPastedTextGivesSameResult(t *testing.T) {
 		}
 		for _, text := range []string{gatewayFailure, stalwartFailure, "Mar  2 10:00:00 mx1 maddy[7]: " + maddyFailure} {
 			p, line := New(Options{Formats: formats, MTA: Format}), []byte(paste(text))
-			if w := p.DetectWrapper(line, true); w != nil {
-				line, _ = w.Unwrap(line)
+			if w := p.DetectWrapper(line, true, record.Options{}); w != nil {
+				line, _ = unwrap(w, line)
 			}
 			if !isExpectedFailure(p, line) {
 				t.Errorf("%s: no event in %q", what, line)

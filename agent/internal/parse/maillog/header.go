@@ -24,7 +24,6 @@ type header struct {
 	logID          uint32 // ID of the log that contains the line; see Parser.SwitchLog
 
 	trimmedSpaces int  // number of spaces trimmed from the end of the line
-	truncated     bool // journald has stripped or truncated the message
 	hasPriority   bool // a syslog priority, such as mail.info, preceded the tag or host
 
 	patterns    format.Patterns  // user-defined patterns for a program without a built-in parser
@@ -36,11 +35,11 @@ type header struct {
 type headerParser struct {
 	seed       uint64
 	timestamps timestampParser
-	journal    journalDecoder
 	tagCache   map[string]cachedTag
 
-	colorlessBuf []byte // the current line without its color codes
-	spacedBuf    []byte // the current line without no-break spaces
+	timestampBuf [maxTimestampLen]byte // a timestamp that was converted to a standard layout
+	colorlessBuf []byte                // the current line without its color codes
+	spacedBuf    []byte                // the current line without no-break spaces
 }
 
 // A cachedTag is the parsed form of a syslog line's "host tag" prefix. Caching pays off because about a dozen distinct

@@ -6,12 +6,11 @@ import "time"
 type timestampKind uint8
 
 const (
-	timestampNone  timestampKind = iota // no timestamp (RFC 5424 "-"), so the read time is used
-	timestampBSD                        // RFC 3164 format, Mmm dd HH:MM:SS
-	timestampISO                        // YYYY-MM-DDTHH:MM:SS, optionally with spaces for the T and before the zone
-	timestampUnix                       // seconds since the Unix epoch
-	timestampTAI                        // TAI64N format, an @ and 24 hex digits
-	timestampMicro                      // microseconds since the Unix epoch
+	timestampNone timestampKind = iota // no timestamp (RFC 5424 "-"), so the read time is used
+	timestampBSD                       // RFC 3164 format, Mmm dd HH:MM:SS
+	timestampISO                       // YYYY-MM-DDTHH:MM:SS, optionally with spaces for the T and before the zone
+	timestampUnix                      // seconds since the Unix epoch
+	timestampTAI                       // TAI64N format, an @ and 24 hex digits
 )
 
 // A timestampParser converts timestamps to times. It caches the most recent second, because a busy log has many lines
@@ -48,8 +47,6 @@ func (c *timestampParser) parse(h *header) (time.Time, bool) {
 		return h.readTime, true
 	case timestampTAI:
 		return parseTAITime(h.timestamp)
-	case timestampMicro:
-		return parseUnixMicro(h.timestamp)
 	case timestampUnix:
 		return parseUnixTime(h.timestamp)
 	}
@@ -197,20 +194,6 @@ func parseTAITime(b []byte) (time.Time, bool) {
 		return time.Time{}, false
 	}
 	return time.Unix(sec, nano).UTC(), true
-}
-
-func parseUnixMicro(b []byte) (time.Time, bool) {
-	if len(b) < 15 || len(b) > 17 {
-		return time.Time{}, false
-	}
-	v := int64(0)
-	for _, c := range b {
-		if !isDigit(c) {
-			return time.Time{}, false
-		}
-		v = v*10 + int64(c-'0')
-	}
-	return time.UnixMicro(v).UTC(), true
 }
 
 func parseUnixTime(b []byte) (time.Time, bool) {

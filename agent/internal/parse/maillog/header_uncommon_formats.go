@@ -13,7 +13,6 @@ const maxTimestampLen = 35
 // parseRareHeader parses lines that begin with one of the following:
 //
 //   - "<PRI>", or "<PRI>1 " (RFC 5424);
-//   - "{" (journalctl -o json; see journalDecoder);
 //   - "Mmm dd HH:MM:SS.ffffff", an unpadded day, or a localized month name (parseMonthFirst);
 //   - "Www YYYY-MM-DD HH:MM:SS[.f...] ZONE" (journalctl -o short-full);
 //   - Unix time or TAI64N;
@@ -26,8 +25,6 @@ func (r *headerParser) parseRareHeader(b []byte, h *header) bool {
 		return false
 	}
 	switch c := b[0]; {
-	case c == '{':
-		return r.journal.parse(b, h) && r.resolveTag(h)
 	case c == '<':
 		return r.parseWithPriority(b, h)
 	case c == '@':
@@ -58,13 +55,6 @@ func (r *headerParser) parseRareHeader(b []byte, h *header) bool {
 		}
 	}
 	return r.parseWeekdayFirst(b, h) || r.parseMonthFirst(b, h)
-}
-
-// resolveTag identifies the mail server and daemon from the syslog tag of a journal record, and stores them in h.role.
-// It always returns true.
-func (r *headerParser) resolveTag(h *header) bool {
-	h.role = roleForTag(h.tag)
-	return true
 }
 
 // parseWithPriority parses a syslog line that begins with a numeric priority in angle brackets, such as "<22>".
@@ -109,7 +99,7 @@ func (r *headerParser) parseMonthFirst(b []byte, h *header) bool {
 	if day == 0 || len(b) < n+day+len(" HH:MM:SS x") || b[n+day] != ' ' || b[n+day+3] != ':' || b[n+day+6] != ':' {
 		return false
 	}
-	s := append(append(r.journal.timestampBuf[:0], monthNames[3*month-3:3*month]...), ' ')
+	s := append(append(r.timestampBuf[:0], monthNames[3*month-3:3*month]...), ' ')
 	if day == 1 {
 		s = append(s, ' ')
 	}
@@ -135,7 +125,7 @@ func (r *headerParser) parseWeekdayFirst(b []byte, h *header) bool {
 	if n < 19 || n > 29 || b[i+n-5] == '+' || b[i+n-5] == '-' {
 		return false
 	}
-	s := append(r.journal.timestampBuf[:0], b[i:i+n]...)
+	s := append(r.timestampBuf[:0], b[i:i+n]...)
 	s[10] = 'T'
 	zone, _, ok := cutSpace(b[i+n+1:])
 	if !ok || len(zone) > 6 {

@@ -6,64 +6,64 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // An Unwrapper removes the prefix or envelope that another program added to every line of a log:
 //
-//	WrapperGrep         "mail.log:LINE", "mail.log:12:LINE" or "12:LINE"
-//	WrapperCompose      "postfix-1  | LINE" (docker compose logs, docker service logs)
-//	WrapperTimestamp    "2026-03-02T10:00:00.000000000Z LINE" (docker logs -t, kubectl logs --timestamps)
-//	WrapperCRI          "2026-03-02T10:00:00.000000000Z stdout F LINE" (containerd, CRI-O); P marks a partial line
-//	WrapperDockerJSON   {"log":"LINE\n","stream":"stdout","time":"2026-03-02T10:00:00.000000000Z"} (json-file)
-//	WrapperJournalJSON  the records of one container (journalctl -o json)
-//	WrapperJournal      "Mar  2 10:00:00 host NAME[7]: LINE" (journalctl's short formats)
-//	WrapperIndent       "    LINE" (lines pasted from a message or a web page)
+//	wrapperGrep       "mail.log:LINE", "mail.log:12:LINE" or "12:LINE"
+//	wrapperCompose    "postfix-1  | LINE" (docker compose logs, docker service logs)
+//	wrapperTimestamp  "2026-03-02T10:00:00.000000000Z LINE" (docker logs -t, kubectl logs --timestamps)
+//	wrapperJournal    "Mar  2 10:00:00 host NAME[7]: LINE" (journalctl's short formats)
+//	wrapperIndent     "    LINE" (lines pasted from a message or a web page)
+//	wrapperRecords    the records of a container engine or of the journal
+//
+// Records, and a container's output after a timestamp, pass through a record.Decoder, as they do in the agent.
 //
 // Clients can inject text into the logs of other programs, so a wrapper is recognized only in its exact position, and
-// lines without it are dropped. The wrapper of a live input is known in advance; for a file of unknown origin, use
-// DetectWrapper. An Unwrapper is not safe for concurrent use.
+// lines without it are dropped. An Unwrapper is not safe for concurrent use.
 type Unwrapper struct {
-	kind            WrapperKind
+	kind            wrapperKind
 	inner           *Unwrapper
-	hasLineNumber   bool // grep output includes line numbers
-	hasFileName     bool // grep output includes file names
-	separatorColumn int  // offset of the | in docker compose output
-	// name selects which journal records are unwrapped. For WrapperJournalJSON it is the container name followed by the
-	// container engine's UID, and for WrapperJournal it is the syslog tag. For WrapperIndent it is the indentation.
-	name           []byte
-	timestampBuf   []byte // formatted time of the current journal record
-	jsonDecoder    journalDecoder
-	partialLines   [2][]byte // parts of an unfinished line, one buffer each for stdout and stderr
-	partialPending [2]bool
-	lineBuf        []byte // buffer for a line with the container engine's timestamp prepended
-	headers        headerParser
-	patterns       format.Patterns // identify the lines of programs without a built-in parser
+	hasLineNumber   bool          // grep output includes line numbers
+	hasFileName     bool          // grep output includes file names
+	separatorColumn int           // offset of the | in docker compose output
+	name            []byte        // the syslog tag for wrapperJournal, and the indentation for wrapperIndent
+	format          record.Format // for wrapperRecords
+	headers         headerParser
+	patterns        format.Patterns // identify the lines of programs without a built-in parser
+
+	// These fields describe the current line.
+	source  []byte // name of the file or container that the prefix shows
+	header  header // timestamp of the prefix
+	lineBuf []byte
+
+	// These fields are used only in the outermost Unwrapper.
+	options  record.Options
+	decoders map[string]*record.Decoder // by the names in the prefixes
 }
 
-// WrapperKind identifies a format that wraps log lines.
-type WrapperKind uint8
+// A wrapperKind identifies a format that wraps log lines; see Unwrapper.
+type wrapperKind uint8
 
-// These are the supported wrapper formats; see Unwrapper.
 const (
-	WrapperGrep WrapperKind = iota
-	WrapperCompose
-	WrapperCRI
-	WrapperTimestamp
-	WrapperDockerJSON
-	WrapperJournalJSON
-	WrapperJournal
-	WrapperIndent
-	numWrapperKinds
+	wrapperGrep wrapperKind = iota
+	wrapperCompose
+	wrapperTimestamp
+	wrapperJournal
+	wrapperIndent
+	wrapperRecords // the kinds before it are prefixes
 )
 
-// maxJoinedLineLen is the maximum length in bytes of a line that is reassembled from parts.
-const maxJoinedLineLen = 64 << 10
+// DetectWrapper returns an Unwrapper for a file that begins with head, or nil if its lines are not wrapped. As in the
+// agent, the first line shows whether the file consists of records. A prefix must be on all lines, and must precede
+// records, or text that includes lines of a mail server or of a format that applies to the current log. Prefixes may be
+// nested. If complete is set, head is the entire file; otherwise its last line may be truncated.
+func (p *Parser) DetectWrapper(head []byte, complete bool, o record.Options) *Unwrapper {
+	if f := record.Detect(head); f != record.Plain {
+		return &Unwrapper{kind: wrapperRecords, format: f, options: o}
+	}
 
-// DetectWrapper returns an Unwrapper for a file that begins with head, or nil if its lines are not wrapped. All lines
-// must have the same wrapper, and the contents must include lines of a mail server or of a format that applies to the
-// current log. Wrappers may be nested. If complete is set, head is the entire file; otherwise its last line may be
-// truncated.
-func (p *Parser) DetectWrapper(head []byte, complete bool) *Unwrapper {
 	var lines [][]byte
 	for l := range bytes.Lines(head) {
 		if l[len(l)-1] != '\n' && !complete {
@@ -73,37 +73,52 @@ func (p *Parser) DetectWrapper(head []byte, complete bool) *Unwrapper {
 			lines = append(lines, l)
 		}
 	}
-	return detectWrapper(lines, p.streams.current.outputPatterns, 3)
+
+	w := detectWrapper(lines, p.streams.current.outputPatterns, 3)
+	if w != nil {
+		w.options = o
+	}
+	return w
 }
 
 func detectWrapper(lines [][]byte, patterns format.Patterns, depth int) *Unwrapper {
 	if len(lines) == 0 || depth == 0 {
 		return nil
 	}
-	for f := range numWrapperKinds {
-		w := &Unwrapper{kind: f, patterns: patterns}
+
+	f := record.Detect(lines[0])
+	hasOtherFormat := func(line []byte) bool { return record.Detect(line) != f }
+	if f != record.Plain && !slices.ContainsFunc(lines, hasOtherFormat) {
+		return &Unwrapper{kind: wrapperRecords, format: f}
+	}
+
+	for kind := range wrapperRecords {
+		w := &Unwrapper{kind: kind, patterns: patterns}
 		if !w.initFromFirstLine(w.headers.removeColor(lines[0])) {
 			continue
 		}
-		inner := make([][]byte, 0, len(lines))
-		for _, l := range lines {
-			c, ok := w.Unwrap(l)
-			if !ok && !w.hasPartialLine() {
-				inner = nil
-				break
-			}
-			if ok {
-				inner = append(inner, slices.Clone(c))
-			}
+		inner := w.cutPrefixes(lines)
+		if inner == nil || !w.isPlausible(lines, inner) {
+			continue
 		}
-		if len(inner) > 0 && w.isPlausible(lines, inner) {
-			if w.inner = detectWrapper(inner, patterns, depth-1); w.inner != nil || w.containsMailLog(inner) {
-				w.partialLines, w.partialPending = [2][]byte{}, [2]bool{}
-				return w
-			}
+		w.inner = detectWrapper(inner, patterns, depth-1)
+		if w.inner != nil || w.containsMailLog(inner) {
+			return w
 		}
 	}
 	return nil
+}
+
+// cutPrefixes returns the lines without their prefix, or nil if one of them lacks it.
+func (w *Unwrapper) cutPrefixes(lines [][]byte) (inner [][]byte) {
+	for _, line := range lines {
+		text, ok := w.cutPrefix(line)
+		if !ok {
+			return nil
+		}
+		inner = append(inner, slices.Clone(text))
+	}
+	return inner
 }
 
 // isPlausible reports whether the lines really need unwrapping. It returns false if they already parse as log lines, in
@@ -112,14 +127,14 @@ func (w *Unwrapper) isPlausible(lines, inner [][]byte) bool {
 	if n, _ := w.countFormatLines(lines); n > 0 {
 		return false
 	}
-	if n, _ := w.countFormatLines(inner); n > 0 && w.kind == WrapperTimestamp {
+	if n, _ := w.countFormatLines(inner); n > 0 && w.kind == wrapperTimestamp {
 		return true // the program's own timestamp can look like a host, and its first word like a tag
 	}
 	switch w.kind {
-	case WrapperGrep:
+	case wrapperGrep:
 		_, headers := w.countHeaders(lines)
 		return headers == 0
-	case WrapperTimestamp, WrapperJournal:
+	case wrapperTimestamp, wrapperJournal:
 		servers, _ := w.countHeaders(lines)
 		return servers == 0
 	}
@@ -131,14 +146,14 @@ func (w *Unwrapper) isPlausible(lines, inner [][]byte) bool {
 // mail container's because a client injected a few forged lines. For the log of a format, a smaller share is enough,
 // because only the lines that its patterns describe may have been given a timestamp.
 func (w *Unwrapper) containsMailLog(inner [][]byte) bool {
-	if n, dated := w.countFormatLines(inner); n > 0 && (w.kind != WrapperJournal || 10*dated > len(inner)) {
+	if n, dated := w.countFormatLines(inner); n > 0 && (w.kind != wrapperJournal || 10*dated > len(inner)) {
 		return true
 	}
 	servers, headers := w.countHeaders(inner)
 	switch w.kind {
-	case WrapperGrep:
+	case wrapperGrep:
 		return servers > 0 && headers == len(inner)
-	case WrapperJournal:
+	case wrapperJournal:
 		return servers > 0 && 2*headers > len(inner)
 	}
 	return servers > 0
@@ -171,13 +186,11 @@ func (w *Unwrapper) countFormatLines(lines [][]byte) (n, dated int) {
 	return n, dated
 }
 
-func (w *Unwrapper) hasPartialLine() bool { return w.partialPending[0] || w.partialPending[1] }
-
 // initFromFirstLine detects the details of the prefix that wraps each log line, such as grep's file name and line
 // number, from the first line of a file. All other lines must have the same layout.
 func (w *Unwrapper) initFromFirstLine(b []byte) bool {
 	switch w.kind {
-	case WrapperGrep:
+	case wrapperGrep:
 		n := countLeading(b, classDigit, 10)
 		w.hasLineNumber = n > 0 && n < len(b) && b[n] == ':'
 		if w.hasFileName = !w.hasLineNumber; w.hasFileName {
@@ -186,67 +199,92 @@ func (w *Unwrapper) initFromFirstLine(b []byte) bool {
 				w.hasLineNumber = n > 0 && n+1 < len(b) && b[n+1] == ':'
 			}
 		}
-	case WrapperCompose:
+	case wrapperCompose:
 		w.separatorColumn = bytes.Index(b[:min(len(b), 128)], []byte(" | ")) + 1
 		return w.separatorColumn > 0
-	case WrapperJournalJSON:
-		r, ok := parseContainerRecord(b)
-		w.name = slices.Concat(r.name, r.uid)
-		return ok
-	case WrapperJournal:
+	case wrapperJournal:
 		var h header
-		if b[0] == '{' || !w.headers.parse(b, &h) || len(h.tag) == 0 {
+		if !w.headers.parse(b, &h) || len(h.tag) == 0 {
 			return false
 		}
 		w.name = slices.Clone(h.tag)
-	case WrapperIndent:
+	case wrapperIndent:
 		w.name = slices.Clone(b[:len(b)-len(bytes.TrimLeft(b, " \t\u00a0"))])
 		return len(w.name) > 0
 	}
 	return true
 }
 
-// Unwrap returns the log line inside the wrapper, which is valid until the next call. It returns false for a partial
-// line and for a line without the wrapper.
-func (w *Unwrapper) Unwrap(b []byte) ([]byte, bool) {
-	if w.kind == WrapperCompose || w.kind == WrapperGrep { // both can color their prefix
-		b = w.headers.removeColor(b)
+// Unwrap returns the log line inside the wrapper, which is valid until the next call. Its reference time is ref, unless
+// the wrapper has a time. If there is no line, the error is one of package record.
+func (w *Unwrapper) Unwrap(b []byte, ref time.Time) (record.Line, error) {
+	source := make([]byte, 0, 128)
+	var innermost *Unwrapper
+	for layer := w; layer != nil; layer = layer.inner {
+		var ok bool
+		if b, ok = layer.cutPrefix(b); !ok {
+			return record.Line{}, record.ErrNoLine
+		}
+		source = append(source, layer.source...)
+		innermost = layer
 	}
-	b, ok := w.unwrapOuter(b)
-	if ok && w.inner != nil {
-		return w.inner.Unwrap(b)
+
+	switch innermost.kind {
+	case wrapperRecords:
+		return w.decoderFor(source).Decode(innermost.format, b)
+	case wrapperTimestamp, wrapperJournal:
+		innermost.header.readTime = ref
+		if at, ok := innermost.headers.timestamps.parse(&innermost.header); ok {
+			return w.decoderFor(source).Add(record.Output(at, b))
+		}
 	}
-	return b, ok
+	return record.Line{Text: b, RefTime: ref}, nil
 }
 
-func (w *Unwrapper) unwrapOuter(b []byte) ([]byte, bool) {
+// decoderFor returns the Decoder for the lines of one file or container.
+func (w *Unwrapper) decoderFor(source []byte) *record.Decoder {
+	if w.decoders == nil {
+		w.decoders = map[string]*record.Decoder{}
+	}
+
+	d := w.decoders[string(source)]
+	if d == nil {
+		d = record.NewDecoder(record.NewZoneDetector(new(Parser).Timestamp, nil), w.options)
+		w.decoders[string(source)] = d
+	}
+	return d
+}
+
+// cutPrefix removes the prefix of w's own kind from a line.
+func (w *Unwrapper) cutPrefix(b []byte) ([]byte, bool) {
 	switch w.kind {
-	case WrapperGrep:
-		return w.unwrapGrep(b)
-	case WrapperCompose:
-		// Container names are padded, so the | is in the same column on every line.
-		n := wordLen(b[:min(len(b), w.separatorColumn)])
-		if len(b) < w.separatorColumn+2 || n == 0 || len(bytes.TrimLeft(b[n:w.separatorColumn], " ")) > 0 {
+	case wrapperGrep:
+		return w.unwrapGrep(w.headers.removeColor(b))
+	case wrapperCompose:
+		return w.unwrapCompose(w.headers.removeColor(b))
+	case wrapperTimestamp:
+		return w.unwrapTimestamp(b)
+	case wrapperJournal:
+		w.header = header{}
+		if !w.headers.parse(b[:len(b):len(b)], &w.header) || !bytes.Equal(w.header.tag, w.name) {
 			return nil, false
 		}
-		return cutPrefix(b[w.separatorColumn:], "| ")
-	case WrapperTimestamp:
-		_, b, ok := w.cutEngineTimestamp(b)
-		return b, ok
-	case WrapperCRI:
-		return w.unwrapCRI(b)
-	case WrapperDockerJSON:
-		return w.unwrapDockerJSON(b)
-	case WrapperJournalJSON:
-		return w.unwrapJournalJSON(b)
-	case WrapperIndent:
+		return w.prependTimestamp(w.header.timestamp, w.header.msg), true
+	case wrapperIndent:
 		return bytes.CutPrefix(b, w.name)
 	}
-	var h header
-	if !w.headers.parse(b[:len(b):len(b)], &h) || !bytes.Equal(h.tag, w.name) {
+	return b, true
+}
+
+func (w *Unwrapper) unwrapCompose(b []byte) ([]byte, bool) {
+	// Container names are padded, so the | is in the same column on every line.
+	n := wordLen(b[:min(len(b), w.separatorColumn)])
+	if len(b) < w.separatorColumn+2 || n == 0 || len(bytes.TrimLeft(b[n:w.separatorColumn], " ")) > 0 {
 		return nil, false
 	}
-	return w.prependTimestamp(h.timestamp, h.msg), true
+
+	w.source = b[:n]
+	return cutPrefix(b[w.separatorColumn:], "| ")
 }
 
 func (w *Unwrapper) unwrapGrep(b []byte) ([]byte, bool) {
@@ -255,7 +293,7 @@ func (w *Unwrapper) unwrapGrep(b []byte) ([]byte, bool) {
 		if n == 0 {
 			return nil, false
 		}
-		b = b[n+1:]
+		w.source, b = b[:n], b[n+1:]
 	}
 	if w.hasLineNumber {
 		n := countLeading(b, classDigit, 10)
@@ -279,53 +317,20 @@ func fileNameLen(b []byte) int {
 	return n
 }
 
-// cutEngineTimestamp removes a container engine's "YYYY-MM-DDTHH:MM:SS.fffffffff{Z|+hh:mm} ". The fraction has up to
-// nine digits.
-func (w *Unwrapper) cutEngineTimestamp(b []byte) (timestamp, rest []byte, ok bool) {
-	timestamp, rest, ok = cutSpace(b)
-	if !ok || len(timestamp) < len("YYYY-MM-DDTHH:MM:SSZ") || len(timestamp) > len("YYYY-MM-DDTHH:MM:SS.fffffffff+hh:mm") || timestamp[10] != 'T' {
-		return nil, nil, false
+// unwrapTimestamp removes a container engine's "YYYY-MM-DDTHH:MM:SS.fffffffff{Z|+hh:mm} ". The fraction has up to nine
+// digits.
+func (w *Unwrapper) unwrapTimestamp(b []byte) ([]byte, bool) {
+	timestamp, rest, ok := cutSpace(b)
+	if !ok || len(timestamp) < len("YYYY-MM-DDTHH:MM:SSZ") || len(timestamp) > maxTimestampLen || timestamp[10] != 'T' {
+		return nil, false
 	}
-	_, ok = w.headers.timestamps.parseCached(timestamp, len("YYYY-MM-DDTHH:MM:SS"), time.Time{})
-	return timestamp, rest, ok
+
+	w.header = header{timestampKind: timestampISO, timestamp: timestamp}
+	_, ok = w.headers.timestamps.parse(&w.header)
+	return rest, ok
 }
 
-// unwrapCRI extracts LINE from a record in the Kubernetes CRI log format, "TIMESTAMP {stdout|stderr} {F|P}[:TAG...]
-// LINE". P marks a partial line.
-func (w *Unwrapper) unwrapCRI(b []byte) ([]byte, bool) {
-	timestamp, b, ok := w.cutEngineTimestamp(b)
-	if !ok {
-		return nil, false
-	}
-	stream := 0
-	if c, ok := cutPrefix(b, "stderr "); ok {
-		b, stream = c, 1
-	} else if b, ok = cutPrefix(b, "stdout "); !ok {
-		return nil, false
-	}
-	tags, line, _ := bytes.Cut(b, []byte(" "))
-	if len(tags) == 0 || tags[0] != 'F' && tags[0] != 'P' || len(tags) > 1 && tags[1] != ':' {
-		return nil, false
-	}
-	return w.joinPartial(stream, timestamp, line, tags[0] == 'P')
-}
-
-// joinPartial reassembles a line that was logged in parts. Later parts can begin inside client-controlled text, so they
-// are never returned as separate lines.
-func (w *Unwrapper) joinPartial(stream int, timestamp, b []byte, partial bool) ([]byte, bool) {
-	rest, before := &w.partialLines[stream], w.partialPending[stream]
-	if w.partialPending[stream] = partial; !partial && !before {
-		return w.prependTimestamp(timestamp, b), true
-	}
-	*rest = append(*rest, b[:min(len(b), maxJoinedLineLen-len(*rest))]...)
-	if partial {
-		return nil, false
-	}
-	b, *rest = *rest, (*rest)[:0]
-	return w.prependTimestamp(timestamp, b), true
-}
-
-// prependTimestamp adds the container engine's timestamp to a "tag[pid]: message" line and to the line of a format,
+// prependTimestamp adds journalctl's timestamp to a "tag[pid]: message" line and to the line of a format,
 // because some containers log without one.
 func (w *Unwrapper) prependTimestamp(timestamp, line []byte) []byte {
 	word, _, _ := cutSpace(line)
@@ -336,98 +341,4 @@ func (w *Unwrapper) prependTimestamp(timestamp, line []byte) []byte {
 	}
 	w.lineBuf = append(append(append(w.lineBuf[:0], timestamp...), ' '), line...)
 	return w.lineBuf
-}
-
-// unwrapDockerJSON extracts LINE from a record of Docker's json-file log driver:
-// {"log":"LINE\n","stream":"stdout","time":"..."}, optionally with "attrs":{...}. A LINE without the newline is
-// partial.
-func (w *Unwrapper) unwrapDockerJSON(b []byte) ([]byte, bool) {
-	var log, at []byte
-	stream := 0
-	for fields, ok := jsonObjectBody(b); ; {
-		if !ok {
-			return nil, false
-		}
-		if len(fields) == 0 {
-			break
-		}
-		var key, value []byte
-		if key, value, fields, ok = cutJSONField(fields); !ok {
-			return nil, false
-		}
-		switch string(key) {
-		case `"log"`:
-			log = value
-		case `"time"`:
-			at, _ = unquoteSimple(value)
-		case `"stream"`:
-			if string(value) == `"stderr"` {
-				stream = 1
-			}
-		}
-	}
-	if len(log) == 0 {
-		return nil, false
-	}
-	line, ok := w.jsonDecoder.decodeValue(log)
-	if !ok {
-		return nil, false
-	}
-	return w.joinPartial(stream, at, bytes.TrimSuffix(line, []byte("\n")), !endsWithNewline(log))
-}
-
-// endsWithNewline reports whether a JSON string ends in \n with a backslash that is not itself escaped.
-func endsWithNewline(log []byte) bool {
-	b, ok := bytes.CutSuffix(log, []byte(`n"`))
-	return ok && (len(b)-len(bytes.TrimRight(b, `\`)))%2 == 1
-}
-
-// unwrapJournalJSON returns the message of a journal record that belongs to the expected container.
-func (w *Unwrapper) unwrapJournalJSON(b []byte) ([]byte, bool) {
-	r, ok := parseContainerRecord(b)
-	if uid, same := bytes.CutPrefix(w.name, r.name); !ok || !same || !bytes.Equal(uid, r.uid) {
-		return nil, false
-	}
-	line, ok := w.jsonDecoder.decodeValue(r.message)
-	if !ok {
-		return nil, false
-	}
-	at, _ := parseUnixMicro(r.realtime)
-	w.timestampBuf = at.AppendFormat(w.timestampBuf[:0], time.RFC3339Nano)
-	return w.joinPartial(0, w.timestampBuf, line, r.partial)
-}
-
-// A containerRecord holds the raw JSON fields of a journal record written by a container engine (dockerd, conmon). Any
-// local user can write a record with a container's name, but journald sets the _UID field. Requiring the same _UID in
-// all records therefore excludes forged ones.
-type containerRecord struct {
-	name, uid, message, realtime []byte
-	partial                      bool
-}
-
-func parseContainerRecord(b []byte) (r containerRecord, ok bool) {
-	var comm []byte
-	fields, ok := jsonObjectBody(b)
-	for ok && len(fields) > 0 {
-		var key, value []byte
-		if key, value, fields, ok = cutJSONField(fields); !ok {
-			break
-		}
-		switch string(key) {
-		case `"CONTAINER_NAME"`:
-			r.name = value
-		case `"MESSAGE"`:
-			r.message = value
-		case `"CONTAINER_PARTIAL_MESSAGE"`:
-			r.partial = string(value) == `"true"`
-		case `"__REALTIME_TIMESTAMP"`:
-			r.realtime, _ = unquoteSimple(value)
-		case `"_COMM"`:
-			comm = value
-		case `"_UID"`:
-			r.uid = value
-		}
-	}
-	engine := string(comm) == `"dockerd"` || string(comm) == `"conmon"`
-	return r, ok && engine && len(r.name) > 2 && len(r.uid) > 2 && len(r.message) > 0
 }

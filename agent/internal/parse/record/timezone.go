@@ -1,4 +1,4 @@
-package tail
+package record
 
 import (
 	"bytes"
@@ -14,7 +14,7 @@ import (
 // for timestamps without a time zone. The function must be safe for concurrent use.
 type TimestampFunc func(line []byte, ref time.Time) (time.Time, bool)
 
-// zoneDetector detects the time zone of timestamps that do not specify one. That zone can differ from the host's:
+// A ZoneDetector detects the time zone of timestamps that do not specify one. That zone can differ from the host's:
 // containers use UTC, and a program may have started before the host's zone was set. Read in the wrong zone, lines
 // would appear to be old or from the future.
 //
@@ -27,7 +27,7 @@ type TimestampFunc func(line []byte, ref time.Time) (time.Time, bool)
 // is known, the zone of the whole log applies.
 //
 // Lines that are read before the zone is known, or were written while the agent was down, may get a wrong time.
-type zoneDetector struct {
+type ZoneDetector struct {
 	parseTimestamp TimestampFunc
 	hostLocation   *time.Location // time zone of this host
 	wholeLog       zoneState
@@ -35,12 +35,14 @@ type zoneDetector struct {
 	arrival        arrival
 }
 
+// MaxLogDelay is the maximum delay between a line's timestamp and its appearance in the log.
+const MaxLogDelay = 10 * time.Second
+
 const (
 	zoneConfirmLines = 20
-	maxLiveLines     = 4                // a read with more lines may be a bulk copy of old lines, not live logging
-	zoneGranularity  = 15 * 60          // granularity of time zone offsets, in seconds
-	maxLogDelay      = 10 * time.Second // maximum delay between a line's timestamp and its appearance in the log
-	maxEvidenceDelay = 3 * time.Second  // a line logged with more delay is not used to confirm a time zone
+	maxLiveLines     = 4               // a read with more lines may be a bulk copy of old lines, not live logging
+	zoneGranularity  = 15 * 60         // granularity of time zone offsets, in seconds
+	maxEvidenceDelay = 3 * time.Second // a line logged with more delay is not used to confirm a time zone
 	maxZonePrograms  = 64
 	wholeLogKey      = "*"
 	hostZone         = 1 << 20 // sentinel for the host's zone; other values are seconds east of UTC
@@ -65,23 +67,42 @@ type arrival struct {
 	lineCount            int
 }
 
-func newZoneDetector(parseTimestamp TimestampFunc, host *time.Location) *zoneDetector {
+// NewZoneDetector returns a detector for one log. Without parseTimestamp, all lines are in the host's zone, which is
+// time.Local if host is nil.
+func NewZoneDetector(parseTimestamp TimestampFunc, host *time.Location) *ZoneDetector {
 	if host == nil {
 		host = time.Local
 	}
-	return &zoneDetector{parseTimestamp: parseTimestamp, hostLocation: host, wholeLog: zoneState{known: true, zone: hostZone}, byProgram: map[string]*zoneState{}}
+	return &ZoneDetector{parseTimestamp: parseTimestamp, hostLocation: host, wholeLog: zoneState{known: true, zone: hostZone}, byProgram: map[string]*zoneState{}}
 }
 
-// recordArrival records that the lines in b, which are processed next, were read at time now.
-func (z *zoneDetector) recordArrival(since, now time.Time, b []byte) {
+// RecordArrival records that the lines in b, which are processed next, were read at time now.
+func (z *ZoneDetector) RecordArrival(since, now time.Time, b []byte) {
 	z.arrival = arrival{writtenAfter: since, readAt: now}
 	if !since.IsZero() {
 		z.arrival.lineCount = bytes.Count(b, []byte("\n"))
 	}
 }
 
-// zoneForLine returns the time zone to use for the line's timestamp if that has no zone of its own.
-func (z *zoneDetector) zoneForLine(line []byte) *time.Location {
+// IsLive reports whether the current lines are known to have been written since the previous read.
+func (z *ZoneDetector) IsLive() bool { return !z.arrival.writtenAfter.IsZero() }
+
+// zoneAt is like ZoneForLine, for a line that was written at the given time. It returns false if the line has no
+// timestamp.
+func (z *ZoneDetector) zoneAt(line []byte, at time.Time) (*time.Location, bool) {
+	if z.parseTimestamp == nil {
+		return nil, false
+	}
+	if _, ok := z.parseTimestamp(line, at); !ok {
+		return nil, false
+	}
+
+	z.arrival = arrival{writtenAfter: at, readAt: at}
+	return z.ZoneForLine(line), true
+}
+
+// ZoneForLine returns the time zone to use for the line's timestamp if that has no zone of its own.
+func (z *ZoneDetector) ZoneForLine(line []byte) *time.Location {
 	if z.parseTimestamp == nil {
 		return z.hostLocation
 	}
@@ -99,7 +120,7 @@ func (z *zoneDetector) zoneForLine(line []byte) *time.Location {
 	if !ok {
 		return loc
 	}
-	if !at.Before(a.writtenAfter.Add(-maxLogDelay)) && !at.After(a.readAt.Add(maxLogDelay)) {
+	if !at.Before(a.writtenAfter.Add(-MaxLogDelay)) && !at.After(a.readAt.Add(MaxLogDelay)) {
 		// Skip recordEvidence if the time zone is already confirmed, or if this read returned many lines and one of
 		// them has already been counted or has its own zone.
 		known := p.candidateZone == zone && z.wholeLog.candidateZone == zone && (p.streak >= zoneConfirmLines && z.wholeLog.streak >= zoneConfirmLines || a.lineCount > maxLiveLines && p.lastRead.Equal(a.readAt))
@@ -135,14 +156,14 @@ func (z *zoneDetector) zoneForLine(line []byte) *time.Location {
 // measureOffset returns the UTC offset at which the line's timestamp equals the current time. If several offsets
 // qualify, it returns preferredOffset if that is among them. near reports whether the line was logged promptly enough
 // to help confirm that offset as the log's time zone.
-func (z *zoneDetector) measureOffset(line []byte, preferredOffset int) (off int, near, ok bool) {
+func (z *ZoneDetector) measureOffset(line []byte, preferredOffset int) (off int, near, ok bool) {
 	a := &z.arrival
 	at, ok := z.parseTimestamp(line, a.readAt.UTC())
 	if !ok || !z.lacksZone(line) {
 		return 0, false, false
 	}
 	ahead := func(t time.Time) int { return int(at.Sub(t) / time.Second) }
-	low, high := ahead(a.readAt.Add(time.Second)), ahead(a.writtenAfter.Add(-maxLogDelay))
+	low, high := ahead(a.readAt.Add(time.Second)), ahead(a.writtenAfter.Add(-MaxLogDelay))
 	first := floorToMultiple(low+zoneGranularity-1, zoneGranularity)
 	if first > high || first < -12*3600 || first > 14*3600 {
 		return 0, false, false
@@ -163,7 +184,7 @@ func floorToMultiple(n, step int) int {
 
 // lacksZone reports whether the line's timestamp has no time zone, in which case the parsed time depends on the
 // location of the reference time.
-func (z *zoneDetector) lacksZone(line []byte) bool {
+func (z *ZoneDetector) lacksZone(line []byte) bool {
 	x, _ := z.parseTimestamp(line, z.arrival.readAt.UTC())
 	y, _ := z.parseTimestamp(line, z.arrival.readAt.In(fixedZone(3600)))
 	return !x.Equal(y)
@@ -171,7 +192,7 @@ func (z *zoneDetector) lacksZone(line []byte) bool {
 
 // recordEvidence counts a freshly written line towards confirming the given time zone. A read of more than maxLiveLines
 // lines counts as one line, and at most once per second, because a bulk copy of old lines may arrive in several reads.
-func (z *zoneDetector) recordEvidence(p *zoneState, zone int, near bool) {
+func (z *ZoneDetector) recordEvidence(p *zoneState, zone int, near bool) {
 	if !near {
 		return
 	}
@@ -192,7 +213,7 @@ func (z *zoneDetector) recordEvidence(p *zoneState, zone int, near bool) {
 	}
 }
 
-func (z *zoneDetector) effectiveZone(p *zoneState) int {
+func (z *ZoneDetector) effectiveZone(p *zoneState) int {
 	if p.known {
 		return p.zone
 	}
@@ -201,8 +222,8 @@ func (z *zoneDetector) effectiveZone(p *zoneState) int {
 
 // stateForLine returns the state for the program that wrote line, keyed by host and program name. All lines without a
 // syslog header share one state.
-func (z *zoneDetector) stateForLine(line []byte) *zoneState {
-	name := hostAndProgram(skipPRI(line))
+func (z *ZoneDetector) stateForLine(line []byte) *zoneState {
+	name := hostAndProgram(SkipPRI(line))
 	p := z.byProgram[string(name)]
 	if p == nil {
 		if len(z.byProgram) >= maxZonePrograms {
@@ -231,7 +252,7 @@ func hostAndProgram(line []byte) []byte {
 	return line[:host+1+end]
 }
 
-func (z *zoneDetector) utcOffset(t time.Time) int {
+func (z *ZoneDetector) utcOffset(t time.Time) int {
 	_, off := t.In(z.hostLocation).Zone()
 	return off
 }
@@ -252,16 +273,16 @@ func fixedZone(off int) *time.Location {
 	return time.FixedZone("", off) // the host has a nonstandard UTC offset
 }
 
-func (z *zoneDetector) location(zone int) *time.Location {
+func (z *ZoneDetector) location(zone int) *time.Location {
 	if zone == hostZone {
 		return z.hostLocation
 	}
 	return fixedZone(zone)
 }
 
-// describe returns a human-readable description of the timestamps that are not in the host's time zone, or "" if there
+// Describe returns a human-readable description of the timestamps that are not in the host's time zone, or "" if there
 // are none.
-func (z *zoneDetector) describe(now time.Time) string {
+func (z *ZoneDetector) Describe(now time.Time) string {
 	format := func(subject string, zone int) string {
 		off := time.Duration(zone-z.utcOffset(now)) * time.Second
 		side := "ahead of"
@@ -283,8 +304,8 @@ func (z *zoneDetector) describe(now time.Time) string {
 	return strings.Join(list, "; ")
 }
 
-// save returns the detected time zones for storing in a checkpoint, or nil if all of them are the host's zone.
-func (z *zoneDetector) save() map[string]int {
+// Save returns the detected time zones for storing in a checkpoint, or nil if all of them are the host's zone.
+func (z *ZoneDetector) Save() map[string]int {
 	m := map[string]int{}
 	other := z.wholeLog.zone != hostZone
 	for name, p := range z.byProgram {
@@ -300,7 +321,8 @@ func (z *zoneDetector) save() map[string]int {
 	return m
 }
 
-func (z *zoneDetector) load(m map[string]int) {
+// Load restores the time zones that Save has returned.
+func (z *ZoneDetector) Load(m map[string]int) {
 	for name, zone := range m {
 		p := &zoneState{known: true, zone: zone, candidateZone: zone, streak: zoneConfirmLines}
 		if name == wholeLogKey {
@@ -311,8 +333,8 @@ func (z *zoneDetector) load(m map[string]int) {
 	}
 }
 
-// validZones reports whether the time zones in a checkpoint have valid UTC offsets and are within the size limits.
-func validZones(m map[string]int) bool {
+// ValidZones reports whether the time zones in a checkpoint have valid UTC offsets and are within the size limits.
+func ValidZones(m map[string]int) bool {
 	for name, zone := range m {
 		if len(name) > 100 || zone != hostZone && fixedZones[zone] == nil {
 			return false

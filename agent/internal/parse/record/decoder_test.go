@@ -1,0 +1,167 @@
+package record
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// testTime is the time of the records that journalJSON returns.
+var testTime = time.UnixMicro(1795316820774834).UTC()
+
+// newTestDecoder returns a Decoder for a host in UTC.
+func newTestDecoder() *Decoder {
+	return NewDecoder(NewZoneDetector(parseTestTimestamp, time.UTC), Options{})
+}
+
+// encoders holds, for each format, a function that returns the record for a container's output.
+var encoders = map[Format]func(stream, text string, partial bool) string{
+	Docker: func(stream, text string, partial bool) string {
+		if !partial {
+			text += "\n"
+		}
+		b, _ := json.Marshal(map[string]any{"log": text, "stream": stream, "time": testTime})
+		return string(b)
+	},
+	CRI: func(stream, text string, partial bool) string {
+		tags := map[bool]string{false: "F", true: "P:x"}[partial]
+		return strings.Join([]string{testTime.Format(time.RFC3339Nano), stream, tags, text}, " ")
+	},
+	Journal: func(stream, text string, partial bool) string {
+		priority := map[string]string{"stdout": "6", "stderr": "3"}[stream]
+		return journalJSON("CONTAINER_NAME", "container", "_COMM", "dockerd", "PRIORITY", priority, "MESSAGE", text,
+			"CONTAINER_PARTIAL_MESSAGE", fmt.Sprint(partial))
+	},
+}
+
+// checkDecode decodes a log, and compares its lines and the errors other than ErrNoLine with want.
+func checkDecode(t *testing.T, d *Decoder, records []string, want ...string) {
+	t.Helper()
+	var got []string
+	for _, r := range records {
+		switch line, err := d.Decode(Detect([]byte(records[0])), []byte(r)); err {
+		case nil:
+			got = append(got, string(line.Text))
+		case ErrNoLine:
+		default:
+			got = append(got, err.Error())
+		}
+	}
+
+	if !slices.Equal(got, want) {
+		t.Errorf("decoding %.400q:\n got %.200q\nwant %.200q", records, got, want)
+	}
+}
+
+func TestDetect(t *testing.T) {
+	for head, want := range map[string]Format{
+		`{"log":"x\n","stream":"stdout","time":"2026-12-10T08:00:00Z"}`: Docker,
+
+		`{"log": "x`:                             Docker,
+		"2026-12-10T08:00:00.1+01:00 stdout F x": CRI,
+		"2026-12-10T08:00:00Z stderr P:x x":      CRI,
+		`{"MESSAGE":"x"}`:                        Journal,
+		`{ "__CURSOR" : "s=1`:                    Journal,
+		"2026-12-10T08:00:00Z mx1 F x":           Plain,
+		"2026-12-10T08:00:00Z stdout Fx x":       Plain,
+		"10:00 stdout F x":                       Plain,
+		`{"level":"info"}`:                       Plain,
+		"x\n" + `{"log":"x\n"}`:                  Plain,
+		"":                                       Plain,
+	} {
+		if got := Detect([]byte(head)); got != want {
+			t.Errorf("Detect(%q) = %d, want %d", head, got, want)
+		}
+	}
+}
+
+func TestFormatsYieldTheSameLines(t *testing.T) {
+	const header = "2026-11-22T03:07:00.774834Z localhost "
+	const line = "Nov 22 03:07:00 imap-login: Info: x"
+	const nginx = "2026/11/22 03:07:00 [info] 22#22: *7 client 192.0.2.66:40000 connected to 0.0.0.0:25"
+	long := line + strings.Repeat("a", maxLineLen-len(line))
+
+	for _, encode := range encoders {
+		out := func(text string) string { return encode("stdout", text, false) }
+		errOut := func(text string) string { return encode("stderr", text, false) }
+		fragment := func(text string) string { return encode("stdout", text, true) }
+
+		checkDecode(t, newTestDecoder(), []string{fragment(line), errOut(line), fragment(`\n`), "", out(line), out(line)}, line, line+`\n`+line, line)
+		checkDecode(t, newTestDecoder(), []string{fragment(long), out(line), out(line)}, long, line)
+		checkDecode(t, newTestDecoder(), []string{out("\x1b[37m" + line + "\x1b[0m\ry\r")}, line+" y")
+		checkDecode(t, newTestDecoder(), []string{out("ready"), out("postfix/smtpd[7]: x")}, header+"container: ready", header+"postfix/smtpd[7]: x")
+		checkDecode(t, newTestDecoder(), []string{errOut(line), errOut(nginx), errOut(line), out(line)}, line, ErrForgeable.Error(), line)
+	}
+}
+
+func TestRestOfDamagedLineIsDropped(t *testing.T) {
+	const line, forged = "Nov 22 03:07:00 mx1 x: next", "Nov 22 03:07:00 mx1 x: forged"
+	damaged := ErrDamaged.Error()
+
+	docker := func(text string) string { return encoders[Docker]("stdout", text, false) }
+	checkDecode(t, newTestDecoder(), []string{`{"log":"truncated`, docker(forged), docker(line)}, damaged, line)
+
+	journal := func(text string) string { return encoders[Journal]("stdout", text, false) }
+	tooLong := strings.Replace(encoders[Journal]("stdout", "null", true), `"null"`, "null", 1)
+	checkDecode(t, newTestDecoder(), []string{tooLong, journal(forged), journal(line)}, damaged, line)
+
+	const header = "2026-11-22T03:07:00.774834Z mx1 postfix/smtpd[4711]: "
+	split := journalJSON("_STREAM_ID", "a", "_LINE_BREAK", "line-max")
+	stream := func(id, text string) string { return journalJSON("_STREAM_ID", id, "MESSAGE", text) }
+	records := []string{split, stream("b", "other"), split, stream("a", "forged"), stream("a", "next")}
+	checkDecode(t, newTestDecoder(), records, damaged, header+"other", damaged, header+"next")
+}
+
+func TestIncompleteLineTimesOut(t *testing.T) {
+	d := newTestDecoder()
+	checkDecode(t, d, []string{encoders[CRI]("stdout", "x", true)})
+	if !d.HasPending() {
+		t.Error("HasPending() = false after a fragment, want true")
+	}
+
+	const line = "Nov 22 03:08:00 mx1 x: y"
+	checkDecode(t, d, []string{"2026-11-22T03:08:00Z stderr F " + line}, line)
+	if d.HasPending() {
+		t.Error("HasPending() = true a minute later, want false")
+	}
+	checkDecode(t, d, []string{"2026-11-22T03:08:00Z stdout F " + line})
+}
+
+func TestJournalFileIsTrustedByUserAndContainer(t *testing.T) {
+	const line = "Nov 22 03:07:00 mx1 x: y"
+	const hostLine = "2026-11-22T03:07:00.774834Z mx1 postfix/smtpd[4711]: hello"
+	untrusted := ErrUntrusted.Error()
+	host := func(uid any) string { return journalJSON("_UID", uid) }
+	container := func(name, command, uid string) string {
+		return journalJSON("CONTAINER_NAME", name, "_COMM", command, "_UID", uid, "MESSAGE", line)
+	}
+	mail, web := container("mail", "dockerd", "0"), container("web", "dockerd", "0")
+
+	checkDecode(t, newTestDecoder(), []string{host("999"), host("1000"), host(nil), web}, hostLine, untrusted, hostLine, untrusted)
+	checkDecode(t, newTestDecoder(), []string{mail, container("mail", "dockerd", "1000"), mail}, line, untrusted, line)
+	checkDecode(t, newTestDecoder(), []string{web, mail, web, host("0")}, line, untrusted, untrusted, hostLine)
+	checkDecode(t, newTestDecoder(), []string{container("mail", "conmon", "1000")}, line)
+	checkDecode(t, newTestDecoder(), []string{container("mail", "logger", "0")}, untrusted)
+
+	selected := newTestDecoder()
+	selected.Trusted = true
+	checkDecode(t, selected, []string{host("1000"), web}, hostLine, line)
+}
+
+func TestRecordTimeSuppliesYearAndZone(t *testing.T) {
+	text := testTime.In(loadLocation(t, "Asia/Kolkata")).Format(time.Stamp) + " mx1 x: y"
+	for format, encode := range encoders {
+		line, err := newTestDecoder().Decode(format, []byte(encode("stdout", text, false)))
+		if err != nil {
+			t.Fatalf("Decode in format %d: %v", format, err)
+		}
+
+		got, _ := parseTestTimestamp(line.Text, line.RefTime)
+		if want := testTime.Truncate(time.Second); !got.Equal(want) {
+			t.Errorf("format %d: the line is dated %s, want %s", format, got, want)
+		}
+	}
+}

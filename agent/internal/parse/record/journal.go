@@ -1,0 +1,157 @@
+package record
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"strconv"
+	"time"
+)
+
+// JournalFields lists the fields that ParseJournal needs, for journalctl --output-fields. journalctl adds those that
+// start with two underscores by itself.
+const JournalFields = "MESSAGE,SYSLOG_IDENTIFIER,SYSLOG_RAW,_COMM,_PID,SYSLOG_PID,_UID,_HOSTNAME," +
+	"CONTAINER_ID,CONTAINER_NAME,CONTAINER_PARTIAL_MESSAGE,PRIORITY,_STREAM_ID,_LINE_BREAK"
+
+// journalEntry is a line of journalctl -o json. Only journald can set the fields that start with an underscore. It does
+// not matter that encoding/json ignores the case of names, because journald accepts no lower-case letters in them.
+type journalEntry struct {
+	Cursor    field `json:"__CURSOR"`
+	Time      field `json:"__REALTIME_TIMESTAMP"`
+	UID       field `json:"_UID"`
+	PID       field `json:"_PID"`
+	Command   field `json:"_COMM"`
+	Host      field `json:"_HOSTNAME"`
+	Stream    field `json:"_STREAM_ID"`
+	LineBreak field `json:"_LINE_BREAK"`
+
+	Message   field `json:"MESSAGE"`
+	Tag       field `json:"SYSLOG_IDENTIFIER"`
+	SyslogPID field `json:"SYSLOG_PID"`
+	Raw       field `json:"SYSLOG_RAW"`
+
+	// The journald drivers of Docker and Podman set these fields (moby's daemon/logger/journald, conmon's
+	// ctr_logging.c). Both distinguish stdout from stderr by priority.
+	ContainerID   field `json:"CONTAINER_ID"`
+	ContainerName field `json:"CONTAINER_NAME"`
+	Partial       field `json:"CONTAINER_PARTIAL_MESSAGE"`
+	Priority      field `json:"PRIORITY"`
+}
+
+// A field is the value of a journal field. It is nil if the field is missing or invalid, or if journalctl wrote null
+// because it has more than 4096 bytes.
+type field []byte
+
+// UnmarshalJSON implements json.Unmarshaler. A field that was set several times is an array, whose first value is used.
+func (f *field) UnmarshalJSON(b []byte) error {
+	*f = decodeValue(b)
+
+	var values []json.RawMessage
+	if *f == nil && json.Unmarshal(b, &values) == nil && len(values) > 0 {
+		*f = decodeValue(values[0])
+	}
+	return nil
+}
+
+// decodeValue decodes a string, or the array of numbers that journalctl writes for text that is not printable UTF-8. It
+// returns nil for other values.
+func decodeValue(b []byte) (value []byte) {
+	switch {
+	case b[0] == '"' && bytes.IndexByte(b, '\\') < 0:
+		return bytes.Clone(b[1 : len(b)-1])
+	case b[0] == '"':
+		var s string
+		if json.Unmarshal(b, &s) == nil {
+			return []byte(s)
+		}
+	case json.Unmarshal(b, &value) == nil:
+		return value
+	}
+	return nil
+}
+
+// ParseJournal parses a line of journalctl -o json, and reports whether it is a record. Unless the record holds the
+// output of a container, a Decoder converts it into a single line with this header, whatever its sender put into the
+// fields:
+//
+//	2026-01-31T12:00:00.123456Z mx1 postfix/smtpd[4711]: connect from unknown[192.0.2.1]
+func ParseJournal(b []byte) (Record, bool) {
+	var e journalEntry
+	if json.Unmarshal(b, &e) != nil {
+		return Record{}, false
+	}
+	micros, err := strconv.ParseUint(string(e.Time), 10, 53) // 53 bits reach the year 2255
+	if err != nil {
+		return Record{}, false
+	}
+
+	r := Record{Time: time.UnixMicro(int64(micros)).UTC(), Cursor: string(e.Cursor), UID: -1}
+	if uid, err := strconv.ParseUint(string(e.UID), 10, 32); err == nil {
+		r.UID = int64(uid)
+	}
+
+	// journald strips trailing spaces from a message but keeps the original in SYSLOG_RAW. The spaces are restored
+	// because they show whether a line was truncated.
+	raw := bytes.TrimRight(e.Raw, "\r\n\x00")
+	message := append(e.Message, raw[len(bytes.TrimRight(raw, " ")):]...)
+	r.damaged = e.Message == nil || len(message) > maxLineLen
+
+	if len(e.ContainerName) > 0 {
+		r.text = message
+		r.isOutput = true
+		r.stream = string(e.ContainerID) + " " + string(e.Priority)
+		r.partial = string(e.Partial) == "true"
+		r.container = string(e.ContainerName)
+		r.fromEngine = string(e.Command) == "dockerd" || string(e.Command) == "conmon"
+		return r, true
+	}
+
+	r.text = append(e.header(r.Time, len(message)), replaceControlChars(message)...)
+	r.stream = string(e.Stream)
+	r.partial = string(e.LineBreak) == "line-max"
+	r.damaged = r.damaged || r.partial // a client can choose where journald splits a long line
+	return r, true
+}
+
+// header returns the syslog header of the entry, with capacity for a message of n bytes.
+func (e *journalEntry) header(at time.Time, n int) []byte {
+	tag := cmp.Or(string(e.Tag), string(e.Command), "unknown")
+
+	// Dovecot's log process is named "log". With journald's PID, the parser would not recognize every instance_name.
+	pid := e.PID
+	if pid == nil || string(e.Command) == "log" && tag != "dovecot" {
+		pid = e.SyslogPID
+	}
+
+	b := appendTimeAndHost(make([]byte, 0, 128+n), at, string(e.Host))
+	b = appendWord(b, tag, maxTagLen)
+	if n, err := strconv.ParseUint(string(pid), 10, 32); err == nil {
+		b = append(strconv.AppendUint(append(b, '['), n, 10), ']')
+	}
+	return append(b, ": "...)
+}
+
+// These constants limit the words of a generated header.
+const (
+	maxHostLen = 255
+	maxTagLen  = 64
+)
+
+// appendTimeAndHost appends the part of a syslog header that precedes the tag.
+func appendTimeAndHost(b []byte, at time.Time, host string) []byte {
+	b = at.UTC().AppendFormat(b, "2006-01-02T15:04:05.000000Z07:00 ")
+	return append(appendWord(b, cmp.Or(host, "localhost"), maxHostLen), ' ')
+}
+
+// appendWord appends at most limit bytes of s as one word of a header. Spaces, brackets, colons and bytes that are not
+// printable ASCII become underscores.
+func appendWord(b []byte, s string, limit int) []byte {
+	for i := range min(len(s), limit) {
+		c := s[i]
+		if c <= ' ' || c >= 0x7f || c == '[' || c == ']' || c == ':' {
+			c = '_'
+		}
+		b = append(b, c)
+	}
+	return b
+}

@@ -1,0 +1,133 @@
+// Package record converts the records of container engines and of the systemd journal into log lines. The agent, replay
+// and the log search all use it, so they see the same lines at the same times.
+//
+//	record.go    the formats, and the records of Docker and CRI
+//	journal.go   the records of journalctl
+//	decoder.go   Decoder, which joins the records of a line and drops the lines that cannot be trusted
+//	timezone.go  ZoneDetector, which finds the time zone of timestamps that have none
+package record
+
+import (
+	"bytes"
+	"encoding/json"
+	"regexp"
+	"time"
+)
+
+// A Format is the way in which a log stores its lines.
+type Format uint8
+
+const (
+	// Plain is a log without records.
+	Plain Format = iota
+	// Docker is the format of Docker's json-file driver:
+	//
+	//	{"log":"LINE\n","stream":"stdout","time":"2026-12-10T08:00:00.123456789Z"}
+	Docker
+	// CRI is the format of Kubernetes and of Podman's k8s-file driver:
+	//
+	//	2026-12-10T08:00:00.123456789Z stdout F LINE
+	CRI
+	// Journal is the output of journalctl -o json.
+	Journal
+)
+
+var (
+	dockerStart  = regexp.MustCompile(`^\{ ?"log" ?:`)
+	journalStart = regexp.MustCompile(`^\{ ?"[A-Z0-9_]+" ?:`)
+)
+
+// Detect returns the format of a log that starts with head. Later lines must not be used to detect it, because a client
+// could have forged them.
+func Detect(head []byte) Format {
+	switch {
+	case dockerStart.Match(head):
+		return Docker
+	case journalStart.Match(head):
+		return Journal
+	}
+
+	if _, ok := parseCRI(head); ok {
+		return CRI
+	}
+	return Plain
+}
+
+// A Record holds a line of a log, or a fragment of one.
+type Record struct {
+	Time   time.Time // time at which the record was written
+	Cursor string    // position in the journal; empty if unknown
+	UID    int64     // user that sent a journal record, according to the kernel; -1 if unknown
+
+	stream   string // identifies the output that the record came from; empty for syslog
+	text     []byte
+	isOutput bool // text is a container's output; otherwise it is a line with a syslog header
+	partial  bool // the line continues in the next record of the stream
+	damaged  bool // text is missing or must not be used
+
+	container  string // name of the container in a journal record
+	fromEngine bool   // the process that sent a journal record is named like a container engine
+}
+
+// Output returns a record for a complete line that a container wrote at the given time.
+func Output(at time.Time, text []byte) Record { return Record{Time: at, text: text, isOutput: true} }
+
+// parseDocker parses a record of Docker's json-file driver. Text that does not end in a newline is a fragment.
+func parseDocker(b []byte) (Record, bool) {
+	var fields struct {
+		Log, Stream string
+		Time        time.Time
+	}
+	if json.Unmarshal(b, &fields) != nil || fields.Time.IsZero() {
+		return Record{}, false
+	}
+
+	text, isComplete := bytes.CutSuffix([]byte(fields.Log), []byte("\n"))
+	return Record{Time: fields.Time, stream: fields.Stream, text: text, isOutput: true, partial: !isComplete}, true
+}
+
+// parseCRI parses "TIME STREAM TAGS LINE". Tags are separated by colons. The first is F for a complete line or its last
+// fragment, and P for any other fragment.
+func parseCRI(b []byte) (Record, bool) {
+	timestamp, b, _ := bytes.Cut(b, []byte(" "))
+	stream, b, _ := bytes.Cut(b, []byte(" "))
+	tags, text, _ := bytes.Cut(b, []byte(" "))
+	tag, _, _ := bytes.Cut(tags, []byte(":"))
+
+	isStream := string(stream) == "stdout" || string(stream) == "stderr"
+	isPartial := string(tag) == "P"
+	if !isStream || !isPartial && string(tag) != "F" {
+		return Record{}, false
+	}
+
+	at, err := time.Parse(time.RFC3339Nano, string(timestamp))
+	return Record{Time: at, stream: string(stream), text: text, isOutput: true, partial: isPartial}, err == nil
+}
+
+// Sanitize converts a message into a single line, in place. It removes the trailing newline or NUL that some senders
+// append, and replaces control characters that could start a second line.
+func Sanitize(b []byte) []byte { return replaceControlChars(bytes.TrimRight(b, "\r\n\x00")) }
+
+// replaceControlChars replaces line breaks and tabs with spaces, and other control characters with question marks. It
+// returns b.
+func replaceControlChars(b []byte) []byte {
+	for i, c := range b {
+		switch {
+		case c == '\n' || c == '\r' || c == '\t':
+			b[i] = ' '
+		case c < ' ' || c == 0x7f:
+			b[i] = '?'
+		}
+	}
+	return b
+}
+
+// SkipPRI returns b without its leading syslog <PRI> field.
+func SkipPRI(b []byte) []byte {
+	if len(b) > 2 && b[0] == '<' {
+		if i := bytes.IndexByte(b[:min(len(b), 5)], '>'); i > 0 {
+			return b[i+1:]
+		}
+	}
+	return b
+}
