@@ -2,7 +2,9 @@ package pipeline
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
@@ -10,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
 const (
@@ -17,8 +20,11 @@ const (
 	backfillTimeout  = 30 * time.Second // limits the backfill on a slow disk
 )
 
-// backfillKey is the state file key which records that the rotated logs were read at the agent's first start.
-const backfillKey = "past"
+// These state file keys record how far the agent has read the rotated logs at its first start.
+const (
+	backfillKey          = "past"           // one byte: 0 once it has begun, and 1 once it has finished
+	backfillPositionsKey = "past positions" // a list of oldlogs.Position until it has finished
+)
 
 // JournalBackfillPeriod returns how far back to read a journal that has no checkpoint. Zero means the default.
 func (l *LoadedState) JournalBackfillPeriod() time.Duration {
@@ -31,31 +37,87 @@ func (l *LoadedState) JournalBackfillPeriod() time.Duration {
 // Backfill reads the rotated logs on the agent's first start. (The current log files are read from their beginning by
 // the regular inputs.) Without the rotated logs, a new agent would treat long-standing senders as unknown clients. Old
 // lines cause no blocks, but their offences count if the attacker returns. Backfill must be called before Run.
+//
+// The positions in the logs are saved in the same transaction as the results of their lines. If ctx is done or the
+// agent is killed, the next start counts as the first one too, and continues at those positions.
 func (p *Pipeline) Backfill(ctx context.Context) {
 	if p.opts.FirstStart.IsZero() {
 		return
 	}
-	p.opts.State.Put(backfillKey, []byte{1}) // mark the backfill as done first, because a second one would count events twice
-	warn := func(err error) {
-		if err != nil {
-			p.opts.Log.Warn("cannot read a rotated log completely", "error", err)
+
+	state := p.opts.State
+	state.Put(backfillKey, []byte{0})
+
+	// Commits continue while Read measures the logs, which can take seconds.
+	beginLines := sync.OnceFunc(state.BeginLines)
+	isInterrupted := false
+	defer func() {
+		beginLines()
+		if !isInterrupted {
+			state.Put(backfillKey, []byte{1})
+			state.Put(backfillPositionsKey, nil)
 		}
-	}
-	files, err := oldlogs.Rotated(tail.LogFiles(p.opts.Inputs.ActiveInputs()), p.opts.FirstStart.Add(-inputs.BackfillPeriod))
-	warn(err)
-	if len(files) == 0 {
+		state.EndLines(backfillKey, nil)
+	}()
+
+	o := p.backfillOptions()
+	if len(o.Files) == 0 {
 		return
 	}
-	ctx, stop := context.WithTimeout(ctx, backfillTimeout)
+	_ = json.Unmarshal(p.backfillPositions, &o.Resume) // there are none unless a backfill was interrupted
+	o.OnStart = func([]string, int64) { beginLines() }
+	o.OnProgress = func(positions []oldlogs.Position) {
+		saved, _ := json.Marshal(positions)
+		state.Put(backfillPositionsKey, saved)
+		state.EndLines(backfillKey, nil)
+		defer state.BeginLines()
+		if p.opts.History.Unsaved() > store.MaxTransactionRecords/2 { // more might not fit into one transaction
+			state.WaitForDisk(ctx)
+		}
+	}
+
+	limited, stop := context.WithTimeout(ctx, backfillTimeout)
 	defer stop()
+	lines, err := oldlogs.Read(limited, o)
+	isInterrupted = err != nil && ctx.Err() != nil
+	if isInterrupted {
+		p.opts.Log.Info("reading of rotated logs interrupted; the next start continues it", "lines", lines)
+		return
+	}
+
+	p.warnAboutRotatedLog(err)
+	p.opts.Log.Info("clients with mail credit learned from rotated logs", "files", len(o.Files), "lines", lines, "senders", p.opts.History.SenderCount())
+}
+
+// backfillOptions returns the rotated logs, with the callbacks that process their lines.
+func (p *Pipeline) backfillOptions() oldlogs.Options {
+	o := oldlogs.Options{
+		Opener:     oldlogs.Opener{Programs: map[string]string{}},
+		Discovered: true,
+		MaxBytes:   maxBackfillBytes,
+		OnError:    p.warnAboutRotatedLog,
+		OnNote:     func(text string) { p.warnAboutRotatedLog(errors.New(text)) },
+	}
+	for _, in := range p.opts.Inputs.ActiveInputs() {
+		files, err := tail.RotatedLogs(in, p.opts.FirstStart.Add(-inputs.BackfillPeriod))
+		p.warnAboutRotatedLog(err)
+		o.Files = append(o.Files, files...)
+		for _, name := range files {
+			o.Programs[name] = tail.ContainerProgram(in)
+		}
+	}
+
 	p.mu.Lock()
 	parsing := p.parserOptions
 	p.mu.Unlock()
-	parsing.MultipleLogs = len(files) > 1
+	parsing.MultipleLogs = len(o.Files) > 1
+	parser := maillog.New(parsing)
+	o.Parser = parser
+
 	at := p.driver.clock()
 	at.Backfill = true
 	var ignored engine.Effects // old lines cause no blocks, queries or warnings
-	onEvent := func(e *maillog.Event) {
+	o.OnEvent = func(e *maillog.Event) {
 		if e.Time.IsZero() {
 			return
 		}
@@ -64,9 +126,9 @@ func (p *Pipeline) Backfill(ctx context.Context) {
 		p.opts.MTARejects.Observe(e, at.Trusted())
 		p.opts.Engine.Step(at, engine.Event{Event: e}, &ignored)
 	}
-	parser := maillog.New(parsing)
+
 	var dated maillog.Event
-	onLine := func(line *oldlogs.Line) bool {
+	o.OnLine = func(line *oldlogs.Line) bool {
 		e := line.Event
 		if e != nil {
 			dated = *e
@@ -76,16 +138,11 @@ func (p *Pipeline) Backfill(ctx context.Context) {
 		p.driver.notify(func(o Observer) { o.OnLine(parser, e, at) })
 		return true
 	}
-	lines, err := oldlogs.Read(ctx, oldlogs.Options{
-		Files:      files,
-		Discovered: true,
-		MaxBytes:   maxBackfillBytes,
-		Parser:     parser,
-		OnLine:     onLine,
-		OnEvent:    onEvent,
-		OnError:    warn,
-		OnNote:     func(text string) { warn(errors.New(text)) },
-	})
-	warn(err)
-	p.opts.Log.Info("clients with mail credit learned from rotated logs", "files", len(files), "lines", lines, "senders", p.opts.History.SenderCount())
+	return o
+}
+
+func (p *Pipeline) warnAboutRotatedLog(err error) {
+	if err != nil {
+		p.opts.Log.Warn("cannot read a rotated log completely", "error", err)
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -41,3 +42,14 @@ func (p *Pipeline) Parse(input, line string, read time.Time, e *maillog.Event) b
 	p.parser.SwitchLog(input, maillog.Auto)
 	return p.parser.Parse([]byte(line), read, e)
 }
+
+// lineHook is an Observer that calls a function for each line.
+type lineHook struct {
+	Observer
+	hook func()
+}
+
+func (h lineHook) OnLine(*maillog.Parser, *maillog.Event, *engine.Clock) { h.hook() }
+
+// OnLine makes p call hook for each line, in place of its observer.
+func (p *Pipeline) OnLine(hook func()) { p.driver.opts.Observer = lineHook{p.opts.Observer, hook} }

@@ -14,7 +14,7 @@ import (
 // loop is running.
 func (p *Pipeline) Run(ctx context.Context, lines <-chan tail.Batch, probe <-chan struct{}) {
 	var idle <-chan time.Time // nil until the first batch
-	for {
+	for ctx.Err() == nil {    // no line may be processed after an interrupted backfill
 		select {
 		case <-ctx.Done():
 			return

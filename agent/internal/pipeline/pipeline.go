@@ -49,6 +49,8 @@ type Pipeline struct {
 		DriverOptions
 	}
 
+	backfillPositions []byte // saved value of backfillPositionsKey
+
 	mu            sync.Mutex // guards the fields below
 	parser        *maillog.Parser
 	parserOptions maillog.Options
@@ -81,6 +83,7 @@ func New(d *Driver, o Options) *Pipeline {
 	}
 	p.newParserLocked(state.TakePersistedValue(parserKey))
 	state.Register(parserKey, p.saveParser)
+	p.backfillPositions = state.TakePersistedValue(backfillPositionsKey)
 	return p
 }
 

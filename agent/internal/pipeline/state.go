@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"bytes"
 	"fmt"
 	"log/slog"
 	"time"
@@ -23,7 +24,7 @@ type LoadedState struct {
 	Logins      *accounts.Tracker
 	Trials      *trials.Schedule
 	Checkpoints map[string][]byte // read position of each log input
-	FirstStart  time.Time         // start time of the agent if it has never run before; otherwise zero
+	FirstStart  time.Time         // start time of the agent if no earlier agent has finished the backfill; otherwise zero
 }
 
 // LoadOptions holds the arguments of Load.
@@ -79,7 +80,10 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	if l.History.InstallTime().IsZero() && entries+scores == 0 { // in an old state file, the install time stays unknown
 		l.History.SetInstallTime(now)
 	}
-	if o.State.TakePersistedValue(backfillKey) == nil && len(checkpoints) == 0 && scores == 0 {
+	backfill := o.State.TakePersistedValue(backfillKey)
+	isNew := backfill == nil && scores == 0
+	isInterrupted := bytes.Equal(backfill, []byte{0})
+	if (isNew || isInterrupted) && len(checkpoints) == 0 { // an older release may have read the logs in between
 		l.FirstStart = now
 	}
 	o.Panics.Guard("state record", func() {

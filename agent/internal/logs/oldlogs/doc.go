@@ -13,6 +13,7 @@
 //	snapshot.go     reading the same lines twice
 //	log.go          one open log; line_reader.go splits it into lines
 //	read.go         Read and its options
+//	positions.go    resuming an interrupted Read
 //	size_limit.go   selecting the newest logs up to a size
 //	align_years.go  choosing the year for timestamps that lack one
 //	merge.go        putting the lines of several logs in chronological order

@@ -17,14 +17,18 @@ type eventQueue struct {
 	batch      []maillog.Event // batch that is being filled
 	full, free chan []maillog.Event
 	done       chan struct{}
+
+	_      [128]byte  // prevents false sharing
+	filter stepFilter // used by the other goroutine while it has a batch
 }
 
 // startEventQueue starts a goroutine that calls onEvent for each event. The caller must close the queue.
 func startEventQueue(onEvent func(*maillog.Event)) *eventQueue {
 	q := &eventQueue{
-		full: make(chan []maillog.Event, numBatches),
-		free: make(chan []maillog.Event, numBatches),
-		done: make(chan struct{}),
+		full:   make(chan []maillog.Event, numBatches),
+		free:   make(chan []maillog.Event, numBatches),
+		done:   make(chan struct{}),
+		filter: stepFilter{next: onEvent},
 	}
 	for range numBatches {
 		q.free <- make([]maillog.Event, 0, batchSize)
@@ -32,14 +36,13 @@ func startEventQueue(onEvent func(*maillog.Event)) *eventQueue {
 	q.batch = <-q.free
 	go func() {
 		defer close(q.done)
-		filter := stepFilter{next: onEvent}
 		for batch := range q.full {
 			for i := range batch {
-				filter.add(&batch[i])
+				q.filter.add(&batch[i])
 			}
 			q.free <- batch[:0]
 		}
-		filter.flush()
+		q.filter.flush()
 	}()
 	return q
 }
@@ -61,6 +64,22 @@ func (q *eventQueue) submit() {
 		q.full <- q.batch
 		q.batch = <-q.free
 	}
+}
+
+// drain waits until the other goroutine is idle, and reports whether it has handled all events. It holds some back after
+// a jump in time.
+func (q *eventQueue) drain() bool {
+	q.full <- q.batch
+
+	var batches [numBatches][]maillog.Event
+	for i := range batches {
+		batches[i] = <-q.free
+	}
+	q.batch = batches[0]
+	for _, batch := range batches[1:] {
+		q.free <- batch
+	}
+	return len(q.filter.held) == 0
 }
 
 // close returns when all events have been handled.

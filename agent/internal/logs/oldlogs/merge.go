@@ -15,8 +15,9 @@ type cursor struct {
 	line       []byte    // line that has been read but not parsed, if hasLine is true
 	hasLine    bool
 	lineTime   time.Time // latest timestamp up to and including line
-	notedCR    bool      // a CR within a line has been reported
-	notedSkips []error   // reasons for skipped records that have been reported
+	position   *Position
+	notedCR    bool    // a CR within a line has been reported
+	notedSkips []error // reasons for skipped records that have been reported
 }
 
 // inspectHead detects the wrapper of a log and sets its firstTime field.
@@ -66,6 +67,9 @@ func (r *reader) merge(ctx context.Context, waiting []*cursor) error {
 		default:
 			l.hasLine = false
 			r.parseLine(l)
+			if r.opts.OnProgress != nil && r.lineCount%progressInterval == 0 && r.events.drain() {
+				r.reportProgress()
+			}
 		}
 	}
 	return nil

@@ -24,6 +24,9 @@ type Options struct {
 	Discovered bool
 	// MaxBytes limits the total size of the decompressed text, unless it is 0. The newest files are preferred.
 	MaxBytes int64
+	// Resume holds the last positions that OnProgress received in an earlier call of Read. The lines up to them are
+	// parsed for the parser's state, but are not passed to OnLine and OnEvent again.
+	Resume []Position
 
 	// OnLine is called for each line after it has been parsed. It may change the line's event, and reports whether to
 	// pass the event to OnEvent. The Line is valid only during the call. If the parser has held the event, OnLine is
@@ -41,6 +44,9 @@ type Options struct {
 	OnStart func(names []string, size int64)
 	// OnRead is called after n bytes have been read from disk, possibly in several goroutines at once.
 	OnRead func(n int)
+	// OnProgress is called every few thousand lines, and when Read fails after OnStart. Exactly the lines up to the
+	// positions have then been passed to OnLine and OnEvent, and neither callback runs until OnProgress returns.
+	OnProgress func([]Position)
 }
 
 // A Line is a parsed line of a log.
@@ -58,7 +64,9 @@ type reader struct {
 	events    *eventQueue
 	current   *cursor // log of the last parsed line
 	line      Line    // argument of OnLine, reused for each line
+	isRepeat  bool    // an earlier call of Read has passed the current line to the callbacks
 	lineCount int
+	positions []*Position
 }
 
 // Read parses logs in chronological order and returns the number of lines. Rotated logs are read in sequence, oldest
@@ -87,12 +95,27 @@ func Read(ctx context.Context, o Options) (lines int, err error) {
 		r.alignYears(logs)
 	}
 	slices.SortStableFunc(logs, compareFirstTimes)
+	r.assignPositions(logs)
 	r.startProgress(logs)
-	r.events = startEventQueue(o.OnEvent)
-	defer r.events.close()
-	err = r.merge(ctx, logs)
-	r.releaseAll()
+
+	err = r.parseAll(ctx, logs)
+	if err != nil && o.OnProgress != nil {
+		r.reportProgress()
+	}
 	return r.lineCount, err
+}
+
+// parseAll parses the logs, and waits until their events have been handled. After an error it leaves out the events that
+// the parser still holds, because a resumed Read gets them again.
+func (r *reader) parseAll(ctx context.Context, logs []*cursor) error {
+	r.events = startEventQueue(r.opts.OnEvent)
+	defer r.events.close()
+
+	if err := r.merge(ctx, logs); err != nil {
+		return err
+	}
+	r.releaseAll()
+	return nil
 }
 
 // open adds the named log to r.opened.
@@ -139,6 +162,9 @@ func (r *reader) startProgress(logs []*cursor) {
 // parseLine parses l.line and passes it to the callbacks.
 func (r *reader) parseLine(l *cursor) {
 	r.lineCount++
+	r.isRepeat = l.lineNumber <= l.position.Lines
+	l.position.Lines = max(l.position.Lines, l.lineNumber)
+
 	if r.current != l {
 		r.current = l
 		r.line.File = l.Name
@@ -172,6 +198,7 @@ func (r *reader) parseLine(l *cursor) {
 
 // releaseAll passes the events that the parser still holds to the callbacks.
 func (r *reader) releaseAll() {
+	r.isRepeat = false
 	for r.opts.Parser.HasHeldEvents() {
 		e := r.events.next()
 		r.deliver(r.opts.Parser.ReleaseAt(time.Time{}, e), e)
@@ -181,7 +208,7 @@ func (r *reader) releaseAll() {
 // deliver passes a line to the callbacks. Its event e is nil or the result of r.events.next.
 func (r *reader) deliver(text []byte, e *maillog.Event) {
 	r.line.Text, r.line.Event = text, e
-	if r.opts.OnLine != nil && !r.opts.OnLine(&r.line) {
+	if r.isRepeat || r.opts.OnLine != nil && !r.opts.OnLine(&r.line) {
 		return
 	}
 	if e != nil && r.opts.OnEvent != nil {

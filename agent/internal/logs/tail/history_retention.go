@@ -28,6 +28,12 @@ func RetainedLogs(in Input, after time.Time) (files []string, journals []*Journa
 	return files, journals, err
 }
 
+// RotatedLogs returns those files of RetainedLogs that the input does not read at its first start.
+func RotatedLogs(in Input, after time.Time) ([]string, error) {
+	logs, _ := backingLogs(in)
+	return oldlogs.Rotated(logs, after)
+}
+
 // backingLogs returns the log files and journals on disk from which an input reads its lines.
 func backingLogs(in Input) (files []string, journals []*Journal) {
 	switch in := in.(type) {

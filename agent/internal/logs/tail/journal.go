@@ -124,6 +124,12 @@ func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Bat
 		}
 	}
 	defer r.reportStop()
+
+	// Save the starting point at once. After a restart, Since may be shorter, and journalctl can be slow to start.
+	if checkpointData == nil && r.deliver(ctx, r.takeBatch(false), r.checkpoint) != nil {
+		return nil
+	}
+
 	pause := j.opts.Backoff
 	for {
 		started := r.recordCount

@@ -528,3 +528,15 @@ tail -n +"$from" records; exec sleep 1000`)
 	t.Logf("%d restarts of the reader", crashes)
 	wantEqualLines(t, got, want)
 }
+
+// A restart before the first record must not lose the period that the first start was to read.
+func TestJournalSavesStartingPointBeforeFirstRecord(t *testing.T) {
+	o := JournalOptions{Command: []string{fakeCommand(t, "exit 1")}, Since: 14 * 24 * time.Hour}
+	b := startInput(t, NewJournal([]string{"x"}, o), nil).commitNext()
+
+	m, err := decodeCheckpoint(b.Checkpoint)
+	must(t, err)
+	if age := time.Since(m.timestamp()); age < o.Since {
+		t.Errorf("the first checkpoint is %s old, want %s", age, o.Since)
+	}
+}
