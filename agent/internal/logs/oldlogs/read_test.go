@@ -185,3 +185,18 @@ func TestRotatedFindsEveryCompression(t *testing.T) {
 		t.Errorf("Rotated = %q, %v; want %q and an error about %s", got, err, want, unrelated)
 	}
 }
+
+func TestRotatedFindsPleskLogs(t *testing.T) {
+	dir := t.TempDir()
+	var want []string
+	for i, name := range []string{"maillog.processed", "maillog.processed.1.gz", "maillog.processed-20260301"} {
+		want = append(want, writeLog(t, dir, name, "x", 28-i))
+	}
+	writeLog(t, dir, "maillog.processed.offset", "x", 28)
+	writeLog(t, dir, "xferlog.processed", "x", 28)
+
+	got, err := Rotated([]string{filepath.Join(dir, "maillog")}, time.Time{})
+	if !slices.Equal(got, want) || err != nil {
+		t.Errorf("Rotated = %q, %v; want %q", got, err, want)
+	}
+}

@@ -13,13 +13,32 @@ import (
 	"time"
 )
 
-// Rotated returns the non-empty rotated files of the logs (mail.log.1, mail.log.2.xz) that were last written at or after
-// since, newest first. If a directory cannot be listed, it returns the first such error along with the other files.
-func Rotated(logs []string, since time.Time) (paths []string, err error) {
+// ProcessedSuffix is what Plesk adds to the name of a log for the file that collects its old lines. logrotate then
+// rotates that file: maillog, maillog.processed, maillog.processed.1.gz.
+const ProcessedSuffix = ".processed"
+
+// Rotated returns the non-empty files with old lines of the logs (mail.log.1, mail.log.2.xz, maillog.processed) that were
+// last written at or after since, newest first. If a directory cannot be listed, it returns the first such error along
+// with the other files.
+func Rotated(logs []string, since time.Time) ([]string, error) {
+	return listRotated(logs, since, func(name, base string) bool {
+		processed := base + ProcessedSuffix
+		return RotationSuffix(name, base) != "" || name == processed || RotationSuffix(name, processed) != ""
+	})
+}
+
+// Predecessors is like Rotated, for a reader that follows the log. It omits Plesk's files, because the reader could not
+// tell which of their lines it has seen.
+func Predecessors(log string) []string {
+	paths, _ := listRotated([]string{log}, time.Time{}, func(name, base string) bool { return RotationSuffix(name, base) != "" })
+	return paths
+}
+
+func listRotated(logs []string, since time.Time, isRotated func(name, base string) bool) (paths []string, err error) {
 	modTimes := map[string]time.Time{}
 	for _, log := range logs {
 		for _, location := range Locations(log) {
-			files, listErr := location.rotatedFiles()
+			files, listErr := location.rotatedFiles(isRotated)
 			err = cmp.Or(err, listErr)
 			for _, file := range files {
 				if file.Size() > 0 && !file.ModTime().Before(since) {
@@ -44,7 +63,7 @@ func Locations(log string) []Location {
 	return slices.Compact(locations)
 }
 
-func (l Location) rotatedFiles() (files []fs.FileInfo, err error) {
+func (l Location) rotatedFiles(isRotated func(name, base string) bool) (files []fs.FileInfo, err error) {
 	entries, err := ReadDir(l.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cannot list the rotated files of %s: %w", l.Base, err)
@@ -54,7 +73,7 @@ func (l Location) rotatedFiles() (files []fs.FileInfo, err error) {
 		if IsCompressed(name) {
 			name = strings.TrimSuffix(name, filepath.Ext(name))
 		}
-		if !e.Type().IsRegular() || RotationSuffix(name, l.Base) == "" {
+		if !e.Type().IsRegular() || !isRotated(name, l.Base) {
 			continue
 		}
 		if info, err := e.Info(); err == nil { // otherwise the file has just been removed

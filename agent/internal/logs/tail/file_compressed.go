@@ -19,7 +19,7 @@ import (
 // openCompressed opens the compressed rotations of the log that have lines after the checkpoint, oldest first. found
 // lists the uncompressed files that are already open. failed is the number of files that could not be read.
 func (fo *follower) openCompressed(ctx context.Context, found []*openFile) (list []*openFile, failed int) {
-	files := slices.DeleteFunc(rotatedPathsNewestFirst(fo.path), func(path string) bool {
+	files := slices.DeleteFunc(oldlogs.Predecessors(fo.path), func(path string) bool {
 		_, err := os.Stat(strings.TrimSuffix(path, filepath.Ext(path)))
 		return !oldlogs.IsCompressed(path) || err == nil // if the uncompressed file exists, compression is in progress
 	})

@@ -252,7 +252,7 @@ func (w *globRunner) matchingPath(id string) string {
 }
 
 // rotatedBases returns the possible original names of a rotated log. For example, mail.log is the original name of
-// mail.log.1, mail.log-20260131, mail.1.log and mail-20260131.log.
+// mail.log.1, mail.log-20260131, mail.1.log, mail-20260131.log and mail.log.processed.
 func rotatedBases(name string) (out []string) {
 	add := func(stem, ext string) {
 		for i := 1; i < len(stem); i++ {
@@ -262,6 +262,9 @@ func rotatedBases(name string) (out []string) {
 		}
 	}
 	add(name, "")
+	if base, _, ok := strings.Cut(name, oldlogs.ProcessedSuffix); ok {
+		out = append(out, base)
+	}
 	if ext := filepath.Ext(name); ext != "" && strings.Trim(ext, ".0123456789") != "" {
 		add(strings.TrimSuffix(name, ext), ext) // logrotate's "extension" directive keeps the extension last
 	}

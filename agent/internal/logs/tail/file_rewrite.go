@@ -110,7 +110,7 @@ func (fo *follower) isCopy(s *openFile, p *predecessor) bool {
 // wasRotated reports whether p still exists under the name of a rotated log, in a file other than s. A compressed file
 // is assumed to be p if it was created after the last line of p was read.
 func (fo *follower) wasRotated(p *predecessor, s *openFile) bool {
-	return slices.ContainsFunc(rotatedPathsNewestFirst(fo.path), func(path string) bool {
+	return slices.ContainsFunc(oldlogs.Predecessors(fo.path), func(path string) bool {
 		if oldlogs.IsCompressed(path) {
 			fi, err := os.Stat(path)
 			if err != nil {

@@ -52,12 +52,6 @@ func expandNewestFirst(path string) []string {
 	return paths
 }
 
-// rotatedPathsNewestFirst returns the rotated files of a log that can be listed, compressed or not, newest first.
-func rotatedPathsNewestFirst(log string) []string {
-	paths, _ := oldlogs.Rotated([]string{log}, time.Time{})
-	return paths
-}
-
 // blocks yields the blocks of all files, one file after the other.
 func (f *reverseFileReader) blocks(yield func(Block) bool) {
 	rotated, err := oldlogs.Rotated(f.paths, time.Time{})
@@ -85,7 +79,7 @@ func (f *reverseFileReader) isReadable() bool {
 			file.Close()
 			return true
 		}
-		if errors.Is(err, fs.ErrNotExist) && len(rotatedPathsNewestFirst(path)) > 0 {
+		if errors.Is(err, fs.ErrNotExist) && len(oldlogs.Predecessors(path)) > 0 {
 			return true
 		}
 	}

@@ -1,0 +1,40 @@
+package tail
+
+import (
+	"bytes"
+	"compress/gzip"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+// While the agent is stopped, the log's lines are added to maillog.processed, which is then rotated and compressed.
+func TestFileDoesNotRereadPleskLogs(t *testing.T) {
+	log := filepath.Join(t.TempDir(), "maillog")
+	appendTo(t, log, "one\n")
+	r := startInput(t, NewFile(log, FileOptions{}), nil)
+	r.wantLines("one")
+	r.stop()
+
+	var archive bytes.Buffer
+	w := gzip.NewWriter(&archive)
+	_, _ = w.Write([]byte("old\none\n"))
+	must(t, w.Close())
+	writeAgedFile(t, log+".processed.1.gz", archive.Bytes(), -time.Second)
+	writeAgedFile(t, log+".processed", []byte("older\none\n"), -time.Second)
+	must(t, os.WriteFile(log, []byte("two\n"), 0o600))
+
+	startInput(t, NewFile(log, FileOptions{}), r.checkpoint).wantLines("two")
+}
+
+func TestGlobTakesPleskLogsAsRotated(t *testing.T) {
+	log := filepath.Join(t.TempDir(), "maillog")
+	appendTo(t, log, "one\n")
+	w := globRunner{glob: NewGlob(log+"*", GlobOptions{})}
+	for _, path := range []string{log + ".processed", log + ".processed.1"} {
+		if !w.isRotated(path) {
+			t.Errorf("isRotated(%q) = false, want true", path)
+		}
+	}
+}
