@@ -15,21 +15,6 @@ import (
 // defaultAgainstValue is the --against value that selects fail2ban's log at its configured location.
 const defaultAgainstValue = "fail2ban"
 
-// AddDefaultAgainst returns args with the value "fail2ban" inserted after an --against flag that has no value. This is
-// needed because package flag does not support optional values.
-func AddDefaultAgainst(args []string) []string {
-	for i, a := range args {
-		if a == "--" {
-			break
-		}
-		last := i+1 == len(args)
-		if (a == "--against" || a == "-against") && (last || len(args[i+1]) > 1 && args[i+1][0] == '-') {
-			return slices.Insert(slices.Clone(args), i+1, defaultAgainstValue)
-		}
-	}
-	return args
-}
-
 // expandFail2banLogs replaces the keyword "fail2ban" among the --against values with fail2ban's log and its rotated
 // files. The log's location is read from fail2ban's configuration in configDir.
 func (o *options) expandFail2banLogs(against []string, configDir string) ([]string, error) {

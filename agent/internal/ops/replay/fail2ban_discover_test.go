@@ -3,28 +3,10 @@ package replay
 import (
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 )
-
-func TestAgainstFlagDefaultsToFail2ban(t *testing.T) {
-	for text, want := range map[string]string{
-		"a replay --against":                     "a replay --against fail2ban",
-		"a replay --against --no-dns":            "a replay --against fail2ban --no-dns",
-		"a replay --against -- f":                "a replay --against fail2ban -- f",
-		"a replay --against f --against g mail":  "a replay --against f --against g mail",
-		"a replay --against - mail":              "a replay --against - mail",
-		"a replay --against=f mail":              "a replay --against=f mail",
-		"a replay -- --against":                  "a replay -- --against",
-		"a replay --against f.log --jail x mail": "a replay --against f.log --jail x mail",
-	} {
-		if got := AddDefaultAgainst(strings.Fields(text)); !slices.Equal(got, strings.Fields(want)) {
-			t.Errorf("%s: %q", text, got)
-		}
-	}
-}
 
 // TestExpandFail2banLogsIncludesRotatedFiles checks that "fail2ban" expands to its logs and that other names are
 // unchanged.

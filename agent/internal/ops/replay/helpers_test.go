@@ -24,7 +24,7 @@ func runProgram(ctx context.Context, args []string, stdout, stderr io.Writer) in
 		Commands: []*cli.Command{Command(stdout, stderr, onUsage)}, OnUsageError: onUsage,
 		Writer: stdout, ErrWriter: stderr, ExitErrHandler: func(*cli.Context, error) {},
 	}
-	err := app.RunContext(ctx, AddDefaultAgainst(args))
+	err := app.RunContext(ctx, RewriteArgs(args))
 	if err == nil {
 		return 0
 	}

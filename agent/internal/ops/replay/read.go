@@ -92,12 +92,8 @@ func networkOf(a netip.Addr) netip.Addr {
 
 // addNotFoundHint adds a hint about the likely cause to a "file not found" error.
 func addNotFoundHint(err error) error {
-	var pathErr *os.PathError
-	switch {
-	case !errors.Is(err, os.ErrNotExist):
+	if !errors.Is(err, os.ErrNotExist) {
 		return err
-	case errors.As(err, &pathErr) && strings.HasPrefix(pathErr.Path, "-"):
-		return hint.Add(err, "put flags before the file names")
 	}
 	return hint.Add(err, "run `mxshield-agent replay` without a file to find the mail log automatically; it may be in the journal")
 }
