@@ -49,7 +49,8 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 	here.applyLateNames(ctx)
 	here.warnAboutBans(files)
 	found.trimToPeriod(here.firstEventAt, here.now)
-	return here.printComparison(took, blockSetOfReplay(here, "mxshield"), blockSetOfBans(found, here.sourcePrefix))
+	err = here.printComparison(took, blockSetOfReplay(here, "mxshield"), blockSetOfBans(found, here.sourcePrefix))
+	return errors.Join(err, here.incompleteError())
 }
 
 // compareWithConfig replays the logs twice, with the current config and with the config to compare against, and prints
@@ -67,6 +68,9 @@ func (r *replay) compareWithConfig(ctx context.Context, stopExit func() bool, na
 	}
 	r.history, r.engine = nil, nil // allow most of the first replay's memory to be collected
 	again, err := second.processLogs()
+	if err == nil && second.lineCount != r.lineCount { // the results are not comparable
+		err = second.readErr
+	}
 	if err != nil {
 		return err
 	}
@@ -76,7 +80,8 @@ func (r *replay) compareWithConfig(ctx context.Context, stopExit func() bool, na
 	if name == file {
 		name = "--config " + name
 	}
-	return r.printComparison(took+again, blockSetOfReplay(r, name), blockSetOfReplay(second, file))
+	err = r.printComparison(took+again, blockSetOfReplay(r, name), blockSetOfReplay(second, file))
+	return errors.Join(err, r.incompleteError())
 }
 
 // configKeyPattern matches a config line that begins with a top-level key.
@@ -115,9 +120,7 @@ func (r *replay) loadComparisonInput(ctx context.Context, files []string) (*conf
 	}
 	slices.SortStableFunc(logs, func(a, b *oldlogs.Log) int { return firstTimes[a].Compare(firstTimes[b]) })
 	for _, l := range logs {
-		if err := found.readLog(l); err != nil {
-			return nil, nil, err
-		}
+		r.readErr = errors.Join(r.readErr, found.readLog(l))
 	}
 	return nil, found, nil
 }

@@ -2,6 +2,7 @@ package replay
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -28,12 +29,23 @@ func (r *replay) opener() oldlogs.Opener {
 	}
 }
 
-// readLogs parses the logs, and scores or prints their events.
+// readLogs parses the logs, and scores or prints their events. It fails if a file cannot be opened, or if no line can be
+// read. Other errors are left in r.readErr, because the remaining lines still give a result.
 func (r *replay) readLogs() (err error) {
 	bar := r.newProgressBar()
 	defer bar.finish()
-	// The context is never done, because a signal ends the process; see exitOnCancel.
-	r.lineCount, err = oldlogs.Read(context.Background(), oldlogs.Options{
+
+	// A signal does not cancel the context, because it ends the process; see exitOnCancel.
+	ctx, cancel := context.WithCancelCause(context.Background())
+	defer cancel(nil)
+	onError := func(err error) {
+		if pathErr, ok := errors.AsType[*os.PathError](err); ok && pathErr.Op == "open" {
+			cancel(err)
+		}
+		r.readErr = errors.Join(r.readErr, err)
+	}
+
+	r.lineCount, err = oldlogs.Read(ctx, oldlogs.Options{
 		Opener:     r.opener(),
 		Files:      r.opts.files,
 		Discovered: r.opts.filesDiscovered,
@@ -41,6 +53,7 @@ func (r *replay) readLogs() (err error) {
 		MTA:        r.opts.mta,
 		OnLine:     r.handleLine,
 		OnEvent:    r.scoreEvent,
+		OnError:    onError,
 		OnNote:     r.printNote,
 		OnRead:     bar.advance,
 		OnStart: func(names []string, size int64) {
@@ -51,6 +64,10 @@ func (r *replay) readLogs() (err error) {
 			}
 		},
 	})
+
+	if r.lineCount == 0 {
+		err = cmp.Or(context.Cause(ctx), r.readErr, err)
+	}
 	return addNotFoundHint(err)
 }
 

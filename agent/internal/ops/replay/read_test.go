@@ -272,3 +272,31 @@ func TestReplayNotesIgnoredLoginsOnce(t *testing.T) {
 		t.Errorf("replay printed the notes %q, want one about the login in line 3", stderr)
 	}
 }
+
+func TestReplayPrintsResultDespiteDamagedFile(t *testing.T) {
+	h := newTestHost(t)
+	h.dictionaryAttack("198.18.0.1", 30)
+	log := h.writeFile("mail.log", strings.Join(h.lines, "\n")+"\n")
+	config := h.writeFile("other.yaml", "block: {threshold: 10000}\n")
+	bans := h.writeFile("fail2ban.log", "")
+
+	_, paths := writeRotatedLogs(t)
+	archive, err := os.ReadFile(paths[2])
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, size := range []int{4, len(archive) - 10} {
+		damaged := h.writeFile("mail.log.1.gz", string(archive[:size]))
+		for _, flags := range [][]string{nil, {"--against", config}, {"--against", bans}} {
+			stdout, stderr, code := replayFiles(t, append(flags, log, damaged)...)
+			if code != 1 || !strings.Contains(stdout, "198.18.0.1") || !strings.Contains(stderr, "incomplete: cannot read "+damaged) {
+				t.Errorf("replay %q with %d bytes of an archive: exit %d, %q, %q; want exit 1, the block and the error", flags, size, code, stdout, stderr)
+			}
+		}
+	}
+
+	if stdout, _, code := replayFiles(t, log, log+".missing"); code != 1 || stdout != "" {
+		t.Errorf("replay of a missing file: exit %d, %q; want exit 1 and no result", code, stdout)
+	}
+}

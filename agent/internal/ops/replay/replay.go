@@ -7,6 +7,7 @@ package replay
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -67,6 +68,7 @@ type replay struct {
 	terminal   *os.File // standard error, for the progress bar
 	parser     *maillog.Parser
 	lineCount  int
+	readErr    error                  // why logs could not be read to their end
 	eventCount int                    // number of events parsed
 	skipKinds  [maillog.NumKinds]bool // event kinds that cannot affect the result
 	offenders  addrFilter             // networks of the clients with an offence; see networkOf
@@ -243,7 +245,15 @@ func (r *replay) run(ctx context.Context) error {
 		r.applyLateNames(ctx)
 		r.printReport(took)
 	}
-	return errors.Join(err, r.stdout.Flush())
+	return errors.Join(cmp.Or(err, r.incompleteError()), r.stdout.Flush())
+}
+
+// incompleteError returns the error with which the command fails after it has printed a result for part of the logs.
+func (r *replay) incompleteError() error {
+	if r.readErr == nil {
+		return nil
+	}
+	return fmt.Errorf("the result is incomplete: %w", r.readErr)
 }
 
 // processLogs reads and scores all lines, and returns the elapsed time.
