@@ -41,7 +41,7 @@ func colorCodeLen(b []byte) int {
 }
 
 // colorCodeStarts are the forms that the ESC byte of a color code takes in a log: unchanged, and as rsyslog, sysklogd
-// and package tail replace it.
+// and package record replace it.
 var colorCodeStarts = []string{"\x1b", "#033", "^[", "?"}
 
 // findColorCode returns the position of the first color code in b, in any of its forms. It returns -1, -1 if there is
