@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // This file handles a log that is replaced by an edited copy of itself, as sed -i, an editor, or cp and mv leave it.
@@ -102,14 +103,14 @@ func (fo *follower) isCopy(s *openFile, p *predecessor) bool {
 	// but only if they are written at about the same time.
 	startsInOldPeriod := hasTimes && start >= old.FirstTime
 	_, changedAt := changeTimes(s)
-	mayBeNew := changedAt.Sub(old.readAt) < time.Second && start > old.LastTime-maxLogDelay.Microseconds()
+	mayBeNew := changedAt.Sub(old.readAt) < time.Second && start > old.LastTime-record.MaxLogDelay.Microseconds()
 	return startsInOldPeriod && !mayBeNew || sharesLine()
 }
 
 // wasRotated reports whether p still exists under the name of a rotated log, in a file other than s. A compressed file
 // is assumed to be p if it was created after the last line of p was read.
 func (fo *follower) wasRotated(p *predecessor, s *openFile) bool {
-	return slices.ContainsFunc(rotatedPathsNewestFirst(fo.path), func(path string) bool {
+	return slices.ContainsFunc(oldlogs.Predecessors(fo.path), func(path string) bool {
 		if oldlogs.IsCompressed(path) {
 			fi, err := os.Stat(path)
 			if err != nil {

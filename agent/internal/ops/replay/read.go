@@ -2,6 +2,7 @@ package replay
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -21,18 +22,30 @@ func (r *replay) opener() oldlogs.Opener {
 	return oldlogs.Opener{
 		Stdin:    r.stdin,
 		Streams:  r.opts.journals,
+		Programs: r.opts.programs,
 		Snapshot: r.opts.snapshot,
 		Year:     r.opts.year,
 		Now:      r.opts.startTime,
 	}
 }
 
-// readLogs parses the logs, and scores or prints their events.
+// readLogs parses the logs, and scores or prints their events. It fails if a file cannot be opened, or if no line can be
+// read. Other errors are left in r.readErr, because the remaining lines still give a result.
 func (r *replay) readLogs() (err error) {
 	bar := r.newProgressBar()
 	defer bar.finish()
-	// The context is never done, because a signal ends the process; see exitOnCancel.
-	r.lineCount, err = oldlogs.Read(context.Background(), oldlogs.Options{
+
+	// A signal does not cancel the context, because it ends the process; see exitOnCancel.
+	ctx, cancel := context.WithCancelCause(context.Background())
+	defer cancel(nil)
+	onError := func(err error) {
+		if pathErr, ok := errors.AsType[*os.PathError](err); ok && pathErr.Op == "open" {
+			cancel(err)
+		}
+		r.readErr = errors.Join(r.readErr, err)
+	}
+
+	r.lineCount, err = oldlogs.Read(ctx, oldlogs.Options{
 		Opener:     r.opener(),
 		Files:      r.opts.files,
 		Discovered: r.opts.filesDiscovered,
@@ -40,6 +53,7 @@ func (r *replay) readLogs() (err error) {
 		MTA:        r.opts.mta,
 		OnLine:     r.handleLine,
 		OnEvent:    r.scoreEvent,
+		OnError:    onError,
 		OnNote:     r.printNote,
 		OnRead:     bar.advance,
 		OnStart: func(names []string, size int64) {
@@ -50,6 +64,10 @@ func (r *replay) readLogs() (err error) {
 			}
 		},
 	})
+
+	if r.lineCount == 0 {
+		err = cmp.Or(context.Cause(ctx), r.readErr, err)
+	}
 	return addNotFoundHint(err)
 }
 
@@ -91,12 +109,8 @@ func networkOf(a netip.Addr) netip.Addr {
 
 // addNotFoundHint adds a hint about the likely cause to a "file not found" error.
 func addNotFoundHint(err error) error {
-	var pathErr *os.PathError
-	switch {
-	case !errors.Is(err, os.ErrNotExist):
+	if !errors.Is(err, os.ErrNotExist) {
 		return err
-	case errors.As(err, &pathErr) && strings.HasPrefix(pathErr.Path, "-"):
-		return hint.Add(err, "put flags before the file names")
 	}
 	return hint.Add(err, "run `mxshield-agent replay` without a file to find the mail log automatically; it may be in the journal")
 }
