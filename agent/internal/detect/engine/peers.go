@@ -104,6 +104,7 @@ func (in PeerEntries) apply(e *Engine) {
 				e.out.PeerDelistings = append(e.out.PeerDelistings, entry)
 			}
 		case entry.Kind == block.Clear && e.opts.Table.ClearedAt(entry.Prefix) >= entry.Stamp:
+			e.liftForgivenBlocks(entry)
 			e.scheduleReset(entry.Prefix)
 		case entry.Kind == block.OriginClear && entry.Target == e.opts.Node:
 			AllUnblocked().apply(e)

@@ -1,0 +1,44 @@
+package engine
+
+import (
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// An unblock forgives the offences before it, even if this node reads their lines later: after a downtime, after a crash,
+// or when its state file was restored from a backup. The lines may be read before or after a peer's unblock arrives.
+
+// isForgiven reports whether an event is an offence from before an unblock of its client.
+func (e *Engine) isForgiven(event *maillog.Event) bool {
+	isLate := event.Time.Unix() < e.at.Trusted().Unix()
+	if !isLate || e.at.Backfill || e.opts.Config.Weights[event.Kind] <= 0 {
+		return false
+	}
+
+	entries := e.opts.Table.CoveringEntries(singleAddress(event.Source))
+	return slices.ContainsFunc(entries, func(c block.Entry) bool { return e.forgives(&c, event.Time) })
+}
+
+// forgives reports whether c is an operator's unblock that was made after an offence at the given trusted time. It
+// compares whole seconds, which is all that many logs have.
+func (e *Engine) forgives(c *block.Entry, offence time.Time) bool {
+	isUnblock := c.Kind == block.Clear && !c.IsDelisting()
+	return isUnblock && !offence.IsZero() && offence.Unix() < c.Since.Add(e.at.Offset).Unix()
+}
+
+// liftForgivenBlocks lifts the blocks of clients that this node made after an unblock, for offences before it. It must be
+// called before their scores are reset.
+func (e *Engine) liftForgivenBlocks(unblock *block.Entry) {
+	blocks, _ := e.opts.Table.Inside(unblock.Prefix, 0, e.at.Now)
+	for _, b := range append(blocks, e.opts.Table.CoveringBlocks(unblock.Prefix, e.at.Now)...) {
+		isOwn := b.Origin == e.opts.Node && isScored(&b)
+		isOfClient := b.Prefix.Bits() >= e.opts.Config.SourceOf(b.Prefix.Addr()).Bits()
+		isInside := b.Prefix.Bits() >= unblock.Prefix.Bits()
+		if isOwn && isOfClient && isInside && e.forgives(unblock, e.standing(b.Prefix.Addr()).Evidence.Last) {
+			e.lift(b.Prefix, b.Cause, "client that was unblocked after its offences")
+		}
+	}
+}
