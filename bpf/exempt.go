@@ -3,6 +3,7 @@ package bpf
 import (
 	"encoding/binary"
 	"fmt"
+	"math/bits"
 	"net"
 	"net/netip"
 
@@ -36,29 +37,54 @@ func CheckExempt(list []netip.Prefix) error {
 	return nil
 }
 
-// setExemptConstants writes the exempt prefixes into the programs' constants.
-func setExemptConstants(spec *ebpf.CollectionSpec, list []netip.Prefix) error {
-	var (
-		v4     [maxExemptPrefixes]shieldExemptV4
-		v6     [maxExemptPrefixes]shieldExemptV6
-		n4, n6 uint32
-	)
-	words := func(b []byte, to []uint32) {
-		for i := range to {
-			to[i] = binary.NativeEndian.Uint32(b[4*i:]) // keeps the bytes in network order
-		}
-	}
-	for _, p := range list {
-		// Build the netmask by truncating an all-ones address to the prefix length.
-		mask := net.CIDRMask(p.Bits(), p.Addr().BitLen())
+// setExemptConstants writes the exempt prefixes, and the unfiltered listeners that have an address, into the programs'
+// constants.
+func setExemptConstants(spec *ebpf.CollectionSpec, prefixes []netip.Prefix, listeners ...netip.AddrPort) error {
+	var v4 []shieldExemptV4
+	var v6 []shieldExemptV6
+	add := func(p netip.Prefix, port uint16) {
+		addr := networkOrderWords(p.Addr().AsSlice())
+		mask := networkOrderWords(net.CIDRMask(p.Bits(), p.Addr().BitLen()))
+		port = bits.ReverseBytes16(port)
 		if p.Addr().Is4() {
-			v4[n4] = shieldExemptV4{Addr: binary.NativeEndian.Uint32(p.Addr().AsSlice()), Mask: binary.NativeEndian.Uint32(mask)}
-			n4++
+			v4 = append(v4, shieldExemptV4{Addr: addr[0], Mask: mask[0], Port: port})
 		} else {
-			words(p.Addr().AsSlice(), v6[n6].Addr[:])
-			words(mask, v6[n6].Mask[:])
-			n6++
+			v6 = append(v6, shieldExemptV6{Addr: addr, Mask: mask, Port: port})
 		}
 	}
-	return setVariables(spec, map[string]any{shieldVarExemptV4: v4, shieldVarExemptV6: v6, shieldVarExemptsV4: n4, shieldVarExemptsV6: n6})
+
+	for _, p := range prefixes {
+		add(p, 0)
+	}
+	for _, l := range listeners {
+		switch addr := l.Addr(); {
+		case l.Port() == 0: // it would match all ports
+		case addr.IsUnspecified():
+			add(netip.PrefixFrom(addr, 0), l.Port())
+		case addr.IsValid():
+			add(netip.PrefixFrom(addr, addr.BitLen()), l.Port())
+		}
+	}
+	if max(len(v4), len(v6)) > maxExemptPrefixes {
+		return fmt.Errorf("more than %d exempt addresses and unfiltered listeners of one address family", maxExemptPrefixes)
+	}
+
+	var slots4 [maxExemptPrefixes]shieldExemptV4
+	var slots6 [maxExemptPrefixes]shieldExemptV6
+	copy(slots4[:], v4)
+	copy(slots6[:], v6)
+	return setVariables(spec, map[string]any{
+		shieldVarExemptV4:  slots4,
+		shieldVarExemptV6:  slots6,
+		shieldVarExemptsV4: uint32(len(v4)),
+		shieldVarExemptsV6: uint32(len(v6)),
+	})
+}
+
+// networkOrderWords converts an address or netmask to words without changing the order of its bytes.
+func networkOrderWords(b []byte) (words [4]uint32) {
+	for i := range len(b) / 4 {
+		words[i] = binary.NativeEndian.Uint32(b[4*i:])
+	}
+	return words
 }

@@ -4,8 +4,12 @@ import (
 	"bytes"
 	"fmt"
 	"net/netip"
+	"slices"
 	"testing"
+	"time"
 	"unsafe"
+
+	"github.com/cilium/ebpf"
 )
 
 func prefixes(list ...string) (out []netip.Prefix) {
@@ -55,6 +59,44 @@ func TestExemptDestinationPassesBlockedSource(t *testing.T) {
 	}
 	for dst, want := range map[string]Reason{"2001:db8:25::7": PassExempt, "2001:db8:25::8": DropExtHeaders} {
 		l.expect(t, want, frame{src: bad6, dst: dst, port: 25, exts: exts}.bytes())
+	}
+}
+
+func TestUnfilteredListenerLeavesOtherAddressesAndPortsFiltered(t *testing.T) {
+	const blocked4, blocked6 = "198.18.0.2", "2001:db8:0:2::1"
+	s := openTestShield(t, Options{})
+	for _, p := range prefixes(blocked4+"/32", "2001:db8:0:2::/64") {
+		must(t, s.Set(p, ScopeAll, time.Time{}))
+	}
+	must(t, s.SetUnfilteredListeners([]netip.AddrPort{
+		netip.MustParseAddrPort("192.0.2.99:25"),
+		netip.MustParseAddrPort("[2001:db8:25::99]:25"),
+		netip.MustParseAddrPort("0.0.0.0:465"),
+		netip.MustParseAddrPort("192.0.2.21:0"),
+	}))
+
+	l := &verdictFixture{shield: s, progs: map[string]*ebpf.Program{"xdp": xdpProgram(s)}}
+	for _, tt := range []struct {
+		src, dst string
+		port     uint16
+		want     Reason
+	}{
+		{blocked4, "192.0.2.99", 25, PassExempt},
+		{blocked4, "192.0.2.99", 587, DropExact},
+		{blocked4, "192.0.2.21", 25, DropExact},
+		{blocked4, "192.0.2.21", 465, PassExempt},
+		{blocked6, "2001:db8:25::99", 25, PassExempt},
+		{blocked6, "2001:db8:25::99", 465, DropExact},
+		{blocked6, "2001:db8:25::21", 25, DropExact},
+	} {
+		if got, _ := l.run(t, "xdp", frame{src: tt.src, dst: tt.dst, port: tt.port}.bytes()); got != tt.want {
+			t.Errorf("packet to port %d of %s: got %s, want %s", tt.port, tt.dst, got, tt.want)
+		}
+	}
+
+	tooMany := slices.Repeat([]netip.AddrPort{netip.MustParseAddrPort("192.0.2.99:25")}, maxExemptPrefixes+1)
+	if err := s.SetUnfilteredListeners(tooMany); err == nil {
+		t.Errorf("SetUnfilteredListeners accepted %d listeners, want an error", len(tooMany))
 	}
 }
 

@@ -37,12 +37,16 @@ type hashExemptV4 struct {
 	_    structs.HostLayout
 	Addr uint32
 	Mask uint32
+	Port uint16
+	Pad  uint16
 }
 
 type hashExemptV6 struct {
 	_    structs.HostLayout
 	Addr [4]uint32
 	Mask [4]uint32
+	Port uint16
+	Pad  uint16
 }
 
 type hashPort struct {

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -23,7 +24,7 @@ const initialCapacity = 1 << 16
 // generationBuilder creates generations, which are sets of BPF maps together with the programs that use them. It
 // applies the options to the ELF object, creates or opens the maps, and loads the programs.
 type generationBuilder struct {
-	unfilteredPorts []uint16 // see Shield.SetUnfilteredPorts
+	unfiltered []netip.AddrPort // see Shield.SetUnfilteredListeners
 	// opts holds the options passed to Open. Shield.SetMailboxPorts can change its MailboxPorts field at run time.
 	opts    Options
 	log     *slog.Logger
@@ -59,10 +60,10 @@ func (b *generationBuilder) configuredSpec() (*ebpf.CollectionSpec, error) {
 		// Reserve one extra slot, because kernels before 6.13 cannot update an entry of a full LPM trie.
 		spec.Maps[name].MaxEntries = uint32(b.opts.MaxCIDRs) + 1
 	}
-	if err := setPortConstants(spec, b.opts, b.unfilteredPorts...); err != nil {
+	if err := setPortConstants(spec, b.opts, b.unfiltered...); err != nil {
 		return nil, err
 	}
-	if err := setExemptConstants(spec, b.opts.Exempt); err != nil {
+	if err := setExemptConstants(spec, b.opts.Exempt, b.unfiltered...); err != nil {
 		return nil, err
 	}
 	if err := spec.Variables[shieldVarClock].Set(b.jiffies.constants()); err != nil {

@@ -111,14 +111,17 @@ func portTable(opts Options) (table [maxPorts]shieldPort, err error) {
 	return table, nil
 }
 
-// setPortConstants writes the protected ports, without the unfiltered ones, into the program's constants.
-func setPortConstants(spec *ebpf.CollectionSpec, opts Options, unfiltered ...uint16) error {
+// setPortConstants writes the protected ports, without those that are unfiltered on all addresses, into the program's
+// constants.
+func setPortConstants(spec *ebpf.CollectionSpec, opts Options, unfiltered ...netip.AddrPort) error {
 	ports, err := portTable(opts)
 	if err != nil {
 		return err
 	}
 	// DeleteFunc moves the remaining ports to the front and zeroes the rest, which ends the list.
-	_ = slices.DeleteFunc(ports[:], func(p shieldPort) bool { return slices.Contains(unfiltered, bits.ReverseBytes16(p.Port)) })
+	_ = slices.DeleteFunc(ports[:], func(p shieldPort) bool {
+		return slices.Contains(unfiltered, netip.AddrPortFrom(netip.Addr{}, bits.ReverseBytes16(p.Port)))
+	})
 	var bits uint64 // bitmask for a quick port check; see maybe_protected() in c/ports.h
 	for _, p := range ports {
 		if p.Scope != 0 {

@@ -196,18 +196,29 @@ func (s *Shield) ClockStepped() bool {
 // SetMailboxPorts changes the protected IMAP and POP3 ports. It atomically replaces each BPF program with one that has
 // the new ports, so no packet of a blocked source passes during the change.
 func (s *Shield) SetMailboxPorts(ports []uint16) error {
-	return s.replacePorts(&s.builder.opts.MailboxPorts, ports)
+	return replacePorts(s, &s.builder.opts.MailboxPorts, ports)
 }
 
-// SetUnfilteredPorts makes the programs pass all packets to the given ports, even if they are in a protected group. It
-// replaces the programs as SetMailboxPorts does.
+// SetUnfilteredListeners makes the programs pass all packets to the given local addresses and ports, even if the ports
+// are in a protected group. The zero Addr stands for all addresses, and an unspecified one for all of its family. The
+// listeners that have an address count towards the limit of [CheckExempt]. The programs are replaced as in
+// SetMailboxPorts.
+func (s *Shield) SetUnfilteredListeners(listeners []netip.AddrPort) error {
+	return replacePorts(s, &s.builder.unfiltered, listeners)
+}
+
+// SetUnfilteredPorts calls SetUnfilteredListeners with the given ports on all addresses.
 func (s *Shield) SetUnfilteredPorts(ports []uint16) error {
-	return s.replacePorts(&s.builder.unfilteredPorts, ports)
+	var listeners []netip.AddrPort
+	for _, port := range ports {
+		listeners = append(listeners, netip.AddrPortFrom(netip.Addr{}, port))
+	}
+	return s.SetUnfilteredListeners(listeners)
 }
 
 // replacePorts sets one of the builder's lists of ports, and rebuilds the programs if it has changed.
-func (s *Shield) replacePorts(list *[]uint16, ports []uint16) error {
-	var was []uint16
+func replacePorts[T comparable](s *Shield, list *[]T, ports []T) error {
+	var was []T
 	changed := false
 	err := s.rebuildTable(true, func(x *exactTable) int {
 		if was = *list; slices.Equal(was, ports) {

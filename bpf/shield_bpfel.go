@@ -99,12 +99,16 @@ type shieldExemptV4 struct {
 	_    structs.HostLayout
 	Addr uint32
 	Mask uint32
+	Port uint16
+	Pad  uint16
 }
 
 type shieldExemptV6 struct {
 	_    structs.HostLayout
 	Addr [4]uint32
 	Mask [4]uint32
+	Port uint16
+	Pad  uint16
 }
 
 type shieldHold struct {
