@@ -45,13 +45,18 @@ func splitList(value string) []string {
 	return strings.FieldsFunc(value, func(r rune) bool { return strings.ContainsRune(" \t\r\n,", r) })
 }
 
+// parseNetwork parses an IP address or network. Postfix accepts brackets around the address or around the whole item
+// (see cidr_match_parse in its source).
 func parseNetwork(word string) (netip.Prefix, bool) {
-	addrText, bitsText, hasBits := strings.Cut(word, "/")
-	if inner, ok := strings.CutPrefix(addrText, "["); ok {
-		if addrText, ok = strings.CutSuffix(inner, "]"); !ok {
+	if inner, ok := strings.CutPrefix(word, "["); ok {
+		inside, after, isClosed := strings.Cut(inner, "]")
+		if !isClosed || after != "" && after[0] != '/' {
 			return netip.Prefix{}, false
 		}
+		word = inside + after
 	}
+
+	addrText, bitsText, hasBits := strings.Cut(word, "/")
 	addr, err := netip.ParseAddr(addrText)
 	if err != nil || addr.Zone() != "" {
 		return netip.Prefix{}, false

@@ -9,6 +9,22 @@ import (
 	"testing"
 )
 
+func TestParseNetworkWithBrackets(t *testing.T) {
+	for word, want := range map[string]string{
+		"[2001:db8::]/64":        "2001:db8::/64",
+		"[2001:db8::/64]":        "2001:db8::/64",
+		"[192.0.2.0/24]":         "192.0.2.0/24",
+		"[::ffff:192.0.2.0/120]": "192.0.2.0/24",
+		"[2001:db8::/64":         "invalid Prefix",
+		"[2001:db8::/6]4":        "invalid Prefix",
+		"[2001:db8::/64]/64":     "invalid Prefix",
+	} {
+		if got, _ := parseNetwork(word); got.String() != want {
+			t.Errorf("parseNetwork(%q) = %s, want %s", word, got, want)
+		}
+	}
+}
+
 func TestMyNetworksParsesPostconfOutput(t *testing.T) {
 	value := "127.0.0.0/8 [::ffff:127.0.0.0]/104, [::1]/128 192.0.2.7,[2001:db8::1] 198.51.100.9/24\t!10.0.0.1 hash:/etc/postfix/nets /etc/nets $mynetworks 1.2.3 [::1 10.0.0.0/33 [::ffff:1.2.3.4]/90"
 	conf := fakeCommand(t, `[ "$*" = "-x -h mynetworks" ] || exit 1; cat <<'END'`+"\n"+value+"\nEND")
