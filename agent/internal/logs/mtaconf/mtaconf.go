@@ -27,6 +27,8 @@ type DiscoverOptions struct {
 	Container *Snapshot
 	// NotFoundYet is set if the mail server may run in a container that has not started yet.
 	NotFoundYet bool
+
+	network hostNetwork // nil except in tests
 }
 
 // A Locator returns where the mail server currently runs. A nil Locator selects the defaults.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -20,7 +21,9 @@ type Proxies struct {
 	Trusted []TrustedProxy `json:"trusted,omitempty"`
 	// Listeners are the sockets that require the PROXY protocol and accept it from any host.
 	Listeners []ProxyListener `json:"listeners,omitempty"`
-	Notes     []string        `json:"-"` // a message for each list item that could not be used
+	// Unresolved holds the further listeners whose addresses are unknown, as NAME:PORT.
+	Unresolved []string `json:"unresolved,omitempty"`
+	Notes      []string `json:"-"` // a message for each list item that could not be used
 }
 
 // A TrustedProxy is an item of a list of proxies in the mail server's configuration.
@@ -31,22 +34,27 @@ type TrustedProxy struct {
 
 // A ProxyListener is an element of Proxies.Listeners.
 type ProxyListener struct {
-	Addr netip.Addr `json:"addr,omitzero"` // invalid if the socket listens on all addresses
+	Addr netip.Addr `json:"addr,omitzero"` // invalid for all addresses, unspecified for all of one family
 	Port uint16     `json:"port"`
 }
 
 // QueryProxies reads the proxy settings of Postfix, Exim, OpenSMTPD and Dovecot. A server that is not installed is not
 // an error.
 func QueryProxies(ctx context.Context, o DiscoverOptions) (p Proxies, err error) {
-	err = eachPostfixInstance(ctx, &o, postfixProxyParams, p.addPostfix)
+	err = eachPostfixInstance(ctx, &o, postfixProxyParams, func(s *postfixSettings) { p.addPostfix(ctx, &o, s) })
 	if IsNotInstalled(err) {
 		err = nil
 	}
 	if o.Container != nil {
 		return p, err
 	}
-	p.addOpenSMTPD(&o)
-	return p, errors.Join(err, p.addExim(ctx, &o), p.addDovecot(ctx, &o))
+
+	p.addOpenSMTPD(ctx, &o)
+	err = errors.Join(err, p.addExim(ctx, &o))
+	for _, name := range []string{"haproxy_trusted_networks", "login_trusted_networks"} {
+		err = errors.Join(err, p.addDovecot(ctx, &o, name))
+	}
+	return p, err
 }
 
 // trust adds the items of a list of proxies.
@@ -68,40 +76,65 @@ func (p *Proxies) trust(setting string, items []string) {
 	}
 }
 
-// addListener adds a socket on host, which is empty, a name or an IP address. It omits sockets that only this host can
-// reach.
-func (p *Proxies) addListener(host string, port uint16) {
-	addr, _ := netip.ParseAddr(strings.Trim(host, "[]")) // a name counts as all addresses
-	if addr.IsLoopback() || host == "localhost" || host == "lo" {
-		return
+// addListener adds the sockets on host; see DiscoverOptions.listenAddrs. The addresses in direct have a socket of their
+// own on this port, which takes precedence over one on all addresses.
+func (p *Proxies) addListener(ctx context.Context, o *DiscoverOptions, host string, port uint16, direct ...netip.Addr) {
+	addrs, err := o.listenAddrs(ctx, host)
+	if err == nil && len(direct) > 0 {
+		addrs, err = o.withoutAddrs(addrs, direct)
 	}
-	if addr.IsUnspecified() {
-		addr = netip.Addr{}
+	if err != nil {
+		p.Unresolved = append(p.Unresolved, fmt.Sprintf("%.100s:%d", host, port))
 	}
-	p.Listeners = append(p.Listeners, ProxyListener{addr, port})
+
+	for _, addr := range addrs {
+		p.Listeners = append(p.Listeners, ProxyListener{addr, port})
+	}
 }
 
 // postfixProxyParams lists the parameters that addPostfix needs.
 var postfixProxyParams = []string{
-	"postscreen_upstream_proxy_protocol", "smtpd_upstream_proxy_protocol", "smtpd_authorized_xclient_hosts",
+	"postscreen_upstream_proxy_protocol", "smtpd_upstream_proxy_protocol", "smtpd_authorized_xclient_hosts", "inet_interfaces",
 }
 
 // addPostfix adds the settings of one instance. Postfix has a list of hosts for XCLIENT, but none for the PROXY
 // protocol.
-func (p *Proxies) addPostfix(settings *postfixSettings) {
+func (p *Proxies) addPostfix(ctx context.Context, o *DiscoverOptions, settings *postfixSettings) {
+	proxied := map[uint16][]string{} // hosts of the services, by port
+	direct := map[uint16][]string{}
 	for _, s := range smtpServices(settings.masterCF) {
 		if s.command == "smtpd" {
 			const name = "smtpd_authorized_xclient_hosts"
 			p.trust("Postfix "+name, splitList(settings.serviceParam(s.id(), name)))
 		}
-		if port, ok := s.tcpPort(); ok && settings.serviceParam(s.id(), s.command+"_upstream_proxy_protocol") != "" {
-			p.addListener(s.name[:max(0, strings.LastIndex(s.name, ":"))], port)
+		port, ok := s.tcpPort()
+		if !ok {
+			continue
+		}
+
+		host := s.name[:max(0, strings.LastIndex(s.name, ":"))]
+		hosts := splitList(cmp.Or(host, settings.mainParams["inet_interfaces"], "all"))
+		if settings.serviceParam(s.id(), s.command+"_upstream_proxy_protocol") != "" {
+			proxied[port] = append(proxied[port], hosts...)
+		} else {
+			direct[port] = append(direct[port], hosts...)
+		}
+	}
+
+	for _, port := range slices.Sorted(maps.Keys(proxied)) {
+		var directAddrs []netip.Addr
+		for _, host := range direct[port] {
+			addrs, _ := o.listenAddrs(ctx, host) // at worst, the other listener is taken to include these addresses
+			directAddrs = append(directAddrs, slices.DeleteFunc(addrs, isWildcard)...)
+		}
+		for _, host := range proxied[port] {
+			p.addListener(ctx, o, host, port, directAddrs...)
 		}
 	}
 }
 
 // addOpenSMTPD adds the listeners with the option proxy-v2 (see smtpd.conf(5)).
-func (p *Proxies) addOpenSMTPD(o *DiscoverOptions) {
+func (p *Proxies) addOpenSMTPD(ctx context.Context, o *DiscoverOptions) {
 	for _, path := range []string{"/etc/smtpd.conf", "/etc/opensmtpd/smtpd.conf", "/etc/mail/smtpd.conf"} {
 		for _, f := range readOpenSMTPDConfig(o, path, map[string]string{}, 0) {
 			if len(f) < 4 || f[0] != "listen" || !slices.Contains(f, "proxy-v2") {
@@ -114,7 +147,7 @@ func (p *Proxies) addOpenSMTPD(o *DiscoverOptions) {
 				service = "smtps"
 			}
 			if port, ok := servicePort(service); ok {
-				p.addListener(f[2], port)
+				p.addListener(ctx, o, f[2], port)
 			}
 		}
 	}
@@ -162,7 +195,7 @@ func (p *Proxies) addExim(ctx context.Context, o *DiscoverOptions) error {
 	}
 	for _, service := range ports {
 		if port, ok := servicePort(service); ok {
-			p.addListener("", port)
+			p.addListener(ctx, o, "all", port)
 		}
 	}
 	return errors.Join(err, portsErr)
@@ -207,22 +240,20 @@ func splitEximList(value string) (items []string) {
 	return items
 }
 
-var dovecotProxiesPattern = regexp.MustCompile(`(?m)^[ \t]*haproxy_trusted_networks[ \t]*=([^#\n]*)`)
-
-// addDovecot adds the hosts in haproxy_trusted_networks. If doveconf fails, for example because it may not read a
-// private key, the config files are read instead. Only a timeout is an error.
-func (p *Proxies) addDovecot(ctx context.Context, o *DiscoverOptions) error {
-	const name = "haproxy_trusted_networks"
+// addDovecot adds the hosts in the named setting. If doveconf fails, for example because it may not read a private key,
+// the config files are read instead. Only a timeout is an error.
+func (p *Proxies) addDovecot(ctx context.Context, o *DiscoverOptions, name string) error {
 	value, err := privsep.Output(ctx, cmp.Or(o.Doveconf, "doveconf"), "-h", name)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	if err != nil && !IsNotInstalled(err) {
+		pattern := regexp.MustCompile(`(?m)^[ \t]*` + name + `[ \t]*=([^#\n]*)`)
 		files, _ := filepath.Glob(o.underRoot("/etc/dovecot/conf.d/*.conf"))
 		more, _ := filepath.Glob(o.underRoot("/etc/dovecot/*.conf"))
 		for _, path := range append(files, more...) {
 			text, _ := os.ReadFile(path)
-			for _, m := range dovecotProxiesPattern.FindAllStringSubmatch(joinContinuedLines(string(text)), -1) {
+			for _, m := range pattern.FindAllStringSubmatch(joinContinuedLines(string(text)), -1) {
 				value += " " + strings.Trim(m[1], " \t\r\"'")
 			}
 		}

@@ -1,12 +1,39 @@
 package mtaconf
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 )
+
+// fakeNetwork maps names to lists of addresses. The name "eth0" has all addresses of the host.
+type fakeNetwork map[string]string
+
+func (n fakeNetwork) lookUp(_ context.Context, name string) (addrs []netip.Addr, err error) {
+	for _, text := range strings.Fields(n[name]) {
+		addrs = append(addrs, netip.MustParseAddr(text))
+	}
+	if addrs == nil {
+		return nil, errors.New("no such host")
+	}
+	return addrs, nil
+}
+
+func (n fakeNetwork) allAddrs() ([]netip.Addr, error) { return n.lookUp(context.Background(), "eth0") }
+
+func TestSystemNetworkFindsTheAddressesOfAnInterface(t *testing.T) {
+	got, err := systemNetwork{}.lookUp(t.Context(), "lo")
+	must(t, err)
+	if want := netip.MustParseAddr("127.0.0.1"); !slices.Contains(got, want) {
+		t.Errorf("lo has the addresses %v, want %s among them", got, want)
+	}
+}
 
 func TestQueryProxies(t *testing.T) {
 	const masterCF = `smtp inet n - y - 1 postscreen
@@ -16,6 +43,15 @@ smtpd pass - - y - - smtpd
 `
 	missing := filepath.Join(t.TempDir(), "missing")
 	failing := fakeCommand(t, "exit 1")
+	postscreenOn := func(service, mainCF string) DiscoverOptions {
+		masterCF := service + " inet n - y - 1 postscreen\n192.0.2.21:smtp inet n - y - - smtpd\n"
+		return DiscoverOptions{Postconf: fakePostconf(t, "postscreen_upstream_proxy_protocol = haproxy\n"+mainCF, masterCF, "")}
+	}
+	network := fakeNetwork{
+		"eth0":              "192.0.2.21 192.0.2.99 2001:db8::99 fe80::1",
+		"proxy.example.org": "2001:db8::99 ::ffff:192.0.2.99",
+		"mx.example.org":    "127.0.1.1",
+	}
 	for _, tt := range []struct {
 		name  string
 		opts  DiscoverOptions
@@ -34,6 +70,25 @@ smtpd pass - - y - - smtpd
 			opts: DiscoverOptions{Postconf: fakePostconf(t, "smtpd_upstream_proxy_protocol = haproxy", masterCF, "")},
 			want: []string{"port 587 on 2001:db8::25"},
 		},
+		{
+			name: "a listener with a host name",
+			opts: postscreenOn("proxy.example.org:smtp", ""),
+			want: []string{"port 25 on 192.0.2.99", "port 25 on 2001:db8::99"},
+		},
+		{name: "a host name for loopback", opts: postscreenOn("mx.example.org:smtp", "")},
+		{name: "an unknown host name", opts: postscreenOn("gone.example.org:smtp", ""), want: []string{"unresolved gone.example.org:25"}},
+		{
+			name: "inet_interfaces",
+			opts: postscreenOn("submission", "inet_interfaces = localhost, 192.0.2.99"),
+			want: []string{"port 587 on 192.0.2.99"},
+		},
+		{name: "inet_interfaces is loopback-only", opts: postscreenOn("smtp", "inet_interfaces = loopback-only")},
+		{
+			name: "a direct listener takes one of all addresses",
+			opts: postscreenOn("smtp", "inet_interfaces = all"),
+			want: []string{"port 25 on 192.0.2.99", "port 25 on 2001:db8::99"},
+		},
+		{name: "all IPv6 addresses", opts: postscreenOn("[::]:smtp", ""), want: []string{"port 25 on 2001:db8::99"}},
 		{
 			name: "XCLIENT in master.cf",
 			opts: DiscoverOptions{Postconf: fakePostconf(t, "", masterCF,
@@ -62,8 +117,11 @@ esac`)}},
 		},
 		{
 			name: "Dovecot",
-			opts: DiscoverOptions{Doveconf: fakeCommand(t, "echo 192.0.2.7 2001:db8::/64")},
-			want: []string{"192.0.2.7/32", "2001:db8::/64"},
+			opts: DiscoverOptions{Doveconf: fakeCommand(t, `case $2 in
+haproxy_trusted_networks) echo 192.0.2.7 2001:db8::/64;;
+login_trusted_networks) echo 198.51.100.0/28 0.0.0.0/0;;
+esac`)},
+			want: []string{"192.0.2.7/32", "2001:db8::/64", "198.51.100.0/28", "note"},
 		},
 		{
 			name:  "doveconf cannot run",
@@ -76,7 +134,7 @@ esac`)}},
 			opts: DiscoverOptions{Doveconf: failing},
 			files: map[string]string{
 				"etc/dovecot/dovecot.conf": `haproxy_trusted_networks = "192.0.2.7 192.0.2.8"`,
-				"etc/dovecot/local.conf":   "haproxy_trusted_networks = 192.0.2.9 \\\n 192.0.2.10\n",
+				"etc/dovecot/local.conf":   "login_trusted_networks = 192.0.2.9 \\\n 192.0.2.10\n",
 			},
 			want: []string{"192.0.2.7/32", "192.0.2.8/32", "192.0.2.9/32", "192.0.2.10/32"},
 		},
@@ -92,7 +150,7 @@ include "/etc/loop.conf"
 				"etc/listen.conf": "listen on 0.0.0.0 port $users proxy-v2\n",
 				"etc/loop.conf":   `include "/etc/loop.conf"`,
 			},
-			want: []string{"port 587"},
+			want: []string{"port 587 on 0.0.0.0"},
 		},
 		{
 			name: "OpenSMTPD",
@@ -103,12 +161,15 @@ listen on all port submission proxy-v2
 listen on localhost port 2525 proxy-v2
 listen on all port 26 # proxy-v2
 `},
-			want: []string{"port 25", "port 465 on 192.0.2.25", "port 587"},
+			want: []string{
+				"port 25 on 192.0.2.21", "port 25 on 192.0.2.99", "port 25 on 2001:db8::99", "port 465 on 192.0.2.25", "port 587",
+			},
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			o := tt.opts
 			o.Root = t.TempDir()
+			o.network = network
 			for path, text := range tt.files {
 				must(t, os.MkdirAll(filepath.Dir(o.underRoot(path)), 0o755))
 				must(t, os.WriteFile(o.underRoot(path), []byte(text), 0o644))
@@ -128,6 +189,9 @@ listen on all port 26 # proxy-v2
 					text += " on " + l.Addr.String()
 				}
 				got = append(got, text)
+			}
+			for _, name := range p.Unresolved {
+				got = append(got, "unresolved "+name)
 			}
 			for _, trusted := range p.Trusted {
 				got = append(got, trusted.Prefix.String())

@@ -1,0 +1,114 @@
+package mtaconf
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file finds the IP addresses of a listener that the mail server's configuration gives by name.
+
+const lookupTimeout = 5 * time.Second
+
+var errInContainer = errors.New("the names and addresses inside a container are unknown")
+
+// listenAddrs returns the addresses on which a server that listens on host can be reached from other hosts. The host is
+// an IP address, a host name, the name of an interface, or "all", for which the result is the zero Addr.
+func (o *DiscoverOptions) listenAddrs(ctx context.Context, host string) (addrs []netip.Addr, err error) {
+	addr, _ := netip.ParseAddr(strings.Trim(host, "[]"))
+	switch {
+	case strings.EqualFold(host, "all"):
+		return []netip.Addr{{}}, nil
+	case strings.EqualFold(host, "localhost"), strings.EqualFold(host, "loopback-only"):
+		return nil, nil
+	case addr.IsValid():
+		addrs = []netip.Addr{addr}
+	case o.Container != nil:
+		return nil, errInContainer
+	default:
+		addrs, err = o.hostNetwork().lookUp(ctx, host)
+	}
+	return reachableAddrs(addrs), err
+}
+
+// withoutAddrs removes some addresses from the result of listenAddrs, after it has replaced each wildcard with the
+// addresses of this host.
+func (o *DiscoverOptions) withoutAddrs(addrs, remove []netip.Addr) (rest []netip.Addr, err error) {
+	for _, addr := range addrs {
+		if !isWildcard(addr) {
+			rest = append(rest, addr)
+			continue
+		}
+		if o.Container != nil {
+			return nil, errInContainer
+		}
+
+		own, err := o.hostNetwork().allAddrs()
+		if err != nil {
+			return nil, err
+		}
+		for _, a := range reachableAddrs(own) {
+			if !addr.IsValid() || addr.Is4() == a.Is4() {
+				rest = append(rest, a)
+			}
+		}
+	}
+	return slices.DeleteFunc(rest, func(a netip.Addr) bool { return slices.Contains(remove, a) }), nil
+}
+
+func isWildcard(a netip.Addr) bool { return !a.IsValid() || a.IsUnspecified() }
+
+// reachableAddrs returns the addresses in order, without the loopback and link-local ones.
+func reachableAddrs(addrs []netip.Addr) (list []netip.Addr) {
+	for _, a := range addrs {
+		if !a.IsLoopback() && !a.IsLinkLocalUnicast() {
+			list = append(list, a.Unmap())
+		}
+	}
+	slices.SortFunc(list, netip.Addr.Compare)
+	return slices.Compact(list)
+}
+
+// A hostNetwork knows the names and addresses of this host.
+type hostNetwork interface {
+	lookUp(ctx context.Context, name string) ([]netip.Addr, error) // name is that of an interface or a host
+	allAddrs() ([]netip.Addr, error)
+}
+
+func (o *DiscoverOptions) hostNetwork() hostNetwork {
+	if o.network == nil {
+		return systemNetwork{}
+	}
+	return o.network
+}
+
+// systemNetwork uses the system's resolver and /etc/hosts, as the mail server does, and not the agent's resolver.
+type systemNetwork struct{}
+
+func (systemNetwork) lookUp(ctx context.Context, name string) ([]netip.Addr, error) {
+	if device, err := net.InterfaceByName(name); err == nil {
+		return parseInterfaceAddrs(device.Addrs())
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	return net.DefaultResolver.LookupNetIP(ctx, "ip", name)
+}
+
+func (systemNetwork) allAddrs() ([]netip.Addr, error) {
+	return parseInterfaceAddrs(net.InterfaceAddrs())
+}
+
+func parseInterfaceAddrs(list []net.Addr, err error) ([]netip.Addr, error) {
+	var addrs []netip.Addr
+	for _, a := range list {
+		if p, err := netip.ParsePrefix(a.String()); err == nil {
+			addrs = append(addrs, p.Addr())
+		}
+	}
+	return addrs, err
+}
