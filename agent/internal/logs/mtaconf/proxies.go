@@ -50,11 +50,7 @@ func QueryProxies(ctx context.Context, o DiscoverOptions) (p Proxies, err error)
 	}
 
 	p.addOpenSMTPD(ctx, &o)
-	err = errors.Join(err, p.addExim(ctx, &o))
-	for _, name := range []string{"haproxy_trusted_networks", "login_trusted_networks"} {
-		err = errors.Join(err, p.addDovecot(ctx, &o, name))
-	}
-	return p, err
+	return p, errors.Join(err, p.addExim(ctx, &o), p.addDovecot(ctx, &o))
 }
 
 // trust adds the items of a list of proxies.
@@ -240,24 +236,34 @@ func splitEximList(value string) (items []string) {
 	return items
 }
 
-// addDovecot adds the hosts in the named setting. If doveconf fails, for example because it may not read a private key,
-// the config files are read instead. Only a timeout is an error.
-func (p *Proxies) addDovecot(ctx context.Context, o *DiscoverOptions, name string) error {
-	value, err := privsep.Output(ctx, cmp.Or(o.Doveconf, "doveconf"), "-h", name)
+var (
+	// A list is "NAME = ITEM ITEM", or since Dovecot 2.4 also a section with lines of the form "ITEM = yes".
+	dovecotProxiesPattern = regexp.MustCompile(`(?m)^[ \t]*((?:haproxy|login)_trusted_networks)[ \t]*(?:=([^#\n]*)|\{([^}]*))`)
+	dovecotItemPattern    = regexp.MustCompile(`(?m)^[ \t]*([^\s#=]+)[ \t]*=[ \t]*yes`)
+)
+
+// addDovecot adds the hosts in haproxy_trusted_networks and login_trusted_networks, for any protocol. If doveconf fails,
+// for example because it may not read a private key, the config files are read instead. Only a timeout is an error.
+func (p *Proxies) addDovecot(ctx context.Context, o *DiscoverOptions) error {
+	text, err := privsep.Output(ctx, cmp.Or(o.Doveconf, "doveconf"), "-n") // Dovecot 2.4 rejects -h for a list
 	if errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	if err != nil && !IsNotInstalled(err) {
-		pattern := regexp.MustCompile(`(?m)^[ \t]*` + name + `[ \t]*=([^#\n]*)`)
 		files, _ := filepath.Glob(o.underRoot("/etc/dovecot/conf.d/*.conf"))
 		more, _ := filepath.Glob(o.underRoot("/etc/dovecot/*.conf"))
 		for _, path := range append(files, more...) {
-			text, _ := os.ReadFile(path)
-			for _, m := range pattern.FindAllStringSubmatch(joinContinuedLines(string(text)), -1) {
-				value += " " + strings.Trim(m[1], " \t\r\"'")
-			}
+			content, _ := os.ReadFile(path)
+			text += "\n" + joinContinuedLines(string(content))
 		}
 	}
-	p.trust("Dovecot "+name, splitList(value))
+
+	for _, m := range dovecotProxiesPattern.FindAllStringSubmatch(text, -1) {
+		items := splitList(strings.Trim(m[2], " \t\r\"'"))
+		for _, item := range dovecotItemPattern.FindAllStringSubmatch(m[3], -1) {
+			items = append(items, item[1])
+		}
+		p.trust("Dovecot "+m[1], items)
+	}
 	return nil
 }

@@ -117,11 +117,15 @@ esac`)}},
 		},
 		{
 			name: "Dovecot",
-			opts: DiscoverOptions{Doveconf: fakeCommand(t, `case $2 in
-haproxy_trusted_networks) echo 192.0.2.7 2001:db8::/64;;
-login_trusted_networks) echo 198.51.100.0/28 0.0.0.0/0;;
-esac`)},
-			want: []string{"192.0.2.7/32", "2001:db8::/64", "198.51.100.0/28", "note"},
+			opts: DiscoverOptions{Doveconf: fakeCommand(t, `[ "$*" = -n ] && echo 'haproxy_trusted_networks = 192.0.2.7 2001:db8::/64
+login_trusted_networks {
+  192.0.2.16/28 = yes
+  192.0.2.77 = no
+}
+protocol imap {
+  login_trusted_networks = 198.51.100.0/28 0.0.0.0/0
+}'`)},
+			want: []string{"192.0.2.7/32", "2001:db8::/64", "192.0.2.16/28", "198.51.100.0/28", "note"},
 		},
 		{
 			name:  "doveconf cannot run",
