@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // haproxyConfig has a health check that sends EHLO after the first line of postscreen's greeting, which is a pregreet.
@@ -105,5 +106,53 @@ func TestProxyIsNeverBlocked(t *testing.T) {
 				t.Errorf("why %s does not name the exemption:\n%s", tt.proxy, out)
 			}
 		})
+	}
+}
+
+// TestProxyListenerLeavesTheDirectListenerFiltered has a PROXY listener on all addresses and a direct listener on one
+// of them. The host that relays mail also attacks, so it may or may not be the operator's proxy.
+func TestProxyListenerLeavesTheDirectListenerFiltered(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
+	proxy := netip.MustParseAddr("203.0.113.200")
+	direct := netip.MustParseAddrPort("192.0.2.26:25")
+	r := newRig(t, lab.Options{}, "")
+	if err := r.topology.MX[0].AddAddr("eth0", netip.PrefixFrom(direct.Addr(), 24)); err != nil {
+		t.Fatal(err)
+	}
+	service := fmt.Sprintf("%s/inet=%[1]s inet n - n - - smtpd -o smtpd_upstream_proxy_protocol=", direct)
+	if out, err := r.mta.(*lab.Postfix).Run("postconf", "-M", service); err != nil {
+		t.Fatalf("add the direct listener: %v: %s", err, out)
+	}
+	r.enableSmtpdProxyProtocol()
+	front := r.startPlainHAProxy(proxy, "send-proxy")
+	r.start()
+
+	attackDirectly := func(from netip.Addr) {
+		t.Helper()
+		lab.RunDictionaryAttack(t.Context(), r.topology.Net, from, direct, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30})
+		r.awaitBlock(from)
+		if !r.connectTimesOut(from, direct) {
+			t.Errorf("%s can connect to the direct listener, want its packets dropped", from)
+		}
+		if out, _ := r.ctl("why", from.String()); !strings.Contains(out, mxAddr.String()) {
+			t.Errorf("why %s does not name the unfiltered listener %s:\n%s", from, mxAddr, out)
+		}
+	}
+	sendMail := func(when string) {
+		t.Helper()
+		got := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, front, lab.LegitimateOptions{Talk: longTimeouts})
+		if got.Accepted != 1 {
+			t.Fatalf("mail through the proxy %s: %+v, want one accepted message", when, got.Result)
+		}
+	}
+
+	attackDirectly(lab.Sources(lab.Attack4, 1)[0])
+	sendMail("before it is known")
+	r.eventually("the proxy is exempt", func() bool { return r.isNeverBlocked(proxy) })
+
+	attackDirectly(proxy)
+	sendMail("while it is blocked")
+	if out, code := r.ctl("status", "--check"); code != 1 || !strings.Contains(out, "`allow: [203.0.113.200]`") {
+		t.Errorf("status --check exits with %d, want 1 and the allow line:\n%s", code, out)
 	}
 }

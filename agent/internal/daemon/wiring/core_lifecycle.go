@@ -36,10 +36,10 @@ func (c *Core) Resume(ctx context.Context) {
 	c.RefreshExemptions(ctx, true)
 }
 
-// RefreshExemptions installs the never-block rules and the ports that are not filtered. If postfix is true, it reads
-// mynetworks again.
+// RefreshExemptions installs the never-block rules and the listeners that are not filtered. If postfix is true, it
+// reads mynetworks again.
 func (c *Core) RefreshExemptions(ctx context.Context, postfix bool) {
-	unfiltered := c.Proxies.UnfilteredPorts() // read first, so that no port is filtered before its proxies are exempt
+	unfiltered := c.Proxies.Unfiltered() // read first, so that no listener is filtered before its proxies are exempt
 	c.AllowlistRules.Refresh(ctx, postfix)
 	c.Ports.SetUnfiltered(unfiltered)
 	for _, rule := range c.Proxies.Rules() {

@@ -10,7 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file decides which TCP peers of a PROXY port are proxies. It has no clock and does no I/O.
+// This file decides which TCP peers of a PROXY listener are proxies. It has no clock and does no I/O.
 
 const (
 	// maxProxies limits the proxies that have relayed mail, and separately those that only run health checks. Any host
@@ -23,110 +23,199 @@ const (
 	minMessageSegments = 4
 	// matchWindow is how far apart the end of a connection and its log lines may be.
 	matchWindow = 10 * time.Second
-	// offenceMemory is how long an offence under a peer's own address keeps it from becoming a proxy.
-	offenceMemory = time.Hour
+	// misuseWindow is how long misuse keeps a peer from becoming a proxy, and the period in which maxMisuse applies.
+	// Misuse is what no health check causes: an offence under the peer's own address, or a connection to a direct MX
+	// listener.
+	misuseWindow = time.Hour
+	// maxMisuse is the count at which a proxy loses its exemption. It leaves room for the mail of the proxy's own host.
+	maxMisuse = 10
 	// maxRecent limits each map of recent observations.
 	maxRecent = 10_000
 )
 
-// A proxy is a TCP peer that is exempt from blocks.
-type proxy struct {
-	// Relayed is set if it has relayed accepted mail or a login. Otherwise only its health checks have been seen.
-	Relayed  bool      `json:"relayed,omitempty"`
-	LastSeen time.Time `json:"last_seen"` // end of its last connection, rounded down to the hour to save writes
+// A standing is what the block table and the history know about a peer.
+type standing struct {
+	Allowlisted bool `json:"allowlisted,omitempty"` // it is exempt even if it is not a proxy
+	HasLogins   bool `json:"has_logins,omitempty"`  // users log in from its own address
+
+	blockedManually   bool // an operator has blocked it, and not just its network
+	blockedForOffence bool
 }
 
-// A connection summarizes the recent connections of a peer that is not yet known to have relayed mail.
+// A proxy is a TCP peer that is exempt from blocks, unless it is suspended.
+type proxy struct {
+	// Relayed is set if it has relayed accepted mail or a login. Otherwise only its health checks have been seen.
+	Relayed bool `json:"relayed,omitempty"`
+	// Suspended is set if it has relayed mail but also reached maxMisuse. Only the operator knows what it is.
+	Suspended bool      `json:"suspended,omitempty"`
+	LastSeen  time.Time `json:"last_seen"` // end of its last connection, rounded down to the hour to save writes
+	standing
+
+	misuse      int // count since misuseSince
+	misuseSince time.Time
+}
+
+// A connection summarizes the recent connections of a peer to the PROXY listeners.
 type connection struct {
 	ended      time.Time
 	hadMessage bool // the server replied often enough to have accepted a message
+	peer       standing
 }
 
-// A logEntry summarizes what the log has recently shown under one address.
-type logEntry struct{ last, lastOffence time.Time }
+// An activity summarizes what has recently happened under one address.
+type activity struct{ lastLogged, lastMisuse time.Time }
 
 // peers holds the proxies and the observations from which they are learned.
 type peers struct {
-	proxies map[netip.Addr]proxy
+	proxies         map[netip.Addr]proxy
+	allowlistedSeen time.Time // like proxy.LastSeen, for all allowlisted peers
 
 	connections  map[netip.Addr]connection
-	logged       map[netip.Addr]logEntry
-	lastAccepted time.Time // when the log last showed an accepted message or a login
+	recent       map[netip.Addr]activity
+	lastAccepted time.Time  // when the log last showed an accepted message or a login
+	lastClient   netip.Addr // the client of that message or login
 
 	excess     netip.Addr // the last peer that was not added because of maxProxies
 	excessTime time.Time
 }
 
 func newPeers() *peers {
-	return &peers{proxies: map[netip.Addr]proxy{}, connections: map[netip.Addr]connection{}, logged: map[netip.Addr]logEntry{}}
+	return &peers{proxies: map[netip.Addr]proxy{}, connections: map[netip.Addr]connection{}, recent: map[netip.Addr]activity{}}
 }
 
-// observeEvent records an event from the log.
-func (ps *peers) observeEvent(e *maillog.Event, now time.Time) {
-	if len(ps.logged) >= maxRecent {
-		clear(ps.logged) // health checks and attacks repeat
-	}
-	entry := ps.logged[e.Source]
-	entry.last = now
-	switch {
-	case e.Kind == maillog.Delivered, e.Kind == maillog.AuthSuccess:
+// observeEvent records an event from the log, and reports whether it ends the exemption of its source.
+func (ps *peers) observeEvent(e *maillog.Event, now time.Time) (endsExemption bool) {
+	a := ps.recent[e.Source]
+	a.lastLogged = now
+	ps.setActivity(e.Source, a)
+
+	if e.Kind == maillog.Delivered || e.Kind == maillog.AuthSuccess {
 		ps.lastAccepted = now
-	case e.Kind.Has(maillog.NeverHealthCheck):
-		entry.lastOffence = now
+		ps.lastClient = e.Source
 	}
-	ps.logged[e.Source] = entry
+	return e.Kind.Has(maillog.NeverHealthCheck) && ps.countMisuse(e.Source, e.Count, now)
 }
 
-// observeEnd records a connection to a PROXY port.
-func (ps *peers) observeEnd(c sessions.Ended, now time.Time) {
-	if !c.PeerSentData || len(ps.connections) >= maxRecent {
+// observeDirectEnd records a connection to an MX listener that does not require the PROXY protocol.
+func (ps *peers) observeDirectEnd(peer netip.Addr, now time.Time) {
+	if !ps.proxies[peer].Relayed { // a proxy may forward other ports without the PROXY protocol
+		ps.countMisuse(peer, 1, now)
+	}
+}
+
+// observeEnd records a connection to a PROXY listener.
+func (ps *peers) observeEnd(c sessions.Ended, peer standing, now time.Time) {
+	if len(ps.connections) >= maxRecent {
 		return
 	}
-	was := ps.connections[c.Peer]
-	ps.connections[c.Peer] = connection{ended: now, hadMessage: was.hadMessage || c.SentSegments >= minMessageSegments}
+	hadMessage := ps.connections[c.Peer].hadMessage || c.SentSegments >= minMessageSegments
+	ps.connections[c.Peer] = connection{ended: now, hadMessage: hadMessage, peer: peer}
+}
+
+func (ps *peers) setActivity(addr netip.Addr, a activity) {
+	if len(ps.recent) >= maxRecent {
+		clear(ps.recent) // health checks and attacks repeat
+	}
+	ps.recent[addr] = a
+}
+
+// countMisuse records n cases of misuse, and reports whether they end the exemption of addr.
+func (ps *peers) countMisuse(addr netip.Addr, n int, now time.Time) (endsExemption bool) {
+	a := ps.recent[addr]
+	a.lastMisuse = now
+	ps.setActivity(addr, a)
+
+	p, isProxy := ps.proxies[addr]
+	hidesUsers := p.Relayed && p.HasLogins // the offences are those of other clients, and a block would lock out the users
+	if !isProxy || p.Suspended || p.Allowlisted || hidesUsers {
+		return false
+	}
+
+	if now.Sub(p.misuseSince) > misuseWindow {
+		p.misuse = 0
+		p.misuseSince = now
+	}
+	p.misuse += n
+	p.Suspended = p.misuse >= maxMisuse
+	ps.proxies[addr] = p
+	if p.Suspended && !p.Relayed {
+		delete(ps.proxies, addr)
+	}
+	return p.Suspended
+}
+
+// setStanding updates the standing of addr if it is a proxy.
+func (ps *peers) setStanding(addr netip.Addr, s standing) {
+	if p, ok := ps.proxies[addr]; ok {
+		p.standing = s
+		ps.proxies[addr] = p
+	}
 }
 
 // update learns and forgets proxies. The observations are compared with now, and the stored times with trustedNow.
 func (ps *peers) update(now, trustedNow time.Time) {
-	maps.DeleteFunc(ps.proxies, func(_ netip.Addr, p proxy) bool { return trustedNow.Sub(p.LastSeen) > retention })
+	maps.DeleteFunc(ps.proxies, func(_ netip.Addr, p proxy) bool {
+		return trustedNow.Sub(p.LastSeen) > retention || p.Suspended && p.blockedManually
+	})
 	maps.DeleteFunc(ps.connections, func(_ netip.Addr, c connection) bool { return now.Sub(c.ended) > matchWindow })
+	if trustedNow.Sub(ps.allowlistedSeen) > retention {
+		ps.allowlistedSeen = time.Time{}
+	}
+
+	seen := trustedNow.UTC().Truncate(time.Hour)
 	for addr, c := range ps.connections {
-		was, isProxy := ps.proxies[addr]
-		entry := ps.logged[addr]
-		isOffender := now.Sub(entry.lastOffence) < offenceMemory
-		// The log does not name the TCP peer, so a message is attributed to every peer that may have carried it.
-		relayed := c.hadMessage && c.ended.Sub(ps.lastAccepted).Abs() <= matchWindow
+		if c.peer.Allowlisted {
+			ps.allowlistedSeen = seen
+		}
+		p, isProxy := ps.proxies[addr]
+		p.LastSeen = seen
+		if isProxy {
+			ps.proxies[addr] = p
+		} else {
+			p.standing = c.peer
+		}
+
+		a := ps.recent[addr]
+		isClient := now.Sub(a.lastMisuse) < misuseWindow || c.peer.blockedManually || c.peer.blockedForOffence
+		// The log does not name the TCP peer, so a message is attributed to every other peer that may have carried it.
+		relayed := c.hadMessage && c.ended.Sub(ps.lastAccepted).Abs() <= matchWindow && ps.lastClient != addr
 		// A proxy puts its own address into the header of a health check.
-		ranHealthCheck := c.ended.Sub(entry.last).Abs() <= matchWindow
-		seen := trustedNow.UTC().Truncate(time.Hour)
+		ranHealthCheck := c.ended.Sub(a.lastLogged).Abs() <= matchWindow
 		switch {
-		case was.Relayed:
-			ps.proxies[addr] = proxy{Relayed: true, LastSeen: seen}
-		case isOffender:
-			delete(ps.proxies, addr)
+		case p.Relayed, isClient:
 		case relayed:
-			ps.add(addr, proxy{Relayed: true, LastSeen: seen}, now)
-		case isProxy:
-			ps.proxies[addr] = proxy{LastSeen: seen}
-		case ranHealthCheck:
-			ps.add(addr, proxy{LastSeen: seen}, now)
+			p.Relayed = true
+			ps.add(addr, p, now)
+		case ranHealthCheck && !isProxy:
+			ps.add(addr, p, now)
 		}
 	}
 }
 
 // add stores a proxy unless there are already maxProxies of its kind.
 func (ps *peers) add(addr netip.Addr, p proxy, now time.Time) {
-	if len(ps.list(p.Relayed)) < maxProxies {
+	switch {
+	case len(ps.list(func(other proxy) bool { return other.Relayed == p.Relayed })) < maxProxies:
 		ps.proxies[addr] = p
-	} else {
-		ps.excess, ps.excessTime = addr, now
+	case !p.Allowlisted:
+		ps.excess = addr
+		ps.excessTime = now
 	}
 }
 
-// list returns the proxies that have relayed mail, or the other ones, in order.
-func (ps *peers) list(relayed bool) (addrs []netip.Addr) {
+// knowsProxies reports whether there is a known way for mail to arrive, and no host that may bring it can be blocked.
+func (ps *peers) knowsProxies() bool {
+	known := ps.list(func(p proxy) bool { return p.Relayed || p.Allowlisted })
+	hasProxy := len(known) > 0 || !ps.allowlistedSeen.IsZero()
+	return hasProxy && len(ps.list(proxy.needsOperator)) == 0
+}
+
+func (p proxy) needsOperator() bool { return p.Suspended && !p.Allowlisted }
+
+// list returns the proxies that match, in order.
+func (ps *peers) list(match func(proxy) bool) (addrs []netip.Addr) {
 	for addr, p := range ps.proxies {
-		if p.Relayed == relayed {
+		if match(p) {
 			addrs = append(addrs, addr)
 		}
 	}

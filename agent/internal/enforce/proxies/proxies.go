@@ -2,12 +2,17 @@
 // clients' addresses and their health checks under their own, so they earn points and no credit. Blocking one stops all
 // mail.
 //
-// Where the mail server has a list of trusted proxies, that list is exempt. Where a port requires the PROXY protocol
-// and accepts it from any host (a "PROXY port"), the proxies are learned from the connections to that port; see
-// peers.go. A blocked host cannot connect, so the port is not filtered until a proxy has relayed mail.
+// Where the mail server has a list of trusted proxies, that list is exempt. Where a listener requires the PROXY protocol
+// and accepts it from any host (a "PROXY listener"), the proxies are learned from the connections to it; see peers.go.
+// Any host that reaches such a listener can act as a proxy, so a learned exemption ends if the host also acts as an
+// attacker.
+//
+// A blocked host cannot connect. The PROXY listeners, and no others, are therefore unfiltered until a proxy is known, and
+// while a host that has relayed mail is not exempt. Both states raise a warning, which the operator ends with `allow`.
 package proxies
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -21,6 +26,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
@@ -33,20 +40,26 @@ const (
 	stateKey         = "proxies"
 	pollInterval     = 250 * time.Millisecond // well below the interval of health checks, which is 2 s in HAProxy
 	settingsInterval = 5 * time.Minute
-	// minLearningTime is how long PROXY ports stay unfiltered at least. It lets a standby proxy run a health check.
+	// minLearningTime is how long PROXY listeners stay unfiltered at least. It lets a standby proxy run a health check.
 	minLearningTime   = time.Minute
 	excessWarningTime = 24 * time.Hour
+
+	ruleRelayed      = "proxy that has relayed mail"
+	ruleHealthChecks = "its health checks as a proxy"
 )
 
 // Options holds the dependencies of a Tracker.
 type Options struct {
+	Config     *config.Config
+	Table      *block.Table
+	History    *history.History
 	MTA        mtaconf.Locator
 	Sessions   *sessions.Set
 	State      *store.Writer
 	Warnings   *health.Warnings
 	Log        *slog.Logger
 	TrustedNow func(now time.Time) time.Time
-	OnChange   func() // called when the result of Rules or UnfilteredPorts has changed; must not block
+	OnChange   func() // called when the result of Rules or Unfiltered has changed; must not block
 }
 
 // A Tracker finds the proxies. It is safe for concurrent use.
@@ -56,14 +69,15 @@ type Tracker struct {
 	mu            sync.Mutex // guards the fields below
 	settings      mtaconf.Proxies
 	peers         *peers
-	learningSince time.Time // zero unless the PROXY ports are unfiltered
+	learningSince time.Time // zero unless the PROXY listeners are unfiltered
 	saved         string    // the last value that was passed to the state file
 }
 
 // savedState is the value in the state file.
 type savedState struct {
-	Settings mtaconf.Proxies      `json:"settings,omitzero"`
-	Proxies  map[netip.Addr]proxy `json:"proxies,omitempty"`
+	Settings        mtaconf.Proxies      `json:"settings,omitzero"`
+	Proxies         map[netip.Addr]proxy `json:"proxies,omitempty"`
+	AllowlistedSeen time.Time            `json:"allowlisted_seen,omitzero"`
 }
 
 // New returns a Tracker with the settings and proxies from the state file.
@@ -73,6 +87,7 @@ func New(o Options) *Tracker {
 	if b := o.State.TakePersistedValue(stateKey); json.Unmarshal(b, &s) == nil {
 		t.settings, t.saved = s.Settings, string(b)
 		maps.Copy(t.peers.proxies, s.Proxies)
+		t.peers.allowlistedSeen = s.AllowlistedSeen
 	}
 	o.State.OnRecreate(func() error {
 		t.mu.Lock()
@@ -91,7 +106,7 @@ func (t *Tracker) ReadSettings(ctx context.Context) {
 		return
 	}
 	t.opts.Warnings.Check("proxy settings", "cannot read which proxies the mail server trusts, so the previous settings are used", err)
-	isEmpty := len(settings.Trusted)+len(settings.Listeners) == 0
+	isEmpty := len(settings.Trusted)+len(settings.Listeners)+len(settings.Unresolved) == 0
 	keep := err != nil || isEmpty && mta.NotFoundYet
 	t.update(time.Now(), func() {
 		if !keep {
@@ -100,19 +115,31 @@ func (t *Tracker) ReadSettings(ctx context.Context) {
 	})
 }
 
-// ObserveEvent records an event from the log. It does nothing if t is nil.
+// ObserveEvent records an event from the log before it is scored. It does nothing if t is nil.
 func (t *Tracker) ObserveEvent(e *maillog.Event, now time.Time) {
 	if t == nil {
 		return
 	}
 	t.mu.Lock()
-	defer t.mu.Unlock()
-	if len(t.settings.Listeners) > 0 {
-		t.peers.observeEvent(e, now)
+	endsExemption := len(t.settings.Listeners) > 0 && t.peers.observeEvent(e, now)
+	if endsExemption {
+		t.updateLearningLocked(now)
 	}
+	t.mu.Unlock()
+	if !endsExemption {
+		return
+	}
+
+	// The rule is removed at once, because the lines that have already been read may hold the rest of the attack.
+	rules := slices.DeleteFunc(t.opts.Table.Never(), func(n block.Never) bool { return isLearned(&n) && n.Prefix.Addr() == e.Source })
+	t.opts.Warnings.WarnUnenforced(t.opts.Table.SetNever(rules, now))
+	t.opts.Log.Info("proxy is no longer exempt from blocks", "address", e.Source)
+	t.opts.OnChange()
 }
 
-// Run follows the mail server's settings and the connections to its PROXY ports until ctx is done.
+func isLearned(n *block.Never) bool { return n.Rule == ruleRelayed || n.Rule == ruleHealthChecks }
+
+// Run follows the mail server's settings and the connections to its PROXY listeners until ctx is done.
 func (t *Tracker) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		t.watch(ctx, settingsInterval)
@@ -120,7 +147,7 @@ func (t *Tracker) Run(ctx context.Context) {
 	}
 }
 
-// watch follows the connections to the PROXY ports for the given time, or until the ports change.
+// watch follows the connections for the given time, or until the ports change.
 func (t *Tracker) watch(ctx context.Context, d time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
@@ -142,32 +169,79 @@ func (t *Tracker) watch(ctx context.Context, d time.Duration) {
 	}
 }
 
+// observeEnds records the connections that have ended, and the present standing of the proxies.
 func (t *Tracker) observeEnds(ended []sessions.Ended, now time.Time) {
+	ended = slices.DeleteFunc(ended, func(c sessions.Ended) bool { return !c.PeerSentData })
+	t.mu.Lock()
+	listeners := Listeners(t.settings)
+	addrs := slices.Collect(maps.Keys(t.peers.proxies))
+	t.mu.Unlock()
+
+	for _, c := range ended {
+		if listeners.Contains(c.Local) {
+			addrs = append(addrs, c.Peer)
+		}
+	}
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	standings := map[netip.Addr]standing{}
+	for _, addr := range slices.Compact(addrs) {
+		standings[addr] = t.standingOf(addr, now)
+	}
+
 	t.update(now, func() {
+		for addr, s := range standings {
+			t.peers.setStanding(addr, s)
+		}
 		for _, c := range ended {
-			isProxyPort := slices.ContainsFunc(t.settings.Listeners, func(l mtaconf.ProxyListener) bool {
-				return l.Port == c.Local.Port() && (!l.Addr.IsValid() || l.Addr == c.Local.Addr())
-			})
-			if isProxyPort {
-				t.peers.observeEnd(c, now)
+			if listeners.Contains(c.Local) {
+				t.peers.observeEnd(c, standings[c.Peer], now)
+			} else if slices.Contains(t.opts.Config.MXPorts, c.Local.Port()) {
+				t.peers.observeDirectEnd(c.Peer, now)
 			}
 		}
 	})
 }
 
+func (t *Tracker) standingOf(addr netip.Addr, now time.Time) (s standing) {
+	s.HasLogins = t.opts.History.Standing(addr, now).HadLoginBefore(now)
+
+	single := netip.PrefixFrom(addr, addr.BitLen())
+	switch d := t.opts.Table.Decide(single, now); d.Rule {
+	case block.RuleConfig, block.RuleManualAllow:
+		s.Allowlisted = true
+	case block.RuleNever:
+		isLocalTest := d.Never.Own || addr.IsLoopback()
+		s.Allowlisted = !isLocalTest && !isLearned(d.Never)
+	}
+
+	for _, b := range t.opts.Table.CoveringBlocks(single, now) {
+		if b.Prefix.Bits() < t.opts.Config.SourceOf(addr).Bits() {
+			continue // the block of a network says nothing about this host
+		}
+		switch b.Cause {
+		case block.Manual:
+			s.blockedManually = true
+		case block.Dictionary, block.RelayProbe, block.AuthBrute, block.Trap:
+			s.blockedForOffence = true
+		}
+	}
+	return s
+}
+
 // update calls change with the lock held. It then updates the proxies, and saves and announces any difference.
 func (t *Tracker) update(now time.Time, change func()) {
 	trustedNow := t.opts.TrustedNow(now)
+
 	t.mu.Lock()
 	rulesBefore, unfilteredBefore := t.rulesLocked(), t.unfilteredLocked()
 	change()
-	if len(t.settings.Listeners) == 0 {
+	if len(t.settings.Listeners)+len(t.settings.Unresolved) == 0 {
 		t.peers = newPeers()
 	}
 	t.peers.update(now, trustedNow)
 	t.updateLearningLocked(now)
 	rules, unfiltered := t.rulesLocked(), t.unfilteredLocked()
-	state, _ := json.Marshal(savedState{t.settings, t.peers.proxies}) // encoding a savedState cannot fail
+	state, _ := json.Marshal(savedState{t.settings, t.peers.proxies, t.peers.allowlistedSeen}) // encoding a savedState cannot fail
 	isUnsaved := string(state) != t.saved
 	t.saved = string(state)
 	t.mu.Unlock()
@@ -180,13 +254,18 @@ func (t *Tracker) update(now time.Time, change func()) {
 			t.opts.Log.Info("proxy is exempt from blocks", "prefix", rule.Prefix, "reason", rule.Rule)
 		}
 	}
+	for _, old := range rulesBefore {
+		if !slices.ContainsFunc(rules, func(n block.Never) bool { return n.Prefix == old.Prefix }) {
+			t.opts.Log.Info("proxy is no longer exempt from blocks", "address", old.Prefix)
+		}
+	}
 	if !slices.Equal(rules, rulesBefore) || !slices.Equal(unfiltered, unfilteredBefore) {
 		t.opts.OnChange()
 	}
 }
 
 func (t *Tracker) updateLearningLocked(now time.Time) {
-	needsProxy := len(t.settings.Listeners) > 0 && len(t.peers.list(true)) == 0
+	needsProxy := len(t.settings.Listeners) > 0 && !t.peers.knowsProxies()
 	switch {
 	case needsProxy && t.learningSince.IsZero():
 		t.learningSince = now
@@ -195,33 +274,41 @@ func (t *Tracker) updateLearningLocked(now time.Time) {
 	}
 }
 
-func (t *Tracker) ports() []uint16 {
+// ports returns the ports whose connections are followed, in order.
+func (t *Tracker) ports() (ports []uint16) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.portsLocked()
-}
-
-// portsLocked returns the PROXY ports in order.
-func (t *Tracker) portsLocked() (ports []uint16) {
 	for _, l := range t.settings.Listeners {
 		ports = append(ports, l.Port)
+	}
+	if len(ports) > 0 {
+		ports = append(ports, t.opts.Config.MXPorts...)
 	}
 	slices.Sort(ports)
 	return slices.Compact(ports)
 }
 
-// UnfilteredPorts returns the ports of this host on which no packet may be dropped, because their proxies are unknown.
-func (t *Tracker) UnfilteredPorts() []uint16 {
+// Listeners returns the PROXY listeners in order.
+func Listeners(settings mtaconf.Proxies) (list sessions.Endpoints) {
+	for _, l := range settings.Listeners {
+		list = append(list, netip.AddrPortFrom(l.Addr, l.Port))
+	}
+	slices.SortFunc(list, netip.AddrPort.Compare)
+	return slices.Compact(list)
+}
+
+// Unfiltered returns the listeners on protected ports on which no packet may be dropped, because it may be a proxy's.
+func (t *Tracker) Unfiltered() sessions.Endpoints {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.unfilteredLocked()
 }
 
-func (t *Tracker) unfilteredLocked() []uint16 {
+func (t *Tracker) unfilteredLocked() sessions.Endpoints {
 	if t.learningSince.IsZero() {
 		return nil
 	}
-	return t.opts.Sessions.PublicPorts(t.portsLocked())
+	return t.opts.Sessions.PublicListeners(Listeners(t.settings)).OnPorts(t.opts.Config.CandidatePorts())
 }
 
 // Rules returns a never-block rule for each proxy.
@@ -241,29 +328,63 @@ func TrustedRules(settings mtaconf.Proxies) (rules []block.Never) {
 
 func (t *Tracker) rulesLocked() []block.Never {
 	rules := TrustedRules(t.settings)
-	for _, a := range t.peers.list(true) {
-		rules = append(rules, block.Never{Prefix: netip.PrefixFrom(a, a.BitLen()), Rule: "proxy that has relayed mail"})
-	}
-	for _, a := range t.peers.list(false) {
-		// An operator can still block a host that has never relayed mail.
-		rules = append(rules, block.Never{Prefix: netip.PrefixFrom(a, a.BitLen()), Rule: "its health checks as a proxy", Sender: true})
+	for _, addr := range t.peers.list(func(p proxy) bool { return !p.Suspended }) {
+		rule := block.Never{Prefix: netip.PrefixFrom(addr, addr.BitLen()), Rule: ruleRelayed}
+		if !t.peers.proxies[addr].Relayed {
+			rule.Rule = ruleHealthChecks
+			rule.Sender = true // an operator can still block a host that has never relayed mail
+		}
+		rules = append(rules, rule)
 	}
 	return rules
 }
 
 // Status adds the proxies and their warnings to the status.
 func (t *Tracker) Status(to *control.Status, warnings map[string]string) {
+	t.statusAt(time.Now(), to, warnings)
+}
+
+func (t *Tracker) statusAt(now time.Time, to *control.Status, warnings map[string]string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	to.Proxies = t.rulesLocked()
 	to.Notes = append(to.Notes, t.settings.Notes...)
-	if ports := t.unfilteredLocked(); len(ports) > 0 {
-		to.Notes = append(to.Notes, fmt.Sprintf("nothing is dropped on port %s until a proxy has relayed mail, "+
-			"because the mail server requires the PROXY protocol there", hint.List(ports)))
+
+	if names := t.settings.Unresolved; len(names) > 0 {
+		warnings["proxy listeners"] = fmt.Sprintf("cannot find the IP addresses of %s, where the mail server requires the PROXY protocol, "+
+			"so its proxies can be blocked; give the addresses in the mail server's settings, and add %s to the config",
+			hint.List(names), allowLine(nil))
 	}
-	if time.Since(t.peers.excessTime) < excessWarningTime {
-		warnings["proxies"] = fmt.Sprintf("more than %d hosts use the PROXY protocol on port %s, so %s is not exempt from blocks; "+
+	if now.Sub(t.peers.excessTime) < excessWarningTime {
+		warnings["proxies"] = fmt.Sprintf("more than %d hosts use the PROXY protocol on %s, so %s is not exempt from blocks; "+
 			"any host that reaches the port can forge client addresses: restrict it with a firewall, and add your proxies to `allow` in the config",
-			maxProxies, hint.List(t.portsLocked()), t.peers.excess)
+			maxProxies, Listeners(t.settings), t.peers.excess)
 	}
+
+	suspended := t.peers.list(proxy.needsOperator)
+	if len(suspended) > 0 {
+		warnings["proxy suspended"] = fmt.Sprintf("%s used the PROXY protocol on %s, but lost the exemption of a proxy for offences under its own address; "+
+			"if it is your proxy, add %s to the config; otherwise run `mxshieldctl block %[1]s`, and restrict the port with a firewall",
+			suspended[0], Listeners(t.settings), allowLine(suspended[:1]))
+	}
+
+	unfiltered := t.unfilteredLocked()
+	if len(unfiltered) == 0 {
+		return
+	}
+	text := fmt.Sprintf("nothing is dropped on %s, where the mail server requires the PROXY protocol, until its proxies are known", unfiltered)
+	switch {
+	case t.peers.knowsProxies(), now.Sub(t.learningSince) < minLearningTime:
+		to.Notes = append(to.Notes, text)
+	case len(suspended) > 0:
+		warnings["proxy unknown"] = text // the other warning has the remedy
+	default:
+		checking := t.peers.list(func(p proxy) bool { return !p.Relayed })
+		warnings["proxy unknown"] = text + "; send a message through a proxy, or add your proxies to the config, as in " + allowLine(checking)
+	}
+}
+
+// allowLine returns the config line that allowlists addrs, or an example if there are none.
+func allowLine(addrs []netip.Addr) string {
+	return fmt.Sprintf("`allow: [%s]`", cmp.Or(hint.List(addrs), "ADDRESS"))
 }

@@ -3,13 +3,18 @@ package proxies
 import (
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
@@ -22,49 +27,125 @@ const (
 	peer   = "192.0.2.7"
 	client = "203.0.113.9"
 
-	relayed = peer + " proxy that has relayed mail"
-	checks  = peer + " its health checks as a proxy"
+	proxyListener  = "198.51.100.99:25"
+	directListener = "198.51.100.21:25"
+
+	allowPeer = "`allow: [" + peer + "]`"
+	relayed   = peer + " proxy that has relayed mail"
+	checks    = peer + " its health checks as a proxy"
 )
 
-// A fixture is a Tracker whose mail server requires the PROXY protocol on port 25.
+// A fixture is a Tracker whose mail server requires the PROXY protocol on proxyListener, and not on directListener.
 type fixture struct {
 	*Tracker
-	now time.Time
+	t     *testing.T
+	now   time.Time
+	allow []block.Never
 }
 
-func newFixture(state *store.Writer) *fixture {
+func newFixture(t *testing.T, state *store.Writer) *fixture {
 	log := slog.New(slog.DiscardHandler)
-	f := &fixture{now: time.Now(), Tracker: New(Options{
-		State: state, Warnings: health.NewWarnings(log), Log: log, OnChange: func() {},
+	f := &fixture{t: t, now: time.Now()}
+	f.Tracker = New(Options{
+		Config:     config.Default(),
+		Table:      block.New(block.Options{Origin: "mx1"}),
+		History:    history.New(score.DefaultConfig()),
+		State:      state,
+		Warnings:   health.NewWarnings(log),
+		Log:        log,
 		TrustedNow: func(now time.Time) time.Time { return now },
-	})}
-	f.update(f.now, func() { f.settings.Listeners = []mtaconf.ProxyListener{{Port: 25}} })
+		OnChange:   func() {},
+	})
+	f.listenOn(proxyListener)
 	return f
+}
+
+func (f *fixture) listenOn(listener string) {
+	l := netip.MustParseAddrPort(listener)
+	f.update(f.now, func() { f.settings.Listeners = []mtaconf.ProxyListener{{Addr: l.Addr(), Port: l.Port()}} })
+}
+
+// installRules does what the agent does some time after OnChange.
+func (f *fixture) installRules() {
+	if err := f.opts.Table.SetNever(slices.Concat(f.allow, f.Rules()), f.now); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+func (f *fixture) allowlist(addr string) {
+	f.allow = append(f.allow, block.Never{Prefix: netip.MustParsePrefix(addr + "/32"), Rule: "allowlist entry", Config: true})
+	f.installRules()
+}
+
+func (f *fixture) block(prefix string, cause block.Cause) error {
+	e := block.Entry{Prefix: netip.MustParsePrefix(prefix), Kind: block.Block, Cause: cause, Scope: block.ScopeAll, Until: f.now.Add(time.Hour)}
+	_, err := f.opts.Table.Apply(e, f.now)
+	return err
+}
+
+func (f *fixture) mustBlock(prefix string, cause block.Cause) {
+	f.t.Helper()
+	if err := f.block(prefix, cause); err != nil {
+		f.t.Fatalf("block %s: %v", prefix, err)
+	}
+}
+
+func (f *fixture) warnings() map[string]string {
+	warnings := map[string]string{}
+	f.statusAt(f.now, new(control.Status), warnings)
+	return warnings
+}
+
+// expect checks the unfiltered listeners, and that the warnings contain the text. An empty text stands for no warning.
+func (f *fixture) expect(when, unfiltered, warning string) {
+	f.t.Helper()
+	if got := f.Unfiltered().String(); got != unfiltered {
+		f.t.Errorf("%s: the unfiltered listeners are %q, want %q", when, got, unfiltered)
+	}
+	got := strings.Join(slices.Collect(maps.Values(f.warnings())), "\n")
+	if !strings.Contains(got, warning) || warning == "" && got != "" {
+		f.t.Errorf("%s: the warnings are %q, want %q", when, got, warning)
+	}
 }
 
 func (f *fixture) wait(d time.Duration) {
 	f.now = f.now.Add(d)
 	f.observeEnds(nil, f.now)
+	f.installRules()
 }
 
 func (f *fixture) log(kind maillog.Kind, source string) {
-	f.ObserveEvent(&maillog.Event{Kind: kind, Source: netip.MustParseAddr(source)}, f.now)
+	e := &maillog.Event{Kind: kind, Source: netip.MustParseAddr(source), Count: 1, User: 1}
+	f.ObserveEvent(e, f.now)
+	f.opts.History.Senders.Observe(e, f.now)
+}
+
+func (f *fixture) guessRecipients(source string, n int) {
+	for range n {
+		f.log(maillog.UnknownRecipient, source)
+	}
 }
 
 // end ends a connection in which the server replied the given number of times.
-func (f *fixture) end(peer string, port uint16, replies int) {
-	local := netip.AddrPortFrom(netip.MustParseAddr("198.51.100.25"), port)
-	f.observeEnds([]sessions.Ended{{Local: local, Peer: netip.MustParseAddr(peer), PeerSentData: true, SentSegments: replies}}, f.now)
+func (f *fixture) end(peer, listener string, replies int) {
+	c := sessions.Ended{Local: netip.MustParseAddrPort(listener), Peer: netip.MustParseAddr(peer), PeerSentData: true, SentSegments: replies}
+	f.observeEnds([]sessions.Ended{c}, f.now)
+}
+
+func (f *fixture) connectDirectly(peer string, times int) {
+	for range times {
+		f.end(peer, directListener, 2)
+	}
 }
 
 func (f *fixture) relay(peer string) {
 	f.log(maillog.Delivered, client)
-	f.end(peer, 25, 6)
+	f.end(peer, proxyListener, 6)
 }
 
 func (f *fixture) healthCheck(peer string) {
 	f.log(maillog.Pregreet, peer)
-	f.end(peer, 25, 2)
+	f.end(peer, proxyListener, 2)
 }
 
 func (f *fixture) rules() (list []string) {
@@ -81,12 +162,16 @@ func TestWhichPeersAreExempt(t *testing.T) {
 		want string
 	}{
 		{"relays a message", func(f *fixture) { f.relay(peer) }, relayed},
-		{"the log lags", func(f *fixture) { f.end(peer, 25, 6); f.wait(5 * time.Second); f.log(maillog.Delivered, client) }, relayed},
-		{"relays a login", func(f *fixture) { f.log(maillog.AuthSuccess, client); f.end(peer, 25, 6) }, relayed},
+		{"the log lags", func(f *fixture) {
+			f.end(peer, proxyListener, 6)
+			f.wait(5 * time.Second)
+			f.log(maillog.Delivered, client)
+		}, relayed},
+		{"relays a login", func(f *fixture) { f.log(maillog.AuthSuccess, client); f.end(peer, proxyListener, 6) }, relayed},
 		{"runs a health check", func(f *fixture) { f.healthCheck(peer) }, checks},
 		{"runs a health check while another host relays", func(f *fixture) { f.log(maillog.Delivered, client); f.healthCheck(peer) }, checks},
 		{"takes over as the standby", func(f *fixture) { f.healthCheck(peer); f.relay(peer) }, relayed},
-		{"mistypes a recipient later", func(f *fixture) { f.relay(peer); f.log(maillog.UnknownRecipient, peer); f.end(peer, 25, 6) }, relayed},
+		{"mistypes a recipient later", func(f *fixture) { f.relay(peer); f.log(maillog.UnknownRecipient, peer); f.end(peer, proxyListener, 6) }, relayed},
 		{"checks for weeks after its last message", func(f *fixture) {
 			f.relay(peer)
 			for range 30 {
@@ -95,21 +180,48 @@ func TestWhichPeersAreExempt(t *testing.T) {
 			}
 		}, relayed},
 		{"is retired", func(f *fixture) { f.relay(peer); f.wait(retention + time.Hour) }, ""},
-		{"delivers to another port", func(f *fixture) { f.log(maillog.Delivered, peer); f.end(peer, 587, 6) }, ""},
-		{"sends no header while mail arrives", func(f *fixture) { f.log(maillog.Delivered, client); f.end(peer, 25, 1) }, ""},
-		{"attacks under a forged address", func(f *fixture) { f.log(maillog.UnknownRecipient, client); f.end(peer, 25, 20) }, ""},
+		{"delivers to another port", func(f *fixture) { f.log(maillog.Delivered, peer); f.end(peer, "198.51.100.99:587", 6) }, ""},
+		{"sends no header while mail arrives", func(f *fixture) { f.log(maillog.Delivered, client); f.end(peer, proxyListener, 1) }, ""},
+		{"attacks under a forged address", func(f *fixture) { f.log(maillog.UnknownRecipient, client); f.end(peer, proxyListener, 20) }, ""},
 		{"attacks under its own address while mail arrives", func(f *fixture) {
-			f.healthCheck(peer)
 			f.log(maillog.UnknownRecipient, peer)
 			f.relay(peer)
 		}, ""},
+		{"delivers to another address", func(f *fixture) { f.log(maillog.Delivered, client); f.end(peer, directListener, 6) }, ""},
+		{"delivers only its own message", func(f *fixture) { f.log(maillog.Delivered, peer); f.end(peer, proxyListener, 6) }, checks},
+		{"scans both listeners", func(f *fixture) {
+			f.end(peer, proxyListener, 1)
+			f.connectDirectly(peer, 1)
+			f.log(maillog.Connect, peer)
+		}, ""},
+		{"uses both listeners while mail arrives", func(f *fixture) { f.connectDirectly(peer, 1); f.relay(peer) }, ""},
+		{"uses the direct listener after a health check", func(f *fixture) { f.healthCheck(peer); f.connectDirectly(peer, maxMisuse) }, ""},
+		{"uses the direct listener after a message", func(f *fixture) { f.relay(peer); f.connectDirectly(peer, maxMisuse) }, relayed},
+		{"attacks after a health check", func(f *fixture) { f.healthCheck(peer); f.wait(time.Minute); f.guessRecipients(peer, maxMisuse) }, ""},
+		{"attacks after a message", func(f *fixture) { f.relay(peer); f.guessRecipients(peer, maxMisuse) }, ""},
+		{"mistypes a recipient every ten minutes", func(f *fixture) {
+			f.relay(peer)
+			for range 10 * maxMisuse {
+				f.wait(10 * time.Minute)
+				f.guessRecipients(peer, 1)
+			}
+		}, relayed},
+		{"also forwards users and attackers without the header", func(f *fixture) {
+			f.log(maillog.AuthSuccess, peer)
+			f.relay(peer)
+			f.guessRecipients(peer, 10*maxMisuse)
+		}, relayed},
+		{"is blocked manually", func(f *fixture) { f.mustBlock(peer+"/32", block.Manual); f.relay(peer) }, ""},
+		{"is blocked for brute force", func(f *fixture) { f.mustBlock(peer+"/32", block.AuthBrute); f.healthCheck(peer) }, ""},
+		{"is blocked for its health checks", func(f *fixture) { f.mustBlock(peer+"/32", block.ProtocolAbuse); f.healthCheck(peer) }, checks},
+		{"is in a blocked network", func(f *fixture) { f.mustBlock("192.0.2.0/24", block.Manual); f.relay(peer) }, relayed},
 		{"the server no longer requires the header", func(f *fixture) {
 			f.relay(peer)
 			f.update(f.now, func() { f.settings = mtaconf.Proxies{} })
 		}, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			f := newFixture(storetest.Open(t, t.TempDir()))
+			f := newFixture(t, storetest.Open(t, t.TempDir()))
 			tt.do(f)
 			f.wait(time.Second)
 			if got := strings.Join(f.rules(), ", "); got != tt.want {
@@ -119,33 +231,112 @@ func TestWhichPeersAreExempt(t *testing.T) {
 	}
 }
 
-func TestPortIsUnfilteredUntilAProxyHasRelayedMail(t *testing.T) {
-	f := newFixture(storetest.Open(t, t.TempDir()))
-	expect := func(when string, want ...uint16) {
-		t.Helper()
-		if got := f.UnfilteredPorts(); !slices.Equal(got, want) {
-			t.Errorf("%s: the unfiltered ports are %v, want %v", when, got, want)
-		}
-	}
+func TestListenerIsUnfilteredUntilAProxyHasRelayedMail(t *testing.T) {
+	f := newFixture(t, storetest.Open(t, t.TempDir()))
 	f.relay(peer)
 	f.wait(minLearningTime - time.Second)
-	expect("while a standby proxy may be unknown", 25)
+	f.expect("while a standby proxy may be unknown", proxyListener, "")
 	f.wait(time.Second)
-	expect("after the learning time")
+	f.expect("after the learning time", "", "")
+
 	f.wait(retention + time.Hour)
-	expect("after the proxy was retired", 25)
+	f.expect("after the proxy was retired", proxyListener, "")
+	f.wait(minLearningTime)
+	f.expect("without a proxy", proxyListener, "`allow: [ADDRESS]`")
 	f.healthCheck(peer)
+	f.expect("after a health check", proxyListener, allowPeer)
+
+	f.wait(time.Minute)
+	f.allowlist(peer)
+	f.wait(time.Second)
+	f.expect("with the allow line", "", "")
+}
+
+func TestConnectionOfAnAllowlistedHostEndsTheLearning(t *testing.T) {
+	dir := t.TempDir()
+	state := storetest.Open(t, dir)
+	f := newFixture(t, state)
+	f.allow = []block.Never{{Prefix: netip.MustParsePrefix("198.51.100.21/32"), Rule: "own address", Own: true}}
+	f.allowlist(peer)
+	f.end("198.51.100.21", proxyListener, 1)
+	f.wait(minLearningTime)
+	f.expect("after a connection from this host", proxyListener, "allow")
+
+	f.end(peer, proxyListener, 1)
+	f.expect("after a connection from the allowlisted host", "", "")
+	restart(t, state, dir).expect("after a restart", "", "")
+}
+
+func TestListenerOnAnUnprotectedPortRaisesNoWarning(t *testing.T) {
+	f := newFixture(t, storetest.Open(t, t.TempDir()))
+	f.listenOn("198.51.100.99:10025")
 	f.wait(time.Hour)
-	expect("after a health check", 25)
+	f.expect("on port 10025", "", "")
+}
+
+func TestUnresolvedListenerRaisesAWarningAndKeepsTheProxies(t *testing.T) {
+	f := newFixture(t, storetest.Open(t, t.TempDir()))
+	f.relay(peer)
+	f.update(f.now, func() { f.settings = mtaconf.Proxies{Unresolved: []string{"mx.example.org:25"}} })
+	f.wait(time.Hour)
+
+	f.expect("without the addresses", "", "mx.example.org:25")
+	if got := f.rules(); !slices.Equal(got, []string{relayed}) {
+		t.Errorf("the rules are %q, want %q", got, relayed)
+	}
+}
+
+func TestAttackerLosesTheExemptionBeforeTheNextLineIsScored(t *testing.T) {
+	for name, qualify := range map[string]func(*fixture, string){"health check": (*fixture).healthCheck, "message": (*fixture).relay} {
+		f := newFixture(t, storetest.Open(t, t.TempDir()))
+		qualify(f, peer)
+		f.installRules()
+
+		f.guessRecipients(peer, maxMisuse-1)
+		if f.block(peer+"/32", block.Dictionary) == nil {
+			t.Errorf("after a %s and a few offences, the block succeeded, want an exemption", name)
+		}
+		f.guessRecipients(peer, 1)
+		if err := f.block(peer+"/32", block.Dictionary); err != nil {
+			t.Errorf("after a %s and an attack: %v, want a block", name, err)
+		}
+	}
+}
+
+func TestSuspendedProxyReachesItsListenerUntilTheOperatorDecides(t *testing.T) {
+	for name, decide := range map[string]func(*fixture){
+		"allow": func(f *fixture) { f.allowlist(peer) },
+		"block": func(f *fixture) { f.mustBlock(peer+"/32", block.Manual) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			state := storetest.Open(t, dir)
+			f := newFixture(t, state)
+			f.relay("192.0.2.8")
+			f.relay(peer)
+			f.wait(time.Hour)
+			f.expect("with two proxies", "", "")
+
+			f.guessRecipients(peer, maxMisuse)
+			f.expect("after the offences", proxyListener, allowPeer)
+			f.wait(2 * misuseWindow)
+			f.relay(peer)
+			f = restart(t, state, dir)
+			f.wait(minLearningTime)
+			f.expect("after more mail and a restart", proxyListener, allowPeer)
+
+			decide(f)
+			f.wait(time.Second)
+			f.expect("after the decision", "", "")
+		})
+	}
 }
 
 func TestFurtherPeersCauseAWarningAndDisplaceNoProxy(t *testing.T) {
-	f := newFixture(storetest.Open(t, t.TempDir()))
+	f := newFixture(t, storetest.Open(t, t.TempDir()))
 	f.relay(peer)
 	for i := range 200 {
-		warnings := map[string]string{}
-		f.Status(new(control.Status), warnings)
-		if got, want := warnings["proxies"] != "", i >= maxProxies; got != want {
+		if got, want := f.warnings()["proxies"] != "", i >= maxProxies; got != want {
 			t.Fatalf("with %d further peers: warning = %v, want %v", i, got, want)
 		}
 		f.relay(fmt.Sprint("198.18.0.", i))
@@ -156,16 +347,23 @@ func TestFurtherPeersCauseAWarningAndDisplaceNoProxy(t *testing.T) {
 	}
 }
 
-func TestProxiesSurviveARestart(t *testing.T) {
-	dir := t.TempDir()
-	state := storetest.Open(t, dir)
-	newFixture(state).relay(peer)
+func restart(t *testing.T, state *store.Writer, dir string) *fixture {
+	t.Helper()
 	if err := state.Commit(); err != nil {
 		t.Fatal(err)
 	}
 	state.Close()
-	f := newFixture(storetest.Open(t, dir))
-	if got := f.rules(); !slices.Equal(got, []string{relayed}) || len(f.UnfilteredPorts()) > 0 {
-		t.Errorf("after a restart, the rules are %q and the unfiltered ports %v, want %q and none", got, f.UnfilteredPorts(), relayed)
+	return newFixture(t, storetest.Open(t, dir))
+}
+
+func TestProxiesSurviveARestart(t *testing.T) {
+	dir := t.TempDir()
+	state := storetest.Open(t, dir)
+	newFixture(t, state).relay(peer)
+
+	f := restart(t, state, dir)
+	f.expect("after a restart", "", "")
+	if got := f.rules(); !slices.Equal(got, []string{relayed}) {
+		t.Errorf("after a restart, the rules are %q, want %q", got, relayed)
 	}
 }

@@ -136,8 +136,11 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 		notes = append(notes, "cannot read which proxies the mail server trusts: "+err.Error())
 	}
 	never, notes = append(never, proxies.TrustedRules(settings)...), append(notes, settings.Notes...)
-	for _, l := range settings.Listeners {
-		notes = append(notes, fmt.Sprintf("port %d requires the PROXY protocol, so the agent exempts the proxies that use it", l.Port))
+	if listeners := proxies.Listeners(settings); len(listeners) > 0 {
+		notes = append(notes, fmt.Sprintf("the PROXY protocol is required on %s, so the agent exempts the proxies that connect there", listeners))
+	}
+	for _, name := range settings.Unresolved {
+		notes = append(notes, "cannot find the IP addresses of "+name+", where the PROXY protocol is required, so its proxies can be blocked")
 	}
 	c.printLine("never block", "%s:", hint.Count(len(never), "entry", "entries"))
 	for _, n := range never {
