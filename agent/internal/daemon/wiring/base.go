@@ -98,7 +98,7 @@ func NewBase(o Options) (*Base, error) {
 	b.OwnMXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Containers.MTA, o.Resolver, b.State, b.RulesChanged.Notify, o.Log)
 	b.Proxies = proxies.New(proxies.Options{
 		MTA: o.Containers.MTA, Sessions: o.Containers.Sessions(), State: b.State, Warnings: o.Warnings, Log: o.Log,
-		TrustedNow: b.Table.TrustedNow, OnChange: b.RulesChanged.Notify,
+		Config: o.Config, Table: b.Table, History: b.History, TrustedNow: b.Table.TrustedNow, OnChange: b.RulesChanged.Notify,
 	})
 	b.MTARejects = b.newMTARejects()
 	b.DNSLists = pipeline.NewDNSLists(pipeline.DNSListsOptions{

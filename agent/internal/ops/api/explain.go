@@ -116,6 +116,7 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 			w.Words = fmt.Sprintf("%s contains %s (see `mxshieldctl list %s`). As a whole, %s", p, hint.Count(n, "block", "blocks"), p, w.Words)
 		}
 	}
+	w.Warnings = append(w.Warnings, h.opts.Ports.UnfilteredWarnings(w.Ports)...)
 	if w.Decision.Unenforced != "" {
 		w.Warnings = append(w.Warnings, "this is not yet enforced by the eBPF filter: "+w.Decision.Unenforced)
 	}
