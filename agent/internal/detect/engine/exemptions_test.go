@@ -111,6 +111,22 @@ func TestAddressUnblockedInBlockedSourceCanBeBlockedAgain(t *testing.T) {
 	}
 }
 
+// Accepted mail makes a node ask its peers about the source again, which must not blame the address that delivered it.
+func TestPeerScoreDoesNotBlockAddressThatOnlyDeliveredMail(t *testing.T) {
+	const sender, attacker = "2001:db8:2::25", "2001:db8:2::bad"
+	x := newFixture(t)
+	for range 30 {
+		x.log(maillog.UnknownRecipient, attacker)
+	}
+	_, err := x.opts.Table.Apply(block.Entry{Prefix: singleAddress(addr(sender)), Kind: block.Clear}, x.now)
+	x.must(err)
+	x.wait(time.Minute)
+
+	x.log(maillog.Delivered, sender)
+	x.step(PeerScore{Client: addr(sender), Points: 10})
+	x.wantBlocked(sender, false)
+}
+
 func TestFeedThatExemptsClientDoesNotPreventTrials(t *testing.T) {
 	x := newTrialFixture(t, maillog.Delivered, maillog.UnknownRecipient)
 	feed := block.FeedList{Name: "feed"}

@@ -50,15 +50,16 @@ func (s *Scorer) isBlocked(k sourceKey, a netip.Addr, scope block.Scope, now tim
 	return s.cfg.Blocked != nil && s.cfg.Blocked(p, scope, now)
 }
 
-// offenderIn returns the address that a verdict on source k is about. That is a, unless a only stands for the prefix.
-// It returns false if the address is unknown.
+// offenderIn returns the address that a verdict on source k is about: that of its latest offence, because its address a
+// may only have delivered mail. It returns false if neither is known, as when a stands for the prefix.
 func (s *Scorer) offenderIn(k sourceKey, a netip.Addr, hist *offenceHistory) (netip.Addr, bool) {
-	if !s.keys.isMultiAddress(k) || a != s.keys.prefix(k).Addr() {
+	if !s.keys.isMultiAddress(k) {
 		return a, true
 	}
 	if hist == nil || !hist.hasAddress {
-		return a, false
+		return a, a != s.keys.prefix(k).Addr()
 	}
+
 	address := a.As16()
 	binary.BigEndian.PutUint64(address[8:], hist.lastAddress)
 	return netip.AddrFrom16(address), true
