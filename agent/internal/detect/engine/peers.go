@@ -80,7 +80,10 @@ func (in PeerScore) apply(e *Engine) {
 	if in.JustAsked {
 		e.peers.record(in.Client, e.at.Now)
 	}
-	if v, ok := e.opts.History.SetPeerScore(in.Client, in.Points, in.Accepted, e.at.Now); ok {
+
+	v, ok := e.opts.History.SetPeerScore(in.Client, in.Points, in.Accepted, e.at.Now)
+	addsNothing := in.JustAsked && in.Points == 0 // to the decision on the event that led to the question
+	if ok && !addsNothing {
 		e.decideScored(&v, v.Offender)
 	}
 }
