@@ -434,7 +434,7 @@ func TestReleaseIsReproducible(t *testing.T) {
 	for i, name := range []string{"one", "another"} {
 		dir := filepath.Join(t.TempDir(), name)
 		const script = `git clone -q ../.. "$1"
-			make -s -C "$1" release >/dev/null
+			make -s -C "$1" release >"$1.log" 2>&1 || { cat "$1.log"; exit 1; }
 			cd "$1/bin/packages" && sha256sum -c --quiet SHA256SUMS && cat SHA256SUMS`
 		out, err := exec.Command("sh", "-ec", script, "sh", dir).CombinedOutput()
 		if err != nil {
