@@ -468,6 +468,10 @@ func (w *logModel) checkNoDuplicates() error {
 // doFileAction performs a file operation such as logrotate, a cron job or an operator would.
 func (w *logModel) doFileAction(a action) error {
 	cur := w.current()
+	if cur != nil && w.wasMovedBack && (a.kind == "rotate" || a.kind == "copytruncate") {
+		w.allowLossAfterMoveBack(cur)
+	}
+
 	switch a.kind {
 	case "rotate":
 		if cur == nil {
@@ -594,6 +598,16 @@ func (w *logModel) doFileAction(a action) error {
 		return fmt.Errorf("%w: %q", errModel, a.kind)
 	}
 	return nil
+}
+
+// allowLossAfterMoveBack models an exception documented at File. The names of files no longer show their order.
+func (w *logModel) allowLossAfterMoveBack(rotated *modelFile) {
+	seen := w.deliveryCounts()
+	for _, l := range rotated.lines {
+		if seen[l.text] == 0 {
+			l.allowLoss("rotated after an older file was moved back")
+		}
+	}
 }
 
 // recordMoveBack records that f is at the log's path again. Lines in other files that the reader has not opened may
