@@ -79,6 +79,12 @@ func (c *cluster) testKillTwoNodes(i, j int) {
 func TestClusterKeyRotationLosesNoBlocks(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	c := newCluster(t, 5, 0, 0, "")
+	for _, r := range c.nodes { // there is no root helper to write the files
+		if err := os.Chown(filepath.Join(r.dir, "cluster.key"), agentUID, agentUID); err != nil {
+			t.Fatal(err)
+		}
+	}
+
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	// Each node makes blocks continuously during the rotation.

@@ -73,7 +73,12 @@ func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
 				n, there := have["mxshield_warnings"]
 				// The warning about DNS is expected, because this lab has no DNS server.
 				wrong := slices.ContainsFunc(s.Warnings, func(w string) bool { return !strings.HasPrefix(w, "no DNS resolver is responding") })
-				if !ok || err != nil || wrong || int(n) != len(s.Warnings) || !there {
+				isCounted := int(n) == len(s.Warnings)
+				if !isCounted { // that warning may have appeared between the two requests
+					later, _ := m.status()
+					isCounted = int(n) == len(later.Warnings)
+				}
+				if !ok || err != nil || wrong || !isCounted || !there {
 					t.Fatalf("warnings: %q, mxshield_warnings %v (%v), %v", s.Warnings, n, there, err)
 				}
 			}
