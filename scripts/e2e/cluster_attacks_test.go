@@ -377,6 +377,7 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	}
 	entriesBefore := len(c.awaitConvergence(all...))
 
+	start := time.Now()
 	malicious := c.startMaliciousNode(total, hosts)
 	c.awaitMaliciousPeer(all...)
 	malicious.sendLine("flood")
@@ -404,8 +405,10 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	// blocks.
 	idle := all[2]
 	c.awaitDropping([]*rig{idle}, true, bogusAddr(0))
-	if n := blocks(idle) - before[idle]; n < min(total, 50_000)/2 || n > 100_000 {
-		t.Errorf("%s enforces %d of the malicious node's %d blocks", idle.host.Name(), n, total)
+	enforced := blocks(idle) - before[idle]
+	limit := int(100_000 * (1 + time.Since(start).Minutes())) // the initial burst, and the rate since
+	if enforced < min(total, 50_000)/2 || enforced > limit {
+		t.Errorf("%s enforces %d of the malicious node's %d blocks, want at most %d", idle.host.Name(), enforced, total, limit)
 	}
 	t.Logf("%d bogus blocks: %d enforced where no mail goes, none where it does; %d rounds of mail went through meanwhile", total, blocks(idle)-before[idle], rounds)
 	// Blocks from the other nodes still replicate.
