@@ -406,7 +406,8 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	idle := all[2]
 	c.awaitDropping([]*rig{idle}, true, bogusAddr(0))
 	enforced := blocks(idle) - before[idle]
-	limit := int(100_000 * (1 + time.Since(start).Minutes())) // the initial burst, and the rate since
+	elapsed := time.Since(start) + time.Second      // the table rounds the time up
+	limit := int(100_000 * (1 + elapsed.Minutes())) // the initial burst, and the rate since
 	if enforced < min(total, 50_000)/2 || enforced > limit {
 		t.Errorf("%s enforces %d of the malicious node's %d blocks, want at most %d", idle.host.Name(), enforced, total, limit)
 	}

@@ -134,9 +134,11 @@ func TestProxyListenerLeavesTheDirectListenerFiltered(t *testing.T) {
 		if !r.connectTimesOut(from, direct) {
 			t.Errorf("%s can connect to the direct listener, want its packets dropped", from)
 		}
-		if out, _ := r.ctl("why", from.String()); !strings.Contains(out, mxAddr.String()) {
-			t.Errorf("why %s does not name the unfiltered listener %s:\n%s", from, mxAddr, out)
-		}
+		// The filter is reloaded after the block, and why shows what it does.
+		r.eventually(fmt.Sprintf("why %s names the unfiltered listener %s", from, mxAddr), func() bool {
+			out, _ := r.ctl("why", from.String())
+			return strings.Contains(out, mxAddr.String())
+		})
 	}
 	sendMail := func(when string) {
 		t.Helper()
