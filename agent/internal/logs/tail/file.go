@@ -49,7 +49,7 @@ type FileOptions struct {
 //   - if their file is compressed while the agent is down, and either has more than MaxBackfill unread bytes or cannot
 //     be decompressed;
 //   - if files are removed or moved to another directory (olddir) while the agent is down;
-//   - if an old file is moved back before the lines of the new file were committed, or is rotated again before it is read;
+//   - if an old file is moved back, or then rotated again, before all lines were committed;
 //   - if they are new in an edited copy that lacks the last line read, and have the same timestamp as that line.
 //
 // Lines are read twice

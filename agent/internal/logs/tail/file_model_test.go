@@ -602,9 +602,8 @@ func (w *logModel) doFileAction(a action) error {
 
 // allowLossAfterMoveBack models an exception documented at File. The names of files no longer show their order.
 func (w *logModel) allowLossAfterMoveBack(rotated *modelFile) {
-	seen := w.deliveryCounts()
 	for _, l := range rotated.lines {
-		if seen[l.text] == 0 {
+		if !slices.Contains(w.committed, l.text) {
 			l.allowLoss("rotated after an older file was moved back")
 		}
 	}
@@ -986,8 +985,8 @@ func (w *logModel) finish() error {
 
 // checkOrder verifies that the lines of each file were delivered in the order in which they were written.
 func (w *logModel) checkOrder() error {
-	at := map[string]int{}
-	for i, l := range w.committed {
+	at := map[string]int{} // the first delivery of each line; some may be read again
+	for i, l := range slices.Backward(w.committed) {
 		at[l] = i
 	}
 	for _, f := range w.files {

@@ -891,25 +891,16 @@ func TestFileContinuesWhenCheckpointFileIsDeleted(t *testing.T) {
 	r.wantLines(numberedLines(50, 60)...)
 }
 
-// A file that is removed and recreated usually gets the same inode.
+// A file that is removed and recreated often gets the same inode. The test empties the file, which always has that result.
 func TestFileDetectsInodeReuse(t *testing.T) {
-	var r *inputRun
-	var path string
-	back := false
-	for try := 0; !back; try++ { // retry, because another process may take the inode
-		if try == 50 {
-			t.Skip("this file system does not reuse the inode")
-		}
-		path = filepath.Join(t.TempDir(), "mail.log")
-		appendTo(t, path, joinLines(numberedLines(0, 100)))
-		ino := inode(t, path)
-		r = startInput(t, newFastFile(path), nil)
-		r.wantLines(numberedLines(0, 100)...)
-		r.stop()
-		must(t, os.Remove(path))
-		appendTo(t, path, joinLines(numberedLines(500, 700))) // the new content extends beyond the old offset
-		back = inode(t, path) == ino
-	}
+	path := filepath.Join(t.TempDir(), "mail.log")
+	appendTo(t, path, joinLines(numberedLines(0, 100)))
+	r := startInput(t, newFastFile(path), nil)
+	r.wantLines(numberedLines(0, 100)...)
+	r.stop()
+
+	must(t, os.Truncate(path, 0))
+	appendTo(t, path, joinLines(numberedLines(500, 700))) // the new content extends beyond the old offset
 	r = startInput(t, newFastFile(path), r.checkpoint)
 	r.wantLines(numberedLines(500, 700)...)
 	r.stop()
