@@ -14,8 +14,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// MaxJoinTime is how long a new member may take to join during a connection flood. It normally takes 0.1 s.
-const MaxJoinTime = 10 * time.Second
+// JoinOnce makes c contact a peer, and does not retry. With retries, a node could get through a flood by chance.
+func JoinOnce(c *Cluster, peer netip.AddrPort) error { return c.rejoiner.join("peer", peer) }
 
 // FloodConnections keeps n unauthenticated connections open until the test ends, and reopens any that are closed. Each
 // sends a valid frame header, which earns it the longest timeout, and then trickles single bytes. FloodConnections
@@ -83,15 +83,12 @@ func TestConnectionFloodDoesNotLockOutMembers(t *testing.T) {
 	FloodConnections(t, 300, func(i int) (net.Conn, error) {
 		return dialFrom(netip.AddrFrom4([4]byte{127, 99, byte(i / 100), byte(1 + i%100)}), a.Addr())
 	})
-	start := time.Now()
-	c := startNodeJoining(t, "c", a)
-	waitFor(t, "a receives a message from the new member", func() bool { return c.Send("a", []byte("hello")) && a.receivedCount("c: hello") > 0 })
-	took := time.Since(start)
-	if took > MaxJoinTime {
-		t.Errorf("joining took %s", took)
+	c := startNode(t, "c", testKey(1), nil)
+	if err := JoinOnce(c.Cluster, a.Addr()); err != nil {
+		t.Fatalf("join during the flood: %v, want success at the first attempt", err)
 	}
+	waitFor(t, "a receives a message from the new member", func() bool { return c.Send("a", []byte("hello")) && a.receivedCount("c: hello") > 0 })
 	expectStreamsDelivered(t, b, a)
-	t.Logf("joined after %s; %d connections were evicted or denied", took, a.Counters().Busy)
 	if n := a.transport.nonMemberSlots.InUse(); n > maxNonMemberStreams {
 		t.Errorf("%d connections from unknown addresses are open", n)
 	}

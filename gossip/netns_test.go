@@ -80,6 +80,8 @@ func serveNode(options string) error {
 		switch f := strings.SplitN(in.Text(), " ", 3); {
 		case f[0] == "leave":
 			a.OK = c.Leave(10*time.Second) == nil
+		case f[0] == "join" && len(f) == 2:
+			a.OK = gossip.JoinOnce(c, netip.MustParseAddrPort(f[1])) == nil
 		case f[0] == "send" && len(f) == 3:
 			a.OK = c.Send(f[1], []byte(f[2]))
 		case f[0] == "stream" && len(f) == 3:
@@ -377,6 +379,7 @@ func TestConnectionFloodFromOnePrefixDoesNotBlockJoin(t *testing.T) {
 	at := netip.MustParseAddrPort("[2001:db8:1::25]:7946")
 	a := startNodeProcess(t, host, nodeOptions{Name: "a", Bind: at.String(), KeyFile: key})
 	a.command("status") // wait until the node is listening
+	members := 0
 	for what, addr := range map[string]func(i int) string{
 		"a /64":  func(i int) string { return fmt.Sprintf("2001:db8:bad::%x", 1+i) },
 		"a /48":  func(i int) string { return fmt.Sprintf("2001:db8:bad:%x::1", 1+i) },
@@ -386,18 +389,16 @@ func TestConnectionFloodFromOnePrefixDoesNotBlockJoin(t *testing.T) {
 			gossip.FloodConnections(t, 300, func(i int) (net.Conn, error) {
 				return host.Dial(context.Background(), netip.MustParseAddr(addr(i)), at)
 			})
-			startedAt := time.Now()
-			b := startNodeProcess(t, host, nodeOptions{Name: "b", Bind: "[2001:db8:2::25]:7946", KeyFile: key, Peers: []string{at.String()}})
-			waitFor(t, "b joins", func() bool {
-				return slices.Equal(b.command("status").Peers, []string{"a"}) && b.command("stream a from %s", what).OK
-			})
-			waitFor(t, "a receives b's message", func() bool { return a.command("status").Got["b: from "+what] > 0 })
-			if took := time.Since(startedAt); took > gossip.MaxJoinTime {
-				t.Errorf("joining took %s", took)
+
+			members++
+			name := fmt.Sprintf("b%d", members)
+			b := startNodeProcess(t, host, nodeOptions{Name: name, Bind: fmt.Sprintf("[2001:db8:2::%d]:7946", members), KeyFile: key})
+			if !b.command("join %s", at).OK {
+				t.Fatal("the join during the flood failed, want success at the first attempt")
 			}
-			b.command("leave")
-			b.kill()
-			waitFor(t, "b is no longer alive", func() bool { return a.memberState("b") != gossip.Alive })
+			waitFor(t, "a receives a message from the new member", func() bool {
+				return b.command("stream a hello").OK && a.command("status").Got[name+": hello"] > 0
+			})
 		})
 	}
 }
