@@ -122,7 +122,9 @@ func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time
 	p.eventCounts[e.MTA][e.Kind] += uint64(e.Count)
 	p.loginNames.Observe(e)
 	p.opts.Containers.ObserveEvent(e)
-	p.opts.Proxies.ObserveEvent(e, now)
+	if p.opts.Proxies.ObserveEvent(e, now) {
+		p.opts.RefreshExemptions()
+	}
 	p.opts.Floods.ObserveEvent(e, now)
 	if p.opts.Config.Weights[e.Kind] > 0 || e.Kind == maillog.NoRDNS { // no_rdns is scored without a weight
 		p.opts.History.AddSample(p.opts.Config.SourceOf(e.Source), line)

@@ -38,6 +38,8 @@ type Options struct {
 	Proxies    *proxies.Tracker
 	Cluster    *cluster.Cluster
 	Floods     flood.PortGroups
+
+	RefreshExemptions func() // applies the present rules of Proxies before it returns
 }
 
 // A Pipeline parses log lines and passes their events to the engine and to the components that watch the log. None of

@@ -39,9 +39,17 @@ func (c *Core) Resume(ctx context.Context) {
 // RefreshExemptions installs the never-block rules and the listeners that are not filtered. If postfix is true, it
 // reads mynetworks again.
 func (c *Core) RefreshExemptions(ctx context.Context, postfix bool) {
-	unfiltered := c.Proxies.Unfiltered() // read first, so that no listener is filtered before its proxies are exempt
+	c.exemptionsMu.Lock()
+	defer c.exemptionsMu.Unlock()
+
+	// A proxy must always be exempt or reach an unfiltered listener, so filtering ends first and resumes last.
+	unfiltered := c.Proxies.Unfiltered()
+	if len(unfiltered) > 0 {
+		c.Ports.SetUnfiltered(unfiltered)
+	}
 	c.AllowlistRules.Refresh(ctx, postfix)
 	c.Ports.SetUnfiltered(unfiltered)
+
 	for _, rule := range c.Proxies.Rules() {
 		c.Driver.Submit(engine.Proxy(rule.Prefix.Addr()))
 	}

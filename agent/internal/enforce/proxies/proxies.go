@@ -59,7 +59,7 @@ type Options struct {
 	Warnings   *health.Warnings
 	Log        *slog.Logger
 	TrustedNow func(now time.Time) time.Time
-	OnChange   func() // called when the result of Rules or Unfiltered has changed; must not block
+	OnChange   func() // called when Rules or Unfiltered has changed, except by ObserveEvent; must not block
 }
 
 // A Tracker finds the proxies. It is safe for concurrent use.
@@ -115,26 +115,23 @@ func (t *Tracker) ReadSettings(ctx context.Context) {
 	})
 }
 
-// ObserveEvent records an event from the log before it is scored. It does nothing if t is nil.
-func (t *Tracker) ObserveEvent(e *maillog.Event, now time.Time) {
+// ObserveEvent records an event from the log before it is scored, and reports whether it has ended the exemption of a
+// proxy. The caller must then apply Rules and Unfiltered at once, because the next lines may hold the rest of the attack.
+// ObserveEvent does nothing if t is nil.
+func (t *Tracker) ObserveEvent(e *maillog.Event, now time.Time) (endsExemption bool) {
 	if t == nil {
-		return
-	}
-	t.mu.Lock()
-	endsExemption := len(t.settings.Listeners) > 0 && t.peers.observeEvent(e, now)
-	if endsExemption {
-		t.updateLearningLocked(now)
-	}
-	t.mu.Unlock()
-	if !endsExemption {
-		return
+		return false
 	}
 
-	// The rule is removed at once, because the lines that have already been read may hold the rest of the attack.
-	rules := slices.DeleteFunc(t.opts.Table.Never(), func(n block.Never) bool { return isLearned(&n) && n.Prefix.Addr() == e.Source })
-	t.opts.Warnings.WarnUnenforced(t.opts.Table.SetNever(rules, now))
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.settings.Listeners) == 0 || !t.peers.observeEvent(e, now) {
+		return false
+	}
+
+	t.updateLearningLocked(now)
 	t.opts.Log.Info("proxy is no longer exempt from blocks", "address", e.Source)
-	t.opts.OnChange()
+	return true
 }
 
 func isLearned(n *block.Never) bool { return n.Rule == ruleRelayed || n.Rule == ruleHealthChecks }

@@ -116,7 +116,9 @@ func (f *fixture) wait(d time.Duration) {
 
 func (f *fixture) log(kind maillog.Kind, source string) {
 	e := &maillog.Event{Kind: kind, Source: netip.MustParseAddr(source), Count: 1, User: 1}
-	f.ObserveEvent(e, f.now)
+	if f.ObserveEvent(e, f.now) {
+		f.installRules()
+	}
 	f.opts.History.Senders.Observe(e, f.now)
 }
 
