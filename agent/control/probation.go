@@ -19,19 +19,15 @@ type Probation struct {
 
 // DescribeLift returns when and why a lift has ended a block, such as "at 12:05 after it passed a trial".
 func DescribeLift(lift *block.Entry, now time.Time) string {
-	// These lifts can have two reasons, and only the node that made one knows which.
-	mayBeDelisted := lift.Cause == block.DNSBL && lift.Scope == block.ScopeNone
-	mayBeProxy := lift.Cause == block.ProtocolAbuse
-
 	reason := "after it passed a trial"
 	switch {
 	case lift.SelfService():
 		reason = "through the self-service page"
-	case (mayBeDelisted || mayBeProxy) && lift.Reason != "":
+	case lift.Reason != "": // only the node that made a lift has its reason
 		reason = "(" + lift.Reason + ")"
-	case mayBeDelisted:
+	case lift.Cause == block.DNSBL && lift.Scope == block.ScopeNone:
 		reason = "after its DNSBL listing ended or it passed a trial"
-	case mayBeProxy:
+	case lift.Cause == block.ProtocolAbuse:
 		reason += " or was recognized as a proxy"
 	}
 	return "at " + FormatClock(lift.Since, now) + " " + reason

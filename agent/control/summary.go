@@ -19,7 +19,7 @@ type Summary struct {
 	Dropped   uint64    `json:"dropped"`   // packets dropped
 	Blocked   uint64    `json:"blocked"`   // clients that this node blocked automatically
 	Unblocked uint64    `json:"unblocked"` // automatic blocks that an operator removed on this node
-	Lifted    uint64    `json:"lifted"`    // blocks that this node lifted after a passed trial, or for a proxy
+	Lifted    uint64    `json:"lifted"`    // blocks that this node lifted by itself, such as after a passed trial
 	// Exempted counts the clients that reached the threshold but were exempt, each at most once an hour.
 	Exempted     uint64   `json:"exempted"`
 	SelfDelisted []string `json:"self_delisted"`       // clients that were unblocked through the self-service page
