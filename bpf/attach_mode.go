@@ -72,7 +72,10 @@ func predictNativeRejection(dev netlink.Link) string {
 	if cause == "" {
 		return ""
 	}
-	return "the driver would reject native XDP: " + cause + " (" + commands + ")"
+	if commands != "" {
+		cause += " (" + commands + ")"
+	}
+	return "the driver would reject native XDP: " + cause
 }
 
 // candidateModes returns the attach modes to try on a device, in order, and any reason to avoid native XDP on it. It
@@ -81,7 +84,7 @@ func candidateModes(dev netlink.Link, want Mode) (modes []Mode, why string, err 
 	if !hasEthernet(dev) {
 		why = "the interface has no Ethernet header"
 		if want == Native || want == Generic {
-			return nil, why, withHint(errNoEthernet, setAutoHint+" to use "+string(skbModes()[0]))
+			return nil, why, withAutoHint(errNoEthernet, "to use "+string(skbModes()[0]))
 		}
 	} else {
 		why = nativeDrawback(dev)

@@ -378,7 +378,7 @@ func TestDriverRejectionIsDiagnosed(t *testing.T) {
 	}{
 		{nicSettings{driver: "ena", mtu: 9001, channels: 8, maxChannels: 8}, unix.EINVAL, "MTU 9001", "`ip link set dev eth0 mtu 3498 && ethtool -L eth0 combined 4`"},
 		{nicSettings{driver: "ena", mtu: 1500, channels: 8, maxChannels: 8}, unix.EINVAL, "8 of 8 channels", "`ethtool -L eth0 combined 4`"},
-		{nicSettings{driver: "ena", mtu: 1500, channels: 1, maxChannels: 1}, unix.EINVAL, "instance type", autoModeHint},
+		{nicSettings{driver: "ena", mtu: 1500, channels: 1, maxChannels: 1}, unix.EINVAL, "instance type", ""},
 		{nicSettings{driver: "hv_netvsc", mtu: 1500, lro: true}, unix.EOPNOTSUPP, "LRO", "`ethtool -K eth0 lro off`"},
 		{nicSettings{driver: "hv_netvsc", mtu: 1500, lro: true}, unix.ENODEV, "", ""},
 		{nicSettings{driver: "gve", mtu: 8896, lro: true, rxQueues: 8, txQueues: 8, maxTXQueues: 8}, unix.EOPNOTSUPP, "LRO", "`ip link set dev eth0 mtu 2032 && ethtool -K eth0 lro off && ethtool -L eth0 rx 4 tx 4`"},
@@ -447,5 +447,17 @@ func TestRetryDumpRepeatsInterruptedDump(t *testing.T) {
 	}
 	if _, err := retryDump(func() (int, error) { return 0, netlink.ErrDumpInterrupted }); !errors.Is(err, netlink.ErrDumpInterrupted) {
 		t.Errorf("dump that is always interrupted: %v", err)
+	}
+}
+
+func TestFallbackNoteDoesNotRecommendAuto(t *testing.T) {
+	rejected := errors.New("rejected")
+	for want, err := range map[string]error{
+		"rejected":               withAutoHint(rejected, useAnotherMode),
+		"rejected (run ethtool)": withHint(rejected, "run ethtool"),
+	} {
+		if got := fallbackNote([]error{err}); got != want {
+			t.Errorf("fallbackNote = %q, want %q", got, want)
+		}
 	}
 }

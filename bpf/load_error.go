@@ -21,12 +21,19 @@ var (
 	errNoEthernet = errors.New("native and generic XDP require an interface with Ethernet headers")
 )
 
-const (
-	otherAgentHint = "the other agent uses a different pin directory; run `mxshieldctl off` for that agent, or stop it"
-	// setAutoHint starts every hint that recommends automatic mode selection; see fallbackNote.
-	setAutoHint  = "set `attach: auto` in the config"
-	autoModeHint = setAutoHint + " to use another attach mode"
-)
+const otherAgentHint = "the other agent uses a different pin directory; run `mxshieldctl off` for that agent, or stop it"
+
+// A modeError is an error that automatic mode selection avoids.
+type modeError struct{ error }
+
+func (e modeError) Unwrap() error { return e.error }
+
+// withAutoHint returns a modeError with a hint that recommends automatic mode selection. The hint continues with rest.
+func withAutoHint(err error, rest string) error {
+	return withHint(modeError{err}, "set `attach: auto` in the config "+rest)
+}
+
+const useAnotherMode = "to use another attach mode"
 
 // explainAttachError adds the likely cause and a hint to an error from attaching a program.
 func explainAttachError(dev netlink.Link, mode Mode, err error) error {
@@ -46,15 +53,19 @@ func explainAttachError(dev netlink.Link, mode Mode, err error) error {
 	}
 	d := readNICSettings(dev)
 	if cause, commands := d.diagnoseRejection(err); cause != "" {
-		return withHint(fmt.Errorf("%w: %s", err, cause), commands)
+		err = fmt.Errorf("%w: %s", err, cause)
+		if commands == "" {
+			return withAutoHint(err, useAnotherMode)
+		}
+		return withHint(err, commands)
 	}
 	if !isXDPUnsupported(err) {
 		return err
 	}
 	if dev.Type() == "vlan" {
-		return withHint(fmt.Errorf("VLAN interfaces do not support %w", err), autoModeHint+", or protect the parent interface, which receives the tagged packets")
+		return withAutoHint(fmt.Errorf("VLAN interfaces do not support %w", err), useAnotherMode+", or protect the parent interface, which receives the tagged packets")
 	}
-	return withHint(fmt.Errorf("the driver does not support %w", err), autoModeHint)
+	return withAutoHint(fmt.Errorf("the driver does not support %w", err), useAnotherMode)
 }
 
 var modeLabels = map[Mode]string{Native: "native XDP", Generic: "generic XDP", TCX: "tcx", Clsact: "clsact"}
@@ -75,8 +86,8 @@ func otherProgramError(dev netlink.Link, err error) error {
 	if isOwnProgram(progName) {
 		return withHint(fmt.Errorf("%w: %q (id %d): %w", errOtherAgent, progName, id, err), otherAgentHint)
 	}
-	return withHint(fmt.Errorf("%w: %q (id %d): %w", errOtherProgram, progName, id, err),
-		fmt.Sprintf(setAutoHint+" to run alongside the other program, or detach it with `ip link set dev %s xdp off`, or stop the software that attached it", dev.Attrs().Name))
+	return withAutoHint(fmt.Errorf("%w: %q (id %d): %w", errOtherProgram, progName, id, err),
+		fmt.Sprintf("to run alongside the other program, or detach it with `ip link set dev %s xdp off`, or stop the software that attached it", dev.Attrs().Name))
 }
 
 // nicSettings holds the settings that drivers check before they accept a native XDP program.
@@ -94,7 +105,7 @@ type nicSettings struct {
 	rxQueues, txQueues, maxTXQueues int
 }
 
-// diagnoseRejection returns the NIC setting that makes the driver reject native XDP, and the commands that fix it. It
+// diagnoseRejection returns the NIC setting that makes the driver reject native XDP, and any commands that fix it. It
 // returns an empty cause if it finds no such setting.
 func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 	var causes, cmds []string
@@ -155,7 +166,7 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 		}
 	}
 	if cmds == nil {
-		return strings.Join(causes, "; "), autoModeHint
+		return strings.Join(causes, "; "), ""
 	}
 	return strings.Join(causes, "; "), "run `" + strings.Join(cmds, " && ") + "`"
 }
@@ -226,8 +237,8 @@ func fallbackNote(errs []error) string {
 		return ""
 	}
 	text := errs[0].Error()
-	var h *HintError
-	if errors.As(errs[0], &h) && !strings.HasPrefix(h.Hint, setAutoHint) {
+	_, recommendsAuto := errors.AsType[modeError](errs[0])
+	if h, ok := errors.AsType[*HintError](errs[0]); ok && !recommendsAuto {
 		text += " (" + h.Hint + ")"
 	}
 	return text

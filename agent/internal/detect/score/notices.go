@@ -14,6 +14,8 @@ type Notice struct {
 	Key   string    `json:"key"` // stable identifier of the problem that the notice describes
 	Text  string    `json:"text"`
 	Since time.Time `json:"since"`
+
+	ExemptSource netip.Prefix `json:"-"` // set if the notice is about a source that is exempt
 }
 
 // maxQueuedNotices limits the operator warnings that can wait for the next call of DrainNotices.
@@ -95,5 +97,7 @@ func exemptionNotice(p netip.Prefix, since uint32, why string) Notice {
 		Key:   "share " + p.String(),
 		Since: timeFromUnix(since),
 		Text:  fmt.Sprintf("%s reached the block threshold but is exempt from automatic blocks: %s", source, why),
+
+		ExemptSource: p,
 	}
 }

@@ -15,8 +15,6 @@ import (
 	"github.com/mikelolasagasti/xz"
 	"github.com/pierrec/lz4/v4"
 	"github.com/ulikunitz/xz/lzma"
-
-	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // errTruncated replaces a decoder's io.ErrUnexpectedEOF, which callers of io.ReadFull would take for the end of the log.
@@ -100,9 +98,19 @@ func CheckExtension(name string) error {
 }
 
 func (c *compression) unsupportedError(name string) error {
-	remedy := fmt.Sprintf("%s %s | mxshield-agent replay -", c.command, name)
-	return hint.New(remedy, "%s compression is not supported", c.name)
+	return &FormatError{c.name + " compression is not supported", c.command + " " + name}
 }
+
+// A FormatError is about a file that another program must convert first.
+type FormatError struct {
+	text    string
+	Command string // shell command that prints the converted file
+}
+
+func (e *FormatError) Error() string { return e.text }
+
+// HintText returns the hint; see package hint.
+func (e *FormatError) HintText() string { return e.Command + " | mxshield-agent replay -" }
 
 // Decompress returns a reader for the text in r, which is the content of the named file and need not be compressed.
 // The reader fails once ctx is done, and never returns io.ErrUnexpectedEOF.

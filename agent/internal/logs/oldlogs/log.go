@@ -10,7 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
@@ -105,8 +104,7 @@ func (l *Log) CheckEncoding() error {
 	if !bytes.HasPrefix(l.Head, []byte("\xff\xfe")) && !bytes.HasPrefix(l.Head, []byte("\xfe\xff")) {
 		return nil
 	}
-	remedy := fmt.Sprintf("iconv -f UTF-16 -t UTF-8 %s | mxshield-agent replay -", l.Name)
-	return hint.New(remedy, "cannot read %s: UTF-16 is not supported", l.Name)
+	return &FormatError{"cannot read " + l.Name + ": UTF-16 is not supported", "iconv -f UTF-16 -t UTF-8 " + l.Name}
 }
 
 // DetectWrapper detects whether grep or a container runtime has wrapped the lines. If so, Next removes the wrapper.

@@ -26,20 +26,20 @@ func fetchAgentStatus(ctx context.Context, cfg *config.Config) (*control.Status,
 
 // printAgentStatus prints the result of fetchAgentStatus, including the running agent's warnings. They reveal problems
 // that appear only while packets and log lines arrive.
-func printAgentStatus(s *control.Status, err error, cfg *config.Config, p func(name, format string, a ...any)) {
+func (c *checker) printAgentStatus(s *control.Status, err error) {
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		p("agent", "permission denied on the control socket; use sudo, or join the mxshield group")
+		c.printLine("agent", "permission denied on the control socket; use sudo, or join the mxshield group")
 		return
-	case err != nil && control.IsListening(cfg.Socket):
-		p("agent", "not responding: %v; run `%s` (blocks stay in force)", err, hint.Adapt("systemctl restart mxshield-agent"))
+	case err != nil && control.IsListening(c.cfg.Socket):
+		c.printLine("agent", "not responding: %v; run `%s` (blocks stay in force)", err, hint.Adapt("systemctl restart mxshield-agent"))
 		return
 	case err != nil:
-		p("agent", "not running; start it with `%s`", hint.Adapt("systemctl start mxshield-agent"))
+		c.printLine("agent", "not running; start it with `%s`", hint.Adapt("systemctl start mxshield-agent"))
 		return
 	}
-	p("agent", "version %s, running since %s, %s", s.Version, control.LocalTime(s.Started), hint.Count(len(s.Warnings), "warning", "warnings"))
+	c.printLine("agent", "version %s, running since %s, %s", s.Version, control.LocalTime(s.Started), hint.Count(len(s.Warnings), "warning", "warnings"))
 	for _, w := range s.Warnings {
-		p("", "WARNING: %s", strings.ReplaceAll(w, "\n", " "))
+		c.warn("", strings.ReplaceAll(w, "\n", " "))
 	}
 }

@@ -37,13 +37,8 @@ import (
 // Run prints what the agent would do with this config and why, followed by the warnings of the running agent. It
 // returns the same information as a Report, and the errors that it found. It changes nothing.
 func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (Report, error) {
-	c := checker{cfg: cfg, configPath: path, containers: containers.Find(ctx, cfg)}
+	c := checker{cfg: cfg, configPath: path, out: out, containers: containers.Find(ctx, cfg)}
 	defer c.containers.Close()
-	c.printLine = func(name, format string, a ...any) {
-		line := fmt.Sprintf(format, a...)
-		c.report.add(name, line)
-		fmt.Fprintf(out, "%-14s %s\n", cmp.Or(sectionLabels[name], name), line)
-	}
 	running, runningErr := fetchAgentStatus(ctx, cfg)
 	c.agentStatus = running
 	c.checkDatapath()
@@ -51,7 +46,7 @@ func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (R
 	if cfg.Limits.Flood {
 		c.checkFloodProtection(ctx)
 	}
-	c.errs = append(c.errs, checkInputs(ctx, cfg, c.printLine))
+	c.errs = append(c.errs, c.checkInputs(ctx))
 	c.printScoring()
 	c.checkAllowlist(ctx)
 	c.checkDNSBLs(ctx)
@@ -64,7 +59,7 @@ func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (R
 	}
 	c.printPaths()
 	c.checkFail2ban(ctx)
-	printAgentStatus(running, runningErr, cfg, c.printLine)
+	c.printAgentStatus(running, runningErr)
 	c.errs = slices.DeleteFunc(c.errs, func(err error) bool { return err == nil })
 	switch n := len(c.errs); {
 	case n > 0: // the caller prints the errors and exits
@@ -83,12 +78,25 @@ type checker struct {
 	cfg        *config.Config
 	configPath string
 	containers *containers.Tracker
-	printLine  func(name, format string, a ...any)
+	out        io.Writer
 	errs       []error // errors found so far; nil elements are ignored
 
 	agentStatus   *control.Status // status of the running agent, or nil if none responds
 	report        Report
 	cannotLoadBPF bool // this process could not load the BPF program
+}
+
+// printLine prints a line and adds it to the report. A name starts a new section.
+func (c *checker) printLine(name, format string, a ...any) {
+	line := fmt.Sprintf(format, a...)
+	c.report.add(name, line)
+	fmt.Fprintf(c.out, "%-14s %s\n", cmp.Or(sectionLabels[name], name), line)
+}
+
+// warn is like printLine, and also adds the text to the warnings of the report.
+func (c *checker) warn(name, text string) {
+	c.printLine(name, "WARNING: %s", text)
+	c.report.Warnings = append(c.report.Warnings, text)
 }
 
 // checkDatapath prints the config path, and the interfaces, ports and connection limits that the packet filter would
@@ -150,7 +158,7 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 		c.printLine("", "note: %s", n)
 	}
 	if open := mtaconf.CheckOpenRelay(ctx, c.containers.MTA()); open != "" {
-		c.printLine("relay", "WARNING: %s", open)
+		c.warn("relay", open)
 	}
 	domains, notes, err := allowlist.LocalDomains(ctx, c.containers.MTA, c.cfg.OwnDomains)
 	if err != nil {
@@ -276,10 +284,10 @@ func (c *checker) checkFloodProtection(ctx context.Context) {
 		c.printLine("", "note: cannot read the mail server's process limit, so the agent will estimate it: %s", hint.OneLine(err))
 	}
 	if err := sessions.CheckKernel(); err != nil {
-		c.printLine("", "WARNING: stalled sessions keep their processes until the mail server's timeout: %s", hint.OneLine(err))
+		c.warn("", "stalled sessions keep their processes until the mail server's timeout: "+hint.OneLine(err))
 	}
 	if why := flood.UndetectableReason(c.cfg.MXPorts, capacity, c.containers.Sessions()); why != "" {
-		c.printLine("", "WARNING: %s", why)
+		c.warn("", why)
 	} else if capacity.Limit > 0 {
 		c.printLine("", "%s serves up to %s at a time", capacity.Server, hint.Count(capacity.Limit, "client", "clients"))
 	}

@@ -48,3 +48,13 @@ func TestDescribeOwnDomains(t *testing.T) {
 		t.Errorf("with 12 domains: %q", got)
 	}
 }
+
+func TestOnlyWarningsAreReportedAsSuch(t *testing.T) {
+	c := checker{out: new(strings.Builder)}
+	c.printLine("input", "%s", "WARNING: a file name")
+	c.warn("relay", "open relay")
+
+	if want := []string{"open relay"}; !slices.Equal(c.report.Warnings, want) {
+		t.Errorf("the warnings are %q, want %q", c.report.Warnings, want)
+	}
+}

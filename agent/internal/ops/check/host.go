@@ -21,7 +21,7 @@ func (c *checker) checkKernel() {
 		return
 	}
 	for _, err := range bpf.CheckHost(c.cfg.Pins) {
-		c.printLine("kernel", "WARNING: %s", hint.Text(err))
+		c.warn("kernel", hint.Text(err))
 		c.cannotLoadBPF = true
 	}
 }

@@ -6,14 +6,14 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
 // checkInputs prints which logs would be read and why, and which logs were found but would not be read.
-func checkInputs(ctx context.Context, cfg *config.Config, p func(name, format string, a ...any)) error {
+func (c *checker) checkInputs(ctx context.Context) error {
+	cfg, p := c.cfg, c.printLine
 	if cfg.NoLogs {
 		p("input", "none; blocks come only from peers, DNSBLs and manual commands")
 		return nil
@@ -28,7 +28,7 @@ func checkInputs(ctx context.Context, cfg *config.Config, p func(name, format st
 	for _, l := range append(inputs.CustomFormatLogs(cfg), cfg.Logs...) {
 		in := inputs.OpenInput(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil)
 		p("input", "%s", in.ID())
-		checkInput(in, p)
+		c.checkInput(in)
 		checkProtectHome(ctx, l.File, p)
 		named, opened = append(named, in.ID()), append(opened, in)
 	}
@@ -48,7 +48,7 @@ func checkInputs(ctx context.Context, cfg *config.Config, p func(name, format st
 	opened = append(opened, automatic...)
 	for i, in := range automatic {
 		p("input", "%s (%s)", in.ID(), found.Inputs[i].Reason)
-		checkInput(in, p)
+		c.checkInput(in)
 		checkProtectHome(ctx, found.Inputs[i].File, p)
 	}
 	inputs.CheckLoginNames(ctx, opened, p)
@@ -62,10 +62,10 @@ func checkInputs(ctx context.Context, cfg *config.Config, p func(name, format st
 	return nil
 }
 
-func checkInput(in tail.Input, p func(name, format string, a ...any)) {
-	if c, ok := in.(interface{ Check() error }); ok {
-		if err := c.Check(); err != nil {
-			p("", "WARNING: %s; the agent would wait until this log is available", hint.OneLine(err))
+func (c *checker) checkInput(in tail.Input) {
+	if checkable, ok := in.(interface{ Check() error }); ok {
+		if err := checkable.Check(); err != nil {
+			c.warn("", hint.OneLine(err)+"; the agent would wait until this log is available")
 		}
 	}
 }

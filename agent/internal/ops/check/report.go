@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"strings"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
@@ -41,9 +40,6 @@ func (r *Report) add(name, line string) {
 	}
 	last := &r.Sections[len(r.Sections)-1]
 	last.Lines = append(last.Lines, line)
-	if warning, ok := strings.CutPrefix(line, "WARNING: "); ok {
-		r.Warnings = append(r.Warnings, warning)
-	}
 }
 
 // WriteJSON writes the report, with the errors that are joined in err.

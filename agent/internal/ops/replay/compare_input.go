@@ -157,11 +157,10 @@ func readComparisonConfig(name string, l *oldlogs.Log) (*config.Config, error) {
 // maxConfigSize is the size limit in bytes for the config given to --against. The agent has the same limit.
 const maxConfigSize = 1 << 20
 
-// adaptHintToAgainstFlag rewrites the shell command that an "unsupported file format" error suggests, so that the
-// converted file is piped into --against instead of being read as a mail log.
+// adaptHintToAgainstFlag gives an error about a file's format a hint that pipes the converted file into --against.
 func adaptHintToAgainstFlag(err error) error {
-	if decompress, _, piped := strings.Cut(hint.Of(err), " | "); piped {
-		return &hint.Error{Err: err, Hint: decompress + " | mxshield-agent replay --against - FILE..."}
+	if format, ok := errors.AsType[*oldlogs.FormatError](err); ok {
+		return &hint.Error{Err: err, Hint: format.Command + " | mxshield-agent replay --against - FILE..."}
 	}
 	return err
 }

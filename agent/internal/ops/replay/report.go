@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -228,12 +227,9 @@ func (r *replay) printExemptions(s *replaySummary) {
 		fmt.Fprintf(r.stdout, "exempt: %s %s: %s (%s: %s)\n", formatLocalTime(x.ExemptedAt), control.ShortPrefix(x.Source), x.Rule, control.DescribeCause(x.Cause), x.Evidence)
 	}
 	for _, n := range s.Notices {
-		if source, ok := strings.CutPrefix(n.Key, "share "); ok {
-			if p, err := netip.ParsePrefix(source); err == nil && r.exemptSources[p] != nil {
-				continue
-			}
+		if r.exemptSources[n.ExemptSource] == nil {
+			fmt.Fprintf(r.stdout, "note: %s: %s\n", formatLocalTime(n.Since), n.Text)
 		}
-		fmt.Fprintf(r.stdout, "note: %s: %s\n", formatLocalTime(n.Since), n.Text)
 	}
 }
 
