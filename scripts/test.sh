@@ -10,7 +10,8 @@ go=${GO:-go}
 
 # go test starts packages in the order given. These take the longest and mostly wait, so they start first.
 slow=(./bpf ./agent/internal/{cluster,daemon,logs/tail,ops/replay,pipeline,store} ./gossip ./scripts/lab ./ctl/...)
-list=$("$go" list -e ./scripts/bench/... ./scripts/loggen/... ./agent/internal/parse/...)
+slow+=(./agent/internal/{detect/dnslist,enforce/flood,logs/mtaconf,ops/diagnose})
+list=$("$go" list -e ./scripts/bench/... ./scripts/loggen/... ./agent/internal/{parse/...,config,detect/score} ./agent/block)
 mapfile -t compute <<<"$list"
 list=$("$go" list -e ./... | grep -vxF "$list" | grep -v '/scripts/e2e$')
 mapfile -t rest <<<"$list"
@@ -21,7 +22,7 @@ trap 'rm -f "$out"' EXIT
 # make lint runs vet. Go's cache of results ignores privileges, and the programs that tests build.
 set -- -vet=off -count 1 "$@"
 status=0
-"$go" test -p 4 "$@" "${slow[@]}" "${rest[@]}" || status=$?
+"$go" test -p 5 "$@" "${slow[@]}" "${rest[@]}" || status=$?
 GOMAXPROCS=1 nice -n 5 "$go" test "$@" "${compute[@]}" >"$out" &
 "$go" test "$@" ./scripts/e2e || status=$?
 wait $! || status=$?

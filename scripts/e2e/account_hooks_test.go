@@ -104,6 +104,7 @@ func (h accountHookHost) openIMAPSession(login string) (awaitClose func()) {
 // TestShippedHooksLockAndUnlockAccount runs lock-account and unlock-account with the setup that lock-account describes.
 // The passdb of the users is a passwd-file, and accepts a login name in any case without normalizing it.
 func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	for _, c := range []struct {
 		version string

@@ -168,43 +168,25 @@ func writeRejects(t *testing.T, path string, a netip.Addr, n int) {
 }
 
 func TestRecreatedLogWithSameInodeIsReadFromStart(t *testing.T) {
-	runAlone(t) // another test could take the inode number that this one frees
 	r := newRigWithoutMTA(t, "")
 	path := filepath.Join(r.dir, "mail.log")
 	r.writeConfig("logs: [{file: " + path + "}]\n")
 	first, second := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.1.2")
 	writeRejects(t, path, first, 20)
-	ino := inode(t, path)
 	r.start()
 	r.awaitBlock(first)
 	r.eventually("the position is stored", func() bool { return r.stop() == 0 })
-	// Deleting and recreating a file eventually reuses its inode number, on most file systems immediately.
-	for i := 0; ; i++ {
-		if err := os.Remove(path); err != nil {
-			t.Fatal(err)
-		}
-		writeRejects(t, path, second, 30)
-		if inode(t, path) == ino {
-			break
-		}
-		if i == 100 {
-			t.Skip("skipped: this file system does not give an inode number back")
-		}
+
+	// A recreated file gets the old inode number only by chance. An emptied file looks the same to the agent.
+	if err := os.Truncate(path, 0); err != nil {
+		t.Fatal(err)
 	}
+	writeRejects(t, path, second, 30)
 	r.start()
 	r.awaitBlock(second)
 	if w := r.why(second); eventCount(w, "unknown_recipient") != 30 {
-		t.Errorf("%d", eventCount(w, "unknown_recipient"))
+		t.Errorf("the new log gave %d unknown recipients, want 30", eventCount(w, "unknown_recipient"))
 	}
-}
-
-func inode(t *testing.T, path string) uint64 {
-	t.Helper()
-	var st unix.Stat_t
-	if err := unix.Stat(path, &st); err != nil {
-		t.Fatal(err)
-	}
-	return st.Ino
 }
 
 // TestCorruptStateFileIsQuarantined checks that the agent renames a corrupt state file, starts with empty state, and

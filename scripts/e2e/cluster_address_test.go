@@ -11,11 +11,13 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestClusterFollowsAddressChange changes the IP addresses of two running nodes. The node that detects its address
 // rejoins with the new one. The node that has the old address in its config reports that until the address returns.
 func TestClusterFollowsAddressChange(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	c := newCluster(t, 3, 0, 1, "")
 	first, detected := c.nodes[0], c.nodes[2]
 	configured := c.addNode(c.key, "  advertise: "+lab.MXAddr4(3).String()+"\n", noLogConfig)

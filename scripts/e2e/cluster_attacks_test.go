@@ -33,6 +33,7 @@ const spamtrapAddr = "apotheker@example.org"
 // TestClusterResistsAttacks checks that an eavesdropper learns no email address, that random and replayed packets
 // change nothing, and that one command undoes the blocks of a malicious node.
 func TestClusterResistsAttacks(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	noise, flood := 20_000, 20_000
 	if testenv.Long.IsMet() {
 		noise, flood = 1_000_000, 300_000

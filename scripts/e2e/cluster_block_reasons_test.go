@@ -34,6 +34,7 @@ func (r *rig) hasSkippedMessages() bool {
 // TestBlockReasonsSurviveOriginFailure checks that peers can explain a block while the node that made it is down, even
 // after they restart.
 func TestBlockReasonsSurviveOriginFailure(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	c := newCluster(t, 0, 0, 3, "")
 	src := lab.Sources(lab.Attack4, 2)
 	first := c.addNode(c.key, "", "dns: {resolvers: [127.0.0.1], lists: [zen.spamhaus.org]}\n")

@@ -138,6 +138,7 @@ func TestPostfixBehindDNATIsProtected(t *testing.T) {
 
 // TestFloodBehindDNATIsDetected fills a Postfix in a container with idle connections.
 func TestFloodBehindDNATIsDetected(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	r, l := newContainerRig(t, "")
 	r.startPostfixInContainer(l, "postfix", lab.Options{ProcessLimit: 10})
 	r.publishPort(25, 0, 25)
@@ -195,6 +196,7 @@ func (r *rig) serveInContainer(container *lab.Host, port uint16) (isOpen func(ne
 // TestSeparateContainersAndTranslatedPorts runs an SMTP server on a translated port, an IMAP server in a second
 // container, and an unpublished Postfix whose settings must be ignored.
 func TestSeparateContainersAndTranslatedPorts(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	exemptAddr := netip.MustParseAddr("192.0.2.99")
 	r, l := newContainerRig(t, "exempt: ["+exemptAddr.String()+"]\n")
 	if err := r.host.AddAddr("eth0", netip.PrefixFrom(exemptAddr, 32)); err != nil {

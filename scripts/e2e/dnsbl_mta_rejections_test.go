@@ -387,6 +387,7 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 // listed client that sends to both kinds of recipient must lose no message to postmaster, and the DNSBL must stop
 // causing blocks.
 func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	o := postfixWithDNSBL(mtaDNSBL)
 	o.Main = map[string]string{
 		"virtual_alias_maps":           "inline:{postmaster@example.org=user1@example.org}",
@@ -466,6 +467,7 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 // while the MTA rejects another device behind the same address. Neither that address nor another residential one may be
 // blocked.
 func TestResidentialListingCausesNoBlocks(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	const residentialDNSBL = "zen.spamhaus.org" // known to return 127.0.0.10 for residential ranges
 	r := newRig(t, lab.Options{AuthOnMX: true, Resolver: mtaResolver, Main: map[string]string{
 		"smtpd_client_restrictions": "permit_mynetworks, permit_sasl_authenticated, reject_rbl_client " + residentialDNSBL + ", reject_rbl_client " + controlDNSBL,

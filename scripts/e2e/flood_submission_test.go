@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // submitAsUser logs in as the n-th user from the given address and submits a message. It returns the time that this
@@ -29,6 +30,7 @@ func (r *rig) submitAsUser(n int, from netip.Addr, connect time.Duration) time.D
 // must not delay an address with a recent login, including a new address that has just logged in over IMAP, nor any
 // client on the MX port.
 func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	runAlone(t)
 	d := daemon{kind: lab.KindDovecot, logPath: syslogLog, options: lab.Options{Syslog: "traditional", Mailboxes: true, ProcessLimit: 20}, agentConfig: "limits: {flood: auto}\n"}
 	r := d.newRig(t)

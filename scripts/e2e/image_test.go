@@ -16,6 +16,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // buildImage returns the image of a root with one program, whose file and directory have the given mode.
@@ -54,6 +56,7 @@ func unpackTar(t *testing.T, archive []byte) (contents map[string][]byte, member
 }
 
 func TestImageIsReproducibleOCILayout(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	archive := buildImage(t, 0o755)
 	if !bytes.Equal(archive, buildImage(t, 0o700)) {

@@ -7,11 +7,14 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestDetectedIMAPPortAppliesToNewBlocks checks that once the agent detects an IMAP server, new blocks of all ports
 // include IMAP, while earlier manual blocks leave it open. The same must hold immediately after a restart of the agent.
 func TestDetectedIMAPPortAppliesToNewBlocks(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.start()
 	before, since, spammer := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.2.2"), netip.MustParseAddr("198.18.3.3")

@@ -15,12 +15,14 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestLogIsFollowedWhenContainerIsRecreated recreates the MTA's container under the same name during an attack. The
 // container logs in UTC, while the host is in India's time zone. Events from both containers must add up and have the
 // right times, and a legitimate sender's mail must be accepted throughout.
 func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	const zone = "Asia/Kolkata"
 	if _, err := time.LoadLocation(zone); err != nil {
 		t.Skip("skipped: ", err)

@@ -16,12 +16,14 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestRsyslogForwardingSurvivesRestarts has a real rsyslogd forward the mail log as the manual describes, and restarts
 // each side. rsyslogd discards lines that are logged while the agent is down, regardless of its queue settings. No line
 // may be counted twice.
 func TestRsyslogForwardingSurvivesRestarts(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	r := newRigWithoutMTA(t, "")
 	root := requireRootFS(t, lab.KindDovecot)
 	dir := filepath.Join(r.dir, "syslog")

@@ -20,6 +20,7 @@ import (
 // the agent can follow. Each must raise a warning with a hint in status, in the metrics, and in the check command,
 // which also works before the agent runs. An attacker in a readable log must still be dropped.
 func TestUnreadableLogsRaiseWarnings(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	r := newRigWithoutMTA(t, "")
 	const files = 150
 	// Limit the agent to 200 open files, half of which may be logs, and hide /home as ProtectHome=yes does.

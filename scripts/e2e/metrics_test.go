@@ -182,6 +182,7 @@ func TestMetricsMatchStatus(t *testing.T) {
 
 // TestIdleHostFiresNoPrometheusAlerts evaluates the shipped alerting rules against the metrics of an idle host.
 func TestIdleHostFiresNoPrometheusAlerts(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	tool, err := lab.Promtool(t.Context(), func(s string) { t.Log(s) })
 	testenv.Require(t, testenv.Packages(err))
 	r := newRig(t, lab.Options{}, "metrics: \""+metricsAddr.String()+"\"\nbig_senders: false\nlimits: {flood: auto}\n")

@@ -5,11 +5,14 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestUnblockWorksWithoutAgent checks that blocks stay in effect while the agent is dead or hung, that an operator can
 // still inspect and remove them, and that the agent picks up those changes afterwards.
 func TestUnblockWorksWithoutAgent(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.start()
 	one, other, inside := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.1.2"), netip.MustParseAddr("198.18.2.7")

@@ -516,6 +516,7 @@ func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
 // delayed. Each source must still be admitted or dropped according to the DNSBL. The test also checks that SIGHUP
 // changes the number of sources that may be delayed.
 func TestPreAcceptCheckSurvivesMapResize(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	config := strings.Replace(preAcceptConfig, "before_accept: true", "before_accept: false", 1) + "traps: [honeypot@example.org]\n"
 	r := newRig(t, lab.Options{ProcessLimit: 200}, config)
 	src := lab.Sources(lab.Attack4, 400)

@@ -416,6 +416,7 @@ func sendChecksummedSYNs(from []netip.Addr) error {
 // TestResponderResumesAfterOffAndOn checks that the off command disables the responder and the on command enables it
 // again.
 func TestResponderResumesAfterOffAndOn(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	r := newResponderRig(t)
 	r.mustCtl("block", "198.18.0.0/16")
 	expectDeferral := func(from netip.Addr) {

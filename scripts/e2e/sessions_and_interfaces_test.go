@@ -19,6 +19,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // idleSession is an open SMTP session on which the client sends no commands.
@@ -299,6 +300,7 @@ func TestAgentFollowsInterfaceChanges(t *testing.T) {
 // TestOffIssuedWhileAgentHangsStaysInEffect checks that an agent that was unresponsive during the off command does not
 // switch the filter back on when it resumes.
 func TestOffIssuedWhileAgentHangsStaysInEffect(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	r := newRigWithoutMTA(t, "")
 	r.start()
 	a := lab.Sources(lab.Attack4, 1)[0]

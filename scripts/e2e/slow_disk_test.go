@@ -10,11 +10,14 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestCommandsWorkWhileDiskHangs restarts the agent with a feed file whose reads block, and then freezes the file system
 // of the state directory.
 func TestCommandsWorkWhileDiskHangs(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

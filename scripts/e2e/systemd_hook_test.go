@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestSystemdRunsOnlyConfiguredHooksAsRoot checks that hooks written according to the 0.2.0 manual still work,
@@ -65,6 +66,7 @@ func TestSystemdRunsOnlyConfiguredHooksAsRoot(t *testing.T) {
 // TestRootOwnedClusterKeyCanBeRotated checks that a cluster key installed as root:root 0600, as configuration
 // management would do, can be used and rotated and keeps its owner.
 func TestRootOwnedClusterKeyCanBeRotated(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	const path = "/etc/mxshield/cluster.key"
 	m := bootMachine(t, "cluster: {name: mx1, key_file: "+path+"}\n", nil)
 	joined := func() bool { s, ok := m.status(); return ok && s.Cluster.Addr != "" }

@@ -9,12 +9,14 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestShippedAndCustomLogFormatsWorkUnderSystemd checks that the journal of a server with a shipped log format is found
 // without any config, and that the manual's first example format takes effect after a reload. Reloading an invalid
 // format must report its line number and change nothing.
 func TestShippedAndCustomLogFormatsWorkUnderSystemd(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	m := bootMachineWithOptions(t, "attach: native\n", lab.SystemdOptions{
 		// This stub unit logs lines recorded from a real maddy 0.8.1.
 		Units: map[string]string{"maddy.service": "[Service]\nType=oneshot\nUser=maddy\nSyslogIdentifier=maddy\nExecStart=/bin/sh /run/say\n"},

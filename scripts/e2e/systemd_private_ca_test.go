@@ -12,11 +12,14 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestSystemdUnitTrustsPrivateCA checks that the manual's SSL_CERT_FILE setting lets the sandboxed agent reach a
 // CrowdSec API whose certificate is not signed by a public CA.
 func TestSystemdUnitTrustsPrivateCA(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	setting := regexp.MustCompile(`Environment=SSL_CERT_FILE=(\S+)`).FindStringSubmatch(readFile(t, "../../ctl/manual/feeds.md"))
 	if setting == nil {
 		t.Fatal("the manual does not set SSL_CERT_FILE")

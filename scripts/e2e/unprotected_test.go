@@ -68,6 +68,7 @@ func (r *rig) awaitNote(text string) {
 
 // TestPostfixOnMacvlanIsProtected starts the container after the agent, on a host that runs Postfix as a null client.
 func TestPostfixOnMacvlanIsProtected(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	r, l := newContainerRig(t, "")
 	r.startPostfix(lab.Options{Main: map[string]string{"inet_interfaces": "loopback-only"}})
 	r.start()
@@ -98,6 +99,7 @@ func TestPostfixOnMacvlanIsProtected(t *testing.T) {
 
 // TestNamesUnprotectedPostfixPort adds services to a running Postfix. The agent has no root helper.
 func TestNamesUnprotectedPostfixPort(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	r := newRig(t, lab.Options{}, "")
 	postfix := r.mta.(*lab.Postfix)
 	log := filepath.Join(r.dir, "mail.log")

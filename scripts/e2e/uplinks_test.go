@@ -25,6 +25,7 @@ import (
 // no interface. The uplinks already have another XDP program attached, one has its own routing table, and finally a VPN
 // takes over the default route.
 func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	l := newLab(t)
 	top, err := l.StandardTopology()
 	if err != nil {

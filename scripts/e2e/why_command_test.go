@@ -12,6 +12,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // whyWithStdin runs the why command with the file input as its standard input.
@@ -35,6 +36,7 @@ func (r *rig) whyWithStdin(input, question string) string {
 // the mail servers. The helpdesk must be able to find that block from the partner's domain, an email address or a
 // bounce.
 func TestWhyFindsBlockByDomainAddressOrBounce(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	src := lab.Sources(lab.Attack4, 4)
 	good, blocked, listed, web := src[0], src[1], src[2], src[3]
 	r := newRig(t, lab.Options{Resolver: "127.0.0.1"}, "big_senders: false\nown_domains: [ours.example]\ndns: {resolvers: [127.0.0.1]}\n")

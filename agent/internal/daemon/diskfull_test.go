@@ -25,6 +25,7 @@ import (
 // restart on the full disk must lose nothing. Once space is free again, the state must match that of an undisturbed
 // run.
 func TestFullDiskLosesNoState(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	dir := t.TempDir()
 	logs, disk := filepath.Join(dir, "log"), filepath.Join(dir, "disk")
 	if err := os.Mkdir(logs, 0o700); err != nil {

@@ -335,6 +335,7 @@ func runPanickingTop() {
 // TestTopSurvivesAgentRestartAndResize checks that top reports an unreachable agent, recovers when the agent returns,
 // and adapts to the terminal size.
 func TestTopSurvivesAgentRestartAndResize(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	a, socket := &floodedAgent{fakeAgent: newFakeAgent()}, filepath.Join(t.TempDir(), "sock")
 	start := func() (stop func()) {
