@@ -50,6 +50,9 @@ func TestFileRandomRotationScenarios(t *testing.T) {
 			}
 		})
 	}
+	for _, s := range rareScenarios {
+		work <- s
+	}
 	for i := range n {
 		work <- seed*1_000_000 + uint64(i)
 	}
@@ -58,6 +61,13 @@ func TestFileRandomRotationScenarios(t *testing.T) {
 	if failed > 5 {
 		t.Errorf("%d scenarios failed", failed)
 	}
+}
+
+// rareScenarios holds the seeds of situations that occur about once in 20,000 scenarios.
+var rareScenarios = []uint64{
+	3876188890635109148, // a file is moved back and rotated again before a crash
+	8770089197312099449, // a copy is read again after the log was removed
+	8837666200409104116, // the log is truncated twice while an older copy is open
 }
 
 // scenario is a sequence of actions. The random arguments of an action are interpreted relative to the current state,

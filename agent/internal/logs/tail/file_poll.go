@@ -310,7 +310,8 @@ func (fo *follower) handleTruncation(i int) (more bool, err error) {
 	fo.files = fo.files[:i]
 	fo.runTestHook()
 	if rest := findCopy(oldlogs.Locations(fo.path), p, used); rest != nil {
-		rest.pos, rest.rotatedAt = p.Offset, time.Unix(0, 0) // a copy never grows, so close it once it is read
+		// The copy lingers like any rotated file. If it were closed before an older one, a restart would read it again.
+		rest.pos, rest.rotatedAt = p.Offset, time.Now()
 		rest.fingerprint, fo.predecessor = s.fingerprint, nil
 		fo.files = append(fo.files, rest)
 	} else if i == 0 {
