@@ -127,10 +127,16 @@ func newPageWalker(f *os.File, t snapshot) (*pageWalker, error) {
 	return &pageWalker{snapshot: t, file: f, visited: make(pageSet, words), firstPages: make(pageSet, words), recordCounts: map[string]int{}}, nil
 }
 
-// walk visits all records and then checks the freelist.
+// walk visits all records, and then checks that the freelist holds exactly the other pages.
 func (w *pageWalker) walk() {
 	w.visitSubtree(nil, w.root, keyRange{}, 0)
 	w.checkFreelist()
+	for id := uint64(2); id < w.highWater; id++ {
+		if !w.visited.has(id) { // a corrupt pointer leads to another valid page
+			w.recordError(fmt.Errorf("%w: page %d is neither in use nor free", errDamagedPage, id))
+			return
+		}
+	}
 }
 
 // recordError records an inconsistency in the file's structure. Only the first one is kept.
@@ -149,9 +155,11 @@ func (w *pageWalker) recordUnreadableRange(g keyRange, err error) {
 // A pageSet is a bitmap of page IDs.
 type pageSet []uint64
 
+func (s pageSet) has(id uint64) bool { return s[id/64]>>(id%64)&1 == 1 }
+
 // add adds a page and reports whether the set already had it.
 func (s pageSet) add(id uint64) bool {
-	was := s[id/64]>>(id%64)&1 == 1
+	was := s.has(id)
 	s[id/64] |= 1 << (id % 64)
 	return was
 }
@@ -203,6 +211,10 @@ func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 // visitSubtree visits the B+tree below the page with the given ID, whose keys should lie in the given range. b is the
 // bucket's name, or nil in the root tree that lists the buckets.
 func (w *pageWalker) visitSubtree(b *string, id uint64, in keyRange, depth int) {
+	if id < w.highWater && w.firstPages.has(id) { // the other reference may be the corrupt one, in any bucket
+		w.unreadableRanges = append(w.unreadableRanges, keyRange{})
+	}
+
 	p, err := w.readPage(id, depth)
 	if err != nil {
 		w.recordUnreadableRange(in, err)
@@ -276,7 +288,7 @@ func (g *keyRange) isInOrder(k, last []byte, first bool) bool {
 func (w *pageWalker) visitLeafElement(b *string, e *element, part keyRange, page uint64, depth int) {
 	switch {
 	case b == nil:
-		w.visitBucket(string(e.key), e, depth)
+		w.visitRootElement(e, depth)
 	case e.flags != 0:
 		w.recordUnreadableRange(part, fmt.Errorf("%w %d: unexpected nested bucket in %.20q", errDamagedPage, page, *b))
 	default:
@@ -284,6 +296,25 @@ func (w *pageWalker) visitLeafElement(b *string, e *element, part keyRange, page
 		if w.onRecord != nil {
 			w.onRecord(*b, e.key, e.value)
 		}
+	}
+}
+
+// visitRootElement visits the bucket that an element of the root tree describes. Damage under an unknown name may
+// belong to any bucket.
+func (w *pageWalker) visitRootElement(e *element, depth int) {
+	name, isKnown := string(e.key), false
+	for _, known := range append([][]byte{bucketBalances}, buckets...) {
+		if isOneBitOff(known, name) { // otherwise the bucket would be ignored, like one of a later release
+			w.recordError(fmt.Errorf("%w: bucket %s is named %q", errDamagedPage, known, name))
+			name = string(known)
+		}
+		isKnown = isKnown || name == string(known)
+	}
+
+	gapsBefore := len(w.unreadableRanges)
+	w.visitBucket(name, e, depth)
+	if len(w.unreadableRanges) > gapsBefore && !isKnown {
+		w.unreadableRanges = append(w.unreadableRanges, keyRange{})
 	}
 }
 

@@ -275,3 +275,43 @@ func TestWrongOverflowCountLosesNoOtherPages(t *testing.T) {
 		}
 	}
 }
+
+// A bit flip in the page that lists the buckets can affect a whole bucket, but at most the last transaction may be lost.
+func TestBitFlipInRootPageLosesNoBucket(t *testing.T) {
+	file, want := makePopulatedFile(t, 300)
+	list, err := readSnapshots(bytes.NewReader(file))
+	if err != nil {
+		t.Fatal(err)
+	}
+	offset := int(list[0].root) * int(list[0].pageSize)
+	root := bytes.TrimRight(file[offset:][:list[0].pageSize], "\x00")
+
+	lastElement := pageHeaderSize + (int(nativeEndian.Uint16(root[10:]))-1)*elementSize
+	entriesEnd := bytes.Index(root, bucketEntries) + len(bucketEntries)
+	positions := []int{
+		lastElement + 8, // length of the last name
+		entriesEnd - 1,  // last letter of a name
+		entriesEnd,      // root page of a bucket
+	}
+	if testenv.Long.IsMet() {
+		positions = nil
+		for i := range root {
+			positions = append(positions, i)
+		}
+	}
+
+	for _, position := range positions {
+		for bit := range 8 {
+			damaged := slices.Clone(file)
+			damaged[offset+position] ^= 1 << bit
+
+			t.Run(fmt.Sprintf("byte %d, bit %d", position, bit), func(t *testing.T) {
+				s, got, _ := openAndExercise(t, damaged)
+				if len(got.entries) < len(want.entries)-100 || len(got.scores) < len(want.scores)-100 || len(got.checkpoints) == 0 {
+					t.Errorf("got %d entries, %d scores and %d checkpoints (%s), want at least 200, 200 and 1",
+						len(got.entries), len(got.scores), len(got.checkpoints), s.LossSummary())
+				}
+			})
+		}
+	}
+}

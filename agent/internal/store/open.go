@@ -188,7 +188,7 @@ func (s *Store) initBuckets() error {
 		if meta := tx.Bucket(bucketMeta); meta != nil {
 			v := meta.Get(formatVersionKey)
 			complete = complete && string(v) == version
-			if v != nil && string(v) != version && !isOneBitOff(v, version) {
+			if len(v) > 0 && string(v) != version && !isOneBitOff(v, version) {
 				return fmt.Errorf("cannot open %s: %w (found %.20q, expected %q)", s.path, ErrVersion, v, version)
 			}
 		}
@@ -228,14 +228,14 @@ func highestSeqs(tx *bolt.Tx) (entries, audit uint64) {
 	return last(bucketEntries), max(last(auditBuckets[manualAudit]), last(auditBuckets[automaticAudit]))
 }
 
-// isOneBitOff reports whether the stored format version differs from the expected one in exactly one bit. Such a value
-// is treated as corruption, because real version strings differ in more bits.
-func isOneBitOff(v []byte, version string) bool {
+// isOneBitOff reports whether a and b differ in exactly one bit. That is treated as corruption, because real format
+// versions and bucket names differ in more bits.
+func isOneBitOff(a []byte, b string) bool {
 	off := 0
-	for i := range min(len(v), len(version)) {
-		off += bits.OnesCount8(v[i] ^ version[i])
+	for i := range min(len(a), len(b)) {
+		off += bits.OnesCount8(a[i] ^ b[i])
 	}
-	return len(v) == len(version) && off == 1
+	return len(a) == len(b) && off == 1
 }
 
 // verifyFile checks the whole file before bbolt opens it, so that corruption is found at startup, while the intact data

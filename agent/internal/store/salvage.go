@@ -50,11 +50,12 @@ func salvage(f *os.File, path string) (lost string, err error) {
 		whole := w.excludeFreePages()
 		w.visitSubtree(nil, w.root, keyRange{}, 0)
 		if i == 0 {
-			if gaps = w.unreadableRanges; len(gaps) == 0 {
-				break // only the freelist was corrupt
+			gaps = w.unreadableRanges
+			if c.ranges = gaps; whole && !w.visitOrphans() {
+				gaps = append(gaps, keyRange{})
 			}
-			if c.ranges = gaps; whole {
-				w.visitOrphans()
+			if len(gaps) == 0 {
+				break // no records are missing
 			}
 		}
 	}
@@ -82,11 +83,11 @@ func (w *pageWalker) excludeFreePages() bool {
 }
 
 // visitOrphans visits the leaf pages that are in use but unreachable because a page above them is corrupt. Each page is
-// assigned to the first unreadable range that contains its keys.
-func (w *pageWalker) visitOrphans() {
-	gaps := w.unreadableRanges
+// assigned to the first unreadable range that contains its keys. visitOrphans reports whether each had such a range.
+func (w *pageWalker) visitOrphans() (allAssigned bool) {
+	gaps, allAssigned := w.unreadableRanges, true
 	for id := uint64(2); id < w.highWater; id++ {
-		if w.visited[id/64]>>(id%64)&1 == 1 {
+		if w.visited.has(id) {
 			continue
 		}
 		p, err := w.readPage(id, 0)
@@ -101,10 +102,12 @@ func (w *pageWalker) visitOrphans() {
 		}
 		i := slices.IndexFunc(gaps, func(g keyRange) bool { return g.bucket != "" && g.contains(first.key) && g.contains(last.key) })
 		if i < 0 {
+			allAssigned = false
 			continue
 		}
 		w.visitElements(&gaps[i].bucket, p, keyRange{bucket: gaps[i].bucket}, 0)
 	}
+	return allAssigned
 }
 
 // salvageWriter writes salvaged records to the new file in batches.
@@ -170,7 +173,7 @@ func (c *salvageWriter) flush() error {
 
 // bucketDescriptions maps bucket names to descriptions of their content for messages.
 var bucketDescriptions = map[string]string{
-	"entries": "blocks and allowlist entries", "scores": "scores", "marks": "log positions", "evidence": "evidence", "extra": "internal state",
+	"entries": "blocks and allowlist entries", "scores": "scores", "balances": "scores", "marks": "log positions", "evidence": "evidence", "extra": "internal state",
 	"audit": "history", "audit_agent": "history",
 }
 
