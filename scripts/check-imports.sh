@@ -22,7 +22,7 @@ allowed() {
 	agent/offline) echo agent/block agent/control bpf $in/ops/diagnose $in/detect/evidence $in/lib/resolve $in/store ;;
 	"$in"/lib/netkey) ;;
 	"$in"/lib/*) echo "$exported $in/lib/*" ;;
-	"$in"/parse/*) echo "$in/parse/* $in/lib/dnsblkey" ;;
+	"$in"/parse/*) echo "$in/parse/* $in/lib/dnsblkey $in/lib/recent" ;;
 	"$in"/logs/*) echo "$base $in/logs/*" ;;
 	"$in"/detect/*) echo "$base $in/logs/* $in/detect/*" ;;
 	"$in"/enforce/* | "$in"/cluster | "$in"/pipeline) echo "$stages" ;;
