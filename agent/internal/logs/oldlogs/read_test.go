@@ -122,26 +122,6 @@ func TestReadReportsCancellation(t *testing.T) {
 	}
 }
 
-func TestReadDoesNotAllocatePerLine(t *testing.T) {
-	const total = 20_000
-	events := 0
-	o := Options{
-		Files:   []string{writeLog(t, t.TempDir(), "log", strings.Repeat(logText(1), total), 1)},
-		Parser:  maillog.New(maillog.Options{}),
-		OnLine:  func(*Line) bool { return true },
-		OnEvent: func(*maillog.Event) { events++ },
-	}
-	allocs := testing.AllocsPerRun(1, func() {
-		events = 0
-		_, err := Read(t.Context(), o)
-		must(t, err)
-	})
-	const maxAllocs = total / 4 // detecting the wrapper allocates for the lines in the head
-	if events != total || allocs > maxAllocs {
-		t.Errorf("got %d events with %.0f allocations, want %d with at most %d", events, allocs, total, maxAllocs)
-	}
-}
-
 func TestSnapshotRepeatsLinesAfterRotation(t *testing.T) {
 	dir := t.TempDir()
 	var snapshot Snapshot

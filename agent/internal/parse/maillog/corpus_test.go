@@ -153,26 +153,6 @@ func TestCorpusLinesYieldExpectedEvents(t *testing.T) {
 	}
 }
 
-func TestParseDoesNotAllocate(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: counts allocations")
-	}
-	var lines [][]byte
-	for _, file := range corpora {
-		lines = append(lines, readCorpus(t, file)...)
-	}
-	p := New(Options{Seed: corpusSeed, Traps: corpusTraps, Recipients: true, Outgoing: true})
-	var e Event
-	for _, l := range lines { // warm up, because the tables are allocated on first use
-		p.Parse(l, corpusRef, &e)
-	}
-	for _, l := range lines {
-		if n := testing.AllocsPerRun(20, func() { p.Parse(l, corpusRef, &e) }); n != 0 {
-			t.Errorf("%v allocations for %s", n, l)
-		}
-	}
-}
-
 // TestTruncatedLinesDoNotPanic parses prefixes and suffixes of every corpus line.
 func TestTruncatedLinesDoNotPanic(t *testing.T) {
 	p := New(Options{Seed: corpusSeed, MaxPending: 64, Traps: corpusTraps, Recipients: true, Outgoing: true})

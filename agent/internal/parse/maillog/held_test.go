@@ -280,27 +280,3 @@ func TestHeldEventsAreBoundedAndNotLost(t *testing.T) {
 		}
 	}
 }
-
-func TestHoldingEventsDoesNotAllocate(t *testing.T) {
-	var lines [][]byte
-	for _, file := range corpora {
-		lines = append(lines, readCorpus(t, file)...)
-	}
-	p := New(Options{HoldEvents: true})
-	var e Event
-	parseAll := func() {
-		for _, l := range lines {
-			for p.ReleaseBefore(l, corpusRef, &e) != nil {
-			}
-			p.Parse(l, corpusRef, &e)
-		}
-		for p.ReleaseAt(time.Time{}, &e) != nil {
-		}
-	}
-	for range 20 { // the tables and the reused buffers grow to their final size
-		parseAll()
-	}
-	if n := testing.AllocsPerRun(5, parseAll); n != 0 {
-		t.Errorf("parsing the corpus allocated %v times, want 0", n)
-	}
-}

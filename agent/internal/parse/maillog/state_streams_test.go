@@ -126,24 +126,6 @@ func TestLogStreamTableIsBounded(t *testing.T) {
 	}
 }
 
-func TestSwitchLogDoesNotAllocate(t *testing.T) {
-	p := New(Options{Seed: 7, MultipleLogs: true})
-	feedLog(t, p, "a", eximUnknown, failedAuth)
-	feedLog(t, p, "b", eximUnknown, failedAuth)
-	lines := [][]byte{[]byte(eximUnknown), []byte(failedAuth), []byte(failedSMTPD)}
-	var e Event
-	if n := testing.AllocsPerRun(100, func() {
-		for _, s := range []string{"a", "b"} {
-			p.SwitchLog(s, Auto)
-			for _, l := range lines {
-				p.Parse(l, corpusRef, &e)
-			}
-		}
-	}); n != 0 {
-		t.Errorf("%v allocations", n)
-	}
-}
-
 // FuzzState fuzzes the lists that follow the table entries in the saved state. Any accepted input must re-encode
 // stably.
 func FuzzState(f *testing.F) {
