@@ -12,7 +12,6 @@ import (
 // most of that, but the parser does not rely on it.
 type dovecotParser struct {
 	*commonState
-	driverHashCache driverCache
 	// methodOmitted is set if Dovecot logged a successful login without the method= field. The administrator has then
 	// removed the field from login_log_format_elements, so nothing can be inferred from its absence in other lines.
 	methodOmitted bool
@@ -436,7 +435,7 @@ func (p *dovecotParser) parseAuth(h *header, b []byte, e *Event) bool {
 		}
 		driver, reason = reason[:i], reason[i+2:]
 	}
-	h.loginReport.database = p.driverHashCache.hash(p.seed, driver)
+	h.loginReport.database = uint32(hash(p.seed, driver, false))
 	if !isCredentialFailure(reason) {
 		if reason, ok = cutPrefix(reason, "pam_authenticate() failed: "); !ok {
 			return false
@@ -540,24 +539,6 @@ func isPAMCredentialFailure(reason []byte) bool {
 		}
 	}
 	return false
-}
-
-// driverCache caches the hash of the most recently logged name of a Dovecot password database driver, since most
-// servers use only one driver.
-type driverCache struct {
-	nameLen  int // length of the driver name; 0 if nothing is cached
-	name     [40]byte
-	nameHash uint32
-}
-
-func (c *driverCache) hash(seed uint64, driver []byte) uint32 {
-	if c.nameLen == 0 || string(c.name[:c.nameLen]) != string(driver) {
-		c.nameLen, c.nameHash = copy(c.name[:], driver), uint32(hash(seed, driver, false))
-		if len(driver) > len(c.name) {
-			c.nameLen = 0
-		}
-	}
-	return c.nameHash
 }
 
 // parsePAM parses this line, in which the client controls U:

@@ -36,10 +36,6 @@ type Traps struct {
 	set              map[string]struct{} // lower-case keys: local@domain, local-*@domain or @domain
 	hasDomains       bool
 	hasDashWildcards bool
-	// firstByteBitmap holds the first bytes of the spamtraps' local parts, and domainLenBitmap the lengths of spamtrap
-	// domains modulo 64. They rule out most recipients without a map lookup.
-	firstByteBitmap [4]uint64
-	domainLenBitmap uint64
 }
 
 var errInvalidTrap = errors.New("invalid spamtrap")
@@ -69,11 +65,6 @@ func (t *Traps) Add(s string) error {
 	t.hasDomains = t.hasDomains || local == ""
 	t.hasDashWildcards = t.hasDashWildcards || many
 	t.set[local+"@"+domain] = struct{}{}
-	if local == "" {
-		t.domainLenBitmap |= 1 << (len(domain) % 64)
-	} else {
-		t.firstByteBitmap[local[0]>>6] |= 1 << (local[0] & 63)
-	}
 	return nil
 }
 
@@ -138,13 +129,6 @@ func (t *Traps) matchAt(a []byte, at int) bool {
 	}
 	if n := len(local); n > 2 && local[0] == '"' && local[n-1] == '"' {
 		local = local[1 : n-1] // quoting does not change a local part (RFC 5321, section 4.1.2)
-	}
-	c := local[0]
-	if isUpper(c) {
-		c |= 0x20
-	}
-	if t.firstByteBitmap[c>>6]>>(c&63)&1 == 0 && t.domainLenBitmap>>(len(domain)%64)&1 == 0 {
-		return false
 	}
 	return t.contains(local, domain)
 }
