@@ -1,13 +1,20 @@
 package maillog
 
-import "bytes"
+import (
+	"bytes"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
+)
 
 // courierParser parses Courier's log lines. It also parses Cyrus logins, because Cyrus uses the same syslog tags.
 // Courier logs a client as ip=[::ffff:192.0.2.1] (imapd, pop3d) or relay=::ffff:192.0.2.1 (courieresmtpd). Logins are
 // parsed in courier_login.go.
 type courierParser struct {
 	*commonState
-	daemons courierDaemons
+	daemons recent.LRU[uint64, courierDaemonLog] // at most maxSessions
+	// connections holds the connectionHash of the last maxSessions connections to imapd and pop3d. Closed connections need
+	// not be removed, because an attacker cannot forge a line for one without knowing its port.
+	connections recent.LRU[uint64, struct{}]
 }
 
 func (p *courierParser) parse(h *header, e *Event) bool {

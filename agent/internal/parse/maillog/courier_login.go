@@ -36,47 +36,6 @@ type courierDaemonLog struct {
 	logsConnections    bool // the daemon logs "Connection" lines
 }
 
-const (
-	maxCourierDaemonLogs  = 256 // each host runs up to four IMAP and POP3 daemons
-	maxCourierConnections = 4096
-)
-
-// courierDaemons holds the state of all Courier IMAP and POP3 daemons. The zero value is ready to use.
-type courierDaemons struct {
-	logs map[uint64]*courierDaemonLog
-	// connections is a direct-mapped table that holds a hash of the daemon, client address and port of each logged
-	// connection. An entry stays until a new connection overwrites it. Closed connections need not be removed, because
-	// an attacker cannot forge a line for one without knowing its port.
-	connections []uint64
-}
-
-// lookupLog returns the parser state for one Courier daemon. Missing state is created if add is true; otherwise the
-// result is nil.
-func (x *courierDaemons) lookupLog(key uint64, add bool) *courierDaemonLog {
-	l := x.logs[key]
-	if l != nil || !add {
-		return l
-	}
-	if x.logs == nil {
-		x.logs = map[uint64]*courierDaemonLog{}
-		x.connections = make([]uint64, maxCourierConnections)
-	}
-	if len(x.logs) >= maxCourierDaemonLogs {
-		for k := range x.logs {
-			delete(x.logs, k)
-			break
-		}
-	}
-	l = new(courierDaemonLog)
-	x.logs[key] = l
-	return l
-}
-
-func (x *courierDaemons) hasConnection(sum uint64) bool {
-	return x.connections[sum%maxCourierConnections] == sum
-}
-func (x *courierDaemons) addConnection(sum uint64) { x.connections[sum%maxCourierConnections] = sum }
-
 // connectionHash returns a hash of a daemon's syslog tag and a client's address and port. The port is given as logged,
 // and is empty if the log omits it.
 func (p *courierParser) connectionHash(tag []byte, a netip.Addr, port []byte) uint64 {
@@ -88,10 +47,12 @@ func (p *courierParser) connectionHash(tag []byte, a netip.Addr, port []byte) ui
 func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 	m := h.msg
 	key := hash(p.seed^p.hostHash^uint64(h.logID), tag, false)
-	l := p.daemons.lookupLog(key, hasPrefix(m, "Connection, ip=[") || hasPrefix(m, "LOGIN"))
-	if l == nil {
+	isCourier := p.daemons.Get(key) != nil || hasPrefix(m, "Connection, ip=[") || hasPrefix(m, "LOGIN")
+	if !isCourier {
 		return p.parseCyrus(m, e)
 	}
+
+	l := p.daemons.Touch(key, maxSessions)
 	trusted := !l.lastLineMaybeSplit
 	l.lastLineMaybeSplit = len(m)+h.trimmedSpaces >= minTruncatedCourierLen
 	if l.lastLineMaybeSplit {
@@ -107,7 +68,7 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 			return false
 		}
 		l.logsConnections = true
-		p.daemons.addConnection(p.connectionHash(tag, a, port))
+		p.connections.Touch(p.connectionHash(tag, a, port), maxSessions)
 		e.Kind, e.Source = Connect, a
 		return true
 	}
@@ -149,9 +110,9 @@ func (p *courierParser) parseLogin(tag, m []byte, l *courierDaemonLog, trusted b
 		return false
 	}
 	connection := p.connectionHash(tag, a, port)
-	if l.logsConnections && !p.daemons.hasConnection(connection) {
+	if l.logsConnections && p.connections.Get(connection) == nil {
 		connection = p.connectionHash(tag, a, nil) // older versions log the port only for a successful login
-		if !p.daemons.hasConnection(connection) {
+		if p.connections.Get(connection) == nil {
 			return false
 		}
 	}

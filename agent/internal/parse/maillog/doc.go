@@ -18,6 +18,16 @@
 // Parser.dispatch calls. Package tail discovers the server's logs with the table in
 // agent/internal/logs/tail/discover_daemons.go.
 //
+// # State
+//
+// A client's events do not depend on the lines of other clients. State is kept in maps by session or client, each with a
+// stated limit; see maxSessions and Options.MaxPending. A parser that relates several lines needs a script in
+// interleave_test.go. There are three exceptions:
+//
+//   - Facts about the server, such as its domains, are learned from all lines.
+//   - The line of saslauthd names no client, so overlapping failures count without a login name; see saslNameMatcher.
+//   - The line after one that a logger may have split is not trusted; see courier_login.go and format_split.go.
+//
 // # Files
 //
 //	parser.go     Parser; event.go: Event; kinds.go: the table of event kinds

@@ -28,8 +28,8 @@ type eximParser struct {
 	// in the other file is not counted again. See seenInOtherFile.
 	fileDuplicates   pendingTable
 	syslogDuplicates duplicateFilter
-	sendmailCalls    sendmailCallRing
-	pid              []byte // process ID in the current line
+	sendmailCalls    []sendmailCall // oldest first; at most maxSendmailCalls
+	pid              []byte         // process ID in the current line
 }
 
 // maxUntruncatedLen is the longest message that is assumed not to be truncated. No syslogd truncates a line before 1024

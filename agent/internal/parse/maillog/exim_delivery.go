@@ -14,7 +14,7 @@ func (p *eximParser) parseArrival(id, b []byte, e *Event) bool {
 	if !ok { // local mail has U= and a bounce has R= instead of H=
 		if user, local := cutPrefix(b, " U="); local && len(sender) > 0 && p.outgoingState.enabled && hasPrefix(user[wordLen(user):], " P=local") {
 			user, at := user[:wordLen(user)], e.Time.Unix()
-			p.trackProgramMessage(p.queueKey(id), user, p.sendmailCalls.takeDir(p.pid, user, at), at)
+			p.trackProgramMessage(p.queueKey(id), user, p.takeCallerDir(user, at), at)
 			p.transit.get(p.queueKey(id)).muaHash = eximMUAFingerprint(b)
 		}
 		return false

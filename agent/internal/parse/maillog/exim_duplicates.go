@@ -1,5 +1,7 @@
 package maillog
 
+import "github.com/mxshield/mxshield/agent/internal/lib/recent"
+
 // Exim writes each rejection to both its main log and its reject log. With syslog, both lines go to the same log unless
 // syslog_duplication is off. This file detects the duplicates so that they are not counted.
 
@@ -21,23 +23,18 @@ func (p *eximParser) isDuplicate(h *header, m []byte, e *Event) bool {
 	return p.syslogDuplicates.checkAndAdd(sum, e.Time.Unix())
 }
 
-// A duplicateFilter detects the second of two identical syslog messages within one second. It remembers the last 16
-// messages, and forgets a message once its duplicate has been seen.
+// A duplicateFilter detects the second of two identical syslog messages within one second. It remembers up to
+// maxSessions messages, and forgets a message once its duplicate has been seen.
 type duplicateFilter struct {
-	hashes [16]uint64
-	times  [16]int64
-	next   int
+	loggedAt recent.LRU[uint64, int64] // Unix times, by the hash of the message
 }
 
-func (t *duplicateFilter) checkAndAdd(sum uint64, now int64) bool {
-	for i := range t.hashes {
-		if t.hashes[i] == sum && now-t.times[i] <= 1 && t.times[i]-now <= 1 {
-			t.hashes[i] = 0
-			return true
-		}
+func (f *duplicateFilter) checkAndAdd(sum uint64, now int64) bool {
+	if at := f.loggedAt.Get(sum); at != nil && now-*at <= 1 && *at-now <= 1 {
+		f.loggedAt.Delete(sum)
+		return true
 	}
-	t.hashes[t.next], t.times[t.next] = sum, now
-	t.next = (t.next + 1) % len(t.hashes)
+	*f.loggedAt.Touch(sum, maxSessions) = now
 	return false
 }
 

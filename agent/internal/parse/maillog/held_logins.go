@@ -15,7 +15,7 @@ import (
 // once.
 
 const (
-	maxRecentLogins    = 1 << 14
+	maxRecentLogins    = 200_000 // two entries each for 100,000 addresses
 	recentLoginSeconds = 7 * 24 * 3600
 	// smtpHoldTime replaces holdTime for a backend's rejection of a user who has recently logged in from the address,
 	// if the line names no IMAP or POP3 session. Postfix logs a login only with the first recipient, and Exim with the
@@ -43,15 +43,14 @@ var challengeMechanisms = []string{"cram", "digest", "ntlm", "spa", "gss", "oaut
 
 // recordLogin remembers a login under its name, and under the unknown name.
 func (t *eventHolder) recordLogin(e *Event, name nameKey) {
-	t.recentLogins.add(t.addrKey(e.Source, 0), e.Source, e.Time.Unix(), false)
-	if !name.isUnknown() {
-		t.recentLogins.add(t.addrKey(e.Source, name.local), e.Source, e.Time.Unix(), false)
-	}
+	t.recentLogins.Put(t.addrKey(e.Source, 0), e.Time.Unix(), maxRecentLogins)
+	t.recentLogins.Put(t.addrKey(e.Source, name.local), e.Time.Unix(), maxRecentLogins)
 }
 
-// lastLogin returns the record of the last login of a name from the source of e, or nil.
-func (t *eventHolder) lastLogin(e *Event, name nameKey) *pendingEntry {
-	return t.recentLogins.getUnexpired(t.addrKey(e.Source, name.local), e.Time.Unix())
+// lastLogin returns the Unix time of the last login of a name from the source of e, and reports whether it is recent.
+func (t *eventHolder) lastLogin(e *Event, name nameKey) (at int64, isRecent bool) {
+	at, ok := t.recentLogins.Get(t.addrKey(e.Source, name.local))
+	return at, ok && e.Time.Unix()-at <= recentLoginSeconds
 }
 
 // observeFailure reports whether a failed login is held or dropped.
@@ -68,9 +67,9 @@ func (t *eventHolder) observeBackendFailure(h *header, e *Event) bool {
 		return false // no login could be matched with it
 	}
 	d := holdTime
-	if login := t.lastLogin(e, name); login != nil {
+	if loginAt, ok := t.lastLogin(e, name); ok {
 		// The login may have been read first, because the backend is another process and may have another log.
-		if lead := login.addedAt - e.Time.Unix(); lead >= 0 && lead <= int64(holdTime/time.Second) {
+		if lead := loginAt - e.Time.Unix(); lead >= 0 && lead <= int64(holdTime/time.Second) {
 			return true
 		}
 		if t.step.session == 0 {
@@ -132,7 +131,9 @@ func (t *eventHolder) serverFailureReason(e *Event, name nameKey) holdReason {
 		return heldInOrder
 	case containsFold(t.step.mechanism, challengeMechanisms...):
 		return heldChallengeFailure
-	case t.lastLogin(e, name) != nil:
+	}
+
+	if _, ok := t.lastLogin(e, name); ok {
 		return heldUserFailure
 	}
 	return heldInOrder

@@ -1,26 +1,25 @@
 package maillog
 
 import (
+	"bytes"
 	"container/heap"
-	"hash/maphash"
 	"iter"
 	"net/netip"
+	"slices"
 	"time"
 )
 
 // If one of the first two limits is exceeded, an event is released before its deadline.
 const (
 	maxHeldEvents    = 4096
-	maxHeldPerBucket = 256 // bounds the work for each line; allows for an office whose clients all log in at once
+	maxHeldPerClient = 256 // bounds the work for each line; allows for an office whose clients all log in at once
 	maxHeldLineLen   = 2048
-	heldBuckets      = 1024
 )
 
 // A heldEvent is an event whose release depends on later lines.
 type heldEvent struct {
 	event        Event
 	line         []byte    // copy of the event's line
-	loginBuf     []byte    // storage for event.Login
 	deadline     time.Time // by the timestamps of the log
 	readDeadline time.Time // by the reference times of the lines
 	confirmed    bool      // the event is due, and later lines no longer affect it
@@ -28,7 +27,6 @@ type heldEvent struct {
 
 	sequence  uint64 // order of arrival
 	heapIndex int
-	next      *heldEvent // in the bucket or the free list
 }
 
 // heldFacts is what later lines are compared with.
@@ -54,13 +52,10 @@ const (
 	heldWizardGreeting                     // see stepWizardGreeting
 )
 
-// A heldQueue stores held events in the order of their release, and finds them by client. It reuses the memory of
-// removed events.
+// A heldQueue stores held events in the order of their release, and finds them by client.
 type heldQueue struct {
 	byDeadline heldHeap
-	buckets    []*heldEvent // lists in order of arrival, by the hash of the client; allocated on first use
-	seed       maphash.Seed
-	free       *heldEvent
+	byClient   map[netip.Addr][]*heldEvent // in order of arrival
 	added      uint64
 }
 
@@ -74,61 +69,38 @@ func (q *heldQueue) first() *heldEvent {
 	return q.byDeadline[0]
 }
 
-func (q *heldQueue) bucket(client netip.Addr) **heldEvent {
-	if q.buckets == nil {
-		q.seed = maphash.MakeSeed()
-		q.buckets = make([]*heldEvent, heldBuckets)
-	}
-	b := client.As16()
-	return &q.buckets[maphash.Bytes(q.seed, b[:])%heldBuckets]
-}
-
 // add stores copies of an event and its line.
 func (q *heldQueue) add(e *Event, line []byte, deadline, readDeadline time.Time) *heldEvent {
-	w := q.free
-	if w == nil {
-		w = new(heldEvent)
+	switch earlier := q.byClient[e.Source]; {
+	case len(earlier) >= maxHeldPerClient:
+		q.confirm(earlier[0], e.Time)
+	case len(q.byDeadline) >= maxHeldEvents:
+		q.confirm(q.first(), e.Time)
 	}
-	q.free = w.next
+
 	q.added++
-	*w = heldEvent{
+	w := &heldEvent{
 		event:        *e,
-		line:         append(w.line[:0], line[:min(len(line), maxHeldLineLen)]...),
-		loginBuf:     append(w.loginBuf[:0], e.Login...),
+		line:         bytes.Clone(line[:min(len(line), maxHeldLineLen)]),
 		deadline:     deadline,
 		readDeadline: readDeadline,
 		sequence:     q.added,
 	}
-	if e.Login != nil {
-		w.event.Login = w.loginBuf
-	}
-	head := q.bucket(e.Source)
-	link, n := head, 0
-	for *link != nil {
-		link = &(*link).next
-		n++
-	}
-	*link = w
-	switch {
-	case n >= maxHeldPerBucket:
-		q.confirm(*head, e.Time)
-	case len(q.byDeadline) >= maxHeldEvents:
-		q.confirm(q.first(), e.Time)
-	}
+	w.event.Login = bytes.Clone(e.Login)
+
+	q.byClient[e.Source] = append(q.byClient[e.Source], w)
 	heap.Push(&q.byDeadline, w)
 	return w
 }
 
-// remove removes w, whose contents remain valid until the next add.
 func (q *heldQueue) remove(w *heldEvent) {
 	heap.Remove(&q.byDeadline, w.heapIndex)
-	link := q.bucket(w.event.Source)
-	for *link != w {
-		link = &(*link).next
+
+	client := w.event.Source
+	q.byClient[client] = slices.DeleteFunc(q.byClient[client], func(other *heldEvent) bool { return other == w })
+	if len(q.byClient[client]) == 0 {
+		delete(q.byClient, client)
 	}
-	*link = w.next
-	w.next = q.free
-	q.free = w
 }
 
 // confirm makes w due at the given time.
@@ -148,15 +120,10 @@ func (q *heldQueue) postpone(w, later *heldEvent) {
 // yielded event.
 func (q *heldQueue) undecided(client netip.Addr) iter.Seq[*heldEvent] {
 	return func(yield func(*heldEvent) bool) {
-		if q.isEmpty() {
-			return
-		}
-		for w := *q.bucket(client); w != nil; {
-			next := w.next
-			if w.event.Source == client && !w.confirmed && !yield(w) {
+		for _, w := range slices.Clone(q.byClient[client]) {
+			if !w.confirmed && !yield(w) {
 				return
 			}
-			w = next
 		}
 	}
 }

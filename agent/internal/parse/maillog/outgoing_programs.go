@@ -3,23 +3,22 @@ package maillog
 import (
 	"bytes"
 	"net/netip"
+	"slices"
 )
 
 // This file determines the path of a local program that sends mail, such as a web form. The Unix user alone is not
 // enough, because one user may run a hundred sites.
 
-// sendmailCallRing holds the recent invocations of Exim's sendmail command whose message has not arrived yet. Exim logs
-// them with log_selector +arguments.
-type sendmailCallRing struct {
-	calls [16]sendmailCall
-	next  int
-}
-
+// A sendmailCall is an invocation of Exim's sendmail command whose message has not arrived yet. Exim logs it with
+// log_selector +arguments.
 type sendmailCall struct {
-	calledAt int64 // Unix time of the call; 0 once its message has arrived
-	pid      []byte
+	calledAt int64  // Unix time
+	process  uint64 // hash of the host and the PID, which the log may omit
 	dir      []byte
 }
+
+// maxSendmailCalls limits the calls that wait for their message. Beyond it, the oldest is forgotten.
+const maxSendmailCalls = 1024
 
 // maxPathLen is the maximum length of a directory path (PATH_MAX in Linux's limits.h). Exim logs a caller's working
 // directory unescaped, so a local user could put newlines in a directory name to forge log lines and get other
@@ -48,9 +47,11 @@ func (p *eximParser) recordSendmailCall(b []byte, at int64) {
 	if n <= 0 || countLeading(dir[n+1:], classDigit, 9) != i-n-1 || dir[0] != '/' {
 		return
 	}
-	c := &p.sendmailCalls.calls[p.sendmailCalls.next]
-	p.sendmailCalls.next = (p.sendmailCalls.next + 1) % len(p.sendmailCalls.calls)
-	c.calledAt, c.pid, c.dir = at, append(c.pid[:0], p.pid...), append(c.dir[:0], dir[:n]...)
+
+	if len(p.sendmailCalls) == maxSendmailCalls {
+		p.sendmailCalls = p.sendmailCalls[1:]
+	}
+	p.sendmailCalls = append(p.sendmailCalls, sendmailCall{at, p.queueKey(p.pid), bytes.Clone(dir[:n])})
 }
 
 // submitsMessage reports whether an Exim command with these arguments accepts a message from a program. Exim also
@@ -64,32 +65,32 @@ func submitsMessage(args []byte) bool {
 	return true
 }
 
-// takeDir returns the working directory of the program that submitted a message, and forgets the matching sendmail
-// invocation. pid is the Exim process that accepted the message. If the log has no PIDs and the candidate invocations
-// have different directories, it returns nil. The result is valid until the ring is next used.
-func (c *sendmailCallRing) takeDir(pid, user []byte, now int64) []byte {
-	var best *sendmailCall
-	bestUserOwned, certain := false, true
-	for i := range c.calls {
-		x := &c.calls[i]
-		if x.calledAt == 0 || now-x.calledAt > sendmailCallTTLSeconds || !bytes.Equal(x.pid, pid) {
+// takeCallerDir returns the working directory of the program that submitted the message of the current line, and forgets
+// its sendmail call. If the log has no PIDs and the candidate calls have different directories, it returns nil.
+func (p *eximParser) takeCallerDir(user []byte, now int64) []byte {
+	isExpired := func(c sendmailCall) bool { return now-c.calledAt > sendmailCallTTLSeconds }
+	p.sendmailCalls = slices.DeleteFunc(p.sendmailCalls, isExpired)
+
+	process := p.queueKey(p.pid)
+	best := -1
+	var dir []byte // nil if the best candidates differ
+	bestUserOwned := false
+	for i, c := range p.sendmailCalls {
+		if c.process != process {
 			continue
 		}
-		switch userOwned := hasPathElement(x.dir, user); {
-		case best == nil || userOwned && !bestUserOwned:
-			best, bestUserOwned, certain = x, userOwned, true
-		case userOwned == bestUserOwned:
-			certain = certain && bytes.Equal(x.dir, best.dir)
+		switch userOwned := hasPathElement(c.dir, user); {
+		case best < 0 || userOwned && !bestUserOwned:
+			best, dir, bestUserOwned = i, c.dir, userOwned
+		case userOwned == bestUserOwned && !bytes.Equal(c.dir, dir):
+			dir = nil
 		}
 	}
-	if best == nil {
-		return nil
+
+	if best >= 0 {
+		p.sendmailCalls = slices.Delete(p.sendmailCalls, best, best+1)
 	}
-	best.calledAt = 0
-	if !certain {
-		return nil
-	}
-	return best.dir
+	return dir
 }
 
 // hasPathElement reports whether name is one of the elements of path.

@@ -37,7 +37,7 @@ func (p *postfixParser) parseWarning(h *header, b []byte, e *Event) bool {
 	}
 	if c, ok := cutLimitExceeded(b); ok {
 		if ok = parseDelimitedClient(RateLimit, c, ' ', e); ok && hasPrefix(b, "AUTH ") {
-			p.logins.getOrCreate(e.Source.As16()).recordReported(e.Count, e.Time.Unix())
+			p.logins.recordReported(e)
 		}
 		return ok
 	}
@@ -61,8 +61,8 @@ func (p *postfixParser) parseWarning(h *header, b []byte, e *Event) bool {
 	// Record that this failure had its own log line, so that it is not counted again from the totals in the session's
 	// disconnect line. For an AuthFailure event, Parser.finishEvent records this instead.
 	if e.Kind != AuthFailure {
-		p.logins.getOrCreate(e.Source.As16()).recordReported(e.Count, e.Time.Unix())
-	} else if name := p.saslNames.takeName(h.logHostKey(), e.Time.Unix(), e.Count); e.User == 0 && name != nil {
+		p.logins.recordReported(e)
+	} else if name := p.saslNamesOfHost().takeName(h.logID, e.Time.Unix(), e.Count); e.User == 0 && name != nil {
 		p.setLogin(name, e)
 	}
 	return true

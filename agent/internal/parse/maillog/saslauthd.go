@@ -15,12 +15,11 @@ import "bytes"
 //
 // If two clients fail at nearly the same time and syslog reorders their lines, their names can be swapped.
 type saslNameMatcher struct {
-	logHostKey     uint64 // identifies the log and host of the lines being paired
+	logID          uint32 // log of the lines being paired
 	lastLineAt     int64  // Unix time of the most recent line
 	name           []byte // login name from saslauthd that is not yet matched to a Postfix line
 	unmatchedCount int    // number of Postfix failure lines still expected for that login name
 	ambiguous      bool   // failures cannot currently be matched to names
-	nameBuf        []byte // reusable buffer in which the next login name is assembled
 }
 
 // saslMatchWindowSeconds is the maximum time between the SASL daemon's line and the matching Postfix line.
@@ -28,31 +27,33 @@ const saslMatchWindowSeconds = 3
 
 // expireOldNames records the time of a new saslauthd or Postfix line, and discards any login name that has waited too
 // long for its Postfix failure line.
-func (a *saslNameMatcher) expireOldNames(log uint64, now int64) {
+func (a *saslNameMatcher) expireOldNames(log uint32, now int64) {
 	if d := now - a.lastLineAt; d > saslMatchWindowSeconds || d < -saslMatchWindowSeconds {
-		a.logHostKey, a.unmatchedCount, a.ambiguous = log, 0, false
+		a.logID, a.unmatchedCount, a.ambiguous = log, 0, false
 	}
-	a.lastLineAt, a.ambiguous = now, a.ambiguous || a.logHostKey != log
+	a.lastLineAt, a.ambiguous = now, a.ambiguous || a.logID != log
 }
 
 // addName records a login name whose password the SASL daemon rejected.
-func (a *saslNameMatcher) addName(log uint64, now int64, user, realm []byte) {
+func (a *saslNameMatcher) addName(log uint32, now int64, user, realm []byte) {
 	a.expireOldNames(log, now)
-	a.nameBuf = append(a.nameBuf[:0], user...)
+
+	name := bytes.Clone(user)
 	if len(realm) > 0 {
-		a.nameBuf = append(append(a.nameBuf, '@'), realm...)
+		name = append(append(name, '@'), realm...)
 	}
-	if a.unmatchedCount > 0 && !bytes.Equal(a.name, a.nameBuf) {
+	if a.unmatchedCount > 0 && !bytes.Equal(a.name, name) {
 		a.ambiguous = true
 		return
 	}
-	a.name, a.nameBuf = a.nameBuf, a.name
+
+	a.name = name
 	a.unmatchedCount++
 }
 
 // takeName returns the login name that the SASL daemon logged for the n failed logins in a Postfix line, or nil if the
-// name is ambiguous. The result is valid until the next line is parsed.
-func (a *saslNameMatcher) takeName(log uint64, now int64, n int) []byte {
+// name is ambiguous.
+func (a *saslNameMatcher) takeName(log uint32, now int64, n int) []byte {
 	if a.expireOldNames(log, now); a.ambiguous || n > a.unmatchedCount {
 		a.ambiguous = true
 		return nil
@@ -61,8 +62,10 @@ func (a *saslNameMatcher) takeName(log uint64, now int64, n int) []byte {
 	return a.name
 }
 
-// logHostKey identifies the log and host of a line. Lines with different keys cannot describe the same login.
-func (h *header) logHostKey() uint64 { return uint64(h.logID)<<32 ^ h.host }
+// saslNamesOfHost returns the matcher for the host that wrote the current line.
+func (p *postfixParser) saslNamesOfHost() *saslNameMatcher {
+	return p.saslNames.Touch(p.hostHash, maxSessions)
+}
 
 // parseSaslauthd extracts the login name from a failure logged by saslauthd or plesk_saslauthd.
 func (p *postfixParser) parseSaslauthd(h *header, now int64) {
@@ -70,7 +73,7 @@ func (p *postfixParser) parseSaslauthd(h *header, now int64) {
 	for _, words := range [...]string{"failed mail authentication attempt for user '", "failed mail authenticatication attempt for user '"} {
 		if b, ok := cutPrefix(h.msg, words); ok {
 			if i := lastIndex(b, "' (password len="); i >= 0 {
-				p.saslNames.addName(h.logHostKey(), now, b[:i], nil)
+				p.saslNamesOfHost().addName(h.logID, now, b[:i], nil)
 			}
 			return
 		}
@@ -93,5 +96,5 @@ func (p *postfixParser) parseSaslauthd(h *header, now int64) {
 	if bytes.HasSuffix(user, realm) && bytes.IndexByte(user, '@') >= 0 {
 		realm = nil
 	}
-	p.saslNames.addName(h.logHostKey(), now, user, realm)
+	p.saslNamesOfHost().addName(h.logID, now, user, realm)
 }

@@ -3,6 +3,8 @@ package maillog
 import (
 	"bytes"
 	"net/netip"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 )
 
 // sendmailParser parses the log lines of Sendmail 8. They begin with a queue ID and identify the client as RELAY, which
@@ -24,19 +26,9 @@ type sendmailParser struct {
 
 	lastPregreet repeatDetector
 	// lastSenders holds the sender of each client's last message that had no accepted recipient. Sendmail logs a sender
-	// only after the rejections, so a RelayDenied event gets the sender of the client's previous attempt.
-	lastSenders [256]clientSender
-}
-
-type clientSender struct {
-	client netip.Addr
-	sender uint32
-}
-
-// lastSender returns the element of lastSenders for a client, which may be in use by another client.
-func (p *sendmailParser) lastSender(client netip.Addr) *clientSender {
-	a := client.As16()
-	return &p.lastSenders[a[7]^a[14]^a[15]]
+	// only after the rejections, so a RelayDenied event gets the sender of the client's previous attempt. The limit is
+	// maxSessions clients.
+	lastSenders recent.LRU[netip.Addr, uint32]
 }
 
 // dataAbortedFlag is a bit in the stored count of rejected recipients. It is set if the client disconnected while
@@ -150,10 +142,14 @@ func isAddressQueryCommand(b []byte) bool {
 func (p *sendmailParser) parsePregreet(b []byte, e *Event) bool {
 	if c, ok := cutPrefix(b, "commands from "); ok {
 		c, ok = parseNameAndAddr(c, e)
-		if e.Kind = Pregreet; p.lastPregreet.isRepeat(e, 0) {
+		if !ok || !hasPrefix(c, " due to pre-greeting traffic") {
+			return false
+		}
+		e.Kind = Pregreet
+		if p.lastPregreet.isRepeat(e, 0) {
 			e.Kind = Other
 		}
-		return ok && hasPrefix(c, " due to pre-greeting traffic")
+		return true
 	}
 	c, ok := cutPrefix(b, "server ")
 	if !ok {
@@ -164,7 +160,8 @@ func (p *sendmailParser) parsePregreet(b []byte, e *Event) bool {
 		return false
 	}
 	c, ok = parseNameAndAddr(c, e)
-	if e.Kind = ProtocolError; p.lastPregreet == (repeatDetector{source: e.Source, lastEventAt: e.Time.Unix()}) {
+	e.Kind = ProtocolError
+	if p.lastPregreet.matchesLatest(e, 0) {
 		e.Kind = Other
 	}
 	return ok && hasPrefix(c, " due to traffic before response")
@@ -345,8 +342,8 @@ func (p *sendmailParser) parseMessageRuleset(id, b []byte, e *Event) bool {
 		e.User = p.recipientHash(to)
 	case e.Kind == RelayDenied:
 		e.User, e.SameMessage = p.relayRecipientHash(to, lastAtSign(to)), p.lastRelayDenied.isRepeat(e, p.queueKey(id))
-		if last := p.lastSender(e.Source); last.client == e.Source {
-			e.Sender = last.sender
+		if sender := p.lastSenders.Get(e.Source); sender != nil {
+			e.Sender = *sender
 		}
 	}
 	if r, ok := cutPrefix(b, "check_rcpt, arg1=<"); ok && p.traps.match(untilClosingAngle(r)) {
@@ -476,7 +473,7 @@ func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
 		sender = trimAngleBrackets(sender)
 	}
 	if accepted == 0 && rejected == 0 {
-		*p.lastSender(e.Source) = clientSender{e.Source, p.envelopeSenderHash(sender)}
+		*p.lastSenders.Touch(e.Source, maxSessions) = p.envelopeSenderHash(sender)
 	}
 	bounce := isAutomatedSender(sender)
 	login, msa := parseSubmissionInfo(head)

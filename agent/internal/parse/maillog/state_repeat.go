@@ -1,21 +1,46 @@
 package maillog
 
-import "net/netip"
+import (
+	"net/netip"
 
-// A repeatDetector remembers the latest event of one kind, so that a following event from the same client and session
-// can be treated as a repeat rather than a new offence.
-type repeatDetector struct {
-	source      netip.Addr
-	session     uint64
-	sender      uint32
-	lastEventAt int64 // Unix time of the event
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
+)
+
+// A sessionID identifies a session of a client.
+type sessionID struct {
+	client netip.Addr
+	key    uint64 // hash of a queue ID or port; 0 if the log has none
 }
 
-// isRepeat records e and reports whether the previous event came from the same client and session, and had the
-// same Sender. If the log identifies no session, the caller passes 0, and the two events must have occurred in the same
-// second.
-func (l *repeatDetector) isRepeat(e *Event, session uint64) bool {
-	was, at := *l, e.Time.Unix()
-	*l = repeatDetector{e.Source, session, e.Sender, at}
-	return was.source == e.Source && was.session == session && was.sender == e.Sender && (session != 0 || was.lastEventAt == at)
+// A repeatDetector remembers the latest event of one kind in each of up to maxSessions sessions, so that the next one
+// can be treated as a repeat rather than a new offence.
+type repeatDetector struct {
+	latest recent.LRU[sessionID, latestEvent]
+}
+
+type latestEvent struct {
+	sender uint32
+	at     int64 // Unix time
+}
+
+// isRepeat reports whether e repeats the latest event of its session, and then records e.
+func (d *repeatDetector) isRepeat(e *Event, session uint64) bool {
+	repeats := d.matchesLatest(e, session)
+	*d.latest.Touch(sessionID{e.Source, session}, maxSessions) = latestEvent{e.Sender, e.Time.Unix()}
+	return repeats
+}
+
+// matchesLatest reports whether the latest event of the client's session had the same Sender as e. If the log identifies
+// no session, the caller passes 0, and the two events must have occurred in the same second.
+func (d *repeatDetector) matchesLatest(e *Event, session uint64) bool {
+	latest := d.latest.Get(sessionID{e.Source, session})
+	if latest == nil || latest.sender != e.Sender {
+		return false
+	}
+
+	age := e.Time.Unix() - latest.at
+	if session == 0 {
+		return age == 0
+	}
+	return age <= maxSessionSeconds // a later session may use the same port
 }
