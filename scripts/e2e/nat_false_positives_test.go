@@ -149,7 +149,7 @@ func (r *rig) testUserMistakes() {
 		}
 	}
 
-	// Eight names are enough, unless one collides with an earlier one in the Bloom filter, whose seed is random.
+	// Eight names are enough, unless their hashes collide; the seed is random.
 	for i, name := range numbered(14, "guess%d@example.org") {
 		if r.awaitLogRead(); r.why(guesser).Decision.Drop {
 			t.Logf("blocked after %d names", i)

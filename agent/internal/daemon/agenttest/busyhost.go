@@ -170,7 +170,7 @@ func CompareScores(t *testing.T, got func(netip.Addr, time.Time) (score.SourceSt
 			differing = append(differing, fmt.Sprintf("%s: %.2f points; in one clean pass %.2f", a, g.Evidence.Score, w.Evidence.Score))
 		}
 	}
-	// Scores may differ for a few sources, because the false positives of the shared Bloom filters depend on how the
+	// Scores may differ for a few sources, because what the scorer has learned about the site depends on how the
 	// logs are interleaved. The event counts must always be equal.
 	if len(differing) > 2 {
 		t.Error(strings.Join(differing, "\n"))

@@ -1,32 +1,11 @@
 package score
 
 import (
-	"math"
-	"net/netip"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
-
-// TestMassMailingRarelyMarksHostsAsCorrespondents checks that a local user who writes to hundreds of thousands of hosts
-// causes hardly any false positives in the Bloom filter of correspondents.
-func TestMassMailingRarelyMarksHostsAsCorrespondents(t *testing.T) {
-	x := newServer()
-	for i := range 200_000 {
-		a := netip.AddrFrom4([4]byte{20, byte(i >> 16), byte(i >> 8), byte(i)})
-		x.observe(maillog.Event{Kind: maillog.OutboundDelivery, Source: a, User: nameHash(1), Submission: true, OrigRecipient: addressAt(i, 1)})
-	}
-	known := 0
-	for i := range 100_000 {
-		if x.site.correspondents.contains(nameHash(i + 1)) {
-			known++
-		}
-	}
-	if known > 100 {
-		t.Errorf("%d of 100000 unknown hosts count as correspondents", known)
-	}
-}
 
 // TestHostThatLocalUsersMailIsNotBlockedForStaleRecipients checks that a host to which three local users wrote on three
 // days may send to many unknown recipients, and that a host cannot gain this status by its own actions.
@@ -69,14 +48,9 @@ func TestHostThatLocalUsersMailIsNotBlockedForStaleRecipients(t *testing.T) {
 			x := newServer()
 			c.before(x)
 			y := newServer()
-			x.SaveChanges(math.MaxInt, func(k, v []byte) {
-				if v == nil { // a deletion, which needs no loading
-					return
-				}
-				if err := y.Load(k, v); err != nil {
-					t.Error(err)
-				}
-			}, func(_, _ []byte) {})
+			m := newMemStore()
+			m.save(x.Scorer)
+			y.Scorer = m.load(t, y.cfg)
 			for _, x := range []*server{x, y} { // check the original and the restored scorer
 				x.now = t0.Add(70 * day)
 				if c.exempt {

@@ -15,7 +15,7 @@ func (s *Scorer) observeCredit(k sourceKey, h uint64, e *maillog.Event, at, now 
 		s.CountMessage(e)
 		return
 	}
-	s.site.sharedAddrs.observe(k, h, e, at, now)
+	s.site.sharedAddrs.observe(k, e, at, now)
 	if e.Kind == maillog.Recipient {
 		s.site.recordRecipient(e, at)
 		if _, slot, found := s.sources.find(k, h); found {

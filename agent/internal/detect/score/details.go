@@ -62,7 +62,7 @@ func appendDetails(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 		return b
 	}
 	b = le.AppendUint16(b, hist.loginNames)
-	b = append(b, packFlags(hist.hasAddress, hist.wasReassigned))
+	b = append(b, packFlags(hist.hasAddress, false))
 	b = le.AppendUint64(b, hist.lastAddress)
 	b = le.AppendUint32(b, hist.names.overflowedAt)
 	b = le.AppendUint32(b, hist.names.replacedAt)
@@ -122,7 +122,7 @@ func isValidDetails(val []byte) bool {
 func (h *offenceHistory) parseDetails(b []byte) {
 	le := binary.LittleEndian
 	h.loginNames = le.Uint16(b)
-	h.hasAddress, h.wasReassigned = unpackFlags(b[2])
+	h.hasAddress, _ = unpackFlags(b[2])
 	h.lastAddress = le.Uint64(b[3:])
 	h.names = nameList{
 		overflowedAt: le.Uint32(b[11:]),

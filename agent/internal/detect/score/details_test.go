@@ -38,7 +38,11 @@ func TestOutdatedDetailsAreReplaced(t *testing.T) {
 
 	x.wait(time.Minute)
 	x.login(2, false)
-	x.SaveChanges(math.MaxInt, func(k, v []byte) { m.current[string(k)] = string(v) }, func(_, _ []byte) {})
+	x.SaveChanges(math.MaxInt, func(k, v []byte) { m.current[string(k)] = string(v) }, func(k, v []byte) {
+		if k[1] == recentSetKeyTag { // in place of that release's Bloom filters
+			m.legacy[string(k)] = string(v)
+		}
+	})
 	deleted := x.keys.sourceKey(trustedAddr)
 	delete(m.current, string(x.keys.appendKey(nil, deleted)))
 

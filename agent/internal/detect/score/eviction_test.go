@@ -70,24 +70,3 @@ func TestFloodDoesNotEvictLegitimateClients(t *testing.T) {
 		})
 	}
 }
-
-func TestFullRecentSetRenewsKeysOfPreviousPeriod(t *testing.T) {
-	var set recentSet
-	const key = 7
-	at := unixSeconds(t0)
-	set.add(key, at)
-	at += recentPeriodSeconds
-	set.rotateIfDue(at)
-	g := &set.generations[0]
-	for layer := range maxRecentLayers {
-		g.Layers = append(g.Layers, make([]uint64, recentChunkWords<<layer))
-	}
-	g.Keys = len(g.Layers[maxRecentLayers-1]) * 64 / recentBitsPerKey
-	set.add(key, at)
-	set.add(key+1, at)
-	set.rotateIfDue(at + recentPeriodSeconds)
-	if !set.has(key) || set.has(key+1) {
-		t.Errorf("after a full period: has the regular key %v, has the new key %v; want true, false",
-			set.has(key), set.has(key+1))
-	}
-}

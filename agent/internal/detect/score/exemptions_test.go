@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -86,25 +85,6 @@ func TestSharedAddressIsExempt(t *testing.T) {
 	}
 }
 
-// TestSharedAddressSurvivesSenderFlood checks that a flood of one-time senders does not evict a shared address, unless
-// the entry has expired.
-func TestSharedAddressSurvivesSenderFlood(t *testing.T) {
-	for _, c := range []struct {
-		later time.Duration
-		stays bool
-	}{{0, true}, {20 * 24 * time.Hour, false}} {
-		x := newServer()
-		x.relayMail(40, 40, 8)
-		x.wait(c.later)
-		for i := range 50_000 {
-			x.observe(maillog.Event{Kind: maillog.Delivered, Source: netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}), User: nameHash(i % 100)})
-		}
-		if got := x.site.sharedAddrs.exemptionReason(x.keys.sourceKey(src), block.ScopeMX, unixSeconds(x.now), false) != ""; got != c.stays || len(x.site.sharedAddrs.sets) != sharedAddrCacheSets {
-			t.Errorf("after %v: still exempt %v, %d sets", c.later, got, len(x.site.sharedAddrs.sets))
-		}
-	}
-}
-
 // TestMailShareEstimateHasBoundedError checks that a large share is never underestimated, and that no share is
 // overestimated by more than 1/64 of all mail.
 func TestMailShareEstimateHasBoundedError(t *testing.T) {
@@ -170,29 +150,6 @@ func TestForgedSenderDomainsLoseExemption(t *testing.T) {
 	x.emit(maillog.UnknownRecipient, 200, time.Second)
 	if len(x.blocks) != 2 {
 		t.Errorf("%d blocks", len(x.blocks))
-	}
-}
-
-// TestOfficeAddressesSurviveEviction checks that addresses with many users stay in the table among thousands of mail
-// servers with one sender domain each.
-func TestOfficeAddressesSurviveEviction(t *testing.T) {
-	x := newServer()
-	office := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}) }
-	for i := range 40 {
-		for user := range 9 {
-			x.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: office(i), User: nameHash(100*i + user), Submission: true})
-		}
-	}
-	for hour := range 8 {
-		for i := range 4000 {
-			x.observe(maillog.Event{Kind: maillog.Delivered, Source: netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), User: nameHash(1e6 + i)})
-		}
-		x.wait(time.Duration(hour/7+1) * time.Hour)
-	}
-	for i := range 40 {
-		if x.CheckCollateral(netip.PrefixFrom(office(i), 32), block.ScopeAll, x.now) == "" {
-			t.Errorf("office %d has lost its exemption", i)
-		}
 	}
 }
 

@@ -15,9 +15,8 @@ type offenceHistory struct {
 	offenceCounts
 	names nameList
 
-	lastAddress   uint64 // last 64 bits of the IPv6 address that offended last, if hasAddress is set
-	hasAddress    bool
-	wasReassigned bool // a failed login was excused since the last block; see mayBeReassigned
+	lastAddress uint64 // last 64 bits of the IPv6 address that offended last, if hasAddress is set
+	hasAddress  bool
 
 	decayFloor uint8  // the source's higher decay floor before its last offence
 	slot       uint32 // position of the source in the sourceTable

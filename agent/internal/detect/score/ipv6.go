@@ -20,10 +20,6 @@ func (s *Scorer) HasHistory(a netip.Addr) bool {
 	return r != nil && (r.acceptedMessages() > 0 || s.site.hasUsers(k, r))
 }
 
-// addressHash returns the Bloom filter key that marks a single IPv6 address as legitimate in
-// siteProfile.legitimateClients.
-func (s *siteProfile) addressHash(a netip.Addr) uint32 { return uint32(s.keys.hash(addressKey(a))) }
-
 // isBlockedIndividually reports whether an event comes from an IPv6 address that is blocked while the rest of its
 // prefix is not. A blocked address can still produce events through sessions that were already open, or when old logs
 // are replayed.
@@ -63,19 +59,4 @@ func (s *Scorer) offenderIn(k sourceKey, a netip.Addr, hist *offenceHistory) (ne
 	address := a.As16()
 	binary.BigEndian.PutUint64(address[8:], hist.lastAddress)
 	return netip.AddrFrom16(address), true
-}
-
-// isPenalizedForNeighbors reports whether blocking the IPv6 address a would punish it for the offences of other
-// addresses in its prefix. That is assumed if a has delivered mail or logged in, some of the points come from an
-// address that has done neither, and the score is below twice the block threshold. The before argument is the source's
-// highest score before the current offence.
-func (s *Scorer) isPenalizedForNeighbors(r *sourceRecord, a netip.Addr, before float32) bool {
-	if before < 1 {
-		r.flags &^= flagUnknownNeighbor
-	}
-	if !s.site.legitimateClients.has(s.site.addressHash(a)) {
-		r.flags |= flagUnknownNeighbor
-		return false
-	}
-	return r.flags&flagUnknownNeighbor != 0 && !s.rules.reachesThreshold(float64(r.highestScore())/2)
 }

@@ -43,6 +43,8 @@ func (s *Scorer) LoadLegacy(key, val []byte) error {
 		return s.site.volume.load(k[0], val)
 	case name == sharedAddrKeyTag:
 		return s.site.sharedAddrs.load(k, val)
+	case name == recentSetKeyTag:
+		return s.site.loadShard(k, val)
 	case name == legacyNetworkKeyTag && len(k) == 9 && len(val) > 19:
 		return s.networks.loadLegacy(k, val)
 	}

@@ -17,15 +17,15 @@ import (
 
 // userCount returns the number of distinct users who have logged in from a source in the last three to five days.
 func (s *siteProfile) userCount(k sourceKey, at uint32) int {
-	if c := s.sharedAddrs.get(k); c != nil && c.priorityInPeriod(at/3600/sharedPeriodHours) > 0 {
+	if c := s.sharedAddrs.get(k); c != nil && c.isCurrent(at) {
 		return c.countDistinct(distinctUsers)
 	}
 	return 0
 }
 
 // hasUsers reports whether a user has recently logged in from a source. It checks two places, because either can lose
-// the information: failed logins use up the login credit, and a source with few users can be evicted from the table of
-// shared addresses.
+// the information: failed logins use up the login credit, and a source with few users can be evicted from a full table
+// of shared addresses.
 func (s *siteProfile) hasUsers(k sourceKey, r *sourceRecord) bool {
 	return r.loginCredit() > 0 || s.userCount(k, r.updatedAt) > 0
 }
@@ -33,18 +33,23 @@ func (s *siteProfile) hasUsers(k sourceKey, r *sourceRecord) bool {
 // IsNewLoginName reports whether a failed login has a name that its source has not tried recently, and that has not
 // logged in from the source's network. It must be called before the event is observed.
 func (s *Scorer) IsNewLoginName(e *maillog.Event) bool {
-	if e.User == 0 || e.PasswordUnchecked || s.site.legitimateClients.hasConfirmed(s.site.loginHash(e)) {
+	if e.User == 0 || e.PasswordUnchecked {
 		return false
 	}
+
 	k := s.keys.sourceKey(e.Source)
 	_, r, hist := s.sources.get(k)
+	now := unixSeconds(e.Time)
+	if r != nil {
+		now = max(now, r.updatedAt)
+	}
+	if s.site.logins.has(s.site.loginKey(k, e.User), now) {
+		return false
+	}
 	if r == nil {
 		return true
 	}
-	now := r.updatedAt
-	if !e.Time.IsZero() {
-		now = max(now, unixSeconds(e.Time))
-	}
+
 	names := newNameList(r, now)
 	if hist != nil {
 		names = hist.names
@@ -85,14 +90,11 @@ func (o *offence) classifyAuthNotOffered(r offenderState, e *maillog.Event) {
 func (s *siteProfile) classifyNamelessFailure(o *offence, r offenderState) {
 	if r.isActiveSender() || s.hasUsers(r.key, r.sourceRecord) {
 		a := s.recordAttempt(r, ruleName, uint64(ruleFailedLoginNoName)<<32)
-		a.pause *= uint32(max(1, s.userCount(r.key, r.updatedAt))) // the devices of all users may be failing
 		o.rule, o.rapidRetries = ruleFailedLoginNoName, a.countGuesses(a.repeats(o.eventCount))
 		o.countOnce(a)
 		return
 	}
 	o.rule, o.rapidRetries = ruleFailedLoginNoName, r.countRapidRetries(loginName, o.eventCount, r.secondsSinceOffence)
-	o.isRetry = o.rapidRetries == 0
-	o.mayBeNewUser = true
 }
 
 // classifyNamedFailure selects the scoring rule for a failed login whose name is logged.
@@ -104,7 +106,7 @@ func (s *siteProfile) classifyNamedFailure(o *offence, r offenderState, e *maill
 	o.loginRepeatedInNetwork = s.recordReject(e.User, network, r.updatedAt) || s.rejectedNames.isFull()
 	o.loginNewToNetwork = !o.loginRepeatedInNetwork
 
-	isUserOfNetwork := s.legitimateClients.hasConfirmed(s.loginHash(e))
+	isUserOfNetwork := s.logins.has(s.loginKey(r.key, e.User), r.updatedAt)
 	isKnown := isUserOfNetwork || s.isKnown(r)
 	if isKnown {
 		o.rapidRetries = a.countGuesses(a.repeats(o.eventCount))
@@ -113,18 +115,12 @@ func (s *siteProfile) classifyNamedFailure(o *offence, r offenderState, e *maill
 	}
 	if !a.isRepeat && !isUserOfNetwork {
 		o.multiplier, o.raisesFloor = 1, true
-		o.mayBeNewUser = s.legitimateClients.hasConfirmed(accountHash(e))
 		a.penalized = true
 		return
 	}
 	o.rule = ruleRepeatedMistake
-	o.isRetry = o.rapidRetries == 0 && a.position >= 0 && a.position < maxDevicesPerSource
-	switch {
-	case isKnown || r.secondsSinceOffence < burstGapSeconds || s.legitimateClients.has(network^loginSalt):
-	case o.isRetry && r.isOnlyHeldByFloor():
-	case r.mayBeReassigned() && s.legitimateClients.hasConfirmed(accountHash(e)): // the attacker has tried this user's name too
-		r.history.wasReassigned = true
-	default: // a small penalty for each burst catches an attacker that pauses just long enough
+	if !isKnown && r.secondsSinceOffence >= burstGapSeconds {
+		// A small penalty for each burst catches an attacker that pauses just long enough.
 		o.rule = ruleFailedLoginNoName
 	}
 }
@@ -165,10 +161,6 @@ func (rs *ruleSet) creditLogin(r *sourceRecord, hist *offenceHistory, e *maillog
 	}
 	if isNew := r.addLoginName(e.User) && e.User != 0; isNew || dailyUsers > 0 {
 		rs.applyRule(r, hist, ruleLoginSuccess, float64(max(1, dailyUsers)), decayFactor)
-	}
-	// Protocol violations before a successful login probably come from a user setting up a mail client.
-	if r.scores[CategoryProtocol] >= 1 {
-		rs.applyRule(r, hist, ruleViolationForgiven, float64(r.scores[CategoryProtocol]), 1)
 	}
 	rs.moveFloor(r, CategoryBruteForce, r.scores[CategoryBruteForce]-before)
 	r.clearFloor(CategoryProtocol)

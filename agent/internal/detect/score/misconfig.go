@@ -20,8 +20,7 @@ const (
 	rejectWindowSeconds        = 600 // length of the counting window, in seconds
 	minRejectedValidRecipients = 16  // distinct valid recipients that must be rejected to warn the operator
 	// maxRejectsPerValidRecipient is the highest ratio of all rejections to rejections of recently valid recipients at
-	// which the operator is warned about a misconfiguration. It is 5 to leave a margin, because Bloom filter false
-	// positives make one in twenty random recipients look valid.
+	// which the operator is warned about a misconfiguration.
 	maxRejectsPerValidRecipient = 5
 )
 

@@ -57,7 +57,11 @@ type parentNet struct {
 	memberIndex uint8
 }
 
-// hash returns the Bloom filter key that marks the network as legitimate in siteProfile.legitimateClients.
+// key returns the key of the network in siteProfile.legitimateNetworks.
+func (l parentNet) key() recentKey {
+	return recentKey{hash: l.hash(), extra: uint16(l.prefixKey >> 16)}
+}
+
 func (l parentNet) hash() uint32 {
 	h := (l.prefixKey ^ uint64(l.prefixLen)<<56) * 0x9e3779b97f4a7c15
 	return uint32(h >> 32)
@@ -185,7 +189,8 @@ func (s *Scorer) evaluateNetworks(
 			continue
 		}
 		n.evaluatedAt = nowSec
-		if s.site.legitimateClients.has(lv.hash()) || s.cfg.isTooOld(at, nowSec) {
+		mayBeLegitimate := s.site.legitimateNetworks.has(lv.key(), at) || s.site.legitimateNetworks.isFull()
+		if mayBeLegitimate || s.cfg.isTooOld(at, nowSec) {
 			continue
 		}
 		if s.isNewInstall(nowSec) {

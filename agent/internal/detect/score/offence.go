@@ -14,9 +14,7 @@ type offence struct {
 	rapidRetryRule Rule
 	rapidRetries   int // number of retries that rapidRetryRule penalizes
 
-	raisesFloor  bool // the points also raise the level below which the score does not decay
-	isRetry      bool // the offence is a failed login that a device with an outdated password may have repeated
-	mayBeNewUser bool // the offence is a failed login that may be the typo of a user who is new to the address
+	raisesFloor bool // the points also raise the level below which the score does not decay
 
 	// name is the recipient or relay domain of the offence, or 0. It adds points to a network only once.
 	name                   uint64
@@ -59,12 +57,6 @@ func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64
 		}
 	case maillog.Pregreet:
 		o.raisesFloor = true
-	case maillog.RateLimit:
-		// Ignore rate limit hits within the same second. A large provider may open a hundred connections at once, and
-		// have fifty of them rejected before its first accepted message earns it any credit.
-		if r.secondsSinceEvent == 0 {
-			o.multiplier = 0
-		}
 	case maillog.SenderReject, maillog.HeloReject, maillog.NoRDNS:
 		// A deferral adds no points, because a legitimate client retries for days until its configuration is fixed.
 		if e.Temporary {
@@ -114,9 +106,9 @@ func (s *siteProfile) excuseViolation(o *offence, r offenderState) {
 
 func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *maillog.Event) {
 	o.name, o.isRecipientList = e.User, e.SameMessage
-	recipient := uint32(e.User >> 32)
+	recipient := nameKey(e.User)
 	switch {
-	case e.User != 0 && s.recipients.hasConfirmed(recipient):
+	case e.User != 0 && s.recipients.has(recipient, r.updatedAt):
 		o.rule = ruleRecentRecipient
 	// This is probably a local user's typo. Most Postfix versions do not log the login name with a rejection, so the
 	// user is recognized by earlier logins from the source.
@@ -124,10 +116,10 @@ func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *m
 		o.rule = ruleRepeatedMistake
 	case e.AutomatedSender && !e.AfterAcceptedRecipient:
 		s.classifyBounce(o, r, e.User)
-	case s.correspondents.contains(r.hash):
+	case s.correspondents.contains(r.hash, r.updatedAt):
 		o.rule = ruleUnknownFromCorrespondent
 		s.countRecipientOnce(o, r, e.User)
-	case e.User != 0 && s.formerRecipients.hasConfirmed(recipient):
+	case e.User != 0 && s.formerRecipients.has(recipient, r.updatedAt):
 		o.rule = ruleFormerRecipient
 		s.countRecipientOnce(o, r, e.User)
 	default:
@@ -136,10 +128,10 @@ func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *m
 		}
 		s.countRecipientOnce(o, r, e.User)
 		if r.isTrusted() && o.rule != ruleRepeatedMistake && e.User != 0 {
-			s.formerRecipients.addConfirmed(recipient, r.updatedAt)
+			s.formerRecipients.add(recipient, r.updatedAt)
 		}
 	}
-	s.sharedAddrs.addRejects(r.key, r.hash, o.eventCount, r.updatedAt)
+	s.sharedAddrs.addRejects(r.key, o.eventCount, r.updatedAt)
 }
 
 // countRecipientOnce adjusts the offence so that a rejected recipient adds points only the first time. Rapid retries
@@ -188,7 +180,7 @@ const (
 func (s *siteProfile) classifyTrap(o *offence, r offenderState, e *maillog.Event) {
 	o.name = e.User
 	trap, names := uint32(e.User>>32), &r.history.names
-	if e.User != 0 && s.recipients.hasConfirmed(trap) { // an active mailbox or domain is listed as a spamtrap by mistake
+	if e.User != 0 && s.recipients.has(nameKey(e.User), r.updatedAt) { // an active mailbox or domain is listed as a spamtrap by mistake
 		o.rule = ruleRecentRecipient
 		return
 	}
@@ -208,16 +200,16 @@ func (s *siteProfile) classifyRelayDenied(o *offence, r offenderState, e *maillo
 	if e.User == 0 {
 		return
 	}
-	domain := uint32(e.User) // the lower 32 bits of the hash identify the domain
+	domain := domainKey(e.User)
 	o.name = e.User << 32
-	isLocal, isFormer := s.recipients.has(domain), s.formerRecipients.has(domain)
+	isLocal, isFormer := s.domains.has(domain, r.updatedAt), s.formerDomains.has(domain, r.updatedAt)
 	if isLocal {
 		o.rule = ruleRecentRecipient
 		return
 	}
 	if r.isTrusted() {
-		s.formerRecipients.add(domain, r.updatedAt)
-		if s.notices.strayDomain.addReject(domain, r.hash, r.updatedAt) {
+		s.formerDomains.add(domain, r.updatedAt)
+		if s.notices.strayDomain.addReject(domain.hash, r.hash, r.updatedAt) {
 			s.notices.enqueue(s.notices.strayDomain.buildNotice())
 		}
 	}

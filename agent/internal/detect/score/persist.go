@@ -27,14 +27,14 @@ import (
 //	first, last (4 each), initial scores (float32 each),
 //	number of rules (1), and for each its number (1) and count (2), then the same for storedKinds
 //
-// All other records have keys that start with 0xff, and are described in networks.go, recentset.go, mailvolume.go and
-// sharedaddr.go. The last two still use the format of 0.1.0 and are read by LoadLegacy. What later releases have added
-// to a source is described in details.go.
+// All other records have keys that start with 0xff, and are described in networks.go, recentset_bloom.go, recentset.go,
+// mailvolume.go and sharedaddr.go. The last three are read by LoadLegacy. What later releases have added to a source is
+// described in details.go.
 const (
 	storeVersion           = 2
 	storeVersionWithFloors = 3
 	storedFloorsSize       = 3 // size of the extra fields in a version 3 record, in bytes
-	savedFlags             = flagLoginToday | flagUnknownNeighbor
+	savedFlags             = flagLoginToday
 	storedRecordSize       = 1 + 4 + 4*5 + 3*8 + 2 + 4
 	auxKeyPrefix           = 0xff // first byte of every key that does not identify a source
 )
@@ -59,13 +59,16 @@ var storedKinds = func() (list []maillog.Kind) {
 //
 // SaveChanges stops after limit sources. The next call continues with the others.
 func (s *Scorer) SaveChanges(limit int, fn, legacy func(key, val []byte)) {
-	s.site.save(fn, legacy)
+	s.site.save(limit, fn, legacy)
 	s.networks.save(fn, legacy)
 	s.sources.save(limit, fn, legacy)
 }
 
 // Unsaved returns the number of sources that have changes that are not saved yet.
-func (s *Scorer) Unsaved() int { return len(s.sources.evictedKeys) + s.sources.dirty.len() }
+func (s *Scorer) Unsaved() int {
+	shared := &s.site.sharedAddrs
+	return max(len(s.sources.evictedKeys)+s.sources.dirty.len(), len(shared.removed)+len(shared.unsaved))
+}
 
 // Load restores a record that SaveChanges produced, replacing the current state for its key. If the record is corrupt,
 // has an unknown version, or uses another prefix length than the configured one, Load returns an error. That
@@ -77,7 +80,7 @@ func (s *Scorer) Load(key, val []byte) error {
 	case key[1] == networkKeyTag:
 		return s.networks.load(key[2:], val)
 	}
-	return s.site.load(key[1], key[2:], val)
+	return s.site.storedFilters.load(key, val)
 }
 
 // save passes each changed or evicted source to the callbacks that write the state file: fn for the current format, and
@@ -259,6 +262,9 @@ func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err erro
 	}
 	if rest = val[storedRecordSize:]; val[0] == storeVersionWithFloors {
 		r.decayFloorPercent, r.flags, rest = [2]uint8(rest), r.flags|rest[2]&savedFlags, rest[storedFloorsSize:]
+	}
+	if slices.Max(r.decayFloorPercent[:]) > maxDecayFloor { // an earlier release has blocked the source
+		r.lowerFloorsAfterBlock()
 	}
 	for c := range r.scores {
 		r.scores[c] = math.Float32frombits(le.Uint32(val[5+4*c:]))

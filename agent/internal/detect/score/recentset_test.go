@@ -1,23 +1,173 @@
 package score
 
 import (
-	"crypto/sha256"
+	"compress/gzip"
 	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"strings"
 	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// TestBloomFilterFormatIsStable checks that the state file encoding of a recentSet does not change.
-func TestBloomFilterFormatIsStable(t *testing.T) {
-	var r recentSet
-	r.rotateIfDue(1_800_000_000)
-	r.generations[0].add(&recentFilterParams, 0) // a filter that release 0.4.0 started has no confirmationMarker
-	for x := range uint32(20_000) {
-		r.add(x*7919, 1_800_000_000)
+func TestRecentSetHasExactlyItsKeys(t *testing.T) {
+	const keys = 20_000
+	x := newServer()
+	at := unixSeconds(t0)
+	for i := range keys {
+		x.site.logins.add(pairKey(nameHash(i), 1), at)
 	}
-	h := sha256.New()
-	r.save(func(key, val []byte) { fmt.Fprint(h, key, val) })
-	const want = "dab08ff2275c064b"
-	if got := fmt.Sprintf("%x", h.Sum(nil))[:16]; got != want {
-		t.Errorf("checksum %s, want %s", got, want)
+	x.restart(t)
+
+	for i := range 2 * keys {
+		if got, want := x.site.logins.has(pairKey(nameHash(i), 1), at), i < keys; got != want {
+			t.Fatalf("has(name %d) = %t, want %t", i, got, want)
+		}
+	}
+	if sameHash := pairKey(nameHash(7)^3<<32, 2); x.site.logins.has(sameHash, at) {
+		t.Error("the set has another pair with the hash of one of its keys, want only the pairs that were added")
+	}
+	if x.site.logins.len != keys {
+		t.Errorf("the set counts %d keys, want %d", x.site.logins.len, keys)
+	}
+}
+
+func TestFullRecentSetRenewsItsKeys(t *testing.T) {
+	set := &newServer().site.recipients
+	regular, old, late := recentKey{hash: 7}, recentKey{hash: 8}, recentKey{hash: 9}
+	at := unixSeconds(t0)
+	set.add(regular, at)
+	set.add(old, at)
+	set.len = maxRecentKeys
+
+	at += recentPeriodSeconds
+	set.add(regular, at)
+	set.add(late, at)
+	at += recentPeriodSeconds
+	set.expire(at)
+
+	for key, want := range map[recentKey]bool{regular: true, old: false, late: false} {
+		if got := set.has(key, at); got != want {
+			t.Errorf("has(%v) = %t, want %t", key, got, want)
+		}
+	}
+	if set.isFull() {
+		t.Error("the set is full after a key has expired, want room for another")
+	}
+}
+
+func TestFullSetOfNetworksPreventsNetworkBlocks(t *testing.T) {
+	x := newServer()
+	x.site.legitimateNetworks.len = maxRecentKeys
+	x.deliver(hostIn24(200), 1)
+
+	x.offendFromEach(maillog.UnknownRecipient, 0, 20, hostIn24)
+	for _, v := range x.blocks {
+		if !v.Prefix.IsSingleIP() {
+			t.Errorf("%s is blocked, want no block of a network that may have delivered mail", v.Prefix)
+		}
+	}
+}
+
+// readRecordsOfRelease5 returns the records that release 0.5.0 wrote in the days from t0 on:
+//
+//   - 192.0.2.1 delivered mail to the recipients 1 to 5. It then tried recipient 50 and domain 60.
+//   - The users 11 to 15 logged in from 198.18.1.1.
+//   - Three users wrote to src, on three days.
+//   - 198.18.2.1 failed to log in under the names 21 to 50.
+func readRecordsOfRelease5(t *testing.T) memStore {
+	t.Helper()
+	f, err := os.Open("testdata/release-0.5.0.txt.gz")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	r, err := gzip.NewReader(f)
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := io.ReadAll(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	m := newMemStore()
+	buckets := map[string]map[string]string{"current": m.current, "legacy": m.legacy}
+	for line := range strings.Lines(string(text)) {
+		var bucket, key, val string
+		if _, err := fmt.Sscanf(line, "%s %x %x", &bucket, &key, &val); err != nil {
+			t.Fatalf("parse %q: %v", line, err)
+		}
+		buckets[bucket][key] = val
+	}
+	return m
+}
+
+func TestDataOfRelease5KeepsItsEffectUntilItExpires(t *testing.T) {
+	penalty := func(kind maillog.Kind, client string, name uint64) func(*server) float64 {
+		return func(x *server) float64 {
+			x.observe(maillog.Event{Kind: kind, Source: netip.MustParseAddr(client), User: name})
+			return x.LastPenalty()
+		}
+	}
+	networkBlocks := func(x *server) float64 {
+		x.repeat(20, 0, func(i int) {
+			x.observe(maillog.Event{Kind: maillog.AuthFailure, Source: netip.AddrFrom4([4]byte{192, 0, 2, byte(10 + i)}), User: nameHash(100 + i)})
+		})
+		return float64(len(x.blocks))
+	}
+	officeExemptions := func(x *server) float64 {
+		if x.CheckCollateral(netip.MustParsePrefix("198.18.1.1/32"), block.ScopeAll, x.now) != "" {
+			return 1
+		}
+		return 0
+	}
+
+	for _, c := range []struct {
+		name            string
+		measure         func(*server) float64
+		stored, expired float64
+	}{
+		{"local recipient", penalty(maillog.UnknownRecipient, "203.0.113.9", nameHash(1)), 0, 10},
+		{"other recipient", penalty(maillog.UnknownRecipient, "203.0.113.9", nameHash(6)), 10, 10},
+		{"local domain", penalty(maillog.RelayDenied, "203.0.113.9", addressAt(ownDomain, 6)), 0, 15},
+		{"former recipient", penalty(maillog.UnknownRecipient, "203.0.113.9", nameHash(50)), 3, 10},
+		{"former domain", penalty(maillog.RelayDenied, "203.0.113.9", addressAt(60, 1)), 1, 15},
+		{"user of the network", penalty(maillog.AuthFailure, "198.18.1.2", nameHash(11)), 0, 15},
+		{"correspondent", penalty(maillog.UnknownRecipient, src.String(), nameHash(6)), 0.5, 10},
+		{"failed login name", penalty(maillog.AuthFailure, "198.18.2.1", nameHash(21)), float64(float32(0.7)), 15},
+		{"network with mail", networkBlocks, 0, 1},
+		{"office", officeExemptions, 1, 0},
+	} {
+		for age, want := range map[time.Duration]float64{5 * day: c.stored, 31 * day: c.expired} {
+			x, m := newServer(), readRecordsOfRelease5(t)
+			x.now = t0.Add(age)
+			for range 2 { // the records must also outlast a run of this release
+				x.Scorer = m.load(t, x.cfg)
+				x.Expire(x.now)
+				m.save(x.Scorer)
+			}
+
+			if got := c.measure(x); got != want {
+				t.Errorf("%s, after %v: got %v, want %v", c.name, age, got, want)
+			}
+		}
+	}
+}
+
+func TestExpiredBloomFiltersAreDeleted(t *testing.T) {
+	x, m := newServer(), readRecordsOfRelease5(t)
+	x.Scorer = m.load(t, x.cfg)
+	x.Expire(t0.Add(31 * day))
+	m.save(x.Scorer)
+
+	for key, val := range m.current {
+		if len(val) == 8*bloomChunkWords {
+			t.Errorf("the state file has the chunk %x, want none", key)
+		}
 	}
 }

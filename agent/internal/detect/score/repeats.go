@@ -20,13 +20,9 @@ const (
 	secondsPerRetry = 3
 )
 
-// isKnown reports whether mail or a login from a source was recently accepted. Offences can use up the credit for that,
-// so a source that has had any also stays known for as long as its network does.
+// isKnown reports whether mail or a login from a source was recently accepted.
 func (s *siteProfile) isKnown(r offenderState) bool {
-	if r.acceptedMessages() > 0 || s.hasUsers(r.key, r.sourceRecord) {
-		return true
-	}
-	return (r.messageCount > 0 || r.loginCount > 0) && s.legitimateClients.has(s.keys.parentNets(r.key)[0].hash())
+	return r.acceptedMessages() > 0 || s.hasUsers(r.key, r.sourceRecord)
 }
 
 // An attempt is the result of recording that a source has tried a name.
@@ -37,8 +33,8 @@ type attempt struct {
 	pause      uint32 // seconds since it last tried the name, if the name was in its list
 }
 
-// recordAttempt records that a source has tried a name, of which the upper 32 bits are used. The result is exact while
-// the source's nameList is complete. Otherwise, a new name may be mistaken for a repeat.
+// recordAttempt records that a source has tried a name, of which the upper 32 bits are used. If the source has lost its
+// nameList, a new recipient or domain may be mistaken for a repeat.
 func (s *siteProfile) recordAttempt(r offenderState, kind nameKind, name uint64) attempt {
 	list, hash, now := &r.history.names, uint32(name>>32), r.updatedAt
 	a := attempt{triedName: &list.names[0], position: list.index(kind, hash, now)}
@@ -53,8 +49,8 @@ func (s *siteProfile) recordAttempt(r offenderState, kind nameKind, name uint64)
 		if wasFull {
 			list.overflowedAt = now
 		}
-		if wasFull && !r.isOverThreshold { // the names of a dictionary attack would only fill the filter
-			s.rejectedNames.add(removed.hash^uint32(r.hash), now)
+		if wasFull && !r.isOverThreshold { // the names of a dictionary attack would only fill the set
+			s.recordReject(uint64(removed.hash)<<32, uint32(r.hash), now)
 		}
 	}
 	if kind == recipientName || kind == domainName || kind == loginName {
@@ -67,12 +63,12 @@ func (s *siteProfile) recordAttempt(r offenderState, kind nameKind, name uint64)
 func (s *siteProfile) triedBeforeList(r offenderState, list *nameList, kind nameKind, name uint64, now uint32) bool {
 	hasOverflowed := isWithin(list.overflowedAt, kind.retention(), now)
 	wasReplaced := isWithin(list.replacedAt, kind.retention(), now)
-	if kind == loginName && (hasOverflowed || wasReplaced) && !s.rejectedNames.isFull() {
-		// Each failed login name is recorded for both the source and its network, which exposes most false positives.
-		network := s.keys.parentNets(r.key)[0].hash()
-		return s.wasRejected(name, uint32(r.hash)) && s.wasRejected(name, network)
+	wasRejected := (hasOverflowed || wasReplaced) && s.rejectedNames.has(pairKey(name, uint32(r.hash)), now)
+
+	if kind == loginName && !s.rejectedNames.isFull() {
+		return wasRejected // the set has every failed login name
 	}
-	if hasOverflowed && !r.isOverThreshold && s.wasRejected(name, uint32(r.hash)) {
+	if hasOverflowed && !r.isOverThreshold && wasRejected {
 		return true
 	}
 	return wasReplaced && list.earlierNames.Has(name) && list.earlierNames.Len() <= maxTriedNameBits

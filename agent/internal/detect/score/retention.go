@@ -26,6 +26,7 @@ func (s *Scorer) Expire(now time.Time) {
 	s.networks.expire(at)
 	s.site.sharedAddrs.expire(at)
 	s.site.volume.expire(at)
+	s.site.storedFilters.expire(at)
 	for _, set := range s.site.recentSets() {
 		set.expire(at)
 	}
@@ -92,16 +93,10 @@ func (t *networkTable) expire(now uint32) {
 }
 
 func (t *sharedAddrTable) expire(now uint32) {
-	const periodSeconds = sharedPeriodHours * 3600
-	for c := range t.all() {
+	t.removeFunc(func(c *sharedAddr) bool {
 		// The entry also holds the hashes of the period before its own.
-		if hasAge(c.period*periodSeconds, sharedRetentionSeconds-periodSeconds, now) {
-			_, slot := t.find(c.key, t.keys.hash(c.key))
-			t.evictedKeys = append(t.evictedKeys, c.key)
-			*c = sharedAddr{}
-			t.dirty.remove(slot)
-		}
-	}
+		return hasAge(c.period*sharedPeriodSeconds, sharedRetentionSeconds-sharedPeriodSeconds, now)
+	})
 }
 
 func (m *mailVolume) expire(now uint32) {
@@ -114,8 +109,8 @@ func (m *mailVolume) expire(now uint32) {
 }
 
 // ForgetName removes the hash of a login name or recipient from the records of all sources. Their bitmaps hold only six
-// or seven bits of each hash, so other names are removed with it and may count as new when they next appear. A name
-// cannot be removed from the Bloom filters of the site profile, and expires there within four weeks.
+// or seven bits of each hash, so other names are removed with it and may count as new when they next appear. The name
+// stays in the recentSets, which combine most names with a client, and expires there within four weeks.
 func (s *Scorer) ForgetName(hash uint64) {
 	for slot := range s.sources.usedSlots {
 		r := s.sources.recordAt(slot)
@@ -132,16 +127,14 @@ func (s *Scorer) ForgetName(hash uint64) {
 }
 
 func (t *sharedAddrTable) forgetName(hash uint64) {
-	for c := range t.all() {
+	for k, c := range t.entries {
 		before := c.distinctValues
 		for _, part := range [...]int{distinctUsers, distinctRecipients} {
 			c.distinctValues[part][0].Remove(hash)
 			c.distinctValues[part][1].Remove(hash)
 		}
 		if c.distinctValues != before {
-			_, slot := t.find(c.key, t.keys.hash(c.key))
-			c.updatePriority()
-			t.dirty.add(slot)
+			t.markChanged(k, c)
 		}
 	}
 }

@@ -103,17 +103,17 @@ func TestExpireDeletesRecordsOfAnotherPrefixLength(t *testing.T) {
 
 func TestFutureDatedRecentSetExpires(t *testing.T) {
 	x, m := newServer(), newMemStore()
-	x.site.rejectedNames.add(7, unixSeconds(t0.AddDate(10, 0, 0)))
+	x.site.rejectedNames.add(recentKey{hash: 7}, unixSeconds(t0.AddDate(10, 0, 0)))
 	m.save(x.Scorer)
 	x.Expire(t0)
 	m.save(x.Scorer)
-	if !m.load(t, x.cfg).site.rejectedNames.has(7) {
+	if !m.load(t, x.cfg).site.rejectedNames.has(recentKey{hash: 7}, unixSeconds(t0)) {
 		t.Error("a key dated in the future was lost, want it kept for four weeks")
 	}
 	x.Expire(t0.AddDate(0, 0, 28))
 	m.save(x.Scorer)
-	if len(m.current) != 0 {
-		t.Errorf("after 28 days, %d records are stored, want none", len(m.current))
+	if len(m.legacy) != 0 {
+		t.Errorf("after 28 days, %d records are stored, want none", len(m.legacy))
 	}
 }
 

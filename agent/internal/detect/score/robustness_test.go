@@ -177,8 +177,8 @@ func TestLocalMisconfigurationBlocksNoSenders(t *testing.T) {
 	}
 }
 
-// TestDictionaryAttackRaisesNoMisconfigurationNotice checks that false positives of the recipient filter during a
-// botnet attack do not trigger the notice about lost recipients.
+// TestDictionaryAttackRaisesNoMisconfigurationNotice checks that a botnet attack on a site with many recipients
+// does not trigger the notice about lost recipients.
 func TestDictionaryAttackRaisesNoMisconfigurationNotice(t *testing.T) {
 	x := newServer()
 	for i := range 100_000 {
@@ -208,7 +208,7 @@ func TestClockJumpHasNoLastingEffect(t *testing.T) {
 		x.now = right.Add(time.Minute)
 		x.deliver(src, 7)
 		for i := range 50 {
-			if !x.site.recipients.has(uint32(nameHash(i+1) >> 32)) {
+			if !x.site.recipients.has(nameKey(nameHash(i+1)), unixSeconds(x.now)) {
 				t.Fatalf("%v: recipient %d is no longer known", wrong, i+1)
 			}
 		}
@@ -216,7 +216,7 @@ func TestClockJumpHasNoLastingEffect(t *testing.T) {
 			t.Errorf("%v: %+v", wrong, n)
 		}
 		x.wait(60 * 24 * time.Hour)
-		if x.deliver(src, 7); x.site.recipients.has(uint32(nameHash(9) >> 32)) {
+		if x.deliver(src, 7); x.site.recipients.has(nameKey(nameHash(9)), unixSeconds(x.now)) {
 			t.Errorf("%v: recipients no longer expire", wrong)
 		}
 	}

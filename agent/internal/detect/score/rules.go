@@ -109,7 +109,7 @@ type ruleDef struct {
 	points [numCategories]float32
 	kind   maillog.Kind // event kind whose configured weight scales the points
 	cause  block.Cause  // block cause if this rule contributes the most points
-	// isForgivable reports whether an accepted message or a login cancels the rule's points in CategoryProtocol.
+	// isForgivable reports whether an accepted message cancels the rule's points in CategoryProtocol.
 	isForgivable bool
 	// description says when the rule applies. It is published in the manual.
 	description string
@@ -167,7 +167,7 @@ var defaultRules [numRules]ruleDef = [...]ruleDef{
 	ruleNewRecipient:              {"new-reader", [numCategories]float32{CategoryDictionary: -24, CategoryProtocol: -15}, maillog.None, block.NoCause, retained, "An accepted message is delivered to a further recipient that has not recently had mail from the client."},
 	ruleSameRecipient:             {"same-reader", [numCategories]float32{CategoryDictionary: 24, CategoryProtocol: 15}, maillog.None, block.NoCause, retained, "Cancels the `accepted` credit if the recipient has recently had mail from the client."},
 	ruleRegularRecipient:          {"regular-reader", [numCategories]float32{CategoryDictionary: 22, CategoryProtocol: 14}, maillog.None, block.NoCause, retained, "Replaces `same-reader` for a client that sends to six or more recipients, so that a small credit remains."},
-	ruleViolationForgiven:         {"forgiven", pointsIn(CategoryProtocol, -1), maillog.None, block.NoCause, retained, "An accepted message or a successful login cancels the points for earlier protocol violations. The rule applies once per point."},
+	ruleViolationForgiven:         {"forgiven", pointsIn(CategoryProtocol, -1), maillog.None, block.NoCause, retained, "An accepted message cancels the points for earlier protocol violations. The rule applies once per point."},
 	ruleCreditRevoked:             {"taken-back", [numCategories]float32{CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15}, maillog.None, block.NoCause, retained, "Cancels the `accepted` credit if the message is later rejected or discarded."},
 	ruleLoginSuccess:              {"login", pointsIn(CategoryBruteForce, -20), maillog.None, block.NoCause, retained, "A user logs in from the client for the first time. The credit is also given once per user on each day with a login."},
 	ruleMistypedPassword:          {"mistyped", pointsIn(CategoryBruteForce, -15), maillog.None, block.NoCause, retained, "A login succeeds with a username that failed before."},

@@ -85,7 +85,6 @@ var ruleTests = [numRules]struct {
 	ruleRateLimit: {func(x *server) {
 		for range 2 {
 			x.observe(maillog.Event{Kind: maillog.RateLimit})
-			x.observe(maillog.Event{Kind: maillog.RateLimit}) // not counted, because it is in the same second as the previous one
 			x.wait(time.Second)
 		}
 	}, "is no mail server 2x +1"},

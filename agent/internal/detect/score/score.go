@@ -116,8 +116,6 @@ type Verdict struct {
 	IsRelapse bool `json:"-"`
 	// IsUnconfirmed reports that the verdict is based on the DNSBL listing of an address that may be spoofed.
 	IsUnconfirmed bool `json:"-"`
-
-	isRetry bool // see offence.isRetry
 }
 
 // IsListing reports whether the verdict is based on a DNSBL listing instead of a score.
@@ -226,23 +224,19 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	src.isOverThreshold = s.rules.reachesThreshold(float64(r.highestScore()))
 	o := s.site.classify(src, e, s.cfg.Weights[e.Kind])
 	s.lastPenalty = s.rules.penalty(o.rule, o.multiplier) + s.rules.penalty(o.rapidRetryRule, float64(o.rapidRetries))
-	if o.mayBeNewUser {
-		s.rules.allowForNewUser(src)
-	}
 	before := r.highestScore()
 	hist.addEvents(e.Kind, o.eventCount)
 	oldScores := r.scores
 	category := s.rules.applyRule(r, hist, o.rule, o.multiplier, decayFactor)
-	if o.raisesFloor && category >= CategoryProtocol { // a rule configured with zero points has no category
+	// A rule that is configured with zero points has no category. Offences during a block, as in its trials, do not undo
+	// lowerFloorsAfterBlock.
+	if o.raisesFloor && category >= CategoryProtocol && !s.isBlocked(k, e.Source, defaultCause[category].Scope(), now) {
 		s.rules.moveFloor(r, category, r.scores[category]-oldScores[category])
 	}
 	if o.rapidRetries > 0 {
 		category = s.rules.applyRule(r, hist, o.rapidRetryRule, float64(o.rapidRetries), decayFactor)
 	}
 	if s.keys.isMultiAddress(k) {
-		if s.isPenalizedForNeighbors(r, e.Source, before) {
-			return false
-		}
 		hist.setOffender(e.Source)
 	}
 	var forNetwork float32
@@ -252,11 +246,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	if s.evaluateNetworks(k, r, hist, forNetwork, o.name, at, nowSec, now, v) {
 		return true
 	}
-	if !s.evaluate(k, e.Source, r, hist, category, at, nowSec, now, v) {
-		return false
-	}
-	v.isRetry = o.isRetry
-	return true
+	return s.evaluate(k, e.Source, r, hist, category, at, nowSec, now, v)
 }
 
 func (s *Scorer) isExempt(p netip.Prefix, now time.Time) bool {
@@ -340,15 +330,11 @@ func (s *Scorer) RecordBlock(v *Verdict) {
 	if r.priorBlocks < math.MaxUint8 && !v.IsRelapse {
 		r.priorBlocks++
 	}
-	if hist := s.sources.history(r); hist != nil {
-		hist.wasReassigned = false
-	}
+	r.lowerFloorsAfterBlock()
 	if v.Prefix.Bits() > s.keys.sourceBits(v.Prefix) {
 		// Only part of the source was blocked. Halve its score, so that its other addresses are not blocked for the
 		// same offences.
 		s.rules.halveScores(r)
-	} else {
-		s.rules.setFloorsAfterBlock(r, s.site.hasUsers(k, r), v.isRetry)
 	}
 	s.sources.dirty.add(slot)
 }

@@ -185,29 +185,6 @@ func TestIrrelevantEventsDoNotAffectVerdicts(t *testing.T) {
 	}
 }
 
-// TestObserveDoesNotAllocate checks that an event without a verdict causes no allocation.
-func TestObserveDoesNotAllocate(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: counts allocations")
-	}
-	s, at := New(DefaultConfig()), t0
-	var v Verdict
-	for k := range maillog.NumKinds {
-		e := maillog.Event{Kind: k, Count: 1, User: nameHash(1), OrigRecipient: nameHash(2), Submission: k == maillog.AuthFailure}
-		n := 0
-		if got := testing.AllocsPerRun(5000, func() {
-			n++
-			e.Source = netip.AddrFrom4([4]byte{20 + byte(k), byte(n >> 8), byte(n), 1})
-			at = at.Add(time.Minute)
-			if e.Time = at; k != maillog.Trap && s.ObserveInto(&e, at, &v) {
-				t.Fatalf("%s: unexpected verdict", k)
-			}
-		}); got > 0 {
-			t.Errorf("%s: %v allocations", k, got)
-		}
-	}
-}
-
 // TestConfigOverridesRulePoints checks that a non-default weight scales the rules for its event kind, and that
 // configured points replace those of a rule.
 func TestConfigOverridesRulePoints(t *testing.T) {

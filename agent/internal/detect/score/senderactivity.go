@@ -29,11 +29,13 @@ func (r *sourceRecord) markFirstOfDay(e *maillog.Event, at uint32) bool {
 
 // IsFromLocalUser reports whether the message of an OutboundDelivery event was sent by a local user, meaning one who
 // authenticated or who receives mail on this host.
-func (s *Scorer) IsFromLocalUser(e *maillog.Event) bool { return s.site.isFromLocalUser(e) }
+func (s *Scorer) IsFromLocalUser(e *maillog.Event) bool {
+	return s.site.isFromLocalUser(e, unixSeconds(e.Time))
+}
 
-func (s *siteProfile) isFromLocalUser(e *maillog.Event) bool {
-	sender := uint32(e.User >> 32)
-	return sender != 0 && (e.Submission || s.recipients.has(sender))
+func (s *siteProfile) isFromLocalUser(e *maillog.Event, at uint32) bool {
+	sender := nameKey(e.User)
+	return sender.hash != 0 && (e.Submission || s.recipients.has(sender, at))
 }
 
 // EachSender calls visit for each source with credit for accepted mail, passing its message count and the time of its

@@ -1,10 +1,12 @@
 package score
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
-	"iter"
+	"maps"
 	"math"
+	"slices"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
@@ -26,20 +28,21 @@ const (
 	relayIdleSeconds = 3600
 
 	sharedPeriodHours   = 64 // hours per period in which distinct users and senders are counted
-	sharedAddrCacheSets = 512
-	sharedAddrCacheWays = 4 // associativity of the shared address cache
+	sharedPeriodSeconds = sharedPeriodHours * 3600
+
+	maxSharedAddrs = 1 << 17 // capacity of a sharedAddrTable
 )
 
 // A sharedAddr holds the evidence that many users or senders share one source, such as a NAT gateway, a load balancer
 // or a forwarder. It covers the current 64-hour period and the previous one, and occupies 80 bytes.
 type sharedAddr struct {
-	key              sourceKey
-	period           uint32 // number of 64-hour periods since the Unix epoch
-	flags            uint16 // flagInStateFile if the entry is in the state file, otherwise 0
-	evictionPriority uint16 // entries with lower values are evicted first; see updatePriority
-	rejectCount      uint16 // recipients rejected since the last delivery; not persisted
-	lastDelivery     uint32 // time of the last delivery; not persisted
-	distinctValues   [numDistinctSets][2]sketch.Hashes64
+	period         uint32 // number of 64-hour periods since the Unix epoch
+	lastUse        uint32 // value of sharedAddrTable.uses at the source's last event
+	lastDelivery   uint32 // time of the last delivery; not persisted
+	rejectCount    uint16 // recipients rejected since the last delivery; not persisted
+	isStored       bool   // the state file has the entry
+	isUnsaved      bool   // the key is in sharedAddrTable.unsaved
+	distinctValues [numDistinctSets][2]sketch.Hashes64
 }
 
 // These constants index the sets of distinct values in sharedAddr.distinctValues.
@@ -51,19 +54,19 @@ const (
 	numDistinctSets
 )
 
-// sharedAddrTable is a four-way set-associative cache of sharedAddr entries. It evicts the entry with the lowest
-// priority, so that short-lived sources do not displace shared addresses.
+// A sharedAddrTable has an entry for each source with accepted mail or logins. When it is full, it removes the eighth
+// of them that are furthest from being shared addresses.
 type sharedAddrTable struct {
-	keys        keyCodec
-	sets        [][sharedAddrCacheWays]sharedAddr // allocated on first use
-	dirty       dirtySet
-	evictedKeys []sourceKey // evicted entries to delete from the state file
+	keys    keyCodec
+	entries map[sourceKey]*sharedAddr
+	shared  map[sourceKey]bool // entries that have many users or are relays
+	unsaved []sourceKey        // changed entries
+	removed []sourceKey        // entries that must still be deleted from the state file
+	uses    uint32             // number of events so far
 }
 
-func (t *sharedAddrTable) init() {
-	if t.sets == nil {
-		t.sets, t.dirty = make([][sharedAddrCacheWays]sharedAddr, sharedAddrCacheSets), newDirtySet(sharedAddrCacheSets*sharedAddrCacheWays)
-	}
+func (t *sharedAddrTable) init(k keyCodec) {
+	*t = sharedAddrTable{keys: k, entries: map[sourceKey]*sharedAddr{}, shared: map[sourceKey]bool{}}
 }
 
 // countDistinct returns a lower bound on the number of distinct users, sender domains, recipients or hours in the
@@ -72,21 +75,22 @@ func (a *sharedAddr) countDistinct(part int) int {
 	return (a.distinctValues[part][0] | a.distinctValues[part][1]).Len()
 }
 
-// updatePriority sets the entry's eviction priority to how close the source is to qualifying as a shared address, in
-// percent. An office NAT gateway with several users therefore stays in the table, even among thousands of mail servers
-// that have one sender domain each.
-func (a *sharedAddr) updatePriority() {
-	mail := min(100*a.countDistinct(distinctSenders)/minRelaySenders, 100*a.countDistinct(distinctRecipients)/minRelayRecipients, 100*a.countDistinct(distinctHours)/minRelayHours)
-	a.evictionPriority = uint16(max(100*a.countDistinct(distinctUsers)/minSharedUsers, mail))
-}
+// isCurrent reports whether the source has had an event in the period of the given time, or in the previous one.
+func (a *sharedAddr) isCurrent(at uint32) bool { return a.period+1 >= at/sharedPeriodSeconds }
 
-// priorityInPeriod returns the entry's eviction priority in the given 64-hour counting period, or 0 if the entry has
-// expired by then.
-func (a *sharedAddr) priorityInPeriod(period uint32) uint16 {
-	if a.period+1 < period {
-		return 0
+// rank returns a number that is higher for an entry that a full table keeps longer. It depends on how close the source
+// is to being a shared address, in percent, and then on its last event.
+func (a *sharedAddr) rank(now uint32) uint64 {
+	if !a.isCurrent(now) {
+		return uint64(a.lastUse)
 	}
-	return a.evictionPriority
+
+	users := 100 * a.countDistinct(distinctUsers) / minSharedUsers
+	mail := min(
+		100*a.countDistinct(distinctSenders)/minRelaySenders,
+		100*a.countDistinct(distinctRecipients)/minRelayRecipients,
+		100*a.countDistinct(distinctHours)/minRelayHours)
+	return uint64(1+max(users, mail))<<32 | uint64(a.lastUse)
 }
 
 // hasManyUsers reports whether many different users log in from the source.
@@ -123,61 +127,88 @@ func (a *sharedAddr) rotate(period uint32) (which int, ok bool) {
 }
 
 // get returns the entry for a source, or nil if there is none.
-func (t *sharedAddrTable) get(k sourceKey) *sharedAddr {
-	c, _ := t.find(k, t.keys.hash(k))
-	return c
+func (t *sharedAddrTable) get(k sourceKey) *sharedAddr { return t.entries[k] }
+
+// sharedKeys returns the sources that have many users or are relays, in ascending order.
+func (t *sharedAddrTable) sharedKeys() []sourceKey {
+	return slices.SortedFunc(maps.Keys(t.shared), func(a, b sourceKey) int {
+		return cmp.Or(cmp.Compare(a.hi, b.hi), cmp.Compare(a.lo, b.lo))
+	})
 }
 
-// find returns the cache entry for source k and its position, or nil if there is none. h is the hash of k.
-func (t *sharedAddrTable) find(k sourceKey, h uint64) (c *sharedAddr, slot int) {
-	if t.sets == nil {
-		return nil, 0
-	}
-	n := bucketIndex(h, sharedAddrCacheSets)
-	for i := range t.sets[n] {
-		if c := &t.sets[n][i]; c.key == k {
-			return c, n*sharedAddrCacheWays + i
+// add inserts the entry of a source.
+func (t *sharedAddrTable) add(k sourceKey, c *sharedAddr, now uint32) {
+	if len(t.entries) >= maxSharedAddrs {
+		ranks := make([]uint64, 0, len(t.entries))
+		for _, other := range t.entries {
+			ranks = append(ranks, other.rank(now))
 		}
+		slices.Sort(ranks)
+		t.removeFunc(func(other *sharedAddr) bool { return other.rank(now) <= ranks[len(ranks)/8-1] })
 	}
-	return nil, 0
+	t.entries[k] = c
+	t.touch(c)
 }
 
-// add creates a cache entry for a source, evicting the lowest-priority entry in the same cache set.
-func (t *sharedAddrTable) add(k sourceKey, h uint64, at, now uint32) (c *sharedAddr, slot int) {
-	t.init()
-	n, period := bucketIndex(h, sharedAddrCacheSets), now/3600/sharedPeriodHours
-	set := &t.sets[n]
-	victim := 0
-	for i := range set {
-		if x, y := set[i].priorityInPeriod(period), set[victim].priorityInPeriod(period); x < y || x == y && set[i].period < set[victim].period {
-			victim = i
+func (t *sharedAddrTable) touch(c *sharedAddr) {
+	t.uses++
+	c.lastUse = t.uses
+}
+
+// removeFunc removes the entries for which remove returns true.
+func (t *sharedAddrTable) removeFunc(remove func(*sharedAddr) bool) {
+	for k, c := range t.entries {
+		if !remove(c) {
+			continue
 		}
+		if c.isStored {
+			t.removed = append(t.removed, k)
+		}
+		delete(t.entries, k)
+		delete(t.shared, k)
 	}
-	if set[victim].flags&flagInStateFile != 0 {
-		t.evictedKeys = append(t.evictedKeys, set[victim].key)
+	t.unsaved = slices.DeleteFunc(t.unsaved, func(k sourceKey) bool { return t.entries[k] == nil })
+}
+
+// markChanged must be called after the distinct values of an entry have changed.
+func (t *sharedAddrTable) markChanged(k sourceKey, c *sharedAddr) {
+	if !c.isUnsaved {
+		c.isUnsaved = true
+		t.unsaved = append(t.unsaved, k)
 	}
-	set[victim] = sharedAddr{key: k, period: at / 3600 / sharedPeriodHours}
-	return &set[victim], n*sharedAddrCacheWays + victim
+	t.updateShared(k, c)
+}
+
+func (t *sharedAddrTable) updateShared(k sourceKey, c *sharedAddr) {
+	if c.hasManyUsers() || c.isRelay() {
+		t.shared[k] = true
+	} else {
+		delete(t.shared, k)
+	}
 }
 
 // observe records the user, sender domain or recipient of an event.
-func (t *sharedAddrTable) observe(k sourceKey, h uint64, e *maillog.Event, at, now uint32) {
-	c, slot := t.find(k, h)
+func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32) {
+	c := t.entries[k]
 	if c == nil {
 		if e.Kind == maillog.Recipient {
 			return
 		}
-		c, slot = t.add(k, h, at, now)
+		c = &sharedAddr{period: at / sharedPeriodSeconds}
+		t.add(k, c, now)
 	}
+	t.touch(c)
+
 	// If the entry is dated in the future, the system clock was wrong, so move it to the current period.
-	if now := (now + maxClockSkew) / 3600 / sharedPeriodHours; c.period > now {
+	if now := (now + maxClockSkew) / sharedPeriodSeconds; c.period > now {
 		c.period = now
 	}
-	which, ok := c.rotate(at / 3600 / sharedPeriodHours)
+	before := c.distinctValues
+	which, ok := c.rotate(at / sharedPeriodSeconds)
 	if !ok {
 		return
 	}
-	before := c.distinctValues
+
 	addValue := func(part int, value uint64) {
 		if value != 0 {
 			c.distinctValues[part][which].Add(value)
@@ -199,31 +230,17 @@ func (t *sharedAddrTable) observe(k sourceKey, h uint64, e *maillog.Event, at, n
 		}
 	}
 	if c.distinctValues != before {
-		c.updatePriority()
-		t.dirty.add(slot)
+		t.markChanged(k, c)
 	}
 }
 
 // addRejects records that n recipients from a source were rejected.
-func (t *sharedAddrTable) addRejects(k sourceKey, h uint64, n int, at uint32) {
-	if c, _ := t.find(k, h); c != nil {
+func (t *sharedAddrTable) addRejects(k sourceKey, n int, at uint32) {
+	if c := t.entries[k]; c != nil {
 		if c.lastDelivery == 0 { // no delivery has been seen since the agent started
 			c.lastDelivery = at
 		}
 		c.rejectCount = uint16(min(math.MaxUint16, int(c.rejectCount)+n))
-	}
-}
-
-// all returns an iterator over all entries.
-func (t *sharedAddrTable) all() iter.Seq[*sharedAddr] {
-	return func(yield func(*sharedAddr) bool) {
-		for i := range t.sets {
-			for j := range t.sets[i] {
-				if c := &t.sets[i][j]; c.key != (sourceKey{}) && !yield(c) {
-					return
-				}
-			}
-		}
 	}
 }
 
@@ -255,23 +272,26 @@ func (t *sharedAddrTable) storeKey(k sourceKey) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, k.hi), k.lo)
 }
 
-func (t *sharedAddrTable) save(fn func(key, val []byte)) {
-	for _, k := range t.evictedKeys {
-		if t.get(k) == nil {
-			fn(t.storeKey(k), nil)
-		}
+// save calls fn for up to limit removed or changed entries. Deletions come first, because a source may have returned.
+func (t *sharedAddrTable) save(limit int, fn func(key, val []byte)) {
+	deletions := min(limit, len(t.removed))
+	for _, k := range t.removed[:deletions] {
+		fn(t.storeKey(k), nil)
 	}
-	t.evictedKeys = t.evictedKeys[:0]
+	t.removed = t.removed[deletions:]
+
 	le := binary.LittleEndian
-	t.dirty.drain(func(slot int) {
-		c := &t.sets[slot/sharedAddrCacheWays][slot%sharedAddrCacheWays]
-		c.flags |= flagInStateFile
+	n := min(limit-deletions, len(t.unsaved))
+	for _, k := range t.unsaved[:n] {
+		c := t.entries[k]
+		c.isStored, c.isUnsaved = true, false
 		b := le.AppendUint32([]byte{sharedAddrVersion}, c.period)
 		for _, p := range c.distinctValues {
 			b = le.AppendUint64(le.AppendUint64(b, uint64(p[0])), uint64(p[1]))
 		}
-		fn(t.storeKey(c.key), b)
-	})
+		fn(t.storeKey(k), b)
+	}
+	t.unsaved = t.unsaved[n:]
 }
 
 func (t *sharedAddrTable) load(kb, b []byte) error {
@@ -286,23 +306,11 @@ func (t *sharedAddrTable) load(kb, b []byte) error {
 		return fmt.Errorf("%w: invalid shared IP address", errInvalidRecord)
 	}
 	le := binary.LittleEndian
-	c := sharedAddr{key: k, period: le.Uint32(b[1:]), flags: flagInStateFile}
+	c := &sharedAddr{period: le.Uint32(b[1:]), isStored: true}
 	for i, v := 0, b[5:]; i < numDistinctSets; i++ {
 		c.distinctValues[i] = [2]sketch.Hashes64{sketch.Hashes64(le.Uint64(v[16*i:])), sketch.Hashes64(le.Uint64(v[16*i+8:]))}
 	}
-	c.updatePriority()
-	t.init()
-	set := &t.sets[bucketIndex(t.keys.hash(k), sharedAddrCacheSets)]
-	victim := 0
-	for i := range set {
-		if set[i].key == k {
-			victim = i
-			break
-		}
-		if set[i].evictionPriority < set[victim].evictionPriority {
-			victim = i
-		}
-	}
-	set[victim] = c
+	t.add(k, c, c.period*sharedPeriodSeconds)
+	t.updateShared(k, c)
 	return nil
 }

@@ -1,6 +1,7 @@
 package score
 
 import (
+	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"time"
@@ -13,112 +14,105 @@ import (
 // comes from, and which blocks would cause collateral damage.
 type siteProfile struct {
 	keys keyCodec
-	// recipients holds the local recipients and domains that recently received mail. If the MTA rejects one of them,
-	// the client is not penalized.
-	recipients recentSet
-	// legitimateClients holds the networks, IPv6 addresses and login names that were seen in accepted mail or
-	// successful logins.
-	legitimateClients recentSet
+
+	// These local recipients and domains have received mail. If the MTA rejects one, the client is not penalized.
+	recipients, domains recentSet
+	// These recipients and domains do not exist, but trusted senders still use them.
+	formerRecipients, formerDomains recentSet
+
+	legitimateNetworks recentSet // networks with accepted mail or logins
+	logins             recentSet // pairs of a login name and a network from which it has logged in
 	// rejectedNames holds the login names that failed, the senders of relay attempts, the names that networks have
-	// tried, and the names that do not fit in a nameList. Each key combines the name's hash with the hash of the source
-	// or network that tried it.
-	rejectedNames    recentSet
-	formerRecipients recentSet // nonexistent recipients and domains that trusted senders still use
-	volume           mailVolume
-	sharedAddrs      sharedAddrTable
-	localMXHosts     map[sourceKey]netip.Addr // MX hosts of the local domains; see SetOwnMX
-	correspondents   correspondentTracker
-	notices          noticeTracker
+	// tried, and the names that do not fit in a nameList. Each is paired with the source or network that tried it.
+	rejectedNames recentSet
+	storedFilters storedFilters
+
+	volume         mailVolume
+	sharedAddrs    sharedAddrTable
+	localMXHosts   map[sourceKey]netip.Addr // MX hosts of the local domains; see SetOwnMX
+	correspondents correspondentTracker
+	notices        noticeTracker
 }
 
 func (s *siteProfile) init(k keyCodec) {
-	s.keys, s.volume.keys, s.sharedAddrs.keys = k, k, k
-	s.recipients.keyTag, s.legitimateClients.keyTag, s.formerRecipients.keyTag, s.correspondents.progress.keyTag = 'r', 'm', 'f', 'w'
-	s.rejectedNames.keyTag = 'l'
+	s.keys, s.volume.keys = k, k
+	s.sharedAddrs.init(k)
+
+	plain := func(tag byte) bloomView { return bloomView{&s.storedFilters, tag, false} }
+	confirmed := func(tag byte) bloomView { return bloomView{&s.storedFilters, tag, true} }
+	s.recipients = newRecentSet('r', confirmed('r'))
+	s.domains = newRecentSet('d', plain('r'))
+	s.formerRecipients = newRecentSet('f', confirmed('f'))
+	s.formerDomains = newRecentSet('g', plain('f'))
+	s.legitimateNetworks = newRecentSet('n', plain('m'))
+	s.logins = newRecentSet('m', confirmed('m'))
+	s.rejectedNames = newRecentSet('l', plain('l'))
+	s.correspondents.progress = newRecentSet('w', plain('w'))
 }
 
-// recentSets returns the site profile's five Bloom filter sets, for saving and loading.
-func (s *siteProfile) recentSets() [5]*recentSet {
-	return [...]*recentSet{&s.recipients, &s.legitimateClients, &s.formerRecipients, &s.correspondents.progress, &s.rejectedNames}
-}
-
-// save passes each changed record of the site profile to a callback that writes the state file: fn for the current
-// format, and legacy for the format of release 0.1.0. See Scorer.SaveChanges.
-func (s *siteProfile) save(fn, legacy func(key, val []byte)) {
-	s.volume.save(legacy)
-	s.sharedAddrs.save(legacy)
-	for _, t := range s.recentSets() {
-		t.save(fn)
+func (s *siteProfile) recentSets() []*recentSet {
+	return []*recentSet{
+		&s.recipients, &s.domains, &s.formerRecipients, &s.formerDomains,
+		&s.legitimateNetworks, &s.logins, &s.rejectedNames, &s.correspondents.progress,
 	}
 }
 
-// load restores one state file record of the site profile. The tag identifies the Bloom filter set that the record
-// belongs to, and k is the rest of the record's key.
-func (s *siteProfile) load(tag byte, k, val []byte) error {
-	for _, t := range s.recentSets() {
-		if t.keyTag == tag {
-			return t.load(k, val)
+// save passes the changed records of the site profile to the callbacks. See Scorer.SaveChanges.
+func (s *siteProfile) save(limit int, fn, legacy func(key, val []byte)) {
+	s.volume.save(legacy)
+	s.sharedAddrs.save(limit, legacy)
+	s.storedFilters.save(fn)
+	for _, set := range s.recentSets() {
+		set.save(legacy)
+	}
+}
+
+// loadShard restores a shard of a recentSet. k is the tag of the set and the number of the shard.
+func (s *siteProfile) loadShard(k, val []byte) error {
+	for _, set := range s.recentSets() {
+		if len(k) == 3 && k[0] == set.tag {
+			return set.load(binary.BigEndian.Uint16(k[1:]), val)
 		}
 	}
-	return fmt.Errorf("%w: %x", errInvalidRecord, append([]byte{auxKeyPrefix, tag}, k...))
+	return fmt.Errorf("%w: unknown set of hashes %x", errInvalidRecord, k)
 }
 
 // recordReject records that a login name or recipient was rejected for a client. The client argument is the hash of a
 // source or network. recordReject reports whether the same name was already rejected for that client in the last two to
 // four weeks.
 func (s *siteProfile) recordReject(name uint64, client uint32, at uint32) bool {
-	seen := s.wasRejected(name, client)
-	s.rejectedNames.add(uint32(name>>32)^client, at)
+	key := pairKey(name, client)
+	seen := s.rejectedNames.has(key, at)
+	s.rejectedNames.add(key, at)
 	return seen
-}
-
-// wasRejected is like recordReject, but records nothing.
-func (s *siteProfile) wasRejected(name uint64, client uint32) bool {
-	return s.rejectedNames.has(uint32(name>>32) ^ client)
 }
 
 // recordRecipient records the recipient of a delivered message, and its domain, as local.
 func (s *siteProfile) recordRecipient(e *maillog.Event, at uint32) {
-	s.recipients.addConfirmed(uint32(e.OrigRecipient>>32), at)
+	s.recipients.add(nameKey(e.OrigRecipient), at)
 	// Do not record the domain for mail from a private address, because a local webmail server also sends to external
 	// domains.
 	if !e.Source.IsPrivate() && !e.Source.IsLoopback() {
-		s.recipients.add(uint32(e.OrigRecipient), at)
+		s.domains.add(domainKey(e.OrigRecipient), at)
 	}
 }
 
-// recordLegitimate marks the client of an accepted message or a successful login as legitimate. It records the client's
-// networks, its IPv6 address and its login name.
+// recordLegitimate records the networks of the client of an accepted message or a successful login, and its login name.
 func (s *siteProfile) recordLegitimate(k sourceKey, e *maillog.Event, at uint32) {
 	for _, l := range s.keys.parentNets(k) {
 		if l.prefixLen > 0 {
-			s.legitimateClients.add(l.hash(), at)
+			s.legitimateNetworks.add(l.key(), at)
 		}
 	}
-	if s.keys.isMultiAddress(k) {
-		s.legitimateClients.add(s.addressHash(e.Source), at)
-	}
-	if e.Kind != maillog.AuthSuccess {
-		return
-	}
-	s.legitimateClients.add(s.keys.parentNets(k)[0].hash()^loginSalt, at)
-	if e.User != 0 {
-		s.legitimateClients.addConfirmed(s.loginHash(e), at)
-		s.legitimateClients.addConfirmed(accountHash(e), at)
+	if e.Kind == maillog.AuthSuccess && e.User != 0 {
+		s.logins.add(s.loginKey(k, e.User), at)
 	}
 }
 
-// loginSalt is XORed with the hash of a network to form the key that marks a successful login from that network.
-const loginSalt = 0x6c6f6769
-
-// accountHash returns the Bloom filter key that records a successful login under the event's login name from anywhere.
-func accountHash(e *maillog.Event) uint32 { return uint32(e.User>>32) ^ loginSalt }
-
-// loginHash returns the Bloom filter key that records a successful login under the event's login name from the event's
-// network. Later failures under that name from that network count as repeats, because a phone with an outdated
-// password retries for days.
-func (s *siteProfile) loginHash(e *maillog.Event) uint32 {
-	return uint32(e.User>>32) ^ s.keys.parentNets(s.keys.sourceKey(e.Source))[0].hash()
+// loginKey returns the key that records a successful login under a name from the network of source k. Later failures
+// under that name from that network count as repeats, because a phone with an outdated password retries for days.
+func (s *siteProfile) loginKey(k sourceKey, name uint64) recentKey {
+	return pairKey(name, s.keys.parentNets(k)[0].hash())
 }
 
 // SetOwnMX sets the addresses of the MX hosts of the local domains, replacing the previous list. It keeps at most 1000.
@@ -153,9 +147,9 @@ func (s *siteProfile) networkExemptionReason(p netip.Prefix, scope block.Scope, 
 			return s.exemptionReason(k, scope, at, false)
 		}
 	}
-	for c := range s.sharedAddrs.all() {
-		if source := s.keys.prefix(c.key); p.Overlaps(source) {
-			if why := s.sharedAddrs.exemptionReason(c.key, scope, at, false); why != "" {
+	for _, k := range s.sharedAddrs.sharedKeys() {
+		if source := s.keys.prefix(k); p.Overlaps(source) {
+			if why := s.sharedAddrs.exemptionReason(k, scope, at, false); why != "" {
 				return "the network contains " + source.String() + ", which is exempt: " + why
 			}
 		}
@@ -196,10 +190,11 @@ func (s *Scorer) Exemptions(now time.Time) []Exemption {
 
 func (s *siteProfile) exemptions(at uint32) (list []Exemption) {
 	seen := map[sourceKey]bool{}
-	for c := range s.sharedAddrs.all() {
-		if c.isRelay() && !c.onlyTriesUnknownRecipients(at) {
-			seen[c.key] = true
-			list = append(list, Exemption{s.keys.prefix(c.key), "the many senders whose mail it delivers", false})
+	shared := s.sharedAddrs.sharedKeys()
+	for _, k := range shared {
+		if c := s.sharedAddrs.get(k); c.isRelay() && !c.onlyTriesUnknownRecipients(at) {
+			seen[k] = true
+			list = append(list, Exemption{s.keys.prefix(k), "the many senders whose mail it delivers", false})
 		}
 	}
 	for i := range s.volume.hours {
@@ -210,9 +205,9 @@ func (s *siteProfile) exemptions(at uint32) (list []Exemption) {
 			}
 		}
 	}
-	for c := range s.sharedAddrs.all() {
-		if c.hasManyUsers() && !seen[c.key] {
-			list = append(list, Exemption{s.keys.prefix(c.key), "the many users who log in from it", true})
+	for _, k := range shared {
+		if s.sharedAddrs.get(k).hasManyUsers() && !seen[k] {
+			list = append(list, Exemption{s.keys.prefix(k), "the many users who log in from it", true})
 		}
 	}
 	return list

@@ -18,17 +18,9 @@ const (
 	// floorDecayPerDay is how much the lower bound of a score drops each day, in percent of the block threshold.
 	floorDecayPerDay = 2
 
-	// floorAfterBlock is the level below which the score of a newly blocked source does not decay, in percent of the
-	// block threshold. This level drops daily and takes 15 days to reach 99% (maxDecayFloor), which covers the longest
-	// block and the following week.
-	floorAfterBlock = 130
-
-	// floorForNewUser is the level to which allowForNewUser lowers a score, in percent of the block threshold. It
-	// leaves room for one login name and a few retries.
-	floorForNewUser = 80
-
-	// slowRetrySeconds is the time in which a score near the threshold loses the points for a repeated failed login.
-	slowRetrySeconds = 55
+	// floorAfterBlock is the highest floor that a source keeps when it is blocked, in percent of the block threshold. It
+	// leaves room for one login name, because the address may have been given to a user when the block ends.
+	floorAfterBlock = 80
 )
 
 // decayFloor returns the points below which the score of category c does not decay.
@@ -36,7 +28,7 @@ func (rs *ruleSet) decayFloor(r *sourceRecord, c Category) float32 {
 	if c < CategoryProtocol {
 		return 0
 	}
-	return float32(min(*r.floor(c), maxDecayFloor)) * float32(rs.cfg.Threshold) / 100
+	return float32(*r.floor(c)) * float32(rs.cfg.Threshold) / 100
 }
 
 // moveFloor adjusts the decay floor of category c, which is the level below which its score does not decay, by the
@@ -45,7 +37,7 @@ func (rs *ruleSet) decayFloor(r *sourceRecord, c Category) float32 {
 func (rs *ruleSet) moveFloor(r *sourceRecord, c Category, points float32) {
 	percent := func(p float32) float64 { return math.Ceil(float64(p) * 100 / rs.cfg.Threshold) }
 	f := r.floor(c)
-	*f = uint8(max(0, min(float64(*f)+percent(points), percent(r.scores[c]), floorAfterBlock)))
+	*f = uint8(max(0, min(float64(*f)+percent(points), percent(r.scores[c]), maxDecayFloor)))
 }
 
 // floor returns the decay floor of the protocol or the brute-force score.
@@ -61,45 +53,9 @@ func (r *sourceRecord) decayFloors(days uint32) {
 	}
 }
 
-// setFloorsAfterBlock sets the minimum levels to which the scores of a newly blocked source can decay. If no users log
-// in from the source, the levels are so high that its first attempt after the block expires blocks it again. Otherwise
-// they are cleared, so that one misconfigured device cannot lock the users out again before they can log in. A block
-// for the retry of a device does not renew the level, or the device would stay blocked forever.
-func (rs *ruleSet) setFloorsAfterBlock(r *sourceRecord, hasUsers, isRetry bool) {
-	if hasUsers {
-		r.decayFloorPercent = [2]uint8{}
-		return
+// lowerFloorsAfterBlock limits the floors of a newly blocked source to floorAfterBlock.
+func (r *sourceRecord) lowerFloorsAfterBlock() {
+	for i, f := range r.decayFloorPercent {
+		r.decayFloorPercent[i] = min(f, floorAfterBlock)
 	}
-	protocol, bruteForce := r.floor(CategoryProtocol), r.floor(CategoryBruteForce)
-	if rs.reachesThreshold(float64(r.scores[CategoryProtocol])) && *protocol > 0 {
-		*protocol = floorAfterBlock
-	}
-	if rs.reachesThreshold(float64(r.scores[CategoryBruteForce])) && !(isRetry && *bruteForce >= maxDecayFloor) {
-		*bruteForce = floorAfterBlock
-	}
-}
-
-// isOnlyHeldByFloor reports whether a source owes its brute-force points to login names that it tried in the past, and
-// not to the rate of its retries.
-func (r offenderState) isOnlyHeldByFloor() bool {
-	wasRapid := r.history.ruleCounts[ruleRapidLoginRetry] > 0
-	return *r.floor(CategoryBruteForce) >= maxDecayFloor && r.secondsSinceOffence >= slowRetrySeconds && !wasRapid
-}
-
-// mayBeReassigned reports whether a user may have been given the address of an attacker. That is assumed once for each
-// block, when the source has been silent for a day.
-func (r offenderState) mayBeReassigned() bool {
-	return r.priorBlocks > 0 && !r.history.wasReassigned && r.secondsSinceOffence >= periodGapSeconds
-}
-
-// allowForNewUser lowers the brute-force score of a source whose address may have been reassigned, so that one typo
-// does not block it. An attacker gains one login name.
-func (rs *ruleSet) allowForNewUser(r offenderState) {
-	floor := r.floor(CategoryBruteForce)
-	if !r.mayBeReassigned() || *floor <= floorForNewUser {
-		return
-	}
-	r.history.wasReassigned = true
-	*floor = floorForNewUser
-	r.scores[CategoryBruteForce] = min(r.scores[CategoryBruteForce], rs.decayFloor(r.sourceRecord, CategoryBruteForce))
 }

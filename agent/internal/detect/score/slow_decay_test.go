@@ -10,47 +10,49 @@ import (
 
 const day = 24 * time.Hour
 
-func TestAttackerIsReblockedByOneFailedLoginAfterBlockExpires(t *testing.T) {
-	names := func(x *server) { x.emit(maillog.AuthFailure, 1, 0) }
-	oneName := func(x *server) { x.login(1, false) }
-	nameless := func(x *server) { x.login(0, false) }
-	tenNameless := func(x *server) { x.repeat(10, time.Second, func(int) { nameless(x) }) }
+func TestAttemptsThatBlockReturningClient(t *testing.T) {
+	newName := func(x *server) { x.emit(maillog.AuthFailure, 1, 0) }
 	notOffered := func(x *server) { x.observe(maillog.Event{Kind: maillog.AuthFailure, PasswordUnchecked: true}) }
-	recipients := func(x *server) { x.emit(maillog.UnknownRecipient, 1, 0) }
+	recipient := func(x *server) { x.emit(maillog.UnknownRecipient, 1, 0) }
 	for _, c := range []struct {
-		name         string
-		setUp        func(*server)
-		attack, next func(*server)
-		pause        time.Duration // delay between the block's expiry and the next attempt
-		blocked      bool
+		name    string
+		attempt func(*server)
+		late    int           // attempts during the block, an hour apart
+		pause   time.Duration // from the block's expiry to the next attempt
+		want    int
 	}{
-		{name: "new name", attack: names, next: names, pause: 7 * day, blocked: true},
-		{name: "same name", attack: oneName, next: oneName, pause: 7 * day, blocked: true},
-		{name: "no name in the log", attack: nameless, next: tenNameless, blocked: true},
-		{name: "AUTH not offered", attack: notOffered, next: notOffered, pause: 7 * day, blocked: true},
-
-		{name: "one failure without a name in the log", attack: names, next: nameless},
-		{name: "two months later", attack: names, next: names, pause: 60 * day},
-		{name: "another kind of offence", attack: names, next: recipients},
-		{name: "dictionary attack", attack: recipients, next: recipients},
-		{name: "a user logs in first", attack: names, next: func(x *server) { x.login(2, true); names(x) }},
-		{name: "address with a user", setUp: func(x *server) { x.login(2, true) }, attack: names, next: names},
-		{name: "unblocked", attack: names, next: func(x *server) { x.Reset(netip.PrefixFrom(src, 32)); names(x) }},
+		{"login names", newName, 0, 0, 2},
+		{"login names, a week later", newName, 0, 7 * day, 3},
+		{"login names, two months later", newName, 0, 60 * day, 7},
+		{"login names, also in trials", newName, 20, 0, 2},
+		{"AUTH not offered", notOffered, 0, 0, 2},
+		{"unknown recipients", recipient, 0, 0, 10},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			x := newServer()
-			if c.setUp != nil {
-				c.setUp(x)
-			}
-			x.attemptsUntilBlocked(func() { c.attack(x) })
-			x.now = x.blocks[0].Until.Add(c.pause)
-			installedAt := x.installedAt
-			x.restart(t)
-			x.installedAt = installedAt
-			if c.next(x); (len(x.blocks) == 2) != c.blocked {
-				t.Errorf("%d blocks: %s", len(x.blocks), x.explain())
-			}
-		})
+		x := newServer()
+		x.attemptsUntilBlocked(func() { c.attempt(x) })
+		x.repeat(c.late, time.Hour, func(int) { c.attempt(x) })
+		x.now = x.blocks[0].Until.Add(c.pause)
+		x.blocks = nil
+		x.restart(t)
+
+		if got := x.attemptsUntilBlocked(func() { c.attempt(x) }); got != c.want {
+			t.Errorf("%s: blocked again after %d attempts, want %d", c.name, got, c.want)
+		}
+	}
+}
+
+// Release 0.5.0 kept the score of a blocked client at 99, and made exceptions for retries and typos.
+func TestStoredFloorOfEarlierBlockLeavesRoomForTypo(t *testing.T) {
+	x := newServer()
+	x.emit(maillog.AuthFailure, 7, 0)
+	_, r, _ := x.sources.get(x.keys.sourceKey(src))
+	*r.floor(CategoryBruteForce) = 130
+	x.restart(t)
+
+	x.now = x.blocks[0].Until
+	x.login(1, false)
+	if len(x.blocks) != 1 {
+		t.Errorf("got %d blocks, want no second one for one failed login: %s", len(x.blocks), x.explain())
 	}
 }
 
@@ -76,14 +78,9 @@ func TestEvidenceCountsDistinctLoginNames(t *testing.T) {
 	}
 }
 
-func TestRepeatedLoginNameIsToleratedWhenBloomFilterIsFull(t *testing.T) {
+func TestRepeatedLoginNameIsToleratedWhenSetIsFull(t *testing.T) {
 	x := newServer()
-	x.site.rejectedNames.rotateIfDue(unixSeconds(t0))
-	g := &x.site.rejectedNames.generations[0]
-	for range maxRecentLayers {
-		g.Layers = append(g.Layers, make([]uint64, 1))
-	}
-	g.Keys = 64
+	x.site.rejectedNames.len = maxRecentKeys
 	x.repeat(200, 5*time.Minute, func(int) { x.login(1, false) })
 	if !x.site.rejectedNames.isFull() || len(x.blocks) > 0 {
 		t.Errorf("full: %v; %s", x.site.rejectedNames.isFull(), x.explain())
@@ -158,7 +155,7 @@ func TestRetriesAfterBlock(t *testing.T) {
 		{"phone, every hour", 7, 1, time.Hour, false},
 		{"phone, every five minutes", 7, 1, 5 * time.Minute, false},
 		{"two phones", 6, 2, 30 * time.Minute, false},
-		{"attacker that cycles through its names", 1, 7, time.Hour, true},
+		{"attacker that slowly repeats its names", 1, 7, time.Hour, false},
 		{"attacker with one name", 7, 1, 50 * time.Second, true},
 	} {
 		x := newServer()
@@ -171,12 +168,12 @@ func TestRetriesAfterBlock(t *testing.T) {
 	}
 }
 
-func TestDeviceThatOnceRetriedRapidlyIsNotBlockedForever(t *testing.T) {
+func TestDeviceThatOnceRetriedRapidlyIsBlockedOnce(t *testing.T) {
 	x := newServer()
 	x.attemptsUntilBlocked(func() { x.login(1, false) })
 	x.repeat(30*24, time.Hour, func(int) { x.login(1, false) })
-	if last := x.blocks[len(x.blocks)-1]; last.Since.After(t0.Add(16 * day)) {
-		t.Errorf("last block at %v, want none after 16 days", last.Since)
+	if len(x.blocks) != 1 {
+		t.Errorf("got %d blocks, want 1", len(x.blocks))
 	}
 }
 
@@ -188,10 +185,6 @@ func TestReassignedAddressAllowsTypoUnderNameThatAttackerTried(t *testing.T) {
 	x.repeat(3, time.Minute, func(int) { x.login(1, false) })
 	if len(x.blocks) != 1 {
 		t.Fatalf("the typos of one user caused a block: %s", x.explain())
-	}
-	x.login(2, false)
-	if len(x.blocks) != 2 {
-		t.Errorf("the attacker's next name caused no block: %s", x.explain())
 	}
 }
 

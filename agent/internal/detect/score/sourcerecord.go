@@ -36,9 +36,6 @@ const (
 	flagHadHistory      = 1 << 4 // the source has, or had, an offenceHistory
 	flagMailToday       = 1 << 5 // mail from the source was accepted on the day of the record's last update
 	flagLoginToday      = 1 << 6 // a user logged in from the source on the day of the record's last update
-	// flagUnknownNeighbor means that some of an IPv6 prefix's points come from an address that has neither delivered
-	// mail nor logged in. See isPenalizedForNeighbors.
-	flagUnknownNeighbor = 1 << 7
 )
 
 // mayHaveTriedNames reports whether the record shows that the source was rejected for a name.

@@ -118,11 +118,6 @@ var networkClaims = []claim{
 		fromAddr("2001:db8::25", loginAs("anna")),
 		fromAddr("2001:db8::1", dictionaryAttack, hasPoints(inDictionary, 50)),
 		fromAddr("2001:db8::2", blockedAt(5, 0, newUnknownRcpt))),
-	says(`An address that has itself delivered mail or logged in is not blocked for the points of its neighbors until the
-		/64 has 200.`,
-		fromAddr("2001:db8::25", loginAs("anna"),
-			branch(blockedAt(10, 0, newUnknownRcpt)),
-			fromAddr("2001:db8::1", atOnce(9, newUnknownRcpt)), blockedAt(11, 0, newUnknownRcpt))),
 }
 
 var evidenceClaims = []claim{

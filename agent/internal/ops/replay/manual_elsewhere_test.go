@@ -73,6 +73,16 @@ var checkedElsewhere = map[string][]passage{
 			scoreTests+"TestFloodDoesNotEvictLegitimateClients"),
 		checkedBy(`The agent keeps the counts and the last 20 names of 32,768 offenders`,
 			replayTests+"TestManualStatesTableSizes", scoreTests+"TestRepeatsAreRecognizedWithoutCompleteList"),
+		checkedBy(`The agent keeps the users, sender domains and recipients of 131,072 clients, to recognize shared IP
+			addresses. If that table is full, it drops the eighth that are furthest from an exemption.`,
+			scoreTests+"TestManualStatesLimits", scoreTests+"TestFullTableOfSharedAddressesKeepsTheClosest"),
+		checkedBy(`Each list of the last two to four weeks, such as local recipients, failed login names or networks with
+			accepted mail, holds about four million entries. A full list keeps its entries and takes no new ones. No network is
+			blocked while the list of networks is full.`,
+			scoreTests+"TestManualStatesLimits", scoreTests+"TestFullRecentSetRenewsItsKeys",
+			scoreTests+"TestFullSetOfNetworksPreventsNetworkBlocks"),
+		checkedBy(`Names are stored as 32-bit hashes, so with 100,000 mailboxes, one unknown recipient in 43,000 passes as a
+			local one.`, scoreTests+"TestThresholdsHoldOnLargeSite"),
 	},
 	readmePage: {
 		checkedBy(`replicated to the other MX hosts of a cluster.`,

@@ -28,16 +28,9 @@ var glossaryClaims = []claim{
 	says(`| client with users | It still has credit for a login.`,
 		isUnknown(), loginAs("anna"), elapse(30*day), hasUsers()),
 	says(`After failed logins have used up the credit, it has users until 64 to 128 hours after its last login.`,
-		forPeriods(64*time.Hour, loginWithoutCredit, hasUsers(), isKnown())),
+		forPeriods(64*time.Hour, loginWithoutCredit, hasUsers(), isUnknown())),
 	says(`| known for scoring | It has mail credit or users.`,
 		mailTo("anna"), elapse(75*day), otherTraffic, isKnown()),
-	says(`After the credit is gone, it stays known while its /24 or /48 has had accepted mail or a login in the last two
-		to four weeks. A client that never had accepted mail or a login does not become known through its network.`,
-		forTwoToFourWeeks(mailWithoutCredit, branch(smtpError, smtpError, adds(inProtocol, 0, smtpError)),
-			branch(smtpError, smtpError, adds(inProtocol, 10, smtpError))),
-		branch(fromAddr(neighborAddr, mailTo("anna")), isUnknown()),
-		mailTo("anna"), elapse(80*day), otherTraffic, isUnknown(),
-		fromAddr(neighborAddr, loginAs("ben")), isKnown()),
 }
 
 var thresholdClaims = []claim{
@@ -182,8 +175,6 @@ var creditClaims = []claim{
 		AUTH before STARTTLS.`,
 		branch(atOnce(9, smtpError), adds(inProtocol, -50-15, mailTo("anna"))),
 		branch(atOnce(4, newRelayDomain), atOnce(10, authBeforeTLS), adds(inProtocol, -15, mailTo("anna")))),
-	says(`A successful login cancels all points for protocol violations.`,
-		pregreetAndDrop, atOnce(3, newRelayDomain), loginAs("anna"), hasPoints(inProtocol, 0)),
 	says(`a mailing list that has just delivered to 100 recipients has credit for about 200 stale subscribers.`,
 		mailToList(100), blockedBetween(180, 220, 0, newUnknownRcpt)),
 	says(`After a week of daily logins, a block takes about 14 failed login names for an IP address with one user, and

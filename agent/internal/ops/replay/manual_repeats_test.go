@@ -78,9 +78,6 @@ var repeatClaims = []claim{
 		branch(knownSender, blockedBetween(54, 56, 9*time.Second, oldPassword)),
 		branch(loginOfEach(3), blockedBetween(54+3*3-1, 56+3*3, 9*time.Second, oldPassword)),
 		branch(knownSender, every(9*time.Second, 60, smtpError), hasBlocks(1))),
-	says(`If names are not logged, pauses are multiplied by the number of the client's users.`,
-		loginOfEach(2), neverBlocked(5*time.Second, namelessFailure),
-		every(4*time.Second, 100, namelessFailure), hasBlocks(1)),
 	says(`Retries of an unknown recipient by a
 		client that is known for scoring never add points.`,
 		knownSender, rcptUnknown("former"), addsNothing(atOnce(500, rcptUnknown("former")))),
@@ -99,12 +96,9 @@ var repeatClaims = []claim{
 		recipient, if these are within about a minute.`,
 		branch(blockedAt(20, 3*time.Second, oldPassword)),
 		branch(blockedAt(25, 2500*time.Millisecond, rcptUnknown("former")))),
-	says(`A retry of a login name that starts a new burst adds 0.7 points, unless someone has logged in from the client's
-		/24 or /48 in the last two to four weeks.`,
-		branch(oldPassword, elapse(45*time.Second), adds(inBruteForce, 0.7, oldPassword), addsNothing(oldPassword)),
-		forTwoToFourWeeks(fromAddr(neighborAddr, loginAs("anna")),
-			sequence(oldPassword, elapse(45*time.Second), addsNothing(oldPassword)),
-			sequence(oldPassword, elapse(45*time.Second), adds(inBruteForce, 0.7, oldPassword)))),
+	says(`A retry of a login name that starts a new burst adds 0.7 points.`,
+		fromAddr(neighborAddr, loginAs("anna")),
+		oldPassword, elapse(45*time.Second), adds(inBruteForce, 0.7, oldPassword), addsNothing(oldPassword)),
 	says(`Each failed login whose name is not logged adds 0.7 points too, and counts as a retry.`,
 		adds(inBruteForce, 6*0.7, atOnce(6, namelessFailure)), adds(inBruteForce, 0.7+7, namelessFailure)),
 	says(`One attempt every 50 seconds therefore leads to a block after about five hours, but a phone that retries once a
@@ -137,7 +131,7 @@ var relayClaims = []claim{
 	says(`A relay tester tries one recipient with many forged senders. If an unknown client tries the same recipient again
 		within two minutes and with a new sender, that adds 15 points, so seven senders in five minutes lead to a block.`,
 		branch(blockedAt(7, 50*time.Second, relayAttempt(anyNew, "other"))),
-		branch(mailWithoutCredit, atOnce(30, relayAttempt(anyNew, "other")), hasBlocks(0)),
+		branch(knownSender, atOnce(30, relayAttempt(anyNew, "other")), hasBlocks(0)),
 		relayAttempt(anyNew, "other"),
 		branch(elapse(2*time.Minute-time.Second), adds(inProtocol, 15, relayAttempt(anyNew, "other"))),
 		branch(elapse(2*time.Minute), adds(inProtocol, 0.25, relayAttempt(anyNew, "other")))),
@@ -166,13 +160,8 @@ func sendmailRelayAttempt(sender string) logStep {
 			"relay=[ADDR]")
 }
 
-var (
-	// blockExpires waits until the end of a first block.
-	blockExpires = elapse(3 * day)
-	// attackOnFourNames blocks a new client for brute force. Its fourth name from the end is that of
-	// oldPassword, and the one before is "fifth".
-	attackOnFourNames = sequence(atOnce(2, newLoginName), failAs("fifth"), oldPassword, atOnce(3, newLoginName))
-)
+// blockExpires waits until the end of a first block.
+var blockExpires = elapse(3 * day)
 
 var slowAttackClaims = []claim{
 	says(`Points for new login names decay by only 2 a day, at midnight UTC, regardless of accepted mail.`,
@@ -186,44 +175,22 @@ var slowAttackClaims = []claim{
 	says(`A new login name every 30 hours leads to a block at the eighth.`,
 		branch(blockedAt(8, 30*time.Hour, newLoginName)),
 		branch(advanceTo(day-time.Minute), blockedAt(8, 30*time.Hour, newLoginName))),
-	says(`For 15 days from the start of such a block, and of any block for brute force, the score stays at 99, and after
-		that it decays by 2 a day.`,
-		branch(atOnce(2, pregreetAndDrop), elapse(15*day), hasPoints(inProtocol, 99),
-			elapse(day), hasPoints(inProtocol, 98)),
+	says(`A block leaves at most 80 of these slow points.`,
+		branch(atOnce(2, pregreetAndDrop), elapse(day), hasPoints(inProtocol, 78)),
 		branch(atOnce(10, smtpError), elapse(day), hasPoints(inProtocol, 0)),
-		atOnce(20, oldPassword), elapse(15*day), hasPoints(inBruteForce, 99),
-		elapse(day), hasPoints(inBruteForce, 98), elapse(day), hasPoints(inBruteForce, 96)),
-	says(`Once the block has expired, a single attempt therefore blocks the client again, and starts another 15 days.`,
-		bruteForceAttack, elapse(15*day), blockedAt(1, 0, newLoginName),
-		elapse(15*day), hasPoints(inBruteForce, 99), elapse(day), hasPoints(inBruteForce, 98)),
-	says(`The client has users when it is blocked. Its points then decay as usual.`,
-		loginAs("anna"), blockedAt(8, 0, newLoginName), elapse(90*time.Minute), hasPoints(inBruteForce, 50)),
-	says(`A retry of one of the last four names that the client has tried adds no points if it comes at least 55 seconds
-		after the previous offence.`,
-		attackOnFourNames, blockExpires,
-		branch(blockedAt(1, 0, failAs("fifth"))),
-		addsNothing(oldPassword),
-		branch(elapse(55*time.Second), addsNothing(oldPassword), hasBlocks(1)),
-		branch(elapse(54*time.Second), blockedAt(1, 0, oldPassword))),
-	says(`If the client has had points for rapid retries, or if names are not logged, the retry does block it again, but
-		does not start another 15 days.`,
-		branch(atOnce(20, oldPassword), blockExpires, blockedAt(1, 0, oldPassword),
-			advanceTo(16*day), hasPoints(inBruteForce, 98)),
-		branch(atOnce(20, namelessFailure), every(12*time.Hour, 7, namelessFailure), hasBlocks(2),
-			advanceTo(16*day), hasPoints(inBruteForce, 98))),
-	says(`After a day without offences, one failed login does not cause a block if its name has logged in to this host in
-		the last two to four weeks, or is not logged. If the name is new for the client or is not logged, the score first
-		drops to 80. This applies once after each block.`,
-		forTwoToFourWeeks(sequence(fromAddr(distantAddr, loginAs("anna")), advanceTo(20*day), bruteForceAttack),
-			sequence(failAs("anna"), hasBlocks(1)), blockedAt(1, 0, failAs("anna"))),
-		fromAddr(distantAddr, loginAs("anna"), loginAs("ben"), loginAs("fifth")), attackOnFourNames,
-		branch(advanceTo(2*day+time.Minute), newLoginName, advanceTo(3*day), blockedAt(1, 0, failAs("anna"))),
-		blockExpires,
-		branch(namelessFailure, hasPoints(inBruteForce, 80+0.7), hasBlocks(1)),
-		branch(failAs("fifth"), hasPoints(inBruteForce, 99), hasBlocks(1)),
-		failAs("anna"), hasPoints(inBruteForce, 80+15), hasBlocks(1),
-		elapse(day), blockedAt(1, 0, failAs("ben"))),
-	says(`The client keeps half of the points that it had at its last event, at most 50, which decay as usual.`,
+		branch(atOnce(20, oldPassword), elapse(day), hasPoints(inBruteForce, 13)),
+		atOnce(20, newLoginName), elapse(day), hasPoints(inBruteForce, 78)),
+	says(`An attacker that returns within two weeks of the start of its block is therefore blocked again at its second,
+		third or fourth new name.`,
+		bruteForceAttack,
+		branch(blockExpires, blockedAt(2, 0, newLoginName)),
+		branch(elapse(7*day), blockedAt(3, 0, newLoginName)),
+		branch(elapse(14*day), blockedAt(4, 0, newLoginName))),
+	says(`One typo of a user who was given the address causes no block, nor does a device that slowly retries an old name.`,
+		atOnce(6, newLoginName), oldPassword, blockExpires,
+		branch(failAs("anna"), hasBlocks(1)),
+		every(5*time.Minute, 500, oldPassword), hasBlocks(1)),
+	says(`the client keeps half of the points that it had at its last event, at most 50, which decay as usual.`,
 		atOnce(4, spamRejected), atOnce(20, newLoginName), elapse(15*time.Minute), loginAs("anna"), blockIsLifted(true),
 		hasPoints(inSpam, 18), hasPoints(inBruteForce, 50),
 		elapse(90*time.Minute), hasPoints(inBruteForce, 25)),
