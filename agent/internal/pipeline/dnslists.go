@@ -58,7 +58,7 @@ func NewDNSLists(o DNSListsOptions) *DNSLists {
 	l.hasLists.Store(len(cfg.DNS.Lists) > 0)
 	l.engine = dnslist.NewEngine(dnslist.Options{
 		Lists: l.loadAccessKeys(cfg.DNS.Lists), Saved: saved, Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, Log: o.Log,
-		HasAcceptedMail: func(a netip.Addr) bool { return o.History.Standing(a, time.Now()).HasAcceptedMail() },
+		HasAcceptedMail: func(a netip.Addr) bool { return o.History.Activity(a, time.Now()).HasAcceptedMail() },
 		Skip:            func(a netip.Addr) bool { return allowlist.IsNeverBlocked(o.Table, netip.PrefixFrom(a, a.BitLen())) },
 	})
 	l.collector = l.engine.NewCollector()

@@ -221,7 +221,7 @@ func formatActivity(a *control.Activity) string {
 	if a.KnownToPeers {
 		parts = append(parts, "a known sender on a peer")
 	}
-	return cmp.Or(strings.Join(parts, ", "), "it has had accepted mail or logins")
+	return cmp.Or(strings.Join(parts, ", "), "it has had accepted mail, logins, or mail from your users")
 }
 
 // printWhyWarnings prints the warnings that are not already part of the summary sentence.

@@ -1,7 +1,7 @@
 // Package history owns what a node knows about its clients: their scores, the known senders and sample log lines.
 // Package engine changes it, and all other components read it. It calls no component, and only reads the block table.
 //
-//	standing.go  what is known about one client, and each meaning of "known"
+//	standing.go  what is known about one client, and the kinds of known client
 //	history.go   queries about all clients
 //	update.go    changes, which only package engine makes
 //	persist.go   loading, saving and deleting
@@ -20,7 +20,7 @@ import (
 
 // A History is safe for concurrent use. Its methods take readings of the system clock.
 type History struct {
-	// Senders serves the components that handle all known senders at once. For a single client, use Standing.
+	// Senders serves the components that handle all known senders at once. For a single client, use Activity.
 	Senders *known.Sources
 
 	trustedNow func(time.Time) time.Time
@@ -29,18 +29,24 @@ type History struct {
 	scorer           *score.Scorer
 	samples          score.Samples
 	savedInstallTime time.Time
+	// observedAt is the trusted time of the current call of Observe. The scorer's time is that of the log while old logs
+	// are read, and would set Senders back.
+	observedAt time.Time
 }
 
 // New returns an empty History.
 func New(c score.Config) *History {
-	h := &History{Senders: known.New(c.Seed), trustedNow: c.TrustedNow, scorer: score.New(c)}
+	h := &History{Senders: known.New(c.Seed), trustedNow: c.TrustedNow}
 	if h.trustedNow == nil {
 		h.trustedNow = func(now time.Time) time.Time { return now }
 	}
+
+	c.IsKnown = func(a netip.Addr) bool { return h.activityWithoutCredit(a, h.observedAt).IsKnown() }
+	h.scorer = score.New(c)
 	return h
 }
 
-// WithAcceptedMail iterates over the clients for which Standing.HasAcceptedMail is true. No lock is held in the body of
+// WithAcceptedMail iterates over the clients for which Activity.HasAcceptedMail is true. No lock is held in the body of
 // the loop, so a client may be missed if others are added or removed meanwhile.
 func (h *History) WithAcceptedMail(yield func(netip.Prefix) bool) {
 	const slotsPerLock = 4096

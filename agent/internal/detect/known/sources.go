@@ -187,13 +187,19 @@ func (s *Sources) HasAcceptedMail() bool {
 	return s.hostRecord.mailDaysAt(s.today) != 0
 }
 
-// LastActive returns the start of the last day on which mail from a was accepted, and of the last day on which a user
-// logged in from it. A result is the zero time if there is no such day on record.
-func (s *Sources) LastActive(a netip.Addr) (mail, login time.Time) {
+// LookupActivity is like Lookup. It also returns the start of the last day on which mail from a was accepted, and of the
+// last day on which a user logged in from it, or the zero time if there is no such day on record.
+func (s *Sources) LookupActivity(a netip.Addr, now time.Time) (reasons Reasons, mail, login time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.advanceDay(now)
 	k := netkey.Of(a)
-	r := s.shardFor(s.hash(k)).records[k]
+	r, ok := s.shardFor(s.hash(k)).records[k]
+	if !ok {
+		return reasons, mail, login
+	}
+
+	reasons = s.knownReasons(&r)
 	r.clearDaysAfter(s.today + 1)
 	if days := r.mailDays & mailDaysMask; days != 0 {
 		mail = startOfDay(r.lastMailDay - uint16(bits.TrailingZeros32(days)))
@@ -201,7 +207,7 @@ func (s *Sources) LastActive(a netip.Addr) (mail, login time.Time) {
 	if r.lastLoginDay != 0 && !s.hasTooManySources(r.account) {
 		login = startOfDay(r.lastLoginDay)
 	}
-	return mail, login
+	return reasons, mail, login
 }
 
 func startOfDay(day uint16) time.Time { return time.Unix(int64(day)*86400, 0).UTC() }

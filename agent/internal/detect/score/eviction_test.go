@@ -60,7 +60,7 @@ func TestFloodDoesNotEvictLegitimateClients(t *testing.T) {
 				}
 			}
 			for _, a := range c.kept {
-				if !x.HasHistory(a) {
+				if x.Credit(a, x.now) == (Credit{}) {
 					t.Errorf("after the flood, %s has no history, want it kept", a)
 				}
 			}

@@ -151,8 +151,6 @@ type SourceStatus struct {
 	Cause        block.Cause `json:"cause"`
 	PriorBlocks  int         `json:"repeat"`           // number of earlier blocks
 	ExemptReason string      `json:"spared,omitempty"` // why the source is exempt from blocks; empty if it is not
-	// MailCredit is the source's credit for accepted mail, in messages. It halves every 7 days, and offences use it up.
-	MailCredit uint32 `json:"-"`
 }
 
 // Lookup returns the current status of the source that contains the address a. It does not modify the scorer.
@@ -168,12 +166,33 @@ func (s *Scorer) Lookup(a netip.Addr, now time.Time) (SourceStatus, bool) {
 	r, sec := *rec, s.clock.seconds(now)
 	s.rules.decay(&r, sec, sec)
 	acc := SourceStatus{Prefix: s.keys.prefix(k), PriorBlocks: int(r.priorBlocks), ExemptReason: s.exemptionReason(k, block.ScopeMX, sec)}
-	acc.MailCredit = r.acceptedMessages()
 	s.fillEvidence(k, &r, hist, &acc.Evidence)
 	if c, points := s.decidingScore(k, &r, r.highestCategory()); points > 0 {
 		acc.Cause = s.blockCause(k, &r, hist, c)
 	}
 	return acc, true
+}
+
+// Credit is what a source has left for its accepted mail and logins.
+type Credit struct {
+	Messages uint32 // credit for accepted mail, in messages; it halves every 7 days, and offences use it up
+	HasUsers bool
+}
+
+// Credit returns the credit of the source that contains the address a. It is much faster than Lookup.
+func (s *Scorer) Credit(a netip.Addr, now time.Time) Credit {
+	if !a.IsValid() {
+		return Credit{}
+	}
+	k := s.keys.sourceKey(a)
+	_, stored, _ := s.sources.get(k)
+	if stored == nil {
+		return Credit{}
+	}
+
+	r, at := *stored, s.clock.seconds(now)
+	s.rules.decay(&r, at, at)
+	return Credit{Messages: r.acceptedMessages(), HasUsers: s.site.hasUsers(k, &r)}
 }
 
 // highestCategory returns the category with the highest score.

@@ -13,13 +13,6 @@ import (
 // customers into one /64. If a /64 contains a known sender, package engine therefore starts by blocking single
 // addresses. This file keeps the offences of one address from counting against the other addresses in its /64.
 
-// HasHistory reports whether the source that contains a has recently had mail accepted or a successful login.
-func (s *Scorer) HasHistory(a netip.Addr) bool {
-	k := s.keys.sourceKey(a)
-	_, r, _ := s.sources.get(k)
-	return r != nil && (r.acceptedMessages() > 0 || s.site.hasUsers(k, r))
-}
-
 // isBlockedIndividually reports whether an event comes from an IPv6 address that is blocked while the rest of its
 // prefix is not. A blocked address can still produce events through sessions that were already open, or when old logs
 // are replayed.

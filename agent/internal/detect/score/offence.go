@@ -1,6 +1,10 @@
 package score
 
-import "github.com/mxshield/mxshield/agent/internal/parse/maillog"
+import (
+	"net/netip"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
 
 // This file selects the scoring rule that applies to an offending log event. Failed logins are handled in logins.go.
 
@@ -29,6 +33,7 @@ type offenderState struct {
 	key     sourceKey
 	hash    uint64
 	history *offenceHistory
+	addr    netip.Addr // address of the offender
 
 	isOverThreshold   bool  // the source has already reached the block threshold
 	secondsSinceEvent int64 // seconds since the source's last event

@@ -20,9 +20,12 @@ const (
 	secondsPerRetry = 3
 )
 
-// isKnown reports whether mail or a login from a source was recently accepted.
+// isKnown reports whether a source is a known client, as package history defines it.
 func (s *siteProfile) isKnown(r offenderState) bool {
-	return r.acceptedMessages() > 0 || s.hasUsers(r.key, r.sourceRecord)
+	if r.acceptedMessages() > 0 || s.hasUsers(r.key, r.sourceRecord) {
+		return true
+	}
+	return s.isKnownClient != nil && s.isKnownClient(r.addr)
 }
 
 // An attempt is the result of recording that a source has tried a name.

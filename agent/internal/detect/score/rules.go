@@ -148,7 +148,7 @@ var defaultRules [numRules]ruleDef = [...]ruleDef{
 	ruleAuthBeforeTLS:     {"login-too-early", pointsIn(CategoryProtocol, 2), maillog.AuthFailure, block.ProtocolAbuse, retained, "The client sends AUTH on a submission port before STARTTLS, within 45 seconds of its previous offence."},
 	ruleCustomWeight:      {"weighted", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, retained, "An event has no rule of its own, but its kind has a weight in the config. The points are multiplied by that weight."},
 
-	ruleStalled:           {"stalled", pointsIn(CategoryProtocol, 40), maillog.None, block.Flood, forgivable, "During a [flood](flood.md#stalled-sessions), a client without a legitimate history keeps the server waiting, and neither delivers mail nor logs in."},
+	ruleStalled:           {"stalled", pointsIn(CategoryProtocol, 40), maillog.None, block.Flood, forgivable, "During a [flood](flood.md#stalled-sessions), an unknown client keeps the server waiting, and neither delivers mail nor logs in."},
 	ruleStalledNoName:     {"stalled-no-name", pointsIn(CategoryProtocol, 60), maillog.None, block.Flood, forgivable, "Replaces `stalled` if DNS shows that the client has no mail server's name."},
 	ruleStalledSubmission: {"stalled-submission", pointsIn(CategoryProtocol, 40), maillog.None, block.Flood, retained, "Replaces `stalled` on a submission port. The block then closes all protected ports."},
 

@@ -37,6 +37,9 @@ type Config struct {
 	// Exempt, if not nil, reports whether all of p is exempt from automatic blocks. The offences of an exempt address
 	// never count against others: they add nothing to a network, or to an IPv6 source that is only partly exempt.
 	Exempt func(p netip.Prefix, now time.Time) bool
+	// IsKnown, if not nil, reports whether a client without credit or users is a known client. Only Observe and
+	// ObserveInto call it.
+	IsKnown func(client netip.Addr) bool
 	// OnNetworkSuppressed, if not nil, is called when a network reaches its block threshold but is not blocked, because
 	// the installation is younger than NewInstallPeriod.
 	OnNetworkSuppressed func(network netip.Prefix)
@@ -144,7 +147,7 @@ func New(cfg Config) *Scorer {
 	s.rules.init(&s.cfg)
 	s.sources.init(s.keys, cfg.MaxSources)
 	s.networks.init(s.keys, &s.rules, cfg.MaxSources)
-	s.site.init(s.keys)
+	s.site.init(s.keys, cfg.IsKnown)
 	s.peers.rules, s.complaints.rules = &s.rules, &s.rules
 	return s
 }
@@ -205,7 +208,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 		return false
 	}
 	slot, r, isNew := s.sources.getOrCreate(k, h, at, false)
-	src := offenderState{sourceRecord: r, key: k, hash: h, secondsSinceEvent: int64(at) - int64(r.updatedAt)}
+	src := offenderState{sourceRecord: r, key: k, hash: h, addr: e.Source, secondsSinceEvent: int64(at) - int64(r.updatedAt)}
 	if isNew {
 		src.secondsSinceEvent = math.MaxInt32
 	}

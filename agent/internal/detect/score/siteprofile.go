@@ -13,7 +13,8 @@ import (
 // A siteProfile holds what the scorer has learned about the protected site: its recipients, where its legitimate mail
 // comes from, and which blocks would cause collateral damage.
 type siteProfile struct {
-	keys keyCodec
+	keys          keyCodec
+	isKnownClient func(netip.Addr) bool // see Config.IsKnown
 
 	// These local recipients and domains have received mail. If the MTA rejects one, the client is not penalized.
 	recipients, domains recentSet
@@ -34,8 +35,9 @@ type siteProfile struct {
 	notices        noticeTracker
 }
 
-func (s *siteProfile) init(k keyCodec) {
+func (s *siteProfile) init(k keyCodec, isKnownClient func(netip.Addr) bool) {
 	s.keys, s.volume.keys = k, k
+	s.isKnownClient = isKnownClient
 	s.sharedAddrs.init(k)
 
 	plain := func(tag byte) bloomView { return bloomView{&s.storedFilters, tag, false} }

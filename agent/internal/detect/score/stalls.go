@@ -17,7 +17,7 @@ type Stall struct {
 // ObserveStall scores a stalled session, unless its source has accepted mail or logins. It returns a verdict if the
 // source or its network has reached the block threshold.
 func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
-	if !stall.Source.IsValid() || s.HasHistory(stall.Source) {
+	if !stall.Source.IsValid() || s.Credit(stall.Source, now) != (Credit{}) {
 		return v, false
 	}
 	rule := ruleStalled

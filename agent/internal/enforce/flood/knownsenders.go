@@ -29,7 +29,7 @@ func (ctl *controller) syncKnownSenders(context.Context) {
 	exempt := ctl.exemptSources(now)
 	known, removed := senders.Changes(now, false)
 	for p := range ctl.clientClasses { // no lock needed: only syncKnownSenders changes the map
-		if exempt[p] != exemptClient && !ctl.opts.History.Standing(p.Addr(), time.Now()).IsKnownSender() {
+		if exempt[p] != exemptClient && !ctl.opts.History.Activity(p.Addr(), time.Now()).IsKnownSender() {
 			removed = append(removed, p.Addr())
 		}
 	}
@@ -80,7 +80,7 @@ func (ctl *controller) classify(a netip.Addr) clientClass {
 	ctl.mu.Lock()
 	kind := ctl.clientClasses[sourceOf(a)]
 	ctl.mu.Unlock()
-	if kind == unknownClient && ctl.opts.History.Standing(a, now).IsLocallyKnownSender() {
+	if kind == unknownClient && ctl.opts.History.Activity(a, now).IsLocallyKnownSender() {
 		return knownSender
 	}
 	return kind
@@ -88,7 +88,7 @@ func (ctl *controller) classify(a netip.Addr) clientClass {
 
 // explainKnownSender returns the reason why a source is never delayed during a flood, or "" if it may be delayed.
 func (ctl *controller) explainKnownSender(a netip.Addr) string {
-	if s := ctl.opts.History.Standing(a, time.Now()); s.IsKnownSender() {
+	if s := ctl.opts.History.Activity(a, time.Now()); s.IsKnownSender() {
 		return "known sender, never delayed: " + s.Reasons.String()
 	}
 	return ""

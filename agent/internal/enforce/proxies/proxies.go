@@ -200,7 +200,7 @@ func (t *Tracker) observeEnds(ended []sessions.Ended, now time.Time) {
 }
 
 func (t *Tracker) standingOf(addr netip.Addr, now time.Time) (s standing) {
-	s.HasLogins = t.opts.History.Standing(addr, now).HadLoginBefore(now)
+	s.HasLogins = t.opts.History.Activity(addr, now).HadLoginBefore(now)
 
 	single := netip.PrefixFrom(addr, addr.BitLen())
 	switch d := t.opts.Table.Decide(single, now); d.Rule {

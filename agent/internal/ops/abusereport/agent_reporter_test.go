@@ -218,7 +218,7 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 
 	guessUntilBlocked(t, agent, "198.18.0.5")
 	agent.History.Senders.ImportLegacy(netip.MustParseAddr("198.18.0.5"), now, 10, now)
-	try("198.18.0.5", "has a legitimate history")
+	try("198.18.0.5", "is a known client")
 
 	guessUntilBlocked(t, agent, "198.18.0.6")
 	other := block.New(block.Options{Origin: "mx0"})

@@ -119,8 +119,8 @@ func (r *Reporter) checkReportable(a netip.Addr, spam bool, now time.Time) error
 	if x := r.opts.Table.Decide(p, now); !x.Drop {
 		return conflictError("run `mxshieldctl why "+a.String()+"` for details", "%s is not blocked; only blocked clients can be reported", a)
 	}
-	if r.opts.History.Standing(a, now).HasLegitimateHistory() {
-		return conflictError("contact its postmaster instead; it may be a legitimate mail server with one abusive user", "%s has a legitimate history (accepted mail, logins, or mail from your users)", a)
+	if r.opts.History.Activity(a, now).IsKnown() {
+		return conflictError("contact its postmaster instead; it may be a legitimate mail server with one abusive user", "%s is a known client (accepted mail, logins, or mail from your users)", a)
 	}
 	if first := FirstBlock(r.opts.Table.CoveringEntries(p), now); first.Origin != "" && first.Origin != r.opts.Node {
 		return conflictError("run the command on that node, which has the evidence", "%s was first blocked by node %.64s, which is responsible for reporting it", a, first.Origin)

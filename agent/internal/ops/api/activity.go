@@ -13,14 +13,14 @@ import (
 
 // This file finds the accepted mail and logins of blocked clients, which may be false positives.
 
-// activityOf returns the accepted mail and logins of a client, or nil if it needs no review.
+// activityOf returns the accepted mail and logins of a client, or nil if it is unknown.
 func activityOf(h *history.History, client netip.Addr, now time.Time) *control.Activity {
-	return addActivity(nil, h.Standing(client, now), now)
+	return addActivity(nil, h.Standing(client, now))
 }
 
-// addActivity adds a client to sum if it needs a review, and returns the result. sum may be nil.
-func addActivity(sum *control.Activity, s history.Standing, now time.Time) *control.Activity {
-	if !s.NeedsReview(now) {
+// addActivity adds a client to sum if it is known, and returns the result. sum may be nil.
+func addActivity(sum *control.Activity, s history.Standing) *control.Activity {
+	if !s.IsKnown() {
 		return sum
 	}
 	if sum == nil {
@@ -38,14 +38,14 @@ func addActivity(sum *control.Activity, s history.Standing, now time.Time) *cont
 	return sum
 }
 
-// blockedActivity returns the activity of those blocks among rows that need a review. A client in a blocked network
+// blockedActivity returns the activity of those blocks among rows whose clients are known. A client in a blocked network
 // counts for the narrowest such network, unless it is exempt or has been unblocked.
 func blockedActivity(
 	cfg *config.Config, table *block.Table, h *history.History, rows []block.Listed, now time.Time,
 ) map[netip.Prefix]*control.Activity {
 	found := map[netip.Prefix]*control.Activity{}
 	add := func(blocked netip.Prefix, client netip.Addr) {
-		if sum := addActivity(found[blocked], h.Standing(client, now), now); sum != nil {
+		if sum := addActivity(found[blocked], h.Standing(client, now)); sum != nil {
 			found[blocked] = sum
 		}
 	}

@@ -438,7 +438,7 @@ func (in *Inbox) input(client netip.Addr, sum *Totals, at time.Time) engine.Comp
 // are addresses in a network with many known senders, because newsletter services and large providers have many
 // adjacent hosts, some of which connect for the first time each day.
 func (in *Inbox) exemptionReason(a netip.Addr) string {
-	if s := in.opts.History.Standing(a, time.Now()); s.IsKnownSender() {
+	if s := in.opts.History.Activity(a, time.Now()); s.IsKnownSender() {
 		return "it is a known sender" + control.Parenthesize(s.Reasons.String())
 	}
 	if n := in.opts.History.Senders.CountNeighbours(a, in.trustedNow()); n >= minKnownSendersToExemptNetwork {

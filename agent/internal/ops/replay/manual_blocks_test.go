@@ -107,7 +107,7 @@ var networkClaims = []claim{
 		reblocksNetwork(6*time.Hour, 12*time.Hour, day, 2*day, 4*day, 7*day, 7*day)),
 	says(`Nothing wider is blocked automatically.`,
 		fromEach("198.18.%d.1", 250, thirtyPoints), fromEach("2001:db8:%x::1", 250, thirtyPoints), hasBlocks(0)),
-	says(`Some providers put many customers in one /64. If a /64 has a legitimate history, or the only evidence
+	says(`Some providers put many customers in one /64. If a /64 is a known client, or the only evidence
 		is a DNSBL listing, the first three offending addresses are blocked individually, and the fourth blocks the /64.`,
 		branch(fromEach("2001:db8::%x", 3, atOnce(2, dnsblSession)), hasBlocks(3), blockCovers("2001:db8::3/128"),
 			fromAddr("2001:db8::4", atOnce(2, dnsblSession)), blockCovers("2001:db8::/64")),

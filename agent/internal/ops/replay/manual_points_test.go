@@ -25,12 +25,16 @@ var termClaims = []claim{
 }
 
 var glossaryClaims = []claim{
-	says(`| client with users | It still has credit for a login.`,
+	says(`A client has users while it has credit for a login.`,
 		isUnknown(), loginAs("anna"), elapse(30*day), hasUsers()),
 	says(`After failed logins have used up the credit, it has users until 64 to 128 hours after its last login.`,
-		forPeriods(64*time.Hour, loginWithoutCredit, hasUsers(), isUnknown())),
-	says(`| known for scoring | It has mail credit or users.`,
-		mailTo("anna"), elapse(75*day), otherTraffic, isKnown()),
+		forPeriods(64*time.Hour, loginWithoutCredit, hasUsers(), isKnown())),
+	says(`| known client | This node has accepted its mail or seen a login from it in the last 30 days, or it has mail
+		credit or users, or it is a known sender.`,
+		branch(mailWithoutCredit, advanceTo(31*day-time.Second), isKnown(), advanceTo(31*day), isUnknown()),
+		branch(mailTo("anna"), elapse(75*day), otherTraffic, isKnown()),
+		branch(outboundMail("anna"), isKnown()),
+		fromAddr(neighborAddr, mailTo("anna"), loginAs("ben")), isUnknown()),
 }
 
 var thresholdClaims = []claim{

@@ -79,7 +79,7 @@ var repeatClaims = []claim{
 		branch(loginOfEach(3), blockedBetween(54+3*3-1, 56+3*3, 9*time.Second, oldPassword)),
 		branch(knownSender, every(9*time.Second, 60, smtpError), hasBlocks(1))),
 	says(`Retries of an unknown recipient by a
-		client that is known for scoring never add points.`,
+		known client never add points.`,
 		knownSender, rcptUnknown("former"), addsNothing(atOnce(500, rcptUnknown("former")))),
 
 	says(`A burst is a series of attempts without a pause of 45 seconds.`,
@@ -131,7 +131,7 @@ var relayClaims = []claim{
 	says(`A relay tester tries one recipient with many forged senders. If an unknown client tries the same recipient again
 		within two minutes and with a new sender, that adds 15 points, so seven senders in five minutes lead to a block.`,
 		branch(blockedAt(7, 50*time.Second, relayAttempt(anyNew, "other"))),
-		branch(knownSender, atOnce(30, relayAttempt(anyNew, "other")), hasBlocks(0)),
+		branch(mailWithoutCredit, atOnce(30, relayAttempt(anyNew, "other")), hasBlocks(0)),
 		relayAttempt(anyNew, "other"),
 		branch(elapse(2*time.Minute-time.Second), adds(inProtocol, 15, relayAttempt(anyNew, "other"))),
 		branch(elapse(2*time.Minute), adds(inProtocol, 0.25, relayAttempt(anyNew, "other")))),

@@ -95,7 +95,7 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 	// Use the scope of the block entry, because d.Scope omits the ports that a DNS-based allowlist entry keeps open.
 	case d.By.Scope != block.ScopeMX || p.containsLoginBlock(source, now):
 		o.Stays = control.StaysLogins
-	case !p.opts.History.Standing(source.Addr(), now).MayDelistItself():
+	case !p.opts.History.Activity(source.Addr(), now).MayDelistItself():
 		o.Stays = control.StaysUnknown
 	default:
 		p.mu.Lock()

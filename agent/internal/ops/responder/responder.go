@@ -350,7 +350,7 @@ func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
 
 // mayBeLegitimate reports whether this node or a peer may have accepted mail from a client before it was blocked.
 func (r *Responder) mayBeLegitimate(a netip.Addr) bool {
-	if r.opts.Config.Cluster != nil || r.opts.History.Standing(a, time.Now()).HasLegitimateHistory() {
+	if r.opts.Config.Cluster != nil || r.opts.History.Activity(a, time.Now()).IsKnown() {
 		return true
 	}
 	e := r.opts.Evidence.Stored(r.opts.Config.SourceOf(a))
