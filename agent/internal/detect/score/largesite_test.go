@@ -107,8 +107,8 @@ func TestFullTableOfSharedAddressesKeepsTheClosest(t *testing.T) {
 	for i := 1; i < maxSharedAddrs; i++ {
 		table.observe(x.keys.sourceKey(addrIn(20, i)), &maillog.Event{Kind: maillog.Delivered, User: nameHash(i)}, at, at)
 	}
-	if len(table.entries) > maxSharedAddrs || len(table.unsaved) > len(table.entries) {
-		t.Errorf("got %d entries and %d unsaved ones, want at most %d", len(table.entries), len(table.unsaved), maxSharedAddrs)
+	if len(table.entries) > maxSharedAddrs || table.unsaved > len(table.entries) {
+		t.Errorf("got %d entries and %d unsaved ones, want at most %d", len(table.entries), table.unsaved, maxSharedAddrs)
 	}
 
 	m.saveSome(x.Scorer, 100)
@@ -121,6 +121,10 @@ func TestFullTableOfSharedAddressesKeepsTheClosest(t *testing.T) {
 		if isKept := table.get(k) != nil; isKept != want || isStored != want {
 			t.Errorf("%s: in the table %t, in the state file %t; want %t", a, isKept, isStored, want)
 		}
+	}
+	m.save(x.Scorer)
+	if got := len(m.load(t, x.cfg).site.sharedAddrs.entries); got != len(table.entries) {
+		t.Errorf("got %d entries after a restart, want %d", got, len(table.entries))
 	}
 	if list := x.Exemptions(x.now); len(list) != 1 || list[0].Prefix.Addr() != office {
 		t.Errorf("got the exemptions %v, want only %s", list, office)

@@ -67,7 +67,7 @@ func (s *Scorer) SaveChanges(limit int, fn, legacy func(key, val []byte)) {
 // Unsaved returns the number of sources that have changes that are not saved yet.
 func (s *Scorer) Unsaved() int {
 	shared := &s.site.sharedAddrs
-	return max(len(s.sources.evictedKeys)+s.sources.dirty.len(), len(shared.removed)+len(shared.unsaved))
+	return max(len(s.sources.evictedKeys)+s.sources.dirty.len(), len(shared.removed)+shared.unsaved)
 }
 
 // Load restores a record that SaveChanges produced, replacing the current state for its key. If the record is corrupt,

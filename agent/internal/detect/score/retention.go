@@ -127,14 +127,14 @@ func (s *Scorer) ForgetName(hash uint64) {
 }
 
 func (t *sharedAddrTable) forgetName(hash uint64) {
-	for k, c := range t.entries {
+	for c := range t.all() {
 		before := c.distinctValues
 		for _, part := range [...]int{distinctUsers, distinctRecipients} {
 			c.distinctValues[part][0].Remove(hash)
 			c.distinctValues[part][1].Remove(hash)
 		}
 		if c.distinctValues != before {
-			t.markChanged(k, c)
+			t.markChanged(c)
 		}
 	}
 }

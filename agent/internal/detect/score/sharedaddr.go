@@ -1,10 +1,9 @@
 package score
 
 import (
-	"cmp"
 	"encoding/binary"
 	"fmt"
-	"maps"
+	"iter"
 	"math"
 	"slices"
 
@@ -34,14 +33,15 @@ const (
 )
 
 // A sharedAddr holds the evidence that many users or senders share one source, such as a NAT gateway, a load balancer
-// or a forwarder. It covers the current 64-hour period and the previous one, and occupies 80 bytes.
+// or a forwarder. It covers the current 64-hour period and the previous one, and occupies 96 bytes.
 type sharedAddr struct {
+	key            sourceKey
 	period         uint32 // number of 64-hour periods since the Unix epoch
 	lastUse        uint32 // value of sharedAddrTable.uses at the source's last event
 	lastDelivery   uint32 // time of the last delivery; not persisted
 	rejectCount    uint16 // recipients rejected since the last delivery; not persisted
 	isStored       bool   // the state file has the entry
-	isUnsaved      bool   // the key is in sharedAddrTable.unsaved
+	isUnsaved      bool   // the entry has changed since it was saved
 	distinctValues [numDistinctSets][2]sketch.Hashes64
 }
 
@@ -58,16 +58,14 @@ const (
 // of them that are furthest from being shared addresses.
 type sharedAddrTable struct {
 	keys    keyCodec
-	entries map[sourceKey]*sharedAddr
-	shared  map[sourceKey]bool // entries that have many users or are relays
-	unsaved []sourceKey        // changed entries
-	removed []sourceKey        // entries that must still be deleted from the state file
-	uses    uint32             // number of events so far
+	entries []sharedAddr
+	index   map[uint64]int // position in entries, by the hash of the key
+	unsaved int            // number of entries with isUnsaved
+	removed []sourceKey    // entries that must still be deleted from the state file
+	uses    uint32         // number of events so far
 }
 
-func (t *sharedAddrTable) init(k keyCodec) {
-	*t = sharedAddrTable{keys: k, entries: map[sourceKey]*sharedAddr{}, shared: map[sourceKey]bool{}}
-}
+func (t *sharedAddrTable) init(k keyCodec) { *t = sharedAddrTable{keys: k, index: map[uint64]int{}} }
 
 // countDistinct returns a lower bound on the number of distinct users, sender domains, recipients or hours in the
 // current and the previous period. The argument is one of the distinct* constants.
@@ -126,78 +124,94 @@ func (a *sharedAddr) rotate(period uint32) (which int, ok bool) {
 	return 0, true
 }
 
-// get returns the entry for a source, or nil if there is none.
-func (t *sharedAddrTable) get(k sourceKey) *sharedAddr { return t.entries[k] }
-
-// sharedKeys returns the sources that have many users or are relays, in ascending order.
-func (t *sharedAddrTable) sharedKeys() []sourceKey {
-	return slices.SortedFunc(maps.Keys(t.shared), func(a, b sourceKey) int {
-		return cmp.Or(cmp.Compare(a.hi, b.hi), cmp.Compare(a.lo, b.lo))
-	})
-}
-
-// add inserts the entry of a source.
-func (t *sharedAddrTable) add(k sourceKey, c *sharedAddr, now uint32) {
-	if len(t.entries) >= maxSharedAddrs {
-		ranks := make([]uint64, 0, len(t.entries))
-		for _, other := range t.entries {
-			ranks = append(ranks, other.rank(now))
-		}
-		slices.Sort(ranks)
-		t.removeFunc(func(other *sharedAddr) bool { return other.rank(now) <= ranks[len(ranks)/8-1] })
+// get returns the entry for a source, or nil if there is none. It is valid until an entry is added or removed.
+func (t *sharedAddrTable) get(k sourceKey) *sharedAddr {
+	i, ok := t.index[t.keys.hash(k)]
+	if !ok || t.entries[i].key != k {
+		return nil
 	}
-	t.entries[k] = c
-	t.touch(c)
+	return &t.entries[i]
 }
 
-func (t *sharedAddrTable) touch(c *sharedAddr) {
+// all returns an iterator over all entries.
+func (t *sharedAddrTable) all() iter.Seq[*sharedAddr] {
+	return func(yield func(*sharedAddr) bool) {
+		for i := range t.entries {
+			if !yield(&t.entries[i]) {
+				return
+			}
+		}
+	}
+}
+
+// add inserts the entry of a source that has none.
+func (t *sharedAddrTable) add(c sharedAddr, now uint32) *sharedAddr {
+	if len(t.entries) == maxSharedAddrs {
+		t.evict(now)
+	}
+	n := len(t.entries)
+	if n == cap(t.entries) { // append would exceed the limit
+		t.entries = append(make([]sharedAddr, 0, min(2*n+16, maxSharedAddrs)), t.entries...)
+	}
+
 	t.uses++
 	c.lastUse = t.uses
+	t.entries = append(t.entries, c)
+	t.index[t.keys.hash(c.key)] = n
+	return &t.entries[n]
+}
+
+// evict removes the eighth of the entries with the lowest rank.
+func (t *sharedAddrTable) evict(now uint32) {
+	ranks := make([]uint64, 0, len(t.entries))
+	for c := range t.all() {
+		ranks = append(ranks, c.rank(now))
+	}
+	slices.Sort(ranks)
+
+	highest := ranks[len(ranks)/8-1]
+	t.removeFunc(func(c *sharedAddr) bool { return c.rank(now) <= highest })
 }
 
 // removeFunc removes the entries for which remove returns true.
 func (t *sharedAddrTable) removeFunc(remove func(*sharedAddr) bool) {
-	for k, c := range t.entries {
+	clear(t.index)
+	left := t.entries[:0]
+	for c := range t.all() {
 		if !remove(c) {
+			t.index[t.keys.hash(c.key)] = len(left)
+			left = append(left, *c)
 			continue
 		}
+
 		if c.isStored {
-			t.removed = append(t.removed, k)
+			t.removed = append(t.removed, c.key)
 		}
-		delete(t.entries, k)
-		delete(t.shared, k)
+		if c.isUnsaved {
+			t.unsaved--
+		}
 	}
-	t.unsaved = slices.DeleteFunc(t.unsaved, func(k sourceKey) bool { return t.entries[k] == nil })
+	t.entries = left
 }
 
-// markChanged must be called after the distinct values of an entry have changed.
-func (t *sharedAddrTable) markChanged(k sourceKey, c *sharedAddr) {
+func (t *sharedAddrTable) markChanged(c *sharedAddr) {
 	if !c.isUnsaved {
 		c.isUnsaved = true
-		t.unsaved = append(t.unsaved, k)
-	}
-	t.updateShared(k, c)
-}
-
-func (t *sharedAddrTable) updateShared(k sourceKey, c *sharedAddr) {
-	if c.hasManyUsers() || c.isRelay() {
-		t.shared[k] = true
-	} else {
-		delete(t.shared, k)
+		t.unsaved++
 	}
 }
 
 // observe records the user, sender domain or recipient of an event.
 func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32) {
-	c := t.entries[k]
+	c := t.get(k)
 	if c == nil {
 		if e.Kind == maillog.Recipient {
 			return
 		}
-		c = &sharedAddr{period: at / sharedPeriodSeconds}
-		t.add(k, c, now)
+		c = t.add(sharedAddr{key: k, period: at / sharedPeriodSeconds}, now)
 	}
-	t.touch(c)
+	t.uses++
+	c.lastUse = t.uses
 
 	// If the entry is dated in the future, the system clock was wrong, so move it to the current period.
 	if now := (now + maxClockSkew) / sharedPeriodSeconds; c.period > now {
@@ -230,13 +244,13 @@ func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32)
 		}
 	}
 	if c.distinctValues != before {
-		t.markChanged(k, c)
+		t.markChanged(c)
 	}
 }
 
 // addRejects records that n recipients from a source were rejected.
 func (t *sharedAddrTable) addRejects(k sourceKey, n int, at uint32) {
-	if c := t.entries[k]; c != nil {
+	if c := t.get(k); c != nil {
 		if c.lastDelivery == 0 { // no delivery has been seen since the agent started
 			c.lastDelivery = at
 		}
@@ -281,17 +295,22 @@ func (t *sharedAddrTable) save(limit int, fn func(key, val []byte)) {
 	t.removed = t.removed[deletions:]
 
 	le := binary.LittleEndian
-	n := min(limit-deletions, len(t.unsaved))
-	for _, k := range t.unsaved[:n] {
-		c := t.entries[k]
+	left := min(limit-deletions, t.unsaved)
+	t.unsaved -= left
+	for i := 0; left > 0; i++ {
+		c := &t.entries[i]
+		if !c.isUnsaved {
+			continue
+		}
+
+		left--
 		c.isStored, c.isUnsaved = true, false
 		b := le.AppendUint32([]byte{sharedAddrVersion}, c.period)
 		for _, p := range c.distinctValues {
 			b = le.AppendUint64(le.AppendUint64(b, uint64(p[0])), uint64(p[1]))
 		}
-		fn(t.storeKey(k), b)
+		fn(t.storeKey(c.key), b)
 	}
-	t.unsaved = t.unsaved[n:]
 }
 
 func (t *sharedAddrTable) load(kb, b []byte) error {
@@ -306,11 +325,10 @@ func (t *sharedAddrTable) load(kb, b []byte) error {
 		return fmt.Errorf("%w: invalid shared IP address", errInvalidRecord)
 	}
 	le := binary.LittleEndian
-	c := &sharedAddr{period: le.Uint32(b[1:]), isStored: true}
+	c := sharedAddr{key: k, period: le.Uint32(b[1:]), isStored: true}
 	for i, v := 0, b[5:]; i < numDistinctSets; i++ {
 		c.distinctValues[i] = [2]sketch.Hashes64{sketch.Hashes64(le.Uint64(v[16*i:])), sketch.Hashes64(le.Uint64(v[16*i+8:]))}
 	}
-	t.add(k, c, c.period*sharedPeriodSeconds)
-	t.updateShared(k, c)
+	t.add(c, c.period*sharedPeriodSeconds)
 	return nil
 }

@@ -149,9 +149,12 @@ func (s *siteProfile) networkExemptionReason(p netip.Prefix, scope block.Scope, 
 			return s.exemptionReason(k, scope, at, false)
 		}
 	}
-	for _, k := range s.sharedAddrs.sharedKeys() {
-		if source := s.keys.prefix(k); p.Overlaps(source) {
-			if why := s.sharedAddrs.exemptionReason(k, scope, at, false); why != "" {
+	for c := range s.sharedAddrs.all() {
+		if !c.hasManyUsers() && !c.isRelay() {
+			continue
+		}
+		if source := s.keys.prefix(c.key); p.Overlaps(source) {
+			if why := s.sharedAddrs.exemptionReason(c.key, scope, at, false); why != "" {
 				return "the network contains " + source.String() + ", which is exempt: " + why
 			}
 		}
@@ -192,11 +195,10 @@ func (s *Scorer) Exemptions(now time.Time) []Exemption {
 
 func (s *siteProfile) exemptions(at uint32) (list []Exemption) {
 	seen := map[sourceKey]bool{}
-	shared := s.sharedAddrs.sharedKeys()
-	for _, k := range shared {
-		if c := s.sharedAddrs.get(k); c.isRelay() && !c.onlyTriesUnknownRecipients(at) {
-			seen[k] = true
-			list = append(list, Exemption{s.keys.prefix(k), "the many senders whose mail it delivers", false})
+	for c := range s.sharedAddrs.all() {
+		if c.isRelay() && !c.onlyTriesUnknownRecipients(at) {
+			seen[c.key] = true
+			list = append(list, Exemption{s.keys.prefix(c.key), "the many senders whose mail it delivers", false})
 		}
 	}
 	for i := range s.volume.hours {
@@ -207,9 +209,9 @@ func (s *siteProfile) exemptions(at uint32) (list []Exemption) {
 			}
 		}
 	}
-	for _, k := range shared {
-		if s.sharedAddrs.get(k).hasManyUsers() && !seen[k] {
-			list = append(list, Exemption{s.keys.prefix(k), "the many users who log in from it", true})
+	for c := range s.sharedAddrs.all() {
+		if c.hasManyUsers() && !seen[c.key] {
+			list = append(list, Exemption{s.keys.prefix(c.key), "the many users who log in from it", true})
 		}
 	}
 	return list
