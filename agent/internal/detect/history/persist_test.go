@@ -90,7 +90,7 @@ func TestKnownSendersAreDerivedFromScores(t *testing.T) {
 
 func TestInvalidRecordIsSkipped(t *testing.T) {
 	h := after(mail)
-	rejected := h.restart(t, func(b *store.Batch) { b.LegacyScores["\xffRr\x00\x01"] = []byte{1} })
+	rejected := h.restart(t, func(b *store.Batch) { b.LegacyScores["\xffRr\x00\x01\x00\x01"] = []byte{1} })
 
 	if len(rejected) != 1 || !h.activity().HasAcceptedMail() {
 		t.Errorf("got the errors %v and %+v, want one error and a client with mail credit", rejected, h.activity())

@@ -30,7 +30,7 @@ func TestThresholdsHoldOnLargeSite(t *testing.T) {
 	x := newServer()
 	for round := range rounds {
 		for i := round * mailboxes / rounds; i < (round+1)*mailboxes/rounds; i++ {
-			x.deliver(addrIn(20, i%20_000), i+1)
+			x.deliver(addrIn(20, i%60_000), i+1)
 			x.loginFrom(addrIn(21, i), i+1)
 		}
 		for i := range clients {
@@ -93,47 +93,48 @@ func TestThresholdsHoldOnLargeSite(t *testing.T) {
 
 func TestFullTableOfSharedAddressesKeepsTheClosest(t *testing.T) {
 	t.Parallel()
-	x, m := newServer(), newMemStore()
-	table := &x.site.sharedAddrs
-	formerOffice, office, household := addrIn(22, 1), addrIn(22, 2), addrIn(22, 3)
-	x.repeat(9, 0, func(i int) { x.loginFrom(formerOffice, i+1) })
-	x.wait(10 * day)
-	x.repeat(9, 0, func(i int) { x.loginFrom(office, i+1) })
-	x.loginFrom(household, 1)
-	x.observe(maillog.Event{Kind: maillog.Delivered, Source: addrIn(20, 0), User: nameHash(1)})
-	m.save(x.Scorer)
+	formerOffice, office, relay, first := addrIn(22, 1), addrIn(22, 2), src, addrIn(20, 0)
+	for kind, limit := range map[maillog.Kind]int{maillog.Delivered: maxMailOnlyAddrs, maillog.AuthSuccess: maxSharedAddrs} {
+		x, m := newServer(), newMemStore()
+		table := &x.site.sharedAddrs
+		x.repeat(9, 0, func(i int) { x.loginFrom(formerOffice, i+1) })
+		x.wait(10 * day)
+		x.deliver(office, 1)
+		x.repeat(9, 0, func(i int) { x.loginFrom(office, i+1) })
+		x.relayMail(20, 20, 6)
+		x.observe(maillog.Event{Kind: kind, Source: first, User: nameHash(1)})
+		m.save(x.Scorer)
 
-	at := unixSeconds(x.now)
-	for i := 1; i < maxSharedAddrs; i++ {
-		table.observe(x.keys.sourceKey(addrIn(20, i)), &maillog.Event{Kind: maillog.Delivered, User: nameHash(i)}, at, at)
-	}
-	if len(table.entries) > maxSharedAddrs || table.unsaved > len(table.entries) {
-		t.Errorf("got %d entries and %d unsaved ones, want at most %d", len(table.entries), table.unsaved, maxSharedAddrs)
-	}
-
-	m.saveSome(x.Scorer, 100)
-	if x.Unsaved() == 0 {
-		t.Error("nothing is unsaved after 100 entries, want the others to wait")
-	}
-	for a, want := range map[netip.Addr]bool{formerOffice: false, office: true, household: true, addrIn(20, 0): false} {
-		k := x.keys.sourceKey(a)
-		_, isStored := m.legacy[string(table.storeKey(k))]
-		if isKept := table.get(k) != nil; isKept != want || isStored != want {
-			t.Errorf("%s: in the table %t, in the state file %t; want %t", a, isKept, isStored, want)
+		at := unixSeconds(x.now)
+		for i := 1; i < limit; i++ {
+			table.observe(x.keys.sourceKey(addrIn(20, i)), &maillog.Event{Kind: kind, User: nameHash(i)}, at, at)
 		}
-	}
-	m.save(x.Scorer)
-	if got := len(m.load(t, x.cfg).site.sharedAddrs.entries); got != len(table.entries) {
-		t.Errorf("got %d entries after a restart, want %d", got, len(table.entries))
-	}
-	if list := x.Exemptions(x.now); len(list) != 1 || list[0].Prefix.Addr() != office {
-		t.Errorf("got the exemptions %v, want only %s", list, office)
+		if got := len(table.entries); got > limit || got < limit*7/8 {
+			t.Errorf("%s: got %d entries, want seven eighths of %d or more, up to that limit", kind, got, limit)
+		}
+
+		m.saveSome(x.Scorer, 100)
+		if x.Unsaved() == 0 {
+			t.Errorf("%s: nothing is unsaved after 100 entries, want the others to wait", kind)
+		}
+		m.save(x.Scorer)
+		restored := &m.load(t, x.cfg).site.sharedAddrs
+		if len(restored.entries) != len(table.entries) || restored.mailOnly != table.mailOnly {
+			t.Errorf("%s: got %d entries after a restart, %d without logins; want %d and %d",
+				kind, len(restored.entries), restored.mailOnly, len(table.entries), table.mailOnly)
+		}
+
+		for a, want := range map[netip.Addr]bool{formerOffice: kind == maillog.Delivered, office: true, relay: true, first: false} {
+			if got := restored.get(x.keys.sourceKey(a)) != nil; got != want {
+				t.Errorf("%s: %s has an entry: %t, want %t", kind, a, got, want)
+			}
+		}
 	}
 }
 
 func TestManualStatesLimits(t *testing.T) {
-	if maxSharedAddrs != 131_072 {
-		t.Errorf("maxSharedAddrs is %d, but the manual says 131,072", maxSharedAddrs)
+	if maxSharedAddrs != 131_072 || maxMailOnlyAddrs != 32_768 {
+		t.Errorf("the limits are %d and %d, but the manual says 131,072 and 32,768", maxSharedAddrs, maxMailOnlyAddrs)
 	}
 	if maxRecentKeys/1_000_000 != 4 {
 		t.Errorf("maxRecentKeys is %d, but the manual says about four million", maxRecentKeys)

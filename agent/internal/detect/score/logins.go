@@ -39,7 +39,10 @@ func (s *Scorer) IsNewLoginName(e *maillog.Event) bool {
 
 	k := s.keys.sourceKey(e.Source)
 	_, r, hist := s.sources.get(k)
-	now := unixSeconds(e.Time)
+	now := s.lastEventAt
+	if !e.Time.IsZero() {
+		now = unixSeconds(e.Time)
+	}
 	if r != nil {
 		now = max(now, r.updatedAt)
 	}

@@ -1,7 +1,6 @@
 package score
 
 import (
-	"cmp"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -9,7 +8,7 @@ import (
 
 const (
 	recentPeriodSeconds = 14 * 86400
-	maxRecentKeys       = 1 << 22 // capacity of a recentSet; a key takes about 9 bytes
+	maxRecentKeys       = 1 << 22 // capacity of a recentSet; a key takes about 5 bytes
 	recentShards        = 4096
 )
 
@@ -20,16 +19,16 @@ const (
 // record in the state file.
 type recentSet struct {
 	tag     byte // identifies the set in the state file
-	shards  map[uint16][]recentEntry
+	shards  map[shardID][]uint32
 	len     int
-	unsaved map[uint16]bool
+	unsaved map[shardID]bool
 	earlier bloomView // keys that releases up to 0.5.0 have stored
 }
 
 // A recentKey identifies a name, or a name together with a client.
 type recentKey struct {
 	hash  uint32
-	extra uint16 // further bits, which the Bloom filters of earlier releases do not have
+	extra uint16 // 12 further bits are used, which the Bloom filters of earlier releases do not have
 }
 
 // nameKey returns the key of a recipient or login name.
@@ -43,121 +42,121 @@ func pairKey(name uint64, client uint32) recentKey {
 	return recentKey{hash: uint32(name>>32) ^ client, extra: uint16(client)}
 }
 
-func (k recentKey) shard() uint16 { return uint16(k.hash % recentShards) }
+// A shardID identifies the keys that were last added in one period, and whose hashes end in the same 12 bits.
+type shardID struct{ period, number uint16 }
 
-// A recentEntry is a recentKey and the period in which it was last added. Embedding the key would add padding.
-type recentEntry struct {
-	hash   uint32
-	extra  uint16
-	period uint16
+func (k recentKey) shard(period uint16) shardID {
+	return shardID{period, uint16(k.hash % recentShards)}
 }
 
-func compareEntries(a, b recentEntry) int {
-	return cmp.Compare(uint64(a.hash)<<16|uint64(a.extra), uint64(b.hash)<<16|uint64(b.extra))
-}
+// entry returns the bits of the key that its shard does not imply.
+func (k recentKey) entry() uint32 { return k.hash - k.hash%recentShards + uint32(k.extra%recentShards) }
 
 // recentPeriod returns the number of two-week periods from the Unix epoch to the given time.
 func recentPeriod(at uint32) uint16 { return uint16(at / recentPeriodSeconds) }
 
 func newRecentSet(tag byte, earlier bloomView) recentSet {
-	return recentSet{tag: tag, shards: map[uint16][]recentEntry{}, unsaved: map[uint16]bool{}, earlier: earlier}
+	return recentSet{tag: tag, shards: map[shardID][]uint32{}, unsaved: map[shardID]bool{}, earlier: earlier}
 }
 
-// find returns the shard of a key, and the position in it that the key has or would have.
-func (s *recentSet) find(k recentKey) (shard []recentEntry, i int, found bool) {
-	shard = s.shards[k.shard()]
-	i, found = slices.BinarySearchFunc(shard, recentEntry{hash: k.hash, extra: k.extra}, compareEntries)
-	return shard, i, found
+// find returns the shard and the position of a key that is recent in the given period. It also searches the next
+// period, because log lines may be out of order.
+func (s *recentSet) find(k recentKey, period uint16) (id shardID, i int, found bool) {
+	for _, p := range [...]uint16{period, period - 1, period + 1} {
+		id = k.shard(p)
+		if i, found = slices.BinarySearch(s.shards[id], k.entry()); found {
+			break
+		}
+	}
+	return id, i, found
 }
 
 // has reports whether a key is in the set at the given time.
 func (s *recentSet) has(k recentKey, at uint32) bool {
-	shard, i, found := s.find(k)
-	return found && shard[i].period+1 >= recentPeriod(at) || s.earlier.has(k.hash, at)
+	_, _, found := s.find(k, recentPeriod(at))
+	return found || s.earlier.has(k.hash, at)
 }
 
 // add inserts or renews a key that was seen at the given time.
 func (s *recentSet) add(k recentKey, at uint32) {
-	shard, i, found := s.find(k)
 	period := recentPeriod(at)
-
+	id, i, found := s.find(k, period)
 	switch {
-	case found && shard[i].period < period:
-		shard[i].period = period
+	case found && id.period < period:
+		s.setShard(id, slices.Delete(s.shards[id], i, i+1))
 	case found || s.isFull():
 		return
-	default:
-		if len(shard) == cap(shard) { // append would double the capacity
-			shard = append(make([]recentEntry, 0, len(shard)+len(shard)/8+2), shard...)
-		}
-		s.shards[k.shard()] = slices.Insert(shard, i, recentEntry{k.hash, k.extra, period})
-		s.len++
 	}
-	s.unsaved[k.shard()] = true
+
+	id = k.shard(period)
+	shard := s.shards[id]
+	if len(shard) == cap(shard) { // append would double the capacity
+		shard = append(make([]uint32, 0, len(shard)+len(shard)/8+2), shard...)
+	}
+	i, _ = slices.BinarySearch(shard, k.entry())
+	s.setShard(id, slices.Insert(shard, i, k.entry()))
 }
 
 func (s *recentSet) isFull() bool { return s.len >= maxRecentKeys }
 
+func (s *recentSet) setShard(id shardID, shard []uint32) {
+	s.len += len(shard) - len(s.shards[id])
+	s.unsaved[id] = true
+	s.shards[id] = shard
+	if len(shard) == 0 {
+		delete(s.shards, id)
+	}
+}
+
 // expire deletes the keys from before the previous period. A key that is dated in the future, because the system clock
-// was wrong, is assigned to the current period.
+// was wrong, is moved to the current period.
 func (s *recentSet) expire(now uint32) {
 	period := recentPeriod(now)
-	for n, shard := range s.shards {
-		for i := range shard {
-			if shard[i].period > period+1 {
-				shard[i].period = period
-				s.unsaved[n] = true
-			}
-		}
-
-		left := slices.DeleteFunc(shard, func(e recentEntry) bool { return e.period+1 < period })
-		if len(left) < len(shard) {
-			s.setShard(n, slices.Clone(left))
-			s.unsaved[n] = true
+	for id, shard := range s.shards {
+		switch {
+		case id.period+1 < period:
+			s.setShard(id, nil)
+		case id.period > period+1:
+			current := shardID{period, id.number}
+			merged := slices.Concat(s.shards[current], shard)
+			slices.Sort(merged)
+			s.setShard(current, slices.Compact(merged))
+			s.setShard(id, nil)
 		}
 	}
 }
 
-func (s *recentSet) setShard(n uint16, shard []recentEntry) {
-	s.len += len(shard) - len(s.shards[n])
-	s.shards[n] = shard
-}
-
 // A shard is stored among the legacy records, where earlier releases ignore it. Its key is 0xff, 'R', the tag of the
-// set and the number of the shard (2, big endian). Its value has, for each key in ascending order, the hash (4), the
-// extra bits (2) and the period (2), in little endian.
-const (
-	recentSetKeyTag = 'R'
-	storedEntrySize = 8
-)
+// set, the period (2) and the number (2). Its value has the entries (4 each) in ascending order. All are big endian.
+const recentSetKeyTag = 'R'
 
 // save calls fn with the state file key and value of each changed shard. The value of an empty shard is nil.
 func (s *recentSet) save(fn func(key, val []byte)) {
-	le := binary.LittleEndian
-	for n := range s.unsaved {
-		val := slices.Grow([]byte(nil), len(s.shards[n])*storedEntrySize)
-		for _, e := range s.shards[n] {
-			val = le.AppendUint32(val, e.hash)
-			val = le.AppendUint16(val, e.extra)
-			val = le.AppendUint16(val, e.period)
+	be := binary.BigEndian
+	for id := range s.unsaved {
+		key := be.AppendUint16([]byte{auxKeyPrefix, recentSetKeyTag, s.tag}, id.period)
+		val := slices.Grow([]byte(nil), 4*len(s.shards[id]))
+		for _, entry := range s.shards[id] {
+			val = be.AppendUint32(val, entry)
 		}
-		fn(binary.BigEndian.AppendUint16([]byte{auxKeyPrefix, recentSetKeyTag, s.tag}, n), val)
+		fn(be.AppendUint16(key, id.number), val)
 	}
 	clear(s.unsaved)
 }
 
-// load restores shard n.
-func (s *recentSet) load(n uint16, val []byte) error {
-	le := binary.LittleEndian
-	shard := make([]recentEntry, len(val)/storedEntrySize)
+// load restores a shard. k is the part of its key that follows the tag.
+func (s *recentSet) load(k, val []byte) error {
+	be := binary.BigEndian
+	shard := make([]uint32, len(val)/4)
 	for i := range shard {
-		b := val[i*storedEntrySize:]
-		shard[i] = recentEntry{le.Uint32(b), le.Uint16(b[4:]), le.Uint16(b[6:])}
+		shard[i] = be.Uint32(val[4*i:])
 	}
-
-	if len(val)%storedEntrySize != 0 || !slices.IsSortedFunc(shard, compareEntries) {
+	if len(k) != 4 || len(val)%4 != 0 || !slices.IsSorted(shard) {
 		return fmt.Errorf("%w: malformed set of hashes", errInvalidRecord)
 	}
-	s.setShard(n, shard)
+
+	id := shardID{be.Uint16(k), be.Uint16(k[2:])}
+	s.setShard(id, shard)
+	delete(s.unsaved, id)
 	return nil
 }

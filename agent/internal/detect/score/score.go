@@ -136,6 +136,7 @@ type Scorer struct {
 	peers                  peerScoreTable // scores reported by peers
 	complaints             complaintTable // complaints from local users
 	lastEventWasFirstOfDay bool           // whether the last event was its source's first mail or login of the day
+	lastEventAt            uint32         // time of the last event
 	lastPenalty            float64        // penalty points of the last event
 	installedAt            uint32         // install time in Unix seconds; if 0, the installation never counts as new
 }
@@ -183,6 +184,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	}
 	nowSec := s.clock.seconds(now)
 	at := eventTime(e, nowSec)
+	s.lastEventAt = at
 	s.installedAt = min(s.installedAt, at)
 	k := s.keys.sourceKey(e.Source)
 	h := s.keys.hash(k)

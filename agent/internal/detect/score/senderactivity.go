@@ -28,9 +28,9 @@ func (r *sourceRecord) markFirstOfDay(e *maillog.Event, at uint32) bool {
 }
 
 // IsFromLocalUser reports whether the message of an OutboundDelivery event was sent by a local user, meaning one who
-// authenticated or who receives mail on this host.
+// authenticated or who receives mail on this host. The event must be the last one that was observed.
 func (s *Scorer) IsFromLocalUser(e *maillog.Event) bool {
-	return s.site.isFromLocalUser(e, unixSeconds(e.Time))
+	return s.site.isFromLocalUser(e, s.lastEventAt)
 }
 
 func (s *siteProfile) isFromLocalUser(e *maillog.Event, at uint32) bool {

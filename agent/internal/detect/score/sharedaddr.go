@@ -29,7 +29,8 @@ const (
 	sharedPeriodHours   = 64 // hours per period in which distinct users and senders are counted
 	sharedPeriodSeconds = sharedPeriodHours * 3600
 
-	maxSharedAddrs = 1 << 17 // capacity of a sharedAddrTable
+	maxSharedAddrs   = 1 << 17 // capacity of a sharedAddrTable
+	maxMailOnlyAddrs = 1 << 15 // part of that capacity that sources without logins may take
 )
 
 // A sharedAddr holds the evidence that many users or senders share one source, such as a NAT gateway, a load balancer
@@ -40,6 +41,7 @@ type sharedAddr struct {
 	lastUse        uint32 // value of sharedAddrTable.uses at the source's last event
 	lastDelivery   uint32 // time of the last delivery; not persisted
 	rejectCount    uint16 // recipients rejected since the last delivery; not persisted
+	hasLogins      bool   // the source has had a login
 	isStored       bool   // the state file has the entry
 	isUnsaved      bool   // the entry has changed since it was saved
 	distinctValues [numDistinctSets][2]sketch.Hashes64
@@ -54,15 +56,16 @@ const (
 	numDistinctSets
 )
 
-// A sharedAddrTable has an entry for each source with accepted mail or logins. When it is full, it removes the eighth
-// of them that are furthest from being shared addresses.
+// A sharedAddrTable has an entry for each source with accepted mail or logins. At either limit, it removes the
+// eighth of them that are furthest from being shared addresses.
 type sharedAddrTable struct {
-	keys    keyCodec
-	entries []sharedAddr
-	index   map[uint64]int // position in entries, by the hash of the key
-	unsaved int            // number of entries with isUnsaved
-	removed []sourceKey    // entries that must still be deleted from the state file
-	uses    uint32         // number of events so far
+	keys     keyCodec
+	entries  []sharedAddr
+	index    map[uint64]int // position in entries, by the hash of the key
+	unsaved  int            // number of entries with isUnsaved
+	mailOnly int            // number of entries without hasLogins
+	removed  []sourceKey    // entries that must still be deleted from the state file
+	uses     uint32         // number of events so far
 }
 
 func (t *sharedAddrTable) init(k keyCodec) { *t = sharedAddrTable{keys: k, index: map[uint64]int{}} }
@@ -146,9 +149,16 @@ func (t *sharedAddrTable) all() iter.Seq[*sharedAddr] {
 
 // add inserts the entry of a source that has none.
 func (t *sharedAddrTable) add(c sharedAddr, now uint32) *sharedAddr {
-	if len(t.entries) == maxSharedAddrs {
-		t.evict(now)
+	switch {
+	case t.mailOnly == maxMailOnlyAddrs && !c.hasLogins:
+		t.evict(now, func(c *sharedAddr) bool { return !c.hasLogins })
+	case len(t.entries) == maxSharedAddrs:
+		t.evict(now, func(*sharedAddr) bool { return true })
 	}
+	if !c.hasLogins {
+		t.mailOnly++
+	}
+
 	n := len(t.entries)
 	if n == cap(t.entries) { // append would exceed the limit
 		t.entries = append(make([]sharedAddr, 0, min(2*n+16, maxSharedAddrs)), t.entries...)
@@ -161,16 +171,18 @@ func (t *sharedAddrTable) add(c sharedAddr, now uint32) *sharedAddr {
 	return &t.entries[n]
 }
 
-// evict removes the eighth of the entries with the lowest rank.
-func (t *sharedAddrTable) evict(now uint32) {
+// evict removes the eighth of the candidates with the lowest rank.
+func (t *sharedAddrTable) evict(now uint32, isCandidate func(*sharedAddr) bool) {
 	ranks := make([]uint64, 0, len(t.entries))
 	for c := range t.all() {
-		ranks = append(ranks, c.rank(now))
+		if isCandidate(c) {
+			ranks = append(ranks, c.rank(now))
+		}
 	}
 	slices.Sort(ranks)
 
 	highest := ranks[len(ranks)/8-1]
-	t.removeFunc(func(c *sharedAddr) bool { return c.rank(now) <= highest })
+	t.removeFunc(func(c *sharedAddr) bool { return isCandidate(c) && c.rank(now) <= highest })
 }
 
 // removeFunc removes the entries for which remove returns true.
@@ -190,6 +202,9 @@ func (t *sharedAddrTable) removeFunc(remove func(*sharedAddr) bool) {
 		if c.isUnsaved {
 			t.unsaved--
 		}
+		if !c.hasLogins {
+			t.mailOnly--
+		}
 	}
 	t.entries = left
 }
@@ -208,7 +223,11 @@ func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32)
 		if e.Kind == maillog.Recipient {
 			return
 		}
-		c = t.add(sharedAddr{key: k, period: at / sharedPeriodSeconds}, now)
+		c = t.add(sharedAddr{key: k, period: at / sharedPeriodSeconds, hasLogins: e.Kind == maillog.AuthSuccess}, now)
+	}
+	if e.Kind == maillog.AuthSuccess && !c.hasLogins {
+		c.hasLogins = true
+		t.mailOnly--
 	}
 	t.uses++
 	c.lastUse = t.uses
@@ -329,6 +348,7 @@ func (t *sharedAddrTable) load(kb, b []byte) error {
 	for i, v := 0, b[5:]; i < numDistinctSets; i++ {
 		c.distinctValues[i] = [2]sketch.Hashes64{sketch.Hashes64(le.Uint64(v[16*i:])), sketch.Hashes64(le.Uint64(v[16*i+8:]))}
 	}
+	c.hasLogins = c.countDistinct(distinctUsers) > 0
 	t.add(c, c.period*sharedPeriodSeconds)
 	return nil
 }

@@ -1,7 +1,6 @@
 package score
 
 import (
-	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"time"
@@ -69,11 +68,11 @@ func (s *siteProfile) save(limit int, fn, legacy func(key, val []byte)) {
 	}
 }
 
-// loadShard restores a shard of a recentSet. k is the tag of the set and the number of the shard.
+// loadShard restores a shard of a recentSet. k starts with the tag of the set.
 func (s *siteProfile) loadShard(k, val []byte) error {
 	for _, set := range s.recentSets() {
-		if len(k) == 3 && k[0] == set.tag {
-			return set.load(binary.BigEndian.Uint16(k[1:]), val)
+		if len(k) > 0 && k[0] == set.tag {
+			return set.load(k[1:], val)
 		}
 	}
 	return fmt.Errorf("%w: unknown set of hashes %x", errInvalidRecord, k)

@@ -74,7 +74,8 @@ var checkedElsewhere = map[string][]passage{
 		checkedBy(`The agent keeps the counts and the last 20 names of 32,768 offenders`,
 			replayTests+"TestManualStatesTableSizes", scoreTests+"TestRepeatsAreRecognizedWithoutCompleteList"),
 		checkedBy(`The agent keeps the users, sender domains and recipients of 131,072 clients, to recognize shared IP
-			addresses. If that table is full, it drops the eighth that are furthest from an exemption.`,
+			addresses. Clients without logins can take 32,768 of these entries. At either limit, the agent drops the eighth
+			that are furthest from an exemption.`,
 			scoreTests+"TestManualStatesLimits", scoreTests+"TestFullTableOfSharedAddressesKeepsTheClosest"),
 		checkedBy(`Each list of the last two to four weeks, such as local recipients, failed login names or networks with
 			accepted mail, holds about four million entries. A full list keeps its entries and takes no new ones. No network is
