@@ -212,10 +212,10 @@ func checkScoresOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
 		}
 	}
 
-	// A block for brute force keeps the score just below the threshold for 15 days.
+	// A block for brute force leaves 80 points, which decay by 2 a day.
 	blocked, _ := d.LookupScore(netip.MustParseAddr("198.18.3.3"), now.AddDate(0, 0, 14))
-	if got := math.Round(blocked.Evidence.Score); got != 99 {
-		t.Errorf("198.18.3.3: score %v two weeks after its block, want 99", got)
+	if got := math.Round(blocked.Evidence.Score); got != 52 {
+		t.Errorf("198.18.3.3: score %v two weeks after its block, want 52", got)
 	}
 }
 

@@ -24,7 +24,7 @@ func listCommands(c *ctl) []*cli.Command {
 			Flags: []cli.Flag{
 				&cli.StringFlag{Name: "cause", Usage: "list only blocks with this `CAUSE`, such as dictionary or manual"},
 				&cli.StringFlag{Name: "origin", Usage: "list only blocks created by `NODE`"},
-				&cli.BoolFlag{Name: "known", Usage: "list only clients that have accepted mail or logins on this node, with those counts, and the known senders of peers"},
+				&cli.BoolFlag{Name: "known", Usage: "list only known clients, with the numbers of their accepted messages and logins on this node"},
 				groupByFlag,
 				&cli.StringFlag{Name: "sort", Value: "since", Usage: "sort by `COLUMN`: since, until, drops, events or prefix; with --by: blocks, drops or senders"},
 				&cli.BoolFlag{Name: "all", Usage: "include removed and overridden blocks, and manual blocks that have expired"},

@@ -9,7 +9,7 @@ import (
 const (
 	recentPeriodSeconds = 14 * 86400
 	maxRecentKeys       = 1 << 22 // capacity of a recentSet; a key takes about 5 bytes
-	recentShards        = 4096
+	recentShards        = 1024
 )
 
 // A recentSet holds the keys that were added in the current two-week period or in the previous one. A full set ignores
@@ -18,8 +18,8 @@ const (
 // The keys are divided into shards. A shard is a sorted slice, which takes a third of the memory of a map, and is one
 // record in the state file.
 type recentSet struct {
-	tag     byte // identifies the set in the state file
-	shards  map[shardID][]uint32
+	tag     byte                               // identifies the set in the state file
+	shards  map[uint16]*[recentShards][]uint32 // by period
 	len     int
 	unsaved map[shardID]bool
 	earlier bloomView // keys that releases up to 0.5.0 have stored
@@ -28,7 +28,7 @@ type recentSet struct {
 // A recentKey identifies a name, or a name together with a client.
 type recentKey struct {
 	hash  uint32
-	extra uint16 // 12 further bits are used, which the Bloom filters of earlier releases do not have
+	extra uint16 // 10 further bits are used, which the Bloom filters of earlier releases do not have
 }
 
 // nameKey returns the key of a recipient or login name.
@@ -42,7 +42,7 @@ func pairKey(name uint64, client uint32) recentKey {
 	return recentKey{hash: uint32(name>>32) ^ client, extra: uint16(client)}
 }
 
-// A shardID identifies the keys that were last added in one period, and whose hashes end in the same 12 bits.
+// A shardID identifies the keys that were last added in one period, and whose hashes end in the same 10 bits.
 type shardID struct{ period, number uint16 }
 
 func (k recentKey) shard(period uint16) shardID {
@@ -56,7 +56,7 @@ func (k recentKey) entry() uint32 { return k.hash - k.hash%recentShards + uint32
 func recentPeriod(at uint32) uint16 { return uint16(at / recentPeriodSeconds) }
 
 func newRecentSet(tag byte, earlier bloomView) recentSet {
-	return recentSet{tag: tag, shards: map[shardID][]uint32{}, unsaved: map[shardID]bool{}, earlier: earlier}
+	return recentSet{tag: tag, shards: map[uint16]*[recentShards][]uint32{}, unsaved: map[shardID]bool{}, earlier: earlier}
 }
 
 // find returns the shard and the position of a key that is recent in the given period. It also searches the next
@@ -64,7 +64,7 @@ func newRecentSet(tag byte, earlier bloomView) recentSet {
 func (s *recentSet) find(k recentKey, period uint16) (id shardID, i int, found bool) {
 	for _, p := range [...]uint16{period, period - 1, period + 1} {
 		id = k.shard(p)
-		if i, found = slices.BinarySearch(s.shards[id], k.entry()); found {
+		if i, found = slices.BinarySearch(s.shard(id), k.entry()); found {
 			break
 		}
 	}
@@ -83,13 +83,13 @@ func (s *recentSet) add(k recentKey, at uint32) {
 	id, i, found := s.find(k, period)
 	switch {
 	case found && id.period < period:
-		s.setShard(id, slices.Delete(s.shards[id], i, i+1))
+		s.setShard(id, slices.Delete(s.shard(id), i, i+1))
 	case found || s.isFull():
 		return
 	}
 
 	id = k.shard(period)
-	shard := s.shards[id]
+	shard := s.shard(id)
 	if len(shard) == cap(shard) { // append would double the capacity
 		shard = append(make([]uint32, 0, len(shard)+len(shard)/8+2), shard...)
 	}
@@ -99,30 +99,44 @@ func (s *recentSet) add(k recentKey, at uint32) {
 
 func (s *recentSet) isFull() bool { return s.len >= maxRecentKeys }
 
-func (s *recentSet) setShard(id shardID, shard []uint32) {
-	s.len += len(shard) - len(s.shards[id])
-	s.unsaved[id] = true
-	s.shards[id] = shard
-	if len(shard) == 0 {
-		delete(s.shards, id)
+func (s *recentSet) shard(id shardID) []uint32 {
+	if shards := s.shards[id.period]; shards != nil {
+		return shards[id.number]
 	}
+	return nil
+}
+
+func (s *recentSet) setShard(id shardID, shard []uint32) {
+	if s.shards[id.period] == nil {
+		s.shards[id.period] = new([recentShards][]uint32)
+	}
+	s.len += len(shard) - len(s.shard(id))
+	s.shards[id.period][id.number] = shard
+	s.unsaved[id] = true
 }
 
 // expire deletes the keys from before the previous period. A key that is dated in the future, because the system clock
 // was wrong, is moved to the current period.
 func (s *recentSet) expire(now uint32) {
 	period := recentPeriod(now)
-	for id, shard := range s.shards {
-		switch {
-		case id.period+1 < period:
-			s.setShard(id, nil)
-		case id.period > period+1:
-			current := shardID{period, id.number}
-			merged := slices.Concat(s.shards[current], shard)
-			slices.Sort(merged)
-			s.setShard(current, slices.Compact(merged))
-			s.setShard(id, nil)
+	for p, shards := range s.shards {
+		if p+1 >= period && p <= period+1 {
+			continue
 		}
+
+		for n, shard := range shards {
+			if len(shard) == 0 {
+				continue
+			}
+			if p > period {
+				current := shardID{period, uint16(n)}
+				merged := slices.Concat(s.shard(current), shard)
+				slices.Sort(merged)
+				s.setShard(current, slices.Compact(merged))
+			}
+			s.setShard(shardID{p, uint16(n)}, nil)
+		}
+		delete(s.shards, p)
 	}
 }
 
@@ -135,8 +149,8 @@ func (s *recentSet) save(fn func(key, val []byte)) {
 	be := binary.BigEndian
 	for id := range s.unsaved {
 		key := be.AppendUint16([]byte{auxKeyPrefix, recentSetKeyTag, s.tag}, id.period)
-		val := slices.Grow([]byte(nil), 4*len(s.shards[id]))
-		for _, entry := range s.shards[id] {
+		val := slices.Grow([]byte(nil), 4*len(s.shard(id)))
+		for _, entry := range s.shard(id) {
 			val = be.AppendUint32(val, entry)
 		}
 		fn(be.AppendUint16(key, id.number), val)
@@ -151,7 +165,7 @@ func (s *recentSet) load(k, val []byte) error {
 	for i := range shard {
 		shard[i] = be.Uint32(val[4*i:])
 	}
-	if len(k) != 4 || len(val)%4 != 0 || !slices.IsSorted(shard) {
+	if len(k) != 4 || be.Uint16(k[2:]) >= recentShards || len(val)%4 != 0 || !slices.IsSorted(shard) {
 		return fmt.Errorf("%w: malformed set of hashes", errInvalidRecord)
 	}
 

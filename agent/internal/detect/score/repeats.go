@@ -66,12 +66,12 @@ func (s *siteProfile) recordAttempt(r offenderState, kind nameKind, name uint64)
 func (s *siteProfile) triedBeforeList(r offenderState, list *nameList, kind nameKind, name uint64, now uint32) bool {
 	hasOverflowed := isWithin(list.overflowedAt, kind.retention(), now)
 	wasReplaced := isWithin(list.replacedAt, kind.retention(), now)
-	wasRejected := (hasOverflowed || wasReplaced) && s.rejectedNames.has(pairKey(name, uint32(r.hash)), now)
+	key := pairKey(name, uint32(r.hash))
 
-	if kind == loginName && !s.rejectedNames.isFull() {
-		return wasRejected // the set has every failed login name
+	if kind == loginName && (hasOverflowed || wasReplaced) && !s.rejectedNames.isFull() {
+		return s.rejectedNames.has(key, now) // the set has every failed login name
 	}
-	if hasOverflowed && !r.isOverThreshold && wasRejected {
+	if hasOverflowed && !r.isOverThreshold && s.rejectedNames.has(key, now) {
 		return true
 	}
 	return wasReplaced && list.earlierNames.Has(name) && list.earlierNames.Len() <= maxTriedNameBits

@@ -2,8 +2,10 @@ package api_test
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
@@ -18,7 +20,10 @@ func TestListMarksBlockedClientThatOnlyPeerKnows(t *testing.T) {
 	agent := agenttest.New(t)
 	partner := netip.MustParseAddr("198.18.1.1")
 	agent.History.Senders.MergeFromPeer([]netip.Addr{partner}, time.Now())
-	agent.ProcessDictionaryAttack(partner.String(), 60)
+	for i := range 20 { // the repeats of a known client would not count
+		line := agenttest.UnknownRecipient(partner.String())
+		agent.ProcessSMTPD(strings.ReplaceAll(line, "<x@", fmt.Sprintf("<x%d@", i)))
+	}
 	agent.ProcessDictionaryAttack("198.18.2.1", 60)
 
 	entries := agent.Server.List(block.Query{Limit: 10}).Entries

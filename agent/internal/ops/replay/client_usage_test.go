@@ -167,8 +167,8 @@ func TestKnownSenderNarrowsIPv6Block(t *testing.T) {
 		want  string
 	}{
 		{"no known sender", false, func(s *scenario) { guess(s, 2, 20) }, "::/64"},
-		{"the attacker goes on, and the sender makes mistakes", true, func(s *scenario) { guess(s, 2, 200); guess(s, 1, 6) }, "::2/128"},
-		{"the sender's mistake reaches the threshold", true, func(s *scenario) { guess(s, 2, 11); guess(s, 1, 5) }, ""},
+		{"the attacker goes on, and the sender makes mistakes", true, func(s *scenario) { guess(s, 2, 200); guess(s, 1, 4) }, "::2/128"},
+		{"the sender's mistake reaches the threshold", true, func(s *scenario) { guess(s, 2, 11); guess(s, 1, 5) }, "::1/128"},
 		{"the sender attacks", true, func(s *scenario) { guess(s, 1, 20) }, "::1/128"},
 		{"the attacker changes its address", true, func(s *scenario) {
 			for host := 2; host < 8; host++ {

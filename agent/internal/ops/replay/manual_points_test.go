@@ -31,7 +31,7 @@ var glossaryClaims = []claim{
 		forPeriods(64*time.Hour, loginWithoutCredit, hasUsers(), isKnown())),
 	says(`| known client | This node has accepted its mail or seen a login from it in the last 30 days, or it has mail
 		credit or users, or it is a known sender.`,
-		branch(mailWithoutCredit, advanceTo(31*day-time.Second), isKnown(), advanceTo(31*day), isUnknown()),
+		branch(mailWithoutCredit, newRelayDomain, advanceTo(31*day-time.Second), isKnown(), advanceTo(31*day), isUnknown()),
 		branch(mailTo("anna"), elapse(75*day), otherTraffic, isKnown()),
 		branch(outboundMail("anna"), isKnown()),
 		fromAddr(neighborAddr, mailTo("anna"), loginAs("ben")), isUnknown()),
