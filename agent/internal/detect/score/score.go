@@ -37,6 +37,9 @@ type Config struct {
 	// Exempt, if not nil, reports whether all of p is exempt from automatic blocks. The offences of an exempt address
 	// never count against others: they add nothing to a network, or to an IPv6 source that is only partly exempt.
 	Exempt func(p netip.Prefix, now time.Time) bool
+	// IsKnown, if not nil, reports whether a client without credit or users is a known client. Only Observe and
+	// ObserveInto call it.
+	IsKnown func(client netip.Addr) bool
 	// OnNetworkSuppressed, if not nil, is called when a network reaches its block threshold but is not blocked, because
 	// the installation is younger than NewInstallPeriod.
 	OnNetworkSuppressed func(network netip.Prefix)
@@ -116,8 +119,6 @@ type Verdict struct {
 	IsRelapse bool `json:"-"`
 	// IsUnconfirmed reports that the verdict is based on the DNSBL listing of an address that may be spoofed.
 	IsUnconfirmed bool `json:"-"`
-
-	isRetry bool // see offence.isRetry
 }
 
 // IsListing reports whether the verdict is based on a DNSBL listing instead of a score.
@@ -135,6 +136,7 @@ type Scorer struct {
 	peers                  peerScoreTable // scores reported by peers
 	complaints             complaintTable // complaints from local users
 	lastEventWasFirstOfDay bool           // whether the last event was its source's first mail or login of the day
+	lastEventAt            uint32         // time of the last event
 	lastPenalty            float64        // penalty points of the last event
 	installedAt            uint32         // install time in Unix seconds; if 0, the installation never counts as new
 }
@@ -146,7 +148,7 @@ func New(cfg Config) *Scorer {
 	s.rules.init(&s.cfg)
 	s.sources.init(s.keys, cfg.MaxSources)
 	s.networks.init(s.keys, &s.rules, cfg.MaxSources)
-	s.site.init(s.keys)
+	s.site.init(s.keys, cfg.IsKnown)
 	s.peers.rules, s.complaints.rules = &s.rules, &s.rules
 	return s
 }
@@ -182,6 +184,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	}
 	nowSec := s.clock.seconds(now)
 	at := eventTime(e, nowSec)
+	s.lastEventAt = at
 	s.installedAt = min(s.installedAt, at)
 	k := s.keys.sourceKey(e.Source)
 	h := s.keys.hash(k)
@@ -207,7 +210,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 		return false
 	}
 	slot, r, isNew := s.sources.getOrCreate(k, h, at, false)
-	src := offenderState{sourceRecord: r, key: k, hash: h, secondsSinceEvent: int64(at) - int64(r.updatedAt)}
+	src := offenderState{sourceRecord: r, key: k, hash: h, addr: e.Source, secondsSinceEvent: int64(at) - int64(r.updatedAt)}
 	if isNew {
 		src.secondsSinceEvent = math.MaxInt32
 	}
@@ -226,23 +229,19 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	src.isOverThreshold = s.rules.reachesThreshold(float64(r.highestScore()))
 	o := s.site.classify(src, e, s.cfg.Weights[e.Kind])
 	s.lastPenalty = s.rules.penalty(o.rule, o.multiplier) + s.rules.penalty(o.rapidRetryRule, float64(o.rapidRetries))
-	if o.mayBeNewUser {
-		s.rules.allowForNewUser(src)
-	}
 	before := r.highestScore()
 	hist.addEvents(e.Kind, o.eventCount)
 	oldScores := r.scores
 	category := s.rules.applyRule(r, hist, o.rule, o.multiplier, decayFactor)
-	if o.raisesFloor && category >= CategoryProtocol { // a rule configured with zero points has no category
+	// A rule that is configured with zero points has no category. Offences during a block, as in its trials, do not undo
+	// lowerFloorsAfterBlock.
+	if o.raisesFloor && category >= CategoryProtocol && !s.isBlocked(k, e.Source, defaultCause[category].Scope(), now) {
 		s.rules.moveFloor(r, category, r.scores[category]-oldScores[category])
 	}
 	if o.rapidRetries > 0 {
 		category = s.rules.applyRule(r, hist, o.rapidRetryRule, float64(o.rapidRetries), decayFactor)
 	}
 	if s.keys.isMultiAddress(k) {
-		if s.isPenalizedForNeighbors(r, e.Source, before) {
-			return false
-		}
 		hist.setOffender(e.Source)
 	}
 	var forNetwork float32
@@ -252,11 +251,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	if s.evaluateNetworks(k, r, hist, forNetwork, o.name, at, nowSec, now, v) {
 		return true
 	}
-	if !s.evaluate(k, e.Source, r, hist, category, at, nowSec, now, v) {
-		return false
-	}
-	v.isRetry = o.isRetry
-	return true
+	return s.evaluate(k, e.Source, r, hist, category, at, nowSec, now, v)
 }
 
 func (s *Scorer) isExempt(p netip.Prefix, now time.Time) bool {
@@ -340,15 +335,11 @@ func (s *Scorer) RecordBlock(v *Verdict) {
 	if r.priorBlocks < math.MaxUint8 && !v.IsRelapse {
 		r.priorBlocks++
 	}
-	if hist := s.sources.history(r); hist != nil {
-		hist.wasReassigned = false
-	}
+	r.lowerFloorsAfterBlock()
 	if v.Prefix.Bits() > s.keys.sourceBits(v.Prefix) {
 		// Only part of the source was blocked. Halve its score, so that its other addresses are not blocked for the
 		// same offences.
 		s.rules.halveScores(r)
-	} else {
-		s.rules.setFloorsAfterBlock(r, s.site.hasUsers(k, r), v.isRetry)
 	}
 	s.sources.dirty.add(slot)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"iter"
 	"math"
+	"slices"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
@@ -26,20 +27,24 @@ const (
 	relayIdleSeconds = 3600
 
 	sharedPeriodHours   = 64 // hours per period in which distinct users and senders are counted
-	sharedAddrCacheSets = 512
-	sharedAddrCacheWays = 4 // associativity of the shared address cache
+	sharedPeriodSeconds = sharedPeriodHours * 3600
+
+	maxSharedAddrs   = 1 << 17 // capacity of a sharedAddrTable
+	maxMailOnlyAddrs = 1 << 15 // part of that capacity that sources without logins may take
 )
 
 // A sharedAddr holds the evidence that many users or senders share one source, such as a NAT gateway, a load balancer
-// or a forwarder. It covers the current 64-hour period and the previous one, and occupies 80 bytes.
+// or a forwarder. It covers the current 64-hour period and the previous one, and occupies 96 bytes.
 type sharedAddr struct {
-	key              sourceKey
-	period           uint32 // number of 64-hour periods since the Unix epoch
-	flags            uint16 // flagInStateFile if the entry is in the state file, otherwise 0
-	evictionPriority uint16 // entries with lower values are evicted first; see updatePriority
-	rejectCount      uint16 // recipients rejected since the last delivery; not persisted
-	lastDelivery     uint32 // time of the last delivery; not persisted
-	distinctValues   [numDistinctSets][2]sketch.Hashes64
+	key            sourceKey
+	period         uint32 // number of 64-hour periods since the Unix epoch
+	lastUse        uint32 // value of sharedAddrTable.uses at the source's last event
+	lastDelivery   uint32 // time of the last delivery; not persisted
+	rejectCount    uint16 // recipients rejected since the last delivery; not persisted
+	hasLogins      bool   // the source has had a login
+	isStored       bool   // the state file has the entry
+	isUnsaved      bool   // the entry has changed since it was saved
+	distinctValues [numDistinctSets][2]sketch.Hashes64
 }
 
 // These constants index the sets of distinct values in sharedAddr.distinctValues.
@@ -51,20 +56,19 @@ const (
 	numDistinctSets
 )
 
-// sharedAddrTable is a four-way set-associative cache of sharedAddr entries. It evicts the entry with the lowest
-// priority, so that short-lived sources do not displace shared addresses.
+// A sharedAddrTable has an entry for each source with accepted mail or logins. At either limit, it removes the
+// eighth of them that are furthest from being shared addresses.
 type sharedAddrTable struct {
-	keys        keyCodec
-	sets        [][sharedAddrCacheWays]sharedAddr // allocated on first use
-	dirty       dirtySet
-	evictedKeys []sourceKey // evicted entries to delete from the state file
+	keys     keyCodec
+	entries  []sharedAddr
+	index    map[uint64]int // position in entries, by the hash of the key
+	unsaved  int            // number of entries with isUnsaved
+	mailOnly int            // number of entries without hasLogins
+	removed  []sourceKey    // entries that must still be deleted from the state file
+	uses     uint32         // number of events so far
 }
 
-func (t *sharedAddrTable) init() {
-	if t.sets == nil {
-		t.sets, t.dirty = make([][sharedAddrCacheWays]sharedAddr, sharedAddrCacheSets), newDirtySet(sharedAddrCacheSets*sharedAddrCacheWays)
-	}
-}
+func (t *sharedAddrTable) init(k keyCodec) { *t = sharedAddrTable{keys: k, index: map[uint64]int{}} }
 
 // countDistinct returns a lower bound on the number of distinct users, sender domains, recipients or hours in the
 // current and the previous period. The argument is one of the distinct* constants.
@@ -72,21 +76,22 @@ func (a *sharedAddr) countDistinct(part int) int {
 	return (a.distinctValues[part][0] | a.distinctValues[part][1]).Len()
 }
 
-// updatePriority sets the entry's eviction priority to how close the source is to qualifying as a shared address, in
-// percent. An office NAT gateway with several users therefore stays in the table, even among thousands of mail servers
-// that have one sender domain each.
-func (a *sharedAddr) updatePriority() {
-	mail := min(100*a.countDistinct(distinctSenders)/minRelaySenders, 100*a.countDistinct(distinctRecipients)/minRelayRecipients, 100*a.countDistinct(distinctHours)/minRelayHours)
-	a.evictionPriority = uint16(max(100*a.countDistinct(distinctUsers)/minSharedUsers, mail))
-}
+// isCurrent reports whether the source has had an event in the period of the given time, or in the previous one.
+func (a *sharedAddr) isCurrent(at uint32) bool { return a.period+1 >= at/sharedPeriodSeconds }
 
-// priorityInPeriod returns the entry's eviction priority in the given 64-hour counting period, or 0 if the entry has
-// expired by then.
-func (a *sharedAddr) priorityInPeriod(period uint32) uint16 {
-	if a.period+1 < period {
-		return 0
+// rank returns a number that is higher for an entry that a full table keeps longer. It depends on how close the source
+// is to being a shared address, in percent, and then on its last event.
+func (a *sharedAddr) rank(now uint32) uint64 {
+	if !a.isCurrent(now) {
+		return uint64(a.lastUse)
 	}
-	return a.evictionPriority
+
+	users := 100 * a.countDistinct(distinctUsers) / minSharedUsers
+	mail := min(
+		100*a.countDistinct(distinctSenders)/minRelaySenders,
+		100*a.countDistinct(distinctRecipients)/minRelayRecipients,
+		100*a.countDistinct(distinctHours)/minRelayHours)
+	return uint64(1+max(users, mail))<<32 | uint64(a.lastUse)
 }
 
 // hasManyUsers reports whether many different users log in from the source.
@@ -122,62 +127,121 @@ func (a *sharedAddr) rotate(period uint32) (which int, ok bool) {
 	return 0, true
 }
 
-// get returns the entry for a source, or nil if there is none.
+// get returns the entry for a source, or nil if there is none. It is valid until an entry is added or removed.
 func (t *sharedAddrTable) get(k sourceKey) *sharedAddr {
-	c, _ := t.find(k, t.keys.hash(k))
-	return c
+	i, ok := t.index[t.keys.hash(k)]
+	if !ok || t.entries[i].key != k {
+		return nil
+	}
+	return &t.entries[i]
 }
 
-// find returns the cache entry for source k and its position, or nil if there is none. h is the hash of k.
-func (t *sharedAddrTable) find(k sourceKey, h uint64) (c *sharedAddr, slot int) {
-	if t.sets == nil {
-		return nil, 0
-	}
-	n := bucketIndex(h, sharedAddrCacheSets)
-	for i := range t.sets[n] {
-		if c := &t.sets[n][i]; c.key == k {
-			return c, n*sharedAddrCacheWays + i
+// all returns an iterator over all entries.
+func (t *sharedAddrTable) all() iter.Seq[*sharedAddr] {
+	return func(yield func(*sharedAddr) bool) {
+		for i := range t.entries {
+			if !yield(&t.entries[i]) {
+				return
+			}
 		}
 	}
-	return nil, 0
 }
 
-// add creates a cache entry for a source, evicting the lowest-priority entry in the same cache set.
-func (t *sharedAddrTable) add(k sourceKey, h uint64, at, now uint32) (c *sharedAddr, slot int) {
-	t.init()
-	n, period := bucketIndex(h, sharedAddrCacheSets), now/3600/sharedPeriodHours
-	set := &t.sets[n]
-	victim := 0
-	for i := range set {
-		if x, y := set[i].priorityInPeriod(period), set[victim].priorityInPeriod(period); x < y || x == y && set[i].period < set[victim].period {
-			victim = i
+// add inserts the entry of a source that has none.
+func (t *sharedAddrTable) add(c sharedAddr, now uint32) *sharedAddr {
+	switch {
+	case t.mailOnly == maxMailOnlyAddrs && !c.hasLogins:
+		t.evict(now, func(c *sharedAddr) bool { return !c.hasLogins })
+	case len(t.entries) == maxSharedAddrs:
+		t.evict(now, func(*sharedAddr) bool { return true })
+	}
+	if !c.hasLogins {
+		t.mailOnly++
+	}
+
+	n := len(t.entries)
+	if n == cap(t.entries) { // append would exceed the limit
+		t.entries = append(make([]sharedAddr, 0, min(2*n+16, maxSharedAddrs)), t.entries...)
+	}
+
+	t.uses++
+	c.lastUse = t.uses
+	t.entries = append(t.entries, c)
+	t.index[t.keys.hash(c.key)] = n
+	return &t.entries[n]
+}
+
+// evict removes the eighth of the candidates with the lowest rank.
+func (t *sharedAddrTable) evict(now uint32, isCandidate func(*sharedAddr) bool) {
+	ranks := make([]uint64, 0, len(t.entries))
+	for c := range t.all() {
+		if isCandidate(c) {
+			ranks = append(ranks, c.rank(now))
 		}
 	}
-	if set[victim].flags&flagInStateFile != 0 {
-		t.evictedKeys = append(t.evictedKeys, set[victim].key)
+	slices.Sort(ranks)
+
+	highest := ranks[len(ranks)/8-1]
+	t.removeFunc(func(c *sharedAddr) bool { return isCandidate(c) && c.rank(now) <= highest })
+}
+
+// removeFunc removes the entries for which remove returns true.
+func (t *sharedAddrTable) removeFunc(remove func(*sharedAddr) bool) {
+	clear(t.index)
+	left := t.entries[:0]
+	for c := range t.all() {
+		if !remove(c) {
+			t.index[t.keys.hash(c.key)] = len(left)
+			left = append(left, *c)
+			continue
+		}
+
+		if c.isStored {
+			t.removed = append(t.removed, c.key)
+		}
+		if c.isUnsaved {
+			t.unsaved--
+		}
+		if !c.hasLogins {
+			t.mailOnly--
+		}
 	}
-	set[victim] = sharedAddr{key: k, period: at / 3600 / sharedPeriodHours}
-	return &set[victim], n*sharedAddrCacheWays + victim
+	t.entries = left
+}
+
+func (t *sharedAddrTable) markChanged(c *sharedAddr) {
+	if !c.isUnsaved {
+		c.isUnsaved = true
+		t.unsaved++
+	}
 }
 
 // observe records the user, sender domain or recipient of an event.
-func (t *sharedAddrTable) observe(k sourceKey, h uint64, e *maillog.Event, at, now uint32) {
-	c, slot := t.find(k, h)
+func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32) {
+	c := t.get(k)
 	if c == nil {
 		if e.Kind == maillog.Recipient {
 			return
 		}
-		c, slot = t.add(k, h, at, now)
+		c = t.add(sharedAddr{key: k, period: at / sharedPeriodSeconds, hasLogins: e.Kind == maillog.AuthSuccess}, now)
 	}
+	if e.Kind == maillog.AuthSuccess && !c.hasLogins {
+		c.hasLogins = true
+		t.mailOnly--
+	}
+	t.uses++
+	c.lastUse = t.uses
+
 	// If the entry is dated in the future, the system clock was wrong, so move it to the current period.
-	if now := (now + maxClockSkew) / 3600 / sharedPeriodHours; c.period > now {
+	if now := (now + maxClockSkew) / sharedPeriodSeconds; c.period > now {
 		c.period = now
 	}
-	which, ok := c.rotate(at / 3600 / sharedPeriodHours)
+	before := c.distinctValues
+	which, ok := c.rotate(at / sharedPeriodSeconds)
 	if !ok {
 		return
 	}
-	before := c.distinctValues
+
 	addValue := func(part int, value uint64) {
 		if value != 0 {
 			c.distinctValues[part][which].Add(value)
@@ -199,31 +263,17 @@ func (t *sharedAddrTable) observe(k sourceKey, h uint64, e *maillog.Event, at, n
 		}
 	}
 	if c.distinctValues != before {
-		c.updatePriority()
-		t.dirty.add(slot)
+		t.markChanged(c)
 	}
 }
 
 // addRejects records that n recipients from a source were rejected.
-func (t *sharedAddrTable) addRejects(k sourceKey, h uint64, n int, at uint32) {
-	if c, _ := t.find(k, h); c != nil {
+func (t *sharedAddrTable) addRejects(k sourceKey, n int, at uint32) {
+	if c := t.get(k); c != nil {
 		if c.lastDelivery == 0 { // no delivery has been seen since the agent started
 			c.lastDelivery = at
 		}
 		c.rejectCount = uint16(min(math.MaxUint16, int(c.rejectCount)+n))
-	}
-}
-
-// all returns an iterator over all entries.
-func (t *sharedAddrTable) all() iter.Seq[*sharedAddr] {
-	return func(yield func(*sharedAddr) bool) {
-		for i := range t.sets {
-			for j := range t.sets[i] {
-				if c := &t.sets[i][j]; c.key != (sourceKey{}) && !yield(c) {
-					return
-				}
-			}
-		}
 	}
 }
 
@@ -255,23 +305,31 @@ func (t *sharedAddrTable) storeKey(k sourceKey) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, k.hi), k.lo)
 }
 
-func (t *sharedAddrTable) save(fn func(key, val []byte)) {
-	for _, k := range t.evictedKeys {
-		if t.get(k) == nil {
-			fn(t.storeKey(k), nil)
-		}
+// save calls fn for up to limit removed or changed entries. Deletions come first, because a source may have returned.
+func (t *sharedAddrTable) save(limit int, fn func(key, val []byte)) {
+	deletions := min(limit, len(t.removed))
+	for _, k := range t.removed[:deletions] {
+		fn(t.storeKey(k), nil)
 	}
-	t.evictedKeys = t.evictedKeys[:0]
+	t.removed = t.removed[deletions:]
+
 	le := binary.LittleEndian
-	t.dirty.drain(func(slot int) {
-		c := &t.sets[slot/sharedAddrCacheWays][slot%sharedAddrCacheWays]
-		c.flags |= flagInStateFile
+	left := min(limit-deletions, t.unsaved)
+	t.unsaved -= left
+	for i := 0; left > 0; i++ {
+		c := &t.entries[i]
+		if !c.isUnsaved {
+			continue
+		}
+
+		left--
+		c.isStored, c.isUnsaved = true, false
 		b := le.AppendUint32([]byte{sharedAddrVersion}, c.period)
 		for _, p := range c.distinctValues {
 			b = le.AppendUint64(le.AppendUint64(b, uint64(p[0])), uint64(p[1]))
 		}
 		fn(t.storeKey(c.key), b)
-	})
+	}
 }
 
 func (t *sharedAddrTable) load(kb, b []byte) error {
@@ -286,23 +344,11 @@ func (t *sharedAddrTable) load(kb, b []byte) error {
 		return fmt.Errorf("%w: invalid shared IP address", errInvalidRecord)
 	}
 	le := binary.LittleEndian
-	c := sharedAddr{key: k, period: le.Uint32(b[1:]), flags: flagInStateFile}
+	c := sharedAddr{key: k, period: le.Uint32(b[1:]), isStored: true}
 	for i, v := 0, b[5:]; i < numDistinctSets; i++ {
 		c.distinctValues[i] = [2]sketch.Hashes64{sketch.Hashes64(le.Uint64(v[16*i:])), sketch.Hashes64(le.Uint64(v[16*i+8:]))}
 	}
-	c.updatePriority()
-	t.init()
-	set := &t.sets[bucketIndex(t.keys.hash(k), sharedAddrCacheSets)]
-	victim := 0
-	for i := range set {
-		if set[i].key == k {
-			victim = i
-			break
-		}
-		if set[i].evictionPriority < set[victim].evictionPriority {
-			victim = i
-		}
-	}
-	set[victim] = c
+	c.hasLogins = c.countDistinct(distinctUsers) > 0
+	t.add(c, c.period*sharedPeriodSeconds)
 	return nil
 }

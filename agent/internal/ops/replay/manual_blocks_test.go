@@ -107,7 +107,7 @@ var networkClaims = []claim{
 		reblocksNetwork(6*time.Hour, 12*time.Hour, day, 2*day, 4*day, 7*day, 7*day)),
 	says(`Nothing wider is blocked automatically.`,
 		fromEach("198.18.%d.1", 250, thirtyPoints), fromEach("2001:db8:%x::1", 250, thirtyPoints), hasBlocks(0)),
-	says(`Some providers put many customers in one /64. If a /64 has a legitimate history, or the only evidence
+	says(`Some providers put many customers in one /64. If a /64 is a known client, or the only evidence
 		is a DNSBL listing, the first three offending addresses are blocked individually, and the fourth blocks the /64.`,
 		branch(fromEach("2001:db8::%x", 3, atOnce(2, dnsblSession)), hasBlocks(3), blockCovers("2001:db8::3/128"),
 			fromAddr("2001:db8::4", atOnce(2, dnsblSession)), blockCovers("2001:db8::/64")),
@@ -118,11 +118,6 @@ var networkClaims = []claim{
 		fromAddr("2001:db8::25", loginAs("anna")),
 		fromAddr("2001:db8::1", dictionaryAttack, hasPoints(inDictionary, 50)),
 		fromAddr("2001:db8::2", blockedAt(5, 0, newUnknownRcpt))),
-	says(`An address that has itself delivered mail or logged in is not blocked for the points of its neighbors until the
-		/64 has 200.`,
-		fromAddr("2001:db8::25", loginAs("anna"),
-			branch(blockedAt(10, 0, newUnknownRcpt)),
-			fromAddr("2001:db8::1", atOnce(9, newUnknownRcpt)), blockedAt(11, 0, newUnknownRcpt))),
 }
 
 var evidenceClaims = []claim{

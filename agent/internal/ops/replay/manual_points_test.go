@@ -25,19 +25,16 @@ var termClaims = []claim{
 }
 
 var glossaryClaims = []claim{
-	says(`| client with users | It still has credit for a login.`,
+	says(`A client has users while it has credit for a login.`,
 		isUnknown(), loginAs("anna"), elapse(30*day), hasUsers()),
 	says(`After failed logins have used up the credit, it has users until 64 to 128 hours after its last login.`,
 		forPeriods(64*time.Hour, loginWithoutCredit, hasUsers(), isKnown())),
-	says(`| known for scoring | It has mail credit or users.`,
-		mailTo("anna"), elapse(75*day), otherTraffic, isKnown()),
-	says(`After the credit is gone, it stays known while its /24 or /48 has had accepted mail or a login in the last two
-		to four weeks. A client that never had accepted mail or a login does not become known through its network.`,
-		forTwoToFourWeeks(mailWithoutCredit, branch(smtpError, smtpError, adds(inProtocol, 0, smtpError)),
-			branch(smtpError, smtpError, adds(inProtocol, 10, smtpError))),
-		branch(fromAddr(neighborAddr, mailTo("anna")), isUnknown()),
-		mailTo("anna"), elapse(80*day), otherTraffic, isUnknown(),
-		fromAddr(neighborAddr, loginAs("ben")), isKnown()),
+	says(`| known client | This node has accepted its mail or seen a login from it in the last 30 days, or it has mail
+		credit or users, or it is a known sender.`,
+		branch(mailWithoutCredit, newRelayDomain, advanceTo(31*day-time.Second), isKnown(), advanceTo(31*day), isUnknown()),
+		branch(mailTo("anna"), elapse(75*day), otherTraffic, isKnown()),
+		branch(outboundMail("anna"), isKnown()),
+		fromAddr(neighborAddr, mailTo("anna"), loginAs("ben")), isUnknown()),
 }
 
 var thresholdClaims = []claim{
@@ -182,8 +179,6 @@ var creditClaims = []claim{
 		AUTH before STARTTLS.`,
 		branch(atOnce(9, smtpError), adds(inProtocol, -50-15, mailTo("anna"))),
 		branch(atOnce(4, newRelayDomain), atOnce(10, authBeforeTLS), adds(inProtocol, -15, mailTo("anna")))),
-	says(`A successful login cancels all points for protocol violations.`,
-		pregreetAndDrop, atOnce(3, newRelayDomain), loginAs("anna"), hasPoints(inProtocol, 0)),
 	says(`a mailing list that has just delivered to 100 recipients has credit for about 200 stale subscribers.`,
 		mailToList(100), blockedBetween(180, 220, 0, newUnknownRcpt)),
 	says(`After a week of daily logins, a block takes about 14 failed login names for an IP address with one user, and
