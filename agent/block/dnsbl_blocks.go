@@ -5,6 +5,33 @@ import (
 	"time"
 )
 
+// DNSBLTrialInterval is how long a DNSBL-only block may apply without a trial, in which a delisted sender can deliver.
+const DNSBLTrialInterval = 3 * time.Hour
+
+// UntilWithoutTrials returns the expiry of e for a host that gives no trials for it. It differs from e.Until only for a
+// DNSBL-only block, which ends there at most DNSBLTrialInterval after it was created or renewed.
+//
+// Peers and watchers receive this expiry, because the table cannot know whether they give trials.
+func (e *Entry) UntilWithoutTrials() time.Time {
+	if e.List == 0 {
+		return e.Until
+	}
+	n := newRecord(e)
+	return fromUnix32(n.untilWithoutTrials())
+}
+
+func (n *record) untilWithoutTrials() uint32 {
+	if n.dnsblID() == 0 {
+		return n.until
+	}
+	return min(n.until, n.stamp.addUnix32(DNSBLTrialInterval))
+}
+
+// isExpiredWithoutTrials is like isExpired, for a peer or a watcher.
+func (n *record) isExpiredWithoutTrials(at uint32) bool {
+	return n.until != 0 && n.untilWithoutTrials() <= at
+}
+
 // SetRejectingLists sets the DNSBLs for which this host's MTA rejects every listed client, and reports whether the set
 // changed. A DNSBL-only block from any node is enforced only if its list is in this set.
 //

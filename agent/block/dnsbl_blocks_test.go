@@ -133,3 +133,30 @@ func TestRenumberKeepsDNSBLBlocksInSeparateLog(t *testing.T) {
 		t.Errorf("%+v", tab.Logs())
 	}
 }
+
+func TestWatchersHoldDNSBLBlockForThreeHours(t *testing.T) {
+	table, _ := newTable(t)
+	table.SetRejectingLists([]uint16{3}, t0)
+	mustApply(t, table, dnsblBlock("198.51.100.1", 3, 72*time.Hour, t0), t0)
+
+	watchedExpiries := func(now time.Time) (list []time.Time) {
+		changes, _, _ := table.Watch("", 100, now)
+		for _, c := range changes {
+			if c.What == WatchBlock {
+				list = append(list, c.Entry.Until)
+			}
+		}
+		return list
+	}
+
+	end := t0.Add(3 * time.Hour)
+	if got := watchedExpiries(t0); len(got) != 1 || !got[0].Equal(end) {
+		t.Errorf("a watcher receives blocks until %v, want one until %v", got, end)
+	}
+	if got := watchedExpiries(end); len(got) > 0 {
+		t.Errorf("after three hours, a watcher receives blocks until %v, want none", got)
+	}
+	if !table.Blocks(mustPrefix("198.51.100.1"), ScopeMX, end) {
+		t.Error("the block has ended on this node after three hours, want it to last")
+	}
+}

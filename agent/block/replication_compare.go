@@ -35,7 +35,7 @@ func (t *Table) MayPruneManual() bool {
 func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() Entry)) {
 	newest, horizon := StampAt(c.At.Add(-comparedAfter)), ceilUnix32(c.At.Add(comparedUntil))
 	var id uint32
-	entry := func() Entry { return t.store.logEntry(id) }
+	entry := func() Entry { return t.store.entryForPeers(id) }
 	for from, done := uint32(1), false; !done; from += compareBatchSize {
 		t.mu.Lock()
 		names := t.origins.nameHashes()
@@ -64,7 +64,7 @@ func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() 
 func (n *record) isCompared(horizon uint32, pruning bool) bool {
 	switch {
 	case n.isAutomatic():
-		return !n.isExpired(horizon)
+		return !n.isExpiredWithoutTrials(horizon)
 	case n.isLift():
 		return !n.isObsoleteLift(horizon)
 	case !pruning:

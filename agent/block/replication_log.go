@@ -43,8 +43,8 @@ func (t *Table) LogLen(origin string, epoch uint64) int {
 }
 
 // Log calls visit, in order, for the entries in the replication log of the given node and epoch, until visit returns
-// false. It covers the sequence numbers in the range [from, to]. visit runs with the block table locked and must not
-// use it.
+// false. It covers the sequence numbers in the range [from, to]. Each entry has the expiry that applies on peers; see
+// Entry.UntilWithoutTrials. visit runs with the block table locked and must not use it.
 func (t *Table) Log(origin string, epoch, from, to uint64, visit func(*Entry) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -53,9 +53,16 @@ func (t *Table) Log(origin string, epoch, from, to uint64, visit func(*Entry) bo
 		return
 	}
 	l.seqs.each(from, to, func(_ uint64, i uint32) bool {
-		e := t.store.logEntry(i)
+		e := t.store.entryForPeers(i)
 		return visit(&e)
 	})
+}
+
+// entryForPeers is like logEntry, but returns the expiry that applies on other nodes.
+func (l *entryStore) entryForPeers(i uint32) Entry {
+	e := l.logEntry(i)
+	e.Until = e.UntilWithoutTrials()
+	return e
 }
 
 // LastSeq returns this node's current epoch and the last sequence number that it assigned.

@@ -14,7 +14,7 @@ type Change struct {
 	What  ChangeKind // kind of change
 	Place string     // cursor to pass to Watch to resume after this Change
 	// Entry identifies the prefix that changed. For a block or allow, it is the entry now in effect. For a prefix that
-	// is no longer blocked, it is the unblock record, if there is one.
+	// is no longer blocked, it is the unblock record, if there is one. A block has the expiry of Entry.UntilWithoutTrials.
 	Entry Entry
 	Rule  Rule      // kind of rule that now decides whether the prefix is blocked
 	At    time.Time // time of the change; for a snapshot, the time it was reported
@@ -221,6 +221,7 @@ func (cl *changeLog) currentState(k prefixKey, at uint32) Change {
 			allow = i
 		case n.kind == Clear && n.countedInEffect && (clear == 0 || n.stamp > d.records.at(clear).stamp):
 			clear = i
+		case n.kind == Block && n.isExpiredWithoutTrials(at):
 		case n.kind == Block && n.countedInEffect && (block == 0 || o.recordID == i || o.recordID != block && n.outranks(d.records.at(block))):
 			block = i
 		}
@@ -228,6 +229,7 @@ func (cl *changeLog) currentState(k prefixKey, at uint32) Change {
 	switch c := (Change{Rule: o.rule}); {
 	case block != 0:
 		c.What, c.Entry = WatchBlock, d.records.entry(block)
+		c.Entry.Until = c.Entry.UntilWithoutTrials()
 		if o.recordID == block {
 			c.Entry.Scope = o.scope // a DNS-based allowlist entry may keep some ports open
 		}

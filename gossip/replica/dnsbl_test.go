@@ -78,6 +78,38 @@ func TestDNSBLBlocksSkipVersion2Peers(t *testing.T) {
 	}
 }
 
+// A peer may give no trials, so it holds the block for three hours. That must not make the checksums differ.
+func TestPeersHoldDNSBLBlockForThreeHours(t *testing.T) {
+	w := newSimCluster(1, 3)
+	origin, peer, late := w.hosts[0], w.hosts[1], w.hosts[2]
+	for _, h := range w.hosts {
+		h.rejectingDNSBLs = []uint16{5}
+	}
+	w.startAll()
+	late.crash(false)
+	w.run(time.Second)
+
+	client := testPrefix(0)
+	until := origin.clock().Add(72 * time.Hour)
+	origin.applyEntry(t, block.Entry{Prefix: client, Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: until, List: 5})
+	w.run(3*time.Hour - time.Minute)
+	if !peer.drops(client.String()) {
+		t.Error("the peer does not enforce the block, want that for three hours")
+	}
+
+	w.run(2 * time.Minute)
+	late.start()
+	w.run(5 * time.Minute)
+	for h, want := range map[*simHost]bool{origin: true, peer: false, late: false} {
+		if got := h.drops(client.String()); got != want {
+			t.Errorf("after three hours, %s enforces the block: %t, want %t", h.name, got, want)
+		}
+		if unmatched := h.node.Stats().Unmatched; len(unmatched) > 0 {
+			t.Errorf("the checksums of %s differ from those of %v, want no difference", h.name, unmatched)
+		}
+	}
+}
+
 // The test checks the version 3 encoding of a single-DNSBL block.
 func TestDNSBLRecordEncoding(t *testing.T) {
 	e := sampleEntries()[0]

@@ -174,7 +174,7 @@ func (h *history) randomStep() {
 		h.apply(x, block.Entry{Prefix: p, Kind: block.Block, Cause: c, Scope: c.Scope(), Until: hours(1, 20, 72, 168), Hits: uint32(h.rng.IntN(100)), Grounds: pick(h.rng, []block.Grounds{"", "a", "b"})})
 	case n < 32: // a block based on a single DNSBL
 		if list := uint16(1 + h.rng.IntN(3)); slices.Contains(x.rejectingDNSBLs, list) {
-			h.apply(x, block.Entry{Prefix: p, Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: hours(1, 6), List: list})
+			h.apply(x, block.Entry{Prefix: p, Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: hours(1, 3), List: list})
 		}
 	case n < 34: // a burst of blocks
 		for j, q := range simPrefixes {

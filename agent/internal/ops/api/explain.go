@@ -158,7 +158,8 @@ func enforcingPeers(table *block.Table, peers *cluster.Cluster, p netip.Prefix, 
 		// Peers ignore automatic blocks of networks.
 		isNetwork := e.Automatic() && e.Prefix.Bits() < block.SourceOf(e.Prefix.Addr(), block.SourceBits6).Bits()
 		isReplicated := e.Seq != 0 && block.ListEpoch(e.Epoch) != block.ListEpoch(0)
-		return isReplicated && !isNetwork
+		hasEndedOnPeers := e.List != 0 && !e.UntilWithoutTrials().After(now)
+		return isReplicated && !isNetwork && !hasEndedOnPeers
 	}
 	if !slices.ContainsFunc(table.CoveringBlocks(p, now), isShared) {
 		return nil

@@ -89,3 +89,36 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 		t.Error("listed in a dry run")
 	}
 }
+
+func TestPublishedZoneListsDNSBLBlockForThreeHours(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	now := time.Now()
+	agent.Table.SetRejectingLists([]uint16{7}, now)
+
+	for i, age := range []time.Duration{time.Hour, 4 * time.Hour} {
+		client := netip.AddrFrom4([4]byte{198, 18, 0, byte(i)})
+		entry := block.Entry{
+			Origin: "mx2",
+			Epoch:  block.ListEpoch(1),
+			Seq:    uint64(i + 1),
+			Stamp:  block.StampAt(now.Add(-age)),
+			Prefix: netip.PrefixFrom(client, 32),
+			Kind:   block.Block,
+			Cause:  block.DNSBL,
+			Scope:  block.ScopeMX,
+			Until:  now.Add(48 * time.Hour),
+			List:   7,
+		}
+		if _, err := agent.Table.Merge(entry, now); err != nil {
+			t.Fatal(err)
+		}
+
+		wantLeft := 3*time.Hour - age
+		listing, isListed := agent.DNSBLPublisher.Lookup(client)
+		left := listing.Until.Sub(now).Round(time.Hour)
+		if isListed != (wantLeft > 0) || left != wantLeft {
+			t.Errorf("a block of age %v is listed: %t, with %v left; want %t and %v", age, isListed, left, wantLeft > 0, wantLeft)
+		}
+	}
+}

@@ -63,11 +63,16 @@ func (p *DNSBLPublisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
 	if p.isFilteringOff() {
 		return dnszone.Listing{}, false
 	}
-	by := p.table.Decide(netip.PrefixFrom(a, a.BitLen()), time.Now())
-	if !by.Drop || by.By == nil {
+
+	now := time.Now()
+	decision := p.table.Decide(netip.PrefixFrom(a, a.BitLen()), now)
+	by := decision.By
+	if !decision.Drop || by == nil {
 		return dnszone.Listing{}, false
 	}
-	return dnszone.Listing{Prefix: by.By.Prefix, Cause: by.By.Cause, Until: by.Until}, true
+
+	until := by.UntilWithoutTrials() // the servers that query the zone give no trials
+	return dnszone.Listing{Prefix: by.Prefix, Cause: by.Cause, Until: until}, until.IsZero() || until.After(now)
 }
 
 // KnownSenderReason describes why an IP address is a known sender, or returns "" if it is not one. An address qualifies
