@@ -15,19 +15,32 @@ import (
 )
 
 // serveRBLDNSD serves DNSBLs to both the MTA and the agent with rbldnsd. zones maps each zone to its ip4set entries.
-func (r *rig) serveRBLDNSD(zones map[string]string) {
+// The returned function replaces the entries of a zone.
+func (r *rig) serveRBLDNSD(zones map[string]string) (update func(zone, entries string)) {
 	r.t.Helper()
 	root := requireRootFS(r.t, lab.KindDNS)
+	const soa = "$SOA 300 ns.example.net root.example.net 1 600 300 86400 60\n"
 	datasets := map[string]map[string]string{}
 	for zone, entries := range zones {
-		datasets[zone] = map[string]string{"ip4set": "$SOA 300 ns.example.net root.example.net 1 600 300 86400 60\n" + entries}
+		datasets[zone] = map[string]string{"ip4set": soa + entries}
 	}
 	dir := filepath.Join(r.dir, "rbldnsd")
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		r.t.Fatal(err)
 	}
-	if _, err := lab.StartRBLDNSD(r.t.Context(), r.host, root, dir, netip.MustParseAddrPort(mtaResolver+":53"), datasets); err != nil {
+	server, err := lab.StartRBLDNSD(r.t.Context(), r.host, root, dir, netip.MustParseAddrPort(mtaResolver+":53"), datasets)
+	if err != nil {
 		r.t.Fatal(err)
+	}
+
+	return func(zone, entries string) {
+		r.t.Helper()
+		if err := os.WriteFile(filepath.Join(dir, zone+".ip4set"), []byte(soa+entries), 0o644); err != nil {
+			r.t.Fatal(err)
+		}
+		if err := server.Reload(); err != nil {
+			r.t.Fatal(err)
+		}
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -106,6 +107,9 @@ func StartRBLDNSD(ctx context.Context, host *Host, root, dir string, at netip.Ad
 	}
 	return s, s.waitReady(ctx, func() bool { return host.isUDPPortBound(at.Port()) })
 }
+
+// Reload makes rbldnsd read the files whose modification time or size has changed. It does not wait for that.
+func (s *DNSServer) Reload() error { return s.cmd.Process.Signal(syscall.SIGHUP) }
 
 // StartUnbound starts the resolver unbound on port 53 of an address of host. The stubs argument maps zones to their
 // name servers. Queries for any other zone are forwarded to the server in the rest argument.
