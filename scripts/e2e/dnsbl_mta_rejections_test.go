@@ -172,8 +172,8 @@ func (r *rig) expectDNSBLBlock(zone string, a netip.Addr) {
 	if d.By == nil || d.By.Cause != block.DNSBL || d.Scope != block.ScopeMX {
 		r.t.Errorf("%s is blocked by %+v for %s", a, d.By, d.Scope)
 	}
-	if left := time.Until(d.Until); left < 2*time.Hour || left > 4*time.Hour {
-		r.t.Errorf("%s is blocked for %s, not for some hours", a, left)
+	if left := time.Until(d.Until); left.Round(time.Hour) != 72*time.Hour {
+		r.t.Errorf("%s is blocked for %s, want three days", a, left)
 	}
 	if !r.connectTimesOut(a, mxAddr) || r.connectTimesOut(a, submissionAddr) {
 		r.t.Error("want the MX port closed and the submission port open")

@@ -70,6 +70,9 @@ func (c *checker) checkBlock(f *rawConfig) {
 // GivesTrials reports whether this node gives trial connections. Without logs, it could not see their outcome.
 func (c *Config) GivesTrials() bool { return c.Block.Probation != ProbationOff && !c.NoLogs }
 
+// GivesTrialsToAll reports whether unknown clients get trial connections too.
+func (c *Config) GivesTrialsToAll() bool { return c.GivesTrials() && c.Block.Probation == ProbationAll }
+
 // checkWeights validates the weights key, which assigns points to event kinds and scoring rules.
 func (c *checker) checkWeights(list map[string]float64) {
 	cfg := c.cfg

@@ -13,11 +13,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
-	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 )
 
 // TestBlockAfterDNSBLRejectionSurvivesRestart checks that a block for a DNSBL rejection still applies after a restart,
-// before any query is made. It no longer applies once the config stops using the MTA's lists.
+// before any query is made. It is shortened if the config disables its trials, and no longer applies once the config
+// stops using the MTA's lists.
 func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.WithSpamtrap)
@@ -27,15 +27,21 @@ func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 	d.Driver.Submit(engine.RejectedClient{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Description: "zen.spamhaus.org (XBL)", Sessions: 2})
 	p, now := netip.MustParsePrefix("198.51.100.7/32"), time.Now()
 	by := d.Table.Decide(p, now)
-	if !by.Drop || by.Scope != block.ScopeMX || by.By.Cause != block.DNSBL || by.By.List != dnslist.ListNumber("zen.spamhaus.org") || by.Until.After(now.Add(mtareject.BlockDuration+time.Minute)) {
+	if !by.Drop || by.Scope != block.ScopeMX || by.By.Cause != block.DNSBL || by.By.List != dnslist.ListNumber("zen.spamhaus.org") {
 		t.Fatalf("%+v", by)
 	}
 	d.Commit(t)
-	next := d.Restart(t)
-	if !next.Table.Decide(p, now).Drop {
-		t.Error("the block was lost in the restart")
+	for probation, want := range map[config.Probation]time.Duration{
+		config.ProbationAll:   72 * time.Hour,
+		config.ProbationKnown: 3 * time.Hour,
+		config.ProbationOff:   3 * time.Hour,
+	} {
+		next := d.Restart(t, agenttest.Config(func(c *config.Config) { c.Block.Probation = probation }))
+		if got := next.Table.Decide(p, now).Until.Sub(now).Round(time.Hour); got != want {
+			t.Errorf("after a restart with probation mode %d, the block lasts %v, want %v", probation, got, want)
+		}
 	}
-	next = d.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.DetectLists = false }))
+	next := d.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.DetectLists = false }))
 	if next.Table.Decide(p, now).Drop {
 		t.Error("still blocked, although the MTA's lists are no longer used")
 	}

@@ -50,6 +50,9 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	}
 	checkpoints, err := o.State.Load(store.LoadFuncs{
 		Entry: func(e block.Entry) {
+			if !o.Config.GivesTrialsToAll() { // the previous agent process may have given them
+				e.Until = e.UntilWithoutTrials()
+			}
 			if _, err := o.Table.Load(e); err != nil {
 				reject(err)
 			}

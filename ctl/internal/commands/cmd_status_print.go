@@ -298,7 +298,7 @@ func (p *statusPrinter) formatConfiguredList(l *control.DNSList) string {
 
 // formatMTAList describes what mxshield does when the MTA rejects a client because it is listed on l.
 func (p *statusPrinter) formatMTAList(l *control.DNSList) string {
-	const policy = "blocks for 3h after 2 rejects" // see the agent's package mtareject
+	const policy = "blocks after 2 rejects" // see the agent's package mtareject
 	switch {
 	case l.Blocks && p.long:
 		return fmt.Sprintf("%s; %s, %s left today", policy, hint.Count(l.Asked, "lookup", "lookups"), hint.Count(l.Left, "query", "queries"))

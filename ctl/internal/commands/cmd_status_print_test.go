@@ -67,7 +67,7 @@ packets      90000 dropped, 15 passed
 connections  3 open connections of blocked clients closed
 log          file:/var/log/mail.log, following, 123456 lines, last 3s ago
 log          file:/var/log/dovecot.log, following, 1 line, last 1m ago
-DNSBL        zen.spamhaus.org (from the MTA): blocks for 3h after 2 rejects
+DNSBL        zen.spamhaus.org (from the MTA): blocks after 2 rejects
 DNSBL        bl.example.net (from the MTA): being tested
 cluster      1 of 1 peer reachable; in sync
 hook         account_hook /usr/local/bin/lock-account, ran 1 time

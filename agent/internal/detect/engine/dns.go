@@ -69,6 +69,12 @@ func (in RejectedClient) apply(e *Engine) {
 	if e.standing(in.Source).HasLegitimateHistory() {
 		return // only the MTA rejects it
 	}
+	// The rejections in a trial renew a block only if it would end before the next trial.
+	current := e.opts.Table.Decide(singleAddress(in.Source), e.at.Now)
+	if current.Drop && current.Until.After(e.at.Now.Add(block.DNSBLTrialInterval)) {
+		return
+	}
+
 	prefix := e.opts.Config.SourceOf(in.Source)
 	v := score.Verdict{
 		Prefix:   prefix,
@@ -76,12 +82,22 @@ func (in RejectedClient) apply(e *Engine) {
 		Cause:    block.DNSBL,
 		Scope:    block.ScopeMX,
 		Since:    e.at.Now,
-		Until:    e.at.Now.Add(mtareject.BlockDuration),
+		Until:    e.at.Now.Add(e.opts.Config.Block.Duration),
 		List:     dnslist.ListNumber(in.List),
 		Evidence: score.Evidence{Lists: in.Description, First: in.First, Last: in.Last},
 	}
 	v.Evidence.Counts[maillog.DNSBLReject] = uint32(in.Sessions)
 	e.decide(&v, in.Source, e.opts.Allowlist.NeedsReverseDNS())
+}
+
+// limitWithoutTrials shortens a DNSBL block unless trials can free every sender that it covers. In an IPv6 network, the
+// listed hosts could end each trial before an unlisted one connects.
+func (e *Engine) limitWithoutTrials(v *score.Verdict) {
+	hasTrials := e.opts.Config.GivesTrialsToAll() && v.Prefix.IsSingleIP()
+	limit := v.Since.Add(block.DNSBLTrialInterval)
+	if v.List != 0 && !hasTrials && v.Until.After(limit) {
+		v.Until = limit
+	}
 }
 
 // ListedSYN is the input for a listed client whose first SYN is being held; see dns.before_accept. The SYN may be

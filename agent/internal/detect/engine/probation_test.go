@@ -83,12 +83,11 @@ func TestOtherBlocksPreventTrials(t *testing.T) {
 		"manual":              {Prefix: prefix("2001:db8::/64"), Cause: block.Manual},
 		"manual, of a part":   {Prefix: prefix("2001:db8::2/128"), Cause: block.Manual},
 		"feed":                {Prefix: prefix("2001:db8::/48"), Cause: block.Feed},
-		"DNSBL":               {Prefix: prefix("2001:db8::/64"), Cause: block.DNSBL, List: 7},
+		"points of dns.lists": {Prefix: prefix("2001:db8::/56"), Cause: block.DNSBL},
 		"spamtrap of network": {Prefix: prefix("2001:db8::/56"), Cause: block.Trap},
 	} {
 		t.Run(name, func(t *testing.T) {
 			x := newFixture(t)
-			x.opts.Table.SetRejectingLists([]uint16{7}, x.now)
 			x.repeatUntilBlocked(maillog.UnknownRecipient, "2001:db8::1")
 			x.apply(other)
 			x.wait(time.Hour)

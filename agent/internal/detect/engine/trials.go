@@ -112,12 +112,14 @@ func (e *Engine) observeInTrial(b *trials.Block, event *maillog.Event) {
 	}
 
 	weight := e.opts.Config.Weights[event.Kind]
-	if event.Kind == maillog.DNSBLReject {
+	isRank := event.FromPostscreen && event.DNSBLZone == nil // postscreen may still pass the client, or drop it silently
+	if event.Kind == maillog.DNSBLReject && !isRank {
 		offence.Points = weight * float64(event.Count) // the scorer waits for a confirmation
 	}
 
 	switch {
-	case event.FromPostscreen && event.DNSBLZone == nil: // postscreen has only ranked the client, and may pass it
+	case isRank && !b.IsListing:
+	case event.Kind == maillog.DNSBLReject && event.AutomatedSender && b.IsListing: // another list may apply to bounces
 	case weight > 0 || offence.Points > 0:
 		e.opts.Trials.Charge(b, offence, e.at.Now)
 	case e.opts.Trials.Pass(b, event, e.at.Now):
@@ -148,7 +150,7 @@ func (e *Engine) passTrial(b *trials.Block, event *maillog.Event) {
 		reason = "client that logged in on probation"
 	}
 	by := e.opts.Table.Decide(singleAddress(event.Source), e.at.Now).By
-	if by == nil || !isScored(by) {
+	if by == nil || !getsTrials(by) {
 		return
 	}
 
@@ -156,7 +158,9 @@ func (e *Engine) passTrial(b *trials.Block, event *maillog.Event) {
 	if b.NeedsLogin {
 		cause = block.AuthBrute
 	}
-	if e.lift(b.Client, cause, reason) {
+	liftedScored := isScored(by) && e.lift(b.Client, cause, reason)
+	liftedListing := !b.NeedsLogin && e.liftListing(b.Client, reason)
+	if liftedScored || liftedListing {
 		Delisted(b.Client).apply(e)
 	}
 }

@@ -91,13 +91,23 @@ type Lift struct {
 // lift ends the blocks from scoring of source that are of the same class as one with the given cause; see
 // block.Entry.IsDelisting. It reports whether it has ended any. Other blocks may still apply to source.
 func (e *Engine) lift(source netip.Prefix, cause block.Cause, reason string) bool {
-	entry := block.Entry{Prefix: source, Kind: block.Clear, Cause: cause, Scope: cause.Scope(), Hits: 1, Reason: reason}
+	return e.applyLift(block.Entry{Prefix: source, Cause: cause, Scope: cause.Scope(), Reason: reason})
+}
+
+// liftListing is like lift, for the blocks whose cause is a DNSBL listing.
+func (e *Engine) liftListing(source netip.Prefix, reason string) bool {
+	return e.applyLift(block.Entry{Prefix: source, Cause: block.DNSBL, Reason: reason})
+}
+
+func (e *Engine) applyLift(entry block.Entry) bool {
+	entry.Kind = block.Clear
+	entry.Hits = 1
 	wouldEnd := func(b block.Entry) bool {
 		lift := entry
 		lift.Stamp = b.Stamp // the table will assign a later one
 		return lift.Cancels(&b)
 	}
-	if !slices.ContainsFunc(e.opts.Table.CoveringBlocks(source, e.at.Now), wouldEnd) {
+	if !slices.ContainsFunc(e.opts.Table.CoveringBlocks(entry.Prefix, e.at.Now), wouldEnd) {
 		return false
 	}
 

@@ -8,9 +8,8 @@
 //   - The first rejected session never causes a block, so the sender receives the reason for the rejection.
 //   - An answer is interpreted as the MTA interprets it: by the MTA's filter or, without one, as a listing unless it is
 //     an error code.
-//   - A block expires after BlockDuration. The source is blocked again only if the MTA rejects it again and it is still
-//     listed. A delisted source therefore gets through soon, and so does mail to recipients that are exempt from the
-//     list.
+//   - After block.DNSBLTrialInterval, the source gets a trial or its block expires. A delisted source therefore gets
+//     through soon, and so does mail to recipients that are exempt from the list.
 //   - A list causes no blocks if the MTA accepts mail from sources that it has rejected by that list
 //     (trackedList.hasExceptions). Residential ranges are not blocked if users log in on port 25 (port25LoginTTL).
 //   - If a list returns wrong answers, the blocks that it caused are suspended (Options.OnEnforcedChange).
@@ -32,9 +31,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
-
-// BlockDuration is how long a source is blocked after a confirmed rejection.
-const BlockDuration = 3 * time.Hour
 
 // Settings holds the MTA's DNSBL configuration.
 type Settings = mtaconf.DNSBLSettings

@@ -215,7 +215,7 @@ func TestBlockAfterSecondRejectedSession(t *testing.T) {
 		if got := h.enforcedZones(); got != "zen.spamhaus.org pbl.spamhaus.org" {
 			t.Errorf("lists that may block: %q", got)
 		}
-		time.Sleep(BlockDuration)
+		time.Sleep(3 * time.Hour)
 		if h.rejectSession(botAddr, zenZone, 1); h.blockCount() != 2 {
 			t.Error("a source that is still listed was not blocked again")
 		}
@@ -424,7 +424,7 @@ func TestPort25LoginDisablesResidentialBlocks(t *testing.T) {
 		if got := h.enforcedZones(); got != zenZone {
 			t.Errorf("may block: %q", got)
 		}
-		time.Sleep(BlockDuration)
+		time.Sleep(3 * time.Hour)
 		if h.rejectSession(botAddr, zenZone, 1); h.blockCount() != 1 {
 			t.Errorf("a residential address was blocked: %+v", h.blocked)
 		}

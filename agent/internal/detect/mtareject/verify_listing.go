@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
@@ -39,7 +40,7 @@ func (t *Tracker) NextAssumedRejection() (r Rejection, ok bool) {
 		if s == nil || len(lists) == 0 || lists[0].hasExceptions() {
 			return r, false
 		}
-		s.nextQueryAt = s.lastRejected + int64(BlockDuration/time.Second)
+		s.nextQueryAt = s.lastRejected + int64(block.DNSBLTrialInterval/time.Second)
 		s.blockedAddr = q.addr
 		return newRejection(q.addr, s, listing{list: lists[0]}), true
 	default:
@@ -89,7 +90,7 @@ func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest, onCon
 		return
 	}
 	// Delay the next query, because in a dry run the source keeps connecting and the MTA keeps rejecting it.
-	s.nextQueryAt = s.lastRejected + int64(BlockDuration/time.Second)/2
+	s.nextQueryAt = s.lastRejected + int64(block.DNSBLTrialInterval/time.Second)/2
 	s.blockedAddr, found.list.lastRejected = q.addr, max(found.list.lastRejected, s.lastRejected)
 	r := newRejection(q.addr, s, found)
 	t.mu.Unlock()

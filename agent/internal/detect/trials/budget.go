@@ -72,12 +72,17 @@ func (s *Schedule) IsCharged(client netip.Prefix, e *maillog.Event, now time.Tim
 	return now.Before(r.until) && slices.Contains(r.names, hash)
 }
 
-// Charge charges an offence to the trial of an active client. The trial fails if that uses up its budget.
+// Charge charges an offence to the trial of an active client. If that uses up the budget, the trial fails and its
+// connections are closed.
+//
+// A DNSBL rejection also ends the trial of a DNSBL block. The open connections may then use the rest of the budget,
+// because postscreen logs a listing before it replies, and the mail server may accept other recipients.
 func (s *Schedule) Charge(b *Block, o Offence, now time.Time) {
 	a := s.active[b.Client]
 	r := s.current(b, Past{}, now)
 	s.start(b.Client, a, &r, now) // a log line can arrive before the report of its connection
 
+	hadBudget := r.last.Points < Budget
 	if hash, ok := recipientHash(o.Event); ok && len(r.names) < maxNames {
 		r.names = append(r.names, hash)
 	}
@@ -91,11 +96,17 @@ func (s *Schedule) Charge(b *Block, o Offence, now time.Time) {
 		r.next = now.Add(s.pause(r.spent, b))
 	}
 
-	if r.last.Outcome == Running && r.last.Points >= Budget {
+	isSpent := hadBudget && r.last.Points >= Budget
+	isStillListed := b.IsListing && o.Kind == maillog.DNSBLReject
+	if r.last.Outcome == Running && (isSpent || isStillListed) {
 		r.last.Outcome = Failed
 		r.last.End = now
+		s.withdrawOffers(a)
+	}
+	if isSpent {
 		a.linesUntil = now.Add(lateLineTime)
 		s.revokeAll(a)
+		s.changes.Closed = append(s.changes.Closed, b.Client)
 	}
 	s.records.put(b.Client, r)
 
@@ -146,7 +157,8 @@ func (s *Schedule) Pass(b *Block, e *maillog.Event, now time.Time) bool {
 	r := s.current(b, Past{}, now)
 	s.start(b.Client, s.active[b.Client], &r, now)
 	isOtherDevice := isLogin && r.HadLogin // it may have logged in while a failing device used up the budget
-	if r.last.Outcome != Running && !isOtherDevice {
+	// Any accepted message disproves the reason for a DNSBL block, which is that the mail server rejects all of them.
+	if r.last.Outcome != Running && !isOtherDevice && !b.IsListing {
 		return false
 	}
 

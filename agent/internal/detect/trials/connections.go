@@ -60,11 +60,12 @@ type Offer struct {
 	IsRepeat bool // the offer was made before, and must not restore connections that have been taken since
 }
 
-// Changes holds what the filter must be told, and the clients whose trial has started.
+// Changes holds what the filter must be told, and the clients whose trial has changed.
 type Changes struct {
 	Grants  []Grant
 	Offers  []Offer
 	Started []netip.Prefix
+	Closed  []netip.Prefix // they have used up the budget, and lose their connections
 }
 
 // TakeChanges returns the changes since its last call.

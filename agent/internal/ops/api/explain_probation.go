@@ -8,10 +8,11 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/trials"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// addProbation adds the last and the next trial of a blocked client to w. It adds nothing for a block that does not come
-// from scoring, or if this node gives no trials.
+// addProbation adds the last and the next trial of a blocked client to w. It adds nothing for a block that a trial
+// cannot lift, or if this node gives no trials.
 func (h *Explainer) addProbation(w *control.Why, now time.Time) {
 	p, ok := h.opts.Engine.ProbationOf(w.Prefix.Addr(), now)
 	if !ok || h.opts.Probation == nil {
@@ -58,6 +59,9 @@ func describeLastTrial(p *engine.Probation) string {
 	case trials.Expired:
 		return fmt.Sprintf("the last trial ended at %s without %s; ", end, describeProof(p))
 	case trials.Failed:
+		if p.IsListing && p.Last.Offence == maillog.DNSBLReject {
+			return fmt.Sprintf("the last trial failed at %s, because the client was still listed; ", end)
+		}
 		return fmt.Sprintf("the last trial failed at %s (%s); ", end, describeBudget(&p.Last))
 	case trials.Passed:
 		return fmt.Sprintf("the client passed its last trial at %s, but is blocked for other offenses; ", end)

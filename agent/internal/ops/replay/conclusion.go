@@ -102,5 +102,5 @@ func (r *replay) describeUnconfirmedDNSBLClients(more bool) string {
 	if len(lists) > 1 {
 		confirm = "the DNSBLs confirm the listings"
 	}
-	return fmt.Sprintf(" Your mail server rejected %s as listed on %s; mxshield would block %s for a few hours if %s.", hint.Count(len(sources), one, many), hint.JoinWithAnd(lists), them, confirm)
+	return fmt.Sprintf(" Your mail server rejected %s as listed on %s; mxshield would block %s if %s.", hint.Count(len(sources), one, many), hint.JoinWithAnd(lists), them, confirm)
 }

@@ -40,9 +40,9 @@ func TestConclusionHandlesSingularAndPlural(t *testing.T) {
 		{blocks(4, 2), nil, 2 * day, "mxshield would have blocked 4 IP addresses in 2 days of logs. 2 blocked clients also had accepted mail or successful logins, so check whether they are legitimate: " +
 			"198.18.0.1 (2 messages) and 198.18.0.2 (1 message, 1 login)."},
 		{nil, map[string]map[netip.Addr]bool{"zen.example": listed(1)}, 2 * day, "mxshield would have blocked no clients in 2 days of logs. " +
-			"Your mail server rejected 1 IP address as listed on zen.example; mxshield would block it for a few hours if the DNSBL confirms the listing."},
+			"Your mail server rejected 1 IP address as listed on zen.example; mxshield would block it if the DNSBL confirms the listing."},
 		{blocks(4, 0), map[string]map[netip.Addr]bool{"a.example": listed(2), "zen.example": listed(3)}, 2 * day, "mxshield would have blocked 4 IP addresses in 2 days of logs. No blocked client had accepted mail or successful logins in that period. " +
-			"Your mail server rejected 3 more IP addresses as listed on a.example and zen.example; mxshield would block them for a few hours if the DNSBLs confirm the listings."},
+			"Your mail server rejected 3 more IP addresses as listed on a.example and zen.example; mxshield would block them if the DNSBLs confirm the listings."},
 	} {
 		r := &replay{eventCount: 1, blocks: c.blocks, unconfirmedDNSBLClients: c.lists, firstEventAt: time.Unix(0, 0), now: time.Unix(0, 0).Add(c.took)}
 		if got := r.conclusion("mxshield"); got != c.want {

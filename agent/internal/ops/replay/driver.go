@@ -184,7 +184,6 @@ func (r *replay) recordBlock(d *engine.Decision) {
 		Rules:        v.Evidence.Reason(),
 		source:       d.Client,
 		isNetwork:    v.Prefix != v.Source,
-		isDNSBL:      v.List != 0,
 	}
 	b.SecondsToBlock = max(0, at.Sub(b.FirstOffence).Seconds())
 	r.estimateUsage(d.Client, &v.Evidence)

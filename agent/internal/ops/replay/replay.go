@@ -142,7 +142,6 @@ type simulatedBlock struct {
 	source        netip.Addr                      // address whose offence triggered the block
 	isNetwork     bool                            // whether the block covers a network, not just one source
 	previous      *simulatedBlock                 // earlier block of the same prefix
-	isDNSBL       bool                            // whether the block is based on a DNSBL alone
 	client        blockedClient                   // unless isNetwork is set
 	clients       map[netip.Prefix]*blockedClient // if isNetwork is set
 	usageBySource map[netip.Prefix]usageCounts    // accepted messages and logins of each source within the block

@@ -123,7 +123,7 @@ func TestReplayReportsBlocksAndExemptions(t *testing.T) {
 	out, _, _ = runReplay(t, "LOG")
 	if !strings.Contains(out, "198.18.0.1  dictionary  25  ") || !strings.Contains(out, "Result: 1 block (1 with accepted mail, 0 with logins), 1 exempt client\n") || !strings.Contains(out, "198.18.8.8: allowlist entry in config line 1 (") ||
 		!strings.Contains(out, "\nmxshield would have blocked 1 IP address in 1 minute of logs. This client also had accepted mail or successful logins, so check whether it is legitimate: 198.18.0.1 (1 message). "+
-			"Your mail server rejected 1 more IP address as listed on zen.example; mxshield would block it for a few hours if the DNSBL confirms the listing.\n") {
+			"Your mail server rejected 1 more IP address as listed on zen.example; mxshield would block it if the DNSBL confirms the listing.\n") {
 		t.Errorf("%s", out)
 	}
 	if out, _, _ = runReplay(t, "--trust-lists", "LOG"); !strings.Contains(out, "198.18.0.2  dnsbl") {

@@ -87,7 +87,7 @@ func (r *replay) clientOf(b *simulatedBlock, a netip.Addr) *blockedClient {
 
 // isInTrial reports whether an event of a client that b blocks would have reached the mail server in a trial.
 func (r *replay) isInTrial(b *simulatedBlock, e *maillog.Event, at time.Time) bool {
-	if !r.cfg.GivesTrials() || b.isDNSBL {
+	if !r.cfg.GivesTrials() {
 		return false
 	}
 	c := r.clientOf(b, e.Source)
@@ -146,9 +146,9 @@ func (r *replay) attempt(b *simulatedBlock, c *blockedClient, e *maillog.Event, 
 
 // recordTrialEffects applies the failed trials and the lifts of the last step to the blocks.
 func (r *replay) recordTrialEffects() {
-	for _, offer := range r.effects.Trials.Offers {
-		for _, b := range r.coveringBlocks(offer.Addr) {
-			if c := r.findClient(b, offer.Addr); c != nil && r.effects.InTrial { // the event has ended its trial
+	for _, client := range r.effects.Trials.Closed {
+		for _, b := range r.coveringBlocks(client.Addr()) {
+			if c := r.findClient(b, client.Addr()); c != nil {
 				c.isAdmitted = false
 			}
 		}
