@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // addDNSBLBlocks creates n blocks based on DNSBL 5 alone, and n regular blocks.
@@ -80,6 +81,7 @@ func TestDNSBLBlocksSkipVersion2Peers(t *testing.T) {
 
 // A peer may give no trials, so it holds the block for three hours. That must not make the checksums differ.
 func TestPeersHoldDNSBLBlockForThreeHours(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	w := newSimCluster(1, 3)
 	origin, peer, late := w.hosts[0], w.hosts[1], w.hosts[2]
 	for _, h := range w.hosts {
