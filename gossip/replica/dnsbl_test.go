@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // addDNSBLBlocks creates n blocks based on DNSBL 5 alone, and n regular blocks.
@@ -75,6 +76,39 @@ func TestDNSBLBlocksSkipVersion2Peers(t *testing.T) {
 	}
 	if listed, _ := count(late); listed != n {
 		t.Errorf("%d blocks are left after a restart", listed)
+	}
+}
+
+// A peer may give no trials, so it holds the block for three hours. That must not make the checksums differ.
+func TestPeersHoldDNSBLBlockForThreeHours(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
+	w := newSimCluster(1, 3)
+	origin, peer, late := w.hosts[0], w.hosts[1], w.hosts[2]
+	for _, h := range w.hosts {
+		h.rejectingDNSBLs = []uint16{5}
+	}
+	w.startAll()
+	late.crash(false)
+	w.run(time.Second)
+
+	client := testPrefix(0)
+	until := origin.clock().Add(72 * time.Hour)
+	origin.applyEntry(t, block.Entry{Prefix: client, Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: until, List: 5})
+	w.run(3*time.Hour - time.Minute)
+	if !peer.drops(client.String()) {
+		t.Error("the peer does not enforce the block, want that for three hours")
+	}
+
+	w.run(2 * time.Minute)
+	late.start()
+	w.run(5 * time.Minute)
+	for h, want := range map[*simHost]bool{origin: true, peer: false, late: false} {
+		if got := h.drops(client.String()); got != want {
+			t.Errorf("after three hours, %s enforces the block: %t, want %t", h.name, got, want)
+		}
+		if unmatched := h.node.Stats().Unmatched; len(unmatched) > 0 {
+			t.Errorf("the checksums of %s differ from those of %v, want no difference", h.name, unmatched)
+		}
 	}
 }
 
