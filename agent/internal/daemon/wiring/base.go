@@ -174,7 +174,7 @@ func (b *Base) newMTARejects() *mtareject.Tracker {
 		ReadSettings: func(ctx context.Context) (mtareject.Settings, error) {
 			return mtareject.ReadPostfixSettings(ctx, o.Containers.MTA)
 		},
-		HasLegitimateHistory: func(a netip.Addr) bool { return b.History.Standing(a, time.Now()).HasLegitimateHistory() },
+		IsKnown: func(a netip.Addr) bool { return b.History.Activity(a, time.Now()).IsKnown() },
 		OnEnforcedChange: func(zones []string) {
 			var numbers []uint16
 			for _, z := range zones {

@@ -52,7 +52,7 @@ func (z *zone) recordSample(m breakerSample) (reason, hint string) {
 	}
 	switch {
 	case knownListedCount >= breakerMinListedKnownSenders && float64(knownListedCount) > breakerKnownSenderRatio*float64(known):
-		return fmt.Sprintf("the list includes %d of the last %d clients with a legitimate history", knownListedCount, known), "check the list operator's announcements; a list that includes your legitimate senders is faulty or unsuitable"
+		return fmt.Sprintf("the list includes %d of the last %d known clients", knownListedCount, known), "check the list operator's announcements; a list that includes your legitimate senders is faulty or unsuitable"
 	case n >= breakerMinSamples && float64(listed) >= breakerListedRatio*float64(n) && float64(agreed) < breakerAgreeRatio*float64(listed):
 		return fmt.Sprintf("the list includes %d of the last %d clients, and no other list agrees", listed, n), "add a second DNSBL to find out whether this list is faulty or nearly all clients are bots"
 	case n >= breakerMinSamples && float64(allowlisted) >= breakerListedRatio*float64(n):

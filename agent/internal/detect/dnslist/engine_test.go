@@ -366,7 +366,7 @@ func TestBreakerSuspendsOverbroadList(t *testing.T) {
 	f := &fakeDNS{answer: everybody("bl.example.net")}
 	withEngine(t, Options{HasAcceptedMail: func(a netip.Addr) bool { return a.As4()[3] < 10 }}, f, []string{testSite, two}, func(t *testing.T, b *testEngine) {
 		feed(b, 10)
-		if z := b.Status().Zones[0]; z.IPv4.State != Suspended || !strings.Contains(z.IPv4.Reason, "clients with a legitimate history") {
+		if z := b.Status().Zones[0]; z.IPv4.State != Suspended || !strings.Contains(z.IPv4.Reason, "known clients") {
 			t.Errorf("list that lists known senders: %+v", z)
 		}
 		if _, ok := b.CachedFinding(addr("192.0.2.1")); ok {

@@ -66,7 +66,7 @@ func (in ConfirmedRejections) apply(e *Engine) {
 type RejectedClient mtareject.Rejection
 
 func (in RejectedClient) apply(e *Engine) {
-	if e.standing(in.Source).HasLegitimateHistory() {
+	if e.activity(in.Source).IsKnown() {
 		return // only the MTA rejects it
 	}
 	// The rejections in a trial renew a block only if it would end before the next trial.
@@ -109,7 +109,7 @@ type ListedSYN struct {
 }
 
 func (in ListedSYN) apply(e *Engine) {
-	if e.standing(in.Client).HasAcceptedMail() {
+	if e.activity(in.Client).HasAcceptedMail() {
 		return
 	}
 
@@ -130,7 +130,7 @@ func (in ListedSYN) apply(e *Engine) {
 func (e *Engine) CanBlockSYN(client netip.Addr, now time.Time) bool {
 	_, isAllowlisted := e.opts.Allowlist.Covers(client)
 	isExempt := isAllowlisted || e.opts.Table.CheckExemption(singleAddress(client), now) != nil
-	return !isExempt && !e.opts.History.Standing(client, now).HasAcceptedMail()
+	return !isExempt && !e.opts.History.Activity(client, now).HasAcceptedMail()
 }
 
 // InvalidListing is the input for a prefix that a ListedSYN has blocked because of a list that is now suspended.

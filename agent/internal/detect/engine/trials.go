@@ -23,7 +23,7 @@ func (in Attempt) apply(e *Engine) {
 		e.opts.Trials.Reject(in.Connection, in.IsOpen)
 		return
 	}
-	e.opts.Trials.Admit(&p.Block, pastOf(e.standing(a), p.Since), in.Connection, in.IsOpen, e.at.Now)
+	e.opts.Trials.Admit(&p.Block, pastOf(e.activity(a), p.Since), in.Connection, in.IsOpen, e.at.Now)
 }
 
 // OpenTrialConnections returns the trial connections for which there has been no ConnectionsEnded.

@@ -52,7 +52,7 @@ func (in Delisted) apply(e *Engine) {
 
 	if lifted := e.liftedBlock(client); lifted != nil {
 		b := e.trialBlock(client, lifted, now)
-		e.opts.Trials.RecordLift(&b, pastOf(e.standing(client.Addr()), b.Since), now)
+		e.opts.Trials.RecordLift(&b, pastOf(e.activity(client.Addr()), b.Since), now)
 	}
 }
 

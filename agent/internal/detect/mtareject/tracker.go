@@ -50,8 +50,8 @@ type Options struct {
 	OwnZone      string // DNSBL zone that this host publishes; it is never used to confirm a rejection
 	Saved        []byte // state that Save returned before the restart
 	ReadSettings func(context.Context) (Settings, error)
-	// HasLegitimateHistory serves the circuit breaker, which suspends a list that lists many legitimate clients.
-	HasLegitimateHistory func(netip.Addr) bool
+	// IsKnown serves the circuit breaker, which suspends a list that lists many legitimate clients.
+	IsKnown func(netip.Addr) bool
 	// OnEnforcedChange is called when the set of DNSBLs that may cause blocks changes. The zones are named as in
 	// Rejection.List.
 	OnEnforcedChange func(zones []string)

@@ -122,7 +122,7 @@ func (h *testHost) start(saved []byte) *testHost {
 			}
 			return h.settings, nil
 		},
-		HasLegitimateHistory: func(a netip.Addr) bool { return h.known[a] },
+		IsKnown: func(a netip.Addr) bool { return h.known[a] },
 		OnEnforcedChange: func(zones []string) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
@@ -454,7 +454,7 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 			h.rejectSession(a, zenZone, 1)
 			h.rejectSession(a, zenZone, 1)
 		}
-		if h.enforcedZones() != "" || !strings.Contains(h.statusProblem(), "clients with a legitimate history") {
+		if h.enforcedZones() != "" || !strings.Contains(h.statusProblem(), "known clients") {
 			t.Errorf("%d blocks; may block: %q; %s", h.blockCount(), h.enforcedZones(), h.statusProblem())
 		}
 	})

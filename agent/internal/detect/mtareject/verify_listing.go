@@ -66,7 +66,7 @@ func newRejection(a netip.Addr, s *rejectedSource, l listing) Rejection {
 // confirmRejection queries the lists for a source and calls onConfirmed if their answers justify the MTA's
 // rejection.
 func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest, onConfirmed func(Rejection)) {
-	known := t.opts.HasLegitimateHistory(q.addr)
+	known := t.opts.IsKnown(q.addr)
 	t.mu.Lock()
 	check := t.attributeLocked(q.rejection)
 	lists := listsOf(check)

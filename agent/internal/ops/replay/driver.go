@@ -161,7 +161,7 @@ func (r *replay) handleRejectedClient(x mtareject.Rejection) {
 		r.step(engine.RejectedClient(x))
 		return
 	}
-	if r.history.Standing(x.Source, now).HasLegitimateHistory() || r.table.Decide(r.sourcePrefix(x.Source), now).Never != nil {
+	if r.history.Activity(x.Source, now).IsKnown() || r.table.Decide(r.sourcePrefix(x.Source), now).Never != nil {
 		return
 	}
 	if r.unconfirmedDNSBLClients[x.Description] == nil {

@@ -18,8 +18,9 @@ var durationClaims = []claim{
 		dictionaryAttack,
 		branch(elapse(90*day-time.Second), blockedAt(1, 0, dictionaryAttack), blockLasts(6*day)),
 		branch(elapse(90*day), blockedAt(1, 0, dictionaryAttack), blockLasts(3*day))),
-	says(`A DNSBL block does not depend on the score, and lasts three hours.`,
-		blockedAt(2, time.Minute, dnsblSession), blockLasts(3*time.Hour), hasPoints(inSpam, 0)),
+	says(`A DNSBL block does not depend on the score, lasts three days, and never doubles.`,
+		blockedAt(2, time.Minute, dnsblSession), blockLasts(3*day), hasPoints(inSpam, 0),
+		elapse(3*day), atOnce(2, dnsblSession), hasBlocks(2), blockLasts(3*day)),
 	says(`A block for distributed brute force lasts an hour.`,
 		distributedAttack, blockLasts(time.Hour)),
 	says(`A client that was blocked because of its score gets trials, and the block is lifted if it delivers a

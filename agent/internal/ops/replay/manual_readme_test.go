@@ -37,10 +37,10 @@ var readmeClaims = []claim{
 		branch(loginAs("anna"), every(time.Second, 60, oldPassword), hasBlocks(1))),
 	says(`A block closes port 25. A block for brute force also closes the submission, IMAP and POP3 ports.`,
 		dictionaryAttack, blockCloses(block.ScopeMX), bruteForceAttack, blockCloses(block.ScopeAll)),
-	says(`A block lasts 3 days, up to 7 for repeat offenders, and 3 hours for DNSBL hits.`,
+	says(`A block lasts 3 days, and up to 7 for repeat offenders.`,
 		branch(dictionaryAttack, blockLasts(3*day)),
 		branch(every(7*day, 3, dictionaryAttack), blockLasts(7*day)),
-		branch(atOnce(2, dnsblSession), blockLasts(3*time.Hour))),
+		branch(atOnce(2, dnsblSession), blockLasts(3*day))),
 	says(`large providers and your allowlist are never blocked automatically.`,
 		fromAddr("40.107.0.41", exemptBy(engine.GateNames, dictionaryAttack)), // in a built-in range
 		withConfig("allow: [198.51.100.7]"), exemptBy(engine.GateNever, bruteForceAttack)),

@@ -231,9 +231,9 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 	return r
 }
 
-// gcPercent is the value of GOGC during a replay. Frequent collections are cheap, because parsing allocates almost
-// nothing and the large tables have no pointers. A memory limit is unsuitable, because the collector would run constantly
-// once the history or the blocks exceeded it.
+// gcPercent is the value of GOGC during a replay. Frequent collections are cheap, because the large tables have no
+// pointers. A memory limit is unsuitable, because the collector would run constantly once the history or the blocks
+// exceeded it.
 const gcPercent = 30
 
 func (r *replay) run(ctx context.Context) error {
