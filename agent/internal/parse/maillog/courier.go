@@ -107,17 +107,18 @@ func (p *courierParser) parseSMTP(m []byte, e *Event) bool {
 	// If Courier truncated the recipient, to is nil, because many different recipients would otherwise get the same
 	// hash.
 	to := untilClosingAngle(r)
-	switch e.Kind = classifyCourierReply(b[i+n:]); e.Kind {
-	case UnknownRecipient:
-		e.AutomatedSender, e.User = isAutomatedSender(untilClosingAngle(b[len("from=<"):])), p.recipientHash(to)
-	case RelayDenied:
-		e.Sender = p.envelopeSenderHash(untilClosingAngle(b[len("from=<"):]))
-		e.SameMessage = p.lastRelayDenied.isRepeat(e, session)
-		if len(to) > 0 {
-			e.User = p.relayRecipientHash(to, lastAtSign(to))
-		}
-	case ProtocolError:
+	from := untilClosingAngle(b[len("from=<"):])
+	e.Kind = classifyCourierReply(b[i+n:])
+	if e.Kind == ProtocolError {
 		e.Kind = Other // a syntax error in MAIL or RCPT is probably a mistyped address
+	}
+
+	e.setFault(b[i+n:])
+	p.setRejectedRecipient(to, e)
+	e.AutomatedSender = e.Kind == UnknownRecipient && isAutomatedSender(from)
+	if e.isRelayAttempt() {
+		e.Sender = p.envelopeSenderHash(from)
+		e.SameMessage = p.lastRelayDenied.isRepeat(e, session)
 	}
 	return true
 }

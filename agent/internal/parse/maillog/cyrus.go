@@ -35,7 +35,7 @@ func (s *commonState) parseCyrus(m []byte, e *Event) bool {
 	}
 	s.step.mechanism = rest[:wordLen(rest)]
 	u, reason := splitCyrusFailure(rest)
-	if e.Kind = classifyCyrusReason(reason); e.Kind == AuthFailure && len(u) > 0 {
+	if e.Kind, e.Fault = classifyCyrusReason(reason); e.Kind == AuthFailure && len(u) > 0 {
 		s.setLogin(u, e)
 	}
 	return true
@@ -88,19 +88,19 @@ func splitCyrusFailure(b []byte) (user, reason []byte) {
 var noMechanismReason = []byte("no mechanism available")
 
 // classifyCyrusReason returns AuthFailure for a failed login, or Other if no password was checked.
-func classifyCyrusReason(reason []byte) Kind {
+func classifyCyrusReason(reason []byte) (Kind, Fault) {
 	if hasPrefix(reason, "SASL(") {
 		_, reason, _ = bytes.Cut(reason, []byte("): "))
 	}
 	switch {
 	case failedBeforePasswordCheck(reason):
-		return Other
+		return Other, ClientFault
 	case hasPrefix(reason, "generic failure: All-whitespace username"):
-		return AuthFailure
+		return AuthFailure, NoFault
 	case hasPrefix(reason, "generic failure"), hasPrefix(reason, "remote authentication server unavailable"), hasPrefix(reason, "no memory available"):
-		return Other
+		return Other, ServerFault
 	}
-	return AuthFailure
+	return AuthFailure, NoFault
 }
 
 // parseCyrusEvent parses the text after "event=login.", which Cyrus logs since 3.13:
@@ -141,7 +141,7 @@ func (n *nameHasher) parseCyrusEvent(b []byte, e *Event) bool {
 	if failed {
 		_, reason, _ := bytes.Cut(u[i:], []byte(" error="))
 		reason, _ = cutPrefix(reason, `"`)
-		if e.Kind = classifyCyrusReason(reason); e.Kind != AuthFailure {
+		if e.Kind, e.Fault = classifyCyrusReason(reason); e.Kind != AuthFailure {
 			return true
 		}
 	}

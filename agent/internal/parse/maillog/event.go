@@ -42,6 +42,14 @@ type Event struct {
 	// at all or offers it only after STARTTLS. Brute-force bots cause such failures constantly, but so do printers and
 	// old clients whenever they have mail to send.
 	PasswordUnchecked bool
+	// Fault says who has caused an event, if its kind does not.
+	Fault Fault
+	// ForeignRecipient reports that the server has rejected a recipient in a domain that is not known to be local, but for
+	// another reason than relaying. Sender and SameMessage are then set as for a RelayDenied event.
+	ForeignRecipient bool
+	// Listener is a hash that separates the Disconnect and LostConnection events of different ports or programs, as far as
+	// the log does. It is 0 for other kinds.
+	Listener uint32
 	// Sender is a hash of the envelope sender of a RelayDenied event, or 0 if the line has none, as with OpenSMTPD. For
 	// Sendmail, it is the sender of the client's previous attempt. The null sender has a hash too. Letter case and a
 	// +tag are ignored.
@@ -81,7 +89,7 @@ type Event struct {
 	FromPostscreen bool
 	// OrigRecipient is a hash of the recipient address before alias expansion. Its high 32 bits identify the address,
 	// and match the high 32 bits of User in an event that rejects the same address. Its low 32 bits identify the
-	// domain. An OutboundDelivery event sets only the low 32 bits.
+	// domain. An OutboundDelivery event sets only the low 32 bits. A rejection that has no User sets all of them.
 	OrigRecipient uint64
 }
 

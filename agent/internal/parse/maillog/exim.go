@@ -64,8 +64,9 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 	if !ok {
 		return false
 	}
-	if mayBeInRejectLog(e.Kind) && (p.readsMultipleLogs || !ownFile) && p.isDuplicate(h, m, e) {
+	if mayBeInRejectLog(e) && (p.readsMultipleLogs || !ownFile) && p.isDuplicate(h, m, e) {
 		e.Kind, e.Count, e.User = Other, 1, 0
+		e.Fault, e.ForeignRecipient = NoFault, false
 		p.lineHasOutgoing = false
 	}
 	return true
@@ -328,7 +329,9 @@ func (p *eximParser) parseSMTP(b []byte, e *Event) bool {
 	if c, ok := cutPrefix(b, "protocol error in "); ok {
 		if bytes.HasSuffix(c, []byte(" AUTH command used when not advertised")) {
 			e.Kind, e.PasswordUnchecked = AuthFailure, true
-		} else if bytes.HasSuffix(c, []byte(" authentication mechanism not supported")) || quotesTransactionCommand(c) {
+		} else if bytes.HasSuffix(c, []byte(" authentication mechanism not supported")) {
+			e.Kind, e.Fault = Other, ClientFault
+		} else if quotesTransactionCommand(c) {
 			e.Kind = Other
 		}
 		return p.parseHostAfterQuotedText(c, e)
@@ -371,6 +374,7 @@ func (p *eximParser) parseConnection(b []byte, e *Event) bool {
 		e.Kind = Other
 	default:
 		e.Kind = LostConnection // for example "lost" or "closed after SIGTERM"
+		e.Listener = 1          // other lines may report the same session
 	}
 	return true
 }

@@ -5,11 +5,11 @@ import "github.com/mxshield/mxshield/agent/internal/lib/recent"
 // Exim writes each rejection to both its main log and its reject log. With syslog, both lines go to the same log unless
 // syslog_duplication is off. This file detects the duplicates so that they are not counted.
 
-// mayBeInRejectLog reports whether Exim may write events of this kind to both its main log and its reject log.
-func mayBeInRejectLog(k Kind) bool {
-	switch k {
+// mayBeInRejectLog reports whether Exim may write an event to both its main log and its reject log.
+func mayBeInRejectLog(e *Event) bool {
+	switch e.Kind {
 	case Connect, Disconnect, Delivered, AuthSuccess, LostConnection, Other:
-		return false
+		return e.Fault == ClientFault
 	}
 	return true
 }

@@ -26,28 +26,20 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 			e.DNSBLFailed = failed && e.DNSBLZone != nil
 		}
 	}
+	if e.DNSBLFailed {
+		e.Fault = ServerFault
+	}
 	if p.outgoingState.enabled {
 		p.recordOutgoingRejection(id, to, c, e)
 	}
-	if e.Kind != UnknownRecipient && e.Kind != RelayDenied && e.Kind != DNSBLReject && (p.traps == nil || e.Submission) {
-		return true
-	}
 	bounce, at := hasSender && isAutomatedSender(from), lastAtSign(to)
-	switch {
-	case e.Kind == DNSBLReject:
-		e.AutomatedSender = bounce
-	case e.Kind == UnknownRecipient:
-		if e.AutomatedSender = bounce; len(to) > 0 {
-			e.User = p.recipientHashAt(to, at)
-		}
-	case e.Kind == RelayDenied:
+	e.AutomatedSender = bounce && (e.Kind == DNSBLReject || e.Kind == UnknownRecipient)
+	p.setRejectedRecipient(to, e)
+	if e.isRelayAttempt() {
 		if hasSender {
 			e.Sender = p.envelopeSenderHash(from)
 		}
 		e.SameMessage = p.lastRelayDenied.isRepeat(e, 0)
-		if len(to) > 0 {
-			e.User = p.relayRecipientHash(to, at)
-		}
 	}
 	if hasSender && hasRcpt && !bounce && !e.Submission && p.traps != nil && (p.traps.matchAt(to, at) || p.traps.matchAfterMarker(text, eximRejectedRcptMarker)) {
 		e.Kind = Trap
@@ -126,6 +118,9 @@ func parseEximVerdict(b []byte, e *Event) bool {
 	}
 	if rejected {
 		e.Kind = classifyEximRejection(c, permanent)
+		if e.Kind == Other {
+			e.Fault = eximFault(c, permanent)
+		}
 		return true
 	}
 	e.Kind = Other
@@ -145,6 +140,15 @@ func parseEximVerdict(b []byte, e *Event) bool {
 	// These lines are not offences. A sender verification line only explains a rejection that Exim logs separately, and
 	// "incomplete transaction" is also logged for legitimate verification callouts.
 	return hasPrefix(b, "sender verify fail for ") || hasPrefix(b, "sender verify defer for ") || hasPrefix(b, "incomplete transaction ")
+}
+
+// eximFault returns who has caused a rejection of an unknown kind. b is the text after "rejected ".
+func eximFault(b []byte, permanent bool) Fault {
+	b, _ = cutPrefix(b, "RCPT ")
+	if !permanent || classifyEximACLText(textAfterEchoedInput(b), true) == Other {
+		return ServerFault
+	}
+	return ClientFault
 }
 
 // cutEximRejected removes a leading "rejected " or "temporarily rejected " from an Exim message, and reports whether

@@ -288,12 +288,11 @@ func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
 	if e.Kind == UnknownRecipient && p.isDeniedRelaying(to, result) {
 		e.Kind = RelayDenied
 	}
-	switch {
-	case len(to) == 0:
-	case e.Kind == UnknownRecipient:
-		e.User = p.recipientHash(to)
-	case e.Kind == RelayDenied:
-		e.User, e.SameMessage = p.relayRecipientHash(to, lastAtSign(to)), p.lastRelayDenied.isRepeat(e, 0)
+	e.setFault(result)
+	p.setRejectedRecipient(to, e)
+	e.ForeignRecipient = e.ForeignRecipient && startsWithCommand(command, "rcpt")
+	if len(to) > 0 && e.isRelayAttempt() {
+		e.SameMessage = p.lastRelayDenied.isRepeat(e, 0)
 	}
 }
 

@@ -73,6 +73,12 @@ func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
 		if !parsePostscreenReject(b, e) {
 			return false
 		}
+		from, to, _, _ := parseEnvelope(b)
+		p.setRejectedRecipient(to, e)
+		if e.isRelayAttempt() {
+			e.Sender = p.envelopeSenderHash(from)
+			e.SameMessage = p.lastRelayDenied.isRepeat(e, 0)
+		}
 		if p.traps.matchPostfixReply(b) {
 			e.Kind = Trap
 		}
@@ -136,5 +142,6 @@ func parsePostscreenReject(b []byte, e *Event) bool {
 	case hasPrefix(text, "too many connections"):
 		e.Kind = RateLimit
 	}
+	e.setFault(r)
 	return true
 }

@@ -101,7 +101,7 @@ func (p *postfixParser) parseSASLFailure(b []byte, e *Event) bool {
 		p.step.kind, p.step.login = stepNotRejected, e.Login
 		e.Kind, e.User = Other, 0
 	case failedBeforePasswordCheck(r):
-		e.Kind, e.User = Other, 0
+		e.Kind, e.User, e.Fault = Other, 0, ClientFault
 	}
 	return true
 }

@@ -326,6 +326,7 @@ func parseRuleset(b []byte, e *Event) bool {
 	if e.Kind == Other && rc.permanent && hasPrefix(b, "check_mail, ") {
 		e.Kind = SenderReject
 	}
+	e.setFault(c[i+len(marker):])
 	return true
 }
 
@@ -336,12 +337,11 @@ func (p *sendmailParser) parseMessageRuleset(id, b []byte, e *Event) bool {
 		return false
 	}
 	_, r, _ := bytes.Cut(b, []byte("arg1=<"))
-	switch to := untilClosingAngle(r); {
-	case len(to) == 0:
-	case e.Kind == UnknownRecipient:
-		e.User = p.recipientHash(to)
-	case e.Kind == RelayDenied:
-		e.User, e.SameMessage = p.relayRecipientHash(to, lastAtSign(to)), p.lastRelayDenied.isRepeat(e, p.queueKey(id))
+	to := untilClosingAngle(r)
+	p.setRejectedRecipient(to, e)
+	e.ForeignRecipient = e.ForeignRecipient && hasPrefix(b, "check_rcpt, ") // the argument of check_mail is the sender
+	if len(to) > 0 && e.isRelayAttempt() {
+		e.SameMessage = p.lastRelayDenied.isRepeat(e, p.queueKey(id))
 		if sender := p.lastSenders.Get(e.Source); sender != nil {
 			e.Sender = *sender
 		}
