@@ -43,15 +43,18 @@ var ruleLabels = map[string]struct{ singular, plural string }{
 	"stalled":            {"stalled session", "stalled sessions"},
 	"stalled-no-name":    {"stalled session without a mail server name", "stalled sessions without a mail server name"},
 	"stalled-submission": {"stalled submission session", "stalled submission sessions"},
+	"storm":              {"storm of sessions or rejections", "storms of sessions or rejections"},
+	"storm-submission":   {"storm on the users' ports", "storms on the users' ports"},
 
 	"wrong-login":          {"failed login with a new name", "failed logins with new names"},
 	"wrong-login-nameless": {"failed login with a repeated or unlogged name", "failed logins with repeated or unlogged names"},
 	"hammers-login":        {"rapid login retry", "rapid login retries"},
 	GuessedAccount:         {singular: "distributed brute force on one account"},
 
-	"elsewhere": {singular: "reports from peers"},
-	"known":     {"recently valid recipient not counted", "recently valid recipients not counted"},
-	"again":     {"repeat not counted", "repeats not counted"},
+	"elsewhere":      {singular: "reports from peers"},
+	"known":          {"recently valid recipient not counted", "recently valid recipients not counted"},
+	"unknown-offset": {"unknown recipient offset by a greylisted valid one", "unknown recipients offset by greylisted valid ones"},
+	"again":          {"repeat not counted", "repeats not counted"},
 
 	"accepted":         {"message accepted", "messages accepted"},
 	"accepted-unnamed": {"message accepted with reduced credit", "messages accepted with reduced credit"},

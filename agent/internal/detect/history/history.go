@@ -15,7 +15,6 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/known"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
-	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // A History is safe for concurrent use. Its methods take readings of the system clock.
@@ -79,9 +78,6 @@ func (h *History) Samples(source netip.Prefix) []string {
 	defer h.mu.Unlock()
 	return h.samples.Get(source)
 }
-
-// IsRelevant reports whether events of kind k can change the history.
-func (h *History) IsRelevant(k maillog.Kind) bool { return h.scorer.IsRelevant(k) }
 
 // Status adds the numbers of clients and the scorer's warnings to the status.
 func (h *History) Status(s *control.Status, warnings map[string]string) {

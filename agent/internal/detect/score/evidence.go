@@ -25,6 +25,7 @@ type Evidence struct {
 	Offenders  int    `json:"parts,omitempty"`
 	LoginNames int    `json:"names,omitempty"`  // distinct login names that failed
 	Stalls     uint32 `json:"stalls,omitempty"` // sessions that were closed in a flood because they made no progress
+	Storms     uint32 `json:"storms,omitempty"` // storms of fruitless sessions or rejections
 	Lists      string `json:"lists,omitempty"`  // DNSBLs that list the source, if they led to the verdict
 	// ListNumbers identifies the DNSBLs that added points to the score. See [dnslist.ListNumber].
 	ListNumbers []uint16  `json:"list_numbers,omitempty"`
@@ -104,6 +105,9 @@ func (e *Evidence) Describe() string {
 	}
 	if e.Stalls > 0 {
 		appendCount("", e.Stalls, " stalled session, ", " stalled sessions, ")
+	}
+	if e.Storms > 0 {
+		appendCount("", e.Storms, " storm of sessions or rejections, ", " storms of sessions or rejections, ")
 	}
 	if e.BruteForceSources > 0 {
 		appendNumber("distributed brute force on one account from about ", int64(e.BruteForceSources), " IP addresses, ")

@@ -111,6 +111,9 @@ func (h *offenceHistory) dominantCause(defs *[numRules]ruleDef, c Category, list
 	if h == nil {
 		return cause
 	}
+	if c == CategoryProtocol && h.ruleCounts[ruleStormSubmission] > 0 {
+		return block.Flood // any other cause would leave the stormed ports open
+	}
 	for i, n := range h.ruleCounts {
 		if p := defs[i].points[c] * float32(n); p > maxPoints && defs[i].cause != block.NoCause {
 			cause, maxPoints = defs[i].cause, p

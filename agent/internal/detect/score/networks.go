@@ -271,6 +271,7 @@ func (e *Evidence) addCounts(counts *offenceCounts) {
 	}
 	e.LoginNames += int(counts.loginNames)
 	e.Stalls += counts.stallCount()
+	e.Storms += uint32(counts.ruleCounts[ruleStorm]) + uint32(counts.ruleCounts[ruleStormSubmission])
 }
 
 // recordBlock increments the block count of a network.

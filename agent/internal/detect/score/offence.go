@@ -135,6 +135,9 @@ func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *m
 		if r.isTrusted() && o.rule != ruleRepeatedMistake && e.User != 0 {
 			s.formerRecipients.add(recipient, r.updatedAt)
 		}
+		if o.rule != ruleRepeatedMistake && s.greylisted.take(r.hash, int(o.multiplier), r.updatedAt) {
+			o.rule = ruleOffsetRecipient
+		}
 	}
 	s.sharedAddrs.addRejects(r.key, o.eventCount, r.updatedAt)
 }
@@ -208,6 +211,12 @@ func (s *siteProfile) classifyRelayDenied(o *offence, r offenderState, e *maillo
 	domain := domainKey(e.User)
 	o.name = e.User << 32
 	isLocal, isFormer := s.domains.has(domain, r.updatedAt), s.formerDomains.has(domain, r.updatedAt)
+	if e.ForeignRecipient { // the domain may be a local one that has had no mail yet, so retries add nothing
+		if isLocal || isFormer || e.SameMessage || s.recordAttempt(r, domainName, o.name).isRepeat {
+			o.rule = ruleRepeatedMistake
+		}
+		return
+	}
 	if isLocal {
 		o.rule = ruleRecentRecipient
 		return

@@ -199,6 +199,18 @@ var ruleTests = [numRules]struct {
 	ruleStalledSubmission: {func(x *server) {
 		x.ObserveStall(Stall{Source: src, Submission: true}, x.now)
 	}, "is no mail server 1x +40"},
+
+	ruleStorm: {func(x *server) { x.ObserveStorm(&maillog.Event{Source: src}, x.now) }, "is no mail server 1x +100"},
+	ruleStormSubmission: {func(x *server) {
+		x.ObserveStorm(&maillog.Event{Source: src, Submission: true}, x.now)
+	}, "is no mail server 1x +100"},
+	ruleOffsetRecipient: {func(x *server) {
+		x.observe(maillog.Event{Kind: maillog.Recipient, Source: trustedAddr, User: nameHash(1), OrigRecipient: nameHash(1)})
+		x.observe(maillog.Event{Kind: maillog.Greylisted, OrigRecipient: nameHash(1)})
+		for i := range 3 {
+			x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(2 + i)})
+		}
+	}, "guesses recipients 2x +0"},
 }
 
 func TestEachRuleAddsExpectedPoints(t *testing.T) {

@@ -138,6 +138,7 @@ type Scorer struct {
 	lastEventWasFirstOfDay bool           // whether the last event was its source's first mail or login of the day
 	lastEventAt            uint32         // time of the last event
 	lastPenalty            float64        // penalty points of the last event
+	lastRule               Rule           // rule of the last event
 	installedAt            uint32         // install time in Unix seconds; if 0, the installation never counts as new
 }
 
@@ -163,22 +164,10 @@ func (s *Scorer) Observe(e *maillog.Event, now time.Time) (v Verdict, ok bool) {
 	return v, ok
 }
 
-// IsRelevant reports whether events of kind k can affect the scorer. An event with RevokesDelivery set may affect it
-// regardless of its kind.
-func (s *Scorer) IsRelevant(k maillog.Kind) bool {
-	switch k {
-	case maillog.None:
-		return false
-	case maillog.Delivered, maillog.AuthSuccess, maillog.Recipient, maillog.OutboundDelivery:
-		return true
-	}
-	return k < maillog.NumKinds && (s.rules.affectsScore(k) || k.Has(maillog.Counted))
-}
-
 // ObserveInto is like Observe, but writes the verdict to v, and only if there is one. This avoids copying a large
 // struct for every event.
 func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
-	s.lastPenalty = 0
+	s.lastPenalty, s.lastRule = 0, noRule
 	if e.Kind == maillog.None || e.Kind >= maillog.NumKinds || !e.Source.IsValid() {
 		return false
 	}
@@ -195,6 +184,10 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	case maillog.OutboundDelivery:
 		s.site.recordOutbound(h, e, at)
 		return false
+	case maillog.Greylisted:
+		if e.OrigRecipient != 0 && s.site.recipients.has(nameKey(e.OrigRecipient), at) {
+			s.site.greylisted.add(h, uint32(e.OrigRecipient>>32), at)
+		}
 	}
 	if e.RevokesDelivery && e.Submission {
 		s.CountMessage(e)
@@ -228,6 +221,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	src.history = hist
 	src.isOverThreshold = s.rules.reachesThreshold(float64(r.highestScore()))
 	o := s.site.classify(src, e, s.cfg.Weights[e.Kind])
+	s.lastRule = o.rule
 	s.lastPenalty = s.rules.penalty(o.rule, o.multiplier) + s.rules.penalty(o.rapidRetryRule, float64(o.rapidRetries))
 	before := r.highestScore()
 	hist.addEvents(e.Kind, o.eventCount)
@@ -260,6 +254,9 @@ func (s *Scorer) isExempt(p netip.Prefix, now time.Time) bool {
 
 // LastPenalty returns the points of the last observed event, or 0 if it was no offence.
 func (s *Scorer) LastPenalty() float64 { return s.lastPenalty }
+
+// WasServerFault reports whether the last observed event rejected a recipient that has recently had mail.
+func (s *Scorer) WasServerFault() bool { return s.lastRule == ruleRecentRecipient }
 
 // evaluate checks whether a source has reached the block threshold. If so, it writes the verdict to v and returns true.
 // The category argument is the category of the source's latest offence.

@@ -148,43 +148,6 @@ func TestResetManyMatchesIndividualResets(t *testing.T) {
 	}
 }
 
-// TestIrrelevantEventsDoNotAffectVerdicts checks that the verdicts stay the same if the events that IsRelevant rejects
-// are skipped.
-func TestIrrelevantEventsDoNotAffectVerdicts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
-	rnd, left := rand.New(rand.NewPCG(seeds.ForTest(t), 1)), 0
-	for range 30 {
-		cfg := DefaultConfig()
-		cfg.MaxSources = 1000
-		for k := range cfg.Weights {
-			if rnd.IntN(8) == 0 {
-				cfg.Weights[k] = float64(rnd.IntN(3) * 10)
-			}
-		}
-		all, some, now := New(cfg), New(cfg), t0
-		for range 3000 {
-			now = now.Add(time.Duration(rnd.IntN(20)) * time.Second)
-			e := maillog.Event{Kind: maillog.Kind(rnd.IntN(int(maillog.NumKinds) + 2)), Count: 1, User: rnd.Uint64(), Time: now.Add(-time.Duration(rnd.IntN(10)) * time.Second),
-				Source: netip.AddrFrom4([4]byte{198, 18, byte(rnd.IntN(3)), byte(rnd.IntN(50))})}
-			got, ok := all.Observe(&e, now)
-			if !some.IsRelevant(e.Kind) {
-				if left++; ok {
-					t.Fatalf("the irrelevant kind %v caused a verdict: %+v", e.Kind, got)
-				}
-				continue
-			}
-			if want, is := some.Observe(&e, now); ok != is || !reflect.DeepEqual(got, want) {
-				t.Fatalf("%v: %+v %v, want %+v %v", e.Kind, got, ok, want, is)
-			}
-		}
-	}
-	if left < 1000 {
-		t.Errorf("only %d events were skipped", left)
-	}
-}
-
 // TestConfigOverridesRulePoints checks that a non-default weight scales the rules for its event kind, and that
 // configured points replace those of a rule.
 func TestConfigOverridesRulePoints(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // A Stall is a session that has kept a flooded server waiting without bringing mail.
@@ -45,8 +46,33 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 	return v, ok
 }
 
+// ObserveStorm scores a storm that the event e has completed. It returns a verdict if the source has reached the block
+// threshold.
+func (s *Scorer) ObserveStorm(e *maillog.Event, now time.Time) (v Verdict, ok bool) {
+	rule := ruleStormSubmission
+	if e.Service() == maillog.ServiceMX {
+		rule = ruleStorm
+	}
+	if s.rules.penalty(rule, 1) == 0 {
+		return v, false
+	}
+
+	nowSec := s.clock.seconds(now)
+	at, k := eventTime(e, nowSec), s.keys.sourceKey(e.Source)
+	slot, r, _ := s.sources.getOrCreate(k, s.keys.hash(k), at, false)
+	s.rules.decay(r, at, nowSec)
+	hist := s.recordOffence(slot, at)
+	hist.setOffender(e.Source)
+	s.rules.applyRule(r, hist, rule, 1, 1)
+
+	ok = s.evaluate(k, e.Source, r, hist, CategoryProtocol, at, nowSec, now, &v)
+	return v, ok
+}
+
+var stallRules = []Rule{ruleStalled, ruleStalledNoName, ruleStalledSubmission}
+
 func (h *offenceCounts) stallCount() (n uint32) {
-	for _, rule := range [...]Rule{ruleStalled, ruleStalledNoName, ruleStalledSubmission} {
+	for _, rule := range stallRules {
 		n += uint32(h.ruleCounts[rule])
 	}
 	return n
@@ -55,7 +81,7 @@ func (h *offenceCounts) stallCount() (n uint32) {
 // blockScope returns the ports that a block with the given cause closes. A block for a flood includes the submission
 // ports only if the source has flooded them.
 func (h *offenceHistory) blockScope(cause block.Cause) block.Scope {
-	if h != nil && cause == block.Flood && h.ruleCounts[ruleStalledSubmission] > 0 {
+	if h != nil && cause == block.Flood && (h.ruleCounts[ruleStalledSubmission] > 0 || h.ruleCounts[ruleStormSubmission] > 0) {
 		return block.ScopeAll
 	}
 	return cause.Scope()

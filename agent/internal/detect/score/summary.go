@@ -250,9 +250,10 @@ func DecodeSummary(s block.Grounds) (g Summary, err error) {
 	return g, nil
 }
 
-// IsMainlyForRateLimits reports whether the mail server's rate limits have contributed the most points.
-func (sm *Summary) IsMainlyForRateLimits() bool {
-	return len(sm.Rules) > 0 && sm.Rules[0].Rule == ruleRateLimit
+// IsMainlyForStalls reports whether stalled sessions, and not a storm or the mail server's rate limits, have led to a
+// block for a flood. That is assumed if the summary has no rules.
+func (sm *Summary) IsMainlyForStalls() bool {
+	return len(sm.Rules) == 0 || slices.Contains(stallRules, sm.Rules[0].Rule)
 }
 
 // Reason names the three rules that contributed the most points, such as "unknown-recipient 12x, trap 1x". It omits

@@ -60,9 +60,6 @@ func (r *replay) initEngine() {
 	if r.cfg.DNS.DetectLists && r.cfg.Weights[maillog.DNSBLReject] > 0 {
 		r.dnsblRejects = mtareject.New(mtareject.Options{OnEnforcedChange: func([]string) {}})
 	}
-	for k := range maillog.NumKinds {
-		r.skipKinds[k] = !r.history.IsRelevant(k)
-	}
 	var notes []string
 	r.baseRules, notes = allowlist.BaseRules(r.cfg, r.cfg.Allow, r.opts.myNetworks)
 	for _, n := range notes {

@@ -153,8 +153,4 @@ var evidenceClaims = []claim{
 		newLoginName, elapse(time.Minute), fromEach("2001:db8:%x::1", 12_499, smtpError),
 		branch(showsEvidence("1 failed login with a new name [wrong-login] +15")),
 		fromAddr(distantAddr, smtpError), showsEvidence("15 points: earlier offences (details not kept) +15")),
-	says(`weights: {unknown-beside-good: 3, unknown_recipient: 20}`,
-		withConfig("weights: {unknown-beside-good: 3, unknown_recipient: 20}"),
-		adds(inDictionary, 3, rcptAfterValid("sender@partner.example")), adds(inDictionary, 20, newUnknownRcpt),
-		adds(inDictionary, 1, rcptBounce(anyNew))),
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// The manual_*_test.go files check the numbers and promises of scoring.md and the README.
+// The manual_*_test.go files check the numbers and promises of scoring.md, rules.md and the README.
 //
 // A claim quotes a passage and has the steps that check it. The steps in manual_log_test.go write a log, and those in
 // manual_checks_test.go replay the lines so far and check the result. A passage that a replay cannot check is listed in
@@ -20,7 +20,8 @@ import (
 
 const (
 	repositoryRoot = "../../../.."
-	scoringPage    = "ctl/manual/scoring.md"
+	scoringPage    = "ctl/manual/scoring.md" // stands for itself and the conditions in rulesPage; see readPage
+	rulesPage      = "ctl/manual/rules.md"
 	readmePage     = "README.md"
 )
 
@@ -36,10 +37,10 @@ func claimsByPage() map[string][]claim {
 	return map[string][]claim{
 		scoringPage: slices.Concat(termClaims, thresholdClaims, creditClaims, repeatClaims, relayClaims, slowAttackClaims,
 			notCountedClaims, spamtrapClaims, durationClaims, networkClaims, exemptionClaims, evidenceClaims,
-			exampleClaims, detectorClaims),
+			exampleClaims, detectorClaims, stormClaims),
 		"ctl/manual/glossary.md":  glossaryClaims,
 		"ctl/manual/probation.md": probationClaims,
-		"ctl/manual/rules.md":     weightClaims,
+		rulesPage:                 weightClaims,
 		readmePage:                readmeClaims,
 	}
 }
@@ -56,6 +57,10 @@ func readPage(t *testing.T, page string) string {
 	text, err := os.ReadFile(filepath.Join(repositoryRoot, page))
 	if err != nil {
 		t.Fatal(err)
+	}
+	if page == scoringPage {
+		_, conditions, _ := strings.Cut(readPage(t, rulesPage), "\n## Thresholds\n")
+		return string(text) + conditions
 	}
 	return string(text)
 }

@@ -52,8 +52,6 @@ var checkedElsewhere = map[string][]passage{
 		checkedBy(`It applies only on the node that made it.`, "gossip/replica.TestOverlyWidePrefixesAreRejected"),
 
 		// These passages need a flood, DNS or the settings of the host.
-		checkedBy(`Only brute force and a flood of the submission ports close all ports`,
-			scoreTests+"TestRepeatedStallsBlockFloodedPorts"),
 		checkedBy(`A client on a DNSWL needs as many more points as the DNSWL's weight, up to twice the threshold.`,
 			"agent/internal/pipeline.TestDNSWLRaisesThreshold"),
 		checkedBy(`This host's network as a whole, but not individual clients in it.`,

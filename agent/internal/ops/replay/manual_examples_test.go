@@ -68,7 +68,7 @@ var exampleClaims = []claim{
 	says(`| evidence | The events up to the moment of the block, whether or not they added points. The block came at
 		the 15th attempt. |
 		| score | The highest of the client's scores at that moment. |
-		| dictionary attack | How that score adds up. The message had earned 24 points of credit, 13 different
+		| line below score | How that score adds up. The message had earned 24 points of credit, 13 different
 		recipients added 10 points each, and the 2 repeats added nothing. The name in brackets is the rule's key in
 		weights. |`,
 		whyExampleStart, blockedAt(5, 0, newUnknownRcpt), hasPoints(inDictionary, 13*10-24)),
@@ -115,6 +115,10 @@ var weightClaims = []claim{
 		withConfig("weights: {unknown-beside-good: 0}"), unknownRecipientsAdd(10, 0, 0.5),
 		withConfig("weights: {unknown-recipient: 0, relay: 0, wrong-login: 0}"), unknownRecipientsAdd(0, 0, 0),
 		addsNothing(atOnce(5, relayAttempt("sender", "other"))), addsNothing(authNotOffered)),
+	says(`weights: {unknown-beside-good: 3, unknown_recipient: 20}`,
+		withConfig("weights: {unknown-beside-good: 3, unknown_recipient: 20}"),
+		adds(inDictionary, 3, rcptAfterValid("sender@partner.example")), adds(inDictionary, 20, newUnknownRcpt),
+		adds(inDictionary, 1, rcptBounce(anyNew))),
 	says(`auth_failure: 40 doubles the default weight of 20, so a failed login with a new name adds 30 points`,
 		withConfig("weights: {auth_failure: 40}"), adds(inBruteForce, 30, newLoginName)),
 }

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -71,8 +70,7 @@ func (r *replay) readLogs() (err error) {
 	return addNotFoundHint(err)
 }
 
-// handleLine counts the event of a line, prints it with --events, and reports whether to score it. Events that cannot
-// affect the result are not scored; connects and disconnects alone make up a third of all events.
+// handleLine counts the event of a line, prints it with --events, and reports whether to score it.
 func (r *replay) handleLine(line *oldlogs.Line) bool {
 	e := line.Event
 	if e == nil {
@@ -89,22 +87,7 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 		r.printEvent(line)
 		return false
 	}
-	if e.Kind == maillog.DNSBLReject || r.cfg.Weights[e.Kind] > 0 {
-		r.offenders.add(networkOf(e.Source))
-		return true
-	}
-	// The trials and the DNSBL rejections of an offender are counted by session, so all of its events matter.
-	return !r.skipKinds[e.Kind] || e.RevokesDelivery || e.Login != nil || r.offenders.mayContain(networkOf(e.Source))
-}
-
-// networkOf returns the key of a in an addrFilter that must also find the other clients of a blocked network.
-func networkOf(a netip.Addr) netip.Addr {
-	if a.Is6() {
-		return a // the filter uses its /48
-	}
-	b := a.As4()
-	b[3] = 0
-	return netip.AddrFrom4(b)
+	return true
 }
 
 // addNotFoundHint adds a hint about the likely cause to a "file not found" error.
