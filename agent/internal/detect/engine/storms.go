@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"hash/maphash"
 	"net/netip"
 	"time"
 
@@ -17,8 +18,8 @@ const (
 	stormLimit = 500
 	// stormMinutes is the number of clock minutes that count. With the current one, they cover any five minutes.
 	stormMinutes = 6
-	// maxStormCounters is the number of other counters that must change before one can be lost.
-	maxStormCounters = 1 << 14
+	// maxStormCounters limits the counters. The one that has been unchanged the longest gives way, so a storm keeps its own.
+	maxStormCounters = 1 << 13
 )
 
 // observeStorm counts an event, and scores the storm that it completes. isServerFault reports that the scorer blames the
@@ -61,10 +62,10 @@ func stormCounterOf(event *maillog.Event, isServerFault bool) stormCounter {
 	switch {
 	case event.Kind == maillog.Greylisted, event.Fault == maillog.ServerFault, isServerFault:
 		return excuses
-	case event.Kind == maillog.Disconnect:
-		return closedSessions
 	case event.Kind == maillog.LostConnection:
 		return lostSessions
+	case event.IsFruitlessSession():
+		return closedSessions
 	case !event.IsRejection():
 		return notCounted
 	case event.Temporary, event.AutomatedSender: // all bounces of a mailing go to one address
@@ -73,10 +74,10 @@ func stormCounterOf(event *maillog.Event, isServerFault bool) stormCounter {
 	return rejections
 }
 
-// stormCounts holds the recent events of all clients.
+// stormCounts holds the recent events of all clients. A key is the hash of a stormKey, so no address is retained.
 type stormCounts struct {
-	counts    recent.Map[stormKey, minuteCounts]
-	rotatedAt time.Time
+	seed   maphash.Seed
+	counts recent.LRU[uint64, minuteCounts]
 }
 
 type stormKey struct {
@@ -92,10 +93,7 @@ func (s *stormCounts) add(client netip.Prefix, counter stormCounter, event *mail
 	minute := uint32(at.Unix() / 60)
 	count := func(counter stormCounter, name uint32, n int) int {
 		key := stormKey{client.Addr().As16(), name, uint16(event.Service()), counter}
-		counts, _ := s.counts.Get(key)
-		total := counts.add(minute, n)
-		s.counts.Put(key, counts, maxStormCounters)
-		return total
+		return s.counts.Touch(maphash.Comparable(s.seed, key), maxStormCounters).add(minute, n)
 	}
 
 	var total int
@@ -122,14 +120,6 @@ func (s *stormCounts) add(client netip.Prefix, counter stormCounter, event *mail
 
 	count(storms, 0, 1)
 	return true
-}
-
-// expire deletes the counters that are too old to matter.
-func (s *stormCounts) expire(now time.Time) {
-	if now.Sub(s.rotatedAt).Abs() >= stormMinutes*time.Minute {
-		s.counts.Rotate()
-		s.rotatedAt = now
-	}
 }
 
 // minuteCounts holds the number of events in each of the last stormMinutes minutes.

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"testing"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -36,7 +35,7 @@ func TestStormBlockGetsTrialsWithoutServerName(t *testing.T) {
 	}
 }
 
-func TestStormCountersAreBoundedAndExpire(t *testing.T) {
+func TestStormIsRecognizedAmongManyClients(t *testing.T) {
 	const client = "198.51.100.7"
 	x := newFixture(t)
 	other := addr("198.18.0.0")
@@ -49,15 +48,7 @@ func TestStormCountersAreBoundedAndExpire(t *testing.T) {
 	}
 
 	x.wantBlocked(client, true)
-	if n := x.storms.counts.Len(); n > 2*maxStormCounters {
-		t.Errorf("50,000 clients left %d counters, want at most %d", n, 2*maxStormCounters)
-	}
-
-	for range 2 {
-		x.now = x.now.Add(stormMinutes * time.Minute)
-		x.step(Tick{})
-	}
-	if n := x.storms.counts.Len(); n != 0 {
-		t.Errorf("%d counters remain after twice their period, want none", n)
+	if n := x.storms.counts.Len(); n > maxStormCounters {
+		t.Errorf("50,000 clients left %d counters, want at most %d", n, maxStormCounters)
 	}
 }

@@ -18,11 +18,16 @@ const (
 // The keys are divided into shards. A shard is a sorted slice, which takes a third of the memory of a map, and is one
 // record in the state file.
 type recentSet struct {
-	tag     byte                               // identifies the set in the state file
-	shards  map[uint16]*[recentShards][]uint32 // by period
+	tag     byte           // identifies the set in the state file
+	periods []periodShards // normally two
 	len     int
 	unsaved map[shardID]bool
 	earlier bloomView // keys that releases up to 0.5.0 have stored
+}
+
+type periodShards struct {
+	period uint16
+	shards *[recentShards][]uint32
 }
 
 // A recentKey identifies a name, or a name together with a client.
@@ -56,7 +61,7 @@ func (k recentKey) entry() uint32 { return k.hash - k.hash%recentShards + uint32
 func recentPeriod(at uint32) uint16 { return uint16(at / recentPeriodSeconds) }
 
 func newRecentSet(tag byte, earlier bloomView) recentSet {
-	return recentSet{tag: tag, shards: map[uint16]*[recentShards][]uint32{}, unsaved: map[shardID]bool{}, earlier: earlier}
+	return recentSet{tag: tag, unsaved: map[shardID]bool{}, earlier: earlier}
 }
 
 // find returns the shard and the position of a key that is recent in the given period. It also searches the next
@@ -99,19 +104,29 @@ func (s *recentSet) add(k recentKey, at uint32) {
 
 func (s *recentSet) isFull() bool { return s.len >= maxRecentKeys }
 
+// shardsOf returns the shards of a period, or nil.
+func (s *recentSet) shardsOf(period uint16) *[recentShards][]uint32 {
+	for _, p := range s.periods {
+		if p.period == period {
+			return p.shards
+		}
+	}
+	return nil
+}
+
 func (s *recentSet) shard(id shardID) []uint32 {
-	if shards := s.shards[id.period]; shards != nil {
+	if shards := s.shardsOf(id.period); shards != nil {
 		return shards[id.number]
 	}
 	return nil
 }
 
 func (s *recentSet) setShard(id shardID, shard []uint32) {
-	if s.shards[id.period] == nil {
-		s.shards[id.period] = new([recentShards][]uint32)
+	if s.shardsOf(id.period) == nil {
+		s.periods = append(s.periods, periodShards{id.period, new([recentShards][]uint32)})
 	}
 	s.len += len(shard) - len(s.shard(id))
-	s.shards[id.period][id.number] = shard
+	s.shardsOf(id.period)[id.number] = shard
 	s.unsaved[id] = true
 }
 
@@ -119,25 +134,26 @@ func (s *recentSet) setShard(id shardID, shard []uint32) {
 // was wrong, is moved to the current period.
 func (s *recentSet) expire(now uint32) {
 	period := recentPeriod(now)
-	for p, shards := range s.shards {
-		if p+1 >= period && p <= period+1 {
+	isOutdated := func(p periodShards) bool { return p.period+1 < period || p.period > period+1 }
+	for _, p := range s.periods {
+		if !isOutdated(p) {
 			continue
 		}
 
-		for n, shard := range shards {
+		for n, shard := range p.shards {
 			if len(shard) == 0 {
 				continue
 			}
-			if p > period {
+			if p.period > period {
 				current := shardID{period, uint16(n)}
 				merged := slices.Concat(s.shard(current), shard)
 				slices.Sort(merged)
 				s.setShard(current, slices.Compact(merged))
 			}
-			s.setShard(shardID{p, uint16(n)}, nil)
+			s.setShard(shardID{p.period, uint16(n)}, nil)
 		}
-		delete(s.shards, p)
 	}
+	s.periods = slices.DeleteFunc(s.periods, isOutdated)
 }
 
 // A shard is stored among the legacy records, where earlier releases ignore it. Its key is 0xff, 'R', the tag of the

@@ -60,6 +60,9 @@ func (r *replay) initEngine() {
 	if r.cfg.DNS.DetectLists && r.cfg.Weights[maillog.DNSBLReject] > 0 {
 		r.dnsblRejects = mtareject.New(mtareject.Options{OnEnforcedChange: func([]string) {}})
 	}
+	for _, k := range []maillog.Kind{maillog.Connect, maillog.Disconnect, maillog.Other} {
+		r.skipKinds[k] = r.cfg.Weights[k] == 0
+	}
 	var notes []string
 	r.baseRules, notes = allowlist.BaseRules(r.cfg, r.cfg.Allow, r.opts.myNetworks)
 	for _, n := range notes {

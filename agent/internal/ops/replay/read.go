@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -70,7 +71,8 @@ func (r *replay) readLogs() (err error) {
 	return addNotFoundHint(err)
 }
 
-// handleLine counts the event of a line, prints it with --events, and reports whether to score it.
+// handleLine counts the event of a line, prints it with --events, and reports whether to score it. Events that cannot
+// affect the result are not scored; connects and disconnects alone make up a third of all events.
 func (r *replay) handleLine(line *oldlogs.Line) bool {
 	e := line.Event
 	if e == nil {
@@ -87,7 +89,25 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 		r.printEvent(line)
 		return false
 	}
-	return true
+
+	isOffence := e.IsRejection() || r.cfg.Weights[e.Kind] > 0
+	if isOffence || e.IsFruitlessSession() {
+		r.offenders.add(networkOf(e.Source))
+		return true
+	}
+	// The trials and the DNSBL rejections of an offender are counted by session, so all of its events matter.
+	return !r.skipKinds[e.Kind] || e.Fault != maillog.NoFault || e.RevokesDelivery || e.Login != nil ||
+		r.offenders.mayContain(networkOf(e.Source))
+}
+
+// networkOf returns the key of a in an addrFilter that must also find the other clients of a blocked network.
+func networkOf(a netip.Addr) netip.Addr {
+	if a.Is6() {
+		return a // the filter uses its /48
+	}
+	b := a.As4()
+	b[3] = 0
+	return netip.AddrFrom4(b)
 }
 
 // addNotFoundHint adds a hint about the likely cause to a "file not found" error.

@@ -68,8 +68,10 @@ type replay struct {
 	terminal   *os.File // standard error, for the progress bar
 	parser     *maillog.Parser
 	lineCount  int
-	readErr    error // why logs could not be read to their end
-	eventCount int   // number of events parsed
+	readErr    error                  // why logs could not be read to their end
+	eventCount int                    // number of events parsed
+	skipKinds  [maillog.NumKinds]bool // event kinds that matter only for an offender
+	offenders  addrFilter             // networks of the clients with an offence; see networkOf
 
 	// The parsing goroutine writes eventCount, and the scoring goroutine writes the fields below. The padding prevents
 	// false sharing.

@@ -11,12 +11,15 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
@@ -171,7 +174,56 @@ func TestReplayContinuesAfterOverlongLine(t *testing.T) {
 	}
 }
 
-// TestDiscardedMessageIsNotCountedAsAccepted checks that a Sendmail milter discard cancels the acceptance.
+// TestSkippingNoOpEventsKeepsResult checks the optimization in handleLine, including with out-of-order timestamps and
+// with a config that scores connects. Trials are off in that case, because they depend on the latest time of all events.
+func TestSkippingNoOpEventsKeepsResult(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped: long")
+	}
+	seed := seeds.ForTest(t)
+	rnd := rand.New(rand.NewPCG(seed, 1))
+	l, err := traffic.New(traffic.Options{Seed: seed, Lines: 20_000})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ordered := strings.Join(l.Lines, "\n")
+	for range len(l.Lines) / 3 {
+		i := rnd.IntN(len(l.Lines))
+		j := min(i+rnd.IntN(3000), len(l.Lines)-1)
+		l.Lines[i], l.Lines[j] = l.Lines[j], l.Lines[i]
+	}
+	for _, connect := range []float64{0, 1} {
+		cfg, text := config.Default(), ordered
+		if connect > 0 {
+			cfg.Block.Probation, text = config.ProbationOff, strings.Join(l.Lines, "\n")
+		}
+		cfg.Weights[maillog.Connect] = connect
+		var last string
+		for _, all := range []bool{true, false} {
+			var out bytes.Buffer
+			r := newReplay(cfg, options{files: []string{"-"}, json: true}, strings.NewReader(text), &out, io.Discard)
+			if r.skipKinds[maillog.Connect] != (connect == 0) || !r.skipKinds[maillog.Disconnect] || r.skipKinds[maillog.Delivered] {
+				t.Fatalf("weight %v: %v", connect, r.skipKinds)
+			}
+			if all {
+				r.skipKinds = [maillog.NumKinds]bool{}
+			}
+			if err := r.run(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			got, _, _ := strings.Cut(out.String(), `,"seconds":`)
+			// A warning is dated by the newest event so far, which in a shuffled log may be a skipped one.
+			got = regexp.MustCompile(`,"since":"[^"]*"`).ReplaceAllString(got, "")
+			if len(r.blocks) == 0 || !all && got != last {
+				t.Fatalf("weight %v, %d blocks: with skipped events got\n%s\nwant\n%s", connect, len(r.blocks), got, last)
+			}
+			last = got
+		}
+	}
+}
+
+// TestDiscardedMessageIsNotCountedAsAccepted checks that a Sendmail milter discard cancels the acceptance, although its
+// event kind is normally skipped.
 func TestDiscardedMessageIsNotCountedAsAccepted(t *testing.T) {
 	var lines []string
 	say := func(i int, format string, a ...any) {

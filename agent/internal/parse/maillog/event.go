@@ -18,6 +18,7 @@ type Event struct {
 	// loginOnMX means that the client authenticated on port 25 or an unknown port. The Submission field is then set,
 	// although no submission port is known to be involved.
 	loginOnMX         bool
+	hadMessage        bool // a Disconnect event ends a session in which Postfix accepted a message
 	fromMailboxServer bool // the line is from the IMAP or POP3 server of Courier or Cyrus
 	// WithMessage reports that an AuthSuccess event also represents an accepted message. Exim and Courier log the login
 	// and the message in one line, so no Delivered event follows.

@@ -17,6 +17,11 @@ func (e *Event) IsRejection() bool {
 	return e.Fault == ClientFault || e.Kind.Has(RejectsCommand) || e.Kind < NumKinds && kinds[e.Kind].Rejection != ""
 }
 
+// IsFruitlessSession reports whether the event ends a session, which is not known to have brought mail.
+func (e *Event) IsFruitlessSession() bool {
+	return e.Kind == LostConnection || e.Kind == Disconnect && !e.hadMessage
+}
+
 // setFault sets the fault of an Other event from the SMTP reply that rejected the client.
 func (e *Event) setFault(reply []byte) {
 	if e.Kind != Other {
