@@ -433,7 +433,7 @@ func TestReleaseIsReproducible(t *testing.T) {
 	var sums [2]string
 	for i, name := range []string{"one", "another"} {
 		dir := filepath.Join(t.TempDir(), name)
-		const script = `git clone -q ../.. "$1"
+		const script = `git -c advice.detachedHead=false clone -q ../.. "$1"
 			make -s -C "$1" release >"$1.log" 2>&1 || { cat "$1.log"; exit 1; }
 			cd "$1/bin/packages" && sha256sum -c --quiet SHA256SUMS && cat SHA256SUMS`
 		out, err := exec.Command("sh", "-ec", script, "sh", dir).CombinedOutput()
