@@ -11,6 +11,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 func addRoute(t *testing.T, r netlink.Route, dev, dst string) {
@@ -107,6 +109,7 @@ func addManyRoutes(t *testing.T, family uint8, index, n int) {
 
 // On a router with a full Internet routing table, default routes are found without reading the whole table.
 func TestDefaultRouteLookupIsFastWithManyRoutes(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	enterNewNS(t)
 	addBridges(t, "eth0", "eth1", "core0")
 	n := 100_000

@@ -123,6 +123,7 @@ func TestTableGrowthPreservesBlocksAndCounters(t *testing.T) {
 // A table shrinks after it has been mostly empty for a while, and no packet of a blocked source passes during the
 // change.
 func TestMostlyEmptyTableShrinks(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	w := newVethPair(t)
 	opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: Native, MaxExact: 1_000_000}
 	s := openTestShield(t, opts)
@@ -289,6 +290,7 @@ var killTestDevs = []string{hostDev, otherDev}
 // block, and no stale pin remains. The kill points are chosen to leave different states. With MXSHIELD_TEST_LONG=1
 // there are 200 kills per attach mode, half at a random step and half at a random time.
 func TestTableRebuildSurvivesProcessKill(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	if pins := os.Getenv("MXSHIELD_TEST_KILL"); pins != "" {
 		runKillVictim(t, pins)
 	}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // One packet in 1024 is sampled on average, and m alternating sources each get an equal share of the samples.
@@ -106,6 +108,7 @@ func TestSamplesDescribeDroppedPackets(t *testing.T) {
 
 // Without a reader, the ring buffer fills up and lost samples are counted. A later reader gets the buffered samples.
 func TestSamplesLostToFullRingBufferAreCounted(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	l := newVerdictFixture(t, testRules)
 	// Each ring buffer record has an 8-byte header.
 	const ringCapacity = 1 << 18 / (sampleSize + 8)

@@ -192,6 +192,7 @@ const packetsPerAllowedMiss = 2000
 // One entry is moved back and forth as fast as possible. Packets pass without the lookup retry, and almost none pass
 // with it.
 func TestLookupRetryFindsMovingEntry(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	if runtime.NumCPU() < 2 {
 		t.Skip("skipped: needs two CPUs")
 	}
@@ -243,6 +244,7 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 // An IPv6 slot is written in two steps. A /64 must stay blocked while it is moved and rewritten, and while its
 // neighbors are added and removed.
 func TestIPv6VerdictsStayCorrectDuringWrites(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	if runtime.NumCPU() < 2 {
 		t.Skip("skipped: needs two CPUs")
 	}

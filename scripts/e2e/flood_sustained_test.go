@@ -263,6 +263,7 @@ func TestFloodEndsWhenAttackersAreBlocked(t *testing.T) {
 
 // One address fills Exim, whereas Postfix gives it only half of its processes.
 func TestOneAddressWithIdleConnectionsIsBlocked(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	limit := map[string]string{"smtpd_client_connection_count_limit": "10"}
 	for server, start := range map[string]func(*testing.T) *rig{

@@ -517,6 +517,9 @@ func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
 // changes the number of sources that may be delayed.
 func TestPreAcceptCheckSurvivesMapResize(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
+	if testenv.Long.IsMet() {
+		runAlone(t) // filling the map loads all processors
+	}
 	config := strings.Replace(preAcceptConfig, "before_accept: true", "before_accept: false", 1) + "traps: [honeypot@example.org]\n"
 	r := newRig(t, lab.Options{ProcessLimit: 200}, config)
 	src := lab.Sources(lab.Attack4, 400)

@@ -15,6 +15,7 @@ import (
 // including those that need root privileges and leave the sandbox with systemd-run. The agent may run only the programs
 // named in the root-owned config, even while that config is invalid.
 func TestSystemdRunsOnlyConfiguredHooksAsRoot(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	m := bootMachine(t, "notify: {command: /usr/local/bin/hook}\n", nil)
 	const login = `-rf $HOME "%n`
 	const hook = "#!/bin/sh\nset -- '" + login + "'\n" +

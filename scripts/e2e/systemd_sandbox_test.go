@@ -67,6 +67,7 @@ var (
 // TestSystemdSandboxHidesSecrets checks that the agent can read logs and the mail server's settings, but not mail, keys
 // or passwords. Members of the mxshield group can use its sockets without permission to read the config.
 func TestSystemdSandboxHidesSecrets(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	postfixRoot := requireRootFS(t, lab.KindPostfix)
 	m := bootMachine(t, "socket: /run/mxshield/for/members/sock\n", nil)
 	// postconf opens the settings of SQL tables, and must work although they are hidden.

@@ -12,11 +12,13 @@ import (
 
 	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // TestUpgradeFromPreviousReleaseUnderTraffic upgrades two nodes in turn, while a real Postfix sends mail and blocked
 // clients keep connecting.
 func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
 	c := newCluster(t, 0, 1, 2, "")
 	old := requireRelease(t, previousRelease)
 	mx, peer := c.addNode(c.key, "", ""), c.addNode(c.key, "", noLogConfig)
