@@ -51,10 +51,11 @@ var ruleLabels = map[string]struct{ singular, plural string }{
 	"hammers-login":        {"rapid login retry", "rapid login retries"},
 	GuessedAccount:         {singular: "distributed brute force on one account"},
 
-	"elsewhere":      {singular: "reports from peers"},
-	"known":          {"recently valid recipient not counted", "recently valid recipients not counted"},
-	"unknown-offset": {"unknown recipient offset by a greylisted valid one", "unknown recipients offset by greylisted valid ones"},
-	"again":          {"repeat not counted", "repeats not counted"},
+	"elsewhere":        {singular: "reports from peers"},
+	"known":            {"recently valid recipient not counted", "recently valid recipients not counted"},
+	"greylisted-valid": {"greylisted valid recipient", "greylisted valid recipients"},
+	"unknown-offset":   {"unknown recipient offset by greylisting", "unknown recipients offset by greylisting"},
+	"again":            {"repeat not counted", "repeats not counted"},
 
 	"accepted":         {"message accepted", "messages accepted"},
 	"accepted-unnamed": {"message accepted with reduced credit", "messages accepted with reduced credit"},

@@ -173,7 +173,7 @@ func TestDNSBLRejectionsCountOnlyAfterOwnLookup(t *testing.T) {
 	if !d.Drops("198.18.0.1") {
 		t.Error("a confirmed rejection does not block")
 	}
-	for range 10 {
+	for range 9 { // 500 rejections would be a storm
 		processAndWait(t, d, many("198.18.0.2", 50)...)
 	}
 	if d.Drops("198.18.0.2") {

@@ -163,7 +163,8 @@ func (s *scoreSnapshot) breakdown(c Category) Breakdown {
 	for rule := range numRules {
 		points, times := s.rulePoints(rule, c)
 		// Events without points are listed in one category.
-		isListed := (rule == ruleRecentRecipient || rule == ruleOffsetRecipient) && c == CategoryDictionary ||
+		isAboutRecipients := rule == ruleRecentRecipient || rule == ruleGreylistedRecipient || rule == ruleOffsetRecipient
+		isListed := isAboutRecipients && c == CategoryDictionary ||
 			rule == ruleRepeatedMistake && c == s.categoryOfRepeats()
 		if points != 0 || isListed && times > 0 {
 			item := BreakdownItem{rule.String(), uint32(times), roundToTenths(float64(points))}

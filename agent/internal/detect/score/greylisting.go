@@ -1,53 +1,29 @@
 package score
 
-import "github.com/mxshield/mxshield/agent/internal/lib/recent"
+import "github.com/mxshield/mxshield/agent/internal/parse/maillog"
 
 // A new sender earns no credit while its valid recipients are greylisted, but its unknown recipients are rejected at once.
 // A greylisted recipient that is known to exist therefore offsets about as many of them as its credit would. The offset is
 // no credit, so it does not make the sender known.
 
-const (
-	offsetsPerRecipient = 2
-	offsetSeconds       = 86400   // how long a recipient counts only once, and how long unused offsets last
-	maxGreylisted       = 1 << 14 // number of other entries that must be stored before one can be lost
-)
+const offsetsPerRecipient = 2
 
-// greylistOffsets holds the unused offsets of each source.
-type greylistOffsets struct {
-	recipients recent.Map[uint64, uint32] // time of the first attempt, by the hash of source and recipient
-	unused     recent.Map[uint64, offsets]
-}
+// greylistedSalt separates the greylisted recipients of a source from its rejected names.
+const greylistedSalt = 0x67726579
 
-type offsets struct {
-	count    int
-	earnedAt uint32
-}
-
-// add records that an existing recipient was greylisted for the source with the given hash.
-func (g *greylistOffsets) add(source uint64, recipient, now uint32) {
-	key := source ^ uint64(recipient)
-	if first, ok := g.recipients.Get(key); ok && now < first+offsetSeconds {
+// observeGreylisted counts a greylisted recipient if it is known to exist and is new for the source.
+func (s *Scorer) observeGreylisted(k sourceKey, h uint64, e *maillog.Event, at, now uint32) {
+	exists := e.OrigRecipient != 0 && s.site.recipients.has(nameKey(e.OrigRecipient), at)
+	if !exists || s.site.rejectedNames.isFull() || s.site.recordReject(e.OrigRecipient, uint32(h)^greylistedSalt, at) {
 		return
 	}
 
-	g.recipients.Put(key, now, maxGreylisted)
-	g.unused.Put(source, offsets{g.get(source, now).count + offsetsPerRecipient, now}, maxGreylisted)
+	slot, r, _ := s.sources.getOrCreate(k, h, at, false)
+	s.rules.decay(r, at, now)
+	s.recordOffence(slot, at).addRule(ruleGreylistedRecipient, 1)
 }
 
-// take uses n offsets of a source, and reports whether it had that many.
-func (g *greylistOffsets) take(source uint64, n int, now uint32) bool {
-	left := g.get(source, now)
-	if left.count -= n; left.count < 0 {
-		return false
-	}
-
-	g.unused.Put(source, left, maxGreylisted)
-	return true
-}
-
-func (g *greylistOffsets) get(source uint64, now uint32) offsets {
-	if o, _ := g.unused.Get(source); now < o.earnedAt+offsetSeconds {
-		return o
-	}
-	return offsets{}
+// unusedOffsets returns the number of further unknown recipients that do not count.
+func (h *offenceCounts) unusedOffsets() int {
+	return offsetsPerRecipient*int(h.ruleCounts[ruleGreylistedRecipient]) - int(h.ruleCounts[ruleOffsetRecipient])
 }

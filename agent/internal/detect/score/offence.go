@@ -135,7 +135,7 @@ func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *m
 		if r.isTrusted() && o.rule != ruleRepeatedMistake && e.User != 0 {
 			s.formerRecipients.add(recipient, r.updatedAt)
 		}
-		if o.rule != ruleRepeatedMistake && s.greylisted.take(r.hash, int(o.multiplier), r.updatedAt) {
+		if o.rule != ruleRepeatedMistake && r.history.unusedOffsets() >= int(o.multiplier) {
 			o.rule = ruleOffsetRecipient
 		}
 	}

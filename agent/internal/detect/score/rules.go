@@ -96,6 +96,7 @@ const (
 	ruleStalledSubmission
 	ruleStorm
 	ruleStormSubmission
+	ruleGreylistedRecipient
 	ruleOffsetRecipient
 	numRules
 )
@@ -162,10 +163,11 @@ var defaultRules [numRules]ruleDef = [...]ruleDef{
 	ruleRapidLoginRetry:     {"hammers-login", pointsIn(CategoryBruteForce, 7), maillog.AuthFailure, block.AuthBrute, retained, "A login with a repeated or unlogged username fails [rapidly](#repeats)."},
 	ruleRapidRecipientRetry: {"hammers-recipient", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, retained, "An unknown client retries an unknown recipient [rapidly](#repeats)."},
 
-	rulePeerScore:       {"elsewhere", [numCategories]float32{CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1}, maillog.None, block.Dictionary, retained, "Cluster peers have scored the client. Their points are added to the highest of these three scores: at most 50 from one peer, and 75 from all peers together."},
-	ruleRecentRecipient: {"known", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "Not counted: the rejected recipient has recently received mail, so the fault is probably the server's."},
-	ruleOffsetRecipient: {"unknown-offset", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "Not counted: a greylisted recipient that is known to exist offsets this unknown one."},
-	ruleRepeatedMistake: {"again", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "Not counted: the event repeats an earlier mistake, is the mistake of a local user, or is a temporary rejection of a HELO name, sender or PTR record."},
+	rulePeerScore:           {"elsewhere", [numCategories]float32{CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1}, maillog.None, block.Dictionary, retained, "Cluster peers have scored the client. Their points are added to the highest of these three scores: at most 50 from one peer, and 75 from all peers together."},
+	ruleRecentRecipient:     {"known", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "Not counted: the rejected recipient has recently received mail, so the fault is probably the server's."},
+	ruleGreylistedRecipient: {"greylisted-valid", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "A recipient that is known to exist is greylisted. It offsets the next two unknown recipients."},
+	ruleOffsetRecipient:     {"unknown-offset", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "Not counted: a greylisted valid recipient offsets this unknown one."},
+	ruleRepeatedMistake:     {"again", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "Not counted: the event repeats an earlier mistake, is the mistake of a local user, or is a temporary rejection of a HELO name, sender or PTR record."},
 
 	ruleMessageAccepted:           {"accepted", [numCategories]float32{CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15}, maillog.None, block.NoCause, retained, "The mail server accepts a message from the client."},
 	ruleAcceptedAwaitingRecipient: {"accepted-unnamed", [numCategories]float32{CategoryDictionary: -8, CategorySpam: -20}, maillog.None, block.NoCause, retained, "Replaces `accepted` while the recipients of three earlier messages have not been logged yet."},

@@ -204,6 +204,12 @@ var ruleTests = [numRules]struct {
 	ruleStormSubmission: {func(x *server) {
 		x.ObserveStorm(&maillog.Event{Source: src, Submission: true}, x.now)
 	}, "is no mail server 1x +100"},
+	ruleGreylistedRecipient: {func(x *server) {
+		x.observe(maillog.Event{Kind: maillog.Recipient, Source: trustedAddr, User: nameHash(1), OrigRecipient: nameHash(1)})
+		for _, recipient := range []int{1, 1, 2} { // a retry and an unconfirmed recipient do not count
+			x.observe(maillog.Event{Kind: maillog.Greylisted, OrigRecipient: nameHash(recipient)})
+		}
+	}, "guesses recipients 1x +0"},
 	ruleOffsetRecipient: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.Recipient, Source: trustedAddr, User: nameHash(1), OrigRecipient: nameHash(1)})
 		x.observe(maillog.Event{Kind: maillog.Greylisted, OrigRecipient: nameHash(1)})

@@ -185,9 +185,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 		s.site.recordOutbound(h, e, at)
 		return false
 	case maillog.Greylisted:
-		if e.OrigRecipient != 0 && s.site.recipients.has(nameKey(e.OrigRecipient), at) {
-			s.site.greylisted.add(h, uint32(e.OrigRecipient>>32), at)
-		}
+		s.observeGreylisted(k, h, e, at, nowSec)
 	}
 	if e.RevokesDelivery && e.Submission {
 		s.CountMessage(e)

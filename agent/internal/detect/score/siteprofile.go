@@ -32,8 +32,6 @@ type siteProfile struct {
 	localMXHosts   map[sourceKey]netip.Addr // MX hosts of the local domains; see SetOwnMX
 	correspondents correspondentTracker
 	notices        noticeTracker
-
-	greylisted greylistOffsets
 }
 
 func (s *siteProfile) init(k keyCodec, isKnownClient func(netip.Addr) bool) {

@@ -40,6 +40,7 @@ var ruleExamples = map[string]logStep{
 		logLines("postfix/smtpd[7]: lost connection after RCPT from CLIENT")),
 	"storm":                atOnce(500, hangUp("smtpd")),
 	"storm-submission":     atOnce(500, hangUp("submission/smtpd")),
+	"greylisted-valid":     sequence(fromAddr(distantAddr, mailTo("anna")), rcptGreylisted("anna")),
 	"unknown-offset":       sequence(fromAddr(distantAddr, mailTo("anna")), rcptGreylisted("anna"), newUnknownRcpt),
 	"wrong-login":          newLoginName,
 	"wrong-login-nameless": namelessFailure,

@@ -106,13 +106,15 @@ var stormClaims = []claim{
 		adds(inProtocol, 0, newForeignRcpt("451 4.3.5 Server configuration error"))),
 
 	says(`A greylisted recipient that has had mail in the last two to four weeks offsets the client's next two unknown
-		recipients. Each does so once a day, and unused offsets expire a day after the last one was earned.`,
+		recipients, so that a new mailing list is not blocked while its valid recipients wait. Each does so once for a client
+		in that time. Unused offsets expire after a day without offences or further such recipients.`,
 		localMail,
 		branch(rcptGreylisted(anyNew), adds(inDictionary, 10, newUnknownRcpt)),
 		atOnce(3, rcptGreylisted("anna")),
-		branch(elapse(day), adds(inDictionary, 10, newUnknownRcpt)),
+		branch(elapse(day+time.Second), adds(inDictionary, 10, newUnknownRcpt)),
 		adds(inDictionary, 0, newUnknownRcpt, newUnknownRcpt), adds(inDictionary, 10, newUnknownRcpt), isUnknown(),
-		elapse(day), rcptGreylisted("anna"), adds(inDictionary, 0, newUnknownRcpt)),
+		elapse(2*day), rcptGreylisted("anna"), adds(inDictionary, 10, newUnknownRcpt),
+		rcptGreylisted("ben"), adds(inDictionary, 0, newUnknownRcpt)),
 }
 
 func TestStormsAreRecognizedOnEachServer(t *testing.T) {
