@@ -61,7 +61,7 @@ check: go ## run the checks that do not need root: formatting, vet, imports and 
 	scripts/lint.sh quick
 	"$(GO)" test -short -timeout 300s -exec '$(CURDIR)/scripts/as-user.sh' ./...
 
-test: build ## run the tests that this machine and user can run (4 minutes as root)
+test: build ## run the tests that this machine and user can run (5 minutes as root)
 	scripts/test.sh -json $(TESTFLAGS) | $(report)
 	$(call restore_owner,bin)
 
