@@ -44,7 +44,7 @@ func (s *Scorer) LoadLegacy(key, val []byte) error {
 	case name == sharedAddrKeyTag:
 		return s.site.sharedAddrs.load(k, val)
 	case name == recentSetKeyTag:
-		return s.site.loadShard(k, val)
+		return s.site.loadRecentKeys(k, val)
 	case name == legacyNetworkKeyTag && len(k) == 9 && len(val) > 19:
 		return s.networks.loadLegacy(k, val)
 	}

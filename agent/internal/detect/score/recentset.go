@@ -14,20 +14,25 @@ const (
 
 // A recentSet holds the keys that were added in the current two-week period or in the previous one. A full set ignores
 // new keys but renews those that it has, so that a flood of new keys does not displace the regular ones.
-//
-// The keys are divided into shards. A shard is a sorted slice, which takes a third of the memory of a map, and is one
-// record in the state file.
 type recentSet struct {
-	tag     byte           // identifies the set in the state file
-	periods []periodShards // normally two
-	len     int
-	unsaved map[shardID]bool
-	earlier bloomView // keys that releases up to 0.5.0 have stored
+	tag            byte          // identifies the set in the state file
+	periods        []*periodKeys // normally two
+	len            int
+	expiredRecords [][]byte  // state file keys to be deleted
+	earlier        bloomView // keys that releases up to 0.5.0 have stored
 }
 
-type periodShards struct {
+// periodKeys holds the keys of a recentSet that were last added in one period.
+type periodKeys struct {
 	period uint16
-	shards *[recentShards][]uint32
+	// The last 10 bits of a key's hash select its shard. A shard is a sorted slice, which takes a third of the memory
+	// of a map.
+	shards [recentShards][]uint32
+
+	// The state file lists the keys in the order of their addition, so that a commit rewrites only the last record.
+	lastRecord uint32 // number of that record
+	tail       []byte // encoded keys, from the start of that record
+	isUnsaved  bool
 }
 
 // A recentKey identifies a name, or a name together with a client.
@@ -47,146 +52,178 @@ func pairKey(name uint64, client uint32) recentKey {
 	return recentKey{hash: uint32(name>>32) ^ client, extra: uint16(client)}
 }
 
-// A shardID identifies the keys that were last added in one period, and whose hashes end in the same 10 bits.
-type shardID struct{ period, number uint16 }
-
-func (k recentKey) shard(period uint16) shardID {
-	return shardID{period, uint16(k.hash % recentShards)}
-}
-
 // entry returns the bits of the key that its shard does not imply.
 func (k recentKey) entry() uint32 { return k.hash - k.hash%recentShards + uint32(k.extra%recentShards) }
+
+// keyOfEntry reverses recentKey.entry.
+func keyOfEntry(shard int, entry uint32) recentKey {
+	extra := entry % recentShards
+	return recentKey{hash: entry - extra + uint32(shard), extra: uint16(extra)}
+}
 
 // recentPeriod returns the number of two-week periods from the Unix epoch to the given time.
 func recentPeriod(at uint32) uint16 { return uint16(at / recentPeriodSeconds) }
 
 func newRecentSet(tag byte, earlier bloomView) recentSet {
-	return recentSet{tag: tag, unsaved: map[shardID]bool{}, earlier: earlier}
+	return recentSet{tag: tag, earlier: earlier}
 }
 
-// find returns the shard and the position of a key that is recent in the given period. It also searches the next
-// period, because log lines may be out of order.
-func (s *recentSet) find(k recentKey, period uint16) (id shardID, i int, found bool) {
-	for _, p := range [...]uint16{period, period - 1, period + 1} {
-		id = k.shard(p)
-		if i, found = slices.BinarySearch(s.shard(id), k.entry()); found {
-			break
+// isNear reports whether the keys count as recent in the given period. That includes the keys of the next period,
+// because log lines may be out of order.
+func (p *periodKeys) isNear(period uint16) bool { return p.period+1 >= period && p.period <= period+1 }
+
+// search returns the shard of a key, and the position that the key has or would have in it.
+func (p *periodKeys) search(k recentKey) (shard *[]uint32, i int, found bool) {
+	shard = &p.shards[k.hash%recentShards]
+	i, found = slices.BinarySearch(*shard, k.entry())
+	return shard, i, found
+}
+
+// find returns the part of the set that has a key which is recent in the given period, or nil.
+func (s *recentSet) find(k recentKey, period uint16) *periodKeys {
+	for _, p := range s.periods {
+		if _, _, found := p.search(k); found && p.isNear(period) {
+			return p
 		}
 	}
-	return id, i, found
+	return nil
+}
+
+// keysOf returns the keys of a period, and creates the period if necessary.
+func (s *recentSet) keysOf(period uint16) *periodKeys {
+	for _, p := range s.periods {
+		if p.period == period {
+			return p
+		}
+	}
+
+	p := &periodKeys{period: period}
+	s.periods = append(s.periods, p)
+	return p
 }
 
 // has reports whether a key is in the set at the given time.
 func (s *recentSet) has(k recentKey, at uint32) bool {
-	_, _, found := s.find(k, recentPeriod(at))
-	return found || s.earlier.has(k.hash, at)
+	return s.find(k, recentPeriod(at)) != nil || s.earlier.has(k.hash, at)
 }
 
 // add inserts or renews a key that was seen at the given time.
 func (s *recentSet) add(k recentKey, at uint32) {
 	period := recentPeriod(at)
-	id, i, found := s.find(k, period)
-	switch {
-	case found && id.period < period:
-		s.setShard(id, slices.Delete(s.shard(id), i, i+1))
-	case found || s.isFull():
+	if !s.insert(k, period) {
 		return
 	}
 
-	id = k.shard(period)
-	shard := s.shard(id)
-	if len(shard) == cap(shard) { // append would double the capacity
-		shard = append(make([]uint32, 0, len(shard)+len(shard)/8+2), shard...)
+	p := s.keysOf(period)
+	p.tail = binary.BigEndian.AppendUint32(p.tail, k.hash)
+	p.tail = binary.BigEndian.AppendUint16(p.tail, k.extra)
+	p.isUnsaved = true
+}
+
+// insert adds a key to a period, or moves it there from the previous one. It reports whether the set has changed.
+func (s *recentSet) insert(k recentKey, period uint16) bool {
+	switch old := s.find(k, period); {
+	case old != nil && old.period < period:
+		shard, i, _ := old.search(k)
+		*shard = slices.Delete(*shard, i, i+1)
+		s.len--
+	case old != nil || s.isFull():
+		return false
 	}
-	i, _ = slices.BinarySearch(shard, k.entry())
-	s.setShard(id, slices.Insert(shard, i, k.entry()))
+
+	shard, i, _ := s.keysOf(period).search(k)
+	if n := len(*shard); n == cap(*shard) { // append would double the capacity
+		*shard = append(make([]uint32, 0, n+n/8+2), *shard...)
+	}
+	*shard = slices.Insert(*shard, i, k.entry())
+	s.len++
+	return true
 }
 
 func (s *recentSet) isFull() bool { return s.len >= maxRecentKeys }
-
-// shardsOf returns the shards of a period, or nil.
-func (s *recentSet) shardsOf(period uint16) *[recentShards][]uint32 {
-	for _, p := range s.periods {
-		if p.period == period {
-			return p.shards
-		}
-	}
-	return nil
-}
-
-func (s *recentSet) shard(id shardID) []uint32 {
-	if shards := s.shardsOf(id.period); shards != nil {
-		return shards[id.number]
-	}
-	return nil
-}
-
-func (s *recentSet) setShard(id shardID, shard []uint32) {
-	if s.shardsOf(id.period) == nil {
-		s.periods = append(s.periods, periodShards{id.period, new([recentShards][]uint32)})
-	}
-	s.len += len(shard) - len(s.shard(id))
-	s.shardsOf(id.period)[id.number] = shard
-	s.unsaved[id] = true
-}
 
 // expire deletes the keys from before the previous period. A key that is dated in the future, because the system clock
 // was wrong, is moved to the current period.
 func (s *recentSet) expire(now uint32) {
 	period := recentPeriod(now)
-	isOutdated := func(p periodShards) bool { return p.period+1 < period || p.period > period+1 }
-	for _, p := range s.periods {
+	isOutdated := func(p *periodKeys) bool { return !p.isNear(period) }
+	all := slices.Clone(s.periods)
+	s.periods = slices.DeleteFunc(s.periods, isOutdated)
+
+	for _, p := range all {
 		if !isOutdated(p) {
 			continue
 		}
 
+		for number := range p.lastRecord + 1 {
+			s.expiredRecords = append(s.expiredRecords, s.recordKey(p.period, number))
+		}
 		for n, shard := range p.shards {
-			if len(shard) == 0 {
+			s.len -= len(shard)
+			if p.period < period {
 				continue
 			}
-			if p.period > period {
-				current := shardID{period, uint16(n)}
-				merged := slices.Concat(s.shard(current), shard)
-				slices.Sort(merged)
-				s.setShard(current, slices.Compact(merged))
+			for _, entry := range shard {
+				s.add(keyOfEntry(n, entry), now)
 			}
-			s.setShard(shardID{p.period, uint16(n)}, nil)
 		}
 	}
-	s.periods = slices.DeleteFunc(s.periods, isOutdated)
 }
 
-// A shard is stored among the legacy records, where earlier releases ignore it. Its key is 0xff, 'R', the tag of the
-// set, the period (2) and the number (2). Its value has the entries (4 each) in ascending order. All are big endian.
-const recentSetKeyTag = 'R'
+// The keys are stored among the legacy records, where earlier releases ignore them. The key of a record is 0xff, 'R',
+// the tag of the set, the period (2) and the record's number (4). Its value lists the hash (4) and the extra bits (2)
+// of each key. All are big endian.
+const (
+	recentSetKeyTag  = 'R'
+	storedKeySize    = 6
+	recentRecordSize = 256 * storedKeySize
+	maxRecentRecords = 2 * maxRecentKeys * storedKeySize / recentRecordSize // of one period
+)
 
-// save calls fn with the state file key and value of each changed shard. The value of an empty shard is nil.
+func (s *recentSet) recordKey(period uint16, number uint32) []byte {
+	key := []byte{auxKeyPrefix, recentSetKeyTag, s.tag}
+	key = binary.BigEndian.AppendUint16(key, period)
+	return binary.BigEndian.AppendUint32(key, number)
+}
+
+// save calls fn with the state file key and value of each changed record. The value of an expired record is nil.
 func (s *recentSet) save(fn func(key, val []byte)) {
-	be := binary.BigEndian
-	for id := range s.unsaved {
-		key := be.AppendUint16([]byte{auxKeyPrefix, recentSetKeyTag, s.tag}, id.period)
-		val := slices.Grow([]byte(nil), 4*len(s.shard(id)))
-		for _, entry := range s.shard(id) {
-			val = be.AppendUint32(val, entry)
-		}
-		fn(be.AppendUint16(key, id.number), val)
+	for _, key := range s.expiredRecords {
+		fn(key, nil)
 	}
-	clear(s.unsaved)
+	s.expiredRecords = nil
+
+	for _, p := range s.periods {
+		if !p.isUnsaved {
+			continue
+		}
+
+		for len(p.tail) > recentRecordSize {
+			fn(s.recordKey(p.period, p.lastRecord), p.tail[:recentRecordSize])
+			p.tail = p.tail[recentRecordSize:]
+			p.lastRecord++
+		}
+		fn(s.recordKey(p.period, p.lastRecord), p.tail)
+		p.tail = slices.Clone(p.tail) // releases the saved records
+		p.isUnsaved = false
+	}
 }
 
-// load restores a shard. k is the part of its key that follows the tag.
+// load restores a record. k is the part of its key that follows the tag.
 func (s *recentSet) load(k, val []byte) error {
 	be := binary.BigEndian
-	shard := make([]uint32, len(val)/4)
-	for i := range shard {
-		shard[i] = be.Uint32(val[4*i:])
-	}
-	if len(k) != 4 || be.Uint16(k[2:]) >= recentShards || len(val)%4 != 0 || !slices.IsSorted(shard) {
+	if len(k) != 6 || be.Uint32(k[2:]) >= maxRecentRecords || len(val)%storedKeySize != 0 {
 		return fmt.Errorf("%w: malformed set of hashes", errInvalidRecord)
 	}
 
-	id := shardID{be.Uint16(k), be.Uint16(k[2:])}
-	s.setShard(id, shard)
-	delete(s.unsaved, id)
+	p := s.keysOf(be.Uint16(k))
+	if number := be.Uint32(k[2:]); number >= p.lastRecord {
+		p.lastRecord = number
+		p.tail = slices.Clone(val)
+	}
+
+	for stored := range slices.Chunk(val, storedKeySize) {
+		s.insert(recentKey{hash: be.Uint32(stored), extra: be.Uint16(stored[4:])}, p.period)
+	}
 	return nil
 }

@@ -4,6 +4,8 @@ import (
 	"compress/gzip"
 	"fmt"
 	"io"
+	"maps"
+	"math/rand/v2"
 	"net/netip"
 	"os"
 	"strings"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
 func TestRecentSetHasExactlyItsKeys(t *testing.T) {
@@ -33,6 +36,72 @@ func TestRecentSetHasExactlyItsKeys(t *testing.T) {
 	}
 	if x.site.logins.len != keys {
 		t.Errorf("the set counts %d keys, want %d", x.site.logins.len, keys)
+	}
+}
+
+func TestRecentSetWritesLittleMoreThanItsNewKeys(t *testing.T) {
+	const oldKeys, newKeys = 100_000, 500
+	set := &newServer().site.logins
+	at := unixSeconds(t0)
+	for i := range oldKeys {
+		set.add(nameKey(nameHash(i)), at)
+	}
+	set.save(func(_, _ []byte) {})
+
+	for i := range newKeys {
+		set.add(nameKey(nameHash(oldKeys+i)), at)
+	}
+	written := 0
+	set.save(func(_, val []byte) { written += len(val) })
+
+	if limit := newKeys*storedKeySize + recentRecordSize; written == 0 || written > limit {
+		t.Errorf("saving %d new keys wrote %d bytes, want 1 to %d", newKeys, written, limit)
+	}
+}
+
+// Keys are added and renewed in random order, with restarts, and once under a clock that is a year ahead.
+func TestRecentSetMatchesMapAcrossRestarts(t *testing.T) {
+	const keys = 3000
+	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
+	x, m := newServer(), newMemStore()
+	key := func(i int) recentKey { return pairKey(nameHash(i), uint32(i)) }
+	lastAdded := map[int]uint16{}
+
+	at := unixSeconds(t0)
+	for step := range 40 {
+		at += 3 * 86400
+		addedAt := at
+		if step == 20 {
+			addedAt += 365 * 86400
+		}
+		for range rnd.IntN(600) {
+			i := rnd.IntN(keys)
+			x.site.logins.add(key(i), addedAt)
+			lastAdded[i] = recentPeriod(at)
+		}
+
+		x.site.logins.expire(at)
+		maps.DeleteFunc(lastAdded, func(_ int, period uint16) bool { return period+1 < recentPeriod(at) })
+		m.save(x.Scorer)
+		if rnd.IntN(2) == 0 {
+			x.Scorer = m.load(t, x.cfg)
+		}
+
+		for i := range keys {
+			_, want := lastAdded[i]
+			if got := x.site.logins.has(key(i), at); got != want {
+				t.Fatalf("step %d: has(key %d) = %t, want %t", step, i, got, want)
+			}
+		}
+		if got, want := x.site.logins.len, len(lastAdded); got != want {
+			t.Fatalf("step %d: the set counts %d keys, want %d", step, got, want)
+		}
+	}
+
+	x.site.logins.expire(at + 2*recentPeriodSeconds)
+	m.save(x.Scorer)
+	if len(m.legacy) != 0 {
+		t.Errorf("the state file has %d records after all keys have expired, want none", len(m.legacy))
 	}
 }
 

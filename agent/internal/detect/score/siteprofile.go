@@ -68,8 +68,8 @@ func (s *siteProfile) save(limit int, fn, legacy func(key, val []byte)) {
 	}
 }
 
-// loadShard restores a shard of a recentSet. k starts with the tag of the set.
-func (s *siteProfile) loadShard(k, val []byte) error {
+// loadRecentKeys restores a record of a recentSet. k starts with the tag of the set.
+func (s *siteProfile) loadRecentKeys(k, val []byte) error {
 	for _, set := range s.recentSets() {
 		if len(k) > 0 && k[0] == set.tag {
 			return set.load(k[1:], val)
