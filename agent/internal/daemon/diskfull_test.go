@@ -90,7 +90,10 @@ func TestFullDiskLosesNoState(t *testing.T) {
 	stopAndCompareScores(t, h, a)
 }
 
-// mountSmallDisk mounts a 1 MB tmpfs that only this test and the agents that it starts can see.
+// smallDiskOptions gives the disk several times the space that the tests need, so that only a filler makes it full.
+const smallDiskOptions = "size=8m,mode=700"
+
+// mountSmallDisk mounts a tmpfs that only this test and the agents that it starts can see.
 func mountSmallDisk(t *testing.T, path string, flags uintptr) {
 	t.Helper()
 	testenv.Require(t, testenv.Kernel)
@@ -104,7 +107,7 @@ func mountSmallDisk(t *testing.T, path string, flags uintptr) {
 		err = unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
 	}
 	if err == nil {
-		err = unix.Mount("small", path, "tmpfs", flags, "size=1m,mode=700")
+		err = unix.Mount("small", path, "tmpfs", flags, smallDiskOptions)
 	}
 	if err != nil {
 		t.Fatal("cannot mount here:", err)
@@ -124,7 +127,7 @@ func TestAgentBlocksWithReadOnlyStateDirectory(t *testing.T) {
 	mountSmallDisk(t, disk, unix.MS_RDONLY)
 	remount := func(flags uintptr) {
 		t.Helper()
-		if err := unix.Mount("small", disk, "tmpfs", unix.MS_REMOUNT|flags, "size=1m,mode=700"); err != nil {
+		if err := unix.Mount("small", disk, "tmpfs", unix.MS_REMOUNT|flags, smallDiskOptions); err != nil {
 			t.Fatal(err)
 		}
 	}
