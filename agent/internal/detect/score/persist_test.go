@@ -66,6 +66,20 @@ func (x *server) restart(t testing.TB) {
 	x.Scorer = m.load(t, x.cfg)
 }
 
+func TestLoginOfSameUserAfterLongPauseSurvivesRestart(t *testing.T) {
+	x, m := newServer(), newMemStore()
+	for range 2 {
+		x.wait(10 * day)
+		x.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: src, User: nameHash(1)})
+		m.save(x.Scorer)
+	}
+
+	loaded := m.load(t, x.cfg)
+	if got := loaded.site.userCount(x.keys.sourceKey(src), unixSeconds(x.now)); got != 1 {
+		t.Errorf("after a restart the source has %d users, want 1", got)
+	}
+}
+
 func TestMessageCountOfZeroSurvivesRestart(t *testing.T) {
 	x := newServer()
 	source := netip.MustParseAddr("198.51.100.7")

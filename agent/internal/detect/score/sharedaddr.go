@@ -232,11 +232,11 @@ func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32)
 	t.uses++
 	c.lastUse = t.uses
 
+	before := *c
 	// If the entry is dated in the future, the system clock was wrong, so move it to the current period.
 	if now := (now + maxClockSkew) / sharedPeriodSeconds; c.period > now {
 		c.period = now
 	}
-	before := c.distinctValues
 	which, ok := c.rotate(at / sharedPeriodSeconds)
 	if !ok {
 		return
@@ -262,7 +262,7 @@ func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32)
 			addValue(distinctRecipients, e.User)
 		}
 	}
-	if c.distinctValues != before {
+	if c.period != before.period || c.distinctValues != before.distinctValues {
 		t.markChanged(c)
 	}
 }
