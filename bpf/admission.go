@@ -52,7 +52,7 @@ type admission struct {
 }
 
 func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*admission, error) {
-	mem, err := mmapArray(maps[shieldMapAdmission], shieldMapAdmission)
+	mem, err := mmapArray(maps[admissionMap], admissionMap)
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +116,31 @@ func (a *admission) setAllowed(list []netip.Prefix) error {
 		}
 		a.allowedPrefixes[p] = struct{}{}
 	}
+
+	errs = append(errs, a.storeAllowedRegions())
 	return errors.Join(errs...)
+}
+
+// storeAllowedRegions writes allowed_regions in c/admission.h. The programs may read it meanwhile, because the bits of
+// the prefixes that stay on the allowlist are set in both the old and the new value.
+func (a *admission) storeAllowedRegions() error {
+	var bitmap [(1 << 16) / 64]uint64
+	for p := range a.allowedPrefixes {
+		if !p.Addr().Is4() {
+			continue
+		}
+
+		first := int(binary.BigEndian.Uint16(p.Addr().AsSlice()))
+		count := 1 << max(0, 16-p.Bits())
+		for region := first; region < first+count; region++ {
+			bitmap[region/64] |= 1 << (region % 64)
+		}
+	}
+
+	if err := a.maps[allowedRegionsMap].Put(uint32(0), &bitmap); err != nil {
+		return fmt.Errorf("write the regions of the allowlist: %w", err)
+	}
+	return nil
 }
 
 func allowedKey(p netip.Prefix) *shieldAllowedKey {

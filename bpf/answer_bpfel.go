@@ -16,7 +16,6 @@ import (
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
-	answerMapAdmission       = "admission"
 	answerMapAllowed         = "allowed"
 	answerMapBloomV4         = "bloom_v4"
 	answerMapBloomV6         = "bloom_v6"
@@ -28,7 +27,6 @@ const (
 	answerMapExactV4         = "exact_v4"
 	answerMapExactV6         = "exact_v6"
 	answerMapSockets         = "sockets"
-	answerMapState           = "state"
 	answerMapVisits          = "visits"
 	answerProgMxshieldAnswer = "mxshield_answer"
 	answerVarClock           = "clock"
@@ -86,20 +84,18 @@ type answerProgramSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type answerMapSpecs struct {
-	Admission *ebpf.MapSpec `ebpf:"admission"`
-	Allowed   *ebpf.MapSpec `ebpf:"allowed"`
-	BloomV4   *ebpf.MapSpec `ebpf:"bloom_v4"`
-	BloomV6   *ebpf.MapSpec `ebpf:"bloom_v6"`
-	CidrHash  *ebpf.MapSpec `ebpf:"cidr_hash"`
-	CidrNear  *ebpf.MapSpec `ebpf:"cidr_near"`
-	CidrV4    *ebpf.MapSpec `ebpf:"cidr_v4"`
-	CidrV6    *ebpf.MapSpec `ebpf:"cidr_v6"`
-	Counters  *ebpf.MapSpec `ebpf:"counters"`
-	ExactV4   *ebpf.MapSpec `ebpf:"exact_v4"`
-	ExactV6   *ebpf.MapSpec `ebpf:"exact_v6"`
-	Sockets   *ebpf.MapSpec `ebpf:"sockets"`
-	State     *ebpf.MapSpec `ebpf:"state"`
-	Visits    *ebpf.MapSpec `ebpf:"visits"`
+	Allowed  *ebpf.MapSpec `ebpf:"allowed"`
+	BloomV4  *ebpf.MapSpec `ebpf:"bloom_v4"`
+	BloomV6  *ebpf.MapSpec `ebpf:"bloom_v6"`
+	CidrHash *ebpf.MapSpec `ebpf:"cidr_hash"`
+	CidrNear *ebpf.MapSpec `ebpf:"cidr_near"`
+	CidrV4   *ebpf.MapSpec `ebpf:"cidr_v4"`
+	CidrV6   *ebpf.MapSpec `ebpf:"cidr_v6"`
+	Counters *ebpf.MapSpec `ebpf:"counters"`
+	ExactV4  *ebpf.MapSpec `ebpf:"exact_v4"`
+	ExactV6  *ebpf.MapSpec `ebpf:"exact_v6"`
+	Sockets  *ebpf.MapSpec `ebpf:"sockets"`
+	Visits   *ebpf.MapSpec `ebpf:"visits"`
 }
 
 // answerVariableSpecs contains global variables before they are loaded into the kernel.
@@ -132,25 +128,22 @@ func (o *answerObjects) Close() error {
 //
 // It can be passed to loadAnswerObjects or ebpf.CollectionSpec.LoadAndAssign.
 type answerMaps struct {
-	Admission *ebpf.Map `ebpf:"admission"`
-	Allowed   *ebpf.Map `ebpf:"allowed"`
-	BloomV4   *ebpf.Map `ebpf:"bloom_v4"`
-	BloomV6   *ebpf.Map `ebpf:"bloom_v6"`
-	CidrHash  *ebpf.Map `ebpf:"cidr_hash"`
-	CidrNear  *ebpf.Map `ebpf:"cidr_near"`
-	CidrV4    *ebpf.Map `ebpf:"cidr_v4"`
-	CidrV6    *ebpf.Map `ebpf:"cidr_v6"`
-	Counters  *ebpf.Map `ebpf:"counters"`
-	ExactV4   *ebpf.Map `ebpf:"exact_v4"`
-	ExactV6   *ebpf.Map `ebpf:"exact_v6"`
-	Sockets   *ebpf.Map `ebpf:"sockets"`
-	State     *ebpf.Map `ebpf:"state"`
-	Visits    *ebpf.Map `ebpf:"visits"`
+	Allowed  *ebpf.Map `ebpf:"allowed"`
+	BloomV4  *ebpf.Map `ebpf:"bloom_v4"`
+	BloomV6  *ebpf.Map `ebpf:"bloom_v6"`
+	CidrHash *ebpf.Map `ebpf:"cidr_hash"`
+	CidrNear *ebpf.Map `ebpf:"cidr_near"`
+	CidrV4   *ebpf.Map `ebpf:"cidr_v4"`
+	CidrV6   *ebpf.Map `ebpf:"cidr_v6"`
+	Counters *ebpf.Map `ebpf:"counters"`
+	ExactV4  *ebpf.Map `ebpf:"exact_v4"`
+	ExactV6  *ebpf.Map `ebpf:"exact_v6"`
+	Sockets  *ebpf.Map `ebpf:"sockets"`
+	Visits   *ebpf.Map `ebpf:"visits"`
 }
 
 func (m *answerMaps) Close() error {
 	return _AnswerClose(
-		m.Admission,
 		m.Allowed,
 		m.BloomV4,
 		m.BloomV6,
@@ -162,7 +155,6 @@ func (m *answerMaps) Close() error {
 		m.ExactV4,
 		m.ExactV6,
 		m.Sockets,
-		m.State,
 		m.Visits,
 	)
 }

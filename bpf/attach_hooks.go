@@ -142,7 +142,7 @@ func mapID(m *ebpf.Map) (ebpf.MapID, error) {
 // switchHooks installs the programs of g, a set of maps and programs, on all interfaces whose program still uses other
 // maps. It stops at the first error.
 func (b *generationBuilder) switchHooks(g *generation) error {
-	id, err := mapID(g.maps[shieldMapState])
+	id, err := mapID(g.maps[stateMap])
 	if err != nil {
 		return err
 	}

@@ -352,8 +352,10 @@ func TestRestartLeaksNoPackets(t *testing.T) {
 			if c.Drops() < sent.Load()/2 {
 				t.Errorf("only %d drops counted", c.Drops())
 			}
-			if r, _, _ := s.Lookup(netip.MustParsePrefix(attackerIP + "/32")); r.Drops != c.Drops() {
-				t.Errorf("the entry counts %d drops, the total is %d", r.Drops, c.Drops())
+			// Each restart, and the end of the burst, discards what the CPUs have not yet added to the entry.
+			maxMissing := uint64((restarts + 1) * runtime.NumCPU() * (dropStep - 1))
+			if r, _, _ := s.Lookup(netip.MustParsePrefix(attackerIP + "/32")); c.Drops()-r.Drops > maxMissing {
+				t.Errorf("the entry counts %d drops, want up to %d fewer than the total of %d", r.Drops, maxMissing, c.Drops())
 			}
 		})
 	}

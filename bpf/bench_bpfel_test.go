@@ -16,9 +16,7 @@ import (
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
-	benchMapAdmission         = "admission"
 	benchMapAllowed           = "allowed"
-	benchMapAnswering         = "answering"
 	benchMapBenchSources      = "bench_sources"
 	benchMapBloomV4           = "bloom_v4"
 	benchMapBloomV6           = "bloom_v6"
@@ -37,8 +35,7 @@ const (
 	benchMapSamples           = "samples"
 	benchMapSamplesLost       = "samples_lost"
 	benchMapSeen              = "seen"
-	benchMapState             = "state"
-	benchMapTrialState        = "trial_state"
+	benchMapTallies           = "tallies"
 	benchMapTrialSyns         = "trial_syns"
 	benchMapTrials            = "trials"
 	benchMapVisits            = "visits"
@@ -134,9 +131,7 @@ type benchProgramSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type benchMapSpecs struct {
-	Admission    *ebpf.MapSpec `ebpf:"admission"`
 	Allowed      *ebpf.MapSpec `ebpf:"allowed"`
-	Answering    *ebpf.MapSpec `ebpf:"answering"`
 	BenchSources *ebpf.MapSpec `ebpf:"bench_sources"`
 	BloomV4      *ebpf.MapSpec `ebpf:"bloom_v4"`
 	BloomV6      *ebpf.MapSpec `ebpf:"bloom_v6"`
@@ -155,8 +150,7 @@ type benchMapSpecs struct {
 	Samples      *ebpf.MapSpec `ebpf:"samples"`
 	SamplesLost  *ebpf.MapSpec `ebpf:"samples_lost"`
 	Seen         *ebpf.MapSpec `ebpf:"seen"`
-	State        *ebpf.MapSpec `ebpf:"state"`
-	TrialState   *ebpf.MapSpec `ebpf:"trial_state"`
+	Tallies      *ebpf.MapSpec `ebpf:"tallies"`
 	TrialSyns    *ebpf.MapSpec `ebpf:"trial_syns"`
 	Trials       *ebpf.MapSpec `ebpf:"trials"`
 	Visits       *ebpf.MapSpec `ebpf:"visits"`
@@ -218,9 +212,7 @@ func (o *benchObjects) Close() error {
 //
 // It can be passed to loadBenchObjects or ebpf.CollectionSpec.LoadAndAssign.
 type benchMaps struct {
-	Admission    *ebpf.Map `ebpf:"admission"`
 	Allowed      *ebpf.Map `ebpf:"allowed"`
-	Answering    *ebpf.Map `ebpf:"answering"`
 	BenchSources *ebpf.Map `ebpf:"bench_sources"`
 	BloomV4      *ebpf.Map `ebpf:"bloom_v4"`
 	BloomV6      *ebpf.Map `ebpf:"bloom_v6"`
@@ -239,8 +231,7 @@ type benchMaps struct {
 	Samples      *ebpf.Map `ebpf:"samples"`
 	SamplesLost  *ebpf.Map `ebpf:"samples_lost"`
 	Seen         *ebpf.Map `ebpf:"seen"`
-	State        *ebpf.Map `ebpf:"state"`
-	TrialState   *ebpf.Map `ebpf:"trial_state"`
+	Tallies      *ebpf.Map `ebpf:"tallies"`
 	TrialSyns    *ebpf.Map `ebpf:"trial_syns"`
 	Trials       *ebpf.Map `ebpf:"trials"`
 	Visits       *ebpf.Map `ebpf:"visits"`
@@ -250,9 +241,7 @@ type benchMaps struct {
 
 func (m *benchMaps) Close() error {
 	return _BenchClose(
-		m.Admission,
 		m.Allowed,
-		m.Answering,
 		m.BenchSources,
 		m.BloomV4,
 		m.BloomV6,
@@ -271,8 +260,7 @@ func (m *benchMaps) Close() error {
 		m.Samples,
 		m.SamplesLost,
 		m.Seen,
-		m.State,
-		m.TrialState,
+		m.Tallies,
 		m.TrialSyns,
 		m.Trials,
 		m.Visits,

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net/netip"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -24,40 +24,160 @@ import (
 
 // A benchFilter is one of the filters that BenchmarkPacketRate compares.
 type benchFilter struct {
-	name  string
-	flags uint32 // with which its XDP program is loaded
-	// install blocks the prefixes on hostDev, in the thread's namespace. It returns the XDP program, if there is one.
-	install func(b *testing.B, blocked []netip.Prefix) (*ebpf.Program, error)
+	name    string
+	install installFunc
 }
 
-var benchFilters = []benchFilter{
-	{"drop_all", 0, installDropAll},
-	{"mxshield", flagXDPFrags, installShield},
-	{"xdp_filter", 0, installXDPFilter},
-	{"nftables", 0, installNftables},
+// An installFunc blocks the prefixes on hostDev, in the thread's namespace.
+type installFunc func(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (installedFilter, error)
+
+type installedFilter struct {
+	prog     *ebpf.Program // nil for nftables
+	flags    uint32        // with which prog is loaded
+	dropsAll bool
+	renew    func() // optional; renews the settings that expire
 }
 
-func installShield(b *testing.B, blocked []netip.Prefix) (*ebpf.Program, error) {
-	n := len(blocked)
-	s := openTestShield(b, Options{MaxExact: n, MaxCIDRs: 2 * n, Interfaces: []string{hostDev}, Attach: Native, Log: slog.New(slog.DiscardHandler)})
-	blockSources(b, s, n, func(i uint32) netip.Prefix { return blocked[i] })
-	return xdpProgram(s), s.Attach()
+// verdict returns the code that the program must return for the traffic.
+func (f installedFilter) verdict(traffic benchTraffic) int32 {
+	const xdpDrop, xdpPass, tcxDrop, tcxNext = 1, 2, 2, -1
+	drop, pass := int32(xdpDrop), int32(xdpPass)
+	if f.prog.Type() != ebpf.XDP {
+		drop, pass = tcxDrop, tcxNext
+	}
+
+	if f.dropsAll || traffic.isDropped() {
+		return drop
+	}
+	return pass
 }
 
-func attachXDP(b *testing.B, prog *ebpf.Program) error {
-	l, err := link.AttachXDP(link.XDPOptions{Program: prog, Interface: mustLinkByName(b, hostDev).Attrs().Index, Flags: link.XDPDriverMode})
+func benchFilters() []benchFilter {
+	filters := []benchFilter{
+		{"drop_all", installDropAll},
+		{"mxshield", shieldInstaller(xdpProgramPin, "")},
+		{"mxshield_tc", shieldInstaller(tcProgramPin, "")},
+		{"xdp_filter", installXDPFilter},
+		{"nftables", installNftables},
+	}
+	if before := os.Getenv("MXSHIELD_BENCH_BEFORE"); before != "" {
+		filters = append(filters,
+			benchFilter{"before", shieldInstaller(xdpProgramPin, before)},
+			benchFilter{"before_tc", shieldInstaller(tcProgramPin, before)})
+	}
+	return filters
+}
+
+// openAgentShield opens a shield as the agent does with an empty config; TestEmptyConfigGivesBenchmarkedOptions in
+// package datapath checks that. Trials are inactive, as they are above 20,000 drops per second.
+func openAgentShield(b *testing.B, blocked []netip.Prefix) *Shield {
+	opts := Options{Flood: true, Trials: true}.withDefaults()
+	opts.Pins = ""
+	opts.MaxCIDRs = max(opts.MaxCIDRs, 2*len(blocked)) // a million networks exceed the agent's limit
+	s := openTestShield(b, opts)
+
+	until := time.Now().Add(72 * time.Hour)
+	s.SetMany(len(blocked), func(yield func(netip.Prefix, uint8, time.Time) bool) {
+		for _, p := range blocked {
+			yield(p, ScopeMX, until)
+		}
+	}, func(_ netip.Prefix, err error) { b.Fatal(err) })
+	return s
+}
+
+// floodExemptions returns the 300 allowlisted networks and the 10,000 known senders of a host in flood mode.
+func floodExemptions(b *testing.B) (allowed, known []netip.Prefix) {
+	for i := range uint32(10_000) {
+		known = append(known, sourcePrefix(^i))
+	}
+	return benchNetworks(b, "adjacent", 300), known
+}
+
+// enterFloodMode makes s drop the SYNs of all unknown clients. It returns a function that renews the setting.
+func enterFloodMode(b *testing.B, s *Shield) (renew func()) {
+	allowed, known := floodExemptions(b)
+	var senders []netip.Addr
+	for _, p := range known {
+		senders = append(senders, p.Addr())
+	}
+	must(b, s.SetAllowed(allowed))
+	must(b, s.SetKnownSenders(senders))
+
+	return func() { must(b, s.Admit(ScopeMX, 0, 0, time.Now().Add(time.Minute))) }
+}
+
+// shieldInstaller installs one of mxshield's programs, from the given object file or else from the embedded one.
+func shieldInstaller(pin, objectPath string) installFunc {
+	return func(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (installedFilter, error) {
+		s := openAgentShield(b, blocked)
+		name := programNames[pin]
+		spec, err := s.builder.programSpec(name, s.tables.gen)
+		must(b, err)
+		if objectPath != "" {
+			spec = configureEarlierObject(b, objectPath, name, spec)
+		}
+
+		tables := map[string]*ebpf.Map{}
+		for name, m := range s.tables.gen.maps {
+			if spec.Maps[name] == nil { // release 0.5.0 declares its variables as maps
+				name = strings.TrimPrefix(name, variableMapPrefix)
+			}
+			if table := spec.Maps[name]; table != nil {
+				table.MaxEntries, table.Flags, table.Contents = m.MaxEntries(), m.Flags(), nil
+				tables[name] = m
+			}
+		}
+		coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: tables})
+		must(b, err)
+		b.Cleanup(coll.Close)
+
+		f := installedFilter{prog: coll.Programs[name], flags: spec.Programs[name].Flags}
+		if traffic.isFloodMode {
+			f.renew = enterFloodMode(b, s)
+		}
+		return f, attachToHostDev(b, f.prog)
+	}
+}
+
+// configureEarlierObject returns the object at path with only the named program, and with the constants of the
+// current object.
+func configureEarlierObject(b *testing.B, path, name string, current *ebpf.CollectionSpec) *ebpf.CollectionSpec {
+	spec, err := ebpf.LoadCollectionSpec(path)
+	must(b, err)
+	spec.Programs = map[string]*ebpf.ProgramSpec{name: spec.Programs[name]}
+
+	for name, v := range spec.Variables {
+		if now := current.Variables[name]; now != nil && v.Constant() && now.Size() == v.Size() {
+			value := make([]byte, v.Size())
+			must(b, now.Get(value))
+			must(b, v.Set(value))
+		}
+	}
+	return spec
+}
+
+// attachToHostDev attaches a program with native XDP or tcx.
+func attachToHostDev(b *testing.B, prog *ebpf.Program) (err error) {
+	index := mustLinkByName(b, hostDev).Attrs().Index
+	var l link.Link
+	if prog.Type() == ebpf.XDP {
+		l, err = link.AttachXDP(link.XDPOptions{Program: prog, Interface: index, Flags: link.XDPDriverMode})
+	} else {
+		l, err = link.AttachTCX(link.TCXOptions{Program: prog, Interface: index, Attach: ebpf.AttachTCXIngress})
+	}
+
 	if err == nil {
 		b.Cleanup(func() { l.Close() })
 	}
 	return err
 }
 
-func installDropAll(b *testing.B, _ []netip.Prefix) (*ebpf.Program, error) {
+func installDropAll(b *testing.B, _ benchTraffic, _ []netip.Prefix) (installedFilter, error) {
 	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.XDP, AttachType: ebpf.AttachXDP, License: "GPL",
 		Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, 1), asm.Return()}})
 	must(b, err)
 	b.Cleanup(func() { prog.Close() })
-	return prog, attachXDP(b, prog)
+	return installedFilter{prog: prog, dropsAll: true}, attachToHostDev(b, prog)
 }
 
 func filterToolsRoot(b *testing.B) (string, error) {
@@ -66,40 +186,52 @@ func filterToolsRoot(b *testing.B) (string, error) {
 
 // installXDPFilter uses the variant of the distribution's xdp-filter that matches addresses and passes by default. The
 // tool itself would run it behind libxdp's dispatcher, which costs slightly more, and size its map for 10,000 entries.
-func installXDPFilter(b *testing.B, blocked []netip.Prefix) (*ebpf.Program, error) {
-	if !blocked[0].IsSingleIP() {
-		return nil, errors.New("it cannot block networks")
+func installXDPFilter(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (f installedFilter, err error) {
+	if !isExactSize(blocked[0]) || traffic.isFloodMode {
+		return f, errors.New("it can only block addresses")
 	}
+
 	root, err := filterToolsRoot(b)
 	must(b, err)
 	objects, err := filepath.Glob(filepath.Join(root, "usr/lib/*/bpf/xdpfilt_alw_ip.o"))
 	if err != nil || len(objects) != 1 {
-		return nil, errors.Join(errors.New("there is no xdpfilt_alw_ip.o"), err)
+		return f, errors.Join(errors.New("there is no xdpfilt_alw_ip.o"), err)
 	}
 	spec, err := ebpf.LoadCollectionSpec(objects[0])
 	must(b, err)
+
+	table := "filter_ipv4"
+	if traffic.isV6() {
+		table = "filter_ipv6"
+	}
 	for _, m := range spec.Maps {
 		m.Pinning = ebpf.PinNone
 	}
-	spec.Maps["filter_ipv4"].MaxEntries = uint32(len(blocked)) + 1
+	spec.Maps[table].MaxEntries = uint32(len(blocked)) + 1
 	coll, err := ebpf.NewCollection(spec)
 	if err != nil {
-		return nil, err
+		return f, err
 	}
 	b.Cleanup(coll.Close)
+
 	const flagSource = 1 // MAP_FLAG_SRC in xdp-filter
 	cpus := slices.Repeat([]uint64{flagSource}, ebpf.MustPossibleCPU())
 	for _, p := range blocked {
-		must(b, coll.Maps["filter_ipv4"].Put(p.Addr().As4(), cpus))
+		must(b, coll.Maps[table].Put(p.Addr().AsSlice(), cpus))
 	}
+
 	for _, prog := range coll.Programs {
-		return prog, attachXDP(b, prog)
+		return installedFilter{prog: prog}, attachToHostDev(b, prog)
 	}
-	return nil, errors.New("there is no program in xdpfilt_alw_ip.o")
+	return f, errors.New("there is no program in xdpfilt_alw_ip.o")
 }
 
 // installNftables uses a set at the ingress hook, which is the earliest one of nftables.
-func installNftables(b *testing.B, blocked []netip.Prefix) (*ebpf.Program, error) {
+func installNftables(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (f installedFilter, err error) {
+	if !traffic.isMain() {
+		return f, errors.New("it is measured only on a veth")
+	}
+
 	var elements []string
 	flags := ""
 	if blocked[0].IsSingleIP() {
@@ -112,7 +244,8 @@ func installNftables(b *testing.B, blocked []netip.Prefix) (*ebpf.Program, error
 			elements = append(elements, r.String())
 		}
 	}
-	return nil, runTool(b, func(w io.Writer) {
+
+	return f, runTool(b, func(w io.Writer) {
 		fmt.Fprintf(w, "table netdev shield {\n chain in { type filter hook ingress device %q priority 0; }\n", hostDev)
 		fmt.Fprintf(w, " set blocked { type ipv4_addr; %s elements = { %s } }\n}\n", flags, strings.Join(elements, ", "))
 		fmt.Fprintln(w, "add rule netdev shield in tcp dport 25 ip saddr @blocked counter drop")

@@ -2,6 +2,7 @@ package bpf
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"net/netip"
 	"runtime"
 	"slices"
@@ -15,24 +16,31 @@ import (
 // lineRate is the packet rate of 10 Gigabit Ethernet with frames of the minimum size, in millions per second.
 const lineRate = 14.88
 
-// BenchmarkPacketRate measures how many packets from blocked sources one core drops per second of CPU time, for the
-// filters in benchFilters. The set is "addresses", or "networks" of mixed length; see benchNetworks. The metrics are in
-// millions of packets per second:
+// BenchmarkPacketRate measures how many packets one core handles per second of CPU time, for each kind of traffic in
+// benchTraffics and each filter in benchFilters. The metrics are in millions of packets per second:
 //
-//	program       only the XDP program, run by BPF_PROG_TEST_RUN. A NIC's driver adds its own cost to this
+//	program       only the program, run by BPF_PROG_TEST_RUN. A NIC's driver adds its own cost to this
 //	program-p10   the tenth percentile of the rounds; all other metrics are medians
 //	2-cores       the same on two cores at once, in total
-//	2-cores-1-ip  the same if all packets have one source, so that both cores update one drop counter
+//	1-core-1-ip   like program, if all packets come from one blocked address or network
+//	2-cores-1-ip  the same on two cores, which then count the drops of one entry
 //	veth          the whole receive path of a veth; see vethBench
 //
 // cores-10GbE is the number of cores that the program alone needs for lineRate.
+//
+// To measure a change of the C code, set MXSHIELD_BENCH_BEFORE to a copy of the earlier shield_bpfel.o. It is
+// measured in the same rounds, as the filters "before" and "before_tc".
 func BenchmarkPacketRate(b *testing.B) {
 	requireBPF(b)
 	for _, size := range benchSizes()[:3] {
-		for _, set := range []string{"addresses", "networks"} {
-			b.Run(fmt.Sprintf("size=%s/set=%s", size.name, set), func(b *testing.B) {
-				samples := measurePacketRates(b, benchBlocklist(b, set, size.n))
-				for _, f := range benchFilters {
+		for _, traffic := range benchTraffics {
+			if !traffic.isMain() && size.name != "100k" {
+				continue
+			}
+
+			b.Run(fmt.Sprintf("size=%s/set=%s", size.name, traffic.name), func(b *testing.B) {
+				samples := measurePacketRates(b, traffic, traffic.blocklist(b, size.n))
+				for _, f := range benchFilters() {
 					b.Run("filter="+f.name, func(b *testing.B) { reportPacketRates(b, samples[f.name]) })
 				}
 			})
@@ -40,10 +48,40 @@ func BenchmarkPacketRate(b *testing.B) {
 	}
 }
 
-func benchBlocklist(b *testing.B, set string, n int) []netip.Prefix {
-	if set == "networks" {
-		return benchNetworks(b, "scattered", n)
+// A benchTraffic is one kind of packets, together with the kind of blocklist that they meet.
+type benchTraffic struct {
+	name        string
+	blocklist   func(b *testing.B, size int) []netip.Prefix
+	packet      frame // its source is replaced with a random one
+	isBlocked   bool  // the sources are on the blocklist
+	isFloodMode bool  // admission control drops the SYNs of unknown clients
+}
+
+var benchTraffics = []benchTraffic{
+	{name: "addresses", blocklist: benchAddresses, packet: frame{src: "0.0.0.0", port: 25}, isBlocked: true},
+	{name: "networks", blocklist: benchScatteredNetworks, packet: frame{src: "0.0.0.0", port: 25}, isBlocked: true},
+	{name: "ipv6", blocklist: benchAddressesV6, packet: frame{src: "::", port: 25}, isBlocked: true},
+	{name: "spoofed", blocklist: benchAddresses, packet: frame{src: "0.0.0.0", port: 25}, isFloodMode: true},
+	{name: "pass_mail", blocklist: benchAddresses, packet: frame{src: "0.0.0.0", port: 25, flags: tcpACK}},
+	{name: "pass_other", blocklist: benchAddresses, packet: frame{src: "0.0.0.0", port: 443, flags: tcpACK}},
+}
+
+func (t benchTraffic) isV6() bool      { return netip.MustParseAddr(t.packet.src).Is6() }
+func (t benchTraffic) isDropped() bool { return t.isBlocked || t.isFloodMode }
+
+// isMain reports whether the traffic is measured at all sizes, and on a veth.
+func (t benchTraffic) isMain() bool { return t.isBlocked && !t.isV6() }
+
+// randomSource returns a function that picks the source of a packet.
+func (t benchTraffic) randomSource(b *testing.B, blocked []netip.Prefix) func() netip.Addr {
+	if t.isBlocked {
+		return randomAddrIn(blocked)
 	}
+	allowed, known := floodExemptions(b)
+	return randomAddrOutside(slices.Concat(blocked, allowed, known))
+}
+
+func benchAddresses(_ *testing.B, n int) []netip.Prefix {
 	list := make([]netip.Prefix, n)
 	for i := range list {
 		list[i] = sourcePrefix(uint32(i))
@@ -51,10 +89,24 @@ func benchBlocklist(b *testing.B, set string, n int) []netip.Prefix {
 	return list
 }
 
+func benchAddressesV6(_ *testing.B, n int) []netip.Prefix {
+	r := rand.New(rand.NewPCG(7, 8))
+	list := make([]netip.Prefix, n)
+	for i := range list {
+		list[i] = netip.PrefixFrom(randomAddr(r, true), 64)
+	}
+	return list
+}
+
+func benchScatteredNetworks(b *testing.B, n int) []netip.Prefix {
+	return benchNetworks(b, "scattered", n)
+}
+
 func reportPacketRates(b *testing.B, samples map[string][]float64) {
 	if samples == nil {
 		b.Skip("skipped: the filter is not available for this set")
 	}
+
 	b.ReportMetric(0, "ns/op")
 	for metric, rates := range samples {
 		b.ReportMetric(median(rates), metric)
@@ -65,46 +117,15 @@ func reportPacketRates(b *testing.B, samples map[string][]float64) {
 	}
 }
 
+// A rateMeasurement measures one metric of one filter.
+type rateMeasurement struct {
+	filter, metric string
+	run            func() float64
+}
+
 // measurePacketRates measures all filters, interleaved, and returns the rates of each round by filter and metric.
-func measurePacketRates(b *testing.B, blocked []netip.Prefix) map[string]map[string][]float64 {
-	if _, err := filterToolsRoot(b); err != nil { // the namespaces of the filters have no network for the download
-		b.Skip("skipped:", err)
-	}
-	type measurement struct {
-		filter, metric string
-		run            func() float64
-	}
-	var all []measurement
-	one := blocked[0].Addr()
-	sources, oneSource := newSourceArray(b, randomAddrIn(blocked)), newSourceArray(b, func() netip.Addr { return one })
-	for _, f := range benchFilters {
-		veth, err := newVethBench(b, randomAddrIn(blocked))
-		if err != nil {
-			b.Skip("skipped:", err)
-		}
-		prog, err := f.install(b, blocked)
-		if err != nil {
-			b.Logf("%s: %v", f.name, err)
-			continue
-		}
-		if f.name != "drop_all" {
-			veth.checkFilter(b, blocked)
-		}
-		all = append(all, measurement{f.name, "veth", func() float64 { return veth.rate(b) }})
-		if prog == nil {
-			continue
-		}
-		add := func(metric string, cores int, sources *ebpf.Map) {
-			var generators []*ebpf.Program
-			for core := range min(cores, runtime.NumCPU()) {
-				generators = append(generators, newGenerator(b, prog, f.flags, sources, core))
-			}
-			all = append(all, measurement{f.name, metric, func() float64 { return programRate(b, generators) }})
-		}
-		add("program", 1, sources)
-		add("2-cores", 2, sources)
-		add("2-cores-1-ip", 2, oneSource)
-	}
+func measurePacketRates(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) map[string]map[string][]float64 {
+	all := prepareMeasurements(b, traffic, blocked)
 	samples := map[string]map[string][]float64{}
 	for range 11 {
 		for _, m := range all {
@@ -117,23 +138,89 @@ func measurePacketRates(b *testing.B, blocked []netip.Prefix) map[string]map[str
 	return samples
 }
 
-// newGenerator returns a program that runs target on packets from the given sources. Each core starts elsewhere in
-// the list. The kernel requires the same flags for both programs.
-func newGenerator(b *testing.B, target *ebpf.Program, flags uint32, sources *ebpf.Map, core int) *ebpf.Program {
+// prepareMeasurements installs each filter in a namespace of its own, and returns the measurements that apply to it.
+func prepareMeasurements(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (all []rateMeasurement) {
+	if _, err := filterToolsRoot(b); err != nil { // the namespaces of the filters have no network for the download
+		b.Skip("skipped:", err)
+	}
+
+	sources := newSourceArray(b, traffic.randomSource(b, blocked))
+	// The first address of the list is 0.0.0.0, which needs a second lookup; see select_slot_v4 in c/exact_table.h.
+	oneEntry := newSourceArray(b, randomAddrIn(blocked[1:2]))
+
+	for _, f := range benchFilters() {
+		veth, err := newVethBench(b, randomAddrIn(blocked))
+		if err != nil {
+			b.Skip("skipped:", err)
+		}
+		installed, err := f.install(b, traffic, blocked)
+		if err != nil {
+			b.Logf("%s: %v", f.name, err)
+			continue
+		}
+
+		if traffic.isMain() {
+			if !installed.dropsAll {
+				veth.checkFilter(b, blocked)
+			}
+			all = append(all, rateMeasurement{f.name, "veth", func() float64 { return veth.rate(b) }})
+		}
+		if installed.prog == nil {
+			continue
+		}
+
+		add := func(metric string, cores int, sources *ebpf.Map) {
+			var generators []*ebpf.Program
+			for core := range min(cores, runtime.NumCPU()) {
+				generators = append(generators, newGenerator(b, installed, traffic, sources, core))
+			}
+			run := func() float64 { return programRate(b, installed, traffic, generators) }
+			all = append(all, rateMeasurement{f.name, metric, run})
+		}
+		add("program", 1, sources)
+		add("2-cores", 2, sources)
+		if traffic.isBlocked {
+			add("1-core-1-ip", 1, oneEntry)
+			add("2-cores-1-ip", 2, oneEntry)
+		}
+	}
+	return all
+}
+
+// newGenerator returns a program that runs the filter on packets from the given sources. Each core starts elsewhere in
+// the list.
+func newGenerator(b *testing.B, f installedFilter, traffic benchTraffic, sources *ebpf.Map, core int) *ebpf.Program {
 	spec, err := loadFlood()
 	must(b, err)
-	spec.Programs["mxshield_flood"].Flags, spec.Maps["bench_sources"].MaxEntries = flags, benchSourceCount
+
+	name := floodProgMxshieldFlood
+	if f.prog.Type() != ebpf.XDP {
+		name = floodProgMxshieldFloodTc
+	}
+	spec.Programs = map[string]*ebpf.ProgramSpec{name: spec.Programs[name]}
+	spec.Programs[name].Flags = f.flags // the kernel requires the same flags for both programs
+	spec.Maps["bench_sources"].MaxEntries = benchSourceCount
 	must(b, spec.Variables["bench_run"].Set(uint32(core*benchSourceCount/2)))
-	coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: map[string]*ebpf.Map{"bench_sources": sources}})
+	if traffic.isV6() {
+		must(b, spec.Variables["flood_v6"].Set(uint32(1)))
+	}
+
+	opts := ebpf.CollectionOptions{MapReplacements: map[string]*ebpf.Map{"bench_sources": sources}}
+	coll, err := ebpf.NewCollectionWithOptions(spec, opts)
 	must(b, err)
 	b.Cleanup(coll.Close)
-	must(b, coll.Maps["flood_target"].Put(uint32(0), target))
-	return coll.Programs["mxshield_flood"]
+	must(b, coll.Maps["flood_target"].Put(uint32(0), f.prog))
+	return coll.Programs[name]
 }
 
 // programRate runs each generator on a core of its own, all at once, and returns the sum of their rates.
-func programRate(b *testing.B, generators []*ebpf.Program) (total float64) {
+func programRate(b *testing.B, f installedFilter, traffic benchTraffic, generators []*ebpf.Program) (total float64) {
 	const packets = 1_000_000 // enough for the runs to overlap, although the kernel starts them one after the other
+	want := f.verdict(traffic)
+	if f.renew != nil {
+		f.renew()
+	}
+
 	rates := make([]float64, len(generators))
 	var all sync.WaitGroup
 	for i, prog := range generators {
@@ -144,15 +231,17 @@ func programRate(b *testing.B, generators []*ebpf.Program) (total float64) {
 			if err := unix.SchedSetaffinity(0, &cpu); err != nil {
 				b.Error(err)
 			}
+
 			start := threadTime(b)
-			ret, err := prog.Run(&ebpf.RunOptions{Data: frame{src: "192.0.2.1", port: 25}.bytes(), Repeat: packets})
-			if err != nil || ret != 1 {
-				b.Errorf("verdict %d, want XDP_DROP: %v", ret, err)
+			got, err := prog.Run(&ebpf.RunOptions{Data: traffic.packet.bytes(), Repeat: packets})
+			if err != nil || int32(got) != want {
+				b.Errorf("verdict %d, want %d: %v", int32(got), want, err)
 			}
 			rates[i] = packets / (threadTime(b) - start).Seconds() / 1e6
 		})
 	}
 	all.Wait()
+
 	for _, r := range rates {
 		total += r
 	}

@@ -31,9 +31,6 @@ import (
 // measured in thread CPU time, and the median of the rounds is reported. Size 10M takes minutes and 4 GB, and runs only
 // if MXSHIELD_BENCH_10M is set (to "lpm" to include the trie). `make bench` formats the results as tables.
 //
-// To measure a change of the C code, set MXSHIELD_BENCH_BEFORE to a copy of the earlier bench_bpfel_test.o, which then
-// runs on the same maps as table=before.
-//
 // These are the results of earlier experiments, at size 1M on a busy virtual Xeon with 260 MB of shared cache, where
 // differences of 3% are noise:
 //
@@ -47,7 +44,7 @@ import (
 //     cheaper, but a miss 2.4 times as expensive.
 //   - With a filter of half the size, a miss costs 8% less at 1M, because more of it fits into the L2 cache, and a
 //     hit costs the same. It has four times as many false positives, which would slow down small tables.
-//   - Neither the drop counters nor the totals have a measurable cost, whether atomic or not.
+//   - On one core, neither the drop counters nor the totals have a measurable cost, whether atomic or not.
 //   - SetMany takes the same time with chunks of 32 to 512 entries, and longer with 2048.
 //   - Of the 130 ms that SetMany takes for a million entries, about 15 ms are spent verifying the new generation's
 //     program. That was 45 ms before each extension header had one path and the lookup retries became functions.
@@ -107,11 +104,6 @@ func benchCells(size int) []benchCell {
 	if size <= 1_000_000 {
 		for _, table := range []string{"drop", "parse", "cacheline", "hash"} {
 			cells = both(cells, table, "_v6")
-		}
-	}
-	for _, c := range cells {
-		if c.table == "cacheline" && os.Getenv("MXSHIELD_BENCH_BEFORE") != "" {
-			cells = append(cells, benchCell{"before", c.kind})
 		}
 	}
 	return cells
@@ -212,18 +204,13 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 
 	load := func(c benchCell) *ebpf.Program {
 		read, replace := loadBench, s.tables.gen.maps
-		switch c.table {
-		case "hash", "lpm":
+		if c.table == "hash" || c.table == "lpm" {
 			read, replace = loadHash, old
-		case "before":
-			read = func() (*ebpf.CollectionSpec, error) {
-				return ebpf.LoadCollectionSpec(os.Getenv("MXSHIELD_BENCH_BEFORE"))
-			}
 		}
 		spec, err := read()
 		must(b, err)
 		flag := map[bool]uint32{true: 1}
-		what := map[string]uint32{"drop": 0, "parse": 1, "cacheline": 2, "before": 2, "hash": 2, "lpm": 3, "load": 5}[c.table]
+		what := map[string]uint32{"drop": 0, "parse": 1, "cacheline": 2, "hash": 2, "lpm": 3, "load": 5}[c.table]
 		return loadBenchProgram(b, spec, "mxshield_bench", s, replace, map[string]uint32{
 			"bench_what": what, "bench_miss": flag[c.miss()], "bench_v6": flag[c.v6()], "bench_size": uint32(size),
 		})
@@ -247,7 +234,7 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 		took := threadTime(b) - start
 		must(b, err)
 		want := uint32(1)
-		if (c.miss() || c.kind == "other_port") && slices.Contains([]string{"cacheline", "before", "hash", "lpm"}, c.table) {
+		if (c.miss() || c.kind == "other_port") && slices.Contains([]string{"cacheline", "hash", "lpm"}, c.table) {
 			want = 2
 		}
 		if ret != want {
@@ -271,10 +258,6 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 // loadBenchProgram loads a program of spec with the settings of s, the given maps and the given constants.
 func loadBenchProgram(b *testing.B, spec *ebpf.CollectionSpec, program string, s *Shield, replace map[string]*ebpf.Map, constants map[string]uint32) *ebpf.Program {
 	maps.DeleteFunc(spec.Programs, func(name string, _ *ebpf.ProgramSpec) bool { return name != program })
-	replace = maps.Clone(replace)
-	maps.DeleteFunc(replace, func(name string, m *ebpf.Map) bool { // the .bss of an older release has other contents
-		return spec.Maps[name] == nil || spec.Maps[name].ValueSize != m.ValueSize()
-	})
 	for name, m := range replace {
 		spec.Maps[name].MaxEntries = m.MaxEntries()
 	}

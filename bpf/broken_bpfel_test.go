@@ -16,9 +16,7 @@ import (
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
-	brokenMapAdmission         = "admission"
 	brokenMapAllowed           = "allowed"
-	brokenMapAnswering         = "answering"
 	brokenMapBloomV4           = "bloom_v4"
 	brokenMapBloomV6           = "bloom_v6"
 	brokenMapBuckets           = "buckets"
@@ -36,8 +34,7 @@ const (
 	brokenMapSamples           = "samples"
 	brokenMapSamplesLost       = "samples_lost"
 	brokenMapSeen              = "seen"
-	brokenMapState             = "state"
-	brokenMapTrialState        = "trial_state"
+	brokenMapTallies           = "tallies"
 	brokenMapTrialSyns         = "trial_syns"
 	brokenMapTrials            = "trials"
 	brokenMapVisits            = "visits"
@@ -131,9 +128,7 @@ type brokenProgramSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type brokenMapSpecs struct {
-	Admission    *ebpf.MapSpec `ebpf:"admission"`
 	Allowed      *ebpf.MapSpec `ebpf:"allowed"`
-	Answering    *ebpf.MapSpec `ebpf:"answering"`
 	BloomV4      *ebpf.MapSpec `ebpf:"bloom_v4"`
 	BloomV6      *ebpf.MapSpec `ebpf:"bloom_v6"`
 	Buckets      *ebpf.MapSpec `ebpf:"buckets"`
@@ -151,8 +146,7 @@ type brokenMapSpecs struct {
 	Samples      *ebpf.MapSpec `ebpf:"samples"`
 	SamplesLost  *ebpf.MapSpec `ebpf:"samples_lost"`
 	Seen         *ebpf.MapSpec `ebpf:"seen"`
-	State        *ebpf.MapSpec `ebpf:"state"`
-	TrialState   *ebpf.MapSpec `ebpf:"trial_state"`
+	Tallies      *ebpf.MapSpec `ebpf:"tallies"`
 	TrialSyns    *ebpf.MapSpec `ebpf:"trial_syns"`
 	Trials       *ebpf.MapSpec `ebpf:"trials"`
 	Visits       *ebpf.MapSpec `ebpf:"visits"`
@@ -214,9 +208,7 @@ func (o *brokenObjects) Close() error {
 //
 // It can be passed to loadBrokenObjects or ebpf.CollectionSpec.LoadAndAssign.
 type brokenMaps struct {
-	Admission    *ebpf.Map `ebpf:"admission"`
 	Allowed      *ebpf.Map `ebpf:"allowed"`
-	Answering    *ebpf.Map `ebpf:"answering"`
 	BloomV4      *ebpf.Map `ebpf:"bloom_v4"`
 	BloomV6      *ebpf.Map `ebpf:"bloom_v6"`
 	Buckets      *ebpf.Map `ebpf:"buckets"`
@@ -234,8 +226,7 @@ type brokenMaps struct {
 	Samples      *ebpf.Map `ebpf:"samples"`
 	SamplesLost  *ebpf.Map `ebpf:"samples_lost"`
 	Seen         *ebpf.Map `ebpf:"seen"`
-	State        *ebpf.Map `ebpf:"state"`
-	TrialState   *ebpf.Map `ebpf:"trial_state"`
+	Tallies      *ebpf.Map `ebpf:"tallies"`
 	TrialSyns    *ebpf.Map `ebpf:"trial_syns"`
 	Trials       *ebpf.Map `ebpf:"trials"`
 	Visits       *ebpf.Map `ebpf:"visits"`
@@ -245,9 +236,7 @@ type brokenMaps struct {
 
 func (m *brokenMaps) Close() error {
 	return _BrokenClose(
-		m.Admission,
 		m.Allowed,
-		m.Answering,
 		m.BloomV4,
 		m.BloomV6,
 		m.Buckets,
@@ -265,8 +254,7 @@ func (m *brokenMaps) Close() error {
 		m.Samples,
 		m.SamplesLost,
 		m.Seen,
-		m.State,
-		m.TrialState,
+		m.Tallies,
 		m.TrialSyns,
 		m.Trials,
 		m.Visits,

@@ -21,8 +21,8 @@
 //	              (map_cidr*), and resizing (map_generation.go, map_grow.go)
 //	attach*       attaching to interfaces: which ones (attach.go, attach_names.go, attach_devices.go,
 //	              attach_routes.go), native XDP, tcx or clsact (attach_mode.go, attach_drivers.go), one
-//	              interface (attach_interface.go), existing attachments (attach_hooks.go), and changes
-//	              (attach_watch.go)
+//	              interface (attach_interface.go), existing attachments (attach_hooks.go), changes
+//	              (attach_watch.go), and the driver's own drop count (attach_driver_drops.go)
 //	admission*    new connections: the allowlist, rate limits and the delay of the first SYN
 //	flood*        admission control for unknown clients during a flood
 //	pins*         the pin directory, and access to it without an agent (pins_read.go)
@@ -45,6 +45,7 @@
 //	c/packet.h           Ethernet, VLAN, IP and TCP headers; c/packet_copy.h: headers that cannot be read in place
 //	c/ports.h            the protected ports; c/exempt.h: local addresses that are not protected
 //	c/blocklist.h        the blocklist lookup; c/exact_table.h: the cuckoo hash tables and their lock-free reads
+//	c/drop_count.h       the drop counters of the entries
 //	c/cidr_index.h       the index that finds the longest matching prefix without the LPM tries
 //	c/new_connection.h   the checks for a SYN; c/admission.h: the allowlist; c/rate_limit.h: the rate limits
 //	c/syn_delay.h        the delay of the first SYN
@@ -82,7 +83,7 @@
 //	                          is missing or has a different size
 //	prog-xdp prog-tc prog-ip  the programs, with the ports as constants. The last two exist only once needed
 //
-// The maps for rate limits and samples are not pinned, because their contents are useless to another process.
+// The maps for rate limits, samples and tallies are not pinned, because their contents are useless to another process.
 //
 // Open reuses the pinned maps, except the CIDR index, and loads new programs, because the ports may have changed. The
 // links switch to the new programs atomically. If a pinned map has a different layout, Open returns an error that names

@@ -16,10 +16,12 @@ import (
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
-	floodMapBenchSources   = "bench_sources"
-	floodMapFloodTarget    = "flood_target"
-	floodProgMxshieldFlood = "mxshield_flood"
-	floodVarBenchRun       = "bench_run"
+	floodMapBenchSources     = "bench_sources"
+	floodMapFloodTarget      = "flood_target"
+	floodProgMxshieldFlood   = "mxshield_flood"
+	floodProgMxshieldFloodTc = "mxshield_flood_tc"
+	floodVarBenchRun         = "bench_run"
+	floodVarFloodV6          = "flood_v6"
 )
 
 // loadFlood returns the embedded CollectionSpec for flood.
@@ -64,7 +66,8 @@ type floodSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type floodProgramSpecs struct {
-	MxshieldFlood *ebpf.ProgramSpec `ebpf:"mxshield_flood"`
+	MxshieldFlood   *ebpf.ProgramSpec `ebpf:"mxshield_flood"`
+	MxshieldFloodTc *ebpf.ProgramSpec `ebpf:"mxshield_flood_tc"`
 }
 
 // floodMapSpecs contains maps before they are loaded into the kernel.
@@ -80,6 +83,7 @@ type floodMapSpecs struct {
 // It can be passed ebpf.CollectionSpec.Assign.
 type floodVariableSpecs struct {
 	BenchRun *ebpf.VariableSpec `ebpf:"bench_run"`
+	FloodV6  *ebpf.VariableSpec `ebpf:"flood_v6"`
 }
 
 // floodObjects contains all objects after they have been loaded into the kernel.
@@ -118,18 +122,21 @@ func (m *floodMaps) Close() error {
 // It can be passed to loadFloodObjects or ebpf.CollectionSpec.LoadAndAssign.
 type floodVariables struct {
 	BenchRun *ebpf.Variable `ebpf:"bench_run"`
+	FloodV6  *ebpf.Variable `ebpf:"flood_v6"`
 }
 
 // floodPrograms contains all programs after they have been loaded into the kernel.
 //
 // It can be passed to loadFloodObjects or ebpf.CollectionSpec.LoadAndAssign.
 type floodPrograms struct {
-	MxshieldFlood *ebpf.Program `ebpf:"mxshield_flood"`
+	MxshieldFlood   *ebpf.Program `ebpf:"mxshield_flood"`
+	MxshieldFloodTc *ebpf.Program `ebpf:"mxshield_flood_tc"`
 }
 
 func (p *floodPrograms) Close() error {
 	return _FloodClose(
 		p.MxshieldFlood,
+		p.MxshieldFloodTc,
 	)
 }
 

@@ -7,7 +7,7 @@ package bpf
 // lengths. -g adds BTF, which holds the map types and the enum names. DWARF is stripped, and bpf2go keeps the path of
 // the build directory out of the objects.
 
-//go:generate go run github.com/cilium/ebpf/cmd/bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -cflags "-O2 -g -Wall -Wextra -Werror -mcpu=v3" -type seeds shield c/shield.c
+//go:generate go run github.com/cilium/ebpf/cmd/bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -cflags "-O2 -g -Wall -Wextra -Werror -mcpu=v3" -type seeds -type state_value -type admission_value shield c/shield.c
 //go:generate go run github.com/cilium/ebpf/cmd/bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types -cflags "-O2 -g -Wall -Wextra -Werror -mcpu=v3" answer c/responder.c
 //go:generate go run github.com/cilium/ebpf/cmd/bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -cflags "-O2 -g -Wall -Wextra -Werror -mcpu=v3" process c/process_state.c
 //go:generate sh -c "clang-19 --version | sed -n 1p > clang-version.txt"

@@ -38,8 +38,10 @@ func parseELF() (*ebpf.CollectionSpec, error) {
 	if err != nil {
 		return nil, err
 	}
-	regions := spec.Maps[cidrRegionsMap]
-	regions.Flags, regions.Contents = unix.BPF_F_MMAPABLE, nil // a new map is zeroed anyway
+	for _, name := range []string{cidrRegionsMap, stateMap, admissionMap, allowedRegionsMap} {
+		m := spec.Maps[name]
+		m.Flags, m.Contents = unix.BPF_F_MMAPABLE, nil // a new map is zeroed anyway
+	}
 	return spec, nil
 }
 
@@ -171,7 +173,7 @@ func (b *generationBuilder) create(old *generation, sizes tableSizes) (_ *genera
 	}
 	g := b.newGeneration(old.number + 1)
 	maps.Copy(g.maps, old.maps)
-	delete(g.maps, shieldMapState)
+	delete(g.maps, stateMap)
 	replace := func(entries int, names ...string) {
 		for _, name := range names {
 			delete(g.maps, name)
@@ -295,7 +297,7 @@ func (b *generationBuilder) switchGeneration(old, g *generation) (err error) {
 		}
 	}
 	// If `mxshieldctl off --purge` has removed the pins, do not pin the new generation. The next Attach does that.
-	if _, statErr := os.Lstat(old.pinPath(pinName(shieldMapState))); statErr == nil {
+	if _, statErr := os.Lstat(old.pinPath(pinName(stateMap))); statErr == nil {
 		if err := g.pinAll(); err != nil {
 			return err
 		}

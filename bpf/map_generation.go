@@ -46,22 +46,30 @@ const generationDirPrefix = "gen-"
 // testHookStep is called between any two changes to pins and links. Tests use it to kill the process at that point.
 var testHookStep = func() {}
 
+// These maps each hold one global variable of the programs.
+const (
+	variableMapPrefix = ".data."
+	stateMap          = variableMapPrefix + "state"
+	admissionMap      = variableMapPrefix + "admission"
+	allowedRegionsMap = variableMapPrefix + "allowed_regions"
+)
+
 // mapNames lists the maps of the ELF object, except .rodata.
 var mapNames = []string{
 	shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrV4, shieldMapCidrV6,
-	shieldMapCidrNear, cidrRegionsMap, shieldMapCidrHash, shieldMapState, shieldMapCounters,
-	shieldMapAdmission, shieldMapAllowed, shieldMapBuckets, shieldMapSeen, shieldMapFirsts, shieldMapSamples, shieldMapSamplesLost,
-	shieldMapKnownSenders, shieldMapPriorities, shieldMapAnswering, shieldMapVisits, shieldMapKnocks, shieldMapWaits, shieldMapWaiting,
-	shieldMapTrialState, shieldMapTrials, shieldMapTrialSyns,
+	shieldMapCidrNear, cidrRegionsMap, shieldMapCidrHash, stateMap, shieldMapCounters,
+	admissionMap, allowedRegionsMap, shieldMapAllowed, shieldMapBuckets, shieldMapSeen, shieldMapFirsts, shieldMapSamples, shieldMapSamplesLost,
+	shieldMapKnownSenders, shieldMapPriorities, shieldMapVisits, shieldMapKnocks, shieldMapWaits, shieldMapWaiting,
+	shieldMapTallies, shieldMapTrials, shieldMapTrialSyns,
 }
 
 // unpinnedMaps lists the maps that each process recreates, because their contents are useless to the next process.
 // For the one exception, see cidrHashPin.
 var unpinnedMaps = []string{
 	shieldMapCidrHash,
-	shieldMapAdmission, shieldMapAllowed, shieldMapBuckets, shieldMapFirsts, shieldMapSamples, shieldMapSamplesLost,
-	shieldMapKnownSenders, shieldMapPriorities, shieldMapAnswering, shieldMapVisits, shieldMapKnocks, shieldMapWaits, shieldMapWaiting,
-	shieldMapTrialState, shieldMapTrials, shieldMapTrialSyns,
+	admissionMap, allowedRegionsMap, shieldMapAllowed, shieldMapBuckets, shieldMapFirsts, shieldMapSamples, shieldMapSamplesLost,
+	shieldMapKnownSenders, shieldMapPriorities, shieldMapVisits, shieldMapKnocks, shieldMapWaits, shieldMapWaiting,
+	shieldMapTallies, shieldMapTrials, shieldMapTrialSyns,
 }
 
 func isPinned(mapName string) bool { return !slices.Contains(unpinnedMaps, mapName) }
@@ -118,7 +126,7 @@ func currentGeneration(pins string) (int, error) {
 // stateMapID returns the ID of the BPF map "state" that is pinned in dir, or 0, which is never a valid ID, if there is
 // none.
 func stateMapID(dir string) ebpf.MapID {
-	m, err := ebpf.LoadPinnedMap(filepath.Join(dir, pinName(shieldMapState)), nil)
+	m, err := ebpf.LoadPinnedMap(filepath.Join(dir, pinName(stateMap)), nil)
 	if err != nil {
 		return 0
 	}
@@ -158,7 +166,7 @@ func removeGeneration(dir string) error {
 		return fmt.Errorf("remove old BPF pins: %w", err)
 	}
 	// Unpin the map "state" first. Its absence marks the directory as incomplete, so the remaining pins are not used.
-	if i := slices.IndexFunc(entries, func(e os.DirEntry) bool { return e.Name() == pinName(shieldMapState) }); i > 0 {
+	if i := slices.IndexFunc(entries, func(e os.DirEntry) bool { return e.Name() == pinName(stateMap) }); i > 0 {
 		entries[0], entries[i] = entries[i], entries[0]
 	}
 	left := false
@@ -293,14 +301,14 @@ func (g *generation) mmap(name string) (unsafe.Pointer, error) {
 // mmapTables memory-maps the tables that the agent writes directly.
 func (g *generation) mmapTables() error {
 	at := map[string]unsafe.Pointer{}
-	for _, name := range []string{shieldMapState, shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6} {
+	for _, name := range []string{stateMap, shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6} {
 		p, err := g.mmap(name)
 		if err != nil {
 			return err
 		}
 		at[name] = p
 	}
-	g.state = (*shieldStateValue)(at[shieldMapState])
+	g.state = (*shieldStateValue)(at[stateMap])
 	lines4, lines6 := g.maps[shieldMapExactV4].MaxEntries(), g.maps[shieldMapExactV6].MaxEntries()
 	g.v4 = &exactTable{
 		v4:          unsafe.Slice((*shieldLineV4)(at[shieldMapExactV4]), lines4),

@@ -469,7 +469,7 @@ func TestRemoveGenerationUnpinsStateFirst(t *testing.T) {
 	}
 	defer func(hook func()) { testHookStep = hook }(testHookStep)
 	testHookStep = func() {
-		if _, err := os.Lstat(filepath.Join(dir, pinName(shieldMapState))); err == nil {
+		if _, err := os.Lstat(filepath.Join(dir, pinName(stateMap))); err == nil {
 			t.Error("another pin was removed before state")
 		}
 	}

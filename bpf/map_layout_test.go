@@ -49,7 +49,7 @@ func TestGoStructsMatchCLayout(t *testing.T) {
 		{shieldMapCidrNear, 4, 8},
 		{cidrRegionsMap, 4, 8 * regionsEnd},
 		{shieldMapCidrHash, 4, unsafe.Sizeof(shieldLineV6{})},
-		{shieldMapState, 4, unsafe.Sizeof(shieldStateValue{})},
+		{stateMap, 4, unsafe.Sizeof(shieldStateValue{})},
 		{shieldMapCounters, unsafe.Sizeof(shieldReason(0)), 8},
 	} {
 		m := spec.Maps[c.m]

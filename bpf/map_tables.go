@@ -27,7 +27,9 @@ type Rule struct {
 	Prefix netip.Prefix
 	Scope  uint8     // 0 marks an exception to a wider block
 	Until  time.Time // expiry; the zero time means never
-	Drops  uint64    // number of packets that this entry has dropped
+	// Drops is the number of packets that this entry has dropped. Beyond the first 4,096, a burst of more than 128
+	// packets in a second can leave it short by up to 255 for each CPU.
+	Drops uint64
 }
 
 // blockTables writes the blocklist to the BPF maps and keeps the necessary bookkeeping. Its methods are called with

@@ -156,7 +156,7 @@ func TestLongestMatchingPrefixDeterminesVerdict(t *testing.T) {
 		t.Errorf("left after removing all: %v", left)
 	}
 	var st shieldStateValue
-	if err := again.tables.gen.maps[shieldMapState].Lookup(uint32(0), &st); err != nil || st.CidrsV4 != 0 || st.CidrsV6 != 0 {
+	if err := again.tables.gen.maps[stateMap].Lookup(uint32(0), &st); err != nil || st.CidrsV4 != 0 || st.CidrsV6 != 0 {
 		t.Errorf("state map is %+v, %v; want no CIDRs", st, err)
 	}
 }

@@ -37,7 +37,7 @@ func pinName(mapName string) string {
 		// Releases up to 0.3.0 take this name for a temporary pin of their own, and remove it with the generation.
 		return tempPinPrefix + pinName(shieldMapCidrNear)
 	}
-	return strings.ReplaceAll(mapName, "_", "-")
+	return strings.ReplaceAll(strings.TrimPrefix(mapName, variableMapPrefix), "_", "-")
 }
 
 // lockPins creates the pin directory if necessary, locks it, and removes the temporary pins of a killed process. The

@@ -59,7 +59,7 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 	}
 	for _, n := range all {
 		dir := filepath.Join(p.pinDir, generationDirName(n))
-		if _, err := os.Lstat(filepath.Join(dir, pinName(shieldMapState))); errors.Is(err, fs.ErrNotExist) {
+		if _, err := os.Lstat(filepath.Join(dir, pinName(stateMap))); errors.Is(err, fs.ErrNotExist) {
 			// Skip a partly removed directory. The map "state" is always unpinned first.
 			continue
 		}
@@ -89,7 +89,7 @@ func (p *Pinned) Close() {
 }
 
 func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
-	for _, name := range []string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrV4, shieldMapCidrV6, shieldMapState} {
+	for _, name := range []string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrV4, shieldMapCidrV6, stateMap} {
 		m, err := openMap(filepath.Join(dir, pinName(name)), name, object.Maps[name])
 		if err != nil {
 			return err

@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"time"
 
 	"github.com/cilium/ebpf"
@@ -171,18 +172,15 @@ func detachResponder(pins string) error {
 // were permitted for blocked sources pass. After that time, all packets of blocked sources are dropped. A time in the
 // past takes effect immediately.
 func (s *Shield) Answering(until time.Time) error {
-	return s.withResponder(func(g *generation, now uint64) error {
+	return s.withResponder(func(_ *generation, now uint64) error {
 		word := uint64(0)
 		if left := min(time.Until(until), maxResponderLease); left > 0 {
 			word = now + s.toJiffies(left)
 		}
-		return g.maps[shieldMapAnswering].Put(uint32(responderLeaseIndex), word)
+		atomic.StoreUint64(&s.admission.kernelState.ResponderUntil, word)
+		return nil
 	})
 }
-
-// responderLeaseIndex is the array index at which the expiry of the SMTP responder's heartbeat is stored;
-// ANSWERING_UNTIL in c/responder.h.
-const responderLeaseIndex = 0
 
 // BlockedSYNs calls f with the sender of each dropped SYN from a blocked source to an MX port, until ctx is done. It
 // reports at most [AnswersPerSecond] SYNs per second, and none from sources that [Shield.Ignore] or [Shield.Prolong]

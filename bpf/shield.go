@@ -24,10 +24,9 @@ type Shield struct {
 	builder    generationBuilder
 	interfaces *interfaceManager
 
-	mu         sync.Mutex // guards the next three fields
-	closed     bool
-	trialFlags uint64 // copy of TRIAL_FLAGS
-	tables     blockTables
+	mu     sync.Mutex // guards the next two fields
+	closed bool
+	tables blockTables
 
 	admission *admission // guarded by its own lock
 }
@@ -298,9 +297,9 @@ func (s *Shield) DetachFrom(interfaces []string) error {
 	return s.interfaces.detachFrom(interfaces)
 }
 
-// LeaveNative abandons native XDP on the given interfaces, whose drivers accept the program but do not run it. From the
-// next Attach on, mode [Auto] uses tcx or clsact for them, for the lifetime of this Shield. LeaveNative has no effect
-// if the config requests native XDP.
+// LeaveNative abandons native XDP on the given interfaces, whose drivers accept the program but do not run it on all
+// packets. From the next Attach on, mode [Auto] uses tcx or clsact for them, for the lifetime of this Shield.
+// LeaveNative has no effect if the config requests native XDP.
 func (s *Shield) LeaveNative(interfaces []string) {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()

@@ -14,22 +14,25 @@ import (
 )
 
 type shieldAdmissionValue struct {
-	_        structs.HostLayout
-	Total    uint64
-	Asked    uint64
-	Untold   uint64
-	Reported uint64
-	Pad      [4]uint64
-	Alive    [2]uint64
-	Frozen   uint64
-	Budget   struct {
+	_             structs.HostLayout
+	Total         uint64
+	Asked         uint64
+	Untold        uint64
+	Reported      uint64
+	TrialSyns     uint64
+	ResponderSyns uint64
+	Pad           [2]uint64
+	Alive         [2]uint64
+	Frozen        uint64
+	Budget        struct {
 		_     structs.HostLayout
 		Each  uint64
 		Ahead uint64
 	}
-	ListenerNetns uint64
-	Pad2          [2]uint64
-	Mx            struct {
+	ListenerNetns  uint64
+	TrialFlags     uint64
+	ResponderUntil uint64
+	Mx             struct {
 		_      structs.HostLayout
 		Limits [4]struct {
 			_       structs.HostLayout
@@ -223,6 +226,17 @@ type shieldStateValue struct {
 	}
 }
 
+type shieldTallies struct {
+	_     structs.HostLayout
+	Slots [2048]struct {
+		_       structs.HostLayout
+		Owner   uint32
+		Time    uint16
+		Counted uint8
+		Pending uint8
+	}
+}
+
 type shieldTrial struct {
 	_             structs.HostLayout
 	Until         uint64
@@ -255,9 +269,7 @@ type shieldWaitSet struct {
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
-	shieldMapAdmission         = "admission"
 	shieldMapAllowed           = "allowed"
-	shieldMapAnswering         = "answering"
 	shieldMapBloomV4           = "bloom_v4"
 	shieldMapBloomV6           = "bloom_v6"
 	shieldMapBuckets           = "buckets"
@@ -275,8 +287,7 @@ const (
 	shieldMapSamples           = "samples"
 	shieldMapSamplesLost       = "samples_lost"
 	shieldMapSeen              = "seen"
-	shieldMapState             = "state"
-	shieldMapTrialState        = "trial_state"
+	shieldMapTallies           = "tallies"
 	shieldMapTrialSyns         = "trial_syns"
 	shieldMapTrials            = "trials"
 	shieldMapVisits            = "visits"
@@ -360,9 +371,7 @@ type shieldProgramSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type shieldMapSpecs struct {
-	Admission    *ebpf.MapSpec `ebpf:"admission"`
 	Allowed      *ebpf.MapSpec `ebpf:"allowed"`
-	Answering    *ebpf.MapSpec `ebpf:"answering"`
 	BloomV4      *ebpf.MapSpec `ebpf:"bloom_v4"`
 	BloomV6      *ebpf.MapSpec `ebpf:"bloom_v6"`
 	Buckets      *ebpf.MapSpec `ebpf:"buckets"`
@@ -380,8 +389,7 @@ type shieldMapSpecs struct {
 	Samples      *ebpf.MapSpec `ebpf:"samples"`
 	SamplesLost  *ebpf.MapSpec `ebpf:"samples_lost"`
 	Seen         *ebpf.MapSpec `ebpf:"seen"`
-	State        *ebpf.MapSpec `ebpf:"state"`
-	TrialState   *ebpf.MapSpec `ebpf:"trial_state"`
+	Tallies      *ebpf.MapSpec `ebpf:"tallies"`
 	TrialSyns    *ebpf.MapSpec `ebpf:"trial_syns"`
 	Trials       *ebpf.MapSpec `ebpf:"trials"`
 	Visits       *ebpf.MapSpec `ebpf:"visits"`
@@ -435,9 +443,7 @@ func (o *shieldObjects) Close() error {
 //
 // It can be passed to loadShieldObjects or ebpf.CollectionSpec.LoadAndAssign.
 type shieldMaps struct {
-	Admission    *ebpf.Map `ebpf:"admission"`
 	Allowed      *ebpf.Map `ebpf:"allowed"`
-	Answering    *ebpf.Map `ebpf:"answering"`
 	BloomV4      *ebpf.Map `ebpf:"bloom_v4"`
 	BloomV6      *ebpf.Map `ebpf:"bloom_v6"`
 	Buckets      *ebpf.Map `ebpf:"buckets"`
@@ -455,8 +461,7 @@ type shieldMaps struct {
 	Samples      *ebpf.Map `ebpf:"samples"`
 	SamplesLost  *ebpf.Map `ebpf:"samples_lost"`
 	Seen         *ebpf.Map `ebpf:"seen"`
-	State        *ebpf.Map `ebpf:"state"`
-	TrialState   *ebpf.Map `ebpf:"trial_state"`
+	Tallies      *ebpf.Map `ebpf:"tallies"`
 	TrialSyns    *ebpf.Map `ebpf:"trial_syns"`
 	Trials       *ebpf.Map `ebpf:"trials"`
 	Visits       *ebpf.Map `ebpf:"visits"`
@@ -466,9 +471,7 @@ type shieldMaps struct {
 
 func (m *shieldMaps) Close() error {
 	return _ShieldClose(
-		m.Admission,
 		m.Allowed,
-		m.Answering,
 		m.BloomV4,
 		m.BloomV6,
 		m.Buckets,
@@ -486,8 +489,7 @@ func (m *shieldMaps) Close() error {
 		m.Samples,
 		m.SamplesLost,
 		m.Seen,
-		m.State,
-		m.TrialState,
+		m.Tallies,
 		m.TrialSyns,
 		m.Trials,
 		m.Visits,

@@ -226,7 +226,7 @@ type Flood struct {
 }
 
 // Top is the response to GET /v1/top, which lists the sources whose packets are currently dropped. Rates are in packets
-// per second. For blocked sources they come from exact counters, and for other drops they are estimated from samples.
+// per second. For blocked sources they come from counters, and for other drops they are estimated from samples.
 type Top struct {
 	Now         time.Time          `json:"now"`            // time of the response, by the agent's clock
 	SampleEvery int                `json:"sample_every"`   // one in this many dropped packets is sampled
@@ -247,7 +247,7 @@ type Talker struct {
 	Last    time.Time          `json:"last"`            // time of the last observed drop
 	Block   netip.Prefix       `json:"block,omitzero"`  // blocked prefix that causes the drops, if any
 	Cause   string             `json:"cause,omitempty"` // cause of that block, such as dictionary
-	Drops   uint64             `json:"drops,omitempty"` // exact number of packets that the blocking entry dropped
+	Drops   uint64             `json:"drops,omitempty"` // number of packets that the blocking entry dropped
 }
 
 // Listed is one block table entry in a /v1/list response, together with its usage statistics.

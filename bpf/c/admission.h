@@ -44,25 +44,28 @@ struct admission_value {
 	__u64 asked;	/* token bucket for held SYNs, which are reported to the agent; see syn_delay.h */
 	__u64 untold;	/* number of first SYNs that passed because the ring buffer was full */
 	__u64 reported;	/* token bucket for reports of waiting clients; see waiting.h */
-	__u64 pad[4];
+	__u64 trial_syns;	/* token bucket for reported SYNs of blocked sources; see trials.h */
+	__u64 responder_syns;	/* the same for responder.h */
+	__u64 pad[2];
 
 	__u64 alive[2];	/* expiry of the agent's heartbeat for IPv4 and IPv6, in jiffies */
 	__u64 frozen;	/* fixed time that tests set, in jiffies; otherwise 0 */
 	struct rate budget;	/* rate at which first SYNs may be held */
 	__u64 listener_netns;	/* ID of the MTA's network namespace plus one, or 0 for the current one; see backlog.h */
-	__u64 pad2[2];
+	__u64 trial_flags;	/* activate trials and draining; see trials.h */
+	__u64 responder_until;	/* expiry of the SMTP responder's heartbeat, in jiffies, or 0 */
 
 	struct admission_group mx, submission;
 };
 _Static_assert(sizeof(struct admission_value) == 256, "struct admission_value is shared with the agent");
 
-struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, 1);
-	__uint(map_flags, BPF_F_MMAPABLE);
-	__type(key, __u32);
-	__type(value, struct admission_value);
-} admission SEC(".maps");
+static struct admission_value admission SEC(".data.admission");
+
+/* admission_jiffies returns the time that the checks of new connections use. */
+static __always_inline __u64 admission_jiffies(void)
+{
+	return admission.frozen ?: bpf_jiffies64();
+}
 
 /*
  * The allowlist holds the sources that are never rate limited or delayed. It has no exceptions, so any match is as good
@@ -84,12 +87,23 @@ struct {
 	__type(value, __u32);
 } allowed SEC(".maps");
 
+/*
+ * allowed_regions has a bit for each IPv4 /16 that overlaps the allowlist. It saves most spoofed SYNs the search of the
+ * trie.
+ */
+static volatile __u64 allowed_regions[(1 << 16) / 64] SEC(".data.allowed_regions");
+
 static __always_inline int is_allowed(const struct packet *p)
 {
 	struct allowed_key key = {.bits = 32 + 128, .ipv6 = p->ipv6};
 
-	if (!p->ipv6)
+	if (!p->ipv6) {
+		__u32 region = __builtin_bswap32(p->src[0]) >> 16;
+
+		if (!(allowed_regions[region / 64] >> region % 64 & 1))
+			return 0;
 		key.bits = 32 + 32;
+	}
 	key.addr[0] = p->src[0];
 	key.addr[1] = p->src[1];
 	key.addr[2] = p->src[2];

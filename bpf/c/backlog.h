@@ -16,10 +16,7 @@ volatile const __u32 backlog_at;
 /* listener_netns returns the namespace argument for bpf_skc_lookup_tcp, in which -1 selects the current namespace. */
 static __always_inline __u64 listener_netns(void)
 {
-	__u32 zero = 0;
-	struct admission_value *a = bpf_map_lookup_elem(&admission, &zero);
-
-	return (a ? *(volatile __u64 *)&a->listener_netns : 0) - 1;
+	return *(volatile __u64 *)&admission.listener_netns - 1;
 }
 
 /*

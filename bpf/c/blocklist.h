@@ -37,34 +37,36 @@
  * evaluate_exact_entry returns the reason for an exact entry's "until" word: UNDECIDED if there is no entry, and
  * PASS_EXPIRED if the entry has expired.
  */
-static __always_inline enum reason evaluate_exact_entry(struct state_value *st, __u32 until, __u32 *drops, __u8 scope)
+static __always_inline enum reason evaluate_exact_entry(__u32 until, __u32 *drops, __u8 scope)
 {
+	__u64 now;
+
 	if (!until)
 		return UNDECIDED;
-	if (unlikely(is_expired(until, st)))
+	now = clock_now();
+	if (is_expired(until, now))
 		return PASS_EXPIRED;
 	/* Pass: the source is blocked only for other ports, and a wider block does not override that. */
 	if (unlikely(!scope_covers(until, scope)))
 		return PASS_OUT_OF_SCOPE;
-	/* The add is atomic, because several CPUs hit one entry at once and a plain ++ loses a tenth of the counts. */
-	if (drops)
-		__sync_fetch_and_add(drops, 1);
 	/* Drop: the source itself is blocked. */
+	if (drops)
+		count_entry_drop(drops, now);
 	return DROP_EXACT;
 }
 
 /*
- * count_cidr_drop increments e->drops in two 32-bit halves. An LPM trie stores a value directly after its key
+ * count_cidr_drop counts a packet in e->drops, in two 32-bit halves. An LPM trie stores a value directly after its key
  * (kernel/bpf/lpm_trie.c), so an IPv4 entry is aligned to only 4 bytes. The verifier does not notice that, and on arm64
  * a misaligned 64-bit atomic operation panics the kernel. Linux 5.10 has no atomic add that returns the old value, so
  * the carry, once in 2^32 packets, can be lost or repeated if several CPUs count at that moment.
  */
-static __always_inline void count_cidr_drop(struct cidr_value *e)
+static __always_inline void count_cidr_drop(struct cidr_value *e, __u64 now)
 {
 	__u32 *low = (__u32 *)&e->drops, *high = low + 1;
+	__u32 added = count_entry_drop(low, now);
 
-	__sync_fetch_and_add(low, 1);
-	if (!*(volatile __u32 *)low)
+	if (*(volatile __u32 *)low < added)
 		__sync_fetch_and_add(high, 1);
 }
 
@@ -72,59 +74,57 @@ static __always_inline void count_cidr_drop(struct cidr_value *e)
  * finish_cidr_lookup returns the reason for a source, given the result of the CIDR index and the reason to use if no
  * prefix contains the source. It searches the trie if the index has not decided.
  */
-static __always_inline enum reason finish_cidr_lookup(struct state_value *st, enum reason indexed, void *trie, void *key,
-						      __u8 scope, enum reason fallback)
+static __always_inline enum reason finish_cidr_lookup(enum reason indexed, void *trie, void *key, __u8 scope,
+						      enum reason fallback)
 {
 	struct cidr_value *e;
 	enum reason reason;
+	__u64 now;
 
 	if (indexed != UNDECIDED)
 		return indexed == PASS_NOT_BLOCKED ? fallback : indexed;
 	e = bpf_map_lookup_elem(trie, key);
 	if (!e)
 		return fallback;
-	reason = evaluate_cidr_word(st, *(volatile __u32 *)&e->until, scope);
+
+	now = clock_now();
+	reason = evaluate_cidr_word(*(volatile __u32 *)&e->until, scope, now);
 	if (reason == DROP_CIDR)
-		count_cidr_drop(e);
+		count_cidr_drop(e, now);
 	return reason;
 }
 
-static __always_inline enum reason lookup_ipv4(struct state_value *st, __u32 addr, __u8 scope, const int quick,
-					       int *retry)
+static __always_inline enum reason lookup_ipv4(__u32 addr, __u8 scope, const int quick, int *retry)
 {
-	__u32 *drops = 0, until = find_v4(st, addr, quick, &drops, retry);
+	__u32 *drops = 0, until = find_v4(addr, quick, &drops, retry);
 
-	return evaluate_exact_entry(st, until, drops, scope);
+	return evaluate_exact_entry(until, drops, scope);
 }
 
 /* retry_lookup_ipv4 repeats a lookup that may have missed. See MAX_LOOKUP_ATTEMPTS for why it is not inlined. */
 __noinline __u32 retry_lookup_ipv4(__u32 addr, __u32 scope)
 {
-	__u32 zero = 0;
-	struct state_value *st = bpf_map_lookup_elem(&state, &zero);
 	enum reason reason = UNDECIDED;
 
-	if (!st)
-		return reason;
 #pragma clang loop unroll(full)
 	for (int i = 1; i < MAX_LOOKUP_ATTEMPTS; i++) {
 		int retry = 0;
 
-		reason = lookup_ipv4(st, addr, scope, 0, &retry);
+		reason = lookup_ipv4(addr, scope, 0, &retry);
 		if (!retry)
 			break;
 	}
 	return reason;
 }
 
-static __always_inline enum reason lookup_blocklist_ipv4(struct state_value *st, struct packet *p, __u8 scope)
+static __always_inline enum reason lookup_blocklist_ipv4(struct packet *p, __u8 scope)
 {
 	struct cidr_v4_key key;
 	int retry = 0;
 	enum reason reason = UNDECIDED;
 
-	if (likely(!st->cidrs_v4) || region_has(&cidr_index.v4, region_v4(p->src[0]), REGION_HAS_EXACT))
-		reason = lookup_ipv4(st, p->src[0], scope, MAX_LOOKUP_ATTEMPTS > 1, &retry);
+	if (likely(!state.cidrs_v4) || region_has(&cidr_index.v4, region_v4(p->src[0]), REGION_HAS_EXACT))
+		reason = lookup_ipv4(p->src[0], scope, MAX_LOOKUP_ATTEMPTS > 1, &retry);
 	if (MAX_LOOKUP_ATTEMPTS > 1 && retry)
 		reason = retry_lookup_ipv4(p->src[0], scope);
 	if (reason != UNDECIDED && reason != PASS_EXPIRED)
@@ -132,15 +132,14 @@ static __always_inline enum reason lookup_blocklist_ipv4(struct state_value *st,
 	/* The packet passes unless a CIDR entry matches. */
 	if (reason == UNDECIDED)
 		reason = PASS_NOT_BLOCKED;
-	if (!st->cidrs_v4)
+	if (!state.cidrs_v4)
 		return reason;
 	key = (struct cidr_v4_key){.bits = 32, .addr = p->src[0]};
-	return finish_cidr_lookup(st, lookup_cidr_index_v4(p->src[0], scope), &cidr_v4, &key, scope, reason);
+	return finish_cidr_lookup(lookup_cidr_index_v4(p->src[0], scope), &cidr_v4, &key, scope, reason);
 }
 
 /* lookup_ipv6_once uses the CIDR index only if use_index is set. A retry does not, for lack of stack on Linux 5.10. */
-static __always_inline enum reason lookup_ipv6_once(struct state_value *st, const __u32 *src, __u8 scope, int use_index,
-						    int *retry)
+static __always_inline enum reason lookup_ipv6_once(const __u32 *src, __u8 scope, int use_index, int *retry)
 {
 	struct cidr_v6_key key = {.bits = 128, .addr = {src[0], src[1], src[2], src[3]}};
 	/* Load two halves, because 64-bit packet loads are unaligned. Little endian keeps the byte order. */
@@ -148,57 +147,52 @@ static __always_inline enum reason lookup_ipv6_once(struct state_value *st, cons
 	__u32 *drops = 0, until = 0;
 	enum reason reason;
 
-	if (!use_index || !st->cidrs_v6 || region_has(&cidr_index.v6, region_v6(src), REGION_HAS_EXACT))
-		until = find_v6(st, net, &drops, retry);
-	reason = evaluate_exact_entry(st, until, drops, scope);
+	if (!use_index || !state.cidrs_v6 || region_has(&cidr_index.v6, region_v6(src), REGION_HAS_EXACT))
+		until = find_v6(net, &drops, retry);
+	reason = evaluate_exact_entry(until, drops, scope);
 	if (reason != UNDECIDED && reason != PASS_EXPIRED)
 		return reason;
 	/* The packet passes unless a CIDR entry matches. */
 	if (reason == UNDECIDED)
 		reason = PASS_NOT_BLOCKED;
-	if (!*(volatile __u32 *)&st->cidrs_v6)
+	if (!*(volatile __u32 *)&state.cidrs_v6)
 		return reason;
-	return finish_cidr_lookup(st, use_index ? lookup_cidr_index_v6(src, scope) : UNDECIDED, &cidr_v6, &key, scope,
-				  reason);
+	return finish_cidr_lookup(use_index ? lookup_cidr_index_v6(src, scope) : UNDECIDED, &cidr_v6, &key, scope, reason);
 }
 
 /* lookup_ipv6 makes one lookup attempt. It sets *retry if it found no block and an entry moved in the meantime. */
-static __always_inline enum reason lookup_ipv6(struct state_value *st, const __u32 *src, __u8 scope, int use_index,
-					       int *retry)
+static __always_inline enum reason lookup_ipv6(const __u32 *src, __u8 scope, int use_index, int *retry)
 {
-	__u64 moves = *(volatile __u64 *)&st->moves;
-	enum reason reason = lookup_ipv6_once(st, src, scope, use_index, retry);
+	__u64 moves = *(volatile __u64 *)&state.moves;
+	enum reason reason = lookup_ipv6_once(src, scope, use_index, retry);
 
 	if (reason == DROP_EXACT || reason == DROP_CIDR)
 		*retry = 0;
-	else if (moves != *(volatile __u64 *)&st->moves)
+	else if (moves != *(volatile __u64 *)&state.moves)
 		*retry = 1;
 	return reason;
 }
 
 __noinline __u32 retry_lookup_ipv6(__u32 src0, __u32 src1, __u32 src2, __u32 src3, __u32 scope)
 {
-	__u32 zero = 0, src[4] = {src0, src1, src2, src3};
-	struct state_value *st = bpf_map_lookup_elem(&state, &zero);
+	__u32 src[4] = {src0, src1, src2, src3};
 	enum reason reason = PASS_NOT_BLOCKED;
 
-	if (!st)
-		return reason;
 #pragma clang loop unroll(full)
 	for (int i = 1; i < MAX_LOOKUP_ATTEMPTS; i++) {
 		int retry = 0;
 
-		reason = lookup_ipv6(st, src, scope, 0, &retry);
+		reason = lookup_ipv6(src, scope, 0, &retry);
 		if (!retry)
 			break;
 	}
 	return reason;
 }
 
-static __always_inline enum reason lookup_blocklist_ipv6(struct state_value *st, struct packet *p, __u8 scope)
+static __always_inline enum reason lookup_blocklist_ipv6(struct packet *p, __u8 scope)
 {
 	int retry = 0;
-	enum reason reason = lookup_ipv6(st, p->src, scope, 1, &retry);
+	enum reason reason = lookup_ipv6(p->src, scope, 1, &retry);
 
 	if (MAX_LOOKUP_ATTEMPTS > 1 && retry)
 		reason = retry_lookup_ipv6(p->src[0], p->src[1], p->src[2], p->src[3], scope);
@@ -207,11 +201,5 @@ static __always_inline enum reason lookup_blocklist_ipv6(struct state_value *st,
 
 static __always_inline enum reason lookup_blocklist(struct packet *p, __u8 scope)
 {
-	__u32 zero = 0;
-	struct state_value *st = bpf_map_lookup_elem(&state, &zero);
-
-	/* An array lookup with a valid index cannot fail, but the verifier requires the check. */
-	if (unlikely(!st))
-		return PASS_NOT_BLOCKED;
-	return p->ipv6 ? lookup_blocklist_ipv6(st, p, scope) : lookup_blocklist_ipv4(st, p, scope);
+	return p->ipv6 ? lookup_blocklist_ipv6(p, scope) : lookup_blocklist_ipv4(p, scope);
 }

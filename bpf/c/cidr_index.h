@@ -36,6 +36,7 @@
  * without the agent.
  */
 #pragma once
+#include "drop_count.h"
 #include "exact_table.h"
 
 /*
@@ -58,13 +59,13 @@
 #define CIDR_KEY_SHIFT 12
 
 /* evaluate_cidr_word returns the reason for the "until" word of the longest prefix that contains the source. */
-static __always_inline enum reason evaluate_cidr_word(struct state_value *st, __u32 until, __u8 scope)
+static __always_inline enum reason evaluate_cidr_word(__u32 until, __u8 scope, __u64 now)
 {
 	/* Pass: the entry is an allowlist exception to a wider block. Its expiry is not checked. */
 	if (!(until & SCOPE_ALL))
 		return PASS_HOLE;
 	/* Pass: the block has expired, but the agent has not removed it yet or is not running. */
-	if (is_expired(until, st))
+	if (is_expired(until, now))
 		return PASS_EXPIRED;
 	/* Pass: the block applies to other ports. */
 	if (!scope_covers(until, scope))
@@ -118,27 +119,25 @@ static __always_inline __u64 matching_slots(struct line_v6 *line, __u64 mask, __
 static __always_inline enum reason evaluate_cidr_slots(struct line_v6 *line, __u64 slots, __u8 scope)
 {
 	/* The constant holds the position of the lowest set bit of each 4-bit number, in two bits each. */
-	__u32 zero = 0, slot = 0x12131210 >> 2 * slots & (SLOTS_V6 - 1), until;
-	struct state_value *st = bpf_map_lookup_elem(&state, &zero);
+	__u32 slot = 0x12131210 >> 2 * slots & (SLOTS_V6 - 1);
+	__u32 until = *(volatile __u32 *)&line->until[slot];
+	__u64 now = clock_now();
 	enum reason reason;
 
-	if (!st)
-		return UNDECIDED;
-	until = *(volatile __u32 *)&line->until[slot];
 	if (!until)
 		return UNDECIDED;	/* the prefix has just been deleted */
-	reason = evaluate_cidr_word(st, until, scope);
+	reason = evaluate_cidr_word(until, scope, now);
 	if (reason == DROP_CIDR)
-		__sync_fetch_and_add(&line->drops[slot], 1);
+		count_entry_drop(&line->drops[slot], now);
 	return reason;
 }
 
 /*
  * search_cidr_classes searches the given classes for a source, which has the format of a block's identifier. It returns
- * PASS_NOT_BLOCKED if no prefix contains the source, and UNDECIDED if the trie must be searched. It is not inlined, so
- * that the verifier checks it only once.
+ * PASS_NOT_BLOCKED if no prefix contains the source, and UNDECIDED if the trie must be searched. It is inlined, because
+ * a call adds a tenth to the cost of a drop on CPUs whose kernel protects each return against speculation.
  */
-__noinline __u32 search_cidr_classes(__u64 source, __u32 classes, __u32 scope)
+static __always_inline __u32 search_cidr_classes(__u64 source, __u32 classes, __u32 scope)
 {
 	__u64 handovers = cidr_index.handovers;
 

@@ -25,14 +25,14 @@ _Static_assert(sizeof(struct clock) == 16, "struct clock is written by the agent
 
 volatile const struct clock clock;
 
-static __always_inline __u64 clock_now(const struct state_value *st)
+static __always_inline __u64 clock_now(void)
 {
-	return ((bpf_jiffies64() - clock.base) >> clock.shift) + st->skew;
+	return ((bpf_jiffies64() - clock.base) >> clock.shift) + state.skew;
 }
 
-static __always_inline int is_expired(__u32 until, const struct state_value *st)
+static __always_inline int is_expired(__u32 until, __u64 now)
 {
 	__u32 time = until >> TIME_SHIFT;
 
-	return time != TIME_NO_EXPIRY && clock_now(st) >= time;
+	return unlikely(now >= time) && time != TIME_NO_EXPIRY;
 }

@@ -137,19 +137,19 @@ static __always_inline __u32 find_in_line_v4(__u32 index, __u32 addr, const int 
  * quick is set for a first attempt that can be retried. Such an attempt neither reads moves nor skips empty slots. It
  * therefore sets *retry whenever addr is in the Bloom filter but is not found.
  */
-static __always_inline __u32 find_v4(struct state_value *st, __u32 addr, const int quick, __u32 **drops, int *retry)
+static __always_inline __u32 find_v4(__u32 addr, const int quick, __u32 **drops, int *retry)
 {
-	__u64 h = hash_key(&st->v4, addr), moves;
-	__u32 lines = st->lines_v4, until;
+	__u64 h = hash_key(&state.v4, addr), moves;
+	__u32 lines = state.lines_v4, until;
 
 	if (unlikely(!bloom_contains(&bloom_v4, h, lines)))
 		return 0;
-	moves = quick ? 0 : *(volatile __u64 *)&st->moves;
+	moves = quick ? 0 : *(volatile __u64 *)&state.moves;
 	until = find_in_line_v4(first_line(h, lines), addr, !quick, drops);
 	if (likely(until))
 		return until;
 	until = find_in_line_v4(second_line(h, lines), addr, !quick, drops);
-	if (!until && (quick || moves != *(volatile __u64 *)&st->moves))
+	if (!until && (quick || moves != *(volatile __u64 *)&state.moves))
 		*retry = 1;
 	return until;
 }
@@ -182,10 +182,10 @@ static __always_inline __u32 find_in_line_v6(__u32 index, __u64 net, __u32 **dro
 	return 0;
 }
 
-static __always_inline __u32 find_v6(struct state_value *st, __u64 net, __u32 **drops, int *retry)
+static __always_inline __u32 find_v6(__u64 net, __u32 **drops, int *retry)
 {
-	__u64 h = hash_key(&st->v6, net);
-	__u32 lines = st->lines_v6, until;
+	__u64 h = hash_key(&state.v6, net);
+	__u32 lines = state.lines_v6, until;
 
 	if (!bloom_contains(&bloom_v6, h, lines))
 		return 0;

@@ -17,7 +17,7 @@
  *   Repeated spoofed SYNs can use up that number, but first SYNs still pass their draw, because they are not counted.
  *
  * The settings expire within a few seconds, so a crashed agent leaves no limit in place. Outside a flood, the cost is
- * one load from the state map, which was just read.
+ * two loads from the state map.
  */
 #pragma once
 #include "backlog.h"
@@ -109,13 +109,9 @@ static __always_inline struct source network_of(const struct source *key)
 /* admission_control_active reports whether a share is set for any port group. The share may have just expired. */
 static __always_inline int admission_control_active(void)
 {
-	__u32 zero = 0;
-	struct state_value *st;
+	volatile struct strangers *groups = &state.strangers;
 
-	if (!jiffies_per_second)
-		return 0;
-	st = bpf_map_lookup_elem(&state, &zero);
-	return st && (*(volatile __u64 *)&st->strangers.mx.until | *(volatile __u64 *)&st->strangers.submission.until);
+	return jiffies_per_second && (groups->mx.until | groups->submission.until);
 }
 
 /* priority_of returns the priority of a source. Its own entry takes precedence over that of its network. */
@@ -136,31 +132,31 @@ static __always_inline int passes_draw(__u32 drawn, __u32 share, __u64 weight)
 
 /* should_drop_unknown_client reports whether admission control drops a SYN to a port of the given scope. */
 static __always_inline int should_drop_unknown_client(void *ctx, const struct packet *p, const struct source *key,
-						      struct admission_value *a, __u8 scope, __u64 now)
+						      __u8 scope, __u64 now)
 {
 	volatile struct admission_limit *limit;
 	volatile struct admission_group *group;
-	struct state_value *st;
 	struct retry retry;
-	__u32 zero = 0, drawn, plain_share, priority;
+	__u32 drawn, plain_share, priority;
 	__u64 source, second;
 	int admitted, favored;
 
 	if (!jiffies_per_second)
 		return 0;
-	st = bpf_map_lookup_elem(&state, &zero);
 	/* Admission control does not apply to the mailbox ports. */
-	if (!st || scope == SCOPE_ALL)
+	if (scope == SCOPE_ALL)
 		return 0;
-	if (now >= *(volatile __u64 *)(scope == SCOPE_MX ? &st->strangers.mx.until : &st->strangers.submission.until))
+	if (now >= *(volatile __u64 *)(scope == SCOPE_MX ? &state.strangers.mx.until : &state.strangers.submission.until))
 		return 0;
+
+	source = source_hash(key, state.strangers.secret);
+	prefetch_wait_set(source);
 	if (is_known_sender(key))
 		return 0;
 
-	group = scope == SCOPE_MX ? &a->mx : &a->submission;
+	group = scope == SCOPE_MX ? &admission.mx : &admission.submission;
 	priority = priority_of(key, now) & (PRIORITIES - 1);
 	limit = &group->limits[priority];
-	source = source_hash(key, st->strangers.secret);
 	second = now / jiffies_per_second;
 	drawn = admission_hash(source, second);
 	retry = record_syn(source, second);
@@ -183,6 +179,6 @@ static __always_inline int should_drop_unknown_client(void *ctx, const struct pa
 		return 0;
 	}
 	if (!retry.repeated)
-		report_waiting(p, scope, retry.waited, a, now);
+		report_waiting(p, scope, retry.waited, now);
 	return 1;
 }

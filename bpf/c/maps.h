@@ -195,13 +195,8 @@ struct {
 	__type(value, struct line_v6);
 } cidr_hash SEC(".maps");
 
-struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, 1);
-	__uint(map_flags, BPF_F_MMAPABLE);
-	__type(key, __u32);
-	__type(value, struct state_value);
-} state SEC(".maps");
+/* A variable with a section of its own is an array of one element for the agent, and is read without a map lookup. */
+static struct state_value state SEC(".data.state");
 
 struct {
 	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);

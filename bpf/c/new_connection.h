@@ -32,17 +32,10 @@ static __always_inline int needs_admission_check(enum reason reason)
 static __always_inline enum reason check_admission_parsed(void *ctx, const struct packet *p)
 {
 	struct source key = {};
-	struct admission_value *a;
+	__u64 now = admission_jiffies();
 	enum reason limited;
-	__u32 zero = 0;
-	__u64 now;
 	__u8 scope;
 
-	a = bpf_map_lookup_elem(&admission, &zero);
-	/* An array lookup with a valid index cannot fail, but the verifier requires the check. */
-	if (!a)
-		return 0;
-	now = a->frozen ? a->frozen : bpf_jiffies64();
 	/* The packet does not open a connection. It passes, unless the agent is closing its connection. */
 	if (!p->ports_hidden && (p->flags & (TCP_SYN | TCP_ACK)) != TCP_SYN)
 		return is_drained_data(p, now) ? DROP_STRANGER : 0;
@@ -54,16 +47,16 @@ static __always_inline enum reason check_admission_parsed(void *ctx, const struc
 	key.net[1] = p->src[1]; /* 0 for IPv4 */
 	scope = p->ports_hidden ? SCOPE_MX : port_scope(p->dst_port);
 	/* Drop: admission control rejects this unknown client. This check is first, as it consumes no tokens. */
-	if (should_drop_unknown_client(ctx, p, &key, a, scope, now))
+	if (should_drop_unknown_client(ctx, p, &key, scope, now))
 		return DROP_STRANGER;
-	limited = check_rate_limits(&key, a, now);
+	limited = check_rate_limits(&key, now);
 	if (limited)
 		return limited;
 	/*
 	 * Drop: the source is new and will retransmit in a second. Submission ports are not delayed, because users log
 	 * in from residential addresses, which DNSBLs list.
 	 */
-	if (hold_for.time && scope == SCOPE_MX && should_hold_syn(&key, p, a, now))
+	if (hold_for.time && scope == SCOPE_MX && should_hold_syn(&key, p, now))
 		return DROP_HELD;
 	/* Pass: the blocklist's verdict is final. */
 	return 0;

@@ -55,12 +55,12 @@ static __always_inline void consume_token(__u64 *bucket, const volatile struct r
 }
 
 /* check_rate_limits returns the reason to drop a SYN, or 0 if it is within the limits. */
-static __always_inline enum reason check_rate_limits(const struct source *key, struct admission_value *a, __u64 jiffies)
+static __always_inline enum reason check_rate_limits(const struct source *key, __u64 jiffies)
 {
 	__u64 now = jiffies << RATE_SHIFT;
 
 	/* Drop: the total limit is exceeded. */
-	if (limit_total.each && bucket_is_empty(&a->total, &limit_total, now))
+	if (limit_total.each && bucket_is_empty(&admission.total, &limit_total, now))
 		return DROP_LIMITED_TOTAL;
 	if (limit_source.each) {
 		__u64 *bucket = bpf_map_lookup_elem(&buckets, key);
@@ -78,6 +78,6 @@ static __always_inline enum reason check_rate_limits(const struct source *key, s
 		}
 	}
 	if (limit_total.each)
-		consume_token(&a->total, &limit_total, now);
+		consume_token(&admission.total, &limit_total, now);
 	return 0;
 }

@@ -22,8 +22,8 @@
  * The blocklist is checked first, so the drop counter of the blocking entry includes these packets. The counters by
  * reason are correct.
  *
- * If the feature is disabled, the verifier removes this code, because answers is a constant. If it is enabled, each
- * dropped packet to an MX port costs one more map lookup.
+ * If the feature is disabled, the verifier removes this code, because answers is a constant. While it is active, each
+ * dropped packet to an MX port costs a second pass of the parser and a map lookup.
  *
  * This file also implements Shield.AllowProbe, which the agent does not use; its trial connections are in trials.h.
  * The caller writes an entry with the field chance set. The source's next connection then reaches the MTA, but a second
@@ -38,16 +38,6 @@ enum { RESPONDER_ENABLED = 1, PROBES_ENABLED = 2, TRIALS_ENABLED = 4 };
 volatile const __u32 answers;		/* bit mask of the constants above */
 volatile const struct rate answer_budget; /* rate limit for SYNs reported to the agent */
 
-/* The answering map holds the expiry of the agent's heartbeat, in jiffies, and the token bucket of answer_budget. */
-enum { ANSWERING_UNTIL = 0, ANSWERING_BUCKET = 1, ANSWERING_WORDS = 2 };
-
-struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, ANSWERING_WORDS);
-	__type(key, __u32);
-	__type(value, __u64);
-} answering SEC(".maps");
-
 struct blocked_syn_event {
 	__u32 src[4];	/* source address, in network order; IPv4 uses only src[0] */
 	__u32 ipv6;
@@ -61,34 +51,30 @@ struct {
 	__uint(max_entries, 1 << 12);
 } knocks SEC(".maps");
 
+static __always_inline __u64 responder_until(void)
+{
+	return *(volatile __u64 *)&admission.responder_until;
+}
+
 /*
  * needs_redirect_check reports whether a packet that is dropped for this reason may belong to a responder, probe or
  * trial connection.
  */
 static __always_inline int needs_redirect_check(enum reason reason)
 {
-	__u32 index = ANSWERING_UNTIL;
-	__u64 *until;
-
 	if (!answers || (reason != DROP_EXACT && reason != DROP_CIDR))
 		return 0;
-	/* In a flood, trials and the responder are inactive. These lookups are then the only extra cost of a drop. */
-	if ((answers & TRIALS_ENABLED) && trial_flags())
-		return 1;
-	if (!(answers & (RESPONDER_ENABLED | PROBES_ENABLED)))
-		return 0;
-	until = bpf_map_lookup_elem(&answering, &index);
-	return until && *(volatile __u64 *)until;
+	/* Both are 0 unless their feature is enabled. In a flood, trials and the responder are inactive. */
+	return (trial_flags() | responder_until()) != 0;
 }
 
 /* report_blocked_syn reports a SYN of a blocked source to the agent, unless the rate limit is exceeded. */
 static __always_inline void report_blocked_syn(const struct packet *p, __u64 now)
 {
-	__u32 index = ANSWERING_BUCKET;
-	__u64 *bucket = bpf_map_lookup_elem(&answering, &index), scaled = now << RATE_SHIFT;
+	__u64 *bucket = &admission.responder_syns, scaled = now << RATE_SHIFT;
 	struct blocked_syn_event e = {};
 
-	if (!bucket || bucket_is_empty(bucket, &answer_budget, scaled))
+	if (bucket_is_empty(bucket, &answer_budget, scaled))
 		return;
 	e.src[0] = p->src[0];
 	e.src[1] = p->src[1];
@@ -106,22 +92,19 @@ static __always_inline void report_blocked_syn(const struct packet *p, __u64 now
  */
 static __always_inline enum reason check_redirect_parsed(const struct packet *p, enum reason reason)
 {
-	__u32 index = ANSWERING_UNTIL, zero = 0;
-	__u64 *until = bpf_map_lookup_elem(&answering, &index), now;
-	struct admission_value *a = bpf_map_lookup_elem(&admission, &zero);
+	__u64 now = admission_jiffies();
 	struct source key = {.ipv6 = p->ipv6};
 	int is_syn = (p->flags & (TCP_SYN | TCP_ACK)) == TCP_SYN;
 	struct visit *v;
 
 	/* Source port 0 is dropped, because it means "unset" in the map. No legitimate server uses it. */
-	if (!until || !a || !p->src_port)
+	if (!p->src_port)
 		return reason;
-	now = a->frozen ? a->frozen : bpf_jiffies64();
 	/* Pass: the agent has admitted this trial connection, or is closing it. */
 	if ((answers & TRIALS_ENABLED) && check_trial(p, is_syn, now))
 		return PASS_HOLE;
 	/* Drop: the agent's heartbeat has expired, or the port is no MX port. */
-	if (now >= *(volatile __u64 *)until || port_scope(p->dst_port) != SCOPE_MX)
+	if (now >= responder_until() || port_scope(p->dst_port) != SCOPE_MX)
 		return reason;
 	key.net[0] = p->src[0];
 	key.net[1] = p->src[1]; /* 0 for IPv4 */

@@ -56,15 +56,14 @@ struct {
 } firsts SEC(".maps");
 
 /* should_hold_syn reports whether a SYN must be dropped to give the agent time to check its source. */
-static __always_inline int should_hold_syn(const struct source *key, const struct packet *p,
-					   struct admission_value *a, __u64 now)
+static __always_inline int should_hold_syn(const struct source *key, const struct packet *p, __u64 now)
 {
 	struct seen_value *record, new_record = {.last = now, .until = now + hold_for.time};
 	struct held_syn_event e = {};
 	__u64 scaled = now << RATE_SHIFT;
 
 	/* Pass: the agent's heartbeat for this address family has expired. */
-	if (now >= *(volatile __u64 *)&a->alive[p->ipv6 & 1])
+	if (now >= *(volatile __u64 *)&admission.alive[p->ipv6 & 1])
 		return 0;
 	record = bpf_map_lookup_elem(&seen, key);
 	if (record && now - record->last < hold_for.lately) {
@@ -77,7 +76,7 @@ static __always_inline int should_hold_syn(const struct source *key, const struc
 		return 0;
 	}
 	/* Pass: this second's budget of held SYNs is exhausted. */
-	if (bucket_is_empty(&a->asked, &a->budget, scaled))
+	if (bucket_is_empty(&admission.asked, &admission.budget, scaled))
 		return 0;
 	e.src[0] = p->src[0];
 	e.src[1] = p->src[1];
@@ -87,10 +86,10 @@ static __always_inline int should_hold_syn(const struct source *key, const struc
 	e.at = now;
 	/* Pass: the ring buffer is full, because the agent is not keeping up. */
 	if (bpf_ringbuf_output(&firsts, &e, sizeof(e), 0)) {
-		__sync_fetch_and_add(&a->untold, 1);
+		__sync_fetch_and_add(&admission.untold, 1);
 		return 0;
 	}
-	consume_token(&a->asked, &a->budget, scaled);
+	consume_token(&admission.asked, &admission.budget, scaled);
 	/* Pass: the map is full. The agent's check of this source is then wasted. */
 	if (bpf_map_update_elem(&seen, key, &new_record, BPF_ANY))
 		return 0;

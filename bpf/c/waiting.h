@@ -73,11 +73,27 @@ struct retry {
 	__u16 repeated;	/* 1 if the source has already sent a SYN in this second */
 };
 
+static __always_inline struct wait_set *wait_set_of(__u64 source)
+{
+	__u32 index = (source >> 1) % WAIT_SETS;
+
+	return bpf_map_lookup_elem(&waits, &index);
+}
+
+/* prefetch_wait_set starts the cache miss of record_syn early, so that it overlaps with other lookups. */
+static __always_inline void prefetch_wait_set(__u64 source)
+{
+	volatile struct wait_set *set = wait_set_of(source);
+
+	if (set)
+		(void)set->ways[0].tag;
+}
+
 /* record_syn records a SYN of the source with the given hash. */
 static __always_inline struct retry record_syn(__u64 source, __u16 second)
 {
-	__u32 index = (source >> 1) % WAIT_SETS, tag = source >> 32;
-	struct wait_set *set = bpf_map_lookup_elem(&waits, &index);
+	struct wait_set *set = wait_set_of(source);
+	__u32 tag = source >> 32;
 	struct retry r = {};
 	struct wait *w;
 
@@ -114,16 +130,15 @@ struct {
 volatile const struct rate first_report_budget, retry_report_budget;
 
 /* report_waiting tells the agent that a SYN was dropped, unless too many have been reported. */
-static __always_inline void report_waiting(const struct packet *p, __u8 scope, __u16 waited, struct admission_value *a,
-					   __u64 jiffies)
+static __always_inline void report_waiting(const struct packet *p, __u8 scope, __u16 waited, __u64 jiffies)
 {
 	const volatile struct rate *budget = waited ? &retry_report_budget : &first_report_budget;
 	struct waiting_event e = {.ipv6 = p->ipv6, .scope = scope, .waited = waited};
 	__u64 now = jiffies << RATE_SHIFT;
 
-	if (bucket_is_empty(&a->reported, budget, now))
+	if (bucket_is_empty(&admission.reported, budget, now))
 		return;
-	consume_token(&a->reported, budget, now);
+	consume_token(&admission.reported, budget, now);
 	__builtin_memcpy(e.src, p->src, sizeof(e.src));
 	bpf_ringbuf_output(&waiting, &e, sizeof(e), 0);
 }

@@ -23,7 +23,7 @@ func topCommands(c *ctl) []*cli.Command {
 		Name: "top", Usage: "show the clients whose packets are being dropped",
 		Description: "On a terminal, refreshes every second and also shows the newest blocks and any warnings; press h for the keys.\n" +
 			"With --limit, -o json or a pipe, prints one table and exits.\n" +
-			"Rates are averaged over about 10 seconds. They are exact for blocks, and estimated from a sample of about 1 in 1024\npackets for rate limits and floods. DROPS is the total for the whole block.",
+			"Rates are averaged over about 10 seconds. They are counted for blocks, and estimated from a sample of about 1 in 1024\npackets for rate limits and floods. DROPS is the total for the whole block.",
 		Flags: []cli.Flag{&cli.IntFlag{Name: "limit", Value: 20, Usage: "print at most `N` rows"}},
 		Action: withArgs(0, 0, "top", func(x *cli.Context) error {
 			q := url.Values{"limit": {strconv.Itoa(x.Int("limit"))}}

@@ -80,9 +80,9 @@ var tables = []table{
 		footnote: "hit is a dropped packet. miss is a packet from an unblocked client, with and without the networks.",
 	},
 	{
-		title: "Dropped packets, in millions per second", benchmark: "PacketRate", rowKeys: []string{"size", "set", "filter"}, columnKey: "metric",
-		columns:  []string{"program", "program-p10", "2-cores", "2-cores-1-ip", "cores-10GbE", "veth"},
-		footnote: "program is the XDP program alone, on one core. veth is the whole receive path of a veth, on one core. No NIC is involved.",
+		title: "Packets, in millions per second", benchmark: "PacketRate", rowKeys: []string{"size", "set", "filter"}, columnKey: "metric",
+		columns:  []string{"program", "program-p10", "2-cores", "1-core-1-ip", "2-cores-1-ip", "cores-10GbE", "veth"},
+		footnote: "program is the program alone, on one core. veth is the whole receive path of a veth, on one core. No NIC is involved.",
 	},
 	{
 		title: "Cost per SYN with and without pre-accept DNSBL lookups", benchmark: "Hold", metric: "ns/pkt", rowKeys: []string{"source"}, columnKey: "hold",

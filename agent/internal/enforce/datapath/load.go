@@ -26,14 +26,21 @@ func OpenShield(cfg *config.Config, holdBudget int, log *slog.Logger, warnings *
 		}
 		return nil, nil
 	}
-	return OpenWithFallback(bpf.Open, bpf.Options{
+	opts := filterOptions(cfg)
+	opts.Log, opts.HoldBudget = log, holdBudget
+	return OpenWithFallback(bpf.Open, opts, warnings)
+}
+
+// filterOptions returns the options of the filter that the config determines.
+func filterOptions(cfg *config.Config) bpf.Options {
+	return bpf.Options{
 		Pins: cfg.Pins, Interfaces: cfg.Interfaces, Attach: bpf.Mode(cfg.Attach),
-		MXPorts: cfg.MXPorts, SubmissionPorts: cfg.SubmissionPorts, Exempt: cfg.Exempt, Log: log,
+		MXPorts: cfg.MXPorts, SubmissionPorts: cfg.SubmissionPorts, Exempt: cfg.Exempt,
 		SYNPerSource: cfg.Limits.SYNPerSource, SYNTotal: cfg.Limits.SYNTotal, Flood: cfg.Limits.Flood,
 		Answers: cfg.TellBlocked.Enabled,
 		Trials:  true, // closing connections needs it too
-		Hold:    cfg.DNS.BeforeAccept, HoldBudget: holdBudget,
-	}, warnings)
+		Hold:    cfg.DNS.BeforeAccept,
+	}
 }
 
 // OpenWithFallback loads the BPF program by calling open. If the kernel rejects it, OpenWithFallback retries without

@@ -14,7 +14,7 @@ import (
 )
 
 // Only one in several thousand dropped packets is sampled, so a small host may see no sample for minutes. However, the
-// kernel keeps an exact drop counter for each block. This file derives the current drop rates from the increase of
+// kernel keeps a drop counter for each block. This file derives the current drop rates from the increase of
 // those counters.
 
 const (
@@ -28,7 +28,7 @@ const (
 	maxPolledBlocks = 1 << 16
 )
 
-// dropCounterPoller computes drop rates from the exact per-block counters.
+// dropCounterPoller computes drop rates from the per-block counters.
 type dropCounterPoller struct {
 	readCounters func() (bpf.Counters, error)
 	readMapUsage func() ([]bpf.Fill, error)
