@@ -59,6 +59,8 @@ func appendIf(list []string, ok bool, format string, args ...any) []string {
 	return append(list, fmt.Sprintf(format, args...))
 }
 
+var xdpModeNames = map[string]string{"native": "native XDP", "generic": "generic XDP"}
+
 // printFilter prints whether packets are being dropped, and on which interfaces and ports.
 func (p *statusPrinter) printFilter() {
 	s := p.status
@@ -74,7 +76,7 @@ func (p *statusPrinter) printFilter() {
 	p.line("node", "%s, up %s", strings.Join(node, ", "), formatDuration(s.Now.Sub(s.Started)))
 	var names []string
 	for _, i := range s.Interfaces {
-		names = append(names, i.Name)
+		names = append(names, fmt.Sprintf("%s (%s)", i.Name, cmp.Or(xdpModeNames[i.Mode], i.Mode)))
 		if p.long {
 			p.line("interface", "%s, attach mode %s", i.Name, i.Mode)
 		}
