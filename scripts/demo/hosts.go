@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/bpf"
 )
 
 var hostNames = []string{"mx1", "mx2", "mx3"}
@@ -57,9 +58,9 @@ func siblingBinary(name string) string {
 	return filepath.Join(filepath.Dir(self), name)
 }
 
-// startAgents starts an agent on each host. It returns when all agents are tailing their logs and have joined the
-// cluster.
-func startAgents(ctx context.Context, hosts []*mailHost) error {
+// startAgents starts an agent with the given attach mode on each host. It returns when all agents are tailing their
+// logs and have joined the cluster.
+func startAgents(ctx context.Context, hosts []*mailHost, attach string) error {
 	var peers []string
 	for _, h := range hosts {
 		peers = append(peers, strconv.Quote(h.clusterAddr))
@@ -67,7 +68,7 @@ func startAgents(ctx context.Context, hosts []*mailHost) error {
 	key := make([]byte, 32)
 	_, _ = rand.Read(key)
 	for _, h := range hosts {
-		config := h.config + fmt.Sprintf("state: %s\nsocket: %s\npins: %s\ncluster: {name: %s, bind: %q, peers: [%s], key_file: %s}\n",
+		config := h.config + "attach: " + attach + "\n" + fmt.Sprintf("state: %s\nsocket: %s\npins: %s\ncluster: {name: %s, bind: %q, peers: [%s], key_file: %s}\n",
 			h.filePath("state.db"), h.filePath("control.sock"), filepath.Join(filepath.Dir(h.dir), "bpf", h.name),
 			h.name, h.clusterAddr, strings.Join(peers, ", "), h.filePath("cluster.key"))
 		log, err := os.Create(h.filePath("agent.log"))
@@ -135,6 +136,12 @@ func stopAgents(s os.Signal, hosts ...*mailHost) {
 func (h *mailHost) status(ctx context.Context) (*control.Status, error) {
 	var s control.Status
 	return &s, h.client.Get(ctx, "/v1/status", nil, &s)
+}
+
+// droppedPackets returns the number of packets that the filter has dropped because their address is blocked.
+func (h *mailHost) droppedPackets(ctx context.Context) (uint64, error) {
+	s, err := h.status(ctx)
+	return s.Packets[bpf.DropExact.String()], err
 }
 
 // checkBlocked verifies that this host blocks all of the sources if block is true, or none of them if block is false.

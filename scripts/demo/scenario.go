@@ -52,19 +52,29 @@ func runDemo(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, demoTimeout)
 	defer cancel()
 	defer func() { stopAgents(syscall.SIGTERM, s.hosts...) }()
-	if err := startAgents(ctx, s.hosts); err != nil {
+	if err := s.startAgents(ctx); err != nil {
 		return err
 	}
 	if err := s.printIntro(ctx, labErr); err != nil {
 		return err
 	}
-	for _, part := range []func(context.Context) error{s.showAttack, s.showDNSBL, s.showUnblock, s.showAgentCrash} {
+	for _, part := range []func(context.Context) error{s.showAttack, s.showPacketFlood, s.showDNSBL, s.showUnblock, s.showAgentCrash} {
 		if err := part(ctx); err != nil {
 			return err
 		}
 	}
 	fmt.Printf("\nAll checks passed in %d seconds.\n", int(time.Since(start).Seconds()))
 	return nil
+}
+
+// startAgents starts the agents with native XDP, which they would choose on a NIC but avoid on a veth. If the kernel
+// does not allow that, the agents choose the attach mode.
+func (s *scenario) startAgents(ctx context.Context) error {
+	if s.clientHost != nil && startAgents(ctx, s.hosts, "native") == nil {
+		return nil
+	}
+	stopAgents(syscall.SIGTERM, s.hosts...)
+	return startAgents(ctx, s.hosts, "auto")
 }
 
 // printOK prints a result that the demo has verified.
@@ -120,10 +130,52 @@ func (s *scenario) showAttack(ctx context.Context) error {
 	if err := s.waitForAnsweredConnects(ctx, 0, attackers...); err != nil {
 		return err
 	}
-	slices.Sort(times)
 	printOK("After %.1f seconds, every attacker is blocked on mx1, mx2 and mx3 and can no longer connect.", took.Seconds())
-	printOK("Legitimate mail was delivered during the attack (%s, median latency %d ms).", hint.Count(len(times), "message", "messages"), times[len(times)/2].Milliseconds())
+	printOK("Legitimate mail was delivered during the attack (%s).", describeDeliveries(times))
 	return s.hosts[2].runCtl(ctx, 3, "list")
+}
+
+// showPacketFlood floods mx1 with SYNs from a blocked address, and checks that mail still arrives. It does nothing if
+// the demo only writes logs.
+func (s *scenario) showPacketFlood(ctx context.Context) error {
+	if s.clientHost == nil {
+		return nil
+	}
+	const duration, packetsPerSecond = 3 * time.Second, 100_000
+	source := attackers[len(attackers)-1]
+	fmt.Printf("The blocked address %s floods mx1 with packets for %s.\n", source, hint.Duration(duration))
+	before, err := s.hosts[0].droppedPackets(ctx)
+	if err != nil {
+		return err
+	}
+
+	flood, end := context.WithTimeout(ctx, duration)
+	defer end()
+	mail := make(chan []time.Duration, 1)
+	go func() { mail <- sendLegitimateMail(ctx, s.clientHost, flood.Done()) }()
+	sent, err := s.clientHost.SendSpoofedSYNs(flood, netip.PrefixFrom(source, source.BitLen()), smtpAddr(0), packetsPerSecond)
+	if err != nil {
+		return err
+	}
+	times := <-mail
+
+	after, err := s.hosts[0].droppedPackets(ctx)
+	if err != nil {
+		return err
+	}
+	dropped := after - before
+	if dropped < uint64(sent)/2 { // a busy machine loses some packets before the filter
+		return fmt.Errorf("the filter dropped %d of %d packets", dropped, sent)
+	}
+	printOK("The filter counted %d dropped packets; the flood had %d.", dropped, sent)
+	printOK("Legitimate mail was delivered during the flood (%s).\n", describeDeliveries(times))
+	return nil
+}
+
+// describeDeliveries returns the number of messages and their median latency.
+func describeDeliveries(times []time.Duration) string {
+	slices.Sort(times)
+	return fmt.Sprintf("%s, median latency %d ms", hint.Count(len(times), "message", "messages"), times[len(times)/2].Milliseconds())
 }
 
 // showDNSBL demonstrates a block based on a DNSBL that is configured in the MTAs but not in mxshield.

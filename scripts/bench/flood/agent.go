@@ -29,9 +29,9 @@ func startAgent(ctx context.Context, h *lab.Host, dir string, c cell, server *ma
 	if c.Server != serverContainer { // the host of a container has no postconf
 		a.ServerBin = server.Bin()
 	}
-	config := ""
+	config := "attach: native\n" // as on a NIC; on a veth, the default is tc
 	if c.Defense.FloodOff {
-		config = "limits: {flood: off}\n"
+		config += "limits: {flood: off}\n"
 	}
 	if err := a.Configure(server.LogPath(), agentResolverAddr, config); err != nil {
 		return nil, err
