@@ -46,12 +46,12 @@ var drivers = map[string]driver{
 	"ena": {
 		mtu:      3498,
 		requires: "At most half of the channels in use. Amazon's own driver lifts the MTU limit in 2.14, and this one in 2.17.",
-		effect:   "Restarts the queues.",
+		effect:   "Restarts the queues. Rejects an MTU above the limit later.",
 	},
 	// gve_verify_xdp_configuration
 	"gve": {
 		mtu:      2032,
-		requires: "No LRO, hardware GRO or header split, and equal RX and TX queue counts of at most half the maximum",
+		requires: "No LRO, hardware GRO or header split, and equal RX and TX queue counts of at most half the maximum. Older drivers reject XDP with DQO queues.",
 		effect:   "Restarts the queues. Packets bypass the filter if you enable header split later.",
 	},
 	// netvsc_bpf; netvsc_register_vf ignores the result of netvsc_vf_setxdp
@@ -105,7 +105,7 @@ var drivers = map[string]driver{
 	"virtio_net": {
 		mtu: 3486, jumboIn: &kernelVersion{6, 3},
 		requires: "Mergeable buffers, and a hypervisor that lets the guest turn off its receive offloads",
-		effect:   "Turns off the receive offloads, so that bulk transfers take more CPU time.",
+		effect:   "Turns off the receive offloads, so that bulk transfers take more CPU time. Rejects `ethtool -L` later.",
 	},
 	// vmxnet3_reset_work and vmxnet3_change_mtu recreate the receive rings without the program
 	"vmxnet3": {

@@ -140,7 +140,7 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 		if d.lro {
 			lro("lro", "LRO is enabled, which is incompatible with XDP")
 		} else if isXDPUnsupported(err) && len(causes) == 0 {
-			lro("rx-gro-hw", "hardware GRO (rx-gro-hw) may be enabled, which is incompatible with XDP")
+			lro("rx-gro-hw", "either the NIC has DQO queues, with which older drivers reject XDP, or hardware GRO (rx-gro-hw) is enabled; `dmesg` tells which")
 		}
 		if half := d.maxTXQueues / 2; half > 0 && (d.rxQueues != d.txQueues || d.txQueues > half) {
 			add(fmt.Sprintf("the queue counts (RX %d, TX %d) must be equal and at most %d", d.rxQueues, d.txQueues, half),

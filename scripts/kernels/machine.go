@@ -158,7 +158,14 @@ func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, sta
 		return nil, false, err
 	}
 	defer testOutput.Close()
-	cmd, err := qemuCommand(ctx, m.qemuRoot, m.arch.qemu, slices.Concat(m.arch.qemuArgs, nicArgs(), []string{
+	defer pipeWriter.Close()
+	server, err := startTapServer()
+	if err != nil {
+		return nil, false, err
+	}
+	defer server.close()
+
+	cmd, err := qemuCommand(ctx, m.qemuRoot, m.arch.qemu, slices.Concat(m.arch.qemuArgs, nicArgs(), tapNICArgs(4), []string{
 		// Some tests need two CPUs. The CPUs share one emulator thread, because with separate threads one CPU can
 		// execute code that the other is patching, and then hang or crash on the temporary int3 breakpoint.
 		"-accel", "tcg,thread=single", "-smp", "2", "-m", "3000",
@@ -169,13 +176,11 @@ func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, sta
 		"-chardev", "file,id=output,path=/dev/fd/3",
 	}))
 	if err != nil {
-		pipeWriter.Close()
 		return nil, false, err
 	}
-	cmd.ExtraFiles = []*os.File{pipeWriter}
+	cmd.ExtraFiles = []*os.File{pipeWriter, server.tap} // descriptors 3 and 4
 	cmd.Stdout, cmd.Stderr = log, log
 	if err := cmd.Start(); err != nil {
-		pipeWriter.Close()
 		return nil, false, err
 	}
 	pipeWriter.Close()

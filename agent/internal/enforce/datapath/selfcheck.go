@@ -31,6 +31,7 @@ type SelfCheck struct {
 
 	mu       sync.Mutex
 	detector BypassDetector // guarded by mu
+	losses   lossDetector   // guarded by mu
 }
 
 // withLock runs f with s.mu held. It releases the lock even if f panics, so that the rest of the agent keeps running.
@@ -96,11 +97,14 @@ func (s *SelfCheck) describeRoute(a netip.Addr) string {
 }
 
 // CompareCounters compares the packet counters of the interfaces with those of the BPF program. If the program no
-// longer sees packets, it is reattached, if necessary in another attach mode.
+// longer sees packets, it is reattached, if necessary in another attach mode. If a driver loses packets, native XDP is
+// left.
 func (s *SelfCheck) CompareCounters() {
 	if s.opts.Shield == nil || s.attachment.OffMarker() != nil {
 		return
 	}
+	s.checkDriverDrops()
+
 	c, err := s.readCounters()
 	if err != nil {
 		s.opts.Log.Debug("cannot read the packet counters", "error", err)
@@ -121,11 +125,57 @@ func (s *SelfCheck) CompareCounters() {
 	s.attachment.Reattach(interfaces)
 }
 
+// checkDriverDrops leaves native XDP on the interfaces whose driver keeps dropping packets that the filter did not.
+func (s *SelfCheck) checkDriverDrops() {
+	samples, err := s.readDropSamples()
+	if err != nil {
+		s.opts.Log.Debug("cannot read the drop counters", "error", err)
+		return
+	}
+
+	var lossy []string
+	s.withLock(func() { lossy = s.losses.observe(time.Now(), samples) })
+	if lossy != nil {
+		s.opts.Shield.LeaveNative(lossy)
+		s.attachment.Rescan()
+	}
+}
+
+// readDropSamples reads the drop counters of each interface with native XDP.
+func (s *SelfCheck) readDropSamples() (map[string]dropSample, error) {
+	attachments, err := s.opts.Shield.Attachments()
+	if err != nil {
+		return nil, err
+	}
+
+	samples := map[string]dropSample{}
+	for _, a := range attachments {
+		if a.Mode != bpf.Native {
+			continue
+		}
+		byDriver, err := bpf.DriverDrops(a.Interface)
+		if err != nil {
+			return nil, err
+		}
+		counters, err := s.opts.Shield.Counters()
+		if err != nil {
+			return nil, err
+		}
+		samples[a.Interface] = dropSample{linkID: a.LinkID, byDriver: byDriver, byFilter: counters.Drops()}
+	}
+	return samples, nil
+}
+
 // UpdateWarnings publishes the current warnings in the status and the log. It must be called every few seconds, and not
 // concurrently with itself or Close.
 func (s *SelfCheck) UpdateWarnings(now time.Time) {
 	var all map[string]string
-	s.withLock(func() { all = s.detector.Warnings(now) })
+	s.withLock(func() {
+		all = s.detector.Warnings(now)
+		if text := s.losses.warning(); text != "" {
+			all["driver"] = text
+		}
+	})
 	hasStopped, lacksLogins := s.logs.check(now)
 	if hasStopped {
 		all["silent"] = silentLogWarning

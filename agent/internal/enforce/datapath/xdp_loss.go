@@ -1,0 +1,78 @@
+package datapath
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file detects a driver that drops packets because of native XDP, on all ports. virtio_net does that with each
+// frame that is coalesced or lacks its checksum, and some hypervisors keep sending such frames.
+
+// minLostPackets is the number of packets that a driver must lose between two samples for them to count.
+const minLostPackets = 10
+
+// A dropSample holds the cumulative drop counters of an interface with native XDP.
+type dropSample struct {
+	linkID   uint32 // changes when the filter is attached again
+	byDriver uint64
+	byFilter uint64 // on all interfaces
+}
+
+// hasLossSince reports whether the driver has dropped packets that the filter did not. An attach may lose the frames
+// that are in flight, so samples of different links are not compared.
+func (s dropSample) hasLossSince(was dropSample) bool {
+	if s.linkID != was.linkID || s.byDriver < was.byDriver || s.byFilter < was.byFilter {
+		return false
+	}
+
+	byFilter := s.byFilter - was.byFilter
+	tolerance := byFilter / 100 // the counters are not read at the same moment
+	return s.byDriver-was.byDriver >= byFilter+tolerance+minLostPackets
+}
+
+// A lossDetector finds the interfaces that have lost packets twice within stallRepeatWindow. The zero value is ready
+// to use.
+type lossDetector struct {
+	lastSamples map[string]dropSample
+	lastLoss    map[string]time.Time
+	lossy       map[string]bool
+}
+
+// observe compares the samples of all interfaces with native XDP with the previous ones. It returns the interfaces
+// that have become lossy. An interface stays so until it has had native XDP without loss for stallRepeatWindow.
+func (d *lossDetector) observe(now time.Time, samples map[string]dropSample) (found []string) {
+	if d.lossy == nil {
+		d.lastLoss, d.lossy = map[string]time.Time{}, map[string]bool{}
+	}
+
+	for name, sample := range samples {
+		hadLoss := now.Sub(d.lastLoss[name]) <= stallRepeatWindow
+		if !hadLoss {
+			delete(d.lossy, name)
+		}
+		if !sample.hasLossSince(d.lastSamples[name]) {
+			continue
+		}
+
+		d.lastLoss[name] = now
+		if hadLoss && !d.lossy[name] {
+			d.lossy[name] = true
+			found = append(found, name)
+		}
+	}
+	d.lastSamples = samples
+
+	slices.Sort(found)
+	return found
+}
+
+func (d *lossDetector) warning() string {
+	if len(d.lossy) == 0 {
+		return ""
+	}
+	return strings.Join(slices.Sorted(maps.Keys(d.lossy)), ", ") +
+		": with native XDP, the driver dropped packets that the eBPF filter did not; `attach: auto` now uses tcx or clsact" +
+		" there, but tries native XDP again at each start, so set `attach: clsact` in the config and restart the agent"
+}

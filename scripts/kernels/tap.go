@@ -1,0 +1,109 @@
+//go:build linux
+
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"os"
+	"runtime"
+	"strconv"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// This file connects a virtio NIC to a tap device with offloads, as a hosting provider does. QEMU's hubs, which connect
+// the other NICs, have no offloads.
+
+const (
+	tapNICMAC     = "52:54:00:00:ff:01"
+	tapGuestAddr  = "198.19.0.2/24"
+	tapServerIP   = "198.19.0.1"
+	tapServerAddr = tapServerIP + ":80"
+)
+
+// tapNICArgs returns the arguments that add a virtio NIC on the tap device that QEMU inherits as descriptor fd.
+func tapNICArgs(fd int) []string {
+	return []string{
+		"-netdev", fmt.Sprintf("tap,id=tap,fd=%d", fd),
+		"-device", "virtio-net-pci,netdev=tap,romfile=,mac=" + tapNICMAC,
+	}
+}
+
+// A tapServer is the other end of the tap device, in a network namespace of its own. It answers these requests:
+//
+//	GET /data?size=N  returns the first N bytes of tapData
+//	GET /offloads     turns on the offloads that the guest has turned off, like a hypervisor that ignores the guest
+type tapServer struct {
+	tap  *os.File
+	http http.Server
+}
+
+// tapData returns an endless stream that is the same for each caller.
+func tapData() io.Reader { return rand.NewChaCha8([32]byte{}) }
+
+func startTapServer() (*tapServer, error) {
+	s := &tapServer{}
+	var listener net.Listener
+	done := make(chan error)
+	go func() {
+		runtime.LockOSThread() // never unlocked, so the thread leaves the namespace by exiting
+		err := unix.Unshare(unix.CLONE_NEWNET)
+		if err == nil {
+			s.tap, err = createTap()
+		}
+		if err == nil {
+			listener, err = net.Listen("tcp4", tapServerAddr)
+		}
+		done <- err
+	}()
+	if err := <-done; err != nil {
+		s.close()
+		return nil, fmt.Errorf("create a tap device: %w", err)
+	}
+
+	fd := int(s.tap.Fd()) // a later call could make the descriptor blocking while QEMU uses it
+	routes := http.NewServeMux()
+	routes.HandleFunc("GET /data", func(w http.ResponseWriter, r *http.Request) {
+		size, _ := strconv.ParseInt(r.FormValue("size"), 10, 64)
+		_, _ = io.CopyN(w, tapData(), size) // the guest notices missing data
+	})
+	routes.HandleFunc("GET /offloads", func(w http.ResponseWriter, _ *http.Request) {
+		const offloads = unix.TUN_F_CSUM | unix.TUN_F_TSO4
+		if err := unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, offloads); err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+		}
+	})
+	s.http.Handler = routes
+	go func() { _ = s.http.Serve(listener) }() // ends with close
+	return s, nil
+}
+
+// createTap creates a tap device with the address tapServerIP, in the namespace of the calling thread.
+func createTap() (*os.File, error) {
+	tap := &netlink.Tuntap{
+		LinkAttrs: netlink.LinkAttrs{Name: "tap0"},
+		Mode:      netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR,
+		Queues: 1, NonPersist: true,
+	}
+	if err := netlink.LinkAdd(tap); err != nil {
+		return nil, err
+	}
+
+	addr, err := netlink.ParseAddr(tapServerIP + "/24")
+	if err == nil {
+		err = errors.Join(netlink.AddrAdd(tap, addr), netlink.LinkSetUp(tap))
+	}
+	return tap.Fds[0], err
+}
+
+// close removes the device and its namespace.
+func (s *tapServer) close() {
+	_ = s.http.Close()
+	_ = s.tap.Close()
+}

@@ -1,0 +1,173 @@
+//go:build linux
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// With native XDP, virtio_net drops the frames that use a receive offload, so it turns the offloads off.
+func TestVirtioWithOffloads(t *testing.T) {
+	p := newPrograms(t)
+	nic := setUpTapNIC(t)
+	p.startAgent(fmt.Sprintf("interfaces: [%s]", nic.Attrs().Name), nil)
+	p.mustCtl("block", tapServerIP)
+	status := func() (s control.Status) {
+		must(t, json.Unmarshal(p.mustCtl("--output", "json", "status"), &s))
+		return s
+	}
+	isNative := func() bool {
+		all := status().Interfaces
+		return len(all) == 1 && all[0].Mode == "native"
+	}
+	hasLossWarning := func() bool {
+		return slices.ContainsFunc(status().Warnings, func(w string) bool { return strings.Contains(w, "the driver dropped packets") })
+	}
+
+	// One download lasts through several attaches and detaches.
+	const part = 1 << 20
+	body, err := get(t.Context(), fmt.Sprint("/data?size=", 1<<30))
+	must(t, err)
+	defer body.Close()
+	want := tapData()
+	for _, command := range []string{"off", "on", "off", "on"} {
+		ctl := p.ctl(command)
+		must(t, ctl.Start())
+		exited := make(chan error, 1)
+		go func() { exited <- ctl.Wait() }()
+		for len(exited) == 0 {
+			must(t, compareData(body, want, 64<<10))
+		}
+		must(t, <-exited)
+
+		before := receiveStats(t, nic)
+		must(t, compareData(body, want, 16*part)) // more than the socket buffers hold
+		after := receiveStats(t, nic)
+		frameSize := (after.RxBytes - before.RxBytes) / (after.RxPackets - before.RxPackets)
+		t.Logf("%s: %d bytes a frame, %d frames dropped so far", command, frameSize, after.RxDropped)
+
+		isOn := command == "on"
+		if isCoalesced := frameSize > 2000; isCoalesced == isOn {
+			t.Errorf("%s: frames have %d bytes, want coalesced ones only without the filter", command, frameSize)
+		}
+		if got := isNative(); got != isOn {
+			t.Errorf("%s: native XDP is attached: %t, want %t", command, got, isOn)
+		}
+		if got := isPort25Dropped(); got != isOn {
+			t.Errorf("%s: packets of the blocked server are dropped: %t, want %t", command, got, isOn)
+		}
+	}
+	body.Close()
+	if hasLossWarning() {
+		t.Errorf("status warns about lost packets, want no warning: %q", status().Warnings)
+	}
+
+	// The hypervisor now sends frames that the driver drops. That may include the response.
+	_ = download(t.Context(), "/offloads", 0, 5*time.Second)
+	for deadline := time.Now().Add(6 * time.Minute); isNative(); time.Sleep(time.Second) {
+		if time.Now().After(deadline) {
+			t.Fatalf("native XDP is still attached after %d dropped frames, want tc", receiveStats(t, nic).RxDropped)
+		}
+		for range 5 {
+			_ = download(t.Context(), fmt.Sprint("/data?size=", part), part, time.Second)
+		}
+	}
+
+	eventually(t, "status warns about the lost packets", hasLossWarning)
+	if err := download(t.Context(), fmt.Sprint("/data?size=", part), part, time.Minute); err != nil {
+		t.Errorf("download after the agent has left native XDP: %v", err)
+	}
+	if !isPort25Dropped() {
+		t.Error("packets of the blocked server pass after the agent has left native XDP, want them dropped")
+	}
+}
+
+// setUpTapNIC gives the NIC on the tap device its address until the test ends.
+func setUpTapNIC(t *testing.T) netlink.Link {
+	links, err := netlink.LinkList()
+	must(t, err)
+	i := slices.IndexFunc(links, func(l netlink.Link) bool { return l.Attrs().HardwareAddr.String() == tapNICMAC })
+	if i < 0 {
+		t.Fatalf("there is no NIC with the address %s", tapNICMAC)
+	}
+
+	addr, err := netlink.ParseAddr(tapGuestAddr)
+	must(t, err)
+	must(t, netlink.AddrAdd(links[i], addr))
+	must(t, netlink.LinkSetUp(links[i]))
+	t.Cleanup(func() { must(t, netlink.AddrDel(links[i], addr)) })
+	return links[i]
+}
+
+func receiveStats(t *testing.T, nic netlink.Link) *netlink.LinkStatistics {
+	current, err := netlink.LinkByIndex(nic.Attrs().Index)
+	must(t, err)
+	return current.Attrs().Statistics
+}
+
+// isPort25Dropped connects to the server from port 25, so that the server's response is addressed to a protected port.
+func isPort25Dropped() bool {
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{Port: 25}, Timeout: 5 * time.Second}
+	conn, err := dialer.Dial("tcp4", tapServerAddr)
+	if err != nil {
+		return os.IsTimeout(err)
+	}
+
+	_ = conn.(*net.TCPConn).SetLinger(0) // frees the port at once
+	conn.Close()
+	return false
+}
+
+func get(ctx context.Context, path string) (io.ReadCloser, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+tapServerAddr+path, nil)
+	if err != nil {
+		return nil, err
+	}
+	request.Close = true
+
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	return response.Body, nil
+}
+
+func download(ctx context.Context, path string, size int, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	body, err := get(ctx, path)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	return compareData(body, tapData(), size)
+}
+
+// compareData reads size bytes from both streams.
+func compareData(got, want io.Reader, size int) error {
+	gotData, wantData := make([]byte, size), make([]byte, size)
+	if _, err := io.ReadFull(got, gotData); err != nil {
+		return err
+	}
+
+	_, _ = io.ReadFull(want, wantData) // the stream is endless
+	if !bytes.Equal(gotData, wantData) {
+		return fmt.Errorf("the %d bytes received differ from those sent", size)
+	}
+	return nil
+}
