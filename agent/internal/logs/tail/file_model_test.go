@@ -66,6 +66,7 @@ func TestFileRandomRotationScenarios(t *testing.T) {
 // rareScenarios holds the seeds of situations that occur about once in 20,000 scenarios.
 var rareScenarios = []uint64{
 	3876188890635109148, // a file is moved back and rotated again before a crash
+	3647774405339548817, // the same, and a writer appends to it afterwards
 	8770089197312099449, // a copy is read again after the log was removed
 	8837666200409104116, // the log is truncated twice while an older copy is open
 }
@@ -174,15 +175,16 @@ type logModel struct {
 
 // modelFile models one inode, regardless of its name.
 type modelFile struct {
-	id         int
-	name       string       // empty if the file has been deleted
-	lines      []*modelLine // lines currently in the file
-	all        []*modelLine // all lines ever written to the file
-	partial    *modelLine   // incomplete line at the end of the file
-	partialLen int          // bytes of the incomplete line that have been written
-	copied     bool         // the file was created by copytruncate
-	closed     bool         // idle for so long that the reader may have closed the file
-	openedBy   int          // generation of the reader that has the file open
+	id          int
+	name        string       // empty if the file has been deleted
+	lines       []*modelLine // lines currently in the file
+	all         []*modelLine // all lines ever written to the file
+	partial     *modelLine   // incomplete line at the end of the file
+	partialLen  int          // bytes of the incomplete line that have been written
+	copied      bool         // the file was created by copytruncate
+	closed      bool         // idle for so long that the reader may have closed the file
+	mayBeMissed bool         // see allowLossAfterMoveBack
+	openedBy    int          // generation of the reader that has the file open
 }
 
 type modelLine struct {
@@ -405,6 +407,8 @@ func (w *logModel) recordCompleteLine(f *modelFile, l *modelLine) {
 	switch {
 	case f.closed:
 		l.allowLoss("written to a file that was quiet")
+	case f.mayBeMissed:
+		l.allowLoss("written to a file that was rotated after an older one was moved back")
 	case !w.isReachable(f) && !w.isHeld(f):
 		l.allowLoss("written to a file that is gone")
 	}
@@ -610,13 +614,15 @@ func (w *logModel) doFileAction(a action) error {
 	return nil
 }
 
-// allowLossAfterMoveBack models an exception documented at File. The names of files no longer show their order.
+// allowLossAfterMoveBack models an exception documented at File. The names of files no longer show their order, so the
+// reader may miss the rotated file, and with it the lines that are still appended.
 func (w *logModel) allowLossAfterMoveBack(rotated *modelFile) {
 	for _, l := range rotated.lines {
 		if !slices.Contains(w.committed, l.text) {
 			l.allowLoss("rotated after an older file was moved back")
 		}
 	}
+	rotated.mayBeMissed = true
 }
 
 // recordMoveBack records that f is at the log's path again. Lines in other files that the reader has not opened may
