@@ -3,6 +3,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -58,7 +59,8 @@ func startTapServer() (*tapServer, error) {
 			s.tap, err = createTap()
 		}
 		if err == nil {
-			listener, err = net.Listen("tcp4", tapServerAddr)
+			config := net.ListenConfig{KeepAlive: -1} // connections must outlast a guest that loses the probes
+			listener, err = config.Listen(context.Background(), "tcp4", tapServerAddr)
 		}
 		done <- err
 	}()

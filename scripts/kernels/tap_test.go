@@ -77,15 +77,24 @@ func TestVirtioWithOffloads(t *testing.T) {
 		t.Errorf("status warns about lost packets, want no warning: %q", status().Warnings)
 	}
 
-	// The hypervisor now sends frames that the driver drops. That may include the response.
-	_ = download(t.Context(), "/offloads", 0, 5*time.Second)
-	for deadline := time.Now().Add(6 * time.Minute); isNative(); time.Sleep(time.Second) {
-		if time.Now().After(deadline) {
+	// The hypervisor will now send frames that the driver drops. The server is on the hypervisor, so even its handshakes
+	// will lack their checksum, and the connections must be opened first.
+	dialer := net.Dialer{KeepAlive: -1} // the responses to probes would be lost
+	connections := make([]net.Conn, 180)
+	for i := range connections {
+		connections[i], err = dialer.Dial("tcp4", tapServerAddr)
+		must(t, err)
+		defer connections[i].Close()
+	}
+	_ = download(t.Context(), "/offloads", 0, 5*time.Second) // the response is lost
+
+	for ; isNative(); connections = connections[1:] {
+		if len(connections) == 0 {
 			t.Fatalf("native XDP is still attached after %d dropped frames, want tc", receiveStats(t, nic).RxDropped)
 		}
-		for range 5 {
-			_ = download(t.Context(), fmt.Sprint("/data?size=", part), part, time.Second)
-		}
+		_, err := fmt.Fprintf(connections[0], "GET /data?size=%d HTTP/1.0\r\n\r\n", part)
+		must(t, err)
+		time.Sleep(2 * time.Second)
 	}
 
 	eventually(t, "status warns about the lost packets", hasLossWarning)
