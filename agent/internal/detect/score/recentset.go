@@ -32,6 +32,7 @@ type periodKeys struct {
 	// The state file lists the keys in the order of their addition, so that a commit rewrites only the last record.
 	lastRecord uint32 // number of that record
 	tail       []byte // encoded keys, from the start of that record
+	isStored   bool   // the state file has records; until then, which is for good in a replay, tail stays empty
 	isUnsaved  bool
 }
 
@@ -55,10 +56,16 @@ func pairKey(name uint64, client uint32) recentKey {
 // entry returns the bits of the key that its shard does not imply.
 func (k recentKey) entry() uint32 { return k.hash - k.hash%recentShards + uint32(k.extra%recentShards) }
 
-// keyOfEntry reverses recentKey.entry.
-func keyOfEntry(shard int, entry uint32) recentKey {
-	extra := entry % recentShards
-	return recentKey{hash: entry - extra + uint32(shard), extra: uint16(extra)}
+// all yields the keys of a period.
+func (p *periodKeys) all(yield func(recentKey) bool) {
+	for n, shard := range p.shards {
+		for _, entry := range shard {
+			extra := entry % recentShards
+			if !yield(recentKey{hash: entry - extra + uint32(n), extra: uint16(extra)}) {
+				return
+			}
+		}
+	}
 }
 
 // recentPeriod returns the number of two-week periods from the Unix epoch to the given time.
@@ -115,9 +122,15 @@ func (s *recentSet) add(k recentKey, at uint32) {
 	}
 
 	p := s.keysOf(period)
+	p.isUnsaved = true
+	if p.isStored {
+		p.appendToTail(k)
+	}
+}
+
+func (p *periodKeys) appendToTail(k recentKey) {
 	p.tail = binary.BigEndian.AppendUint32(p.tail, k.hash)
 	p.tail = binary.BigEndian.AppendUint16(p.tail, k.extra)
-	p.isUnsaved = true
 }
 
 // insert adds a key to a period, or moves it there from the previous one. It reports whether the set has changed.
@@ -158,13 +171,10 @@ func (s *recentSet) expire(now uint32) {
 		for number := range p.lastRecord + 1 {
 			s.expiredRecords = append(s.expiredRecords, s.recordKey(p.period, number))
 		}
-		for n, shard := range p.shards {
-			s.len -= len(shard)
-			if p.period < period {
-				continue
-			}
-			for _, entry := range shard {
-				s.add(keyOfEntry(n, entry), now)
+		for k := range p.all {
+			s.len--
+			if p.period > period {
+				s.add(k, now)
 			}
 		}
 	}
@@ -198,6 +208,13 @@ func (s *recentSet) save(fn func(key, val []byte)) {
 			continue
 		}
 
+		if !p.isStored {
+			for k := range p.all {
+				p.appendToTail(k)
+			}
+			p.isStored = true
+		}
+
 		for len(p.tail) > recentRecordSize {
 			fn(s.recordKey(p.period, p.lastRecord), p.tail[:recentRecordSize])
 			p.tail = p.tail[recentRecordSize:]
@@ -217,6 +234,7 @@ func (s *recentSet) load(k, val []byte) error {
 	}
 
 	p := s.keysOf(be.Uint16(k))
+	p.isStored = true
 	if number := be.Uint32(k[2:]); number >= p.lastRecord {
 		p.lastRecord = number
 		p.tail = slices.Clone(val)

@@ -59,6 +59,17 @@ func TestRecentSetWritesLittleMoreThanItsNewKeys(t *testing.T) {
 	}
 }
 
+func TestRecentSetKeepsNoRecordsUntilItIsSaved(t *testing.T) {
+	set := &newServer().site.logins
+	for i := range 1000 {
+		set.add(nameKey(nameHash(i)), unixSeconds(t0))
+	}
+
+	if got := len(set.periods[0].tail); got != 0 {
+		t.Errorf("a set that is never saved, as in a replay, keeps %d bytes for the state file, want 0", got)
+	}
+}
+
 // Keys are added and renewed in random order, with restarts, and once under a clock that is a year ahead.
 func TestRecentSetMatchesMapAcrossRestarts(t *testing.T) {
 	const keys = 3000
