@@ -134,10 +134,11 @@ static __always_inline enum reason evaluate_cidr_slots(struct line_v6 *line, __u
 
 /*
  * search_cidr_classes searches the given classes for a source, which has the format of a block's identifier. It returns
- * PASS_NOT_BLOCKED if no prefix contains the source, and UNDECIDED if the trie must be searched. It is inlined, because
- * a call adds a tenth to the cost of a drop on CPUs whose kernel protects each return against speculation.
+ * PASS_NOT_BLOCKED if no prefix contains the source, and UNDECIDED if the trie must be searched. It is not inlined, so
+ * that the verifier checks it only once. Inlining it saves a tenth of the cost of a drop, but more than doubles the
+ * verifier's work on Linux 6.12.
  */
-static __always_inline __u32 search_cidr_classes(__u64 source, __u32 classes, __u32 scope)
+__noinline __u32 search_cidr_classes(__u64 source, __u32 classes, __u32 scope)
 {
 	__u64 handovers = cidr_index.handovers;
 
