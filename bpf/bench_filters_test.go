@@ -122,7 +122,7 @@ func shieldInstaller(pin, objectPath string) installFunc {
 			if spec.Maps[name] == nil { // release 0.5.0 declares its variables as maps
 				name = strings.TrimPrefix(name, variableMapPrefix)
 			}
-			if table := spec.Maps[name]; table != nil {
+			if table := spec.Maps[name]; table != nil && table.ValueSize == m.ValueSize() {
 				table.MaxEntries, table.Flags, table.Contents = m.MaxEntries(), m.Flags(), nil
 				tables[name] = m
 			}

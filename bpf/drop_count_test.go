@@ -13,9 +13,8 @@ import (
 
 // These constants match c/drop_count.h.
 const (
-	exactDrops        = 4096
-	exactDropsPerUnit = 128
-	dropStep          = 256
+	exactDrops = 4096
+	dropStep   = 256
 )
 
 // dropCountKinds has two prefixes for each place in which the programs count drops.
@@ -100,7 +99,8 @@ func TestHotEntryIsWrittenInSteps(t *testing.T) {
 			var grown int
 			for isSameUnit := false; !isSameUnit; {
 				unit := hot.clockUnit()
-				hot.send(2 * exactDropsPerUnit)
+				hot.advanceClock() // an unused tally gets its owner in a new unit
+				hot.send(exactDrops + 100)
 				before := hot.missing()
 				hot.send(1)
 				grown = (hot.missing() - before + dropStep) % dropStep
@@ -128,10 +128,10 @@ func TestSlowClientIsCountedExactlyDuringFlood(t *testing.T) {
 	for name, prefixes := range dropCountKinds {
 		t.Run(name, func(t *testing.T) {
 			slow, hot := newDropCounters(t, prefixes)
-			for slow.sent < 2*exactDrops {
+			for slow.sent < 3*exactDrops {
 				slow.advanceClock()
-				hot.send(500)
-				slow.send(exactDropsPerUnit / 2)
+				hot.send(2 * exactDrops)
+				slow.send(exactDrops / 2)
 				if got := slow.missing(); got != 0 {
 					t.Fatalf("%d of the slow client's %d packets are not counted, want 0", got, slow.sent)
 				}

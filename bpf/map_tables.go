@@ -27,8 +27,8 @@ type Rule struct {
 	Prefix netip.Prefix
 	Scope  uint8     // 0 marks an exception to a wider block
 	Until  time.Time // expiry; the zero time means never
-	// Drops is the number of packets that this entry has dropped. Beyond the first 4,096, a burst of more than 128
-	// packets in a second can leave it short by up to 255 for each CPU.
+	// Drops is the number of packets that this entry has dropped. For each second in which a CPU has dropped more than
+	// 4,096 of them, up to 255 may be missing.
 	Drops uint64
 }
 

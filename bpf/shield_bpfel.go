@@ -228,12 +228,12 @@ type shieldStateValue struct {
 
 type shieldTallies struct {
 	_     structs.HostLayout
-	Slots [2048]struct {
+	Slots [32]struct {
 		_       structs.HostLayout
 		Owner   uint32
-		Time    uint16
-		Counted uint8
+		Counted uint16
 		Pending uint8
+		Time    uint8
 	}
 }
 

@@ -3,28 +3,27 @@
  * This file counts the packets that a blocklist entry drops.
  *
  * An entry's counter shares a cache line with its key. A NIC spreads one source's packets over all CPUs, so a write for
- * each packet would take that line from all other CPUs. A CPU that drops many packets of an entry therefore collects
- * them in a tally of its own, and adds them DROP_STEP at a time. It adds the rest with the entry's first packet in a
- * later clock unit.
+ * each packet would take that line from all other CPUs. A CPU that drops more than EXACT_DROPS packets of an entry in a
+ * clock unit therefore collects further ones in a tally of its own, and adds them DROP_STEP at a time.
  *
- * The counter is exact for the entry's first EXACT_DROPS packets, and as long as no CPU drops more than
- * EXACT_DROPS_PER_UNIT of them in a clock unit. Each faster burst can leave it short by less than DROP_STEP for each
- * CPU, and so can a restart of the agent or a move of the entry during the burst. The counters by reason are always
- * exact.
+ * In each unit, a tally belongs to the entry whose packet comes first, which is usually the busiest. There are few
+ * tallies, because a flood from many sources writes to different lines, and a larger table would slow it down.
+ *
+ * The rest of a tally is added in a later unit if the entry keeps the tally, and is otherwise lost. The counter can thus
+ * miss less than DROP_STEP packets for each CPU and unit with more than EXACT_DROPS. The counters by reason are exact.
  */
 #pragma once
 #include "clock.h"
 
 #define EXACT_DROPS 4096
-#define EXACT_DROPS_PER_UNIT 128
 #define DROP_STEP 256
-#define TALLY_BITS 11
+#define TALLY_BITS 5
 
 struct tally {
 	__u32 owner;	/* the low half of the address of an entry's counter */
-	__u16 time;	/* clock unit of the entry's last packet, modulo 2^16 */
-	__u8 counted;	/* packets that were added singly in that unit */
+	__u16 counted;	/* packets that were added singly in this unit */
 	__u8 pending;	/* packets that are not added yet */
+	__u8 time;	/* the clock unit, modulo 2^8 */
 };
 _Static_assert(DROP_STEP == 1 << 8, "a step is due when tally.pending wraps around");
 
@@ -49,7 +48,7 @@ static __always_inline __u32 counter_id(const __u32 *drops)
 }
 
 /* tally_drop records a packet in this CPU's tally. It returns the number that must be added to the counter now. */
-static __always_inline __u32 tally_drop(const __u32 *drops, __u16 now)
+static __always_inline __u32 tally_drop(const __u32 *drops, __u8 now)
 {
 	__u32 zero = 0, id = counter_id(drops), due;
 	struct tallies *all = bpf_map_lookup_elem(&tallies, &zero);
@@ -59,18 +58,14 @@ static __always_inline __u32 tally_drop(const __u32 *drops, __u16 now)
 		return 1;
 	t = &all->slots[id * 0x9e3779b1U >> (32 - TALLY_BITS)];
 
-	if (unlikely(t->owner != id)) {
-		/* An owner keeps its tally while it has packets in each unit, so that it can add the rest. */
-		if ((__u16)(now - t->time) > 1)
-			*t = (struct tally){.owner = id, .time = now};
-		return 1;
-	}
 	if (unlikely(t->time != now)) {
-		due = t->pending + 1;
+		due = t->owner == id ? t->pending + 1 : 1;
 		*t = (struct tally){.owner = id, .time = now};
 		return due;
 	}
-	if (unlikely(t->counted < EXACT_DROPS_PER_UNIT)) {
+	if (t->owner != id)
+		return 1;
+	if (unlikely(t->counted < EXACT_DROPS)) {
 		t->counted++;
 		return 1;
 	}
