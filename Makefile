@@ -114,7 +114,7 @@ kernels: go ## run the kernel tests on Linux 5.10 to 7 and on arm64 in QEMU (nee
 
 bench: go ## run the benchmarks and print Markdown tables (needs root; also saved in bin/bench.md)
 	@mkdir -p bin
-	"$(GO)" test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 1200s -p 1 ./agent/... ./bpf/... ./gossip/... | "$(GO)" run ./scripts/bench/tables >bin/bench.md
+	"$(GO)" test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 1800s -p 1 ./agent/... ./bpf/... ./gossip/... | "$(GO)" run ./scripts/bench/tables >bin/bench.md
 	@cat bin/bench.md
 	$(call restore_owner,bin)
 	"$(GO)" run ./scripts/bench/fail2ban
