@@ -93,13 +93,14 @@ func TestHotEntryIsWrittenInSteps(t *testing.T) {
 	for name, prefixes := range dropCountKinds {
 		t.Run(name, func(t *testing.T) {
 			hot, _ := newDropCounters(t, prefixes)
-			hot.send(exactDrops)
+			// The last packet stamps the tally with the time. An unused one looks current in one unit of 256.
+			hot.send(exactDrops + 1)
 
 			// A new clock unit restarts the exact counting, so repeat the attempt if one has begun.
 			var grown int
 			for isSameUnit := false; !isSameUnit; {
 				unit := hot.clockUnit()
-				hot.advanceClock() // an unused tally gets its owner in a new unit
+				hot.advanceClock()
 				hot.send(exactDrops + 100)
 				before := hot.missing()
 				hot.send(1)

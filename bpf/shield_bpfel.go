@@ -228,7 +228,7 @@ type shieldStateValue struct {
 
 type shieldTallies struct {
 	_     structs.HostLayout
-	Slots [32]struct {
+	Slots [8]struct {
 		_       structs.HostLayout
 		Owner   uint32
 		Counted uint16

@@ -6,8 +6,8 @@
  * each packet would take that line from all other CPUs. A CPU that drops more than EXACT_DROPS packets of an entry in a
  * clock unit therefore collects further ones in a tally of its own, and adds them DROP_STEP at a time.
  *
- * In each unit, a tally belongs to the entry whose packet comes first, which is usually the busiest. There are few
- * tallies, because a flood from many sources writes to different lines, and a larger table would slow it down.
+ * In each unit, a tally belongs to the entry whose packet comes first, which is usually the busiest. The tallies
+ * fill one cache line. A flood from many sources needs none, and more of them would cause it more mispredictions.
  *
  * The rest of a tally is added in a later unit if the entry keeps the tally, and is otherwise lost. The counter can thus
  * miss less than DROP_STEP packets for each CPU and unit with more than EXACT_DROPS. The counters by reason are exact.
@@ -17,7 +17,7 @@
 
 #define EXACT_DROPS 4096
 #define DROP_STEP 256
-#define TALLY_BITS 5
+#define TALLY_BITS 3
 
 struct tally {
 	__u32 owner;	/* the low half of the address of an entry's counter */
