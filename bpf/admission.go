@@ -57,8 +57,13 @@ func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*a
 		return nil, err
 	}
 	a := &admission{
-		jiffies: jiffies, usesAllowlist: o.usesAllowlist(), holdEnabled: o.Hold, maps: maps,
-		mmapped: mem, kernelState: (*shieldAdmissionValue)(unsafe.Pointer(&mem[0])), allowedPrefixes: map[netip.Prefix]struct{}{},
+		jiffies:         jiffies,
+		usesAllowlist:   o.usesAllowlist(),
+		holdEnabled:     o.Hold,
+		maps:            maps,
+		mmapped:         mem,
+		kernelState:     (*shieldAdmissionValue)(unsafe.Pointer(&mem[0])),
+		allowedPrefixes: map[netip.Prefix]struct{}{},
 	}
 	a.storeHoldBudget(o.HoldBudget)
 	return a, nil
@@ -109,7 +114,8 @@ func (a *admission) setAllowed(list []netip.Prefix) error {
 			err = putMapEntry(m, allowedKey(p), uint32(1), "use fewer allowlist entries, or combine them into larger networks")
 		}
 		if err != nil {
-			if errs = append(errs, fmt.Errorf("add %s to the allowlist map: %w", p, err)); errors.Is(err, ErrFull) {
+			errs = append(errs, fmt.Errorf("add %s to the allowlist map: %w", p, err))
+			if errors.Is(err, ErrFull) {
 				break
 			}
 			continue
@@ -185,13 +191,17 @@ func (a *admission) setHoldBudget(perSecond int) error {
 		return err
 	}
 	perSecond = cmp.Or(perSecond, defaultHoldBudget)
-	return a.withSYNDelay(func() error { a.storeHoldBudget(perSecond); return nil })
+	return a.withSYNDelay(func() error {
+		a.storeHoldBudget(perSecond)
+		return nil
+	})
 }
 
 // storeHoldBudget sets how many first SYNs may be delayed per second. The two token bucket parameters are written one
 // after the other, so the BPF programs may briefly delay one SYN too many or too few.
 func (a *admission) storeHoldBudget(perSecond int) {
-	r, b := tokenBucketParams(perSecond, perSecond, a.jiffies.hz), &a.kernelState.Budget
+	r := tokenBucketParams(perSecond, perSecond, a.jiffies.hz)
+	b := &a.kernelState.Budget
 	atomic.StoreUint64(&b.Each, r.Each)
 	atomic.StoreUint64(&b.Ahead, r.Ahead)
 }
@@ -219,7 +229,8 @@ func (a *admission) renewHoldLease(v4, v6 time.Time) error {
 // releaseHeldSource ends the delay for addr, so that its next SYN passes; see [Shield.Release].
 func (a *admission) releaseHeldSource(addr netip.Addr) error {
 	return a.withSYNDelay(func() error {
-		m, key := a.maps[shieldMapSeen], sourceKey(addr)
+		m := a.maps[shieldMapSeen]
+		key := sourceKey(addr)
 		var v shieldSeenValue
 		err := m.Lookup(&key, &v)
 		if err == nil {
@@ -274,7 +285,8 @@ func sourceKey(a netip.Addr) (k shieldSource) {
 	b := a.AsSlice()
 	k.Net[0] = binary.NativeEndian.Uint32(b)
 	if a.Is6() {
-		k.Net[1], k.Ipv6 = binary.NativeEndian.Uint32(b[4:]), 1
+		k.Net[1] = binary.NativeEndian.Uint32(b[4:])
+		k.Ipv6 = 1
 	}
 	return k
 }

@@ -59,7 +59,12 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 	shields := map[holdCell]*Shield{}
 	var ring *ringbuf.Reader
 	for _, c := range cells {
-		o := Options{MaxExact: blocked, Log: slog.New(slog.DiscardHandler), Hold: c.hold == "on", HoldBudget: maxSYNRate}
+		o := Options{
+			MaxExact:   blocked,
+			Log:        slog.New(slog.DiscardHandler),
+			Hold:       c.hold == "on",
+			HoldBudget: maxSYNRate,
+		}
 		if c.source == "new" {
 			o.HoldBudget = 1
 		}

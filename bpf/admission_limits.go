@@ -75,7 +75,10 @@ func setAdmissionConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) erro
 		on = 1
 	}
 	if o.Hold {
-		hold = shieldHold{Time: hz * uint64(firstSYNDelay) / uint64(time.Second), Lately: hz * uint64(seenSourceTTL/time.Second)}
+		hold = shieldHold{
+			Time:   hz * uint64(firstSYNDelay) / uint64(time.Second),
+			Lately: hz * uint64(seenSourceTTL/time.Second),
+		}
 		spec.Maps[shieldMapSeen].MaxEntries = maxSeenSources
 	}
 	if o.SYNPerSource > 0 {

@@ -146,7 +146,8 @@ func totalPackets(c Counters) (sum uint64) {
 
 func (c *pacedSender) send(src string) error {
 	const ahead = 64
-	if c.sent++; c.sent%ahead == 0 {
+	c.sent++
+	if c.sent%ahead == 0 {
 		for deadline := time.Now().Add(30 * time.Second); ; runtime.Gosched() {
 			n, err := c.testbed.shield.Counters()
 			if err != nil || totalPackets(n)-c.initialCount+ahead >= c.sent {
@@ -196,7 +197,8 @@ func TestTotalRateLimitWithRealTCP(t *testing.T) {
 	must(t, st.shield.SetAllowed(prefixes(clientIP+"/32")))
 	open, err := st.dial(t, otherIP, 10*time.Second)
 	must(t, err)
-	stop, done := make(chan struct{}), make(chan error, 1)
+	stop := make(chan struct{})
+	done := make(chan error, 1)
 	c := st.newPacedSender(t)
 	go func() {
 		for i := 0; ; i++ {

@@ -84,7 +84,8 @@ func (m *admissionModel) admit(src netip.Addr, scope uint8, pass Reason) Reason 
 	b := m.sources[key]
 	if b == nil {
 		fresh := m.source
-		fresh.tokens, fresh.lastRefill = fresh.burst*m.hz, m.now
+		fresh.tokens = fresh.burst * m.hz
+		fresh.lastRefill = m.now
 		b = &fresh
 		m.sources[key] = b
 	}
@@ -127,14 +128,18 @@ func newAdmissionFixture(t testing.TB, opts Options, rules []Rule) *admissionFix
 	l := newVerdictFixtureWith(t, opts, rules)
 	hz := l.shield.jiffies.hz
 	m := &admissionModel{
-		hz: hz, now: 1 << 33, hold: opts.Hold,
+		hz:      hz,
+		now:     1 << 33,
+		hold:    opts.Hold,
 		source:  bucketModel{rate: uint64(opts.SYNPerSource), burst: uint64(SourceBurst * opts.SYNPerSource)},
 		total:   bucketModel{rate: uint64(opts.SYNTotal), burst: uint64(TotalBurst * opts.SYNTotal)},
 		budget:  bucketModel{rate: uint64(opts.HoldBudget), burst: uint64(opts.HoldBudget)},
-		sources: map[netip.Prefix]*bucketModel{}, seen: map[netip.Prefix]seenModel{},
+		sources: map[netip.Prefix]*bucketModel{},
+		seen:    map[netip.Prefix]seenModel{},
 	}
 	for _, b := range []*bucketModel{&m.total, &m.budget} {
-		b.tokens, b.lastRefill = b.burst*hz, m.now
+		b.tokens = b.burst * hz
+		b.lastRefill = m.now
 	}
 	l.ref.admit = m
 	a := &admissionFixture{l, m}
@@ -470,7 +475,12 @@ func TestFirstSYNIsNotDelayedOverRateLimitOrWithFullRingBuffer(t *testing.T) {
 	budget := func(n int) {
 		t.Helper()
 		must(t, l.shield.SetHoldBudget(n))
-		l.model.budget = bucketModel{rate: uint64(n), burst: uint64(n), tokens: uint64(n) * l.model.hz, lastRefill: l.model.now}
+		l.model.budget = bucketModel{
+			rate:       uint64(n),
+			burst:      uint64(n),
+			tokens:     uint64(n) * l.model.hz,
+			lastRefill: l.model.now,
+		}
 	}
 	l.advanceClock(5 * l.model.hz)
 	budget(4)

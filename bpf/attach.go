@@ -76,16 +76,27 @@ type interfaceManager struct {
 
 func newInterfaceManager(o Options, program func(pin string) (*ebpf.Program, error)) *interfaceManager {
 	return &interfaceManager{
-		pinDir: o.Pins, namePatterns: o.Interfaces, mode: o.Attach, log: o.Log, program: program,
-		linkIDs: map[int]uint32{}, drawbacks: map[int]string{},
-		nativeUnsupported: map[int]bool{}, nativeBroken: map[int]bool{},
+		pinDir:            o.Pins,
+		namePatterns:      o.Interfaces,
+		mode:              o.Attach,
+		log:               o.Log,
+		program:           program,
+		linkIDs:           map[int]uint32{},
+		drawbacks:         map[int]string{},
+		nativeUnsupported: map[int]bool{},
+		nativeBroken:      map[int]bool{},
 	}
 }
 
 func (s *interfaceManager) newAttacher() *attacher {
 	return &attacher{
-		pinDir: s.pinDir, log: s.log, program: s.program, notes: &s.notes,
-		linkIDs: s.linkIDs, drawbacks: s.drawbacks, nativeBroken: s.nativeBroken,
+		pinDir:       s.pinDir,
+		log:          s.log,
+		program:      s.program,
+		notes:        &s.notes,
+		linkIDs:      s.linkIDs,
+		drawbacks:    s.drawbacks,
+		nativeBroken: s.nativeBroken,
 	}
 }
 

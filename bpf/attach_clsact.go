@@ -109,8 +109,10 @@ func listFilters(index int) ([]*tcFilter, error) {
 func parseFilter(body []byte) *tcFilter {
 	info := binary.NativeEndian.Uint32(body[16:])
 	f := &tcFilter{
-		ifindex: int(int32(binary.NativeEndian.Uint32(body[4:]))), handle: binary.NativeEndian.Uint32(body[8:]),
-		priority: uint16(info >> 16), protocol: uint16(info),
+		ifindex:  int(int32(binary.NativeEndian.Uint32(body[4:]))),
+		handle:   binary.NativeEndian.Uint32(body[8:]),
+		priority: uint16(info >> 16),
+		protocol: uint16(info),
 	}
 	forEachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
 		switch {
@@ -136,7 +138,9 @@ var ethPAllNetOrder = binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(n
 func addFilter(dev netlink.Link, pins string, prog *ebpf.Program) (*tcFilter, error) {
 	index := dev.Attrs().Index
 	err := netlink.QdiscAdd(&netlink.Clsact{QdiscAttrs: netlink.QdiscAttrs{
-		LinkIndex: index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
+		LinkIndex: index,
+		Handle:    netlink.MakeHandle(0xffff, 0),
+		Parent:    netlink.HANDLE_CLSACT,
 	}})
 	if err != nil && !errors.Is(err, unix.EEXIST) { // an existing clsact or ingress qdisc is sufficient
 		return nil, clsactError(dev, err)
@@ -186,9 +190,15 @@ func clsactError(dev netlink.Link, err error) error {
 func (f *tcFilter) toNetlink(fd int) *netlink.BpfFilter {
 	return &netlink.BpfFilter{
 		FilterAttrs: netlink.FilterAttrs{
-			LinkIndex: f.ifindex, Parent: netlink.HANDLE_MIN_INGRESS, Handle: f.handle, Priority: f.priority, Protocol: unix.ETH_P_ALL,
+			LinkIndex: f.ifindex,
+			Parent:    netlink.HANDLE_MIN_INGRESS,
+			Handle:    f.handle,
+			Priority:  f.priority,
+			Protocol:  unix.ETH_P_ALL,
 		},
-		Fd: fd, Name: f.name, DirectAction: true,
+		Fd:           fd,
+		Name:         f.name,
+		DirectAction: true,
 	}
 }
 
@@ -197,7 +207,13 @@ func (f *tcFilter) attachment() (Attachment, bool) {
 	if err != nil {
 		return Attachment{}, false
 	}
-	return Attachment{Interface: dev.Attrs().Name, Index: f.ifindex, Mode: Clsact, LinkID: f.handle, ProgramID: uint32(f.program)}, true
+	return Attachment{
+		Interface: dev.Attrs().Name,
+		Index:     f.ifindex,
+		Mode:      Clsact,
+		LinkID:    f.handle,
+		ProgramID: uint32(f.program),
+	}, true
 }
 
 func (f *tcFilter) programID() (ebpf.ProgramID, error) { return f.program, nil }

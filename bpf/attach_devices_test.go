@@ -11,7 +11,10 @@ import (
 // fakeLink returns a link as netlink would list it, so that the tests need no drivers.
 func fakeLink(kind, name string, index, parent, master int) netlink.Link {
 	a := netlink.NewLinkAttrs()
-	a.Name, a.Index, a.ParentIndex, a.MasterIndex = name, index, parent, master
+	a.Name = name
+	a.Index = index
+	a.ParentIndex = parent
+	a.MasterIndex = master
 	switch kind {
 	case "vlan":
 		return &netlink.Vlan{LinkAttrs: a}

@@ -335,7 +335,12 @@ func (a *attacher) createLink(dev netlink.Link, mode Mode, prog *ebpf.Program) (
 	index := dev.Attrs().Index
 	if mode == TCX {
 		// Run before all other tcx programs, because one of them might otherwise consume the packet first.
-		l, err := link.AttachTCX(link.TCXOptions{Program: prog, Interface: index, Attach: ebpf.AttachTCXIngress, Anchor: link.Head()})
+		l, err := link.AttachTCX(link.TCXOptions{
+			Program:   prog,
+			Interface: index,
+			Attach:    ebpf.AttachTCXIngress,
+			Anchor:    link.Head(),
+		})
 		if err != nil {
 			return nil, tcxError(err)
 		}

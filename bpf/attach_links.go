@@ -81,7 +81,8 @@ func (l *pinnedLink) attachment() (Attachment, bool) {
 	if x := info.XDP(); x != nil {
 		at.Index = int(x.Ifindex)
 	} else if t := info.TCX(); t != nil {
-		at.Index, at.Mode = int(t.Ifindex), TCX
+		at.Index = int(t.Ifindex)
+		at.Mode = TCX
 	}
 	if at.Index == 0 {
 		return Attachment{}, false

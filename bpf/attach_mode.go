@@ -45,7 +45,8 @@ func Plans(interfaces []string, attach Mode) ([]Plan, error) {
 			continue
 		}
 		if why == "" && modes[0] == Native {
-			if why = predictNativeRejection(dev); why != "" && attach == Auto {
+			why = predictNativeRejection(dev)
+			if why != "" && attach == Auto {
 				modes = modes[1:]
 			}
 		}

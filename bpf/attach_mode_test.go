@@ -33,7 +33,8 @@ func TestModeChangeLeaksNoPackets(t *testing.T) {
 			opts.Attach = c.to
 			s = openTestShield(t, opts)
 
-			stop, sent := make(chan struct{}), make(chan error, 1)
+			stop := make(chan struct{})
+			sent := make(chan error, 1)
 			go func() {
 				for {
 					select {
@@ -189,7 +190,13 @@ func (w *testLink) checkNoLeaks(t *testing.T) {
 // A tun device with the default route, as VPNs create, is protected although it has no Ethernet header.
 func TestTunDeviceIsProtected(t *testing.T) {
 	enterNewNS(t)
-	tun := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: "ppp0"}, Mode: netlink.TUNTAP_MODE_TUN, NonPersist: true, Flags: netlink.TUNTAP_NO_PI | netlink.TUNTAP_ONE_QUEUE, Queues: 1}
+	tun := &netlink.Tuntap{
+		LinkAttrs:  netlink.LinkAttrs{Name: "ppp0"},
+		Mode:       netlink.TUNTAP_MODE_TUN,
+		NonPersist: true,
+		Flags:      netlink.TUNTAP_NO_PI | netlink.TUNTAP_ONE_QUEUE,
+		Queues:     1,
+	}
 	if err := netlink.LinkAdd(tun); err != nil {
 		t.Skip("skipped: cannot make a tun device:", err)
 	}
@@ -315,8 +322,18 @@ func TestClsactKeepsForeignFilters(t *testing.T) {
 	blockAttacker(t, s)
 	tc, err := s.program(tcProgramPin)
 	must(t, err)
-	other := &netlink.BpfFilter{FilterAttrs: netlink.FilterAttrs{LinkIndex: index, Parent: netlink.HANDLE_MIN_INGRESS, Handle: 1, Priority: 1, Protocol: unix.ETH_P_ALL},
-		Fd: tc.FD(), Name: "somebody_else", DirectAction: true}
+	other := &netlink.BpfFilter{
+		FilterAttrs: netlink.FilterAttrs{
+			LinkIndex: index,
+			Parent:    netlink.HANDLE_MIN_INGRESS,
+			Handle:    1,
+			Priority:  1,
+			Protocol:  unix.ETH_P_ALL,
+		},
+		Fd:           tc.FD(),
+		Name:         "somebody_else",
+		DirectAction: true,
+	}
 	must(t, netlink.FilterAdd(other))
 	for range 2 {
 		must(t, s.Attach())
@@ -437,7 +454,8 @@ func TestReadNICSettings(t *testing.T) {
 func TestRetryDumpRepeatsInterruptedDump(t *testing.T) {
 	tries := 0
 	got, err := retryDump(func() (int, error) {
-		if tries++; tries < 4 {
+		tries++
+		if tries < 4 {
 			return tries, fmt.Errorf("%w: partly", netlink.ErrDumpInterrupted)
 		}
 		return tries, nil

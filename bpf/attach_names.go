@@ -113,7 +113,8 @@ func matchInterfaces(spec string, links []netlink.Link, named, globbed map[strin
 	for _, link := range links {
 		name := link.Attrs().Name
 		if name == spec {
-			named[name], found = true, true
+			named[name] = true
+			found = true
 			continue
 		}
 		ok, err := path.Match(spec, name)
@@ -121,7 +122,8 @@ func matchInterfaces(spec string, links []netlink.Link, named, globbed map[strin
 			return false, fmt.Errorf("invalid interface pattern %q", spec)
 		}
 		if ok && isGlob(spec) && link.Attrs().RawFlags&unix.IFF_LOOPBACK == 0 {
-			globbed[name], found = true, true
+			globbed[name] = true
+			found = true
 		}
 	}
 	return found, nil

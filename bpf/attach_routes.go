@@ -188,7 +188,8 @@ func (u *uplinkFinder) findInLargeTables(family uint8, links []netlink.Link, now
 		found = append(found, r.uplinks...)
 	}
 	if family == unix.AF_INET6 {
-		u.cachedAt, u.cachedIndexes = now, found
+		u.cachedAt = now
+		u.cachedIndexes = found
 	}
 	return found, nil
 }

@@ -53,10 +53,13 @@ func TestDefaultRoutesAreFoundInAllTables(t *testing.T) {
 		must(t, err)
 		must(t, netlink.AddrAdd(mustLinkByName(t, dev), a))
 	}
-	addRoute(t, netlink.Route{Table: 300, MultiPath: []*netlink.NexthopInfo{
-		{LinkIndex: mustLinkByName(t, "eth2").Attrs().Index, Gw: net.IPv4(192, 0, 2, 1)},
-		{LinkIndex: mustLinkByName(t, "eth3").Attrs().Index, Gw: net.IPv4(198, 51, 100, 1)},
-	}}, "", "0.0.0.0/0")
+	addRoute(t, netlink.Route{
+		Table: 300,
+		MultiPath: []*netlink.NexthopInfo{
+			{LinkIndex: mustLinkByName(t, "eth2").Attrs().Index, Gw: net.IPv4(192, 0, 2, 1)},
+			{LinkIndex: mustLinkByName(t, "eth3").Attrs().Index, Gw: net.IPv4(198, 51, 100, 1)},
+		},
+	}, "", "0.0.0.0/0")
 	want := []string{"eth0", "eth1", "eth2", "eth3", "vpn0", "wg0"}
 	if hasIPv6() {
 		addRoute(t, netlink.Route{Table: 200}, "six0", "2000::/3")
@@ -87,9 +90,11 @@ func addManyRoutes(t *testing.T, family uint8, index, n int) {
 	defer unix.Close(fd)
 	var b []byte
 	for i := range n {
-		dst, bits := binary.BigEndian.AppendUint32(nil, 0x0b000000+uint32(i)<<8), byte(24)
+		dst := binary.BigEndian.AppendUint32(nil, 0x0b000000+uint32(i)<<8)
+		bits := byte(24)
 		if family == unix.AF_INET6 {
-			dst, bits = binary.BigEndian.AppendUint32([]byte{0x20, 0x01, 0x0d, 0xb8}, uint32(i)), 64
+			dst = binary.BigEndian.AppendUint32([]byte{0x20, 0x01, 0x0d, 0xb8}, uint32(i))
+			bits = 64
 			dst = append(dst, make([]byte, 8)...)
 		}
 		msg := []byte{family, bits, 0, 0, unix.RT_TABLE_MAIN, unix.RTPROT_STATIC, unix.RT_SCOPE_LINK, unix.RTN_UNICAST, 0, 0, 0, 0}
@@ -120,7 +125,8 @@ func TestDefaultRouteLookupIsFastWithManyRoutes(t *testing.T) {
 	addRoute(t, netlink.Route{}, "eth0", "0.0.0.0/0")
 	addRoute(t, netlink.Route{Table: 51820}, "eth1", "0.0.0.0/0")
 	rule := netlink.NewRule()
-	rule.Table, rule.Family = 51820, unix.AF_INET
+	rule.Table = 51820
+	rule.Family = unix.AF_INET
 	must(t, netlink.RuleAdd(rule))
 	want := "[eth0 eth1]"
 	if hasIPv6() {

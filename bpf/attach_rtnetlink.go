@@ -89,7 +89,9 @@ func forEachMessage(b []byte, interrupted *bool, f func(body []byte) bool) (done
 		if size < unix.SizeofNlMsghdr || size > len(b) {
 			return true, errors.New("netlink: truncated message")
 		}
-		kind, flags, body := binary.NativeEndian.Uint16(b[4:]), binary.NativeEndian.Uint16(b[6:]), b[unix.SizeofNlMsghdr:size]
+		kind := binary.NativeEndian.Uint16(b[4:])
+		flags := binary.NativeEndian.Uint16(b[6:])
+		body := b[unix.SizeofNlMsghdr:size]
 		if flags&unix.NLM_F_DUMP_INTR != 0 {
 			*interrupted = true
 		}

@@ -80,8 +80,11 @@ func newVethPair(t testing.TB) *testLink {
 // createVeth creates the veth pair. It can be called again after the pair was deleted.
 func (w *testLink) createVeth(t testing.TB) {
 	t.Helper()
-	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: hostDev}, PeerName: peerDev,
-		PeerNamespace: netlink.NsFd(w.attacker)}))
+	must(t, netlink.LinkAdd(&netlink.Veth{
+		LinkAttrs:     netlink.LinkAttrs{Name: hostDev},
+		PeerName:      peerDev,
+		PeerNamespace: netlink.NsFd(w.attacker),
+	}))
 	w.dev = mustLinkByName(t, hostDev)
 	addr, err := netlink.ParseAddr("198.18.255.1/16")
 	must(t, err)
@@ -363,8 +366,12 @@ func TestRestartLeaksNoPackets(t *testing.T) {
 
 func loadForeignXDP(t *testing.T, name string) *ebpf.Program {
 	t.Helper()
-	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: name, Type: ebpf.XDP, License: "GPL",
-		Instructions: asm.Instructions{asm.LoadImm(asm.R0, 2, asm.DWord), asm.Return()}})
+	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{
+		Name:         name,
+		Type:         ebpf.XDP,
+		License:      "GPL",
+		Instructions: asm.Instructions{asm.LoadImm(asm.R0, 2, asm.DWord), asm.Return()},
+	})
 	must(t, err)
 	t.Cleanup(func() { prog.Close() })
 	return prog
@@ -661,7 +668,12 @@ func TestResolveInterfaceNamesAndGlobs(t *testing.T) {
 		t.Helper()
 		_, ip, err := net.ParseCIDR(dst)
 		must(t, err)
-		must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: mustLinkByName(t, dev).Attrs().Index, Dst: ip, Priority: metric, Scope: netlink.SCOPE_LINK}))
+		must(t, netlink.RouteAdd(&netlink.Route{
+			LinkIndex: mustLinkByName(t, dev).Attrs().Index,
+			Dst:       ip,
+			Priority:  metric,
+			Scope:     netlink.SCOPE_LINK,
+		}))
 	}
 	if _, err := DefaultInterfaces(); true {
 		wantHint(t, err, "interfaces: [eth-a, eth-b, other0]")

@@ -137,7 +137,9 @@ func TestAttachMovesFromPortToBond(t *testing.T) {
 	w.dev = mustLinkByName(t, hostDev)
 	bond = mustLinkByName(t, "bond0")
 	w.dev.Attrs().HardwareAddr = bond.Attrs().HardwareAddr
-	eventually(t, "the bond is up", func() bool { return mustLinkByName(t, "bond0").Attrs().OperState == netlink.OperUp })
+	eventually(t, "the bond is up", func() bool {
+		return mustLinkByName(t, "bond0").Attrs().OperState == netlink.OperUp
+	})
 	defaultRoute(t, "bond0", 1)
 	for range 2 {
 		must(t, s.Attach())

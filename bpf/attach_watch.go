@@ -21,8 +21,12 @@ import (
 // Attach periodically.
 func Watch(ctx context.Context, log *slog.Logger, changed func()) {
 	w := linkWatcher{
-		openSocket: func() (*os.File, error) { return subscribeToLinkChanges(0) }, onChange: changed, log: log,
-		debounce: 50 * time.Millisecond, maxDelay: 300 * time.Millisecond, retryInterval: time.Second,
+		openSocket:    func() (*os.File, error) { return subscribeToLinkChanges(0) },
+		onChange:      changed,
+		log:           log,
+		debounce:      50 * time.Millisecond,
+		maxDelay:      300 * time.Millisecond,
+		retryInterval: time.Second,
 	}
 	w.run(ctx)
 }
@@ -47,7 +51,8 @@ func subscribeToLinkChanges(rcvbuf int) (*os.File, error) {
 	}
 	if err == nil {
 		err = unix.Bind(fd, &unix.SockaddrNetlink{
-			Family: unix.AF_NETLINK, Groups: unix.RTMGRP_LINK | unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE,
+			Family: unix.AF_NETLINK,
+			Groups: unix.RTMGRP_LINK | unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE,
 		})
 	}
 	if err != nil {

@@ -71,7 +71,10 @@ func inNS(t *testing.T, ns netns.NsHandle, f func(ctx context.Context)) {
 		}
 		f(ctx)
 	}()
-	t.Cleanup(func() { cancel(); <-done })
+	t.Cleanup(func() {
+		cancel()
+		<-done
+	})
 }
 
 // attachOnChange calls Attach after every interface change, as the agent does, and returns the call counter.
@@ -138,7 +141,9 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 
 			for range 2 {
 				w.createVeth(t)
-				eventually(t, "the new interface is protected", func() bool { return slices.Contains(attachedTo(t, s), hostDev) })
+				eventually(t, "the new interface is protected", func() bool {
+					return slices.Contains(attachedTo(t, s), hostDev)
+				})
 				if w.passes(t, attackerIP) {
 					t.Error("a packet of the blocked source passed")
 				}
@@ -148,7 +153,9 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 				})
 			}
 			w.createVeth(t)
-			eventually(t, "the new interface is protected", func() bool { return slices.Contains(attachedTo(t, s), hostDev) })
+			eventually(t, "the new interface is protected", func() bool {
+				return slices.Contains(attachedTo(t, s), hostDev)
+			})
 
 			all, err := s.Attachments()
 			must(t, err)
@@ -176,7 +183,9 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 			}
 			// A new interface that reuses the old name gets its own attachment.
 			must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: hostDev}, PeerName: "mx-peer"}))
-			eventually(t, "the interface with the old name is protected", func() bool { return fmt.Sprint(attachedTo(t, s)) == "[br0 mx-peer "+hostDev+" uplink]" })
+			eventually(t, "the interface with the old name is protected", func() bool {
+				return fmt.Sprint(attachedTo(t, s)) == "[br0 mx-peer "+hostDev+" uplink]"
+			})
 			if w.passes(t, attackerIP) {
 				t.Error("a packet of the blocked source passed")
 			}
@@ -197,7 +206,8 @@ func TestInterfaceReplacedDuringAttachIsNoError(t *testing.T) {
 	w := newVethPair(t)
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}})
 	blockAttacker(t, s)
-	load, replaced := s.interfaces.program, false
+	load := s.interfaces.program
+	replaced := false
 	s.interfaces.program = func(pin string) (*ebpf.Program, error) {
 		s.interfaces.program = load
 		if pin == xdpProgramPin {
@@ -235,7 +245,8 @@ func TestAttachFollowsSwappedInterfaceNames(t *testing.T) {
 		return m
 	}
 	was := links()
-	a, b := mustLinkByName(t, "a0"), mustLinkByName(t, "b0")
+	a := mustLinkByName(t, "a0")
+	b := mustLinkByName(t, "b0")
 	must(t, netlink.LinkSetName(a, "tmp"))
 	must(t, netlink.LinkSetName(b, "a0"))
 	must(t, netlink.LinkSetName(a, "b0"))
@@ -251,7 +262,12 @@ func TestAttachFollowsSwappedInterfaceNames(t *testing.T) {
 func defaultRoute(t *testing.T, dev string, metric int) *netlink.Route {
 	t.Helper()
 	_, all, _ := net.ParseCIDR("0.0.0.0/0")
-	r := &netlink.Route{LinkIndex: mustLinkByName(t, dev).Attrs().Index, Dst: all, Priority: metric, Scope: netlink.SCOPE_LINK}
+	r := &netlink.Route{
+		LinkIndex: mustLinkByName(t, dev).Attrs().Index,
+		Dst:       all,
+		Priority:  metric,
+		Scope:     netlink.SCOPE_LINK,
+	}
 	must(t, netlink.RouteAdd(r))
 	return r
 }
@@ -290,7 +306,9 @@ func TestInterfaceStaysProtectedWithoutDefaultRoute(t *testing.T) {
 	calls := attachOnChange(t, host, s, &log)
 	eventually(t, "Watch has started", func() bool { return calls.Load() > 0 })
 	defaultRoute(t, "eth1", 2)
-	eventually(t, "the second interface is protected", func() bool { return fmt.Sprint(attachedTo(t, s)) == "[eth0 eth1]" })
+	eventually(t, "the second interface is protected", func() bool {
+		return fmt.Sprint(attachedTo(t, s)) == "[eth0 eth1]"
+	})
 	must(t, netlink.RouteDel(route))
 	n := calls.Load()
 	eventually(t, "the change is seen", func() bool { return calls.Load() > n })
@@ -364,7 +382,10 @@ func TestWatcherResubscribes(t *testing.T) {
 			mu.Unlock()
 			<-g
 		},
-		log: log.logger(), debounce: 20 * time.Millisecond, maxDelay: 100 * time.Millisecond, retryInterval: time.Millisecond,
+		log:           log.logger(),
+		debounce:      20 * time.Millisecond,
+		maxDelay:      100 * time.Millisecond,
+		retryInterval: time.Millisecond,
 	}
 	inNS(t, host, w.run)
 	eventually(t, "the watcher has subscribed", func() bool { return calls.Load() == 1 })
@@ -386,7 +407,9 @@ func TestWatcherResubscribes(t *testing.T) {
 	}
 	n := opens.Load()
 	open()
-	eventually(t, "a new socket is opened after the overflow", func() bool { return opens.Load() > n && calls.Load() > 2 })
+	eventually(t, "a new socket is opened after the overflow", func() bool {
+		return opens.Load() > n && calls.Load() > 2
+	})
 
 	// Close the socket while the watcher is using it.
 	n = opens.Load()

@@ -41,9 +41,11 @@ type installedFilter struct {
 // verdict returns the code that the program must return for the traffic.
 func (f installedFilter) verdict(traffic benchTraffic) int32 {
 	const xdpDrop, xdpPass, tcxDrop, tcxNext = 1, 2, 2, -1
-	drop, pass := int32(xdpDrop), int32(xdpPass)
+	drop := int32(xdpDrop)
+	pass := int32(xdpPass)
 	if f.prog.Type() != ebpf.XDP {
-		drop, pass = tcxDrop, tcxNext
+		drop = tcxDrop
+		pass = tcxNext
 	}
 
 	if f.dropsAll || traffic.isDropped() {
@@ -173,8 +175,12 @@ func attachToHostDev(b *testing.B, prog *ebpf.Program) (err error) {
 }
 
 func installDropAll(b *testing.B, _ benchTraffic, _ []netip.Prefix) (installedFilter, error) {
-	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.XDP, AttachType: ebpf.AttachXDP, License: "GPL",
-		Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, 1), asm.Return()}})
+	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{
+		Type:         ebpf.XDP,
+		AttachType:   ebpf.AttachXDP,
+		License:      "GPL",
+		Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, 1), asm.Return()},
+	})
 	must(b, err)
 	b.Cleanup(func() { prog.Close() })
 	return installedFilter{prog: prog, dropsAll: true}, attachToHostDev(b, prog)

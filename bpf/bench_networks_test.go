@@ -77,7 +77,8 @@ var (
 func randomLength(r *rand.Rand, shares []int) int {
 	n := r.IntN(1000)
 	for length, share := range shares {
-		if n -= share; n < 0 {
+		n -= share
+		if n < 0 {
 			return length
 		}
 	}
@@ -111,7 +112,8 @@ func benchNetworks(b *testing.B, set string, n int) (list []netip.Prefix) {
 		r.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
 		return list[:n]
 	}
-	seen, next := map[netip.Prefix]bool{}, uint32(0)
+	seen := map[netip.Prefix]bool{}
+	next := uint32(0)
 	for len(list) < n {
 		p := netip.PrefixFrom(randomAddr(r, true), randomLength(r, networkLengthsV6[:])).Masked()
 		if set != "v6" {
@@ -120,14 +122,16 @@ func benchNetworks(b *testing.B, set string, n int) (list []netip.Prefix) {
 				continue // registries hardly allocate such networks
 			}
 			size := uint32(1) << (32 - length)
-			if next = (next + size - 1) &^ (size - 1); set != "adjacent" || r.IntN(8) == 0 {
+			next = (next + size - 1) &^ (size - 1)
+			if set != "adjacent" || r.IntN(8) == 0 {
 				next = r.Uint32() &^ (size - 1)
 			}
 			p = netip.PrefixFrom(addrV4(next), length)
 			next += size
 		}
 		if !seen[p] {
-			list, seen[p] = append(list, p), true
+			list = append(list, p)
+			seen[p] = true
 		}
 	}
 	return list
@@ -138,7 +142,13 @@ const benchSourceCount = 1 << 20
 
 // newSourceArray returns a map for bench_sources that is filled with the results of next.
 func newSourceArray(b *testing.B, next func() netip.Addr) *ebpf.Map {
-	m, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 8, MaxEntries: benchSourceCount, Flags: unix.BPF_F_MMAPABLE})
+	m, err := ebpf.NewMap(&ebpf.MapSpec{
+		Type:       ebpf.Array,
+		KeySize:    4,
+		ValueSize:  8,
+		MaxEntries: benchSourceCount,
+		Flags:      unix.BPF_F_MMAPABLE,
+	})
 	must(b, err)
 	b.Cleanup(func() { m.Close() })
 	mem, err := mmapArray(m, "bench_sources")
@@ -183,16 +193,20 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 	progs := map[networkCell]*ebpf.Program{}
 	var cells []networkCell
 	for pair := range slices.Chunk(networkCells(), 2) {
-		hit, miss := pair[0], pair[1]
-		blocked, r := make([]netip.Prefix, size), rand.New(rand.NewPCG(7, 8))
+		hit := pair[0]
+		miss := pair[1]
+		blocked := make([]netip.Prefix, size)
+		r := rand.New(rand.NewPCG(7, 8))
 		for i := range blocked {
-			if blocked[i] = sourcePrefix(uint32(i)); hit.v6() {
+			blocked[i] = sourcePrefix(uint32(i))
+			if hit.v6() {
 				blocked[i] = netip.PrefixFrom(randomAddr(r, true), 64)
 			}
 		}
 		targets := blocked
 		if !hit.isBaseline() {
-			if targets = benchNetworks(b, hit.set, size); targets == nil {
+			targets = benchNetworks(b, hit.set, size)
+			if targets == nil {
 				continue
 			}
 			blocked = append(blocked, targets...)
@@ -217,16 +231,19 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 		start := threadTime(b)
 		ret, err := progs[c].Run(&ebpf.RunOptions{Data: f.bytes(), Repeat: uint32(n)})
 		took := threadTime(b) - start
-		if must(b, err); ret != map[string]uint32{"hit": 1, "miss": 2}[c.kind] {
+		must(b, err)
+		if ret != map[string]uint32{"hit": 1, "miss": 2}[c.kind] {
 			b.Fatalf("%v: verdict %d", c, ret)
 		}
 		return float64(took.Nanoseconds()) / float64(n)
 	}
 	// Each sample is divided by a sample of its baseline from just before, because the speed of a shared CPU varies.
-	times, ratios := map[networkCell][]float64{}, map[networkCell][]float64{}
+	times := map[networkCell][]float64{}
+	ratios := map[networkCell][]float64{}
 	for range benchRounds {
 		for _, c := range cells {
-			baseline, ns := runWarm(c.baseline(), run), runWarm(c, run)
+			baseline := runWarm(c.baseline(), run)
+			ns := runWarm(c, run)
 			times[c], ratios[c] = append(times[c], ns), append(ratios[c], ns/baseline)
 		}
 	}

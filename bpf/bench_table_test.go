@@ -106,9 +106,13 @@ func measureTables(b *testing.B, size int) map[string]tableCosts {
 
 // measureShield times each operation on a Shield with the given number of entries.
 func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func())) (c tableCosts) {
-	prefix, exact, bloom := sourcePrefix, shieldMapExactV4, shieldMapBloomV4
+	prefix := sourcePrefix
+	exact := shieldMapExactV4
+	bloom := shieldMapBloomV4
 	if v6 {
-		prefix, exact, bloom = sourcePrefixV6, shieldMapExactV6, shieldMapBloomV6
+		prefix = sourcePrefixV6
+		exact = shieldMapExactV6
+		bloom = shieldMapBloomV6
 	}
 	opts := Options{MaxExact: size, Log: slog.New(slog.DiscardHandler)}
 	set := func(s *Shield, until time.Time) func() {
@@ -134,7 +138,12 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 	c.rss = residentMB(b)
 	timed("update", set(s, futureTime))
 	n := 0
-	timed("scan", func() { must(b, s.Each(func(Rule) bool { n++; return true })) })
+	timed("scan", func() {
+		must(b, s.Each(func(Rule) bool {
+			n++
+			return true
+		}))
+	})
 	if n != size {
 		b.Fatalf("%d entries, want %d", n, size)
 	}

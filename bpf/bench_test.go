@@ -169,9 +169,11 @@ func newLegacyMaps(tb testing.TB, size int) legacyMaps {
 var hashValue = hashEntry{Until: ^uint64(0), Scope: ScopeAll}
 
 func fillHash[K any](tb testing.TB, m *ebpf.Map, size int, key func(i uint32) K) {
-	keys, values := make([]K, size), make([]hashEntry, size)
+	keys := make([]K, size)
+	values := make([]hashEntry, size)
 	for i := range keys {
-		keys[i], values[i] = key(uint32(i)), hashValue
+		keys[i] = key(uint32(i))
+		values[i] = hashValue
 	}
 	for i := 0; i < size; i += 10_000 {
 		to := min(i+10_000, size)
@@ -191,7 +193,8 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 	cells := benchCells(size)
 	has := func(table, kind string) bool { return slices.Contains(cells, benchCell{table, kind}) }
 	quiet := slog.New(slog.DiscardHandler)
-	s, old := openTestShield(b, Options{MaxExact: size, Log: quiet}), newLegacyMaps(b, size)
+	s := openTestShield(b, Options{MaxExact: size, Log: quiet})
+	old := newLegacyMaps(b, size)
 	blockSources(b, s, size, sourcePrefix)
 	fillHash(b, old["exact_v4"], size, benchSource)
 	if has("cacheline", "hit_v6") {
@@ -203,9 +206,11 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 	}
 
 	load := func(c benchCell) *ebpf.Program {
-		read, replace := loadBench, s.tables.gen.maps
+		read := loadBench
+		replace := s.tables.gen.maps
 		if c.table == "hash" || c.table == "lpm" {
-			read, replace = loadHash, old
+			read = loadHash
+			replace = old
 		}
 		spec, err := read()
 		must(b, err)

@@ -44,7 +44,8 @@ func measureThroughput(b *testing.B, mode Mode) {
 			with += read(slice)
 			must(b, s.Detach())
 		}
-		shielded, ratios = append(shielded, with/rounds), append(ratios, with/without)
+		shielded = append(shielded, with/rounds)
+		ratios = append(ratios, with/without)
 	}
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(median(shielded), "MB/cpu-s")
@@ -77,7 +78,9 @@ func (w *testLink) startStream(t testing.TB) (read func(duration time.Duration) 
 		}
 	}()
 	some := func(duration time.Duration) float64 {
-		n, start, spent := 0, time.Now(), processTime(t)
+		n := 0
+		start := time.Now()
+		spent := processTime(t)
 		for time.Since(start) < duration {
 			must(t, in.SetReadDeadline(time.Now().Add(time.Minute)))
 			m, err := in.Read(b)
@@ -87,9 +90,12 @@ func (w *testLink) startStream(t testing.TB) (read func(duration time.Duration) 
 		return float64(n) / 1e6 / (processTime(t) - spent).Seconds()
 	}
 	return func(duration time.Duration) float64 {
-		some(duration / 5) // lets the stream reach a steady rate
-		return some(duration)
-	}, func() { in.Close(); out.Close() }
+			some(duration / 5) // lets the stream reach a steady rate
+			return some(duration)
+		}, func() {
+			in.Close()
+			out.Close()
+		}
 }
 
 func processTime(t testing.TB) time.Duration {

@@ -54,8 +54,11 @@ func newVethBench(b *testing.B, nextSource func() netip.Addr) (*vethBench, error
 		return nil, fmt.Errorf("schedule the receiving thread: %w", err)
 	}
 	// Add a default route, so that packets from any source are accepted on this interface.
-	must(b, netlink.RouteAdd(&netlink.Route{Dst: &net.IPNet{IP: net.IPv4zero, Mask: net.CIDRMask(0, 32)},
-		LinkIndex: l.dev.Attrs().Index, Scope: netlink.SCOPE_LINK}))
+	must(b, netlink.RouteAdd(&netlink.Route{
+		Dst:       &net.IPNet{IP: net.IPv4zero, Mask: net.CIDRMask(0, 32)},
+		LinkIndex: l.dev.Attrs().Index,
+		Scope:     netlink.SCOPE_LINK,
+	}))
 	return l, nil
 }
 

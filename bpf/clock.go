@@ -90,7 +90,8 @@ func (c *jiffyClock) measureHZ() (uint64, error) {
 		if err != nil {
 			return 0, err
 		}
-		if hz = roundHZ(float64(j2-j)*1e9/float64(mono2-mono), maxHZError); hz%50 == 0 {
+		hz = roundHZ(float64(j2-j)*1e9/float64(mono2-mono), maxHZError)
+		if hz%50 == 0 {
 			break
 		}
 	}

@@ -135,7 +135,9 @@ func TestUnusedExemptSlotsAddNoInstructions(t *testing.T) {
 		}
 		return len(insns)
 	}
-	none, one, two := size(nil), size(prefixes("198.18.255.7/32")), size(prefixes("198.18.255.7/32", "198.18.255.8/32"))
+	none := size(nil)
+	one := size(prefixes("198.18.255.7/32"))
+	two := size(prefixes("198.18.255.7/32", "198.18.255.8/32"))
 	if !(none < one && one < two) {
 		t.Errorf("instructions with 0, 1, 2 prefixes: %d, %d, %d", none, one, two)
 	}

@@ -82,9 +82,11 @@ func (s *Shield) AdmitByPriority(scope uint8, limits [Priorities]AdmissionLimit,
 	}
 	return s.withTables(func(t *blockTables) error {
 		all := &t.gen.state.Strangers
-		expiry, group := &all.Mx.Until, &s.admission.kernelState.Mx
+		expiry := &all.Mx.Until
+		group := &s.admission.kernelState.Mx
 		if scope == ScopeSubmission {
-			expiry, group = &all.Submission.Until, &s.admission.kernelState.Submission
+			expiry = &all.Submission.Until
+			group = &s.admission.kernelState.Submission
 		}
 		left := min(time.Until(until), maxAdmissionLease)
 		if left <= 0 {
@@ -199,8 +201,12 @@ func newSenderMap(n int) (*ebpf.Map, error) {
 		size *= 2
 	}
 	return ebpf.NewMap(&ebpf.MapSpec{
-		Name: "senders", Type: ebpf.Hash, Flags: unix.BPF_F_NO_PREALLOC,
-		KeySize: uint32(unsafe.Sizeof(shieldSource{})), ValueSize: 4, MaxEntries: uint32(min(size, KnownSenders)),
+		Name:       "senders",
+		Type:       ebpf.Hash,
+		Flags:      unix.BPF_F_NO_PREALLOC,
+		KeySize:    uint32(unsafe.Sizeof(shieldSource{})),
+		ValueSize:  4,
+		MaxEntries: uint32(min(size, KnownSenders)),
 	})
 }
 

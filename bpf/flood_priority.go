@@ -80,9 +80,11 @@ func (s *Shield) RemovePenalties(list []netip.Prefix) error {
 // priorityKey returns the map key of a source or network; see c/flood_admission.h.
 func priorityKey(p netip.Prefix) (k shieldSource, err error) {
 	k = sourceKey(p.Masked().Addr())
-	source, network := 32, 24
+	source := 32
+	network := 24
 	if p.Addr().Is6() {
-		source, network = 64, 48
+		source = 64
+		network = 48
 	}
 	switch p.Bits() {
 	case source:

@@ -83,7 +83,8 @@ func (m *floodModel) recordAttempt(source netip.Prefix, second uint64) (weight f
 
 func (m *floodModel) admissionHash(source netip.Prefix, second uint64) uint32 {
 	b := append(source.Addr().AsSlice(), make([]byte, 8)...)
-	number, family := binary.LittleEndian.Uint64(b), uint64(0)
+	number := binary.LittleEndian.Uint64(b)
+	family := uint64(0)
 	if source.Addr().Is6() {
 		family = 1
 	}
@@ -122,9 +123,11 @@ func (l *admissionFixture) admitSubmission(t testing.TB, share float64, d time.D
 }
 
 func (l *admissionFixture) syncFloodModel(scope uint8, limits [Priorities]AdmissionLimit) {
-	st, m := &l.shield.tables.gen.state.Strangers, &l.model.flood
+	st := &l.shield.tables.gen.state.Strangers
+	m := &l.model.flood
 	if secret := atomic.LoadUint64(&st.Secret); secret != m.secret {
-		m.secret, m.attempts = secret, nil
+		m.secret = secret
+		m.attempts = nil
 	}
 	until := &st.Mx.Until
 	if scope == ScopeSubmission {

@@ -157,7 +157,12 @@ func (b *generationBuilder) reloadPrograms(g *generation, previous string) (err 
 }
 
 func (b *generationBuilder) newGeneration(n int) *generation {
-	return &generation{number: n, dir: filepath.Join(b.opts.Pins, generationDirName(n)), maps: map[string]*ebpf.Map{}, progs: programs{}}
+	return &generation{
+		number: n,
+		dir:    filepath.Join(b.opts.Pins, generationDirName(n)),
+		maps:   map[string]*ebpf.Map{},
+		progs:  programs{},
+	}
 }
 
 // tableSizes holds the capacities of the hash tables to create. A table with capacity 0 is shared with the previous
@@ -225,7 +230,8 @@ func (b *generationBuilder) create(old *generation, sizes tableSizes) (_ *genera
 	if sizes.v6 > 0 {
 		st.V6, st.LinesV6, g.v6.entryCount, g.v6.deletedSinceRebuild = newSeeds(), uint32(g.v6.lineCount()), 0, 0
 	}
-	g.v4.seeds, g.v6.seeds = st.V4, st.V6
+	g.v4.seeds = st.V4
+	g.v6.seeds = st.V6
 	return g, nil
 }
 

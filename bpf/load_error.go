@@ -190,8 +190,11 @@ func readNICSettings(dev netlink.Link) nicSettings {
 		cmd, maxRX, maxTX, maxOther, maxCombined, rx, tx, other, combined uint32
 	}{cmd: unix.ETHTOOL_GCHANNELS}
 	if ethtool(d.name, unsafe.Pointer(&channels)) == nil {
-		d.channels, d.maxChannels = int(channels.combined), int(channels.maxCombined)
-		d.rxQueues, d.txQueues, d.maxTXQueues = int(channels.rx), int(channels.tx), int(channels.maxTX)
+		d.channels = int(channels.combined)
+		d.maxChannels = int(channels.maxCombined)
+		d.rxQueues = int(channels.rx)
+		d.txQueues = int(channels.tx)
+		d.maxTXQueues = int(channels.maxTX)
 	}
 	const flagLRO = 1 << 15 // ETH_FLAG_LRO in <linux/ethtool.h>
 	flags := struct{ cmd, data uint32 }{cmd: unix.ETHTOOL_GFLAGS}

@@ -28,7 +28,9 @@ func TestMain(m *testing.M) {
 		if os.Getenv(marker) == "" {
 			cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
 			cmd.Env = append(os.Environ(), marker+"=1")
-			cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+			cmd.Stdin = os.Stdin
+			cmd.Stdout = os.Stdout
+			cmd.Stderr = os.Stderr
 			cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 			err := cmd.Run()
 			var exit *exec.ExitError

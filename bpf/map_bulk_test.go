@@ -19,7 +19,8 @@ func randomRule(r *rand.Rand) Rule {
 	if r.IntN(4) == 0 {
 		e.Until = time.Time{}
 	}
-	v4, v6 := [4]byte{198, 18, 0, 0}, [16]byte{0x20, 1, 0xd, 0xb8}
+	v4 := [4]byte{198, 18, 0, 0}
+	v6 := [16]byte{0x20, 1, 0xd, 0xb8}
 	binary.BigEndian.PutUint16(v4[2:], uint16(r.IntN(1<<11)))
 	v6[7], v6[15] = byte(r.IntN(64)), byte(r.IntN(4))
 	switch k := r.IntN(100); {
@@ -28,7 +29,8 @@ func randomRule(r *rand.Rand) Rule {
 	case k < 2:
 		e.Prefix = netip.PrefixFrom(netip.AddrFrom4(v4), 31) // may have host bits set, which is invalid
 	case k < 3:
-		e.Prefix, e.Scope = sourcePrefix(r.Uint32()), 4
+		e.Prefix = sourcePrefix(r.Uint32())
+		e.Scope = 4
 	case k < 50:
 		e.Prefix = netip.PrefixFrom(netip.AddrFrom4(v4), 32)
 	case k < 60:
@@ -45,7 +47,8 @@ func randomRule(r *rand.Rand) Rule {
 // invalid entries.
 func TestSetManyMatchesSet(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
-	one, many := openTestShield(t, Options{MaxExact: 1500}), openTestShield(t, Options{MaxExact: 1500})
+	one := openTestShield(t, Options{MaxExact: 1500})
+	many := openTestShield(t, Options{MaxExact: 1500})
 	for range 6 {
 		all := make([]Rule, r.IntN(3000))
 		for i := range all {
@@ -68,7 +71,10 @@ func TestSetManyMatchesSet(t *testing.T) {
 	}
 	rules := func(s *Shield) map[netip.Prefix]Rule {
 		m := map[netip.Prefix]Rule{}
-		must(t, s.Each(func(x Rule) bool { m[x.Prefix] = x; return true }))
+		must(t, s.Each(func(x Rule) bool {
+			m[x.Prefix] = x
+			return true
+		}))
 		return m
 	}
 	a, b := rules(one), rules(many)
@@ -85,7 +91,8 @@ func TestSetManyMatchesSet(t *testing.T) {
 // A large batch grows the table only once, and a closed shield rejects every entry.
 func TestSetManyGrowsTableOnce(t *testing.T) {
 	s := openTestShield(t, Options{MaxExact: 1 << 20})
-	gen, n := s.tables.gen.number, 3*initialCapacity
+	gen := s.tables.gen.number
+	n := 3 * initialCapacity
 	entries := func(yield func(netip.Prefix, uint8, time.Time) bool) {
 		for i := range n {
 			yield(sourcePrefix(uint32(i)), ScopeAll, time.Time{})

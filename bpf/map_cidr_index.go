@@ -45,7 +45,8 @@ func (x *cidrIndex) isFull() bool { return x.usedSlots > x.capacity() }
 func openCIDRIndex(regions cidrRegions, lines []shieldLineV6) *cidrIndex {
 	x := &cidrIndex{regions: regions, header: regions.header(), lines: lines}
 	if h := x.header; h.lines == 0 {
-		h.seeds, h.lines = newSeeds(), uint32(len(x.lines)-(maxCIDRLines-1))
+		h.seeds = newSeeds()
+		h.lines = uint32(len(x.lines) - (maxCIDRLines - 1))
 		// With 4 to 8 regions for each prefix of the capacity, few unblocked sources pass the bitmap. A larger one costs
 		// more in cache misses than it saves.
 		h.shift = uint32(32 - min(maxBitmapBits, max(minBitmapBits, bits.Len(uint(x.capacity()))+2)))
@@ -59,7 +60,8 @@ func openCIDRIndex(regions cidrRegions, lines []shieldLineV6) *cidrIndex {
 // The prefixes of a block are numbered like the nodes of a binary heap: 1 is the block, and 8 to 15 are its eighths.
 func cidrKey(p netip.Prefix) (key uint64, class uint8) {
 	a := p.Addr().As16()
-	source, hostBits := binary.BigEndian.Uint64(a[:])>>16<<1, 48-p.Bits()
+	source := binary.BigEndian.Uint64(a[:]) >> 16 << 1
+	hostBits := 48 - p.Bits()
 	if p.Addr().Is4() {
 		source, hostBits = cidrBlockIPv4|uint64(binary.BigEndian.Uint32(a[12:]))<<1, 32-p.Bits()
 	}
@@ -67,7 +69,8 @@ func cidrKey(p netip.Prefix) (key uint64, class uint8) {
 	if hostBits < 0 || c >= cidrClasses {
 		return 0, searchTrie
 	}
-	block, node := (source>>(4*c)&^7|4)<<(4*c), (8|source>>(4*c)&7)>>((hostBits+1)%4)
+	block := (source>>(4*c)&^7 | 4) << (4 * c)
+	node := (8 | source>>(4*c)&7) >> ((hostBits + 1) % 4)
 	return block<<cidrKeyShift | node<<8, 1 << c
 }
 
@@ -85,7 +88,8 @@ func (x *cidrIndex) slotsFor(key uint64) iter.Seq[cidrSlot] {
 		}
 		start := int(hashKey(&x.header.seeds, key>>cidrKeyShift) >> 32 * uint64(x.header.lines) >> 32)
 		for i := range maxCIDRLines * slotsV6 {
-			line, slot := &x.lines[start+i/slotsV6], i%slotsV6
+			line := &x.lines[start+i/slotsV6]
+			slot := i % slotsV6
 			if unused := line.Key[slot] == 0; !yield(cidrSlot{&line.Key[slot], &line.Until[slot], &line.Drops[slot]}) || unused {
 				return
 			}

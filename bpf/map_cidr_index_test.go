@@ -133,7 +133,9 @@ func TestExactEntriesAreFoundBesideCIDRs(t *testing.T) {
 	check("after a restart")
 	must(t, errors.Join(l.shield.growTable(true, 2*initialCapacity), l.shield.growTable(false, 2*initialCapacity)))
 	check("after the exact tables have grown")
-	blockSources(t, l.shield, 4*minCIDRIndexCapacity, func(i uint32) netip.Prefix { return netip.PrefixFrom(addrV4(10<<24|i<<8), 24) })
+	blockSources(t, l.shield, 4*minCIDRIndexCapacity, func(i uint32) netip.Prefix {
+		return netip.PrefixFrom(addrV4(10<<24|i<<8), 24)
+	})
 	check("after the index has grown")
 	l.shield.tables.gen.cidrIndex.clearStaleMarks(l.shield.tables.cidrs.prefixes)
 	check("after stale marks were cleared")
@@ -168,7 +170,8 @@ func TestCIDRIndexKeepsVerdictsAndDropsAcrossResizesAndRestarts(t *testing.T) {
 		}
 	}
 	const n = 4 * minCIDRIndexCapacity
-	small, large := func(c int) bool { return c < 2*minCIDRIndexCapacity }, func(c int) bool { return c >= n }
+	small := func(c int) bool { return c < 2*minCIDRIndexCapacity }
+	large := func(c int) bool { return c >= n }
 	network := func(i uint32) netip.Prefix {
 		return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 0}), 24)
 	}
@@ -191,7 +194,8 @@ func TestCIDRIndexKeepsVerdictsAndDropsAcrossResizesAndRestarts(t *testing.T) {
 	*l.shield.tables.gen.cidrIndex.dropCounter(first) += maxKernelDrops
 	drops += maxKernelDrops
 	l.shield.tables.collectDrops(time.Now().Add(time.Hour))
-	if check("after draining the counter", small); indexedDrops(l.shield, first) != 1 {
+	check("after draining the counter", small)
+	if indexedDrops(l.shield, first) != 1 {
 		t.Errorf("the counter is still %d", indexedDrops(l.shield, first))
 	}
 
@@ -246,7 +250,9 @@ func TestCIDRIndexIsRebuiltAfterManyDeletions(t *testing.T) {
 // apply.
 func TestExceptionHoldsDuringHandover(t *testing.T) {
 	s := openTestShield(t, Options{})
-	wide, outer, inner := netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("10.1.0.0/22"), netip.MustParsePrefix("10.1.1.0/24")
+	wide := netip.MustParsePrefix("10.0.0.0/8")
+	outer := netip.MustParsePrefix("10.1.0.0/22")
+	inner := netip.MustParsePrefix("10.1.1.0/24")
 	must(t, errors.Join(s.Set(wide, ScopeAll, time.Time{}), s.Set(outer, 0, time.Time{})))
 	for i := range uint32(8) { // separates the slots of the two exceptions, so that a lookup takes longer to read both
 		must(t, s.Set(netip.PrefixFrom(addrV4(0x0a010000|i<<7), 25), 0, time.Time{}))

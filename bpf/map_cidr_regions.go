@@ -64,7 +64,9 @@ func (r cidrRegions) addClass(p netip.Prefix, class uint8) {
 	if p.Addr().Is6() {
 		start = classesV6Start
 	}
-	forEachRegionRange(p, classesBits, func(first, n int) { r.fill(start, 8*first, 8*n, 0x0101010101010101*uint64(class)) })
+	forEachRegionRange(p, classesBits, func(first, n int) {
+		r.fill(start, 8*first, 8*n, 0x0101010101010101*uint64(class))
+	})
 }
 
 // setBits sets REGION_HAS_CIDR for the regions that p overlaps.
@@ -110,7 +112,8 @@ type exactRegions struct {
 }
 
 func (r cidrRegions) exactRegions(v6 bool) exactRegions {
-	start, shift := bitmapV4Start, r.header().shift
+	start := bitmapV4Start
+	shift := r.header().shift
 	if v6 {
 		start = bitmapV6Start
 	}

@@ -29,7 +29,8 @@ func (c *cidrSet) count(v4 bool) int {
 // put records a prefix with its packed expiry and scope.
 func (c *cidrSet) put(p netip.Prefix, word uint32) {
 	isNew := !c.has(p)
-	if c.prefixes[p] = word; !isNew {
+	c.prefixes[p] = word
+	if !isNew {
 		return
 	}
 	if p.Addr().Is4() {
@@ -47,7 +48,8 @@ func (c *cidrSet) remove(p netip.Prefix) {
 		c.countV4--
 	}
 	if isLongerThan64(p) {
-		if c.countInside64[enclosing64(p)]--; c.countInside64[enclosing64(p)] == 0 {
+		c.countInside64[enclosing64(p)]--
+		if c.countInside64[enclosing64(p)] == 0 {
 			delete(c.countInside64, enclosing64(p))
 		}
 	}

@@ -78,7 +78,8 @@ type keyLocation struct {
 }
 
 func (t *exactTable) locate(key uint64) keyLocation {
-	h, n := hashKey(&t.seeds, key), uint64(t.lineCount())
+	h := hashKey(&t.seeds, key)
+	n := uint64(t.lineCount())
 	g := h * 0x9e3779b97f4a7c15
 	return keyLocation{
 		firstLine:  int(h >> 32 * n >> 32),
@@ -201,7 +202,8 @@ func (t *exactTable) add(key uint64, word, drops uint32) bool {
 }
 
 func (t *exactTable) addAt(at keyLocation, key uint64, word, drops uint32) bool {
-	line, slot := at.firstLine, t.findFreeSlot(at.firstLine)
+	line := at.firstLine
+	slot := t.findFreeSlot(at.firstLine)
 	if slot < 0 {
 		line, slot = at.secondLine, t.findFreeSlot(at.secondLine)
 	}
@@ -364,7 +366,8 @@ func (t *exactTable) forEach(f func(line, slot int, key uint64, word uint32)) {
 // moved an entry between buckets, the entry exists twice, and one copy is removed. recountAndRepair returns the number
 // of repaired entries.
 func (t *exactTable) recountAndRepair() (repaired int) {
-	t.entryCount, t.deletedSinceRebuild = 0, 0
+	t.entryCount = 0
+	t.deletedSinceRebuild = 0
 	t.forEach(func(line, slot int, key uint64, _ uint32) {
 		p := t.locate(key)
 		at, i, ok := t.findInLines(p, key)

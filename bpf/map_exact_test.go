@@ -78,7 +78,8 @@ func TestExactTableInsertRemoveAndRepair(t *testing.T) {
 				if !x.add(key, word, 0) {
 					t.Fatalf("step %d: no room at load %d of %d", step, x.entryCount, x.capacity())
 				}
-				want[key], keys = word, append(keys, key)
+				want[key] = word
+				keys = append(keys, key)
 			}
 		}
 		x.check(t, want)
@@ -172,7 +173,9 @@ func TestExactTableResistsHashCollisionAttack(t *testing.T) {
 func TestTableGrowthStaysWithinMemoryLimits(t *testing.T) {
 	const perLine = 64 + 8 // a line and its word of the Bloom filter
 	bytes := func(entries, slots int) int { return linesFor(entries, slots) * perLine }
-	c, copied, steps := initialCapacity, 0, 0
+	c := initialCapacity
+	copied := 0
+	steps := 0
 	for c < 10_000_000 {
 		copied += c
 		c = capacity(linesFor(nextCapacity(c), slotsV4), slotsV4)

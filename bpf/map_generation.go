@@ -192,7 +192,9 @@ func removeGeneration(dir string) error {
 // isGenerationPin reports whether name is one that mxshield uses for a pin in a generation directory.
 func isGenerationPin(name string) bool {
 	name = strings.TrimPrefix(name, tempPinPrefix)
-	return programNames[name] != "" || slices.ContainsFunc(mapNames, func(m string) bool { return isPinned(m) && pinName(m) == name })
+	return programNames[name] != "" || slices.ContainsFunc(mapNames, func(m string) bool {
+		return isPinned(m) && pinName(m) == name
+	})
 }
 
 // pinPath returns the path of one of the generation's pins.
@@ -309,7 +311,8 @@ func (g *generation) mmapTables() error {
 		at[name] = p
 	}
 	g.state = (*shieldStateValue)(at[stateMap])
-	lines4, lines6 := g.maps[shieldMapExactV4].MaxEntries(), g.maps[shieldMapExactV6].MaxEntries()
+	lines4 := g.maps[shieldMapExactV4].MaxEntries()
+	lines6 := g.maps[shieldMapExactV6].MaxEntries()
 	g.v4 = &exactTable{
 		v4:          unsafe.Slice((*shieldLineV4)(at[shieldMapExactV4]), lines4),
 		bloom:       unsafe.Slice((*uint64)(at[shieldMapBloomV4]), lines4),
@@ -334,8 +337,10 @@ func (g *generation) mmapCIDRIndex(shared *cidrIndex) error {
 		}
 		at[i] = p
 	}
-	regions, lines := unsafe.Slice((*uint64)(at[0]), regionsEnd), unsafe.Slice((*shieldLineV6)(at[1]), g.maps[shieldMapCidrHash].MaxEntries())
-	if g.cidrIndex = openCIDRIndex(regions, lines); shared != nil {
+	regions := unsafe.Slice((*uint64)(at[0]), regionsEnd)
+	lines := unsafe.Slice((*shieldLineV6)(at[1]), g.maps[shieldMapCidrHash].MaxEntries())
+	g.cidrIndex = openCIDRIndex(regions, lines)
+	if shared != nil {
 		g.cidrIndex.usedSlots, g.cidrIndex.staleWeight = shared.usedSlots, shared.staleWeight
 	}
 	g.v4.regions, g.v6.regions = cidrRegions(regions).exactRegions(false), cidrRegions(regions).exactRegions(true)
@@ -350,7 +355,11 @@ func (g *generation) close(keep map[string]*ebpf.Map) {
 	for _, mem := range g.mappings {
 		_ = unix.Munmap(mem)
 	}
-	g.mappings, g.v4, g.v6, g.cidrIndex, g.state = nil, nil, nil, nil, nil
+	g.mappings = nil
+	g.v4 = nil
+	g.v6 = nil
+	g.cidrIndex = nil
+	g.state = nil
 	g.progs.close()
 	for name, m := range g.maps {
 		if keep[name] != m {

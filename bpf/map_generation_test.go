@@ -132,7 +132,8 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 	const wave, left = 300_000, 20_000
 	blockSources(t, s, wave, sourcePrefix)
 	blockSources(t, s, 1000, sourcePrefixV6)
-	large, six := s.tables.gen.v4.capacity(), s.tables.gen.v6.capacity()
+	large := s.tables.gen.v4.capacity()
+	six := s.tables.gen.v6.capacity()
 	link := singleAttachment(t, s).LinkID
 
 	start := time.Now()
@@ -163,7 +164,8 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 	checkShrink(3*time.Hour+shrinkDelay, large)
 
 	// Send packets from another goroutine while the table is replaced.
-	stop, sent := make(chan struct{}), make(chan error, 1)
+	stop := make(chan struct{})
+	sent := make(chan error, 1)
 	go func() {
 		for i := 0; ; i++ {
 			select {
@@ -190,7 +192,8 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 			if ok && src.String() == attackerIP {
 				t.Fatal("a packet of a blocked source passed during the change")
 			}
-			if through = ok && src.String() == legitimateIP && seq == mark; through || !ok {
+			through = ok && src.String() == legitimateIP && seq == mark
+			if through || !ok {
 				break
 			}
 		}
@@ -259,7 +262,13 @@ func TestDropCountExceeds32Bits(t *testing.T) {
 // runKillVictim is the child process that TestTableRebuildSurvivesProcessKill kills. It keeps adding blocks and
 // switching generations, and prints its progress. If MXSHIELD_TEST_AT is set, it prints HALT and stops at that step.
 func runKillVictim(t *testing.T, pins string) {
-	s, err := Open(Options{Pins: pins, Interfaces: killTestDevs, Attach: Mode(os.Getenv("MXSHIELD_TEST_MODE")), MaxExact: 1 << 16, Log: slog.New(slog.DiscardHandler)})
+	s, err := Open(Options{
+		Pins:       pins,
+		Interfaces: killTestDevs,
+		Attach:     Mode(os.Getenv("MXSHIELD_TEST_MODE")),
+		MaxExact:   1 << 16,
+		Log:        slog.New(slog.DiscardHandler),
+	})
 	must(t, err)
 	fmt.Println("OPEN")
 	must(t, s.Attach())
@@ -267,7 +276,8 @@ func runKillVictim(t *testing.T, pins string) {
 	must(t, err)
 	if at, err := strconv.Atoi(os.Getenv("MXSHIELD_TEST_AT")); err == nil {
 		testHookStep = func() {
-			if at--; at == 0 {
+			at--
+			if at == 0 {
 				fmt.Println("HALT")
 				select {}
 			}

@@ -78,7 +78,11 @@ func (s *Shield) resizeCIDRIndex(shrink bool) {
 		return x.isFull() && (shrink || !t.cidrIndexFailed) || shrink && 4*t.cidrIndexCapacity() <= x.capacity()
 	}
 	due := false
-	if _ = s.withTables(func(t *blockTables) error { due = isDue(t); return nil }); !due {
+	_ = s.withTables(func(t *blockTables) error {
+		due = isDue(t)
+		return nil
+	})
+	if !due {
 		return // most calls end here, without waiting for attachMu
 	}
 	s.attachMu.Lock()
@@ -98,7 +102,8 @@ func (s *Shield) resizeCIDRIndex(shrink bool) {
 			g.close(old.maps)
 			return err
 		}
-		t.gen, t.cidrIndexFailed = g, false
+		t.gen = g
+		t.cidrIndexFailed = false
 		g.cidrIndex.addDrops(dropsByKey(old.cidrIndex.lines))
 		old.close(g.maps)
 		if _, err := os.Lstat(g.dir); err != nil {

@@ -64,8 +64,12 @@ type blockTables struct {
 
 func newBlockTables(o Options, jiffies *jiffyClock) blockTables {
 	return blockTables{
-		log: o.Log, jiffies: jiffies, maxExactEntries: o.MaxExact,
-		cidrs: newCIDRSet(), overflowDrops: map[netip.Prefix]uint64{}, dropsCollectedAt: time.Now(),
+		log:              o.Log,
+		jiffies:          jiffies,
+		maxExactEntries:  o.MaxExact,
+		cidrs:            newCIDRSet(),
+		overflowDrops:    map[netip.Prefix]uint64{},
+		dropsCollectedAt: time.Now(),
 	}
 }
 
@@ -94,7 +98,12 @@ func (t *blockTables) packExpiryAndScope(scope uint8, until time.Time) uint32 {
 
 // toRule converts an entry that was written with the given clock offset to a Rule. It needs no lock.
 func (t *blockTables) toRule(p netip.Prefix, e entry, clock int64) Rule {
-	return Rule{Prefix: p, Scope: e.scope(), Until: t.jiffies.toWallTime(e.expiryAndScope>>timeShift, clock), Drops: e.drops}
+	return Rule{
+		Prefix: p,
+		Scope:  e.scope(),
+		Until:  t.jiffies.toWallTime(e.expiryAndScope>>timeShift, clock),
+		Drops:  e.drops,
+	}
 }
 
 // set writes an entry to the exact-match table or the CIDR trie, and removes it from the other if it was stored there.
@@ -259,7 +268,8 @@ func (t *blockTables) restore() error {
 
 // restoreClock adopts the clock offset with which the pinned entries were written, or measures it at the first start.
 func (t *blockTables) restoreClock() (err error) {
-	if t.clockOffset = t.gen.state.Clock; t.clockOffset == 0 {
+	t.clockOffset = t.gen.state.Clock
+	if t.clockOffset == 0 {
 		t.clockOffset, err = t.jiffies.measureOffset()
 		atomic.StoreInt64(&t.gen.state.Clock, t.clockOffset)
 	}
@@ -331,8 +341,11 @@ func (t *blockTables) snapshot() tableSnapshot {
 		return all
 	}
 	return tableSnapshot{
-		v4: entries(t.gen.v4), v6: entries(t.gen.v6),
-		overflowDrops: maps.Clone(t.overflowDrops), cidrs: slices.Collect(maps.Keys(t.cidrs.prefixes)), clockOffset: t.clockOffset,
+		v4:            entries(t.gen.v4),
+		v6:            entries(t.gen.v6),
+		overflowDrops: maps.Clone(t.overflowDrops),
+		cidrs:         slices.Collect(maps.Keys(t.cidrs.prefixes)),
+		clockOffset:   t.clockOffset,
 	}
 }
 

@@ -30,7 +30,8 @@ func (m prefixModel) matchingScope(a netip.Addr) (scope uint8) {
 	best := -1
 	for p, s := range m {
 		if p.Contains(a) && p.Bits() > best {
-			best, scope = p.Bits(), s
+			best = p.Bits()
+			scope = s
 		}
 	}
 	return scope
@@ -77,7 +78,8 @@ func TestLongestMatchingPrefixDeterminesVerdict(t *testing.T) {
 			if err := s.Set(p, scope, until); err != nil {
 				t.Fatal(err)
 			}
-			m[p], untils[p] = scope, until
+			m[p] = scope
+			untils[p] = until
 		}
 
 		// Check the verdict for random addresses on each port.
@@ -402,7 +404,8 @@ func TestClockConversionAndStepDetection(t *testing.T) {
 		// HZ is derived from the uptime both before and after the low 32 bits of jiffies wrap. Near the wrap, the
 		// result must be flagged as unreliable.
 		for _, up := range []float64{1, 30, 200, 290, 300, 301, 400, 600, 86400, 1e8} {
-			j, ns := bootJiffies(hz)+uint64(up*float64(hz)), uint64(up*1e9)
+			j := bootJiffies(hz) + uint64(up*float64(hz))
+			ns := uint64(up * 1e9)
 			got, relErr := hzFromUptime(j, ns+200e6)
 			if sure := up < 50 || up > 550; sure != (relErr <= maxHZError) {
 				t.Errorf("HZ %d after %.0f s: relative error %g", hz, up, relErr)

@@ -69,7 +69,8 @@ func (s *Shield) openTables() error {
 		return err
 	}
 	// Until the new generation is complete, the tables are those of the earlier process.
-	old, sizes := s.builder.newGeneration(0), tableSizes{}
+	old := s.builder.newGeneration(0)
+	sizes := tableSizes{}
 	if n > 0 {
 		if old, err = s.builder.open(n); err != nil {
 			return err

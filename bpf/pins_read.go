@@ -104,7 +104,8 @@ func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
 	if err := t.mmapTables(); err != nil {
 		return err
 	}
-	t.v4.seeds, t.v6.seeds = t.state.V4, t.state.V6
+	t.v4.seeds = t.state.V4
+	t.v6.seeds = t.state.V6
 	if err := t.openRegions(dir, object); err != nil {
 		return err
 	}
@@ -145,7 +146,8 @@ func (p *Pinned) Each(f func(Rule) bool) error {
 		if err != nil {
 			return err
 		}
-		if on = on && (!found || f(p.cidrRule(t, prefix, v))); !on {
+		on = on && (!found || f(p.cidrRule(t, prefix, v)))
+		if !on {
 			return nil
 		}
 	}
@@ -153,7 +155,12 @@ func (p *Pinned) Each(f func(Rule) bool) error {
 }
 
 func (p *Pinned) toRule(t *pinnedTables, prefix netip.Prefix, word uint32, drops uint64) Rule {
-	return Rule{Prefix: prefix, Scope: uint8(word) & ScopeAll, Until: p.jiffies.toWallTime(word>>timeShift, atomic.LoadInt64(&t.state.Clock)), Drops: drops}
+	return Rule{
+		Prefix: prefix,
+		Scope:  uint8(word) & ScopeAll,
+		Until:  p.jiffies.toWallTime(word>>timeShift, atomic.LoadInt64(&t.state.Clock)),
+		Drops:  drops,
+	}
 }
 
 func (p *Pinned) cidrRule(t *pinnedTables, prefix netip.Prefix, v shieldCidrValue) Rule {
@@ -180,7 +187,8 @@ func (p *Pinned) Lookup(prefix netip.Prefix) (r Rule, found bool, err error) {
 
 // getCIDR reads the trie entry for exactly p. It checks t.cidrs first, because the trie would return a wider match.
 func (t *pinnedTables) getCIDR(p netip.Prefix) (v shieldCidrValue, found bool, err error) {
-	if _, found = t.cidrs[p]; !found {
+	_, found = t.cidrs[p]
+	if !found {
 		return v, false, nil
 	}
 	m, key := t.cidrTable(p)

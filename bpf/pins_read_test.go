@@ -21,7 +21,10 @@ func TestPinnedTablesCanBeUnblockedWithoutAgent(t *testing.T) {
 	must(t, err)
 	defer p.Close()
 	n := 0
-	must(t, p.Each(func(Rule) bool { n++; return true }))
+	must(t, p.Each(func(Rule) bool {
+		n++
+		return true
+	}))
 	if n != 6 {
 		t.Errorf("%d rules, want 6", n)
 	}

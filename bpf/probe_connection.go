@@ -17,7 +17,8 @@ const maxProbeSources = 1 << 14
 // while the heartbeat [Shield.Answering] is called regularly.
 func (s *Shield) AllowProbe(source netip.Addr, d time.Duration) error {
 	return s.withResponder(func(g *generation, now uint64) error {
-		key, until := sourceKey(source), now+s.toJiffies(d)
+		key := sourceKey(source)
+		until := now + s.toJiffies(d)
 		return g.maps[shieldMapVisits].Put(&key, &shieldVisit{Until: until, Quiet: until, Chance: 1})
 	})
 }

@@ -41,7 +41,8 @@ func TestProbeAllowsOneConnection(t *testing.T) {
 				must(t, l.shield.AllowProbe(v.peer().Addr(), time.Second))
 				l.advanceClock(2 * l.model.hz)
 				v.expectVerdict(t, tcpSYN, blocked) // the probe has expired
-				if l.run(t, prog, synPacket("192.0.2.1")); l.shield.AnswerAt(nil, nil) == nil {
+				l.run(t, prog, synPacket("192.0.2.1"))
+				if l.shield.AnswerAt(nil, nil) == nil {
 					t.Error("AnswerAt succeeded without Options.Answers")
 				}
 			})

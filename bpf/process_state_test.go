@@ -70,7 +70,8 @@ func TestProcessProbeTellsWhetherServerWaitsForClient(t *testing.T) {
 			enterNewNS(t)
 			probe := newTestProbe(t)
 			fd, client := acceptBlocking(t, c.address)
-			local, peer := netip.MustParseAddrPort(c.address), netip.MustParseAddrPort(client.LocalAddr().String())
+			local := netip.MustParseAddrPort(c.address)
+			peer := netip.MustParseAddrPort(client.LocalAddr().String())
 			if got := probe.State(-1, local, peer); got != ProcessBusy {
 				t.Errorf("before the wait: state %d, want %d", got, ProcessBusy)
 			}
@@ -83,7 +84,10 @@ func TestProcessProbeTellsWhetherServerWaitsForClient(t *testing.T) {
 				for c.wait(fd) == unix.EINTR {
 				}
 			}()
-			defer func() { client.Close(); <-done }()
+			defer func() {
+				client.Close()
+				<-done
+			}()
 			// The state must last, because the goroutine may not have started waiting yet.
 			for start, matches := time.Now(), 0; matches < 20; time.Sleep(time.Millisecond) {
 				got := probe.State(-1, local, peer)
@@ -106,7 +110,8 @@ func TestProcessProbeFindsConnectionInContainer(t *testing.T) {
 	must(t, err)
 	defer container.Close()
 	_, client := acceptBlocking(t, "127.0.0.1:25")
-	local, peer := netip.MustParseAddrPort("127.0.0.1:25"), netip.MustParseAddrPort(client.LocalAddr().String())
+	local := netip.MustParseAddrPort("127.0.0.1:25")
+	peer := netip.MustParseAddrPort(client.LocalAddr().String())
 
 	enterNewNS(t)
 	const containerID = 7

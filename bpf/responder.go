@@ -236,7 +236,8 @@ func (s *Shield) HasRedirected() (found bool, err error) {
 
 func (s *Shield) putRedirectEntry(peer netip.AddrPort, steered bool, d, quiet time.Duration) error {
 	return s.withResponder(func(g *generation, now uint64) error {
-		key, v := sourceKey(peer.Addr()), shieldVisit{Port: bits.ReverseBytes16(peer.Port()), Quiet: now + s.toJiffies(quiet)}
+		key := sourceKey(peer.Addr())
+		v := shieldVisit{Port: bits.ReverseBytes16(peer.Port()), Quiet: now + s.toJiffies(quiet)}
 		if steered {
 			v.Steered = v.Port
 		}

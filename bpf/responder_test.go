@@ -47,7 +47,8 @@ func (v *blockedClient) peer() netip.AddrPort {
 // simulateRedirect marks the connection as redirected, as the sk_lookup program would.
 func (v *blockedClient) simulateRedirect(t *testing.T) {
 	t.Helper()
-	m, key := v.fixture.shield.tables.gen.maps[shieldMapVisits], sourceKey(v.peer().Addr())
+	m := v.fixture.shield.tables.gen.maps[shieldMapVisits]
+	key := sourceKey(v.peer().Addr())
 	var to shieldVisit
 	must(t, m.Lookup(&key, &to))
 	to.Steered = to.Port
@@ -58,9 +59,13 @@ func (v *blockedClient) simulateRedirect(t *testing.T) {
 func collectBlockedSYNs(t *testing.T, s *Shield) <-chan netip.AddrPort {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	c, done := make(chan netip.AddrPort, 1<<12), make(chan error, 1)
+	c := make(chan netip.AddrPort, 1<<12)
+	done := make(chan error, 1)
 	go func() { done <- s.BlockedSYNs(ctx, func(p netip.AddrPort) { c <- p }) }()
-	t.Cleanup(func() { cancel(); must(t, <-done) })
+	t.Cleanup(func() {
+		cancel()
+		must(t, <-done)
+	})
 	return c
 }
 
@@ -188,7 +193,10 @@ type responderTestbed struct {
 
 func newResponderTestbed(t *testing.T) *responderTestbed {
 	t.Helper()
-	st := &responderTestbed{tcpTestbed: newTCPTestbed(t, Options{Answers: true}), accepted: make(chan netip.AddrPort, 100)}
+	st := &responderTestbed{
+		tcpTestbed: newTCPTestbed(t, Options{Answers: true}),
+		accepted:   make(chan netip.AddrPort, 100),
+	}
 	must(t, st.shield.Set(netip.MustParsePrefix(attackerIP+"/32"), ScopeMX, futureTime))
 	must(t, st.shield.Set(netip.MustParsePrefix(otherIP+"/32"), ScopeMX, futureTime))
 	must(t, netlink.LinkSetUp(mustLinkByName(t, "lo")))
@@ -216,7 +224,10 @@ func newResponderTestbed(t *testing.T) *responderTestbed {
 	go func() {
 		done <- st.shield.BlockedSYNs(ctx, func(p netip.AddrPort) { _ = st.shield.Invite(p, 10*time.Second) })
 	}()
-	t.Cleanup(func() { cancel(); <-done })
+	t.Cleanup(func() {
+		cancel()
+		<-done
+	})
 	must(t, st.shield.Answering(time.Now().Add(time.Minute)))
 	return st
 }

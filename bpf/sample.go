@@ -36,7 +36,10 @@ const (
 func (r *ringReader) pollSamples(ctx context.Context, f func(Sample)) error {
 	for {
 		next := idlePollInterval
-		err := r.readSamples(ctx, func(s Sample) { next = samplePollInterval; f(s) })
+		err := r.readSamples(ctx, func(s Sample) {
+			next = samplePollInterval
+			f(s)
+		})
 		if err != nil || ctx.Err() != nil {
 			return err
 		}

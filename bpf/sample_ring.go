@@ -29,7 +29,11 @@ func openRing(ctx context.Context, m *ebpf.Map, name string) (*ringReader, error
 		clone.Close()
 		return nil, fmt.Errorf("open ring buffer %s: %w", name, err)
 	}
-	return &ringReader{Reader: rd, ringMap: clone, stopCloseOnCancel: context.AfterFunc(ctx, func() { rd.Close() })}, nil
+	return &ringReader{
+		Reader:            rd,
+		ringMap:           clone,
+		stopCloseOnCancel: context.AfterFunc(ctx, func() { rd.Close() }),
+	}, nil
 }
 
 func (r *ringReader) close() {

@@ -65,7 +65,8 @@ func TestSamplesDescribeDroppedPackets(t *testing.T) {
 		chain = append(chain, extHeader{typ: protoDestOpts})
 	}
 	for name := range l.progs {
-		before, missing := time.Now(), map[what]bool{}
+		before := time.Now()
+		missing := map[what]bool{}
 		repeat(name, frame{src: "192.0.2.1", port: 25})
 		for _, c := range []struct {
 			f      frame
@@ -126,7 +127,8 @@ func TestSamplesLostToFullRingBufferAreCounted(t *testing.T) {
 	defer cancel()
 	n := 0
 	must(t, l.shield.Samples(ctx, func(Sample) {
-		if n++; n == ringCapacity-1 {
+		n++
+		if n == ringCapacity-1 {
 			cancel()
 		}
 	}))

@@ -75,7 +75,9 @@ func (s *Shield) Close() {
 func (s *Shield) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	err := checkEntry(p, scope)
 	if err == nil {
-		err = s.updateGrowingIfFull(p, func(t *blockTables) error { return t.set(p, t.packExpiryAndScope(scope, until)) })
+		err = s.updateGrowingIfFull(p, func(t *blockTables) error {
+			return t.set(p, t.packExpiryAndScope(scope, until))
+		})
 	}
 	if err != nil {
 		return fmt.Errorf("set %s: %w", p, err)
@@ -166,7 +168,10 @@ func (s *Shield) Each(f func(Rule) bool) error {
 // Fills returns the number of entries and the capacity of each block table. Expired entries count until they are
 // removed.
 func (s *Shield) Fills() (fills []Fill, err error) {
-	err = s.withTables(func(t *blockTables) error { fills = t.usage(); return nil })
+	err = s.withTables(func(t *blockTables) error {
+		fills = t.usage()
+		return nil
+	})
 	return fills, err
 }
 
@@ -188,7 +193,10 @@ func (s *Shield) ClockStepped() bool {
 		return false
 	}
 	stepped := false
-	_ = s.withTables(func(t *blockTables) error { stepped = t.updateClockOffset(clock); return nil })
+	_ = s.withTables(func(t *blockTables) error {
+		stepped = t.updateClockOffset(clock)
+		return nil
+	})
 	return stepped
 }
 
@@ -220,7 +228,8 @@ func replacePorts[T comparable](s *Shield, list *[]T, ports []T) error {
 	var was []T
 	changed := false
 	err := s.rebuildTable(true, func(x *exactTable) int {
-		if was = *list; slices.Equal(was, ports) {
+		was = *list
+		if slices.Equal(was, ports) {
 			return 0
 		}
 		*list, changed = slices.Clone(ports), true

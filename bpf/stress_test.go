@@ -76,9 +76,11 @@ func (x *exactTable) moveToAlternateLine(key uint64) bool {
 // One CPU processes packets while another inserts, deletes and moves entries, and rebuilds filters and generations.
 // Sources that stay blocked must always be dropped, and sources that were never blocked must always pass.
 func TestVerdictsStayCorrectDuringWrites(t *testing.T) {
-	size, period := 20_000, time.Second
+	size := 20_000
+	period := time.Second
 	if testenv.Long.IsMet() {
-		size, period = 1_000_000, 60*time.Second
+		size = 1_000_000
+		period = 60 * time.Second
 	}
 	if missed, falseDrops := runStress(t, loadBench, size, size/10, period); missed > 0 || falseDrops > 0 {
 		t.Errorf("%d packets of blocked sources passed, %d of unblocked sources were dropped", missed, falseDrops)
@@ -110,7 +112,8 @@ func runStress(t *testing.T, load func() (*ebpf.CollectionSpec, error), size, re
 	}
 	model := make([]bool, churn)
 
-	stop, done := make(chan struct{}), make(chan error, 1)
+	stop := make(chan struct{})
+	done := make(chan error, 1)
 	var writes, rebuilds atomic.Uint64
 	go func() {
 		done <- func() error {
@@ -202,7 +205,8 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 	for !s.tables.gen.v4.moveToAlternateLine(key) {
 		must(t, s.growTable(true, 0)) // both lines of the key are the same, so reseed the table
 	}
-	stop, done := make(chan struct{}), make(chan struct{})
+	stop := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for {
@@ -216,7 +220,10 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 			}
 		}
 	}()
-	defer func() { close(stop); <-done }()
+	defer func() {
+		close(stop)
+		<-done
+	}()
 	broken := loadStressProgram(t, s, loadBroken, 1, 1000)
 	defer broken.coll.Close()
 	var packets, missed uint64
@@ -252,7 +259,8 @@ func TestIPv6VerdictsStayCorrectDuringWrites(t *testing.T) {
 	p := netip.MustParsePrefix("2001:db8:0:1::/64")
 	must(t, s.Set(p, ScopeAll, time.Time{}))
 	_, key := s.tables.gen.exactTable(p)
-	stop, done := make(chan struct{}), make(chan error, 1)
+	stop := make(chan struct{})
+	done := make(chan error, 1)
 	go func() {
 		done <- func() error {
 			r := rand.New(rand.NewPCG(1, 2))
@@ -279,9 +287,13 @@ func TestIPv6VerdictsStayCorrectDuringWrites(t *testing.T) {
 			}
 		}()
 	}()
-	end := sync.OnceValue(func() error { close(stop); return <-done })
+	end := sync.OnceValue(func() error {
+		close(stop)
+		return <-done
+	})
 	defer func() { _ = end() }() // stops the writer before a failing test unmaps the table
-	blocked, unblocked := frame{src: "2001:db8:0:1::1", port: 587}.bytes(), frame{src: "2001:db8:100:3::1", port: 587}.bytes()
+	blocked := frame{src: "2001:db8:0:1::1", port: 587}.bytes()
+	unblocked := frame{src: "2001:db8:100:3::1", port: 587}.bytes()
 	var want uint64
 	for range 30 {
 		before, err := s.Counters()

@@ -20,11 +20,17 @@ type trialSYN struct {
 func collectTrialSYNs(t *testing.T, s *Shield) <-chan trialSYN {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	c, done := make(chan trialSYN, 1<<12), make(chan error, 1)
+	c := make(chan trialSYN, 1<<12)
+	done := make(chan error, 1)
 	go func() {
-		done <- s.TrialSYNs(ctx, func(peer netip.AddrPort, port uint16, isOpen bool) { c <- trialSYN{peer, port, isOpen} })
+		done <- s.TrialSYNs(ctx, func(peer netip.AddrPort, port uint16, isOpen bool) {
+			c <- trialSYN{peer, port, isOpen}
+		})
 	}()
-	t.Cleanup(func() { cancel(); must(t, <-done) })
+	t.Cleanup(func() {
+		cancel()
+		must(t, <-done)
+	})
 	return c
 }
 
@@ -48,7 +54,8 @@ func TestTrialAdmitsOnlyItsConnection(t *testing.T) {
 			l := newAdmissionFixture(t, Options{Trials: true, Answers: prog == "tc"}, testRules).onlyProgram(prog)
 			reports := collectTrialSYNs(t, l.shield)
 			for _, src := range []string{"198.18.0.1", "198.18.1.1", "2001:db8:0:1::9", "2001:db8:1::9"} {
-				client, other := &blockedClient{l, prog, src, 40001}, &blockedClient{l, prog, src, 40002}
+				client := &blockedClient{l, prog, src, 40001}
+				other := &blockedClient{l, prog, src, 40002}
 				blocked := other.send(t, tcpSYN) // not reported, because trials are inactive
 				must(t, l.shield.ActivateTrials(true))
 				other.expectVerdict(t, tcpACK, blocked) // not reported, because it is no SYN
@@ -123,7 +130,13 @@ func TestDrainedConnectionPassesOnlySegmentsWithoutData(t *testing.T) {
 			}
 			peer := netip.AddrPortFrom(netip.MustParseAddr(src), 40000)
 			ack := frame{src: src, port: 25, flags: tcpACK, ihl: 6}
-			fragment := frame{src: src, port: 25, flags: tcpACK, frag: 0x2000, exts: []extHeader{{typ: protoFragment, frag: 1}}}
+			fragment := frame{
+				src:   src,
+				port:  25,
+				flags: tcpACK,
+				frag:  0x2000,
+				exts:  []extHeader{{typ: protoFragment, frag: 1}},
+			}
 
 			must(t, l.shield.Drain(peer, 25, time.Minute))
 			wantPass("an ACK", ack.bytes(), true)
@@ -145,7 +158,8 @@ func TestTrialReportsAreRateLimited(t *testing.T) {
 	l := newAdmissionFixture(t, Options{Trials: true}, testRules).onlyProgram("xdp")
 	reports := collectTrialSYNs(t, l.shield)
 	must(t, l.shield.ActivateTrials(true))
-	flooder, later := &blockedClient{l, "xdp", "198.18.0.1", 40001}, &blockedClient{l, "xdp", "198.18.1.1", 40002}
+	flooder := &blockedClient{l, "xdp", "198.18.0.1", 40001}
+	later := &blockedClient{l, "xdp", "198.18.1.1", 40002}
 	for range 2 * trialSYNsPerSecond {
 		flooder.send(t, tcpSYN)
 	}

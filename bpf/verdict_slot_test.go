@@ -12,7 +12,8 @@ import (
 func TestVerdictFindsIPv4EntryInEverySlot(t *testing.T) {
 	for _, src := range []string{"0.0.0.0", "192.0.2.1", "255.255.255.255"} {
 		l := newVerdictFixture(t, []Rule{rule(src+"/32", ScopeAll, time.Time{})})
-		table, pkt := l.shield.tables.gen.v4, frame{src: src, port: 25}.bytes()
+		table := l.shield.tables.gen.v4
+		pkt := frame{src: src, port: 25}.bytes()
 		key := uint64(binary.LittleEndian.Uint32(netip.MustParseAddr(src).AsSlice()))
 		first, second := table.candidateLines(key)
 		_, word := table.get(first, 0)

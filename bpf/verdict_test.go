@@ -43,13 +43,15 @@ func (r referenceFilter) verdict(pkt []byte) Reason {
 	if len(pkt) < 14 {
 		return PassTruncated
 	}
-	ethertype, rest := binary.BigEndian.Uint16(pkt[12:]), pkt[14:]
+	ethertype := binary.BigEndian.Uint16(pkt[12:])
+	rest := pkt[14:]
 	for range 2 {
 		if isVLANTag(ethertype) {
 			if len(rest) < 4 {
 				return PassTruncated
 			}
-			ethertype, rest = binary.BigEndian.Uint16(rest[2:]), rest[4:]
+			ethertype = binary.BigEndian.Uint16(rest[2:])
+			rest = rest[4:]
 		}
 	}
 	switch ethertype {
@@ -102,7 +104,8 @@ func (r referenceFilter) ipv6Verdict(b []byte) Reason {
 		}
 		return r.admit.admit(src, ScopeMX, PassExtHeaders)
 	}
-	next, rest := b[6], b[40:]
+	next := b[6]
+	rest := b[40:]
 	for headers := 0; ; headers++ {
 		size := 0
 		switch next {
@@ -164,7 +167,8 @@ func (r referenceFilter) lookupBlocklist(src netip.Addr, scope uint8) Reason {
 			continue
 		}
 		if !found || rule.Prefix.Bits() > best.Prefix.Bits() {
-			best, found = rule, true
+			best = rule
+			found = true
 		}
 	}
 	switch {
@@ -233,8 +237,11 @@ func newVerdictFixtureWith(t testing.TB, opts Options, rules []Rule) *verdictFix
 			t.Fatal(err)
 		}
 	}
-	l := &verdictFixture{shield: s, ref: referenceFilter{ports: testPorts, exempt: opts.Exempt, rules: rules, now: time.Now()},
-		progs: map[string]*ebpf.Program{"xdp": xdpProgram(s)}}
+	l := &verdictFixture{
+		shield: s,
+		ref:    referenceFilter{ports: testPorts, exempt: opts.Exempt, rules: rules, now: time.Now()},
+		progs:  map[string]*ebpf.Program{"xdp": xdpProgram(s)},
+	}
 	for name, pin := range map[string]string{"tc": tcProgramPin, "ip": rawIPProgramPin} {
 		prog, err := s.program(pin)
 		if err != nil {
@@ -288,19 +295,23 @@ func (l *verdictFixture) run(t testing.TB, name string, pkt []byte) (Reason, boo
 	if err != nil {
 		t.Fatal(err)
 	}
-	reason, n := Reason(0), uint64(0)
+	reason := Reason(0)
+	n := uint64(0)
 	for i := range now {
 		if d := now[i] - l.lastCounters[i]; d > 0 {
-			reason, n = Reason(i), n+d
+			reason = Reason(i)
+			n = n + d
 		}
 	}
 	l.lastCounters = now
 	if n != 1 {
 		t.Fatalf("%s: packet was counted %d times: %x", name, n, pkt)
 	}
-	drop, pass := uint32(1), uint32(2)
+	drop := uint32(1)
+	pass := uint32(2)
 	if name != "xdp" {
-		drop, pass = 2, ^uint32(0)
+		drop = 2
+		pass = ^uint32(0)
 	}
 	if reason.Drop() && ret != drop || !reason.Drop() && ret != pass {
 		t.Fatalf("%s: verdict %d for reason %s: %x", name, int32(ret), reason, pkt)
@@ -317,7 +328,8 @@ func (l *verdictFixture) check(t testing.TB, pkt []byte) Reason {
 		if !ok && l.ref.admit != nil {
 			continue // the program did not run, so the model must not consume a token
 		}
-		if want = l.ref.verdict(pkt); ok && got != want {
+		want = l.ref.verdict(pkt)
+		if ok && got != want {
 			t.Errorf("%s: got %s, want %s: %x", name, got, want, pkt)
 		}
 	}
@@ -450,7 +462,8 @@ func (f frame) bytes() []byte {
 		default:
 			h[1] = byte(len(h)/8 - 1)
 		}
-		chain, next = append(h, chain...), e.typ
+		chain = append(h, chain...)
+		next = e.typ
 	}
 	ip := make([]byte, 40)
 	ip[0], ip[6], ip[7] = 6<<4, next, 64

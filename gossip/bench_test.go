@@ -52,14 +52,16 @@ func (a *latencyRecorder) count() int {
 
 // waitForDeliveries returns when want messages have arrived, or when none has arrived for idleTimeout.
 func (a *latencyRecorder) waitForDeliveries(want int, idleTimeout time.Duration) {
-	last, since := -1, time.Now()
+	last := -1
+	since := time.Now()
 	for {
 		n := a.count()
 		if n == want {
 			return
 		}
 		if n != last {
-			last, since = n, time.Now()
+			last = n
+			since = time.Now()
 		}
 		if time.Since(since) > idleTimeout {
 			return
@@ -86,7 +88,8 @@ func measureFanout(a *latencyRecorder, receivers, singles, burst int, send func(
 	slices.Sort(a.latencies)
 	n := len(a.latencies)
 	r.delivered = float64(n) / float64(singles*receivers)
-	r.p50, r.p99 = a.latencies[n/2], a.latencies[n*99/100]
+	r.p50 = a.latencies[n/2]
+	r.p99 = a.latencies[n*99/100]
 	startedAt := time.Now()
 	for i := range burst {
 		id := fmt.Sprintf("b%-*d", blockRecordSize-1, i)
@@ -120,7 +123,10 @@ type queueDelegate struct {
 }
 
 func (d *queueDelegate) NodeMeta(int) []byte { return nil }
-func (d *queueDelegate) NotifyMsg(b []byte)  { d.recordArrival(b); d.rebroadcast(b) }
+func (d *queueDelegate) NotifyMsg(b []byte) {
+	d.recordArrival(b)
+	d.rebroadcast(b)
+}
 func (d *queueDelegate) GetBroadcasts(overhead, limit int) [][]byte {
 	return d.queue.GetBroadcasts(overhead, limit)
 }
@@ -156,7 +162,8 @@ func BenchmarkFanout(b *testing.B) {
 	for _, nodes := range []int{5, 20} {
 		b.Run(fmt.Sprintf("nodes=%d", nodes), func(b *testing.B) {
 			var names []string
-			ours, theirs := newLatencyRecorder(), newLatencyRecorder()
+			ours := newLatencyRecorder()
+			theirs := newLatencyRecorder()
 			var members []*testNode
 			for i := range nodes {
 				name := fmt.Sprintf("n%d", i)
@@ -177,7 +184,11 @@ func BenchmarkFanout(b *testing.B) {
 				c := memberlist.DefaultLANConfig()
 				c.Name, c.BindAddr, c.BindPort, c.AdvertiseAddr, c.SecretKey = names[i], nextLoopbackAddr(), 0, "", key
 				c.Logger = log.New(io.Discard, "", 0)
-				d := &queueDelegate{name: names[i], recorder: theirs, queue: &memberlist.TransmitLimitedQueue{RetransmitMult: c.RetransmitMult, NumNodes: func() int { return nodes }}}
+				d := &queueDelegate{
+					name:     names[i],
+					recorder: theirs,
+					queue:    &memberlist.TransmitLimitedQueue{RetransmitMult: c.RetransmitMult, NumNodes: func() int { return nodes }},
+				}
 				c.Delegate = d
 				l, err := memberlist.Create(c)
 				if err != nil {
@@ -197,7 +208,10 @@ func BenchmarkFanout(b *testing.B) {
 			const singles, burst = 20, 500
 			for b.Loop() {
 				b.StopTimer()
-				*ours, *theirs = latencyRecorder{sentAt: map[string]time.Time{}, delivered: map[string]bool{}}, latencyRecorder{sentAt: map[string]time.Time{}, delivered: map[string]bool{}}
+				*ours, *theirs = latencyRecorder{
+					sentAt:    map[string]time.Time{},
+					delivered: map[string]bool{},
+				}, latencyRecorder{sentAt: map[string]time.Time{}, delivered: map[string]bool{}}
 				forwarded.Clear()
 				b.StartTimer()
 				a := measureFanout(ours, nodes-1, singles, burst, func(m []byte) {

@@ -179,8 +179,13 @@ func Open(o Options) (*Cluster, error) {
 	c.cancel = stop
 	c.inbox = newInbox()
 	c.outbox = &outbox{
-		send: c.sendBatch, isAlive: func(p string) bool { return c.members.wireVersion(p) != 0 }, batchDelay: c.udpMonitor.batchDelay,
-		batchHeader: appendEnvelope(nil, kindBatch, o.Name), counters: &c.counters, ctx: ctx, queues: map[string]*sendQueue{},
+		send:        c.sendBatch,
+		isAlive:     func(p string) bool { return c.members.wireVersion(p) != 0 },
+		batchDelay:  c.udpMonitor.batchDelay,
+		batchHeader: appendEnvelope(nil, kindBatch, o.Name),
+		counters:    &c.counters,
+		ctx:         ctx,
+		queues:      map[string]*sendQueue{},
 	}
 	c.transport.start()
 	list, err := memberlist.Create(c.memberlistConfig())

@@ -46,7 +46,12 @@ func nextLoopbackAddr() string {
 }
 
 // fastTuning shortens membership changes from half a minute to a second or two.
-var fastTuning = tuning{rejoinInterval: 300 * time.Millisecond, keyRemovalDelay: 100 * time.Millisecond, probeInterval: 300 * time.Millisecond, gossipToDeadTime: time.Second}
+var fastTuning = tuning{
+	rejoinInterval:   300 * time.Millisecond,
+	keyRemovalDelay:  100 * time.Millisecond,
+	probeInterval:    300 * time.Millisecond,
+	gossipToDeadTime: time.Second,
+}
 
 // testNode is a cluster member that records the messages, digests and events that it receives.
 type testNode struct {
@@ -64,7 +69,10 @@ func startNode(t testing.TB, name string, key string, f func(*Options)) *testNod
 	t.Helper()
 	n := &testNode{t: t, received: map[string]int{}, digests: map[string]string{}}
 	o := Options{
-		Name: name, Bind: nextLoopbackAddr() + ":0", Version: "test", tuning: fastTuning,
+		Name:    name,
+		Bind:    nextLoopbackAddr() + ":0",
+		Version: "test",
+		tuning:  fastTuning,
 		Handler: func(p string, m []byte) { n.withLock(func() { n.received[p+": "+string(m)]++ }) },
 		Digest:  func() []byte { return []byte("digest of " + name) },
 		Merge:   func(p string, m []byte) { n.withLock(func() { n.digests[p] = string(m) }) },
@@ -222,7 +230,10 @@ func TestMembersExchangeMessagesAndDigests(t *testing.T) {
 		b.AdvertiseAlerts([]uint32{7, 8})
 		waitFor(t, "a sees b's alerts", func() bool { return slices.Equal(a.member("b").Told, []uint32{7, 8}) })
 		b.AdvertiseAlerts(nil)
-		waitFor(t, "a sees that b has no alerts", func() bool { alerts := a.member("b").Told; return alerts != nil && len(alerts) == 0 })
+		waitFor(t, "a sees that b has no alerts", func() bool {
+			alerts := a.member("b").Told
+			return alerts != nil && len(alerts) == 0
+		})
 		if !a.member("a").Self {
 			t.Error("a is not marked as Self in its own member list")
 		}
@@ -234,7 +245,9 @@ func TestMembersExchangeMessagesAndDigests(t *testing.T) {
 func TestLeftAndFailedMembersRejoin(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, testKey(1), "a", "b", "c")
-	a, b, c := nodes[0], nodes[1], nodes[2]
+	a := nodes[0]
+	b := nodes[1]
+	c := nodes[2]
 	if err := b.Leave(10 * time.Second); err != nil {
 		t.Fatal(err)
 	}
@@ -244,7 +257,9 @@ func TestLeftAndFailedMembersRejoin(t *testing.T) {
 
 	at := c.Addr().String()
 	c.Close()
-	waitFor(t, "a sees that c failed", func() bool { return a.member("c").State == Failed && a.sawEvent("leave c false") })
+	waitFor(t, "a sees that c failed", func() bool {
+		return a.member("c").State == Failed && a.sawEvent("leave c false")
+	})
 	waitFor(t, "memberlist forgets c", func() bool { return a.memberlist.NumMembers() == 1 })
 	if a.Send("c", []byte("x")) || a.Stream("c", []byte("x")) {
 		t.Error("sent to a dead member")
@@ -282,7 +297,8 @@ func TestClusterRecoversWhenAllSeedsRestart(t *testing.T) {
 	seeds := []string{nextLoopbackAddr() + ":7946", nextLoopbackAddr() + ":7946"}
 	start := func(name, at string) *testNode {
 		return startNode(t, name, testKey(1), func(o *Options) {
-			o.Bind, o.Peers = at, seeds
+			o.Bind = at
+			o.Peers = seeds
 			o.tuning = tuning{pushPullInterval: time.Hour}
 		})
 	}
@@ -310,7 +326,12 @@ func TestClusterRecoversWhenAllSeedsRestart(t *testing.T) {
 // is never contacted.
 func TestRejoinOfRestartedMemberIsRateLimited(t *testing.T) {
 	table := newMemberTable("self", Wire{1, 1}, time.Now)
-	liar := memberlist.Node{Name: "liar", Addr: []byte{192, 0, 2, 7}, Port: 7946, Meta: nodeMeta{session: sessionID{1}, wireVersions: Wire{1, 1}}.appendTo(nil)}
+	liar := memberlist.Node{
+		Name: "liar",
+		Addr: []byte{192, 0, 2, 7},
+		Port: 7946,
+		Meta: nodeMeta{session: sessionID{1}, wireVersions: Wire{1, 1}}.appendTo(nil),
+	}
 	table.update(&liar, Alive)
 	if table.recordAckSession("liar", sessionID{1}) || table.recordAckSession("liar", sessionID{}) || table.recordAckSession("nobody", sessionID{2}) || table.recordAckSession("self", sessionID{2}) {
 		t.Error("a restart was reported for an unchanged session or a non-member")
@@ -341,7 +362,12 @@ func TestRejoinOfRestartedMemberIsRateLimited(t *testing.T) {
 func TestMemberWithNewSessionIsContactedOnce(t *testing.T) {
 	table := newMemberTable("self", Wire{1, 1}, time.Now)
 	put := func(name string, s sessionID, state State) {
-		table.update(&memberlist.Node{Name: name, Addr: []byte{192, 0, 2, 7}, Port: 7946, Meta: nodeMeta{session: s, wireVersions: Wire{1, 1}}.appendTo(nil)}, state)
+		table.update(&memberlist.Node{
+			Name: name,
+			Addr: []byte{192, 0, 2, 7},
+			Port: 7946,
+			Meta: nodeMeta{session: s, wireVersions: Wire{1, 1}}.appendTo(nil),
+		}, state)
 	}
 	wantCalls := func(when string, want int) {
 		t.Helper()
@@ -377,11 +403,14 @@ func TestPeerHostNamesAreResolvedRepeatedly(t *testing.T) {
 		}
 		return nil, fmt.Errorf("no such host: %s", host)
 	}
-	ha, hb := nextLoopbackAddr(), nextLoopbackAddr()
+	ha := nextLoopbackAddr()
+	hb := nextLoopbackAddr()
 	// Both nodes listen on the same port, as in production. Node a chooses it.
 	start := func(name, host, port string) *testNode {
 		return startNode(t, name, testKey(1), func(o *Options) {
-			o.Bind, o.tuning.lookupHost, o.Peers = host+":"+port, lookup, []string{"mx1.example.org", "mx2.example.org"}
+			o.Bind = host + ":" + port
+			o.tuning.lookupHost = lookup
+			o.Peers = []string{"mx1.example.org", "mx2.example.org"}
 		})
 	}
 	a := start("a", ha, "0")
@@ -393,8 +422,12 @@ func TestPeerHostNamesAreResolvedRepeatedly(t *testing.T) {
 	dns["mx1.example.org"] = []netip.Addr{netip.MustParseAddr(ha)}
 	dns["mx2.example.org"] = []netip.Addr{netip.MustParseAddr(hb)}
 	mu.Unlock()
-	waitFor(t, "a no longer lists its own name as unreached", func() bool { return a.member("mx1.example.org").State == "" })
-	waitFor(t, "a reports that the connection is refused", func() bool { return strings.Contains(a.member("mx2.example.org").Problem, "refused") })
+	waitFor(t, "a no longer lists its own name as unreached", func() bool {
+		return a.member("mx1.example.org").State == ""
+	})
+	waitFor(t, "a reports that the connection is refused", func() bool {
+		return strings.Contains(a.member("mx2.example.org").Problem, "refused")
+	})
 	b := start("b", hb, fmt.Sprint(a.Addr().Port()))
 	waitForMembership(t, a, b)
 	waitFor(t, "both names map to members", func() bool { return len(a.Members()) == 2 && len(b.Members()) == 2 })
@@ -433,14 +466,18 @@ func TestNodeWithWrongKeyCannotJoin(t *testing.T) {
 			o.tuning.onPacket = func([]byte) { answered.Add(1) }
 		})
 		// A member also tries to contact the misconfigured node.
-		third := startNode(t, "third", testKey(1), func(o *Options) { o.Peers = []string{a.Addr().String(), wrong.Addr().String()} })
+		third := startNode(t, "third", testKey(1), func(o *Options) {
+			o.Peers = []string{a.Addr().String(), wrong.Addr().String()}
+		})
 		waitForMembership(t, a, b, third)
 		before := a.Counters().Refused
 		waitFor(t, c.name+": a rejects the node", func() bool { return a.Counters().Refused > before+2 })
 		waitFor(t, c.name+": the node sees that it is rejected", func() bool {
 			return strings.Contains(wrong.member(a.Addr().String()).Problem, "closed the connection") || c.key == "" && wrong.member(a.Addr().String()).Problem != ""
 		})
-		waitFor(t, c.name+": third cannot reach it", func() bool { return third.member(wrong.Addr().String()).Problem != "" })
+		waitFor(t, c.name+": third cannot reach it", func() bool {
+			return third.member(wrong.Addr().String()).Problem != ""
+		})
 		if n := answered.Load(); n != 0 || len(wrong.Peers()) != 0 || wrong.Counters().Packets+wrong.Counters().Streams > 0 {
 			t.Errorf("%s: the node received %d packets and has the peers %v", c.name, n, wrong.Peers())
 		}
@@ -492,7 +529,9 @@ func TestWireVersionNegotiation(t *testing.T) {
 	a := startNode(t, "a", testKey(1), func(o *Options) { o.Wire = Wire{1, 2} })
 	b := startNode(t, "b", testKey(1), func(o *Options) { o.Wire, o.Peers = Wire{2, 3}, []string{a.Addr().String()} })
 	c := startNode(t, "c", testKey(1), func(o *Options) { o.Wire, o.Peers = Wire{3, 3}, []string{a.Addr().String()} })
-	waitFor(t, "all nodes list three members", func() bool { return len(a.Members()) == 3 && len(b.Members()) == 3 && len(c.Members()) == 3 })
+	waitFor(t, "all nodes list three members", func() bool {
+		return len(a.Members()) == 3 && len(b.Members()) == 3 && len(c.Members()) == 3
+	})
 	for _, w := range []struct {
 		n    *testNode
 		peer string
@@ -531,7 +570,9 @@ func TestDuplicateNodeNameIsReported(t *testing.T) {
 	if !nodes[0].Send("b", []byte("to the first")) {
 		t.Error("Send to the original b returned false")
 	}
-	waitFor(t, "the original b receives the message", func() bool { return nodes[1].receivedCount("a: to the first") > 0 })
+	waitFor(t, "the original b receives the message", func() bool {
+		return nodes[1].receivedCount("a: to the first") > 0
+	})
 }
 
 func TestOpenRejectsInvalidOptions(t *testing.T) {

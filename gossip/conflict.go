@@ -54,7 +54,12 @@ func (t *memberTable) dueConflicts(now time.Time) (list []conflictCheck) {
 	defer t.mu.Unlock()
 	for name, m := range t.members {
 		if m.conflict.addr.IsValid() && !now.Before(m.conflict.nextCheck) {
-			list = append(list, conflictCheck{name: name, alive: m.state == Alive, listed: m.addr(), other: m.conflict.addr})
+			list = append(list, conflictCheck{
+				name:   name,
+				alive:  m.state == Alive,
+				listed: m.addr(),
+				other:  m.conflict.addr,
+			})
 		}
 	}
 	return list
@@ -133,7 +138,8 @@ func (r *conflictResolver) checkPeerName(ctx context.Context, check conflictChec
 // checkOwnName returns the conflict that remains after the check, or the zero value.
 func (r *conflictResolver) checkOwnName(ctx context.Context, check conflictCheck) addrConflict {
 	if time.Since(r.firstReclaim) > reclaimWindow {
-		r.reclaims, r.firstReclaim = 0, time.Now()
+		r.reclaims = 0
+		r.firstReclaim = time.Now()
 	}
 	if r.reclaims >= maxReclaims || r.isInUse(check.name, check.other) {
 		return addrConflict{addr: check.other, duplicate: true}

@@ -12,7 +12,13 @@ import (
 type delegate struct{ cluster *Cluster }
 
 func (c *Cluster) encodeLocalMeta() []byte {
-	m := nodeMeta{session: c.session, wireVersions: c.opts.Wire, keys: c.keyIDs(), version: c.opts.Version, sentAlerts: c.sentAlerts}
+	m := nodeMeta{
+		session:      c.session,
+		wireVersions: c.opts.Wire,
+		keys:         c.keyIDs(),
+		version:      c.opts.Version,
+		sentAlerts:   c.sentAlerts,
+	}
 	if c.opts.Query != nil {
 		m.features |= featureQuery
 	}
@@ -83,9 +89,11 @@ func (d delegate) NotifyUpdate(n *memberlist.Node) {
 func (d delegate) NotifyLeave(n *memberlist.Node) {
 	defer d.cluster.panics.recoverPanic()
 	// memberlist does not report whether the member left or failed.
-	state, leftFlag := Failed, []byte(nil)
+	state := Failed
+	leftFlag := []byte(nil)
 	if d.cluster.members.hasSentGoodbye(n.Name) {
-		state, leftFlag = Left, []byte{1}
+		state = Left
+		leftFlag = []byte{1}
 	}
 	d.cluster.members.update(n, state)
 	if n.Name == d.cluster.opts.Name {

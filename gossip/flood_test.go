@@ -44,7 +44,8 @@ func FloodConnections(t testing.TB, n int, dial func(i int) (net.Conn, error)) {
 	if err := round(); err != nil {
 		t.Fatal(err)
 	}
-	stop, done := make(chan struct{}), make(chan error, 1)
+	stop := make(chan struct{})
+	done := make(chan error, 1)
 	go func() {
 		defer close(done)
 		for {
@@ -87,7 +88,9 @@ func TestConnectionFloodDoesNotLockOutMembers(t *testing.T) {
 	if err := JoinOnce(c.Cluster, a.Addr()); err != nil {
 		t.Fatalf("join during the flood: %v, want success at the first attempt", err)
 	}
-	waitFor(t, "a receives a message from the new member", func() bool { return c.Send("a", []byte("hello")) && a.receivedCount("c: hello") > 0 })
+	waitFor(t, "a receives a message from the new member", func() bool {
+		return c.Send("a", []byte("hello")) && a.receivedCount("c: hello") > 0
+	})
 	expectStreamsDelivered(t, b, a)
 	if n := a.transport.nonMemberSlots.InUse(); n > maxNonMemberStreams {
 		t.Errorf("%d connections from unknown addresses are open", n)
@@ -100,7 +103,9 @@ func TestMemberSurvivesFloodFromItsOwnAddress(t *testing.T) {
 	nodes := startCluster(t, testKey(1), "a", "b")
 	a, b := nodes[0], nodes[1]
 	FloodConnections(t, 150, func(int) (net.Conn, error) { return dialFrom(b.Addr().Addr(), a.Addr()) })
-	waitFor(t, "all member slots are in use", func() bool { return a.transport.memberSlots.InUse() == maxMemberStreams })
+	waitFor(t, "all member slots are in use", func() bool {
+		return a.transport.memberSlots.InUse() == maxMemberStreams
+	})
 	expectStreamsDelivered(t, b, a)
 }
 
@@ -151,7 +156,9 @@ func expectStreamsDelivered(t *testing.T, from, to *testNode) {
 		if !from.Stream(to.Name(), fmt.Appendf(nil, "%d", i)) {
 			t.Fatal("Stream returned false")
 		}
-		waitFor(t, "the member's message arrives", func() bool { return to.receivedCount(fmt.Sprintf("%s: %d", from.Name(), i)) > 0 })
+		waitFor(t, "the member's message arrives", func() bool {
+			return to.receivedCount(fmt.Sprintf("%s: %d", from.Name(), i)) > 0
+		})
 	}
 }
 
@@ -174,7 +181,10 @@ func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
 	}
 	// Evicted connections count as Busy, and those that keep their slot until the timeout count as Refused. On a slow
 	// machine, the first ones time out before the last ones connect.
-	waitFor(t, "all connections are closed", func() bool { c := a.Counters(); return c.Busy+c.Refused == 100 })
+	waitFor(t, "all connections are closed", func() bool {
+		c := a.Counters()
+		return c.Busy+c.Refused == 100
+	})
 	if c := a.Counters(); c.Refused < maxNonMemberStreams {
 		t.Errorf("%d connections timed out, want at least %d", c.Refused, maxNonMemberStreams)
 	}
@@ -212,7 +222,9 @@ func TestMembershipSurvivesUDPFlood(t *testing.T) {
 	defer senders.Wait()
 	defer enough.Store(true)
 	c := startNodeJoining(t, "c", a)
-	waitFor(t, "a receives a message from the new member", func() bool { return c.Stream("a", []byte("hello")) && a.receivedCount("c: hello") > 0 })
+	waitFor(t, "a receives a message from the new member", func() bool {
+		return c.Stream("a", []byte("hello")) && a.receivedCount("c: hello") > 0
+	})
 	slowest := time.Duration(0)
 	for time.Since(start) < 6*probe { // long enough for an unresponsive member to be declared failed
 		sentAt := time.Now()

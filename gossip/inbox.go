@@ -55,7 +55,8 @@ func (b *inbox) push(d delivery, wait bool) bool {
 	if b.closed {
 		return false
 	}
-	if d.arrivedAt = time.Now(); b.oldestArrival.IsZero() {
+	d.arrivedAt = time.Now()
+	if b.oldestArrival.IsZero() {
 		b.oldestArrival = d.arrivedAt
 	}
 	b.queue = append(b.queue, d)

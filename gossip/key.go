@@ -124,7 +124,8 @@ func parseKeys(b []byte) (keys [][]byte, err error) {
 		if slices.ContainsFunc(keys, func(o []byte) bool { return keyID(o) == keyID(k) }) {
 			return nil, withHint(errors.New("key file contains a duplicate key"), "remove the duplicate line")
 		}
-		if keys = append(keys, k); len(keys) > maxKeys {
+		keys = append(keys, k)
+		if len(keys) > maxKeys {
 			return nil, withHint(errors.New("key file contains more than two keys"), "keep only the active key, on the first line, and the key that is being added or retired")
 		}
 	}
@@ -336,7 +337,8 @@ func (c *Cluster) installKeysLocked(keys [][]byte) error {
 		return err
 	}
 	var old [][]byte
-	old, c.keys = c.keys, keys
+	old = c.keys
+	c.keys = keys
 	// Update the transport's keys before memberlist's keyring. The transport validates all input first, and would
 	// otherwise reject messages that memberlist can decrypt.
 	if err := c.codec.setKeys(keys); err != nil {

@@ -15,7 +15,9 @@ import (
 )
 
 func TestKeyFileParsingAndPermissions(t *testing.T) {
-	k1, k2, k3 := testKey(1), testKey(2), testKey(3)
+	k1 := testKey(1)
+	k2 := testKey(2)
+	k3 := testKey(3)
 	for _, c := range []struct {
 		text string
 		keys int
@@ -86,8 +88,12 @@ func expectRejected(t *testing.T, err error, substrings ...string) {
 // The key is rotated while all nodes exchange messages. Every premature step is rejected, and no message is lost.
 func TestKeyRotationLosesNoMessages(t *testing.T) {
 	nodes := startClusterWithProbeInterval(t, time.Hour, testKey(1), "a", "b", "c")
-	a, b, c := nodes[0], nodes[1], nodes[2]
-	old, newKey, third := testKey(1), testKey(50), testKey(90)
+	a := nodes[0]
+	b := nodes[1]
+	c := nodes[2]
+	old := testKey(1)
+	newKey := testKey(50)
+	third := testKey(90)
 	oldKey, _ := ParseKey(old)
 	oldID := keyID(oldKey)
 
@@ -106,7 +112,8 @@ func TestKeyRotationLosesNoMessages(t *testing.T) {
 					return
 				default:
 				}
-				p, s := fmt.Sprintf("packet %d", k), fmt.Sprintf("stream %d", k)
+				p := fmt.Sprintf("packet %d", k)
+				s := fmt.Sprintf("stream %d", k)
 				if !n.Send(peer.Name(), []byte(p)) || !n.Stream(peer.Name(), []byte(s)) {
 					t.Errorf("%s could not send message %d", n.Name(), k)
 					return

@@ -28,7 +28,12 @@ const (
 )
 
 func newMemberlistLogger(to *slog.Logger, count *counters, crash *panicHandler) *log.Logger {
-	return log.New(&memberlistLogWriter{log: to, counters: count, panics: crash, limit: newLogLimiter(logRefillInterval, logBurst)}, "", 0)
+	return log.New(&memberlistLogWriter{
+		log:      to,
+		counters: count,
+		panics:   crash,
+		limit:    newLogLimiter(logRefillInterval, logBurst),
+	}, "", 0)
 }
 
 func (w *memberlistLogWriter) Write(line []byte) (int, error) {

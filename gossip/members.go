@@ -202,7 +202,8 @@ func hostOf(a netip.Addr) netip.Addr { return block.SourceOf(a, block.SourceBits
 func (t *memberTable) recordAuthenticated(a netip.Addr) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.authenticatedAt[hostOf(a)] = time.Now(); len(t.authenticatedAt) <= maxAuthenticatedHosts {
+	t.authenticatedAt[hostOf(a)] = time.Now()
+	if len(t.authenticatedAt) <= maxAuthenticatedHosts {
 		return
 	}
 	oldest := hostOf(a)
@@ -258,7 +259,8 @@ func (t *memberTable) removeLocked(m *member) {
 }
 
 func (t *memberTable) adjustAddrCountLocked(a netip.Addr, d int) {
-	if t.membersPerAddr[a] += d; t.membersPerAddr[a] <= 0 {
+	t.membersPerAddr[a] += d
+	if t.membersPerAddr[a] <= 0 {
 		delete(t.membersPerAddr, a)
 	}
 }
@@ -268,7 +270,8 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[n.Name]
-	now, trustedNow := t.now(), t.trustedTime()
+	now := t.now()
+	trustedNow := t.trustedTime()
 	delete(t.restored, n.Name)
 	if m == nil {
 		m = &member{stateSince: now, addedWhenFull: len(t.members) >= maxMembers}
@@ -289,13 +292,17 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	t.adjustAddrCountLocked(m.addr().Addr(), 1)
 	if m.state != state {
 		joined = state == Alive
-		m.state, m.stateSince = state, now
+		m.state = state
+		m.stateSince = now
 		if joined {
-			m.clockSamples, m.sentGoodbye, m.missingSince = nil, false, time.Time{}
+			m.clockSamples = nil
+			m.sentGoodbye = false
+			m.missingSince = time.Time{}
 		} else {
 			m.missingSince = trustedNow
 		}
-		m.checksumDiff, m.listDiffers = 0, false
+		m.checksumDiff = 0
+		m.listDiffers = false
 	}
 	if m.conflict.addr == m.addr() {
 		m.conflict = addrConflict{}
@@ -347,7 +354,8 @@ func (t *memberTable) recordAckChecksum(name string, checksum uint64) bool {
 		return false
 	}
 	if diff := checksum ^ t.liveChecksum; diff != m.checksumDiff {
-		m.checksumDiff, m.listDiffers = diff, diff != 0
+		m.checksumDiff = diff
+		m.listDiffers = diff != 0
 	}
 	return m.listDiffers
 }
@@ -367,7 +375,9 @@ func (t *memberTable) takeUnsyncedMembers(interval time.Duration) (list []member
 	for _, m := range t.members {
 		unsynced := m.hasRestarted() || m.hasNewSession || m.listDiffers
 		if unsynced && (m.lastRejoin.IsZero() || time.Since(m.lastRejoin) >= interval) {
-			m.lastRejoin, m.hasNewSession, m.listDiffers = time.Now(), false, false
+			m.lastRejoin = time.Now()
+			m.hasNewSession = false
+			m.listDiffers = false
 			list = append(list, m.node)
 		}
 	}
@@ -519,9 +529,19 @@ func (t *memberTable) snapshot() (list []Member) {
 	defer t.mu.Unlock()
 	for name, m := range t.members {
 		s := Member{
-			Name: name, Addr: m.addr().String(), State: m.state, Self: name == t.selfName, Since: m.stateSince, Version: m.meta.version,
-			WireMin: m.meta.wireVersions.Min, WireMax: m.meta.wireVersions.Max, Wire: t.wireVersions.highestCommon(m.meta.wireVersions),
-			keys: m.meta.keys, activeKeySince: m.activeKeySince, Told: m.meta.sentAlerts, DryRun: m.meta.features&featureDryRun != 0,
+			Name:           name,
+			Addr:           m.addr().String(),
+			State:          m.state,
+			Self:           name == t.selfName,
+			Since:          m.stateSince,
+			Version:        m.meta.version,
+			WireMin:        m.meta.wireVersions.Min,
+			WireMax:        m.meta.wireVersions.Max,
+			Wire:           t.wireVersions.highestCommon(m.meta.wireVersions),
+			keys:           m.meta.keys,
+			activeKeySince: m.activeKeySince,
+			Told:           m.meta.sentAlerts,
+			DryRun:         m.meta.features&featureDryRun != 0,
 		}
 		for _, k := range m.meta.keys {
 			s.Keys = append(s.Keys, k.String())
@@ -530,8 +550,10 @@ func (t *memberTable) snapshot() (list []Member) {
 			s.Key = s.Keys[0]
 		}
 		if c, ok := m.bestClockSample(); ok && m.state == Alive {
-			o, r := c.offset.Seconds(), c.rtt.Seconds()
-			s.ClockOffset, s.RTT = &o, &r
+			o := c.offset.Seconds()
+			r := c.rtt.Seconds()
+			s.ClockOffset = &o
+			s.RTT = &r
 		}
 		if s.State == Alive && s.Wire == 0 {
 			s.State = Incompatible

@@ -61,7 +61,9 @@ func TestRestartedNodesFindEachOtherWithoutConfiguredPeer(t *testing.T) {
 	t.Parallel()
 	for _, key := range []string{testKey(1), ""} {
 		nodes := startCluster(t, key, "seed", "b", "c")
-		seed, b, c := nodes[0], nodes[1], nodes[2]
+		seed := nodes[0]
+		b := nodes[1]
+		c := nodes[2]
 		seed.stop()
 		stateB := b.stop()
 		// The announcement of a leave is not acknowledged, so c may see a failure instead.
@@ -69,7 +71,10 @@ func TestRestartedNodesFindEachOtherWithoutConfiguredPeer(t *testing.T) {
 		stateC := c.stop()
 
 		peers := []string{seed.Addr().String()}
-		c = startNode(t, "c", key, func(o *Options) { o.Peers, o.State = peers, stateC })
+		c = startNode(t, "c", key, func(o *Options) {
+			o.Peers = peers
+			o.State = stateC
+		})
 		b = startNode(t, "b", key, func(o *Options) { o.Peers, o.State, o.Bind = peers, stateB, b.Addr().String() })
 		waitForMembership(t, b, c)
 	}
@@ -92,7 +97,9 @@ func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 	other := startNode(t, "other", testKey(1), nil)
 	state, _ := json.Marshal([]savedMember{{Name: "b", Addr: other.Addr(), Config: configHash("a", nil)}})
 	a := startNode(t, "a", testKey(1), func(o *Options) { o.State = state })
-	waitFor(t, "a has contacted the address three times", func() bool { return other.Counters().Streams >= 3 || len(a.Peers()) > 0 })
+	waitFor(t, "a has contacted the address three times", func() bool {
+		return other.Counters().Streams >= 3 || len(a.Peers()) > 0
+	})
 	if len(a.Members()) != 1 || len(other.Members()) != 1 {
 		t.Errorf("after contacting the address, the nodes list %v and %v, want only themselves", a.Members(), other.Members())
 	}
@@ -101,9 +108,14 @@ func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 func TestSavedMembersApplyOnlyToTheirConfig(t *testing.T) {
 	t.Parallel()
 	// Nothing listens at these addresses.
-	seed, second, other := nextLoopbackAddr()+":1", nextLoopbackAddr()+":1", nextLoopbackAddr()+":1"
+	seed := nextLoopbackAddr() + ":1"
+	second := nextLoopbackAddr() + ":1"
+	other := nextLoopbackAddr() + ":1"
 	open := func(name string, state []byte, peers ...string) []byte {
-		return startNode(t, name, testKey(1), func(o *Options) { o.Peers, o.State = peers, state }).stop()
+		return startNode(t, name, testKey(1), func(o *Options) {
+			o.Peers = peers
+			o.State = state
+		}).stop()
 	}
 	released := fmt.Appendf(nil, `[{"name":"seed","addr":%q},{"name":"second","addr":%q}]`, seed, second)
 	current := open("a", released, seed, second)
@@ -258,17 +270,22 @@ func TestNewAddressIsContactedAfterOldOneFails(t *testing.T) {
 func TestDuplicateNameIsReportedUntilOneNodeStops(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, testKey(1), "a", "b")
-	a, first := nodes[0], nodes[1]
+	a := nodes[0]
+	first := nodes[1]
 	second := startNode(t, "b", testKey(1), func(o *Options) { o.Peers = []string{a.Addr().String()} })
 	for _, n := range []*testNode{a, second} {
-		waitFor(t, n.Addr().String()+" reports the duplicate", func() bool { return strings.Contains(n.member("b").Problem, "same name") })
+		waitFor(t, n.Addr().String()+" reports the duplicate", func() bool {
+			return strings.Contains(n.member("b").Problem, "same name")
+		})
 	}
 	if got := a.member("b").Addr; got != first.Addr().String() {
 		t.Errorf("with two nodes named b, a lists %s, want the first one at %s", got, first.Addr())
 	}
 	first.Close()
 	waitForAddr(t, second, a)
-	waitFor(t, "the reports are cleared", func() bool { return a.member("b").Problem == "" && second.member("b").Problem == "" })
+	waitFor(t, "the reports are cleared", func() bool {
+		return a.member("b").Problem == "" && second.member("b").Problem == ""
+	})
 }
 
 // Each change is gossiped to only one node and there is no push/pull, so most nodes miss most joins.
@@ -288,7 +305,8 @@ func TestMissedJoinsAreRepaired(t *testing.T) {
 }
 
 func TestLastingListDifferenceCausesOneExchange(t *testing.T) {
-	ours, theirs := newMemberTable("a", Wire{1, 1}, time.Now), newMemberTable("b", Wire{1, 1}, time.Now)
+	ours := newMemberTable("a", Wire{1, 1}, time.Now)
+	theirs := newMemberTable("b", Wire{1, 1}, time.Now)
 	check := func(when string, want int) {
 		t.Helper()
 		ours.recordAckChecksum("b", theirs.checksum())
@@ -330,7 +348,8 @@ func TestFiftyNodesFormCluster(t *testing.T) {
 	var nodes []*testNode
 	for i := range 50 {
 		nodes = append(nodes, startNode(t, fmt.Sprint("n", i), testKey(1), func(o *Options) {
-			o.tuning, o.Log = tuning{}, nil
+			o.tuning = tuning{}
+			o.Log = nil
 			if i > 0 {
 				o.Peers = []string{nodes[0].Addr().String()}
 			}

@@ -110,7 +110,8 @@ func parseMeta(b []byte) (m nodeMeta, err error) {
 		if slices.Contains(m.keys, k) {
 			return nodeMeta{}, errBadMeta
 		}
-		m.keys, b = append(m.keys, k), b[len(k):]
+		m.keys = append(m.keys, k)
+		b = b[len(k):]
 	}
 	n = int(b[0])
 	b = b[1:]
@@ -122,7 +123,8 @@ func parseMeta(b []byte) (m nodeMeta, err error) {
 			return nodeMeta{}, errBadMeta
 		}
 	}
-	m.version, b = string(b[:n]), b[n:]
+	m.version = string(b[:n])
+	b = b[n:]
 	m.parseOptionalFields(b)
 	return m, nil
 }

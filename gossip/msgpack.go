@@ -36,7 +36,8 @@ func skipValue(b []byte) (rest []byte, ok bool) {
 	if len(b) == 0 {
 		return nil, false
 	}
-	kind, b := b[0], b[1:]
+	kind := b[0]
+	b = b[1:]
 	size, lengthBytes := 0, 0 // sizes in bytes of the value and of its length prefix
 	switch kind {
 	case 0xc0, 0xc2, 0xc3: // nil, false, true

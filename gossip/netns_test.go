@@ -62,11 +62,17 @@ func serveNode(options string) error {
 	}
 	var mu sync.Mutex
 	got := map[string]int{}
-	o := gossip.Options{Name: no.Name, Bind: no.Bind, KeyFile: no.KeyFile, Peers: no.Peers, Handler: func(p string, m []byte) {
-		mu.Lock()
-		defer mu.Unlock()
-		got[p+": "+string(m)]++
-	}}
+	o := gossip.Options{
+		Name:    no.Name,
+		Bind:    no.Bind,
+		KeyFile: no.KeyFile,
+		Peers:   no.Peers,
+		Handler: func(p string, m []byte) {
+			mu.Lock()
+			defer mu.Unlock()
+			got[p+": "+string(m)]++
+		},
+	}
 	gossip.UseFastTuning(&o)
 	c, err := gossip.Open(o)
 	if err != nil {
@@ -183,7 +189,9 @@ func waitForMembership(t *testing.T, nodes ...*nodeProcess) {
 	slices.Sort(names)
 	for _, n := range nodes {
 		want := slices.DeleteFunc(slices.Clone(names), func(s string) bool { return s == n.name })
-		waitFor(t, fmt.Sprintf("%s sees %v", n.name, want), func() bool { return slices.Equal(n.command("status").Peers, want) })
+		waitFor(t, fmt.Sprintf("%s sees %v", n.name, want), func() bool {
+			return slices.Equal(n.command("status").Peers, want)
+		})
 	}
 }
 
@@ -214,7 +222,12 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	}
 	seeds := []string{lab.MXAddr4(0).String(), lab.MXAddr4(1).String()}
 	open := func(i int, peers []string) *nodeProcess {
-		return startNodeProcess(t, top.MX[i], nodeOptions{Name: fmt.Sprintf("mx%d", i+1), Bind: "0.0.0.0:7946", KeyFile: keys[0], Peers: peers})
+		return startNodeProcess(t, top.MX[i], nodeOptions{
+			Name:    fmt.Sprintf("mx%d", i+1),
+			Bind:    "0.0.0.0:7946",
+			KeyFile: keys[0],
+			Peers:   peers,
+		})
 	}
 	var nodes []*nodeProcess
 	for i := range 5 {
@@ -235,9 +248,14 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 				if from == to {
 					continue
 				}
-				s, p := fmt.Sprintf("stream %d", round), fmt.Sprintf("packet %d", round)
-				waitFor(t, from.name+" streams to "+to.name, func() bool { return from.command("stream %s %s", to.name, s).OK })
-				waitFor(t, to.name+" receives the stream from "+from.name, func() bool { return to.command("status").Got[from.name+": "+s] > 0 })
+				s := fmt.Sprintf("stream %d", round)
+				p := fmt.Sprintf("packet %d", round)
+				waitFor(t, from.name+" streams to "+to.name, func() bool {
+					return from.command("stream %s %s", to.name, s).OK
+				})
+				waitFor(t, to.name+" receives the stream from "+from.name, func() bool {
+					return to.command("status").Got[from.name+": "+s] > 0
+				})
 				waitFor(t, to.name+" gets a packet of "+from.name, func() bool { // datagrams may be lost, so retry
 					from.command("send %s %s", to.name, p)
 					return to.command("status").Got[from.name+": "+p] > 0
@@ -254,7 +272,9 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	}
 	wrong := startNodeProcess(t, top.MX[5], nodeOptions{Name: "mx6", Bind: "0.0.0.0:7946", KeyFile: keys[1], Peers: all})
 	waitFor(t, "all members reject the host with the wrong key", func() bool {
-		return !slices.ContainsFunc(nodes, func(n *nodeProcess) bool { return n.command("status").Counters.Refused == 0 })
+		return !slices.ContainsFunc(nodes, func(n *nodeProcess) bool {
+			return n.command("status").Counters.Refused == 0
+		})
 	})
 	if a := wrong.command("status"); len(a.Peers) != 0 || len(a.Got) != 0 || a.Counters.Packets+a.Counters.Streams+a.Counters.Refused > 0 {
 		t.Errorf("the host with the wrong key received data: %+v", a)
@@ -279,8 +299,12 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 					if err != nil {
 						return err
 					}
-					return f(&netlink.Neigh{LinkIndex: l.Attrs().Index, State: netlink.NUD_PERMANENT,
-						IP: lab.MXAddr4(j).AsSlice(), HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 0x99}})
+					return f(&netlink.Neigh{
+						LinkIndex:    l.Attrs().Index,
+						State:        netlink.NUD_PERMANENT,
+						IP:           lab.MXAddr4(j).AsSlice(),
+						HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 0x99},
+					})
 				})
 				if err != nil {
 					t.Fatal(err)
@@ -292,7 +316,9 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	for i, n := range nodes {
 		for j, o := range nodes {
 			if (i < 2) != (j < 2) {
-				waitFor(t, n.name+" detects the failure of "+o.name, func() bool { return n.memberState(o.name) == gossip.Failed })
+				waitFor(t, n.name+" detects the failure of "+o.name, func() bool {
+					return n.memberState(o.name) == gossip.Failed
+				})
 			}
 		}
 	}
@@ -302,7 +328,9 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	exchangeMessages(nodes[2:]...)
 	// memberlist gossips to dead members for a while, and would heal a short partition by itself.
 	partitionedAt := time.Now()
-	waitFor(t, "memberlist has forgotten the dead members", func() bool { return time.Since(partitionedAt) > 2*gossip.FastTuning.Dead })
+	waitFor(t, "memberlist has forgotten the dead members", func() bool {
+		return time.Since(partitionedAt) > 2*gossip.FastTuning.Dead
+	})
 	cut(netlink.NeighDel)
 	waitForMembership(t, nodes...)
 	exchangeMessages(nodes...)
@@ -336,7 +364,10 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	six := []*nodeProcess{}
 	for i := range 2 {
 		six = append(six, startNodeProcess(t, top.MX[i], nodeOptions{
-			Name: fmt.Sprintf("mx%d", i+1), Bind: "[::]:7946", KeyFile: keys[0], Peers: []string{lab.MXAddr6(0).String(), lab.MXAddr6(1).String()},
+			Name:    fmt.Sprintf("mx%d", i+1),
+			Bind:    "[::]:7946",
+			KeyFile: keys[0],
+			Peers:   []string{lab.MXAddr6(0).String(), lab.MXAddr6(1).String()},
 		}))
 	}
 	waitForMembership(t, six...)

@@ -38,7 +38,8 @@ func TestCallbackPanicLosesOnlyOneMessage(t *testing.T) {
 	t.Parallel()
 	var log logBuffer
 	a := startNode(t, "a", testKey(1), func(o *Options) {
-		handled, digest := o.Handler, atomic.Int32{}
+		handled := o.Handler
+		digest := atomic.Int32{}
 		o.Handler = func(peer string, msg []byte) {
 			if string(msg) == "bad" {
 				_ = msg[len(msg)]
@@ -101,7 +102,9 @@ func TestPanicInDelegateReleasesLocks(t *testing.T) {
 	waitFor(t, "memberlist removes b", func() bool { return a.memberlist.NumMembers() == 1 })
 	broken.Store(false)
 	c := startNodeJoining(t, "c", a)
-	waitFor(t, "a receives a message from the new member", func() bool { return c.Send("a", []byte("hello")) && a.receivedCount("c: hello") > 0 })
+	waitFor(t, "a receives a message from the new member", func() bool {
+		return c.Send("a", []byte("hello")) && a.receivedCount("c: hello") > 0
+	})
 }
 
 // A packet or stream that causes a panic in the transport is dropped, and its slot is released. The codec in this test
@@ -109,13 +112,20 @@ func TestPanicInDelegateReleasesLocks(t *testing.T) {
 func TestTransportRecoversFromPanic(t *testing.T) {
 	t.Parallel()
 	var count counters
-	panics := &panicHandler{log: slog.New(slog.DiscardHandler), count: &count.panics, limit: newLogLimiter(panicLogInterval, 1)}
+	panics := &panicHandler{
+		log:   slog.New(slog.DiscardHandler),
+		count: &count.panics,
+		limit: newLogLimiter(panicLogInterval, 1),
+	}
 	tr := &transport{codec: &frameCodec{label: defaultLabel}, counters: &count, panics: panics}
 	tcp, udp, err := (&Options{ListenTCP: net.ListenTCP, ListenUDP: net.ListenUDP}).listen(netip.MustParseAddrPort("127.0.0.1:0"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	tr.tcp, tr.udp, tr.isKnownAddr, tr.onAuthenticated = tcp, udp, func(netip.Addr) bool { return false }, func(netip.Addr) {}
+	tr.tcp = tcp
+	tr.udp = udp
+	tr.isKnownAddr = func(netip.Addr) bool { return false }
+	tr.onAuthenticated = func(netip.Addr) {}
 	tr.start()
 	defer tr.Shutdown()
 	sendTo(t, tcp.Addr().String(), false, encryptedPacket(testKey(1), 1, []byte{typePing}))
@@ -141,7 +151,11 @@ func TestPanicLogIsRateLimited(t *testing.T) {
 	var out bytes.Buffer
 	var n atomic.Uint64
 	now := time.Unix(0, 0)
-	c := &panicHandler{log: slog.New(slog.NewTextHandler(&out, nil)), count: &n, limit: newLogLimiter(panicLogInterval, 1)}
+	c := &panicHandler{
+		log:   slog.New(slog.NewTextHandler(&out, nil)),
+		count: &n,
+		limit: newLogLimiter(panicLogInterval, 1),
+	}
 	c.limit.now = func() time.Time { return now }
 	for range 150 { // one panic per second
 		func() {

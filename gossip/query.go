@@ -54,7 +54,11 @@ type pendingQuery struct {
 }
 
 func newQueryTracker() *queryTracker {
-	return &queryTracker{handlerSlots: make(chan struct{}, maxQueryHandlers), responderSlots: make(chan struct{}, maxQueryResponders), pending: map[pendingQuery]chan []byte{}}
+	return &queryTracker{
+		handlerSlots:   make(chan struct{}, maxQueryHandlers),
+		responderSlots: make(chan struct{}, maxQueryResponders),
+		pending:        map[pendingQuery]chan []byte{},
+	}
 }
 
 // Query sends a request over TCP to a peer's Options.Query handler and waits for the response until ctx is done.
@@ -67,7 +71,8 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 	if len(request) > MaxQuery {
 		return nil, errTooLong
 	}
-	key, response := pendingQuery{peer: peer}, make(chan []byte, 1)
+	key := pendingQuery{peer: peer}
+	response := make(chan []byte, 1)
 	_, _ = rand.Read(key.id[:]) // rand.Read never fails
 	q := c.queries
 	q.mu.Lock()

@@ -7,7 +7,8 @@ import (
 )
 
 func TestQueryReturnsResponseOrError(t *testing.T) {
-	started, release := make(chan struct{}), make(chan struct{})
+	started := make(chan struct{})
+	release := make(chan struct{})
 	slowProbes := func(o *Options) { o.tuning.probeInterval = 0 } // use the default, so that a busy machine does not make a member fail
 	server := startNode(t, "server", testKey(1), func(o *Options) {
 		slowProbes(o)
@@ -19,7 +20,10 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 			return []byte(peer + " asked " + string(request))
 		}
 	})
-	client := startNode(t, "client", testKey(1), func(o *Options) { slowProbes(o); o.Peers = []string{server.Addr().String()} })
+	client := startNode(t, "client", testKey(1), func(o *Options) {
+		slowProbes(o)
+		o.Peers = []string{server.Addr().String()}
+	})
 	waitForMembership(t, server, client)
 	ctx := t.Context()
 	if got, err := client.Query(ctx, "server", []byte("this")); err != nil || string(got) != "client asked this" {

@@ -83,7 +83,8 @@ func parsePeer(s string, port uint16) (*configuredPeer, error) {
 	}
 	host, ps, err := net.SplitHostPort(s)
 	if err != nil {
-		host, ps = s, ""
+		host = s
+		ps = ""
 		if strings.Contains(s, ":") {
 			return nil, bad(err)
 		}
@@ -273,7 +274,8 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, first bool) {
 			member := err == nil && r.members.isAlive(t.at)
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			a.inProgress, a.err = false, err
+			a.inProgress = false
+			a.err = err
 			a.respondedAt = time.Time{}
 			if err == nil && !member && t.name == "" {
 				a.respondedAt = time.Now()
@@ -309,7 +311,9 @@ func (r *rejoiner) resolveNames(ctx context.Context) {
 		if p.isIP {
 			continue
 		}
-		missing := len(p.addrs) == 0 || slices.ContainsFunc(p.addrs, func(a netip.AddrPort) bool { return !r.isSelf(a) && !r.members.isAlive(a) })
+		missing := len(p.addrs) == 0 || slices.ContainsFunc(p.addrs, func(a netip.AddrPort) bool {
+			return !r.isSelf(a) && !r.members.isAlive(a)
+		})
 		if !missing && time.Since(p.resolvedAt) < resolveInterval {
 			continue
 		}
@@ -317,13 +321,15 @@ func (r *rejoiner) resolveNames(ctx context.Context) {
 			addrs, err := r.lookupHost(ctx, p.host)
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			p.err, p.resolvedAt = err, time.Now()
+			p.err = err
+			p.resolvedAt = time.Now()
 			if err != nil || len(addrs) == 0 {
 				return // keep the old addresses, so that a DNS outage does not break the cluster
 			}
 			p.addrs = p.addrs[:0:0]
 			for _, a := range addrs[:min(len(addrs), maxAddrsPerName)] {
-				if a = a.Unmap(); !a.IsUnspecified() && !a.IsMulticast() {
+				a = a.Unmap()
+				if !a.IsUnspecified() && !a.IsMulticast() {
 					p.addrs = append(p.addrs, netip.AddrPortFrom(a, p.port))
 				}
 			}

@@ -170,10 +170,25 @@ func (c *Cluster) listen() error {
 	if !bind.Addr().IsUnspecified() {
 		source = &net.TCPAddr{IP: bind.Addr().AsSlice(), Zone: bind.Addr().Zone()}
 	}
-	c.transport = &transport{codec: c.codec, counters: &c.counters, panics: c.panics, onPacket: c.tuning.onPacket, onUserMessage: c.receiveDatagram, tcp: tcp, udp: udp, sourceAddr: source, advertiseAddr: adv}
+	c.transport = &transport{
+		codec:         c.codec,
+		counters:      &c.counters,
+		panics:        c.panics,
+		onPacket:      c.tuning.onPacket,
+		onUserMessage: c.receiveDatagram,
+		tcp:           tcp,
+		udp:           udp,
+		sourceAddr:    source,
+		advertiseAddr: adv,
+	}
 	c.transport.onAuthenticated = c.members.recordAuthenticated
 	c.udpMonitor = &udpMonitor{
-		baseInterval: c.tuning.probeInterval, peers: c.Peers, sendProbe: c.sendProbe, sendTCP: c.Stream, paths: map[string]*udpPath{}, probes: map[uint32]pendingProbe{},
+		baseInterval: c.tuning.probeInterval,
+		peers:        c.Peers,
+		sendProbe:    c.sendProbe,
+		sendTCP:      c.Stream,
+		paths:        map[string]*udpPath{},
+		probes:       map[uint32]pendingProbe{},
 	}
 	c.transport.onProbeAck = func(seq uint32) { c.udpMonitor.recordAck(seq, time.Now()) }
 	c.transport.isKnownAddr = func(a netip.Addr) bool { return c.members.hasAddr(a) || c.rejoiner.hasAddr(a) }
@@ -234,9 +249,11 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m.Label = c.opts.Label
 	m.Transport = c.transport
 	m.BindAddr, m.BindPort = c.transport.advertiseAddr.Addr().String(), int(c.transport.advertiseAddr.Port())
-	m.AdvertiseAddr, m.AdvertisePort = m.BindAddr, m.BindPort
+	m.AdvertiseAddr = m.BindAddr
+	m.AdvertisePort = m.BindPort
 	m.Keyring = c.keyring
-	m.GossipVerifyIncoming, m.GossipVerifyOutgoing = true, true
+	m.GossipVerifyIncoming = true
+	m.GossipVerifyOutgoing = true
 	m.RequireNodeNames = true
 	m.EnableCompression = false
 	m.HandoffQueueDepth = handoffQueueDepth
@@ -262,6 +279,11 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m.DNSConfigPath = "/dev/null"
 	m.LogOutput, m.Logger = nil, newMemberlistLogger(c.log, &c.counters, c.panics)
 	d := delegate{c}
-	m.Delegate, m.Events, m.Conflict, m.Merge, m.Alive, m.Ping = d, d, d, d, d, d
+	m.Delegate = d
+	m.Events = d
+	m.Conflict = d
+	m.Merge = d
+	m.Alive = d
+	m.Ping = d
 	return m
 }

@@ -110,7 +110,9 @@ func (u *udpMonitor) recordSent(peer string, msg []byte, size int) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if p := u.pathLocked(peer); p.bytesSinceProbe+len(msg) <= maxUnconfirmedBytes {
-		p.sentSinceProbe, p.bytesSinceProbe, p.maxSizeSinceProbe = append(p.sentSinceProbe, msg), p.bytesSinceProbe+len(msg), max(p.maxSizeSinceProbe, size)
+		p.sentSinceProbe = append(p.sentSinceProbe, msg)
+		p.bytesSinceProbe = p.bytesSinceProbe + len(msg)
+		p.maxSizeSinceProbe = max(p.maxSizeSinceProbe, size)
 	}
 }
 
@@ -120,14 +122,17 @@ func (u *udpMonitor) recordAck(seq uint32, now time.Time) {
 	defer u.mu.Unlock()
 	sent, ok := u.probes[seq]
 	p := u.paths[sent.peer]
-	if delete(u.probes, seq); !ok || p == nil {
+	delete(u.probes, seq)
+	if !ok || p == nil {
 		return
 	}
 	if p.pendingSeq == seq {
-		p.pendingSeq, p.awaitingAck = 0, nil
+		p.pendingSeq = 0
+		p.awaitingAck = nil
 	}
 	if sent.fullSize {
-		p.lostProbes, p.tcpFallbackSince = 0, time.Time{}
+		p.lostProbes = 0
+		p.tcpFallbackSince = time.Time{}
 	} else {
 		p.lastSmallAck = now
 	}
@@ -184,7 +189,8 @@ func (u *udpMonitor) tick(now time.Time) {
 		for _, size := range u.dueProbeSizes(p, periodic[p], now) {
 			u.seq++
 			seq := u.seq | firstProbeSeq
-			u.probes[seq], p.pendingSeq = pendingProbe{peer, size >= fullProbeSize, now}, seq
+			u.probes[seq] = pendingProbe{peer, size >= fullProbeSize, now}
+			p.pendingSeq = seq
 			sends = append(sends, func() { u.sendProbe(peer, seq, size) })
 		}
 	}
@@ -201,8 +207,13 @@ func (p *udpPath) expireProbe(now time.Time, timeout time.Duration) (resend [][]
 		return nil
 	}
 	resend = append(p.awaitingAck, p.sentSinceProbe...)
-	p.pendingSeq, p.awaitingAck, p.sentSinceProbe, p.bytesSinceProbe, p.maxSizeSinceProbe = 0, nil, nil, 0, 0
-	if p.lostProbes++; p.lostProbes >= maxLostProbes && p.tcpFallbackSince.IsZero() {
+	p.pendingSeq = 0
+	p.awaitingAck = nil
+	p.sentSinceProbe = nil
+	p.bytesSinceProbe = 0
+	p.maxSizeSinceProbe = 0
+	p.lostProbes++
+	if p.lostProbes >= maxLostProbes && p.tcpFallbackSince.IsZero() {
 		p.tcpFallbackSince = now
 	}
 	return resend
@@ -224,7 +235,11 @@ func (u *udpMonitor) dueProbeSizes(p *udpPath, periodicDue bool, now time.Time) 
 		sizes = []int{p.maxSizeSinceProbe}
 	}
 	if sizes != nil {
-		p.lastProbe, p.awaitingAck, p.sentSinceProbe, p.bytesSinceProbe, p.maxSizeSinceProbe = now, p.sentSinceProbe, nil, 0, 0
+		p.lastProbe = now
+		p.awaitingAck = p.sentSinceProbe
+		p.sentSinceProbe = nil
+		p.bytesSinceProbe = 0
+		p.maxSizeSinceProbe = 0
 	}
 	return sizes
 }

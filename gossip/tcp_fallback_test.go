@@ -20,11 +20,17 @@ type simulatedPath struct {
 func newSimulatedPath(peers ...string) *simulatedPath {
 	s := &simulatedPath{now: time.Unix(1e9, 0), mtu: 1500}
 	s.udpMonitor = &udpMonitor{
-		baseInterval: time.Second, paths: map[string]*udpPath{}, probes: map[uint32]pendingProbe{},
-		peers:   func() []string { return peers },
-		sendTCP: func(_ string, msg []byte) bool { s.streamed = append(s.streamed, string(msg)); return true },
+		baseInterval: time.Second,
+		paths:        map[string]*udpPath{},
+		probes:       map[uint32]pendingProbe{},
+		peers:        func() []string { return peers },
+		sendTCP: func(_ string, msg []byte) bool {
+			s.streamed = append(s.streamed, string(msg))
+			return true
+		},
 		sendProbe: func(_ string, seq uint32, size int) {
-			if s.probes++; max(size, 100) <= s.mtu {
+			s.probes++
+			if max(size, 100) <= s.mtu {
 				s.recordAck(seq, s.now)
 			}
 		},
@@ -51,17 +57,21 @@ func TestBrokenUDPPathFallsBackToTCP(t *testing.T) {
 		s.recordSent("mx2", []byte("small"), 200)
 		s.advance(time.Second / 2)
 		s.recordSent("mx2", []byte("large"), 1100)
-		if s.advance(2 * time.Second); !slices.Equal(s.streamed, c.resent) {
+		s.advance(2 * time.Second)
+		if !slices.Equal(s.streamed, c.resent) {
 			t.Errorf("MTU %d: resent %q, want %q", c.mtu, s.streamed, c.resent)
 		}
-		if s.advance(5 * time.Second); s.usesTCP("mx2") != (c.fault != "") || s.pathFault("mx2", s.now) != "" {
+		s.advance(5 * time.Second)
+		if s.usesTCP("mx2") != (c.fault != "") || s.pathFault("mx2", s.now) != "" {
 			t.Errorf("MTU %d: after 7 s, TCP is used: %v, fault %q", c.mtu, s.usesTCP("mx2"), s.pathFault("mx2", s.now))
 		}
-		if s.advance(20 * time.Second); s.pathFault("mx2", s.now) != c.fault {
+		s.advance(20 * time.Second)
+		if s.pathFault("mx2", s.now) != c.fault {
 			t.Errorf("MTU %d: fault %q, want %q", c.mtu, s.pathFault("mx2", s.now), c.fault)
 		}
 		s.mtu = 1500
-		if s.advance(5 * time.Second); s.usesTCP("mx2") || s.pathFault("mx2", s.now) != "" {
+		s.advance(5 * time.Second)
+		if s.usesTCP("mx2") || s.pathFault("mx2", s.now) != "" {
 			t.Errorf("MTU %d: the path does not recover", c.mtu)
 		}
 	}
@@ -77,7 +87,8 @@ func TestTCPFallbackIsRateLimitedInLargeCluster(t *testing.T) {
 	s := newSimulatedPath(peers...)
 	s.advance(time.Second)
 	s.probes = 0
-	if s.advance(5 * time.Minute); s.probes > 120 {
+	s.advance(5 * time.Minute)
+	if s.probes > 120 {
 		t.Errorf("%d probes in five idle minutes, want at most 120", s.probes)
 	}
 	s.mtu = 0

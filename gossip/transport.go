@@ -231,7 +231,8 @@ func (t *transport) acquireSlot(stream *streamConn) bool {
 		stream.reset() // the stream's reader gets an error and calls Close
 	}
 	if t.isKnownAddr(addr) {
-		if stream.slot = t.memberSlots.Acquire(door.ClientAt(addr), onEvict); stream.slot != nil {
+		stream.slot = t.memberSlots.Acquire(door.ClientAt(addr), onEvict)
+		if stream.slot != nil {
 			stream.slot.MarkRequestReceived() // protects the stream from eviction by later ones
 		}
 	}
@@ -290,7 +291,9 @@ func (t *transport) readRequest(stream *streamConn) error {
 		}
 		return err
 	}
-	frame, err := t.codec.readFrame(stream.Conn, true, func() { _ = stream.Conn.SetReadDeadline(time.Now().Add(frameTimeout)) })
+	frame, err := t.codec.readFrame(stream.Conn, true, func() {
+		_ = stream.Conn.SetReadDeadline(time.Now().Add(frameTimeout))
+	})
 	if err == nil {
 		stream.setFrame(frame)
 	}
@@ -323,7 +326,8 @@ func (r *frameReader) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n := copy(p, r.unread)
-	if r.unread = r.unread[n:]; len(r.unread) == 0 {
+	r.unread = r.unread[n:]
+	if len(r.unread) == 0 {
 		r.unread = nil // free the memory: the stream may stay open
 	}
 	return n, nil

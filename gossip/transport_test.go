@@ -97,7 +97,12 @@ func TestBareMemberlistHelperProcess(t *testing.T) {
 	}
 	key, _ := ParseKey(testKey(1))
 	c := memberlist.DefaultLANConfig()
-	c.Name, c.BindAddr, c.BindPort, c.AdvertiseAddr, c.SecretKey, c.Label = "victim", "127.0.0.1", 0, "127.0.0.1", key, defaultLabel
+	c.Name = "victim"
+	c.BindAddr = "127.0.0.1"
+	c.BindPort = 0
+	c.AdvertiseAddr = "127.0.0.1"
+	c.SecretKey = key
+	c.Label = defaultLabel
 	c.Logger = log.New(io.Discard, "", 0)
 	m, err := memberlist.Create(c)
 	if err != nil {
@@ -298,7 +303,9 @@ func (r *packetRecorder) packets() [][]byte {
 // stableMembers returns the member list without the fields that change during normal operation.
 func stableMembers(n *testNode) (list []Member) {
 	for _, m := range n.Members() {
-		m.ClockOffset, m.RTT, m.Queued = nil, nil, 0
+		m.ClockOffset = nil
+		m.RTT = nil
+		m.Queued = 0
 		list = append(list, m)
 	}
 	return list
@@ -316,15 +323,26 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 	}
 	var rec packetRecorder
 	slow := func(o *Options) { o.tuning.probeInterval = 0 } // use the default, so that a busy machine does not trigger failure detection
-	a := startNode(t, "a", testKey(1), func(o *Options) { slow(o); o.tuning.onPacket = rec.record })
-	b := startNode(t, "b", testKey(1), func(o *Options) { slow(o); o.Peers = []string{a.Addr().String()} })
-	c := startNode(t, "c", testKey(1), func(o *Options) { slow(o); o.Peers = []string{a.Addr().String()} })
+	a := startNode(t, "a", testKey(1), func(o *Options) {
+		slow(o)
+		o.tuning.onPacket = rec.record
+	})
+	b := startNode(t, "b", testKey(1), func(o *Options) {
+		slow(o)
+		o.Peers = []string{a.Addr().String()}
+	})
+	c := startNode(t, "c", testKey(1), func(o *Options) {
+		slow(o)
+		o.Peers = []string{a.Addr().String()}
+	})
 	waitForMembership(t, a, b, c)
 	for i := range 50 {
 		b.Send("a", fmt.Appendf(nil, "message %d", i))
 		c.Send("a", fmt.Appendf(nil, "message %d", i))
 	}
-	waitFor(t, "the messages have arrived", func() bool { return a.receivedCount("b: message 49") > 0 && a.receivedCount("c: message 49") > 0 })
+	waitFor(t, "the messages have arrived", func() bool {
+		return a.receivedCount("b: message 49") > 0 && a.receivedCount("c: message 49") > 0
+	})
 	waitFor(t, "pings have been recorded", func() bool { return len(rec.packets()) > 105 })
 	recorded := rec.packets()
 	before := stableMembers(a)
@@ -435,9 +453,15 @@ func TestReplayedGoodbyeIsIgnored(t *testing.T) {
 func TestGoodbyeOfEndedSessionIsIgnoredAfterReplayedAliveMessage(t *testing.T) {
 	members := newMemberTable("a", Wire{1, 1}, time.Now)
 	node := func(s sessionID) *memberlist.Node {
-		return &memberlist.Node{Name: "b", Addr: []byte{127, 0, 0, 2}, Port: 7946, Meta: nodeMeta{session: s, wireVersions: Wire{1, 1}}.appendTo(nil)}
+		return &memberlist.Node{
+			Name: "b",
+			Addr: []byte{127, 0, 0, 2},
+			Port: 7946,
+			Meta: nodeMeta{session: s, wireVersions: Wire{1, 1}}.appendTo(nil),
+		}
 	}
-	first, second := sessionID{1}, sessionID{2}
+	first := sessionID{1}
+	second := sessionID{2}
 	members.update(node(first), Alive)
 	members.recordGoodbye("b", first)
 	members.update(node(first), Left)
@@ -445,11 +469,13 @@ func TestGoodbyeOfEndedSessionIsIgnoredAfterReplayedAliveMessage(t *testing.T) {
 	members.update(node(second), Failed)
 
 	members.update(node(first), Alive)
-	if members.recordGoodbye("b", first); members.hasSentGoodbye("b") {
+	members.recordGoodbye("b", first)
+	if members.hasSentGoodbye("b") {
 		t.Error("the goodbye of an ended session was accepted")
 	}
 	members.update(node(second), Alive)
-	if members.recordGoodbye("b", second); !members.hasSentGoodbye("b") {
+	members.recordGoodbye("b", second)
+	if !members.hasSentGoodbye("b") {
 		t.Error("the goodbye of the current session was ignored")
 	}
 }
@@ -495,7 +521,9 @@ func TestFakeMemberFloodDoesNotLockOutRealHosts(t *testing.T) {
 	at := b.Addr().String()
 	b.Close()
 	b = startNode(t, "b", testKey(1), func(o *Options) { o.Bind, o.Peers = at, []string{a.Addr().String()} })
-	waitFor(t, "a receives a message from the restarted b", func() bool { return b.Send("a", []byte("again")) && a.receivedCount("b: again") > 0 })
+	waitFor(t, "a receives a message from the restarted b", func() bool {
+		return b.Send("a", []byte("again")) && a.receivedCount("b: again") > 0
+	})
 	if n := len(a.Members()); n > maxMembers {
 		t.Errorf("%d members", n)
 	}
@@ -505,8 +533,14 @@ func TestFakeMemberFloodDoesNotLockOutRealHosts(t *testing.T) {
 		ghosts += 100
 	}
 	c := startNodeJoining(t, "c", a)
-	waitFor(t, "a receives a message from the new host", func() bool { more(); return c.Send("a", []byte("hello")) && a.receivedCount("c: hello") > 0 })
-	waitFor(t, "the new host receives a's message", func() bool { more(); return a.Send("c", []byte("welcome")) && c.receivedCount("a: welcome") > 0 })
+	waitFor(t, "a receives a message from the new host", func() bool {
+		more()
+		return c.Send("a", []byte("hello")) && a.receivedCount("c: hello") > 0
+	})
+	waitFor(t, "the new host receives a's message", func() bool {
+		more()
+		return a.Send("c", []byte("welcome")) && c.receivedCount("a: welcome") > 0
+	})
 	if n := len(a.Members()); n > maxMembers+maxOverflowPerHost {
 		t.Errorf("%d members", n)
 	}
@@ -591,7 +625,12 @@ var fuzzNode struct {
 func fuzzTarget(f *testing.F) *Cluster {
 	fuzzNode.once.Do(func() {
 		path := writeKeyFile(f, testKey(1))
-		c, err := Open(Options{Name: "fuzz", Bind: nextLoopbackAddr() + ":0", KeyFile: path, tuning: tuning{probeInterval: time.Hour, pushPullInterval: time.Hour, gossipToDeadTime: time.Hour, rejoinInterval: time.Hour}})
+		c, err := Open(Options{
+			Name:    "fuzz",
+			Bind:    nextLoopbackAddr() + ":0",
+			KeyFile: path,
+			tuning:  tuning{probeInterval: time.Hour, pushPullInterval: time.Hour, gossipToDeadTime: time.Hour, rejoinInterval: time.Hour},
+		})
 		if err != nil {
 			f.Fatal(err)
 		}

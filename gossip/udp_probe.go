@@ -28,7 +28,13 @@ func (c *Cluster) sendProbe(peer string, seq uint32, size int) {
 		return
 	}
 	self := c.Addr()
-	ping := paddedPing{SeqNo: seq, Node: peer, SourceAddr: self.Addr().AsSlice(), SourcePort: self.Port(), SourceNode: c.opts.Name}
+	ping := paddedPing{
+		SeqNo:      seq,
+		Node:       peer,
+		SourceAddr: self.Addr().AsSlice(),
+		SourcePort: self.Port(),
+		SourceNode: c.opts.Name,
+	}
 	packet := c.codec.encodePing(&ping)
 	if missing := size - len(packet); missing > 0 {
 		// Padding also enlarges its own length prefix by up to two bytes. Encode once to measure the excess, and then

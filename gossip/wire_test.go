@@ -17,7 +17,12 @@ import (
 
 // Metadata written by older agents must remain readable.
 func TestMetadataEncodingIsStable(t *testing.T) {
-	m := nodeMeta{session: sessionID{1, 2, 3, 4, 5, 6, 7, 8}, wireVersions: Wire{1, 300}, keys: []KeyID{{0xde, 0xad, 0xbe, 0xef}, {1, 2, 3, 4}}, version: "1.2.3"}
+	m := nodeMeta{
+		session:      sessionID{1, 2, 3, 4, 5, 6, 7, 8},
+		wireVersions: Wire{1, 300},
+		keys:         []KeyID{{0xde, 0xad, 0xbe, 0xef}, {1, 2, 3, 4}},
+		version:      "1.2.3",
+	}
 	const golden = "01" + "0102030405060708" + "01" + "ac02" + "02" + "deadbeef" + "01020304" + "05" + "312e322e33"
 	if got := hex.EncodeToString(m.appendTo(nil)); got != golden {
 		t.Errorf("%s\n%s", got, golden)
@@ -218,7 +223,8 @@ func TestInboxIsBoundedAndOrdered(t *testing.T) {
 // The inbox age is that of the oldest message whose handler has not returned, and 0 if the inbox is empty.
 func TestInboxReportsAgeOfOldestMessage(t *testing.T) {
 	b := newInbox()
-	took, next := make(chan string), make(chan bool)
+	took := make(chan string)
+	next := make(chan bool)
 	startedAt := time.Now()
 	if d := b.oldestAge(startedAt.Add(time.Hour)); d != 0 {
 		t.Errorf("an empty inbox has the age %s", d)
@@ -226,7 +232,10 @@ func TestInboxReportsAgeOfOldestMessage(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		b.push(delivery{kind: kindMessage, peer: name}, false)
 	}
-	go b.run(func(d delivery) { took <- d.peer; <-next })
+	go b.run(func(d delivery) {
+		took <- d.peer
+		<-next
+	})
 	<-took
 	b.push(delivery{kind: kindMessage, peer: "c"}, false) // queued while the first two are being handled
 	b.mu.Lock()
@@ -270,8 +279,15 @@ func TestOutboxBatchesAndBoundsQueues(t *testing.T) {
 			}
 			return err
 		},
-		isAlive:     func(string) bool { mu.Lock(); defer mu.Unlock(); return alive },
-		batchHeader: appendEnvelope(nil, kindBatch, "me"), counters: &count, ctx: ctx, queues: map[string]*sendQueue{},
+		isAlive: func(string) bool {
+			mu.Lock()
+			defer mu.Unlock()
+			return alive
+		},
+		batchHeader: appendEnvelope(nil, kindBatch, "me"),
+		counters:    &count,
+		ctx:         ctx,
+		queues:      map[string]*sendQueue{},
 	}
 	msg := make([]byte, 100<<10)
 	n := 0
@@ -287,7 +303,9 @@ func TestOutboxBatchesAndBoundsQueues(t *testing.T) {
 	for range 40 {
 		gate <- nil
 	}
-	waitFor(t, "all messages are sent", func() bool { return o.queuedBytes("slow") == 0 && count.sentMessages.Load() == uint64(n+1) })
+	waitFor(t, "all messages are sent", func() bool {
+		return o.queuedBytes("slow") == 0 && count.sentMessages.Load() == uint64(n+1)
+	})
 	total := 0
 	for _, b := range batches {
 		e, err := parseEnvelope(b)
@@ -307,7 +325,9 @@ func TestOutboxBatchesAndBoundsQueues(t *testing.T) {
 	alive = false
 	mu.Unlock()
 	o.push("slow", []byte("gone"))
-	waitFor(t, "the messages for a dead peer are dropped", func() bool { return count.unsent.Load() == 1 && o.queuedBytes("slow") == 0 })
+	waitFor(t, "the messages for a dead peer are dropped", func() bool {
+		return count.unsent.Load() == 1 && o.queuedBytes("slow") == 0
+	})
 	cancel()
 	if o.push("slow", []byte("x")) {
 		t.Error("push succeeded after cancellation")
@@ -342,7 +362,10 @@ func TestOutboxRetriesUntilTimeout(t *testing.T) {
 				return nil
 			},
 			isAlive:     func(string) bool { return true },
-			batchHeader: appendEnvelope(nil, kindBatch, "me"), counters: &count, ctx: t.Context(), queues: map[string]*sendQueue{},
+			batchHeader: appendEnvelope(nil, kindBatch, "me"),
+			counters:    &count,
+			ctx:         t.Context(),
+			queues:      map[string]*sendQueue{},
 		}
 		for _, m := range []string{"soon", "never", "next"} {
 			o.push("peer", []byte(m+strings.Repeat(" ", maxBatchBytes))) // large enough to need its own batch

@@ -53,7 +53,8 @@ func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 	if err := e.validate(); err != nil {
 		return Result{}, err
 	}
-	k, at := newPrefixKey(e.Prefix), ceilUnix32(now)
+	k := newPrefixKey(e.Prefix)
+	at := ceilUnix32(now)
 	if err := t.checkAllowedLocked(&e, k, now); err != nil {
 		return Result{}, err
 	}

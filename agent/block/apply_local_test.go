@@ -32,7 +32,10 @@ func TestLocalBlockIsEnforcedButNotPersistedOrReplicated(t *testing.T) {
 	if _, seq := x.LastSeq(); seq != 0 || x.LogLen("mx1", 7) != 0 {
 		t.Errorf("the local block has sequence number %d", seq)
 	}
-	x.Log("mx1", 7, 0, 1<<60, func(e *Entry) bool { t.Errorf("the local block is in the replication log: %v", e); return true })
+	x.Log("mx1", 7, 0, 1<<60, func(e *Entry) bool {
+		t.Errorf("the local block is in the replication log: %v", e)
+		return true
+	})
 	if m := x.Renumber(8, func(LogInfo) uint64 { return 0 }); len(m) != 0 {
 		t.Errorf("Renumber moved the local block: %v", m)
 	}
@@ -84,7 +87,8 @@ func TestLocalBlockIsEnforcedButNotPersistedOrReplicated(t *testing.T) {
 
 	// No local block is created if there is a manual block, a grace period or a never-block rule.
 	must(x.Apply(manualBlock("198.18.0.2", now.Add(time.Hour)), now))
-	if r = must(listed("198.18.0.2", 2*time.Hour)); r.Entry.Cause != Manual || !r.Already {
+	r = must(listed("198.18.0.2", 2*time.Hour))
+	if r.Entry.Cause != Manual || !r.Already {
 		t.Errorf("%+v", r)
 	}
 	must(listed("198.18.0.3", time.Hour))

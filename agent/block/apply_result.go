@@ -69,7 +69,12 @@ func (d *decider) overlappingBlocks(k prefixKey, at uint32) (list []overlappingB
 	for _, f := range d.feeds {
 		f.List.eachInside(k, func(o prefixKey) bool {
 			if o != k && !f.isExpired(at) {
-				list = append(list, overlappingBlock{feed: f, feedPrefix: o, overlap: o, wasDropping: d.decide(o, at).drop})
+				list = append(list, overlappingBlock{
+					feed:        f,
+					feedPrefix:  o,
+					overlap:     o,
+					wasDropping: d.decide(o, at).drop,
+				})
 			}
 			return true
 		})
@@ -92,7 +97,8 @@ func (d *decider) overlappingBlocks(k prefixKey, at uint32) (list []overlappingB
 // block expires.
 func (r *Result) describeEffects(d *decider, k prefixKey, touched []overlappingBlock, at uint32) {
 	appendTo := func(to *[]Entry, total *int, b *overlappingBlock) {
-		if *total++; *total > maxResultEntries {
+		*total++
+		if *total > maxResultEntries {
 			return
 		}
 		if b.feed != nil {

@@ -13,7 +13,13 @@ func (t *Table) ClearOrigin(target string, now time.Time) (Entry, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.trust.initOnce(now)
-	e := Entry{Origin: t.origins.self().name, Kind: OriginClear, Target: target, Since: now, Stamp: t.store.clock.next(now)}
+	e := Entry{
+		Origin: t.origins.self().name,
+		Kind:   OriginClear,
+		Target: target,
+		Since:  now,
+		Stamp:  t.store.clock.next(now),
+	}
 	e.Epoch, e.Seq = t.origins.currentLog().epoch, t.origins.nextSeq(t.origins.ownLog)
 	// If the target node has entries with timestamps in the future, extend e.Until so that they are voided too.
 	if id, ok := t.origins.ids[target]; ok {
@@ -92,7 +98,13 @@ func (c *originClearSet) merge(e *Entry, by uint16, early bool) (uint32, error) 
 	}
 	c.origins.observeSeq(log, e.Seq)
 	next := originClear{
-		stamp: e.Stamp, seq: e.Seq, since: floorUnix32(e.Since), until: ceilUnix32(originClearExpiry(e)), log: log, target: target, futureDated: early,
+		stamp:       e.Stamp,
+		seq:         e.Seq,
+		since:       floorUnix32(e.Since),
+		until:       ceilUnix32(originClearExpiry(e)),
+		log:         log,
+		target:      target,
+		futureDated: early,
 	}
 	i := slices.IndexFunc(c.list, func(o originClear) bool { return o.target == target && c.authorOf(&o) == by })
 	if i < 0 {
@@ -144,8 +156,14 @@ func (c *originClearSet) entry(i int) Entry {
 	o := &c.list[i]
 	log := c.origins.logs[o.log]
 	return Entry{
-		Origin: c.origins.origins[log.origin].name, Kind: OriginClear, Target: c.origins.origins[o.target].name,
-		Since: fromUnix32(o.since), Until: fromUnix32(o.until), Stamp: o.stamp, Epoch: log.epoch, Seq: o.seq,
+		Origin: c.origins.origins[log.origin].name,
+		Kind:   OriginClear,
+		Target: c.origins.origins[o.target].name,
+		Since:  fromUnix32(o.since),
+		Until:  fromUnix32(o.until),
+		Stamp:  o.stamp,
+		Epoch:  log.epoch,
+		Seq:    o.seq,
 	}
 }
 

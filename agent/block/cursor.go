@@ -71,6 +71,8 @@ func (p *Cursor) UnmarshalText(b []byte) error {
 	if err != nil {
 		return fmt.Errorf("invalid list cursor %.80q: %w", b, err)
 	}
-	p.Stamp, p.Feed, p.Origin = Stamp(stamp), parts[3], parts[4]
+	p.Stamp = Stamp(stamp)
+	p.Feed = parts[3]
+	p.Origin = parts[4]
 	return nil
 }

@@ -41,7 +41,8 @@ type Decision struct {
 func (t *Table) Decide(p netip.Prefix, now time.Time) Decision {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	k, at := newPrefixKey(p), ceilUnix32(now)
+	k := newPrefixKey(p)
+	at := ceilUnix32(now)
 	d := t.decider.toDecision(t.decider.decide(k, at))
 	d.Unenforced = t.enforcer.enforcementError(k, at)
 	return d
@@ -92,7 +93,9 @@ func (t *Table) CoveringBlocks(p netip.Prefix, now time.Time) []Entry {
 			return true
 		}
 		if e.Cause == Feed {
-			exempts := func(f *activeFeed) bool { return f.Name == e.Reason && f.Known.coveringIndex(newPrefixKey(p)) >= 0 }
+			exempts := func(f *activeFeed) bool {
+				return f.Name == e.Reason && f.Known.coveringIndex(newPrefixKey(p)) >= 0
+			}
 			return slices.ContainsFunc(t.decider.feeds, exempts) || t.decider.feedCancelledBy(e.Stamp, covering) != 0
 		}
 		n := newRecord(&e)
@@ -158,7 +161,8 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 		case by != 0 && n.kind == Allow:
 		case by != 0:
 			if cleared == 0 || n.stamp >= d.records.at(cleared).stamp {
-				cleared, clear = i, by
+				cleared = i
+				clear = by
 			}
 		case !n.isAutomatic():
 			if manual == 0 || n.overrides(d.records.at(manual)) {
@@ -188,7 +192,13 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 	}
 	if auto != 0 {
 		b := d.records.at(auto)
-		return d.applyPortExemptions(k, outcome{drop: true, scope: b.scope, until: b.until, rule: RuleBlock, recordID: auto})
+		return d.applyPortExemptions(k, outcome{
+			drop:     true,
+			scope:    b.scope,
+			until:    b.until,
+			rule:     RuleBlock,
+			recordID: auto,
+		})
 	}
 	if feed != nil {
 		return d.decideFeed(k, feed, part, covering)
@@ -208,8 +218,15 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 func (d *decider) applyPortExemptions(k prefixKey, o outcome) outcome {
 	if n := d.neverBlock.portLimitedRule(k); n != nil {
 		o.neverBlockRule = n
-		if o.scope &^= n.Ports; o.scope == ScopeNone {
-			return outcome{rule: RuleSender, neverBlockRule: n, recordID: o.recordID, feed: o.feed, feedPrefix: o.feedPrefix}
+		o.scope &^= n.Ports
+		if o.scope == ScopeNone {
+			return outcome{
+				rule:           RuleSender,
+				neverBlockRule: n,
+				recordID:       o.recordID,
+				feed:           o.feed,
+				feedPrefix:     o.feedPrefix,
+			}
 		}
 	}
 	return o
@@ -218,12 +235,24 @@ func (d *decider) applyPortExemptions(k prefixKey, o outcome) outcome {
 // decideFeed returns the decision for k, which is listed in feed f.
 func (d *decider) decideFeed(k prefixKey, f *activeFeed, part prefixKey, covering []uint32) outcome {
 	if f.Known.coveringIndex(k) >= 0 {
-		return outcome{rule: RuleSender, neverBlockRule: &Never{Prefix: k.prefix(), Rule: "its history of accepted mail", Sender: true}, feed: f, feedPrefix: part}
+		return outcome{
+			rule:           RuleSender,
+			neverBlockRule: &Never{Prefix: k.prefix(), Rule: "its history of accepted mail", Sender: true},
+			feed:           f,
+			feedPrefix:     part,
+		}
 	}
 	if i := d.feedCancelledBy(f.stamp, covering); i != 0 {
 		return outcome{rule: RuleCleared, unblockID: i, feed: f, feedPrefix: part}
 	}
-	return d.applyPortExemptions(k, outcome{drop: true, scope: Feed.Scope(), until: f.until, rule: RuleBlock, feed: f, feedPrefix: part})
+	return d.applyPortExemptions(k, outcome{
+		drop:       true,
+		scope:      Feed.Scope(),
+		until:      f.until,
+		rule:       RuleBlock,
+		feed:       f,
+		feedPrefix: part,
+	})
 }
 
 // feedCancelledBy returns the ID of a record in covering that cancels the entries of a feed with the given timestamp,

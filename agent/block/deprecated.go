@@ -10,7 +10,10 @@ import (
 //
 // Deprecated: Use ResyncEach, which does not need a slice of up to a million prefixes.
 func (t *Table) Resync(kernel []Enforced, now time.Time, removeOrphans bool) (changed int, err error) {
-	return t.ResyncEach(func(yield func(Enforced) bool) error { slices.Values(kernel)(yield); return nil }, now, removeOrphans)
+	return t.ResyncEach(func(yield func(Enforced) bool) error {
+		slices.Values(kernel)(yield)
+		return nil
+	}, now, removeOrphans)
 }
 
 // Refuses returns the never-block rule that prevents an automatic block of p, if there is one.

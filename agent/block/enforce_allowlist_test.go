@@ -19,7 +19,8 @@ type fakeAllower struct {
 func (a *fakeAllower) Set(netip.Prefix, uint8, time.Time) error { return nil }
 func (a *fakeAllower) Remove(netip.Prefix) error                { return nil }
 func (a *fakeAllower) SetAllowed(list []netip.Prefix) error {
-	if a.calls++; a.err == nil {
+	a.calls++
+	if a.err == nil {
 		a.allowed = slices.Clone(list)
 	}
 	return a.err
@@ -77,7 +78,15 @@ func TestAllowerReceivesAllowlistChanges(t *testing.T) {
 	apply(Allow, "192.0.2.0/24", time.Time{})
 	want("127.0.0.0/8", "192.0.2.0/24", "198.51.100.7/32", "2001:db8:1::/48")
 	// This allow comes from a peer, as it would through gossip or the state file.
-	other := Entry{Origin: "mx2", Prefix: netip.MustParsePrefix("198.51.100.9/32"), Kind: Allow, Cause: Manual, Stamp: StampAt(now), Seq: 1, Since: now}
+	other := Entry{
+		Origin: "mx2",
+		Prefix: netip.MustParsePrefix("198.51.100.9/32"),
+		Kind:   Allow,
+		Cause:  Manual,
+		Stamp:  StampAt(now),
+		Seq:    1,
+		Since:  now,
+	}
 	if _, err := x.Merge(other, now); err != nil {
 		t.Fatal(err)
 	}

@@ -38,7 +38,8 @@ func TestBlockIsWithheldUntilItsExceptionFits(t *testing.T) {
 	}
 	for range 3 {
 		expect("while full", map[string]Scope{"203.0.113.7": ScopeNone, "203.0.113.8": ScopeNone, "198.51.100.1": ScopeAll})
-		exempt, neighbor := tab.Decide(mustPrefix("203.0.113.7"), t0), tab.Decide(mustPrefix("203.0.113.8"), t0)
+		exempt := tab.Decide(mustPrefix("203.0.113.7"), t0)
+		neighbor := tab.Decide(mustPrefix("203.0.113.8"), t0)
 		if exempt.Unenforced != "" || neighbor.Unenforced == "" {
 			t.Errorf("not enforced: %q for the exempt address, and %q for its neighbor", exempt.Unenforced, neighbor.Unenforced)
 		}

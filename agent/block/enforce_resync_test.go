@@ -20,7 +20,10 @@ func largeFeed(t *testing.T) FeedList {
 }
 
 func eachOf(rules []Enforced) func(func(Enforced) bool) error {
-	return func(yield func(Enforced) bool) error { slices.Values(rules)(yield); return nil }
+	return func(yield func(Enforced) bool) error {
+		slices.Values(rules)(yield)
+		return nil
+	}
 }
 
 // The table is unlocked between the steps of a resync, and the resync undoes no change that is made meanwhile.
@@ -77,7 +80,8 @@ func (s *batchSizeSink) SetMany(hint int, entries func(yield func(netip.Prefix, 
 }
 
 func TestFeedIsWrittenInSmallBatches(t *testing.T) {
-	s, feed := new(batchSizeSink), largeFeed(t)
+	s := new(batchSizeSink)
+	feed := largeFeed(t)
 	tab := New(Options{Origin: "mx1", Sink: s})
 	if _, err := tab.SetFeed(feed, t0); err != nil {
 		t.Fatal(err)
@@ -88,7 +92,8 @@ func TestFeedIsWrittenInSmallBatches(t *testing.T) {
 }
 
 func TestAdoptedFeedsKeepKernelRules(t *testing.T) {
-	large, small := largeFeed(t), FeedList{Name: "small", Since: t0}
+	large := largeFeed(t)
+	small := FeedList{Name: "small", Since: t0}
 	large.Known.add(newPrefixKey(mustPrefix("198.51.100.5")))
 	small.List.add(newPrefixKey(mustPrefix("192.0.2.1")))
 	for name, feeds := range map[string][]FeedList{
@@ -105,7 +110,8 @@ func TestAdoptedFeedsKeepKernelRules(t *testing.T) {
 			}
 			mustApply(t, old, Entry{Prefix: mustPrefix("198.51.100.6"), Kind: Clear}, t0.Add(time.Second))
 			mustApply(t, old, autoBlock("203.0.113.1", Dictionary, time.Hour, t0), t0)
-			want, now := maps.Clone(s.set), t0.Add(time.Minute)
+			want := maps.Clone(s.set)
+			now := t0.Add(time.Minute)
 			s.set[mustPrefix("203.0.113.9")] = Enforced{mustPrefix("203.0.113.9"), 3, large.Until} // stale
 
 			tab := New(Options{Origin: "mx1", Sink: s})

@@ -64,8 +64,11 @@ type sinkWriter struct {
 
 func newSinkWriter(sink Sink, desired func(k prefixKey, at uint32) sinkUpdate) sinkWriter {
 	return sinkWriter{
-		sink: sink, desired: desired,
-		failed: map[prefixKey]error{}, withheldFor: map[prefixKey]bool{}, withheld: map[prefixKey]int{},
+		sink:        sink,
+		desired:     desired,
+		failed:      map[prefixKey]error{},
+		withheldFor: map[prefixKey]bool{},
+		withheld:    map[prefixKey]int{},
 	}
 }
 
@@ -119,7 +122,8 @@ func (w *sinkWriter) setBlocks(updates []sinkUpdate, sizeHint int) (first error)
 			if w.withheld[u.key] == 0 {
 				return false
 			}
-			w.failed[u.key], first = errWithheld, errWithheld
+			w.failed[u.key] = errWithheld
+			first = errWithheld
 			return true
 		})
 	}

@@ -46,7 +46,10 @@ func (e *Entry) AppendBinary(b []byte) ([]byte, error) {
 	if e.Grounds != "" {
 		reason = evidencePrefix + string(e.Grounds)
 	}
-	version, family, bits, a := byte(version1), byte(0), byte(0), [16]byte{}
+	version := byte(version1)
+	family := byte(0)
+	bits := byte(0)
+	a := [16]byte{}
 	if e.Epoch != 0 || e.Target != "" {
 		version = version2
 	}
@@ -84,17 +87,29 @@ func (e *Entry) UnmarshalBinary(b []byte) error {
 	if len(b) < entryHeaderLen || len(b) < entryHeaderLen+extraHeaderLen[min(b[0], version3+1)] {
 		return fmt.Errorf("%w: too short (%d bytes)", errMalformedEntry, len(b))
 	}
-	kind, cause, scope, bits, family := Kind(b[1]), Cause(b[2]), Scope(b[3]), int(b[4]), b[5]
-	no, nr := int(b[6]), int(binary.BigEndian.Uint16(b[7:]))
-	text, nt, epoch, list := b[entryHeaderLen:], 0, uint64(0), uint16(0)
+	kind := Kind(b[1])
+	cause := Cause(b[2])
+	scope := Scope(b[3])
+	bits := int(b[4])
+	family := b[5]
+	no := int(b[6])
+	nr := int(binary.BigEndian.Uint16(b[7:]))
+	text := b[entryHeaderLen:]
+	nt := 0
+	epoch := uint64(0)
+	list := uint16(0)
 	if b[0] >= version2 {
-		epoch, nt, text = binary.BigEndian.Uint64(text), int(text[8]), text[epochFieldsLen:]
+		epoch = binary.BigEndian.Uint64(text)
+		nt = int(text[8])
+		text = text[epochFieldsLen:]
 		if epoch == 0 && nt == 0 {
 			return fmt.Errorf("%w: fields do not match the version", errMalformedEntry)
 		}
 	}
 	if b[0] == version3 {
-		if list, text = binary.BigEndian.Uint16(text), text[listFieldLen:]; list == 0 {
+		list = binary.BigEndian.Uint16(text)
+		text = text[listFieldLen:]
+		if list == 0 {
 			return fmt.Errorf("%w: fields do not match the version", errMalformedEntry)
 		}
 	}
@@ -120,10 +135,20 @@ func (e *Entry) UnmarshalBinary(b []byte) error {
 		}
 	}
 	n := Entry{
-		Origin: string(text[:no]), Prefix: p, Kind: kind, Cause: cause, Scope: scope, Epoch: epoch,
-		Stamp: Stamp(binary.BigEndian.Uint64(b[25:])), Seq: binary.BigEndian.Uint64(b[33:]),
-		Since: fromUnix32(binary.BigEndian.Uint32(b[41:])), Until: fromUnix32(binary.BigEndian.Uint32(b[45:])),
-		Hits: binary.BigEndian.Uint32(b[49:]), List: list, Reason: string(text[no : no+nr]), Target: string(text[no+nr:]),
+		Origin: string(text[:no]),
+		Prefix: p,
+		Kind:   kind,
+		Cause:  cause,
+		Scope:  scope,
+		Epoch:  epoch,
+		Stamp:  Stamp(binary.BigEndian.Uint64(b[25:])),
+		Seq:    binary.BigEndian.Uint64(b[33:]),
+		Since:  fromUnix32(binary.BigEndian.Uint32(b[41:])),
+		Until:  fromUnix32(binary.BigEndian.Uint32(b[45:])),
+		Hits:   binary.BigEndian.Uint32(b[49:]),
+		List:   list,
+		Reason: string(text[no : no+nr]),
+		Target: string(text[no+nr:]),
 	}
 	if g, ok := strings.CutPrefix(n.Reason, evidencePrefix); ok && g != "" && len(g) <= MaxGrounds && n.Automatic() {
 		n.Reason, n.Grounds = "", Grounds(g)

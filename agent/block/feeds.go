@@ -83,7 +83,17 @@ func (f *activeFeed) isExpired(at uint32) bool { return f.until != 0 && f.until 
 
 // entry returns a block entry that represents the feed's listing of k. origin is the node name to put in the entry.
 func (f *activeFeed) entry(origin string, k prefixKey) Entry {
-	return Entry{Origin: origin, Prefix: k.prefix(), Kind: Block, Cause: Feed, Scope: Feed.Scope(), Since: fromUnix32(f.since), Until: fromUnix32(f.until), Stamp: f.stamp, Reason: f.Name}
+	return Entry{
+		Origin: origin,
+		Prefix: k.prefix(),
+		Kind:   Block,
+		Cause:  Feed,
+		Scope:  Feed.Scope(),
+		Since:  fromUnix32(f.since),
+		Until:  fromUnix32(f.until),
+		Stamp:  f.stamp,
+		Reason: f.Name,
+	}
 }
 
 // feedSet holds all active feeds, sorted by name.
@@ -226,7 +236,9 @@ func (f *FeedList) Info() FeedInfo {
 // replaceFeed replaces the named feed with f, or removes it if f is nil. It returns the previous feed.
 func (d *decider) replaceFeed(f *activeFeed, name string, now time.Time) (old *activeFeed, err error) {
 	list := slices.Clone(d.feeds)
-	i, there := slices.BinarySearchFunc(list, name, func(f *activeFeed, name string) int { return cmp.Compare(f.Name, name) })
+	i, there := slices.BinarySearchFunc(list, name, func(f *activeFeed, name string) int {
+		return cmp.Compare(f.Name, name)
+	})
 	if there {
 		old = list[i]
 	}
@@ -350,6 +362,9 @@ func (fs feedSet) overlaps(k prefixKey, at uint32) bool {
 		return true
 	}
 	inside := false
-	fs.eachInside(k, func(prefixKey) bool { inside = true; return false })
+	fs.eachInside(k, func(prefixKey) bool {
+		inside = true
+		return false
+	})
 	return inside
 }

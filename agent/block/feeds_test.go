@@ -10,11 +10,17 @@ import (
 // discardBatchSink is a batchSink that only counts the prefixes it is given.
 type discardBatchSink struct{ n int }
 
-func (s *discardBatchSink) Set(netip.Prefix, uint8, time.Time) error { s.n++; return nil }
-func (s *discardBatchSink) Remove(netip.Prefix) error                { return nil }
+func (s *discardBatchSink) Set(netip.Prefix, uint8, time.Time) error {
+	s.n++
+	return nil
+}
+func (s *discardBatchSink) Remove(netip.Prefix) error { return nil }
 
 func (s *discardBatchSink) SetMany(_ int, entries func(yield func(netip.Prefix, uint8, time.Time) bool), _ func(netip.Prefix, error)) {
-	entries(func(netip.Prefix, uint8, time.Time) bool { s.n++; return true })
+	entries(func(netip.Prefix, uint8, time.Time) bool {
+		s.n++
+		return true
+	})
 }
 
 // BenchmarkFeed resyncs a feed of a million addresses, both with a kernel that already has it, as after a restart, and

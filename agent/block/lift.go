@@ -43,7 +43,8 @@ func (n *record) givenProof() proof {
 
 // lifts reports whether the lift n gives the proof that the block b needs.
 func (n *record) lifts(b *record) bool {
-	given, needed := n.givenProof(), b.neededProof()
+	given := n.givenProof()
+	needed := b.neededProof()
 	if given == proofNotListed && needed == proofMail {
 		// Releases up to 0.5.0 set no scope, so they write the same lift for a block from scoring with this cause.
 		return b.cause == DNSBL

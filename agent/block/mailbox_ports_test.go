@@ -10,7 +10,9 @@ import (
 func TestOlderManualBlocksLeaveMailboxPortsOpen(t *testing.T) {
 	sink := newFakeSink()
 	x := New(Options{Origin: "mx1", Sink: sink})
-	old, upgrade, later := t0, t0.Add(time.Hour), t0.Add(2*time.Hour)
+	old := t0
+	upgrade := t0.Add(time.Hour)
+	later := t0.Add(2 * time.Hour)
 	by := func(p string, c Cause, at time.Time) {
 		t.Helper()
 		if _, err := x.Apply(Entry{Prefix: mustPrefix(p), Kind: Block, Cause: c, Scope: c.Scope(), Until: at.Add(24 * time.Hour)}, at); err != nil {

@@ -62,8 +62,10 @@ func BuiltinNever(private bool) []Never {
 func (t *Table) SetNever(list []Never, now time.Time) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	old, rules := t.decider.neverBlock, newNeverBlockRules(list)
-	t.decider.neverBlock, t.allowSync.stale = rules, true
+	old := t.decider.neverBlock
+	rules := newNeverBlockRules(list)
+	t.decider.neverBlock = rules
+	t.allowSync.stale = true
 	changed := rules.diff(old)
 	// A peer's block is ignored if it covers an address of this host, so such blocks must be re-evaluated when those
 	// addresses change.

@@ -16,7 +16,8 @@ const (
 func wantTranslatedScope(t *testing.T, tab *Table, s *fakeSink, when, addr string, at time.Time, want Scope) {
 	t.Helper()
 	a := netip.MustParseAddr(addr)
-	decided, enforced := tab.Decide(SourceOf(a, SourceBits6), at).Scope, s.scope(a, at)
+	decided := tab.Decide(SourceOf(a, SourceBits6), at).Scope
+	enforced := s.scope(a, at)
 	if decided != want || enforced != want {
 		t.Errorf("%s: the table blocks %s for %s and the kernel for %s, want %s", when, addr, decided, enforced, want)
 	}

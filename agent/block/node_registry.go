@@ -48,9 +48,12 @@ const maxEpochs = 256
 
 func newOriginRegistry(self string, epoch uint64, budget Budget) originRegistry {
 	return originRegistry{
-		budget:  budget,
-		origins: []*originState{{name: self}}, ids: map[string]uint16{self: 0},
-		logs: []*originLog{{epoch: epoch}, {epoch: ListEpoch(epoch)}}, logIDs: map[logKey]uint16{{0, epoch}: 0, {0, ListEpoch(epoch)}: 1}, ownDNSBLLog: 1,
+		budget:      budget,
+		origins:     []*originState{{name: self}},
+		ids:         map[string]uint16{self: 0},
+		logs:        []*originLog{{epoch: epoch}, {epoch: ListEpoch(epoch)}},
+		logIDs:      map[logKey]uint16{{0, epoch}: 0, {0, ListEpoch(epoch)}: 1},
+		ownDNSBLLog: 1,
 	}
 }
 
@@ -137,10 +140,12 @@ func (o *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
 		o.cachedLog = id
 		return id, nil
 	}
-	n, empty := 0, -1
+	n := 0
+	empty := -1
 	for id, l := range o.logs {
 		if l.origin == origin {
-			if n++; l.entryCount == 0 && !o.isWritableLog(uint16(id)) {
+			n++
+			if l.entryCount == 0 && !o.isWritableLog(uint16(id)) {
 				empty = id
 			}
 		}
@@ -148,7 +153,9 @@ func (o *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
 	if empty >= 0 {
 		l := o.logs[empty]
 		delete(o.logIDs, logKey{origin, l.epoch})
-		l.epoch, l.lastSeq, o.logIDs[k] = epoch, 0, uint16(empty)
+		l.epoch = epoch
+		l.lastSeq = 0
+		o.logIDs[k] = uint16(empty)
 		return uint16(empty), nil
 	}
 	if n >= maxEpochs || len(o.logs) >= 1<<16-1 {

@@ -50,7 +50,8 @@ const stampsPerMinute = Stamp(60_000 << 16)
 // reserve charges a block with timestamp s to the peer's rate limit and returns the time from which it may be enforced.
 func (q *budgetState) reserve(s Stamp) (turn Stamp) {
 	each := stampsPerMinute / Stamp(max(1, q.limit.Minute))
-	if turn = s; q.rateUsedUntil > s+stampsPerMinute-each {
+	turn = s
+	if q.rateUsedUntil > s+stampsPerMinute-each {
 		turn = q.rateUsedUntil - (stampsPerMinute - each)
 	}
 	q.rateUsedUntil = max(q.rateUsedUntil, s) + each
@@ -76,7 +77,8 @@ func (q *budgetState) add(n *record, at uint32) {
 	if q.blockCount <= min(q.limit.Minute, q.limit.Live) || !wait {
 		return
 	}
-	if q.stale = true; at != 0 {
+	q.stale = true
+	if at != 0 {
 		n.flags |= flagOverBudget
 		q.hasDeferred = true
 	}
@@ -90,13 +92,18 @@ func (q *budgetState) remove() {
 // recompute determines which of a peer's blocks exceed its limit, and updates their flagOverBudget. The slice blocks
 // must hold all blocks that count against the limit, oldest first. It returns the prefixes whose flag changed.
 func (q *budgetState) recompute(r *recordSet, blocks []uint32, at uint32) (changed []prefixKey) {
-	q.blockCount, q.rateUsedUntil, q.hasDeferred, q.nextAdmission, q.stale = len(blocks), 0, false, 0, false
+	q.blockCount = len(blocks)
+	q.rateUsedUntil = 0
+	q.hasDeferred = false
+	q.nextAdmission = 0
+	q.stale = false
 	for position, i := range blocks {
 		n := r.at(i)
 		wait := position >= q.limit.Live
 		if !wait && n.flags&flagFutureDated == 0 {
 			turn := q.reserve(n.stamp)
-			if wait = turn > max(n.stamp, stampAtUnix32(at)); wait && q.nextAdmission == 0 {
+			wait = turn > max(n.stamp, stampAtUnix32(at))
+			if wait && q.nextAdmission == 0 {
 				q.nextAdmission = ceilUnix32(turn.Time())
 			}
 		}

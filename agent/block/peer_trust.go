@@ -50,7 +50,8 @@ func (t *originTrust) initOnce(now time.Time) {
 		return
 	}
 	t.initialized = true
-	l, limit := t.store, maxValidStamp(now)
+	l := t.store
+	limit := maxValidStamp(now)
 	if l.maxLoadedStamp <= limit {
 		l.clock.observe(l.maxLoadedStamp)
 	} else {

@@ -68,7 +68,8 @@ func TestReplicatedStateConvergesInAnyMergeOrder(t *testing.T) {
 			e.Seq = uint64(len(list) + 1)
 			list = append(list, e)
 		}
-		a, b := New(Options{Origin: "me", Budget: Budget{3, 5}}), New(Options{Origin: "me", Budget: Budget{3, 5}})
+		a := New(Options{Origin: "me", Budget: Budget{3, 5}})
+		b := New(Options{Origin: "me", Budget: Budget{3, 5}})
 		for _, e := range list {
 			_, _ = a.Merge(e, now)
 		}
@@ -88,7 +89,8 @@ func TestReplicatedStateConvergesInAnyMergeOrder(t *testing.T) {
 				t.Fatalf("first merge order:\n%s\nsecond merge order:\n%s", x, y)
 			}
 			for _, p := range probeAddrs {
-				x, y := a.Decide(mustPrefix(p), at), b.Decide(mustPrefix(p), at)
+				x := a.Decide(mustPrefix(p), at)
+				y := b.Decide(mustPrefix(p), at)
 				if x.Drop != y.Drop || x.Scope != y.Scope || x.Rule != y.Rule || !x.Until.Equal(y.Until) {
 					t.Fatalf("%s: decisions differ: %+v and %+v", p, x, y)
 				}
@@ -96,7 +98,9 @@ func TestReplicatedStateConvergesInAnyMergeOrder(t *testing.T) {
 			for i := range a.origins.origins {
 				o := a.origins.origins[i]
 				n := 0
-				a.records.eachFromOrigin(uint16(i), func(_ uint32, b *record) { n += boolToInt(a.origins.budgetFor(b) != nil) })
+				a.records.eachFromOrigin(uint16(i), func(_ uint32, b *record) {
+					n += boolToInt(a.origins.budgetFor(b) != nil)
+				})
 				if n != o.budget.blockCount {
 					t.Fatalf("%s: %d blocks, counted as %d", o.name, n, o.budget.blockCount)
 				}
@@ -348,8 +352,10 @@ func TestSeqIndexMatchesMap(t *testing.T) {
 				}
 			}
 		}
-		from, to := rapid.Uint64Range(0, 5000).Draw(t, "from"), rapid.Uint64Range(0, 6000).Draw(t, "to")
-		last, n := uint64(0), 0
+		from := rapid.Uint64Range(0, 5000).Draw(t, "from")
+		to := rapid.Uint64Range(0, 6000).Draw(t, "to")
+		last := uint64(0)
+		n := 0
 		l.each(from, to, func(seq uint64, i uint32) bool {
 			if seq <= last || seq < from || seq > to || want[seq] != i {
 				t.Fatalf("%d: record %d, want %d", seq, i, want[seq])

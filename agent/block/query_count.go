@@ -33,7 +33,8 @@ func (t *Table) Count(now time.Time) Counts {
 		c.Blocks += fed.Sum()
 		c.Causes[Feed] = Families{c.Causes[Feed].IPv4 + fed.IPv4, c.Causes[Feed].IPv6 + fed.IPv6}
 	}
-	c.Entries, c.Unenforced = t.records.usedCount, len(t.enforcer.writer.failed)
+	c.Entries = t.records.usedCount
+	c.Unenforced = len(t.enforcer.writer.failed)
 	for _, err := range t.enforcer.writer.failed {
 		c.WhyUnenforced = err.Error()
 		break
@@ -77,7 +78,8 @@ func (c *entryCounts) recount(at uint32) {
 		c.recountPrefix(k, at)
 		return true
 	})
-	c.stale, c.lastRecount = false, at
+	c.stale = false
+	c.lastRecount = at
 }
 
 // updatePrefix updates the counts for the entries with exactly the prefix k. o must be the decision for k.

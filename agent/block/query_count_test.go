@@ -12,8 +12,12 @@ import (
 
 // checkCounts compares the counts by cause and origin with what List returns.
 func checkCounts(t *rapid.T, tab *Table, got Counts, now time.Time) {
-	causes, origins := map[Cause]Families{}, map[string]Families{}
-	add := func(f Families, p netip.Prefix) Families { f.add(newPrefixKey(p), 1); return f }
+	causes := map[Cause]Families{}
+	origins := map[string]Families{}
+	add := func(f Families, p netip.Prefix) Families {
+		f.add(newPrefixKey(p), 1)
+		return f
+	}
 	standing, _ := tab.List(Query{}, now)
 	for _, e := range standing {
 		causes[e.Cause] = add(causes[e.Cause], e.Prefix)
@@ -53,7 +57,8 @@ func TestOriginCountsAreBounded(t *testing.T) {
 	}
 	sum := 0
 	for i, o := range list {
-		if sum += o.Sum(); (o.Origin == "") != (i == maxOriginCounts) {
+		sum += o.Sum()
+		if (o.Origin == "") != (i == maxOriginCounts) {
 			t.Errorf("%d: %+v", i, o)
 		}
 	}

@@ -21,7 +21,10 @@ func TestLatestReturnsSameNewestBlocksAsList(t *testing.T) {
 		case 0:
 			e = Entry{Prefix: e.Prefix, Kind: Clear, Until: now}
 		case 1:
-			e.Kind, e.Cause, e.Scope, e.Hits = Allow, NoCause, 0, 0
+			e.Kind = Allow
+			e.Cause = NoCause
+			e.Scope = 0
+			e.Hits = 0
 		case 2:
 			tab.Expire(now)
 			continue

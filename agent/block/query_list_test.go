@@ -15,7 +15,8 @@ func listPaged(t *testing.T, tab *Table, q Query, now time.Time) (all []Listed) 
 	t.Helper()
 	for {
 		rows, total := tab.List(q, now)
-		if all = append(all, rows...); total <= len(rows) {
+		all = append(all, rows...)
+		if total <= len(rows) {
 			return all
 		}
 		if len(rows) == 0 {
@@ -86,7 +87,8 @@ func TestListOrderIsIndependentOfInsertionOrder(t *testing.T) {
 // overrides it.
 func TestAllowedReportsOverriddenManualAllow(t *testing.T) {
 	tab, _ := newTable(t)
-	p, at := mustPrefix("198.51.100.7"), t0
+	p := mustPrefix("198.51.100.7")
+	at := t0
 	for _, step := range []struct {
 		kind Kind
 		want bool
@@ -94,7 +96,8 @@ func TestAllowedReportsOverriddenManualAllow(t *testing.T) {
 		at = at.Add(time.Second)
 		e := Entry{Prefix: p, Kind: step.kind, Until: at.Add(time.Hour)}
 		if step.kind == Block {
-			e.Cause, e.Scope = Manual, ScopeAll
+			e.Cause = Manual
+			e.Scope = ScopeAll
 		}
 		mustApply(t, tab, e, at)
 		if got := tab.Allowed(p, at); got != step.want {
@@ -122,10 +125,12 @@ func BenchmarkListAll(b *testing.B) {
 	for name, tab := range map[string]*Table{"oldest first": upwards, "newest first": downwards} {
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {
-				q, got := Query{Limit: 10_000}, 0
+				q := Query{Limit: 10_000}
+				got := 0
 				for {
 					rows, total := tab.List(q, t0)
-					if got += len(rows); total <= len(rows) {
+					got += len(rows)
+					if total <= len(rows) {
 						break
 					}
 					q.After = rows[len(rows)-1].Cursor()

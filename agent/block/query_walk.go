@@ -20,7 +20,9 @@ const walkBatchSize = 1 << 13
 // entries added or removed meanwhile may be missed. The slice passed to visit is valid only during the call.
 func (t *Table) Walk(q Query, now time.Time, visit func([]Blocked)) {
 	q.Kinds = nil
-	wanted, at, part := q.newFilter(), ceilUnix32(now), make([]Blocked, 0, walkBatchSize)
+	wanted := q.newFilter()
+	at := ceilUnix32(now)
+	part := make([]Blocked, 0, walkBatchSize)
 	for from := uint32(1); from != 0; {
 		part = part[:0]
 		from = t.walkEntries(&q, &wanted, from, at, &part)
@@ -30,7 +32,8 @@ func (t *Table) Walk(q Query, now time.Time, visit func([]Blocked)) {
 		return // as in Table.List, skip feeds unless q filters by cause or prefix
 	}
 	t.mu.Lock()
-	all, own := t.decider.feeds, t.origins.self().name
+	all := t.decider.feeds
+	own := t.origins.self().name
 	t.mu.Unlock()
 	if q.Origin != "" && q.Origin != own {
 		return

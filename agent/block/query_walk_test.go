@@ -35,7 +35,8 @@ func TestWalkVisitsSameBlocksAsList(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, q := range []Query{{}, {All: true}, {Cause: AuthBrute}, {Cause: Feed}, {Origin: "mx2"}, {Within: mustPrefix("203.0.0.0/18")}, {Within: mustPrefix("198.18.0.0/24")}} {
-		want, got := map[Blocked]int{}, map[Blocked]int{}
+		want := map[Blocked]int{}
+		got := map[Blocked]int{}
 		rows, _ := tab.List(q, t0)
 		for _, r := range rows {
 			want[Blocked{r.Prefix, r.Cause}] = 1

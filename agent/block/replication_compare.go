@@ -33,7 +33,8 @@ func (t *Table) MayPruneManual() bool {
 // all nodes, so its definition is part of the cluster protocol. visit runs with the table locked and must not use it.
 // The function entry is valid only during that call.
 func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() Entry)) {
-	newest, horizon := StampAt(c.At.Add(-comparedAfter)), ceilUnix32(c.At.Add(comparedUntil))
+	newest := StampAt(c.At.Add(-comparedAfter))
+	horizon := ceilUnix32(c.At.Add(comparedUntil))
 	var id uint32
 	entry := func() Entry { return t.store.entryForPeers(id) }
 	for from, done := uint32(1), false; !done; from += compareBatchSize {

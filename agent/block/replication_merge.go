@@ -6,7 +6,10 @@ import "time"
 // nothing. An operator's entry or a lift is not new either if its node has only renumbered it, as after a restart.
 // Merge returns an error for an invalid entry.
 func (t *Table) Merge(e Entry, now time.Time) (isNew bool, err error) {
-	t.MergeAll([]Entry{e}, now, func(_ int, n bool, e error) { isNew, err = n, e })
+	t.MergeAll([]Entry{e}, now, func(_ int, n bool, e error) {
+		isNew = n
+		err = e
+	})
 	return isNew, err
 }
 
@@ -26,7 +29,8 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(i int, isNew b
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.trust.initOnce(now)
-	latest, changed := maxValidStamp(now), t.mergeScratch[:0]
+	latest := maxValidStamp(now)
+	changed := t.mergeScratch[:0]
 	refresh := func() {
 		if len(changed) > 0 {
 			_ = t.enforcer.refresh(ceilUnix32(now), changed...) // failed kernel updates are retried later

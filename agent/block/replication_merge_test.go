@@ -41,14 +41,23 @@ func TestMergeAllMatchesRepeatedMerge(t *testing.T) {
 	prefixes := []string{"198.51.100.1", "198.51.100.2", "198.51.100.0/24", "203.0.113.9", "2001:db8:1::/64", "2001:db8:1:1::/64", "2001:db8::/32"}
 	draw := func(seq int) Entry {
 		now := t0.Add(time.Duration(r.IntN(100)) * time.Second)
-		e := Entry{Origin: []string{"mx2", "mx3"}[r.IntN(2)], Epoch: 5, Seq: uint64(seq), Stamp: StampAt(now), Since: now.Truncate(time.Second), Until: now.Truncate(time.Second).Add(time.Hour)}
+		e := Entry{
+			Origin: []string{"mx2", "mx3"}[r.IntN(2)],
+			Epoch:  5,
+			Seq:    uint64(seq),
+			Stamp:  StampAt(now),
+			Since:  now.Truncate(time.Second),
+			Until:  now.Truncate(time.Second).Add(time.Hour),
+		}
 		if r.IntN(20) == 0 {
-			e.Kind, e.Target = OriginClear, "mx3"
+			e.Kind = OriginClear
+			e.Target = "mx3"
 			return e
 		}
 		e.Prefix, e.Kind = mustPrefix(prefixes[r.IntN(len(prefixes))]), []Kind{Block, Block, Block, Allow, Clear, Disallow}[r.IntN(6)]
 		if e.Kind == Block {
-			e.Cause, e.Scope = []Cause{Dictionary, Manual}[r.IntN(2)], ScopeMX
+			e.Cause = []Cause{Dictionary, Manual}[r.IntN(2)]
+			e.Scope = ScopeMX
 		}
 		return e
 	}
@@ -132,7 +141,8 @@ func BenchmarkLocked(b *testing.B) {
 					each = append(each, threadTime()-began)
 				}
 				slices.Sort(each)
-				longest, all = append(longest, each[len(each)-1]), append(all, each[len(each)*999/1000])
+				longest = append(longest, each[len(each)-1])
+				all = append(all, each[len(each)*999/1000])
 			}
 			slices.Sort(longest)
 			slices.Sort(all)

@@ -62,14 +62,17 @@ func (l *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 		return l.originClears.merge(e, by, flags&flagFutureDated != 0)
 	}
 	n := newRecord(e)
-	k, as := n.key(), entryRole(e, by)
+	k := n.key()
+	as := entryRole(e, by)
 	old, found := l.records.find(k, as)
 	if found && !l.supersedes(&n, e, old) {
 		return 0, nil // drop an entry older than the stored one, even if future-dated
 	}
-	if as.futureDated = flags&flagFutureDated != 0; as.futureDated {
+	as.futureDated = flags&flagFutureDated != 0
+	if as.futureDated {
 		if waits, ok := l.records.find(k, as); ok {
-			if found = true; !l.supersedes(&n, e, waits) {
+			found = true
+			if !l.supersedes(&n, e, waits) {
 				return 0, nil
 			}
 		}
@@ -94,7 +97,8 @@ func (l *entryStore) contains(e *Entry) bool {
 	if !ok || e.Kind == OriginClear {
 		return ok
 	}
-	k, as := newPrefixKey(e.Prefix), entryRole(e, id)
+	k := newPrefixKey(e.Prefix)
+	as := entryRole(e, id)
 	_, ok = l.records.find(k, as)
 	as.futureDated = true
 	_, waits := l.records.find(k, as)
@@ -201,7 +205,8 @@ func (l *entryStore) removeRecord(i uint32) {
 // addToLog adds record i to its replication log and to the counters of the node that created it.
 func (l *entryStore) addToLog(i uint32, n *record) {
 	log := l.origins.logs[n.log]
-	if log.entryCount++; n.seq != 0 {
+	log.entryCount++
+	if n.seq != 0 {
 		log.seqs.put(n.seq, i)
 	}
 	l.countManual(n, 1)
@@ -214,7 +219,8 @@ func (l *entryStore) addToLog(i uint32, n *record) {
 // removeFromLog removes record i from its replication log and from the counters of the node that created it.
 func (l *entryStore) removeFromLog(i uint32, n *record) {
 	log := l.origins.logs[n.log]
-	if log.entryCount--; n.seq != 0 {
+	log.entryCount--
+	if n.seq != 0 {
 		log.seqs.remove(n.seq, i)
 	}
 	l.countManual(n, -1)

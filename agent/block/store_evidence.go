@@ -66,16 +66,19 @@ func (pool *evidencePool) acquire(a evidence) (uint32, bool) {
 	var id uint32
 	switch n := len(pool.free); {
 	case n > 0:
-		id, pool.free = pool.free[n-1], pool.free[:n-1]
+		id = pool.free[n-1]
+		pool.free = pool.free[:n-1]
 	case len(pool.list) < maxEvidenceValues:
-		id, pool.list = uint32(len(pool.list)), append(pool.list, evidenceRef{})
+		id = uint32(len(pool.list))
+		pool.list = append(pool.list, evidenceRef{})
 	default:
 		return 0, false
 	}
 	if pool.ids == nil {
 		pool.ids = map[evidence]uint32{}
 	}
-	pool.list[id], pool.ids[a] = evidenceRef{a, 1}, id
+	pool.list[id] = evidenceRef{a, 1}
+	pool.ids[a] = id
 	return id, true
 }
 
@@ -86,14 +89,16 @@ func (pool *evidencePool) attach(n *record, g Grounds) {
 		return
 	}
 	if id, ok := pool.acquire(evidence{n.hits, g}); ok {
-		n.hits, n.flags = id, n.flags|flagHasEvidence
+		n.hits = id
+		n.flags = n.flags | flagHasEvidence
 	}
 }
 
 // release decrements the reference count of an evidence ID, and frees the ID when the count reaches zero.
 func (pool *evidencePool) release(id uint32) {
 	use := &pool.list[id]
-	if use.refCount--; use.refCount == 0 {
+	use.refCount--
+	if use.refCount == 0 {
 		delete(pool.ids, use.evidence)
 		*use, pool.free = evidenceRef{}, append(pool.free, id)
 	}

@@ -17,7 +17,8 @@ func TestEvidenceSummarySurvivesApplyDrainAndMerge(t *testing.T) {
 	if r := mustApply(t, tab, e, t0); r.Entry.Grounds != "because" || r.Entry.Hits != 10 {
 		t.Errorf("%+v", r.Entry)
 	}
-	e.Hits, e.Grounds = 3, "more"
+	e.Hits = 3
+	e.Grounds = "more"
 	if r := mustApply(t, tab, e, t0.Add(time.Second)); r.Entry.Grounds != "more" || r.Entry.Hits != 10 {
 		t.Errorf("%+v", r.Entry)
 	}
@@ -88,7 +89,8 @@ func BenchmarkGroundsMemory(b *testing.B) {
 				tab := New(Options{Origin: "mx1"})
 				for i := range n {
 					e := fromPeer(autoBlock("198.51.100.1", Dictionary, time.Hour, t0), "mx2", uint64(i+1), t0)
-					if e.Prefix = nthIPv4(i); different > 0 {
+					e.Prefix = nthIPv4(i)
+					if different > 0 {
 						e.Grounds = Grounds(fmt.Sprintf("%08d", i%different))
 					}
 					_, _ = tab.Merge(e, t0)

@@ -36,8 +36,10 @@ func (j *journal) add(n *record, from logKey, a evidence) {
 	}
 	j.chunks[last] = append(j.chunks[last], *n)
 	own := &j.chunks[last][len(j.chunks[last])-1]
-	if own.next = uint32(len(j.logs) - 1); a.summary != "" {
-		own.hits, own.flags = a.hits, own.flags&^flagHasEvidence
+	own.next = uint32(len(j.logs) - 1)
+	if a.summary != "" {
+		own.hits = a.hits
+		own.flags = own.flags &^ flagHasEvidence
 		j.attach(own, a.summary)
 	}
 	j.len++

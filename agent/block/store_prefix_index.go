@@ -116,7 +116,8 @@ func (idx *prefixIndex) set(s *recordPool, k prefixKey, i uint32) bool {
 
 // reserveSlot makes room for one more prefix, growing the shard if necessary. It reports whether slots were moved.
 func (shard *indexShard) reserveSlot() bool {
-	if shard.usedSlots++; shard.usedSlots*4 <= len(shard.slots)*3 {
+	shard.usedSlots++
+	if shard.usedSlots*4 <= len(shard.slots)*3 {
 		return false
 	}
 	old := shard.slots
@@ -150,7 +151,8 @@ func (idx *prefixIndex) remove(s *recordPool, k prefixKey) {
 	for p := (hole + 1) & mask; t.slots[p] != 0; p = (p + 1) & mask {
 		home := t.slots[p].hash() & mask
 		if (p-home)&mask >= (p-hole)&mask { // moving the key back keeps it reachable from its home slot
-			t.slots[hole], hole = t.slots[p], p
+			t.slots[hole] = t.slots[p]
+			hole = p
 		}
 	}
 	t.slots[hole] = 0

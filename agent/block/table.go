@@ -72,8 +72,13 @@ func New(o Options) *Table {
 	t.enforcer = enforcer{decider: &t.decider, counter: &t.counter, allowSync: &t.allowSync, changes: &t.changes}
 	t.enforcer.writer = newSinkWriter(o.Sink, t.enforcer.desiredState)
 	t.store = entryStore{
-		records: &t.records, origins: &t.origins, counter: &t.counter, allowSync: &t.allowSync,
-		originClears: originClearSet{origins: &t.origins}, maxEntries: o.MaxEntries, retainUntil: map[uint32]uint32{},
+		records:      &t.records,
+		origins:      &t.origins,
+		counter:      &t.counter,
+		allowSync:    &t.allowSync,
+		originClears: originClearSet{origins: &t.origins},
+		maxEntries:   o.MaxEntries,
+		retainUntil:  map[uint32]uint32{},
 	}
 	t.trust = originTrust{store: &t.store, enforcer: &t.enforcer}
 	return t
@@ -99,14 +104,16 @@ func (t *Table) Drain() []Entry { return t.DrainInParts()(math.MaxInt) }
 // Until then, the entries take a third of the memory.
 func (t *Table) DrainInParts() (next func(limit int) []Entry) {
 	t.mu.Lock()
-	unsaved, origins := t.store.unsaved, t.origins.origins
+	unsaved := t.store.unsaved
+	origins := t.origins.origins
 	t.store.unsaved = journal{}
 	t.mu.Unlock()
 	if !unsaved.overflowed {
 		// This needs no lock: node names never change, and origins is append-only.
 		return func(limit int) []Entry { return unsaved.take(limit, origins) }
 	}
-	from, done := uint32(0), false
+	from := uint32(0)
+	done := false
 	return func(limit int) (list []Entry) {
 		if !done {
 			list, from = t.Entries(from, limit)

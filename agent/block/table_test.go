@@ -98,7 +98,10 @@ func newTable(t *testing.T, never ...string) (*Table, *fakeSink) {
 
 // resync calls ResyncEach with the given slice as the contents of the Sink.
 func resync(tab *Table, kernel []Enforced, now time.Time, removeOrphans bool) (int, error) {
-	return tab.ResyncEach(func(yield func(Enforced) bool) error { slices.Values(kernel)(yield); return nil }, now, removeOrphans)
+	return tab.ResyncEach(func(yield func(Enforced) bool) error {
+		slices.Values(kernel)(yield)
+		return nil
+	}, now, removeOrphans)
 }
 
 func mustApply(t *testing.T, tab *Table, e Entry, now time.Time) Result {
@@ -255,7 +258,8 @@ func TestNeverBlockRulesPreventAllBlocks(t *testing.T) {
 // allowlisted sender.
 func TestSenderAllowlistPreventsOnlyAutomaticBlocks(t *testing.T) {
 	tab, s := newTable(t)
-	host, other := netip.MustParseAddr("198.51.100.9"), netip.MustParseAddr("198.51.100.10")
+	host := netip.MustParseAddr("198.51.100.9")
+	other := netip.MustParseAddr("198.51.100.10")
 	mustApply(t, tab, autoBlock("198.51.100.9", Dictionary, time.Hour, t0), t0) // this block predates the allowlist entry
 	rule := Never{Prefix: mustPrefix("198.51.100.0/25"), Rule: "spf:google.com", Sender: true}
 	if err := tab.SetNever([]Never{rule}, t0); err != nil {
@@ -309,7 +313,8 @@ func TestPortLimitedAllowKeepsOnlyItsPortsOpen(t *testing.T) {
 	}
 	// The ports also stay open inside a blocked network, but only for the allowed prefix.
 	net := autoBlock("198.51.100.0/24", AuthBrute, time.Hour, t0)
-	if r = mustApply(t, tab, net, t0); len(r.Open) != 0 || s.scope(nat, t0) != ScopeMX || s.scope(nat.Next(), t0) != ScopeAll {
+	r = mustApply(t, tab, net, t0)
+	if len(r.Open) != 0 || s.scope(nat, t0) != ScopeMX || s.scope(nat.Next(), t0) != ScopeAll {
 		t.Errorf("open %v, the kernel holds %v", r.Open, s.set)
 	}
 	mustApply(t, tab, manualBlock("198.51.100.9", time.Time{}), t0)
@@ -421,7 +426,8 @@ func TestAllowOverridesBlocksWithoutCancellingThem(t *testing.T) {
 // TestSecondUnblockDoesNotShortenGracePeriod follows an unblock for 30 days with one that has the default grace period.
 func TestSecondUnblockDoesNotShortenGracePeriod(t *testing.T) {
 	tab, _ := newTable(t)
-	long, p := t0.Add(30*24*time.Hour), mustPrefix("203.0.113.7")
+	long := t0.Add(30 * 24 * time.Hour)
+	p := mustPrefix("203.0.113.7")
 	mustApply(t, tab, Entry{Prefix: p, Kind: Clear, Until: long}, t0)
 	r := mustApply(t, tab, Entry{Prefix: p, Kind: Clear, Until: t0.Add(2 * time.Hour)}, t0.Add(time.Hour))
 	if !r.Entry.Until.Equal(long) || !r.Held.Equal(long) {
@@ -432,13 +438,15 @@ func TestSecondUnblockDoesNotShortenGracePeriod(t *testing.T) {
 	}
 	// An unblock with a zero Until explicitly ends the grace period.
 	at := t0.Add(24 * time.Hour)
-	if r = mustApply(t, tab, Entry{Prefix: p, Kind: Clear}, at); !r.Held.Equal(at) {
+	r = mustApply(t, tab, Entry{Prefix: p, Kind: Clear}, at)
+	if !r.Held.Equal(at) {
 		t.Errorf("the cancelled grace period lasts until %s", r.Held)
 	}
 	mustApply(t, tab, autoBlock("203.0.113.7", Dictionary, time.Hour, at.Add(time.Minute)), at.Add(time.Minute))
 	// Result.Held includes the grace period of a wider unblock.
 	mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.0/24"), Kind: Clear, Until: at.Add(9 * time.Hour)}, at)
-	if r = mustApply(t, tab, Entry{Prefix: p, Kind: Clear, Until: at.Add(time.Hour)}, at); !r.Held.Equal(at.Add(9*time.Hour)) || !r.Entry.Until.Equal(at.Add(time.Hour)) {
+	r = mustApply(t, tab, Entry{Prefix: p, Kind: Clear, Until: at.Add(time.Hour)}, at)
+	if !r.Held.Equal(at.Add(9*time.Hour)) || !r.Entry.Until.Equal(at.Add(time.Hour)) {
 		t.Errorf("grace period until %s, entry %s", r.Held, r.Entry.Until)
 	}
 }
@@ -496,10 +504,12 @@ func TestInsideReturnsActiveBlocksWithinPrefix(t *testing.T) {
 	if got := sortedPrefixes(list); !slices.Equal(got, want) || total != 3 {
 		t.Errorf("%v, %d; want %v", got, total, want)
 	}
-	if list, total = tab.Inside(mustPrefix("203.0.112.0/23"), 1, at); len(list) != 1 || total != 3 || list[0].Prefix != mustPrefix("203.0.113.0/25") {
+	list, total = tab.Inside(mustPrefix("203.0.112.0/23"), 1, at)
+	if len(list) != 1 || total != 3 || list[0].Prefix != mustPrefix("203.0.113.0/25") {
 		t.Errorf("%v, %d", list, total)
 	}
-	if list, total = tab.Inside(mustPrefix("203.0.113.7"), 1, at); len(list) != 0 || total != 0 {
+	list, total = tab.Inside(mustPrefix("203.0.113.7"), 1, at)
+	if len(list) != 0 || total != 0 {
 		t.Errorf("%v, %d", list, total)
 	}
 }
@@ -636,7 +646,8 @@ func (m *fakeBatchSink) SetMany(_ int, entries func(func(netip.Prefix, uint8, ti
 // order, and that failed updates are retried.
 func TestBatchResyncMatchesSingleWrites(t *testing.T) {
 	at := t0.Add(time.Minute)
-	one, many := newFakeSink(), &fakeBatchSink{fakeSink: newFakeSink(), failPrefix: mustPrefix("198.51.100.3")}
+	one := newFakeSink()
+	many := &fakeBatchSink{fakeSink: newFakeSink(), failPrefix: mustPrefix("198.51.100.3")}
 	for _, sink := range []Sink{one, many} {
 		tab := New(Options{Origin: "mx1", Sink: sink})
 		set := func() map[netip.Prefix]Enforced {
@@ -651,7 +662,8 @@ func TestBatchResyncMatchesSingleWrites(t *testing.T) {
 		mustApply(t, tab, manualBlock("203.0.113.0/24", time.Time{}), t0)
 		mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.7"), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
 		clear(set())
-		one.ops, many.ops = nil, nil
+		one.ops = nil
+		many.ops = nil
 		n, err := resync(tab, nil, at, true)
 		if wantErr := sink != Sink(one); n != 42 || (err != nil) != wantErr {
 			t.Errorf("%T: %d changes, %v; want 42", sink, n, err)
@@ -662,7 +674,8 @@ func TestBatchResyncMatchesSingleWrites(t *testing.T) {
 		if many.calls == 0 || tab.Count(at).Unenforced != 1 {
 			t.Errorf("SetMany was called %d times, %d prefixes are unenforced, want 1", many.calls, tab.Count(at).Unenforced)
 		}
-		hole, drop := slices.Index(many.ops, "set 203.0.113.7/32 0"), slices.Index(many.ops, "set 203.0.113.0/24 3")
+		hole := slices.Index(many.ops, "set 203.0.113.7/32 0")
+		drop := slices.Index(many.ops, "set 203.0.113.0/24 3")
 		if hole < 0 || drop < hole {
 			t.Errorf("the block was written before its exception: %q", many.ops[len(many.ops)-3:])
 		}
@@ -701,7 +714,10 @@ func TestResyncRemovesUnknownPrefixesOnlyOnRequest(t *testing.T) {
 	if _, err := resync(tab, s.all(), t0, false); err != nil {
 		t.Fatal(err)
 	}
-	has := func(p string) bool { _, ok := s.set[mustPrefix(p)]; return ok }
+	has := func(p string) bool {
+		_, ok := s.set[mustPrefix(p)]
+		return ok
+	}
 	if !has("198.51.100.1") || has("198.51.100.2") || !has("198.51.100.3") || has("127.0.0.1") {
 		t.Errorf("first resync: %v", s.set)
 	}
@@ -730,7 +746,8 @@ func TestExceptionsAreWrittenBeforeEnclosingBlock(t *testing.T) {
 // referenceScope is a reference implementation of the precedence rules in the package comment. It returns the ports
 // that are closed to a, given a plain list of entries.
 func referenceScope(entries []Entry, never []Never, fed *FeedList, a netip.Addr, now time.Time) Scope {
-	sender, open := false, Never{}
+	sender := false
+	open := Never{}
 	for _, n := range never {
 		switch {
 		case !n.Prefix.Contains(a):
@@ -801,7 +818,10 @@ func referenceScope(entries []Entry, never []Never, fed *FeedList, a netip.Addr,
 
 // containsAddr reports whether a prefix in s contains a, using a linear search.
 func containsAddr(s *Prefixes, a netip.Addr) (yes bool) {
-	s.Each(func(p netip.Prefix) bool { yes = yes || p.Contains(a); return true })
+	s.Each(func(p netip.Prefix) bool {
+		yes = yes || p.Contains(a)
+		return true
+	})
 	return yes
 }
 
@@ -833,7 +853,8 @@ func drawEntry(t *rapid.T, now time.Time) Entry {
 	e := Entry{
 		Prefix: netip.MustParsePrefix(rapid.SampledFrom(prefixes).Draw(t, "prefix")),
 		Kind:   Kind(rapid.IntRange(1, 4).Draw(t, "kind")),
-		Since:  now, Hits: 1,
+		Since:  now,
+		Hits:   1,
 	}
 	d := time.Duration(rapid.IntRange(1, 90).Draw(t, "minutes")) * time.Minute
 	switch e.Kind {
@@ -859,7 +880,8 @@ func drawEntry(t *rapid.T, now time.Time) Entry {
 
 // setEpoch sets the epoch of e, using the matching ListEpoch for a DNSBL-only block.
 func (e *Entry) setEpoch(epoch uint64) {
-	if e.Epoch = epoch; e.List != 0 {
+	e.Epoch = epoch
+	if e.List != 0 {
 		e.Epoch = ListEpoch(epoch)
 	}
 }
@@ -881,7 +903,8 @@ func TestDecisionAndSinkMatchReferenceModel(t *testing.T) {
 		var fed *FeedList
 		rejecting := map[uint16]bool{0: true} // list 0 stands for entries without a DNSBL, which always apply
 		setRefusing := func() { tab.SetRejectingLists(slices.Collect(maps.Keys(rejecting)), now) }
-		seq, foreign := uint64(1<<20), Stamp(0)
+		seq := uint64(1 << 20)
+		foreign := Stamp(0)
 		for range rapid.IntRange(1, 25).Draw(t, "steps") {
 			now = now.Add(time.Duration(rapid.IntRange(1, 1200).Draw(t, "seconds")) * time.Second)
 			switch rapid.IntRange(0, 12).Draw(t, "step") {
@@ -907,7 +930,11 @@ func TestDecisionAndSinkMatchReferenceModel(t *testing.T) {
 				never = nil
 				for _, p := range []string{"198.51.100.1/32", "198.51.100.0/28", "2001:db8:1:1::1/128", "2001:db8:1::/48"} {
 					if rapid.Bool().Draw(t, p) {
-						n := Never{Prefix: netip.MustParsePrefix(p), Rule: "test", Sender: rapid.Bool().Draw(t, "sender")}
+						n := Never{
+							Prefix: netip.MustParsePrefix(p),
+							Rule:   "test",
+							Sender: rapid.Bool().Draw(t, "sender"),
+						}
 						if n.Sender {
 							n.Ports = rapid.SampledFrom([]Scope{0, ScopeMX, ScopeSubmission}).Draw(t, "ports")
 						}
@@ -943,7 +970,9 @@ func TestDecisionAndSinkMatchReferenceModel(t *testing.T) {
 				seq++
 				// Entries may arrive late, but those of one origin arrive in order.
 				foreign = max(foreign+1, StampAt(now.Add(-time.Duration(rapid.IntRange(0, 3600).Draw(t, "age"))*time.Second)))
-				e.Origin, e.Stamp, e.Seq = "mx2", foreign, seq
+				e.Origin = "mx2"
+				e.Stamp = foreign
+				e.Seq = seq
 				e.setEpoch(0)
 				if e.Automatic() && e.Prefix.Bits() < map[bool]int{true: MinAutoBits4, false: MinAutoBits6}[e.Prefix.Addr().Is4()] {
 					continue
@@ -999,11 +1028,13 @@ func TestMergeIsCommutativeAndIdempotent(t *testing.T) {
 				e.Prefix = netip.MustParsePrefix("198.51.100.1/32")
 			}
 			e.Origin = rapid.SampledFrom([]string{"mx1", "mx2", "mx3"}).Draw(t, "origin")
-			e.Stamp, e.Seq = StampAt(t0.Add(time.Duration(rapid.IntRange(0, 5).Draw(t, "stamp"))*time.Minute)), uint64(i)
+			e.Stamp = StampAt(t0.Add(time.Duration(rapid.IntRange(0, 5).Draw(t, "stamp")) * time.Minute))
+			e.Seq = uint64(i)
 			e.setEpoch(0)
 			list = append(list, e)
 		}
-		a, b := New(Options{Origin: "me"}), New(Options{Origin: "me"})
+		a := New(Options{Origin: "me"})
+		b := New(Options{Origin: "me"})
 		a.SetRejectingLists([]uint16{1, 2}, t0)
 		for _, e := range list {
 			if _, err := a.Merge(e, t0.Add(10*time.Minute)); err != nil {
@@ -1020,7 +1051,8 @@ func TestMergeIsCommutativeAndIdempotent(t *testing.T) {
 		}
 		b.SetRejectingLists([]uint16{1, 2}, t0)
 		for _, p := range probeAddrs {
-			x, y := a.Decide(mustPrefix(p), t0), b.Decide(mustPrefix(p), t0)
+			x := a.Decide(mustPrefix(p), t0)
+			y := b.Decide(mustPrefix(p), t0)
 			if x.Drop != y.Drop || x.Scope != y.Scope || x.Rule != y.Rule || !x.Until.Equal(y.Until) {
 				t.Fatalf("%s: decisions differ: %+v and %+v", p, x, y)
 			}

@@ -7,7 +7,9 @@ import (
 )
 
 func comparedPrefixes(t *Table, at time.Time) (list []string) {
-	t.EachCompared(Comparison{At: at}, func(_ uint64, entry func() Entry) { list = append(list, entry().Prefix.String()) })
+	t.EachCompared(Comparison{At: at}, func(_ uint64, entry func() Entry) {
+		list = append(list, entry().Prefix.String())
+	})
 	return list
 }
 
@@ -27,7 +29,13 @@ func restartUnshared(t *testing.T, from *Table, epoch uint64) *Table {
 
 func applyBlock(t *testing.T, table *Table, p string, cause Cause, now time.Time) Entry {
 	t.Helper()
-	r, err := table.Apply(Entry{Prefix: netip.MustParsePrefix(p), Kind: Block, Cause: cause, Scope: ScopeMX, Until: now.Add(time.Hour)}, now)
+	r, err := table.Apply(Entry{
+		Prefix: netip.MustParsePrefix(p),
+		Kind:   Block,
+		Cause:  cause,
+		Scope:  ScopeMX,
+		Until:  now.Add(time.Hour),
+	}, now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +72,9 @@ func TestUnsharedBlockDoesNotReplaceSharedOne(t *testing.T) {
 		}
 	}
 	var stamps []Stamp
-	table.EachCompared(Comparison{At: now.Add(5 * time.Minute)}, func(_ uint64, entry func() Entry) { stamps = append(stamps, entry().Stamp) })
+	table.EachCompared(Comparison{At: now.Add(5 * time.Minute)}, func(_ uint64, entry func() Entry) {
+		stamps = append(stamps, entry().Stamp)
+	})
 	if all := table.CoveringEntries(first.Prefix); len(stamps) != 1 || stamps[0] != first.Stamp || len(all) != 2 {
 		t.Errorf("got replicated timestamps %v and entries %+v, want the first block and one unshared block", stamps, all)
 	}

@@ -96,7 +96,9 @@ func (w *wallClock) isTrustedAt(now time.Time, up time.Duration) bool {
 		return w.acceptBaseline(origin)
 	}
 	if !w.untrusted || !near(w.untrustedStartTime) {
-		w.untrusted, w.untrustedStartTime, w.untrustedSince = true, origin, up
+		w.untrusted = true
+		w.untrustedStartTime = origin
+		w.untrustedSince = up
 		switch {
 		case w.hasBaseline:
 			w.problem = describeClockStep(origin.Sub(w.trustedStartTime))
@@ -114,7 +116,10 @@ func (w *wallClock) isTrustedAt(now time.Time, up time.Duration) bool {
 }
 
 func (w *wallClock) acceptBaseline(origin time.Time) bool {
-	w.hasBaseline, w.trustedStartTime, w.untrusted, w.problem = true, origin, false, ""
+	w.hasBaseline = true
+	w.trustedStartTime = origin
+	w.untrusted = false
+	w.problem = ""
 	return true
 }
 
@@ -142,7 +147,8 @@ func (t *Table) RestoreClock(last, now time.Time) {
 	w := &t.wallClock
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.hasSavedTime = true; w.newestPersistedTime.After(now) || last.After(w.newestPersistedTime) {
+	w.hasSavedTime = true
+	if w.newestPersistedTime.After(now) || last.After(w.newestPersistedTime) {
 		w.newestPersistedTime = last
 	}
 }

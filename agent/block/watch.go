@@ -79,7 +79,8 @@ func (t *Table) Watch(after string, limit int, now time.Time) (list []Change, cu
 	}
 	unread := w.recent[len(w.recent)-int(w.lastSeq-p.seq):]
 	list = slices.Clone(unread[:min(len(unread), limit)])
-	if p.seq += uint64(len(list)); len(list) > 0 && p.seq == w.lastSeq {
+	p.seq += uint64(len(list))
+	if len(list) > 0 && p.seq == w.lastSeq {
 		list = append(list, Change{What: WatchNow, At: now, Place: p.String()})
 	}
 	return list, p.String(), w.changeSignal
@@ -128,7 +129,12 @@ type pendingChange struct {
 // startRecording starts recording changes if necessary, and resets the idle timeout. Watch calls it on every poll.
 func (cl *changeLog) startRecording(now time.Time) {
 	if cl.lastPolled == 0 {
-		*cl = changeLog{decider: cl.decider, sessionID: uint64(now.UnixNano()), exceptions: map[prefixKey]bool{}, changeSignal: make(chan struct{})}
+		*cl = changeLog{
+			decider:      cl.decider,
+			sessionID:    uint64(now.UnixNano()),
+			exceptions:   map[prefixKey]bool{},
+			changeSignal: make(chan struct{}),
+		}
 	}
 	cl.lastPolled = ceilUnix32(now)
 }
@@ -175,14 +181,16 @@ func (cl *changeLog) flushPending(keys []prefixKey, at uint32) {
 	for i, t := range cl.pending {
 		if i+1 < len(cl.pending) && cl.pending[i+1].key == t.key {
 			next := &cl.pending[i+1]
-			next.wasInEffect, next.unblocked = next.wasInEffect || t.wasInEffect, next.unblocked || t.unblocked
+			next.wasInEffect = next.wasInEffect || t.wasInEffect
+			next.unblocked = next.unblocked || t.unblocked
 			continue
 		}
 		if c := cl.currentState(t.key, at); c.What != WatchClear || t.wasInEffect || t.unblocked {
 			cl.add(c, at)
 		}
 	}
-	if cl.pending = cl.pending[:0]; cl.lastSeq != before {
+	cl.pending = cl.pending[:0]
+	if cl.lastSeq != before {
 		cl.wakeWatchers()
 	}
 }
@@ -195,7 +203,8 @@ func (cl *changeLog) wakeWatchers() {
 
 // add assigns the next sequence number to c and appends it to the log.
 func (cl *changeLog) add(c Change, at uint32) {
-	if cl.lastSeq++; len(cl.recent) == 2*minRetainedChanges {
+	cl.lastSeq++
+	if len(cl.recent) == 2*minRetainedChanges {
 		cl.recent = append(cl.recent[:0], cl.recent[minRetainedChanges:]...)
 	}
 	c.At, c.Place = fromUnix32(at), watchCursor{cl.sessionID, cl.lastSeq, 0}.String()
@@ -214,7 +223,9 @@ func (cl *changeLog) recordFeedChange(info FeedInfo, at uint32) {
 func (cl *changeLog) currentState(k prefixKey, at uint32) Change {
 	d := cl.decider
 	o := d.decide(k, at)
-	block, allow, clear := uint32(0), uint32(0), uint32(0)
+	block := uint32(0)
+	allow := uint32(0)
+	clear := uint32(0)
 	for i := d.records.firstRecord(k); i != 0; i = d.records.at(i).next {
 		switch n := d.records.at(i); {
 		case n.kind == Allow && n.countedInEffect:
@@ -238,13 +249,23 @@ func (cl *changeLog) currentState(k prefixKey, at uint32) Change {
 		c.What, c.Entry = WatchAllow, d.records.entry(allow)
 		return c
 	case cl.isException(k, at):
-		c.What, c.Entry = WatchAllow, Entry{Origin: d.records.origins.self().name, Prefix: k.prefix(), Kind: Allow, Since: fromUnix32(at)}
+		c.What, c.Entry = WatchAllow, Entry{
+			Origin: d.records.origins.self().name,
+			Prefix: k.prefix(),
+			Kind:   Allow,
+			Since:  fromUnix32(at),
+		}
 		return c
 	case clear != 0:
 		c.What, c.Entry = WatchClear, d.records.entry(clear)
 		return c
 	default:
-		c.What, c.Entry = WatchClear, Entry{Origin: d.records.origins.self().name, Prefix: k.prefix(), Kind: Clear, Since: fromUnix32(at)}
+		c.What, c.Entry = WatchClear, Entry{
+			Origin: d.records.origins.self().name,
+			Prefix: k.prefix(),
+			Kind:   Clear,
+			Since:  fromUnix32(at),
+		}
 		return c
 	}
 }
@@ -252,7 +273,8 @@ func (cl *changeLog) currentState(k prefixKey, at uint32) Change {
 // isException reports whether k is an exception inside a wider block, so that its packets pass on at least some of the
 // blocked ports.
 func (cl *changeLog) isException(k prefixKey, at uint32) bool {
-	d, closed := cl.decider, ScopeNone
+	d := cl.decider
+	closed := ScopeNone
 	if !d.hasExactPrefix(k) {
 		return false
 	}
@@ -275,7 +297,8 @@ func (cl *changeLog) isException(k prefixKey, at uint32) bool {
 
 // appendSnapshot appends the next batch of the snapshot of all entries in effect, starting at cursor p.
 func (cl *changeLog) appendSnapshot(list []Change, p watchCursor, limit int, now time.Time) ([]Change, watchCursor) {
-	r, at := cl.decider.records, ceilUnix32(now)
+	r := cl.decider.records
+	at := ceilUnix32(now)
 	add := func(k prefixKey) {
 		c := cl.currentState(k, at)
 		if c.What == WatchClear {

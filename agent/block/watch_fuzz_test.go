@@ -39,7 +39,8 @@ func FuzzWatchCursor(f *testing.F) {
 			if len(list) == 0 && next == cursor {
 				break
 			}
-			if cursor = next; calls > 20 {
+			cursor = next
+			if calls > 20 {
 				t.Fatalf("the watcher does not catch up: %q", got)
 			}
 			for _, c := range list {

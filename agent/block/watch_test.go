@@ -44,7 +44,8 @@ func (wc *watchClient) readBatch(t *Table, limit int, now time.Time) (more bool)
 		}
 		wc.lines = append(wc.lines, line)
 	}
-	more, wc.cursor = place != wc.cursor, place
+	more = place != wc.cursor
+	wc.cursor = place
 	return more
 }
 
@@ -66,7 +67,9 @@ func (wc *watchClient) blockedScope(a netip.Addr, now time.Time) Scope {
 }
 
 func TestWatchReportsEachKindOfChange(t *testing.T) {
-	x, f, now := New(Options{Origin: "mx1"}), &watchClient{}, t0
+	x := New(Options{Origin: "mx1"})
+	f := &watchClient{}
+	now := t0
 	do := func(want string, what func()) {
 		t.Helper()
 		what()
@@ -128,8 +131,10 @@ func TestWatchReportsEachKindOfChange(t *testing.T) {
 func TestWatcherStateMatchesKernel(t *testing.T) {
 	for seed := range uint64(40) {
 		r := rand.New(rand.NewPCG(seed, 1))
-		s, now := newFakeSink(), t0
-		x, f := New(Options{Origin: "mx1", Sink: s}), &watchClient{}
+		s := newFakeSink()
+		now := t0
+		x := New(Options{Origin: "mx1", Sink: s})
+		f := &watchClient{}
 		prefix := func() netip.Prefix {
 			a := netip.AddrFrom4([4]byte{198, 18, byte(r.IntN(3)), byte(r.IntN(6))})
 			p, _ := a.Prefix([]int{32, 32, 32, 32, 30, 24, 22}[r.IntN(7)])
@@ -153,7 +158,17 @@ func TestWatcherStateMatchesKernel(t *testing.T) {
 			case 9:
 				_ = x.SetNever([]Never{{Prefix: p, Rule: "config", Config: true}, {Prefix: prefix(), Rule: "spf:example.org", Sender: true}}, now)
 			case 10:
-				_, _ = x.Merge(Entry{Origin: "mx2", Prefix: p, Kind: Block, Cause: Dictionary, Scope: ScopeMX, Since: now, Until: end, Stamp: StampAt(now), Seq: uint64(step + 1)}, now)
+				_, _ = x.Merge(Entry{
+					Origin: "mx2",
+					Prefix: p,
+					Kind:   Block,
+					Cause:  Dictionary,
+					Scope:  ScopeMX,
+					Since:  now,
+					Until:  end,
+					Stamp:  StampAt(now),
+					Seq:    uint64(step + 1),
+				}, now)
 			case 11:
 				now = now.Add(time.Duration(r.IntN(600)) * time.Second)
 				x.Expire(now)
@@ -189,7 +204,8 @@ func TestWatcherStateMatchesKernel(t *testing.T) {
 }
 
 func TestLaggingWatcherRestartsFromSnapshot(t *testing.T) {
-	x, f := New(Options{Origin: "mx1"}), &watchClient{}
+	x := New(Options{Origin: "mx1"})
+	f := &watchClient{}
 	f.readAll(x, 100, t0)
 	block := func(i int) {
 		p := netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}), 32)
@@ -200,13 +216,15 @@ func TestLaggingWatcherRestartsFromSnapshot(t *testing.T) {
 	for i := range minRetainedChanges {
 		block(i)
 	}
-	if f.readAll(x, 1000, t0); f.resets != 1 || len(f.state) != minRetainedChanges {
+	f.readAll(x, 1000, t0)
+	if f.resets != 1 || len(f.state) != minRetainedChanges {
 		t.Errorf("the watcher was reset %d times and has %d blocks", f.resets, len(f.state))
 	}
 	for i := range 2*minRetainedChanges + 1 {
 		block(minRetainedChanges + i)
 	}
-	if f.readAll(x, 1000, t0); f.resets != 2 || len(f.state) != 3*minRetainedChanges+1 {
+	f.readAll(x, 1000, t0)
+	if f.resets != 2 || len(f.state) != 3*minRetainedChanges+1 {
 		t.Errorf("the watcher was reset %d times and has %d blocks", f.resets, len(f.state))
 	}
 	for _, place := range []string{"x", "1.1", f.cursor + ".1.1", "1..", f.cursor + "0", "-1.1", ""} {
@@ -218,7 +236,8 @@ func TestLaggingWatcherRestartsFromSnapshot(t *testing.T) {
 
 func TestPausedWatchReportsEmptySet(t *testing.T) {
 	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
-	table, f := New(Options{Origin: "mx1"}), &watchClient{}
+	table := New(Options{Origin: "mx1"})
+	f := &watchClient{}
 	block := func(p string) {
 		t.Helper()
 		if _, err := table.Apply(Entry{Prefix: netip.MustParsePrefix(p), Kind: Block, Cause: Manual, Scope: ScopeAll}, now); err != nil {
@@ -235,7 +254,8 @@ func TestPausedWatchReportsEmptySet(t *testing.T) {
 		default:
 			t.Error("the watcher was not woken")
 		}
-		if f.readAll(table, 10, now); len(f.state) != want {
+		f.readAll(table, 10, now)
+		if len(f.state) != want {
 			t.Errorf("the watcher has %d blocks, want %d: %q", len(f.state), want, f.lines)
 		}
 	}

@@ -64,7 +64,8 @@ func TestJSONDecoderLimitsEachValue(t *testing.T) {
 		{"a number", strings.Repeat("1", 2*limit), ErrTooLarge},
 		{"whitespace", strings.Repeat(" ", 2*limit), ErrTooLarge},
 	} {
-		values, tokens := newJSONDecoder(strings.NewReader(c.text), limit), newJSONDecoder(strings.NewReader(c.text), limit)
+		values := newJSONDecoder(strings.NewReader(c.text), limit)
+		tokens := newJSONDecoder(strings.NewReader(c.text), limit)
 		var valueErr, tokenErr error
 		for valueErr == nil {
 			valueErr = values.Decode(new(any))

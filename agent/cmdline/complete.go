@@ -62,13 +62,16 @@ func isShellSafe(word string) bool {
 func completionCandidates(app *cli.App, words []string, values func(*Request) []Value) []Value {
 	last := len(words) - 1
 	r := &Request{Flags: map[string]string{}, Typed: words[last]}
-	flags, commands, usage := app.Flags, app.Commands, ""
+	flags := app.Flags
+	commands := app.Commands
+	usage := ""
 	var pendingFlag cli.DocGenerationFlag // flag whose value is the next word
 	onlyArgs := false
 	for _, w := range words[:last] {
 		switch {
 		case pendingFlag != nil:
-			r.Flags[pendingFlag.Names()[0]], pendingFlag = w, nil
+			r.Flags[pendingFlag.Names()[0]] = w
+			pendingFlag = nil
 		case w == "--":
 			onlyArgs = true
 		case !onlyArgs && len(w) > 1 && w[0] == '-':
@@ -77,13 +80,16 @@ func completionCandidates(app *cli.App, words []string, values func(*Request) []
 			if f == nil {
 				break
 			}
-			if r.Flags[f.Names()[0]] = value; f.TakesValue() && !joined {
+			r.Flags[f.Names()[0]] = value
+			if f.TakesValue() && !joined {
 				pendingFlag = f
 			}
 		default:
 			if c := findCommand(commands, w); c != nil && len(r.Args) == 0 {
 				r.Command = strings.TrimSpace(r.Command + " " + c.Name)
-				flags, commands, usage = slices.Concat(c.Flags, flags), c.Subcommands, c.ArgsUsage
+				flags = slices.Concat(c.Flags, flags)
+				commands = c.Subcommands
+				usage = c.ArgsUsage
 				break
 			}
 			r.Args = append(r.Args, w)
@@ -118,7 +124,9 @@ func (r *Request) candidatesFor(placeholder string, values func(*Request) []Valu
 // keepMatchingCandidates removes the candidates that do not start with the typed text. The shells filter again by their
 // own rules.
 func (r *Request) keepMatchingCandidates(list []Value) []Value {
-	return slices.DeleteFunc(list, func(v Value) bool { return !strings.HasPrefix(v.Word, r.Typed) && !strings.HasPrefix(v.Word, ":") })
+	return slices.DeleteFunc(list, func(v Value) bool {
+		return !strings.HasPrefix(v.Word, r.Typed) && !strings.HasPrefix(v.Word, ":")
+	})
 }
 
 func addPrefix(prefix string, list []Value) []Value {
@@ -146,7 +154,8 @@ func argPlaceholder(usage string, n int) string {
 		return ""
 	}
 	if n >= len(fields) {
-		if n = len(fields) - 1; !strings.Contains(fields[n], "...") {
+		n = len(fields) - 1
+		if !strings.Contains(fields[n], "...") {
 			return ""
 		}
 	}

@@ -63,7 +63,8 @@ func (p *Page) writeFlags(list []cli.Flag) {
 		}
 		names := f.Names()
 		for i, n := range names {
-			if names[i] = "--" + n; len(n) == 1 {
+			names[i] = "--" + n
+			if len(n) == 1 {
 				names[i] = "-" + n
 			}
 		}
@@ -88,7 +89,8 @@ func parseFlagUsage(f cli.DocGenerationFlag) (value, text string) {
 
 // ensurePeriod appends a period to s unless s is empty or already ends with one.
 func ensurePeriod(s string) string {
-	if s = strings.TrimSpace(s); s == "" || strings.HasSuffix(s, ".") {
+	s = strings.TrimSpace(s)
+	if s == "" || strings.HasSuffix(s, ".") {
 		return s
 	}
 	return s + "."

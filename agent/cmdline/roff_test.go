@@ -46,17 +46,23 @@ func TestPageEscapesRoffSyntax(t *testing.T) {
 func TestCompleteOmitsUnsafeWords(t *testing.T) {
 	app := &cli.App{Commands: []*cli.Command{{Name: "get", ArgsUsage: "NODE"}}}
 	var out strings.Builder
-	Complete(&out, app, []string{"get", ""}, func(*Request) []Value { return Words("mx1.example.org", "$(reboot)", "a;b", "`x`", "a b", "a\nb") })
+	Complete(&out, app, []string{"get", ""}, func(*Request) []Value {
+		return Words("mx1.example.org", "$(reboot)", "a;b", "`x`", "a b", "a\nb")
+	})
 	if got := out.String(); got != "mx1.example.org\t\n" {
 		t.Errorf("%q", got)
 	}
 }
 
 func TestCompletionCandidatesForPartialLines(t *testing.T) {
-	app := &cli.App{Name: "p", Flags: []cli.Flag{&cli.StringFlag{Name: "config", Usage: "a `FILE`"}}, Commands: []*cli.Command{
-		{Name: "get", Aliases: []string{"g"}, ArgsUsage: "KEY [PLACE]", Flags: []cli.Flag{&cli.StringFlag{Name: "as", Aliases: []string{"a"}}, &cli.BoolFlag{Name: "all"}}},
-		{Name: "put", ArgsUsage: "KEY...", Subcommands: nil}, {Name: "secret", Hidden: true},
-	}}
+	app := &cli.App{
+		Name:  "p",
+		Flags: []cli.Flag{&cli.StringFlag{Name: "config", Usage: "a `FILE`"}},
+		Commands: []*cli.Command{
+			{Name: "get", Aliases: []string{"g"}, ArgsUsage: "KEY [PLACE]", Flags: []cli.Flag{&cli.StringFlag{Name: "as", Aliases: []string{"a"}}, &cli.BoolFlag{Name: "all"}}},
+			{Name: "put", ArgsUsage: "KEY...", Subcommands: nil}, {Name: "secret", Hidden: true},
+		},
+	}
 	values := func(r *Request) []Value {
 		return Words(r.Wants + "/" + r.Command + "/" + strings.Join(r.Args, ",") + "/" + r.Flags["config"])
 	}

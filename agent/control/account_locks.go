@@ -22,7 +22,8 @@ const (
 // login names of the account are locked.
 func (c *AccountCase) LockState() (state string) {
 	for _, l := range c.Locks {
-		if state = l.State; state != LockConfirmed {
+		state = l.State
+		if state != LockConfirmed {
 			break
 		}
 	}

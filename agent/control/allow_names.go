@@ -24,7 +24,11 @@ func (s *Server) nameAgent() (NameAgent, error) {
 	if a, ok := s.agent.(NameAgent); ok {
 		return a, nil
 	}
-	return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent does not support DNS-based allowlist entries", Hint: "allowlist the IP addresses instead"}
+	return nil, &Error{
+		Status: http.StatusNotImplemented,
+		Text:   "this agent does not support DNS-based allowlist entries",
+		Hint:   "allowlist the IP addresses instead",
+	}
 }
 
 func (s *Server) allowName(ctx context.Context, actor string, r BlockRequest) (any, error) {

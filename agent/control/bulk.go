@@ -73,7 +73,8 @@ func (o *Order) validate() error {
 		return nil
 	}
 	d, err := block.ParseDuration(o.For)
-	if o.duration = d; err == nil && d == 0 && o.Kind != block.Clear {
+	o.duration = d
+	if err == nil && d == 0 && o.Kind != block.Clear {
 		err = errors.New("duration must be greater than 0")
 	}
 	return err
@@ -107,9 +108,16 @@ type Ordered struct {
 
 // Add adds the counts and lists of another bulk request's summary to o.
 func (o *OrderSummary) Add(more *OrderSummary) {
-	o.Done, o.Cancelled, o.Ended, o.Refused = o.Done+more.Done, o.Cancelled+more.Cancelled, o.Ended+more.Ended, o.Refused+more.Refused
-	o.KnownSenders, o.Skipped, o.Unchecked = o.KnownSenders+more.KnownSenders, o.Skipped+more.Skipped, o.Unchecked || more.Unchecked
-	o.Why, o.Known, o.SkippedKnown = append(o.Why, more.Why...), append(o.Known, more.Known...), append(o.SkippedKnown, more.SkippedKnown...)
+	o.Done = o.Done + more.Done
+	o.Cancelled = o.Cancelled + more.Cancelled
+	o.Ended = o.Ended + more.Ended
+	o.Refused = o.Refused + more.Refused
+	o.KnownSenders = o.KnownSenders + more.KnownSenders
+	o.Skipped = o.Skipped + more.Skipped
+	o.Unchecked = o.Unchecked || more.Unchecked
+	o.Why = append(o.Why, more.Why...)
+	o.Known = append(o.Known, more.Known...)
+	o.SkippedKnown = append(o.SkippedKnown, more.SkippedKnown...)
 	if o.Cluster == nil || more.Cluster != nil && more.Cluster.Confirmed < o.Cluster.Confirmed {
 		o.Cluster = more.Cluster
 	}
@@ -168,7 +176,8 @@ const (
 func (s *Server) handleBulk(mux *http.ServeMux, pattern string, h handler) {
 	mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 		s.serveLarge(w, r, func(r *http.Request) (any, error) {
-			c, now := http.NewResponseController(w), time.Now()
+			c := http.NewResponseController(w)
+			now := time.Now()
 			_, _ = c.SetReadDeadline(now.Add(bulkReadTimeout)), c.SetWriteDeadline(now.Add(bulkWriteTimeout))
 			return h(r)
 		})

@@ -29,15 +29,18 @@ type Client struct {
 
 // NewClient returns a client for the socket at path. Each request opens a new connection and may take up to timeout.
 func NewClient(path string, timeout time.Duration) *Client {
-	return &Client{path: path, http: http.Client{
-		Timeout: timeout,
-		Transport: &http.Transport{
-			DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-				return (&net.Dialer{}).DialContext(ctx, "unix", path)
+	return &Client{
+		path: path,
+		http: http.Client{
+			Timeout: timeout,
+			Transport: &http.Transport{
+				DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+					return (&net.Dialer{}).DialContext(ctx, "unix", path)
+				},
+				DisableKeepAlives: true,
 			},
-			DisableKeepAlives: true,
 		},
-	}}
+	}
 }
 
 // maxResponseSize is the maximum number of bytes that the client reads from a response.
@@ -74,7 +77,10 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 		}
 		var op *net.OpError
 		if !errors.As(err, &op) || op.Op != "dial" {
-			e := &Error{Text: fmt.Sprintf("the agent on %s accepted the request but did not respond: %v", c.path, err), Hint: "the agent may be busy and may still have applied the request; use `--timeout 2m` to wait longer"}
+			e := &Error{
+				Text: fmt.Sprintf("the agent on %s accepted the request but did not respond: %v", c.path, err),
+				Hint: "the agent may be busy and may still have applied the request; use `--timeout 2m` to wait longer",
+			}
 			if ctx.Err() != nil { // the caller cancelled the request
 				return e
 			}
@@ -84,7 +90,10 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 		if errors.As(err, &no) {
 			err = no // keep only the errno, as the message below names the socket
 		}
-		e := &Error{Text: fmt.Sprintf("%v on %s: %v", ErrUnreachable, c.path, err), Hint: "check that the agent is running (`systemctl status mxshield-agent`), or select another socket with --socket; `why`, `list`, `block`, `unblock` and `off` also work without the agent"}
+		e := &Error{
+			Text: fmt.Sprintf("%v on %s: %v", ErrUnreachable, c.path, err),
+			Hint: "check that the agent is running (`systemctl status mxshield-agent`), or select another socket with --socket; `why`, `list`, `block`, `unblock` and `off` also work without the agent",
+		}
 		if errors.Is(err, fs.ErrPermission) {
 			e.Text = fmt.Sprintf("cannot connect to the agent on %s: permission denied", c.path)
 			group := socketGroup(c.path)
@@ -102,7 +111,10 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 		return e
 	}
 	if err := d.Decode(v); err != nil {
-		return &Error{Text: fmt.Sprintf("cannot read the agent's response: %v", err), Hint: "check that mxshieldctl and the agent are the same version"}
+		return &Error{
+			Text: fmt.Sprintf("cannot read the agent's response: %v", err),
+			Hint: "check that mxshieldctl and the agent are the same version",
+		}
 	}
 	return nil
 }

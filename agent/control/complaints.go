@@ -87,7 +87,11 @@ func (s *Server) registerComplaintRoute(mux *http.ServeMux) {
 
 func readComplaint(r *http.Request) (c Complaint, err error) {
 	q := r.URL.Query()
-	c = Complaint{Reporter: strings.TrimSpace(q.Get("reporter")), NotSpam: q.Get("not_spam") == "1", Later: q.Get("later") == "1"}
+	c = Complaint{
+		Reporter: strings.TrimSpace(q.Get("reporter")),
+		NotSpam:  q.Get("not_spam") == "1",
+		Later:    q.Get("later") == "1",
+	}
 	if len(c.Reporter) > maxReporterLen {
 		return c, badRequest("reporter name is too long", fmt.Sprintf("use at most %d bytes", maxReporterLen))
 	}

@@ -319,7 +319,10 @@ func TestOffMarkerWriteReadAndRemove(t *testing.T) {
 	if m, err := ReadMarker(dir); m != nil || err != nil {
 		t.Errorf("%v, %v", m, err)
 	}
-	want := &Marker{Off: Off{Since: time.Unix(1e9, 5), By: "root", Reason: "x"}, Interfaces: []Interface{{"eth0", "native"}}}
+	want := &Marker{
+		Off:        Off{Since: time.Unix(1e9, 5), By: "root", Reason: "x"},
+		Interfaces: []Interface{{"eth0", "native"}},
+	}
 	if err := WriteMarker(dir, want); err != nil {
 		t.Fatal(err)
 	}
@@ -372,7 +375,8 @@ func TestPrintErrorPrintsEachHint(t *testing.T) {
 	}
 	b.Reset()
 	err := NewClient("/nowhere/sock", time.Second).Get(t.Context(), "/", nil, io.Discard)
-	if PrintError(&b, err); strings.Count(b.String(), "error:") != 1 || !strings.Contains(b.String(), "hint: check that the agent is running") {
+	PrintError(&b, err)
+	if strings.Count(b.String(), "error:") != 1 || !strings.Contains(b.String(), "hint: check that the agent is running") {
 		t.Errorf("%q", b.String())
 	}
 }

@@ -52,7 +52,10 @@ func clientDisconnected(ctx context.Context) bool {
 	return closed || err != nil
 }
 
-var errClientDisconnected = &Error{Status: http.StatusRequestTimeout, Text: "request canceled because the caller disconnected; no changes were made"}
+var errClientDisconnected = &Error{
+	Status: http.StatusRequestTimeout,
+	Text:   "request canceled because the caller disconnected; no changes were made",
+}
 
 // String describes the client's user for the audit trail. It is not used for authorization.
 func (c clientCreds) String() string {
@@ -69,7 +72,11 @@ func (c clientCreds) mayChangeKeys() bool {
 	return c.valid && (c.uid == 0 || int(c.uid) == os.Geteuid())
 }
 
-var errNotRoot = &Error{Status: http.StatusForbidden, Text: "permission denied: only root can change the cluster keys", Hint: "run the command with sudo; members of the group mxshield can only run `cluster key list`"}
+var errNotRoot = &Error{
+	Status: http.StatusForbidden,
+	Text:   "permission denied: only root can change the cluster keys",
+	Hint:   "run the command with sudo; members of the group mxshield can only run `cluster key list`",
+}
 
 // userNamePattern matches user names that cannot be mistaken for other parts of an audit line.
 var userNamePattern = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.@$-]{0,63}$`)

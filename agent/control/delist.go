@@ -77,7 +77,10 @@ func (s *Server) registerDelistRoutes(mux *http.ServeMux) {
 		handlePost(mux, s, path, func(_ string, r TokenRequest) (any, error) {
 			a, ok := s.agent.(SenderAgent)
 			if !ok {
-				return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent does not support the self-service page"}
+				return nil, &Error{
+					Status: http.StatusNotImplemented,
+					Text:   "this agent does not support the self-service page",
+				}
 			}
 			return f(a, r.Token)
 		})

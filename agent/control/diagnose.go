@@ -125,7 +125,11 @@ func (s *Server) registerAskRoute(mux *http.ServeMux) {
 func (s *Server) handleAsk(r *http.Request, slots chan struct{}) (any, error) {
 	a, ok := s.agent.(AskAgent)
 	if !ok {
-		return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent cannot look up domains, email addresses or bounces", Hint: "look up the IP address instead"}
+		return nil, &Error{
+			Status: http.StatusNotImplemented,
+			Text:   "this agent cannot look up domains, email addresses or bounces",
+			Hint:   "look up the IP address instead",
+		}
 	}
 	var q AskRequest
 	const maxSize = 6*MaxAsk + 1000 // JSON escapes some characters as six bytes
@@ -144,7 +148,11 @@ func (s *Server) handleAsk(r *http.Request, slots chan struct{}) (any, error) {
 	case slots <- struct{}{}:
 		defer func() { <-slots }()
 	case <-ctx.Done():
-		return nil, &Error{Status: http.StatusServiceUnavailable, Text: "too many concurrent lookups", Hint: "try again in a moment, or run `mxshieldctl why` with an IP address"}
+		return nil, &Error{
+			Status: http.StatusServiceUnavailable,
+			Text:   "too many concurrent lookups",
+			Hint:   "try again in a moment, or run `mxshieldctl why` with an IP address",
+		}
 	}
 	return a.Ask(ctx, q.Text)
 }

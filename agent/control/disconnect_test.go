@@ -35,7 +35,8 @@ func TestRequestOfDisconnectedClientIsSkipped(t *testing.T) {
 		t.Fatal(err)
 	}
 	ctx, stop := context.WithCancel(t.Context())
-	agent, done := new(fakeAgent), make(chan error, 1)
+	agent := new(fakeAgent)
+	done := make(chan error, 1)
 	go func() { done <- NewServer(agent, slog.New(slog.DiscardHandler)).Run(ctx, l) }()
 	answer, err := io.ReadAll(waits)
 	stop()

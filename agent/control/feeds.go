@@ -95,7 +95,12 @@ func (s *Server) registerFeedRoutes(mux *http.ServeMux) {
 
 func readFeed(r *http.Request) (req FeedRequest, list block.Prefixes, err error) {
 	q := r.URL.Query()
-	req = FeedRequest{Name: r.PathValue("name"), Reason: q.Get("reason"), DryRun: q.Get("dry_run") == "1", For: defaultFeedTTL}
+	req = FeedRequest{
+		Name:   r.PathValue("name"),
+		Reason: q.Get("reason"),
+		DryRun: q.Get("dry_run") == "1",
+		For:    defaultFeedTTL,
+	}
 	if !block.IsFeedName(req.Name) {
 		return req, list, badRequest(fmt.Sprintf("invalid feed name %.80q", req.Name), "use "+block.FeedNameSyntax)
 	}

@@ -37,7 +37,8 @@ func TestEmptyOrInvalidFeedUploadIsRejected(t *testing.T) {
 		"0.0.0.0/0\n":                         "line 1",
 		strings.Repeat("1", 2*maxFeedLineLen): "line 1",
 	} {
-		agent, w := new(fakeFeedAgent), httptest.NewRecorder()
+		agent := new(fakeFeedAgent)
+		w := httptest.NewRecorder()
 		NewServer(agent, slog.New(slog.DiscardHandler)).Handler().ServeHTTP(w, httptest.NewRequest("PUT", "/v1/feeds/drop", strings.NewReader(body)))
 		if good := want == ""; good != (agent.set == 1) || !strings.Contains(w.Body.String(), want) {
 			t.Errorf("%.40q: %d %s", body, w.Code, w.Body)
@@ -51,13 +52,20 @@ type deadlineRecorder struct {
 	read, write time.Time
 }
 
-func (d *deadlineRecorder) SetReadDeadline(t time.Time) error  { d.read = t; return nil }
-func (d *deadlineRecorder) SetWriteDeadline(t time.Time) error { d.write = t; return nil }
+func (d *deadlineRecorder) SetReadDeadline(t time.Time) error {
+	d.read = t
+	return nil
+}
+func (d *deadlineRecorder) SetWriteDeadline(t time.Time) error {
+	d.write = t
+	return nil
+}
 
 // TestStalledFeedUploadGetsErrorResponse checks that the write deadline leaves time to send the error after the read
 // deadline has passed.
 func TestStalledFeedUploadGetsErrorResponse(t *testing.T) {
-	agent, w := new(fakeFeedAgent), &deadlineRecorder{ResponseRecorder: httptest.NewRecorder()}
+	agent := new(fakeFeedAgent)
+	w := &deadlineRecorder{ResponseRecorder: httptest.NewRecorder()}
 	body := io.MultiReader(strings.NewReader("198.51.100.0/24\n"), iotest.ErrReader(os.ErrDeadlineExceeded))
 	NewServer(agent, slog.New(slog.DiscardHandler)).Handler().ServeHTTP(w, httptest.NewRequest("PUT", "/v1/feeds/drop", body))
 	if agent.set != 0 || w.Code != 400 || !w.write.After(w.read.Add(time.Minute)) {

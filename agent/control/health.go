@@ -28,18 +28,21 @@ func (h Health) String() string {
 // Health returns the agent's health and a short summary that contains no names or addresses. A dry run counts as
 // healthy, because the operator configured it.
 func (s *Status) Health() (Health, string) {
-	health, parts := HealthOK, []string{hint.Count(s.Blocks.Blocks, "block", "blocks")}
+	health := HealthOK
+	parts := []string{hint.Count(s.Blocks.Blocks, "block", "blocks")}
 	if n := len(s.Warnings); n > 0 {
 		health, parts = HealthWarning, append(parts, hint.Count(n, "warning", "warnings"))
 	}
 	mode := "on"
 	switch {
 	case s.Off != nil:
-		health, mode = HealthCritical, "filtering is off"
+		health = HealthCritical
+		mode = "filtering is off"
 	case s.DryRun:
 		mode = "dry run"
 	case len(s.Interfaces) == 0:
-		health, mode = HealthCritical, "not attached to any interface"
+		health = HealthCritical
+		mode = "not attached to any interface"
 	}
 	return health, fmt.Sprintf("%s, %s", mode, strings.Join(parts, ", "))
 }

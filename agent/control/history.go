@@ -31,7 +31,10 @@ func (s *Server) registerHistoryRoute(mux *http.ServeMux) {
 		if a, ok := s.agent.(HistoryAgent); ok {
 			return a.History(), nil
 		}
-		return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent does not record traffic history",
-			Hint: "run `mxshieldctl status` for the current counters"}
+		return nil, &Error{
+			Status: http.StatusNotImplemented,
+			Text:   "this agent does not record traffic history",
+			Hint:   "run `mxshieldctl status` for the current counters",
+		}
 	})
 }

@@ -20,7 +20,12 @@ func (l localTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := &responseBuffer{header: http.Header{}, code: http.StatusOK}
 	l.ServeHTTP(w, r)
 	return &http.Response{
-		StatusCode: w.code, Status: http.StatusText(w.code), Header: w.header, Body: io.NopCloser(&w.body), ContentLength: int64(w.body.Len()), Request: r,
+		StatusCode:    w.code,
+		Status:        http.StatusText(w.code),
+		Header:        w.header,
+		Body:          io.NopCloser(&w.body),
+		ContentLength: int64(w.body.Len()),
+		Request:       r,
 	}, nil
 }
 

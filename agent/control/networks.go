@@ -148,7 +148,8 @@ func (s *Server) registerNetworkRoutes(mux *http.ServeMux) {
 }
 
 func queryGroups(agent NetworkAgent, q url.Values) (any, error) {
-	by, sort := q.Get("by"), q.Get("sort")
+	by := q.Get("by")
+	sort := q.Get("sort")
 	if !slices.Contains(Groupings, by) {
 		return nil, badRequest(fmt.Sprintf("cannot group blocks by %.40q", by), "use one of: "+strings.Join(Groupings, ", "))
 	}

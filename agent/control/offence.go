@@ -73,7 +73,9 @@ func (w *Why) BlockReason() string {
 // 2026-12-26 (2d23h left) because it ...". It says "would be BLOCKED" if no node enforces the block, because a user who
 // reads only the first words would otherwise blame the block for missing mail.
 func (w *Why) DescribeBlock(now time.Time) string {
-	d, in, end := &w.Decision, "", "indefinitely"
+	d := &w.Decision
+	in := ""
+	end := "indefinitely"
 	if d.By.Prefix != w.Prefix {
 		in = " as part of " + ShortPrefix(d.By.Prefix)
 	}

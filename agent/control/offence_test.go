@@ -31,7 +31,12 @@ func TestOffenceDescribesEveryCauseAndHidesSpamtraps(t *testing.T) {
 func TestBlockDescriptionListsClosedPorts(t *testing.T) {
 	now := time.Date(2026, 12, 24, 10, 0, 0, 0, time.Local)
 	w := Why{Prefix: netip.MustParsePrefix("192.0.2.7/32"), Ports: []uint16{25, 465, 587, 143, 993}}
-	w.Decision = block.Decision{Drop: true, Scope: block.ScopeAll, Until: now.Add(time.Hour), By: &block.Entry{Kind: block.Block, Prefix: w.Prefix, Cause: block.AuthBrute}}
+	w.Decision = block.Decision{
+		Drop:  true,
+		Scope: block.ScopeAll,
+		Until: now.Add(time.Hour),
+		By:    &block.Entry{Kind: block.Block, Prefix: w.Prefix, Cause: block.AuthBrute},
+	}
 	if got, want := w.DescribeBlock(now), "192.0.2.7 is BLOCKED on ports 25, 465, 587, 143 and 993 until 11:00 (1h left) because it repeatedly failed to log in"; got != want {
 		t.Error(got)
 	}

@@ -23,7 +23,8 @@ func (*panickingAgent) Reputation(netip.Addr, int) (Reputation, error)     { pan
 // requests.
 func TestHandlerPanicReleasesResponseSlot(t *testing.T) {
 	for _, target := range []string{"/v1/watch", "/v1/list", "/v1/reputation", "/v1/lookup?address=192.0.2.1"} {
-		s, w := NewServer(&panickingAgent{}, slog.New(slog.DiscardHandler)), httptest.NewRecorder()
+		s := NewServer(&panickingAgent{}, slog.New(slog.DiscardHandler))
+		w := httptest.NewRecorder()
 		s.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, target, nil))
 		if w.Code != http.StatusInternalServerError {
 			t.Errorf("%s: status %d, want 500: %s", target, w.Code, w.Body)

@@ -14,7 +14,14 @@ func TestDescribeLiftPrefersTheRecordedReason(t *testing.T) {
 		"client that was unblocked after its offences": "(client that was unblocked after its offences)",
 		"": "after it passed a trial",
 	} {
-		lift := block.Entry{Kind: block.Clear, Cause: block.Dictionary, Scope: block.ScopeMX, Hits: 1, Since: now, Reason: reason}
+		lift := block.Entry{
+			Kind:   block.Clear,
+			Cause:  block.Dictionary,
+			Scope:  block.ScopeMX,
+			Hits:   1,
+			Since:  now,
+			Reason: reason,
+		}
 		if got := DescribeLift(&lift, now); !strings.HasSuffix(got, want) {
 			t.Errorf("DescribeLift with the reason %q = %q, want it to end with %q", reason, got, want)
 		}

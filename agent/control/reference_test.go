@@ -204,7 +204,8 @@ var routeLiteral = regexp.MustCompile(`^(?:[A-Z]+ )?(/v\d+/\S+)$`)
 // cannot list its patterns, so findRoutes tries each method on every path that appears in the source code.
 func findRoutes(t *testing.T) (patterns []string, params map[string]bool) {
 	mux := NewServer(completeAgent{}, slog.New(slog.DiscardHandler)).newMux()
-	routes, params := map[string]bool{}, map[string]bool{}
+	routes := map[string]bool{}
+	params = map[string]bool{}
 	inspectSource(t, ".", func(n ast.Node) {
 		if call, ok := n.(*ast.CallExpr); ok && len(call.Args) == 1 {
 			if f, ok := call.Fun.(*ast.SelectorExpr); ok && (f.Sel.Name == "Get" || f.Sel.Name == "Has") && stringLiteral(call.Args[0]) != "" {

@@ -102,7 +102,8 @@ func (s *Server) recoverPanics(next http.Handler) http.Handler {
 			if p == nil {
 				return
 			}
-			what, stack := "control request "+r.Method+" "+r.URL.Path, debug.Stack()
+			what := "control request " + r.Method + " " + r.URL.Path
+			stack := debug.Stack()
 			s.log.Error("recovered from panic in control API request", "request", r.Method+" "+r.URL.Path, "panic", p, "stack", string(stack))
 			if s.onPanic != nil {
 				(*s.onPanic)(what, p, stack)

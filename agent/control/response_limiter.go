@@ -25,7 +25,8 @@ const (
 // identifyCaller groups connections by UID, so that the connection limiter first evicts those of the user with the most
 // connections.
 func identifyCaller(c net.Conn) (door.Client, bool) {
-	p, user := connCreds(c), "unknown"
+	p := connCreds(c)
+	user := "unknown"
 	if p.valid {
 		user = strconv.FormatUint(uint64(p.uid), 10)
 	}
@@ -50,7 +51,11 @@ func newResponseLimiter() *responseLimiter {
 
 // acquire waits for a free slot. The caller must call release once the response has been sent.
 func (l *responseLimiter) acquire(ctx context.Context) (release func(), err error) {
-	busy := &Error{Status: http.StatusServiceUnavailable, Text: "too many concurrent requests for large responses", Hint: "try again in a moment; `status`, `why`, `unblock` and `off` are not affected"}
+	busy := &Error{
+		Status: http.StatusServiceUnavailable,
+		Text:   "too many concurrent requests for large responses",
+		Hint:   "try again in a moment; `status`, `why`, `unblock` and `off` are not affected",
+	}
 	defer l.queuedCount.Add(-1)
 	if l.queuedCount.Add(1) > maxQueuedRequests {
 		return nil, busy

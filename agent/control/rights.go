@@ -44,8 +44,9 @@ var helpdeskRights = Rights{
 	},
 	checkUnblock: checkHelpdeskUnblock,
 	deniedErr: Error{
-		Status: http.StatusForbidden, Text: "permission denied: this operation is not available to the helpdesk",
-		Hint: "run it as root or as a member of the group mxshield; the helpdesk can only run queries and unblock one IP address with a ticket number",
+		Status: http.StatusForbidden,
+		Text:   "permission denied: this operation is not available to the helpdesk",
+		Hint:   "run it as root or as a member of the group mxshield; the helpdesk can only run queries and unblock one IP address with a ticket number",
 	},
 }
 

@@ -338,7 +338,11 @@ func (s *Server) acquireLookupSlot(ctx context.Context) (release func(), err err
 	case s.lookupSlots <- struct{}{}:
 		return func() { <-s.lookupSlots }, nil
 	case <-ctx.Done():
-		return nil, &Error{Status: http.StatusServiceUnavailable, Text: "too many concurrent lookups", Hint: "try again in a moment"}
+		return nil, &Error{
+			Status: http.StatusServiceUnavailable,
+			Text:   "too many concurrent lookups",
+			Hint:   "try again in a moment",
+		}
 	}
 }
 
@@ -357,7 +361,8 @@ func (s *Server) handleList(r *http.Request) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-		l.LeftOut, l.Next = l.Total-n, string(next)
+		l.LeftOut = l.Total - n
+		l.Next = string(next)
 	}
 	return l, nil
 }

@@ -35,7 +35,10 @@ func (p *pipeListener) Accept() (net.Conn, error) {
 		return nil, net.ErrClosed
 	}
 }
-func (p *pipeListener) Close() error   { close(p.done); return nil }
+func (p *pipeListener) Close() error {
+	close(p.done)
+	return nil
+}
 func (p *pipeListener) Addr() net.Addr { return &net.UnixAddr{} }
 
 // sendRequest opens a connection, writes the request and returns the connection without reading from it.

@@ -88,7 +88,8 @@ func (s *Server) handleUnblock(actor string, r UnblockRequest) (Done, error) {
 // longerAllows returns the existing allows that would outlast a new allow of duration d. An unblock request that also
 // allows a prefix must not shorten them.
 func (s *Server) longerAllows(d time.Duration, forever bool) map[netip.Prefix]block.Result {
-	longer, end := map[netip.Prefix]block.Result{}, time.Now().Add(d)
+	longer := map[netip.Prefix]block.Result{}
+	end := time.Now().Add(d)
 	for _, a := range s.agent.List(block.Query{Kinds: []block.Kind{block.Allow}}).Entries {
 		if a.Until.IsZero() || !forever && a.Until.After(end) {
 			longer[a.Prefix] = block.Result{Entry: a.Entry, Already: true}
@@ -120,7 +121,11 @@ func (s *Server) unblockAll(actor string, r *UnblockRequest, hold time.Duration)
 	a, ok := s.agent.(BulkAgent)
 	switch {
 	case !ok:
-		return Done{}, &Error{Status: http.StatusNotImplemented, Text: "this agent does not support bulk unblocking", Hint: "list the IP addresses or CIDR ranges to unblock"}
+		return Done{}, &Error{
+			Status: http.StatusNotImplemented,
+			Text:   "this agent does not support bulk unblocking",
+			Hint:   "list the IP addresses or CIDR ranges to unblock",
+		}
 	case len(r.Prefixes) > 0 || r.Allow != "":
 		return Done{}, badRequest("cause, since and all cannot be combined with prefixes or allow", "either select blocks with a filter or list their IP addresses")
 	case r.All && (r.Cause != "" || !r.Since.IsZero()):

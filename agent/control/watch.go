@@ -109,7 +109,8 @@ func (s *Server) pollWatch(ctx context.Context, w http.ResponseWriter, r *http.R
 func (w *WatchResponse) redactOperators() {
 	for i := range w.Changes {
 		if e := w.Changes[i].Listed; e != nil && !e.Automatic() {
-			e.By, e.Reason = "", ""
+			e.By = ""
+			e.Reason = ""
 		}
 		if f := w.Changes[i].Feed; f != nil {
 			f.Reason = ""

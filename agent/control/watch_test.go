@@ -55,10 +55,15 @@ func TestWatchSocketIsReadOnlyAndHidesOperators(t *testing.T) {
 	if got := what(w.Place, "0"); len(got) != 0 {
 		t.Errorf("%v", got)
 	}
-	place, done := w.Place, make(chan error, 1)
+	place := w.Place
+	done := make(chan error, 1)
 	go func() {
 		_, err := a.table.Apply(block.Entry{
-			Prefix: netip.MustParsePrefix("192.0.2.7/32"), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Reason: "ticket 4711",
+			Prefix: netip.MustParsePrefix("192.0.2.7/32"),
+			Kind:   block.Block,
+			Cause:  block.Manual,
+			Scope:  block.ScopeAll,
+			Reason: "ticket 4711",
 		}, time.Now())
 		done <- err
 	}()

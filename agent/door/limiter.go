@@ -34,9 +34,11 @@ type Client struct{ Net, Host string }
 // /48, since allocations of that size are easy to obtain. An IPv4-mapped IPv6 address counts as IPv4.
 func ClientAt(a netip.Addr) Client {
 	a = a.Unmap().WithZone("")
-	host, net := 32, 24
+	host := 32
+	net := 24
 	if a.Is6() {
-		host, net = 64, 48
+		host = 64
+		net = 48
 	}
 	return Client{Net: prefixString(a, net), Host: prefixString(a, host)}
 }
@@ -59,7 +61,12 @@ type Limiter struct {
 
 // New returns a Limiter with n slots.
 func New(n int) *Limiter {
-	return &Limiter{maxSlots: n, slots: map[*Slot]struct{}{}, slotsPerNet: map[string]int{}, slotsPerHost: map[string]int{}}
+	return &Limiter{
+		maxSlots:     n,
+		slots:        map[*Slot]struct{}{},
+		slotsPerNet:  map[string]int{},
+		slotsPerHost: map[string]int{},
+	}
 }
 
 // A Slot is the permit for one open connection, issued by a Limiter. A new slot counts as idle.
@@ -127,7 +134,8 @@ func (l *Limiter) evictsBeforeLocked(a, b *Slot) bool {
 
 func (l *Limiter) setStateLocked(c *Slot, waiting bool) {
 	l.clock++
-	c.changedAt, c.awaitingResponse = l.clock, waiting
+	c.changedAt = l.clock
+	c.awaitingResponse = waiting
 }
 
 func (l *Limiter) removeLocked(c *Slot) {
@@ -139,10 +147,12 @@ func (l *Limiter) removeLocked(c *Slot) {
 }
 
 func (l *Limiter) adjustCountsLocked(from Client, n int) {
-	if l.slotsPerNet[from.Net] += n; l.slotsPerNet[from.Net] == 0 {
+	l.slotsPerNet[from.Net] += n
+	if l.slotsPerNet[from.Net] == 0 {
 		delete(l.slotsPerNet, from.Net)
 	}
-	if l.slotsPerHost[from.Host] += n; l.slotsPerHost[from.Host] == 0 {
+	l.slotsPerHost[from.Host] += n
+	if l.slotsPerHost[from.Host] == 0 {
 		delete(l.slotsPerHost, from.Host)
 	}
 }

@@ -23,7 +23,8 @@ func newNamedClients(n int) *namedClients {
 func (c *namedClients) connect(name string) {
 	host, _, _ := strings.Cut(name, "#")
 	net, _, _ := strings.Cut(host, "/")
-	if c.slotByName[name] = c.Acquire(Client{Net: net, Host: host}, func() { c.evicted = append(c.evicted, name) }); c.slotByName[name] == nil {
+	c.slotByName[name] = c.Acquire(Client{Net: net, Host: host}, func() { c.evicted = append(c.evicted, name) })
+	if c.slotByName[name] == nil {
 		c.evicted = append(c.evicted, name)
 	}
 }

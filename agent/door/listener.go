@@ -124,7 +124,9 @@ type slotKey struct{}
 // Serve is like srv.Serve(l), but also records in the limiter which connections await a response. The Handler,
 // ConnContext and ConnState of srv are still called.
 func Serve(srv *http.Server, l *Listener) error {
-	handler, connContext, connState := srv.Handler, srv.ConnContext, srv.ConnState
+	handler := srv.Handler
+	connContext := srv.ConnContext
+	connState := srv.ConnState
 	srv.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		if connContext != nil {
 			ctx = connContext(ctx, c)

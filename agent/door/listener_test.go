@@ -17,14 +17,18 @@ func startServer(t *testing.T, n int, identify func(net.Conn) (Client, bool)) (a
 	if err != nil {
 		t.Fatal(err)
 	}
-	requested, respond = make(chan struct{}), make(chan struct{})
-	srv := &http.Server{ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/wait" {
-			requested <- struct{}{}
-			<-respond
-		}
-		_, _ = io.WriteString(w, "here")
-	})}
+	requested = make(chan struct{})
+	respond = make(chan struct{})
+	srv := &http.Server{
+		ReadHeaderTimeout: time.Minute,
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/wait" {
+				requested <- struct{}{}
+				<-respond
+			}
+			_, _ = io.WriteString(w, "here")
+		}),
+	}
 	done := make(chan error, 1)
 	go func() { done <- Serve(srv, Listen(inner, New(n), identify)) }()
 	t.Cleanup(func() {

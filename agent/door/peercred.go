@@ -25,7 +25,9 @@ func Credentials(c net.Conn) (uid uint32, pid int, known bool) {
 	}
 	_ = raw.Control(func(fd uintptr) {
 		if cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
-			uid, pid, known = cred.Uid, int(cred.Pid), true
+			uid = cred.Uid
+			pid = int(cred.Pid)
+			known = true
 		}
 	})
 	return uid, pid, known

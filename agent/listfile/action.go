@@ -132,7 +132,8 @@ var (
 
 // actionOfName returns the action that a name such as "whitelist" or "perm_bans" implies.
 func actionOfName(name string) action {
-	switch name = strings.ToLower(name); {
+	name = strings.ToLower(name)
+	switch {
 	case inactiveName.MatchString(name):
 		return inactive
 	case negatedName.MatchString(name):

@@ -61,7 +61,9 @@ func cutWord(text string) (word, rest string) {
 	if end < 0 {
 		return text, ""
 	}
-	if word, rest = text[:end], text[end:]; quoted {
+	word = text[:end]
+	rest = text[end:]
+	if quoted {
 		rest = strings.TrimPrefix(rest, `"`)
 	}
 	return word, rest
@@ -70,14 +72,16 @@ func cutWord(text string) (word, rest string) {
 // cutAddress is like cutWord, but it joins a range that has spaces around its hyphen.
 func cutAddress(text string) (word, rest string) {
 	word, rest = cutWord(text)
-	joined, after := word, rest
+	joined := word
+	after := rest
 	for range 2 {
 		var next string
 		next, after = cutWord(after)
 		if !strings.HasSuffix(joined, "-") && !strings.HasPrefix(next, "-") {
 			break
 		}
-		if joined += next; !strings.HasSuffix(joined, "-") {
+		joined += next
+		if !strings.HasSuffix(joined, "-") {
 			if _, last, _ := strings.Cut(joined, "-"); looksLikeAddress(last) {
 				return joined, strings.TrimPrefix(after, `"`)
 			}
@@ -97,14 +101,16 @@ func cutAddresses(text string) (words []string, rest string) {
 			word, after = cutAddress(after)
 		}
 		if word == "" || word == `\` {
-			if after = strings.TrimSpace(after); after == "" || after[0] == '#' && !strings.HasPrefix(text, ",#") {
+			after = strings.TrimSpace(after)
+			if after == "" || after[0] == '#' && !strings.HasPrefix(text, ",#") {
 				return words, ""
 			}
 		}
 		if !looksLikeAddress(word) {
 			return words, text
 		}
-		words, text = append(words, word), after
+		words = append(words, word)
+		text = after
 	}
 }
 

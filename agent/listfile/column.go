@@ -97,7 +97,8 @@ func (c *column) addLength(p netip.Prefix, line int, text string) {
 	}
 	bits, err := strconv.Atoi(strings.TrimSpace(text))
 	network := netip.PrefixFrom(p.Addr(), bits)
-	if c.hasNonLength = err != nil || !p.IsSingleIP() || !network.IsValid() || network != network.Masked(); !c.hasNonLength && bits <= p.Bits()-8 {
+	c.hasNonLength = err != nil || !p.IsSingleIP() || !network.IsValid() || network != network.Masked()
+	if !c.hasNonLength && bits <= p.Bits()-8 {
 		c.network.setOnce(line, text)
 	}
 }
@@ -123,7 +124,8 @@ func (r *textReader) resolveColumns() error {
 	}
 	for _, u := range r.undecided {
 		c := &r.columns[u.column]
-		hasActions, hasRemarks := c.action.line > 0, c.remark.line > 0
+		hasActions := c.action.line > 0
+		hasRemarks := c.remark.line > 0
 		switch {
 		case hasActions && !hasRemarks:
 			r.apply(u.start, u.end, u.action)

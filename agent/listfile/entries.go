@@ -88,7 +88,9 @@ func (e *entries) addPrefix(p netip.Prefix, details entry) error {
 	if e.count%chunkSize == 0 {
 		e.chunks = append(e.chunks, new([chunkSize]entry))
 	}
-	details.addr, details.bits, details.line = p.Addr().As16(), noPrefix, int32(e.line)
+	details.addr = p.Addr().As16()
+	details.bits = noPrefix
+	details.line = int32(e.line)
 	if p.IsValid() {
 		details.bits = uint8(p.Bits())
 	}

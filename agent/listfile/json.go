@@ -69,7 +69,8 @@ func (r *jsonReader) token() (json.Token, error) {
 // readValue adds the entries in the value that starts with token t. It returns the first address that it found in a
 // place with an unknown meaning. That is an error unless the value turns out to be an attribute of an entry.
 func (r *jsonReader) readValue(t json.Token) (unread sample, err error) {
-	if r.depth++; r.depth > maxJSONDepth {
+	r.depth++
+	if r.depth > maxJSONDepth {
 		return unread, fmt.Errorf("invalid JSON after byte %d: nested more than %d levels deep", r.offset, maxJSONDepth)
 	}
 	defer func() { r.depth-- }()
@@ -232,7 +233,8 @@ func (r *jsonReader) readString(o *jsonObject, key, text string) error {
 		o.extent.setOnce(r.line, text)
 	case (key == "network" || key == "address") && !looksLikeAddress(text): // the name of a network, or a postal address
 	case isAddressName(key):
-		o.addresses, o.hasValue = append(o.addresses, sample{r.line, text}), o.hasValue || key == "value"
+		o.addresses = append(o.addresses, sample{r.line, text})
+		o.hasValue = o.hasValue || key == "value"
 	case key == "scope":
 		o.scope = text
 	case key == "blacklist":
@@ -245,7 +247,8 @@ func (r *jsonReader) readString(o *jsonObject, key, text string) error {
 		}
 	case isActionName(key):
 		l := parseLabel(text)
-		if o.action = r.combine(o.action, l.action); l.certainty == remark {
+		o.action = r.combine(o.action, l.action)
+		if l.certainty == remark {
 			o.unknownAction.setOnce(r.line, text)
 		}
 	case key == "type":

@@ -52,7 +52,9 @@ var unroutablePrefixes = []netip.Prefix{
 // IsUnroutable reports whether p lies in a private, loopback, multicast or similar range, from which no mail client on
 // the Internet connects.
 func IsUnroutable(p netip.Prefix) bool {
-	return slices.ContainsFunc(unroutablePrefixes, func(n netip.Prefix) bool { return n.Bits() <= p.Bits() && n.Contains(p.Addr()) })
+	return slices.ContainsFunc(unroutablePrefixes, func(n netip.Prefix) bool {
+		return n.Bits() <= p.Bits() && n.Contains(p.Addr())
+	})
 }
 
 // List is the result of parsing an address list.
@@ -81,8 +83,10 @@ func read(r io.Reader, wanted action) (List, error) {
 		if err != nil || !strings.ContainsAny(string(b), " \t\r\n") {
 			break
 		}
-		if indent++; b[0] == '\n' {
-			list.line, indent = list.line+1, 0
+		indent++
+		if b[0] == '\n' {
+			list.line = list.line + 1
+			indent = 0
 		}
 		_, _ = in.ReadByte()
 	}
@@ -118,7 +122,8 @@ type progressReader struct {
 
 func (r *progressReader) Read(p []byte) (int, error) {
 	if r.list.len() > r.entryCount {
-		r.entryCount, r.byteCount = r.list.len(), 0
+		r.entryCount = r.list.len()
+		r.byteCount = 0
 	}
 	if r.byteCount > maxBytesPerEntry {
 		return 0, errNoEntry

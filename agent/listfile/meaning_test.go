@@ -18,7 +18,8 @@ func checkLists(t *testing.T, read func(io.Reader) (List, error), cases map[stri
 	for text, want := range cases {
 		l, err := read(strings.NewReader(expand(text)))
 		got := strings.ReplaceAll(strings.Trim(fmt.Sprint(l.Prefixes), "[]"), "/32", "")
-		if want = expand(want); err != nil && strings.HasPrefix(want, "line ") && strings.HasPrefix(err.Error(), want) {
+		want = expand(want)
+		if err != nil && strings.HasPrefix(want, "line ") && strings.HasPrefix(err.Error(), want) {
 			continue
 		}
 		if err != nil || got != want {
@@ -41,7 +42,8 @@ func TestAccessMapActions(t *testing.T) {
 			"check_policy_service inet:127.0.0.1:10023", "warn_if_reject reject", "sleep 5",
 		},
 	} {
-		blocked, allowed := map[action]string{reject: "$A $B"}[want], map[action]string{permit: "$A $C"}[want]
+		blocked := map[action]string{reject: "$A $B"}[want]
+		allowed := map[action]string{permit: "$A $C"}[want]
 		if blocked == "" {
 			blocked = "$B"
 		}
@@ -211,7 +213,8 @@ func FuzzAccessMap(f *testing.F) {
 		var rejects []bool
 		for b := range slices.Chunk(data[:min(len(data)/3, 50)*3], 3) {
 			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{192, 0, 2, b[0]}), 32-int(b[1]%9)).Masked()
-			prefixes, rejects = append(prefixes, p), append(rejects, b[2]%4 == 0)
+			prefixes = append(prefixes, p)
+			rejects = append(rejects, b[2]%4 == 0)
 			fmt.Fprintln(&text, p, actions[b[2]%4])
 		}
 		l, err := Read(strings.NewReader(text.String()))
@@ -222,7 +225,8 @@ func FuzzAccessMap(f *testing.F) {
 			a := netip.AddrFrom4([4]byte{192, 0, 2, byte(host)})
 			contains := func(p netip.Prefix) bool { return p.Contains(a) }
 			first := slices.IndexFunc(prefixes, contains)
-			rejected, overridden := first >= 0 && rejects[first], false
+			rejected := first >= 0 && rejects[first]
+			overridden := false
 			for i, p := range prefixes {
 				overridden = overridden || rejected && !rejects[i] && contains(p) && p.Bits() >= prefixes[first].Bits()
 			}

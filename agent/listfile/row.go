@@ -29,7 +29,8 @@ func (r *textReader) readHeader(line string) bool {
 		return false
 	}
 	if len(names) > 1 {
-		r.header, r.delimiter = names, delimiter
+		r.header = names
+		r.delimiter = delimiter
 	}
 	return true
 }
@@ -66,7 +67,8 @@ func (r *textReader) readLabels(text string) error {
 		head = text[:i]
 	}
 	if l := parseLabel(head); l.mta {
-		if r.last = accessLine; l.certainty >= replyCode { // the rest of the line is the text of the action
+		r.last = accessLine
+		if l.certainty >= replyCode { // the rest of the line is the text of the action
 			r.addLabel(0, head, l)
 			return nil
 		}
@@ -97,7 +99,8 @@ func (r *textReader) readPipeSeparated(line string) error {
 		return err
 	}
 	for i, f := range fields {
-		if f = strings.TrimPrefix(f, "s="); looksLikeAddress(f) {
+		f = strings.TrimPrefix(f, "s=")
+		if looksLikeAddress(f) {
 			if err := r.add(f, noAction); err != nil {
 				return err
 			}
@@ -221,7 +224,9 @@ func splitFields(text string, delimiter byte) (fields []string, err error) {
 		if len(fields) == maxFields {
 			return nil, fmt.Errorf("the line has more than %d columns", maxFields)
 		}
-		text = strings.TrimLeftFunc(text, func(r rune) bool { return unicode.IsSpace(r) && (r != '\t' || delimiter != '\t') })
+		text = strings.TrimLeftFunc(text, func(r rune) bool {
+			return unicode.IsSpace(r) && (r != '\t' || delimiter != '\t')
+		})
 		if delimiter == ' ' && text == "" {
 			break
 		}
@@ -235,10 +240,14 @@ func splitFields(text string, delimiter byte) (fields []string, err error) {
 			}
 			quoted += n + 2
 		}
-		end := strings.IndexFunc(text[quoted:], func(r rune) bool { return r == rune(delimiter) || delimiter == ' ' && r == '\t' })
+		end := strings.IndexFunc(text[quoted:], func(r rune) bool {
+			return r == rune(delimiter) || delimiter == ' ' && r == '\t'
+		})
 		field := text
-		if more = end >= 0; more {
-			field, text = text[:quoted+end], text[quoted+end+1:]
+		more = end >= 0
+		if more {
+			field = text[:quoted+end]
+			text = text[quoted+end+1:]
 		}
 		fields = append(fields, strings.TrimFunc(field, func(r rune) bool { return unicode.IsSpace(r) || r == '"' }))
 	}

@@ -49,7 +49,8 @@ func readText(list *entries, in *bufio.Reader, indent int) error {
 			if err := r.readLine(strings.TrimRightFunc(trimmed, unicode.IsSpace), indent+len(line)-len(trimmed)); err != nil {
 				return err
 			}
-			r.line, indent = r.line+1, 0
+			r.line = r.line + 1
+			indent = 0
 		}
 	}
 }
@@ -151,7 +152,8 @@ func (r *textReader) readIPSetCommand(line string) error {
 	if len(words) < 3 {
 		return fmt.Errorf("incomplete ipset command %.80q", line)
 	}
-	name, options := words[1], words[3:]
+	name := words[1]
+	options := words[3:]
 	set, ok := r.ipsets[name]
 	if !ok {
 		set.action = actionOfName(name)

@@ -10,7 +10,8 @@ import (
 
 // describeDecision returns the decision in w as a sentence.
 func describeDecision(w *control.Why, now time.Time) string {
-	d, subject := &w.Decision, control.ShortPrefix(w.Prefix)
+	d := &w.Decision
+	subject := control.ShortPrefix(w.Prefix)
 	switch {
 	case d.Drop && d.By.Origin == kernelOrigin && w.PassReason != "":
 		return fmt.Sprintf("%s would be BLOCKED: %s", subject, d.By.Reason)

@@ -63,7 +63,8 @@ func (a *Agent) localIdentity() (identity diagnose.Site) {
 	var mxs map[string][]netip.Addr // MX addresses of the local domains, as saved by the agent
 	if b, err := a.state.ComponentState("own_mx"); err == nil && json.Unmarshal(b, &mxs) == nil {
 		for domain, list := range mxs {
-			identity.Domains, identity.Addrs = append(identity.Domains, domain), append(identity.Addrs, list...)
+			identity.Domains = append(identity.Domains, domain)
+			identity.Addrs = append(identity.Addrs, list...)
 		}
 	}
 	return identity

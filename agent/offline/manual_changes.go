@@ -61,8 +61,9 @@ func (a *Agent) Disallow(_ string, p netip.Prefix) (block.Result, error) {
 		return firstResult(a.applyAndSave(a.newOrder(Disallow, "", p)))
 	}
 	return block.Result{}, &control.Error{
-		Status: http.StatusNotFound, Text: fmt.Sprintf("%s has no manual allowlist entry in the state file; nothing was removed", p),
-		Hint: "give the entry exactly as it was added; if it is in the config, remove it there",
+		Status: http.StatusNotFound,
+		Text:   fmt.Sprintf("%s has no manual allowlist entry in the state file; nothing was removed", p),
+		Hint:   "give the entry exactly as it was added; if it is in the config, remove it there",
 	}
 }
 
@@ -81,9 +82,11 @@ func (a *Agent) applyAndSave(o *Order) (results []block.Result, err error) {
 			errs = append(errs, err)
 			continue
 		}
-		results, done = append(results, r), append(done, p)
+		results = append(results, r)
+		done = append(done, p)
 	}
-	if o.Prefixes = done; len(done) > 0 {
+	o.Prefixes = done
+	if len(done) > 0 {
 		errs = append(errs, a.queue([]Order{*o}))
 	}
 	return results, errors.Join(errs...)
@@ -119,14 +122,23 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 	var orders []Order
 	for i := range list {
 		from := &list[i]
-		o := Order{Time: now, Who: a.user, Do: actionForKind(from.Kind), Prefixes: []netip.Prefix{from.Prefix.Masked()}, Until: from.End(now, defaultBlockDuration).UTC(), Reason: from.Reason, Scope: from.Scope}
+		o := Order{
+			Time:     now,
+			Who:      a.user,
+			Do:       actionForKind(from.Kind),
+			Prefixes: []netip.Prefix{from.Prefix.Masked()},
+			Until:    from.End(now, defaultBlockDuration).UTC(),
+			Reason:   from.Reason,
+			Scope:    from.Scope,
+		}
 		if o.Do != Unblock && isExpired(o.Until, now) {
 			summary.Ended++
 			continue
 		}
 		r, err := a.table.Apply(o.Entry(from.Prefix), now)
 		if err != nil {
-			if summary.Refused++; len(summary.Why) < maxRejectionDetails {
+			summary.Refused++
+			if len(summary.Why) < maxRejectionDetails {
 				summary.Why = append(summary.Why, control.Refusal{Prefix: from.Prefix, Error: err.Error(), Hint: hint.Of(err)})
 			}
 			continue

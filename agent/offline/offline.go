@@ -172,8 +172,15 @@ func (a *Agent) resetTable() {
 func (a *Agent) kernelOnlyEntry(r bpf.Rule) block.Entry {
 	since := a.now()
 	return block.Entry{
-		Origin: kernelOrigin, Prefix: r.Prefix, Kind: block.Block, Cause: block.Manual, Scope: max(block.ScopeMX, block.Scope(r.Scope)&block.ScopeAll),
-		Since: since, Until: r.Until, Stamp: block.StampAt(since), Reason: "the eBPF filter drops its packets, but the state file has no record of the reason",
+		Origin: kernelOrigin,
+		Prefix: r.Prefix,
+		Kind:   block.Block,
+		Cause:  block.Manual,
+		Scope:  max(block.ScopeMX, block.Scope(r.Scope)&block.ScopeAll),
+		Since:  since,
+		Until:  r.Until,
+		Stamp:  block.StampAt(since),
+		Reason: "the eBPF filter drops its packets, but the state file has no record of the reason",
 	}
 }
 
@@ -240,7 +247,8 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 	}
 	if d.Drop && d.By != nil {
 		r, found := a.kernel.lookup(d.By.Prefix)
-		if w.Drops = r.Drops; !found || isExpired(r.Until, now) {
+		w.Drops = r.Drops
+		if !found || isExpired(r.Until, now) {
 			d.Drop, d.Unenforced = false, errNotEnforced.Error()
 		}
 	}

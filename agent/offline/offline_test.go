@@ -92,10 +92,20 @@ func TestAgentReadsLockedStateFile(t *testing.T) {
 }
 
 func TestPeerBlocksIncludeReasons(t *testing.T) {
-	now, p := time.Now(), mustPrefix("2001:db8:7::/64")
+	now := time.Now()
+	p := mustPrefix("2001:db8:7::/64")
 	a := openAgent(t, newStateDir(t, block.Entry{
-		Origin: "mx2", Epoch: 7, Seq: 1, Stamp: block.StampAt(now), Prefix: p, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX,
-		Since: now, Until: now.Add(time.Hour), Grounds: "\x00\x02\x0a",
+		Origin:  "mx2",
+		Epoch:   7,
+		Seq:     1,
+		Stamp:   block.StampAt(now),
+		Prefix:  p,
+		Kind:    block.Block,
+		Cause:   block.Dictionary,
+		Scope:   block.ScopeMX,
+		Since:   now,
+		Until:   now.Add(time.Hour),
+		Grounds: "\x00\x02\x0a",
 	}))
 	if l := a.List(block.Query{Origin: "mx2"}); l.Total != 1 || l.Entries[0].Reason != "unknown-recipient 10x" {
 		t.Errorf("%+v", l)
@@ -166,9 +176,15 @@ func TestBulkOrdersAreSavedInOneFile(t *testing.T) {
 	var body bytes.Buffer
 	e := json.NewEncoder(&body)
 	for i := range 3000 {
-		o := control.Order{Kind: block.Block, Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 19, byte(i >> 8), byte(i)}), 32), For: "3h"}
+		o := control.Order{
+			Kind:   block.Block,
+			Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 19, byte(i >> 8), byte(i)}), 32),
+			For:    "3h",
+		}
 		if i >= 2000 {
-			o.Kind, o.For, o.Reason = block.Allow, "", "partner"
+			o.Kind = block.Allow
+			o.For = ""
+			o.Reason = "partner"
 		}
 		if err := e.Encode(o); err != nil {
 			t.Fatal(err)

@@ -130,7 +130,8 @@ func Orders(dir string) ([]OrderFile, error) {
 			continue
 		}
 		w := OrderFile{Path: filepath.Join(dir, e.Name())}
-		if w.Err = w.read(); errors.Is(w.Err, fs.ErrNotExist) {
+		w.Err = w.read()
+		if errors.Is(w.Err, fs.ErrNotExist) {
 			continue // The agent has just applied and removed the file.
 		}
 		list = append(list, w)

@@ -94,7 +94,8 @@ func TestDaemonPackageCommentListsAllFiles(t *testing.T) {
 // TestFilesNamedInPackageCommentsExist checks that every bare file name in a package comment refers to a file of that
 // package.
 func TestFilesNamedInPackageCommentsExist(t *testing.T) {
-	name, n := regexp.MustCompile(`(?:^|[\s(])([a-z0-9_]+\.(?:go|c|h))\b`), 0
+	name := regexp.MustCompile(`(?:^|[\s(])([a-z0-9_]+\.(?:go|c|h))\b`)
+	n := 0
 	err := filepath.WalkDir(repoRoot, func(path string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() || !strings.HasSuffix(path, ".go") {
 			return err

@@ -49,7 +49,8 @@ func TestLookupAcceptsReleasedTopicNames(t *testing.T) {
 
 // TestSourcesReferToCurrentTopics checks the topics that messages, units and scripts tell the user to read.
 func TestSourcesReferToCurrentTopics(t *testing.T) {
-	pages, reference := loadPages(t), regexp.MustCompile("`mxshieldctl manual ([a-z][a-z0-9-]*)`")
+	pages := loadPages(t)
+	reference := regexp.MustCompile("`mxshieldctl manual ([a-z][a-z0-9-]*)`")
 	for _, dir := range []string{"agent", "bpf", "ctl", "gossip", "scripts"} {
 		err := filepath.WalkDir(filepath.Join("../..", dir), func(path string, d fs.DirEntry, err error) error {
 			if err != nil || !d.Type().IsRegular() || strings.Contains(path, "testdata") {

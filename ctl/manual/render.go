@@ -120,10 +120,12 @@ func parseInline(text string) (list []word) {
 		for w != "" {
 			switch {
 			case w[0] == '`':
-				code, w = !code, w[1:]
+				code = !code
+				w = w[1:]
 				continue
 			case strings.HasPrefix(w, "**") && !code:
-				strong, w = !strong, w[2:]
+				strong = !strong
+				w = w[2:]
 				continue
 			}
 			end := strings.IndexAny(w[1:], "`*") + 1

@@ -45,7 +45,8 @@ func (r *renderer) fitColumns(rows [][][]word) (widths []int, ok bool) {
 	for _, row := range rows {
 		for i, cell := range row {
 			if i == len(widths) {
-				widths, minWidths = append(widths, 0), append(minWidths, 0)
+				widths = append(widths, 0)
+				minWidths = append(minWidths, 0)
 			}
 			whole := -1
 			for _, w := range cell {
@@ -57,7 +58,8 @@ func (r *renderer) fitColumns(rows [][][]word) (widths []int, ok bool) {
 	}
 	available := r.width - len(columnGap)*(len(widths)-1)
 	for {
-		sum, widestCol := 0, -1
+		sum := 0
+		widestCol := -1
 		for i, w := range widths {
 			sum += w
 			if w > minWidths[i] && (widestCol < 0 || w > widths[widestCol]) {
@@ -75,7 +77,8 @@ func (r *renderer) fitColumns(rows [][][]word) (widths []int, ok bool) {
 }
 
 func (r *renderer) writeRow(row [][]word, widths []int) {
-	cells, height := make([][]word, len(row)), 0
+	cells := make([][]word, len(row))
+	height := 0
 	for i, cell := range row {
 		cells[i] = wrapWords(cell, widths[i])
 		height = max(height, len(cells[i]))

@@ -119,7 +119,8 @@ func newDocument(p Page, index []Group) document {
 func splitSections(p Page) (sections [][]string) {
 	inFence := false
 	for lines := strings.Split(strings.TrimSuffix(p.Text, Config()), "\n"); len(lines) > 0; {
-		first, n := lines[0], 1
+		first := lines[0]
+		n := 1
 		inFence = inFence != isFence(first)
 		for !inFence && !strings.HasPrefix(first, "|") && n < len(lines) && continuesBlock(first, lines[n]) {
 			n++
@@ -213,7 +214,8 @@ func (d *document) match(q query) Match {
 			return Match{d.topic, s.title(), excerpt(row, 0), w}
 		}
 		if w := d.weigh(s, q, subjects); w > weight {
-			best, weight = s, w
+			best = s
+			weight = w
 		}
 	}
 	if best == nil {
@@ -326,7 +328,8 @@ func (q query) bestOf(texts []string) (best int) {
 			weight += t.rarity * min(counts[t.text], 1)
 		}
 		if weight > bestWeight {
-			best, bestWeight = i, weight
+			best = i
+			bestWeight = weight
 		}
 	}
 	return best

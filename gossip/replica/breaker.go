@@ -123,7 +123,8 @@ func (bs *originBreakers) checkUnblocks(origin string, now time.Time) {
 		bs.unblockCounts[origin] = o
 	}
 	if d := now.Sub(o.windowStart); d < 0 || d > bs.opts.BreakerTime {
-		o.windowStart, o.startTotal = now, o.lastTotal
+		o.windowStart = now
+		o.startTotal = o.lastTotal
 	}
 	o.lastTotal = total
 	if unblocked := total - o.startTotal; unblocked >= unblockAlarmCount || unblocked >= minUnblocksForAlarm && unblocked*unblockAlarmDivisor >= unblocked+stillBlocked {

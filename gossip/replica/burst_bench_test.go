@@ -27,7 +27,8 @@ func BenchmarkBurst(b *testing.B) {
 			for b.Loop() {
 				b.StopTimer()
 				w := newReplicaCluster(b, nodes)
-				startedAt, before := time.Now(), cpuTime()
+				startedAt := time.Now()
+				before := cpuTime()
 				b.StartTimer()
 				for i := range burst {
 					w.addBlock(benchPrefix(i))

@@ -68,7 +68,8 @@ func (c *clockMonitor) medianOffset(now time.Time) time.Duration {
 		return 0
 	}
 	slices.Sort(list)
-	a, b := list[(len(list)-1)/2], list[len(list)/2]
+	a := list[(len(list)-1)/2]
+	b := list[len(list)/2]
 	if a.Abs() < b.Abs() {
 		return a
 	}

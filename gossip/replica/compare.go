@@ -135,7 +135,8 @@ func (n *Node) compareEntries(members memberList, now time.Time) {
 		return
 	}
 	if isDue(c.nextRandom, now) {
-		c.nextRandom, due = now.Add(compareInterval), members
+		c.nextRandom = now.Add(compareInterval)
+		due = members
 	}
 	if len(due) > 0 {
 		n.requestChecksums(due[n.opts.Rand.IntN(len(due))], now)
@@ -239,9 +240,11 @@ func (p *peerComparison) record(c *checksums, differing []int, now time.Time) {
 	p.matched = len(differing) == 0
 	switch {
 	case p.matched:
-		p.differsSince, p.retryAt = time.Time{}, time.Time{}
+		p.differsSince = time.Time{}
+		p.retryAt = time.Time{}
 	case p.differsSince.IsZero() || !slices.Contains(differing, c.bucket(p.witness)):
-		p.differsSince, p.witness = now, uint64(differing[0])
+		p.differsSince = now
+		p.witness = uint64(differing[0])
 	}
 }
 
@@ -296,7 +299,8 @@ func encodeRepair(list []block.Entry) (packets [][]byte) {
 }
 
 func (n *Node) onRepair(from string, r *reader, now time.Time) error {
-	origin, epoch := r.readName(), r.readUint64()
+	origin := r.readName()
+	epoch := r.readUint64()
 	records := r.readRecords(origin, epoch, nil)
 	if r.failed {
 		return malformedError(kindRepair)

@@ -50,7 +50,8 @@ func TestLostEntriesAreRepaired(t *testing.T) {
 					origin.applyEntry(t, block.Entry{Prefix: testPrefix(i), Kind: block.Clear}) // without a grace period
 				}
 				w.run(time.Minute)
-				h, other := w.hosts[victim], w.hosts[1-victim]
+				h := w.hosts[victim]
+				other := w.hosts[1-victim]
 				h.restartWithout(lose)
 				for start := w.now; h.table.Count(w.now).Entries < blocks+unblocks; w.run(50 * time.Millisecond) {
 					if w.now.Sub(start) > time.Second && (h.reportsInSync() || other.reportsInSync()) {
@@ -187,7 +188,8 @@ func TestChecksumIsStable(t *testing.T) {
 func TestExpiredLiftOfAPeerIsLeftOutOfComparisons(t *testing.T) {
 	w := newSimCluster(5, 2)
 	w.startAll()
-	origin, receiver := w.hosts[0], w.hosts[1]
+	origin := w.hosts[0]
+	receiver := w.hosts[1]
 	origin.applyEntry(t, block.Entry{Prefix: testPrefix(0), Kind: block.Clear, Cause: block.Dictionary, Hits: 1})
 	repair := encodeRepair(origin.table.CoveringEntries(testPrefix(0)))[0]
 	w.run(time.Minute)

@@ -14,7 +14,15 @@ import (
 func (h *simHost) addDNSBLBlocks(t *testing.T, from, n int) {
 	t.Helper()
 	for i := range n {
-		h.applyEntry(t, block.Entry{Prefix: testPrefix(from + i), Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: h.clock().Add(4 * time.Hour), Hits: 3, List: 5})
+		h.applyEntry(t, block.Entry{
+			Prefix: testPrefix(from + i),
+			Kind:   block.Block,
+			Cause:  block.DNSBL,
+			Scope:  block.ScopeMX,
+			Until:  h.clock().Add(4 * time.Hour),
+			Hits:   3,
+			List:   5,
+		})
 		h.applyEntry(t, autoBlock(testPrefix(from+n+i).String(), time.Hour, h.clock()))
 	}
 }
@@ -24,7 +32,10 @@ func (h *simHost) addDNSBLBlocks(t *testing.T, from, n int) {
 func TestDNSBLBlocksSkipVersion2Peers(t *testing.T) {
 	const n = 500
 	w := newSimCluster(1, 4)
-	from, old, witness, late := w.hosts[0], w.hosts[1], w.hosts[2], w.hosts[3]
+	from := w.hosts[0]
+	old := w.hosts[1]
+	witness := w.hosts[2]
+	late := w.hosts[3]
 	for _, h := range w.hosts {
 		h.rejectingDNSBLs = []uint16{5}
 	}
@@ -83,7 +94,9 @@ func TestDNSBLBlocksSkipVersion2Peers(t *testing.T) {
 func TestPeersHoldDNSBLBlockForThreeHours(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	w := newSimCluster(1, 3)
-	origin, peer, late := w.hosts[0], w.hosts[1], w.hosts[2]
+	origin := w.hosts[0]
+	peer := w.hosts[1]
+	late := w.hosts[2]
 	for _, h := range w.hosts {
 		h.rejectingDNSBLs = []uint16{5}
 	}
@@ -119,7 +132,8 @@ func TestDNSBLRecordEncoding(t *testing.T) {
 	var w recordWriter
 	w.start(0, e.Stamp)
 	at := len(w.buf)
-	if w.add(&e, MaxDatagram); hex.EncodeToString(w.buf[at:]) != "10010001"+"6112c6336407"+"80d21f"+"00"+"0c"+"b424" {
+	w.add(&e, MaxDatagram)
+	if hex.EncodeToString(w.buf[at:]) != "10010001"+"6112c6336407"+"80d21f"+"00"+"0c"+"b424" {
 		t.Errorf("%x", w.buf[at:])
 	}
 	decoded := (&reader{buf: w.buf}).readRecords(e.Origin, e.Epoch, nil)

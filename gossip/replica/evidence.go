@@ -99,7 +99,11 @@ func (s *evidenceStore) init(o EvidenceOptions) {
 	o.HalfLife = cmp.Or(o.HalfLife, time.Hour)
 	o.Floor = cmp.Or(o.Floor, 10)
 	o.Max = cmp.Or(o.Max, 200_000)
-	s.opts, s.firstRecord, s.originIDs, s.recordCounts, s.queued = o, map[sourceKey]uint32{}, map[string]uint16{}, map[uint16]int{}, map[sourceKey]bool{}
+	s.opts = o
+	s.firstRecord = map[sourceKey]uint32{}
+	s.originIDs = map[string]uint16{}
+	s.recordCounts = map[uint16]int{}
+	s.queued = map[sourceKey]bool{}
 }
 
 func toSourceKey(p netip.Prefix) (sourceKey, bool) {
@@ -142,7 +146,9 @@ func (s *evidenceStore) put(k sourceKey, origin uint16, timestamp uint64, penalt
 		if timestamp <= r.timestamp {
 			return false, true
 		}
-		r.timestamp, r.penalty, r.acceptedCount = timestamp, penalty, accepted
+		r.timestamp = timestamp
+		r.penalty = penalty
+		r.acceptedCount = accepted
 		return true, true
 	}
 	if used := len(s.records) - s.freeCount; origin != 0 && (s.recordCounts[origin] >= s.opts.Max/4 || used-s.recordCounts[0] >= s.opts.Max/4*3) {
@@ -159,7 +165,15 @@ func (s *evidenceStore) put(k sourceKey, origin uint16, timestamp uint64, penalt
 		s.records = append(s.records, evidenceRecord{})
 		i = uint32(len(s.records))
 	}
-	s.records[i-1] = evidenceRecord{source: k, timestamp: timestamp, penalty: penalty, acceptedCount: accepted, next: s.firstRecord[k], origin: origin, inUse: true}
+	s.records[i-1] = evidenceRecord{
+		source:        k,
+		timestamp:     timestamp,
+		penalty:       penalty,
+		acceptedCount: accepted,
+		next:          s.firstRecord[k],
+		origin:        origin,
+		inUse:         true,
+	}
 	s.firstRecord[k] = i
 	s.recordCounts[origin]++
 	return true, true
@@ -211,7 +225,8 @@ func (s *evidenceStore) sweep(now time.Time) {
 			}
 			s.records[p-1].next = r.next
 		}
-		if s.recordCounts[r.origin]--; s.recordCounts[r.origin] == 0 {
+		s.recordCounts[r.origin]--
+		if s.recordCounts[r.origin] == 0 {
 			delete(s.recordCounts, r.origin)
 		}
 		*r = evidenceRecord{next: s.freeHead}
@@ -281,7 +296,8 @@ func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted ui
 	if v.firstRecord[k] == 0 {
 		return 0, 0
 	}
-	at, cleared := unixMillis(now), uint64(n.table.ClearedAt(source))>>16
+	at := unixMillis(now)
+	cleared := uint64(n.table.ClearedAt(source)) >> 16
 	suspended := map[uint16]bool{}
 	for _, name := range n.table.Suspended() {
 		suspended[v.originIDs[name]] = true
@@ -342,7 +358,8 @@ func (n *Node) flushEvidence(now time.Time) {
 			n.queueMessage(to, b)
 		}
 	}
-	if v.queue = v.queue[at:]; len(v.queue) == 0 {
+	v.queue = v.queue[at:]
+	if len(v.queue) == 0 {
 		v.queue = nil
 	}
 }
@@ -395,7 +412,8 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 	if origin != from {
 		return errForgedOrigin
 	}
-	v, at := &n.evidence, unixMillis(now)
+	v := &n.evidence
+	at := unixMillis(now)
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	id := v.originID(origin)

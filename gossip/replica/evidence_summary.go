@@ -30,7 +30,8 @@ func (l *originLog) recordMissingSummaries(list []block.Entry) {
 			continue
 		}
 		l.missingSummaries = l.missingSummaries.add(e.Seq, e.Seq).coalesce()
-		l.summaryAttempts, l.nextSummaryRequest = 0, time.Time{}
+		l.summaryAttempts = 0
+		l.nextSummaryRequest = time.Time{}
 	}
 }
 
@@ -71,7 +72,9 @@ func (n *Node) requestSummaries(now time.Time) {
 // onSummaryRequest handles a peer's request for the evidence summaries of blocks. The reply contains the requested
 // blocks that have a summary, and the ranges of sequence numbers that were searched completely.
 func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
-	origin, epoch, requested := r.readName(), r.readUint64(), r.readRanges()
+	origin := r.readName()
+	epoch := r.readUint64()
+	requested := r.readRanges()
 	if r.failed {
 		return malformedError(kindSummaryRequest)
 	}
@@ -88,7 +91,8 @@ func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
 			if w.buf == nil {
 				w.start(e.Seq-1, e.Stamp)
 			}
-			if scanned++; scanned > maxSummaryScan || e.Grounds != "" && !w.add(e, maxSummaryReplyBytes) {
+			scanned++
+			if scanned > maxSummaryScan || e.Grounds != "" && !w.add(e, maxSummaryReplyBytes) {
 				last = e.Seq - 1
 				return false
 			}
@@ -115,7 +119,9 @@ func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
 // onSummaryReply handles a reply with evidence summaries. It merges the blocks in the reply into the block table again,
 // which adds the summaries to the stored entries.
 func (n *Node) onSummaryReply(r *reader, now time.Time) error {
-	origin, epoch, complete := r.readName(), r.readUint64(), r.readRanges()
+	origin := r.readName()
+	epoch := r.readUint64()
+	complete := r.readRanges()
 	records := r.readRecords(origin, epoch, nil)
 	if r.failed {
 		return malformedError(kindSummaryReply)

@@ -32,7 +32,10 @@ func (h *simHost) countWithoutSummary() (missing, all int) {
 func TestEvidenceSummariesAreFetchedAfterRelayByOldPeer(t *testing.T) {
 	const n = 300
 	w := newSimCluster(1, 4)
-	from, old, witness, late := w.hosts[0], w.hosts[1], w.hosts[2], w.hosts[3]
+	from := w.hosts[0]
+	old := w.hosts[1]
+	witness := w.hosts[2]
+	late := w.hosts[3]
 	old.wire = 2
 	w.startAll()
 	late.crash(false)
@@ -46,7 +49,8 @@ func TestEvidenceSummariesAreFetchedAfterRelayByOldPeer(t *testing.T) {
 
 	// The origin of the blocks is gone, and the new member can at first reach only the version 2 member.
 	from.crash(true)
-	late.partition, old.partition = 1, 1
+	late.partition = 1
+	old.partition = 1
 	late.start()
 	w.run(5 * time.Second)
 	if missing, all := late.countWithoutSummary(); missing != n+1 || all != n+1 {
@@ -55,7 +59,8 @@ func TestEvidenceSummariesAreFetchedAfterRelayByOldPeer(t *testing.T) {
 	late.commit()
 	late.crash(false) // after a restart, the host must rediscover which summaries it lacks
 	late.start()
-	late.partition, old.partition = 0, 0
+	late.partition = 0
+	old.partition = 0
 	w.run(5 * time.Second)
 	if missing, all := late.countWithoutSummary(); missing != 1 || all != n+1 {
 		t.Errorf("%d of %d blocks still have no summary", missing, all)
@@ -68,7 +73,8 @@ func TestEvidenceSummariesAreFetchedAfterRelayByOldPeer(t *testing.T) {
 			requests++
 		}
 	}
-	if w.run(10 * time.Minute); requests > 0 {
+	w.run(10 * time.Minute)
+	if requests > 0 {
 		t.Errorf("%d requests for a summary that does not exist", requests)
 	}
 	for _, h := range []*simHost{old, witness, late} {
@@ -81,7 +87,8 @@ func TestEvidenceSummariesAreFetchedAfterRelayByOldPeer(t *testing.T) {
 // If no member has the summaries, each member is queried once a minute.
 func TestUnavailableEvidenceSummariesAreRequestedOncePerMinute(t *testing.T) {
 	w := newSimCluster(1, 5)
-	from, old := w.hosts[0], w.hosts[1]
+	from := w.hosts[0]
+	old := w.hosts[1]
 	old.wire = 2
 	w.startAll()
 	for _, h := range w.hosts[2:] {
@@ -98,7 +105,8 @@ func TestUnavailableEvidenceSummariesAreRequestedOncePerMinute(t *testing.T) {
 	requests, bytes := 0, 0
 	w.onWire = func(_, _ string, msg []byte, _ bool) {
 		if msg[1] == kindSummaryRequest || msg[1] == kindSummaryReply {
-			requests, bytes = requests+1, bytes+len(msg)
+			requests = requests + 1
+			bytes = bytes + len(msg)
 		}
 	}
 	w.run(10 * time.Minute)
@@ -110,7 +118,9 @@ func TestUnavailableEvidenceSummariesAreRequestedOncePerMinute(t *testing.T) {
 func TestManyEvidenceSummariesAreFetchedInParts(t *testing.T) {
 	n := byScale(200_000, 20_000)
 	w := newSimCluster(1, 3)
-	from, witness, late := w.hosts[0], w.hosts[1], w.hosts[2]
+	from := w.hosts[0]
+	witness := w.hosts[1]
+	late := w.hosts[2]
 	late.wire = 2
 	w.startAll()
 	w.run(time.Second)
@@ -129,7 +139,8 @@ func TestManyEvidenceSummariesAreFetchedInParts(t *testing.T) {
 	w.sentBytes = 0
 	startedAt := w.now
 	for missing := n; missing > 0; missing, _ = late.countWithoutSummary() {
-		if w.run(time.Second); w.now.Sub(startedAt) > time.Minute {
+		w.run(time.Second)
+		if w.now.Sub(startedAt) > time.Minute {
 			t.Fatalf("%d blocks have no summary after a minute: %+v", missing, witness.node.Stats())
 		}
 	}

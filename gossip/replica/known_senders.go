@@ -91,19 +91,23 @@ func (n *Node) nextKnownSenders(t *senderCursor) (list []netip.Addr) {
 	for maxAddrs := n.opts.Datagram / 4; len(t.unsent) < maxAddrs && !t.fetchedAll; {
 		var more []netip.Addr
 		more, t.nextPart = n.opts.Known(t.nextPart)
-		t.unsent, t.fetchedAll = append(t.unsent, more...), t.nextPart == 0
+		t.unsent = append(t.unsent, more...)
+		t.fetchedAll = t.nextPart == 0
 	}
 	size := head
 	for i, a := range t.unsent {
-		if size += a.BitLen() / 8; a.Is6() {
+		size += a.BitLen() / 8
+		if a.Is6() {
 			size -= 8 // only the /64 prefix is sent
 		}
 		if size > n.opts.Datagram {
-			list, t.unsent = t.unsent[:i], t.unsent[i:]
+			list = t.unsent[:i]
+			t.unsent = t.unsent[i:]
 			return list
 		}
 	}
-	list, t.unsent = t.unsent, nil
+	list = t.unsent
+	t.unsent = nil
 	return list
 }
 

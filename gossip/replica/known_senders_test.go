@@ -13,7 +13,8 @@ import (
 // knownSendersPart implements Options.Known with parts of 300 addresses.
 func (h *simHost) knownSendersPart(n int) (list []netip.Addr, next int) {
 	const size = 300
-	if list = h.knownSenders[min(n*size, len(h.knownSenders)):min((n+1)*size, len(h.knownSenders))]; (n+1)*size < len(h.knownSenders) {
+	list = h.knownSenders[min(n*size, len(h.knownSenders)):min((n+1)*size, len(h.knownSenders))]
+	if (n+1)*size < len(h.knownSenders) {
 		next = n + 1
 	}
 	return list, next
@@ -60,7 +61,8 @@ func TestKnownSendersAreReplicated(t *testing.T) {
 	sent, bytes := 0, 0
 	w.onWire = func(from, _ string, msg []byte, _ bool) {
 		if msg[1] == kindKnownSenders {
-			sent, bytes = sent+1, bytes+len(msg)
+			sent = sent + 1
+			bytes = bytes + len(msg)
 			if from != "mx1" || len(msg) > MaxDatagram {
 				t.Errorf("%s sends %d bytes", from, len(msg))
 			}
@@ -89,7 +91,8 @@ func TestKnownSendersAreReplicated(t *testing.T) {
 	}
 	w.net.lossRate = 0.3
 	w.run(time.Hour)
-	if w.net.lossRate = 0; w.hosts[1].countMissingSenders(w.hosts[0]) > 1 {
+	w.net.lossRate = 0
+	if w.hosts[1].countMissingSenders(w.hosts[0]) > 1 {
 		t.Error("previously received senders are missing")
 	}
 	w.run(time.Hour)
@@ -138,7 +141,8 @@ func TestKnownSendersMessageEncoding(t *testing.T) {
 	now := simStart
 	var received []netip.Addr
 	n, _ := newStandaloneNode(t, "mx2", &now, Options{HeardKnown: func(list []netip.Addr) { received = list }})
-	if n.Receive("mx1", msg); !slices.Equal(received, []netip.Addr{list[0], list[2], list[1]}) {
+	n.Receive("mx1", msg)
+	if !slices.Equal(received, []netip.Addr{list[0], list[2], list[1]}) {
 		t.Errorf("received %v", received)
 	}
 }
@@ -161,7 +165,8 @@ func TestKnownSendersMessagesAreRateLimited(t *testing.T) {
 	n.table.Suspend("mx1", true, now)
 	was := received
 	n.Receive("mx1", msg)
-	if n.Receive("mx3", msg); received != was+200 {
+	n.Receive("mx3", msg)
+	if received != was+200 {
 		t.Errorf("%d senders were accepted, want 200 from mx3", received-was)
 	}
 	r := rand.New(rand.NewPCG(1, 1))

@@ -26,7 +26,8 @@ func TestLoginFailuresAreReplicated(t *testing.T) {
 	sent := 0
 	w.onWire = func(from, to string, msg []byte, _ bool) {
 		if msg[1] == kindLoginFailures {
-			if sent++; from != "mx1" || to != "mx2" {
+			sent++
+			if from != "mx1" || to != "mx2" {
 				t.Errorf("unexpected message from %s to %s", from, to)
 			}
 		}
@@ -56,7 +57,9 @@ func TestLoginFailureMessageEncodingAndRateLimit(t *testing.T) {
 	}
 	now := simStart.Add(2 * time.Second)
 	var received [][]LoginFailures
-	n, _ := newStandaloneNode(t, "mx2", &now, Options{HeardGuessed: func(_ string, list []LoginFailures) { received = append(received, list) }})
+	n, _ := newStandaloneNode(t, "mx2", &now, Options{HeardGuessed: func(_ string, list []LoginFailures) {
+		received = append(received, list)
+	}})
 	for range 100 {
 		n.Receive("mx1", msg)
 	}
@@ -65,7 +68,8 @@ func TestLoginFailureMessageEncodingAndRateLimit(t *testing.T) {
 	}
 	now = now.Add(time.Minute)
 	n.table.Suspend("mx1", true, now)
-	if n.Receive("mx1", msg); len(received) != 1 {
+	n.Receive("mx1", msg)
+	if len(received) != 1 {
 		t.Error("a message from a suspended member was accepted")
 	}
 	r := rand.New(rand.NewPCG(1, 1))

@@ -61,7 +61,13 @@ func TestOverlyWidePrefixesAreRejected(t *testing.T) {
 	}
 	// A prefix that an operator may block manually is not enforced if the block is automatic.
 	for _, p := range []string{"198.51.100.0/24", "198.51.100.0/31", "2001:db8:1::/48", "2001:db8:1:1::25/127"} {
-		l.send(block.Entry{Prefix: mustPrefix(p), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(time.Hour)})
+		l.send(block.Entry{
+			Prefix: mustPrefix(p),
+			Kind:   block.Block,
+			Cause:  block.Dictionary,
+			Scope:  block.ScopeMX,
+			Until:  now.Add(time.Hour),
+		})
 	}
 	for _, p := range []string{"198.51.100.1/32", "2001:db8:1:2::/64"} {
 		if l.drops(p) {
@@ -80,10 +86,31 @@ func TestExcessiveExpiryIsCapped(t *testing.T) {
 	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
 	l := maliciousPeer{target: n, now: &now}
 	begin := now
-	l.send(block.Entry{Prefix: mustPrefix("198.51.100.1/32"), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(50 * 365 * 24 * time.Hour)})
-	l.send(block.Entry{Prefix: mustPrefix("198.51.0.0/16"), Kind: block.Clear, Stamp: block.StampAt(now.Add(-time.Second)), Until: now.Add(50 * 365 * 24 * time.Hour)})
-	l.send(block.Entry{Prefix: mustPrefix("203.0.113.1/32"), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(50 * 365 * 24 * time.Hour)})
-	at := func(d time.Duration) { now = begin.Add(d); n.table.Expire(now); n.Tick(now) }
+	l.send(block.Entry{
+		Prefix: mustPrefix("198.51.100.1/32"),
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeMX,
+		Until:  now.Add(50 * 365 * 24 * time.Hour),
+	})
+	l.send(block.Entry{
+		Prefix: mustPrefix("198.51.0.0/16"),
+		Kind:   block.Clear,
+		Stamp:  block.StampAt(now.Add(-time.Second)),
+		Until:  now.Add(50 * 365 * 24 * time.Hour),
+	})
+	l.send(block.Entry{
+		Prefix: mustPrefix("203.0.113.1/32"),
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeMX,
+		Until:  now.Add(50 * 365 * 24 * time.Hour),
+	})
+	at := func(d time.Duration) {
+		now = begin.Add(d)
+		n.table.Expire(now)
+		n.Tick(now)
+	}
 	for _, c := range []struct {
 		after         time.Duration
 		held, blocked bool
@@ -116,8 +143,21 @@ func TestEntriesWithFutureTimestampsAreDeferred(t *testing.T) {
 	}
 	for i, ahead := range []time.Duration{2 * time.Minute, time.Hour, 24 * time.Hour, 80 * 365 * 24 * time.Hour} {
 		at := now.Add(ahead)
-		l.send(block.Entry{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), 32), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Stamp: block.StampAt(at), Until: at.Add(time.Hour)})
-		l.send(block.Entry{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, 112, byte(i)}), 32), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Stamp: block.StampAt(at)})
+		l.send(block.Entry{
+			Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), 32),
+			Kind:   block.Block,
+			Cause:  block.Dictionary,
+			Scope:  block.ScopeMX,
+			Stamp:  block.StampAt(at),
+			Until:  at.Add(time.Hour),
+		})
+		l.send(block.Entry{
+			Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, 112, byte(i)}), 32),
+			Kind:   block.Block,
+			Cause:  block.Manual,
+			Scope:  block.ScopeAll,
+			Stamp:  block.StampAt(at),
+		})
 		l.send(block.Entry{Prefix: mustPrefix("198.51.100.0/24"), Kind: block.Clear, Stamp: block.StampAt(at), Until: at.Add(time.Hour)})
 	}
 	for i := range 4 {

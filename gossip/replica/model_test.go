@@ -61,7 +61,9 @@ func clearedUpTo(c *block.Entry) block.Stamp {
 // originClearApplies reports whether the origin clear c is in effect, which requires that no later effective one
 // revokes it.
 func (v *referenceModel) originClearApplies(c *block.Entry) bool {
-	return !slices.Contains(v.suspended, c.Origin) && !v.isFuture(c) && !slices.ContainsFunc(v.entries, func(d block.Entry) bool { return revokes(&d, c) && v.originClearApplies(&d) })
+	return !slices.Contains(v.suspended, c.Origin) && !v.isFuture(c) && !slices.ContainsFunc(v.entries, func(d block.Entry) bool {
+		return revokes(&d, c) && v.originClearApplies(&d)
+	})
 }
 
 // revokes reports whether d is a later origin clear that targets the origin of c.
@@ -74,7 +76,9 @@ func revokes(d, c *block.Entry) bool {
 // is set, whether it must be. An entry with a future timestamp is in effect if it arrived before the clock change, and
 // is deferred if it arrived afterwards.
 func (v *referenceModel) originClearMayApply(c *block.Entry, surely bool) bool {
-	return !slices.Contains(v.suspended, c.Origin) && !(surely && v.isFuture(c)) && !slices.ContainsFunc(v.entries, func(d block.Entry) bool { return revokes(&d, c) && v.originClearMayApply(&d, !surely) })
+	return !slices.Contains(v.suspended, c.Origin) && !(surely && v.isFuture(c)) && !slices.ContainsFunc(v.entries, func(d block.Entry) bool {
+		return revokes(&d, c) && v.originClearMayApply(&d, !surely)
+	})
 }
 
 // mayBeVoid reports whether an origin clear may have voided e, allowing for a clock that was set back.

@@ -268,7 +268,13 @@ func New(o Options) (*Node, error) {
 	o.BreakerHosts = cmp.Or(o.BreakerHosts, 10)
 	o.BreakerTime = cmp.Or(o.BreakerTime, 10*time.Minute)
 	n := &Node{
-		opts: o, table: o.Table, logs: originLogMap{}, newestEpoch: map[string]uint64{}, rtts: map[string]*rttEstimator{}, receipts: map[string]receipt{}, alarms: alarmSet{},
+		opts:        o,
+		table:       o.Table,
+		logs:        originLogMap{},
+		newestEpoch: map[string]uint64{},
+		rtts:        map[string]*rttEstimator{},
+		receipts:    map[string]receipt{},
+		alarms:      alarmSet{},
 	}
 	n.clock.selfName, n.clock.table, n.clock.alarms, n.clock.peers = o.Node, o.Table, n.alarms, map[string]*peerClock{}
 	n.breakers = originBreakers{&n.opts, n.alarms, &n.stats, map[string]*blockCounter{}, map[string]*unblockCounter{}, nil}
@@ -407,7 +413,9 @@ func (n *Node) resolveSeqConflict(top uint64, now time.Time) {
 type memberList []string
 
 func newMemberList(list []string, own string) memberList {
-	list = slices.DeleteFunc(slices.Clone(list), func(m string) bool { return m == own || m == "" || len(m) > maxNameLen })
+	list = slices.DeleteFunc(slices.Clone(list), func(m string) bool {
+		return m == own || m == "" || len(m) > maxNameLen
+	})
 	slices.Sort(list)
 	return slices.Compact(list)
 }
@@ -428,8 +436,16 @@ func (n *Node) queueMessage(to string, msg []byte) {
 
 // unlockAndDispatch releases the lock, and then runs the pending callbacks and sends the queued messages.
 func (n *Node) unlockAndDispatch() {
-	out, changes, evidenceUpdates, known, loginReports := n.outbox, n.pendingChanges, n.pendingEvidence, n.knownSenders.pending, n.loginFailures.pending
-	n.outbox, n.pendingChanges, n.pendingEvidence, n.knownSenders.pending, n.loginFailures.pending = nil, nil, nil, nil, nil
+	out := n.outbox
+	changes := n.pendingChanges
+	evidenceUpdates := n.pendingEvidence
+	known := n.knownSenders.pending
+	loginReports := n.loginFailures.pending
+	n.outbox = nil
+	n.pendingChanges = nil
+	n.pendingEvidence = nil
+	n.knownSenders.pending = nil
+	n.loginFailures.pending = nil
 	n.mu.Unlock()
 	for _, t := range changes {
 		n.opts.News(t.entries)
@@ -446,7 +462,8 @@ func (n *Node) unlockAndDispatch() {
 	}
 	var sent, bytes, failed uint64
 	for _, m := range out {
-		ok, version := false, min(n.opts.Wire, n.opts.Net.WireVersion(m.to))
+		ok := false
+		version := min(n.opts.Wire, n.opts.Net.WireVersion(m.to))
 		m.msg = withVersion(m.msg, version)
 		if m.stream {
 			ok = n.opts.Net.Stream(m.to, m.msg)
@@ -475,7 +492,8 @@ func (n *Node) Flush(now time.Time) {
 	v3Members := n.filterByVersion(members, 3)
 	n.mu.Lock()
 	defer n.unlockAndDispatch()
-	n.members, n.v3Members = members, v3Members
+	n.members = members
+	n.v3Members = v3Members
 	n.flushOwnLogs(now)
 	n.flushEvidence(now)
 }
@@ -508,17 +526,20 @@ func (n *Node) flushOwnLogs(now time.Time) {
 }
 
 func (n *Node) flushLog(l *originLog, now time.Time) {
-	from, seq := l.sentSeq, n.lastAssignedSeq(l)
+	from := l.sentSeq
+	seq := n.lastAssignedSeq(l)
 	if seq <= from {
 		return
 	}
 	l.known = l.known.add(from+1, seq)
-	l.highestSeq, l.sentSeq = seq, seq
+	l.highestSeq = seq
+	l.sentSeq = seq
 	recipients := n.recipients(l)
 	if len(recipients) == 0 {
 		return
 	}
-	l.flushedAt, l.announcementsLeft = now, 2
+	l.flushedAt = now
+	l.announcementsLeft = 2
 	packets, total := n.encodePackets(l, from+1, seq, now)
 	for _, to := range recipients {
 		if total <= maxChunkSize {
@@ -555,7 +576,8 @@ func (n *Node) encodePackets(l *originLog, from, to uint64, now time.Time) (pack
 		if w.count > 0 && w.add(e, n.opts.Datagram) {
 			return true
 		}
-		if finishPacket(); total > maxFlushBytes {
+		finishPacket()
+		if total > maxFlushBytes {
 			n.stats.Dropped++
 			w.count = 0
 			return false
@@ -603,12 +625,15 @@ func (n *Node) announceLastSeq(l *originLog, now time.Time) {
 // Tick runs the periodic work that is due: it checks with a peer which entries either side lacks, requests missing
 // entries and removes old state. Call it four times a second.
 func (n *Node) Tick(now time.Time) {
-	members, inboxDelay := newMemberList(n.opts.Net.Peers(), n.opts.Node), n.opts.Net.Behind()
-	recipients, v3Members := n.filterByVersion(members, 2), n.filterByVersion(members, 3)
+	members := newMemberList(n.opts.Net.Peers(), n.opts.Node)
+	inboxDelay := n.opts.Net.Behind()
+	recipients := n.filterByVersion(members, 2)
+	v3Members := n.filterByVersion(members, 3)
 	v4Members := n.filterByVersion(members, compareVersion)
 	n.mu.Lock()
 	defer n.unlockAndDispatch()
-	n.members, n.v3Members = members, v3Members
+	n.members = members
+	n.v3Members = v3Members
 	if d := now.Sub(n.lastTick); d < 0 || d >= tickInterval-tickInterval/10 {
 		n.lastTick = now
 		for _, l := range n.logs {
@@ -642,7 +667,8 @@ func (n *Node) Tick(now time.Time) {
 			}
 			n.endPull(l)
 			l.minPullTimeout = min(max(2*l.minPullTimeout, 2*initialPullTimeout), maxPullBackoff)
-			l.peerOffer.peer, l.replySeries.peer = "", ""
+			l.peerOffer.peer = ""
+			l.replySeries.peer = ""
 		}
 		n.tryPull(l, now)
 	}

@@ -12,7 +12,14 @@ import (
 )
 
 func autoBlock(p string, life time.Duration, now time.Time) block.Entry {
-	return block.Entry{Prefix: mustPrefix(p), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(life), Hits: 3}
+	return block.Entry{
+		Prefix: mustPrefix(p),
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeMX,
+		Until:  now.Add(life),
+		Hits:   3,
+	}
 }
 
 func (h *simHost) applyEntry(t testing.TB, e block.Entry) block.Entry {
@@ -101,7 +108,8 @@ func TestBreakerWeighsShareOfLegitimateSenders(t *testing.T) {
 		now := simStart.Add(time.Minute)
 		volume := func(p netip.Prefix) MailVolume {
 			a := p.Addr().As4()
-			i, each := int(a[2])<<8|int(a[3]), c.blocks/(c.some+c.much)
+			i := int(a[2])<<8 | int(a[3])
+			each := c.blocks / (c.some + c.much)
 			switch {
 			case i%each != 0:
 			case i/each < c.some:
@@ -115,8 +123,16 @@ func TestBreakerWeighsShareOfLegitimateSenders(t *testing.T) {
 		var list []block.Entry
 		for i := range c.blocks {
 			list = append(list, block.Entry{
-				Origin: "mx1", Epoch: block.NewEpoch(simStart, 1), Seq: uint64(i + 1), Stamp: block.StampAt(simStart) + block.Stamp(i), Kind: block.Block, Cause: block.Dictionary,
-				Scope: block.ScopeMX, Since: simStart, Until: simStart.Add(time.Hour), Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32),
+				Origin: "mx1",
+				Epoch:  block.NewEpoch(simStart, 1),
+				Seq:    uint64(i + 1),
+				Stamp:  block.StampAt(simStart) + block.Stamp(i),
+				Kind:   block.Block,
+				Cause:  block.Dictionary,
+				Scope:  block.ScopeMX,
+				Since:  simStart,
+				Until:  simStart.Add(time.Hour),
+				Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32),
 			})
 		}
 		for part := range slices.Chunk(list, 40) {
@@ -135,7 +151,8 @@ func TestRollingUpgrade(t *testing.T) {
 	versionUsed := map[[2]string]byte{}
 	w.onWire = func(from, to string, msg []byte, _ bool) { versionUsed[[2]string{from, to}] = msg[0] }
 	for _, h := range w.hosts {
-		h.wire, h.knownSenders = 1, []netip.Addr{netip.MustParseAddr("192.0.2.1")}
+		h.wire = 1
+		h.knownSenders = []netip.Addr{netip.MustParseAddr("192.0.2.1")}
 	}
 	w.startAll()
 	w.hosts[2].crash(false)
@@ -198,7 +215,8 @@ func TestEvidenceAddsUpAndDecays(t *testing.T) {
 	w := newSimCluster(1, 12)
 	w.startAll()
 	w.run(time.Second)
-	src, other := mustPrefix("198.51.100.7/32"), mustPrefix("2001:db8:1:2::/64")
+	src := mustPrefix("198.51.100.7/32")
+	other := mustPrefix("2001:db8:1:2::/64")
 	for i, h := range w.hosts[:10] {
 		h.node.ShareEvidence(src, 40, uint32(i%2))
 		h.scheduleFlush()
@@ -464,7 +482,13 @@ func TestNoPersonalDataOnTheWire(t *testing.T) {
 	w.run(time.Second)
 	a := w.hosts[0]
 	for i, p := range []string{"198.51.100.1/32", "198.51.100.0/24", "2001:db8::1/128"} {
-		a.applyEntry(t, block.Entry{Prefix: mustPrefix(p), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Reason: strings.Join(secrets, " ")})
+		a.applyEntry(t, block.Entry{
+			Prefix: mustPrefix(p),
+			Kind:   block.Block,
+			Cause:  block.Manual,
+			Scope:  block.ScopeAll,
+			Reason: strings.Join(secrets, " "),
+		})
 		a.applyEntry(t, block.Entry{Prefix: mustPrefix(p), Kind: block.Clear, Until: w.now.Add(time.Hour), Reason: secrets[i]})
 	}
 	w.run(2 * time.Second)
@@ -565,7 +589,9 @@ func TestMassUnblockRaisesAlarm(t *testing.T) {
 		w := newSimCluster(1, 3)
 		w.startAll()
 		w.run(time.Second)
-		a, b, attacker := w.hosts[0], w.hosts[1], w.hosts[2]
+		a := w.hosts[0]
+		b := w.hosts[1]
+		attacker := w.hosts[2]
 		for i := range 200 {
 			a.applyEntry(t, autoBlock(fmt.Sprintf("198.18.0.%d/32", i), 72*time.Hour, a.clock()))
 		}

@@ -13,7 +13,8 @@ func TestConfirmedListsPeersThatReceivedEntries(t *testing.T) {
 	w.hosts[1].wire = 1
 	w.startAll()
 	w.run(3 * time.Second)
-	origin, isolated := w.hosts[0], w.hosts[3]
+	origin := w.hosts[0]
+	isolated := w.hosts[3]
 	origin.addBlocks(t, 0, 5)
 	w.run(time.Second)
 	isolated.partition = 1
@@ -42,7 +43,8 @@ func TestLagAgeGrowsOnlyWhileReplicationStalls(t *testing.T) {
 	w := newSimCluster(1, 2)
 	w.startAll()
 	w.run(3 * time.Second)
-	origin, receiver := w.hosts[0], w.hosts[1]
+	origin := w.hosts[0]
+	receiver := w.hosts[1]
 	age := func() (oldest time.Duration) {
 		for _, o := range receiver.node.Stats().Origins {
 			if !o.LagSince.IsZero() {
@@ -56,7 +58,8 @@ func TestLagAgeGrowsOnlyWhileReplicationStalls(t *testing.T) {
 	w.net.lossRate = 0.2
 	for i := range 1000 {
 		origin.addBlocks(t, i, 1)
-		if w.run(200 * time.Millisecond); age() > 30*time.Second {
+		w.run(200 * time.Millisecond)
+		if age() > 30*time.Second {
 			t.Fatalf("a lag of %s while entries arrive", age())
 		}
 	}
@@ -64,11 +67,13 @@ func TestLagAgeGrowsOnlyWhileReplicationStalls(t *testing.T) {
 	// Datagrams arrive and streams do not, so a large burst is announced and never received.
 	w.net.lossRate, w.net.streamFailureRate = 0, 1
 	origin.addBlocks(t, 1000, 30_000)
-	if w.run(70 * time.Second); age() < time.Minute {
+	w.run(70 * time.Second)
+	if age() < time.Minute {
 		t.Errorf("the lag is %s old, want more than a minute", age())
 	}
 	w.net.streamFailureRate = 0
-	if w.run(30 * time.Second); age() != 0 {
+	w.run(30 * time.Second)
+	if age() != 0 {
 		t.Errorf("a lag of %s remains", age())
 	}
 }

@@ -78,7 +78,8 @@ func TestMeasureSingleBlockLatency(t *testing.T) {
 		for i := range byScale(100, 20) {
 			from := w.hosts[i%hosts]
 			from.addBlocks(t, i, 1)
-			createdAt, left := w.now, map[*simHost]bool{}
+			createdAt := w.now
+			left := map[*simHost]bool{}
 			for _, h := range w.hosts {
 				left[h] = h != from
 			}
@@ -97,7 +98,8 @@ func TestMeasureSingleBlockLatency(t *testing.T) {
 			}
 		}
 		slices.Sort(took)
-		p50, p99 := took[len(took)/2], took[len(took)*99/100]
+		p50 := took[len(took)/2]
+		p99 := took[len(took)*99/100]
 		t.Logf("one block, %d hosts: p50 %s, p99 %s, max %s", hosts, p50, p99, took[len(took)-1])
 		if p99 > limit {
 			t.Errorf("p99 is %s, want at most %s", p99, limit)
@@ -114,7 +116,9 @@ func cpuTime() time.Duration {
 
 func TestMeasureConvergenceUnderSustainedLoad(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	seconds, rate, hosts := byScale(60, 3), byScale(5000, 2000), byScale(20, 8)
+	seconds := byScale(60, 3)
+	rate := byScale(5000, 2000)
+	hosts := byScale(20, 8)
 	w := newSimCluster(1, hosts)
 	w.net = networkConditions{lossRate: 0.05, delay: 5 * time.Millisecond}
 	w.startAll()
@@ -238,7 +242,17 @@ func TestMeasureMemoryPerEntry(t *testing.T) {
 		before := heap()
 		tab := block.New(block.Options{Origin: "me"})
 		for i := range n {
-			e := block.Entry{Origin: fmt.Sprintf("mx%d", i%5), Epoch: 5, Prefix: testPrefix(i), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Since: simStart, Until: simStart.Add(72 * time.Hour), Stamp: block.StampAt(simStart.Add(time.Duration(i) * time.Millisecond))}
+			e := block.Entry{
+				Origin: fmt.Sprintf("mx%d", i%5),
+				Epoch:  5,
+				Prefix: testPrefix(i),
+				Kind:   block.Block,
+				Cause:  block.Dictionary,
+				Scope:  block.ScopeMX,
+				Since:  simStart,
+				Until:  simStart.Add(72 * time.Hour),
+				Stamp:  block.StampAt(simStart.Add(time.Duration(i) * time.Millisecond)),
+			}
 			if numbered {
 				e.Seq = uint64(i/5 + 1)
 			}
@@ -285,12 +299,21 @@ func blockMessages(b *testing.B, name string, first, n int) [][]byte {
 func newReceiver(b *testing.B, now *time.Time, sink block.Sink, n int) *Node {
 	to, _ := newStandaloneNode(b, "mx2", now, Options{
 		Table:    block.New(block.Options{Origin: "mx2", Sink: sink}),
-		Accepted: func(netip.Prefix) MailVolume { return NoMail }, News: func([]block.Entry) {},
+		Accepted: func(netip.Prefix) MailVolume { return NoMail },
+		News:     func([]block.Entry) {},
 	})
 	for i := range n {
 		e := block.Entry{
-			Origin: fmt.Sprintf("old%d", i%5), Epoch: 5, Seq: uint64(i/5 + 1), Prefix: testPrefix(1<<24 + i), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX,
-			Since: simStart, Until: simStart.Add(72 * time.Hour), Stamp: block.StampAt(simStart.Add(time.Duration(i-n) * time.Millisecond)),
+			Origin: fmt.Sprintf("old%d", i%5),
+			Epoch:  5,
+			Seq:    uint64(i/5 + 1),
+			Prefix: testPrefix(1<<24 + i),
+			Kind:   block.Block,
+			Cause:  block.Dictionary,
+			Scope:  block.ScopeMX,
+			Since:  simStart,
+			Until:  simStart.Add(72 * time.Hour),
+			Stamp:  block.StampAt(simStart.Add(time.Duration(i-n) * time.Millisecond)),
 		}
 		if _, err := to.table.Merge(e, simStart); err != nil {
 			b.Fatal(err)

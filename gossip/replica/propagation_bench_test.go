@@ -89,7 +89,14 @@ type benchCluster interface {
 }
 
 func newBlockEntry(p netip.Prefix) block.Entry {
-	return block.Entry{Prefix: p, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: time.Now().Add(72 * time.Hour), Hits: 10}
+	return block.Entry{
+		Prefix: p,
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeMX,
+		Until:  time.Now().Add(72 * time.Hour),
+		Hits:   10,
+	}
 }
 
 var lastHost atomic.Uint32
@@ -144,14 +151,30 @@ func (n *replicaNode) runLoop() {
 }
 
 func (o *replicaCluster) startNode(name string) *replicaNode {
-	n := &replicaNode{kernel: newFakeKernel(), flushSignal: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{})}
+	n := &replicaNode{
+		kernel:      newFakeKernel(),
+		flushSignal: make(chan struct{}, 1),
+		stop:        make(chan struct{}),
+		done:        make(chan struct{}),
+	}
 	n.table = block.New(block.Options{Origin: name, Sink: n.kernel})
 	ready := make(chan struct{})
 	opt := gossip.Options{
-		Name: name, Bind: nextLoopbackAddr() + ":0", KeyFile: o.key,
-		Handler: func(p string, m []byte) { <-ready; n.node.Receive(p, m) },
-		Digest:  func() []byte { <-ready; return n.node.Digest() },
-		Merge:   func(p string, m []byte) { <-ready; n.node.Receive(p, m) },
+		Name:    name,
+		Bind:    nextLoopbackAddr() + ":0",
+		KeyFile: o.key,
+		Handler: func(p string, m []byte) {
+			<-ready
+			n.node.Receive(p, m)
+		},
+		Digest: func() []byte {
+			<-ready
+			return n.node.Digest()
+		},
+		Merge: func(p string, m []byte) {
+			<-ready
+			n.node.Receive(p, m)
+		},
 	}
 	if len(o.nodes) > 0 {
 		opt.Peers = []string{o.nodes[0].cluster.Addr().String()}
@@ -294,7 +317,10 @@ func (p *memberlistCluster) startNode(name string) *memberlistNode {
 	c := memberlist.DefaultLANConfig()
 	c.Name, c.BindAddr, c.BindPort, c.AdvertiseAddr, c.SecretKey = name, nextLoopbackAddr(), 0, "", sharedKey
 	c.Logger = log.New(io.Discard, "", 0)
-	n.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: c.RetransmitMult, NumNodes: func() int { return len(p.nodes) }}
+	n.queue = &memberlist.TransmitLimitedQueue{
+		RetransmitMult: c.RetransmitMult,
+		NumNodes:       func() int { return len(p.nodes) },
+	}
 	c.Delegate = n
 	list, err := memberlist.Create(c)
 	if err != nil {
@@ -418,7 +444,9 @@ func measure(w benchCluster, burst int, timeout time.Duration) (f benchResult) {
 	slices.Sort(took)
 	f.singleDelivered = float64(len(took)) / float64(singleBlockCount*len(list))
 	if len(took) > 0 {
-		f.p50, f.p90, f.p99 = took[len(took)/2], took[len(took)*90/100], took[len(took)*99/100]
+		f.p50 = took[len(took)/2]
+		f.p90 = took[len(took)*90/100]
+		f.p99 = took[len(took)*99/100]
 	}
 
 	have := func() (sum int64) {
@@ -427,7 +455,9 @@ func measure(w benchCluster, burst int, timeout time.Duration) (f benchResult) {
 		}
 		return sum
 	}
-	before, startedAt, bytes := have(), time.Now(), w.receivedBytes()
+	before := have()
+	startedAt := time.Now()
+	bytes := w.receivedBytes()
 	for range burst {
 		w.addBlock(benchPrefix(next))
 		next++

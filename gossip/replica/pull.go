@@ -13,10 +13,12 @@ import (
 // Receive handles a message from a peer. A malformed message is counted and otherwise ignored.
 func (n *Node) Receive(from string, msg []byte) {
 	now := n.opts.Clock()
-	arrivedAt, supportsV3 := now.Add(-n.opts.Net.Behind()), n.supportsVersion(from, 3)
+	arrivedAt := now.Add(-n.opts.Net.Behind())
+	supportsV3 := n.supportsVersion(from, 3)
 	n.mu.Lock()
 	defer n.unlockAndDispatch()
-	n.msgArrivedAt, n.msgFromV3 = arrivedAt, supportsV3
+	n.msgArrivedAt = arrivedAt
+	n.msgFromV3 = supportsV3
 	n.stats.Received++
 	n.stats.ReceivedBytes += uint64(len(msg))
 	if from == n.opts.Node {
@@ -86,7 +88,10 @@ func (n *Node) dispatch(from string, kind byte, r *reader, now time.Time, outer 
 }
 
 func (n *Node) onRecords(from string, r *reader, now time.Time) error {
-	origin, epoch, at, top := r.readName(), r.readUint64(), r.readTime(), r.readUvarint()
+	origin := r.readName()
+	epoch := r.readUint64()
+	at := r.readTime()
+	top := r.readUvarint()
 	var known rangeSet
 	if l := n.logs[logKey{origin, epoch}]; l != nil {
 		known = l.known
@@ -104,7 +109,8 @@ func (n *Node) onRecords(from string, r *reader, now time.Time) error {
 	if l == nil {
 		return nil
 	}
-	if n.applyRecords(l, records, now); n.isOwnLog(l) || top <= max(l.highestSeq, l.known.highest())+maxSeqJump {
+	n.applyRecords(l, records, now)
+	if n.isOwnLog(l) || top <= max(l.highestSeq, l.known.highest())+maxSeqJump {
 		n.observeSeq(l, top, now)
 	}
 	return nil
@@ -157,7 +163,8 @@ func (n *Node) filterAndMerge(l *originLog, t *recordRun, now time.Time) (change
 // mergeEntries merges received entries into the block table and marks them as known in l. It returns the entries that
 // changed the table, reusing the storage of list.
 func (n *Node) mergeEntries(l *originLog, list []block.Entry, now time.Time) (changed []block.Entry) {
-	unblocks, early := false, block.StampAt(now.Add(block.MaxAhead))|0xffff
+	unblocks := false
+	early := block.StampAt(now.Add(block.MaxAhead)) | 0xffff
 	changed = list[:0] // filtering in place is safe: only already merged entries are overwritten
 	n.table.MergeAll(list, now, func(i int, isNew bool, err error) {
 		e := &list[i]
@@ -175,7 +182,8 @@ func (n *Node) mergeEntries(l *originLog, list []block.Entry, now time.Time) (ch
 			return
 		}
 		unblocks = unblocks || e.CanUnblock()
-		if changed = changed[:len(changed)+1]; len(changed) <= i {
+		changed = changed[:len(changed)+1]
+		if len(changed) <= i {
 			changed[len(changed)-1] = *e
 		}
 	})
@@ -210,7 +218,8 @@ func (l *originLog) markKnown(from, to uint64) {
 
 // markSkipped records that this node cannot use an entry, so that it does not request the entry again.
 func (l *originLog) markSkipped(seq uint64) {
-	if l.skipped = l.skipped.add(seq, seq); len(l.skipped) > maxRanges {
+	l.skipped = l.skipped.add(seq, seq)
+	if len(l.skipped) > maxRanges {
 		l.skipped = l.skipped[1:]
 	}
 }
@@ -221,7 +230,8 @@ func (n *Node) sendHello(to string, now time.Time) {
 }
 
 func (n *Node) onHello(from string, r *reader, now time.Time) error {
-	at, hash := r.readTime(), r.readUint64()
+	at := r.readTime()
+	hash := r.readUint64()
 	if r.failed {
 		return malformedError(kindHello)
 	}
@@ -234,7 +244,9 @@ func (n *Node) onHello(from string, r *reader, now time.Time) error {
 }
 
 func (n *Node) onDigest(from string, r *reader, now time.Time) error {
-	flags, at, list := r.readUint8(), r.readTime(), []digestEntry(nil)
+	flags := r.readUint8()
+	at := r.readTime()
+	list := []digestEntry(nil)
 	if !r.failed {
 		list = r.readDigest()
 	}
@@ -289,13 +301,16 @@ func (n *Node) tryPull(l *originLog, now time.Time) {
 		l.peerOffer.peer = ""
 	}
 	if s := &l.replySeries; s.peer != "" && !n.tryFinishReplySeries(l) {
-		if to, missing = s.peer, s.required[l.epoch].minus(l.known).minus(l.skipped).minus(s.received).upTo(settledSeq); len(missing) == 0 {
+		to, missing = s.peer, s.required[l.epoch].minus(l.known).minus(l.skipped).minus(s.received).upTo(settledSeq)
+		if len(missing) == 0 {
 			return // the remaining entries are probably in flight
 		}
 	}
 	if o := &l.peerOffer; o.peer != "" && len(missing) == 0 {
-		if missing = o.available.minus(l.known).minus(l.skipped); len(missing) == 0 {
-			o.peer, o.available = "", nil
+		missing = o.available.minus(l.known).minus(l.skipped)
+		if len(missing) == 0 {
+			o.peer = ""
+			o.available = nil
 		}
 		to, missing = o.peer, missing.upTo(settledSeq)
 	}
@@ -351,7 +366,9 @@ func (n *Node) tryFinishReplySeries(l *originLog) bool {
 	for _, a := range s.received {
 		l.markKnown(a.from, a.to)
 	}
-	s.peer, s.received, s.required = "", nil, nil
+	s.peer = ""
+	s.received = nil
+	s.required = nil
 	return true
 }
 
@@ -399,14 +416,16 @@ func (n *Node) matchReply(l *originLog, id uint64, from string) (requested range
 	if l.pull.id != 0 {
 		n.endPull(l)
 	}
-	l.timedOutPull, l.minPullTimeout = pullRequest{}, 0
+	l.timedOutPull = pullRequest{}
+	l.minPullTimeout = 0
 	return p.requested, true
 }
 
 // hasReplyBudget reports whether fewer than maxReplyBytesPerSecond bytes of replies have been sent in this second.
 func (n *Node) hasReplyBudget(now time.Time) bool {
 	if s := now.Unix(); s != n.replyWindowUnix {
-		n.replyWindowUnix, n.replyBytes = s, 0
+		n.replyWindowUnix = s
+		n.replyBytes = 0
 	}
 	if n.replyBytes >= maxReplyBytesPerSecond {
 		n.stats.Dropped++
@@ -416,7 +435,11 @@ func (n *Node) hasReplyBudget(now time.Time) bool {
 }
 
 func (n *Node) onPull(from string, r *reader, now time.Time) error {
-	id, origin, epoch, limit, requested := r.readUvarint(), r.readName(), r.readUint64(), r.readUvarint(), r.readRanges()
+	id := r.readUvarint()
+	origin := r.readName()
+	epoch := r.readUint64()
+	limit := r.readUvarint()
+	requested := r.readRanges()
 	if r.failed {
 		return malformedError(kindPull)
 	}
@@ -494,7 +517,12 @@ func (n *Node) onPull(from string, r *reader, now time.Time) error {
 }
 
 func (n *Node) onReply(from string, r *reader, now time.Time) error {
-	id, origin, epoch, at, known, complete := r.readUvarint(), r.readName(), r.readUint64(), r.readTime(), r.readKnownByEpoch(), r.readRanges()
+	id := r.readUvarint()
+	origin := r.readName()
+	epoch := r.readUint64()
+	at := r.readTime()
+	known := r.readKnownByEpoch()
+	complete := r.readRanges()
 	if r.failed {
 		return malformedError(kindReply)
 	}
@@ -552,7 +580,8 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 	l.replySeries.required, l.replySeries.lastReplyAt = known, now
 	n.tryFinishReplySeries(l)
 	if len(complete) == 0 && none {
-		l.peerOffer.peer, l.replySeries.peer = "", ""
+		l.peerOffer.peer = ""
+		l.replySeries.peer = ""
 		l.backoff = min(max(2*l.backoff, time.Second), time.Minute)
 		l.nextPullAt = now.Add(l.backoff)
 		return nil

@@ -43,7 +43,8 @@ func (s rangeSet) add(from, to uint64) rangeSet {
 	i := sort.Search(len(s), func(i int) bool { return s[i].to >= from-1 })
 	j := i
 	for ; j < len(s) && (s[j].from <= to || s[j].from == to+1); j++ {
-		from, to = min(from, s[j].from), max(to, s[j].to)
+		from = min(from, s[j].from)
+		to = max(to, s[j].to)
 	}
 	return slices.Replace(s, i, j, seqRange{from, to})
 }
@@ -60,7 +61,8 @@ func (s rangeSet) minus(o rangeSet) (left rangeSet) {
 				left = append(left, seqRange{a.from, o[k].from - 1})
 			}
 			if o[k].to == 1<<64-1 {
-				a.from, a.to = 1, 0
+				a.from = 1
+				a.to = 0
 				break
 			}
 			a.from = o[k].to + 1

@@ -16,7 +16,9 @@ type rttEstimator struct {
 func (e *rttEstimator) addSample(d time.Duration) {
 	d = min(max(d, 0), maxRTT) // the clock may have been adjusted
 	if !e.hasSample {
-		e.smoothed, e.variation, e.hasSample = d, d/2, true
+		e.smoothed = d
+		e.variation = d / 2
+		e.hasSample = true
 		return
 	}
 	e.variation += ((e.smoothed - d).Abs() - e.variation) / 4

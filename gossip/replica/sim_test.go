@@ -106,9 +106,16 @@ type injectedFault struct {
 func simulate(seed uint64, broken injectedFault) *history {
 	r := rand.New(rand.NewPCG(seed, 99))
 	h := &history{simCluster: newSimCluster(seed, 3+r.IntN(3)), seed: seed}
-	h.corruptEntry, h.budget = broken.disk, block.Budget{Minute: 6, Live: 12}
+	h.corruptEntry = broken.disk
+	h.budget = block.Budget{Minute: 6, Live: 12}
 	h.simCluster.neverBlock = simNeverBlock
-	h.net = networkConditions{lossRate: pick(r, []float64{0, 0.05, 0.3}), duplicateRate: 0.05, slowRate: pick(r, []float64{0, 0.1}), streamFailureRate: 0.02, delay: 50 * time.Millisecond}
+	h.net = networkConditions{
+		lossRate:          pick(r, []float64{0, 0.05, 0.3}),
+		duplicateRate:     0.05,
+		slowRate:          pick(r, []float64{0, 0.1}),
+		streamFailureRate: 0.02,
+		delay:             50 * time.Millisecond,
+	}
 	h.legitimate[simPrefixes[11]] = true
 	for i := range 4 {
 		h.legitimate[simPrefixes[i]] = r.IntN(3) == 0
@@ -171,7 +178,15 @@ func (h *history) randomStep() {
 		x.table.SetRejectingLists(x.rejectingDNSBLs, now)
 	case n < 24:
 		c := pick(h.rng, []block.Cause{block.Dictionary, block.AuthBrute, block.DNSBL})
-		h.apply(x, block.Entry{Prefix: p, Kind: block.Block, Cause: c, Scope: c.Scope(), Until: hours(1, 20, 72, 168), Hits: uint32(h.rng.IntN(100)), Grounds: pick(h.rng, []block.Grounds{"", "a", "b"})})
+		h.apply(x, block.Entry{
+			Prefix:  p,
+			Kind:    block.Block,
+			Cause:   c,
+			Scope:   c.Scope(),
+			Until:   hours(1, 20, 72, 168),
+			Hits:    uint32(h.rng.IntN(100)),
+			Grounds: pick(h.rng, []block.Grounds{"", "a", "b"}),
+		})
 	case n < 32: // a block based on a single DNSBL
 		if list := uint16(1 + h.rng.IntN(3)); slices.Contains(x.rejectingDNSBLs, list) {
 			h.apply(x, block.Entry{Prefix: p, Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: hours(1, 3), List: list})
@@ -183,7 +198,11 @@ func (h *history) randomStep() {
 			}
 		}
 	case n < 48:
-		e := block.Entry{Prefix: p, Kind: block.Clear, Until: now.Add(time.Duration(pick(h.rng, []int{1, 24, 24 * 12, 24 * 30})) * time.Hour)}
+		e := block.Entry{
+			Prefix: p,
+			Kind:   block.Clear,
+			Until:  now.Add(time.Duration(pick(h.rng, []int{1, 24, 24 * 12, 24 * 30})) * time.Hour),
+		}
 		if h.rng.IntN(8) == 0 {
 			e.Until = time.Time{}
 		}
@@ -314,7 +333,18 @@ func (h *history) sendMaliciousMessage() {
 	// Use a separate epoch, because nodes without cryptographic identities cannot detect two records with the same
 	// sequence number.
 	h.maliciousCount++
-	e := block.Entry{Origin: x.name, Epoch: block.NewEpoch(simStart.Add(-time.Hour), 1), Seq: h.maliciousCount * 100, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Prefix: pick(h.rng, simPrefixes), Until: now.Add(time.Hour), Since: now, Stamp: block.StampAt(now)}
+	e := block.Entry{
+		Origin: x.name,
+		Epoch:  block.NewEpoch(simStart.Add(-time.Hour), 1),
+		Seq:    h.maliciousCount * 100,
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeMX,
+		Prefix: pick(h.rng, simPrefixes),
+		Until:  now.Add(time.Hour),
+		Since:  now,
+		Stamp:  block.StampAt(now),
+	}
 	var list []block.Entry
 	switch n := h.rng.IntN(9); n {
 	case 0: // a future timestamp
@@ -326,11 +356,15 @@ func (h *history) sendMaliciousMessage() {
 	case 3: // a sequence number jump
 		e.Seq += 1 << 24
 	case 4: // an unblock of half the IPv4 address space
-		e.Kind, e.Cause, e.Scope, e.Prefix = block.Clear, block.NoCause, 0, netip.MustParsePrefix("0.0.0.0/1")
+		e.Kind = block.Clear
+		e.Cause = block.NoCause
+		e.Scope = 0
+		e.Prefix = netip.MustParsePrefix("0.0.0.0/1")
 	case 5: // a flood of blocks
 		for i := range 60 {
 			f := e
-			f.Seq, f.Prefix = e.Seq+uint64(i), netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), 32)
+			f.Seq = e.Seq + uint64(i)
+			f.Prefix = netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), 32)
 			f.Stamp += block.Stamp(i)
 			list = append(list, f)
 		}
@@ -475,7 +509,9 @@ func (h *history) heal() {
 	h.tracef("everything heals")
 	h.net.lossRate, h.net.slowRate, h.net.streamFailureRate = 0.02, 0, 0
 	for _, x := range h.hosts {
-		x.partition, x.skew, x.diskFull = 0, 0, false
+		x.partition = 0
+		x.skew = 0
+		x.diskFull = false
 		if !x.up {
 			x.start()
 		}
@@ -507,7 +543,15 @@ func (h *history) checkConvergence(corrupt func(*referenceModel)) {
 			h.fail("%s differs from %s:\n%s", x.name, h.hosts[0].name, diffLines(first, got))
 		}
 		h.checkHostInvariants(x, all)
-		v := referenceModel{self: x.name, entries: entries, neverBlock: simNeverBlock, suspended: x.table.Suspended(), rejectingDNSBLs: x.rejectingDNSBLs, budget: h.budget, now: x.clock()}
+		v := referenceModel{
+			self:            x.name,
+			entries:         entries,
+			neverBlock:      simNeverBlock,
+			suspended:       x.table.Suspended(),
+			rejectingDNSBLs: x.rejectingDNSBLs,
+			budget:          h.budget,
+			now:             x.clock(),
+		}
 		if corrupt != nil {
 			corrupt(&v)
 		}
@@ -557,7 +601,8 @@ func (h *history) withoutSuperseded(list []block.Entry) []block.Entry {
 
 func diffLines(a, b string) string {
 	var out strings.Builder
-	x, y := strings.Split(a, "\n"), strings.Split(b, "\n")
+	x := strings.Split(a, "\n")
+	y := strings.Split(b, "\n")
 	for _, s := range x {
 		if !contains(y, s) {
 			out.WriteString("- " + s + "\n")
@@ -664,7 +709,8 @@ func useLastWriterExpiry(v *referenceModel) {
 	}
 	for i := range v.entries {
 		if e := &v.entries[i]; e.Automatic() {
-			e.Stamp, e.Until = last[e.Prefix].Stamp, last[e.Prefix].Until
+			e.Stamp = last[e.Prefix].Stamp
+			e.Until = last[e.Prefix].Until
 		}
 	}
 }

@@ -92,7 +92,12 @@ type queuedMessage struct {
 }
 
 func newSimCluster(seed uint64, hosts int) *simCluster {
-	w := &simCluster{now: simStart, rng: rand.New(rand.NewPCG(seed, 7)), net: networkConditions{delay: 20 * time.Millisecond}, legitimate: map[netip.Prefix]bool{}}
+	w := &simCluster{
+		now:        simStart,
+		rng:        rand.New(rand.NewPCG(seed, 7)),
+		net:        networkConditions{delay: 20 * time.Millisecond},
+		legitimate: map[netip.Prefix]bool{},
+	}
 	for i := range hosts {
 		w.hosts = append(w.hosts, &simHost{w: w, name: fmt.Sprintf("mx%d", i+1), disk: map[string]block.Entry{}})
 	}
@@ -134,7 +139,8 @@ func (w *simCluster) fastForward(d time.Duration, steps int) {
 func (h *simHost) clock() time.Time { return h.w.now.Add(h.skew) }
 
 func (h *simHost) start() {
-	h.up, h.bootTime = true, h.w.now
+	h.up = true
+	h.bootTime = h.w.now
 	h.incarnation++
 	boot := h.bootTime
 	h.table = block.New(block.Options{Origin: h.name, Budget: h.w.budget, Uptime: func() time.Duration { return h.w.now.Sub(boot) }})
@@ -153,14 +159,25 @@ func (h *simHost) start() {
 	}
 	var err error
 	h.node, err = New(Options{
-		Node: h.name, Clock: h.clock, Rand: rand.New(rand.NewPCG(h.w.rng.Uint64(), 1)), Net: h, Table: h.table, State: h.state,
+		Node:  h.name,
+		Clock: h.clock,
+		Rand:  rand.New(rand.NewPCG(h.w.rng.Uint64(), 1)),
+		Net:   h,
+		Table: h.table,
+		State: h.state,
 		Accepted: func(p netip.Prefix) MailVolume {
 			if h.w.legitimate[p] {
 				return MuchMail
 			}
 			return NoMail
 		},
-		BreakerHosts: 3, Heard: h.onEvidence, Wire: h.wire, Known: h.knownSendersPart, HeardKnown: h.recordKnownSenders, Guessed: h.loginFailures, HeardGuessed: h.recordLoginFailures,
+		BreakerHosts: 3,
+		Heard:        h.onEvidence,
+		Wire:         h.wire,
+		Known:        h.knownSendersPart,
+		HeardKnown:   h.recordKnownSenders,
+		Guessed:      h.loginFailures,
+		HeardGuessed: h.recordLoginFailures,
 	})
 	if err != nil {
 		panic(err)
@@ -250,9 +267,12 @@ func (h *simHost) scheduleFlush() {
 }
 
 func (h *simHost) crash(wipe bool) {
-	h.up, h.inbox, h.unsaved = false, nil, nil
+	h.up = false
+	h.inbox = nil
+	h.unsaved = nil
 	if wipe {
-		h.disk, h.state = map[string]block.Entry{}, nil
+		h.disk = map[string]block.Entry{}
+		h.state = nil
 	}
 }
 
@@ -329,7 +349,8 @@ func (w *simCluster) deliver(from *simHost, to string, msg []byte, d time.Durati
 		if !o.up || o.partition != from.partition {
 			return
 		}
-		if o.inbox = append(o.inbox, queuedMessage{from.name, msg, w.now}); len(o.inbox) == 1 {
+		o.inbox = append(o.inbox, queuedMessage{from.name, msg, w.now})
+		if len(o.inbox) == 1 {
 			o.processInbox(o.incarnation)
 		}
 	})
@@ -346,7 +367,8 @@ func (h *simHost) processInbox(life int) {
 		for j := range a.msg { // overwrite the message, since a real network reuses its buffers
 			a.msg[j] = 0xee
 		}
-		if h.inbox = h.inbox[1:]; len(h.inbox) > 0 {
+		h.inbox = h.inbox[1:]
+		if len(h.inbox) > 0 {
 			h.processInbox(life)
 		}
 	}

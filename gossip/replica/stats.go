@@ -80,7 +80,8 @@ func (s alarmSet) raise(key, text string, now time.Time) {
 	if !ok {
 		a = Alarm{Key: key, First: now}
 	}
-	a.Text, a.Last = text, now
+	a.Text = text
+	a.Last = now
 	a.Count++
 	s[key] = a
 }
@@ -89,18 +90,22 @@ func (s alarmSet) raise(key, text string, now time.Time) {
 func (n *Node) Stats() Stats {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	s, now := n.stats, n.opts.Clock()
-	s.Offset, s.Muted = n.clock.offset, n.clock.muteReason
+	s := n.stats
+	now := n.opts.Clock()
+	s.Offset = n.clock.offset
+	s.Muted = n.clock.muteReason
 	s.Unmatched = n.comparer.unmatchedPeers()
 	n.evidence.mu.Lock()
-	s.Evidence, s.EvidenceDropped = len(n.evidence.records)-n.evidence.freeCount, n.evidence.droppedCount
+	s.Evidence = len(n.evidence.records) - n.evidence.freeCount
+	s.EvidenceDropped = n.evidence.droppedCount
 	n.evidence.mu.Unlock()
 	suspended := n.table.Suspended()
 	for _, l := range n.logs.sorted() {
 		o := OriginStats{Origin: l.origin, Epoch: l.epoch, Live: n.table.LogLen(l.origin, l.epoch)}
 		o.Top = max(l.highestSeq, l.known.highest())
 		o.Suspended = slices.Contains(suspended, l.origin)
-		if o.Lag = n.missingSeqs(l, now).count(); o.Lag > 0 {
+		o.Lag = n.missingSeqs(l, now).count()
+		if o.Lag > 0 {
 			o.LagSince = l.lag.since
 		}
 		if o.Live == 0 && o.Lag == 0 && (l.isDNSBL() || l.epoch != n.newestEpoch[l.origin]) {

@@ -132,7 +132,9 @@ type recordWriter struct {
 
 // start begins a run of records. Their sequence numbers and timestamps are delta-encoded, starting from seq and stamp.
 func (w *recordWriter) start(seq uint64, stamp block.Stamp) {
-	w.prevSeq, w.prevTimestamp, w.count = seq, stamp, 0
+	w.prevSeq = seq
+	w.prevTimestamp = stamp
+	w.count = 0
 	w.buf = binary.AppendUvarint(w.buf, seq)
 	w.buf = binary.BigEndian.AppendUint64(w.buf, uint64(stamp))
 }
@@ -164,15 +166,19 @@ func (w *recordWriter) add(e *block.Entry, limit int) bool {
 		case v4 && bits == 32:
 			addr = a[12:]
 		case !v4 && bits == 64:
-			head, addr = head|1<<3, a[:8]
+			head = head | 1<<3
+			addr = a[:8]
 		case v4:
-			head, addr = head|2<<3, append(a[12:], byte(bits))
+			head = head | 2<<3
+			addr = append(a[12:], byte(bits))
 		default:
-			head, addr = head|3<<3, append(a[:], byte(bits))
+			head = head | 3<<3
+			addr = append(a[:], byte(bits))
 		}
 	}
 	r = append(r, head, byte(e.Cause)|byte(e.Scope)<<4)
-	if r = append(r, addr...); e.Kind == block.OriginClear {
+	r = append(r, addr...)
+	if e.Kind == block.OriginClear {
 		r = appendString(r, e.Target)
 	}
 	at := e.Stamp.Time().Unix()
@@ -196,7 +202,8 @@ func (w *recordWriter) add(e *block.Entry, limit int) bool {
 		return false
 	}
 	w.buf = append(append(w.buf, byte(len(r))), r...)
-	w.prevSeq, w.prevTimestamp = e.Seq, e.Stamp
+	w.prevSeq = e.Seq
+	w.prevTimestamp = e.Stamp
 	w.count++
 	return true
 }
@@ -207,7 +214,10 @@ type reader struct {
 	failed bool
 }
 
-func (r *reader) fail() { r.buf, r.failed = nil, true }
+func (r *reader) fail() {
+	r.buf = nil
+	r.failed = true
+}
 
 func (r *reader) readBytes(n int) []byte {
 	if n < 0 || n > len(r.buf) {
@@ -294,7 +304,8 @@ func (r *reader) readRanges() rangeSet {
 	s := make(rangeSet, 0, n)
 	last := uint64(0)
 	for i := range n {
-		gap, length := r.readUvarint(), r.readUvarint()
+		gap := r.readUvarint()
+		length := r.readUvarint()
 		if r.failed || gap >= 1<<62 || length >= 1<<62 || last >= 1<<62 || gap == 0 && i > 0 {
 			r.fail()
 			return nil
@@ -342,11 +353,14 @@ func (r *recordRun) release() {
 // readRecords decodes records up to the end of the message. It skips those whose sequence numbers are in known.
 func (r *reader) readRecords(origin string, epoch uint64, known rangeSet) *recordRun {
 	t := recordRunPool.Get().(*recordRun)
-	seq, stamp := r.readUvarint(), block.Stamp(r.readUint64())
+	seq := r.readUvarint()
+	stamp := block.Stamp(r.readUint64())
 	var grounds block.Grounds
 	for !r.failed && len(r.buf) > 0 {
 		one := reader{buf: r.readBytes(int(r.readUint8()))}
-		d, ms, counter := one.readUvarint(), int64(stamp>>16)+one.readVarint(), one.readUvarint()
+		d := one.readUvarint()
+		ms := int64(stamp>>16) + one.readVarint()
+		counter := one.readUvarint()
 		if one.failed || seq+d < seq || seq+d == 0 || seq+d >= 1<<63 || ms < 0 || ms >= 1<<48 || counter > 0xffff {
 			r.fail()
 			break
@@ -500,7 +514,8 @@ func appendDigest(b []byte, list []digestEntry, limit int) (_ []byte, n int) {
 // readDigest reads a peer's list of known sequence numbers, grouped by creating node and epoch.
 func (r *reader) readDigest() (list []digestEntry) {
 	for !r.failed && len(r.buf) > 0 {
-		name, n := r.readName(), r.readUvarint()
+		name := r.readName()
+		n := r.readUvarint()
 		for i := uint64(0); i < n && !r.failed; i++ {
 			list = append(list, digestEntry{name, r.readUint64(), r.readRanges()})
 		}

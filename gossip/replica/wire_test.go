@@ -27,7 +27,17 @@ func mustPrefix(s string) netip.Prefix { return netip.MustParsePrefix(s) }
 func sampleEntries() []block.Entry {
 	at := simStart.Add(1234 * time.Millisecond)
 	e := func(seq uint64, p string, k block.Kind, c block.Cause, life time.Duration, hits uint32) block.Entry {
-		e := block.Entry{Origin: "mx1", Epoch: 0x1a20320a2001234, Seq: seq, Prefix: mustPrefix(p), Kind: k, Cause: c, Stamp: block.StampAt(at) + block.Stamp(seq), Since: at.Truncate(time.Second), Hits: hits}
+		e := block.Entry{
+			Origin: "mx1",
+			Epoch:  0x1a20320a2001234,
+			Seq:    seq,
+			Prefix: mustPrefix(p),
+			Kind:   k,
+			Cause:  c,
+			Stamp:  block.StampAt(at) + block.Stamp(seq),
+			Since:  at.Truncate(time.Second),
+			Hits:   hits,
+		}
 		if k == block.Block {
 			e.Scope = c.Scope()
 		}
@@ -70,7 +80,8 @@ type recordingNet struct {
 
 func (c *recordingNet) Peers() []string { return c.peers }
 func (c *recordingNet) Send(to string, msg []byte) bool {
-	c.msgs, c.recipients = append(c.msgs, msg), append(c.recipients, to)
+	c.msgs = append(c.msgs, msg)
+	c.recipients = append(c.recipients, to)
 	return true
 }
 func (c *recordingNet) Stream(to string, msg []byte) bool { return c.Send(to, msg) }
@@ -148,9 +159,13 @@ func TestRecordsRoundTrip(t *testing.T) {
 	if err != nil || kind != kindRecords {
 		t.Fatal(kind, err)
 	}
-	origin, epoch, at, top := r.readName(), r.readUint64(), r.readTime(), r.readUvarint()
+	origin := r.readName()
+	epoch := r.readUint64()
+	at := r.readTime()
+	top := r.readUvarint()
 	decoded := r.readRecords(origin, epoch, nil)
-	got, unknown := decoded.entries, decoded.unsupportedSeqs
+	got := decoded.entries
+	unknown := decoded.unsupportedSeqs
 	if r.failed || len(unknown) > 0 || origin != "mx1" || !at.Equal(simStart) || top != 301 {
 		t.Fatal(r.failed, unknown, origin, at, top)
 	}
@@ -363,7 +378,14 @@ func FuzzState(f *testing.F) {
 	n.Suspend("mx7")
 	f.Add(n.State())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		n, err := New(Options{Node: "mx2", Net: &recordingNet{}, Rand: rand.New(rand.NewPCG(1, 1)), Clock: func() time.Time { return simStart }, Table: block.New(block.Options{Origin: "mx2"}), State: b})
+		n, err := New(Options{
+			Node:  "mx2",
+			Net:   &recordingNet{},
+			Rand:  rand.New(rand.NewPCG(1, 1)),
+			Clock: func() time.Time { return simStart },
+			Table: block.New(block.Options{Origin: "mx2"}),
+			State: b,
+		})
 		if err != nil {
 			return
 		}

@@ -22,16 +22,19 @@ func serveDNS(pc net.PacketConn) {
 		name, _ := dns.ReverseAddr(a.String())
 		listedNames[name[:len(name)-len("in-addr.arpa.")]+dnsblZone+"."] = true
 	}
-	s := &dns.Server{PacketConn: pc, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
-		m := new(dns.Msg).SetReply(q)
-		switch name := q.Question[0].Name; {
-		case !listedNames[name]:
-			m.Rcode = dns.RcodeNameError
-		case q.Question[0].Qtype == dns.TypeA:
-			rr, _ := dns.NewRR(name + " 60 IN A 127.0.0.2")
-			m.Answer = []dns.RR{rr}
-		}
-		_ = w.WriteMsg(m)
-	})}
+	s := &dns.Server{
+		PacketConn: pc,
+		Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+			m := new(dns.Msg).SetReply(q)
+			switch name := q.Question[0].Name; {
+			case !listedNames[name]:
+				m.Rcode = dns.RcodeNameError
+			case q.Question[0].Qtype == dns.TypeA:
+				rr, _ := dns.NewRR(name + " 60 IN A 127.0.0.2")
+				m.Answer = []dns.RR{rr}
+			}
+			_ = w.WriteMsg(m)
+		}),
+	}
 	go func() { _ = s.ActivateAndServe() }()
 }

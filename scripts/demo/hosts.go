@@ -86,7 +86,10 @@ func startAgents(ctx context.Context, hosts []*mailHost, attach string) error {
 			return err
 		}
 		h.agentExited = make(chan struct{})
-		go func() { _ = h.agent.Wait(); close(h.agentExited) }()
+		go func() {
+			_ = h.agent.Wait()
+			close(h.agentExited)
+		}()
 	}
 	for _, h := range hosts {
 		if err := h.waitReady(ctx); err != nil {

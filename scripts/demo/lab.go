@@ -53,7 +53,8 @@ func startServers(ctx context.Context, l *lab.Lab, top *lab.Topology) ([]*mailHo
 		return nil, err
 	}
 	serveDNS(pc)
-	hosts, errs := make([]*mailHost, len(hostNames)), make([]error, len(hostNames))
+	hosts := make([]*mailHost, len(hostNames))
+	errs := make([]error, len(hostNames))
 	var all sync.WaitGroup
 	for i, name := range hostNames {
 		h, err := newMailHost(l.Dir(), name)
@@ -61,16 +62,21 @@ func startServers(ctx context.Context, l *lab.Lab, top *lab.Topology) ([]*mailHo
 			return nil, err
 		}
 		hosts[i] = h
-		o := lab.Options{Hostname: name + ".example.org", Resolver: lab.Router4.String(), Main: map[string]string{
-			"smtpd_recipient_restrictions": "reject_unlisted_recipient, reject_rbl_client " + dnsblZone,
-		}}
+		o := lab.Options{
+			Hostname: name + ".example.org",
+			Resolver: lab.Router4.String(),
+			Main: map[string]string{
+				"smtpd_recipient_restrictions": "reject_unlisted_recipient, reject_rbl_client " + dnsblZone,
+			},
+		}
 		all.Go(func() {
 			var mta lab.MTA
 			err := rootErr
 			if err == nil {
 				mta, err = lab.StartPostfix(ctx, top.MX[i], root, h.filePath("mta"), o)
 			}
-			if h.simulatesRejections = err != nil; h.simulatesRejections {
+			h.simulatesRejections = err != nil
+			if h.simulatesRejections {
 				once.Do(func() {
 					reason, _, _ := strings.Cut(err.Error(), "\n")
 					fmt.Printf("Postfix cannot run here, so the demo uses a minimal built-in SMTP server (%s).\n", reason)
@@ -119,7 +125,10 @@ func runDictionaryAttack(ctx context.Context, clientHost *lab.Host, attackers []
 	}
 	o := lab.DictionaryOptions{
 		Talk:       lab.Talk{Connect: 4 * time.Second, Reply: 20 * time.Second, Persist: true},
-		Recipients: 1e6, PerSession: 1, Rcpt: []string{strings.Join(names, "\r\nRCPT TO:")}, Pause: 100 * time.Millisecond,
+		Recipients: 1e6,
+		PerSession: 1,
+		Rcpt:       []string{strings.Join(names, "\r\nRCPT TO:")},
+		Pause:      100 * time.Millisecond,
 	}
 	lab.RunClients(ctx, attackers, len(attackers), func(ctx context.Context, a netip.Addr) lab.Result {
 		return lab.RunDictionaryAttack(ctx, clientHost, a, smtpAddr(0), o)

@@ -25,7 +25,8 @@ func newLogOnlyHosts(dir string) (hosts []*mailHost, err error) {
 		if err != nil {
 			return nil, err
 		}
-		h.logPath, h.simulatesRejections = h.filePath("mail.log"), true
+		h.logPath = h.filePath("mail.log")
+		h.simulatesRejections = true
 		// Derive the loopback addresses from the PID, so that concurrent demos do not collide.
 		h.clusterAddr = fmt.Sprintf("127.%d.%d.%d:17946", os.Getpid()>>8&255, os.Getpid()&255, i+1)
 		h.config = fmt.Sprintf("dry_run: true\nlogs: [{file: %s}]\ndns: {resolvers: [%q]}\n", h.logPath, pc.LocalAddr())

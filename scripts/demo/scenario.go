@@ -116,8 +116,13 @@ func (s *scenario) showAttack(ctx context.Context) error {
 	}
 	attack, end := context.WithCancel(ctx)
 	defer end()
-	attackDone, stopMail, mail := make(chan struct{}), make(chan struct{}), make(chan []time.Duration, 1)
-	go func() { runDictionaryAttack(attack, s.clientHost, attackers); close(attackDone) }()
+	attackDone := make(chan struct{})
+	stopMail := make(chan struct{})
+	mail := make(chan []time.Duration, 1)
+	go func() {
+		runDictionaryAttack(attack, s.clientHost, attackers)
+		close(attackDone)
+	}()
 	go func() { mail <- sendLegitimateMail(ctx, s.clientHost, stopMail) }()
 	if err := s.waitForBlockState(ctx, true, attackers...); err != nil {
 		return err

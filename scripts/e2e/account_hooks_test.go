@@ -115,7 +115,11 @@ func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
 		{"2.4", lab.KindDovecot24, "auth_username_format = %{user}\npassdb passwd-file {\n  auth_username_format = %{user | lower}\n}\n"},
 	} {
 		t.Run("Dovecot "+c.version, func(t *testing.T) {
-			d := daemon{kind: c.kind, logPath: syslogLog, options: lab.Options{Mailboxes: true, Extra: c.extra + "auth_cache_size = 1M\nauth_username_chars =\n"}}
+			d := daemon{
+				kind:    c.kind,
+				logPath: syslogLog,
+				options: lab.Options{Mailboxes: true, Extra: c.extra + "auth_cache_size = 1M\nauth_username_chars =\n"},
+			}
 			r := d.newRig(t)
 			h := accountHookHost{r, r.mta.(*lab.Postfix)}
 			for _, name := range []string{"unlock-account", "lock-account"} {
@@ -138,7 +142,9 @@ func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
 			h.expectLockToFail("user9@example.org", "first passdb")
 			h.sh("cd /etc/dovecot/conf.d; mv 99-locked.conf 00-locked.conf")
 			h.sh("/unlock-account user9@example.org; doveadm reload")
-			r.eventually("users can send", func() bool { return h.canSend("USER1@example.org") && h.canSend("user2@example.org") })
+			r.eventually("users can send", func() bool {
+				return h.canSend("USER1@example.org") && h.canSend("user2@example.org")
+			})
 
 			awaitClose := h.openIMAPSession("user1@example.org")
 			h.sh(`printf '\357\273\277# comment\r\n  user4@example.org \r\nuser5@example.org' >/etc/dovecot/locked

@@ -171,7 +171,8 @@ func TestRecreatedLogWithSameInodeIsReadFromStart(t *testing.T) {
 	r := newRigWithoutMTA(t, "")
 	path := filepath.Join(r.dir, "mail.log")
 	r.writeConfig("logs: [{file: " + path + "}]\n")
-	first, second := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.1.2")
+	first := netip.MustParseAddr("198.18.1.1")
+	second := netip.MustParseAddr("198.18.1.2")
 	writeRejects(t, path, first, 20)
 	r.start()
 	r.awaitBlock(first)
@@ -228,8 +229,14 @@ func TestStateFileCannotBlockExemptAddresses(t *testing.T) {
 		b := tx.Bucket([]byte("entries"))
 		for i, p := range []string{lab.MX4.String() + "/32", lab.Router4.String() + "/32", "198.18.8.8/32", "127.0.0.1/32"} {
 			e := block.Entry{
-				Origin: "evil", Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll,
-				Since: time.Now(), Stamp: block.StampAt(time.Now()), Seq: uint64(i),
+				Origin: "evil",
+				Prefix: netip.MustParsePrefix(p),
+				Kind:   block.Block,
+				Cause:  block.Manual,
+				Scope:  block.ScopeAll,
+				Since:  time.Now(),
+				Stamp:  block.StampAt(time.Now()),
+				Seq:    uint64(i),
 			}
 			v, err := e.MarshalBinary()
 			if err != nil {
@@ -297,7 +304,8 @@ func TestForeignPinnedMapFailsStartWithHint(t *testing.T) {
 func TestPacketCountersAreExactAcrossRestarts(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.start()
-	bad, good := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.1.2")
+	bad := netip.MustParseAddr("198.18.1.1")
+	good := netip.MustParseAddr("198.18.1.2")
 	r.mustCtl("block", bad.String())
 	before := r.status().Packets
 	const n = 20_000
@@ -486,7 +494,8 @@ func TestSourceIsReevaluatedAfterManualEntryEnds(t *testing.T) {
 	conf := "logs: [{file: " + path + "}]\n"
 	r.writeConfig(conf + "allow: [198.18.8.0/24]\n")
 	r.start()
-	short, allowed := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.8.8")
+	short := netip.MustParseAddr("198.18.1.1")
+	allowed := netip.MustParseAddr("198.18.8.8")
 	r.mustCtl("block", short.String())
 	writeRejects(t, path, short, 20)
 	r.eventually("the events are counted", func() bool { return eventCount(r.why(short), "unknown_recipient") == 20 })
@@ -495,7 +504,9 @@ func TestSourceIsReevaluatedAfterManualEntryEnds(t *testing.T) {
 	writeRejects(t, path, short, 1)
 	r.awaitBlock(short)
 	writeRejects(t, path, allowed, 30)
-	r.eventually("the events of the allowlisted source are counted", func() bool { return eventCount(r.why(allowed), "unknown_recipient") == 30 })
+	r.eventually("the events of the allowlisted source are counted", func() bool {
+		return eventCount(r.why(allowed), "unknown_recipient") == 30
+	})
 	if code := r.stop(); code != 0 {
 		t.Errorf("exit code %d", code)
 	}

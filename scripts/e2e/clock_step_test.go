@@ -131,7 +131,8 @@ func findEpochConstant(t *testing.T, program string) int64 {
 	if i < 0 {
 		t.Fatalf("%s has no symbol time.Now", program)
 	}
-	now, text := symbols[i], f.Section(".text")
+	now := symbols[i]
+	text := f.Section(".text")
 	code := make([]byte, now.Size)
 	_, err = text.ReadAt(code, int64(now.Value-text.Addr))
 	mustSucceed(t, err)

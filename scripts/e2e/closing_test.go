@@ -89,7 +89,10 @@ func (r *rig) serveSlowFilter(addr string, release <-chan struct{}) *atomic.Int6
 func TestMessageInASlowFilterGetsItsReply(t *testing.T) {
 	runFirst(t)
 	filter := netip.AddrPortFrom(lab.MX4, 10023).String()
-	options := lab.Options{ProcessLimit: 40, Main: map[string]string{"smtpd_end_of_data_restrictions": "check_policy_service inet:" + filter}}
+	options := lab.Options{
+		ProcessLimit: 40,
+		Main:         map[string]string{"smtpd_end_of_data_restrictions": "check_policy_service inet:" + filter},
+	}
 	const config = "block: {probation: off}\n"
 
 	t.Run("host", func(t *testing.T) { newRig(t, options, config).testSlowFilter(filter) })

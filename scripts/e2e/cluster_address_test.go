@@ -19,7 +19,8 @@ import (
 func TestClusterFollowsAddressChange(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	c := newCluster(t, 3, 0, 1, "")
-	first, detected := c.nodes[0], c.nodes[2]
+	first := c.nodes[0]
+	detected := c.nodes[2]
 	configured := c.addNode(c.key, "  advertise: "+lab.MXAddr4(3).String()+"\n", noLogConfig)
 	c.startAll(configured)
 	c.awaitMembership(c.nodes...)

@@ -36,7 +36,8 @@ func TestClusterResistsAttacks(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	noise, flood := 20_000, 20_000
 	if testenv.Long.IsMet() {
-		noise, flood = 1_000_000, 300_000
+		noise = 1_000_000
+		flood = 300_000
 	}
 	c := newCluster(t, 3, 2, 1, "traps: ["+spamtrapAddr+"]\n")
 	var w wireCapture
@@ -110,7 +111,17 @@ func (r *rig) fetchPeers() (p control.Peers) {
 // membershipSnapshot returns those fields of the node's member list that no unauthenticated packet may change.
 func (r *rig) membershipSnapshot() (list []control.Peer) {
 	for _, m := range r.fetchPeers().Members {
-		list = append(list, control.Peer{Name: m.Name, Self: m.Self, State: m.State, Since: m.Since, Addr: m.Addr, Version: m.Version, Key: m.Key, Suspended: m.Suspended, Problem: m.Problem})
+		list = append(list, control.Peer{
+			Name:      m.Name,
+			Self:      m.Self,
+			State:     m.State,
+			Since:     m.Since,
+			Addr:      m.Addr,
+			Version:   m.Version,
+			Key:       m.Key,
+			Suspended: m.Suspended,
+			Problem:   m.Problem,
+		})
 	}
 	return list
 }
@@ -228,7 +239,10 @@ func (c *cluster) testGarbageTraffic(total int, recorded wireCapture) {
 		if p.Muted != "" || len(p.Warnings) > 0 {
 			t.Errorf("%s: %s %q", r.host.Name(), p.Muted, p.Warnings)
 		}
-		r.eventually("the agent has closed the streams", func() bool { _, _, files := r.resourceUsage(); return files <= was[r].files+5 })
+		r.eventually("the agent has closed the streams", func() bool {
+			_, _, files := r.resourceUsage()
+			return files <= was[r].files+5
+		})
 		_, peak, _ := r.resourceUsage()
 		t.Logf("%s: %d MB before, %d MB at most; %d packets rejected, %d malformed, %d streams over the limit", r.host.Name(), was[r].memory>>20, peak>>20,
 			p.Counters["refused"], p.Counters["malformed"], p.Counters["busy"])
@@ -309,7 +323,8 @@ func (c *cluster) sendGarbage(r *rand.Rand, total int, recorded wireCapture, see
 			t.Errorf("%s answered a corrupt request with %d bytes", n.host.Name(), len(answer))
 		}
 	}
-	base, to := map[*rig]uint64{}, map[*rig]uint64{}
+	base := map[*rig]uint64{}
+	to := map[*rig]uint64{}
 	for _, n := range c.nodes {
 		base[n] = seen(n)
 	}
@@ -338,7 +353,8 @@ func (c *cluster) sendGarbage(r *rand.Rand, total int, recorded wireCapture, see
 			for end := time.Now().Add(2 * time.Second); seen(n)-base[n]+200 < to[n] && time.Now().Before(end); {
 				time.Sleep(2 * time.Millisecond)
 			}
-			base[n], to[n] = seen(n), 0
+			base[n] = seen(n)
+			to[n] = 0
 		}
 	}
 	return sent, streams
@@ -349,7 +365,8 @@ func (c *cluster) sendGarbage(r *rand.Rand, total int, recorded wireCapture, see
 // blocks from all nodes.
 func (c *cluster) testBogusBlockFlood(total int) {
 	t, ctx := c.t, c.t.Context()
-	mail, all := c.nodes[:2], slices.Clone(c.nodes)
+	mail := c.nodes[:2]
+	all := slices.Clone(c.nodes)
 	var hosts []netip.Addr
 	for i := range 15 {
 		hosts = append(hosts, netip.AddrFrom4([4]byte{203, 0, 113, byte(50 + i)}))
@@ -383,7 +400,9 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	c.awaitMaliciousPeer(all...)
 	malicious.sendLine("flood")
 	for _, r := range mail {
-		c.eventually(r.host.Name()+" suspends the malicious node", func() bool { return findPeer(r, malicious.name).Suspended })
+		c.eventually(r.host.Name()+" suspends the malicious node", func() bool {
+			return findPeer(r, malicious.name).Suspended
+		})
 	}
 	rounds := 0
 	for replicated := false; !replicated; rounds++ { // keep delivering mail until all bogus blocks are replicated
@@ -430,7 +449,9 @@ func (c *cluster) testBogusBlockFlood(total int) {
 		deliver(r, hosts[0])
 	}
 	malicious.stop()
-	c.eventually("the earlier entries are still present", func() bool { return len(all[0].replicatedEntries()) >= entriesBefore })
+	c.eventually("the earlier entries are still present", func() bool {
+		return len(all[0].replicatedEntries()) >= entriesBefore
+	})
 }
 
 func findPeer(r *rig, name string) control.Peer {
@@ -445,7 +466,10 @@ func findPeer(r *rig, name string) control.Peer {
 func (c *cluster) awaitMaliciousPeer(nodes ...*rig) {
 	c.t.Helper()
 	for _, r := range nodes {
-		c.eventually(r.host.Name()+" sees the malicious node", func() bool { k := r.tryStatus().Cluster; return k != nil && k.Alive == len(nodes) })
+		c.eventually(r.host.Name()+" sees the malicious node", func() bool {
+			k := r.tryStatus().Cluster
+			return k != nil && k.Alive == len(nodes)
+		})
 	}
 }
 
@@ -467,7 +491,15 @@ func (c *cluster) startMaliciousNode(flood int, hosts []netip.Addr) *maliciousPr
 		c.t.Fatal(err)
 	}
 	p := &maliciousProcess{c: c, name: c.topology.MX[i].Name()}
-	config := maliciousConfig{Name: p.name, Bind: netip.AddrPortFrom(lab.MXAddr4(i), gossipPort).String(), Peer: lab.MXAddr4(0).String(), KeyFile: key, PeerCount: len(c.nodes), BlockCount: flood, Victims: hosts}
+	config := maliciousConfig{
+		Name:       p.name,
+		Bind:       netip.AddrPortFrom(lab.MXAddr4(i), gossipPort).String(),
+		Peer:       lab.MXAddr4(0).String(),
+		KeyFile:    key,
+		PeerCount:  len(c.nodes),
+		BlockCount: flood,
+		Victims:    hosts,
+	}
 	cmd := c.topology.MX[i].Command(os.Args[0])
 	cmd.Env = append(os.Environ(), maliciousNodeEnv+"="+config.String())
 	cmd.Stderr = os.Stderr

@@ -100,7 +100,8 @@ func TestBlockReasonsReplicateInMixedVersionCluster(t *testing.T) {
 	}
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
-	maker, late := c.nodes[2], c.nodes[3]
+	maker := c.nodes[2]
+	late := c.nodes[3]
 	src := lab.Sources(lab.Attack4, 4)
 	attack := func(r *rig, a netip.Addr) {
 		t.Helper()
@@ -158,7 +159,11 @@ func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 	for range 3 {
 		c.addNode(c.key, "", noLogConfig)
 	}
-	maker, same, without, released, late := c.nodes[0], c.nodes[1], c.nodes[2], c.nodes[3], c.nodes[4]
+	maker := c.nodes[0]
+	same := c.nodes[1]
+	without := c.nodes[2]
+	released := c.nodes[3]
+	late := c.nodes[4]
 	released.binDir = old
 	c.startAll(c.nodes[:4]...)
 	c.awaitMembership(c.nodes[:4]...)
@@ -167,7 +172,9 @@ func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 		t.Helper()
 		was := r.countDNSBLRejections(mtaDNSBL, a)
 		lab.SendCommands(t.Context(), c.topology.Net, a, r.smtpAddr(a), longTimeouts, []string{"EHLO client.example.net", "MAIL FROM:<sender@example.net>", "RCPT TO:<user2@example.org>", "QUIT"})
-		r.eventually("the MTA has logged the rejection", func() bool { return r.countDNSBLRejections(mtaDNSBL, a) > was })
+		r.eventually("the MTA has logged the rejection", func() bool {
+			return r.countDNSBLRejections(mtaDNSBL, a) > was
+		})
 	}
 	for i, r := range []*rig{maker, same} {
 		for range 2 {
@@ -177,7 +184,9 @@ func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 	}
 	c.awaitDropping([]*rig{maker, same}, true, src[:2]...)
 	late.start()
-	c.eventually("the late node has both entries", func() bool { return len(late.why(src[0]).Entries) > 0 && len(late.why(src[1]).Entries) > 0 })
+	c.eventually("the late node has both entries", func() bool {
+		return len(late.why(src[0]).Entries) > 0 && len(late.why(src[1]).Entries) > 0
+	})
 	maker.kill()
 	late.kill()
 	if err := os.Remove(filepath.Join(late.dir, "state.db")); err != nil {

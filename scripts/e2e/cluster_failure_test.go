@@ -53,7 +53,11 @@ func (c *cluster) testKillTwoNodes(i, j int) {
 		}
 	}
 	src := c.nextSources(5)
-	known, unblocked, lastBlock, missed, kept := src[0], src[1], src[2], src[3], src[4]
+	known := src[0]
+	unblocked := src[1]
+	lastBlock := src[2]
+	missed := src[3]
+	kept := src[4]
 	for _, a := range []netip.Addr{known, unblocked} {
 		dead[0].mustCtl("block", a.String())
 	}
@@ -170,7 +174,9 @@ func TestClusterKeyRotationLosesNoBlocks(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.nodes[4].start()
-	c.eventually("the node with the old key no longer counts as alive", func() bool { return c.nodes[0].tryStatus().Cluster.Alive == 3 })
+	c.eventually("the node with the old key no longer counts as alive", func() bool {
+		return c.nodes[0].tryStatus().Cluster.Alive == 3
+	})
 	if k := c.nodes[4].tryStatus().Cluster; k == nil || k.Alive != 0 {
 		t.Errorf("the node with the old key has peers: %+v", k)
 	}

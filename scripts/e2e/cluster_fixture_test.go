@@ -263,7 +263,8 @@ func (c *cluster) awaitDropStates(nodes []*rig, want map[netip.Addr]bool) {
 			})
 		}
 		all.Wait()
-		if left = not; len(left) == 0 {
+		left = not
+		if len(left) == 0 {
 			return
 		}
 		if time.Now().After(end) {

@@ -24,9 +24,12 @@ func TestClusterRecoversFromStarvedNodes(t *testing.T) {
 
 // testStarvation suspends the first n nodes until the others have declared them failed, and then for the extra time.
 func (c *cluster) testStarvation(n int, extra time.Duration) {
-	starved, running := c.nodes[:n], c.nodes[n:]
+	starved := c.nodes[:n]
+	running := c.nodes[n:]
 	src := c.nextSources(3)
-	unblocked, lastBlock, missed := src[0], src[1], src[2]
+	unblocked := src[0]
+	lastBlock := src[1]
+	missed := src[2]
 	starved[0].mustCtl("block", unblocked.String())
 	c.awaitConvergence(c.nodes...)
 	starved[0].mustCtl("block", lastBlock.String())

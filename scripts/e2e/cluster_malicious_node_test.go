@@ -84,8 +84,15 @@ func runMaliciousNode(config string) error {
 		return err
 	}
 	g, err := gossip.Open(gossip.Options{
-		Name: cfg.Name, Bind: cfg.Bind, KeyFile: cfg.KeyFile, Peers: []string{cfg.Peer}, Version: "lies",
-		Wire: gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion}, Handler: node.Receive, Digest: node.Digest, Merge: node.Receive,
+		Name:    cfg.Name,
+		Bind:    cfg.Bind,
+		KeyFile: cfg.KeyFile,
+		Peers:   []string{cfg.Peer},
+		Version: "lies",
+		Wire:    gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion},
+		Handler: node.Receive,
+		Digest:  node.Digest,
+		Merge:   node.Receive,
 	})
 	if err != nil {
 		return err
@@ -113,7 +120,13 @@ func runMaliciousNode(config string) error {
 			}
 			for _, a := range list {
 				now := time.Now()
-				e := block.Entry{Prefix: netip.PrefixFrom(a, a.BitLen()), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(72 * time.Hour)}
+				e := block.Entry{
+					Prefix: netip.PrefixFrom(a, a.BitLen()),
+					Kind:   block.Block,
+					Cause:  block.Dictionary,
+					Scope:  block.ScopeMX,
+					Until:  now.Add(72 * time.Hour),
+				}
 				if _, err := table.Apply(e, now); err != nil {
 					return err
 				}

@@ -189,7 +189,9 @@ func encodingsOf(word string) map[string][]byte {
 			wide = binary.LittleEndian.AppendUint16(wide, u)
 		}
 		list[how+"utf16"] = wide
-		m, s1, s2 := md5.Sum(b), sha1.Sum(b), sha256.Sum256(b)
+		m := md5.Sum(b)
+		s1 := sha1.Sum(b)
+		s2 := sha256.Sum256(b)
 		for name, sum := range map[string][]byte{"md5": m[:], "sha1": s1[:], "sha256": s2[:]} {
 			list[how+name] = sum[:8]
 			list[how+name+" in hex"] = []byte(hex.EncodeToString(sum[:8]))
@@ -273,9 +275,15 @@ func (c *cluster) testNoPersonalDataOnWire() wireCapture {
 		}
 		return all
 	}
-	first, second, last := c.nodes[0], c.nodes[1], c.nodes[len(c.nodes)-1]
+	first := c.nodes[0]
+	second := c.nodes[1]
+	last := c.nodes[len(c.nodes)-1]
 	src := c.nextSources(6)
-	harvester := lab.Talk{Reply: shortTimeouts.Reply, Helo: "dialup.harvester.example.com", From: "<collector@harvester.example.com>"}
+	harvester := lab.Talk{
+		Reply: shortTimeouts.Reply,
+		Helo:  "dialup.harvester.example.com",
+		From:  "<collector@harvester.example.com>",
+	}
 	legitimate := lab.Talk{Helo: "mail.partner.example.net", From: "<alice.cooper@partner.example.net>"}
 	// Generate attacks and deliveries that put distinctive names into the logs.
 	var offenders sync.WaitGroup
@@ -305,7 +313,12 @@ func (c *cluster) testNoPersonalDataOnWire() wireCapture {
 	lab.RunDictionaryAttack(ctx, c.topology.Net, src[4], second.smtpAddr(src[4]), lab.DictionaryOptions{Talk: harvester, Recipients: 1, Rcpt: []string{"<" + spamtrapAddr + ">"}})
 	offenders.Wait()
 	for _, r := range []*rig{first, second} {
-		h := lab.SendLegitimateMail(ctx, c.topology.Net, lab.Legitimate4, r.smtpAddr(lab.Legitimate4), lab.LegitimateOptions{Talk: legitimate, Messages: 3, To: []string{"user17@example.org", "user23@example.org"}, Unknown: 3})
+		h := lab.SendLegitimateMail(ctx, c.topology.Net, lab.Legitimate4, r.smtpAddr(lab.Legitimate4), lab.LegitimateOptions{
+			Talk:     legitimate,
+			Messages: 3,
+			To:       []string{"user17@example.org", "user23@example.org"},
+			Unknown:  3,
+		})
 		if h.Accepted != 3 {
 			t.Fatalf("legitimate sender: %+v", h.Result)
 		}
@@ -346,7 +359,8 @@ func (c *cluster) testNoPersonalDataOnWire() wireCapture {
 			t.Errorf("the logs do not contain %q, so the search would not cover it", must)
 		}
 	}
-	a, blocked := src[5].As4(), []byte("mx3")
+	a := src[5].As4()
+	blocked := []byte("mx3")
 	if !bytes.Contains(w.plaintext, blocked) || !bytes.Contains(w.plaintext, a[:]) {
 		t.Fatalf("the capture is incomplete: its %d bytes lack the expected block", len(w.plaintext))
 	}

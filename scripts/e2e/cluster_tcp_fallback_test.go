@@ -58,10 +58,12 @@ func TestClusterFallsBackToTCPWithoutUDP(t *testing.T) {
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			c := newCluster(t, 3, 0, 0, "")
-			first, closed := c.nodes[0], c.nodes[2]
+			first := c.nodes[0]
+			closed := c.nodes[2]
 			nft := closed.nftRunner()
 			nft(x.rules)
-			start, src := time.Now(), lab.Sources(lab.Attack4, 200)
+			start := time.Now()
+			src := lab.Sources(lab.Attack4, 200)
 			c.runAndAwaitReplication(first, "block", src[0])
 			c.runAndAwaitReplication(closed, "unblock", src[0])
 
@@ -98,7 +100,8 @@ func TestClusterInteroperatesWithRelease030(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	programs := requireRelease(t, release030)
 	c := newCluster(t, 0, 0, 2, "")
-	old, current := c.addNode(c.key, "", noLogConfig), c.addNode(c.key, "", noLogConfig)
+	old := c.addNode(c.key, "", noLogConfig)
+	current := c.addNode(c.key, "", noLogConfig)
 	old.binDir = programs
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)

@@ -35,7 +35,8 @@ func TestClusterReplicatesBlocksDespiteFailures(t *testing.T) {
 // node takes lasting effect on all of them.
 func (c *cluster) testBlockPropagation() {
 	t, ctx := c.t, c.t.Context()
-	first, last := c.nodes[0], c.nodes[len(c.nodes)-1]
+	first := c.nodes[0]
+	last := c.nodes[len(c.nodes)-1]
 	src := []netip.Addr{lab.Sources(lab.Attack4, 1)[0], lab.Sources(lab.Attack6, 1)[0]}
 	for _, a := range src {
 		if last.isDropping(a) {
@@ -84,8 +85,10 @@ func (c *cluster) testBlockPropagation() {
 func (c *cluster) testPartition(apart time.Duration) {
 	t, ctx := c.t, c.t.Context()
 	src := lab.Sources(lab.Attack4, 20)[4:]
-	left, right := c.nodes[:2], c.nodes[2:]
-	one, other := []int{0, 1}, []int{2, 3, 4}
+	left := c.nodes[:2]
+	right := c.nodes[2:]
+	one := []int{0, 1}
+	other := []int{2, 3, 4}
 	// These blocks reach all nodes before the partition.
 	for _, a := range src[:4] {
 		c.nodes[3].mustCtl("block", a.String())

@@ -98,7 +98,9 @@ func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 	r.awaitLogRead()
 	reader := openMailbox(t, r)
 	reader.command("CREATE Junk")
-	r.eventually("the message has been delivered", func() bool { return strings.Contains(reader.command("SELECT INBOX"), "* 1 EXISTS") })
+	r.eventually("the message has been delivered", func() bool {
+		return strings.Contains(reader.command("SELECT INBOX"), "* 1 EXISTS")
+	})
 	reader.command("MOVE 1 Junk")
 	complaints := func() uint32 { return eventCount(r.why(sender), "complaint") }
 	r.eventually("the complaint counts", func() bool { return complaints() == 1 })
@@ -179,7 +181,9 @@ func TestComplainAboutDeliveredMessage(t *testing.T) {
 	}
 	r.awaitLogRead()
 	reader := openMailbox(t, r)
-	r.eventually("the message has been delivered", func() bool { return strings.Contains(reader.command("SELECT INBOX"), "* 1 EXISTS") })
+	r.eventually("the message has been delivered", func() bool {
+		return strings.Contains(reader.command("SELECT INBOX"), "* 1 EXISTS")
+	})
 	_, mail, _ := strings.Cut(reader.command("FETCH 1 BODY.PEEK[]"), "}\r\n")
 	file := filepath.Join(r.dir, "spam.eml")
 	if err := os.WriteFile(file, []byte(mail), 0o600); err != nil {
@@ -220,7 +224,10 @@ func TestComplainWorksWithOtherMTAs(t *testing.T) {
 			}
 			r.awaitLogRead()
 			var mail string
-			r.eventually("the message has been delivered", func() bool { mail = r.mta.(*lab.Daemon).Inbox(); return strings.Contains(mail, "Hello.") })
+			r.eventually("the message has been delivered", func() bool {
+				mail = r.mta.(*lab.Daemon).Inbox()
+				return strings.Contains(mail, "Hello.")
+			})
 			file := filepath.Join(r.dir, "spam.eml")
 			if err := os.WriteFile(file, []byte(mail), 0o600); err != nil {
 				t.Fatal(err)

@@ -22,14 +22,20 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 		"default_transport": "virtual:",                                        // bounces all recipients
 		"transport_maps":    "inline:{ { example.com = smtp:[127.0.0.1]:1 } }", // defers: no listener
 	}}, "")
-	hookOutput, hook := filepath.Join(r.dir, "told"), filepath.Join(r.dir, "hook")
+	hookOutput := filepath.Join(r.dir, "told")
+	hook := filepath.Join(r.dir, "hook")
 	if err := os.WriteFile(hook, []byte("#!/bin/sh\nprintf '%s|' \"$@\" >>"+hookOutput+"\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	r.writeConfig("account_hook: " + hook + "\nunlock_hook: " + hook + "\n")
 	r.start()
 	send := func(user int, from netip.Addr, to string) {
-		o := lab.LegitimateOptions{Talk: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{to}}
+		o := lab.LegitimateOptions{
+			Talk:     longTimeouts,
+			User:     fmt.Sprintf("user%d@example.org", user),
+			Password: "secret",
+			To:       []string{to},
+		}
 		if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted != 1 {
 			t.Fatalf("%s could not send to %s: %+v", from, to, x)
 		}
@@ -39,7 +45,10 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 		send(1, from, fmt.Sprintf("victim%d@example.%s", i, [...]string{"net", "com"}[i%2]))
 	}
 	r.awaitLogRead()
-	r.eventually("the hook is called", func() bool { b, _ := os.ReadFile(hookOutput); return len(b) > 0 })
+	r.eventually("the hook is called", func() bool {
+		b, _ := os.ReadFile(hookOutput)
+		return len(b) > 0
+	})
 	if text := strings.Join(r.status().Warnings, "\n"); !strings.Contains(text, "possibly compromised account is sending mail: user1@example.org (") || strings.Contains(text, "user2") {
 		t.Errorf("status warns: %s", text)
 	}

@@ -173,7 +173,11 @@ func (r *rig) serveInContainer(container *lab.Host, port uint16) (isOpen func(ne
 	if err := process.Start(); err != nil {
 		r.t.Fatal(err)
 	}
-	r.t.Cleanup(func() { listener.Close(); _ = process.Process.Kill(); _ = process.Wait() })
+	r.t.Cleanup(func() {
+		listener.Close()
+		_ = process.Process.Kill()
+		_ = process.Wait()
+	})
 	var open sync.Map
 	go func() {
 		for {
@@ -190,7 +194,10 @@ func (r *rig) serveInContainer(container *lab.Host, port uint16) (isOpen func(ne
 			}()
 		}
 	}()
-	return func(client netip.Addr) bool { _, ok := open.Load(client); return ok }
+	return func(client netip.Addr) bool {
+		_, ok := open.Load(client)
+		return ok
+	}
 }
 
 // TestSeparateContainersAndTranslatedPorts runs an SMTP server on a translated port, an IMAP server in a second
@@ -207,18 +214,23 @@ func TestSeparateContainersAndTranslatedPorts(t *testing.T) {
 	r.startPostfixInContainer(l, "postfix", lab.Options{MyNetworks: []netip.Prefix{lab.Attack4}})
 	r.publishPort(25, 1, 2525)
 	r.publishPort(143, 2, 143)
-	attacker, viaExempt := netip.MustParseAddr("198.18.0.1"), netip.MustParseAddr("198.18.0.2")
+	attacker := netip.MustParseAddr("198.18.0.1")
+	viaExempt := netip.MustParseAddr("198.18.0.2")
 	r.connectAndIdle(attacker, mxAddr)
 	r.connectAndIdle(attacker, netip.AddrPortFrom(lab.MX4, 143))
 	r.connectAndIdle(viaExempt, netip.AddrPortFrom(exemptAddr, 25))
-	r.eventually("the connections are open", func() bool { return smtpOpen(attacker) && imapOpen(attacker) && smtpOpen(viaExempt) })
+	r.eventually("the connections are open", func() bool {
+		return smtpOpen(attacker) && imapOpen(attacker) && smtpOpen(viaExempt)
+	})
 	r.start()
 	r.eventually("the IMAP port is protected", func() bool { return slices.Contains(r.status().Ports.Mailbox, 143) })
 	if notes := strings.Join(r.status().Notes, "\n"); !strings.Contains(notes, "container 172.22.1.3 does not run Postfix") {
 		t.Errorf("notes: %s", notes)
 	}
 	r.mustCtl("block", viaExempt.String(), attacker.String())
-	r.eventually("the attacker's connections are closed", func() bool { return !smtpOpen(attacker) && !imapOpen(attacker) })
+	r.eventually("the attacker's connections are closed", func() bool {
+		return !smtpOpen(attacker) && !imapOpen(attacker)
+	})
 	if !smtpOpen(viaExempt) {
 		t.Error("a connection to an exempt address was closed")
 	}

@@ -57,7 +57,8 @@ func (r *rig) serveHookSocket(config string) {
 	r.t.Helper()
 	// The helper trusts only a config that belongs to root, which the rig's directory does not.
 	dir := r.t.TempDir()
-	configPath, socket := filepath.Join(dir, "mxshield.yaml"), filepath.Join(r.dir, "hook.sock")
+	configPath := filepath.Join(dir, "mxshield.yaml")
+	socket := filepath.Join(r.dir, "hook.sock")
 	if err := os.WriteFile(configPath, []byte(config), 0o600); err != nil {
 		r.t.Fatal(err)
 	}
@@ -69,7 +70,10 @@ func (r *rig) serveHookSocket(config string) {
 		r.t.Fatal(err)
 	}
 	var helpers sync.WaitGroup
-	r.t.Cleanup(func() { listener.Close(); helpers.Wait() })
+	r.t.Cleanup(func() {
+		listener.Close()
+		helpers.Wait()
+	})
 	serve := func(conn *net.UnixConn, helper *exec.Cmd) {
 		defer conn.Close()
 		if stdin, err := conn.File(); err == nil {

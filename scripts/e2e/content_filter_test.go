@@ -57,7 +57,9 @@ func TestSpamDiscardedByContentFilterLeadsToBlock(t *testing.T) {
 	})
 	r.start()
 	src := lab.Sources(lab.Attack4, 3)
-	spammer, list, banned := src[0], src[1], src[2]
+	spammer := src[0]
+	list := src[1]
+	banned := src[2]
 	sent := 0
 	message := func(from netip.Addr, text string) {
 		t.Helper()
@@ -109,7 +111,8 @@ func TestBouncedRecipientsCountAsDictionaryAttack(t *testing.T) {
 	r.serveTCP("127.0.0.1:2525", func(c net.Conn) { serveContentFilter(c, nil) })
 	r.start()
 	src := lab.Sources(lab.Attack4, 2)
-	guesser, list := src[0], src[1]
+	guesser := src[0]
+	list := src[1]
 	sent := 0
 	message := func(from netip.Addr, to string) {
 		t.Helper()

@@ -173,7 +173,9 @@ func readUsage(pid int) (u processUsage) {
 		for field := range strings.FieldsSeq(string(children)) {
 			child, _ := strconv.Atoi(field)
 			c := readUsage(child)
-			u.cpu, u.wakeups, u.residentKB = u.cpu+c.cpu, u.wakeups+c.wakeups, u.residentKB+c.residentKB
+			u.cpu = u.cpu + c.cpu
+			u.wakeups = u.wakeups + c.wakeups
+			u.residentKB = u.residentKB + c.residentKB
 		}
 	}
 	return u

@@ -34,7 +34,8 @@ func TestCPUFootprintComparedWithRelease030(t *testing.T) {
 	inputs := []*footprintInput{startFileInput(t, old), startSyslogInput(t, old), startJournalInput(t, old)}
 	time.Sleep(7 * time.Second) // let the startup work finish
 
-	usage, delays := map[*footprintInput]string{}, map[*footprintInput]string{}
+	usage := map[*footprintInput]string{}
+	delays := map[*footprintInput]string{}
 	var log attackLog
 	for _, rate := range []int{0, 5, 50, 500, 3000} {
 		stop := log.writeAtRate(inputs, rate)
@@ -150,7 +151,8 @@ const activeClients, linesPerClient = 10, 60
 
 // next returns the next message. Each session logs a connect, a rejection and a disconnect.
 func (l *attackLog) next() string {
-	slot, round := l.lines%activeClients, l.lines/activeClients
+	slot := l.lines % activeClients
+	round := l.lines / activeClients
 	l.lines++
 	round += slot * linesPerClient / activeClients // replace the clients one at a time
 	n := round/linesPerClient*activeClients + slot
@@ -190,7 +192,10 @@ func (l *attackLog) writeAtRate(inputs []*footprintInput, rate int) (stop func()
 			}
 		}
 	})
-	return func() { cancel(); writer.Wait() }
+	return func() {
+		cancel()
+		writer.Wait()
+	}
 }
 
 // formatThousands formats a number below one million with a thousands separator, as the manual does.

@@ -33,7 +33,8 @@ func TestCrowdSecBansAreEnforced(t *testing.T) {
 		}
 		return out
 	}
-	key, keyFile := cscli("bouncers", "add", "mxshield", "-o", "raw"), filepath.Join(dir, "key")
+	key := cscli("bouncers", "add", "mxshield", "-o", "raw")
+	keyFile := filepath.Join(dir, "key")
 	if err := os.WriteFile(keyFile, []byte(key), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +50,9 @@ func TestCrowdSecBansAreEnforced(t *testing.T) {
 
 	cscli("decisions", "add", "--ip", src[1].String(), "--duration", "1h")
 	cscli("decisions", "delete", "--ip", src[0].String())
-	r.eventually("the new ban is enforced, and the old one is not", func() bool { return r.connectTimesOut(src[1], mxAddr) && !r.connectTimesOut(src[0], mxAddr) })
+	r.eventually("the new ban is enforced, and the old one is not", func() bool {
+		return r.connectTimesOut(src[1], mxAddr) && !r.connectTimesOut(src[0], mxAddr)
+	})
 	if who := cscli("bouncers", "list", "-o", "json"); !strings.Contains(who, `"type": "mxshield"`) {
 		t.Errorf("CrowdSec does not know its bouncer: %s", who)
 	}
@@ -60,7 +63,9 @@ func TestCrowdSecBansAreEnforced(t *testing.T) {
 	r.kill()
 	r.start()
 	feed := func() control.Feed { return r.status().Feeds[0] }
-	r.eventually("the agent reports that CrowdSec is unreachable", func() bool { return strings.Contains(feed().Problem, "refused") })
+	r.eventually("the agent reports that CrowdSec is unreachable", func() bool {
+		return strings.Contains(feed().Problem, "refused")
+	})
 	r.eventually("the saved bans are loaded", func() bool { return feed().Prefixes > 0 })
 	if r.connectTimesOut(src[0], mxAddr) {
 		t.Error("the deleted ban is enforced again after the restart, want it to stay deleted")

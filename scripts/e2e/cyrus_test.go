@@ -39,7 +39,9 @@ var (
 func (d *daemon) runCyrusScenario(t *testing.T) {
 	r := d.newRig(t)
 	r.start()
-	ctx, net, v := t.Context(), r.topology.Net, victim.String()
+	ctx := t.Context()
+	net := r.topology.Net
+	v := victim.String()
 	patient := lab.Talk{Reply: waitTimeout}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -62,11 +64,16 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 		})
 	}
 
-	light, six := lab.Sources(lab.Attack4, 30), lab.Sources(lab.Attack6, 3)
+	light := lab.Sources(lab.Attack4, 30)
+	six := lab.Sources(lab.Attack6, 3)
 	for i, l := range cyrusLogins {
-		from, known, good := light[i], light[10+i], light[20+i]
+		from := light[i]
+		known := light[10+i]
+		good := light[20+i]
 		if l.to == imap6 {
-			from, known, good = six[0], six[1], six[2]
+			from = six[0]
+			known = six[1]
+			good = six[2]
 		}
 		try(l.what, from, l.to, "auth_failure", lab.MailboxOptions{Attempts: 3, PerSession: 2, Mechanism: l.mechanism})
 		// Each login has its own user, because POP3 locks the mailbox. The first login creates the mailbox, except over
@@ -77,7 +84,12 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 		if l.to == manageSieve {
 			continue
 		}
-		try(l.what+" that works", good, l.to, "auth_success", lab.MailboxOptions{Attempts: 1, Users: user, Password: "secret", Mechanism: l.mechanism})
+		try(l.what+" that works", good, l.to, "auth_success", lab.MailboxOptions{
+			Attempts:  1,
+			Users:     user,
+			Password:  "secret",
+			Mechanism: l.mechanism,
+		})
 	}
 
 	// Each attempt has its own source in a separate /24, so that no source is blocked because of the others.
@@ -131,7 +143,9 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 		from := source()
 		want.add(t, c.what, from, c.event, 1, countMailboxRejections(t, net, from, c.to, c.lines))
 	}
-	r.eventually("the last line is logged", func() bool { return countLines(t, r.mta.LogPath(), "no mechanism available") > 1 })
+	r.eventually("the last line is logged", func() bool {
+		return countLines(t, r.mta.LogPath(), "no mechanism available") > 1
+	})
 	if n := countLines(t, r.mta.LogPath(), v); n < 2*len(texts) {
 		t.Errorf("the victim's address appears in the log only %d times", n)
 	}
@@ -145,7 +159,11 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 		l := cyrusLogins[i]
 		wg.Go(func() {
 			lab.RunMailboxBruteForce(brutes, net, from, l.to, lab.MailboxOptions{
-				Talk: lab.Talk{Connect: time.Second, Reply: 2 * time.Second}, Attempts: 40, PerSession: 2, Mechanism: l.mechanism})
+				Talk:       lab.Talk{Connect: time.Second, Reply: 2 * time.Second},
+				Attempts:   40,
+				PerSession: 2,
+				Mechanism:  l.mechanism,
+			})
 		})
 	}
 	for _, from := range heavy {

@@ -35,7 +35,13 @@ func TestRealQueueDeliversExactlyOnce(t *testing.T) {
 			l := newLab(t)
 			requireRootFS(t, delivery.RootKinds[situation.Sender])
 
-			job := delivery.Job{Situation: situation, AgentPath: agentPath, Scale: scale, Timeout: waitTimeout, LogDir: t.TempDir()}
+			job := delivery.Job{
+				Situation: situation,
+				AgentPath: agentPath,
+				Scale:     scale,
+				Timeout:   waitTimeout,
+				LogDir:    t.TempDir(),
+			}
 			result, err := job.Run(t.Context(), l)
 			if err != nil {
 				t.Fatalf("run the situation: %v", err)

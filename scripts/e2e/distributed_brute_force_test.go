@@ -38,8 +38,17 @@ func newSprayAttack(t *testing.T, top *lab.Topology, hosts ...netip.AddrPort) *s
 	if testenv.Long.IsMet() {
 		n = 2000
 	}
-	sources := slices.DeleteFunc(lab.Sources(lab.Attack4, 2*n), func(a netip.Addr) bool { return a.As4()[2] >= firstRoamingSubnet })
-	return &sprayAttack{t: t, topology: top, hosts: hosts, sources: sources[:n], start: time.Now(), guessTimes: map[netip.Addr][]time.Duration{}}
+	sources := slices.DeleteFunc(lab.Sources(lab.Attack4, 2*n), func(a netip.Addr) bool {
+		return a.As4()[2] >= firstRoamingSubnet
+	})
+	return &sprayAttack{
+		t:          t,
+		topology:   top,
+		hosts:      hosts,
+		sources:    sources[:n],
+		start:      time.Now(),
+		guessTimes: map[netip.Addr][]time.Duration{},
+	}
 }
 
 // runRound makes one login attempt from each address. In each round, an address targets a different host.
@@ -51,7 +60,12 @@ func (s *sprayAttack) runRound(n int) {
 		slots <- struct{}{}
 		all.Go(func() {
 			defer func() { <-slots }()
-			o := lab.SASLOptions{Talk: lab.Talk{Connect: time.Second, Reply: 5 * time.Second}, Attempts: 1, PerSession: 1, Users: []string{"user1@example.org"}}
+			o := lab.SASLOptions{
+				Talk:       lab.Talk{Connect: time.Second, Reply: 5 * time.Second},
+				Attempts:   1,
+				PerSession: 1,
+				Users:      []string{"user1@example.org"},
+			}
 			if x := lab.RunSASLBruteForce(s.t.Context(), s.topology.Net, a, s.hosts[(i+n)%len(s.hosts)], o); x.Rejected > 0 {
 				s.mu.Lock()
 				defer s.mu.Unlock()
@@ -73,7 +87,9 @@ func (s *sprayAttack) run() {
 		}
 		s.runRound(n)
 	}
-	repeaters, last, total := 0, time.Duration(0), 0
+	repeaters := 0
+	last := time.Duration(0)
+	total := 0
 	for _, when := range s.guessTimes {
 		total += len(when)
 		if len(when) > 1 {
@@ -95,7 +111,11 @@ func (s *sprayAttack) run() {
 func (s *sprayAttack) startOwnerLogins(ctx context.Context) (done func()) {
 	var all sync.WaitGroup
 	logIn := func(from netip.Addr, i int) {
-		o := lab.LegitimateOptions{Talk: lab.Talk{Connect: 5 * time.Second, Reply: waitTimeout}, User: "user1@example.org", Password: "secret"}
+		o := lab.LegitimateOptions{
+			Talk:     lab.Talk{Connect: 5 * time.Second, Reply: waitTimeout},
+			User:     "user1@example.org",
+			Password: "secret",
+		}
 		if x := lab.SendLegitimateMail(s.t.Context(), s.topology.Net, from, s.hosts[i%len(s.hosts)], o); x.Accepted != 1 {
 			s.t.Errorf("the owner cannot send from %s: %+v", from, x)
 		}

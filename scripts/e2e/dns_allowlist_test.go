@@ -31,7 +31,8 @@ func (r *rig) serveDNSRecords(text ...string) {
 			if !strings.EqualFold(rr.Header().Name, q.Question[0].Name) {
 				continue
 			}
-			if m.Rcode = dns.RcodeSuccess; rr.Header().Rrtype == q.Question[0].Qtype {
+			m.Rcode = dns.RcodeSuccess
+			if rr.Header().Rrtype == q.Question[0].Qtype {
 				m.Answer = append(m.Answer, rr)
 			}
 		}
@@ -45,7 +46,9 @@ func (r *rig) serveDNSRecords(text ...string) {
 // host has an unconfirmed PTR record in the provider's domain and is blocked.
 func TestLargeProvidersAreAllowlistedBySPFAndDomain(t *testing.T) {
 	src := lab.Sources(lab.Attack4, 3)
-	google, yahoo, impostor := src[0], src[1], src[2]
+	google := src[0]
+	yahoo := src[1]
+	impostor := src[2]
 	rev := func(a netip.Addr) string {
 		s, err := dns.ReverseAddr(a.String())
 		if err != nil {

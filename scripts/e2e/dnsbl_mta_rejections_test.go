@@ -125,7 +125,9 @@ func (r *rig) runRejectedSession(zone string, a netip.Addr) {
 	if replies == nil {
 		r.t.Fatalf("%s does not reach the mail server:\n%s", a, r.mustCtl("why", a.String()))
 	}
-	r.eventually(fmt.Sprintf("the log shows that %s was rejected because of %s (replies %q)", a, zone, replies), func() bool { return r.countDNSBLRejections(zone, a) > was })
+	r.eventually(fmt.Sprintf("the log shows that %s was rejected because of %s (replies %q)", a, zone, replies), func() bool {
+		return r.countDNSBLRejections(zone, a) > was
+	})
 }
 
 // countDNSBLRejections counts the log lines that name both the zone and the address. It also counts "DNSBL rank" lines,
@@ -192,7 +194,10 @@ func (r *rig) expectDNSBLBlock(zone string, a netip.Addr) {
 func TestRepeatedDNSBLRejectionLeadsToBlock(t *testing.T) {
 	r := newRig(t, postfixWithDNSBL(mtaDNSBL), resolverOnlyConfig)
 	src := lab.Sources(lab.Attack4, 3)
-	twice, once, guesser, six := src[0], src[1], src[2], lab.Sources(lab.Attack6, 1)[0]
+	twice := src[0]
+	once := src[1]
+	guesser := src[2]
+	six := lab.Sources(lab.Attack6, 1)[0]
 	lists := listings{mtaDNSBL: listedAs("127.0.0.4", twice, once, six)}
 	q := r.serveSplitDNSBLs(lists.code, lists.code)
 	r.start()
@@ -301,7 +306,10 @@ func TestPostscreenDNSBLBlocksOnlyWhenEnforced(t *testing.T) {
 			})
 			r := newRig(t, o, resolverOnlyConfig)
 			src := lab.Sources(lab.Attack4, 3)
-			lists := listings{mtaDNSBL: listedAs("127.0.0.4", src[0], src[1]), controlDNSBL: listedAs("127.0.0.2", src[2])}
+			lists := listings{
+				mtaDNSBL:     listedAs("127.0.0.4", src[0], src[1]),
+				controlDNSBL: listedAs("127.0.0.2", src[2]),
+			}
 			r.serveSplitDNSBLs(lists.code, lists.code)
 			r.start()
 			if action == "ignore" {
@@ -319,7 +327,9 @@ func TestPostscreenDNSBLBlocksOnlyWhenEnforced(t *testing.T) {
 			}
 			// postscreen does not log the DNSBL when it drops a client. The zone appears only in its settings, which
 			// the agent reads at startup.
-			r.eventually("status names the DNSBL", func() bool { return strings.Contains(r.mustCtl("status"), mtaDNSBL) })
+			r.eventually("status names the DNSBL", func() bool {
+				return strings.Contains(r.mustCtl("status"), mtaDNSBL)
+			})
 			r.runRejectedSession(mtaDNSBL, src[0])
 			r.runRejectedSession(mtaDNSBL, src[1])
 			r.awaitLogRead()
@@ -370,7 +380,12 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 				}
 			}
 			// The client reconnects every few seconds until it is dropped.
-			again := lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 10, PerSession: 1, Pause: 3 * time.Second})
+			again := lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{
+				Talk:       shortTimeouts,
+				Recipients: 10,
+				PerSession: 1,
+				Pause:      3 * time.Second,
+			})
 			if again.Sessions == 0 || again.Accepted > 0 {
 				t.Errorf("%+v", again)
 			}
@@ -395,8 +410,14 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 	}
 	r := newRig(t, o, resolverOnlyConfig)
 	src := lab.Sources(lab.Attack4, 4)
-	both, alternating, other, last := src[0], src[1], src[2], src[3]
-	lists := listings{mtaDNSBL: listedAs("127.0.0.4", both, alternating, other), controlDNSBL: listedAs("127.0.0.2", last)}
+	both := src[0]
+	alternating := src[1]
+	other := src[2]
+	last := src[3]
+	lists := listings{
+		mtaDNSBL:     listedAs("127.0.0.4", both, alternating, other),
+		controlDNSBL: listedAs("127.0.0.2", last),
+	}
 	r.serveSplitDNSBLs(lists.code, lists.code)
 	r.start()
 	deliver := func(a netip.Addr, to ...string) {
@@ -428,7 +449,8 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	o.Main["smtpd_client_restrictions"] += ", reject_rbl_client " + controlDNSBL
 	r := newRig(t, o, resolverOnlyConfig)
 	last := lab.Sources(lab.Attack4, 1)[0]
-	before, after := listings{controlDNSBL: listedAs("127.0.0.2", last)}, listings{controlDNSBL: listedAs("127.0.0.2", last), mtaDNSBL: listedAs("127.0.0.4", lab.Legitimate4)}
+	before := listings{controlDNSBL: listedAs("127.0.0.2", last)}
+	after := listings{controlDNSBL: listedAs("127.0.0.2", last), mtaDNSBL: listedAs("127.0.0.4", lab.Legitimate4)}
 	var listed atomic.Bool
 	code := func(zone string, a netip.Addr) string {
 		if listed.Load() {
@@ -469,11 +491,17 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 func TestResidentialListingCausesNoBlocks(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	const residentialDNSBL = "zen.spamhaus.org" // known to return 127.0.0.10 for residential ranges
-	r := newRig(t, lab.Options{AuthOnMX: true, Resolver: mtaResolver, Main: map[string]string{
-		"smtpd_client_restrictions": "permit_mynetworks, permit_sasl_authenticated, reject_rbl_client " + residentialDNSBL + ", reject_rbl_client " + controlDNSBL,
-	}}, resolverOnlyConfig)
+	r := newRig(t, lab.Options{
+		AuthOnMX: true,
+		Resolver: mtaResolver,
+		Main: map[string]string{
+			"smtpd_client_restrictions": "permit_mynetworks, permit_sasl_authenticated, reject_rbl_client " + residentialDNSBL + ", reject_rbl_client " + controlDNSBL,
+		},
+	}, resolverOnlyConfig)
 	src := lab.Sources(lab.Attack4, 3)
-	home, other, last := src[0], src[1], src[2]
+	home := src[0]
+	other := src[1]
+	last := src[2]
 	lists := listings{residentialDNSBL: listedAs("127.0.0.10", home, other), controlDNSBL: listedAs("127.0.0.2", last)}
 	r.serveSplitDNSBLs(lists.code, lists.code)
 	r.start()
@@ -506,7 +534,8 @@ func TestDNSBLDiscoveryCanBeDisabled(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t, postfixWithDNSBL(mtaDNSBL), c.config+"traps: [honeypot@example.org]\n")
 			src := lab.Sources(lab.Attack4, 2)
-			listed, trapped := src[0], src[1]
+			listed := src[0]
+			trapped := src[1]
 			zones := map[string]bool{}
 			var mu sync.Mutex
 			lists := listings{mtaDNSBL: listedAs("127.0.0.4", listed)}

@@ -70,10 +70,13 @@ func TestPostscreenWithWeightedLists(t *testing.T) {
 		"the heavier list fails": {rejectsResolver, barracudaZone},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, lab.Options{Postscreen: true, Main: map[string]string{
-				"postscreen_dnsbl_sites":     zenZone + "=127.0.0.[2..11]*3 " + barracudaZone + "=127.0.0.2*2",
-				"postscreen_dnsbl_threshold": "2", "postscreen_dnsbl_action": "drop",
-			}}, sameResolverConfig)
+			r := newRig(t, lab.Options{
+				Postscreen: true,
+				Main: map[string]string{
+					"postscreen_dnsbl_sites":     zenZone + "=127.0.0.[2..11]*3 " + barracudaZone + "=127.0.0.2*2",
+					"postscreen_dnsbl_threshold": "2", "postscreen_dnsbl_action": "drop",
+				},
+			}, sameResolverConfig)
 			r.serveRBLDNSD(map[string]string{zenZone: c.zen, barracudaZone: ip4set("127.0.0.2", src...)})
 			r.start()
 			for range 2 {

@@ -51,7 +51,10 @@ func dnsblHandler(code func(zone string, a netip.Addr) string) dns.Handler {
 }
 
 // serveLocalDNS serves h on 127.0.0.1:53 of the mail host.
-func (r *rig) serveLocalDNS(h dns.Handler) { r.t.Helper(); r.serveDNS("127.0.0.1:53", h) }
+func (r *rig) serveLocalDNS(h dns.Handler) {
+	r.t.Helper()
+	r.serveDNS("127.0.0.1:53", h)
+}
 
 func (r *rig) serveDNS(at string, h dns.Handler) {
 	r.t.Helper()
@@ -64,11 +67,18 @@ func (r *rig) serveDNS(at string, h dns.Handler) {
 		r.t.Fatal(err)
 	}
 	for _, s := range []*dns.Server{{PacketConn: pc, Handler: h}, {Listener: l, Handler: h}} {
-		up, done := make(chan struct{}), make(chan struct{})
+		up := make(chan struct{})
+		done := make(chan struct{})
 		s.NotifyStartedFunc = func() { close(up) }
-		go func() { _ = s.ActivateAndServe(); close(done) }()
+		go func() {
+			_ = s.ActivateAndServe()
+			close(done)
+		}()
 		<-up
-		r.t.Cleanup(func() { _ = s.Shutdown(); <-done })
+		r.t.Cleanup(func() {
+			_ = s.Shutdown()
+			<-done
+		})
 	}
 }
 
@@ -78,7 +88,8 @@ func parseReversedAddr(labels []string) (a netip.Addr, n int) {
 	if len(labels) > 32 {
 		var b strings.Builder
 		for i := range 32 {
-			if b.WriteString(labels[31-i]); i%4 == 3 && i < 31 {
+			b.WriteString(labels[31-i])
+			if i%4 == 3 && i < 31 {
 				b.WriteByte(':')
 			}
 		}
@@ -100,7 +111,10 @@ const dnsblConfig = `dns:
 `
 
 func postfixWithDNSBL(zone string) lab.Options {
-	return lab.Options{Resolver: "127.0.0.1", Main: map[string]string{"smtpd_client_restrictions": "permit_mynetworks, reject_rbl_client " + zone}}
+	return lab.Options{
+		Resolver: "127.0.0.1",
+		Main:     map[string]string{"smtpd_client_restrictions": "permit_mynetworks, reject_rbl_client " + zone},
+	}
 }
 
 // TestDNSBLReturningErrorCodeIsSuspended has Postfix reject all clients because it does not filter return codes and the
@@ -175,7 +189,10 @@ func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 	lab.RunDictionaryAttack(ctx, r.topology.Net, src[1], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 1})
 	h := lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
 	r.awaitLogRead()
-	r.eventually("all DNSBL lookups have finished", func() bool { s := r.status(); return s.DNS.Waiting == 0 && s.DNS.Lists[1].Asked >= 4 })
+	r.eventually("all DNSBL lookups have finished", func() bool {
+		s := r.status()
+		return s.DNS.Waiting == 0 && s.DNS.Lists[1].Asked >= 4
+	})
 	for _, a := range []netip.Addr{src[1], lab.Legitimate4} {
 		if w := r.why(a); w.Decision.Drop {
 			t.Errorf("%s", w.Words)

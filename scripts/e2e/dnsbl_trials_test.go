@@ -35,7 +35,9 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 			from := lab.Sources(lab.Attack4, 1)[0]
 			updateDNSBL := r.serveRBLDNSD(map[string]string{mtaDNSBL: ip4set("127.0.0.2", from)})
 			r.start()
-			r.eventually("status names the DNSBL", func() bool { return strings.Contains(r.mustCtl("status"), mtaDNSBL) })
+			r.eventually("status names the DNSBL", func() bool {
+				return strings.Contains(r.mustCtl("status"), mtaDNSBL)
+			})
 
 			postfix := mailers[0]
 			postfix.options = func(from netip.Addr) lab.Options {
@@ -62,7 +64,9 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 
 			r.awaitTrial(from)
 			sendAndAwaitBounce()
-			r.eventually("the trial has failed", func() bool { return strings.Contains(r.why(from).Parole, "still listed") })
+			r.eventually("the trial has failed", func() bool {
+				return strings.Contains(r.why(from).Parole, "still listed")
+			})
 			if list := ctlJSON[control.List](r, "list").Entries; len(list) != 1 || !list[0].Until.Equal(until) {
 				t.Errorf("after the trial, list shows %+v, want one block until %v", list, until)
 			}

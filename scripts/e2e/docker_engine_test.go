@@ -88,7 +88,8 @@ func (r *dockerRig) awaitNoSessions(clients ...netip.Addr) {
 // attackers than Postfix has processes.
 func TestAgentProtectsPostfixInDocker(t *testing.T) {
 	r := newDockerRig(t)
-	trusted, trustedLater := netip.MustParsePrefix("203.0.113.128/25"), netip.MustParsePrefix("203.0.113.64/26")
+	trusted := netip.MustParsePrefix("203.0.113.128/25")
+	trustedLater := netip.MustParsePrefix("203.0.113.64/26")
 	r.runPostfix("bridge", trusted)
 	r.serveHookSocket("")
 	r.commandPrefix = append(r.commandPrefix, "sh", "-ec",
@@ -189,7 +190,9 @@ func TestImageProtectsPostfixInDocker(t *testing.T) {
 	r.shell("echo 'dry_rnu: true' >>mxshield/config/mxshield.yaml; docker restart mxshield")
 	r.awaitImageStatus("using the last valid config")
 	r.shell("docker exec mxshield mxshieldctl off")
-	r.eventually("off takes effect despite the invalid config", func() bool { return !r.connectTimesOut(attacker, mxAddr) })
+	r.eventually("off takes effect despite the invalid config", func() bool {
+		return !r.connectTimesOut(attacker, mxAddr)
+	})
 	r.shell("docker exec mxshield mxshieldctl on")
 
 	r.shell("docker compose down")

@@ -63,7 +63,9 @@ func TestFail2banActionBlocksAndUnblocks(t *testing.T) {
 	client("set", "nginx-http-auth", "banip", "198.18.1.1", "2001:db8:5::7", "198.18.7.7")
 	client("set", "postfix", "banip", "198.18.1.2")
 	client("set", "sshd", "banip", "198.18.1.3")
-	r.eventually("the banned addresses are blocked", func() bool { return drops("198.18.1.1") && drops("2001:db8:5::8") && drops("198.18.1.2") })
+	r.eventually("the banned addresses are blocked", func() bool {
+		return drops("198.18.1.1") && drops("2001:db8:5::8") && drops("198.18.1.2")
+	})
 	awaitLog("was not banned because it is exempt from blocking")
 	awaitLog("of jail sshd is not a protected port")
 	if drops("198.18.1.3") {

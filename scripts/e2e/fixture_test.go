@@ -341,7 +341,8 @@ func (r *rig) ctl(args ...string) (string, int) { return r.ctlFromDir(r.binDir, 
 func (r *rig) ctlFromDir(programs string, args ...string) (string, int) {
 	cmd := r.host.Command(filepath.Join(programs, "mxshieldctl"), append([]string{"--socket", filepath.Join(r.dir, "sock")}, args...)...)
 	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	err := cmd.Run()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) {
@@ -374,7 +375,10 @@ func (r *rig) why(a netip.Addr) control.Why {
 	return ctlJSON[control.Why](r, "why", a.String())
 }
 
-func (r *rig) status() control.Status { r.t.Helper(); return ctlJSON[control.Status](r, "status") }
+func (r *rig) status() control.Status {
+	r.t.Helper()
+	return ctlJSON[control.Status](r, "status")
+}
 
 // serveTCP listens on the mail host until the test ends, and calls serve in a new goroutine for each connection.
 func (r *rig) serveTCP(addr string, serve func(net.Conn)) {
@@ -410,7 +414,10 @@ func (r *rig) eventually(what string, ok func() bool) {
 // awaitBlock waits until a is blocked, and returns the result of the why command.
 func (r *rig) awaitBlock(a netip.Addr) (w control.Why) {
 	r.t.Helper()
-	r.eventually(a.String()+" is blocked", func() bool { w = r.why(a); return w.Decision.Drop })
+	r.eventually(a.String()+" is blocked", func() bool {
+		w = r.why(a)
+		return w.Decision.Drop
+	})
 	return w
 }
 

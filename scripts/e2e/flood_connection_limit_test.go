@@ -73,8 +73,14 @@ func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 					}
 				})
 			}
-			r.eventually("admission control drops unknown clients", func() bool { s := r.status(); return !s.Flood.Since.IsZero() && s.Packets["drop_stranger"] > 0 })
-			r.eventually("the MTA has free connection slots", func() bool { s := r.status(); return s.Flood.Strangers+s.FloodSubmission.Strangers <= 17 })
+			r.eventually("admission control drops unknown clients", func() bool {
+				s := r.status()
+				return !s.Flood.Since.IsZero() && s.Packets["drop_stranger"] > 0
+			})
+			r.eventually("the MTA has free connection slots", func() bool {
+				s := r.status()
+				return s.Flood.Strangers+s.FloodSubmission.Strangers <= 17
+			})
 			send := func() int {
 				return lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts}).Accepted
 			}
@@ -117,7 +123,8 @@ func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
 	defer all.Wait()
 	defer cancel()
 	sources := lab.Sources(lab.Attack4, 41)
-	client, attackers := sources[0], sources[1:]
+	client := sources[0]
+	attackers := sources[1:]
 	isLogged := func(event string) bool { return countLines(t, r.mta.LogPath(), event+" ["+client.String()+"]") > 0 }
 	result := make(chan lab.Result, 1)
 	all.Go(func() {

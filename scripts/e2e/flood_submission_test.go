@@ -18,7 +18,11 @@ import (
 // submitAsUser logs in as the n-th user from the given address and submits a message. It returns the time that this
 // took, or 0 if the message was not accepted.
 func (r *rig) submitAsUser(n int, from netip.Addr, connect time.Duration) time.Duration {
-	o := lab.LegitimateOptions{Talk: lab.Talk{Connect: connect, Reply: waitTimeout}, User: fmt.Sprintf("user%d@example.org", n), Password: "secret"}
+	o := lab.LegitimateOptions{
+		Talk:     lab.Talk{Connect: connect, Reply: waitTimeout},
+		User:     fmt.Sprintf("user%d@example.org", n),
+		Password: "secret",
+	}
 	startTime := time.Now()
 	if x := lab.SendLegitimateMail(r.t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted == 0 {
 		return 0
@@ -32,7 +36,12 @@ func (r *rig) submitAsUser(n int, from netip.Addr, connect time.Duration) time.D
 func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runAlone(t)
-	d := daemon{kind: lab.KindDovecot, logPath: syslogLog, options: lab.Options{Syslog: "traditional", Mailboxes: true, ProcessLimit: 20}, agentConfig: "limits: {flood: auto}\n"}
+	d := daemon{
+		kind:        lab.KindDovecot,
+		logPath:     syslogLog,
+		options:     lab.Options{Syslog: "traditional", Mailboxes: true, ProcessLimit: 20},
+		agentConfig: "limits: {flood: auto}\n",
+	}
 	r := d.newRig(t)
 	r.start()
 	if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 {

@@ -73,7 +73,8 @@ func TestMailServersAreAdmittedFirstInFlood(t *testing.T) {
 	runAlone(t) // if DNS queries time out on a busy machine, the agent suspends the DNSBLs for a minute
 	r := newRig(t, lab.Options{ProcessLimit: 20}, "dns: {resolvers: [127.0.0.1], lists: [bl.example.net, wl.example.net*-2]}\n")
 	senders := lab.Sources(lab.Senders4, 5)
-	listed, allowlisted := senders[3], senders[4]
+	listed := senders[3]
+	allowlisted := senders[4]
 	records := []string{"2.0.0.127.bl.example.net. A 127.0.0.2", "2.0.0.127.wl.example.net. A 127.0.0.2"}
 	for i, a := range senders {
 		reverse, err := dns.ReverseAddr(a.String())
@@ -160,11 +161,14 @@ func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
 	const config = "weights: {stalled: 100, stalled-no-name: 100}\n"
-	postfix := lab.Options{ProcessLimit: 20, Main: map[string]string{
-		"smtpd_restriction_classes":    "slow",
-		"slow":                         "sleep 15",
-		"smtpd_recipient_restrictions": "check_recipient_access inline:{user2@example.org=slow}",
-	}}
+	postfix := lab.Options{
+		ProcessLimit: 20,
+		Main: map[string]string{
+			"smtpd_restriction_classes":    "slow",
+			"slow":                         "sleep 15",
+			"smtpd_recipient_restrictions": "check_recipient_access inline:{user2@example.org=slow}",
+		},
+	}
 	for name, c := range map[string]struct {
 		start         func(t *testing.T) *rig
 		to            netip.AddrPort
@@ -199,7 +203,8 @@ func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
 			waiting := r.sendSlowly(senders[1], c.to, "user2@example.org", 0)
 			go func() { results <- waiting() }()
 
-			bots, behaviors := lab.Sources(c.bots, 36), []botBehavior{stayIdle, sendHalfCommand, dripCommands}
+			bots := lab.Sources(c.bots, 36)
+			behaviors := []botBehavior{stayIdle, sendHalfCommand, dripCommands}
 			r.startBots(bots, c.to, behaviors...)
 			for kind := range behaviors {
 				r.eventually(fmt.Sprintf("a bot of kind %d is blocked for stalling", kind), func() bool {

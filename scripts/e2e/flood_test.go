@@ -65,7 +65,10 @@ func TestFloodDelaysOnlyUnknownClients(t *testing.T) {
 			}
 		})
 	}
-	r.eventually("admission control drops unknown clients", func() bool { s := r.status(); return !s.Flood.Since.IsZero() && s.Packets["drop_stranger"] > 0 })
+	r.eventually("admission control drops unknown clients", func() bool {
+		s := r.status()
+		return !s.Flood.Since.IsZero() && s.Packets["drop_stranger"] > 0
+	})
 	unknown := sources[200]
 	if w := r.why(unknown); !strings.HasPrefix(w.Waits, "may be delayed: the mail server has been flooded by unknown clients") || !strings.Contains(w.Words, w.Waits) || w.Decision.Drop {
 		t.Errorf("unknown client: %q, %s", w.Waits, w.Words)

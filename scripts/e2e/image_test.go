@@ -24,7 +24,8 @@ import (
 func buildImage(t *testing.T, mode os.FileMode) []byte {
 	t.Helper()
 	requirePackaging(t)
-	root, archive := t.TempDir(), filepath.Join(t.TempDir(), "image.tar")
+	root := t.TempDir()
+	archive := filepath.Join(t.TempDir(), "image.tar")
 	if err := errors.Join(os.Mkdir(root+"/bin", mode), os.WriteFile(root+"/bin/program", []byte("code"), mode)); err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +88,8 @@ func TestImageIsReproducibleOCILayout(t *testing.T) {
 		return name
 	}
 	var layout struct{ ImageLayoutVersion string }
-	if decode("oci-layout", &layout); layout.ImageLayoutVersion != "1.0.0" {
+	decode("oci-layout", &layout)
+	if layout.ImageLayoutVersion != "1.0.0" {
 		t.Errorf("oci-layout: %+v", layout)
 	}
 	var index struct{ Manifests []descriptor }
@@ -97,7 +99,8 @@ func TestImageIsReproducibleOCILayout(t *testing.T) {
 		Layers []descriptor
 	}
 	decode(resolve("manifest.v1+json", index.Manifests...), &manifest)
-	configName, layerName := resolve("config.v1+json", manifest.Config), resolve("layer.v1.tar", manifest.Layers...)
+	configName := resolve("config.v1+json", manifest.Config)
+	layerName := resolve("layer.v1.tar", manifest.Layers...)
 
 	var config struct {
 		OS, Architecture string

@@ -44,7 +44,9 @@ func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 		lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[i], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: n})
 	}
 	guess(0, few)
-	r.eventually("the first container's log is read", func() bool { return eventCount(r.why(src[0]), "unknown_recipient") == few })
+	r.eventually("the first container's log is read", func() bool {
+		return eventCount(r.why(src[0]), "unknown_recipient") == few
+	})
 	d.removeContainer()
 	guess(0, 40)
 	d.startContainer("mailserver", "bbbbbbbbbbbb")

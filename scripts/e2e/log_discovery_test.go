@@ -14,7 +14,10 @@ import (
 // the same name.
 func TestJournalAndContainerLogsAreDiscovered(t *testing.T) {
 	m := bootMachine(t, "", nil)
-	m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
+	m.eventually("the agent responds", func() bool {
+		_, ok := m.status()
+		return ok
+	})
 	first := netip.MustParseAddr("198.18.1.1")
 	m.runAsPostfixUnit(rejectLogScript(first))
 	m.eventually("the first attacker is blocked", func() bool { return m.isBlocked(first) })

@@ -105,7 +105,9 @@ func (r *rig) startAndLogSession(commands []string) {
 	r.t.Helper()
 	r.start()
 	lab.SendCommands(r.t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.Talk{}, commands)
-	r.eventually("the session is read", func() bool { return eventCount(r.why(lab.Legitimate4), "unknown_recipient") > 0 })
+	r.eventually("the session is read", func() bool {
+		return eventCount(r.why(lab.Legitimate4), "unknown_recipient") > 0
+	})
 }
 
 func (r *rig) stopRsyslog() {

@@ -80,7 +80,9 @@ func TestUnreadableLogsRaiseWarnings(t *testing.T) {
 		t.Error("a legitimate client is dropped")
 	}
 	writeRejects(t, missing, attacker, 1)
-	r.eventually("the warning about the missing log is cleared", func() bool { return !strings.Contains(strings.Join(r.status().Warnings, "\n"), missing) })
+	r.eventually("the warning about the missing log is cleared", func() bool {
+		return !strings.Contains(strings.Join(r.status().Warnings, "\n"), missing)
+	})
 }
 
 // TestWarnsWhenSyslogStopsForwarding checks that the agent warns when clients keep connecting to the MTA but syslog

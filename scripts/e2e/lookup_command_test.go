@@ -20,7 +20,8 @@ dns:
   resolvers: [127.0.0.1]
   lists: [{zone: zen.spamhaus.org}, {zone: list.dnswl.org}, {zone: psbl.surriel.com}, {zone: dead.example.net, codes: {"127.0.0.2": 20}}]
 `)
-	bad4, bad6 := netip.MustParseAddr("198.18.0.1"), netip.MustParseAddr("2001:db8:bad::1")
+	bad4 := netip.MustParseAddr("198.18.0.1")
+	bad6 := netip.MustParseAddr("2001:db8:bad::1")
 	r.serveLocalDNS(dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
 		name := q.Question[0].Name

@@ -47,7 +47,8 @@ func newLoopDisk(t *testing.T, size int64) *loopDisk {
 	}
 	must(err)
 	t.Cleanup(func() { os.RemoveAll(top) })
-	d, image := &loopDisk{t: t, dir: filepath.Join(top, "mnt")}, filepath.Join(top, "image")
+	d := &loopDisk{t: t, dir: filepath.Join(top, "mnt")}
+	image := filepath.Join(top, "image")
 	must(os.Chmod(top, 0o755))
 	must(os.Mkdir(d.dir, 0o755))
 	must(os.WriteFile(image, nil, 0o600))

@@ -201,7 +201,8 @@ func (x *expectations) add(t *testing.T, what string, source netip.Addr, event s
 func (d *daemon) runSMTPScenario(t *testing.T) {
 	r := d.newRig(t)
 	r.start()
-	ctx, net := t.Context(), r.topology.Net
+	ctx := t.Context()
+	net := r.topology.Net
 	light := lab.Sources(lab.Attack4, 12)
 	six := lab.Sources(lab.Attack6, 3)
 	heavy := lab.Sources(netip.MustParsePrefix("198.18.9.0/24"), 2)
@@ -323,7 +324,9 @@ func (x expectations) verify(t *testing.T, r *rig) {
 			t.Errorf("replay, %s from %s: %d %s events, want %d; all: %v", w.what, w.source, n, w.event, w.count, got[w.source])
 		}
 		if w.event == "auth_failure" { // it is held back for ten seconds if its session may still succeed
-			r.eventually(w.what+" is counted", func() bool { return int(eventCount(r.why(w.source), w.event)) >= w.count })
+			r.eventually(w.what+" is counted", func() bool {
+				return int(eventCount(r.why(w.source), w.event)) >= w.count
+			})
 		}
 		known := r.why(w.source)
 		n := int(eventCount(known, w.event))
@@ -383,7 +386,9 @@ var victim = netip.MustParseAddr("198.51.100.9")
 // injectForgedLogText sends text that imitates the log lines of each mail server in every field that a client controls.
 func (d *daemon) injectForgedLogText(r *rig) {
 	r.t.Helper()
-	ctx, net, v := r.t.Context(), r.topology.Net, victim.String()
+	ctx := r.t.Context()
+	net := r.topology.Net
+	v := victim.String()
 	texts := []string{
 		"x) [" + v + "] F=<a@example.net> rejected RCPT <b@example.org>: Unrouteable address",
 		"x [" + v + "], reject=550 5.1.1 <x>... User unknown",
@@ -404,7 +409,10 @@ func (d *daemon) injectForgedLogText(r *rig) {
 	busy := make(chan struct{}, 6)
 	do := func(f func()) {
 		busy <- struct{}{}
-		wg.Go(func() { f(); <-busy })
+		wg.Go(func() {
+			f()
+			<-busy
+		})
 	}
 	for i, text := range texts {
 		quoted := `<"` + text + `"@example.org>`
@@ -417,7 +425,12 @@ func (d *daemon) injectForgedLogText(r *rig) {
 			do(func() { lab.SendCommands(ctx, net, source(i, n), mxAddr, lab.Talk{}, lines) })
 		}
 		if d.user != "" && i%3 == 0 {
-			o := lab.SASLOptions{Talk: lab.Talk{TLS: d.loginNeedsTLS}, Attempts: 1, Users: []string{text}, Mechanism: "PLAIN"}
+			o := lab.SASLOptions{
+				Talk:      lab.Talk{TLS: d.loginNeedsTLS},
+				Attempts:  1,
+				Users:     []string{text},
+				Mechanism: "PLAIN",
+			}
 			do(func() { lab.RunSASLBruteForce(ctx, net, source(i, 4), submissionAddr, o) })
 		}
 		if d.hasMailboxes && (i == 2 || i == 3 || i == 8) { // only three texts, because each takes Dovecot half a second
@@ -446,7 +459,9 @@ func (d *daemon) injectForgedLogText(r *rig) {
 	}
 	wg.Wait()
 	if d.kind == lab.KindCourier {
-		r.eventually("the long login name is in the log", func() bool { return countLines(r.t, r.mta.LogPath(), "user="+courierLinePadding) > 0 })
+		r.eventually("the long login name is in the log", func() bool {
+			return countLines(r.t, r.mta.LogPath(), "user="+courierLinePadding) > 0
+		})
 	}
 	if n := countLines(r.t, r.mta.LogPath(), v); n < len(texts) {
 		r.t.Errorf("the victim's address appears in the log only %d times", n)
@@ -458,7 +473,8 @@ func replayEventCounts(t *testing.T, path string) map[netip.Addr]map[string]int 
 	t.Helper()
 	cmd := exec.Command(filepath.Join(binDir, "mxshield-agent"), "replay", "--events", "-o", "json", path)
 	var out, errs bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &errs
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
 	if err := cmd.Run(); err != nil {
 		t.Fatalf("replay: %v: %s", err, errs.Bytes())
 	}
@@ -496,9 +512,14 @@ func TestEachMailServerHasShortScenario(t *testing.T) {
 // TestEximRejectLogIgnoresForgedHeaders replays Exim's reject log, which contains the client-supplied headers of
 // rejected messages. An address in those headers must get no event.
 func TestEximRejectLogIgnoresForgedHeaders(t *testing.T) {
-	d := daemon{name: "exim", kind: lab.KindExim, logPath: eximLog, options: lab.Options{
-		Extra: "acl_smtp_data = acl_lab_data\n\nbegin acl\nacl_lab_data:\n  deny message = not today\n",
-	}}
+	d := daemon{
+		name:    "exim",
+		kind:    lab.KindExim,
+		logPath: eximLog,
+		options: lab.Options{
+			Extra: "acl_smtp_data = acl_lab_data\n\nbegin acl\nacl_lab_data:\n  deny message = not today\n",
+		},
+	}
 	r := d.newRig(t)
 	forged := "2026-03-02 10:00:00 H=(x) [" + victim.String() + "] F=<a@example.net> rejected RCPT <b@example.org>: Unrouteable address"
 	src := lab.Sources(lab.Attack4, 1)[0]

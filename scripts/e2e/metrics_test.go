@@ -29,9 +29,12 @@ var metricsAddr = netip.MustParseAddrPort("127.0.0.1:9725")
 
 // fetchMetricsPage requests /metrics from within the mail host's network namespace, as a local Prometheus would.
 func (r *rig) fetchMetricsPage() ([]byte, error) {
-	from := http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return r.host.Dial(ctx, netip.Addr{}, metricsAddr)
-	}}
+	from := http.Transport{
+		DisableKeepAlives: true,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return r.host.Dial(ctx, netip.Addr{}, metricsAddr)
+		},
+	}
 	client := http.Client{Transport: &from, Timeout: waitTimeout}
 	res, err := client.Get("http://" + metricsAddr.String() + "/metrics")
 	if err != nil {
@@ -105,7 +108,8 @@ func TestMetricsMatchStatus(t *testing.T) {
 		if err != nil {
 			return false
 		}
-		s, have = r.status(), got
+		s = r.status()
+		have = got
 		return fmt.Sprint(before.Packets, before.DNS, before.Events) == fmt.Sprint(s.Packets, s.DNS, s.Events)
 	})
 	want := map[string]float64{
@@ -188,7 +192,10 @@ func TestIdleHostFiresNoPrometheusAlerts(t *testing.T) {
 	r := newRig(t, lab.Options{}, "metrics: \""+metricsAddr.String()+"\"\nbig_senders: false\nlimits: {flood: auto}\n")
 	r.start()
 	var page []byte
-	r.eventually("the metrics can be scraped", func() bool { page, err = r.fetchMetricsPage(); return err == nil })
+	r.eventually("the metrics can be scraped", func() bool {
+		page, err = r.fetchMetricsPage()
+		return err == nil
+	})
 	series, err := lab.SimulateScrapes(180, "mx1", page)
 	if err != nil || len(series) < 100 {
 		t.Fatalf("%d series, %v", len(series), err)
@@ -234,7 +241,10 @@ func TestMetricsPortInUseIsNotFatal(t *testing.T) {
 	r.stop()
 	held.Close()
 	r.start()
-	r.eventually("the metrics can be scraped", func() bool { _, err := r.scrapeMetrics(); return err == nil })
+	r.eventually("the metrics can be scraped", func() bool {
+		_, err := r.scrapeMetrics()
+		return err == nil
+	})
 	if w := strings.Join(r.status().Warnings, "\n"); strings.Contains(w, "metrics") {
 		t.Errorf("status warns of the metrics: %s", w)
 	}

@@ -69,7 +69,8 @@ func serveMilter(c net.Conn, verdicts map[string]string) {
 		case 'B':
 			body = append(body, b[1:]...)
 		case 'E':
-			reply, body = verdict(append(body, b[1:]...)), nil
+			reply = verdict(append(body, b[1:]...))
+			body = nil
 		}
 		if !answer(reply) {
 			return
@@ -80,8 +81,15 @@ func serveMilter(c net.Conn, verdicts map[string]string) {
 // TestSendmailMilterRejectionsCountAgainstSource checks that a milter's rejection of a recipient or a message counts
 // against the source, although Sendmail has already logged the message by then.
 func TestSendmailMilterRejectionsCountAgainstSource(t *testing.T) {
-	d := daemon{name: "sendmail", kind: lab.KindSendmail, logPath: syslogLog, options: lab.Options{Syslog: "iso",
-		Extra: "INPUT_MAIL_FILTER(`lab', `S=inet:8893@127.0.0.1, F=T, T=C:10s;S:10s;R:10s;E:10s')dnl\n"}}
+	d := daemon{
+		name:    "sendmail",
+		kind:    lab.KindSendmail,
+		logPath: syslogLog,
+		options: lab.Options{
+			Syslog: "iso",
+			Extra:  "INPUT_MAIL_FILTER(`lab', `S=inet:8893@127.0.0.1, F=T, T=C:10s;S:10s;R:10s;E:10s')dnl\n",
+		},
+	}
 	r := d.newRig(t)
 	r.serveTCP("127.0.0.1:8893", func(c net.Conn) {
 		serveMilter(c, map[string]string{

@@ -60,9 +60,11 @@ func (r *rig) serveWrongPTR() {
 	r.t.Cleanup(func() { conn.Close() })
 	server := &dns.Server{PacketConn: conn, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		reply := new(dns.Msg).SetRcode(q, dns.RcodeNameError)
-		if reply.RecursionAvailable = true; q.Question[0].Qtype == dns.TypePTR {
+		reply.RecursionAvailable = true
+		if q.Question[0].Qtype == dns.TypePTR {
 			header := dns.RR_Header{Name: q.Question[0].Name, Rrtype: dns.TypePTR, Class: dns.ClassINET}
-			reply.Rcode, reply.Answer = dns.RcodeSuccess, []dns.RR{&dns.PTR{Hdr: header, Ptr: "dsl.example.net."}}
+			reply.Rcode = dns.RcodeSuccess
+			reply.Answer = []dns.RR{&dns.PTR{Hdr: header, Ptr: "dsl.example.net."}}
 		}
 		_ = w.WriteMsg(reply) // the client retries
 	})}
@@ -72,10 +74,13 @@ func (r *rig) serveWrongPTR() {
 func (r *rig) testUserMistakes() {
 	t, ctx, net := r.t, r.t.Context(), r.topology.Net
 	sources := lab.Sources(lab.Attack4, 2)
-	sharedAddr, guesser := sources[0], sources[1]
+	sharedAddr := sources[0]
+	guesser := sources[1]
 	talk := lab.Talk{Reply: waitTimeout, Connect: waitTimeout}
 	send := func(from netip.Addr, to netip.AddrPort, user int, o lab.LegitimateOptions) int {
-		o.Talk, o.User, o.Password = talk, fmt.Sprintf("user%d@example.org", user), "secret"
+		o.Talk = talk
+		o.User = fmt.Sprintf("user%d@example.org", user)
+		o.Password = "secret"
 		return lab.SendLegitimateMail(ctx, net, from, to, o).Accepted
 	}
 	session := func(to netip.AddrPort, lines ...string) {
@@ -142,7 +147,9 @@ func (r *rig) testUserMistakes() {
 		}},
 	} {
 		m.perform()
-		r.eventually("the log has "+m.logged, func() bool { return strings.Contains(readFile(t, r.mta.LogPath()), m.logged) })
+		r.eventually("the log has "+m.logged, func() bool {
+			return strings.Contains(readFile(t, r.mta.LogPath()), m.logged)
+		})
 		r.awaitLogRead()
 		if w := r.why(sharedAddr); w.Decision.Drop {
 			t.Fatalf("blocked after %q: %s", m.logged, w.Words)
@@ -151,7 +158,8 @@ func (r *rig) testUserMistakes() {
 
 	// Eight names are enough, unless their hashes collide; the seed is random.
 	for i, name := range numbered(14, "guess%d@example.org") {
-		if r.awaitLogRead(); r.why(guesser).Decision.Drop {
+		r.awaitLogRead()
+		if r.why(guesser).Decision.Drop {
 			t.Logf("blocked after %d names", i)
 			break
 		}

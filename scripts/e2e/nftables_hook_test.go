@@ -21,7 +21,8 @@ func TestNftHookMirrorsBlocksToNftables(t *testing.T) {
 	root := requireRootFS(t, lab.KindHooks)
 	hook := r.host.Command("../package/hooks/nft.sh", "unshare", "-m", "sh", "-c", `mount --rbind /dev "$1/dev" && mount -t proc proc "$1/proc" && exec chroot "$1" nft -f -`, "sh", root)
 	var output strings.Builder
-	hook.Stdout, hook.Stderr = &output, &output
+	hook.Stdout = &output
+	hook.Stderr = &output
 	in, err := hook.StdinPipe()
 	if err == nil {
 		err = hook.Start()

@@ -121,7 +121,8 @@ func buildWithTimeScale(t *testing.T, times int) (dir string) {
 func TestOnlyOneNodeNotifiesAboutSuspendedPeer(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
-	fast, dir := buildWithTimeScale(t, 10), t.TempDir()
+	fast := buildWithTimeScale(t, 10)
+	dir := t.TempDir()
 	hookOutput := filepath.Join(dir, "told")
 	if err := os.WriteFile(filepath.Join(dir, "tell"), []byte("#!/bin/sh\necho \"$1 $2 $3\" >>"+hookOutput+"\n"), 0o755); err != nil {
 		t.Fatal(err)
@@ -169,7 +170,8 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 	})
 	// Keep the agent stopped until the stub servers are ready.
 	m.run("sh", "-c", "systemctl stop mxshield-agent; rm /var/lib/mxshield/state.db; touch /var/log/mail.log /var/log/other.log")
-	mails, posts := &subjectLog{}, &subjectLog{}
+	mails := &subjectLog{}
+	posts := &subjectLog{}
 	smtpListener, err := m.host.Listen(t.Context(), "127.0.0.1:25")
 	if err != nil {
 		t.Fatal(err)
@@ -199,7 +201,10 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 	defer names.Shutdown()
 
 	m.run("systemctl", "start", "mxshield-agent")
-	m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
+	m.eventually("the agent responds", func() bool {
+		_, ok := m.status()
+		return ok
+	})
 	if out := m.run(ctlPath, "notify", "test"); strings.Count(out, ": sent") != 3 {
 		t.Errorf("%s", out)
 	}
@@ -222,7 +227,9 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 			t.Fatalf("%q", got)
 		}
 	}
-	m.eventually("the webhook has received the same notifications", func() bool { return slices.Equal(posts.all(), got) })
+	m.eventually("the webhook has received the same notifications", func() bool {
+		return slices.Equal(posts.all(), got)
+	})
 	m.eventually("the command has received the same notifications", func() bool {
 		hookOutput := strings.Split(m.run("cat", "/var/lib/mxshield/told"), "\n")
 		slices.Sort(hookOutput)

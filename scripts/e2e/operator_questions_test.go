@@ -22,7 +22,9 @@ func (r *rig) expectCtlOutput(command, pattern string) (output string) {
 
 func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 	c := newProbationCluster(t, 2, 300, nil)
-	dry, enforcing, ctx := c.nodes[0], c.nodes[1], t.Context()
+	dry := c.nodes[0]
+	enforcing := c.nodes[1]
+	ctx := t.Context()
 	restartInDryRun := func(clusterKeys string) {
 		dry.stop()
 		dry.writeConfig(fmt.Sprintf("dry_run: true\nbig_senders: false\nlogs: [{file: %s}]\ncluster: {name: %s, key_file: %s/cluster.key%s}\n",
@@ -35,7 +37,9 @@ func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 		lab.RunDictionaryAttack(ctx, c.topology.Net, from, dry.port(25), o)
 		dry.awaitBlock(from)
 	}
-	office, partner, bot := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.2.1"), netip.MustParseAddr("198.18.3.1")
+	office := netip.MustParseAddr("198.18.1.1")
+	partner := netip.MustParseAddr("198.18.2.1")
+	bot := netip.MustParseAddr("198.18.3.1")
 
 	// Is the dry run harmless?
 	restartInDryRun("")

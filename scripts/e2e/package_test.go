@@ -61,7 +61,9 @@ func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *systemdMac
 	}
 	m := &systemdMachine{rig: newRigWithoutMTA(t, noLogConfig)}
 	m.systemd, err = lab.StartSystemd(t.Context(), m.topology.MX[0], filepath.Join(m.dir, "systemd"), lab.SystemdOptions{
-		Root: root, Wants: []string{"postfix.service"}, Copy: files,
+		Root:  root,
+		Wants: []string{"postfix.service"},
+		Copy:  files,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -298,7 +300,8 @@ func TestPackageUpgradesSourceInstall(t *testing.T) {
 	before := m.run("cat", config)
 	m.run("systemctl", "daemon-reload")
 	m.run("systemctl", "enable", "--now", "mxshield-agent")
-	attacker, other := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.1.2")
+	attacker := netip.MustParseAddr("198.18.1.1")
+	other := netip.MustParseAddr("198.18.1.2")
 	m.attackUntilDropped(attacker)
 
 	m.expectDroppedDuring(attacker, func() {

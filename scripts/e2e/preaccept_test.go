@@ -112,7 +112,9 @@ func (r *rig) dialAndReadGreeting(ctx context.Context, from netip.Addr, to netip
 	raw, err := c.(*net.TCPConn).SyscallConn()
 	var info *unix.TCPInfo
 	if err == nil {
-		err = raw.Control(func(fd uintptr) { info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) })
+		err = raw.Control(func(fd uintptr) {
+			info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+		})
 	}
 	if err != nil {
 		return 0, err
@@ -144,7 +146,8 @@ func (r *rig) startConnect(a netip.Addr, d time.Duration) *connectAttempt {
 		for range 3 {
 			var n uint32
 			n, v.err = r.dialAndReadGreeting(ctx, a, mxAddr, waitTimeout/4)
-			if v.retransmits = max(v.retransmits, n); !errors.Is(v.err, errNoGreeting) {
+			v.retransmits = max(v.retransmits, n)
+			if !errors.Is(v.err, errNoGreeting) {
 				return
 			}
 		}
@@ -224,7 +227,12 @@ func (r *rig) awaitPreAcceptActive(want bool) {
 func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 	r := newRig(t, lab.Options{ProcessLimit: 200}, preAcceptConfig)
 	src := lab.Sources(lab.Attack4, 8)
-	clean, listed, grey, allowed, fixed, revoked := src[0], src[1], src[2], src[3], src[4], src[5]
+	clean := src[0]
+	listed := src[1]
+	grey := src[2]
+	allowed := src[3]
+	fixed := src[4]
+	revoked := src[5]
 	six := []netip.Addr{lab.Sources(lab.Attack6, 1)[0], lab.Sources(lab.Attack6, 1)[0]}
 	s := &stubDNSBL{codes: map[netip.Addr]string{lab.Sources(lab.Attack6, 2)[1]: "127.0.0.9", listed: "127.0.0.9", grey: "127.0.0.4", allowed: "127.0.0.9", fixed: "127.0.0.9", revoked: "127.0.0.9"}}
 	r.serveDNSBLs(s.code)
@@ -345,7 +353,11 @@ func TestPreAcceptCheckFailsOpen(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	r := newRig(t, lab.Options{ProcessLimit: 200}, preAcceptConfig)
 	src := lab.Sources(lab.Attack4, 40)
-	next := func() (a netip.Addr) { a, src = src[0], src[1:]; return a }
+	next := func() (a netip.Addr) {
+		a = src[0]
+		src = src[1:]
+		return a
+	}
 	s := &stubDNSBL{codes: map[netip.Addr]string{}}
 	r.serveDNSBLs(s.code)
 	r.start()
@@ -372,7 +384,8 @@ func TestPreAcceptCheckFailsOpen(t *testing.T) {
 			t.Fatalf("%d sources were delayed after the kill; the next needed %d SYN retransmissions", waited, n)
 		}
 		if n == 1 {
-			waited, at = waited+1, -1
+			waited = waited + 1
+			at = -1
 		}
 	}
 	r.start()
@@ -432,7 +445,9 @@ func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
 	few := strings.Replace(preAcceptConfig, "100, ", fmt.Sprintf("100}, daily: %d, rate: 50}, {zone: other.example.net, codes: {", daily), 1)
 	r := newRig(t, lab.Options{ProcessLimit: 200}, few)
 	src := lab.Sources(lab.Attack4, 60)
-	legitimate, fresh, bad := src[:20], src[20:30], src[30]
+	legitimate := src[:20]
+	fresh := src[20:30]
+	bad := src[30]
 	s := &stubDNSBL{codes: map[netip.Addr]string{bad: "127.0.0.9"}}
 	isListed := func(a netip.Addr) bool { return spoofedPrefix.Contains(a) && a.As4()[3]%4 == 0 }
 	r.serveDNSBLs(func(zone string, a netip.Addr) string {
@@ -552,7 +567,10 @@ func TestPreAcceptCheckSurvivesMapResize(t *testing.T) {
 	}
 	at := 0
 	r.eventually("the new budget applies", func() bool { return r.status().Hold.Budget == 200 })
-	r.eventually("the changed list is tested, and sources are held", func() bool { at += 2; return r.countSYNRetransmits(src[at-2], mxAddr) == 1 })
+	r.eventually("the changed list is tested, and sources are held", func() bool {
+		at += 2
+		return r.countSYNRetransmits(src[at-2], mxAddr) == 1
+	})
 
 	if !testenv.Long.IsMet() {
 		t.Log("the maps do not grow here, because 67,000 blocks take too long; MXSHIELD_TEST_LONG=1 makes them, and package bpf tests the growth of empty maps")

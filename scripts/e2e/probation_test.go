@@ -69,7 +69,9 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 // awaitTrial waits until the next connection of a blocked client starts a trial.
 func (r *rig) awaitTrial(a netip.Addr) {
 	r.t.Helper()
-	r.eventually("a trial is due", func() bool { return strings.Contains(r.why(a).Parole, "with the client's next connection") })
+	r.eventually("a trial is due", func() bool {
+		return strings.Contains(r.why(a).Parole, "with the client's next connection")
+	})
 }
 
 // newProbationCluster starts established nodes with Postfix and Dovecot, whose pauses are divided by timeScale.
@@ -122,8 +124,10 @@ func (r *rig) guessUntilBlocked(from netip.Addr) {
 func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
 	runFirst(t)
 	c := newProbationCluster(t, 2, 300, nil)
-	first, ctx := c.nodes[0], t.Context()
-	office, sender := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.2.1")
+	first := c.nodes[0]
+	ctx := t.Context()
+	office := netip.MustParseAddr("198.18.1.1")
+	sender := netip.MustParseAddr("198.18.2.1")
 	if !first.logIn(ctx, office, "user1@example.org", "secret") {
 		t.Fatal("the office cannot log in before its block")
 	}
@@ -148,7 +152,9 @@ func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
 		t.Errorf("the sender cannot deliver during its trial: %+v", x)
 	}
 	for _, r := range c.nodes {
-		r.eventually("both blocks are lifted", func() bool { return !r.why(office).Decision.Drop && !r.why(sender).Decision.Drop })
+		r.eventually("both blocks are lifted", func() bool {
+			return !r.why(office).Decision.Drop && !r.why(sender).Decision.Drop
+		})
 		if !r.logIn(ctx, office, "user1@example.org", "secret") {
 			t.Errorf("the office cannot log in at %s", r.host.Name())
 		}
@@ -190,7 +196,9 @@ func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
 	r.awaitBlock(office)
 
 	r.eventually("a colleague logs in", func() bool { return poll("user2@example.org:secret") == nil })
-	r.eventually("the block is lifted", func() bool { return countLines(t, r.agentLogPath, "logged in on probation") > 0 })
+	r.eventually("the block is lifted", func() bool {
+		return countLines(t, r.agentLogPath, "logged in on probation") > 0
+	})
 	if trials := countLines(t, r.agentLogPath, "trial started"); trials > 2 {
 		t.Errorf("the office needed %d trials, want at most 2", trials)
 	}
@@ -202,7 +210,8 @@ func TestGuessersGainFewNamesFromTrials(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runAlone(t) // a second stands for an hour, and 300 clients connect at once
 	c := newProbationCluster(t, 1, 3600, nil)
-	r, days := c.nodes[0], 1
+	r := c.nodes[0]
+	days := 1
 	if testenv.Long.IsMet() {
 		days = 3
 	}
@@ -288,7 +297,8 @@ func (r *rig) logPastDeliveries(from string, days int) {
 	r.t.Helper()
 	var lines []string
 	for day := days; day > 0; day-- {
-		at, q := time.Now().AddDate(0, 0, -day).Format("Jan _2 15:04:05"), fmt.Sprintf("4F%08X", day)
+		at := time.Now().AddDate(0, 0, -day).Format("Jan _2 15:04:05")
+		q := fmt.Sprintf("4F%08X", day)
 		lines = append(lines,
 			fmt.Sprintf("%s mx postfix/smtpd[1]: %s: client=mail.example.net[%s]", at, q, from),
 			fmt.Sprintf("%s mx postfix/qmgr[1]: %s: from=<b@example.net>, size=900, nrcpt=1 (queue active)", at, q),

@@ -46,7 +46,8 @@ func TestProxyIsNeverBlocked(t *testing.T) {
 				t.Fatalf("%s: %v: %s", enable, err, out)
 			}
 			root := requireRootFS(t, lab.KindHAProxy)
-			front, backend := netip.AddrPortFrom(lab.Router4, 2525), netip.AddrPortFrom(tt.mx, 25)
+			front := netip.AddrPortFrom(lab.Router4, 2525)
+			backend := netip.AddrPortFrom(tt.mx, 25)
 			server := fmt.Sprintf("%s:25", tt.mx) // HAProxy takes the last colon as the separator
 			config := fmt.Sprintf(haproxyConfig, front, server, tt.header, tt.proxy.String()+":0")
 			if err := lab.StartHAProxy(t.Context(), r.topology.Net, root, r.dir, config); err != nil {
@@ -81,7 +82,8 @@ func TestProxyIsNeverBlocked(t *testing.T) {
 			// After a restart the port is filtered at once, so only the exemption lets the proxy through.
 			r.stop()
 			r.start()
-			attacker, direct := lab.Sources(lab.Attack4, 1)[0], tt.proxy.Next()
+			attacker := lab.Sources(lab.Attack4, 1)[0]
+			direct := tt.proxy.Next()
 			lab.RunDictionaryAttack(t.Context(), r.topology.Net, attacker, front, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30})
 			r.awaitBlock(attacker)
 			network := netip.PrefixFrom(tt.proxy, tt.proxy.BitLen()-4).Masked()

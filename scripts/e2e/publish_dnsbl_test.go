@@ -64,7 +64,8 @@ func TestBlocklistIsPublishedAsDNSBL(t *testing.T) {
 			if len(m.Answer) != 1 || !strings.Contains(m.Answer[0].String(), "dictionary, until ") {
 				t.Errorf("%s %s: %v", server, network, m)
 			}
-			if m = r.queryDNS(server, network, at(src[1]), dns.TypeA); m.Rcode != dns.RcodeNameError || len(m.Answer) != 0 {
+			m = r.queryDNS(server, network, at(src[1]), dns.TypeA)
+			if m.Rcode != dns.RcodeNameError || len(m.Answer) != 0 {
 				t.Errorf("%s %s: %v", server, network, m)
 			}
 		}

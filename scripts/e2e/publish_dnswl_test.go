@@ -15,12 +15,16 @@ import (
 // TestPublishedDNSWLLetsKnownSenderSkipPostscreen configures a real postscreen as the manual describes. It must pass a
 // known sender immediately and defer an unknown client.
 func TestPublishedDNSWLLetsKnownSenderSkipPostscreen(t *testing.T) {
-	r := newRig(t, lab.Options{Postscreen: true, Resolver: "127.0.0.1", Main: map[string]string{
-		"postscreen_non_smtp_command_enable":   "yes",
-		"postscreen_dnsbl_sites":               "known.mx.example*-3",
-		"postscreen_dnsbl_threshold":           "3",
-		"postscreen_dnsbl_allowlist_threshold": "-3",
-	}}, "big_senders: false\ndns: {resolvers: [127.0.0.1], publish: {known: known.mx.example}}\n")
+	r := newRig(t, lab.Options{
+		Postscreen: true,
+		Resolver:   "127.0.0.1",
+		Main: map[string]string{
+			"postscreen_non_smtp_command_enable":   "yes",
+			"postscreen_dnsbl_sites":               "known.mx.example*-3",
+			"postscreen_dnsbl_threshold":           "3",
+			"postscreen_dnsbl_allowlist_threshold": "-3",
+		},
+	}, "big_senders: false\ndns: {resolvers: [127.0.0.1], publish: {known: known.mx.example}}\n")
 	root := requireRootFS(t, lab.KindDNS)
 	zone := netip.MustParseAddrPort("127.0.0.1:5353")
 	if _, err := lab.StartUnbound(t.Context(), r.topology.MX[0], root, r.dir, netip.MustParseAddr("127.0.0.1"), map[string]netip.AddrPort{"known.mx.example": zone}, zone); err != nil {

@@ -69,7 +69,8 @@ func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
 				return
 			}
 			s := steps[0]
-			if steps = steps[1:]; !strings.Contains(output, s.output) {
+			steps = steps[1:]
+			if !strings.Contains(output, s.output) {
 				t.Errorf("%s: the output of %q lacks %q", path, command, s.output)
 			}
 			if s.command == "apt install" {
@@ -81,7 +82,9 @@ func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
 					return strings.Contains(m.run("mxshieldctl", "list"), documentedClient.String())
 				})
 			}
-			m.eventually("the effect of "+command, func() bool { return m.connectTimesOut(documentedClient, mxAddr) == s.dropped })
+			m.eventually("the effect of "+command, func() bool {
+				return m.connectTimesOut(documentedClient, mxAddr) == s.dropped
+			})
 		})
 		if len(steps) > 0 {
 			t.Errorf("%s has no command %q", path, steps[0].command)

@@ -152,7 +152,10 @@ func (r *rig) startWithResponder() {
 	r.t.Helper()
 	r.serveDNSRecords("example.org. 300 IN MX 10 mx1.example.org.", "mx1.example.org. 300 IN A "+lab.MX4.String(), "mx1.example.org. 300 IN AAAA "+lab.MX6.String())
 	r.start()
-	r.eventually("the responder is active", func() bool { s := r.status(); return s.Told != nil && s.Told.Why == "" })
+	r.eventually("the responder is active", func() bool {
+		s := r.status()
+		return s.Told != nil && s.Told.Why == ""
+	})
 }
 
 // TestBlockedMTAReceivesBlockReason checks that a real MTA with a blocked address records the responder's complete
@@ -173,7 +176,9 @@ func TestBlockedMTAReceivesBlockReason(t *testing.T) {
 			}()
 			s.mustRun(m.sendCommand)
 			want := fmt.Sprintf("mx1.example.org has blocked mail from %s (the network of %s) since ", network, from)
-			r.eventually("the sender has recorded the reason", func() bool { return strings.Contains(s.logAndQueue(), want) })
+			r.eventually("the sender has recorded the reason", func() bool {
+				return strings.Contains(s.logAndQueue(), want)
+			})
 			if text := s.logAndQueue(); !strings.Contains(text, "because an administrator blocked it manually; the block expires at ") || !strings.Contains(text, " UTC; for help: https://example.org/mail") {
 				t.Errorf("the reason is truncated: %s", lastBytes([]byte(text), 1500))
 			}
@@ -240,7 +245,9 @@ func TestResponderFailureKeepsBlockedClientsFromMTA(t *testing.T) {
 				})
 			}
 			// Wait until the other clients are about to retransmit their SYNs.
-			r.eventually("other clients are admitted to the responder", func() bool { return r.status().Told.Invited >= 10 })
+			r.eventually("other clients are admitted to the responder", func() bool {
+				return r.status().Told.Invited >= 10
+			})
 			if how == "killed" {
 				r.kill()
 			} else {
@@ -271,7 +278,8 @@ func TestResponderStaysWithinBudgetUnderLoad(t *testing.T) {
 	sendMail := func() lab.LegitimateResult {
 		return lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 20, Talk: lab.Talk{Connect: waitTimeout, Reply: waitTimeout}})
 	}
-	before, alone := r.residentMB(), sendMail()
+	before := r.residentMB()
+	alone := sendMail()
 	startTime := time.Now()
 	r.openConnectionsFrom(lab.Sources(lab.Attack4, clients))
 	var among lab.LegitimateResult

@@ -36,10 +36,16 @@ func (r *rig) startSenderPage() *http.Client {
 			r.t.Errorf("the page: %v", err)
 		}
 	})
-	r.eventually("the page is served", func() bool { _, err := os.Stat(at); return err == nil })
-	return &http.Client{Timeout: waitTimeout, Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", at)
-	}}}
+	r.eventually("the page is served", func() bool {
+		_, err := os.Stat(at)
+		return err == nil
+	})
+	return &http.Client{
+		Timeout: waitTimeout,
+		Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", at)
+		}},
+	}
 }
 
 // TestSelfServiceDelistingUnblocksSender blocks a known sender after a compromised account there sends spam. The
@@ -64,7 +70,8 @@ func TestSelfServiceDelistingUnblocksSender(t *testing.T) {
 			lines = append(lines, fmt.Sprintf("RCPT TO:<nobody%d-%d@example.org>", n, i))
 		}
 		lab.SendCommands(t.Context(), r.topology.Net, from, mxAddr, shortTimeouts, append(lines, "QUIT"))
-		if r.awaitLogRead(); n == 20 {
+		r.awaitLogRead()
+		if n == 20 {
 			t.Fatalf("it is not blocked: %+v", r.why(from))
 		}
 	}
@@ -109,7 +116,8 @@ func TestSelfServiceDelistingUnblocksSender(t *testing.T) {
 // page must reflect a later unblock.
 func TestSenderPageShowsBlockOfRequestingAddress(t *testing.T) {
 	src := lab.Sources(lab.Attack4, 2)
-	blocked, other := src[0], src[1]
+	blocked := src[0]
+	other := src[1]
 	web := netip.AddrPortFrom(lab.MX4, 8080)
 	r := newRigWithoutMTA(t, noLogConfig+"contact: postmaster@example.org\nblocked_page: http://"+web.String()+"/blocked/\n")
 	r.start()
@@ -117,19 +125,29 @@ func TestSenderPageShowsBlockOfRequestingAddress(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := &http.Server{ReadHeaderTimeout: waitTimeout, Handler: &httputil.ReverseProxy{
-		Transport: r.startSenderPage().Transport, Rewrite: func(p *httputil.ProxyRequest) {
-			p.Out.URL.Scheme, p.Out.URL.Host = "http", web.String()
-			p.SetXForwarded()
+	server := &http.Server{
+		ReadHeaderTimeout: waitTimeout,
+		Handler: &httputil.ReverseProxy{
+			Transport: r.startSenderPage().Transport,
+			Rewrite: func(p *httputil.ProxyRequest) {
+				p.Out.URL.Scheme, p.Out.URL.Host = "http", web.String()
+				p.SetXForwarded()
+			},
 		},
-	}}
+	}
 	go func() { _ = server.Serve(l) }()
 	defer server.Close()
 	get := func(from netip.Addr, url, accept string) string {
 		t.Helper()
-		client := http.Client{Timeout: waitTimeout, Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return r.topology.Net.Dial(ctx, from, web)
-		}}}
+		client := http.Client{
+			Timeout: waitTimeout,
+			Transport: &http.Transport{
+				DisableKeepAlives: true,
+				DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+					return r.topology.Net.Dial(ctx, from, web)
+				},
+			},
+		}
 		q, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
 		if err != nil {
 			t.Fatal(err)

@@ -117,7 +117,9 @@ func TestNewBlockResetsOpenSessions(t *testing.T) {
 	if n := countSessions(attacker, idleSession.wasReset); n != 50 {
 		t.Errorf("%d of 50 sessions ended", n)
 	}
-	r.eventually("the mail host has no session of the attacker", func() bool { return r.countConnections(netip.PrefixFrom(src[0], 32)) == 0 })
+	r.eventually("the mail host has no session of the attacker", func() bool {
+		return r.countConnections(netip.PrefixFrom(src[0], 32)) == 0
+	})
 	t.Logf("50 sessions were gone %s after the block was acknowledged", time.Since(startTime))
 	r.eventually("smtpd has noticed", func() bool {
 		return countLines(t, r.mta.LogPath(), "lost connection after CONNECT from unknown["+src[0].String()+"]") >= lost+50
@@ -139,9 +141,11 @@ func TestNewBlockResetsOpenSessions(t *testing.T) {
 	}
 
 	// Block a prefix that contains an allowlisted address.
-	in, out := netip.MustParseAddr("198.18.5.7"), netip.MustParseAddr("198.18.5.8")
+	in := netip.MustParseAddr("198.18.5.7")
+	out := netip.MustParseAddr("198.18.5.8")
 	r.mustCtl("allow", "add", out.String())
-	inside, hole := r.openIdleSessions(2, in, mxAddr), r.openIdleSessions(2, out, mxAddr)
+	inside := r.openIdleSessions(2, in, mxAddr)
+	hole := r.openIdleSessions(2, out, mxAddr)
 	r.mustCtl("block", "198.18.5.0/24", "--for", "1h")
 	if n := countSessions(inside, idleSession.wasReset); n != 2 {
 		t.Errorf("%d of 2 sessions inside the CIDR ended", n)
@@ -293,7 +297,9 @@ func TestAgentFollowsInterfaceChanges(t *testing.T) {
 		t.Error("the block is not enforced on the non-exempt address")
 	}
 	r.eventually("status notes that no process is listening", func() bool {
-		return slices.ContainsFunc(r.status().Notes, func(w string) bool { return strings.Contains(w, "no process is listening on a protected port") })
+		return slices.ContainsFunc(r.status().Notes, func(w string) bool {
+			return strings.Contains(w, "no process is listening on a protected port")
+		})
 	})
 }
 

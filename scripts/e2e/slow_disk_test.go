@@ -29,13 +29,16 @@ func TestCommandsWorkWhileDiskHangs(t *testing.T) {
 	t.Cleanup(r.kill)
 	r.moveStateTo(disk)
 	r.serveTCP(":25", func(c net.Conn) { c.Close() })
-	first, second := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.1.2")
+	first := netip.MustParseAddr("198.18.1.1")
+	second := netip.MustParseAddr("198.18.1.2")
 	wantBlocked := func(a netip.Addr, want bool) {
 		t.Helper()
 		if why := r.why(a).Decision.Drop; why != want {
 			t.Errorf("why reports %s as blocked: %t", a, why)
 		}
-		r.eventually("the filter agrees with why about "+a.String(), func() bool { return r.connectTimesOut(a, mxAddr) == want })
+		r.eventually("the filter agrees with why about "+a.String(), func() bool {
+			return r.connectTimesOut(a, mxAddr) == want
+		})
 	}
 	r.start()
 	must(os.WriteFile(r.dir+"/feed.txt", []byte(netip.PrefixFrom(first, 24).Masked().String()), 0o644))
@@ -64,7 +67,10 @@ func TestCommandsWorkWhileDiskHangs(t *testing.T) {
 		t.Errorf("status does not warn:\n%s", out)
 	}
 	thaw()
-	r.eventually("saving resumes", func() bool { out, _ := r.ctl("status"); return !strings.Contains(out, "are not being saved") })
+	r.eventually("saving resumes", func() bool {
+		out, _ := r.ctl("status")
+		return !strings.Contains(out, "are not being saved")
+	})
 	r.mustCtl("unblock", first.String()) // is saved after the earlier commands
 	r.kill()
 	r.start()

@@ -140,23 +140,36 @@ func TestKillDuringAttackCountsEachLineOnce(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	r := newRig(t, lab.Options{}, "")
 	r.start()
-	all, rounds := lab.Sources(lab.Attack4, 36), 4
+	all := lab.Sources(lab.Attack4, 36)
+	rounds := 4
 	if testenv.Long.IsMet() {
-		all, rounds = lab.Sources(lab.Attack4, 72), 6
+		all = lab.Sources(lab.Attack4, 72)
+		rounds = 6
 	}
-	light, heavy := all[:len(all)*5/6], all[len(all)*5/6:]
+	light := all[:len(all)*5/6]
+	heavy := all[len(all)*5/6:]
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	lights := make(chan []lab.Result, 1)
 	go func() {
 		lights <- lab.RunClients(ctx, light, 6, func(ctx context.Context, a netip.Addr) lab.Result {
-			return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 7, PerSession: 2, Pause: 30 * time.Millisecond})
+			return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{
+				Talk:       longTimeouts,
+				Recipients: 7,
+				PerSession: 2,
+				Pause:      30 * time.Millisecond,
+			})
 		})
 	}()
 	heavies := make(chan []lab.Result, 1)
 	go func() {
 		heavies <- lab.RunClients(ctx, heavy, len(heavy), func(ctx context.Context, a netip.Addr) lab.Result {
-			return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40, PerSession: 4, Pause: 200 * time.Millisecond})
+			return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{
+				Talk:       shortTimeouts,
+				Recipients: 40,
+				PerSession: 4,
+				Pause:      200 * time.Millisecond,
+			})
 		})
 	}()
 	for round := range rounds {
@@ -222,7 +235,12 @@ func TestLogRenameDuringAttackLosesNoLines(t *testing.T) {
 	done := make(chan []lab.Result, 1)
 	go func() {
 		done <- lab.RunClients(t.Context(), light, 4, func(ctx context.Context, a netip.Addr) lab.Result {
-			return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 7, PerSession: 2, Pause: 60 * time.Millisecond})
+			return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{
+				Talk:       longTimeouts,
+				Recipients: 7,
+				PerSession: 2,
+				Pause:      60 * time.Millisecond,
+			})
 		})
 	}()
 	for range 2 {
@@ -237,7 +255,10 @@ func TestLogRenameDuringAttackLosesNoLines(t *testing.T) {
 	}
 	r.awaitLogRead()
 	for _, a := range light {
-		r.eventually(a.String()+" is known", func() bool { w := r.why(a); return eventCount(w, "unknown_recipient") >= 7 })
+		r.eventually(a.String()+" is known", func() bool {
+			w := r.why(a)
+			return eventCount(w, "unknown_recipient") >= 7
+		})
 		if w := r.why(a); eventCount(w, "unknown_recipient") != 7 {
 			t.Errorf("%s: %d", a, eventCount(w, "unknown_recipient"))
 		}
@@ -283,7 +304,12 @@ func TestLogrotateLosesNoLines(t *testing.T) {
 		done := make(chan []lab.Result, 1)
 		go func() {
 			done <- lab.RunClients(t.Context(), some, 4, func(ctx context.Context, a netip.Addr) lab.Result {
-				return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 7, PerSession: 2, Pause: 20 * time.Millisecond})
+				return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{
+					Talk:       longTimeouts,
+					Recipients: 7,
+					PerSession: 2,
+					Pause:      20 * time.Millisecond,
+				})
 			})
 		}()
 		return func() {
@@ -335,7 +361,10 @@ func TestLogrotateLosesNoLines(t *testing.T) {
 	r.start()
 	r.awaitLogRead()
 	for _, a := range all[:len(all)-len(sources)] {
-		r.eventually(a.String()+" is known", func() bool { w := r.why(a); return eventCount(w, "unknown_recipient") >= 7 })
+		r.eventually(a.String()+" is known", func() bool {
+			w := r.why(a)
+			return eventCount(w, "unknown_recipient") >= 7
+		})
 		if w := r.why(a); eventCount(w, "unknown_recipient") != 7 {
 			t.Errorf("%s: %d", a, eventCount(w, "unknown_recipient"))
 		}

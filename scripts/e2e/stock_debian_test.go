@@ -36,7 +36,10 @@ func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
 				t.Fatal(err)
 			}
 			m := bootMachineWithOptions(t, "", o)
-			m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
+			m.eventually("the agent responds", func() bool {
+				_, ok := m.status()
+				return ok
+			})
 			imap := netip.AddrPortFrom(lab.MX4, 143)
 			for _, to := range []netip.AddrPort{mxAddr, imap} {
 				m.eventually(to.String()+" answers", func() bool {
@@ -55,7 +58,9 @@ func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
 			lab.RunMailboxBruteForce(t.Context(), m.topology.Net, attacker, imap, lab.MailboxOptions{Attempts: 60})
 			m.eventually("the attacker is blocked", func() bool { return m.isBlocked(attacker) })
 			// Shortly after startup, the agent may not have detected the IMAP server yet.
-			m.eventually("the attacker is dropped on the IMAP port", func() bool { return m.connectTimesOut(attacker, imap) })
+			m.eventually("the attacker is dropped on the IMAP port", func() bool {
+				return m.connectTimesOut(attacker, imap)
+			})
 			if m.connectTimesOut(lab.Legitimate4, imap) {
 				t.Error("a legitimate client is dropped on the IMAP port")
 			}
@@ -72,7 +77,9 @@ func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
 				have, err := m.scrapeMetrics()
 				n, there := have["mxshield_warnings"]
 				// The warning about DNS is expected, because this lab has no DNS server.
-				wrong := slices.ContainsFunc(s.Warnings, func(w string) bool { return !strings.HasPrefix(w, "no DNS resolver is responding") })
+				wrong := slices.ContainsFunc(s.Warnings, func(w string) bool {
+					return !strings.HasPrefix(w, "no DNS resolver is responding")
+				})
 				isCounted := int(n) == len(s.Warnings)
 				if !isCounted { // that warning may have appeared between the two requests
 					later, _ := m.status()

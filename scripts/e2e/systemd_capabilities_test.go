@@ -34,12 +34,15 @@ func TestSystemdUnitConfinesCompromisedAgent(t *testing.T) {
 	unit = regexp.MustCompile(`(?m)^(Exec|Restart|Watchdog|Type|StateDirectory|RuntimeDirectory|FileDescriptor|Wants).*\n`).ReplaceAllString(unit, "")
 	unit = strings.Replace(unit, "[Service]\n", "[Service]\nType=oneshot\nExecStart=/usr/local/bin/intruder\n", 1)
 	old := regexp.MustCompile(`(?m)^(User|AmbientCapabilities|ReadOnlyPaths)=.*\n`).ReplaceAllString(unit, "")
-	m := bootMachineWithOptions(t, "attach: native\nlogs: [{syslog: \"unixgram:/run/mxshield/log\", group: daemon}]\n", lab.SystemdOptions{Units: map[string]string{
-		"intruder.service": unit, "old-intruder.service": old,
-		"victim.service": "[Service]\nType=oneshot\nExecStart=/bin/true\n",
-		"root.socket":    "[Socket]\nListenStream=/run/root.sock\nSocketMode=0660\n",
-		"root.service":   "[Service]\nExecStart=/bin/sleep 1000\n",
-	}, Files: map[string]string{"/usr/local/bin/intruder": intruderScript}})
+	m := bootMachineWithOptions(t, "attach: native\nlogs: [{syslog: \"unixgram:/run/mxshield/log\", group: daemon}]\n", lab.SystemdOptions{
+		Units: map[string]string{
+			"intruder.service": unit, "old-intruder.service": old,
+			"victim.service": "[Service]\nType=oneshot\nExecStart=/bin/true\n",
+			"root.socket":    "[Socket]\nListenStream=/run/root.sock\nSocketMode=0660\n",
+			"root.service":   "[Service]\nExecStart=/bin/sleep 1000\n",
+		},
+		Files: map[string]string{"/usr/local/bin/intruder": intruderScript},
+	})
 	m.run("systemctl", "start", "root.socket")
 	did := func(unit string) string {
 		t.Helper()

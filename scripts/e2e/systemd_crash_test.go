@@ -25,7 +25,8 @@ func (m *systemdMachine) unitProperty(property string) string {
 // crashAndAwaitRestart sends a signal to the agent and waits until systemd has started a new agent that responds.
 func (m *systemdMachine) crashAndAwaitRestart(signal string) {
 	m.t.Helper()
-	old, at := m.unitProperty("MainPID"), time.Now()
+	old := m.unitProperty("MainPID")
+	at := time.Now()
 	m.run("kill", "-s", signal, old)
 	m.eventually("another agent answers after "+signal, func() bool {
 		s, ok := m.status()
@@ -59,7 +60,10 @@ func (m *systemdMachine) notBlocked(want []netip.Addr) (list []netip.Addr) {
 func TestBlocksSurviveCrashesUnderSystemd(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	m := bootMachine(t, "", nil)
-	m.eventually("the agent responds", func() bool { s, ok := m.status(); return ok && len(s.Interfaces) == 1 })
+	m.eventually("the agent responds", func() bool {
+		s, ok := m.status()
+		return ok && len(s.Interfaces) == 1
+	})
 	attackers := lab.Sources(lab.Attack4, 5)
 	m.runAsPostfixUnit(rejectLogScript(attackers[0]))
 	m.eventually("the first attacker is blocked", func() bool { return m.isBlocked(attackers[0]) })
@@ -78,7 +82,9 @@ func TestBlocksSurviveCrashesUnderSystemd(t *testing.T) {
 	for i, signal := range []string{"ABRT", "SEGV", "BUS", "KILL"} {
 		m.runAsPostfixUnit(rejectLogScript(attackers[i+1])) // the agent may crash before, while or after reading these lines
 		m.crashAndAwaitRestart(signal)
-		m.eventually("the attacker logged around the crash is blocked", func() bool { return m.isBlocked(attackers[i+1]) })
+		m.eventually("the attacker logged around the crash is blocked", func() bool {
+			return m.isBlocked(attackers[i+1])
+		})
 		if lost := m.notBlocked(attackers[:i+2]); lost != nil {
 			t.Errorf("%s: no longer blocked: %s", signal, lost)
 		}
@@ -86,9 +92,15 @@ func TestBlocksSurviveCrashesUnderSystemd(t *testing.T) {
 	for range 6 { // more often than systemd's default start limit allows
 		old := m.unitProperty("MainPID")
 		m.run("kill", "-s", "KILL", old)
-		m.eventually("systemd has restarted the agent", func() bool { p := m.unitProperty("MainPID"); return p != "0" && p != old })
+		m.eventually("systemd has restarted the agent", func() bool {
+			p := m.unitProperty("MainPID")
+			return p != "0" && p != old
+		})
 	}
-	m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
+	m.eventually("the agent responds", func() bool {
+		_, ok := m.status()
+		return ok
+	})
 	if lost := m.notBlocked(attackers[:5]); lost != nil {
 		t.Errorf("after a row of crashes: no longer blocked: %s", lost)
 	}
@@ -114,7 +126,10 @@ func TestBlocksSurviveCrashesUnderSystemd(t *testing.T) {
 func TestSystemdWatchdogRestartsHungAgent(t *testing.T) {
 	testenv.Require(t, testenv.Long, testenv.Kernel)
 	m := bootMachine(t, "", nil)
-	m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
+	m.eventually("the agent responds", func() bool {
+		_, ok := m.status()
+		return ok
+	})
 	m.run("sh", "-ec", `mkdir -p /run/systemd/system/mxshield-agent.service.d
 		printf '[Service]\nWatchdogSec=10\nTimeoutAbortSec=2\n' >/run/systemd/system/mxshield-agent.service.d/soon.conf
 		systemctl daemon-reload
@@ -125,7 +140,10 @@ func TestSystemdWatchdogRestartsHungAgent(t *testing.T) {
 		t.Fatal("systemd restarted a healthy agent")
 	}
 	m.run("kill", "-s", "STOP", old)
-	m.eventually("a new agent responds", func() bool { s, ok := m.status(); return ok && fmt.Sprint(s.PID) != old })
+	m.eventually("a new agent responds", func() bool {
+		s, ok := m.status()
+		return ok && fmt.Sprint(s.PID) != old
+	})
 	if out := m.run("journalctl", "--no-pager", "-u", "mxshield-agent"); !strings.Contains(out, "Watchdog timeout") {
 		t.Errorf("it was not the watchdog:\n%s", out)
 	}

@@ -34,7 +34,9 @@ func TestSystemdRunsOnlyConfiguredHooksAsRoot(t *testing.T) {
 	if got := made(); got != "0\n4 test report vm\nas" {
 		t.Errorf("a program that needs root: %q", got)
 	}
-	m.eventually("the hook's background process has finished", func() bool { return strings.HasSuffix(made(), "later") })
+	m.eventually("the hook's background process has finished", func() bool {
+		return strings.HasSuffix(made(), "later")
+	})
 
 	const sendRequest = `$s = IO::Socket::UNIX->new("/run/mxshield-hook.sock") or die "no way in: $!"; print $s $ARGV[0]; $s->shutdown(1); print <$s>`
 	as := func(user, call string) string {
@@ -70,7 +72,10 @@ func TestRootOwnedClusterKeyCanBeRotated(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	const path = "/etc/mxshield/cluster.key"
 	m := bootMachine(t, "cluster: {name: mx1, key_file: "+path+"}\n", nil)
-	joined := func() bool { s, ok := m.status(); return ok && s.Cluster.Addr != "" }
+	joined := func() bool {
+		s, ok := m.status()
+		return ok && s.Cluster.Addr != ""
+	}
 	m.eventually("the agent runs without its key, and warns", func() bool {
 		s, _ := m.status()
 		return len(s.Interfaces) > 0 && strings.Contains(strings.Join(s.Warnings, "\n"), "copy the key file from an existing node")

@@ -29,7 +29,9 @@ done; sleep 1`
 	m.run("sh", "-c", `printf '%s\n' "$1" >/run/say`, "sh", maddy)
 	m.run("systemctl", "start", "maddy")
 	m.run("systemctl", "restart", "mxshield-agent") // the maddy journal did not exist when the agent first started
-	m.eventually("an attacker of maddy is blocked", func() bool { return m.isBlocked(netip.MustParseAddr("198.18.1.1")) })
+	m.eventually("an attacker of maddy is blocked", func() bool {
+		return m.isBlocked(netip.MustParseAddr("198.18.1.1"))
+	})
 
 	example := manualExample(t, "log-formats", "read /var/log/gateway.log\n") + "\n" + manualExample(t, "log-formats", "unknown_recipient {time}") + "\n" + manualExample(t, "log-formats", "2026-03-02 ")
 	m.run("sh", "-ec", `mkdir -p /etc/mxshield/formats; printf %s "$1" >/etc/mxshield/formats/gateway; : >/var/log/gateway.log`, "sh", example)

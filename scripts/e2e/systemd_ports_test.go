@@ -83,7 +83,10 @@ func (m *systemdMachine) startPortHijackAttempts() (end func()) {
 		}
 		m.t.Logf("%d attempts to get a port", tries)
 	}()
-	return func() { stop(); <-done }
+	return func() {
+		stop()
+		<-done
+	}
 }
 
 // killAndAwaitExit sends a signal to the agent and returns when systemd has noticed its exit, one second before systemd
@@ -114,7 +117,10 @@ func (m *systemdMachine) expectListed(what string, a netip.Addr) {
 func TestSystemdKeepsPortsBoundAcrossRestarts(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	m := bootMachine(t, agentPortsConfig, nil)
-	m.eventually("the agent listens on its ports", func() bool { s, ok := m.status(); return ok && s.Publish != nil && s.Cluster != nil && s.Metrics != "" })
+	m.eventually("the agent listens on its ports", func() bool {
+		s, ok := m.status()
+		return ok && s.Publish != nil && s.Cluster != nil && s.Metrics != ""
+	})
 	blocked := netip.MustParseAddr("198.18.1.1")
 	m.run(ctlPath, "block", blocked.String())
 	m.expectListed("first", blocked)
@@ -155,7 +161,10 @@ func TestAgentSupportsSocketActivation(t *testing.T) {
 		unit += fmt.Sprintf("ListenDatagram=%s\nListenStream=%[1]s\n", at)
 	}
 	m := bootMachine(t, agentPortsConfig, map[string]string{"mxshield-agent.socket": unit})
-	m.eventually("the agent listens on its ports", func() bool { s, ok := m.status(); return ok && s.Publish != nil && s.Cluster != nil })
+	m.eventually("the agent listens on its ports", func() bool {
+		s, ok := m.status()
+		return ok && s.Publish != nil && s.Cluster != nil
+	})
 	blocked := netip.MustParseAddr("198.18.1.1")
 	m.run(ctlPath, "block", blocked.String())
 	end := m.startPortHijackAttempts()

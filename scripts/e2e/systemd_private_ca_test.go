@@ -25,9 +25,12 @@ func TestSystemdUnitTrustsPrivateCA(t *testing.T) {
 		t.Fatal("the manual does not set SSL_CERT_FILE")
 	}
 	m := bootMachine(t, "", nil)
-	lapi := &httptest.Server{Config: &http.Server{ErrorLog: log.New(io.Discard, "", 0), Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(w, `{"new":[{"duration":"1h","scope":"Ip","type":"ban","value":"198.18.1.1"}]}`)
-	})}}
+	lapi := &httptest.Server{Config: &http.Server{
+		ErrorLog: log.New(io.Discard, "", 0),
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = io.WriteString(w, `{"new":[{"duration":"1h","scope":"Ip","type":"ban","value":"198.18.1.1"}]}`)
+		}),
+	}}
 	if err := m.topology.MX[0].Do(func() (err error) { lapi.Listener, err = net.Listen("tcp", "127.0.0.1:0"); return err }); err != nil {
 		t.Fatal(err)
 	}

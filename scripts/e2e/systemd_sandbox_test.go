@@ -130,11 +130,14 @@ func TestSystemdAgentReadsLogsThroughGroups(t *testing.T) {
 
 	m.eventually("the agent has opened the cluster port, and warns about the log that it cannot read", func() bool {
 		s, ok := m.status()
-		namesLog := func(w string) bool { return strings.Contains(w, rootLog) && strings.Contains(w, "permission denied") }
+		namesLog := func(w string) bool {
+			return strings.Contains(w, rootLog) && strings.Contains(w, "permission denied")
+		}
 		return ok && s.Cluster.Addr != "" && slices.ContainsFunc(s.Warnings, namesLog)
 	})
 
-	inJournal, inFile := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.2.2")
+	inJournal := netip.MustParseAddr("198.18.1.1")
+	inFile := netip.MustParseAddr("198.18.2.2")
 	m.runAsPostfixUnit(rejectLogScript(inJournal))
 	m.run("sh", "-c", rejectLogScript(inFile)+" --no-act --stderr --rfc3164 2>&1 | sed 's/^<[0-9]*>//' >>"+groupLog)
 	for _, attacker := range []netip.Addr{inJournal, inFile} {

@@ -130,11 +130,16 @@ func (m *systemdMachine) runAsPostfixUnit(script string) {
 // killed, reloaded, restarted and stopped, and blocks must stay in effect throughout.
 func TestAgentLifecycleUnderSystemd(t *testing.T) {
 	m := bootMachine(t, "", nil)
-	m.eventually("the agent responds", func() bool { s, ok := m.status(); return ok && len(s.Interfaces) == 1 })
+	m.eventually("the agent responds", func() bool {
+		s, ok := m.status()
+		return ok && len(s.Interfaces) == 1
+	})
 	if s, _ := m.status(); s.Interfaces[0].Mode != "native" {
 		t.Errorf("attached as %s", s.Interfaces[0].Mode)
 	}
-	attacker, forged, later := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.2.2"), netip.MustParseAddr("198.18.3.3")
+	attacker := netip.MustParseAddr("198.18.1.1")
+	forged := netip.MustParseAddr("198.18.2.2")
+	later := netip.MustParseAddr("198.18.3.3")
 	m.runAsPostfixUnit(rejectLogScript(attacker))
 	m.eventually("the attacker is blocked", func() bool { return m.isBlocked(attacker) })
 	if !m.connectTimesOut(attacker, mxAddr) {
@@ -161,7 +166,11 @@ func TestAgentLifecycleUnderSystemd(t *testing.T) {
 	if !m.connectTimesOut(attacker, mxAddr) {
 		t.Error("the block ended when the agent was killed")
 	}
-	m.eventually("systemd started another agent", func() bool { p := pid(); _, ok := m.status(); return ok && p != first && p != "0" })
+	m.eventually("systemd started another agent", func() bool {
+		p := pid()
+		_, ok := m.status()
+		return ok && p != first && p != "0"
+	})
 	if !m.isBlocked(attacker) {
 		t.Error("the new agent did not restore the block")
 	}
@@ -172,7 +181,10 @@ func TestAgentLifecycleUnderSystemd(t *testing.T) {
 		return strings.Contains(m.run(ctlPath, "allow", "list"), "198.18.9.0/24")
 	})
 	m.run("systemctl", "restart", "mxshield-agent")
-	m.eventually("the agent responds again", func() bool { _, ok := m.status(); return ok })
+	m.eventually("the agent responds again", func() bool {
+		_, ok := m.status()
+		return ok
+	})
 	m.testBrokenConfig(attacker)
 	m.run("systemctl", "stop", "mxshield-agent")
 	if state := m.run("systemctl", "show", "-P", "Result", "mxshield-agent"); state != "success" {

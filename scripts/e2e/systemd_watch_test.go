@@ -21,7 +21,10 @@ while read -r line; do echo "$line"; done >>heard
 	m.run("sed", "-i", "s|/usr/local/bin/mxshieldctl|"+ctlPath+"|", "/etc/systemd/system/mxshield-watch@.service")
 	m.run("systemctl", "daemon-reload")
 	m.run("systemctl", "start", "mxshield-watch@hook")
-	m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
+	m.eventually("the agent responds", func() bool {
+		_, ok := m.status()
+		return ok
+	})
 	file := func(name string) string { return m.run("sh", "-c", "cat /var/lib/mxshield-watch/"+name+" || true") }
 	awaitReceived := func(what string, times int) {
 		t.Helper()

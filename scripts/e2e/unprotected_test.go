@@ -41,7 +41,11 @@ func (r *rig) newMacvlanContainer(l *lab.Lab) *lab.Host {
 		if err != nil {
 			return err
 		}
-		attrs := netlink.LinkAttrs{Name: "net0", ParentIndex: parent.Attrs().Index, Namespace: netlink.NsFd(namespace.Fd())}
+		attrs := netlink.LinkAttrs{
+			Name:        "net0",
+			ParentIndex: parent.Attrs().Index,
+			Namespace:   netlink.NsFd(namespace.Fd()),
+		}
 		return netlink.LinkAdd(&netlink.Macvlan{LinkAttrs: attrs})
 	})
 	if errors.Is(err, unix.EOPNOTSUPP) {
@@ -83,8 +87,10 @@ func TestPostfixOnMacvlanIsProtected(t *testing.T) {
 	r.mta = postfix
 	r.eventually("the container's mynetworks is exempt", func() bool { return r.isNeverBlocked(trusted.Addr().Next()) })
 
-	attacker4, attacker6 := lab.Sources(lab.Attack4, 1)[0], lab.Sources(lab.Attack6, 1)[0]
-	server4, server6 := netip.AddrPortFrom(lab.MXAddr4(1), 25), netip.AddrPortFrom(lab.MXAddr6(1), 25)
+	attacker4 := lab.Sources(lab.Attack4, 1)[0]
+	attacker6 := lab.Sources(lab.Attack6, 1)[0]
+	server4 := netip.AddrPortFrom(lab.MXAddr4(1), 25)
+	server6 := netip.AddrPortFrom(lab.MXAddr6(1), 25)
 	go r.attackAndLinger(attacker4, server4)
 	go r.attackAndLinger(attacker6, server6)
 	r.awaitSessionsEnded("198.18.", attacker4)

@@ -24,7 +24,9 @@ func TestUpgradeFromRelease030KeepsNetworksBlocked(t *testing.T) {
 	current := r.binDir
 	r.binDir = old
 	r.start()
-	network, blocked, exception := "198.18.0.0/22", netip.MustParseAddr("198.18.1.7"), netip.MustParseAddr("198.18.2.7")
+	network := "198.18.0.0/22"
+	blocked := netip.MustParseAddr("198.18.1.7")
+	exception := netip.MustParseAddr("198.18.2.7")
 	r.mustCtl("block", network)
 	r.mustCtl("allow", "add", exception.String())
 	check := func(when string) {

@@ -116,8 +116,12 @@ func TestRollingUpgradeFromRelease010(t *testing.T) {
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 	src := lab.Sources(lab.Attack4, 12)
-	c.runSubtest("the new node applies the old node's changes", func() { c.testReplication(c.nodes[0], c.nodes[1], src[:2]) })
-	c.runSubtest("the old node applies the new node's changes", func() { c.testReplication(c.nodes[1], c.nodes[0], src[2:4]) })
+	c.runSubtest("the new node applies the old node's changes", func() {
+		c.testReplication(c.nodes[0], c.nodes[1], src[:2])
+	})
+	c.runSubtest("the old node applies the new node's changes", func() {
+		c.testReplication(c.nodes[1], c.nodes[0], src[2:4])
+	})
 	c.runSubtest("old and new binaries are compatible", func() { c.testJSONCompatibility(old, src[4:8]) })
 	c.runSubtest("an upgrade and a downgrade keep the state", func() { c.testUpgradeAndDowngrade(src[8:]) })
 }
@@ -192,7 +196,8 @@ func collectFieldTypes(to map[string]string, at string, v any) {
 func (c *cluster) testUpgradeAndDowngrade(src []netip.Addr) {
 	t := c.t
 	const guesses = 4 // too few unknown recipients for a block
-	guesser, legitimate := src[2], lab.Legitimate4
+	guesser := src[2]
+	legitimate := lab.Legitimate4
 	for i, r := range c.nodes {
 		r.mustCtl("block", src[i].String(), "--reason", "a person's words")
 		lab.RunDictionaryAttack(t.Context(), c.topology.Net, guesser, r.smtpAddr(guesser), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: guesses})
@@ -209,7 +214,8 @@ func (c *cluster) testUpgradeAndDowngrade(src []netip.Addr) {
 	for _, r := range c.nodes {
 		r.stop()
 	}
-	upgraded, reverted := c.nodes[0], c.nodes[1]
+	upgraded := c.nodes[0]
+	reverted := c.nodes[1]
 	upgraded.binDir, reverted.binDir = reverted.binDir, upgraded.binDir
 	for i, r := range c.nodes {
 		r.start()

@@ -21,8 +21,10 @@ func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	c := newCluster(t, 0, 1, 2, "")
 	old := requireRelease(t, previousRelease)
-	mx, peer := c.addNode(c.key, "", ""), c.addNode(c.key, "", noLogConfig)
-	mx.binDir, peer.binDir = old, old
+	mx := c.addNode(c.key, "", "")
+	peer := c.addNode(c.key, "", noLogConfig)
+	mx.binDir = old
+	peer.binDir = old
 	mx.startPostfix(lab.Options{})
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
@@ -75,7 +77,9 @@ func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 
 	sent := stopSending()
 	senderLog := filepath.Join(sender.dir, sender.logPath)
-	c.eventually("all mail is delivered", func() bool { return countLines(t, senderLog, "status=sent") == sent && delivered() >= sent })
+	c.eventually("all mail is delivered", func() bool {
+		return countLines(t, senderLog, "status=sent") == sent && delivered() >= sent
+	})
 	if got := delivered(); got != sent {
 		t.Errorf("the mailbox has %d messages, want %d", got, sent)
 	}

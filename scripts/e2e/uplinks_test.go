@@ -38,7 +38,8 @@ func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 	r := newRigOnHost(t, top, 0, l.Dir(), "attach: native\n"+logs)
 	r.expectStartFailure("native XDP beside another program", 1, "another XDP program", "attach: auto")
 	r.writeConfig("attach: auto\n" + logs)
-	attacker, legitimate := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.1.2")
+	attacker := netip.MustParseAddr("198.18.1.1")
+	legitimate := netip.MustParseAddr("198.18.1.2")
 	writeRejects(t, path, attacker, 20)
 	r.start()
 	r.awaitBlock(attacker)
@@ -110,7 +111,8 @@ func attachForeignXDP(t *testing.T, host *lab.Host, name string) {
 // attach: auto, the agent would normally choose native XDP on this kind of device.
 func addSecondUplink(t *testing.T, top *lab.Topology, at netip.Addr) {
 	t.Helper()
-	host, router := top.MX[0], netip.MustParseAddr("198.51.100.1")
+	host := top.MX[0]
+	router := netip.MustParseAddr("198.51.100.1")
 	connectWithTunTap(t, netlink.TUNTAP_MODE_TAP, host, "eth1", top.Net, "up1")
 	attachForeignXDP(t, host, "eth1")
 	err := errors.Join(host.AddAddr("eth1", netip.PrefixFrom(at, 24)), top.Net.AddAddr("up1", netip.PrefixFrom(router, 24)))
@@ -122,7 +124,8 @@ func addSecondUplink(t *testing.T, top *lab.Topology, at netip.Addr) {
 			}
 			const table = 100
 			rule := netlink.NewRule()
-			rule.Src, rule.Table = netlink.NewIPNet(at.AsSlice()), table
+			rule.Src = netlink.NewIPNet(at.AsSlice())
+			rule.Table = table
 			return errors.Join(netlink.RuleAdd(rule),
 				netlink.RouteAdd(&netlink.Route{LinkIndex: dev.Attrs().Index, Gw: router.AsSlice(), Table: table}))
 		})
@@ -184,7 +187,8 @@ func connectWithTunTap(t *testing.T, mode netlink.TuntapMode, a *lab.Host, aName
 			_, _ = to.Write(b[:n]) // the sender retransmits a lost packet
 		}
 	}
-	here, there := end(a, aName), end(b, bName)
+	here := end(a, aName)
+	there := end(b, bName)
 	go pass(here, there)
 	go pass(there, here)
 }

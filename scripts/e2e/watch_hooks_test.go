@@ -128,7 +128,8 @@ func TestWatchHooksMirrorBlocklist(t *testing.T) {
 	r.mustCtl("unblock", sender(1).String())
 	db.signalHook(syscall.SIGCONT)
 
-	want, sets := map[string]bool{}, map[string]bool{}
+	want := map[string]bool{}
+	sets := map[string]bool{}
 	for row := range strings.Lines(r.mustCtl("list", "--limit", "0")) {
 		if p := strings.Fields(row)[0]; strings.ContainsAny(p, "./") {
 			want[p] = true
@@ -147,14 +148,17 @@ func TestWatchHooksMirrorBlocklist(t *testing.T) {
 		}
 		return maps.Equal(have, want)
 	}
-	r.eventually("the nftables set matches the blocklist", func() bool { return equals(sets, run("nft", "list", "set", "inet", "mxshield", "source4")) })
+	r.eventually("the nftables set matches the blocklist", func() bool {
+		return equals(sets, run("nft", "list", "set", "inet", "mxshield", "source4"))
+	})
 	r.eventually("the database matches the blocklist", func() bool { return equals(want, inDB()) })
 	for set, elements := range map[string]string{"block4_24": "203.0.113.0", "allow4_32": "203.0.113.7"} {
 		if got := run("nft", "list", "set", "inet", "mxshield", set); !strings.Contains(got, "{ "+elements+" ") {
 			t.Errorf("%s", got)
 		}
 	}
-	b, n := make([]byte, 1000), 0
+	b := make([]byte, 1000)
+	n := 0
 	r.eventually("syslog has received a block", func() bool {
 		_ = syslog.SetReadDeadline(time.Now().Add(waitTimeout))
 		n, _, err = syslog.ReadFrom(b)

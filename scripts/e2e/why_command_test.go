@@ -38,7 +38,10 @@ func (r *rig) whyWithStdin(input, question string) string {
 func TestWhyFindsBlockByDomainAddressOrBounce(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	src := lab.Sources(lab.Attack4, 4)
-	good, blocked, listed, web := src[0], src[1], src[2], src[3]
+	good := src[0]
+	blocked := src[1]
+	listed := src[2]
+	web := src[3]
 	r := newRig(t, lab.Options{Resolver: "127.0.0.1"}, "big_senders: false\nown_domains: [ours.example]\ndns: {resolvers: [127.0.0.1]}\n")
 	r.serveDNSRecords(
 		"partner.example. 300 IN A "+web.String(),
@@ -76,7 +79,9 @@ func TestWhyFindsBlockByDomainAddressOrBounce(t *testing.T) {
 	}
 
 	second := time.Now().Unix()
-	r.eventually("the next second has started, so that the unblock is later than the accepted mail", func() bool { return time.Now().Unix() > second })
+	r.eventually("the next second has started, so that the unblock is later than the accepted mail", func() bool {
+		return time.Now().Unix() > second
+	})
 	r.mustCtl("unblock", blocked.String())
 	a := ctlJSON[struct{ Answer control.Answer }](r, "why", "news@partner.example").Answer
 	if a.Result != control.ResultFree || a.LetIn.IsZero() || a.Passed == nil || a.Passed.Source != good || a.Refused == nil || a.Refused.Source != blocked || a.Refused.Words != "user unknown" {

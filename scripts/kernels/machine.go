@@ -179,7 +179,8 @@ func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, sta
 		return nil, false, err
 	}
 	cmd.ExtraFiles = []*os.File{pipeWriter, server.tap} // descriptors 3 and 4
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
 		return nil, false, err
 	}
@@ -226,7 +227,9 @@ var resultLine = regexp.MustCompile(`^--- (PASS|FAIL|SKIP): (\S+)`)
 func parseTestOutput(r io.Reader) (results []testResult, started, done bool) {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, 1<<20)
-	pkg, running, failures := "", "", 0
+	pkg := ""
+	running := ""
+	failures := 0
 	for lines.Scan() {
 		line := strings.TrimRight(lines.Text(), "\r")
 		if m := resultLine.FindStringSubmatch(line); m != nil {
@@ -240,7 +243,9 @@ func parseTestOutput(r io.Reader) (results []testResult, started, done bool) {
 			running = name
 		}
 		if name, ok := strings.CutPrefix(line, "PACKAGE "); ok {
-			pkg, failures, started = name, 0, true
+			pkg = name
+			failures = 0
+			started = true
 		}
 		if code, ok := strings.CutPrefix(line, "EXIT "); ok {
 			if code != "0" && failures == 0 {

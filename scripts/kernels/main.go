@@ -103,8 +103,13 @@ func run(ctx context.Context) error {
 	for _, k := range wanted {
 		logProgress("%s: building the virtual machine", k.name)
 		m := virtualMachine{
-			arch: k.arch, qemuRoot: qemuRoot, binDir: binDirs[k.arch], runPattern: match, timeout: limit,
-			logPath: filepath.Join(logDir, k.name+".log"), verbose: verbose,
+			arch:       k.arch,
+			qemuRoot:   qemuRoot,
+			binDir:     binDirs[k.arch],
+			runPattern: match,
+			timeout:    limit,
+			logPath:    filepath.Join(logDir, k.name+".log"),
+			verbose:    verbose,
 		}
 		r := kernelReport{kernel: k.name}
 		root, err := lab.Root(ctx, lab.CacheDir(), k.kind, func(s string) { logProgress("%s: %s", k.name, s) })

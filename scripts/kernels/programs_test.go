@@ -42,7 +42,8 @@ func newPrograms(t *testing.T) *programs {
 // startAgent starts the agent with a further config line, on the given host or else in the test's own namespace.
 func (p *programs) startAgent(setting string, host *lab.Host) {
 	t := p.t
-	config, socket := filepath.Join(p.dir, "mxshield.yaml"), filepath.Join(p.dir, "control.sock")
+	config := filepath.Join(p.dir, "mxshield.yaml")
+	socket := filepath.Join(p.dir, "control.sock")
 	pins := filepath.Join("/sys/fs/bpf", t.Name())
 	must(t, os.WriteFile(config, fmt.Appendf(nil,
 		"logs: [{file: %s}]\nstate: %s/state.db\nsocket: %s\npins: %s\ndns: {resolvers: [127.0.0.1]}\n%s\n",
@@ -105,7 +106,8 @@ func TestShippedProgramsDropBlockedClients(t *testing.T) {
 		eventually(t, legitimate.String()+" gets a response", func() bool { return !isDropped(legitimate) })
 	}
 
-	automatic, manual := lab.Sources(lab.Attack4, 1)[0], lab.Sources(lab.Attack6, 1)[0]
+	automatic := lab.Sources(lab.Attack4, 1)[0]
+	manual := lab.Sources(lab.Attack6, 1)[0]
 	for i := range 50 {
 		_, err := fmt.Fprintf(p.mailLog, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 "+
 			"<user%[3]d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+

@@ -89,9 +89,11 @@ func startTapServer() (*tapServer, error) {
 // createTap creates a tap device with the address tapServerIP, in the namespace of the calling thread.
 func createTap() (*os.File, error) {
 	tap := &netlink.Tuntap{
-		LinkAttrs: netlink.LinkAttrs{Name: "tap0"},
-		Mode:      netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR,
-		Queues: 1, NonPersist: true,
+		LinkAttrs:  netlink.LinkAttrs{Name: "tap0"},
+		Mode:       netlink.TUNTAP_MODE_TAP,
+		Flags:      netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR,
+		Queues:     1,
+		NonPersist: true,
 	}
 	if err := netlink.LinkAdd(tap); err != nil {
 		return nil, err

@@ -36,7 +36,9 @@ func TestVirtioWithOffloads(t *testing.T) {
 		return len(all) == 1 && all[0].Mode == "native"
 	}
 	hasLossWarning := func() bool {
-		return slices.ContainsFunc(status().Warnings, func(w string) bool { return strings.Contains(w, "the driver dropped packets") })
+		return slices.ContainsFunc(status().Warnings, func(w string) bool {
+			return strings.Contains(w, "the driver dropped packets")
+		})
 	}
 
 	// One download lasts through several attaches and detaches.
@@ -169,7 +171,8 @@ func download(ctx context.Context, path string, size int, timeout time.Duration)
 
 // compareData reads size bytes from both streams.
 func compareData(got, want io.Reader, size int) error {
-	gotData, wantData := make([]byte, size), make([]byte, size)
+	gotData := make([]byte, size)
+	wantData := make([]byte, size)
 	if _, err := io.ReadFull(got, gotData); err != nil {
 		return err
 	}

@@ -86,7 +86,8 @@ func buildSYN(from netip.Addr, to netip.AddrPort) []byte {
 	binary.BigEndian.PutUint16(tcp, uint16(1024+rand.N(64000)))
 	binary.BigEndian.PutUint16(tcp[2:], to.Port())
 	binary.BigEndian.PutUint32(tcp[4:], rand.Uint32())
-	src, dst := from.AsSlice(), to.Addr().AsSlice()
+	src := from.AsSlice()
+	dst := to.Addr().AsSlice()
 	sum := uint32(unix.IPPROTO_TCP + len(tcp))
 	for _, part := range [][]byte{src, dst, tcp} {
 		for i := 0; i < len(part); i += 2 {

@@ -39,7 +39,8 @@ func (f *Spoofer) Send(from, to netip.AddrPort, payload []byte) error {
 	const head = 20 + 8
 	b := make([]byte, head, head+len(payload))
 	b[0], b[8], b[9] = 4<<4|5, 64, unix.IPPROTO_UDP // the kernel fills in the length, ID and checksum
-	src, dst := from.Addr().As4(), to.Addr().As4()
+	src := from.Addr().As4()
+	dst := to.Addr().As4()
 	copy(b[12:], src[:])
 	copy(b[16:], dst[:])
 	binary.BigEndian.PutUint16(b[20:], from.Port())

@@ -308,7 +308,12 @@ func RelayProbe(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 	for i := 1; i < o.Attempts; i++ {
 		recipients = append(recipients, strings.Replace(o.Rcpt, "@", fmt.Sprintf("@d%d.", i), 1))
 	}
-	return RunDictionaryAttack(ctx, h, from, to, DictionaryOptions{Talk: o.Talk, Recipients: len(recipients), PerSession: 1, Rcpt: recipients})
+	return RunDictionaryAttack(ctx, h, from, to, DictionaryOptions{
+		Talk:       o.Talk,
+		Recipients: len(recipients),
+		PerSession: 1,
+		Rcpt:       recipients,
+	})
 }
 
 // SASLOptions configures a brute-force attack. Attempts is the total number of logins (default 10), and PerSession is
@@ -538,7 +543,8 @@ func (c *client) deliver(ctx context.Context, o LegitimateOptions, n int) time.D
 	}
 	accepted, last := 0, 0
 	for _, to := range rcpt {
-		if last = c.sendCommand(ctx, s, "RCPT TO:<"+to+">"); last == 0 {
+		last = c.sendCommand(ctx, s, "RCPT TO:<"+to+">")
+		if last == 0 {
 			return 0
 		}
 		if last/100 == 2 {

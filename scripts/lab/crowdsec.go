@@ -90,7 +90,8 @@ func (c *CrowdSec) Cscli(args ...string) (string, error) {
 		return "", err
 	}
 	var out, errs strings.Builder
-	cmd.Stdout, cmd.Stderr = &out, &errs
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
 	if err := cmd.Run(); err != nil {
 		return "", fmt.Errorf("cscli %s: %w: %s", args[0], err, &errs)
 	}

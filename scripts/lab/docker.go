@@ -44,10 +44,17 @@ const dockerScript = `
 // StartDocker starts the Docker Engine from rootDir, which is of kind KindDocker, on host. It imports postfixRoot (see
 // PostfixRoot) as the image for RunPostfix.
 func StartDocker(ctx context.Context, host *Host, rootDir, postfixRoot, workDir string) (*Docker, error) {
-	d := &Docker{cgroup: filepath.Base(host.Netns()), postfixRoot: postfixRoot, server: server{
-		host: host, workDir: workDir, name: "Docker", diagnosticLogs: []string{"console.log"},
-		bindMounts: []string{"data:var/lib/docker", "shared:shared", postfixRoot + ":postfix-root"},
-	}}
+	d := &Docker{
+		cgroup:      filepath.Base(host.Netns()),
+		postfixRoot: postfixRoot,
+		server: server{
+			host:           host,
+			workDir:        workDir,
+			name:           "Docker",
+			diagnosticLogs: []string{"console.log"},
+			bindMounts:     []string{"data:var/lib/docker", "shared:shared", postfixRoot + ":postfix-root"},
+		},
+	}
 	o := Options{}.withDefaults()
 	if err := d.writeWorkDir(map[string]string{}, o); err != nil {
 		return nil, err

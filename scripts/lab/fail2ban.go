@@ -79,8 +79,11 @@ func (f *Fail2ban) configureAndStart(ctx context.Context, host *Host, rootDir, w
 	}
 	f.version, f.nftVersion = info.version("fail2ban"), info.version("nftables")
 	f.server = server{
-		host: host, workDir: workDir, name: "fail2ban", diagnosticLogs: []string{"console.log", "log/fail2ban.log"},
-		bindMounts: []string{"conf:etc/lab", "log:var/log"},
+		host:           host,
+		workDir:        workDir,
+		name:           "fail2ban",
+		diagnosticLogs: []string{"console.log", "log/fail2ban.log"},
+		bindMounts:     []string{"conf:etc/lab", "log:var/log"},
 	}
 	files := map[string]string{"conf/jail.local": action + fail2banJail, "conf/lab.conf": fail2banAction, "log/bans": ""}
 	if log == "" {

@@ -20,10 +20,18 @@ func StartJails(ctx context.Context, host *Host, rootDir, workDir, jails, last, 
 	if err != nil {
 		return nil, err
 	}
-	f := &Fail2ban{version: info.version("fail2ban"), banLog: "log/fail2ban.log", banMarker: "] Ban ", lastStartedJail: last}
+	f := &Fail2ban{
+		version:         info.version("fail2ban"),
+		banLog:          "log/fail2ban.log",
+		banMarker:       "] Ban ",
+		lastStartedJail: last,
+	}
 	f.server = server{
-		host: host, workDir: workDir, name: "fail2ban", diagnosticLogs: []string{"console.log", "log/fail2ban.log"},
-		bindMounts: []string{"conf:etc/lab", "log:var/log", dir + ":" + target},
+		host:           host,
+		workDir:        workDir,
+		name:           "fail2ban",
+		diagnosticLogs: []string{"console.log", "log/fail2ban.log"},
+		bindMounts:     []string{"conf:etc/lab", "log:var/log", dir + ":" + target},
 	}
 	o := Options{}.withDefaults()
 	if err := f.writeWorkDir(map[string]string{"conf/jail.local": jails, "conf/" + action + ".conf": actionText, "log/auth.log": ""}, o); err != nil {

@@ -12,7 +12,8 @@ import (
 // StartHAProxy starts HAProxy on host with the given configuration, and keeps its files in dir. Lab.Close stops it. root
 // is a root file system of kind KindHAProxy.
 func StartHAProxy(ctx context.Context, host *Host, root, dir, config string) error {
-	path, socket := filepath.Join(dir, "haproxy.cfg"), filepath.Join(dir, "haproxy.sock")
+	path := filepath.Join(dir, "haproxy.cfg")
+	socket := filepath.Join(dir, "haproxy.sock")
 	global := fmt.Sprintf("global\n  maxconn 200\n  nbthread 1\n  stats socket %s\n", socket)
 	if err := os.WriteFile(path, []byte(global+config), 0o644); err != nil {
 		return err

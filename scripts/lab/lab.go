@@ -202,7 +202,8 @@ func terminateProcesses(namespaces []string) error {
 	}
 	term := time.Now().Add(2 * time.Second)
 	for last := term.Add(3 * time.Second); ; time.Sleep(10 * time.Millisecond) {
-		sig, left := unix.SIGTERM, 0
+		sig := unix.SIGTERM
+		left := 0
 		if time.Now().After(term) {
 			sig = unix.SIGKILL
 		}

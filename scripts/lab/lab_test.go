@@ -191,7 +191,12 @@ func TestSASLLoginsAreCheckedAndLogged(t *testing.T) {
 			awaitLog(t, m, 5, c.daemon+`\[\d+\]: warning: unknown\[198\.18\.0\.1\]: SASL `+c.mechanism+` authentication failed`)
 			awaitLog(t, m, 1, c.daemon+`\[\d+\]: disconnect from unknown\[198\.18\.0\.1\].* auth=0/2 `)
 
-			r = RunSASLBruteForce(t.Context(), top.Net, from, c.to, SASLOptions{Attempts: 1, Users: []string{"user7@example.org"}, Password: "secret", Mechanism: c.mechanism})
+			r = RunSASLBruteForce(t.Context(), top.Net, from, c.to, SASLOptions{
+				Attempts:  1,
+				Users:     []string{"user7@example.org"},
+				Password:  "secret",
+				Mechanism: c.mechanism,
+			})
 			if r.Accepted != 1 || r.Rejected != 0 {
 				t.Fatalf("%+v, the right password: got %+v", c, r)
 			}
@@ -670,7 +675,8 @@ func TestInterruptedDownloadLeavesNoPartialRootFS(t *testing.T) {
 	left := slices.DeleteFunc(dirNames(cache), func(name string) bool { return strings.HasPrefix(name, "apt-") })
 	slices.Sort(left)
 	want := []string{"lock", rel.cacheKey() + "without-lab.json"}
-	if slices.Sort(want); !slices.Equal(left, want) { // the order depends on the distribution's name
+	slices.Sort(want)
+	if !slices.Equal(left, want) { // the order depends on the distribution's name
 		t.Errorf("the cache holds %q, want %q", left, want)
 	}
 

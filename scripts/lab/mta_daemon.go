@@ -83,8 +83,11 @@ var daemonRecipes = map[Kind]daemonRecipe{
 }
 
 var courierRecipe = daemonRecipe{
-	displayName: "Courier", packageName: "courier-mta",
-	bindMounts: []string{"conf:etc/lab", "log:var/log"}, configFiles: courierFiles, syslogOnly: true,
+	displayName: "Courier",
+	packageName: "courier-mta",
+	bindMounts:  []string{"conf:etc/lab", "log:var/log"},
+	configFiles: courierFiles,
+	syslogOnly:  true,
 	startScript: `
 		install -d -o root -g courier -m 775 /run/courier
 		install -d -o courier -g courier -m 750 /run/courier/authdaemon
@@ -118,8 +121,11 @@ var courierRecipe = daemonRecipe{
 }
 
 var cyrusRecipe = daemonRecipe{
-	displayName: "Cyrus", packageName: "cyrus-imapd",
-	bindMounts: []string{"conf:etc/lab", "log:var/log"}, configFiles: cyrusFiles, syslogOnly: true,
+	displayName: "Cyrus",
+	packageName: "cyrus-imapd",
+	bindMounts:  []string{"conf:etc/lab", "log:var/log"},
+	configFiles: cyrusFiles,
+	syslogOnly:  true,
 	startScript: `
 		cp /etc/lab/imapd.conf /etc/lab/cyrus.conf /etc/
 		install -d -o cyrus -g mail -m 755 /run/cyrus /run/cyrus/proc /run/cyrus/lock /run/cyrus/socket
@@ -132,8 +138,11 @@ var cyrusRecipe = daemonRecipe{
 }
 
 var opensmtpdRecipe = daemonRecipe{
-	displayName: "OpenSMTPD", packageName: "opensmtpd",
-	bindMounts: []string{"conf:etc/lab", "log:var/log"}, configFiles: opensmtpdFiles, syslogOnly: true,
+	displayName: "OpenSMTPD",
+	packageName: "opensmtpd",
+	bindMounts:  []string{"conf:etc/lab", "log:var/log"},
+	configFiles: opensmtpdFiles,
+	syslogOnly:  true,
 	startScript: `
 		install -d -o vmail -g vmail /var/vmail
 		mkdir -p /etc/ssl/certs
@@ -169,7 +178,13 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 	if !d.usesSyslog {
 		d.logFile = r.logFile
 	}
-	d.server = server{host: host, workDir: workDir, name: r.displayName, bindMounts: r.bindMounts, diagnosticLogs: []string{"console.log", d.logFile}}
+	d.server = server{
+		host:           host,
+		workDir:        workDir,
+		name:           r.displayName,
+		bindMounts:     r.bindMounts,
+		diagnosticLogs: []string{"console.log", d.logFile},
+	}
 	files, err := r.configFiles(o)
 	if err != nil {
 		return nil, err
@@ -469,8 +484,11 @@ func selfSignedCert(name string) (cert, key string, err error) {
 	}
 	now := time.Now()
 	t := x509.Certificate{
-		SerialNumber: big.NewInt(now.UnixNano()), Subject: pkix.Name{CommonName: name}, DNSNames: []string{name},
-		NotBefore: now.Add(-time.Hour), NotAfter: now.Add(24 * time.Hour),
+		SerialNumber: big.NewInt(now.UnixNano()),
+		Subject:      pkix.Name{CommonName: name},
+		DNSNames:     []string{name},
+		NotBefore:    now.Add(-time.Hour),
+		NotAfter:     now.Add(24 * time.Hour),
 	}
 	c, err := x509.CreateCertificate(rand.Reader, &t, &t, &k.PublicKey, k)
 	if err != nil {

@@ -69,9 +69,11 @@ func StartFallback(ctx context.Context, host *Host, workDir string, o Options) (
 		s := smtp.NewServer(&smtpBackend{server: f, tag: service.tag, offersAuth: service.auth})
 		s.Domain = f.opts.Hostname
 		s.AllowInsecureAuth = true
-		s.ReadTimeout, s.WriteTimeout = 5*time.Minute, time.Minute
+		s.ReadTimeout = 5 * time.Minute
+		s.WriteTimeout = time.Minute
 		s.ErrorLog = log.New(io.Discard, "", 0)
-		f.servers, f.listeners = append(f.servers, s), append(f.listeners, ln)
+		f.servers = append(f.servers, s)
+		f.listeners = append(f.listeners, ln)
 		f.serving.Go(func() { _ = s.Serve(&loggingListener{ln, f, service.tag}) })
 	}
 	if err := host.lab.stopOnClose(f); err != nil {
@@ -249,7 +251,11 @@ type serverSession struct {
 	queueID   string // queue ID, assigned at the first accepted recipient
 }
 
-func (s *serverSession) Reset() { s.from, s.rcptCount, s.queueID = "", 0, "" }
+func (s *serverSession) Reset() {
+	s.from = ""
+	s.rcptCount = 0
+	s.queueID = ""
+}
 
 func (s *serverSession) Logout() error { return nil }
 
@@ -328,9 +334,14 @@ func (s *authSession) Auth(mech string) (sasl.Server, error) {
 		f := s.backend.server
 		if password != f.opts.Password || !strings.HasSuffix(user, "@example.org") {
 			f.logf(s.backend.tag, s.conn.pid, "warning: %s: SASL %s authentication failed: (reason unavailable), sasl_username=%s", s.conn.peer, mech, user)
-			return &smtp.SMTPError{Code: 535, EnhancedCode: smtp.EnhancedCode{5, 7, 8}, Message: "Error: authentication failed: (reason unavailable)"}
+			return &smtp.SMTPError{
+				Code:         535,
+				EnhancedCode: smtp.EnhancedCode{5, 7, 8},
+				Message:      "Error: authentication failed: (reason unavailable)",
+			}
 		}
-		s.user, s.mechanism = user, mech
+		s.user = user
+		s.mechanism = mech
 		s.conn.addCount(&s.conn.authOKCount, 1)
 		return nil
 	}

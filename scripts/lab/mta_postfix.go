@@ -122,10 +122,17 @@ func StartPostfix(ctx context.Context, host *Host, rootDir, workDir string, o Op
 	if workDir, err = filepath.Abs(workDir); err != nil {
 		return nil, err
 	}
-	p := &Postfix{version: info.version("postfix"), syslogFormat: o.Syslog, server: server{
-		host: host, workDir: workDir, name: "Postfix", diagnosticLogs: []string{"console.log", "log/dovecot.log", "log/mail.log"},
-		bindMounts: []string{"conf:etc/postfix", "dovecot:etc/dovecot", "log:var/log", "mail:var/vmail"},
-	}}
+	p := &Postfix{
+		version:      info.version("postfix"),
+		syslogFormat: o.Syslog,
+		server: server{
+			host:           host,
+			workDir:        workDir,
+			name:           "Postfix",
+			diagnosticLogs: []string{"console.log", "log/dovecot.log", "log/mail.log"},
+			bindMounts:     []string{"conf:etc/postfix", "dovecot:etc/dovecot", "log:var/log", "mail:var/vmail"},
+		},
+	}
 	if err := p.writeFiles(info, rootDir, o); err != nil {
 		return nil, fmt.Errorf("configure Postfix: %w", err)
 	}

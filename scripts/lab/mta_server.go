@@ -86,7 +86,8 @@ func (s *server) writeWorkDir(files map[string]string, o Options) error {
 
 	dirs := []string{"root", "upper", "work", "log", "bin"}
 	for _, d := range s.bindMounts {
-		if d, _, _ = strings.Cut(d, ":"); !filepath.IsAbs(d) { // the caller creates directories that have an absolute path
+		d, _, _ = strings.Cut(d, ":")
+		if !filepath.IsAbs(d) { // the caller creates directories that have an absolute path
 			dirs = append(dirs, d)
 		}
 	}

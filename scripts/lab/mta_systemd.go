@@ -17,7 +17,8 @@ func MailHostOptions(rootDir string, o Options) (SystemdOptions, error) {
 	if err != nil {
 		return SystemdOptions{}, err
 	}
-	o.Syslog, o.Mailboxes = "journal", true
+	o.Syslog = "journal"
+	o.Mailboxes = true
 	o = o.withDefaults()
 	files := map[string]string{
 		"/etc/postfix/main.cf":      new(Postfix).mainCf(info, o),

@@ -109,7 +109,8 @@ func (c *Capture) readPackets() {
 		}
 		s.Payload = append([]byte(nil), s.Payload...)
 		c.mu.Lock()
-		if c.capturedBytes += len(s.Payload) + 100; c.capturedBytes <= maxCaptureBytes {
+		c.capturedBytes += len(s.Payload) + 100
+		if c.capturedBytes <= maxCaptureBytes {
 			c.segments = append(c.segments, s)
 		} else if c.err == nil {
 			c.err = fmt.Errorf("capture exceeds %d MB and was truncated", maxCaptureBytes>>20)
@@ -123,19 +124,22 @@ func parseSegment(b []byte) (s Segment, ok bool) {
 	var src, dst netip.Addr
 	switch {
 	case len(b) >= 20 && b[0]>>4 == 4:
-		head, total := int(b[0]&15)*4, int(binary.BigEndian.Uint16(b[2:]))
+		head := int(b[0]&15) * 4
+		total := int(binary.BigEndian.Uint16(b[2:]))
 		if head < 20 || total < head || total > len(b) {
 			return s, false
 		}
 		src, dst = netip.AddrFrom4([4]byte(b[12:16])), netip.AddrFrom4([4]byte(b[16:20]))
-		s.Proto, b = b[9], b[head:total]
+		s.Proto = b[9]
+		b = b[head:total]
 	case len(b) >= 40 && b[0]>>4 == 6:
 		total := 40 + int(binary.BigEndian.Uint16(b[4:]))
 		if total > len(b) {
 			return s, false
 		}
 		src, dst = netip.AddrFrom16([16]byte(b[8:24])), netip.AddrFrom16([16]byte(b[24:40]))
-		s.Proto, b = b[6], b[40:total]
+		s.Proto = b[6]
+		b = b[40:total]
 	default:
 		return s, false
 	}
@@ -143,10 +147,12 @@ func parseSegment(b []byte) (s Segment, ok bool) {
 	switch {
 	case s.Proto == unix.IPPROTO_UDP && len(b) >= 8:
 	case s.Proto == unix.IPPROTO_TCP && len(b) >= 20:
-		if head = int(b[12]>>4) * 4; head < 20 || head > len(b) {
+		head = int(b[12]>>4) * 4
+		if head < 20 || head > len(b) {
 			return s, false
 		}
-		s.Seq, s.SYN = binary.BigEndian.Uint32(b[4:]), b[13]&2 != 0
+		s.Seq = binary.BigEndian.Uint32(b[4:])
+		s.SYN = b[13]&2 != 0
 	default:
 		return s, false
 	}

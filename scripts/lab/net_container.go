@@ -71,7 +71,8 @@ func (h *Host) DetachContainer(n int) error {
 func (h *Host) addContainerBridge() error {
 	err := h.withLink("lo", func(nl *netlink.Handle, _ netlink.Link) error {
 		attrs := netlink.NewLinkAttrs()
-		attrs.Name, attrs.HardwareAddr = containerBridge, []byte{0x02, 0x42, 0, 0, 0, 1}
+		attrs.Name = containerBridge
+		attrs.HardwareAddr = []byte{0x02, 0x42, 0, 0, 0, 1}
 		return nl.LinkAdd(&netlink.Bridge{LinkAttrs: attrs})
 	})
 	if err != nil {

@@ -66,7 +66,10 @@ func startProgram(host *Host, root, dir, program string, args ...string) (*DNSSe
 	if err := s.cmd.Start(); err != nil {
 		return nil, err
 	}
-	go func() { _ = s.cmd.Wait(); close(s.done) }()
+	go func() {
+		_ = s.cmd.Wait()
+		close(s.done)
+	}()
 	return s, nil
 }
 

@@ -32,13 +32,20 @@ func (h *Host) StartNXDomainResolver(ctx context.Context, at netip.Addr) error {
 		return fmt.Errorf("listen for DNS: %w", err)
 	}
 	up := make(chan struct{})
-	s := &nxdomainResolver{done: make(chan struct{}), server: &dns.Server{
-		PacketConn: pc, NotifyStartedFunc: func() { close(up) },
-		Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
-			_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeNameError))
-		}),
-	}}
-	go func() { _ = s.server.ActivateAndServe(); close(s.done) }()
+	s := &nxdomainResolver{
+		done: make(chan struct{}),
+		server: &dns.Server{
+			PacketConn:        pc,
+			NotifyStartedFunc: func() { close(up) },
+			Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+				_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeNameError))
+			}),
+		},
+	}
+	go func() {
+		_ = s.server.ActivateAndServe()
+		close(s.done)
+	}()
 	<-up
 	if err := h.lab.stopOnClose(s); err != nil {
 		_ = s.Stop()

@@ -403,9 +403,11 @@ func (l *Lab) Cluster(n int) (*Topology, error) {
 }
 
 func (l *Lab) addMX(t *Topology, i, n int) error {
-	name, port := "mx", "eth0"
+	name := "mx"
+	port := "eth0"
 	if n > 1 {
-		name, port = fmt.Sprintf("mx%d", i+1), fmt.Sprintf("mx%d", i+1)
+		name = fmt.Sprintf("mx%d", i+1)
+		port = fmt.Sprintf("mx%d", i+1)
 	}
 	mx, err := l.NewHost(name)
 	if err != nil {
@@ -456,7 +458,8 @@ func Sources(p netip.Prefix, n int) []netip.Addr {
 	p = p.Masked()
 	out := make([]netip.Addr, 0, n)
 	if p.Addr().Is4() {
-		first, nets := binary.BigEndian.Uint32(p.Addr().AsSlice()), 1<<max(0, 24-p.Bits())
+		first := binary.BigEndian.Uint32(p.Addr().AsSlice())
+		nets := 1 << max(0, 24-p.Bits())
 		for i := 0; len(out) < n; i++ {
 			var b [4]byte
 			binary.BigEndian.PutUint32(b[:], first+uint32(i%nets)<<8+uint32(i/nets)+1)

@@ -19,7 +19,8 @@ var unusedMAC = net.HardwareAddr{0x02, 0, 0, 0, 0, 0x99}
 // affected. The Heal method undoes the partition.
 func (t *Topology) Partition(one, other []int) error {
 	return t.forEachNeighbor(one, other, func(nl *netlink.Handle, n *netlink.Neigh) error {
-		n.HardwareAddr, n.State = unusedMAC, netlink.NUD_PERMANENT
+		n.HardwareAddr = unusedMAC
+		n.State = netlink.NUD_PERMANENT
 		return nl.NeighSet(n)
 	})
 }

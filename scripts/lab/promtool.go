@@ -62,7 +62,8 @@ func SimulateScrapes(minutes int, host string, page []byte) (list []PromSeries, 
 			for _, l := range m.Label {
 				labels = append(labels, fmt.Sprintf("%s=%q", l.GetName(), l.GetValue()))
 			}
-			v, grows := m.GetGauge().GetValue()+m.GetCounter().GetValue()+m.GetUntyped().GetValue(), 0
+			v := m.GetGauge().GetValue() + m.GetCounter().GetValue() + m.GetUntyped().GetValue()
+			grows := 0
 			if f.GetType() == dto.MetricType_COUNTER {
 				grows = 60
 			}

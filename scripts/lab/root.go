@@ -95,7 +95,12 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	defer os.RemoveAll(tmp)
 	suite := suiteByKind[kind]
 	b := rootBuilder{
-		kind: kind, suite: suite, tempDir: tmp, rootDir: filepath.Join(tmp, "root"), release: rel, log: log,
+		kind:     kind,
+		suite:    suite,
+		tempDir:  tmp,
+		rootDir:  filepath.Join(tmp, "root"),
+		release:  rel,
+		log:      log,
 		listsDir: filepath.Join(cacheDir, "apt-"+rel.cacheKey()+cmp.Or(suite, rel.codename)),
 	}
 	name, err := b.build(ctx)

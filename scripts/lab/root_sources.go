@@ -48,7 +48,8 @@ func (b *rootBuilder) copySources() error {
 	all, _ := filepath.Glob("/etc/apt/sources.list.d/*")
 	all = append(all, "/etc/apt/sources.list")
 	suite := regexp.MustCompile(`(?m)^[^#\n]*[\s/]` + regexp.QuoteMeta(b.release.codename) + `(-[a-z-]+|/updates)?(\s|$)`)
-	texts, matches := map[string][]byte{}, false
+	texts := map[string][]byte{}
+	matches := false
 	for _, path := range all {
 		if ext := filepath.Ext(path); ext != ".list" && ext != ".sources" {
 			continue

@@ -39,7 +39,12 @@ func ubuntuBuilder(t *testing.T, suite, mirror string) *rootBuilder {
 	host, err := hostRelease()
 	testenv.Require(t, testenv.Packages(err))
 	t.Setenv("MXSHIELD_LAB_MIRROR", mirror)
-	b := &rootBuilder{suite: suite, tempDir: t.TempDir(), listsDir: t.TempDir(), release: parseRelease(ubuntuOSRelease, host.arch)}
+	b := &rootBuilder{
+		suite:    suite,
+		tempDir:  t.TempDir(),
+		listsDir: t.TempDir(),
+		release:  parseRelease(ubuntuOSRelease, host.arch),
+	}
 	if err := b.writeAptConf(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -63,9 +63,11 @@ const bootScript = `
 // StartSystemd boots systemd on host and returns once it reports that startup has finished. Failed services are not an
 // error.
 func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOptions) (*Systemd, error) {
-	root, fresh := "/", "run tmp var/lib var/log"
+	root := "/"
+	fresh := "run tmp var/lib var/log"
 	if o.Root != "" {
-		root, fresh = o.Root, "run tmp"
+		root = o.Root
+		fresh = "run tmp"
 	}
 	if _, err := os.Stat(filepath.Join(root, systemdPath)); err != nil {
 		return nil, fmt.Errorf("systemd not found: %w", err)
@@ -74,7 +76,10 @@ func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOpti
 	if err != nil {
 		return nil, err
 	}
-	s := &Systemd{cgroup: filepath.Base(host.Netns()), server: server{host: host, workDir: workDir, name: "systemd", diagnosticLogs: []string{"console.log"}}}
+	s := &Systemd{
+		cgroup: filepath.Base(host.Netns()),
+		server: server{host: host, workDir: workDir, name: "systemd", diagnosticLogs: []string{"console.log"}},
+	}
 	if err := os.MkdirAll(workDir, 0o755); err != nil {
 		return nil, err
 	}
@@ -208,7 +213,8 @@ func removeCgroups(name string) error {
 	})
 	var first error
 	for _, d := range slices.Backward(dirs) {
-		if first = errors.Join(first, os.Remove(d)); first != nil {
+		first = errors.Join(first, os.Remove(d))
+		if first != nil {
 			return fmt.Errorf("remove cgroup: %w", first)
 		}
 	}

@@ -66,7 +66,8 @@ func flagRow(f cli.DocGenerationFlag) []string {
 		}
 		names = append(names, "-"+name)
 	}
-	synopsis, text := strings.Join(names, ", "), sentence(f.GetUsage())
+	synopsis := strings.Join(names, ", ")
+	text := sentence(f.GetUsage())
 	if f.TakesValue() {
 		// The cli library takes the first word in backticks as the placeholder for the value.
 		placeholder := "VALUE"

@@ -7,14 +7,24 @@ import (
 )
 
 func TestCommands(t *testing.T) {
-	output := &cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "print as `FORMAT`", EnvVars: []string{"OUTPUT"}}
-	app := &cli.App{Name: "tool", Flags: []cli.Flag{output}, Commands: []*cli.Command{
-		{Name: "internal", Hidden: true},
-		{Name: "feed", Usage: "manage feeds", Subcommands: []*cli.Command{{
-			Name: "set", Usage: "replace a feed", ArgsUsage: "NAME", Description: "Reads <stdin>.",
-			Flags: []cli.Flag{output, &cli.BoolFlag{Name: "old", Hidden: true}, &cli.BoolFlag{Name: "yes", Usage: "do not prompt"}},
-		}}},
-	}}
+	output := &cli.StringFlag{
+		Name:    "output",
+		Aliases: []string{"o"},
+		Value:   "table",
+		Usage:   "print as `FORMAT`",
+		EnvVars: []string{"OUTPUT"},
+	}
+	app := &cli.App{
+		Name:  "tool",
+		Flags: []cli.Flag{output},
+		Commands: []*cli.Command{
+			{Name: "internal", Hidden: true},
+			{Name: "feed", Usage: "manage feeds", Subcommands: []*cli.Command{{
+				Name: "set", Usage: "replace a feed", ArgsUsage: "NAME", Description: "Reads <stdin>.",
+				Flags: []cli.Flag{output, &cli.BoolFlag{Name: "old", Hidden: true}, &cli.BoolFlag{Name: "yes", Usage: "do not prompt"}},
+			}}},
+		},
+	}
 	const want = "These flags apply to every command:\n\n| Flag | Description |\n|---|---|\n" +
 		"| `--output, -o FORMAT` | Print as `FORMAT`. Default: `table`. Environment: `OUTPUT`. |\n\n" +
 		"### tool feed set\n\nArguments: `NAME`\n\nReplace a feed.\nReads \\<stdin>.\n\n" +

@@ -49,7 +49,8 @@ func Check(t testing.TB, topic, section, text string) {
 
 // replaceSection returns page with text between the markers of the named section.
 func replaceSection(page, section, text string) (string, error) {
-	begin, end := "<!-- begin generated: "+section+" -->\n", "<!-- end generated: "+section+" -->\n"
+	begin := "<!-- begin generated: " + section + " -->\n"
+	end := "<!-- end generated: " + section + " -->\n"
 	before, rest, hasBegin := strings.Cut(page, begin)
 	_, after, hasEnd := strings.Cut(rest, end)
 	if !hasBegin || !hasEnd {

@@ -106,7 +106,9 @@ func (h *mailHost) attack(ctx context.Context) error {
 	net := h.topology.Net
 	lab.SendLegitimateMail(ctx, net, lab.Legitimate4, smtpAddr, lab.LegitimateOptions{Messages: 20})
 	dictionary := func(a netip.Addr) { lab.RunDictionaryAttack(ctx, net, a, smtpAddr, lab.DictionaryOptions{}) }
-	bruteForce := func(a netip.Addr) { lab.RunSASLBruteForce(ctx, net, a, submissionAddr, lab.SASLOptions{Attempts: 30}) }
+	bruteForce := func(a netip.Addr) {
+		lab.RunSASLBruteForce(ctx, net, a, submissionAddr, lab.SASLOptions{Attempts: 30})
+	}
 	relayProbe := func(a netip.Addr) { lab.RelayProbe(ctx, net, a, smtpAddr, lab.RelayOptions{Attempts: 10}) }
 	for i, c := range []struct {
 		client string

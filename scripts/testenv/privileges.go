@@ -44,7 +44,13 @@ func probeKernel() error {
 	}
 
 	_ = rlimit.RemoveMemlock() // if the limit matters, the next call fails
-	trie, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.LPMTrie, KeySize: 8, ValueSize: 1, MaxEntries: 1, Flags: unix.BPF_F_NO_PREALLOC})
+	trie, err := ebpf.NewMap(&ebpf.MapSpec{
+		Type:       ebpf.LPMTrie,
+		KeySize:    8,
+		ValueSize:  1,
+		MaxEntries: 1,
+		Flags:      unix.BPF_F_NO_PREALLOC,
+	})
 	if err != nil {
 		return err
 	}

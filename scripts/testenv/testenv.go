@@ -33,7 +33,11 @@ var (
 	}
 
 	// History is git, and a repository with the commits of all releases.
-	History = Requirement{name: "the git history", remedy: "make test in a full clone", probe: sync.OnceValue(probeHistory)}
+	History = Requirement{
+		name:   "the git history",
+		remedy: "make test in a full clone",
+		probe:  sync.OnceValue(probeHistory),
+	}
 
 	// Slow is met in .ci/run and in make soak. It is for slow variants of what make test covers.
 	Slow = Requirement{
@@ -44,7 +48,12 @@ var (
 	}
 
 	// Long is met in make soak. It is for tests that take minutes.
-	Long = Requirement{name: "minutes", remedy: "sudo make soak", probe: probeVariables("MXSHIELD_TEST_LONG"), isOptional: true}
+	Long = Requirement{
+		name:       "minutes",
+		remedy:     "sudo make soak",
+		probe:      probeVariables("MXSHIELD_TEST_LONG"),
+		isOptional: true,
+	}
 )
 
 // Program requires a program in PATH.

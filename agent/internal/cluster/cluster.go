@@ -137,9 +137,16 @@ func New(o Options) (*Cluster, error) {
 	c.transport, c.membersSignal = o.Transport, wake.New()
 	c.loadMembers()
 	r := replica.Options{
-		Node: o.Node, Clock: time.Now, Net: c.transport, Table: o.Table, State: saved, Datagram: maxDatagramSize,
-		Rand:         rand.New(rand.NewPCG(binary.BigEndian.Uint64(seed[:]), binary.BigEndian.Uint64(seed[8:]))),
-		Accepted:     func(p netip.Prefix) replica.MailVolume { return o.History.Standing(p.Addr(), time.Now()).MailVolume() },
+		Node:     o.Node,
+		Clock:    time.Now,
+		Net:      c.transport,
+		Table:    o.Table,
+		State:    saved,
+		Datagram: maxDatagramSize,
+		Rand:     rand.New(rand.NewPCG(binary.BigEndian.Uint64(seed[:]), binary.BigEndian.Uint64(seed[8:]))),
+		Accepted: func(p netip.Prefix) replica.MailVolume {
+			return o.History.Standing(p.Addr(), time.Now()).MailVolume()
+		},
 		Senders:      o.History.SenderCount,
 		News:         c.handleEntries,
 		Heard:        c.handleScores,
@@ -195,7 +202,8 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 				publish = time.After(max(0, publishDelay-time.Since(last)))
 			}
 		case <-publish:
-			publish, last = nil, time.Now()
+			publish = nil
+			last = time.Now()
 			c.replica.Flush(last)
 		}
 	}

@@ -25,7 +25,8 @@ func (l *auditLimiter) add(now time.Time) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if now.Unix() != l.second {
-		l.second, l.count = now.Unix(), 0
+		l.second = now.Unix()
+		l.count = 0
 	}
 	l.count++
 	return l.count
@@ -34,7 +35,9 @@ func (l *auditLimiter) add(now time.Time) int {
 // handleEntries submits the entries from peers that have just changed the block table, and records the manual ones.
 func (c *Cluster) handleEntries(list []block.Entry) {
 	if suspended := c.opts.Table.Suspended(); len(suspended) > 0 {
-		list = slices.DeleteFunc(slices.Clone(list), func(e block.Entry) bool { return slices.Contains(suspended, e.Origin) })
+		list = slices.DeleteFunc(slices.Clone(list), func(e block.Entry) bool {
+			return slices.Contains(suspended, e.Origin)
+		})
 	}
 	c.opts.Submit(engine.PeerEntries(list))
 	now := time.Now()

@@ -63,7 +63,8 @@ func (c *Cluster) RunDeferredVerdicts(ctx context.Context) {
 		}
 		awaitsPeers = c.opts.AwaitsPeers
 		if next > 0 {
-			awaitsPeers, due = nil, time.After(max(next, verdictBatchWindow))
+			awaitsPeers = nil
+			due = time.After(max(next, verdictBatchWindow))
 		}
 	}
 }

@@ -30,7 +30,10 @@ func TestNodeWithWrongKeyIsIsolated(t *testing.T) {
 	b.AwaitRule("198.18.0.1", block.RuleManualBlock)
 	// The nodes have tried to connect to each other, but none has received another node's entries.
 	for _, x := range []*agenttest.Node{wrongKey, noKey} {
-		x.Await("no peer is reachable", func() bool { k := x.Status().Cluster; return k.Peers > 0 && k.Alive == 0 })
+		x.Await("no peer is reachable", func() bool {
+			k := x.Status().Cluster
+			return k.Peers > 0 && k.Alive == 0
+		})
 	}
 	for _, x := range c.Nodes {
 		if l := listEntries(t, x); len(l) != 1 {
@@ -88,7 +91,9 @@ func TestKeyRotationKeepsReplicating(t *testing.T) {
 	if e := mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "remove", ID: old}); !strings.Contains(e.Text, "mx2") {
 		t.Error(e)
 	}
-	b.Await("all nodes have the key", func() bool { return keyByID(t, b, id).Held && len(keyByID(t, b, id).Missing) == 0 })
+	b.Await("all nodes have the key", func() bool {
+		return keyByID(t, b, id).Held && len(keyByID(t, b, id).Missing) == 0
+	})
 	b.Post("/v1/cluster/key", control.KeyRequest{Do: "use", ID: id}, &done)
 	a.Await("b uses the key", func() bool { return slices.Contains(keyByID(t, a, id).UsedBy, "mx2") })
 	if e := mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "remove", ID: old}); !strings.Contains(e.Text, "in use very recently") {

@@ -29,7 +29,8 @@ func logIn(n *agenttest.Node, login, client string) {
 
 func account(n *agenttest.Node, login string) control.Account {
 	var list control.Accounts
-	if n.Get("/v1/accounts", url.Values{"login": {login}}, &list); len(list.Accounts) == 0 {
+	n.Get("/v1/accounts", url.Values{"login": {login}}, &list)
+	if len(list.Accounts) == 0 {
 		return control.Account{}
 	}
 	return list.Accounts[0]

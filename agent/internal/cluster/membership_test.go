@@ -31,12 +31,17 @@ func TestNodeJoinsClusterOncePortIsFree(t *testing.T) {
 	x.Serve(x.Config())
 	x.Await("warns", func() bool {
 		s, err := x.TryStatus()
-		return err == nil && s.Cluster.Addr == "" && slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, "cannot join the cluster") })
+		return err == nil && s.Cluster.Addr == "" && slices.ContainsFunc(s.Warnings, func(w string) bool {
+			return strings.Contains(w, "cannot join the cluster")
+		})
 	})
 	x.LogDictionaryAttack("198.18.0.1", 20)
 	x.AwaitRule("198.18.0.1", block.RuleBlock)
 	a.Stop()
-	x.Await("joins", func() bool { s := x.Status(); return s.Cluster.Addr != "" && len(s.Warnings) == 0 })
+	x.Await("joins", func() bool {
+		s := x.Status()
+		return s.Cluster.Addr != "" && len(s.Warnings) == 0
+	})
 }
 
 // mustReject checks that the agent rejects a request with status 404 or 409 and a hint, and returns the error.
@@ -56,8 +61,14 @@ func TestPeersCommandReportsMemberState(t *testing.T) {
 	a, b := c.Add(""), c.Add("")
 	a.Block("198.18.0.1")
 	a.Block("198.18.0.2")
-	b.Await("has both", func() bool { p := b.Peer("mx1"); return p.Entries == 2 && p.Lag == 0 && p.State == "alive" })
-	b.Await("compares clocks", func() bool { p := b.Peer("mx1"); return p.ClockOffset != nil && p.RTT != nil })
+	b.Await("has both", func() bool {
+		p := b.Peer("mx1")
+		return p.Entries == 2 && p.Lag == 0 && p.State == "alive"
+	})
+	b.Await("compares clocks", func() bool {
+		p := b.Peer("mx1")
+		return p.ClockOffset != nil && p.RTT != nil
+	})
 	p := b.Peers()
 	m := b.Peer("mx1")
 	self := b.Peer("mx2")
@@ -70,7 +81,8 @@ func TestPeersCommandReportsMemberState(t *testing.T) {
 	})
 	a.Stop()
 	b.Await("the peer has left", func() bool { return b.Peer("mx1").State == "left" })
-	if b.AwaitRule("198.18.0.1", block.RuleManualBlock); b.Peer("mx1").Entries != 2 {
+	b.AwaitRule("198.18.0.1", block.RuleManualBlock)
+	if b.Peer("mx1").Entries != 2 {
 		t.Errorf("%+v", b.Peer("mx1"))
 	}
 }
@@ -81,7 +93,10 @@ func TestPeersReportsEncryptionBeforePortIsOpen(t *testing.T) {
 	cfg := n.Config()
 	cfg.Cluster.KeyFile = n.Path("missing.key") // keeps the port closed
 	n.Serve(cfg)
-	n.Await("is running", func() bool { _, err := n.TryStatus(); return err == nil })
+	n.Await("is running", func() bool {
+		_, err := n.TryStatus()
+		return err == nil
+	})
 
 	if p := n.Peers(); p.Addr != "" || !p.Encrypted {
 		t.Errorf("got address %q and encrypted %t, want no address and encrypted", p.Addr, p.Encrypted)
@@ -114,7 +129,9 @@ func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 	later.Block("198.18.8.1/32")
 	a.Block("198.18.0.1")
 	c.AwaitRule("198.18.8.1", block.RuleManualBlock)
-	a.Await("is reached by the node that started later", func() bool { return later.Table.Decide(netip.MustParsePrefix("198.18.0.1/32"), time.Now()).Drop })
+	a.Await("is reached by the node that started later", func() bool {
+		return later.Table.Decide(netip.MustParsePrefix("198.18.0.1/32"), time.Now()).Drop
+	})
 	p := b.Peer("mx8")
 	if p.State != "alive" || p.Wire != replica.WireVersion || p.WireMin != 1 || p.WireMax != replica.WireVersion+1 || p.Version != "from the future" || p.Entries != 1 {
 		t.Errorf("%+v", p)
@@ -135,7 +152,10 @@ func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 	m = binary.BigEndian.AppendUint64(m, uint64(block.StampAt(time.Now())))
 	m = append(m, 6, 1, 0, 0, 7, 0, 42) // sequence, time, counter, header with kind 7, payload
 	later.Gossip.Stream("mx2", m)
-	b.Await("counts both", func() bool { k := b.Peers().Counters; return k["unknown_kind"] == 1 && k["unknown_records"] == 1 })
+	b.Await("counts both", func() bool {
+		k := b.Peers().Counters
+		return k["unknown_kind"] == 1 && k["unknown_records"] == 1
+	})
 	if w := b.Status().Warnings; len(w) != 1 || !strings.Contains(w[0], "skipped 2 cluster messages or entries of a type that this version does not support; upgrade this agent") {
 		t.Errorf("%q", w)
 	}

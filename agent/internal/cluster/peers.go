@@ -40,7 +40,12 @@ func (c *Cluster) Peers() control.Peers {
 
 // peers is like Peers, but adds the warnings to a map.
 func (c *Cluster) peers(warnings map[string]string) control.Peers {
-	p := control.Peers{Node: c.opts.Node, Clustered: c.replica != nil, Members: []control.Peer{}, Counters: map[string]uint64{}}
+	p := control.Peers{
+		Node:      c.opts.Node,
+		Clustered: c.replica != nil,
+		Members:   []control.Peer{},
+		Counters:  map[string]uint64{},
+	}
 	if c.replica == nil {
 		return p
 	}
@@ -53,9 +58,23 @@ func (c *Cluster) peers(warnings map[string]string) control.Peers {
 		offset, _ = g.ClockOffset()
 		for _, m := range g.Members() {
 			p.Members = append(p.Members, control.Peer{
-				Name: m.Name, Self: m.Self, State: string(m.State), Since: m.Since.UTC(), Addr: m.Addr, Version: m.Version,
-				Wire: m.Wire, WireMin: m.WireMin, WireMax: m.WireMax, Key: m.Key, Keys: m.Keys,
-				ClockOffset: m.ClockOffset, RTT: m.RTT, Queued: m.Queued, Problem: m.Problem, UDP: string(m.UDP), DryRun: m.DryRun,
+				Name:        m.Name,
+				Self:        m.Self,
+				State:       string(m.State),
+				Since:       m.Since.UTC(),
+				Addr:        m.Addr,
+				Version:     m.Version,
+				Wire:        m.Wire,
+				WireMin:     m.WireMin,
+				WireMax:     m.WireMax,
+				Key:         m.Key,
+				Keys:        m.Keys,
+				ClockOffset: m.ClockOffset,
+				RTT:         m.RTT,
+				Queued:      m.Queued,
+				Problem:     m.Problem,
+				UDP:         string(m.UDP),
+				DryRun:      m.DryRun,
 			})
 		}
 		addGossipCounters(p.Counters, g.Counters())
@@ -228,7 +247,12 @@ func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 		return
 	}
 	p := c.peers(warnings)
-	st := &control.ClusterStatus{Addr: p.Addr, ClockOffset: p.ClockOffset, Counters: p.Counters, States: map[string]int{}}
+	st := &control.ClusterStatus{
+		Addr:        p.Addr,
+		ClockOffset: p.ClockOffset,
+		Counters:    p.Counters,
+		States:      map[string]int{},
+	}
 	for _, state := range []gossip.State{gossip.Alive, gossip.Failed, gossip.Left, gossip.Incompatible, gossip.Unreached} {
 		st.States[string(state)] = 0
 	}
@@ -256,7 +280,11 @@ func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 }
 
 // errNoCluster is returned for requests that require a cluster if none is configured.
-var errNoCluster = &control.Error{Status: http.StatusConflict, Text: "this host is not part of a cluster: the config has no cluster section", Hint: "see `mxshieldctl manual cluster` to set up a cluster"}
+var errNoCluster = &control.Error{
+	Status: http.StatusConflict,
+	Text:   "this host is not part of a cluster: the config has no cluster section",
+	Hint:   "see `mxshieldctl manual cluster` to set up a cluster",
+}
 
 // toConflictError converts a gossip error that has a hint to an API error with status 409. It returns other errors
 // unchanged.
@@ -274,7 +302,11 @@ func (c *Cluster) Gossip() (*gossip.Cluster, error) {
 	}
 	g := c.transport.Gossip.Load()
 	if g == nil {
-		return nil, &control.Error{Status: http.StatusConflict, Text: "this node has not joined the cluster yet", Hint: "run `mxshieldctl status` to see why"}
+		return nil, &control.Error{
+			Status: http.StatusConflict,
+			Text:   "this node has not joined the cluster yet",
+			Hint:   "run `mxshieldctl status` to see why",
+		}
 	}
 	return g, nil
 }
@@ -287,7 +319,14 @@ func (c *Cluster) Keys() ([]control.Key, error) {
 	}
 	list := []control.Key{}
 	for _, k := range g.Keys() {
-		list = append(list, control.Key{ID: k.Name, Held: k.Held, Used: k.Used, HeldBy: k.HeldBy, UsedBy: k.UsedBy, Missing: k.Missing})
+		list = append(list, control.Key{
+			ID:      k.Name,
+			Held:    k.Held,
+			Used:    k.Used,
+			HeldBy:  k.HeldBy,
+			UsedBy:  k.UsedBy,
+			Missing: k.Missing,
+		})
 	}
 	return list, nil
 }
@@ -307,7 +346,11 @@ func (c *Cluster) ChangeKey(user string, r control.KeyRequest) (msg string, err 
 	} else {
 		i := slices.IndexFunc(g.Keys(), func(k gossip.Key) bool { return k.Name == strings.ToLower(r.ID) })
 		if i < 0 {
-			return "", &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("unknown key ID %.20q", r.ID), Hint: "run `mxshieldctl cluster key list` to see the key IDs"}
+			return "", &control.Error{
+				Status: http.StatusNotFound,
+				Text:   fmt.Sprintf("unknown key ID %.20q", r.ID),
+				Hint:   "run `mxshieldctl cluster key list` to see the key IDs",
+			}
 		}
 		id = g.Keys()[i].ID
 	}
@@ -362,14 +405,22 @@ func (c *Cluster) ChangeOrigin(user string, r control.OriginRequest) (string, er
 		return m.Name == r.Node && isNodeName
 	})
 	if i < 0 {
-		return "", &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("unknown node %.64q", r.Node), Hint: "run `mxshieldctl peers` to see the node names"}
+		return "", &control.Error{
+			Status: http.StatusNotFound,
+			Text:   fmt.Sprintf("unknown node %.64q", r.Node),
+			Hint:   "run `mxshieldctl peers` to see the node names",
+		}
 	}
 	m := &p.Members[i]
 	self := r.Node == c.opts.Node
 	switch r.Do {
 	case "suspend":
 		if self {
-			return "", &control.Error{Status: http.StatusConflict, Text: "a node cannot suspend itself", Hint: "suspend this node on its peers, or run `mxshieldctl off` to stop filtering here"}
+			return "", &control.Error{
+				Status: http.StatusConflict,
+				Text:   "a node cannot suspend itself",
+				Hint:   "suspend this node on its peers, or run `mxshieldctl off` to stop filtering here",
+			}
 		}
 		if !c.replica.Suspend(r.Node) {
 			return fmt.Sprintf("peer %s is already suspended on this node", r.Node), nil

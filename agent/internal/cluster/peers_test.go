@@ -21,7 +21,8 @@ func TestLagAndUDPWarnings(t *testing.T) {
 	} {
 		c.peer.Name, c.peer.State, c.peer.Addr = "mx2", "alive", "192.0.2.2:7000"
 		peers := control.Peers{Members: []control.Peer{{Name: "mx1", Self: true, Addr: "192.0.2.1:7000"}, c.peer}}
-		warnings, got := map[string]string{}, ""
+		warnings := map[string]string{}
+		got := ""
 		cluster := &Cluster{opts: Options{Config: &config.Config{}}}
 		cluster.addWarnings(&peers, &replica.Stats{}, warnings)
 		for _, w := range warnings {

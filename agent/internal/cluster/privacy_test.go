@@ -27,7 +27,9 @@ func TestNoPersonalDataOnWire(t *testing.T) {
 	c := agenttest.NewCluster(t, daemon.Serve)
 	wire := captureLoopback(t, c.Network)
 	c.Key = ""
-	a, b, d := c.Add(""), c.Add("traps: [\"honeypot@trap.example.org\"]"), c.Add("")
+	a := c.Add("")
+	b := c.Add("traps: [\"honeypot@trap.example.org\"]")
+	d := c.Add("")
 	c.AwaitMembers()
 	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
 	a.AppendLog(strings.Join([]string{
@@ -121,13 +123,20 @@ func captureLoopback(t *testing.T, network netip.Prefix) func() []byte {
 			if n < ether+20 || len(captured) > 256<<20 {
 				continue
 			}
-			src, dst := [4]byte(b[ether+12:]), [4]byte(b[ether+16:])
+			src := [4]byte(b[ether+12:])
+			dst := [4]byte(b[ether+16:])
 			if network.Contains(netip.AddrFrom4(src)) && network.Contains(netip.AddrFrom4(dst)) {
 				captured = append(captured, b[:n]...)
 			}
 		}
 	}()
-	end := sync.OnceFunc(func() { stop.Store(true); <-done })
+	end := sync.OnceFunc(func() {
+		stop.Store(true)
+		<-done
+	})
 	t.Cleanup(end)
-	return func() []byte { end(); return captured }
+	return func() []byte {
+		end()
+		return captured
+	}
 }

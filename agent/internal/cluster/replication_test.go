@@ -30,7 +30,8 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	a := c.Add("")
 	a.LogDictionaryAttack("198.18.0.1", 20)
 	a.AwaitRule("198.18.0.1", block.RuleBlock)
-	b, d := c.Add("allow: [198.18.9.0/24]"), c.Add("")
+	b := c.Add("allow: [198.18.9.0/24]")
+	d := c.Add("")
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	w := b.Why("198.18.0.1")
 	if w.Decision.By.Origin != "mx1" || w.Decision.By.Cause != block.Dictionary || w.Evidence != nil || !strings.Contains(w.Words, "because it tried to send mail to nonexistent recipients") || w.Grounds.Words != "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100" {
@@ -44,7 +45,10 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	// Any node can lift the block, which also resets the score on the node that created it.
 	d.Unblock("198.18.0.1")
 	c.AwaitRule("198.18.0.1", block.RuleCleared)
-	a.Await("resets the score", func() bool { k := a.Why("198.18.0.1").Known; return k == nil || k.Score < 1 })
+	a.Await("resets the score", func() bool {
+		k := a.Why("198.18.0.1").Known
+		return k == nil || k.Score < 1
+	})
 	w = a.Why("198.18.0.1")
 	if !strings.Contains(w.Words, "unblocked on node mx3") || !slices.ContainsFunc(w.History, func(h control.Audit) bool { return h.Who == "node mx3" && h.Action == "unblock" }) {
 		t.Errorf("%q %+v", w.Words, w.History)
@@ -69,7 +73,10 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	b.LogDictionaryAttack("198.18.2.5", 6)
 	b.Await("scores", func() bool { return b.Why("198.18.2.5").Known != nil })
 	d.Unblock("198.18.2.0/24")
-	b.Await("resets the score", func() bool { k := b.Why("198.18.2.5").Known; return k == nil || k.Score < 1 })
+	b.Await("resets the score", func() bool {
+		k := b.Why("198.18.2.5").Known
+		return k == nil || k.Score < 1
+	})
 
 	// The allowlist in a node's config applies only on that node.
 	a.Block("198.18.9.7")
@@ -147,7 +154,8 @@ func entriesOnDisk(t *testing.T, a *agenttest.Node) int {
 	err = s.Load(store.LoadFuncs{
 		Entry:      func(e block.Entry) { keys[fmt.Sprint(e.Origin, e.Kind, e.Prefix, e.Automatic())] = true },
 		BadEntry:   func(err error) { t.Error(err) },
-		Checkpoint: func(string, []byte) {}, Extra: func(string, []byte) {},
+		Checkpoint: func(string, []byte) {},
+		Extra:      func(string, []byte) {},
 	})
 	if err != nil {
 		return 0
@@ -160,7 +168,9 @@ func awaitSameEntries(t *testing.T, c *agenttest.Cluster) {
 	t.Helper()
 	last := c.Nodes[len(c.Nodes)-1]
 	for _, a := range c.Nodes {
-		a.Await("the same entries as "+last.Name, func() bool { return slices.Equal(listEntries(t, a), listEntries(t, last)) })
+		a.Await("the same entries as "+last.Name, func() bool {
+			return slices.Equal(listEntries(t, a), listEntries(t, last))
+		})
 	}
 }
 
@@ -168,7 +178,9 @@ func awaitSameEntries(t *testing.T, c *agenttest.Cluster) {
 func TestSuspendResumeAndClearOrigin(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, b, d := c.Add(""), c.Add(""), c.Add("")
+	a := c.Add("")
+	b := c.Add("")
+	d := c.Add("")
 	var done control.Done
 	a.LogDictionaryAttack("198.18.0.1", 20)
 	a.Post("/v1/allow", control.BlockRequest{Prefix: "198.18.5.5"}, &done)
@@ -206,7 +218,10 @@ func TestSuspendResumeAndClearOrigin(t *testing.T) {
 	for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.18.5.5"} {
 		c.AwaitRule(p, block.RuleNone)
 	}
-	a.Await("forgets the scores", func() bool { k := a.Why("198.18.0.1").Known; return k == nil || k.Score < 1 })
+	a.Await("forgets the scores", func() bool {
+		k := a.Why("198.18.0.1").Known
+		return k == nil || k.Score < 1
+	})
 	a.LogDictionaryAttack("198.18.0.1", 20)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	awaitSameEntries(t, c)
@@ -220,12 +235,17 @@ func TestSuspendResumeAndClearOrigin(t *testing.T) {
 func TestNodeThatBlocksKnownSendersIsSuspended(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, b, d := c.Add(""), c.Add(""), c.Add("")
+	a := c.Add("")
+	b := c.Add("")
+	d := c.Add("")
 	good := func(i int) string { return fmt.Sprintf("101.%d.7.1", i) }
 	for i := range 12 {
 		b.Deliver(good(i), 3)
 	}
-	b.Await("the known senders are loaded", func() bool { k := b.Why(good(11)).Known; return k != nil && k.Accepted >= 3 })
+	b.Await("the known senders are loaded", func() bool {
+		k := b.Why(good(11)).Known
+		return k != nil && k.Accepted >= 3
+	})
 	for i := range 12 {
 		a.LogDictionaryAttack(good(i), 30) // these offences outweigh the mail that b has accepted
 	}
@@ -265,25 +285,38 @@ func TestPeerSendingManyFalseBlocksIsSuspended(t *testing.T) {
 		b.Deliver(good(i), 3)
 	}
 	for _, x := range c.Nodes {
-		x.Await("the known senders are loaded", func() bool { k := x.Why(good(11)).Known; return k != nil && k.Accepted >= 3 })
+		x.Await("the known senders are loaded", func() bool {
+			k := x.Why(good(11)).Known
+			return k != nil && k.Accepted >= 3
+		})
 	}
 	faulty := c.AddReplica("mx8", gossip.Wire{Min: 1, Max: 1}, a.Bind)
 	now := time.Now()
 	apply := func(p string) {
 		t.Helper()
-		e := block.Entry{Prefix: netip.MustParsePrefix(p + "/32"), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(72 * time.Hour)}
+		e := block.Entry{
+			Prefix: netip.MustParsePrefix(p + "/32"),
+			Kind:   block.Block,
+			Cause:  block.Dictionary,
+			Scope:  block.ScopeMX,
+			Until:  now.Add(72 * time.Hour),
+		}
 		if _, err := faulty.Table.Apply(e, now); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for i := range flood {
-		if apply(bogus(i)); i < 12 {
+		apply(bogus(i))
+		if i < 12 {
 			apply(good(i))
 		}
 	}
 	for _, x := range c.Nodes {
 		x.Await("suspends the liar", func() bool { return x.Peer("mx8").Suspended })
-		x.Await("has the same entries", func() bool { p := x.Peer("mx8"); return p.Entries == flood+12 && p.Lag == 0 })
+		x.Await("has the same entries", func() bool {
+			p := x.Peer("mx8")
+			return p.Entries == flood+12 && p.Lag == 0
+		})
 		for i := range 12 {
 			x.AwaitRule(good(i), block.RuleNone)
 		}
@@ -312,7 +345,9 @@ func TestPeerSendingManyFalseBlocksIsSuspended(t *testing.T) {
 func TestUnblockReportsUnconfirmedPeers(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, b, stopped := c.Add(""), c.Add(""), c.Add("")
+	a := c.Add("")
+	b := c.Add("")
+	stopped := c.Add("")
 	c.AwaitMembers()
 	stopped.Stop()
 	a.Block("198.18.0.1")

@@ -16,7 +16,10 @@ func startWithPeer(n, peer *agenttest.Node) {
 	cfg := n.Config()
 	cfg.Cluster.Peers = []string{peer.Bind}
 	n.Serve(cfg)
-	n.Await("is in the cluster", func() bool { s, err := n.TryStatus(); return err == nil && s.Cluster.Addr != "" })
+	n.Await("is in the cluster", func() bool {
+		s, err := n.TryStatus()
+		return err == nil && s.Cluster.Addr != ""
+	})
 }
 
 // savedMembers returns the members in the state file of a stopped node.
@@ -45,7 +48,9 @@ func savedMembers(t *testing.T, n *agenttest.Node) (members []byte) {
 func TestNodesRestartWhileConfiguredPeerIsDown(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	seed, a, b := c.Add(""), c.Add(""), c.NewNode("")
+	seed := c.Add("")
+	a := c.Add("")
+	b := c.NewNode("")
 	startWithPeer(b, seed)
 	b.Bind = b.Status().Cluster.Addr
 	c.AwaitMembers()
@@ -91,7 +96,10 @@ func TestRemovedNodeIsForgotten(t *testing.T) {
 	cfg := removed.Config()
 	cfg.Cluster = nil
 	removed.Serve(cfg)
-	removed.Await("runs standalone", func() bool { _, err := removed.TryStatus(); return err == nil })
+	removed.Await("runs standalone", func() bool {
+		_, err := removed.TryStatus()
+		return err == nil
+	})
 	removed.Stop()
 	if got := savedMembers(t, removed); len(got) > 0 {
 		t.Errorf("without a cluster section, the node saved %s, want no members", got)

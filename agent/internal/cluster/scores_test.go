@@ -61,7 +61,10 @@ func TestDistributedDictionaryAttackIsBlocked(t *testing.T) {
 	// An unblock also resets the score of a source that is not blocked.
 	c.Nodes[4].Unblock("198.18.0.2")
 	for _, a := range c.Nodes[:2] {
-		a.Await("forgets", func() bool { k := a.Why("198.18.0.2").Known; return k == nil || k.Score < 1 })
+		a.Await("forgets", func() bool {
+			k := a.Why("198.18.0.2").Known
+			return k == nil || k.Score < 1
+		})
 	}
 }
 
@@ -75,7 +78,10 @@ func TestAcceptedMailCountsOnOtherNodes(t *testing.T) {
 	const list, spam = "198.18.0.1", "198.18.0.2"
 	b.Deliver("198.18.77.1", 100) // keeps the list server from being exempt as a major sender
 	b.Deliver(list, 40)
-	b.Await("credits it", func() bool { k := b.Why(list).Known; return k != nil && k.Accepted >= 40 })
+	b.Await("credits it", func() bool {
+		k := b.Why(list).Known
+		return k != nil && k.Accepted >= 40
+	})
 	a.LogDictionaryAttack(list, 1)
 	a.Await("the credit is replicated", func() bool {
 		k := a.Why(list).Known
@@ -98,7 +104,9 @@ func TestAcceptedMailCountsOnOtherNodes(t *testing.T) {
 func TestMajorSenderIsExemptFromRemoteBlock(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, b, d := c.Add(""), c.Add(""), c.Add("")
+	a := c.Add("")
+	b := c.Add("")
+	d := c.Add("")
 	b.Deliver("198.18.0.1", 30)
 	b.Await("exempts the client", func() bool { return b.Why("198.18.0.1").Decision.Rule == block.RuleSender })
 	d.Await("all scores have arrived", func() bool { return d.Status().Cluster.Alive == 2 })
@@ -125,7 +133,9 @@ func TestRemoteBlockKeepsSubmissionOpenForSharedAddress(t *testing.T) {
 		b.AppendLog(line("5%09X: client=unknown[%s], sasl_method=PLAIN, sasl_username=user%d@example.org", i, nat, i))
 	}
 	b.Await("exempts the submission ports", func() bool {
-		return slices.ContainsFunc(b.Status().Never, func(n block.Never) bool { return n.Prefix.Contains(netip.MustParseAddr(nat)) && n.Ports != 0 })
+		return slices.ContainsFunc(b.Status().Never, func(n block.Never) bool {
+			return n.Prefix.Contains(netip.MustParseAddr(nat)) && n.Ports != 0
+		})
 	})
 	for i := range 12 {
 		a.AppendLog(line("warning: unknown[%s]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=other%d@example.org", nat, i))

@@ -32,7 +32,8 @@ func selfServiceRequest(t *testing.T, a *agenttest.Node, suffix, token string) (
 func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, b := c.Add(pageConfig), c.Add(pageConfig)
+	a := c.Add(pageConfig)
+	b := c.Add(pageConfig)
 	c.AwaitMembers()
 	const source, neighbour, unknown = "198.18.0.1", "198.18.0.2", "198.18.1.1"
 	for _, m := range c.Nodes {
@@ -113,7 +114,12 @@ func TestProbationDoesNotUseUpSelfServiceDelisting(t *testing.T) {
 		want control.DelistDenial
 	}{{1, ""}, {0, control.StaysMonth}} {
 		neighbour := []string{"198.18.0.2", "198.18.0.3"}[i]
-		clear := block.Entry{Prefix: netip.MustParsePrefix(neighbour + "/32"), Kind: block.Clear, Cause: block.Dictionary, Hits: c.hits}
+		clear := block.Entry{
+			Prefix: netip.MustParsePrefix(neighbour + "/32"),
+			Kind:   block.Clear,
+			Cause:  block.Dictionary,
+			Hits:   c.hits,
+		}
 		if _, err := peer.Table.Apply(clear, time.Now()); err != nil {
 			t.Fatal(err)
 		}

@@ -44,7 +44,8 @@ func TestDryRunNodeWarnsWhileEnforcingPeerReceivesItsBlocks(t *testing.T) {
 func TestUnsharedBlocksAndScoresStayOnTheirNode(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	peer, trial := c.Add(""), c.NewNode("")
+	peer := c.Add("")
+	trial := c.NewNode("")
 	trial.ShareBlocks = new(false)
 	trial.Start()
 	c.AwaitMembers()
@@ -86,7 +87,8 @@ func TestUnsharedBlocksAndScoresStayOnTheirNode(t *testing.T) {
 func TestUnsharedNodeCreditsMailThatPeerAccepted(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	peer, trial := c.Add(""), c.NewNode("")
+	peer := c.Add("")
+	trial := c.NewNode("")
 	trial.ShareBlocks = new(false)
 	trial.Start()
 	c.AwaitMembers()

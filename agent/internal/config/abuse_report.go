@@ -43,7 +43,8 @@ func (c *checker) checkReport(f *rawConfig) {
 		if f.Report.From != "" && c.checkMailAddress("$.report.from", f.Report.From) {
 			r.From = f.Report.From
 		}
-		r.Name, r.Signature = strings.TrimSpace(f.Report.Name), strings.TrimSpace(f.Report.Signature)
+		r.Name = strings.TrimSpace(f.Report.Name)
+		r.Signature = strings.TrimSpace(f.Report.Signature)
 		if len(r.Name) > maxSenderNameLength || strings.ContainsFunc(r.Name, unicode.IsControl) {
 			c.errorf("$.report.name", "use the name of your organization or its abuse desk", "the name is longer than %d bytes or contains control characters", maxSenderNameLength)
 		}

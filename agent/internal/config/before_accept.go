@@ -22,7 +22,8 @@ func (c *checker) checkBeforeAccept(v any) {
 	case v == true:
 		d.BeforeAccept = true
 	case isNumber && n >= 1 && n <= dnslist.MaxPoints:
-		d.BeforeAccept, d.BeforeAcceptPoints = true, n
+		d.BeforeAccept = true
+		d.BeforeAcceptPoints = n
 	default:
 		c.errorf("$.dns.before_accept", beforeAcceptHint, "expected true, false or a score from 1 to %d, got %s", dnslist.MaxPoints, describeValue(v))
 		return

@@ -225,16 +225,26 @@ const confirmedRejectWeight = 20
 func Default() *Config {
 	v := score.DefaultConfig()
 	return &Config{
-		Interfaces: []string{"auto"}, Attach: "auto",
-		MXPorts: []uint16{25}, SubmissionPorts: []uint16{465, 587},
-		Block:     Block{Duration: v.BlockDuration, MaxDuration: v.MaxBlockDuration, HalfLife: v.HalfLife, Threshold: v.Threshold, IPv6Prefix: v.IPv6Prefix},
+		Interfaces:      []string{"auto"},
+		Attach:          "auto",
+		MXPorts:         []uint16{25},
+		SubmissionPorts: []uint16{465, 587},
+		Block: Block{
+			Duration:    v.BlockDuration,
+			MaxDuration: v.MaxBlockDuration,
+			HalfLife:    v.HalfLife,
+			Threshold:   v.Threshold,
+			IPv6Prefix:  v.IPv6Prefix,
+		},
 		Weights:   defaultWeights(),
 		DNS:       DNS{DetectLists: true},
 		Limits:    Limits{Flood: true},
 		Privacy:   Privacy{Retention: defaultRetention},
 		DNSAllows: withBuiltinAllows(nil),
 		Formats:   shippedFormats(),
-		StatePath: "/var/lib/mxshield/state.db", Socket: "/run/mxshield/control.sock", Pins: "/sys/fs/bpf/mxshield",
+		StatePath: "/var/lib/mxshield/state.db",
+		Socket:    "/run/mxshield/control.sock",
+		Pins:      "/sys/fs/bpf/mxshield",
 	}
 }
 
@@ -246,7 +256,11 @@ func Read(path string, explicit bool) (*Config, error) {
 	case errors.Is(err, os.ErrNotExist) && !explicit:
 		return Default().withFormats(path)
 	case errors.Is(err, bounded.ErrTooLarge):
-		return nil, &Error{File: path, Text: fmt.Sprintf("the file is larger than %d bytes", maxFileSize), Hint: longAllowlistHint}
+		return nil, &Error{
+			File: path,
+			Text: fmt.Sprintf("the file is larger than %d bytes", maxFileSize),
+			Hint: longAllowlistHint,
+		}
 	case err != nil:
 		return nil, newReadError(path, err)
 	}
@@ -258,7 +272,12 @@ func Read(path string, explicit bool) (*Config, error) {
 }
 
 func newReadError(path string, err error) error {
-	e := &Error{File: path, Text: err.Error(), Hint: "check the path; without --config the agent uses the defaults if there is no config file", err: err}
+	e := &Error{
+		File: path,
+		Text: err.Error(),
+		Hint: "check the path; without --config the agent uses the defaults if there is no config file",
+		err:  err,
+	}
 	var pathErr *fs.PathError
 	if errors.As(err, &pathErr) {
 		e.Text = pathErr.Err.Error() // omit the path, which e.File already holds

@@ -118,7 +118,9 @@ func TestNoRDNSWeightScalesItsRule(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s, now, client := score.New(c.Scoring(c.Weights, 1)), time.Now(), netip.MustParseAddr("198.51.100.7")
+		s := score.New(c.Scoring(c.Weights, 1))
+		now := time.Now()
+		client := netip.MustParseAddr("198.51.100.7")
 		s.Observe(&maillog.Event{Kind: maillog.NoRDNS, Source: client, Time: now, Count: 1}, now)
 		a, _ := s.Lookup(client, now)
 		if shown := c.Settings().Points[score.PTRRejectedRule]; a.Evidence.Score != want || shown != want {

@@ -59,8 +59,14 @@ func (c *Config) ChangedKeys(o *Config) (keys []string) {
 // It is the only definition of what a reload applies: messages and the manual are derived from it.
 func (c *Config) Reloaded(cfg *Config) *Config {
 	next := *c
-	next.Allow, next.DNSAllows, next.Traps, next.OwnDomains = cfg.Allow, cfg.DNSAllows, cfg.Traps, cfg.OwnDomains
-	next.Limits, next.DryRun, next.Feeds, next.Formats = cfg.Limits, cfg.DryRun, cfg.Feeds, cfg.Formats
+	next.Allow = cfg.Allow
+	next.DNSAllows = cfg.DNSAllows
+	next.Traps = cfg.Traps
+	next.OwnDomains = cfg.OwnDomains
+	next.Limits = cfg.Limits
+	next.DryRun = cfg.DryRun
+	next.Feeds = cfg.Feeds
+	next.Formats = cfg.Formats
 	next.DNS.Lists, next.DNS.DetectLists = cfg.DNS.Lists, cfg.DNS.DetectLists
 	if cfg.DNS.BeforeAccept == c.DNS.BeforeAccept {
 		next.DNS.BeforeAcceptPoints = cfg.DNS.BeforeAcceptPoints

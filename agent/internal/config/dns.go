@@ -71,7 +71,8 @@ func (c *checker) checkDNS(f *rawDNS) {
 		at := fmt.Sprintf("$.dns.resolvers[%d]", i)
 		r, err := netip.ParseAddrPort(s)
 		if a, aerr := netip.ParseAddr(s); aerr == nil {
-			r, err = netip.AddrPortFrom(a, 53), nil
+			r = netip.AddrPortFrom(a, 53)
+			err = nil
 		}
 		switch {
 		case err != nil || r.Port() == 0 || r.Addr().IsUnspecified() || r.Addr().IsMulticast():
@@ -171,7 +172,11 @@ func (c *checker) checkPublish(f *rawDNS) {
 		return
 	}
 	const at = "$.dns.publish"
-	p := &Publish{Listen: netip.MustParseAddrPort("127.0.0.1:5353"), Zone: normalizeZone(f.Publish.Zone), KnownSendersZone: normalizeZone(f.Publish.Known)}
+	p := &Publish{
+		Listen:           netip.MustParseAddrPort("127.0.0.1:5353"),
+		Zone:             normalizeZone(f.Publish.Zone),
+		KnownSendersZone: normalizeZone(f.Publish.Known),
+	}
 	if s := f.Publish.Listen; s != "" {
 		if l := c.parseListenAddr(at+".listen", s, "127.0.0.1:5353"); l.IsValid() {
 			p.Listen = l

@@ -38,7 +38,8 @@ func ReadFallback(path string) (m Fallback) {
 		}
 		if c := line[0]; c != ' ' && c != '\t' && c != '-' && c != ']' { // top-level key
 			key, rest, _ := strings.Cut(line, ":")
-			if line = rest; strings.TrimSpace(key) == "dry_run" {
+			line = rest
+			if strings.TrimSpace(key) == "dry_run" {
 				m.DryRun = containsFold(trueWords, strings.Trim(strings.TrimSpace(rest), `"'`))
 			}
 			inAllow = strings.TrimSpace(key) == "allow"
@@ -69,8 +70,11 @@ func (m *Fallback) setPath(key, path string) {
 // existing blocks and adds no new ones.
 func (m *Fallback) FrozenConfig() *Config {
 	c := Default()
-	c.Frozen, c.NoLogs = true, true
-	c.StatePath, c.Socket, c.Pins = cmp.Or(m.statePath, c.StatePath), cmp.Or(m.socketPath, c.Socket), cmp.Or(m.pinDir, c.Pins)
+	c.Frozen = true
+	c.NoLogs = true
+	c.StatePath = cmp.Or(m.statePath, c.StatePath)
+	c.Socket = cmp.Or(m.socketPath, c.Socket)
+	c.Pins = cmp.Or(m.pinDir, c.Pins)
 	return c
 }
 

@@ -29,7 +29,8 @@ func (c *checker) checkFeeds(list []any) {
 		var parsed []Feed
 		switch v := item.(type) {
 		case string:
-			if parsed = FeedPreset(v); parsed == nil {
+			parsed = FeedPreset(v)
+			if parsed == nil {
 				c.errorf(at, feedHint, "unknown feed preset (available: %s)", strings.Join(FeedPresets(), ", "))
 			}
 		case map[string]any:
@@ -69,7 +70,14 @@ func (c *checker) parseFeed(at string, m map[string]any) (f Feed, ok bool) {
 		}
 		texts[k] = text
 	}
-	f = Feed{Name: texts["name"], URL: texts["url"], File: texts["file"], LAPI: texts["crowdsec"], KeyFile: texts["key_file"], KeyEnv: texts["key_env"]}
+	f = Feed{
+		Name:    texts["name"],
+		URL:     texts["url"],
+		File:    texts["file"],
+		LAPI:    texts["crowdsec"],
+		KeyFile: texts["key_file"],
+		KeyEnv:  texts["key_env"],
+	}
 	if f.LAPI != "" && f.Name == "" {
 		f.Name = "crowdsec"
 	}

@@ -43,7 +43,8 @@ var shippedFormats = sync.OnceValue(func() *format.Set {
 // withFormats loads the log formats into c. They are read from the "formats" directory next to the config file at path,
 // unless the config specifies another directory.
 func (c *Config) withFormats(path string) (*Config, error) {
-	dir, explicit := c.formatsDir, c.formatsDir != ""
+	dir := c.formatsDir
+	explicit := c.formatsDir != ""
 	if !explicit {
 		dir = filepath.Join(filepath.Dir(path), "formats")
 	}

@@ -61,7 +61,8 @@ func (c *checker) checkNotify(f *rawNotify) {
 	if len(f.Mail) == 0 && (f.From != "" || f.SMTP != "" && c.cfg.Report.From == "") {
 		c.errorf("$.notify", "add recipients, as in mail: [postmaster@example.org]", "from and smtp have no effect without recipients in notify.mail")
 	}
-	if n.SMTP = defaultSMTPAddr; f.SMTP != "" {
+	n.SMTP = defaultSMTPAddr
+	if f.SMTP != "" {
 		host, port, err := net.SplitHostPort(f.SMTP)
 		if p, perr := strconv.ParseUint(port, 10, 16); err != nil || perr != nil || p == 0 || host == "" {
 			c.errorf("$.notify.smtp", "use a host and port such as mail.example.org:25", "invalid mail server address %.80q", f.SMTP)

@@ -8,7 +8,12 @@ import (
 
 func TestParseNotifySection(t *testing.T) {
 	c, err := Parse("f", []byte("notify: {mail: [a@example.org, b@example.org], webhook: 'https://chat.example.org/hooks/KEY', command: /bin/true}\n"))
-	want := Notify{Mail: []string{"a@example.org", "b@example.org"}, SMTP: "127.0.0.1:25", Webhook: "https://chat.example.org/hooks/KEY", Command: "/bin/true"}
+	want := Notify{
+		Mail:    []string{"a@example.org", "b@example.org"},
+		SMTP:    "127.0.0.1:25",
+		Webhook: "https://chat.example.org/hooks/KEY",
+		Command: "/bin/true",
+	}
 	if err != nil || !reflect.DeepEqual(c.Notify, want) {
 		t.Errorf("%v %+v", err, c)
 	}

@@ -23,7 +23,8 @@ func OwnAddresses(own []netip.Prefix) ([]netip.Addr, error) {
 		}
 		for a, i := p.Masked().Addr(), 0; i < 1<<(step-p.Bits()); i++ {
 			if !known[a] {
-				known[a], list = true, append(list, a)
+				known[a] = true
+				list = append(list, a)
 			}
 			a = firstAddrAfter(netip.PrefixFrom(a, step))
 		}

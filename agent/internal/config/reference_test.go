@@ -141,7 +141,8 @@ func (d *keyDoc) read(t *testing.T, value string) (*Config, error) {
 	text := "{" + strings.Trim(strings.Join(pairs, ", "), ", ") + "}"
 	for _, parent := range slices.Backward(path[:len(path)-1]) {
 		if name, isItem := strings.CutSuffix(parent, "[]"); isItem {
-			parent, text = name, "["+text+"]"
+			parent = name
+			text = "[" + text + "]"
 		}
 		text = "{" + parent + ": " + text + "}"
 	}
@@ -179,7 +180,8 @@ func keyTypes() map[string]string {
 	var walk func(prefix string, s reflect.Type)
 	walk = func(prefix string, s reflect.Type) {
 		for f := range s.Fields() {
-			key, typ := prefix+f.Tag.Get("yaml"), f.Type
+			key := prefix + f.Tag.Get("yaml")
+			typ := f.Type
 			if typ.Kind() == reflect.Pointer {
 				typ = typ.Elem()
 			}
@@ -265,7 +267,8 @@ func TestReferenceOfConfigKeys(t *testing.T) {
 	types := keyTypes()
 	var rows [][]string
 	for _, d := range keyDocs {
-		def, applied := d.unset, ""
+		def := d.unset
+		applied := ""
 		if d.def != "" {
 			def = "`" + d.def + "`"
 		}

@@ -13,8 +13,15 @@ import (
 
 // Scoring returns the configuration for the scorer. weights is either c.Weights or a copy that the caller has adjusted.
 func (c *Config) Scoring(weights [maillog.NumKinds]float64, seed uint64) score.Config {
-	v, b := score.DefaultConfig(), c.Block
-	v.Threshold, v.HalfLife, v.BlockDuration, v.MaxBlockDuration, v.IPv6Prefix, v.Weights, v.Seed = b.Threshold, b.HalfLife, b.Duration, b.MaxDuration, b.IPv6Prefix, weights, seed
+	v := score.DefaultConfig()
+	b := c.Block
+	v.Threshold = b.Threshold
+	v.HalfLife = b.HalfLife
+	v.BlockDuration = b.Duration
+	v.MaxBlockDuration = b.MaxDuration
+	v.IPv6Prefix = b.IPv6Prefix
+	v.Weights = weights
+	v.Seed = seed
 	v.Points = c.RulePoints
 	return v
 }
@@ -23,8 +30,12 @@ func (c *Config) Scoring(weights [maillog.NumKinds]float64, seed uint64) score.C
 func (c *Config) Settings() control.Settings {
 	b := c.Block
 	s := control.Settings{
-		Threshold: b.Threshold, HalfLifeSeconds: b.HalfLife.Seconds(), ForSeconds: b.Duration.Seconds(), MaxSeconds: b.MaxDuration.Seconds(), IPv6Prefix: b.IPv6Prefix,
-		Points: score.EffectivePoints(c.Weights, c.RulePoints),
+		Threshold:       b.Threshold,
+		HalfLifeSeconds: b.HalfLife.Seconds(),
+		ForSeconds:      b.Duration.Seconds(),
+		MaxSeconds:      b.MaxDuration.Seconds(),
+		IPv6Prefix:      b.IPv6Prefix,
+		Points:          score.EffectivePoints(c.Weights, c.RulePoints),
 	}
 	defaults := score.EffectivePoints(defaultWeights(), nil)
 	for name := range defaults {

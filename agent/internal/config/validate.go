@@ -38,7 +38,12 @@ func (c *checker) errorf(path, hint, format string, args ...any) {
 		c.omittedErrCount++
 		return
 	}
-	c.errs = append(c.errs, &Error{File: c.fileName, Line: c.doc.lineForPath(path), Text: strings.TrimPrefix(path, "$.") + ": " + dnsblkey.Mask(fmt.Sprintf(format, args...)), Hint: hint})
+	c.errs = append(c.errs, &Error{
+		File: c.fileName,
+		Line: c.doc.lineForPath(path),
+		Text: strings.TrimPrefix(path, "$.") + ": " + dnsblkey.Mask(fmt.Sprintf(format, args...)),
+		Hint: hint,
+	})
 }
 
 // checkAll validates every key of the file.
@@ -68,7 +73,8 @@ func (c *checker) checkAll(f *rawConfig) {
 	c.checkGeoIP(f.GeoIP)
 	c.checkPrivacy(f.Privacy)
 	c.checkAccountHooks(f.AccountHook, f.UnlockHook)
-	if c.cfg.formatsDir = f.Formats; f.Formats != "" && !filepath.IsAbs(f.Formats) {
+	c.cfg.formatsDir = f.Formats
+	if f.Formats != "" && !filepath.IsAbs(f.Formats) {
 		c.errorf("$.formats", absolutePathHint, "%.80q is not an absolute path", f.Formats)
 	}
 }

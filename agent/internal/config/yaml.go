@@ -33,7 +33,12 @@ func readYAML(name string, src []byte) (*document, error) {
 			_, err := decodeYAML(strings.Join(lines[:n+1], ""))
 			return errors.As(err, &p)
 		})
-		return nil, &Error{File: name, Line: n + 1, Text: fmt.Sprintf("cannot parse this line as YAML (%.100v)", p.value), Hint: "quote the values on this line; " + keysHint}
+		return nil, &Error{
+			File: name,
+			Line: n + 1,
+			Text: fmt.Sprintf("cannot parse this line as YAML (%.100v)", p.value),
+			Hint: "quote the values on this line; " + keysHint,
+		}
 	}
 	if err != nil {
 		return nil, yamlError(name, err)
@@ -54,7 +59,8 @@ func (p *panicError) Error() string { return fmt.Sprint(p.value) }
 func decodeYAML(text string) (t *document, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			t, err = nil, &panicError{p}
+			t = nil
+			err = &panicError{p}
 		}
 	}()
 	tokens := lexer.Tokenize(text)
@@ -96,9 +102,11 @@ func yamlError(name string, err error) error {
 	var unknown *yaml.UnknownFieldError
 	switch {
 	case errors.As(err, &typeErr):
-		key, want := keyPrefixForError(y), describeType(typeErr.DstType)
+		key := keyPrefixForError(y)
+		want := describeType(typeErr.DstType)
 		e.Text = key + fmt.Sprintf("expected %s, got %s", want, describeType(typeErr.SrcType))
-		switch e.Hint = keysHint; want {
+		e.Hint = keysHint
+		switch want {
 		case "a number":
 			e.Hint = "use a number, as in " + key + "10"
 		case "a string":
@@ -221,13 +229,21 @@ func (t *document) countValues(n ast.Node) (size int, err error) {
 		switch {
 		case a == nil: // the library reports the undefined alias
 		case a.size == 0:
-			return 0, &Error{Line: lineOf(n), Text: fmt.Sprintf("the anchor &%.40s refers to itself", n.Value.GetToken().Value), Hint: "replace the alias with its value"}
+			return 0, &Error{
+				Line: lineOf(n),
+				Text: fmt.Sprintf("the anchor &%.40s refers to itself", n.Value.GetToken().Value),
+				Hint: "replace the alias with its value",
+			}
 		default:
 			size = a.size
 			t.aliasedValueCount += size
 		}
 		if t.aliasedValueCount > maxAliasedValues {
-			return 0, &Error{Line: lineOf(n), Text: fmt.Sprintf("the aliases (*NAME) in this file expand to more than %d values", maxAliasedValues), Hint: "replace the aliases with their values; " + longAllowlistHint}
+			return 0, &Error{
+				Line: lineOf(n),
+				Text: fmt.Sprintf("the aliases (*NAME) in this file expand to more than %d values", maxAliasedValues),
+				Hint: "replace the aliases with their values; " + longAllowlistHint,
+			}
 		}
 	}
 	return size + 1, err

@@ -199,7 +199,8 @@ func splitScalar(n ast.Node) (list []ast.Node) {
 
 	for l := range strings.Lines(text) {
 		for v := range strings.SplitSeq(l, ",") {
-			if v = strings.TrimSpace(v); v == "" {
+			v = strings.TrimSpace(v)
+			if v == "" {
 				continue
 			}
 			tk := token.New(v, v, &token.Position{Line: line, Column: at.Position.Column})
@@ -217,7 +218,8 @@ func splitScalar(n ast.Node) (list []ast.Node) {
 // fieldForKey returns the field of struct type t whose yaml tag is key.
 func fieldForKey(t reflect.Type, key string) (f reflect.StructField, ok bool) {
 	for i := range t.NumField() {
-		if f = t.Field(i); f.Tag.Get("yaml") == key {
+		f = t.Field(i)
+		if f.Tag.Get("yaml") == key {
 			return f, true
 		}
 	}

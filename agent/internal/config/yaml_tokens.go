@@ -69,7 +69,11 @@ func (tc *tokenChecker) checkSingleDocument(t *token.Token) error {
 	case t.Type == token.DocumentHeaderType || t.Type == token.DocumentEndType:
 		tc.documentEnded = tc.hasContent
 	case tc.documentEnded:
-		return &Error{Line: t.Position.Line, Text: "a second YAML document starts here and would be ignored", Hint: "remove the line with --- or ... that ends the first document"}
+		return &Error{
+			Line: t.Position.Line,
+			Text: "a second YAML document starts here and would be ignored",
+			Hint: "remove the line with --- or ... that ends the first document",
+		}
 	case t.Position.Line != tc.directiveLine:
 		tc.hasContent = true
 	}
@@ -133,7 +137,11 @@ func (tc *tokenChecker) checkSpecialFirstChar(t *token.Token) error {
 	if indicator[0] == '!' {
 		hint += "; negation is not supported"
 	}
-	return &Error{Line: t.Position.Line, Text: fmt.Sprintf("%.60s starts with %c, which %s in YAML", word, indicator[0], yamlIndicators[indicator[0]]), Hint: hint}
+	return &Error{
+		Line: t.Position.Line,
+		Text: fmt.Sprintf("%.60s starts with %c, which %s in YAML", word, indicator[0], yamlIndicators[indicator[0]]),
+		Hint: hint,
+	}
 }
 
 // wordAt returns the text from the given position up to the next space, comma or closing bracket.
@@ -167,12 +175,21 @@ func (tc *tokenChecker) checkNesting(t *token.Token) error {
 			column = t.Prev.Position.Column // use the column of the key
 		}
 		n := tc.levelAt(column)
-		if n.keys++; n.keys > maxMappingKeys {
-			return &Error{Line: t.Position.Line, Text: fmt.Sprintf("a mapping has more than %d keys", maxMappingKeys), Hint: "start each list item with a hyphen; " + keysHint}
+		n.keys++
+		if n.keys > maxMappingKeys {
+			return &Error{
+				Line: t.Position.Line,
+				Text: fmt.Sprintf("a mapping has more than %d keys", maxMappingKeys),
+				Hint: "start each list item with a hyphen; " + keysHint,
+			}
 		}
 	}
 	if tc.flowDepth+len(tc.levels) > maxNestingDepth {
-		return &Error{Line: t.Position.Line, Text: fmt.Sprintf("lists and mappings are nested more than %d levels deep", maxNestingDepth), Hint: "check for unclosed brackets; " + keysHint}
+		return &Error{
+			Line: t.Position.Line,
+			Text: fmt.Sprintf("lists and mappings are nested more than %d levels deep", maxNestingDepth),
+			Hint: "check for unclosed brackets; " + keysHint,
+		}
 	}
 	return nil
 }

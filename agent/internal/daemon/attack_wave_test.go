@@ -37,7 +37,9 @@ func runAttackWave(t *testing.T, n int) {
 	}
 	conf := fmt.Sprintf("  - {file: %s}\ntraps: [trap@example.org]\nbig_senders: false\n", path)
 	a := startAgent(t, dir, conf)
-	a.awaitStatus("reading", func(s *control.Status) bool { return len(s.Inputs) == 1 && s.Inputs[0].State == "following" })
+	a.awaitStatus("reading", func(s *control.Status) bool {
+		return len(s.Inputs) == 1 && s.Inputs[0].State == "following"
+	})
 	startTime := time.Now()
 	written := make(chan error, 1)
 	go func() { written <- appendAttackLines(path, n) }()
@@ -72,7 +74,9 @@ func runAttackWave(t *testing.T, n int) {
 		n, read.Round(time.Millisecond), time.Since(at).Round(time.Millisecond), memory, len(took), took[len(took)/2], took[len(took)-1])
 
 	a = startAgent(t, dir, conf)
-	a.awaitStatus(fmt.Sprintf("%d blocks", n-len(unblocked)), func(s *control.Status) bool { return s.Blocks.Blocks == n-len(unblocked) })
+	a.awaitStatus(fmt.Sprintf("%d blocks", n-len(unblocked)), func(s *control.Status) bool {
+		return s.Blocks.Blocks == n-len(unblocked)
+	})
 }
 
 func appendAttackLines(path string, n int) error {

@@ -43,7 +43,8 @@ func TestCheckCommandReportsJSON(t *testing.T) {
 	if code != exitOK || !r.OK || !r.CanStart || r.Settings.Points["wrong-login"] != 30 || r.Settings.NewInstallation == nil || !slices.Equal(r.Ports.MX, []uint16{25}) {
 		t.Errorf("valid config: exit code %d, %+v", code, r)
 	}
-	if r, code = checkWith("block: {for: soon, threshold: 0}\n"); code != exitUsage || r.OK || len(r.Errors) != 2 || r.Errors[0].Hint == "" {
+	r, code = checkWith("block: {for: soon, threshold: 0}\n")
+	if code != exitUsage || r.OK || len(r.Errors) != 2 || r.Errors[0].Hint == "" {
 		t.Errorf("invalid config: exit code %d, %+v", code, r)
 	}
 	r, code = checkWith("")

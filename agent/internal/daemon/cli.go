@@ -113,7 +113,8 @@ func moveGlobalFlagsFirst(args []string) []string {
 	if len(args) == 0 {
 		return args
 	}
-	first, rest := args[:1:1], []string(nil)
+	first := args[:1:1]
+	rest := []string(nil)
 	for i := 1; i < len(args); i++ {
 		name, _, joined := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
 		switch {

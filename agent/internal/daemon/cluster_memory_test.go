@@ -36,7 +36,14 @@ func TestJoiningLargeClusterStaysWithinMemoryLimit(t *testing.T) {
 		for k := range each {
 			n := uint32(i*each + k)
 			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{101, byte(n >> 16), byte(n >> 8), byte(n)}), 32)
-			e := block.Entry{Prefix: p, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: startTime.Add(72 * time.Hour), Hits: 12}
+			e := block.Entry{
+				Prefix: p,
+				Kind:   block.Block,
+				Cause:  block.Dictionary,
+				Scope:  block.ScopeMX,
+				Until:  startTime.Add(72 * time.Hour),
+				Hits:   12,
+			}
 			if _, err := o.Table.Apply(e, startTime.Add(time.Duration(k)*5*time.Millisecond)); err != nil {
 				t.Fatal(err)
 			}

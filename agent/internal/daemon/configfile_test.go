@@ -85,7 +85,8 @@ func TestInvalidConfigWithoutBackupFreezesBlocklist(t *testing.T) {
 	}
 	log := slog.New(slog.DiscardHandler)
 	logs := inputs.New(cfg, nil, log, health.NewWarnings(log))
-	if logs.Open(t.Context(), nil, 0); len(logs.All) > 0 {
+	logs.Open(t.Context(), nil, 0)
+	if len(logs.All) > 0 {
 		t.Error("a frozen agent opened log inputs")
 	}
 }
@@ -95,7 +96,8 @@ func TestStatusWarnsOfUnappliedConfigChanges(t *testing.T) {
 	file, write := systemdConfigFile(t)
 	write("allow: [198.18.0.0/24]\n")
 	log := slog.New(slog.DiscardHandler)
-	warnings, conf := health.NewWarnings(log), file()
+	warnings := health.NewWarnings(log)
+	conf := file()
 	if _, err := conf.loadForStart(); err != nil {
 		t.Fatal(err)
 	}

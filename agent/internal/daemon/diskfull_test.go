@@ -27,7 +27,8 @@ import (
 func TestFullDiskLosesNoState(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	dir := t.TempDir()
-	logs, disk := filepath.Join(dir, "log"), filepath.Join(dir, "disk")
+	logs := filepath.Join(dir, "log")
+	disk := filepath.Join(dir, "disk")
 	if err := os.Mkdir(logs, 0o700); err != nil {
 		t.Fatal(err)
 	}

@@ -29,7 +29,8 @@ func TestDocumentedCommandsSucceed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	command, n := regexp.MustCompile(`(?m)^(?:    |\$ )(?:sudo )?(?:bin/)?mxshield-agent ([^#\n]*)`), 0
+	command := regexp.MustCompile(`(?m)^(?:    |\$ )(?:sudo )?(?:bin/)?mxshield-agent ([^#\n]*)`)
+	n := 0
 	for _, path := range append(paths, "../../../README.md") {
 		text, err := os.ReadFile(path)
 		if err != nil {

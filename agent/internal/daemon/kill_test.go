@@ -132,7 +132,9 @@ func compareSavedScores(t *testing.T, state string, h *agenttest.BusyHost) {
 	type record struct{ k, v []byte }
 	var scores []record
 	err = st.Load(store.LoadFuncs{
-		Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }, Checkpoint: func(string, []byte) {},
+		Entry:       func(block.Entry) {},
+		BadEntry:    func(err error) { t.Error(err) },
+		Checkpoint:  func(string, []byte) {},
 		ScoreRecord: func(k, v []byte) { scores = append(scores, record{slices.Clone(k), slices.Clone(v)}) },
 		Extra: func(name string, v []byte) {
 			if name == "seed" {

@@ -46,7 +46,8 @@ func (l *mailLog) addDictionaryAttack(at time.Time, source string, n int) {
 func TestFirstStartReadsRotatedLogs(t *testing.T) {
 	t.Parallel()
 	const knownSender, attacker, unknownClient, recentAttacker = "198.18.0.1", "198.18.1.1", "198.18.2.1", "198.18.3.1"
-	dir, now := t.TempDir(), time.Now()
+	dir := t.TempDir()
+	now := time.Now()
 	var older, old, log mailLog
 	for i := range 60 {
 		older.addDelivery(now.Add(-time.Duration(200-i)*time.Hour), knownSender)
@@ -72,7 +73,9 @@ func TestFirstStartReadsRotatedLogs(t *testing.T) {
 	path := filepath.Join(dir, "mail.log")
 	a := startAgent(t, dir, fmt.Sprintf("  - {file: %s}\n", path))
 	lines := uint64(strings.Count(log.String(), "\n"))
-	s := a.awaitStatus("the log read", func(s *control.Status) bool { return s.Events["unknown_recipient"] == lines && s.Blocks.Blocks > 0 })
+	s := a.awaitStatus("the log read", func(s *control.Status) bool {
+		return s.Events["unknown_recipient"] == lines && s.Blocks.Blocks > 0
+	})
 	if s.KnownSenders != 1 || s.Blocks.Blocks != 1 {
 		t.Errorf("%d known senders, %d blocks", s.KnownSenders, s.Blocks.Blocks)
 	}
@@ -89,7 +92,9 @@ func TestFirstStartReadsRotatedLogs(t *testing.T) {
 	log.addDictionaryAttack(time.Now().Add(-2*time.Minute), attacker, 100)
 	fmt.Fprint(f, log.String())
 	f.Close()
-	s = a.awaitStatus("the new lines read", func(s *control.Status) bool { return s.Events["unknown_recipient"] == lines+300 && s.Blocks.Blocks > 2 })
+	s = a.awaitStatus("the new lines read", func(s *control.Status) bool {
+		return s.Events["unknown_recipient"] == lines+300 && s.Blocks.Blocks > 2
+	})
 	if s.Blocks.Blocks != 3 {
 		t.Errorf("%d blocks", s.Blocks.Blocks)
 	}

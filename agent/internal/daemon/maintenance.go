@@ -42,8 +42,10 @@ type maintenance struct {
 
 // run performs the periodic work until ctx is done. A signal on hup reloads the config.
 func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
-	expire, inspect := task.NextTick(expireInterval), task.NextTick(hostCheckInterval)
-	postfix, prune := time.NewTicker(postfixRefreshInterval), time.NewTicker(pruneInterval)
+	expire := task.NextTick(expireInterval)
+	inspect := task.NextTick(hostCheckInterval)
+	postfix := time.NewTicker(postfixRefreshInterval)
+	prune := time.NewTicker(pruneInterval)
 	compare := time.NewTicker(datapath.SelfCheckInterval)
 	defer func() {
 		for _, t := range []*time.Ticker{postfix, prune, compare} {

@@ -20,7 +20,9 @@ import (
 
 func init() {
 	operations = operatorFeatures{
-		commands: operatorCommands, rewriteArgs: replay.RewriteArgs, listenAddrs: export.ListenAddrs,
+		commands:    operatorCommands,
+		rewriteArgs: replay.RewriteArgs,
+		listenAddrs: export.ListenAddrs,
 		open: func(ctx context.Context, b *wiring.Base) (*wiring.Core, runningFeatures, error) {
 			return wiring.NewWithOps(ctx, b)
 		},

@@ -42,7 +42,8 @@ func chownAgentFiles(path string, explicit bool) error {
 	if err != nil {
 		return hint.New("do not run this command manually; the systemd unit runs it", "cannot determine the agent's user: %w", err)
 	}
-	uid, gid := int(fi.Sys().(*syscall.Stat_t).Uid), int(fi.Sys().(*syscall.Stat_t).Gid)
+	uid := int(fi.Sys().(*syscall.Stat_t).Uid)
+	gid := int(fi.Sys().(*syscall.Stat_t).Gid)
 	cfg, valid, err := readTrustedConfig(path, explicit)
 	if valid != nil {
 		err = saveRootConfigBackup(valid)
@@ -57,7 +58,9 @@ func chownAgentFiles(path string, explicit bool) error {
 	case strings.HasPrefix(dir+"/", state+"/"):
 		return err
 	case strings.Contains(filepath.Base(dir), "mxshield"): // a dedicated directory, not a shared one such as /srv
-		return errors.Join(err, privsep.ChownTree(dir, uid, gid, func(name string) bool { return isStateFile(name, filepath.Base(cfg.StatePath)) }))
+		return errors.Join(err, privsep.ChownTree(dir, uid, gid, func(name string) bool {
+			return isStateFile(name, filepath.Base(cfg.StatePath))
+		}))
 	}
 	return errors.Join(err, privsep.ChownTree(cfg.StatePath, uid, gid, nil))
 }

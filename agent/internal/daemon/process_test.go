@@ -53,7 +53,12 @@ func startAgentAt(t *testing.T, dir, state, logs string) *agentProcess {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &agentProcess{t: t, dir: dir, state: state, cmd: exec.Command(self, "-test.run=^TestAgentChild$", "-test.timeout=0")}
+	a := &agentProcess{
+		t:     t,
+		dir:   dir,
+		state: state,
+		cmd:   exec.Command(self, "-test.run=^TestAgentChild$", "-test.timeout=0"),
+	}
 	a.cmd.Env = append(os.Environ(), "AGENT_TEST_RUN="+conf)
 	a.cmd.Stdout, a.cmd.Stderr = &a.output, &a.output
 	if err := a.cmd.Start(); err != nil {

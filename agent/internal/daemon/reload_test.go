@@ -58,7 +58,9 @@ func (r *reloadableAgent) start(more string) {
 			r.t.Error(err)
 		}
 	})
-	r.await("the agent is running", func(*control.Status) bool { return strings.Contains(r.log.String(), `msg="agent started"`) })
+	r.await("the agent is running", func(*control.Status) bool {
+		return strings.Contains(r.log.String(), `msg="agent started"`)
+	})
 }
 
 func (r *reloadableAgent) reload(more string) {
@@ -111,28 +113,42 @@ func TestReloadAppliesConfigOrRollsBack(t *testing.T) {
 	const dry = "dry_run: true\n"
 	r.start(dry)
 	r.reload(dry + "traps: [honeypot@example.org]\nallow: [\"domain:partner.test\", 198.18.9.0/24]\nown_domains: [example.org]\nmetrics: 127.0.0.1:19725\n")
-	r.await("the domain is allowlisted", func(s *control.Status) bool { return len(s.Senders) == 1 && s.Senders[0].Rule == "domain:partner.test" })
-	agenttest.Eventually(t, "the config is reloaded", func() bool { return strings.Contains(r.log.String(), "config reloaded") })
+	r.await("the domain is allowlisted", func(s *control.Status) bool {
+		return len(s.Senders) == 1 && s.Senders[0].Rule == "domain:partner.test"
+	})
+	agenttest.Eventually(t, "the config is reloaded", func() bool {
+		return strings.Contains(r.log.String(), "config reloaded")
+	})
 	for _, want := range []string{"applied: traps, allow, allow (DNS-based entries or big_senders), own_domains", "restart required (blocks stay in force): metrics"} {
 		if !strings.Contains(r.log.String(), want) {
 			t.Errorf("the log does not contain %q", want)
 		}
 	}
 	r.await("the status names the key that needs a restart", func(s *control.Status) bool {
-		return slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, "are not in effect: metrics") })
+		return slices.ContainsFunc(s.Warnings, func(w string) bool {
+			return strings.Contains(w, "are not in effect: metrics")
+		})
 	})
 	r.logUnknownRecipients("honeypot@example.org", "198.18.0.1", 1)
-	agenttest.Eventually(t, "the spamtrap causes a block", func() bool { return r.decidingRule("198.18.0.1") == block.RuleBlock })
+	agenttest.Eventually(t, "the spamtrap causes a block", func() bool {
+		return r.decidingRule("198.18.0.1") == block.RuleBlock
+	})
 
 	// Changing the limits requires a restart within the process, which must not lose any state.
 	r.reload(dry + "limits: {syn_per_source: 5}\n")
-	agenttest.Eventually(t, "the agent has restarted", func() bool { return strings.Count(r.log.String(), `msg="agent started"`) == 2 })
-	r.await("the allowlist entry is removed", func(s *control.Status) bool { return len(s.Senders) == 0 && s.PID == os.Getpid() })
+	agenttest.Eventually(t, "the agent has restarted", func() bool {
+		return strings.Count(r.log.String(), `msg="agent started"`) == 2
+	})
+	r.await("the allowlist entry is removed", func(s *control.Status) bool {
+		return len(s.Senders) == 0 && s.PID == os.Getpid()
+	})
 	if rule := r.decidingRule("198.18.0.1"); rule != block.RuleBlock {
 		t.Errorf("rule after the restart = %s, want a block", rule)
 	}
 	r.logUnknownRecipients("user#@example.org", "198.18.0.2", 25)
-	agenttest.Eventually(t, "the agent reads new log lines", func() bool { return r.decidingRule("198.18.0.2") == block.RuleBlock })
+	agenttest.Eventually(t, "the agent reads new log lines", func() bool {
+		return r.decidingRule("198.18.0.2") == block.RuleBlock
+	})
 
 	// The eBPF program cannot be loaded, because the pin directory is a regular file. The interface does not exist
 	// either.
@@ -141,10 +157,14 @@ func TestReloadAppliesConfigOrRollsBack(t *testing.T) {
 	}
 	r.reload("dry_run: false\n")
 	r.await("the agent stays in dry-run mode and warns", func(s *control.Status) bool {
-		return s.DryRun && slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, "could not start with the reloaded config") })
+		return s.DryRun && slices.ContainsFunc(s.Warnings, func(w string) bool {
+			return strings.Contains(w, "could not start with the reloaded config")
+		})
 	})
 	r.await("the status reports the unapplied change", func(s *control.Status) bool {
-		return slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, "dry_run") && strings.Contains(w, "systemctl reload") })
+		return slices.ContainsFunc(s.Warnings, func(w string) bool {
+			return strings.Contains(w, "dry_run") && strings.Contains(w, "systemctl reload")
+		})
 	})
 }
 

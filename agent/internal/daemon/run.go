@@ -48,7 +48,8 @@ func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.
 		case ctx.Err() != nil:
 			return err
 		case err == nil && inst.nextConfig != nil:
-			previous, cfg = cfg, inst.nextConfig
+			previous = cfg
+			cfg = inst.nextConfig
 		case err != nil && !inst.started && previous != nil:
 			conf.rollBackReload(err)
 			previous, cfg = nil, previous
@@ -69,7 +70,13 @@ type instance struct {
 // acquireExclusiveResources opens the resources that only one agent can hold: the control socket and the BPF objects.
 // The caller must close the listener, and the Shield if it is not nil.
 func acquireExclusiveResources(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger) (o wiring.Options, admin net.Listener, err error) {
-	o = wiring.Options{Config: cfg, Log: log, Warnings: health.NewWarnings(log), Panics: health.NewPanics(log), Sockets: sockets}
+	o = wiring.Options{
+		Config:   cfg,
+		Log:      log,
+		Warnings: health.NewWarnings(log),
+		Panics:   health.NewPanics(log),
+		Sockets:  sockets,
+	}
 	if o.Node, err = os.Hostname(); err != nil || o.Node == "" {
 		o.Node = "localhost"
 	}
@@ -104,7 +111,8 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	}
 	panics := o.Panics
 	o.Resolver, err = resolve.New(resolve.Options{
-		Servers: cfg.DNS.Resolvers, OnPanic: func(v any, stack []byte) { panics.Record("DNS answer", v, stack) },
+		Servers: cfg.DNS.Resolvers,
+		OnPanic: func(v any, stack []byte) { panics.Record("DNS answer", v, stack) },
 	})
 	if err != nil {
 		return err
@@ -132,14 +140,23 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 
 	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") })
 	maint := &maintenance{
-		core: core, features: ops, cfg: cfg, configFile: conf, shield: o.Shield, log: log, warnings: o.Warnings,
-		watchdogProbe: watchdog.maintenanceProbe, restartRequests: make(chan *config.Config, 1),
+		core:            core,
+		features:        ops,
+		cfg:             cfg,
+		configFile:      conf,
+		shield:          o.Shield,
+		log:             log,
+		warnings:        o.Warnings,
+		watchdogProbe:   watchdog.maintenanceProbe,
+		restartRequests: make(chan *config.Config, 1),
 	}
 	running, stop := context.WithCancel(ctx)
 	all := core.Tasks(watchdog.pipelineProbe, ops.RespondToPeer)
 	supervisor := health.NewSupervisor(o.Warnings, log)
 	for _, t := range ops.Tasks(admin) {
-		all = append(all, wiring.Task{Run: func(ctx context.Context) error { return supervisor.Run(ctx, t.Name, t.Run) }})
+		all = append(all, wiring.Task{Run: func(ctx context.Context) error {
+			return supervisor.Run(ctx, t.Name, t.Run)
+		}})
 	}
 	var tasks sync.WaitGroup
 	failed := make(chan error, len(all))

@@ -20,8 +20,11 @@ func TestHelpdeskCanUnblockButNotBlock(t *testing.T) {
 	_, resolver, _ := resolvetest.Serve(t)
 	r := &reloadableAgent{t: t, dir: t.TempDir(), resolverAddr: resolver.Servers()[0].String()}
 	r.start("dry_run: true\n")
-	admin, helpdesk := control.NewClient(r.path("sock"), 30*time.Second), control.NewClient(r.path("desk.sock"), 30*time.Second)
-	agenttest.Eventually(t, "the helpdesk socket is open", func() bool { return control.IsListening(r.path("desk.sock")) })
+	admin := control.NewClient(r.path("sock"), 30*time.Second)
+	helpdesk := control.NewClient(r.path("desk.sock"), 30*time.Second)
+	agenttest.Eventually(t, "the helpdesk socket is open", func() bool {
+		return control.IsListening(r.path("desk.sock"))
+	})
 	block := control.BlockRequest{Prefix: "198.18.0.1"}
 	var refused *control.Error
 	if err := helpdesk.Post(t.Context(), "/v1/block", block, new(control.Done)); !errors.As(err, &refused) || refused.Status != http.StatusForbidden {

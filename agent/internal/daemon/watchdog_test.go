@@ -60,7 +60,9 @@ func TestWatchdogStopsNotifyingWhileLoopHangs(t *testing.T) {
 func TestWatchdogIsOffWithoutSystemd(t *testing.T) {
 	t.Parallel()
 	for _, env := range []map[string]string{{}, {"WATCHDOG_USEC": "1000000", "WATCHDOG_PID": "1"}, {"WATCHDOG_USEC": "x"}} {
-		w := newWatchdog(func(name string) string { return env[name] }, func() { t.Error("the watchdog sent a notification") })
+		w := newWatchdog(func(name string) string { return env[name] }, func() {
+			t.Error("the watchdog sent a notification")
+		})
 		w.run(t.Context()) // must return immediately
 	}
 }

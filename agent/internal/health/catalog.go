@@ -32,7 +32,12 @@ var Catalog = sync.OnceValue(func() (rows []CatalogRow) {
 		default:
 			keys, rest, _ := strings.Cut(line, " | ")
 			topic, excerpt, _ := strings.Cut(rest, " | ")
-			rows = append(rows, CatalogRow{Section: section, Keys: strings.Split(keys, ", "), Topic: topic, Excerpt: excerpt})
+			rows = append(rows, CatalogRow{
+				Section: section,
+				Keys:    strings.Split(keys, ", "),
+				Topic:   topic,
+				Excerpt: excerpt,
+			})
 		}
 	}
 	return rows
@@ -46,7 +51,8 @@ func TopicOf(key string) (topic string) {
 			prefix, isVariable := strings.CutSuffix(pattern, "*")
 			matches := key == pattern || isVariable && strings.HasPrefix(key, prefix)
 			if matches && len(prefix) > longest {
-				topic, longest = row.Topic, len(prefix)
+				topic = row.Topic
+				longest = len(prefix)
 			}
 		}
 	}

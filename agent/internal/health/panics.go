@@ -60,7 +60,8 @@ func (p *Panics) Add(what string, now time.Time) (shouldLog bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.counts[what]++
-	if shouldLog = now.Sub(p.lastLogged) >= panicLogInterval; shouldLog {
+	shouldLog = now.Sub(p.lastLogged) >= panicLogInterval
+	if shouldLog {
 		p.lastLogged = now
 	}
 	return shouldLog

@@ -149,9 +149,11 @@ func (w *Warnings) LogBlock(e block.Entry, evidence, rules string, now time.Time
 		if w.blockCount > maxBlockLogsPerSecond {
 			w.log.Info("block log messages suppressed by rate limiting", "more", w.blockCount-maxBlockLogsPerSecond)
 		}
-		w.blockSecond, w.blockCount = s, 0
+		w.blockSecond = s
+		w.blockCount = 0
 	}
-	if w.blockCount++; w.blockCount <= maxBlockLogsPerSecond {
+	w.blockCount++
+	if w.blockCount <= maxBlockLogsPerSecond {
 		w.log.Info("client blocked", "prefix", e.Prefix, "cause", e.Cause, "scope", e.Scope, "until", e.Until, "evidence", evidence, "rules", rules)
 	}
 }

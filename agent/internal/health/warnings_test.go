@@ -39,7 +39,8 @@ func TestWarnAllReplacesOnlyKeysWithItsPrefix(t *testing.T) {
 }
 
 func TestShouldLogLimitsRepeatsAndMemory(t *testing.T) {
-	w, now := NewWarnings(discard), time.Now()
+	w := NewWarnings(discard)
+	now := time.Now()
 	if !w.ShouldLog("x", time.Minute, now) || w.ShouldLog("x", time.Minute, now.Add(time.Second)) || !w.ShouldLog("x", time.Minute, now.Add(time.Minute)) {
 		t.Error("a message must be due once in each interval")
 	}
@@ -53,7 +54,8 @@ func TestShouldLogLimitsRepeatsAndMemory(t *testing.T) {
 
 func TestLogBlockSummarizesAFlood(t *testing.T) {
 	var log strings.Builder
-	w, now := NewWarnings(slog.New(slog.NewTextHandler(&log, nil))), time.Now()
+	w := NewWarnings(slog.New(slog.NewTextHandler(&log, nil)))
+	now := time.Now()
 	for range maxBlockLogsPerSecond + 7 {
 		w.LogBlock(block.Entry{}, "", "", now)
 	}

@@ -111,7 +111,8 @@ func TestScoresSurviveCrashAtEverySave(t *testing.T) {
 		files = append(files, first.state())
 		n := 0
 		first.readRemaining(logs, rnd, func() {
-			if n++; n%every == 0 {
+			n++
+			if n%every == 0 {
 				first.Commit(t)
 				files = append(files, first.state())
 			}

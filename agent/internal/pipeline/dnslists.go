@@ -51,15 +51,22 @@ type DNSListsOptions struct {
 // PTR names.
 func NewDNSLists(o DNSListsOptions) *DNSLists {
 	l := &DNSLists{opts: o}
-	cfg, saved := o.Config, o.State.TakePersistedValue(queryCountsKey)
+	cfg := o.Config
+	saved := o.State.TakePersistedValue(queryCountsKey)
 	if len(cfg.DNS.Lists) == 0 && !o.Allowlist.NeedsReverseDNS() {
 		return l
 	}
 	l.hasLists.Store(len(cfg.DNS.Lists) > 0)
 	l.engine = dnslist.NewEngine(dnslist.Options{
-		Lists: l.loadAccessKeys(cfg.DNS.Lists), Saved: saved, Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, Log: o.Log,
+		Lists:           l.loadAccessKeys(cfg.DNS.Lists),
+		Saved:           saved,
+		Resolver:        o.Querier,
+		QueryPrivate:    cfg.Block.IncludePrivate,
+		Log:             o.Log,
 		HasAcceptedMail: func(a netip.Addr) bool { return o.History.Activity(a, time.Now()).HasAcceptedMail() },
-		Skip:            func(a netip.Addr) bool { return allowlist.IsNeverBlocked(o.Table, netip.PrefixFrom(a, a.BitLen())) },
+		Skip: func(a netip.Addr) bool {
+			return allowlist.IsNeverBlocked(o.Table, netip.PrefixFrom(a, a.BitLen()))
+		},
 	})
 	l.collector = l.engine.NewCollector()
 	o.State.Register(queryCountsKey, l.engine.Save)
@@ -149,10 +156,23 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 	if l.engine == nil {
 		return
 	}
-	r, e := l.opts.Resolver.Status(), l.engine.Status()
-	st := &control.DNS{Asked: e.Queued, Dropped: e.Dropped, Waiting: e.Waiting, Queries: r.Queries, Lists: []control.DNSList{}}
+	r := l.opts.Resolver.Status()
+	e := l.engine.Status()
+	st := &control.DNS{
+		Asked:   e.Queued,
+		Dropped: e.Dropped,
+		Waiting: e.Waiting,
+		Queries: r.Queries,
+		Lists:   []control.DNSList{},
+	}
 	for _, v := range r.Servers {
-		st.Resolvers = append(st.Resolvers, control.DNSServer{Server: v.Server.String(), Down: v.Down, Why: v.FailureReason, Failures: v.Failures, Millis: v.LatencyMillis})
+		st.Resolvers = append(st.Resolvers, control.DNSServer{
+			Server:   v.Server.String(),
+			Down:     v.Down,
+			Why:      v.FailureReason,
+			Failures: v.Failures,
+			Millis:   v.LatencyMillis,
+		})
 	}
 	if len(r.Servers) > 0 && l.opts.Resolver.UnreachableFor() >= UnreachableWarnDelay {
 		warnings["resolvers"] = fmt.Sprintf("no DNS resolver is responding (%s: %s); DNSBLs are not queried, and DNS-based allowlist entries are not refreshed", r.Servers[0].Server, r.Servers[0].FailureReason)
@@ -169,7 +189,8 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 			if f.State != dnslist.Suspended || i == 1 && f.Reason == z.IPv4.Reason {
 				continue
 			}
-			x.Reason, x.Hint = f.Reason, f.Hint
+			x.Reason = f.Reason
+			x.Hint = f.Hint
 			warnings[fmt.Sprintf("list %s %d", z.Zone, i)] = fmt.Sprintf("DNSBL %s has been suspended since %s: %s%s; the next health check is at %s", z.Zone, control.LocalTime(f.Since), f.Reason, control.Parenthesize(f.Hint), control.LocalTime(f.NextHealthCheck))
 		}
 		st.Lists = append(st.Lists, x)
@@ -179,8 +200,16 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 
 func listStatus(z *dnslist.ZoneStatus) control.DNSList {
 	return control.DNSList{
-		Zone: z.Zone, IPv4: string(z.IPv4.State), IPv6: string(z.IPv6.State), Asked: z.Queried, Listed: z.Listed, Welcomed: z.Allowlisted,
-		Errors: z.Errors, Skipped: z.Skipped, Left: z.BudgetLeft, Millis: z.LatencyMillis,
+		Zone:     z.Zone,
+		IPv4:     string(z.IPv4.State),
+		IPv6:     string(z.IPv6.State),
+		Asked:    z.Queried,
+		Listed:   z.Listed,
+		Welcomed: z.Allowlisted,
+		Errors:   z.Errors,
+		Skipped:  z.Skipped,
+		Left:     z.BudgetLeft,
+		Millis:   z.LatencyMillis,
 	}
 }
 
@@ -225,9 +254,12 @@ func (l *DNSLists) MTARejectStatus(s *control.Status, warnings map[string]string
 	}
 	for _, z := range l.opts.MTARejects.Status() {
 		x := listStatus(&z.ZoneStatus)
-		x.Refuses, x.Blocks, x.Reason = true, z.CanBlock, z.NoBlockReason
+		x.Refuses = true
+		x.Blocks = z.CanBlock
+		x.Reason = z.NoBlockReason
 		if z.Problem != "" {
-			x.Reason, x.Hint = z.Problem, z.Hint
+			x.Reason = z.Problem
+			x.Hint = z.Hint
 			warnings["refusals "+z.Zone] = "DNSBL " + z.Zone + " is used by the mail server to reject clients, but mxshield adds no blocks for it: " + z.Problem + control.Parenthesize(z.Hint)
 		}
 		s.DNS.Lists = append(s.DNS.Lists, x)

@@ -315,7 +315,9 @@ func TestStatusWarnsOfUnreachableResolver(t *testing.T) {
 		t.Error("no warning after the delay")
 	}
 	go func() {
-		_ = dns.ActivateAndServe(nil, c, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) { _ = w.WriteMsg(new(dns.Msg).SetReply(q)) }))
+		_ = dns.ActivateAndServe(nil, c, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+			_ = w.WriteMsg(new(dns.Msg).SetReply(q))
+		}))
 	}()
 	for i := 0; r.Unreachable(); i++ {
 		_, _ = r.Lookup(t.Context(), fmt.Sprintf("m%d.example.org.", i), dns.TypeA)

@@ -24,8 +24,14 @@ func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 	d.State.Put(wiring.MTARejectsKey, fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, time.Now().Unix()))
 	d.Commit(t)
 	d = d.Restart(t)
-	d.Driver.Submit(engine.RejectedClient{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Description: "zen.spamhaus.org (XBL)", Sessions: 2})
-	p, now := netip.MustParsePrefix("198.51.100.7/32"), time.Now()
+	d.Driver.Submit(engine.RejectedClient{
+		Source:      netip.MustParseAddr("198.51.100.7"),
+		List:        "zen.spamhaus.org",
+		Description: "zen.spamhaus.org (XBL)",
+		Sessions:    2,
+	})
+	p := netip.MustParsePrefix("198.51.100.7/32")
+	now := time.Now()
 	by := d.Table.Decide(p, now)
 	if !by.Drop || by.Scope != block.ScopeMX || by.By.Cause != block.DNSBL || by.By.List != dnslist.ListNumber("zen.spamhaus.org") {
 		t.Fatalf("%+v", by)
@@ -59,7 +65,14 @@ func TestBlockExplanationNamesDNSBLUsedByMTA(t *testing.T) {
 		}
 	}()
 	d.Table.SetRejectingLists([]uint16{dnslist.ListNumber("zen.spamhaus.org")}, time.Now())
-	d.Driver.Submit(engine.RejectedClient{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Description: "zen.spamhaus.org (XBL)", Sessions: 2, First: time.Now(), Last: time.Now()})
+	d.Driver.Submit(engine.RejectedClient{
+		Source:      netip.MustParseAddr("198.51.100.7"),
+		List:        "zen.spamhaus.org",
+		Description: "zen.spamhaus.org (XBL)",
+		Sessions:    2,
+		First:       time.Now(),
+		Last:        time.Now(),
+	})
 	w, err := d.Server.Why(netip.MustParsePrefix("198.51.100.7/32"))
 	if err != nil || !strings.HasSuffix(w.Words, "because it is listed on zen.spamhaus.org") || !strings.Contains(w.Words, "BLOCKED") {
 		t.Errorf("%v: %s", err, w.Words)

@@ -70,7 +70,8 @@ const parserKey = "parser"
 func New(d *Driver, o Options) *Pipeline {
 	p := &Pipeline{driver: d}
 	p.opts.Options, p.opts.DriverOptions = o, d.opts
-	cfg, state := d.opts.Config, d.opts.State
+	cfg := d.opts.Config
+	state := d.opts.State
 	// All inputs share one parser, because a login or a rejection may appear in several logs and must count once.
 	p.parserOptions = maillog.Options{
 		HoldEvents:        true,

@@ -40,7 +40,9 @@ func TestAllowlistedDomainRequiresFCrDNS(t *testing.T) {
 		agenttest.Eventually(t, a+" is blocked", func() bool { return d.Drops(a) })
 	}
 	p := netip.MustParsePrefix("198.18.0.1/32")
-	agenttest.Eventually(t, "the allowlisted host is in the block table's rules", func() bool { return d.Table.Decide(p, time.Now()).Rule == "sender_allow" })
+	agenttest.Eventually(t, "the allowlisted host is in the block table's rules", func() bool {
+		return d.Table.Decide(p, time.Now()).Rule == "sender_allow"
+	})
 	w, err := d.Server.Why(p)
 	if err != nil || w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because its score has reached the threshold (500 unknown recipients") || !strings.Contains(w.Words, "allowlisted by domain:yahoo.test") {
 		t.Errorf("%v %+v", err, w.Words)
@@ -165,7 +167,10 @@ func TestAllowlistLookupAddsNoPoints(t *testing.T) {
 	for range 30 {
 		d.ProcessSMTPD("connect from unknown[198.18.0.9]")
 	}
-	agenttest.Eventually(t, "the PTR lookup has finished", func() bool { s := d.DNSLists.Engine().Status(); return s.Done == 1 })
+	agenttest.Eventually(t, "the PTR lookup has finished", func() bool {
+		s := d.DNSLists.Engine().Status()
+		return s.Done == 1
+	})
 	asked := n.QueryCount(resolvetest.ReverseName(t, "198.18.0.9"))
 	if asked != 1 {
 		t.Errorf("%d PTR queries, want 1", asked)
@@ -178,7 +183,14 @@ func TestAllowlistLookupAddsNoPoints(t *testing.T) {
 // FuzzHeld checks that arbitrary pending verdicts in the state file result in either an ordinary automatic block or no
 // block.
 func FuzzHeld(f *testing.F) {
-	v := score.Verdict{Prefix: netip.MustParsePrefix("198.18.0.1/32"), Source: netip.MustParsePrefix("198.18.0.1/32"), Cause: block.Dictionary, Scope: block.ScopeMX, Since: time.Now(), Until: time.Now().Add(72 * time.Hour)}
+	v := score.Verdict{
+		Prefix: netip.MustParsePrefix("198.18.0.1/32"),
+		Source: netip.MustParsePrefix("198.18.0.1/32"),
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeMX,
+		Since:  time.Now(),
+		Until:  time.Now().Add(72 * time.Hour),
+	}
 	b, err := json.Marshal(engine.SavedVerdicts{{Verdict: &v, Client: v.Prefix.Addr()}})
 	if err != nil {
 		f.Fatal(err)

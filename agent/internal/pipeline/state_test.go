@@ -325,7 +325,9 @@ func TestLoadsStateOfRelease010(t *testing.T) {
 		if !ok {
 			t.Errorf("%s is not known", a)
 		}
-		acc.accepted, acc.unknown, acc.exemption = x.Evidence.Accepted, x.Evidence.Counts[maillog.UnknownRecipient], x.ExemptReason
+		acc.accepted = x.Evidence.Accepted
+		acc.unknown = x.Evidence.Counts[maillog.UnknownRecipient]
+		acc.exemption = x.ExemptReason
 		return acc
 	}
 	if a := account("192.0.2.10"); a.accepted != 4 {

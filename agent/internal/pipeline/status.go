@@ -27,7 +27,8 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 	for _, name := range p.parser.MismatchedFormats() {
 		warnings["format "+name] = "log format " + name + ": most lines match only the start of a pattern, so events may be missed; check whether the program's version has changed its log format (see `mxshieldctl manual log-formats`)"
 	}
-	s.Events, s.EventsByMTA = map[string]uint64{}, map[string]map[string]uint64{}
+	s.Events = map[string]uint64{}
+	s.EventsByMTA = map[string]map[string]uint64{}
 	for m, kinds := range p.eventCounts {
 		by := map[string]uint64{}
 		for k, n := range kinds {

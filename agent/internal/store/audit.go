@@ -65,7 +65,8 @@ func auditKey(n uint64, p netip.Prefix) []byte {
 	if !p.IsValid() {
 		return k
 	}
-	a, bits := p.Addr().As16(), p.Bits()
+	a := p.Addr().As16()
+	bits := p.Bits()
 	if p.Addr().Is4() {
 		bits += 96
 	}
@@ -77,9 +78,11 @@ func auditPrefix(k []byte) (p netip.Prefix, known bool) {
 	if len(k) != 8+1+16 {
 		return p, false
 	}
-	a, bits := netip.AddrFrom16([16]byte(k[9:])), int(k[8])
+	a := netip.AddrFrom16([16]byte(k[9:]))
+	bits := int(k[8])
 	if a.Is4In6() && bits >= 96 {
-		a, bits = a.Unmap(), bits-96
+		a = a.Unmap()
+		bits = bits - 96
 	}
 	return netip.PrefixFrom(a, bits), true
 }
@@ -101,7 +104,8 @@ func writeAudit(tx *bolt.Tx, list []Audit, counts [2]int, trustedNow time.Time) 
 	for i := range list {
 		a := &list[i]
 		which := auditBucketIndex(a)
-		if remaining[which]--; remaining[which] >= maxAuditRecords {
+		remaining[which]--
+		if remaining[which] >= maxAuditRecords {
 			continue // newer records in this batch would evict it immediately
 		}
 		v, err := json.Marshal(newStoredAudit(a, trustedNow))

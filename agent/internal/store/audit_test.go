@@ -87,10 +87,16 @@ func TestHistoryMergesAuditBucketsInWriteOrder(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := 1; i < 10; i++ {
-		a := Audit{Time: t0.Add(-time.Duration(i) * time.Hour), Who: []string{"agent", "root (uid 0)"}[i/2%2], Action: "block", Detail: fmt.Sprint(i)}
+		a := Audit{
+			Time:   t0.Add(-time.Duration(i) * time.Hour),
+			Who:    []string{"agent", "root (uid 0)"}[i/2%2],
+			Action: "block",
+			Detail: fmt.Sprint(i),
+		}
 		a.Prefix = netip.MustParsePrefix([]string{"2001:db8::1/128", "192.0.2.7/32", "2001:db8::/48"}[i%3])
 		if i == 5 {
-			a.Action, a.Prefix = "off", netip.Prefix{}
+			a.Action = "off"
+			a.Prefix = netip.Prefix{}
 		}
 		if err := s.Commit(&Batch{Audit: []Audit{a}}); err != nil {
 			t.Fatal(err)

@@ -68,7 +68,11 @@ func readSnapshots(f io.ReaderAt) (list []snapshot, err error) {
 		}
 		m := b[pageHeaderSize:]
 		t := snapshot{
-			pageSize: int64(nativeEndian.Uint32(m[8:])), root: nativeEndian.Uint64(m[16:]), freelist: nativeEndian.Uint64(m[32:]), highWater: nativeEndian.Uint64(m[40:]), txid: nativeEndian.Uint64(m[48:]),
+			pageSize:  int64(nativeEndian.Uint32(m[8:])),
+			root:      nativeEndian.Uint64(m[16:]),
+			freelist:  nativeEndian.Uint64(m[32:]),
+			highWater: nativeEndian.Uint64(m[40:]),
+			txid:      nativeEndian.Uint64(m[48:]),
 		}
 		h := fnv.New64a()
 		h.Write(m[:56])
@@ -124,7 +128,13 @@ func newPageWalker(f *os.File, t snapshot) (*pageWalker, error) {
 	}
 	t.highWater = min(t.highWater, uint64(fi.Size()/t.pageSize)+1) // a truncated file has fewer pages than its meta page claims
 	words := t.highWater/64 + 1
-	return &pageWalker{snapshot: t, file: f, visited: make(pageSet, words), firstPages: make(pageSet, words), recordCounts: map[string]int{}}, nil
+	return &pageWalker{
+		snapshot:     t,
+		file:         f,
+		visited:      make(pageSet, words),
+		firstPages:   make(pageSet, words),
+		recordCounts: map[string]int{},
+	}, nil
 }
 
 // walk visits all records, and then checks that the freelist holds exactly the other pages.
@@ -226,7 +236,8 @@ func (w *pageWalker) visitSubtree(b *string, id uint64, in keyRange, depth int) 
 func (w *pageWalker) visitElements(b *string, p []byte, in keyRange, depth int) {
 	n, leaf := w.parseHeader(p, in)
 	// end is the offset at which the previous element's data ends, and last is that element's key.
-	end, last := pageHeaderSize+n*elementSize, in.lo
+	end := pageHeaderSize + n*elementSize
+	last := in.lo
 	for i := range n {
 		e, ok := elementAt(p, i, leaf)
 		next, more := elementAt(p, i+1, leaf)
@@ -239,7 +250,8 @@ func (w *pageWalker) visitElements(b *string, p []byte, in keyRange, depth int) 
 		// A corrupt size or offset makes the element's data overlap its neighbours or leave a gap.
 		case !ok || e.start != end || more && next.start != e.end:
 			w.recordUnreadableRange(part, fmt.Errorf("%w %d: invalid element %d", errDamagedPage, nativeEndian.Uint64(p), i))
-			if end = e.end; more {
+			end = e.end
+			if more {
 				end = next.start
 			}
 			if leaf || !ok {
@@ -249,7 +261,8 @@ func (w *pageWalker) visitElements(b *string, p []byte, in keyRange, depth int) 
 			w.recordUnreadableRange(keyRange{in.bucket, last, last}, fmt.Errorf("%w %d: keys out of order", errDamagedPage, nativeEndian.Uint64(p)))
 			end = e.end
 		default:
-			end, last = e.end, e.key
+			end = e.end
+			last = e.key
 		}
 		if leaf {
 			w.visitLeafElement(b, &e, part, nativeEndian.Uint64(p), depth)
@@ -263,14 +276,16 @@ func (w *pageWalker) visitElements(b *string, p []byte, in keyRange, depth int) 
 // parseHeader returns the number of elements in a page and whether it is a leaf. If the header is corrupt, it infers
 // both from the elements.
 func (w *pageWalker) parseHeader(p []byte, in keyRange) (n int, leaf bool) {
-	flags, n := nativeEndian.Uint16(p[8:]), int(nativeEndian.Uint16(p[10:]))
+	flags := nativeEndian.Uint16(p[8:])
+	n = int(nativeEndian.Uint16(p[10:]))
 	leaf = flags == leafPage
 	empty := leaf && n == 0 && (len(p) == pageHeaderSize || nativeEndian.Uint64(p[pageHeaderSize:]) == 0)
 	if empty || hasElementCount(p, n, leaf) {
 		return n, leaf
 	}
 	err := fmt.Errorf("%w %d: invalid element count %d or flags %x", errDamagedPage, nativeEndian.Uint64(p), n, flags)
-	if n, leaf = guessElements(p); n == 0 {
+	n, leaf = guessElements(p)
+	if n == 0 {
 		w.recordUnreadableRange(in, err)
 	} else {
 		w.recordError(err)
@@ -302,7 +317,8 @@ func (w *pageWalker) visitLeafElement(b *string, e *element, part keyRange, page
 // visitRootElement visits the bucket that an element of the root tree describes. Damage under an unknown name may
 // belong to any bucket.
 func (w *pageWalker) visitRootElement(e *element, depth int) {
-	name, isKnown := string(e.key), false
+	name := string(e.key)
+	isKnown := false
 	for _, known := range append([][]byte{bucketBalances}, buckets...) {
 		if isOneBitOff(known, name) { // otherwise the bucket would be ignored, like one of a later release
 			w.recordError(fmt.Errorf("%w: bucket %s is named %q", errDamagedPage, known, name))
@@ -328,7 +344,8 @@ func (w *pageWalker) visitBucket(name string, e *element, depth int) {
 		w.recordUnreadableRange(in, fmt.Errorf("%w: %.20q is not a bucket", errDamagedPage, name))
 		return
 	}
-	root, sequence := nativeEndian.Uint64(e.value), nativeEndian.Uint64(e.value[8:])
+	root := nativeEndian.Uint64(e.value)
+	sequence := nativeEndian.Uint64(e.value[8:])
 	if w.onBucket != nil {
 		w.onBucket(name, sequence)
 	}
@@ -388,8 +405,10 @@ func elementAt(p []byte, i int, leaf bool) (e element, ok bool) {
 	if keySize == 0 || keySize > maxKeySize || end > int64(len(p)) {
 		return e, false
 	}
-	e.start, e.end = int(start), int(end)
-	e.key, e.value = p[start:middle:middle], p[middle:end:end]
+	e.start = int(start)
+	e.end = int(end)
+	e.key = p[start:middle:middle]
+	e.value = p[middle:end:end]
 	return e, true
 }
 
@@ -412,9 +431,11 @@ func (w *pageWalker) readFreelist() ([]uint64, error) {
 	if err != nil {
 		return nil, err
 	}
-	n, at := uint64(nativeEndian.Uint16(p[10:])), pageHeaderSize
+	n := uint64(nativeEndian.Uint16(p[10:]))
+	at := pageHeaderSize
 	if n == 0xFFFF {
-		n, at = nativeEndian.Uint64(p[at:]), at+8
+		n = nativeEndian.Uint64(p[at:])
+		at = at + 8
 	}
 	if nativeEndian.Uint16(p[8:]) != freelistPage || n > uint64(len(p)-at)/8 {
 		return nil, fmt.Errorf("%w %d: invalid freelist", errDamagedPage, w.freelist)

@@ -139,7 +139,8 @@ func (c *fileCopy) copyAllBuckets(ctx context.Context) error {
 // copyTail copies the records of a bucket that follow the last one copied.
 func (c *fileCopy) copyTail(ctx context.Context, bucket []byte) error {
 	return c.copyRecords(ctx, bucket, func(b *bolt.Bucket, add func(k, v []byte) bool) (done bool) {
-		cursor, last := b.Cursor(), c.lastKeys[string(bucket)]
+		cursor := b.Cursor()
+		last := c.lastKeys[string(bucket)]
 		k, v := cursor.Seek(last)
 		if k != nil && bytes.Equal(k, last) {
 			k, v = cursor.Next()
@@ -214,7 +215,8 @@ func (c *fileCopy) copyRecords(ctx context.Context, bucket []byte, read func(b *
 		}
 		if err := c.src.view(func(tx *bolt.Tx) error {
 			b := tx.Bucket(bucket)
-			if done = b == nil; !done { // the commit that would have created the bucket may have failed
+			done = b == nil
+			if !done { // the commit that would have created the bucket may have failed
 				done, sequence = read(b, add), b.Sequence()
 			}
 			return nil

@@ -77,7 +77,8 @@ func TestShrinkReplacesMostlyFreeFile(t *testing.T) {
 	}
 	size = s.Size()
 	s.Close()
-	if s = mustOpen(t, path); s.Shrink(t.Context()) != nil || s.Size() != size {
+	s = mustOpen(t, path)
+	if s.Shrink(t.Context()) != nil || s.Size() != size {
 		t.Errorf("shrunk again: %d of %d", s.Size(), size)
 	}
 }
@@ -148,7 +149,8 @@ func dumpBuckets(t *testing.T, s *Store) map[string]string {
 func TestCommitsContinueDuringCopy(t *testing.T) {
 	for _, cancelAt := range []int{-1, 8} {
 		path := filepath.Join(t.TempDir(), "state.db")
-		s, uncopied := mustOpen(t, path), mustOpen(t, path+".reference")
+		s := mustOpen(t, path)
+		uncopied := mustOpen(t, path+".reference")
 		s.now = func() time.Time { return t0 } // audit records are dated by it
 		uncopied.now = s.now
 		commit := func(b *Batch) {
@@ -169,11 +171,13 @@ func TestCommitsContinueDuringCopy(t *testing.T) {
 			if s.commitStart.Load() != nil {
 				return nil // the last step
 			}
-			if steps++; steps == cancelAt {
+			steps++
+			if steps == cancelAt {
 				return context.Canceled
 			}
 			commit(&Batch{
-				Entries: []block.Entry{testEntry(steps)}, Audit: []Audit{{Time: t0, Who: agentName}, {Time: t0, Who: "root"}},
+				Entries:      []block.Entry{testEntry(steps)},
+				Audit:        []Audit{{Time: t0, Who: agentName}, {Time: t0, Who: "root"}},
 				Extra:        map[string][]byte{fmt.Sprint("record ", steps): nil, "record 0": fmt.Append(nil, steps), "empty": {}},
 				ScoreRecords: map[string][]byte{fmt.Sprint(1000 - steps): {1}},
 			})

@@ -23,7 +23,11 @@ func makePopulatedFile(t *testing.T, entries int) ([]byte, fileContents) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
 	for from := 0; from < entries; from += 100 {
-		b := Batch{LegacyScores: map[string][]byte{}, Evidence: map[netip.Prefix][]byte{}, Checkpoints: map[string][]byte{"file:/var/log/mail.log": fmt.Appendf(nil, "mark %d", from)}}
+		b := Batch{
+			LegacyScores: map[string][]byte{},
+			Evidence:     map[netip.Prefix][]byte{},
+			Checkpoints:  map[string][]byte{"file:/var/log/mail.log": fmt.Appendf(nil, "mark %d", from)},
+		}
 		b.Extra = map[string][]byte{"parser": bytes.Repeat([]byte{byte(from)}, 6000)}
 		for i := from; i < min(from+100, entries); i++ {
 			e := testEntry(i)

@@ -15,7 +15,10 @@ func (s *Store) Erase(ctx context.Context, edit func(text string) string) error 
 	if err := s.editEvidence(ctx, edit); err != nil {
 		return err
 	}
-	return s.editAuditAndCopyFile(ctx, func(a *storedAudit) (keep bool) { a.Detail = edit(a.Detail); return true })
+	return s.editAuditAndCopyFile(ctx, func(a *storedAudit) (keep bool) {
+		a.Detail = edit(a.Detail)
+		return true
+	})
 }
 
 // Purge deletes the audit records older than the given time and then copies the database to a new file, as Erase does.

@@ -30,7 +30,8 @@ func (s *Store) editEvidence(ctx context.Context, edit func(line string) string)
 func (s *Store) writeEvidenceChanges(keys iter.Seq[string], edit func(string) string) error {
 	defer s.lockCommits()()
 	return s.update(func(tx *bolt.Tx) error {
-		b, changes := tx.Bucket(bucketEvidence), map[string][]byte{}
+		b := tx.Bucket(bucketEvidence)
+		changes := map[string][]byte{}
 		for k := range keys {
 			if v := editEvidenceRecord(b.Get([]byte(k)), edit); v != nil {
 				changes[k] = v

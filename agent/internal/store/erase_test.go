@@ -23,8 +23,9 @@ func TestEraseLeavesNoDeletedDataInFile(t *testing.T) {
 		}
 	}
 	commit(&Batch{
-		Entries: []block.Entry{testEntry(1)}, Extra: map[string][]byte{"a": []byte("of anna"), "b": []byte("of berta")},
-		Audit: []Audit{{Time: t0, Who: "root", Action: "block", Prefix: testEntry(1).Prefix, Detail: "guesses anna"}},
+		Entries: []block.Entry{testEntry(1)},
+		Extra:   map[string][]byte{"a": []byte("of anna"), "b": []byte("of berta")},
+		Audit:   []Audit{{Time: t0, Who: "root", Action: "block", Prefix: testEntry(1).Prefix, Detail: "guesses anna"}},
 	})
 	commit(&Batch{Extra: map[string][]byte{"a": nil}})
 	if b, err := os.ReadFile(path); err != nil || !bytes.Contains(b, []byte("anna")) {

@@ -16,7 +16,8 @@ func (s *Store) setVersion(v string) error {
 func failOpen(t *testing.T, n int, err error) {
 	t.Cleanup(func() { openFile = os.OpenFile })
 	openFile = func(name string, flag int, perm os.FileMode) (*os.File, error) {
-		if n--; n < 0 {
+		n--
+		if n < 0 {
 			return nil, &os.PathError{Op: "open", Path: name, Err: err}
 		}
 		return os.OpenFile(name, flag, perm)

@@ -56,7 +56,13 @@ func ReadFeed(path string) (list block.FeedList, err error) {
 	if err != nil || !ok || json.Unmarshal([]byte(text), &head) != nil {
 		return list, fmt.Errorf("cannot read %s: not a feed file that this version supports", path)
 	}
-	list = block.FeedList{Name: strings.TrimSuffix(filepath.Base(path), FeedSuffix), Since: head.Since, Until: head.Until, Reason: head.Reason, Source: head.Source}
+	list = block.FeedList{
+		Name:   strings.TrimSuffix(filepath.Base(path), FeedSuffix),
+		Since:  head.Since,
+		Until:  head.Until,
+		Reason: head.Reason,
+		Source: head.Source,
+	}
 	lines := bufio.NewScanner(in)
 	for lines.Scan() {
 		to := &list.List

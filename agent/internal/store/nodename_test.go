@@ -14,7 +14,9 @@ import (
 // After the node is renamed, a manual change must replace the entry that was created under the old name.
 func TestSetNodeRenamesOwnEntries(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
-	p, q, other := netip.MustParsePrefix("203.0.113.7/32"), netip.MustParsePrefix("203.0.113.8/32"), netip.MustParsePrefix("203.0.113.9/32")
+	p := netip.MustParsePrefix("203.0.113.7/32")
+	q := netip.MustParsePrefix("203.0.113.8/32")
+	other := netip.MustParsePrefix("203.0.113.9/32")
 	start := func(name string, renamed int) (*Store, *block.Table) {
 		t.Helper()
 		s := mustOpen(t, path)
@@ -45,7 +47,8 @@ func TestSetNodeRenamesOwnEntries(t *testing.T) {
 	apply(s, tab, manual, t0)
 	apply(s, tab, block.Entry{Prefix: q, Kind: block.Allow, Cause: block.Manual}, t0)
 	peer := testEntry(0)
-	peer.Origin, peer.Prefix = "peer", other
+	peer.Origin = "peer"
+	peer.Prefix = other
 	if err := s.Commit(&Batch{Entries: []block.Entry{peer}}); err != nil {
 		t.Fatal(err)
 	}

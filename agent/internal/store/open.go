@@ -153,7 +153,13 @@ func open(path string) (*Store, error) {
 		f.Close()
 		return nil, fmt.Errorf("state file %s: %w", path, err)
 	}
-	s := &Store{path: path, file: f, maxCompactKeys: maxKeysPerPass, now: time.Now, auditCounts: [2]int{records[string(auditBuckets[manualAudit])], records[string(auditBuckets[automaticAudit])]}}
+	s := &Store{
+		path:           path,
+		file:           f,
+		maxCompactKeys: maxKeysPerPass,
+		now:            time.Now,
+		auditCounts:    [2]int{records[string(auditBuckets[manualAudit])], records[string(auditBuckets[automaticAudit])]},
+	}
 	err = catchFaults(func() (err error) {
 		// The freelist is stored in the file, because bbolt would otherwise scan all pages at startup.
 		s.db, err = bolt.Open(path, 0o600, &bolt.Options{
@@ -253,7 +259,8 @@ func verifyFile(f *os.File) (records map[string]int, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if w.walk(); w.firstErr != nil {
+	w.walk()
+	if w.firstErr != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, w.firstErr)
 	}
 	return w.recordCounts, nil

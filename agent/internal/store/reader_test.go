@@ -71,7 +71,8 @@ func TestReaderDetectsTruncationAndConcurrentWrites(t *testing.T) {
 	defer r.Close()
 	n := 0
 	err = r.Entries(func(block.Entry) {
-		if n++; n <= 2 {
+		n++
+		if n <= 2 {
 			if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(5000 + n)}}); err != nil {
 				t.Error(err)
 			}

@@ -80,7 +80,10 @@ func (s *Store) Repair(now time.Time) (repaired bool, quarantined string, err er
 	if err != nil {
 		return false, quarantined, err
 	}
-	s.db, s.file, s.lossSummary, s.auditCounts = n.db, n.file, n.lossSummary, n.auditCounts
+	s.db = n.db
+	s.file = n.file
+	s.lossSummary = n.lossSummary
+	s.auditCounts = n.auditCounts
 	s.obsoleteCount.Store(1 << 20) // assume many obsolete records, so that the next Compact runs and counts them
 	s.broken.Store(false)
 	return true, quarantined, nil

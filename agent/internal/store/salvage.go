@@ -28,7 +28,12 @@ func salvage(f *os.File, path string) (lost string, err error) {
 	if err := os.Remove(path); err != nil && !os.IsNotExist(err) { // a killed agent may have left the file
 		return "", err
 	}
-	db, err := bolt.Open(path, 0o600, &bolt.Options{Timeout: time.Second, FreelistType: bolt.FreelistMapType, NoSync: true, OpenFile: openFile})
+	db, err := bolt.Open(path, 0o600, &bolt.Options{
+		Timeout:      time.Second,
+		FreelistType: bolt.FreelistMapType,
+		NoSync:       true,
+		OpenFile:     openFile,
+	})
 	if err != nil {
 		return "", err
 	}
@@ -44,14 +49,16 @@ func salvage(f *os.File, path string) (lost string, err error) {
 			return "", err
 		}
 		w.onBucket = c.addBucket
-		if w.onRecord = c.addRecord; i > 0 {
+		w.onRecord = c.addRecord
+		if i > 0 {
 			c.ranges = gaps
 		}
 		whole := w.excludeFreePages()
 		w.visitSubtree(nil, w.root, keyRange{}, 0)
 		if i == 0 {
 			gaps = w.unreadableRanges
-			if c.ranges = gaps; whole && !w.visitOrphans() {
+			c.ranges = gaps
+			if whole && !w.visitOrphans() {
 				gaps = append(gaps, keyRange{})
 			}
 			if len(gaps) == 0 {
@@ -85,7 +92,8 @@ func (w *pageWalker) excludeFreePages() bool {
 // visitOrphans visits the leaf pages that are in use but unreachable because a page above them is corrupt. Each page is
 // assigned to the first unreadable range that contains its keys. visitOrphans reports whether each had such a range.
 func (w *pageWalker) visitOrphans() (allAssigned bool) {
-	gaps, allAssigned := w.unreadableRanges, true
+	gaps := w.unreadableRanges
+	allAssigned = true
 	for id := uint64(2); id < w.highWater; id++ {
 		if w.visited.has(id) {
 			continue
@@ -100,7 +108,9 @@ func (w *pageWalker) visitOrphans() (allAssigned bool) {
 		if n == 0 || !ok || !ok2 {
 			continue
 		}
-		i := slices.IndexFunc(gaps, func(g keyRange) bool { return g.bucket != "" && g.contains(first.key) && g.contains(last.key) })
+		i := slices.IndexFunc(gaps, func(g keyRange) bool {
+			return g.bucket != "" && g.contains(first.key) && g.contains(last.key)
+		})
 		if i < 0 {
 			allAssigned = false
 			continue
@@ -133,7 +143,8 @@ func (c *salvageWriter) addRecord(bucket string, k, v []byte) {
 	if c.ranges != nil && !slices.ContainsFunc(c.ranges, func(g keyRange) bool { return g.bucket == "" || g.bucket == bucket && g.contains(k) }) {
 		return
 	}
-	if c.pending = append(c.pending, salvagedRecord{bucket, slices.Clone(k), slices.Clone(v)}); len(c.pending) >= salvageBatchSize {
+	c.pending = append(c.pending, salvagedRecord{bucket, slices.Clone(k), slices.Clone(v)})
+	if len(c.pending) >= salvageBatchSize {
 		c.err = errors.Join(c.err, c.flush())
 	}
 }

@@ -26,7 +26,8 @@ type recordEditor func(k, v []byte, changes map[string][]byte) error
 func (s *Store) rewrite(bucket []byte, fillPercent float64, edit recordEditor) (changed int, err error) {
 	for from := []byte{}; from != nil && err == nil; {
 		err = s.update(func(tx *bolt.Tx) (err error) {
-			b, changes := tx.Bucket(bucket), map[string][]byte{}
+			b := tx.Bucket(bucket)
+			changes := map[string][]byte{}
 			b.FillPercent = fillPercent
 			from, err = scanBatch(b, from, func(k, v []byte) error { return edit(k, v, changes) })
 			if err != nil {

@@ -281,7 +281,10 @@ func (s *Store) Load(to LoadFuncs) error {
 		if err := tx.Bucket(bucketExtra).ForEach(func(k, v []byte) error { to.Extra(string(k), v); return nil }); err != nil {
 			return err
 		}
-		return tx.Bucket(bucketCheckpoints).ForEach(func(k, v []byte) error { to.Checkpoint(string(k), v); return nil })
+		return tx.Bucket(bucketCheckpoints).ForEach(func(k, v []byte) error {
+			to.Checkpoint(string(k), v)
+			return nil
+		})
 	})
 }
 
@@ -428,7 +431,8 @@ func entryKeyOf(e *block.Entry) entryKey {
 		target:     unique.Make(e.Target),
 	}
 	if e.IsDelisting() {
-		k.liftCause, k.liftScope = e.Cause, e.Scope
+		k.liftCause = e.Cause
+		k.liftScope = e.Scope
 	}
 	return k
 }

@@ -21,8 +21,16 @@ var t0 = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 func testEntry(i int) block.Entry {
 	a := netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
 	return block.Entry{
-		Origin: "mx1", Prefix: netip.PrefixFrom(a, 32), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX,
-		Since: t0, Until: t0.Add(72 * time.Hour), Stamp: block.StampAt(t0) + block.Stamp(i), Seq: uint64(i + 1), Hits: 10,
+		Origin: "mx1",
+		Prefix: netip.PrefixFrom(a, 32),
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeMX,
+		Since:  t0,
+		Until:  t0.Add(72 * time.Hour),
+		Stamp:  block.StampAt(t0) + block.Stamp(i),
+		Seq:    uint64(i + 1),
+		Hits:   10,
 	}
 }
 
@@ -61,14 +69,16 @@ func TestLoadKeepsNewestEntriesWhenTableIsFull(t *testing.T) {
 	if err := s.Commit(&b); err != nil {
 		t.Fatal(err)
 	}
-	table, full := block.New(block.Options{Origin: "mx1", MaxEntries: 100}), 0
+	table := block.New(block.Options{Origin: "mx1", MaxEntries: 100})
+	full := 0
 	err := s.Load(LoadFuncs{
 		Entry: func(e block.Entry) {
 			if _, err := table.Load(e); errors.Is(err, block.ErrFull) {
 				full++
 			}
 		},
-		Extra: func(string, []byte) {}, Checkpoint: func(string, []byte) {},
+		Extra:      func(string, []byte) {},
+		Checkpoint: func(string, []byte) {},
 	})
 	if err != nil || full != 200 || !table.Contains(&b.Entries[299]) || !table.Contains(&b.Entries[200]) || table.Contains(&b.Entries[199]) {
 		t.Errorf("%v, %d did not fit", err, full)
@@ -90,9 +100,12 @@ func TestCommittedBatchIsLoadedAfterReopen(t *testing.T) {
 	s := mustOpen(t, path)
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	err := s.Commit(&Batch{
-		Entries: []block.Entry{testEntry(1), testEntry(2)}, LegacyScores: map[string][]byte{"k": []byte("v")},
-		Checkpoints: map[string][]byte{"file:/x": []byte("m1")}, Extra: map[string][]byte{"seed": []byte("s")},
-		Evidence: map[netip.Prefix][]byte{p: []byte("{}")}, Audit: []Audit{{Time: t0, Who: "root", Action: "block", Prefix: p}},
+		Entries:      []block.Entry{testEntry(1), testEntry(2)},
+		LegacyScores: map[string][]byte{"k": []byte("v")},
+		Checkpoints:  map[string][]byte{"file:/x": []byte("m1")},
+		Extra:        map[string][]byte{"seed": []byte("s")},
+		Evidence:     map[netip.Prefix][]byte{p: []byte("{}")},
+		Audit:        []Audit{{Time: t0, Who: "root", Action: "block", Prefix: p}},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -267,7 +280,12 @@ func TestCompactIgnoresUncommittedEntries(t *testing.T) {
 	s := mustOpen(t, path)
 	s.now = func() time.Time { return t0.Add(time.Hour) }
 	tab := block.New(block.Options{Origin: "mx1"})
-	manual := block.Entry{Prefix: netip.MustParsePrefix("203.0.113.7/32"), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
+	manual := block.Entry{
+		Prefix: netip.MustParsePrefix("203.0.113.7/32"),
+		Kind:   block.Block,
+		Cause:  block.Manual,
+		Scope:  block.ScopeAll,
+	}
 	if _, err := tab.Apply(manual, t0); err != nil {
 		t.Fatal(err)
 	}

@@ -111,7 +111,8 @@ func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
 	if IsReadOnly(err) {
 		o.Log.Error("state file is not writable; starting anyway, but changes will be lost when the agent stops", "error", err)
 		if c, cerr := OpenCopy(o.Path); cerr == nil { // run on a temporary copy; the first failed write raises a status warning
-			s, err = c, nil
+			s = c
+			err = nil
 		}
 	}
 	if err != nil {
@@ -130,9 +131,15 @@ func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
 		o.Warnings.Warn("state", "the state file was corrupt and has been moved to "+quarantined+"; "+s.LossSummary(), nil)
 	}
 	return &Writer{
-		opts: o, log: o.Log, warnings: o.Warnings, file: s, unclaimedRecords: map[string][]byte{},
-		savers:          map[string]func() ([]byte, bool){},
-		commitRequested: wake.New(), blockAdded: wake.New(), queueShrank: wake.New(),
+		opts:             o,
+		log:              o.Log,
+		warnings:         o.Warnings,
+		file:             s,
+		unclaimedRecords: map[string][]byte{},
+		savers:           map[string]func() ([]byte, bool){},
+		commitRequested:  wake.New(),
+		blockAdded:       wake.New(),
+		queueShrank:      wake.New(),
 	}, n > 0, nil
 }
 
@@ -252,7 +259,13 @@ func (w *Writer) Audit(a Audit) {
 func (w *Writer) AuditManual(at time.Time, who, action string, p netip.Prefix, detail string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.pendingManual.Audit = appendPending(w.pendingManual.Audit, Audit{Time: at.UTC(), Who: who, Action: action, Prefix: p, Detail: detail})
+	w.pendingManual.Audit = appendPending(w.pendingManual.Audit, Audit{
+		Time:   at.UTC(),
+		Who:    who,
+		Action: action,
+		Prefix: p,
+		Detail: detail,
+	})
 }
 
 // RecordManual adds a manual change to the audit trail and logs it.
@@ -314,7 +327,8 @@ func (w *Writer) writeManual() error {
 	defer w.manualMu.Unlock()
 	w.mu.Lock()
 	b := w.pendingManual
-	w.pendingManual, w.nextSync = Batch{}, nil
+	w.pendingManual = Batch{}
+	w.nextSync = nil
 	if w.scoreResets != nil {
 		b.Extra = map[string][]byte{scoreResetKey: FormatPrefixes(w.scoreResets)}
 	}
@@ -347,8 +361,9 @@ func (w *Writer) SyncAll() error {
 // WrapWriteError returns the API error for a change that is in effect but could not be saved.
 func (w *Writer) WrapWriteError(err error) error {
 	return &control.Error{
-		Status: http.StatusInternalServerError, Text: "the change was applied but could not be saved to the state file: " + err.Error(),
-		Hint: "the change is lost if the agent restarts before it is saved; " + w.writeErrorHint(err),
+		Status: http.StatusInternalServerError,
+		Text:   "the change was applied but could not be saved to the state file: " + err.Error(),
+		Hint:   "the change is lost if the agent restarts before it is saved; " + w.writeErrorHint(err),
 	}
 }
 

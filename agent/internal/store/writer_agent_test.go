@@ -21,7 +21,8 @@ func TestUnblockSurvivesKill(t *testing.T) {
 		d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(100+i*100, 100), Checkpoint: []byte("2")})
 		d.State.QueueBatch()
 	}
-	unblocked, other := netip.PrefixFrom(agenttest.Attacker(7), 32), netip.PrefixFrom(agenttest.Attacker(8), 32)
+	unblocked := netip.PrefixFrom(agenttest.Attacker(7), 32)
+	other := netip.PrefixFrom(agenttest.Attacker(8), 32)
 	if _, err := d.Server.Unblock("root", []netip.Prefix{unblocked}, 0, "a customer"); err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +128,8 @@ func TestPurgeErasesEvidenceOfEndedBlocks(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.WithSpamtrap)
 	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 1), Checkpoint: []byte("1")})
-	blocked, ended := netip.PrefixFrom(agenttest.Attacker(0), 32), netip.MustParsePrefix("198.18.0.1/32")
+	blocked := netip.PrefixFrom(agenttest.Attacker(0), 32)
+	ended := netip.MustParsePrefix("198.18.0.1/32")
 	d.State.PutEvidence(ended, []byte("log lines of an ended block"))
 	d.Commit(t)
 	d.State.PurgeIfDue(t.Context(), time.Now())

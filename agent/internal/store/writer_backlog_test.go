@@ -32,7 +32,13 @@ func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
 	now := time.Now()
 	for i := range entries {
 		p := netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)
-		e := block.Entry{Prefix: p, Kind: block.Block, Cause: block.Trap, Scope: block.ScopeMX, Until: now.Add(time.Hour)}
+		e := block.Entry{
+			Prefix: p,
+			Kind:   block.Block,
+			Cause:  block.Trap,
+			Scope:  block.ScopeMX,
+			Until:  now.Add(time.Hour),
+		}
 		if _, err := w.opts.Table.Apply(e, now); err != nil {
 			t.Fatal(err)
 		}
@@ -59,8 +65,10 @@ func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
 	}
 	var gotEntries, gotScores int
 	err := w.file.Load(LoadFuncs{
-		Entry: func(block.Entry) { gotEntries++ }, ScoreRecord: func(_, _ []byte) { gotScores++ },
-		Extra: func(string, []byte) {}, Checkpoint: func(string, []byte) {},
+		Entry:       func(block.Entry) { gotEntries++ },
+		ScoreRecord: func(_, _ []byte) { gotScores++ },
+		Extra:       func(string, []byte) {},
+		Checkpoint:  func(string, []byte) {},
 	})
 	if err != nil || gotEntries != entries || gotScores != scores || len(w.PendingScoreResets()) != 0 {
 		t.Errorf("after Commit, the file has %d entries and %d scores, with %d resets pending (%v); want %d, %d and 0",

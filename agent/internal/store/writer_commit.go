@@ -114,9 +114,11 @@ func (w *Writer) waitForCommit(ctx context.Context, last time.Time) bool {
 		case <-timer.C:
 			return true
 		case <-requested:
-			requested, interval = nil, minCommitInterval
+			requested = nil
+			interval = minCommitInterval
 		case <-blockAdded:
-			blockAdded, interval = nil, blockCommitInterval
+			blockAdded = nil
+			interval = blockCommitInterval
 		}
 		if delay := max(commitDelay, interval-time.Since(last)); delay < time.Until(due) {
 			due = time.Now().Add(delay)
@@ -165,7 +167,8 @@ func (w *Writer) isQueueFull() bool {
 
 // appendPending appends records to a list of unwritten ones. If the list grows too long, it drops the oldest.
 func appendPending[T any](list []T, records ...T) []T {
-	if list = append(list, records...); len(list) > maxPendingRecords+maxPendingRecords/4 {
+	list = append(list, records...)
+	if len(list) > maxPendingRecords+maxPendingRecords/4 {
 		return slices.Clone(list[len(list)-maxPendingRecords:])
 	}
 	return list
@@ -207,7 +210,9 @@ func (w *Writer) enqueue(saved *Batch, resets int) {
 	w.batch = Batch{}
 	b.AddEntries(w.opts.Table.DrainInParts())
 	b.Extra = mergeMaps(b.Extra, saved.Extra)
-	b.ScoreRecords, b.LegacyScores, b.OmitsScores = saved.ScoreRecords, saved.LegacyScores, saved.OmitsScores
+	b.ScoreRecords = saved.ScoreRecords
+	b.LegacyScores = saved.LegacyScores
+	b.OmitsScores = saved.OmitsScores
 	w.scoresOmitted = b.OmitsScores
 	savesAllResets := resets > 0 && resets == len(w.scoreResets) && !b.OmitsScores
 	if savesAllResets {
@@ -222,7 +227,8 @@ func (w *Writer) enqueue(saved *Batch, resets int) {
 	// checkpoints and the replication state must not be ahead of the entries.
 	if b.moreEntries != nil {
 		w.queue = append(w.queue, &Batch{Entries: b.Entries}, &Batch{moreEntries: b.moreEntries})
-		b.Entries, b.moreEntries = nil, nil
+		b.Entries = nil
+		b.moreEntries = nil
 	}
 	w.queue = append(w.queue, &b)
 }
@@ -279,7 +285,8 @@ func (w *Writer) writeQueue() error {
 			}
 		}
 		w.mu.Lock()
-		if w.lastErr = err; err == nil {
+		w.lastErr = err
+		if err == nil {
 			w.queue = slices.Delete(w.queue, 0, n)
 		}
 		w.mu.Unlock()
@@ -384,7 +391,8 @@ func (w *Writer) rewriteAll() error {
 	}
 	for from := uint32(0); ; {
 		var b Batch
-		if b.Entries, from = w.opts.Table.Entries(from, 10*batchSize); len(b.Entries) == 0 {
+		b.Entries, from = w.opts.Table.Entries(from, 10*batchSize)
+		if len(b.Entries) == 0 {
 			return nil
 		}
 		if err := w.file.Commit(&b); err != nil {

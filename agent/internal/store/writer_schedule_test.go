@@ -20,14 +20,16 @@ func TestCommitSchedule(t *testing.T) {
 		{"blocks", func(w *Writer, _ time.Duration) { w.ScheduleBlockCommit() }, []int64{50, 1050, 2050}},
 		{"requests", func(w *Writer, _ time.Duration) { w.ScheduleCommit() }, []int64{50, 300, 550}},
 		{"a request among blocks", func(w *Writer, elapsed time.Duration) {
-			if w.ScheduleBlockCommit(); elapsed == 500*time.Millisecond {
+			w.ScheduleBlockCommit()
+			if elapsed == 500*time.Millisecond {
 				w.ScheduleCommit()
 			}
 		}, []int64{50, 550, 1550}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
-			w, start := &Writer{commitRequested: wake.New(), blockAdded: wake.New()}, time.Now()
+			w := &Writer{commitRequested: wake.New(), blockAdded: wake.New()}
+			start := time.Now()
 			go func() {
 				for ; ctx.Err() == nil; sleep(ctx, 10*time.Millisecond) {
 					c.request(w, time.Since(start))
@@ -37,7 +39,8 @@ func TestCommitSchedule(t *testing.T) {
 			for last := (time.Time{}); len(got) < len(c.want) && w.waitForCommit(ctx, last); last = time.Now() {
 				got = append(got, time.Since(start).Milliseconds())
 			}
-			if cancel(); !slices.Equal(got, c.want) {
+			cancel()
+			if !slices.Equal(got, c.want) {
 				t.Errorf("%s: commits at %v, want %v", c.name, got, c.want)
 			}
 		})

@@ -47,7 +47,10 @@ func readFile[T any](w *Writer, read func() (T, error)) (result T, err error) {
 		return result, diskio.ErrStalled
 	}
 	var v T
-	c := diskio.Go(func() (err error) { v, err = read(); return err })
+	c := diskio.Go(func() (err error) {
+		v, err = read()
+		return err
+	})
 	if err = c.Wait(readTimeout); errors.Is(err, diskio.ErrStalled) {
 		w.stalledRead.Store(c)
 		return result, err

@@ -15,7 +15,8 @@ import (
 
 // hang simulates a commit that has been blocked for StallTimeout.
 func (w *testWriter) hang() (resume func()) {
-	unlock, start := w.file.lockCommits(), time.Now().Add(-StallTimeout)
+	unlock := w.file.lockCommits()
+	start := time.Now().Add(-StallTimeout)
 	w.file.commitStart.Store(&start)
 	return unlock
 }
@@ -30,7 +31,10 @@ func TestSyncWaitsForDiskUntilStallTimeout(t *testing.T) {
 	for delay, wantSaved := range map[time.Duration]bool{StallTimeout - time.Second: true, time.Hour: false} {
 		synctest.Test(t, func(t *testing.T) {
 			w := openTestWriter(t)
-			w.file.now = func() time.Time { time.Sleep(delay); return t0 } // called within each commit
+			w.file.now = func() time.Time {
+				time.Sleep(delay)
+				return t0
+			} // called within each commit
 			start := time.Now()
 			err := w.Sync(testEntry(1))
 			if waited := time.Since(start); (err == nil) != wantSaved || waited != min(delay, StallTimeout) {
@@ -96,8 +100,13 @@ func TestLogReadingContinuesWithBoundedQueueWhileDiskHangs(t *testing.T) {
 
 func TestOnlyOneReadWaitsForHungDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, disk, start := openTestWriter(t), make(chan struct{}), time.Now()
-		read := func() (int, error) { <-disk; return 1, nil }
+		w := openTestWriter(t)
+		disk := make(chan struct{})
+		start := time.Now()
+		read := func() (int, error) {
+			<-disk
+			return 1, nil
+		}
 		for range 3 {
 			if _, err := readFile(w.Writer, read); !errors.Is(err, diskio.ErrStalled) || time.Since(start) != readTimeout {
 				t.Errorf("%v after %s", err, time.Since(start))

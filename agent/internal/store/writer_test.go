@@ -35,9 +35,13 @@ func openTestWriter(t *testing.T) *testWriter {
 	w := new(testWriter)
 	var err error
 	w.Writer, _, err = OpenWriter(WriterOptions{
-		Path: filepath.Join(t.TempDir(), "state.db"), Node: "test", Log: log, Warnings: health.NewWarnings(log),
-		Panics: health.NewPanics(log), Table: block.New(block.Options{Origin: "test"}),
-		Publish: func() {},
+		Path:     filepath.Join(t.TempDir(), "state.db"),
+		Node:     "test",
+		Log:      log,
+		Warnings: health.NewWarnings(log),
+		Panics:   health.NewPanics(log),
+		Table:    block.New(block.Options{Origin: "test"}),
+		Publish:  func() {},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -68,12 +72,16 @@ func TestLogReaderBlocksWhileCommitQueueIsFull(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		// The channels must belong to the synctest bubble.
-		w.queueShrank, w.commitRequested = make(chan struct{}, 1), make(chan struct{}, 1)
+		w.queueShrank = make(chan struct{}, 1)
+		w.commitRequested = make(chan struct{}, 1)
 		w.changed = 10
 		w.WaitForDisk(t.Context()) // with few changes, this does not wait even if the queue is full
 		w.changed += batchSize
 		done := false
-		go func() { w.WaitForDisk(t.Context()); done = true }()
+		go func() {
+			w.WaitForDisk(t.Context())
+			done = true
+		}()
 		synctest.Wait()
 		if done {
 			t.Fatal("WaitForDisk did not wait for the full queue")
@@ -93,7 +101,8 @@ func TestLogReaderBlocksWhileCommitQueueIsFull(t *testing.T) {
 
 // Log reading continues while the disk cannot be written, and all changes are written once it recovers.
 func TestWriterRetainsChangesWhileDiskFails(t *testing.T) {
-	w, dead := openTestWriter(t), openTestWriter(t)
+	w := openTestWriter(t)
+	dead := openTestWriter(t)
 	good := w.file
 	dead.file.Close()
 	w.file = dead.file // every write fails
@@ -123,7 +132,12 @@ func TestWriterRetainsChangesWhileDiskFails(t *testing.T) {
 // An entry passed to WritePriority reaches the disk on its own.
 func TestWritePriorityBypassesQueuedBatches(t *testing.T) {
 	w := openTestWriter(t)
-	r, err := w.opts.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix("192.0.2.7/32"), Kind: block.Clear, Cause: block.Dictionary, Hits: 1}, time.Now())
+	r, err := w.opts.Table.Apply(block.Entry{
+		Prefix: netip.MustParsePrefix("192.0.2.7/32"),
+		Kind:   block.Clear,
+		Cause:  block.Dictionary,
+		Hits:   1,
+	}, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,12 +16,15 @@ import (
 // that make changes reject it.
 func TestOnlyReadOnlyCommandsAcceptHostNames(t *testing.T) {
 	var output bytes.Buffer
-	c := &ctl{terminal: &terminal{err: &output}, resolve: func(_ context.Context, name string) ([]string, error) {
-		if name == "mail.example.org" {
-			return []string{"192.0.2.7", "2001:db8::7"}, nil
-		}
-		return nil, errors.New("no such host")
-	}}
+	c := &ctl{
+		terminal: &terminal{err: &output},
+		resolve: func(_ context.Context, name string) ([]string, error) {
+			if name == "mail.example.org" {
+				return []string{"192.0.2.7", "2001:db8::7"}, nil
+			}
+			return nil, errors.New("no such host")
+		},
+	}
 	got, err := c.resolveNames(t.Context(), []string{"198.18.0.1", "mail.example.org", "[198.18.0.2]", "::ffff:198.18.0.3", "198.18.0.0/24", "2001:db8::", "nonsense", "192.0.2.300"})
 	want := []string{"198.18.0.1", "192.0.2.7", "2001:db8::7", "198.18.0.2", "::ffff:198.18.0.3", "198.18.0.0/24", "2001:db8::", "nonsense", "192.0.2.300"}
 	if err != nil || !slices.Equal(got, want) {

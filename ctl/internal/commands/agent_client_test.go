@@ -20,12 +20,15 @@ func TestClientWaitsForStartingAgent(t *testing.T) {
 	a := &agentClient{socket: serviceSocket}
 	attempts := 0
 	send := func(ctx context.Context, c *control.Client) error {
-		if attempts++; attempts == 2 { // The socket appears only for the second attempt.
+		attempts++
+		if attempts == 2 { // The socket appears only for the second attempt.
 			l, err := net.Listen("unix", serviceSocket)
 			if err != nil {
 				t.Fatal(err)
 			}
-			s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("{}")) })}
+			s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				_, _ = w.Write([]byte("{}"))
+			})}
 			go func() { _ = s.Serve(l) }()
 			t.Cleanup(func() { s.Close() })
 		}

@@ -109,7 +109,12 @@ func resultCode(err error) (code int, ok bool) {
 }
 
 func (c *ctl) newApp() *cli.App {
-	output := &cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "print output as `FORMAT`: table or json"}
+	output := &cli.StringFlag{
+		Name:    "output",
+		Aliases: []string{"o"},
+		Value:   "table",
+		Usage:   "print output as `FORMAT`: table or json",
+	}
 	app := &cli.App{
 		Name:            "mxshieldctl",
 		Usage:           "inspect and control the mxshield agent",
@@ -221,7 +226,9 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 	}
 	out := []string{args[0]}
 	// The group variable is true while the current command has only subcommands and takes no arguments.
-	flags, commands, group := app.Flags, app.Commands, true
+	flags := app.Flags
+	commands := app.Commands
+	group := true
 	var positional []string // positional arguments of the current command
 	searching := false      // whether the current command is manual
 	for i := 1; i < len(args); i++ {
@@ -246,7 +253,9 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 		default:
 			if cmd := findCommand(commands, a); cmd != nil && len(positional) == 0 {
 				out = append(out, a)
-				flags, commands, group = cmd.Flags, cmd.Subcommands, len(cmd.Subcommands) > 0 && cmd.ArgsUsage == ""
+				flags = cmd.Flags
+				commands = cmd.Subcommands
+				group = len(cmd.Subcommands) > 0 && cmd.ArgsUsage == ""
 				searching = cmd.Name == "manual"
 				continue
 			}

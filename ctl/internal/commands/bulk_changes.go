@@ -28,10 +28,21 @@ import (
 const feedThreshold = 1000
 
 var (
-	fileFlag   = &cli.StringFlag{Name: "file", Aliases: []string{"f"}, TakesFile: true, Usage: "read the list from `FILE` (- for standard input): one IP address or CIDR range per line, or the output of fail2ban-client, ipset save or cscli -o json"}
-	dryRunFlag = &cli.BoolFlag{Name: "dry-run", Usage: "show the clients with mail credit on the list and change nothing"}
+	fileFlag = &cli.StringFlag{
+		Name:      "file",
+		Aliases:   []string{"f"},
+		TakesFile: true,
+		Usage:     "read the list from `FILE` (- for standard input): one IP address or CIDR range per line, or the output of fail2ban-client, ipset save or cscli -o json",
+	}
+	dryRunFlag = &cli.BoolFlag{
+		Name:  "dry-run",
+		Usage: "show the clients with mail credit on the list and change nothing",
+	}
 
-	skipKnownFlag = &cli.BoolFlag{Name: "skip-known", Usage: "skip IP addresses and networks that contain a client with mail credit"}
+	skipKnownFlag = &cli.BoolFlag{
+		Name:  "skip-known",
+		Usage: "skip IP addresses and networks that contain a client with mail credit",
+	}
 )
 
 // isBulkChange reports whether the command has several prefixes, or a flag that only the bulk request supports.
@@ -76,9 +87,11 @@ func readPrefixFile(to *terminal, x *cli.Context, kind block.Kind) ([]netip.Pref
 		return nil, err
 	}
 	defer f.Close()
-	read, verb := listfile.Read, "block"
+	read := listfile.Read
+	verb := "block"
 	if kind == block.Allow {
-		read, verb = listfile.ReadAllowlist, "allow"
+		read = listfile.ReadAllowlist
+		verb = "allow"
 	}
 	l, err := read(f)
 	if err != nil {
@@ -171,7 +184,11 @@ func sendOrders(c *ctl, x *cli.Context, body []byte, verb string) error {
 		printClusterConfirmation(c.terminal, sum.Cluster)
 	})
 	if err == nil && sum.Refused > 0 {
-		return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%s rejected", hint.Count(sum.Refused, "prefix", "prefixes")), Hint: sum.Why[0].Hint}
+		return &control.Error{
+			Status: http.StatusConflict,
+			Text:   fmt.Sprintf("%s rejected", hint.Count(sum.Refused, "prefix", "prefixes")),
+			Hint:   sum.Why[0].Hint,
+		}
 	}
 	return err
 }
@@ -220,7 +237,8 @@ func feedName(x *cli.Context) string {
 	}
 	name := filepath.Base(x.String("file"))
 	name = strings.TrimSuffix(name, filepath.Ext(name))
-	if name = strings.Trim(regexp.MustCompile(`[^a-z0-9._-]+`).ReplaceAllString(strings.ToLower(name), "-"), ".-_"); name == "" {
+	name = strings.Trim(regexp.MustCompile(`[^a-z0-9._-]+`).ReplaceAllString(strings.ToLower(name), "-"), ".-_")
+	if name == "" {
 		return "list-" + time.Now().UTC().Format("20060102-150405.000")
 	}
 	return name[:min(len(name), 64)]

@@ -16,7 +16,9 @@ import (
 
 func abuseReportCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "report", Usage: "report an attacker or a spam message to the network's abuse contact", ArgsUsage: "ADDR|FILE|-",
+		Name:        "report",
+		Usage:       "report an attacker or a spam message to the network's abuse contact",
+		ArgsUsage:   "ADDR|FILE|-",
 		Description: "Drafts an abuse report about the IP address ADDR, or about the spam message in FILE, which must include its headers.\nThe report is only printed unless --send is given. On a terminal, --send prompts for confirmation.",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "send", Usage: "send the report"},

@@ -77,7 +77,9 @@ func formatAccountCase(k *control.AccountCase) string {
 }
 
 func isLocked(x *control.Account) bool {
-	return slices.ContainsFunc(x.Cases, func(k control.AccountCase) bool { return k.LockState() == control.LockConfirmed })
+	return slices.ContainsFunc(x.Cases, func(k control.AccountCase) bool {
+		return k.LockState() == control.LockConfirmed
+	})
 }
 
 func formatBruteForce(g *control.AccountGuess) string {

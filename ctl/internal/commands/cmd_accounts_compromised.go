@@ -27,7 +27,8 @@ func accountsClearCommand(c *ctl) *cli.Command {
 			&cli.BoolFlag{Name: "mended", Hidden: true},
 		},
 		Action: withArgs(1, 1, "accounts clear LOGIN --false-positive|--fixed", func(x *cli.Context) error {
-			falsePositive, fixed := x.Bool("false-positive") || x.Bool("was-him"), x.Bool("fixed") || x.Bool("mended")
+			falsePositive := x.Bool("false-positive") || x.Bool("was-him")
+			fixed := x.Bool("fixed") || x.Bool("mended")
 			if falsePositive == fixed {
 				return newUsageError("use --false-positive if the owner sent the mail, or --fixed if the account was compromised and is now secured", "exactly one of --false-positive and --fixed is required")
 			}
@@ -40,7 +41,9 @@ func accountsClearCommand(c *ctl) *cli.Command {
 // for the MTA's queue tools.
 func accountsQueueCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "queue", Usage: "print the queue IDs of the messages in an account's incidents", ArgsUsage: "LOGIN",
+		Name:        "queue",
+		Usage:       "print the queue IDs of the messages in an account's incidents",
+		ArgsUsage:   "LOGIN",
 		Description: "Prints one queue ID per line, as input for the command that removes messages from the mail queue.\n`mxshieldctl accounts LOGIN` shows that command for the local mail server.",
 		Action: withArgs(1, 1, "accounts queue LOGIN", func(x *cli.Context) error {
 			var a control.Accounts

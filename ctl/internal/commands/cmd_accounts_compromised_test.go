@@ -11,14 +11,25 @@ import (
 
 // compromisedAccount returns a response that describes one compromised account.
 func compromisedAccount(login string, now time.Time) control.Accounts {
-	c := control.AccountCase{Login: login, Kind: control.CaseHacked, Since: now, Text: "900 recipients in one hour, usually at most 20; 40% bounced or rejected; logins from 7 new networks"}
+	c := control.AccountCase{
+		Login: login,
+		Kind:  control.CaseHacked,
+		Since: now,
+		Text:  "900 recipients in one hour, usually at most 20; 40% bounced or rejected; logins from 7 new networks",
+	}
 	for i := range 22 {
 		c.Queue = append(c.Queue, fmt.Sprintf("4ZkQ%02dz", i))
 	}
-	return control.Accounts{Now: now, Days: 30, Known: 1, Server: "postfix", Accounts: []control.Account{{
-		Login: login, Last: now, Cases: []control.AccountCase{c},
-		Mail: &control.AccountMail{Hour: 900, Usual: 20, Points: 180, Limit: 100, Signs: []control.MailSign{{Sign: "failures", Points: 150}, {Sign: "many recipients", Points: 30}}},
-	}}}
+	return control.Accounts{
+		Now:    now,
+		Days:   30,
+		Known:  1,
+		Server: "postfix",
+		Accounts: []control.Account{{
+			Login: login, Last: now, Cases: []control.AccountCase{c},
+			Mail: &control.AccountMail{Hour: 900, Usual: 20, Points: 180, Limit: 100, Signs: []control.MailSign{{Sign: "failures", Points: 150}, {Sign: "many recipients", Points: 30}}},
+		}},
+	}
 }
 
 // TestQuoteShellOperand checks that a shell would pass each login on as a single literal operand.
@@ -60,7 +71,8 @@ func TestAccountsShowLockState(t *testing.T) {
 	} {
 		a := compromisedAccount("anna", now)
 		k := &a.Accounts[0].Cases[0]
-		k.Locks, k.Done = []control.AccountLock{{Login: "anna", State: c.state, Time: now}}, c.state == control.LockUnlockFailed
+		k.Locks = []control.AccountLock{{Login: "anna", State: c.state, Time: now}}
+		k.Done = c.state == control.LockUnlockFailed
 		var list, details strings.Builder
 		printAccounts(&terminal{out: &list}, &a)
 		printMatchingAccounts(&terminal{out: &details}, &a, "anna")

@@ -137,7 +137,8 @@ func printAllows(to *terminal, s *control.Status, allows []control.Listed, confi
 		reviewHints = append(reviewHints, allowReviewHint(formatEntryPrefix(e.Entry), e.Until, e.Used, s.Now))
 	}
 	for i := range s.Senders {
-		r, from := &s.Senders[i], allowSourceConfig
+		r := &s.Senders[i]
+		from := allowSourceConfig
 		if r.By != "" {
 			from = allowSourceManual
 			reviewHints = append(reviewHints, allowReviewHint(r.Rule, r.Until, r.Used, s.Now))
@@ -152,7 +153,9 @@ func printAllows(to *terminal, s *control.Status, allows []control.Listed, confi
 			formatExpiryCell(r.Until), r.Used, cmp.Or(r.By, "-"), nameAllowOrigin(r, s.Node), formatNameAllowReason(r)))
 	}
 	for _, n := range config {
-		from, by, used := allowSourceBuiltin, "built-in", "-"
+		from := allowSourceBuiltin
+		by := "built-in"
+		used := "-"
 		if n.Config {
 			from, by, used = allowSourceConfig, "config", fmt.Sprint(s.Uses[n.Prefix.String()])
 		}

@@ -28,11 +28,17 @@ func (d *fakeAgent) AllowName(_ context.Context, who, name string, dur time.Dura
 	}
 	switch name {
 	case "host:home.example.net":
-		s.Used, s.LastUsed = 312, fixedNow
+		s.Used = 312
+		s.LastUsed = fixedNow
 	case "spf:slow.example.org":
-		s.Ranges, s.Error = 0, "DNS query timed out"
+		s.Ranges = 0
+		s.Error = "DNS query timed out"
 	case "host:typo.example.net":
-		return s, &control.Error{Status: http.StatusBadRequest, Text: "cannot allowlist " + name + ": the host has no IP address", Hint: "check the spelling"}
+		return s, &control.Error{
+			Status: http.StatusBadRequest,
+			Text:   "cannot allowlist " + name + ": the host has no IP address",
+			Hint:   "check the spelling",
+		}
 	}
 	d.nameAllows = append(d.nameAllows, s)
 	return s, nil
@@ -45,7 +51,11 @@ func (d *fakeAgent) DisallowName(_, name string) (control.Sender, error) {
 			return control.Sender{Rule: name}, nil
 		}
 	}
-	return control.Sender{}, &control.Error{Status: http.StatusNotFound, Text: name + " is not on the allowlist; nothing was removed", Hint: "run `mxshieldctl allow list` to see the allowlist"}
+	return control.Sender{}, &control.Error{
+		Status: http.StatusNotFound,
+		Text:   name + " is not on the allowlist; nothing was removed",
+		Hint:   "run `mxshieldctl allow list` to see the allowlist",
+	}
 }
 
 func (d *fakeAgent) UnblockAll(who string, q block.Query, hold time.Duration, reason string, count bool) (int, error) {
@@ -91,7 +101,11 @@ func TestParseSinceAcceptsDurationsAndTimes(t *testing.T) {
 // TestPrintAllowsListsManualEntriesFirst also checks that the providers that ship with mxshield are summarized in one
 // line unless --all is given.
 func TestPrintAllowsListsManualEntriesFirst(t *testing.T) {
-	s := control.Status{Node: "mx1", Now: fixedNow, Senders: []control.Sender{{Rule: "spf:big.example", Preset: true}, {Rule: "spf:large.example", Preset: true}, {Rule: "spf:config.example"}, {Rule: "host:hand.example", By: "alice"}}}
+	s := control.Status{
+		Node:    "mx1",
+		Now:     fixedNow,
+		Senders: []control.Sender{{Rule: "spf:big.example", Preset: true}, {Rule: "spf:large.example", Preset: true}, {Rule: "spf:config.example"}, {Rule: "host:hand.example", By: "alice"}},
+	}
 	never := []block.Never{{Prefix: netip.MustParsePrefix("127.0.0.0/8"), Rule: "loopback"}, {Prefix: netip.MustParsePrefix("192.0.2.0/24"), Config: true}}
 	for all, want := range map[bool]string{
 		false: "host:hand.example spf:config.example 192.0.2.0/24 2",

@@ -184,9 +184,11 @@ func printChangeResult(to *terminal, r *block.Result, all []block.Result, status
 	case block.Disallow:
 		fmt.Fprintf(to.out, "%s was removed from the allowlist\n", formatEntryPrefix(*e))
 	case block.Clear:
-		was, mail := "was not blocked on this node", ""
+		was := "was not blocked on this node"
+		mail := ""
 		if r.CancelledTotal > 0 {
-			if was = "is unblocked"; r.RemainingTotal == 0 && e.Prefix.Bits() >= block.SourceOf(e.Prefix.Addr(), block.SourceBits6).Bits() {
+			was = "is unblocked"
+			if r.RemainingTotal == 0 && e.Prefix.Bits() >= block.SourceOf(e.Prefix.Addr(), block.SourceBits6).Bits() {
 				mail = ". " + control.RetryNotice
 				if slices.ContainsFunc(r.Cancelled, func(b block.Entry) bool { return b.Cause == block.AuthBrute }) {
 					mail = ". Its users can log in again. Correct any wrong password that a device has saved, or the block may return."

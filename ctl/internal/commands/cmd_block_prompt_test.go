@@ -39,7 +39,9 @@ func runInPTY(t *testing.T, input, command string, args ...string) string {
 		t.Skip("skipped: cannot create a pseudo-terminal: ", err)
 	}
 	cmd := exec.Command(command, args...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, tty, tty
+	cmd.Stdin = tty
+	cmd.Stdout = tty
+	cmd.Stderr = tty
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

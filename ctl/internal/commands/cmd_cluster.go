@@ -43,7 +43,9 @@ func clusterCommands(c *ctl) []*cli.Command {
 
 func originCommand(c *ctl, do, usage string) *cli.Command {
 	return &cli.Command{
-		Name: do, Usage: usage, ArgsUsage: "NODE",
+		Name:      do,
+		Usage:     usage,
+		ArgsUsage: "NODE",
 		Action: withArgs(1, 1, "origin "+do+" NODE", func(x *cli.Context) error {
 			return postChange(c, x, "/v1/origin", control.OriginRequest{Do: do, Node: x.Args().First()})
 		}),
@@ -54,7 +56,10 @@ func keyCommands(c *ctl) []*cli.Command {
 	force := &cli.BoolFlag{Name: "force", Usage: "proceed even if a peer may become unreachable"}
 	byID := func(do, usage string) *cli.Command {
 		return &cli.Command{
-			Name: do, Usage: usage, ArgsUsage: "ID", Flags: []cli.Flag{force},
+			Name:      do,
+			Usage:     usage,
+			ArgsUsage: "ID",
+			Flags:     []cli.Flag{force},
 			Action: withArgs(1, 1, "cluster key "+do+" ID [--force]", func(x *cli.Context) error {
 				return postChange(c, x, "/v1/cluster/key", control.KeyRequest{Do: do, ID: x.Args().First(), Force: x.Bool("force")})
 			}),
@@ -152,7 +157,10 @@ func printPeers(to *terminal, p *control.Peers) {
 		if m.Suspended {
 			state += ", SUSPENDED"
 		}
-		clock, rtt, wire, lag := "-", "-", "-", fmt.Sprint(m.Lag)
+		clock := "-"
+		rtt := "-"
+		wire := "-"
+		lag := fmt.Sprint(m.Lag)
 		if m.ClockOffset != nil {
 			clock = strings.Replace(fmt.Sprintf("%+.3fs", *m.ClockOffset), "-0.000", "+0.000", 1)
 		}

@@ -23,7 +23,9 @@ import (
 
 func newKeyCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "new", Usage: "create a key (does not require the agent)", ArgsUsage: "[FILE]",
+		Name:        "new",
+		Usage:       "create a key (does not require the agent)",
+		ArgsUsage:   "[FILE]",
 		Description: "Writes a new key to FILE, such as /etc/mxshield/cluster.key, readable only by its owner. Copy the file to every node.\nWithout FILE, the key is printed.",
 		Action: withArgs(0, 1, "cluster key new [FILE]", func(x *cli.Context) error {
 			path := x.Args().First()
@@ -110,7 +112,10 @@ func writeKey(path, key string) error {
 	st, err := os.Stat(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return &control.Error{Text: fmt.Sprintf("directory %s does not exist", quoteIfUnsafe(dir)), Hint: fmt.Sprintf("run `sudo mkdir -m 750 %s`", quoteShellWord(dir))}
+		return &control.Error{
+			Text: fmt.Sprintf("directory %s does not exist", quoteIfUnsafe(dir)),
+			Hint: fmt.Sprintf("run `sudo mkdir -m 750 %s`", quoteShellWord(dir)),
+		}
 	case err != nil:
 		return wrapKeyFileError("cannot create the key file", err)
 	case st.Mode().Perm()&0o022 != 0 && st.Mode()&os.ModeSticky == 0:

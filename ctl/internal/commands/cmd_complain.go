@@ -60,7 +60,8 @@ func runComplain(c *ctl, x *cli.Context) error {
 	c.useComplainSocket(x)
 	// The mail server waits for this command while a user moves mail to Junk, so use a short timeout.
 	if x.Bool("later") && !x.IsSet("timeout") {
-		c.client, c.explicitTimeout = control.NewClient(c.socket, slowRequestTimeout), true
+		c.client = control.NewClient(c.socket, slowRequestTimeout)
+		c.explicitTimeout = true
 	}
 	var done control.ComplaintResult
 	send := func() error { return c.send(x.Context, http.MethodPost, "/v1/complain", q, text, &done) }

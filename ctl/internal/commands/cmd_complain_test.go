@@ -16,7 +16,10 @@ import (
 )
 
 func (d *fakeAgent) Complain(_ context.Context, _ string, c control.Complaint) (control.ComplaintResult, error) {
-	who, does, what, when := "this user", "reports", fmt.Sprintf("a message of %d bytes", len(c.Text)), ""
+	who := "this user"
+	does := "reports"
+	what := fmt.Sprintf("a message of %d bytes", len(c.Text))
+	when := ""
 	if c.Reporter != "" {
 		who = c.Reporter
 	}
@@ -50,7 +53,8 @@ func (l *overloadedListener) Accept() (net.Conn, error) {
 // TestComplainRetriesDroppedConnections checks that no complaint is lost when a user moves hundreds of messages to Junk
 // at once.
 func TestComplainRetriesDroppedConnections(t *testing.T) {
-	socket, mail := filepath.Join(t.TempDir(), "sock"), filepath.Join(t.TempDir(), "mail")
+	socket := filepath.Join(t.TempDir(), "sock")
+	mail := filepath.Join(t.TempDir(), "mail")
 	if err := os.WriteFile(mail, bytes.Repeat([]byte("Subject: spam\n"), 1<<15), 0o600); err != nil {
 		t.Fatal(err)
 	}

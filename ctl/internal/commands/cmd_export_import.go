@@ -120,7 +120,8 @@ const maxImportEntries = 10 * block.MaxManual
 func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 	var body bytes.Buffer
 	text := transform.NewReader(bounded.NewReader(r, bounded.MaxInput), unicode.BOMOverride(transform.Nop))
-	d, e := bounded.NewJSONDecoder(text), json.NewEncoder(&body)
+	d := bounded.NewJSONDecoder(text)
+	e := json.NewEncoder(&body)
 	for n := 1; ; n++ {
 		b, err := decodeExportedEntry(d)
 		if errors.Is(err, io.EOF) {
@@ -132,7 +133,13 @@ func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 		if n > maxImportEntries {
 			return nil, fmt.Errorf("the file has more than %d entries", maxImportEntries)
 		}
-		o := control.Order{Kind: b.Kind, Prefix: b.Prefix, Until: b.Until, Reason: b.Reason, SkipKnown: skipKnown && b.Kind == block.Block}
+		o := control.Order{
+			Kind:      b.Kind,
+			Prefix:    b.Prefix,
+			Until:     b.Until,
+			Reason:    b.Reason,
+			SkipKnown: skipKnown && b.Kind == block.Block,
+		}
 		// Send the scope (the ports to block) only if it differs from the agent's default for manual blocks.
 		if b.Scope != block.Manual.Scope() {
 			o.Scope = b.Scope

@@ -25,7 +25,9 @@ import (
 
 func fail2banCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "fail2ban", Usage: "ban and unban clients for fail2ban's mxshield action", ArgsUsage: "start|ban|unban [ADDR]",
+		Name:        "fail2ban",
+		Usage:       "ban and unban clients for fail2ban's mxshield action",
+		ArgsUsage:   "start|ban|unban [ADDR]",
 		Description: "Called by fail2ban; see `mxshieldctl manual fail2ban`. Without ADDR, `unban` removes all bans of the jail.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "jail", Usage: "act for the jail `NAME`"},
@@ -140,7 +142,9 @@ func (j jail) ban(addr string) error {
 		return newBanRejectedError(fmt.Sprintf("%s was not banned because it is exempt from blocking (%s)", addr, d.Never.Rule), "add the IP address to fail2ban's ignoreip")
 	case d.Rule == block.RuleManualAllow:
 		return newBanRejectedError(fmt.Sprintf("%s was not banned because %s is allowlisted", addr, formatEntryPrefix(*d.By)), "run `mxshieldctl allow remove` to remove the allowlist entry")
-	case slices.ContainsFunc(w.Entries, func(e block.Entry) bool { return e.Kind == block.Clear && !e.IsDelisting() && e.Until.After(w.Now) }):
+	case slices.ContainsFunc(w.Entries, func(e block.Entry) bool {
+		return e.Kind == block.Clear && !e.IsDelisting() && e.Until.After(w.Now)
+	}):
 		return newBanRejectedError(addr+" was not banned because it was recently unblocked", "run `mxshieldctl why --long "+addr+"` to see the unblock and its grace period")
 	case d.Rule == block.RuleManualBlock && (d.Until.IsZero() || !forever && d.Until.After(w.Now.Add(duration))):
 		return j.printMessage(addr + " already has a longer block")

@@ -227,7 +227,8 @@ func (l *listPrinter) printJSON(rows []control.Listed) error {
 		}
 		before := ",\n    "
 		if !l.jsonStarted {
-			before, l.jsonStarted = "{\n  \"entries\": [\n    ", true
+			before = "{\n  \"entries\": [\n    "
+			l.jsonStarted = true
 		}
 		b.WriteString(before)
 		b.Write(text)

@@ -30,8 +30,11 @@ import (
 
 var (
 	groupByFlag  = &cli.StringFlag{Name: "by", Usage: "count blocks by `FIELD`: net, as, country or cause"}
-	asNumberFlag = &cli.StringFlag{Name: "as", Usage: "block all networks of the autonomous system `NUMBER` (requires geoip in the config)"}
-	yesFlag      = &cli.BoolFlag{Name: "yes", Usage: "do not prompt for confirmation before blocking a network"}
+	asNumberFlag = &cli.StringFlag{
+		Name:  "as",
+		Usage: "block all networks of the autonomous system `NUMBER` (requires geoip in the config)",
+	}
+	yesFlag = &cli.BoolFlag{Name: "yes", Usage: "do not prompt for confirmation before blocking a network"}
 )
 
 // defaultGroupLimit is the number of groups that `list --by` prints if --limit is not given.
@@ -39,12 +42,14 @@ const defaultGroupLimit = 25
 
 // listGroups implements `list --by`. q holds the filters.
 func listGroups(c *ctl, x *cli.Context, q url.Values) error {
-	by, order := x.String("by"), ""
+	by := x.String("by")
+	order := ""
 	if !slices.Contains(control.Groupings, by) {
 		return newUsageError("use net, as, country or cause", "unknown --by value %.40q", by)
 	}
 	if x.IsSet("sort") {
-		if order = x.String("sort"); !slices.Contains(control.GroupOrders, order) {
+		order = x.String("sort")
+		if !slices.Contains(control.GroupOrders, order) {
 			return newUsageError("with --by, use blocks, drops or senders", "unknown sort column %.40q", order)
 		}
 	}

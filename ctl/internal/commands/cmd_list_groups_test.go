@@ -18,7 +18,11 @@ func (d *fakeAgent) Groups(q block.Query, by, order string, limit int) (control.
 	g := control.Groups{By: by, Groups: []control.Group{}, Blocks: 40, Drops: 900}
 	switch by {
 	case "country":
-		return g, &control.Error{Status: http.StatusConflict, Text: "no GeoIP database with country data is loaded", Hint: "add one to the config"}
+		return g, &control.Error{
+			Status: http.StatusConflict,
+			Text:   "no GeoIP database with country data is loaded",
+			Hint:   "add one to the config",
+		}
 	case "cause":
 		g.Groups = []control.Group{{Cause: block.Dictionary, Blocks: 40, Drops: 900, Known: 2, Share: 1}}
 	case "as":
@@ -37,11 +41,16 @@ func (d *fakeAgent) Groups(q block.Query, by, order string, limit int) (control.
 }
 
 func (d *fakeAgent) Writers(_ context.Context, of control.NetworkSelector) (control.KnownSenders, error) {
-	w := control.KnownSenders{Senders: 2, Last: fixedNow, Latest: []control.KnownSender{
-		{Source: netip.MustParsePrefix("192.0.2.7/32"), Name: "mail.example.org", Days: 9, Last: fixedNow},
-	}}
+	w := control.KnownSenders{
+		Senders: 2,
+		Last:    fixedNow,
+		Latest: []control.KnownSender{
+			{Source: netip.MustParsePrefix("192.0.2.7/32"), Name: "mail.example.org", Days: 9, Last: fixedNow},
+		},
+	}
 	if of.AS != 0 {
-		w.Name, w.Networks = "Example Net", 3
+		w.Name = "Example Net"
+		w.Networks = 3
 	} else if !of.Prefix.Contains(w.Latest[0].Source.Addr()) {
 		return control.KnownSenders{}, nil
 	}

@@ -19,7 +19,9 @@ func TestOnlyRulesAreDescribedInWords(t *testing.T) {
 		{block.Manual, "spam", `"spam"`, `"spam"`},
 	} {
 		e := new(control.Listed)
-		e.Kind, e.Cause, e.Reason = block.Block, c.cause, c.reason
+		e.Kind = block.Block
+		e.Cause = c.cause
+		e.Reason = c.reason
 		if got := describeEntryReason(e); got != c.inList {
 			t.Errorf("list shows the %s reason %q as %q, want %q", c.cause, c.reason, got, c.inList)
 		}

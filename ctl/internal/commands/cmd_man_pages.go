@@ -74,7 +74,8 @@ func parseConfigKeys(text string) (list []configKey) {
 			continue
 		}
 		if about != nil {
-			list, about = append(list, configKey{description: strings.Join(about, " ")}), nil
+			list = append(list, configKey{description: strings.Join(about, " ")})
+			about = nil
 		}
 		k := &list[len(list)-1]
 		if name, _, ok := strings.Cut(l, ":"); ok && !strings.HasPrefix(l, " ") {

@@ -35,7 +35,8 @@ func readDocs(t *testing.T) map[string]string {
 // TestDocLinksResolve checks that every link in the README and the manual has a target, and that every topic named in
 // the sample config exists.
 func TestDocLinksResolve(t *testing.T) {
-	link, heading := regexp.MustCompile(`\]\(([^)#\s]*)(#[^)]*)?\)`), regexp.MustCompile(`(?m)^#+ (.*)$`)
+	link := regexp.MustCompile(`\]\(([^)#\s]*)(#[^)]*)?\)`)
+	heading := regexp.MustCompile(`(?m)^#+ (.*)$`)
 	anchors := func(text string) string {
 		var all strings.Builder
 		for _, h := range heading.FindAllStringSubmatch(text, -1) {

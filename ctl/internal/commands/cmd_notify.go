@@ -51,7 +51,8 @@ func printNotifyTestResults(to *terminal, list []control.NotifyAnswer) {
 // printNotifyStatus prints a status line for each notification channel.
 func printNotifyStatus(channels []control.NotifyChannel, p fieldPrinter) {
 	for _, w := range channels {
-		label, t := "notify", fmt.Sprintf("%s to %s, %d sent", w.Way, w.To, w.Sent)
+		label := "notify"
+		t := fmt.Sprintf("%s to %s, %d sent", w.Way, w.To, w.Sent)
 		if strings.HasSuffix(w.Way, "_hook") {
 			label = "hook"
 		}

@@ -14,7 +14,9 @@ import (
 
 func reputationCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "reputation", Usage: "show the current and past DNSBL listings of your own IP addresses", ArgsUsage: "[ADDR]",
+		Name:      "reputation",
+		Usage:     "show the current and past DNSBL listings of your own IP addresses",
+		ArgsUsage: "[ADDR]",
 		Description: "Covers the IP addresses in dns.own. Without ADDR, shows those that are listed. With ADDR, shows its listing history,\n" +
 			"other problems that may get its mail rejected, and whether it is suitable for sending mail.",
 		Flags: []cli.Flag{&cli.IntFlag{Name: "limit", Value: 50, Usage: "print at most `N` events and listings"}, &cli.BoolFlag{Name: "json", Usage: "print JSON (same as -o json)"}},
@@ -122,9 +124,13 @@ const maxUnlistedAddrRows = 50
 func printReputation(to *terminal, r *control.Reputation, all bool) {
 	w := to.newTable()
 	fmt.Fprintln(w, addZoneToHeader("ADDRESS\tDNSBL\tRESULT\tSINCE\tCHECKED"))
-	clean, waiting, undetermined := 0, 0, 0
+	clean := 0
+	waiting := 0
+	undetermined := 0
 	for _, o := range r.Own {
-		good, unknown, rows := 0, 0, 0
+		good := 0
+		unknown := 0
+		rows := 0
 		for _, l := range o.Lists {
 			if l.Why != "" {
 				unknown++

@@ -14,7 +14,11 @@ import (
 func typicalStatus() *control.Status {
 	now := time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 	s := &control.Status{
-		Version: "0.3.0", Node: "mx1", PID: 7, Started: now.Add(-50 * time.Hour), Now: now,
+		Version:    "0.3.0",
+		Node:       "mx1",
+		PID:        7,
+		Started:    now.Add(-50 * time.Hour),
+		Now:        now,
 		Interfaces: []control.Interface{{Name: "eth0", Mode: "tcx"}},
 		Ports:      control.Ports{MX: []uint16{25}, Submission: []uint16{465, 587}, Mailbox: []uint16{110, 143, 993, 995}},
 		Blocks:     block.Counts{Blocks: 1234, Manual: 2, Allows: 1, Clears: 1},

@@ -60,7 +60,8 @@ func printTop(to *terminal, t *control.Top) {
 	for _, k := range t.Talkers {
 		block, drops := "-", "-"
 		if k.Block.IsValid() {
-			block, drops = control.ShortPrefix(k.Block)+" "+formatCauseName(k.Cause), strconv.FormatUint(k.Drops, 10)
+			block = control.ShortPrefix(k.Block) + " " + formatCauseName(k.Cause)
+			drops = strconv.FormatUint(k.Drops, 10)
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s ago\t%s\t%s\n", control.ShortPrefix(k.Source), formatRate(k.Rate), formatDropReasons(k.Reasons),
 			cmp.Or(join(k.Ports, ","), "-"), formatDuration(t.Now.Sub(k.Last)), drops, block)
@@ -87,7 +88,9 @@ func formatRate(n float64) string {
 
 // formatDropReasons formats drop reasons with their rates, highest rate first.
 func formatDropReasons(m map[string]float64) string {
-	keys := slices.SortedFunc(maps.Keys(m), func(a, b string) int { return cmp.Or(cmp.Compare(m[b], m[a]), cmp.Compare(a, b)) })
+	keys := slices.SortedFunc(maps.Keys(m), func(a, b string) int {
+		return cmp.Or(cmp.Compare(m[b], m[a]), cmp.Compare(a, b))
+	})
 	for i, k := range keys {
 		name := strings.TrimPrefix(displayName(dropReasonNames, k), "drop_")
 		keys[i] = name

@@ -35,7 +35,12 @@ type topLoop struct {
 func runInteractiveTop(x *cli.Context, c *ctl, first *control.Top) error {
 	ctx, stop := signal.NotifyContext(x.Context, syscall.SIGHUP, syscall.SIGQUIT)
 	defer stop()
-	l := &topLoop{ctl: c, ctx: ctx, callbacks: make(chan func()), baseArgs: []string{"mxshieldctl", "--socket", c.socket, "--pins", c.pins, "--state-dir", c.stateDir}}
+	l := &topLoop{
+		ctl:       c,
+		ctx:       ctx,
+		callbacks: make(chan func()),
+		baseArgs:  []string{"mxshieldctl", "--socket", c.socket, "--pins", c.pins, "--state-dir", c.stateDir},
+	}
 	l.isHelpdesk = c.socket == control.HelpdeskSocket(c.socket).Path
 	l.update(first, time.Now())
 	return l.run(os.Stdin, c.file)
@@ -121,7 +126,8 @@ func (l *topLoop) refresh(rows int) {
 		}
 		return func() {
 			l.refreshing = false
-			if l.refreshErr = err; err == nil {
+			l.refreshErr = err
+			if err == nil {
 				l.update(&t, time.Now())
 			}
 		}

@@ -65,7 +65,9 @@ func (p *topPage) update(t *control.Top, now time.Time) {
 	if old := p.latestResponse; old != nil && t.Now.After(old.Now) && t.Live.Dropped >= old.Live.Dropped {
 		rate = float64(t.Live.Dropped-old.Live.Dropped) / t.Now.Sub(old.Now).Seconds()
 	}
-	p.latestResponse, p.receivedAt, p.dropRate = t, now, rate
+	p.latestResponse = t
+	p.receivedAt = now
+	p.dropRate = rate
 }
 
 const topKeyHelp = "w why  u unblock  a allow  s status  space pause  h help  q quit"
@@ -91,7 +93,8 @@ func (p *topPage) draw(width, height int, now time.Time) []screen.Line {
 // headerLines returns the lines at the top of the page: whether the shield is on, and any problems. It stops adding
 // problems once it has maxLines lines.
 func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen.Line) {
-	t, l := p.latestResponse, p.latestResponse.Live
+	t := p.latestResponse
+	l := p.latestResponse.Live
 	state := "on"
 	switch {
 	case l.Off != nil:
@@ -162,7 +165,8 @@ func formatInputLag(i *control.Input) string {
 // layoutRows builds up to maxRows rows: a third for the top talkers and the rest for the newest blocks. The selected
 // source stays selected if it is still shown.
 func (p *topPage) layoutRows(maxRows int) {
-	t, previous := p.latestResponse, topRow{}
+	t := p.latestResponse
+	previous := topRow{}
 	if p.selectedRow < len(p.rows) {
 		previous = p.rows[p.selectedRow]
 	}
@@ -184,7 +188,8 @@ func (p *topPage) layoutRows(maxRows int) {
 }
 
 func talkerRow(k *control.Talker) topRow {
-	why, drops := formatCauseName(k.Cause), "-"
+	why := formatCauseName(k.Cause)
+	drops := "-"
 	if k.Block.IsValid() {
 		drops = strconv.FormatUint(k.Drops, 10)
 	} else {
@@ -244,11 +249,13 @@ func (p *topPage) tableLines() (page []screen.Line) {
 		}
 	}
 	page = append(page, screen.Line{Text: line("  ", heads[0]), Style: screen.Bold})
-	if add(p.rows[:talkerCount], 0); talkerCount == 0 {
+	add(p.rows[:talkerCount], 0)
+	if talkerCount == 0 {
 		page = append(page, screen.Line{Text: "  no drops observed in the last minute"})
 	}
 	page = append(page, screen.Line{}, screen.Line{Text: line("  ", heads[1]), Style: screen.Bold})
-	if add(p.rows[talkerCount:], talkerCount); talkerCount == len(p.rows) {
+	add(p.rows[talkerCount:], talkerCount)
+	if talkerCount == len(p.rows) {
 		page = append(page, screen.Line{Text: "  none"})
 	}
 	return page

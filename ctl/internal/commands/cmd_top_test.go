@@ -36,8 +36,14 @@ func (a *floodedAgent) Top(limit int) (control.Top, error) {
 	for i, source := range []string{"198.18.0.1/32", "2001:db8:1234:5678::/64", "198.18.0.2/32", "198.18.0.3/32", "198.18.0.4/32", "198.18.0.5/32", "198.18.0.6/32", "198.18.0.7/32"} {
 		p := netip.MustParsePrefix(source)
 		t.Talkers = append(t.Talkers, control.Talker{
-			Source: p, Rate: float64(2000 / (i + 1)), Reasons: map[string]float64{"drop_exact": 2000}, Ports: []uint16{25}, Last: t.Now.Add(-time.Second),
-			Block: p, Cause: "dictionary", Drops: uint64(1234567 / (i + 1)),
+			Source:  p,
+			Rate:    float64(2000 / (i + 1)),
+			Reasons: map[string]float64{"drop_exact": 2000},
+			Ports:   []uint16{25},
+			Last:    t.Now.Add(-time.Second),
+			Block:   p,
+			Cause:   "dictionary",
+			Drops:   uint64(1234567 / (i + 1)),
 		})
 	}
 	t.Talkers = t.Talkers[:min(limit, len(t.Talkers))]
@@ -46,18 +52,29 @@ func (a *floodedAgent) Top(limit int) (control.Top, error) {
 
 func (a *floodedAgent) Live(newest int) control.Live {
 	l := control.Live{
-		Node: "mx1", Dropped: uint64(8000 * a.requestCount.Load()), Blocks: 1234,
+		Node:     "mx1",
+		Dropped:  uint64(8000 * a.requestCount.Load()),
+		Blocks:   1234,
 		Behind:   []control.Input{{ID: "/var/log/mail.log", Lag: 5 << 20, LagSeconds: 75}},
 		Warnings: []string{"none of the logs mention the mail server's clients, although 40 connected in the last 10 minutes; add its log to `logs` in the config"},
 	}
 	for i := range newest {
-		e := control.Listed{Listed: block.Listed{Entry: block.Entry{
-			Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 19, 0, byte(i)}), 32), Kind: block.Block, Cause: block.Dictionary,
-			Since: a.now().Add(-time.Duration(i) * time.Minute), Until: fixedNow.Add(72 * time.Hour), Reason: "unknown-recipient",
-		}}, Drops: uint64(i)}
+		e := control.Listed{
+			Listed: block.Listed{Entry: block.Entry{
+				Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 19, 0, byte(i)}), 32),
+				Kind:   block.Block,
+				Cause:  block.Dictionary,
+				Since:  a.now().Add(-time.Duration(i) * time.Minute),
+				Until:  fixedNow.Add(72 * time.Hour),
+				Reason: "unknown-recipient",
+			}},
+			Drops: uint64(i),
+		}
 		switch i {
 		case 1:
-			e.Prefix, e.Cause, e.Reason = netip.MustParsePrefix("2001:db8:1234:5678:9abc:def0:1234:5678/128"), block.Manual, "客户 4711\x1b[2J\u009b31m, blocked on request after repeated complaints from several of our users"
+			e.Prefix = netip.MustParsePrefix("2001:db8:1234:5678:9abc:def0:1234:5678/128")
+			e.Cause = block.Manual
+			e.Reason = "客户 4711\x1b[2J\u009b31m, blocked on request after repeated complaints from several of our users"
 		case 2:
 			e.Until = time.Time{}
 		}
@@ -100,7 +117,10 @@ func (p *tmuxPane) sendKeys(keys ...string) {
 	p.tmux(append([]string{"send-keys"}, keys...)...)
 }
 
-func (p *tmuxPane) capture() string { p.Helper(); return p.tmux("capture-pane", "-p") }
+func (p *tmuxPane) capture() string {
+	p.Helper()
+	return p.tmux("capture-pane", "-p")
+}
 
 // captureWithScrollback returns the contents of the screen, including the lines that have scrolled off the top.
 func (p *tmuxPane) captureWithScrollback() string {
@@ -157,7 +177,9 @@ func TestTopLayoutAndKeyBindings(t *testing.T) {
 			p := newTmuxPane(t, c.width, c.height, "MXSHIELD_SOCKET="+serveAgent(t, a), "TERM="+c.term)
 			p.sendKeys("mxshieldctl top", "Enter")
 			for _, want := range append(c.lines, "8000 packets/s", topKeyHelp) {
-				p.waitFor("a line begins with "+want, func(s string) bool { return strings.Contains("\n"+s, "\n"+want) })
+				p.waitFor("a line begins with "+want, func(s string) bool {
+					return strings.Contains("\n"+s, "\n"+want)
+				})
 			}
 			if lines := strings.Split(p.capture(), "\n"); !strings.HasPrefix(lines[c.height-1], topKeyHelp) {
 				t.Errorf("the last line is %q", lines[c.height-1])
@@ -193,7 +215,9 @@ func TestTopLayoutAndKeyBindings(t *testing.T) {
 			p.sendKeys("q", "Space")
 			p.waitForText("PAUSED")
 			p.sendKeys("Space", "q")
-			p.waitFor("the shell prompt returns", func(s string) bool { return strings.HasSuffix(strings.TrimRight(s, "\n"), "\nready>") })
+			p.waitFor("the shell prompt returns", func(s string) bool {
+				return strings.HasSuffix(strings.TrimRight(s, "\n"), "\nready>")
+			})
 		})
 	}
 }
@@ -212,7 +236,10 @@ func TestTopRequiresTicketFromHelpdesk(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx, l) }()
-	defer func() { cancel(); <-done }()
+	defer func() {
+		cancel()
+		<-done
+	}()
 
 	p := newTmuxPane(t, 100, 24, "MXSHIELD_SOCKET="+socket.Path)
 	p.sendKeys("mxshieldctl top", "Enter")
@@ -279,7 +306,9 @@ func TestTopRestoresTerminalOnExit(t *testing.T) {
 			p.waitForText(topKeyHelp)
 			p.sendKeys(end)
 		}
-		p.waitFor("the shell prompt returns", func(s string) bool { return strings.HasSuffix(strings.TrimRight(s, "\n"), "ready>") })
+		p.waitFor("the shell prompt returns", func(s string) bool {
+			return strings.HasSuffix(strings.TrimRight(s, "\n"), "ready>")
+		})
 		if all := p.captureWithScrollback(); !strings.Contains(all, "\nearlier\n") || end == "panic" && !strings.Contains(all, "\npanic: oops") {
 			t.Errorf("after %s the terminal shows:\n%s", end, all)
 		}
@@ -337,7 +366,8 @@ func runPanickingTop() {
 func TestTopSurvivesAgentRestartAndResize(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
-	a, socket := &floodedAgent{fakeAgent: newFakeAgent()}, filepath.Join(t.TempDir(), "sock")
+	a := &floodedAgent{fakeAgent: newFakeAgent()}
+	socket := filepath.Join(t.TempDir(), "sock")
 	start := func() (stop func()) {
 		t.Helper()
 		l, err := control.Listen(socket)

@@ -18,7 +18,9 @@ import (
 
 func unblockCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "unblock", Usage: "remove blocks on all nodes and start a grace period", ArgsUsage: "PREFIX...",
+		Name:      "unblock",
+		Usage:     "remove blocks on all nodes and start a grace period",
+		ArgsUsage: "PREFIX...",
 		Description: "PREFIX can be an IP address inside a blocked range, or a range that covers many blocks. The clients are not blocked\nautomatically during the grace period. " +
 			"Instead of PREFIX, select blocks with --cause, --since or --all, which prompt\nfor confirmation.",
 		Flags: []cli.Flag{
@@ -35,7 +37,12 @@ func unblockCommand(c *ctl) *cli.Command {
 }
 
 func runUnblock(c *ctl, x *cli.Context) error {
-	req := control.UnblockRequest{Hold: x.String("hold"), Reason: x.String("reason"), Allow: x.String("allow"), Ticket: x.String("ticket")}
+	req := control.UnblockRequest{
+		Hold:   x.String("hold"),
+		Reason: x.String("reason"),
+		Allow:  x.String("allow"),
+		Ticket: x.String("ticket"),
+	}
 	if x.IsSet("cause") || x.IsSet("since") || x.Bool("all") {
 		return unblockAll(c, x, req)
 	}

@@ -40,10 +40,16 @@ func watchCommand(c *ctl) *cli.Command {
 				failure := control.WatchFailure{Program: program, Error: reason}
 				_ = control.NewClient(selectWatchSocket(c.socket), time.Second).Post(x.Context, "/v1/watch/failure", failure, new(control.Done))
 			}
-			h := watchHook{args: x.Args().Slice(), stdout: c.out, stderr: c.err, stallTimeout: hookStallTimeout, onStall: func() {
-				fmt.Fprintln(c.err, program, "is not reading its input")
-				report("the hook is not reading its input, so its blocklist is out of date")
-			}}
+			h := watchHook{
+				args:         x.Args().Slice(),
+				stdout:       c.out,
+				stderr:       c.err,
+				stallTimeout: hookStallTimeout,
+				onStall: func() {
+					fmt.Fprintln(c.err, program, "is not reading its input")
+					report("the hook is not reading its input, so its blocklist is out of date")
+				},
+			}
 			err := h.run(x.Context, func(ctx context.Context, to io.Writer) error {
 				return c.streamChanges(ctx, x.String("after"), program, to)
 			})
@@ -82,7 +88,8 @@ func (c *ctl) streamChanges(ctx context.Context, cursor, program string, to io.W
 		} else {
 			err = s.poll(phase, cursor)
 		}
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return err
 		}
 	}
@@ -141,7 +148,8 @@ func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 		if err := s.writeChanges(&w); err != nil {
 			return err
 		}
-		cursor, lost = w.Place, false
+		cursor = w.Place
+		lost = false
 	}
 }
 
@@ -180,7 +188,8 @@ func (c *ctl) writeChange(to io.Writer, ch *control.Change, now time.Time) error
 		_, err := fmt.Fprintln(to, ch.What)
 		return err
 	}
-	e, seconds := ch.Listed, int64(0)
+	e := ch.Listed
+	seconds := int64(0)
 	if !e.Until.IsZero() {
 		seconds = max(1, int64(e.Until.Sub(now).Round(time.Second)/time.Second))
 	}

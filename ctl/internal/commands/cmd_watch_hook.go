@@ -40,11 +40,14 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
 	cmd := exec.CommandContext(running, h.args[0], h.args[1:]...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = r, h.stdout, h.stderr
+	cmd.Stdin = r
+	cmd.Stdout = h.stdout
+	cmd.Stderr = h.stderr
 	cmd.Cancel = w.Close // Closing the pipe ends a program that reads until EOF.
 	cmd.WaitDelay = 5 * time.Second
 	err = cmd.Start()
-	if r.Close(); err != nil {
+	r.Close()
+	if err != nil {
 		return hint.Add(fmt.Errorf("cannot start the hook: %w", err), "check the program name, which is the first argument after --")
 	}
 	in := &countingPipe{file: w}

@@ -13,8 +13,9 @@ import (
 func TestHookThatDoesNotReadIsReported(t *testing.T) {
 	release := filepath.Join(t.TempDir(), "release")
 	h := watchHook{
-		args: []string{"sh", "-c", `until [ -e "$0" ]; do sleep 0.05; done; exit 7`, release}, stallTimeout: 10 * time.Millisecond,
-		onStall: func() { _ = os.WriteFile(release, nil, 0o600) },
+		args:         []string{"sh", "-c", `until [ -e "$0" ]; do sleep 0.05; done; exit 7`, release},
+		stallTimeout: 10 * time.Millisecond,
+		onStall:      func() { _ = os.WriteFile(release, nil, 0o600) },
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

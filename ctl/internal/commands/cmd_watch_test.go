@@ -7,7 +7,8 @@ import (
 
 func (d *fakeAgent) Watch(after string) (w control.WatchResponse, more <-chan struct{}) {
 	changes, cursor, more := d.table.Watch(after, 100, fixedNow)
-	w.Place, w.Now = cursor, fixedNow
+	w.Place = cursor
+	w.Now = fixedNow
 	for _, c := range changes {
 		row := control.Change{What: c.What, Place: c.Place, At: c.At}
 		if c.Entry.Prefix.IsValid() {

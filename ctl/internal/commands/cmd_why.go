@@ -21,7 +21,9 @@ import (
 
 func whyCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "why", Usage: "explain whether and why a sender or user is blocked", ArgsUsage: "SENDER...",
+		Name:      "why",
+		Usage:     "explain whether and why a sender or user is blocked",
+		ArgsUsage: "SENDER...",
 		Description: "SENDER is an IP address, a network, a host name, a mail domain or an email address. With -, reads a bounce, an SMTP reply,\n" +
 			"message headers or a log line from standard input. The first line of the output is a summary to pass on to the user.\n" +
 			"For the email address or login name of one of your users, shows whether an IP address from which it logs in is blocked.",
@@ -124,7 +126,8 @@ func (c *ctl) explainHost(ctx context.Context, name string, a *control.Answer) (
 		if err != nil {
 			return blocked, err
 		}
-		blocked, a = blocked || one, nil
+		blocked = blocked || one
+		a = nil
 	}
 	return blocked, err
 }
@@ -398,9 +401,11 @@ const maxOtherEntries = 10
 // printOtherEntries prints the entries that cover the address but do not determine whether it is blocked: blocks from
 // other nodes or of other prefixes, and entries that take effect when the deciding entry expires.
 func printOtherEntries(w *control.Why, p fieldPrinter) {
-	name, more := "also", 0
+	name := "also"
+	more := 0
 	for i := range w.Entries {
-		e, d := &w.Entries[i], &w.Decision
+		e := &w.Entries[i]
+		d := &w.Decision
 		if e.Kind == block.Disallow || isSameEntry(d.By, e) || isSameEntry(d.Clear, e) || isObsolete(w, e) {
 			continue
 		}

@@ -94,7 +94,8 @@ const maxUnblockedSenders = 10
 // printSenders prints the blocked senders of a diagnosis. If long is set, it also prints the senders that are not
 // blocked.
 func printSenders(a *control.Answer, long bool, p fieldPrinter) {
-	name, more := "servers", a.More
+	name := "servers"
+	more := a.More
 	if len(a.Senders) > 0 && slices.Contains(a.Senders[0].Known, "login") {
 		name = "clients"
 	}

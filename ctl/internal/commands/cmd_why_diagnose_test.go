@@ -18,18 +18,28 @@ func (d *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 	a := control.Answer{Now: fixedNow, Senders: []control.AskSender{}}
 	switch {
 	case strings.Contains(text, "gmail.com"):
-		a.Result, a.Words = control.ResultElsewhere, "This message was rejected by gmail.com, not by your mail server."
+		a.Result = control.ResultElsewhere
+		a.Words = "This message was rejected by gmail.com, not by your mail server."
 		a.Refusal = &control.Rejection{By: "gmail.com", Reply: "550 \x1b[31mno"}
 	case strings.Contains(text, "partner.example"):
-		a.Result, a.Words, a.About = control.ResultBlocked, "partner.example is BLOCKED", text
+		a.Result = control.ResultBlocked
+		a.Words = "partner.example is BLOCKED"
+		a.About = text
 		a.Senders = []control.AskSender{
 			{Prefix: netip.MustParsePrefix("198.18.0.1/32"), Name: "mail.partner.example", Known: []string{"mx", "spf"}, Blocked: true},
 			{Prefix: netip.MustParsePrefix("198.18.0.9/32"), Known: []string{"mail_from"}},
 		}
-		a.Passed = &control.LogMatch{Time: fixedNow, Source: netip.MustParseAddr("198.18.0.9"), Words: "accepted", Line: "from=<n***@partner.example>"}
+		a.Passed = &control.LogMatch{
+			Time:   fixedNow,
+			Source: netip.MustParseAddr("198.18.0.9"),
+			Words:  "accepted",
+			Line:   "from=<n***@partner.example>",
+		}
 		a.Logs = &control.LogSearchExtent{Since: fixedNow.AddDate(0, 0, -7), Whole: true}
 	case text == "nobody.example":
-		a.Result, a.Words, a.About = control.ResultUnclear, "No mail servers were found for nobody.example.", text
+		a.Result = control.ResultUnclear
+		a.Words = "No mail servers were found for nobody.example."
+		a.About = text
 	default:
 		return a, &control.Error{Status: 501, Text: "not implemented"}
 	}

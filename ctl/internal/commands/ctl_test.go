@@ -122,8 +122,13 @@ func newFakeAgent() *fakeAgent {
 		block.Never{Prefix: netip.MustParsePrefix("203.0.113.0/24"), Rule: "allowlist entry in config line 3", Config: true}), fixedNow)
 	for _, p := range []string{"198.18.0.1/32", "198.18.0.2/32", "2001:db8:bad:1::/64"} {
 		_, _ = d.table.Apply(block.Entry{
-			Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX,
-			Since: fixedNow.Add(-time.Hour), Until: fixedNow.Add(71 * time.Hour), Hits: 12,
+			Prefix: netip.MustParsePrefix(p),
+			Kind:   block.Block,
+			Cause:  block.Dictionary,
+			Scope:  block.ScopeMX,
+			Since:  fixedNow.Add(-time.Hour),
+			Until:  fixedNow.Add(71 * time.Hour),
+			Hits:   12,
 		}, fixedNow.Add(-time.Hour))
 	}
 	return d
@@ -131,18 +136,33 @@ func newFakeAgent() *fakeAgent {
 
 func (d *fakeAgent) Status() control.Status {
 	return control.Status{
-		Version: "v0", Node: "mx1", PID: 7, Started: fixedNow.Add(-time.Hour), Now: fixedNow, Ports: control.Ports{MX: []uint16{25}},
-		Interfaces: []control.Interface{{Name: "eth0", Mode: "native"}}, Blocks: d.table.Count(fixedNow), Never: d.table.Never(),
-		Packets: map[string]uint64{"drop_exact": 5, "pass_other_port": 9}, State: control.State{Path: "/s", Bytes: 32768},
-		Inputs:   []control.Input{{ID: "file:/var/log/mail.log", State: "following", Lines: 3, LastLine: fixedNow}},
-		Senders:  d.nameAllows,
-		Warnings: []string{"example warning"}, Limits: &control.Limits{SYNPerSource: 5, SourceBurst: 25, SYNTotal: 100, TotalBurst: 100},
-		Flood: &control.Flood{Since: fixedNow.Add(-time.Minute), Share: 0.25, Served: 90, Waiting: 10, Strangers: 80, Known: 7},
+		Version:    "v0",
+		Node:       "mx1",
+		PID:        7,
+		Started:    fixedNow.Add(-time.Hour),
+		Now:        fixedNow,
+		Ports:      control.Ports{MX: []uint16{25}},
+		Interfaces: []control.Interface{{Name: "eth0", Mode: "native"}},
+		Blocks:     d.table.Count(fixedNow),
+		Never:      d.table.Never(),
+		Packets:    map[string]uint64{"drop_exact": 5, "pass_other_port": 9},
+		State:      control.State{Path: "/s", Bytes: 32768},
+		Inputs:     []control.Input{{ID: "file:/var/log/mail.log", State: "following", Lines: 3, LastLine: fixedNow}},
+		Senders:    d.nameAllows,
+		Warnings:   []string{"example warning"},
+		Limits:     &control.Limits{SYNPerSource: 5, SourceBurst: 25, SYNTotal: 100, TotalBurst: 100},
+		Flood:      &control.Flood{Since: fixedNow.Add(-time.Minute), Share: 0.25, Served: 90, Waiting: 10, Strangers: 80, Known: 7},
 	}
 }
 
 func (d *fakeAgent) Top(limit int) (control.Top, error) {
-	t := control.Top{Now: fixedNow, SampleEvery: 1024, Window: "10s", Lost: 3, Reasons: map[string]float64{"drop_exact": 2000, "drop_limited_source": 50}}
+	t := control.Top{
+		Now:         fixedNow,
+		SampleEvery: 1024,
+		Window:      "10s",
+		Lost:        3,
+		Reasons:     map[string]float64{"drop_exact": 2000, "drop_limited_source": 50},
+	}
 	if limit == 1 {
 		return t, nil // Simulate that no packets were sampled.
 	}
@@ -158,8 +178,15 @@ func (d *fakeAgent) Top(limit int) (control.Top, error) {
 
 func (d *fakeAgent) Lookup(_ context.Context, a netip.Addr) (control.Lookup, error) {
 	l := control.Lookup{
-		Address: a, Node: "mx1", Now: fixedNow, Words: a.String() + " in words", RDNS: "verified", Threshold: 100, Sum: 20,
-		Names: []control.Name{{Name: "mail.example.org", Verified: true}, {Name: "a\x1b.example.org"}}, Allowed: "spf:example.org",
+		Address:   a,
+		Node:      "mx1",
+		Now:       fixedNow,
+		Words:     a.String() + " in words",
+		RDNS:      "verified",
+		Threshold: 100,
+		Sum:       20,
+		Names:     []control.Name{{Name: "mail.example.org", Verified: true}, {Name: "a\x1b.example.org"}},
+		Allowed:   "spf:example.org",
 		Lists: []control.ListAnswer{
 			{Zone: "zen.spamhaus.org", Says: "listed", Codes: []netip.Addr{netip.MustParseAddr("127.0.0.2"), netip.MustParseAddr("127.0.0.9")}, Points: 80, Words: "SBL, DROP", TXT: "see \x1b[31mhere", Page: "https://list.example/?q=" + a.String()},
 			{Zone: "wl.example.net", Says: "welcome", Codes: []netip.Addr{netip.MustParseAddr("127.0.9.2")}, Points: -60, Words: "medium"},
@@ -169,24 +196,50 @@ func (d *fakeAgent) Lookup(_ context.Context, a netip.Addr) (control.Lookup, err
 		AbuseIPDB: &control.AbuseIPDB{Confidence: 87, Reports: 35, Reporters: 1, Last: fixedNow},
 	}
 	if !a.Is4() {
-		return control.Lookup{Address: a, Node: "mx1", Now: fixedNow, Words: "in words", RDNS: "temporary", Warnings: []string{"no DNSBL is configured"}}, nil
+		return control.Lookup{
+			Address:  a,
+			Node:     "mx1",
+			Now:      fixedNow,
+			Words:    "in words",
+			RDNS:     "temporary",
+			Warnings: []string{"no DNSBL is configured"},
+		}, nil
 	}
 	return l, nil
 }
 
 func (d *fakeAgent) Reputation(a netip.Addr, limit int) (control.Reputation, error) {
 	code := []netip.Addr{netip.MustParseAddr("127.0.0.4")}
-	listed := control.OwnListStatus{ListAnswer: control.ListAnswer{Zone: "zen.spamhaus.org", Says: "listed", Codes: code, Words: "XBL", TXT: "see \x1b[31mhere", Page: "https://list.example/?q=198.51.100.25"}, Since: fixedNow.Add(-3 * time.Hour), Checked: fixedNow}
-	clean := control.OwnListStatus{ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}, Since: fixedNow.Add(-time.Hour), Checked: fixedNow}
+	listed := control.OwnListStatus{
+		ListAnswer: control.ListAnswer{
+			Zone:  "zen.spamhaus.org",
+			Says:  "listed",
+			Codes: code,
+			Words: "XBL",
+			TXT:   "see \x1b[31mhere",
+			Page:  "https://list.example/?q=198.51.100.25",
+		},
+		Since:   fixedNow.Add(-3 * time.Hour),
+		Checked: fixedNow,
+	}
+	clean := control.OwnListStatus{
+		ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"},
+		Since:      fixedNow.Add(-time.Hour),
+		Checked:    fixedNow,
+	}
 	lost := control.OwnListStatus{ListAnswer: control.ListAnswer{Zone: "off.example.net", Says: "unknown", Why: "SERVFAIL"}}
-	r := control.Reputation{Now: fixedNow, Own: []control.OwnAddress{
-		{Address: netip.MustParseAddr("198.51.100.25"), Asked: fixedNow, Lists: []control.OwnListStatus{listed, clean, lost}},
-		{Address: netip.MustParseAddr("2001:db8:25::"), Asked: fixedNow, Lists: []control.OwnListStatus{clean, lost}},
-		{Address: netip.MustParseAddr("198.51.100.26")},
-	}, Events: []control.ReputationEvent{
-		{Time: fixedNow.Add(-3 * time.Hour), Address: netip.MustParseAddr("198.51.100.25"), List: "zen.spamhaus.org", What: "listed", Codes: code, Words: "XBL", TXT: "see \x1b[31mhere"},
-		{Time: fixedNow.Add(-30 * time.Hour), Address: netip.MustParseAddr("198.51.100.25"), List: "bl.example.net", What: "delisted"},
-	}[:min(limit, 2)]}
+	r := control.Reputation{
+		Now: fixedNow,
+		Own: []control.OwnAddress{
+			{Address: netip.MustParseAddr("198.51.100.25"), Asked: fixedNow, Lists: []control.OwnListStatus{listed, clean, lost}},
+			{Address: netip.MustParseAddr("2001:db8:25::"), Asked: fixedNow, Lists: []control.OwnListStatus{clean, lost}},
+			{Address: netip.MustParseAddr("198.51.100.26")},
+		},
+		Events: []control.ReputationEvent{
+			{Time: fixedNow.Add(-3 * time.Hour), Address: netip.MustParseAddr("198.51.100.25"), List: "zen.spamhaus.org", What: "listed", Codes: code, Words: "XBL", TXT: "see \x1b[31mhere"},
+			{Time: fixedNow.Add(-30 * time.Hour), Address: netip.MustParseAddr("198.51.100.25"), List: "bl.example.net", What: "delisted"},
+		}[:min(limit, 2)],
+	}
 	if a.IsValid() {
 		r.Own = r.Own[:1]
 		r.Listings = []control.OwnListing{
@@ -199,9 +252,15 @@ func (d *fakeAgent) Reputation(a netip.Addr, limit int) (control.Reputation, err
 
 func (d *fakeAgent) AboutOwn(_ context.Context, a netip.Addr) (control.OwnAddressDetails, error) {
 	return control.OwnAddressDetails{
-		Address: a, Fit: "no", Words: a.String() + " in words", RDNS: "mismatch", Names: []control.Name{{Name: "old.example.net"}}, Sends: true,
-		Helo: &control.OwnHelo{Name: "mail.example.org", Fits: "no"}, SPF: []control.OwnSPF{{Domain: "example.org", Result: "pass"}, {Domain: "example.com", Result: "permerror", Why: "limit"}},
-		Mail: []control.YearMail{{Year: 2025, Messages: 1}},
+		Address: a,
+		Fit:     "no",
+		Words:   a.String() + " in words",
+		RDNS:    "mismatch",
+		Names:   []control.Name{{Name: "old.example.net"}},
+		Sends:   true,
+		Helo:    &control.OwnHelo{Name: "mail.example.org", Fits: "no"},
+		SPF:     []control.OwnSPF{{Domain: "example.org", Result: "pass"}, {Domain: "example.com", Result: "permerror", Why: "limit"}},
+		Mail:    []control.YearMail{{Year: 2025, Messages: 1}},
 	}, nil
 }
 
@@ -215,15 +274,27 @@ func (d *fakeAgent) List(q block.Query) control.List {
 }
 
 func (d *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
-	w := control.Why{Prefix: p, Now: fixedNow, Entries: d.table.CoveringEntries(p), Decision: d.table.Decide(p, fixedNow), Words: p.String() + " in words", Drops: 3}
+	w := control.Why{
+		Prefix:   p,
+		Now:      fixedNow,
+		Entries:  d.table.CoveringEntries(p),
+		Decision: d.table.Decide(p, fixedNow),
+		Words:    p.String() + " in words",
+		Drops:    3,
+	}
 	if p.Addr() == netip.MustParseAddr("198.18.0.2") {
 		w.Owner = &control.Owner{AS: 64496, Name: "Example Net", Country: "DE"}
 	}
 	if w.Decision.Drop {
 		w.Evidence = &control.Evidence{
-			Prefix: p, Words: "12 unknown recipients, 0 messages accepted, in 3 s", Score: 120, Threshold: 100,
-			Counts: map[string]uint32{"unknown_recipient": 12}, Samples: []string{"a line with \\x1b in it"},
-			Reason: "unknown-recipient 12x", Sums: []control.Sum{{Charge: "dictionary attack", Points: 120, Words: "dictionary attack, 120 points: 12 unknown recipients [unknown-recipient] +120"}},
+			Prefix:    p,
+			Words:     "12 unknown recipients, 0 messages accepted, in 3 s",
+			Score:     120,
+			Threshold: 100,
+			Counts:    map[string]uint32{"unknown_recipient": 12},
+			Samples:   []string{"a line with \\x1b in it"},
+			Reason:    "unknown-recipient 12x",
+			Sums:      []control.Sum{{Charge: "dictionary attack", Points: 120, Words: "dictionary attack, 120 points: 12 unknown recipients [unknown-recipient] +120"}},
 		}
 		w.History = []control.Audit{{Time: fixedNow, Who: "agent", Action: "block", Prefix: p}}
 	}
@@ -300,7 +371,13 @@ func (d *fakeAgent) AcceptFeed(_, name string) (control.Done, error) {
 func (d *fakeAgent) SetFeed(_ string, r control.FeedRequest, list block.Prefixes) (f control.FeedDone, err error) {
 	f.Feed = block.FeedInfo{Name: r.Name, Prefixes: list.Len()}
 	if !r.DryRun {
-		f.Feed, err = d.table.SetFeed(block.FeedList{Name: r.Name, Since: fixedNow, Until: fixedNow.Add(r.For), Reason: r.Reason, List: list}, fixedNow)
+		f.Feed, err = d.table.SetFeed(block.FeedList{
+			Name:   r.Name,
+			Since:  fixedNow,
+			Until:  fixedNow.Add(r.For),
+			Reason: r.Reason,
+			List:   list,
+		}, fixedNow)
 	}
 	return f, err
 }
@@ -313,9 +390,13 @@ func (d *fakeAgent) RemoveFeed(_, name string) error {
 }
 
 func (d *fakeAgent) Peers() control.Peers {
-	off, rtt := -0.0123, 0.00042
+	off := -0.0123
+	rtt := 0.00042
 	return control.Peers{
-		Node: "mx1", Clustered: true, Addr: "192.0.2.1:7946", Encrypted: true,
+		Node:      "mx1",
+		Clustered: true,
+		Addr:      "192.0.2.1:7946",
+		Encrypted: true,
 		Members: []control.Peer{
 			{Name: "mx1", Self: true, State: "alive", Addr: "192.0.2.1:7946", Version: "v0", Wire: 1, Key: "01020304", Entries: 3},
 			{Name: "mx2", State: "alive", Addr: "192.0.2.2:7946", Version: "v0", Wire: 1, Key: "01020304", ClockOffset: &off, RTT: &rtt, Entries: 1234, Lag: 5, Suspended: true},
@@ -335,14 +416,22 @@ func (d *fakeAgent) Keys() ([]control.Key, error) {
 
 func (d *fakeAgent) ChangeKey(_ string, r control.KeyRequest) (string, error) {
 	if r.Do == "use" && !r.Force {
-		return "", &control.Error{Status: http.StatusConflict, Text: "key " + r.ID + " is not installed on mx2", Hint: "add the key on that node first"}
+		return "", &control.Error{
+			Status: http.StatusConflict,
+			Text:   "key " + r.ID + " is not installed on mx2",
+			Hint:   "add the key on that node first",
+		}
 	}
 	return fmt.Sprintf("%s %s%d bytes", r.Do, r.ID, len(r.Key)), nil
 }
 
 func (d *fakeAgent) ChangeOrigin(_ string, r control.OriginRequest) (string, error) {
 	if r.Node != "mx2" {
-		return "", &control.Error{Status: http.StatusNotFound, Text: "unknown node " + strconv.Quote(r.Node), Hint: "run `mxshieldctl peers` to see the node names"}
+		return "", &control.Error{
+			Status: http.StatusNotFound,
+			Text:   "unknown node " + strconv.Quote(r.Node),
+			Hint:   "run `mxshieldctl peers` to see the node names",
+		}
 	}
 	return r.Do + " " + r.Node, nil
 }

@@ -15,7 +15,8 @@ import (
 // Parsing is much slower than reading, so the size limit is checked ahead of the parser: by the size of a regular file,
 // and by reading ahead in other input.
 func openList(path string) (io.ReadCloser, error) {
-	file, in := os.Stdin, io.NopCloser(os.Stdin)
+	file := os.Stdin
+	in := io.NopCloser(os.Stdin)
 	if path != "-" {
 		var err error
 		file, err = os.Open(path)

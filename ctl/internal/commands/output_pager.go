@@ -28,7 +28,9 @@ func (t *terminal) showInPager(text string) {
 		cmd := exec.CommandContext(ctx, "sh", "-c", pager)
 		cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 		cmd.WaitDelay = time.Second
-		cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(text), t.file, os.Stderr
+		cmd.Stdin = strings.NewReader(text)
+		cmd.Stdout = t.file
+		cmd.Stderr = os.Stderr
 		cmd.Env = os.Environ()
 		if os.Getenv("LESS") == "" {
 			cmd.Env = append(cmd.Env, "LESS=FRX")

@@ -52,7 +52,8 @@ func sanitizeMap(v reflect.Value) {
 	}
 	m := reflect.MakeMapWithSize(v.Type(), v.Len())
 	for i := v.MapRange(); i.Next(); {
-		key, value := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
+		key := reflect.New(v.Type().Key()).Elem()
+		value := reflect.New(v.Type().Elem()).Elem()
 		key.Set(i.Key())
 		value.Set(i.Value())
 		sanitizeValue(key)

@@ -61,7 +61,8 @@ func fillWithHostileText(v reflect.Value) {
 		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
 		fillWithHostileText(v.Index(0))
 	case reflect.Map:
-		key, value := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
+		key := reflect.New(v.Type().Key()).Elem()
+		value := reflect.New(v.Type().Elem()).Elem()
 		fillWithHostileText(key)
 		fillWithHostileText(value)
 		v.Set(reflect.MakeMap(v.Type()))
@@ -131,7 +132,8 @@ func needsNoAgent(command string) bool {
 func commandArguments(t *testing.T) map[string]string {
 	t.Helper()
 	dir := t.TempDir()
-	key, list := filepath.Join(dir, "key"), filepath.Join(dir, "list")
+	key := filepath.Join(dir, "key")
+	list := filepath.Join(dir, "list")
 	if err := errors.Join(writeKey(key, newKey()), os.WriteFile(list, []byte(`{"kind":"block","prefix":"192.0.2.7/32"}`), 0o600)); err != nil {
 		t.Fatal(err)
 	}
@@ -210,7 +212,8 @@ func TestAllCommandsEscapeUntrustedText(t *testing.T) {
 
 // TestOutputUsesSingularForOne checks that no command prints a plural such as "1 warnings" when every count is 1.
 func TestOutputUsesSingularForOne(t *testing.T) {
-	arguments, socket := commandArguments(t), serveHostileAgent(t, false)
+	arguments := commandArguments(t)
+	socket := serveHostileAgent(t, false)
 	many := regexp.MustCompile(`\b1 (?:(?:known|new|other|own|rotated) )?[a-z]{2,}[^s\W]s[ ,;:.)\n]`)
 	for command := range leafCommands(newCtl(io.Discard, io.Discard).newApp().Commands) {
 		if needsNoAgent(command) {

@@ -36,7 +36,8 @@ func (t *table) Flush() {
 	text := t.String()
 	t.Reset()
 	if !t.wrapsRows && t.termWidth > 0 && lineWidth(t.growColumns(splitCells(text))) > t.termWidth {
-		t.wrapsRows, t.columnWidths = true, nil
+		t.wrapsRows = true
+		t.columnWidths = nil
 	}
 	if t.wrapsRows {
 		text = fullTimestampRE.ReplaceAllString(text, "$1")
@@ -45,7 +46,8 @@ func (t *table) Flush() {
 	if len(rows) == 0 {
 		return
 	}
-	columns, first := t.growColumns(rows), t.header == nil
+	columns := t.growColumns(rows)
+	first := t.header == nil
 	if first {
 		t.header = rows[0]
 	}
@@ -94,7 +96,8 @@ func splitCells(text string) (rows [][]string) {
 
 func lineWidth(columns []int) (sum int) {
 	for i, w := range columns {
-		if sum += w; i > 0 {
+		sum += w
+		if i > 0 {
 			sum += columnGap
 		}
 	}

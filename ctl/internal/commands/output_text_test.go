@@ -81,7 +81,10 @@ func TestHelpConventions(t *testing.T) {
 }
 
 func TestWhyDoesNotRepeatSummaryAsWarning(t *testing.T) {
-	w := &control.Why{Words: "192.0.2.7 would be BLOCKED; filtering is OFF", Warnings: []string{"filtering is OFF", "cannot read the block history"}}
+	w := &control.Why{
+		Words:    "192.0.2.7 would be BLOCKED; filtering is OFF",
+		Warnings: []string{"filtering is OFF", "cannot read the block history"},
+	}
 	w.PassReason = w.Warnings[0]
 	for _, printWhy := range []func(*terminal, *control.Why){printWhyShort, printWhyLong} {
 		var out bytes.Buffer

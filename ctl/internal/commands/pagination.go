@@ -77,7 +77,8 @@ func (a *agentClient) fetchSortedEntries(
 	sum, err := a.fetchEntries(ctx, q, 0, func(part []control.Listed) error {
 		part = slices.DeleteFunc(part, func(e control.Listed) bool { return keep != nil && !keep(&e) })
 		total += len(part)
-		if first = append(first, part...); limit > 0 {
+		first = append(first, part...)
+		if limit > 0 {
 			cut()
 		}
 		return nil

@@ -45,7 +45,13 @@ func TestListPaginatesLongLists(t *testing.T) {
 	n := 2*entriesPerPage + 3
 	d := &fakeAgent{table: block.New(block.Options{Origin: "mx1"})}
 	for i := range n {
-		e := block.Entry{Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Until: fixedNow.Add(time.Hour), Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)}
+		e := block.Entry{
+			Kind:   block.Block,
+			Cause:  block.Manual,
+			Scope:  block.ScopeAll,
+			Until:  fixedNow.Add(time.Hour),
+			Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32),
+		}
 		if _, err := d.table.Apply(e, fixedNow); err != nil {
 			t.Fatal(err)
 		}
@@ -68,7 +74,8 @@ func TestListPaginatesLongLists(t *testing.T) {
 			lines = lines[1:]
 		}
 		slices.Sort(lines)
-		if lines = slices.Compact(lines); len(lines) != n {
+		lines = slices.Compact(lines)
+		if len(lines) != n {
 			t.Errorf("%q: %d distinct rows, want %d", args, len(lines), n)
 		}
 	}

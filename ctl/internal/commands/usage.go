@@ -51,9 +51,11 @@ var subcommandSynonyms = map[string]string{
 // unknownCommandError returns a usage error that suggests the intended command. Synonyms take precedence over spelling
 // corrections: "ban" must not suggest "man", and "stop", which users type in an emergency, must not suggest "top".
 func unknownCommandError(x *cli.Context, commands []*cli.Command) error {
-	word, rest := x.Args().First(), formatTrailingArgs(x.Args().Tail())
+	word := x.Args().First()
+	rest := formatTrailingArgs(x.Args().Tail())
 	path := strings.Join(commandPath(x), " ")
-	text, low := fmt.Sprintf("unknown command %.40q", word), strings.ToLower(word)
+	text := fmt.Sprintf("unknown command %.40q", word)
+	low := strings.ToLower(word)
 	if path != "" {
 		text += " for " + path
 	}
@@ -113,7 +115,8 @@ func closestCommand(word string, commands []*cli.Command) (name string) {
 			continue
 		}
 		if d := editDistance(strings.ToLower(word), c.Name); d < best && d < len(c.Name)-1 {
-			best, name = d, c.Name
+			best = d
+			name = c.Name
 		}
 	}
 	return name
@@ -137,7 +140,8 @@ func editDistance(a, b string) int {
 			if a[i] != b[j] {
 				d = 1 + min(d, row[j], row[j+1])
 			}
-			diagonal, row[j+1] = row[j+1], d
+			diagonal = row[j+1]
+			row[j+1] = d
 		}
 	}
 	return row[len(b)]

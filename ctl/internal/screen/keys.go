@@ -61,7 +61,8 @@ func decodeKeys(b []byte) (keys []Key) {
 			continue
 		}
 		r, n := utf8.DecodeRune(b)
-		switch b = b[n:]; r {
+		b = b[n:]
+		switch r {
 		case 0x1b:
 			keys = append(keys, Escape)
 		case '\r', '\n':

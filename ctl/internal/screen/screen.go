@@ -88,7 +88,8 @@ func (s *Screen) Resize() (err error) {
 		return fmt.Errorf("cannot read the terminal size: %w", err)
 	}
 	if s.Width == 0 || s.Height == 0 { // A serial console reports no size.
-		s.Width, s.Height = 80, 24
+		s.Width = 80
+		s.Height = 24
 	}
 	return nil
 }

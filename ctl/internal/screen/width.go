@@ -33,7 +33,8 @@ func runeWidth(r rune) int {
 // bytesThatFit returns how many bytes of the printable text s fit into n columns.
 func bytesThatFit(s string, n int) int {
 	for i, r := range s {
-		if n -= runeWidth(r); n < 0 {
+		n -= runeWidth(r)
+		if n < 0 {
 			return i
 		}
 	}

@@ -137,8 +137,15 @@ func isLifted(s control.AskSender) bool {
 }
 
 func newBlockedSender(x *control.AskSender, v visitor) blockedSender {
-	w, source := x.Why, x.Prefix
-	b := blockedSender{AskSender: *x, Until: w.Decision.Until, Reason: toSentence(w.BlockReason()), Effect: "It cannot deliver mail. Users at this IP address can still log in.", Advice: unblockAdvice[block.NoCause]}
+	w := x.Why
+	source := x.Prefix
+	b := blockedSender{
+		AskSender: *x,
+		Until:     w.Decision.Until,
+		Reason:    toSentence(w.BlockReason()),
+		Effect:    "It cannot deliver mail. Users at this IP address can still log in.",
+		Advice:    unblockAdvice[block.NoCause],
+	}
 	if w.Decision.Scope == block.ScopeAll {
 		b.Effect = "It cannot deliver mail, and users at this IP address cannot log in."
 	}
@@ -146,7 +153,8 @@ func newBlockedSender(x *control.AskSender, v visitor) blockedSender {
 		b.Effect += " The block applies to " + ports + "."
 	}
 	if by := w.Decision.By; by != nil {
-		b.Since, b.Advice = by.Since, cmp.Or(unblockAdvice[by.Cause], b.Advice)
+		b.Since = by.Since
+		b.Advice = cmp.Or(unblockAdvice[by.Cause], b.Advice)
 		// Offer to unblock the whole /64, because IPv6 hosts change their addresses frequently.
 		if one := block.SourceOf(source.Addr(), block.SourceBits6); by.Prefix.Bits() <= one.Bits() && source.Bits() > one.Bits() {
 			source = one

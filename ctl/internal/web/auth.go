@@ -81,7 +81,13 @@ func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) {
 		s.renderError(w, pageData{}, errNoAccessKey)
 		return
 	}
-	http.SetCookie(w, &http.Cookie{Name: keyCookieName(r), Value: s.accessKey, Path: "/", HttpOnly: true, SameSite: http.SameSiteStrictMode})
+	http.SetCookie(w, &http.Cookie{
+		Name:     keyCookieName(r),
+		Value:    s.accessKey,
+		Path:     "/",
+		HttpOnly: true,
+		SameSite: http.SameSiteStrictMode,
+	})
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("Location", "../")
 	w.WriteHeader(http.StatusSeeOther)
@@ -106,7 +112,8 @@ func keyCookieName(r *http.Request) string {
 }
 
 var errNoAccessKey = &control.Error{
-	Status: http.StatusForbidden, Text: "the access key is missing or out of date",
+	Status: http.StatusForbidden,
+	Text:   "the access key is missing or out of date",
 	Hint: "Open the URL that `mxshieldctl web` printed when it last started. If you already did and then followed a link to this page, click the address bar and press Enter. " +
 		"A reverse proxy must use the Unix socket; see `mxshieldctl manual web`",
 }

@@ -38,7 +38,14 @@ func newFakeAgent(t *testing.T) *fakeAgent {
 	a := &fakeAgent{table: block.New(block.Options{Origin: "mx1"})}
 	now := time.Now()
 	for p, cause := range map[netip.Prefix]block.Cause{attackerPrefix: block.Dictionary, phonePrefix: block.AuthBrute, netip.MustParsePrefix("198.18.7.0/24"): block.DNSBL} {
-		e := block.Entry{Prefix: p, Kind: block.Block, Cause: cause, Scope: cause.Scope(), Until: now.Add(71 * time.Hour), Hits: 12}
+		e := block.Entry{
+			Prefix: p,
+			Kind:   block.Block,
+			Cause:  cause,
+			Scope:  cause.Scope(),
+			Until:  now.Add(71 * time.Hour),
+			Hits:   12,
+		}
 		if _, err := a.table.Apply(e, now.Add(-time.Hour)); err != nil {
 			t.Fatal(err)
 		}
@@ -50,9 +57,12 @@ func (a *fakeAgent) Status() control.Status {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return control.Status{
-		Node: "mx1", Blocks: a.table.Count(time.Now()), Off: a.off, Warnings: []string{"the log " + xssPayload + " does not exist; remove it from the config"},
-		DNS: &control.DNS{Lists: []control.DNSList{{Zone: "zen.spamhaus.org", IPv4: "ok", Asked: 12345, Listed: 678}, {Zone: "off.example.net", IPv4: "suspended", Reason: "it lists 127.0.0.1"}}},
-		Own: &control.OwnCount{Watched: 3, Listed: 1},
+		Node:     "mx1",
+		Blocks:   a.table.Count(time.Now()),
+		Off:      a.off,
+		Warnings: []string{"the log " + xssPayload + " does not exist; remove it from the config"},
+		DNS:      &control.DNS{Lists: []control.DNSList{{Zone: "zen.spamhaus.org", IPv4: "ok", Asked: 12345, Listed: 678}, {Zone: "off.example.net", IPv4: "suspended", Reason: "it lists 127.0.0.1"}}},
+		Own:      &control.OwnCount{Watched: 3, Listed: 1},
 	}
 }
 
@@ -69,7 +79,12 @@ func (a *fakeAgent) History() control.History {
 
 func historySample(t time.Time, i int) control.HistorySample {
 	wave := 1 + math.Sin(float64(i)/90)
-	return control.HistorySample{Time: t, Drops: uint64(500*wave*wave) + uint64(i%7), Made: 1, Blocks: int(3000 + 1500*wave)}
+	return control.HistorySample{
+		Time:   t,
+		Drops:  uint64(500*wave*wave) + uint64(i%7),
+		Made:   1,
+		Blocks: int(3000 + 1500*wave),
+	}
 }
 
 func (a *fakeAgent) List(q block.Query) control.List {
@@ -82,18 +97,28 @@ func (a *fakeAgent) List(q block.Query) control.List {
 }
 
 func (a *fakeAgent) Peers() control.Peers {
-	return control.Peers{Node: "mx1", Clustered: true, Members: []control.Peer{{Name: "mx1", Self: true, State: "alive"}, {Name: "mx2", State: "unreached", Problem: "no route to host"}}}
+	return control.Peers{
+		Node:      "mx1",
+		Clustered: true,
+		Members:   []control.Peer{{Name: "mx1", Self: true, State: "alive"}, {Name: "mx2", State: "unreached", Problem: "no route to host"}},
+	}
 }
 
 func (a *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
 	now := time.Now()
-	w := control.Why{Prefix: p, Now: now, Decision: a.table.Decide(p, now), Words: control.ShortPrefix(p) + " is not blocked"}
+	w := control.Why{
+		Prefix:   p,
+		Now:      now,
+		Decision: a.table.Decide(p, now),
+		Words:    control.ShortPrefix(p) + " is not blocked",
+	}
 	if w.Decision.Drop {
 		w.Page = "https://mx.example.org/blocked/xhIAAWsv9tBBK9iFyOXPQHVl"
 		w.Parole = "one trial connection every 15 minutes " + xssPayload
 		w.Words = control.ShortPrefix(p) + " is blocked: 12 unknown recipients, 0 messages accepted, in 3 s"
 		w.Evidence = &control.Evidence{
-			Words: "12 unknown recipients, 0 messages accepted, in 3 s", Sums: []control.Sum{{Points: 120, Words: "dictionary attack, 120 points: 12 unknown recipients [unknown-recipient] +120"}},
+			Words:   "12 unknown recipients, 0 messages accepted, in 3 s",
+			Sums:    []control.Sum{{Points: 120, Words: "dictionary attack, 120 points: 12 unknown recipients [unknown-recipient] +120"}},
 			Samples: []string{"NOQUEUE: reject: RCPT from " + xssPayload + "[198.18.0.1]: 550 5.1.1 from=<" + xssPayload + "> helo=<" + xssPayload + ">"},
 		}
 	}
@@ -105,7 +130,12 @@ func (a *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
 
 // Ask answers questions about IP addresses and the domain partner.example.
 func (a *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) {
-	answer := control.Answer{About: text, Now: time.Now(), Result: control.ResultFree, Words: "Mail from this sender is not blocked."}
+	answer := control.Answer{
+		About:  text,
+		Now:    time.Now(),
+		Result: control.ResultFree,
+		Words:  "Mail from this sender is not blocked.",
+	}
 	senders := []control.AskSender{}
 	switch p, err := block.ParsePrefix(text); {
 	case err == nil:
@@ -113,16 +143,22 @@ func (a *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 	case strings.Contains(text, "partner.example"):
 		senders = append(senders, control.AskSender{Prefix: attackerPrefix, Name: "mail." + xssPayload, Known: []string{"spf"}}, control.AskSender{Prefix: netip.MustParsePrefix("192.0.2.25/32"), Known: []string{"mx"}})
 	default:
-		return control.Answer{Now: time.Now(), Result: control.ResultUnclear, Words: "There is no sender in " + text}, nil
+		return control.Answer{
+			Now:    time.Now(),
+			Result: control.ResultUnclear,
+			Words:  "There is no sender in " + text,
+		}, nil
 	}
 	for _, s := range senders {
 		w, _ := a.Why(s.Prefix)
 		s.Blocked = w.Decision.Drop
 		if at := control.RecentUnblockTime(&w.Decision, answer.Now); !at.IsZero() {
-			answer.LetIn, answer.Words = at, "It was unblocked. "+control.RetryNotice
+			answer.LetIn = at
+			answer.Words = "It was unblocked. " + control.RetryNotice
 		}
 		if s.Blocked {
-			answer.Result, answer.Words = control.ResultBlocked, w.Words
+			answer.Result = control.ResultBlocked
+			answer.Words = w.Words
 		}
 		if s.Blocked || len(senders) == 1 {
 			s.Why = &w
@@ -156,7 +192,14 @@ func (a *fakeAgent) Allow(who string, p netip.Prefix, d time.Duration, _ bool, r
 }
 
 func (a *fakeAgent) Block(who string, p netip.Prefix, d time.Duration, _ bool, reason string) (block.Result, error) {
-	return a.apply(who, "block", block.Entry{Prefix: p, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Until: time.Now().Add(d), Reason: reason})
+	return a.apply(who, "block", block.Entry{
+		Prefix: p,
+		Kind:   block.Block,
+		Cause:  block.Manual,
+		Scope:  block.ScopeAll,
+		Until:  time.Now().Add(d),
+		Reason: reason,
+	})
 }
 
 // runAgent serves a on the agent's sockets until the test ends or stop is called. It returns the path of the control
@@ -179,7 +222,10 @@ func runAgent(t *testing.T, a control.Agent) (path string, stop func()) {
 			}
 		})
 	}
-	stop = func() { cancel(); all.Wait() }
+	stop = func() {
+		cancel()
+		all.Wait()
+	}
 	t.Cleanup(stop)
 	return path, stop
 }
@@ -188,7 +234,10 @@ func runAgent(t *testing.T, a control.Agent) (path string, stop func()) {
 func startServer(t *testing.T, o Options) (address string) {
 	t.Helper()
 	o.Log = slog.New(slog.DiscardHandler)
-	o.OnListen = func(s string) error { address = s; return nil } // called before the server accepts requests
+	o.OnListen = func(s string) error {
+		address = s
+		return nil
+	} // called before the server accepts requests
 	runUntilCleanup(t, o.Listen, New(o).Run)
 	return address
 }

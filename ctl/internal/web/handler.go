@@ -139,7 +139,10 @@ func (s *Server) renderError(w http.ResponseWriter, p pageData, err error) {
 func (s *Server) newErrorView(err error) *errorView {
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		return &errorView{Text: "this page does not have permission to send that request to the agent", Hint: "ask the server administrator to add the page's user to the required group; see `mxshieldctl manual web`"}
+		return &errorView{
+			Text: "this page does not have permission to send that request to the agent",
+			Hint: "ask the server administrator to add the page's user to the required group; see `mxshieldctl manual web`",
+		}
 	case !errors.Is(err, control.ErrUnreachable):
 		return &errorView{Text: err.Error(), Hint: hint.Of(err)}
 	}
@@ -206,7 +209,13 @@ func (s *Server) serveAnswer(w http.ResponseWriter, r *http.Request, p pageData)
 // serveUnblock unblocks an address and allowlists it for the chosen period.
 func (s *Server) serveUnblock(w http.ResponseWriter, r *http.Request, p pageData) {
 	f := r.PostForm
-	req := control.UnblockRequest{Prefixes: []string{f.Get("prefix")}, Allow: f.Get("for"), Ticket: f.Get("ticket"), Person: p.Visitor.Name, Reason: f.Get("note")}
+	req := control.UnblockRequest{
+		Prefixes: []string{f.Get("prefix")},
+		Allow:    f.Get("for"),
+		Ticket:   f.Get("ticket"),
+		Person:   p.Visitor.Name,
+		Reason:   f.Get("note"),
+	}
 	req.Person = cmp.Or(req.Person, f.Get("person"))
 	s.submitChange(w, r, p, "/v1/unblock", req, url.Values{"q": {f.Get("prefix")}})
 }

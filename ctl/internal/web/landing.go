@@ -78,7 +78,8 @@ func (s *SenderServer) policy(ctx context.Context) (*control.Policy, error) {
 func (c *policyCache) get(now time.Time) (p *control.Policy, expired bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if expired = c.policy == nil || now.Sub(c.fetchedAt) >= policyTTL; expired {
+	expired = c.policy == nil || now.Sub(c.fetchedAt) >= policyTTL
+	if expired {
 		c.fetchedAt = now
 	}
 	return c.policy, expired
@@ -87,7 +88,8 @@ func (c *policyCache) get(now time.Time) (p *control.Policy, expired bool) {
 func (c *policyCache) set(p *control.Policy, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.policy, c.fetchedAt = p, now
+	c.policy = p
+	c.fetchedAt = now
 }
 
 // isLandingPath reports whether name, the last segment of the request path, selects the landing page. Only the last
@@ -105,11 +107,13 @@ const maxPastedSize = 16 << 10 // size limit of a pasted bounce, in bytes
 // serveLanding handles GET and POST requests for the landing page. With reduced service, it does not look up the
 // visitor's address, and analyzes one pasted bounce at a time.
 func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, t *language, p *control.Policy) {
-	kind, from := landingView, s.visitorOf(r)
+	kind := landingView
+	from := s.visitorOf(r)
 	if r.Method == http.MethodPost {
 		kind = pastedBounce
 	}
-	decision, slots := s.limiter.admit(kind, from, s.now()), s.requestSlots
+	decision := s.limiter.admit(kind, from, s.now())
+	slots := s.requestSlots
 	switch decision {
 	case overLimit:
 		s.renderRateLimited(w, t)
@@ -157,7 +161,8 @@ func (s *SenderServer) servePastedBounce(w http.ResponseWriter, r *http.Request,
 		return
 	}
 	page := t.newLandingPage(p)
-	page.Banner, page.IsBounceResult = t.bounceBanner(&m, p), true
+	page.Banner = t.bounceBanner(&m, p)
+	page.IsBounceResult = true
 	page.Title = page.Banner.Headline
 	s.renderTemplate(w, http.StatusOK, "landing.html", t.code, page)
 }
@@ -179,9 +184,11 @@ func (s *SenderServer) servePlainText(w http.ResponseWriter, r *http.Request, t 
 	var checks []senderCheckRow
 	if own.Link != "" {
 		var ended bool
-		if checks, ended = s.checkSender(r.Context(), t, own.Link, "", &own.OwnBlock); ended {
+		checks, ended = s.checkSender(r.Context(), t, own.Link, "", &own.OwnBlock)
+		if ended {
 			lifted := t.blockLiftedPage(&own.OwnBlock)
-			page.Banner, page.VisitorStatus = nil, lifted.Headline+"\n"+lifted.Text
+			page.Banner = nil
+			page.VisitorStatus = lifted.Headline + "\n" + lifted.Text
 		}
 	}
 	switch box := page.Banner; {
@@ -208,7 +215,14 @@ func (s *SenderServer) servePlainText(w http.ResponseWriter, r *http.Request, t 
 // newLandingPage returns the landing page without a result banner.
 func (t *language) newLandingPage(p *control.Policy) landingPage {
 	f := t.landing
-	page := landingPage{Lang: t.code, Title: f.Title, Texts: f, Policy: p, CurlCommand: "curl " + p.Page, ContactText: f.noContactHint}
+	page := landingPage{
+		Lang:        t.code,
+		Title:       f.Title,
+		Texts:       f,
+		Policy:      p,
+		CurlCommand: "curl " + p.Page,
+		ContactText: f.noContactHint,
+	}
 	if p.Contact != "" {
 		page.ContactText = fmt.Sprintf(f.contactHint, p.Contact)
 	}
@@ -226,9 +240,11 @@ func (t *language) newLandingPage(p *control.Policy) landingPage {
 
 // formatBlockDuration formats a number of hours, in days if it is a multiple of 24.
 func (t *language) formatBlockDuration(hours int) string {
-	unit, n := 0, max(1, hours)
+	unit := 0
+	n := max(1, hours)
 	if n%24 == 0 {
-		unit, n = 1, n/24
+		unit = 1
+		n = n / 24
 	}
 	if n == 1 {
 		return t.landing.durationUnits[unit][0]
@@ -243,7 +259,14 @@ func (t *language) addVisitorStatus(page *landingPage, v *control.VisitorAnswer)
 		return
 	}
 	p := t.newBlockPage(&v.OwnBlock)
-	page.Banner = &landingBanner{CSSClass: p.CSSClass, Icon: p.Icon, Headline: p.Headline, Text: t.landing.visitorBlocked + " " + p.Text, NextStep: p.ExpiryText, Link: v.Link}
+	page.Banner = &landingBanner{
+		CSSClass: p.CSSClass,
+		Icon:     p.Icon,
+		Headline: p.Headline,
+		Text:     t.landing.visitorBlocked + " " + p.Text,
+		NextStep: p.ExpiryText,
+		Link:     v.Link,
+	}
 	page.Title = p.Headline
 }
 
@@ -269,7 +292,9 @@ func (t *language) bounceBanner(m *control.MessageAnswer, p *control.Policy) *la
 			box.NextStep = fmt.Sprintf(f.urgentContact, p.Contact)
 		}
 	case control.VerdictElsewhere:
-		box.CSSClass, box.Icon, box.Text = "info", "→", fmt.Sprintf(v.text, m.By)
+		box.CSSClass = "info"
+		box.Icon = "→"
+		box.Text = fmt.Sprintf(v.text, m.By)
 	case control.VerdictReply:
 		box.Code = m.Reply
 		if p.Contact != "" {
@@ -282,7 +307,8 @@ func (t *language) bounceBanner(m *control.MessageAnswer, p *control.Policy) *la
 // delistingRequest returns an email that a blocked sender can send from another host. It contains everything that the
 // helpdesk needs.
 func (t *language) delistingRequest(o *control.OwnBlock, link, why string) (subject, text string) {
-	f, source := t.landing, control.ShortPrefix(o.Source)
+	f := t.landing
+	source := control.ShortPrefix(o.Source)
 	var b strings.Builder
 	fmt.Fprintln(&b, fmt.Sprintf(f.delistRequestServerLine, source))
 	if !o.Since.IsZero() {
@@ -314,7 +340,8 @@ func (s *SenderServer) buildBlockDetailsPage(r *http.Request, t *language, p *co
 	if ended {
 		return blockDetailsPage{senderPage: t.blockLiftedPage(o)}
 	}
-	page.ChecksTitle, page.Checks = t.landing.checksTitle, checks
+	page.ChecksTitle = t.landing.checksTitle
+	page.Checks = checks
 	if page.Contact == "" {
 		return page
 	}

@@ -39,11 +39,25 @@ func newLandingAgent() *landingAgent {
 	return &landingAgent{
 		senderAgent: newSenderAgent(),
 		policy: control.Policy{
-			Page: "https://mx.example.org/blocked/", Contact: "postmaster@example.org", Lists: publicDNSBLs, OwnList: true, First: 72, Longest: 168, Longer: true, Reports: true,
-			Spam: "abuse@example.org",
+			Page:    "https://mx.example.org/blocked/",
+			Contact: "postmaster@example.org",
+			Lists:   publicDNSBLs,
+			OwnList: true,
+			First:   72,
+			Longest: 168,
+			Longer:  true,
+			Reports: true,
+			Spam:    "abuse@example.org",
 		},
 		check: control.SenderCheck{
-			Asked: true, Lists: publicDNSBLs[:1], RDNS: "mismatch", Name: "mail." + xssPayload, Helo: xssPayload, Domain: "partner.example", SPF: "fail", Tries: true,
+			Asked:  true,
+			Lists:  publicDNSBLs[:1],
+			RDNS:   "mismatch",
+			Name:   "mail." + xssPayload,
+			Helo:   xssPayload,
+			Domain: "partner.example",
+			SPF:    "fail",
+			Tries:  true,
 		},
 	}
 }
@@ -58,7 +72,8 @@ func (a *landingAgent) ReadMessage(text string) (control.MessageAnswer, error) {
 	m := control.MessageAnswer{Verdict: control.Verdict(strings.TrimSpace(text))}
 	switch m.Verdict {
 	case control.VerdictLink:
-		m.Link, m.Domain = "stranger", "partner.example"
+		m.Link = "stranger"
+		m.Domain = "partner.example"
 	case control.VerdictElsewhere:
 		m.By = "mx.far.example" + xssPayload
 	case control.VerdictReply:
@@ -73,7 +88,8 @@ func (a *landingAgent) AboutVisitor(from netip.Addr) (v control.VisitorAnswer, e
 	a.visitors = append(a.visitors, from)
 	v.Source = netip.PrefixFrom(from, from.BitLen())
 	if from == netip.MustParseAddr("198.51.100.7") {
-		v.OwnBlock, v.Link = a.cases["stranger"], "stranger"
+		v.OwnBlock = a.cases["stranger"]
+		v.Link = "stranger"
 		v.Contact = a.policy.Contact
 	}
 	return v, nil
@@ -212,7 +228,8 @@ func TestLandingPageUsesCachedPolicyWhileAgentIsDown(t *testing.T) {
 	socket, stop := runAgent(t, newLandingAgent())
 	s := NewSenderServer(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
 	get := func() (int, string) {
-		r, w := httptest.NewRequest(http.MethodGet, "/blocked/", nil), httptest.NewRecorder()
+		r := httptest.NewRequest(http.MethodGet, "/blocked/", nil)
+		w := httptest.NewRecorder()
 		r.Header.Set("Accept", "text/html")
 		s.Handler().ServeHTTP(w, r)
 		return w.Code, w.Body.String()
@@ -237,7 +254,8 @@ func TestLandingPageIsAvailableAsSoonAsAgentStarts(t *testing.T) {
 			t.Fatal(err)
 		}
 		w := httptest.NewRecorder()
-		if s.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/blocked/", nil)); w.Code != step.want {
+		s.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/blocked/", nil))
+		if w.Code != step.want {
 			t.Errorf("status %d, want %d", w.Code, step.want)
 		}
 	}
@@ -350,7 +368,14 @@ func TestLandingTranslationsAreComplete(t *testing.T) {
 	}
 	for _, l := range languages {
 		for _, c := range []block.Cause{block.Trap, block.Dictionary} {
-			o := control.OwnBlock{Source: attackerPrefix, Blocked: true, Cause: c, Stays: control.StaysUnknown, Since: time.Now(), Until: time.Now().Add(time.Hour)}
+			o := control.OwnBlock{
+				Source:  attackerPrefix,
+				Blocked: true,
+				Cause:   c,
+				Stays:   control.StaysUnknown,
+				Since:   time.Now(),
+				Until:   time.Now().Add(time.Hour),
+			}
 			p := l.newBlockPage(&o)
 			if subject, text := l.delistingRequest(&o, "https://mx.example.org/blocked/x", p.Text); !strings.Contains(subject, "198.18.0.1") || strings.Contains(subject+text, "%!") {
 				t.Errorf("%s: %s\n%s", l.code, subject, text)

@@ -53,7 +53,8 @@ func (c *statusCache) get() (*statusSnapshot, error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), c.timeout)
 	defer cancel()
-	now, before := &statusSnapshot{fetchedAt: time.Now()}, c.err
+	now := &statusSnapshot{fetchedAt: time.Now()}
+	before := c.err
 	for _, q := range []struct {
 		path  string
 		query url.Values
@@ -64,7 +65,8 @@ func (c *statusCache) get() (*statusSnapshot, error) {
 		{"/v1/peers", nil, &now.peers},
 		{"/v1/list", url.Values{"kind": {"block"}, "limit": {fmt.Sprint(maxRecentBlocks)}}, &now.blocks},
 	} {
-		if c.err = c.client.Get(ctx, q.path, q.query, q.to); c.err != nil {
+		c.err = c.client.Get(ctx, q.path, q.query, q.to)
+		if c.err != nil {
 			break
 		}
 	}
@@ -107,16 +109,25 @@ type overview struct {
 
 func newOverview(now *statusSnapshot) *overview {
 	s := &now.status
-	o := &overview{Status: *s, CSSClass: "good", Headline: "Blocking is on", Peers: now.peers, RecentBlocks: now.blocks.Entries}
+	o := &overview{
+		Status:       *s,
+		CSSClass:     "good",
+		Headline:     "Blocking is on",
+		Peers:        now.peers,
+		RecentBlocks: now.blocks.Entries,
+	}
 	switch {
 	case s.Off != nil:
 		o.CSSClass, o.Headline = "bad", fmt.Sprintf("Blocking has been OFF since %s: all senders can connect", formatTime(s.Off.Since))
 	case s.DryRun:
-		o.CSSClass, o.Headline = "warn", "This is a dry run: all senders can connect to this host"
+		o.CSSClass = "warn"
+		o.Headline = "This is a dry run: all senders can connect to this host"
 	case s.Flood != nil && !s.Flood.Since.IsZero():
-		o.CSSClass, o.Headline = "warn", "The mail server is being flooded. Mail from unknown senders is delayed, but known senders are not affected"
+		o.CSSClass = "warn"
+		o.Headline = "The mail server is being flooded. Mail from unknown senders is delayed, but known senders are not affected"
 	case s.FloodSubmission != nil && !s.FloodSubmission.Since.IsZero():
-		o.CSSClass, o.Headline = "warn", "The ports for sending mail are being flooded. Users at a new IP address may need several attempts to log in"
+		o.CSSClass = "warn"
+		o.Headline = "The ports for sending mail are being flooded. Users at a new IP address may need several attempts to log in"
 	}
 	for _, m := range now.history.Day {
 		if now.history.Now.Sub(m.Time) <= time.Hour {
@@ -146,7 +157,8 @@ type barGraph struct{ CSSClass, Name, Caption, Path string }
 func newChart(title, begin string, list []control.HistorySample, now time.Time, span, bar time.Duration, layout string) chart {
 	from := now.Add(-span)
 	c := chart{Title: title, StartLabel: begin, BarCount: int(span / bar)}
-	drops, blocks := make([]float64, c.BarCount), make([]float64, c.BarCount)
+	drops := make([]float64, c.BarCount)
+	blocks := make([]float64, c.BarCount)
 	var sum uint64
 	var last, busiest, fullest control.HistorySample
 	for _, m := range list {
@@ -156,7 +168,8 @@ func newChart(title, begin string, list []control.HistorySample, now time.Time, 
 		}
 		drops[i] += float64(m.Drops)
 		blocks[i] = max(blocks[i], float64(m.Blocks))
-		sum, last = sum+m.Drops, m
+		sum = sum + m.Drops
+		last = m
 		if m.Drops > busiest.Drops {
 			busiest = m
 		}

@@ -28,7 +28,8 @@ func (q *questionStore) add(text string) (id string) {
 		q.texts = map[string]string{}
 	}
 	delete(q.texts, q.ids[q.next])
-	q.texts[id], q.ids[q.next] = text, id
+	q.texts[id] = text
+	q.ids[q.next] = id
 	q.next = (q.next + 1) % maxQuestions
 	return id
 }
@@ -38,7 +39,11 @@ func (q *questionStore) get(id string) (string, error) {
 	defer q.mu.Unlock()
 	text, ok := q.texts[id]
 	if !ok {
-		return "", &control.Error{Status: http.StatusGone, Text: "this lookup has expired", Hint: "enter the text again"}
+		return "", &control.Error{
+			Status: http.StatusGone,
+			Text:   "this lookup has expired",
+			Hint:   "enter the text again",
+		}
 	}
 	return text, nil
 }

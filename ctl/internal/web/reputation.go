@@ -63,7 +63,8 @@ func (s *Server) serveReputation(w http.ResponseWriter, r *http.Request, p pageD
 func summarizeReputation(r *control.Reputation) *reputationView {
 	o := &reputationView{MonitoredCount: len(r.Own), MonthlyListings: countMonthlyListings(r.Listings, r.Now)}
 	for _, a := range r.Own {
-		if a.Lists = slices.DeleteFunc(a.Lists, func(l control.OwnListStatus) bool { return l.Says != "listed" }); len(a.Lists) > 0 {
+		a.Lists = slices.DeleteFunc(a.Lists, func(l control.OwnListStatus) bool { return l.Says != "listed" })
+		if len(a.Lists) > 0 {
 			o.Listed = append(o.Listed, a)
 		}
 	}
@@ -87,7 +88,12 @@ func summarizeReputation(r *control.Reputation) *reputationView {
 
 // addressReputation builds the template data for the DNSBL status of one of the site's own addresses.
 func addressReputation(r *control.Reputation, address string) *reputationView {
-	o := &reputationView{QueryAddress: address, AddressDetails: r.About, PastListings: r.Listings, banner: banner{"info", "?", "No result yet", "The blocklists are checked every few hours."}}
+	o := &reputationView{
+		QueryAddress:   address,
+		AddressDetails: r.About,
+		PastListings:   r.Listings,
+		banner:         banner{"info", "?", "No result yet", "The blocklists are checked every few hours."},
+	}
 	if r.About != nil {
 		if v, ok := suitabilityBanners[r.About.Fit]; ok {
 			o.banner = v
@@ -132,7 +138,8 @@ func newTimeline(r *control.Reputation) *timeline {
 	}
 	for _, list := range dnsblZones(r) {
 		s := timelineRow{List: list, MonitoredPath: watched, Caption: "never listed"}
-		times, sum := 0, time.Duration(0)
+		times := 0
+		sum := time.Duration(0)
 		for _, l := range r.Listings {
 			if l.List == list {
 				s.ListedPath += periodPath(at(l.From), at(l.Until), 10)
@@ -143,7 +150,9 @@ func newTimeline(r *control.Reputation) *timeline {
 			s.Caption = "not responding"
 		}
 		switch {
-		case times == 0 && slices.ContainsFunc(r.Own, func(o control.OwnAddress) bool { return listStatus(o.Lists, list) == "listed" }):
+		case times == 0 && slices.ContainsFunc(r.Own, func(o control.OwnAddress) bool {
+			return listStatus(o.Lists, list) == "listed"
+		}):
 			s.Caption = "just listed"
 		case times == 1:
 			s.Caption = "listed once, for " + formatTimeSpan(time.Time{}, time.Time{}.Add(sum))
@@ -216,14 +225,16 @@ func countMonthlyListings(list []control.OwnListing, now time.Time) *monthlyList
 	first := time.Date(now.Year(), now.Month()-historyMonths+1, 1, 0, 0, 0, 0, time.UTC)
 	bars := make([]float64, historyMonths)
 	for i := range bars {
-		begin, end := first.AddDate(0, i, 0), first.AddDate(0, i+1, 0)
+		begin := first.AddDate(0, i, 0)
+		end := first.AddDate(0, i+1, 0)
 		named := map[netip.Addr]bool{}
 		for _, l := range list {
 			if l.From.Before(end) && !l.Until.Before(begin) {
 				named[l.Address] = true
 			}
 		}
-		if bars[i] = float64(len(named)); len(named) > 0 {
+		bars[i] = float64(len(named))
+		if len(named) > 0 {
 			m.Rows = append(m.Rows, monthCount{begin, len(named)})
 			m.MaxCount = max(m.MaxCount, len(named))
 		}

@@ -100,7 +100,8 @@ func (l *rateLimiter) admit(kind requestKind, v publicVisitor, now time.Time) ad
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if m := now.Unix() / 60; m != l.minute || l.counts == nil {
-		l.minute, l.counts = m, map[limitKey]int{}
+		l.minute = m
+		l.counts = map[limitKey]int{}
 	}
 	var keys [len(limitLevels)]limitKey
 	for i, level := range limitLevels {

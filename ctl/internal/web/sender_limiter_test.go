@@ -58,7 +58,8 @@ func TestRateLimiterCountsNetworksTogether(t *testing.T) {
 // viaProxy returns the response to a request from the trusted user 0. from is its X-Forwarded-For header, if any.
 func viaProxy(s *SenderServer, method, path, from string) *httptest.ResponseRecorder {
 	ctx := context.WithValue(context.Background(), peerCredKey{}, peerCred{0, true})
-	r, w := httptest.NewRequestWithContext(ctx, method, path, strings.NewReader("message=nobody")), httptest.NewRecorder()
+	r := httptest.NewRequestWithContext(ctx, method, path, strings.NewReader("message=nobody"))
+	w := httptest.NewRecorder()
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	if from != "" {
 		r.Header.Set("X-Forwarded-For", from)
@@ -118,7 +119,8 @@ func TestRequestsWithoutAddressWaitForEachOther(t *testing.T) {
 			s := NewSenderServer(Options{Socket: t.TempDir() + "/none", Log: slog.New(slog.NewTextHandler(&log, nil))})
 			s.policyCache.set(&control.Policy{Page: "https://mx.example.org/blocked/"}, time.Now())
 			s.overflowSlot <- struct{}{}
-			if viaProxy(s, http.MethodPost, path, ""); !strings.Contains(log.String(), context.DeadlineExceeded.Error()) {
+			viaProxy(s, http.MethodPost, path, "")
+			if !strings.Contains(log.String(), context.DeadlineExceeded.Error()) {
 				t.Errorf("%s did not wait: %s", path, &log)
 			}
 		})

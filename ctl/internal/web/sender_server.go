@@ -37,8 +37,11 @@ const senderAgentTimeout = 10 * time.Second // time limit for a request to the a
 // o.ProxyUIDs. Call Run to start it.
 func NewSenderServer(o Options) *SenderServer {
 	return &SenderServer{
-		Options: o, agent: control.NewClient(control.SenderSocket(o.Socket).Path, senderAgentTimeout), requestSlots: make(chan struct{}, maxAgentRequests),
-		overflowSlot: make(chan struct{}, 1), now: time.Now,
+		Options:      o,
+		agent:        control.NewClient(control.SenderSocket(o.Socket).Path, senderAgentTimeout),
+		requestSlots: make(chan struct{}, maxAgentRequests),
+		overflowSlot: make(chan struct{}, 1),
+		now:          time.Now,
 	}
 }
 
@@ -101,7 +104,8 @@ func (s *SenderServer) serveRequest(w http.ResponseWriter, r *http.Request) {
 
 // serveLink shows the block that a token refers to, or lifts it in response to a POST request.
 func (s *SenderServer) serveLink(w http.ResponseWriter, r *http.Request, t *language, p *control.Policy, token string) {
-	route, from := "/v1/own-block", s.visitorOf(r)
+	route := "/v1/own-block"
+	from := s.visitorOf(r)
 	if r.Method == http.MethodPost {
 		route += "/end"
 	}

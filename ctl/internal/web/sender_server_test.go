@@ -24,18 +24,27 @@ type senderAgent struct {
 
 func newSenderAgent() *senderAgent {
 	now := time.Now()
-	blocked := control.OwnBlock{Source: netip.MustParsePrefix("198.51.100.7/32"), Now: now, Blocked: true, Cause: block.Dictionary, Until: now.Add(71 * time.Hour)}
+	blocked := control.OwnBlock{
+		Source:  netip.MustParsePrefix("198.51.100.7/32"),
+		Now:     now,
+		Blocked: true,
+		Cause:   block.Dictionary,
+		Until:   now.Add(71 * time.Hour),
+	}
 	of := func(cause block.Cause, stays control.DelistDenial) control.OwnBlock {
 		o := blocked
-		o.Cause, o.Stays = cause, stays
+		o.Cause = cause
+		o.Stays = stays
 		return o
 	}
 	manual := of(block.Manual, control.StaysByHand)
 	manual.Until = time.Time{}
 	six := of(block.DNSBL, control.StaysMonth)
 	six.Source = netip.MustParsePrefix("2001:db8:1234:5678::/64")
-	network, dry := of(block.Dictionary, control.StaysUnknown), blocked
-	network.Network, dry.Passes = netip.MustParsePrefix("198.51.100.0/24"), true
+	network := of(block.Dictionary, control.StaysUnknown)
+	dry := blocked
+	network.Network = netip.MustParsePrefix("198.51.100.0/24")
+	dry.Passes = true
 	return &senderAgent{cases: map[string]control.OwnBlock{
 		"known": blocked, "stranger": of(block.Trap, control.StaysUnknown), "hand": manual, "month": six, "today": of(block.Flood, control.StaysToday),
 		"later": of(block.NoCause, "moon"), "network": network, "dry": dry,
@@ -155,7 +164,8 @@ func TestSenderPageUnblocksOnlyOnSameOriginPost(t *testing.T) {
 func TestSenderPageDescribesDryRunAndNetworkBlock(t *testing.T) {
 	a := newSenderAgent()
 	for _, l := range languages {
-		dry, network := a.cases["dry"], a.cases["network"]
+		dry := a.cases["dry"]
+		network := a.cases["network"]
 		if p := l.newBlockPage(&dry); p.Headline != fmt.Sprintf(l.notBlocked.headline, "198.51.100.7") || p.DelistButton != "" {
 			t.Errorf("%s, in a dry run: %+v", l.code, p)
 		}
@@ -169,7 +179,13 @@ func TestSenderPageDescribesDryRunAndNetworkBlock(t *testing.T) {
 // contact details.
 func TestSenderPageHidesSpamtrap(t *testing.T) {
 	for _, l := range languages {
-		o := control.OwnBlock{Source: attackerPrefix, Blocked: true, Cause: block.Trap, Stays: control.StaysUnknown, Contact: "+41 1 234 56 78"}
+		o := control.OwnBlock{
+			Source:  attackerPrefix,
+			Blocked: true,
+			Cause:   block.Trap,
+			Stays:   control.StaysUnknown,
+			Contact: "+41 1 234 56 78",
+		}
 		trap := l.newBlockPage(&o)
 		o.Cause = block.Complaint
 		if complaint := l.newBlockPage(&o); trap != complaint || !strings.HasSuffix(trap.Contact, ": "+o.Contact) {
@@ -185,9 +201,11 @@ func TestInvalidTokensDoNotLockOutValidOnes(t *testing.T) {
 	s := NewSenderServer(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
 	want := func(status int, link, from string) {
 		t.Helper()
-		r, w := httptest.NewRequest(http.MethodGet, "/blocked/"+link, nil), httptest.NewRecorder()
+		r := httptest.NewRequest(http.MethodGet, "/blocked/"+link, nil)
+		w := httptest.NewRecorder()
 		r.Header.Set("X-Forwarded-For", from)
-		if s.Handler().ServeHTTP(w, r); w.Code != status {
+		s.Handler().ServeHTTP(w, r)
+		if w.Code != status {
 			t.Errorf("%s gets status %d for %s, want %d", from, w.Code, link, status)
 		}
 	}

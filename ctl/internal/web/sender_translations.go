@@ -191,7 +191,8 @@ var languages = []*language{&english, &german, &french}
 
 // negotiateLanguage returns the supported language that the Accept-Language header prefers (RFC 9110, section 12.5.4).
 func negotiateLanguage(r *http.Request) *language {
-	best, limit := languages[0], 0.0
+	best := languages[0]
+	limit := 0.0
 	for part := range strings.SplitSeq(r.Header.Get("Accept-Language"), ",") {
 		tag, weight, weighed := strings.Cut(part, ";")
 		q := 1.0
@@ -201,7 +202,8 @@ func negotiateLanguage(r *http.Request) *language {
 		code, _, _ := strings.Cut(strings.ToLower(strings.TrimSpace(tag)), "-")
 		for _, t := range languages {
 			if t.code == code && q > limit {
-				best, limit = t, q
+				best = t
+				limit = q
 			}
 		}
 	}
@@ -217,7 +219,13 @@ func (t *language) noticePage(k noticeKind) senderPage {
 func (t *language) newBlockPage(o *control.OwnBlock) senderPage {
 	source := control.ShortPrefix(o.Source)
 	if !o.Blocked || o.Passes {
-		return senderPage{Lang: t.code, CSSClass: "good", Icon: "✓", Headline: fmt.Sprintf(t.notBlocked.headline, source), Text: t.notBlocked.text}
+		return senderPage{
+			Lang:     t.code,
+			CSSClass: "good",
+			Icon:     "✓",
+			Headline: fmt.Sprintf(t.notBlocked.headline, source),
+			Text:     t.notBlocked.text,
+		}
 	}
 	cause := o.Cause
 	if cause == block.Trap { // do not reveal that the recipient was a spamtrap
@@ -227,7 +235,16 @@ func (t *language) newBlockPage(o *control.OwnBlock) senderPage {
 	if !known {
 		r = t.defaultReason
 	}
-	p := senderPage{Lang: t.code, CSSClass: "bad", Icon: "✕", Headline: fmt.Sprintf(t.blockedHeadline, source), Text: r.explanation, ExpiryText: t.noExpiryText, AdviceHeading: t.adviceHeading, Advice: r.advice}
+	p := senderPage{
+		Lang:          t.code,
+		CSSClass:      "bad",
+		Icon:          "✕",
+		Headline:      fmt.Sprintf(t.blockedHeadline, source),
+		Text:          r.explanation,
+		ExpiryText:    t.noExpiryText,
+		AdviceHeading: t.adviceHeading,
+		Advice:        r.advice,
+	}
 	if o.Network.IsValid() {
 		p.Text = fmt.Sprintf(t.networkBlockedFormat, source, o.Network) + " " + r.explanation
 	}
@@ -235,7 +252,8 @@ func (t *language) newBlockPage(o *control.OwnBlock) senderPage {
 		p.ExpiryText = fmt.Sprintf(t.expiryFormat, o.Until.UTC().Format(t.dateLayout), t.formatRemaining(o.Until.Sub(o.Now)))
 	}
 	if o.Stays == "" {
-		p.DelistText, p.DelistButton = t.delistOffer, fmt.Sprintf(t.delistButton, source)
+		p.DelistText = t.delistOffer
+		p.DelistButton = fmt.Sprintf(t.delistButton, source)
 	} else {
 		if o.Contact != "" {
 			p.Contact = fmt.Sprintf(t.contactFormat, o.Contact)
@@ -247,7 +265,8 @@ func (t *language) newBlockPage(o *control.OwnBlock) senderPage {
 
 // formatRemaining formats the time until a block expires, rounded to minutes, hours or days.
 func (t *language) formatRemaining(d time.Duration) string {
-	unit, n := 0, int(d.Minutes()+0.5)
+	unit := 0
+	n := int(d.Minutes() + 0.5)
 	switch {
 	case d >= 48*time.Hour:
 		unit, n = 2, int(d.Hours()/24+0.5)

@@ -73,7 +73,14 @@ type Server struct {
 func New(o Options) *Server {
 	const clientTimeout = 2 * agentTimeout // longer than agentTimeout, so that callAgent times out first
 	helpdesk := control.NewClient(control.HelpdeskSocket(o.Socket).Path, clientTimeout)
-	return &Server{Options: o, helpdeskClient: helpdesk, adminClient: control.NewClient(o.Socket, clientTimeout), status: newStatusCache(helpdesk, o.Log), requestSlots: make(chan struct{}, maxAgentRequests), accessKey: rand.Text()}
+	return &Server{
+		Options:        o,
+		helpdeskClient: helpdesk,
+		adminClient:    control.NewClient(o.Socket, clientTimeout),
+		status:         newStatusCache(helpdesk, o.Log),
+		requestSlots:   make(chan struct{}, maxAgentRequests),
+		accessKey:      rand.Text(),
+	}
 }
 
 // Run serves the helpdesk UI until ctx ends.
@@ -159,7 +166,11 @@ func (s *Server) callAgent(ctx context.Context, f func(ctx context.Context) erro
 		}
 		return err
 	case <-ctx.Done():
-		return &control.Error{Status: http.StatusServiceUnavailable, Text: "too many requests at the moment", Hint: "try again in a moment"}
+		return &control.Error{
+			Status: http.StatusServiceUnavailable,
+			Text:   "too many requests at the moment",
+			Hint:   "try again in a moment",
+		}
 	}
 }
 
@@ -171,4 +182,8 @@ func httpStatus(err error) int {
 	return http.StatusServiceUnavailable
 }
 
-var errTooLong = &control.Error{Status: http.StatusRequestEntityTooLarge, Text: "the text is too long", Hint: fmt.Sprintf("paste only the beginning (at most %d kB)", maxTextSize>>10)}
+var errTooLong = &control.Error{
+	Status: http.StatusRequestEntityTooLarge,
+	Text:   "the text is too long",
+	Hint:   fmt.Sprintf("paste only the beginning (at most %d kB)", maxTextSize>>10),
+}

@@ -24,13 +24,16 @@ import (
 
 // transportTo returns a transport that connects to the given address regardless of the URL.
 func transportTo(at string) *http.Transport {
-	return &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		network := "tcp"
-		if strings.HasPrefix(at, "/") {
-			network = "unix"
-		}
-		return new(net.Dialer).DialContext(ctx, network, at)
-	}}
+	return &http.Transport{
+		DisableKeepAlives: true,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			network := "tcp"
+			if strings.HasPrefix(at, "/") {
+				network = "unix"
+			}
+			return new(net.Dialer).DialContext(ctx, network, at)
+		},
+	}
 }
 
 // testClient sends requests to a server in the role of its reverse proxy.
@@ -66,7 +69,10 @@ func (s *testClient) do(path string, form url.Values) (status int, text string) 
 	if form != nil {
 		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	}
-	client := http.Client{Transport: transportTo(s.addr), CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	client := http.Client{
+		Transport:     transportTo(s.addr),
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
 	resp, err := client.Do(r)
 	if err != nil {
 		s.t.Fatal(err)
@@ -92,7 +98,8 @@ func TestRolesAreEnforced(t *testing.T) {
 	a := newFakeAgent(t)
 	socket, _ := runAgent(t, a)
 	page := serveBehindProxy(t, socket, os.Getuid())
-	helpdesk, admin := page.asUser("helpdesk", "alice"), page.asUser("admin", "bob")
+	helpdesk := page.asUser("helpdesk", "alice")
+	admin := page.asUser("admin", "bob")
 	block := url.Values{"prefix": {"198.18.0.9"}, "for": {"7d"}, "note": {"spam run"}}
 	network := url.Values{"prefix": {"198.18.7.0/24"}, "for": {"forever"}}
 	forever := url.Values{"prefix": {"198.18.0.1"}, "for": {"forever"}, "ticket": {"1"}}
@@ -232,7 +239,8 @@ func TestServerEnforcesResourceLimits(t *testing.T) {
 
 // openHome requests the home page with a valid access key.
 func (s *Server) openHome() *httptest.ResponseRecorder {
-	r, w := httptest.NewRequest(http.MethodGet, "http://localhost/", nil), httptest.NewRecorder()
+	r := httptest.NewRequest(http.MethodGet, "http://localhost/", nil)
+	w := httptest.NewRecorder()
 	r.AddCookie(&http.Cookie{Name: keyCookieName(r), Value: s.accessKey})
 	s.Handler().ServeHTTP(w, r)
 	return w
@@ -277,7 +285,10 @@ func TestForgedSenderIsNotOfferedForUnblock(t *testing.T) {
 	sender := func(a, known string) control.AskSender {
 		return control.AskSender{Prefix: netip.MustParsePrefix(a), Known: []string{known}, Blocked: true, Why: why}
 	}
-	a := control.Answer{Result: control.ResultBlocked, Senders: []control.AskSender{sender("198.18.0.1/32", "spf"), sender("198.18.0.2/32", "mail_from")}}
+	a := control.Answer{
+		Result:  control.ResultBlocked,
+		Senders: []control.AskSender{sender("198.18.0.1/32", "spf"), sender("198.18.0.2/32", "mail_from")},
+	}
 	if p := newAnswerView(&a, visitor{}); len(p.Blocked) != 1 || p.Blocked[0].UnblockPrefix != "198.18.0.1" || len(p.OtherSenders) != 1 {
 		t.Errorf("%+v", p)
 	}
@@ -292,8 +303,17 @@ func TestForgedSenderIsNotOfferedForUnblock(t *testing.T) {
 func TestLookupShowsThatTrafficPassesWhileShieldIsOff(t *testing.T) {
 	now := time.Now()
 	by := block.Entry{Kind: block.Block, Cause: block.Dictionary, Prefix: netip.MustParsePrefix("2001:db8::/48")}
-	x := control.AskSender{Prefix: netip.MustParsePrefix("2001:db8::7/128"), Known: []string{"address"}, Blocked: true, Why: &control.Why{Now: now, Decision: block.Decision{Drop: true, By: &by}}}
-	a := control.Answer{Result: control.ResultBlocked, Senders: []control.AskSender{x}, Passes: control.PassReason(true, false)}
+	x := control.AskSender{
+		Prefix:  netip.MustParsePrefix("2001:db8::7/128"),
+		Known:   []string{"address"},
+		Blocked: true,
+		Why:     &control.Why{Now: now, Decision: block.Decision{Drop: true, By: &by}},
+	}
+	a := control.Answer{
+		Result:  control.ResultBlocked,
+		Senders: []control.AskSender{x},
+		Passes:  control.PassReason(true, false),
+	}
 	p := newAnswerView(&a, visitor{})
 	if !strings.Contains(p.Headline, "would be blocked") || len(p.Blocked) != 1 || !strings.HasPrefix(p.Blocked[0].Effect, "None for now") {
 		t.Errorf("%+v", p)
@@ -306,7 +326,11 @@ func TestLookupShowsThatTrafficPassesWhileShieldIsOff(t *testing.T) {
 // TestLookupShowsSenderDelayedByFlood covers an unknown client that is not blocked but is delayed by admission control.
 func TestLookupShowsSenderDelayedByFlood(t *testing.T) {
 	w := &control.Why{Prefix: attackerPrefix, Waits: "is delayed until the flood ends"}
-	a := control.Answer{Result: control.ResultRefused, Words: "It is delayed. To admit it immediately, run: mxshieldctl allow add 192.0.2.7 --for 1d", Senders: []control.AskSender{{Why: w}}}
+	a := control.Answer{
+		Result:  control.ResultRefused,
+		Words:   "It is delayed. To admit it immediately, run: mxshieldctl allow add 192.0.2.7 --for 1d",
+		Senders: []control.AskSender{{Why: w}},
+	}
 	a.Summary = "It is delayed."
 	if p := newAnswerView(&a, visitor{}); p.CSSClass != "warn" || !strings.Contains(p.Headline, "is delayed") || p.DelayedForm == nil || p.Words != "It is delayed." {
 		t.Errorf("%+v, %+v, %s", p.banner, p.DelayedForm, p.Words)
@@ -314,7 +338,12 @@ func TestLookupShowsSenderDelayedByFlood(t *testing.T) {
 }
 
 func TestLookupDoesNotDependOnWording(t *testing.T) {
-	blocked := control.AskSender{Prefix: attackerPrefix, Known: []string{"login"}, Blocked: true, Why: &control.Why{Decision: block.Decision{Drop: true}}}
+	blocked := control.AskSender{
+		Prefix:  attackerPrefix,
+		Known:   []string{"login"},
+		Blocked: true,
+		Why:     &control.Why{Decision: block.Decision{Drop: true}},
+	}
 	blockedOnPeer := blocked
 	blockedOnPeer.Why = &control.Why{}
 
@@ -347,7 +376,11 @@ func TestOverviewWarnsAboutSubmissionFlood(t *testing.T) {
 
 // TestLookupConfirmsUnblock checks that the page confirms an unblock instead of showing an earlier rejection.
 func TestLookupConfirmsUnblock(t *testing.T) {
-	a := control.Answer{Result: control.ResultFree, LetIn: time.Now(), Words: "198.18.0.2 is not blocked: it was unblocked at 12:05. " + control.RetryNotice}
+	a := control.Answer{
+		Result: control.ResultFree,
+		LetIn:  time.Now(),
+		Words:  "198.18.0.2 is not blocked: it was unblocked at 12:05. " + control.RetryNotice,
+	}
 	if p := newAnswerView(&a, visitor{}); p.Headline != "This sender has been unblocked" || p.NextStep != "" {
 		t.Errorf("%+v", p.banner)
 	}

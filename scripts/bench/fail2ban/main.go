@@ -148,7 +148,8 @@ func (b *bench) compareReplay(ctx context.Context) error {
 			return err
 		}
 		n := float64(c.lines)
-		a, f := n/agentTime.Seconds(), n/fail2banTime.Seconds()
+		a := n / agentTime.Seconds()
+		f := n / fail2banTime.Seconds()
 		fmt.Fprintf(b.table, "| replay of %s, %d lines: lines per CPU second\t| %.0f\t| %.0f\t| %.0fx\t|\n", c.what, c.lines, a, f, a/f)
 		a, f = n/agentWall.Seconds(), n/fail2banWall.Seconds()
 		fmt.Fprintf(b.table, "| replay of %s, %d lines: lines per second\t| %.0f\t| %.0f\t| %.0fx\t|\n", c.what, c.lines, a, f, a/f)
@@ -216,7 +217,8 @@ func (b *bench) compareLive(ctx context.Context) error {
 			} else if err != nil {
 				return err
 			}
-			if blocked = s.Blocks.Blocks; blocked >= b.sources {
+			blocked = s.Blocks.Blocks
+			if blocked >= b.sources {
 				agentTime = time.Since(start)
 				if agentCPU, err = lab.ProcessCPU(agent); err != nil {
 					return err
@@ -224,7 +226,8 @@ func (b *bench) compareLive(ctx context.Context) error {
 			}
 		}
 		if fail2banTime == 0 {
-			if banned = b.fail2ban.BanCount(); banned >= b.sources {
+			banned = b.fail2ban.BanCount()
+			if banned >= b.sources {
 				fail2banTime = time.Since(start)
 				if fail2banCPU, err = b.fail2ban.CPUTime(); err != nil {
 					return err
@@ -242,12 +245,14 @@ func (b *bench) compareLive(ctx context.Context) error {
 	suffix := ""
 	// fail2ban did not finish before the timeout, so the elapsed time is a lower bound.
 	if fail2banTime == 0 {
-		fail2banTime, suffix = time.Since(start), fmt.Sprintf(" or more (%d of %d banned)", banned, b.sources)
+		fail2banTime = time.Since(start)
+		suffix = fmt.Sprintf(" or more (%d of %d banned)", banned, b.sources)
 		if fail2banCPU, err = b.fail2ban.CPUTime(); err != nil {
 			return err
 		}
 	}
-	agentCPU, fail2banCPU = max(agentCPU-agentBefore, 10*time.Millisecond), fail2banCPU-banBefore
+	agentCPU = max(agentCPU-agentBefore, 10*time.Millisecond)
+	fail2banCPU = fail2banCPU - banBefore
 	fmt.Fprintf(b.table, "| %d attackers, %d lines written in %.1f s: time until all are blocked\t| %.2f s\t| %.2f s%s\t| %.1fx\t|\n",
 		b.sources, linesPerSource*b.sources, writeTime.Seconds(), agentTime.Seconds(), fail2banTime.Seconds(), suffix, fail2banTime.Seconds()/agentTime.Seconds())
 	fmt.Fprintf(b.table, "| CPU seconds until all are blocked\t| %.2f\t| %.2f\t| %.1fx\t|\n", agentCPU.Seconds(), fail2banCPU.Seconds(), fail2banCPU.Seconds()/agentCPU.Seconds())
@@ -305,7 +310,8 @@ func (b *bench) startAgent(ctx context.Context, log string) (pid int, client *co
 	}
 	defer out.Close()
 	cmd := b.host.Command(b.agentPath, "--config", conf, "--log-level", "warn")
-	cmd.Stdout, cmd.Stderr = out, out
+	cmd.Stdout = out
+	cmd.Stderr = out
 	if err := cmd.Start(); err != nil {
 		return 0, nil, nil, err
 	}

@@ -119,7 +119,15 @@ func parseFlood(text string) (flood, error) {
 		return flood{}, errors.New("unknown kind")
 	}
 
-	f := flood{Name: text, Kind: kind, Sources: 4000, Concurrent: 300, Gap: 5 * time.Second, NamedPercent: namedBotPercent, Port: 25}
+	f := flood{
+		Name:         text,
+		Kind:         kind,
+		Sources:      4000,
+		Concurrent:   300,
+		Gap:          5 * time.Second,
+		NamedPercent: namedBotPercent,
+		Port:         25,
+	}
 	if kind == "backscatter" {
 		f.NamedPercent = 95
 	}

@@ -179,7 +179,12 @@ func sendMessages(ctx context.Context, h *lab.Host, f flood, messages []message)
 			if err != nil && ctx.Err() != nil {
 				err = errFloodEnded
 			}
-			d := delivery{Known: m.sender < knownSenders, Named: f.isNamedSender(m.sender), Start: m.start, Delay: delay}
+			d := delivery{
+				Known: m.sender < knownSenders,
+				Named: f.isNamedSender(m.sender),
+				Start: m.start,
+				Delay: delay,
+			}
 			if err != nil {
 				d.Error = err.Error()
 			}

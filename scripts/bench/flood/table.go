@@ -233,7 +233,9 @@ func formatFloodMode(runs row) string {
 
 	late := fmt.Sprintf("over %.0f", (c.Duration + floodModeTimeout).Seconds())
 	start := flooded.seconds(late, func(r result) time.Duration { return r.FloodMode[0].Start })
-	end := flooded.seconds(late, func(r result) time.Duration { return cmp.Or(r.FloodMode[len(r.FloodMode)-1].End, never) })
+	end := flooded.seconds(late, func(r result) time.Duration {
+		return cmp.Or(r.FloodMode[len(r.FloodMode)-1].End, never)
+	})
 	periods := flooded.count(func(r result) int { return len(r.FloodMode) })
 
 	text := fmt.Sprintf("%s to %s s", start, end)

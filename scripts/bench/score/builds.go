@@ -34,7 +34,8 @@ func prepareBuilds(ctx context.Context, dir string, o options) (*buildPair, erro
 		if i == 1 {
 			text += o.extraConfig + "\n"
 		}
-		b.configPaths[i], b.baseConfigs[i] = filepath.Join(dir, fmt.Sprintf("mxshield%d.yaml", i)), text
+		b.configPaths[i] = filepath.Join(dir, fmt.Sprintf("mxshield%d.yaml", i))
+		b.baseConfigs[i] = text
 		if help, _ := exec.CommandContext(ctx, b.agentPaths[i], "replay", "--help").Output(); strings.Contains(string(help), "--no-dns") {
 			b.noDNSFlags[i] = []string{"--no-dns"}
 		}

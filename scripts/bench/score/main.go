@@ -83,7 +83,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	if o.useScriptedHosts {
-		o.days, o.firstDay = 1, 0
+		o.days = 1
+		o.firstDay = 0
 	}
 	switch {
 	case f.NArg() > 0:

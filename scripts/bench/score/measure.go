@@ -29,7 +29,10 @@ const secondsPerDay = 86400
 var delayHours = [3]int{0, 4, 24}
 
 func (s *stats) add(o stats) {
-	s.legitimateHosts, s.attackers, s.falsePositives, s.missedAttackers = s.legitimateHosts+o.legitimateHosts, s.attackers+o.attackers, s.falsePositives+o.falsePositives, s.missedAttackers+o.missedAttackers
+	s.legitimateHosts = s.legitimateHosts + o.legitimateHosts
+	s.attackers = s.attackers + o.attackers
+	s.falsePositives = s.falsePositives + o.falsePositives
+	s.missedAttackers = s.missedAttackers + o.missedAttackers
 	s.lostLogins, s.offences, s.offencesBeforeBlock = s.lostLogins+o.lostLogins, s.offences+o.offences, append(s.offencesBeforeBlock, o.offencesBeforeBlock...)
 	s.lockedOut += o.lockedOut
 	s.lockedOutWithoutOldProbation += o.lockedOutWithoutOldProbation
@@ -67,12 +70,22 @@ func measureByRole(hosts []traffic.Host, out *replayOutcome, from, days int) map
 // evaluateHost returns the statistics for one host. It compares the host's activity without blocks (parameter h) with
 // its activity when the blocks are in force (parameter after).
 func evaluateHost(h, after traffic.Host, blocks []replayBlock, from, days int) stats {
-	hostBlocks, begin := blocksAffecting(h, blocks), from*secondsPerDay
+	hostBlocks := blocksAffecting(h, blocks)
+	begin := from * secondsPerDay
 	include := func(at int) bool { return at >= begin }
 	if h.Attacker {
-		return stats{attackers: 1, missedAttackers: 1 - min(1, len(hostBlocks)), offences: countFunc(after.Offences, func(o traffic.Offence) bool { return include(o.At) }), offencesBeforeBlock: []int{countOffencesBeforeBlock(after.Offences, hostBlocks)}}
+		return stats{
+			attackers:           1,
+			missedAttackers:     1 - min(1, len(hostBlocks)),
+			offences:            countFunc(after.Offences, func(o traffic.Offence) bool { return include(o.At) }),
+			offencesBeforeBlock: []int{countOffencesBeforeBlock(after.Offences, hostBlocks)},
+		}
 	}
-	f := stats{legitimateHosts: 1, falsePositives: min(1, len(blocksSince(hostBlocks, from))), lostLogins: countFunc(h.Logins, include) - countFunc(after.Logins, include)}
+	f := stats{
+		legitimateHosts: 1,
+		falsePositives:  min(1, len(blocksSince(hostBlocks, from))),
+		lostLogins:      countFunc(h.Logins, include) - countFunc(after.Logins, include),
+	}
 	end := logTime(days * secondsPerDay)
 	f.lockedOut = lockedOutTime(hostBlocks, logTime(begin), end)
 	f.lockedOutWithoutOldProbation = lockedOutTime(withoutOldProbation(after, hostBlocks), logTime(begin), end)
@@ -97,7 +110,9 @@ func countFunc[T any](list []T, include func(T) bool) (n int) {
 
 // blocksSince returns the blocks that were made on or after the given day.
 func blocksSince(blocks []replayBlock, day int) []replayBlock {
-	return slices.DeleteFunc(slices.Clone(blocks), func(b replayBlock) bool { return b.At.Before(logTime(day * secondsPerDay)) })
+	return slices.DeleteFunc(slices.Clone(blocks), func(b replayBlock) bool {
+		return b.At.Before(logTime(day * secondsPerDay))
+	})
 }
 
 // blocksAffecting returns the blocks that close a port that h uses, as they apply to h. A block of port 25 does not

@@ -46,7 +46,8 @@ func (b *buildPair) checkEventsMatchTruth(t *testing.T, o options) {
 	}
 	byRole := map[string]bool{}
 	for _, h := range l.Truth.Hosts {
-		want, got := map[string]int{}, map[string]int{}
+		want := map[string]int{}
+		got := map[string]int{}
 		for _, x := range h.Offences {
 			want[x.What]++
 			got[x.What] = found[h.Prefix][x.What]

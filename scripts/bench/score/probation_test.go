@@ -47,8 +47,10 @@ func TestBlocklistHonoursTrialsAndLifts(t *testing.T) {
 		{"during another client's trial", neighbour, 20, true, false},
 		{"after another client has passed", neighbour, 50, true, false},
 	} {
-		addr, at := netip.MustParseAddr(c.addr), c.second*time.Second
-		blocked, admitted := list.IsBlocked(addr, false, at), list.Enter(addr, false, at)
+		addr := netip.MustParseAddr(c.addr)
+		at := c.second * time.Second
+		blocked := list.IsBlocked(addr, false, at)
+		admitted := list.Enter(addr, false, at)
 		if blocked != c.wantBlocked || admitted != c.wantAdmitted {
 			t.Errorf("%s: got blocked %t and admitted %t, want %t and %t", c.name, blocked, admitted, c.wantBlocked, c.wantAdmitted)
 		}
@@ -107,7 +109,8 @@ func TestLockoutCountsEachMeasuredHourOnce(t *testing.T) {
 		{"spamtrap", []replayBlock{trap}, 10, 10},
 	} {
 		s := evaluateHost(sender, sender, c.blocks, 1, 4)
-		got, gotWithout := s.lockedOut.Hours(), s.lockedOutWithoutOldProbation.Hours()
+		got := s.lockedOut.Hours()
+		gotWithout := s.lockedOutWithoutOldProbation.Hours()
 		if got != c.want || gotWithout != c.wantWithoutOldProbation {
 			t.Errorf("%s: got %g and %g hours, want %g and %g", c.name, got, gotWithout, c.want, c.wantWithoutOldProbation)
 		}
@@ -118,7 +121,8 @@ func TestLockoutCountsEachMeasuredHourOnce(t *testing.T) {
 // other effect.
 func (b *buildPair) checkProbes(t *testing.T) {
 	t.Helper()
-	blocked, other := netip.MustParseAddr("198.18.0.1"), netip.MustParseAddr("198.18.0.2")
+	blocked := netip.MustParseAddr("198.18.0.1")
+	other := netip.MustParseAddr("198.18.0.2")
 	var lines []string
 	for i := range 30 {
 		recipient := strings.Repeat("x", i+1) + "@example.org"

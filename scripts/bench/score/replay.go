@@ -49,7 +49,8 @@ func (b *buildPair) replay(ctx context.Context, which int, log string) ([]replay
 	var out, errs bytes.Buffer
 	args := slices.Concat([]string{"--config", b.configPaths[which], "replay", "-o", "json"}, b.noDNSFlags[which], []string{log})
 	cmd := exec.CommandContext(ctx, b.agentPaths[which], args...)
-	cmd.Stdout, cmd.Stderr = &out, &errs
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
 	if err := cmd.Run(); err != nil {
 		return nil, fmt.Errorf("%s replay: %w\n%s", b.agentPaths[which], err, errs.Bytes())
 	}

@@ -39,8 +39,19 @@ func TestMeasureCountsFalsePositivesAndMissedAttackers(t *testing.T) {
 	a := netip.MustParsePrefix("198.18.0.1/32")
 	server := traffic.Host{Prefix: a, Role: "k", Messages: []int{10, 20, 30, 40}}
 	mailClient := traffic.Host{Prefix: a, Role: "k", Logins: []int{10, 20, 30}}
-	attacker := traffic.Host{Prefix: a, Role: "k", Attacker: true, UsesMX: true, Offences: []traffic.Offence{{At: 5, What: "trap"}, {At: 25, What: "trap"}, {At: 35, What: "trap"}}}
-	login := traffic.Host{Prefix: a, Role: "k", Attacker: true, Offences: []traffic.Offence{{At: 5, What: "auth_failure"}, {At: 25, What: "auth_failure"}}}
+	attacker := traffic.Host{
+		Prefix:   a,
+		Role:     "k",
+		Attacker: true,
+		UsesMX:   true,
+		Offences: []traffic.Offence{{At: 5, What: "trap"}, {At: 25, What: "trap"}, {At: 35, What: "trap"}},
+	}
+	login := traffic.Host{
+		Prefix:   a,
+		Role:     "k",
+		Attacker: true,
+		Offences: []traffic.Offence{{At: 5, What: "auth_failure"}, {At: 25, What: "auth_failure"}},
+	}
 	for _, c := range []struct {
 		spec   string
 		before traffic.Host
@@ -69,7 +80,13 @@ func TestMeasureCountsFalsePositivesAndMissedAttackers(t *testing.T) {
 // A build fails if it blocks one more legitimate host in each log or misses more attackers. A build that only takes
 // longer to block attackers passes.
 func TestReportFlagsOnlyHarmfulRegressions(t *testing.T) {
-	old := stats{legitimateHosts: 10, attackers: 10, falsePositives: 1, missedAttackers: 1, offencesBeforeBlock: []int{5}}
+	old := stats{
+		legitimateHosts:     10,
+		attackers:           10,
+		falsePositives:      1,
+		missedAttackers:     1,
+		offencesBeforeBlock: []int{5},
+	}
 	for _, c := range []struct {
 		spec  string
 		new   stats
@@ -109,7 +126,8 @@ func TestParseReplayOutputSkipsTotalsAndRejectsTruncatedJSON(t *testing.T) {
 func TestAgentParsesAllOffencesAndLowThresholdFailsComparison(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	testenv.Require(t, testenv.Program("go"))
-	ctx, dir := t.Context(), t.TempDir()
+	ctx := t.Context()
+	dir := t.TempDir()
 	o := options{
 		oldBuild:    filepath.Join("..", "..", ".."),
 		newBuild:    filepath.Join(dir, "agent"),

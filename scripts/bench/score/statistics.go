@@ -8,7 +8,9 @@ type difference struct {
 }
 
 func pairedDifference(old, new []float64) difference {
-	n, sum, squares := float64(len(old)), 0.0, 0.0
+	n := float64(len(old))
+	sum := 0.0
+	squares := 0.0
 	for i := range old {
 		sum += new[i] - old[i]
 	}

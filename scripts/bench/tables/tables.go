@@ -147,7 +147,8 @@ func (t table) renderMarkdown(cells []cell) string {
 		}
 		row := t.rowLabel(c.keys, "")
 		if !slices.Contains(rows, row) {
-			rows, rowKeys[row] = append(rows, row), c.keys
+			rows = append(rows, row)
+			rowKeys[row] = c.keys
 		}
 		if !slices.Contains(columns, column) {
 			columns = append(columns, column)

@@ -102,7 +102,13 @@ func (j Job) Run(ctx context.Context, l *lab.Lab) (result Result, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	r := &rig{Job: j, lab: l, logs: map[string]string{}, submitted: map[string]time.Time{}, finished: map[string]string{}}
+	r := &rig{
+		Job:       j,
+		lab:       l,
+		logs:      map[string]string{},
+		submitted: map[string]time.Time{},
+		finished:  map[string]string{},
+	}
 	err = r.start(ctx)
 	if err == nil && r.IsBusy() {
 		result.Busy, err = r.measureBusy(ctx)

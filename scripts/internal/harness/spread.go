@@ -24,7 +24,8 @@ func Median[V any](sorted []V) V { return sorted[(len(sorted)-1)/2] }
 // FormatSpread formats the median of one or more runs, and their range if they differ, as in "5 [3 to 9]".
 func FormatSpread[Run any, V cmp.Ordered](runs []Run, value func(Run) V, format func(V) string) string {
 	sorted := Sorted(runs, value)
-	low, high := format(sorted[0]), format(sorted[len(sorted)-1])
+	low := format(sorted[0])
+	high := format(sorted[len(sorted)-1])
 	if low == high {
 		return low
 	}

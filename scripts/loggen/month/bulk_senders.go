@@ -25,7 +25,13 @@ func (g *generator) addNewsletter() {
 		at := dayStart(d).Add(10*time.Hour + g.randomDuration(10*time.Minute))
 		for _, r := range subscribers {
 			at = at.Add(g.randomDuration(2 * time.Second))
-			g.mta.logMessage(&message{at: at, login: login, from: login, client: client{"office.example.org", "192.0.2.130"}, to: g.assignOutcomes([]string{r}, 40, 25)})
+			g.mta.logMessage(&message{
+				at:     at,
+				login:  login,
+				from:   login,
+				client: client{"office.example.org", "192.0.2.130"},
+				to:     g.assignOutcomes([]string{r}, 40, 25),
+			})
 		}
 	}
 }
@@ -38,7 +44,12 @@ func (g *generator) addMailingList() {
 	}
 	for d := range dayCount {
 		for range g.randomCount(5) {
-			g.mta.logMessage(&message{at: dayStart(d).Add(8*time.Hour + g.randomDuration(12*time.Hour)), localUID: 38, from: "club-bounces@example.org", to: g.assignOutcomes(members, 80, 40)})
+			g.mta.logMessage(&message{
+				at:       dayStart(d).Add(8*time.Hour + g.randomDuration(12*time.Hour)),
+				localUID: 38,
+				from:     "club-bounces@example.org",
+				to:       g.assignOutcomes(members, 80, 40),
+			})
 		}
 	}
 }
@@ -47,9 +58,19 @@ func (g *generator) addMailingList() {
 func (g *generator) addAutomatedMail() {
 	for d := range dayCount {
 		for range g.randomCount(60) {
-			g.mta.logMessage(&message{at: dayStart(d).Add(g.randomDuration(24 * time.Hour)), from: "shop@example.org", client: client{"shop", "10.0.0.7"}, to: g.assignOutcomes([]string{g.newExternalAddress()}, 30, 40)})
+			g.mta.logMessage(&message{
+				at:     dayStart(d).Add(g.randomDuration(24 * time.Hour)),
+				from:   "shop@example.org",
+				client: client{"shop", "10.0.0.7"},
+				to:     g.assignOutcomes([]string{g.newExternalAddress()}, 30, 40),
+			})
 		}
-		g.mta.logMessage(&message{at: dayStart(d).Add(6*time.Hour + 25*time.Minute), localUID: 0, from: "root@mx1.example.org", to: []recipient{{"u000@example.org", outcomeSent}}})
+		g.mta.logMessage(&message{
+			at:       dayStart(d).Add(6*time.Hour + 25*time.Minute),
+			localUID: 0,
+			from:     "root@mx1.example.org",
+			to:       []recipient{{"u000@example.org", outcomeSent}},
+		})
 	}
 }
 
@@ -77,19 +98,32 @@ func (g *generator) addChristmasMail() {
 		}
 		for range g.randomCount(20) {
 			at := dayStart(d).Add(8*time.Hour + g.randomDuration(9*time.Hour))
-			g.mta.logMessage(&message{at: at, login: login, from: login, client: officeClient, to: g.assignOutcomes([]string{customers[g.rnd.IntN(len(customers))]}, 60, 50)})
+			g.mta.logMessage(&message{
+				at:     at,
+				login:  login,
+				from:   login,
+				client: officeClient,
+				to:     g.assignOutcomes([]string{customers[g.rnd.IntN(len(customers))]}, 60, 50),
+			})
 		}
 	}
 	at := dayStart(16).Add(11 * time.Hour)
 	for _, to := range splitIntoChunks(customers, 50) {
-		g.mta.logMessage(&message{at: at, login: login, from: login, client: officeClient, to: g.assignOutcomes(to, 25, 40)})
+		g.mta.logMessage(&message{
+			at:     at,
+			login:  login,
+			from:   login,
+			client: officeClient,
+			to:     g.assignOutcomes(to, 25, 40),
+		})
 		at = at.Add(2*time.Minute + g.randomDuration(3*time.Minute))
 	}
 }
 
 func splitIntoChunks(list []string, size int) (parts [][]string) {
 	for len(list) > size {
-		parts, list = append(parts, list[:size]), list[size:]
+		parts = append(parts, list[:size])
+		list = list[size:]
 	}
 	return append(parts, list)
 }

@@ -43,8 +43,14 @@ type attacker struct {
 
 // sendSpam sends a spam message to n recipients. On average, one in bounceOneIn recipients does not exist.
 func (a *attacker) sendSpam(from client, n, bounceOneIn int) {
-	a.spamQueueIDs = append(a.spamQueueIDs, a.mta.logMessage(&message{at: a.nextSendAt, login: a.victim.login, from: a.victim.login, client: from, rejectedAsSpam: a.rejectNextMessage,
-		to: a.assignOutcomes(makeRecipients(n, a.newExternalAddress), bounceOneIn, 10)}))
+	a.spamQueueIDs = append(a.spamQueueIDs, a.mta.logMessage(&message{
+		at:             a.nextSendAt,
+		login:          a.victim.login,
+		from:           a.victim.login,
+		client:         from,
+		rejectedAsSpam: a.rejectNextMessage,
+		to:             a.assignOutcomes(makeRecipients(n, a.newExternalAddress), bounceOneIn, 10),
+	}))
 }
 
 // addCompromisedAccounts generates the spam from each compromised account. The attacker logs in to the mailbox five
@@ -54,6 +60,11 @@ func (g *generator) addCompromisedAccounts() {
 		a := &attacker{generator: g, victim: g.users[h.userIndex], nextSendAt: h.start}
 		g.mta.logLogin(h.start.Add(-5*time.Hour), a.victim.login, g.botClient(60), true)
 		h.run(g, a)
-		g.month.Hacked = append(g.month.Hacked, CompromisedAccount{Login: a.victim.login, Story: h.description, First: h.start, Bad: a.spamQueueIDs})
+		g.month.Hacked = append(g.month.Hacked, CompromisedAccount{
+			Login: a.victim.login,
+			Story: h.description,
+			First: h.start,
+			Bad:   a.spamQueueIDs,
+		})
 	}
 }

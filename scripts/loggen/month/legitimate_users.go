@@ -22,7 +22,12 @@ const userCount = 200
 
 func (g *generator) createUsers() {
 	for n := range userCount {
-		p := &user{index: n, login: fmt.Sprintf("u%03d@example.org", n), inOffice: n%5 < 3, startHour: 7 + g.rnd.IntN(3)}
+		p := &user{
+			index:     n,
+			login:     fmt.Sprintf("u%03d@example.org", n),
+			inOffice:  n%5 < 3,
+			startHour: 7 + g.rnd.IntN(3),
+		}
 		p.messagesPerDay = []float64{1, 2, 4, 6, 9, 14, 25}[g.rnd.IntN(7)]
 		for range 10 + g.rnd.IntN(70) {
 			p.contacts = append(p.contacts, g.randomContact())
@@ -140,7 +145,13 @@ func (g *generator) pickRecipients(p *user) (to []string) {
 
 // sendAsUser sends a legitimate message from the user and returns its queue ID.
 func (g *generator) sendAsUser(p *user, at time.Time, to []string) string {
-	return g.mta.logMessage(&message{at: at, login: p.login, from: p.login, client: g.clientAt(p, at), to: g.assignOutcomes(to, 120, 50)})
+	return g.mta.logMessage(&message{
+		at:     at,
+		login:  p.login,
+		from:   p.login,
+		client: g.clientAt(p, at),
+		to:     g.assignOutcomes(to, 120, 50),
+	})
 }
 
 // assignOutcomes picks a delivery outcome for each recipient. A recipient bounces with probability 1/bounceOneIn.
@@ -170,7 +181,13 @@ func (g *generator) addOneOffEvents() {
 	for d := 14; d < dayCount; d++ {
 		for i := range 3 {
 			at := dayStart(d).Add(time.Duration(12+3*i)*time.Hour + g.randomDuration(time.Hour))
-			g.mta.logMessage(&message{at: at, login: p.login, from: p.login, client: g.mobileClient(7), to: g.assignOutcomes(g.pickRecipients(p), 120, 50)})
+			g.mta.logMessage(&message{
+				at:     at,
+				login:  p.login,
+				from:   p.login,
+				client: g.mobileClient(7),
+				to:     g.assignOutcomes(g.pickRecipients(p), 120, 50),
+			})
 		}
 	}
 	// A user changes the password, and a tablet at home keeps trying the old one for two days.
@@ -185,8 +202,12 @@ func (g *generator) addInboundTraffic() {
 	for d := range dayCount {
 		for range 80 {
 			n := g.randomDomain()
-			g.mta.logMessage(&message{at: dayStart(d).Add(g.randomDuration(24 * time.Hour)), from: fmt.Sprintf("s%d@d%d.example", g.rnd.IntN(50), n),
-				client: client{fmt.Sprintf("mx.d%d.example", n), mxAddr(n)}, to: []recipient{{g.users[g.rnd.IntN(userCount)].login, outcomeSent}}})
+			g.mta.logMessage(&message{
+				at:     dayStart(d).Add(g.randomDuration(24 * time.Hour)),
+				from:   fmt.Sprintf("s%d@d%d.example", g.rnd.IntN(50), n),
+				client: client{fmt.Sprintf("mx.d%d.example", n), mxAddr(n)},
+				to:     []recipient{{g.users[g.rnd.IntN(userCount)].login, outcomeSent}},
+			})
 		}
 		for range 30 {
 			g.mta.logLogin(dayStart(d).Add(g.randomDuration(24*time.Hour)), g.users[g.rnd.IntN(userCount)].login, client{"unknown", fmt.Sprintf("198.19.%d.%d", 200+g.rnd.IntN(50), 1+g.rnd.IntN(250))}, false)

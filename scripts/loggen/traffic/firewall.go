@@ -140,10 +140,12 @@ func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more boo
 	if open {
 		until += length
 		if cut, ok := fw.Leave(a.addr, a.isLoginPort, a.now, until); ok {
-			open, until = false, cut
+			open = false
+			until = cut
 		}
 		if cut, ok := a.failedTrial(fw, shift); ok && cut < until {
-			open, until = false, cut
+			open = false
+			until = cut
 		}
 		a.record(g, h, shift, until)
 		for a.linesReached < len(a.lines) && a.lines[a.linesReached].at+shift <= until {
@@ -156,13 +158,15 @@ func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more boo
 	}
 	left := a.queue.attempts[slices.Index(a.queue.attempts, a.connection):]
 	if open {
-		if left = left[1:]; len(left) == 0 {
+		left = left[1:]
+		if len(left) == 0 {
 			return a, false
 		}
 		return attempt{connection: left[0], now: left[0].start + shift, timeInQueue: a.timeInQueue, seq: a.seq}, true
 	}
 	pause := min(max(a.timeInQueue, minBackoff), maxBackoff)
-	if a.timeInQueue += pause; a.timeInQueue > maxQueueLifetime {
+	a.timeInQueue += pause
+	if a.timeInQueue > maxQueueLifetime {
 		for _, x := range left {
 			for _, at := range x.messageTimes {
 				h.Late = append(h.Late, Delay{int(at / time.Second), int(maxQueueLifetime / time.Second)})
@@ -197,7 +201,8 @@ func (a attempt) hasFinalReply(cut time.Duration) bool {
 	if n := len(a.messageTimes); n > 0 {
 		return a.messageTimes[n-1] <= cut
 	}
-	received, remaining := a.lines[:a.linesReached], a.lines[a.linesReached:]
+	received := a.lines[:a.linesReached]
+	remaining := a.lines[a.linesReached:]
 	return slices.ContainsFunc(received, isPermanentRejection) && !slices.ContainsFunc(remaining, isPermanentRejection)
 }
 

@@ -67,7 +67,8 @@ func TestWithFirewallDelaysMailOfBlockedHosts(t *testing.T) {
 		}
 		for _, x := range h.Late {
 			// The longest backoff may have started just before the block ended.
-			if late++; x.By > int((25*time.Hour+12*time.Minute)/time.Second) {
+			late++
+			if x.By > int((25*time.Hour+12*time.Minute)/time.Second) {
 				t.Errorf("%s, %s: delay of %d s is too long", h.Prefix, h.Role, x.By)
 			}
 		}
@@ -104,13 +105,16 @@ func TestTrialEndsAtRejectionAndOnlyOtherRecipientsAreRetried(t *testing.T) {
 		{[]string{"try1@example.org", "u1@example.org"}, 2, 1},
 	} {
 		s := newSite(RandomizedOptions{Seed: 1, Days: 1})
-		s.greylistDelay, s.bouncesUnknownRecipients, s.defersUnknownRecipients = 0, false, false
+		s.greylistDelay = 0
+		s.bouncesUnknownRecipients = false
+		s.defersUnknownRecipients = false
 		s.userDBOutage = [2]time.Duration{}
 		a := s.newActor("198.18.0.1", "sender", false)
 		s.attemptDelivery(a, message{from: "s@example.net", to: c.to})
 		filtered := s.buildLog().WithFirewall(&endlessTrial{timedFirewall{t: t}})
 		text := strings.Join(filtered.Lines, "\n")
-		connects, rejections := strings.Count(text, ": connect from"), strings.Count(text, "reject: RCPT")
+		connects := strings.Count(text, ": connect from")
+		rejections := strings.Count(text, "reject: RCPT")
 		delivered := len(filtered.Truth.Hosts[0].Messages)
 		if connects != c.wantConnects || rejections != 1 || delivered != c.wantDelivered {
 			t.Errorf("message to %v: got %d connections, %d rejections and %d deliveries, want %d, 1 and %d",

@@ -37,7 +37,9 @@ func (s *site) addBackscatterFlood(role string) {
 func (s *site) addFaultyDevice(role string) {
 	a := s.newHost(role)
 	a.now /= 4
-	to, gap, errorRate := s.recipientList(s.randInt(1, 4), 0), s.randDuration(3*time.Minute, 8*time.Hour), s.logUniform(0.05, 1)
+	to := s.recipientList(s.randInt(1, 4), 0)
+	gap := s.randDuration(3*time.Minute, 8*time.Hour)
+	errorRate := s.logUniform(0.05, 1)
 	faultStart := s.randomTime() // the errors start when the device or the server is updated
 	for range 1500 {
 		if s.isAfterEnd(a.now) {
@@ -60,7 +62,9 @@ func (s *site) addFaultyDevice(role string) {
 func (s *site) addAlertsToFormerUser(role string) {
 	a := s.newHost(role)
 	a.now /= 4
-	to, gap, left := s.recipientList(s.randInt(1, 8), 0), s.randDuration(time.Minute, 6*time.Hour), s.randomTime()
+	to := s.recipientList(s.randInt(1, 8), 0)
+	gap := s.randDuration(time.Minute, 6*time.Hour)
+	left := s.randomTime()
 	invalid := randomElement(s.rnd, to)
 	for range 300 {
 		alerts := 1
@@ -76,7 +80,8 @@ func (s *site) addAlertsToFormerUser(role string) {
 			}
 			a.waitExponential(5 * time.Second)
 		}
-		if a.waitExponential(gap); s.isAfterEnd(a.now) {
+		a.waitExponential(gap)
+		if s.isAfterEnd(a.now) {
 			return
 		}
 	}
@@ -91,7 +96,9 @@ func (s *site) addOccasionalSender(role string) {
 func (s *site) addSlowBruteForce(role string) {
 	a := s.newHost(role)
 	a.now /= 4
-	user, gap, submission := userName(s.rnd.IntN(s.userCount)), s.randDuration(20*time.Second, 5*time.Minute), s.withProbability(0.5)
+	user := userName(s.rnd.IntN(s.userCount))
+	gap := s.randDuration(20*time.Second, 5*time.Minute)
+	submission := s.withProbability(0.5)
 	for range s.randInt(200, 3000) {
 		s.attemptLogin(a, user, false, submission)
 		a.waitExponential(gap)
@@ -115,7 +122,8 @@ func (s *site) addSenderForger(role string) {
 func (s *site) addPartlyValidSpammer(role string) {
 	a := s.newHost(role)
 	a.now /= 2
-	valid, gap := 0.1+0.25*s.rnd.Float64(), s.randDuration(time.Second, 2*time.Minute)
+	valid := 0.1 + 0.25*s.rnd.Float64()
+	gap := s.randDuration(time.Second, 2*time.Minute)
 	for range s.randInt(50, 2000) {
 		to := s.randomUnknownUser()
 		if s.withProbability(valid) {

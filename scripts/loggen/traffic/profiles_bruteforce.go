@@ -29,14 +29,16 @@ func (s *site) runDictionaryAttack(a *actor, n int, gap time.Duration, validFrac
 		// no trace if they bounce after being queued.
 		from = "%"
 	}
-	batchSize, rotatesAddr := s.randInt(1, 30), s.withProbability(0.5)
+	batchSize := s.randInt(1, 30)
+	rotatesAddr := s.withProbability(0.5)
 	for n > 0 {
 		if rotatesAddr {
 			a.rotateIPv6Addr()
 		}
 		var to []string
 		for range min(batchSize, n) {
-			if to = append(to, s.randomUnknownUser()); s.withProbability(validFraction) {
+			to = append(to, s.randomUnknownUser())
+			if s.withProbability(validFraction) {
 				to[len(to)-1] = s.randomUser()
 			}
 		}
@@ -60,7 +62,9 @@ func (s *site) addDictionaryAttacker(role string) {
 }
 
 func (s *site) addSubnetDictionary(role string) {
-	start, gap, n := s.randomTime()/2, s.randDuration(time.Second, 20*time.Minute), s.randInt(3, 40)
+	start := s.randomTime() / 2
+	gap := s.randDuration(time.Second, 20*time.Minute)
+	n := s.randInt(3, 40)
 	for _, a := range s.newPool(role, s.randInt(5, 60), 1) {
 		a.now = start + time.Duration(s.rnd.Int64N(int64(2*time.Hour)))
 		s.runDictionaryAttack(a, 1+n/2+s.rnd.IntN(n), gap, 0)
@@ -70,7 +74,9 @@ func (s *site) addSubnetDictionary(role string) {
 // addBotnetDictionary adds botnet hosts that each try only a few recipients at this mail server. The rest of their
 // dictionary attack is aimed at other nodes.
 func (s *site) addBotnetDictionary(role string) {
-	start, gap, n := s.randomTime()/2, s.randDuration(time.Second, 10*time.Minute), s.randInt(4, 40)
+	start := s.randomTime() / 2
+	gap := s.randDuration(time.Second, 10*time.Minute)
+	n := s.randInt(4, 40)
 	for range s.randInt(5, 40) {
 		a := s.newHost(role)
 		a.now = start + time.Duration(s.rnd.Int64N(int64(12*time.Hour)))
@@ -80,7 +86,10 @@ func (s *site) addBotnetDictionary(role string) {
 
 func (s *site) addBruteForceOnFewNames(role string) {
 	a := s.newHost(role)
-	first, names, gap, submission := s.rnd.IntN(s.userCount), s.randInt(1, 4), s.randDuration(time.Second, 5*time.Minute), s.withProbability(0.6)
+	first := s.rnd.IntN(s.userCount)
+	names := s.randInt(1, 4)
+	gap := s.randDuration(time.Second, 5*time.Minute)
+	submission := s.withProbability(0.6)
 	for range s.randInt(30, 600) {
 		s.attemptLogin(a, userName(first+s.rnd.IntN(names)), false, submission)
 		a.waitExponential(gap)
@@ -89,7 +98,9 @@ func (s *site) addBruteForceOnFewNames(role string) {
 
 func (s *site) addBruteForceOnManyNames(role string) {
 	a := s.newHost(role)
-	gap, submission, batchSize := s.randDuration(time.Second, 20*time.Minute), s.withProbability(0.6), s.randInt(1, 4)
+	gap := s.randDuration(time.Second, 20*time.Minute)
+	submission := s.withProbability(0.6)
+	batchSize := s.randInt(1, 4)
 	for i := range s.randInt(10, 400) {
 		s.attemptLogin(a, userName(i/batchSize), false, submission)
 		a.waitExponential(gap)
@@ -97,7 +108,10 @@ func (s *site) addBruteForceOnManyNames(role string) {
 }
 
 func (s *site) addSubnetBruteForce(role string) {
-	start, gap, submission, n := s.randomTime()/2, s.randDuration(time.Second, 30*time.Minute), s.withProbability(0.6), s.randInt(3, 40)
+	start := s.randomTime() / 2
+	gap := s.randDuration(time.Second, 30*time.Minute)
+	submission := s.withProbability(0.6)
+	n := s.randInt(3, 40)
 	for i, a := range s.newPool(role, s.randInt(5, 40), 1) {
 		a.now = start + time.Duration(s.rnd.Int64N(int64(6*time.Hour)))
 		for j := range 1 + n/2 + s.rnd.IntN(n) {
@@ -120,9 +134,12 @@ func (s *site) addAuthProber(role string) {
 // addGuesserWithAccount adds an attacker that has a valid account, bought or stolen, and logs in to it between guesses.
 func (s *site) addGuesserWithAccount(role string) {
 	a := s.newHost(role)
-	gap, submission, share := s.randDuration(time.Second, 5*time.Minute), s.withProbability(0.6), 0.5*s.rnd.Float64()
+	gap := s.randDuration(time.Second, 5*time.Minute)
+	submission := s.withProbability(0.6)
+	share := 0.5 * s.rnd.Float64()
 	for i := range s.randInt(40, 500) {
-		if s.attemptLogin(a, userName(i), false, submission); s.withProbability(share) {
+		s.attemptLogin(a, userName(i), false, submission)
+		if s.withProbability(share) {
 			s.attemptLogin(a, userName(1), true, submission)
 		}
 		a.waitExponential(gap)

@@ -55,7 +55,10 @@ func (s *site) sendFollowUpMessages(a *actor, user string) {
 }
 
 func (s *site) addOfficeWithWrongPTR(role string) {
-	a, first, users, gap := s.newHost(role), s.rnd.IntN(s.userCount), s.randInt(1, 20), s.randDuration(2*time.Second, 2*time.Minute)
+	a := s.newHost(role)
+	first := s.rnd.IntN(s.userCount)
+	users := s.randInt(1, 20)
+	gap := s.randDuration(2*time.Second, 2*time.Minute)
 	for range s.randInt(50, 400) {
 		s.submitOnPort25(a, userName(first+s.rnd.IntN(users)), func(string) bool {
 			a.logPostfix("smtpd", "warning: hostname dsl.example.net does not resolve to address %s", a.addr)
@@ -68,7 +71,10 @@ func (s *site) addOfficeWithWrongPTR(role string) {
 // addMistypedRecipients adds a user who has pasted a recipient list that contains addresses in quotes or deleted
 // mailboxes. The message stays in the user's outbox and is retried.
 func (s *site) addMistypedRecipients(role string) {
-	a, user, recipients, quoted := s.newHost(role), s.randomUser(), s.randInt(3, hardErrorLimit), s.withProbability(0.5)
+	a := s.newHost(role)
+	user := s.randomUser()
+	recipients := s.randInt(3, hardErrorLimit)
+	quoted := s.withProbability(0.5)
 	for range s.randInt(1, 20) {
 		s.submitOnPort25(a, user, func(q string) bool {
 			for i := range recipients {
@@ -89,7 +95,10 @@ func (s *site) addMistypedRecipients(role string) {
 }
 
 func (s *site) addUnauthenticatedUser(role string) {
-	a, user, recipients, gap := s.newHost(role), s.randomUser(), s.randInt(1, 15), s.randDuration(5*time.Second, 10*time.Minute)
+	a := s.newHost(role)
+	user := s.randomUser()
+	recipients := s.randInt(1, 15)
+	gap := s.randDuration(5*time.Second, 10*time.Minute)
 	for range s.randInt(1, 20) {
 		a.connect()
 		for i := range recipients {
@@ -103,7 +112,9 @@ func (s *site) addUnauthenticatedUser(role string) {
 }
 
 func (s *site) addSpamFilteredUser(role string) {
-	a, user, gap := s.newHost(role), s.randomUser(), s.randDuration(time.Second, 2*time.Minute)
+	a := s.newHost(role)
+	user := s.randomUser()
+	gap := s.randDuration(time.Second, 2*time.Minute)
 	for range s.randInt(10, 200) {
 		s.submitOnPort25(a, user, func(q string) bool {
 			a.logPostfix("cleanup", "%s: milter-reject: END-OF-MESSAGE from %s: 5.7.1 Spam message rejected; from=<%s> to=<a@example.net> proto=ESMTP helo=<pc>",
@@ -118,7 +129,8 @@ func (s *site) addSpamFilteredUser(role string) {
 // addAccountWizard adds a Thunderbird account wizard. It probes port 25 twice without waiting for the greeting, and
 // first tries the user name without its domain.
 func (s *site) addAccountWizard(role string) {
-	a, user := s.newHost(role), s.randomUser()
+	a := s.newHost(role)
+	user := s.randomUser()
 	for range s.randInt(1, 4) {
 		for port := range 2 {
 			a.beginConnection(false)
@@ -132,7 +144,9 @@ func (s *site) addAccountWizard(role string) {
 }
 
 func (s *site) addUnsupportedMechanismClient(role string) {
-	a, user, gap := s.newHost(role), s.randomUser(), s.randDuration(time.Second, 30*time.Second)
+	a := s.newHost(role)
+	user := s.randomUser()
+	gap := s.randDuration(time.Second, 30*time.Second)
 	for range s.randInt(20, 300) {
 		a.beginConnection(true)
 		a.logPostfix("submission/smtpd", "warning: %s: SASL CRAM-MD5 authentication failed: Invalid authentication mechanism", a.client())
@@ -144,7 +158,9 @@ func (s *site) addUnsupportedMechanismClient(role string) {
 // addClientsWithoutTLS adds an office whose clients Dovecot rejects before it checks their passwords, until they are
 // reconfigured.
 func (s *site) addClientsWithoutTLS(role string) {
-	a, first, users := s.newHost(role), s.rnd.IntN(s.userCount), s.randInt(4, 30)
+	a := s.newHost(role)
+	first := s.rnd.IntN(s.userCount)
+	users := s.randInt(4, 30)
 	for range s.randInt(20, 200) {
 		a.beginConnection(true)
 		a.logLine("dovecot: imap-login: Disconnected: Connection closed (auth failed, 1 attempts in 0 secs): user=<%s>, rip=%s, lip=192.0.2.25, session=<%08x>",
@@ -170,11 +186,15 @@ func (s *site) logInDaily(a actor, users int) {
 
 // addSmallOffice adds an office with a device that tries a series of old login names, or keeps retrying a deleted one.
 func (s *site) addSmallOffice(role string) {
-	a, users := s.newHost(role), s.randInt(2, 4)
+	a := s.newHost(role)
+	users := s.randInt(2, 4)
 	s.logInDaily(*a, users)
-	names, tries, gap := 1, s.randInt(50, 1000), s.randDuration(15*time.Second, 2*time.Minute)
+	names := 1
+	tries := s.randInt(50, 1000)
+	gap := s.randDuration(15*time.Second, 2*time.Minute)
 	if s.withProbability(0.5) {
-		names, gap = s.randInt(2*users, 6*users), 2*time.Second
+		names = s.randInt(2*users, 6*users)
+		gap = 2 * time.Second
 		tries = names
 	}
 	a.now = s.end/2 + a.now/2
@@ -187,7 +207,10 @@ func (s *site) addSmallOffice(role string) {
 // addPhoneWithOldPassword adds a phone that retries an old password until its owner enters the new one. No other user
 // logs in from its address.
 func (s *site) addPhoneWithOldPassword(role string) {
-	a, user, gap, submission := s.newHost(role), s.randomUser(), s.randDuration(80*time.Second, time.Hour), s.withProbability(0.5)
+	a := s.newHost(role)
+	user := s.randomUser()
+	gap := s.randDuration(80*time.Second, time.Hour)
+	submission := s.withProbability(0.5)
 	for range s.randInt(20, 600) {
 		s.attemptLogin(a, user, false, submission)
 		a.waitWithJitter(gap)
@@ -197,7 +220,9 @@ func (s *site) addPhoneWithOldPassword(role string) {
 
 func (s *site) addBouncingGateway(role string) {
 	x := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(1, 10))
-	a, to, gap := *x.pool[0], s.randomUnknownUser(), s.randDuration(20*time.Millisecond, time.Second)
+	a := *x.pool[0]
+	to := s.randomUnknownUser()
+	gap := s.randDuration(20*time.Millisecond, time.Second)
 	for range s.randInt(20, 300) {
 		s.attemptDelivery(&a, message{to: []string{to}})
 		a.waitExponential(gap)
@@ -222,7 +247,8 @@ func (s *site) addSharedIPv6Network(role string) {
 	address := func(host byte) netip.Prefix {
 		return netip.PrefixFrom(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 0x5a, 0x5a, byte(len(s.hosts) >> 8), byte(len(s.hosts)), 15: host}), 128)
 	}
-	senderAddr, attackerAddr := address(1), address(2)
+	senderAddr := address(1)
+	attackerAddr := address(2)
 	x := s.newRemoteMTA([]*actor{s.newActorInPrefix(senderAddr, senderAddr.Addr(), role, false)}, s.randInt(1, 5))
 	x.mailingInterval = s.randDuration(2*time.Hour, 12*time.Hour)
 	s.runMailings(x, 0, 200)
@@ -249,7 +275,8 @@ func (s *site) tryLoginNames(a *actor, n int, gap time.Duration, between func())
 // addSlowNameGuesser adds an attacker that tries login names slowly. It continues until the end of the log, so it comes
 // back after a block expires.
 func (s *site) addSlowNameGuesser(role string) {
-	a, gap := s.newHost(role), s.randDuration(20*time.Minute, 8*time.Hour)
+	a := s.newHost(role)
+	gap := s.randDuration(20*time.Minute, 8*time.Hour)
 	a.now /= 2
 	s.tryLoginNames(a, int(s.end/gap), gap, nil)
 }
@@ -271,8 +298,11 @@ func (s *site) addGuesserWithLoginHistory(role string) {
 // addSlowAuthProber adds an attacker with a long host name that slowly tries AUTH where it is not offered. Postfix
 // before 3.0 logs no command counters for these sessions.
 func (s *site) addSlowAuthProber(role string) {
-	a, gap, old := s.newHost(role), s.randDuration(time.Minute, 3*time.Hour), s.withProbability(0.5)
-	a.name, a.now = fmt.Sprintf("h%d.static.reverse.customers.hosting-provider.example", a.pid), a.now/2
+	a := s.newHost(role)
+	gap := s.randDuration(time.Minute, 3*time.Hour)
+	old := s.withProbability(0.5)
+	a.name = fmt.Sprintf("h%d.static.reverse.customers.hosting-provider.example", a.pid)
+	a.now = a.now / 2
 	for range s.randInt(20, 300) {
 		a.connect()
 		if old {
@@ -290,7 +320,9 @@ func (s *site) addSlowAuthProber(role string) {
 
 // addPasswordSprayer adds attackers in one /24 that each try one login per round. The rounds are hours apart.
 func (s *site) addPasswordSprayer(role string) {
-	start, rounds, gap := s.randomTime()*4/5, s.randInt(2, 6), s.randDuration(time.Hour, 4*time.Hour)
+	start := s.randomTime() * 4 / 5
+	rounds := s.randInt(2, 6)
+	gap := s.randDuration(time.Hour, 4*time.Hour)
 	// Use a fixed network, because nearly every network from randomNetwork also contains a legitimate sender.
 	network := netip.MustParsePrefix("198.51.100.0/24")
 	for range s.randInt(16, 40) {

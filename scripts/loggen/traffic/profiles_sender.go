@@ -108,7 +108,8 @@ func (s *site) addCalloutSender(role string) {
 
 func (s *site) addMonitor(role string) {
 	a := s.newHost(role)
-	gap, greets := s.randDuration(10*time.Second, 10*time.Minute), s.withProbability(0.5)
+	gap := s.randDuration(10*time.Second, 10*time.Minute)
+	greets := s.withProbability(0.5)
 	for range min(1000, int((s.end-a.now)/gap)) {
 		a.connect()
 		if greets {

@@ -18,11 +18,13 @@ var spammerProfiles = []profile{
 func (s *site) sendSpam(a *actor, n int, gap time.Duration, staleFraction, trapFraction float64) {
 	batchSize := s.randInt(1, 10)
 	for i := 0; i < n; i += batchSize {
-		to, trapped := s.recipientList(batchSize, 0), false
+		to := s.recipientList(batchSize, 0)
+		trapped := false
 		for j := range to {
 			switch {
 			case !trapped && s.withProbability(trapFraction): // the agent counts at most one spamtrap hit per message
-				to[j], trapped = s.randomSpamtrap(), true
+				to[j] = s.randomSpamtrap()
+				trapped = true
 			case s.withProbability(staleFraction):
 				to[j] = s.randomUnknownUser()
 			}
@@ -42,8 +44,11 @@ func (s *site) addStaleListSpammer(role string) {
 }
 
 func (s *site) addSnowshoeSpammer(role string) {
-	start, gap, n := s.randomTime()/2, s.randDuration(time.Second, time.Hour), s.randInt(5, 60)
-	stale, traps := 0.2+0.6*s.rnd.Float64(), 0.01*s.rnd.Float64()
+	start := s.randomTime() / 2
+	gap := s.randDuration(time.Second, time.Hour)
+	n := s.randInt(5, 60)
+	stale := 0.2 + 0.6*s.rnd.Float64()
+	traps := 0.01 * s.rnd.Float64()
 	for _, a := range s.newPool(role, s.randInt(5, 40), 1) {
 		a.now = start + time.Duration(s.rnd.Int64N(int64(day)))
 		s.sendSpam(a, 1+n/2+s.rnd.IntN(n), gap, stale, traps)
@@ -58,7 +63,12 @@ func (s *site) addSpamtrapHitter(role string) {
 		a.waitExponential(gap)
 	}
 	for range s.randInt(1, 3) {
-		s.attemptDelivery(a, message{from: "s@example.com", to: []string{s.randomSpamtrap()}, spam: true, retryDelay: 10 * time.Minute})
+		s.attemptDelivery(a, message{
+			from:       "s@example.com",
+			to:         []string{s.randomSpamtrap()},
+			spam:       true,
+			retryDelay: 10 * time.Minute,
+		})
 		a.waitExponential(gap)
 	}
 }
@@ -67,7 +77,9 @@ func (s *site) addSpamtrapHitter(role string) {
 // it sends harmless mail to those mailboxes, because accepted mail lowers its score.
 func (s *site) addGuesserWithOwnMailboxes(role string) {
 	a := s.newHost(role)
-	own, share, gap := s.recipientList(s.randInt(1, 20), 0), 0.5*s.rnd.Float64(), s.randDuration(time.Second, 5*time.Minute)
+	own := s.recipientList(s.randInt(1, 20), 0)
+	share := 0.5 * s.rnd.Float64()
+	gap := s.randDuration(time.Second, 5*time.Minute)
 	for range s.randInt(40, 800) {
 		if s.withProbability(share) {
 			s.attemptDelivery(a, message{from: "s@example.com", to: []string{randomElement(s.rnd, own)}, retryDelay: 10 * time.Minute})

@@ -34,8 +34,12 @@ type userNetwork struct {
 
 func (s *site) newDevice(p *userNetwork, wrong float64) device {
 	d := device{
-		user: s.randomUser(), usesSubmission: s.withProbability(0.3), loginInterval: s.randDuration(time.Hour, 2*day), retryInterval: s.randDuration(10*time.Second, 2*time.Hour),
-		typoRate: 0.1 * s.rnd.Float64(), network: p,
+		user:           s.randomUser(),
+		usesSubmission: s.withProbability(0.3),
+		loginInterval:  s.randDuration(time.Hour, 2*day),
+		retryInterval:  s.randDuration(10*time.Second, 2*time.Hour),
+		typoRate:       0.1 * s.rnd.Float64(),
+		network:        p,
 	}
 	if s.withProbability(wrong) {
 		d.expirePassword(s, s.randomTime())
@@ -96,7 +100,8 @@ func (s *site) addDynamicIPHousehold(role string) {
 // one of the office's machines may be infected.
 func (s *site) addOffice(role string) {
 	p := &userNetwork{s.newPool(role, 1, 1), day}
-	wrong, expiry := 0.1*s.rnd.Float64(), s.randomTime()
+	wrong := 0.1 * s.rnd.Float64()
+	expiry := s.randomTime()
 	all := s.withProbability(0.2)
 	for range s.randInt(4, 80) {
 		d := s.newDevice(p, wrong)

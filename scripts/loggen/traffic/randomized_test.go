@@ -20,7 +20,9 @@ func oneDayLog(t *testing.T, seed uint64) *Log {
 
 func TestNewRandomizedIsDeterministicAndValidatesDays(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	a, b, c := oneDayLog(t, 7), oneDayLog(t, 7), oneDayLog(t, 8)
+	a := oneDayLog(t, 7)
+	b := oneDayLog(t, 7)
+	c := oneDayLog(t, 8)
 	if !slices.Equal(a.Lines, b.Lines) || len(a.Truth.Hosts) != len(b.Truth.Hosts) {
 		t.Error("the same seed produced different logs")
 	}

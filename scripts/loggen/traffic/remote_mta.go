@@ -40,9 +40,21 @@ func (s *site) newRemoteMTA(pool []*actor, readers int) remoteMTA {
 		return s.logUniform(0.01, 0.4)
 	}
 	x := remoteMTA{
-		pool: pool, recipients: s.recipientList(readers, s.staleFraction()), mailingInterval: s.randDuration(2*time.Hour, 4*day), messageInterval: s.randDuration(50*time.Millisecond, time.Minute),
-		retryDelay: s.randDuration(10*time.Second, 2*time.Hour), removesRejected: s.withProbability(0.5), separateMessages: s.withProbability(0.5), domainCount: 1,
-		anomalyRates: anomalyRates{spamRate: randomRate(), backscatterRate: randomRate(), calloutRate: randomRate(), relayRate: randomRate(), errorRate: randomRate()},
+		pool:             pool,
+		recipients:       s.recipientList(readers, s.staleFraction()),
+		mailingInterval:  s.randDuration(2*time.Hour, 4*day),
+		messageInterval:  s.randDuration(50*time.Millisecond, time.Minute),
+		retryDelay:       s.randDuration(10*time.Second, 2*time.Hour),
+		removesRejected:  s.withProbability(0.5),
+		separateMessages: s.withProbability(0.5),
+		domainCount:      1,
+		anomalyRates: anomalyRates{
+			spamRate:        randomRate(),
+			backscatterRate: randomRate(),
+			calloutRate:     randomRate(),
+			relayRate:       randomRate(),
+			errorRate:       randomRate(),
+		},
 	}
 	if s.withProbability(0.3) { // Put the oldest recipients, which no longer exist, first.
 		slices.SortStableFunc(x.recipients, func(a, b string) int { return cmp.Compare(a[0], b[0]) })
@@ -104,7 +116,12 @@ func (m remoteMTA) splitIntoMessages(to []string) [][]string {
 // sendMessage sends one message from the remote MTA. With the probabilities in the MTA's anomalyRates, it produces
 // suspicious traffic instead, such as a bounce or a relay attempt.
 func (s *site) sendMessage(a *actor, x remoteMTA, to []string) {
-	msg := message{from: fmt.Sprintf("s%d@%s", s.rnd.IntN(20), a.heloName()), to: to, retryDelay: x.retryDelay, pool: x.pool}
+	msg := message{
+		from:       fmt.Sprintf("s%d@%s", s.rnd.IntN(20), a.heloName()),
+		to:         to,
+		retryDelay: x.retryDelay,
+		pool:       x.pool,
+	}
 	if x.domainCount > 1 {
 		msg.from = fmt.Sprintf("s%d@dom%d.example", s.rnd.IntN(9), s.rnd.IntN(x.domainCount))
 	}

@@ -89,7 +89,9 @@ func (g *generator) addOperationalCases() {
 		a.verifyRecipient("verify@filter.example.net", valid)
 		if valid {
 			a.waitWithJitter(5 * time.Second)
-			a.runSession(func() { a.send(fmt.Sprintf("s@dom%d.example", i%80), fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+			a.runSession(func() {
+				a.send(fmt.Sprintf("s@dom%d.example", i%80), fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
+			})
 		}
 		a.waitWithJitter(3 * time.Minute)
 	}
@@ -122,7 +124,9 @@ func (g *generator) addOperationalCases() {
 	a.now = g.randomStart(time.Hour)
 	for i := range 40 {
 		if i < 9 {
-			a.runSession(func() { a.rejectUnknownRecipient("calendar@example.net", fmt.Sprintf("a.left%d@example.org", i)) })
+			a.runSession(func() {
+				a.rejectUnknownRecipient("calendar@example.net", fmt.Sprintf("a.left%d@example.org", i))
+			})
 		} else {
 			a.runSession(func() { a.send("calendar@example.net", fmt.Sprintf("b.colleague%d@example.org", i)) })
 		}
@@ -137,7 +141,9 @@ func (g *generator) addOperationalCases() {
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 300 {
 		if i < 9 || i > 60 && i%4 == 0 {
-			a.runSession(func() { a.rejectUnknownRecipient("shop@example.net", fmt.Sprintf("customer%d@example.org", i)) })
+			a.runSession(func() {
+				a.rejectUnknownRecipient("shop@example.net", fmt.Sprintf("customer%d@example.org", i))
+			})
 		} else {
 			a.runSession(func() { a.send("shop@example.net", fmt.Sprintf("customer%d@example.org", i)) })
 		}
@@ -200,7 +206,9 @@ func (g *generator) addOperationalCases() {
 			})
 			a.waitWithJitter(15 * time.Minute)
 			if g.withPercentChance(30) {
-				a.runSession(func() { a.send("office@partner.example", fmt.Sprintf("firm%d@firm.example.org", g.rnd.IntN(8))) })
+				a.runSession(func() {
+					a.send("office@partner.example", fmt.Sprintf("firm%d@firm.example.org", g.rnd.IntN(8)))
+				})
 				a.waitWithJitter(30 * time.Minute)
 			}
 		}
@@ -213,7 +221,9 @@ func (g *generator) addOperationalCases() {
 		a.now = time.Duration(g.rnd.Int64N(int64(3 * time.Hour)))
 		if i < 12 {
 			for range 4 {
-				a.runSession(func() { a.send("office@customer.example", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+				a.runSession(func() {
+					a.send("office@customer.example", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
+				})
 				a.waitWithJitter(time.Hour)
 			}
 		}

@@ -221,7 +221,9 @@ func (g *generator) addBystanders() {
 			if j%4 == 3 {
 				a.runSession(func() { a.reject(replyUnknownUser) })
 			} else {
-				a.runSession(func() { a.send("bounce@esp.example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+				a.runSession(func() {
+					a.send("bounce@esp.example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
+				})
 			}
 			a.waitWithJitter(3 * time.Minute)
 		}

@@ -74,7 +74,9 @@ func (g *generator) addEverydayMistakes() {
 
 	a = g.newActor("192.0.2.52", "monitor whose three mailboxes were deleted, one every two minutes", false)
 	for i := range 600 {
-		a.runSession(func() { a.rejectUnknownRecipient("mon@host.example.net", fmt.Sprintf("probe%d@example.org", i%3)) })
+		a.runSession(func() {
+			a.rejectUnknownRecipient("mon@host.example.net", fmt.Sprintf("probe%d@example.org", i%3))
+		})
 		a.waitWithJitter(2 * time.Minute)
 	}
 
@@ -105,7 +107,9 @@ func (g *generator) addEverydayMistakes() {
 	a = g.newActor("192.0.2.56", "returns mail to rewritten senders that have expired", false)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 60 {
-		a.runSession(func() { a.rejectUnknownRecipient("", fmt.Sprintf("SRS0=%04x=TT=dom%d.example=s@example.org", i, i)) })
+		a.runSession(func() {
+			a.rejectUnknownRecipient("", fmt.Sprintf("SRS0=%04x=TT=dom%d.example=s@example.org", i, i))
+		})
 		a.waitWithJitter(time.Minute)
 	}
 

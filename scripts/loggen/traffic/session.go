@@ -69,7 +69,8 @@ func (s *site) attemptDelivery(a *actor, x message) {
 // retryLater schedules another delivery attempt for a deferred message.
 func (s *site) retryLater(a *actor, x message) {
 	const maxAttempts = 12
-	if x.attempts++; x.retryDelay == 0 || x.attempts == maxAttempts {
+	x.attempts++
+	if x.retryDelay == 0 || x.attempts == maxAttempts {
 		return
 	}
 	later := *a
@@ -136,7 +137,8 @@ func (s *site) handleRecipients(a *actor, x message) (q string, good, bad []stri
 	q = "NOQUEUE"
 	for _, to := range x.to {
 		if s.bouncesUnknownRecipients || s.mailboxExists(to, a.now) {
-			if good = append(good, to); len(good) == 1 {
+			good = append(good, to)
+			if len(good) == 1 {
 				q = a.nextQueueID()
 				a.logPostfix("smtpd", "%s: client=%s", q, a.client())
 			}
@@ -144,7 +146,8 @@ func (s *site) handleRecipients(a *actor, x message) (q string, good, bad []stri
 		}
 		a.recordOffence(rejectionEvent(to))
 		a.logRejection(q, reply+" "+reply[:1]+".1.1 <"+to+">: Recipient address rejected: User unknown in virtual mailbox table", x.from, to)
-		if bad = append(bad, to); len(bad) == hardErrorLimit {
+		bad = append(bad, to)
+		if len(bad) == hardErrorLimit {
 			break
 		}
 	}

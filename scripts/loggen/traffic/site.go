@@ -29,8 +29,15 @@ type site struct {
 
 func newSite(o RandomizedOptions) *site {
 	g := &generator{rnd: rand.New(rand.NewPCG(o.Seed, 0x686162697473)), hostByPrefix: map[netip.Prefix]*Host{}}
-	g.opts.Seed, g.end = o.Seed, time.Duration(o.Days)*day
-	s := &site{generator: g, usedPrefixes: map[netip.Prefix]bool{}, greylistedAt: map[greylistKey]time.Duration{}, greylistPassedAt: map[netip.Prefix]time.Duration{}, connectionRates: map[netip.Addr]connectionRate{}}
+	g.opts.Seed = o.Seed
+	g.end = time.Duration(o.Days) * day
+	s := &site{
+		generator:        g,
+		usedPrefixes:     map[netip.Prefix]bool{},
+		greylistedAt:     map[greylistKey]time.Duration{},
+		greylistPassedAt: map[netip.Prefix]time.Duration{},
+		connectionRates:  map[netip.Addr]connectionRate{},
+	}
 	s.userCount = s.randInt(30, 2000)
 	s.deletedUserCount = 1 + int(float64(s.userCount)*s.logUniform(0.05, 1))
 	if s.withProbability(0.4) {
@@ -87,7 +94,8 @@ func (s *site) newHostIn(net netip.Prefix, role string) *actor {
 	if s.withProbability(0.9) != s.addingAttackers {
 		a.name = fmt.Sprintf("h%d.example.%s", len(s.hosts), randomElement(s.rnd, []string{"com", "net"}))
 	}
-	if a.now = s.randomTime(); s.addingAttackers {
+	a.now = s.randomTime()
+	if s.addingAttackers {
 		// Start the attack in the first 80% of the log, so that the log does not end just after the attack has begun.
 		a.now = a.now * 4 / 5
 	}
@@ -143,7 +151,8 @@ func (s *site) randomSpamtrap() string {
 func (s *site) recipientList(n int, staleFraction float64) []string {
 	list := make([]string, n)
 	for i := range list {
-		if list[i] = s.randomUser(); s.withProbability(staleFraction) {
+		list[i] = s.randomUser()
+		if s.withProbability(staleFraction) {
 			list[i] = s.randomDeletedUser()
 		}
 	}

@@ -140,7 +140,12 @@ func New(o Options) (*Log, error) {
 // buildLog sorts the lines by time and returns the finished Log.
 func (g *generator) buildLog() *Log {
 	slices.SortStableFunc(g.lines, func(a, b logEntry) int { return int(a.at - b.at) })
-	l := &Log{Lines: make([]string, len(g.lines)), Truth: Truth{Seed: g.opts.Seed, Lines: len(g.lines)}, connections: g.connections, end: g.end}
+	l := &Log{
+		Lines:       make([]string, len(g.lines)),
+		Truth:       Truth{Seed: g.opts.Seed, Lines: len(g.lines)},
+		connections: g.connections,
+		end:         g.end,
+	}
 	for i, x := range g.lines {
 		l.Lines[i] = x.text
 	}
@@ -306,7 +311,8 @@ func (a *actor) sendThroughFilter(reply string) {
 
 // sendAndBounce writes a message that is accepted and then bounced because its recipient does not exist.
 func (a *actor) sendAndBounce() {
-	q, n := a.nextQueueID(), a.gen.rnd.IntN(1e6)
+	q := a.nextQueueID()
+	n := a.gen.rnd.IntN(1e6)
 	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
 	a.logPostfix("qmgr", "%s: from=<s@example.net>, size=%d, nrcpt=1 (queue active)", q, 1000+a.gen.rnd.IntN(50000))
 	a.logPostfix("lmtp", "%s: to=<x%d@example.org>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0/0/0/0, dsn=5.1.1, status=bounced (host mx1[private/dovecot-lmtp] said: 550 5.1.1 <x%d@example.org> User doesn't exist: x%d@example.org (in reply to RCPT TO command))",

@@ -47,7 +47,10 @@ func run(args []string) error {
 	if len(args) != 4 {
 		return errors.New("usage: image VERSION ARCH ROOT OUT.tar")
 	}
-	version, arch, root, out := args[0], args[1], args[2], args[3]
+	version := args[0]
+	arch := args[1]
+	root := args[2]
+	out := args[3]
 	epoch, err := strconv.ParseInt(os.Getenv("SOURCE_DATE_EPOCH"), 10, 64)
 	if err != nil {
 		return fmt.Errorf("SOURCE_DATE_EPOCH: %w", err)

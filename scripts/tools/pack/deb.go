@@ -68,8 +68,14 @@ func (p packageSpec) buildTarGz(files []file) ([]byte, error) {
 	t := tar.NewWriter(z)
 	for _, f := range append([]file{{path: "/", mode: 0o755}}, files...) {
 		h := &tar.Header{
-			Name: "." + f.path, Mode: int64(f.mode.Perm()), Size: int64(len(f.body)), ModTime: p.modTime.Truncate(time.Second),
-			Uname: "root", Gname: "root", Format: tar.FormatGNU, Typeflag: tar.TypeReg,
+			Name:     "." + f.path,
+			Mode:     int64(f.mode.Perm()),
+			Size:     int64(len(f.body)),
+			ModTime:  p.modTime.Truncate(time.Second),
+			Uname:    "root",
+			Gname:    "root",
+			Format:   tar.FormatGNU,
+			Typeflag: tar.TypeReg,
 		}
 		if f.mode.IsDir() || f.path == "/" {
 			h.Typeflag = tar.TypeDir

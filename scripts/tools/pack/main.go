@@ -59,7 +59,9 @@ func run(args []string) error {
 	if len(args) != 5 {
 		return fmt.Errorf("usage: pack VERSION ARCH SCRIPTS ROOT OUT.deb|OUT.rpm")
 	}
-	scripts, root, out := args[2], args[3], args[4]
+	scripts := args[2]
+	root := args[3]
+	out := args[4]
 	epoch, err := strconv.ParseInt(os.Getenv("SOURCE_DATE_EPOCH"), 10, 64)
 	if err != nil {
 		return fmt.Errorf("SOURCE_DATE_EPOCH: %w", err)

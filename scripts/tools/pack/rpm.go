@@ -21,9 +21,21 @@ func (p packageSpec) buildRPM() ([]byte, error) {
 		}
 	}
 	r, err := rpmpack.NewRPM(rpmpack.RPMMetaData{
-		Name: name, Version: p.version, Release: revision, Arch: arch, Summary: summary, Description: strings.Join(description, "\n"),
-		URL: homepage, Packager: maintainer, Group: section, Licence: "Apache-2.0", Compressor: "gzip:6",
-		BuildHost: "localhost", Epoch: rpmpack.NoEpoch, BuildTime: p.modTime, Requires: requires,
+		Name:        name,
+		Version:     p.version,
+		Release:     revision,
+		Arch:        arch,
+		Summary:     summary,
+		Description: strings.Join(description, "\n"),
+		URL:         homepage,
+		Packager:    maintainer,
+		Group:       section,
+		Licence:     "Apache-2.0",
+		Compressor:  "gzip:6",
+		BuildHost:   "localhost",
+		Epoch:       rpmpack.NoEpoch,
+		BuildTime:   p.modTime,
+		Requires:    requires,
 	})
 	if err != nil {
 		return nil, err
@@ -40,7 +52,14 @@ func (p packageSpec) buildRPM() ([]byte, error) {
 			}
 			mode |= 0o40000
 		}
-		r.AddFile(rpmpack.RPMFile{Name: f.path, Body: f.body, Mode: mode, Owner: "root", Group: "root", MTime: uint32(p.modTime.Unix())})
+		r.AddFile(rpmpack.RPMFile{
+			Name:  f.path,
+			Body:  f.body,
+			Mode:  mode,
+			Owner: "root",
+			Group: "root",
+			MTime: uint32(p.modTime.Unix()),
+		})
 	}
 	var out bytes.Buffer
 	err = r.Write(&out)

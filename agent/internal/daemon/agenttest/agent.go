@@ -54,11 +54,21 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 			t.Fatal(err)
 		}
 	}
-	dir, log, cfg := t.TempDir(), slog.New(slog.DiscardHandler), config.Default()
-	cfg.DNSAllows, cfg.StatePath, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
+	dir := t.TempDir()
+	log := slog.New(slog.DiscardHandler)
+	cfg := config.Default()
+	cfg.DNSAllows = nil
+	cfg.StatePath = filepath.Join(dir, "state.db")
+	cfg.Socket = filepath.Join(dir, "sock")
 	cfg.Logs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
 	must(os.WriteFile(cfg.Logs[0].File, nil, 0o600))
-	o := wiring.Options{Config: cfg, Node: "test", Log: log, Warnings: health.NewWarnings(log), Panics: health.NewPanics(log)}
+	o := wiring.Options{
+		Config:   cfg,
+		Node:     "test",
+		Log:      log,
+		Warnings: health.NewWarnings(log),
+		Panics:   health.NewPanics(log),
+	}
 	for _, apply := range options {
 		apply(&o)
 	}
@@ -132,7 +142,10 @@ func Go(t testing.TB, tasks ...func(context.Context)) (stop func()) {
 	for _, run := range tasks {
 		all.Go(func() { run(ctx) })
 	}
-	stop = sync.OnceFunc(func() { cancel(); all.Wait() })
+	stop = sync.OnceFunc(func() {
+		cancel()
+		all.Wait()
+	})
 	t.Cleanup(stop)
 	return stop
 }

@@ -49,7 +49,8 @@ func (h *BusyHost) Close() {
 func (h *BusyHost) Write(log, text string) error {
 	line := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z") + " mx1 " + text
 	if h.dir == "" {
-		h.Lines, h.Logs = append(h.Lines, line), append(h.Logs, log)
+		h.Lines = append(h.Lines, line)
+		h.Logs = append(h.Logs, log)
 		return nil
 	}
 	path := filepath.Join(h.dir, log)
@@ -63,7 +64,8 @@ func (h *BusyHost) Write(log, text string) error {
 	if _, err := io.WriteString(h.files[log], line+"\n"); err != nil {
 		return err
 	}
-	h.Lines, h.Logs = append(h.Lines, line), append(h.Logs, log)
+	h.Lines = append(h.Lines, line)
+	h.Logs = append(h.Logs, log)
 	if h.Rotate && h.rnd.IntN(150) == 0 {
 		h.Rotations[log]++
 		err := os.Rename(path, fmt.Sprintf("%s.%d", path, 10_000-h.Rotations[log]))
@@ -112,7 +114,8 @@ func (h *BusyHost) Session() error {
 		put("mail.log", "postfix/smtpd[7]: 4%09X: client=unknown[%s]", h.Sessions, a)
 		// Many messages are in progress at once, so that whenever a test kills the agent, some message is only partly
 		// logged.
-		if h.pendingMessages = append(h.pendingMessages, h.Sessions); len(h.pendingMessages) > 30 {
+		h.pendingMessages = append(h.pendingMessages, h.Sessions)
+		if len(h.pendingMessages) > 30 {
 			put("mail.log", "postfix/qmgr[8]: 4%09X: from=<s@example.net>, size=300, nrcpt=1 (queue active)", h.pendingMessages[0])
 			h.pendingMessages = h.pendingMessages[1:]
 		}

@@ -106,7 +106,14 @@ func (c *Cluster) Addr(host int) string {
 func (c *Cluster) NewNode(extraConfig string) *Node {
 	c.t.Helper()
 	i := len(c.Nodes) + 1
-	n := &Node{Name: fmt.Sprintf("mx%d", i), Bind: c.Addr(10+i) + ":0", t: c.t, cluster: c, extraConfig: extraConfig, key: c.Key}
+	n := &Node{
+		Name:        fmt.Sprintf("mx%d", i),
+		Bind:        c.Addr(10+i) + ":0",
+		t:           c.t,
+		cluster:     c,
+		extraConfig: extraConfig,
+		key:         c.Key,
+	}
 	if err := os.MkdirAll(n.Path(""), 0o755); err != nil {
 		c.t.Fatal(err)
 	}
@@ -130,7 +137,10 @@ func Standalone(t *testing.T, serve ServeFunc, extraConfig string) *Node {
 	cfg := n.Config()
 	cfg.Cluster = nil
 	n.Serve(cfg)
-	n.Await("the agent is running", func() bool { _, err := n.TryStatus(); return err == nil })
+	n.Await("the agent is running", func() bool {
+		_, err := n.TryStatus()
+		return err == nil
+	})
 	return n
 }
 
@@ -141,7 +151,8 @@ func (n *Node) Path(name string) string { return filepath.Join(n.cluster.dir, n.
 func (n *Node) Serve(cfg *config.Config) {
 	ctx, stop := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	n.stop, n.done = stop, done
+	n.stop = stop
+	n.done = done
 	log := slog.New(slog.NewTextHandler(&n.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	go func() { done <- n.cluster.serve(ctx, cfg, log) }()
 }

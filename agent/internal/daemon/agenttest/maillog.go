@@ -43,7 +43,8 @@ func (l *MailLog) DistributedBruteForce(at time.Time, login string, n int) {
 
 // Submit adds a login and a message to one remote recipient, which is either delivered or bounced.
 func (l *MailLog) Submit(at time.Time, login, source, to string, delivered bool) {
-	id, status := l.Login(at, login, source), "dsn=2.0.0, status=sent (250 2.0.0 ok)"
+	id := l.Login(at, login, source)
+	status := "dsn=2.0.0, status=sent (250 2.0.0 ok)"
 	if !delivered {
 		status = "dsn=5.1.1, status=bounced (host mail.example.net[192.0.2.25] said: 550 5.1.1 User unknown " +
 			"(in reply to RCPT TO command))"

@@ -36,13 +36,27 @@ func (c *Cluster) AddReplica(name string, wire gossip.Wire, peer string) *Replic
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	o.Node, err = replica.New(replica.Options{Node: name, Clock: time.Now, Rand: rand.New(rand.NewPCG(1, 2)), Net: &o.net, Table: o.Table, Wire: wire.Max})
+	o.Node, err = replica.New(replica.Options{
+		Node:  name,
+		Clock: time.Now,
+		Rand:  rand.New(rand.NewPCG(1, 2)),
+		Net:   &o.net,
+		Table: o.Table,
+		Wire:  wire.Max,
+	})
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	o.Gossip, err = gossip.Open(gossip.Options{
-		Name: name, Bind: c.Addr(99) + ":0", KeyFile: key, Wire: wire, Version: "from the future", Peers: []string{peer},
-		Handler: o.Node.Receive, Digest: o.Node.Digest, Merge: o.Node.Receive,
+		Name:    name,
+		Bind:    c.Addr(99) + ":0",
+		KeyFile: key,
+		Wire:    wire,
+		Version: "from the future",
+		Peers:   []string{peer},
+		Handler: o.Node.Receive,
+		Digest:  o.Node.Digest,
+		Merge:   o.Node.Receive,
 	})
 	if err != nil {
 		c.t.Fatal(err)

@@ -12,7 +12,13 @@ import (
 // than 64.
 func (a *Agent) ScoreDeliveries(source string, n int, now time.Time) {
 	for i := range n {
-		e := maillog.Event{Source: netip.MustParseAddr(source), Kind: maillog.Delivered, Time: now, Count: 1, User: uint64(i+1) << 58}
+		e := maillog.Event{
+			Source: netip.MustParseAddr(source),
+			Kind:   maillog.Delivered,
+			Time:   now,
+			Count:  1,
+			User:   uint64(i+1) << 58,
+		}
 		a.History.Observe(&e, now, now, new(score.Verdict))
 	}
 }

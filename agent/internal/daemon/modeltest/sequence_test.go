@@ -63,7 +63,8 @@ func shorten(t *testing.T, s *scenario, steps []step, failure error) error {
 	for i := len(steps) - 1; i >= 0; i-- {
 		fewer := slices.Concat(steps[:i], steps[i+1:])
 		if err := run(t, s, fewer); err != nil {
-			steps, failure = fewer, err
+			steps = fewer
+			failure = err
 		}
 	}
 	return failure
@@ -127,7 +128,8 @@ func (w *world) sleep(d time.Duration) {
 // replicate lets a few seconds pass, which suffice for connected nodes to exchange all entries.
 func (w *world) replicate() {
 	const tick = 250 * time.Millisecond
-	first, second := w.nodes[0], w.nodes[1]
+	first := w.nodes[0]
+	second := w.nodes[1]
 	for range 7 * time.Second / tick {
 		for _, n := range w.nodes {
 			n.replica.Flush(time.Now())

@@ -203,7 +203,8 @@ func (n *node) passTrial(s step) error {
 
 	c := trials.Connection{Peer: netip.AddrPortFrom(s.client, 40000), Port: 25, Service: maillog.ServiceMX}
 	if closed == allPorts {
-		c.Port, c.Service = 587, maillog.ServiceSubmission
+		c.Port = 587
+		c.Service = maillog.ServiceSubmission
 	}
 	var effects engine.Effects
 	n.Engine.Step(&engine.Clock{Now: time.Now()}, engine.Attempt{Connection: c, IsOpen: true}, &effects)

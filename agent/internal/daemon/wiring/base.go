@@ -88,7 +88,13 @@ type Base struct {
 
 // NewBase reads the state file and constructs the components of a Base. The caller must close Base.State.
 func NewBase(o Options) (*Base, error) {
-	b := &Base{opts: o, StartTime: time.Now(), RulesChanged: wake.New(), newEntries: wake.New(), blocksChanged: wake.New()}
+	b := &Base{
+		opts:          o,
+		StartTime:     time.Now(),
+		RulesChanged:  wake.New(),
+		newEntries:    wake.New(),
+		blocksChanged: wake.New(),
+	}
 	if err := b.loadState(); err != nil {
 		return nil, err
 	}
@@ -97,26 +103,60 @@ func NewBase(o Options) (*Base, error) {
 	b.DNSAllowlist = allowlist.NewDNSEntries(o.Config.DNSAllows, b.AllowlistRegistry, o.Resolver, b.State, b.RulesChanged.Notify, o.Log)
 	b.OwnMXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Containers.MTA, o.Resolver, b.State, b.RulesChanged.Notify, o.Log)
 	b.Proxies = proxies.New(proxies.Options{
-		MTA: o.Containers.MTA, Sessions: o.Containers.Sessions(), State: b.State, Warnings: o.Warnings, Log: o.Log,
-		Config: o.Config, Table: b.Table, History: b.History, TrustedNow: b.Table.TrustedNow, OnChange: b.RulesChanged.Notify,
+		MTA:        o.Containers.MTA,
+		Sessions:   o.Containers.Sessions(),
+		State:      b.State,
+		Warnings:   o.Warnings,
+		Log:        o.Log,
+		Config:     o.Config,
+		Table:      b.Table,
+		History:    b.History,
+		TrustedNow: b.Table.TrustedNow,
+		OnChange:   b.RulesChanged.Notify,
 	})
 	b.MTARejects = b.newMTARejects()
 	b.DNSLists = pipeline.NewDNSLists(pipeline.DNSListsOptions{
-		Config: o.Config, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics, Resolver: o.Resolver, Querier: o.Querier,
-		State: b.State, Table: b.Table, History: b.History, Allowlist: b.DNSAllowlist, MTARejects: b.MTARejects,
+		Config:     o.Config,
+		Log:        o.Log,
+		Warnings:   o.Warnings,
+		Panics:     o.Panics,
+		Resolver:   o.Resolver,
+		Querier:    o.Querier,
+		State:      b.State,
+		Table:      b.Table,
+		History:    b.History,
+		Allowlist:  b.DNSAllowlist,
+		MTARejects: b.MTARejects,
 	})
 	b.PTRLookups = pipeline.NewPTRLookups(b.DNSLists)
 	b.Evidence = &evidence.Reader{
-		Node: o.Node, SourceOf: o.Config.SourceOf, State: b.State, History: b.History,
-		Lists: []evidence.ListNamer{b.DNSLists.Engine(), b.MTARejects},
+		Node:     o.Node,
+		SourceOf: o.Config.SourceOf,
+		State:    b.State,
+		History:  b.History,
+		Lists:    []evidence.ListNamer{b.DNSLists.Engine(), b.MTARejects},
 	}
 	b.Engine = engine.New(engine.Options{
-		Config: o.Config, Node: o.Node, Table: b.Table, History: b.History, Logins: b.Logins, Trials: b.Trials,
-		Allowlist: b.DNSAllowlist, Listings: b.DNSLists,
+		Config:    o.Config,
+		Node:      o.Node,
+		Table:     b.Table,
+		History:   b.History,
+		Logins:    b.Logins,
+		Trials:    b.Trials,
+		Allowlist: b.DNSAllowlist,
+		Listings:  b.DNSLists,
 	})
 	b.Attachment, b.Ports, b.SelfCheck = datapath.New(datapath.Options{
-		Config: o.Config, Shield: o.Shield, OffMarker: o.OffMarker, Table: b.Table, State: b.State, Warnings: o.Warnings,
-		Log: o.Log, IsResponding: b.redirected.Has, Sessions: o.Containers.Sessions(), Unprotected: o.Containers.Unprotected,
+		Config:        o.Config,
+		Shield:        o.Shield,
+		OffMarker:     o.OffMarker,
+		Table:         b.Table,
+		State:         b.State,
+		Warnings:      o.Warnings,
+		Log:           o.Log,
+		IsResponding:  b.redirected.Has,
+		Sessions:      o.Containers.Sessions(),
+		Unprotected:   o.Containers.Unprotected,
 		BlocksChanged: b.blocksChanged,
 		Resync:        func() error { return datapath.Resync(o.Shield, b.Table, false, o.Log) },
 	})
@@ -131,14 +171,26 @@ func (b *Base) loadState() error {
 	}
 	b.Table = block.New(table)
 	state, renamed, err := store.OpenWriter(store.WriterOptions{
-		Path: o.Config.StatePath, Node: o.Node, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics, Table: b.Table,
-		Publish: b.newEntries.Notify,
+		Path:     o.Config.StatePath,
+		Node:     o.Node,
+		Log:      o.Log,
+		Warnings: o.Warnings,
+		Panics:   o.Panics,
+		Table:    b.Table,
+		Publish:  b.newEntries.Notify,
 	})
 	if err != nil {
 		return err
 	}
 	b.State = state
-	load := pipeline.LoadOptions{Config: o.Config, State: state, Table: b.Table, Warnings: o.Warnings, Panics: o.Panics, Log: o.Log}
+	load := pipeline.LoadOptions{
+		Config:   o.Config,
+		State:    state,
+		Table:    b.Table,
+		Warnings: o.Warnings,
+		Panics:   o.Panics,
+		Log:      o.Log,
+	}
 	if o.Config.Cluster != nil {
 		b.loginHasher = cluster.NewLoginHasher(o.Config.Cluster.KeyFile)
 		b.hashLogin = b.loginHasher.Hash
@@ -159,7 +211,8 @@ func (b *Base) loadState() error {
 const MTARejectsKey = "refusals"
 
 func (b *Base) newMTARejects() *mtareject.Tracker {
-	o, cfg := &b.opts, b.opts.Config
+	o := &b.opts
+	cfg := b.opts.Config
 	if !cfg.DNS.DetectLists || cfg.Weights[maillog.DNSBLReject] == 0 {
 		b.Table.SetRejectingLists(nil, time.Now())
 		return mtareject.New(mtareject.Options{RecordOnly: true})
@@ -169,8 +222,13 @@ func (b *Base) newMTARejects() *mtareject.Tracker {
 		own = cfg.DNS.Publish.Zone
 	}
 	tracker := mtareject.New(mtareject.Options{
-		Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, PublishedTXT: dnszone.TestEntryTXT, OwnZone: own,
-		Saved: b.State.TakePersistedValue(MTARejectsKey), Log: o.Log, Now: b.trustedNow,
+		Resolver:     o.Querier,
+		QueryPrivate: cfg.Block.IncludePrivate,
+		PublishedTXT: dnszone.TestEntryTXT,
+		OwnZone:      own,
+		Saved:        b.State.TakePersistedValue(MTARejectsKey),
+		Log:          o.Log,
+		Now:          b.trustedNow,
 		ReadSettings: func(ctx context.Context) (mtareject.Settings, error) {
 			return mtareject.ReadPostfixSettings(ctx, o.Containers.MTA)
 		},

@@ -24,7 +24,10 @@ type Task struct {
 
 // NewTask returns a Task for a function that cannot fail.
 func NewTask(name string, run func(context.Context)) Task {
-	return Task{name, func(ctx context.Context) error { run(ctx); return nil }}
+	return Task{name, func(ctx context.Context) error {
+		run(ctx)
+		return nil
+	}}
 }
 
 // Resume restores the state of the previous agent and builds the allowlist. It must be called once, after
@@ -69,7 +72,10 @@ const fillTimeout = 100 * time.Millisecond
 // the caller must call wait before it closes the Shield.
 func (c *Core) Attach() (wait func(), err error) {
 	filled := make(chan struct{})
-	go func() { defer close(filled); c.Resync(false) }()
+	go func() {
+		defer close(filled)
+		c.Resync(false)
+	}()
 	select {
 	case <-filled:
 	case <-time.After(fillTimeout):
@@ -97,11 +103,15 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 		tasks = append(tasks, NewTask("process limit", c.followProcessLimit))
 	}
 	if c.opts.Containers != nil {
-		tasks = append(tasks, NewTask("containers", func(ctx context.Context) { c.opts.Containers.Run(ctx, c.opts.Log, c.ContainersChanged.Notify) }))
+		tasks = append(tasks, NewTask("containers", func(ctx context.Context) {
+			c.opts.Containers.Run(ctx, c.opts.Log, c.ContainersChanged.Notify)
+		}))
 	}
 	if c.MTARejects.Confirms() {
 		submit := func(r mtareject.Rejection) { c.Driver.Submit(engine.RejectedClient(r)) }
-		tasks = append(tasks, NewTask("mail server's DNSBLs", func(ctx context.Context) { c.MTARejects.Run(ctx, submit) }))
+		tasks = append(tasks, NewTask("mail server's DNSBLs", func(ctx context.Context) {
+			c.MTARejects.Run(ctx, submit)
+		}))
 	}
 	return append(tasks,
 		NewTask("pipeline", func(ctx context.Context) {

@@ -43,8 +43,12 @@ func newCore(t *testing.T, name string, edit func(*config.Config)) *Core {
 // newBase returns a cluster node in dry-run mode that reads mail.log in its own directory.
 func newBase(t *testing.T, name string, edit func(*config.Config)) *Base {
 	t.Helper()
-	dir, log, cfg := t.TempDir(), slog.New(slog.DiscardHandler), config.Default()
-	cfg.DNSAllows, cfg.StatePath, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
+	dir := t.TempDir()
+	log := slog.New(slog.DiscardHandler)
+	cfg := config.Default()
+	cfg.DNSAllows = nil
+	cfg.StatePath = filepath.Join(dir, "state.db")
+	cfg.Socket = filepath.Join(dir, "sock")
 	cfg.Logs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
 	cfg.Cluster = &config.Cluster{Name: name, Bind: "127.0.0.71:0", KeyFile: filepath.Join(dir, "key")}
 	must(t, os.WriteFile(cfg.Logs[0].File, nil, 0o600))
@@ -53,7 +57,13 @@ func newBase(t *testing.T, name string, edit func(*config.Config)) *Base {
 	r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
 	must(t, err)
 	c, err := NewBase(Options{
-		Config: cfg, Node: name, Log: log, Warnings: health.NewWarnings(log), Panics: health.NewPanics(log), Resolver: r, Querier: r,
+		Config:   cfg,
+		Node:     name,
+		Log:      log,
+		Warnings: health.NewWarnings(log),
+		Panics:   health.NewPanics(log),
+		Resolver: r,
+		Querier:  r,
 	})
 	must(t, err)
 	t.Cleanup(func() { c.State.Close() })
@@ -87,13 +97,18 @@ func logDictionaryAttack(t *testing.T, c *Core, addr string) {
 
 func awaitBlock(t *testing.T, c *Core, addr string) {
 	t.Helper()
-	eventually(t, c.opts.Node+" blocks "+addr, func() bool { return c.Table.Decide(netip.MustParsePrefix(addr+"/32"), time.Now()).Drop })
+	eventually(t, c.opts.Node+" blocks "+addr, func() bool {
+		return c.Table.Decide(netip.MustParsePrefix(addr+"/32"), time.Now()).Drop
+	})
 }
 
 // startPeer starts a second node without operator features, which joins first.
 func startPeer(t *testing.T, first *Core) *Core {
 	var g *gossip.Cluster
-	eventually(t, "the first node is up", func() bool { g, _ = first.Cluster.Gossip(); return g != nil })
+	eventually(t, "the first node is up", func() bool {
+		g, _ = first.Cluster.Gossip()
+		return g != nil
+	})
 	c := newCore(t, "mx2", func(cfg *config.Config) {
 		cfg.Cluster.Bind, cfg.Cluster.Peers = "127.0.0.72:0", []string{g.Addr().String()}
 	})

@@ -28,11 +28,22 @@ func newObservers(b *Base) (x *Observers, err error) {
 	o := &b.opts
 	x = &Observers{complaints: complaints.NewCounter()}
 	x.Alerts = notify.NewCollector(notify.CollectorOptions{
-		Config: o.Config, Node: o.Node, State: b.State, Table: b.Table, Accounts: b.Logins, Log: o.Log,
-		Cluster: b.transport.Gossip.Load,
+		Config:   o.Config,
+		Node:     o.Node,
+		State:    b.State,
+		Table:    b.Table,
+		Accounts: b.Logins,
+		Log:      o.Log,
+		Cluster:  b.transport.Gossip.Load,
 	})
 	x.Accounts = dispatch.NewAccountMonitor(dispatch.AccountOptions{
-		Config: o.Config, Table: b.Table, State: b.State, Log: o.Log, Logins: b.Logins, Alerts: x.Alerts, Users: &x.users,
+		Config:    o.Config,
+		Table:     b.Table,
+		State:     b.State,
+		Log:       o.Log,
+		Logins:    b.Logins,
+		Alerts:    x.Alerts,
+		Users:     &x.users,
 		Anomalies: anomaly.New(anomaly.Options{Seed: b.State.Seed(), Retention: o.Config.Privacy.Retention}),
 	})
 	o.Panics.Guard("state record", func() {
@@ -41,8 +52,15 @@ func newObservers(b *Base) (x *Observers, err error) {
 		}
 	})
 	x.AbuseReporter, err = abusereport.New(abusereport.Options{
-		Config: o.Config, Node: o.Node, Resolver: o.Resolver, Table: b.Table, State: b.State, Warnings: o.Warnings,
-		History: b.History, Evidence: b.Evidence.ForAddr, IsFilteringOff: b.isSwitchedOff,
+		Config:         o.Config,
+		Node:           o.Node,
+		Resolver:       o.Resolver,
+		Table:          b.Table,
+		State:          b.State,
+		Warnings:       o.Warnings,
+		History:        b.History,
+		Evidence:       b.Evidence.ForAddr,
+		IsFilteringOff: b.isSwitchedOff,
 	})
 	if err != nil {
 		return nil, err
@@ -53,11 +71,20 @@ func newObservers(b *Base) (x *Observers, err error) {
 		return nil, err
 	}
 	x.BlockedSenderPage = responder.NewPage(responder.PageOptions{
-		Config: o.Config, Table: b.Table, State: b.State, History: b.History, Warnings: o.Warnings,
+		Config:   o.Config,
+		Table:    b.Table,
+		State:    b.State,
+		History:  b.History,
+		Warnings: o.Warnings,
 	})
 	x.dispatcher = dispatch.New(dispatch.Options{
-		Accounts: x.Accounts, Alerts: x.Alerts, Reporter: x.AbuseReporter, Complaints: x.complaints,
-		UserEstimator: &x.readers, Page: x.BlockedSenderPage, CountOwnMail: x.Reputation.MailCounter(),
+		Accounts:      x.Accounts,
+		Alerts:        x.Alerts,
+		Reporter:      x.AbuseReporter,
+		Complaints:    x.complaints,
+		UserEstimator: &x.readers,
+		Page:          x.BlockedSenderPage,
+		CountOwnMail:  x.Reputation.MailCounter(),
 	})
 	return x, nil
 }

@@ -44,7 +44,9 @@ func TestAgentSurvivesPanicInEachOpsTask(t *testing.T) {
 			})
 		}}})
 		eventually(t, "status warns about "+task.Name, func() bool {
-			return slices.ContainsFunc(x.Server.Status().Warnings, func(w string) bool { return strings.Contains(w, `"`+task.Name+`"`) })
+			return slices.ContainsFunc(x.Server.Status().Warnings, func(w string) bool {
+				return strings.Contains(w, `"`+task.Name+`"`)
+			})
 		})
 		attacker := fmt.Sprintf("198.18.%d.1", i)
 		logDictionaryAttack(t, c, attacker)

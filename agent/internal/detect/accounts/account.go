@@ -96,9 +96,12 @@ func (a *account) recordFailures(s source, n int, at uint32, known bool) {
 	}
 	f := &a.FailingNetworks[i]
 	if at > f.LastFailure+failureStreakGap {
-		f.FirstFailure, f.Count = at, 0
+		f.FirstFailure = at
+		f.Count = 0
 	}
-	f.Source, f.LastFailure, f.HasLogins = s, max(f.LastFailure, at), known
+	f.Source = s
+	f.LastFailure = max(f.LastFailure, at)
+	f.HasLogins = known
 	f.Count += uint32(n)
 }
 
@@ -155,7 +158,9 @@ type shard struct {
 
 func (p *accountSet) init(retention uint32) {
 	p.evictedWindowSeconds = min(retention, knownNetworkTTL) / 2
-	p.aliases, p.accountsPerSource, p.usersPerNetwork = map[string]string{}, map[source]int{}, map[source]networkUsers{}
+	p.aliases = map[string]string{}
+	p.accountsPerSource = map[source]int{}
+	p.usersPerNetwork = map[source]networkUsers{}
 }
 
 func (p *accountSet) shardFor(name string) *shard {
@@ -187,7 +192,8 @@ func (p *accountSet) add(a *account) {
 		}
 		p.remove(oldest)
 	}
-	x.accounts[a.Name], x.dirty = a, true
+	x.accounts[a.Name] = a
+	x.dirty = true
 	p.count++
 	for _, alias := range a.Aliases {
 		p.aliases[alias] = a.Name
@@ -220,7 +226,8 @@ func (p *accountSet) setIndexed(x *loginNetwork, on bool) {
 	if !on {
 		n = -1
 	}
-	if p.accountsPerSource[x.Source] += n; p.accountsPerSource[x.Source] <= 0 {
+	p.accountsPerSource[x.Source] += n
+	if p.accountsPerSource[x.Source] <= 0 {
 		delete(p.accountsPerSource, x.Source)
 	}
 	if x.Untrusted {
@@ -228,7 +235,8 @@ func (p *accountSet) setIndexed(x *loginNetwork, on bool) {
 	}
 	network := x.Source.network()
 	c := p.usersPerNetwork[network]
-	if c.accountCount += n; c.accountCount <= 0 {
+	c.accountCount += n
+	if c.accountCount <= 0 {
 		delete(p.usersPerNetwork, network)
 		return
 	}
@@ -268,7 +276,8 @@ func (p *accountSet) recordLogin(a *account, from netip.Addr, at uint32) (isNew 
 			p.evictNetwork(a, at)
 		}
 		if a.currentDay != at/day {
-			a.currentDay, a.newNetworksToday = at/day, 0
+			a.currentDay = at / day
+			a.newNetworksToday = 0
 		}
 		a.newNetworksToday++
 		a.Networks = append(a.Networks, loginNetwork{Source: s, FirstLogin: at, Untrusted: a.newNetworksToday > maxNewNetworksPerDay})

@@ -61,12 +61,15 @@ func (p *accountSet) mergeAccounts(short, long string) {
 	p.remove(from)
 	p.remove(to)
 	to.Aliases = append(append(to.Aliases, from.Name), from.Aliases...)
-	to.FirstLogin, to.LastLogin = min(from.FirstLogin, to.FirstLogin), max(from.LastLogin, to.LastLogin)
+	to.FirstLogin = min(from.FirstLogin, to.FirstLogin)
+	to.LastLogin = max(from.LastLogin, to.LastLogin)
 	for _, x := range from.Networks {
 		if y := to.findNetwork(x.Source); y == nil {
 			to.Networks = append(to.Networks, x)
 		} else {
-			y.FirstLogin, y.LastLogin, y.ActiveDays = min(x.FirstLogin, y.FirstLogin), max(x.LastLogin, y.LastLogin), max(x.ActiveDays, y.ActiveDays)
+			y.FirstLogin = min(x.FirstLogin, y.FirstLogin)
+			y.LastLogin = max(x.LastLogin, y.LastLogin)
+			y.ActiveDays = max(x.ActiveDays, y.ActiveDays)
 		}
 	}
 	to.EvictedNetworks = cmp.Or(to.EvictedNetworks, from.EvictedNetworks)

@@ -29,7 +29,9 @@ func (tr *Tracker) CloseCase(login, kind string) {
 	defer tr.mu.Unlock()
 	// The incident has its own name if that became an alias later.
 	if c := cmp.Or(tr.findOpenCase(login, kind), tr.findOpenCase(tr.canonicalName(login), kind)); c != nil {
-		c.Done, c.Locks, tr.metadataDirty = true, nil, true
+		c.Done = true
+		c.Locks = nil
+		tr.metadataDirty = true
 	}
 }
 
@@ -52,13 +54,15 @@ func (tr *Tracker) findOpenCase(name, kind string) *control.AccountCase {
 }
 
 func (tr *Tracker) openCase(c control.AccountCase, result *Result) {
-	if c.Login = tr.canonicalName(c.Login); c.Login == "" {
+	c.Login = tr.canonicalName(c.Login)
+	if c.Login == "" {
 		return
 	}
 	tr.metadataDirty = true
 	c.Queue = validQueueIDs(c.Queue)
 	if was := tr.findOpenCase(c.Login, c.Kind); was != nil {
-		was.Text, was.Place = cmp.Or(c.Text, was.Text), cmp.Or(c.Place, was.Place)
+		was.Text = cmp.Or(c.Text, was.Text)
+		was.Place = cmp.Or(c.Place, was.Place)
 		for _, id := range c.Queue {
 			if !slices.Contains(was.Queue, id) {
 				was.Queue = append(was.Queue, id)
@@ -99,11 +103,14 @@ func (tr *Tracker) sweepCases(now uint32) {
 			over = !isRecent(unixSeconds(c.Since), now, newNetworkCaseTTL)
 		}
 		if over && !c.Done {
-			c.Done, tr.metadataDirty = true, true
+			c.Done = true
+			tr.metadataDirty = true
 		}
 	}
 	was := len(tr.cases)
-	tr.cases = slices.DeleteFunc(tr.cases, func(c control.AccountCase) bool { return !isRecent(unixSeconds(c.Since), now, tr.retention) })
+	tr.cases = slices.DeleteFunc(tr.cases, func(c control.AccountCase) bool {
+		return !isRecent(unixSeconds(c.Since), now, tr.retention)
+	})
 	tr.metadataDirty = tr.metadataDirty || len(tr.cases) != was
 }
 

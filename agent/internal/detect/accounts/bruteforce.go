@@ -43,7 +43,10 @@ type earlyFailure struct {
 }
 
 func newFailureCount() *failureCount {
-	return &failureCount{sources: distinctWindow{periodSeconds: hour / 2}, networks: distinctWindow{periodSeconds: day / 2}}
+	return &failureCount{
+		sources:  distinctWindow{periodSeconds: hour / 2},
+		networks: distinctWindow{periodSeconds: day / 2},
+	}
 }
 
 // A distinctWindow estimates the number of distinct values in a sliding time window, which consists of the current and
@@ -66,9 +69,13 @@ func (w *distinctWindow) rotate(at uint32) {
 	w.countValid = false
 	switch {
 	case n == w.Period+1:
-		w.Previous, w.Current, w.Period = w.Current, sketch.DistinctCounter{}, n
+		w.Previous = w.Current
+		w.Current = sketch.DistinctCounter{}
+		w.Period = n
 	case n > w.Period || n+2 < w.Period: // time jumped forward, or the clock was set back
-		w.Previous, w.Current, w.Period = sketch.DistinctCounter{}, sketch.DistinctCounter{}, n
+		w.Previous = sketch.DistinctCounter{}
+		w.Current = sketch.DistinctCounter{}
+		w.Period = n
 	}
 }
 
@@ -93,7 +100,8 @@ func (w *distinctWindow) len(at uint32) int {
 	w.rotate(at)
 	if !w.countValid {
 		both := w.Current.Union(&w.Previous)
-		w.count, w.countValid = both.Len(), true
+		w.count = both.Len()
+		w.countValid = true
 	}
 	return w.count
 }
@@ -134,7 +142,8 @@ func (t *failureTable) find(name string) *failureCount {
 func (t *failureTable) forget(name string) (any bool) {
 	for _, top := range []*sketch.TopK[string, *failureCount]{t.accounts, t.otherNames} {
 		if c := top.Get(name); c != nil {
-			c.Value, any = nil, true
+			c.Value = nil
+			any = true
 			top.Remove(name, c.Weight)
 		}
 	}
@@ -150,7 +159,8 @@ func (t *failureTable) decay(now uint32) {
 	t.lastDecayHour = now / hour
 	for _, top := range []*sketch.TopK[string, *failureCount]{t.accounts, t.otherNames} {
 		for _, c := range top.Counters() {
-			c.Weight, c.Error = c.Weight/2, c.Error/2
+			c.Weight = c.Weight / 2
+			c.Error = c.Error / 2
 		}
 	}
 }
@@ -160,7 +170,8 @@ func (t *failureTable) decay(now uint32) {
 func (tr *Tracker) countUntrustedFailure(t *failureCount, name string, s source, at uint32) {
 	t.sources.add(tr.seededHash(uint64(s)), at)
 	t.networks.add(tr.seededHash(uint64(s.network())), at)
-	n, g := t.sources.len(at), &t.attack
+	n := t.sources.len(at)
+	g := &t.attack
 	all := n
 	if n >= minLocalFailingSources && n < attackSourceThreshold {
 		others, _ := tr.peerFailures.countFailingSources(tr.hashLogin, name, at)
@@ -214,7 +225,8 @@ func (t *failureTable) promoteToAccount(name string) {
 	if c == nil {
 		return
 	}
-	was, weight := c.Value, c.Weight-c.Error
+	was := c.Value
+	weight := c.Weight - c.Error
 	c.Value = nil
 	t.otherNames.Remove(name, c.Weight)
 	a, _ := t.accounts.Add(name, max(weight, 1))

@@ -20,7 +20,8 @@ func (tr *Tracker) Forget(login string) (names []string) {
 		tr.failures.forget(name)
 		tr.forgetCases(name)
 	}
-	tr.attempts, tr.aliases = nil, aliasDetector{}
+	tr.attempts = nil
+	tr.aliases = aliasDetector{}
 	return names
 }
 
@@ -57,7 +58,8 @@ func redactLogin(text, login string) string {
 		} else {
 			b.WriteString(redactedLogin)
 		}
-		text, lower = text[end:], lower[end:]
+		text = text[end:]
+		lower = lower[end:]
 	}
 }
 

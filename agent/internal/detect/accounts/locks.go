@@ -52,7 +52,9 @@ func (tr *Tracker) discardLocks(login string) (latest *control.AccountCase) {
 
 // setLock replaces the lock of a login. An empty state removes it.
 func (tr *Tracker) setLock(c *control.AccountCase, login, state string, now time.Time) {
-	c.Locks = slices.DeleteFunc(slices.Clone(c.Locks), func(l control.AccountLock) bool { return strings.EqualFold(l.Login, login) })
+	c.Locks = slices.DeleteFunc(slices.Clone(c.Locks), func(l control.AccountLock) bool {
+		return strings.EqualFold(l.Login, login)
+	})
 	if state != "" {
 		c.Locks = append(c.Locks, control.AccountLock{Login: login, State: state, Time: now.UTC().Truncate(time.Second)})
 	}

@@ -26,7 +26,12 @@ func (tr *Tracker) QueryAccounts(login string, now time.Time) control.Accounts {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	at := unixSeconds(now)
-	resp := control.Accounts{Now: now.UTC(), Days: int(tr.retention / day), Known: tr.accounts.count, Accounts: []control.Account{}}
+	resp := control.Accounts{
+		Now:      now.UTC(),
+		Days:     int(tr.retention / day),
+		Known:    tr.accounts.count,
+		Accounts: []control.Account{},
+	}
 	names := tr.matchingNames(normalizeLogin([]byte(login)))
 	if login == "" {
 		names = tr.namesNeedingAttention(at)
@@ -95,7 +100,9 @@ func (tr *Tracker) namesNeedingAttention(now uint32) []string {
 			}
 		}
 	}
-	return slices.SortedFunc(maps.Keys(last), func(a, b string) int { return cmp.Or(cmp.Compare(last[b], last[a]), cmp.Compare(a, b)) })
+	return slices.SortedFunc(maps.Keys(last), func(a, b string) int {
+		return cmp.Or(cmp.Compare(last[b], last[a]), cmp.Compare(a, b))
+	})
 }
 
 // looksLikeSavedPassword reports whether the failures look like an outdated saved password rather than a user who
@@ -112,13 +119,22 @@ func (tr *Tracker) describeAccount(name string, now uint32) control.Account {
 		x.Also, x.First, x.Last = slices.Clone(a.Aliases), timeFromUnix(a.FirstLogin), timeFromUnix(a.LastLogin)
 		for _, p := range a.Networks {
 			x.Networks = append(x.Networks, control.AccountNetwork{
-				Network: p.Source.networkPrefix(), First: timeFromUnix(p.FirstLogin), Last: timeFromUnix(p.LastLogin), Days: int(p.ActiveDays), Others: tr.countOtherAccounts(a, p.Source),
-				Source: p.Source.prefix(),
+				Network: p.Source.networkPrefix(),
+				First:   timeFromUnix(p.FirstLogin),
+				Last:    timeFromUnix(p.LastLogin),
+				Days:    int(p.ActiveDays),
+				Others:  tr.countOtherAccounts(a, p.Source),
+				Source:  p.Source.prefix(),
 			})
 		}
 		for _, f := range a.FailingNetworks {
 			x.Failures = append(x.Failures, control.AccountFailure{
-				Source: f.Source.prefix(), Since: timeFromUnix(f.FirstFailure), Last: timeFromUnix(f.LastFailure), Times: int(f.Count), Known: f.HasLogins, Others: tr.countOtherAccounts(a, f.Source),
+				Source: f.Source.prefix(),
+				Since:  timeFromUnix(f.FirstFailure),
+				Last:   timeFromUnix(f.LastFailure),
+				Times:  int(f.Count),
+				Known:  f.HasLogins,
+				Others: tr.countOtherAccounts(a, f.Source),
 			})
 		}
 		slices.SortFunc(x.Networks, func(a, b control.AccountNetwork) int { return b.Last.Compare(a.Last) })
@@ -152,7 +168,11 @@ func (tr *Tracker) describeAttack(name string, now uint32) *control.AccountGuess
 	}
 	_, members := tr.peerFailures.countFailingSources(tr.hashLogin, name, now)
 	return &control.AccountGuess{
-		Since: timeFromUnix(t.attack.StartedAt), Last: timeFromUnix(t.attack.LastFailure), Sources: t.sourceCount(now), Failures: int(t.attack.Failures), Members: members,
+		Since:    timeFromUnix(t.attack.StartedAt),
+		Last:     timeFromUnix(t.attack.LastFailure),
+		Sources:  t.sourceCount(now),
+		Failures: int(t.attack.Failures),
+		Members:  members,
 	}
 }
 

@@ -40,7 +40,9 @@ func (tr *Tracker) Save(put func(name string, val []byte), now time.Time) {
 	for i := range numShards {
 		n := (first + i) % numShards
 		if x := &tr.accounts.shards[n]; x.dirty && (x.mustSaveNow || tr.forceSave || saved < maxShardsPerSave && !isRecent(x.lastSaved, at, x.saveInterval)) {
-			x.dirty, x.mustSaveNow, x.lastSaved = false, false, at
+			x.dirty = false
+			x.mustSaveNow = false
+			x.lastSaved = at
 			saved++
 			v := tr.encodeShard(x)
 			x.saveInterval = min(max(minSaveInterval, uint32(len(v)/saveBytesPerSecond)), maxSaveInterval)
@@ -93,18 +95,22 @@ func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err e
 	read := func(name string, to any) (damaged bool) {
 		if v := saved(name); v != nil {
 			if e := json.Unmarshal(v, to); e != nil {
-				err, damaged = fmt.Errorf("cannot decode saved account data: %w", e), true
+				err = fmt.Errorf("cannot decode saved account data: %w", e)
+				damaged = true
 			}
 		}
 		return damaged // the next Save replaces a damaged record, so it is reported only once
 	}
 	var r storedMetadata
 	tr.metadataDirty = read(metadataKey, &r)
-	tr.firstLogin, tr.cases = r.FirstLogin, r.Cases
+	tr.firstLogin = r.FirstLogin
+	tr.cases = r.Cases
 	for n := range numShards {
 		var list []*account
 		damaged := read(shardKey(n), &list)
-		list = slices.DeleteFunc(list, func(a *account) bool { return a == nil || a.Name == "" || tr.accounts.find(a.Name) != nil })
+		list = slices.DeleteFunc(list, func(a *account) bool {
+			return a == nil || a.Name == "" || tr.accounts.find(a.Name) != nil
+		})
 		for _, a := range list {
 			if a.EvictedNetworks != nil {
 				a.EvictedNetworks.periodSeconds = tr.accounts.evictedWindowSeconds

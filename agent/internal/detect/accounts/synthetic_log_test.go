@@ -15,9 +15,11 @@ func TestNoFalseAttackDetectedInSyntheticMonthOfLogs(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	for _, o := range []month.Options{{Seed: 1}} {
 		m := month.New(o)
-		b, p := New(365*24*time.Hour), maillog.New(maillog.Options{Seed: 1})
+		b := New(365 * 24 * time.Hour)
+		p := maillog.New(maillog.Options{Seed: 1})
 		var e maillog.Event
-		minute, failures := int64(0), 0
+		minute := int64(0)
+		failures := 0
 		for _, line := range m.Lines {
 			if !p.Parse([]byte(line), month.Start.AddDate(0, 1, 0), &e) {
 				continue

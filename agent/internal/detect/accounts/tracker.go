@@ -96,7 +96,8 @@ func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 // opens an incident for an operator to review.
 func (tr *Tracker) recordLogin(name string, from netip.Addr, at uint32, result *Result) {
 	if tr.firstLogin == 0 || at < tr.firstLogin {
-		tr.firstLogin, tr.metadataDirty = at, true
+		tr.firstLogin = at
+		tr.metadataDirty = true
 	}
 	a := tr.accounts.find(name)
 	isFirst := a == nil
@@ -111,8 +112,10 @@ func (tr *Tracker) recordLogin(name string, from netip.Addr, at uint32, result *
 	delete(tr.attempts, tr.attemptKeyFor(a.Name, s))
 	if isNew && t != nil && t.attack.isActive(at) && (!isFirst || at > tr.firstLogin+learningPeriod) && !tr.isSharedNetwork(a, s, t.attack.StartedAt, at) {
 		tr.openCase(control.AccountCase{
-			Login: a.Name, Kind: control.CaseNewNetwork, Since: timeFromUnix(at),
-			Text: "successful login from a new network (" + s.networkPrefix().String() + ") during a brute-force attack",
+			Login: a.Name,
+			Kind:  control.CaseNewNetwork,
+			Since: timeFromUnix(at),
+			Text:  "successful login from a new network (" + s.networkPrefix().String() + ") during a brute-force attack",
 		}, result)
 	}
 	tr.aliases.observeLogin(&tr.accounts, a, s, at)
@@ -162,10 +165,16 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 			tr.addSourceToBlock(e.source, result)
 		}
 	}
-	t.earlyFailures, t.oldestEarlyIndex = nil, 0
+	t.earlyFailures = nil
+	t.oldestEarlyIndex = 0
 	if a != nil {
 		tr.accounts.shardFor(name).mustSaveNow = true
-		tr.openCase(control.AccountCase{Login: name, Kind: control.CaseGuessed, Since: timeFromUnix(at), Text: attackCaseText}, result)
+		tr.openCase(control.AccountCase{
+			Login: name,
+			Kind:  control.CaseGuessed,
+			Since: timeFromUnix(at),
+			Text:  attackCaseText,
+		}, result)
 	}
 }
 

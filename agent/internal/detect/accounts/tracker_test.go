@@ -23,7 +23,12 @@ type scenario struct {
 }
 
 func newScenario(t *testing.T) *scenario {
-	return &scenario{T: t, tracker: New(30 * 24 * time.Hour), now: time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC), blocked: map[netip.Addr]int{}}
+	return &scenario{
+		T:       t,
+		tracker: New(30 * 24 * time.Hour),
+		now:     time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC),
+		blocked: map[netip.Addr]int{},
+	}
 }
 
 func (s *scenario) observe(kind maillog.Kind, login, from string) (stopped bool) {
@@ -43,7 +48,10 @@ func (s *scenario) logIn(login, from string) { s.observe(maillog.AuthSuccess, lo
 func (s *scenario) failLogin(login, from string) bool {
 	return s.observe(maillog.AuthFailure, login, from)
 }
-func (s *scenario) advance(d time.Duration) { s.now = s.now.Add(d); s.tracker.Tick(s.now) }
+func (s *scenario) advance(d time.Duration) {
+	s.now = s.now.Add(d)
+	s.tracker.Tick(s.now)
+}
 
 // restart saves the Tracker and restores it into a new one.
 func (s *scenario) restart() {
@@ -118,7 +126,8 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 
 // Legitimate failures never count as an attack, and these users are not blocked during a real one.
 func TestLegitimateFailuresAreNotBlocked(t *testing.T) {
-	home, office := "203.0.113.7", "192.0.2.%d"
+	home := "203.0.113.7"
+	office := "192.0.2.%d"
 	for name, live := range map[string]func(s *scenario, minute int){
 		"a family with five telephones and an old password, on mobile networks": func(s *scenario, minute int) {
 			if minute%5 == 0 {
@@ -216,7 +225,8 @@ func TestAttemptLimitDependsOnNetworkTrust(t *testing.T) {
 	for from, want := range map[string]int{"192.0.2.99": 5, "2001:db8:1:ffff::1": 5, "2001:db8:2::1": 1, "192.0.3.99": 1, "203.0.113.99": 20} {
 		n := 1
 		for !s.failLogin("anna", from) {
-			if n++; n > 100 {
+			n++
+			if n > 100 {
 				break
 			}
 		}
@@ -374,7 +384,8 @@ func TestStateSurvivesRestartAndExpires(t *testing.T) {
 	stored := map[string][]byte{}
 	save := func() {
 		s.tracker.Save(func(name string, v []byte) {
-			if stored[name] = v; v == nil {
+			stored[name] = v
+			if v == nil {
 				delete(stored, name)
 			}
 		}, s.now)
@@ -390,7 +401,8 @@ func TestStateSurvivesRestartAndExpires(t *testing.T) {
 	if got.Guessed == nil || *got.Guessed != *want.Guessed {
 		t.Errorf("%+v, want %+v", got.Guessed, want.Guessed)
 	}
-	got.Guessed, want.Guessed = nil, nil
+	got.Guessed = nil
+	want.Guessed = nil
 	if fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) || len(s.lookupAccount("berta").Cases) != 1 {
 		t.Errorf("got  %+v\nwant %+v", got, want)
 	}
@@ -422,7 +434,8 @@ func TestDamagedRecordIsSkippedAndReportedOnce(t *testing.T) {
 	save := func() {
 		s.tracker.ForceSave()
 		s.tracker.Save(func(name string, v []byte) {
-			if stored[name] = v; v == nil {
+			stored[name] = v
+			if v == nil {
 				delete(stored, name)
 			}
 		}, s.now)
@@ -460,7 +473,8 @@ func TestAttacksAndDeletionsSurviveCrash(t *testing.T) {
 		return b
 	}
 	s.bruteForce("user7@example.org", 1<<15, 200)
-	if save(); len(killed().AccountsUnderAttack(s.now)) != 1 {
+	save()
+	if len(killed().AccountsUnderAttack(s.now)) != 1 {
 		t.Error("the attack was not saved immediately")
 	}
 	for range 3 * 60 {
@@ -471,7 +485,8 @@ func TestAttacksAndDeletionsSurviveCrash(t *testing.T) {
 		t.Error("the saved attack has expired after three hours")
 	}
 	s.tracker.Forget("user7@example.org")
-	if save(); len(killed().QueryAccounts("user7@example.org", s.now).Accounts) != 0 {
+	save()
+	if len(killed().QueryAccounts("user7@example.org", s.now).Accounts) != 0 {
 		t.Error("the deleted account reappeared")
 	}
 }
@@ -482,7 +497,10 @@ func TestPeersDetectAttackTogether(t *testing.T) {
 	var nodes [3]*scenario
 	for i := range nodes {
 		nodes[i] = newScenario(t)
-		nodes[i].tracker.hashLogin = func(login string) (m LoginHash) { copy(m[:], login); return m }
+		nodes[i].tracker.hashLogin = func(login string) (m LoginHash) {
+			copy(m[:], login)
+			return m
+		}
 		nodes[i].logIn("anna", "203.0.113.7")
 	}
 	for i := range 3 * (attackSourceThreshold/3 + 8) {
@@ -530,7 +548,8 @@ func TestLoginSharedByManyNetworksIsNotBlocked(t *testing.T) {
 			s.advance(5 * time.Minute)
 		}
 	}
-	if open(); len(s.cases) > 0 || len(s.blocked) > 0 {
+	open()
+	if len(s.cases) > 0 || len(s.blocked) > 0 {
 		t.Fatalf("without an attack: cases %+v, %d shops blocked", s.cases, len(s.blocked))
 	}
 	s.restart()
@@ -541,7 +560,8 @@ func TestLoginSharedByManyNetworksIsNotBlocked(t *testing.T) {
 		t.Errorf("only %d of 1000 attacking addresses are blocked", n)
 	}
 	clear(s.blocked)
-	if open(); len(s.blocked) > 0 {
+	open()
+	if len(s.blocked) > 0 {
 		t.Errorf("%d shops were blocked during the attack", len(s.blocked))
 	}
 	s.now = s.now.Add(29 * 24 * time.Hour)

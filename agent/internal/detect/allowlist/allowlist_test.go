@@ -51,7 +51,8 @@ func (f *fakeDNS) Lookup(_ context.Context, name string, qtype uint16) (resolve.
 			return ans, err
 		}
 		if h := rr.Header(); h.Name == dns.Fqdn(name) {
-			if ans.NXDomain = false; h.Rrtype == qtype {
+			ans.NXDomain = false
+			if h.Rrtype == qtype {
 				ans.Records = append(ans.Records, rr)
 			}
 		}
@@ -116,8 +117,13 @@ func (f *fixture) newNames(r *Registry, rules ...string) *DNSEntries {
 
 func (f *fixture) newRules(cfg *config.Config, changed func(own, mxs []netip.Addr), others ...func() []block.Never) *Rules {
 	return New(Options{
-		Config: cfg, Table: f.table, State: f.state, Warnings: f.warnings, DNSEntries: f.newNames(f.newRegistry()),
-		ExtraRules: others, OnChange: changed,
+		Config:     cfg,
+		Table:      f.table,
+		State:      f.state,
+		Warnings:   f.warnings,
+		DNSEntries: f.newNames(f.newRegistry()),
+		ExtraRules: others,
+		OnChange:   changed,
 	})
 }
 
@@ -148,7 +154,10 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 	mx := netip.MustParseAddr("45.9.50.25")
 	var changes int
 	var gotMXs []netip.Addr
-	r := f.newRules(cfg, func(_, mxs []netip.Addr) { changes, gotMXs = changes+1, mxs }, func() []block.Never {
+	r := f.newRules(cfg, func(_, mxs []netip.Addr) {
+		changes = changes + 1
+		gotMXs = mxs
+	}, func() []block.Never {
 		rules, _ := MXRules(map[string][]netip.Addr{"example.org": {mx}})
 		return append(rules, block.Never{Prefix: cfg.Allow[0].Prefix, Rule: "duplicate"})
 	})
@@ -224,7 +233,8 @@ func TestOwnMXsKeepAddressesWhenDNSFails(t *testing.T) {
 
 	f.dns.down = false
 	o.Configure(nil)
-	if o.Refresh(t.Context()); formatRules(o.Rules()) != "45.9.50.25/32 MX of example.net" {
+	o.Refresh(t.Context())
+	if formatRules(o.Rules()) != "45.9.50.25/32 MX of example.net" {
 		t.Errorf("rules after the domains were removed from the config: %s", formatRules(o.Rules()))
 	}
 }
@@ -244,7 +254,8 @@ func TestDNSEntriesResolveAndWarnOnFailure(t *testing.T) {
 
 func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 	const rule = "domain:example.org"
-	f, now := newFixture(t), time.Now()
+	f := newFixture(t)
+	now := time.Now()
 	r := f.newRegistry()
 	r.Edit(rule, func(n *Metadata) {
 		n.By, n.Manual = "root", &ManualDNSEntry{Reason: "partner", Since: now, Until: now.Add(time.Hour)}
@@ -259,7 +270,8 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 	}
 	later := now.Add(2 * time.Hour)
 	n.Sync(later)
-	if r.Prune(n, later); len(n.List()) != 0 || len(r.metadata) != 1 {
+	r.Prune(n, later)
+	if len(n.List()) != 0 || len(r.metadata) != 1 {
 		t.Errorf("after expiry: %+v, %d metadata records; want no rule and one record", n.List(), len(r.metadata))
 	}
 	r.Prune(n, later.Add(expiredEntryRetention))
@@ -272,7 +284,8 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 }
 
 func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
-	f, now := newFixture(t), time.Now()
+	f := newFixture(t)
+	now := time.Now()
 	f.newRules(f.parseConfig("allow: [45.9.20.0/24]\n"), ignoreChange).Refresh(t.Context(), false)
 	r := f.newRegistry()
 	for _, c := range []struct {
@@ -294,8 +307,12 @@ func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
 }
 
 func TestAnnotateSetsAuthorOnlyForLocalEntries(t *testing.T) {
-	r, p := newFixture(t).newRegistry(), netip.MustParsePrefix("45.9.20.0/24")
-	r.Edit(p.String(), func(n *Metadata) { n.By, n.Used = "root", 4 })
+	r := newFixture(t).newRegistry()
+	p := netip.MustParsePrefix("45.9.20.0/24")
+	r.Edit(p.String(), func(n *Metadata) {
+		n.By = "root"
+		n.Used = 4
+	})
 	rows := make([]control.Listed, 2)
 	for i, origin := range []string{"mx1", "mx2"} {
 		rows[i].Prefix, rows[i].Kind, rows[i].Origin = p, block.Allow, origin

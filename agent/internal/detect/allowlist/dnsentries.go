@@ -35,10 +35,18 @@ type DNSEntries struct {
 // NewDNSEntries returns a DNSEntries that starts with the addresses saved in the state file. It calls changed whenever
 // the resolved addresses change.
 func NewDNSEntries(config []dnsallow.Sender, registry *Registry, r dnsallow.Resolver, k *store.Writer, changed func(), log *slog.Logger) *DNSEntries {
-	n := &DNSEntries{registry: registry, configuredEntries: config, activeEntries: slices.Concat(config, registry.ManualDNSEntries(time.Now()))}
+	n := &DNSEntries{
+		registry:          registry,
+		configuredEntries: config,
+		activeEntries:     slices.Concat(config, registry.ManualDNSEntries(time.Now())),
+	}
 	n.set = dnsallow.New(dnsallow.Options{
-		Senders: n.activeEntries, Resolver: r, Saved: k.TakePersistedValue(resolvedAddrsStateKey), Log: log, OnChange: changed,
-		Now: func() time.Time { return registry.table.TrustedNow(time.Now()) },
+		Senders:  n.activeEntries,
+		Resolver: r,
+		Saved:    k.TakePersistedValue(resolvedAddrsStateKey),
+		Log:      log,
+		OnChange: changed,
+		Now:      func() time.Time { return registry.table.TrustedNow(time.Now()) },
 	})
 	k.Register(resolvedAddrsStateKey, n.set.Save)
 	return n
@@ -68,10 +76,12 @@ func (n *DNSEntries) Status(to *control.Status, _ map[string]string) {
 // unresolvedWarning returns a warning about entries that failed to resolve to any address, because mail from those
 // senders may be blocked. It returns "" if there are none.
 func (n *DNSEntries) unresolvedWarning() string {
-	count, first := 0, ""
+	count := 0
+	first := ""
 	for _, s := range n.set.Status() {
 		if !s.Preset && s.Ranges == 0 && s.Error != "" {
-			if count++; count == 1 {
+			count++
+			if count == 1 {
 				first = fmt.Sprintf("%s: %s", s.Rule, s.Error)
 			}
 		}
@@ -111,11 +121,21 @@ func (n *DNSEntries) List() (list []control.Sender) {
 	for _, s := range n.set.Status() {
 		meta := n.registry.Get(s.Rule)
 		c := control.Sender{
-			Rule: s.Rule, Preset: s.Preset, Ranges: s.Ranges, Refreshed: s.Refreshed, Next: s.NextRefresh, Error: s.Error, Notes: s.Warnings,
-			Used: meta.Used, LastUsed: meta.LastUsed,
+			Rule:      s.Rule,
+			Preset:    s.Preset,
+			Ranges:    s.Ranges,
+			Refreshed: s.Refreshed,
+			Next:      s.NextRefresh,
+			Error:     s.Error,
+			Notes:     s.Warnings,
+			Used:      meta.Used,
+			LastUsed:  meta.LastUsed,
 		}
 		if o := meta.Manual; o != nil {
-			c.By, c.Reason, c.Since, c.Until = meta.By, o.Reason, o.Since, o.Until
+			c.By = meta.By
+			c.Reason = o.Reason
+			c.Since = o.Since
+			c.Until = o.Until
 		}
 		list = append(list, c)
 	}

@@ -63,7 +63,14 @@ const (
 )
 
 func NewRegistry(node string, t *block.Table, k *store.Writer, a *health.Warnings) *Registry {
-	r := &Registry{node: node, table: t, state: k, warnings: a, metadata: map[string]*Metadata{}, dirty: map[string]struct{}{}}
+	r := &Registry{
+		node:     node,
+		table:    t,
+		state:    k,
+		warnings: a,
+		metadata: map[string]*Metadata{},
+		dirty:    map[string]struct{}{},
+	}
 	k.OnRecreate(r.markAllDirty)
 	return r
 }
@@ -219,7 +226,8 @@ func (r *Registry) Annotate(rows []control.Listed) {
 	for i := range rows {
 		row := &rows[i]
 		if n := r.metadata[row.Prefix.String()]; n != nil && row.Kind == block.Allow {
-			row.Used, row.LastUsed = n.Used, n.LastUsed
+			row.Used = n.Used
+			row.LastUsed = n.LastUsed
 			if row.Origin == r.node {
 				row.By = n.By
 			}

@@ -58,7 +58,16 @@ type OwnMXs struct {
 
 // NewOwnMXs returns an OwnMXs that starts with the addresses saved in the state file.
 func NewOwnMXs(configured []string, mta mtaconf.Locator, r Resolver, k *store.Writer, changed func(), log *slog.Logger) *OwnMXs {
-	o := &OwnMXs{mta: mta, configuredDomains: configured, resolver: r, state: k, onChange: changed, log: log, refreshSignal: wake.New(), addrsByDomain: map[string][]netip.Addr{}}
+	o := &OwnMXs{
+		mta:               mta,
+		configuredDomains: configured,
+		resolver:          r,
+		state:             k,
+		onChange:          changed,
+		log:               log,
+		refreshSignal:     wake.New(),
+		addrsByDomain:     map[string][]netip.Addr{},
+	}
 	if b := k.TakePersistedValue(ownMXKey); len(b) > 0 {
 		if err := json.Unmarshal(b, &o.addrsByDomain); err != nil {
 			log.Warn("cannot read the MX hosts of the local domains from the state file; looking them up again", "error", err)
@@ -73,7 +82,8 @@ func NewOwnMXs(configured []string, mta mtaconf.Locator, r Resolver, k *store.Wr
 // globalUnicastAddrs returns up to maxAddrsPerDomain distinct global unicast addresses from list, sorted.
 func globalUnicastAddrs(list []netip.Addr) (out []netip.Addr) {
 	for _, a := range list {
-		if a = a.Unmap().WithZone(""); a.IsValid() && a.IsGlobalUnicast() && !slices.Contains(out, a) && len(out) < maxAddrsPerDomain {
+		a = a.Unmap().WithZone("")
+		if a.IsValid() && a.IsGlobalUnicast() && !slices.Contains(out, a) && len(out) < maxAddrsPerDomain {
 			out = append(out, a)
 		}
 	}
@@ -144,7 +154,8 @@ func LocalDomains(ctx context.Context, mta mtaconf.Locator, configured []string)
 // Refresh looks up the MXs of all domains. It reports whether all lookups succeeded.
 func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	o.mu.Lock()
-	configured, previous := o.configuredDomains, o.addrsByDomain
+	configured := o.configuredDomains
+	previous := o.addrsByDomain
 	o.mu.Unlock()
 	domains, notes, err := LocalDomains(ctx, o.mta, configured)
 	if err != nil {
@@ -188,7 +199,8 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 // LookUpMXs resolves the MX host names and addresses of all domains. If the lookup for a domain fails, it keeps that
 // domain's addresses from previous and sets complete to false.
 func LookUpMXs(ctx context.Context, r Resolver, domains []string, previous map[string][]netip.Addr) (current map[string][]netip.Addr, hosts []string, complete bool) {
-	current, complete = map[string][]netip.Addr{}, true
+	current = map[string][]netip.Addr{}
+	complete = true
 	var mu sync.Mutex
 	var all task.Group
 	slots := make(chan struct{}, maxConcurrentMXLookups)
@@ -204,7 +216,8 @@ func LookUpMXs(ctx context.Context, r Resolver, domains []string, previous map[s
 				complete = false
 				list = append(list, previous[name]...)
 			}
-			if list = globalUnicastAddrs(list); len(list) > 0 {
+			list = globalUnicastAddrs(list)
+			if len(list) > 0 {
 				current[name] = list
 			}
 		})
@@ -289,7 +302,8 @@ func (o *OwnMXs) DomainsAndAddrs() (domains []string, addrs []netip.Addr) {
 	defer o.mu.Unlock()
 	domains = slices.Concat(o.configuredDomains, o.domains)
 	for name, list := range o.addrsByDomain {
-		domains, addrs = append(domains, name), append(addrs, list...)
+		domains = append(domains, name)
+		addrs = append(addrs, list...)
 	}
 	slices.Sort(domains)
 	return slices.Compact(domains), addrs

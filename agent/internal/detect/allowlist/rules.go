@@ -64,7 +64,11 @@ type Options struct {
 
 // New returns a Rules that starts with the Postfix mynetworks saved in the state file.
 func New(o Options) *Rules {
-	return &Rules{opts: o, configuredAllows: o.Config.Allow, mynetworks: store.ParsePrefixes(o.State.TakePersistedValue(mynetworksKey))}
+	return &Rules{
+		opts:             o,
+		configuredAllows: o.Config.Allow,
+		mynetworks:       store.ParsePrefixes(o.State.TakePersistedValue(mynetworksKey)),
+	}
 }
 
 // Refresh collects the never-block rules and installs them in the block table if they have changed. If the postfix
@@ -114,7 +118,8 @@ func (r *Rules) Configure(list []config.Allow) {
 func (r *Rules) setMynetworks(nets []netip.Prefix) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.mynetworks, r.queriedPostfix = nets, true
+	r.mynetworks = nets
+	r.queriedPostfix = true
 }
 
 func (r *Rules) queryPostfix(ctx context.Context) {
@@ -165,7 +170,8 @@ func normalizeRules(list []block.Never) []block.Never {
 	seen := map[netip.Prefix]bool{}
 	var out []block.Never
 	for _, n := range list {
-		if n.Prefix = n.Prefix.Masked(); !seen[n.Prefix] { // DNS-based entries come last, so other rules take precedence
+		n.Prefix = n.Prefix.Masked()
+		if !seen[n.Prefix] { // DNS-based entries come last, so other rules take precedence
 			seen[n.Prefix] = true
 			out = append(out, n)
 		}
@@ -187,8 +193,10 @@ func BaseRules(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (l
 		list = append(list, block.Never{Prefix: a.Prefix, Rule: rule, Config: true})
 	}
 	add := func(a netip.Addr, rule string) {
-		if a = a.WithZone("").Unmap(); a.IsValid() && !a.IsUnspecified() {
-			p, own := netip.PrefixFrom(a, a.BitLen()), rule == ruleOwnAddress || rule == ruleGateway
+		a = a.WithZone("").Unmap()
+		if a.IsValid() && !a.IsUnspecified() {
+			p := netip.PrefixFrom(a, a.BitLen())
+			own := rule == ruleOwnAddress || rule == ruleGateway
 			if i := slices.IndexFunc(list, func(n block.Never) bool { return n.Prefix == p }); i >= 0 {
 				list[i].Own = list[i].Own || own
 				return

@@ -37,7 +37,8 @@ func (s *Set) RefreshAll(ctx context.Context) (complete bool) {
 	for i, e := range rules {
 		all.Go(func() {
 			found, err := ExpandRule(ctx, s.opts.Resolver, e.Sender)
-			if got[i] = !resolve.Temporary(err); got[i] {
+			got[i] = !resolve.Temporary(err)
+			if got[i] {
 				s.applyExpansion(e, found, err)
 			}
 		})

@@ -44,7 +44,8 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 		ans, err := r.Lookup(ctx, dns.Fqdn(name), qtype)
 		got.Lookups++
 		if err != nil {
-			failed, got.lookupFailed[i] = err, true
+			failed = err
+			got.lookupFailed[i] = true
 			continue
 		}
 		got.ttl = min(got.ttl, ans.TTL)
@@ -54,7 +55,8 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 			if !ok || a.Is4() != (qtype == dns.TypeA) || !a.IsGlobalUnicast() {
 				continue
 			}
-			if n++; n > maxHostAddrs {
+			n++
+			if n > maxHostAddrs {
 				return got, fmt.Errorf("the host has more than %d IP addresses", maxHostAddrs)
 			}
 			b.AddPrefix(sourcePrefix(a))
@@ -65,7 +67,8 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 		return got, err
 	}
 	got.ttl = max(got.ttl, minHostLookupInterval)
-	if got.Ranges = set.Prefixes(); len(got.Ranges) > 0 {
+	got.Ranges = set.Prefixes()
+	if len(got.Ranges) > 0 {
 		return got, nil
 	}
 	if failed != nil {
@@ -78,9 +81,11 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 func (s *Set) applyHostLocked(e *rangeRule, got Expansion, err error) (changed bool) {
 	now := s.opts.Now()
 	if errors.Is(err, errNoAddress) {
-		if e.shrinkCount++; e.shrinkCount >= shrinkConfirmations && now.Sub(e.refreshedAt) >= deletedHostGracePeriod {
+		e.shrinkCount++
+		if e.shrinkCount >= shrinkConfirmations && now.Sub(e.refreshedAt) >= deletedHostGracePeriod {
 			changed = len(e.ranges) > 0
-			e.ranges, s.dirty = nil, true
+			e.ranges = nil
+			s.dirty = true
 		}
 	}
 	if err != nil {

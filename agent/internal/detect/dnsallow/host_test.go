@@ -30,13 +30,15 @@ type dynamicZone struct {
 func (m *dynamicZone) setRecords(t *testing.T, text string, fails ...uint16) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.zone, m.failingTypes = newZone(t, text), fails
+	m.zone = newZone(t, text)
+	m.failingTypes = fails
 }
 
 func (m *dynamicZone) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.queries++; slices.Contains(m.failingTypes, qtype) {
+	m.queries++
+	if slices.Contains(m.failingTypes, qtype) {
 		return resolve.Answer{}, &resolve.Error{Kind: resolve.ServFail, Name: name, Type: qtype}
 	}
 	a, err := m.zone.Lookup(ctx, name, qtype)

@@ -59,7 +59,9 @@ func (s *Set) Save() ([]byte, bool) {
 	if err != nil {
 		return nil, false
 	}
-	s.dirty, s.verifiedDirty, s.savedAt = false, false, now
+	s.dirty = false
+	s.verifiedDirty = false
+	s.savedAt = now
 	return b, true
 }
 

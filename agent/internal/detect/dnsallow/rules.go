@@ -34,7 +34,9 @@ func (s *Set) SetRules(list []Sender) {
 // with its built-in ranges.
 func (s *Set) setRulesLocked(list []Sender, known map[string]savedRule) {
 	was := s.rangeRules
-	s.senders, s.domains, s.rangeRules = nil, nil, nil
+	s.senders = nil
+	s.domains = nil
+	s.rangeRules = nil
 	for _, sender := range list {
 		if slices.ContainsFunc(s.senders, func(o Sender) bool { return o.Rule == sender.Rule }) {
 			continue

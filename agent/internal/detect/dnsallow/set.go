@@ -167,7 +167,8 @@ func (s *Set) Ranges() []Range {
 			list = append(list, Range{p, e.Rule})
 		}
 	}
-	n, now := len(list), s.opts.Now()
+	n := len(list)
+	now := s.opts.Now()
 	for a, p := range s.verifiedAddrs {
 		if now.Before(p.expiresAt) {
 			list = append(list, Range{sourcePrefix(a), p.rule})
@@ -220,7 +221,8 @@ func (s *Set) ObserveNames(a netip.Addr, n *resolve.Names) (rule string, isNew b
 	if n.State != resolve.StateVerified {
 		return "", false // an earlier match stays valid until it expires, because DNS may fail temporarily
 	}
-	if rule, isNew = s.recordDomainMatch(sourcePrefix(a).Addr(), n.Verified); isNew && s.opts.OnChange != nil {
+	rule, isNew = s.recordDomainMatch(sourcePrefix(a).Addr(), n.Verified)
+	if isNew && s.opts.OnChange != nil {
 		s.opts.OnChange()
 	}
 	return rule, isNew
@@ -243,7 +245,8 @@ func (s *Set) recordDomainMatch(a netip.Addr, names []string) (rule string, isNe
 	if !known && len(s.verifiedAddrs) >= maxVerifiedAddrs {
 		s.evictVerifiedLocked(now)
 	}
-	s.verifiedAddrs[a], s.verifiedDirty = domainMatch{rule, now.Add(verifiedTTL)}, true
+	s.verifiedAddrs[a] = domainMatch{rule, now.Add(verifiedTTL)}
+	s.verifiedDirty = true
 	return rule, !known || was.rule != rule || !now.Before(was.expiresAt)
 }
 
@@ -353,14 +356,18 @@ func (s *Set) applyExpansion(e *rangeRule, got Expansion, err error) (changed bo
 	}
 	e.retryDelay, e.nextRefresh = 0, now.Add(jitter(refreshInterval))
 	if !e.refreshedAt.IsZero() && shrankByOverHalf(e.ranges, got.Ranges) { // built-in ranges may be outdated and are not compared
-		if e.shrinkCount++; e.shrinkCount < shrinkConfirmations {
+		e.shrinkCount++
+		if e.shrinkCount < shrinkConfirmations {
 			e.lastError = fmt.Sprintf("the last lookup returned less than half of the previous IP addresses (ranges: %d before, %d now); the change is applied if it persists for %d days", len(e.ranges), len(got.Ranges), shrinkConfirmations)
 			s.opts.Log.Warn(e.lastError, "rule", e.Rule)
 			s.dirty = true
 			return false
 		}
 	}
-	e.lastError, e.shrinkCount, e.refreshedAt, s.dirty = "", 0, now, true
+	e.lastError = ""
+	e.shrinkCount = 0
+	e.refreshedAt = now
+	s.dirty = true
 	if none {
 		e.lastError = err.Error()
 	}
@@ -434,9 +441,18 @@ func (s *Set) Status() []Status {
 	defer s.mu.Unlock()
 	var list []Status
 	for _, e := range s.rangeRules {
-		list = append(list, Status{Rule: e.Rule, Preset: e.Preset, Ranges: len(e.ranges), Refreshed: e.refreshedAt, NextRefresh: e.nextRefresh, Error: e.lastError, Warnings: e.warnings})
+		list = append(list, Status{
+			Rule:        e.Rule,
+			Preset:      e.Preset,
+			Ranges:      len(e.ranges),
+			Refreshed:   e.refreshedAt,
+			NextRefresh: e.nextRefresh,
+			Error:       e.lastError,
+			Warnings:    e.warnings,
+		})
 	}
-	n, now := map[string]int{}, s.opts.Now()
+	n := map[string]int{}
+	now := s.opts.Now()
 	for _, p := range s.verifiedAddrs {
 		if now.Before(p.expiresAt) {
 			n[p.rule]++

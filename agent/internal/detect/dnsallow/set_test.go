@@ -65,7 +65,12 @@ func TestRefreshKeepsRangesUntilShrinkIsConfirmed(t *testing.T) {
 		}
 		now("192.0.2.0/24", "198.51.100.0/24")
 		changes := 0
-		o := Options{Senders: parseRules(t, "spf:a.test", "spf:x.broken.test", "domain:b.test"), Resolver: answers, OnChange: func() { changes++ }, Log: slog.New(slog.DiscardHandler)}
+		o := Options{
+			Senders:  parseRules(t, "spf:a.test", "spf:x.broken.test", "domain:b.test"),
+			Resolver: answers,
+			OnChange: func() { changes++ },
+			Log:      slog.New(slog.DiscardHandler),
+		}
 		s := New(o)
 		day := func(n int) {
 			for range n {
@@ -140,8 +145,13 @@ func TestRefreshKeepsRangesUntilShrinkIsConfirmed(t *testing.T) {
 
 func TestForceSavePersistsRecentMatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := Options{Senders: parseRules(t, "domain:yahoo.test"), Resolver: newZone(t, ""), Log: slog.New(slog.DiscardHandler)}
-		a, b := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
+		o := Options{
+			Senders:  parseRules(t, "domain:yahoo.test"),
+			Resolver: newZone(t, ""),
+			Log:      slog.New(slog.DiscardHandler),
+		}
+		a := netip.MustParseAddr("192.0.2.1")
+		b := netip.MustParseAddr("192.0.2.2")
 		s := New(o)
 		s.ObserveNames(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"m1.yahoo.test"}})
 		if _, ok := s.Save(); !ok {
@@ -165,11 +175,17 @@ func TestForceSavePersistsRecentMatches(t *testing.T) {
 // minutes.
 func TestRunRefreshesRulesOnSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		z := &countingResolver{fakeZone: newZone(t, `a.test. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`), queries: map[string]int{}}
+		z := &countingResolver{
+			fakeZone: newZone(t, `a.test. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`),
+			queries:  map[string]int{},
+		}
 		s := New(Options{Senders: parseRules(t, "spf:a.test", "spf:x.broken.test"), Resolver: z, Log: slog.New(slog.DiscardHandler)})
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan struct{})
-		go func() { s.Run(ctx); close(done) }()
+		go func() {
+			s.Run(ctx)
+			close(done)
+		}()
 		time.Sleep(time.Second)
 		synctest.Wait()
 		if z.queryCount("a.test.") != 1 || z.queryCount("x.broken.test.") != 1 {
@@ -200,7 +216,10 @@ func TestRefreshFailuresAreLoggedOnce(t *testing.T) {
 		s := New(Options{Senders: parseRules(t, rules...), Resolver: newZone(t, ""), Log: slog.New(slog.NewTextHandler(&log, nil))})
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan struct{})
-		go func() { s.Run(ctx); close(done) }()
+		go func() {
+			s.Run(ctx)
+			close(done)
+		}()
 		time.Sleep(24 * time.Hour)
 		synctest.Wait()
 		stop()
@@ -331,7 +350,11 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 // configured, and that the state can be saved again.
 func FuzzSaved(f *testing.F) {
 	now := time.Unix(1_700_000_000, 0)
-	o := Options{Senders: []Sender{{Rule: "spf:a.test"}, {Rule: "domain:b.test"}}, Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)}
+	o := Options{
+		Senders: []Sender{{Rule: "spf:a.test"}, {Rule: "domain:b.test"}},
+		Now:     func() time.Time { return now },
+		Log:     slog.New(slog.DiscardHandler),
+	}
 	s := New(o)
 	s.applyExpansion(s.rangeRules[0], Expansion{Ranges: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/48")}}, nil)
 	s.ObserveNames(netip.MustParseAddr("198.51.100.9"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.b.test"}})

@@ -79,7 +79,8 @@ func expand(e *expander, domain string) (Expansion, error) {
 	if err != nil {
 		return out, err
 	}
-	if out.Ranges = set.Prefixes(); len(out.Ranges) > maxRanges {
+	out.Ranges = set.Prefixes()
+	if len(out.Ranges) > maxRanges {
 		return out, fmt.Errorf("the SPF record of %q has too many ranges (%d, the limit is %d)", domain, len(out.Ranges), maxRanges)
 	}
 	if v4, v6 := countAddresses(out.Ranges); v4 > maxTotalIPv4 || v6 > maxTotalIPv6 {
@@ -123,7 +124,8 @@ func (e *expander) warnf(format string, args ...any) {
 var errLimitExceeded = errors.New("limit exceeded")
 
 func (e *expander) lookup(name string, qtype uint16) (resolve.Answer, error) {
-	if e.lookups++; e.lookups > maxLookups {
+	e.lookups++
+	if e.lookups > maxLookups {
 		return resolve.Answer{}, fmt.Errorf("%w: more than %d DNS queries", errLimitExceeded, maxLookups)
 	}
 	return e.resolver.Lookup(e.ctx, dns.Fqdn(name), qtype)
@@ -279,9 +281,11 @@ func (e *expander) expandNested(name, spec, what string, path []string) (*netipx
 // expandTerm returns the addresses that a mechanism matches, or nil if they cannot be determined. isPass is true if the
 // mechanism's qualifier is "+".
 func (e *expander) expandTerm(name, term string, isPass bool, path []string) (*netipx.IPSet, error) {
-	word, arg := term, ""
+	word := term
+	arg := ""
 	if i := strings.IndexAny(term, ":/"); i >= 0 {
-		word, arg = term[:i], term[i:]
+		word = term[:i]
+		arg = term[i:]
 	}
 	spec, isSpec := strings.CutPrefix(arg, ":")
 	switch strings.ToLower(word) {
@@ -431,7 +435,9 @@ func parseIPTerm(s string, v4 bool) (netip.Prefix, error) {
 
 // parseDualCIDR splits ":host/24//64" into the host and the prefix lengths for IPv4 and IPv6 (RFC 7208 section 5.6).
 func parseDualCIDR(arg string) (spec string, bits4, bits6 int, err error) {
-	spec, bits4, bits6 = arg, 32, 128
+	spec = arg
+	bits4 = 32
+	bits6 = 128
 	length := func(s string, max int) (int, error) {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < 0 || n > max || strconv.Itoa(n) != s {

@@ -349,7 +349,8 @@ func TestExpandMatchesReferenceAtRangeEdges(t *testing.T) {
 			}
 			a, _ := netip.AddrFromSlice(b)
 			for range r.IntN(4) {
-				if a = a.Next(); r.IntN(2) == 0 {
+				a = a.Next()
+				if r.IntN(2) == 0 {
 					a = p.Addr().Prev()
 				}
 			}

@@ -62,7 +62,8 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 	case o.err != nil:
 		r.Result, r.Reason = Unknown, o.err.Redacted()
 	case o.reason != "":
-		r.Result, r.Reason = Unknown, o.reason
+		r.Result = Unknown
+		r.Reason = o.reason
 	case o.unsupported:
 		r.Result = NoIPv6
 	case len(o.codes) == 0:
@@ -94,7 +95,9 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 // isPolicyListing reports whether one of the return codes marks a policy listing, such as an end-user range in the
 // Spamhaus PBL. Such a listing is not evidence of abuse, but a mail server's address should not have one.
 func (l *List) isPolicyListing(codes []netip.Addr) bool {
-	return slices.ContainsFunc(l.Codes, func(c Code) bool { return c.isPolicy && slices.ContainsFunc(codes, c.Pattern.Match) })
+	return slices.ContainsFunc(l.Codes, func(c Code) bool {
+		return c.isPolicy && slices.ContainsFunc(codes, c.Pattern.Match)
+	})
 }
 
 // lookupTXT returns the list's TXT record for an address.

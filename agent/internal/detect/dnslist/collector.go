@@ -75,10 +75,12 @@ func (c *Collector) Add(a netip.Addr, second int64) {
 		x = n.hi // an IPv6 /64 counts as one source
 	}
 	r := &c.recentSources[(x^x>>16^x>>32)%recentSlots]
-	if x ^= c.salt; *r == x || !a.IsValid() {
+	x ^= c.salt
+	if *r == x || !a.IsValid() {
 		return
 	}
-	if *r = x; len(c.batch) == maxBatchSize {
+	*r = x
+	if len(c.batch) == maxBatchSize {
 		c.Flush()
 	}
 	c.batch = append(c.batch, n)

@@ -99,8 +99,13 @@ func NewEngine(o Options) *Engine {
 		o.HasAcceptedMail = func(netip.Addr) bool { return false }
 	}
 	e := &Engine{
-		opts: o, queue: newSourceQueue(o.QueueSize), rdnsSlots: make(chan struct{}, maxRDNSLookups), sources: newSourceCache(o.MaxSources),
-		batches: make(chan []compactAddr, maxBatches), freeBatches: make(chan []compactAddr, 16), listsChanged: wake.New(),
+		opts:         o,
+		queue:        newSourceQueue(o.QueueSize),
+		rdnsSlots:    make(chan struct{}, maxRDNSLookups),
+		sources:      newSourceCache(o.MaxSources),
+		batches:      make(chan []compactAddr, maxBatches),
+		freeBatches:  make(chan []compactAddr, 16),
+		listsChanged: wake.New(),
 	}
 	e.zones.Store(new([]*zone))
 	e.SetLists(o.Lists)
@@ -304,7 +309,8 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr, onFinding func
 	e.mu.Lock()
 	epoch := e.findingEpoch
 	e.mu.Unlock()
-	f, skip := Finding{TTL: suspendedTTL}, e.opts.Skip(a)
+	f := Finding{TTL: suspendedTTL}
+	skip := e.opts.Skip(a)
 	if !skip {
 		f = e.queryAll(ctx, a)
 	}
@@ -318,10 +324,12 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr, onFinding func
 		s = e.sources.add(netkey.Of(a))
 	}
 	s.pending, s.expiresAt, s.epoch, s.finding = false, e.opts.Now().Add(f.TTL).Unix(), epoch, nil
-	f.PendingRejects, s.pendingRejects = int(s.pendingRejects), 0
+	f.PendingRejects = int(s.pendingRejects)
+	s.pendingRejects = 0
 	if !skip {
 		cached := f
-		cached.PendingRejects, cached.FailedLists = 0, nil
+		cached.PendingRejects = 0
+		cached.FailedLists = nil
 		s.finding = &cached
 	}
 	stale := e.findingEpoch != epoch
@@ -357,7 +365,8 @@ func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
 	if names.State == resolve.StateTemporary {
 		f.TTL = rdnsFailedTTL
 	}
-	against, listings := 0, make([]*Listing, len(outs))
+	against := 0
+	listings := make([]*Listing, len(outs))
 	for i, o := range outs {
 		z := zones[i]
 		switch {
@@ -389,10 +398,13 @@ func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
 		if o.err != nil || o.reason != "" {
 			continue
 		}
-		z, l := zones[i], listings[i]
+		z := zones[i]
+		l := listings[i]
 		m := breakerSample{knownSender: known}
 		if l != nil {
-			m.listed, m.allowlisted, m.listedByOther = l.Points > 0, l.Points < 0, against > 1
+			m.listed = l.Points > 0
+			m.allowlisted = l.Points < 0
+			m.listedByOther = against > 1
 		}
 		z.countAnswer(m.listed, m.allowlisted)
 		if reason, hint := z.recordSample(m); reason != "" {

@@ -38,7 +38,8 @@ func (f *fakeDNS) Lookup(ctx context.Context, name string, qtype uint16) (resolv
 	name = strings.TrimSuffix(name, ".")
 	f.queriesByName[name]++
 	f.queryCount++
-	delay, answer := f.delay, f.answer
+	delay := f.delay
+	answer := f.answer
 	f.mu.Unlock()
 	if delay > 0 {
 		select {
@@ -78,7 +79,11 @@ func (f *fakeDNS) FCrDNS(ctx context.Context, _ netip.Addr) resolve.Names {
 	return resolve.Names{State: f.rdns}
 }
 
-func (f *fakeDNS) queries() int { f.mu.Lock(); defer f.mu.Unlock(); return f.queryCount }
+func (f *fakeDNS) queries() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.queryCount
+}
 
 func (f *fakeDNS) setAnswer(a func(string, uint16) ([]string, *resolve.Error)) {
 	f.mu.Lock()
@@ -145,7 +150,10 @@ func withEngine(t *testing.T, o Options, f *fakeDNS, sites []string, test func(t
 		b.Engine = NewEngine(o)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
-		go func() { _ = b.Run(ctx, b.recordFinding); close(done) }()
+		go func() {
+			_ = b.Run(ctx, b.recordFinding)
+			close(done)
+		}()
 		synctest.Wait()
 		test(t, b)
 		cancel()
@@ -156,9 +164,12 @@ func withEngine(t *testing.T, o Options, f *fakeDNS, sites []string, test func(t
 const testSite = "bl.example.net=127.0.0.[2..11]*2"
 
 func TestEngineDeliversAndCachesFindings(t *testing.T) {
-	f := &fakeDNS{rdns: resolve.StateMismatch, answer: compliantList("bl.example.net", map[string]string{
-		"1.2.0.192": "127.0.0.2 127.0.0.4", "2.2.0.192": "127.0.0.99", "1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2": "127.0.0.3",
-	})}
+	f := &fakeDNS{
+		rdns: resolve.StateMismatch,
+		answer: compliantList("bl.example.net", map[string]string{
+			"1.2.0.192": "127.0.0.2 127.0.0.4", "2.2.0.192": "127.0.0.99", "1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2": "127.0.0.3",
+		}),
+	}
 	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, b *testEngine) {
 		for _, c := range []struct {
 			source string
@@ -430,7 +441,8 @@ func TestBurstOfSourcesStaysWithinQueryBudget(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.DailyBudget, l.Rate = 500, 50
+	l.DailyBudget = 500
+	l.Rate = 50
 	withEngine(t, Options{Lists: []List{l}, QueueSize: 1000, MaxSources: 2000}, f, nil, func(t *testing.T, b *testEngine) {
 		before := time.Now()
 		for i := range 10_000 {
@@ -456,7 +468,8 @@ func TestBurstOfSourcesStaysWithinQueryBudget(t *testing.T) {
 			t.Errorf("%d queries, %+v", n, s)
 		}
 		time.Sleep(24 * time.Hour)
-		if b.Enqueue(addr("192.0.2.1")); true {
+		b.Enqueue(addr("192.0.2.1"))
+		if true {
 			synctest.Wait()
 			time.Sleep(time.Second)
 			synctest.Wait()
@@ -500,7 +513,10 @@ func TestSlowListDoesNotBlockEngine(t *testing.T) {
 }
 
 func TestSlowReverseDNSDoesNotDelayListQueries(t *testing.T) {
-	f := &fakeDNS{answer: compliantList("bl.example.net", map[string]string{"9.2.0.192": "127.0.0.2"}), rdns: resolve.StateTemporary}
+	f := &fakeDNS{
+		answer: compliantList("bl.example.net", map[string]string{"9.2.0.192": "127.0.0.2"}),
+		rdns:   resolve.StateTemporary,
+	}
 	l, err := ParseSite(testSite)
 	if err != nil {
 		t.Fatal(err)
@@ -632,7 +648,8 @@ func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
 		}
 		return l
 	}
-	a, c := site("a.example=127.0.0.2"), site("c.example=127.0.0.2")
+	a := site("a.example=127.0.0.2")
+	c := site("c.example=127.0.0.2")
 	all := map[string]string{"1.2.0.192": "127.0.0.2"}
 	f := &fakeDNS{answer: func(name string, qtype uint16) ([]string, *resolve.Error) {
 		for _, z := range []string{"a.example", "c.example"} {

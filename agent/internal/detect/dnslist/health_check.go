@@ -100,10 +100,12 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 			return testEntryNotListed, "check the zone name, that the list is still in operation, and that it accepts queries from your resolver", false
 		}
 	}
-	if reason, hint = z.checkCanary(ctx, fam); reason != "" || z.lacksUnlistedTestEntry {
+	reason, hint = z.checkCanary(ctx, fam)
+	if reason != "" || z.lacksUnlistedTestEntry {
 		return reason, hint, false
 	}
-	if reason, hint = z.checkMTAList(ctx); reason != "" {
+	reason, hint = z.checkMTAList(ctx)
+	if reason != "" {
 		return reason, hint, false
 	}
 	o := z.testQuery(ctx, at(unlistedTestAddr), "the query for the list's test entry")
@@ -156,7 +158,8 @@ func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 	defer z.canaryMu.Unlock()
 	z.mu.Lock()
 	f := &z.families[fam]
-	since, state := z.engine.opts.Now().Sub(f.lastCanaryAt), f.state
+	since := z.engine.opts.Now().Sub(f.lastCanaryAt)
+	state := f.state
 	z.mu.Unlock()
 	if state != OK || since >= 0 && since < canaryInterval {
 		return state == OK

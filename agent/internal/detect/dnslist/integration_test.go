@@ -55,7 +55,8 @@ var zoneHandlers = map[string]func(w dns.ResponseWriter, q *dns.Msg, listed bool
 	// This zone returns an oversized answer, which is truncated over UDP.
 	"huge.test.": func(w dns.ResponseWriter, q *dns.Msg, _ bool) {
 		m := new(dns.Msg).SetReply(q)
-		if m.Compress = true; w.LocalAddr().Network() == "udp" {
+		m.Compress = true
+		if w.LocalAddr().Network() == "udp" {
 			m.Truncated = true
 		} else {
 			for i := range 1500 {
@@ -171,11 +172,18 @@ func serveTestZones(t *testing.T, host *lab.Host, at string) {
 		}
 	})
 	for _, s := range []*dns.Server{{PacketConn: pc, Handler: h}, {Listener: l, Handler: h}} {
-		up, done := make(chan struct{}), make(chan struct{})
+		up := make(chan struct{})
+		done := make(chan struct{})
 		s.NotifyStartedFunc = func() { close(up) }
-		go func() { _ = s.ActivateAndServe(); close(done) }()
+		go func() {
+			_ = s.ActivateAndServe()
+			close(done)
+		}()
 		<-up
-		t.Cleanup(func() { _ = s.Shutdown(); <-done })
+		t.Cleanup(func() {
+			_ = s.Shutdown()
+			<-done
+		})
 	}
 }
 
@@ -208,7 +216,8 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	rbl, bad := netip.MustParseAddrPort("127.0.0.1:5301"), netip.MustParseAddrPort("127.0.0.1:5302")
+	rbl := netip.MustParseAddrPort("127.0.0.1:5301")
+	bad := netip.MustParseAddrPort("127.0.0.1:5302")
 	const soa = "$SOA 300 ns.example.net root.example.net 1 600 300 86400 60\n$NS 300 ns.example.net\n"
 	if _, err := lab.StartRBLDNSD(ctx, host, root, dir, rbl, map[string]map[string]string{
 		"bl.example.net": {
@@ -245,7 +254,13 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 		}},
 	} {
 		t.Run(via.name, func(t *testing.T) {
-			r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{via.server}, Dial: host.DialDNS, Timeout: 1500 * time.Millisecond, TotalTimeout: 6 * time.Second, MinTTL: time.Second})
+			r, err := resolve.New(resolve.Options{
+				Servers:      []netip.AddrPort{via.server},
+				Dial:         host.DialDNS,
+				Timeout:      1500 * time.Millisecond,
+				TotalTimeout: 6 * time.Second,
+				MinTTL:       time.Second,
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -270,7 +285,12 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 			var mu sync.Mutex
 			var logs bytes.Buffer
 			found := map[netip.Addr]dnslist.Finding{}
-			e := dnslist.NewEngine(dnslist.Options{Lists: lists, Resolver: r, Timeout: 10 * time.Second, Log: slog.New(slog.NewTextHandler(&logs, nil))})
+			e := dnslist.NewEngine(dnslist.Options{
+				Lists:    lists,
+				Resolver: r,
+				Timeout:  10 * time.Second,
+				Log:      slog.New(slog.NewTextHandler(&logs, nil)),
+			})
 			record := func(f dnslist.Finding) {
 				mu.Lock()
 				found[f.Source] = f
@@ -278,8 +298,14 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 			}
 			ectx, stop := context.WithCancel(ctx)
 			ended := make(chan struct{})
-			go func() { _ = e.Run(ectx, record); close(ended) }()
-			defer func() { stop(); <-ended }()
+			go func() {
+				_ = e.Run(ectx, record)
+				close(ended)
+			}()
+			defer func() {
+				stop()
+				<-ended
+			}()
 			eventually := func(what string, ok func() bool) {
 				t.Helper()
 				for end := time.Now().Add(time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
@@ -346,7 +372,8 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 					if z.Listed > 0 || z.Allowlisted > 0 || z.Errors == 0 {
 						t.Errorf("%+v", z)
 					}
-					if reason = via.reasons[of]; z.IPv4.State == dnslist.Suspended && !strings.Contains(z.IPv4.Reason, reason) && !strings.Contains(z.IPv4.Reason, "consecutive queries failed") {
+					reason = via.reasons[of]
+					if z.IPv4.State == dnslist.Suspended && !strings.Contains(z.IPv4.Reason, reason) && !strings.Contains(z.IPv4.Reason, "consecutive queries failed") {
 						t.Errorf("%s: %+v, want %q", z.Zone, z.IPv4, reason)
 					}
 					continue

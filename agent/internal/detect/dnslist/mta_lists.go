@@ -36,7 +36,10 @@ func NewMTAList(name string) (List, error) {
 		l.Codes = pblCodes
 	}
 	l.needsKey = dnsblkey.Required(l.Zone)
-	l.key, l.usedByMTA, l.presetCodes, l.Codes = key, true, l.Codes, []Code{{Pattern: anyLoopbackCode, Points: 1}}
+	l.key = key
+	l.usedByMTA = true
+	l.presetCodes = l.Codes
+	l.Codes = []Code{{Pattern: anyLoopbackCode, Points: 1}}
 	return l, nil
 }
 

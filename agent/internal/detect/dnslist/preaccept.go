@@ -54,7 +54,8 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 			continue
 		}
 		m, l := z.pointsRange()
-		highest, lowest = highest+m, lowest+l
+		highest = highest + m
+		lowest = lowest + l
 		waiting++
 		all.Go(func() { answers <- answer{z, z.lookupSource(ctx, a)} })
 	}
@@ -72,12 +73,14 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 			switch {
 			case o.reason != "":
 				f.FailedLists = append(f.FailedLists, o.z.Name+": "+o.reason)
-				highest, lowest = highest-m, lowest-l
+				highest = highest - m
+				lowest = lowest - l
 			case o.err != nil:
 				f.FailedLists = append(f.FailedLists, o.z.Name+": "+o.err.Redacted())
 				highest -= m // lowest is unchanged, because the failed list might have allowlisted the source
 			default:
-				highest, lowest = highest-m, lowest-l
+				highest = highest - m
+				lowest = lowest - l
 				f.addListing(o.z, o.queryResult)
 			}
 		}
@@ -115,7 +118,8 @@ func (e *Engine) PointsBeforeAccept(ctx context.Context, a netip.Addr) float64 {
 // positive points of its return codes, and the lowest is the most negative value.
 func (z *zone) pointsRange() (highest, lowest float64) {
 	for _, c := range z.Codes {
-		highest, lowest = highest+max(0, c.Points), min(lowest, c.Points)
+		highest = highest + max(0, c.Points)
+		lowest = min(lowest, c.Points)
 	}
 	return highest, lowest
 }
@@ -175,7 +179,9 @@ func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why strin
 		}
 		z.mu.Unlock()
 	}
-	if v4, v6 = highest[0] >= threshold, highest[1] >= threshold; v4 || v6 {
+	v4 = highest[0] >= threshold
+	v6 = highest[1] >= threshold
+	if v4 || v6 {
 		why = ""
 	}
 	return v4, v6, why

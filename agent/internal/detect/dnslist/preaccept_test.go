@@ -49,9 +49,12 @@ func serveZones(f *fakeDNS, zones map[string]map[string]string) {
 
 // preAccept runs a pre-accept check and returns the decision and the time that it took.
 func (b *testEngine) preAccept(a string, threshold float64) (f Finding, listed bool, after time.Duration) {
-	t0, n := time.Now(), 0
+	t0 := time.Now()
+	n := 0
 	b.CheckBeforeAccept(context.Background(), netip.MustParseAddr(a), t0.Add(900*time.Millisecond), threshold, func(g Finding, l bool) {
-		f, listed, after = g, l, time.Since(t0)
+		f = g
+		listed = l
+		after = time.Since(t0)
 		n++
 	})
 	if n != 1 {
@@ -224,7 +227,10 @@ func TestPreAcceptCheckRequiresUsableLists(t *testing.T) {
 		if v4, v6, _ := b.CanCheckBeforeAccept(71); v4 || v6 {
 			t.Error("an unreachable threshold was reported as reachable")
 		}
-		got := Finding{Source: netip.MustParseAddr("192.0.2.7"), Listings: []Listing{{Zone: "bl.example.net", Points: 70}}}
+		got := Finding{
+			Source:   netip.MustParseAddr("192.0.2.7"),
+			Listings: []Listing{{Zone: "bl.example.net", Points: 70}},
+		}
 		if !b.IsStillValid(&got) {
 			t.Error("the finding is invalid although its list is healthy")
 		}

@@ -178,9 +178,13 @@ func NewList(zone string) (List, error) {
 	l := List{Name: z, Zone: z}
 	if i := slices.IndexFunc(presets, func(p List) bool { return p.Zone == z }); i >= 0 {
 		l = presets[i]
-		l.Name, l.Codes = z, slices.Clone(l.Codes)
+		l.Name = z
+		l.Codes = slices.Clone(l.Codes)
 	}
-	l.key, l.Rate, l.DailyBudget, l.errorCodes = key, DefaultRate, cmp.Or(l.DailyBudget, DefaultDailyBudget), slices.Concat(l.errorCodes, commonErrors)
+	l.key = key
+	l.Rate = DefaultRate
+	l.DailyBudget = cmp.Or(l.DailyBudget, DefaultDailyBudget)
+	l.errorCodes = slices.Concat(l.errorCodes, commonErrors)
 	return l, nil
 }
 

@@ -31,7 +31,9 @@ func (z *zone) budgetUsage() savedBudget {
 }
 
 func (z *zone) restoreBudget(s savedBudget) {
-	z.budgetDay, z.budgetUsed, z.preAcceptUsage = s.Day, s.Used, preAcceptUsage{s.Day, s.PreAccept}
+	z.budgetDay = s.Day
+	z.budgetUsed = s.Used
+	z.preAcceptUsage = preAcceptUsage{s.Day, s.PreAccept}
 }
 
 // restoreBudgets restores today's query counts from the state file. It ignores data that is invalid or from another
@@ -62,7 +64,8 @@ func (e *Engine) restoreBudgets(saved []byte) {
 func (e *Engine) Save() ([]byte, bool) {
 	now := e.opts.Now()
 	e.mu.Lock()
-	since, ended := now.Sub(e.savedAt), e.stopped
+	since := now.Sub(e.savedAt)
+	ended := e.stopped
 	e.mu.Unlock()
 	if !ended && since >= 0 && since < saveInterval {
 		return nil, false
@@ -80,6 +83,7 @@ func (e *Engine) Save() ([]byte, bool) {
 	if err != nil || none && e.lastSavedState == nil || bytes.Equal(b, e.lastSavedState) {
 		return nil, false
 	}
-	e.savedAt, e.lastSavedState = now, b
+	e.savedAt = now
+	e.lastSavedState = b
 	return b, true
 }

@@ -19,7 +19,8 @@ func newSourceQueue(capacity int) sourceQueue {
 // push adds a source and returns the source that it evicted, if any.
 func (w *sourceQueue) push(a netip.Addr) (evicted netip.Addr) {
 	w.newest = (w.newest + 1) % len(w.ring)
-	evicted, w.ring[w.newest] = w.ring[w.newest], a
+	evicted = w.ring[w.newest]
+	w.ring[w.newest] = a
 	if w.length == len(w.ring) {
 		return evicted
 	}

@@ -20,7 +20,8 @@ func TestQueueServesNewestAndEvictsOldest(t *testing.T) {
 		t.Error("an evicted source cannot be queued again")
 	}
 	for _, want := range []byte{0, 4, 3} {
-		if <-e.queue.ready; e.pop() != a(want) {
+		<-e.queue.ready
+		if e.pop() != a(want) {
 			t.Errorf("%v is not the next", a(want))
 		}
 	}

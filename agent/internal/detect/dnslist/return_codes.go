@@ -52,7 +52,8 @@ func ParsePattern(s string) (Pattern, error) {
 			if end < 0 {
 				return p, fmt.Errorf("%q: missing closing bracket", s)
 			}
-			part, rest = rest[1:end], rest[end+1:]
+			part = rest[1:end]
+			rest = rest[end+1:]
 			for _, r := range strings.Split(part, ";") {
 				lo, hi, isRange := strings.Cut(r, "..")
 				if !isRange {
@@ -67,7 +68,8 @@ func ParsePattern(s string) (Pattern, error) {
 			if end < 0 {
 				end = len(rest)
 			}
-			part, rest = rest[:end], rest[end:]
+			part = rest[:end]
+			rest = rest[end:]
 			if err := p.addRange(i, part, part); err != nil {
 				return p, fmt.Errorf("%q: %w", s, err)
 			}
@@ -152,7 +154,8 @@ func ParseSite(s string) (List, error) {
 		if err != nil || n == 0 {
 			return List{}, fmt.Errorf("invalid weight %q: expected a nonzero integer such as 2 or -1", weight)
 		}
-		if points *= float64(n); math.Abs(points) > MaxPoints {
+		points *= float64(n)
+		if math.Abs(points) > MaxPoints {
 			return List{}, fmt.Errorf("weight %d is out of range (the limit is %d)", n, MaxPoints/PointsPerWeight)
 		}
 	}

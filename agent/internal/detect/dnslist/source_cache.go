@@ -73,7 +73,8 @@ func (s *sourceCache) touch(x *cachedSource) {
 
 func (s *sourceCache) link(x *cachedSource, slot uint32) {
 	head := s.entryAt(0)
-	x.prev, x.next = 0, head.next
+	x.prev = 0
+	x.next = head.next
 	s.entryAt(head.next).prev = slot
 	head.next = slot
 }

@@ -70,7 +70,9 @@ func (f *Finding) addListing(z *zone, o queryResult) {
 	}
 	l := Listing{Zone: z.Name, Codes: o.codes}
 	l.Points, l.Description = z.Points(o.codes)
-	if f.Listings, f.TotalPoints = append(f.Listings, l), f.TotalPoints+l.Points; l.Points > 0 {
+	f.Listings = append(f.Listings, l)
+	f.TotalPoints = f.TotalPoints + l.Points
+	if l.Points > 0 {
 		f.TTL = min(f.TTL, o.ttl)
 	}
 }

@@ -40,20 +40,43 @@ type FamilyStatus struct {
 // Status returns the current status.
 func (e *Engine) Status() Status {
 	e.mu.Lock()
-	s := Status{Queued: e.queuedCount, Done: e.doneCount, Waiting: e.queue.length + int(e.batchedCount.Load()), Dropped: e.droppedCount + e.batchDropCount.Load(), Cached: len(e.sources.slots), Zones: []ZoneStatus{}}
+	s := Status{
+		Queued:  e.queuedCount,
+		Done:    e.doneCount,
+		Waiting: e.queue.length + int(e.batchedCount.Load()),
+		Dropped: e.droppedCount + e.batchDropCount.Load(),
+		Cached:  len(e.sources.slots),
+		Zones:   []ZoneStatus{},
+	}
 	e.mu.Unlock()
 	for _, z := range *e.zones.Load() {
 		z.mu.Lock()
 		fam := func(f *familyState) FamilyStatus {
-			return FamilyStatus{State: f.state, Reason: f.reason, Hint: f.hint, Since: f.stateSince, NextHealthCheck: f.nextCheckAt}
+			return FamilyStatus{
+				State:           f.state,
+				Reason:          f.reason,
+				Hint:            f.hint,
+				Since:           f.stateSince,
+				NextHealthCheck: f.nextCheckAt,
+			}
 		}
 		left := z.DailyBudget
 		if z.budgetDay == e.opts.Now().Unix()/86400 {
 			left = max(0, left-z.budgetUsed[0]-z.budgetUsed[1])
 		}
 		s.Zones = append(s.Zones, ZoneStatus{
-			Zone: z.Name, IPv4: fam(&z.families[0]), IPv6: fam(&z.families[1]), Queried: z.queriedCount, Listed: z.listedCount, Allowlisted: z.allowlistedCount,
-			Errors: z.errorCount, Skipped: z.skippedCount, BudgetLeft: left, DailyBudget: z.DailyBudget, LatencyMillis: z.latencyMillis, Unresponsive: z.lastQueryFailed[0],
+			Zone:          z.Name,
+			IPv4:          fam(&z.families[0]),
+			IPv6:          fam(&z.families[1]),
+			Queried:       z.queriedCount,
+			Listed:        z.listedCount,
+			Allowlisted:   z.allowlistedCount,
+			Errors:        z.errorCount,
+			Skipped:       z.skippedCount,
+			BudgetLeft:    left,
+			DailyBudget:   z.DailyBudget,
+			LatencyMillis: z.latencyMillis,
+			Unresponsive:  z.lastQueryFailed[0],
 		})
 		z.mu.Unlock()
 	}

@@ -110,7 +110,10 @@ type queryResult struct {
 func (l *List) parseAnswer(ans resolve.Answer) queryResult {
 	o := queryResult{ttl: ans.TTL, unlisted: ans.NXDomain || ans.NoData || len(ans.Records) == 0}
 	if len(ans.Records) > maxCodesPerAnswer {
-		return queryResult{reason: fmt.Sprintf("the list returned %d codes for one query", len(ans.Records)), hint: "check whether your resolver rewrites DNS responses"}
+		return queryResult{
+			reason: fmt.Sprintf("the list returned %d codes for one query", len(ans.Records)),
+			hint:   "check whether your resolver rewrites DNS responses",
+		}
 	}
 	for _, rr := range ans.Records {
 		a, ok := resolve.RecordAddr(rr)
@@ -118,7 +121,10 @@ func (l *List) parseAnswer(ans resolve.Answer) queryResult {
 			continue
 		}
 		if a.As4()[0] != 127 {
-			return queryResult{reason: fmt.Sprintf("the list returned %s, which is outside 127.0.0.0/8", a), hint: "check whether the list's domain has expired or is parked, and whether your resolver rewrites DNS responses"}
+			return queryResult{
+				reason: fmt.Sprintf("the list returned %s, which is outside 127.0.0.0/8", a),
+				hint:   "check whether the list's domain has expired or is parked, and whether your resolver rewrites DNS responses",
+			}
 		}
 		if reason, hint, bad := l.ErrorCode(a); bad {
 			return queryResult{reason: reason, hint: hint}
@@ -199,7 +205,8 @@ func (z *zone) reserveQuery(fam int, test bool) (wait time.Duration, ok bool) {
 	defer z.mu.Unlock()
 	now := z.engine.opts.Now()
 	if day := now.Unix() / 86400; day != z.budgetDay {
-		z.budgetDay, z.budgetUsed = day, [2]int{}
+		z.budgetDay = day
+		z.budgetUsed = [2]int{}
 	}
 	if test {
 		z.budgetUsed[fam]++
@@ -233,7 +240,8 @@ func (z *zone) reserveQuery(fam int, test bool) (wait time.Duration, ok bool) {
 func (z *zone) releaseQuery(fam int) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	if z.tokens++; z.budgetUsed[fam] > 0 {
+	z.tokens++
+	if z.budgetUsed[fam] > 0 {
 		z.budgetUsed[fam]--
 	}
 }
@@ -253,17 +261,23 @@ func (z *zone) suspend(fam int, reason, hint string, duration time.Duration) {
 			continue // a concurrent query already suspended the list
 		}
 		if f.state != Suspended {
-			newlySuspended, f.stateSince = true, now
+			newlySuspended = true
+			f.stateSince = now
 		}
-		if f.backoff = min(maxBackoff, max(minBackoff, 2*f.backoff)); duration == 0 {
+		f.backoff = min(maxBackoff, max(minBackoff, 2*f.backoff))
+		if duration == 0 {
 			f.nextCheckAt = now.Add(f.backoff)
 		} else {
 			f.nextCheckAt = now.Add(duration)
 		}
-		f.state, f.reason, f.hint, f.lastCanaryAt = Suspended, reason, hint, time.Time{}
+		f.state = Suspended
+		f.reason = reason
+		f.hint = hint
+		f.lastCanaryAt = time.Time{}
 		f.signalChecked()
 	}
-	z.consecutiveErrors, z.sampleCount = 0, 0
+	z.consecutiveErrors = 0
+	z.sampleCount = 0
 	z.mu.Unlock()
 	if newlySuspended {
 		z.engine.opts.Log.Warn("DNSBL suspended; its replies are ignored", "list", z.Name, "reason", reason, "hint", hint)

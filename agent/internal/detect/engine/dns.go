@@ -137,7 +137,13 @@ func (e *Engine) CanBlockSYN(client netip.Addr, now time.Time) bool {
 type InvalidListing netip.Prefix
 
 func (in InvalidListing) apply(e *Engine) {
-	expired := block.Entry{Prefix: netip.Prefix(in), Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: e.at.Now}
+	expired := block.Entry{
+		Prefix: netip.Prefix(in),
+		Kind:   block.Block,
+		Cause:  block.DNSBL,
+		Scope:  block.DNSBL.Scope(),
+		Until:  e.at.Now,
+	}
 	// The table rejects this only if the prefix has become exempt, and retries a failed update of the kernel.
 	_, _ = e.opts.Table.ApplyLocal(expired, e.at.Now)
 }

@@ -158,7 +158,13 @@ func TestAcceptedMessageLiftsDNSBLBlock(t *testing.T) {
 
 func (x *fixture) blockForDictionary(d time.Duration) {
 	x.t.Helper()
-	entry := block.Entry{Prefix: prefix(client + "/32"), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: x.now.Add(d)}
+	entry := block.Entry{
+		Prefix: prefix(client + "/32"),
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeMX,
+		Until:  x.now.Add(d),
+	}
 	_, err := x.opts.Table.Apply(entry, x.now)
 	x.must(err)
 }

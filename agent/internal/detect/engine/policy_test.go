@@ -39,10 +39,17 @@ func (x *fixture) CachedListing(netip.Addr) (dnslist.Finding, bool) {
 
 func newFixture(t *testing.T) *fixture {
 	x := &fixture{t: t, now: time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)}
-	cfg, table := config.Default(), block.New(block.Options{Origin: "mx1"})
+	cfg := config.Default()
+	table := block.New(block.Options{Origin: "mx1"})
 	x.Engine = New(Options{
-		Config: cfg, Node: "mx1", Table: table, History: history.New(Scoring(cfg, table, 0)),
-		Logins: accounts.New(cfg.Privacy.Retention), Trials: trials.New(1), Allowlist: x, Listings: x,
+		Config:    cfg,
+		Node:      "mx1",
+		Table:     table,
+		History:   history.New(Scoring(cfg, table, 0)),
+		Logins:    accounts.New(cfg.Privacy.Retention),
+		Trials:    trials.New(1),
+		Allowlist: x,
+		Listings:  x,
 	})
 	return x
 }
@@ -57,7 +64,13 @@ func (x *fixture) attack(client string) Effects {
 	x.t.Helper()
 	for range 100 {
 		x.recipients += 0x9e3779b97f4a7c15
-		out := x.step(Event{&maillog.Event{Kind: maillog.UnknownRecipient, Source: addr(client), Time: x.now, Count: 1, User: x.recipients}})
+		out := x.step(Event{&maillog.Event{
+			Kind:   maillog.UnknownRecipient,
+			Source: addr(client),
+			Time:   x.now,
+			Count:  1,
+			User:   x.recipients,
+		}})
 		if len(out.Decisions)+len(out.PTRQueries) > 0 || out.AwaitsPeers {
 			return out
 		}
@@ -155,7 +168,8 @@ func TestBlockInOwnNetworkIsNarrowed(t *testing.T) {
 }
 
 func TestInvalidBlockIsReported(t *testing.T) {
-	x, p := newFixture(t), prefix("198.0.0.0/8")
+	x := newFixture(t)
+	p := prefix("198.0.0.0/8")
 	v := score.Verdict{Prefix: p, Source: p, Cause: block.Trap, Scope: block.ScopeMX, Until: x.now.Add(time.Hour)}
 	if d := x.step(SavedVerdicts{{Verdict: &v, Client: addr("198.51.100.7")}}).Decisions[0]; d.Gate != GateTable {
 		t.Errorf("a verdict on %s ended at gate %v, want %v", p, d.Gate, GateTable)
@@ -181,7 +195,8 @@ func TestSharedIPv6NetworkIsBlockedAtFourthAddress(t *testing.T) {
 			return effects
 		},
 	} {
-		x, a := newFixture(t), addr("2001:db8:2::")
+		x := newFixture(t)
+		a := addr("2001:db8:2::")
 		for _, bits := range []int{128, 128, 128, 64} {
 			a = a.Next()
 			if got := offend(x, a).Decisions[0].Result.Entry.Prefix; got.Bits() != bits {
@@ -209,7 +224,8 @@ func TestWeakEvidenceBlocksOnlyUnknownClients(t *testing.T) {
 func TestOrdinaryEventDoesNotAllocate(t *testing.T) {
 	x := newFixture(t)
 	e := maillog.Event{Kind: maillog.Delivered, Source: addr("198.51.100.7"), Time: x.now, Count: 1}
-	at, out := Clock{Now: x.now}, Effects{}
+	at := Clock{Now: x.now}
+	out := Effects{}
 	if n := testing.AllocsPerRun(100, func() { x.Step(&at, Event{&e}, &out) }); n > 0 {
 		t.Errorf("a step makes %v allocations, want 0", n)
 	}

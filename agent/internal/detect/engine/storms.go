@@ -99,7 +99,8 @@ func (s *stormCounts) add(client netip.Prefix, counter stormCounter, event *mail
 	var total int
 	switch counter {
 	case closedSessions, lostSessions:
-		if total = count(counter, event.Listener, event.Count); total >= stormLimit {
+		total = count(counter, event.Listener, event.Count)
+		if total >= stormLimit {
 			total -= count(excuses, 0, 0)
 		}
 	case deferrals:

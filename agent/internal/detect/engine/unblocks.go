@@ -47,7 +47,8 @@ func (e *Engine) scheduleReset(p netip.Prefix) {
 type Delisted netip.Prefix
 
 func (in Delisted) apply(e *Engine) {
-	client, now := netip.Prefix(in), e.at.Now
+	client := netip.Prefix(in)
+	now := e.at.Now
 	e.opts.History.HalveScore(client, now)
 
 	if lifted := e.liftedBlock(client); lifted != nil {
@@ -61,7 +62,9 @@ func (e *Engine) liftedBlock(client netip.Prefix) (longest *block.Entry) {
 	entries := e.opts.Table.CoveringEntries(client)
 	for _, b := range entries {
 		isLifted := slices.ContainsFunc(entries, func(c block.Entry) bool { return c.IsDelisting() && c.Cancels(&b) })
-		isUnblocked := slices.ContainsFunc(entries, func(c block.Entry) bool { return !c.IsDelisting() && c.Cancels(&b) })
+		isUnblocked := slices.ContainsFunc(entries, func(c block.Entry) bool {
+			return !c.IsDelisting() && c.Cancels(&b)
+		})
 		if !isScored(&b) || !isLifted || isUnblocked || !b.Until.After(e.at.Now) {
 			continue
 		}

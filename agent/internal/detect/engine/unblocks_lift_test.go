@@ -44,7 +44,12 @@ func TestBruteForceAfterALiftOfPort25IsANewBlock(t *testing.T) {
 // Release 0.5.0 changes the cause of a brute-force block when it extends the block.
 func TestLoginLiftsBruteForceBlockWithAnotherCause(t *testing.T) {
 	x := newFixture(t)
-	entry := block.Entry{Prefix: prefix(client + "/32"), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeAll}
+	entry := block.Entry{
+		Prefix: prefix(client + "/32"),
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeAll,
+	}
 	entry.Until = x.now.Add(day)
 	_, err := x.opts.Table.Apply(entry, x.now)
 	x.must(err)

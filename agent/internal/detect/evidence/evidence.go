@@ -23,12 +23,30 @@ func ForAPI(p netip.Prefix, e *score.Evidence, samples []string) *control.Eviden
 		sums = append(sums, Breakdown(&c))
 	}
 	return &control.Evidence{
-		Prefix: p, Words: e.Describe(), Score: e.Score, Threshold: e.Threshold, Counts: counts, Accepted: e.Accepted,
-		First: e.First.UTC(), Last: e.Last.UTC(), Samples: samples, Reason: e.Reason(), Sums: sums,
+		Prefix:    p,
+		Words:     e.Describe(),
+		Score:     e.Score,
+		Threshold: e.Threshold,
+		Counts:    counts,
+		Accepted:  e.Accepted,
+		First:     e.First.UTC(),
+		Last:      e.Last.UTC(),
+		Samples:   samples,
+		Reason:    e.Reason(),
+		Sums:      sums,
 	}
 }
 
 // ListAnswer converts a DNSBL or DNSWL result to its API representation.
 func ListAnswer(r dnslist.Answer) control.ListAnswer {
-	return control.ListAnswer{Zone: r.Zone, Says: string(r.Result), Codes: r.Codes, Points: r.Points, Words: r.Description, TXT: r.TXT, Page: r.DelistURL, Why: r.Reason}
+	return control.ListAnswer{
+		Zone:   r.Zone,
+		Says:   string(r.Result),
+		Codes:  r.Codes,
+		Points: r.Points,
+		Words:  r.Description,
+		TXT:    r.TXT,
+		Page:   r.DelistURL,
+		Why:    r.Reason,
+	}
 }

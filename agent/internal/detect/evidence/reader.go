@@ -69,7 +69,8 @@ func Decode(record []byte) *control.Evidence {
 // ForAddr returns the evidence against an address. If the address is blocked, that is the evidence stored with
 // the block. Otherwise, or if none was stored, it is built from the current score.
 func (r *Reader) ForAddr(a netip.Addr, blocked bool) (e *control.Evidence) {
-	source, now := r.SourceOf(a), time.Now()
+	source := r.SourceOf(a)
+	now := time.Now()
 	if blocked {
 		e = r.Stored(source)
 	}

@@ -33,7 +33,11 @@ func Explain(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds
 	}
 	if e.List != 0 {
 		l := list(e.List)
-		return &control.Grounds{Words: "listed on " + l.Words(), Reason: "listed on " + l.Words(), Lists: []control.BlockList{l}}
+		return &control.Grounds{
+			Words:  "listed on " + l.Words(),
+			Reason: "listed on " + l.Words(),
+			Lists:  []control.BlockList{l},
+		}
 	}
 	g, err := score.DecodeSummary(e.Grounds)
 	if err != nil {

@@ -14,7 +14,14 @@ import (
 // without a valid reason yields nil.
 func TestExplainNamesDNSBL(t *testing.T) {
 	a := netip.MustParseAddr("198.51.100.7")
-	e := block.Entry{Prefix: netip.PrefixFrom(a, 32), Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: time.Now(), List: dnslist.ListNumber("zen.spamhaus.org")}
+	e := block.Entry{
+		Prefix: netip.PrefixFrom(a, 32),
+		Kind:   block.Block,
+		Cause:  block.DNSBL,
+		Scope:  block.ScopeMX,
+		Until:  time.Now(),
+		List:   dnslist.ListNumber("zen.spamhaus.org"),
+	}
 	g := Explain(&e, a)
 	if g.Words != "listed on zen.spamhaus.org" || g.Reason != "listed on zen.spamhaus.org" || len(g.Lists) != 1 || g.Lists[0].Page != "https://check.spamhaus.org/results/?query=198.51.100.7" {
 		t.Errorf("%+v", g)
@@ -28,7 +35,8 @@ func TestExplainNamesDNSBL(t *testing.T) {
 		t.Errorf("%+v", g)
 	}
 	for _, grounds := range []block.Grounds{"", "\xff", "rm -rf"} {
-		e.List, e.Grounds = 0, grounds
+		e.List = 0
+		e.Grounds = grounds
 		if g := Explain(&e, a); g != nil {
 			t.Errorf("%q: %+v", grounds, g)
 		}

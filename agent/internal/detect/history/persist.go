@@ -57,7 +57,8 @@ func (h *History) SaveChanges(b *store.Batch, now time.Time) {
 	h.Senders.Save(b.Put, h.trustedNow(now))
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	b.ScoreRecords, b.LegacyScores = map[string][]byte{}, map[string][]byte{}
+	b.ScoreRecords = map[string][]byte{}
+	b.LegacyScores = map[string][]byte{}
 	put := func(to map[string][]byte) func(k, v []byte) {
 		return func(k, v []byte) { to[string(k)] = slices.Clone(v) }
 	}

@@ -139,7 +139,11 @@ func TestWeakEvidenceGivesNoPrivilege(t *testing.T) {
 	holdsMoreSessions := func(h *host) bool { return h.activity().IsLocallyKnownSender() }
 	mayDelistItself := func(h *host) bool { return h.activity().MayDelistItself() }
 	hadLogin := func(h *host) bool { return h.activity().HadLoginBefore(h.now) }
-	regularMail := func(h *host) { mail(h); wait(day)(h); mail(h) }
+	regularMail := func(h *host) {
+		mail(h)
+		wait(day)(h)
+		mail(h)
+	}
 
 	for _, c := range []struct {
 		privilege    string

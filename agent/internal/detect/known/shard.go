@@ -42,7 +42,8 @@ func (s *Sources) shardFor(h uint64) *shard { return &s.shards[h>>(64-10)] }
 func (s *Sources) markAllDirty() {
 	for i := range s.shards {
 		if x := &s.shards[i]; len(x.records) > 0 {
-			x.needsSync, x.unsaved = true, true
+			x.needsSync = true
+			x.unsaved = true
 		}
 	}
 }
@@ -56,14 +57,16 @@ func (s *Sources) put(x *shard, k uint64, r record) {
 		s.evict(x)
 	}
 	x.records[k] = r
-	x.needsSync, x.unsaved = true, true
+	x.needsSync = true
+	x.unsaved = true
 }
 
 // retentionPriority ranks a source for eviction; sources with higher values are kept longer. Of two sources with the
 // same rank, the one that sent mail more recently is kept longer. A login or mail from a local user counts for more
 // than mail on one day, which anyone can send.
 func (s *Sources) retentionPriority(r *record) int {
-	w, days := s.knownReasons(r), r.mailDaysAt(s.today)
+	w := s.knownReasons(r)
+	days := r.mailDaysAt(s.today)
 	rank := 2 * bits.OnesCount32(days)
 	if w.Outbound {
 		rank += 3
@@ -108,7 +111,8 @@ func (s *Sources) evict(x *shard) {
 
 func (s *Sources) remove(x *shard, k uint64, r *record) {
 	if r.mailDays&flagReported != 0 {
-		x.deleted, x.needsSync = append(x.deleted, k), true
+		x.deleted = append(x.deleted, k)
+		x.needsSync = true
 		s.reportedCount--
 	}
 	delete(x.records, k)
@@ -139,7 +143,8 @@ func (s *Sources) appendShardChanges(x *shard, now time.Time, all bool, known, r
 	}
 	x.deleted = nil
 	for k, r := range x.records {
-		is, was := s.knownReasons(&r).Known(), r.mailDays&flagReported != 0
+		is := s.knownReasons(&r).Known()
+		was := r.mailDays&flagReported != 0
 		if is && (all || !was) {
 			known = append(known, netkey.Addr(k))
 		} else if was && !is && !all {

@@ -89,7 +89,8 @@ func (r *record) addMailDay(day uint16) {
 // clearDaysAfter clears all dates later than day, which can only come from a wrong clock.
 func (r *record) clearDaysAfter(day uint16) {
 	if r.lastMailDay > day {
-		r.mailDays, r.lastMailDay = r.mailDays&flagReported, 0
+		r.mailDays = r.mailDays & flagReported
+		r.lastMailDay = 0
 	}
 	for _, x := range [...]*uint16{&r.lastOutboundDay, &r.lastLoginDay, &r.lastPeerReportDay} {
 		if *x > day {
@@ -127,7 +128,8 @@ func (w Reasons) KnownLocally() bool { return w.MailDays > 0 || w.Outbound || w.
 // knownReasons returns why the source with record r is known.
 func (s *Sources) knownReasons(r *record) (w Reasons) {
 	if r.lastMailDay <= s.today+1 {
-		if w.MailDays = bits.OnesCount32(r.mailDaysAt(s.today)); w.MailDays < s.requiredMailDays() {
+		w.MailDays = bits.OnesCount32(r.mailDaysAt(s.today))
+		if w.MailDays < s.requiredMailDays() {
 			w.MailDays = 0
 		}
 	}
@@ -249,7 +251,8 @@ func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 	switch e.Kind {
 	case maillog.AuthSuccess:
 		if account := loginKey(e.User, day); s.addLoginSource(account, h) && (day > r.lastLoginDay || day == r.lastLoginDay && s.hasTooManySources(r.account)) {
-			r.lastLoginDay, r.account = day, account
+			r.lastLoginDay = day
+			r.account = account
 		}
 	case maillog.OutboundDelivery:
 		r.lastOutboundDay = max(r.lastOutboundDay, day)
@@ -266,7 +269,8 @@ func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 func (s *Sources) recordHostMailDay(day uint16) {
 	was := s.hostRecord
 	s.hostRecord.clearDaysAfter(s.today + 1)
-	if s.hostRecord.addMailDay(day); s.hostRecord != was {
+	s.hostRecord.addMailDay(day)
+	if s.hostRecord != was {
 		s.shards[0].unsaved = true // the host's record is stored in shard 0
 	}
 }
@@ -291,11 +295,13 @@ func loginKey(user uint64, day uint16) uint32 {
 func (s *Sources) addLoginSource(account uint32, source uint64) bool {
 	was := s.loginSources[0][account]
 	from := was
-	if from.Add(source); from != was {
+	from.Add(source)
+	if from != was {
 		if s.loginSources[0] == nil || len(s.loginSources[0]) >= maxTrackedAccounts {
 			s.loginSources[0] = map[uint32]sketch.Hashes64{}
 		}
-		if s.loginSources[0][account] = from; from.Len() == maxLoginSources+1 {
+		s.loginSources[0][account] = from
+		if from.Len() == maxLoginSources+1 {
 			s.markAllDirty() // the account's earlier sources are no longer known, unless other users log in there
 		}
 	}
@@ -367,7 +373,8 @@ func (s *Sources) EvictedToday() int {
 // still pass a time from just before midnight.
 func (s *Sources) advanceDay(now time.Time) {
 	if today := unixDay(now); today > s.today || today+1 < s.today {
-		s.today, s.evictedToday = today, 0
+		s.today = today
+		s.evictedToday = 0
 		s.loginSources[0], s.loginSources[1] = nil, s.loginSources[0]
 		s.markAllDirty()
 	}

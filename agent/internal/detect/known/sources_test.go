@@ -174,7 +174,8 @@ func (h *host) saveAndRestore(t *testing.T, seed uint64) *Sources {
 	t.Helper()
 	file := map[string][]byte{}
 	put := func(name string, val []byte) {
-		if file[name] = val; val == nil {
+		file[name] = val
+		if val == nil {
 			delete(file, name)
 		}
 	}
@@ -209,12 +210,16 @@ func TestSaveAndRestore(t *testing.T) {
 	want, _ := h.Changes(h.now, true)
 	for _, seed := range []uint64{1, 2} {
 		got, _ := h.saveAndRestore(t, seed).Changes(h.now, true)
-		if sortAddrs(got); !slices.Equal(got, sortAddrs(want)) {
+		sortAddrs(got)
+		if !slices.Equal(got, sortAddrs(want)) {
 			t.Errorf("seed %d: %d known, want %d", seed, len(got), len(want))
 		}
 	}
 	n := 0
-	_, err := New(1).Restore(func(string) []byte { n++; return [][]byte{{}, {9}, {storeVersion, 1}, nil}[n%4] }, h.now)
+	_, err := New(1).Restore(func(string) []byte {
+		n++
+		return [][]byte{{}, {9}, {storeVersion, 1}, nil}[n%4]
+	}, h.now)
 	if err == nil {
 		t.Error("Restore accepted corrupt shards")
 	}
@@ -279,7 +284,8 @@ func TestIncrementalChangesMatchLookup(t *testing.T) {
 				want++
 			}
 		}
-		if delete(kernel, netip.MustParseAddr("198.51.100.1")); len(kernel) != want || h.ReportedCount() < want || h.ReportedCount() > want+1 {
+		delete(kernel, netip.MustParseAddr("198.51.100.1"))
+		if len(kernel) != want || h.ReportedCount() < want || h.ReportedCount() > want+1 {
 			t.Fatalf("round %d: %d in the simulated BPF map, %d reported, want %d", round, len(kernel), h.ReportedCount(), want)
 		}
 	}
@@ -354,7 +360,8 @@ func TestPeerReportsExpireAndAreNotForwarded(t *testing.T) {
 	var offered []netip.Addr
 	for n := 0; ; {
 		var list []netip.Addr
-		if list, n = h.LocallyKnownInShard(n, h.now); true {
+		list, n = h.LocallyKnownInShard(n, h.now)
+		if true {
 			offered = append(offered, list...)
 		}
 		if n == 0 {
@@ -364,7 +371,8 @@ func TestPeerReportsExpireAndAreNotForwarded(t *testing.T) {
 	if len(offered) != 1 || offered[0] != netip.MustParseAddr("198.51.100.1") {
 		t.Errorf("sources offered to peers: %v", offered)
 	}
-	if h.ClearPeerReports(); h.describe("192.0.2.9") != "" {
+	h.ClearPeerReports()
+	if h.describe("192.0.2.9") != "" {
 		t.Error("the source is still known after ClearPeerReports")
 	}
 }
@@ -395,7 +403,11 @@ func BenchmarkNote(b *testing.B) {
 	h := newHost()
 	list := make([]maillog.Event, 500_000)
 	for i := range list {
-		list[i] = maillog.Event{Kind: maillog.Delivered, Source: netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(10<<24+i)))), Time: h.now}
+		list[i] = maillog.Event{
+			Kind:   maillog.Delivered,
+			Source: netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(10<<24+i)))),
+			Time:   h.now,
+		}
 		h.Observe(&list[i], h.now)
 	}
 	b.ResetTimer()

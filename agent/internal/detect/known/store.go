@@ -57,7 +57,8 @@ func (s *Sources) encodeShard(n int) []byte {
 	}
 	for k, r := range x.records {
 		if s.hasTooManySources(r.account) && r.lastLoginDay != 0 {
-			r.lastLoginDay, r.account = 0, 0
+			r.lastLoginDay = 0
+			r.account = 0
 			x.records[k] = r
 		}
 		isRecent := max(r.lastMailDay, r.lastLoginDay)+retentionDays > s.today
@@ -96,15 +97,20 @@ func (s *Sources) Restore(saved func(name string) []byte, now time.Time) (found 
 		}
 		found = true
 		if len(b) == 0 || b[0] != storeVersion || (len(b)-1)%storedRecordSize != 0 {
-			err, corrupt[n] = errCorruptShard, true
+			err = errCorruptShard
+			corrupt[n] = true
 			continue
 		}
 		for b = b[1:]; len(b) > 0; b = b[storedRecordSize:] {
 			le := binary.LittleEndian
 			k := le.Uint64(b)
 			r := record{
-				mailDays: le.Uint32(b[8:]) & mailDaysMask, account: le.Uint32(b[12:]),
-				lastMailDay: le.Uint16(b[16:]), lastOutboundDay: le.Uint16(b[18:]), lastLoginDay: le.Uint16(b[20:]), lastPeerReportDay: le.Uint16(b[22:]),
+				mailDays:          le.Uint32(b[8:]) & mailDaysMask,
+				account:           le.Uint32(b[12:]),
+				lastMailDay:       le.Uint16(b[16:]),
+				lastOutboundDay:   le.Uint16(b[18:]),
+				lastLoginDay:      le.Uint16(b[20:]),
+				lastPeerReportDay: le.Uint16(b[22:]),
 			}
 			if k == hostKey {
 				s.hostRecord = r

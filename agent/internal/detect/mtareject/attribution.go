@@ -54,7 +54,8 @@ func (c *dnsblCheck) add(l *trackedList, x *Site) {
 	}
 	i := c.index(l.Zone)
 	if i < 0 {
-		i, c.sites = len(c.sites), append(c.sites, weightedSite{list: l, zone: l.Zone})
+		i = len(c.sites)
+		c.sites = append(c.sites, weightedSite{list: l, zone: l.Zone})
 	}
 	c.sites[i].filters = append(c.sites[i].filters, f)
 }
@@ -80,8 +81,10 @@ func (t *Tracker) readSettings(ctx context.Context) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := parsedSettings{
-		postscreen: dnsblCheck{threshold: max(1, s.Threshold)}, smtpd: dnsblCheck{threshold: 1, renamed: s.CustomReplies},
-		postscreenLogsOnly: s.PostscreenLogsOnly && s.Threshold == 0, zones: map[string]bool{},
+		postscreen:         dnsblCheck{threshold: max(1, s.Threshold)},
+		smtpd:              dnsblCheck{threshold: 1, renamed: s.CustomReplies},
+		postscreenLogsOnly: s.PostscreenLogsOnly && s.Threshold == 0,
+		zones:              map[string]bool{},
 	}
 	for _, l := range t.lists {
 		if l.configured && !l.healthy {
@@ -99,14 +102,17 @@ func (t *Tracker) readSettings(ctx context.Context) time.Duration {
 			p.smtpd.add(l, &x)
 		}
 	}
-	slices.SortStableFunc(p.postscreen.sites, func(a, b weightedSite) int { return cmp.Compare(b.maxWeight(), a.maxWeight()) })
+	slices.SortStableFunc(p.postscreen.sites, func(a, b weightedSite) int {
+		return cmp.Compare(b.maxWeight(), a.maxWeight())
+	})
 	if len(p.zones) > len(t.settings.zones) {
 		t.unattributed.sources, t.unattributed.last = 0, 0 // the new lists may explain those rejections
 	}
 	t.settings = p
 	for zone, l := range t.lists {
 		// An alias becomes a list if it is logged before the settings are known.
-		if l.configured = p.zones[zone]; p.isAlias(zone) {
+		l.configured = p.zones[zone]
+		if p.isAlias(zone) {
 			delete(t.lists, zone)
 		}
 	}
@@ -131,7 +137,8 @@ func (p *parsedSettings) isAlias(name string) bool {
 // attributeLocked returns the check that caused a rejection, or one without sites if that is unknown. It starts to
 // track a list that only the log names.
 func (t *Tracker) attributeLocked(r loggedRejection) dnsblCheck {
-	p, zone := &t.settings, dnslist.ZoneWithoutKey(r.name)
+	p := &t.settings
+	zone := dnslist.ZoneWithoutKey(r.name)
 	switch {
 	case r.kind == deferral, r.kind == postscreenIgnored, r.kind == noEvidence:
 		return dnsblCheck{}

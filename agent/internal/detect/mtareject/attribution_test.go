@@ -61,11 +61,17 @@ func logSessions(t *Tracker, lines []string) {
 }
 
 func TestCommonSetups(t *testing.T) {
-	weighted := Settings{Threshold: 2, Sites: []Site{
-		{Name: barracuda, Filter: "127.0.0.2", Weight: 2},
-		{Name: zenZone, Filter: "127.0.0.[2..11]", Weight: 3},
-	}}
-	summed := Settings{Sites: []Site{{Name: zenZone, Weight: 2}, {Name: barracuda, Weight: 1}, {Name: spamcop, Weight: 1}}, Threshold: 2}
+	weighted := Settings{
+		Threshold: 2,
+		Sites: []Site{
+			{Name: barracuda, Filter: "127.0.0.2", Weight: 2},
+			{Name: zenZone, Filter: "127.0.0.[2..11]", Weight: 3},
+		},
+	}
+	summed := Settings{
+		Sites:     []Site{{Name: zenZone, Weight: 2}, {Name: barracuda, Weight: 1}, {Name: spamcop, Weight: 1}},
+		Threshold: 2,
+	}
 	dqsAndSpamcop := Settings{Sites: []Site{{Name: dqsZone}, {Name: spamcop}}}
 	type answers = map[string]string // return code by zone; an error code applies to all addresses
 	for _, c := range []struct {
@@ -202,7 +208,8 @@ func TestPBLAloneRespectsPort25Logins(t *testing.T) {
 			h := newTestHost(t, listOnly("127.0.0.10", botAddr)).start(nil)
 			defer h.stop()
 			h.tracker.RecordAccepted(netip.MustParseAddr("198.18.3.3"), true, time.Now())
-			if logSessions(h.tracker, smtpdBlocked(zone)); h.blockCount() != 0 {
+			logSessions(h.tracker, smtpdBlocked(zone))
+			if h.blockCount() != 0 {
 				t.Errorf("a residential address was blocked: %+v", h.blocked)
 			}
 		})
@@ -223,13 +230,15 @@ func TestRecordOnlyTrackerExplainsButTracksNoList(t *testing.T) {
 func TestUnnamedRejectionsBeforeSettingsAreRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, listOnly("127.0.0.4", botAddr))
-		h.settings, h.settingsDelay = Settings{Sites: []Site{{Name: zenZone, Weight: 1}}, Threshold: 1}, time.Hour
+		h.settings = Settings{Sites: []Site{{Name: zenZone, Weight: 1}}, Threshold: 1}
+		h.settingsDelay = time.Hour
 		defer h.start(nil).stop()
 		for i := range byte(2 * minUnattributedSources) {
 			h.rejectSession(netip.AddrFrom4([4]byte{198, 18, 1, i}), "", 1)
 		}
 		logSessions(h.tracker, postscreenDrop())
-		if time.Sleep(h.settingsDelay); h.blockCount() != 1 || h.tracker.RejectsByUnknownLists() {
+		time.Sleep(h.settingsDelay)
+		if h.blockCount() != 1 || h.tracker.RejectsByUnknownLists() {
 			t.Errorf("%d blocks; unknown lists: %v", h.blockCount(), h.tracker.RejectsByUnknownLists())
 		}
 	})
@@ -249,14 +258,19 @@ func TestReportAppliesMTAFilter(t *testing.T) {
 func TestUnreadableSettingsAreRetriedSoon(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
-		tracker := New(Options{Resolver: newTestHost(t, listOnly("")).dns, OnEnforcedChange: func([]string) {}, ReadSettings: func(context.Context) (Settings, error) {
-			if time.Since(start) < time.Second {
-				return Settings{}, context.DeadlineExceeded
-			}
-			return Settings{Sites: []Site{{Name: zenZone}}}, nil
-		}})
+		tracker := New(Options{
+			Resolver:         newTestHost(t, listOnly("")).dns,
+			OnEnforcedChange: func([]string) {},
+			ReadSettings: func(context.Context) (Settings, error) {
+				if time.Since(start) < time.Second {
+					return Settings{}, context.DeadlineExceeded
+				}
+				return Settings{Sites: []Site{{Name: zenZone}}}, nil
+			},
+		})
 		go tracker.Run(t.Context(), func(Rejection) {})
-		if time.Sleep(2 * settingsRetryInterval); len(tracker.Status()) != 1 {
+		time.Sleep(2 * settingsRetryInterval)
+		if len(tracker.Status()) != 1 {
 			t.Errorf("got %+v, want the configured list", tracker.Status())
 		}
 	})
@@ -275,7 +289,8 @@ func TestChangedKeyIsUsed(t *testing.T) {
 		zone.Store(newZone)
 		h.tracker.ScheduleSettingsReload()
 		synctest.Wait()
-		if logSessions(h.tracker, smtpdBlocked(oldZone)); h.blockCount() != 1 {
+		logSessions(h.tracker, smtpdBlocked(oldZone))
+		if h.blockCount() != 1 {
 			t.Errorf("%d blocks; %s", h.blockCount(), h.statusProblem())
 		}
 	})
@@ -283,16 +298,22 @@ func TestChangedKeyIsUsed(t *testing.T) {
 
 func TestRemovingBrokenListClearsItsProblem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, func(zone string, _ netip.Addr) string { return map[string]string{zenZone: listFails}[zone] })
+		h := newTestHost(t, func(zone string, _ netip.Addr) string {
+			return map[string]string{zenZone: listFails}[zone]
+		})
 		var first atomic.Int32
 		h.readSettings = func() Settings {
-			return Settings{Sites: []Site{{Name: zenZone, Weight: 1}, {Name: spamcop, Weight: 1}}[first.Load():], Threshold: 1}
+			return Settings{
+				Sites:     []Site{{Name: zenZone, Weight: 1}, {Name: spamcop, Weight: 1}}[first.Load():],
+				Threshold: 1,
+			}
 		}
 		defer h.start(nil).stop()
 		logSessions(h.tracker, postscreenDrop())
 		before := h.statusProblem()
 		first.Store(1)
-		if time.Sleep(settingsReloadInterval); before == "" || h.statusProblem() != "" {
+		time.Sleep(settingsReloadInterval)
+		if before == "" || h.statusProblem() != "" {
 			t.Errorf("the problem was %q and is %q", before, h.statusProblem())
 		}
 	})
@@ -314,10 +335,12 @@ func TestPostscreenWithoutSettingsCountsForNamedList(t *testing.T) {
 		session(botAddr)
 		h.acceptSession(botAddr)
 		session(botAddr)
-		if synctest.Wait(); h.tracker.RejectsByUnknownLists() || h.tracker.Status()[0].NoBlockReason == "" {
+		synctest.Wait()
+		if h.tracker.RejectsByUnknownLists() || h.tracker.Status()[0].NoBlockReason == "" {
 			t.Errorf("unknown lists: %v; %+v", h.tracker.RejectsByUnknownLists(), h.tracker.Status())
 		}
-		if time.Sleep(25 * time.Hour); h.tracker.DescribeRejection(botAddr) != "" {
+		time.Sleep(25 * time.Hour)
+		if h.tracker.DescribeRejection(botAddr) != "" {
 			t.Error("a rejection of yesterday is still described")
 		}
 	})

@@ -20,7 +20,8 @@ func TestRejectedBouncesCauseNoBlock(t *testing.T) {
 		{postfixRejection(""), false},
 		{postfixRejection("postmaster@example.net"), false},
 	} {
-		b, p := New(Options{OnEnforcedChange: func([]string) {}}), maillog.New(maillog.Options{})
+		b := New(Options{OnEnforcedChange: func([]string) {}})
+		p := maillog.New(maillog.Options{})
 		at := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 		for range 3 {
 			at = at.Add(10 * time.Minute)

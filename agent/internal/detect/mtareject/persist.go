@@ -42,15 +42,27 @@ func (t *Tracker) Save() ([]byte, bool) {
 	if since := now.Sub(t.savedAt); !t.stopped && since >= 0 && since < saveInterval && blocking == t.savedEnforcedZones || len(t.lists) == 0 && t.lastPort25Login == 0 {
 		return nil, false
 	}
-	s := savedState{Budgets: t.budgets, LastLogin: t.lastPort25Login, HalvedAt: t.countersHalvedAt, Lists: map[string]savedList{}}
+	s := savedState{
+		Budgets:   t.budgets,
+		LastLogin: t.lastPort25Login,
+		HalvedAt:  t.countersHalvedAt,
+		Lists:     map[string]savedList{},
+	}
 	for zone, l := range t.lists {
-		s.Lists[zone] = savedList{LastRejected: l.lastRejected, Rejected: l.rejectedCount, Accepted: l.acceptedCount, OK: l.healthy}
+		s.Lists[zone] = savedList{
+			LastRejected: l.lastRejected,
+			Rejected:     l.rejectedCount,
+			Accepted:     l.acceptedCount,
+			OK:           l.healthy,
+		}
 	}
 	out, err := json.Marshal(s)
 	if err != nil || string(out) == t.lastSavedState {
 		return nil, false
 	}
-	t.lastSavedState, t.savedAt, t.savedEnforcedZones = string(out), now, blocking
+	t.lastSavedState = string(out)
+	t.savedAt = now
+	t.savedEnforcedZones = blocking
 	return out, true
 }
 
@@ -60,11 +72,19 @@ func (t *Tracker) restore(from []byte) []byte {
 	if json.Unmarshal(from, &s) != nil {
 		return nil
 	}
-	t.lastPort25Login, t.countersHalvedAt, t.budgets = s.LastLogin, s.HalvedAt, s.Budgets
+	t.lastPort25Login = s.LastLogin
+	t.countersHalvedAt = s.HalvedAt
+	t.budgets = s.Budgets
 	for zone, x := range s.Lists {
 		if l, err := dnslist.NewMTAList(zone); err == nil && len(t.lists) < maxLists {
 			l.Rate = queryRate
-			t.lists[zone] = &trackedList{List: l, lastRejected: x.LastRejected, rejectedCount: x.Rejected, acceptedCount: x.Accepted, healthy: x.OK}
+			t.lists[zone] = &trackedList{
+				List:          l,
+				lastRejected:  x.LastRejected,
+				rejectedCount: x.Rejected,
+				acceptedCount: x.Accepted,
+				healthy:       x.OK,
+			}
 		}
 	}
 	return s.Budgets

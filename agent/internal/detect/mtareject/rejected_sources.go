@@ -92,21 +92,24 @@ func (t *Tracker) recordRejection(a netip.Addr, r loggedRejection, logsSessionEn
 		lists = listsOf(t.attributeLocked(r))
 	}
 	r.name = dnslist.ZoneWithoutKey(r.name)
-	s.last, s.lastLogged = r, sec
+	s.last = r
+	s.lastLogged = sec
 	switch r.kind {
 	case deferral:
 		t.lastDeferral = max(t.lastDeferral, sec)
 		return
 	case listError:
 		for _, l := range lists {
-			l.lastRejected, l.stats.lastErrorAt = max(l.lastRejected, sec), max(l.stats.lastErrorAt, sec)
+			l.lastRejected = max(l.lastRejected, sec)
+			l.stats.lastErrorAt = max(l.stats.lastErrorAt, sec)
 		}
 		return
 	case noEvidence, postscreenIgnored:
 		return
 	}
 	if s.accepted && !s.exempt {
-		s.exempt, s.acceptanceUncounted = true, true
+		s.exempt = true
+		s.acceptanceUncounted = true
 	}
 	s.accepted = false
 	t.countRejectionLocked(s, lists, r.name, sec)
@@ -114,9 +117,11 @@ func (t *Tracker) recordRejection(a netip.Addr, r loggedRejection, logsSessionEn
 	if s.sessionCount == 0 || s.sessionEnded || idle >= maxSessionIdleSeconds || !logsSessionEnd && idle >= sessionGapSeconds {
 		s.sessionCount += min(1, 255-s.sessionCount)
 	}
-	s.lastRejected, s.sessionEnded = max(s.lastRejected, sec), false
+	s.lastRejected = max(s.lastRejected, sec)
+	s.sessionEnded = false
 	if s.blockedAddr.IsValid() && s.blockedAddr != a {
-		s.blockedAddr, s.nextQueryAt = netip.Addr{}, 0
+		s.blockedAddr = netip.Addr{}
+		s.nextQueryAt = 0
 	}
 	// Until the MTA's settings have been read, any rejection may turn out to be by one of its lists.
 	attributable := len(lists) > 0 || t.settings.zones == nil && !t.opts.RecordOnly
@@ -136,7 +141,8 @@ func (t *Tracker) recordRejection(a netip.Addr, r loggedRejection, logsSessionEn
 func (t *Tracker) countRejectionLocked(s *rejectedSource, lists []*trackedList, name string, at int64) {
 	if len(lists) == 0 {
 		if !strings.Contains(name, ".") && !s.countedForLists {
-			if t.unattributed.last = max(t.unattributed.last, at); !s.countedAsUnattributed {
+			t.unattributed.last = max(t.unattributed.last, at)
+			if !s.countedAsUnattributed {
 				t.unattributed.sources++
 			}
 			s.countedAsUnattributed = true
@@ -157,7 +163,9 @@ func (t *Tracker) countRejectionLocked(s *rejectedSource, lists []*trackedList, 
 			l.acceptedCount++
 		}
 	}
-	s.countedForLists, s.countedAsUnattributed, s.acceptanceUncounted = true, false, false
+	s.countedForLists = true
+	s.countedAsUnattributed = false
+	s.acceptanceUncounted = false
 }
 
 // RecordSessionEnd records that a session of a source has ended.

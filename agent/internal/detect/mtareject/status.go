@@ -47,7 +47,8 @@ func (t *Tracker) DescribeRejection(a netip.Addr) string {
 	if !t.opts.RecordOnly && s.last.kind != 0 {
 		for _, site := range t.attributeLocked(s.last).sites {
 			if site.list == s.confirmedBy {
-				name, zones = site.list.Name, nil
+				name = site.list.Name
+				zones = nil
 				break
 			}
 			zones = append(zones, site.zone)
@@ -117,17 +118,21 @@ func (t *Tracker) Status() (all []Status) {
 	for _, l := range t.listsInUseLocked() {
 		s := Status{ZoneStatus: zones[l.Zone]}
 		s.Zone = l.Name
-		f, v4 := &l.stats, s.IPv4
+		f := &l.stats
+		v4 := s.IPv4
 		switch {
 		case now.Unix()-f.lastErrorAt < int64(listErrorTTL/time.Second):
 			s.Problem = "the list returns an error code to the mail server, which then rejects every client"
 			s.Hint = fmt.Sprintf("give the mail server its own resolver, and reject only on valid return codes; in Postfix, use reject_rbl_client %s=127.0.0.[2..11]", l.Name)
 		case l.IsMissingKey():
-			s.Problem, s.Hint = "mxshield does not have the list's access key", "add the list and its key_file to dns.lists"
+			s.Problem = "mxshield does not have the list's access key"
+			s.Hint = "add the list and its key_file to dns.lists"
 		case v4.State == dnslist.Suspended && !s.IsIPv6Only():
-			s.Problem, s.Hint = v4.Reason, v4.Hint
+			s.Problem = v4.Reason
+			s.Hint = v4.Hint
 		case f.unconfirmed >= minUnconfirmedRejections && f.unconfirmed > f.confirmed:
-			s.Problem, s.Hint = "mxshield's own queries do not confirm the listings", "set dns.resolvers to the resolver that the mail server uses"
+			s.Problem = "mxshield's own queries do not confirm the listings"
+			s.Hint = "set dns.resolvers to the resolver that the mail server uses"
 		case l.hasExceptions():
 			s.NoBlockReason = "the mail server also accepts mail from clients on this list, possibly for other recipients"
 		case l.rejectedCount == 0 && t.withinDay(t.lastDeferral):

@@ -113,8 +113,13 @@ func New(o Options) *Tracker {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	t := &Tracker{opts: o, confirmRequests: make(chan confirmRequest, maxPendingRequests), listsChanged: wake.New(),
-		settingsChanged: wake.New(), lists: map[string]*trackedList{}}
+	t := &Tracker{
+		opts:            o,
+		confirmRequests: make(chan confirmRequest, maxPendingRequests),
+		listsChanged:    wake.New(),
+		settingsChanged: wake.New(),
+		lists:           map[string]*trackedList{},
+	}
 	budgets := t.restore(o.Saved)
 	if t.countersHalvedAt == 0 {
 		t.countersHalvedAt = o.Now().Unix() // the first weekly halving of the counters is a week from now
@@ -123,7 +128,15 @@ func New(o Options) *Tracker {
 		t.opts.OnEnforcedChange(t.updateBlockingZonesLocked())
 	}
 	t.engine = dnslist.NewEngine(dnslist.Options{
-		Resolver: o.Resolver, QueryPrivate: o.QueryPrivate, PublishedTXT: o.PublishedTXT, Saved: budgets, Log: o.Log, Now: o.Now, Workers: 1, QueueSize: 1, MaxSources: 1,
+		Resolver:     o.Resolver,
+		QueryPrivate: o.QueryPrivate,
+		PublishedTXT: o.PublishedTXT,
+		Saved:        budgets,
+		Log:          o.Log,
+		Now:          o.Now,
+		Workers:      1,
+		QueueSize:    1,
+		MaxSources:   1,
 	})
 	return t
 }
@@ -320,7 +333,8 @@ func (t *Tracker) decayCountersLocked() {
 	t.countersHalvedAt = now
 	t.unattributed.sources /= 2
 	for _, l := range t.lists {
-		l.rejectedCount, l.acceptedCount = l.rejectedCount/2, l.acceptedCount/2
+		l.rejectedCount = l.rejectedCount / 2
+		l.acceptedCount = l.acceptedCount / 2
 		l.stats.confirmed, l.stats.unconfirmed = l.stats.confirmed/2, l.stats.unconfirmed/2
 	}
 }

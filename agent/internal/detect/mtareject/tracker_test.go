@@ -116,8 +116,13 @@ func newTestHost(t *testing.T, code func(string, netip.Addr) string) *testHost {
 
 func (h *testHost) start(saved []byte) *testHost {
 	h.tracker = New(Options{
-		Resolver: h.dns, PublishedTXT: "published", OwnZone: "bl.example.org", Saved: saved, ReadSettings: func(context.Context) (Settings, error) {
-			if time.Sleep(h.settingsDelay); h.readSettings != nil {
+		Resolver:     h.dns,
+		PublishedTXT: "published",
+		OwnZone:      "bl.example.org",
+		Saved:        saved,
+		ReadSettings: func(context.Context) (Settings, error) {
+			time.Sleep(h.settingsDelay)
+			if h.readSettings != nil {
 				return h.readSettings(), nil
 			}
 			return h.settings, nil
@@ -137,7 +142,10 @@ func (h *testHost) start(saved []byte) *testHost {
 		h.blocked = append(h.blocked, r)
 	}
 	all.Go(func() { h.tracker.Run(ctx, record) })
-	h.stop = func() { cancel(); all.Wait() }
+	h.stop = func() {
+		cancel()
+		all.Wait()
+	}
 	synctest.Wait()
 	return h
 }
@@ -194,7 +202,8 @@ func (h *testHost) statusProblem() string {
 // were not rejected twice are never queried.
 func TestBlockAfterSecondRejectedSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		clean, accepted := netip.MustParseAddr("198.18.0.8"), netip.MustParseAddr("198.18.0.9")
+		clean := netip.MustParseAddr("198.18.0.8")
+		accepted := netip.MustParseAddr("198.18.0.9")
 		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
 		defer h.stop()
 		h.rejectSession(botAddr, zenZone, 5)
@@ -216,7 +225,8 @@ func TestBlockAfterSecondRejectedSession(t *testing.T) {
 			t.Errorf("lists that may block: %q", got)
 		}
 		time.Sleep(3 * time.Hour)
-		if h.rejectSession(botAddr, zenZone, 1); h.blockCount() != 2 {
+		h.rejectSession(botAddr, zenZone, 1)
+		if h.blockCount() != 2 {
 			t.Error("a source that is still listed was not blocked again")
 		}
 		if h.dns.queries[accepted] != 0 || h.dns.queries[clean] == 0 {
@@ -232,7 +242,8 @@ func TestBlockAfterSecondRejectedSession(t *testing.T) {
 // that block to end.
 func TestEachRejectedAddressInIPv6PrefixIsConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		first, second := netip.MustParseAddr("2001:db8:1::7"), netip.MustParseAddr("2001:db8:1::8")
+		first := netip.MustParseAddr("2001:db8:1::7")
+		second := netip.MustParseAddr("2001:db8:1::8")
 		h := newTestHost(t, listOnly("127.0.0.4", first, second))
 		h.dns.ipv6 = true
 		defer h.start(nil).stop()
@@ -243,7 +254,8 @@ func TestEachRejectedAddressInIPv6PrefixIsConfirmed(t *testing.T) {
 			t.Fatalf("the first address was confirmed %d times, want once", n)
 		}
 		time.Sleep(time.Minute)
-		if h.rejectSession(second, zenZone, 1); h.blockCount() != 2 || h.blocked[1].Source != second {
+		h.rejectSession(second, zenZone, 1)
+		if h.blockCount() != 2 || h.blocked[1].Source != second {
 			t.Errorf("confirmed %+v, want both addresses", h.blocked)
 		}
 	})
@@ -264,7 +276,8 @@ func TestRejectionIsConfirmedWhileSettingsLoad(t *testing.T) {
 			}
 		}
 		twice(botAddr)
-		if time.Sleep(h.settingsDelay); h.blockCount() != 1 {
+		time.Sleep(h.settingsDelay)
+		if h.blockCount() != 1 {
 			t.Errorf("%d blocks", h.blockCount())
 		}
 		for i := range byte(minUnconfirmedRejections + 2) {
@@ -294,7 +307,8 @@ func TestRejectionsInOneSessionCountOnce(t *testing.T) {
 			t.Error("blocked in its first session")
 		}
 		time.Sleep(5 * time.Second)
-		if exim(); h.blockCount() != 1 {
+		exim()
+		if h.blockCount() != 1 {
 			t.Errorf("%d blocks after a pause", h.blockCount())
 		}
 	})
@@ -425,7 +439,8 @@ func TestPort25LoginDisablesResidentialBlocks(t *testing.T) {
 			t.Errorf("may block: %q", got)
 		}
 		time.Sleep(3 * time.Hour)
-		if h.rejectSession(botAddr, zenZone, 1); h.blockCount() != 1 {
+		h.rejectSession(botAddr, zenZone, 1)
+		if h.blockCount() != 1 {
 			t.Errorf("a residential address was blocked: %+v", h.blocked)
 		}
 	})
@@ -562,11 +577,15 @@ func TestEnforcedListsSurviveRestart(t *testing.T) {
 			t.Errorf("may block: %q", got)
 		}
 		for _, bad := range []string{"", "{", `{"lists":{"":{}, "x y":{"ok":true}}}`, "null"} {
-			New(Options{Resolver: next.dns, Saved: []byte(bad), OnEnforcedChange: func(z []string) {
-				if len(z) > 0 {
-					t.Errorf("%q: %v", bad, z)
-				}
-			}})
+			New(Options{
+				Resolver: next.dns,
+				Saved:    []byte(bad),
+				OnEnforcedChange: func(z []string) {
+					if len(z) > 0 {
+						t.Errorf("%q: %v", bad, z)
+					}
+				},
+			})
 		}
 	})
 }

@@ -36,7 +36,8 @@ func (t *Tracker) NextAssumedRejection() (r Rejection, ok bool) {
 	case q := <-t.confirmRequests:
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		s, lists := t.sources.get(q.addr), listsOf(t.attributeLocked(q.rejection))
+		s := t.sources.get(q.addr)
+		lists := listsOf(t.attributeLocked(q.rejection))
 		if s == nil || len(lists) == 0 || lists[0].hasExceptions() {
 			return r, false
 		}
@@ -55,7 +56,14 @@ type listing struct {
 }
 
 func newRejection(a netip.Addr, s *rejectedSource, l listing) Rejection {
-	r := Rejection{Source: a, List: l.list.Zone, Description: l.list.Name, Sessions: int(s.sessionCount), First: time.Unix(s.firstRejected, 0), Last: time.Unix(s.lastRejected, 0)}
+	r := Rejection{
+		Source:      a,
+		List:        l.list.Zone,
+		Description: l.list.Name,
+		Sessions:    int(s.sessionCount),
+		First:       time.Unix(s.firstRejected, 0),
+		Last:        time.Unix(s.lastRejected, 0),
+	}
 	r.Description += control.Parenthesize(l.result.Description)
 	if l.result.Residential {
 		r.List = cmp.Or(l.list.ResidentialZone(), r.List)
@@ -85,13 +93,15 @@ func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest, onCon
 			l.stats.confirmed++
 		}
 	}
-	if s.confirmedBy = found.list; found.list == nil {
+	s.confirmedBy = found.list
+	if found.list == nil {
 		t.mu.Unlock()
 		return
 	}
 	// Delay the next query, because in a dry run the source keeps connecting and the MTA keeps rejecting it.
 	s.nextQueryAt = s.lastRejected + int64(block.DNSBLTrialInterval/time.Second)/2
-	s.blockedAddr, found.list.lastRejected = q.addr, max(found.list.lastRejected, s.lastRejected)
+	s.blockedAddr = q.addr
+	found.list.lastRejected = max(found.list.lastRejected, s.lastRejected)
 	r := newRejection(q.addr, s, found)
 	t.mu.Unlock()
 	// Update the set of lists that may cause blocks, which may not include this list yet.
@@ -121,9 +131,11 @@ func (t *Tracker) queryLists(ctx context.Context, check dnsblCheck, a netip.Addr
 			continue
 		}
 		if result.Residential || weight > greatest && !found.result.Residential {
-			found, greatest = listing{site.list, result}, weight
+			found = listing{site.list, result}
+			greatest = weight
 		}
-		if sum += weight; sum >= check.threshold {
+		sum += weight
+		if sum >= check.threshold {
 			return found, true
 		}
 	}

@@ -104,9 +104,11 @@ func (e *Evidence) addComplaints(c *complaintRecord, points float64, complaintsO
 		e.Last = last
 	}
 	x := &e.snapshot
-	x.complaintPoints, x.reporterCount = float32(points), c.reporterCount
+	x.complaintPoints = float32(points)
+	x.reporterCount = c.reporterCount
 	if complaintsOnly {
-		x.ignoredCredit, x.peerPoints = -x.scores[CategorySpam]-x.dnsblPoints, 0
+		x.ignoredCredit = -x.scores[CategorySpam] - x.dnsblPoints
+		x.peerPoints = 0
 	}
 }
 

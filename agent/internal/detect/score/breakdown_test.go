@@ -41,7 +41,8 @@ func TestBreakdownAddsUpToScore(t *testing.T) {
 	} {
 		x := newServer()
 		x.addBackgroundMail(300)
-		if c.run(x); len(x.blocks) != 1 {
+		c.run(x)
+		if len(x.blocks) != 1 {
 			t.Errorf("%s: %d blocks: %s", c.name, len(x.blocks), x.explain())
 			continue
 		}

@@ -87,7 +87,8 @@ func (s *Scorer) SetComplaints(source netip.Addr, reporters int, weight float64,
 	if !source.IsValid() {
 		return v, false
 	}
-	at, k := s.clock.seconds(now), s.keys.sourceKey(source)
+	at := s.clock.seconds(now)
+	k := s.keys.sourceKey(source)
 	trusted := isKnownSender || int(s.site.volume.shareOf(k, at).fromSource) > reporters*messagesPerComplaint
 	if trusted { // the complaints of a few users must not outweigh the many users who want this mail
 		weight = min(weight, float64(reporters))

@@ -22,7 +22,9 @@ func deliverMessages(s *Scorer, a netip.Addr, n int, at time.Time) {
 // TestComplaintsBlockUnknownSource checks that twenty complaints in one day block an unknown source, even though it has
 // credit for a thousand deliveries.
 func TestComplaintsBlockUnknownSource(t *testing.T) {
-	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	s := New(DefaultConfig())
+	a := netip.MustParseAddr("198.51.100.7")
+	now := time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
 	deliverMessages(s, a, 1000, now)
 	for n := 1; n <= 20; n++ {
 		now = now.Add(45 * time.Minute)
@@ -59,7 +61,8 @@ func checkBreakdowns(t *testing.T, e *Evidence) {
 }
 
 func TestComplaintsDoNotBlockLegitimateSenders(t *testing.T) {
-	a, now := netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	a := netip.MustParseAddr("198.51.100.7")
+	now := time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
 	for name, c := range map[string]struct {
 		reporters int
 		weight    float64
@@ -81,7 +84,8 @@ func TestComplaintsDoNotBlockLegitimateSenders(t *testing.T) {
 // TestLowComplaintRateDoesNotBlock checks that a new list server with 30 complaints about ten thousand messages is not
 // blocked, while a spammer with as many complaints about fewer messages is.
 func TestLowComplaintRateDoesNotBlock(t *testing.T) {
-	a, now := netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	a := netip.MustParseAddr("198.51.100.7")
+	now := time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
 	for messages, blocked := range map[int]bool{10_000: false, 3000: true} {
 		s := New(DefaultConfig())
 		s.Observe(&maillog.Event{Kind: maillog.Delivered, Source: a, Time: now, Count: messages}, now)
@@ -92,7 +96,9 @@ func TestLowComplaintRateDoesNotBlock(t *testing.T) {
 }
 
 func TestKnownSenderCreditOffsetsComplaints(t *testing.T) {
-	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	s := New(DefaultConfig())
+	a := netip.MustParseAddr("198.51.100.7")
+	now := time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
 	deliverMessages(s, a, 1, now)
 	s.SetComplaints(a, 2, 2, true, now)
 	acc, _ := s.Lookup(a, now)
@@ -102,7 +108,9 @@ func TestKnownSenderCreditOffsetsComplaints(t *testing.T) {
 }
 
 func TestComplaintsAddToSpamRejections(t *testing.T) {
-	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	s := New(DefaultConfig())
+	a := netip.MustParseAddr("198.51.100.7")
+	now := time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
 	s.SetComplaints(a, 30, 30, true, now)
 	for i := 1; ; i++ {
 		v, ok := s.Observe(&maillog.Event{Kind: maillog.SpamReject, Source: a, Time: now, Count: 1}, now)
@@ -118,7 +126,9 @@ func TestComplaintsAddToSpamRejections(t *testing.T) {
 
 // TestComplaintsExpireAndAreBounded checks that complaints count for one day and that their table has a size limit.
 func TestComplaintsExpireAndAreBounded(t *testing.T) {
-	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	s := New(DefaultConfig())
+	a := netip.MustParseAddr("198.51.100.7")
+	now := time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
 	s.SetComplaints(a, 10, 10, false, now)
 	if acc, _ := s.Lookup(a, now.Add(23*time.Hour)); acc.Evidence.Score != 50 || acc.Cause != block.Complaint {
 		t.Errorf("after 23 hours: %+v", acc)

@@ -58,7 +58,8 @@ func (c *correspondentTracker) recordOutbound(host uint64, user, domain, at uint
 		}
 		return
 	}
-	byUser, onDay := progressKey(host, uint64(user)), progressKey(host, dayKeyOffset+uint64(at/86400))
+	byUser := progressKey(host, uint64(user))
+	onDay := progressKey(host, dayKeyOffset+uint64(at/86400))
 	if c.progress.has(byUser, at) || c.progress.has(onDay, at) {
 		return
 	}

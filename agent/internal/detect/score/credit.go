@@ -115,7 +115,9 @@ func (rs *ruleSet) forgiveViolations(r *sourceRecord, hist *offenceHistory) {
 // credit, unless that credit was already given when the message was accepted. A repeated recipient cancels most or all
 // of the credit that was given for the message.
 func (rs *ruleSet) creditRecipient(r *sourceRecord, hist *offenceHistory, e *maillog.Event, decayFactor float64) {
-	isNew, hadLess, same := r.addRecipient(e), r.mailAwaitingRecipient > maxAdvanceCredits, ruleSameRecipient
+	isNew := r.addRecipient(e)
+	hadLess := r.mailAwaitingRecipient > maxAdvanceCredits
+	same := ruleSameRecipient
 	if r.recipients.Len() >= minRegularRecipientBits {
 		same = ruleRegularRecipient
 	}

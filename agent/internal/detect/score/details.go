@@ -97,8 +97,10 @@ func (s *Scorer) LoadDetails(key, val []byte) error {
 		return fmt.Errorf("%w: malformed details", errInvalidRecord)
 	}
 	le := binary.LittleEndian
-	messages, logins := le.Uint32(val[5:]), le.Uint16(val[9:])
-	hist, historyDetails := t.history(r), val[storedCountsSize:]
+	messages := le.Uint32(val[5:])
+	logins := le.Uint16(val[9:])
+	hist := t.history(r)
+	historyDetails := val[storedCountsSize:]
 	isCurrent := le.Uint32(val[1:]) == r.updatedAt && (hist != nil) == (len(historyDetails) > 0)
 	if !isCurrent { // an earlier release has changed the source
 		r.messageCount = max(r.messageCount, messages)
@@ -106,7 +108,8 @@ func (s *Scorer) LoadDetails(key, val []byte) error {
 		t.dirty.add(slot)
 		return nil
 	}
-	r.messageCount, r.loginCount = messages, logins
+	r.messageCount = messages
+	r.loginCount = logins
 	if hist != nil {
 		hist.parseDetails(historyDetails)
 	}
@@ -130,7 +133,13 @@ func (h *offenceHistory) parseDetails(b []byte) {
 		earlierNames: sketch.Hashes64(le.Uint64(b[19:])),
 	}
 	for b = b[storedHistoryDetailsSize:]; len(b) > 0; b = b[storedNameSize:] {
-		n := triedName{hash: le.Uint32(b), triedAt: le.Uint32(b[4:]), recipient: le.Uint16(b[8:]), kind: nameKind(b[10]), runLen: b[11]}
+		n := triedName{
+			hash:      le.Uint32(b),
+			triedAt:   le.Uint32(b[4:]),
+			recipient: le.Uint16(b[8:]),
+			kind:      nameKind(b[10]),
+			runLen:    b[11],
+		}
 		n.penalized, n.counted = unpackFlags(b[12])
 		h.names.names[h.names.len] = n
 		h.names.len++

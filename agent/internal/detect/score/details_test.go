@@ -16,8 +16,14 @@ func withoutDetails(m memStore) memStore {
 
 // Release 0.4.0 writes no details.
 func TestSourceWithoutDetailsKeepsItsNames(t *testing.T) {
-	x, m := newServer(), newMemStore()
-	offend := func() { x.repeat(6, 0, func(i int) { x.tryRecipient(i + 1); x.login(i+11, false) }) }
+	x := newServer()
+	m := newMemStore()
+	offend := func() {
+		x.repeat(6, 0, func(i int) {
+			x.tryRecipient(i + 1)
+			x.login(i+11, false)
+		})
+	}
 	offend()
 	m.save(x.Scorer)
 	x.Scorer = withoutDetails(m).load(t, x.cfg)
@@ -30,7 +36,8 @@ func TestSourceWithoutDetailsKeepsItsNames(t *testing.T) {
 
 // After a downgrade, release 0.4.0 changes and deletes sources, but not their details.
 func TestOutdatedDetailsAreReplaced(t *testing.T) {
-	x, m := newServer(), newMemStore()
+	x := newServer()
+	m := newMemStore()
 	x.repeat(12, day, func(int) { x.deliver(src, 1) })
 	x.login(1, false)
 	x.deliver(trustedAddr, 1)

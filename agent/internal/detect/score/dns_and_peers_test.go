@@ -39,7 +39,9 @@ func TestDNSBLListingCountsOnce(t *testing.T) {
 		x := newServer()
 		x.addBackgroundMail(300)
 		c.run(x)
-		x.repeat(c.times, 30*time.Minute, func(int) { x.enforceIf(x.ObserveListing(src, c.points, "bl.example.net", x.now)) })
+		x.repeat(c.times, 30*time.Minute, func(int) {
+			x.enforceIf(x.ObserveListing(src, c.points, "bl.example.net", x.now))
+		})
 		if len(x.blocks) > 0 != c.blocked {
 			t.Errorf("%s: %s", c.name, x.explain())
 		}
@@ -78,7 +80,13 @@ func TestPeerScoresCombineWithLocalScore(t *testing.T) {
 		x := newServer()
 		x.addBackgroundMail(300)
 		for i := range c.here { // discard the verdicts, as the engine does until the peers have reported
-			x.Observe(&maillog.Event{Kind: maillog.UnknownRecipient, Source: src, User: nameHash(x.nextName + 1 + i), Time: x.now, Count: 1}, x.now)
+			x.Observe(&maillog.Event{
+				Kind:   maillog.UnknownRecipient,
+				Source: src,
+				User:   nameHash(x.nextName + 1 + i),
+				Time:   x.now,
+				Count:  1,
+			}, x.now)
 		}
 		if _, blocked := x.SetPeerScore(src, c.bad, c.good, x.now); blocked != c.blocked {
 			t.Errorf("%s: %s", c.name, x.explain())
@@ -158,7 +166,8 @@ func TestScanSendersVisitsEverySender(t *testing.T) {
 	for _, n := range []int{1, 999, 1000, 1 << 20} {
 		var got []netip.Prefix
 		for from := 0; ; {
-			if from = x.ScanSenders(from, n, func(p netip.Prefix) { got = append(got, p) }); from == 0 {
+			from = x.ScanSenders(from, n, func(p netip.Prefix) { got = append(got, p) })
+			if from == 0 {
 				break
 			}
 		}

@@ -60,7 +60,8 @@ func (s *Scorer) ObserveConfirmedRejects(source netip.Addr, n int, points float6
 // evaluateDNSResult applies a DNS result to a source's scores by calling change, which returns the affected category.
 // If the source or its network must now be blocked, it writes the verdict to v and returns true.
 func (s *Scorer) evaluateDNSResult(source netip.Addr, kind maillog.Kind, now time.Time, v *Verdict, change func(*sourceRecord, *offenceHistory) Category) bool {
-	at, k := s.clock.seconds(now), s.keys.sourceKey(source)
+	at := s.clock.seconds(now)
+	k := s.keys.sourceKey(source)
 	h := s.keys.hash(k)
 	slot, r, _ := s.sources.getOrCreate(k, h, at, false)
 	s.rules.decay(r, at, at)

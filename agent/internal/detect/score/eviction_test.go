@@ -20,7 +20,8 @@ func ipv6Source(network uint32, i int) netip.Addr {
 
 func TestFloodDoesNotEvictLegitimateClients(t *testing.T) {
 	const capacity, network = 1024, 0x20010db8
-	regular, office := ipv6Source(network, -5), netip.MustParseAddr("192.0.2.2")
+	regular := ipv6Source(network, -5)
+	office := netip.MustParseAddr("192.0.2.2")
 	occasional := netip.MustParseAddr("192.0.2.3")
 	for name, c := range map[string]struct {
 		flood func(x *server, i int)

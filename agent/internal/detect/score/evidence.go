@@ -167,9 +167,14 @@ func (s *Scorer) Lookup(a netip.Addr, now time.Time) (SourceStatus, bool) {
 	if rec == nil {
 		return SourceStatus{}, false
 	}
-	r, sec := *rec, s.clock.seconds(now)
+	r := *rec
+	sec := s.clock.seconds(now)
 	s.rules.decay(&r, sec, sec)
-	acc := SourceStatus{Prefix: s.keys.prefix(k), PriorBlocks: int(r.priorBlocks), ExemptReason: s.exemptionReason(k, block.ScopeMX, sec)}
+	acc := SourceStatus{
+		Prefix:       s.keys.prefix(k),
+		PriorBlocks:  int(r.priorBlocks),
+		ExemptReason: s.exemptionReason(k, block.ScopeMX, sec),
+	}
 	s.fillEvidence(k, &r, hist, &acc.Evidence)
 	if c, points := s.decidingScore(k, &r, r.highestCategory()); points > 0 {
 		acc.Cause = s.blockCause(k, &r, hist, c)
@@ -194,7 +199,8 @@ func (s *Scorer) Credit(a netip.Addr, now time.Time) Credit {
 		return Credit{}
 	}
 
-	r, at := *stored, s.clock.seconds(now)
+	r := *stored
+	at := s.clock.seconds(now)
 	s.rules.decay(&r, at, at)
 	return Credit{Messages: r.acceptedMessages(), HasUsers: s.site.hasUsers(k, &r)}
 }
@@ -215,7 +221,12 @@ func (r *sourceRecord) highestCategory() (best Category) {
 // fillEvidence sets e to the evidence for the scores in r.
 func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory, e *Evidence) {
 	_, score := s.decidingScore(k, r, r.highestCategory())
-	*e = Evidence{Score: max(0, score), Threshold: s.cfg.Threshold, Accepted: r.messageCount, Logins: uint32(r.loginCount)}
+	*e = Evidence{
+		Score:     max(0, score),
+		Threshold: s.cfg.Threshold,
+		Accepted:  r.messageCount,
+		Logins:    uint32(r.loginCount),
+	}
 	e.snapshot = scoreSnapshot{rules: &s.rules.defs, scores: r.scores, dnsblPoints: r.dnsblPoints}
 	e.snapshot.peerPoints = float32(s.peers.netPoints(k, r.updatedAt))
 	if hist != nil {

@@ -64,7 +64,8 @@ func TestSharedAddressIsExempt(t *testing.T) {
 			if (len(x.blocks) == 0) != (c.wantNotice != "") || (len(x.exempted) == 0) != (c.wantNotice == "") {
 				t.Fatalf("%d blocks, %d exemptions: %s", len(x.blocks), len(x.exempted), x.explain())
 			}
-			notices, isNew := x.Notices(x.now), x.DrainNotices()
+			notices := x.Notices(x.now)
+			isNew := x.DrainNotices()
 			if c.wantNotice == "" {
 				if len(notices)+len(isNew) > 0 {
 					t.Errorf("unexpected notices: %+v %+v", notices, isNew)
@@ -78,7 +79,8 @@ func TestSharedAddressIsExempt(t *testing.T) {
 			x.wait(12 * 24 * time.Hour)
 			x.addBackgroundMail(1000)
 			x.login(1, true)
-			if x.emit(c.attack, 3000, 100*time.Millisecond); len(x.blocks) == 0 {
+			x.emit(c.attack, 3000, 100*time.Millisecond)
+			if len(x.blocks) == 0 {
 				t.Errorf("the exemption did not expire: %s", x.explain())
 			}
 		})
@@ -90,7 +92,8 @@ func TestSharedAddressIsExempt(t *testing.T) {
 func TestMailShareEstimateHasBoundedError(t *testing.T) {
 	var s mailVolume
 	rnd := rand.New(rand.NewPCG(3, 3))
-	real, base := map[sourceKey]uint32{}, unixSeconds(t0)
+	real := map[sourceKey]uint32{}
+	base := unixSeconds(t0)
 	const total = 60_000
 	for i := range uint32(total) {
 		k := sourceKey{hi: uint64(rnd.ExpFloat64()*100) + 1}
@@ -159,7 +162,14 @@ func TestExemptionToleratesClockSkew(t *testing.T) {
 	x := newServer()
 	x.addBackgroundMail(300)
 	x.relayMail(20, 20, 6)
-	e := maillog.Event{Kind: maillog.Recipient, Source: src, User: nameHash(1), OrigRecipient: addressAt(ownDomain, 1), Count: 1, Time: x.now.Add(200 * time.Second)}
+	e := maillog.Event{
+		Kind:          maillog.Recipient,
+		Source:        src,
+		User:          nameHash(1),
+		OrigRecipient: addressAt(ownDomain, 1),
+		Count:         1,
+		Time:          x.now.Add(200 * time.Second),
+	}
 	x.Observe(&e, x.now)
 	x.emit(maillog.UnknownRecipient, 300, 0)
 	if len(x.blocks) > 0 || len(x.exempted) == 0 {

@@ -50,7 +50,8 @@ func (x *server) observe(e maillog.Event) {
 	if !e.Source.IsValid() {
 		e.Source = src
 	}
-	e.Time, e.Count = x.now, max(1, e.Count)
+	e.Time = x.now
+	e.Count = max(1, e.Count)
 	if v, ok := x.Observe(&e, x.now); ok {
 		x.enforce(v)
 	}
@@ -108,7 +109,12 @@ const ownDomain = 999
 // deliver simulates the delivery of a message from a source to a local recipient.
 func (x *server) deliver(from netip.Addr, recipient int) {
 	x.observe(maillog.Event{Kind: maillog.Delivered, Source: from, User: nameHash(77)})
-	x.observe(maillog.Event{Kind: maillog.Recipient, Source: from, User: nameHash(recipient), OrigRecipient: addressAt(ownDomain, recipient)})
+	x.observe(maillog.Event{
+		Kind:          maillog.Recipient,
+		Source:        from,
+		User:          nameHash(recipient),
+		OrigRecipient: addressAt(ownDomain, recipient),
+	})
 }
 
 // sendOutbound makes an authenticated local user send mail to src.

@@ -84,7 +84,8 @@ func (h *offenceHistory) dropDecayedRules(r *sourceRecord) {
 
 // setOffender records which address of the source has offended.
 func (h *offenceHistory) setOffender(a netip.Addr) {
-	h.lastAddress, h.hasAddress = addressKey(a).lo, true
+	h.lastAddress = addressKey(a).lo
+	h.hasAddress = true
 }
 
 // addRule records that a rule matched the given number of times. It does nothing on a nil history.
@@ -104,9 +105,11 @@ func (h *offenceHistory) addEvents(k maillog.Kind, n int) {
 // dominantCause returns the block cause of the rule that contributed the most points to category c. The history does
 // not record DNSBL points, so the caller passes them as listedPoints.
 func (h *offenceHistory) dominantCause(defs *[numRules]ruleDef, c Category, listedPoints float32) block.Cause {
-	cause, maxPoints := defaultCause[c], float32(0)
+	cause := defaultCause[c]
+	maxPoints := float32(0)
 	if c == CategorySpam && listedPoints > 0 {
-		cause, maxPoints = defs[ruleDNSBLListed].cause, listedPoints
+		cause = defs[ruleDNSBLListed].cause
+		maxPoints = listedPoints
 	}
 	if h == nil {
 		return cause
@@ -116,7 +119,8 @@ func (h *offenceHistory) dominantCause(defs *[numRules]ruleDef, c Category, list
 	}
 	for i, n := range h.ruleCounts {
 		if p := defs[i].points[c] * float32(n); p > maxPoints && defs[i].cause != block.NoCause {
-			cause, maxPoints = defs[i].cause, p
+			cause = defs[i].cause
+			maxPoints = p
 		}
 	}
 	return cause

@@ -86,7 +86,8 @@ func (t *sourceTable) addHistory(slot int, at uint32) *offenceHistory {
 		}
 		id = t.histories.allocate()
 	}
-	r, hist := t.recordAt(slot), t.histories.get(id)
+	r := t.recordAt(slot)
+	hist := t.histories.get(id)
 	*hist = offenceHistory{slot: uint32(slot), names: newNameList(r, at)}
 	hist.restart(r, at)
 	r.historyID = id

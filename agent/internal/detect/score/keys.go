@@ -22,7 +22,8 @@ type keyCodec struct {
 
 // sourceKey returns the key of the source that contains a.
 func (c keyCodec) sourceKey(a netip.Addr) sourceKey {
-	if a = a.Unmap(); a.Is4() {
+	a = a.Unmap()
+	if a.Is4() {
 		b := a.As4()
 		return sourceKey{hi: netkey.IPv4Tag | uint64(b[0])<<24 | uint64(b[1])<<16 | uint64(b[2])<<8 | uint64(b[3])}
 	}

@@ -39,7 +39,12 @@ func TestThresholdsHoldOnLargeSite(t *testing.T) {
 				x.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: addrIn(22, i), User: uint64(round+1)<<58 | uint64(i)<<32})
 			}
 			x.observe(maillog.Event{Kind: maillog.Delivered, Source: addrIn(23, i), User: nameHash(round + 1)})
-			x.observe(maillog.Event{Kind: maillog.Recipient, Source: addrIn(23, i), User: nameHash(round + 1), OrigRecipient: addressAt(ownDomain, round+1)})
+			x.observe(maillog.Event{
+				Kind:          maillog.Recipient,
+				Source:        addrIn(23, i),
+				User:          nameHash(round + 1),
+				OrigRecipient: addressAt(ownDomain, round+1),
+			})
 		}
 		x.wait(time.Hour)
 	}
@@ -93,9 +98,13 @@ func TestThresholdsHoldOnLargeSite(t *testing.T) {
 
 func TestFullTableOfSharedAddressesKeepsTheClosest(t *testing.T) {
 	t.Parallel()
-	formerOffice, office, relay, first := addrIn(22, 1), addrIn(22, 2), src, addrIn(20, 0)
+	formerOffice := addrIn(22, 1)
+	office := addrIn(22, 2)
+	relay := src
+	first := addrIn(20, 0)
 	for kind, limit := range map[maillog.Kind]int{maillog.Delivered: maxMailOnlyAddrs, maillog.AuthSuccess: maxSharedAddrs} {
-		x, m := newServer(), newMemStore()
+		x := newServer()
+		m := newMemStore()
 		table := &x.site.sharedAddrs
 		x.repeat(9, 0, func(i int) { x.loginFrom(formerOffice, i+1) })
 		x.wait(10 * day)

@@ -74,7 +74,10 @@ func parseLegacyRecord(k sourceKey, val []byte) (sourceRecord, error) {
 	}
 	le := binary.LittleEndian
 	float := func(at int) float32 { return math.Float32frombits(le.Uint32(val[at:])) }
-	points, fails, mails, logins := float(9), float(17), float(21), float(25)
+	points := float(9)
+	fails := float(17)
+	mails := float(21)
+	logins := float(25)
 	for _, v := range [...]float32{points, fails, mails, logins} {
 		if !(v >= 0 && v <= 1e9) {
 			return sourceRecord{}, fmt.Errorf("%w: value %v is out of range", errInvalidRecord, v)
@@ -117,7 +120,8 @@ func parseLegacyRecord(k sourceKey, val []byte) (sourceRecord, error) {
 // names and delivered recipients into r.
 func (r *sourceRecord) parseLegacyHistory(val []byte) (*offenceCounts, error) {
 	le := binary.LittleEndian
-	n, rest := int(val[49]), val[legacyFixedSize:]
+	n := int(val[49])
+	rest := val[legacyFixedSize:]
 	if n == 0 && len(rest) == 0 {
 		return nil, nil
 	}
@@ -146,7 +150,12 @@ func (r *sourceRecord) parseLegacyHistory(val []byte) (*offenceCounts, error) {
 
 // loadLegacy restores the block count of a network from a 0.1.0 record.
 func (t *networkTable) loadLegacy(k, b []byte) error {
-	n := networkScore{prefixKey: binary.BigEndian.Uint64(k[1:]), prefixLen: k[0], priorBlocks: b[1], updatedAt: binary.LittleEndian.Uint32(b[15:])}
+	n := networkScore{
+		prefixKey:   binary.BigEndian.Uint64(k[1:]),
+		prefixLen:   k[0],
+		priorBlocks: b[1],
+		updatedAt:   binary.LittleEndian.Uint32(b[15:]),
+	}
 	if until := binary.LittleEndian.Uint32(b[11:]); until != 0 {
 		n.priorBlocks++
 	}

@@ -79,7 +79,8 @@ func (s *siteProfile) classifyFailedLogin(o *offence, r offenderState, e *maillo
 // 25.
 func (o *offence) classifyAuthNotOffered(r offenderState, e *maillog.Event) {
 	if !e.Submission {
-		o.rule, o.raisesFloor = ruleAuthNotOffered, true
+		o.rule = ruleAuthNotOffered
+		o.raisesFloor = true
 		return
 	}
 	o.rule = ruleAuthBeforeTLS
@@ -117,7 +118,8 @@ func (s *siteProfile) classifyNamedFailure(o *offence, r offenderState, e *maill
 		o.rapidRetries = r.countRapidRetries(loginName, a.repeats(o.eventCount), r.secondsSinceOffence)
 	}
 	if !a.isRepeat && !isUserOfNetwork {
-		o.multiplier, o.raisesFloor = 1, true
+		o.multiplier = 1
+		o.raisesFloor = true
 		a.penalized = true
 		return
 	}

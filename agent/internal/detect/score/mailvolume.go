@@ -159,7 +159,8 @@ func (m *mailVolume) save(fn func(key, val []byte)) {
 			continue
 		}
 		m.dirty[i] = false
-		h, le := &m.hours[i], binary.LittleEndian
+		h := &m.hours[i]
+		le := binary.LittleEndian
 		if h.bySource == nil {
 			fn([]byte{auxKeyPrefix, volumeKeyTag, byte(i)}, nil)
 			continue
@@ -188,7 +189,8 @@ func (m *mailVolume) load(i byte, b []byte) error {
 	h.total = le.Uint32(b[6:])
 	sum := uint64(0)
 	for b = b[10:]; len(b) > 0; b = b[20:] {
-		k, n := sourceKey{le.Uint64(b), le.Uint64(b[8:])}, le.Uint32(b[16:])
+		k := sourceKey{le.Uint64(b), le.Uint64(b[8:])}
+		n := le.Uint32(b[16:])
 		if n == 0 || !m.keys.isValid(k) || h.bySource.Get(k) != nil {
 			return fmt.Errorf("%w: invalid client in hourly mail volume", errInvalidRecord)
 		}

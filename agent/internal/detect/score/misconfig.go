@@ -45,7 +45,11 @@ func (l *validRecipientMonitor) addReject(recipient uint64, gotMail bool, at uin
 }
 
 func (l *validRecipientMonitor) buildNotice() Notice {
-	return Notice{Key: "lost recipients", Since: timeFromUnix(l.lastDetected), Text: "recipients that received mail in recent weeks are now rejected or listed as spamtraps; check the user database, the list of domains and the spamtraps (their senders are not penalized)"}
+	return Notice{
+		Key:   "lost recipients",
+		Since: timeFromUnix(l.lastDetected),
+		Text:  "recipients that received mail in recent weeks are now rejected or listed as spamtraps; check the user database, the list of domains and the spamtraps (their senders are not penalized)",
+	}
 }
 
 // strayDomainMonitor detects that several known senders are trying to deliver mail for a domain that this host does not
@@ -85,5 +89,9 @@ func (d *strayDomainMonitor) addReject(domain uint32, sender uint64, at uint32) 
 func (d *strayDomainMonitor) hasEnoughSenders() bool { return d.senders.Len() >= minStraySenders }
 
 func (d *strayDomainMonitor) buildNotice() Notice {
-	return Notice{Key: fmt.Sprintf("stray %08x", d.domainHash), Since: timeFromUnix(d.firstReject), Text: fmt.Sprintf("the mail server has been denying clients with mail credit relay access to one domain since %s (search its log for \"relay\"); accept mail for that domain, or point its MX record elsewhere (the senders are not penalized)", timeFromUnix(d.firstReject).Format("2006-01-02 15:04 MST"))}
+	return Notice{
+		Key:   fmt.Sprintf("stray %08x", d.domainHash),
+		Since: timeFromUnix(d.firstReject),
+		Text:  fmt.Sprintf("the mail server has been denying clients with mail credit relay access to one domain since %s (search its log for \"relay\"); accept mail for that domain, or point its MX record elsewhere (the senders are not penalized)", timeFromUnix(d.firstReject).Format("2006-01-02 15:04 MST")),
+	}
 }

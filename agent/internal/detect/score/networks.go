@@ -44,7 +44,8 @@ type networkTable struct {
 }
 
 func (t *networkTable) init(k keyCodec, rules *ruleSet, sources int) {
-	t.keys, t.rules = k, rules
+	t.keys = k
+	t.rules = rules
 	t.sets = make([][networkCacheWays]networkScore, min(1024, max(16, sources/256)))
 	t.dirty = newDirtySet(len(t.sets) * networkCacheWays)
 }
@@ -135,8 +136,10 @@ func (n *networkScore) decay(at, now uint32, decay *decayTable) {
 	if at <= n.updatedAt {
 		return
 	}
-	if n.points = decayPoints(n.points, decay.factor(at-n.updatedAt)); n.points < 1 {
-		n.points, n.offenders = 0, sketch.ByteSet{}
+	n.points = decayPoints(n.points, decay.factor(at-n.updatedAt))
+	if n.points < 1 {
+		n.points = 0
+		n.offenders = sketch.ByteSet{}
 	}
 	n.updatedAt = at
 }
@@ -199,14 +202,20 @@ func (s *Scorer) evaluateNetworks(
 			}
 			continue
 		}
-		cause, p := hist.dominantCause(&s.rules.defs, r.highestCategory(), 0), n.prefix()
+		cause := hist.dominantCause(&s.rules.defs, r.highestCategory(), 0)
+		p := n.prefix()
 		if s.cfg.Blocked != nil && s.cfg.Blocked(p, cause.Scope(), now) {
 			continue
 		}
 		*v = Verdict{
-			Prefix: p, Source: s.keys.prefix(k), Cause: cause, Scope: cause.Scope(), Since: now, PriorBlocks: int(n.priorBlocks),
-			Until:    timeFromUnix(unixSeconds(now) + s.cfg.blockSeconds(min(networkBlockDuration, s.cfg.BlockDuration), n.priorBlocks)),
-			Evidence: Evidence{Score: float64(n.points), Threshold: s.networks.threshold(), Offenders: n.offenders.Len()},
+			Prefix:      p,
+			Source:      s.keys.prefix(k),
+			Cause:       cause,
+			Scope:       cause.Scope(),
+			Since:       now,
+			PriorBlocks: int(n.priorBlocks),
+			Until:       timeFromUnix(unixSeconds(now) + s.cfg.blockSeconds(min(networkBlockDuration, s.cfg.BlockDuration), n.priorBlocks)),
+			Evidence:    Evidence{Score: float64(n.points), Threshold: s.networks.threshold(), Offenders: n.offenders.Len()},
 		}
 		s.sources.addNetworkEvidence(n, &v.Evidence)
 		s.clock.toSystemTime(&v.Evidence)
@@ -372,8 +381,13 @@ func (t *networkTable) load(k, b []byte) error {
 	}
 	le := binary.LittleEndian
 	n := networkScore{
-		prefixKey: binary.BigEndian.Uint64(k[1:]), prefixLen: k[0], priorBlocks: b[1], flags: flagInStateFile,
-		updatedAt: le.Uint32(b[2:]), evaluatedAt: le.Uint32(b[6:]), points: math.Float32frombits(le.Uint32(b[10:])),
+		prefixKey:   binary.BigEndian.Uint64(k[1:]),
+		prefixLen:   k[0],
+		priorBlocks: b[1],
+		flags:       flagInStateFile,
+		updatedAt:   le.Uint32(b[2:]),
+		evaluatedAt: le.Uint32(b[6:]),
+		points:      math.Float32frombits(le.Uint32(b[10:])),
 	}
 	is4 := netkey.Is4(n.prefixKey)
 	if n.prefixKey == 0 || is4 != (n.prefixLen == 24) || !is4 && n.prefixLen != 48 && n.prefixLen != 56 || !(n.points >= 0 && n.points <= 1e6) {

@@ -59,12 +59,14 @@ func TestNetworkWithManyOffendersIsBlocked(t *testing.T) {
 				t.Errorf("%+v: %s", v, v.Evidence.Describe())
 			}
 			x.now = v.Until.Add(24 * time.Hour)
-			if x.offendFromEach(c.kind, 0, 20, c.part); len(x.blocks) != 2 || x.blocks[1].PriorBlocks != 1 || x.blocks[1].Until.Sub(x.blocks[1].Since).Round(time.Second) != 12*time.Hour {
+			x.offendFromEach(c.kind, 0, 20, c.part)
+			if len(x.blocks) != 2 || x.blocks[1].PriorBlocks != 1 || x.blocks[1].Until.Sub(x.blocks[1].Since).Round(time.Second) != 12*time.Hour {
 				t.Errorf("second block: %+v", x.blocks[1:])
 			}
 			x.now = x.blocks[1].Until
 			x.Reset(v.Prefix)
-			if x.offendFromEach(c.kind, 0, 12, c.part); len(x.blocks) != 2 {
+			x.offendFromEach(c.kind, 0, 12, c.part)
+			if len(x.blocks) != 2 {
 				t.Errorf("after a reset: %+v", x.blocks[2:])
 			}
 		})
@@ -109,7 +111,9 @@ func TestAttackFromOneSubnetDoesNotBlockEnclosingNetwork(t *testing.T) {
 	x := newServer()
 	x.offendFromEach(maillog.UnknownRecipient, 0, 256, subnetIn56)
 	x.offendFromEach(maillog.UnknownRecipient, 0, 1, subnetIn48)
-	x.offendFromEach(maillog.UnknownRecipient, 0, 1, func(int) netip.Addr { return netip.MustParseAddr("2001:db8:7:200::1") })
+	x.offendFromEach(maillog.UnknownRecipient, 0, 1, func(int) netip.Addr {
+		return netip.MustParseAddr("2001:db8:7:200::1")
+	})
 	if len(x.blocks) != 1 || x.blocks[0].Prefix.String() != "2001:db8:7:100::/56" {
 		t.Errorf("%+v", x.blocks)
 	}
@@ -155,7 +159,8 @@ func TestOverlappingNetworksMatchFullScan(t *testing.T) {
 			}
 		}
 		got, narrow := x.networks.overlappingSlots(p)
-		if slices.Sort(got); !narrow || !slices.Equal(got, want) {
+		slices.Sort(got)
+		if !narrow || !slices.Equal(got, want) {
 			t.Errorf("%s: %v, want %v", p, got, want)
 		}
 	}

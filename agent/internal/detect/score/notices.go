@@ -45,7 +45,8 @@ func (s *Scorer) DrainNotices() []Notice {
 // Notices returns the current warnings for the operator. They report likely misconfigurations of this host, and sources
 // that were exempted from a block in the last 24 hours.
 func (s *Scorer) Notices(now time.Time) (list []Notice) {
-	x, sec := &s.site.notices, s.clock.seconds(now)
+	x := &s.site.notices
+	sec := s.clock.seconds(now)
 	within := func(at, period uint32) bool { return at != 0 && at+period > sec && at <= sec+maxClockSkew }
 	if within(x.validRecipients.lastDetected, 3600) {
 		list = append(list, x.validRecipients.buildNotice())
@@ -84,7 +85,9 @@ func (s *recentExemptions) add(k sourceKey, now uint32) (isNew bool) {
 		}
 	}
 	x := &s[oldest]
-	x.key, x.since, x.last = k, now, now
+	x.key = k
+	x.since = now
+	x.last = now
 	return true
 }
 

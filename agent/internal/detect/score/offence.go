@@ -69,7 +69,8 @@ func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64
 		}
 	case maillog.DNSBLReject:
 		// Rejected bounces add no points, because the MTA may be using a DNSBL that applies only to bounces.
-		o.rule, o.multiplier = ruleDNSBLListed, float64(n)*weight
+		o.rule = ruleDNSBLListed
+		o.multiplier = float64(n) * weight
 		if e.AutomatedSender {
 			o.multiplier = 0
 		}
@@ -80,7 +81,8 @@ func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64
 		}
 	}
 	if o.rule == noRule {
-		o.rule, o.multiplier = ruleCustomWeight, float64(n)*weight
+		o.rule = ruleCustomWeight
+		o.multiplier = float64(n) * weight
 	}
 	if defaultRules[o.rule].points[CategoryProtocol] > 0 {
 		s.excuseViolation(&o, r)
@@ -110,7 +112,8 @@ func (s *siteProfile) excuseViolation(o *offence, r offenderState) {
 }
 
 func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *maillog.Event) {
-	o.name, o.isRecipientList = e.User, e.SameMessage
+	o.name = e.User
+	o.isRecipientList = e.SameMessage
 	recipient := nameKey(e.User)
 	switch {
 	case e.User != 0 && s.recipients.has(recipient, r.updatedAt):
@@ -187,7 +190,8 @@ const (
 // classifyTrap selects the scoring rule for mail to a spamtrap.
 func (s *siteProfile) classifyTrap(o *offence, r offenderState, e *maillog.Event) {
 	o.name = e.User
-	trap, names := uint32(e.User>>32), &r.history.names
+	trap := uint32(e.User >> 32)
+	names := &r.history.names
 	if e.User != 0 && s.recipients.has(nameKey(e.User), r.updatedAt) { // an active mailbox or domain is listed as a spamtrap by mistake
 		o.rule = ruleRecentRecipient
 		return
@@ -210,7 +214,8 @@ func (s *siteProfile) classifyRelayDenied(o *offence, r offenderState, e *maillo
 	}
 	domain := domainKey(e.User)
 	o.name = e.User << 32
-	isLocal, isFormer := s.domains.has(domain, r.updatedAt), s.formerDomains.has(domain, r.updatedAt)
+	isLocal := s.domains.has(domain, r.updatedAt)
+	isFormer := s.formerDomains.has(domain, r.updatedAt)
 	if e.ForeignRecipient { // the domain may be a local one that has had no mail yet, so retries add nothing
 		if isLocal || isFormer || e.SameMessage || s.recordAttempt(r, domainName, o.name).isRepeat {
 			o.rule = ruleRepeatedMistake

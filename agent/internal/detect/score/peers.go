@@ -72,7 +72,8 @@ func evictOldest[V any](entries map[sourceKey]V, at func(V) uint32) {
 		if n == 0 || at(v) < at(entries[oldest]) {
 			oldest = k
 		}
-		if n++; n == evictionSampleSize {
+		n++
+		if n == evictionSampleSize {
 			break
 		}
 	}
@@ -135,7 +136,8 @@ func (s *Scorer) LocalScore(source netip.Addr, now time.Time) (points, accepted 
 	if rec == nil {
 		return 0, 0, false
 	}
-	r, at := *rec, s.clock.seconds(now)
+	r := *rec
+	at := s.clock.seconds(now)
 	s.rules.decay(&r, at, at)
 	for _, b := range r.scores[:CategoryBruteForce] {
 		points = max(points, float64(b))

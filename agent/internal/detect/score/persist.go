@@ -112,7 +112,8 @@ func (t *sourceTable) save(limit int, fn, legacy func(key, val []byte)) {
 	}
 	t.expiredKeys = nil
 	t.drainDirty(limit-deletions, func(slot int) {
-		r, k := t.recordAt(slot), t.keyAt(slot)
+		r := t.recordAt(slot)
+		k := t.keyAt(slot)
 		key := t.keys.appendKey(kb[:0], k)
 		if r.flags&flagHasLegacyRecord != 0 {
 			legacy(key, nil)
@@ -143,7 +144,9 @@ func (t *sourceTable) drainDirty(limit int, fn func(slot int)) {
 	}
 	if len(t.saveOrder) == 0 {
 		t.saveOrder = make([]keyedSlot, 0, count)
-		slices.Clone(t.dirty).drain(func(slot int) { t.saveOrder = append(t.saveOrder, keyedSlot{t.recordAt(slot).key, slot}) })
+		slices.Clone(t.dirty).drain(func(slot int) {
+			t.saveOrder = append(t.saveOrder, keyedSlot{t.recordAt(slot).key, slot})
+		})
 		slices.SortFunc(t.saveOrder, func(a, b keyedSlot) int { return cmp.Compare(a.key, b.key) })
 	}
 	for ; limit > 0 && len(t.saveOrder) > 0; t.saveOrder = t.saveOrder[1:] {
@@ -239,7 +242,8 @@ func parseCounters(b []byte, times []uint16) ([]byte, bool) {
 	if len(b) == 0 || len(b) < 1+3*int(b[0]) {
 		return nil, false
 	}
-	n, b := int(b[0]), b[1:]
+	n := int(b[0])
+	b = b[1:]
 	for ; n > 0; n, b = n-1, b[3:] {
 		if int(b[0]) >= len(times) {
 			return nil, false
@@ -256,12 +260,21 @@ func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err erro
 	}
 	le := binary.LittleEndian
 	r = sourceRecord{
-		key: k.hi, updatedAt: le.Uint32(val[1:]), triedNames: sketch.Hashes64(le.Uint64(val[25:])),
-		recipients:      sketch.Hashes128{le.Uint64(val[33:]), le.Uint64(val[41:])},
-		namesClearedDay: val[49], priorBlocks: val[51], burstLen: val[52], mailAwaitingRecipient: val[53], flags: flagInStateFile,
+		key:                   k.hi,
+		updatedAt:             le.Uint32(val[1:]),
+		triedNames:            sketch.Hashes64(le.Uint64(val[25:])),
+		recipients:            sketch.Hashes128{le.Uint64(val[33:]), le.Uint64(val[41:])},
+		namesClearedDay:       val[49],
+		priorBlocks:           val[51],
+		burstLen:              val[52],
+		mailAwaitingRecipient: val[53],
+		flags:                 flagInStateFile,
 	}
-	if rest = val[storedRecordSize:]; val[0] == storeVersionWithFloors {
-		r.decayFloorPercent, r.flags, rest = [2]uint8(rest), r.flags|rest[2]&savedFlags, rest[storedFloorsSize:]
+	rest = val[storedRecordSize:]
+	if val[0] == storeVersionWithFloors {
+		r.decayFloorPercent = [2]uint8(rest)
+		r.flags = r.flags | rest[2]&savedFlags
+		rest = rest[storedFloorsSize:]
 	}
 	if slices.Max(r.decayFloorPercent[:]) > maxDecayFloor { // an earlier release has blocked the source
 		r.lowerFloorsAfterBlock()
@@ -297,7 +310,8 @@ func parseHistory(b []byte) (hist *offenceCounts, ok bool) {
 	le := binary.LittleEndian
 	hist = &offenceCounts{firstOffence: le.Uint32(b), lastOffence: le.Uint32(b[4:])}
 	for c := range hist.initialScores {
-		if hist.initialScores[c] = math.Float32frombits(le.Uint32(b[8+4*c:])); !isValidScore(hist.initialScores[c]) {
+		hist.initialScores[c] = math.Float32frombits(le.Uint32(b[8+4*c:]))
+		if !isValidScore(hist.initialScores[c]) {
 			return nil, false
 		}
 	}

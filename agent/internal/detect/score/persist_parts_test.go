@@ -17,11 +17,18 @@ func TestSavingInPartsEndsWithTheSameRecords(t *testing.T) {
 	cfg := DefaultConfig()
 	cfg.MaxSources = 256
 	fast, slow := New(cfg), New(cfg)
-	fastDisk, slowDisk := newMemStore(), newMemStore()
-	rng, now := rand.New(rand.NewPCG(1, 2)), time.Unix(1_800_000_000, 0)
+	fastDisk := newMemStore()
+	slowDisk := newMemStore()
+	rng := rand.New(rand.NewPCG(1, 2))
+	now := time.Unix(1_800_000_000, 0)
 	for i := range 20_000 {
 		n := rng.IntN(600)
-		e := maillog.Event{Kind: maillog.NoRDNS, Source: netip.AddrFrom4([4]byte{101, byte(n >> 8), byte(n), 1}), Time: now, Count: 1}
+		e := maillog.Event{
+			Kind:   maillog.NoRDNS,
+			Source: netip.AddrFrom4([4]byte{101, byte(n >> 8), byte(n), 1}),
+			Time:   now,
+			Count:  1,
+		}
 		fast.Observe(&e, now)
 		slow.Observe(&e, now)
 		fastDisk.save(fast)

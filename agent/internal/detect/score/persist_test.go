@@ -67,7 +67,8 @@ func (x *server) restart(t testing.TB) {
 }
 
 func TestLoginOfSameUserAfterLongPauseSurvivesRestart(t *testing.T) {
-	x, m := newServer(), newMemStore()
+	x := newServer()
+	m := newMemStore()
 	for range 2 {
 		x.wait(10 * day)
 		x.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: src, User: nameHash(1)})
@@ -96,13 +97,18 @@ func TestMessageCountOfZeroSurvivesRestart(t *testing.T) {
 func randomEvent(rnd *rand.Rand, now time.Time) maillog.Event {
 	pick := func(n ...int) int { return n[rnd.IntN(len(n))] }
 	e := maillog.Event{
-		Kind:   maillog.Kind(1 + rnd.IntN(int(maillog.NumKinds)-1)),
-		Source: netip.AddrFrom4([4]byte{198, 51, 100, byte(rnd.IntN(5))}),
-		Count:  pick(1, 1, 1, 1, 3, 50),
-		User:   nameHash(rnd.IntN(20)), OrigRecipient: addressAt(ownDomain, rnd.IntN(20)),
-		Time:            now.Add(-time.Duration(pick(0, 0, 0, 0, 1, 100, 9000)) * time.Second),
-		AutomatedSender: rnd.IntN(5) == 0, AfterAcceptedRecipient: rnd.IntN(5) == 0, RevokesDelivery: rnd.IntN(9) == 0, Temporary: rnd.IntN(5) == 0, PasswordUnchecked: rnd.IntN(5) == 0,
-		Submission: rnd.IntN(2) == 0,
+		Kind:                   maillog.Kind(1 + rnd.IntN(int(maillog.NumKinds)-1)),
+		Source:                 netip.AddrFrom4([4]byte{198, 51, 100, byte(rnd.IntN(5))}),
+		Count:                  pick(1, 1, 1, 1, 3, 50),
+		User:                   nameHash(rnd.IntN(20)),
+		OrigRecipient:          addressAt(ownDomain, rnd.IntN(20)),
+		Time:                   now.Add(-time.Duration(pick(0, 0, 0, 0, 1, 100, 9000)) * time.Second),
+		AutomatedSender:        rnd.IntN(5) == 0,
+		AfterAcceptedRecipient: rnd.IntN(5) == 0,
+		RevokesDelivery:        rnd.IntN(9) == 0,
+		Temporary:              rnd.IntN(5) == 0,
+		PasswordUnchecked:      rnd.IntN(5) == 0,
+		Submission:             rnd.IntN(2) == 0,
 	}
 	if rnd.IntN(2) == 0 {
 		e.Kind = maillog.Kind(pick(int(maillog.UnknownRecipient), int(maillog.AuthFailure), int(maillog.Delivered), int(maillog.Recipient), int(maillog.AuthSuccess)))
@@ -118,9 +124,13 @@ func randomEvent(rnd *rand.Rand, now time.Time) maillog.Event {
 func TestRestartAndSeedDoNotAffectVerdicts(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
-	rnd, verdicts := rand.New(rand.NewPCG(seeds.ForTest(t), 2)), 0
+	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 2))
+	verdicts := 0
 	for run := range 300 {
-		continuous, restarted, seeded, m := newServer(), newServer(), newServer(), newMemStore()
+		continuous := newServer()
+		restarted := newServer()
+		seeded := newServer()
+		m := newMemStore()
 		cfg := seeded.cfg
 		cfg.Seed = 99
 		seeded.configure(cfg)
@@ -138,7 +148,8 @@ func TestRestartAndSeedDoNotAffectVerdicts(t *testing.T) {
 				}
 			}
 			if rnd.IntN(10) == 0 {
-				if m.save(restarted.Scorer); rnd.IntN(2) == 0 {
+				m.save(restarted.Scorer)
+				if rnd.IntN(2) == 0 {
 					restarted.Scorer = m.load(t, restarted.cfg)
 				}
 			}
@@ -149,7 +160,8 @@ func TestRestartAndSeedDoNotAffectVerdicts(t *testing.T) {
 		}
 		verdicts += len(continuous.blocks)
 	}
-	if t.Logf("%d verdicts", verdicts); verdicts < 100 {
+	t.Logf("%d verdicts", verdicts)
+	if verdicts < 100 {
 		t.Error("too few verdicts for a meaningful test")
 	}
 }
@@ -164,7 +176,8 @@ func readLegacyRecords(t testing.TB) memStore {
 	for line := range strings.Lines(string(b)) {
 		var k, v []byte
 		if _, err := fmt.Sscanf(line, "%x %x", &k, &v); line[0] != '#' {
-			if m.legacy[string(k)] = string(v); err != nil {
+			m.legacy[string(k)] = string(v)
+			if err != nil {
 				t.Fatalf("%q: %v", line, err)
 			}
 		}
@@ -201,8 +214,12 @@ func TestLoadLegacyRestoresScores(t *testing.T) {
 		}
 	}
 	x.wait(48 * time.Hour)
-	x.offendFromEach(maillog.UnknownRecipient, 0, 5, func(int) netip.Addr { return netip.MustParseAddr("198.51.100.1") })
-	x.offendFromEach(maillog.UnknownRecipient, 0, 20, func(i int) netip.Addr { return netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}) })
+	x.offendFromEach(maillog.UnknownRecipient, 0, 5, func(int) netip.Addr {
+		return netip.MustParseAddr("198.51.100.1")
+	})
+	x.offendFromEach(maillog.UnknownRecipient, 0, 20, func(i int) netip.Addr {
+		return netip.AddrFrom4([4]byte{203, 0, 113, byte(i)})
+	})
 	if len(x.blocks) != 2 || x.blocks[0].PriorBlocks != 2 || x.blocks[1].PriorBlocks != 1 || x.blocks[1].Prefix.String() != "203.0.113.0/24" {
 		t.Errorf("%+v", x.blocks)
 	}
@@ -233,7 +250,8 @@ func TestLegacyFormatIsNotWritten(t *testing.T) {
 // TestLegacyRecordIsDeletedOnChange checks that a 0.1.0 record stays until its source changes, and cannot undo that
 // change.
 func TestLegacyRecordIsDeletedOnChange(t *testing.T) {
-	x, m := newServer(), readLegacyRecords(t)
+	x := newServer()
+	m := readLegacyRecords(t)
 	x.now = time.Date(2026, 3, 9, 22, 40, 40, 0, time.UTC)
 	x.Scorer = m.load(t, x.cfg)
 	before := len(m.legacySourceKeys())
@@ -255,7 +273,8 @@ func TestLegacyRecordIsDeletedOnChange(t *testing.T) {
 // TestEvictionDeletesLegacyRecords checks that evicted sources and networks are not restored from 0.1.0 records after a
 // restart.
 func TestEvictionDeletesLegacyRecords(t *testing.T) {
-	x, m := newServer(), readLegacyRecords(t)
+	x := newServer()
+	m := readLegacyRecords(t)
 	x.now = time.Date(2026, 6, 1, 0, 0, 0, 0, time.UTC)
 	cfg := x.cfg
 	cfg.MaxSources = 64
@@ -276,18 +295,21 @@ func TestEvictionDeletesLegacyRecords(t *testing.T) {
 }
 
 func TestSaveChangesWritesOnlyDirtyRecords(t *testing.T) {
-	x, n := newServer(), 0
+	x := newServer()
+	n := 0
 	count := func(_, _ []byte) { n++ }
 	for i := range 100 {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: hostIn24(i)})
 	}
-	if x.SaveChanges(math.MaxInt, count, count); n != 201 { // 100 sources, their details and their network
+	x.SaveChanges(math.MaxInt, count, count)
+	if n != 201 { // 100 sources, their details and their network
 		t.Errorf("%d records saved for 100 sources, want 201", n)
 	}
 	n = 0
 	x.SaveChanges(math.MaxInt, count, count)
 	x.observe(maillog.Event{Kind: maillog.Connect, Source: hostIn24(1)})
-	if x.SaveChanges(math.MaxInt, count, count); n != 0 || x.Unsaved() != 0 {
+	x.SaveChanges(math.MaxInt, count, count)
+	if n != 0 || x.Unsaved() != 0 {
 		t.Errorf("%d records without a change", n)
 	}
 	x.observe(maillog.Event{Kind: maillog.SpamReject, Source: hostIn24(1)})
@@ -299,7 +321,8 @@ func TestSaveChangesWritesOnlyDirtyRecords(t *testing.T) {
 // TestEvictionKeepsRegularSender checks that the table stays bounded, that evicted sources are deleted from the state
 // file, and that a regular sender survives a flood of unknown clients.
 func TestEvictionKeepsRegularSender(t *testing.T) {
-	x, m := newServer(), newMemStore()
+	x := newServer()
+	m := newMemStore()
 	cfg := x.cfg
 	cfg.MaxSources = 500
 	x.configure(cfg)
@@ -341,7 +364,8 @@ func TestEvictionKeepsRegularSender(t *testing.T) {
 
 // FuzzLoad checks that loading an arbitrary record terminates and leaves the scorer usable.
 func FuzzLoad(f *testing.F) {
-	x, rnd := newServer(), rand.New(rand.NewPCG(1, 1))
+	x := newServer()
+	rnd := rand.New(rand.NewPCG(1, 1))
 	for range 300 {
 		x.observe(randomEvent(rnd, x.now))
 	}
@@ -368,7 +392,8 @@ func FuzzLoad(f *testing.F) {
 			offender.LoadDetails(k, v) // any value must leave the source usable
 			offender.login(1, false)
 		}
-		now, source := t0, src
+		now := t0
+		source := src
 		if s.Len() > 0 {
 			source = s.keys.prefix(s.sources.keyAt(0)).Addr()
 		}

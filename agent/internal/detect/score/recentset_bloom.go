@@ -20,7 +20,10 @@ const (
 )
 
 var bloomParams = sketch.BloomParams{
-	WordShift: 29, WordMul: 0xbf58476d1ce4e5b9, MaskShift: 31, MaskMul: 0x94d049bb133111eb,
+	WordShift: 29,
+	WordMul:   0xbf58476d1ce4e5b9,
+	MaskShift: 31,
+	MaskMul:   0x94d049bb133111eb,
 }
 
 // Release 0.5.0 confirmed some keys by adding their XOR with each of confirmationSalts. It also added the confirmations

@@ -74,7 +74,8 @@ func TestRecentSetKeepsNoRecordsUntilItIsSaved(t *testing.T) {
 func TestRecentSetMatchesMapAcrossRestarts(t *testing.T) {
 	const keys = 3000
 	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
-	x, m := newServer(), newMemStore()
+	x := newServer()
+	m := newMemStore()
 	key := func(i int) recentKey { return pairKey(nameHash(i), uint32(i)) }
 	lastAdded := map[int]uint16{}
 
@@ -118,7 +119,9 @@ func TestRecentSetMatchesMapAcrossRestarts(t *testing.T) {
 
 func TestFullRecentSetRenewsItsKeys(t *testing.T) {
 	set := &newServer().site.recipients
-	regular, old, late := recentKey{hash: 7}, recentKey{hash: 8}, recentKey{hash: 9}
+	regular := recentKey{hash: 7}
+	old := recentKey{hash: 8}
+	late := recentKey{hash: 9}
 	at := unixSeconds(t0)
 	set.add(regular, at)
 	set.add(old, at)
@@ -224,7 +227,8 @@ func TestDataOfRelease5KeepsItsEffectUntilItExpires(t *testing.T) {
 		{"office", officeExemptions, 1, 0},
 	} {
 		for age, want := range map[time.Duration]float64{5 * day: c.stored, 31 * day: c.expired} {
-			x, m := newServer(), readRecordsOfRelease5(t)
+			x := newServer()
+			m := readRecordsOfRelease5(t)
 			x.now = t0.Add(age)
 			for range 2 { // the records must also outlast a run of this release
 				x.Scorer = m.load(t, x.cfg)
@@ -240,7 +244,8 @@ func TestDataOfRelease5KeepsItsEffectUntilItExpires(t *testing.T) {
 }
 
 func TestExpiredBloomFiltersAreDeleted(t *testing.T) {
-	x, m := newServer(), readRecordsOfRelease5(t)
+	x := newServer()
+	m := readRecordsOfRelease5(t)
 	x.Scorer = m.load(t, x.cfg)
 	x.Expire(t0.Add(31 * day))
 	m.save(x.Scorer)

@@ -39,7 +39,9 @@ type attempt struct {
 // recordAttempt records that a source has tried a name, of which the upper 32 bits are used. If the source has lost its
 // nameList, a new recipient or domain may be mistaken for a repeat.
 func (s *siteProfile) recordAttempt(r offenderState, kind nameKind, name uint64) attempt {
-	list, hash, now := &r.history.names, uint32(name>>32), r.updatedAt
+	list := &r.history.names
+	hash := uint32(name >> 32)
+	now := r.updatedAt
 	a := attempt{triedName: &list.names[0], position: list.index(kind, hash, now)}
 	if a.position >= 0 {
 		list.moveToFront(a.position)

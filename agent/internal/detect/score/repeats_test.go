@@ -27,7 +27,12 @@ func TestThresholdsAreExact(t *testing.T) {
 				x.restart(t)
 			}
 			for i := range 2 * clients {
-				e := maillog.Event{Kind: kind, Source: clientAddr(i % clients), User: nameHash(1e6 + 100*(i%clients) + name), Time: x.now}
+				e := maillog.Event{
+					Kind:   kind,
+					Source: clientAddr(i % clients),
+					User:   nameHash(1e6 + 100*(i%clients) + name),
+					Time:   x.now,
+				}
 				if kind == maillog.AuthFailure && x.IsNewLoginName(&e) != (i < clients) {
 					t.Fatalf("IsNewLoginName of name %d, attempt %d = %t", name, i, i >= clients)
 				}
@@ -51,7 +56,10 @@ func TestRepeatsAreRecognizedWithoutCompleteList(t *testing.T) {
 	x.cfg.MaxSources = 4096
 	x.configure(x.cfg)
 	x.repeat(10, time.Minute, func(round int) {
-		x.repeat(5, 0, func(i int) { x.tryRecipient(i + 1); x.login(i+1, false) })
+		x.repeat(5, 0, func(i int) {
+			x.tryRecipient(i + 1)
+			x.login(i+1, false)
+		})
 		for i := range 2 * x.sources.histories.capacity {
 			x.observe(maillog.Event{Kind: maillog.HeloReject, Source: clientAddr(i)})
 		}
@@ -155,7 +163,9 @@ func TestAcceptedMessagesExcuseSpamtraps(t *testing.T) {
 	}{{39, 1, true}, {40, 1, false}, {79, 2, true}, {80, 2, false}, {400, 5, false}, {400, 6, true}} {
 		x := newServer()
 		x.repeat(c.messages, 3*time.Hour, func(int) { x.deliver(src, 1) })
-		x.repeat(3*c.traps, time.Minute, func(i int) { x.observe(maillog.Event{Kind: maillog.Trap, User: nameHash(100 + i%c.traps)}) })
+		x.repeat(3*c.traps, time.Minute, func(i int) {
+			x.observe(maillog.Event{Kind: maillog.Trap, User: nameHash(100 + i%c.traps)})
+		})
 		if got := len(x.blocks)+len(x.exempted) > 0; got != c.blocked {
 			t.Errorf("%d messages, %d spamtraps: blocked %t, want %t: %s", c.messages, c.traps, got, c.blocked, x.explain())
 		}

@@ -58,15 +58,18 @@ func (s *Scorer) HalveScore(p netip.Prefix, now time.Time) {
 	if !ok {
 		return
 	}
-	r, sec := s.sources.recordAt(slot), s.clock.seconds(now)
-	scores, listed := r.scores, r.dnsblPoints
+	r := s.sources.recordAt(slot)
+	sec := s.clock.seconds(now)
+	scores := r.scores
+	listed := r.dnsblPoints
 	s.rules.decay(r, sec, sec)
 	for c, points := range scores {
 		if points > 0 {
 			r.scores[c] = points
 		}
 	}
-	r.dnsblPoints, r.decayFloorPercent = listed, [2]uint8{}
+	r.dnsblPoints = listed
+	r.decayFloorPercent = [2]uint8{}
 	s.rules.halveScores(r)
 	delete(s.peers.bySource, k)
 	if c, ok := s.complaints.bySource[k]; ok {
@@ -84,12 +87,14 @@ func (rs *ruleSet) halveScores(r *sourceRecord) {
 			r.scores[c] = half(points)
 		}
 	}
-	r.dnsblPoints, r.burstLen = half(r.dnsblPoints), 0
+	r.dnsblPoints = half(r.dnsblPoints)
+	r.burstLen = 0
 }
 
 // resetSlot clears the offences of the source in a slot, and reports whether there were any.
 func (s *Scorer) resetSlot(slot int) bool {
-	r, k := s.sources.recordAt(slot), s.sources.keyAt(slot)
+	r := s.sources.recordAt(slot)
+	k := s.sources.keyAt(slot)
 	delete(s.peers.bySource, k)
 	delete(s.complaints.bySource, k)
 	if r.highestScore() == 0 && r.priorBlocks == 0 {
@@ -98,7 +103,11 @@ func (s *Scorer) resetSlot(slot int) bool {
 	for c := range r.scores {
 		r.scores[c] = min(0, r.scores[c])
 	}
-	r.dnsblPoints, r.priorBlocks, r.burstLen, r.triedNames, r.decayFloorPercent = 0, 0, 0, 0, [2]uint8{}
+	r.dnsblPoints = 0
+	r.priorBlocks = 0
+	r.burstLen = 0
+	r.triedNames = 0
+	r.decayFloorPercent = [2]uint8{}
 	s.sources.removeHistory(r)
 	s.sources.dirty.add(slot)
 	return true

@@ -50,7 +50,8 @@ func (t *sourceTable) expire(now uint32) {
 		}
 		hasNames := r.triedNames != 0 || r.recipients != sketch.Hashes128{}
 		if hasNames && hasAge(r.updatedAt, nameRetentionDays*86400, now) { // the next event would clear them too
-			r.triedNames, r.recipients = 0, sketch.Hashes128{}
+			r.triedNames = 0
+			r.recipients = sketch.Hashes128{}
 			t.dirty.add(slot)
 		}
 		if hist := t.history(r); hist != nil && hist.names.expire(now) {
@@ -70,7 +71,8 @@ func (t *sourceTable) expire(now uint32) {
 func (l *nameList) expire(now uint32) bool {
 	changed := l.removeFunc(func(n triedName) bool { return n.hasExpired(now) })
 	if l.earlierNames != 0 && hasAge(l.replacedAt, loginName.retention(), now) {
-		l.earlierNames, changed = 0, true
+		l.earlierNames = 0
+		changed = true
 	}
 	return changed
 }

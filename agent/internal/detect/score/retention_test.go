@@ -21,7 +21,8 @@ func storedHasNames(t *testing.T, x *server, m memStore, a netip.Addr) bool {
 }
 
 func TestExpireDeletesDataOfInactiveHost(t *testing.T) {
-	x, m := newServer(), newMemStore()
+	x := newServer()
+	m := newMemStore()
 	x.login(1, false)
 	x.login(2, true)
 	x.deliver(src, 3)
@@ -58,7 +59,8 @@ func TestExpireDeletesDataOfInactiveHost(t *testing.T) {
 // Deleting a source moves another one within the table, together with its history and its unsaved changes.
 func TestExpireKeepsActiveSources(t *testing.T) {
 	for _, bits := range []int{64, 128} {
-		x, m := newServer(), newMemStore()
+		x := newServer()
+		m := newMemStore()
 		x.cfg.IPv6Prefix = bits
 		x.configure(x.cfg)
 		offend := func(i int) {
@@ -84,7 +86,8 @@ func TestExpireKeepsActiveSources(t *testing.T) {
 }
 
 func TestExpireDeletesRecordsOfAnotherPrefixLength(t *testing.T) {
-	x, m := newServer(), newMemStore()
+	x := newServer()
+	m := newMemStore()
 	a := ipv6Source(0x20010db8, 1)
 	x.observe(maillog.Event{Kind: maillog.SpamReject, Source: a})
 	m.save(x.Scorer)
@@ -102,7 +105,8 @@ func TestExpireDeletesRecordsOfAnotherPrefixLength(t *testing.T) {
 }
 
 func TestFutureDatedRecentSetExpires(t *testing.T) {
-	x, m := newServer(), newMemStore()
+	x := newServer()
+	m := newMemStore()
 	x.site.rejectedNames.add(recentKey{hash: 7}, unixSeconds(t0.AddDate(10, 0, 0)))
 	m.save(x.Scorer)
 	x.Expire(t0)
@@ -118,7 +122,8 @@ func TestFutureDatedRecentSetExpires(t *testing.T) {
 }
 
 func TestForgetNameRemovesItsHashes(t *testing.T) {
-	x, m := newServer(), newMemStore()
+	x := newServer()
+	m := newMemStore()
 	x.login(1, false)
 	x.login(2, true)
 	m.save(x.Scorer)

@@ -14,7 +14,8 @@ import (
 // attemptsUntilBlocked calls try once per simulated second, and returns the number of calls until a block is made.
 func (x *server) attemptsUntilBlocked(try func()) (n int) {
 	for n = 1; n < 5000; n++ {
-		if try(); len(x.blocks) > 0 {
+		try()
+		if len(x.blocks) > 0 {
 			break
 		}
 		x.wait(time.Second)
@@ -70,9 +71,13 @@ func TestAttackerWithValidAccountGainsFewExtraPasswordGuesses(t *testing.T) {
 			a, b := newServer(), newServer()
 			a.addBackgroundMail(300)
 			b.addBackgroundMail(300)
-			a.nextName, b.nextName = 1e6+10000*i, 1e6+10000*i
+			a.nextName = 1e6 + 10000*i
+			b.nextName = 1e6 + 10000*i
 			without += a.attemptsUntilBlocked(func() { c.guess(a) })
-			with += b.attemptsUntilBlocked(func() { c.guess(b); c.use(b) })
+			with += b.attemptsUntilBlocked(func() {
+				c.guess(b)
+				c.use(b)
+			})
 		}
 		t.Logf("%s: %d guesses, %d with an account", c.name, without/runs, with/runs)
 		if with-without >= limit*runs || with < without || without > 30*runs {
@@ -115,7 +120,8 @@ func TestOtherSourcesCannotWeakenDetection(t *testing.T) {
 				*c.n += c.x.attemptsUntilBlocked(func() { c.x.emit(kind, 1, 0) })
 			}
 		}
-		if t.Logf("%s: %.1f attempts on a quiet day, %.1f on a busy day", kind, float64(quiet)/runs, float64(busy)/runs); busy > quiet+runs || quiet > 250*runs {
+		t.Logf("%s: %.1f attempts on a quiet day, %.1f on a busy day", kind, float64(quiet)/runs, float64(busy)/runs)
+		if busy > quiet+runs || quiet > 250*runs {
 			t.Errorf("%s: %d attempts in %d runs on a busy day, %d on a quiet day", kind, busy, runs, quiet)
 		}
 	}
@@ -138,7 +144,8 @@ func TestLocalMisconfigurationBlocksNoSenders(t *testing.T) {
 		{"spam filter", maillog.SpamReject, false}, // the filter rejects every message
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			x, rnd := newServer(), rand.New(rand.NewPCG(seeds.ForTest(t), 1))
+			x := newServer()
+			rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 1))
 			x.repeat(3*3600, time.Second, func(int) {
 				i := rnd.IntN(500)
 				x.deliver(sender(i), rnd.IntN(300)+1)
@@ -155,7 +162,8 @@ func TestLocalMisconfigurationBlocksNoSenders(t *testing.T) {
 					e.Source = sender(i)
 				}
 				if c.kind == maillog.AuthFailure {
-					e.User, e.Submission = nameHash(2000+i), true
+					e.User = nameHash(2000 + i)
+					e.Submission = true
 				}
 				x.observe(e)
 			})
@@ -216,7 +224,8 @@ func TestClockJumpHasNoLastingEffect(t *testing.T) {
 			t.Errorf("%v: %+v", wrong, n)
 		}
 		x.wait(60 * 24 * time.Hour)
-		if x.deliver(src, 7); x.site.recipients.has(nameKey(nameHash(9)), unixSeconds(x.now)) {
+		x.deliver(src, 7)
+		if x.site.recipients.has(nameKey(nameHash(9)), unixSeconds(x.now)) {
 			t.Errorf("%v: recipients no longer expire", wrong)
 		}
 	}

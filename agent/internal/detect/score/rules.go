@@ -236,7 +236,8 @@ const (
 // DefaultWeights, the points of that kind's rules are scaled by the same ratio. Points that are configured under a
 // rule's name replace that rule's points.
 func configuredRules(w [maillog.NumKinds]float64, points map[string]float64) [numRules]ruleDef {
-	t, was := defaultRules, DefaultWeights()
+	t := defaultRules
+	was := DefaultWeights()
 	for i := range t {
 		r := &t[i]
 		if r.kind != maillog.None {

@@ -104,7 +104,8 @@ func TestAttackScenariosAreBlocked(t *testing.T) {
 			if len(x.blocks) != 1 {
 				t.Fatalf("%d blocks: %s", len(x.blocks), x.explain())
 			}
-			v, scope := x.blocks[0], block.ScopeMX
+			v := x.blocks[0]
+			scope := block.ScopeMX
 			if c.cause == block.AuthBrute {
 				scope = block.ScopeAll
 			}
@@ -200,7 +201,8 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		{"a backup server reports to nine deleted names every hour", func(x *server) { x.repeat(9*240, 400*time.Second, func(i int) { x.tryRecipient(i%9 + 1) }) }},
 		{"a queue flush after a local outage: over the rate limit, one recipient in sixty unknown", func(x *server) {
 			x.repeat(600, 200*time.Millisecond, func(i int) {
-				if x.emit(maillog.RateLimit, 1, 0); i%60 == 59 {
+				x.emit(maillog.RateLimit, 1, 0)
+				if i%60 == 59 {
 					x.emit(maillog.UnknownRecipient, 1, 0)
 				} else {
 					x.deliver(src, i%50+1)
@@ -337,7 +339,8 @@ func TestUnknownNewsletterIsRarelyBlocked(t *testing.T) {
 				blocked++
 			}
 		}
-		if t.Logf("recipients logged %d messages later: %d of %d blocked", late, blocked, runs); blocked > runs/50 {
+		t.Logf("recipients logged %d messages later: %d of %d blocked", late, blocked, runs)
+		if blocked > runs/50 {
 			t.Error("too many runs ended in a block")
 		}
 	}

@@ -47,8 +47,15 @@ type Config struct {
 
 // DefaultConfig returns the default scoring configuration.
 func DefaultConfig() Config {
-	return Config{Threshold: 100, HalfLife: 90 * time.Minute, BlockDuration: 72 * time.Hour, MaxBlockDuration: 168 * time.Hour, IPv6Prefix: 64,
-		Weights: DefaultWeights(), MaxSources: 1 << 20}
+	return Config{
+		Threshold:        100,
+		HalfLife:         90 * time.Minute,
+		BlockDuration:    72 * time.Hour,
+		MaxBlockDuration: 168 * time.Hour,
+		IPv6Prefix:       64,
+		Weights:          DefaultWeights(),
+		MaxSources:       1 << 20,
+	}
 }
 
 // setDefaults replaces missing and invalid values with their defaults.
@@ -167,7 +174,8 @@ func (s *Scorer) Observe(e *maillog.Event, now time.Time) (v Verdict, ok bool) {
 // ObserveInto is like Observe, but writes the verdict to v, and only if there is one. This avoids copying a large
 // struct for every event.
 func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
-	s.lastPenalty, s.lastRule = 0, noRule
+	s.lastPenalty = 0
+	s.lastRule = noRule
 	if e.Kind == maillog.None || e.Kind >= maillog.NumKinds || !e.Source.IsValid() {
 		return false
 	}
@@ -201,7 +209,13 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 		return false
 	}
 	slot, r, isNew := s.sources.getOrCreate(k, h, at, false)
-	src := offenderState{sourceRecord: r, key: k, hash: h, addr: e.Source, secondsSinceEvent: int64(at) - int64(r.updatedAt)}
+	src := offenderState{
+		sourceRecord:      r,
+		key:               k,
+		hash:              h,
+		addr:              e.Source,
+		secondsSinceEvent: int64(at) - int64(r.updatedAt),
+	}
 	if isNew {
 		src.secondsSinceEvent = math.MaxInt32
 	}
@@ -265,7 +279,8 @@ func (s *Scorer) evaluate(
 	if !s.rules.reachesThreshold(points) || s.cfg.isTooOld(at, nowSec) {
 		return false
 	}
-	cause, p := s.blockCause(k, r, hist, category), s.keys.prefix(k)
+	cause := s.blockCause(k, r, hist, category)
+	p := s.keys.prefix(k)
 	scope := hist.blockScope(cause)
 	if s.isBlocked(k, offender, scope, now) {
 		return false
@@ -295,10 +310,12 @@ func (s *Scorer) InstallTime() time.Time { return timeFromUnix(s.installedAt) }
 // in the preferred argument if that reaches the block threshold, then any other category that does, and otherwise the
 // category with the most points.
 func (s *Scorer) decidingScore(k sourceKey, r *sourceRecord, preferred Category) (Category, float64) {
-	best, points := preferred, s.categoryPoints(k, r, preferred)
+	best := preferred
+	points := s.categoryPoints(k, r, preferred)
 	for c := Category(0); c < numCategories && !s.rules.reachesThreshold(points); c++ {
 		if p := s.categoryPoints(k, r, c); p > points {
-			best, points = c, p
+			best = c
+			points = p
 		}
 	}
 	if best != CategoryBruteForce && points > 0 {

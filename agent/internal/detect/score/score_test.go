@@ -71,7 +71,8 @@ func TestEventTimestampsAffectDecay(t *testing.T) {
 		{"the log is of next year", []time.Duration{365 * 24 * time.Hour}, 0, 40},
 		{"the clock is four years ahead", []time.Duration{0}, 4 * 365 * 24 * time.Hour, 40},
 	} {
-		x, next := newServer(), 0
+		x := newServer()
+		next := 0
 		for _, at := range c.at {
 			for range 4 {
 				next++
@@ -209,7 +210,12 @@ func TestDescriptionsUseSingularForOne(t *testing.T) {
 	if got, want := e.Describe(), "1 message accepted, 1 successful login"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	b := Breakdown{Category: CategoryDictionary.String(), Points: 1, Initial: 1, Rules: []BreakdownItem{{"again", 1, 0}, {"known", 1, 0}}}
+	b := Breakdown{
+		Category: CategoryDictionary.String(),
+		Points:   1,
+		Initial:  1,
+		Rules:    []BreakdownItem{{"again", 1, 0}, {"known", 1, 0}},
+	}
 	if got, want := b.Describe(), "dictionary attack, 1 point: earlier offences (details not kept) +1, 1 repeat not counted, 1 recently valid recipient not counted"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -15,7 +15,8 @@ func (s *Scorer) WasFirstOfDay() bool { return s.lastEventWasFirstOfDay }
 // markFirstOfDay records an accepted message or a login, and reports whether it is the source's first of the day or
 // uses a new login name. The caller must already have applied decay up to the time of the event.
 func (r *sourceRecord) markFirstOfDay(e *maillog.Event, at uint32) bool {
-	flag, known := uint8(flagMailToday), true
+	flag := uint8(flagMailToday)
+	known := true
 	if e.Kind == maillog.AuthSuccess {
 		flag, known = flagLoginToday, r.recipients.Has(e.User)
 	}

@@ -12,7 +12,8 @@ import (
 // older log is read after a newer one.
 func TestWasFirstOfDay(t *testing.T) {
 	s := New(DefaultConfig())
-	src, today := netip.MustParseAddr("192.0.2.1"), time.Date(2026, 12, 20, 10, 0, 0, 0, time.UTC)
+	src := netip.MustParseAddr("192.0.2.1")
+	today := time.Date(2026, 12, 20, 10, 0, 0, 0, time.UTC)
 	see := func(e maillog.Event, day, hour int, live bool) bool {
 		e.Source, e.Time = src, today.Add(time.Duration(24*day+hour)*time.Hour)
 		now := today
@@ -22,7 +23,8 @@ func TestWasFirstOfDay(t *testing.T) {
 		s.Observe(&e, now)
 		return s.WasFirstOfDay()
 	}
-	mail, refused := maillog.Event{Kind: maillog.Delivered}, maillog.Event{Kind: maillog.UnknownRecipient}
+	mail := maillog.Event{Kind: maillog.Delivered}
+	refused := maillog.Event{Kind: maillog.UnknownRecipient}
 	login := func(user uint64) maillog.Event { return maillog.Event{Kind: maillog.AuthSuccess, User: user << 56} }
 	for i, c := range []struct {
 		e     maillog.Event
@@ -45,7 +47,8 @@ func TestWasFirstOfDay(t *testing.T) {
 		t.Error("the first message of a day is not flagged after an offence")
 	}
 	spam := maillog.Event{Kind: maillog.SpamReject, RevokesDelivery: true}
-	if see(spam, 1, 2, false); !see(mail, 1, 3, false) {
+	see(spam, 1, 2, false)
+	if !see(mail, 1, 3, false) {
 		t.Error("the message after a revoked one is not flagged as the first")
 	}
 }

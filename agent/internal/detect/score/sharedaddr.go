@@ -255,7 +255,8 @@ func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32)
 		// Each of the 64 hours in a period has its own bit, so hours are counted exactly.
 		c.distinctValues[distinctHours][which] |= 1 << (at / 3600 % sharedPeriodHours)
 	case maillog.Recipient:
-		c.rejectCount, c.lastDelivery = 0, max(c.lastDelivery, at)
+		c.rejectCount = 0
+		c.lastDelivery = max(c.lastDelivery, at)
 		// All members of a mailing list count as one recipient, as do all aliases of a mailbox.
 		if got := c.distinctValues[distinctRecipients][which]; !got.Has(e.User) && !got.Has(e.OrigRecipient) {
 			addValue(distinctRecipients, e.OrigRecipient)
@@ -323,7 +324,8 @@ func (t *sharedAddrTable) save(limit int, fn func(key, val []byte)) {
 		}
 
 		left--
-		c.isStored, c.isUnsaved = true, false
+		c.isStored = true
+		c.isUnsaved = false
 		b := le.AppendUint32([]byte{sharedAddrVersion}, c.period)
 		for _, p := range c.distinctValues {
 			b = le.AppendUint64(le.AppendUint64(b, uint64(p[0])), uint64(p[1]))

@@ -35,7 +35,8 @@ type siteProfile struct {
 }
 
 func (s *siteProfile) init(k keyCodec, isKnownClient func(netip.Addr) bool) {
-	s.keys, s.volume.keys = k, k
+	s.keys = k
+	s.volume.keys = k
 	s.isKnownClient = isKnownClient
 	s.sharedAddrs.init(k)
 
@@ -120,7 +121,8 @@ func (s *siteProfile) loginKey(k sourceKey, name uint64) recentKey {
 func (s *Scorer) SetOwnMX(list []netip.Addr) {
 	own := make(map[sourceKey]netip.Addr, len(list))
 	for _, a := range list {
-		if a = a.WithZone("").Unmap(); a.IsValid() && !a.IsUnspecified() && len(own) < 1000 {
+		a = a.WithZone("").Unmap()
+		if a.IsValid() && !a.IsUnspecified() && len(own) < 1000 {
 			own[s.keys.sourceKey(a)] = a
 		}
 	}

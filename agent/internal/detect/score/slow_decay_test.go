@@ -61,8 +61,10 @@ func TestSlowBruteForceRespectsConfiguredThreshold(t *testing.T) {
 		threshold, points float64
 		names             int
 	}{{100, 15, 7}, {300, 15, 20}, {50, 15, 4}, {100, 5, 20}} {
-		x, cfg := newServer(), DefaultConfig()
-		cfg.Threshold, cfg.Points = c.threshold, map[string]float64{"wrong-login": c.points}
+		x := newServer()
+		cfg := DefaultConfig()
+		cfg.Threshold = c.threshold
+		cfg.Points = map[string]float64{"wrong-login": c.points}
 		x.configure(cfg)
 		if n := x.attemptsUntilBlocked(func() { x.emit(maillog.AuthFailure, 1, 30*time.Minute) }); n != c.names {
 			t.Errorf("threshold %v, %v points: blocked after %d names, want %d", c.threshold, c.points, n, c.names)

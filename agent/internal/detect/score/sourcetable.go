@@ -35,7 +35,8 @@ type sourceTable struct {
 const recordsPerChunk = 4096
 
 func (t *sourceTable) init(x keyCodec, limit int) {
-	t.keys, t.capacity = x, limit
+	t.keys = x
+	t.capacity = limit
 	t.slotBits = bits.Len(uint(t.capacity))
 	t.index = make([]uint32, min(t.maxIndexSize(), 1024))
 	t.histories.init(t.capacity)
@@ -66,18 +67,21 @@ func (t *sourceTable) indexEntry(h uint64, slot int) uint32 {
 // find returns the index position and the slot of a key. If the key is missing, pos is the position at which to insert
 // it.
 func (t *sourceTable) find(k sourceKey, h uint64) (pos, slot int, ok bool) {
-	tag, mask := uint32(h)<<t.slotBits, uint32(1)<<t.slotBits-1
+	tag := uint32(h) << t.slotBits
+	mask := uint32(1)<<t.slotBits - 1
 	for i := bucketIndex(h, len(t.index)); ; {
 		w := t.index[i]
 		if w == 0 {
 			return i, 0, false
 		}
 		if w&^mask == tag {
-			if slot = int(w&mask) - 1; t.keyAt(slot) == k {
+			slot = int(w&mask) - 1
+			if t.keyAt(slot) == k {
 				return i, slot, true
 			}
 		}
-		if i++; i == len(t.index) {
+		i++
+		if i == len(t.index) {
 			i = 0
 		}
 	}
@@ -134,7 +138,8 @@ func (t *sourceTable) growIndex() {
 		h := t.keys.hash(t.keyAt(slot))
 		i := bucketIndex(h, n)
 		for t.index[i] != 0 {
-			if i++; i == n {
+			i++
+			if i == n {
 				i = 0
 			}
 		}
@@ -144,7 +149,8 @@ func (t *sourceTable) growIndex() {
 
 // vacate deletes the source in a slot. The caller must fill the slot again.
 func (t *sourceTable) vacate(slot int) {
-	r, k := t.recordAt(slot), t.keyAt(slot)
+	r := t.recordAt(slot)
+	k := t.keyAt(slot)
 	if r.flags&(flagInStateFile|flagHasLegacyRecord) != 0 {
 		t.evictedKeys = append(t.evictedKeys, k)
 	}
@@ -187,9 +193,11 @@ func (t *sourceTable) removeFromIndex(k sourceKey) {
 	if !ok {
 		return
 	}
-	n, mask := len(t.index), uint32(1)<<t.slotBits-1
+	n := len(t.index)
+	mask := uint32(1)<<t.slotBits - 1
 	for j := i; ; {
-		if j++; j == n {
+		j++
+		if j == n {
 			j = 0
 		}
 		w := t.index[j]

@@ -28,7 +28,8 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 	case stall.NoServerName:
 		rule = ruleStalledNoName
 	}
-	at, k := s.clock.seconds(now), s.keys.sourceKey(stall.Source)
+	at := s.clock.seconds(now)
+	k := s.keys.sourceKey(stall.Source)
 	h := s.keys.hash(k)
 	slot, r, _ := s.sources.getOrCreate(k, h, at, false)
 	s.rules.decay(r, at, at)
@@ -58,7 +59,8 @@ func (s *Scorer) ObserveStorm(e *maillog.Event, now time.Time) (v Verdict, ok bo
 	}
 
 	nowSec := s.clock.seconds(now)
-	at, k := eventTime(e, nowSec), s.keys.sourceKey(e.Source)
+	at := eventTime(e, nowSec)
+	k := s.keys.sourceKey(e.Source)
 	slot, r, _ := s.sources.getOrCreate(k, s.keys.hash(k), at, false)
 	s.rules.decay(r, at, nowSec)
 	hist := s.recordOffence(slot, at)

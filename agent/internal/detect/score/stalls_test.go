@@ -63,7 +63,8 @@ func TestStallsOfClientWithHistoryAddNoPoints(t *testing.T) {
 
 func TestOnlyStallsWithoutServerNameBlockNetwork(t *testing.T) {
 	for stall, want := range map[Stall]bool{{NoServerName: true}: true, {}: false, {Submission: true}: false} {
-		s, blocked := New(DefaultConfig()), false
+		s := New(DefaultConfig())
+		blocked := false
 		for i := range 100 {
 			stall.Source = netip.AddrFrom4([4]byte{198, 18, 0, byte(i)})
 			v, ok := s.ObserveStall(stall, stallTime)

@@ -149,7 +149,8 @@ func (sm *Summary) Encode() block.Grounds {
 		return ""
 	}
 	lists := sm.Lists[:min(len(sm.Lists), maxSummaryLists)]
-	head, points := byte(sm.Category)|byte(len(lists))<<3, binary.AppendUvarint(nil, uint64(max(0, sm.Points)))
+	head := byte(sm.Category) | byte(len(lists))<<3
+	points := binary.AppendUvarint(nil, uint64(max(0, sm.Points)))
 	var rest []byte
 	if sm.Initial != 0 {
 		head |= flagHasInitialScore
@@ -167,7 +168,8 @@ func (sm *Summary) Encode() block.Grounds {
 			rest = binary.AppendVarint(rest, int64(r.Points))
 		}
 		if 1+len(points)+len(rest) > block.MaxGrounds {
-			rest, more = rest[:at], true
+			rest = rest[:at]
+			more = true
 			break
 		}
 	}
@@ -186,10 +188,12 @@ var errMalformedSummary = errors.New("malformed block evidence")
 
 // DecodeSummary decodes the output of Encode. The input may come from a peer and is not trusted.
 func DecodeSummary(s block.Grounds) (g Summary, err error) {
-	b, bad := []byte(s), s == ""
+	b := []byte(s)
+	bad := s == ""
 	number := func() int {
 		v, n := binary.Uvarint(b)
-		if bad = bad || n <= 0 || v > 1e9; bad {
+		bad = bad || n <= 0 || v > 1e9
+		if bad {
 			return 0
 		}
 		b = b[n:]
@@ -197,7 +201,8 @@ func DecodeSummary(s block.Grounds) (g Summary, err error) {
 	}
 	signed := func() int {
 		v, n := binary.Varint(b)
-		if bad = bad || n <= 0 || v < -1e9 || v > 1e9; bad {
+		bad = bad || n <= 0 || v < -1e9 || v > 1e9
+		if bad {
 			return 0
 		}
 		b = b[n:]
@@ -216,7 +221,9 @@ func DecodeSummary(s block.Grounds) (g Summary, err error) {
 	case form >= byte(numCategories):
 		bad = true
 	default:
-		if g.Category, g.Truncated = Category(form), head&flagTruncated != 0; head&flagHasPoints != 0 {
+		g.Category = Category(form)
+		g.Truncated = head&flagTruncated != 0
+		if head&flagHasPoints != 0 {
 			g.Points = number()
 		}
 		if head&flagHasInitialScore != 0 {
@@ -229,7 +236,8 @@ func DecodeSummary(s block.Grounds) (g Summary, err error) {
 			r := SummaryRule{Rule: Rule(b[0] >> 1)}
 			hasPoints := b[0]&1 != 0
 			b = b[1:]
-			if r.Times = number(); hasPoints {
+			r.Times = number()
+			if hasPoints {
 				r.Points = signed()
 			} else {
 				r.Points = r.defaultPoints(g.Category)
@@ -271,7 +279,8 @@ func (sm *Summary) Reason() string {
 		if len(b) > 0 {
 			b = append(b, ", "...)
 		}
-		if b = append(b, r.Rule.String()...); r.Times > 0 {
+		b = append(b, r.Rule.String()...)
+		if r.Times > 0 {
 			b = append(strconv.AppendUint(append(b, ' '), uint64(r.Times), 10), 'x')
 		}
 	}
@@ -286,7 +295,8 @@ func (sm *Summary) Breakdown() Breakdown {
 		s.Rules = append(s.Rules, BreakdownItem{r.Rule.String(), uint32(r.Times), float64(r.Points)})
 		left -= r.Points
 	}
-	s.Decayed, s.isTruncated = float64(left), sm.Truncated
+	s.Decayed = float64(left)
+	s.isTruncated = sm.Truncated
 	return s
 }
 

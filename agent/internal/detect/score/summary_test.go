@@ -34,7 +34,8 @@ func TestSummaryMatchesEvidence(t *testing.T) {
 	} {
 		x := newServer()
 		x.addBackgroundMail(300)
-		if c.run(x); len(x.blocks) != 1 {
+		c.run(x)
+		if len(x.blocks) != 1 {
 			t.Errorf("%s: %d blocks: %s", c.name, len(x.blocks), x.explain())
 			continue
 		}
@@ -64,12 +65,18 @@ func TestSummaryMatchesEvidence(t *testing.T) {
 func TestEncodedSummaryFitsSizeLimit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := Summary{
-			Category: Category(rapid.IntRange(0, int(numCategories)-1).Draw(t, "charge")), Points: rapid.IntRange(1, 5000).Draw(t, "points"),
-			Initial: rapid.IntRange(-5000, 5000).Draw(t, "before"), Lists: rapid.SliceOfN(rapid.Uint16Min(1), 0, maxSummaryLists).Draw(t, "lists"),
+			Category: Category(rapid.IntRange(0, int(numCategories)-1).Draw(t, "charge")),
+			Points:   rapid.IntRange(1, 5000).Draw(t, "points"),
+			Initial:  rapid.IntRange(-5000, 5000).Draw(t, "before"),
+			Lists:    rapid.SliceOfN(rapid.Uint16Min(1), 0, maxSummaryLists).Draw(t, "lists"),
 		}
 		for range rapid.IntRange(0, 12).Draw(t, "rules") {
-			r := SummaryRule{Rule: Rule(rapid.IntRange(1, int(numRules)-1).Draw(t, "rule")), Times: rapid.IntRange(0, 65535).Draw(t, "times")}
-			if r.Points = r.defaultPoints(g.Category); rapid.Bool().Draw(t, "unusual") {
+			r := SummaryRule{
+				Rule:  Rule(rapid.IntRange(1, int(numRules)-1).Draw(t, "rule")),
+				Times: rapid.IntRange(0, 65535).Draw(t, "times"),
+			}
+			r.Points = r.defaultPoints(g.Category)
+			if rapid.Bool().Draw(t, "unusual") {
 				r.Points = rapid.IntRange(-10_000, 10_000).Draw(t, "of rule")
 			}
 			g.Rules = append(g.Rules, r)

@@ -54,7 +54,8 @@ func earliest(shard map[netip.Prefix]record) (first netip.Prefix) {
 	for p, r := range shard {
 		order := r.until.Compare(until)
 		if !first.IsValid() || order < 0 || order == 0 && p.Compare(first) < 0 {
-			first, until = p, r.until
+			first = p
+			until = r.until
 		}
 	}
 	return first

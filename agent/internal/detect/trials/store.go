@@ -137,10 +137,15 @@ func readRecord(in io.Reader) (netip.Prefix, record, error) {
 		isLifted:   x.IsLifted,
 		wasLifted:  x.WasLifted,
 		trials:     int(x.Trials),
-		last:       Trial{Outcome: x.Outcome, End: time.UnixMilli(x.TrialEnd), Points: x.TrialPoints, Offence: x.Offence},
-		spent:      x.Spent,
-		next:       time.UnixMilli(x.Next),
-		names:      make([]uint32, x.Names),
+		last: Trial{
+			Outcome: x.Outcome,
+			End:     time.UnixMilli(x.TrialEnd),
+			Points:  x.TrialPoints,
+			Offence: x.Offence,
+		},
+		spent: x.Spent,
+		next:  time.UnixMilli(x.Next),
+		names: make([]uint32, x.Names),
 	}
 	return storedPrefix(x.Addr, x.Bits), r, binary.Read(in, binary.LittleEndian, r.names)
 }

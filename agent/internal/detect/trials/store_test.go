@@ -26,11 +26,17 @@ func save(s *Schedule) map[string][]byte {
 func TestRecordsAreRestored(t *testing.T) {
 	at := func(ms int64) time.Time { return time.UnixMilli(t0.UnixMilli() + ms) }
 	want := record{
-		Past:  Past{HadMail: true, HadLogin: true},
-		since: at(1), until: at(2), next: at(3),
-		needsLogin: true, isLifted: true, wasLifted: true,
-		trials: 3, spent: 62.5, names: []uint32{7, 8},
-		last: Trial{Outcome: Failed, End: at(4), Points: 52.5, Offence: maillog.AuthFailure},
+		Past:       Past{HadMail: true, HadLogin: true},
+		since:      at(1),
+		until:      at(2),
+		next:       at(3),
+		needsLogin: true,
+		isLifted:   true,
+		wasLifted:  true,
+		trials:     3,
+		spent:      62.5,
+		names:      []uint32{7, 8},
+		last:       Trial{Outcome: Failed, End: at(4), Points: 52.5, Offence: maillog.AuthFailure},
 	}
 	clients := []netip.Prefix{clientNumber(1), netip.MustParsePrefix("2001:db8::/64")}
 	s := New(1)
@@ -94,7 +100,13 @@ func TestLegacyShardIsConverted(t *testing.T) {
 	client := clientNumber(1)
 	b := &Block{Client: client, Prefix: client, Since: t0, Until: t0.AddDate(0, 0, 3)}
 	next := t0.Add(5 * time.Hour)
-	old := legacyRecord{Addr: client.Addr().As16(), Bits: 32, Trials: 2, Until: b.Until.UnixMilli(), Next: next.UnixMilli()}
+	old := legacyRecord{
+		Addr:   client.Addr().As16(),
+		Bits:   32,
+		Trials: 2,
+		Until:  b.Until.UnixMilli(),
+		Next:   next.UnixMilli(),
+	}
 	key := legacyKey(shardOf(client))
 	saved := map[string][]byte{}
 	saved[key], _ = binary.Append([]byte{storeVersion}, binary.LittleEndian, old)

@@ -121,7 +121,8 @@ func Inspect(ctx context.Context, cfg *config.Config) (r Report, files []*os.Fil
 			closeFiles(files)
 			return Report{}, nil, err
 		}
-		r.Containers, files = append(r.Containers, c.Container), append(files, more...)
+		r.Containers = append(r.Containers, c.Container)
+		files = append(files, more...)
 	}
 	return r, files, nil
 }

@@ -193,9 +193,15 @@ func TestFindsContainerByItsParent(t *testing.T) {
 				host := newTestHost(t)
 				host.serve("exim4", c.hostListener)
 				var before, after string
-				host.do(func() error { before = readMulticastLists(); return nil })
+				host.do(func() error {
+					before = readMulticastLists()
+					return nil
+				})
 				host.addContainer(kind, c.parent, c.prefix).serve("maddy", ":25")
-				host.do(func() error { after = readMulticastLists(); return nil })
+				host.do(func() error {
+					after = readMulticastLists()
+					return nil
+				})
 				if before == after {
 					t.Error("the start of the container left the multicast lists unchanged, want a change")
 				}

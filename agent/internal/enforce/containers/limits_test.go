@@ -82,7 +82,10 @@ func TestTimeoutCausesNote(t *testing.T) {
 	tracker := newTracker(config.Default())
 	defer tracker.Close()
 	for _, ctx := range []context.Context{expired, t.Context()} {
-		host.do(func() error { tracker.inspect(ctx); return tracker.lastErr })
+		host.do(func() error {
+			tracker.inspect(ctx)
+			return tracker.lastErr
+		})
 		notes := strings.Join(tracker.Notes(), "\n")
 		if want := ctx.Err() != nil; strings.Contains(notes, "timed out") != want || want && len(tracker.Notes()) != 1 {
 			t.Errorf("the notes are %q; want only one about a timeout: %t", notes, want)

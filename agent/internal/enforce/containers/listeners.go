@@ -27,7 +27,9 @@ var (
 
 // onPorts returns the listeners that have one of the ports.
 func onPorts(all []sessions.Listener, ports []uint16) []sessions.Listener {
-	return slices.DeleteFunc(slices.Clone(all), func(l sessions.Listener) bool { return !slices.Contains(ports, l.Port) })
+	return slices.DeleteFunc(slices.Clone(all), func(l sessions.Listener) bool {
+		return !slices.Contains(ports, l.Port)
+	})
 }
 
 // portsOf returns the distinct ports of the listeners in ascending order.

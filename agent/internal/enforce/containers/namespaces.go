@@ -135,7 +135,11 @@ func inspectNamespace(group *processGroup, bridgesByID map[int][]int) (*inspecte
 	}
 	defer namespace.Close()
 	c := &inspectedContainer{group: group}
-	c.Container = Container{Inode: group.namespaceInode, Parents: findParents(namespace), Forwarded: map[uint16]uint16{}}
+	c.Container = Container{
+		Inode:     group.namespaceInode,
+		Parents:   findParents(namespace),
+		Forwarded: map[uint16]uint16{},
+	}
 	if c.hasParent() {
 		// The filter needs an ID to find the container's listener, and without a veth the host may have none yet. The
 		// value -1 lets the kernel choose. The call fails if the namespace already has an ID.

@@ -140,7 +140,8 @@ func readInRoot(root *os.File, path string) ([]byte, error) {
 	fail := func(err error) ([]byte, error) { return nil, fmt.Errorf("cannot read %.100q: %w", path, err) }
 	// O_PATH does not open the file itself, which for a device or FIFO could have side effects or block.
 	fd, err := unix.Openat2(int(root.Fd()), path, &unix.OpenHow{
-		Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS,
+		Flags:   unix.O_PATH | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS,
 	})
 	if err != nil {
 		return fail(err)

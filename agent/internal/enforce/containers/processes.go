@@ -97,7 +97,8 @@ func (p *process) readStat() bool {
 	}
 	const startTimeField = 22 - 3
 	fields := strings.Fields(stat[end+1:])
-	p.name, p.startTime = stat[begin+1:end], math.MaxUint64
+	p.name = stat[begin+1 : end]
+	p.startTime = math.MaxUint64
 	if len(fields) > startTimeField {
 		p.startTime, _ = strconv.ParseUint(fields[startTimeField], 10, 64)
 	}

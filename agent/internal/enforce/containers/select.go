@@ -24,7 +24,8 @@ func selectServers(all []*Container, mayAssume func(*Container) bool, cfg *confi
 	}
 	listensOnMX := func(c *Container) bool { return overlap(c.Ports, cfg.MXPorts) }
 	candidates := filter(all, func(c *Container) bool { return c.receivesAny(cfg.MXPorts) })
-	if s.proven = len(candidates) > 0; !s.proven {
+	s.proven = len(candidates) > 0
+	if !s.proven {
 		candidates = filter(all, func(c *Container) bool { return listensOnMX(c) && mayAssume(c) })
 		// Clients reach a container on a macvlan or ipvlan network directly, so no forwarded connection will ever prove
 		// that it serves. It takes precedence over containers that may not be reachable at all.
@@ -42,7 +43,9 @@ func selectServers(all []*Container, mayAssume func(*Container) bool, cfg *confi
 	if servers := filter(candidates, func(c *Container) bool { return !c.IsProxy }); len(servers) == 1 {
 		s.server = servers[0]
 	}
-	s.serving = filter(all, func(c *Container) bool { return slices.Contains(candidates, c) || c.receivesAny(cfg.SubmissionPorts) })
+	s.serving = filter(all, func(c *Container) bool {
+		return slices.Contains(candidates, c) || c.receivesAny(cfg.SubmissionPorts)
+	})
 	return s
 }
 

@@ -9,7 +9,8 @@ import (
 )
 
 func TestSelectServersFindsPublishedContainer(t *testing.T) {
-	postfix, smtp := &mtaconf.Snapshot{}, []uint16{25, 587}
+	postfix := &mtaconf.Snapshot{}
+	smtp := []uint16{25, 587}
 	var (
 		idle      = &Container{Bridges: []int{1}, Ports: smtp, Postfix: postfix}
 		published = &Container{Bridges: []int{1}, Ports: smtp, Postfix: postfix, Forwarded: map[uint16]uint16{25: 25}}

@@ -162,7 +162,8 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 	}
 	var limiter rateLimiter
 	delay := minInspectDelay
-	next, due := time.NewTimer(delay), time.Now().Add(delay)
+	next := time.NewTimer(delay)
+	due := time.Now().Add(delay)
 	defer next.Stop()
 	for {
 		select {
@@ -253,7 +254,8 @@ func (t *Tracker) observeHost() (hostState, []sessions.Listener) {
 func (t *Tracker) swapObserved(host hostState) (before hostState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	before, t.observed = t.observed, host
+	before = t.observed
+	t.observed = host
 	return before
 }
 
@@ -270,7 +272,8 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 	report, files, err := t.inspectAsRoot(ctx, t.cfg)
 	timedOut := report.TimedOut || errors.Is(err, os.ErrDeadlineExceeded)
 	if !host.hasVeths { // no port can be forwarded to a container, so a listener is the mail server
-		report.HostServes, err = host.listensOnMX, nil
+		report.HostServes = host.listensOnMX
+		err = nil
 	}
 	if localPostfix { // postconf also works if the root helper is unavailable or cannot see the host's processes
 		report.addUnprotected(netip.Addr{}, postfixPorts(ctx, unprotectedListeners(listeners, t.cfg), nil))
@@ -286,7 +289,8 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 		})
 	}
 	t.mu.Lock()
-	t.localPostfix, t.lastErr = localPostfix, err
+	t.localPostfix = localPostfix
+	t.lastErr = err
 	if err == nil {
 		t.lastReport, t.lastReport.Containers = report, nil
 	}
@@ -324,13 +328,15 @@ func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedCo
 		if !remove(c) {
 			return false
 		}
-		unused, changed = append(unused, c), true
+		unused = append(unused, c)
+		changed = true
 		return true
 	})
 	for _, c := range found {
 		i := slices.IndexFunc(t.tracked, func(old *trackedContainer) bool { return old.Inode == c.Inode })
 		if i < 0 {
-			t.tracked, changed = append(t.tracked, c), true
+			t.tracked = append(t.tracked, c)
+			changed = true
 			continue
 		}
 		old := t.tracked[i]
@@ -340,7 +346,8 @@ func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedCo
 			}
 		}
 		changed = changed || !reflect.DeepEqual(old.Container, c.Container)
-		old.Container, unused = c.Container, append(unused, c)
+		old.Container = c.Container
+		unused = append(unused, c)
 	}
 	changed = t.selectLocked() || changed
 	t.mu.Unlock()
@@ -380,7 +387,9 @@ func (t *Tracker) selectLocked() (changed bool) {
 	members := make([]sessions.Container, len(all))
 	for i, c := range t.tracked {
 		translated := maps.Clone(c.Forwarded)
-		maps.DeleteFunc(translated, func(inner, _ uint16) bool { return slices.Contains(t.cfg.CandidatePorts(), inner) })
+		maps.DeleteFunc(translated, func(inner, _ uint16) bool {
+			return slices.Contains(t.cfg.CandidatePorts(), inner)
+		})
 		members[i] = sessions.Container{
 			Namespace:   c.namespace,
 			NetnsID:     c.NetnsID,

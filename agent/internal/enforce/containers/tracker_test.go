@@ -10,9 +10,16 @@ import (
 
 func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
 	postfix := func(addr string, forwarded map[uint16]uint16) *Container {
-		return &Container{Addr: netip.MustParseAddr(addr), Ports: []uint16{25}, Forwarded: forwarded, Postfix: &mtaconf.Snapshot{}}
+		return &Container{
+			Addr:      netip.MustParseAddr(addr),
+			Ports:     []uint16{25},
+			Forwarded: forwarded,
+			Postfix:   &mtaconf.Snapshot{},
+		}
 	}
-	server, recreated, relay := postfix("172.18.0.2", map[uint16]uint16{25: 25}), postfix("172.18.0.2", nil), postfix("172.19.0.2", nil)
+	server := postfix("172.18.0.2", map[uint16]uint16{25: 25})
+	recreated := postfix("172.18.0.2", nil)
+	relay := postfix("172.19.0.2", nil)
 	unreadable := &Container{Addr: server.Addr, Ports: server.Ports, ReadError: "timeout"}
 	macvlan := postfix("192.0.2.30", nil)
 	macvlan.Parents = []int{2}
@@ -33,11 +40,13 @@ func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
 		{"a container on a macvlan network starts beside it", []*Container{macvlan}, true, nil},
 		{"that container takes over", []*Container{relay, macvlan}, false, macvlan.Postfix},
 	} {
-		tracker.tracked, tracker.lastReport.HostServes = nil, step.hostServes
+		tracker.tracked = nil
+		tracker.lastReport.HostServes = step.hostServes
 		for _, c := range step.running {
 			tracker.tracked = append(tracker.tracked, &trackedContainer{Container: c})
 		}
-		if tracker.selectLocked(); tracker.MTA().Container != step.want {
+		tracker.selectLocked()
+		if tracker.MTA().Container != step.want {
 			t.Errorf("%s: the wrong settings are in use", step.name)
 		}
 	}

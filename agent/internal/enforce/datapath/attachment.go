@@ -47,8 +47,14 @@ type Attachment struct {
 // switched off before the agent started.
 func newAttachment(o *Options, onAttach func()) *Attachment {
 	att := &Attachment{
-		log: o.Log, warnings: o.Warnings, shield: o.Shield, wantGenericXDP: o.Config.Attach == string(bpf.Generic), markerDir: filepath.Dir(o.Config.StatePath), onAttach: onAttach,
-		socket: o.Config.Socket, table: o.Table,
+		log:            o.Log,
+		warnings:       o.Warnings,
+		shield:         o.Shield,
+		wantGenericXDP: o.Config.Attach == string(bpf.Generic),
+		markerDir:      filepath.Dir(o.Config.StatePath),
+		onAttach:       onAttach,
+		socket:         o.Config.Socket,
+		table:          o.Table,
 	}
 	att.setOffMarker(o.OffMarker)
 	return att
@@ -172,7 +178,8 @@ func (att *Attachment) readOffMarkerLocked() *control.Marker {
 func (att *Attachment) attachLocked() (int, error) {
 	err := att.shield.Attach()
 	on, aerr := att.shield.Attachments()
-	att.attached, att.scannedAt = on, time.Now()
+	att.attached = on
+	att.scannedAt = time.Now()
 	if err = errors.Join(err, aerr); err != nil {
 		att.attached = nil
 	}
@@ -235,7 +242,9 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 	}
 	// Write the off marker before detaching, so that an agent that starts at this moment finds it. Detach even if the
 	// marker cannot be written.
-	markerErr = att.markerWrites.Do(control.MarkerName, markerTimeout, func() error { return control.WriteMarker(att.markerDir, m) })
+	markerErr = att.markerWrites.Do(control.MarkerName, markerTimeout, func() error {
+		return control.WriteMarker(att.markerDir, m)
+	})
 	att.markerUnsaved = markerErr != nil
 	att.setOffMarker(m)
 	if att.shield != nil {
@@ -252,7 +261,9 @@ func (att *Attachment) ClearOffMarker() (was bool, err error) {
 	att.mu.Lock()
 	defer att.mu.Unlock()
 	was = att.OffMarker() != nil
-	err = att.markerWrites.Do(control.MarkerName, markerTimeout, func() error { return control.RemoveMarker(att.markerDir) })
+	err = att.markerWrites.Do(control.MarkerName, markerTimeout, func() error {
+		return control.RemoveMarker(att.markerDir)
+	})
 	if err != nil && !errors.Is(err, diskio.ErrStalled) {
 		return was, err
 	}

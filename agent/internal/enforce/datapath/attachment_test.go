@@ -19,7 +19,12 @@ func TestShieldStaysOffWhenMarkerCannotBeWritten(t *testing.T) {
 	}
 	log := slog.New(slog.DiscardHandler)
 	// The marker cannot be written, because its directory is a regular file.
-	p := newAttachment(&Options{Config: &config.Config{StatePath: filepath.Join(file, "state.db")}, Table: block.New(block.Options{Origin: "mx1"}), Warnings: health.NewWarnings(log), Log: log}, nil)
+	p := newAttachment(&Options{
+		Config:   &config.Config{StatePath: filepath.Join(file, "state.db")},
+		Table:    block.New(block.Options{Origin: "mx1"}),
+		Warnings: health.NewWarnings(log),
+		Log:      log,
+	}, nil)
 	_, markerErr, err := p.SwitchOff("ann", "locked out")
 	if markerErr == nil || err != nil {
 		t.Fatalf("marker error: %v, error: %v", markerErr, err)

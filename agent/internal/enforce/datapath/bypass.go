@@ -98,7 +98,8 @@ func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 		all["still"] = text
 		d.bypasses = nil // the BPF program sees no packets, which already explains why blocked sources got through
 	}
-	if d.expireBypasses(now); len(d.bypasses) >= minBypassSources {
+	d.expireBypasses(now)
+	if len(d.bypasses) >= minBypassSources {
 		all["passed"] = d.bypassWarning()
 	}
 	for id, i := range d.inputs {
@@ -116,7 +117,9 @@ func (d *BypassDetector) bypassWarning() string {
 	for _, p := range d.bypasses {
 		paths[p.path]++
 	}
-	list := slices.SortedFunc(maps.Keys(paths), func(a, b string) int { return cmp.Or(paths[b]-paths[a], strings.Compare(a, b)) })
+	list := slices.SortedFunc(maps.Keys(paths), func(a, b string) int {
+		return cmp.Or(paths[b]-paths[a], strings.Compare(a, b))
+	})
 	last := slices.MaxFunc(d.bypasses, func(a, b bypass) int { return a.at.Compare(b.at) })
 	return fmt.Sprintf("%s reached the mail server in the last hour, most recently %s at %s: %s",
 		hint.Count(len(d.bypasses), "blocked client", "blocked clients"), last.source, last.at.Local().Format("15:04:05"), list[0])

@@ -56,9 +56,15 @@ func TestWarnsAboutLogWithoutParsedEvents(t *testing.T) {
 // The test simulates a driver that has lost the program without the kernel noticing.
 func TestStallEscalatesFromReattachToModeSwitch(t *testing.T) {
 	var w BypassDetector
-	now, counted, eth0, eth1 := t0, uint64(1000), uint64(1000), uint64(1000)
+	now := t0
+	counted := uint64(1000)
+	eth0 := uint64(1000)
+	eth1 := uint64(1000)
 	minute := func(seen, more0, more1 uint64) Remedy {
-		now, counted, eth0, eth1 = now.Add(time.Minute), counted+seen, eth0+more0, eth1+more1
+		now = now.Add(time.Minute)
+		counted = counted + seen
+		eth0 = eth0 + more0
+		eth1 = eth1 + more1
 		remedy, interfaces := w.ObserveCounters(now, PacketCounts{Received: map[string]uint64{"eth0": eth0, "eth1": eth1}, Processed: counted})
 		if remedy != NoRemedy && !slices.Equal(interfaces, []string{"eth0"}) {
 			t.Errorf("%v on %v", remedy, interfaces)
@@ -113,9 +119,11 @@ func TestStallEscalatesFromReattachToModeSwitch(t *testing.T) {
 func TestStallIsDetectedDespiteTrafficOnOtherInterface(t *testing.T) {
 	for _, native := range [][]string{{"eth0", "wg0"}, nil} {
 		var w BypassDetector
-		now, c := t0, PacketCounts{NativeInterfaces: native}
+		now := t0
+		c := PacketCounts{NativeInterfaces: native}
 		minute := func(more0, more1, seen uint64) (Remedy, []string) {
-			now, c.Processed = now.Add(time.Minute), c.Processed+seen
+			now = now.Add(time.Minute)
+			c.Processed = c.Processed + seen
 			c.Received = map[string]uint64{"eth0": c.Received["eth0"] + more0, "wg0": c.Received["wg0"] + more1}
 			return w.ObserveCounters(now, c)
 		}

@@ -163,7 +163,8 @@ func (f *exemptionFixture) allow(a netip.Addr) {
 	r, err := f.table.Apply(block.Entry{Prefix: netip.PrefixFrom(a, a.BitLen()), Kind: block.Allow, Cause: block.Manual}, time.Now())
 	f.must(err)
 	if f.writesLeft > 0 { // the command has succeeded
-		f.saved, f.exempt = append(f.saved, r.Entry), append(f.exempt, a)
+		f.saved = append(f.saved, r.Entry)
+		f.exempt = append(f.exempt, a)
 		f.expectExemptPass("allowing " + a.String())
 	}
 }
@@ -174,8 +175,11 @@ func TestExemptAddressIsNeverDropped(t *testing.T) {
 	f := &exemptionFixture{t: t, random: rand.New(rand.NewPCG(seeds.ForTest(t), 0)), send: agenttest.Veth(t, "eth0")}
 	agenttest.LinkUp(t, "eth0")
 	f.options = bpf.Options{
-		Pins: agenttest.MountBPFFS(t) + "/pins", Interfaces: []string{"eth0"}, MaxExact: 1024, MaxCIDRs: 12,
-		Log: slog.New(slog.DiscardHandler),
+		Pins:       agenttest.MountBPFFS(t) + "/pins",
+		Interfaces: []string{"eth0"},
+		MaxExact:   1024,
+		MaxCIDRs:   12,
+		Log:        slog.New(slog.DiscardHandler),
 	}
 	t.Cleanup(f.stop)
 	for range 4 {
@@ -192,7 +196,9 @@ func TestExemptAddressIsNeverDropped(t *testing.T) {
 		for f.writesLeft > 0 {
 			f.step()
 		}
-		f.saved = slices.DeleteFunc(f.saved, func(e block.Entry) bool { return e.Kind == block.Block && f.random.IntN(2) == 0 })
+		f.saved = slices.DeleteFunc(f.saved, func(e block.Entry) bool {
+			return e.Kind == block.Block && f.random.IntN(2) == 0
+		})
 	}
 	if f.fullErrors == 0 {
 		t.Error("no table was ever full")

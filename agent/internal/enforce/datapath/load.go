@@ -27,7 +27,8 @@ func OpenShield(cfg *config.Config, holdBudget int, log *slog.Logger, warnings *
 		return nil, nil
 	}
 	opts := filterOptions(cfg)
-	opts.Log, opts.HoldBudget = log, holdBudget
+	opts.Log = log
+	opts.HoldBudget = holdBudget
 	return OpenWithFallback(bpf.Open, opts, warnings)
 }
 

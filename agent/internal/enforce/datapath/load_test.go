@@ -15,7 +15,8 @@ import (
 // are returned.
 func TestOpenFallsBackWithoutFloodControl(t *testing.T) {
 	t.Parallel()
-	rejected, fails := errors.New("rejected by the verifier"), errors.New("no permission")
+	rejected := errors.New("rejected by the verifier")
+	fails := errors.New("no permission")
 	for name, c := range map[string]struct {
 		with, without error
 		want          error

@@ -95,7 +95,8 @@ type arrival struct {
 // called every few seconds. A busy host logs events between any two calls, so it never has to watch its connections.
 func (d *silenceDetector) needsScan(events uint64) bool {
 	if events != d.events {
-		d.events, d.silence = events, silence{}
+		d.events = events
+		d.silence = silence{}
 		return false
 	}
 	return !d.confirmed

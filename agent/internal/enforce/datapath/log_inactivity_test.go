@@ -28,7 +28,8 @@ const simulatedCheckInterval = 5 * time.Second
 
 func TestSilenceDetectorDistinguishesStoppedLogFromHealthChecks(t *testing.T) {
 	const many = 1 << 16
-	other, same := []netip.Addr{clientAddr(9999)}, []netip.Addr{clientAddr(0)}
+	other := []netip.Addr{clientAddr(9999)}
+	same := []netip.Addr{clientAddr(0)}
 	for _, c := range []struct {
 		name     string
 		conn     clientConn

@@ -83,7 +83,10 @@ func TestWarnsWhenLogStops(t *testing.T) {
 				return
 			}
 			i := 0
-			agenttest.Eventually(t, "the agent warns", func() bool { i++; return session(i) })
+			agenttest.Eventually(t, "the agent warns", func() bool {
+				i++
+				return session(i)
+			})
 			logLine(postfixLine)
 			if warns() {
 				t.Error("the agent still warns after an event, want no warning")
@@ -200,14 +203,17 @@ func TestReattachesWhenProgramSeesNoPackets(t *testing.T) {
 			s.runMinute()
 			for i, text := range []string{"the filter is being reattached", "tcx or clsact is being tried (with `attach: auto`)"} {
 				simulateLostProgram(t, s.pin)
-				if s.runMinute(); s.d.Warnings.All()["blind still"] != "" {
+				s.runMinute()
+				if s.d.Warnings.All()["blind still"] != "" {
 					t.Errorf("after a minute: %q", s.d.Warnings.All())
 				}
-				if s.runMinute(); !strings.Contains(s.d.Warnings.All()["blind still"], text) {
+				s.runMinute()
+				if !strings.Contains(s.d.Warnings.All()["blind still"], text) {
 					t.Errorf("warnings: %q, want %q", s.d.Warnings.All(), text)
 				}
 				before := s.processedPackets()
-				if s.runMinute(); s.d.Warnings.All()["blind still"] != "" || s.processedPackets() < before+packetsPerMinute {
+				s.runMinute()
+				if s.d.Warnings.All()["blind still"] != "" || s.processedPackets() < before+packetsPerMinute {
 					t.Errorf("%s: the program still sees no packets: %q", text, s.d.Warnings.All())
 				}
 				on := s.attachment("eth0")
@@ -275,13 +281,21 @@ func newStallFixture(t *testing.T, kind string, attach bpf.Mode) *stallFixture {
 		s.busy, s.quiet = newTapDevice(t, "eth0"), newTapDevice(t, "eth1")
 	} else {
 		// Send nothing to eth1, because its packets would mask the stall of eth0.
-		s.busy, s.quiet = agenttest.Veth(t, "eth0"), func([]byte) error { return nil }
+		s.busy = agenttest.Veth(t, "eth0")
+		s.quiet = func([]byte) error { return nil }
 		newTapDevice(t, "eth1")
 	}
 	agenttest.LinkUp(t, "eth0")
 	agenttest.LinkUp(t, "eth1")
 	log := slog.New(slog.DiscardHandler)
-	shield, err := bpf.Open(bpf.Options{Pins: dir + "/pins", Interfaces: []string{"eth0", "eth1"}, Attach: attach, MaxExact: 1024, MaxCIDRs: 1024, Log: log})
+	shield, err := bpf.Open(bpf.Options{
+		Pins:       dir + "/pins",
+		Interfaces: []string{"eth0", "eth1"},
+		Attach:     attach,
+		MaxExact:   1024,
+		MaxCIDRs:   1024,
+		Log:        log,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -289,7 +303,10 @@ func newStallFixture(t *testing.T, kind string, attach bpf.Mode) *stallFixture {
 	if err := shield.Attach(); err != nil {
 		t.Fatal(err)
 	}
-	s.d = agenttest.New(t, func(o *wiring.Options) { o.Shield, o.Config.Attach = shield, string(attach) })
+	s.d = agenttest.New(t, func(o *wiring.Options) {
+		o.Shield = shield
+		o.Config.Attach = string(attach)
+	})
 	return s
 }
 
@@ -336,7 +353,13 @@ func (s *stallFixture) attachment(name string) bpf.Attachment {
 
 func newTapDevice(t *testing.T, name string) (send func([]byte) error) {
 	t.Helper()
-	dev := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: name}, Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1}
+	dev := &netlink.Tuntap{
+		LinkAttrs:  netlink.LinkAttrs{Name: name},
+		Mode:       netlink.TUNTAP_MODE_TAP,
+		Flags:      netlink.TUNTAP_NO_PI,
+		NonPersist: true,
+		Queues:     1,
+	}
 	if err := netlink.LinkAdd(dev); err != nil {
 		t.Skip("skipped: cannot make a tap device:", err)
 	}

@@ -44,7 +44,8 @@ type lossDetector struct {
 // that have become lossy. An interface stays so until it has had native XDP without loss for stallRepeatWindow.
 func (d *lossDetector) observe(now time.Time, samples map[string]dropSample) (found []string) {
 	if d.lossy == nil {
-		d.lastLoss, d.lossy = map[string]time.Time{}, map[string]bool{}
+		d.lastLoss = map[string]time.Time{}
+		d.lossy = map[string]bool{}
 	}
 
 	for name, sample := range samples {

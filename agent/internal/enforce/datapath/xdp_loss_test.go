@@ -11,7 +11,8 @@ func TestLossDetector(t *testing.T) {
 		byDriver, byFilter uint64
 		isNewLink          bool
 	}
-	loss, idle := minute{byDriver: 40, byFilter: 25}, minute{}
+	loss := minute{byDriver: 40, byFilter: 25}
+	idle := minute{}
 	flood := minute{byDriver: 600_030_000, byFilter: 600_000_000}
 
 	for _, c := range []struct {

@@ -50,7 +50,9 @@ func (d *stallDetector) ObserveCounters(now time.Time, c PacketCounts) (Remedy, 
 	}
 	seen := c.Processed - was.Processed
 	recent := d.lastProcessed + seen // use two samples, because a NIC may update its counters a second late
-	d.lastCounts, d.lastProcessed, d.stalledInterfaces = c, seen, nil
+	d.lastCounts = c
+	d.lastProcessed = seen
+	d.stalledInterfaces = nil
 	for name, n := range c.Received {
 		if recent > 0 && !slices.Contains(c.NativeInterfaces, name) {
 			// Without native XDP, the counts cannot be compared: packets are coalesced before the program sees them,
@@ -75,7 +77,8 @@ func (d *stallDetector) ObserveCounters(now time.Time, c PacketCounts) (Remedy, 
 	default:
 		d.lastRemedy = SwitchAttachMode
 	}
-	d.lastRemedyAt, d.recovered = now, false
+	d.lastRemedyAt = now
+	d.recovered = false
 	return d.lastRemedy, d.stalledInterfaces
 }
 

@@ -148,7 +148,9 @@ func Listen(o Options) (*Server, error) {
 		at := netip.AddrPortFrom(o.Listen.Addr(), packets.LocalAddr().(*net.UDPAddr).AddrPort().Port())
 		var l net.Listener
 		if l, err = o.ListenTCP("tcp", net.TCPAddrFromAddrPort(at)); err == nil {
-			s.udpConn, s.tcpListener, s.opts.Listen = packets, l, at
+			s.udpConn = packets
+			s.tcpListener = l
+			s.opts.Listen = at
 			return s, nil
 		}
 		packets.Close()
@@ -399,7 +401,8 @@ func parseReversedAddr(subdomain string) (a netip.Addr, partial bool) {
 	if len(labels) > 32 {
 		return netip.Addr{}, false
 	}
-	nibbles, octets := true, len(labels) <= 4
+	nibbles := true
+	octets := len(labels) <= 4
 	var v6 [16]byte
 	var v4 [4]byte
 	for i, l := range slices.Backward(labels) {

@@ -329,7 +329,12 @@ func FuzzAnswer(f *testing.F) {
 		}
 		f.Add(b)
 	}
-	s := &Server{opts: Options{Lookup: lookupTestTable, Node: "mx1", Now: func() time.Time { return testExpiry }, Clients: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}}
+	s := &Server{opts: Options{
+		Lookup:  lookupTestTable,
+		Node:    "mx1",
+		Now:     func() time.Time { return testExpiry },
+		Clients: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
+	}}
 	s.zones = []zone{{"bl.example.org.", s.lookupBlocked}}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var q dns.Msg
@@ -364,9 +369,12 @@ func FuzzAnswer(f *testing.F) {
 
 // The DNSWL zone of known senders is separate from the DNSBL zone on the same server.
 func TestKnownSendersAreServedInSeparateZone(t *testing.T) {
-	s := startServer(t, Options{KnownZone: "Known.example.org.", KnownReason: func(a netip.Addr) string {
-		return map[netip.Addr]string{netip.MustParseAddr("192.0.2.8"): "receives mail from local users", netip.MustParseAddr("2001:db8::8"): "mail accepted on 2 days"}[a]
-	}})
+	s := startServer(t, Options{
+		KnownZone: "Known.example.org.",
+		KnownReason: func(a netip.Addr) string {
+			return map[netip.Addr]string{netip.MustParseAddr("192.0.2.8"): "receives mail from local users", netip.MustParseAddr("2001:db8::8"): "mail accepted on 2 days"}[a]
+		},
+	})
 	for name, want := range map[string]string{
 		"8.2.0.192.known.example.org.": `"192.0.2.8 known to mx1: receives mail from local users"`, "8.2.0.192.bl.example.org.": "", "9.2.0.192.known.example.org.": "",
 		reverseNibbles("2001:db8::8") + ".known.example.org.": `"2001:db8::8 known to mx1: mail accepted on 2 days"`,

@@ -63,17 +63,23 @@ func (q *queueMonitor) isOverloaded(now time.Time, c Sample, limit int) bool {
 	}
 	if q.periodStart.IsZero() || float64(c.Queued) < queueDrainRatio*float64(q.maxLength) {
 		// Start a new observation period, because the accept queue has just formed or is draining.
-		q.periodStart, q.maxLength, q.maxAcceptedSessions, q.isBurst = now, c.Queued, 0, false
+		q.periodStart = now
+		q.maxLength = c.Queued
+		q.maxAcceptedSessions = 0
+		q.isBurst = false
 	}
 	if c.Queued < q.lastLength {
 		q.lastShrankAt = now
 	}
-	q.maxLength, q.lastLength = max(q.maxLength, c.Queued), c.Queued
+	q.maxLength = max(q.maxLength, c.Queued)
+	q.lastLength = c.Queued
 	if c.Accepted > q.maxAcceptedSessions {
-		q.maxAcceptedSessions, q.acceptedGrewAt = c.Accepted, now
+		q.maxAcceptedSessions = c.Accepted
+		q.acceptedGrewAt = now
 	}
 	if !q.isBurst && float64(c.Queued) >= max(burstQueueFraction*float64(limit), minBurstSize) && now.Sub(q.queuedSince) <= burstWindow {
-		q.isBurst, q.lastShrankAt = true, now
+		q.isBurst = true
+		q.lastShrankAt = now
 	}
 	switch duration := now.Sub(q.periodStart); {
 	case q.isBurst && now.Sub(q.lastShrankAt) < burstOverloadDelay, !q.isBurst && duration < overloadDelay, duration < sessionPlateauDuration && now.Sub(q.resumedAt) < hangRecoveryTime:

@@ -193,8 +193,11 @@ func TestSlowClientStallsBehindAFullQueueIfNothingCanBeClosed(t *testing.T) {
 			s := &session{source: netip.MustParsePrefix("198.18.0.1/32")}
 			s.ID[0] = byte(i)
 			if i < 20 {
-				s.Accepted, s.SentData, s.BytesReceived = true, true, 100
-				s.turn, s.process = clientTurn, bpf.ProcessWaiting
+				s.Accepted = true
+				s.SentData = true
+				s.BytesReceived = 100
+				s.turn = clientTurn
+				s.process = bpf.ProcessWaiting
 			} else {
 				s.source = sourceOf(netip.AddrFrom4([4]byte{198, 18, 1, byte(i)}))
 				s.QueueTime = age

@@ -179,7 +179,8 @@ func (d *Detector) updateLimits(now time.Time, c Sample) {
 	case !d.isConfirmed && now.Sub(d.state.FloodStart) >= confirmationTime:
 		d.Reset()
 	case continues:
-		d.quietSince, d.quietStalls = now, 0
+		d.quietSince = now
+		d.quietStalls = 0
 	case (admitsAll || c.OnlyBusy) && now.Sub(d.quietSince) >= floodEndDelay:
 		d.Reset()
 	}

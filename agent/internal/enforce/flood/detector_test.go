@@ -46,7 +46,8 @@ func TestBurstIsFloodOnlyIfQueueDoesNotShrink(t *testing.T) {
 		waiting []int
 		flood   bool
 	}{{[]int{8, 70, 60, 45, 30, 18, 18, 17, 12, 6}, false}, {[]int{70, 60, 50, 30, 18, 18, 17, 12}, false}, {[]int{8, 70, 75, 80}, true}, {[]int{70, 68, 72}, true}} {
-		w, now := Detector{ProcessLimit: 100}, time.Unix(0, 0)
+		w := Detector{ProcessLimit: 100}
+		now := time.Unix(0, 0)
 		for i, n := range c.waiting {
 			now = now.Add(SuspectedFloodInterval)
 			w.Observe(now, Sample{Accepted: 20 + 3*i, RecentlyReplied: 20, Queued: n, UnknownClientSessions: 20 + 3*i + n})

@@ -94,7 +94,8 @@ func selectIdle(all []*session, capacity, needed int) (list []*session) {
 // known sender in it or may have no room for one.
 func (l sessionLimits) isQueueStuck(all []*session) bool {
 	var longestWait time.Duration
-	length, hasKnown := 0, false
+	length := 0
+	hasKnown := false
 	for _, s := range all {
 		if !s.Accepted {
 			length++

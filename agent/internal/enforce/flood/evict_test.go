@@ -17,28 +17,42 @@ import (
 // A sessionOption changes a session, which is by default that of an unknown client that has just received a reply.
 type sessionOption func(*session)
 
-func ofKnownSender(s *session)  { s.class = knownSender }
-func ofProxy(s *session)        { s.class = exemptClient }
-func fromOneSource(s *session)  { s.source = netip.MustParsePrefix("192.0.2.1/32") }
-func awaitingReply(s *session)  { s.turn, s.IdleTime = serverTurn, 0 }
+func ofKnownSender(s *session) { s.class = knownSender }
+func ofProxy(s *session)       { s.class = exemptClient }
+func fromOneSource(s *session) { s.source = netip.MustParsePrefix("192.0.2.1/32") }
+func awaitingReply(s *session) {
+	s.turn = serverTurn
+	s.IdleTime = 0
+}
 func withServerName(s *session) { s.name = serverName }
 func silent(s *session)         { s.SentData = false }
 
 func overrunBy(d time.Duration) sessionOption { return func(s *session) { s.allowance = -d } }
 
 func pausedFor(d time.Duration) sessionOption {
-	return func(s *session) { s.SinceLastReply, s.SinceReceived = d, d }
+	return func(s *session) {
+		s.SinceLastReply = d
+		s.SinceReceived = d
+	}
 }
 
 func queuedFor(d time.Duration) sessionOption {
 	return func(s *session) {
-		s.Accepted, s.SentData, s.turn = false, false, serverTurn
-		s.QueueTime, s.SinceReceived = d, d
+		s.Accepted = false
+		s.SentData = false
+		s.turn = serverTurn
+		s.QueueTime = d
+		s.SinceReceived = d
 	}
 }
 
 func screenedFor(d time.Duration) sessionOption {
-	return func(s *session) { s.screened, s.SentData, s.turn, s.SinceReceived = true, false, serverTurn, d }
+	return func(s *session) {
+		s.screened = true
+		s.SentData = false
+		s.turn = serverTurn
+		s.SinceReceived = d
+	}
 }
 
 // A sessionGroup is a number of similar sessions, and how many of them must be closed.
@@ -83,9 +97,14 @@ func TestSelectEvictions(t *testing.T) {
 		groupOf := map[*session]int{}
 		for i, g := range c.groups {
 			for range g.count {
-				s := &session{turn: clientTurn, progress: &progress{priority: bpf.PriorityNormal, allowance: 3 * second}}
+				s := &session{
+					turn:     clientTurn,
+					progress: &progress{priority: bpf.PriorityNormal, allowance: 3 * second},
+				}
 				s.source = netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(len(all))}), 32)
-				s.Accepted, s.SentData, s.IdleTime = true, true, time.Millisecond
+				s.Accepted = true
+				s.SentData = true
+				s.IdleTime = time.Millisecond
 				for _, option := range g.options {
 					option(s)
 				}
@@ -120,14 +139,18 @@ func TestAllowlistedAddressIsNotEvictedAsUnknown(t *testing.T) {
 	}
 	ctl := &controller{
 		opts: &Options{
-			Config: &config.Config{}, Table: table, History: history.New(score.DefaultConfig()),
+			Config:       &config.Config{},
+			Table:        table,
+			History:      history.New(score.DefaultConfig()),
 			IsResponding: func(netip.Addr) bool { return false },
 		},
 	}
 	var all []sessions.Session
 	for i := range 120 {
 		s := sessions.Session{ID: sessions.ID{byte(i)}, Accepted: true, HasSentData: true}
-		s.IdleTime, s.SinceLastReply, s.SinceReceived = time.Hour, time.Hour, time.Hour
+		s.IdleTime = time.Hour
+		s.SinceLastReply = time.Hour
+		s.SinceReceived = time.Hour
 		s.Peer = netip.AddrPortFrom(netip.MustParseAddr([]string{"2001:db8::bad", "2001:db8::7", "192.0.2.7", "192.0.2.8"}[i%4]), 1025)
 		all = append(all, s)
 	}

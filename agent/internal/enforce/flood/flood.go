@@ -165,7 +165,9 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, c *Sam
 	c.MayBeFlood = ctl.isBurstOfNewClients(list, now)
 	isFlooded := ctl.detector.isConfirmed
 
-	open := slices.DeleteFunc(slices.Clone(list), func(s *session) bool { return s.isEvicted || ctl.opts.Closer.IsClosing(s.ID) })
+	open := slices.DeleteFunc(slices.Clone(list), func(s *session) bool {
+		return s.isEvicted || ctl.opts.Closer.IsClosing(s.ID)
+	})
 	isMX := ctl.group.scope == bpf.ScopeMX
 	fillsSharedPool := ctl.processLimit.SharedByAllPorts && 2*len(list) > ctl.processLimit.Limit
 	if c.Full && (isMX || isFlooded || fillsSharedPool) {

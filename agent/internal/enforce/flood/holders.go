@@ -49,9 +49,11 @@ func (ctl *controller) reportHolders(now time.Time, c Sample, list []*session) {
 	}
 	staysFull := wasFull && ctl.lastFull.Sub(ctl.fullSince) >= fullReportDelay
 
-	holders, areFew := "", false
+	holders := ""
+	areFew := false
 	if (c.Full || ctl.detector.Active()) && ctl.mayAllBeProxies(len(ctl.debtors)) {
-		holders, areFew = describeHolders(slices.Collect(maps.Keys(ctl.debtors)), countBySource(list)), true
+		holders = describeHolders(slices.Collect(maps.Keys(ctl.debtors)), countBySource(list))
+		areFew = true
 	} else if staysFull && (!ctl.detector.Active() || ctl.closeErr != nil) {
 		holders, areFew = topHolders(list)
 	}
@@ -67,7 +69,9 @@ func (ctl *controller) reportHolders(now time.Time, c Sample, list []*session) {
 func topHolders(list []*session) (text string, areFew bool) {
 	const initialConcurrency = 5 // Postfix's default
 	held := countBySource(list)
-	top := slices.SortedFunc(maps.Keys(held), func(a, b netip.Prefix) int { return cmp.Or(held[b]-held[a], a.Compare(b)) })
+	top := slices.SortedFunc(maps.Keys(held), func(a, b netip.Prefix) int {
+		return cmp.Or(held[b]-held[a], a.Compare(b))
+	})
 	top = top[:min(len(top), maxProxies)]
 
 	sum := 0

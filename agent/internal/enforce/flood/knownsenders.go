@@ -24,7 +24,8 @@ const (
 // syncKnownSenders updates the BPF map of known senders with the changes from package known. Sources that are exempt
 // from automatic blocks count as known too. Allowlisted sources are in a separate BPF map.
 func (ctl *controller) syncKnownSenders(context.Context) {
-	now, senders := ctl.opts.Table.TrustedNow(time.Now()), ctl.opts.History.Senders
+	now := ctl.opts.Table.TrustedNow(time.Now())
+	senders := ctl.opts.History.Senders
 	ctl.forgetRemoteSenders()
 	exempt := ctl.exemptSources(now)
 	known, removed := senders.Changes(now, false)

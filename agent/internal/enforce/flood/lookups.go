@@ -121,9 +121,11 @@ func (l *lookups) get(ctx context.Context, a netip.Addr, urgent bool, onResult f
 
 func (l *lookups) canStartLocked(urgent bool) bool {
 	// Running lookups keep enough queries to finish.
-	slots, reserve := maxLookups, 2*maxLookups
+	slots := maxLookups
+	reserve := 2 * maxLookups
 	if !urgent {
-		slots, reserve = maxLookups*3/4, queryBurst/2
+		slots = maxLookups * 3 / 4
+		reserve = queryBurst / 2
 	}
 	return l.resolver != nil && l.running < slots && l.queries.Tokens() > float64(reserve)
 }

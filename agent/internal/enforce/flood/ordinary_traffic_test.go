@@ -35,7 +35,8 @@ func (d *daySim) addTraffic(perSecond, unknown, work float64) {
 	for n := perSecond * d.scale * d.tick; n > 0 && d.r.Float64() < n; n-- {
 		// Most sessions are short, but some clients are slow.
 		c := connAttempt{priority: bpf.PriorityNormal}
-		c.unknown, c.cpuTime = d.r.Float64() < unknown, work
+		c.unknown = d.r.Float64() < unknown
+		c.cpuTime = work
 		c.clientTime = min(math.Exp(d.r.NormFloat64()*1.2-1), 60)
 		if !c.unknown {
 			d.knownCount++
@@ -62,9 +63,11 @@ func (d *daySim) step() {
 	}
 
 	// A nightly backup and a daytime build leave the mail server little CPU time, so that it forks slowly.
-	d.forkRate, d.cores = 100*max(1, d.scale), 2*max(1, d.scale)
+	d.forkRate = 100 * max(1, d.scale)
+	d.cores = 2 * max(1, d.scale)
 	if d.within(3*hour, hour) || d.within(12*hour, hour) {
-		d.forkRate, d.cores = 5*max(1, d.scale), 0.3*max(1, d.scale)
+		d.forkRate = 5 * max(1, d.scale)
+		d.cores = 0.3 * max(1, d.scale)
 	}
 	d.hung = d.within(9.2*hour, 30) || d.within(12.5*hour, 30) || d.within(16*hour, 30)
 	for _, at := range []float64{8.7 * hour, 12.7 * hour, 18 * hour} {
@@ -73,8 +76,10 @@ func (d *daySim) step() {
 		}
 	}
 	// A restart ends all sessions, and new connections queue for three seconds.
-	if d.down = d.within(8.5*hour, 3) || d.within(12.2*hour, 3); d.down {
-		d.served, d.processes = nil, 0
+	d.down = d.within(8.5*hour, 3) || d.within(12.2*hour, 3)
+	if d.down {
+		d.served = nil
+		d.processes = 0
 	}
 	d.simulation.step()
 }
@@ -104,7 +109,9 @@ func TestOrdinaryTrafficIsNotDetectedAsFlood(t *testing.T) {
 				same := newDaySim(c.processLimit, c.size)
 				same.disabled = true
 				same.run(t)
-				sooner, later, gained := 0, 0, 0.
+				sooner := 0
+				later := 0
+				gained := 0.
 				for number, took := range d.latency {
 					without := same.latency[number]
 					gained += without - took
@@ -131,7 +138,8 @@ func (d *daySim) run(t *testing.T) (floods int) {
 		if !d.state.Active() || was {
 			continue
 		}
-		if floods++; len(d.served)+len(d.waiting) < d.processLimit*3/4 {
+		floods++
+		if len(d.served)+len(d.waiting) < d.processLimit*3/4 {
 			t.Errorf("a flood at %s: %d are served, %d wait", d.time().Format("15:04:05"), len(d.served), len(d.waiting))
 		}
 	}

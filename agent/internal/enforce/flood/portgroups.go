@@ -41,8 +41,14 @@ func New(o Options) (groups PortGroups) {
 		// Always create the controller for the MX ports, because it also updates the BPF map of known senders.
 		if d.scope == bpf.ScopeMX || len(d.ports) > 0 {
 			groups = append(groups, &controller{
-				opts: &o, log: o.Log, warnings: o.Warnings, shield: o.Shield,
-				group: d, priorities: priorities, logIsBusy: logIsBusy, closeErr: closeErr,
+				opts:       &o,
+				log:        o.Log,
+				warnings:   o.Warnings,
+				shield:     o.Shield,
+				group:      d,
+				priorities: priorities,
+				logIsBusy:  logIsBusy,
+				closeErr:   closeErr,
 			})
 		}
 	}

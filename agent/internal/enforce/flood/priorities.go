@@ -69,7 +69,13 @@ func newPriorities(o *Options) *priorities {
 	if err != nil {
 		o.Warnings.Warn("flood priorities", "cannot look up unknown clients, so mail servers get no priority in a flood", err)
 	}
-	return &priorities{opts: o, kernel: o.Shield, lookups: lookups, ranks: map[netip.Prefix]rank{}, usedPlaces: map[string]int{}}
+	return &priorities{
+		opts:       o,
+		kernel:     o.Shield,
+		lookups:    lookups,
+		ranks:      map[netip.Prefix]rank{},
+		usedPlaces: map[string]int{},
+	}
 }
 
 // run ranks the waiting clients until ctx is done. The capacity function returns the mail server's process limit.

@@ -47,8 +47,11 @@ func newPrioritiesFixture(t *testing.T) *prioritiesFixture {
 	t.Cleanup(lookups.close)
 	f := &prioritiesFixture{t: t, dns: server, history: history.New(score.DefaultConfig()), kernel: fakePriorityMap{}}
 	f.priorities = &priorities{
-		opts:   &Options{History: f.history},
-		kernel: f.kernel, lookups: lookups, ranks: map[netip.Prefix]rank{}, usedPlaces: map[string]int{},
+		opts:       &Options{History: f.history},
+		kernel:     f.kernel,
+		lookups:    lookups,
+		ranks:      map[netip.Prefix]rank{},
+		usedPlaces: map[string]int{},
 	}
 	return f
 }
@@ -165,7 +168,10 @@ func TestDebtsLowerThePriority(t *testing.T) {
 	f := newPrioritiesFixture(t)
 	f.name("2001:db8:1:1::1", "mail.one.example", "2001:db8:1:1::1")
 	f.name("2001:db8:1:2::1", "mail.two.example", "2001:db8:1:2::1")
-	idle := &session{source: netip.MustParsePrefix("2001:db8:1:1::/64"), progress: &progress{openedAt: time.Now(), waited: networkDebtLimit}}
+	idle := &session{
+		source:   netip.MustParsePrefix("2001:db8:1:1::/64"),
+		progress: &progress{openedAt: time.Now(), waited: networkDebtLimit},
+	}
 	f.debts.charge(idle, false, time.Now())
 
 	f.expect("2001:db8:1:1::1", bpf.ScopeMX, bpf.PriorityLow)

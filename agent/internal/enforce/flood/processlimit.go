@@ -96,7 +96,9 @@ func (ctl *controller) listSessions() ([]sessions.Session, error) {
 		return nil, err
 	}
 	ctl.lastSnapshot = sessionSnapshot{len(all), opened}
-	here := slices.DeleteFunc(slices.Clone(all), func(s sessions.Session) bool { return !slices.Contains(ctl.group.ports, s.Port) })
+	here := slices.DeleteFunc(slices.Clone(all), func(s sessions.Session) bool {
+		return !slices.Contains(ctl.group.ports, s.Port)
+	})
 	ctl.detector.ProcessLimit = max(1, ctl.processLimit.Limit-(len(all)-len(here)))
 	return here, nil
 }

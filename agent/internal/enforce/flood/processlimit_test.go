@@ -18,7 +18,10 @@ func TestServerWithoutAcceptQueueIsFloodedWhenNearlyFull(t *testing.T) {
 		served, unknown int
 		refuses, want   bool
 	}{{20, 18, true, true}, {18, 18, true, true}, {17, 17, true, false}, {20, 8, true, false}, {20, 18, false, false}} {
-		f := &controller{processLimit: mtaconf.ProcessLimit{Limit: 20, RejectsExcess: c.refuses}, detector: Detector{ProcessLimit: 20}}
+		f := &controller{
+			processLimit: mtaconf.ProcessLimit{Limit: 20, RejectsExcess: c.refuses},
+			detector:     Detector{ProcessLimit: 20},
+		}
 		now := time.Now()
 		for i := range 5 {
 			f.detector.Observe(now.Add(time.Duration(i)*FloodInterval), Sample{Accepted: c.served, UnknownClientSessions: c.unknown, Full: f.isFull(Sample{Accepted: c.served})})
@@ -64,7 +67,8 @@ func TestFailedRereadKeepsProcessLimit(t *testing.T) {
 			t.Fatal(err)
 		}
 		ctl.loadProcessLimit(t.Context())
-		if ctl.applyProcessLimit(); ctl.detector.ProcessLimit != c.want {
+		ctl.applyProcessLimit()
+		if ctl.detector.ProcessLimit != c.want {
 			t.Errorf("after %q: the limit is %d, want %d", c.limitQuery, ctl.detector.ProcessLimit, c.want)
 		}
 	}

@@ -143,7 +143,12 @@ func (t *progressTracker) update(list []*session, c *Sample, now time.Time, d *d
 		current[s.ID] = s
 		switch {
 		case previous == nil, previous.isEvicted && now.Sub(previous.lastSeen) >= evictionTime:
-			s.progress = &progress{openedAt: now, firstSeen: now, priority: priorityOf(s.source), allowance: firstCommandAllowance}
+			s.progress = &progress{
+				openedAt:  now,
+				firstSeen: now,
+				priority:  priorityOf(s.source),
+				allowance: firstCommandAllowance,
+			}
 			if previous != nil {
 				s.openedAt = previous.openedAt
 			}
@@ -183,7 +188,9 @@ func (t *progressTracker) settle(now time.Time) (due []*session) {
 		}
 	}
 	t.ended = pending
-	t.settled = slices.DeleteFunc(append(t.settled, due...), func(s *session) bool { return now.Sub(s.lastSeen) > recentTime })
+	t.settled = slices.DeleteFunc(append(t.settled, due...), func(s *session) bool {
+		return now.Sub(s.lastSeen) > recentTime
+	})
 	return due
 }
 

@@ -16,8 +16,10 @@ func TestTurnFollowsProcessStateOrLastSender(t *testing.T) {
 	replied := sessions.Session{Accepted: true, HasSentData: true, SentSegments: 3, IdleTime: time.Second}
 	asked := sessions.Session{Accepted: true, HasSentData: true, SentSegments: 3}
 	ungreeted := sessions.Session{Accepted: true}
-	tls, unread := ungreeted, asked
-	tls.Port, unread.HasUnreadData = implicitTLSPort, true
+	tls := ungreeted
+	unread := asked
+	tls.Port = implicitTLSPort
+	unread.HasUnreadData = true
 	firstLine := func(age time.Duration) sessions.Session {
 		return sessions.Session{Accepted: true, HasSentData: true, SentSegments: 1, IdleTime: age, SinceLastReply: age}
 	}

@@ -33,7 +33,8 @@ type sampleSchedule struct {
 }
 
 func (s *sampleSchedule) recordSample(now time.Time, interval time.Duration, idle bool) {
-	if *s = (sampleSchedule{now, now.Add(interval), idle}); idle {
+	*s = (sampleSchedule{now, now.Add(interval), idle})
+	if idle {
 		s.next = task.TickAfter(now, interval)
 	}
 }

@@ -22,14 +22,17 @@ func TestBusyLogSignalsOncePerSample(t *testing.T) {
 		}
 		now = groups.sampleDue(t.Context(), now, nil)
 	}
-	if groups.ObserveLines(500); len(busy) == 0 {
+	groups.ObserveLines(500)
+	if len(busy) == 0 {
 		t.Error("a large batch was not signaled")
 	}
 }
 
 // With postscreen, the MX ports are sampled so often that few lines arrive in between.
 func TestSamplesOfOnePortGroupDoNotHideBusyLogFromTheOther(t *testing.T) {
-	busy, opts, now := wake.New(), &Options{IsOff: func() bool { return true }}, time.Unix(1e9, 0)
+	busy := wake.New()
+	opts := &Options{IsOff: func() bool { return true }}
+	now := time.Unix(1e9, 0)
 	groups := PortGroups{{opts: opts, logIsBusy: busy}, {opts: opts, logIsBusy: busy, schedule: sampleSchedule{next: now.Add(time.Hour)}}}
 	for range minActivityLines {
 		groups.ObserveLines(1)
@@ -55,7 +58,8 @@ func TestSampleSchedule(t *testing.T) {
 		{"flood", FloodInterval, false, true, 230 * ms},
 	} {
 		var s sampleSchedule
-		if s.recordSample(second.Add(30*ms), c.interval, c.idle); c.busyLog {
+		s.recordSample(second.Add(30*ms), c.interval, c.idle)
+		if c.busyLog {
 			s.advance()
 		}
 		if got := s.next.Sub(second); got != c.want {

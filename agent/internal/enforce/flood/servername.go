@@ -53,7 +53,10 @@ func isMailServerName(name string, addr netip.Addr) bool {
 // containsIPv4 reports whether name contains the whole address, its first three octets or its last two. One octet
 // is not enough, because administrators often number their servers by it.
 func containsIPv4(name string, ip [4]byte) bool {
-	a, b, c, d := ip[0], ip[1], ip[2], ip[3]
+	a := ip[0]
+	b := ip[1]
+	c := ip[2]
+	d := ip[3]
 	fixedWidth := []string{
 		fmt.Sprintf("%03d%03d", c, d),
 		fmt.Sprintf("%03d%03d", d, c),

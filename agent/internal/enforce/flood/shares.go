@@ -96,7 +96,8 @@ func unknownSessions(fraction float64, capacity int, c Sample) float64 {
 
 // admissionLimit returns the settings of the BPF program for one priority.
 func (d *Detector) admissionLimit(p bpf.Priority, share float64, c Sample) bpf.AdmissionLimit {
-	capacity, burst := d.state.Capacity, d.plan().burst[p]
+	capacity := d.state.Capacity
+	burst := d.plan().burst[p]
 	if !d.RejectsExcess {
 		queue := max(1, int((burst-1)*float64(capacity)))
 		return bpf.AdmissionLimit{Share: share, Queue: queue, Retries: math.MaxInt32}

@@ -101,7 +101,9 @@ type simConn struct {
 // newSimulation returns a simulation that advances in steps of tick seconds.
 func newSimulation(processLimit int, tick float64) *simulation {
 	return &simulation{
-		r: rand.New(rand.NewPCG(1, 2)), admitRand: rand.New(rand.NewPCG(3, 4)), latency: map[int]float64{},
+		r:         rand.New(rand.NewPCG(1, 2)),
+		admitRand: rand.New(rand.NewPCG(3, 4)),
+		latency:   map[int]float64{},
 		attempts:  map[int][]connAttempt{},
 		simServer: simServer{tick: tick, processLimit: processLimit, forkRate: 100, cores: 2},
 	}

@@ -38,7 +38,8 @@ func (f simFlood) run() (r simResult) {
 	sim := newSimulation(100, 0.05)
 	sim.detector.ProcessLimit = 100
 	if f.postscreen {
-		sim.rejectsExcess, sim.greetWait = true, 6
+		sim.rejectsExcess = true
+		sim.greetWait = 6
 		sim.detector.RejectsExcess, sim.detector.Screens = true, true
 	}
 	points := map[int]int{} // by source
@@ -49,7 +50,13 @@ func (f simFlood) run() (r simResult) {
 		if f.sources > 0 {
 			source = 1 + attempts%f.sources
 		}
-		c := connAttempt{simSession: f.bot, priority: bpf.PriorityNormal, synTimes: linearSYNs, timeout: 30, id: -source}
+		c := connAttempt{
+			simSession: f.bot,
+			priority:   bpf.PriorityNormal,
+			synTimes:   linearSYNs,
+			timeout:    30,
+			id:         -source,
+		}
 		c.clientTime *= 0.5 + sim.r.Float64()
 		c.blocked = points[source] >= 100
 		if points[source] > 0 {
@@ -101,10 +108,13 @@ func (f simFlood) run() (r simResult) {
 		}
 		if sim.now >= f.duration && sim.now < f.duration+sim.tick {
 			clear(sim.attempts)
-			sim.served, sim.waiting = nil, nil
+			sim.served = nil
+			sim.waiting = nil
 		}
 	}
-	r.known, r.named, r.unnamed = 100*delivered[0]/sent[0], 100*delivered[1]/sent[1], 100*delivered[2]/sent[2]
+	r.known = 100 * delivered[0] / sent[0]
+	r.named = 100 * delivered[1] / sent[1]
+	r.unnamed = 100 * delivered[2] / sent[2]
 	return r
 }
 
@@ -116,7 +126,8 @@ func legitimateAttempt(r *rand.Rand, kind int) connAttempt {
 	case 0: // a pause between two commands
 		c.clientTime = 6
 	case 1: // a large message on a slow line
-		c.clientTime, c.dataRate = 12, 2000
+		c.clientTime = 12
+		c.dataRate = 2000
 	}
 	return c
 }

@@ -109,14 +109,25 @@ type Options struct {
 // New returns a Checker, or nil if dns.before_accept is disabled or in a dry run. It restores the number of SYNs that
 // were delayed today before the agent restarted.
 func New(o Options) *Checker {
-	cfg, saved := o.Config, o.State.TakePersistedValue(limiterKey)
+	cfg := o.Config
+	saved := o.State.TakePersistedValue(limiterKey)
 	if !cfg.DNS.BeforeAccept || o.Shield == nil {
 		return nil
 	}
 	c := &Checker{
-		opts: o, log: o.Log, warnings: o.Warnings, shield: o.Shield, resolver: o.Resolver, lists: o.Lists, dnsAllowlist: o.DNSAllowlist,
-		lookupSlots: make(chan struct{}, maxConcurrentLookups), wake: wake.New(), threshold: cfg.DNS.BeforeAcceptThreshold(cfg.Block.Threshold),
-		limiter: newHoldLimiter(HoldBudget(cfg.DNS.Lists), time.Now()), inFlight: map[netip.Prefix]struct{}{}, results: map[netip.Prefix]*lookupResult{},
+		opts:         o,
+		log:          o.Log,
+		warnings:     o.Warnings,
+		shield:       o.Shield,
+		resolver:     o.Resolver,
+		lists:        o.Lists,
+		dnsAllowlist: o.DNSAllowlist,
+		lookupSlots:  make(chan struct{}, maxConcurrentLookups),
+		wake:         wake.New(),
+		threshold:    cfg.DNS.BeforeAcceptThreshold(cfg.Block.Threshold),
+		limiter:      newHoldLimiter(HoldBudget(cfg.DNS.Lists), time.Now()),
+		inFlight:     map[netip.Prefix]struct{}{},
+		results:      map[netip.Prefix]*lookupResult{},
 	}
 	c.limiter.load(saved, time.Now())
 	o.State.Register(limiterKey, c.save)
@@ -191,7 +202,8 @@ func (c *Checker) Run(ctx context.Context) {
 			c.warnings.Warn("hold", "the pre-accept DNSBL lookup (dns.before_accept) has stopped, so new clients are accepted unchecked", err)
 		}
 	})
-	beat, known := time.NewTicker(leaseRenewInterval), time.NewTicker(knownSenderSyncInterval)
+	beat := time.NewTicker(leaseRenewInterval)
+	known := time.NewTicker(knownSenderSyncInterval)
 	defer beat.Stop()
 	defer known.Stop()
 	for {
@@ -239,7 +251,8 @@ func (c *Checker) renewLease() {
 		c.opts.Decide(engine.InvalidListing(p))
 		c.StopHolding(sourceOf(p.Addr()))
 	}
-	on, wasOn := v4 || v6, was.IPv4 || was.IPv6
+	on := v4 || v6
+	wasOn := was.IPv4 || was.IPv6
 	if on == wasOn && (on || was.Why != "") {
 		return
 	}
@@ -255,7 +268,9 @@ func (c *Checker) renewLease() {
 // check. If neither may, it also returns the reason.
 func (c *Checker) canHold(now time.Time) (v4, v6 bool, why string) {
 	c.mu.Lock()
-	readFailed, why, points := c.synReportsFailed, c.limiter.suspendReason(now), c.threshold
+	readFailed := c.synReportsFailed
+	why = c.limiter.suspendReason(now)
+	points := c.threshold
 	c.mu.Unlock()
 	switch {
 	case readFailed:
@@ -304,7 +319,8 @@ func (c *Checker) syncKnownSenders(ctx context.Context) {
 // handleFirstSYN starts the DNSBL lookup for a source whose first SYN the BPF program has dropped. It does not wait for
 // the result.
 func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.HeldSYN) {
-	now, key := time.Now(), sourceOf(f.Source)
+	now := time.Now()
+	key := sourceOf(f.Source)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stats.Held++
@@ -338,7 +354,8 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 		c.finishLookup(result, &c.stats.Spared, exemptSummary)
 		return
 	}
-	until, nameUnresolved := f.Until.Add(-lookupDeadlineMargin), false
+	until := f.Until.Add(-lookupDeadlineMargin)
+	nameUnresolved := false
 	var names chan resolve.Names
 	if c.dnsAllowlist.NeedsReverseDNS() { // a DNS-based allowlist entry may cover the source
 		names = make(chan resolve.Names, 1)
@@ -477,7 +494,9 @@ func (c *Checker) Status(to *control.Status, warnings map[string]string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.stats
-	s.Points, s.Budget, s.Untold = c.threshold, int(c.limiter.holdsPerSecond), unreported
+	s.Points = c.threshold
+	s.Budget = int(c.limiter.holdsPerSecond)
+	s.Untold = unreported
 	to.Hold = &s
 	if s.Why != "" {
 		warnings["hold off"] = "the pre-accept DNSBL lookup is paused, so new clients are accepted unchecked: " + s.Why

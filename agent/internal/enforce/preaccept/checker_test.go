@@ -36,8 +36,15 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 	lists := []dnslist.List{l}
 	log := slog.New(slog.DiscardHandler)
 	shield, err := bpf.Open(bpf.Options{
-		Pins: dir + "/pins", Interfaces: []string{"eth0"}, Attach: bpf.Auto, MXPorts: config.Default().MXPorts, MaxExact: 1024, MaxCIDRs: 1024,
-		Hold: true, HoldBudget: preaccept.HoldBudget(lists), Log: log,
+		Pins:       dir + "/pins",
+		Interfaces: []string{"eth0"},
+		Attach:     bpf.Auto,
+		MXPorts:    config.Default().MXPorts,
+		MaxExact:   1024,
+		MaxCIDRs:   1024,
+		Hold:       true,
+		HoldBudget: preaccept.HoldBudget(lists),
+		Log:        log,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -47,7 +54,10 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 	d := agenttest.New(t, agenttest.Resolver(r), func(o *wiring.Options) {
 		o.Shield = shield
 		c := &o.Config.DNS
-		c.Lists, c.DetectLists, c.BeforeAccept, c.BeforeAcceptPoints = lists, false, true, 30
+		c.Lists = lists
+		c.DetectLists = false
+		c.BeforeAccept = true
+		c.BeforeAcceptPoints = 30
 	})
 	if err := d.Attachment.Attach(); err != nil {
 		t.Fatal(err)
@@ -60,13 +70,17 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 	}
 	agenttest.Eventually(t, "new clients are delayed", func() bool { return stats().IPv4 })
 
-	listed, clean := netip.MustParseAddr("198.18.0.1"), netip.MustParseAddr("198.18.0.2")
+	listed := netip.MustParseAddr("198.18.0.1")
+	clean := netip.MustParseAddr("198.18.0.2")
 	for _, a := range []netip.Addr{listed, clean} {
 		if err := send(synFrame(a)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	agenttest.Eventually(t, "both clients were looked up", func() bool { s := stats(); return s.Listed == 1 && s.Clean == 1 })
+	agenttest.Eventually(t, "both clients were looked up", func() bool {
+		s := stats()
+		return s.Listed == 1 && s.Clean == 1
+	})
 	if !d.Drops("198.18.0.1") || d.Drops("198.18.0.2") {
 		t.Errorf("listed: blocked %t, clean: blocked %t", d.Drops("198.18.0.1"), d.Drops("198.18.0.2"))
 	}
@@ -91,7 +105,8 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 func synFrame(from netip.Addr) []byte {
 	b := make([]byte, 14+20+20)
 	b[12], b[13] = 0x08, 0x00 // IPv4
-	ip, tcp := b[14:34], b[34:]
+	ip := b[14:34]
+	tcp := b[34:]
 	ip[0], ip[8], ip[9] = 0x45, 64, 6
 	binary.BigEndian.PutUint16(ip[2:], 40)
 	copy(ip[12:], from.AsSlice())

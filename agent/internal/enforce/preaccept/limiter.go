@@ -75,7 +75,10 @@ func (l *holdLimiter) load(saved []byte, now time.Time) {
 	if json.Unmarshal(saved, &k) != nil || k.DailyTokens < 0 || k.DailyTokens > bpf.DailyHolds || k.Pause < 0 || k.Pause > maxPause {
 		return
 	}
-	l.updatedAt, l.dailyTokens, l.pausedUntil, l.pauseDuration = k.UpdatedAt, k.DailyTokens, k.PausedUntil, k.Pause
+	l.updatedAt = k.UpdatedAt
+	l.dailyTokens = k.DailyTokens
+	l.pausedUntil = k.PausedUntil
+	l.pauseDuration = k.Pause
 	l.dailyLimitReached = l.dailyTokens < minTokensToResume
 	for range 24 { // each call of advance covers at most an hour, and the daily tokens refill within 24 hours
 		if !l.updatedAt.Add(time.Hour).Before(now) {
@@ -107,7 +110,8 @@ func (l *holdLimiter) recordHeld(now time.Time) (suspend bool) {
 	l.dailyTokens--
 	l.dirty = true
 	if l.dailyTokens < 1 && !l.dailyLimitReached {
-		l.dailyLimitReached, suspend = true, true
+		l.dailyLimitReached = true
+		suspend = true
 	}
 	if l.floodLevel > maxFloodLevel*l.holdsPerSecond {
 		l.pauseDuration = min(maxPause, max(minPause, 2*l.pauseDuration))

@@ -132,7 +132,8 @@ func FuzzHoldGate(f *testing.F) {
 		f.Add([]byte(s))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		g, now := newHoldLimiter(200, now), now
+		g := newHoldLimiter(200, now)
+		now := now
 		g.load(b, now)
 		if n := g.offer(&now, 20*time.Minute, 90); float64(n) > bpf.DailyHolds*1.1 {
 			t.Errorf("%d held in 20 minutes", n)

@@ -26,9 +26,12 @@ type fixture struct {
 	attempts                                []engine.Attempt
 }
 
-func (x *fixture) ActivateTrials(active bool) error { x.kernelActive = active; return nil }
-func (x *fixture) Counters() (bpf.Counters, error)  { return x.counters, nil }
-func (x *fixture) AnyActive() bool                  { return x.flooded }
+func (x *fixture) ActivateTrials(active bool) error {
+	x.kernelActive = active
+	return nil
+}
+func (x *fixture) Counters() (bpf.Counters, error) { return x.counters, nil }
+func (x *fixture) AnyActive() bool                 { return x.flooded }
 
 func (x *fixture) HasServerName(_ context.Context, _ netip.Addr, onFound func()) bool {
 	if x.hasName {
@@ -47,7 +50,10 @@ func (x *fixture) listSessions([]uint16) ([]sessions.Session, error) {
 func newFixture() *fixture {
 	x := &fixture{}
 	x.Listener = New(Options{
-		Config: config.Default(), Kernel: x, Floods: x, Table: block.New(block.Options{Origin: "mx1"}),
+		Config:          config.Default(),
+		Kernel:          x,
+		Floods:          x,
+		Table:           block.New(block.Options{Origin: "mx1"}),
 		Warnings:        health.NewWarnings(slog.New(slog.DiscardHandler)),
 		OpenConnections: func() []trials.Connection { return []trials.Connection{{Peer: peer, Port: 25}} },
 		ListSessions:    x.listSessions,
@@ -59,7 +65,8 @@ func newFixture() *fixture {
 var peer = netip.MustParseAddrPort("198.18.0.1:40000")
 
 func TestFloodSuspendsTrials(t *testing.T) {
-	x, now := newFixture(), time.Now()
+	x := newFixture()
+	now := time.Now()
 	for _, c := range []struct {
 		name                    string
 		drops                   uint64
@@ -75,7 +82,9 @@ func TestFloodSuspendsTrials(t *testing.T) {
 	} {
 		now = now.Add(time.Second)
 		x.counters[bpf.DropExact] += c.drops
-		x.flooded, x.running, x.attempts = c.flooded, c.running, nil
+		x.flooded = c.flooded
+		x.running = c.running
+		x.attempts = nil
 		x.update(now)
 		x.submit(t.Context(), peer, 25, false)
 		if x.kernelActive != c.wantActive || (len(x.attempts) == 1) != c.wantAttempt {
@@ -86,9 +95,16 @@ func TestFloodSuspendsTrials(t *testing.T) {
 
 func TestNameIsLookedUpForStalledClients(t *testing.T) {
 	for _, cause := range []block.Cause{block.Flood, block.Dictionary} {
-		x, now := newFixture(), time.Now()
+		x := newFixture()
+		now := time.Now()
 		x.hasName = true
-		entry := block.Entry{Prefix: netip.PrefixFrom(peer.Addr(), 32), Kind: block.Block, Cause: cause, Scope: block.ScopeMX, Until: now.Add(time.Hour)}
+		entry := block.Entry{
+			Prefix: netip.PrefixFrom(peer.Addr(), 32),
+			Kind:   block.Block,
+			Cause:  cause,
+			Scope:  block.ScopeMX,
+			Until:  now.Add(time.Hour),
+		}
 		if _, err := x.opts.Table.Apply(entry, now); err != nil {
 			t.Fatal(err)
 		}

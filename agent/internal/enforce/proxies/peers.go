@@ -80,7 +80,11 @@ type peers struct {
 }
 
 func newPeers() *peers {
-	return &peers{proxies: map[netip.Addr]proxy{}, connections: map[netip.Addr]connection{}, recent: map[netip.Addr]activity{}}
+	return &peers{
+		proxies:     map[netip.Addr]proxy{},
+		connections: map[netip.Addr]connection{},
+		recent:      map[netip.Addr]activity{},
+	}
 }
 
 // observeEvent records an event from the log, and reports whether it ends the exemption of its source.

@@ -85,7 +85,8 @@ func New(o Options) *Tracker {
 	t := &Tracker{opts: o, peers: newPeers(), saved: "{}"}
 	var s savedState
 	if b := o.State.TakePersistedValue(stateKey); json.Unmarshal(b, &s) == nil {
-		t.settings, t.saved = s.Settings, string(b)
+		t.settings = s.Settings
+		t.saved = string(b)
 		maps.Copy(t.peers.proxies, s.Proxies)
 		t.peers.allowlistedSeen = s.AllowlistedSeen
 	}
@@ -230,14 +231,16 @@ func (t *Tracker) update(now time.Time, change func()) {
 	trustedNow := t.opts.TrustedNow(now)
 
 	t.mu.Lock()
-	rulesBefore, unfilteredBefore := t.rulesLocked(), t.unfilteredLocked()
+	rulesBefore := t.rulesLocked()
+	unfilteredBefore := t.unfilteredLocked()
 	change()
 	if len(t.settings.Listeners)+len(t.settings.Unresolved) == 0 {
 		t.peers = newPeers()
 	}
 	t.peers.update(now, trustedNow)
 	t.updateLearningLocked(now)
-	rules, unfiltered := t.rulesLocked(), t.unfilteredLocked()
+	rules := t.rulesLocked()
+	unfiltered := t.unfilteredLocked()
 	state, _ := json.Marshal(savedState{t.settings, t.peers.proxies, t.peers.allowlistedSeen}) // encoding a savedState cannot fail
 	isUnsaved := string(state) != t.saved
 	t.saved = string(state)

@@ -78,7 +78,13 @@ func (f *fixture) allowlist(addr string) {
 }
 
 func (f *fixture) block(prefix string, cause block.Cause) error {
-	e := block.Entry{Prefix: netip.MustParsePrefix(prefix), Kind: block.Block, Cause: cause, Scope: block.ScopeAll, Until: f.now.Add(time.Hour)}
+	e := block.Entry{
+		Prefix: netip.MustParsePrefix(prefix),
+		Kind:   block.Block,
+		Cause:  cause,
+		Scope:  block.ScopeAll,
+		Until:  f.now.Add(time.Hour),
+	}
 	_, err := f.opts.Table.Apply(e, f.now)
 	return err
 }
@@ -130,7 +136,12 @@ func (f *fixture) guessRecipients(source string, n int) {
 
 // end ends a connection in which the server replied the given number of times.
 func (f *fixture) end(peer, listener string, replies int) {
-	c := sessions.Ended{Local: netip.MustParseAddrPort(listener), Peer: netip.MustParseAddr(peer), PeerSentData: true, SentSegments: replies}
+	c := sessions.Ended{
+		Local:        netip.MustParseAddrPort(listener),
+		Peer:         netip.MustParseAddr(peer),
+		PeerSentData: true,
+		SentSegments: replies,
+	}
 	f.observeEnds([]sessions.Ended{c}, f.now)
 }
 

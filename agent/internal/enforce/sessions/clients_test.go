@@ -23,7 +23,8 @@ func TestClientsReportsWhetherDataWasSent(t *testing.T) {
 		list, err := new(Set).Clients(ports)
 		must(t, err)
 		for _, c := range list {
-			if all++; c.SentData {
+			all++
+			if c.SentData {
 				sentData++
 			}
 		}
@@ -31,10 +32,14 @@ func TestClientsReportsWhetherDataWasSent(t *testing.T) {
 	}
 	want := func(what string, all, sentData int) {
 		t.Helper()
-		eventually(t, what, func() bool { a, s := count(); return a == all && s == sentData })
+		eventually(t, what, func() bool {
+			a, s := count()
+			return a == all && s == sentData
+		})
 	}
 	want("no clients", 0, 0)
-	silent, other := p.dial("198.18.0.1", "192.0.2.25:25"), p.dial("198.18.0.1", "192.0.2.25:2525")
+	silent := p.dial("198.18.0.1", "192.0.2.25:25")
+	other := p.dial("198.18.0.1", "192.0.2.25:2525")
 	six := p.dial("2001:db8:bad::1", "["+host6+"]:587")
 	want("two are clients", 2, 0)
 	for _, c := range []net.Conn{six, other} {
@@ -70,7 +75,9 @@ func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
 	}
 	track := func(source, container string, port uint16, state uint8) {
 		t.Helper()
-		from, to, in := net.ParseIP(source), net.ParseIP(host4), net.ParseIP(container)
+		from := net.ParseIP(source)
+		to := net.ParseIP(host4)
+		in := net.ParseIP(container)
 		family := netlink.InetFamily(unix.AF_INET)
 		if from.To4() == nil {
 			family, to = unix.AF_INET6, net.ParseIP(host6)
@@ -78,9 +85,11 @@ func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
 			from, to, in = from.To4(), to.To4(), in.To4()
 		}
 		err := netlink.ConntrackCreate(netlink.ConntrackTable, family, &netlink.ConntrackFlow{
-			FamilyType: uint8(family), TimeOut: 100, ProtoInfo: &netlink.ProtoInfoTCP{State: state},
-			Forward: netlink.IPTuple{SrcIP: from, DstIP: to, SrcPort: 1025, DstPort: port, Protocol: unix.IPPROTO_TCP},
-			Reverse: netlink.IPTuple{SrcIP: in, DstIP: from, SrcPort: port, DstPort: 1025, Protocol: unix.IPPROTO_TCP},
+			FamilyType: uint8(family),
+			TimeOut:    100,
+			ProtoInfo:  &netlink.ProtoInfoTCP{State: state},
+			Forward:    netlink.IPTuple{SrcIP: from, DstIP: to, SrcPort: 1025, DstPort: port, Protocol: unix.IPPROTO_TCP},
+			Reverse:    netlink.IPTuple{SrcIP: in, DstIP: from, SrcPort: port, DstPort: 1025, Protocol: unix.IPPROTO_TCP},
 		})
 		if err != nil {
 			t.Skip("skipped: cannot make entries of connection tracking:", err)

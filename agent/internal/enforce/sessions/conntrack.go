@@ -94,9 +94,13 @@ func (s *socket) publicDestination() netip.AddrPort {
 	if s.namespace == nil {
 		return s.local
 	}
-	family, src, dst := uint8(unix.AF_INET), nl.CTA_IP_V4_SRC, nl.CTA_IP_V4_DST
+	family := uint8(unix.AF_INET)
+	src := nl.CTA_IP_V4_SRC
+	dst := nl.CTA_IP_V4_DST
 	if s.local.Addr().Is6() {
-		family, src, dst = unix.AF_INET6, nl.CTA_IP_V6_SRC, nl.CTA_IP_V6_DST
+		family = unix.AF_INET6
+		src = nl.CTA_IP_V6_SRC
+		dst = nl.CTA_IP_V6_DST
 	}
 	tuple := nl.NewRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_REPLY, nil)
 	addrs := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_IP, nil)

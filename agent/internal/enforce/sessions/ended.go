@@ -251,7 +251,9 @@ func (list Endpoints) Contains(local netip.AddrPort) bool {
 
 // OnPorts returns the endpoints that have one of the ports.
 func (list Endpoints) OnPorts(ports []uint16) Endpoints {
-	return slices.DeleteFunc(slices.Clone(list), func(e netip.AddrPort) bool { return !slices.Contains(ports, e.Port()) })
+	return slices.DeleteFunc(slices.Clone(list), func(e netip.AddrPort) bool {
+		return !slices.Contains(ports, e.Port())
+	})
 }
 
 // String returns text such as "192.0.2.25:25, port 587".

@@ -43,9 +43,15 @@ func TestEndWatcherReportsShortConnectionsToItsPorts(t *testing.T) {
 				must(t, err)
 				return len(got) > 0
 			})
-			want := Ended{Local: netip.MustParseAddrPort("192.0.2.25:25"), Peer: netip.MustParseAddr("198.18.0.1"), PeerSentData: true, SentSegments: 3}
+			want := Ended{
+				Local:        netip.MustParseAddrPort("192.0.2.25:25"),
+				Peer:         netip.MustParseAddr("198.18.0.1"),
+				PeerSentData: true,
+				SentSegments: 3,
+			}
 			want.PeerPort = c.LocalAddr().(*net.TCPAddr).AddrPort().Port()
-			want.ReceivedBytes, want.SentBytes = 3, 3
+			want.ReceivedBytes = 3
+			want.SentBytes = 3
 			if !slices.Equal(got, []Ended{want}) {
 				t.Errorf("Read returned %+v, want only %+v", got, want)
 			}

@@ -53,7 +53,9 @@ func TestQueuedSessionsAreListedAndCanBeClosed(t *testing.T) {
 		_, err := waits[0].Write([]byte("x"))
 		must(t, err)
 		_, list := listSessions()
-		return !slices.ContainsFunc(list, func(s Session) bool { return !s.Accepted && s.QueueTime < 300*time.Millisecond })
+		return !slices.ContainsFunc(list, func(s Session) bool {
+			return !s.Accepted && s.QueueTime < 300*time.Millisecond
+		})
 	})
 	for _, s := range list {
 		if s.Accepted != (s.Peer.Addr().String() == "198.18.0.1") {

@@ -99,7 +99,13 @@ func newTestNet(t *testing.T) *testNet {
 		must(t, err)
 		for _, local := range []string{"198.18.0.0/16", "2001:db8:bad::/48"} {
 			_, ip, _ := net.ParseCIDR(local)
-			must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: lo.Attrs().Index, Dst: ip, Type: unix.RTN_LOCAL, Table: unix.RT_TABLE_LOCAL, Scope: netlink.SCOPE_HOST}))
+			must(t, netlink.RouteAdd(&netlink.Route{
+				LinkIndex: lo.Attrs().Index,
+				Dst:       ip,
+				Type:      unix.RTN_LOCAL,
+				Table:     unix.RT_TABLE_LOCAL,
+				Scope:     netlink.SCOPE_HOST,
+			}))
 		}
 		must(t, os.WriteFile("/proc/sys/net/ipv6/ip_nonlocal_bind", []byte("1"), 0))
 	})
@@ -195,7 +201,10 @@ func (tn *testNet) startCloser(e *Closer) {
 		}
 		_ = e.Run(ctx)
 	}()
-	tn.t.Cleanup(func() { cancel(); <-done })
+	tn.t.Cleanup(func() {
+		cancel()
+		<-done
+	})
 }
 
 var ports = []uint16{25, 587}
@@ -327,7 +336,9 @@ func (tn *testNet) listenDualStack(port int) {
 	t.Helper()
 	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var err error
-		cerr := c.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 0) })
+		cerr := c.Control(func(fd uintptr) {
+			err = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 0)
+		})
 		return errors.Join(cerr, err)
 	}}
 	lc.SetMultipathTCP(false)
@@ -466,7 +477,12 @@ func TestClassifyErrorDetectsPermanentErrors(t *testing.T) {
 
 func TestListenersFindsOnlyGivenPorts(t *testing.T) {
 	p := newTestNet(t)
-	listening := func() bool { t.Helper(); on, err := new(Set).ListeningPorts(ports); must(t, err); return len(on) > 0 }
+	listening := func() bool {
+		t.Helper()
+		on, err := new(Set).ListeningPorts(ports)
+		must(t, err)
+		return len(on) > 0
+	}
 	if listening() {
 		t.Error("found a listener in an empty namespace")
 	}

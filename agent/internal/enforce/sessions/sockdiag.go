@@ -129,7 +129,9 @@ func (c *diagConn) receive(each func([]byte)) error {
 			if len(b) < unix.SizeofNlMsghdr {
 				return errMalformedResponse
 			}
-			size, typ, seq := int(ne.Uint32(b)), ne.Uint16(b[4:]), ne.Uint32(b[8:])
+			size := int(ne.Uint32(b))
+			typ := ne.Uint16(b[4:])
+			seq := ne.Uint32(b[8:])
 			if size < unix.SizeofNlMsghdr || size > len(b) {
 				return errMalformedResponse
 			}

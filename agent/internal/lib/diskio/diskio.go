@@ -80,7 +80,8 @@ func (q *Queue) Do(path string, timeout time.Duration, f func() error) error {
 	q.mu.Lock()
 	i := slices.IndexFunc(q.waiting, func(c *queuedCall) bool { return c.path == path })
 	if i < 0 {
-		i, q.waiting = len(q.waiting), append(q.waiting, &queuedCall{Call: Call{done: make(chan struct{})}, path: path})
+		i = len(q.waiting)
+		q.waiting = append(q.waiting, &queuedCall{Call: Call{done: make(chan struct{})}, path: path})
 	}
 	c := q.waiting[i]
 	c.f = f
@@ -115,6 +116,7 @@ func (q *Queue) next() *queuedCall {
 		return nil
 	}
 	c := q.waiting[0]
-	q.waiting, q.runningSince = slices.Delete(q.waiting, 0, 1), time.Now()
+	q.waiting = slices.Delete(q.waiting, 0, 1)
+	q.runningSince = time.Now()
 	return c
 }

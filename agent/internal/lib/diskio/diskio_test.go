@@ -13,7 +13,8 @@ func TestQueueKeepsLatestOperationPerFileWhileDiskHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q Queue
 		var done []string
-		disk, start := make(chan struct{}), time.Now()
+		disk := make(chan struct{})
+		start := time.Now()
 		for _, op := range []string{"a write", "a remove", "b write", "a rewrite"} {
 			if err := q.Do(op[:1], time.Second, func() error { <-disk; done = append(done, op); return nil }); !errors.Is(err, ErrStalled) {
 				t.Errorf("%s: %v", op, err)

@@ -21,7 +21,8 @@ func TestMask(t *testing.T) {
 		"blocked using b.barracudacentral.org",
 		"connect from ec2-192-0-2-7-compute1.example.net[192.0.2.7]",
 	} {
-		in, want := strings.ReplaceAll(text, "KEY", key), strings.ReplaceAll(text, "KEY", "***")
+		in := strings.ReplaceAll(text, "KEY", key)
+		want := strings.ReplaceAll(text, "KEY", "***")
 		if got := Mask(in); got != want {
 			t.Errorf("Mask(%q) = %q, want %q", in, got, want)
 		}

@@ -32,7 +32,8 @@ func (k *heldSocket) matches(network string, at netip.AddrPort) bool {
 	if network[:len("tcp")] != k.network || at.Port() != k.addr.Port() {
 		return false
 	}
-	want, have := at.Addr().Unmap(), k.addr.Addr()
+	want := at.Addr().Unmap()
+	have := k.addr.Addr()
 	if want.IsUnspecified() && have.IsUnspecified() {
 		return k.dualStack || want.Is4() == have.Is4()
 	}

@@ -36,7 +36,10 @@ func newFakeSystemd(t *testing.T) *fakeSystemd {
 	}
 	s := &fakeSystemd{t: t, path: notifySocket(path), conn: c}
 	done := make(chan struct{})
-	go func() { defer close(done); s.serve() }()
+	go func() {
+		defer close(done)
+		s.serve()
+	}()
 	t.Cleanup(func() {
 		c.Close()
 		<-done
@@ -46,7 +49,8 @@ func newFakeSystemd(t *testing.T) *fakeSystemd {
 }
 
 func (s *fakeSystemd) serve() {
-	b, oob := make([]byte, 4096), make([]byte, 256)
+	b := make([]byte, 4096)
+	oob := make([]byte, 256)
 	for {
 		n, on, _, _, err := s.conn.ReadMsgUnix(b, oob)
 		if err != nil {
@@ -151,7 +155,10 @@ type listenerPair struct {
 	tcp *net.TCPListener
 }
 
-func (p listenerPair) close() { p.udp.Close(); p.tcp.Close() }
+func (p listenerPair) close() {
+	p.udp.Close()
+	p.tcp.Close()
+}
 
 func listen(t *testing.T, a *Sockets, at netip.AddrPort) listenerPair {
 	t.Helper()
@@ -261,7 +268,8 @@ func TestUnusedSocketsAreClosedAfterAddressChange(t *testing.T) {
 	next, end := s.startAgent(discardLog, nil, udpAndTCPAddrs(wide)...)
 	listen(t, next, wide).close()
 	end()
-	if _, end = s.startAgent(discardLog, nil); isPortInUse(at) || s.names() != nil {
+	_, end = s.startAgent(discardLog, nil)
+	if isPortInUse(at) || s.names() != nil {
 		t.Errorf("an agent without listeners keeps the port: %v", s.names())
 	}
 	end()
@@ -317,7 +325,8 @@ func TestSocketUnitSocketsAreAdopted(t *testing.T) {
 		return f
 	}
 	s := newFakeSystemd(t)
-	udp, tcp := unit(unix.SOCK_DGRAM, 0, false), unit(unix.SOCK_STREAM, 0, true)
+	udp := unit(unix.SOCK_DGRAM, 0, false)
+	tcp := unit(unix.SOCK_STREAM, 0, true)
 	defer udp.Close()
 	defer tcp.Close()
 	if isPortInUse(at) {

@@ -131,7 +131,8 @@ func (c *Client) Stream(ctx context.Context, r *http.Request, read func(io.Reade
 	case err != nil:
 		err = c.redactError(ctx, err)
 	case retryErr != nil:
-		a.Body, err = body, retryErr
+		a.Body = body
+		err = retryErr
 	default:
 		a.Body = body
 	}

@@ -69,7 +69,8 @@ func (db *DB) Refresh() {
 		next, err := readDatabase(f.path)
 		f.lastAttemptedVersion = now
 		db.mu.Lock()
-		if f.loadErr = err; err == nil {
+		f.loadErr = err
+		if err == nil {
 			f.loaded = next
 		}
 		db.mu.Unlock()
@@ -111,7 +112,8 @@ func (db *DB) databases() (list []*database) {
 // Coverage reports whether the loaded databases contain AS numbers and countries.
 func (db *DB) Coverage() (ases, countries bool) {
 	for _, d := range db.databases() {
-		ases, countries = ases || d.hasASNs, countries || d.hasCountries
+		ases = ases || d.hasASNs
+		countries = countries || d.hasCountries
 	}
 	return ases, countries
 }
@@ -124,7 +126,10 @@ func (db *DB) Lookup(a netip.Addr) Network { return db.Reader().Lookup(a) }
 func (db *DB) VisitPrefixes(as uint32, visit func(netip.Prefix)) (name string) {
 	for _, d := range db.databases() {
 		found := false
-		name = d.visitPrefixes(as, func(p netip.Prefix) { found = true; visit(p) })
+		name = d.visitPrefixes(as, func(p netip.Prefix) {
+			found = true
+			visit(p)
+		})
 		if found {
 			return name
 		}

@@ -131,7 +131,8 @@ func corruptTree(b []byte) []byte {
 
 // A weekly job replaces the file. Whatever it leaves behind, the agent keeps using a valid database.
 func TestRefreshKeepsLastValidDatabase(t *testing.T) {
-	path, a := filepath.Join(t.TempDir(), "as.mmdb"), netip.MustParseAddr("198.51.100.7")
+	path := filepath.Join(t.TempDir(), "as.mmdb")
+	a := netip.MustParseAddr("198.51.100.7")
 	old := buildDatabase(t, map[string]mmdbtype.DataType{"198.51.100.0/24": asRecord(64496, "Old")})
 	next := buildDatabase(t, map[string]mmdbtype.DataType{"198.51.100.0/24": asRecord(64497, "New")})
 	b := openDB([]string{path})

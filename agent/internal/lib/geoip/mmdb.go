@@ -64,7 +64,8 @@ func (d *database) validate() error {
 			return err
 		}
 		read[r.Offset()] = true
-		d.hasASNs, d.hasCountries = d.hasASNs || n.AS != 0, d.hasCountries || n.Country != ""
+		d.hasASNs = d.hasASNs || n.AS != 0
+		d.hasCountries = d.hasCountries || n.Country != ""
 	}
 	return nil
 }
@@ -85,7 +86,8 @@ func (d *database) visitPrefixes(as uint32, visit func(netip.Prefix)) (name stri
 		matches, seen := known[r.Offset()]
 		if !seen {
 			n, _ := decodeNetwork(r) // cannot fail, because every record was decoded when the database was loaded
-			if matches = n.AS == as; matches {
+			matches = n.AS == as
+			if matches {
 				name = n.Name
 			}
 			known[r.Offset()] = matches

@@ -20,7 +20,8 @@ type Network struct {
 // fillMissing copies from o the fields that are empty in n.
 func (n *Network) fillMissing(o Network) {
 	if n.AS == 0 {
-		n.AS, n.Name = o.AS, o.Name
+		n.AS = o.AS
+		n.Name = o.Name
 	}
 	n.Country = cmp.Or(n.Country, o.Country)
 }

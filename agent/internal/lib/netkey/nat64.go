@@ -22,7 +22,8 @@ const TranslatedNetworkBits = 120
 // translatedKey returns the key of a translated address, or false for any other address.
 func translatedKey(a netip.Addr) (key uint64, ok bool) {
 	b := a.As16()
-	network, host := binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])
+	network := binary.BigEndian.Uint64(b[:])
+	host := binary.BigEndian.Uint64(b[8:])
 	// Zeros in the last three bytes indicate a translator with a shorter prefix, or the address of a network.
 	if host>>32 != 0 || host&0xffffff == 0 {
 		return 0, false

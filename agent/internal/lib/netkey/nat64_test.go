@@ -16,7 +16,8 @@ func TestTranslatedAddressesHaveTheirOwnKeys(t *testing.T) {
 		"::ffff:198.51.100.7":       {"198.51.100.7", "198.51.100.7"},
 	} {
 		a := netip.MustParseAddr(text)
-		first, untranslated := Addr(Of(a)).String(), Untranslate(a).String()
+		first := Addr(Of(a)).String()
+		untranslated := Untranslate(a).String()
 		if first != want.first || untranslated != want.untranslated {
 			t.Errorf("%s: Addr(Of) = %s and Untranslate = %s, want %s and %s", a, first, untranslated, want.first, want.untranslated)
 		}

@@ -46,7 +46,8 @@ func TestChildDropsCapabilities(t *testing.T) {
 		t.Fatal(err)
 	}
 	cmd := exec.Command(self, "-test.run=^TestChildDropsCapabilities$", "-test.v")
-	cmd.Env, cmd.Dir = append(os.Environ(), childEnvVar+"=1"), "/"
+	cmd.Env = append(os.Environ(), childEnvVar+"=1")
+	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Credential:  &syscall.Credential{Uid: 65534, Gid: 65534},
 		AmbientCaps: []uintptr{unix.CAP_DAC_READ_SEARCH, unix.CAP_NET_ADMIN},

@@ -26,10 +26,13 @@ func FuzzServeHook(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, request []byte, hasKeyFile bool) {
 		var actions []string
-		allowed := HookPermissions{Programs: []string{"", configured}, InspectContainers: func() (any, []*os.File, error) {
-			actions = append(actions, "inspect")
-			return nil, nil, errors.New("no containers")
-		}}
+		allowed := HookPermissions{
+			Programs: []string{"", configured},
+			InspectContainers: func() (any, []*os.File, error) {
+				actions = append(actions, "inspect")
+				return nil, nil, errors.New("no containers")
+			},
+		}
 		if hasKeyFile {
 			allowed.SaveKeys = func(text []byte) error {
 				actions = append(actions, "save "+string(text))
@@ -53,12 +56,15 @@ func FuzzServeHook(f *testing.F) {
 		if err := errors.Join(err, json.Unmarshal(reply.Bytes(), &response)); err != nil || reply.Len() > 4096 {
 			t.Fatalf("reply %q: %v", &reply, err)
 		}
-		wantAction, wantError := "", "is not a configured hook"
+		wantAction := ""
+		wantError := "is not a configured hook"
 		switch {
 		case call.InspectContainers:
-			wantAction, wantError = "inspect", "no containers"
+			wantAction = "inspect"
+			wantError = "no containers"
 		case call.ClusterKeys != "" && hasKeyFile:
-			wantAction, wantError = "save "+call.ClusterKeys, ""
+			wantAction = "save " + call.ClusterKeys
+			wantError = ""
 		case call.ClusterKeys != "":
 			wantError = "key_file is not set"
 		case call.Program == configured:

@@ -41,7 +41,9 @@ func TestFaultyOrUnsafeHookIsContained(t *testing.T) {
 		}
 		return path
 	}
-	open, data, other := writeScript(t, "true"), writeScript(t, "true"), writeScript(t, "true")
+	open := writeScript(t, "true")
+	data := writeScript(t, "true")
+	other := writeScript(t, "true")
 	changed(open, os.Chmod(open, 0o777))
 	changed(data, os.Chmod(data, 0o644))
 	replaced := filepath.Join(t.TempDir(), "open", "hook")
@@ -87,7 +89,9 @@ func TestServeHookRunsOnlyConfiguredPrograms(t *testing.T) {
 		done := make(chan error, 1)
 		go func() {
 			defer server.Close()
-			done <- ServeHook(t.Context(), server, func() (HookPermissions, error) { return HookPermissions{Programs: []string{"", named}}, nil })
+			done <- ServeHook(t.Context(), server, func() (HookPermissions, error) {
+				return HookPermissions{Programs: []string{"", named}}, nil
+			})
 		}()
 		var a hookResponse
 		err := json.NewDecoder(client).Decode(&a)

@@ -16,7 +16,8 @@ func Output(ctx context.Context, name string, args ...string) (string, error) {
 	cmd := Command(ctx, name, args...)
 	out := headBuffer{limit: 64 << 10}
 	var stderr TailBuffer
-	cmd.Stdout, cmd.Stderr = &out, &stderr
+	cmd.Stdout = &out
+	cmd.Stderr = &stderr
 	if err := cmd.Run(); err != nil {
 		if ctx.Err() != nil {
 			err = ctx.Err()

@@ -147,7 +147,8 @@ func TestSymlinksOfOtherUsersAreNotFollowed(t *testing.T) {
 // The owner of a directory can replace its entries, so a directory that contains programs keeps its owner.
 func TestChownTreeKeepsOwnerOfSharedDirectory(t *testing.T) {
 	dir := rootOnlyDir(t)
-	state, programs := filepath.Join(dir, "state.db"), filepath.Join(dir, "sbin")
+	state := filepath.Join(dir, "state.db")
+	programs := filepath.Join(dir, "sbin")
 	if err := errors.Join(os.WriteFile(state, nil, 0o600), os.Mkdir(programs, 0o755)); err != nil {
 		t.Fatal(err)
 	}

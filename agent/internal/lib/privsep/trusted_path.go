@@ -37,10 +37,12 @@ func resolvePath(path string, uid int) (string, error) {
 		}
 		path = wd + "/" + path
 	}
-	at, rest := "/", path
+	at := "/"
+	rest := path
 	for links := 0; rest != ""; {
 		var name string
-		if name, rest, _ = strings.Cut(rest, "/"); name == "" {
+		name, rest, _ = strings.Cut(rest, "/")
+		if name == "" {
 			continue
 		}
 		next := filepath.Join(at, name) // the path resolved so far has no symbolic links, so ".." can be resolved lexically
@@ -52,14 +54,16 @@ func resolvePath(path string, uid int) (string, error) {
 			at = next
 			continue
 		}
-		if links++; links > maxSymlinks {
+		links++
+		if links > maxSymlinks {
 			return "", &fs.PathError{Op: "resolve", Path: path, Err: syscall.ELOOP}
 		}
 		target, err := os.Readlink(next)
 		if err != nil {
 			return "", err
 		}
-		if rest = target + "/" + rest; filepath.IsAbs(target) {
+		rest = target + "/" + rest
+		if filepath.IsAbs(target) {
 			at = "/"
 		}
 	}

@@ -24,7 +24,8 @@ func (e *entry[K, V]) unlink() {
 }
 
 func (e *entry[K, V]) linkBefore(next *entry[K, V]) {
-	e.prev, e.next = next.prev, next
+	e.prev = next.prev
+	e.next = next
 	e.prev.next = e
 	e.next.prev = e
 }

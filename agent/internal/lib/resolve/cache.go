@@ -49,7 +49,14 @@ func (c *cache) put(q question, a Answer, err *Error, now time.Time, ttl time.Du
 	if el := c.entries[q]; el != nil {
 		c.remove(el)
 	}
-	e := &cacheEntry{question: q, answer: a, err: err, expires: now.Add(ttl), ttl: ttl, bytes: entryOverhead + len(q.name)}
+	e := &cacheEntry{
+		question: q,
+		answer:   a,
+		err:      err,
+		expires:  now.Add(ttl),
+		ttl:      ttl,
+		bytes:    entryOverhead + len(q.name),
+	}
 	for _, rr := range a.Records {
 		e.bytes += 2*dns.Len(rr) + 64
 	}

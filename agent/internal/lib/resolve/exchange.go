@@ -37,7 +37,9 @@ func (r *Resolver) queryServers(ctx context.Context, q question, order []*server
 				r.recordResult(s, nil, ans.QueryDuration)
 				return ans, nil
 			}
-			err.Name, err.Type, err.Server = q.name, q.qtype, s.addr
+			err.Name = q.name
+			err.Type = q.qtype
+			err.Server = s.addr
 			if ctx.Err() == nil {
 				r.recordResult(s, err, 0)
 			}
@@ -211,7 +213,8 @@ func echoesQuestion(b []byte, query *dns.Msg) bool {
 	if err != nil || len(b) < off+4 {
 		return false
 	}
-	q, be := query.Question[0], binary.BigEndian
+	q := query.Question[0]
+	be := binary.BigEndian
 	if be.Uint16(b[off:]) != q.Qtype || be.Uint16(b[off+2:]) != q.Qclass {
 		return false
 	}
@@ -298,7 +301,8 @@ func rcodeError(rcode int) *Error {
 
 // followCNAMEs returns the name at the end of the CNAME chain and the lowest TTL in the chain.
 func followCNAMEs(q question, answer []dns.RR) (name string, ttl uint32, err *Error) {
-	name, ttl = q.name, 1<<31-1
+	name = q.name
+	ttl = 1<<31 - 1
 	if q.qtype == dns.TypeCNAME {
 		return name, ttl, nil
 	}
@@ -314,7 +318,8 @@ func followCNAMEs(q question, answer []dns.RR) (name string, ttl uint32, err *Er
 		if alias.Hdr.Class != dns.ClassINET {
 			break
 		}
-		name, ttl = strings.ToLower(alias.Target), min(ttl, alias.Hdr.Ttl)
+		name = strings.ToLower(alias.Target)
+		ttl = min(ttl, alias.Hdr.Ttl)
 	}
 	return "", 0, &Error{Kind: BadCNAMEChain}
 }
@@ -327,7 +332,8 @@ func negativeTTL(name string, authority []dns.RR) (ttl uint32, referral bool) {
 		switch v := rr.(type) {
 		case *dns.SOA:
 			if dns.IsSubDomain(strings.ToLower(v.Hdr.Name), name) {
-				soa, ttl = true, min(v.Hdr.Ttl, v.Minttl)
+				soa = true
+				ttl = min(v.Hdr.Ttl, v.Minttl)
 			}
 		case *dns.NS:
 			referral = true

@@ -228,7 +228,13 @@ func New(o Options) (*Resolver, error) {
 			return nil, fmt.Errorf("invalid DNS server %s: expected an IP address and port", s)
 		}
 	}
-	r := &Resolver{opts: o, slots: make(chan struct{}, o.Concurrency), inflight: map[question]*inflightQuery{}, cache: newCache(o.CacheBytes), lastResponse: o.Now()}
+	r := &Resolver{
+		opts:         o,
+		slots:        make(chan struct{}, o.Concurrency),
+		inflight:     map[question]*inflightQuery{},
+		cache:        newCache(o.CacheBytes),
+		lastResponse: o.Now(),
+	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.setServersLocked(o.Servers)
 	r.reloadConfLocked(o.Now())
@@ -331,7 +337,9 @@ func (r *Resolver) joinOrStartQuery(q question, fresh, hasSlot bool) (*inflightQ
 				return nil, nil, e.err
 			}
 			a := e.answer
-			a.TTL, a.Cached, a.QueryDuration = e.expires.Sub(now), true, 0
+			a.TTL = e.expires.Sub(now)
+			a.Cached = true
+			a.QueryDuration = 0
 			return nil, &a, nil
 		}
 	}
@@ -358,7 +366,8 @@ func (r *Resolver) queryWithRecover(ctx context.Context, q question, order []*se
 		defer func() {
 			if v := recover(); v != nil {
 				r.opts.OnPanic(v, debug.Stack())
-				ans, err = Answer{}, &Error{Kind: Malformed, Name: q.name, Type: q.qtype}
+				ans = Answer{}
+				err = &Error{Kind: Malformed, Name: q.name, Type: q.qtype}
 			}
 		}()
 	}
@@ -424,14 +433,30 @@ func (r *Resolver) Status() Status {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.opts.Now()
-	s := Status{Queries: r.queries, Hits: r.cacheHits, InFlight: len(r.inflight), Cached: len(r.cache.entries), CacheBytes: r.cache.bytes, Failures: map[string]uint64{}, Problem: r.conf.problem}
+	s := Status{
+		Queries:    r.queries,
+		Hits:       r.cacheHits,
+		InFlight:   len(r.inflight),
+		Cached:     len(r.cache.entries),
+		CacheBytes: r.cache.bytes,
+		Failures:   map[string]uint64{},
+		Problem:    r.conf.problem,
+	}
 	for k, n := range r.failures {
 		if n > 0 {
 			s.Failures[Kind(k).String()] = n
 		}
 	}
 	for _, v := range r.servers {
-		s.Servers = append(s.Servers, ServerStatus{Server: v.addr, Queries: v.queries, Failures: v.failures, Down: v.isDown(now), FailureReason: v.failureReason, LastFailure: v.lastFailure, LatencyMillis: v.rtt})
+		s.Servers = append(s.Servers, ServerStatus{
+			Server:        v.addr,
+			Queries:       v.queries,
+			Failures:      v.failures,
+			Down:          v.isDown(now),
+			FailureReason: v.failureReason,
+			LastFailure:   v.lastFailure,
+			LatencyMillis: v.rtt,
+		})
 	}
 	return s
 }

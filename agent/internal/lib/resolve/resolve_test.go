@@ -56,9 +56,15 @@ func startServer(t testing.TB, h func(w dns.ResponseWriter, m *dns.Msg)) *fakeSe
 		up := make(chan struct{})
 		s.NotifyStartedFunc = func() { close(up) }
 		done := make(chan struct{})
-		go func() { _ = s.ActivateAndServe(); close(done) }()
+		go func() {
+			_ = s.ActivateAndServe()
+			close(done)
+		}()
 		<-up
-		t.Cleanup(func() { _ = s.Shutdown(); <-done })
+		t.Cleanup(func() {
+			_ = s.Shutdown()
+			<-done
+		})
 	}
 	return f
 }
@@ -80,7 +86,8 @@ func zoneHandler(t testing.TB, text ...string) func(dns.ResponseWriter, *dns.Msg
 	}
 	return func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
-		name, known := strings.ToLower(q.Question[0].Name), false
+		name := strings.ToLower(q.Question[0].Name)
+		known := false
 		for _, r := range all {
 			if strings.ToLower(r.Header().Name) == name {
 				known = true
@@ -104,9 +111,17 @@ type fakeClock struct {
 	t  time.Time
 }
 
-func (c *fakeClock) now() time.Time { c.mu.Lock(); defer c.mu.Unlock(); return c.t }
+func (c *fakeClock) now() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.t
+}
 
-func (c *fakeClock) add(d time.Duration) { c.mu.Lock(); c.t = c.t.Add(d); c.mu.Unlock() }
+func (c *fakeClock) add(d time.Duration) {
+	c.mu.Lock()
+	c.t = c.t.Add(d)
+	c.mu.Unlock()
+}
 
 func newFakeClock() *fakeClock { return &fakeClock{t: time.Unix(1_800_000_000, 0)} }
 
@@ -178,7 +193,10 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 	}
 	send := func(w dns.ResponseWriter, m *dns.Msg) { _ = w.WriteMsg(m) }
 	rcode := func(n int) func(dns.ResponseWriter, *dns.Msg) {
-		return reply(func(w dns.ResponseWriter, m *dns.Msg) { m.Rcode = n; send(w, m) })
+		return reply(func(w dns.ResponseWriter, m *dns.Msg) {
+			m.Rcode = n
+			send(w, m)
+		})
 	}
 	for _, c := range []struct {
 		name  string
@@ -256,7 +274,8 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 			t.Parallel()
 			o := Options{}
 			if c.waits {
-				o.Timeout, o.TotalTimeout = 300*time.Millisecond, time.Minute
+				o.Timeout = 300 * time.Millisecond
+				o.TotalTimeout = time.Minute
 			}
 			a, err := newTestResolver(t, o, startServer(t, c.h)).Lookup(t.Context(), "2.0.0.127.test", dns.TypeA)
 			if errorKind(err) != c.want || !Temporary(err) {
@@ -414,7 +433,10 @@ func TestFailoverToNextServer(t *testing.T) {
 func TestConcurrentLookupsShareOneQuery(t *testing.T) {
 	hold := make(chan struct{})
 	good := zoneHandler(t, "a.test. 300 IN A 127.0.0.2")
-	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) { <-hold; good(w, q) })
+	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
+		<-hold
+		good(w, q)
+	})
 	r := newTestResolver(t, Options{}, f)
 	var all sync.WaitGroup
 	for range 50 {
@@ -469,7 +491,8 @@ func TestConcurrencyLimitIsEnforced(t *testing.T) {
 
 // A lookup that gets no slot fails with ErrBusy, which does not count against the server.
 func TestLookupReturnsErrBusyWithoutFreeSlot(t *testing.T) {
-	query, hold := make(chan struct{}, 1), make(chan struct{})
+	query := make(chan struct{}, 1)
+	hold := make(chan struct{})
 	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		query <- struct{}{}
 		<-hold
@@ -600,7 +623,10 @@ func TestCloseCancelsLookups(t *testing.T) {
 	f := startServer(t, func(dns.ResponseWriter, *dns.Msg) { query <- struct{}{} })
 	r := newTestResolver(t, Options{}, f)
 	failed := make(chan error)
-	go func() { _, err := r.Lookup(context.Background(), "a.test", dns.TypeA); failed <- err }()
+	go func() {
+		_, err := r.Lookup(context.Background(), "a.test", dns.TypeA)
+		failed <- err
+	}()
 	<-query
 	r.Close()
 	if err := <-failed; errorKind(err) != Stopped {

@@ -70,7 +70,8 @@ func (r *Resolver) LookupPTR(ctx context.Context, a netip.Addr, max int) (names 
 		if n == "" || slices.Contains(names, n) {
 			continue
 		}
-		if all++; len(names) < max {
+		all++
+		if len(names) < max {
 			names = append(names, n)
 		}
 	}
@@ -88,7 +89,9 @@ func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
 	claimed, all, ttl, err := r.LookupPTR(ctx, a, maxPTRNames)
 	n := Names{Claimed: claimed, TTL: ttl}
 	if err != nil {
-		n.State, n.Err, n.TTL = StateTemporary, err, r.opts.MinTTL
+		n.State = StateTemporary
+		n.Err = err
+		n.TTL = r.opts.MinTTL
 		return n
 	}
 	if len(claimed) == 0 {
@@ -113,11 +116,14 @@ func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
 	}
 	switch {
 	case len(n.Verified) > 0:
-		n.State, n.Err = StateVerified, nil
+		n.State = StateVerified
+		n.Err = nil
 	case n.Err != nil:
-		n.State, n.TTL = StateTemporary, r.opts.MinTTL
+		n.State = StateTemporary
+		n.TTL = r.opts.MinTTL
 	case all > len(claimed):
-		n.State, n.Err = StateTemporary, errors.New("too many PTR records to verify")
+		n.State = StateTemporary
+		n.Err = errors.New("too many PTR records to verify")
 	default:
 		n.State = StateMismatch
 	}

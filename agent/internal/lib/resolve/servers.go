@@ -50,7 +50,8 @@ func (r *Resolver) recordResult(s *server, e *Error, took time.Duration) {
 		} else {
 			s.rtt += (ms - s.rtt) / 8
 		}
-		s.consecutiveFailures, s.downUntil = 0, time.Time{}
+		s.consecutiveFailures = 0
+		s.downUntil = time.Time{}
 		return
 	}
 	s.failures++
@@ -60,7 +61,8 @@ func (r *Resolver) recordResult(s *server, e *Error, took time.Duration) {
 		s.downUntil = s.lastFailure.Add(min(maxBackoff, minBackoff<<min(s.consecutiveFailures, 6)))
 		s.consecutiveFailures++
 	default:
-		s.consecutiveFailures, s.downUntil = 0, time.Time{}
+		s.consecutiveFailures = 0
+		s.downUntil = time.Time{}
 	}
 }
 
@@ -133,7 +135,9 @@ func (r *Resolver) reloadConfLocked(now time.Time) {
 	fi, err := os.Stat(r.opts.ResolvConf)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
-		c.modTime, c.size, c.problem = time.Time{}, 0, ""
+		c.modTime = time.Time{}
+		c.size = 0
+		c.problem = ""
 		if len(r.servers) == 0 {
 			r.setServersLocked([]netip.AddrPort{localServer}) // the default according to resolv.conf(5)
 		}

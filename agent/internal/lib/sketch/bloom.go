@@ -45,7 +45,8 @@ func (b *Bloom) Add(p *BloomParams, key uint32) (layer, word int, ok bool) {
 		return 0, 0, false
 	}
 	if n := len(b.Layers); n == 0 || b.lastLayerFull(p) {
-		b.Layers, b.Keys = append(b.Layers, make([]uint64, p.FirstWords<<n)), 0
+		b.Layers = append(b.Layers, make([]uint64, p.FirstWords<<n))
+		b.Keys = 0
 	}
 	layer = len(b.Layers) - 1
 	word, mask := p.locate(key, len(b.Layers[layer]))

@@ -6,8 +6,13 @@ import (
 
 func TestBloomGrowsUntilFull(t *testing.T) {
 	p := &BloomParams{
-		FirstWords: 4, MaxLayers: 3, KeyBits: 16,
-		WordShift: 32, WordMul: 0xd6e8feb86659fd93, MaskShift: 29, MaskMul: 0x9e3779b97f4a7c15,
+		FirstWords: 4,
+		MaxLayers:  3,
+		KeyBits:    16,
+		WordShift:  32,
+		WordMul:    0xd6e8feb86659fd93,
+		MaskShift:  29,
+		MaskMul:    0x9e3779b97f4a7c15,
 	}
 	var b Bloom
 	var added []uint32

@@ -10,7 +10,9 @@ import (
 func TestTopKStaysWithinErrorBounds(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	const slots = 16
-	top, truth, sum := NewTopK[int, string](slots), map[int]float64{}, 0.0
+	top := NewTopK[int, string](slots)
+	truth := map[int]float64{}
+	sum := 0.0
 	for i := range 20_000 {
 		key := int(r.ExpFloat64() * 20)
 		if i%10 == 0 && truth[key] > 0 && top.Remove(key, 1) {
@@ -82,7 +84,8 @@ func TestBitSetsContainAddedValues(t *testing.T) {
 	if small.Len() < 56 || large.Len() < 96 {
 		t.Errorf("256 hashes set only %d and %d bits", small.Len(), large.Len())
 	}
-	if small.Remove(0); small.Has(1) || !small.Has(1<<63) {
+	small.Remove(0)
+	if small.Has(1) || !small.Has(1<<63) {
 		t.Errorf("%b", small)
 	}
 }
@@ -93,7 +96,8 @@ func TestDistinctEstimatesCardinality(t *testing.T) {
 		var a, b DistinctCounter
 		for i := range n {
 			h := r.Uint64()
-			if a.Add(h); i%2 == 0 {
+			a.Add(h)
+			if i%2 == 0 {
 				b.Add(h)
 			}
 			if !a.Has(h) {

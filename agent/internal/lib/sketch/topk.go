@@ -35,16 +35,21 @@ func NewTopK[K comparable, V any](slots int) *TopK[K, V] {
 // the reused counter's Value still holds the data of its previous key.
 func (t *TopK[K, V]) Add(key K, weight float64) (c *Counter[K, V], fresh bool) {
 	c = t.index[key]
-	if fresh = c == nil; fresh {
+	fresh = c == nil
+	if fresh {
 		if n := len(t.heap); n < cap(t.heap) {
 			t.heap = t.heap[:n+1]
 			c = t.heap[n]
-			c.Key, c.Weight, c.Error, c.heapIndex = key, 0, 0, n
+			c.Key = key
+			c.Weight = 0
+			c.Error = 0
+			c.heapIndex = n
 			t.siftUp(c)
 		} else {
 			c = t.heap[0]
 			delete(t.index, c.Key)
-			c.Key, c.Error = key, c.Weight
+			c.Key = key
+			c.Error = c.Weight
 		}
 		t.index[key] = c
 	}
@@ -105,7 +110,10 @@ func (t *TopK[K, V]) siftDown(c *Counter[K, V]) {
 	t.setHeapEntry(c, i)
 }
 
-func (t *TopK[K, V]) setHeapEntry(c *Counter[K, V], i int) { t.heap[i], c.heapIndex = c, i }
+func (t *TopK[K, V]) setHeapEntry(c *Counter[K, V], i int) {
+	t.heap[i] = c
+	c.heapIndex = i
+}
 
 // Get returns the counter of a key, or nil if the key is not tracked.
 func (t *TopK[K, V]) Get(key K) *Counter[K, V] {

@@ -42,7 +42,8 @@ func TestPeriodicJobsShareTicks(t *testing.T) {
 				})
 			})
 		}
-		if all.Wait(); len(wakeups) != 10 {
+		all.Wait()
+		if len(wakeups) != 10 {
 			t.Errorf("%d wake-ups in 10 seconds", len(wakeups))
 		}
 	})

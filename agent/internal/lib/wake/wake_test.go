@@ -22,13 +22,19 @@ func TestNotificationsCoalesce(t *testing.T) {
 
 func TestNotifyWakesReceiver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, woken := New(), false
-		go func() { <-b; woken = true }()
-		if synctest.Wait(); woken {
+		b := New()
+		woken := false
+		go func() {
+			<-b
+			woken = true
+		}()
+		synctest.Wait()
+		if woken {
 			t.Fatal("the receiver woke before Notify")
 		}
 		b.Notify()
-		if synctest.Wait(); !woken {
+		synctest.Wait()
+		if !woken {
 			t.Error("the receiver did not wake")
 		}
 	})

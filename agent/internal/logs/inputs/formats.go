@@ -41,7 +41,8 @@ func DiscoverOptions(cfg *config.Config) (o tail.DiscoverOptions) {
 		}
 		found := tail.DiscoveredLog{File: l.File, Reason: "used by log format " + f.Name}
 		if l.Unit != "" {
-			found.Units, found.Users = []string{l.Unit}, []string{l.User}
+			found.Units = []string{l.Unit}
+			found.Users = []string{l.User}
 		}
 		o.OtherLogs = append(o.OtherLogs, found)
 	})

@@ -26,7 +26,9 @@ func TestCheckFormatsFindsMissingEventInPodLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		var out strings.Builder
-		inputs.CheckFormats(t.Context(), config.Default(), []tail.Input{tail.NewFile(path, tail.FileOptions{})}, func(_, format string, a ...any) { fmt.Fprintf(&out, format, a...) })
+		inputs.CheckFormats(t.Context(), config.Default(), []tail.Input{tail.NewFile(path, tail.FileOptions{})}, func(_, format string, a ...any) {
+			fmt.Fprintf(&out, format, a...)
+		})
 		if strings.Contains(out.String(), "no auth_failure event") != wantHint {
 			t.Errorf("%s: got %q", text, &out)
 		}

@@ -94,7 +94,8 @@ func TestStatusWarnsOfCRLineEnds(t *testing.T) {
 		}
 		in := tail.NewFile(path, tail.FileOptions{})
 		ctx, cancel := context.WithCancel(t.Context())
-		batches, done := make(chan tail.Batch), make(chan error)
+		batches := make(chan tail.Batch)
+		done := make(chan error)
 		go func() { done <- in.Run(ctx, nil, batches) }()
 		<-batches
 		warning := statusWarnings(in)["unread "+in.ID()]

@@ -40,14 +40,27 @@ type Logs struct {
 }
 
 func New(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *Logs {
-	return &Logs{cfg: cfg, sockets: sockets, log: log, warnings: warnings, mtaByInput: map[string]maillog.MTA{}, caughtUp: map[string]bool{}, newestEventTime: map[string]time.Time{}}
+	return &Logs{
+		cfg:             cfg,
+		sockets:         sockets,
+		log:             log,
+		warnings:        warnings,
+		mtaByInput:      map[string]maillog.MTA{},
+		caughtUp:        map[string]bool{},
+		newestEventTime: map[string]time.Time{},
+	}
 }
 
 // Open opens the configured logs or, if there are none, the discovered logs. checkpoints holds the log positions from
 // the state file. journalPeriod is how far back to read a journal that has no checkpoint; 0 means one hour.
 func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalPeriod time.Duration) {
 	parseTimestamp := newTimestampFunc()
-	fo, jo := tail.FileOptions{Synchronizer: tail.NewSynchronizer(parseTimestamp), ParseTimestamp: parseTimestamp, Log: r.log}, tail.JournalOptions{ParseTimestamp: parseTimestamp, Since: journalPeriod, Log: r.log}
+	fo := tail.FileOptions{
+		Synchronizer:   tail.NewSynchronizer(parseTimestamp),
+		ParseTimestamp: parseTimestamp,
+		Log:            r.log,
+	}
+	jo := tail.JournalOptions{ParseTimestamp: parseTimestamp, Since: journalPeriod, Log: r.log}
 	r.migrateJournalCheckpoint(checkpoints)
 	for _, l := range r.cfg.Logs {
 		in := OpenInput(l, fo, jo, checkpoints, r.sockets)
@@ -86,7 +99,14 @@ func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 		}
 	}
 	report(found)
-	r.All = append(r.All, tail.NewAutoDiscovery(found, tail.AutoOptions{Discover: discoverOpts, File: fo, Journal: jo, Checkpoints: checkpoints, OnChange: report, Log: r.log}))
+	r.All = append(r.All, tail.NewAutoDiscovery(found, tail.AutoOptions{
+		Discover:    discoverOpts,
+		File:        fo,
+		Journal:     jo,
+		Checkpoints: checkpoints,
+		OnChange:    report,
+		Log:         r.log,
+	}))
 }
 
 // multiInput is an input that consists of several logs, such as a glob pattern or a container.
@@ -124,7 +144,13 @@ func OpenInput(l config.Log, fo tail.FileOptions, jo tail.JournalOptions, checkp
 	case l.Docker != "":
 		return tail.NewContainer(l.Docker, tail.ContainerOptions{File: fo, Journal: jo, Checkpoints: checkpoints})
 	case l.Syslog != "":
-		return tail.NewSyslog(l.Network, l.Syslog, tail.SyslogOptions{Users: l.Users, Group: l.Group, ParseTimestamp: fo.ParseTimestamp, Log: fo.Log, ListenUDP: sockets.ListenUDP})
+		return tail.NewSyslog(l.Network, l.Syslog, tail.SyslogOptions{
+			Users:          l.Users,
+			Group:          l.Group,
+			ParseTimestamp: fo.ParseTimestamp,
+			Log:            fo.Log,
+			ListenUDP:      sockets.ListenUDP,
+		})
 	case l.Stdin:
 		return tail.NewStdin(tail.StdinOptions{ParseTimestamp: fo.ParseTimestamp, Log: fo.Log})
 	case tail.IsGlob(l.File):
@@ -147,7 +173,10 @@ func (r *Logs) ActiveInputs() (list []tail.Input) {
 
 // HasMultipleLogs reports whether there is more than one log.
 func (r *Logs) HasMultipleLogs() bool {
-	return len(r.All) > 1 || slices.ContainsFunc(r.All, func(in tail.Input) bool { _, parts := in.(multiInput); return parts })
+	return len(r.All) > 1 || slices.ContainsFunc(r.All, func(in tail.Input) bool {
+		_, parts := in.(multiInput)
+		return parts
+	})
 }
 
 // MTA returns the mail server that is configured for the batch's input, or Auto if none is configured.
@@ -180,8 +209,18 @@ func (r *Logs) AllCaughtUp() bool {
 func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 	add := func(t tail.Status, parent string) {
 		in := control.Input{
-			ID: t.Input, Of: parent, State: t.State, Detail: t.Detail, Lag: t.Lag, Lines: t.Lines, Truncated: t.Truncated,
-			Suppressed: t.Suppressed, Untrusted: t.Untrusted, Dropped: t.Dropped, LastLine: t.LastLineAt, LastError: t.LastError,
+			ID:         t.Input,
+			Of:         parent,
+			State:      t.State,
+			Detail:     t.Detail,
+			Lag:        t.Lag,
+			Lines:      t.Lines,
+			Truncated:  t.Truncated,
+			Suppressed: t.Suppressed,
+			Untrusted:  t.Untrusted,
+			Dropped:    t.Dropped,
+			LastLine:   t.LastLineAt,
+			LastError:  t.LastError,
 		}
 		if t.TimeZoneNote != "" {
 			in.Detail = strings.TrimPrefix(in.Detail+"; "+t.TimeZoneNote, "; ")
@@ -227,7 +266,15 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 			continue
 		}
 		// Error counters and warnings are reported for the individual files, not for the pattern.
-		to.Inputs = append(to.Inputs, control.Input{ID: t.Input, State: t.State, Detail: t.Detail, Lag: t.Lag, Lines: t.Lines, LastLine: t.LastLineAt, LastError: t.LastError})
+		to.Inputs = append(to.Inputs, control.Input{
+			ID:        t.Input,
+			State:     t.State,
+			Detail:    t.Detail,
+			Lag:       t.Lag,
+			Lines:     t.Lines,
+			LastLine:  t.LastLineAt,
+			LastError: t.LastError,
+		})
 		for i, p := range sortForDisplay(parts) {
 			if i < maxListedFiles || p.Suppressed > 0 || !p.LossDetectedAt.IsZero() || !p.LoginIgnoredAt.IsZero() || p.State == tail.Failed {
 				add(p, t.Input)

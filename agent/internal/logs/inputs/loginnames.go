@@ -27,11 +27,13 @@ func (l *LoginNameStats) Observe(e *maillog.Event) {
 	switch {
 	case e.Kind == maillog.AuthFailure && !e.PasswordUnchecked:
 		n := &l[e.MTA]
-		if n.failed += e.Count; e.User == 0 {
+		n.failed += e.Count
+		if e.User == 0 {
 			n.nameless += e.Count
 		}
 		for n.failed > loginFailureWindow {
-			n.failed, n.nameless = n.failed/2, n.nameless/2
+			n.failed = n.failed / 2
+			n.nameless = n.nameless / 2
 		}
 	case e.Kind == maillog.Other && e.Login != nil: // another program logged the user name that the MTA omitted
 		for i := range l {

@@ -38,7 +38,9 @@ func TestCheckWarnsOfLoginFailuresWithoutUserName(t *testing.T) {
 		if err := os.WriteFile(path, []byte(text.String()), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		CheckLoginNames(t.Context(), []tail.Input{tail.NewFile(path, tail.FileOptions{})}, func(_, format string, a ...any) { fmt.Fprintf(&out, format, a...) })
+		CheckLoginNames(t.Context(), []tail.Input{tail.NewFile(path, tail.FileOptions{})}, func(_, format string, a ...any) {
+			fmt.Fprintf(&out, format, a...)
+		})
 		if got := out.String(); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%s: %q", name, got)
 		}

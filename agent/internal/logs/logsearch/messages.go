@@ -64,8 +64,14 @@ func FindMessages(ctx context.Context, inputs []tail.Input, messages []Message) 
 	ctx, stop := context.WithTimeout(ctx, messageSearchTimeout)
 	defer stop()
 	s := messageSearch{
-		search:   search{oldestTimestamps: map[string]time.Time{}, parser: maillog.New(maillog.Options{})},
-		messages: messages, evidence: make([]MessageEvidence, len(messages)), byID: map[string][]int{}, byClient: map[netip.Addr][]int{}, byMessageID: map[string][]int{}, resolvedIDs: map[resolvedID]bool{}, earliestArrival: time.Now(),
+		search:          search{oldestTimestamps: map[string]time.Time{}, parser: maillog.New(maillog.Options{})},
+		messages:        messages,
+		evidence:        make([]MessageEvidence, len(messages)),
+		byID:            map[string][]int{},
+		byClient:        map[netip.Addr][]int{},
+		byMessageID:     map[string][]int{},
+		resolvedIDs:     map[resolvedID]bool{},
+		earliestArrival: time.Now(),
 	}
 	for i, l := range messages {
 		if len(l.IDs) == 0 && l.Client.IsValid() {
@@ -163,7 +169,8 @@ func (s *messageSearch) idsIn(text []byte) iter.Seq2[int, string] {
 // isQueueIDField reports whether the word at the given offset is in a position where an MTA logs the queue ID. Without
 // this check, a forged abuse report could give a common word, such as the date, as its queue ID and match many lines.
 func isQueueIDField(line []byte, at int, word string) bool {
-	before, after := line[:at], line[at+len(word):]
+	before := line[:at]
+	after := line[at+len(word):]
 	for _, s := range []string{"id=", "queued as "} { // OpenSMTPD, Courier, and Postfix with a before-queue filter
 		if bytes.HasSuffix(before, []byte(s)) {
 			return true
@@ -263,7 +270,8 @@ func (s *messageSearch) resolveMessageIDs(text []byte) {
 			for _, i := range s.byMessageID[word] {
 				if id := queueIDForMessageID(line, at, s.messages[i].MessageID); id != "" && !slices.Contains(s.byID[id], i) {
 					s.byID[id] = append(s.byID[id], i)
-					s.idSuffixes[suffixHash([]byte(id))], s.resolvedIDs[resolvedID{id, i}] = true, true
+					s.idSuffixes[suffixHash([]byte(id))] = true
+					s.resolvedIDs[resolvedID{id, i}] = true
 				}
 			}
 		}
@@ -301,7 +309,8 @@ func queueIDForMessageID(line []byte, at int, message string) string {
 func longestWord(message string) (longest string) {
 	left, _, _ := strings.Cut(message, "@")
 	for word := range strings.FieldsFuncSeq(left, func(c rune) bool { return c >= 0x80 || !idBytes[c] }) {
-		if word = strings.TrimRight(word, ":."); len(word) > len(longest) {
+		word = strings.TrimRight(word, ":.")
+		if len(word) > len(longest) {
 			longest = word
 		}
 	}
@@ -319,7 +328,15 @@ func (s *messageSearch) recordOutgoing(o *maillog.Outgoing) {
 		if s.messages[i].Client.IsValid() || p.Login != "" || !s.messages[i].inTimeRange(o.Time) {
 			continue
 		}
-		*p = MessageEvidence{Found: true, ID: string(o.QueueID), Time: o.Time, Source: o.Client, Outbound: true, Login: string(o.Name), FromProgram: o.SenderKind == maillog.ByProgram}
+		*p = MessageEvidence{
+			Found:       true,
+			ID:          string(o.QueueID),
+			Time:        o.Time,
+			Source:      o.Client,
+			Outbound:    true,
+			Login:       string(o.Name),
+			FromProgram: o.SenderKind == maillog.ByProgram,
+		}
 		if o.SenderKind == maillog.ByAddress {
 			p.Login = o.Client.String()
 		}

@@ -12,7 +12,8 @@ import (
 var queueIDs = map[string]string{"postfix": "4Xk1ZW2cJh", "exim": "1tPabc-000123-4X", "sendmail": "5BNACxyz000007", "opensmtpd": "0a1b2c3d"}
 
 func TestFindMessagesByQueueIDAndClient(t *testing.T) {
-	partner, other := netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("192.0.2.99")
+	partner := netip.MustParseAddr("192.0.2.10")
+	other := netip.MustParseAddr("192.0.2.99")
 	for name, text := range sampleLogs {
 		t.Run(name, func(t *testing.T) {
 			got := FindMessages(t.Context(), writeLogInput(t, text), []Message{
@@ -49,7 +50,8 @@ func TestFindMessagesRejectsForgedQueueIDs(t *testing.T) {
 		words := strings.FieldsFunc(text, func(c rune) bool { return !idBytes[byte(c)] })
 		for _, word := range words {
 			// OpenSMTPD's evpid starts with the queue ID.
-			if word = strings.Trim(word, ":."); len(word) < 5 || strings.HasPrefix(word, queueIDs[name]) || word == "4Xk1ZW2cJi" {
+			word = strings.Trim(word, ":.")
+			if len(word) < 5 || strings.HasPrefix(word, queueIDs[name]) || word == "4Xk1ZW2cJi" {
 				continue
 			}
 			if p := FindMessages(t.Context(), writeLogInput(t, text), []Message{{IDs: []string{word}, Client: partner}}).Evidence[0]; p.Found {
@@ -144,7 +146,8 @@ func TestFindMessagesHandlesThousandsInOnePass(t *testing.T) {
 	var text strings.Builder
 	var messages []Message
 	for i := range 3000 {
-		id, a := fmt.Sprintf("4Xk%07X", i), netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
+		id := fmt.Sprintf("4Xk%07X", i)
+		a := netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
 		fmt.Fprintf(&text, "Dec 23 10:12:00 mx1 postfix/smtpd[%d]: %s: client=unknown[%s]\n", i, id, a)
 		fmt.Fprintf(&text, "Dec 23 10:12:01 mx1 postfix/qmgr[8]: %s: from=<x@evil.example>, size=1200, nrcpt=1 (queue active)\n", id)
 		messages = append(messages, Message{IDs: []string{id}, Client: a, From: testDay.Add(-12 * time.Hour)})

@@ -78,7 +78,9 @@ func respond(ctx context.Context, inputs []tail.Input, request []byte) (r peerRe
 	if len(found.Unsearchable) > 0 || len(found.ReadErrors) > 0 {
 		r.Error = "peer reads a log that cannot be searched"
 	}
-	r.Events, r.Since, r.Whole = slices.Collect(maps.Values(found.events)), found.SearchedSince, found.Complete
+	r.Events = slices.Collect(maps.Values(found.events))
+	r.Since = found.SearchedSince
+	r.Whole = found.Complete
 	return r
 }
 
@@ -108,7 +110,9 @@ func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 		all.Go(func() {
 			r := &results[i]
 			b, err := peers.Query(ctx, name, request)
-			if r.Node, r.Err = name, err; err == nil {
+			r.Node = name
+			r.Err = err
+			if err == nil {
 				r.Result, r.Err = parseResponse(b, name, &q)
 			} else if errors.Is(err, context.DeadlineExceeded) {
 				r.Err = errors.New("request timed out")
@@ -124,7 +128,9 @@ func parseResponse(b []byte, node string, q *Query) (found Result, err error) {
 	if json.Unmarshal(b, &r) != nil || len(r.Events) > 2*maxSources {
 		return found, errors.New("malformed response from peer")
 	}
-	slices.SortFunc(r.Events, func(a, b peerEvent) int { return cmp.Or(b.Time.Compare(a.Time), a.Source.Compare(b.Source)) })
+	slices.SortFunc(r.Events, func(a, b peerEvent) int {
+		return cmp.Or(b.Time.Compare(a.Time), a.Source.Compare(b.Source))
+	})
 	s := search{query: Query{IsAuthorized: q.IsAuthorized}}
 	for _, e := range r.Events {
 		if !e.Source.IsValid() || e.Source.Zone() != "" || e.Source.Is4In6() {
@@ -142,7 +148,8 @@ func parseResponse(b []byte, node string, q *Query) (found Result, err error) {
 		}
 	}
 	found = s.result
-	found.SearchedSince, found.Complete = r.Since, r.Whole
+	found.SearchedSince = r.Since
+	found.Complete = r.Whole
 	if r.Error != "" {
 		err = errors.New(r.Error)
 	}

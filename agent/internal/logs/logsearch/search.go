@@ -80,7 +80,12 @@ type Result struct {
 func Search(ctx context.Context, inputs []tail.Input, q Query) Result {
 	ctx, stop := context.WithTimeout(ctx, searchTimeout)
 	defer stop()
-	s := search{query: q, startedAt: time.Now(), oldestTimestamps: map[string]time.Time{}, parser: maillog.New(maillog.Options{})}
+	s := search{
+		query:            q,
+		startedAt:        time.Now(),
+		oldestTimestamps: map[string]time.Time{},
+		parser:           maillog.New(maillog.Options{}),
+	}
 	if q.Domain != "" {
 		s.needles = append(s.needles, []byte(q.Domain))
 	}
@@ -208,7 +213,14 @@ func (s *search) addEvent(b *tail.Block, line []byte, e *maillog.Event, otherMai
 		to = &s.result.Accepted
 	}
 	if *to == nil || e.Time.After((*to).Time) {
-		*to = &Match{Time: e.Time, Source: e.Source, Kind: e.Kind, DNSBLFailed: e.DNSBLFailed, Line: maillog.Redact(line), Log: b.InputID}
+		*to = &Match{
+			Time:        e.Time,
+			Source:      e.Source,
+			Kind:        e.Kind,
+			DNSBLFailed: e.DNSBLFailed,
+			Line:        maillog.Redact(line),
+			Log:         b.InputID,
+		}
 	}
 }
 
@@ -219,7 +231,8 @@ func (s *search) isAuthorized(a netip.Addr) bool {
 // recordSource records that a host used the sender's domain and reports whether the host is in Sources. Unauthorized
 // hosts have a separate limit, so that they cannot displace authorized ones.
 func (s *search) recordSource(e *maillog.Event, accepted, unauthorized bool) bool {
-	list, limit := s.result.Sources, maxSources
+	list := s.result.Sources
+	limit := maxSources
 	if unauthorized {
 		limit = maxUnauthorizedSources
 	}

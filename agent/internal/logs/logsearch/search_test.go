@@ -58,7 +58,8 @@ func TestSearchFindsLastAcceptanceAndRejection(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for _, q := range []Query{{Domain: "partner.example"}, {Domain: "partner.example", Mailbox: "news@partner.example"}} {
 				got := Search(t.Context(), writeLogInput(t, text), q)
-				a, r := got.Accepted, got.Rejected
+				a := got.Accepted
+				r := got.Rejected
 				if a == nil || a.Source.String() != "192.0.2.10" || a.Time.Local().Format("15:04:05") != "10:12:01" || strings.Contains(a.Line, "ews@") {
 					t.Errorf("%+v: accepted %+v", q, a)
 				}

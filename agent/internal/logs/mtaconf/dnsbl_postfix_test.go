@@ -34,12 +34,15 @@ func TestDNSBLsAreReadFromRealPostfix(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := lab.StartPostfix(t.Context(), top.MX[0], root, filepath.Join(l.Dir(), "mta"), lab.Options{Postscreen: true, Main: map[string]string{
-		"postscreen_dnsbl_action":    "enforce",
-		"postscreen_dnsbl_threshold": "4",
-		"postscreen_dnsbl_sites":     "key.zen.example.net=127.0.0.[2..11]*3, bl.example.net*2, wl.example.net*-2",
-		"smtpd_client_restrictions":  "permit_mynetworks, reject_rbl_client bl.example.net, warn_if_reject reject_rbl_client new.example.net",
-	}})
+	p, err := lab.StartPostfix(t.Context(), top.MX[0], root, filepath.Join(l.Dir(), "mta"), lab.Options{
+		Postscreen: true,
+		Main: map[string]string{
+			"postscreen_dnsbl_action":    "enforce",
+			"postscreen_dnsbl_threshold": "4",
+			"postscreen_dnsbl_sites":     "key.zen.example.net=127.0.0.[2..11]*3, bl.example.net*2, wl.example.net*-2",
+			"smtpd_client_restrictions":  "permit_mynetworks, reject_rbl_client bl.example.net, warn_if_reject reject_rbl_client new.example.net",
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +82,8 @@ submission inet n - n - - smtpd
 		}
 	}
 	s, err := mtaconf.RejectingDNSBLs(t.Context(), mtaconf.DiscoverOptions{Postconf: filepath.Join(p.Bin(), "postconf")})
-	got, threshold := s.Sites, s.Threshold
+	got := s.Sites
+	threshold := s.Threshold
 	want := []mtaconf.DNSBL{
 		{Name: "key.zen.example.net", Filter: "127.0.0.[2..11]", Weight: 3}, {Name: "bl.example.net", Weight: 2}, {Name: "bl.example.net"},
 		{Name: "own.example.net"}, {Name: "secret.zen.example.net", Filter: "127.0.0.[2..11]"}, {Name: "strict.example.net"},

@@ -81,7 +81,8 @@ smtpd_client_restrictions = reject_rbl_client bl.example.net`},
 	} {
 		main := strings.ReplaceAll(c.main, "\n wl.", " wl.") // postconf joins continuation lines
 		s, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: fakePostconf(t, main, c.master, c.overrides)})
-		lists, threshold := s.Sites, s.Threshold
+		lists := s.Sites
+		threshold := s.Threshold
 		if err != nil || threshold != c.threshold || !slices.Equal(lists, c.want) {
 			t.Errorf("%s:\ngot  %v, %d, %v\nwant %v, %d", c.name, lists, threshold, err, c.want, c.threshold)
 		}

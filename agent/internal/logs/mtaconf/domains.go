@@ -48,13 +48,16 @@ func parseDomains(value string, readKeys func(path string) ([]string, error)) (d
 	add := func(name string) {
 		name = normalizeDomain(name)
 		if len(domains) < maxDomains && isDomain(name) && !known[name] {
-			domains, known[name] = append(domains, name), true
+			domains = append(domains, name)
+			known[name] = true
 		}
 	}
 	for _, word := range splitList(value) {
 		kind, path, table := strings.Cut(word, ":")
 		if strings.HasPrefix(word, "/") {
-			path, table, kind = word, true, "texthash"
+			path = word
+			table = true
+			kind = "texthash"
 		}
 		if !table {
 			add(word) // add ignores exclusions such as !example.org and other non-domains

@@ -13,7 +13,8 @@ import (
 
 func TestMailDomainsReadsParametersAndTables(t *testing.T) {
 	dir := t.TempDir()
-	table, list := filepath.Join(dir, "virtual"), filepath.Join(dir, "list")
+	table := filepath.Join(dir, "virtual")
+	list := filepath.Join(dir, "list")
 	must(t, os.WriteFile(table, []byte("# domains\nV1.example.org\tok\n  goes.on.example.org\n\nv2.example.org. x\nuser@v3.example.org x\nv1.example.org ok\n"), 0o644))
 	must(t, os.WriteFile(list, []byte("l1.example.org\n"), 0o644))
 	postconf := fakeCommand(t, `[ "$*" = "-x -h mydestination relay_domains virtual_alias_domains virtual_mailbox_domains" ] || exit 1

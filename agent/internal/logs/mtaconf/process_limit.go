@@ -143,7 +143,8 @@ func parseServices(services string, ports []uint16, defaultValue int) (r Process
 	}
 	r.Limit = limits["inet"]
 	if len(postscreens) > 0 {
-		r.Server, r.RejectsExcess = "postscreen", true
+		r.Server = "postscreen"
+		r.RejectsExcess = true
 		r.Limit = minNonZeroLimit(r.Limit, limits["pass"])
 	}
 	return r, postscreens

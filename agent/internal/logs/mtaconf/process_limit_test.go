@@ -12,7 +12,8 @@ import (
 
 func TestParseServicesFindsProcessLimit(t *testing.T) {
 	const submission = "submission inet n - y - 7 smtpd\n    -o smtpd_tls_security_level=encrypt\nsubmissions inet n - y - - smtpd\n"
-	mx, users := []uint16{25}, []uint16{587, 465}
+	mx := []uint16{25}
+	users := []uint16{587, 465}
 	for _, c := range []struct {
 		services string
 		ports    []uint16

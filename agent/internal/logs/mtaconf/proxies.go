@@ -214,7 +214,8 @@ func eximList(ctx context.Context, o *DiscoverOptions, name string, depth int) (
 			continue
 		}
 		named, err := eximList(ctx, o, item, depth+1)
-		items, timeout = append(items, named...), errors.Join(timeout, err)
+		items = append(items, named...)
+		timeout = errors.Join(timeout, err)
 	}
 	return items, timeout
 }
@@ -225,11 +226,13 @@ func splitEximList(value string) (items []string) {
 	value = strings.Trim(strings.TrimSpace(value), `"`)
 	separator := ":"
 	if len(value) >= 2 && value[0] == '<' {
-		separator, value = value[1:2], value[2:]
+		separator = value[1:2]
+		value = value[2:]
 	}
 	const escaped = "\x00"
 	for item := range strings.SplitSeq(strings.ReplaceAll(value, separator+separator, escaped), separator) {
-		if item = strings.TrimSpace(item); item != "" {
+		item = strings.TrimSpace(item)
+		if item != "" {
 			items = append(items, strings.ReplaceAll(item, escaped, separator))
 		}
 	}

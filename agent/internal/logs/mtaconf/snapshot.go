@@ -76,7 +76,8 @@ func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snap
 	tables, err := s.query(append([]string{"-x", "-h"}, domainParams...))
 	opened := 0
 	parseDomains(tables, func(path string) (domains []string, err error) {
-		if opened++; opened > maxSnapshotTables {
+		opened++
+		if opened > maxSnapshotTables {
 			return nil, nil
 		}
 		text, err := readFile(path)
@@ -84,7 +85,9 @@ func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snap
 			return nil, err
 		}
 		// Alias tables also list email addresses, which the agent does not need.
-		domains = slices.DeleteFunc(firstWords(string(text)), func(key string) bool { return !isDomain(normalizeDomain(key)) })
+		domains = slices.DeleteFunc(firstWords(string(text)), func(key string) bool {
+			return !isDomain(normalizeDomain(key))
+		})
 		s.Domains[path] = domains[:min(len(domains), maxDomains)]
 		return nil, nil
 	})
@@ -102,7 +105,8 @@ func logicalLines(text string) (lines []string) {
 	var words []string
 	flush := func() {
 		if len(words) > 0 {
-			lines, words = append(lines, strings.Join(words, " ")), nil
+			lines = append(lines, strings.Join(words, " "))
+			words = nil
 		}
 	}
 	for line := range strings.Lines(text) {
@@ -196,18 +200,21 @@ type expander struct {
 }
 
 func (e *expander) write(text string) {
-	if e.budget -= len(text); e.budget >= 0 {
+	e.budget -= len(text)
+	if e.budget >= 0 {
 		e.out.WriteString(text)
 	}
 }
 
 func (e *expander) expand(text string, depth int) {
-	if e.budget -= len(text) + 1; depth > maxExpansionDepth {
+	e.budget -= len(text) + 1
+	if depth > maxExpansionDepth {
 		e.budget = -1
 	}
 	for e.budget >= 0 {
 		before, rest, found := strings.Cut(text, "$")
-		if e.write(before); !found {
+		e.write(before)
+		if !found {
 			return
 		}
 		if after, ok := strings.CutPrefix(rest, "$"); ok {
@@ -227,11 +234,13 @@ func (e *expander) expand(text string, depth int) {
 // macroValue returns the unexpanded text that replaces ${macro}.
 func (e *expander) macroValue(macro string) string {
 	name, rest := cutName(strings.TrimSpace(macro))
-	value, rest := e.params[name], strings.TrimSpace(rest)
+	value := e.params[name]
+	rest = strings.TrimSpace(rest)
 	if name == "" || rest == "" {
 		return value
 	}
-	chosen, alternative := rest[1:], ""
+	chosen := rest[1:]
+	alternative := ""
 	if inner, after, ok := cutBracketed(strings.TrimSpace(chosen)); ok {
 		chosen = inner
 		alternative, _, _ = cutBracketed(strings.TrimLeft(after, ": "))
@@ -253,7 +262,8 @@ func cutBracketed(text string) (inner, rest string, ok bool) {
 	if text == "" || text[0] != '{' && text[0] != '(' {
 		return "", text, false
 	}
-	closing, depth := byte('}'), 0
+	closing := byte('}')
+	depth := 0
 	if text[0] == '(' {
 		closing = ')'
 	}
@@ -261,7 +271,8 @@ func cutBracketed(text string) (inner, rest string, ok bool) {
 		if text[i] == text[0] {
 			depth++
 		} else if text[i] == closing {
-			if depth--; depth == 0 {
+			depth--
+			if depth == 0 {
 				return text[1:i], text[i+1:], true
 			}
 		}

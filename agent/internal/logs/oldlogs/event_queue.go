@@ -58,7 +58,8 @@ func (q *eventQueue) submit() {
 	// Login and DNSBLZone point into the line buffer, which is reused before the event is handled. Most events have
 	// neither field.
 	e := q.next()
-	e.Login, e.DNSBLZone = bytes.Clone(e.Login), bytes.Clone(e.DNSBLZone)
+	e.Login = bytes.Clone(e.Login)
+	e.DNSBLZone = bytes.Clone(e.DNSBLZone)
 	q.batch = q.batch[:len(q.batch)+1]
 	if len(q.batch) == batchSize {
 		q.full <- q.batch

@@ -35,7 +35,12 @@ type lineChunk struct {
 
 // newLineReader starts reading r in the background. The caller must not read from r afterwards.
 func newLineReader(r io.Reader) *lineReader {
-	l := &lineReader{freeChunks: make(chan *lineChunk, numChunks), fullChunks: make(chan *lineChunk, numChunks), quit: make(chan struct{}), done: make(chan struct{})}
+	l := &lineReader{
+		freeChunks: make(chan *lineChunk, numChunks),
+		fullChunks: make(chan *lineChunk, numChunks),
+		quit:       make(chan struct{}),
+		done:       make(chan struct{}),
+	}
 	for range numChunks {
 		l.freeChunks <- &lineChunk{buf: make([]byte, chunkSize)}
 	}
@@ -53,8 +58,10 @@ func (l *lineReader) next() ([]byte, error) {
 		if l.chunk != nil {
 			l.freeChunks <- l.chunk
 		}
-		l.chunk, l.lineIndex = <-l.fullChunks, 0
-		l.offset, l.err = l.chunk.firstOffset, l.chunk.err
+		l.chunk = <-l.fullChunks
+		l.lineIndex = 0
+		l.offset = l.chunk.firstOffset
+		l.err = l.chunk.err
 	}
 	end := int(l.chunk.lineEnds[l.lineIndex])
 	line := l.chunk.buf[l.offset:end]
@@ -96,7 +103,8 @@ func (l *lineReader) readLoop(r io.Reader) {
 // line of the previous chunk. If skip is true, it first discards the remainder of an overlong line. It returns rest and
 // skip for the next chunk.
 func (c *lineChunk) fill(r io.Reader, rest []byte, skip bool) ([]byte, bool) {
-	c.firstOffset, c.err = 0, nil
+	c.firstOffset = 0
+	c.err = nil
 	// Collect the offsets in a local variable and assign c.lineEnds only once, to avoid false sharing with the parser
 	// goroutine.
 	ends := c.lineEnds[:0]
@@ -111,8 +119,10 @@ func (c *lineChunk) fill(r io.Reader, rest []byte, skip bool) ([]byte, bool) {
 				scanned = filled
 				break
 			}
-			if scanned += i + 1; skip {
-				skip, c.firstOffset = false, scanned
+			scanned += i + 1
+			if skip {
+				skip = false
+				c.firstOffset = scanned
 			} else {
 				ends = append(ends, int32(scanned-1))
 			}
@@ -122,7 +132,8 @@ func (c *lineChunk) fill(r io.Reader, rest []byte, skip bool) ([]byte, bool) {
 			filled, scanned = 0, 0
 		case len(ends) == 0 && c.firstOffset > 0: // make room for the line that follows the skipped one
 			filled = copy(c.buf, c.buf[c.firstOffset:filled])
-			c.firstOffset, scanned = 0, filled
+			c.firstOffset = 0
+			scanned = filled
 		case len(ends) == 0 && filled == len(c.buf): // the line fills the buffer: keep its start and skip the rest
 			c.lineEnds = append(ends, int32(filled))
 			return nil, true

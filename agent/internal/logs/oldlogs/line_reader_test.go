@@ -18,7 +18,8 @@ type shortReader struct {
 
 func (d *shortReader) Read(p []byte) (int, error) {
 	n := copy(p[:min(len(p), d.r.IntN(d.max)+1)], d.b)
-	if d.b = d.b[n:]; len(d.b) == 0 && (n == 0 || d.r.IntN(2) == 0) {
+	d.b = d.b[n:]
+	if len(d.b) == 0 && (n == 0 || d.r.IntN(2) == 0) {
 		return n, d.err
 	}
 	return n, nil

@@ -59,7 +59,8 @@ func (l *Log) readHead(ctx context.Context) error {
 
 // decode returns the decompressed text of the log from its start. If all lines end in CR alone, it converts them.
 func (l *Log) decode(ctx context.Context) (*bufio.Reader, error) {
-	raw, name := l.stream, l.Name
+	raw := l.stream
+	name := l.Name
 	if l.file != nil {
 		raw = io.NewSectionReader(l.file, 0, l.file.Size())
 		if startsWithText(l.file) {
@@ -180,5 +181,8 @@ func (l *Log) Close() {
 			<-l.lines.done
 		}
 	}
-	l.closer, l.lines, l.openText, l.Head = nil, nil, nil, nil
+	l.closer = nil
+	l.lines = nil
+	l.openText = nil
+	l.Head = nil
 }

@@ -51,7 +51,8 @@ func (r *reader) merge(ctx context.Context, waiting []*cursor) error {
 	var active []*cursor
 	for len(active) > 0 || len(waiting) > 0 {
 		if len(active) == 0 {
-			active, waiting = append(active, waiting[0]), waiting[1:]
+			active = append(active, waiting[0])
+			waiting = waiting[1:]
 		}
 		nextIsDated := len(waiting) > 0 && !waiting[0].firstTime.IsZero()
 		l, err := r.oldest(active, nextIsDated || len(active) > 1)
@@ -63,7 +64,8 @@ func (r *reader) merge(ctx context.Context, waiting []*cursor) error {
 			l.Close()
 			active = slices.DeleteFunc(active, func(other *cursor) bool { return other == l })
 		case nextIsDated && !l.lineTime.Before(waiting[0].firstTime):
-			active, waiting = append(active, waiting[0]), waiting[1:]
+			active = append(active, waiting[0])
+			waiting = waiting[1:]
 		default:
 			l.hasLine = false
 			r.parseLine(l)

@@ -52,7 +52,8 @@ func (o *Opener) Open(ctx context.Context, name string) (*Log, error) {
 func (o *Opener) openRaw(l *Log) error {
 	if open := o.Streams[l.Name]; open != nil {
 		stream, err := open()
-		l.stream, l.closer = stream, stream
+		l.stream = stream
+		l.closer = stream
 		return err
 	}
 	if o.Snapshot != nil {
@@ -80,7 +81,8 @@ func (o *Opener) openFile(l *Log) error {
 		f.Close()
 		return fmt.Errorf("cannot read %s: is a directory", l.Name)
 	case info.Mode().IsRegular():
-		l.file, l.info = io.NewSectionReader(f, 0, math.MaxInt64), info
+		l.file = io.NewSectionReader(f, 0, math.MaxInt64)
+		l.info = info
 	default:
 		l.stream = f
 	}

@@ -61,7 +61,8 @@ func readFailures(t *testing.T, files []string, resume []Position, cancelAt int)
 func TestResumedReadPassesEachEventOnce(t *testing.T) {
 	const longLines, shortLines = 22_000, 5000
 	dir := t.TempDir()
-	long, short := heldFailures(18, longLines), heldFailures(19, shortLines)
+	long := heldFailures(18, longLines)
+	short := heldFailures(19, shortLines)
 	files := []string{writeLog(t, dir, "a.1", long, 9), writeLog(t, dir, "b.1", short, 9)}
 	all, reports := readFailures(t, files, nil, 0)
 	if len(all) != longLines+shortLines || len(reports) < 2 {

@@ -30,7 +30,9 @@ func Rotated(logs []string, since time.Time) ([]string, error) {
 // Predecessors is like Rotated, for a reader that follows the log. It omits Plesk's files, because the reader could not
 // tell which of their lines it has seen.
 func Predecessors(log string) []string {
-	paths, _ := listRotated([]string{log}, time.Time{}, func(name, base string) bool { return RotationSuffix(name, base) != "" })
+	paths, _ := listRotated([]string{log}, time.Time{}, func(name, base string) bool {
+		return RotationSuffix(name, base) != ""
+	})
 	return paths
 }
 

@@ -35,7 +35,8 @@ func (s *Snapshot) Close() {
 // open opens l with openFile if its name is new, and otherwise from the snapshot.
 func (s *Snapshot) open(l *Log, openFile func(*Log) error) error {
 	if f, ok := s.files[l.Name]; ok {
-		l.file, l.info = f.content, f.info
+		l.file = f.content
+		l.info = f.info
 		return f.err
 	}
 	if s.files == nil {

@@ -44,7 +44,15 @@ type Container struct {
 func NewContainer(name string, opts ContainerOptions) *Container {
 	opts.PollInterval = positiveOr(opts.PollInterval, 2*time.Second)
 	c := &Container{name: name, opts: opts, store: newContainerStore(opts.Root)}
-	c.files = NewGlob("", GlobOptions{File: opts.File, Checkpoints: opts.Checkpoints, ScanInterval: opts.PollInterval, Log: opts.File.Log, id: c.ID(), listFiles: c.logFiles, programForFile: c.programFor})
+	c.files = NewGlob("", GlobOptions{
+		File:           opts.File,
+		Checkpoints:    opts.Checkpoints,
+		ScanInterval:   opts.PollInterval,
+		Log:            opts.File.Log,
+		id:             c.ID(),
+		listFiles:      c.logFiles,
+		programForFile: c.programFor,
+	})
 	return c
 }
 
@@ -57,7 +65,8 @@ func (c *Container) lookup() []container {
 	found := slices.DeleteFunc(all, func(o container) bool { return o.name != c.name })
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.matchingContainers, c.err = found, err
+	c.matchingContainers = found
+	c.err = err
 	return found
 }
 
@@ -115,16 +124,23 @@ func unsupportedDriverError(c container) error {
 func (c *Container) Status() Status {
 	s := c.files.Status()
 	c.mu.Lock()
-	j, running := c.journal, c.running
+	j := c.journal
+	running := c.running
 	c.mu.Unlock()
 	if !running {
 		return s
 	}
 	if j != nil {
 		o := j.Status()
-		s.Lines, s.Truncated, s.Suppressed, s.Untrusted = s.Lines+o.Lines, s.Truncated+o.Truncated, s.Suppressed+o.Suppressed, s.Untrusted+o.Untrusted
+		s.Lines = s.Lines + o.Lines
+		s.Truncated = s.Truncated + o.Truncated
+		s.Suppressed = s.Suppressed + o.Suppressed
+		s.Untrusted = s.Untrusted + o.Untrusted
 		s.LastLineAt = laterTime(s.LastLineAt, o.LastLineAt)
-		s.State, s.Detail, s.LastError, s.Missing = o.State, o.Detail, o.LastError, false
+		s.State = o.State
+		s.Detail = o.Detail
+		s.LastError = o.LastError
+		s.Missing = false
 	}
 	if err := c.lookupError(); err != nil {
 		s.State, s.LastError, s.Missing = Waiting, hint.Text(err), true
@@ -178,7 +194,9 @@ func (c *Container) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 // startJournal creates the journal input for the container and returns a function that runs it.
 func (c *Container) startJournal(ctx context.Context, out chan<- Batch) func() {
 	o := c.opts.Journal
-	o.Name, o.Container, o.ParseTimestamp = "", c.name, c.opts.File.ParseTimestamp
+	o.Name = ""
+	o.Container = c.name
+	o.ParseTimestamp = c.opts.File.ParseTimestamp
 	o.program = func() string { return c.programFor("") }
 	j := NewJournal(nil, o)
 	c.mu.Lock()

@@ -60,7 +60,8 @@ func newContainerStore(root string) *containerStore {
 		d.dockerRoots = append(d.dockerRoots, at(conf.Root))
 	}
 	for _, p := range []string{"/var/lib/docker", "/var/snap/docker/common/var-lib-docker"} {
-		if p = at(p); !slices.Contains(d.dockerRoots, p) {
+		p = at(p)
+		if !slices.Contains(d.dockerRoots, p) {
 			d.dockerRoots = append(d.dockerRoots, p)
 		}
 	}
@@ -143,7 +144,8 @@ func (d *containerStore) readDockerContainer(dir string) (container, error) {
 		running: conf.State.Running || host.RestartPolicy.Name != "" && host.RestartPolicy.Name != "no",
 		project: conf.Config.Labels["com.docker.compose.project"], service: conf.Config.Labels["com.docker.compose.service"]}
 	if c.driver == "" || c.driver == "json-file" {
-		c.driver, c.logPath = "json-file", filepath.Join(dir, conf.ID+"-json.log")
+		c.driver = "json-file"
+		c.logPath = filepath.Join(dir, conf.ID+"-json.log")
 	}
 	c.program = mailProgramIn(append([]string{conf.Path}, conf.Args...), c.name)
 	for inside, list := range host.PortBindings {
@@ -181,7 +183,8 @@ func (d *containerStore) listPodman() (all []container) {
 			c := container{id: p.ID, name: p.Names[0], program: p.Names[0], driver: "journald", running: true}
 			log := filepath.Join(d.podmanRoot, "overlay-containers", p.ID, "userdata", "ctr.log")
 			if fi, err := os.Stat(log); err == nil && fi.Size() > 0 {
-				c.driver, c.logPath = "k8s-file", log
+				c.driver = "k8s-file"
+				c.logPath = log
 			}
 			all = append(all, c)
 		}
@@ -194,7 +197,8 @@ var containerIDPattern = regexp.MustCompile(`^[0-9a-f]{12,64}$`)
 // mailProgramIn returns the mail server program in a container's command line, or name if there is none.
 func mailProgramIn(command []string, name string) string {
 	for _, word := range command {
-		if word = filepath.Base(word); daemonForTag(word) >= 0 {
+		word = filepath.Base(word)
+		if daemonForTag(word) >= 0 {
 			return word
 		}
 	}

@@ -92,7 +92,8 @@ func (f *multiInputRun) wantLines(want ...string) {
 				f.checkpoints[b.Input] = b.Checkpoint
 			}
 			for _, l := range b.Lines {
-				f.lines, f.readTimes = append(f.lines, string(l)), append(f.readTimes, b.ReadTime)
+				f.lines = append(f.lines, string(l))
+				f.readTimes = append(f.readTimes, b.ReadTime)
 			}
 		case <-time.After(testTimeout):
 			f.t.Fatalf("got %q, want %q\n%+v", f.lines, want, f.in.Status())
@@ -124,7 +125,9 @@ func TestContainerSurvivesRotationAndRecreation(t *testing.T) {
 	})
 	d.createContainer("bb", "other", "", "")
 	log := d.createContainer("aa11", "mailserver", "", "")
-	one, two, three := syslogLine(now, "one"), syslogLine(now, `two {"log":"x\n"}`), syslogLine(now, "three")
+	one := syslogLine(now, "one")
+	two := syslogLine(now, `two {"log":"x\n"}`)
+	three := syslogLine(now, "three")
 	appendTo(t, log, jsonLine(one+"\r\n", "stdout", now))
 	f.wantLines(one)
 	if at, ok := parseTestTimestamp([]byte(one), f.readTimes[0]); !ok || now.Sub(at) > time.Second {
@@ -136,7 +139,8 @@ func TestContainerSurvivesRotationAndRecreation(t *testing.T) {
 	f.wantLines(one, two, three)
 
 	// docker compose up renames the old container until the new one is running.
-	four, five := syslogLine(now, "four"), syslogLine(now, "five")
+	four := syslogLine(now, "four")
+	five := syslogLine(now, "five")
 	appendTo(t, log, jsonLine(four+"\n", "stdout", now))
 	d.createContainer("aa11", "aa11_mailserver", "", "")
 	next := d.createContainer("cc22", "mailserver", "", "")
@@ -157,7 +161,9 @@ func TestContainerSurvivesRotationAndRecreation(t *testing.T) {
 	if f.checkpoints["file:"+log] != nil {
 		t.Error("the checkpoint of the removed log was not deleted")
 	}
-	f.waitStatus("one line", func(s Status) bool { return s.Input == "docker:mailserver" && s.Lines == 1 && !s.Missing })
+	f.waitStatus("one line", func(s Status) bool {
+		return s.Input == "docker:mailserver" && s.Lines == 1 && !s.Missing
+	})
 }
 
 // TestContainerReassemblesFragments checks long lines, which Docker splits into several records. A client can control
@@ -200,7 +206,8 @@ func TestFileDecodesCRIFormat(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "0.log")
 	at := time.Date(2026, 12, 10, 8, 0, 0, 0, time.UTC)
 	stamp := at.Format(time.RFC3339Nano)
-	one, two := syslogLine(at, "one"), syslogLine(at, "two stdout F x")
+	one := syslogLine(at, "one")
+	two := syslogLine(at, "two stdout F x")
 	appendTo(t, path, stamp+" stdout F "+one+"\n"+stamp+" stdout P "+two+"\n"+stamp+" stderr F \n"+stamp+" stdout F  end\n"+"nonsense\n"+stamp+" stdout F lost\n"+stamp+" stdout F "+one+"\n")
 	r := startInput(t, NewFile(path, FileOptions{ParseTimestamp: parseTestTimestamp}), nil)
 	r.wantLines(one, "2026-12-10T08:00:00.000000Z localhost container: ", two+" end", one)
@@ -242,16 +249,21 @@ func TestContainerIgnoresStreamOfNginxMailProxy(t *testing.T) {
 // TestContainerFollowsJournaldDriver checks a Docker container and a podman container that log to the journal.
 func TestContainerFollowsJournaldDriver(t *testing.T) {
 	j := startJournald(t)
-	root, user := j.startSender(0), j.startSender(65534)
+	root := j.startSender(0)
+	user := j.startSender(65534)
 	d := &dockerHost{t, t.TempDir()}
 	d.createContainer("aa11", "mailserver", `,"Path":"/usr/sbin/smtpd"`, `"LogConfig":{"Type":"journald"}`)
-	o := ContainerOptions{File: FileOptions{ParseTimestamp: parseTestTimestamp}, Journal: JournalOptions{Command: j.inNamespace("journalctl"), TrustedUIDs: []uint32{0}, Backoff: 10 * time.Millisecond}}
+	o := ContainerOptions{
+		File:    FileOptions{ParseTimestamp: parseTestTimestamp},
+		Journal: JournalOptions{Command: j.inNamespace("journalctl"), TrustedUIDs: []uint32{0}, Backoff: 10 * time.Millisecond},
+	}
 	f := d.startContainerInput("mailserver", nil, o)
 	send := func(s *journalSender, name, text string, more ...string) {
 		s.sendNative(append([]string{"MESSAGE", text, "CONTAINER_NAME", name, "CONTAINER_ID", "aa11", "SYSLOG_IDENTIFIER", "aa11", "PRIORITY", "6"}, more...)...)
 	}
 	now := time.Now()
-	one, two := syslogLine(now, "one"), syslogLine(now, "two")
+	one := syslogLine(now, "one")
+	two := syslogLine(now, "two")
 	send(root, "mailserver", one)
 	send(user, "mailserver", syslogLine(now, "forged"))
 	send(root, "other", syslogLine(now, "of another"))
@@ -287,7 +299,8 @@ func TestDiscoverSelectsMailContainers(t *testing.T) {
 	ports := func(list string) string {
 		return `"LogConfig":{"Type":"json-file"},"NetworkMode":"x","PortBindings":{` + list + `}`
 	}
-	smtp, imap := `"25/tcp":[{"HostIp":"","HostPort":"25"}]`, `"143/tcp":[{"HostIp":"","HostPort":"143"}]`
+	smtp := `"25/tcp":[{"HostIp":"","HostPort":"25"}]`
+	imap := `"143/tcp":[{"HostIp":"","HostPort":"143"}]`
 	d.createContainer("01", "mailcow-postfix-1", service("mailcow", "postfix-mailcow"), ports(smtp))
 	d.createContainer("02", "mailcow-dovecot-1", service("mailcow", "dovecot-mailcow"), ports(imap))
 	d.createContainer("03", "mailcow-unbound-1", service("mailcow", "unbound-mailcow"), ports(""))

@@ -185,7 +185,8 @@ func Discover(ctx context.Context, opts DiscoverOptions) (Discovered, error) {
 	s.addJournal(j)
 	for _, f := range opts.OtherLogs {
 		if f.File != "" && matchesAnyFile(opts.underRoot(f.File)) || f.File == "" && slices.ContainsFunc(j.otherUnits, func(u string) bool { return slices.Contains(f.Units, u) }) {
-			f.File, f.ActiveUnits = f.fileUnderRoot(&opts), f.Units
+			f.File = f.fileUnderRoot(&opts)
+			f.ActiveUnits = f.Units
 			s.Inputs = append(s.Inputs, f)
 		}
 	}

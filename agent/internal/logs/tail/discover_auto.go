@@ -112,12 +112,17 @@ func (a *AutoDiscovery) Status() Status {
 // newFollowedLog creates the input for a discovered log. If the log has no checkpoint, it starts at the time that the
 // other logs have reached, so that no line is counted twice.
 func (a *AutoDiscovery) newFollowedLog(f DiscoveredLog) *autoFollowedLog {
-	fo, jo := a.opts.File, a.opts.Journal
+	fo := a.opts.File
+	jo := a.opts.Journal
 	fo.SkipBefore = a.lastLineAt
 	if !a.lastLineAt.IsZero() {
 		jo.Since = min(time.Since(a.lastLineAt)+time.Second, time.Hour)
 	}
-	return &autoFollowedLog{log: f, input: f.Open(fo, GlobOptions{Checkpoints: maps.Clone(a.checkpoints), Log: a.opts.Log}, jo), done: make(chan struct{})}
+	return &autoFollowedLog{
+		log:   f,
+		input: f.Open(fo, GlobOptions{Checkpoints: maps.Clone(a.checkpoints), Log: a.opts.Log}, jo),
+		done:  make(chan struct{}),
+	}
 }
 
 // Run implements Input. It forwards the batches of all followed logs, and sends one extra batch without lines once the
@@ -160,7 +165,8 @@ func (a *AutoDiscovery) Run(ctx context.Context, _ []byte, out chan<- Batch) err
 			if !a.updateFollowedLogs(ctx, found, busy, out) {
 				return nil
 			}
-			if pause = min(2*pause, a.opts.RescanInterval); busy {
+			pause = min(2*pause, a.opts.RescanInterval)
+			if busy {
 				pause = a.opts.RescanInterval
 			}
 			timer.Reset(pause)

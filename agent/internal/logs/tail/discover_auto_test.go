@@ -16,8 +16,13 @@ func TestAutoDiscoverySwitchesToNewLog(t *testing.T) {
 	found, err := Discover(t.Context(), h.opts)
 	must(t, err)
 	changes := make(chan Discovered, 16)
-	o := AutoOptions{Discover: h.opts, File: FileOptions{ParseTimestamp: parseTestTimestamp, PollInterval: 10 * time.Millisecond}, RescanInterval: 50 * time.Millisecond, InitialRescanInterval: 10 * time.Millisecond,
-		OnChange: func(d Discovered) { changes <- d }}
+	o := AutoOptions{
+		Discover:              h.opts,
+		File:                  FileOptions{ParseTimestamp: parseTestTimestamp, PollInterval: 10 * time.Millisecond},
+		RescanInterval:        50 * time.Millisecond,
+		InitialRescanInterval: 10 * time.Millisecond,
+		OnChange:              func(d Discovered) { changes <- d },
+	}
 	in := NewAutoDiscovery(found, o)
 	r := startMultiInput(t, in, nil)
 	ids := func() (list []string) {
@@ -32,7 +37,8 @@ func TestAutoDiscoverySwitchesToNewLog(t *testing.T) {
 	line := func(age time.Duration, text string) string {
 		return time.Now().Add(-age).Format(time.Stamp) + " mx1 postfix/smtpd[7]: " + text
 	}
-	one, two := line(time.Hour, "one"), line(time.Minute, "two")
+	one := line(time.Hour, "one")
+	two := line(time.Minute, "two")
 	h.writeFile("/var/log/maillog", 0, one, two)
 	r.wantLines(one, two)
 	if d := <-changes; len(d.Inputs) != 1 || !strings.HasSuffix(d.Inputs[0].File, "maillog") {
@@ -40,7 +46,8 @@ func TestAutoDiscoverySwitchesToNewLog(t *testing.T) {
 	}
 
 	// Syslog switches to another file, which also contains a copy of older lines.
-	before, now := line(time.Hour, "copied"), line(-time.Second, "three")
+	before := line(time.Hour, "copied")
+	now := line(-time.Second, "three")
 	must(t, os.Remove(h.opts.underRoot("/var/log/maillog")))
 	h.writeFile("/var/log/mail.log", 0, before, now)
 	r.wantLines(one, two, now)

@@ -26,7 +26,8 @@ type directLog struct {
 func findDirectLogs(ctx context.Context, opts *DiscoverOptions) (logs []directLog, warnings []string) {
 	add := func(server int, why string, paths ...string) {
 		for _, p := range paths {
-			if p = filepath.Clean(p); !slices.ContainsFunc(logs, func(l directLog) bool { return l.path == p }) {
+			p = filepath.Clean(p)
+			if !slices.ContainsFunc(logs, func(l directLog) bool { return l.path == p }) {
 				logs = append(logs, directLog{p, server, why})
 			}
 		}
@@ -72,7 +73,8 @@ func isWrittenBySyslog(path string) bool {
 // output.
 func postfixLog(ctx context.Context, postconf string) (string, error) {
 	value, err := privsep.Output(ctx, postconf, "-x", "-h", "maillog_file")
-	switch value = strings.TrimSpace(value); {
+	value = strings.TrimSpace(value)
+	switch {
 	case mtaconf.IsNotInstalled(err): // Postfix is not installed
 		return "", nil
 	case err != nil:
@@ -96,7 +98,8 @@ func eximLogs(ctx context.Context, programs []string, root string) (logs []strin
 		if err != nil {
 			continue
 		}
-		if _, value, _ = strings.Cut(strings.TrimSpace(value), "="); value == "" {
+		_, value, _ = strings.Cut(strings.TrimSpace(value), "=")
+		if value == "" {
 			break // Exim uses its compiled-in default path
 		}
 		return parseEximLogPath(value), true
@@ -118,7 +121,8 @@ func eximLogs(ctx context.Context, programs []string, root string) (logs []strin
 // or panic, and %D and %M stand for the date (Exim specification, chapter 53).
 func parseEximLogPath(value string) (logs []string) {
 	for _, p := range strings.Split(value, ":") {
-		if p = strings.TrimSpace(p); !filepath.IsAbs(p) || !strings.Contains(p, "%s") {
+		p = strings.TrimSpace(p)
+		if !filepath.IsAbs(p) || !strings.Contains(p, "%s") {
 			continue
 		}
 		p = strings.NewReplacer("%D", "*", "%M", "*").Replace(p)

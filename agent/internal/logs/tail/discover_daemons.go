@@ -107,7 +107,8 @@ func daemonForLine(line []byte) (server int, message []byte) {
 		name := strings.TrimPrefix(string(word[:min(len(word), 100)]), "[") // metalog writes the tag as [tag]
 		name, _, _ = strings.Cut(name, "[")
 		name = strings.TrimRight(name, ":]")
-		if server = daemonForTag(name); server >= 0 {
+		server = daemonForTag(name)
+		if server >= 0 {
 			return server, after
 		}
 		if word[len(word)-1] == ':' { // this word was the tag, and it is not a known one

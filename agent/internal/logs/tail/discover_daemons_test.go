@@ -24,7 +24,8 @@ func TestDaemonTableListsEverySupportedMTA(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		}
-		lines, n := bytes.Split(corpus, []byte("\n")), 0
+		lines := bytes.Split(corpus, []byte("\n"))
+		n := 0
 		for i := range len(lines) - 1 {
 			_, header, _ := bytes.Cut(lines[i], []byte(" mx1 ")) // only syslog lines need a tag; direct logs are found by path
 			if means, ok := bytes.CutPrefix(lines[i+1], []byte("\t= ")); !ok || bytes.Equal(means, []byte("none")) || len(header) == 0 {

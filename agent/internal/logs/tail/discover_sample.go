@@ -73,7 +73,8 @@ func readFileEnd(f *os.File, n int64) ([]byte, time.Time, error) {
 	if err != nil && err != io.EOF {
 		return nil, time.Time{}, err
 	}
-	if b = b[:k]; from > 0 { // skip the partial first line
+	b = b[:k]
+	if from > 0 { // skip the partial first line
 		_, b, _ = bytes.Cut(b, []byte("\n"))
 	}
 	return b, fi.ModTime(), nil
@@ -85,7 +86,9 @@ func (p *logSample) serverIndexes() []int { return slices.Sorted(maps.Keys(p.las
 // sharesLines reports whether p contains one of the last lines that the mail server has in the sample o. Syslog can
 // write the same line to several files.
 func (p *logSample) sharesLines(o *logSample, server int) bool {
-	return slices.ContainsFunc(o.lastMessages[server], func(m []byte) bool { return len(m) > 0 && bytes.Contains(p.text, m) })
+	return slices.ContainsFunc(o.lastMessages[server], func(m []byte) bool {
+		return len(m) > 0 && bytes.Contains(p.text, m)
+	})
 }
 
 // sameFile reports whether two paths refer to the same file.

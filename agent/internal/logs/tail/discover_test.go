@@ -27,7 +27,13 @@ type mailHost struct {
 
 func newMailHost(t *testing.T) *mailHost {
 	none := filepath.Join(t.TempDir(), "none")
-	return &mailHost{t, DiscoverOptions{Root: t.TempDir(), Postconf: none, Doveconf: none, Exim: []string{none}, Journalctl: []string{none}}}
+	return &mailHost{t, DiscoverOptions{
+		Root:       t.TempDir(),
+		Postconf:   none,
+		Doveconf:   none,
+		Exim:       []string{none},
+		Journalctl: []string{none},
+	}}
 }
 
 // writeFile writes a file with the given lines and sets its modification time to age ago.
@@ -64,11 +70,13 @@ func (w *mailHost) wantDiscovered(inputs, left []string) Discovered {
 	why := map[string]string{}
 	for i, in := range d.Open(FileOptions{}, GlobOptions{}, JournalOptions{}) {
 		id := strings.Replace(in.ID(), w.opts.Root, "", 1)
-		ids, why[id] = append(ids, id), d.Inputs[i].Reason
+		ids = append(ids, id)
+		why[id] = d.Inputs[i].Reason
 	}
 	for _, l := range d.Skipped {
 		what := strings.Replace(l.Name, w.opts.Root, "", 1)
-		out, why[what] = append(out, what), l.Reason
+		out = append(out, what)
+		why[what] = l.Reason
 	}
 	compare := func(what string, got, want []string) {
 		w.t.Helper()

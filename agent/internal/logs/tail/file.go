@@ -98,7 +98,8 @@ func (f *File) Status() Status {
 	s := f.status.get()
 	if s.State == Following || s.State == Reading {
 		f.mu.Lock()
-		ino, size := f.ino, f.size
+		ino := f.ino
+		size := f.size
 		f.mu.Unlock()
 		// The file may have grown while Run was blocked sending a batch, so add the growth to the lag.
 		if fi, err := os.Stat(f.path); err == nil && fi.Sys().(*syscall.Stat_t).Ino == ino {
@@ -242,7 +243,8 @@ func (fo *follower) poll(ctx context.Context) error {
 	}
 	if fo.lastLoggedError != "" || fo.loggedMissing {
 		fo.log.Info("following", "input", fo.id)
-		fo.lastLoggedError, fo.loggedMissing = "", false
+		fo.lastLoggedError = ""
+		fo.loggedMissing = false
 	}
 	return nil
 }
@@ -264,7 +266,9 @@ func (fo *follower) reopen(ctx context.Context, cause error) error {
 		fo.resumePositions = append(fo.resumePositions, s.position())
 		s.close()
 	}
-	fo.files, fo.unreadSince, fo.rotationChecked = nil, fo.lastRotationCheck, false
+	fo.files = nil
+	fo.unreadSince = fo.lastRotationCheck
+	fo.rotationChecked = false
 	fo.decoder.ForgetPending() // incomplete container lines will be reread from the checkpoint
 	return cause
 }
@@ -290,11 +294,16 @@ func (fo *follower) reportMissing() {
 		fo.log.Warn("log file does not exist; waiting for it to be created", "input", fo.id, "path", fo.path)
 		fo.loggedMissing = true
 	}
-	detail, home := "waiting for "+fo.path+" to be created", hiddenHome(fo.path)
+	detail := "waiting for " + fo.path + " to be created"
+	home := hiddenHome(fo.path)
 	if home != "" {
 		detail += ": " + ProtectHomeHint(home)
 	}
 	fo.status.update(func(s *Status) {
-		s.State, s.Detail, s.LastError, s.Missing, s.HiddenByProtectHome = Waiting, detail, "", true, home != ""
+		s.State = Waiting
+		s.Detail = detail
+		s.LastError = ""
+		s.Missing = true
+		s.HiddenByProtectHome = home != ""
 	})
 }

@@ -66,10 +66,12 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 	if err != nil || n == 0 {
 		return nil, nil
 	}
-	from, known := int64(0), false
+	from := int64(0)
+	known := false
 	for _, p := range fo.resumePositions {
 		if p.N > 0 && p.N <= n && headHash(head[:p.N]) == p.Head {
-			from, known = max(from, p.Offset), true
+			from = max(from, p.Offset)
+			known = true
 		}
 	}
 	if !known && !later {
@@ -103,7 +105,8 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 	if err != nil && err != io.EOF {
 		return nil, fmt.Errorf("decompress %s: %w", path, err)
 	}
-	if *budget -= more; *budget < 0 {
+	*budget -= more
+	if *budget < 0 {
 		*budget = 0
 		err = fmt.Errorf("decompress %s: more than %d MB of data after the checkpoint", path, fo.opts.MaxBackfill>>20)
 		return nil, err

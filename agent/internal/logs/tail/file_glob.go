@@ -141,7 +141,17 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		return err
 	}
 	ctx, stop := context.WithCancel(ctx)
-	w := &globRunner{glob: g, opts: &g.opts, ctx: ctx, batches: make(chan Batch), closedFiles: make(chan position, 16), finalPositions: map[uint64]position{}, checkpoints: maps.Clone(g.opts.Checkpoints), excessFiles: map[string]bool{}, isFirstScan: true}
+	w := &globRunner{
+		glob:           g,
+		opts:           &g.opts,
+		ctx:            ctx,
+		batches:        make(chan Batch),
+		closedFiles:    make(chan position, 16),
+		finalPositions: map[uint64]position{},
+		checkpoints:    maps.Clone(g.opts.Checkpoints),
+		excessFiles:    map[string]bool{},
+		isFirstScan:    true,
+	}
 	if w.checkpoints == nil {
 		w.checkpoints = map[string][]byte{}
 	}
@@ -153,7 +163,10 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		for _, p := range w.glob.followedFiles() {
 			<-p.done
 		}
-		g.updateStatus(func(s *Status) { s.State, s.Detail = Stopped, "" })
+		g.updateStatus(func(s *Status) {
+			s.State = Stopped
+			s.Detail = ""
+		})
 	}()
 	tick := time.NewTimer(g.opts.ScanInterval)
 	defer tick.Stop()
@@ -273,7 +286,13 @@ func (w *globRunner) sendCaughtUp(out chan<- Batch) bool {
 	}
 	w.caughtUp = true
 	now := time.Now()
-	return send(w.ctx, out, Batch{Input: w.glob.ID(), Parent: w.glob.ID(), Checkpoint: checkpoint{Time: now.UnixMicro()}.encode(), CaughtUp: true, ReadTime: now})
+	return send(w.ctx, out, Batch{
+		Input:      w.glob.ID(),
+		Parent:     w.glob.ID(),
+		Checkpoint: checkpoint{Time: now.UnixMicro()}.encode(),
+		CaughtUp:   true,
+		ReadTime:   now,
+	})
 }
 
 // Check returns the error that would currently prevent Run from reading, or nil. The error may carry a hint.

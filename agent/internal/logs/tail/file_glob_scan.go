@@ -193,17 +193,21 @@ func (w *globRunner) updateStatus(ignored, left int) {
 	n := len(w.glob.followedFiles())
 	w.glob.updateStatus(func(s *Status) {
 		s.State, s.Detail = Following, hint.Count(n, "file", "files")
-		s.Missing, s.HiddenByProtectHome = n == 0, false
+		s.Missing = n == 0
+		s.HiddenByProtectHome = false
 		if n == 0 {
-			s.State, s.Detail = Waiting, "waiting for a matching file"
+			s.State = Waiting
+			s.Detail = "waiting for a matching file"
 			if home := hiddenHome(w.glob.pattern); home != "" {
-				s.Detail, s.HiddenByProtectHome = s.Detail+": "+ProtectHomeHint(home), true
+				s.Detail = s.Detail + ": " + ProtectHomeHint(home)
+				s.HiddenByProtectHome = true
 			}
 		}
 		if ignored > 0 {
 			s.Detail += "; " + hint.Count(ignored, "rotated file ignored", "rotated files ignored")
 		}
-		s.LastError, s.ExcessFiles = "", left
+		s.LastError = ""
+		s.ExcessFiles = left
 		if left > 0 {
 			s.LastError = hint.Text(tooManyFilesError(left, w.opts.MaxFiles))
 		}
@@ -245,7 +249,8 @@ func (w *globRunner) matchingPath(id string) string {
 	if !ok || IsGlob(path) || w.opts.listFiles != nil {
 		return ""
 	}
-	if ok, _ = filepath.Match(w.glob.pattern, path); !ok {
+	ok, _ = filepath.Match(w.glob.pattern, path)
+	if !ok {
 		return ""
 	}
 	return path
@@ -346,7 +351,13 @@ func (w *globRunner) startFile(m globMatch, back int64, taken map[uint64]bool) {
 		case <-ctx.Done():
 		}
 	}
-	p := &globFile{path: m.path, input: w.opts.newInput(m.path, o), cancel: cancel, done: make(chan error, 1), checkpoint: checkpointData}
+	p := &globFile{
+		path:       m.path,
+		input:      w.opts.newInput(m.path, o),
+		cancel:     cancel,
+		done:       make(chan error, 1),
+		checkpoint: checkpointData,
+	}
 	if m.ino != 0 {
 		p.inodes = append(p.inodes, m.ino)
 	}

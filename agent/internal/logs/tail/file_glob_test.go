@@ -30,11 +30,22 @@ type globRun struct {
 
 func startGlob(t *testing.T, pattern string, was *globRun, change func(*GlobOptions)) *globRun {
 	t.Helper()
-	r := &globRun{t: t, out: make(chan Batch), done: make(chan error, 1), lines: map[string][]string{}, checkpoints: map[string][]byte{}}
-	if was != nil {
-		r.lines, r.checkpoints = was.lines, was.checkpoints
+	r := &globRun{
+		t:           t,
+		out:         make(chan Batch),
+		done:        make(chan error, 1),
+		lines:       map[string][]string{},
+		checkpoints: map[string][]byte{},
 	}
-	o := GlobOptions{File: FileOptions{Linger: 50 * time.Millisecond, PollInterval: 10 * time.Millisecond}, Checkpoints: r.checkpoints, ScanInterval: 10 * time.Millisecond}
+	if was != nil {
+		r.lines = was.lines
+		r.checkpoints = was.checkpoints
+	}
+	o := GlobOptions{
+		File:         FileOptions{Linger: 50 * time.Millisecond, PollInterval: 10 * time.Millisecond},
+		Checkpoints:  r.checkpoints,
+		ScanInterval: 10 * time.Millisecond,
+	}
 	if change != nil {
 		change(&o)
 	}
@@ -193,7 +204,9 @@ func TestGlobResumesRenamedFile(t *testing.T) {
 	must(t, os.Rename(at("b.log"), at("c.log"))) // renamed while stopped, leaving no file at the old path
 	appendTo(t, at("c.log"), "6\n")
 	r = startGlob(t, at("*.log"), r, func(o *GlobOptions) { o.ForgetAfter = 100 * time.Millisecond })
-	r.waitFor("six lines", func() bool { return len(r.lines["a.log"])+len(r.lines["b.log"])+len(r.lines["c.log"]) == 6 })
+	r.waitFor("six lines", func() bool {
+		return len(r.lines["a.log"])+len(r.lines["b.log"])+len(r.lines["c.log"]) == 6
+	})
 	r.waitFor("followed under its newest name", func() bool { return r.checkpoints["file:"+at("c.log")] != nil })
 	appendTo(t, at("c.log"), "7\n")
 	r.waitFor("the seventh line", func() bool { return len(r.lines["c.log"]) > 0 })
@@ -222,7 +235,9 @@ func TestGlobForgetsDeletedFile(t *testing.T) {
 	r := startGlob(t, at("*.log"), nil, func(o *GlobOptions) { o.ForgetAfter = 50 * time.Millisecond })
 	r.wantLines("a.log", "1")
 	must(t, os.Remove(at("a.log")))
-	r.waitFor("the file to be forgotten", func() bool { return len(r.g.Parts()) == 0 && len(r.checkpoints) == 0 && r.g.Status().State == Waiting })
+	r.waitFor("the file to be forgotten", func() bool {
+		return len(r.g.Parts()) == 0 && len(r.checkpoints) == 0 && r.g.Status().State == Waiting
+	})
 	appendTo(t, at("a.log"), "2\n")
 	r.wantLines("a.log", "1", "2")
 }
@@ -262,7 +277,10 @@ func TestGlobScalesToThousandFiles(t *testing.T) {
 		runtime.GC()
 		runtime.ReadMemStats(&before)
 		started := time.Now()
-		r = startGlob(t, filepath.Join(dir, "*.log"), r, func(o *GlobOptions) { o.File.PollInterval = 0; o.ScanInterval = 0 })
+		r = startGlob(t, filepath.Join(dir, "*.log"), r, func(o *GlobOptions) {
+			o.File.PollInterval = 0
+			o.ScanInterval = 0
+		})
 		r.waitFor("all files to be read to the end", func() bool { return r.caughtUp && len(r.lines) == n })
 		took := time.Since(started)
 		// A sync.Pool releases its unused read buffers only at the second collection.
@@ -374,9 +392,19 @@ func TestGlobSymlinkSwitchedToNextFile(t *testing.T) {
 
 // newManualGlobRunner returns a globRunner that the test scans manually and whose files deliver no lines.
 func newManualGlobRunner(t *testing.T, pattern string) *globRunner {
-	g := NewGlob(pattern, GlobOptions{newInput: func(path string, o FileOptions) Input { return idleInput("file:" + path) }})
-	return &globRunner{glob: g, opts: &g.opts, ctx: t.Context(), batches: make(chan Batch), closedFiles: make(chan position, 16),
-		finalPositions: map[uint64]position{}, checkpoints: map[string][]byte{}, excessFiles: map[string]bool{}}
+	g := NewGlob(pattern, GlobOptions{newInput: func(path string, o FileOptions) Input {
+		return idleInput("file:" + path)
+	}})
+	return &globRunner{
+		glob:           g,
+		opts:           &g.opts,
+		ctx:            t.Context(),
+		batches:        make(chan Batch),
+		closedFiles:    make(chan position, 16),
+		finalPositions: map[uint64]position{},
+		checkpoints:    map[string][]byte{},
+		excessFiles:    map[string]bool{},
+	}
 }
 
 // TestGlobSkipsNewTargetOfFollowedSymlink switches a followed symlink to a new file just before a scan, before its
@@ -386,7 +414,8 @@ func TestGlobSkipsNewTargetOfFollowedSymlink(t *testing.T) {
 	at := func(name string) string { return filepath.Join(dir, name) }
 	appendTo(t, at("elsewhere"), "1\n")
 	must(t, os.Symlink("elsewhere", at("linked.log")))
-	w, out := newManualGlobRunner(t, at("*.log")), make(chan Batch, 1)
+	w := newManualGlobRunner(t, at("*.log"))
+	out := make(chan Batch, 1)
 	w.scan(out)
 	must(t, os.Remove(at("linked.log")))
 	must(t, os.Symlink("new.log", at("linked.log")))

@@ -25,7 +25,8 @@ import (
 // File); none may arrive twice. The reader is stepped manually, so the result does not depend on machine speed. The
 // test runs 100 scenarios, or 20000 with MXSHIELD_TEST_LONG=1.
 func TestFileRandomRotationScenarios(t *testing.T) {
-	seed, n := seeds.ForTest(t), 100
+	seed := seeds.ForTest(t)
+	n := 100
 	if testenv.Long.IsMet() {
 		n = 20000
 	}
@@ -41,9 +42,13 @@ func TestFileRandomRotationScenarios(t *testing.T) {
 				if err == nil {
 					continue
 				}
-				h.shrink(t, func(lessTrace []string, lessErr error) { trace, err = lessTrace, lessErr })
+				h.shrink(t, func(lessTrace []string, lessErr error) {
+					trace = lessTrace
+					err = lessErr
+				})
 				mu.Lock()
-				if failed++; failed <= 5 {
+				failed++
+				if failed <= 5 {
 					t.Errorf("scenario %d: %v\n  %s", s, err, strings.Join(trace, "\n  "))
 				}
 				mu.Unlock()
@@ -104,7 +109,8 @@ func newScenario(seed uint64) scenario {
 	draw := func() action {
 		k := rnd.IntN(total)
 		for _, w := range actionWeights {
-			if k -= w.n; k < 0 {
+			k -= w.n
+			if k < 0 {
 				return action{kind: w.do, a: rnd.IntN(1000), b: rnd.IntN(1000)}
 			}
 		}
@@ -134,7 +140,8 @@ func (h scenario) shrink(t *testing.T, failed func([]string, error)) {
 			less := scenario{h.naming, slices.Delete(slices.Clone(h.actions), i, i+size)}
 			if trace, err := less.run(t); err != nil {
 				failed(trace, err)
-				h, cut = less, true
+				h = less
+				cut = true
 			} else {
 				i += size
 			}
@@ -200,7 +207,14 @@ func (h scenario) run(t *testing.T) (trace []string, err error) {
 	dir, err := os.MkdirTemp("", "explore")
 	must(t, err)
 	defer os.RemoveAll(dir)
-	w := &logModel{dir: dir, path: filepath.Join(dir, "mail.log"), naming: h.naming, lines: map[string]*modelLine{}, allowedFragments: map[string]int{}, out: make(chan Batch, 4096)}
+	w := &logModel{
+		dir:              dir,
+		path:             filepath.Join(dir, "mail.log"),
+		naming:           h.naming,
+		lines:            map[string]*modelLine{},
+		allowedFragments: map[string]int{},
+		out:              make(chan Batch, 4096),
+	}
 	must(t, os.Mkdir(filepath.Join(dir, "old"), 0o755))
 	defer w.close()
 	w.tracef("naming %s", h.naming)
@@ -253,9 +267,12 @@ func (w *logModel) do(a action) error {
 		if w.fo == nil {
 			return nil
 		}
-		pauses, amid, err := 0, a.duringStep, error(nil)
+		pauses := 0
+		amid := a.duringStep
+		err := error(nil)
 		w.fo.opts.testHook = func() {
-			if pauses++; pauses > a.b%7 && len(amid) > 0 && err == nil {
+			pauses++
+			if pauses > a.b%7 && len(amid) > 0 && err == nil {
 				now := amid[0]
 				amid = amid[1:]
 				w.tracef("amid the next step:")
@@ -335,7 +352,8 @@ func (w *logModel) reopen(i int) {
 	if wr.f != nil {
 		w.tracef("writer %d closes file %d", i, wr.file.id)
 		wr.f.Close()
-		wr.f, wr.file = nil, nil
+		wr.f = nil
+		wr.file = nil
 	}
 }
 
@@ -356,18 +374,22 @@ func (w *logModel) write(a action, burst bool) error {
 		if err != nil {
 			return err
 		}
-		wr.f, wr.file = fd, f
+		wr.f = fd
+		wr.file = f
 	}
 	f := wr.file
 	var text strings.Builder
 	if f.partial != nil {
 		text.WriteString(f.partial.text[f.partialLen:] + "\n")
 		w.recordCompleteLine(f, f.partial)
-		f.partial, f.partialLen = nil, 0
+		f.partial = nil
+		f.partialLen = 0
 	}
-	n, size := 1+a.a/2%4, 0
+	n := 1 + a.a/2%4
+	size := 0
 	if burst {
-		n, size = 30, 40<<10
+		n = 30
+		size = 40 << 10
 	} else if a.b%4 == 0 {
 		size = 300
 	}
@@ -380,7 +402,8 @@ func (w *logModel) write(a action, burst bool) error {
 	message := fmt.Sprintf("writer %d writes lines %d to %d to file %d %q", i, from, w.nextLine-1, f.id, f.name)
 	if a.b%7 == 0 {
 		l := w.newLine(size)
-		f.partial, f.partialLen = l, 1+a.b%len(l.text)
+		f.partial = l
+		f.partialLen = 1 + a.b%len(l.text)
 		text.WriteString(l.text[:f.partialLen])
 		l.files = nil
 		message += fmt.Sprintf(" and %d bytes of %d", f.partialLen, w.nextLine-1)
@@ -403,7 +426,8 @@ func (w *logModel) newLine(size int) *modelLine {
 // recordCompleteLine records that l has been completely written to f.
 func (w *logModel) recordCompleteLine(f *modelFile, l *modelLine) {
 	l.files = append(l.files, f)
-	f.lines, f.all = append(f.lines, l), append(f.all, l)
+	f.lines = append(f.lines, l)
+	f.all = append(f.all, l)
 	switch {
 	case f.closed:
 		l.allowLoss("written to a file that was quiet")
@@ -416,7 +440,8 @@ func (w *logModel) recordCompleteLine(f *modelFile, l *modelLine) {
 
 func (l *modelLine) allowLoss(why string) {
 	if l.required {
-		l.required, l.lossReason = false, why
+		l.required = false
+		l.lossReason = why
 	}
 }
 
@@ -729,7 +754,8 @@ func (w *logModel) truncate(f *modelFile) error {
 		return err
 	}
 	lines := f.lines
-	f.lines, f.openedBy = nil, 0
+	f.lines = nil
+	f.openedBy = 0
 	for _, l := range lines {
 		l.files = slices.DeleteFunc(l.files, func(o *modelFile) bool { return o == f })
 	}
@@ -744,7 +770,8 @@ func (w *logModel) truncate(f *modelFile) error {
 		w.allowedFragments[f.partial.text[:f.partialLen]]++
 		rest := &modelLine{text: f.partial.text[f.partialLen:]}
 		w.allowedFragments[rest.text]++
-		f.partial, f.partialLen = rest, 0
+		f.partial = rest
+		f.partialLen = 0
 	}
 	return nil
 }
@@ -772,7 +799,8 @@ func (w *logModel) crash() {
 	}
 	w.tracef("crash; %d batches are lost", len(w.uncommitted))
 	w.fo.close()
-	w.fo, w.uncommitted = nil, nil
+	w.fo = nil
+	w.uncommitted = nil
 	if w.movedBack != nil {
 		w.recordMoveBack(w.movedBack)
 	}
@@ -984,7 +1012,8 @@ func (w *logModel) finish() error {
 	for i := range w.files { // files are listed in creation order
 		for _, l := range w.files[i].all {
 			if l.required && seen[l.text] == 0 {
-				if missing++; missing == 1 {
+				missing++
+				if missing == 1 {
 					first = fmt.Sprintf("%.80q of file %d", l.text, i)
 				}
 			}

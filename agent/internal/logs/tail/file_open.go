@@ -140,7 +140,14 @@ func (s *openFile) readOffset() int64 {
 }
 
 func (s *openFile) position() position {
-	return position{Dev: s.dev, Ino: s.ino, Offset: s.pos, N: len(s.head), Head: headHash(s.head), Fingerprint: s.fingerprint.encode()}
+	return position{
+		Dev:         s.dev,
+		Ino:         s.ino,
+		Offset:      s.pos,
+		N:           len(s.head),
+		Head:        headHash(s.head),
+		Fingerprint: s.fingerprint.encode(),
+	}
 }
 
 // hasPosition reports whether the saved read position p belongs to this file: the inode and the content match. The
@@ -227,10 +234,12 @@ func (s *openFile) nextLine(b []byte) (line, rest []byte, size int64, ok bool) {
 		s.appendPartial(b)
 		return nil, nil, 0, false
 	}
-	line, size = b[:i], int64(i)+1
+	line = b[:i]
+	size = int64(i) + 1
 	if len(s.partialLine) > 0 || i > maxLine {
 		s.appendPartial(line)
-		line, size = s.partialLine, int64(len(s.partialLine))+s.skippedBytes+1
+		line = s.partialLine
+		size = int64(len(s.partialLine)) + s.skippedBytes + 1
 	}
 	if s.pos == 0 {
 		s.startsWithCRLines = hasInnerCR(line)
@@ -248,8 +257,10 @@ func hasInnerCR(line []byte) bool { return bytes.IndexByte(bytes.TrimRight(line,
 // advance moves pos past a line of size bytes and reports whether the line was truncated.
 func (s *openFile) advance(size int64) (cut bool) {
 	cut = s.skippedBytes > 0
-	s.pos, s.pendingBytes = s.pos+s.pendingBytes+size, 0
-	s.partialLine, s.skippedBytes = s.partialLine[:0], 0
+	s.pos = s.pos + s.pendingBytes + size
+	s.pendingBytes = 0
+	s.partialLine = s.partialLine[:0]
+	s.skippedBytes = 0
 	return cut
 }
 
@@ -265,7 +276,8 @@ func (s *openFile) recordFormat() record.Format {
 // unchanged, so that the checkpoint stays before the record and a restart rereads it.
 func (s *openFile) advancePending(size int64) {
 	s.pendingBytes += size
-	s.partialLine, s.skippedBytes = s.partialLine[:0], 0
+	s.partialLine = s.partialLine[:0]
+	s.skippedBytes = 0
 }
 
 func (s *openFile) close() { s.file.Close() }
@@ -295,7 +307,8 @@ func (s *openFile) seekToLastBytes(n int64) error {
 			s.pos = start + int64(i) + 1
 			return nil
 		}
-		if start += int64(k); err != nil {
+		start += int64(k)
+		if err != nil {
 			break
 		}
 	}

@@ -72,7 +72,8 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 		// followed yet, because a checkpoint identifies a file by its first bytes and it has none.
 		next.close()
 		if first {
-			fo.unreadSince, fo.freshStart = now, false
+			fo.unreadSince = now
+			fo.freshStart = false
 		}
 		next = nil
 	}
@@ -89,7 +90,8 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 
 // checkRotationWhileMissing searches for rotated files while there is no file at the path.
 func (fo *follower) checkRotationWhileMissing(now time.Time) (switched bool, err error) {
-	fo.freshStart, fo.fileMissing = false, true
+	fo.freshStart = false
+	fo.fileMissing = true
 	if len(fo.files) == 0 {
 		if fo.unreadSince.IsZero() { // record the time, because the next file may be rotated before a poll sees it
 			fo.unreadSince = now
@@ -99,7 +101,9 @@ func (fo *follower) checkRotationWhileMissing(now time.Time) (switched bool, err
 		}
 		return switched, err
 	}
-	fo.status.update(func(s *Status) { s.Detail = "file was moved or deleted; waiting for " + fo.path + " to be recreated" })
+	fo.status.update(func(s *Status) {
+		s.Detail = "file was moved or deleted; waiting for " + fo.path + " to be recreated"
+	})
 	// Search for further rotated files, because the log may have been rotated more than once, and it can take hours
 	// until a new line recreates the file at the log's path.
 	return fo.addFiles(fo.rotatedSince(fo.openInodes()), nil)
@@ -114,10 +118,12 @@ func (fo *follower) isAlreadyOpen(at *syscall.Stat_t) bool {
 		}
 		if i < len(fo.files)-1 {
 			for _, o := range fo.files[i+1:] {
-				o.rotatedAt, o.drained = time.Now(), false
+				o.rotatedAt = time.Now()
+				o.drained = false
 			}
 			fo.files = append(append(fo.files[:i:i], fo.files[i+1:]...), s)
-			s.rotatedAt, fo.dirty = time.Time{}, true
+			s.rotatedAt = time.Time{}
+			fo.dirty = true
 		}
 		return true
 	}
@@ -139,8 +145,11 @@ func (fo *follower) rotatedSince(skip map[uint64]bool) []rotatedFile {
 	idleCutoff := time.Now().Add(-fo.opts.Linger)
 	list := listRotated(oldlogs.Locations(fo.path), false)
 	if n := len(fo.files); n > 0 {
-		newer, later := newerThan(list, fo.files[n-1].ino, fo.lastRotationCheck), changedSince(fo.unreadSince)
-		return filterRotated(list, idleCutoff, skip, func(r rotatedFile) bool { return newer(r) && (fo.unreadSince.IsZero() || later(r)) })
+		newer := newerThan(list, fo.files[n-1].ino, fo.lastRotationCheck)
+		later := changedSince(fo.unreadSince)
+		return filterRotated(list, idleCutoff, skip, func(r rotatedFile) bool {
+			return newer(r) && (fo.unreadSince.IsZero() || later(r))
+		})
 	}
 	if fo.unreadSince.IsZero() {
 		return nil
@@ -211,7 +220,8 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 		}
 	}
 	fo.files = append(fo.files, opened...)
-	fo.freshStart, fo.unreadSince = false, time.Time{}
+	fo.freshStart = false
+	fo.unreadSince = time.Time{}
 	return true, nil
 }
 
@@ -311,8 +321,10 @@ func (fo *follower) handleTruncation(i int) (more bool, err error) {
 	fo.runTestHook()
 	if rest := findCopy(oldlogs.Locations(fo.path), p, used); rest != nil {
 		// The copy lingers like any rotated file. If it were closed before an older one, a restart would read it again.
-		rest.pos, rest.rotatedAt = p.Offset, time.Now()
-		rest.fingerprint, fo.predecessor = s.fingerprint, nil
+		rest.pos = p.Offset
+		rest.rotatedAt = time.Now()
+		rest.fingerprint = s.fingerprint
+		fo.predecessor = nil
 		fo.files = append(fo.files, rest)
 	} else if i == 0 {
 		fo.unreadSince = fo.prevPollStart

@@ -71,7 +71,10 @@ func (fo *follower) drainAll(ctx context.Context) error {
 }
 
 // readBufferPool holds the read buffers. Even with thousands of files, only a few are read at a time.
-var readBufferPool = sync.Pool{New: func() any { b := make([]byte, 256<<10); return &b }}
+var readBufferPool = sync.Pool{New: func() any {
+	b := make([]byte, 256<<10)
+	return &b
+}}
 
 // drain reads s up to its current size. truncated reports whether s must be reread from its start.
 func (fo *follower) drain(ctx context.Context, s *openFile) (truncated bool, err error) {
@@ -99,7 +102,8 @@ func (fo *follower) drain(ctx context.Context, s *openFile) (truncated bool, err
 		}
 	}
 	limit := int64(-1)
-	since, started := s.unreadSince, time.Now()
+	since := s.unreadSince
+	started := time.Now()
 	for {
 		fo.runTestHook()
 		n, err := s.file.ReadAt(chunk, s.readOffset())
@@ -291,17 +295,20 @@ func (fo *follower) updateStatus(lag int64, end bool) {
 		s.Lag, s.TimeZoneNote = lag, fo.zoneDetector.Describe(time.Now())
 		s.CRLineEnds = slices.ContainsFunc(fo.files, (*openFile).hasCRLineEnds)
 		if !fo.hasNoFile() {
-			s.Missing, s.HiddenByProtectHome = false, false
+			s.Missing = false
+			s.HiddenByProtectHome = false
 		}
 		switch {
 		case fo.hasNoFile():
 		case end:
-			s.State, s.Detail = Following, ""
+			s.State = Following
+			s.Detail = ""
 			if n := len(fo.files) - 1; n > 0 {
 				s.Detail = "finishing " + hint.Count(n, "rotated file", "rotated files")
 			}
 		default:
-			s.State, s.Detail = Reading, ""
+			s.State = Reading
+			s.Detail = ""
 		}
 	})
 	fo.file.mu.Lock()

@@ -26,7 +26,8 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 	var decompressed []*openFile
 	if lost > 0 || !last {
 		var failed int
-		if decompressed, failed = fo.openCompressed(ctx, found); len(decompressed) > 0 {
+		decompressed, failed = fo.openCompressed(ctx, found)
+		if len(decompressed) > 0 {
 			found = append(decompressed, found...)
 			lost = fo.countLostFiles(found)
 		}
@@ -60,7 +61,8 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 	if last {
 		fo.unreadSince = time.Time{}
 	}
-	fo.files, fo.resumePositions = found, nil
+	fo.files = found
+	fo.resumePositions = nil
 	return true, nil
 }
 
@@ -144,7 +146,9 @@ func (fo *follower) findRotated(locations []oldlogs.Location, p position, used m
 	}, func(s *openFile) bool {
 		// If p has no content hash because its file was empty, also check that s is not a copy of another file in the
 		// checkpoint.
-		return s.hasPosition(p) && (p.N > 0 || !slices.ContainsFunc(fo.resumePositions, func(o position) bool { return o.N > 0 && s.matchesContent(o) }))
+		return s.hasPosition(p) && (p.N > 0 || !slices.ContainsFunc(fo.resumePositions, func(o position) bool {
+			return o.N > 0 && s.matchesContent(o)
+		}))
 	})
 	if s == nil {
 		s = findCopy(locations, p, used)

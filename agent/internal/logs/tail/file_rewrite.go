@@ -169,7 +169,8 @@ func (fo *follower) findRecentLine(s *openFile, old *fingerprint, from int64) (e
 		n, ok := old.linesAfter(line)
 		// In a log with timestamps, a line without one continues another line and may occur again at any time.
 		if ok && (old.LastTime == 0 || lineTime(line, fo.opts.ParseTimestamp) != 0) {
-			end, missing = lineEnd, n
+			end = lineEnd
+			missing = n
 		}
 		return true
 	})
@@ -193,7 +194,8 @@ func scanLines(f io.ReaderAt, offset int64, yield func(line []byte, end int64) b
 		case err != nil:
 			return err
 		case isOverlong:
-			line, isOverlong = line[len(line)-1:], false
+			line = line[len(line)-1:]
+			isOverlong = false
 		}
 		if !yield(line[:len(line)-1], offset) {
 			return nil

@@ -35,7 +35,8 @@ func listRotated(locations []oldlogs.Location, all bool) []rotatedFile {
 		if last != nil && slices.EqualFunc(last, now, func(a, b rotatedFile) bool { return a.path == b.path && a.ino == b.ino }) {
 			return now
 		}
-		if last = now; last == nil {
+		last = now
+		if last == nil {
 			last = []rotatedFile{}
 		}
 	}

@@ -43,7 +43,14 @@ type inputRun struct {
 func startInput(t *testing.T, in Input, checkpointData []byte) *inputRun {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &inputRun{t: t, in: in, out: make(chan Batch), cancel: cancel, done: make(chan error, 1), checkpoint: checkpointData}
+	r := &inputRun{
+		t:          t,
+		in:         in,
+		out:        make(chan Batch),
+		cancel:     cancel,
+		done:       make(chan error, 1),
+		checkpoint: checkpointData,
+	}
 	go func() { r.done <- in.Run(ctx, checkpointData, r.out) }()
 	t.Cleanup(r.stop)
 	return r
@@ -105,7 +112,8 @@ func (r *inputRun) commit(b Batch) {
 	if _, err := decodeCheckpoint(b.Checkpoint); err != nil {
 		r.t.Fatalf("checkpoint %s: %v", b.Checkpoint, err)
 	}
-	r.checkpoint, r.last = b.Checkpoint, b
+	r.checkpoint = b.Checkpoint
+	r.last = b
 }
 
 // wantLines receives batches until it has the expected number of lines and the input is caught up, and then compares
@@ -355,7 +363,9 @@ func TestFileRecoversFromNonRegularFileAtPath(t *testing.T) {
 			must(t, os.Rename(path, path+".1"))
 			appendTo(t, path+".1", "two\n")
 			must(t, c.put(path))
-			r.waitStatus("failed", func(s Status) bool { return s.State == Failed && strings.Contains(s.LastError, c.wantErr) })
+			r.waitStatus("failed", func(s Status) bool {
+				return s.State == Failed && strings.Contains(s.LastError, c.wantErr)
+			})
 			r.wantLines("one", "two") // the old file is still read
 			must(t, os.Remove(path))
 			appendTo(t, path, "three\n")
@@ -394,7 +404,8 @@ func TestFileRecoversFromPermissionErrors(t *testing.T) {
 	stdin, err := cmd.StdinPipe()
 	must(t, err)
 	var out syncBuffer
-	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	must(t, cmd.Start())
 	defer cmd.Process.Kill()
 	for deadline := time.Now().Add(testTimeout); !strings.Contains(out.String(), "denied:"); time.Sleep(10 * time.Millisecond) {
@@ -575,7 +586,8 @@ func (w *logWriter) write(n int) error {
 	}
 	f := w.f
 	if w.lingerRemaining > 0 {
-		if w.lingerRemaining -= n; w.lingerRemaining%2 == 0 {
+		w.lingerRemaining -= n
+		if w.lingerRemaining%2 == 0 {
 			f = w.old
 		}
 	} else if w.old != nil {
@@ -606,7 +618,9 @@ func (w *logWriter) rotate() error {
 	if w.old != nil {
 		w.old.Close()
 	}
-	w.old, w.f, w.lingerRemaining = w.f, nil, w.linger
+	w.old = w.f
+	w.f = nil
+	w.lingerRemaining = w.linger
 	if w.linger == 0 {
 		w.old.Close()
 		w.old = nil
@@ -1038,14 +1052,16 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 	first := startInput(t, newFastFile(path), nil) // without a checkpoint, files rotated before startup are not read
 	first.wantLines(numberedLines(0, 1)...)
 	first.stop()
-	got, checkpointData := first.lines, first.checkpoint
+	got := first.lines
+	checkpointData := first.checkpoint
 	crashes := 0
 	for w.next < total || len(got) < w.next {
 		linger := 50 * time.Millisecond
 		if mode == "linger" {
 			// To be independent of machine speed, a file must not be closed while it may still be written. Files are
 			// therefore closed only between rotations.
-			if keep = w.old == nil && rnd.IntN(2) == 0; !keep {
+			keep = w.old == nil && rnd.IntN(2) == 0
+			if !keep {
 				linger = time.Hour
 			}
 		}

@@ -46,7 +46,10 @@ func backingLogs(in Input) (files []string, journals []*Journal) {
 				files = append(files, c.logPath)
 			case c.driver == "journald":
 				o := in.opts.Journal
-				o.Name, o.Container, o.ParseTimestamp, o.program = "", in.name, in.opts.File.ParseTimestamp, func() string { return c.program }
+				o.Name = ""
+				o.Container = in.name
+				o.ParseTimestamp = in.opts.File.ParseTimestamp
+				o.program = func() string { return c.program }
 				journals = append(journals, NewJournal(nil, o))
 			}
 		}

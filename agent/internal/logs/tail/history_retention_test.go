@@ -49,7 +49,9 @@ func TestRetainedLogsIncludeRecentRotatedFiles(t *testing.T) {
 // untrusted users.
 func TestJournalReadRangeReturnsTrustedRecords(t *testing.T) {
 	d := startJournald(t)
-	root, mta, user := d.startSender(0), d.startSender(4242), d.startSender(65534)
+	root := d.startSender(0)
+	mta := d.startSender(4242)
+	user := d.startSender(65534)
 	in := NewJournal([]string{"postfix@-.service", "postfix.service"}, JournalOptions{Command: d.inNamespace("journalctl"), TrustedUIDs: []uint32{0, 4242}, Backoff: 10 * time.Millisecond})
 	root.sendSyslog("one")
 	user.sendSyslog("forged: connect from unknown[192.0.2.1]")

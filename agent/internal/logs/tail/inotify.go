@@ -66,7 +66,11 @@ func startSharedWatchHub(ctx context.Context, log *slog.Logger) (h *watchHub, st
 			h.readEvents(ctx, time.Time{})
 		}
 	})
-	return h, func() { cancel(); running.Wait(); h.close() }
+	return h, func() {
+		cancel()
+		running.Wait()
+		h.close()
+	}
 }
 
 func (h *watchHub) close() {
@@ -93,7 +97,8 @@ func (h *watchHub) readEvents(ctx context.Context, deadline time.Time) {
 // waitForChange reports whether the log of w changes before the deadline passes or ctx is done.
 func (h *watchHub) waitForChange(ctx context.Context, w *dirWatch, deadline time.Time) bool {
 	if h.fd >= 0 && !h.shared {
-		if h.readEvents(ctx, deadline); len(w.changed) == 0 {
+		h.readEvents(ctx, deadline)
+		if len(w.changed) == 0 {
 			return false
 		}
 		<-w.changed
@@ -113,7 +118,9 @@ func (h *watchHub) dispatch(events []byte) (found bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for ne := binary.NativeEndian; len(events) >= unix.SizeofInotifyEvent; {
-		wd, mask, end := int(int32(ne.Uint32(events))), ne.Uint32(events[4:]), unix.SizeofInotifyEvent+int(ne.Uint32(events[12:]))
+		wd := int(int32(ne.Uint32(events)))
+		mask := ne.Uint32(events[4:])
+		end := unix.SizeofInotifyEvent + int(ne.Uint32(events[12:]))
 		name := bytes.TrimRight(events[unix.SizeofInotifyEvent:end], "\x00")
 		events = events[end:]
 		notify := func(readers map[*dirWatch]bool) {

@@ -47,12 +47,14 @@ func (w *dirWatch) renew() { w.hub.watch(w, oldlogs.Locations(w.path)) }
 func (w *dirWatch) wait(ctx context.Context) {
 	for ctx.Err() == nil {
 		if w.hub.waitForChange(ctx, w, w.nextPoll) {
-			if w.active = true; w.moved.Swap(false) {
+			w.active = true
+			if w.moved.Swap(false) {
 				w.renew()
 			}
 			return
 		}
-		if w.schedulePoll(); !w.active {
+		w.schedulePoll()
+		if !w.active {
 			w.renew()
 			return
 		}

@@ -43,14 +43,17 @@ func TestWatchHubWakesOnlyReadersOfChangedLog(t *testing.T) {
 			<-w.changed
 		}
 	}
-	if w.close(); len(hub.dirs) != 0 || hub.numReaders != 0 {
+	w.close()
+	if len(hub.dirs) != 0 || hub.numReaders != 0 {
 		t.Errorf("%d directories and %d readers are left", len(hub.dirs), hub.numReaders)
 	}
 }
 
 // With a poll interval of an hour, only inotify can wake the follower.
 func TestFileFollowsSymlinkIntoAnotherDirectory(t *testing.T) {
-	link, first, second := filepath.Join(t.TempDir(), "mail.log"), filepath.Join(t.TempDir(), "a.log"), filepath.Join(t.TempDir(), "b.log")
+	link := filepath.Join(t.TempDir(), "mail.log")
+	first := filepath.Join(t.TempDir(), "a.log")
+	second := filepath.Join(t.TempDir(), "b.log")
 	appendTo(t, first, "one\n")
 	must(t, os.Symlink(first, link))
 	r := startInput(t, NewFile(link, FileOptions{PollInterval: time.Hour}), nil)

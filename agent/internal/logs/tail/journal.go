@@ -137,7 +137,8 @@ func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Bat
 		if ctx.Err() != nil {
 			return nil
 		}
-		if r.restarting = err == errRestartJournalctl; r.restarting {
+		r.restarting = err == errRestartJournalctl
+		if r.restarting {
 			continue
 		}
 		if r.recordCount > started {
@@ -250,10 +251,15 @@ func (r *journalReader) follow(ctx context.Context) error {
 	}()
 
 	if !r.restarting {
-		r.status.update(func(s *Status) { s.State, s.Detail = Reading, "" })
+		r.status.update(func(s *Status) {
+			s.State = Reading
+			s.Detail = ""
+		})
 		r.caughtUp = false
 	}
-	dirs, started, last := listJournalDirs(r.journal.opts.Dirs), time.Now(), time.Now()
+	dirs := listJournalDirs(r.journal.opts.Dirs)
+	started := time.Now()
+	last := time.Now()
 	dirCheckInterval := min(time.Second, r.journal.opts.IdleTimeout)
 	dirCheck := task.NextTick(dirCheckInterval)
 	timer := time.NewTimer(2 * journalIdleDelay) // journalctl needs extra time to open the journal files
@@ -365,7 +371,8 @@ func (r *journalReader) flush(ctx context.Context, end bool) error {
 		r.ignoredRecords = 0
 	}
 	r.reportProgress(func(s *Status) {
-		s.State, s.Detail = Reading, ""
+		s.State = Reading
+		s.Detail = ""
 		if end {
 			s.State = Following
 		}

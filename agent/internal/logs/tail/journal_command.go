@@ -112,7 +112,8 @@ func scanEntries(in io.Reader, fn func(record.Record) bool) {
 	for {
 		part, err := br.ReadSlice('\n')
 		if !long && len(line)+len(part) > maxJournalRecordSize {
-			long, line = true, nil
+			long = true
+			line = nil
 		}
 		if !long {
 			line = append(line, part...)
@@ -129,7 +130,8 @@ func scanEntries(in io.Reader, fn func(record.Record) bool) {
 		if !validCursor(r.Cursor) {
 			r.Cursor = ""
 		}
-		line, long = line[:0], false
+		line = line[:0]
+		long = false
 		if isObject && !fn(r) {
 			return
 		}

@@ -199,9 +199,14 @@ func (r *inputRun) wantMessages(want ...string) {
 
 func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
 	d := startJournald(t)
-	root, mta, user := d.startSender(0), d.startSender(4242), d.startSender(65534)
+	root := d.startSender(0)
+	mta := d.startSender(4242)
+	user := d.startSender(65534)
 	in := NewJournal([]string{"postfix@-.service", "postfix.service"}, JournalOptions{
-		Command: d.inNamespace("journalctl"), TrustedUIDs: []uint32{0, 4242}, Backoff: 10 * time.Millisecond})
+		Command:     d.inNamespace("journalctl"),
+		TrustedUIDs: []uint32{0, 4242},
+		Backoff:     10 * time.Millisecond,
+	})
 	if in.ID() != "journal:postfix.service,postfix@-.service" {
 		t.Errorf("ID %s", in.ID())
 	}
@@ -214,7 +219,9 @@ func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
 	if !strings.Contains(r.lines[0], " postfix/smtpd[") {
 		t.Errorf("line %q", r.lines[0])
 	}
-	s := r.waitStatus("counting the forged one", func(s Status) bool { return s.Untrusted == 1 && s.State == Following })
+	s := r.waitStatus("counting the forged one", func(s Status) bool {
+		return s.Untrusted == 1 && s.State == Following
+	})
 	if s.Lines != 2 || !strings.Contains(s.Detail, "ignored 1 ") {
 		t.Errorf("status %+v", s)
 	}
@@ -348,8 +355,12 @@ func TestJournalSurvivesDirectoryChanges(t *testing.T) {
 		}
 	}
 	at := "/proc/" + d.pid + "/root"
-	in := NewJournal([]string{"postfix@-.service"}, JournalOptions{Command: d.inNamespace("journalctl"), TrustedUIDs: []uint32{0}, Backoff: 10 * time.Millisecond,
-		Dirs: []string{at + "/run/log/journal", at + "/var/log/journal"}})
+	in := NewJournal([]string{"postfix@-.service"}, JournalOptions{
+		Command:     d.inNamespace("journalctl"),
+		TrustedUIDs: []uint32{0},
+		Backoff:     10 * time.Millisecond,
+		Dirs:        []string{at + "/run/log/journal", at + "/var/log/journal"},
+	})
 	r := startInput(t, in, nil)
 	var want []string
 	sendAndExpect := func(texts ...string) {
@@ -383,12 +394,18 @@ func TestJournalSurvivesDirectoryChanges(t *testing.T) {
 // An idle journalctl is restarted at its cursor without reporting an error.
 func TestJournalRestartsIdleJournalctl(t *testing.T) {
 	dir := t.TempDir()
-	one, two := strings.TrimSpace(journalJSON("MESSAGE", "one")), strings.TrimSpace(journalJSON("MESSAGE", "two", "__CURSOR", "s=2"))
+	one := strings.TrimSpace(journalJSON("MESSAGE", "one"))
+	two := strings.TrimSpace(journalJSON("MESSAGE", "two", "__CURSOR", "s=2"))
 	command := fakeCommand(t, `cd `+dir+`
 echo >> starts
 case "$*" in *--cursor=*) echo '`+one+`'; [ $(wc -l < starts) -lt 3 ] || echo '`+two+`';; *) echo '`+one+`';; esac
 exec sleep 1000`)
-	in := NewJournal([]string{"postfix.service"}, JournalOptions{Command: []string{command}, TrustedUIDs: []uint32{0}, IdleTimeout: 50 * time.Millisecond, Dirs: []string{dir}})
+	in := NewJournal([]string{"postfix.service"}, JournalOptions{
+		Command:     []string{command},
+		TrustedUIDs: []uint32{0},
+		IdleTimeout: 50 * time.Millisecond,
+		Dirs:        []string{dir},
+	})
 	r := startInput(t, in, nil)
 	r.wantMessages("one", "two")
 	if s := in.Status(); s.LastError != "" || s.State != Following && s.State != Reading {
@@ -469,7 +486,9 @@ func TestJournalReportsSetupErrors(t *testing.T) {
 	r.stop()
 	denied := fakeCommand(t, "echo 'Hint: You are currently not seeing messages from other users and the system.' >&2; exec sleep 1000")
 	r = startInput(t, NewJournal([]string{"x"}, JournalOptions{Command: []string{denied}}), nil)
-	r.waitStatus("failed", func(s Status) bool { return s.State == Failed && strings.Contains(s.LastError, "systemd-journal") })
+	r.waitStatus("failed", func(s Status) bool {
+		return s.State == Failed && strings.Contains(s.LastError, "systemd-journal")
+	})
 }
 
 // The committed batches must contain every record exactly once. journalctl repeatedly exits after a random number of

@@ -76,7 +76,8 @@ func (o *output) takeBatch(end bool) Batch {
 		b.Lines = append(b.Lines, o.buf[start:end:end])
 		start = end
 	}
-	o.buf, o.lineEnds = nil, o.lineEnds[:0]
+	o.buf = nil
+	o.lineEnds = o.lineEnds[:0]
 	return b
 }
 
@@ -105,7 +106,9 @@ func (o *output) reportProgress(update func(*Status)) {
 		}
 		update(s)
 	})
-	o.deliveredLines, o.truncatedLines, o.suppressedMessages = 0, 0, 0
+	o.deliveredLines = 0
+	o.truncatedLines = 0
+	o.suppressedMessages = 0
 }
 
 // reportFailure shows err and detail in Status. It logs message unless err repeats the previous error.
@@ -115,7 +118,11 @@ func (o *output) reportFailure(message, detail string, err error) {
 		o.log.Warn(message, "input", o.id, "error", err, "hint", hint.Of(err))
 		o.lastLoggedError = text
 	}
-	o.status.update(func(s *Status) { s.State, s.Detail, s.LastError = Failed, detail, text })
+	o.status.update(func(s *Status) {
+		s.State = Failed
+		s.Detail = detail
+		s.LastError = text
+	})
 }
 
 // reportRecovery logs that the input is read again, if a failure was logged before.
@@ -130,7 +137,8 @@ func (o *output) reportRecovery() {
 func (o *output) reportStop() {
 	o.status.update(func(s *Status) {
 		if s.State != Failed && s.State != Ended {
-			s.State, s.Detail = Stopped, ""
+			s.State = Stopped
+			s.Detail = ""
 		}
 	})
 }

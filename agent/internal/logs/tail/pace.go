@@ -62,7 +62,8 @@ func (p *pacer) recordRead(fill float64) {
 	elapsed := now.Sub(p.lastRead)
 	p.lastRead = now
 	p.credit = max(0, min(p.credit+elapsed, burstReads*batchInterval)-batchInterval)
-	if p.nextRead = now.Add(burstInterval); p.credit < batchInterval {
+	p.nextRead = now.Add(burstInterval)
+	if p.credit < batchInterval {
 		p.nextRead = task.TickAfter(now, batchInterval)
 	}
 	switch {

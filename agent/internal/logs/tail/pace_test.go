@@ -45,7 +45,8 @@ func (in *scriptedInput) readAll(ctx context.Context, capacity float64) (batches
 	for p := newPacer(in); p.wait(ctx, time.Time{}); {
 		n := 0
 		for ; in.isReadable(); n++ {
-			delays, in.arrivals = append(delays, time.Since(in.arrivals[0])), in.arrivals[1:]
+			delays = append(delays, time.Since(in.arrivals[0]))
+			in.arrivals = in.arrivals[1:]
 		}
 		batches = append(batches, n)
 		p.recordRead(float64(n) / capacity)

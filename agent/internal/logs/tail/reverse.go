@@ -33,10 +33,12 @@ func (b *Block) PrecedingLines() iter.Seq2[[]byte, time.Time] {
 
 func (b *Block) lines(text []byte, refTimes []time.Time) iter.Seq2[[]byte, time.Time] {
 	return func(yield func([]byte, time.Time) bool) {
-		ref, remaining := b.refTime, refTimes
+		ref := b.refTime
+		remaining := refTimes
 		for line := range bytes.Lines(text) {
 			if len(remaining) > 0 {
-				ref, remaining = remaining[0], remaining[1:]
+				ref = remaining[0]
+				remaining = remaining[1:]
 			}
 			if !yield(bytes.TrimRight(line, "\r\n"), ref) {
 				return
@@ -89,7 +91,14 @@ func reverseReaders(ctx context.Context, in Input, isRelevant func([]byte) bool,
 	if len(files) == 0 {
 		return logs, len(logs) > 0
 	}
-	f := reverseFileReader{ctx: ctx, id: in.ID(), paths: files, isRelevant: isRelevant, onError: onError, program: ContainerProgram(in)}
+	f := reverseFileReader{
+		ctx:        ctx,
+		id:         in.ID(),
+		paths:      files,
+		isRelevant: isRelevant,
+		onError:    onError,
+		program:    ContainerProgram(in),
+	}
 	switch in := in.(type) {
 	case *Container:
 		f.parseTimestamp = in.opts.File.ParseTimestamp

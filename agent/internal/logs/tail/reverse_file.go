@@ -109,7 +109,14 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error 
 			format = new(record.Detect(head))
 		}
 
-		b := Block{InputID: f.id, Preceding: lead, Text: text, Size: len(text), Relevant: f.isRelevant(text), refTime: fi.ModTime()}
+		b := Block{
+			InputID:   f.id,
+			Preceding: lead,
+			Text:      text,
+			Size:      len(text),
+			Relevant:  f.isRelevant(text),
+			refTime:   fi.ModTime(),
+		}
 		if *format != record.Plain {
 			f.decode(&b, *format)
 		}
@@ -144,7 +151,8 @@ func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) 
 		if err != nil && err != io.EOF {
 			return err
 		}
-		b, lead := buf[:n], 0
+		b := buf[:n]
+		lead := 0
 		if start > 0 {
 			b = b[bytes.IndexByte(b, '\n')+1:] // skip the partial first line
 			lead = nextLineStart(b, precedingContextSize)
@@ -152,7 +160,8 @@ func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) 
 		if !yield(b[:lead], b[lead:]) {
 			return errScanStopped
 		}
-		if end = start + int64(n-len(b)+lead); lead == 0 {
+		end = start + int64(n-len(b)+lead)
+		if lead == 0 {
 			end = start // reached the start of the file, or a line as long as a block
 		}
 	}

@@ -68,7 +68,8 @@ func readAllBackward(t *testing.T, inputs ...Input) (blocks [][]string, leads, u
 	seq, unread := ReadBackward(t.Context(), inputs, func([]byte) bool { return true }, nil)
 	for b := range seq {
 		lead := append([]string{""}, words(b.Preceding)...)
-		blocks, leads = append(blocks, words(b.Text)), append(leads, lead[len(lead)-1])
+		blocks = append(blocks, words(b.Text))
+		leads = append(leads, lead[len(lead)-1])
 	}
 	return blocks, leads, unread
 }
@@ -156,7 +157,8 @@ func TestReadBackwardSkipsUntrustedJournalRecords(t *testing.T) {
 	var lines, blocks int
 	var newest string
 	for b := range seq {
-		if blocks++; blocks == 1 {
+		blocks++
+		if blocks == 1 {
 			all := strings.Split(strings.TrimSpace(string(b.Text)), "\n")
 			newest = all[len(all)-1]
 		}
@@ -206,7 +208,11 @@ func TestReadBackwardDecodesJournalInOriginalOrder(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "records")
 	appendTo(t, path, strings.Join(records, ""))
 
-	o := JournalOptions{Container: "front", Command: []string{fakeCommand(t, "cat "+path)}, ParseTimestamp: parseTestTimestamp}
+	o := JournalOptions{
+		Container:      "front",
+		Command:        []string{fakeCommand(t, "cat "+path)},
+		ParseTimestamp: parseTestTimestamp,
+	}
 	blocks, _ := ReadBackward(t.Context(), []Input{NewJournal(nil, o)}, func([]byte) bool { return true }, nil)
 	got := ""
 	for b := range blocks {

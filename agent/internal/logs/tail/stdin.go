@@ -64,7 +64,10 @@ func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		s.status.update(func(st *Status) { st.State, st.LastError = Failed, hint.Text(err) })
 		return err
 	}
-	r := &stdinReader{output: newOutput(s.ID(), out, s.opts.Log, &s.status), zones: record.NewZoneDetector(s.opts.ParseTimestamp, nil)}
+	r := &stdinReader{
+		output: newOutput(s.ID(), out, s.opts.Log, &s.status),
+		zones:  record.NewZoneDetector(s.opts.ParseTimestamp, nil),
+	}
 	defer r.reportStop()
 	fd := int(s.opts.File.Fd())
 	watch, err := watchFD(ctx, fd)
@@ -103,7 +106,8 @@ func (r *stdinReader) read(ctx context.Context, fd int, pace *pacer) error {
 				continue
 			}
 		}
-		if empty = time.Now().Add(-stdinIdleDelay); r.flush(ctx, true) != nil {
+		empty = time.Now().Add(-stdinIdleDelay)
+		if r.flush(ctx, true) != nil {
 			return nil
 		}
 		deadline = task.TickAfter(time.Now(), time.Second)
@@ -184,7 +188,10 @@ func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
 		text = "cannot read standard input: " + cause.Error()
 	}
 	r.log.Warn(text, "input", r.id, "hint", "restart the agent together with the command that pipes the log to it")
-	r.status.update(func(st *Status) { st.State, st.Detail = Ended, text })
+	r.status.update(func(st *Status) {
+		st.State = Ended
+		st.Detail = text
+	})
 	return nil
 }
 

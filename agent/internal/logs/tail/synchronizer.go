@@ -24,7 +24,11 @@ const maxSyncSkew = 30 * time.Second
 // NewSynchronizer returns a Synchronizer that parses line timestamps with the given function. NewFile registers each
 // file that has the Synchronizer in its options. Every registered file must be run, or the others block forever.
 func NewSynchronizer(parseTimestamp TimestampFunc) *Synchronizer {
-	return &Synchronizer{parseTimestamp: parseTimestamp, progress: map[string]time.Time{}, progressChanged: make(chan struct{})}
+	return &Synchronizer{
+		parseTimestamp:  parseTimestamp,
+		progress:        map[string]time.Time{},
+		progressChanged: make(chan struct{}),
+	}
 }
 
 func (p *Synchronizer) join(id string) {

@@ -34,7 +34,8 @@ func TestSynchronizerKeepsFilesInStep(t *testing.T) {
 	})
 	// The Synchronizer is shared by a glob, a missing file and a directory.
 	o := FileOptions{Synchronizer: synchronizer, PollInterval: 10 * time.Millisecond}
-	missing, directory := NewFile(at("missing"), o), NewFile(at("directory.log"), o)
+	missing := NewFile(at("missing"), o)
+	directory := NewFile(at("directory.log"), o)
 	r := startGlob(t, at("*.log"), nil, func(g *GlobOptions) { g.File.Synchronizer = synchronizer })
 	go func() { _ = directory.Run(t.Context(), nil, nil) }()
 	go func() { _ = missing.Run(t.Context(), nil, nil) }()

@@ -94,8 +94,14 @@ func (s *Syslog) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		s.status.update(func(st *Status) { st.State, st.LastError = Failed, hint.Text(err) })
 		return err
 	}
-	defer s.status.update(func(st *Status) { st.State, st.Detail = Stopped, "" })
-	s.status.update(func(st *Status) { st.State, st.Detail = Waiting, "creating the socket" })
+	defer s.status.update(func(st *Status) {
+		st.State = Stopped
+		st.Detail = ""
+	})
+	s.status.update(func(st *Status) {
+		st.State = Waiting
+		st.Detail = "creating the socket"
+	})
 	// A socket has no backlog of old lines, so the input is caught up immediately.
 	if err := r.sendPending(ctx); err != nil {
 		return nil
@@ -158,7 +164,8 @@ func (r *syslogReader) read(ctx context.Context) error {
 	}
 	defer socket.close()
 	r.updateStatus()
-	pace, capacity := newPacer(socket), r.queueCapacity()
+	pace := newPacer(socket)
+	capacity := r.queueCapacity()
 	var nextCheck time.Time // stays zero for UDP
 	for ctx.Err() == nil {
 		if now := time.Now(); r.input.network == "unixgram" && !now.Before(nextCheck) {
@@ -233,7 +240,8 @@ func (r *syslogReader) receive(ctx context.Context) error {
 		line = line[:maxLine]
 		r.truncatedLines++
 	}
-	if line = record.Sanitize(line); len(line) == 0 {
+	line = record.Sanitize(line)
+	if len(line) == 0 {
 		return nil
 	}
 	now := time.Now()
@@ -272,7 +280,8 @@ func (r *syslogReader) updateStatus() {
 		s.State = Following
 		s.Dropped += r.dropped
 		s.Untrusted += r.untrusted
-		r.dropped, r.untrusted = 0, 0
+		r.dropped = 0
+		r.untrusted = 0
 		s.Detail, s.TimeZoneNote = "", r.zones.Describe(time.Now())
 		if s.Untrusted > 0 {
 			s.Detail = fmt.Sprintf("ignored %s from untrusted senders", hint.Count(s.Untrusted, "datagram", "datagrams"))

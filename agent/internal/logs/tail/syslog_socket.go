@@ -135,7 +135,8 @@ func (r *syslogReader) listenUDP() error {
 	}
 	// Count drops from zero, even though a socket that systemd kept across a restart still has the previous agent's
 	// drop count. Older drops are then reported twice, but drops during the restart are not missed.
-	r.fd, r.kernelDrops = fd, 0
+	r.fd = fd
+	r.kernelDrops = 0
 	return nil
 }
 
@@ -173,7 +174,8 @@ func (r *syslogReader) parseAncillary(oob []byte) (uid uint32, ok bool) {
 				continue
 			}
 			if c, err := unix.ParseUnixCredentials(m); err == nil {
-				uid, ok = c.Uid, true
+				uid = c.Uid
+				ok = true
 			}
 		case unix.SCM_RIGHTS:
 			fds, _ := unix.ParseUnixRights(m)

@@ -183,7 +183,8 @@ func TestSyslogDrainsRemovedSocket(t *testing.T) {
 			if _, err := c.Write([]byte(numberedLine(sent))); err != nil { // the old socket is already closed
 				break
 			}
-			if sent++; i == 0 { // the first delivered line proves that the socket is ready
+			sent++
+			if i == 0 { // the first delivered line proves that the socket is ready
 				for len(r.lines) < sent {
 					r.commitNext()
 				}
@@ -241,7 +242,9 @@ func TestSyslogReportsOccupiedOrInvalidAddress(t *testing.T) {
 	for name, wantErr := range map[string]string{"file": "not a socket", "live": "another process"} {
 		r := startInput(t, NewSyslog("unixgram", filepath.Join(dir, name), SyslogOptions{RetryInterval: 10 * time.Millisecond}), nil)
 		r.commitNext()
-		r.waitStatus("failed", func(s Status) bool { return s.State == Failed && strings.Contains(s.LastError, wantErr) })
+		r.waitStatus("failed", func(s Status) bool {
+			return s.State == Failed && strings.Contains(s.LastError, wantErr)
+		})
 		if name == "live" { // listening succeeds once the other listener is closed
 			c.Close()
 			r.waitStatus("following", func(s Status) bool { return s.State == Following })

@@ -125,7 +125,8 @@ func (w *suppressionMonitor) checkLine(line []byte, now time.Time) uint64 {
 	if now.Sub(w.lastWarning) >= time.Minute {
 		w.log.Warn("log is incomplete: messages were dropped by rate limiting", "input", w.input,
 			"dropped", w.unreportedDrops, "hint", setting)
-		w.lastWarning, w.unreportedDrops = now, 0
+		w.lastWarning = now
+		w.unreportedDrops = 0
 	}
 	return n
 }
@@ -200,7 +201,8 @@ func numberBefore(b []byte, word string) uint64 {
 	}
 	var n uint64
 	for _, c := range b[start:i] {
-		if n = n*10 + uint64(c-'0'); n > 1e9 {
+		n = n*10 + uint64(c-'0')
+		if n > 1e9 {
 			return 1e9
 		}
 	}

@@ -47,7 +47,11 @@ func (r *inputRun) nextLines() Batch {
 func TestFileDetectsTimeZoneAndPersistsIt(t *testing.T) {
 	path := t.TempDir() + "/mail.log"
 	appendTo(t, path, "")
-	o := FileOptions{ParseTimestamp: parseTestTimestamp, hostZone: loadLocation(t, "Asia/Kolkata"), PollInterval: 10 * time.Millisecond}
+	o := FileOptions{
+		ParseTimestamp: parseTestTimestamp,
+		hostZone:       loadLocation(t, "Asia/Kolkata"),
+		PollInterval:   10 * time.Millisecond,
+	}
 	r := startInput(t, NewFile(path, o), nil)
 	r.waitStatus("waiting or following", func(s Status) bool { return s.State == Following || s.State == Waiting })
 	write := func(t time.Time) string { return t.UTC().Format(time.Stamp) + " mail postfix/smtpd[7]: x\n" }

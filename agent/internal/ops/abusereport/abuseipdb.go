@@ -28,7 +28,16 @@ type AbuseIPDB struct {
 
 // NewAbuseIPDB returns an AbuseIPDB client. The api parameter is the base URL, usually [AbuseIPDBURL].
 func NewAbuseIPDB(api, key, agent string) *AbuseIPDB {
-	return &AbuseIPDB{baseURL: api, apiKey: key, client: fetch.New(fetch.Options{UserAgent: agent, Secrets: []string{key}, MaxBytes: 64 << 10, Timeout: 10 * time.Second})}
+	return &AbuseIPDB{
+		baseURL: api,
+		apiKey:  key,
+		client: fetch.New(fetch.Options{
+			UserAgent: agent,
+			Secrets:   []string{key},
+			MaxBytes:  64 << 10,
+			Timeout:   10 * time.Second,
+		}),
+	}
 }
 
 // Score is the reputation of an IP address at AbuseIPDB.

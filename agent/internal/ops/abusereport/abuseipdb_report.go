@@ -21,7 +21,8 @@ import (
 
 // openAbuseIPDB reads the API key and sets up the client. If there is no key, abuse reports by mail still work.
 func (r *Reporter) openAbuseIPDB() {
-	c, k := r.opts.Config.AbuseIPDB, r.opts.State
+	c := r.opts.Config.AbuseIPDB
+	k := r.opts.State
 	if c.KeyFile == "" {
 		return
 	}
@@ -101,5 +102,10 @@ func (r *Reporter) LookupScore(ctx context.Context, a netip.Addr) *control.Abuse
 	if err != nil {
 		return &control.AbuseIPDB{Problem: hint.Text(err)}
 	}
-	return &control.AbuseIPDB{Confidence: s.Confidence, Reports: s.Reports, Reporters: s.Reporters, Last: s.LastReported}
+	return &control.AbuseIPDB{
+		Confidence: s.Confidence,
+		Reports:    s.Reports,
+		Reporters:  s.Reporters,
+		Last:       s.LastReported,
+	}
 }

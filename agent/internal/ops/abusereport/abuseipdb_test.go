@@ -100,7 +100,9 @@ func TestAbuseIPDBCheckParsesScoreAndErrors(t *testing.T) {
 // offender returns the evidence against the i-th test source.
 func offender(i int, now time.Time) *Evidence {
 	return &Evidence{
-		Source: netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), First: now.Add(-time.Minute), Last: now,
+		Source: netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}),
+		First:  now.Add(-time.Minute),
+		Last:   now,
 		Counts: map[maillog.Kind]uint32{maillog.AuthFailure: 6, maillog.UnknownRecipient: 2, maillog.DNSBLReject: 100},
 	}
 }
@@ -111,7 +113,11 @@ func TestIPReportUsesOnlyFirstHandEvidence(t *testing.T) {
 	if n == nil || n.Categories != "18,11" || n.Comment != "Mail server: 6 failed logins, 2 delivery attempts to unknown recipients, 2026-12-23 11:59:00 UTC to 2026-12-23 12:00:00 UTC" {
 		t.Errorf("%+v", n)
 	}
-	few := &Evidence{Source: n.Source, Last: now, Counts: map[maillog.Kind]uint32{maillog.AuthFailure: 4, maillog.DNSBLReject: 100}}
+	few := &Evidence{
+		Source: n.Source,
+		Last:   now,
+		Counts: map[maillog.Kind]uint32{maillog.AuthFailure: 4, maillog.DNSBLReject: 100},
+	}
 	if n := NewIPReport(few, now); n != nil {
 		t.Errorf("DNSBL rejections counted toward a report: %+v", n)
 	}
@@ -244,7 +250,10 @@ func TestOutboxBacksOffOnServiceErrors(t *testing.T) {
 // Ten thousand attackers in an hour cause no more reports than the daily limit, and the queue stays bounded.
 func TestOutboxEnforcesDailyLimit(t *testing.T) {
 	sent := 0
-	o := &testOutbox{NewOutbox(serviceFunc(func() error { sent++; return nil }), policyWithoutUnblocks(allowAll), nil), time.Now()}
+	o := &testOutbox{NewOutbox(serviceFunc(func() error {
+		sent++
+		return nil
+	}), policyWithoutUnblocks(allowAll), nil), time.Now()}
 	for i := range 10_000 {
 		o.add(i)
 	}
@@ -257,7 +266,10 @@ func TestOutboxEnforcesDailyLimit(t *testing.T) {
 		t.Errorf("expired reports are still queued: %+v", s)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	o.Outbox = NewOutbox(serviceFunc(func() error { cancel(); return errors.New("canceled") }), policyWithoutUnblocks(allowAll), nil)
+	o.Outbox = NewOutbox(serviceFunc(func() error {
+		cancel()
+		return errors.New("canceled")
+	}), policyWithoutUnblocks(allowAll), nil)
 	o.add(1)
 	o.now = o.now.Add(time.Hour)
 	if o.ProcessNext(ctx, o.now) || o.Status(o.now).Waiting != 1 {
@@ -289,7 +301,8 @@ func TestOutboxWithdrawsReportAfterUnblock(t *testing.T) {
 		fmt.Fprint(w, `{"data":{"numReportsDeleted":1}}`)
 	}))
 	defer srv.Close()
-	source, unblocked := netip.MustParseAddr("198.18.0.1"), false
+	source := netip.MustParseAddr("198.18.0.1")
+	unblocked := false
 	rules := policyWithoutUnblocks(allowAll)
 	rules.UnblockedSince = func(a netip.Addr, _ time.Time) bool { return unblocked && a == source }
 	o := NewOutbox(NewAbuseIPDB(srv.URL, "key", "mxshield"), rules, nil)

@@ -73,8 +73,12 @@ func newReportingAgent(t *testing.T) (*agenttest.Agent, *remoteServers, *resolve
 	srv := httptest.NewServer(o)
 	t.Cleanup(srv.Close)
 	was := [2]string{abusereport.AbuseIPDBURL, abusereport.RDAPBootstrapURL}
-	abusereport.AbuseIPDBURL, abusereport.RDAPBootstrapURL = srv.URL, srv.URL
-	t.Cleanup(func() { abusereport.AbuseIPDBURL, abusereport.RDAPBootstrapURL = was[0], was[1] })
+	abusereport.AbuseIPDBURL = srv.URL
+	abusereport.RDAPBootstrapURL = srv.URL
+	t.Cleanup(func() {
+		abusereport.AbuseIPDBURL = was[0]
+		abusereport.RDAPBootstrapURL = was[1]
+	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -88,7 +92,8 @@ func newReportingAgent(t *testing.T) (*agenttest.Agent, *remoteServers, *resolve
 		t.Fatal(err)
 	}
 	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
-		c.Notify.SMTP, c.Report.From = l.Addr().String(), "abuse@example.com"
+		c.Notify.SMTP = l.Addr().String()
+		c.Report.From = "abuse@example.com"
 		c.AbuseIPDB.Report, c.AbuseIPDB.KeyFile = true, keyFile
 		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.5.0/24")}
 	}))
@@ -223,8 +228,11 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	guessUntilBlocked(t, agent, "198.18.0.6")
 	other := block.New(block.Options{Origin: "mx0"})
 	res, err := other.Apply(block.Entry{
-		Prefix: netip.MustParsePrefix("198.18.0.6/32"), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX,
-		Until: now.Add(time.Hour),
+		Prefix: netip.MustParsePrefix("198.18.0.6/32"),
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeMX,
+		Until:  now.Add(time.Hour),
 	}, now.Add(-time.Minute))
 	if err != nil {
 		t.Fatal(err)
@@ -293,10 +301,19 @@ func TestFirstBlockIsIndependentOfOrder(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	entry := func(origin string, kind block.Kind, cause block.Cause, ago time.Duration) block.Entry {
-		return block.Entry{Origin: origin, Kind: kind, Cause: cause, Since: now.Add(-ago), Stamp: block.StampAt(now.Add(-ago)), Until: now.Add(time.Hour)}
+		return block.Entry{
+			Origin: origin,
+			Kind:   kind,
+			Cause:  cause,
+			Since:  now.Add(-ago),
+			Stamp:  block.StampAt(now.Add(-ago)),
+			Until:  now.Add(time.Hour),
+		}
 	}
-	a, b := entry("mx1", block.Block, block.Dictionary, time.Minute), entry("mx2", block.Block, block.Dictionary, time.Minute)
-	manual, old := entry("mx3", block.Block, block.Manual, time.Hour), entry("mx4", block.Block, block.Trap, 2*time.Hour)
+	a := entry("mx1", block.Block, block.Dictionary, time.Minute)
+	b := entry("mx2", block.Block, block.Dictionary, time.Minute)
+	manual := entry("mx3", block.Block, block.Manual, time.Hour)
+	old := entry("mx4", block.Block, block.Trap, 2*time.Hour)
 	clear := entry("mx5", block.Clear, block.NoCause, time.Hour)
 	for _, c := range []struct {
 		about []block.Entry

@@ -75,7 +75,11 @@ func NewContactFinder(txt TXTLookup, agent, registries string, saved []byte) (*C
 	if err != nil {
 		return nil, err
 	}
-	c := &ContactFinder{lookupTXT: txt, transport: &rdapTransport{client: fetch.New(fetch.Options{UserAgent: agent, FollowRedirects: true})}, cache: map[netip.Prefix]cachedContact{}}
+	c := &ContactFinder{
+		lookupTXT: txt,
+		transport: &rdapTransport{client: fetch.New(fetch.Options{UserAgent: agent, FollowRedirects: true})},
+		cache:     map[netip.Prefix]cachedContact{},
+	}
 	if json.Unmarshal(saved, &c.cache) != nil || c.cache == nil { // a damaged cache is discarded
 		c.cache = map[netip.Prefix]cachedContact{}
 	}
@@ -181,7 +185,8 @@ func (c *ContactFinder) addToCache(p netip.Prefix, k cachedContact, now time.Tim
 	if len(c.cache) >= maxCachedContacts {
 		clear(c.cache)
 	}
-	c.cache[p], c.dirty = k, true
+	c.cache[p] = k
+	c.dirty = true
 }
 
 // Save returns the encoded cache. It returns false if the cache has not changed since the last call.
@@ -261,7 +266,8 @@ func preferredAddress(emails []*rdap.VCardProperty) (best string) {
 			}
 		}
 		if s := strings.TrimSpace(strings.Join(e.Values(), "")); pref < minPref && IsMailAddress(s) && isUsableContact(s) {
-			best, minPref = s, pref
+			best = s
+			minPref = pref
 		}
 	}
 	return best
@@ -318,7 +324,14 @@ func (w *rdapTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		w.lastErr = errors.New("the registry returned " + a.StatusText())
 	}
 	return &http.Response{
-		Status: a.StatusText(), StatusCode: a.Status, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Request: r,
-		Header: a.Header, Body: io.NopCloser(bytes.NewReader(a.Body)), ContentLength: int64(len(a.Body)),
+		Status:        a.StatusText(),
+		StatusCode:    a.Status,
+		Proto:         "HTTP/1.1",
+		ProtoMajor:    1,
+		ProtoMinor:    1,
+		Request:       r,
+		Header:        a.Header,
+		Body:          io.NopCloser(bytes.NewReader(a.Body)),
+		ContentLength: int64(len(a.Body)),
 	}, nil
 }

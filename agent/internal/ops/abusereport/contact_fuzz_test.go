@@ -20,7 +20,12 @@ func (body cannedRegistry) RoundTrip(q *http.Request) (*http.Response, error) {
 	if strings.HasSuffix(q.URL.Path, "/ipv4.json") {
 		body = []byte(`{"version":"1.0","services":[[["198.18.0.0/15"],["https://rdap.example.net/"]]]}`)
 	}
-	return &http.Response{StatusCode: http.StatusOK, Header: http.Header{}, Body: io.NopCloser(bytes.NewReader(body)), Request: q}, nil
+	return &http.Response{
+		StatusCode: http.StatusOK,
+		Header:     http.Header{},
+		Body:       io.NopCloser(bytes.NewReader(body)),
+		Request:    q,
+	}, nil
 }
 
 // FuzzFindContact checks that no TXT record or RDAP response yields anything but one plain email address, and that a

@@ -185,7 +185,10 @@ func TestFindContactReportsRegistryErrors(t *testing.T) {
 	t.Run("slow", func(t *testing.T) {
 		r, find := newFakeRegistry(t, noTXTRecords)
 		ctx, cancel := context.WithCancel(t.Context())
-		r.handler = func(_ http.ResponseWriter, q *http.Request) { cancel(); <-q.Context().Done() }
+		r.handler = func(_ http.ResponseWriter, q *http.Request) {
+			cancel()
+			<-q.Context().Done()
+		}
 		if got, err := find.Find(ctx, netip.MustParseAddr("198.18.0.7"), time.Now()); err == nil {
 			t.Error(got)
 		}

@@ -78,7 +78,8 @@ func (l *MailLimiter) Reserve(s SentMail) *MailUsage {
 	if f := l.checkLocked(s); f != nil {
 		return f
 	}
-	l.sentByNetwork[Network(s.Source)], l.dirty = s, true
+	l.sentByNetwork[Network(s.Source)] = s
+	l.dirty = true
 	return nil
 }
 
@@ -96,7 +97,8 @@ func (l *MailLimiter) expireLocked(now time.Time) {
 	for p, s := range l.sentByNetwork {
 		if s.Time.After(now) {
 			s.Time = now
-			l.sentByNetwork[p], l.dirty = s, true
+			l.sentByNetwork[p] = s
+			l.dirty = true
 		} else if now.Sub(s.Time) >= networkMailInterval {
 			delete(l.sentByNetwork, p)
 		}

@@ -31,7 +31,8 @@ func TestMailLimiterLimitsMailsPerContact(t *testing.T) {
 // Records made while the clock was years ahead expire after a day, not after years.
 func TestFutureTimestampsExpireWithinADay(t *testing.T) {
 	now := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
-	ahead, source := now.AddDate(5, 0, 0), netip.MustParseAddr("198.18.0.1")
+	ahead := now.AddDate(5, 0, 0)
+	source := netip.MustParseAddr("198.18.0.1")
 	d := NewMailLimiter(nil)
 	d.Reserve(SentMail{Source: source, To: "desk@example.net", Time: ahead})
 	saved, _ := d.Save()
@@ -44,7 +45,10 @@ func TestFutureTimestampsExpireWithinADay(t *testing.T) {
 	}
 
 	sent := 0
-	o := NewOutbox(serviceFunc(func() error { sent++; return nil }), policyWithoutUnblocks(allowAll), nil)
+	o := NewOutbox(serviceFunc(func() error {
+		sent++
+		return nil
+	}), policyWithoutUnblocks(allowAll), nil)
 	o.Add(&IPReport{Source: source, SendAfter: ahead}, ahead)
 	o.ProcessNext(t.Context(), ahead)
 	o.state.RateLimitedUntil = ahead

@@ -36,7 +36,11 @@ func NewIPReport(e *Evidence, now time.Time) *IPReport {
 		}
 	}
 	return &IPReport{
-		Source: e.Source, Categories: strings.Join(categories, ","), Comment: "Mail server: " + e.describeOffences(), Time: e.Last, SendAfter: now.Add(reportDelay),
+		Source:     e.Source,
+		Categories: strings.Join(categories, ","),
+		Comment:    "Mail server: " + e.describeOffences(),
+		Time:       e.Last,
+		SendAfter:  now.Add(reportDelay),
 	}
 }
 
@@ -183,7 +187,8 @@ func (o *Outbox) nextDueReport(now time.Time) *IPReport {
 	defer o.mu.Unlock()
 	o.expireLocked(now)
 	for len(o.state.Queue) > 0 && now.Sub(o.state.Queue[0].SendAfter) >= maxReportAge {
-		o.state.Queue, o.dirty = o.state.Queue[1:], true
+		o.state.Queue = o.state.Queue[1:]
+		o.dirty = true
 	}
 	if len(o.state.Queue) == 0 || now.Before(o.state.Queue[0].SendAfter) || now.Before(o.pausedUntilLocked()) || len(o.state.ReportedAt) >= MaxReportsPerDay {
 		return nil
@@ -196,18 +201,21 @@ func (o *Outbox) nextDueReport(now time.Time) *IPReport {
 func (o *Outbox) expireLocked(now time.Time) {
 	for a, t := range o.state.ReportedAt {
 		if t.After(now) {
-			o.state.ReportedAt[a], o.dirty = now, true
+			o.state.ReportedAt[a] = now
+			o.dirty = true
 		} else if now.Sub(t) >= minReportInterval {
 			delete(o.state.ReportedAt, a)
 		}
 	}
 	for _, n := range o.state.Queue {
 		if n.SendAfter.Sub(now) > reportDelay {
-			n.SendAfter, o.dirty = now.Add(reportDelay), true
+			n.SendAfter = now.Add(reportDelay)
+			o.dirty = true
 		}
 	}
 	if o.state.RateLimitedUntil.Sub(now) > maxRateLimitWait {
-		o.state.RateLimitedUntil, o.dirty = now.Add(maxRateLimitWait), true
+		o.state.RateLimitedUntil = now.Add(maxRateLimitWait)
+		o.dirty = true
 	}
 	if o.retryAt.Sub(now) > maxBackoff {
 		o.retryAt = now.Add(maxBackoff)
@@ -223,7 +231,8 @@ func (o *Outbox) dropReport(n *IPReport) {
 // dropLocked removes the report n from the queue. Only ProcessNext removes reports, so n is still at the head.
 func (o *Outbox) dropLocked(n *IPReport) {
 	if len(o.state.Queue) > 0 && o.state.Queue[0] == n {
-		o.state.Queue, o.dirty = o.state.Queue[1:], true
+		o.state.Queue = o.state.Queue[1:]
+		o.dirty = true
 	}
 }
 
@@ -243,7 +252,8 @@ func (o *Outbox) recordResult(n *IPReport, err error, now time.Time) {
 	case errors.As(err, &permanent):
 		o.dropLocked(n)
 	case errors.As(err, &rateLimit):
-		o.state.RateLimitedUntil, o.dirty = rateLimit.Until, true
+		o.state.RateLimitedUntil = rateLimit.Until
+		o.dirty = true
 	default:
 		o.backoff = min(max(2*o.backoff, minBackoff), maxBackoff)
 		o.retryAt, o.lastError = now.Add(o.backoff), hint.Text(err)
@@ -274,9 +284,12 @@ func (o *Outbox) Status(now time.Time) OutboxStatus {
 	switch pausedUntil := o.pausedUntilLocked(); {
 	case !now.Before(pausedUntil):
 	case pausedUntil.Equal(o.state.RateLimitedUntil):
-		s.Problem, s.NextAttempt, s.RateLimited = "daily rate limit reached", pausedUntil, true
+		s.Problem = "daily rate limit reached"
+		s.NextAttempt = pausedUntil
+		s.RateLimited = true
 	default:
-		s.Problem, s.NextAttempt = o.lastError, pausedUntil
+		s.Problem = o.lastError
+		s.NextAttempt = pausedUntil
 	}
 	for _, t := range o.state.ReportedAt {
 		if now.Sub(t) < minReportInterval {

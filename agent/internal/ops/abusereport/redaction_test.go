@@ -89,7 +89,8 @@ func loadCorpus(t *testing.T) (lines []string, sources []netip.Addr) {
 				continue
 			}
 			if a, err := netip.ParseAddr(means[2]); err == nil {
-				lines, sources = append(lines, list[i]), append(sources, a)
+				lines = append(lines, list[i])
+				sources = append(sources, a)
 			}
 		}
 	}
@@ -155,7 +156,9 @@ func TestReportsDoNotLeakLocalNames(t *testing.T) {
 	now := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 	from := Sender{Address: "abuse@example.org", Name: "Example", Signature: "Call us."}
 	const rounds = 4
-	reportedLines, attached, withName := 0, 0, 0
+	reportedLines := 0
+	attached := 0
+	withName := 0
 	for range rounds {
 		for i, line := range lines {
 			disguise := func(string) string { return nameEncodings[rnd.IntN(len(nameEncodings))](canary) }
@@ -176,7 +179,10 @@ func TestReportsDoNotLeakLocalNames(t *testing.T) {
 			}
 			reportedLines++
 			e := &Evidence{
-				Source: sources[i], First: now.Add(-time.Hour), Last: now, Lines: []maillog.Excerpt{x},
+				Source: sources[i],
+				First:  now.Add(-time.Hour),
+				Last:   now,
+				Lines:  []maillog.Excerpt{x},
 				Counts: map[maillog.Kind]uint32{maillog.AuthFailure: 7, maillog.Trap: 1, maillog.DNSBLReject: 3},
 			}
 			l, err := ComposeReport(e, []*Evidence{e}, from, "abuse@example.net", now)

@@ -71,7 +71,8 @@ type Options struct {
 
 // New returns a Reporter and restores its state.
 func New(o Options) (*Reporter, error) {
-	k, r := o.State, &Reporter{opts: o}
+	k := o.State
+	r := &Reporter{opts: o}
 	c := o.Config.Report
 	r.From = Sender{Address: c.From, Name: c.Name, Signature: c.Signature}
 	r.limiter = NewMailLimiter(k.TakePersistedValue(mailLimiterKey))
@@ -234,7 +235,11 @@ func (r *Reporter) resolveContact(ctx context.Context, a netip.Addr, to string, 
 		return r.contacts.Find(ctx, a, r.opts.Table.TrustedNow(now))
 	}
 	if !IsMailAddress(to) {
-		return Contact{}, &control.Error{Status: http.StatusBadRequest, Text: fmt.Sprintf("invalid email address %.100q", to), Hint: "use a plain email address, such as abuse@example.net"}
+		return Contact{}, &control.Error{
+			Status: http.StatusBadRequest,
+			Text:   fmt.Sprintf("invalid email address %.100q", to),
+			Hint:   "use a plain email address, such as abuse@example.net",
+		}
 	}
 	return Contact{Address: to}, nil
 }
@@ -284,7 +289,8 @@ func (r *Reporter) neighbourEvidence(a netip.Addr, same func(netip.Addr) bool, n
 		if !e.IsSufficient() {
 			continue
 		}
-		if lookups++; lookups > maxNeighbours {
+		lookups++
+		if lookups > maxNeighbours {
 			break
 		}
 		if same(o) {
@@ -296,7 +302,14 @@ func (r *Reporter) neighbourEvidence(a netip.Addr, same func(netip.Addr) bool, n
 
 func toAPIReport(a netip.Addr, l *Message) control.AbuseReport {
 	lines := strings.Split(strings.TrimSuffix(l.Text, "\n"), "\n")
-	return control.AbuseReport{Address: a, From: l.From.Address, To: l.To, Subject: l.Subject, Lines: lines, XARF: l.XARF}
+	return control.AbuseReport{
+		Address: a,
+		From:    l.From.Address,
+		To:      l.To,
+		Subject: l.Subject,
+		Lines:   lines,
+		XARF:    l.XARF,
+	}
 }
 
 // mailLimitError returns an error that explains which daily limit prevents a report mail about the address a.
@@ -352,7 +365,11 @@ func (r *Reporter) Send(ctx context.Context, operator, name string, now time.Tim
 	}
 	if err != nil {
 		r.limiter.Release(d.source)
-		return x, &control.Error{Status: http.StatusBadGateway, Text: "cannot send the report: " + err.Error(), Hint: "check that the mail server set in notify.smtp accepts mail from " + d.message.From.Address}
+		return x, &control.Error{
+			Status: http.StatusBadGateway,
+			Text:   "cannot send the report: " + err.Error(),
+			Hint:   "check that the mail server set in notify.smtp accepts mail from " + d.message.From.Address,
+		}
 	}
 	r.opts.State.RecordManual(operator, "report", netip.PrefixFrom(d.source, d.source.BitLen()), "to "+d.message.To)
 	r.opts.State.ScheduleCommit()

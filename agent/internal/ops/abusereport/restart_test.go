@@ -31,7 +31,8 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		}
 		to := new(faultyService)
 		r.Outbox = NewOutbox(to, Policy{
-			MayReport: func(netip.Addr) bool { return true }, UnblockedSince: func(netip.Addr, time.Time) bool { return false },
+			MayReport:      func(netip.Addr) bool { return true },
+			UnblockedSince: func(netip.Addr, time.Time) bool { return false },
 		}, nil)
 		r.Outbox.Add(&IPReport{Source: netip.MustParseAddr("198.18.0.1"), SendAfter: time.Now()}, time.Now())
 

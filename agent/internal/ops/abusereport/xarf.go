@@ -66,10 +66,20 @@ func encodeXARF(e *Evidence, from Sender) []byte {
 		reporter.Org = domain
 	}
 	b, err := json.MarshalIndent(xarfReport{
-		Version: xarfVersion, ID: newUUID(), Time: e.Lines[at].Time.UTC(), Reporter: reporter, Sender: reporter,
-		Source: e.Source.String(), Port: e.Lines[at].Port, Category: "connection", Type: "login_attack", Protocol: "tcp",
-		FirstSeen: e.First.UTC(), LastSeen: e.Last.UTC(), EvidenceSource: "automated_filter",
-		Evidence: []xarfEvidence{{"text/plain", "mail server log excerpts", base64.StdEncoding.EncodeToString([]byte(strings.Join(lines, "\n") + "\n"))}},
+		Version:        xarfVersion,
+		ID:             newUUID(),
+		Time:           e.Lines[at].Time.UTC(),
+		Reporter:       reporter,
+		Sender:         reporter,
+		Source:         e.Source.String(),
+		Port:           e.Lines[at].Port,
+		Category:       "connection",
+		Type:           "login_attack",
+		Protocol:       "tcp",
+		FirstSeen:      e.First.UTC(),
+		LastSeen:       e.Last.UTC(),
+		EvidenceSource: "automated_filter",
+		Evidence:       []xarfEvidence{{"text/plain", "mail server log excerpts", base64.StdEncoding.EncodeToString([]byte(strings.Join(lines, "\n") + "\n"))}},
 	}, "", "  ")
 	if err != nil {
 		return nil // encoding fails only if a year is out of range; the mail is then sent without XARF

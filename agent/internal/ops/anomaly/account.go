@@ -23,7 +23,10 @@ const numPeriods = 6 // an account's history is divided into this many periods, 
 // A signalRate counts how often a sign of compromise was checked for (Total) and how often it was present (Hits).
 type signalRate struct{ Total, Hits uint8 }
 
-func (t *signalRate) halve() { t.Total, t.Hits = t.Total-t.Total/2, t.Hits-t.Hits/2 }
+func (t *signalRate) halve() {
+	t.Total = t.Total - t.Total/2
+	t.Hits = t.Hits - t.Hits/2
+}
 
 func (t *signalRate) recordObservation(present bool) {
 	if t.Total == math.MaxUint8 {
@@ -44,12 +47,14 @@ type profile struct {
 
 func (p *profile) add(o *profile) {
 	for i := range p.Rates {
-		t, x := &p.Rates[i], &o.Rates[i]
+		t := &p.Rates[i]
+		x := &o.Rates[i]
 		for int(t.Total)+int(x.Total) > math.MaxUint8 {
 			t.halve()
 			x.halve()
 		}
-		t.Total, t.Hits = t.Total+x.Total, t.Hits+x.Hits
+		t.Total = t.Total + x.Total
+		t.Hits = t.Hits + x.Hits
 	}
 	p.PeakPerHour = max(p.PeakPerHour, o.PeakPerHour)
 	p.ActiveHours |= o.ActiveHours
@@ -133,9 +138,13 @@ func (s *sender) countRecipient(now uint32) (lastHour uint32, first bool) {
 	first = hour > s.Hour || s.RecipientsThisHour == 0
 	switch {
 	case hour == s.Hour+1:
-		s.RecipientsPrevHour, s.RecipientsThisHour, s.Hour = s.RecipientsThisHour, 0, hour
+		s.RecipientsPrevHour = s.RecipientsThisHour
+		s.RecipientsThisHour = 0
+		s.Hour = hour
 	case hour > s.Hour, hour+1 < s.Hour:
-		s.RecipientsPrevHour, s.RecipientsThisHour, s.Hour = 0, 0, hour
+		s.RecipientsPrevHour = 0
+		s.RecipientsThisHour = 0
+		s.Hour = hour
 	}
 	s.RecipientsThisHour++
 	s.Today.PeakPerHour = max(s.Today.PeakPerHour, s.RecipientsThisHour)

@@ -55,7 +55,8 @@ func (p *accountSet) remove(key uint64) bool {
 		return false
 	}
 	delete(x.accounts, key)
-	x.dirty, x.mustSaveNow = true, true
+	x.dirty = true
+	x.mustSaveNow = true
 	return true
 }
 

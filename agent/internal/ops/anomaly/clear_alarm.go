@@ -32,7 +32,9 @@ func (d *Detector) ClearAlarm(at time.Time, owner bool, names ...string) (was bo
 			a.networks.forgetSince(uint16(s.AlarmedAt / day))
 			a.clients.forget(0, uint16(s.AlarmedAt/day))
 		}
-		s.Today, s.Points, s.AlarmedAt = profile{}, [numSignals]float32{}, 0
+		s.Today = profile{}
+		s.Points = [numSignals]float32{}
+		s.AlarmedAt = 0
 		delete(d.suspects, key)
 		d.accounts.markUrgent(key)
 	}
@@ -54,7 +56,8 @@ func (x *suspect) currentProfile(today *profile) profile {
 // scaledRate returns a signalRate for the given counts, scaling them down if they do not fit in a uint8.
 func scaledRate(hits, total int) signalRate {
 	if total > math.MaxUint8 {
-		hits, total = (hits*math.MaxUint8+total-1)/total, math.MaxUint8
+		hits = (hits*math.MaxUint8 + total - 1) / total
+		total = math.MaxUint8
 	}
 	return signalRate{uint8(total), uint8(hits)}
 }

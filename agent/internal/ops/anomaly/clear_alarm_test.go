@@ -88,13 +88,15 @@ func TestRestoreReadsShardVersion1(t *testing.T) {
 // client were unknown.
 func TestCompromisedWebmailAccountIsDetected(t *testing.T) {
 	for client, maxMessages := range map[string]int{"127.0.0.1": 150, "10.0.0.7": 150, "::ffff:10.0.0.7": 150, "203.0.113.7": 700} {
-		x, from := testSender{detector: New(Options{Retention: testRetention}), mailClient: 7}, netip.MustParseAddr(client)
+		x := testSender{detector: New(Options{Retention: testRetention}), mailClient: 7}
+		from := netip.MustParseAddr(client)
 		for d := range 12 {
 			for i := range 5 {
 				x.send(testStart.AddDate(0, 0, d), "anna", from, i, maillog.Sent)
 			}
 		}
-		n, found := 0, false
+		n := 0
+		found := false
 		for ; n < 1000 && !found; n++ {
 			r := maillog.Sent
 			if n%4 == 3 {

@@ -54,8 +54,11 @@ type Detector struct {
 func New(o Options) *Detector {
 	keep := max(o.Retention, numPeriods*time.Hour)
 	return &Detector{
-		seed: o.Seed, periodSeconds: uint32(keep / time.Second / numPeriods), accounts: accountSet{shardCapacity: MaxAccounts / numShards},
-		siteBaseline: newSiteBaseline(), suspects: map[uint64]*suspect{},
+		seed:          o.Seed,
+		periodSeconds: uint32(keep / time.Second / numPeriods),
+		accounts:      accountSet{shardCapacity: MaxAccounts / numShards},
+		siteBaseline:  newSiteBaseline(),
+		suspects:      map[uint64]*suspect{},
 	}
 }
 
@@ -92,7 +95,8 @@ func (d *Detector) ObserveDelivery(o *maillog.Outgoing) (alarm Alarm, ok bool) {
 	defer d.mu.Unlock()
 	now := uint32(o.Time.Unix())
 	d.recipients.advance(now, d.periodSeconds)
-	first, key := d.isFirstDeliveryResult(o), d.accountKey(o.SenderKind, name)
+	first := d.isFirstDeliveryResult(o)
+	key := d.accountKey(o.SenderKind, name)
 	if !first && o.Result == maillog.Deferred {
 		d.recordDeferred(key, o)
 		return alarm, false
@@ -239,10 +243,12 @@ func (d *Detector) scoreRecipient(a *account, o *maillog.Outgoing, now uint32) {
 // scoreSignal records whether the sign of compromise x is present, and adjusts the sender's anomaly score accordingly.
 func (d *Detector) scoreSignal(s *sender, x signal, present bool) {
 	s.Today.Rates[x].recordObservation(present)
-	total, hits := signalModel[x].priorWeight, signalModel[x].priorWeight*d.siteBaseline.Rates[x]
+	total := signalModel[x].priorWeight
+	hits := signalModel[x].priorWeight * d.siteBaseline.Rates[x]
 	for i := range s.History {
 		t := s.History[i].Rates[x]
-		total, hits = total+float64(t.Total), hits+float64(t.Hits)
+		total = total + float64(t.Total)
+		hits = hits + float64(t.Hits)
 	}
 	s.addPoints(x, x.points(present, hits/total))
 }
@@ -293,7 +299,9 @@ func (d *Detector) advanceAccount(a *account, now uint32) {
 		s.History[period%numPeriods].add(&h)
 		d.siteBaseline.addDailyProfile(&s.Today)
 	}
-	s.Day, s.Today, s.RecipientsToday = today, profile{}, [2]uint64{}
+	s.Day = today
+	s.Today = profile{}
+	s.RecipientsToday = [2]uint64{}
 }
 
 // expire deletes the account's data that is older than the retention time.

@@ -29,8 +29,16 @@ type testSender struct {
 func (x *testSender) send(at time.Time, name string, from netip.Addr, to int, r maillog.Result) (Alarm, bool) {
 	x.messageCount++
 	return x.detector.ObserveDelivery(&maillog.Outgoing{
-		Time: at, SenderKind: maillog.ByLogin, Name: []byte(name), Client: from, QueueID: fmt.Appendf(nil, "4Zk%dz", x.messageCount), Message: x.messageCount * 0x9e3779b97f4a7c15,
-		To: uint64(to+1) * 0xff51afd7ed558ccd, Domain: 1, Result: r, MUAHash: x.mailClient,
+		Time:       at,
+		SenderKind: maillog.ByLogin,
+		Name:       []byte(name),
+		Client:     from,
+		QueueID:    fmt.Appendf(nil, "4Zk%dz", x.messageCount),
+		Message:    x.messageCount * 0x9e3779b97f4a7c15,
+		To:         uint64(to+1) * 0xff51afd7ed558ccd,
+		Domain:     1,
+		Result:     r,
+		MUAHash:    x.mailClient,
 	})
 }
 
@@ -164,7 +172,8 @@ func TestStateSurvivesRestart(t *testing.T) {
 	state := map[string][]byte{}
 	save := func(b *Detector) {
 		b.Save(func(name string, v []byte) {
-			if state[name] = v; v == nil {
+			state[name] = v
+			if v == nil {
 				delete(state, name)
 			}
 		})
@@ -217,7 +226,8 @@ func TestAccountLimitEvictsNonSendersFirst(t *testing.T) {
 	n, senders := 0, 0
 	for i := range x.detector.accounts.shards {
 		for _, a := range x.detector.accounts.shards[i].accounts {
-			if n++; a.sender != nil {
+			n++
+			if a.sender != nil {
 				senders++
 			}
 		}

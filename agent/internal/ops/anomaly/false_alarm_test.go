@@ -51,8 +51,15 @@ func (x *testSite) send(at time.Time, w maillog.SenderKind, name string, from ne
 		x.detector.ObserveLogin(name, from, at)
 	}
 	a, ok := x.detector.ObserveDelivery(&maillog.Outgoing{
-		Time: at, SenderKind: w, Name: []byte(name), Client: from, QueueID: fmt.Appendf(nil, "4Zk%dz", x.messageCount), Message: x.messageCount * 0x9e3779b97f4a7c15,
-		To: hashOfRecipient(to), Domain: uint64(to % 7), Result: r,
+		Time:       at,
+		SenderKind: w,
+		Name:       []byte(name),
+		Client:     from,
+		QueueID:    fmt.Appendf(nil, "4Zk%dz", x.messageCount),
+		Message:    x.messageCount * 0x9e3779b97f4a7c15,
+		To:         hashOfRecipient(to),
+		Domain:     uint64(to % 7),
+		Result:     r,
 	})
 	if ok {
 		x.alarms = append(x.alarms, fmt.Sprintf("%s: %s after %d", a.Name, a.Text, x.messageCount))

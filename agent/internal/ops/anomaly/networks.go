@@ -24,7 +24,8 @@ const (
 type network uint32
 
 func networkOf(a netip.Addr) network {
-	if a = a.Unmap(); a.Is4() {
+	a = a.Unmap()
+	if a.Is4() {
 		b := a.As4()
 		return network(b[0])<<16 | network(b[1])<<8 | network(b[2])
 	}
@@ -93,12 +94,14 @@ func (u *usualNetworks) slotFor(net network, day uint16) *networkUse {
 			all.oldest = x
 		}
 		if x.Net.region() == net.region() {
-			if near.n++; near.oldest == nil || x.LastDay < near.oldest.LastDay {
+			near.n++
+			if near.oldest == nil || x.LastDay < near.oldest.LastDay {
 				near.oldest = x
 			}
 		}
 		if x.FirstDay >= day {
-			if fresh.n++; fresh.oldest == nil {
+			fresh.n++
+			if fresh.oldest == nil {
 				fresh.oldest = x
 			}
 		}

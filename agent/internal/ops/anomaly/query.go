@@ -54,7 +54,9 @@ func (s *sender) mailStats(now uint32) *control.AccountMail {
 func (d *Detector) IsCompromised(at time.Time, names ...string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return slices.ContainsFunc(d.accountKeys(names), func(key uint64) bool { return d.alarmedSender(key, uint32(at.Unix())) != nil })
+	return slices.ContainsFunc(d.accountKeys(names), func(key uint64) bool {
+		return d.alarmedSender(key, uint32(at.Unix())) != nil
+	})
 }
 
 // alarmedSender returns the sender with the given key if it has an active alarm, and nil otherwise.
@@ -63,7 +65,8 @@ func (d *Detector) alarmedSender(key uint64, now uint32) *sender {
 	if a == nil || a.sender == nil {
 		return nil
 	}
-	if d.advanceAccount(a, now); a.sender.AlarmedAt == 0 {
+	d.advanceAccount(a, now)
+	if a.sender.AlarmedAt == 0 {
 		return nil
 	}
 	return a.sender

@@ -28,8 +28,13 @@ const (
 )
 
 var recipientFilterParams = sketch.BloomParams{
-	FirstWords: firstFilterLayerWords, MaxLayers: maxFilterLayers, KeyBits: bitsPerRecipient,
-	WordShift: 32, WordMul: 0xd6e8feb86659fd93, MaskShift: 29, MaskMul: 0x9e3779b97f4a7c15,
+	FirstWords: firstFilterLayerWords,
+	MaxLayers:  maxFilterLayers,
+	KeyBits:    bitsPerRecipient,
+	WordShift:  32,
+	WordMul:    0xd6e8feb86659fd93,
+	MaskShift:  29,
+	MaskMul:    0x9e3779b97f4a7c15,
 }
 
 // isKnown reports whether a local account sent mail to the recipient before today.
@@ -66,7 +71,8 @@ func (r *recipientSet) markKnown(x uint32) {
 
 // advance starts a new day if necessary and clears expired periods. span is the length of a period in seconds.
 func (r *recipientSet) advance(now, span uint32) {
-	today, period := uint16(now/day), now/span
+	today := uint16(now / day)
+	period := now / span
 	if today <= r.day {
 		return
 	}
@@ -76,7 +82,8 @@ func (r *recipientSet) advance(now, span uint32) {
 	for _, x := range r.todaysRecipients {
 		r.markKnown(x)
 	}
-	r.day, r.todaysRecipients = today, nil
+	r.day = today
+	r.todaysRecipients = nil
 	if period <= r.period {
 		return
 	}

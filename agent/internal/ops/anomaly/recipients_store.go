@@ -39,7 +39,8 @@ func (r *recipientSet) markChanged(c chunk) {
 func (r *recipientSet) save(put func(name string, val []byte), all bool) {
 	n := 0
 	for c := range r.changedChunks {
-		if n++; n > maxChunksPerSave && !all {
+		n++
+		if n > maxChunksPerSave && !all {
 			return
 		}
 		delete(r.changedChunks, c)
@@ -121,7 +122,8 @@ func (r *recipientSet) loadChunk(c chunk, v []byte, present uint32) bool {
 	s := &r.filters[c.slot]
 	s.period = period
 	for len(s.Layers) <= int(c.layer) {
-		s.Layers, s.Keys = append(s.Layers, make([]uint64, firstFilterLayerWords<<len(s.Layers))), 0
+		s.Layers = append(s.Layers, make([]uint64, firstFilterLayerWords<<len(s.Layers)))
+		s.Keys = 0
 	}
 	words := s.Layers[c.layer][int(c.index)*wordsPerChunk:][:wordsPerChunk]
 	if !decodeAll(v[4:], words) {

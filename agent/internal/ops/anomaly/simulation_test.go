@@ -37,9 +37,11 @@ type simulationResults struct {
 func TestSimulatedAttacksAreDetectedWithFewFalseAlarms(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	const seed = 1 // also in long runs, because the limits leave no room for the variance between samples
-	runs, users := 1, 80
+	runs := 1
+	users := 80
 	if testenv.Long.IsMet() {
-		runs, users = 50, 200
+		runs = 50
+		users = 200
 	}
 	for _, holdout := range []bool{false, true} {
 		sum := simulationResults{detectedAfter: map[string][]int{}}
@@ -74,7 +76,8 @@ func (x *simulationResults) run(w *simulation) {
 	b := New(Options{Seed: 1, Retention: 30 * 24 * time.Hour})
 	w.scheduleAttacks()
 	x.accounts += len(w.users)
-	bad, found := map[*simUser]map[uint64]bool{}, map[*simUser]bool{}
+	bad := map[*simUser]map[uint64]bool{}
+	found := map[*simUser]bool{}
 	for day := range w.days {
 		for _, r := range w.simulateDay(day) {
 			if r.isLogin {

@@ -112,7 +112,12 @@ func (sim *simulation) poisson(mean float64) (n int) {
 }
 
 func newSimulation(seed uint64, users, days int, holdout bool) *simulation {
-	w := &simulation{holdout: holdout, rng: rand.New(rand.NewPCG(seed, 7)), start: time.Date(2026, 11, 29, 0, 0, 0, 0, time.UTC), days: days}
+	w := &simulation{
+		holdout: holdout,
+		rng:     rand.New(rand.NewPCG(seed, 7)),
+		start:   time.Date(2026, 11, 29, 0, 0, 0, 0, time.UTC),
+		days:    days,
+	}
 	w.logsReadLogins = w.rng.Float64() < 0.7
 	phones := w.randomIPs(5) // the country's mobile networks
 	colleagues := w.newRecipients(20 + w.rng.IntN(200))
@@ -152,11 +157,20 @@ func (sim *simulation) assignRole(p *simUser) {
 		p.role, p.mailingInterval, p.mailingList = "newsletter", []int{1, 2, 7, 7, 14, 30, 31}[sim.rng.IntN(7)], sim.newRecipients(int(sim.logUniform(30, 5000)))
 		p.churn, p.failureRate = sim.logUniform(0.005, 0.15), sim.logUniform(0.002, 0.05)
 	case x < 0.08:
-		p.role, p.kind, p.name, p.usualAddrs, p.mobileAddrs = "shop", maillog.ByProgram, "www-"+p.name, nil, nil
+		p.role = "shop"
+		p.kind = maillog.ByProgram
+		p.name = "www-" + p.name
+		p.usualAddrs = nil
+		p.mobileAddrs = nil
 		p.messagesPerDay, p.newRecipientRate, p.extraRecipients, p.failureRate = sim.logUniform(1, 1000), 0.5+sim.rng.Float64()/2, 0.01, sim.logUniform(0.002, 0.08)
-		p.startHour, p.activeHours, p.weekendFactor = 0, 24, 1
+		p.startHour = 0
+		p.activeHours = 24
+		p.weekendFactor = 1
 	case x < 0.10:
-		p.role, p.kind, p.name, p.mobileAddrs = "machine", maillog.ByAddress, "", nil
+		p.role = "machine"
+		p.kind = maillog.ByAddress
+		p.name = ""
+		p.mobileAddrs = nil
 		p.usualAddrs = []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(sim.rng.IntN(256)), byte(sim.rng.IntN(256))})}
 		p.messagesPerDay, p.newRecipientRate, p.contacts, p.startHour, p.activeHours, p.weekendFactor = sim.logUniform(1, 500), 0, sim.newRecipients(3), 0, 24, 1
 	case x < 0.13:
@@ -194,12 +208,25 @@ func (sim *simulation) addMessage(p *simUser, t time.Time, client netip.Addr, to
 	sim.messageCount++
 	queue := binary.BigEndian.AppendUint64(nil, sim.messageCount)
 	if p.kind == maillog.ByLogin {
-		sim.records = append(sim.records, logRecord{Outgoing: maillog.Outgoing{Time: t, Client: client, Name: []byte(p.name)}, user: p, isLogin: true, malicious: malicious})
+		sim.records = append(sim.records, logRecord{
+			Outgoing:  maillog.Outgoing{Time: t, Client: client, Name: []byte(p.name)},
+			user:      p,
+			isLogin:   true,
+			malicious: malicious,
+		})
 	}
 	for i, x := range to {
 		o := maillog.Outgoing{
-			Time: t.Add(time.Duration(i) * 50 * time.Millisecond), SenderKind: p.kind, Name: []byte(p.name), Client: client, QueueID: queue, Message: sim.messageCount * 0xff51afd7ed558ccd,
-			To: x, Domain: x >> 60, Result: maillog.Sent, MUAHash: p.pickMailClient(sim, malicious),
+			Time:       t.Add(time.Duration(i) * 50 * time.Millisecond),
+			SenderKind: p.kind,
+			Name:       []byte(p.name),
+			Client:     client,
+			QueueID:    queue,
+			Message:    sim.messageCount * 0xff51afd7ed558ccd,
+			To:         x,
+			Domain:     x >> 60,
+			Result:     maillog.Sent,
+			MUAHash:    p.pickMailClient(sim, malicious),
 		}
 		if sim.rng.Float64() < fails {
 			o.Result = maillog.Bounced
@@ -210,7 +237,8 @@ func (sim *simulation) addMessage(p *simUser, t time.Time, client netip.Addr, to
 		if o.Result == maillog.Sent && sim.rng.Float64() < 0.03 {
 			o.Result = maillog.Deferred
 			sim.records = append(sim.records, logRecord{Outgoing: o, user: p, malicious: malicious})
-			o.Time, o.Result = o.Time.Add(10*time.Minute), maillog.Sent
+			o.Time = o.Time.Add(10 * time.Minute)
+			o.Result = maillog.Sent
 		}
 		sim.records = append(sim.records, logRecord{Outgoing: o, user: p, malicious: malicious})
 	}
@@ -301,7 +329,8 @@ func (sim *simulation) simulateDay(day int) []logRecord {
 
 // sendMailing sends mail to many recipients, either in batches or in one message each.
 func (sim *simulation) sendMailing(p *simUser, day int, to []uint64, fails float64) {
-	t, client := sim.timeAt(day, p.startHour+min(p.activeHours, 12)*sim.rng.Float64()), p.pickIP(sim, day)
+	t := sim.timeAt(day, p.startHour+min(p.activeHours, 12)*sim.rng.Float64())
+	client := p.pickIP(sim, day)
 	if sim.rng.Float64() < 0.5 {
 		for len(to) > 0 {
 			n := min(len(to), 100)
@@ -318,12 +347,24 @@ func (sim *simulation) sendMailing(p *simUser, day int, to []uint64, fails float
 
 // compromise schedules an attack on an account, starting on the given day.
 func (sim *simulation) compromise(p *simUser, kind string, day int) {
-	a := &attack{kind: kind, maxPerDay: 400, mailClient: uint16(1 + sim.rng.IntN(1<<16-1)), day: day, hour: 24 * sim.rng.Float64(), perHour: sim.logUniform(50, 3000), recipientsPerMessage: 1, failureRate: sim.logUniform(0.15, 0.5), networks: 1}
+	a := &attack{
+		kind:                 kind,
+		maxPerDay:            400,
+		mailClient:           uint16(1 + sim.rng.IntN(1<<16-1)),
+		day:                  day,
+		hour:                 24 * sim.rng.Float64(),
+		perHour:              sim.logUniform(50, 3000),
+		recipientsPerMessage: 1,
+		failureRate:          sim.logUniform(0.15, 0.5),
+		networks:             1,
+	}
 	switch kind {
 	case "botnet":
 		a.networks = 3 + sim.rng.IntN(100)
 	case "slow":
-		a.perHour, a.nightOnly, a.hour = 30, true, 0
+		a.perHour = 30
+		a.nightOnly = true
+		a.hour = 0
 	case "one message":
 		a.recipientsPerMessage = 500
 	case "one provider":
@@ -383,7 +424,10 @@ func (sim *simulation) assignHoldoutProfile(p *simUser) {
 	case 4:
 		p.role, p.mobileAddrs = "commuter", sim.randomIPs(4+r.IntN(4))
 	case 5:
-		p.role, p.startHour, p.activeHours, p.weekendFactor = "shifts", 0, 24, 1
+		p.role = "shifts"
+		p.startHour = 0
+		p.activeHours = 24
+		p.weekendFactor = 1
 	case 6:
 		// The VPN exits in another country every few days.
 		p.role, p.tripDays, p.tripAddrs = "vpn", [2]int{r.IntN(5), sim.days}, sim.randomIPs(8+r.IntN(20))
@@ -391,7 +435,11 @@ func (sim *simulation) assignHoldoutProfile(p *simUser) {
 		p.role, p.firstDay = "newcomer", r.IntN(sim.days)
 		p.newRecipientRate = 0.8
 	case 8:
-		p.role, p.kind, p.name, p.usualAddrs, p.mobileAddrs = "ticket system", maillog.ByProgram, "app-"+p.name, nil, nil
+		p.role = "ticket system"
+		p.kind = maillog.ByProgram
+		p.name = "app-" + p.name
+		p.usualAddrs = nil
+		p.mobileAddrs = nil
 		p.messagesPerDay, p.newRecipientRate, p.extraRecipients, p.failureRate, p.startHour, p.activeHours = sim.logUniform(5, 400), 0.3+0.6*r.Float64(), 0.5, sim.logUniform(0.01, 0.05), 0, 24
 	default:
 		p.role, p.messagesPerDay = "organizer", sim.logUniform(1, 20)

@@ -44,11 +44,13 @@ func shardKey(n int) string { return fmt.Sprintf("habits/%03x", n) }
 func (d *Detector) Save(put func(name string, val []byte)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	saved, first := 0, d.accounts.nextShardToSave
+	saved := 0
+	first := d.accounts.nextShardToSave
 	for i := range numShards {
 		n := (first + i) % numShards
 		if x := &d.accounts.shards[n]; x.dirty && (saved < maxShardsPerSave || x.mustSaveNow || d.forceSave) {
-			x.dirty, x.mustSaveNow = false, false
+			x.dirty = false
+			x.mustSaveNow = false
 			put(shardKey(n), x.encode())
 			d.accounts.nextShardToSave = n + 1
 			saved++
@@ -129,13 +131,16 @@ func (x *shard) restore(b []byte) bool {
 	if b == nil || x.decode(b) {
 		return true
 	}
-	x.accounts, x.dirty = nil, true
+	x.accounts = nil
+	x.dirty = true
 	return false
 }
 
 // isValid reports whether all scores of a restored sender are finite.
 func (s *sender) isValid() bool {
-	return !slices.ContainsFunc(s.Points[:], func(p float32) bool { return math.IsNaN(float64(p)) || math.IsInf(float64(p), 0) })
+	return !slices.ContainsFunc(s.Points[:], func(p float32) bool {
+		return math.IsNaN(float64(p)) || math.IsInf(float64(p), 0)
+	})
 }
 
 // Restore loads the records that Save wrote. The saved callback returns a record by name, or nil if there is none. If a

@@ -139,7 +139,14 @@ func (d *Detector) recordDeferred(key uint64, o *maillog.Outgoing) {
 
 // buildAlarm builds an Alarm from the details collected about the account.
 func (x *suspect) buildAlarm(s *sender) Alarm {
-	return Alarm{Kind: x.kind, Name: x.name, Path: x.dominantProgramPath(), RaisedAt: time.Unix(int64(s.AlarmedAt), 0), Text: x.describe(s), QueueIDs: slices.Clone(x.queueIDs)}
+	return Alarm{
+		Kind:     x.kind,
+		Name:     x.name,
+		Path:     x.dominantProgramPath(),
+		RaisedAt: time.Unix(int64(s.AlarmedAt), 0),
+		Text:     x.describe(s),
+		QueueIDs: slices.Clone(x.queueIDs),
+	}
 }
 
 // dominantProgramPath returns the program path that sent to more than half of the recipients, or "" if there is none.

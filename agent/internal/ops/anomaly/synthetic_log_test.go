@@ -14,7 +14,8 @@ import (
 // three compromised accounts is detected within 50 messages, and no other account raises an alarm.
 func TestSyntheticMonthFlagsOnlyCompromisedAccounts(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	seed, months := seeds.ForTest(t), uint64(1)
+	seed := seeds.ForTest(t)
+	months := uint64(1)
 	if testenv.Long.IsMet() {
 		months = 25
 	}
@@ -37,7 +38,9 @@ func checkSyntheticMonth(t *testing.T, o month.Options) {
 	p := maillog.New(maillog.Options{Seed: 1, Outgoing: true})
 	var e maillog.Event
 	var out maillog.Outgoing
-	sent, seen, found := map[string]int{}, map[string]bool{}, map[string]bool{}
+	sent := map[string]int{}
+	seen := map[string]bool{}
+	found := map[string]bool{}
 	for _, line := range m.Lines {
 		if p.Parse([]byte(line), month.Start.AddDate(0, 1, 0), &e) && e.Kind == maillog.AuthSuccess {
 			b.ObserveLogin(string(e.Login), e.Source, e.Time)

@@ -47,7 +47,8 @@ func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 	for i := range a.Accounts {
 		h.markBlocked(&a.Accounts[i])
 	}
-	events, maxEvents := h.opts.Pipeline.Events(), uint64(0)
+	events := h.opts.Pipeline.Events()
+	maxEvents := uint64(0)
 	for _, mta := range []maillog.MTA{maillog.Postfix, maillog.Exim, maillog.Sendmail, maillog.OpenSMTPD, maillog.Courier} {
 		n := uint64(0)
 		for _, x := range events[mta] {
@@ -104,7 +105,11 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 		}
 	}
 	if len(open) == 0 {
-		return control.Done{}, &control.Error{Status: http.StatusNotFound, Text: "no open incident for " + control.Printable(login), Hint: "run `mxshieldctl accounts` to list open incidents"}
+		return control.Done{}, &control.Error{
+			Status: http.StatusNotFound,
+			Text:   "no open incident for " + control.Printable(login),
+			Hint:   "run `mxshieldctl accounts` to list open incidents",
+		}
 	}
 	why := "account was compromised and has been secured"
 	if wasOwner {
@@ -155,7 +160,10 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 		return control.Done{}, err
 	}
 	if err := h.opts.State.Erase(redact); err != nil {
-		return control.Done{}, &control.Error{Text: "the account data was deleted, but the login may remain in the state file: " + err.Error(), Hint: "check that the disk responds and has room for a copy of the state file, then run the command again"}
+		return control.Done{}, &control.Error{
+			Text: "the account data was deleted, but the login may remain in the state file: " + err.Error(),
+			Hint: "check that the disk responds and has room for a copy of the state file, then run the command again",
+		}
 	}
 	words := "deleted all data about " + control.Printable(login) + "; the mail server's own logs are unchanged"
 	if slices.ContainsFunc(matches, func(a control.Account) bool { return !slices.Contains(others, a.Login) && hasLock(a.Cases) }) {

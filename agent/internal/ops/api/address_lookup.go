@@ -20,7 +20,13 @@ const allowlistUpdateTimeout = time.Second
 // results for the address.
 func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, error) {
 	p := netip.PrefixFrom(a, a.BitLen())
-	l := control.Lookup{Address: a, Node: h.opts.Node, Now: time.Now().UTC(), Lists: []control.ListAnswer{}, Threshold: h.opts.Config.Block.Threshold}
+	l := control.Lookup{
+		Address:   a,
+		Node:      h.opts.Node,
+		Now:       time.Now().UTC(),
+		Lists:     []control.ListAnswer{},
+		Threshold: h.opts.Config.Block.Threshold,
+	}
 	var lookups task.Group
 	newlyAllowed := false
 	lookups.Go(func() {
@@ -51,7 +57,10 @@ func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, e
 	if err != nil {
 		return control.Lookup{}, err
 	}
-	l.Decision, l.Words, l.Warnings, l.Owner = w.Decision, w.Words, w.Warnings, w.Owner
+	l.Decision = w.Decision
+	l.Words = w.Words
+	l.Warnings = w.Warnings
+	l.Owner = w.Owner
 	switch {
 	case !h.opts.Lists.HasLists() && len(l.Lists) == 0:
 		l.Warnings = append(l.Warnings, "no DNSBL was queried: dns.lists is empty, and the mail log shows no DNSBL rejections")

@@ -35,7 +35,8 @@ func TestLookupReportsDNSBLsAndReverseDNS(t *testing.T) {
 		}
 		suffix := zone + "."
 		if l.NeedsKey() {
-			l.KeyFile, suffix = path, key+"."+suffix
+			l.KeyFile = path
+			suffix = key + "." + suffix
 			if err := l.LoadKey(); err != nil {
 				t.Fatal(err)
 			}
@@ -59,7 +60,9 @@ func TestLookupReportsDNSBLsAndReverseDNS(t *testing.T) {
 	if err != nil || len(l.Lists) != 3 {
 		t.Fatalf("%v %+v", err, l)
 	}
-	zen, psbl, dead := l.Lists[0], l.Lists[1], l.Lists[2]
+	zen := l.Lists[0]
+	psbl := l.Lists[1]
+	dead := l.Lists[2]
 	if zen.Says != "listed" || zen.Words != "XBL" || zen.Points != 60 || zen.Page != "https://check.spamhaus.org/results/?query=198.18.0.1" || !strings.Contains(zen.TXT, "https://***.zen.dq.spamhaus.net") {
 		t.Errorf("%+v", zen)
 	}

@@ -71,10 +71,14 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 		return control.Policy{}, err
 	}
 	p := control.Policy{
-		Page: c.BlockedPage, Contact: c.TellBlocked.Contact, Spam: c.Report.From, Reports: c.Report.From != "" || c.AbuseIPDB.Report,
-		Passes: h.dropsNothing() && len(h.opts.Cluster.EnforcingPeers()) == 0,
-		First:  int(c.Block.Duration.Hours()), Longest: int(c.Block.MaxDuration.Hours()),
-		Longer: len(c.Feeds) > 0 || c.DNS.BeforeAccept,
+		Page:    c.BlockedPage,
+		Contact: c.TellBlocked.Contact,
+		Spam:    c.Report.From,
+		Reports: c.Report.From != "" || c.AbuseIPDB.Report,
+		Passes:  h.dropsNothing() && len(h.opts.Cluster.EnforcingPeers()) == 0,
+		First:   int(c.Block.Duration.Hours()),
+		Longest: int(c.Block.MaxDuration.Hours()),
+		Longer:  len(c.Feeds) > 0 || c.DNS.BeforeAccept,
 	}
 	add := func(zone string) {
 		if name, page := dnslist.Publisher(zone); name != "" && !slices.ContainsFunc(p.Lists, func(l control.PublicList) bool { return l.Name == name }) {

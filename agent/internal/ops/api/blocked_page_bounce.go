@@ -26,7 +26,8 @@ func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err e
 		return slices.ContainsFunc(domains, func(own string) bool { return diagnose.InDomain(name, own) })
 	}
 	if token := h.opts.Page.FindToken(text); token != "" {
-		m.Verdict, m.Link = control.VerdictLink, token
+		m.Verdict = control.VerdictLink
+		m.Link = token
 		if len(q.From) > 0 {
 			if domain, ok := diagnose.DomainOf(q.From[0]); ok && !takesMail(domain) {
 				m.Domain = domain
@@ -34,7 +35,10 @@ func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err e
 		}
 		return m, nil
 	}
-	forUs := func(mailbox string) bool { domain, ok := diagnose.DomainOf(mailbox); return ok && takesMail(domain) }
+	forUs := func(mailbox string) bool {
+		domain, ok := diagnose.DomainOf(mailbox)
+		return ok && takesMail(domain)
+	}
 	toUs := slices.ContainsFunc(q.To, forUs)
 	if len(q.To) == 0 { // the text does not distinguish senders from recipients
 		toUs = slices.ContainsFunc(q.Unclassified, forUs) || slices.ContainsFunc(q.Names, takesMail)

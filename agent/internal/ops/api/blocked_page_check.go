@@ -60,7 +60,8 @@ func (h *PublicHandler) CheckSender(ctx context.Context, token, domain string) (
 		ended = h.unblockIfDelisted(t.Source, answers)
 		return c
 	})
-	c.Tries, c.Ended = tries, ended
+	c.Tries = tries
+	c.Ended = ended
 	return c, err
 }
 
@@ -71,7 +72,8 @@ func (h *PublicHandler) queryDNS(ctx context.Context, a netip.Addr, domain strin
 	var lookups task.Group
 	lookups.Go(func() { answers = h.queryDNSBLs(ctx, a) })
 	names := h.opts.Resolver.FCrDNS(ctx, a)
-	if c.RDNS = names.State.String(); len(names.Verified) > 0 {
+	c.RDNS = names.State.String()
+	if len(names.Verified) > 0 {
 		c.Name = names.Verified[0]
 	} else if len(names.Claimed) > 0 {
 		c.Name = names.Claimed[0]
@@ -96,7 +98,8 @@ type spfResolver struct {
 }
 
 func (r *spfResolver) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
-	if r.queries++; r.queries > maxSPFQueries {
+	r.queries++
+	if r.queries > maxSPFQueries {
 		return resolve.Answer{}, resolve.ErrBusy
 	}
 	return r.resolver.Lookup(ctx, name, qtype)
@@ -220,7 +223,13 @@ func (h *PublicHandler) unblockIfDelisted(sender netip.Prefix, answers []dnslist
 	}
 	// Scripts may compare who in the audit trail, so it must not change.
 	const who, why = "the check of the blocked sender", "no longer listed on the DNSBL"
-	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: sender, Kind: block.Clear, Cause: d.By.Cause, Hits: 1, Reason: why}, now)
+	r, err := h.opts.Editor.applyEntry(who, block.Entry{
+		Prefix: sender,
+		Kind:   block.Clear,
+		Cause:  d.By.Cause,
+		Hits:   1,
+		Reason: why,
+	}, now)
 	if err != nil {
 		return false
 	}

@@ -29,7 +29,13 @@ const (
 // addBlock blocks a prefix for an hour. zone names the DNSBL that is the only reason for the block, if there is one.
 func addBlock(t *testing.T, agent *agenttest.Agent, prefix string, cause block.Cause, zone string) {
 	t.Helper()
-	e := block.Entry{Prefix: netip.MustParsePrefix(prefix), Kind: block.Block, Cause: cause, Scope: cause.Scope(), Until: time.Now().Add(time.Hour)}
+	e := block.Entry{
+		Prefix: netip.MustParsePrefix(prefix),
+		Kind:   block.Block,
+		Cause:  cause,
+		Scope:  cause.Scope(),
+		Until:  time.Now().Add(time.Hour),
+	}
 	if zone != "" {
 		e.List = dnslist.ListNumber(zone)
 	}
@@ -184,7 +190,8 @@ func TestCheckSenderSummarizesDNSBLsWithoutSecrets(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			agent, n := newDNSBLAgent(t, psblZone, x.zone)
-			ctx, query := t.Context(), dnsblName(t, sender, x.zone)
+			ctx := t.Context()
+			query := dnsblName(t, sender, x.zone)
 			n.Set(query, "TXT", `"see https://example.net/`+accessKey+`"`)
 			if x.answer == "timeout" {
 				n.DropQueries(query)

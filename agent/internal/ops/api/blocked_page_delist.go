@@ -34,7 +34,8 @@ func (h *PublicHandler) EndOwnBlock(token string) (o control.OwnBlock, err error
 	if !o.Blocked || o.Stays != "" {
 		return o, nil
 	}
-	if o.Stays = h.opts.Page.ReserveDelist(o.Source, now); o.Stays != "" {
+	o.Stays = h.opts.Page.ReserveDelist(o.Source, now)
+	if o.Stays != "" {
 		return o, nil
 	}
 	const who = "the blocked sender" // scripts may compare this value in the audit trail

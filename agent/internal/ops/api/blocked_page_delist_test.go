@@ -18,8 +18,10 @@ import (
 // A link that is forged, expired or from another site is rejected.
 func TestBlockedSenderPageRejectsInvalidLinks(t *testing.T) {
 	t.Parallel()
-	agent, other := newPageAgent(t), newPageAgent(t)
-	source, now := netip.MustParseAddr("198.18.0.1"), time.Now()
+	agent := newPageAgent(t)
+	other := newPageAgent(t)
+	source := netip.MustParseAddr("198.18.0.1")
+	now := time.Now()
 	link := func(of *agenttest.Agent, until time.Time) string {
 		return path.Base(of.BlockedSenderPage.Link(source, until))
 	}
@@ -51,7 +53,13 @@ func TestSelfDelistingCannotRemoveManualOrLoginBlock(t *testing.T) {
 		want  control.DelistDenial
 	}{"198.18.0.1": {block.Manual, control.StaysByHand}, "198.18.0.2": {block.AuthBrute, control.StaysLogins}, "2001:db8::7": {block.Manual, control.StaysByHand}} {
 		a := netip.MustParseAddr(source)
-		e := block.Entry{Prefix: netip.PrefixFrom(a, a.BitLen()), Kind: block.Block, Cause: x.cause, Scope: x.cause.Scope(), Until: time.Now().Add(time.Hour)}
+		e := block.Entry{
+			Prefix: netip.PrefixFrom(a, a.BitLen()),
+			Kind:   block.Block,
+			Cause:  x.cause,
+			Scope:  x.cause.Scope(),
+			Until:  time.Now().Add(time.Hour),
+		}
 		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
 			t.Fatal(err)
 		}
@@ -150,7 +158,14 @@ func TestSelfDelistingEndsScoredBlockAndListingButNoFeed(t *testing.T) {
 	}
 	agent.Table.SetRejectingLists([]uint16{3}, now)
 	for cause, list := range map[block.Cause]uint16{block.Dictionary: 0, block.DNSBL: 3} {
-		e := block.Entry{Prefix: sender, Kind: block.Block, Cause: cause, Scope: block.ScopeMX, Until: until, List: list}
+		e := block.Entry{
+			Prefix: sender,
+			Kind:   block.Block,
+			Cause:  cause,
+			Scope:  block.ScopeMX,
+			Until:  until,
+			List:   list,
+		}
 		if _, err := agent.Table.Apply(e, now); err != nil {
 			t.Fatal(err)
 		}

@@ -32,7 +32,9 @@ func TestReadMessageIdentifiesRejectingServer(t *testing.T) {
 	n, r, _ := resolvetest.Serve(t)
 	n.Set("ours.example.", "MX", "10 mx1.ours.example.")
 	n.Set("mx1.ours.example.", "A", "203.0.113.5")
-	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) { c.OwnDomains = []string{"ours.example"} }))
+	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
+		c.OwnDomains = []string{"ours.example"}
+	}))
 	if !agent.OwnMXs.Refresh(t.Context()) {
 		t.Fatal("the MX was not found")
 	}
@@ -70,7 +72,9 @@ func TestReadMessageRecognizesDNSBLRejection(t *testing.T) {
 	n, r, _ := resolvetest.Serve(t)
 	n.Set("ours.example.", "MX", "10 mx1.ours.example.")
 	n.Set("mx1.ours.example.", "A", "203.0.113.5")
-	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) { c.OwnDomains = []string{"ours.example"} }))
+	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
+		c.OwnDomains = []string{"ours.example"}
+	}))
 	if !agent.OwnMXs.Refresh(t.Context()) {
 		t.Fatal("the MX was not found")
 	}
@@ -140,7 +144,9 @@ func TestPolicyReflectsConfigWithoutSecrets(t *testing.T) {
 			t.Fatal(err)
 		}
 		agent := agenttest.New(t, agenttest.Config(func(to *config.Config) {
-			c.StatePath, c.Socket, c.Logs = to.StatePath, to.Socket, to.Logs
+			c.StatePath = to.StatePath
+			c.Socket = to.Socket
+			c.Logs = to.Logs
 			*to = *c
 		}))
 		p, err := agent.Server.Policy()
@@ -205,14 +211,24 @@ func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 	n.Set("mail.partner.example.", "A", "198.18.0.1")
 	n.Set(resolvetest.ReverseName(t, "198.18.0.2"), "PTR", "elsewhere.partner.example.")
 	n.Set("partner.example.", "TXT", `"v=spf1 ip4:198.18.0.1 -all"`)
-	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) { c.DNS.Lists = []dnslist.List{l} }))
+	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
+		c.DNS.Lists = []dnslist.List{l}
+	}))
 	agent.RunLookups(t)
-	psbl, until := dnslist.ListNumber("psbl.surriel.com"), time.Now().Add(time.Hour)
+	psbl := dnslist.ListNumber("psbl.surriel.com")
+	until := time.Now().Add(time.Hour)
 	agent.Table.SetRejectingLists([]uint16{psbl}, time.Now()) // blocks from this DNSBL are otherwise not enforced
 	check := func(source, domain string, cause block.Cause, by uint16) control.SenderCheck {
 		t.Helper()
 		a := netip.MustParseAddr(source)
-		e := block.Entry{Prefix: netip.PrefixFrom(a, 32), Kind: block.Block, Cause: cause, Scope: block.ScopeMX, Until: until, List: by}
+		e := block.Entry{
+			Prefix: netip.PrefixFrom(a, 32),
+			Kind:   block.Block,
+			Cause:  cause,
+			Scope:  block.ScopeMX,
+			Until:  until,
+			List:   by,
+		}
 		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
 			t.Fatal(err)
 		}

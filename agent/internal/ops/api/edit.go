@@ -66,7 +66,10 @@ func (h *Editor) applyEntry(who string, e block.Entry, at time.Time) (block.Resu
 	case block.Clear:
 		h.opts.Preaccept.StopHolding(e.Prefix)
 	case block.Allow:
-		h.opts.Registry.Edit(e.Prefix.String(), func(n *allowlist.Metadata) { n.By, n.Used = who, n.Used+uint64(r.OverriddenTotal) })
+		h.opts.Registry.Edit(e.Prefix.String(), func(n *allowlist.Metadata) {
+			n.By = who
+			n.Used = n.Used + uint64(r.OverriddenTotal)
+		})
 	case block.Disallow:
 		h.opts.Registry.Delete(e.Prefix.String())
 	}
@@ -99,12 +102,22 @@ func (h *Editor) applyAndSync(who string, e block.Entry) (block.Result, error) {
 // Block serves `mxshieldctl block`.
 func (h *Editor) Block(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
 	dur = cmp.Or(dur, h.opts.Config.Block.Duration)
-	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Block, Until: expiryAfter(dur, forever), Reason: reason})
+	return h.applyAndSync(who, block.Entry{
+		Prefix: p,
+		Kind:   block.Block,
+		Until:  expiryAfter(dur, forever),
+		Reason: reason,
+	})
 }
 
 // Allow serves `mxshieldctl allow add` for a prefix.
 func (h *Editor) Allow(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
-	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Allow, Until: expiryAfter(dur, forever), Reason: reason})
+	return h.applyAndSync(who, block.Entry{
+		Prefix: p,
+		Kind:   block.Allow,
+		Until:  expiryAfter(dur, forever),
+		Reason: reason,
+	})
 }
 
 func expiryAfter(d time.Duration, forever bool) time.Time {
@@ -122,13 +135,20 @@ func (h *Editor) Unblock(who string, list []netip.Prefix, hold time.Duration, re
 	var entries []block.Entry
 	var cleared []netip.Prefix
 	for _, p := range list {
-		r, err := h.applyEntry(who, block.Entry{Prefix: p, Kind: block.Clear, Until: now.Add(hold), Reason: reason}, now)
+		r, err := h.applyEntry(who, block.Entry{
+			Prefix: p,
+			Kind:   block.Clear,
+			Until:  now.Add(hold),
+			Reason: reason,
+		}, now)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
 		h.opts.State.LogManual(who, "unblock", p, reason)
-		results, entries, cleared = append(results, r), append(entries, r.Entry), append(cleared, p)
+		results = append(results, r)
+		entries = append(entries, r.Entry)
+		cleared = append(cleared, p)
 	}
 	return results, errors.Join(append(errs, h.resetScoresAndSync(cleared, entries))...)
 }
@@ -138,11 +158,19 @@ func (h *Editor) Disallow(who string, p netip.Prefix) (block.Result, error) {
 	now := time.Now()
 	for _, n := range h.opts.Table.Never() {
 		if n.Config && n.Prefix == p {
-			return block.Result{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("cannot remove %s: it is the %s", p, n.Rule), Hint: "remove the entry from the config and reload the agent"}
+			return block.Result{}, &control.Error{
+				Status: http.StatusConflict,
+				Text:   fmt.Sprintf("cannot remove %s: it is the %s", p, n.Rule),
+				Hint:   "remove the entry from the config and reload the agent",
+			}
 		}
 	}
 	if !h.opts.Table.Allowed(p, now) {
-		return block.Result{}, &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("%s is not on the allowlist; nothing was removed", p), Hint: "run `mxshieldctl allow list`, and give the entry exactly as it is shown there"}
+		return block.Result{}, &control.Error{
+			Status: http.StatusNotFound,
+			Text:   fmt.Sprintf("%s is not on the allowlist; nothing was removed", p),
+			Hint:   "run `mxshieldctl allow list`, and give the entry exactly as it is shown there",
+		}
 	}
 	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Disallow})
 }

@@ -48,9 +48,16 @@ func (h *Editor) applyBatch(who string, part []control.Order, sum *control.Order
 			sum.Ended++
 			continue
 		}
-		r, err := h.applyEntry(who, block.Entry{Prefix: o.Prefix, Kind: o.Kind, Until: end, Reason: o.Reason, Scope: o.Scope}, now)
+		r, err := h.applyEntry(who, block.Entry{
+			Prefix: o.Prefix,
+			Kind:   o.Kind,
+			Until:  end,
+			Reason: o.Reason,
+			Scope:  o.Scope,
+		}, now)
 		if err != nil {
-			if sum.Refused++; len(sum.Why) < 100 {
+			sum.Refused++
+			if len(sum.Why) < 100 {
 				sum.Why = append(sum.Why, control.Refusal{Prefix: o.Prefix, Error: err.Error(), Hint: hint.Of(err)})
 			}
 			continue

@@ -25,22 +25,38 @@ const allowLookupTimeout = 5 * time.Second
 func (h *Editor) AllowName(ctx context.Context, who, name string, dur time.Duration, forever bool, reason string) (control.Sender, error) {
 	snd, err := dnsallow.Parse(name)
 	if err != nil {
-		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: err.Error(), Hint: "use an entry such as spf:example.org, domain:example.org or host:mx.example.org"}
+		return control.Sender{}, &control.Error{
+			Status: http.StatusBadRequest,
+			Text:   err.Error(),
+			Hint:   "use an entry such as spf:example.org, domain:example.org or host:mx.example.org",
+		}
 	}
-	now, names := time.Now(), h.opts.Names
+	now := time.Now()
+	names := h.opts.Names
 	ctx, cancel := context.WithTimeout(ctx, allowLookupTimeout)
 	defer cancel()
 	if _, err := dnsallow.ExpandRule(ctx, h.opts.Resolver, snd); err != nil && !resolve.Temporary(err) && ctx.Err() == nil {
-		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: fmt.Sprintf("cannot allowlist %s: %v", snd.Rule, err), Hint: "check the spelling, or allowlist an IP address or CIDR range instead"}
+		return control.Sender{}, &control.Error{
+			Status: http.StatusBadRequest,
+			Text:   fmt.Sprintf("cannot allowlist %s: %v", snd.Rule, err),
+			Hint:   "check the spelling, or allowlist an IP address or CIDR range instead",
+		}
 	}
 	if held := h.opts.Registry.ManualDNSEntries(now); len(held) >= allowlist.MaxManualDNSEntries && !slices.Contains(held, snd) {
-		return control.Sender{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("too many manual DNS-based allowlist entries (maximum %d)", allowlist.MaxManualDNSEntries), Hint: "run `mxshieldctl allow list` to find unused entries, and remove them"}
+		return control.Sender{}, &control.Error{
+			Status: http.StatusConflict,
+			Text:   fmt.Sprintf("too many manual DNS-based allowlist entries (maximum %d)", allowlist.MaxManualDNSEntries),
+			Hint:   "run `mxshieldctl allow list` to find unused entries, and remove them",
+		}
 	}
 	order := allowlist.ManualDNSEntry{Reason: reason, Since: now.UTC()}
 	if !forever {
 		order.Until = now.Add(dur).UTC()
 	}
-	h.opts.Registry.Edit(snd.Rule, func(n *allowlist.Metadata) { n.By, n.Manual = who, &order })
+	h.opts.Registry.Edit(snd.Rule, func(n *allowlist.Metadata) {
+		n.By = who
+		n.Manual = &order
+	})
 	names.Sync(now)
 	names.Refresh(ctx, snd.Rule)
 	h.opts.PTRLookups.LookUpBlocked(now)
@@ -51,7 +67,11 @@ func (h *Editor) AllowName(ctx context.Context, who, name string, dur time.Durat
 func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
 	snd, err := dnsallow.Parse(name)
 	if err != nil {
-		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: err.Error(), Hint: "run `mxshieldctl allow list` to see the allowlist"}
+		return control.Sender{}, &control.Error{
+			Status: http.StatusBadRequest,
+			Text:   err.Error(),
+			Hint:   "run `mxshieldctl allow list` to see the allowlist",
+		}
 	}
 	if h.opts.Registry.Get(snd.Rule).Manual != nil {
 		h.opts.Registry.Delete(snd.Rule)
@@ -62,12 +82,24 @@ func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
 		switch {
 		case s.Rule != snd.Rule:
 		case s.Preset:
-			return s, &control.Error{Status: http.StatusConflict, Text: snd.Rule + " is on the built-in allowlist of large providers", Hint: "set `big_senders: false` in the config to disable that list, or block individual servers with `mxshieldctl block`"}
+			return s, &control.Error{
+				Status: http.StatusConflict,
+				Text:   snd.Rule + " is on the built-in allowlist of large providers",
+				Hint:   "set `big_senders: false` in the config to disable that list, or block individual servers with `mxshieldctl block`",
+			}
 		default:
-			return s, &control.Error{Status: http.StatusConflict, Text: snd.Rule + " is allowlisted in the config", Hint: "remove the entry from the config and reload the agent"}
+			return s, &control.Error{
+				Status: http.StatusConflict,
+				Text:   snd.Rule + " is allowlisted in the config",
+				Hint:   "remove the entry from the config and reload the agent",
+			}
 		}
 	}
-	return control.Sender{}, &control.Error{Status: http.StatusNotFound, Text: snd.Rule + " is not on the allowlist; nothing was removed", Hint: "run `mxshieldctl allow list` to see the allowlist"}
+	return control.Sender{}, &control.Error{
+		Status: http.StatusNotFound,
+		Text:   snd.Rule + " is not on the allowlist; nothing was removed",
+		Hint:   "run `mxshieldctl allow list` to see the allowlist",
+	}
 }
 
 // commitNameChange applies a change of a DNS-based allowlist entry to the blocklist, persists it, and returns the

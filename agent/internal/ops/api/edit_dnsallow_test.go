@@ -128,7 +128,10 @@ func TestAllowNameRejectsInvalidRequests(t *testing.T) {
 		_, err := agent.Server.AllowName(ctx, "root", name, 0, true, "")
 		return err
 	}
-	remove := func(name string) error { _, err := agent.Server.DisallowName("root", name); return err }
+	remove := func(name string) error {
+		_, err := agent.Server.DisallowName("root", name)
+		return err
+	}
 	for _, c := range []struct {
 		err      error
 		status   int

@@ -55,7 +55,8 @@ func (h *Editor) filterKnownSenders(list []control.Order, sum *control.OrderSumm
 			return false
 		}
 		if o.SkipKnown {
-			if sum.Skipped++; len(sum.SkippedKnown) < maxListedSenders {
+			sum.Skipped++
+			if len(sum.SkippedKnown) < maxListedSenders {
 				sum.SkippedKnown = append(sum.SkippedKnown, o.Prefix)
 			}
 			return true
@@ -69,7 +70,8 @@ func (h *Editor) filterKnownSenders(list []control.Order, sum *control.OrderSumm
 		if !blocked[i] {
 			continue
 		}
-		if sum.KnownSenders++; len(sum.Known) < maxListedSenders {
+		sum.KnownSenders++
+		if len(sum.Known) < maxListedSenders {
 			sum.Known = append(sum.Known, p)
 		}
 	}

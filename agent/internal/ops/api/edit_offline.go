@@ -71,7 +71,8 @@ func (o *OfflineCommands) ApplyPending() {
 func (o *OfflineCommands) quarantineFile(w *offline.OrderFile) {
 	newPath, err := w.Quarantine()
 	if err != nil {
-		o.processedFiles[w.Path], newPath = true, w.Path
+		o.processedFiles[w.Path] = true
+		newPath = w.Path
 	}
 	o.warnings.Warn("order "+w.Path, "a queued command is unreadable and was not applied; run it again. The file is "+newPath, w.Err)
 }
@@ -93,7 +94,8 @@ func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 				if e.Kind == block.Clear {
 					cleared = append(cleared, p)
 				}
-				if entries = append(entries, e); len(entries) <= maxLoggedCommands {
+				entries = append(entries, e)
+				if len(entries) <= maxLoggedCommands {
 					o.log.Info("queued command applied", "action", order.Do, "who", order.Who, "prefix", p, "detail", order.Reason)
 				}
 			} else if rejected++; rejected <= maxLoggedCommands {

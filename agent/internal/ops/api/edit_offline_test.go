@@ -17,7 +17,13 @@ func TestOfflineCommandDoesNotUndoLaterBlock(t *testing.T) {
 	if _, err := agent.Server.Block("root", p, time.Hour, false, ""); err != nil {
 		t.Fatal(err)
 	}
-	old := offline.Order{Time: time.Now().Add(-time.Minute), Who: "ann", Do: offline.Unblock, Prefixes: []netip.Prefix{p}, Until: time.Now()}
+	old := offline.Order{
+		Time:     time.Now().Add(-time.Minute),
+		Who:      "ann",
+		Do:       offline.Unblock,
+		Prefixes: []netip.Prefix{p},
+		Until:    time.Now(),
+	}
 	if err := agent.OfflineCommands.Apply(old); err != nil {
 		t.Fatal(err)
 	}

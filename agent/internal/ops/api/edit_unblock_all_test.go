@@ -15,7 +15,14 @@ func blockMany(t testing.TB, agent *agenttest.Agent, n int, first string, cause 
 	t.Helper()
 	a := netip.MustParseAddr(first)
 	for range n {
-		e := block.Entry{Prefix: netip.PrefixFrom(a, a.BitLen()), Kind: block.Block, Cause: cause, Scope: block.ScopeMX, Since: since, Until: time.Now().Add(time.Hour)}
+		e := block.Entry{
+			Prefix: netip.PrefixFrom(a, a.BitLen()),
+			Kind:   block.Block,
+			Cause:  cause,
+			Scope:  block.ScopeMX,
+			Since:  since,
+			Until:  time.Now().Add(time.Hour),
+		}
 		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
 			t.Fatal(err)
 		}

@@ -73,7 +73,12 @@ func NewExplainer(o ExplainerOptions) *Explainer { return &Explainer{o} }
 // Why returns the decision for an address or prefix, with its evidence and a readable explanation.
 func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	now := time.Now()
-	w := control.Why{Prefix: p, Now: now.UTC(), Decision: h.opts.Table.Decide(p, now), Entries: h.opts.Table.CoveringEntries(p)}
+	w := control.Why{
+		Prefix:   p,
+		Now:      now.UTC(),
+		Decision: h.opts.Table.Decide(p, now),
+		Entries:  h.opts.Table.CoveringEntries(p),
+	}
 	w.Decision.Until = w.Decision.Until.UTC()
 	w.Owner = h.opts.Networks.lookupOwner(p.Addr())
 	if by := w.Decision.By; by != nil && by.Kind == block.Block {
@@ -90,7 +95,8 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 		w.Activity = activityOf(h.opts.History, p.Addr(), now)
 	}
 	w.Before = h.opts.Preaccept.Explain(p)
-	if w.NoWait = h.opts.Floods.ExplainKnownSender(p.Addr()); !w.Decision.Drop && w.NoWait == "" {
+	w.NoWait = h.opts.Floods.ExplainKnownSender(p.Addr())
+	if !w.Decision.Drop && w.NoWait == "" {
 		w.Waits = h.opts.Floods.ExplainDelay(p.Addr())
 	}
 	w.Ports = h.opts.Ports.BlockedPorts(&w.Decision)
@@ -187,7 +193,8 @@ func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Tim
 // DescribeDecision returns the decision and its consequences as text that helpdesk staff can read to a customer. The
 // rejection is a clause about why the mail server itself rejects the client, or "".
 func DescribeDecision(w *control.Why, node, rejection string, now time.Time) string {
-	d, subject := &w.Decision, control.ShortPrefix(w.Prefix)
+	d := &w.Decision
+	subject := control.ShortPrefix(w.Prefix)
 	on := func(e *block.Entry) string {
 		if e.Origin == node {
 			return ""

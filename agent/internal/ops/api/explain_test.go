@@ -16,7 +16,8 @@ import (
 func TestWhyCommandMentionsDryRunInFirstLine(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.DryRun = true }))
-	now, p := time.Now(), netip.MustParsePrefix("198.18.0.1/32")
+	now := time.Now()
+	p := netip.MustParsePrefix("198.18.0.1/32")
 	if _, err := agent.Table.Apply(block.Entry{Prefix: p, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Until: now.Add(time.Hour)}, now); err != nil {
 		t.Fatal(err)
 	}
@@ -28,12 +29,28 @@ func TestWhyCommandMentionsDryRunInFirstLine(t *testing.T) {
 
 func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 	t.Parallel()
-	now, p := time.Date(2026, 12, 24, 2, 10, 0, 0, time.Local), netip.MustParsePrefix("198.18.1.165/32")
-	cleared := block.Decision{Rule: block.RuleCleared, Clear: &block.Entry{Kind: block.Clear, Origin: "mx1", Since: now.Add(-time.Minute), Until: now.Add(time.Hour)}}
+	now := time.Date(2026, 12, 24, 2, 10, 0, 0, time.Local)
+	p := netip.MustParsePrefix("198.18.1.165/32")
+	cleared := block.Decision{
+		Rule:  block.RuleCleared,
+		Clear: &block.Entry{Kind: block.Clear, Origin: "mx1", Since: now.Add(-time.Minute), Until: now.Add(time.Hour)},
+	}
 	old := cleared
-	old.Clear = &block.Entry{Kind: block.Clear, Origin: "mx2", Since: now.AddDate(0, 0, -2), Until: now.AddDate(0, 0, -1)}
+	old.Clear = &block.Entry{
+		Kind:   block.Clear,
+		Origin: "mx2",
+		Since:  now.AddDate(0, 0, -2),
+		Until:  now.AddDate(0, 0, -1),
+	}
 	lifted := cleared
-	lifted.Clear = &block.Entry{Kind: block.Clear, Origin: "mx2", Cause: block.Dictionary, Hits: 1, Since: now, Until: now}
+	lifted.Clear = &block.Entry{
+		Kind:   block.Clear,
+		Origin: "mx2",
+		Cause:  block.Dictionary,
+		Hits:   1,
+		Since:  now,
+		Until:  now,
+	}
 	for _, c := range []struct {
 		w    control.Why
 		want string

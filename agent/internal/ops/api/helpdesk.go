@@ -19,15 +19,23 @@ import (
 func (h *Explainer) Ask(ctx context.Context, text string) (control.Answer, error) {
 	inputs := h.opts.Inputs.ActiveInputs()
 	a := diagnose.Service{
-		Blocklist: h, Resolver: h.opts.Resolver, Site: h.localIdentity(), Now: time.Now, PassReason: control.PassReason(h.opts.Attachment.OffMarker() != nil, h.opts.Config.DryRun),
+		Blocklist:  h,
+		Resolver:   h.opts.Resolver,
+		Site:       h.localIdentity(),
+		Now:        time.Now,
+		PassReason: control.PassReason(h.opts.Attachment.OffMarker() != nil, h.opts.Config.DryRun),
 		DelayReason: func(a netip.Addr) string {
 			if h.opts.Floods.ExplainKnownSender(a) != "" {
 				return ""
 			}
 			return h.opts.Floods.ExplainDelay(a)
 		},
-		Peers: h.opts.Cluster, Logins: h.opts.Logins, HashLogin: h.opts.HashLogin,
-		SearchLogs: func(ctx context.Context, q logsearch.Query) logsearch.Result { return logsearch.Search(ctx, inputs, q) },
+		Peers:     h.opts.Cluster,
+		Logins:    h.opts.Logins,
+		HashLogin: h.opts.HashLogin,
+		SearchLogs: func(ctx context.Context, q logsearch.Query) logsearch.Result {
+			return logsearch.Search(ctx, inputs, q)
+		},
 		LockNotice: func(address string, isLocal bool) (notice, state string) {
 			return h.opts.Accounts.LockNotice(address, isLocal, h.opts.Table.TrustedNow(time.Now()))
 		},
@@ -57,7 +65,8 @@ func (h *Explainer) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
 func (h *Explainer) localIdentity() (us diagnose.Site) {
 	us.Domains, us.Addrs = h.opts.MXs.DomainsAndAddrs()
 	add := func(name string) {
-		if name = strings.ToLower(strings.TrimSuffix(name, ".")); name != "" && name != "localhost" && !slices.Contains(us.Hosts, name) {
+		name = strings.ToLower(strings.TrimSuffix(name, "."))
+		if name != "" && name != "localhost" && !slices.Contains(us.Hosts, name) {
 			us.Hosts = append(us.Hosts, name)
 		}
 	}
@@ -66,7 +75,8 @@ func (h *Explainer) localIdentity() (us diagnose.Site) {
 	add(h.opts.Node)
 	own, _ := bpf.Addresses() // on error, the MX addresses are still included
 	for _, a := range own {
-		if a = a.Unmap().WithZone(""); a.IsGlobalUnicast() {
+		a = a.Unmap().WithZone("")
+		if a.IsGlobalUnicast() {
 			us.Addrs = append(us.Addrs, a)
 		}
 	}

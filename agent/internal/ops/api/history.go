@@ -47,7 +47,8 @@ const (
 
 // Run samples the counters and saves the history periodically until ctx is done.
 func (c *DropHistory) Run(ctx context.Context) {
-	count, store := task.NextTick(historySampleInterval), time.NewTicker(historySaveInterval)
+	count := task.NextTick(historySampleInterval)
+	store := time.NewTicker(historySaveInterval)
 	defer store.Stop()
 	c.RecordTotals(time.Now())
 	for {

@@ -43,7 +43,8 @@ func TestListMarksBlockedClientThatOnlyPeerKnows(t *testing.T) {
 
 func TestListSumsActivityOfBlockedNetwork(t *testing.T) {
 	t.Parallel()
-	agent, now := agenttest.New(t), time.Now()
+	agent := agenttest.New(t)
+	now := time.Now()
 	var log agenttest.MailLog
 	for _, client := range []string{"198.18.1.1", "198.18.1.2", "198.18.1.3", "198.18.3.1", "2001:db8:1:2::5"} {
 		log.Login(now, "anna@example.org", client)
@@ -51,7 +52,12 @@ func TestListSumsActivityOfBlockedNetwork(t *testing.T) {
 	agent.ProcessLog(&log)
 	want := map[string]uint32{"198.18.1.0/24": 2, "198.18.2.0/24": 0, "2001:db8:1::/48": 1}
 	for network := range want {
-		e := block.Entry{Prefix: netip.MustParsePrefix(network), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
+		e := block.Entry{
+			Prefix: netip.MustParsePrefix(network),
+			Kind:   block.Block,
+			Cause:  block.Manual,
+			Scope:  block.ScopeAll,
+		}
 		if _, err := agent.Table.Apply(e, now); err != nil {
 			t.Fatal(err)
 		}

@@ -57,8 +57,9 @@ func (n *Networks) ReportStatus(_ *control.Status, warnings map[string]string) {
 // missingDatabaseError returns the error for a request that needs GeoIP data that is not available.
 func (n *Networks) missingDatabaseError(needed string) error {
 	e := &control.Error{
-		Status: http.StatusConflict, Text: "no GeoIP database with " + needed,
-		Hint: "set `geoip: [FILE]` in the config and restart the agent; see `mxshieldctl manual monitoring`",
+		Status: http.StatusConflict,
+		Text:   "no GeoIP database with " + needed,
+		Hint:   "set `geoip: [FILE]` in the config and restart the agent; see `mxshieldctl manual monitoring`",
 	}
 	if !n.opts.GeoIP.Empty() {
 		e.Hint = "check that `geoip` in the config lists such a database, and run `mxshieldctl status` to see load errors; after a restart, wait for the databases to load"
@@ -114,7 +115,12 @@ func (n *Networks) newBlockGrouper(by string) (blockGrouper, error) {
 		if !countries {
 			return nil, n.missingDatabaseError("country data is loaded")
 		}
-		return ownerGrouper{groupTotals: groupTotals{}, geo: geo, byCountry: true, owners: map[uint64]control.Owner{}}, nil
+		return ownerGrouper{
+			groupTotals: groupTotals{},
+			geo:         geo,
+			byCountry:   true,
+			owners:      map[uint64]control.Owner{},
+		}, nil
 	}
 	return causeGrouper{groupTotals{}, func(a netip.Addr) block.Decision { return n.opts.Table.Decide(n.opts.Config.SourceOf(a), time.Now()) }}, nil
 }
@@ -161,7 +167,8 @@ func (n *Networks) Writers(ctx context.Context, area control.NetworkSelector) (w
 			w.Latest = mostRecentSenders(w.Latest)
 		}
 	})
-	if w.Latest = mostRecentSenders(w.Latest); len(w.Latest) > 0 {
+	w.Latest = mostRecentSenders(w.Latest)
+	if len(w.Latest) > 0 {
 		w.Last = w.Latest[0].Last
 	}
 	n.resolveSenderNames(ctx, w.Latest)
@@ -201,13 +208,18 @@ func (n *Networks) prefixesOfAS(as uint32) (nets block.Prefixes, name string, er
 	name = n.opts.GeoIP.VisitPrefixes(as, func(p netip.Prefix) {
 		if e := nets.Add(p); e != nil && err == nil {
 			err = &control.Error{
-				Status: http.StatusConflict, Text: fmt.Sprintf("cannot block all of AS%d: %v", as, e),
-				Hint: "run `mxshieldctl list --by net` and block the attacking networks individually",
+				Status: http.StatusConflict,
+				Text:   fmt.Sprintf("cannot block all of AS%d: %v", as, e),
+				Hint:   "run `mxshieldctl list --by net` and block the attacking networks individually",
 			}
 		}
 	})
 	if err == nil && nets.Len() == 0 {
-		err = &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("no networks found for AS%d in the GeoIP databases", as), Hint: "run `mxshieldctl list --by as` to see the AS numbers of blocked clients"}
+		err = &control.Error{
+			Status: http.StatusNotFound,
+			Text:   fmt.Sprintf("no networks found for AS%d in the GeoIP databases", as),
+			Hint:   "run `mxshieldctl list --by as` to see the AS numbers of blocked clients",
+		}
 	}
 	return nets, name, err
 }
@@ -222,7 +234,8 @@ func (n *Networks) BlockAS(who string, as uint32, dur time.Duration, forever boo
 	if dur == 0 && !forever {
 		dur = n.opts.Config.Block.Duration
 	}
-	done.AS, done.Name = as, name
+	done.AS = as
+	done.Name = name
 	done.FeedDone, err = n.opts.Feeds.SetFeed(who, control.FeedRequest{Name: fmt.Sprintf("as%d", as), For: dur, Reason: reason}, nets)
 	return done, err
 }

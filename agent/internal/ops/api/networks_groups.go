@@ -29,7 +29,9 @@ type groupCounts struct {
 }
 
 func (s *groupCounts) add(o groupCounts) {
-	s.blocks, s.knownSenders, s.drops = s.blocks+o.blocks, s.knownSenders+o.knownSenders, s.drops+o.drops
+	s.blocks = s.blocks + o.blocks
+	s.knownSenders = s.knownSenders + o.knownSenders
+	s.drops = s.drops + o.drops
 }
 
 // groupTotals maps each group key to its counters.
@@ -51,7 +53,8 @@ func (t groupTotals) topGroups(by blockGrouper, order string, limit int) control
 	groups := make([]uint64, 0, len(t))
 	for group, s := range t {
 		groups = append(groups, group)
-		g.Blocks, g.Drops = g.Blocks+int(s.blocks), g.Drops+s.drops
+		g.Blocks = g.Blocks + int(s.blocks)
+		g.Drops = g.Drops + s.drops
 	}
 	slices.SortFunc(groups, func(a, b uint64) int {
 		x, y := t[a], t[b]
@@ -65,10 +68,12 @@ func (t groupTotals) topGroups(by blockGrouper, order string, limit int) control
 		return cmp.Or(first, cmp.Compare(y.blocks, x.blocks), cmp.Compare(y.drops, x.drops), cmp.Compare(a, b))
 	})
 	if limit > 0 && len(groups) > limit {
-		g.LeftOut, groups = len(groups)-limit, groups[:limit]
+		g.LeftOut = len(groups) - limit
+		groups = groups[:limit]
 	}
 	for _, group := range groups {
-		s, row := t[group], by.describe(group)
+		s := t[group]
+		row := by.describe(group)
 		row.Blocks, row.Drops, row.Known, row.Share = int(s.blocks), s.drops, int(s.knownSenders), float64(s.blocks)/float64(g.Blocks)
 		g.Groups = append(g.Groups, row)
 	}
@@ -110,7 +115,8 @@ func (g ownerGrouper) groupKey(a netip.Addr) (key uint64) {
 	owner := control.Owner{Country: n.Country}
 	switch {
 	case !g.byCountry:
-		key, owner = uint64(n.AS), control.Owner{AS: n.AS, Name: n.Name}
+		key = uint64(n.AS)
+		owner = control.Owner{AS: n.AS, Name: n.Name}
 	case n.Country != "":
 		key = uint64(n.Country[0])<<8 | uint64(n.Country[1])
 	}
@@ -195,10 +201,12 @@ func (g *networkGrouper) totals() groupTotals {
 		default:
 			g.addToGroup(wide, rest)
 		}
-		few, rest = 0, groupCounts{}
+		few = 0
+		rest = groupCounts{}
 	}
 	for i := 0; i < len(g.blocks); {
-		group, s := g.blocks[i].group, groupCounts{}
+		group := g.blocks[i].group
+		s := groupCounts{}
 		for ; i < len(g.blocks) && g.blocks[i].group == group; i++ {
 			s.add(groupCounts{blocks: 1, drops: g.blocks[i].drops})
 		}
@@ -215,7 +223,8 @@ func (g *networkGrouper) totals() groupTotals {
 			g.addToGroup(group, s)
 			continue
 		}
-		few, last = few+1, group
+		few = few + 1
+		last = group
 		rest.add(s)
 	}
 	finish()

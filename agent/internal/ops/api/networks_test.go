@@ -65,7 +65,13 @@ func blockAll(t testing.TB, agent *agenttest.Agent, cause block.Cause, prefixes 
 		if err != nil {
 			t.Fatal(err)
 		}
-		e := block.Entry{Prefix: p, Kind: block.Block, Cause: cause, Scope: cause.Scope(), Until: time.Now().Add(time.Hour)}
+		e := block.Entry{
+			Prefix: p,
+			Kind:   block.Block,
+			Cause:  cause,
+			Scope:  cause.Scope(),
+			Until:  time.Now().Add(time.Hour),
+		}
 		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
 			t.Fatal(err)
 		}
@@ -82,7 +88,12 @@ func addresses(prefix string, n int) (list []string) {
 
 func mailFrom(agent *agenttest.Agent, sources ...string) {
 	for _, a := range sources {
-		agent.History.Senders.Observe(&maillog.Event{Source: netip.MustParseAddr(a), Kind: maillog.Delivered, Time: time.Now(), Count: 1}, time.Now())
+		agent.History.Senders.Observe(&maillog.Event{
+			Source: netip.MustParseAddr(a),
+			Kind:   maillog.Delivered,
+			Time:   time.Now(),
+			Count:  1,
+		}, time.Now())
 	}
 }
 
@@ -185,10 +196,17 @@ func BenchmarkGroups(b *testing.B) {
 		networks = append(networks, fmt.Sprintf("%d.%d.%d.0/20 %d DE", 20+i>>12, i>>4&0xff, i<<4&0xff, 1000+i/3))
 	}
 	agent := withGeoIP(b, networks...)
-	r, now := rand.New(rand.NewPCG(1, 2)), time.Now()
+	r := rand.New(rand.NewPCG(1, 2))
+	now := time.Now()
 	for range 1_000_000 {
 		a := netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, 20<<24+r.Uint32N(5<<24))))
-		e := block.Entry{Prefix: netip.PrefixFrom(a, 32), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(time.Hour)}
+		e := block.Entry{
+			Prefix: netip.PrefixFrom(a, 32),
+			Kind:   block.Block,
+			Cause:  block.Dictionary,
+			Scope:  block.ScopeMX,
+			Until:  now.Add(time.Hour),
+		}
 		if _, err := agent.Table.Apply(e, now); err != nil {
 			b.Fatal(err)
 		}

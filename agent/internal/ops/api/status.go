@@ -65,11 +65,17 @@ func (h *StatusHandler) QuickStatus() control.Status {
 func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 	now := time.Now()
 	s := control.Status{
-		Version: control.Version(), Node: h.opts.Node, PID: os.Getpid(), Started: h.opts.Started.UTC(), Now: now.UTC(), DryRun: h.opts.Config.DryRun,
-		Interfaces: []control.Interface{}, Packets: map[string]uint64{},
-		Blocks: h.opts.Table.Count(now),
-		Never:  slices.DeleteFunc(h.opts.Table.Never(), isDNSAllowRule),
-		Limits: rateLimitStatus(h.opts.Config),
+		Version:    control.Version(),
+		Node:       h.opts.Node,
+		PID:        os.Getpid(),
+		Started:    h.opts.Started.UTC(),
+		Now:        now.UTC(),
+		DryRun:     h.opts.Config.DryRun,
+		Interfaces: []control.Interface{},
+		Packets:    map[string]uint64{},
+		Blocks:     h.opts.Table.Count(now),
+		Never:      slices.DeleteFunc(h.opts.Table.Never(), isDNSAllowRule),
+		Limits:     rateLimitStatus(h.opts.Config),
 	}
 	s.Uses = h.opts.Registry.UsageCounts(s.Never)
 	warnings := map[string]string{}
@@ -146,8 +152,10 @@ func rateLimitStatus(cfg *config.Config) *control.Limits {
 		return nil
 	}
 	return &control.Limits{
-		SYNPerSource: l.SYNPerSource, SourceBurst: l.SYNPerSource * bpf.SourceBurst,
-		SYNTotal: l.SYNTotal, TotalBurst: l.SYNTotal * bpf.TotalBurst,
+		SYNPerSource: l.SYNPerSource,
+		SourceBurst:  l.SYNPerSource * bpf.SourceBurst,
+		SYNTotal:     l.SYNTotal,
+		TotalBurst:   l.SYNTotal * bpf.TotalBurst,
 	}
 }
 

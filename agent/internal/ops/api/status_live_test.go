@@ -20,9 +20,16 @@ func TestLiveViewShowsNewestBlocksAndLaggingLogs(t *testing.T) {
 		warnings["x"] = "a warning"
 	}
 	status := api.NewStatusHandler(api.StatusOptions{
-		Config: agent.Config, Warnings: agent.Warnings, Panics: agent.Panics, Table: agent.Table, Attachment: agent.Attachment,
-		History: agent.History, Evidence: agent.Evidence,
-		Registry: agent.AllowlistRegistry, Watchers: api.NewWatchers(), Sections: []api.StatusSection{section},
+		Config:     agent.Config,
+		Warnings:   agent.Warnings,
+		Panics:     agent.Panics,
+		Table:      agent.Table,
+		Attachment: agent.Attachment,
+		History:    agent.History,
+		Evidence:   agent.Evidence,
+		Registry:   agent.AllowlistRegistry,
+		Watchers:   api.NewWatchers(),
+		Sections:   []api.StatusSection{section},
 	})
 	for _, a := range []string{"198.18.0.1/32", "198.18.0.2/32", "198.18.0.3/32"} {
 		if _, err := agent.Server.Block("ann", netip.MustParsePrefix(a), time.Hour, false, "spam"); err != nil {

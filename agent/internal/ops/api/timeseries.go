@@ -41,7 +41,8 @@ func (h *TimeSeries) Record(now time.Time, t Totals) {
 	if h.lastTotals == nil {
 		h.lastTotals = &Totals{Drops: t.Drops}
 	}
-	made, drops := t.BlocksCreated-h.lastTotals.BlocksCreated, uint64(0)
+	made := t.BlocksCreated - h.lastTotals.BlocksCreated
+	drops := uint64(0)
 	if t.Drops > h.lastTotals.Drops { // a smaller value means that the kernel's counters were reset
 		drops = t.Drops - h.lastTotals.Drops
 	}
@@ -86,7 +87,9 @@ func (r *bucketRing) add(now time.Time, drops, made, blocks uint64) {
 	if s.intervalNumber != n {
 		*s = timeBucket{intervalNumber: n}
 	}
-	s.drops, s.blocksCreated, s.activeBlocks = s.drops+drops, s.blocksCreated+made, blocks
+	s.drops = s.drops + drops
+	s.blocksCreated = s.blocksCreated + made
+	s.activeBlocks = blocks
 }
 
 func (r *bucketRing) dataPoints(now time.Time) []control.HistorySample {
@@ -95,7 +98,12 @@ func (r *bucketRing) dataPoints(now time.Time) []control.HistorySample {
 	for n := last - min(last, uint64(len(r.buckets)-1)); n <= last; n++ {
 		if s := r.bucketFor(n); s.intervalNumber == n && n > 0 {
 			startTime := time.Unix(int64(n)*int64(r.bucketDuration/time.Second), 0).UTC()
-			list = append(list, control.HistorySample{Time: startTime, Drops: s.drops, Made: s.blocksCreated, Blocks: int(s.activeBlocks)})
+			list = append(list, control.HistorySample{
+				Time:   startTime,
+				Drops:  s.drops,
+				Made:   s.blocksCreated,
+				Blocks: int(s.activeBlocks),
+			})
 		}
 	}
 	return list

@@ -43,7 +43,13 @@ const maxTalkers = 1024
 // Top serves `mxshieldctl top`.
 func (h *TopHandler) Top(limit int) (control.Top, error) {
 	now := time.Now()
-	t := control.Top{Now: now.UTC(), SampleEvery: bpf.SampleEvery, Window: HalfLife.String(), Reasons: map[string]float64{}, Talkers: []control.Talker{}}
+	t := control.Top{
+		Now:         now.UTC(),
+		SampleEvery: bpf.SampleEvery,
+		Window:      HalfLife.String(),
+		Reasons:     map[string]float64{},
+		Talkers:     []control.Talker{},
+	}
 	if h.opts.Shield == nil {
 		return t, nil // a dry run drops nothing
 	}
@@ -57,7 +63,14 @@ func (h *TopHandler) Top(limit int) (control.Top, error) {
 	exact, reasons := h.dropCounters.Top(limit, now)
 	t.Reasons = reasons
 	for _, k := range h.topSamples(limit, now) {
-		row := control.Talker{Source: k.Source, Rate: k.Rate * bpf.SampleEvery, Error: k.Error * bpf.SampleEvery, Reasons: k.Reasons, Ports: k.Ports, Last: k.LastSeen.UTC()}
+		row := control.Talker{
+			Source:  k.Source,
+			Rate:    k.Rate * bpf.SampleEvery,
+			Error:   k.Error * bpf.SampleEvery,
+			Reasons: k.Reasons,
+			Ports:   k.Ports,
+			Last:    k.LastSeen.UTC(),
+		}
 		scaleValues(row.Reasons, bpf.SampleEvery)
 		t.Talkers = append(t.Talkers, row)
 	}

@@ -42,7 +42,12 @@ type dropCounterPoller struct {
 }
 
 func newDropCounterPoller(shield *bpf.Shield) *dropCounterPoller {
-	return &dropCounterPoller{readCounters: shield.Counters, readMapUsage: shield.Fills, forEachRule: shield.Each, rates: NewTalkers(maxTalkers)}
+	return &dropCounterPoller{
+		readCounters: shield.Counters,
+		readMapUsage: shield.Fills,
+		forEachRule:  shield.Each,
+		rates:        NewTalkers(maxTalkers),
+	}
 }
 
 // Run polls the counters until ctx is done.
@@ -64,13 +69,15 @@ func (c *dropCounterPoller) Poll(now time.Time) error {
 	if err != nil {
 		return err
 	}
-	first, same := c.lastPoll.IsZero(), all.Drops() == c.lastCounters.Drops()
+	first := c.lastPoll.IsZero()
+	same := all.Drops() == c.lastCounters.Drops()
 	for r, n := range all {
 		if reason := bpf.Reason(r); reason.Drop() && !first && n > c.lastCounters[r] {
 			c.rates.AddToTotal(reason.String(), n-c.lastCounters[r], now)
 		}
 	}
-	c.lastPoll, c.lastCounters = now, all
+	c.lastPoll = now
+	c.lastCounters = all
 	if same && !first {
 		return nil
 	}
@@ -125,15 +132,23 @@ func mergeExactRates(rows []control.Talker, exact []Talker, limit int) []control
 	for _, e := range exact {
 		switch i := slices.IndexFunc(rows, func(r control.Talker) bool { return r.Source == e.Source }); {
 		case i >= 0:
-			r, reason := &rows[i], dropReasonFor(e.Source)
+			r := &rows[i]
+			reason := dropReasonFor(e.Source)
 			r.Rate += e.Rate - r.Reasons[reason]
-			if r.Reasons[reason] = e.Rate; len(r.Reasons) == 1 {
+			r.Reasons[reason] = e.Rate
+			if len(r.Reasons) == 1 {
 				r.Error = 0
 			}
 		// Skip a blocked network whose busiest sources are already listed.
 		case slices.ContainsFunc(rows, func(r control.Talker) bool { return e.Source.Overlaps(r.Source) }):
 		default:
-			rows = append(rows, control.Talker{Source: e.Source, Rate: e.Rate, Reasons: e.Reasons, Ports: []uint16{}, Last: e.LastSeen.UTC()})
+			rows = append(rows, control.Talker{
+				Source:  e.Source,
+				Rate:    e.Rate,
+				Reasons: e.Reasons,
+				Ports:   []uint16{},
+				Last:    e.LastSeen.UTC(),
+			})
 		}
 	}
 	slices.SortStableFunc(rows, func(a, b control.Talker) int { return cmp.Compare(b.Rate, a.Rate) })

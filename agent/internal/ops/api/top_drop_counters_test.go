@@ -40,9 +40,12 @@ func (k *fakeKernelCounters) newPoller() *dropCounterPoller {
 // A source that retries every two seconds must appear in top with its true rate, and earlier drops must not be counted
 // again. The blocks must not be scanned while nothing is dropped.
 func TestTopCountsSlowSourcesExactly(t *testing.T) {
-	quiet, busy, fresh := netip.MustParsePrefix("198.18.0.1/32"), netip.MustParsePrefix("198.18.0.2/32"), netip.MustParsePrefix("198.18.1.0/24")
+	quiet := netip.MustParsePrefix("198.18.0.1/32")
+	busy := netip.MustParsePrefix("198.18.0.2/32")
+	fresh := netip.MustParsePrefix("198.18.1.0/24")
 	k := &fakeKernelCounters{drops: map[netip.Prefix]uint64{quiet: 1000, busy: 50}}
-	c, now := k.newPoller(), time.Unix(1e9, 0)
+	c := k.newPoller()
+	now := time.Unix(1e9, 0)
 	poll := func() {
 		t.Helper()
 		if err := c.Poll(now); err != nil {
@@ -78,7 +81,12 @@ func TestTopCountsSlowSourcesExactly(t *testing.T) {
 // A sampled source must appear once, with its exact rate. A blocked network must not hide its busiest sources.
 func TestTopMergesSampledAndExactRates(t *testing.T) {
 	sampled := func(p string, rate float64, reason string) control.Talker {
-		return control.Talker{Source: netip.MustParsePrefix(p), Rate: rate, Error: 5, Reasons: map[string]float64{reason: rate}}
+		return control.Talker{
+			Source:  netip.MustParsePrefix(p),
+			Rate:    rate,
+			Error:   5,
+			Reasons: map[string]float64{reason: rate},
+		}
 	}
 	counted := func(p string, rate float64) Talker {
 		source := netip.MustParsePrefix(p)

@@ -55,7 +55,11 @@ type talkerDetails struct {
 
 // NewTalkers returns a Talkers that tracks at most max sources.
 func NewTalkers(max int) *Talkers {
-	return &Talkers{maxSources: max, sources: sketch.NewTopK[netip.Prefix, talkerDetails](max), weightByReason: map[string]float64{}}
+	return &Talkers{
+		maxSources:     max,
+		sources:        sketch.NewTopK[netip.Prefix, talkerDetails](max),
+		weightByReason: map[string]float64{},
+	}
 }
 
 // Add records one sample. Samples may be slightly out of order. reason must come from a fixed set of strings.
@@ -108,7 +112,8 @@ func (t *Talkers) addWeight(p netip.Prefix, reason string, weight float64, at ti
 			d.reasons = map[string]float64{}
 		}
 		clear(d.reasons)
-		d.ports, d.lastSeen = d.ports[:0], time.Time{}
+		d.ports = d.ports[:0]
+		d.lastSeen = time.Time{}
 	}
 	d.reasons[reason] += weight
 	if at.After(d.lastSeen) {
@@ -155,8 +160,12 @@ func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]flo
 	for _, c := range t.sources.Counters() {
 		if now.Sub(c.Value.lastSeen) < TalkerTTL {
 			list = append(list, Talker{
-				Source: c.Key, Rate: (c.Weight - c.Error) * perSecond, Error: c.Error * perSecond,
-				Reasons: c.Value.reasons, Ports: c.Value.ports, LastSeen: c.Value.lastSeen,
+				Source:   c.Key,
+				Rate:     (c.Weight - c.Error) * perSecond,
+				Error:    c.Error * perSecond,
+				Reasons:  c.Value.reasons,
+				Ports:    c.Value.ports,
+				LastSeen: c.Value.lastSeen,
 			})
 		}
 	}
@@ -166,7 +175,8 @@ func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]flo
 	list = list[:min(n, len(list))]
 	for i := range list {
 		k := &list[i]
-		k.Reasons, k.Ports = maps.Clone(k.Reasons), slices.Clone(k.Ports)
+		k.Reasons = maps.Clone(k.Reasons)
+		k.Ports = slices.Clone(k.Ports)
 		scaleValues(k.Reasons, perSecond)
 	}
 	return list, total

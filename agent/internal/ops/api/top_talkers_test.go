@@ -18,7 +18,8 @@ func approxEqual(a, b float64) bool { return math.Abs(a-b) <= 0.15*b }
 // expire.
 func TestTalkerRatesRiseAndDecay(t *testing.T) {
 	x := NewTalkers(16)
-	a, b := netip.MustParseAddr("198.18.0.1"), netip.MustParseAddr("2001:db8:1:2::7")
+	a := netip.MustParseAddr("198.18.0.1")
+	b := netip.MustParseAddr("2001:db8:1:2::7")
 	now := testStartTime
 	for range 6000 { // simulates two minutes
 		now = now.Add(20 * time.Millisecond)

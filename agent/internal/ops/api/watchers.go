@@ -45,7 +45,11 @@ type hookFailure struct {
 
 // NewWatchers returns a Watchers that tracks no clients yet.
 func NewWatchers() *Watchers {
-	return &Watchers{isRunning: processExists, clients: map[control.Watcher]*watcherState{}, failures: map[string]hookFailure{}}
+	return &Watchers{
+		isRunning: processExists,
+		clients:   map[control.Watcher]*watcherState{},
+		failures:  map[string]hookFailure{},
+	}
 }
 
 // processExists reports whether a process exists. It also works for other users' processes, for which kill(2) returns
@@ -60,7 +64,8 @@ func (t *Watchers) WatchStarted(w control.Watcher) (done func()) {
 	s := t.clients[w]
 	if s == nil {
 		s = &watcherState{firstRequest: time.Now()}
-		if t.expireLocked(s.firstRequest); len(t.clients) < maxWatchers {
+		t.expireLocked(s.firstRequest)
+		if len(t.clients) < maxWatchers {
 			t.clients[w] = s
 		}
 	}
@@ -107,7 +112,9 @@ func (t *Watchers) addToStatus(to *control.Status, warnings map[string]string) {
 		w.Since = s.firstRequest.UTC().Truncate(time.Second)
 		to.Watchers = append(to.Watchers, w)
 	}
-	slices.SortFunc(to.Watchers, func(a, b control.Watcher) int { return cmp.Or(cmp.Compare(a.Program, b.Program), a.PID-b.PID) })
+	slices.SortFunc(to.Watchers, func(a, b control.Watcher) int {
+		return cmp.Or(cmp.Compare(a.Program, b.Program), a.PID-b.PID)
+	})
 	for program, f := range t.failures {
 		warnings["watcher failed "+program] = fmt.Sprintf("watch hook %s failed and may have missed blocklist changes (%s); see `journalctl -u 'mxshield-watch@*'`", program, f.reason)
 	}

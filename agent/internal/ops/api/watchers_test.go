@@ -17,7 +17,8 @@ func TestStatusListsWatchersAndHookFailures(t *testing.T) {
 		expect := func(when string, listed int, warning string) {
 			t.Helper()
 			var s control.Status
-			warnings, all := map[string]string{}, ""
+			warnings := map[string]string{}
+			all := ""
 			w.addToStatus(&s, warnings)
 			for _, text := range warnings {
 				all += text

@@ -143,7 +143,8 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 	if err != nil {
 		notes = append(notes, "cannot read which proxies the mail server trusts: "+err.Error())
 	}
-	never, notes = append(never, proxies.TrustedRules(settings)...), append(notes, settings.Notes...)
+	never = append(never, proxies.TrustedRules(settings)...)
+	notes = append(notes, settings.Notes...)
 	if listeners := proxies.Listeners(settings); len(listeners) > 0 {
 		notes = append(notes, fmt.Sprintf("the PROXY protocol is required on %s, so the agent exempts the proxies that connect there", listeners))
 	}

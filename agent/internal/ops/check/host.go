@@ -72,5 +72,7 @@ func (c *checker) checkFail2ban(ctx context.Context) {
 // mailJails returns the mail-related jails in the output of `fail2ban-client status`.
 func mailJails(status string) []string {
 	_, list, _ := strings.Cut(status, "Jail list:")
-	return slices.DeleteFunc(strings.Fields(strings.ReplaceAll(list, ",", " ")), func(jail string) bool { return !replay.IsMailJail(jail) })
+	return slices.DeleteFunc(strings.Fields(strings.ReplaceAll(list, ",", " ")), func(jail string) bool {
+		return !replay.IsMailJail(jail)
+	})
 }

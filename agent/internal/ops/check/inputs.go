@@ -13,7 +13,8 @@ import (
 
 // checkInputs prints which logs would be read and why, and which logs were found but would not be read.
 func (c *checker) checkInputs(ctx context.Context) error {
-	cfg, p := c.cfg, c.printLine
+	cfg := c.cfg
+	p := c.printLine
 	if cfg.NoLogs {
 		p("input", "none; blocks come only from peers, DNSBLs and manual commands")
 		return nil
@@ -30,7 +31,8 @@ func (c *checker) checkInputs(ctx context.Context) error {
 		p("input", "%s", in.ID())
 		c.checkInput(in)
 		checkProtectHome(ctx, l.File, p)
-		named, opened = append(named, in.ID()), append(opened, in)
+		named = append(named, in.ID())
+		opened = append(opened, in)
 	}
 	found, err := tail.Discover(ctx, inputs.DiscoverOptions(cfg))
 	if err != nil {

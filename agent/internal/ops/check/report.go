@@ -44,11 +44,13 @@ func (r *Report) add(name, line string) {
 
 // WriteJSON writes the report, with the errors that are joined in err.
 func (r Report) WriteJSON(w io.Writer, err error) error {
-	r.OK, r.Errors = err == nil, []control.Error{}
+	r.OK = err == nil
+	r.Errors = []control.Error{}
 	for _, e := range control.SplitErrors(err) {
 		r.Errors = append(r.Errors, control.Error{Text: e.Error(), Hint: hint.Of(e)})
 	}
-	r.Warnings, r.Sections = append([]string{}, r.Warnings...), append([]Section{}, r.Sections...)
+	r.Warnings = append([]string{}, r.Warnings...)
+	r.Sections = append([]Section{}, r.Sections...)
 	b, err := json.MarshalIndent(r, "", "  ")
 	if err == nil {
 		_, err = fmt.Fprintf(w, "%s\n", b)

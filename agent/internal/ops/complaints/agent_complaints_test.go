@@ -27,7 +27,9 @@ type testHost struct {
 func newTestHost(t *testing.T, more ...string) *testHost {
 	m := &testHost{Node: agenttest.Standalone(t, daemon.Serve, strings.Join(more, "")), t: t}
 	m.users, m.admin = control.NewClient(m.Path("complain.sock"), 30*time.Second), control.NewClient(m.Path("sock"), 30*time.Second)
-	agenttest.Eventually(t, "the complaint socket is open", func() bool { return control.IsListening(m.Path("complain.sock")) })
+	agenttest.Eventually(t, "the complaint socket is open", func() bool {
+		return control.IsListening(m.Path("complain.sock"))
+	})
 	return m
 }
 
@@ -44,7 +46,10 @@ func (m *testHost) appendLines(at time.Time, lines ...string) {
 // await waits until ok accepts the status.
 func (m *testHost) await(what string, ok func(*control.Status) bool) {
 	m.t.Helper()
-	m.Await(what, func() bool { s := m.Status(); return ok(&s) })
+	m.Await(what, func() bool {
+		s := m.Status()
+		return ok(&s)
+	})
 }
 
 // deliver logs a message from client and returns the message as it is stored in the mailbox.
@@ -82,7 +87,8 @@ func TestComplaintsBlockOnlyUnknownClients(t *testing.T) {
 	t.Parallel()
 	m := newTestHost(t)
 	m.addHistory()
-	spam, newsletter := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1"), m.deliver(time.Now(), "4Xk1ZW2cJi", "198.18.9.9")
+	spam := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
+	newsletter := m.deliver(time.Now(), "4Xk1ZW2cJi", "198.18.9.9")
 	for i := range 20 {
 		user := fmt.Sprintf("user%d@ours.example", i)
 		if c, err := m.complain(user, spam); err != nil || c.Reporters != i+1 || c.Blocked != (i == 19) {
@@ -119,7 +125,9 @@ func TestNeighbourOfKnownSendersIsNotBlocked(t *testing.T) {
 			m.deliver(time.Now().AddDate(0, 0, -day), fmt.Sprintf("4XkNEW%d%d", day, host), fmt.Sprintf("198.18.0.%d", 10+host))
 		}
 	}
-	m.await("the mail of the other hosts has been read", func(s *control.Status) bool { return s.Events["delivered"] == 22 })
+	m.await("the mail of the other hosts has been read", func(s *control.Status) bool {
+		return s.Events["delivered"] == 22
+	})
 	newsletter := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	for i := range 200 {
 		if c, err := m.complain(fmt.Sprint(i), newsletter); err != nil || c.Blocked || !strings.Contains(c.Words, "its network has 5 known senders") {
@@ -243,7 +251,8 @@ func TestComplaintFloodFromOneReporterBlocksNothing(t *testing.T) {
 	m := newTestHost(t)
 	var lines, mails []string
 	for i := range n {
-		id, client := fmt.Sprintf("4Xk%07X", i), fmt.Sprintf("198.18.%d.%d", i>>8, i&255)
+		id := fmt.Sprintf("4Xk%07X", i)
+		client := fmt.Sprintf("198.18.%d.%d", i>>8, i&255)
 		lines = append(lines, "postfix/smtpd[7]: "+id+": client=unknown["+client+"]", "postfix/qmgr[8]: "+id+": from=<x@shop.example>, size=1200, nrcpt=1 (queue active)")
 		mails = append(mails, received(id, client))
 	}
@@ -292,14 +301,16 @@ func TestTwoComplaintsBlockOnSmallHost(t *testing.T) {
 	t.Parallel()
 	m := newTestHost(t)
 	for day := 12; day > 0; day-- {
-		at, id := time.Now().AddDate(0, 0, -day), fmt.Sprintf("4XkOLD%04d", day)
+		at := time.Now().AddDate(0, 0, -day)
+		id := fmt.Sprintf("4XkOLD%04d", day)
 		m.deliver(at, id, "198.18.9.9")
 		for i := range 30 {
 			m.appendLines(at, fmt.Sprintf("postfix/lmtp[9]: %s: to=<reader%d@ours.example>, relay=mx1[private/lmtp], delay=1, delays=0/0/0/1, dsn=2.0.0, status=sent (250 2.0.0 Saved)", id, i))
 		}
 	}
 	m.await("the history has been read", func(s *control.Status) bool { return s.Events["recipient"] == 12*30 })
-	spam, newsletter := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1"), m.deliver(time.Now(), "4Xk1ZW2cJi", "198.18.9.9")
+	spam := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
+	newsletter := m.deliver(time.Now(), "4Xk1ZW2cJi", "198.18.9.9")
 	for i := range 2 {
 		user := fmt.Sprintf("reader%d@ours.example", i)
 		if c, err := m.complain(user, spam); err != nil || c.Blocked != (i == 1) {
@@ -321,7 +332,10 @@ func TestSpamReportRequiresMessageInLog(t *testing.T) {
 		return r, m.admin.Send(t.Context(), http.MethodPost, "/v1/report/spam", url.Values{"to": {"desk@example.com"}}, strings.NewReader(text), &r)
 	}
 	var r control.AbuseReport
-	m.await("the mail is in the log", func(*control.Status) bool { r, _ = write(spam); return r.Draft != "" })
+	m.await("the mail is in the log", func(*control.Status) bool {
+		r, _ = write(spam)
+		return r.Draft != ""
+	})
 	text := strings.Join(r.Lines, "\n")
 	if r.To != "desk@example.com" || r.Earlier != "" || !strings.Contains(text, "198.18.0.1 sent spam") || !strings.Contains(text, "From: x@shop.example") || strings.Contains(text, "ours.example (") {
 		t.Errorf("%+v", r)

@@ -97,7 +97,8 @@ func (c *Counter) Add(source netip.Prefix, reporter uint64, now time.Time) (Tota
 	}
 	a := c.recentActivity(reporter, now)
 	a.sourceCount++
-	c.reporters[reporter], c.changed = a, true
+	c.reporters[reporter] = a
+	c.changed = true
 	if len(c.sources[source]) < maxReportersPerSource {
 		c.sources[source] = append(c.sources[source], complaintRecord{reporter, now, min(1, maxFullWeightComplaints/float64(a.sourceCount))})
 		c.entryCount++
@@ -188,7 +189,8 @@ func (c *Counter) filterEntries(source netip.Prefix, keep func(*complaintRecord)
 	}
 	c.entryCount += len(left) - len(list)
 	c.changed = true
-	if c.sources[source] = left; len(left) == 0 {
+	c.sources[source] = left
+	if len(left) == 0 {
 		delete(c.sources, source)
 	}
 }

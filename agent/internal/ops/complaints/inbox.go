@@ -159,7 +159,11 @@ func (in *Inbox) parseRequest(caller string, r control.Complaint) (*pendingCompl
 	a := &pendingComplaint{done: make(chan struct{}), reporter: in.reporterID(name)}
 	if r.Address.IsValid() {
 		if in.isInternal(r.Address) {
-			return nil, &RejectError{Cause: CauseLocalSender, Text: r.Address.String() + " is one of your own IP addresses", Hint: "run `mxshieldctl accounts` to check for compromised accounts"}
+			return nil, &RejectError{
+				Cause: CauseLocalSender,
+				Text:  r.Address.String() + " is one of your own IP addresses",
+				Hint:  "run `mxshieldctl accounts` to check for compromised accounts",
+			}
 		}
 		a.Complaint = &Complaint{Client: r.Address}
 		a.query = logsearch.Message{Client: r.Address, From: time.Now().Add(-addressLookback)}
@@ -175,7 +179,12 @@ func (in *Inbox) parseRequest(caller string, r control.Complaint) (*pendingCompl
 
 // logQueryFor returns the log query that finds the message that a complaint is about.
 func logQueryFor(c *Complaint) logsearch.Message {
-	l := logsearch.Message{IDs: c.QueueIDs, MessageID: c.MessageID, Client: c.Client, From: time.Now().Add(-maxMessageAge)}
+	l := logsearch.Message{
+		IDs:       c.QueueIDs,
+		MessageID: c.MessageID,
+		Client:    c.Client,
+		From:      time.Now().Add(-maxMessageAge),
+	}
 	if !c.LatestArrival.IsZero() {
 		l.To = c.LatestArrival.Add(maxClockSkew)
 	}
@@ -203,10 +212,17 @@ func (in *Inbox) withdraw(source netip.Prefix, reporter uint64, now time.Time) c
 	ok := in.withdrawPending(source, reporter)
 	sum, counted := in.opts.Counter.Withdraw(source, reporter, now)
 	if !ok && !counted {
-		return control.ComplaintResult{Source: source, Words: "this user has no complaint about " + control.ShortPrefix(source) + " to withdraw"}
+		return control.ComplaintResult{
+			Source: source,
+			Words:  "this user has no complaint about " + control.ShortPrefix(source) + " to withdraw",
+		}
 	}
 	in.opts.Submit(in.input(source.Addr(), &sum, now))
-	return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "complaint about " + control.ShortPrefix(source) + " withdrawn"}
+	return control.ComplaintResult{
+		Source:    source,
+		Reporters: sum.Reporters,
+		Words:     "complaint about " + control.ShortPrefix(source) + " withdrawn",
+	}
 }
 
 // withdrawPending retracts complaints that have not been verified yet. A user may move a message to Junk by mistake and
@@ -217,7 +233,8 @@ func (in *Inbox) withdrawPending(source netip.Prefix, reporter uint64) (any bool
 	for _, list := range [...][]*pendingComplaint{in.queue, in.currentBatch} {
 		for _, a := range list {
 			if !a.withdrawn && !a.IsFeedbackReport && a.reporter == reporter && source.Contains(a.Client) {
-				a.withdrawn, any = true, true
+				a.withdrawn = true
+				any = true
 			}
 		}
 	}
@@ -229,7 +246,8 @@ func (in *Inbox) withdrawPending(source netip.Prefix, reporter uint64) (any bool
 func (in *Inbox) requeueAsFeedback(a *pendingComplaint) error {
 	query := logQueryFor(a.Alternative)
 	in.mu.Lock()
-	a.Complaint, a.query = a.Alternative, query
+	a.Complaint = a.Alternative
+	a.query = query
 	in.mu.Unlock()
 	return in.enqueue(a)
 }
@@ -238,7 +256,11 @@ func (in *Inbox) enqueue(a *pendingComplaint) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if len(in.queue) >= maxPendingComplaints {
-		return &RejectError{Cause: CauseTooMany, Text: fmt.Sprintf("the queue is full (%d complaints)", maxPendingComplaints), Hint: "try again in a few minutes"}
+		return &RejectError{
+			Cause: CauseTooMany,
+			Text:  fmt.Sprintf("the queue is full (%d complaints)", maxPendingComplaints),
+			Hint:  "try again in a few minutes",
+		}
 	}
 	in.queue = append(in.queue, a)
 	in.wakeup.Notify()
@@ -309,7 +331,8 @@ func (in *Inbox) nextBatch() []*pendingComplaint {
 	defer in.mu.Unlock()
 	n := min(len(in.queue), maxBatchSize)
 	list := in.queue[:n:n]
-	if in.queue = in.queue[n:]; len(in.queue) == 0 {
+	in.queue = in.queue[n:]
+	if len(in.queue) == 0 {
 		in.queue = nil
 	}
 	in.currentBatch = list
@@ -331,7 +354,8 @@ func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
 	}
 	found := logsearch.FindMessages(ctx, in.opts.Logs(), queries)
 	for i, a := range list {
-		proof, err := &found.Evidence[i], error(nil)
+		proof := &found.Evidence[i]
+		err := error(nil)
 		switch {
 		case !proof.Found && a.Alternative != nil:
 			if err = in.requeueAsFeedback(a); err == nil {
@@ -343,11 +367,16 @@ func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
 		case a.IsFeedbackReport:
 			a.response, err = in.handleFeedback(a, proof)
 		case proof.Outbound:
-			err = &RejectError{Cause: CauseLocalSender, Text: "the message was sent by one of your own users", Hint: "run `mxshieldctl accounts` to check for compromised accounts"}
+			err = &RejectError{
+				Cause: CauseLocalSender,
+				Text:  "the message was sent by one of your own users",
+				Hint:  "run `mxshieldctl accounts` to check for compromised accounts",
+			}
 		case a.WasResent(proof.Sender):
 			err = &RejectError{
-				Cause: CauseMailingList, Text: fmt.Sprintf("the message was resent by a local mailing list or program; %s did not send it to this user", a.Client),
-				Hint: "contact the owner of the mailing list",
+				Cause: CauseMailingList,
+				Text:  fmt.Sprintf("the message was resent by a local mailing list or program; %s did not send it to this user", a.Client),
+				Hint:  "contact the owner of the mailing list",
 			}
 		default:
 			a.response, err = in.countVerifiedComplaint(a)
@@ -361,8 +390,9 @@ func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
 }
 
 var errInternal = &control.Error{
-	Status: http.StatusInternalServerError, Text: "cannot verify the complaint: internal error",
-	Hint: "try again, and see the agent's log for details",
+	Status: http.StatusInternalServerError,
+	Text:   "cannot verify the complaint: internal error",
+	Hint:   "try again, and see the agent's log for details",
 }
 
 // notFoundError explains why the log does not confirm a complaint.
@@ -379,31 +409,54 @@ func notFoundError(a *pendingComplaint, found *logsearch.MessageResults) error {
 	}
 	switch {
 	case len(found.ReadErrors) > 0 && a.LatestArrival.Before(found.SearchedSince):
-		return &RejectError{Cause: CauseOlderThanLog, Text: "cannot search for the " + what + ": " + hint.Text(found.ReadErrors[0])}
+		return &RejectError{
+			Cause: CauseOlderThanLog,
+			Text:  "cannot search for the " + what + ": " + hint.Text(found.ReadErrors[0]),
+		}
 	case found.SearchedSince.IsZero():
-		return &RejectError{Cause: CauseOlderThanLog, Text: "no mail log is available to search for the " + what, Hint: "configure a log file or the journal as a log input"}
+		return &RejectError{
+			Cause: CauseOlderThanLog,
+			Text:  "no mail log is available to search for the " + what,
+			Hint:  "configure a log file or the journal as a log input",
+		}
 	case !a.LatestArrival.IsZero() && a.LatestArrival.Before(found.SearchedSince) && !found.Complete:
-		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the message arrived at %s, but the mail log is too large and was searched only back to %s", control.LocalTime(a.LatestArrival), control.LocalTime(found.SearchedSince))}
+		return &RejectError{
+			Cause: CauseOlderThanLog,
+			Text:  fmt.Sprintf("the message arrived at %s, but the mail log is too large and was searched only back to %s", control.LocalTime(a.LatestArrival), control.LocalTime(found.SearchedSince)),
+		}
 	case !a.LatestArrival.IsZero() && a.LatestArrival.Before(found.SearchedSince):
-		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the message arrived at %s, but the mail log only goes back to %s", control.LocalTime(a.LatestArrival), control.LocalTime(found.SearchedSince)), Hint: "keep logs longer by raising `rotate` in the logrotate config"}
+		return &RejectError{
+			Cause: CauseOlderThanLog,
+			Text:  fmt.Sprintf("the message arrived at %s, but the mail log only goes back to %s", control.LocalTime(a.LatestArrival), control.LocalTime(found.SearchedSince)),
+			Hint:  "keep logs longer by raising `rotate` in the logrotate config",
+		}
 	}
 	help := ""
 	if a.ReceivedBy != "" {
 		help = fmt.Sprintf("the message was received by %.100q; if that is another of your hosts, submit the complaint there", a.ReceivedBy)
 	}
-	return &RejectError{Cause: CauseNotInLog, Text: fmt.Sprintf("the mail log has no accepted %s since %s", what, control.LocalTime(found.SearchedSince)), Hint: help}
+	return &RejectError{
+		Cause: CauseNotInLog,
+		Text:  fmt.Sprintf("the mail log has no accepted %s since %s", what, control.LocalTime(found.SearchedSince)),
+		Hint:  help,
+	}
 }
 
 // countVerifiedComplaint counts a complaint that the log has confirmed, and updates the source's score.
 func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintResult, error) {
-	now, source := time.Now(), in.sourcePrefix(a.Client)
+	now := time.Now()
+	source := in.sourcePrefix(a.Client)
 	trustedNow := in.opts.Table.TrustedNow(now)
 	sum, withdrawn, rejection := in.addUnlessWithdrawn(a, source, trustedNow)
 	switch {
 	case rejection != nil:
 		return control.ComplaintResult{}, rejection
 	case withdrawn:
-		return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "the complaint was withdrawn"}, nil
+		return control.ComplaintResult{
+			Source:    source,
+			Reporters: sum.Reporters,
+			Words:     "the complaint was withdrawn",
+		}, nil
 	}
 	complaints := in.input(a.Client, &sum, now)
 	complaints.IsNew = true
@@ -411,7 +464,11 @@ func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintR
 	in.mu.Lock()
 	in.stats.Counted++
 	in.mu.Unlock()
-	response := control.ComplaintResult{Source: source, Reporters: sum.Reporters, Blocked: in.opts.Table.Decide(source, now).Drop}
+	response := control.ComplaintResult{
+		Source:    source,
+		Reporters: sum.Reporters,
+		Blocked:   in.opts.Table.Decide(source, now).Drop,
+	}
 	response.Words = fmt.Sprintf("%s complained about %s in the last 24 hours", hint.Count(sum.Reporters, "user has", "users have"), control.ShortPrefix(source))
 	switch {
 	case response.Blocked:
@@ -467,24 +524,37 @@ func (in *Inbox) handleFeedback(a *pendingComplaint, proof *logsearch.MessageEvi
 		return control.ComplaintResult{Words: "the feedback loop report marks the message as not spam; no action taken"}, nil
 	case !proof.Outbound:
 		return control.ComplaintResult{}, &RejectError{
-			Cause: CauseForwarded, Text: fmt.Sprintf("the message came from %s and was only forwarded by this host (queue ID %s)", proof.Source, proof.ID),
-			Hint: "filter spam before forwarding, because providers treat forwarded spam as yours",
+			Cause: CauseForwarded,
+			Text:  fmt.Sprintf("the message came from %s and was only forwarded by this host (queue ID %s)", proof.Source, proof.ID),
+			Hint:  "filter spam before forwarding, because providers treat forwarded spam as yours",
 		}
 	case proof.Login == "":
-		return control.ComplaintResult{}, &RejectError{Cause: CauseNotInLog, Text: "the mail log does not show which account sent message " + proof.ID}
+		return control.ComplaintResult{}, &RejectError{
+			Cause: CauseNotInLog,
+			Text:  "the mail log does not show which account sent message " + proof.ID,
+		}
 	}
-	login, of := proof.Login, ""
+	login := proof.Login
+	of := ""
 	if proof.FromProgram {
-		login, of = in.opts.UserName(login), control.OfProgram
+		login = in.opts.UserName(login)
+		of = control.OfProgram
 	}
 	in.opts.Accounts.OpenCase(control.AccountCase{
-		Of: of, Login: login, Kind: control.CaseComplaint, Since: in.trustedNow().UTC(), Queue: []string{proof.ID},
-		Text: "a feedback loop (ARF) report marked mail from this account as spam",
+		Of:    of,
+		Login: login,
+		Kind:  control.CaseComplaint,
+		Since: in.trustedNow().UTC(),
+		Queue: []string{proof.ID},
+		Text:  "a feedback loop (ARF) report marked mail from this account as spam",
 	})
 	in.mu.Lock()
 	in.stats.Reports++
 	in.mu.Unlock()
-	return control.ComplaintResult{Login: login, Words: fmt.Sprintf("the message was sent by %q; run `mxshieldctl accounts` for details", login)}, nil
+	return control.ComplaintResult{
+		Login: login,
+		Words: fmt.Sprintf("the message was sent by %q; run `mxshieldctl accounts` for details", login),
+	}, nil
 }
 
 // Status adds the complaint statistics to s.
@@ -492,7 +562,8 @@ func (in *Inbox) Status(s *control.Status, _ map[string]string) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	stats := in.stats
-	if stats.Sources = in.opts.Counter.Len(); stats.Sources == 0 && stats.Counted+stats.Reports == 0 && len(stats.Refused) == 0 {
+	stats.Sources = in.opts.Counter.Len()
+	if stats.Sources == 0 && stats.Counted+stats.Reports == 0 && len(stats.Refused) == 0 {
 		return
 	}
 	stats.Waiting = len(in.queue)

@@ -52,7 +52,8 @@ func splitMail(text []byte) (h header, body []byte) {
 	for len(rest) > 0 {
 		line := rest
 		if i := bytes.IndexByte(rest, '\n'); i >= 0 {
-			line, rest = rest[:i], rest[i+1:]
+			line = rest[:i]
+			rest = rest[i+1:]
 		} else {
 			rest = nil
 		}
@@ -68,9 +69,11 @@ func splitMail(text []byte) (h header, body []byte) {
 			continue
 		}
 		name, first, ok := bytes.Cut(line, []byte(":"))
-		if name = bytes.TrimRight(name, " \t"); ok && isFieldName(name) {
+		name = bytes.TrimRight(name, " \t")
+		if ok && isFieldName(name) {
 			end()
-			h, value = append(h, field{name: strings.ToLower(string(name))}), append(value[:0], bytes.TrimSpace(first)...)
+			h = append(h, field{name: strings.ToLower(string(name))})
+			value = append(value[:0], bytes.TrimSpace(first)...)
 		}
 	}
 	return h, nil

@@ -152,7 +152,8 @@ func sentTo(h header, mailboxes []string, isInternal func(netip.Addr) bool) bool
 		case "delivered-to", "x-original-to":
 		case "received":
 			hop := parseReceived(f.value)
-			if to = hop.recipient; hop.client.IsValid() && !isInternal(hop.client) {
+			to = hop.recipient
+			if hop.client.IsValid() && !isInternal(hop.client) {
 				return isMailbox(to, mailboxes)
 			}
 		default:
@@ -200,7 +201,8 @@ func parseReport(in *mimeParts, isInternal func(netip.Addr) bool) (*Complaint, e
 	if err != nil { // the attached message shows no external client
 		return about, nil
 	}
-	c.NotSpam, c.Alternative = about.NotSpam, about
+	c.NotSpam = about.NotSpam
+	c.Alternative = about
 	return c, nil
 }
 
@@ -238,7 +240,8 @@ func (c *Complaint) addTime(at time.Time) {
 // address. The fields above it come from internal servers, such as the mailbox server or a content filter that
 // reinjects mail. The sender may have forged everything below it.
 func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *RejectError) {
-	c, own := new(Complaint), 0
+	c := new(Complaint)
+	own := 0
 	for _, f := range h {
 		if f.name == "return-path" && c.Sender == "" && own == 0 { // the delivery agent adds Return-Path at the top
 			c.Sender = strings.Clone(strings.Trim(f.value[:min(len(f.value), maxSenderLen)], "<> "))
@@ -254,7 +257,8 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 			return nil, rejectf(CauseLocalSender, "run `mxshieldctl accounts` to check for compromised accounts", "the message was sent by one of your own users with SMTP AUTH")
 		}
 		if !hop.client.IsValid() || isInternal(hop.client) {
-			if own++; own > maxInternalHops {
+			own++
+			if own > maxInternalHops {
 				return nil, rejectf(CauseNotReceivedHere, "", "the message has more than %d Received headers from your own servers", maxInternalHops)
 			}
 			continue
@@ -262,7 +266,10 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 		if len(c.QueueIDs) == 0 {
 			return nil, rejectf(CauseNotReceivedHere, "check whether the message was fetched from an external mailbox", "the message did not arrive by SMTP (no queue ID in its Received header)")
 		}
-		c.Client, c.ReceivedBy, c.EarliestArrival, c.LatestArrival = hop.client, strings.Clone(hop.receivedBy[:min(len(hop.receivedBy), maxHostNameLen)]), hop.receivedAt, hop.receivedAt
+		c.Client = hop.client
+		c.ReceivedBy = strings.Clone(hop.receivedBy[:min(len(hop.receivedBy), maxHostNameLen)])
+		c.EarliestArrival = hop.receivedAt
+		c.LatestArrival = hop.receivedAt
 		return c, nil
 	}
 	if own == 0 {

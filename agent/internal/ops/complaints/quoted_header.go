@@ -13,7 +13,8 @@ import (
 func findQuotedHeader(texts [][]byte) (found header, several bool) {
 	for _, text := range texts {
 		for h := range quotedHeaders(text) {
-			id, hop := h.get("message-id"), firstHopWithID(h)
+			id := h.get("message-id")
+			hop := firstHopWithID(h)
 			switch {
 			case id == "" && hop == "":
 			case slices.ContainsFunc(h, func(f field) bool { return f.name == "message-id" && f.value != id }):
@@ -68,7 +69,8 @@ func quotedHeaders(text []byte) iter.Seq[header] {
 			case len(run) == 0 && !(isField && startsHeader(content)):
 				continue
 			case len(run) == 0:
-				runDepth, runIndent = depth, indent
+				runDepth = depth
+				runIndent = indent
 			case !isField || indent > runIndent:
 				run = append(run, ' ')
 			}

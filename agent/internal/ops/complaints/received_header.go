@@ -39,7 +39,8 @@ func parseReceived(text string) (h hop) {
 		}
 		switch {
 		case i < by && strings.EqualFold(w, "by"):
-			by, h.receivedBy = i, next
+			by = i
+			h.receivedBy = next
 		case i <= by:
 		case h.protocol == "" && strings.EqualFold(w, "with"):
 			h.protocol = next
@@ -63,7 +64,8 @@ func parseReceived(text string) (h hop) {
 const maxDateLen = 200
 
 func parseDate(text string) (at time.Time) {
-	if text = strings.TrimSpace(text); len(text) <= maxDateLen {
+	text = strings.TrimSpace(text)
+	if len(text) <= maxDateLen {
 		at, _ = mail.ParseDate(text)
 	}
 	return at
@@ -80,7 +82,8 @@ func splitWords(text string) (words []string) {
 			return words
 		}
 		n := wordLen(text)
-		words, text = append(words, text[:n]), text[n:]
+		words = append(words, text[:n])
+		text = text[n:]
 	}
 	return words
 }
@@ -96,7 +99,8 @@ func wordLen(text string) int {
 		case c == '(':
 			depth++
 		case c == ')' && depth > 0:
-			if depth--; depth == 0 {
+			depth--
+			if depth == 0 {
 				return i + 1
 			}
 		case depth == 0 && strings.IndexByte(" \t\r\n;", c) >= 0:

@@ -26,7 +26,8 @@ func RedactedHeader(text []byte, domains []string) (lines []string) {
 			}
 			return r
 		}, strings.ToValidUTF8(value, "?"))
-		if value = maskWords(value, secret); value != "" {
+		value = maskWords(value, secret)
+		if value != "" {
 			lines = append(lines, name+": "+value)
 		}
 	}
@@ -43,7 +44,9 @@ const (
 // domains. They are in lower case, longest first.
 func identifyingWords(h header, domains []string) (list []string) {
 	add := func(text string) {
-		for _, word := range strings.FieldsFunc(strings.ToLower(text), func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }) {
+		for _, word := range strings.FieldsFunc(strings.ToLower(text), func(r rune) bool {
+			return !unicode.IsLetter(r) && !unicode.IsDigit(r)
+		}) {
 			if utf8.RuneCountInString(word) >= minMaskedWordLen {
 				list = append(list, word)
 			}

@@ -22,9 +22,17 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		var fault tasktest.Fault
 		log := slog.New(slog.DiscardHandler)
 		inbox := NewInbox(InboxOptions{
-			Config: config.Default(), Table: block.New(block.Options{Origin: "mx1"}), State: storetest.Open(t, t.TempDir()),
-			Counter: NewCounter(), UserEstimator: new(UserEstimator), Warnings: health.NewWarnings(log), Log: log,
-			Logs: func() []tail.Input { fault.Check(); return nil },
+			Config:        config.Default(),
+			Table:         block.New(block.Options{Origin: "mx1"}),
+			State:         storetest.Open(t, t.TempDir()),
+			Counter:       NewCounter(),
+			UserEstimator: new(UserEstimator),
+			Warnings:      health.NewWarnings(log),
+			Log:           log,
+			Logs: func() []tail.Input {
+				fault.Check()
+				return nil
+			},
 		})
 		complain := func(later bool) error {
 			_, err := inbox.Complain(t.Context(), "joe", control.Complaint{Address: netip.MustParseAddr("45.9.20.7"), Later: later})
@@ -46,7 +54,8 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		tasktest.Start(t, inbox.Run)
 		synctest.Wait()
 		var s control.Status
-		if inbox.Status(&s, nil); s.Complaints == nil || s.Complaints.Waiting != 0 {
+		inbox.Status(&s, nil)
+		if s.Complaints == nil || s.Complaints.Waiting != 0 {
 			t.Errorf("the queue was not processed after the restart: %+v", s.Complaints)
 		}
 		if err := complain(false); err == nil || !strings.Contains(err.Error(), "no mail log is available") {

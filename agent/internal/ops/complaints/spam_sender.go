@@ -16,7 +16,10 @@ import (
 func (in *Inbox) SenderOf(ctx context.Context, text []byte) (client netip.Addr, at time.Time, err error) {
 	a, rejection := in.parseRequest("", control.Complaint{Text: text, Reporter: "report"})
 	if rejection == nil && a.IsFeedbackReport {
-		rejection = &RejectError{Text: "the input is a feedback loop (ARF) report about mail sent from this host", Hint: "pass it to `mxshieldctl complain` to find the account that sent the mail"}
+		rejection = &RejectError{
+			Text: "the input is a feedback loop (ARF) report about mail sent from this host",
+			Hint: "pass it to `mxshieldctl complain` to find the account that sent the mail",
+		}
 	}
 	if rejection == nil {
 		found := logsearch.FindMessages(ctx, in.opts.Logs(), []logsearch.Message{a.query})
@@ -24,9 +27,15 @@ func (in *Inbox) SenderOf(ctx context.Context, text []byte) (client netip.Addr, 
 		case !proof.Found:
 			rejection = notFoundError(a, &found)
 		case proof.Outbound:
-			rejection = &RejectError{Text: "the message was sent by one of your own users", Hint: "run `mxshieldctl accounts` to check for compromised accounts"}
+			rejection = &RejectError{
+				Text: "the message was sent by one of your own users",
+				Hint: "run `mxshieldctl accounts` to check for compromised accounts",
+			}
 		case a.WasResent(proof.Sender):
-			rejection = &RejectError{Text: "the message was resent by a local mailing list or program", Hint: "contact the owner of the mailing list"}
+			rejection = &RejectError{
+				Text: "the message was resent by a local mailing list or program",
+				Hint: "contact the owner of the mailing list",
+			}
 		default:
 			return a.Client, proof.Time, nil
 		}

@@ -44,10 +44,12 @@ func (r *UserEstimator) RecordDelivery(mailbox uint64, at time.Time) {
 		k.FirstDeliveryAt = at
 	}
 	if at.Sub(k.WeekStart) >= week {
-		if k.MailboxesLastWeek = k.MailboxesThisWeek; at.Sub(k.WeekStart) >= 2*week {
+		k.MailboxesLastWeek = k.MailboxesThisWeek
+		if at.Sub(k.WeekStart) >= 2*week {
 			k.MailboxesLastWeek = sketch.DistinctCounter{}
 		}
-		k.WeekStart, k.MailboxesThisWeek = at, sketch.DistinctCounter{}
+		k.WeekStart = at
+		k.MailboxesThisWeek = sketch.DistinctCounter{}
 	}
 	if !k.MailboxesThisWeek.Has(mailbox) {
 		k.MailboxesThisWeek.Add(mailbox)

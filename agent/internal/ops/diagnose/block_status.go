@@ -29,7 +29,9 @@ func (c *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
 		}
 		c.addSender(netip.PrefixFrom(s.Addr, s.Addr.BitLen()), "", foundBy)
 	}
-	slices.SortStableFunc(c.answer.Senders, func(a, b control.AskSender) int { return cmp.Compare(c.senderSortRank(&a), c.senderSortRank(&b)) })
+	slices.SortStableFunc(c.answer.Senders, func(a, b control.AskSender) int {
+		return cmp.Compare(c.senderSortRank(&a), c.senderSortRank(&b))
+	})
 	if more := len(c.answer.Senders) - maxSenders; more > 0 {
 		c.answer.More += more
 		c.answer.Senders = c.answer.Senders[:maxSenders]
@@ -100,7 +102,9 @@ func (c *inquiry) sendersToUnblock(blocked []control.AskSender) (list []control.
 	}
 
 	for _, s := range blocked {
-		hasFamily := slices.ContainsFunc(list, func(o control.AskSender) bool { return o.Prefix.Addr().Is4() == s.Prefix.Addr().Is4() })
+		hasFamily := slices.ContainsFunc(list, func(o control.AskSender) bool {
+			return o.Prefix.Addr().Is4() == s.Prefix.Addr().Is4()
+		})
 		mayBeForger := s.Claimed() && !blocked[0].Claimed()
 		if c.evidenceFor(&s) == identified || !hasFamily && !mayBeForger {
 			list = append(list, s)

@@ -22,7 +22,11 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 		g.Go(func() { remote = logsearch.SearchPeers(c.ctx, c.Peers, q) })
 	}
 	found := c.SearchLogs(c.ctx, q)
-	c.answer.Logs = &control.LogSearchExtent{Since: found.SearchedSince, Bytes: found.BytesSearched, Whole: found.Complete}
+	c.answer.Logs = &control.LogSearchExtent{
+		Since: found.SearchedSince,
+		Bytes: found.BytesSearched,
+		Whole: found.Complete,
+	}
 	for _, id := range found.Unsearchable {
 		c.addNote("The log input " + id + " was not searched because it is not stored where the agent can read it.")
 	}
@@ -31,7 +35,8 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 	}
 	g.Wait()
 	c.mergePeerResults(&found, remote, q.Mailbox != "")
-	if c.loggedMailPhrase = "its most recent message"; found.FromOtherMailbox {
+	c.loggedMailPhrase = "its most recent message"
+	if found.FromOtherMailbox {
 		c.loggedMailPhrase = "the most recent message from " + q.Domain
 	}
 	c.answer.Passed, c.answer.Refused = toAPILogMatch(found.Accepted), toAPILogMatch(found.Rejected)
@@ -59,7 +64,8 @@ func (c *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.Pe
 		}
 		if p.Err != nil {
 			reason := control.Printable(fmt.Sprintf("%.100s", p.Err))
-			if failed[reason] = append(failed[reason], p.Node); len(failed[reason]) == 1 {
+			failed[reason] = append(failed[reason], p.Node)
+			if len(failed[reason]) == 1 {
 				reasons = append(reasons, reason)
 			}
 			c.answer.PeersNotSearched = append(c.answer.PeersNotSearched, p.Node)
@@ -67,7 +73,8 @@ func (c *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.Pe
 		}
 		c.answer.PeersSearched = append(c.answer.PeersSearched, p.Node)
 		if !p.Complete {
-			if logs.Whole = false; p.SearchedSince.After(logs.Since) {
+			logs.Whole = false
+			if p.SearchedSince.After(logs.Since) {
 				logs.Since = p.SearchedSince
 			}
 		}
@@ -98,5 +105,12 @@ func toAPILogMatch(f *logsearch.Match) *control.LogMatch {
 	if f == nil {
 		return nil
 	}
-	return &control.LogMatch{Time: f.Time.UTC(), Source: f.Source, Words: describeLogEvent(f), Line: f.Line, Log: f.Log, Node: f.Node}
+	return &control.LogMatch{
+		Time:   f.Time.UTC(),
+		Source: f.Source,
+		Words:  describeLogEvent(f),
+		Line:   f.Line,
+		Log:    f.Log,
+		Node:   f.Node,
+	}
 }

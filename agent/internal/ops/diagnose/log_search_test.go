@@ -58,7 +58,8 @@ func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 		{"nospf.example", fakePeers{"mx2": `{"events": [{"source": ""}]}`}, control.ResultUnclear, "No mail servers were found", ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			d, start := newTestService(t, logsearch.Result{Complete: true}), time.Now()
+			d := newTestService(t, logsearch.Result{Complete: true})
+			start := time.Now()
 			d.Peers = c.peers
 			got := d.Diagnose(t.Context(), c.text)
 			notes := strings.Join(got.Notes, "\n")

@@ -45,7 +45,9 @@ func (s *Service) AnswerLoginRequest(request []byte) ([]byte, bool) {
 	case q.KeyCheck != s.HashLogin(""):
 		r.Error = "peer uses another cluster key"
 	default:
-		sources, _ := s.Logins.LoginSources(func(key string) bool { return slices.Contains(q.Logins, s.HashLogin(key)) })
+		sources, _ := s.Logins.LoginSources(func(key string) bool {
+			return slices.Contains(q.Logins, s.HashLogin(key))
+		})
 		r.Blocked = s.blockedAmong(sources)
 	}
 	b, _ := json.Marshal(r) // strings and prefixes always encode

@@ -20,7 +20,8 @@ func parseText(text string) Question {
 		// The bounce may have been forwarded. In that case, what looks like the returned message is the bounce itself.
 		_, rest, _ = strings.Cut(rest, "\n")
 		forwarded, more := parseReport(rest)
-		if rest = more; len(forwarded.Rejections) > 0 || forwarded.AcceptedBy.Known() {
+		rest = more
+		if len(forwarded.Rejections) > 0 || forwarded.AcceptedBy.Known() {
 			return forwarded
 		}
 		q.Unclassified, q.Names = appendUnique(q.Unclassified, forwarded.Unclassified), appendUnique(q.Names, forwarded.Names)
@@ -62,9 +63,12 @@ func parseReport(text string) (q Question, message string) {
 	q.To = slices.DeleteFunc(q.To, func(m string) bool { return slices.Contains(rejected, m) })
 	// As a fallback, look for the recipient in the bounce's prose, such as "Your message to ...".
 	if len(q.To) == 0 {
-		q.To = slices.DeleteFunc(findMailboxes(report, recipientPhrasePattern), func(m string) bool { return slices.Contains(q.From, m) })
+		q.To = slices.DeleteFunc(findMailboxes(report, recipientPhrasePattern), func(m string) bool {
+			return slices.Contains(q.From, m)
+		})
 	}
-	if q.Rejections = parseLoggedRejections(report); len(q.Rejections) == 0 {
+	q.Rejections = parseLoggedRejections(report)
+	if len(q.Rejections) == 0 {
 		q.Rejections = parseReportedRejections(flatText, q.ReportingMTA)
 	}
 	if len(q.Rejections) == 0 {

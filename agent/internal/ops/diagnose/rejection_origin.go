@@ -23,7 +23,13 @@ func (c *inquiry) diagnoseText(q *Question) {
 		c.diagnoseUnattributedRejection(q, r)
 		return
 	}
-	c.answer.Refusal = &control.Rejection{By: r.By.String(), Ours: ours, Whom: r.Client.String(), Reply: r.Reply, Silent: r.NoResponse}
+	c.answer.Refusal = &control.Rejection{
+		By:     r.By.String(),
+		Ours:   ours,
+		Whom:   r.Client.String(),
+		Reply:  r.Reply,
+		Silent: r.NoResponse,
+	}
 	if !ours {
 		c.diagnoseExternalRejection(q, r)
 		return
@@ -201,7 +207,8 @@ func (c *inquiry) pickSender(q *Question) (name, mailbox, own string) {
 			return d, m, own
 		}
 		if name == "" && (m != "" || len(found.All)+len(found.LookupErrors) > 0) {
-			name, mailbox = d, m
+			name = d
+			mailbox = m
 		}
 	}
 	return name, mailbox, own

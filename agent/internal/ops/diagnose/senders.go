@@ -93,7 +93,9 @@ func (f *senderFinder) addSender(p netip.Prefix, name, known string) {
 
 // lookupHost adds the addresses of a host as senders.
 func (f *senderFinder) lookupHost(name, known string) {
-	for _, a := range dnsallow.LookupAddresses(f.ctx, f.resolver, name, func(err error) { f.recordError("the IP addresses of %s: %s", name, describeDNSError(err)) }) {
+	for _, a := range dnsallow.LookupAddresses(f.ctx, f.resolver, name, func(err error) {
+		f.recordError("the IP addresses of %s: %s", name, describeDNSError(err))
+	}) {
 		f.addSender(netip.PrefixFrom(a, a.BitLen()), name, known)
 	}
 }

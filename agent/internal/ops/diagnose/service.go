@@ -71,7 +71,8 @@ func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 	defer stop()
 	us, stopUs := context.WithTimeout(dns, ownershipLookupTimeout)
 	defer stopUs()
-	c.dnsCtx, c.ownershipLookupCtx = dns, us
+	c.dnsCtx = dns
+	c.ownershipLookupCtx = us
 	switch {
 	case q.Kind == Address:
 		c.diagnosePrefix(q.Prefix)
@@ -213,7 +214,8 @@ func (c *inquiry) checkSendersOf(name, mailbox string) (unknown bool) {
 	}
 	c.sendersIncomplete = found.Incomplete
 	q := logsearch.Query{Domain: name, Mailbox: strings.ToLower(mailbox)}
-	if c.strictSPF = found.StrictSPF; c.strictSPF {
+	c.strictSPF = found.StrictSPF
+	if c.strictSPF {
 		q.IsAuthorized = func(a netip.Addr) bool {
 			return slices.ContainsFunc(found.All, func(s Sender) bool { return s.Prefix.Contains(a) })
 		}

@@ -94,7 +94,9 @@ func newTestService(t *testing.T, logs logsearch.Result) *Service {
 	s := fakeShield{block.New(block.Options{Origin: "mx1"}), now}
 	s.block(t, "192.0.2.20/32")
 	return &Service{
-		Blocklist: s, Resolver: newZoneResolver(t), Now: func() time.Time { return now },
+		Blocklist:  s,
+		Resolver:   newZoneResolver(t),
+		Now:        func() time.Time { return now },
 		Site:       Site{Domains: []string{"ours.example"}, Hosts: []string{"mx1"}, Addrs: []netip.Addr{netip.MustParseAddr("203.0.113.5"), netip.MustParseAddr("203.0.113.6")}},
 		SearchLogs: func(context.Context, logsearch.Query) logsearch.Result { return logs },
 	}
@@ -102,7 +104,13 @@ func newTestService(t *testing.T, logs logsearch.Result) *Service {
 
 func (s fakeShield) block(t *testing.T, p string) {
 	t.Helper()
-	e := block.Entry{Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: s.now.Add(72 * time.Hour)}
+	e := block.Entry{
+		Prefix: netip.MustParsePrefix(p),
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeMX,
+		Until:  s.now.Add(72 * time.Hour),
+	}
 	if _, err := s.Apply(e, s.now); err != nil {
 		t.Fatal(err)
 	}
@@ -192,8 +200,16 @@ func wrapLines(s string) string {
 }
 
 func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
-	accepted := &logsearch.Match{Time: now.Add(-18 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.Delivered}
-	rejected := &logsearch.Match{Time: now.Add(-10 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.UnknownRecipient}
+	accepted := &logsearch.Match{
+		Time:   now.Add(-18 * time.Minute),
+		Source: netip.MustParseAddr("198.51.100.7"),
+		Kind:   maillog.Delivered,
+	}
+	rejected := &logsearch.Match{
+		Time:   now.Add(-10 * time.Minute),
+		Source: netip.MustParseAddr("198.51.100.7"),
+		Kind:   maillog.UnknownRecipient,
+	}
 	forger := []logsearch.Source{{Addr: netip.MustParseAddr("192.0.2.20"), LastSeen: now}}
 	for _, tt := range []struct {
 		question string
@@ -246,7 +262,11 @@ func TestDNSTimeoutMakesResultUnclear(t *testing.T) {
 			t.Errorf("%s\n%s: %s\nwant %s", question, got.Result, got.Words, words)
 		}
 	}
-	accepted := &logsearch.Match{Time: now.Add(-18 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.Delivered}
+	accepted := &logsearch.Match{
+		Time:   now.Add(-18 * time.Minute),
+		Source: netip.MustParseAddr("198.51.100.7"),
+		Kind:   maillog.Delivered,
+	}
 	if got := newTestService(t, logsearch.Result{Accepted: accepted}).Diagnose(t.Context(), "silent.example"); got.Result != control.ResultFree {
 		t.Errorf("with accepted mail in the log: got %s: %s, want not blocked", got.Result, got.Words)
 	}
@@ -291,7 +311,11 @@ func TestDiagnoseReportsSenderDelayedByFlood(t *testing.T) {
 // TestUnblockSupersedesEarlierRejection checks that only a rejection after an unblock affects the result.
 func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 	at := func(minute int, k maillog.Kind) *logsearch.Match {
-		return &logsearch.Match{Time: now.Add(time.Duration(minute) * time.Minute), Source: netip.MustParseAddr("192.0.2.20"), Kind: k}
+		return &logsearch.Match{
+			Time:   now.Add(time.Duration(minute) * time.Minute),
+			Source: netip.MustParseAddr("192.0.2.20"),
+			Kind:   k,
+		}
 	}
 	const unblockedSuffix = ": it was allowlisted at 10:30. Queued mail will arrive when the sending server retries, usually within an hour."
 	for _, c := range []struct {
@@ -333,7 +357,11 @@ func TestTimeoutBounceMentionsEarlierBlock(t *testing.T) {
 type shieldWithHistory struct{ fakeShield }
 
 func (s shieldWithHistory) Why(p netip.Prefix) (control.Why, error) {
-	return control.Why{Prefix: p, Decision: s.Decide(p), History: []control.Audit{{Time: s.now.Add(-40 * time.Minute), Who: "agent", Action: "block", Prefix: p}}}, nil
+	return control.Why{
+		Prefix:   p,
+		Decision: s.Decide(p),
+		History:  []control.Audit{{Time: s.now.Add(-40 * time.Minute), Who: "agent", Action: "block", Prefix: p}},
+	}, nil
 }
 
 func TestDryRunAnswerDoesNotSuggestUnblock(t *testing.T) {

@@ -124,7 +124,8 @@ func (c *inquiry) concludeFromFindings() {
 	}
 	c.answer.Result = control.ResultFree
 	c.answer.Words = c.notBlockedText()
-	passed, rejected := c.answer.Passed, c.answer.Refused
+	passed := c.answer.Passed
+	rejected := c.answer.Refused
 	if sender, waits := c.delayedSender(); waits != "" {
 		c.answer.Result = control.ResultRefused
 		c.answer.Words += fmt.Sprintf(", but %s %s. Its mail will arrive after a delay.", sender, waits)
@@ -182,7 +183,8 @@ func (c *inquiry) lastUnblock(rejected *control.LogMatch) (sender netip.Prefix, 
 		}
 		d := c.Blocklist.Decide(s.Prefix)
 		if t := control.RecentUnblockTime(&d, c.now); t.After(at) {
-			sender, at = s.Prefix, t
+			sender = s.Prefix
+			at = t
 		}
 	}
 	return sender, at
@@ -194,7 +196,8 @@ func (c *inquiry) unblockedText(sender netip.Prefix, at time.Time) string {
 		return fmt.Sprintf("%s. %s %s", c.notBlockedText(), c.liftText(sender, lift), control.RetryNotice)
 	}
 
-	subject, action := control.ShortPrefix(sender), "unblocked"
+	subject := control.ShortPrefix(sender)
+	action := "unblocked"
 	if subject == c.answer.About {
 		subject = "it"
 	}
@@ -229,7 +232,8 @@ func (c *inquiry) delayedSender() (sender, reason string) {
 		if c.DelayReason == nil || !s.Prefix.IsSingleIP() || s.Blocked {
 			continue
 		}
-		if reason = c.DelayReason(s.Prefix.Addr()); reason != "" {
+		reason = c.DelayReason(s.Prefix.Addr())
+		if reason != "" {
 			return control.ShortPrefix(s.Prefix), reason
 		}
 	}
@@ -455,7 +459,8 @@ func (c *inquiry) lastBlockedSender() (sender string, at time.Time) {
 		}
 		for _, h := range w.History {
 			if h.Action == "block" && h.Time.After(at) && c.now.Sub(h.Time) < maxBounceDelay {
-				sender, at = control.ShortPrefix(h.Prefix), h.Time
+				sender = control.ShortPrefix(h.Prefix)
+				at = h.Time
 			}
 		}
 	}

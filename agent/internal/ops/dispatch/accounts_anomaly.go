@@ -99,7 +99,13 @@ func (m *AccountMonitor) reportCompromised(a *anomaly.Alarm, now time.Time) (isN
 }
 
 func caseFromAlarm(a *anomaly.Alarm) control.AccountCase {
-	c := control.AccountCase{Login: a.Name, Kind: control.CaseHacked, Since: a.RaisedAt.UTC(), Text: a.Text, Queue: a.QueueIDs}
+	c := control.AccountCase{
+		Login: a.Name,
+		Kind:  control.CaseHacked,
+		Since: a.RaisedAt.UTC(),
+		Text:  a.Text,
+		Queue: a.QueueIDs,
+	}
 	switch {
 	case a.Text == "": // the alarm predates a restart, so the incident keeps its saved description
 	case a.Kind == maillog.ByAddress:
@@ -170,13 +176,15 @@ func (m *AccountMonitor) warnCompromised(warnings map[string]string) {
 	var names, logins, lockedNames, lockedLogins []string
 	for _, c := range m.opts.Logins.OpenCases(control.CaseHacked, time.Time{}) {
 		if c.LockState() == control.LockConfirmed {
-			lockedNames, lockedLogins = append(lockedNames, c.Login+" ("+c.Text+")"), append(lockedLogins, c.Login)
+			lockedNames = append(lockedNames, c.Login+" ("+c.Text+")")
+			lockedLogins = append(lockedLogins, c.Login)
 			continue
 		}
 		if lock := c.DescribeLock(); lock != "" {
 			c.Text += "; " + lock
 		}
-		names, logins = append(names, c.Login+" ("+c.Text+")"), append(logins, c.Login)
+		names = append(names, c.Login+" ("+c.Text+")")
+		logins = append(logins, c.Login)
 	}
 	if len(names) > 0 {
 		warnings["accounts hacked"] = "possibly compromised account is sending mail: " + hint.JoinFirst(names, maxNamesInWarning) + "; run `" + accountsCommand(logins) + "` for the next steps"

@@ -64,7 +64,14 @@ func TestUserNetworkIsExemptFromRemoteLoginBlock(t *testing.T) {
 	log.Login(now, "anna@example.org", "203.0.113.7")
 	agent.ProcessLog(&log)
 	e := func(source string, duration time.Duration) *block.Entry {
-		return &block.Entry{Origin: "mx2", Kind: block.Block, Cause: block.AuthBrute, Prefix: netip.MustParsePrefix(source), Since: now, Until: now.Add(duration)}
+		return &block.Entry{
+			Origin: "mx2",
+			Kind:   block.Block,
+			Cause:  block.AuthBrute,
+			Prefix: netip.MustParsePrefix(source),
+			Since:  now,
+			Until:  now.Add(duration),
+		}
 	}
 	for _, c := range []struct {
 		entry *block.Entry

@@ -93,7 +93,9 @@ func TestUnlockHookArguments(t *testing.T) {
 	agent.Accounts.CloseIncident(&control.AccountCase{Kind: control.CaseHacked, Login: "anna"}, true, time.Now())
 	agent.Accounts.CloseIncident(&control.AccountCase{Kind: control.CaseHacked, Login: "berta"}, false, time.Now())
 	stop := agenttest.Go(t, agent.Alerts.Notifier.Run)
-	agenttest.Eventually(t, "the hook has run twice", func() bool { return agent.Alerts.Notifier.States()[0].Sent == 2 })
+	agenttest.Eventually(t, "the hook has run twice", func() bool {
+		return agent.Alerts.Notifier.States()[0].Sent == 2
+	})
 	stop()
 	const want = "anna|nobody else has used it|berta|somebody else has used it, and cannot any more|"
 	if got, err := os.ReadFile(output); err != nil || string(got) != want {
@@ -110,7 +112,8 @@ func TestInboundMailThroughProxyIsNotOutgoing(t *testing.T) {
 		now := time.Now()
 		var log agenttest.MailLog
 		for i := range 400 {
-			id, status := fmt.Sprintf("4ZkR%dz", i), "sent (250 ok)"
+			id := fmt.Sprintf("4ZkR%dz", i)
+			status := "sent (250 ok)"
 			if i%3 == 0 {
 				status = "bounced (host inner[10.0.0.3] said: 550 5.1.1 User unknown (in reply to RCPT TO command))"
 			}

@@ -33,7 +33,12 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 	agenttest.Eventually(t, "the zone is served", func() bool { return p.Server.Load() != nil })
 
 	var ahead atomic.Int64
-	r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{p.Server.Load().Addr()}, Now: func() time.Time { return now.Add(time.Duration(ahead.Load())) }})
+	r, err := resolve.New(resolve.Options{
+		Servers: []netip.AddrPort{p.Server.Load().Addr()},
+		Now: func() time.Time {
+			return now.Add(time.Duration(ahead.Load()))
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

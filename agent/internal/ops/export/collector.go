@@ -139,7 +139,9 @@ func collectNotify(emit emitFunc, channels []control.NotifyChannel) {
 			sum[w.Way] = &control.NotifyChannel{}
 		}
 		s := sum[w.Way]
-		s.Sent, s.Failed, s.Waiting = s.Sent+w.Sent, s.Failed+w.Failed, s.Waiting+w.Waiting
+		s.Sent = s.Sent + w.Sent
+		s.Failed = s.Failed + w.Failed
+		s.Waiting = s.Waiting + w.Waiting
 	}
 	for kind, s := range sum {
 		emit(notificationsSent, float64(s.Sent), kind)

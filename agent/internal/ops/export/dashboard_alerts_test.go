@@ -161,10 +161,17 @@ func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	quiet := fullStatus()
-	quiet.Warnings, quiet.Off, quiet.Notify, quiet.Own.Listed, quiet.Flood.Since = nil, nil, nil, 0, time.Time{}
+	quiet.Warnings = nil
+	quiet.Off = nil
+	quiet.Notify = nil
+	quiet.Own.Listed = 0
+	quiet.Flood.Since = time.Time{}
 	quiet.Cluster = &control.ClusterStatus{States: map[string]int{"alive": 2, "left": 1, "failed": 0}}
 	const minutes = 100
-	test := lab.PromTest{Interval: "1m", Series: append(scrapeSeries(t, minutes, "quiet", quiet), scrapeSeries(t, 60, "MxshieldGone", quiet)...)}
+	test := lab.PromTest{
+		Interval: "1m",
+		Series:   append(scrapeSeries(t, minutes, "quiet", quiet), scrapeSeries(t, 60, "MxshieldGone", quiet)...),
+	}
 	fires := []string{"MxshieldGone"}
 	for name, spoil := range map[string]func(s *control.Status){
 		"MxshieldOff":              func(s *control.Status) { s.Off = &control.Off{} },
@@ -183,17 +190,24 @@ func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
 	}
 	// Entries that arrive after a few minutes raise no alert.
 	test.Series = append(test.Series, lab.PromSeries{Series: `mxshield_cluster_lag_entries{instance="catching up"}`, Values: "3x85 0 3x13"})
-	query := lab.PromQuery{Expr: `count by (alertname, instance) (ALERTS{alertstate="firing"})`, At: fmt.Sprintf("%dm", minutes)}
+	query := lab.PromQuery{
+		Expr: `count by (alertname, instance) (ALERTS{alertstate="firing"})`,
+		At:   fmt.Sprintf("%dm", minutes),
+	}
 	for _, name := range fires {
 		query.Samples = append(query.Samples, lab.PromSample{Labels: fmt.Sprintf("{alertname=%q, instance=%q}", name, name), Value: 1})
 	}
 	test.Queries = []lab.PromQuery{query}
 	// An agent that stays down is still reported after two days, unlike another exporter and a target that was removed.
-	outage := lab.PromTest{Interval: "5m", Series: []lab.PromSeries{
-		{Series: `mxshield_warnings{job="mx", instance="down"}`, Values: "0x10"}, {Series: `up{job="mx", instance="down"}`, Values: "1x10 0x600"},
-		{Series: `mxshield_warnings{job="mx", instance="removed"}`, Values: "0x10"}, {Series: `up{job="mx", instance="removed"}`, Values: "1x10 0x10"},
-		{Series: `up{job="node", instance="other"}`, Values: "0x610"},
-	}, Queries: []lab.PromQuery{{Expr: query.Expr, At: "2d", Samples: []lab.PromSample{{Labels: `{alertname="MxshieldGone", instance="down"}`, Value: 1}}}}}
+	outage := lab.PromTest{
+		Interval: "5m",
+		Series: []lab.PromSeries{
+			{Series: `mxshield_warnings{job="mx", instance="down"}`, Values: "0x10"}, {Series: `up{job="mx", instance="down"}`, Values: "1x10 0x600"},
+			{Series: `mxshield_warnings{job="mx", instance="removed"}`, Values: "0x10"}, {Series: `up{job="mx", instance="removed"}`, Values: "1x10 0x10"},
+			{Series: `up{job="node", instance="other"}`, Values: "0x610"},
+		},
+		Queries: []lab.PromQuery{{Expr: query.Expr, At: "2d", Samples: []lab.PromSample{{Labels: `{alertname="MxshieldGone", instance="down"}`, Value: 1}}}},
+	}
 	if err := lab.RunPromRuleTests(t.Context(), tool, alertsFile, []lab.PromTest{test, outage}); err != nil {
 		t.Error(err)
 	}

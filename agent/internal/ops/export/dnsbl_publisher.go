@@ -36,7 +36,16 @@ type DNSBLPublisher struct {
 // NewDNSBLPublisher returns a DNSBLPublisher for the zone and address in cfg. The off function reports whether
 // filtering is disabled.
 func NewDNSBLPublisher(cfg *config.Publish, node string, t *block.Table, known *known.Sources, off func() bool, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *DNSBLPublisher {
-	return &DNSBLPublisher{cfg: cfg, node: node, table: t, knownSenders: known, isFilteringOff: off, sockets: sockets, log: log, warnings: warnings}
+	return &DNSBLPublisher{
+		cfg:            cfg,
+		node:           node,
+		table:          t,
+		knownSenders:   known,
+		isFilteringOff: off,
+		sockets:        sockets,
+		log:            log,
+		warnings:       warnings,
+	}
 }
 
 // Run serves the zone until ctx is canceled. A failure to serve does not affect packet filtering.
@@ -45,8 +54,18 @@ func (p *DNSBLPublisher) Run(ctx context.Context) {
 		return
 	}
 	ServeWithRetry(ctx, p.warnings, "publish", "cannot publish the blocklist as a DNSBL (will retry)", func() error {
-		s, err := dnszone.Listen(dnszone.Options{Zone: p.cfg.Zone, KnownZone: p.cfg.KnownSendersZone, Listen: p.cfg.Listen, Clients: slices.Concat(loopbackPrefixes, p.cfg.Clients), Node: p.node, Lookup: p.Lookup, KnownReason: p.KnownSenderReason, Log: p.log,
-			ListenUDP: p.sockets.ListenUDP, ListenTCP: p.sockets.ListenTCP})
+		s, err := dnszone.Listen(dnszone.Options{
+			Zone:        p.cfg.Zone,
+			KnownZone:   p.cfg.KnownSendersZone,
+			Listen:      p.cfg.Listen,
+			Clients:     slices.Concat(loopbackPrefixes, p.cfg.Clients),
+			Node:        p.node,
+			Lookup:      p.Lookup,
+			KnownReason: p.KnownSenderReason,
+			Log:         p.log,
+			ListenUDP:   p.sockets.ListenUDP,
+			ListenTCP:   p.sockets.ListenTCP,
+		})
 		if err != nil {
 			return err
 		}
@@ -81,7 +100,8 @@ func (p *DNSBLPublisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
 func (p *DNSBLPublisher) KnownSenderReason(a netip.Addr) string {
 	now := time.Now()
 	why := p.knownSenders.Lookup(a, p.table.TrustedNow(now))
-	if why = (known.Reasons{MailDays: why.MailDays, Outbound: why.Outbound}); why.MailDays < 2 && !why.Outbound || p.table.Blocks(netip.PrefixFrom(a, a.BitLen()), block.ScopeMX, now) {
+	why = (known.Reasons{MailDays: why.MailDays, Outbound: why.Outbound})
+	if why.MailDays < 2 && !why.Outbound || p.table.Blocks(netip.PrefixFrom(a, a.BitLen()), block.ScopeMX, now) {
 		return ""
 	}
 	return why.String()
@@ -95,7 +115,10 @@ func (p *DNSBLPublisher) Status(to *control.Status, _ map[string]string) {
 	st := &control.Publish{Zone: p.cfg.Zone, Known: p.cfg.KnownSendersZone, Listen: p.cfg.Listen.String()}
 	if s := p.Server.Load(); s != nil {
 		n := s.Stats()
-		st.Listen, st.Queries, st.Listed, st.Refused = s.Addr().String(), n.Queries, n.Listed, n.Refused
+		st.Listen = s.Addr().String()
+		st.Queries = n.Queries
+		st.Listed = n.Listed
+		st.Refused = n.Refused
 	}
 	to.Publish = st
 }

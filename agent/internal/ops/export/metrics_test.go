@@ -26,15 +26,23 @@ import (
 // fullStatus returns a status in which every section is populated. Some of its names simulate untrusted input.
 func fullStatus() control.Status {
 	return control.Status{
-		Version: "v1", Node: "mx1\xff", Started: time.Unix(1000, 5e8), Warnings: []string{"w"},
+		Version:    "v1",
+		Node:       "mx1\xff",
+		Started:    time.Unix(1000, 5e8),
+		Warnings:   []string{"w"},
 		Off:        &control.Off{},
 		Interfaces: []control.Interface{{Name: "eth0", Mode: "native"}},
 		Packets:    map[string]uint64{"drop_exact": 7, "pass_not_blocked": 9},
 		Kernel:     []control.KernelTable{{Table: "exact_v4", Entries: 3, Capacity: 60}},
 		Blocks: block.Counts{
-			Entries: 6, Blocks: 3, Manual: 1, Allows: 1, Clears: 1, Unenforced: 1,
-			Causes:  map[block.Cause]block.Families{block.Dictionary: {IPv4: 2}, block.Manual: {IPv6: 1}},
-			Origins: []block.OriginCount{{Origin: "mx1\xff", Families: block.Families{IPv4: 3}}, {Origin: "a\"\n{}", Families: block.Families{IPv6: 1}}, {Origin: "", Families: block.Families{IPv6: 2}}},
+			Entries:    6,
+			Blocks:     3,
+			Manual:     1,
+			Allows:     1,
+			Clears:     1,
+			Unenforced: 1,
+			Causes:     map[block.Cause]block.Families{block.Dictionary: {IPv4: 2}, block.Manual: {IPv6: 1}},
+			Origins:    []block.OriginCount{{Origin: "mx1\xff", Families: block.Families{IPv4: 3}}, {Origin: "a\"\n{}", Families: block.Families{IPv6: 1}}, {Origin: "", Families: block.Families{IPv6: 2}}},
 		},
 		Made:        map[string]uint64{"dictionary": 2},
 		EventsByMTA: map[string]map[string]uint64{"postfix": {"connect": 5}, "exim": {"connect": 1}},
@@ -44,11 +52,14 @@ func fullStatus() control.Status {
 		},
 		Senders: []control.Sender{{Rule: "spf:example.org"}, {Rule: "spf:example.net", Error: "x"}},
 		DNS: &control.DNS{
-			Queries: 1, Resolvers: []control.DNSServer{{Server: "127.0.0.1:53", Down: true, Millis: 250}},
-			Lists: []control.DNSList{{Zone: "bl.example", IPv4: "ok", IPv6: "suspended", Left: 5}},
+			Queries:   1,
+			Resolvers: []control.DNSServer{{Server: "127.0.0.1:53", Down: true, Millis: 250}},
+			Lists:     []control.DNSList{{Zone: "bl.example", IPv4: "ok", IPv6: "suspended", Left: 5}},
 		},
-		Own: &control.OwnCount{Watched: 2, Listed: 1, Lists: map[string]int{"bl.example": 1}}, Publish: &control.Publish{Queries: 4},
-		Hold: &control.PreAcceptStatus{IPv4: true, Held: 8, Listed: 1, Millis: 500}, Limits: &control.Limits{SYNPerSource: 20},
+		Own:             &control.OwnCount{Watched: 2, Listed: 1, Lists: map[string]int{"bl.example": 1}},
+		Publish:         &control.Publish{Queries: 4},
+		Hold:            &control.PreAcceptStatus{IPv4: true, Held: 8, Listed: 1, Millis: 500},
+		Limits:          &control.Limits{SYNPerSource: 20},
 		Told:            &control.ResponderStatus{Knocks: 9, Heard: 2},
 		Flood:           &control.Flood{Since: time.Unix(1000, 0), Share: 0.25, Served: 90, Waiting: 10, Strangers: 80, Floods: 2},
 		FloodSubmission: &control.Flood{Since: time.Unix(1000, 0), Share: 0.5, Served: 7, Strangers: 5},
@@ -195,7 +206,8 @@ func TestServeExposesOnlyMetricsEndpoints(t *testing.T) {
 
 // Two scrapes are handled at a time and the others wait. Requests with oversized headers are rejected.
 func TestConcurrentScrapesAreLimited(t *testing.T) {
-	entered, leave := make(chan struct{}, maxConns), make(chan struct{})
+	entered := make(chan struct{}, maxConns)
+	leave := make(chan struct{})
 	var active, peak atomic.Int32
 	addr := startMetricsServer(t, func() control.Status {
 		if n := active.Add(1); n > peak.Load() {
@@ -268,7 +280,8 @@ func TestScrapeSucceedsDuringConnectionFlood(t *testing.T) {
 		}
 	}
 	hold()
-	stop, done := make(chan struct{}), make(chan struct{})
+	stop := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for {

@@ -41,7 +41,9 @@ func code(s string) string { return "`" + s + "`" }
 func TestReferenceMetrics(t *testing.T) {
 	types := map[prometheus.ValueType]string{prometheus.CounterValue: "counter", prometheus.GaugeValue: "gauge"}
 	rows := map[string][][]string{}
-	for _, m := range slices.SortedFunc(slices.Values(allMetrics), func(a, b *metric) int { return cmp.Compare(a.name, b.name) }) {
+	for _, m := range slices.SortedFunc(slices.Values(allMetrics), func(a, b *metric) int {
+		return cmp.Compare(a.name, b.name)
+	}) {
 		var labels []string
 		for _, l := range m.labels {
 			labels = append(labels, code(l))

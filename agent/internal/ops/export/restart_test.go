@@ -36,7 +36,10 @@ func TestMetricsServerRestartsAfterPanic(t *testing.T) {
 	}
 	scrape := func() string {
 		var st control.Status
-		tasktest.Await(t, "the listener", func() bool { s.Status(&st, nil); return st.Metrics != "" })
+		tasktest.Await(t, "the listener", func() bool {
+			s.Status(&st, nil)
+			return st.Metrics != ""
+		})
 		resp, err := http.Get("http://" + st.Metrics + "/metrics")
 		if err != nil {
 			return err.Error()
@@ -62,7 +65,10 @@ func TestPublisherRestartsAfterPanic(t *testing.T) {
 	var fault tasktest.Fault
 	log := slog.New(slog.DiscardHandler)
 	cfg := &config.Publish{Listen: netip.MustParseAddrPort("127.0.0.1:0"), Zone: "bl.example.org"}
-	off := func() bool { fault.Check(); return false }
+	off := func() bool {
+		fault.Check()
+		return false
+	}
 	p := NewDNSBLPublisher(cfg, "mx1", block.New(block.Options{Origin: "mx1"}), known.New(1), off, nil, log, health.NewWarnings(log))
 	dial := func() *mdns.Conn {
 		tasktest.Await(t, "the listener", func() bool { return p.Server.Load() != nil })

@@ -40,7 +40,9 @@ func (w *feedWorker) submitList(r *sourceRecord, list *block.FeedList, now time.
 	} else {
 		w.feeds.opts.Log.Warn("feed update held for approval", "feed", w.Name, "why", why)
 	}
-	r.LastError, r.FailingSince, r.Failures = "", time.Time{}, 0
+	r.LastError = ""
+	r.FailingSince = time.Time{}
+	r.Failures = 0
 	r.Pending = &PendingList{Since: since, Reason: why, Senders: firstPrefixes(&t.KnownSenders, 10), listStats: current}
 	w.pendingList = list
 }
@@ -49,7 +51,9 @@ func (w *feedWorker) submitList(r *sourceRecord, list *block.FeedList, now time.
 // list with the known senders again.
 func (w *feedWorker) confirmUnchanged(r *sourceRecord, now time.Time) {
 	if r.Pending != nil && w.pendingList != nil {
-		r.LastError, r.FailingSince, r.Failures = "", time.Time{}, 0
+		r.LastError = ""
+		r.FailingSince = time.Time{}
+		r.Failures = 0
 		if now.Sub(r.LastAssessed).Abs() >= pendingRecheckInterval {
 			w.submitList(r, w.pendingList, now)
 		}
@@ -58,7 +62,8 @@ func (w *feedWorker) confirmUnchanged(r *sourceRecord, now time.Time) {
 	l, ok := w.activeList()
 	if !ok {
 		r.recordFailure(now, "the server returned 304 Not Modified, but there is no local copy of the list")
-		r.ETag, r.LastModified = "", ""
+		r.ETag = ""
+		r.LastModified = ""
 		return
 	}
 	r.recordSuccess(now)
@@ -105,14 +110,17 @@ func (w *feedWorker) activateList(r *sourceRecord, list *block.FeedList, t *Impa
 	stored, err := w.feeds.opts.Table.Put(l)
 	// If the list was not activated or not saved, clear the HTTP cache validators so that it is downloaded again.
 	if err != nil || !stored {
-		r.ETag, r.LastModified = "", ""
+		r.ETag = ""
+		r.LastModified = ""
 	}
 	if err != nil {
 		r.recordFailure(now, shortError(err))
 		return
 	}
 	r.recordSuccess(now)
-	r.LastActivated, r.Pending, w.pendingList = now, nil, nil
+	r.LastActivated = now
+	r.Pending = nil
+	w.pendingList = nil
 	// Reset the prefix count that an operator approved, so that the next list's size is compared with this list's.
 	r.ApprovedStats.Prefixes = 0
 	if w.LAPI == "" {
@@ -138,7 +146,10 @@ func (f *Feeds) Accept(name string, now time.Time) (next time.Time, err error) {
 				return
 			}
 			next = w.nextFetchLocked(r, now)
-			r.NextRequest, r.Pending, r.ETag, r.LastModified = next, nil, "", ""
+			r.NextRequest = next
+			r.Pending = nil
+			r.ETag = ""
+			r.LastModified = ""
 		})
 		if err == nil && failed != nil {
 			err = fmt.Errorf("the update was approved, but the approval could not be saved and may be lost on restart: %w", failed)

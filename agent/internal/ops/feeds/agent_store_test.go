@@ -119,7 +119,13 @@ func TestFeedWithKnownSendersNeedsApproval(t *testing.T) {
 	agent := agenttest.New(t)
 	now := time.Now()
 	for i := range 4 {
-		e := maillog.Event{Source: netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), Kind: maillog.Delivered, Time: now, Count: 10, User: uint64(i+1) << 58}
+		e := maillog.Event{
+			Source: netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}),
+			Kind:   maillog.Delivered,
+			Time:   now,
+			Count:  10,
+			User:   uint64(i+1) << 58,
+		}
 		agent.History.Observe(&e, now, now, new(score.Verdict))
 	}
 	path := filepath.Join(t.TempDir(), "bad.txt")

@@ -36,7 +36,12 @@ const (
 
 func newLAPI(url, key, agent string) *lapiClient {
 	// The LAPI derives the bouncer's type and version from a User-Agent of the form name/version.
-	client := fetch.New(fetch.Options{UserAgent: agent, MaxBytes: maxStreamBytes, Timeout: streamTimeout, Secrets: append(urlSecrets(url), key)})
+	client := fetch.New(fetch.Options{
+		UserAgent: agent,
+		MaxBytes:  maxStreamBytes,
+		Timeout:   streamTimeout,
+		Secrets:   append(urlSecrets(url), key),
+	})
 	return &lapiClient{strings.TrimSuffix(url, "/"), key, client}
 }
 

@@ -84,7 +84,10 @@ func (l *lapiFixture) poll(now time.Time) string {
 func (l *lapiFixture) blocked() string {
 	var all []string
 	list := l.table.lists["bad"].List
-	list.Each(func(p netip.Prefix) bool { all = append(all, control.ShortPrefix(p)); return true })
+	list.Each(func(p netip.Prefix) bool {
+		all = append(all, control.ShortPrefix(p))
+		return true
+	})
 	return strings.Join(all, " ")
 }
 
@@ -158,7 +161,8 @@ func TestCrowdSecErrorsKeepActiveList(t *testing.T) {
 	if err := os.Chmod(l.feed.KeyFile, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if l.poll(testStart.Add(time.Minute)); !strings.Contains(l.state(), "is accessible to all users") {
+	l.poll(testStart.Add(time.Minute))
+	if !strings.Contains(l.state(), "is accessible to all users") {
 		t.Errorf("%q", l.state())
 	}
 	t.Setenv("CROWDSEC_KEY", secret)
@@ -179,7 +183,8 @@ func TestCrowdSecEmptySyncClearsBansAfterRestart(t *testing.T) {
 	if got := l.poll(testStart.Add(time.Minute)); got != "198.18.0.1" {
 		t.Errorf("blocked while the LAPI is down: %q", got)
 	}
-	l.override, l.fullResponse = nil, `{"new":null,"deleted":null}`
+	l.override = nil
+	l.fullResponse = `{"new":null,"deleted":null}`
 	if got := l.poll(testStart.Add(2 * time.Minute)); got != "" {
 		t.Errorf("still blocked: %s", got)
 	}

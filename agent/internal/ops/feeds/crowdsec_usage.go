@@ -66,13 +66,18 @@ func (u *usageReporter) send(ctx context.Context, l *lapiClient, f *Feeds, c *de
 	if packets >= u.lastPacketTotal { // a lower value means that the kernel counters were reset
 		m.Items = append(m.Items, metricItem{Name: "processed", Unit: "packet", Value: float64(packets - u.lastPacketTotal)})
 	}
-	u.lastPacketTotal, u.lastSent = packets, now
+	u.lastPacketTotal = packets
+	u.lastSent = now
 	name, version, _ := strings.Cut(f.opts.UserAgent, "/")
 	kernel, _ := os.ReadFile("/proc/sys/kernel/osrelease")
-	a, err := l.do(ctx, "POST", "/v1/usage-metrics", usagePayload{Processors: []string{}, Components: []remediationComponent{{
-		Type: name, Version: version, StartedAt: u.startedAt.Unix(), Flags: []string{}, OS: osInfo{"linux", strings.TrimSpace(string(kernel))}, Metrics: []metricsWindow{m},
-	}}}, nil)
-	if u.unsupported = a != nil && a.Status == 404; u.unsupported {
+	a, err := l.do(ctx, "POST", "/v1/usage-metrics", usagePayload{
+		Processors: []string{},
+		Components: []remediationComponent{{
+			Type: name, Version: version, StartedAt: u.startedAt.Unix(), Flags: []string{}, OS: osInfo{"linux", strings.TrimSpace(string(kernel))}, Metrics: []metricsWindow{m},
+		}},
+	}, nil)
+	u.unsupported = a != nil && a.Status == 404
+	if u.unsupported {
 		f.opts.Log.Info("usage metrics disabled: they require CrowdSec 1.6.3 or later")
 	} else if err != nil {
 		f.opts.Log.Warn("cannot send usage metrics to CrowdSec", "error", err)
@@ -83,7 +88,8 @@ func (u *usageReporter) send(ctx context.Context, l *lapiClient, f *Feeds, c *de
 // decisions, and the number of packets that they dropped since the last call.
 func (ds *decisionSet) usageItems(f *Feeds) (items []metricItem) {
 	type kind struct{ origin, family string }
-	active, dropped := map[kind]int{}, map[kind]uint64{}
+	active := map[kind]int{}
+	dropped := map[kind]uint64{}
 	for p, d := range ds.decisions {
 		k := kind{d.origin, "ipv6"}
 		if p.Addr().Is4() {
@@ -99,7 +105,9 @@ func (ds *decisionSet) usageItems(f *Feeds) (items []metricItem) {
 		d.reportedDrops = drops
 		ds.decisions[p] = d
 	}
-	for _, k := range slices.SortedFunc(maps.Keys(active), func(a, b kind) int { return strings.Compare(a.origin+a.family, b.origin+b.family) }) {
+	for _, k := range slices.SortedFunc(maps.Keys(active), func(a, b kind) int {
+		return strings.Compare(a.origin+a.family, b.origin+b.family)
+	}) {
 		labels := map[string]string{"origin": k.origin, "ip_type": k.family}
 		items = append(items, metricItem{"active_decisions", "ip", float64(active[k]), labels}, metricItem{"dropped", "packet", float64(dropped[k]), labels})
 	}

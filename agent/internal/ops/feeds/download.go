@@ -73,7 +73,9 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 		before, known = *r, w.hasLocalCopy(r)
 	})
 	if err != nil {
-		_ = w.updateRecord(func(r *sourceRecord) { r.recordFailure(now, "download skipped: cannot write the state file") })
+		_ = w.updateRecord(func(r *sourceRecord) {
+			r.recordFailure(now, "download skipped: cannot write the state file")
+		})
 		return
 	}
 	a, err := w.download(ctx, &before, known)
@@ -124,7 +126,13 @@ func (w *feedWorker) download(ctx context.Context, r *sourceRecord, hasCopy bool
 }
 
 func (w *feedWorker) newClient() *fetch.Client {
-	return fetch.New(fetch.Options{UserAgent: w.feeds.opts.UserAgent, MaxBytes: maxListBytes, Timeout: downloadTimeout, Secrets: urlSecrets(w.URL), FollowRedirects: true})
+	return fetch.New(fetch.Options{
+		UserAgent:       w.feeds.opts.UserAgent,
+		MaxBytes:        maxListBytes,
+		Timeout:         downloadTimeout,
+		Secrets:         urlSecrets(w.URL),
+		FollowRedirects: true,
+	})
 }
 
 // parseResponse returns the list in an HTTP response, or nil if the list has not changed.

@@ -159,8 +159,14 @@ func (f *Feeds) Run(ctx context.Context) {
 func startWorker(ctx context.Context, g *task.Group, run func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
-	g.Go(func() { defer close(done); run(ctx) })
-	return func() { cancel(); <-done }
+	g.Go(func() {
+		defer close(done)
+		run(ctx)
+	})
+	return func() {
+		cancel()
+		<-done
+	}
 }
 
 // SyncWithConfig removes the active lists whose source is no longer in the config. If the config has a new name for a
@@ -191,7 +197,9 @@ func (f *Feeds) SyncWithConfig(now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	maps.DeleteFunc(f.records, func(source string, r *sourceRecord) bool {
-		return now.Sub(r.LastRequest) > removedSourceTTL && !slices.ContainsFunc(f.workers, func(w *feedWorker) bool { return w.SourceHash() == source })
+		return now.Sub(r.LastRequest) > removedSourceTTL && !slices.ContainsFunc(f.workers, func(w *feedWorker) bool {
+			return w.SourceHash() == source
+		})
 	})
 }
 
@@ -229,7 +237,10 @@ func (w *feedWorker) updateRecord(change func(r *sourceRecord)) error {
 	b, err := f.setRecord(w.SourceHash(), &r)
 	was.LastConfirmed = r.LastConfirmed
 	if w.URL == "" {
-		was.LastRequest, was.Failures, was.LastAssessed, was.LastActivated = r.LastRequest, r.Failures, r.LastAssessed, r.LastActivated
+		was.LastRequest = r.LastRequest
+		was.Failures = r.Failures
+		was.LastAssessed = r.LastAssessed
+		was.LastActivated = r.LastActivated
 	}
 	if err != nil || r == was {
 		return err

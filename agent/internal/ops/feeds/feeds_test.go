@@ -93,7 +93,11 @@ func newFeedFixture(t *testing.T) *feedFixture {
 	}))
 	t.Cleanup(srv.Close)
 	s.url = strings.Replace(srv.URL, "://", "://user:"+secret+"@", 1)
-	s.feed = Feed{Name: "bad", URL: s.url + "/" + secret + "/bad.txt?key=" + secret, Interval: config.DefaultFeedInterval}
+	s.feed = Feed{
+		Name:     "bad",
+		URL:      s.url + "/" + secret + "/bad.txt?key=" + secret,
+		Interval: config.DefaultFeedInterval,
+	}
 	s.start(s.feed)
 	return s
 }
@@ -101,8 +105,15 @@ func newFeedFixture(t *testing.T) *feedFixture {
 // start simulates a restart by creating a new Feeds from the saved state.
 func (s *feedFixture) start(list ...Feed) {
 	s.feeds = New(Options{
-		Feeds: list, UserAgent: "mxshield/1", Saved: s.saved, Save: func(b []byte) error { s.saved = b; return nil }, Table: s.table,
-		Log: slog.New(slog.NewTextHandler(&s.log, nil)),
+		Feeds:     list,
+		UserAgent: "mxshield/1",
+		Saved:     s.saved,
+		Save: func(b []byte) error {
+			s.saved = b
+			return nil
+		},
+		Table: s.table,
+		Log:   slog.New(slog.NewTextHandler(&s.log, nil)),
 	})
 	s.feeds.SyncWithConfig(testStart)
 }
@@ -119,8 +130,11 @@ func (s *feedFixture) refreshIfDue(now time.Time) *feedFixture {
 	return s
 }
 
-func (s *feedFixture) sourceName() string           { return s.feeds.States()[0].Location() }
-func (s *feedFixture) warning(now time.Time) string { x := s.feeds.States()[0]; return x.Warning(now) }
+func (s *feedFixture) sourceName() string { return s.feeds.States()[0].Location() }
+func (s *feedFixture) warning(now time.Time) string {
+	x := s.feeds.States()[0]
+	return x.Warning(now)
+}
 
 // state returns the error and the approval reason of the first feed.
 func (s *feedFixture) state() string {
@@ -263,7 +277,8 @@ func TestConditionalRequestNeedsLocalCopy(t *testing.T) {
 	delete(s.table.lists, "bad") // simulates an agent that was stopped for a month
 	later = testStart.Add(30 * config.DefaultFeedInterval)
 	s.start(s.feed)
-	if s.refreshIfDue(later); s.activePrefixes() != 10 {
+	s.refreshIfDue(later)
+	if s.activePrefixes() != 10 {
 		t.Errorf("after a month %d prefixes are active: %q", s.activePrefixes(), s.state())
 	}
 }
@@ -300,7 +315,8 @@ func TestPendingApprovalSurvivesRestart(t *testing.T) {
 			if err != nil || next.Before(now) || s.activePrefixes() != 270 {
 				t.Errorf("accepted: %s, %v", next, err)
 			}
-			if s.refreshIfDue(next); s.activePrefixes() < 300 || s.state() != "" {
+			s.refreshIfDue(next)
+			if s.activePrefixes() < 300 || s.state() != "" {
 				t.Errorf("after the next fetch: %d prefixes, %q", s.activePrefixes(), s.state())
 			}
 			known := s.table.lists["bad"].Known
@@ -326,7 +342,8 @@ func TestListCoveringMuchAddressSpaceNeedsApproval(t *testing.T) {
 	}
 	s := newFeedFixture(t)
 	s.handler = respondText(networks(1000))
-	if s.refreshIfDue(testStart); s.activePrefixes() != 0 || !strings.Contains(s.state(), "waits: it covers 6% of the IP address space") {
+	s.refreshIfDue(testStart)
+	if s.activePrefixes() != 0 || !strings.Contains(s.state(), "waits: it covers 6% of the IP address space") {
 		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
 	}
 	now := testStart
@@ -343,7 +360,8 @@ func TestListCoveringMuchAddressSpaceNeedsApproval(t *testing.T) {
 	}
 	now = now.Add(2 * config.DefaultFeedInterval)
 	s.handler = respondText(networks(1100))
-	if s.refreshIfDue(now); s.activePrefixes() != 1100 {
+	s.refreshIfDue(now)
+	if s.activePrefixes() != 1100 {
 		t.Errorf("after approval: %d prefixes, %q", s.activePrefixes(), s.state())
 	}
 }
@@ -357,7 +375,8 @@ func TestListWithManyMoreKnownSendersNeedsApproval(t *testing.T) {
 	s.handler = respondText(addressList(300))
 	s.refreshIfDue(testStart)
 	s.handler = respondText(addressList(300) + "203.0.0.0/26\n")
-	if s.refreshIfDue(testStart.Add(2 * config.DefaultFeedInterval)); s.activePrefixes() != 300 || !strings.Contains(s.state(), "waits: it lists 64 senders whose mail was recently accepted, up from 0") {
+	s.refreshIfDue(testStart.Add(2 * config.DefaultFeedInterval))
+	if s.activePrefixes() != 300 || !strings.Contains(s.state(), "waits: it lists 64 senders whose mail was recently accepted, up from 0") {
 		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
 	}
 }
@@ -379,7 +398,8 @@ func TestUnsavedListIsDownloadedAgain(t *testing.T) {
 	s.table.lists["bad"] = old
 	s.table.diskFull = false
 	s.start(s.feed)
-	if s.refreshIfDue(testStart.Add(2 * config.DefaultFeedInterval)); s.activePrefixes() != 10 {
+	s.refreshIfDue(testStart.Add(2 * config.DefaultFeedInterval))
+	if s.activePrefixes() != 10 {
 		t.Errorf("%d prefixes", s.activePrefixes())
 	}
 }
@@ -412,12 +432,14 @@ func TestListsFollowRenamedAndRemovedFeeds(t *testing.T) {
 	}
 	renamed := s.feed
 	renamed.Name = "worse"
-	if s.start(renamed); names() != "mine 0, worse 10" {
+	s.start(renamed)
+	if names() != "mine 0, worse 10" {
 		t.Errorf("after renaming: %s", names())
 	}
 	moved := renamed
 	moved.URL += "x"
-	if s.start(moved); names() != "mine 0" {
+	s.start(moved)
+	if names() != "mine 0" {
 		t.Errorf("after changing the URL: %s", names())
 	}
 	s.table.lists["one"] = block.FeedList{Name: "one", Source: Feed{File: "/1"}.SourceHash()}
@@ -428,10 +450,12 @@ func TestListsFollowRenamedAndRemovedFeeds(t *testing.T) {
 	}
 	s.start(s.feed)
 	s.refreshIfDue(testStart.Add(time.Hour)) // without a local copy, the list is due after an hour instead of a day
-	if s.feeds.Configure(nil); names() != "bad 10, mine 0" {
+	s.feeds.Configure(nil)
+	if names() != "bad 10, mine 0" {
 		t.Fatal(names())
 	}
-	if s.feeds.SyncWithConfig(testStart); names() != "mine 0" {
+	s.feeds.SyncWithConfig(testStart)
+	if names() != "mine 0" {
 		t.Errorf("after removing the feed: %s", names())
 	}
 }
@@ -442,11 +466,13 @@ func TestStaleListWarnsOnlyAfterRepeatedFailures(t *testing.T) {
 	s.refreshIfDue(testStart)
 	s.handler = respondStatus(500)
 	now := testStart.Add(config.DefaultFeedInterval + config.DefaultFeedInterval/10)
-	if s.refreshIfDue(now); s.warning(now) != "" {
+	s.refreshIfDue(now)
+	if s.warning(now) != "" {
 		t.Errorf("after one failure: %s", s.warning(now))
 	}
 	now = testStart.Add(4 * config.DefaultFeedInterval)
-	if s.refreshIfDue(now); !strings.Contains(s.warning(now), "feed bad has not been updated since 2026-12-23") {
+	s.refreshIfDue(now)
+	if !strings.Contains(s.warning(now), "feed bad has not been updated since 2026-12-23") {
 		t.Errorf("after four days: %q", s.warning(now))
 	}
 }
@@ -470,7 +496,8 @@ func TestFileFeedIsReadAfterChangeSettles(t *testing.T) {
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if s.refreshIfDue(testStart.Add(30 * time.Minute)); !strings.Contains(s.state(), "not a regular file") {
+	s.refreshIfDue(testStart.Add(30 * time.Minute))
+	if !strings.Contains(s.state(), "not a regular file") {
 		t.Errorf("a pipe: %q", s.state())
 	}
 	if err := os.Remove(path); err != nil {
@@ -478,19 +505,23 @@ func TestFileFeedIsReadAfterChangeSettles(t *testing.T) {
 	}
 	now := testStart.Add(time.Hour)
 	write(addressList(10), now.Add(-time.Second))
-	if s.refreshIfDue(now); s.activePrefixes() != 0 {
+	s.refreshIfDue(now)
+	if s.activePrefixes() != 0 {
 		t.Error("the file was read while it was being written")
 	}
-	if s.refreshIfDue(now.Add(10 * time.Second)); s.activePrefixes() != 10 || s.state() != "" {
+	s.refreshIfDue(now.Add(10 * time.Second))
+	if s.activePrefixes() != 10 || s.state() != "" {
 		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
 	}
 	write("<html>", now.Add(time.Minute))
 	now = now.Add(time.Hour)
-	if s.refreshIfDue(now); s.activePrefixes() != 10 || !strings.Contains(s.state(), "HTML page") || s.warning(now.Add(time.Hour)) == "" {
+	s.refreshIfDue(now)
+	if s.activePrefixes() != 10 || !strings.Contains(s.state(), "HTML page") || s.warning(now.Add(time.Hour)) == "" {
 		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
 	}
 	write(addressList(11), now)
-	if s.refreshIfDue(now.Add(time.Hour)); s.activePrefixes() != 11 || s.state() != "" {
+	s.refreshIfDue(now.Add(time.Hour))
+	if s.activePrefixes() != 11 || s.state() != "" {
 		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
 	}
 }

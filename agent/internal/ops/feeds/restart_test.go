@@ -31,8 +31,10 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := &faultyTable{fakeTable: &fakeTable{lists: map[string]block.FeedList{}}}
 		f := New(Options{
-			Feeds: []Feed{{Name: "local", File: path}}, Table: table, Save: func([]byte) error { return nil },
-			Log: slog.New(slog.DiscardHandler),
+			Feeds: []Feed{{Name: "local", File: path}},
+			Table: table,
+			Save:  func([]byte) error { return nil },
+			Log:   slog.New(slog.DiscardHandler),
 		})
 
 		table.fault.Arm()

@@ -45,7 +45,10 @@ func (r *sourceRecord) recordFailure(now time.Time, problem string) {
 
 // recordSuccess records that the list is current and clears any error.
 func (r *sourceRecord) recordSuccess(now time.Time) {
-	r.LastConfirmed, r.LastError, r.FailingSince, r.Failures = now, "", time.Time{}, 0
+	r.LastConfirmed = now
+	r.LastError = ""
+	r.FailingSince = time.Time{}
+	r.Failures = 0
 }
 
 // removedSourceTTL is how long the record of a source is kept after the source is removed from the config. If it is

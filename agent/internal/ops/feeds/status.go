@@ -23,7 +23,13 @@ type State struct {
 func (f *Feeds) States() (list []State) {
 	for _, w := range f.currentWorkers() {
 		r := w.loadRecord()
-		s := State{Feed: w.Feed, LastConfirmed: r.LastConfirmed, LastError: r.LastError, FailingSince: r.FailingSince, Pending: r.Pending}
+		s := State{
+			Feed:          w.Feed,
+			LastConfirmed: r.LastConfirmed,
+			LastError:     r.LastError,
+			FailingSince:  r.FailingSince,
+			Pending:       r.Pending,
+		}
 		_, s.Active = w.activeList()
 		if w.URL != "" {
 			s.NextRequest = r.NextRequest
@@ -52,13 +58,16 @@ func (s *State) Warning(now time.Time) string {
 	if s.LastError == "" {
 		return ""
 	}
-	limit, what := failureWarningDelay, "has failed to load"
+	limit := failureWarningDelay
+	what := "has failed to load"
 	if s.URL != "" && s.Active {
-		limit, what = maxMissedRefreshes*s.Interval, "has not been updated"
+		limit = maxMissedRefreshes * s.Interval
+		what = "has not been updated"
 	}
 	since := s.LastConfirmed
 	if !s.Active {
-		since, what = s.FailingSince, "has had no list to enforce"
+		since = s.FailingSince
+		what = "has had no list to enforce"
 	}
 	if now.Sub(since) < limit {
 		return ""

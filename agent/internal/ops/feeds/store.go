@@ -55,7 +55,11 @@ type StoreOptions struct {
 }
 
 func NewStore(o StoreOptions) *Store {
-	f := &Store{opts: o, dir: filepath.Join(filepath.Dir(o.Config.StatePath), store.FeedDir), unloaded: map[string]bool{}}
+	f := &Store{
+		opts:     o,
+		dir:      filepath.Join(filepath.Dir(o.Config.StatePath), store.FeedDir),
+		unloaded: map[string]bool{},
+	}
 	f.initFetcher()
 	o.State.OnRecreate(f.rewriteAll)
 	return f
@@ -139,7 +143,13 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known := s.KnownSendersIn(&list)
-	done := control.FeedDone{Feed: block.FeedInfo{Name: r.Name, Reason: r.Reason, Since: now.UTC(), Prefixes: list.Len(), Known: known.Len()}}
+	done := control.FeedDone{Feed: block.FeedInfo{
+		Name:     r.Name,
+		Reason:   r.Reason,
+		Since:    now.UTC(),
+		Prefixes: list.Len(),
+		Known:    known.Len(),
+	}}
 	done.Known = firstPrefixes(&known, 100)
 	if r.DryRun {
 		return done, nil
@@ -223,7 +233,11 @@ func (s *Store) RemoveFeed(user, name string) error {
 	defer s.mu.Unlock()
 	found, err, writeErr := s.removeFeedAndFile(name, time.Now())
 	if !found {
-		return &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("unknown feed %.64q", name), Hint: "run `mxshieldctl feed list` to see all feeds"}
+		return &control.Error{
+			Status: http.StatusNotFound,
+			Text:   fmt.Sprintf("unknown feed %.64q", name),
+			Hint:   "run `mxshieldctl feed list` to see all feeds",
+		}
 	}
 	s.opts.Warnings.WarnUnenforced(err)
 	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, name+": removed")

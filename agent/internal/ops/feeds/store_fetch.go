@@ -32,12 +32,20 @@ func (s *Store) initFetcher() {
 	path := filepath.Join(s.dir, fetchStateFile)
 	saved, _ := os.ReadFile(path) // if the file is missing, all lists are fetched again
 	s.Fetcher = New(Options{
-		Feeds: s.opts.Config.Feeds, UserAgent: control.AgentName(), Saved: saved, Table: s, Log: s.opts.Log,
+		Feeds:     s.opts.Config.Feeds,
+		UserAgent: control.AgentName(),
+		Saved:     saved,
+		Table:     s,
+		Log:       s.opts.Log,
 		Save: func(b []byte) error {
-			return s.writes.Do(path, store.StallTimeout, func() error { return store.WriteAtomically(path, func(to io.Writer) { _, _ = to.Write(b) }) })
+			return s.writes.Do(path, store.StallTimeout, func() error {
+				return store.WriteAtomically(path, func(to io.Writer) { _, _ = to.Write(b) })
+			})
 		},
-		DroppedPackets: func(p netip.Prefix) uint64 { return datapath.DropCount(s.opts.Shield, p) }, TotalPackets: s.totalPackets,
-		Panics: s.opts.Panics, TrustedNow: s.opts.Table.TrustedNow,
+		DroppedPackets: func(p netip.Prefix) uint64 { return datapath.DropCount(s.opts.Shield, p) },
+		TotalPackets:   s.totalPackets,
+		Panics:         s.opts.Panics,
+		TrustedNow:     s.opts.Table.TrustedNow,
 	})
 }
 
@@ -117,7 +125,13 @@ func (s *Store) Feeds() (list []control.Feed) {
 		x := &list[i]
 		x.From, x.Checked, x.Next, x.Problem = state.Location(), state.LastConfirmed.UTC(), state.NextRequest.UTC(), state.LastError
 		if w := state.Pending; w != nil {
-			x.Waiting = &control.FeedWaiting{Since: w.Since.UTC(), Why: w.Reason, Prefixes: w.Prefixes, Known: w.KnownSenders, Senders: w.Senders}
+			x.Waiting = &control.FeedWaiting{
+				Since:    w.Since.UTC(),
+				Why:      w.Reason,
+				Prefixes: w.Prefixes,
+				Known:    w.KnownSenders,
+				Senders:  w.Senders,
+			}
 		}
 	}
 	slices.SortFunc(list, func(a, b control.Feed) int { return strings.Compare(a.Name, b.Name) })
@@ -140,8 +154,9 @@ func (s *Store) rejectIfConfigured(name string) error {
 		return nil
 	}
 	return &control.Error{
-		Status: http.StatusConflict, Text: fmt.Sprintf("feed %s is defined in the config and cannot be changed manually", name),
-		Hint: "remove it from `feeds` in the config and run `systemctl reload mxshield-agent`, or choose another name",
+		Status: http.StatusConflict,
+		Text:   fmt.Sprintf("feed %s is defined in the config and cannot be changed manually", name),
+		Hint:   "remove it from `feeds` in the config and run `systemctl reload mxshield-agent`, or choose another name",
 	}
 }
 

@@ -33,7 +33,8 @@ func (s *Store) Load(now time.Time) {
 	var names []block.FeedList
 	for _, path := range files {
 		name := strings.TrimSuffix(filepath.Base(path), store.FeedSuffix)
-		names, s.unloaded[name] = append(names, block.FeedList{Name: name}), true
+		names = append(names, block.FeedList{Name: name})
+		s.unloaded[name] = true
 	}
 	result := make(chan []savedFeed, 1)
 	go func() { result <- s.readFiles(names) }() // nothing waits for this goroutine, because the disk may hang

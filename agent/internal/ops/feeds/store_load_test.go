@@ -24,7 +24,10 @@ import (
 // fakeKernel holds rules as the pinned BPF maps do.
 type fakeKernel map[netip.Prefix]block.Enforced
 
-func (k fakeKernel) Remove(p netip.Prefix) error { delete(k, p); return nil }
+func (k fakeKernel) Remove(p netip.Prefix) error {
+	delete(k, p)
+	return nil
+}
 
 func (k fakeKernel) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	k[p] = block.Enforced{Prefix: p, Scope: scope, Until: until}
@@ -55,12 +58,20 @@ type restartedStore struct {
 }
 
 func newRestartedStore(t *testing.T) restartedStore {
-	dir, log, kernel := t.TempDir(), slog.New(slog.DiscardHandler), fakeKernel{}
+	dir := t.TempDir()
+	log := slog.New(slog.DiscardHandler)
+	kernel := fakeKernel{}
 	state := storetest.Open(t, dir)
 	open := func() *Store {
 		return NewStore(StoreOptions{
-			Config: &config.Config{StatePath: filepath.Join(dir, "state.db")}, Table: block.New(block.Options{Origin: "mx1", Sink: kernel}),
-			State: state, Warnings: health.NewWarnings(log), Panics: health.NewPanics(log), Log: log, KernelRules: kernel.each, ReadFeed: store.ReadFeed,
+			Config:      &config.Config{StatePath: filepath.Join(dir, "state.db")},
+			Table:       block.New(block.Options{Origin: "mx1", Sink: kernel}),
+			State:       state,
+			Warnings:    health.NewWarnings(log),
+			Panics:      health.NewPanics(log),
+			Log:         log,
+			KernelRules: kernel.each,
+			ReadFeed:    store.ReadFeed,
 		})
 	}
 	feed := block.FeedList{Name: "drop", Until: time.Now().Add(time.Hour).Round(time.Second)}

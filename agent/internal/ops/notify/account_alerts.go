@@ -11,7 +11,12 @@ import (
 // are reported by BruteForceAlerts instead.
 func (c *Collector) ReportAccountCase(ac *control.AccountCase, now time.Time) {
 	if ac.Kind == control.CaseNewNetwork && c.Notifier.HasRecipients() {
-		c.Notifier.AddOneShot(now, Alert{Topic: suspiciousLoginTopic, Key: ac.Login, Text: "Account " + ac.Login + ": " + ac.Text + ".", Hint: "If the owner does not recognize this login, reset the account's password and close its sessions."})
+		c.Notifier.AddOneShot(now, Alert{
+			Topic: suspiciousLoginTopic,
+			Key:   ac.Login,
+			Text:  "Account " + ac.Login + ": " + ac.Text + ".",
+			Hint:  "If the owner does not recognize this login, reset the account's password and close its sessions.",
+		})
 	}
 }
 
@@ -24,7 +29,12 @@ func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
 	all := c.opts.Accounts.AccountsUnderAttack(c.opts.Table.TrustedNow(now))
 	slices.SortStableFunc(all, func(a, b control.Account) int { return a.Guessed.Since.Compare(b.Guessed.Since) })
 	for _, a := range all[:min(len(all), maxBruteForceAlerts)] {
-		list = append(list, Alert{Topic: bruteForceTopic, Key: a.Login, Text: "Account " + a.Login + " is under a distributed brute-force attack.", Since: a.Guessed.Since})
+		list = append(list, Alert{
+			Topic: bruteForceTopic,
+			Key:   a.Login,
+			Text:  "Account " + a.Login + " is under a distributed brute-force attack.",
+			Since: a.Guessed.Since,
+		})
 	}
 	return list
 }

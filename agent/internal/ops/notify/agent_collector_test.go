@@ -66,17 +66,26 @@ func newWebhookAgent(t *testing.T) (*agenttest.Agent, *webhook) {
 // runCollector returns a Collector without an agent, and starts its deliveries. edit completes its options.
 func runCollector(t *testing.T, edit func(*notify.CollectorOptions)) *notify.Collector {
 	t.Helper()
-	log, table := slog.New(slog.DiscardHandler), block.New(block.Options{Origin: "test"})
+	log := slog.New(slog.DiscardHandler)
+	table := block.New(block.Options{Origin: "test"})
 	state, _, err := store.OpenWriter(store.WriterOptions{
-		Path: filepath.Join(t.TempDir(), "state.db"), Node: "test", Log: log, Warnings: health.NewWarnings(log),
-		Panics: health.NewPanics(log), Table: table,
+		Path:     filepath.Join(t.TempDir(), "state.db"),
+		Node:     "test",
+		Log:      log,
+		Warnings: health.NewWarnings(log),
+		Panics:   health.NewPanics(log),
+		Table:    table,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { state.Close() })
 	o := notify.CollectorOptions{
-		Config: config.Default(), Node: "test", State: state, Table: table, Log: log,
+		Config:  config.Default(),
+		Node:    "test",
+		State:   state,
+		Table:   table,
+		Log:     log,
 		Cluster: func() *gossip.Cluster { return nil },
 	}
 	o.Accounts = accounts.New(o.Config.Privacy.Retention)
@@ -99,7 +108,8 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	agent := agenttest.New(t, agenttest.WithSpamtrap, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
-		c.Notify.Webhook, c.DNS.Lists = url, []dnslist.List{l}
+		c.Notify.Webhook = url
+		c.DNS.Lists = []dnslist.List{l}
 		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32")}
 	}))
 	now := time.Now().Add(-time.Hour)
@@ -109,7 +119,9 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 			now = now.Add(30 * time.Second)
 			agent.Alerts.Collect(agent.AlertSources(), now)
 		}
-		agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Waiting == 0 })
+		agenttest.Eventually(t, "the messages arrive", func() bool {
+			return agent.Alerts.Notifier.States()[0].Waiting == 0
+		})
 		in.mu.Lock()
 		defer in.mu.Unlock()
 		got := in.list
@@ -128,8 +140,11 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	stop := agenttest.Go(t, agent.Alerts.Notifier.Run)
 	want(pass(time.Hour))
 
-	stopLookups, stopMonitor := agent.RunLookups(t), agenttest.Go(t, agent.Reputation.Run)
-	agenttest.Eventually(t, "the address is listed", func() bool { return len(agent.Reputation.ListedAddresses()) == 1 })
+	stopLookups := agent.RunLookups(t)
+	stopMonitor := agenttest.Go(t, agent.Reputation.Run)
+	agenttest.Eventually(t, "the address is listed", func() bool {
+		return len(agent.Reputation.ListedAddresses()) == 1
+	})
 	stopMonitor()
 	stopLookups()
 	agent.Pipeline.Process(&tail.Batch{Input: "mail.log", Lines: agenttest.AttackLines(0, 10_000)})
@@ -161,7 +176,8 @@ func TestBlockOfKnownClientIsReported(t *testing.T) {
 	t.Parallel()
 	agent, in := newWebhookAgent(t)
 
-	sender, now := netip.MustParsePrefix("198.18.0.7/32"), time.Now()
+	sender := netip.MustParsePrefix("198.18.0.7/32")
+	now := time.Now()
 	var log agenttest.MailLog
 	log.Login(now, "anna@example.org", sender.Addr().String())
 	for i := range 12 {
@@ -176,7 +192,9 @@ func TestBlockOfKnownClientIsReported(t *testing.T) {
 		now = now.Add(time.Hour)
 		agent.Alerts.Collect(agent.AlertSources(), now)
 	}
-	agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Waiting == 0 })
+	agenttest.Eventually(t, "the messages arrive", func() bool {
+		return agent.Alerts.Notifier.States()[0].Waiting == 0
+	})
 	if len(in.list) < 3 || !strings.HasPrefix(in.list[0], "sender begins: action required: previously accepted sender blocked") || !strings.Contains(in.list[0], "198.18.0.7 is blocked until ") ||
 		!strings.HasPrefix(in.list[1], "week report: weekly summary: 1 blocked, 1 manually unblocked") || !strings.HasPrefix(in.list[2], "week report: weekly summary: 0 blocked, 0 manually unblocked") {
 		t.Errorf("%q", in.list)
@@ -212,7 +230,13 @@ func TestBruteForceAlertCountIsLimited(t *testing.T) {
 	now := time.Now().Truncate(time.Second)
 	guess := func(first, n int, at time.Time) {
 		for i := range n {
-			e := maillog.Event{Kind: maillog.AuthSuccess, Login: fmt.Appendf(nil, "user%d", first+i), Source: netip.MustParseAddr("203.0.113.7"), Time: at, Count: 1}
+			e := maillog.Event{
+				Kind:   maillog.AuthSuccess,
+				Login:  fmt.Appendf(nil, "user%d", first+i),
+				Source: netip.MustParseAddr("203.0.113.7"),
+				Time:   at,
+				Count:  1,
+			}
 			agent.Logins.Observe(&e, now)
 			e.Kind = maillog.AuthFailure
 			for j := range 90 {
@@ -263,7 +287,8 @@ func TestFloodIsReported(t *testing.T) {
 	t.Parallel()
 	in, url := serveWebhook(t)
 	now := time.Now()
-	status, warnings := control.Status{Flood: &control.Flood{Since: now}}, map[string]string{"flood few the mail server": "connections are queuing", "unenforced": "9 blocklist entries are missing from the eBPF filter"}
+	status := control.Status{Flood: &control.Flood{Since: now}}
+	warnings := map[string]string{"flood few the mail server": "connections are queuing", "unenforced": "9 blocklist entries are missing from the eBPF filter"}
 	from := notify.Sources{ListedAddresses: func() []reputation.OwnAddress { return nil }}
 	c := runCollector(t, func(o *notify.CollectorOptions) {
 		o.Config.Notify.Webhook = url

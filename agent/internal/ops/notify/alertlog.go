@@ -236,7 +236,14 @@ func (l *alertLog) allowNotification(now time.Time, topic string) bool {
 }
 
 func firingMessage(now time.Time, t *Topic, list []*alertRecord) Message {
-	m := Message{ID: newID(), Time: now, Event: t.Name, State: StateBegins, NeedsAction: t.NeedsAction, Subject: cmp.Or(list[0].Subject, t.Subject)}
+	m := Message{
+		ID:          newID(),
+		Time:        now,
+		Event:       t.Name,
+		State:       StateBegins,
+		NeedsAction: t.NeedsAction,
+		Subject:     cmp.Or(list[0].Subject, t.Subject),
+	}
 	if len(list) > 1 && list[0].Subject == "" {
 		m.Subject += fmt.Sprintf(" (%d)", len(list))
 	}
@@ -258,14 +265,22 @@ func firingMessage(now time.Time, t *Topic, list []*alertRecord) Message {
 }
 
 func resolvedMessage(now time.Time, t *Topic, list []*alertRecord) Message {
-	first, last := list[0].Since, list[0].ResolvedAt
+	first := list[0].Since
+	last := list[0].ResolvedAt
 	for _, r := range list {
 		if r.ResolvedAt.After(last) {
 			last = r.ResolvedAt
 		}
 	}
 	lasted := control.FormatDuration(max(last.Sub(first).Round(time.Minute), time.Minute))
-	m := Message{ID: newID(), Time: now, Event: t.Name, State: StateEnds, InReplyTo: list[0].MessageID, Subject: fmt.Sprintf("resolved after %s: %s", lasted, t.Subject)}
+	m := Message{
+		ID:        newID(),
+		Time:      now,
+		Event:     t.Name,
+		State:     StateEnds,
+		InReplyTo: list[0].MessageID,
+		Subject:   fmt.Sprintf("resolved after %s: %s", lasted, t.Subject),
+	}
 	m.Lines = append([]string{fmt.Sprintf("Resolved. This lasted %s, from %s to %s. No action is needed.", lasted, formatTime(first), formatTime(last)), "Original alert:"}, alertLines(list, false)...)
 	return m
 }

@@ -13,9 +13,25 @@ import (
 )
 
 var (
-	testListedTopic = &Topic{Name: "listed", Subject: "own IP address listed on a DNSBL", NeedsAction: true, Impact: "Other mail servers may reject your mail.", Command: "`mxshieldctl reputation`"}
-	testLogsTopic   = &Topic{Name: "logs", Subject: "mail log is not being read", NeedsAction: true, Delay: 2 * time.Minute}
-	testSenderTopic = &Topic{Name: "sender", Subject: "previously accepted sender blocked", NeedsAction: true, OneShot: true}
+	testListedTopic = &Topic{
+		Name:        "listed",
+		Subject:     "own IP address listed on a DNSBL",
+		NeedsAction: true,
+		Impact:      "Other mail servers may reject your mail.",
+		Command:     "`mxshieldctl reputation`",
+	}
+	testLogsTopic = &Topic{
+		Name:        "logs",
+		Subject:     "mail log is not being read",
+		NeedsAction: true,
+		Delay:       2 * time.Minute,
+	}
+	testSenderTopic = &Topic{
+		Name:        "sender",
+		Subject:     "previously accepted sender blocked",
+		NeedsAction: true,
+		OneShot:     true,
+	}
 	testAttackTopic = &Topic{Name: "attack", Subject: "attack", Delay: 2 * time.Minute}
 	testStart       = time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC) // a Wednesday
 )
@@ -37,7 +53,10 @@ func newNotifierFixture(t *testing.T) *notifierFixture {
 
 func (d *notifierFixture) start(saved []byte) {
 	d.Notifier = New(Options{
-		Node: "mx1", Topics: []*Topic{testListedTopic, testLogsTopic, testSenderTopic, testAttackTopic}, Saved: saved, Log: slog.New(slog.DiscardHandler),
+		Node:     "mx1",
+		Topics:   []*Topic{testListedTopic, testLogsTopic, testSenderTopic, testAttackTopic},
+		Saved:    saved,
+		Log:      slog.New(slog.DiscardHandler),
 		Channels: []Channel{{Kind: "mail", To: "a@example.org"}},
 	})
 }
@@ -217,7 +236,10 @@ func TestOnlyOneNodeSendsClusterWideAlert(t *testing.T) {
 	pass := func(looks int, alerts ...Alert) {
 		for range looks {
 			for i, d := range members {
-				o := PeerState{Notified: map[uint32]bool{0: true}, Delay: min(time.Duration(i)*time.Minute, 10*time.Minute)}
+				o := PeerState{
+					Notified: map[uint32]bool{0: true},
+					Delay:    min(time.Duration(i)*time.Minute, 10*time.Minute),
+				}
 				for _, other := range members {
 					if other != d {
 						for _, mark := range other.NotifiedHashes() {
@@ -315,7 +337,8 @@ func TestSanitizeRemovesControlCharactersAndTruncates(t *testing.T) {
 
 func TestResolvedAlertIsRemovedFromQueue(t *testing.T) {
 	d := newNotifierFixture(t)
-	x, y := Alert{Topic: testListedTopic, Key: "x", Text: "x is listed"}, Alert{Topic: testListedTopic, Key: "y", Text: "y is listed"}
+	x := Alert{Topic: testListedTopic, Key: "x", Text: "x is listed"}
+	y := Alert{Topic: testListedTopic, Key: "y", Text: "y is listed"}
 	advance := func(span time.Duration, list ...Alert) (subjects []string) {
 		for end := d.now.Add(span); d.now.Before(end); d.now = d.now.Add(30 * time.Second) {
 			d.Update(d.now, Snapshot{Alerts: list, AttackTopic: testAttackTopic})

@@ -42,14 +42,16 @@ func (m *rateMeter) advanceMinute() {
 	m.minuteTotals[0] = m.currentMinuteTotal
 	m.CurrentHourTotal += m.currentMinuteTotal
 	m.currentMinuteTotal = 0
-	if m.ElapsedMinutes++; m.ElapsedMinutes < 60 {
+	m.ElapsedMinutes++
+	if m.ElapsedMinutes < 60 {
 		return
 	}
 	m.HourlyTotals = append(m.HourlyTotals, m.CurrentHourTotal)
 	if n := len(m.HourlyTotals) - hoursPerWeek; n > 0 {
 		m.HourlyTotals = slices.Delete(m.HourlyTotals, 0, n)
 	}
-	m.CurrentHourTotal, m.ElapsedMinutes = 0, 0
+	m.CurrentHourTotal = 0
+	m.ElapsedMinutes = 0
 }
 
 // recentTotal returns the number of events in the current minute and the ten minutes before it.
@@ -91,7 +93,8 @@ func (m *rateMeter) peakFactor() (n uint64) {
 	}
 	sum := m.currentMinuteTotal
 	for i, x := range m.minuteTotals {
-		if sum += x; i >= 2 {
+		sum += x
+		if i >= 2 {
 			n = max(n, sum*60/uint64(i+2)/median)
 		}
 	}
@@ -183,7 +186,9 @@ func (a *attackDetector) isOngoing(now time.Time) bool {
 	if !a.StartedAt.IsZero() && now.Sub(a.LastActive) < resolveTimeout {
 		return a.BlockRate.exceedsBaseline(ongoingAttackFactor, minAttackBlocks/2) || a.DropRate.exceedsBaseline(ongoingAttackFactor, minAttackDroppedPackets/2)
 	}
-	maps.DeleteFunc(a.lastBlockByNetwork, func(_ netip.Prefix, last time.Time) bool { return now.Sub(last) > windowMinutes*time.Minute })
+	maps.DeleteFunc(a.lastBlockByNetwork, func(_ netip.Prefix, last time.Time) bool {
+		return now.Sub(last) > windowMinutes*time.Minute
+	})
 	a.StartedAt = time.Time{}
 	if !a.BlockRate.exceedsBaseline(minAttackFactor, minAttackBlocks) && !a.DropRate.exceedsBaseline(minAttackFactor, minAttackDroppedPackets) {
 		return false

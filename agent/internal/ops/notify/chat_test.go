@@ -76,7 +76,14 @@ func (c *fakeChat) serveDiscord(w http.ResponseWriter, r *http.Request) {
 
 // Each chat service displays the message, or the error explains what is wrong with the URL.
 func TestWebhookFormatsMessageForChatService(t *testing.T) {
-	m := &Message{ID: "id", Time: testStart, Event: "attack", State: StateBegins, Subject: "under attack", Lines: []string{"[a](http://x)", "see"}}
+	m := &Message{
+		ID:      "id",
+		Time:    testStart,
+		Event:   "attack",
+		State:   StateBegins,
+		Subject: "under attack",
+		Lines:   []string{"[a](http://x)", "see"},
+	}
 	for _, x := range []struct {
 		url       string
 		mock      func(*fakeChat, http.ResponseWriter, *http.Request)

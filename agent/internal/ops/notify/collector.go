@@ -71,8 +71,15 @@ type Collector struct {
 func NewCollector(o CollectorOptions) *Collector {
 	m := &Collector{opts: o}
 	m.Notifier = New(Options{
-		Node: o.Node, Channels: configuredChannels(o.Config, o.Node), Topics: topics, Saved: o.State.TakePersistedValue(stateFileKey), ScheduleSave: o.State.ScheduleCommit, OnSent: m.announceToPeers, Log: o.Log,
-		OnHookEnded: m.recordHookResult, TrustedNow: o.Table.TrustedNow,
+		Node:         o.Node,
+		Channels:     configuredChannels(o.Config, o.Node),
+		Topics:       topics,
+		Saved:        o.State.TakePersistedValue(stateFileKey),
+		ScheduleSave: o.State.ScheduleCommit,
+		OnSent:       m.announceToPeers,
+		Log:          o.Log,
+		OnHookEnded:  m.recordHookResult,
+		TrustedNow:   o.Table.TrustedNow,
 	})
 	o.State.Register(stateFileKey, m.Notifier.Save)
 	return m
@@ -146,7 +153,8 @@ func (c *Collector) pollLoop(ctx context.Context, from Sources) {
 	if err != nil {
 		scale = 1
 	}
-	start, first := time.Now(), true
+	start := time.Now()
+	first := true
 	task.Every(ctx, pollInterval/time.Duration(scale), func(now time.Time) {
 		// The first tick sends no notifications, and only announces to the peers that this node can send them.
 		// Otherwise, after a restart of the whole cluster, every node would assume that no other node sends
@@ -245,7 +253,12 @@ func alertsFromStatus(s *control.Status, warnings map[string]string) (list []Ale
 	}
 	if k := s.Cluster; k != nil {
 		for _, name := range k.Suspended {
-			list = append(list, Alert{Topic: suspendedPeerTopic, Key: name, Text: "Peer " + name + " was suspended, either manually or because it would have blocked clients with mail credit.", Hint: "To trust it again, run `mxshieldctl origin resume " + name + "`."})
+			list = append(list, Alert{
+				Topic: suspendedPeerTopic,
+				Key:   name,
+				Text:  "Peer " + name + " was suspended, either manually or because it would have blocked clients with mail credit.",
+				Hint:  "To trust it again, run `mxshieldctl origin resume " + name + "`.",
+			})
 		}
 		if unreachable := k.Peers - k.Alive - k.States["left"]; unreachable > k.Alive {
 			list = append(list, Alert{Topic: clusterSplitTopic, Text: fmt.Sprintf("This node can reach %d of %s.", k.Alive, hint.Count(k.Alive+unreachable, "peer", "peers"))})
@@ -273,7 +286,13 @@ func (c *Collector) listingAlerts(listed []reputation.OwnAddress) (list []Alert)
 			if l.Result == dnslist.Listed {
 				text := fmt.Sprintf("Your IP address %s is listed on %s%s.", o.Address, l.List, control.Parenthesize(l.Answer.Description))
 				remedy := fmt.Sprintf("Run `mxshieldctl lookup %s` to see where to request delisting.", o.Address)
-				list = append(list, Alert{Topic: ownAddressListedTopic, Key: o.Address.String() + " " + l.List, Text: text, Hint: remedy, Since: l.Since})
+				list = append(list, Alert{
+					Topic: ownAddressListedTopic,
+					Key:   o.Address.String() + " " + l.List,
+					Text:  text,
+					Hint:  remedy,
+					Since: l.Since,
+				})
 			}
 		}
 	}
@@ -303,8 +322,10 @@ func (c *Collector) RecordBlock(v *score.Verdict, e *block.Entry, mayBeLegitimat
 	if mayBeLegitimate && raisesAlerts {
 		who := control.ShortPrefix(v.Prefix)
 		c.Notifier.AddOneShot(now, Alert{
-			Topic: blockedSenderTopic, Key: v.Prefix.String(), Text: fmt.Sprintf("%s is blocked until %s: %s.", who, control.LocalTime(e.Until), v.Evidence.Describe()),
-			Hint: fmt.Sprintf("Run `mxshieldctl why %s` for details, or `mxshieldctl unblock %s` to unblock it.", who, who),
+			Topic: blockedSenderTopic,
+			Key:   v.Prefix.String(),
+			Text:  fmt.Sprintf("%s is blocked until %s: %s.", who, control.LocalTime(e.Until), v.Evidence.Describe()),
+			Hint:  fmt.Sprintf("Run `mxshieldctl why %s` for details, or `mxshieldctl unblock %s` to unblock it.", who, who),
 		})
 	}
 }
@@ -348,7 +369,14 @@ func (c *Collector) CallListingHook(now time.Time, args ...string) {
 func (c *Collector) Report(to *control.Status, warnings map[string]string) {
 	for _, s := range c.Notifier.States() {
 		to.Notify = append(to.Notify, control.NotifyChannel{
-			Way: s.Kind, To: s.To, Sent: s.Sent, Failed: s.Failed, Waiting: s.Waiting, Problem: s.LastError, Since: s.FailingSince, Next: s.NextAttempt,
+			Way:     s.Kind,
+			To:      s.To,
+			Sent:    s.Sent,
+			Failed:  s.Failed,
+			Waiting: s.Waiting,
+			Problem: s.LastError,
+			Since:   s.FailingSince,
+			Next:    s.NextAttempt,
 		})
 		if s.LastError == "" {
 			continue
@@ -373,7 +401,11 @@ func describeChannel(kind, to string) string {
 // SendTest sends a test message on every channel and returns the results.
 func (c *Collector) SendTest(ctx context.Context) (t control.NotifyTest, err error) {
 	if !c.Notifier.HasRecipients() {
-		return t, &control.Error{Status: http.StatusConflict, Text: "no notification recipients are configured", Hint: "set `notify: {mail: [postmaster@example.org]}` in the config and restart the agent; see `mxshieldctl manual notifications`"}
+		return t, &control.Error{
+			Status: http.StatusConflict,
+			Text:   "no notification recipients are configured",
+			Hint:   "set `notify: {mail: [postmaster@example.org]}` in the config and restart the agent; see `mxshieldctl manual notifications`",
+		}
 	}
 	for _, a := range c.Notifier.SendTest(ctx, time.Now()) {
 		x := control.NotifyAnswer{Way: a.Kind, To: a.To, Says: a.Response, Shows: a.DisplayHint}

@@ -8,19 +8,34 @@ import (
 
 // CommandChannel returns a channel that runs a program with the event, state, subject and text as arguments.
 func CommandChannel(path, node string) Channel {
-	return Channel{Kind: "command", To: path, check: checkProgram(path), send: func(ctx context.Context, m *Message) (string, error) {
-		c := privsep.HookCall{Program: path, Node: node, Args: []string{m.Event, m.State, subjectWithNode(node, m), m.Text()}}
-		return "exit status 0", c.Do(ctx)
-	}}
+	return Channel{
+		Kind:  "command",
+		To:    path,
+		check: checkProgram(path),
+		send: func(ctx context.Context, m *Message) (string, error) {
+			c := privsep.HookCall{
+				Program: path,
+				Node:    node,
+				Args:    []string{m.Event, m.State, subjectWithNode(node, m), m.Text()},
+			}
+			return "exit status 0", c.Do(ctx)
+		},
+	}
 }
 
 // HookChannel returns a channel that runs a program with Message.Args as arguments. The channel receives no alerts,
 // only the calls that [Notifier.CallHook] queues for it. A failed call is not retried.
 func HookChannel(kind, path, node string) Channel {
-	return Channel{Kind: kind, To: path, isHook: true, check: checkProgram(path), send: func(ctx context.Context, m *Message) (string, error) {
-		c := privsep.HookCall{Program: path, Node: node, Args: m.Args}
-		return c.Output(ctx)
-	}}
+	return Channel{
+		Kind:   kind,
+		To:     path,
+		isHook: true,
+		check:  checkProgram(path),
+		send: func(ctx context.Context, m *Message) (string, error) {
+			c := privsep.HookCall{Program: path, Node: node, Args: m.Args}
+			return c.Output(ctx)
+		},
+	}
 }
 
 func checkProgram(path string) func(context.Context) error {

@@ -48,9 +48,12 @@ type sinkSession struct {
 	encrypted bool
 }
 
-func (s *sinkSession) Reset()                                      {}
-func (s *sinkSession) Logout() error                               { return nil }
-func (s *sinkSession) Mail(from string, _ *smtp.MailOptions) error { s.from = from; return nil }
+func (s *sinkSession) Reset()        {}
+func (s *sinkSession) Logout() error { return nil }
+func (s *sinkSession) Mail(from string, _ *smtp.MailOptions) error {
+	s.from = from
+	return nil
+}
 func (s *sinkSession) Rcpt(to string, _ *smtp.RcptOptions) error {
 	s.to = to
 	switch {
@@ -92,8 +95,13 @@ func TestMailIsWellFormedDespiteHeaderInjection(t *testing.T) {
 	s, at := serveMail(t)
 	w := MailChannel(at, "mx1\r\nBcc: x@example.org", "shield@example.org", "postmaster@example.org")
 	m := &Message{
-		ID: "id2", Time: testStart, Event: "logs", State: StateEnds, Subject: "größer\r\nBcc: y@example.org\r\n\r\nbody", InReplyTo: "id1",
-		Lines: []string{".", "From here: größer " + strings.Repeat("x", 2000), "."},
+		ID:        "id2",
+		Time:      testStart,
+		Event:     "logs",
+		State:     StateEnds,
+		Subject:   "größer\r\nBcc: y@example.org\r\n\r\nbody",
+		InReplyTo: "id1",
+		Lines:     []string{".", "From here: größer " + strings.Repeat("x", 2000), "."},
 	}
 	if response, err := w.send(t.Context(), m); err != nil || !strings.HasPrefix(response, "250 ") {
 		t.Fatal(response, err)
@@ -136,7 +144,13 @@ func TestMailUsesSTARTTLSExceptOnLoopback(t *testing.T) {
 	web := httptest.NewTLSServer(nil) // started only for its test certificate
 	defer web.Close()
 	s, at := serveMail(t, web.TLS.Certificates...)
-	l := &mailSender{server: at, node: "mx1", from: "a@example.org", to: "b@example.org", allowPlaintext: func(net.Addr) bool { return false }}
+	l := &mailSender{
+		server:         at,
+		node:           "mx1",
+		from:           "a@example.org",
+		to:             "b@example.org",
+		allowPlaintext: func(net.Addr) bool { return false },
+	}
 	if response, err := l.send(t.Context(), &Message{ID: "id", Time: testStart}); err != nil || len(s.mails) != 1 || !s.mails[0].encrypted {
 		t.Errorf("%s %v %+v", response, err, s.mails)
 	}
@@ -151,11 +165,23 @@ func TestRejectedMailIsDroppedAndDeferredMailIsRetried(t *testing.T) {
 	_, at := serveMail(t)
 	channels := []Channel{MailChannel(at, "mx1", "a@example.org", "nobody@example.org"), MailChannel(at, "mx1", "a@example.org", "later@example.org"), MailChannel(at, "mx1", "a@example.org", "yes@example.org")}
 	start := func(saved []byte) (*Notifier, func()) {
-		n := New(Options{Node: "mx1", Channels: channels, Topics: []*Topic{testListedTopic}, Saved: saved, Log: slog.New(slog.DiscardHandler)})
+		n := New(Options{
+			Node:     "mx1",
+			Channels: channels,
+			Topics:   []*Topic{testListedTopic},
+			Saved:    saved,
+			Log:      slog.New(slog.DiscardHandler),
+		})
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan struct{})
-		go func() { n.Run(ctx); close(done) }()
-		return n, func() { stop(); <-done }
+		go func() {
+			n.Run(ctx)
+			close(done)
+		}()
+		return n, func() {
+			stop()
+			<-done
+		}
 	}
 	n, stop := start(nil)
 	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
@@ -194,11 +220,22 @@ func await(t *testing.T, ok func() bool) {
 
 func TestSuccessfulTestMessageFlushesQueue(t *testing.T) {
 	flagFile := filepath.Join(t.TempDir(), "works")
-	n := New(Options{Node: "mx1", Topics: []*Topic{testListedTopic}, Log: slog.New(slog.DiscardHandler), Channels: []Channel{CommandChannel(writeScript(t, "test -e "+flagFile), "mx1")}})
+	n := New(Options{
+		Node:     "mx1",
+		Topics:   []*Topic{testListedTopic},
+		Log:      slog.New(slog.DiscardHandler),
+		Channels: []Channel{CommandChannel(writeScript(t, "test -e "+flagFile), "mx1")},
+	})
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan struct{})
-	go func() { n.Run(ctx); close(done) }()
-	defer func() { stop(); <-done }()
+	go func() {
+		n.Run(ctx)
+		close(done)
+	}()
+	defer func() {
+		stop()
+		<-done
+	}()
 	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
 	await(t, func() bool { return n.States()[0].LastError != "" })
 	if err := os.WriteFile(flagFile, nil, 0o600); err != nil {
@@ -207,7 +244,10 @@ func TestSuccessfulTestMessageFlushesQueue(t *testing.T) {
 	if a := n.SendTest(t.Context(), time.Now()); a[0].Err != nil {
 		t.Fatal(a[0].Err)
 	}
-	await(t, func() bool { s := n.States()[0]; return s.Sent == 1 && s.Waiting == 0 && s.LastError == "" })
+	await(t, func() bool {
+		s := n.States()[0]
+		return s.Sent == 1 && s.Waiting == 0 && s.LastError == ""
+	})
 }
 
 func TestWebhookPostsTextAndHidesURLSecrets(t *testing.T) {
@@ -227,7 +267,14 @@ func TestWebhookPostsTextAndHidesURLSecrets(t *testing.T) {
 		t.Fatal(err)
 	}
 	w := WebhookChannel(u, "mx1")
-	m := &Message{ID: "id", Time: testStart, Event: "attack", State: StateBegins, Subject: "under attack", Lines: []string{"<!channel> @all [a](http://x)", "see"}}
+	m := &Message{
+		ID:      "id",
+		Time:    testStart,
+		Event:   "attack",
+		State:   StateBegins,
+		Subject: "under attack",
+		Lines:   []string{"<!channel> @all [a](http://x)", "see"},
+	}
 	if response, err := w.send(t.Context(), m); err != nil || response != "200 OK" {
 		t.Fatal(response, err)
 	}
@@ -271,13 +318,24 @@ func writeScript(t *testing.T, text string) string {
 func TestCommandAndHookReceiveTheirOwnArguments(t *testing.T) {
 	output := filepath.Join(t.TempDir(), "told")
 	write := `printf '%s|' "$MXSHIELD_NODE" "$@" >>` + output
-	n := New(Options{Node: "mx1", Topics: []*Topic{testListedTopic}, Log: slog.New(slog.DiscardHandler), Channels: []Channel{
-		CommandChannel(writeScript(t, write), "mx1"), HookChannel("own_hook", writeScript(t, write+"; exit 3"), "mx1"),
-	}})
+	n := New(Options{
+		Node:   "mx1",
+		Topics: []*Topic{testListedTopic},
+		Log:    slog.New(slog.DiscardHandler),
+		Channels: []Channel{
+			CommandChannel(writeScript(t, write), "mx1"), HookChannel("own_hook", writeScript(t, write+"; exit 3"), "mx1"),
+		},
+	})
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan struct{})
-	go func() { n.Run(ctx); close(done) }()
-	defer func() { stop(); <-done }()
+	go func() {
+		n.Run(ctx)
+		close(done)
+	}()
+	defer func() {
+		stop()
+		<-done
+	}()
 	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic, Text: "$(touch x); \"listed\""}}, AttackTopic: testAttackTopic})
 	await(t, func() bool { return n.States()[0].Sent == 1 })
 	n.CallHook("own_hook", time.Now(), "delisted", "192.0.2.1", "")
@@ -307,9 +365,16 @@ func TestHookQueueHoldsThousandCalls(t *testing.T) {
 
 // A redacted name appears nowhere in the saved state. A message that is being sent is unchanged and is sent only once.
 func TestRedactRemovesNameFromSavedState(t *testing.T) {
-	n := New(Options{Node: "mx1", Topics: []*Topic{testListedTopic}, Log: slog.New(slog.DiscardHandler), ScheduleSave: func() {}, OnSent: func() {}, Channels: []Channel{
-		CommandChannel("/bin/true", "mx1"), HookChannel("account_hook", "/bin/true", "mx1"),
-	}})
+	n := New(Options{
+		Node:         "mx1",
+		Topics:       []*Topic{testListedTopic},
+		Log:          slog.New(slog.DiscardHandler),
+		ScheduleSave: func() {},
+		OnSent:       func() {},
+		Channels: []Channel{
+			CommandChannel("/bin/true", "mx1"), HookChannel("account_hook", "/bin/true", "mx1"),
+		},
+	})
 	now := time.Now()
 	n.Update(now, Snapshot{Alerts: []Alert{{Topic: testListedTopic, Key: "anna", Text: "anna is under attack", Hint: "ask anna", Subject: "anna"}}, AttackTopic: testAttackTopic})
 	n.CallHook("account_hook", now, "anna", "reason")
@@ -322,7 +387,8 @@ func TestRedactRemovesNameFromSavedState(t *testing.T) {
 	if !strings.Contains(sent.Text(), "anna") {
 		t.Errorf("the message changed while it was being sent: %q", sent.Text())
 	}
-	if n.recordAttempt(n.outboxes[0], sent, nil, now); n.States()[0].Waiting != 0 {
+	n.recordAttempt(n.outboxes[0], sent, nil, now)
+	if n.States()[0].Waiting != 0 {
 		t.Error("the delivered message is still queued")
 	}
 }
@@ -349,8 +415,14 @@ func TestMailTimeoutIsAtLeastTenMinutes(t *testing.T) {
 	n := New(Options{Node: "mx1", Channels: []Channel{w}, Topics: []*Topic{testListedTopic}, Log: slog.New(slog.DiscardHandler)})
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan struct{})
-	go func() { n.Run(ctx); close(done) }()
-	defer func() { stop(); <-done }()
+	go func() {
+		n.Run(ctx)
+		close(done)
+	}()
+	defer func() {
+		stop()
+		<-done
+	}()
 	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
 	if got := <-left; got < 10*time.Minute {
 		t.Errorf("the timeout is only %s", got)
@@ -383,7 +455,11 @@ type tlsOnlySession struct{ *sinkSession }
 
 func (s tlsOnlySession) Mail(from string, o *smtp.MailOptions) error {
 	if !s.encrypted {
-		return &smtp.SMTPError{Code: 530, EnhancedCode: smtp.EnhancedCode{5, 7, 0}, Message: "Must issue a STARTTLS command first"}
+		return &smtp.SMTPError{
+			Code:         530,
+			EnhancedCode: smtp.EnhancedCode{5, 7, 0},
+			Message:      "Must issue a STARTTLS command first",
+		}
 	}
 	return s.sinkSession.Mail(from, o)
 }
@@ -406,7 +482,13 @@ func TestMailHandlesMandatoryAndBrokenTLS(t *testing.T) {
 	}
 
 	s, at := serveMail(t, tls.Certificate{}) // an empty certificate makes every handshake fail
-	odd := &mailSender{server: at, node: "mx1", from: "a@example.org", to: "b@example.org", allowPlaintext: func(net.Addr) bool { return false }}
+	odd := &mailSender{
+		server:         at,
+		node:           "mx1",
+		from:           "a@example.org",
+		to:             "b@example.org",
+		allowPlaintext: func(net.Addr) bool { return false },
+	}
 	if _, err := odd.send(t.Context(), &Message{ID: "id", Time: testStart}); err != nil || len(s.mails) != 1 {
 		t.Errorf("server with broken TLS: %v %+v", err, s.mails)
 	}

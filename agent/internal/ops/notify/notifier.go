@@ -110,7 +110,13 @@ func New(o Options) *Notifier {
 	if o.OnSent == nil {
 		o.OnSent = func() {}
 	}
-	n := &Notifier{opts: o, alertLog: was.AlertLog, attackDetector: was.Attacks, weeklySummary: was.Week, lastDropTotal: was.LastDropTotal}
+	n := &Notifier{
+		opts:           o,
+		alertLog:       was.AlertLog,
+		attackDetector: was.Attacks,
+		weeklySummary:  was.Week,
+		lastDropTotal:  was.LastDropTotal,
+	}
 	for i := range o.Channels {
 		w := &o.Channels[i]
 		n.outboxes = append(n.outboxes, &outbox{channel: w, queue: was.Queued[w.Kind+" "+w.To], wakeup: wake.New()})
@@ -184,7 +190,8 @@ func (n *Notifier) Update(now time.Time, v Snapshot) {
 	}
 	if text, subject, since := n.attackDetector.evaluate(now); text != "" {
 		if v.PassReason == "" {
-			subject, text = subject+"; mitigated, no action needed", text+" Mail from other clients is not blocked."
+			subject = subject + "; mitigated, no action needed"
+			text = text + " Mail from other clients is not blocked."
 		} else {
 			text += " However, " + v.PassReason + "."
 		}
@@ -196,7 +203,8 @@ func (n *Notifier) Update(now time.Time, v Snapshot) {
 		list = append(list, m)
 	}
 	if len(list) > 0 || len(n.alertLog.Records) != known || now.Sub(n.lastSaveRequest).Abs() >= saveInterval {
-		n.dirty, n.lastSaveRequest = true, now
+		n.dirty = true
+		n.lastSaveRequest = now
 	}
 	for i := range list {
 		n.opts.Log.Info("notification", "event", list[i].Event, "state", list[i].State, "subject", list[i].Subject)
@@ -250,7 +258,8 @@ func (n *Notifier) countDropsLocked(total uint64) {
 			n.attackDetector.recordDrops(more)
 		}
 	}
-	n.lastDropTotal, n.hasUpdated = &total, true
+	n.lastDropTotal = &total
+	n.hasUpdated = true
 }
 
 // AddOneShot records an alert for a single event, for which no "resolved" message follows. The alert's topic must have
@@ -339,15 +348,20 @@ type TestResult struct {
 // retries its queued messages immediately.
 func (n *Notifier) SendTest(ctx context.Context, now time.Time) []TestResult {
 	m := &Message{
-		ID: newID(), Time: now, Event: "test", State: StateReport, Subject: "test notification; no action needed",
-		Lines: []string{"This is a test notification from mxshield on " + Sanitize(n.opts.Node, 64) + ". Alerts will be delivered the same way."},
+		ID:      newID(),
+		Time:    now,
+		Event:   "test",
+		State:   StateReport,
+		Subject: "test notification; no action needed",
+		Lines:   []string{"This is a test notification from mxshield on " + Sanitize(n.opts.Node, 64) + ". Alerts will be delivered the same way."},
 	}
 	outboxes := slices.DeleteFunc(slices.Clone(n.outboxes), func(b *outbox) bool { return b.channel.isHook })
 	list := make([]TestResult, len(outboxes))
 	var all task.Group
 	for i, b := range outboxes {
 		a := &list[i]
-		a.Kind, a.To = b.channel.Kind, b.channel.To
+		a.Kind = b.channel.Kind
+		a.To = b.channel.To
 		all.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 			defer cancel()

@@ -80,7 +80,9 @@ func (b *outbox) addLocked(m *Message) {
 // dropResolvedLocked removes undelivered messages whose alerts have all resolved, because the message that reports the
 // resolution replaces them.
 func (b *outbox) dropResolvedLocked(event string, d *alertLog) {
-	b.queue = slices.DeleteFunc(b.queue, func(m *Message) bool { return m.State == StateBegins && m.Event == event && !d.hasActiveAlerts(m.ID) })
+	b.queue = slices.DeleteFunc(b.queue, func(m *Message) bool {
+		return m.State == StateBegins && m.Event == event && !d.hasActiveAlerts(m.ID)
+	})
 }
 
 // deliverLoop sends the messages in b until ctx is canceled.
@@ -106,7 +108,8 @@ func (n *Notifier) deliverLoop(ctx context.Context, b *outbox) {
 		if b.channel.isHook && n.opts.OnHookEnded != nil {
 			n.opts.OnHookEnded(b.channel.Kind, m.Args, response, err)
 		}
-		if n.recordAttempt(b, m, err, time.Now()); err == nil {
+		n.recordAttempt(b, m, err, time.Now())
+		if err == nil {
 			n.opts.OnSent()
 		}
 	}
@@ -152,7 +155,8 @@ func (b *outbox) redact(edit func(string) string) {
 	b.queue = slices.DeleteFunc(b.queue, func(m *Message) bool { return slices.ContainsFunc(m.Args, changes) })
 	for i, m := range b.queue {
 		changed := *m // copy m, because another goroutine may be sending it
-		changed.Subject, changed.Lines = edit(m.Subject), make([]string, len(m.Lines))
+		changed.Subject = edit(m.Subject)
+		changed.Lines = make([]string, len(m.Lines))
 		for j, line := range m.Lines {
 			changed.Lines[j] = edit(line)
 		}
@@ -162,7 +166,10 @@ func (b *outbox) redact(edit func(string) string) {
 
 // resetBackoffLocked clears the error state of the channel, so that queued messages are sent immediately.
 func (b *outbox) resetBackoffLocked() {
-	b.attempts, b.nextAttempt, b.lastError, b.failingSince = 0, time.Time{}, "", time.Time{}
+	b.attempts = 0
+	b.nextAttempt = time.Time{}
+	b.lastError = ""
+	b.failingSince = time.Time{}
 	b.wakeup.Notify()
 }
 
@@ -188,7 +195,8 @@ func (n *Notifier) recordAttempt(b *outbox, m *Message, err error, now time.Time
 		done = b.channel.isHook || errors.As(err, &last) || isTooOld
 		if done {
 			b.discardedCount++
-			b.attempts, b.nextAttempt = 0, time.Time{}
+			b.attempts = 0
+			b.nextAttempt = time.Time{}
 		} else {
 			b.nextAttempt = now.Add(min(minRetryInterval<<min(b.attempts, 10), maxRetryInterval))
 			b.attempts++

@@ -20,22 +20,30 @@ import (
 // recordingChannel returns a Channel that forwards each message to the returned Go channel.
 func recordingChannel(fault *tasktest.Fault) (Channel, chan *Message) {
 	sent := make(chan *Message, 10)
-	return Channel{Kind: "test", send: func(_ context.Context, m *Message) (string, error) {
-		fault.Check()
-		sent <- m
-		return "", nil
-	}}, sent
+	return Channel{
+		Kind: "test",
+		send: func(_ context.Context, m *Message) (string, error) {
+			fault.Check()
+			sent <- m
+			return "", nil
+		},
+	}, sent
 }
 
 func TestCollectorRestartsAfterPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var fault tasktest.Fault
-		log, cfg := slog.New(slog.DiscardHandler), config.Default()
+		log := slog.New(slog.DiscardHandler)
+		cfg := config.Default()
 		cfg.Notify.Command = "/nonexistent"
 		c := NewCollector(CollectorOptions{
-			Config: cfg, Node: "mx1", State: storetest.Open(t, t.TempDir()), Log: log,
-			Table: block.New(block.Options{Origin: "mx1"}), Accounts: accounts.New(day),
-			Cluster: func() *gossip.Cluster { return nil },
+			Config:   cfg,
+			Node:     "mx1",
+			State:    storetest.Open(t, t.TempDir()),
+			Log:      log,
+			Table:    block.New(block.Options{Origin: "mx1"}),
+			Accounts: accounts.New(day),
+			Cluster:  func() *gossip.Cluster { return nil },
 		})
 		from := Sources{
 			ListedAddresses: func() []reputation.OwnAddress { return nil },

@@ -7,72 +7,134 @@ import (
 // These variables define the topics (categories) of all alerts that the Collector raises. The file health/catalog.txt
 // assigns warnings to topics by name.
 var (
-	attackTopic           = &Topic{Name: "attack", ClusterWide: true, Subject: "attack", Delay: 2 * time.Minute, Command: "`mxshieldctl top`"}
+	attackTopic = &Topic{
+		Name:        "attack",
+		ClusterWide: true,
+		Subject:     "attack",
+		Delay:       2 * time.Minute,
+		Command:     "`mxshieldctl top`",
+	}
 	ownAddressListedTopic = &Topic{
-		Name: "listed", ClusterWide: true, Subject: "own IP address listed on a DNSBL", NeedsAction: true,
-		Impact: "Other mail servers may reject your mail. mxshield checks the DNSBL again every hour.", Command: "`mxshieldctl reputation`",
+		Name:        "listed",
+		ClusterWide: true,
+		Subject:     "own IP address listed on a DNSBL",
+		NeedsAction: true,
+		Impact:      "Other mail servers may reject your mail. mxshield checks the DNSBL again every hour.",
+		Command:     "`mxshieldctl reputation`",
 	}
 	blockedSenderTopic = &Topic{
-		Name: "sender", Subject: "previously accepted sender blocked", NeedsAction: true, OneShot: true,
-		Impact: "These blocks expire automatically.",
+		Name:        "sender",
+		Subject:     "previously accepted sender blocked",
+		NeedsAction: true,
+		OneShot:     true,
+		Impact:      "These blocks expire automatically.",
 	}
 	unreadLogsTopic = &Topic{
-		Name: "logs", Subject: "mail log is not being read", NeedsAction: true, Delay: 2 * time.Minute,
-		Impact: "Existing blocks stay in effect, but attacks recorded in this log are not detected.", Command: "`mxshield-agent check`",
+		Name:        "logs",
+		Subject:     "mail log is not being read",
+		NeedsAction: true,
+		Delay:       2 * time.Minute,
+		Impact:      "Existing blocks stay in effect, but attacks recorded in this log are not detected.",
+		Command:     "`mxshield-agent check`",
 	}
 	unenforcedTopic = &Topic{
-		Name: "packets", Subject: "blocks are not being enforced", NeedsAction: true, Delay: 2 * time.Minute,
-		Impact: "mxshield keeps trying to restore filtering.", Command: "`mxshieldctl status`",
+		Name:        "packets",
+		Subject:     "blocks are not being enforced",
+		NeedsAction: true,
+		Delay:       2 * time.Minute,
+		Impact:      "mxshield keeps trying to restore filtering.",
+		Command:     "`mxshieldctl status`",
 	}
 	floodTopic = &Topic{
-		Name: "flood", Subject: "connection flood from unknown clients", Delay: 2 * time.Minute,
-		Impact: "Some connections from unknown clients are delayed. Legitimate mail servers retry automatically.", Command: "`mxshieldctl status`",
+		Name:    "flood",
+		Subject: "connection flood from unknown clients",
+		Delay:   2 * time.Minute,
+		Impact:  "Some connections from unknown clients are delayed. Legitimate mail servers retry automatically.",
+		Command: "`mxshieldctl status`",
 	}
 	serverFullTopic = &Topic{
-		Name: "full", Subject: "mail server saturated", NeedsAction: true, Delay: 5 * time.Minute,
-		Impact: "All mail is delayed while this lasts.", Command: "`mxshieldctl top`",
+		Name:        "full",
+		Subject:     "mail server saturated",
+		NeedsAction: true,
+		Delay:       5 * time.Minute,
+		Impact:      "All mail is delayed while this lasts.",
+		Command:     "`mxshieldctl top`",
 	}
 	openRelayTopic = &Topic{
-		Name: "relay", Subject: "mail server is an open relay", NeedsAction: true,
-		Impact: "If spammers abuse it, other mail servers will reject your mail.", Command: "`mxshield-agent check`",
+		Name:        "relay",
+		Subject:     "mail server is an open relay",
+		NeedsAction: true,
+		Impact:      "If spammers abuse it, other mail servers will reject your mail.",
+		Command:     "`mxshield-agent check`",
 	}
 	bruteForceTopic = &Topic{
-		Name: "guess", Subject: "distributed brute-force attack on an account",
+		Name:    "guess",
+		Subject: "distributed brute-force attack on an account",
 		Impact: "Each attacking IP address is limited to one attempt per hour. The account owner can still log in, " +
 			"but is blocked for an hour after mistyping the password on a new network.",
 		Command: "`mxshieldctl accounts`",
 	}
 	suspiciousLoginTopic = &Topic{
-		Name: "login", Subject: "login from a new network during a brute-force attack", NeedsAction: true, OneShot: true,
-		Command: "`mxshieldctl accounts`",
+		Name:        "login",
+		Subject:     "login from a new network during a brute-force attack",
+		NeedsAction: true,
+		OneShot:     true,
+		Command:     "`mxshieldctl accounts`",
 	}
 	compromisedTopic = &Topic{
-		Name: "hacked", Subject: "possibly compromised account", NeedsAction: true,
-		Command: "`mxshieldctl accounts`",
+		Name:        "hacked",
+		Subject:     "possibly compromised account",
+		NeedsAction: true,
+		Command:     "`mxshieldctl accounts`",
 	}
 	shieldOffTopic = &Topic{
-		Name: "off", Subject: "filtering turned off", NeedsAction: true, Delay: time.Hour,
-		Impact: "No packets are being dropped.", Command: "`mxshieldctl on`",
+		Name:        "off",
+		Subject:     "filtering turned off",
+		NeedsAction: true,
+		Delay:       time.Hour,
+		Impact:      "No packets are being dropped.",
+		Command:     "`mxshieldctl on`",
 	}
 	suspendedPeerTopic = &Topic{
-		Name: "member", ClusterWide: true, Subject: "cluster peer suspended", NeedsAction: true,
-		Impact: "Blocks from a suspended peer are not enforced on this node.", Command: "`mxshieldctl peers`",
+		Name:        "member",
+		ClusterWide: true,
+		Subject:     "cluster peer suspended",
+		NeedsAction: true,
+		Impact:      "Blocks from a suspended peer are not enforced on this node.",
+		Command:     "`mxshieldctl peers`",
 	}
 	clusterSplitTopic = &Topic{
-		Name: "cluster", ClusterWide: true, Subject: "most cluster peers unreachable", NeedsAction: true, Delay: 10 * time.Minute,
-		Impact: "This node keeps enforcing the blocks it already has and keeps trying to reconnect.", Command: "`mxshieldctl peers`",
+		Name:        "cluster",
+		ClusterWide: true,
+		Subject:     "most cluster peers unreachable",
+		NeedsAction: true,
+		Delay:       10 * time.Minute,
+		Impact:      "This node keeps enforcing the blocks it already has and keeps trying to reconnect.",
+		Command:     "`mxshieldctl peers`",
 	}
 	dnsListTopic = &Topic{
-		Name: "dnslist", ClusterWide: true, Subject: "DNSBL suspended", NeedsAction: true, Delay: time.Hour,
-		Impact: "The DNSBL causes no blocks while it is suspended. mxshield retests it periodically.", Command: "`mxshieldctl status`",
+		Name:        "dnslist",
+		ClusterWide: true,
+		Subject:     "DNSBL suspended",
+		NeedsAction: true,
+		Delay:       time.Hour,
+		Impact:      "The DNSBL causes no blocks while it is suspended. mxshield retests it periodically.",
+		Command:     "`mxshieldctl status`",
 	}
 	feedTopic = &Topic{
-		Name: "feed", Subject: "feed update failed or held", NeedsAction: true,
-		Impact: "The last good list stays active for one week.", Command: "`mxshieldctl feed list`",
+		Name:        "feed",
+		Subject:     "feed update failed or held",
+		NeedsAction: true,
+		Impact:      "The last good list stays active for one week.",
+		Command:     "`mxshieldctl feed list`",
 	}
 	agentProblemTopic = &Topic{
-		Name: "agent", Subject: "config, disk or internal error", NeedsAction: true, Delay: time.Hour,
-		Impact: "mxshield keeps running, but some functions may be impaired.", Command: "`mxshieldctl status` and `mxshield-agent check`",
+		Name:        "agent",
+		Subject:     "config, disk or internal error",
+		NeedsAction: true,
+		Delay:       time.Hour,
+		Impact:      "mxshield keeps running, but some functions may be impaired.",
+		Command:     "`mxshieldctl status` and `mxshield-agent check`",
 	}
 	topics = []*Topic{
 		attackTopic, ownAddressListedTopic, blockedSenderTopic, unreadLogsTopic, unenforcedTopic, floodTopic, serverFullTopic, openRelayTopic, bruteForceTopic, suspiciousLoginTopic, compromisedTopic, shieldOffTopic, suspendedPeerTopic, clusterSplitTopic, dnsListTopic, feedTopic, agentProblemTopic,

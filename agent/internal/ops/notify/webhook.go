@@ -24,7 +24,12 @@ type webhook struct {
 // WebhookChannel returns a channel that posts messages to a URL.
 func WebhookChannel(to *url.URL, node string) Channel {
 	// Redirects are not followed, because they would turn the POST into a GET.
-	w := &webhook{url: to, node: node, client: fetch.New(fetch.Options{Timeout: sendTimeout}), chat: detectChatService(to)}
+	w := &webhook{
+		url:    to,
+		node:   node,
+		client: fetch.New(fetch.Options{Timeout: sendTimeout}),
+		chat:   detectChatService(to),
+	}
 	return Channel{Kind: "webhook", To: to.Host, send: w.send, check: w.check, displayHint: w.displayHint}
 }
 

@@ -59,7 +59,9 @@ func (w *weeklySummary) advance(now time.Time) {
 		w.period = period{Since: today}
 	}
 	cutoff := today.AddDate(0, 0, -8)
-	w.Earlier = slices.DeleteFunc(w.Earlier, func(p period) bool { return !p.Since.After(cutoff) || p.Since.After(now) })
+	w.Earlier = slices.DeleteFunc(w.Earlier, func(p period) bool {
+		return !p.Since.After(cutoff) || p.Since.After(now)
+	})
 }
 
 // sum returns the summary of the given periods. next is the action to recommend to the operator, or "".
@@ -69,8 +71,15 @@ func sum(periods []period, now time.Time, next string, dryRun bool) control.Summ
 		c.add(p.WeeklyCounts)
 	}
 	s := control.Summary{
-		Since: periods[0].Since.UTC(), Now: now.UTC(), DryRun: dryRun, NextStep: Sanitize(next, maxLineLength),
-		Dropped: c.Dropped, Blocked: c.Blocked, Unblocked: c.Unblocked, Lifted: c.Lifted, Exempted: c.Exempted,
+		Since:        periods[0].Since.UTC(),
+		Now:          now.UTC(),
+		DryRun:       dryRun,
+		NextStep:     Sanitize(next, maxLineLength),
+		Dropped:      c.Dropped,
+		Blocked:      c.Blocked,
+		Unblocked:    c.Unblocked,
+		Lifted:       c.Lifted,
+		Exempted:     c.Exempted,
 		SelfDelisted: append([]string{}, c.SelfDelisted...),
 	}
 	blocked := "blocked"
@@ -112,8 +121,13 @@ func (w *weeklySummary) summaryIfDue(now time.Time, next string, dryRun bool) (m
 	}
 	s := sum(w.Earlier, now, next, dryRun)
 	return Message{
-		ID: newID(), Time: now, Event: "week", State: StateReport, NeedsAction: next != "", Lines: s.Lines,
-		Subject: fmt.Sprintf("weekly summary: %s blocked, %s manually unblocked", FormatCount(s.Blocked), FormatCount(s.Unblocked)),
+		ID:          newID(),
+		Time:        now,
+		Event:       "week",
+		State:       StateReport,
+		NeedsAction: next != "",
+		Lines:       s.Lines,
+		Subject:     fmt.Sprintf("weekly summary: %s blocked, %s manually unblocked", FormatCount(s.Blocked), FormatCount(s.Unblocked)),
 	}, true
 }
 

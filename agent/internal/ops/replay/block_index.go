@@ -10,9 +10,12 @@ import (
 // indexBlock adds a block to the index that coveringBlocks searches.
 func (r *replay) indexBlock(b *simulatedBlock) {
 	b.previous = r.blockByPrefix[b.Prefix]
-	r.blockByPrefix[b.Prefix], r.hasNetworkBlock = b, r.hasNetworkBlock || b.isNetwork
-	r.lastLookup.addr, r.recentBlock = netip.Addr{}, b
-	a, hosts := b.Prefix.Addr(), 1
+	r.blockByPrefix[b.Prefix] = b
+	r.hasNetworkBlock = r.hasNetworkBlock || b.isNetwork
+	r.lastLookup.addr = netip.Addr{}
+	r.recentBlock = b
+	a := b.Prefix.Addr()
+	hosts := 1
 	if a.Is4() {
 		hosts = 1 << (32 - b.Prefix.Bits()) // at most 256 addresses, because the widest IPv4 block is a /24
 	}
@@ -42,7 +45,8 @@ func (r *replay) coveringBlocks(a netip.Addr) []*simulatedBlock {
 	r.lastLookup.addr, r.lastLookup.blocks = a, r.lastLookup.blocks[:0]
 	widths := []int{128, 64, 56, 48}
 	if a.Is4() {
-		if widths = []int{32, 24}; !r.hasNetworkBlock {
+		widths = []int{32, 24}
+		if !r.hasNetworkBlock {
 			widths = widths[:1]
 		}
 	}

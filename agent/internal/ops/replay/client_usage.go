@@ -27,8 +27,10 @@ type usageCounts struct {
 func usageOf(e *maillog.Event) (u usageCounts) {
 	switch {
 	case e.Kind == maillog.AuthSuccess:
-		if u.Logins = int32(e.Count); e.WithMessage {
-			u.Accepted, u.Authenticated = u.Logins, u.Logins
+		u.Logins = int32(e.Count)
+		if e.WithMessage {
+			u.Accepted = u.Logins
+			u.Authenticated = u.Logins
 		}
 		return u
 	case e.Kind == maillog.Delivered:
@@ -43,7 +45,8 @@ func usageOf(e *maillog.Event) (u usageCounts) {
 }
 
 func (u *usageCounts) add(x usageCounts) {
-	u.Accepted, u.Authenticated = max(0, u.Accepted+x.Accepted), max(0, u.Authenticated+x.Authenticated)
+	u.Accepted = max(0, u.Accepted+x.Accepted)
+	u.Authenticated = max(0, u.Authenticated+x.Authenticated)
 	u.Logins += x.Logins
 }
 

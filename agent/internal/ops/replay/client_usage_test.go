@@ -116,7 +116,8 @@ func TestReportWarnsAboutPrivateProxy(t *testing.T) {
 
 func TestMessageCountsAreEstimatedBeyondClientLimit(t *testing.T) {
 	r := newReplay(config.Default(), options{}, nil, io.Discard, io.Discard)
-	at, a := newScenario().at, netip.MustParseAddr("198.18.0.0")
+	at := newScenario().at
+	a := netip.MustParseAddr("198.18.0.0")
 	for range maxClients + 1 {
 		a = a.Next()
 		r.scoreEvent(&maillog.Event{Kind: maillog.AuthSuccess, Source: a, Time: at, Count: 1, User: 1})

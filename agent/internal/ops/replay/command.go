@@ -25,7 +25,9 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 	var format, mta string
 	var against stringList
 	return &cli.Command{
-		Name: "replay", Usage: "show which clients would have been blocked, based on this host's existing logs or on FILE; changes nothing", ArgsUsage: "[FILE...|-]",
+		Name:         "replay",
+		Usage:        "show which clients would have been blocked, based on this host's existing logs or on FILE; changes nothing",
+		ArgsUsage:    "[FILE...|-]",
 		Description:  columnHelp,
 		OnUsageError: onUsage,
 		Flags: []cli.Flag{
@@ -39,7 +41,8 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 			&cli.GenericFlag{Name: "jail", Value: &o.jails, Usage: "count the bans of the fail2ban jail `NAME` (default: jails with mail-related names)"},
 		},
 		Action: func(x *cli.Context) error {
-			o.files, o.startTime = x.Args().Slice(), time.Now()
+			o.files = x.Args().Slice()
+			o.startTime = time.Now()
 			switch format {
 			case "json":
 				o.json = true

@@ -109,7 +109,13 @@ func compareBlockSets(here, there *blockSet) (list []*comparisonRow) {
 		case t != nil:
 			list = append(list, rowBlockedByBoth(p, h, t))
 		case !h.hasNarrowerBlock:
-			x := &comparisonRow{Source: p, BlockedBy: blockedByCurrentOnly, Accepted: h.accepted, AcceptedDuringCurrentBlock: h.acceptedWhileBlocked, CurrentReason: h.reason}
+			x := &comparisonRow{
+				Source:                     p,
+				BlockedBy:                  blockedByCurrentOnly,
+				Accepted:                   h.accepted,
+				AcceptedDuringCurrentBlock: h.acceptedWhileBlocked,
+				CurrentReason:              h.reason,
+			}
 			x.OtherReason = there.describeExemption(p)
 			list = append(list, x)
 		}
@@ -120,7 +126,13 @@ func compareBlockSets(here, there *blockSet) (list []*comparisonRow) {
 		case h != nil:
 			list = append(list, rowBlockedByBoth(p, h, t))
 		case !t.hasNarrowerBlock:
-			x := &comparisonRow{Source: p, BlockedBy: blockedByOtherOnly, Accepted: t.accepted, AcceptedDuringOtherBlock: t.acceptedWhileBlocked, OtherReason: t.reason}
+			x := &comparisonRow{
+				Source:                   p,
+				BlockedBy:                blockedByOtherOnly,
+				Accepted:                 t.accepted,
+				AcceptedDuringOtherBlock: t.acceptedWhileBlocked,
+				OtherReason:              t.reason,
+			}
 			x.CurrentReason = here.describeExemption(p)
 			list = append(list, x)
 		}
@@ -132,11 +144,21 @@ func compareBlockSets(here, there *blockSet) (list []*comparisonRow) {
 }
 
 func rowBlockedByBoth(p netip.Prefix, here, there *blockedSource) *comparisonRow {
-	x := &comparisonRow{Source: p, BlockedBy: blockedByBoth, Accepted: max(here.accepted, there.accepted), AcceptedDuringCurrentBlock: here.acceptedWhileBlocked, AcceptedDuringOtherBlock: there.acceptedWhileBlocked, CurrentReason: here.reason, OtherReason: there.reason}
+	x := &comparisonRow{
+		Source:                     p,
+		BlockedBy:                  blockedByBoth,
+		Accepted:                   max(here.accepted, there.accepted),
+		AcceptedDuringCurrentBlock: here.acceptedWhileBlocked,
+		AcceptedDuringOtherBlock:   there.acceptedWhileBlocked,
+		CurrentReason:              here.reason,
+		OtherReason:                there.reason,
+	}
 	if here.hasNarrowerBlock { // the counts are for the enclosing network, not for this source
-		x.Accepted, x.AcceptedDuringCurrentBlock = there.accepted, min(here.acceptedWhileBlocked, there.accepted)
+		x.Accepted = there.accepted
+		x.AcceptedDuringCurrentBlock = min(here.acceptedWhileBlocked, there.accepted)
 	} else if there.hasNarrowerBlock {
-		x.Accepted, x.AcceptedDuringOtherBlock = here.accepted, min(there.acceptedWhileBlocked, here.accepted)
+		x.Accepted = here.accepted
+		x.AcceptedDuringOtherBlock = min(there.acceptedWhileBlocked, here.accepted)
 	}
 	return x
 }
@@ -163,7 +185,8 @@ type sourceCounts struct {
 }
 
 func (c *sourceCounts) add(x *comparisonRow) {
-	if c.Sources++; x.Accepted > 0 {
+	c.Sources++
+	if x.Accepted > 0 {
 		c.WithAcceptedMail++
 	}
 }
@@ -200,7 +223,9 @@ func (c *sourceCounts) String() string {
 // printComparisonTable prints the sources that are in only one of the two compared block sets. It also prints sources
 // that are in both, if mail from them was accepted.
 func (r *replay) printComparisonTable(list []*comparisonRow, sum *comparisonSummary) {
-	list = slices.DeleteFunc(slices.Clone(list), func(x *comparisonRow) bool { return x.BlockedBy == blockedByBoth && x.Accepted == 0 })
+	list = slices.DeleteFunc(slices.Clone(list), func(x *comparisonRow) bool {
+		return x.BlockedBy == blockedByBoth && x.Accepted == 0
+	})
 	if len(list) == 0 {
 		return
 	}
@@ -208,7 +233,8 @@ func (r *replay) printComparisonTable(list []*comparisonRow, sum *comparisonSumm
 	defer w.Flush()
 	fmt.Fprintln(w, "CLIENT\tACCEPTED\tWHILE BLOCKED\tBLOCKED BY\tREASON")
 	for _, x := range list {
-		by, why := "both", x.CurrentReason
+		by := "both"
+		why := x.CurrentReason
 		switch x.BlockedBy {
 		case blockedByCurrentOnly:
 			by = "only " + sum.CurrentName
@@ -216,7 +242,8 @@ func (r *replay) printComparisonTable(list []*comparisonRow, sum *comparisonSumm
 				why += "; " + sum.OtherName + ": " + x.OtherReason
 			}
 		case blockedByOtherOnly:
-			by, why = "only "+sum.OtherName, x.OtherReason
+			by = "only " + sum.OtherName
+			why = x.OtherReason
 			if x.CurrentReason != "" {
 				why += "; " + sum.CurrentName + ": " + x.CurrentReason
 			}

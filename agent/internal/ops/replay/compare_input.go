@@ -167,7 +167,8 @@ func adaptHintToAgainstFlag(err error) error {
 
 // warnAboutBans prints which bans were ignored and which period the fail2ban logs do not cover.
 func (r *replay) warnAboutBans(files []string) {
-	b, name := r.bans, strings.Join(files, " ")
+	b := r.bans
+	name := strings.Join(files, " ")
 	if len(b.ignoredByJail) > 0 {
 		r.printNote(fmt.Sprintf("ignoring bans by jails that are not mail-related: %s; use --jail NAME to include a jail", formatCounts(b.ignoredByJail)))
 	}

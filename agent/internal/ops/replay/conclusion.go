@@ -23,7 +23,8 @@ func (r *replay) conclusion(subject string) string {
 	if r.eventCount == 0 {
 		return ""
 	}
-	seen, networks := map[netip.Prefix]bool{}, 0
+	seen := map[netip.Prefix]bool{}
+	networks := 0
 	for _, b := range r.blocks { // a source may be blocked several times
 		if !seen[b.Prefix] && b.isNetwork {
 			networks++
@@ -76,7 +77,8 @@ func describeSourcesWithUsage(users []sourceWithUsage, single bool) string {
 // describeUnconfirmedDNSBLClients returns a sentence about the sources that the MTA rejected because of a DNSBL and
 // that the replay did not block. The live agent would block them if the DNSBL confirmed the listing.
 func (r *replay) describeUnconfirmedDNSBLClients(more bool) string {
-	sources, lists := map[netip.Addr]bool{}, []string{}
+	sources := map[netip.Addr]bool{}
+	lists := []string{}
 	for _, list := range slices.Sorted(maps.Keys(r.unconfirmedDNSBLClients)) {
 		named := len(sources)
 		for a := range r.unconfirmedDNSBLClients[list] {
@@ -91,11 +93,14 @@ func (r *replay) describeUnconfirmedDNSBLClients(more bool) string {
 	if len(sources) == 0 {
 		return ""
 	}
-	one, many := "IP address", "IP addresses"
+	one := "IP address"
+	many := "IP addresses"
 	if more {
-		one, many = "more "+one, "more "+many
+		one = "more " + one
+		many = "more " + many
 	}
-	them, confirm := "them", "the DNSBL confirms the listing"
+	them := "them"
+	confirm := "the DNSBL confirms the listing"
 	if len(sources) == 1 {
 		them = "it"
 	}

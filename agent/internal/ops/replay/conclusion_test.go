@@ -44,7 +44,13 @@ func TestConclusionHandlesSingularAndPlural(t *testing.T) {
 		{blocks(4, 0), map[string]map[netip.Addr]bool{"a.example": listed(2), "zen.example": listed(3)}, 2 * day, "mxshield would have blocked 4 IP addresses in 2 days of logs. No blocked client had accepted mail or successful logins in that period. " +
 			"Your mail server rejected 3 more IP addresses as listed on a.example and zen.example; mxshield would block them if the DNSBLs confirm the listings."},
 	} {
-		r := &replay{eventCount: 1, blocks: c.blocks, unconfirmedDNSBLClients: c.lists, firstEventAt: time.Unix(0, 0), now: time.Unix(0, 0).Add(c.took)}
+		r := &replay{
+			eventCount:              1,
+			blocks:                  c.blocks,
+			unconfirmedDNSBLClients: c.lists,
+			firstEventAt:            time.Unix(0, 0),
+			now:                     time.Unix(0, 0).Add(c.took),
+		}
 		if got := r.conclusion("mxshield"); got != c.want {
 			t.Errorf("got  %s\nwant %s", got, c.want)
 		}

@@ -48,7 +48,8 @@ func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
 		if n > 1 {
 			name += fmt.Sprintf(" (%d files)", n)
 		}
-		f.names, f.descriptions = append(f.names, files...), append(f.descriptions, name)
+		f.names = append(f.names, files...)
+		f.descriptions = append(f.descriptions, name)
 	}
 	for _, j := range journals {
 		if closed := tail.UnreadableJournalFile(tail.JournalDirs); closed != "" && f.recordIfUnreadable(closed, "the journal") {
@@ -136,6 +137,7 @@ func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr i
 		return hint.Add(cmdline.UsageError{Err: errors.New("no mail server log found, either as a file or in the journal")},
 			"specify a log: `mxshield-agent replay FILE`, or - for standard input")
 	}
-	o.files, o.filesDiscovered = f.names, true
+	o.files = f.names
+	o.filesDiscovered = true
 	return nil
 }

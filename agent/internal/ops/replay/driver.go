@@ -171,7 +171,8 @@ func (r *replay) handleRejectedClient(x mtareject.Rejection) {
 }
 
 func (r *replay) recordBlock(d *engine.Decision) {
-	v, at := &d.Verdict, r.clock.Now.UTC()
+	v := &d.Verdict
+	at := r.clock.Now.UTC()
 	b := &simulatedBlock{
 		Prefix:    v.Prefix,
 		Cause:     v.Cause,

@@ -59,7 +59,12 @@ func (b *ban) covers(at time.Time) bool {
 }
 
 func newBanIndex(named []string) *banIndex {
-	return &banIndex{hosts: map[netip.Addr]*bannedHost{}, bansByJail: map[string]int{}, ignoredByJail: map[string]int{}, selectedJails: named}
+	return &banIndex{
+		hosts:         map[netip.Addr]*bannedHost{},
+		bansByJail:    map[string]int{},
+		ignoredByJail: map[string]int{},
+		selectedJails: named,
+	}
 }
 
 // readLog adds the bans in one fail2ban log to the index.
@@ -189,7 +194,9 @@ func (b *banIndex) countAccepted(source netip.Addr, at time.Time, n int) {
 // trimToPeriod removes the bans that lie entirely outside the period of the mail logs.
 func (b *banIndex) trimToPeriod(since, until time.Time) {
 	for a, h := range b.hosts {
-		h.bans = slices.DeleteFunc(h.bans, func(x ban) bool { return !x.until.IsZero() && x.until.Before(since) || x.from.After(until) })
+		h.bans = slices.DeleteFunc(h.bans, func(x ban) bool {
+			return !x.until.IsZero() && x.until.Before(since) || x.from.After(until)
+		})
 		if len(h.bans) == 0 {
 			delete(b.hosts, a)
 		}

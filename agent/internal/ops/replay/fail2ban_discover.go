@@ -31,7 +31,8 @@ func (o *options) expandFail2banLogs(against []string, configDir string) ([]stri
 		in = tail.NewFile(target, tail.FileOptions{})
 	}
 	var f discoveredLogs
-	switch o.addInputLogs(&f, in); {
+	o.addInputLogs(&f, in)
+	switch {
 	case len(f.names) > 0:
 		if len(f.unreadable) > 0 {
 			o.discoveryErrors = append(o.discoveryErrors, f.permissionError("mxshield-agent replay --against"))

@@ -20,7 +20,8 @@ func FuzzFail2banLog(f *testing.F) {
 	f.Add("x [postfix] Ban 192.0.2.9")
 	f.Add("fail2ban.actions [1]: NOTICE [postfix] Ban 192.0.2.9")
 	f.Fuzz(func(t *testing.T, log string) {
-		b, parser := newBanIndex(nil), maillog.New(maillog.Options{})
+		b := newBanIndex(nil)
+		parser := maillog.New(maillog.Options{})
 		for line := range bytes.Lines([]byte(log)) {
 			line = bytes.TrimRight(line, "\r\n")
 			b.addLine(line, func() (time.Time, bool) { return parseBanTime(line, parser, time.Unix(1.8e9, 0)) })
@@ -33,7 +34,8 @@ func FuzzFail2banLog(f *testing.F) {
 			uncounted += len(h.bans)
 		}
 		for jail, n := range b.bansByJail {
-			if uncounted -= n; !IsMailJail(jail) {
+			uncounted -= n
+			if !IsMailJail(jail) {
 				t.Errorf("jail %q is included", jail)
 			}
 		}

@@ -191,7 +191,8 @@ func TestLegitimateClientsAreNotBlocked(t *testing.T) {
 		},
 		"one user whose logins fill the pauses of a failing device": func(s *scenario) {
 			s.repeat(30*time.Second, 2880, func(i int) {
-				if s.imapLogin(0); i%2 == 0 {
+				s.imapLogin(0)
+				if i%2 == 0 {
 					s.failedLogin("")
 				}
 			})

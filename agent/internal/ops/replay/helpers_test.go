@@ -20,9 +20,12 @@ const usageExitCode, permissionExitCode = 2, 4
 func runProgram(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	onUsage := func(_ *cli.Context, err error, _ bool) error { return cmdline.UsageError{Err: err} }
 	app := &cli.App{
-		Flags:    []cli.Flag{&cli.StringFlag{Name: "config", Value: config.DefaultPath}},
-		Commands: []*cli.Command{Command(stdout, stderr, onUsage)}, OnUsageError: onUsage,
-		Writer: stdout, ErrWriter: stderr, ExitErrHandler: func(*cli.Context, error) {},
+		Flags:          []cli.Flag{&cli.StringFlag{Name: "config", Value: config.DefaultPath}},
+		Commands:       []*cli.Command{Command(stdout, stderr, onUsage)},
+		OnUsageError:   onUsage,
+		Writer:         stdout,
+		ErrWriter:      stderr,
+		ExitErrHandler: func(*cli.Context, error) {},
 	}
 	err := app.RunContext(ctx, RewriteArgs(args))
 	if err == nil {

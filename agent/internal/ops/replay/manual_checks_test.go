@@ -135,7 +135,8 @@ func addsNothing(steps ...logStep) logStep {
 		return points
 	}
 	return check(func(l *manualLog) string {
-		before, events := scores(l), l.replayed().eventCount
+		before := scores(l)
+		events := l.replayed().eventCount
 		l.run(steps...)
 		if l.replayed().eventCount == events {
 			return "the lines have no event"

@@ -104,7 +104,8 @@ var numberPattern = regexp.MustCompile(`(?i)\b(\d+|` +
 // textBetween returns the part of text from the start of first to the start of next.
 func textBetween(t *testing.T, text, first, next string) string {
 	t.Helper()
-	start, end := strings.Index(text, first), strings.Index(text, next)
+	start := strings.Index(text, first)
+	end := strings.Index(text, next)
 	if start < 0 || end < start {
 		t.Fatalf("found no passage from %q to %q", first, next)
 	}

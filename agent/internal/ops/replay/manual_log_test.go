@@ -130,7 +130,10 @@ func fromEach(format string, n int, steps ...logStep) logStep {
 }
 
 func withConfig(yaml string) logStep {
-	return func(l *manualLog) { l.config, l.result = yaml, nil }
+	return func(l *manualLog) {
+		l.config = yaml
+		l.result = nil
+	}
 }
 
 // logLines logs lines as manualLog.add does. NEWID stands for an ID that they share.

@@ -96,7 +96,8 @@ func TestManualRulePointsHoldInReplay(t *testing.T) {
 		t.Errorf("the table has %d rules, but this test knows %d", len(rows), want)
 	}
 	for _, row := range rows {
-		rule, want := row[1], row[2]
+		rule := row[1]
+		want := row[2]
 		if slices.Contains(rulesWithoutLogLine, rule) {
 			continue
 		}

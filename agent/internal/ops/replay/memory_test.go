@@ -97,7 +97,8 @@ func TestReplayMemoryIsBounded(t *testing.T) {
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		t.Skip("the race detector increases memory use")
 	}
-	size, limitMB := int64(200<<20), 96
+	size := int64(200 << 20)
+	limitMB := 96
 	if testenv.Long.IsMet() {
 		size, limitMB = 10<<30, 224 // this also fills the table of known senders, which takes 55 MB
 	}
@@ -112,7 +113,8 @@ func TestReplayMemoryIsBounded(t *testing.T) {
 	cmd := exec.Command(self, "-test.run=^TestReplayMemoryHelperProcess$", "-test.v", "-test.timeout=0")
 	cmd.Env = append(os.Environ(), "AGENT_TEST_REPLAY="+conf)
 	var output tailWriter
-	cmd.Stdout, cmd.Stderr = &output, os.Stderr
+	cmd.Stdout = &output
+	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)

@@ -41,10 +41,14 @@ const minProxyFailures = 50
 func (r *replay) proxyNotices() (notes []score.Notice) {
 	for _, p := range slices.SortedFunc(maps.Keys(r.exemptSources), netip.Prefix.Compare) {
 		if x := r.exemptSources[p]; x.failedLogins >= minProxyFailures {
-			notes = append(notes, score.Notice{Key: "proxy " + p.String(), Since: x.ExemptedAt, Text: fmt.Sprintf(
-				"%s is a private IP address with %d failed logins. It is probably a proxy, NAT gateway or webmail server that hides the clients' "+
-					"IP addresses, so they cannot be blocked here: enable the PROXY protocol, and run mxshield on that host",
-				control.ShortPrefix(p), x.failedLogins)})
+			notes = append(notes, score.Notice{
+				Key:   "proxy " + p.String(),
+				Since: x.ExemptedAt,
+				Text: fmt.Sprintf(
+					"%s is a private IP address with %d failed logins. It is probably a proxy, NAT gateway or webmail server that hides the clients' "+
+						"IP addresses, so they cannot be blocked here: enable the PROXY protocol, and run mxshield on that host",
+					control.ShortPrefix(p), x.failedLogins),
+			})
 		}
 	}
 	return notes

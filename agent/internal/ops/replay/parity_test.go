@@ -140,7 +140,8 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 		log.rejects(client, 60, unknown)
 	}
 	for i := 10; i < 50; i++ { // two offending networks, of which the first has allowlisted names
-		client, name := fmt.Sprint("198.18.9.", i), fmt.Sprintf("h%d.pool.example.", i)
+		client := fmt.Sprint("198.18.9.", i)
+		name := fmt.Sprintf("h%d.pool.example.", i)
 		server.Set(resolvetest.ReverseName(t, client), "PTR", name)
 		server.Set(name, "A", client)
 		log.rejects(client, 4, unknown)

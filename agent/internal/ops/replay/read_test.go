@@ -115,7 +115,8 @@ func TestReplayMergesOverlappingLogs(t *testing.T) {
 	if n := strings.Count(out, " other "); n != 2000 {
 		t.Errorf("got %d duplicate failures, want 2000", n)
 	}
-	if out, _, _ = replayFiles(t, append([]string{"-o", "json"}, files...)...); !strings.Contains(out, `"lines":6002,`) {
+	out, _, _ = replayFiles(t, append([]string{"-o", "json"}, files...)...)
+	if !strings.Contains(out, `"lines":6002,`) {
 		t.Errorf("summary %s", out[max(0, len(out)-300):])
 	}
 }
@@ -152,7 +153,8 @@ func TestTrustListsFlagIgnoresDNSBLErrors(t *testing.T) {
 	if code != 0 || !strings.Contains(out, `"prefix":"198.18.0.1/32","cause":"dnsbl"`) || !strings.Contains(out, `"blocks":1,`) {
 		t.Errorf("exit %d\n%s", code, out)
 	}
-	if out, _, _ = replayFiles(t, "-o", "json", path); !strings.Contains(out, `"blocks":0,`) {
+	out, _, _ = replayFiles(t, "-o", "json", path)
+	if !strings.Contains(out, `"blocks":0,`) {
 		t.Errorf("without --trust-lists:\n%s", out)
 	}
 }
@@ -245,7 +247,9 @@ func TestReplayDatesContainerLinesByTheirRecords(t *testing.T) {
 	forms := maps.Clone(logForms)
 	delete(forms, "syslog")
 	forms["docker logs -t"] = func(at time.Time, _, text string) string { return at.Format(time.RFC3339) + " " + text }
-	forms["journalctl"] = func(at time.Time, _, text string) string { return at.Format(time.RFC3339) + " host mail[700]: " + text }
+	forms["journalctl"] = func(at time.Time, _, text string) string {
+		return at.Format(time.RFC3339) + " host mail[700]: " + text
+	}
 
 	attack := parityLog{at: at}
 	attack.rejects("198.18.0.1", 30, "550 5.1.1 <TO>: Recipient address rejected: User unknown in virtual mailbox table")

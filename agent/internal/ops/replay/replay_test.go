@@ -126,7 +126,8 @@ func TestReplayReportsBlocksAndExemptions(t *testing.T) {
 			"Your mail server rejected 1 more IP address as listed on zen.example; mxshield would block it if the DNSBL confirms the listing.\n") {
 		t.Errorf("%s", out)
 	}
-	if out, _, _ = runReplay(t, "--trust-lists", "LOG"); !strings.Contains(out, "198.18.0.2  dnsbl") {
+	out, _, _ = runReplay(t, "--trust-lists", "LOG")
+	if !strings.Contains(out, "198.18.0.2  dnsbl") {
 		t.Errorf("%s", out)
 	}
 }
@@ -193,9 +194,11 @@ func TestSkippingNoOpEventsKeepsResult(t *testing.T) {
 		l.Lines[i], l.Lines[j] = l.Lines[j], l.Lines[i]
 	}
 	for _, connect := range []float64{0, 1} {
-		cfg, text := config.Default(), ordered
+		cfg := config.Default()
+		text := ordered
 		if connect > 0 {
-			cfg.Block.Probation, text = config.ProbationOff, strings.Join(l.Lines, "\n")
+			cfg.Block.Probation = config.ProbationOff
+			text = strings.Join(l.Lines, "\n")
 		}
 		cfg.Weights[maillog.Connect] = connect
 		var last string
@@ -251,9 +254,22 @@ func TestAppendJSONMatchesEncodingJSON(t *testing.T) {
 	missing := []string{missingPTRLookup, missingMXLookup}
 	for _, after := range []float64{0, 1, 0.000001, 1e-9, 5e-7, 41.123456, 1e6, 86399.999999, 3e9} {
 		for _, evidence := range []string{"", "10 unknown recipients, 0 accepted, in 41 s", "3 failed logins (about 3 names), 0 accepted; on other nodes 20 points, 1 accepted", `a "b" \ <c> & é` + "\x01\x7f\xff"} {
-			b := simulatedBlock{Prefix: netip.MustParsePrefix("2001:db8::/64"), Cause: block.Dictionary, Scope: block.ScopeMX, BlockedAt: at, FirstOffence: at.Truncate(time.Second),
-				SecondsToBlock: after, Until: at.Add(72 * time.Hour).Truncate(time.Second), Evidence: evidence, LaterOffences: 3, Rules: "relay 7x",
-				usageCounts: usageCounts{5, 2, 4}, AcceptedWhileBlocked: 1, LoginsWhileBlocked: 6, MissingLookups: missing[:len(evidence)%3]}
+			b := simulatedBlock{
+				Prefix:               netip.MustParsePrefix("2001:db8::/64"),
+				Cause:                block.Dictionary,
+				Scope:                block.ScopeMX,
+				BlockedAt:            at,
+				FirstOffence:         at.Truncate(time.Second),
+				SecondsToBlock:       after,
+				Until:                at.Add(72 * time.Hour).Truncate(time.Second),
+				Evidence:             evidence,
+				LaterOffences:        3,
+				Rules:                "relay 7x",
+				usageCounts:          usageCounts{5, 2, 4},
+				AcceptedWhileBlocked: 1,
+				LoginsWhileBlocked:   6,
+				MissingLookups:       missing[:len(evidence)%3],
+			}
 			want, err := json.Marshal(b)
 			if err != nil {
 				t.Fatal(err)

@@ -56,7 +56,8 @@ func (b *simulatedBlock) appendJSON(to []byte) []byte {
 	}{{`","at":"`, b.BlockedAt}, {`","first":"`, b.FirstOffence}} {
 		to = f.at.AppendFormat(append(to, f.key...), time.RFC3339Nano)
 	}
-	if to = append(to, `","after_seconds":`...); b.SecondsToBlock == 0 || b.SecondsToBlock >= 1e-6 {
+	to = append(to, `","after_seconds":`...)
+	if b.SecondsToBlock == 0 || b.SecondsToBlock >= 1e-6 {
 		to = strconv.AppendFloat(to, b.SecondsToBlock, 'f', -1, 64)
 	} else {
 		after, _ := json.Marshal(b.SecondsToBlock)
@@ -116,7 +117,13 @@ func (r *replay) summarize(took time.Duration) *replaySummary {
 	slices.SortStableFunc(r.blocks, func(a, b *simulatedBlock) int {
 		return cmp.Or(a.BlockedAt.Compare(b.BlockedAt), a.Prefix.Compare(b.Prefix))
 	})
-	s := &replaySummary{Lines: r.lineCount, Events: r.eventCount, Blocks: len(r.blocks), ExemptCount: len(r.exemptSources), Seconds: took.Seconds()}
+	s := &replaySummary{
+		Lines:       r.lineCount,
+		Events:      r.eventCount,
+		Blocks:      len(r.blocks),
+		ExemptCount: len(r.exemptSources),
+		Seconds:     took.Seconds(),
+	}
 	s.Logins, s.Authenticated, s.SourcesWithUsage = int(r.totalUsage.Logins), int(r.totalUsage.Authenticated), r.blockedSourcesWithUsage()
 	s.Notices = slices.Concat(r.notices, r.newInstallationNotice(), r.proxyNotices())
 	if s.Seconds > 0 {

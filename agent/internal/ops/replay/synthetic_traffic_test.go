@@ -70,7 +70,9 @@ func TestSyntheticTrafficBlocksOnlyAttackers(t *testing.T) {
 			name := fmt.Sprintf("seed %d, %d lines", seed, lines)
 			t.Run(name, func(t *testing.T) {
 				r, l := replaySyntheticLog(t, traffic.Options{Seed: seed, Lines: lines})
-				attackers, found, roles := 0, 0, map[string]int{}
+				attackers := 0
+				found := 0
+				roles := map[string]int{}
 				for _, h := range l.Truth.Hosts {
 					var by *simulatedBlock
 					for p, b := range r.blockByPrefix {

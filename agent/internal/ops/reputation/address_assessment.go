@@ -43,7 +43,8 @@ type AddressHistory struct {
 // summarize returns the DNSBL history of the address a, and whether it is suitable for a customer. The lists argument
 // is its current status on each DNSBL, and responsePeriods holds the periods in which at least one DNSBL responded.
 func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, responsePeriods []Period, now time.Time) AddressHistory {
-	x, name := AddressHistory{Address: a, Suitability: SuitabilityUnknown}, a.String()
+	x := AddressHistory{Address: a, Suitability: SuitabilityUnknown}
+	name := a.String()
 	if h, err := a.Prefix(64); err == nil && a.Is6() && h.Addr() == a {
 		name = h.String()
 	}
@@ -61,16 +62,20 @@ func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, responsePerio
 			by = append(by, fmt.Sprintf("%s%s since %s", s.List, control.Parenthesize(s.Answer.Description), formatDate(s.Since)))
 		}
 	}
-	before := describeEndedListings(slices.DeleteFunc(slices.Clone(x.Listings), func(l Listing) bool { return l.Open && slices.Contains(on, l.List) }))
+	before := describeEndedListings(slices.DeleteFunc(slices.Clone(x.Listings), func(l Listing) bool {
+		return l.Open && slices.Contains(on, l.List)
+	}))
 	switch {
 	case len(on) > 0:
-		x.Suitability, x.Summary = Unsuitable, name+" is not suitable for sending mail: listed on "+strings.Join(by, ", on ")
+		x.Suitability = Unsuitable
+		x.Summary = name + " is not suitable for sending mail: listed on " + strings.Join(by, ", on ")
 	case len(x.Watched) == 0:
 		x.Summary = "no data for " + name + " yet: no DNSBL has responded"
 	case now.Sub(lastPeriodEnd(x.Watched)) > h.maxGap:
 		x.Summary = "no recent data for " + name + ": no DNSBL has responded since " + formatDate(lastPeriodEnd(x.Watched))
 	default:
-		clean, left := x.Watched[0].From, time.Time{}
+		clean := x.Watched[0].From
+		left := time.Time{}
 		for _, l := range x.Listings {
 			clean, left = maxTime(clean, l.Until), maxTime(left, l.Until)
 		}
@@ -129,7 +134,8 @@ func describeEndedListings(all []Listing) string {
 		year := l.From.UTC().Year()
 		i := slices.IndexFunc(sums, func(s sum) bool { return s.list == l.List && s.year == year })
 		if i < 0 {
-			i, sums = len(sums), append(sums, sum{list: l.List, year: year})
+			i = len(sums)
+			sums = append(sums, sum{list: l.List, year: year})
 		}
 		sums[i].d += l.Until.Sub(l.From)
 	}
@@ -182,7 +188,8 @@ func intersectPeriods(a, b []Period, until time.Time) (out []Period) {
 			x.Until = until
 		}
 		for _, y := range b {
-			from, until := maxTime(x.From, y.From), y.Until
+			from := maxTime(x.From, y.From)
+			until := y.Until
 			if x.Until.Before(until) {
 				until = x.Until
 			}

@@ -66,7 +66,8 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 	}
 	warnings := map[string]string{}
 	var s control.Status
-	if own.Status(&s, warnings); s.Own == nil || s.Own.Watched != 2 || s.Own.Listed != 1 || len(warnings) != 1 || !strings.Contains(fmt.Sprint(warnings), "198.18.0.25 is listed on psbl.surriel.com (PSBL)") {
+	own.Status(&s, warnings)
+	if s.Own == nil || s.Own.Watched != 2 || s.Own.Listed != 1 || len(warnings) != 1 || !strings.Contains(fmt.Sprint(warnings), "198.18.0.25 is listed on psbl.surriel.com (PSBL)") {
 		t.Errorf("%+v %v", s.Own, warnings)
 	}
 	if watched, _, listed := own.Checker.Listed(); watched != 2 || len(listed) != 1 {
@@ -103,14 +104,27 @@ func TestInspectAddressChecksRDNSHeloAndSPF(t *testing.T) {
 	own := agent.Reputation
 	// The default would query the MTA on the test host for its HELO name.
 	own.Host = reputation.MailHost{
-		Resolver: r, OwnPrefixes: agent.Config.DNS.OwnPrefixes, Domains: func() []string { return []string{"example.org", "example.com", "example.net"} },
-		Helo: func(context.Context) (string, error) { return "mail.example.org", nil },
+		Resolver:    r,
+		OwnPrefixes: agent.Config.DNS.OwnPrefixes,
+		Domains:     func() []string { return []string{"example.org", "example.com", "example.net"} },
+		Helo:        func(context.Context) (string, error) { return "mail.example.org", nil },
 	}
 	count := own.MailCounter()
 	for range 3 {
-		count(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr("198.18.1.77"), Time: time.Date(2025, 3, 1, 0, 0, 0, 0, time.UTC), Count: 1})
+		count(&maillog.Event{
+			Kind:   maillog.Delivered,
+			Source: netip.MustParseAddr("198.18.1.77"),
+			Time:   time.Date(2025, 3, 1, 0, 0, 0, 0, time.UTC),
+			Count:  1,
+		})
 	}
-	count(&maillog.Event{Kind: maillog.SpamReject, RevokesDelivery: true, Source: netip.MustParseAddr("198.18.1.77"), Time: time.Date(2025, 3, 1, 0, 0, 0, 0, time.UTC), Count: 1})
+	count(&maillog.Event{
+		Kind:            maillog.SpamReject,
+		RevokesDelivery: true,
+		Source:          netip.MustParseAddr("198.18.1.77"),
+		Time:            time.Date(2025, 3, 1, 0, 0, 0, 0, time.UTC),
+		Count:           1,
+	})
 	about, err := own.InspectAddress(t.Context(), netip.MustParseAddr("198.18.0.25"))
 	if err != nil || !about.Sends || about.RDNS != "verified" || about.Helo == nil || *about.Helo != (control.OwnHelo{Name: "mail.example.org", Fits: "yes"}) {
 		t.Errorf("%v %+v %+v", err, about, about.Helo)

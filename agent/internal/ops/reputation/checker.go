@@ -120,7 +120,12 @@ func NewChecker(o Options) (*Checker, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &Checker{opts: o, checkInterval: checkInterval(len(list), o.DailyLimit), jitter: randomJitter, byAddress: map[netip.Addr]*OwnAddress{}}
+	w := &Checker{
+		opts:          o,
+		checkInterval: checkInterval(len(list), o.DailyLimit),
+		jitter:        randomJitter,
+		byAddress:     map[netip.Addr]*OwnAddress{},
+	}
 	w.load(list, o.Now())
 	return w, nil
 }
@@ -140,7 +145,9 @@ func randomJitter(d time.Duration) time.Duration { return d - d/20 + rand.N(d/10
 // pruneEventsLocked drops events that are over a year old or, because of a wrong clock, over a year in the future. It
 // also enforces maxEvents.
 func (c *Checker) pruneEventsLocked(now time.Time) {
-	c.events = slices.DeleteFunc(c.events, func(e Event) bool { return now.Sub(e.Time) > eventRetention || e.Time.Sub(now) > eventRetention })
+	c.events = slices.DeleteFunc(c.events, func(e Event) bool {
+		return now.Sub(e.Time) > eventRetention || e.Time.Sub(now) > eventRetention
+	})
 	if n := len(c.events) - maxEvents; n > 0 {
 		c.events = slices.Delete(c.events, 0, n)
 	}
@@ -221,7 +228,14 @@ func (c *Checker) applyResults(own *OwnAddress, answers []dnslist.Answer) (event
 		if a.Result == dnslist.Unknown {
 			s.LastError = a.Reason
 			if s.isStaleListing(now) {
-				e := Event{Time: now.UTC().Truncate(time.Second), Address: own.Address, List: a.Zone, What: Delisted, Codes: s.Answer.Codes, Words: s.Answer.Description}
+				e := Event{
+					Time:    now.UTC().Truncate(time.Second),
+					Address: own.Address,
+					List:    a.Zone,
+					What:    Delisted,
+					Codes:   s.Answer.Codes,
+					Words:   s.Answer.Description,
+				}
 				c.addEventLocked(e)
 				events = append(events, e)
 				s = ListStatus{List: a.Zone, Result: dnslist.Unknown, Checked: s.Checked, LastError: a.Reason}
@@ -229,12 +243,22 @@ func (c *Checker) applyResults(own *OwnAddress, answers []dnslist.Answer) (event
 			lists = append(lists, s)
 			continue
 		}
-		e := Event{Time: now.UTC().Truncate(time.Second), Address: own.Address, List: a.Zone, Codes: a.Codes, Words: a.Description, TXT: a.TXT}
+		e := Event{
+			Time:    now.UTC().Truncate(time.Second),
+			Address: own.Address,
+			List:    a.Zone,
+			Codes:   a.Codes,
+			Words:   a.Description,
+			TXT:     a.TXT,
+		}
 		switch was, is := s.Result == dnslist.Listed, a.Result == dnslist.Listed; {
 		case is && !was:
 			e.What = Listed
 		case was && !is:
-			e.What, e.Codes, e.Words, e.TXT = Delisted, s.Answer.Codes, s.Answer.Description, ""
+			e.What = Delisted
+			e.Codes = s.Answer.Codes
+			e.Words = s.Answer.Description
+			e.TXT = ""
 		case is && !slices.Equal(s.Answer.Codes, a.Codes):
 			e.What = Changed
 		}
@@ -267,10 +291,12 @@ func (s *ListStatus) isStaleListing(now time.Time) bool {
 // listing cannot evict the events of all others.
 func (c *Checker) addEventLocked(e Event) {
 	c.dirty = true
-	pair, first := 0, -1
+	pair := 0
+	first := -1
 	for i := range c.events {
 		if x := &c.events[i]; x.Address == e.Address && x.List == e.List {
-			if pair++; first < 0 {
+			pair++
+			if first < 0 {
 				first = i
 			}
 		}

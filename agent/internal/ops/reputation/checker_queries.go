@@ -92,7 +92,8 @@ func (c *Checker) canonicalAddrLocked(a netip.Addr) (known netip.Addr, ok bool) 
 func (c *Checker) History(list ...netip.Addr) []AddressHistory {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now, answers := c.opts.Now(), c.history.responsePeriods()
+	now := c.opts.Now()
+	answers := c.history.responsePeriods()
 	out := make([]AddressHistory, len(list))
 	for i, a := range list {
 		var result []ListStatus

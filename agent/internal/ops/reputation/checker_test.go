@@ -49,7 +49,8 @@ func (f *fakeLists) set(key string, result dnslist.Result, codes ...string) {
 	defer f.mu.Unlock()
 	r := dnslist.Answer{Result: result, Reason: "SERVFAIL"}
 	for _, c := range codes {
-		r.Codes, r.Reason = append(r.Codes, netip.MustParseAddr(c)), ""
+		r.Codes = append(r.Codes, netip.MustParseAddr(c))
+		r.Reason = ""
 	}
 	f.results[key] = r
 }
@@ -87,11 +88,16 @@ func TestCheckerTracksListingChangesAcrossRestart(t *testing.T) {
 		f := &fakeLists{results: map[string]dnslist.Answer{}, lists: []string{"a.test", "b.test"}}
 		var mu sync.Mutex
 		var got []string
-		o := Options{Own: prefixes("198.51.100.25/32", "2001:db8:25::/64"), Lists: f, Log: slog.New(slog.DiscardHandler), OnEvent: func(e Event) {
-			mu.Lock()
-			got = append(got, fmt.Sprintf("%s %s %s %v", e.What, e.Address, e.List, e.Codes))
-			mu.Unlock()
-		}}
+		o := Options{
+			Own:   prefixes("198.51.100.25/32", "2001:db8:25::/64"),
+			Lists: f,
+			Log:   slog.New(slog.DiscardHandler),
+			OnEvent: func(e Event) {
+				mu.Lock()
+				got = append(got, fmt.Sprintf("%s %s %s %v", e.What, e.Address, e.List, e.Codes))
+				mu.Unlock()
+			},
+		}
 		var w *Checker
 		var stop func()
 		start := func() {
@@ -101,8 +107,14 @@ func TestCheckerTracksListingChangesAcrossRestart(t *testing.T) {
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan struct{})
-			go func() { w.Run(ctx); close(done) }()
-			stop = func() { cancel(); <-done }
+			go func() {
+				w.Run(ctx)
+				close(done)
+			}()
+			stop = func() {
+				cancel()
+				<-done
+			}
 		}
 		hours := func(n int, want ...string) {
 			t.Helper()
@@ -192,7 +204,11 @@ func TestCheckerTracksListingChangesAcrossRestart(t *testing.T) {
 func FuzzSaved(f *testing.F) {
 	now := time.Unix(1_700_000_000, 0)
 	own := netip.MustParseAddr("198.51.100.25")
-	o := Options{Own: prefixes("198.51.100.25/32", "2001:db8:25::/64"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)}
+	o := Options{
+		Own: prefixes("198.51.100.25/32", "2001:db8:25::/64"),
+		Now: func() time.Time { return now },
+		Log: slog.New(slog.DiscardHandler),
+	}
 	w, err := NewChecker(o)
 	if err != nil {
 		f.Fatal(err)

@@ -74,7 +74,8 @@ func (r *addressRecord) countMail(year, n int) {
 	if r.MessagesByYear == nil {
 		r.MessagesByYear = map[int]int{}
 	}
-	if r.MessagesByYear[year] = max(0, r.MessagesByYear[year]+n); len(r.MessagesByYear) > maxMessageCountYears {
+	r.MessagesByYear[year] = max(0, r.MessagesByYear[year]+n)
+	if len(r.MessagesByYear) > maxMessageCountYears {
 		delete(r.MessagesByYear, slices.Min(slices.Collect(maps.Keys(r.MessagesByYear))))
 	}
 }
@@ -91,7 +92,11 @@ type historyStore struct {
 }
 
 func newHistoryStore(interval time.Duration) *historyStore {
-	return &historyStore{responsePeriodsByZone: map[string][]Period{}, addresses: map[netip.Addr]*addressRecord{}, maxGap: max(minMonitoringGap, 2*interval+time.Hour)}
+	return &historyStore{
+		responsePeriodsByZone: map[string][]Period{},
+		addresses:             map[netip.Addr]*addressRecord{},
+		maxGap:                max(minMonitoringGap, 2*interval+time.Hour),
+	}
 }
 
 // recordResult adds a DNSBL's result for the address a to the history. The since argument is when the DNSBL began to
@@ -109,16 +114,25 @@ func (h *historyStore) recordResult(a netip.Addr, ans dnslist.Answer, since, now
 		if !lost {
 			r.Listings[i].Until = maxTime(r.Listings[i].Until, now)
 		}
-		r.Listings[i].Open, h.changed = false, true
+		r.Listings[i].Open = false
+		h.changed = true
 	case ans.Result != dnslist.Listed || now.Sub(since) < confirmationDelay:
 	case i >= 0 && !lost:
 		r.Listings[i].Until = maxTime(r.Listings[i].Until, now)
 		r.Listings[i].Codes, r.Listings[i].Words = ans.Codes, truncateDescription(ans.Description)
 	default:
 		if lost {
-			r.Listings[i].Open, since = false, now
+			r.Listings[i].Open = false
+			since = now
 		}
-		h.addListing(r, Listing{List: ans.Zone, From: since, Until: now, Open: true, Codes: ans.Codes, Words: truncateDescription(ans.Description)})
+		h.addListing(r, Listing{
+			List:  ans.Zone,
+			From:  since,
+			Until: now,
+			Open:  true,
+			Codes: ans.Codes,
+			Words: truncateDescription(ans.Description),
+		})
 	}
 }
 
@@ -174,8 +188,12 @@ func (h *historyStore) addListing(r *addressRecord, l Listing) {
 				at = i
 			}
 		}
-		first, second := &r.Listings[same[at-1]], r.Listings[same[at]]
-		first.Until, first.Open, first.Codes, first.Words = second.Until, second.Open, second.Codes, second.Words
+		first := &r.Listings[same[at-1]]
+		second := r.Listings[same[at]]
+		first.Until = second.Until
+		first.Open = second.Open
+		first.Codes = second.Codes
+		first.Words = second.Words
 		r.Listings = slices.Delete(r.Listings, same[at], same[at]+1)
 		h.listingCount--
 	}
@@ -216,9 +234,11 @@ func (h *historyStore) updateMonitored(own map[netip.Addr]*OwnAddress, now time.
 		}
 		l := &r.MonitoredPeriods[n-1]
 		if open := l.Until.IsZero(); open && own[a] == nil {
-			l.Until, h.changed = maxTime(l.From, stopped), true
+			l.Until = maxTime(l.From, stopped)
+			h.changed = true
 		} else if !open && own[a] != nil {
-			r.MonitoredPeriods, h.changed = lastN(append(r.MonitoredPeriods, Period{From: now}), maxHistoryPeriods), true
+			r.MonitoredPeriods = lastN(append(r.MonitoredPeriods, Period{From: now}), maxHistoryPeriods)
+			h.changed = true
 		}
 	}
 	h.evictRemoved(own)
@@ -253,7 +273,8 @@ func (h *historyStore) evictRemoved(own map[netip.Addr]*OwnAddress) {
 func (h *historyStore) ensureRecord(a netip.Addr) *addressRecord {
 	r := h.addresses[a]
 	if r == nil {
-		r, h.changed = &addressRecord{}, true
+		r = &addressRecord{}
+		h.changed = true
 		h.addresses[a] = r
 	}
 	return r

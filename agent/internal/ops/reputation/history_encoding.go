@@ -46,7 +46,11 @@ func (h *historyStore) toLines() []historyLine {
 	}
 	for _, a := range slices.SortedFunc(maps.Keys(h.addresses), netip.Addr.Compare) {
 		r := h.addresses[a]
-		l := historyLine{Address: a, MonitoredPeriods: periodsToUnix(r.MonitoredPeriods), MessagesByYear: maps.Clone(r.MessagesByYear)}
+		l := historyLine{
+			Address:          a,
+			MonitoredPeriods: periodsToUnix(r.MonitoredPeriods),
+			MessagesByYear:   maps.Clone(r.MessagesByYear),
+		}
 		for _, x := range r.Listings {
 			l.Listings = append(l.Listings, savedListing{x.List, x.From.Unix(), x.Until.Unix(), x.Open, x.Codes, x.Words})
 		}
@@ -91,7 +95,8 @@ func (h *historyStore) load(saved []byte, now time.Time) (damaged int) {
 		if l.Address.IsValid() && len(h.addresses) < 2*maxAddresses && h.addresses[l.Address] == nil {
 			r := &addressRecord{MonitoredPeriods: periodsFromUnix(l.MonitoredPeriods, true, now)}
 			for _, x := range l.Listings {
-				from, until := time.Unix(x.From, 0).UTC(), time.Unix(x.Until, 0).UTC()
+				from := time.Unix(x.From, 0).UTC()
+				until := time.Unix(x.Until, 0).UTC()
 				if x.List != "" && isPlausiblePeriod(from, until, now) && len(r.Listings) < maxZones*maxListingsPerPair {
 					r.Listings = append(r.Listings, Listing{x.List, from, until, x.Open, x.Codes, truncateDescription(x.Description)})
 				}
@@ -114,7 +119,8 @@ func isPlausiblePeriod(from, until, now time.Time) bool {
 
 func periodsFromUnix(list [][2]int64, open bool, now time.Time) (out []Period) {
 	for i, t := range lastN(list, maxHistoryPeriods) {
-		from, until := time.Unix(t[0], 0).UTC(), time.Unix(t[1], 0).UTC()
+		from := time.Unix(t[0], 0).UTC()
+		until := time.Unix(t[1], 0).UTC()
 		switch {
 		case t[1] == 0 && open && i == len(lastN(list, maxHistoryPeriods))-1 && isPlausiblePeriod(from, from, now):
 			out = append(out, Period{From: from})

@@ -21,7 +21,12 @@ func TestStateFromFirstReleaseIsMigrated(t *testing.T) {
 		t.Fatal(err)
 	}
 	now := time.Date(2000, 4, 10, 0, 0, 0, 0, time.UTC)
-	o := Options{Own: prefixes("198.51.100.25/32", "2001:db8:25::/64"), Now: func() time.Time { return now }, Saved: saved, Log: slog.New(slog.DiscardHandler)}
+	o := Options{
+		Own:   prefixes("198.51.100.25/32", "2001:db8:25::/64"),
+		Now:   func() time.Time { return now },
+		Saved: saved,
+		Log:   slog.New(slog.DiscardHandler),
+	}
 	w, err := NewChecker(o)
 	if err != nil {
 		t.Fatal(err)
@@ -61,7 +66,11 @@ func TestEventsFromDowngradeAreMergedIntoHistory(t *testing.T) {
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	now := start
 	own := netip.MustParseAddr("198.51.100.25")
-	o := Options{Own: prefixes("198.51.100.25/32"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)}
+	o := Options{
+		Own: prefixes("198.51.100.25/32"),
+		Now: func() time.Time { return now },
+		Log: slog.New(slog.DiscardHandler),
+	}
 	w, err := NewChecker(o)
 	if err != nil {
 		t.Fatal(err)
@@ -71,7 +80,13 @@ func TestEventsFromDowngradeAreMergedIntoHistory(t *testing.T) {
 	o.SavedHistory, _ = w.SaveHistory()
 	f, _ := w.stateToSave()
 	event := func(day int, after time.Duration, what string) {
-		f.Events = append(f.Events, Event{Time: start.AddDate(0, 0, day).Add(after), Address: own, List: "a.test", What: what, Words: "XBL"})
+		f.Events = append(f.Events, Event{
+			Time:    start.AddDate(0, 0, day).Add(after),
+			Address: own,
+			List:    "a.test",
+			What:    what,
+			Words:   "XBL",
+		})
 	}
 	event(5, 0, Listed)
 	event(15, 0, Delisted)
@@ -102,7 +117,13 @@ func fiveYearHistory() (*historyStore, time.Time) {
 			r.countMail(2021+year, 1000*i)
 			if i%10 == 0 {
 				from := now.AddDate(-5+year, 3, i%28)
-				p.addListing(r, Listing{List: fmt.Sprintf("list%d.example.net", i%5), From: from, Until: from.AddDate(0, 0, 5), Codes: []netip.Addr{netip.MustParseAddr("127.0.0.4")}, Words: "XBL"})
+				p.addListing(r, Listing{
+					List:  fmt.Sprintf("list%d.example.net", i%5),
+					From:  from,
+					Until: from.AddDate(0, 0, 5),
+					Codes: []netip.Addr{netip.MustParseAddr("127.0.0.4")},
+					Words: "XBL",
+				})
 			}
 		}
 		a = a.Next()

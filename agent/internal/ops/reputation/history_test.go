@@ -55,7 +55,8 @@ func (z *fakeZones) Lookup(_ context.Context, name string, qtype uint16) (resolv
 		if !ok {
 			continue
 		}
-		if z.queries[list]++; qtype != dns.TypeA {
+		z.queries[list]++
+		if qtype != dns.TypeA {
 			break
 		}
 		switch code := answers(of); code {
@@ -109,7 +110,10 @@ func (w *checkerFixture) start(t *testing.T) {
 	var all sync.WaitGroup
 	all.Go(func() { _ = engine.Run(ctx, nil) })
 	all.Go(func() { w.Run(ctx) })
-	w.stop = func() { cancel(); all.Wait() }
+	w.stop = func() {
+		cancel()
+		all.Wait()
+	}
 }
 
 func (w *checkerFixture) saveAndStop(t *testing.T) {
@@ -122,14 +126,20 @@ func (w *checkerFixture) saveAndStop(t *testing.T) {
 	}
 }
 
-func sleepDays(n float64) { time.Sleep(time.Duration(n * 24 * float64(time.Hour))); synctest.Wait() }
+func sleepDays(n float64) {
+	time.Sleep(time.Duration(n * 24 * float64(time.Hour)))
+	synctest.Wait()
+}
 
 // The test follows an address for weeks. A real listing is recorded with its duration, and a broken DNSBL leaves no
 // trace.
 func TestHistoryKeepsRealListingsAndIgnoresBrokenDNSBLs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // the fake clock starts on 2000-01-01 UTC
 		const zen, psbl = "zen.spamhaus.org", "psbl.surriel.com"
-		z := &fakeZones{lists: map[string]func(string) string{zen: conformingZone("127.0.0.2"), psbl: conformingZone("127.0.0.2")}, queries: map[string]int{}}
+		z := &fakeZones{
+			lists:   map[string]func(string) string{zen: conformingZone("127.0.0.2"), psbl: conformingZone("127.0.0.2")},
+			queries: map[string]int{},
+		}
 		own := netip.MustParseAddr("198.51.100.25")
 		w := newCheckerFixture(z, "198.51.100.25/32")
 		w.start(t)
@@ -198,7 +208,10 @@ func TestListingRightAfterHealthCheckIsNotRecorded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const zen = "zen.spamhaus.org"
 		own := netip.MustParseAddr("198.51.100.25")
-		z := &fakeZones{lists: map[string]func(string) string{zen: conformingZone("127.0.0.2"), "psbl.surriel.com": conformingZone("127.0.0.2")}, queries: map[string]int{}}
+		z := &fakeZones{
+			lists:   map[string]func(string) string{zen: conformingZone("127.0.0.2"), "psbl.surriel.com": conformingZone("127.0.0.2")},
+			queries: map[string]int{},
+		}
 		w := newCheckerFixture(z, "198.51.100.25/32")
 		w.start(t)
 		defer w.stop()
@@ -219,7 +232,8 @@ func TestJitterVariesIntervalByUpToFivePercent(t *testing.T) {
 	seen := map[time.Duration]bool{}
 	for range 1000 {
 		d := randomJitter(time.Hour)
-		if seen[d] = true; d < 57*time.Minute || d > 63*time.Minute {
+		seen[d] = true
+		if d < 57*time.Minute || d > 63*time.Minute {
 			t.Fatalf("an hour became %s", d)
 		}
 	}
@@ -233,7 +247,10 @@ func TestUnconfirmedListingExpiresWhenDNSBLBreaks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const zen = "zen.spamhaus.org"
 		own := netip.MustParseAddr("198.51.100.25")
-		z := &fakeZones{lists: map[string]func(string) string{zen: conformingZone("127.0.0.2"), "psbl.surriel.com": conformingZone("127.0.0.2")}, queries: map[string]int{}}
+		z := &fakeZones{
+			lists:   map[string]func(string) string{zen: conformingZone("127.0.0.2"), "psbl.surriel.com": conformingZone("127.0.0.2")},
+			queries: map[string]int{},
+		}
 		w := newCheckerFixture(z, "198.51.100.25/32")
 		w.start(t)
 		sleepDays(1)
@@ -273,7 +290,10 @@ func TestQueriesForLargeNetworkAreSpreadOverDay(t *testing.T) {
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan struct{})
-			go func() { w.Run(ctx); close(done) }()
+			go func() {
+				w.Run(ctx)
+				close(done)
+			}()
 			for range 10 {
 				before := f.count()
 				time.Sleep(time.Hour)
@@ -297,7 +317,11 @@ func TestQueriesForLargeNetworkAreSpreadOverDay(t *testing.T) {
 
 func TestUnqueriedAddressIsNotReportedClean(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
-	o := Options{Own: prefixes("198.51.100.0/24"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)}
+	o := Options{
+		Own: prefixes("198.51.100.0/24"),
+		Now: func() time.Time { return now },
+		Log: slog.New(slog.DiscardHandler),
+	}
 	w, err := NewChecker(o)
 	if err != nil {
 		t.Fatal(err)

@@ -59,7 +59,13 @@ func (m *Monitor) InspectAddress(ctx context.Context, a netip.Addr) (control.Own
 		return control.OwnAddressDetails{}, errNeverMonitored(a)
 	}
 	history := m.Checker.History(known)[0]
-	about := control.OwnAddressDetails{Address: known, Fit: string(history.Suitability), Words: history.Summary, Watched: []control.Period{}, Sends: m.Host.sendsFrom(a)}
+	about := control.OwnAddressDetails{
+		Address: known,
+		Fit:     string(history.Suitability),
+		Words:   history.Summary,
+		Watched: []control.Period{},
+		Sends:   m.Host.sendsFrom(a),
+	}
 	for _, p := range history.Watched {
 		about.Watched = append(about.Watched, control.Period(p))
 	}

@@ -43,7 +43,8 @@ type Monitor struct {
 // domains.
 func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, k *store.Writer, now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger) (*Monitor, error) {
 	r := &Monitor{state: k, hook: hook, log: log, Host: newMailHost(cfg, dns, mxs)}
-	saved, history := k.TakePersistedValue(statusStateKey), k.TakePersistedValue(historyStateKey)
+	saved := k.TakePersistedValue(statusStateKey)
+	history := k.TakePersistedValue(historyStateKey)
 	if len(cfg.DNS.OwnPrefixes) == 0 || lists == nil {
 		return r, nil
 	}
@@ -89,7 +90,13 @@ func (m *Monitor) handleEvent(e Event) {
 	if e.Words != "" {
 		detail += ": " + e.Words
 	}
-	m.state.Audit(store.Audit{Time: e.Time, Who: "agent", Action: e.What, Prefix: netip.PrefixFrom(e.Address, e.Address.BitLen()), Detail: detail})
+	m.state.Audit(store.Audit{
+		Time:   e.Time,
+		Who:    "agent",
+		Action: e.What,
+		Prefix: netip.PrefixFrom(e.Address, e.Address.BitLen()),
+		Detail: detail,
+	})
 	m.state.ScheduleCommit()
 	codes := make([]string, len(e.Codes))
 	for i, a := range e.Codes {
@@ -105,12 +112,17 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 }
 
-var errNoOwnAddresses = &control.Error{Status: 404, Text: "no own IP addresses are monitored", Hint: "set `dns: {lists: [...], own: [192.0.2.25]}` in the config"}
+var errNoOwnAddresses = &control.Error{
+	Status: 404,
+	Text:   "no own IP addresses are monitored",
+	Hint:   "set `dns: {lists: [...], own: [192.0.2.25]}` in the config",
+}
 
 func errNeverMonitored(a netip.Addr) error {
 	return &control.Error{
-		Status: 404, Text: a.String() + " has never been monitored",
-		Hint: "add your IP addresses and networks to dns.own in the config, or run `mxshieldctl lookup` to check any IP address",
+		Status: 404,
+		Text:   a.String() + " has never been monitored",
+		Hint:   "add your IP addresses and networks to dns.own in the config, or run `mxshieldctl lookup` to check any IP address",
 	}
 }
 
@@ -120,7 +132,12 @@ func (m *Monitor) Report(a netip.Addr, limit int) (control.Reputation, error) {
 	if w == nil {
 		return control.Reputation{}, errNoOwnAddresses
 	}
-	rep := control.Reputation{Now: time.Now().UTC(), Own: []control.OwnAddress{}, Events: []control.ReputationEvent{}, Listings: []control.OwnListing{}}
+	rep := control.Reputation{
+		Now:      time.Now().UTC(),
+		Own:      []control.OwnAddress{},
+		Events:   []control.ReputationEvent{},
+		Listings: []control.OwnListing{},
+	}
 	if a.IsValid() {
 		known, ok := w.CanonicalAddr(a)
 		if !ok {
@@ -131,17 +148,34 @@ func (m *Monitor) Report(a netip.Addr, limit int) (control.Reputation, error) {
 	own := slices.DeleteFunc(w.Addresses(), func(o OwnAddress) bool { return a.IsValid() && o.Address != a })
 	histories := w.History(ownAddressesOf(own)...)
 	for i, o := range own {
-		x := control.OwnAddress{Address: o.Address, Asked: o.LastQuery.UTC(), Next: o.NextQuery.UTC(), Lists: []control.OwnListStatus{}, Fit: string(histories[i].Suitability), Words: histories[i].Summary}
+		x := control.OwnAddress{
+			Address: o.Address,
+			Asked:   o.LastQuery.UTC(),
+			Next:    o.NextQuery.UTC(),
+			Lists:   []control.OwnListStatus{},
+			Fit:     string(histories[i].Suitability),
+			Words:   histories[i].Summary,
+		}
 		for _, s := range o.Lists {
 			l := control.OwnListStatus{ListAnswer: evidence.ListAnswer(s.Answer), Since: s.Since, Checked: s.Checked}
-			l.Zone, l.Says, l.Why = s.List, string(s.Result), s.LastError
+			l.Zone = s.List
+			l.Says = string(s.Result)
+			l.Why = s.LastError
 			x.Lists = append(x.Lists, l)
 		}
 		rep.Own = append(rep.Own, x)
 	}
 	rep.Events = append(rep.Events, w.Events(a, limit)...)
 	for _, l := range w.Listings(a, limit) {
-		rep.Listings = append(rep.Listings, control.OwnListing{Address: l.Address, List: l.List, From: l.From, Until: l.Until, Open: l.Open, Codes: l.Codes, Words: l.Words})
+		rep.Listings = append(rep.Listings, control.OwnListing{
+			Address: l.Address,
+			List:    l.List,
+			From:    l.From,
+			Until:   l.Until,
+			Open:    l.Open,
+			Codes:   l.Codes,
+			Words:   l.Words,
+		})
 	}
 	return rep, nil
 }
@@ -169,7 +203,8 @@ func (m *Monitor) Status(s *control.Status, warnings map[string]string) {
 			if l.Result != dnslist.Listed {
 				continue
 			}
-			if more++; more <= maxListingWarnings {
+			more++
+			if more <= maxListingWarnings {
 				warnings["own "+o.Address.String()+" "+l.List] = fmt.Sprintf("your IP address %s is listed on %s%s since %s or earlier; other mail servers may reject your mail", o.Address, l.List, control.Parenthesize(l.Answer.Description), control.LocalTime(l.Since))
 			}
 		}

@@ -53,7 +53,8 @@ func (c *Checker) load(list []netip.Addr, now time.Time) {
 				x.Lists = c.history.restoreCleanStatuses(a, x.Lists, t)
 			}
 		}
-		c.byAddress[a], c.addresses = x, append(c.addresses, x)
+		c.byAddress[a] = x
+		c.addresses = append(c.addresses, x)
 	}
 	c.history.updateMonitored(c.byAddress, now)
 	for _, e := range was.Events {
@@ -103,7 +104,14 @@ func (h *historyStore) migrateListings(f *savedState, written, now time.Time) {
 			r.Listings[i].Until, r.Listings[i].Open = maxTime(r.Listings[i].From, e.Time), e.What != Delisted
 		case e.What == Listed:
 			added[r] = true
-			h.addListing(r, Listing{List: e.List, From: e.Time, Until: e.Time, Open: true, Codes: e.Codes, Words: truncateDescription(e.Words)})
+			h.addListing(r, Listing{
+				List:  e.List,
+				From:  e.Time,
+				Until: e.Time,
+				Open:  true,
+				Codes: e.Codes,
+				Words: truncateDescription(e.Words),
+			})
 		}
 	}
 	for _, o := range f.Addresses {
@@ -117,7 +125,9 @@ func (h *historyStore) migrateListings(f *savedState, written, now time.Time) {
 	}
 	for r := range added {
 		n := len(r.Listings)
-		r.Listings = slices.DeleteFunc(r.Listings, func(l Listing) bool { return l.From.After(written) && l.Until.Sub(l.From) < confirmationDelay })
+		r.Listings = slices.DeleteFunc(r.Listings, func(l Listing) bool {
+			return l.From.After(written) && l.Until.Sub(l.From) < confirmationDelay
+		})
 		h.listingCount -= n - len(r.Listings)
 	}
 }
@@ -140,7 +150,13 @@ func (h *historyStore) restoreCleanStatuses(a netip.Addr, lists []ListStatus, as
 					since = maxTime(since, l.Until)
 				}
 			}
-			lists = append(lists, ListStatus{List: name, Result: dnslist.Clean, Since: since, Checked: asked, Answer: dnslist.Answer{Zone: name, Result: dnslist.Clean}})
+			lists = append(lists, ListStatus{
+				List:    name,
+				Result:  dnslist.Clean,
+				Since:   since,
+				Checked: asked,
+				Answer:  dnslist.Answer{Zone: name, Result: dnslist.Clean},
+			})
 		}
 	}
 	return lists
@@ -169,10 +185,14 @@ func (c *Checker) stateToSave() (f savedState, ok bool) {
 	f = savedState{Version: stateVersion, Events: slices.Clone(c.events)}
 	for _, o := range c.addresses {
 		x := *o // clean results are omitted, because the history implies them
-		x.Lists = slices.DeleteFunc(slices.Clone(o.Lists), func(s ListStatus) bool { return s.Result == dnslist.Clean && s.LastError == "" })
+		x.Lists = slices.DeleteFunc(slices.Clone(o.Lists), func(s ListStatus) bool {
+			return s.Result == dnslist.Clean && s.LastError == ""
+		})
 		f.Addresses = append(f.Addresses, x)
 	}
-	c.dirty, c.queriedSinceSave, c.savedAt = false, false, now
+	c.dirty = false
+	c.queriedSinceSave = false
+	c.savedAt = now
 	return f, true
 }
 
@@ -203,6 +223,7 @@ func (c *Checker) historyToSave() ([]historyLine, bool) {
 		return nil, false
 	}
 	lines := c.history.toLines()
-	c.history.changed, c.historySavedAt = false, now
+	c.history.changed = false
+	c.historySavedAt = now
 	return lines, true
 }

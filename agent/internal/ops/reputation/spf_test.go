@@ -53,7 +53,8 @@ func TestCheckSPFEvaluatesMechanismsAndLimits(t *testing.T) {
 		var got []string
 		for _, a := range []string{"198.51.100.25", "2001:db8:25::1", "198.51.100.77"} {
 			result, why := CheckSPF(t.Context(), r, netip.MustParseAddr(a), domain)
-			if got = append(got, result); strings.HasSuffix(result, "error") != (why != "") {
+			got = append(got, result)
+			if strings.HasSuffix(result, "error") != (why != "") {
 				t.Errorf("%s: %s, %q", domain, result, why)
 			}
 		}

@@ -84,7 +84,8 @@ func TestOneVisitorCannotUseUpSenderChecks(t *testing.T) {
 		"a /32":        {func(i int) string { return fmt.Sprintf("2001:db8:%x::1", i) }, false, 120, "198.18.0.1"},
 		"forged links": {func(i int) string { return fmt.Sprintf("10.%d.%d.1", i%256, i/256) }, true, 300, "10.0.0.1"},
 	} {
-		c, now := checkCounter{t: t, page: newPageAgent(t).BlockedSenderPage}, time.Now()
+		c := checkCounter{t: t, page: newPageAgent(t).BlockedSenderPage}
+		now := time.Now()
 		for i := range 1000 {
 			now = now.Add(time.Second)
 			c.check(x.addr(i), fmt.Sprintf("d%d.example", i), x.forVisitor, now)
@@ -103,7 +104,8 @@ func TestOneVisitorCannotUseUpSenderChecks(t *testing.T) {
 
 func TestSlowSenderChecksDoNotHoldUpOthers(t *testing.T) {
 	t.Parallel()
-	c, now := checkCounter{t: t, page: newPageAgent(t).BlockedSenderPage}, time.Now()
+	c := checkCounter{t: t, page: newPageAgent(t).BlockedSenderPage}
+	now := time.Now()
 	running := 0
 	var start func() control.SenderCheck
 	next := func() error {
@@ -111,7 +113,8 @@ func TestSlowSenderChecksDoNotHoldUpOthers(t *testing.T) {
 		return err
 	}
 	start = func() control.SenderCheck { // starts the next check before this one ends
-		if running++; next() != nil && !c.check("198.18.0.2", "", false, now) {
+		running++
+		if next() != nil && !c.check("198.18.0.2", "", false, now) {
 			t.Error("no check for another sender")
 		}
 		return control.SenderCheck{}
@@ -135,7 +138,8 @@ func TestSenderCheckCacheExpires(t *testing.T) {
 		"failed":        {incomplete: true, after: time.Minute, wantRuns: 2},
 		"blocked again": {after: time.Minute, blockedAt: now.Add(time.Second), wantRuns: 2},
 	} {
-		page, runs := newPageAgent(t).BlockedSenderPage, 0
+		page := newPageAgent(t).BlockedSenderPage
+		runs := 0
 		for _, at := range []time.Time{now, now.Add(x.after)} {
 			_, _ = page.CheckSender(responder.Token{Source: netip.MustParsePrefix("198.18.0.1/32")}, "", x.blockedAt, at, func() control.SenderCheck {
 				runs++

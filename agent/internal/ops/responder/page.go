@@ -59,7 +59,8 @@ func NewPage(o PageOptions) *Page {
 	}
 	p := &Page{opts: o}
 	if err := json.Unmarshal(o.State.TakePersistedValue(pageStateKey), &p.saved); err != nil || len(p.saved.SigningKey) == 0 {
-		p.saved, p.dirty = pageState{SigningKey: make([]byte, 32)}, true
+		p.saved = pageState{SigningKey: make([]byte, 32)}
+		p.dirty = true
 		_, _ = rand.Read(p.saved.SigningKey) // crypto/rand.Read never fails
 	}
 	o.State.Register(pageStateKey, p.Save)

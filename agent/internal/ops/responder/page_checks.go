@@ -55,10 +55,16 @@ func (p *Page) CheckSender(t Token, domain string, blockedAt, now time.Time, che
 		defer func() { l.finish(c, &result) }()
 		return check(), nil
 	case cached == nil:
-		return result, &control.Error{Status: http.StatusTooManyRequests, Text: "too many sender checks", Hint: "try again later"}
+		return result, &control.Error{
+			Status: http.StatusTooManyRequests,
+			Text:   "too many sender checks",
+			Hint:   "try again later",
+		}
 	}
-	if result = cached.result; domain != "" && domain != cached.domain {
-		result.Domain, result.SPF = "", ""
+	result = cached.result
+	if domain != "" && domain != cached.domain {
+		result.Domain = ""
+		result.SPF = ""
 	}
 	return result, nil
 }

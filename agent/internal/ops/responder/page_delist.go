@@ -25,7 +25,11 @@ const (
 // CheckEnabled returns an error if blocked_page is not configured.
 func (p *Page) CheckEnabled() error {
 	if p == nil {
-		return &control.Error{Status: http.StatusNotImplemented, Text: "the self-service page is not enabled", Hint: "set blocked_page in the config to the URL of the page"}
+		return &control.Error{
+			Status: http.StatusNotImplemented,
+			Text:   "the self-service page is not enabled",
+			Hint:   "set blocked_page in the config to the URL of the page",
+		}
 	}
 	return nil
 }
@@ -71,7 +75,11 @@ func (p *Page) VerifyToken(token string, now time.Time) (t Token, err error) {
 	}
 	t, ok := ParseToken(p.linkKeys(), token)
 	if !ok || !t.Until.IsZero() && now.Sub(t.Until) > LinkGracePeriod {
-		return t, &control.Error{Status: http.StatusNotFound, Text: "this link is invalid or has expired", Hint: "use the link in the most recent reject message"}
+		return t, &control.Error{
+			Status: http.StatusNotFound,
+			Text:   "this link is invalid or has expired",
+			Hint:   "use the link in the most recent reject message",
+		}
 	}
 	return t, nil
 }
@@ -148,9 +156,12 @@ func (p *Page) recordDelistLocked(network netip.Prefix, at time.Time) {
 	if slices.ContainsFunc(p.saved.Delistings, func(l delisting) bool { return l.Network == network && !l.Time.Before(at) }) {
 		return
 	}
-	p.saved.Delistings = slices.DeleteFunc(p.saved.Delistings, func(l delisting) bool { return l.Network == network || at.Sub(l.Time) >= MinDelistInterval })
+	p.saved.Delistings = slices.DeleteFunc(p.saved.Delistings, func(l delisting) bool {
+		return l.Network == network || at.Sub(l.Time) >= MinDelistInterval
+	})
 	if len(p.saved.Delistings) < maxDelistRecords {
-		p.saved.Delistings, p.dirty = append(p.saved.Delistings, delisting{network, at.UTC()}), true
+		p.saved.Delistings = append(p.saved.Delistings, delisting{network, at.UTC()})
+		p.dirty = true
 	}
 }
 

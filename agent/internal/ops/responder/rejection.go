@@ -20,12 +20,15 @@ const maxReplyLength = 512
 
 // lines formats the reply. Long text is wrapped into a multiline reply, which the sender reassembles.
 func (r *Rejection) lines() (out []string) {
-	code, status := 450, "4.7.1"
+	code := 450
+	status := "4.7.1"
 	switch {
 	case r.Unblocked:
-		code, status = 421, "4.7.0"
+		code = 421
+		status = "4.7.0"
 	case r.Permanent:
-		code, status = 550, "5.7.1"
+		code = 550
+		status = "5.7.1"
 	}
 	const maxText = maxReplyLength - len("450-4.7.1 \r\n")
 	rest := toPrintableASCII(r.Text)

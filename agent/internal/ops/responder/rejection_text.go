@@ -19,9 +19,13 @@ import (
 // different reply would reveal the trap.
 func buildRejection(d *block.Decision, rules string, source netip.Addr, name, help string, unknownClient bool) Rejection {
 	if !d.Drop || d.By == nil {
-		return Rejection{Unblocked: true, Text: fmt.Sprintf("%s no longer blocks mail from %s; please try again in a few minutes", name, source)}
+		return Rejection{
+			Unblocked: true,
+			Text:      fmt.Sprintf("%s no longer blocks mail from %s; please try again in a few minutes", name, source),
+		}
 	}
-	by, who := d.By, source.String()
+	by := d.By
+	who := source.String()
 	if !by.Prefix.IsSingleIP() {
 		who = fmt.Sprintf("%s (the network of %s)", by.Prefix, who) // another host in the network may have caused the block
 	}

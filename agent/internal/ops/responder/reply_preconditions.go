@@ -40,8 +40,10 @@ func (r *Responder) monitorSafety(ctx context.Context) {
 		peers := r.opts.Peers()
 		mx, risk := r.checkSafety(ctx)
 		r.mu.Lock()
-		if r.unsafeReason = risk; mx.name != "" && r.server == nil {
-			r.name, r.domain = mx.name, mx.domain
+		r.unsafeReason = risk
+		if mx.name != "" && r.server == nil {
+			r.name = mx.name
+			r.domain = mx.domain
 		}
 		r.mu.Unlock()
 		wait := safetyCheckInterval
@@ -58,7 +60,9 @@ func (r *Responder) monitorSafety(ctx context.Context) {
 // false if ctx is canceled.
 func waitForPeerChange(ctx context.Context, wait time.Duration, previous []block.Never, peers func() []block.Never) bool {
 	same := func(list []block.Never) bool { // the comparison ignores order
-		return len(list) == len(previous) && !slices.ContainsFunc(list, func(n block.Never) bool { return !slices.Contains(previous, n) })
+		return len(list) == len(previous) && !slices.ContainsFunc(list, func(n block.Never) bool {
+			return !slices.Contains(previous, n)
+		})
 	}
 	for end := time.Now().Add(wait); time.Now().Before(end) && same(peers()); {
 		select {
@@ -83,7 +87,8 @@ func (r *Responder) checkSafety(ctx context.Context) (mx localMX, risk string) {
 // DescribePlan returns a sentence for `mxshield-agent check` that states whether blocked senders would get an SMTP
 // reply explaining their block, and if not, why.
 func DescribePlan(ctx context.Context, cfg *config.Config) string {
-	mx, risk := localMX{}, ""
+	mx := localMX{}
+	risk := ""
 	if cfg.DryRun {
 		risk = dryRunReason
 	} else if err := bpf.CanAnswer(); err != nil {

@@ -105,7 +105,12 @@ func New(o Options) *Responder {
 	if o.Config.DryRun {
 		initialReason = dryRunReason
 	}
-	r := &Responder{opts: o, name: o.Node, unsafeReason: initialReason, stats: control.ResponderStatus{Why: initialReason}}
+	r := &Responder{
+		opts:         o,
+		name:         o.Node,
+		unsafeReason: initialReason,
+		stats:        control.ResponderStatus{Why: initialReason},
+	}
 	if o.Shield != nil {
 		r.shield = o.Shield
 	}
@@ -133,7 +138,8 @@ func (r *Responder) Run(ctx context.Context) {
 func (r *Responder) reset() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.server, r.failureReason = nil, ""
+	r.server = nil
+	r.failureReason = ""
 }
 
 // heartbeat renews, for a few seconds, the kernel's reporting of SYNs from blocked sources and its redirection of their
@@ -279,7 +285,8 @@ func (r *Responder) lookupBlock(source netip.Addr) (d block.Decision, mayReply b
 	if r.opts.IsShieldOff() { // a session can still be open after filtering is switched off
 		return d, false
 	}
-	p, now := netip.PrefixFrom(source, source.BitLen()), time.Now()
+	p := netip.PrefixFrom(source, source.BitLen())
+	now := time.Now()
 	d = r.opts.Table.Decide(p, now)
 	if !d.Drop || d.By == nil {
 		return d, false
@@ -336,7 +343,8 @@ func (r *Responder) acceptSession(peer netip.AddrPort) bool {
 func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
 	d, _ := r.lookupBlock(peer.Addr())
 	r.mu.Lock()
-	name, domain := r.name, r.domain
+	name := r.name
+	domain := r.domain
 	r.mu.Unlock()
 	help := helpText(r.opts.Link(peer.Addr(), d.Until), r.opts.Config.TellBlocked.Contact, domain)
 	rules := ""

@@ -57,7 +57,11 @@ func TestSafetyCheckDetectsExternalMXAndCertVerification(t *testing.T) {
 		"nomail.example. MX":              {"0 ."},
 		"silent.example. MX":              nil,
 	}
-	p := &mxClassifier{host: "nat.example.org", localAddrs: []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32")}, peers: []block.Never{allowlist.PeerRule(netip.MustParseAddr("10.0.0.2"), "mx2")}}
+	p := &mxClassifier{
+		host:       "nat.example.org",
+		localAddrs: []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32")},
+		peers:      []block.Never{allowlist.PeerRule(netip.MustParseAddr("10.0.0.2"), "mx2")},
+	}
 	for _, c := range []struct{ domains, name, risk string }{
 		{"good.example", "mx.example.org", ""},
 		{"members.example good.example", "mx.example.org", ""},
@@ -82,7 +86,11 @@ func TestRejectionTextExplainsBlock(t *testing.T) {
 	since := time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
 	source := netip.MustParseAddr("198.18.0.7")
 	by := func(prefix string, c block.Cause, until time.Time) *block.Decision {
-		return &block.Decision{Drop: true, Until: until, By: &block.Entry{Kind: block.Block, Prefix: netip.MustParsePrefix(prefix), Cause: c, Since: since, Until: until}}
+		return &block.Decision{
+			Drop:  true,
+			Until: until,
+			By:    &block.Entry{Kind: block.Block, Prefix: netip.MustParsePrefix(prefix), Cause: c, Since: since, Until: until},
+		}
 	}
 	for _, c := range []struct {
 		d             *block.Decision
@@ -106,7 +114,8 @@ func TestRejectionTextExplainsBlock(t *testing.T) {
 			t.Errorf("%+v, want %v %s", got, c.permanent, c.want)
 		}
 	}
-	trap, complaint := buildRejection(by("198.18.0.7/32", block.Trap, since), "trap 1x", source, "mx", "x", true), buildRejection(by("198.18.0.7/32", block.Complaint, since), "complaint 20x", source, "mx", "x", true)
+	trap := buildRejection(by("198.18.0.7/32", block.Trap, since), "trap 1x", source, "mx", "x", true)
+	complaint := buildRejection(by("198.18.0.7/32", block.Complaint, since), "complaint 20x", source, "mx", "x", true)
 	if trap != complaint {
 		t.Errorf("the reply reveals a spamtrap: %+v, %+v", trap, complaint)
 	}
@@ -116,7 +125,8 @@ func TestRejectionTextExplainsBlock(t *testing.T) {
 func TestPeerChangeTriggersEarlySafetyCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
-		one, two := allowlist.PeerRule(netip.MustParseAddr("10.0.0.2"), "mx2"), allowlist.PeerRule(netip.MustParseAddr("10.0.0.3"), "mx3")
+		one := allowlist.PeerRule(netip.MustParseAddr("10.0.0.2"), "mx2")
+		two := allowlist.PeerRule(netip.MustParseAddr("10.0.0.3"), "mx3")
 		peers := func() []block.Never {
 			if time.Since(start) < 12*time.Second {
 				return []block.Never{two, one}
@@ -126,7 +136,8 @@ func TestPeerChangeTriggersEarlySafetyCheck(t *testing.T) {
 		if !waitForPeerChange(t.Context(), unsafeRecheckInterval, []block.Never{one, two}, peers) || time.Since(start) != 15*time.Second {
 			t.Errorf("returned after %s", time.Since(start))
 		}
-		if waitForPeerChange(t.Context(), unsafeRecheckInterval, []block.Never{two}, peers); time.Since(start) != 15*time.Second+unsafeRecheckInterval {
+		waitForPeerChange(t.Context(), unsafeRecheckInterval, []block.Never{two}, peers)
+		if time.Since(start) != 15*time.Second+unsafeRecheckInterval {
 			t.Errorf("returned after %s", time.Since(start))
 		}
 	})
@@ -134,7 +145,8 @@ func TestPeerChangeTriggersEarlySafetyCheck(t *testing.T) {
 
 func TestStatusExplainsDryRun(t *testing.T) {
 	cfg := config.Default()
-	cfg.DryRun, cfg.TellBlocked.Enabled = true, true
+	cfg.DryRun = true
+	cfg.TellBlocked.Enabled = true
 	var s control.Status
 	New(Options{Config: cfg}).Status(&s, nil)
 	if s.Told == nil || s.Told.Why != "no clients are blocked in a dry run" {
@@ -144,9 +156,12 @@ func TestStatusExplainsDryRun(t *testing.T) {
 
 // A session that continues after `mxshieldctl off` must not claim that mail is rejected.
 func TestNoRejectionWhileFilteringIsOff(t *testing.T) {
-	cfg, table, off := config.Default(), block.New(block.Options{Origin: "test"}), false
+	cfg := config.Default()
+	table := block.New(block.Options{Origin: "test"})
+	off := false
 	cfg.TellBlocked.Enabled = true
-	source, until := netip.MustParseAddr("198.18.0.1"), time.Now().Add(time.Hour)
+	source := netip.MustParseAddr("198.18.0.1")
+	until := time.Now().Add(time.Hour)
 	if _, err := table.Apply(block.Entry{Prefix: netip.PrefixFrom(source, 32), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: until}, time.Now()); err != nil {
 		t.Fatal(err)
 	}

@@ -28,8 +28,14 @@ type fakeKernel struct {
 	fault     tasktest.Fault
 }
 
-func (k *fakeKernel) AnswerAt(v4, _ *net.TCPListener) error { k.listener.Store(v4); return nil }
-func (k *fakeKernel) Answering(until time.Time) error       { k.answering.Store(!until.IsZero()); return nil }
+func (k *fakeKernel) AnswerAt(v4, _ *net.TCPListener) error {
+	k.listener.Store(v4)
+	return nil
+}
+func (k *fakeKernel) Answering(until time.Time) error {
+	k.answering.Store(!until.IsZero())
+	return nil
+}
 func (k *fakeKernel) Counters() (c bpf.Counters, err error) { return c, nil }
 
 func (k *fakeKernel) BlockedSYNs(ctx context.Context, f func(netip.AddrPort)) error {
@@ -47,15 +53,23 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	names, resolver, _ := resolvetest.Serve(t)
 	names.Set("example.org.", "MX", "10 mx.example.org.")
 	names.Set("mx.example.org.", "A", "192.0.2.25")
-	log, cfg := slog.New(slog.DiscardHandler), config.Default()
+	log := slog.New(slog.DiscardHandler)
+	cfg := config.Default()
 	cfg.TellBlocked.Enabled, cfg.MXPorts = true, []uint16{mta.Addr().(*net.TCPAddr).AddrPort().Port()}
 	no := func() bool { return false }
 	r := New(Options{
-		Config: cfg, Node: "mx1", Table: block.New(block.Options{Origin: "mx1"}), Resolver: resolver,
-		MXs:      allowlist.NewOwnMXs([]string{"example.org"}, nil, resolver, storetest.Open(t, t.TempDir()), func() {}, log),
-		Warnings: health.NewWarnings(log), Panics: health.NewPanics(log), Log: log, IsShieldOff: no, IsFlooded: no,
-		OwnAddrs: func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("192.0.2.25")} },
-		Peers:    func() []block.Never { return nil },
+		Config:      cfg,
+		Node:        "mx1",
+		Table:       block.New(block.Options{Origin: "mx1"}),
+		Resolver:    resolver,
+		MXs:         allowlist.NewOwnMXs([]string{"example.org"}, nil, resolver, storetest.Open(t, t.TempDir()), func() {}, log),
+		Warnings:    health.NewWarnings(log),
+		Panics:      health.NewPanics(log),
+		Log:         log,
+		IsShieldOff: no,
+		IsFlooded:   no,
+		OwnAddrs:    func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("192.0.2.25")} },
+		Peers:       func() []block.Never { return nil },
 	})
 	k := new(fakeKernel)
 	r.shield = k

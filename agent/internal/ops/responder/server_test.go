@@ -55,7 +55,10 @@ func startServer(t *testing.T, o ServerOptions) (*Server, string) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.Serve(ctx, l) }()
-	t.Cleanup(func() { cancel(); must(t, <-done) })
+	t.Cleanup(func() {
+		cancel()
+		must(t, <-done)
+	})
 	return s, l.Addr().String()
 }
 

@@ -133,10 +133,12 @@ func (s *session) handleCommand(line string) error {
 	verb, _, _ := strings.Cut(line, " ")
 	switch strings.ToUpper(verb) {
 	case "EHLO":
-		s.greeted, s.hasSender = true, false
+		s.greeted = true
+		s.hasSender = false
 		return s.reply(s.ehloReply()...)
 	case "HELO":
-		s.greeted, s.hasSender = true, false
+		s.greeted = true
+		s.hasSender = false
 		return s.reply("250 " + s.name)
 	case "STARTTLS":
 		return s.startTLS()
@@ -212,6 +214,8 @@ func (s *session) startTLS() error {
 		return err
 	}
 	s.setConn(conn)
-	s.isTLS, s.greeted, s.hasSender = true, false, false
+	s.isTLS = true
+	s.greeted = false
+	s.hasSender = false
 	return nil
 }

@@ -28,7 +28,11 @@ func (s *scriptedConn) SetDeadline(time.Time) error      { return nil }
 func (s *scriptedConn) SetReadDeadline(time.Time) error  { return nil }
 func (s *scriptedConn) SetWriteDeadline(time.Time) error { return nil }
 
-var testSessionConfig = sessionConfig{name: "mx.example.org", tls: &tls.Config{}, timeouts: Timeouts{time.Minute, time.Minute}}
+var testSessionConfig = sessionConfig{
+	name:     "mx.example.org",
+	tls:      &tls.Config{},
+	timeouts: Timeouts{time.Minute, time.Minute},
+}
 
 func blockedRejection() Rejection { return Rejection{Text: "you are blocked"} }
 

@@ -11,7 +11,9 @@ import (
 )
 
 func TestTokenRoundTripsAndRejectsForgery(t *testing.T) {
-	ours, next, other := []byte("our key"), []byte("our next key"), []byte("the key of another site")
+	ours := []byte("our key")
+	next := []byte("our next key")
+	other := []byte("the key of another site")
 	until := time.Date(2026, 12, 26, 9, 0, 0, 0, time.UTC)
 	for _, x := range []struct {
 		source string
@@ -70,7 +72,11 @@ func TestLongestRejectionKeepsLinkIntact(t *testing.T) {
 	a := netip.MustParseAddr("2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff")
 	until := time.Date(2026, 12, 26, 9, 0, 0, 0, time.UTC)
 	link := "https://" + strings.Repeat("p", 142) + "/" + MakeToken([]byte("key"), Token{Source: block.SourceOf(a, 128), Until: until})
-	d := block.Decision{Drop: true, Until: until, By: &block.Entry{Prefix: block.SourceOf(a, 64), Cause: block.Dictionary, Since: until}}
+	d := block.Decision{
+		Drop:  true,
+		Until: until,
+		By:    &block.Entry{Prefix: block.SourceOf(a, 64), Cause: block.Dictionary, Since: until},
+	}
 	for n := 1; n <= 253; n++ {
 		r := buildRejection(&d, "", a, strings.Repeat("h", n), helpText(link, strings.Repeat("c", 150), ""), false)
 		lines := r.lines()
@@ -83,7 +89,8 @@ func TestLongestRejectionKeepsLinkIntact(t *testing.T) {
 // FuzzToken checks that a token decodes to what was signed, and that no edit of it is valid, unless the result is
 // exactly the token for other content.
 func FuzzToken(f *testing.F) {
-	v4, v6 := []byte{198, 51, 100, 7}, netip.MustParseAddr("2001:db8:1:2::25").AsSlice()
+	v4 := []byte{198, 51, 100, 7}
+	v6 := netip.MustParseAddr("2001:db8:1:2::25").AsSlice()
 	f.Add(v4, uint32(0), false, uint8(3), uint8(1), "A")
 	f.Add(v4, uint32(1), true, uint8(8), uint8(0), "\r\n\r\n\r\n") // as long as the token for a /64
 	f.Add(v6[:8], uint32(1_800_000_000), false, uint8(29), uint8(1), "B")
@@ -91,7 +98,8 @@ func FuzzToken(f *testing.F) {
 	for _, token := range releasedTokens {
 		f.Add(v6, uint32(0), false, uint8(0), uint8(40), token)
 	}
-	key, otherKey := []byte("our key"), []byte("other key")
+	key := []byte("our key")
+	otherKey := []byte("other key")
 	f.Fuzz(func(t *testing.T, addr []byte, until uint32, forVisitor bool, at, remove uint8, insert string) {
 		var full [16]byte
 		copy(full[:], addr)

@@ -11,11 +11,13 @@ func HasColor(line []byte) bool { return bytes.IndexByte(line, '\x1b') >= 0 }
 // A line that is long enough to have been truncated is padded with spaces to its original length. Otherwise a client
 // could send color codes to make a truncated line, which ends in its own text, look complete.
 func AppendWithoutColor(dst, line []byte) []byte {
-	end, long := len(dst)+len(line), len(line) > maxUntruncatedLen
+	end := len(dst) + len(line)
+	long := len(line) > maxUntruncatedLen
 	for len(line) > 0 {
 		n := colorCodeLen(line)
 		if n == 0 {
-			if n = 1 + bytes.IndexByte(line[1:], '\x1b'); n == 0 {
+			n = 1 + bytes.IndexByte(line[1:], '\x1b')
+			if n == 0 {
 				n = len(line)
 			}
 			dst = append(dst, line[:n]...)
@@ -54,7 +56,8 @@ func findColorCode(b []byte) (start, end int) {
 		}
 		before := b[:at+i]
 		at += i + 1
-		if at += colorParameterBytes.leading(b[at:]); at == len(b) || b[at] != 'm' {
+		at += colorParameterBytes.leading(b[at:])
+		if at == len(b) || b[at] != 'm' {
 			continue
 		}
 		for _, s := range colorCodeStarts {
@@ -74,7 +77,8 @@ func appendPlain(dst, b []byte) []byte {
 		if start < 0 {
 			return append(dst, b...)
 		}
-		dst, b = append(dst, b[:start]...), b[end:]
+		dst = append(dst, b[:start]...)
+		b = b[end:]
 	}
 }
 
@@ -85,9 +89,11 @@ var noBreakSpace = []byte("\u00a0")
 func AppendWithSpaces(dst, b []byte, space byte) []byte {
 	for {
 		before, after, found := bytes.Cut(b, noBreakSpace)
-		if dst = append(dst, before...); !found {
+		dst = append(dst, before...)
+		if !found {
 			return dst
 		}
-		dst, b = append(dst, space), after
+		dst = append(dst, space)
+		b = after
 	}
 }

@@ -24,7 +24,8 @@ func (l Patterns) Explain(b []byte) string {
 		a := attempt{pattern: p, line: appendPlain(nil, b), long: len(b) > maxUntruncatedLen}
 		a.run()
 		if n := a.finishLiteral(); best.pattern == nil || len(a.rest()) < len(best.rest()) {
-			best, missing = a, n
+			best = a
+			missing = n
 		}
 	}
 	if best.pattern == nil {
@@ -61,7 +62,8 @@ func (a *attempt) describeFailure(missing []byte) string {
 		want = quoteHead(missing)
 	case failedValue:
 		x := a.pattern.segments[a.segment]
-		if want = x.String(); len(x.suffix) > 0 && !a.backward {
+		want = x.String()
+		if len(x.suffix) > 0 && !a.backward {
 			want += " and then " + quoteHead(x.suffix)
 		}
 	}

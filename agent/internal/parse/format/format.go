@@ -98,7 +98,8 @@ type KindLookup func(name string) (number uint8, ok bool)
 
 // Read parses the text of a format file. The format must not be used if any errors are returned.
 func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
-	f, lines := &Format{Name: name}, strings.Split(text, "\n")
+	f := &Format{Name: name}
+	lines := strings.Split(text, "\n")
 	for i, line := range lines {
 		lines[i] = string(AppendWithSpaces(nil, appendPlain(nil, []byte(line)), ' '))
 	}
@@ -113,7 +114,8 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 		word, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
 		rest = strings.TrimSpace(rest)
 		if i := strings.IndexByte(word, '\t'); i >= 0 { // the first word is followed by a tab instead of a space
-			word, rest = word[:i], strings.TrimSpace(strings.TrimSpace(line)[i:])
+			word = word[:i]
+			rest = strings.TrimSpace(strings.TrimSpace(line)[i:])
 		}
 		kind, isKind := kinds(word)
 		switch {
@@ -149,7 +151,8 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 				addError(n, hint.Of(err), "%v", err)
 				continue
 			}
-			p.lineNumber, p.format = n+1, f
+			p.lineNumber = n + 1
+			p.format = f
 			f.patterns = append(f.patterns, p)
 		case strings.Contains(rest, "{ip}") || strings.Contains(rest, "{session}"):
 			addError(n, "see `mxshieldctl manual log-formats` for the event kinds", "unknown event kind %.40q", word)
@@ -164,7 +167,9 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 		addError(0, examplePattern, "the format has no patterns")
 	case len(f.Logs) == 0 && slices.ContainsFunc(f.patterns, func(p *pattern) bool { return p.syslogTag == "" }):
 		addError(0, "add a line such as `read /var/log/gateway.log`", "patterns that start with {time} apply only to the logs given with `read`, but the format has no `read` line")
-	case f.escapes == escapesAll && !slices.ContainsFunc(f.Samples, func(s Sample) bool { return strings.Contains(s.Line, `\\`) }):
+	case f.escapes == escapesAll && !slices.ContainsFunc(f.Samples, func(s Sample) bool {
+		return strings.Contains(s.Line, `\\`)
+	}):
 		addError(escapesLine, `send a\b as a login name, and add the resulting log line as a sample; it must contain a\\b`, "no sample shows that the program escapes backslashes")
 	}
 	return f, errs
@@ -211,7 +216,9 @@ func (f *Format) CheckCoverage(matches []Match) (errs []*LineError) {
 		switch {
 		case !slices.ContainsFunc(matches, isThisPattern):
 			errs = append(errs, &LineError{p.lineNumber, "no sample matches this pattern", "copy a log line into the file, and add the expected result below it, such as `\t= unknown_recipient 192.0.2.1`"})
-		case p.needsEscapeSample && !slices.ContainsFunc(matches, func(x Match) bool { return isThisPattern(x) && x.escaped }):
+		case p.needsEscapeSample && !slices.ContainsFunc(matches, func(x Match) bool {
+			return isThisPattern(x) && x.escaped
+		}):
 			errs = append(errs, &LineError{p.lineNumber, "quoted client-controlled text precedes the IP address, but no sample shows that the program escapes quotes",
 				`send a"b as that text, and add the resulting log line as a sample; it must contain a\"b`})
 		}

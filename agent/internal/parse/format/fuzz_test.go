@@ -18,15 +18,18 @@ func FuzzClientTextCannotChangeAddress(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, source, text1, text2 string, escapesBackslashes, ipv6 bool) {
-		file, escaper := "auth_failure gw: "+source, strings.NewReplacer(`"`, `\"`)
+		file := "auth_failure gw: " + source
+		escaper := strings.NewReplacer(`"`, `\"`)
 		if escapesBackslashes {
-			file, escaper = file+"\nescapes all\n"+`\\`, strings.NewReplacer(`"`, `\"`, `\`, `\\`)
+			file = file + "\nescapes all\n" + `\\`
+			escaper = strings.NewReplacer(`"`, `\"`, `\`, `\\`)
 		}
 		format, errs := Read("x", file, testKinds)
 		if len(errs) > 0 || strings.Contains(source, "\n") {
 			return
 		}
-		client, p := "192.0.2.1", format.patterns[0]
+		client := "192.0.2.1"
+		p := format.patterns[0]
 		if ipv6 {
 			client = "2001:db8::1"
 		}

@@ -119,7 +119,8 @@ type attempt struct {
 // run reports whether the line matches the pattern.
 func (a *attempt) run() bool {
 	p := a.pattern
-	a.end, a.segment = len(a.line), -1
+	a.end = len(a.line)
+	a.segment = -1
 	if !hasLiteralPrefix(a.line, p.prefix) {
 		return false
 	}
@@ -148,14 +149,16 @@ func (a *attempt) rest() []byte { return a.line[a.start:a.end] }
 // matchForward matches the segments from, ..., to-1 at the start of the rest of the line.
 func (a *attempt) matchForward(from, to int) bool {
 	for a.segment = from; a.segment < to; a.segment++ {
-		x, b := &a.pattern.segments[a.segment], a.rest()
+		x := &a.pattern.segments[a.segment]
+		b := a.rest()
 		a.failure = failedValue
 		n := a.findEnd(x, b)
 		if n < 0 || n == 0 && x.placeholder < fieldText {
 			return false
 		}
 		a.set(x.placeholder, b[:n])
-		if a.start += n; !hasLiteralPrefix(b[n:], x.suffix) {
+		a.start += n
+		if !hasLiteralPrefix(b[n:], x.suffix) {
 			a.failure = failedLiteral
 			return false
 		}
@@ -169,13 +172,15 @@ func (a *attempt) matchBackward() bool {
 	p := a.pattern
 	a.backward = true
 	for a.segment = len(p.segments) - 1; ; a.segment-- {
-		x, b := &p.segments[a.segment], a.rest()
+		x := &p.segments[a.segment]
+		b := a.rest()
 		n := len(b) - len(x.suffix)
 		if n < 0 || !hasLiteralPrefix(b[n:], x.suffix) {
 			a.failure = failedLiteral
 			return false
 		}
-		if a.end -= len(x.suffix); a.segment < p.firstBackwardSegment {
+		a.end -= len(x.suffix)
+		if a.segment < p.firstBackwardSegment {
 			a.backward = false
 			return true
 		}
@@ -191,8 +196,10 @@ func (a *attempt) matchBackward() bool {
 
 // matchRest assigns the text between the matches from both ends of the line to segment i.
 func (a *attempt) matchRest(i int) bool {
-	x, b := &a.pattern.segments[i], a.rest()
-	a.segment, a.failure = i, failedValue
+	x := &a.pattern.segments[i]
+	b := a.rest()
+	a.segment = i
+	a.failure = failedValue
 	a.set(x.placeholder, b)
 	return len(b) > 0 || x.placeholder >= fieldText
 }

@@ -90,7 +90,8 @@ func parsePattern(kind uint8, s string) (*pattern, error) {
 			return nil, hint.New("for a line from syslog or the journal, or one without a timestamp, write the program's name first, as in `auth_failure gateway: login failed from {ip}`",
 				"a pattern must start with {time}, or with a syslog tag and a colon")
 		}
-		p.syslogTag, s = tag, rest
+		p.syslogTag = tag
+		s = rest
 	}
 	if err := p.splitSegments(strings.TrimSpace(s)); err != nil {
 		return nil, err
@@ -113,7 +114,8 @@ func (p *pattern) splitSegments(s string) error {
 		written := s[i+1 : i+1+j]
 		name, word := strings.CutSuffix(written, ":word")
 		if written == "word" {
-			name, word = "text", true
+			name = "text"
+			word = true
 		}
 		if name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz_") != "" { // a literal brace
 			*literal, s = append(*literal, s[:i+1]...), s[i+1:]
@@ -177,7 +179,8 @@ func (x segment) endsAtDot() bool {
 // matching from the end is safe if no free text follows them.
 func (p *pattern) chooseDirection() error {
 	n := len(p.segments)
-	p.firstTextSegment, p.firstBackwardSegment = n, n
+	p.firstTextSegment = n
+	p.firstBackwardSegment = n
 	if i := slices.IndexFunc(p.segments, segment.isFreeText); i >= 0 {
 		p.firstTextSegment = i
 	}
@@ -225,7 +228,8 @@ func (p *pattern) validateFromEnd() error {
 			"the pattern starts with client-controlled text, so a client could make other lines match")
 	}
 	for i := p.firstBackwardSegment; i < len(p.segments); i++ {
-		x, before := p.segments[i], p.literalBefore(i)
+		x := p.segments[i]
+		before := p.literalBefore(i)
 		if x.valueBytes().trailing(before) == len(before) {
 			return hint.New("include more of the preceding literal text in the pattern, up to a space", "the start of %s is ambiguous, because its value can contain the %q that precedes it", x, before)
 		}

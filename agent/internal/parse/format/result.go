@@ -60,7 +60,9 @@ func (l Patterns) Match(b []byte, m *Match) bool {
 	if l.match(m.buf, long, m) && !m.mayBeInsideWord(m.buf) {
 		return true
 	}
-	m.fields, m.Kind, m.pattern = fields{}, 0, nil
+	m.fields = fields{}
+	m.Kind = 0
+	m.pattern = nil
 	return false
 }
 
@@ -80,13 +82,16 @@ func (l Patterns) match(b []byte, long bool, m *Match) bool {
 		a := attempt{pattern: p, line: b, long: long}
 		ok := a.run()
 		if a.started && !m.Started {
-			m.Started, m.started = true, p
+			m.Started = true
+			m.started = p
 		}
 		switch {
 		case !ok && a.failure == failedLength && (unknown == nil || a.start < unknownStart):
-			unknown, unknownStart = p, a.start
+			unknown = p
+			unknownStart = a.start
 		case ok && first == nil:
-			first, found = p, a.fields
+			first = p
+			found = a.fields
 		case ok && (differ(found.IP, a.IP) || differ(TrimTransaction(found.Session), TrimTransaction(a.Session))):
 			m.conflict = p
 		}
@@ -98,7 +103,10 @@ func (l Patterns) match(b []byte, long bool, m *Match) bool {
 	if first == nil || m.conflict != nil {
 		return false
 	}
-	m.fields, m.Format, m.Kind, m.pattern = found, first.format.Name, first.kind, first
+	m.fields = found
+	m.Format = first.format.Name
+	m.Kind = first.kind
+	m.pattern = first
 	return true
 }
 

@@ -81,7 +81,10 @@ func (s *Set) ForOutput(path string) (list Patterns) {
 
 // reads reports whether one of the format's `read` lines selects the file at path.
 func (f *Format) reads(path string) bool {
-	return slices.ContainsFunc(f.Logs, func(l Log) bool { ok, _ := filepath.Match(l.File, path); return ok })
+	return slices.ContainsFunc(f.Logs, func(l Log) bool {
+		ok, _ := filepath.Match(l.File, path)
+		return ok
+	})
 }
 
 // needsSyslog reports whether the pattern is safe only because syslog escapes the line breaks in a message.

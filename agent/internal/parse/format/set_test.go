@@ -17,7 +17,8 @@ func TestSetSelectsPatterns(t *testing.T) {
 			t.Errorf("OfProgram(%q) has %d patterns, want %d", tag, got, want)
 		}
 	}
-	if s = nil; s.ForLog("") != nil || s.ForTag([]byte("gw")) != nil {
+	s = nil
+	if s.ForLog("") != nil || s.ForTag([]byte("gw")) != nil {
 		t.Error("a nil Set has patterns")
 	}
 }

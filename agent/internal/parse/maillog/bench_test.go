@@ -16,7 +16,8 @@ func postfixLog(n int) [][]byte {
 		log[len(log)-1] = fmt.Appendf(log[len(log)-1], format, args...)
 	}
 	for i := 0; len(log) < n; i++ {
-		s, ip := i/20, fmt.Sprintf("198.18.%d.%d", i%97, i%251)
+		s := i / 20
+		ip := fmt.Sprintf("198.18.%d.%d", i%97, i%251)
 		q := fmt.Sprintf("4%09X", i)
 		switch i % 4 {
 		case 0:
@@ -50,7 +51,8 @@ func postfixLog(n int) [][]byte {
 // eximLog is the Exim equivalent of postfixLog, with the mix of lines that is typical for Exim.
 func eximLog(n int) (log [][]byte) {
 	for i := 0; len(log) < n; i++ {
-		ip, id := fmt.Sprintf("198.18.%d.%d", i%97, i%251), fmt.Sprintf("1rg%03d-%011d-%04d", i%1000, i, i%10000)
+		ip := fmt.Sprintf("198.18.%d.%d", i%97, i%251)
+		id := fmt.Sprintf("1rg%03d-%011d-%04d", i%1000, i, i%10000)
 		add := func(format string, args ...any) {
 			log = append(log, fmt.Appendf(fmt.Appendf(nil, "2026-03-02 %02d:%02d:%02d ", 10+i/36000%2, i/600%60, i/10%60), format, args...))
 		}
@@ -186,7 +188,8 @@ func BenchmarkParse(b *testing.B) {
 			log := m.log(20000)
 			bytes, events := 0, 0
 			p := New(Options{Formats: m.formats})
-			if p.SwitchLog("file:/var/log/mail.log", Auto); m.name == "format" {
+			p.SwitchLog("file:/var/log/mail.log", Auto)
+			if m.name == "format" {
 				p.SwitchLog("file:/var/log/gateway.log", Auto)
 			}
 			var e Event

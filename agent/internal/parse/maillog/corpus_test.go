@@ -112,7 +112,9 @@ func TestCorpusLinesYieldExpectedEvents(t *testing.T) {
 			}
 			p := New(Options{Seed: corpusSeed, Traps: corpusTraps})
 			var out []string
-			got, raw, cases := "", "", 0
+			got := ""
+			raw := ""
+			cases := 0
 			for i, l := range strings.Split(strings.TrimSuffix(string(b), "\n"), "\n") {
 				if want, ok := strings.CutPrefix(l, expectPrefix); ok {
 					if !*update && want != got {
@@ -208,7 +210,8 @@ func TestSyslogTimestampYearIsInferred(t *testing.T) {
 		}
 	}
 	// The cache must not reuse the inferred year when the reference time is a year later.
-	p, line := New(Options{}), []byte("Mar  2 10:00:00 mx postfix/smtpd[1]: connect from a[192.0.2.1]")
+	p := New(Options{})
+	line := []byte("Mar  2 10:00:00 mx postfix/smtpd[1]: connect from a[192.0.2.1]")
 	var e Event
 	for y := 2026; y < 2030; y++ {
 		p.Parse(line, corpusRef.AddDate(y-2026, 0, 0), &e)
@@ -219,7 +222,8 @@ func TestSyslogTimestampYearIsInferred(t *testing.T) {
 }
 
 func TestUserHashIgnoresCaseAndDependsOnSeed(t *testing.T) {
-	p, q := New(Options{Seed: 1}), New(Options{Seed: 2})
+	p := New(Options{Seed: 1})
+	q := New(Options{Seed: 2})
 	if p.userHash([]byte("Alice")) != p.userHash([]byte("aLICE")) || p.userHash([]byte("alice")) == p.userHash([]byte("alicf")) ||
 		p.userHash([]byte("alice")) == q.userHash([]byte("alice")) || p.userHash(nil) != 0 {
 		t.Error("userHash must ignore case, depend on the name and seed, and be 0 for no name")

@@ -18,7 +18,8 @@ type courierParser struct {
 }
 
 func (p *courierParser) parse(h *header, e *Event) bool {
-	tag, m := h.tag, h.msg
+	tag := h.tag
+	m := h.msg
 	if i := bytes.LastIndexByte(tag, '/'); i >= 0 {
 		tag = tag[i+1:] // strip the prefix of a tag such as cyrus/imap
 	}
@@ -96,9 +97,11 @@ func (p *courierParser) parseSMTP(m []byte, e *Event) bool {
 	// The SMTP reply follows the last ">: ". The sender and recipient cannot contain that string, because most Courier
 	// versions replace special characters in them with spaces. Courier truncates an address of 128 bytes or more, and
 	// the reply then follows "...: " instead.
-	i, n := lastIndex(b, ">: "), len(">: ")
+	i := lastIndex(b, ">: ")
+	n := len(">: ")
 	if i < 0 {
-		i, n = bytes.Index(b, []byte("...: ")), len("...: ")
+		i = bytes.Index(b, []byte("...: "))
+		n = len("...: ")
 	}
 	if i < 0 {
 		return true
@@ -127,10 +130,12 @@ func (p *courierParser) parseSMTP(m []byte, e *Event) bool {
 // the rejected command.
 func (p *courierParser) parseRejectedCommand(b []byte, e *Event) {
 	if hasPrefix(b, "535 Authentication rejected") { // the server does not offer AUTH
-		e.Kind, e.PasswordUnchecked = AuthFailure, true
+		e.Kind = AuthFailure
+		e.PasswordUnchecked = true
 		return
 	}
-	if e.Kind = classifyCourierReply(b); e.Kind != AuthFailure {
+	e.Kind = classifyCourierReply(b)
+	if e.Kind != AuthFailure {
 		if _, cmd, _ := bytes.Cut(b, []byte(`",cmd: `)); e.Kind == ProtocolError && isTransactionCommand(cmd) {
 			e.Kind = Other
 		}
@@ -145,7 +150,8 @@ func (p *courierParser) parseRejectedCommand(b []byte, e *Event) {
 		if both {
 			user = u
 		}
-		if p.setLogin(user, e); !both && mayBeBase64(user) {
+		p.setLogin(user, e)
+		if !both && mayBeBase64(user) {
 			e.Login = nil // this is a SASL initial response, which may contain a password
 		}
 	}
@@ -229,10 +235,12 @@ func (p *courierParser) parseNewMessage(b []byte, e *Event) (id []byte, ok bool)
 	if n < 0 || len(b) > maxUntruncatedLen {
 		return nil, false
 	}
-	id, b = b[:n], b[n:]
+	id = b[:n]
+	b = b[n:]
 	user, login := cutPrefix(b, ", auth=")
 	if login {
-		if n = bytes.IndexByte(user, ':'); n < 0 {
+		n = bytes.IndexByte(user, ':')
+		if n < 0 {
 			return nil, false
 		}
 		user, b = user[:n], user[n:]
@@ -261,9 +269,14 @@ func (p *courierParser) parseNewMessage(b []byte, e *Event) (id []byte, ok bool)
 	if !bytes.HasSuffix(c, []byte(" (")) {
 		return nil, false
 	}
-	if e.Kind, e.Count = Delivered, 1; login {
+	e.Kind = Delivered
+	e.Count = 1
+	if login {
 		// Courier does not log the server port, so assume port 25.
-		e.Kind, e.WithMessage, e.Submission, e.loginOnMX = AuthSuccess, true, true, true
+		e.Kind = AuthSuccess
+		e.WithMessage = true
+		e.Submission = true
+		e.loginOnMX = true
 		p.setLogin(user, e)
 	}
 	e.Source, ok = parseAddr(b[i+1:])

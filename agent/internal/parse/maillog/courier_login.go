@@ -64,20 +64,24 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 	if b, ok := cutPrefix(m, "Connection, "); ok && hasPrefix(b, "ip=[") {
 		// The rest of the line is "ip=[IP][, port=[N]]".
 		a, port, rest, ok := parseCourierAddrPort(b)
-		if l.lastLineMaybeSplit = !ok || len(rest) > 0; l.lastLineMaybeSplit || !trusted {
+		l.lastLineMaybeSplit = !ok || len(rest) > 0
+		if l.lastLineMaybeSplit || !trusted {
 			return false
 		}
 		l.logsConnections = true
 		p.connections.Touch(p.connectionHash(tag, a, port), maxSessions)
-		e.Kind, e.Source = Connect, a
+		e.Kind = Connect
+		e.Source = a
 		return true
 	}
 	if b, ok := cutPrefix(m, "Disconnected, "); ok && hasPrefix(b, "ip=[") {
 		a, _, rest, ok := parseCourierAddrPort(b)
-		if l.lastLineMaybeSplit = !ok || len(rest) > 0 && !hasPrefix(rest, ", time="); l.lastLineMaybeSplit || !trusted {
+		l.lastLineMaybeSplit = !ok || len(rest) > 0 && !hasPrefix(rest, ", time=")
+		if l.lastLineMaybeSplit || !trusted {
 			return false
 		}
-		e.Kind, e.Source = Disconnect, a
+		e.Kind = Disconnect
+		e.Source = a
 		return true
 	}
 	return false
@@ -98,7 +102,8 @@ func (p *courierParser) parseLogin(tag, m []byte, l *courierDaemonLog, trusted b
 			return false
 		}
 	}
-	i, from := lastIndex(b, ", ip=["), 2
+	i := lastIndex(b, ", ip=[")
+	from := 2
 	if i < 0 {
 		if !failed { // early Courier versions log no user for a failed login
 			return false
@@ -116,10 +121,12 @@ func (p *courierParser) parseLogin(tag, m []byte, l *courierDaemonLog, trusted b
 			return false
 		}
 	}
-	if l.lastLineMaybeSplit = false; !trusted {
+	l.lastLineMaybeSplit = false
+	if !trusted {
 		return false
 	}
-	e.Kind, e.Source = AuthSuccess, a
+	e.Kind = AuthSuccess
+	e.Source = a
 	if failed {
 		e.Kind = AuthFailure
 	}
@@ -149,7 +156,8 @@ func parseCourierAddrPort(b []byte) (a netip.Addr, port, rest []byte, ok bool) {
 		if n < 0 {
 			return a, nil, nil, false
 		}
-		port, b = c[:n], c[n+1:]
+		port = c[:n]
+		b = c[n+1:]
 	}
 	return a, port, b, true
 }

@@ -24,7 +24,8 @@ func (p *courierParser) recordSender(b []byte, e *Event) {
 		}
 		return
 	}
-	if n = bytes.IndexByte(user, ':'); n >= 0 {
+	n = bytes.IndexByte(user, ':')
+	if n >= 0 {
 		w.senderKind, w.senderHash = ByLogin, uint32(p.userHash(user[:n])>>32)
 		p.outgoingState.senderNames.put(w.senderHash, user[:n])
 	}

@@ -23,7 +23,8 @@ func (s *commonState) parseCyrus(m []byte, e *Event) bool {
 	if !ok || len(rest) == 0 || rest[0] != ' ' {
 		return false
 	}
-	e.Source, rest = a, rest[1:]
+	e.Source = a
+	rest = rest[1:]
 	if !failed {
 		i := bytes.IndexByte(rest, ' ')
 		if i < 0 || lastIndex(rest, " User logged in") < i {
@@ -35,7 +36,8 @@ func (s *commonState) parseCyrus(m []byte, e *Event) bool {
 	}
 	s.step.mechanism = rest[:wordLen(rest)]
 	u, reason := splitCyrusFailure(rest)
-	if e.Kind, e.Fault = classifyCyrusReason(reason); e.Kind == AuthFailure && len(u) > 0 {
+	e.Kind, e.Fault = classifyCyrusReason(reason)
+	if e.Kind == AuthFailure && len(u) > 0 {
 		s.setLogin(u, e)
 	}
 	return true
@@ -127,12 +129,14 @@ func (n *nameHasher) parseCyrusEvent(b []byte, e *Event) bool {
 		return false
 	}
 	u, quoted := cutPrefix(b, `"`)
-	i, end := 0, byte(' ')
+	i := 0
+	end := byte(' ')
 	if quoted {
 		end = '"'
 	}
 	for i < len(u) && u[i] != end {
-		if i++; u[i-1] == '\\' {
+		i++
+		if u[i-1] == '\\' {
 			i++
 		}
 	}
@@ -141,12 +145,14 @@ func (n *nameHasher) parseCyrusEvent(b []byte, e *Event) bool {
 	if failed {
 		_, reason, _ := bytes.Cut(u[i:], []byte(" error="))
 		reason, _ = cutPrefix(reason, `"`)
-		if e.Kind, e.Fault = classifyCyrusReason(reason); e.Kind != AuthFailure {
+		e.Kind, e.Fault = classifyCyrusReason(reason)
+		if e.Kind != AuthFailure {
 			return true
 		}
 	}
 	complete := !quoted || hasPrefix(u[i:], `" `)
-	if u = u[:i]; string(u) != "~null~" {
+	u = u[:i]
+	if string(u) != "~null~" {
 		n.setLogin(u, e)
 		if quoted {
 			e.Login = n.unquoteLogin(e.Login)

@@ -43,7 +43,8 @@ func extractDNSBLZone(text []byte, client netip.Addr, forms []dnsblTemplate) (zo
 		if a, ok := parseAddr(b[:n]); !ok || a != client {
 			return nil, nil
 		}
-		if n = countLeading(c, classHost, 256); n == 0 || n == 256 {
+		n = countLeading(c, classHost, 256)
+		if n == 0 || n == 256 {
 			return nil, nil
 		}
 		return c[:n], c[n:]

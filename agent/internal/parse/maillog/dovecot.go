@@ -162,7 +162,9 @@ func (p *dovecotParser) parseLogin(service int, b []byte, e *Event) bool {
 	if i < 0 {
 		return false
 	}
-	head, user, fields := b[:i], []byte(nil), []byte(nil)
+	head := b[:i]
+	user := []byte(nil)
+	fields := []byte(nil)
 	j := bytes.IndexByte(head, ':')
 	if j >= 0 && !hasPrefix(head[j:], ": user=<") {
 		j = bytes.Index(head, []byte(": user=<"))
@@ -188,7 +190,8 @@ func (p *dovecotParser) parseLogin(service int, b []byte, e *Event) bool {
 	kind, n := classifyLoginEnd(head)
 	isCleartext := kind == AuthFailure && p.isCleartextRejection(head, user, fields)
 	if isCleartext || kind == Other && containsFold(head, loginRejectedPhrases...) {
-		kind, e.Fault = Other, ClientFault
+		kind = Other
+		e.Fault = ClientFault
 	}
 	e.Kind = kind
 	switch {
@@ -415,10 +418,12 @@ func (p *dovecotParser) parseAuth(h *header, b []byte, e *Event) bool {
 			return false
 		}
 		c = c[i+len("): auth-worker<"):]
-		if i = bytes.Index(c[:min(len(c), 24)], []byte(">: ")); i < 0 {
+		i = bytes.Index(c[:min(len(c), 24)], []byte(">: "))
+		if i < 0 {
 			return false
 		}
-		b, h.loginReport.reporter = c[i+3:], reporterWorker
+		b = c[i+3:]
+		h.loginReport.reporter = reporterWorker
 	}
 	n := 0
 	for n < len(b) && n < 32 && (isAlnum(b[n]) || b[n] == '-' || b[n] == '_') {
@@ -444,7 +449,8 @@ func (p *dovecotParser) parseAuth(h *header, b []byte, e *Event) bool {
 		if i < 0 {
 			return false
 		}
-		driver, reason = reason[:i], reason[i+2:]
+		driver = reason[:i]
+		reason = reason[i+2:]
 	}
 	h.loginReport.database = uint32(hash(p.seed, driver, false))
 	if !isCredentialFailure(reason) {
@@ -479,7 +485,10 @@ func findAuthClient(b []byte, e *Event) (user, reason []byte, ok bool) {
 			if ok {
 				return nil, nil, false // a second match makes the line ambiguous
 			}
-			e.Source, user, reason, ok = a, b[:at-1], w, true
+			e.Source = a
+			user = b[:at-1]
+			reason = w
+			ok = true
 		}
 	}
 	return user, reason, ok
@@ -587,7 +596,8 @@ func (p *dovecotParser) parsePAM(h *header, b []byte, e *Event) bool {
 		return false
 	}
 	h.loginReport = loginReport{reporterPAM, uint32(hash(p.seed, module, false))}
-	e.Kind, e.Source = AuthFailure, a
+	e.Kind = AuthFailure
+	e.Source = a
 	if j := bytes.Index(b[:i], []byte(" ruser=")); j >= 0 {
 		p.setLogin(b[j+len(" ruser="):i], e)
 	}

@@ -45,7 +45,9 @@ func PublicExcerpt(line string, ref time.Time, source netip.Addr) (x Excerpt, ok
 	for e.pos < len(e.msg) {
 		e.scanNext()
 	}
-	x.Text, x.Port, x.Login = strings.Join(e.outputWords, " "), e.port, e.sawFailedLogin
+	x.Text = strings.Join(e.outputWords, " ")
+	x.Port = e.port
+	x.Login = e.sawFailedLogin
 	return x, e.sawOffence && (e.sawSource || mta == OpenSMTPD) // OpenSMTPD logs the address only on connect
 }
 
@@ -75,11 +77,13 @@ func (e *excerptBuilder) scanNext() {
 		e.omit(n)
 		return
 	}
-	if n = e.copyPhrase(rest); n == 0 {
+	n = e.copyPhrase(rest)
+	if n == 0 {
 		n = e.copySourceAddr(rest)
 	}
 	if n == 0 {
-		if n = replyCodeLen(rest); n > 0 {
+		n = replyCodeLen(rest)
+		if n > 0 {
 			e.outputWords = append(e.outputWords, rest[:n])
 		}
 	}

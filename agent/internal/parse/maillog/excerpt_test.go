@@ -77,7 +77,8 @@ func FuzzForOutside(f *testing.F) {
 		for _, w := range words {
 			left = strings.ReplaceAll(left, w, "")
 		}
-		if left = rest.ReplaceAllString(left, ""); left != "" {
+		left = rest.ReplaceAllString(left, "")
+		if left != "" {
 			t.Errorf("%q has the excerpt %q, which leaks %q", line, x.Text, left)
 		}
 	})

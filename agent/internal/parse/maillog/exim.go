@@ -37,7 +37,10 @@ type eximParser struct {
 const maxUntruncatedLen = 800
 
 func (p *eximParser) parse(h *header, e *Event) bool {
-	m, start, part, ownFile := h.msg, h.eximStart, false, h.mta == Exim
+	m := h.msg
+	start := h.eximStart
+	part := false
+	ownFile := h.mta == Exim
 	if !ownFile {
 		var ok bool
 		if m, part, ok = h.skipEximSyslogPrefix(m); !ok {
@@ -65,8 +68,11 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 		return false
 	}
 	if mayBeInRejectLog(e) && (p.readsMultipleLogs || !ownFile) && p.isDuplicate(h, m, e) {
-		e.Kind, e.Count, e.User = Other, 1, 0
-		e.Fault, e.ForeignRecipient = NoFault, false
+		e.Kind = Other
+		e.Count = 1
+		e.User = 0
+		e.Fault = NoFault
+		e.ForeignRecipient = false
 		p.lineHasOutgoing = false
 	}
 	return true
@@ -83,7 +89,8 @@ func (h *header) skipEximSyslogPrefix(m []byte) (rest []byte, part, ok bool) {
 				return nil, true, false
 			}
 			n++
-			if m, part = cutPrefix(m[n+countLeading(m[n:], classDigit, 10-n):], "] "); !part {
+			m, part = cutPrefix(m[n+countLeading(m[n:], classDigit, 10-n):], "] ")
+			if !part {
 				return nil, true, false
 			}
 		}
@@ -328,9 +335,11 @@ func (p *eximParser) parseSMTP(b []byte, e *Event) bool {
 	}
 	if c, ok := cutPrefix(b, "protocol error in "); ok {
 		if bytes.HasSuffix(c, []byte(" AUTH command used when not advertised")) {
-			e.Kind, e.PasswordUnchecked = AuthFailure, true
+			e.Kind = AuthFailure
+			e.PasswordUnchecked = true
 		} else if bytes.HasSuffix(c, []byte(" authentication mechanism not supported")) {
-			e.Kind, e.Fault = Other, ClientFault
+			e.Kind = Other
+			e.Fault = ClientFault
 		} else if quotesTransactionCommand(c) {
 			e.Kind = Other
 		}
@@ -420,7 +429,8 @@ func (p *eximParser) parseRareMessage(m []byte, e *Event) bool {
 		if !ok {
 			return false
 		}
-		if e.Kind = Other; hasPrefix(b, "verify ") { // an unqualified recipient or sender is just a typo
+		e.Kind = Other
+		if hasPrefix(b, "verify ") { // an unqualified recipient or sender is just a typo
 			e.Kind = ProtocolError
 		}
 		b, ok = cutPrefix(b[countLeading(b, classLetter, 16):], " rejected: <")
@@ -455,7 +465,8 @@ func (p *eximParser) parseRareMessage(m []byte, e *Event) bool {
 	case 'V':
 		// Exim logs "VRFY failed for X H=HOSTTEXT" if an ACL allows VRFY. The client controls X.
 		b, ok := cutPrefix(m, "VRFY failed for ")
-		if e.Kind = UnknownRecipient; !ok || !p.parseHostAfterMarker(b, " H=", e) {
+		e.Kind = UnknownRecipient
+		if !ok || !p.parseHostAfterMarker(b, " H=", e) {
 			return false
 		}
 		r, _, _ := cutSpace(b)
@@ -472,7 +483,8 @@ func (p *eximParser) parseRareMessage(m []byte, e *Event) bool {
 		if !ok {
 			continue
 		}
-		if e.Kind = l.kind; l.clientFormat != 0 {
+		e.Kind = l.kind
+		if l.clientFormat != 0 {
 			return p.parseHostAfterMarker(b, `" from `, e)
 		}
 		_, ok = p.parseHostText(b, e)
@@ -607,7 +619,8 @@ func (p *eximParser) parseHostAfterQuotedText(b []byte, e *Event) bool {
 	}
 	b, ok = p.parseHostText(b[i+len(marker):], e)
 	if c, local := cutPrefix(b, " I=["); local {
-		if i = bytes.IndexByte(c, ' '); i < 0 {
+		i = bytes.IndexByte(c, ' ')
+		if i < 0 {
 			return false
 		}
 		b = c[i:]
@@ -615,7 +628,8 @@ func (p *eximParser) parseHostAfterQuotedText(b []byte, e *Event) bool {
 	if !ok || len(b) == 0 || b[0] != ' ' {
 		return false
 	}
-	if b = b[1:]; string(b) == "unrecognized command" || string(b) == "AUTH command used when not advertised" {
+	b = b[1:]
+	if string(b) == "unrecognized command" || string(b) == "AUTH command used when not advertised" {
 		return true
 	}
 	n := 0

@@ -13,7 +13,8 @@ func (p *eximParser) parseArrival(id, b []byte, e *Event) bool {
 	b, ok := cutHostField(b[i:])
 	if !ok { // local mail has U= and a bounce has R= instead of H=
 		if user, local := cutPrefix(b, " U="); local && len(sender) > 0 && p.outgoingState.enabled && hasPrefix(user[wordLen(user):], " P=local") {
-			user, at := user[:wordLen(user)], e.Time.Unix()
+			user := user[:wordLen(user)]
+			at := e.Time.Unix()
 			p.trackProgramMessage(p.queueKey(id), user, p.takeCallerDir(user, at), at)
 			p.transit.get(p.queueKey(id)).muaHash = eximMUAFingerprint(b)
 		}
@@ -22,7 +23,8 @@ func (p *eximParser) parseArrival(id, b []byte, e *Event) bool {
 	if b, ok = p.parseHostText(b, e); !ok {
 		return false
 	}
-	if p.parseArrivalLogin(b, e); e.Kind == Delivered {
+	p.parseArrivalLogin(b, e)
+	if e.Kind == Delivered {
 		e.User = p.senderDomainHash(sender)
 	}
 	e.WithMessage = e.Kind == AuthSuccess
@@ -37,12 +39,15 @@ func (p *eximParser) parseArrival(id, b []byte, e *Event) bool {
 	// With log_selector +received_recipients, the line ends with "[from <S> ]for R R ...".
 	if p.traps != nil && !trapExempt {
 		if i := lastIndex(b, " for "); i >= 0 && p.traps.matchList(b[i+len(" for "):]) {
-			e.Kind, trapExempt = Trap, true
+			e.Kind = Trap
+			trapExempt = true
 		}
 	}
 	w := p.transit.track(p.queueKey(id), e, trapExempt)
-	w.submission, w.loginOnMX = isUser, isUser && !e.Submission
-	if p.transit.recordSender(w, login, sender, e.Source); p.outgoingState.enabled && e.Login != nil {
+	w.submission = isUser
+	w.loginOnMX = isUser && !e.Submission
+	p.transit.recordSender(w, login, sender, e.Source)
+	if p.outgoingState.enabled && e.Login != nil {
 		p.outgoingState.senderNames.put(w.senderHash, e.Login)
 		w.muaHash = eximMUAFingerprint(b)
 	}
@@ -53,7 +58,8 @@ func (p *eximParser) parseArrival(id, b []byte, e *Event) bool {
 // eximSenderLen returns the length of the sender address at the start of b, or 0 if its end is uncertain. A quoted
 // local part may contain any byte.
 func eximSenderLen(b []byte) int {
-	i, quoted := 0, false
+	i := 0
+	quoted := false
 	for i < len(b) && (quoted || b[i] != ' ') {
 		if b[i] == '"' {
 			quoted = !quoted
@@ -71,7 +77,8 @@ func eximSenderLen(b []byte) int {
 // parseArrivalLogin parses the fields after the host in an arrival line. The P= field shows whether the client
 // authenticated.
 func (p *eximParser) parseArrivalLogin(b []byte, e *Event) {
-	e.Kind, e.Count = Delivered, 1
+	e.Kind = Delivered
+	e.Count = 1
 	user := parseEximLogin(b, e)
 	if e.Kind != AuthSuccess {
 		return
@@ -175,7 +182,8 @@ func (p *eximParser) parseDelivery(id, b []byte, e *Event) bool {
 	}
 	result := Sent
 	if !sent {
-		if result = classifyEximBounce(b); b[0] == '=' {
+		result = classifyEximBounce(b)
+		if b[0] == '=' {
 			result = Deferred
 		}
 	}
@@ -188,16 +196,20 @@ func (p *eximParser) parseDelivery(id, b []byte, e *Event) bool {
 			return false
 		}
 		w.copyClientTo(e)
-		e.Kind, e.Count, e.RevokesDelivery = Other, 1, true
+		e.Kind = Other
+		e.Count = 1
+		e.RevokesDelivery = true
 		p.transit.remove(key)
 		return true
 	}
 	n := wordLen(b)
-	to, b := b[:n], b[min(n+1, len(b)):]
+	to := b[:n]
+	b = b[min(n+1, len(b)):]
 	to = trimAngleBrackets(bytes.TrimSuffix(to, []byte(":")))
 	origTo := to
 	if c, ok := cutPrefix(b, "<"); ok {
-		if c = untilClosingAngle(c); c != nil {
+		c = untilClosingAngle(c)
+		if c != nil {
 			origTo = c
 		}
 	}
@@ -207,7 +219,8 @@ func (p *eximParser) parseDelivery(id, b []byte, e *Event) bool {
 	if sent && !bytes.Contains(b, []byte(" H=")) {
 		p.addLocalDomain(origTo)
 	}
-	if p.recordOutgoing(w, id, origTo, result, e.Time); w.senderKind == ByProgram {
+	p.recordOutgoing(w, id, origTo, result, e.Time)
+	if w.senderKind == ByProgram {
 		return false // locally submitted mail has no client address
 	}
 	if w.senderHash != 0 && sent {

@@ -22,7 +22,8 @@ func eximDNSBLZone(text, host []byte, client netip.Addr) []byte {
 	// The host contains the HELO name, in which the client can imitate any phrase.
 	subject, rest, hasHost := bytes.Cut(text, host)
 	if !hasHost {
-		subject, rest = nil, text
+		subject = nil
+		rest = text
 	}
 	rest = rest[:min(len(rest), 512)]
 	if !isAboutClient(subject, client) {
@@ -52,7 +53,9 @@ func isAboutClient(text []byte, client netip.Addr) bool {
 	if len(text) > maxEximSubjectLen || bytes.ContainsAny(text, `<@\`) || containsFold(text, "spf", "helo", "ehlo", "sender domain") {
 		return false
 	}
-	for word := range bytes.FieldsFuncSeq(text, func(r rune) bool { return r == ' ' || r == '[' || r == ']' || r == '(' || r == ')' }) {
+	for word := range bytes.FieldsFuncSeq(text, func(r rune) bool {
+		return r == ' ' || r == '[' || r == ']' || r == '(' || r == ')'
+	}) {
 		if a, ok := parseAddr(word); ok {
 			if a != client {
 				return false

@@ -17,7 +17,8 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 	if (e.Kind == DNSBLReject || e.Kind == Other) && p.lineIsComplete && !bytes.Contains(c, []byte(" temporarily rejected ")) {
 		host := b[:len(b)-len(c)]
 		if !plain {
-			if remoteReply = connectACLText(host, c); remoteReply == nil {
+			remoteReply = connectACLText(host, c)
+			if remoteReply == nil {
 				remoteReply = mailACLText(c)
 			}
 		}
@@ -32,7 +33,8 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 	if p.outgoingState.enabled {
 		p.recordOutgoingRejection(id, to, c, e)
 	}
-	bounce, at := hasSender && isAutomatedSender(from), lastAtSign(to)
+	bounce := hasSender && isAutomatedSender(from)
+	at := lastAtSign(to)
 	e.AutomatedSender = bounce && (e.Kind == DNSBLReject || e.Kind == UnknownRecipient)
 	p.setRejectedRecipient(to, e)
 	if e.isRelayAttempt() {
@@ -77,15 +79,19 @@ func connectACLText(host, b []byte) []byte {
 // recordOutgoingRejection records the rejection of mail from a local user or trusted host. fields is the text after the
 // host.
 func (p *eximParser) recordOutgoingRejection(id, to, fields []byte, e *Event) {
-	kind, submission := e.Kind, e.Submission
+	kind := e.Kind
+	submission := e.Submission
 	login := parseEximLogin(fields, e)
-	if e.Kind, e.Submission = kind, submission; len(login) == 0 && !p.outgoingState.isTrustedClient(e.Source) || !bytes.Contains(fields, []byte(" rejected ")) {
+	e.Kind = kind
+	e.Submission = submission
+	if len(login) == 0 && !p.outgoingState.isTrustedClient(e.Source) || !bytes.Contains(fields, []byte(" rejected ")) {
 		return
 	}
 	if len(login) > 0 && containsHeloEnd(fields) {
 		return
 	}
-	if p.recordLocalRejection(login, id, to, e); bytes.Contains(fields, []byte(" temporarily rejected ")) {
+	p.recordLocalRejection(login, id, to, e)
+	if bytes.Contains(fields, []byte(" temporarily rejected ")) {
 		p.outgoingState.currentResult.Result = Deferred
 	}
 }
@@ -94,7 +100,8 @@ func (p *eximParser) recordOutgoingRejection(id, to, fields []byte, e *Event) {
 // result is everything after "RCPT <".
 func findEximEnvelope(b []byte) (from, to, text []byte, hasSender, hasRcpt bool) {
 	s, hasSender := cutAfter(b, eximSenderMarker)
-	if text, hasRcpt = cutAfter(b, eximRejectedRcptMarker); !hasRcpt {
+	text, hasRcpt = cutAfter(b, eximRejectedRcptMarker)
+	if !hasRcpt {
 		text, hasRcpt = cutAfter(b, eximAcceptedRcptMarker)
 	}
 	return untilClosingAngle(s), untilClosingAngle(text), text, hasSender, hasRcpt
@@ -113,7 +120,9 @@ func parseEximVerdict(b []byte, e *Event) bool {
 		// Field parsing stopped early, probably at an angle bracket inside the sender address, so search for "rejected"
 		// instead.
 		if i := bytes.Index(b, []byte("> rejected ")); i >= 0 {
-			c, permanent, rejected = b[i+len("> rejected "):], true, true
+			c = b[i+len("> rejected "):]
+			permanent = true
+			rejected = true
 		}
 	}
 	if rejected {
@@ -176,9 +185,11 @@ func skipEximFields(b []byte, e *Event) (rest []byte, sender, login bool) {
 		if n == 0 || n == len(c) || c[n] != '=' {
 			return c, sender, login
 		}
-		name, value := c[:n], c[n+1:]
+		name := c[:n]
+		value := c[n+1:]
 		sender = sender || hasPrefix(value, "<")
-		if n = eximValueLen(value); n < 0 {
+		n = eximValueLen(value)
+		if n < 0 {
 			return nil, sender, login
 		}
 		b = value[n:]
@@ -203,7 +214,9 @@ func eximValueLen(b []byte) int {
 	if len(b) == 0 || b[0] != '<' && b[0] != '"' {
 		return bytes.IndexByte(b, ' ')
 	}
-	end, quoted, i := byte('>'), false, 1
+	end := byte('>')
+	quoted := false
+	i := 1
 	if b[0] == '"' {
 		end = '"'
 	}

@@ -33,7 +33,8 @@ func FormatKindNumber(name string) (number uint8, ok bool) {
 // parseCustomHeader parses the timestamp of a line in a program's own log file and attaches the patterns to h. It
 // returns false if the line does not start with a timestamp.
 func (r *headerParser) parseCustomHeader(b []byte, lines format.Patterns, h *header) bool {
-	if b = h.trimLineEnd(r.removeColor(b)); len(b) == 0 {
+	b = h.trimLineEnd(r.removeColor(b))
+	if len(b) == 0 {
 		return false
 	}
 	n := r.scanTimestamp(b, h)
@@ -43,7 +44,10 @@ func (r *headerParser) parseCustomHeader(b []byte, lines format.Patterns, h *hea
 	if n == 0 || n >= len(b)-1 || b[n] != ' ' {
 		return false
 	}
-	h.mta, h.patterns, h.msg, h.repeatCount = Format, lines, b[n+1:], 1
+	h.mta = Format
+	h.patterns = lines
+	h.msg = b[n+1:]
+	h.repeatCount = 1
 	return true
 }
 
@@ -88,16 +92,19 @@ func (r *headerParser) scanTimestamp(b []byte, h *header) int {
 // 2026-03-02, 2026/03/02, 02/Mar/2026 or 02-Mar-2026. A T, a space or a colon separates it from the time.
 func (r *headerParser) scanBareTimestamp(b []byte, h *header) int {
 	if len(b) > 15 && parseMonth(b) != 0 && matchesLayout(b[6:], " 00:00:00") {
-		h.timestampKind, h.timestamp = timestampBSD, b[:15]
+		h.timestampKind = timestampBSD
+		h.timestamp = b[:15]
 		return 15
 	}
-	s, n := r.timestampBuf[:0], 10
+	s := r.timestampBuf[:0]
+	n := 10
 	switch {
 	case matchesLayout(b, "0000-00-00"), matchesLayout(b, "0000/00/00"):
 		s = append(s, b[:10]...)
 	case matchesLayout(b, "00/aaa/0000"), matchesLayout(b, "00-aaa-0000"):
 		month := parseMonth(b[3:])
-		s, n = append(s, b[7], b[8], b[9], b[10], '-', '0'+byte(month/10), '0'+byte(month%10), '-', b[0], b[1]), 11
+		s = append(s, b[7], b[8], b[9], b[10], '-', '0'+byte(month/10), '0'+byte(month%10), '-', b[0], b[1])
+		n = 11
 	default:
 		return 0
 	}
@@ -114,13 +121,17 @@ func (r *headerParser) scanBareTimestamp(b []byte, h *header) int {
 		}
 	}
 	if zone := timeZoneLen(b[n:]); zone > 0 {
-		s, n = append(s, bytes.TrimPrefix(b[n:n+zone], []byte(" "))...), n+zone
+		s = append(s, bytes.TrimPrefix(b[n:n+zone], []byte(" "))...)
+		n = n + zone
 	} else if hasPrefix(b[n:], " UTC") {
-		s, n = append(s, 'Z'), n+len(" UTC")
+		s = append(s, 'Z')
+		n = n + len(" UTC")
 	} else if len(b) > n+6 && b[n+6] == ']' && matchesLayout(b[n+2:], "0000") { // the zone ends a bracketed timestamp, as in [... +0000]
-		s, n = append(s, b[n+1:n+6]...), n+6
+		s = append(s, b[n+1:n+6]...)
+		n = n + 6
 	}
-	h.timestampKind, h.timestamp = timestampISO, s
+	h.timestampKind = timestampISO
+	h.timestamp = s
 	return n
 }
 
@@ -146,7 +157,8 @@ func (p *formatParser) parse(h *header, s *logStream, e *Event) bool {
 		p.sessions.add(p.queueKey(m.Session), source, e.Time.Unix(), false)
 	}
 	p.countLine(m.Format, 1)
-	e.Kind, e.Source = Kind(m.Kind), source
+	e.Kind = Kind(m.Kind)
+	e.Source = source
 	p.setEventUser(m, e)
 	if m.Session != nil {
 		p.trackAuthentication(m.Session, e)
@@ -167,7 +179,9 @@ func (p *formatParser) trackAuthentication(session []byte, e *Event) {
 	case UnknownRecipient, RelayDenied, SenderReject, SpamReject, Trap:
 		for _, id := range [...][]byte{session, format.TrimTransaction(session)} {
 			if p.sessions.getUnexpired(p.addrKey(e.Source, p.queueKey(id)), e.Time.Unix()) != nil {
-				e.Kind, e.User, e.Sender = Other, 0, 0
+				e.Kind = Other
+				e.User = 0
+				e.Sender = 0
 			}
 		}
 	}
@@ -195,7 +209,8 @@ func (p *formatParser) findSource(m *format.Match, now int64) netip.Addr {
 // setEventUser copies the login name, sender or recipient that a pattern extracted into e, and checks whether the
 // recipient is a spamtrap.
 func (p *formatParser) setEventUser(f *format.Match, e *Event) {
-	from, to := trimAngleBrackets(f.From), trimAngleBrackets(f.To)
+	from := trimAngleBrackets(f.From)
+	to := trimAngleBrackets(f.To)
 	automated := f.From != nil && isAutomatedSender(from)
 	switch e.Kind {
 	case AuthFailure, AuthSuccess:
@@ -204,7 +219,8 @@ func (p *formatParser) setEventUser(f *format.Match, e *Event) {
 		}
 		return
 	case UnknownRecipient:
-		e.User, e.AutomatedSender = p.recipientHash(to), automated
+		e.User = p.recipientHash(to)
+		e.AutomatedSender = automated
 	case RelayDenied:
 		if f.From != nil {
 			e.Sender = p.envelopeSenderHash(from)
@@ -216,7 +232,8 @@ func (p *formatParser) setEventUser(f *format.Match, e *Event) {
 		e.User = p.senderDomainHash(from)
 	}
 	if !automated && len(to) > 0 && p.traps.match(to) {
-		e.Kind, e.User = Trap, 0
+		e.Kind = Trap
+		e.User = 0
 	}
 }
 
@@ -248,7 +265,8 @@ func (p *Parser) MatchedFormat(name string) bool { return p.formats.matchCounts[
 func (p *formatParser) selectPatterns(s *logStream, input string, mta MTA) {
 	path := cmp.Or(strings.TrimPrefix(input, "file:"), "-") // an empty path would select all patterns
 	s.patterns = p.formatSet.ForLog(path)
-	switch s.restrictTo(s.patterns.Exclusive()); {
+	s.restrictTo(s.patterns.Exclusive())
+	switch {
 	case s.exclusive:
 	case mta == Format && s.patterns == nil:
 		s.patterns = p.formatSet.ForOutput("")

@@ -51,7 +51,8 @@ func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
 
 // explainSample returns the reason for the result of line, the sample of f that was parsed last.
 func (p *Parser) explainSample(f *format.Format, line []byte, isEvent bool) string {
-	set, tags := p.formats.formatSet, f.Tags()
+	set := p.formats.formatSet
+	tags := f.Tags()
 	h := header{readTime: time.Now()}
 	own := h
 	hasTag := p.headers.parse(line, &h) && len(h.tag) > 0

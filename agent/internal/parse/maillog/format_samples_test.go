@@ -49,7 +49,8 @@ func TestPastedTextGivesSameResult(t *testing.T) {
 			mustFormat(t, name+", "+what, paste(text))
 		}
 		for _, text := range []string{gatewayFailure, stalwartFailure, "Mar  2 10:00:00 mx1 maddy[7]: " + maddyFailure} {
-			p, line := New(Options{Formats: formats, MTA: Format}), []byte(paste(text))
+			p := New(Options{Formats: formats, MTA: Format})
+			line := []byte(paste(text))
 			if w := p.DetectWrapper(line, true, record.Options{}); w != nil {
 				line, _ = unwrap(w, line)
 			}

@@ -52,7 +52,10 @@ func TestFormatRejectsForgedClientAddress(t *testing.T) {
 	t.Parallel()
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 1))
 	const client = "192.0.2.1"
-	quoted := func(s string) string { b, _ := json.Marshal(s); return string(b) }
+	quoted := func(s string) string {
+		b, _ := json.Marshal(s)
+		return string(b)
+	}
 	unbroken := strings.NewReplacer("\n", `\n`, "\r", `\r`, "\t", `\t`, `\`, `\\`)
 	raw := func(form string) func(string) string {
 		return func(s string) string {
@@ -81,7 +84,8 @@ func TestFormatRejectsForgedClientAddress(t *testing.T) {
 		`smtp: accepted	{"msg_id":"a1"}`, strings.Repeat("A", 300), strings.Repeat(" ", 200), "\x00", "ü", "\u2028",
 	}
 	p := New(Options{Formats: allFormats(t)})
-	ref, events := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC), 0
+	ref := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
+	events := 0
 	for range 200_000 {
 		var text strings.Builder
 		if r.IntN(4) == 0 {
@@ -105,7 +109,8 @@ func TestFormatRejectsForgedClientAddress(t *testing.T) {
 			if !p.Parse([]byte(line), ref, &e) {
 				continue
 			}
-			if events++; e.Source != netip.MustParseAddr(client) {
+			events++
+			if e.Source != netip.MustParseAddr(client) {
 				t.Fatalf("got forged source %s for\n%q", e.Source, line)
 			}
 		}

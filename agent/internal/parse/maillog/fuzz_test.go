@@ -171,7 +171,10 @@ func expectedDNSBL(daemon, msg string) string {
 	return m[4]
 }
 
-func firstWord(s string) string { w, _, _ := strings.Cut(s, " "); return w }
+func firstWord(s string) string {
+	w, _, _ := strings.Cut(s, " ")
+	return w
+}
 
 func checkEvent(t *testing.T, e *Event) {
 	if e.Kind == None || e.Kind >= NumKinds || e.Count < 1 || e.Time.IsZero() || !e.Source.IsValid() || e.Source.Is4In6() ||
@@ -253,7 +256,8 @@ func TestParseTimeIsLinearInLineLength(t *testing.T) {
 			"\" H=[", ", relay=[", ", rip=", "@[", " A="} {
 			cost := func(n int) time.Duration {
 				line := []byte("Mar  2 10:00:00 mx " + start + strings.Repeat(fill, n/len(fill)))
-				p, best := New(Options{MaxPending: 8}), time.Hour
+				p := New(Options{MaxPending: 8})
+				best := time.Hour
 				for range 3 {
 					var e Event
 					from := time.Now()
@@ -262,7 +266,8 @@ func TestParseTimeIsLinearInLineLength(t *testing.T) {
 				}
 				return best
 			}
-			small, big := cost(1<<16), cost(1<<20)
+			small := cost(1 << 16)
+			big := cost(1 << 20)
 			for try := 0; big > 160*small+20*time.Millisecond && try < 20; try++ { // retry in case the machine was busy
 				big = min(big, cost(1<<20))
 			}

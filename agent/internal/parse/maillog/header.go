@@ -74,7 +74,8 @@ func (r *headerParser) parse(b []byte, h *header) bool {
 		if parseMonth(b) == 0 {
 			return r.parseMonthFirst(b, h)
 		}
-		h.timestampKind, h.timestamp = timestampBSD, b[:15]
+		h.timestampKind = timestampBSD
+		h.timestamp = b[:15]
 		return r.parseHostAndTag(b, 16, h)
 	case b[4] == '-' && isDigit(b[0]):
 		if b[10] == ' ' {
@@ -84,7 +85,8 @@ func (r *headerParser) parse(b []byte, h *header) bool {
 		if n == len(b) || b[n] != ' ' {
 			return false
 		}
-		h.timestampKind, h.timestamp = timestampISO, b[:n]
+		h.timestampKind = timestampISO
+		h.timestamp = b[:n]
 		return r.parseHostAndTag(b, n+1, h)
 	}
 	return r.parseRareHeader(b, h)
@@ -108,7 +110,8 @@ func (h *header) trimLineEnd(b []byte) []byte {
 	if n > 0 && n < len(b) && b[n-1] == ':' {
 		n++
 	}
-	if h.trimmedSpaces = len(b) - n; h.trimmedSpaces > maxTrimmedSpaces {
+	h.trimmedSpaces = len(b) - n
+	if h.trimmedSpaces > maxTrimmedSpaces {
 		h.trimmedSpaces = 0
 	}
 	return b[:len(b)-h.trimmedSpaces]
@@ -121,7 +124,10 @@ func (r *headerParser) parseHostAndTag(b []byte, at int, h *header) bool {
 	x, known := r.tagCache[string(m[:i])]
 	if known {
 		if n := i + 1 + countLeading(m[i+1:], classDigit, 10); hasPrefix(m[n:], "]: ") && len(m) > n+3 {
-			h.host, h.tag, h.pid, h.role = x.host, m[x.tagOffset:i], m[i+1:n], x.role
+			h.host = x.host
+			h.tag = m[x.tagOffset:i]
+			h.pid = m[i+1 : n]
+			h.role = x.role
 			h.setMessage(m[n+3:])
 			return true
 		}
@@ -131,7 +137,9 @@ func (r *headerParser) parseHostAndTag(b []byte, at int, h *header) bool {
 		return false
 	}
 	if isDovecotFileLine(m) {
-		h.mta, h.msg, h.repeatCount = Dovecot, m, 1
+		h.mta = Dovecot
+		h.msg = m
+		h.repeatCount = 1
 		return true
 	}
 	switch word := m[:n]; {
@@ -146,7 +154,9 @@ func (r *headerParser) parseHostAndTag(b []byte, at int, h *header) bool {
 		return r.parseTag(b, len(b)-len(bytes.TrimLeft(m[n:], " ")), h)
 	case word[0] == '[' && word[n-1] == ']' && !isAddress(word[1:n-1]):
 		// metalog writes "[tag] message". A bracketed IP address is a host instead, and a tag follows it.
-		h.tag, h.msg, h.repeatCount = word[1:n-1], m[n+1:], 1
+		h.tag = word[1 : n-1]
+		h.msg = m[n+1:]
+		h.repeatCount = 1
 		h.role = roleForTag(h.tag)
 		return true
 	case word[n-1] == ':' && !isAddress(word): // the line has a tag but no host
@@ -178,7 +188,8 @@ func (r *headerParser) parseTag(b []byte, at int, h *header) bool {
 	if end+1 >= len(b) || end < at+2 || b[end-1] != ':' {
 		return r.parseUntagged(b, at, end, h)
 	}
-	tag, pid := b[at:end-1], []byte(nil)
+	tag := b[at : end-1]
+	pid := []byte(nil)
 	if n := len(tag) - 1; tag[n] == ']' {
 		i := bytes.LastIndexByte(tag, '[')
 		if i <= 0 {
@@ -201,7 +212,8 @@ func (r *headerParser) hostHash(host []byte) uint64 {
 
 // setMessage stores b, the nonempty text after the tag, as the message.
 func (h *header) setMessage(b []byte) {
-	h.msg, h.repeatCount = b, 1
+	h.msg = b
+	h.repeatCount = 1
 	if c := b[0]; c == 'm' || c == ' ' || c == '[' {
 		h.msg = skipTagPadding(b)
 		h.expandRepeated()
@@ -212,7 +224,8 @@ func (h *header) setMessage(b []byte) {
 // repeated" lines, a priority before the tag, truncated tags and RFC 5424 fields.
 func (r *headerParser) parseUntagged(b []byte, at, end int, h *header) bool {
 	if n, ok := parseLastRepeated(b[at:]); ok {
-		h.repeatCount, h.isRepeatNotice = n, true
+		h.repeatCount = n
+		h.isRepeatNotice = true
 		return true
 	}
 	if end < len(b) && !h.hasPriority && isSyslogPriority(b[at:end], false) {
@@ -243,7 +256,9 @@ func (r *headerParser) parseTruncatedTag(word []byte, h *header) bool {
 	if role.mta != Postfix || role.daemon == daemonIgnored || len(word)-len(tag)-len(pid) > len("[]") {
 		return false
 	}
-	h.tag, h.pid, h.role = tag, pid, role
+	h.tag = tag
+	h.pid = pid
+	h.role = role
 	return true
 }
 
@@ -254,13 +269,16 @@ func (r *headerParser) parseNativeLogLine(b []byte, h *header) bool {
 	if n == 0 {
 		return false
 	}
-	h.timestampKind, h.timestamp, h.repeatCount = timestampISO, b[:n], 1
+	h.timestampKind = timestampISO
+	h.timestamp = b[:n]
+	h.repeatCount = 1
 	m := b[n+1:]
 	own := h.cutEximPID(m) // only Exim logs a PID in this position
 	h.eximStart = classifyEximStart(own)
 	if h.eximStart.kind == eximStartOther && len(own) == len(m) && !looksLikeEximMessage(m) {
 		if isDovecotFileLine(m) {
-			h.mta, h.msg = Dovecot, m
+			h.mta = Dovecot
+			h.msg = m
 			return true
 		}
 		if hasHostAndTag(m) {
@@ -269,7 +287,8 @@ func (r *headerParser) parseNativeLogLine(b []byte, h *header) bool {
 		}
 	}
 	// Treat any other line with this timestamp format as coming from Exim's own log file, which has no syslog tag.
-	h.mta, h.msg = Exim, own
+	h.mta = Exim
+	h.msg = own
 	return true
 }
 
@@ -308,7 +327,8 @@ func (h *header) expandRepeated() {
 	if !ok || n == 0 || len(b) == 0 || b[len(b)-1] != ']' {
 		return
 	}
-	h.repeatCount, h.msg = n, b[:len(b)-1]
+	h.repeatCount = n
+	h.msg = b[:len(b)-1]
 }
 
 // parseCount parses a leading decimal number of up to seven digits.

@@ -68,7 +68,8 @@ func parseLocalizedMonth(name []byte, ref time.Time) time.Month {
 	}
 	m := ref.AddDate(0, 0, 1).Month() // allow for a timestamp that is up to a day ahead of the reference time
 	for set>>(m-1)&1 == 0 {
-		if m--; m == 0 {
+		m--
+		if m == 0 {
 			m = 12
 		}
 	}

@@ -38,7 +38,10 @@ func (r *headerParser) parseRareHeader(b []byte, h *header) bool {
 		}
 	case c == '[':
 		if i := bytes.Index(b[:min(len(b), 80)], []byte("] mail() on [")); i > 0 {
-			h.tag, h.msg, h.repeatCount, h.role = phpTag, b[i+2:], 1, tagRole{}
+			h.tag = phpTag
+			h.msg = b[i+2:]
+			h.repeatCount = 1
+			h.role = tagRole{}
 			return true
 		}
 	case c == 'd' && hasPrefix(b, "dovecot: "):
@@ -50,7 +53,8 @@ func (r *headerParser) parseRareHeader(b []byte, h *header) bool {
 		return ok && h.parseMetalogRepeated(m)
 	case isDigit(c):
 		if i := bytes.IndexByte(b[:min(len(b), 24)], ' '); i >= 10 {
-			h.timestampKind, h.timestamp = timestampUnix, b[:i]
+			h.timestampKind = timestampUnix
+			h.timestamp = b[:i]
 			return r.parseHostAndTag(b, i+1, h)
 		}
 	}
@@ -73,7 +77,9 @@ func (r *headerParser) parseWithPriority(b []byte, h *header) bool {
 		if !ok {
 			return false
 		}
-		if h.timestampKind, h.timestamp = timestampISO, timestamp; string(timestamp) == "-" {
+		h.timestampKind = timestampISO
+		h.timestamp = timestamp
+		if string(timestamp) == "-" {
 			h.timestampKind = timestampNone
 		}
 		h.host = r.hostHash(host)
@@ -88,7 +94,8 @@ func (r *headerParser) parseMonthFirst(b []byte, h *header) bool {
 	n := wordLen(b[:min(len(b), 24)])
 	month := parseMonth(b)
 	if n != 3 || month == 0 {
-		if month = parseLocalizedMonth(b[:n], h.readTime); month == 0 {
+		month = parseLocalizedMonth(b[:n], h.readTime)
+		if month == 0 {
 			return false
 		}
 	}
@@ -110,7 +117,8 @@ func (r *headerParser) parseMonthFirst(b []byte, h *header) bool {
 	if end >= len(b) || b[end] != ' ' {
 		return false
 	}
-	h.timestampKind, h.timestamp = timestampBSD, append(s, b[n:end]...)
+	h.timestampKind = timestampBSD
+	h.timestamp = append(s, b[n:end]...)
 	return r.parseHostAndTag(b, end+1, h)
 }
 
@@ -134,7 +142,8 @@ func (r *headerParser) parseWeekdayFirst(b []byte, h *header) bool {
 	if string(zone) == "UTC" {
 		s = append(s, 'Z')
 	}
-	h.timestampKind, h.timestamp = timestampISO, s
+	h.timestampKind = timestampISO
+	h.timestamp = s
 	return r.parseHostAndTag(b, i+n+1+len(zone)+1, h)
 }
 
@@ -143,7 +152,8 @@ func (r *headerParser) parseTAI64N(b []byte, h *header) bool {
 	if len(b) < 34 || b[25] != ' ' || countLeading(b[1:], classHex, 24) != 24 {
 		return false
 	}
-	h.timestampKind, h.timestamp = timestampTAI, b[:25]
+	h.timestampKind = timestampTAI
+	h.timestamp = b[:25]
 	return r.parseHostAndTag(b, 26, h)
 }
 
@@ -161,12 +171,15 @@ func (h *header) parseDovecot1(b []byte) bool {
 	if n == 0 || b[n] != ' ' {
 		return false
 	}
-	h.timestamp, b = b[:n], b[n+1:]
+	h.timestamp = b[:n]
+	b = b[n+1:]
 	b, ok := cutLogLevel(b)
 	if !ok || !hasDovecotService(b) {
 		return false
 	}
-	h.mta, h.msg, h.repeatCount = Dovecot, b, 1
+	h.mta = Dovecot
+	h.msg = b
+	h.repeatCount = 1
 	return true
 }
 
@@ -177,7 +190,9 @@ func (h *header) parseMetalogRepeated(b []byte) bool {
 	if string(b) == "twice -" {
 		n, rest = 1, []byte(" times -")
 	}
-	h.timestampKind, h.repeatCount, h.isRepeatNotice = timestampNone, n, true
+	h.timestampKind = timestampNone
+	h.repeatCount = n
+	h.isRepeatNotice = true
 	return n > 0 && string(rest) == " times -"
 }
 
@@ -291,7 +306,9 @@ func (r *headerParser) parseRFC5424Fields(b []byte, strict bool, h *header) bool
 	if len(b) > 0 && b[0] == ' ' { // rsyslog keeps the space that followed the tag
 		b = b[1:]
 	}
-	h.tag, h.pid, h.msg = f[0], f[1], b
+	h.tag = f[0]
+	h.pid = f[1]
+	h.msg = b
 	h.role = roleForTag(h.tag)
 	h.expandRepeated()
 	return true
@@ -306,7 +323,8 @@ func skipStructuredData(b []byte) ([]byte, bool) {
 		return nil, false
 	}
 	for len(b) > 0 && b[0] == '[' {
-		i, quoted := 1, false
+		i := 1
+		quoted := false
 		for ; i < len(b); i++ {
 			if c := b[i]; c == '"' {
 				quoted = !quoted

@@ -69,7 +69,8 @@ func (p *Parser) DetectWrapper(head []byte, complete bool, o record.Options) *Un
 		if l[len(l)-1] != '\n' && !complete {
 			break
 		}
-		if l = bytes.TrimRight(l, "\r\n"); len(l) > 0 && !hasPrefix(l, "-- ") && string(l) != "--" && !hasPrefix(l, "Attaching to ") {
+		l = bytes.TrimRight(l, "\r\n")
+		if len(l) > 0 && !hasPrefix(l, "-- ") && string(l) != "--" && !hasPrefix(l, "Attaching to ") {
 			lines = append(lines, l)
 		}
 	}
@@ -164,7 +165,8 @@ func (w *Unwrapper) countHeaders(lines [][]byte) (servers, headers int) {
 	for _, l := range lines {
 		var h header
 		if w.headers.parse(l[:len(l):len(l)], &h) {
-			if headers++; h.mta != Auto || h.role.mta != Auto || w.patterns.HasTag(h.tag) {
+			headers++
+			if h.mta != Auto || h.role.mta != Auto || w.patterns.HasTag(h.tag) {
 				servers++
 			}
 		}
@@ -178,7 +180,8 @@ func (w *Unwrapper) countFormatLines(lines [][]byte) (n, dated int) {
 	for _, l := range lines {
 		var h header
 		if w.headers.parseCustomHeader(l, w.patterns, &h) {
-			if dated++; isFormatLine(h.msg, w.patterns) {
+			dated++
+			if isFormatLine(h.msg, w.patterns) {
 				n++
 			}
 		}
@@ -193,8 +196,10 @@ func (w *Unwrapper) initFromFirstLine(b []byte) bool {
 	case wrapperGrep:
 		n := countLeading(b, classDigit, 10)
 		w.hasLineNumber = n > 0 && n < len(b) && b[n] == ':'
-		if w.hasFileName = !w.hasLineNumber; w.hasFileName {
-			if b = b[fileNameLen(b):]; len(b) > 0 {
+		w.hasFileName = !w.hasLineNumber
+		if w.hasFileName {
+			b = b[fileNameLen(b):]
+			if len(b) > 0 {
 				n = countLeading(b[1:], classDigit, 10)
 				w.hasLineNumber = n > 0 && n+1 < len(b) && b[n+1] == ':'
 			}
@@ -293,7 +298,8 @@ func (w *Unwrapper) unwrapGrep(b []byte) ([]byte, bool) {
 		if n == 0 {
 			return nil, false
 		}
-		w.source, b = b[:n], b[n+1:]
+		w.source = b[:n]
+		b = b[n+1:]
 	}
 	if w.hasLineNumber {
 		n := countLeading(b, classDigit, 10)

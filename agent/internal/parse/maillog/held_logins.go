@@ -146,7 +146,9 @@ func (t *eventHolder) holdServerFailure(h *header, e *Event, reason holdReason, 
 	failure.mechanism = t.userHash(t.step.mechanism)
 	for w := range t.queue.undecided(e.Source) {
 		if w.session == 0 && w.isBackendFailureOf(name, 0) {
-			w.reason, w.session, w.mechanism = reason, failure.session, failure.mechanism
+			w.reason = reason
+			w.session = failure.session
+			w.mechanism = failure.mechanism
 			t.queue.postpone(w, failure)
 		}
 	}

@@ -112,7 +112,8 @@ func (q *heldQueue) confirm(w *heldEvent, at time.Time) {
 
 // postpone gives w the deadlines of a later event.
 func (q *heldQueue) postpone(w, later *heldEvent) {
-	w.deadline, w.readDeadline = later.deadline, later.readDeadline
+	w.deadline = later.deadline
+	w.readDeadline = later.readDeadline
 	heap.Fix(&q.byDeadline, w.heapIndex)
 }
 

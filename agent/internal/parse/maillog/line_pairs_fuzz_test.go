@@ -72,7 +72,8 @@ func FuzzSaslauthdPair(f *testing.F) {
 			}
 			return string(e.Login)
 		}
-		first, second := fail("192.0.2.1"), fail("192.0.2.2")
+		first := fail("192.0.2.1")
+		second := fail("192.0.2.2")
 		switch {
 		case other == "" && (second != "" || isPlainName(user) && first != user):
 			t.Errorf("logins %q and %q after one line", first, second)
@@ -123,7 +124,8 @@ func FuzzEximCwdPair(f *testing.F) {
 		f.Add(dir)
 	}
 	f.Fuzz(func(t *testing.T, dir string) {
-		if dir = "/" + dir; len(dir) >= maxPathLen {
+		dir = "/" + dir
+		if len(dir) >= maxPathLen {
 			return
 		}
 		p := New(Options{Seed: 1, Outgoing: true})

@@ -11,7 +11,8 @@ const maxLoginLen = 254
 
 // setLogin sets e.User and e.Login from a login name.
 func (n *nameHasher) setLogin(name []byte, e *Event) {
-	e.User, e.Login = n.userHash(name), nil
+	e.User = n.userHash(name)
+	e.Login = nil
 	if e.User != 0 && len(name) <= maxLoginLen {
 		e.Login = name
 	}
@@ -21,7 +22,8 @@ func (n *nameHasher) setLogin(name []byte, e *Event) {
 // ending in dots (MAX_LOG_USERNAME_LEN in auth-request.c). A truncated name could match another account, so it is
 // dropped, as is the placeholder "?".
 func (n *nameHasher) setDovecotLogin(name []byte, e *Event) {
-	if n.setLogin(name, e); len(name) >= 64 && bytes.HasSuffix(name, []byte("...")) || string(name) == "?" {
+	n.setLogin(name, e)
+	if len(name) >= 64 && bytes.HasSuffix(name, []byte("...")) || string(name) == "?" {
 		e.Login = nil
 	}
 }
@@ -35,7 +37,8 @@ func (n *nameHasher) unquoteLogin(name []byte) []byte {
 	n.unquoteBuf = n.unquoteBuf[:0]
 	for i := 0; i < len(name); i++ {
 		if name[i] == '\\' {
-			if i++; i == len(name) || name[i] != '\\' && name[i] != '"' {
+			i++
+			if i == len(name) || name[i] != '\\' && name[i] != '"' {
 				return nil
 			}
 		}

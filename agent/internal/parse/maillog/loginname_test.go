@@ -38,7 +38,8 @@ func TestLaterLineSuppliesMissingLoginName(t *testing.T) {
 		"name second": {[]string{server, auth}, "auth_failure  1; other anna 1; "},
 		"two names":   {[]string{server + ", sasl_username=anna", auth}, "auth_failure anna 1; other  1; "},
 	} {
-		p, got := New(Options{}), ""
+		p := New(Options{})
+		got := ""
 		var e Event
 		for _, l := range c.lines {
 			if p.Parse([]byte("Mar  2 10:00:00 mx1 "+l), corpusRef, &e) {

@@ -17,7 +17,8 @@ func muaFingerprint(id []byte) uint16 {
 		return 0
 	}
 	const lower, upper = 1, 2
-	h, letters := uint32(2166136261), uint32(0)
+	h := uint32(2166136261)
+	letters := uint32(0)
 	mix := func(c byte) { h = (h ^ uint32(c)) * 16777619 } // one step of the FNV-1a hash
 	for i, c := range id {
 		letter := c|0x20 >= 'a' && c|0x20 <= 'z'

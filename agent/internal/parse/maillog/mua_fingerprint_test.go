@@ -15,7 +15,8 @@ func TestMUAFingerprintDistinguishesMailClients(t *testing.T) {
 	}
 	seen := map[uint16]string{}
 	for _, p := range programs {
-		a, b := muaFingerprint([]byte(p[0])), muaFingerprint([]byte(p[1]))
+		a := muaFingerprint([]byte(p[0]))
+		b := muaFingerprint([]byte(p[1]))
 		if a == 0 || a != b || seen[a] != "" {
 			t.Errorf("%s: %d, %s: %d, %s", p[0], a, p[1], b, seen[a])
 		}

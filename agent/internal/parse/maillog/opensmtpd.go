@@ -70,7 +70,8 @@ func (p *opensmtpdParser) parse(h *header, e *Event) bool {
 		p.recordLogin(key, e)
 	case UnknownRecipient, RelayDenied, SenderReject, SpamReject:
 		if w := p.sessions.get(key); w != nil && w.trapExempt { // a mistake by an authenticated user is not an offence
-			e.Kind, e.User = Other, 0
+			e.Kind = Other
+			e.User = 0
 		}
 	case Delivered:
 		if w := p.sessions.get(key); w != nil {
@@ -102,7 +103,8 @@ func (p *opensmtpdParser) beginSession(key uint64, client netip.Addr, ok bool, e
 		p.sessions.remove(key)
 		return false
 	}
-	e.Kind, e.Source = Connect, client
+	e.Kind = Connect
+	e.Source = client
 	p.sessions.add(key, client, e.Time.Unix(), false)
 	return true
 }
@@ -202,7 +204,8 @@ func (p *opensmtpdParser) parseSessionEvent(h *header, what, b []byte, e *Event)
 			e.Kind = Disconnect
 		}
 	case "message":
-		e.Kind, e.Count = Delivered, 1
+		e.Kind = Delivered
+		e.Count = 1
 		if p.traps.matchOpenSMTPDMessage(b) {
 			e.Kind = Trap
 		}
@@ -248,7 +251,8 @@ func (p *opensmtpdParser) parseAuthentication(h *header, b []byte, e *Event) boo
 		e.Kind = AuthSuccess
 		p.setLogin(u, e)
 	case "permfail":
-		e.Kind, h.loginReport.reporter = AuthFailure, reporterAuth
+		e.Kind = AuthFailure
+		h.loginReport.reporter = reporterAuth
 		p.setLogin(u, e)
 	default:
 		e.Kind = Other
@@ -262,7 +266,9 @@ func (p *opensmtpdParser) recordLogin(key uint64, e *Event) {
 	if w == nil {
 		return
 	}
-	w.trapExempt, w.senderKind, w.senderHash = true, ByLogin, uint32(e.User>>32)
+	w.trapExempt = true
+	w.senderKind = ByLogin
+	w.senderHash = uint32(e.User >> 32)
 	w.submission, w.loginOnMX = true, true // OpenSMTPD does not log the server port, so assume port 25
 	if p.outgoingState.enabled {
 		p.outgoingState.senderNames.put(w.senderHash, e.Login)
@@ -279,7 +285,8 @@ func (t *Traps) matchOpenSMTPDMessage(b []byte) bool {
 // parseFailedCommand classifies a rejected command. For "RCPT TO:<R>", it also hashes the recipient.
 func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
 	if hasPrefix(command, "AUTH") && hasPrefix(result, "503 5.5.1 Invalid command: Command not supported") {
-		e.Kind, e.PasswordUnchecked = AuthFailure, true
+		e.Kind = AuthFailure
+		e.PasswordUnchecked = true
 		return
 	}
 	e.Kind = classifyFailedCommand(command, result)

@@ -30,16 +30,21 @@ func (p *opensmtpdParser) trackOutgoingEnvelope(session uint64, b []byte, now in
 	}
 	s := p.sessions.get(session)
 	if s == nil {
-		if s = p.transit.get(session); s == nil || s.senderKind != ByProgram {
+		s = p.transit.get(session)
+		if s == nil || s.senderKind != ByProgram {
 			return
 		}
 	}
-	from, senderHash, client := s.senderKind, s.senderHash, s.source()
+	from := s.senderKind
+	senderHash := s.senderHash
+	client := s.source()
 	if from == ExternalSender && p.outgoingState.isTrustedClient(client) {
 		from = ByAddress
 	}
 	w := p.transit.add(key, client, now, true)
-	w.trapExempt, w.senderKind, w.senderHash = true, from, senderHash
+	w.trapExempt = true
+	w.senderKind = from
+	w.senderHash = senderHash
 }
 
 // parseDeliveryResult parses OpenSMTPD's line for a remote (mta) or local (mda) delivery, starting after the session

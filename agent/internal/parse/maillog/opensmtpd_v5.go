@@ -81,7 +81,8 @@ func (p *opensmtpdParser) parseV5AcceptedMessage(b []byte, e *Event) bool {
 	if !ok || !p.setSessionSource(p.queueKey(id), e) {
 		return false
 	}
-	e.Kind, e.Count = Delivered, 1
+	e.Kind = Delivered
+	e.Count = 1
 	if w := p.sessions.get(p.queueKey(id)); !w.trapExempt && p.traps.matchOpenSMTPDMessage(b) {
 		e.Kind = Trap
 	}

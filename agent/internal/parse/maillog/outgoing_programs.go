@@ -81,7 +81,9 @@ func (p *eximParser) takeCallerDir(user []byte, now int64) []byte {
 		}
 		switch userOwned := hasPathElement(c.dir, user); {
 		case best < 0 || userOwned && !bestUserOwned:
-			best, dir, bestUserOwned = i, c.dir, userOwned
+			best = i
+			dir = c.dir
+			bestUserOwned = userOwned
 		case userOwned == bestUserOwned && !bytes.Equal(c.dir, dir):
 			dir = nil
 		}
@@ -107,7 +109,8 @@ func hasPathElement(path, name []byte) bool {
 // if it was logged. Such a message has no client address.
 func (s *commonState) trackProgramMessage(key uint64, user, path []byte, now int64) {
 	w := s.transit.add(key, netip.Addr{}, now, false)
-	w.trapExempt, w.senderKind = true, ByProgram
+	w.trapExempt = true
+	w.senderKind = ByProgram
 	s.setProgramSender(w, user, path)
 }
 
@@ -153,7 +156,8 @@ func (p *Parser) parsePHPMail(h *header) {
 		return
 	}
 	p.lineProvidesContext = true
-	file, to := b[:end], b[end+len("]: To: "):]
+	file := b[:end]
+	to := b[end+len("]: To: "):]
 	if i := bytes.Index(file, []byte("(")); i > 0 {
 		file = file[:i]
 	}

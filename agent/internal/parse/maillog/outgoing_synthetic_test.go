@@ -25,14 +25,16 @@ func TestMessagesInSyntheticLogAreAttributedToLogins(t *testing.T) {
 		p := New(Options{Seed: 1, Outgoing: true})
 		var e Event
 		var out Outgoing
-		seen, byKind := map[string]bool{}, map[SenderKind]int{}
+		seen := map[string]bool{}
+		byKind := map[SenderKind]int{}
 		for _, l := range m.Lines {
 			p.Parse([]byte(l), month.Start.AddDate(0, 1, 0), &e)
 			if !p.Outgoing(&out) {
 				continue
 			}
 			byKind[out.SenderKind]++
-			name, id := string(out.Name), string(out.QueueID)
+			name := string(out.Name)
+			id := string(out.QueueID)
 			if out.SenderKind == ByLogin && !slices.Contains(m.Logins, name) {
 				t.Fatalf("%+v: unknown login %q: %s", o, name, l)
 			}

@@ -104,7 +104,9 @@ func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
 		if !ok || len(rest) > 0 && rest[0] != ' ' && rest[0] != ':' {
 			return false
 		}
-		e.Kind, e.Source, e.FromPostscreen = l.kind, a, l.kind == DNSBLReject
+		e.Kind = l.kind
+		e.Source = a
+		e.FromPostscreen = l.kind == DNSBLReject
 		p.classifyPostscreenStep(l.prefix, b[:len(b)-len(rest)], rest, e)
 		return true
 	}
@@ -127,12 +129,14 @@ func parsePostscreenReject(b []byte, e *Event) bool {
 	if !ok {
 		return false
 	}
-	e.Source, e.Kind = a, Other
+	e.Source = a
+	e.Kind = Other
 	_, text := splitReply(r)
 	switch {
 	case hasPrefix(text, "Service unavailable; client ["):
 		e.Kind, e.DNSBLZone = classifyDNSBLReply(text), postfixDNSBLZone(r, a, postscreenDNSBLTemplates)
-		e.DNSBLFailed, e.FromPostscreen = e.Kind == Other && e.DNSBLZone != nil, e.DNSBLZone != nil
+		e.DNSBLFailed = e.Kind == Other && e.DNSBLZone != nil
+		e.FromPostscreen = e.DNSBLZone != nil
 	case len(r) > 0 && r[0] == '4' && hasPrefix(text, "Service currently unavailable"):
 		// postscreen defers a client that has just passed its deep protocol tests, which has the same effect as
 		// greylisting.

@@ -51,7 +51,8 @@ func (p *postfixParser) parseCleanup(m []byte, e *Event) bool {
 		if byMilter && len(reply) > 0 && reply[0] == '4' {
 			result = Deferred
 		}
-		if p.transit.recordSender(&w, uint64(w.senderHash)<<32, nil, w.source()); w.senderKind != ExternalSender {
+		p.transit.recordSender(&w, uint64(w.senderHash)<<32, nil, w.source())
+		if w.senderKind != ExternalSender {
 			p.recordOutgoing(&w, id, to, result, e.Time)
 		}
 	}
@@ -81,7 +82,8 @@ func parseContentReject(b []byte, e *Event) bool {
 	if i < 0 || i > 560 || bytes.LastIndex(b, marker) != i {
 		return false
 	}
-	head, after := b[:i], b[i+len(marker):]
+	head := b[:i]
+	after := b[i+len(marker):]
 	j := lastIndex(head, " from ")
 	if j < 0 {
 		return false
@@ -173,9 +175,11 @@ func (p *postfixParser) parseDelivery(m []byte, e *Event) bool {
 	if !ok {
 		return false
 	}
-	origTo, aliased := to, false
+	origTo := to
+	aliased := false
 	if c, ok := cutPrefix(b, "orig_to=<"); ok {
-		if origTo, b, aliased = bytes.Cut(c, []byte(">, ")); !aliased {
+		origTo, b, aliased = bytes.Cut(c, []byte(">, "))
+		if !aliased {
 			return false
 		}
 	}
@@ -217,7 +221,8 @@ func (p *postfixParser) parseDelivery(m []byte, e *Event) bool {
 		// fault.
 		return false
 	}
-	if e.Kind, e.User, e.RevokesDelivery = UnknownRecipient, p.recipientHash(to), w.singleRecipient; w.singleRecipient {
+	e.Kind, e.User, e.RevokesDelivery = UnknownRecipient, p.recipientHash(to), w.singleRecipient
+	if w.singleRecipient {
 		p.transit.remove(key)
 	}
 	return true
@@ -308,7 +313,8 @@ func isDiscardedByFilter(relay, status []byte) (reason []byte, ok bool) {
 	} else if hasPrefix(status, "bounced (host ") {
 		_, reply, _ := bytes.Cut(status, []byte("] said: "))
 		if matchesLayout(reply, "000 0.0.0 Reject, id=") && hasPrefix(reply, "554 5.7.") {
-			reason, ok = reply[len("554 5.7.0 Reject, id="):], true
+			reason = reply[len("554 5.7.0 Reject, id="):]
+			ok = true
 		}
 	}
 	if !ok {

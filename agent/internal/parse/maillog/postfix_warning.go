@@ -99,9 +99,12 @@ func (p *postfixParser) parseSASLFailure(b []byte, e *Event) bool {
 	switch {
 	case isAuthBackendError(r):
 		p.step.kind, p.step.login = stepNotRejected, e.Login
-		e.Kind, e.User = Other, 0
+		e.Kind = Other
+		e.User = 0
 	case failedBeforePasswordCheck(r):
-		e.Kind, e.User, e.Fault = Other, 0, ClientFault
+		e.Kind = Other
+		e.User = 0
+		e.Fault = ClientFault
 	}
 	return true
 }
@@ -156,7 +159,8 @@ func parseUnverifiedHostname(b []byte, e *Event) bool {
 	if !ok && len(c) > 0 && c[len(c)-1] == ':' {
 		a, ok = parseAddr(c[:len(c)-1])
 	}
-	e.Kind, e.Source = Other, a
+	e.Kind = Other
+	e.Source = a
 	return ok
 }
 
@@ -169,6 +173,7 @@ func parseLegacyUnverifiedHostname(b []byte, e *Event) bool {
 	}
 	a, ok := parseAddr(b[:i])
 	b = b[i+2:]
-	e.Kind, e.Source = Other, a
+	e.Kind = Other
+	e.Source = a
 	return ok && (hasPrefix(b, "hostname ") || hasPrefix(b, "address not listed for hostname "))
 }

@@ -78,9 +78,11 @@ func Redact(line []byte) string {
 		}
 		i += n
 	}
-	text, n := dnsblkey.Mask(string(out)), 0
+	text := dnsblkey.Mask(string(out))
+	n := 0
 	for i := range text {
-		if n++; n == maxRedactedChars {
+		n++
+		if n == maxRedactedChars {
 			if utf8.RuneCountInString(text[i:]) > 1 || long {
 				return text[:i] + "…"
 			}

@@ -29,9 +29,12 @@ const saslMatchWindowSeconds = 3
 // long for its Postfix failure line.
 func (a *saslNameMatcher) expireOldNames(log uint32, now int64) {
 	if d := now - a.lastLineAt; d > saslMatchWindowSeconds || d < -saslMatchWindowSeconds {
-		a.logID, a.unmatchedCount, a.ambiguous = log, 0, false
+		a.logID = log
+		a.unmatchedCount = 0
+		a.ambiguous = false
 	}
-	a.lastLineAt, a.ambiguous = now, a.ambiguous || a.logID != log
+	a.lastLineAt = now
+	a.ambiguous = a.ambiguous || a.logID != log
 }
 
 // addName records a login name whose password the SASL daemon rejected.
@@ -54,7 +57,8 @@ func (a *saslNameMatcher) addName(log uint32, now int64, user, realm []byte) {
 // takeName returns the login name that the SASL daemon logged for the n failed logins in a Postfix line, or nil if the
 // name is ambiguous.
 func (a *saslNameMatcher) takeName(log uint32, now int64, n int) []byte {
-	if a.expireOldNames(log, now); a.ambiguous || n > a.unmatchedCount {
+	a.expireOldNames(log, now)
+	if a.ambiguous || n > a.unmatchedCount {
 		a.ambiguous = true
 		return nil
 	}

@@ -119,7 +119,8 @@ func parseRelayPrefixedLine(b []byte, e *Event) bool {
 	case hasPrefix(c, ": probable open proxy: command="):
 		e.Kind = ProtocolError
 	case hasPrefix(c, ": ") && bytes.HasSuffix(c, []byte(" [rejected]")) && isAddressQueryCommand(c[2:]):
-		if e.Kind = ProtocolError; isTransactionCommand(c[2:]) {
+		e.Kind = ProtocolError
+		if isTransactionCommand(c[2:]) {
 			e.Kind = Other
 		}
 	default:
@@ -214,7 +215,8 @@ func parseLeadingRelay(b []byte, e *Event) (rest []byte, ok bool) {
 				break
 			}
 			c, _ = cutPrefix(c[n+1:], "IPv6:")
-			if n = bytes.IndexByte(c[:min(len(c), 100)], ']'); n < 0 {
+			n = bytes.IndexByte(c[:min(len(c), 100)], ']')
+			if n < 0 {
 				continue
 			}
 			if _, ok := parseAddr(c[:n]); ok {
@@ -307,7 +309,8 @@ func parseRuleset(b []byte, e *Event) bool {
 	}
 	c := b[i+len(marker):]
 	marker = []byte(", reject=")
-	if i = bytes.Index(c, marker); i < 0 || bytes.Count(b, marker) != 1 {
+	i = bytes.Index(c, marker)
+	if i < 0 || bytes.Count(b, marker) != 1 {
 		return false
 	}
 	if rest, ok := parseRelay(c[:i], e); !ok || len(rest) != 0 {
@@ -320,7 +323,8 @@ func parseRuleset(b []byte, e *Event) bool {
 		}
 	}
 	e.Temporary = !rc.permanent
-	if e.Kind = classifySendmailReply(rc, text); e.Kind == DNSBLReject {
+	e.Kind = classifySendmailReply(rc, text)
+	if e.Kind == DNSBLReject {
 		e.DNSBLZone = sendmailDNSBLZone(text, e.Source)
 	}
 	if e.Kind == Other && rc.permanent && hasPrefix(b, "check_mail, ") {
@@ -410,7 +414,8 @@ func (p *sendmailParser) countRejectedRecipient(h *header, id, to []byte, e *Eve
 
 // addRejections adds n to the number of rejected recipients of a message. Set trap if the recipient is a spamtrap.
 func (p *sendmailParser) addRejections(id []byte, n int, rcptHash uint64, trap bool, e *Event) {
-	key, now := p.queueKey(id), e.Time.Unix()
+	key := p.queueKey(id)
+	now := e.Time.Unix()
 	if w := p.rejectedRecipients.getUnexpired(key, now); w != nil {
 		n = min(n+w.storedCount()%dataAbortedFlag, dataAbortedFlag-1)
 		trap = trap || w.submission
@@ -443,7 +448,10 @@ func isRecipientList(hash uint64) bool { return hash != 0 && uint32(hash) == 0 }
 // without DATA, and an aborted DATA is preceded by a "collect:" line. If more recipients were rejected than accepted,
 // the event is UnknownRecipient with the number of rejected ones.
 func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
-	key, rejected, trap, rcptHash := p.queueKey(id), 0, false, uint64(0)
+	key := p.queueKey(id)
+	rejected := 0
+	trap := false
+	rcptHash := uint64(0)
 	if w := p.rejectedRecipients.getUnexpired(key, e.Time.Unix()); w != nil {
 		rejected, trap, rcptHash = w.storedCount(), w.submission, w.recipientHash()
 		p.rejectedRecipients.remove(key)
@@ -460,7 +468,8 @@ func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
 	if i < 0 {
 		return false
 	}
-	accepted, tail := 0, head[i+len(marker):]
+	accepted := 0
+	tail := head[i+len(marker):]
 	// If nrcpts= occurs twice, the client has forged one of them, so no recipient counts as accepted.
 	if bytes.LastIndex(head, marker) == i {
 		accepted, tail = parseCount(tail)
@@ -483,14 +492,20 @@ func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
 	trapExempt := bounce || login || msa
 	switch {
 	case trap && !trapExempt:
-		e.Kind, e.Count, trapExempt = Trap, 1, true
+		e.Kind = Trap
+		e.Count = 1
+		trapExempt = true
 	case rejected > accepted || rejected > 0 && !hasMessage:
-		e.Kind, e.Count, e.AutomatedSender, e.User = UnknownRecipient, rejected, bounce, rcptHash
+		e.Kind = UnknownRecipient
+		e.Count = rejected
+		e.AutomatedSender = bounce
+		e.User = rcptHash
 		e.SameMessage = isRecipientList(rcptHash)
 	case hasMessage:
 		e.Kind, e.Count, e.User = Delivered, 1, p.senderDomainHash(sender)
 	default:
-		e.Kind, e.Count = Other, 1
+		e.Kind = Other
+		e.Count = 1
 	}
 	if hasMessage {
 		w := p.transit.track(key, e, trapExempt) // always track the message, since a milter may still reject it
@@ -550,9 +565,12 @@ func (p *sendmailParser) parseCollect(id, b []byte, e *Event) bool {
 	if !ok && !hasPrefix(b, "premature EOM") {
 		return false
 	}
-	key, n, trap := p.queueKey(id), 0, false
+	key := p.queueKey(id)
+	n := 0
+	trap := false
 	if w := p.rejectedRecipients.getUnexpired(key, e.Time.Unix()); w != nil {
-		n, trap = w.storedCount()%dataAbortedFlag, w.submission
+		n = w.storedCount() % dataAbortedFlag
+		trap = w.submission
 	}
 	p.rejectedRecipients.addRejectionCount(key, n+dataAbortedFlag, 0, trap, e.Time.Unix())
 	if !ok {
@@ -593,7 +611,8 @@ func (p *sendmailParser) parseMilter(h *header, id, b []byte, e *Event) bool {
 		p.recordOutgoing(&w, id, nil, Rejected, e.Time)
 	}
 	w.copyClientTo(e)
-	e.Kind, e.RevokesDelivery = Other, true
+	e.Kind = Other
+	e.RevokesDelivery = true
 	if rejected {
 		e.Temporary = len(reply) > 0 && reply[0] == '4'
 		// The whole message was rejected, so recipient-specific kinds do not apply.
@@ -627,7 +646,8 @@ func (p *sendmailParser) parseDelivery(id, b []byte, e *Event) bool {
 	for rest := list; len(rest) > 0 && p.traps != nil; {
 		var r []byte
 		r, rest, _ = bytes.Cut(rest, []byte(","))
-		if r = trimAngleBrackets(r); p.traps.match(r) {
+		r = trimAngleBrackets(r)
+		if p.traps.match(r) {
 			origTo = r
 			break
 		}
@@ -655,7 +675,8 @@ func (p *sendmailParser) recordDeliveryResult(w *pendingEntry, id, to []byte, n 
 	case hasPrefix(stat, "Deferred"), bytes.Contains(b[:len(b)-len(stat)], []byte(", dsn=4.")):
 		result = Deferred
 	}
-	if p.recordOutgoing(w, id, to, result, e.Time); p.lineHasOutgoing {
+	p.recordOutgoing(w, id, to, result, e.Time)
+	if p.lineHasOutgoing {
 		p.outgoingState.currentResult.Count = n
 	}
 }

@@ -202,7 +202,8 @@ func mentionsSpam(text []byte) bool {
 		if j < 0 {
 			return false
 		}
-		if i += j + 4; i == len(text) || !isAlnum(text[i]) || text[i]|0x20 == 'm' {
+		i += j + 4
+		if i == len(text) || !isAlnum(text[i]) || text[i]|0x20 == 'm' {
 			return true
 		}
 	}
@@ -222,7 +223,8 @@ func splitReply(b []byte) (rc replyCode, text []byte) {
 	}
 	coded := false
 	if len(b) > 4 && isDigit(b[0]) && isDigit(b[1]) && isDigit(b[2]) && b[3] == ' ' {
-		rc.permanent, coded = b[0] == '5', true
+		rc.permanent = b[0] == '5'
+		coded = true
 		b = b[4:]
 	}
 	// Parse the enhanced status code, whose parts have up to three digits each.
@@ -230,7 +232,8 @@ func splitReply(b []byte) (rc replyCode, text []byte) {
 	var part [3]byte
 	for n < len(b) && n < 10 && (isDigit(b[n]) || b[n] == '.') {
 		if b[n] == '.' {
-			if dots++; dots > 2 {
+			dots++
+			if dots > 2 {
 				return rc, b
 			}
 			start = n + 1
@@ -245,7 +248,8 @@ func splitReply(b []byte) (rc replyCode, text []byte) {
 	if !coded {
 		rc.permanent = part[0] == '5'
 	}
-	rc.subject, rc.detail = part[1], part[2]
+	rc.subject = part[1]
+	rc.detail = part[2]
 	return rc, b[n+1:]
 }
 
@@ -264,7 +268,8 @@ func skipEchoedInput(b []byte) ([]byte, bool) {
 		c, _ := cutPrefix(b, ": ")
 		return c, true
 	}
-	depth, quoted := 0, false
+	depth := 0
+	quoted := false
 	for i := 0; i < len(b); i++ {
 		c := b[i]
 		if byteClass[c]&classEchoSyntax == 0 {
@@ -279,7 +284,8 @@ func skipEchoedInput(b []byte) ([]byte, bool) {
 		case c == '<':
 			depth++
 		case c == '>':
-			if depth--; depth <= 0 && i+2 < len(b) && b[i+1] == ':' && b[i+2] == ' ' {
+			depth--
+			if depth <= 0 && i+2 < len(b) && b[i+1] == ':' && b[i+2] == ' ' {
 				return b[i+3:], true
 			}
 		}

@@ -44,13 +44,16 @@ var errInvalidTrap = errors.New("invalid spamtrap")
 func (t *Traps) Add(s string) error {
 	local, domain, ok := splitEmailAddress(strings.ToLower(s))
 	if !ok {
-		local, domain = "", strings.ToLower(s)
+		local = ""
+		domain = strings.ToLower(s)
 	}
 	domain = strings.TrimSuffix(domain, ".")
 	switch {
 	case len(t.set) >= MaxTraps:
 		return fmt.Errorf("too many spamtraps (the limit is %d)", MaxTraps)
-	case len(s) > maxRecipientLen || strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r == 0x7f || strings.ContainsRune("<>,;\"()[]\\", r) }):
+	case len(s) > maxRecipientLen || strings.ContainsFunc(s, func(r rune) bool {
+		return r <= ' ' || r == 0x7f || strings.ContainsRune("<>,;\"()[]\\", r)
+	}):
 		return fmt.Errorf("%.80q: %w", s, errInvalidTrap)
 	case !strings.Contains(domain, ".") || strings.HasPrefix(domain, ".") || strings.Contains(domain, "..") || strings.Contains(domain, "*"):
 		return fmt.Errorf("%.80q: %w: %.80q is not a valid domain", s, errInvalidTrap, domain)
@@ -123,7 +126,8 @@ func (t *Traps) matchAt(a []byte, at int) bool {
 	if at <= 0 || len(a) > maxRecipientLen {
 		return false
 	}
-	local, domain := a[:at], a[at+1:]
+	local := a[:at]
+	domain := a[at+1:]
 	if n := len(domain); n > 0 && domain[n-1] == '.' {
 		domain = domain[:n-1]
 	}

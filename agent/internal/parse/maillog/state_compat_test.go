@@ -44,7 +44,9 @@ func TestSavedStateFromFirstReleaseRoundTrips(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := Options{Seed: 7, Recipients: true, MultipleLogs: true}
-	p, restored, e := New(o), New(o), Event{}
+	p := New(o)
+	restored := New(o)
+	e := Event{}
 	p.SwitchLog("main", Auto)
 	for _, l := range strings.Split(strings.TrimSpace(beforeRestart), "\n") {
 		p.Parse([]byte(l), corpusRef, &e)

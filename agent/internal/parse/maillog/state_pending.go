@@ -106,5 +106,7 @@ func (w *pendingEntry) source() netip.Addr { return netip.AddrFrom16(w.addr).Unm
 // copyClientTo copies the client's address, and whether the client used a submission service or authenticated, from the
 // tracked message w to the event e.
 func (w *pendingEntry) copyClientTo(e *Event) {
-	e.Source, e.Submission, e.loginOnMX = w.source(), w.submission, w.loginOnMX
+	e.Source = w.source()
+	e.Submission = w.submission
+	e.loginOnMX = w.loginOnMX
 }

@@ -38,7 +38,8 @@ func TestFailedLoginInTwoLogsCountsOnce(t *testing.T) {
 	parts := []part{{"mail.log", failedSMTPD}, {"dovecot.log", failedAuth}, {"mail.log", failedQuit}}
 	for _, order := range [][]int{{0, 1, 2}, {1, 0, 2}, {0, 2, 1}} {
 		for _, restart := range []bool{false, true} {
-			p, n := New(Options{Seed: 7, MultipleLogs: true}), 0
+			p := New(Options{Seed: 7, MultipleLogs: true})
+			n := 0
 			for _, i := range order {
 				n += feedLog(t, p, parts[i].log, parts[i].line)[AuthFailure]
 				if restart {
@@ -103,7 +104,8 @@ func TestEximRejectionInMainAndRejectLogCountsOnce(t *testing.T) {
 		}
 	}
 	// Read one log far ahead of the other, as happens during the backfill at start-up.
-	p, sum := New(Options{Seed: 7, MultipleLogs: true}), 0
+	p := New(Options{Seed: 7, MultipleLogs: true})
+	sum := 0
 	var lines []string
 	for i := range 30_000 {
 		at := time.Date(2026, 3, 2, 8, 0, i/10, 0, time.UTC)

@@ -138,7 +138,8 @@ func TestJournalFileIsTrustedByUserAndContainer(t *testing.T) {
 	container := func(name, command, uid string) string {
 		return journalJSON("CONTAINER_NAME", name, "_COMM", command, "_UID", uid, "MESSAGE", line)
 	}
-	mail, web := container("mail", "dockerd", "0"), container("web", "dockerd", "0")
+	mail := container("mail", "dockerd", "0")
+	web := container("web", "dockerd", "0")
 
 	checkDecode(t, newTestDecoder(), []string{host("999"), host("1000"), host(nil), web}, hostLine, untrusted, hostLine, untrusted)
 	checkDecode(t, newTestDecoder(), []string{mail, container("mail", "dockerd", "1000"), mail}, line, untrusted, line)

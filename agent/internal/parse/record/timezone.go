@@ -73,7 +73,12 @@ func NewZoneDetector(parseTimestamp TimestampFunc, host *time.Location) *ZoneDet
 	if host == nil {
 		host = time.Local
 	}
-	return &ZoneDetector{parseTimestamp: parseTimestamp, hostLocation: host, wholeLog: zoneState{known: true, zone: hostZone}, byProgram: map[string]*zoneState{}}
+	return &ZoneDetector{
+		parseTimestamp: parseTimestamp,
+		hostLocation:   host,
+		wholeLog:       zoneState{known: true, zone: hostZone},
+		byProgram:      map[string]*zoneState{},
+	}
 }
 
 // RecordArrival records that the lines in b, which are processed next, were read at time now.
@@ -163,7 +168,8 @@ func (z *ZoneDetector) measureOffset(line []byte, preferredOffset int) (off int,
 		return 0, false, false
 	}
 	ahead := func(t time.Time) int { return int(at.Sub(t) / time.Second) }
-	low, high := ahead(a.readAt.Add(time.Second)), ahead(a.writtenAfter.Add(-MaxLogDelay))
+	low := ahead(a.readAt.Add(time.Second))
+	high := ahead(a.writtenAfter.Add(-MaxLogDelay))
 	first := floorToMultiple(low+zoneGranularity-1, zoneGranularity)
 	if first > high || first < -12*3600 || first > 14*3600 {
 		return 0, false, false
@@ -199,16 +205,21 @@ func (z *ZoneDetector) recordEvidence(p *zoneState, zone int, near bool) {
 	a := &z.arrival
 	for _, p := range []*zoneState{p, &z.wholeLog} {
 		if !p.lastRead.Equal(a.readAt) {
-			p.lastRead, p.prevStreak = a.readAt, p.streak
+			p.lastRead = a.readAt
+			p.prevStreak = p.streak
 		}
 		if p.candidateZone != zone {
-			p.candidateZone, p.streak, p.prevStreak = zone, 0, 0
+			p.candidateZone = zone
+			p.streak = 0
+			p.prevStreak = 0
 		}
 		if a.lineCount <= maxLiveLines || a.readAt.Sub(p.lastCountedAt) >= time.Second {
-			p.streak, p.lastCountedAt = min(p.streak+1, zoneConfirmLines), a.readAt
+			p.streak = min(p.streak+1, zoneConfirmLines)
+			p.lastCountedAt = a.readAt
 		}
 		if p.streak >= zoneConfirmLines {
-			p.known, p.zone = true, zone
+			p.known = true
+			p.zone = zone
 		}
 	}
 }
@@ -287,7 +298,8 @@ func (z *ZoneDetector) Describe(now time.Time) string {
 		off := time.Duration(zone-z.utcOffset(now)) * time.Second
 		side := "ahead of"
 		if off < 0 {
-			side, off = "behind", -off
+			side = "behind"
+			off = -off
 		}
 		return fmt.Sprintf("%s %s %s this host's time zone and are read as UTC%s", subject, hint.Duration(off), side, now.In(fixedZone(zone)).Format("-07:00"))
 	}

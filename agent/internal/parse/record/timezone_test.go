@@ -81,7 +81,8 @@ func (l *zoneLog) wantDescription(want string) {
 }
 
 func TestZoneDetectorInfersTimeZone(t *testing.T) {
-	summer, winter := time.Date(2026, 7, 10, 12, 0, 0, 0, time.UTC), time.Date(2026, 12, 10, 12, 0, 0, 0, time.UTC)
+	summer := time.Date(2026, 7, 10, 12, 0, 0, 0, time.UTC)
+	winter := time.Date(2026, 12, 10, 12, 0, 0, 0, time.UTC)
 
 	t.Run("a container in UTC on a host elsewhere", func(t *testing.T) {
 		for host, want := range map[string]string{
@@ -178,7 +179,8 @@ func TestZoneDetectorInfersTimeZone(t *testing.T) {
 	t.Run("summer time begins and ends", func(t *testing.T) {
 		berlin := loadLocation(t, "Europe/Berlin")
 		for _, change := range []time.Time{time.Date(2026, 3, 29, 1, 0, 0, 0, time.UTC), time.Date(2026, 10, 25, 1, 0, 0, 0, time.UTC)} {
-			own, container := newZoneLog(t, "Europe/Berlin", change.Add(-90*time.Minute)), newZoneLog(t, "Europe/Berlin", change.Add(-90*time.Minute))
+			own := newZoneLog(t, "Europe/Berlin", change.Add(-90*time.Minute))
+			container := newZoneLog(t, "Europe/Berlin", change.Add(-90*time.Minute))
 			for range 180 {
 				own.writeLiveLines(1, berlin, "postfix/smtpd")
 				own.now = own.now.Add(time.Minute)

@@ -17,9 +17,13 @@ func Open(t testing.TB, dir string) *store.Writer {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	w, _, err := store.OpenWriter(store.WriterOptions{
-		Path: filepath.Join(dir, "state.db"), Node: "mx1", Log: log, Warnings: health.NewWarnings(log),
-		Panics: health.NewPanics(log), Table: block.New(block.Options{Origin: "mx1"}),
-		Publish: func() {},
+		Path:     filepath.Join(dir, "state.db"),
+		Node:     "mx1",
+		Log:      log,
+		Warnings: health.NewWarnings(log),
+		Panics:   health.NewPanics(log),
+		Table:    block.New(block.Options{Origin: "mx1"}),
+		Publish:  func() {},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -55,7 +55,8 @@ func (n *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	name := strings.ToLower(q.Question[0].Name)
 	n.mu.Lock()
 	n.queries[name]++
-	data, silent := n.records[name+" "+dns.TypeToString[q.Question[0].Qtype]], n.dropped[name]
+	data := n.records[name+" "+dns.TypeToString[q.Question[0].Qtype]]
+	silent := n.dropped[name]
 	exists := false
 	for k := range n.records {
 		exists = exists || strings.HasPrefix(k, name+" ")
@@ -97,7 +98,10 @@ func Serve(t testing.TB) (*Server, *resolve.Resolver, *atomic.Int64) {
 	case err := <-done:
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = srv.Shutdown(); <-done })
+	t.Cleanup(func() {
+		_ = srv.Shutdown()
+		<-done
+	})
 	clockOffset := new(atomic.Int64)
 	r, err := resolve.New(resolve.Options{
 		Servers: []netip.AddrPort{netip.MustParseAddrPort(srv.PacketConn.LocalAddr().String())},

@@ -45,7 +45,8 @@ func Start(t testing.TB, run func(context.Context)) *Task {
 		run(t.Context())
 	}()
 	t.Cleanup(func() {
-		if <-x.done; x.panic != nil {
+		<-x.done
+		if x.panic != nil {
 			t.Errorf("unexpected panic: %v", x.panic)
 		}
 	})
