@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 )
 
 // maxDNSAllows limits the number of DNS-based allowlist entries, because each one is either resolved daily or compared
@@ -24,8 +23,8 @@ func (c *checker) checkAllow(f *rawConfig) {
 			c.errorf(at, "separate the entries with commas, as in allow: [192.0.2.0/24, 198.51.100.7]", "%.80q contains spaces", a)
 			continue
 		}
-		if dnsallow.HasRulePrefix(a) {
-			snd, err := dnsallow.Parse(a)
+		if IsDNSAllow(a) {
+			snd, err := ParseDNSAllow(a)
 			switch {
 			case err != nil:
 				c.errorf(at, "use spf:example.org (the networks in its SPF record), domain:example.org (clients with a verified hostname in that domain) or host:mx.example.org (its IP addresses)", "%v", err)
@@ -58,14 +57,14 @@ func (c *checker) checkAllow(f *rawConfig) {
 func isAllowEntry(s string) bool {
 	addr, _, _ := strings.Cut(s, "/")
 	_, addrErr := netip.ParseAddr(addr)
-	_, ruleErr := dnsallow.Parse(s)
+	_, ruleErr := ParseDNSAllow(s)
 	return addrErr == nil || ruleErr == nil
 }
 
 // withBuiltinAllows appends the built-in allowlist entries that list does not already contain.
-func withBuiltinAllows(list []dnsallow.Sender) []dnsallow.Sender {
-	for _, p := range dnsallow.Preset() {
-		if !slices.ContainsFunc(list, func(s dnsallow.Sender) bool { return s.Rule == p.Rule }) {
+func withBuiltinAllows(list []DNSAllow) []DNSAllow {
+	for _, p := range BuiltinDNSAllows() {
+		if !slices.ContainsFunc(list, func(s DNSAllow) bool { return s.Rule == p.Rule }) {
 			list = append(list, p)
 		}
 	}

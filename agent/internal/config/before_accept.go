@@ -1,6 +1,6 @@
 package config
 
-import "github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+import "github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 
 // BeforeAcceptThreshold returns the DNSBL score at which a source is blocked before its first connection is accepted.
 // It defaults to threshold, the score at which log evidence causes a block.
@@ -21,14 +21,14 @@ func (c *checker) checkBeforeAccept(v any) {
 		return
 	case v == true:
 		d.BeforeAccept = true
-	case isNumber && n >= 1 && n <= dnslist.MaxPoints:
+	case isNumber && n >= 1 && n <= dnsbl.MaxPoints:
 		d.BeforeAccept = true
 		d.BeforeAcceptPoints = n
 	default:
-		c.errorf("$.dns.before_accept", beforeAcceptHint, "expected true, false or a score from 1 to %d, got %s", dnslist.MaxPoints, describeValue(v))
+		c.errorf("$.dns.before_accept", beforeAcceptHint, "expected true, false or a score from 1 to %d, got %s", dnsbl.MaxPoints, describeValue(v))
 		return
 	}
-	switch maxPoints, need := dnslist.MaxTotalPoints(d.Lists), d.BeforeAcceptThreshold(c.cfg.Block.Threshold); {
+	switch maxPoints, need := dnsbl.MaxTotalPoints(d.Lists), d.BeforeAcceptThreshold(c.cfg.Block.Threshold); {
 	case len(d.Lists) == 0:
 		c.errorf("$.dns.before_accept", "add DNSBLs to dns.lists, or remove before_accept", "no DNSBL to query: dns.lists is empty")
 	case maxPoints < need:

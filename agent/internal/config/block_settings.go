@@ -11,7 +11,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -80,10 +80,10 @@ func (c *checker) checkWeights(list map[string]float64) {
 		w := list[name]
 		k, ok := maillog.ParseKind(name)
 		ok = ok && k != maillog.None
-		rule := !ok && slices.Contains(score.RuleNames(), name)
+		rule := !ok && slices.Contains(rules.Names(), name)
 		switch at := "$.weights." + name; {
 		case !ok && !rule:
-			c.errorf("$.weights", "use an event kind ("+strings.Join(weightNames(), ", ")+") or a rule ("+strings.Join(score.RuleNames(), ", ")+")", "unknown event kind or rule %q", name)
+			c.errorf("$.weights", "use an event kind ("+strings.Join(weightNames(), ", ")+") or a rule ("+strings.Join(rules.Names(), ", ")+")", "unknown event kind or rule %q", name)
 		case !rule && !k.Has(maillog.Weighted):
 			c.errorf(at, "remove the entry", "events of kind %s have no weight", name)
 		case math.IsNaN(w) || w < 0 || w > 10000:
@@ -92,8 +92,8 @@ func (c *checker) checkWeights(list map[string]float64) {
 			cfg.setRulePoints(name, w)
 		default:
 			cfg.Weights[k] = w
-			if _, explicit := list[score.PTRRejectedRule]; k == maillog.NoRDNS && !explicit {
-				cfg.setRulePoints(score.PTRRejectedRule, w) // the rule has 1 point, so scaling it by w gives w
+			if _, explicit := list[rules.PTRRejectedName]; k == maillog.NoRDNS && !explicit {
+				cfg.setRulePoints(rules.PTRRejectedName, w) // the rule has 1 point, so scaling it by w gives w
 			}
 		}
 	}

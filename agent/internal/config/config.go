@@ -17,8 +17,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/bounded"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -42,16 +40,14 @@ type Config struct {
 	Logs          []Log
 	// NoLogs is set by "logs: none". The host then reads no logs and only enforces the blocks that it receives from
 	// peers.
-	NoLogs      bool
-	Block       Block
-	Weights     [maillog.NumKinds]float64 // points by kind of log event
-	RulePoints  map[string]float64        // point overrides by scoring rule name; nil uses the defaults
-	Traps       *maillog.Traps            // spamtraps; nil if there are none
+	NoLogs bool
+	Scoring
+	Traps       *maillog.Traps // spamtraps; nil if there are none
 	Allow       []Allow
-	DNSAllows   []dnsallow.Sender // DNS-based allowlist entries: configured first, then built-in
-	StatePath   string            // path of the state file
-	Socket      string            // path of the control socket
-	Pins        string            // directory of the pinned BPF objects
+	DNSAllows   []DNSAllow // DNS-based allowlist entries: configured first, then built-in
+	StatePath   string     // path of the state file
+	Socket      string     // path of the control socket
+	Pins        string     // directory of the pinned BPF objects
 	DryRun      bool
 	Cluster     *Cluster // nil for a standalone node
 	DNS         DNS
@@ -223,28 +219,20 @@ const confirmedRejectWeight = 20
 
 // Default returns the configuration of an empty file.
 func Default() *Config {
-	v := score.DefaultConfig()
 	return &Config{
 		Interfaces:      []string{"auto"},
 		Attach:          "auto",
 		MXPorts:         []uint16{25},
 		SubmissionPorts: []uint16{465, 587},
-		Block: Block{
-			Duration:    v.BlockDuration,
-			MaxDuration: v.MaxBlockDuration,
-			HalfLife:    v.HalfLife,
-			Threshold:   v.Threshold,
-			IPv6Prefix:  v.IPv6Prefix,
-		},
-		Weights:   defaultWeights(),
-		DNS:       DNS{DetectLists: true},
-		Limits:    Limits{Flood: true},
-		Privacy:   Privacy{Retention: defaultRetention},
-		DNSAllows: withBuiltinAllows(nil),
-		Formats:   shippedFormats(),
-		StatePath: "/var/lib/mxshield/state.db",
-		Socket:    "/run/mxshield/control.sock",
-		Pins:      "/sys/fs/bpf/mxshield",
+		Scoring:         Scoring{Block: DefaultBlock(), Weights: defaultWeights()},
+		DNS:             DNS{DetectLists: true},
+		Limits:          Limits{Flood: true},
+		Privacy:         Privacy{Retention: defaultRetention},
+		DNSAllows:       withBuiltinAllows(nil),
+		Formats:         shippedFormats(),
+		StatePath:       "/var/lib/mxshield/state.db",
+		Socket:          "/run/mxshield/control.sock",
+		Pins:            "/sys/fs/bpf/mxshield",
 	}
 }
 

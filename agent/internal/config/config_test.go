@@ -3,7 +3,6 @@ package config
 import (
 	"errors"
 	"maps"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -13,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -109,26 +107,6 @@ dry_run: true
 }
 
 // Any half-life must apply exactly as written, and weights must accept rule names as well as event kinds.
-// TestNoRDNSWeightScalesItsRule checks the score that one rejection because of a PTR record adds.
-func TestNoRDNSWeightScalesItsRule(t *testing.T) {
-	for weights, want := range map[string]float64{
-		"{}": 1, "{no_rdns: 1}": 1, "{no_rdns: 30}": 30, "{no_rdns: 0}": 0, "{no_rdns: 30, name-refused: 4}": 4,
-	} {
-		c, err := Parse("test.yaml", []byte("weights: "+weights+"\n"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		s := score.New(c.Scoring(c.Weights, 1))
-		now := time.Now()
-		client := netip.MustParseAddr("198.51.100.7")
-		s.Observe(&maillog.Event{Kind: maillog.NoRDNS, Source: client, Time: now, Count: 1}, now)
-		a, _ := s.Lookup(client, now)
-		if shown := c.Settings().Points[score.PTRRejectedRule]; a.Evidence.Score != want || shown != want {
-			t.Errorf("weights: %s: scored %v and shown as %v, want %v", weights, a.Evidence.Score, shown, want)
-		}
-	}
-}
-
 func TestParseHalfLifeAndRuleWeights(t *testing.T) {
 	for text, want := range map[string]time.Duration{"1h": time.Hour, "60m": time.Hour, "61m": 61 * time.Minute} {
 		c, err := Parse("f", []byte("block: {half_life: "+text+"}\n"))

@@ -10,14 +10,13 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/enforce/dnszone"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 )
 
 // DNS holds the settings for resolvers, DNSBLs and the published zones.
 type DNS struct {
 	Resolvers   []netip.AddrPort // if empty, the resolvers in /etc/resolv.conf are used
-	Lists       []dnslist.List   // DNSBLs to query, without their access keys; see dnslist.List.LoadKey
+	Lists       []dnsbl.List     // DNSBLs to query, without their access keys; see dnsbl.List.LoadKey
 	DetectLists bool             // whether to detect the MTA's DNSBLs because dns.lists is unset
 	Publish     *Publish         // nil if no zone is published
 	OwnPrefixes []netip.Prefix   // the operator's own addresses, which are monitored for listings
@@ -90,7 +89,7 @@ func (c *checker) checkDNS(f *rawDNS) {
 	d.DetectLists = f.Lists == nil
 	for i, item := range f.Lists {
 		at := fmt.Sprintf("$.dns.lists[%d]", i)
-		var l dnslist.List
+		var l dnsbl.List
 		ok := false
 		switch v := item.(type) {
 		case string:
@@ -103,7 +102,7 @@ func (c *checker) checkDNS(f *rawDNS) {
 		if !ok {
 			continue
 		}
-		if other := slices.IndexFunc(d.Lists, func(o dnslist.List) bool { return o.Zone == l.Zone }); other >= 0 {
+		if other := slices.IndexFunc(d.Lists, func(o dnsbl.List) bool { return o.Zone == l.Zone }); other >= 0 {
 			c.errorf(at, "put all of its return codes in one entry", "duplicate DNSBL %s", l.Name)
 			continue
 		}
@@ -182,10 +181,10 @@ func (c *checker) checkPublish(f *rawDNS) {
 			p.Listen = l
 		}
 	}
-	if err := dnszone.CheckName(p.Zone); err != nil && (p.Zone != "" || p.KnownSendersZone == "") {
+	if err := CheckZoneName(p.Zone); err != nil && (p.Zone != "" || p.KnownSendersZone == "") {
 		c.errorf(at, "set zone to a subdomain of one of your domains, such as bl.example.org", "zone: %v", err)
 	}
-	if err := dnszone.CheckName(p.KnownSendersZone); err != nil && p.KnownSendersZone != "" {
+	if err := CheckZoneName(p.KnownSendersZone); err != nil && p.KnownSendersZone != "" {
 		c.errorf(at+".known", "use a subdomain of one of your domains, such as known.example.org", "%v", err)
 	}
 	if isSubdomain := func(a, b string) bool { return strings.HasSuffix("."+a, "."+b) }; p.Zone != "" && p.KnownSendersZone != "" && (isSubdomain(p.Zone, p.KnownSendersZone) || isSubdomain(p.KnownSendersZone, p.Zone)) {
@@ -228,8 +227,8 @@ const dnsblHint = `use an entry such as {zone: zen.spamhaus.org}, {zone: bl.exam
 
 // parseDNSBLString parses a dns.lists item that is a string: either an entry in postscreen_dnsbl_sites syntax or the
 // zone name of a preset.
-func (c *checker) parseDNSBLString(at, s string) (dnslist.List, bool) {
-	l, err := dnslist.ParseSite(s)
+func (c *checker) parseDNSBLString(at, s string) (dnsbl.List, bool) {
+	l, err := dnsbl.ParseSite(s)
 	switch {
 	case err != nil:
 		c.errorf(at, dnsblHint, "%v", err)
@@ -244,7 +243,7 @@ func (c *checker) parseDNSBLString(at, s string) (dnslist.List, bool) {
 // dnsblKeys holds the keys of a dns.lists item.
 var dnsblKeys = []string{"zone", "codes", "key_file", "rate", "daily"}
 
-func (c *checker) parseDNSBLMapping(at string, m map[string]any) (l dnslist.List, ok bool) {
+func (c *checker) parseDNSBLMapping(at string, m map[string]any) (l dnsbl.List, ok bool) {
 	errsBefore := len(c.errs)
 	for _, k := range slices.Sorted(maps.Keys(m)) {
 		if !slices.Contains(dnsblKeys, k) {
@@ -256,7 +255,7 @@ func (c *checker) parseDNSBLMapping(at string, m map[string]any) (l dnslist.List
 		c.errorf(at, dnsblHint, "zone is missing")
 		return l, false
 	}
-	l, err := dnslist.NewList(zone)
+	l, err := dnsbl.NewList(zone)
 	if err != nil {
 		c.errorf(at+".zone", dnsblHint, "%v", err)
 		return l, false
@@ -264,7 +263,7 @@ func (c *checker) parseDNSBLMapping(at string, m map[string]any) (l dnslist.List
 	if v, has := m["codes"]; has {
 		l.Codes = c.parseDNSBLCodes(at, v)
 	} else if len(l.Codes) == 0 && l.DefunctReason() == "" {
-		c.errorf(at, "assign points to its return codes, as in codes: {\"127.0.0.2\": 60}, or use a preset: "+strings.Join(dnslist.Presets(), ", "), "codes is required because %s is not a preset", l.Name)
+		c.errorf(at, "assign points to its return codes, as in codes: {\"127.0.0.2\": 60}, or use a preset: "+strings.Join(dnsbl.Presets(), ", "), "codes is required because %s is not a preset", l.Name)
 	}
 	if v, has := m["key_file"]; has {
 		path, isText := v.(string)
@@ -297,7 +296,7 @@ func (c *checker) parseDNSBLMapping(at string, m map[string]any) (l dnslist.List
 	return l, len(c.errs) == errsBefore
 }
 
-func (c *checker) parseDNSBLCodes(at string, v any) (list []dnslist.Code) {
+func (c *checker) parseDNSBLCodes(at string, v any) (list []dnsbl.Code) {
 	at += ".codes"
 	m, ok := v.(map[string]any)
 	if !ok || len(m) == 0 || len(m) > maxDNSBLCodes {
@@ -305,17 +304,17 @@ func (c *checker) parseDNSBLCodes(at string, v any) (list []dnslist.Code) {
 		return nil
 	}
 	for _, k := range slices.Sorted(maps.Keys(m)) {
-		p, err := dnslist.ParsePattern(k)
+		p, err := dnsbl.ParsePattern(k)
 		if err != nil {
 			c.errorf(at, "use a return code such as 127.0.0.2, or a pattern such as 127.0.0.[4..7]", "%v", err)
 			continue
 		}
 		n, isNumber := asNumber(m[k])
-		if !isNumber || math.IsNaN(n) || math.Abs(n) > dnslist.MaxPoints {
-			c.errorf(at, fmt.Sprintf("use points from -%d to %d; negative points are for DNSWLs, and a client is blocked at block.threshold", dnslist.MaxPoints, dnslist.MaxPoints), "%.40q: %s is out of range", k, describeValue(m[k]))
+		if !isNumber || math.IsNaN(n) || math.Abs(n) > dnsbl.MaxPoints {
+			c.errorf(at, fmt.Sprintf("use points from -%d to %d; negative points are for DNSWLs, and a client is blocked at block.threshold", dnsbl.MaxPoints, dnsbl.MaxPoints), "%.40q: %s is out of range", k, describeValue(m[k]))
 			continue
 		}
-		list = append(list, dnslist.Code{Pattern: p, Points: n})
+		list = append(list, dnsbl.Code{Pattern: p, Points: n})
 	}
 	return list
 }

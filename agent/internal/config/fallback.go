@@ -9,14 +9,13 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/bounded"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 )
 
 // Fallback holds the settings that still apply when the config file is invalid, chiefly those that prevent blocks.
 type Fallback struct {
 	DryRun    bool
-	Allow     []netip.Prefix    // may contain duplicates
-	DNSAllows []dnsallow.Sender // spf:, domain: and host: allowlist entries
+	Allow     []netip.Prefix // may contain duplicates
+	DNSAllows []DNSAllow     // spf:, domain: and host: allowlist entries
 
 	statePath, socketPath, pinDir string // paths of the state file, the control socket and the BPF pins
 }
@@ -84,7 +83,7 @@ func (m *Fallback) addAllowEntries(line string) {
 			if !isTooWideToAllow(p) {
 				m.Allow = append(m.Allow, p)
 			}
-		} else if s, err := dnsallow.Parse(word); err == nil && len(m.DNSAllows) < maxDNSAllows && !slices.Contains(m.DNSAllows, s) {
+		} else if s, err := ParseDNSAllow(word); err == nil && len(m.DNSAllows) < maxDNSAllows && !slices.Contains(m.DNSAllows, s) {
 			m.DNSAllows = append(m.DNSAllows, s)
 		}
 	}
@@ -104,8 +103,8 @@ func (c *Config) ApplyFallback(m Fallback) {
 		}
 	}
 	for _, s := range m.DNSAllows {
-		if !slices.ContainsFunc(c.DNSAllows, func(o dnsallow.Sender) bool { return o.Rule == s.Rule }) {
-			c.DNSAllows = append([]dnsallow.Sender{s}, c.DNSAllows...)
+		if !slices.ContainsFunc(c.DNSAllows, func(o DNSAllow) bool { return o.Rule == s.Rule }) {
+			c.DNSAllows = append([]DNSAllow{s}, c.DNSAllows...)
 		}
 	}
 }

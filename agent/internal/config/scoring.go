@@ -4,30 +4,34 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Scoring returns the configuration for the scorer. weights is either c.Weights or a copy that the caller has adjusted.
-func (c *Config) Scoring(weights [maillog.NumKinds]float64, seed uint64) score.Config {
-	v := score.DefaultConfig()
-	b := c.Block
-	v.Threshold = b.Threshold
-	v.HalfLife = b.HalfLife
-	v.BlockDuration = b.Duration
-	v.MaxBlockDuration = b.MaxDuration
-	v.IPv6Prefix = b.IPv6Prefix
-	v.Weights = weights
-	v.Seed = seed
-	v.Points = c.RulePoints
-	return v
+// Scoring holds the settings that determine which clients are blocked, and for how long.
+type Scoring struct {
+	Block      Block
+	Weights    [maillog.NumKinds]float64 // points by kind of log event
+	RulePoints map[string]float64        // point overrides by scoring rule name; nil uses the defaults
+}
+
+// DefaultBlock returns the settings of an empty block section.
+func DefaultBlock() Block {
+	return Block{
+		Duration:    72 * time.Hour,
+		MaxDuration: 168 * time.Hour,
+		HalfLife:    90 * time.Minute,
+		Threshold:   100,
+		IPv6Prefix:  64,
+	}
 }
 
 // Settings returns the effective scoring settings.
-func (c *Config) Settings() control.Settings {
+func (c *Scoring) Settings() control.Settings {
 	b := c.Block
 	s := control.Settings{
 		Threshold:       b.Threshold,
@@ -35,9 +39,9 @@ func (c *Config) Settings() control.Settings {
 		ForSeconds:      b.Duration.Seconds(),
 		MaxSeconds:      b.MaxDuration.Seconds(),
 		IPv6Prefix:      b.IPv6Prefix,
-		Points:          score.EffectivePoints(c.Weights, c.RulePoints),
+		Points:          rules.EffectivePoints(c.Weights, c.RulePoints),
 	}
-	defaults := score.EffectivePoints(defaultWeights(), nil)
+	defaults := rules.EffectivePoints(defaultWeights(), nil)
 	for name := range defaults {
 		if _, ok := s.Points[name]; !ok {
 			s.Points[name] = 0
@@ -52,7 +56,7 @@ func (c *Config) Settings() control.Settings {
 }
 
 func defaultWeights() [maillog.NumKinds]float64 {
-	w := score.DefaultWeights()
+	w := rules.DefaultWeights()
 	w[maillog.DNSBLReject] = confirmedRejectWeight
 	return w
 }

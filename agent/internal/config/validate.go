@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/mxshield/mxshield/agent/internal/enforce/dnszone"
 	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 )
 
@@ -123,7 +122,7 @@ func (c *checker) checkOwnDomains(list []string) {
 	for i, s := range list {
 		at := fmt.Sprintf("$.own_domains[%d]", i)
 		name := strings.ToLower(strings.TrimSuffix(s, "."))
-		switch err := dnszone.CheckName(name); {
+		switch err := CheckZoneName(name); {
 		case err != nil:
 			c.errorf(at, "use a domain that this host accepts mail for, such as example.org", "%v", err)
 		case slices.Contains(c.cfg.OwnDomains, name):

@@ -146,7 +146,7 @@ func compareSavedScores(t *testing.T, state string, h *agenttest.BusyHost) {
 		t.Fatal(err)
 	}
 	cfg := agenttest.BusyConfig()
-	got := score.New(cfg.Scoring(cfg.Weights, seed))
+	got := score.New(score.NewConfig(cfg.Scoring, seed))
 	for _, s := range scores {
 		if err := got.Load(s.k, s.v); err != nil {
 			t.Fatal(err)

@@ -11,6 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
@@ -77,8 +78,8 @@ func NewDNSLists(o DNSListsOptions) *DNSLists {
 func (l *DNSLists) Engine() *dnslist.Engine { return l.engine }
 
 // loadAccessKeys loads the access key of each list, and returns the lists that can be queried.
-func (l *DNSLists) loadAccessKeys(all []dnslist.List) []dnslist.List {
-	lists := make([]dnslist.List, 0, len(all))
+func (l *DNSLists) loadAccessKeys(all []dnsbl.List) []dnsbl.List {
+	lists := make([]dnsbl.List, 0, len(all))
 	for _, x := range all {
 		if err := x.LoadKey(); err != nil {
 			// A missing key for one list must not disable the other lists or the agent.
@@ -93,7 +94,7 @@ func (l *DNSLists) loadAccessKeys(all []dnslist.List) []dnslist.List {
 
 // Reload applies the lists of a reloaded config and rereads their access keys. It returns false if there are lists but
 // the agent started without a query engine.
-func (l *DNSLists) Reload(lists []dnslist.List) bool {
+func (l *DNSLists) Reload(lists []dnsbl.List) bool {
 	if l.engine == nil {
 		return len(lists) == 0
 	}

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
@@ -84,7 +85,7 @@ func listsOption(t testing.TB, r dnslist.Resolver, sites ...string) agenttest.Op
 		}
 		o.Querier = r
 		for _, s := range sites {
-			l, err := dnslist.ParseSite(s)
+			l, err := dnsbl.ParseSite(s)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -9,9 +9,9 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 )
 
@@ -33,7 +33,7 @@ func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 	p := netip.MustParsePrefix("198.51.100.7/32")
 	now := time.Now()
 	by := d.Table.Decide(p, now)
-	if !by.Drop || by.Scope != block.ScopeMX || by.By.Cause != block.DNSBL || by.By.List != dnslist.ListNumber("zen.spamhaus.org") {
+	if !by.Drop || by.Scope != block.ScopeMX || by.By.Cause != block.DNSBL || by.By.List != dnsbl.ListNumber("zen.spamhaus.org") {
 		t.Fatalf("%+v", by)
 	}
 	d.Commit(t)
@@ -64,7 +64,7 @@ func TestBlockExplanationNamesDNSBLUsedByMTA(t *testing.T) {
 			t.Errorf("the evidence is now %+v", e)
 		}
 	}()
-	d.Table.SetRejectingLists([]uint16{dnslist.ListNumber("zen.spamhaus.org")}, time.Now())
+	d.Table.SetRejectingLists([]uint16{dnsbl.ListNumber("zen.spamhaus.org")}, time.Now())
 	d.Driver.Submit(engine.RejectedClient{
 		Source:      netip.MustParseAddr("198.51.100.7"),
 		List:        "zen.spamhaus.org",

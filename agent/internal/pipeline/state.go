@@ -64,7 +64,7 @@ func Load(o LoadOptions) (*LoadedState, error) {
 		return nil, err
 	}
 	now := time.Now()
-	scoring := engine.Scoring(o.Config, o.Table, o.State.Seed())
+	scoring := engine.Scoring(o.Config.Scoring, o.Table, o.State.Seed())
 	scoring.TrustedNow = o.Table.TrustedNow
 	l := &LoadedState{
 		History:     history.New(scoring),

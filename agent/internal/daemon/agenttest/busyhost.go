@@ -143,7 +143,7 @@ func BusyConfig() *config.Config {
 
 // ScoreInOnePass scores all log lines in the order written and without restarts, as a reference for CompareScores.
 func (h *BusyHost) ScoreInOnePass(cfg *config.Config, seed uint64, now time.Time) *score.Scorer {
-	s := score.New(cfg.Scoring(cfg.Weights, seed))
+	s := score.New(score.NewConfig(cfg.Scoring, seed))
 	p := maillog.New(maillog.Options{Seed: seed, MultipleLogs: true})
 	var e maillog.Event
 	for i, l := range h.Lines {

@@ -5,8 +5,8 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -24,7 +24,7 @@ func WithSpamtrap(o *wiring.Options) {
 func Allow(rules ...string) Option {
 	return func(o *wiring.Options) {
 		for _, rule := range rules {
-			s, err := dnsallow.Parse(rule)
+			s, err := config.ParseDNSAllow(rule)
 			if err != nil {
 				panic(err)
 			}

@@ -19,6 +19,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/cluster"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
@@ -236,7 +237,7 @@ func (b *Base) newMTARejects() *mtareject.Tracker {
 		OnEnforcedChange: func(zones []string) {
 			var numbers []uint16
 			for _, z := range zones {
-				numbers = append(numbers, dnslist.ListNumber(z))
+				numbers = append(numbers, dnsbl.ListNumber(z))
 			}
 			b.Table.SetRejectingLists(numbers, time.Now())
 		},

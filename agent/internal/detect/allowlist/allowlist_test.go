@@ -17,7 +17,6 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
@@ -108,9 +107,9 @@ func (f *fixture) newRegistry() *Registry {
 }
 
 func (f *fixture) newNames(r *Registry, rules ...string) *DNSEntries {
-	var list []dnsallow.Sender
+	var list []config.DNSAllow
 	for _, rule := range rules {
-		list = append(list, dnsallow.Sender{Rule: rule})
+		list = append(list, config.DNSAllow{Rule: rule})
 	}
 	return NewDNSEntries(list, r, f.dns, f.state, func() {}, discard)
 }

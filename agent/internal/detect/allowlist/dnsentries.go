@@ -11,6 +11,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/store"
@@ -28,13 +29,13 @@ type DNSEntries struct {
 	registry *Registry
 
 	mu                sync.Mutex        // guards the fields below; held while the entries in n.set are replaced
-	configuredEntries []dnsallow.Sender // entries from the config, and the built-in ones
-	activeEntries     []dnsallow.Sender // entries currently being resolved: the configured ones plus the manual ones
+	configuredEntries []config.DNSAllow // entries from the config, and the built-in ones
+	activeEntries     []config.DNSAllow // entries currently being resolved: the configured ones plus the manual ones
 }
 
 // NewDNSEntries returns a DNSEntries that starts with the addresses saved in the state file. It calls changed whenever
 // the resolved addresses change.
-func NewDNSEntries(config []dnsallow.Sender, registry *Registry, r dnsallow.Resolver, k *store.Writer, changed func(), log *slog.Logger) *DNSEntries {
+func NewDNSEntries(config []config.DNSAllow, registry *Registry, r dnsallow.Resolver, k *store.Writer, changed func(), log *slog.Logger) *DNSEntries {
 	n := &DNSEntries{
 		registry:          registry,
 		configuredEntries: config,
@@ -109,7 +110,7 @@ func (n *DNSEntries) Sync(now time.Time) {
 }
 
 // Configure applies the DNS-based allowlist entries of a reloaded config.
-func (n *DNSEntries) Configure(list []dnsallow.Sender) {
+func (n *DNSEntries) Configure(list []config.DNSAllow) {
 	n.mu.Lock()
 	n.configuredEntries = list
 	n.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
@@ -163,13 +163,13 @@ func (r *Registry) expiryTime(now time.Time) time.Time {
 }
 
 // ManualDNSEntries returns the manual DNS-based entries that have not expired.
-func (r *Registry) ManualDNSEntries(now time.Time) (list []dnsallow.Sender) {
+func (r *Registry) ManualDNSEntries(now time.Time) (list []config.DNSAllow) {
 	now = r.expiryTime(now)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(r.metadata)) {
 		if r.metadata[name].Manual.isActive(now) {
-			list = append(list, dnsallow.Sender{Rule: name})
+			list = append(list, config.DNSAllow{Rule: name})
 		}
 	}
 	return list
@@ -183,7 +183,7 @@ func (r *Registry) CountUse(p netip.Prefix, now time.Time) {
 		r.CountUseOfEntry(d.By.Prefix.String(), p, now)
 	case d.Rule == block.RuleConfig:
 		r.CountUseOfEntry(d.Never.Prefix.String(), p, now)
-	case d.Rule == block.RuleSender && dnsallow.HasRulePrefix(d.Never.Rule):
+	case d.Rule == block.RuleSender && config.IsDNSAllow(d.Never.Rule):
 		r.CountUseOfEntry(d.Never.Rule, p, now)
 	}
 }

@@ -36,7 +36,7 @@ func (s *Set) RefreshAll(ctx context.Context) (complete bool) {
 	var all sync.WaitGroup
 	for i, e := range rules {
 		all.Go(func() {
-			found, err := ExpandRule(ctx, s.opts.Resolver, e.Sender)
+			found, err := ExpandRule(ctx, s.opts.Resolver, e.DNSAllow)
 			got[i] = !resolve.Temporary(err)
 			if got[i] {
 				s.applyExpansion(e, found, err)

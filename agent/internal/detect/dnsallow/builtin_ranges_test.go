@@ -6,16 +6,18 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
 func TestBuiltinRangesApplyUntilFirstDNSAnswer(t *testing.T) {
 	for rule, text := range builtinRanges {
-		if !slices.Contains(presetRules, rule) || len(builtinRangesFor(rule)) == 0 {
+		if !slices.Contains(config.BuiltinDNSAllows(), config.DNSAllow{Rule: rule, Preset: true}) || len(builtinRangesFor(rule)) == 0 {
 			t.Errorf("%s: %d of %d networks are valid", rule, len(builtinRangesFor(rule)), len(strings.Fields(text)))
 		}
 	}
 	answers := fakeZone{}
-	s := New(Options{Senders: Preset(), Resolver: answers, Log: slog.New(slog.DiscardHandler)})
+	s := New(Options{Senders: config.BuiltinDNSAllows(), Resolver: answers, Log: slog.New(slog.DiscardHandler)})
 	microsoft := netip.MustParseAddr("40.107.0.41")
 	if rule, ok := s.Covers(microsoft); !ok || rule != "spf:spf.protection.outlook.com" {
 		t.Errorf("before the first answer: %q", rule)
@@ -40,7 +42,7 @@ func TestBuiltinRangesApplyUntilFirstDNSAnswer(t *testing.T) {
 
 func TestForwardingRangesOutlastDNSAnswers(t *testing.T) {
 	zone := newZone(t, `spf.protection.outlook.com. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`)
-	s := New(Options{Senders: Preset(), Resolver: zone, Log: slog.New(slog.DiscardHandler)})
+	s := New(Options{Senders: config.BuiltinDNSAllows(), Resolver: zone, Log: slog.New(slog.DiscardHandler)})
 	s.RefreshAll(t.Context())
 	for addr, want := range map[string]string{
 		"40.95.3.4":        "spf:spf.protection.outlook.com",

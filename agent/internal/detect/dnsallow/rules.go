@@ -8,12 +8,14 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
 // This file replaces and refreshes the rules while the agent runs.
 
 // SetRules replaces the rules. Rules that remain keep their resolved ranges.
-func (s *Set) SetRules(list []Sender) {
+func (s *Set) SetRules(list []config.DNSAllow) {
 	s.mu.Lock()
 	s.setRulesLocked(list, nil)
 	maps.DeleteFunc(s.verifiedAddrs, func(_ netip.Addr, p domainMatch) bool {
@@ -32,17 +34,17 @@ func (s *Set) SetRules(list []Sender) {
 
 // setRulesLocked replaces the rules with those in list. A new rule starts with its saved ranges or, if there are none,
 // with its built-in ranges.
-func (s *Set) setRulesLocked(list []Sender, known map[string]savedRule) {
+func (s *Set) setRulesLocked(list []config.DNSAllow, known map[string]savedRule) {
 	was := s.rangeRules
 	s.senders = nil
 	s.domains = nil
 	s.rangeRules = nil
 	for _, sender := range list {
-		if slices.ContainsFunc(s.senders, func(o Sender) bool { return o.Rule == sender.Rule }) {
+		if slices.ContainsFunc(s.senders, func(o config.DNSAllow) bool { return o.Rule == sender.Rule }) {
 			continue
 		}
 		s.senders = append(s.senders, sender)
-		if d, ok := sender.domainName(); ok {
+		if d, ok := sender.DomainName(); ok {
 			s.domains = append(s.domains, d)
 			continue
 		}
@@ -56,9 +58,9 @@ func (s *Set) setRulesLocked(list []Sender, known map[string]savedRule) {
 }
 
 // newRangeRule returns the state of a rule before its first DNS lookup.
-func (s *Set) newRangeRule(sender Sender, known map[string]savedRule) *rangeRule {
+func (s *Set) newRangeRule(sender config.DNSAllow, known map[string]savedRule) *rangeRule {
 	_, name, _ := strings.Cut(sender.Rule, ":")
-	e := &rangeRule{Sender: sender, name: name}
+	e := &rangeRule{DNSAllow: sender, name: name}
 	was, ok := known[sender.Rule]
 	if !ok {
 		e.ranges = builtinRangesFor(e.Rule)
@@ -66,7 +68,7 @@ func (s *Set) newRangeRule(sender Sender, known map[string]savedRule) *rangeRule
 	}
 	e.refreshedAt, e.shrinkCount, e.ranges = was.RefreshedAt, was.ShrinkCount, sanitizeRanges(was.Ranges)
 	// A rule is resolved at once if it is dated in the future, or if it names a host, whose address may have changed.
-	if _, host := sender.hostName(); !host && !was.RefreshedAt.After(s.opts.Now()) {
+	if _, host := sender.HostName(); !host && !was.RefreshedAt.After(s.opts.Now()) {
 		e.nextRefresh = was.RefreshedAt.Add(refreshInterval)
 	}
 	return e
@@ -74,14 +76,14 @@ func (s *Set) newRangeRule(sender Sender, known map[string]savedRule) *rangeRule
 
 // ExpandRule resolves a rule to its address ranges. It returns an error if an spf: or host: rule yields no address. A
 // domain: rule has no ranges.
-func ExpandRule(ctx context.Context, r Resolver, sender Sender) (Expansion, error) {
-	if _, ok := sender.domainName(); ok {
+func ExpandRule(ctx context.Context, r Resolver, sender config.DNSAllow) (Expansion, error) {
+	if _, ok := sender.DomainName(); ok {
 		return Expansion{}, nil
 	}
-	if name, ok := sender.hostName(); ok {
+	if name, ok := sender.HostName(); ok {
 		return expandHost(ctx, r, name)
 	}
-	name, _ := sender.spfName()
+	name, _ := sender.SPFName()
 	got, err := Expand(ctx, r, name)
 	if err == nil && len(got.Ranges) == 0 {
 		err = errEmptyRecord

@@ -26,9 +26,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/miekg/dns"
-
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
@@ -47,40 +46,6 @@ const (
 	saveInterval     = 10 * time.Second // minimum time between saves if only FCrDNS matches were added
 )
 
-// Sender is an allowlist rule that identifies a sender by SPF record, domain or host name.
-type Sender struct {
-	Rule   string // for example spf:google.com, domain:yahoo.com or host:home.example.net
-	Preset bool   // whether the rule is built in
-}
-
-// HasRulePrefix reports whether s starts with spf:, domain: or host:. It does not validate the rest.
-func HasRulePrefix(s string) bool {
-	kind, _, ok := strings.Cut(s, ":")
-	return ok && (kind == "spf" || kind == "domain" || kind == "host")
-}
-
-// Parse parses "spf:NAME", "domain:NAME" or "host:NAME".
-func Parse(s string) (Sender, error) {
-	if !HasRulePrefix(s) {
-		return Sender{}, fmt.Errorf("invalid allowlist entry %.80q: expected spf:NAME, domain:NAME or host:NAME", s)
-	}
-	kind, name, _ := strings.Cut(s, ":")
-	name = strings.ToLower(strings.TrimSuffix(name, "."))
-	switch labels, ok := dns.IsDomainName(name); {
-	case !ok || name == "" || strings.HasSuffix(name, ".") || strings.ContainsFunc(name, func(r rune) bool {
-		return !('a' <= r && r <= 'z' || '0' <= r && r <= '9' || r == '-' || r == '_' || r == '.')
-	}):
-		return Sender{}, fmt.Errorf("invalid DNS name %.80q", name)
-	case labels < 2:
-		return Sender{}, fmt.Errorf("%q is a top-level domain", name)
-	}
-	return Sender{Rule: kind + ":" + name}, nil
-}
-
-func (s Sender) spfName() (string, bool)    { return strings.CutPrefix(s.Rule, "spf:") }
-func (s Sender) hostName() (string, bool)   { return strings.CutPrefix(s.Rule, "host:") }
-func (s Sender) domainName() (string, bool) { return strings.CutPrefix(s.Rule, "domain:") }
-
 // Range is a prefix that must not be blocked automatically, with the rule that allows it.
 type Range struct {
 	Prefix netip.Prefix
@@ -89,7 +54,7 @@ type Range struct {
 
 // Options configure a Set.
 type Options struct {
-	Senders  []Sender
+	Senders  []config.DNSAllow
 	Resolver Resolver
 	Saved    []byte // state that Save returned before the restart
 	// OnChange is called when the result of Ranges has changed.
@@ -104,7 +69,7 @@ type Set struct {
 	wake chan struct{} // wakes Run when the rules change
 
 	mu            sync.Mutex // guards the fields below
-	senders       []Sender
+	senders       []config.DNSAllow
 	domains       []string // domain names of the domain: rules
 	rangeRules    []*rangeRule
 	verifiedAddrs map[netip.Addr]domainMatch
@@ -116,7 +81,7 @@ type Set struct {
 
 // rangeRule is an spf: or host: rule with the ranges that it last resolved to.
 type rangeRule struct {
-	Sender
+	config.DNSAllow
 	name        string
 	ranges      []netip.Prefix
 	refreshedAt time.Time // time of the last successful expansion
@@ -326,7 +291,7 @@ func (s *Set) nextDueRule() (*rangeRule, time.Time) {
 
 func (s *Set) refresh(ctx context.Context, e *rangeRule) {
 	one, cancel := context.WithTimeout(ctx, expandTimeout)
-	got, err := ExpandRule(one, s.opts.Resolver, e.Sender)
+	got, err := ExpandRule(one, s.opts.Resolver, e.DNSAllow)
 	cancel()
 	if ctx.Err() != nil {
 		return
@@ -342,7 +307,7 @@ func (s *Set) applyExpansion(e *rangeRule, got Expansion, err error) (changed bo
 	defer s.mu.Unlock()
 	now := s.opts.Now()
 	e.warnings = got.Warnings
-	if _, host := e.hostName(); host {
+	if _, host := e.HostName(); host {
 		return s.applyHostLocked(e, got, err)
 	}
 	// If a rule was resolved before, accept that its SPF record no longer authorizes any address. If the rule has only
@@ -459,7 +424,7 @@ func (s *Set) Status() []Status {
 		}
 	}
 	for _, sender := range s.senders {
-		if _, ok := sender.domainName(); ok {
+		if _, ok := sender.DomainName(); ok {
 			list = append(list, Status{Rule: sender.Rule, Preset: sender.Preset, Ranges: n[sender.Rule]})
 		}
 	}

@@ -13,13 +13,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-func parseRules(t testing.TB, rules ...string) (out []Sender) {
+func parseRules(t testing.TB, rules ...string) (out []config.DNSAllow) {
 	t.Helper()
 	for _, r := range rules {
-		s, err := Parse(r)
+		s, err := config.ParseDNSAllow(r)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -42,12 +43,12 @@ func TestParseValidatesAndNormalizesRules(t *testing.T) {
 		"spf:com": "", "domain:": "", "spf:": "", "helo:x.test": "", "domain:*.x.test": "", "domain:x test": "", "domain:bücher.test": "", "spf:x.test..": "", "domain:x.test..": "",
 		"domain:" + strings.Repeat("a.", 130) + "test": "",
 	} {
-		got, err := Parse(in)
+		got, err := config.ParseDNSAllow(in)
 		if got.Rule != want || (err == nil) != (want != "") {
 			t.Errorf("%q: %q, %v", in, got.Rule, err)
 		}
 	}
-	for _, s := range Preset() {
+	for _, s := range config.BuiltinDNSAllows() {
 		if !s.Preset {
 			t.Errorf("%s is not marked as preset", s.Rule)
 		}
@@ -351,7 +352,7 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 func FuzzSaved(f *testing.F) {
 	now := time.Unix(1_700_000_000, 0)
 	o := Options{
-		Senders: []Sender{{Rule: "spf:a.test"}, {Rule: "domain:b.test"}},
+		Senders: []config.DNSAllow{{Rule: "spf:a.test"}, {Rule: "domain:b.test"}},
 		Now:     func() time.Time { return now },
 		Log:     slog.New(slog.DiscardHandler),
 	}

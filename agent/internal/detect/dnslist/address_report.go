@@ -3,12 +3,12 @@ package dnslist
 import (
 	"context"
 	"net/netip"
-	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/miekg/dns"
 
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
@@ -68,13 +68,13 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 		r.Result = NoIPv6
 	case len(o.codes) == 0:
 		r.Result = Clean
-	case z.usedByMTA:
-		_, r.Description = z.withPresetCodes().Points(o.codes)
+	case z.UsedByMTA:
+		_, r.Description = z.WithPresetCodes().Points(o.codes)
 		r.Result, r.TXT = Listed, z.lookupTXT(ctx, a)
 	default:
 		r.Points, r.Description = z.Points(o.codes)
 		switch {
-		case r.Points > 0 || z.isPolicyListing(o.codes):
+		case r.Points > 0 || z.IsPolicyListing(o.codes):
 			r.Result = Listed
 		case r.Points < 0:
 			r.Result = Allowlisted
@@ -87,17 +87,9 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 		r.TXT = z.lookupTXT(ctx, a)
 	}
 	if r.Result == Listed {
-		r.DelistURL = strings.ReplaceAll(z.delistURL, "{}", a.String())
+		r.DelistURL = strings.ReplaceAll(z.DelistURL, "{}", a.String())
 	}
 	return r
-}
-
-// isPolicyListing reports whether one of the return codes marks a policy listing, such as an end-user range in the
-// Spamhaus PBL. Such a listing is not evidence of abuse, but a mail server's address should not have one.
-func (l *List) isPolicyListing(codes []netip.Addr) bool {
-	return slices.ContainsFunc(l.Codes, func(c Code) bool {
-		return c.isPolicy && slices.ContainsFunc(codes, c.Pattern.Match)
-	})
 }
 
 // lookupTXT returns the list's TXT record for an address.
@@ -105,7 +97,7 @@ func (z *zone) lookupTXT(ctx context.Context, a netip.Addr) string {
 	if _, ok := z.reserveQuery(familyIndex(a), false); !ok {
 		return ""
 	}
-	ans, err := z.engine.opts.Resolver.Lookup(ctx, queryName(a, z.querySuffix()), dns.TypeTXT)
+	ans, err := z.engine.opts.Resolver.Lookup(ctx, dnsbl.QueryName(a, z.QuerySuffix()), dns.TypeTXT)
 	if err != nil {
 		return ""
 	}
@@ -115,7 +107,7 @@ func (z *zone) lookupTXT(ctx context.Context, a netip.Addr) string {
 			w = append(w, unescape(strings.Join(t.Txt, "")))
 		}
 	}
-	s := strings.ToValidUTF8(z.redact(strings.Join(w, "; ")), "?")
+	s := strings.ToValidUTF8(z.Redact(strings.Join(w, "; ")), "?")
 	return s[:min(len(s), 500)]
 }
 

@@ -3,7 +3,7 @@
 //
 //	log processing -> Collector -> queue -> workers, which query all lists and reverse DNS -> Finding
 //
-// An answer is scored by the list's table of return codes (presets.go). A list that returns errors, fails its test
+// An answer is scored by the list's table of return codes (package dnsbl). A list that returns errors, fails its test
 // entries or lists nearly every source is suspended until it passes its health check again (health_check.go). Each list
 // has a rate limit and a daily query budget. Queries about IPv6 addresses may use half of that budget.
 //
@@ -24,6 +24,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
@@ -39,7 +40,7 @@ type Resolver interface {
 
 // Options configures an Engine. Lists (with their keys loaded) and Resolver must be set.
 type Options struct {
-	Lists           []List
+	Lists           []dnsbl.List
 	Saved           []byte // today's query counts, as Save returned them before the restart
 	Resolver        Resolver
 	HasAcceptedMail func(netip.Addr) bool // reports whether mail from a source was accepted before; called by the workers
@@ -116,15 +117,15 @@ func NewEngine(o Options) *Engine {
 
 // SetLists replaces the lists. An unchanged list keeps its state, and a new or changed list is tested before use. If a
 // list was removed or changed, earlier findings become invalid.
-func (e *Engine) SetLists(lists []List) {
+func (e *Engine) SetLists(lists []dnsbl.List) {
 	e.setListsMu.Lock()
 	defer e.setListsMu.Unlock()
 	was := *e.zones.Load()
 	now := make([]*zone, 0, len(lists))
 	unchanged := 0
 	for _, l := range lists {
-		l.Rate = cmp.Or(max(l.Rate, 0), DefaultRate)
-		l.DailyBudget = cmp.Or(max(l.DailyBudget, 0), DefaultDailyBudget)
+		l.Rate = cmp.Or(max(l.Rate, 0), dnsbl.DefaultRate)
+		l.DailyBudget = cmp.Or(max(l.DailyBudget, 0), dnsbl.DefaultDailyBudget)
 		z := &zone{List: l, engine: e}
 		for i := range z.families {
 			z.families[i].state, z.families[i].firstCheckDone = Untested, make(chan struct{})
@@ -471,7 +472,7 @@ func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
 		bad := z.consecutiveErrors >= maxConsecutiveErrors
 		z.mu.Unlock()
 		if bad {
-			z.suspend(-1, fmt.Sprintf("%d consecutive queries failed, most recently with: %s", maxConsecutiveErrors, o.err.Redacted()), z.lookupErrorHint(o.err), 0)
+			z.suspend(-1, fmt.Sprintf("%d consecutive queries failed, most recently with: %s", maxConsecutiveErrors, o.err.Redacted()), z.LookupErrorHint(o.err), 0)
 		}
 		return o
 	case o.reason != "":
@@ -484,8 +485,32 @@ func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
 	z.mu.Lock()
 	z.consecutiveErrors = 0
 	z.mu.Unlock()
-	if p, _ := z.Points(o.codes); (p != 0 || z.isPolicyListing(o.codes)) && !z.isTrustworthy(ctx, fam) {
+	if p, _ := z.Points(o.codes); (p != 0 || z.IsPolicyListing(o.codes)) && !z.isTrustworthy(ctx, fam) {
 		return queryResult{reason: "the list failed a health check, so its reply is ignored"}
 	}
 	return o
+}
+
+// ListNumbers returns the numbers of the lists that penalize the source.
+func (f *Finding) ListNumbers() (list []uint16) {
+	for i := range f.Listings {
+		if l := &f.Listings[i]; l.Points > 0 {
+			list = append(list, dnsbl.ListNumber(l.Zone))
+		}
+	}
+	return list
+}
+
+// ListByNumber returns the name and the delisting URL of the engine's list with number n. Both results are empty if the
+// engine has no such list.
+func (e *Engine) ListByNumber(n uint16) (name, page string) {
+	if e == nil {
+		return "", ""
+	}
+	for _, z := range *e.zones.Load() {
+		if dnsbl.ListNumber(z.Zone) == n {
+			return z.Name, z.DelistURL
+		}
+	}
+	return "", ""
 }

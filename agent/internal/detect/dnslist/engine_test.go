@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"sync"
@@ -17,6 +19,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
@@ -138,7 +141,7 @@ func withEngine(t *testing.T, o Options, f *fakeDNS, sites []string, test func(t
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		for _, s := range sites {
-			l, err := ParseSite(s)
+			l, err := dnsbl.ParseSite(s)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -437,13 +440,13 @@ func TestMTARejectionIsConfirmedOnlyByDNSBLQuery(t *testing.T) {
 // A burst of 10,000 new sources must not exceed the query budget or the memory limits, and Enqueue must not block.
 func TestBurstOfSourcesStaysWithinQueryBudget(t *testing.T) {
 	f := &fakeDNS{answer: compliantList("bl.example.net", nil), delay: 20 * time.Millisecond}
-	l, err := ParseSite(testSite)
+	l, err := dnsbl.ParseSite(testSite)
 	if err != nil {
 		t.Fatal(err)
 	}
 	l.DailyBudget = 500
 	l.Rate = 50
-	withEngine(t, Options{Lists: []List{l}, QueueSize: 1000, MaxSources: 2000}, f, nil, func(t *testing.T, b *testEngine) {
+	withEngine(t, Options{Lists: []dnsbl.List{l}, QueueSize: 1000, MaxSources: 2000}, f, nil, func(t *testing.T, b *testEngine) {
 		before := time.Now()
 		for i := range 10_000 {
 			b.Enqueue(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}))
@@ -481,7 +484,7 @@ func TestBurstOfSourcesStaysWithinQueryBudget(t *testing.T) {
 	// IPv6 may use only half of the budget, because IPv6 sources cost an attacker nothing.
 	f = &fakeDNS{answer: compliantList("bl.example.net", nil)}
 	l.Rate = 10_000
-	withEngine(t, Options{Lists: []List{l}}, f, nil, func(t *testing.T, b *testEngine) {
+	withEngine(t, Options{Lists: []dnsbl.List{l}}, f, nil, func(t *testing.T, b *testEngine) {
 		for i := range 2000 {
 			b.Enqueue(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 0, 0, byte(i >> 8), byte(i), 15: 1}))
 		}
@@ -517,12 +520,12 @@ func TestSlowReverseDNSDoesNotDelayListQueries(t *testing.T) {
 		answer: compliantList("bl.example.net", map[string]string{"9.2.0.192": "127.0.0.2"}),
 		rdns:   resolve.StateTemporary,
 	}
-	l, err := ParseSite(testSite)
+	l, err := dnsbl.ParseSite(testSite)
 	if err != nil {
 		t.Fatal(err)
 	}
 	l.Rate = 10_000
-	withEngine(t, Options{Lists: []List{l}, QueueSize: 100_000}, f, nil, func(t *testing.T, b *testEngine) {
+	withEngine(t, Options{Lists: []dnsbl.List{l}, QueueSize: 100_000}, f, nil, func(t *testing.T, b *testEngine) {
 		for i := range 5000 {
 			b.Enqueue(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}))
 		}
@@ -544,11 +547,11 @@ func TestSlowReverseDNSDoesNotDelayListQueries(t *testing.T) {
 
 // A PBL entry has no points but is still reported as a listing.
 func TestReportClassifiesListings(t *testing.T) {
-	zen, err := NewList("zen.spamhaus.org")
+	zen, err := dnsbl.NewList("zen.spamhaus.org")
 	if err != nil {
 		t.Fatal(err)
 	}
-	wl, err := NewList("list.dnswl.org")
+	wl, err := dnsbl.NewList("list.dnswl.org")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -558,7 +561,7 @@ func TestReportClassifiesListings(t *testing.T) {
 		}
 		return compliantList("zen.spamhaus.org", map[string]string{"1.2.0.192": "127.0.0.10", "2.2.0.192": "127.0.0.4"})(name, qtype)
 	}}
-	withEngine(t, Options{Lists: []List{zen, wl}}, f, nil, func(t *testing.T, b *testEngine) {
+	withEngine(t, Options{Lists: []dnsbl.List{zen, wl}}, f, nil, func(t *testing.T, b *testEngine) {
 		for a, want := range map[string]string{
 			"192.0.2.1": "listed PBL +0 https://check.spamhaus.org/results/?query=192.0.2.1; welcome DNSWL medium -60 ",
 			"192.0.2.2": "listed XBL +60 https://check.spamhaus.org/results/?query=192.0.2.2; clean  +0 ",
@@ -581,7 +584,7 @@ func TestReportClassifiesListings(t *testing.T) {
 
 // A restart does not reset the daily budget, but the next day does.
 func TestBudgetSurvivesRestart(t *testing.T) {
-	l, err := ParseSite("example.net=127.0.0.2")
+	l, err := dnsbl.ParseSite("example.net=127.0.0.2")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -590,7 +593,7 @@ func TestBudgetSurvivesRestart(t *testing.T) {
 	var saved []byte
 	left := func(b *testEngine) int { return b.Status().Zones[0].BudgetLeft }
 	var before int
-	withEngine(t, Options{Lists: []List{l}}, f, nil, func(t *testing.T, b *testEngine) {
+	withEngine(t, Options{Lists: []dnsbl.List{l}}, f, nil, func(t *testing.T, b *testEngine) {
 		for i := range 20 {
 			b.Enqueue(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}))
 		}
@@ -616,7 +619,7 @@ func TestBudgetSurvivesRestart(t *testing.T) {
 		before = left(b)
 	})
 	// All synctest bubbles start at the same time, so this is the same day.
-	withEngine(t, Options{Lists: []List{l}, Saved: saved}, f, nil, func(t *testing.T, b *testEngine) {
+	withEngine(t, Options{Lists: []dnsbl.List{l}, Saved: saved}, f, nil, func(t *testing.T, b *testEngine) {
 		if n := left(b); before > 75 || n > before {
 			t.Errorf("%d queries are left after a restart, %d before", n, before)
 		}
@@ -630,7 +633,7 @@ func TestBudgetSurvivesRestart(t *testing.T) {
 		}
 	})
 	for _, bad := range []string{"", "{", `{"example.net":{"day":10957,"used":[-5,0]}}`, `{"example.net":{"day":1,"used":[99,0]}}`, "null"} {
-		withEngine(t, Options{Lists: []List{l}, Saved: []byte(bad)}, f, nil, func(t *testing.T, b *testEngine) {
+		withEngine(t, Options{Lists: []dnsbl.List{l}, Saved: []byte(bad)}, f, nil, func(t *testing.T, b *testEngine) {
 			if n := left(b); n < 90 {
 				t.Errorf("%s: %d queries are left", bad, n)
 			}
@@ -641,8 +644,8 @@ func TestBudgetSurvivesRestart(t *testing.T) {
 // An unchanged list is not tested again, a new list is tested before use, and the findings of a removed list become
 // invalid.
 func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
-	site := func(s string) List {
-		l, err := ParseSite(s)
+	site := func(s string) dnsbl.List {
+		l, err := dnsbl.ParseSite(s)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -659,7 +662,7 @@ func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
 		}
 		return nil, nil
 	}}
-	withEngine(t, Options{Lists: []List{a}}, f, nil, func(t *testing.T, b *testEngine) {
+	withEngine(t, Options{Lists: []dnsbl.List{a}}, f, nil, func(t *testing.T, b *testEngine) {
 		sum := func(want float64) {
 			t.Helper()
 			b.Enqueue(addr("192.0.2.1"))
@@ -671,7 +674,7 @@ func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
 		}
 		sum(35)
 		queried := b.Status().Zones[0].Queried
-		b.SetLists([]List{a, c})
+		b.SetLists([]dnsbl.List{a, c})
 		if z := b.Status().Zones; len(z) != 2 || z[0].IPv4.State != OK || z[0].Queried != queried || z[1].IPv4.State != Untested {
 			t.Errorf("%+v", z)
 		}
@@ -679,7 +682,7 @@ func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
 		sum(70)
 		c = site("c.example=127.0.0.2")
 		c.Codes[0].Points = 20
-		b.SetLists([]List{c})
+		b.SetLists([]dnsbl.List{c})
 		if _, ok := b.CachedFinding(addr("192.0.2.1")); ok {
 			t.Error("a finding from a removed list is still valid")
 		}
@@ -695,11 +698,17 @@ func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
 func TestAccessKeyNeverAppearsInOutput(t *testing.T) {
 	const key = "q7secretq7secretq7"
 	for _, mode := range []string{"good", "error", "parked", "fails"} {
-		l, err := NewList("zen.dq.spamhaus.net")
+		l, err := dnsbl.NewList("zen.dq.spamhaus.net")
 		if err != nil {
 			t.Fatal(err)
 		}
-		l.key = key
+		l.KeyFile = filepath.Join(t.TempDir(), "key")
+		if err := os.WriteFile(l.KeyFile, []byte(key), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := l.LoadKey(); err != nil {
+			t.Fatal(err)
+		}
 		f := &fakeDNS{answer: func(name string, qtype uint16) ([]string, *resolve.Error) {
 			if !strings.HasSuffix(name, key+".zen.dq.spamhaus.net") {
 				return nil, &resolve.Error{Kind: resolve.Malformed}
@@ -714,7 +723,7 @@ func TestAccessKeyNeverAppearsInOutput(t *testing.T) {
 			}
 			return compliantList(key+".zen.dq.spamhaus.net", map[string]string{"1.2.0.192": "127.0.0.3"})(name, qtype)
 		}}
-		withEngine(t, Options{Lists: []List{l}}, f, nil, func(t *testing.T, b *testEngine) {
+		withEngine(t, Options{Lists: []dnsbl.List{l}}, f, nil, func(t *testing.T, b *testEngine) {
 			b.Enqueue(addr("192.0.2.1"))
 			time.Sleep(10 * time.Second)
 			synctest.Wait()
@@ -757,14 +766,14 @@ func FuzzSpent(f *testing.F) {
 	} {
 		f.Add([]byte(s))
 	}
-	l, err := ParseSite(testSite)
+	l, err := dnsbl.ParseSite(testSite)
 	if err != nil {
 		f.Fatal(err)
 	}
 	l.DailyBudget = 100
 	f.Fuzz(func(t *testing.T, b []byte) {
 		now := time.Unix(1_700_000_000, 0) // falls on day 19675
-		e := NewEngine(Options{Lists: []List{l}, Saved: b, Resolver: &fakeDNS{}, Now: func() time.Time { return now }})
+		e := NewEngine(Options{Lists: []dnsbl.List{l}, Saved: b, Resolver: &fakeDNS{}, Now: func() time.Time { return now }})
 		z := (*e.zones.Load())[0]
 		for i := range z.families {
 			z.families[i].state = OK

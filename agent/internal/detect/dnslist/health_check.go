@@ -89,7 +89,7 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 		}
 		return a
 	}
-	if !z.lacksListedTestEntry {
+	if !z.LacksListedTestEntry {
 		o := z.testQuery(ctx, at(listedTestAddr), "the query for the list's test entry")
 		switch {
 		case o.reason != "":
@@ -101,7 +101,7 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 		}
 	}
 	reason, hint = z.checkCanary(ctx, fam)
-	if reason != "" || z.lacksUnlistedTestEntry {
+	if reason != "" || z.LacksUnlistedTestEntry {
 		return reason, hint, false
 	}
 	reason, hint = z.checkMTAList(ctx)
@@ -120,7 +120,7 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 
 // checkCanary queries a random address in 127/8. It returns a reason if the query fails or the address is listed.
 func (z *zone) checkCanary(ctx context.Context, fam int) (reason, hint string) {
-	if z.lacksUnlistedTestEntry {
+	if z.LacksUnlistedTestEntry {
 		return "", ""
 	}
 	var b [4]byte
@@ -142,7 +142,7 @@ func (z *zone) checkCanary(ctx context.Context, fam int) (reason, hint string) {
 
 // wildcardHint returns advice for the operator about a list that lists every address.
 func (z *zone) wildcardHint() string {
-	if z.usedByMTA {
+	if z.UsedByMTA {
 		return "remove the list from the mail server's config, or the server will reject every client; the list's domain may have expired, or its query limit may be exceeded"
 	}
 	return "check whether the list's domain has expired or its query limit is exceeded; it appears to list every IP address"
@@ -151,7 +151,7 @@ func (z *zone) wildcardHint() string {
 // isTrustworthy reports whether listings from this list can currently be trusted. It first verifies that the list does
 // not list a random address in 127/8, unless that was verified within canaryInterval.
 func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
-	if z.lacksUnlistedTestEntry {
+	if z.LacksUnlistedTestEntry {
 		return true
 	}
 	z.canaryMu.Lock() // concurrent callers wait here and share the result of one test query
@@ -183,7 +183,10 @@ func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 func (z *zone) testQuery(ctx context.Context, a netip.Addr, what string) queryResult {
 	o := z.query(ctx, a, true)
 	if o.err != nil {
-		o.reason, o.hint = what+" failed: "+o.err.Redacted(), z.lookupErrorHint(o.err)
+		o.reason, o.hint = what+" failed: "+o.err.Redacted(), z.LookupErrorHint(o.err)
 	}
 	return o
 }
+
+// toMappedIPv6 returns an IPv4 address as ::ffff:a.b.c.d, the form that the test entries of IPv6 lists use.
+func toMappedIPv6(a netip.Addr) netip.Addr { return netip.AddrFrom16(a.As16()) }

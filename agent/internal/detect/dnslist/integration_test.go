@@ -18,6 +18,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/scripts/lab"
@@ -265,9 +266,9 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer r.Close()
-			var lists []dnslist.List
+			var lists []dnsbl.List
 			add := func(s string) {
-				x, err := dnslist.ParseSite(s)
+				x, err := dnsbl.ParseSite(s)
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -7,85 +7,15 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
-	"strings"
-
-	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 )
 
 // This file handles the DNSBLs that the MTA itself uses to reject clients. They are queried only for rejected clients,
-// and an answer is interpreted as the MTA interprets it. See NewMTAList.
-
-// NewMTAList returns the List for a DNSBL name from the MTA's configuration or log. The name may start with a secret
-// access key.
-func NewMTAList(name string) (List, error) {
-	key, zone := dnsblkey.Cut(strings.ToLower(strings.TrimSuffix(name, ".")))
-	l, err := NewList(zone)
-	if err != nil {
-		return l, err
-	}
-	if why := l.DefunctReason(); why != "" {
-		return l, fmt.Errorf("%s: %s", l.Name, why)
-	}
-	if len(l.Codes) > 0 && !slices.ContainsFunc(l.Codes, func(c Code) bool { return c.Points > 0 || c.isPolicy }) {
-		return l, fmt.Errorf("%s is a DNSWL, not a DNSBL", l.Name)
-	}
-	if slices.ContainsFunc(strings.Split(l.Zone, "."), func(label string) bool { return slices.Contains(domainListLabels, label) }) {
-		return l, fmt.Errorf("%s lists domains, not IP addresses", l.Name)
-	}
-	if l.Zone == "pbl.dq.spamhaus.net" {
-		l.Codes = pblCodes
-	}
-	l.needsKey = dnsblkey.Required(l.Zone)
-	l.key = key
-	l.usedByMTA = true
-	l.presetCodes = l.Codes
-	l.Codes = []Code{{Pattern: anyLoopbackCode, Points: 1}}
-	return l, nil
-}
-
-// domainListLabels occur in the zones of well-known lists of domain names.
-var domainListLabels = []string{"dbl", "zrd", "rhsbl", "uribl", "surbl", "dblack"}
-
-// anyLoopbackCode matches every return code in 127/8. Error codes are filtered out earlier.
-var anyLoopbackCode = mustPattern("127.[0..255].[0..255].[0..255]")
-
-// ZoneWithoutKey returns the zone of a DNSBL name that may start with an access key.
-func ZoneWithoutKey(name string) string {
-	_, zone := dnsblkey.Cut(strings.ToLower(strings.TrimSuffix(name, ".")))
-	return zone
-}
-
-// HasKey reports whether the list is queried with an access key.
-func (l *List) HasKey() bool { return l.key != "" }
-
-// IsOtherKey reports whether name starts with an access key that is not the list's.
-func (l *List) IsOtherKey(name string) bool {
-	key, _ := dnsblkey.Cut(strings.ToLower(name))
-	return key != "" && key != l.key
-}
-
-// IsMissingKey reports whether the list cannot be queried because only the MTA has its access key.
-func (l *List) IsMissingKey() bool { return l.needsKey && l.key == "" }
-
-// withPresetCodes returns a List with the built-in return codes for l's zone, which have points and descriptions. It is
-// needed for lists from NewMTAList, whose Codes field has only one pattern that matches every answer.
-func (l *List) withPresetCodes() *List { return &List{Codes: l.presetCodes} }
-
-// ResidentialZone returns the zone that contains only the list's residential and end-user ranges, or "" if there is
-// none.
-func (l *List) ResidentialZone() string {
-	if slices.ContainsFunc(l.presetCodes, func(c Code) bool { return c.isPolicy }) {
-		return pblZone
-	}
-	return ""
-}
-
-const pblZone = "pbl.spamhaus.org"
+// and an answer is interpreted as the MTA interprets it. See dnsbl.NewMTAList.
 
 // A ListResult is the answer for one source from a DNSBL that the MTA uses.
 type ListResult struct {
 	Codes         []netip.Addr // return codes; empty if the source is not listed
-	Residential   bool         // the source is in a residential range; see List.isPolicyListing
+	Residential   bool         // the source is in a residential range; see List.IsPolicyListing
 	Description   string       // meaning of the codes, if known
 	FailureReason string       // reason why there is no answer
 }
@@ -112,8 +42,8 @@ func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, known
 			return ListResult{FailureReason: o.reason}
 		}
 		z.countAnswer(len(o.codes) > 0, false)
-		op := ListResult{Codes: o.codes, Residential: z.withPresetCodes().isPolicyListing(o.codes)}
-		_, op.Description = z.withPresetCodes().Points(o.codes)
+		op := ListResult{Codes: o.codes, Residential: z.WithPresetCodes().IsPolicyListing(o.codes)}
+		_, op.Description = z.WithPresetCodes().Points(o.codes)
 		if known && len(o.codes) > 0 {
 			if reason, hint := z.recordSample(breakerSample{knownSender: true, listed: true}); reason != "" {
 				z.suspend(-1, reason, hint, breakerSuspendDuration)
@@ -146,10 +76,10 @@ const maxRandomListed = 16
 // list may answer correctly for the test entries in 127/8 while listing every other address. It also rejects a list
 // that mxshield publishes, because such a list is not independent evidence.
 func (z *zone) checkMTAList(ctx context.Context) (reason, hint string) {
-	if !z.usedByMTA {
+	if !z.UsedByMTA {
 		return "", ""
 	}
-	if z.engine.opts.PublishedTXT != "" && z.presetCodes == nil && z.lookupTXT(ctx, listedTestAddr) == z.engine.opts.PublishedTXT {
+	if z.engine.opts.PublishedTXT != "" && !z.HasPresetCodes() && z.lookupTXT(ctx, listedTestAddr) == z.engine.opts.PublishedTXT {
 		return "the list is published by mxshield, so blocks would confirm themselves", "no action is needed; the nodes of a cluster replicate their blocks directly"
 	}
 	for range maxRandomListed {

@@ -53,7 +53,7 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 			f.FailedLists = append(f.FailedLists, z.Name+": not queried")
 			continue
 		}
-		m, l := z.pointsRange()
+		m, l := z.PointsRange()
 		highest = highest + m
 		lowest = lowest + l
 		waiting++
@@ -69,7 +69,7 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 			return
 		case o := <-answers:
 			waiting--
-			m, l := o.z.pointsRange()
+			m, l := o.z.PointsRange()
 			switch {
 			case o.reason != "":
 				f.FailedLists = append(f.FailedLists, o.z.Name+": "+o.reason)
@@ -114,16 +114,6 @@ func (e *Engine) PointsBeforeAccept(ctx context.Context, a netip.Addr) float64 {
 	return f.TotalPoints
 }
 
-// pointsRange returns the highest and the lowest score that a list can give a source. The highest is the sum of all
-// positive points of its return codes, and the lowest is the most negative value.
-func (z *zone) pointsRange() (highest, lowest float64) {
-	for _, c := range z.Codes {
-		highest = highest + max(0, c.Points)
-		lowest = min(lowest, c.Points)
-	}
-	return highest, lowest
-}
-
 // reservePreAccept reserves one DNSBL query for CheckBeforeAccept and reports whether one was available. It leaves half
 // of the list's daily budget and half of its rate limiter's burst for sources that have completed a connection.
 func (z *zone) reservePreAccept(fam int) bool {
@@ -161,7 +151,7 @@ func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
 func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why string) {
 	var highest [2]float64
 	for _, z := range *e.zones.Load() {
-		best, _ := z.pointsRange()
+		best, _ := z.PointsRange()
 		z.mu.Lock()
 		for fam := range highest {
 			if z.hasPreAcceptBudgetLocked(fam) {
@@ -203,13 +193,4 @@ func (e *Engine) IsStillValid(f *Finding) bool {
 		}
 	}
 	return true
-}
-
-// MaxTotalPoints returns the highest score that the lists together can give a source.
-func MaxTotalPoints(lists []List) (points float64) {
-	for i := range lists {
-		best, _ := (&zone{List: lists[i]}).pointsRange()
-		points += best
-	}
-	return points
 }

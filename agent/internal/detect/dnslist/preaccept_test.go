@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
@@ -165,13 +166,13 @@ func TestPreAcceptLeavesBudgetForLoggedSources(t *testing.T) {
 func TestPreAcceptBudgetSurvivesRestart(t *testing.T) {
 	f := &fakeDNS{rdns: resolve.StateVerified}
 	serveZones(f, map[string]map[string]string{"bl.example.net": {"9": "127.0.0.2"}})
-	lists := func() []List {
-		l, err := ParseSite(testSite)
+	lists := func() []dnsbl.List {
+		l, err := dnsbl.ParseSite(testSite)
 		if err != nil {
 			t.Fatal(err)
 		}
 		l.DailyBudget = 100
-		return []List{l}
+		return []dnsbl.List{l}
 	}
 	var saved []byte
 	withEngine(t, Options{Lists: lists()}, f, nil, func(t *testing.T, b *testEngine) {
@@ -265,13 +266,13 @@ func TestPreAcceptCheckRequiresUsableLists(t *testing.T) {
 
 // A block must not outlive the listing's TTL, even if the cache keeps the record longer.
 func TestListingUsesRecordTTL(t *testing.T) {
-	l, err := ParseSite(testSite)
+	l, err := dnsbl.ParseSite(testSite)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for rr, want := range map[uint32]time.Duration{5: 5 * time.Second, 0: 0, 600: 5 * time.Minute} {
 		a := resolve.Answer{TTL: 5 * time.Minute, Records: aRecordWithTTL(rr, "127.0.0.2")}
-		if o := l.parseAnswer(a); o.ttl != want {
+		if o := parseAnswer(&l, a); o.ttl != want {
 			t.Errorf("a record of %d s, 5 min left in the cache: %s, want %s", rr, o.ttl, want)
 		}
 	}

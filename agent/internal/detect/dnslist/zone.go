@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/miekg/dns"
 
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
@@ -51,7 +51,7 @@ type familyState struct {
 
 // zone is a List with its runtime state and query budget.
 type zone struct {
-	List
+	dnsbl.List
 	engine *Engine
 
 	canaryMu          sync.Mutex // serializes the test queries of isTrustworthy
@@ -107,7 +107,7 @@ type queryResult struct {
 
 // parseAnswer interprets a DNS answer as either unlisted or a set of return codes in 127/8. A single error code or
 // address outside 127/8 makes the whole answer an error.
-func (l *List) parseAnswer(ans resolve.Answer) queryResult {
+func parseAnswer(l *dnsbl.List, ans resolve.Answer) queryResult {
 	o := queryResult{ttl: ans.TTL, unlisted: ans.NXDomain || ans.NoData || len(ans.Records) == 0}
 	if len(ans.Records) > maxCodesPerAnswer {
 		return queryResult{
@@ -139,22 +139,6 @@ func (l *List) parseAnswer(ans resolve.Answer) queryResult {
 	return o
 }
 
-// Points returns the total points of the return codes and their description. Codes that match no pattern have no
-// points.
-func (l *List) Points(codes []netip.Addr) (points float64, description string) {
-	var w []string
-	for i := range l.Codes {
-		c := &l.Codes[i]
-		if slices.ContainsFunc(codes, c.Pattern.Match) {
-			points += c.Points
-			if c.Description != "" {
-				w = append(w, c.Description)
-			}
-		}
-	}
-	return points, strings.Join(w, ", ")
-}
-
 var errOverBudget = errors.New("query rate limit or daily query budget exceeded")
 
 // query queries the list for an address. It waits for the rate limiter until ctx is done. If fresh is true, it bypasses
@@ -172,7 +156,7 @@ func (z *zone) query(ctx context.Context, a netip.Addr, fresh bool) queryResult 
 	if fresh {
 		lookup = z.engine.opts.Resolver.Fresh
 	}
-	ans, err := lookup(ctx, queryName(a, z.querySuffix()), dns.TypeA)
+	ans, err := lookup(ctx, dnsbl.QueryName(a, z.QuerySuffix()), dns.TypeA)
 	z.mu.Lock()
 	z.lastQueryFailed[familyIndex(a)] = err != nil
 	z.mu.Unlock()
@@ -194,7 +178,7 @@ func (z *zone) query(ctx context.Context, a netip.Addr, fresh bool) queryResult 
 		}
 		z.mu.Unlock()
 	}
-	return z.parseAnswer(ans)
+	return parseAnswer(&z.List, ans)
 }
 
 // reserveQuery takes one query from the daily budget and returns how long to wait for the rate limiter, a token bucket

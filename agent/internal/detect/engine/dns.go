@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
@@ -83,7 +84,7 @@ func (in RejectedClient) apply(e *Engine) {
 		Scope:    block.ScopeMX,
 		Since:    e.at.Now,
 		Until:    e.at.Now.Add(e.opts.Config.Block.Duration),
-		List:     dnslist.ListNumber(in.List),
+		List:     dnsbl.ListNumber(in.List),
 		Evidence: score.Evidence{Lists: in.Description, First: in.First, Last: in.Last},
 	}
 	v.Evidence.Counts[maillog.DNSBLReject] = uint32(in.Sessions)

@@ -6,7 +6,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -15,7 +15,7 @@ const mtaDNSBL = "bl.example"
 
 // confirmListing submits a confirmed rejection by the MTA's DNSBL.
 func (x *fixture) confirmListing(from string) Effects {
-	x.opts.Table.SetRejectingLists([]uint16{dnslist.ListNumber(mtaDNSBL)}, x.now)
+	x.opts.Table.SetRejectingLists([]uint16{dnsbl.ListNumber(mtaDNSBL)}, x.now)
 	return x.step(RejectedClient{Source: addr(from), List: mtaDNSBL})
 }
 

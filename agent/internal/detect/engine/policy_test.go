@@ -9,6 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
@@ -45,7 +46,7 @@ func newFixture(t *testing.T) *fixture {
 		Config:    cfg,
 		Node:      "mx1",
 		Table:     table,
-		History:   history.New(Scoring(cfg, table, 0)),
+		History:   history.New(Scoring(cfg.Scoring, table, 0)),
 		Logins:    accounts.New(cfg.Privacy.Retention),
 		Trials:    trials.New(1),
 		Allowlist: x,
@@ -183,7 +184,7 @@ func TestSharedIPv6NetworkIsBlockedAtFourthAddress(t *testing.T) {
 			return x.attack(a.String())
 		},
 		"DNSBL listing": func(x *fixture, a netip.Addr) Effects {
-			x.opts.Table.SetRejectingLists([]uint16{dnslist.ListNumber("bl.example")}, x.now)
+			x.opts.Table.SetRejectingLists([]uint16{dnsbl.ListNumber("bl.example")}, x.now)
 			return x.step(RejectedClient{Source: a, List: "bl.example"})
 		},
 		"listed SYN": func(x *fixture, a netip.Addr) Effects {
@@ -211,7 +212,7 @@ func TestWeakEvidenceBlocksOnlyUnknownClients(t *testing.T) {
 	for _, in := range []Input{RejectedClient{Source: a, List: "bl.example"}, Stall{Source: a}} {
 		for kind, want := range map[maillog.Kind]bool{maillog.Connect: true, maillog.Delivered: false, maillog.AuthSuccess: false} {
 			x := newFixture(t)
-			x.opts.Table.SetRejectingLists([]uint16{dnslist.ListNumber("bl.example")}, x.now)
+			x.opts.Table.SetRejectingLists([]uint16{dnsbl.ListNumber("bl.example")}, x.now)
 			x.step(Event{&maillog.Event{Kind: kind, Source: a, Time: x.now, Count: 1}})
 			for range 5 {
 				x.step(in)

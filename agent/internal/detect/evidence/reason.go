@@ -6,7 +6,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
@@ -23,7 +23,7 @@ type ListNamer interface {
 // result refer to address a. The ListNamers in others supply the names of DNSBLs that are not built in.
 func Explain(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds {
 	list := func(n uint16) control.BlockList {
-		name, page, _ := dnslist.ListByNumber(n)
+		name, page, _ := dnsbl.ListByNumber(n)
 		for _, o := range others {
 			if name == "" {
 				name, page = o.ListByNumber(n)

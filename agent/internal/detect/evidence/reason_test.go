@@ -7,6 +7,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
@@ -20,17 +21,17 @@ func TestExplainNamesDNSBL(t *testing.T) {
 		Cause:  block.DNSBL,
 		Scope:  block.ScopeMX,
 		Until:  time.Now(),
-		List:   dnslist.ListNumber("zen.spamhaus.org"),
+		List:   dnsbl.ListNumber("zen.spamhaus.org"),
 	}
 	g := Explain(&e, a)
 	if g.Words != "listed on zen.spamhaus.org" || g.Reason != "listed on zen.spamhaus.org" || len(g.Lists) != 1 || g.Lists[0].Page != "https://check.spamhaus.org/results/?query=198.51.100.7" {
 		t.Errorf("%+v", g)
 	}
-	e.List = dnslist.ListNumber("dnsbl.example.org")
+	e.List = dnsbl.ListNumber("dnsbl.example.org")
 	if g := Explain(&e, a); g.Reason != "listed on "+(&control.BlockList{Number: 55474}).Words() {
 		t.Errorf("%+v", g)
 	}
-	engine := dnslist.NewEngine(dnslist.Options{Lists: []dnslist.List{{Name: "dnsbl.example.org", Zone: "dnsbl.example.org"}}})
+	engine := dnslist.NewEngine(dnslist.Options{Lists: []dnsbl.List{{Name: "dnsbl.example.org", Zone: "dnsbl.example.org"}}})
 	if g := Explain(&e, a, engine); g.Reason != "listed on dnsbl.example.org" {
 		t.Errorf("%+v", g)
 	}

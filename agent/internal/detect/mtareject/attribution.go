@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 )
 
 // This file determines which lists can have caused a rejection. The log often does not name them: postscreen logs only
@@ -29,7 +29,7 @@ type weightedSite struct {
 }
 
 type weightedFilter struct {
-	codes  *dnslist.Pattern // nil matches any return code
+	codes  *dnsbl.Pattern // nil matches any return code
 	weight int
 }
 
@@ -49,7 +49,7 @@ func (s *weightedSite) maxWeight() int {
 
 func (c *dnsblCheck) add(l *trackedList, x *Site) {
 	f := weightedFilter{weight: max(1, x.Weight)}
-	if p, err := dnslist.ParsePattern(x.Filter); err == nil {
+	if p, err := dnsbl.ParsePattern(x.Filter); err == nil {
 		f.codes = &p
 	}
 	i := c.index(l.Zone)
@@ -93,7 +93,7 @@ func (t *Tracker) readSettings(ctx context.Context) time.Duration {
 		l.configured = false
 	}
 	for _, x := range s.Sites {
-		p.zones[dnslist.ZoneWithoutKey(x.Name)] = true
+		p.zones[dnsbl.ZoneWithoutKey(x.Name)] = true
 		switch l := t.findOrAddListLocked(x.Name); {
 		case l == nil:
 		case x.Weight > 0:
@@ -123,9 +123,9 @@ func (t *Tracker) readSettings(ctx context.Context) time.Duration {
 // isAlias reports whether a logged name that is not configured stands for one of the lists of c. Otherwise it is a list
 // of its own, such as one that an access table names.
 func (c *dnsblCheck) isAlias(name string) bool {
-	operator, _ := dnslist.Publisher(name)
+	operator, _ := dnsbl.Publisher(name)
 	return slices.ContainsFunc(c.sites, func(s weightedSite) bool {
-		other, _ := dnslist.Publisher(s.zone)
+		other, _ := dnsbl.Publisher(s.zone)
 		return !strings.Contains(name, ".") || c.renamed || s.list.HasKey() && operator == other
 	})
 }
@@ -138,7 +138,7 @@ func (p *parsedSettings) isAlias(name string) bool {
 // track a list that only the log names.
 func (t *Tracker) attributeLocked(r loggedRejection) dnsblCheck {
 	p := &t.settings
-	zone := dnslist.ZoneWithoutKey(r.name)
+	zone := dnsbl.ZoneWithoutKey(r.name)
 	switch {
 	case r.kind == deferral, r.kind == postscreenIgnored, r.kind == noEvidence:
 		return dnsblCheck{}

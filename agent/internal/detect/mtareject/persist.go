@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 )
 
 // saveInterval is the minimum time between two saves of the Tracker's state, except at shutdown.
@@ -76,7 +76,7 @@ func (t *Tracker) restore(from []byte) []byte {
 	t.countersHalvedAt = s.HalvedAt
 	t.budgets = s.Budgets
 	for zone, x := range s.Lists {
-		if l, err := dnslist.NewMTAList(zone); err == nil && len(t.lists) < maxLists {
+		if l, err := dnsbl.NewMTAList(zone); err == nil && len(t.lists) < maxLists {
 			l.Rate = queryRate
 			t.lists[zone] = &trackedList{
 				List:          l,

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 )
@@ -91,7 +91,7 @@ func (t *Tracker) recordRejection(a netip.Addr, r loggedRejection, logsSessionEn
 	if !t.opts.RecordOnly {
 		lists = listsOf(t.attributeLocked(r))
 	}
-	r.name = dnslist.ZoneWithoutKey(r.name)
+	r.name = dnsbl.ZoneWithoutKey(r.name)
 	s.last = r
 	s.lastLogged = sec
 	switch r.kind {

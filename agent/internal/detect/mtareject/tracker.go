@@ -26,6 +26,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
@@ -222,7 +223,7 @@ func (t *Tracker) ScheduleSettingsReload() {
 
 // trackedList is a DNSBL that the MTA uses, with its statistics.
 type trackedList struct {
-	dnslist.List
+	dnsbl.List
 	configured    bool    // the list appears in the MTA's configuration
 	lastRejected  int64   // Unix time of the last rejection
 	rejectedCount float32 // number of sources rejected because of this list; halved weekly
@@ -234,11 +235,11 @@ type trackedList struct {
 // findOrAddListLocked returns the list for a name from the MTA's configuration or log. It returns nil if the list
 // cannot confirm rejections. A key in the name replaces the list's key, unless that is from the configuration.
 func (t *Tracker) findOrAddListLocked(name string) *trackedList {
-	l := t.lists[dnslist.ZoneWithoutKey(name)]
+	l := t.lists[dnsbl.ZoneWithoutKey(name)]
 	if l != nil && (l.configured || !l.IsOtherKey(name)) {
 		return l
 	}
-	n, err := dnslist.NewMTAList(name)
+	n, err := dnsbl.NewMTAList(name)
 	if err != nil || n.Zone == t.opts.OwnZone || l == nil && len(t.lists) >= maxLists {
 		return nil
 	}
@@ -274,7 +275,7 @@ func (t *Tracker) listsInUseLocked() (all []*trackedList) {
 }
 
 // engineLists returns the lists that the engine must test and query.
-func (t *Tracker) engineLists() (all []dnslist.List) {
+func (t *Tracker) engineLists() (all []dnsbl.List) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, l := range t.listsInUseLocked() {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -37,7 +38,7 @@ type BreakdownItem struct {
 // describe returns the rule in words. If the config can set the rule's points, its name follows in brackets.
 func (i BreakdownItem) describe() string {
 	words := cmp.Or(control.DescribeRule(i.Rule, i.Times), "other rule")
-	if i.Rule == ruleRepeatedMistake.String() || i.Rule == ruleRecentRecipient.String() {
+	if i.Rule == rules.RepeatedMistake.String() || i.Rule == rules.RecentRecipient.String() {
 		return words
 	}
 	return words + " [" + i.Rule + "]"
@@ -46,7 +47,7 @@ func (i BreakdownItem) describe() string {
 // Describe returns the breakdown in human-readable form, such as "protocol violations, 80 points: 2 pregreets
 // [talks-first] +100, decay -20".
 func (s Breakdown) Describe() string {
-	b := fmt.Appendf(nil, "%s, %s", categoryLabel(s.Category), hint.Count(int(math.Round(s.Points)), "point", "points"))
+	b := fmt.Appendf(nil, "%s, %s", rules.CategoryLabel(s.Category), hint.Count(int(math.Round(s.Points)), "point", "points"))
 	sep := ": "
 	appendItem := func(format string, a ...any) {
 		b = fmt.Appendf(append(b, sep...), format, a...)
@@ -81,8 +82,8 @@ func (s Breakdown) Describe() string {
 // A scoreSnapshot is a copy of a source's scores and offence history. A verdict carries one, so that the per-rule
 // Breakdowns need to be computed only when they are displayed.
 type scoreSnapshot struct {
-	rules                   *[numRules]ruleDef // rule definitions; nil if the snapshot is empty
-	scores                  [numCategories]float32
+	rules                   *[rules.Count]rules.Def // rule definitions; nil if the snapshot is empty
+	scores                  [rules.NumCategories]float32
 	dnsblPoints, peerPoints float32 // points from DNSBLs and from peers
 	complaintPoints         float32 // points from user complaints
 	reporterCount           uint32
@@ -107,14 +108,14 @@ func (e *Evidence) addComplaints(c *complaintRecord, points float64, complaintsO
 	x.complaintPoints = float32(points)
 	x.reporterCount = c.reporterCount
 	if complaintsOnly {
-		x.ignoredCredit = -x.scores[CategorySpam] - x.dnsblPoints
+		x.ignoredCredit = -x.scores[rules.CategorySpam] - x.dnsblPoints
 		x.peerPoints = 0
 	}
 }
 
 // localPoints returns the score of a category including DNSBL listings and complaints, but excluding points from peers.
-func (s *scoreSnapshot) localPoints(c Category) float32 {
-	if c == CategorySpam {
+func (s *scoreSnapshot) localPoints(c rules.Category) float32 {
+	if c == rules.CategorySpam {
 		return s.scores[c] + s.dnsblPoints + s.complaintPoints + s.ignoredCredit
 	}
 	return s.scores[c]
@@ -122,7 +123,7 @@ func (s *scoreSnapshot) localPoints(c Category) float32 {
 
 // highestCategory returns the category with the highest score. Categories that are numbered above the last argument are
 // ignored.
-func (s *scoreSnapshot) highestCategory(last Category) (best Category) {
+func (s *scoreSnapshot) highestCategory(last rules.Category) (best rules.Category) {
 	for c := range last + 1 {
 		if s.localPoints(c) > s.localPoints(best) {
 			best = c
@@ -133,8 +134,8 @@ func (s *scoreSnapshot) highestCategory(last Category) (best Category) {
 
 // peerPointsFor returns the points that cluster peers add to category c. Peer points are added only to the source's
 // highest-scoring category, not counting brute force.
-func (s *scoreSnapshot) peerPointsFor(c Category) float32 {
-	if c == s.highestCategory(CategoryProtocol) && s.localPoints(c) > 0 {
+func (s *scoreSnapshot) peerPointsFor(c rules.Category) float32 {
+	if c == s.highestCategory(rules.CategoryProtocol) && s.localPoints(c) > 0 {
 		return s.peerPoints
 	}
 	return 0
@@ -146,7 +147,7 @@ func (e *Evidence) Breakdowns() (all Breakdowns) {
 	if e.snapshot.rules == nil {
 		return nil
 	}
-	for c := range numCategories {
+	for c := range rules.NumCategories {
 		if sum := e.snapshot.breakdown(c); sum.Points != 0 || len(sum.Rules) > 0 {
 			all = append(all, sum)
 		}
@@ -155,19 +156,19 @@ func (e *Evidence) Breakdowns() (all Breakdowns) {
 	return all
 }
 
-func (s *scoreSnapshot) breakdown(c Category) Breakdown {
+func (s *scoreSnapshot) breakdown(c rules.Category) Breakdown {
 	sum := Breakdown{
 		Category: c.String(),
 		Points:   math.Round(float64(s.localPoints(c) + s.peerPointsFor(c))),
 		Initial:  math.Round(float64(s.initialPoints(c))),
 	}
 	left := sum.Points - sum.Initial
-	for rule := range numRules {
+	for rule := range rules.Count {
 		points, times := s.rulePoints(rule, c)
 		// Events without points are listed in one category.
-		isAboutRecipients := rule == ruleRecentRecipient || rule == ruleGreylistedRecipient || rule == ruleOffsetRecipient
-		isListed := isAboutRecipients && c == CategoryDictionary ||
-			rule == ruleRepeatedMistake && c == s.categoryOfRepeats()
+		isAboutRecipients := rule == rules.RecentRecipient || rule == rules.GreylistedRecipient || rule == rules.OffsetRecipient
+		isListed := isAboutRecipients && c == rules.CategoryDictionary ||
+			rule == rules.RepeatedMistake && c == s.categoryOfRepeats()
 		if points != 0 || isListed && times > 0 {
 			item := BreakdownItem{rule.String(), uint32(times), roundToTenths(float64(points))}
 			sum.Rules = append(sum.Rules, item)
@@ -179,10 +180,10 @@ func (s *scoreSnapshot) breakdown(c Category) Breakdown {
 }
 
 // categoryOfRepeats returns the category that lists the repeats without points. Their number is not kept by category.
-func (s *scoreSnapshot) categoryOfRepeats() Category {
-	highest := s.highestCategory(CategoryBruteForce)
+func (s *scoreSnapshot) categoryOfRepeats() rules.Category {
+	highest := s.highestCategory(rules.CategoryBruteForce)
 	if s.localPoints(highest) <= 0 && s.history.eventCounts[maillog.AuthFailure] > 0 {
-		return CategoryBruteForce
+		return rules.CategoryBruteForce
 	}
 	return highest
 }
@@ -190,8 +191,8 @@ func (s *scoreSnapshot) categoryOfRepeats() Category {
 func roundToTenths(points float64) float64 { return float64(int64(math.Round(10*points))) / 10 } // never negative zero
 
 // initialPoints returns the score of a category before the first offence on record.
-func (s *scoreSnapshot) initialPoints(c Category) float32 {
-	if c == CategorySpam && s.ignoredCredit != 0 {
+func (s *scoreSnapshot) initialPoints(c rules.Category) float32 {
+	if c == rules.CategorySpam && s.ignoredCredit != 0 {
 		return 0
 	}
 	return s.history.initialScores[c]
@@ -199,21 +200,21 @@ func (s *scoreSnapshot) initialPoints(c Category) float32 {
 
 // rulePoints returns the points that a rule added to a category, and the number of events to which it applied. That
 // number is 0 for points that do not come from a number of events.
-func (s *scoreSnapshot) rulePoints(rule Rule, c Category) (points float32, times int) {
+func (s *scoreSnapshot) rulePoints(rule rules.Rule, c rules.Category) (points float32, times int) {
 	times = int(s.history.ruleCounts[rule])
-	points = s.rules[rule].points[c] * float32(times)
+	points = s.rules[rule].Points[c] * float32(times)
 	switch {
-	case rule == ruleComplaint && c == CategorySpam:
+	case rule == rules.Complaint && c == rules.CategorySpam:
 		return s.complaintPoints, int(s.reporterCount)
-	case c == CategorySpam && s.ignoredCredit != 0:
+	case c == rules.CategorySpam && s.ignoredCredit != 0:
 		return 0, 0
-	case rule == rulePeerScore:
+	case rule == rules.PeerScore:
 		return s.peerPointsFor(c), 0
-	case rule == ruleDNSBLListed && c == CategorySpam && times > 0:
+	case rule == rules.DNSBLListed && c == rules.CategorySpam && times > 0:
 		return points + s.dnsblPoints, int(s.history.eventCounts[maillog.DNSBLReject])
-	case rule == ruleDNSBLListed && c == CategorySpam:
+	case rule == rules.DNSBLListed && c == rules.CategorySpam:
 		return s.dnsblPoints, 0
-	case rule == ruleMissingPTR || rule == ruleCustomWeight || rule == ruleViolationForgiven: // these count points
+	case rule == rules.MissingPTR || rule == rules.CustomWeight || rule == rules.ViolationForgiven: // these count points
 		return points, 0
 	}
 	return points, times

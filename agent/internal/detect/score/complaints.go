@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 )
 
 // This file scores spam complaints from local users about the mail of a source.
@@ -55,7 +56,7 @@ func (t *complaintTable) lookup(k sourceKey, at uint32) (c complaintRecord, poin
 	if !ok || at > c.updatedAt+complaintTTL {
 		return complaintRecord{}, 0
 	}
-	points = float64(c.weight * t.rules.defs[ruleComplaint].points[CategorySpam])
+	points = float64(c.weight * t.rules.defs[rules.Complaint].Points[rules.CategorySpam])
 	if maxPoints := maxTrustedComplaintPenalty * t.rules.cfg.Threshold; c.trusted && points > maxPoints {
 		points = maxPoints
 	}
@@ -99,14 +100,14 @@ func (s *Scorer) SetComplaints(source netip.Addr, reporters int, weight float64,
 	}
 	_, r, _ := s.sources.getOrCreate(k, s.keys.hash(k), at, false)
 	s.rules.decay(r, at, at)
-	ok = s.evaluate(k, source, r, s.sources.history(r), CategorySpam, at, at, now, &v)
+	ok = s.evaluate(k, source, r, s.sources.history(r), rules.CategorySpam, at, at, now, &v)
 	return v, ok
 }
 
 // categoryPoints returns the score of a category, including the points from complaints and DNSBL listings.
-func (s *Scorer) categoryPoints(k sourceKey, r *sourceRecord, c Category) float64 {
+func (s *Scorer) categoryPoints(k sourceKey, r *sourceRecord, c rules.Category) float64 {
 	points := r.categoryPoints(c)
-	if c == CategorySpam {
+	if c == rules.CategorySpam {
 		_, more := s.complaints.lookup(k, r.updatedAt)
 		points += more
 	}
@@ -123,8 +124,8 @@ func (s *Scorer) untrustedComplaintPoints(k sourceKey, r *sourceRecord) float64 
 }
 
 // blockCause returns the cause to record for a block in category c.
-func (s *Scorer) blockCause(k sourceKey, r *sourceRecord, hist *offenceHistory, c Category) block.Cause {
-	if _, points := s.complaints.lookup(k, r.updatedAt); c == CategorySpam && points > 0 && points >= r.categoryPoints(CategorySpam) {
+func (s *Scorer) blockCause(k sourceKey, r *sourceRecord, hist *offenceHistory, c rules.Category) block.Cause {
+	if _, points := s.complaints.lookup(k, r.updatedAt); c == rules.CategorySpam && points > 0 && points >= r.categoryPoints(rules.CategorySpam) {
 		return block.Complaint
 	}
 	return hist.dominantCause(&s.rules.defs, c, r.dnsblPoints)

@@ -3,6 +3,7 @@ package score
 import (
 	"math"
 
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -86,28 +87,28 @@ func (s *Scorer) revokeCredit(k sourceKey, h uint64, at, now uint32) {
 // be logged, further messages earn less.
 func (rs *ruleSet) creditMail(r *sourceRecord, hist *offenceHistory, count int, decayFactor float64) {
 	rs.forgiveViolations(r, hist)
-	r.clearFloor(CategoryProtocol)
+	r.clearFloor(rules.CategoryProtocol)
 	n := float64(count)
 	full := min(n, max(0, maxAdvanceCredits-float64(r.mailAwaitingRecipient)))
-	rs.applyRule(r, hist, ruleMessageAccepted, full, decayFactor)
-	rs.applyRule(r, hist, ruleAcceptedAwaitingRecipient, n-full, decayFactor)
+	rs.applyRule(r, hist, rules.MessageAccepted, full, decayFactor)
+	rs.applyRule(r, hist, rules.AcceptedAwaitingRecipient, n-full, decayFactor)
 	r.mailAwaitingRecipient = uint8(min(math.MaxUint8, float64(r.mailAwaitingRecipient)+n))
 }
 
 // forgiveViolations removes a source's points for earlier protocol violations. It is called when the MTA accepts a
 // message from the source, which suggests that the violations were not an attack.
 func (rs *ruleSet) forgiveViolations(r *sourceRecord, hist *offenceHistory) {
-	if hist == nil || r.scores[CategoryProtocol] <= 0 {
+	if hist == nil || r.scores[rules.CategoryProtocol] <= 0 {
 		return
 	}
-	left := -float32(hist.ruleCounts[ruleViolationForgiven])
+	left := -float32(hist.ruleCounts[rules.ViolationForgiven])
 	for rule, n := range hist.ruleCounts {
-		if rs.defs[rule].isForgivable {
-			left += rs.defs[rule].points[CategoryProtocol] * float32(n)
+		if rs.defs[rule].IsForgivable {
+			left += rs.defs[rule].Points[rules.CategoryProtocol] * float32(n)
 		}
 	}
-	if off := min(left, r.scores[CategoryProtocol], maxForgivenPerMessage); off >= 1 {
-		rs.applyRule(r, hist, ruleViolationForgiven, float64(off), 1)
+	if off := min(left, r.scores[rules.CategoryProtocol], maxForgivenPerMessage); off >= 1 {
+		rs.applyRule(r, hist, rules.ViolationForgiven, float64(off), 1)
 	}
 }
 
@@ -117,16 +118,16 @@ func (rs *ruleSet) forgiveViolations(r *sourceRecord, hist *offenceHistory) {
 func (rs *ruleSet) creditRecipient(r *sourceRecord, hist *offenceHistory, e *maillog.Event, decayFactor float64) {
 	isNew := r.addRecipient(e)
 	hadLess := r.mailAwaitingRecipient > maxAdvanceCredits
-	same := ruleSameRecipient
+	same := rules.SameRecipient
 	if r.recipients.Len() >= minRegularRecipientBits {
-		same = ruleRegularRecipient
+		same = rules.RegularRecipient
 	}
 	switch {
 	case isNew && (hadLess || r.mailAwaitingRecipient == 0):
-		rs.applyRule(r, hist, ruleNewRecipient, 1, decayFactor)
+		rs.applyRule(r, hist, rules.NewRecipient, 1, decayFactor)
 	case isNew || r.mailAwaitingRecipient == 0:
 	case hadLess:
-		rs.applyRule(r, hist, ruleRecipientLoggedLate, 1, decayFactor)
+		rs.applyRule(r, hist, rules.RecipientLoggedLate, 1, decayFactor)
 	default:
 		rs.applyRule(r, hist, same, 1, decayFactor)
 	}
@@ -137,12 +138,12 @@ func (rs *ruleSet) creditRecipient(r *sourceRecord, hist *offenceHistory, e *mai
 func (rs *ruleSet) revokeCredit(r *sourceRecord, hist *offenceHistory) {
 	switch {
 	case r.mailAwaitingRecipient > maxAdvanceCredits:
-		rs.applyRule(r, hist, ruleRecipientLoggedLate, 1, 1)
+		rs.applyRule(r, hist, rules.RecipientLoggedLate, 1, 1)
 		fallthrough
 	case r.mailAwaitingRecipient == 0:
-		r.addPoints(CategorySpam, -float64(rs.defs[ruleMessageAccepted].points[CategorySpam]))
+		r.addPoints(rules.CategorySpam, -float64(rs.defs[rules.MessageAccepted].Points[rules.CategorySpam]))
 	default:
-		rs.applyRule(r, hist, ruleCreditRevoked, 1, 1)
+		rs.applyRule(r, hist, rules.CreditRevoked, 1, 1)
 	}
 	r.mailAwaitingRecipient -= min(1, r.mailAwaitingRecipient)
 }

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -19,9 +20,9 @@ func (s *Scorer) ObserveListing(source netip.Addr, points float64, lists string,
 	if !source.IsValid() || !(points > 0) {
 		return v, false
 	}
-	ok = s.evaluateDNSResult(source, maillog.DNSListed, now, &v, func(r *sourceRecord, _ *offenceHistory) Category {
-		r.dnsblPoints = max(r.dnsblPoints, float32(min(points, 1e6))*s.rules.defs[ruleDNSBLListed].points[CategorySpam])
-		return CategorySpam
+	ok = s.evaluateDNSResult(source, maillog.DNSListed, now, &v, func(r *sourceRecord, _ *offenceHistory) rules.Category {
+		r.dnsblPoints = max(r.dnsblPoints, float32(min(points, 1e6))*s.rules.defs[rules.DNSBLListed].Points[rules.CategorySpam])
+		return rules.CategorySpam
 	})
 	v.Evidence.Lists = lists
 	return v, ok
@@ -34,11 +35,11 @@ func (s *Scorer) ObserveMissingPTR(source netip.Addr, points float64, now time.T
 	if !source.IsValid() || !(points > 0) {
 		return v, false
 	}
-	ok = s.evaluateDNSResult(source, maillog.NoRDNS, now, &v, func(r *sourceRecord, hist *offenceHistory) Category {
-		if more := points - float64(r.scores[CategoryProtocol]); more > 0 && r.scores[CategoryProtocol] >= 0 && !s.site.hasUsers(s.keys.sourceKey(source), r) {
-			s.rules.applyRule(r, hist, ruleMissingPTR, more, 1)
+	ok = s.evaluateDNSResult(source, maillog.NoRDNS, now, &v, func(r *sourceRecord, hist *offenceHistory) rules.Category {
+		if more := points - float64(r.scores[rules.CategoryProtocol]); more > 0 && r.scores[rules.CategoryProtocol] >= 0 && !s.site.hasUsers(s.keys.sourceKey(source), r) {
+			s.rules.applyRule(r, hist, rules.MissingPTR, more, 1)
 		}
-		return CategoryProtocol
+		return rules.CategoryProtocol
 	})
 	return v, ok
 }
@@ -49,17 +50,17 @@ func (s *Scorer) ObserveConfirmedRejects(source netip.Addr, n int, points float6
 	if !source.IsValid() || !(points > 0) {
 		return v, false
 	}
-	ok = s.evaluateDNSResult(source, maillog.DNSBLReject, now, &v, func(r *sourceRecord, hist *offenceHistory) Category {
+	ok = s.evaluateDNSResult(source, maillog.DNSBLReject, now, &v, func(r *sourceRecord, hist *offenceHistory) rules.Category {
 		count := min(max(n, 1), maxEventsPerLine)
 		hist.addEvents(maillog.DNSBLReject, count-1) // evaluateDNSResult has counted one
-		return s.rules.applyRule(r, hist, ruleDNSBLListed, min(points, 1e6)*float64(count), 1)
+		return s.rules.applyRule(r, hist, rules.DNSBLListed, min(points, 1e6)*float64(count), 1)
 	})
 	return v, ok
 }
 
 // evaluateDNSResult applies a DNS result to a source's scores by calling change, which returns the affected category.
 // If the source or its network must now be blocked, it writes the verdict to v and returns true.
-func (s *Scorer) evaluateDNSResult(source netip.Addr, kind maillog.Kind, now time.Time, v *Verdict, change func(*sourceRecord, *offenceHistory) Category) bool {
+func (s *Scorer) evaluateDNSResult(source netip.Addr, kind maillog.Kind, now time.Time, v *Verdict, change func(*sourceRecord, *offenceHistory) rules.Category) bool {
 	at := s.clock.seconds(now)
 	k := s.keys.sourceKey(source)
 	h := s.keys.hash(k)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -206,14 +207,14 @@ func (s *Scorer) Credit(a netip.Addr, now time.Time) Credit {
 }
 
 // highestCategory returns the category with the highest score.
-func (r *sourceRecord) highestCategory() (best Category) {
-	for c := range numCategories {
+func (r *sourceRecord) highestCategory() (best rules.Category) {
+	for c := range rules.NumCategories {
 		if r.scores[c] > r.scores[best] {
 			best = c
 		}
 	}
 	if r.dnsblPoints > r.scores[best] {
-		return CategorySpam
+		return rules.CategorySpam
 	}
 	return best
 }
@@ -244,8 +245,8 @@ func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory
 // acceptedMessages estimates from the source's credit how many of its messages were accepted. Rejected spam lowers the
 // result.
 func (r *sourceRecord) acceptedMessages() uint32 {
-	if b := min(r.scores[CategorySpam], r.scores[CategoryDictionary]/1.2); b < 0 {
-		return uint32(max(1, math.Round(float64(b)/float64(defaultRules[ruleMessageAccepted].points[CategorySpam]))))
+	if b := min(r.scores[rules.CategorySpam], r.scores[rules.CategoryDictionary]/1.2); b < 0 {
+		return uint32(max(1, math.Round(float64(b)/float64(rules.Defaults[rules.MessageAccepted].Points[rules.CategorySpam]))))
 	}
 	return 0
 }
@@ -253,8 +254,8 @@ func (r *sourceRecord) acceptedMessages() uint32 {
 // loginCredit returns the source's credit for successful logins, counted once per user and day. Failed logins reduce
 // it.
 func (r *sourceRecord) loginCredit() uint32 {
-	if b := r.scores[CategoryBruteForce]; b < 0 {
-		return uint32(max(1, math.Round(float64(b)/float64(defaultRules[ruleLoginSuccess].points[CategoryBruteForce]))))
+	if b := r.scores[rules.CategoryBruteForce]; b < 0 {
+		return uint32(max(1, math.Round(float64(b)/float64(rules.Defaults[rules.LoginSuccess].Points[rules.CategoryBruteForce]))))
 	}
 	return 0
 }

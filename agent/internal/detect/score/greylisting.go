@@ -1,6 +1,9 @@
 package score
 
-import "github.com/mxshield/mxshield/agent/internal/parse/maillog"
+import (
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
 
 // A new sender earns no credit while its valid recipients are greylisted, but its unknown recipients are rejected at once.
 // A greylisted recipient that is known to exist therefore offsets about as many of them as its credit would. The offset is
@@ -20,10 +23,10 @@ func (s *Scorer) observeGreylisted(k sourceKey, h uint64, e *maillog.Event, at, 
 
 	slot, r, _ := s.sources.getOrCreate(k, h, at, false)
 	s.rules.decay(r, at, now)
-	s.recordOffence(slot, at).addRule(ruleGreylistedRecipient, 1)
+	s.recordOffence(slot, at).addRule(rules.GreylistedRecipient, 1)
 }
 
 // unusedOffsets returns the number of further unknown recipients that do not count.
 func (h *offenceCounts) unusedOffsets() int {
-	return offsetsPerRecipient*int(h.ruleCounts[ruleGreylistedRecipient]) - int(h.ruleCounts[ruleOffsetRecipient])
+	return offsetsPerRecipient*int(h.ruleCounts[rules.GreylistedRecipient]) - int(h.ruleCounts[rules.OffsetRecipient])
 }

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -25,8 +26,8 @@ type offenceHistory struct {
 // offenceCounts holds the scores of a source at the start of a period of offences, and what has happened since.
 type offenceCounts struct {
 	firstOffence, lastOffence uint32 // times of the first and the last offence
-	initialScores             [numCategories]float32
-	ruleCounts                [numRules]uint16
+	initialScores             [rules.NumCategories]float32
+	ruleCounts                [rules.Count]uint16
 	eventCounts               [maillog.NumKinds]uint16 // zero for kinds without the trait maillog.Counted
 	loginNames                uint16                   // distinct login names that failed
 }
@@ -69,12 +70,12 @@ func (h *offenceHistory) restart(r *sourceRecord, at uint32) {
 // dropDecayedRules removes the penalties in the categories that have no points left. Otherwise, a spamtrap hit from
 // weeks ago would determine the cause of the next block.
 func (h *offenceHistory) dropDecayedRules(r *sourceRecord) {
-	for rule := range numRules {
-		def := &defaultRules[rule]
-		if def.cause == block.NoCause && rule != ruleViolationForgiven {
+	for rule := range rules.Count {
+		def := &rules.Defaults[rule]
+		if def.Cause == block.NoCause && rule != rules.ViolationForgiven {
 			continue
 		}
-		for c, points := range def.points {
+		for c, points := range def.Points {
 			if points != 0 && r.scores[c] < minVisiblePoints {
 				h.ruleCounts[rule] = 0
 			}
@@ -89,7 +90,7 @@ func (h *offenceHistory) setOffender(a netip.Addr) {
 }
 
 // addRule records that a rule matched the given number of times. It does nothing on a nil history.
-func (h *offenceHistory) addRule(rule Rule, times float64) {
+func (h *offenceHistory) addRule(rule rules.Rule, times float64) {
 	if h != nil && times > 0 {
 		h.ruleCounts[rule] = uint16(min(math.MaxUint16, float64(h.ruleCounts[rule])+max(1, math.Round(times))))
 	}
@@ -104,22 +105,22 @@ func (h *offenceHistory) addEvents(k maillog.Kind, n int) {
 
 // dominantCause returns the block cause of the rule that contributed the most points to category c. The history does
 // not record DNSBL points, so the caller passes them as listedPoints.
-func (h *offenceHistory) dominantCause(defs *[numRules]ruleDef, c Category, listedPoints float32) block.Cause {
+func (h *offenceHistory) dominantCause(defs *[rules.Count]rules.Def, c rules.Category, listedPoints float32) block.Cause {
 	cause := defaultCause[c]
 	maxPoints := float32(0)
-	if c == CategorySpam && listedPoints > 0 {
-		cause = defs[ruleDNSBLListed].cause
+	if c == rules.CategorySpam && listedPoints > 0 {
+		cause = defs[rules.DNSBLListed].Cause
 		maxPoints = listedPoints
 	}
 	if h == nil {
 		return cause
 	}
-	if c == CategoryProtocol && h.ruleCounts[ruleStormSubmission] > 0 {
+	if c == rules.CategoryProtocol && h.ruleCounts[rules.StormSubmission] > 0 {
 		return block.Flood // any other cause would leave the stormed ports open
 	}
 	for i, n := range h.ruleCounts {
-		if p := defs[i].points[c] * float32(n); p > maxPoints && defs[i].cause != block.NoCause {
-			cause = defs[i].cause
+		if p := defs[i].Points[c] * float32(n); p > maxPoints && defs[i].Cause != block.NoCause {
+			cause = defs[i].Cause
 			maxPoints = p
 		}
 	}
@@ -127,4 +128,4 @@ func (h *offenceHistory) dominantCause(defs *[numRules]ruleDef, c Category, list
 }
 
 // defaultCause is the block cause of each category for a source without an offenceHistory.
-var defaultCause = [numCategories]block.Cause{CategoryDictionary: block.Dictionary, CategorySpam: block.ProtocolAbuse, CategoryProtocol: block.ProtocolAbuse, CategoryBruteForce: block.AuthBrute}
+var defaultCause = [rules.NumCategories]block.Cause{rules.CategoryDictionary: block.Dictionary, rules.CategorySpam: block.ProtocolAbuse, rules.CategoryProtocol: block.ProtocolAbuse, rules.CategoryBruteForce: block.AuthBrute}

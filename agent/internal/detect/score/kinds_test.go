@@ -2,12 +2,15 @@ package score
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -22,28 +25,28 @@ func kindsWithRule() (list []maillog.Kind) {
 
 func TestKindsAndRulesAgree(t *testing.T) {
 	for _, k := range kindsWithRule() {
-		def := defaultRules[defaultRuleFor[k]]
+		def := rules.Defaults[rules.ForKind[k]]
 		switch {
-		case defaultRuleFor[k] == noRule:
+		case rules.ForKind[k] == rules.None:
 			t.Errorf("kind %s names the rule %q, which is not in defaultRules", k, k.Info().Rule)
-		case def.kind != k && def.name != PTRRejectedRule:
-			t.Errorf("rule %s has the kind %s, want %s", def.name, def.kind, k)
-		case def.cause == block.NoCause:
-			t.Errorf("rule %s has no block cause", def.name)
+		case def.Kind != k && def.Name != rules.PTRRejectedName:
+			t.Errorf("rule %s has the kind %s, want %s", def.Name, def.Kind, k)
+		case def.Cause == block.NoCause:
+			t.Errorf("rule %s has no block cause", def.Name)
 		}
 	}
 	seen := map[string]bool{}
-	for _, def := range defaultRules {
-		if seen[def.name] {
-			t.Errorf("two rules have the name %q", def.name)
+	for _, def := range rules.Defaults {
+		if seen[def.Name] {
+			t.Errorf("two rules have the name %q", def.Name)
 		}
-		seen[def.name] = true
-		info := def.kind.Info()
-		if def.kind != maillog.None && (info.Rule == "" || info.Weight <= 0) {
-			t.Errorf("rule %s has the kind %s, which needs a Rule and a Weight in maillog/kinds.go", def.name, def.kind)
+		seen[def.Name] = true
+		info := def.Kind.Info()
+		if def.Kind != maillog.None && (info.Rule == "" || info.Weight <= 0) {
+			t.Errorf("rule %s has the kind %s, which needs a Rule and a Weight in maillog/kinds.go", def.Name, def.Kind)
 		}
-		if def.isForgivable && def.points[CategoryProtocol] <= 0 {
-			t.Errorf("rule %s is forgivable, but adds no points to CategoryProtocol", def.name)
+		if def.IsForgivable && def.Points[rules.CategoryProtocol] <= 0 {
+			t.Errorf("rule %s is forgivable, but adds no points to CategoryProtocol", def.Name)
 		}
 	}
 }
@@ -63,8 +66,8 @@ func TestEvidenceIsCompleteForEachKind(t *testing.T) {
 			if err != nil {
 				t.Fatalf("decode the summary: %v", err)
 			}
-			rule := defaultRuleFor[k]
-			want := []SummaryRule{{rule, 2, roundPoints(2 * defaultRules[rule].points[received.Category])}}
+			rule := rules.ForKind[k]
+			want := []SummaryRule{{rule, 2, roundPoints(2 * rules.Defaults[rule].Points[received.Category])}}
 			if !slices.Equal(received.Rules, want) {
 				t.Errorf("the replicated summary has the rules %v, want %v", received.Rules, want)
 			}
@@ -89,11 +92,31 @@ func TestReleasedNumbersAreUnchanged(t *testing.T) {
 		unknown_recipient dnsbl_reject relay_denied auth_failure no_rdns helo_reject sender_reject
 		pregreet protocol_error too_many_errors rate_limit greylisted spam_reject lost_connection trap
 		dns_listed`)
-	check("rule", func(i int) fmt.Stringer { return Rule(i + 1) }, `
+	check("rule", func(i int) fmt.Stringer { return rules.Rule(i + 1) }, `
 		unknown-recipient unknown-beside-good unknown-former unknown-to-bounce unknown-from-correspondent
 		unknown-in-a-rush trap spam listed talks-first relay relay-same-domain relay-former too-many-errors
 		protocol-error no-reverse-name name-refused greeting-refused sender-refused over-limit login-not-offered
 		login-too-early weighted wrong-login wrong-login-nameless hammers-login hammers-recipient elsewhere known
 		again accepted accepted-unnamed named-late new-reader same-reader regular-reader forgiven taken-back
 		login mistyped complaint stalled stalled-no-name stalled-submission`)
+}
+
+// TestNoRDNSWeightScalesItsRule checks the score that one rejection because of a PTR record adds.
+func TestNoRDNSWeightScalesItsRule(t *testing.T) {
+	for weights, want := range map[string]float64{
+		"{}": 1, "{no_rdns: 1}": 1, "{no_rdns: 30}": 30, "{no_rdns: 0}": 0, "{no_rdns: 30, name-refused: 4}": 4,
+	} {
+		c, err := config.Parse("test.yaml", []byte("weights: "+weights+"\n"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := New(NewConfig(c.Scoring, 1))
+		now := time.Now()
+		client := netip.MustParseAddr("198.51.100.7")
+		s.Observe(&maillog.Event{Kind: maillog.NoRDNS, Source: client, Time: now, Count: 1}, now)
+		a, _ := s.Lookup(client, now)
+		if shown := c.Settings().Points[rules.PTRRejectedName]; a.Evidence.Score != want || shown != want {
+			t.Errorf("weights: %s: scored %v and shown as %v, want %v", weights, a.Evidence.Score, shown, want)
+		}
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -98,16 +99,16 @@ func parseLegacyRecord(k sourceKey, val []byte) (sourceRecord, error) {
 		switch block.Cause(val[45+i]) {
 		case block.NoCause:
 		case block.Dictionary, block.Trap:
-			r.scores[CategoryDictionary] += part
+			r.scores[rules.CategoryDictionary] += part
 		case block.DNSBL:
-			r.scores[CategorySpam] += part
+			r.scores[rules.CategorySpam] += part
 		default:
-			r.scores[CategoryProtocol] += part
+			r.scores[rules.CategoryProtocol] += part
 		}
 	}
-	r.scores[CategoryBruteForce] = 20 * (fails - logins)
-	for _, c := range [...]Category{CategoryDictionary, CategorySpam} {
-		r.scores[c] += mails * defaultRules[ruleMessageAccepted].points[c]
+	r.scores[rules.CategoryBruteForce] = 20 * (fails - logins)
+	for _, c := range [...]rules.Category{rules.CategoryDictionary, rules.CategorySpam} {
+		r.scores[c] += mails * rules.Defaults[rules.MessageAccepted].Points[c]
 	}
 	for c := range r.scores {
 		r.scores[c] = min(max(r.scores[c], minScore), 1e6)

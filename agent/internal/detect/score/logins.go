@@ -3,6 +3,7 @@ package score
 import (
 	"math"
 
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -63,7 +64,7 @@ func (s *Scorer) IsNewLoginName(e *maillog.Event) bool {
 
 // classifyFailedLogin selects the scoring rule for a failed login, and stores it in o.
 func (s *siteProfile) classifyFailedLogin(o *offence, r offenderState, e *maillog.Event) {
-	o.rapidRetryRule = ruleRapidLoginRetry
+	o.rapidRetryRule = rules.RapidLoginRetry
 	switch {
 	case e.PasswordUnchecked:
 		o.classifyAuthNotOffered(r, e)
@@ -79,11 +80,11 @@ func (s *siteProfile) classifyFailedLogin(o *offence, r offenderState, e *maillo
 // 25.
 func (o *offence) classifyAuthNotOffered(r offenderState, e *maillog.Event) {
 	if !e.Submission {
-		o.rule = ruleAuthNotOffered
+		o.rule = rules.AuthNotOffered
 		o.raisesFloor = true
 		return
 	}
-	o.rule = ruleAuthBeforeTLS
+	o.rule = rules.AuthBeforeTLS
 	if r.secondsSinceOffence >= burstGapSeconds { // an isolated attempt probably comes from a mail client without TLS
 		o.multiplier = 0
 	}
@@ -93,12 +94,12 @@ func (o *offence) classifyAuthNotOffered(r offenderState, e *maillog.Event) {
 // be under different names, so a few accepted messages are not enough to treat them as one repeated mistake.
 func (s *siteProfile) classifyNamelessFailure(o *offence, r offenderState) {
 	if r.isActiveSender() || s.hasUsers(r.key, r.sourceRecord) {
-		a := s.recordAttempt(r, ruleName, uint64(ruleFailedLoginNoName)<<32)
-		o.rule, o.rapidRetries = ruleFailedLoginNoName, a.countGuesses(a.repeats(o.eventCount))
+		a := s.recordAttempt(r, ruleName, uint64(rules.FailedLoginNoName)<<32)
+		o.rule, o.rapidRetries = rules.FailedLoginNoName, a.countGuesses(a.repeats(o.eventCount))
 		o.countOnce(a)
 		return
 	}
-	o.rule, o.rapidRetries = ruleFailedLoginNoName, r.countRapidRetries(loginName, o.eventCount, r.secondsSinceOffence)
+	o.rule, o.rapidRetries = rules.FailedLoginNoName, r.countRapidRetries(loginName, o.eventCount, r.secondsSinceOffence)
 }
 
 // classifyNamedFailure selects the scoring rule for a failed login whose name is logged.
@@ -123,10 +124,10 @@ func (s *siteProfile) classifyNamedFailure(o *offence, r offenderState, e *maill
 		a.penalized = true
 		return
 	}
-	o.rule = ruleRepeatedMistake
+	o.rule = rules.RepeatedMistake
 	if !isKnown && r.secondsSinceOffence >= burstGapSeconds {
 		// A small penalty for each burst catches an attacker that pauses just long enough.
-		o.rule = ruleFailedLoginNoName
+		o.rule = rules.FailedLoginNoName
 	}
 }
 
@@ -160,13 +161,13 @@ func (h *offenceHistory) takePenalty(name uint64, now uint32) bool {
 // the number of users who log in from it; otherwise it is 0. Further logins by the same user earn no credit, because an
 // attacker with a valid account could otherwise offset each guess by logging in.
 func (rs *ruleSet) creditLogin(r *sourceRecord, hist *offenceHistory, e *maillog.Event, dailyUsers int, decayFactor float64) {
-	before := r.scores[CategoryBruteForce]
-	if e.User != 0 && r.scores[CategoryBruteForce] > 0 && hist.takePenalty(e.User, r.updatedAt) {
-		rs.applyRule(r, hist, ruleMistypedPassword, 1, decayFactor)
+	before := r.scores[rules.CategoryBruteForce]
+	if e.User != 0 && r.scores[rules.CategoryBruteForce] > 0 && hist.takePenalty(e.User, r.updatedAt) {
+		rs.applyRule(r, hist, rules.MistypedPassword, 1, decayFactor)
 	}
 	if isNew := r.addLoginName(e.User) && e.User != 0; isNew || dailyUsers > 0 {
-		rs.applyRule(r, hist, ruleLoginSuccess, float64(max(1, dailyUsers)), decayFactor)
+		rs.applyRule(r, hist, rules.LoginSuccess, float64(max(1, dailyUsers)), decayFactor)
 	}
-	rs.moveFloor(r, CategoryBruteForce, r.scores[CategoryBruteForce]-before)
-	r.clearFloor(CategoryProtocol)
+	rs.moveFloor(r, rules.CategoryBruteForce, r.scores[rules.CategoryBruteForce]-before)
+	r.clearFloor(rules.CategoryProtocol)
 }

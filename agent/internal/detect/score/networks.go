@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
@@ -280,7 +281,7 @@ func (e *Evidence) addCounts(counts *offenceCounts) {
 	}
 	e.LoginNames += int(counts.loginNames)
 	e.Stalls += counts.stallCount()
-	e.Storms += uint32(counts.ruleCounts[ruleStorm]) + uint32(counts.ruleCounts[ruleStormSubmission])
+	e.Storms += uint32(counts.ruleCounts[rules.Storm]) + uint32(counts.ruleCounts[rules.StormSubmission])
 }
 
 // recordBlock increments the block count of a network.

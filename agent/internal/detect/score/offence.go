@@ -3,6 +3,7 @@ package score
 import (
 	"net/netip"
 
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -10,12 +11,12 @@ import (
 
 // An offence describes how an offending log event is scored: which rule applies, and how many times.
 type offence struct {
-	rule       Rule
+	rule       rules.Rule
 	eventCount int     // number of events that the log line represents
 	multiplier float64 // multiplier for the points of the rule
 
 	// rapidRetryRule is an additional scoring rule that penalizes rapid retries of the same recipient or login name.
-	rapidRetryRule Rule
+	rapidRetryRule rules.Rule
 	rapidRetries   int // number of retries that rapidRetryRule penalizes
 
 	raisesFloor bool // the points also raise the level below which the score does not decay
@@ -45,7 +46,7 @@ type offenderState struct {
 // kind.
 func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64) offence {
 	n := eventCount(e)
-	o := offence{rule: defaultRuleFor[e.Kind], eventCount: n, multiplier: float64(n)}
+	o := offence{rule: rules.ForKind[e.Kind], eventCount: n, multiplier: float64(n)}
 	switch e.Kind {
 	case maillog.UnknownRecipient:
 		s.classifyUnknownRecipient(&o, r, e)
@@ -58,36 +59,36 @@ func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64
 	case maillog.SpamReject:
 		// Spam from an authenticated user is attributed to the account, so the client's IP address gets no points.
 		if e.Submission {
-			o.rule = ruleRepeatedMistake
+			o.rule = rules.RepeatedMistake
 		}
 	case maillog.Pregreet:
 		o.raisesFloor = true
 	case maillog.SenderReject, maillog.HeloReject, maillog.NoRDNS:
 		// A deferral adds no points, because a legitimate client retries for days until its configuration is fixed.
 		if e.Temporary {
-			o.rule = ruleRepeatedMistake
+			o.rule = rules.RepeatedMistake
 		}
 	case maillog.DNSBLReject:
 		// Rejected bounces add no points, because the MTA may be using a DNSBL that applies only to bounces.
-		o.rule = ruleDNSBLListed
+		o.rule = rules.DNSBLListed
 		o.multiplier = float64(n) * weight
 		if e.AutomatedSender {
 			o.multiplier = 0
 		}
 	}
 	if e.Kind == maillog.UnknownRecipient || e.Kind == maillog.RelayDenied || e.Kind == maillog.Trap {
-		if s.notices.validRecipients.addReject(e.User, o.rule == ruleRecentRecipient, r.updatedAt) {
+		if s.notices.validRecipients.addReject(e.User, o.rule == rules.RecentRecipient, r.updatedAt) {
 			s.notices.enqueue(s.notices.validRecipients.buildNotice())
 		}
 	}
-	if o.rule == noRule {
-		o.rule = ruleCustomWeight
+	if o.rule == rules.None {
+		o.rule = rules.CustomWeight
 		o.multiplier = float64(n) * weight
 	}
-	if defaultRules[o.rule].points[CategoryProtocol] > 0 {
+	if rules.Defaults[o.rule].Points[rules.CategoryProtocol] > 0 {
 		s.excuseViolation(&o, r)
 	}
-	if o.rule == ruleRepeatedMistake {
+	if o.rule == rules.RepeatedMistake {
 		o.multiplier = float64(n - o.rapidRetries)
 	}
 	return o
@@ -101,8 +102,8 @@ func (s *siteProfile) excuseViolation(o *offence, r offenderState) {
 	o.raisesFloor = false
 	switch {
 	case s.hasUsers(r.key, r.sourceRecord): // mail clients do not behave like MTAs
-		o.rule = ruleRepeatedMistake
-	case o.rule == ruleRelayAttempt || o.rule == ruleCustomWeight || o.multiplier == 0:
+		o.rule = rules.RepeatedMistake
+	case o.rule == rules.RelayAttempt || o.rule == rules.CustomWeight || o.multiplier == 0:
 	default:
 		a := s.recordAttempt(r, ruleName, uint64(o.rule)<<32)
 		o.rapidRetryRule = o.rule
@@ -117,29 +118,29 @@ func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *m
 	recipient := nameKey(e.User)
 	switch {
 	case e.User != 0 && s.recipients.has(recipient, r.updatedAt):
-		o.rule = ruleRecentRecipient
+		o.rule = rules.RecentRecipient
 	// This is probably a local user's typo. Most Postfix versions do not log the login name with a rejection, so the
 	// user is recognized by earlier logins from the source.
 	case e.Submission && s.hasUsers(r.key, r.sourceRecord):
-		o.rule = ruleRepeatedMistake
+		o.rule = rules.RepeatedMistake
 	case e.AutomatedSender && !e.AfterAcceptedRecipient:
 		s.classifyBounce(o, r, e.User)
 	case s.correspondents.contains(r.hash, r.updatedAt):
-		o.rule = ruleUnknownFromCorrespondent
+		o.rule = rules.UnknownFromCorrespondent
 		s.countRecipientOnce(o, r, e.User)
 	case e.User != 0 && s.formerRecipients.has(recipient, r.updatedAt):
-		o.rule = ruleFormerRecipient
+		o.rule = rules.FormerRecipient
 		s.countRecipientOnce(o, r, e.User)
 	default:
 		if e.AfterAcceptedRecipient {
-			o.rule = ruleUnknownWithValidRecipient
+			o.rule = rules.UnknownWithValidRecipient
 		}
 		s.countRecipientOnce(o, r, e.User)
-		if r.isTrusted() && o.rule != ruleRepeatedMistake && e.User != 0 {
+		if r.isTrusted() && o.rule != rules.RepeatedMistake && e.User != 0 {
 			s.formerRecipients.add(recipient, r.updatedAt)
 		}
-		if o.rule != ruleRepeatedMistake && r.history.unusedOffsets() >= int(o.multiplier) {
-			o.rule = ruleOffsetRecipient
+		if o.rule != rules.RepeatedMistake && r.history.unusedOffsets() >= int(o.multiplier) {
+			o.rule = rules.OffsetRecipient
 		}
 	}
 	s.sharedAddrs.addRejects(r.key, o.eventCount, r.updatedAt)
@@ -152,14 +153,14 @@ func (s *siteProfile) countRecipientOnce(o *offence, r offenderState, recipient 
 	if recipient == 0 {
 		return
 	}
-	isCorrespondent := o.rule == ruleUnknownFromCorrespondent
+	isCorrespondent := o.rule == rules.UnknownFromCorrespondent
 	a := s.recordAttempt(r, recipientName, recipient)
 	o.countOnce(a)
 	if o.isRecipientList && !a.isRepeat {
 		return
 	}
 	if repeats := a.repeats(o.eventCount); repeats > 0 && !isCorrespondent && !s.isKnown(r) {
-		o.rapidRetryRule = ruleRapidRecipientRetry
+		o.rapidRetryRule = rules.RapidRecipientRetry
 		o.rapidRetries = r.countRapidRetries(recipientName, repeats, r.secondsSinceEvent)
 	}
 }
@@ -175,9 +176,9 @@ func (s *siteProfile) classifyBounce(o *offence, r offenderState, recipient uint
 			return
 		}
 	}
-	o.rule = ruleBounceToUnknown
+	o.rule = rules.BounceToUnknown
 	if r.addBounces(int(o.multiplier), r.secondsSinceEvent) && !r.isActiveSender() {
-		o.rule = ruleBounceBurst
+		o.rule = rules.BounceBurst
 	}
 }
 
@@ -193,7 +194,7 @@ func (s *siteProfile) classifyTrap(o *offence, r offenderState, e *maillog.Event
 	trap := uint32(e.User >> 32)
 	names := &r.history.names
 	if e.User != 0 && s.recipients.has(nameKey(e.User), r.updatedAt) { // an active mailbox or domain is listed as a spamtrap by mistake
-		o.rule = ruleRecentRecipient
+		o.rule = rules.RecentRecipient
 		return
 	}
 	if r.acceptedMessages() == 0 {
@@ -201,7 +202,7 @@ func (s *siteProfile) classifyTrap(o *offence, r offenderState, e *maillog.Event
 	}
 	excusable := int(min(r.messageCount/messagesPerTrap, maxExcusedTraps))
 	if names.index(trapName, trap, r.updatedAt) >= 0 || names.count(trapName, r.updatedAt) < excusable {
-		o.rule = ruleUnknownRecipient
+		o.rule = rules.UnknownRecipient
 		o.countOnce(s.recordAttempt(r, trapName, e.User))
 	}
 }
@@ -218,12 +219,12 @@ func (s *siteProfile) classifyRelayDenied(o *offence, r offenderState, e *maillo
 	isFormer := s.formerDomains.has(domain, r.updatedAt)
 	if e.ForeignRecipient { // the domain may be a local one that has had no mail yet, so retries add nothing
 		if isLocal || isFormer || e.SameMessage || s.recordAttempt(r, domainName, o.name).isRepeat {
-			o.rule = ruleRepeatedMistake
+			o.rule = rules.RepeatedMistake
 		}
 		return
 	}
 	if isLocal {
-		o.rule = ruleRecentRecipient
+		o.rule = rules.RecentRecipient
 		return
 	}
 	if r.isTrusted() {
@@ -233,7 +234,7 @@ func (s *siteProfile) classifyRelayDenied(o *offence, r offenderState, e *maillo
 		}
 	}
 	if e.SameMessage {
-		o.rule = ruleRelaySameDomain
+		o.rule = rules.RelaySameDomain
 		return
 	}
 	a := s.recordAttempt(r, domainName, o.name)
@@ -242,9 +243,9 @@ func (s *siteProfile) classifyRelayDenied(o *offence, r offenderState, e *maillo
 	case changesSender && !isFormer && !s.isKnown(r):
 		o.multiplier = 1
 	case a.isRepeat:
-		o.rule = ruleRelaySameDomain
+		o.rule = rules.RelaySameDomain
 	case isFormer:
-		o.rule = ruleRelayFormerDomain
+		o.rule = rules.RelayFormerDomain
 	}
 }
 

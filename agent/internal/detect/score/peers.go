@@ -3,6 +3,8 @@ package score
 import (
 	"net/netip"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 )
 
 // This file merges the scores that peers in the cluster report for a source, and provides this node's scores to them.
@@ -37,7 +39,7 @@ func (t *peerScoreTable) netPoints(k sourceKey, at uint32) float64 {
 		return 0
 	}
 	v := t.bySource[k]
-	penalty := float64(v.penalty * t.rules.defs[rulePeerScore].points[CategoryDictionary])
+	penalty := float64(v.penalty * t.rules.defs[rules.PeerScore].Points[rules.CategoryDictionary])
 	if at > v.updatedAt {
 		penalty *= t.rules.penaltyDecay.factor(at - v.updatedAt)
 	}
@@ -108,8 +110,8 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 		s.peers.set(k, points, accepted, at)
 	}
 	s.sources.dirty.add(slot)
-	c := CategoryDictionary
-	for x := range CategoryBruteForce {
+	c := rules.CategoryDictionary
+	for x := range rules.CategoryBruteForce {
 		if r.categoryPoints(x) > r.categoryPoints(c) {
 			c = x
 		}
@@ -139,10 +141,10 @@ func (s *Scorer) LocalScore(source netip.Addr, now time.Time) (points, accepted 
 	r := *rec
 	at := s.clock.seconds(now)
 	s.rules.decay(&r, at, at)
-	for _, b := range r.scores[:CategoryBruteForce] {
+	for _, b := range r.scores[:rules.CategoryBruteForce] {
 		points = max(points, float64(b))
 	}
-	return points, float64(max(0, -r.scores[CategoryDictionary])) / pointsPerMessage, true
+	return points, float64(max(0, -r.scores[rules.CategoryDictionary])) / pointsPerMessage, true
 }
 
 // SenderCount returns the number of sources with credit for accepted mail. It scans all tracked sources.

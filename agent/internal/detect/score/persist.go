@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -88,7 +89,7 @@ func (s *Scorer) Load(key, val []byte) error {
 func (t *sourceTable) save(limit int, fn, legacy func(key, val []byte)) {
 	var kb [19]byte
 	var details [maxDetailsSize]byte
-	var vb [storedRecordSize + storedFloorsSize + 8 + 16 + 2 + 3*(int(numRules)+int(maillog.NumKinds))]byte
+	var vb [storedRecordSize + storedFloorsSize + 8 + 16 + 2 + 3*(int(rules.Count)+int(maillog.NumKinds))]byte
 	// Deletions come first, so that the state file never has more sources than the table.
 	deletions := min(len(t.evictedKeys), limit)
 	if deletions < len(t.evictedKeys) {
@@ -285,7 +286,7 @@ func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err erro
 			return sourceRecord{}, nil, fmt.Errorf("%w: value %v is out of range", errInvalidRecord, r.scores[c])
 		}
 	}
-	r.dnsblPoints = math.Float32frombits(le.Uint32(val[5+4*numCategories:]))
+	r.dnsblPoints = math.Float32frombits(le.Uint32(val[5+4*rules.NumCategories:]))
 	if !isValidScore(r.dnsblPoints) || r.dnsblPoints < 0 {
 		return sourceRecord{}, nil, fmt.Errorf("%w: value %v is out of range", errInvalidRecord, r.dnsblPoints)
 	}
@@ -343,7 +344,7 @@ func (t *sourceTable) restore(k sourceKey, r sourceRecord, counts *offenceCounts
 	if counts != nil {
 		hist := t.addHistory(slot, r.updatedAt)
 		hist.offenceCounts = *counts
-		hist.loginNames = counts.ruleCounts[ruleFailedLogin]
+		hist.loginNames = counts.ruleCounts[rules.FailedLogin]
 		hist.decayFloor = max(r.decayFloorPercent[0], r.decayFloorPercent[1])
 	}
 	t.dirty.remove(slot)

@@ -1,6 +1,10 @@
 package score
 
-import "math"
+import (
+	"math"
+
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
+)
 
 // This file tells a repeated mistake from a new offence. A name counts once, however often a source repeats it. The
 // repeats add points only if they are rapid, and what is rapid depends on whether the source is known.
@@ -90,7 +94,7 @@ func (a attempt) repeats(n int) int {
 // countOnce adjusts an offence so that only the first attempt with a name adds the points of its rule.
 func (o *offence) countOnce(a attempt) {
 	if a.isRepeat {
-		o.rule = ruleRepeatedMistake
+		o.rule = rules.RepeatedMistake
 	} else if !o.isRecipientList {
 		o.multiplier = 1
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -25,192 +26,192 @@ func offendAsTrustedSender(x *server, k maillog.Kind, recipient uint64) {
 }
 
 // ruleTests holds one test per rule: the behaviour of src, and the points that the rule should add for it.
-var ruleTests = [numRules]struct {
+var ruleTests = [rules.Count]struct {
 	run  func(x *server)
 	want string
 }{
-	ruleUnknownRecipient: {func(x *server) {
+	rules.UnknownRecipient: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(2)})
 	}, "guesses recipients 2x +20"},
-	ruleUnknownWithValidRecipient: {func(x *server) {
+	rules.UnknownWithValidRecipient: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1), AfterAcceptedRecipient: true})
 	}, "guesses recipients 1x +5"},
-	ruleFormerRecipient: {func(x *server) {
+	rules.FormerRecipient: {func(x *server) {
 		offendAsTrustedSender(x, maillog.UnknownRecipient, nameHash(99))
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(99)})
 	}, "guesses recipients 1x +3"},
-	ruleBounceToUnknown: {func(x *server) {
+	rules.BounceToUnknown: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1), AutomatedSender: true})
 	}, "guesses recipients 1x +0.5"},
-	ruleUnknownFromCorrespondent: {func(x *server) {
+	rules.UnknownFromCorrespondent: {func(x *server) {
 		x.repeat(3, 24*time.Hour, func(i int) { x.sendOutbound(i) })
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
 	}, "guesses recipients 1x +0.5"},
-	ruleBounceBurst: {func(x *server) {
+	rules.BounceBurst: {func(x *server) {
 		for i := range 5 {
 			x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), AutomatedSender: true})
 		}
 	}, "guesses recipients 2x +10"},
-	ruleSpamtrap: {func(x *server) { x.observe(maillog.Event{Kind: maillog.Trap}) }, "guesses recipients 1x +1000"},
+	rules.Spamtrap: {func(x *server) { x.observe(maillog.Event{Kind: maillog.Trap}) }, "guesses recipients 1x +1000"},
 
-	ruleSpam: {func(x *server) { x.observe(maillog.Event{Kind: maillog.SpamReject}) }, "sends spam 1x +10"},
-	ruleDNSBLListed: {func(x *server) {
+	rules.Spam: {func(x *server) { x.observe(maillog.Event{Kind: maillog.SpamReject}) }, "sends spam 1x +10"},
+	rules.DNSBLListed: {func(x *server) {
 		for range 3 { // a listing counts only once
 			x.ObserveListing(src, 60, "bl.example.net", x.now)
 		}
 		x.ObserveConfirmedRejects(src, 2, 10, x.now) // each confirmed rejection counts
 	}, "sends spam 2x +80"},
 
-	rulePregreet: {func(x *server) { x.observe(maillog.Event{Kind: maillog.Pregreet}) }, "is no mail server 1x +50"},
-	ruleRelayAttempt: {func(x *server) {
+	rules.Pregreet: {func(x *server) { x.observe(maillog.Event{Kind: maillog.Pregreet}) }, "is no mail server 1x +50"},
+	rules.RelayAttempt: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(1, 1)})
 		x.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(2, 2)})
 	}, "is no mail server 2x +30"},
-	ruleRelaySameDomain: {func(x *server) {
+	rules.RelaySameDomain: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(1, 1)})
 		x.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(1, 2)})
 		x.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(2, 3), SameMessage: true})
 	}, "is no mail server 2x +0.5"},
-	ruleRelayFormerDomain: {func(x *server) {
+	rules.RelayFormerDomain: {func(x *server) {
 		offendAsTrustedSender(x, maillog.RelayDenied, addressAt(900, 1))
 		x.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(900, 2)})
 	}, "is no mail server 1x +1"},
-	ruleTooManyErrors:  {func(x *server) { x.observe(maillog.Event{Kind: maillog.TooManyErrors}) }, "is no mail server 1x +20"},
-	ruleProtocolError:  {func(x *server) { x.observe(maillog.Event{Kind: maillog.ProtocolError}) }, "is no mail server 1x +10"},
-	ruleMissingPTR:     {func(x *server) { x.ObserveMissingPTR(src, 5, x.now); x.ObserveMissingPTR(src, 5, x.now) }, "is no mail server 0x +5"},
-	rulePTRRejected:    {func(x *server) { x.observe(maillog.Event{Kind: maillog.NoRDNS}) }, "is no mail server 1x +1"},
-	ruleHeloRejected:   {func(x *server) { x.observe(maillog.Event{Kind: maillog.HeloReject}) }, "is no mail server 1x +1"},
-	ruleSenderRejected: {func(x *server) { x.observe(maillog.Event{Kind: maillog.SenderReject}) }, "is no mail server 1x +1"},
-	ruleRateLimit: {func(x *server) {
+	rules.TooManyErrors:  {func(x *server) { x.observe(maillog.Event{Kind: maillog.TooManyErrors}) }, "is no mail server 1x +20"},
+	rules.ProtocolError:  {func(x *server) { x.observe(maillog.Event{Kind: maillog.ProtocolError}) }, "is no mail server 1x +10"},
+	rules.MissingPTR:     {func(x *server) { x.ObserveMissingPTR(src, 5, x.now); x.ObserveMissingPTR(src, 5, x.now) }, "is no mail server 0x +5"},
+	rules.PTRRejected:    {func(x *server) { x.observe(maillog.Event{Kind: maillog.NoRDNS}) }, "is no mail server 1x +1"},
+	rules.HeloRejected:   {func(x *server) { x.observe(maillog.Event{Kind: maillog.HeloReject}) }, "is no mail server 1x +1"},
+	rules.SenderRejected: {func(x *server) { x.observe(maillog.Event{Kind: maillog.SenderReject}) }, "is no mail server 1x +1"},
+	rules.RateLimit: {func(x *server) {
 		for range 2 {
 			x.observe(maillog.Event{Kind: maillog.RateLimit})
 			x.wait(time.Second)
 		}
 	}, "is no mail server 2x +1"},
-	ruleAuthNotOffered: {func(x *server) {
+	rules.AuthNotOffered: {func(x *server) {
 		for range 3 {
 			x.observe(maillog.Event{Kind: maillog.AuthFailure, User: nameHash(1), PasswordUnchecked: true})
 		}
 		x.wait(time.Minute) // a pause does not excuse an unknown client
 		x.observe(maillog.Event{Kind: maillog.AuthFailure, User: nameHash(1), PasswordUnchecked: true})
 	}, "is no mail server 4x +60"},
-	ruleCustomWeight: {func(x *server) {
+	rules.CustomWeight: {func(x *server) {
 		cfg := DefaultConfig()
 		cfg.Weights[maillog.Greylisted] = 3
 		x.configure(cfg)
 		x.observe(maillog.Event{Kind: maillog.Greylisted})
 	}, "is no mail server 0x +3"},
 
-	ruleFailedLogin:       {func(x *server) { x.login(1, false); x.login(2, false) }, "guesses passwords 2x +30"},
-	ruleFailedLoginNoName: {func(x *server) { x.login(0, false) }, "guesses passwords 1x +0.7"},
-	ruleAuthBeforeTLS: {func(x *server) {
+	rules.FailedLogin:       {func(x *server) { x.login(1, false); x.login(2, false) }, "guesses passwords 2x +30"},
+	rules.FailedLoginNoName: {func(x *server) { x.login(0, false) }, "guesses passwords 1x +0.7"},
+	rules.AuthBeforeTLS: {func(x *server) {
 		for range 2 {
 			x.observe(maillog.Event{Kind: maillog.AuthFailure, User: nameHash(1), Submission: true, PasswordUnchecked: true})
 		}
 	}, "is no mail server 1x +2"},
-	ruleRapidLoginRetry: {func(x *server) {
+	rules.RapidLoginRetry: {func(x *server) {
 		for range 1 + maxRetriesPerName + 2 {
 			x.login(1, false)
 		}
 	}, "guesses passwords 2x +14"},
-	ruleRapidRecipientRetry: {func(x *server) {
+	rules.RapidRecipientRetry: {func(x *server) {
 		for range 1 + maxRetriesPerName + 2 {
 			x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
 		}
 	}, "guesses recipients 2x +10"},
 
-	rulePeerScore: {func(x *server) {
+	rules.PeerScore: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
 		x.SetPeerScore(src, 40, 0, x.now)
 		x.SetPeerScore(src, 500, 0, x.now) // replaces the earlier 40 points
 	}, "guesses recipients 0x +75"},
-	ruleRecentRecipient: {func(x *server) {
+	rules.RecentRecipient: {func(x *server) {
 		x.deliver(trustedAddr, 5)
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: addressAt(ownDomain, 5)})
 	}, "guesses recipients 1x +0"},
-	ruleRepeatedMistake: {func(x *server) {
+	rules.RepeatedMistake: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
 		x.wait(time.Minute)
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
 	}, "guesses recipients 1x +0"},
 
 	// A breakdown lists credit only from the first offence on, so the following tests start with an offence.
-	ruleMessageAccepted: {func(x *server) {
+	rules.MessageAccepted: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RateLimit})
 		x.observe(maillog.Event{Kind: maillog.Delivered})
 	}, "is no mail server 1x -15, sends spam 1x -20, guesses recipients 1x -24"},
-	ruleAcceptedAwaitingRecipient: {func(x *server) {
+	rules.AcceptedAwaitingRecipient: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RateLimit})
 		x.observe(maillog.Event{Kind: maillog.Delivered, Count: maxAdvanceCredits + 2})
 	}, "guesses recipients 2x -16, sends spam 2x -40"},
-	ruleRecipientLoggedLate: {func(x *server) {
+	rules.RecipientLoggedLate: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RateLimit})
 		x.observe(maillog.Event{Kind: maillog.Delivered, Count: maxAdvanceCredits + 3})
 		for range 4 {
 			x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(1)})
 		}
 	}, "guesses recipients 2x +16"},
-	ruleNewRecipient: {func(x *server) {
+	rules.NewRecipient: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RateLimit})
 		x.deliver(src, 1)
 		x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(2)})
 	}, "is no mail server 1x -15, guesses recipients 1x -24"},
-	ruleSameRecipient: {func(x *server) {
+	rules.SameRecipient: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RateLimit})
 		x.deliver(src, 1)
 		x.deliver(src, 1)
 	}, "is no mail server 1x +15, guesses recipients 1x +24"},
-	ruleRegularRecipient: {func(x *server) {
+	rules.RegularRecipient: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RateLimit})
 		for i := range minRegularRecipientBits {
 			x.deliver(src, 10*i+1)
 		}
 		x.deliver(src, 1)
 	}, "is no mail server 1x +14, guesses recipients 1x +22"},
-	ruleViolationForgiven: {func(x *server) {
+	rules.ViolationForgiven: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.Pregreet})
 		x.observe(maillog.Event{Kind: maillog.Delivered})
 	}, "is no mail server 0x -50"},
-	ruleCreditRevoked: {func(x *server) {
+	rules.CreditRevoked: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RateLimit})
 		x.observe(maillog.Event{Kind: maillog.Delivered})
 		x.observe(maillog.Event{Kind: maillog.Other, RevokesDelivery: true})
 	}, "is no mail server 1x +15, guesses recipients 1x +24, sends spam 1x +20"},
-	ruleLoginSuccess: {func(x *server) {
+	rules.LoginSuccess: {func(x *server) {
 		x.login(1, false)
 		x.login(2, true)
 		x.login(2, true) // a repeated login earns no further credit
 	}, "guesses passwords 1x -20"},
-	ruleMistypedPassword: {func(x *server) {
+	rules.MistypedPassword: {func(x *server) {
 		x.login(1, false)
 		x.login(1, true)
 	}, "guesses passwords 1x -15"},
 
-	ruleComplaint: {func(x *server) {
+	rules.Complaint: {func(x *server) {
 		x.SetComplaints(src, 3, 3, false, x.now)
 		x.SetComplaints(src, 4, 3.5, false, x.now)
 	}, "sends spam 4x +17.5"},
 
-	ruleStalled: {func(x *server) { x.ObserveStall(Stall{Source: src}, x.now) }, "is no mail server 1x +40"},
-	ruleStalledNoName: {func(x *server) {
+	rules.Stalled: {func(x *server) { x.ObserveStall(Stall{Source: src}, x.now) }, "is no mail server 1x +40"},
+	rules.StalledNoName: {func(x *server) {
 		x.ObserveStall(Stall{Source: src, NoServerName: true}, x.now)
 	}, "is no mail server 1x +60"},
-	ruleStalledSubmission: {func(x *server) {
+	rules.StalledSubmission: {func(x *server) {
 		x.ObserveStall(Stall{Source: src, Submission: true}, x.now)
 	}, "is no mail server 1x +40"},
 
-	ruleStorm: {func(x *server) { x.ObserveStorm(&maillog.Event{Source: src}, x.now) }, "is no mail server 1x +100"},
-	ruleStormSubmission: {func(x *server) {
+	rules.Storm: {func(x *server) { x.ObserveStorm(&maillog.Event{Source: src}, x.now) }, "is no mail server 1x +100"},
+	rules.StormSubmission: {func(x *server) {
 		x.ObserveStorm(&maillog.Event{Source: src, Submission: true}, x.now)
 	}, "is no mail server 1x +100"},
-	ruleGreylistedRecipient: {func(x *server) {
+	rules.GreylistedRecipient: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.Recipient, Source: trustedAddr, User: nameHash(1), OrigRecipient: nameHash(1)})
 		for _, recipient := range []int{1, 1, 2} { // a retry and an unconfirmed recipient do not count
 			x.observe(maillog.Event{Kind: maillog.Greylisted, OrigRecipient: nameHash(recipient)})
 		}
 	}, "guesses recipients 1x +0"},
-	ruleOffsetRecipient: {func(x *server) {
+	rules.OffsetRecipient: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.Recipient, Source: trustedAddr, User: nameHash(1), OrigRecipient: nameHash(1)})
 		x.observe(maillog.Event{Kind: maillog.Greylisted, OrigRecipient: nameHash(1)})
 		for i := range 3 {
@@ -221,9 +222,9 @@ var ruleTests = [numRules]struct {
 
 func TestEachRuleAddsExpectedPoints(t *testing.T) {
 	for i, c := range ruleTests[1:] {
-		rule := Rule(i + 1)
+		rule := rules.Rule(i + 1)
 		t.Run(rule.String(), func(t *testing.T) {
-			if c.run == nil && slices.Contains(defaultRuleFor[:], rule) {
+			if c.run == nil && slices.Contains(rules.ForKind[:], rule) {
 				return // TestEvidenceIsCompleteForEachKind covers the default rule of a kind
 			}
 			if c.run == nil {

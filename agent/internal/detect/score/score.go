@@ -2,9 +2,9 @@
 // of package maillog, DNS results, complaints and the scores of peers, and returns a Verdict. Package engine decides
 // whether a verdict becomes a block.
 //
-//	event -> rule (offence.go, repeats.go, credit.go) -> points (rules.go) -> scores (ruleset.go) -> Verdict (score.go)
+//	event -> rule (offence.go, repeats.go, credit.go) -> points (package rules) -> scores (ruleset.go) -> Verdict
 //
-// A source is an IPv4 address or, by default, an IPv6 /64. It has one score for each Category. Offences raise a score,
+// A source is an IPv4 address or, by default, an IPv6 /64. It has one score for each rules.Category. Offences raise a score,
 // accepted mail and logins lower it, and it decays exponentially. A verdict is returned when a score reaches the
 // threshold. The code in siteprofile.go detects sources whose block would cause collateral damage.
 package score
@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -47,13 +49,20 @@ type Config struct {
 
 // DefaultConfig returns the default scoring configuration.
 func DefaultConfig() Config {
+	return NewConfig(config.Scoring{Block: config.DefaultBlock(), Weights: rules.DefaultWeights()}, 0)
+}
+
+// NewConfig returns the configuration for the given settings and hash seed.
+func NewConfig(s config.Scoring, seed uint64) Config {
 	return Config{
-		Threshold:        100,
-		HalfLife:         90 * time.Minute,
-		BlockDuration:    72 * time.Hour,
-		MaxBlockDuration: 168 * time.Hour,
-		IPv6Prefix:       64,
-		Weights:          DefaultWeights(),
+		Threshold:        s.Block.Threshold,
+		HalfLife:         s.Block.HalfLife,
+		BlockDuration:    s.Block.Duration,
+		MaxBlockDuration: s.Block.MaxDuration,
+		IPv6Prefix:       s.Block.IPv6Prefix,
+		Weights:          s.Weights,
+		Points:           s.RulePoints,
+		Seed:             seed,
 		MaxSources:       1 << 20,
 	}
 }
@@ -145,7 +154,7 @@ type Scorer struct {
 	lastEventWasFirstOfDay bool           // whether the last event was its source's first mail or login of the day
 	lastEventAt            uint32         // time of the last event
 	lastPenalty            float64        // penalty points of the last event
-	lastRule               Rule           // rule of the last event
+	lastRule               rules.Rule     // rule of the last event
 	installedAt            uint32         // install time in Unix seconds; if 0, the installation never counts as new
 }
 
@@ -175,7 +184,7 @@ func (s *Scorer) Observe(e *maillog.Event, now time.Time) (v Verdict, ok bool) {
 // struct for every event.
 func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	s.lastPenalty = 0
-	s.lastRule = noRule
+	s.lastRule = rules.None
 	if e.Kind == maillog.None || e.Kind >= maillog.NumKinds || !e.Source.IsValid() {
 		return false
 	}
@@ -205,7 +214,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 		return false
 	}
 	if s.keys.isMultiAddress(k) && (s.isBlockedIndividually(k, e, now) || s.isExemptIndividually(k, e.Source, now)) {
-		s.lastPenalty = s.rules.penalty(defaultRuleFor[e.Kind], float64(eventCount(e)))
+		s.lastPenalty = s.rules.penalty(rules.ForKind[e.Kind], float64(eventCount(e)))
 		return false
 	}
 	slot, r, isNew := s.sources.getOrCreate(k, h, at, false)
@@ -241,7 +250,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	category := s.rules.applyRule(r, hist, o.rule, o.multiplier, decayFactor)
 	// A rule that is configured with zero points has no category. Offences during a block, as in its trials, do not undo
 	// lowerFloorsAfterBlock.
-	if o.raisesFloor && category >= CategoryProtocol && !s.isBlocked(k, e.Source, defaultCause[category].Scope(), now) {
+	if o.raisesFloor && category >= rules.CategoryProtocol && !s.isBlocked(k, e.Source, defaultCause[category].Scope(), now) {
 		s.rules.moveFloor(r, category, r.scores[category]-oldScores[category])
 	}
 	if o.rapidRetries > 0 {
@@ -268,12 +277,12 @@ func (s *Scorer) isExempt(p netip.Prefix, now time.Time) bool {
 func (s *Scorer) LastPenalty() float64 { return s.lastPenalty }
 
 // WasServerFault reports whether the last observed event rejected a recipient that has recently had mail.
-func (s *Scorer) WasServerFault() bool { return s.lastRule == ruleRecentRecipient }
+func (s *Scorer) WasServerFault() bool { return s.lastRule == rules.RecentRecipient }
 
 // evaluate checks whether a source has reached the block threshold. If so, it writes the verdict to v and returns true.
 // The category argument is the category of the source's latest offence.
 func (s *Scorer) evaluate(
-	k sourceKey, offender netip.Addr, r *sourceRecord, hist *offenceHistory, category Category, at, nowSec uint32, now time.Time, v *Verdict,
+	k sourceKey, offender netip.Addr, r *sourceRecord, hist *offenceHistory, category rules.Category, at, nowSec uint32, now time.Time, v *Verdict,
 ) bool {
 	category, points := s.decidingScore(k, r, category)
 	if !s.rules.reachesThreshold(points) || s.cfg.isTooOld(at, nowSec) {
@@ -309,20 +318,20 @@ func (s *Scorer) InstallTime() time.Time { return timeFromUnix(s.installedAt) }
 // decidingScore returns the category that decides whether a source is blocked, and its points. It selects the category
 // in the preferred argument if that reaches the block threshold, then any other category that does, and otherwise the
 // category with the most points.
-func (s *Scorer) decidingScore(k sourceKey, r *sourceRecord, preferred Category) (Category, float64) {
+func (s *Scorer) decidingScore(k sourceKey, r *sourceRecord, preferred rules.Category) (rules.Category, float64) {
 	best := preferred
 	points := s.categoryPoints(k, r, preferred)
-	for c := Category(0); c < numCategories && !s.rules.reachesThreshold(points); c++ {
+	for c := rules.Category(0); c < rules.NumCategories && !s.rules.reachesThreshold(points); c++ {
 		if p := s.categoryPoints(k, r, c); p > points {
 			best = c
 			points = p
 		}
 	}
-	if best != CategoryBruteForce && points > 0 {
+	if best != rules.CategoryBruteForce && points > 0 {
 		points += s.peers.netPoints(k, r.updatedAt)
 	}
 	if p := s.untrustedComplaintPoints(k, r); p > max(0, points) {
-		return CategorySpam, p
+		return rules.CategorySpam, p
 	}
 	return best, points
 }

@@ -12,6 +12,7 @@ import (
 	"unsafe"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
@@ -152,14 +153,14 @@ func TestResetManyMatchesIndividualResets(t *testing.T) {
 // TestConfigOverridesRulePoints checks that a non-default weight scales the rules for its event kind, and that
 // configured points replace those of a rule.
 func TestConfigOverridesRulePoints(t *testing.T) {
-	w := DefaultWeights()
+	w := rules.DefaultWeights()
 	w[maillog.UnknownRecipient] *= 2
-	defs := configuredRules(w, map[string]float64{"spam": 33, "accepted": 7, "no such rule": 5})
-	for rule, want := range map[Rule][numCategories]float32{
-		ruleUnknownRecipient: {CategoryDictionary: 20}, ruleBounceToUnknown: {CategoryDictionary: 1}, ruleSpam: {CategorySpam: 33}, ruleMessageAccepted: {-7, -7, -7}, ruleRelayAttempt: {CategoryProtocol: 15},
+	defs := rules.Configure(w, map[string]float64{"spam": 33, "accepted": 7, "no such rule": 5})
+	for rule, want := range map[rules.Rule][rules.NumCategories]float32{
+		rules.UnknownRecipient: {rules.CategoryDictionary: 20}, rules.BounceToUnknown: {rules.CategoryDictionary: 1}, rules.Spam: {rules.CategorySpam: 33}, rules.MessageAccepted: {-7, -7, -7}, rules.RelayAttempt: {rules.CategoryProtocol: 15},
 	} {
-		if defs[rule].points != want {
-			t.Errorf("%s: %v, want %v", rule, defs[rule].points, want)
+		if defs[rule].Points != want {
+			t.Errorf("%s: %v, want %v", rule, defs[rule].Points, want)
 		}
 	}
 }
@@ -211,7 +212,7 @@ func TestDescriptionsUseSingularForOne(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	b := Breakdown{
-		Category: CategoryDictionary.String(),
+		Category: rules.CategoryDictionary.String(),
 		Points:   1,
 		Initial:  1,
 		Rules:    []BreakdownItem{{"again", 1, 0}, {"known", 1, 0}},
@@ -224,8 +225,8 @@ func TestDescriptionsUseSingularForOne(t *testing.T) {
 // TestStoredConstantsAreStable checks the numbers of the kinds, rules and causes that the state file stores. If they
 // change, storeVersion must change too.
 func TestStoredConstantsAreStable(t *testing.T) {
-	if maillog.Other != 19 || maillog.DNSListed != 22 || block.Manual != 10 || ruleSpamtrap != 7 || ruleMistypedPassword != 40 || numCategories != 4 {
-		t.Errorf("the numbers of kinds, rules or causes have changed: %d %d %d %d %d %d", maillog.Other, maillog.DNSListed, block.Manual, ruleSpamtrap, ruleMistypedPassword, numCategories)
+	if maillog.Other != 19 || maillog.DNSListed != 22 || block.Manual != 10 || rules.Spamtrap != 7 || rules.MistypedPassword != 40 || rules.NumCategories != 4 {
+		t.Errorf("the numbers of kinds, rules or causes have changed: %d %d %d %d %d %d", maillog.Other, maillog.DNSListed, block.Manual, rules.Spamtrap, rules.MistypedPassword, rules.NumCategories)
 	}
 	if n := unsafe.Sizeof(sourceRecord{}); n != 72 {
 		t.Errorf("a record has %d bytes, want 72", n)

@@ -1,6 +1,10 @@
 package score
 
-import "math"
+import (
+	"math"
+
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
+)
 
 // Penalties halve every 90 minutes, so a client that pauses between attempts would never reach the block threshold. Two
 // kinds of attempt are therefore remembered for weeks: a failed login under a new login name, and an AUTH command from
@@ -24,8 +28,8 @@ const (
 )
 
 // decayFloor returns the points below which the score of category c does not decay.
-func (rs *ruleSet) decayFloor(r *sourceRecord, c Category) float32 {
-	if c < CategoryProtocol {
+func (rs *ruleSet) decayFloor(r *sourceRecord, c rules.Category) float32 {
+	if c < rules.CategoryProtocol {
 		return 0
 	}
 	return float32(*r.floor(c)) * float32(rs.cfg.Threshold) / 100
@@ -34,16 +38,18 @@ func (rs *ruleSet) decayFloor(r *sourceRecord, c Category) float32 {
 // moveFloor adjusts the decay floor of category c, which is the level below which its score does not decay, by the
 // points that were just applied to that score. The floor is capped at the score, so a penalty that was offset by credit
 // does not raise it.
-func (rs *ruleSet) moveFloor(r *sourceRecord, c Category, points float32) {
+func (rs *ruleSet) moveFloor(r *sourceRecord, c rules.Category, points float32) {
 	percent := func(p float32) float64 { return math.Ceil(float64(p) * 100 / rs.cfg.Threshold) }
 	f := r.floor(c)
 	*f = uint8(max(0, min(float64(*f)+percent(points), percent(r.scores[c]), maxDecayFloor)))
 }
 
 // floor returns the decay floor of the protocol or the brute-force score.
-func (r *sourceRecord) floor(c Category) *uint8 { return &r.decayFloorPercent[c-CategoryProtocol] }
+func (r *sourceRecord) floor(c rules.Category) *uint8 {
+	return &r.decayFloorPercent[c-rules.CategoryProtocol]
+}
 
-func (r *sourceRecord) clearFloor(c Category) { *r.floor(c) = 0 }
+func (r *sourceRecord) clearFloor(c rules.Category) { *r.floor(c) = 0 }
 
 // decayFloors lowers the minimum levels to which the source's scores can decay, by floorDecayPerDay for each elapsed
 // day.

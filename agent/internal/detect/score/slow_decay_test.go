@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -46,7 +47,7 @@ func TestStoredFloorOfEarlierBlockLeavesRoomForTypo(t *testing.T) {
 	x := newServer()
 	x.emit(maillog.AuthFailure, 7, 0)
 	_, r, _ := x.sources.get(x.keys.sourceKey(src))
-	*r.floor(CategoryBruteForce) = 130
+	*r.floor(rules.CategoryBruteForce) = 130
 	x.restart(t)
 
 	x.now = x.blocks[0].Until

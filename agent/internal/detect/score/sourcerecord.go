@@ -4,6 +4,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -11,17 +12,17 @@ import (
 // A sourceRecord holds the scoring state of one source. It occupies 72 bytes and contains no pointers. Times are in
 // Unix seconds.
 type sourceRecord struct {
-	key                   uint64                 // first 64 bits of the source's key
-	updatedAt             uint32                 // time at which decay was last applied to the scores
-	scores                [numCategories]float32 // penalty minus credit, by category; decays towards 0
-	dnsblPoints           float32                // DNSBL points, stored separately so that a listing counts only once
-	triedNames            sketch.Hashes64        // approximates offenceHistory.names, in case the history is lost
-	recipients            sketch.Hashes128       // recipients of accepted mail, and names that logged in
-	decayFloorPercent     [2]uint8               // lower bounds for the decay of the protocol and brute-force scores
-	namesClearedDay       uint8                  // day on which triedNames and recipients were last cleared, modulo 256
-	priorBlocks           uint8                  // number of earlier blocks
-	burstLen              uint8                  // number of rejections in the source's current burst of attempts
-	mailAwaitingRecipient uint8                  // accepted messages whose recipients are not yet logged
+	key                   uint64                       // first 64 bits of the source's key
+	updatedAt             uint32                       // time at which decay was last applied to the scores
+	scores                [rules.NumCategories]float32 // penalty minus credit, by category; decays towards 0
+	dnsblPoints           float32                      // DNSBL points, stored separately so that a listing counts only once
+	triedNames            sketch.Hashes64              // approximates offenceHistory.names, in case the history is lost
+	recipients            sketch.Hashes128             // recipients of accepted mail, and names that logged in
+	decayFloorPercent     [2]uint8                     // lower bounds for the decay of the protocol and brute-force scores
+	namesClearedDay       uint8                        // day on which triedNames and recipients were last cleared, modulo 256
+	priorBlocks           uint8                        // number of earlier blocks
+	burstLen              uint8                        // number of rejections in the source's current burst of attempts
+	mailAwaitingRecipient uint8                        // accepted messages whose recipients are not yet logged
 	flags                 uint8
 	hasStoredDetails      bool // the state file has details for the source; see details.go
 	historyID             historyID
@@ -40,7 +41,7 @@ const (
 
 // mayHaveTriedNames reports whether the record shows that the source was rejected for a name.
 func (r *sourceRecord) mayHaveTriedNames() bool {
-	return r.triedNames != 0 || r.scores[CategoryBruteForce] > 0
+	return r.triedNames != 0 || r.scores[rules.CategoryBruteForce] > 0
 }
 
 // countUsage adds accepted messages and successful logins to the counts that the evidence shows.
@@ -51,11 +52,15 @@ func (r *sourceRecord) countUsage(messages, logins uint32) {
 
 // isTrusted reports whether the source has enough credit that an unknown recipient in its mail is assumed to be a
 // former mailbox.
-func (r *sourceRecord) isTrusted() bool { return r.scores[CategoryDictionary] < -minTrustedCredit }
+func (r *sourceRecord) isTrusted() bool {
+	return r.scores[rules.CategoryDictionary] < -minTrustedCredit
+}
 
 // isActiveSender reports whether mail from the source was recently accepted. Unlike isTrusted, it ignores the number of
 // recipients, because a monitoring system may send all its alerts to one recipient.
-func (r *sourceRecord) isActiveSender() bool { return r.scores[CategorySpam] < -minActiveSenderCredit }
+func (r *sourceRecord) isActiveSender() bool {
+	return r.scores[rules.CategorySpam] < -minActiveSenderCredit
+}
 
 // addBounces records n rejected bounces or callouts, and reports whether they arrive faster than an MTA would send
 // them.
@@ -89,13 +94,13 @@ func (r *sourceRecord) addRecipient(e *maillog.Event) (isNew bool) {
 }
 
 // addPoints adds points to the score of category c.
-func (r *sourceRecord) addPoints(c Category, points float64) {
+func (r *sourceRecord) addPoints(c rules.Category, points float64) {
 	r.scores[c] = float32(min(max(float64(r.scores[c])+points, minScore), 1e6))
 }
 
 // categoryPoints returns the score of category c, including DNSBL points.
-func (r *sourceRecord) categoryPoints(c Category) float64 {
-	if c == CategorySpam {
+func (r *sourceRecord) categoryPoints(c rules.Category) float64 {
+	if c == rules.CategorySpam {
 		return float64(r.scores[c] + r.dnsblPoints)
 	}
 	return float64(r.scores[c])

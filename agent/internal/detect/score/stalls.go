@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -21,12 +22,12 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 	if !stall.Source.IsValid() || s.Credit(stall.Source, now) != (Credit{}) {
 		return v, false
 	}
-	rule := ruleStalled
+	rule := rules.Stalled
 	switch {
 	case stall.Submission:
-		rule = ruleStalledSubmission
+		rule = rules.StalledSubmission
 	case stall.NoServerName:
-		rule = ruleStalledNoName
+		rule = rules.StalledNoName
 	}
 	at := s.clock.seconds(now)
 	k := s.keys.sourceKey(stall.Source)
@@ -40,19 +41,19 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 
 	// The servers of one provider, or the users of one mobile network, may all be slow for the same reason.
 	var forNetwork float32
-	if rule == ruleStalledNoName {
+	if rule == rules.StalledNoName {
 		forNetwork = networkPoints(before, r.highestScore()-before, false)
 	}
-	ok = s.evaluateNetworks(k, r, hist, forNetwork, 0, at, at, now, &v) || s.evaluate(k, stall.Source, r, hist, CategoryProtocol, at, at, now, &v)
+	ok = s.evaluateNetworks(k, r, hist, forNetwork, 0, at, at, now, &v) || s.evaluate(k, stall.Source, r, hist, rules.CategoryProtocol, at, at, now, &v)
 	return v, ok
 }
 
 // ObserveStorm scores a storm that the event e has completed. It returns a verdict if the source has reached the block
 // threshold.
 func (s *Scorer) ObserveStorm(e *maillog.Event, now time.Time) (v Verdict, ok bool) {
-	rule := ruleStormSubmission
+	rule := rules.StormSubmission
 	if e.Service() == maillog.ServiceMX {
-		rule = ruleStorm
+		rule = rules.Storm
 	}
 	if s.rules.penalty(rule, 1) == 0 {
 		return v, false
@@ -67,11 +68,11 @@ func (s *Scorer) ObserveStorm(e *maillog.Event, now time.Time) (v Verdict, ok bo
 	hist.setOffender(e.Source)
 	s.rules.applyRule(r, hist, rule, 1, 1)
 
-	ok = s.evaluate(k, e.Source, r, hist, CategoryProtocol, at, nowSec, now, &v)
+	ok = s.evaluate(k, e.Source, r, hist, rules.CategoryProtocol, at, nowSec, now, &v)
 	return v, ok
 }
 
-var stallRules = []Rule{ruleStalled, ruleStalledNoName, ruleStalledSubmission}
+var stallRules = []rules.Rule{rules.Stalled, rules.StalledNoName, rules.StalledSubmission}
 
 func (h *offenceCounts) stallCount() (n uint32) {
 	for _, rule := range stallRules {
@@ -83,7 +84,7 @@ func (h *offenceCounts) stallCount() (n uint32) {
 // blockScope returns the ports that a block with the given cause closes. A block for a flood includes the submission
 // ports only if the source has flooded them.
 func (h *offenceHistory) blockScope(cause block.Cause) block.Scope {
-	if h != nil && cause == block.Flood && (h.ruleCounts[ruleStalledSubmission] > 0 || h.ruleCounts[ruleStormSubmission] > 0) {
+	if h != nil && cause == block.Flood && (h.ruleCounts[rules.StalledSubmission] > 0 || h.ruleCounts[rules.StormSubmission] > 0) {
 		return block.ScopeAll
 	}
 	return cause.Scope()

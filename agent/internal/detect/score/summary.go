@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 )
 
 // A Summary is the part of the Evidence for a block that is replicated to all nodes: the category and its points, the
@@ -23,7 +24,7 @@ import (
 // Forms 0 to 3 are the category. If the total points are omitted, they are the sum of the other values. If the points
 // of a rule are omitted, they follow from impliedPoints.
 type Summary struct {
-	Category  Category
+	Category  rules.Category
 	Points    int           // score of the category
 	Initial   int           // score of the category before the first offence
 	Rules     []SummaryRule // contributing rules, largest penalty first
@@ -38,7 +39,7 @@ type Summary struct {
 
 // A SummaryRule holds the points that one rule contributed to a Summary.
 type SummaryRule struct {
-	Rule   Rule
+	Rule   rules.Rule
 	Times  int // number of times the rule matched; 0 if not countable, as for points from peers
 	Points int
 }
@@ -60,11 +61,11 @@ func (e *Evidence) Summary() (g Summary) {
 	case e.Offenders > 0:
 		g.Offenders = e.Offenders
 	case x.rules != nil:
-		c := x.highestCategory(CategoryBruteForce)
+		c := x.highestCategory(rules.CategoryBruteForce)
 		g.Category = c
 		g.Points = roundPoints(x.localPoints(c) + x.peerPointsFor(c))
 		g.Initial = roundPoints(x.initialPoints(c))
-		for i := range numRules {
+		for i := range rules.Count {
 			if points, times := x.rulePoints(i, c); points != 0 {
 				g.Rules = append(g.Rules, SummaryRule{i, times, roundPoints(points)})
 			}
@@ -78,7 +79,7 @@ func (e *Evidence) Summary() (g Summary) {
 			}
 			return cmp.Compare(b.Points, a.Points)
 		})
-		if slices.ContainsFunc(g.Rules, func(r SummaryRule) bool { return r.Rule == ruleDNSBLListed }) {
+		if slices.ContainsFunc(g.Rules, func(r SummaryRule) bool { return r.Rule == rules.DNSBLListed }) {
 			g.Lists = e.ListNumbers[:min(len(e.ListNumbers), maxSummaryLists)]
 		}
 	}
@@ -87,40 +88,40 @@ func (e *Evidence) Summary() (g Summary) {
 
 // isPenalty reports whether the rule penalized the source, as opposed to giving or cancelling credit.
 func (r *SummaryRule) isPenalty() bool {
-	return r.Points > 0 && (r.Rule >= numRules || defaultRules[r.Rule].cause != block.NoCause)
+	return r.Points > 0 && (r.Rule >= rules.Count || rules.Defaults[r.Rule].Cause != block.NoCause)
 }
 
 // impliedPoints holds the points that the Summary encoding assumes for one match of each rule, so that it can omit
 // them. Stored blocks and older peers rely on these values, so they must remain those of release 0.3.0 even if
-// defaultRules changes. Rules that are not listed imply zero points.
-var impliedPoints = [numRules][numCategories]float32{
-	ruleUnknownRecipient: pointsIn(CategoryDictionary, 10), ruleUnknownWithValidRecipient: pointsIn(CategoryDictionary, 5), ruleFormerRecipient: pointsIn(CategoryDictionary, 3),
-	ruleBounceToUnknown: pointsIn(CategoryDictionary, 0.5), ruleUnknownFromCorrespondent: pointsIn(CategoryDictionary, 0.5), ruleBounceBurst: pointsIn(CategoryDictionary, 5),
-	ruleSpamtrap: pointsIn(CategoryDictionary, 1000), ruleRapidRecipientRetry: pointsIn(CategoryDictionary, 5), ruleRecipientLoggedLate: pointsIn(CategoryDictionary, 8),
+// rules.Defaults changes. Rules that are not listed imply zero points.
+var impliedPoints = [rules.Count][rules.NumCategories]float32{
+	rules.UnknownRecipient: rules.PointsIn(rules.CategoryDictionary, 10), rules.UnknownWithValidRecipient: rules.PointsIn(rules.CategoryDictionary, 5), rules.FormerRecipient: rules.PointsIn(rules.CategoryDictionary, 3),
+	rules.BounceToUnknown: rules.PointsIn(rules.CategoryDictionary, 0.5), rules.UnknownFromCorrespondent: rules.PointsIn(rules.CategoryDictionary, 0.5), rules.BounceBurst: rules.PointsIn(rules.CategoryDictionary, 5),
+	rules.Spamtrap: rules.PointsIn(rules.CategoryDictionary, 1000), rules.RapidRecipientRetry: rules.PointsIn(rules.CategoryDictionary, 5), rules.RecipientLoggedLate: rules.PointsIn(rules.CategoryDictionary, 8),
 
-	ruleSpam: pointsIn(CategorySpam, 10), ruleDNSBLListed: pointsIn(CategorySpam, 1), ruleComplaint: pointsIn(CategorySpam, 5),
+	rules.Spam: rules.PointsIn(rules.CategorySpam, 10), rules.DNSBLListed: rules.PointsIn(rules.CategorySpam, 1), rules.Complaint: rules.PointsIn(rules.CategorySpam, 5),
 
-	rulePregreet: pointsIn(CategoryProtocol, 50), ruleRelayAttempt: pointsIn(CategoryProtocol, 25), ruleRelaySameDomain: pointsIn(CategoryProtocol, 12),
-	ruleRelayFormerDomain: pointsIn(CategoryProtocol, 1), ruleTooManyErrors: pointsIn(CategoryProtocol, 20), ruleProtocolError: pointsIn(CategoryProtocol, 10),
-	ruleMissingPTR: pointsIn(CategoryProtocol, 1), rulePTRRejected: pointsIn(CategoryProtocol, 1), ruleHeloRejected: pointsIn(CategoryProtocol, 1),
-	ruleSenderRejected: pointsIn(CategoryProtocol, 1), ruleRateLimit: pointsIn(CategoryProtocol, 0.5), ruleAuthNotOffered: pointsIn(CategoryProtocol, 2),
-	ruleCustomWeight: pointsIn(CategoryProtocol, 1), ruleViolationForgiven: pointsIn(CategoryProtocol, -1),
+	rules.Pregreet: rules.PointsIn(rules.CategoryProtocol, 50), rules.RelayAttempt: rules.PointsIn(rules.CategoryProtocol, 25), rules.RelaySameDomain: rules.PointsIn(rules.CategoryProtocol, 12),
+	rules.RelayFormerDomain: rules.PointsIn(rules.CategoryProtocol, 1), rules.TooManyErrors: rules.PointsIn(rules.CategoryProtocol, 20), rules.ProtocolError: rules.PointsIn(rules.CategoryProtocol, 10),
+	rules.MissingPTR: rules.PointsIn(rules.CategoryProtocol, 1), rules.PTRRejected: rules.PointsIn(rules.CategoryProtocol, 1), rules.HeloRejected: rules.PointsIn(rules.CategoryProtocol, 1),
+	rules.SenderRejected: rules.PointsIn(rules.CategoryProtocol, 1), rules.RateLimit: rules.PointsIn(rules.CategoryProtocol, 0.5), rules.AuthNotOffered: rules.PointsIn(rules.CategoryProtocol, 2),
+	rules.CustomWeight: rules.PointsIn(rules.CategoryProtocol, 1), rules.ViolationForgiven: rules.PointsIn(rules.CategoryProtocol, -1),
 
-	ruleAuthBeforeTLS: pointsIn(CategoryBruteForce, 2), ruleFailedLogin: pointsIn(CategoryBruteForce, 15), ruleFailedLoginNoName: pointsIn(CategoryBruteForce, 0.7),
-	ruleRapidLoginRetry: pointsIn(CategoryBruteForce, 5), ruleLoginSuccess: pointsIn(CategoryBruteForce, -20), ruleMistypedPassword: pointsIn(CategoryBruteForce, -15),
+	rules.AuthBeforeTLS: rules.PointsIn(rules.CategoryBruteForce, 2), rules.FailedLogin: rules.PointsIn(rules.CategoryBruteForce, 15), rules.FailedLoginNoName: rules.PointsIn(rules.CategoryBruteForce, 0.7),
+	rules.RapidLoginRetry: rules.PointsIn(rules.CategoryBruteForce, 5), rules.LoginSuccess: rules.PointsIn(rules.CategoryBruteForce, -20), rules.MistypedPassword: rules.PointsIn(rules.CategoryBruteForce, -15),
 
-	rulePeerScore:                 {CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1},
-	ruleMessageAccepted:           {CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15},
-	ruleAcceptedAwaitingRecipient: {CategoryDictionary: -8, CategorySpam: -20},
-	ruleNewRecipient:              {CategoryDictionary: -24, CategoryProtocol: -15},
-	ruleSameRecipient:             {CategoryDictionary: 24, CategoryProtocol: 15},
-	ruleRegularRecipient:          {CategoryDictionary: 22, CategoryProtocol: 14},
-	ruleCreditRevoked:             {CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15},
+	rules.PeerScore:                 {rules.CategoryDictionary: 1, rules.CategorySpam: 1, rules.CategoryProtocol: 1},
+	rules.MessageAccepted:           {rules.CategoryDictionary: -24, rules.CategorySpam: -20, rules.CategoryProtocol: -15},
+	rules.AcceptedAwaitingRecipient: {rules.CategoryDictionary: -8, rules.CategorySpam: -20},
+	rules.NewRecipient:              {rules.CategoryDictionary: -24, rules.CategoryProtocol: -15},
+	rules.SameRecipient:             {rules.CategoryDictionary: 24, rules.CategoryProtocol: 15},
+	rules.RegularRecipient:          {rules.CategoryDictionary: 22, rules.CategoryProtocol: 14},
+	rules.CreditRevoked:             {rules.CategoryDictionary: 24, rules.CategorySpam: 20, rules.CategoryProtocol: 15},
 }
 
 // defaultPoints returns the points that a decoder assumes for r if the encoded summary omits them.
-func (r *SummaryRule) defaultPoints(c Category) int {
-	if r.Rule >= numRules {
+func (r *SummaryRule) defaultPoints(c rules.Category) int {
+	if r.Rule >= rules.Count {
 		return 0
 	}
 	return roundPoints(impliedPoints[r.Rule][c] * float32(r.Times))
@@ -218,10 +219,10 @@ func DecodeSummary(s block.Grounds) (g Summary, err error) {
 		g.BruteForceSources = max(1, number())
 	case form == summaryFormNetwork:
 		g.Offenders = max(1, number())
-	case form >= byte(numCategories):
+	case form >= byte(rules.NumCategories):
 		bad = true
 	default:
-		g.Category = Category(form)
+		g.Category = rules.Category(form)
 		g.Truncated = head&flagTruncated != 0
 		if head&flagHasPoints != 0 {
 			g.Points = number()
@@ -233,7 +234,7 @@ func DecodeSummary(s block.Grounds) (g Summary, err error) {
 			g.Lists = append(g.Lists, uint16(min(number(), math.MaxUint16)))
 		}
 		for !bad && len(b) > 0 {
-			r := SummaryRule{Rule: Rule(b[0] >> 1)}
+			r := SummaryRule{Rule: rules.Rule(b[0] >> 1)}
 			hasPoints := b[0]&1 != 0
 			b = b[1:]
 			r.Times = number()
@@ -242,7 +243,7 @@ func DecodeSummary(s block.Grounds) (g Summary, err error) {
 			} else {
 				r.Points = r.defaultPoints(g.Category)
 			}
-			if r.Rule == noRule || r.Rule >= numRules { // this rule number is unknown, so it comes from a later release
+			if r.Rule == rules.None || r.Rule >= rules.Count { // this rule number is unknown, so it comes from a later release
 				g.Truncated = true
 				continue
 			}

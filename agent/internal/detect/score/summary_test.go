@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -65,14 +66,14 @@ func TestSummaryMatchesEvidence(t *testing.T) {
 func TestEncodedSummaryFitsSizeLimit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := Summary{
-			Category: Category(rapid.IntRange(0, int(numCategories)-1).Draw(t, "charge")),
+			Category: rules.Category(rapid.IntRange(0, int(rules.NumCategories)-1).Draw(t, "charge")),
 			Points:   rapid.IntRange(1, 5000).Draw(t, "points"),
 			Initial:  rapid.IntRange(-5000, 5000).Draw(t, "before"),
 			Lists:    rapid.SliceOfN(rapid.Uint16Min(1), 0, maxSummaryLists).Draw(t, "lists"),
 		}
 		for range rapid.IntRange(0, 12).Draw(t, "rules") {
 			r := SummaryRule{
-				Rule:  Rule(rapid.IntRange(1, int(numRules)-1).Draw(t, "rule")),
+				Rule:  rules.Rule(rapid.IntRange(1, int(rules.Count)-1).Draw(t, "rule")),
 				Times: rapid.IntRange(0, 65535).Draw(t, "times"),
 			}
 			r.Points = r.defaultPoints(g.Category)
@@ -96,7 +97,7 @@ func TestEncodedSummaryFitsSizeLimit(t *testing.T) {
 
 // FuzzGrounds checks that an arbitrary summary from a peer can neither cause a panic nor inject text.
 func FuzzGrounds(f *testing.F) {
-	for _, g := range []Summary{{BruteForceSources: 3}, {Offenders: 4}, {Points: 100, Initial: -3, Lists: []uint16{1, 40_000}, Rules: []SummaryRule{{ruleUnknownRecipient, 10, 100}, {ruleSpamtrap, 1, 7}}}} {
+	for _, g := range []Summary{{BruteForceSources: 3}, {Offenders: 4}, {Points: 100, Initial: -3, Lists: []uint16{1, 40_000}, Rules: []SummaryRule{{rules.UnknownRecipient, 10, 100}, {rules.Spamtrap, 1, 7}}}} {
 		f.Add(string(g.Encode()))
 	}
 	f.Fuzz(func(t *testing.T, s string) {

@@ -35,6 +35,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/door"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
@@ -132,7 +133,7 @@ func Listen(o Options) (*Server, error) {
 		if name == "" {
 			continue
 		}
-		if err := CheckName(name); err != nil {
+		if err := config.CheckZoneName(name); err != nil {
 			return nil, err
 		}
 		s.zones = append(s.zones, zone{strings.ToLower(dns.Fqdn(name)), find})
@@ -159,24 +160,6 @@ func Listen(o Options) (*Server, error) {
 		}
 	}
 	return nil, fmt.Errorf("cannot serve DNS zone %s: %w", cmp.Or(o.Zone, o.KnownZone), err)
-}
-
-// maxZoneNameLen is the longest zone name that leaves space for the 32 nibbles of an IPv6 address and their dots. RFC
-// 1035 limits a name to 255 bytes on the wire.
-const maxZoneNameLen = 253 - 64
-
-// CheckName returns an error if name is not usable as a zone name.
-func CheckName(name string) error {
-	labels, ok := dns.IsDomainName(name)
-	switch {
-	case !ok || name == "" || strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' || r == '\\' }):
-		return fmt.Errorf("invalid DNS name %.80q", name)
-	case labels < 2:
-		return fmt.Errorf("%.80q is a top-level domain", name)
-	case len(name) > maxZoneNameLen:
-		return fmt.Errorf("zone name %.80q... is too long (%d bytes) to leave room for a reversed IPv6 address", name, len(name))
-	}
-	return nil
 }
 
 // Addr returns the address on which the server listens.

@@ -307,17 +307,6 @@ func TestListenFailsWhenPortIsInUse(t *testing.T) {
 	}
 }
 
-func TestCheckNameRejectsInvalidZoneNames(t *testing.T) {
-	for name, ok := range map[string]bool{
-		"bl.example.org": true, "bl.example.org.": true, "": false, "org": false, "bl..example.org": false,
-		`bl\032.example.org`: false, "bl.exämple.org": false, strings.Repeat("a.", 95) + "org": false,
-	} {
-		if err := CheckName(name); (err == nil) != ok {
-			t.Errorf("%q: %v", name, err)
-		}
-	}
-}
-
 // FuzzAnswer passes arbitrary DNS messages to the handler.
 func FuzzAnswer(f *testing.F) {
 	for _, name := range []string{"7.0.18.198.bl.example.org.", reverseNibbles("2001:db8:0:7::25") + ".bl.example.org.", ".", "bl.example.org."} {

@@ -26,6 +26,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
@@ -136,7 +137,7 @@ func New(o Options) *Checker {
 
 // HoldBudget returns how many first SYNs the BPF program may hold (drop until they are retransmitted) per second. It is
 // capped by the query rate of the DNSBLs, because any further sources would be delayed without being checked.
-func HoldBudget(lists []dnslist.List) int {
+func HoldBudget(lists []dnsbl.List) int {
 	rate := 0.0
 	for _, l := range lists {
 		rate = max(rate, l.Rate)
@@ -504,7 +505,7 @@ func (c *Checker) Status(to *control.Status, warnings map[string]string) {
 }
 
 // Describe explains the dns.before_accept setting for `mxshield-agent check`.
-func Describe(points float64, lists []dnslist.List) string {
+func Describe(points float64, lists []dnsbl.List) string {
 	names := make([]string, 0, len(lists))
 	for _, l := range lists {
 		names = append(names, l.Name)

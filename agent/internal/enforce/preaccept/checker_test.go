@@ -11,9 +11,9 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/bpf"
@@ -29,11 +29,11 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 	n, r, _ := resolvetest.Serve(t)
 	n.Set("2.0.0.127.bl.example.net.", "A", "127.0.0.2")
 	n.Set("1.0.18.198.bl.example.net.", "A", "127.0.0.3")
-	l, err := dnslist.ParseSite("bl.example.net=127.0.0.[2..11]")
+	l, err := dnsbl.ParseSite("bl.example.net=127.0.0.[2..11]")
 	if err != nil {
 		t.Fatal(err)
 	}
-	lists := []dnslist.List{l}
+	lists := []dnsbl.List{l}
 	log := slog.New(slog.DiscardHandler)
 	shield, err := bpf.Open(bpf.Options{
 		Pins:       dir + "/pins",

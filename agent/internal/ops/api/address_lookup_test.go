@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
@@ -23,13 +23,13 @@ func TestLookupReportsDNSBLsAndReverseDNS(t *testing.T) {
 	t.Parallel()
 	const key = "q7secretq7secretq7"
 	n, r, _ := resolvetest.Serve(t)
-	var lists []dnslist.List
+	var lists []dnsbl.List
 	path := filepath.Join(t.TempDir(), "key")
 	if err := os.WriteFile(path, []byte(key), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for _, zone := range []string{"zen.dq.spamhaus.net", "psbl.surriel.com", "bl.spamcop.net"} {
-		l, err := dnslist.NewList(zone)
+		l, err := dnsbl.NewList(zone)
 		if err != nil {
 			t.Fatal(err)
 		}

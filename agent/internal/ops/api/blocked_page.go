@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/cluster"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
@@ -81,7 +82,7 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 		Longer:  len(c.Feeds) > 0 || c.DNS.BeforeAccept,
 	}
 	add := func(zone string) {
-		if name, page := dnslist.Publisher(zone); name != "" && !slices.ContainsFunc(p.Lists, func(l control.PublicList) bool { return l.Name == name }) {
+		if name, page := dnsbl.Publisher(zone); name != "" && !slices.ContainsFunc(p.Lists, func(l control.PublicList) bool { return l.Name == name }) {
 			p.Lists = append(p.Lists, control.PublicList{Name: name, URL: page})
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
@@ -122,9 +123,9 @@ func (h *PublicHandler) queryDNSBLs(ctx context.Context, a netip.Addr) (answers 
 
 // isDNSWL reports whether the configured list with the given name can only lower a score.
 func (h *PublicHandler) isDNSWL(name string) bool {
-	return slices.ContainsFunc(h.opts.Config.DNS.Lists, func(l dnslist.List) bool {
-		return l.Name == name && slices.ContainsFunc(l.Codes, func(c dnslist.Code) bool { return c.Points < 0 }) &&
-			!slices.ContainsFunc(l.Codes, func(c dnslist.Code) bool { return c.Points > 0 })
+	return slices.ContainsFunc(h.opts.Config.DNS.Lists, func(l dnsbl.List) bool {
+		return l.Name == name && slices.ContainsFunc(l.Codes, func(c dnsbl.Code) bool { return c.Points < 0 }) &&
+			!slices.ContainsFunc(l.Codes, func(c dnsbl.Code) bool { return c.Points > 0 })
 	})
 }
 
@@ -137,7 +138,7 @@ func addDNSBLResults(c *control.SenderCheck, answers []dnslist.Answer) {
 		if r.Result != dnslist.Listed {
 			continue
 		}
-		name, site := dnslist.Publisher(r.Zone)
+		name, site := dnsbl.Publisher(r.Zone)
 		if l := (control.PublicList{Name: name, URL: cmp.Or(r.DelistURL, site)}); name == "" {
 			c.OtherList = true
 		} else if !slices.Contains(c.Lists, l) {
@@ -188,11 +189,11 @@ func cleanLists(answers []dnslist.Answer) map[uint16]bool {
 	clean := map[uint16]bool{}
 	for _, r := range answers {
 		zones := []string{r.Zone}
-		if l, err := dnslist.NewMTAList(r.Zone); err == nil && l.ResidentialZone() != "" {
+		if l, err := dnsbl.NewMTAList(r.Zone); err == nil && l.ResidentialZone() != "" {
 			zones = append(zones, l.ResidentialZone()) // blocks of residential addresses are attributed to this zone
 		}
 		for _, zone := range zones {
-			n := dnslist.ListNumber(zone)
+			n := dnsbl.ListNumber(zone)
 			was, again := clean[n]
 			clean[n] = r.Result == dnslist.Clean && (was || !again)
 		}

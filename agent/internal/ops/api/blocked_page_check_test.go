@@ -15,8 +15,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
@@ -37,7 +37,7 @@ func addBlock(t *testing.T, agent *agenttest.Agent, prefix string, cause block.C
 		Until:  time.Now().Add(time.Hour),
 	}
 	if zone != "" {
-		e.List = dnslist.ListNumber(zone)
+		e.List = dnsbl.ListNumber(zone)
 	}
 	if _, err := agent.Table.Apply(e, time.Now()); err != nil {
 		t.Fatal(err)
@@ -67,10 +67,10 @@ func dnsblName(t *testing.T, addr, zone string) string {
 func newDNSBLAgent(t *testing.T, zones ...string) (*agenttest.Agent, *resolvetest.Server) {
 	t.Helper()
 	n, r, _ := resolvetest.Serve(t)
-	var lists []dnslist.List
-	numbers := []uint16{dnslist.ListNumber("pbl.spamhaus.org")}
+	var lists []dnsbl.List
+	numbers := []uint16{dnsbl.ListNumber("pbl.spamhaus.org")}
 	for _, zone := range zones {
-		l, err := dnslist.NewList(strings.TrimPrefix(zone, accessKey+"."))
+		l, err := dnsbl.NewList(strings.TrimPrefix(zone, accessKey+"."))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -81,12 +81,12 @@ func newDNSBLAgent(t *testing.T, zones ...string) (*agenttest.Agent, *resolvetes
 			}
 		}
 		if len(l.Codes) == 0 {
-			pattern, _ := dnslist.ParsePattern("127.0.0.2")
-			l.Codes = []dnslist.Code{{Pattern: pattern, Points: 50}}
+			pattern, _ := dnsbl.ParsePattern("127.0.0.2")
+			l.Codes = []dnsbl.Code{{Pattern: pattern, Points: 50}}
 		}
 		n.Set(dnsblName(t, "127.0.0.2", zone), "A", "127.0.0.2")
 		n.Set("2.0.0.0.0.0.f.7.f.f.f.f."+strings.Repeat("0.", 20)+zone+".", "A", "127.0.0.2")
-		lists, numbers = append(lists, l), append(numbers, dnslist.ListNumber(l.Zone))
+		lists, numbers = append(lists, l), append(numbers, dnsbl.ListNumber(l.Zone))
 	}
 	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) { c.DNS.Lists = lists }))
 	agent.RunLookups(t)
@@ -201,7 +201,7 @@ func TestCheckSenderSummarizesDNSBLsWithoutSecrets(t *testing.T) {
 			} else {
 				n.Set(query, "A", x.answer)
 			}
-			addBlock(t, agent, sender+"/32", block.DNSBL, dnslist.ZoneWithoutKey(x.zone))
+			addBlock(t, agent, sender+"/32", block.DNSBL, dnsbl.ZoneWithoutKey(x.zone))
 			c, err := agent.Server.CheckSender(ctx, linkTo(agent, sender), "")
 			if got := (summary{len(c.Lists), c.Asked, c.OtherList, c.Incomplete}); err != nil || got != x.want || c.Ended != (x.answer == "") {
 				t.Errorf("%+v, %v", c, err)

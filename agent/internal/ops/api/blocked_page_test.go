@@ -14,8 +14,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
@@ -201,7 +201,7 @@ dns:
 func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 	t.Parallel()
 	n, r, _ := resolvetest.Serve(t)
-	l, err := dnslist.NewList("psbl.surriel.com")
+	l, err := dnsbl.NewList("psbl.surriel.com")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -212,10 +212,10 @@ func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 	n.Set(resolvetest.ReverseName(t, "198.18.0.2"), "PTR", "elsewhere.partner.example.")
 	n.Set("partner.example.", "TXT", `"v=spf1 ip4:198.18.0.1 -all"`)
 	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
-		c.DNS.Lists = []dnslist.List{l}
+		c.DNS.Lists = []dnsbl.List{l}
 	}))
 	agent.RunLookups(t)
-	psbl := dnslist.ListNumber("psbl.surriel.com")
+	psbl := dnsbl.ListNumber("psbl.surriel.com")
 	until := time.Now().Add(time.Hour)
 	agent.Table.SetRejectingLists([]uint16{psbl}, time.Now()) // blocks from this DNSBL are otherwise not enforced
 	check := func(source, domain string, cause block.Cause, by uint16) control.SenderCheck {

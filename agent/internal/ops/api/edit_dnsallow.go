@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
@@ -23,7 +24,7 @@ const allowLookupTimeout = 5 * time.Second
 
 // AllowName serves `mxshieldctl allow add NAME`.
 func (h *Editor) AllowName(ctx context.Context, who, name string, dur time.Duration, forever bool, reason string) (control.Sender, error) {
-	snd, err := dnsallow.Parse(name)
+	snd, err := config.ParseDNSAllow(name)
 	if err != nil {
 		return control.Sender{}, &control.Error{
 			Status: http.StatusBadRequest,
@@ -65,7 +66,7 @@ func (h *Editor) AllowName(ctx context.Context, who, name string, dur time.Durat
 
 // DisallowName serves `mxshieldctl allow remove NAME`.
 func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
-	snd, err := dnsallow.Parse(name)
+	snd, err := config.ParseDNSAllow(name)
 	if err != nil {
 		return control.Sender{}, &control.Error{
 			Status: http.StatusBadRequest,

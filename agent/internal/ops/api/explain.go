@@ -15,7 +15,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
@@ -216,7 +215,7 @@ func DescribeDecision(w *control.Why, node, rejection string, now time.Time) str
 		return fmt.Sprintf("%s is never blocked: %s (%s)%s", subject, d.Never.Rule, d.Never.Prefix, seeMTALog)
 	case block.RuleSender:
 		exemption := "exempt because of " + d.Never.Rule
-		if dnsallow.HasRulePrefix(d.Never.Rule) {
+		if config.IsDNSAllow(d.Never.Rule) {
 			exemption = "allowlisted by " + d.Never.Rule
 		}
 		if why := describeOffence(w); why != "" {

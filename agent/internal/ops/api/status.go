@@ -12,7 +12,6 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
@@ -142,7 +141,7 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 // isDNSAllowRule reports whether a rule comes from a DNS-based allowlist entry. A few such entries can expand to
 // thousands of rules.
 func isDNSAllowRule(n block.Never) bool {
-	return n.Sender && dnsallow.HasRulePrefix(n.Rule)
+	return n.Sender && config.IsDNSAllow(n.Rule)
 }
 
 // rateLimitStatus returns the SYN rate limits for the status, or nil if none are in effect.

@@ -16,8 +16,8 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
@@ -192,7 +192,7 @@ func (c *checker) checkDNSBLs(ctx context.Context) {
 		}
 		var names []string
 		for _, x := range s.Sites {
-			names = append(names, dnslist.ZoneWithoutKey(x.Name))
+			names = append(names, dnsbl.ZoneWithoutKey(x.Name))
 		}
 		slices.Sort(names)
 		c.printLine("lists", "from the mail server: %s", cmp.Or(strings.Join(slices.Compact(names), ", "), "none in its configuration; DNSBLs that appear in its log will be used"))

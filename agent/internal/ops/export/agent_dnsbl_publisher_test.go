@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
@@ -43,11 +44,11 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(r.Close)
-	l, err := dnslist.ParseSite("bl.mx.example=127.0.0.[3..12]")
+	l, err := dnsbl.ParseSite("bl.mx.example=127.0.0.[3..12]")
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := dnslist.NewEngine(dnslist.Options{Lists: []dnslist.List{l}, Resolver: r})
+	e := dnslist.NewEngine(dnslist.Options{Lists: []dnsbl.List{l}, Resolver: r})
 	agenttest.Go(t, func(ctx context.Context) { _ = e.Run(ctx, nil) })
 	agenttest.Eventually(t, "the zone passes the health checks", func() bool {
 		z := e.Status().Zones[0]

@@ -15,7 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
@@ -65,7 +65,7 @@ func (s *Store) Assess(list *block.Prefixes) Impact {
 	t := Impact{KnownSenders: s.KnownSendersIn(list)}
 	t.TotalSenders = s.opts.History.SenderCount()
 	for _, n := range s.opts.Table.Never() {
-		if n.Sender && dnsallow.HasRulePrefix(n.Rule) && n.Prefix.Bits() < block.SourceOf(n.Prefix.Addr(), block.SourceBits6).Bits() && list.Covers(n.Prefix) {
+		if n.Sender && config.IsDNSAllow(n.Rule) && n.Prefix.Bits() < block.SourceOf(n.Prefix.Addr(), block.SourceBits6).Bits() && list.Covers(n.Prefix) {
 			t.AllowRule = n.Rule
 			break
 		}

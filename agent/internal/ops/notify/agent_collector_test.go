@@ -18,9 +18,9 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
@@ -103,13 +103,13 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	n, r, _ := resolvetest.Serve(t)
 	n.Set("2.0.0.127.psbl.surriel.com.", "A", "127.0.0.2")
 	n.Set("25.0.18.198.psbl.surriel.com.", "A", "127.0.0.2")
-	l, err := dnslist.NewList("psbl.surriel.com")
+	l, err := dnsbl.NewList("psbl.surriel.com")
 	if err != nil {
 		t.Fatal(err)
 	}
 	agent := agenttest.New(t, agenttest.WithSpamtrap, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
 		c.Notify.Webhook = url
-		c.DNS.Lists = []dnslist.List{l}
+		c.DNS.Lists = []dnsbl.List{l}
 		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32")}
 	}))
 	now := time.Now().Add(-time.Hour)

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
@@ -28,7 +28,7 @@ const maxSources = 400_000
 
 // initEngine creates the engine with an empty history.
 func (r *replay) initEngine() {
-	scoring := engine.Scoring(r.cfg, r.table, 0)
+	scoring := engine.Scoring(r.cfg.Scoring, r.table, 0)
 	scoring.MaxSources = maxSources
 	scoring.Blocked = func(p netip.Prefix, scope block.Scope, now time.Time) bool {
 		// Most calls concern the block that was made or hit last, so check it first to save a table lookup.
@@ -154,7 +154,7 @@ func (r *replay) step(in engine.Input) {
 func (r *replay) handleRejectedClient(x mtareject.Rejection) {
 	now := r.clock.Now
 	if r.opts.trustDNSBLs {
-		if n := dnslist.ListNumber(x.List); !slices.Contains(r.trustedLists, n) {
+		if n := dnsbl.ListNumber(x.List); !slices.Contains(r.trustedLists, n) {
 			r.trustedLists = append(r.trustedLists, n)
 			r.table.SetRejectingLists(r.trustedLists, now)
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -22,13 +23,13 @@ import (
 
 // These are the four scores of a client.
 const (
-	inDictionary = score.CategoryDictionary
-	inSpam       = score.CategorySpam
-	inProtocol   = score.CategoryProtocol
-	inBruteForce = score.CategoryBruteForce
+	inDictionary = rules.CategoryDictionary
+	inSpam       = rules.CategorySpam
+	inProtocol   = rules.CategoryProtocol
+	inBruteForce = rules.CategoryBruteForce
 )
 
-var allScores = []score.Category{inDictionary, inSpam, inProtocol, inBruteForce}
+var allScores = []rules.Category{inDictionary, inSpam, inProtocol, inBruteForce}
 
 // replayed returns the result of replaying the lines so far. The replay has no resolver, so it makes no DNS queries.
 func (l *manualLog) replayed() *replay {
@@ -54,7 +55,7 @@ func (l *manualLog) evidence() *score.Evidence {
 }
 
 // points returns a score of the client. The evidence rounds it to whole points, unless it is positive and the highest.
-func (l *manualLog) points(c score.Category) float64 {
+func (l *manualLog) points(c rules.Category) float64 {
 	evidence := l.evidence()
 	for i, b := range evidence.Breakdowns() {
 		if b.Category != c.String() {
@@ -109,12 +110,12 @@ func mismatch[T comparable](what string, got, want T) string {
 
 func roundPoints(points float64) float64 { return math.Round(points*100) / 100 }
 
-func hasPoints(c score.Category, want float64) logStep {
+func hasPoints(c rules.Category, want float64) logStep {
 	return check(func(l *manualLog) string { return mismatch("points", roundPoints(l.points(c)), want) })
 }
 
 // adds runs steps, and checks by how many points they change a score.
-func adds(c score.Category, want float64, steps ...logStep) logStep {
+func adds(c rules.Category, want float64, steps ...logStep) logStep {
 	return check(func(l *manualLog) string {
 		before := l.points(c)
 		l.run(steps...)

@@ -12,8 +12,8 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -36,14 +36,14 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 	n.Set("2.0.0.127.psbl.surriel.com.", "A", "127.0.0.2")
 	n.Set("25.0.18.198.psbl.surriel.com.", "A", "127.0.0.2")
 	n.Set("25.0.18.198.psbl.surriel.com.", "TXT", `"$(touch x); listed"`)
-	l, err := dnslist.NewList("psbl.surriel.com")
+	l, err := dnsbl.NewList("psbl.surriel.com")
 	if err != nil {
 		t.Fatal(err)
 	}
 	output := filepath.Join(t.TempDir(), "output")
 	hook := writeScript(t, `printf '%s|' "$MXSHIELD_NODE" "$@" >`+output+`.new; mv `+output+`.new `+output)
 	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
-		c.DNS.Lists, c.DNS.OwnHook = []dnslist.List{l}, hook
+		c.DNS.Lists, c.DNS.OwnHook = []dnsbl.List{l}, hook
 		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.0.26/32")}
 	}))
 	own := agent.Reputation
@@ -93,12 +93,12 @@ func TestInspectAddressChecksRDNSHeloAndSPF(t *testing.T) {
 	n.Set("example.org.", "TXT", `"v=spf1 include:_spf.example.org -all"`)
 	n.Set("_spf.example.org.", "TXT", `"v=spf1 ip4:198.18.0.0/27 -all"`)
 	n.Set("example.com.", "TXT", `"v=spf1 a:none1.example.com a:none2.example.com a:none3.example.com -all"`)
-	l, err := dnslist.NewList("psbl.surriel.com")
+	l, err := dnsbl.NewList("psbl.surriel.com")
 	if err != nil {
 		t.Fatal(err)
 	}
 	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
-		c.DNS.Lists = []dnslist.List{l}
+		c.DNS.Lists = []dnsbl.List{l}
 		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.1.0/24")}
 	}))
 	own := agent.Reputation

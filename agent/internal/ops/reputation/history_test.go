@@ -14,6 +14,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/scripts/testenv"
@@ -91,9 +92,9 @@ func newCheckerFixture(z *fakeZones, own ...string) *checkerFixture {
 
 func (w *checkerFixture) start(t *testing.T) {
 	t.Helper()
-	var lists []dnslist.List
+	var lists []dnsbl.List
 	for _, name := range []string{"zen.spamhaus.org", "psbl.surriel.com"} {
-		l, err := dnslist.NewList(name)
+		l, err := dnsbl.NewList(name)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
@@ -62,7 +63,7 @@ func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *al
 
 // dailyCheckLimit returns how many of the site's own addresses may be checked per day. The limit leaves most of each
 // DNSBL's daily query budget for looking up SMTP clients.
-func dailyCheckLimit(lists []dnslist.List) int {
+func dailyCheckLimit(lists []dnsbl.List) int {
 	n := MaxDailyChecks
 	for _, l := range lists {
 		if l.DailyBudget > 0 {

@@ -1,4 +1,4 @@
-package dnslist
+package dnsbl
 
 import (
 	"net/url"
@@ -20,8 +20,8 @@ func Publisher(zone string) (name, site string) {
 			continue
 		}
 		for i := range presets {
-			if l := &presets[i]; l.delistURL != "" && strings.HasSuffix(l.Zone, p.zone) {
-				if u, err := url.Parse(strings.ReplaceAll(l.delistURL, "{}", "")); err == nil {
+			if l := &presets[i]; l.DelistURL != "" && strings.HasSuffix(l.Zone, p.zone) {
+				if u, err := url.Parse(strings.ReplaceAll(l.DelistURL, "{}", "")); err == nil {
 					return p.name, u.Scheme + "://" + u.Host + "/"
 				}
 			}

@@ -1,4 +1,4 @@
-package dnslist
+package dnsbl
 
 import (
 	"net/netip"
@@ -9,8 +9,6 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
-
-	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 func addr(s string) netip.Addr { return netip.MustParseAddr(s) }
@@ -139,22 +137,6 @@ func TestPresetReturnCodes(t *testing.T) {
 	}
 }
 
-func TestQueryNameReversesAddress(t *testing.T) {
-	for a, want := range map[string]string{
-		"192.0.2.10":  "10.2.0.192.bl.example.net.",
-		"2001:db8::1": "1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2.bl.example.net.",
-		// RFC 5782 section 5 distinguishes the IPv6 test entry from 127.0.0.2.
-		"::ffff:127.0.0.2": "2.0.0.0.0.0.f.7.f.f.f.f." + strings.Repeat("0.", 20) + "bl.example.net.",
-	} {
-		if got := queryName(addr(a), "bl.example.net"); got != want {
-			t.Errorf("%s: %s", a, got)
-		}
-	}
-	if m := toMappedIPv6(listedTestAddr); m.Is4() || m.String() != "::ffff:127.0.0.2" {
-		t.Errorf("%s", m)
-	}
-}
-
 func TestLoadKeyValidatesKeyFile(t *testing.T) {
 	l, err := NewList("zen.dq.spamhaus.net")
 	if err != nil {
@@ -185,10 +167,10 @@ func TestLoadKeyValidatesKeyFile(t *testing.T) {
 	if err := write(" "+strings.ToUpper(key)+"\nsecond line\n", 0o640); err != nil {
 		t.Fatal(err)
 	}
-	if l.querySuffix() != key+".zen.dq.spamhaus.net" || strings.Contains(l.Name, key) {
-		t.Errorf("%s", l.querySuffix())
+	if l.QuerySuffix() != key+".zen.dq.spamhaus.net" || strings.Contains(l.Name, key) {
+		t.Errorf("%s", l.QuerySuffix())
 	}
-	if s := l.redact("see " + strings.ToUpper(key) + ".zen and " + key); s != "see ***.zen and ***" {
+	if s := l.Redact("see " + strings.ToUpper(key) + ".zen and " + key); s != "see ***.zen and ***" {
 		t.Errorf("%q", s)
 	}
 }
@@ -205,7 +187,7 @@ func FuzzSite(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if _, ok := dns.IsDomainName(queryName(addr("2001:db8::1"), l.querySuffix())); !ok {
+		if _, ok := dns.IsDomainName(QueryName(addr("2001:db8::1"), l.QuerySuffix())); !ok {
 			t.Fatalf("%q: the zone %q gives an invalid query name", s, l.Zone)
 		}
 		if p, _ := l.Points(outside); p != 0 {
@@ -215,32 +197,6 @@ func FuzzSite(f *testing.F) {
 			if _, _, bad := l.ErrorCode(addr(e)); !bad {
 				t.Fatalf("%q: %s is not treated as an error code", s, e)
 			}
-		}
-	})
-}
-
-// FuzzAnswer checks that parseAnswer returns only a bounded number of codes, all in 127/8 and none of them an error
-// code.
-func FuzzAnswer(f *testing.F) {
-	f.Add([]byte{127, 0, 0, 2})
-	f.Add([]byte{127, 0, 0, 2, 127, 255, 255, 254})
-	f.Add([]byte{91, 195, 240, 87})
-	l, err := NewList("zen.spamhaus.org")
-	if err != nil {
-		f.Fatal(err)
-	}
-	f.Fuzz(func(t *testing.T, b []byte) {
-		var ans resolve.Answer
-		spoiled := len(b)/4 > maxCodesPerAnswer
-		for i := 0; i+4 <= len(b); i += 4 {
-			ans.Records = append(ans.Records, &dns.A{A: append([]byte(nil), b[i:i+4]...)})
-			a := netip.AddrFrom4([4]byte(b[i : i+4]))
-			_, _, bad := l.ErrorCode(a)
-			spoiled = spoiled || b[i] != 127 || bad
-		}
-		o := l.parseAnswer(ans)
-		if spoiled != (o.reason != "") || spoiled && len(o.codes) > 0 || len(o.codes) > maxCodesPerAnswer || o.unlisted != (len(ans.Records) == 0) {
-			t.Fatalf("%v: %+v", b, o)
 		}
 	})
 }
@@ -255,7 +211,7 @@ func TestNewListHandlesDefunctKeyedAndMeteredLists(t *testing.T) {
 	}
 	const key = "0123456789abcdef0123456789abcdef"
 	l, err := NewList(key + ".combined.mail.abusix.zone")
-	if err != nil || strings.Contains(l.Name+l.Zone, key) || l.querySuffix() != key+".combined.mail.abusix.zone" || l.LoadKey() != nil {
+	if err != nil || strings.Contains(l.Name+l.Zone, key) || l.QuerySuffix() != key+".combined.mail.abusix.zone" || l.LoadKey() != nil {
 		t.Errorf("%v: %q %q", err, l.Name, l.Zone)
 	}
 	if l, _ := NewList("score.senderscore.com"); l.DailyBudget*30 > 10_000 {

@@ -1,4 +1,4 @@
-package dnslist
+package dnsbl
 
 import (
 	"slices"
@@ -14,7 +14,7 @@ func TestListNumbersAreStable(t *testing.T) {
 		if zone == "zen.dq.spamhaus.net" {
 			zone = "zen.spamhaus.org" // both zones serve the same list
 		}
-		if n == 0 || n >= firstHashedNumber || !ok || name != zone || page != presets[i].delistURL {
+		if n == 0 || n >= firstHashedNumber || !ok || name != zone || page != presets[i].DelistURL {
 			t.Errorf("%s has number %d, which is %q with the page %q: append it to zonesByNumber", zone, n, name, page)
 		}
 	}

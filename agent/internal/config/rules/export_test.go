@@ -1,4 +1,4 @@
-package score
+package rules
 
 import (
 	"fmt"
@@ -16,14 +16,14 @@ type RuleDoc struct {
 
 // RuleDocs returns the descriptions of all rules.
 func RuleDocs() (docs []RuleDoc) {
-	for _, r := range defaultRules[1:] {
+	for _, r := range Defaults[1:] {
 		var points []string
-		for c, p := range r.points {
+		for c, p := range r.Points {
 			if p != 0 {
 				points = append(points, fmt.Sprintf("%+g %s", p, categoryLabels[c]))
 			}
 		}
-		docs = append(docs, RuleDoc{r.name, strings.Join(points, ", "), r.description, r.kind})
+		docs = append(docs, RuleDoc{r.Name, strings.Join(points, ", "), r.description, r.Kind})
 	}
 	return docs
 }

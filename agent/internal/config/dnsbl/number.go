@@ -1,4 +1,4 @@
-package dnslist
+package dnsbl
 
 import (
 	"hash/fnv"
@@ -38,16 +38,6 @@ func ListNumber(zone string) uint16 {
 	return uint16(firstHashedNumber + h.Sum32()%(1<<16-firstHashedNumber))
 }
 
-// ListNumbers returns the numbers of the lists that penalize the source.
-func (f *Finding) ListNumbers() (list []uint16) {
-	for i := range f.Listings {
-		if l := &f.Listings[i]; l.Points > 0 {
-			list = append(list, ListNumber(l.Zone))
-		}
-	}
-	return list
-}
-
 // ListByNumber returns the zone and the delisting URL of the built-in list with number n. In the URL, {} stands for the
 // address. ok is false if no built-in list has that number.
 func ListByNumber(n uint16) (name, page string, ok bool) {
@@ -56,22 +46,8 @@ func ListByNumber(n uint16) (name, page string, ok bool) {
 	}
 	for i := range presets {
 		if presets[i].Zone == zonesByNumber[n] {
-			page = presets[i].delistURL
+			page = presets[i].DelistURL
 		}
 	}
 	return zonesByNumber[n], page, true
-}
-
-// ListByNumber returns the name and the delisting URL of the engine's list with number n. Both results are empty if the
-// engine has no such list.
-func (e *Engine) ListByNumber(n uint16) (name, page string) {
-	if e == nil {
-		return "", ""
-	}
-	for _, z := range *e.zones.Load() {
-		if ListNumber(z.Zone) == n {
-			return z.Name, z.delistURL
-		}
-	}
-	return "", ""
 }

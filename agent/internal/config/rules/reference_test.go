@@ -1,4 +1,4 @@
-package score_test
+package rules_test
 
 import (
 	"cmp"
@@ -8,7 +8,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/reference"
 )
@@ -17,7 +17,7 @@ func code(v any) string { return fmt.Sprintf("`%s`", v) }
 
 func TestReferenceRules(t *testing.T) {
 	var rows [][]string
-	for _, r := range score.RuleDocs() {
+	for _, r := range rules.RuleDocs() {
 		if r.Description == "" {
 			t.Errorf("rule %s has no description", r.Name)
 		}
@@ -48,7 +48,7 @@ func TestRuleAndEventKindHaveSameLabel(t *testing.T) {
 
 func TestReferenceCategories(t *testing.T) {
 	var rows [][]string
-	labels, names := score.CategoryDocs()
+	labels, names := rules.CategoryDocs()
 	for i, label := range labels {
 		rows = append(rows, []string{label, code(names[i])})
 	}
@@ -58,7 +58,7 @@ func TestReferenceCategories(t *testing.T) {
 func TestReferenceEventKinds(t *testing.T) {
 	var rows [][]string
 	defaults := config.Default().Weights
-	defaults[maillog.NoRDNS] = config.Default().Settings().Points[score.PTRRejectedRule]
+	defaults[maillog.NoRDNS] = config.Default().Settings().Points[rules.PTRRejectedName]
 	for k := maillog.None + 1; k < maillog.NumKinds; k++ {
 		if k.Info().Meaning == "" {
 			t.Errorf("event kind %s has no description", k)

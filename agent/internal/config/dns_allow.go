@@ -1,0 +1,84 @@
+package config
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/miekg/dns"
+)
+
+// DNSAllow is an allowlist rule that identifies a sender by SPF record, domain or host name.
+type DNSAllow struct {
+	Rule   string // for example spf:google.com, domain:yahoo.com or host:home.example.net
+	Preset bool   // whether the rule is built in
+}
+
+// IsDNSAllow reports whether s starts with spf:, domain: or host:. It does not validate the rest.
+func IsDNSAllow(s string) bool {
+	kind, _, ok := strings.Cut(s, ":")
+	return ok && (kind == "spf" || kind == "domain" || kind == "host")
+}
+
+// ParseDNSAllow parses "spf:NAME", "domain:NAME" or "host:NAME".
+func ParseDNSAllow(s string) (DNSAllow, error) {
+	if !IsDNSAllow(s) {
+		return DNSAllow{}, fmt.Errorf("invalid allowlist entry %.80q: expected spf:NAME, domain:NAME or host:NAME", s)
+	}
+	kind, name, _ := strings.Cut(s, ":")
+	name = strings.ToLower(strings.TrimSuffix(name, "."))
+	switch labels, ok := dns.IsDomainName(name); {
+	case !ok || name == "" || strings.HasSuffix(name, ".") || strings.ContainsFunc(name, func(r rune) bool {
+		return !('a' <= r && r <= 'z' || '0' <= r && r <= '9' || r == '-' || r == '_' || r == '.')
+	}):
+		return DNSAllow{}, fmt.Errorf("invalid DNS name %.80q", name)
+	case labels < 2:
+		return DNSAllow{}, fmt.Errorf("%q is a top-level domain", name)
+	}
+	return DNSAllow{Rule: kind + ":" + name}, nil
+}
+
+// builtinDNSAllows lists the mailbox providers that send mail for millions of users. Blocking one of their hosts would block
+// legitimate mail, even if that host also sends a lot of spam. Bulk mailers and hosting companies are not included.
+var builtinDNSAllows = []string{
+	"spf:_spf.google.com",            // Gmail, Workspace
+	"spf:spf.protection.outlook.com", // Microsoft 365
+	"spf:outlook.com",                // Outlook.com, Hotmail
+	"spf:icloud.com",                 // Apple
+	"spf:gmx.net", "spf:web.de",      // United Internet
+	"spf:fastmail.com",
+	"spf:_spf.protonmail.ch",
+	// These two SPF records cover Zoho's mailboxes. The record of zoho.com is not used, because it also includes Zoho's
+	// bulk mailer.
+	"spf:spf.zoho.com", "spf:spf.zohomail.com",
+	"spf:mailbox.org",
+	"spf:posteo.de",
+	"spf:orange.fr",
+	"spf:comcast.net",
+	"domain:yahoo.com", // Yahoo and AOL: the SPF record lists no addresses, but the PTR names are in this domain
+	// These cover the pools for forwarded mail and bounces that forwardingRanges lacks, such as those added later.
+	"domain:outbound.protection.outlook.com",
+	"domain:unverified-forwarding.1e100.net",
+}
+
+// BuiltinDNSAllows returns the built-in rules for large mailbox providers.
+func BuiltinDNSAllows() []DNSAllow {
+	list := make([]DNSAllow, 0, len(builtinDNSAllows))
+	for _, p := range builtinDNSAllows {
+		s, err := ParseDNSAllow(p)
+		if err != nil {
+			panic(err) // unreachable: a test parses every preset
+		}
+		s.Preset = true
+		list = append(list, s)
+	}
+	return list
+}
+
+// SPFName returns the name in an spf: rule, and reports whether s is one.
+func (s DNSAllow) SPFName() (string, bool) { return strings.CutPrefix(s.Rule, "spf:") }
+
+// HostName returns the name in a host: rule, and reports whether s is one.
+func (s DNSAllow) HostName() (string, bool) { return strings.CutPrefix(s.Rule, "host:") }
+
+// DomainName returns the name in a domain: rule, and reports whether s is one.
+func (s DNSAllow) DomainName() (string, bool) { return strings.CutPrefix(s.Rule, "domain:") }

@@ -1,0 +1,290 @@
+// Package dnsbl describes DNSBLs and DNSWLs: their zones, their access keys and the meaning of their return codes. It
+// has the built-in lists, and parses lists in the syntax of Postfix's postscreen_dnsbl_sites. Package dnslist sends the
+// queries.
+package dnsbl
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+)
+
+// A List describes a DNSBL or DNSWL and the meaning of its return codes.
+type List struct {
+	Name        string // display name; never includes the access key
+	Zone        string // DNS zone without the access key
+	KeyFile     string // file whose first line is the access key, a secret label in front of the zone
+	Codes       []Code
+	Rate        float64 // maximum number of queries per second
+	DailyBudget int     // maximum number of queries per day (UTC)
+
+	key                    string
+	UsedByMTA              bool   // the MTA uses this list to reject clients; see NewMTAList
+	presetCodes            []Code // built-in return codes for this zone; only set if UsedByMTA is true
+	errorCodes             []errorCode
+	nonErrorCodes          Pattern // codes that are valid answers here but errors on other lists
+	LacksUnlistedTestEntry bool    // the list has no address that is guaranteed to be unlisted
+	LacksListedTestEntry   bool    // the list has no listed test entry
+	needsKey               bool
+	hint                   string // advice shown when the list returns an error code
+	needsRegistration      bool   // the list ignores unregistered resolvers, so the hint field is also shown after a timeout
+	DelistURL              string // URL of the lookup and delisting page; {} stands for the address
+}
+
+// A Code assigns points to the return codes that match a pattern. The points count only once per source, even if
+// several return codes match.
+type Code struct {
+	Pattern     Pattern
+	Points      float64 // penalty if positive, credit if negative
+	Description string
+	isPolicy    bool // the code marks a policy listing such as the PBL, not abuse
+}
+
+type errorCode struct {
+	pattern      Pattern
+	reason, hint string
+}
+
+// The defaults for List.Rate and List.DailyBudget.
+const (
+	DefaultRate        = 50
+	DefaultDailyBudget = 100_000
+)
+
+// MaxPoints is the largest penalty or credit that a return code may have.
+const MaxPoints = 1000
+
+// NewList returns the built-in List for a zone or, for any other zone, a List without return codes.
+func NewList(zone string) (List, error) {
+	z, err := normalizeZone(zone)
+	switch {
+	case strings.HasSuffix(z, ".dq.spamhaus.net") && strings.Count(z, ".") > 3:
+		return List{}, errors.New("the Spamhaus DQS zone name contains the secret access key; move the key to a file and set key_file")
+	case err != nil:
+		return List{}, fmt.Errorf("%.100q %w", zone, err)
+	}
+	key := ""
+	if strings.HasSuffix(z, ".mail.abusix.zone") { // Abusix users put the key in the zone name, as in the MTA's configuration
+		key, z = dnsblkey.Cut(z)
+	}
+	l := List{Name: z, Zone: z}
+	if i := slices.IndexFunc(presets, func(p List) bool { return p.Zone == z }); i >= 0 {
+		l = presets[i]
+		l.Name = z
+		l.Codes = slices.Clone(l.Codes)
+	}
+	l.key = key
+	l.Rate = DefaultRate
+	l.DailyBudget = cmp.Or(l.DailyBudget, DefaultDailyBudget)
+	l.errorCodes = slices.Concat(l.errorCodes, commonErrors)
+	return l, nil
+}
+
+// PointsPerWeight is the score for a listing on a DNSBL that has weight 1 in postscreen's syntax. By default,
+// postscreen rejects a client for one such listing. mxshield requires three, because its blocks last for days. `replay
+// --trust-lists` uses the same value.
+const PointsPerWeight = 35
+
+// ParseSite parses an item of Postfix's postscreen_dnsbl_sites: zone[=filter][*weight]. The weight is an integer and
+// defaults to 1; see PointsPerWeight. A built-in zone with neither a filter nor a weight uses its built-in return codes
+// and points. Otherwise, if there is no filter, every return code except error codes counts as a listing.
+func ParseSite(s string) (List, error) {
+	if len(s) > 1024 {
+		return List{}, errors.New("the entry is longer than 1024 bytes")
+	}
+	rest, weight, weighed := strings.Cut(s, "*")
+	zone, filter, filtered := strings.Cut(rest, "=")
+	points := float64(PointsPerWeight)
+	if weighed {
+		n, err := strconv.Atoi(weight)
+		if err != nil || n == 0 {
+			return List{}, fmt.Errorf("invalid weight %q: expected a nonzero integer such as 2 or -1", weight)
+		}
+		points *= float64(n)
+		if math.Abs(points) > MaxPoints {
+			return List{}, fmt.Errorf("weight %d is out of range (the limit is %d)", n, MaxPoints/PointsPerWeight)
+		}
+	}
+	l, err := NewList(zone)
+	if err != nil {
+		return List{}, err
+	}
+	if !filtered && !weighed && len(l.Codes) > 0 {
+		return l, nil
+	}
+	if !filtered {
+		l.Codes = []Code{{Pattern: anyNonErrorCode, Points: points}}
+		return l, nil
+	}
+	p, err := ParsePattern(filter)
+	if err != nil {
+		return List{}, err
+	}
+	l.Codes = []Code{{Pattern: p, Points: points}}
+	return l, nil
+}
+
+var errInvalidZone = errors.New("is not a valid domain name")
+
+// normalizeZone validates the zone name of a list and returns it in lower case without a trailing dot.
+func normalizeZone(s string) (string, error) {
+	z := strings.ToLower(strings.TrimSuffix(s, "."))
+	labels := dns.SplitDomainName(z)
+	// Leave room in front of the zone for a reversed IPv6 address (64 octets) and an access key.
+	if len(labels) < 2 || len(z) > 150 || strings.HasSuffix(z, ".") {
+		return "", errInvalidZone
+	}
+	for _, l := range labels {
+		if len(l) == 0 || len(l) > 63 || strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
+			return "", errInvalidZone
+		}
+	}
+	return z, nil
+}
+
+// IsPolicyListing reports whether one of the return codes marks a policy listing, such as an end-user range in the
+// Spamhaus PBL. Such a listing is not evidence of abuse, but a mail server's address should not have one.
+func (l *List) IsPolicyListing(codes []netip.Addr) bool {
+	return slices.ContainsFunc(l.Codes, func(c Code) bool {
+		return c.isPolicy && slices.ContainsFunc(codes, c.Pattern.Match)
+	})
+}
+
+// PointsRange returns the highest and the lowest score that a list can give a source. The highest is the sum of all
+// positive points of its return codes, and the lowest is the most negative value.
+func (l *List) PointsRange() (highest, lowest float64) {
+	for _, c := range l.Codes {
+		highest = highest + max(0, c.Points)
+		lowest = min(lowest, c.Points)
+	}
+	return highest, lowest
+}
+
+// MaxTotalPoints returns the highest score that the lists together can give a source.
+func MaxTotalPoints(lists []List) (points float64) {
+	for i := range lists {
+		best, _ := lists[i].PointsRange()
+		points += best
+	}
+	return points
+}
+
+// LookupErrorHint returns advice for the operator when a query to the list fails.
+func (l *List) LookupErrorHint(err *resolve.Error) string {
+	if l.needsRegistration {
+		return l.hint
+	}
+	return err.HintText()
+}
+
+// NeedsKey reports whether the list requires a KeyFile.
+func (l *List) NeedsKey() bool { return l.needsKey }
+
+// ErrorCode reports whether a is an error code of this list. If so, it returns the code's meaning and a hint.
+func (l *List) ErrorCode(a netip.Addr) (reason, hint string, ok bool) {
+	if l.nonErrorCodes.Match(a) {
+		return "", "", false
+	}
+	for i := range l.errorCodes {
+		if e := &l.errorCodes[i]; e.pattern.Match(a) {
+			return e.reason, cmp.Or(l.hint, e.hint), true
+		}
+	}
+	return "", "", false
+}
+
+// LoadKey reads the access key from KeyFile. It returns an error if the list cannot be queried. The error never
+// contains the key.
+func (l *List) LoadKey() error {
+	if why := l.DefunctReason(); why != "" {
+		return hint.New("remove the list from dns.lists", "%s: %s", l.Name, why)
+	}
+	if l.KeyFile == "" {
+		if l.needsKey {
+			return fmt.Errorf("%s requires a key_file", l.Name)
+		}
+		return nil
+	}
+	key, err := privsep.ReadKeyFile(l.KeyFile)
+	if err != nil {
+		return err
+	}
+	key = strings.ToLower(key)
+	if len(key) < 4 || len(key) > 63 || strings.Trim(key, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
+		return fmt.Errorf("%s: the first line is not a valid access key (4 to 63 letters and digits)", l.KeyFile)
+	}
+	l.key = key
+	return nil
+}
+
+// QuerySuffix returns the zone to use in queries, preceded by the access key if there is one.
+func (l *List) QuerySuffix() string {
+	if l.key != "" {
+		return l.key + "." + l.Zone
+	}
+	return l.Zone
+}
+
+// Redact removes the access key from untrusted text.
+func (l *List) Redact(s string) string {
+	if l.key == "" {
+		return s
+	}
+	for {
+		i := strings.Index(strings.ToLower(s), l.key)
+		if i < 0 {
+			return s
+		}
+		s = s[:i] + "***" + s[i+len(l.key):]
+	}
+}
+
+// QueryName returns the DNSBL query name: the octets or nibbles of the address in reverse order, followed by the zone
+// (RFC 5782 2.1, 2.4). It treats ::ffff:127.0.0.2 as an IPv6 address.
+func QueryName(a netip.Addr, zone string) string {
+	var b strings.Builder
+	if a.Is4() {
+		o := a.As4()
+		fmt.Fprintf(&b, "%d.%d.%d.%d.", o[3], o[2], o[1], o[0])
+	} else {
+		const hex = "0123456789abcdef"
+		o := a.As16()
+		for i := 15; i >= 0; i-- {
+			b.WriteByte(hex[o[i]&15])
+			b.WriteByte('.')
+			b.WriteByte(hex[o[i]>>4])
+			b.WriteByte('.')
+		}
+	}
+	b.WriteString(zone)
+	b.WriteByte('.')
+	return b.String()
+}
+
+// Points returns the total points of the return codes and their description. Codes that match no pattern have no
+// points.
+func (l *List) Points(codes []netip.Addr) (points float64, description string) {
+	var w []string
+	for i := range l.Codes {
+		c := &l.Codes[i]
+		if slices.ContainsFunc(codes, c.Pattern.Match) {
+			points += c.Points
+			if c.Description != "" {
+				w = append(w, c.Description)
+			}
+		}
+	}
+	return points, strings.Join(w, ", ")
+}

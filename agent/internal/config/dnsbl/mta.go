@@ -1,0 +1,79 @@
+package dnsbl
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
+)
+
+// NewMTAList returns the List for a DNSBL name from the MTA's configuration or log. The name may start with a secret
+// access key.
+func NewMTAList(name string) (List, error) {
+	key, zone := dnsblkey.Cut(strings.ToLower(strings.TrimSuffix(name, ".")))
+	l, err := NewList(zone)
+	if err != nil {
+		return l, err
+	}
+	if why := l.DefunctReason(); why != "" {
+		return l, fmt.Errorf("%s: %s", l.Name, why)
+	}
+	if len(l.Codes) > 0 && !slices.ContainsFunc(l.Codes, func(c Code) bool { return c.Points > 0 || c.isPolicy }) {
+		return l, fmt.Errorf("%s is a DNSWL, not a DNSBL", l.Name)
+	}
+	if slices.ContainsFunc(strings.Split(l.Zone, "."), func(label string) bool { return slices.Contains(domainListLabels, label) }) {
+		return l, fmt.Errorf("%s lists domains, not IP addresses", l.Name)
+	}
+	if l.Zone == "pbl.dq.spamhaus.net" {
+		l.Codes = pblCodes
+	}
+	l.needsKey = dnsblkey.Required(l.Zone)
+	l.key = key
+	l.UsedByMTA = true
+	l.presetCodes = l.Codes
+	l.Codes = []Code{{Pattern: anyLoopbackCode, Points: 1}}
+	return l, nil
+}
+
+// domainListLabels occur in the zones of well-known lists of domain names.
+var domainListLabels = []string{"dbl", "zrd", "rhsbl", "uribl", "surbl", "dblack"}
+
+// anyLoopbackCode matches every return code in 127/8. Error codes are filtered out earlier.
+var anyLoopbackCode = mustPattern("127.[0..255].[0..255].[0..255]")
+
+// ZoneWithoutKey returns the zone of a DNSBL name that may start with an access key.
+func ZoneWithoutKey(name string) string {
+	_, zone := dnsblkey.Cut(strings.ToLower(strings.TrimSuffix(name, ".")))
+	return zone
+}
+
+// HasPresetCodes reports whether a list from NewMTAList is built in.
+func (l *List) HasPresetCodes() bool { return l.presetCodes != nil }
+
+// HasKey reports whether the list is queried with an access key.
+func (l *List) HasKey() bool { return l.key != "" }
+
+// IsOtherKey reports whether name starts with an access key that is not the list's.
+func (l *List) IsOtherKey(name string) bool {
+	key, _ := dnsblkey.Cut(strings.ToLower(name))
+	return key != "" && key != l.key
+}
+
+// IsMissingKey reports whether the list cannot be queried because only the MTA has its access key.
+func (l *List) IsMissingKey() bool { return l.needsKey && l.key == "" }
+
+// WithPresetCodes returns a List with the built-in return codes for l's zone, which have points and descriptions. It is
+// needed for lists from NewMTAList, whose Codes field has only one pattern that matches every answer.
+func (l *List) WithPresetCodes() *List { return &List{Codes: l.presetCodes} }
+
+// ResidentialZone returns the zone that contains only the list's residential and end-user ranges, or "" if there is
+// none.
+func (l *List) ResidentialZone() string {
+	if slices.ContainsFunc(l.presetCodes, func(c Code) bool { return c.isPolicy }) {
+		return pblZone
+	}
+	return ""
+}
+
+const pblZone = "pbl.spamhaus.org"

@@ -1,0 +1,126 @@
+package dnsbl
+
+import (
+	"fmt"
+	"net/netip"
+	"strconv"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
+)
+
+// Pattern matches DNSBL return codes. It holds a set of values for each of the four octets.
+type Pattern struct {
+	text   string
+	octets [4]sketch.ByteSet
+}
+
+func (p Pattern) String() string { return p.text }
+
+// Match reports whether the return code a matches the pattern.
+func (p *Pattern) Match(a netip.Addr) bool {
+	if !a.Is4() {
+		return false
+	}
+	for i, b := range a.As4() {
+		if !p.octets[i].Has(b) {
+			return false
+		}
+	}
+	return true
+}
+
+// maxPatternLen is the maximum length of a pattern in bytes.
+const maxPatternLen = 512
+
+// ParsePattern parses a filter of postscreen_dnsbl_sites (Postfix postconf(5)): d.d.d.d, where each part may be a list
+// of numbers and ranges in brackets, as in 127.0.0.[2..11] or 127.0.[1;2].[0..3;7].
+func ParsePattern(s string) (Pattern, error) {
+	p := Pattern{text: s}
+	if len(s) > maxPatternLen {
+		return p, fmt.Errorf("the return code filter is longer than %d bytes", maxPatternLen)
+	}
+	rest := s
+	for i := range p.octets {
+		var part string
+		if strings.HasPrefix(rest, "[") {
+			end := strings.IndexByte(rest, ']')
+			if end < 0 {
+				return p, fmt.Errorf("%q: missing closing bracket", s)
+			}
+			part = rest[1:end]
+			rest = rest[end+1:]
+			for _, r := range strings.Split(part, ";") {
+				lo, hi, isRange := strings.Cut(r, "..")
+				if !isRange {
+					hi = lo
+				}
+				if err := p.addRange(i, lo, hi); err != nil {
+					return p, fmt.Errorf("%q: %w", s, err)
+				}
+			}
+		} else {
+			end := strings.IndexByte(rest, '.')
+			if end < 0 {
+				end = len(rest)
+			}
+			part = rest[:end]
+			rest = rest[end:]
+			if err := p.addRange(i, part, part); err != nil {
+				return p, fmt.Errorf("%q: %w", s, err)
+			}
+		}
+		if i < 3 {
+			if !strings.HasPrefix(rest, ".") {
+				return p, fmt.Errorf("%q: expected 4 octets, found %d", s, i+1)
+			}
+			rest = rest[1:]
+		}
+	}
+	if rest != "" {
+		return p, fmt.Errorf("%q: unexpected %q at the end", s, rest)
+	}
+	for b := range 256 {
+		if b != 127 && p.octets[0].Has(byte(b)) {
+			return p, fmt.Errorf("%q: DNSBL return codes must start with 127 (RFC 5782)", s)
+		}
+	}
+	return p, nil
+}
+
+func (p *Pattern) addRange(i int, lo, hi string) error {
+	a, err := parseOctet(lo)
+	if err != nil {
+		return err
+	}
+	b, err := parseOctet(hi)
+	if err != nil {
+		return err
+	}
+	if a > b {
+		return fmt.Errorf("the range %d..%d is empty", a, b)
+	}
+	for v := a; v <= b; v++ {
+		p.octets[i].Add(byte(v))
+	}
+	return nil
+}
+
+func parseOctet(s string) (int, error) {
+	n, err := strconv.ParseUint(s, 10, 8)
+	if err != nil || len(s) > 3 {
+		return 0, fmt.Errorf("%q is not a number from 0 to 255", s)
+	}
+	return int(n), nil
+}
+
+// anyNonErrorCode matches all answers except error codes and addresses outside 127/8.
+var anyNonErrorCode = mustPattern("127.[0..254].[0..255].[2..254]")
+
+func mustPattern(s string) Pattern {
+	p, err := ParsePattern(s)
+	if err != nil {
+		panic(err)
+	}
+	return p
+}

@@ -1,0 +1,26 @@
+package config
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/miekg/dns"
+)
+
+// maxZoneNameLen is the longest zone name that leaves space for the 32 nibbles of an IPv6 address and their dots. RFC
+// 1035 limits a name to 255 bytes on the wire.
+const maxZoneNameLen = 253 - 64
+
+// CheckZoneName returns an error if name is not usable as a zone name.
+func CheckZoneName(name string) error {
+	labels, ok := dns.IsDomainName(name)
+	switch {
+	case !ok || name == "" || strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' || r == '\\' }):
+		return fmt.Errorf("invalid DNS name %.80q", name)
+	case labels < 2:
+		return fmt.Errorf("%.80q is a top-level domain", name)
+	case len(name) > maxZoneNameLen:
+		return fmt.Errorf("zone name %.80q... is too long (%d bytes) to leave room for a reversed IPv6 address", name, len(name))
+	}
+	return nil
+}

@@ -1,0 +1,17 @@
+package config
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestCheckNameRejectsInvalidZoneNames(t *testing.T) {
+	for name, ok := range map[string]bool{
+		"bl.example.org": true, "bl.example.org.": true, "": false, "org": false, "bl..example.org": false,
+		`bl\032.example.org`: false, "bl.exämple.org": false, strings.Repeat("a.", 95) + "org": false,
+	} {
+		if err := CheckZoneName(name); (err == nil) != ok {
+			t.Errorf("%q: %v", name, err)
+		}
+	}
+}
