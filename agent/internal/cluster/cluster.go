@@ -102,7 +102,10 @@ func (t *Transport) WireVersion(peer string) uint32 {
 
 // Options holds the dependencies and callbacks of a Cluster.
 type Options struct {
-	Config    *config.Config
+	Config *config.Cluster // nil for a standalone node
+	Block  config.Block
+	DryRun bool
+
 	Node      string
 	Sockets   *fdstore.Sockets
 	Table     *block.Table
@@ -124,7 +127,7 @@ type Options struct {
 // New creates the Cluster and its replica, which starts to assign sequence numbers to local entries. It does not open
 // the cluster port.
 func New(o Options) (*Cluster, error) {
-	c := &Cluster{opts: o, sockets: o.Sockets, cfg: o.Config.Cluster, log: o.Log, warnings: o.Warnings, state: o.State}
+	c := &Cluster{opts: o, sockets: o.Sockets, cfg: o.Config, log: o.Log, warnings: o.Warnings, state: o.State}
 	if c.cfg == nil {
 		// Delete the saved replication state and members, which would be stale if this node later joined a cluster.
 		c.state.Delete(ReplicaKey)
@@ -150,7 +153,7 @@ func New(o Options) (*Cluster, error) {
 		Senders:      o.History.SenderCount,
 		News:         c.handleEntries,
 		Heard:        c.handleScores,
-		Evidence:     evidenceOptions(o.Config),
+		Evidence:     evidenceOptions(o.Block, o.Config.SharesBlocks()),
 		Known:        c.knownSendersShard,
 		HeardKnown:   c.mergeKnownSenders,
 		Guessed:      c.loginFailures,

@@ -18,13 +18,12 @@ import (
 const verdictBatchWindow = 25 * time.Millisecond
 
 // evidenceOptions returns the parameters that determine how much the scores reported by peers count on this node.
-func evidenceOptions(cfg *config.Config) replica.EvidenceOptions {
-	b := cfg.Block
+func evidenceOptions(b config.Block, sharesBlocks bool) replica.EvidenceOptions {
 	return replica.EvidenceOptions{
 		Threshold:      b.Threshold,
 		HalfLife:       b.HalfLife,
 		Floor:          uint32(max(1, b.Threshold/10)),
-		WithholdPoints: !cfg.Cluster.SharesBlocks(),
+		WithholdPoints: !sharesBlocks,
 	}
 }
 

@@ -65,7 +65,7 @@ func (c *Cluster) openGossip(ctx context.Context, respond QueryHandler) *gossip.
 		Label:      c.cfg.Label,
 		Wire:       gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion},
 		Version:    control.Version(),
-		DryRun:     c.opts.Config.DryRun,
+		DryRun:     c.opts.DryRun,
 		Log:        c.log,
 		State:      *c.savedMembers.Load(),
 		TrustedNow: func() time.Time { return c.opts.Table.TrustedNow(time.Now()) },

@@ -187,7 +187,7 @@ func (c *Cluster) addWarnings(p *control.Peers, st *replica.Stats, warnings map[
 			by["differs"] = append(by["differs"], u.Name)
 		}
 	}
-	if c.opts.Config.DryRun && c.cfg.ShareBlocks == nil {
+	if c.opts.DryRun && c.cfg.ShareBlocks == nil {
 		by["dry run"] = c.EnforcingPeers()
 	}
 	ports := describePorts(p.Members)

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
@@ -23,7 +22,7 @@ func TestLagAndUDPWarnings(t *testing.T) {
 		peers := control.Peers{Members: []control.Peer{{Name: "mx1", Self: true, Addr: "192.0.2.1:7000"}, c.peer}}
 		warnings := map[string]string{}
 		got := ""
-		cluster := &Cluster{opts: Options{Config: &config.Config{}}}
+		cluster := &Cluster{}
 		cluster.addWarnings(&peers, &replica.Stats{}, warnings)
 		for _, w := range warnings {
 			got += w

@@ -12,12 +12,12 @@ func TestParseAbuseReportSettings(t *testing.T) {
 		"contact: https://example.org/help":                            "",
 		"report: {name: Example}":                                      "",
 	} {
-		if c, err := Parse("f", []byte(src+"\n")); err != nil || c.Report.From != want || c.MailServer() != defaultSMTPAddr {
+		if c, err := Parse("f", []byte(src+"\n")); err != nil || c.Report.From != want || c.Notify.MailServer() != defaultSMTPAddr {
 			t.Errorf("%s: %v %+v", src, err, c)
 		}
 	}
 	c, err := Parse("f", []byte("report: {from: abuse@example.org}\nnotify: {smtp: 'mail.example.org:25'}\nabuseipdb: {key_file: /etc/KEY}\n"))
-	if err != nil || c.MailServer() != "mail.example.org:25" || c.AbuseIPDB != (AbuseIPDB{KeyFile: "/etc/KEY"}) {
+	if err != nil || c.Notify.MailServer() != "mail.example.org:25" || c.AbuseIPDB != (AbuseIPDB{KeyFile: "/etc/KEY"}) {
 		t.Errorf("%v %+v", err, c)
 	}
 	for src, want := range map[string]string{

@@ -68,7 +68,7 @@ func (c *checker) checkBlock(f *rawConfig) {
 }
 
 // GivesTrials reports whether this node gives trial connections. Without logs, it could not see their outcome.
-func (c *Config) GivesTrials() bool { return c.Block.Probation != ProbationOff && !c.NoLogs }
+func (c *Config) GivesTrials() bool { return c.Block.Probation != ProbationOff && !c.Logs.None }
 
 // GivesTrialsToAll reports whether unknown clients get trial connections too.
 func (c *Config) GivesTrialsToAll() bool { return c.GivesTrials() && c.Block.Probation == ProbationAll }

@@ -11,7 +11,6 @@ import (
 	"io/fs"
 	"net/netip"
 	"os"
-	"slices"
 	"sort"
 	"time"
 
@@ -27,20 +26,13 @@ const DefaultPath = "/etc/mxshield/mxshield.yaml"
 // maxFileSize is the maximum size of a config or format file, in bytes.
 const maxFileSize = 1 << 20
 
-// Config is a validated configuration with defaults filled in.
+// Config is a validated configuration with defaults filled in. A reload makes a new Config and never changes the old
+// one. Components receive only the sections or values that they use.
 type Config struct {
-	Interfaces      []string
-	Attach          string // attach mode of the eBPF program
-	MXPorts         []uint16
-	SubmissionPorts []uint16
-	// PortsExplicit is true if the config file lists the protected ports. IMAP and POP3 ports are then not added
-	// automatically.
-	PortsExplicit bool
-	Exempt        []netip.Prefix // local addresses that are not protected
-	Logs          []Log
-	// NoLogs is set by "logs: none". The host then reads no logs and only enforces the blocks that it receives from
-	// peers.
-	NoLogs bool
+	Interfaces []string
+	Attach     string // attach mode of the eBPF program
+	Ports      Ports
+	Logs       Logs
 	Scoring
 	Traps       *maillog.Traps // spamtraps; nil if there are none
 	Allow       []Allow
@@ -61,26 +53,23 @@ type Config struct {
 	Report      Report   // sender identity for abuse reports
 	AbuseIPDB   AbuseIPDB
 	Privacy     Privacy
-	AccountHook string      // program to run when an account is compromised
-	UnlockHook  string      // program to run when an operator clears a compromised account
-	BlockedPage string      // URL of the page for blocked senders, ending in a slash; may be empty
-	Formats     *format.Set // definitions of log formats that have no built-in parser
-	Frozen      bool        // whether the agent adds no blocks because its config is invalid
+	Hooks       Hooks
+	BlockedPage string // URL of the page for blocked senders, ending in a slash; may be empty
+	Frozen      bool   // whether the agent adds no blocks because its config is invalid
 
 	formatsDir string // directory of log formats; if empty, "formats" next to the config file
 }
 
-// MailboxPorts lists the ports of POP3, IMAP, their implicit TLS variants, and ManageSieve (IANA service names; RFC
-// 5804).
-var MailboxPorts = []uint16{110, 143, 993, 995, 4190}
-
-// CandidatePorts returns all ports that may be protected, including mailbox ports on which no server listens yet.
-func (c *Config) CandidatePorts() []uint16 {
-	if c.PortsExplicit {
-		return slices.Concat(c.MXPorts, c.SubmissionPorts)
-	}
-	return slices.Concat(c.MXPorts, c.SubmissionPorts, MailboxPorts)
+// Logs holds the settings that determine which logs are read.
+type Logs struct {
+	Inputs []Log
+	// None is set by "logs: none". The host then reads no logs and only enforces the blocks that it receives from peers.
+	None    bool
+	Formats *format.Set // definitions of log formats that have no built-in parser
 }
+
+// AreDiscovered reports whether the config leaves it to the agent to find the logs.
+func (l *Logs) AreDiscovered() bool { return len(l.Inputs) == 0 && !l.None }
 
 // Log describes one log input. Exactly one of File, Journal, Docker, Syslog and Stdin is set. If no input is
 // configured, the agent detects one.
@@ -220,19 +209,18 @@ const confirmedRejectWeight = 20
 // Default returns the configuration of an empty file.
 func Default() *Config {
 	return &Config{
-		Interfaces:      []string{"auto"},
-		Attach:          "auto",
-		MXPorts:         []uint16{25},
-		SubmissionPorts: []uint16{465, 587},
-		Scoring:         Scoring{Block: DefaultBlock(), Weights: defaultWeights()},
-		DNS:             DNS{DetectLists: true},
-		Limits:          Limits{Flood: true},
-		Privacy:         Privacy{Retention: defaultRetention},
-		DNSAllows:       withBuiltinAllows(nil),
-		Formats:         shippedFormats(),
-		StatePath:       "/var/lib/mxshield/state.db",
-		Socket:          "/run/mxshield/control.sock",
-		Pins:            "/sys/fs/bpf/mxshield",
+		Interfaces: []string{"auto"},
+		Attach:     "auto",
+		Ports:      Ports{MX: []uint16{25}, Submission: []uint16{465, 587}},
+		Scoring:    Scoring{Block: DefaultBlock(), Weights: defaultWeights()},
+		DNS:        DNS{DetectLists: true},
+		Limits:     Limits{Flood: true},
+		Privacy:    Privacy{Retention: defaultRetention},
+		DNSAllows:  withBuiltinAllows(nil),
+		Logs:       Logs{Formats: shippedFormats()},
+		StatePath:  "/var/lib/mxshield/state.db",
+		Socket:     "/run/mxshield/control.sock",
+		Pins:       "/sys/fs/bpf/mxshield",
 	}
 }
 

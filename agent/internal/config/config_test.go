@@ -48,11 +48,11 @@ func TestSampleConfigIsValidAndComplete(t *testing.T) {
 	if err != nil || !ok {
 		t.Fatal(err)
 	}
-	c.PortsExplicit = false // listing the ports explicitly leaves the IMAP and POP3 ports unprotected
+	c.Ports.Explicit = false // listing the ports explicitly leaves the IMAP and POP3 ports unprotected
 	if !reflect.DeepEqual(c, Default()) {
 		t.Errorf("the defaults section changes these keys: %q", c.ChangedKeys(Default()))
 	}
-	if c, err := Parse("examples", []byte(examples)); err != nil || len(c.Logs) != 6 || c.Cluster == nil {
+	if c, err := Parse("examples", []byte(examples)); err != nil || len(c.Logs.Inputs) != 6 || c.Cluster == nil {
 		t.Errorf("examples: %v, %+v", err, c)
 	}
 	forEachKey(reflect.TypeFor[rawConfig](), func(key string) {
@@ -100,8 +100,8 @@ dry_run: true
 	}
 	w := Default().Weights
 	w[maillog.UnknownRecipient], w[maillog.Pregreet] = 5, 0
-	if c.Block.Duration != 24*time.Hour || c.Block.MaxDuration != 168*time.Hour || c.Weights != w || !c.DryRun || len(c.Logs) != 2 ||
-		len(c.Allow) != 2 || c.Allow[0].Line != 10 || c.Allow[1].Prefix.String() != "2001:db8::1/128" || len(c.SubmissionPorts) != 0 || c.MXPorts[1] != 2525 {
+	if c.Block.Duration != 24*time.Hour || c.Block.MaxDuration != 168*time.Hour || c.Weights != w || !c.DryRun || len(c.Logs.Inputs) != 2 ||
+		len(c.Allow) != 2 || c.Allow[0].Line != 10 || c.Allow[1].Prefix.String() != "2001:db8::1/128" || len(c.Ports.Submission) != 0 || c.Ports.MX[1] != 2525 {
 		t.Errorf("%+v", c)
 	}
 }
@@ -137,12 +137,12 @@ func TestParseLogInputs(t *testing.T) {
 		{Network: "unixgram", Syslog: "/run/mxshield/log", Users: []string{"syslog", "Debian-exim"}, Group: "adm"},
 		{Network: "udp", Syslog: "[::1]:5514"}, {Journal: "mail"}, {Docker: "mail-server_1.x"}, {Stdin: true},
 	}
-	if err != nil || !reflect.DeepEqual(c.Logs, want) || c.NoLogs {
+	if err != nil || !reflect.DeepEqual(c.Logs.Inputs, want) || c.Logs.None {
 		t.Errorf("%v, %+v", err, c)
 	}
 	for text, want := range map[string]bool{"logs: none\n": true, "dry_run: true\nlogs:  none # a router\n": true, "logs: none": true, "logs: []\n": false} {
 		c, err := Parse("f", []byte(text))
-		if err != nil || c.NoLogs != want || len(c.Logs) > 0 {
+		if err != nil || c.Logs.None != want || len(c.Logs.Inputs) > 0 {
 			t.Errorf("%q: %v, %+v", text, err, c)
 		}
 	}

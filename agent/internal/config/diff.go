@@ -13,10 +13,10 @@ func (c *Config) ChangedKeys(o *Config) (keys []string) {
 	}{
 		{"interfaces", c.Interfaces, o.Interfaces},
 		{"attach", c.Attach, o.Attach},
-		{"ports", [3]any{c.MXPorts, c.SubmissionPorts, c.PortsExplicit}, [3]any{o.MXPorts, o.SubmissionPorts, o.PortsExplicit}},
-		{"exempt", c.Exempt, o.Exempt},
-		{"logs", [2]any{c.Logs, c.NoLogs}, [2]any{o.Logs, o.NoLogs}},
-		{"formats", c.Formats, o.Formats},
+		{"ports", [3]any{c.Ports.MX, c.Ports.Submission, c.Ports.Explicit}, [3]any{o.Ports.MX, o.Ports.Submission, o.Ports.Explicit}},
+		{"exempt", c.Ports.Exempt, o.Ports.Exempt},
+		{"logs", [2]any{c.Logs.Inputs, c.Logs.None}, [2]any{o.Logs.Inputs, o.Logs.None}},
+		{"formats", c.Logs.Formats, o.Logs.Formats},
 		{"block", c.Block, o.Block},
 		{"weights", [2]any{c.Weights, c.RulePoints}, [2]any{o.Weights, o.RulePoints}},
 		{"traps", c.Traps, o.Traps},
@@ -27,7 +27,7 @@ func (c *Config) ChangedKeys(o *Config) (keys []string) {
 		{"dns.resolvers", c.DNS.Resolvers, o.DNS.Resolvers},
 		{"dns.publish", c.DNS.Publish, o.DNS.Publish},
 		{"dns.own", c.DNS.OwnPrefixes, o.DNS.OwnPrefixes},
-		{"dns.own_hook", c.DNS.OwnHook, o.DNS.OwnHook},
+		{"dns.own_hook", c.Hooks.Listing, o.Hooks.Listing},
 		{"own_domains", c.OwnDomains, o.OwnDomains},
 		{"limits", c.Limits, o.Limits},
 		{"tell_blocked", c.TellBlocked.Enabled, o.TellBlocked.Enabled},
@@ -39,8 +39,8 @@ func (c *Config) ChangedKeys(o *Config) (keys []string) {
 		{"report", c.Report, o.Report},
 		{"abuseipdb", c.AbuseIPDB, o.AbuseIPDB},
 		{"privacy", c.Privacy, o.Privacy},
-		{"account_hook", c.AccountHook, o.AccountHook},
-		{"unlock_hook", c.UnlockHook, o.UnlockHook},
+		{"account_hook", c.Hooks.Account, o.Hooks.Account},
+		{"unlock_hook", c.Hooks.Unlock, o.Hooks.Unlock},
 		{"blocked_page", c.BlockedPage, o.BlockedPage},
 		{"geoip", c.GeoIP, o.GeoIP},
 		{"dry_run", c.DryRun, o.DryRun},
@@ -66,7 +66,7 @@ func (c *Config) Reloaded(cfg *Config) *Config {
 	next.Limits = cfg.Limits
 	next.DryRun = cfg.DryRun
 	next.Feeds = cfg.Feeds
-	next.Formats = cfg.Formats
+	next.Logs.Formats = cfg.Logs.Formats
 	next.DNS.Lists, next.DNS.DetectLists = cfg.DNS.Lists, cfg.DNS.DetectLists
 	if cfg.DNS.BeforeAccept == c.DNS.BeforeAccept {
 		next.DNS.BeforeAcceptPoints = cfg.DNS.BeforeAcceptPoints

@@ -20,7 +20,6 @@ type DNS struct {
 	DetectLists bool             // whether to detect the MTA's DNSBLs because dns.lists is unset
 	Publish     *Publish         // nil if no zone is published
 	OwnPrefixes []netip.Prefix   // the operator's own addresses, which are monitored for listings
-	OwnHook     string           // program to run when a DNSBL lists or delists a monitored address
 
 	BeforeAccept       bool    // delay the first SYN of a new source while the DNSBLs are queried
 	BeforeAcceptPoints float64 // DNSBL score that blocks a new source; 0 means block.threshold
@@ -157,7 +156,7 @@ func (c *checker) checkOwnAddresses(f *rawDNS) {
 		case len(f.Own) == 0:
 			c.errorf("$.dns.own_hook", "add your own IP addresses to dns.own", "the hook would never run: dns.own is empty")
 		}
-		d.OwnHook = h
+		c.cfg.Hooks.Listing = h
 	}
 }
 

@@ -9,11 +9,11 @@ import (
 
 func TestParseExemptPrefixes(t *testing.T) {
 	c, err := Parse("x", []byte("exempt: [192.0.2.26, 198.51.100.0/28, \"2001:db8::/48\", \"::ffff:192.0.2.27\"]\n"))
-	if err != nil || fmt.Sprint(c.Exempt) != "[192.0.2.26/32 198.51.100.0/28 2001:db8::/48 192.0.2.27/32]" {
-		t.Errorf("%v, %v", c.Exempt, err)
+	if err != nil || fmt.Sprint(c.Ports.Exempt) != "[192.0.2.26/32 198.51.100.0/28 2001:db8::/48 192.0.2.27/32]" {
+		t.Errorf("%v, %v", c.Ports.Exempt, err)
 	}
-	if c, err := Parse("x", []byte("exempt: []\n")); err != nil || len(c.Exempt) != 0 {
-		t.Errorf("empty: %v, %v", c.Exempt, err)
+	if c, err := Parse("x", []byte("exempt: []\n")); err != nil || len(c.Ports.Exempt) != 0 {
+		t.Errorf("empty: %v, %v", c.Ports.Exempt, err)
 	}
 	many := "exempt:\n"
 	for i := range maxExemptPrefixes + 1 {

@@ -70,7 +70,7 @@ func (m *Fallback) setPath(key, path string) {
 func (m *Fallback) FrozenConfig() *Config {
 	c := Default()
 	c.Frozen = true
-	c.NoLogs = true
+	c.Logs.None = true
 	c.StatePath = cmp.Or(m.statePath, c.StatePath)
 	c.Socket = cmp.Or(m.socketPath, c.Socket)
 	c.Pins = cmp.Or(m.pinDir, c.Pins)

@@ -49,7 +49,7 @@ func (c *Config) withFormats(path string) (*Config, error) {
 		dir = filepath.Join(filepath.Dir(path), "formats")
 	}
 	var err error
-	if c.Formats, err = readFormats(dir, explicit); err != nil {
+	if c.Logs.Formats, err = readFormats(dir, explicit); err != nil {
 		return nil, err
 	}
 	return c, nil

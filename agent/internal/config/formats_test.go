@@ -31,7 +31,7 @@ func TestReadLoadsFormatsDirectory(t *testing.T) {
 			return err.Error()
 		}
 		var list []string
-		for _, f := range c.Formats.Formats {
+		for _, f := range c.Logs.Formats.Formats {
 			if !f.Shipped {
 				list = append(list, f.Name)
 			}
@@ -59,7 +59,7 @@ func TestReadLoadsFormatsDirectory(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 	write("formats/maddy", gatewayFormat) // overrides the embedded format
-	if c, err := Read(filepath.Join(dir, "conf.yaml"), true); err != nil || len(c.Formats.Formats) != len(shippedFormats().Formats)+4 {
+	if c, err := Read(filepath.Join(dir, "conf.yaml"), true); err != nil || len(c.Logs.Formats.Formats) != len(shippedFormats().Formats)+4 {
 		t.Errorf("%v", err)
 	}
 	write("formats/e", gatewayFormat+"auth_fail {time} {ip}\n")
@@ -85,7 +85,7 @@ func TestOptInFormatAppliesOnlyIfCopied(t *testing.T) {
 		isNamed := func(f *format.Format) bool { return f.Name == name }
 		dir := t.TempDir()
 		writeTestFile(t, filepath.Join(dir, name), format.Shipped()[name])
-		if slices.ContainsFunc(Default().Formats.Formats, isNamed) {
+		if slices.ContainsFunc(Default().Logs.Formats.Formats, isNamed) {
 			t.Errorf("%s applies by default", name)
 		}
 		if set, err := readFormats(dir, true); err != nil || !slices.ContainsFunc(set.Formats, isNamed) {

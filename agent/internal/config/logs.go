@@ -19,7 +19,7 @@ var containerNamePattern = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}
 
 // checkLogs validates the logs key, which lists the log inputs.
 func (c *checker) checkLogs(f *rawConfig) {
-	c.cfg.NoLogs = c.doc.keysSetToNone["logs"]
+	c.cfg.Logs.None = c.doc.keysSetToNone["logs"]
 	seen := map[string]bool{}
 	for i := range f.Logs {
 		at := fmt.Sprintf("$.logs[%d]", i)
@@ -37,7 +37,7 @@ func (c *checker) checkLogs(f *rawConfig) {
 				c.errorf(at+".mta", "use "+maillog.MTAChoices(), "unknown mail server %.40q", mta)
 			}
 		}
-		c.cfg.Logs = append(c.cfg.Logs, l)
+		c.cfg.Logs.Inputs = append(c.cfg.Logs.Inputs, l)
 	}
 	c.checkOverlappingLogs()
 }
@@ -49,8 +49,8 @@ func (l *Log) sourceKey() string {
 
 // checkOverlappingLogs reports log files that also match a configured pattern and would therefore be read twice.
 func (c *checker) checkOverlappingLogs() {
-	patterns := slices.DeleteFunc(slices.Clone(c.cfg.Logs), func(l Log) bool { return !isGlob(l.File) })
-	for _, l := range c.cfg.Logs {
+	patterns := slices.DeleteFunc(slices.Clone(c.cfg.Logs.Inputs), func(l Log) bool { return !isGlob(l.File) })
+	for _, l := range c.cfg.Logs.Inputs {
 		if l.File == "" || isGlob(l.File) {
 			continue
 		}

@@ -34,7 +34,7 @@ const (
 )
 
 // MailServer returns the host:port of the SMTP relay for the agent's outgoing mail.
-func (c *Config) MailServer() string { return cmp.Or(c.Notify.SMTP, defaultSMTPAddr) }
+func (n *Notify) MailServer() string { return cmp.Or(n.SMTP, defaultSMTPAddr) }
 
 // checkNotify validates the notify section.
 func (c *checker) checkNotify(f *rawNotify) {

@@ -12,6 +12,35 @@ import (
 
 // This file validates the keys that select which packets are filtered: interfaces, ports and exempt local addresses.
 
+// Ports holds the settings that determine which local ports are protected.
+type Ports struct {
+	MX, Submission []uint16
+	// Explicit is true if the config file lists the protected ports. IMAP and POP3 ports are then not added
+	// automatically.
+	Explicit bool
+	Exempt   []netip.Prefix // local addresses whose ports are not protected
+}
+
+// MailboxPorts lists the ports of POP3, IMAP, their implicit TLS variants, and ManageSieve (IANA service names; RFC
+// 5804).
+var MailboxPorts = []uint16{110, 143, 993, 995, 4190}
+
+// Configured returns the MX and submission ports.
+func (p *Ports) Configured() []uint16 { return slices.Concat(p.MX, p.Submission) }
+
+// Candidates returns all ports that may be protected, including mailbox ports on which no server listens yet.
+func (p *Ports) Candidates() []uint16 {
+	if p.Explicit {
+		return p.Configured()
+	}
+	return slices.Concat(p.MX, p.Submission, MailboxPorts)
+}
+
+// IsExempt reports whether the ports of a local address are not protected.
+func (p *Ports) IsExempt(local netip.Addr) bool {
+	return slices.ContainsFunc(p.Exempt, func(exempt netip.Prefix) bool { return exempt.Contains(local) })
+}
+
 func (c *checker) checkInterfaces(f *rawConfig) {
 	cfg := c.cfg
 	if f.Interfaces != nil {
@@ -39,22 +68,22 @@ func (c *checker) checkPorts(f *rawConfig) {
 		return
 	}
 	cfg := c.cfg
-	cfg.PortsExplicit = true
+	cfg.Ports.Explicit = true
 	if f.Ports.MX != nil {
-		cfg.MXPorts = c.parsePortList("$.ports.mx", f.Ports.MX)
+		cfg.Ports.MX = c.parsePortList("$.ports.mx", f.Ports.MX)
 	}
 	if f.Ports.Submission != nil {
-		cfg.SubmissionPorts = c.parsePortList("$.ports.submission", f.Ports.Submission)
+		cfg.Ports.Submission = c.parsePortList("$.ports.submission", f.Ports.Submission)
 	}
-	switch n := len(cfg.MXPorts) + len(cfg.SubmissionPorts); {
+	switch n := len(cfg.Ports.MX) + len(cfg.Ports.Submission); {
 	case n == 0:
 		c.errorf("$.ports", "remove the key to protect ports 25, 465 and 587", "no port would be protected")
 	case n > 16:
 		c.errorf("$.ports", "list at most 16 ports, which is the limit of the eBPF filter", "too many ports: %d", n)
 		return
 	}
-	for _, p := range cfg.SubmissionPorts {
-		if slices.Contains(cfg.MXPorts, p) {
+	for _, p := range cfg.Ports.Submission {
+		if slices.Contains(cfg.Ports.MX, p) {
 			c.errorf("$.ports.submission", "list each port in one group only; DNSBL blocks apply only to the mx ports", "port %d is also in ports.mx", p)
 		}
 	}
@@ -99,7 +128,7 @@ func (c *checker) checkExempt(list []string) {
 			continue
 		}
 		seen[p] = true
-		c.cfg.Exempt = append(c.cfg.Exempt, p)
+		c.cfg.Ports.Exempt = append(c.cfg.Ports.Exempt, p)
 		families[p.Addr().BitLen()/128]++
 	}
 	for i, name := range []string{"IPv4", "IPv6"} {

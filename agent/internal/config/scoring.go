@@ -62,4 +62,4 @@ func defaultWeights() [maillog.NumKinds]float64 {
 }
 
 // SourceOf returns the prefix that is scored and blocked for a: the address itself, or its IPv6 network.
-func (c *Config) SourceOf(a netip.Addr) netip.Prefix { return block.SourceOf(a, c.Block.IPv6Prefix) }
+func (b *Block) SourceOf(a netip.Addr) netip.Prefix { return block.SourceOf(a, b.IPv6Prefix) }

@@ -199,7 +199,7 @@ func checkParseInvariants(t *testing.T, src []byte) {
 	if (c == nil) == (err == nil) {
 		t.Fatalf("%q: %v, %v", src, c, err)
 	}
-	if c != nil && (len(c.Interfaces) == 0 || len(c.MXPorts)+len(c.SubmissionPorts) == 0 || c.Block.Duration <= 0 || c.Block.MaxDuration < c.Block.Duration) {
+	if c != nil && (len(c.Interfaces) == 0 || len(c.Ports.MX)+len(c.Ports.Submission) == 0 || c.Block.Duration <= 0 || c.Block.MaxDuration < c.Block.Duration) {
 		t.Fatalf("%q: %+v", src, c)
 	}
 	all := []error{err}

@@ -76,7 +76,7 @@ func newApp(stdout, stderr, terminal io.Writer) *cli.App {
 			return cmdline.UsageError{Err: fmt.Errorf("invalid --log-level %.20q: use debug, info, warn or error", level)}
 		}
 		if stdin {
-			cfg.Logs = []config.Log{{Stdin: true}}
+			cfg.Logs.Inputs = []config.Log{{Stdin: true}}
 		}
 		return serve(x.Context, cfg, file, newLogger(stderr, min))
 	}

@@ -17,7 +17,7 @@ func TestInvalidClusterConfigIsIgnored(t *testing.T) {
 		write("logs: [{file: /var/log/mail.log}]\n" + section + "block: {for: 5h}\n")
 		f := file()
 		cfg, err := f.loadForStart()
-		if err != nil || cfg.Frozen || cfg.Cluster != nil || len(cfg.Logs) != 1 || cfg.Block.Duration.Hours() != 5 || !strings.Contains(f.fallbackReason, "running standalone") {
+		if err != nil || cfg.Frozen || cfg.Cluster != nil || len(cfg.Logs.Inputs) != 1 || cfg.Block.Duration.Hours() != 5 || !strings.Contains(f.fallbackReason, "running standalone") {
 			t.Errorf("%q: %v, problem %q", section, err, f.fallbackReason)
 		}
 	}

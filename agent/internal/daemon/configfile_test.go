@@ -84,7 +84,7 @@ func TestInvalidConfigWithoutBackupFreezesBlocklist(t *testing.T) {
 		t.Errorf("%+v, fallback reason = %q", cfg, f.fallbackReason)
 	}
 	log := slog.New(slog.DiscardHandler)
-	logs := inputs.New(cfg, nil, log, health.NewWarnings(log))
+	logs := inputs.New(cfg.Logs, nil, log, health.NewWarnings(log))
 	logs.Open(t.Context(), nil, 0)
 	if len(logs.All) > 0 {
 		t.Error("a frozen agent opened log inputs")

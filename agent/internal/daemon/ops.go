@@ -1,9 +1,12 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
+	"net"
+	"net/netip"
 
 	"github.com/urfave/cli/v2"
 
@@ -11,8 +14,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/ops/check"
-	"github.com/mxshield/mxshield/agent/internal/ops/export"
 	"github.com/mxshield/mxshield/agent/internal/ops/replay"
+	"github.com/mxshield/mxshield/gossip"
 )
 
 // This is the only file in the package that imports the operator features under ops/. Without this file, the agent
@@ -22,7 +25,7 @@ func init() {
 	operations = operatorFeatures{
 		commands:    operatorCommands,
 		rewriteArgs: replay.RewriteArgs,
-		listenAddrs: export.ListenAddrs,
+		listenAddrs: listenAddrs,
 		open: func(ctx context.Context, b *wiring.Base) (*wiring.Core, runningFeatures, error) {
 			return wiring.NewWithOps(ctx, b)
 		},
@@ -61,4 +64,28 @@ func runCheck(x *cli.Context, stdout io.Writer) error {
 		}
 	}
 	return err
+}
+
+// listenAddrs returns the addresses on which the agent listens. systemd keeps these sockets open across restarts.
+func listenAddrs(cfg *config.Config) (list []net.Addr) {
+	both := func(addr netip.AddrPort) {
+		list = append(list, net.UDPAddrFromAddrPort(addr), net.TCPAddrFromAddrPort(addr))
+	}
+	if p := cfg.DNS.Publish; p != nil {
+		both(p.Listen)
+	}
+	if c := cfg.Cluster; c != nil {
+		if addr, err := gossip.ParseBind(cmp.Or(c.Bind, "0.0.0.0")); err == nil { // cannot fail: the config is validated
+			both(addr)
+		}
+	}
+	for _, l := range cfg.Logs.Inputs {
+		if addr, err := netip.ParseAddrPort(l.Syslog); err == nil { // other syslog addresses are Unix socket paths
+			list = append(list, net.UDPAddrFromAddrPort(addr))
+		}
+	}
+	if cfg.Metrics.IsValid() {
+		list = append(list, net.TCPAddrFromAddrPort(cfg.Metrics))
+	}
+	return list
 }

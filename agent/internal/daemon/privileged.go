@@ -52,7 +52,7 @@ func chownAgentFiles(path string, explicit bool) error {
 		privsep.MkdirAll(cfg.Pins, 0o700), // the agent lacks permission to create this directory
 		privsep.ChownTree(cfg.Pins, uid, gid, bpf.IsPin),
 		privsep.ChownTree(state, uid, gid, nil),
-		makeSyslogGroupDirs(cfg.Logs, uid),
+		makeSyslogGroupDirs(cfg.Logs.Inputs, uid),
 	)
 	switch dir := filepath.Dir(cfg.StatePath); {
 	case strings.HasPrefix(dir+"/", state+"/"):
@@ -109,8 +109,8 @@ func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 		if err != nil {
 			return perms, err
 		}
-		perms.Programs = []string{cfg.Notify.Command, cfg.DNS.OwnHook, cfg.AccountHook, cfg.UnlockHook}
-		perms.InspectContainers = func() (any, []*os.File, error) { return containers.Inspect(ctx, cfg) }
+		perms.Programs = []string{cfg.Notify.Command, cfg.Hooks.Listing, cfg.Hooks.Account, cfg.Hooks.Unlock}
+		perms.InspectContainers = func() (any, []*os.File, error) { return containers.Inspect(ctx, cfg.Ports) }
 		if cfg.Cluster != nil && cfg.Cluster.KeyFile != "" {
 			perms.SaveKeys = func(text []byte) error {
 				file, err := privsep.ResolveTrusted(cfg.Cluster.KeyFile, 0)

@@ -34,7 +34,7 @@ func (m *maintenance) reload(ctx context.Context) {
 	m.log.Info(summary)
 	sdNotify(m.log, sdnotify.Statusf("%s", summary))
 	next := m.cfg.Reloaded(cfg)
-	if next.Limits != m.cfg.Limits || !reflect.DeepEqual(next.Formats, m.cfg.Formats) || next.DryRun != m.cfg.DryRun || next.DNS.DetectLists != m.cfg.DNS.DetectLists || m.core.DNSLists.Engine() == nil && len(next.DNS.Lists) > 0 {
+	if next.Limits != m.cfg.Limits || !reflect.DeepEqual(next.Logs.Formats, m.cfg.Logs.Formats) || next.DryRun != m.cfg.DryRun || next.DNS.DetectLists != m.cfg.DNS.DetectLists || m.core.DNSLists.Engine() == nil && len(next.DNS.Lists) > 0 {
 		m.log.Info("restarting in-process to apply the config; blocks stay in force")
 		select {
 		case m.restartRequests <- next:
@@ -66,16 +66,16 @@ func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 	m.core.DNSAllowlist.Configure(next.DNSAllows)
 	if !slices.Equal(was.OwnDomains, next.OwnDomains) {
 		m.core.OwnMXs.Configure(next.OwnDomains)
-		m.core.Containers.Configure(next)
+		m.core.Containers.SetOwnDomains(next.OwnDomains)
 	}
 	if !slices.Equal(was.OwnDomains, next.OwnDomains) || !reflect.DeepEqual(was.Traps, next.Traps) {
-		m.core.Pipeline.SetTraps(next)
+		m.core.Pipeline.SetTraps(next.Traps, next.OwnDomains)
 	}
 	m.core.RereadMTASettings(ctx)
 	m.core.DNSLists.Reload(next.DNS.Lists)
 	m.features.Reload(next)
 	if m.core.Preaccept != nil {
-		m.core.Preaccept.Reconfigure(next)
+		m.core.Preaccept.Reconfigure(&next.DNS)
 	}
 }
 

@@ -89,7 +89,10 @@ func acquireExclusiveResources(cfg *config.Config, sockets *fdstore.Sockets, log
 		return o, nil, err
 	}
 	if o.OffMarker, err = control.ReadMarker(filepath.Dir(cfg.StatePath)); err == nil {
-		o.Shield, err = datapath.OpenShield(cfg, preaccept.HoldBudget(cfg.DNS.Lists), log, o.Warnings)
+		filter := filterOptions(cfg)
+		filter.Log = log
+		filter.HoldBudget = preaccept.HoldBudget(cfg.DNS.Lists)
+		o.Shield, err = datapath.OpenShield(filter, cfg.DryRun, o.Warnings)
 	}
 	if err != nil {
 		admin.Close()
@@ -118,7 +121,12 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 		return err
 	}
 	o.Querier = o.Resolver
-	o.Containers = containers.Start(ctx, cfg)
+	o.Containers = containers.Start(ctx, containers.Options{
+		Ports:         cfg.Ports,
+		Interfaces:    cfg.Interfaces,
+		OwnDomains:    cfg.OwnDomains,
+		DiscoversLogs: cfg.Logs.AreDiscovered(),
+	})
 	defer o.Containers.Close()
 	base, err := wiring.NewBase(o)
 	if err != nil {

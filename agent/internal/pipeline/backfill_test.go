@@ -35,7 +35,7 @@ func newBackfillAgent(t *testing.T) *agenttest.Agent {
 	if err := os.WriteFile(log+".1", []byte(text.String()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Logs = []config.Log{{File: log}} }))
+	return agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Logs.Inputs = []config.Log{{File: log}} }))
 }
 
 func acceptedMessages(a *agenttest.Agent) uint32 {

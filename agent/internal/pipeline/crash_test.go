@@ -33,8 +33,8 @@ func openCrashAgent(t *testing.T, state []byte) *crashAgent {
 	t.Helper()
 	d := agenttest.Open(t, state, agenttest.Config(func(c *config.Config) {
 		c.Weights = agenttest.BusyConfig().Weights
-		c.Logs = append(c.Logs, config.Log{File: c.Logs[0].File + "2"}) // the parser must expect several logs
-		if err := os.WriteFile(c.Logs[1].File, nil, 0o600); err != nil {
+		c.Logs.Inputs = append(c.Logs.Inputs, config.Log{File: c.Logs.Inputs[0].File + "2"}) // the parser must expect several logs
+		if err := os.WriteFile(c.Logs.Inputs[1].File, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}))

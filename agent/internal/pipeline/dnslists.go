@@ -10,7 +10,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
@@ -35,7 +34,9 @@ type DNSLists struct {
 
 // DNSListsOptions holds the dependencies of DNSLists.
 type DNSListsOptions struct {
-	Config     *config.Config
+	Lists          []dnsbl.List
+	IncludePrivate bool // whether private addresses are looked up
+
 	State      *store.Writer
 	Log        *slog.Logger
 	Warnings   *health.Warnings
@@ -52,17 +53,16 @@ type DNSListsOptions struct {
 // PTR names.
 func NewDNSLists(o DNSListsOptions) *DNSLists {
 	l := &DNSLists{opts: o}
-	cfg := o.Config
 	saved := o.State.TakePersistedValue(queryCountsKey)
-	if len(cfg.DNS.Lists) == 0 && !o.Allowlist.NeedsReverseDNS() {
+	if len(o.Lists) == 0 && !o.Allowlist.NeedsReverseDNS() {
 		return l
 	}
-	l.hasLists.Store(len(cfg.DNS.Lists) > 0)
+	l.hasLists.Store(len(o.Lists) > 0)
 	l.engine = dnslist.NewEngine(dnslist.Options{
-		Lists:           l.loadAccessKeys(cfg.DNS.Lists),
+		Lists:           l.loadAccessKeys(o.Lists),
 		Saved:           saved,
 		Resolver:        o.Querier,
-		QueryPrivate:    cfg.Block.IncludePrivate,
+		QueryPrivate:    o.IncludePrivate,
 		Log:             o.Log,
 		HasAcceptedMail: func(a netip.Addr) bool { return o.History.Activity(a, time.Now()).HasAcceptedMail() },
 		Skip: func(a netip.Addr) bool {

@@ -126,7 +126,7 @@ func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time
 		p.opts.RefreshExemptions()
 	}
 	p.opts.Floods.ObserveEvent(e, now)
-	if p.opts.Config.Weights[e.Kind] > 0 || e.Kind == maillog.NoRDNS { // no_rdns is scored without a weight
-		p.opts.History.AddSample(p.opts.Config.SourceOf(e.Source), line)
+	if p.opts.Scoring.Weights[e.Kind] > 0 || e.Kind == maillog.NoRDNS { // no_rdns is scored without a weight
+		p.opts.History.AddSample(p.opts.Scoring.Block.SourceOf(e.Source), line)
 	}
 }

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/cluster"
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
@@ -24,11 +23,17 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/proxies"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+	"github.com/mxshield/mxshield/agent/internal/parse/format"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // Options holds the dependencies of a Pipeline, in addition to those of its Driver.
 type Options struct {
+	Formats           *format.Set
+	Traps             *maillog.Traps // spamtraps until SetTraps replaces them
+	OwnDomains        []string
+	AbuseReportSender string // address from which the agent sends abuse reports
+
 	MTA        mtaconf.Locator
 	Inputs     *inputs.Logs
 	DNSLists   *DNSLists
@@ -70,19 +75,18 @@ const parserKey = "parser"
 func New(d *Driver, o Options) *Pipeline {
 	p := &Pipeline{driver: d}
 	p.opts.Options, p.opts.DriverOptions = o, d.opts
-	cfg := d.opts.Config
 	state := d.opts.State
 	// All inputs share one parser, because a login or a rejection may appear in several logs and must count once.
 	p.parserOptions = maillog.Options{
 		HoldEvents:        true,
 		Seed:              state.Seed(),
 		MultipleLogs:      o.Inputs.HasMultipleLogs(),
-		Formats:           cfg.Formats,
-		Traps:             p.validTraps(cfg),
+		Formats:           o.Formats,
+		Traps:             p.validTraps(o.Traps, o.OwnDomains),
 		Recipients:        true,
 		Outgoing:          true,
-		Domains:           cfg.OwnDomains,
-		AbuseReportSender: cfg.Report.From,
+		Domains:           o.OwnDomains,
+		AbuseReportSender: o.AbuseReportSender,
 	}
 	p.newParserLocked(state.TakePersistedValue(parserKey))
 	state.Register(parserKey, p.saveParser)
@@ -127,8 +131,8 @@ func (p *Pipeline) newParserLocked(saved []byte) {
 
 // validTraps returns the configured spamtraps, except those that cover one of this host's own mail domains. It warns if
 // it removed any.
-func (p *Pipeline) validTraps(cfg *config.Config) *maillog.Traps {
-	traps, localDomains, err := allowlist.ValidTraps(cfg, p.opts.MTA)
+func (p *Pipeline) validTraps(configured *maillog.Traps, ownDomains []string) *maillog.Traps {
+	traps, localDomains, err := allowlist.ValidTraps(configured, ownDomains, p.opts.MTA)
 	if err != nil {
 		p.opts.Log.Info("cannot get the local domains from Postfix; checking spamtraps against own_domains only", "error", err)
 	}
@@ -139,10 +143,10 @@ func (p *Pipeline) validTraps(cfg *config.Config) *maillog.Traps {
 }
 
 // SetTraps applies the spamtraps and own domains of a reloaded config. The parser keeps its open sessions and messages.
-func (p *Pipeline) SetTraps(cfg *config.Config) {
-	traps := p.validTraps(cfg) // runs postconf, so no lock may be held
+func (p *Pipeline) SetTraps(configured *maillog.Traps, ownDomains []string) {
+	traps := p.validTraps(configured, ownDomains) // runs postconf, so no lock may be held
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.parserOptions.Traps, p.parserOptions.Domains = traps, cfg.OwnDomains
+	p.parserOptions.Traps, p.parserOptions.Domains = traps, ownDomains
 	p.newParserLocked(p.parser.MarshalState())
 }

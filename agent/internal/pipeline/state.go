@@ -29,7 +29,11 @@ type LoadedState struct {
 
 // LoadOptions holds the arguments of Load.
 type LoadOptions struct {
-	Config    *config.Config
+	StatePath        string
+	Scoring          config.Scoring
+	GivesTrialsToAll bool          // whether unknown clients get trial connections
+	Retention        time.Duration // time after which login data is deleted
+
 	State     *store.Writer
 	Table     *block.Table
 	Warnings  *health.Warnings
@@ -50,7 +54,7 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	}
 	checkpoints, err := o.State.Load(store.LoadFuncs{
 		Entry: func(e block.Entry) {
-			if !o.Config.GivesTrialsToAll() { // the previous agent process may have given them
+			if !o.GivesTrialsToAll { // the previous agent process may have given them
 				e.Until = e.UntilWithoutTrials()
 			}
 			if _, err := o.Table.Load(e); err != nil {
@@ -64,11 +68,11 @@ func Load(o LoadOptions) (*LoadedState, error) {
 		return nil, err
 	}
 	now := time.Now()
-	scoring := engine.Scoring(o.Config.Scoring, o.Table, o.State.Seed())
+	scoring := engine.Scoring(o.Scoring, o.Table, o.State.Seed())
 	scoring.TrustedNow = o.Table.TrustedNow
 	l := &LoadedState{
 		History:     history.New(scoring),
-		Logins:      accounts.NewShared(o.Config.Privacy.Retention, o.HashLogin),
+		Logins:      accounts.NewShared(o.Retention, o.HashLogin),
 		Trials:      probation.NewSchedule(),
 		Checkpoints: checkpoints,
 	}
@@ -101,6 +105,6 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	if newest := o.Table.Newest(); newest.After(now.Add(time.Minute)) {
 		o.Warnings.Warn("clock", fmt.Sprintf("the system clock (%s) is behind the newest stored entry (%s); no block expires until the clock is corrected", now.Format(time.RFC3339), newest.Format(time.RFC3339)), nil)
 	}
-	o.Log.Info("state file loaded", "path", o.Config.StatePath, "records", entries, "scores", scores)
+	o.Log.Info("state file loaded", "path", o.StatePath, "records", entries, "scores", scores)
 	return l, nil
 }

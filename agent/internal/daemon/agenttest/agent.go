@@ -60,8 +60,8 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 	cfg.DNSAllows = nil
 	cfg.StatePath = filepath.Join(dir, "state.db")
 	cfg.Socket = filepath.Join(dir, "sock")
-	cfg.Logs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
-	must(os.WriteFile(cfg.Logs[0].File, nil, 0o600))
+	cfg.Logs.Inputs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
+	must(os.WriteFile(cfg.Logs.Inputs[0].File, nil, 0o600))
 	o := wiring.Options{
 		Config:   cfg,
 		Node:     "test",

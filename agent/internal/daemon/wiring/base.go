@@ -13,6 +13,7 @@ import (
 	"context"
 	"log/slog"
 	"net/netip"
+	"path/filepath"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -89,6 +90,7 @@ type Base struct {
 
 // NewBase reads the state file and constructs the components of a Base. The caller must close Base.State.
 func NewBase(o Options) (*Base, error) {
+	cfg := o.Config
 	b := &Base{
 		opts:          o,
 		StartTime:     time.Now(),
@@ -101,15 +103,16 @@ func NewBase(o Options) (*Base, error) {
 	}
 	b.AllowlistRegistry = allowlist.NewRegistry(o.Node, b.Table, b.State, o.Warnings)
 	b.AllowlistRegistry.Load()
-	b.DNSAllowlist = allowlist.NewDNSEntries(o.Config.DNSAllows, b.AllowlistRegistry, o.Resolver, b.State, b.RulesChanged.Notify, o.Log)
-	b.OwnMXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Containers.MTA, o.Resolver, b.State, b.RulesChanged.Notify, o.Log)
+	b.DNSAllowlist = allowlist.NewDNSEntries(cfg.DNSAllows, b.AllowlistRegistry, o.Resolver, b.State, b.RulesChanged.Notify, o.Log)
+	b.OwnMXs = allowlist.NewOwnMXs(cfg.OwnDomains, o.Containers.MTA, o.Resolver, b.State, b.RulesChanged.Notify, o.Log)
 	b.Proxies = proxies.New(proxies.Options{
+		Ports:      cfg.Ports,
+		Block:      cfg.Block,
 		MTA:        o.Containers.MTA,
 		Sessions:   o.Containers.Sessions(),
 		State:      b.State,
 		Warnings:   o.Warnings,
 		Log:        o.Log,
-		Config:     o.Config,
 		Table:      b.Table,
 		History:    b.History,
 		TrustedNow: b.Table.TrustedNow,
@@ -117,38 +120,45 @@ func NewBase(o Options) (*Base, error) {
 	})
 	b.MTARejects = b.newMTARejects()
 	b.DNSLists = pipeline.NewDNSLists(pipeline.DNSListsOptions{
-		Config:     o.Config,
-		Log:        o.Log,
-		Warnings:   o.Warnings,
-		Panics:     o.Panics,
-		Resolver:   o.Resolver,
-		Querier:    o.Querier,
-		State:      b.State,
-		Table:      b.Table,
-		History:    b.History,
-		Allowlist:  b.DNSAllowlist,
-		MTARejects: b.MTARejects,
+		Lists:          cfg.DNS.Lists,
+		IncludePrivate: cfg.Block.IncludePrivate,
+		Log:            o.Log,
+		Warnings:       o.Warnings,
+		Panics:         o.Panics,
+		Resolver:       o.Resolver,
+		Querier:        o.Querier,
+		State:          b.State,
+		Table:          b.Table,
+		History:        b.History,
+		Allowlist:      b.DNSAllowlist,
+		MTARejects:     b.MTARejects,
 	})
 	b.PTRLookups = pipeline.NewPTRLookups(b.DNSLists)
 	b.Evidence = &evidence.Reader{
 		Node:     o.Node,
-		SourceOf: o.Config.SourceOf,
+		SourceOf: cfg.Block.SourceOf,
 		State:    b.State,
 		History:  b.History,
 		Lists:    []evidence.ListNamer{b.DNSLists.Engine(), b.MTARejects},
 	}
 	b.Engine = engine.New(engine.Options{
-		Config:    o.Config,
-		Node:      o.Node,
-		Table:     b.Table,
-		History:   b.History,
-		Logins:    b.Logins,
-		Trials:    b.Trials,
-		Allowlist: b.DNSAllowlist,
-		Listings:  b.DNSLists,
+		Scoring:     cfg.Scoring,
+		GivesTrials: cfg.GivesTrials(),
+		Clustered:   cfg.Cluster != nil,
+		Node:        o.Node,
+		Table:       b.Table,
+		History:     b.History,
+		Logins:      b.Logins,
+		Trials:      b.Trials,
+		Allowlist:   b.DNSAllowlist,
+		Listings:    b.DNSLists,
 	})
 	b.Attachment, b.Ports, b.SelfCheck = datapath.New(datapath.Options{
-		Config:        o.Config,
+		Ports:         cfg.Ports,
+		Attach:        bpf.Mode(cfg.Attach),
+		NoLogs:        cfg.Logs.None,
+		StateDir:      filepath.Dir(cfg.StatePath),
+		Socket:        cfg.Socket,
 		Shield:        o.Shield,
 		OffMarker:     o.OffMarker,
 		Table:         b.Table,
@@ -166,13 +176,14 @@ func NewBase(o Options) (*Base, error) {
 
 func (b *Base) loadState() error {
 	o := &b.opts
-	table := block.Options{Origin: o.Node, Sink: o.Sink, Unshared: !o.Config.Cluster.SharesBlocks()}
+	cfg := o.Config
+	table := block.Options{Origin: o.Node, Sink: o.Sink, Unshared: !cfg.Cluster.SharesBlocks()}
 	if o.Shield != nil {
 		table.Sink = datapath.Sink{Shield: o.Shield, Changed: b.blocksChanged}
 	}
 	b.Table = block.New(table)
 	state, renamed, err := store.OpenWriter(store.WriterOptions{
-		Path:     o.Config.StatePath,
+		Path:     cfg.StatePath,
 		Node:     o.Node,
 		Log:      o.Log,
 		Warnings: o.Warnings,
@@ -185,15 +196,18 @@ func (b *Base) loadState() error {
 	}
 	b.State = state
 	load := pipeline.LoadOptions{
-		Config:   o.Config,
-		State:    state,
-		Table:    b.Table,
-		Warnings: o.Warnings,
-		Panics:   o.Panics,
-		Log:      o.Log,
+		StatePath:        cfg.StatePath,
+		Scoring:          cfg.Scoring,
+		GivesTrialsToAll: cfg.GivesTrialsToAll(),
+		Retention:        cfg.Privacy.Retention,
+		State:            state,
+		Table:            b.Table,
+		Warnings:         o.Warnings,
+		Panics:           o.Panics,
+		Log:              o.Log,
 	}
-	if o.Config.Cluster != nil {
-		b.loginHasher = cluster.NewLoginHasher(o.Config.Cluster.KeyFile)
+	if cfg.Cluster != nil {
+		b.loginHasher = cluster.NewLoginHasher(cfg.Cluster.KeyFile)
 		b.hashLogin = b.loginHasher.Hash
 		load.HashLogin = b.hashLogin
 	}

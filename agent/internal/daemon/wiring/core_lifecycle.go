@@ -142,7 +142,7 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 // followProcessLimit passes the mail server's process limit to the Closer, in place of flood control.
 func (c *Core) followProcessLimit(ctx context.Context) {
 	for {
-		if r, err := mtaconf.QueryProcessLimit(ctx, c.opts.Config.MXPorts, c.Containers.MTA()); err == nil {
+		if r, err := mtaconf.QueryProcessLimit(ctx, c.opts.Config.Ports.MX, c.Containers.MTA()); err == nil {
 			c.Ports.Closer().SetProcessLimit(r.Limit)
 		}
 		select {
@@ -166,7 +166,7 @@ func (c *Core) AdoptContainers(ctx context.Context, cfg *config.Config) {
 	c.RereadMTASettings(ctx)
 	c.OwnMXs.ScheduleRefresh()
 	c.MTARejects.ScheduleSettingsReload()
-	c.Pipeline.SetTraps(cfg)
+	c.Pipeline.SetTraps(cfg.Traps, cfg.OwnDomains)
 	c.Ports.CheckListeners()
 	c.Ports.DetectMailboxPorts()
 	c.Ports.CloseBlockedSessions()

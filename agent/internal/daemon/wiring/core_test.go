@@ -49,9 +49,9 @@ func newBase(t *testing.T, name string, edit func(*config.Config)) *Base {
 	cfg.DNSAllows = nil
 	cfg.StatePath = filepath.Join(dir, "state.db")
 	cfg.Socket = filepath.Join(dir, "sock")
-	cfg.Logs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
+	cfg.Logs.Inputs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
 	cfg.Cluster = &config.Cluster{Name: name, Bind: "127.0.0.71:0", KeyFile: filepath.Join(dir, "key")}
-	must(t, os.WriteFile(cfg.Logs[0].File, nil, 0o600))
+	must(t, os.WriteFile(cfg.Logs.Inputs[0].File, nil, 0o600))
 	must(t, os.WriteFile(cfg.Cluster.KeyFile, []byte("AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=\n"), 0o600))
 	edit(cfg)
 	r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
@@ -85,7 +85,7 @@ func startTasks(t *testing.T, tasks []Task) {
 
 // logDictionaryAttack appends a dictionary attack from addr to the log of c.
 func logDictionaryAttack(t *testing.T, c *Core, addr string) {
-	f, err := os.OpenFile(c.opts.Config.Logs[0].File, os.O_APPEND|os.O_WRONLY, 0)
+	f, err := os.OpenFile(c.opts.Config.Logs.Inputs[0].File, os.O_APPEND|os.O_WRONLY, 0)
 	must(t, err)
 	for i := range 30 {
 		fmt.Fprintf(f, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x%d@example.org>: "+

@@ -26,25 +26,26 @@ type Observers struct {
 
 func newObservers(b *Base) (x *Observers, err error) {
 	o := &b.opts
+	cfg := o.Config
 	x = &Observers{complaints: complaints.NewCounter()}
 	x.Alerts = notify.NewCollector(notify.CollectorOptions{
-		Config:   o.Config,
-		Node:     o.Node,
-		State:    b.State,
-		Table:    b.Table,
-		Accounts: b.Logins,
-		Log:      o.Log,
-		Cluster:  b.transport.Gossip.Load,
+		Destinations: notify.Destinations{Notify: cfg.Notify, Hooks: cfg.Hooks, OwnDomains: cfg.OwnDomains},
+		Node:         o.Node,
+		State:        b.State,
+		Table:        b.Table,
+		Accounts:     b.Logins,
+		Log:          o.Log,
+		Cluster:      b.transport.Gossip.Load,
 	})
 	x.Accounts = dispatch.NewAccountMonitor(dispatch.AccountOptions{
-		Config:    o.Config,
-		Table:     b.Table,
-		State:     b.State,
-		Log:       o.Log,
-		Logins:    b.Logins,
-		Alerts:    x.Alerts,
-		Users:     &x.users,
-		Anomalies: anomaly.New(anomaly.Options{Seed: b.State.Seed(), Retention: o.Config.Privacy.Retention}),
+		HasUnlockHook: cfg.Hooks.Unlock != "",
+		Table:         b.Table,
+		State:         b.State,
+		Log:           o.Log,
+		Logins:        b.Logins,
+		Alerts:        x.Alerts,
+		Users:         &x.users,
+		Anomalies:     anomaly.New(anomaly.Options{Seed: b.State.Seed(), Retention: cfg.Privacy.Retention}),
 	})
 	o.Panics.Guard("state record", func() {
 		if err := x.Accounts.Restore(); err != nil {
@@ -52,7 +53,12 @@ func newObservers(b *Base) (x *Observers, err error) {
 		}
 	})
 	x.AbuseReporter, err = abusereport.New(abusereport.Options{
-		Config:         o.Config,
+		Report:         cfg.Report,
+		AbuseIPDB:      cfg.AbuseIPDB,
+		Block:          cfg.Block,
+		OwnPrefixes:    cfg.DNS.OwnPrefixes,
+		MailServer:     cfg.Notify.MailServer(),
+		DryRun:         cfg.DryRun,
 		Node:           o.Node,
 		Resolver:       o.Resolver,
 		Table:          b.Table,
@@ -66,12 +72,14 @@ func newObservers(b *Base) (x *Observers, err error) {
 		return nil, err
 	}
 	x.Reputation, err = reputation.NewMonitor(
-		o.Config, b.DNSLists.Engine(), o.Resolver, b.OwnMXs, b.State, b.trustedNow, x.Alerts.CallListingHook, o.Log)
+		&cfg.DNS, b.DNSLists.Engine(), o.Resolver, b.OwnMXs, b.State, b.trustedNow, x.Alerts.CallListingHook, o.Log)
 	if err != nil {
 		return nil, err
 	}
 	x.BlockedSenderPage = responder.NewPage(responder.PageOptions{
-		Config:   o.Config,
+		URL:      cfg.BlockedPage,
+		Contact:  cfg.TellBlocked.Contact,
+		Cluster:  cfg.Cluster,
 		Table:    b.Table,
 		State:    b.State,
 		History:  b.History,

@@ -46,9 +46,15 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 		return nil, nil, err
 	}
 	o := &c.opts
-	x := &Ops{Observers: observers, core: c, GeoIP: geoip.New(o.Config.GeoIP)}
+	cfg := o.Config
+	x := &Ops{Observers: observers, core: c, GeoIP: geoip.New(cfg.GeoIP)}
 	x.Responder = responder.New(responder.Options{
-		Config:      o.Config,
+		TellBlocked: cfg.TellBlocked,
+		Block:       cfg.Block,
+		MXPorts:     cfg.Ports.MX,
+		OwnPrefixes: cfg.DNS.OwnPrefixes,
+		Clustered:   cfg.Cluster != nil,
+		DryRun:      cfg.DryRun,
 		Node:        o.Node,
 		Shield:      o.Shield,
 		Resolver:    o.Resolver,
@@ -68,7 +74,7 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 		Link:        x.BlockedSenderPage.Link,
 	})
 	x.ComplaintInbox = complaints.NewInbox(complaints.InboxOptions{
-		Config:        o.Config,
+		Block:         cfg.Block,
 		Table:         c.Table,
 		State:         c.State,
 		History:       c.History,
@@ -82,7 +88,10 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 		UserName:      func(logged string) string { return string(x.users.Name([]byte(logged))) },
 	})
 	x.Feeds = feeds.NewStore(feeds.StoreOptions{
-		Config:      o.Config,
+		Feeds:       cfg.Feeds,
+		Block:       cfg.Block,
+		StateDir:    filepath.Dir(cfg.StatePath),
+		Frozen:      cfg.Frozen,
 		Table:       c.Table,
 		State:       c.State,
 		Warnings:    o.Warnings,
@@ -93,12 +102,12 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 		KernelRules: datapath.KernelRules(o.Shield),
 		ReadFeed:    store.ReadFeed,
 	})
-	passes := func() bool { return o.Config.DryRun || c.isSwitchedOff() }
+	passes := func() bool { return cfg.DryRun || c.isSwitchedOff() }
 	x.DNSBLPublisher = export.NewDNSBLPublisher(
-		o.Config.DNS.Publish, o.Node, c.Table, c.History.Senders, passes, o.Sockets, o.Log, o.Warnings)
-	x.Metrics = export.NewMetricsServer(o.Config.Metrics, o.Sockets, o.Log, o.Warnings)
+		cfg.DNS.Publish, o.Node, c.Table, c.History.Senders, passes, o.Sockets, o.Log, o.Warnings)
+	x.Metrics = export.NewMetricsServer(cfg.Metrics, o.Sockets, o.Log, o.Warnings)
 	x.initServer()
-	x.OfflineCommands = api.NewOfflineCommands(x.Server.Editor, filepath.Dir(o.Config.StatePath), o.Warnings, o.Log)
+	x.OfflineCommands = api.NewOfflineCommands(x.Server.Editor, filepath.Dir(cfg.StatePath), o.Warnings, o.Log)
 	return c, x, nil
 }
 
@@ -129,15 +138,16 @@ func (x *Ops) Resume() { x.core.opts.Panics.Guard("state record", x.OfflineComma
 // listener of the control socket.
 func (x *Ops) Tasks(admin net.Listener) []Task {
 	o := &x.core.opts
+	cfg := o.Config
 	sockets := api.NewSockets(x.Server, o.Warnings, o.Panics, o.Log)
 	socket := func(key, name string, s control.Socket) Task {
 		return NewTask(key+" socket", func(ctx context.Context) { sockets.ServeWithRetry(ctx, key, name, s) })
 	}
 	tasks := []Task{
 		{"control socket", func(ctx context.Context) error { return sockets.Serve(ctx, admin, nil) }},
-		socket("desk", "the helpdesk socket", control.HelpdeskSocket(o.Config.Socket)),
-		socket("complain", "the complaint socket", control.ComplainSocket(o.Config.Socket)),
-		socket("watch", "the socket for `mxshieldctl watch`", control.WatchSocket(o.Config.Socket)),
+		socket("desk", "the helpdesk socket", control.HelpdeskSocket(cfg.Socket)),
+		socket("complain", "the complaint socket", control.ComplainSocket(cfg.Socket)),
+		socket("watch", "the socket for `mxshieldctl watch`", control.WatchSocket(cfg.Socket)),
 		{"metrics", func(ctx context.Context) error { return x.Metrics.Run(ctx, x.Server.QuickStatus) }},
 		NewTask("feeds", func(ctx context.Context) {
 			if x.Feeds.FinishLoading(ctx) {
@@ -162,7 +172,7 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 		NewTask("notifications", func(ctx context.Context) { x.Alerts.Run(ctx, x.AlertSources()) }),
 	}
 	if x.BlockedSenderPage != nil {
-		tasks = append(tasks, socket("sender", "the socket of the self-service page", control.SenderSocket(o.Config.Socket)))
+		tasks = append(tasks, socket("sender", "the socket of the self-service page", control.SenderSocket(cfg.Socket)))
 	}
 	if o.Shield != nil {
 		tasks = append(tasks, NewTask("drop samples", x.Server.RunSamples), NewTask("drop counters", x.Server.RunCounters))

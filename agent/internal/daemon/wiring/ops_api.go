@@ -1,14 +1,19 @@
 package wiring
 
-import "github.com/mxshield/mxshield/agent/internal/ops/api"
+import (
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+)
 
 // initServer constructs the handlers of the control API.
 func (x *Ops) initServer() {
 	c := x.core
 	o := &x.core.opts
+	cfg := o.Config
 	watchers := api.NewWatchers()
 	networks := api.NewNetworks(api.NetworkOptions{
-		Config:   o.Config,
+		Block:    cfg.Block,
 		Table:    c.Table,
 		Shield:   o.Shield,
 		Resolver: o.Resolver,
@@ -17,7 +22,7 @@ func (x *Ops) initServer() {
 		GeoIP:    x.GeoIP,
 	})
 	editor := api.NewEditor(api.EditorOptions{
-		Config:     o.Config,
+		Block:      cfg.Block,
 		State:      c.State,
 		Table:      c.Table,
 		Resolver:   o.Resolver,
@@ -31,26 +36,31 @@ func (x *Ops) initServer() {
 		Feeds:      x.Feeds,
 	})
 	status := api.NewStatusHandler(api.StatusOptions{
-		Config:     o.Config,
-		Node:       o.Node,
-		Started:    c.StartTime,
-		Settings:   o.Config.Settings(),
-		Warnings:   o.Warnings,
-		Panics:     o.Panics,
-		Table:      c.Table,
-		Shield:     o.Shield,
-		Attachment: c.Attachment,
-		History:    c.History,
-		Evidence:   c.Evidence,
-		Registry:   c.AllowlistRegistry,
-		Watchers:   watchers,
+		Block:        cfg.Block,
+		Limits:       cfg.Limits,
+		SharesBlocks: cfg.Cluster.SharesBlocks(),
+		DryRun:       cfg.DryRun,
+		Node:         o.Node,
+		Started:      c.StartTime,
+		Settings:     cfg.Settings(),
+		Warnings:     o.Warnings,
+		Panics:       o.Panics,
+		Table:        c.Table,
+		Shield:       o.Shield,
+		Attachment:   c.Attachment,
+		History:      c.History,
+		Evidence:     c.Evidence,
+		Registry:     c.AllowlistRegistry,
+		Watchers:     watchers,
 		Sections: append(c.statusSections(),
 			x.Feeds.Status, x.Responder.Status, x.Accounts.Status, x.ComplaintInbox.Status, x.Reputation.Status,
 			x.AbuseReporter.Status, networks.ReportStatus, x.DNSBLPublisher.Status, x.Metrics.Status, x.Alerts.Report,
 		),
 	})
 	explainer := api.NewExplainer(api.ExplainerOptions{
-		Config:     o.Config,
+		Block:      cfg.Block,
+		Clustered:  cfg.Cluster != nil,
+		DryRun:     cfg.DryRun,
 		Node:       o.Node,
 		State:      c.State,
 		Table:      c.Table,
@@ -86,7 +96,7 @@ func (x *Ops) initServer() {
 		FeedAgent:     x.Feeds,
 		StatusHandler: status,
 		ListHandler: api.NewListHandler(api.ListOptions{
-			Config:   o.Config,
+			Block:    cfg.Block,
 			Table:    c.Table,
 			History:  c.History,
 			Shield:   o.Shield,
@@ -95,7 +105,7 @@ func (x *Ops) initServer() {
 		}),
 		Explainer: explainer,
 		Switch: api.NewSwitch(api.SwitchOptions{
-			Config:     o.Config,
+			Clustered:  cfg.Cluster != nil,
 			Log:        o.Log,
 			Warnings:   o.Warnings,
 			State:      c.State,
@@ -112,13 +122,14 @@ func (x *Ops) initServer() {
 			Driver: c.Driver,
 		}),
 		AccountHandler: api.NewAccountHandler(api.AccountOptions{
-			Config:   o.Config,
-			State:    c.State,
-			Table:    c.Table,
-			Pipeline: c.Pipeline,
-			Alerts:   x.Alerts,
-			Monitor:  x.Accounts,
-			Blocks:   explainer,
+			Retention:     cfg.Privacy.Retention,
+			HasUnlockHook: cfg.Hooks.Unlock != "",
+			State:         c.State,
+			Table:         c.Table,
+			Pipeline:      c.Pipeline,
+			Alerts:        x.Alerts,
+			Monitor:       x.Accounts,
+			Blocks:        explainer,
 		}),
 		ReportHandler: api.NewReportHandler(api.ReportOptions{
 			MXs:        c.OwnMXs,
@@ -129,22 +140,39 @@ func (x *Ops) initServer() {
 			Inbox:      x.ComplaintInbox,
 		}),
 		PublicHandler: api.NewPublicHandler(api.PublicOptions{
-			Config:     o.Config,
-			Log:        o.Log,
-			State:      c.State,
-			Table:      c.Table,
-			Shield:     o.Shield,
-			Attachment: c.Attachment,
-			History:    c.History,
-			Evidence:   c.Evidence,
-			Submit:     c.Driver.Submit,
-			Resolver:   o.Resolver,
-			Lists:      c.DNSLists,
-			MTARejects: c.MTARejects,
-			MXs:        c.OwnMXs,
-			Page:       x.BlockedSenderPage,
-			Editor:     editor,
-			Cluster:    c.Cluster,
+			Policy:          publicPolicy(cfg),
+			Feeds:           cfg.Feeds,
+			Block:           cfg.Block,
+			ConfiguredLists: cfg.DNS.Lists,
+			DryRun:          cfg.DryRun,
+			Log:             o.Log,
+			State:           c.State,
+			Table:           c.Table,
+			Shield:          o.Shield,
+			Attachment:      c.Attachment,
+			History:         c.History,
+			Evidence:        c.Evidence,
+			Submit:          c.Driver.Submit,
+			Resolver:        o.Resolver,
+			Lists:           c.DNSLists,
+			MTARejects:      c.MTARejects,
+			MXs:             c.OwnMXs,
+			Page:            x.BlockedSenderPage,
+			Editor:          editor,
+			Cluster:         c.Cluster,
 		}),
+	}
+}
+
+// publicPolicy returns what the self-service page says about the config.
+func publicPolicy(cfg *config.Config) control.Policy {
+	return control.Policy{
+		Page:    cfg.BlockedPage,
+		Contact: cfg.TellBlocked.Contact,
+		Spam:    cfg.Report.From,
+		Reports: cfg.Report.From != "" || cfg.AbuseIPDB.Report,
+		First:   int(cfg.Block.Duration.Hours()),
+		Longest: int(cfg.Block.MaxDuration.Hours()),
+		Longer:  len(cfg.Feeds) > 0 || cfg.DNS.BeforeAccept,
 	}
 }

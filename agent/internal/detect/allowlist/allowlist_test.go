@@ -116,13 +116,15 @@ func (f *fixture) newNames(r *Registry, rules ...string) *DNSEntries {
 
 func (f *fixture) newRules(cfg *config.Config, changed func(own, mxs []netip.Addr), others ...func() []block.Never) *Rules {
 	return New(Options{
-		Config:     cfg,
-		Table:      f.table,
-		State:      f.state,
-		Warnings:   f.warnings,
-		DNSEntries: f.newNames(f.newRegistry()),
-		ExtraRules: others,
-		OnChange:   changed,
+		Allow:          cfg.Allow,
+		Resolvers:      cfg.DNS.Resolvers,
+		IncludePrivate: cfg.Block.IncludePrivate,
+		Table:          f.table,
+		State:          f.state,
+		Warnings:       f.warnings,
+		DNSEntries:     f.newNames(f.newRegistry()),
+		ExtraRules:     others,
+		OnChange:       changed,
 	})
 }
 
@@ -325,7 +327,8 @@ func TestAnnotateSetsAuthorOnlyForLocalEntries(t *testing.T) {
 func TestOwnDomainIsNotASpamtrap(t *testing.T) {
 	f := newFixture(t)
 	f.installPostconf("echo example.org")
-	traps, localDomains, err := ValidTraps(f.parseConfig("traps: [example.org, unused.example, honeypot@example.org]\n"), nil)
+	cfg := f.parseConfig("traps: [example.org, unused.example, honeypot@example.org]\n")
+	traps, localDomains, err := ValidTraps(cfg.Traps, cfg.OwnDomains, nil)
 	if err != nil || traps.Len() != 2 || !slices.Equal(localDomains, []string{"example.org"}) {
 		t.Errorf("%d traps, removed %v, error %v", traps.Len(), localDomains, err)
 	}

@@ -48,7 +48,10 @@ const (
 
 // Options holds the dependencies of Rules.
 type Options struct {
-	Config     *config.Config
+	Allow          []config.Allow // allowlist entries until Configure replaces them
+	Resolvers      []netip.AddrPort
+	IncludePrivate bool // whether private address ranges may be blocked
+
 	Table      *block.Table
 	State      *store.Writer
 	Warnings   *health.Warnings
@@ -66,7 +69,7 @@ type Options struct {
 func New(o Options) *Rules {
 	return &Rules{
 		opts:             o,
-		configuredAllows: o.Config.Allow,
+		configuredAllows: o.Allow,
 		mynetworks:       store.ParsePrefixes(o.State.TakePersistedValue(mynetworksKey)),
 	}
 }
@@ -82,7 +85,7 @@ func (r *Rules) Refresh(ctx context.Context, postfix bool) {
 	defer r.mu.Unlock()
 	start := time.Now()
 	defer func() { r.nextRefresh = time.Now().Add(idleFactor * time.Since(start)) }()
-	list, notes := BaseRules(r.opts.Config, r.configuredAllows, r.mynetworks)
+	list, notes := BaseRules(r.configuredAllows, r.mynetworks, r.opts.Resolvers, r.opts.IncludePrivate)
 	r.baseRules = slices.Clone(list)
 	for _, more := range r.opts.ExtraRules {
 		list = append(list, more()...)
@@ -100,7 +103,7 @@ func (r *Rules) Refresh(ctx context.Context, postfix bool) {
 // refreshing more often, because that is expensive: a DNS-based entry may resolve to 100,000 networks.
 func (r *Rules) RefreshIfStale(ctx context.Context) {
 	r.mu.Lock()
-	list, _ := BaseRules(r.opts.Config, r.configuredAllows, r.mynetworks)
+	list, _ := BaseRules(r.configuredAllows, r.mynetworks, r.opts.Resolvers, r.opts.IncludePrivate)
 	same := r.queriedPostfix && slices.Equal(list, r.baseRules) && time.Now().Before(r.nextRefresh)
 	r.mu.Unlock()
 	if !same {
@@ -182,7 +185,9 @@ func normalizeRules(list []block.Never) []block.Never {
 
 // BaseRules returns the never-block rules for the configured allowlist, this host's addresses, gateways and resolvers,
 // the built-in ranges and mynetworks. It also returns a warning for anything that it had to omit.
-func BaseRules(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (list []block.Never, notes []string) {
+func BaseRules(
+	allow []config.Allow, nets []netip.Prefix, resolvers []netip.AddrPort, includePrivate bool,
+) (list []block.Never, notes []string) {
 	// Add the allowlist entries from the config first. The first rule for a prefix wins, and these rules are the most
 	// helpful to the operator, because they name their line in the config.
 	for _, a := range allow {
@@ -219,10 +224,10 @@ func BaseRules(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (l
 		add(a, ruleGateway)
 	}
 	system, _ := resolve.ReadConf(resolve.ConfPath) // on error, there are no system resolvers to protect
-	for _, r := range slices.Concat(system, cfg.DNS.Resolvers) {
+	for _, r := range slices.Concat(system, resolvers) {
 		add(r.Addr(), "resolver")
 	}
-	list = append(list, block.BuiltinNever(cfg.Block.IncludePrivate)...)
+	list = append(list, block.BuiltinNever(includePrivate)...)
 	for _, p := range nets {
 		if mtaconf.IsOverbroadNetwork(p) { // a misconfigured mynetworks must not disable blocking
 			notes = append(notes, fmt.Sprintf("%s in Postfix's mynetworks is too wide and is not exempt from blocks", p))

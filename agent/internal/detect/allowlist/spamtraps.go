@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -25,14 +24,16 @@ func OwnDomainTrapMessage(domain string) string {
 }
 
 // ValidTraps returns the configured spamtraps without the local domains. It also returns the domains that it removed.
-func ValidTraps(cfg *config.Config, mta mtaconf.Locator) (traps *maillog.Traps, localDomains []string, err error) {
-	if !cfg.Traps.HasDomains() {
-		return cfg.Traps, nil, nil
+func ValidTraps(
+	all *maillog.Traps, ownDomains []string, mta mtaconf.Locator,
+) (traps *maillog.Traps, localDomains []string, err error) {
+	if !all.HasDomains() {
+		return all, nil, nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	domains, _, err := LocalDomains(ctx, mta, cfg.OwnDomains)
-	traps, localDomains = cfg.Traps.WithoutDomains(domains)
+	domains, _, err := LocalDomains(ctx, mta, ownDomains)
+	traps, localDomains = all.WithoutDomains(domains)
 	return traps, localDomains, err
 }
 

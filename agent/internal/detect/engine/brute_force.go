@@ -18,7 +18,7 @@ func (e *Engine) observeLogin(event *maillog.Event) {
 	}
 	e.out.Cases = result.Cases
 	for _, client := range result.SourcesToBlock {
-		source := e.opts.Config.SourceOf(client)
+		source := e.sourceOf(client)
 		if source.Contains(event.Source) {
 			client = event.Source
 		}

@@ -22,7 +22,7 @@ func (e *Engine) requestListQueries(event *maillog.Event) {
 	// Old lines cause no queries, so that reading a log from the beginning does not use up the daily budget. The age is
 	// computed in seconds, because subtracting two time.Time values would cost more than the rest of this function.
 	age := e.at.Trusted().Unix() - event.Time.Unix()
-	if age > int64(e.opts.Config.Block.HalfLife/time.Second) && !event.Time.IsZero() {
+	if age > int64(e.opts.Scoring.Block.HalfLife/time.Second) && !event.Time.IsZero() {
 		return
 	}
 	if event.Kind == maillog.DNSBLReject {
@@ -56,7 +56,7 @@ type ConfirmedRejections struct {
 }
 
 func (in ConfirmedRejections) apply(e *Engine) {
-	points := e.opts.Config.Weights[maillog.DNSBLReject]
+	points := e.opts.Scoring.Weights[maillog.DNSBLReject]
 	if v, ok := e.opts.History.ObserveConfirmedRejects(in.Client, in.Count, points, e.at.Now); ok {
 		e.decideScored(&v, in.Client)
 	}
@@ -76,14 +76,14 @@ func (in RejectedClient) apply(e *Engine) {
 		return
 	}
 
-	prefix := e.opts.Config.SourceOf(in.Source)
+	prefix := e.sourceOf(in.Source)
 	v := score.Verdict{
 		Prefix:   prefix,
 		Source:   prefix,
 		Cause:    block.DNSBL,
 		Scope:    block.ScopeMX,
 		Since:    e.at.Now,
-		Until:    e.at.Now.Add(e.opts.Config.Block.Duration),
+		Until:    e.at.Now.Add(e.opts.Scoring.Block.Duration),
 		List:     dnsbl.ListNumber(in.List),
 		Evidence: score.Evidence{Lists: in.Description, First: in.First, Last: in.Last},
 	}
@@ -94,7 +94,7 @@ func (in RejectedClient) apply(e *Engine) {
 // limitWithoutTrials shortens a DNSBL block unless trials can free every sender that it covers. In an IPv6 network, the
 // listed hosts could end each trial before an unlisted one connects.
 func (e *Engine) limitWithoutTrials(v *score.Verdict) {
-	hasTrials := e.opts.Config.GivesTrialsToAll() && v.Prefix.IsSingleIP()
+	hasTrials := e.givesTrialsToAll() && v.Prefix.IsSingleIP()
 	limit := v.Since.Add(block.DNSBLTrialInterval)
 	if v.List != 0 && !hasTrials && v.Until.After(limit) {
 		v.Until = limit
@@ -114,7 +114,7 @@ func (in ListedSYN) apply(e *Engine) {
 		return
 	}
 
-	prefix := e.opts.Config.SourceOf(in.Client)
+	prefix := e.sourceOf(in.Client)
 	v := score.Verdict{
 		Prefix:        prefix,
 		Source:        prefix,

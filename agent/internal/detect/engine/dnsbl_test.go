@@ -63,7 +63,10 @@ func TestDNSBLBlockDuration(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			x := newFixture(t)
-			c.edit(x.opts.Config)
+			cfg := config.Default()
+			c.edit(cfg)
+			x.opts.Scoring = cfg.Scoring
+			x.opts.GivesTrials = cfg.GivesTrials()
 			for range 3 { // it never doubles
 				x.confirmListing(client)
 				x.wantBlockLeft(client, c.want)

@@ -14,7 +14,7 @@ import (
 // isForgiven reports whether an event is an offence from before an unblock of its client.
 func (e *Engine) isForgiven(event *maillog.Event) bool {
 	isLate := event.Time.Unix() < e.at.Trusted().Unix()
-	if !isLate || e.at.Backfill || e.opts.Config.Weights[event.Kind] <= 0 {
+	if !isLate || e.at.Backfill || e.opts.Scoring.Weights[event.Kind] <= 0 {
 		return false
 	}
 
@@ -35,7 +35,7 @@ func (e *Engine) liftForgivenBlocks(unblock *block.Entry) {
 	blocks, _ := e.opts.Table.Inside(unblock.Prefix, 0, e.at.Now)
 	for _, b := range append(blocks, e.opts.Table.CoveringBlocks(unblock.Prefix, e.at.Now)...) {
 		isOwn := b.Origin == e.opts.Node && isScored(&b)
-		isOfClient := b.Prefix.Bits() >= e.opts.Config.SourceOf(b.Prefix.Addr()).Bits()
+		isOfClient := b.Prefix.Bits() >= e.sourceOf(b.Prefix.Addr()).Bits()
 		isInside := b.Prefix.Bits() >= unblock.Prefix.Bits()
 		if isOwn && isOfClient && isInside && e.forgives(unblock, e.standing(b.Prefix.Addr()).Evidence.Last) {
 			e.lift(b.Prefix, b.Cause, "client that was unblocked after its offences")

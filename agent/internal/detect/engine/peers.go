@@ -49,7 +49,7 @@ func (q *peerQueries) record(client netip.Addr, now time.Time) (deadline time.Ti
 // prefixes wider than /64, which the peers cannot use, or if the client is behind NAT64, because shared scores identify
 // an IPv6 client by its /64.
 func (e *Engine) SharesScoreOf(client netip.Addr) bool {
-	return client.Is4() || e.opts.Config.Block.IPv6Prefix >= block.SourceBits6 && !netkey.IsTranslated(client)
+	return client.Is4() || e.opts.Scoring.Block.IPv6Prefix >= block.SourceBits6 && !netkey.IsTranslated(client)
 }
 
 // concernsPeers reports whether an event changes a score that the peers should know. Failed logins are not shared.
@@ -61,7 +61,7 @@ func (e *Engine) concernsPeers(event *maillog.Event) bool {
 		_, wasAsked := e.peers.askedAt[block.SourceOf(event.Source, block.SourceBits6)]
 		return wasAsked
 	}
-	return e.opts.Config.Weights[event.Kind] > 0 && event.Kind != maillog.AuthFailure
+	return e.opts.Scoring.Weights[event.Kind] > 0 && event.Kind != maillog.AuthFailure
 }
 
 // PeersAlive is the input for the state of the cluster. It is true if any peer can reply.
@@ -121,7 +121,7 @@ const loginExemptionRule = "user logins from its network"
 // Exemptions returns the never-block rules that keep the blocks of peers from affecting this node's users and its main
 // senders.
 func (e *Engine) Exemptions(now time.Time) (list []block.Never) {
-	if e.opts.Config.Cluster == nil {
+	if !e.opts.Clustered {
 		return nil
 	}
 	for _, x := range e.opts.History.Exemptions(now) {

@@ -43,14 +43,15 @@ func newFixture(t *testing.T) *fixture {
 	cfg := config.Default()
 	table := block.New(block.Options{Origin: "mx1"})
 	x.Engine = New(Options{
-		Config:    cfg,
-		Node:      "mx1",
-		Table:     table,
-		History:   history.New(Scoring(cfg.Scoring, table, 0)),
-		Logins:    accounts.New(cfg.Privacy.Retention),
-		Trials:    trials.New(1),
-		Allowlist: x,
-		Listings:  x,
+		Scoring:     cfg.Scoring,
+		GivesTrials: cfg.GivesTrials(),
+		Node:        "mx1",
+		Table:       table,
+		History:     history.New(Scoring(cfg.Scoring, table, 0)),
+		Logins:      accounts.New(cfg.Privacy.Retention),
+		Trials:      trials.New(1),
+		Allowlist:   x,
+		Listings:    x,
 	})
 	return x
 }

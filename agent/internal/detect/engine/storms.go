@@ -30,7 +30,7 @@ func (e *Engine) observeStorm(event *maillog.Event, isServerFault bool, now time
 		return
 	}
 
-	client := e.opts.Config.SourceOf(event.Source)
+	client := e.sourceOf(event.Source)
 	if !client.IsSingleIP() && e.opts.Table.CheckExemption(singleAddress(event.Source), now) != nil {
 		return // its events must not count against its neighbors
 	}

@@ -53,7 +53,7 @@ func (e *Engine) findClient(a netip.Addr, matches func(netip.Prefix) bool) (neti
 	if a.Is4() {
 		return netip.Prefix{}, false
 	}
-	source := e.opts.Config.SourceOf(a)
+	source := e.sourceOf(a)
 	return source, matches(source)
 }
 
@@ -111,7 +111,7 @@ func (e *Engine) observeInTrial(b *trials.Block, event *maillog.Event) {
 		offence.Points = e.observe(event)
 	}
 
-	weight := e.opts.Config.Weights[event.Kind]
+	weight := e.opts.Scoring.Weights[event.Kind]
 	isRank := event.FromPostscreen && event.DNSBLZone == nil // postscreen may still pass the client, or drop it silently
 	if event.Kind == maillog.DNSBLReject && !isRank {
 		offence.Points = weight * float64(event.Count) // the scorer waits for a confirmation

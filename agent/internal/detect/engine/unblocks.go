@@ -21,7 +21,7 @@ func (in Unblocked) apply(e *Engine) {
 	e.opts.History.ResetMany(in)
 	e.opts.Trials.Forget(in, e.at.Now)
 	for _, p := range in {
-		if source := e.opts.Config.SourceOf(p.Addr()); p.Bits() > source.Bits() {
+		if source := e.sourceOf(p.Addr()); p.Bits() > source.Bits() {
 			p = source
 		}
 		e.out.Resets = append(e.out.Resets, p)
@@ -34,7 +34,7 @@ const maxPendingResets = 10_000
 // scheduleReset resets the scores in a prefix. Networks wait for the next Tick, so that they share one scan.
 func (e *Engine) scheduleReset(p netip.Prefix) {
 	switch {
-	case p.Bits() >= e.opts.Config.SourceOf(p.Addr()).Bits():
+	case p.Bits() >= e.sourceOf(p.Addr()).Bits():
 		Unblocked{p}.apply(e)
 	case len(e.pendingResets) < maxPendingResets:
 		e.pendingResets = append(e.pendingResets, p)
@@ -127,7 +127,7 @@ func (e *Engine) applyLift(entry block.Entry) bool {
 type Proxy netip.Addr
 
 func (in Proxy) apply(e *Engine) {
-	source := e.opts.Config.SourceOf(netip.Addr(in))
+	source := e.sourceOf(netip.Addr(in))
 	isBlocked := slices.ContainsFunc(e.opts.Table.CoveringBlocks(source, e.at.Now), func(b block.Entry) bool {
 		return b.Origin == e.opts.Node && b.Prefix == source && b.Cause == block.ProtocolAbuse
 	})

@@ -72,7 +72,7 @@ type Container struct {
 
 // Inspect finds the containers that listen on a mail port. It returns filesPerContainer open files for each. It needs
 // CAP_SYS_ADMIN and CAP_SYS_PTRACE. After inspectTimeout, or when ctx is done, it returns what it has found so far.
-func Inspect(ctx context.Context, cfg *config.Config) (r Report, files []*os.File, err error) {
+func Inspect(ctx context.Context, protected config.Ports) (r Report, files []*os.File, err error) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
@@ -85,31 +85,31 @@ func Inspect(ctx context.Context, cfg *config.Config) (r Report, files []*os.Fil
 	if err != nil {
 		return r, nil, err
 	}
-	listeners := onPorts(all, cfg.MXPorts)
+	listeners := onPorts(all, protected.MX)
 	r.HostForwards = host.hasOwner(searchCtx, portForwarders, listeners)
 	r.PodmanForwards = r.HostForwards && host.hasOwner(searchCtx, podmanForwarders, listeners)
 	r.HostServes, r.Confined = len(listeners) > 0 && !r.HostForwards, isConfined()
-	found, err := r.search(searchCtx, others, host.dockerPorts(searchCtx, all), cfg)
+	found, err := r.search(searchCtx, others, host.dockerPorts(searchCtx, all), protected)
 	if err != nil {
 		return Report{}, nil, err
 	}
 	r.TimedOut = searchCtx.Err() != nil
-	r.limitContainers(found, cfg)
+	r.limitContainers(found, protected)
 
 	// A container with hung storage or with countless processes must not use up the time of the others.
 	var workers sync.WaitGroup
 	workers.Go(func() {
 		r.HostPostfix, r.HostReadError = host.readPostfixConfig(ctx, listeners)
-		r.addUnprotected(netip.Addr{}, host.unprotectedSMTPPorts(ctx, all, cfg))
+		r.addUnprotected(netip.Addr{}, host.unprotectedSMTPPorts(ctx, all, protected))
 	})
 	for _, c := range found {
-		workers.Go(func() { c.inspectProcesses(ctx, cfg) })
+		workers.Go(func() { c.inspectProcesses(ctx, protected) })
 	}
 	workers.Wait()
 	r.TimedOut = r.TimedOut || ctx.Err() != nil
 
 	for _, c := range found {
-		r.addUnprotectedOf(c, cfg)
+		r.addUnprotectedOf(c, protected)
 		if !c.isReported {
 			continue
 		}
@@ -140,13 +140,13 @@ type inspectedContainer struct {
 
 // limitContainers chooses the containers to report. If too many listen on a mail port, it prefers those that are most
 // likely to receive mail from other hosts.
-func (r *Report) limitContainers(found []*inspectedContainer, cfg *config.Config) {
+func (r *Report) limitContainers(found []*inspectedContainer, protected config.Ports) {
 	priority := func(c *inspectedContainer) int {
 		publishesMX := slices.ContainsFunc(c.published, func(p publishedPort) bool {
-			return slices.Contains(cfg.MXPorts, p.listener.Port)
+			return slices.Contains(protected.MX, p.listener.Port)
 		})
 		switch {
-		case c.receivesAny(cfg.MXPorts), publishesMX:
+		case c.receivesAny(protected.MX), publishesMX:
 			return 0
 		case len(c.Forwarded) > 0:
 			return 1
@@ -166,7 +166,7 @@ func (r *Report) limitContainers(found []*inspectedContainer, cfg *config.Config
 }
 
 // inspectProcesses sets the details that depend on the container's processes and files.
-func (c *inspectedContainer) inspectProcesses(ctx context.Context, cfg *config.Config) {
+func (c *inspectedContainer) inspectProcesses(ctx context.Context, protected config.Ports) {
 	if c.isReported {
 		listeners := onPorts(c.listeners, c.Ports)
 		c.Postfix, c.ReadError = c.group.readPostfixConfig(ctx, listeners)
@@ -176,7 +176,7 @@ func (c *inspectedContainer) inspectProcesses(ctx context.Context, cfg *config.C
 		}
 	}
 	if c.isReachable() {
-		c.otherSMTPPorts = c.group.unprotectedSMTPPorts(ctx, c.listeners, cfg)
+		c.otherSMTPPorts = c.group.unprotectedSMTPPorts(ctx, c.listeners, protected)
 	}
 }
 

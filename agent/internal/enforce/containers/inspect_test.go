@@ -18,7 +18,6 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
@@ -165,10 +164,10 @@ func (n *testNamespace) serve(command string, addrs ...string) {
 func (n *testNamespace) find() (t *Tracker, notes string) {
 	n.t.Helper()
 	n.t.Setenv("PATH", "") // hide the machine's postconf
-	cfg := config.Default()
-	cfg.Interfaces = []string{"eth0"}
+	o := defaultOptions()
+	o.Interfaces = []string{"eth0"}
 	n.do(func() error {
-		t = Find(n.t.Context(), cfg)
+		t = Find(n.t.Context(), o)
 		notes = strings.Join(t.Notes(), "\n")
 		return t.lastErr
 	})

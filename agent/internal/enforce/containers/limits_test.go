@@ -79,7 +79,7 @@ func TestTimeoutCausesNote(t *testing.T) {
 	t.Setenv("PATH", "")
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
-	tracker := newTracker(config.Default())
+	tracker := newTracker(defaultOptions())
 	defer tracker.Close()
 	for _, ctx := range []context.Context{expired, t.Context()} {
 		host.do(func() error {
@@ -113,8 +113,8 @@ func TestTooManyContainers(t *testing.T) {
 	found[0].Ports = nil
 	found[maxContainers+1].Forwarded = map[uint16]uint16{25: 25}
 	found[maxContainers+2].published = []publishedPort{{sessions.Listener{Port: 25}, 25}}
-	tracker := &Tracker{cfg: config.Default()}
-	tracker.lastReport.limitContainers(found, tracker.cfg)
+	tracker := &Tracker{opts: defaultOptions()}
+	tracker.lastReport.limitContainers(found, tracker.opts.Ports)
 	const want = "stay open in 172.17.0.40, 172.17.0.41;"
 	if notes := strings.Join(tracker.Notes(), "\n"); !strings.Contains(notes, want) {
 		t.Errorf("the notes are %q, want %q in them", notes, want)
@@ -122,9 +122,9 @@ func TestTooManyContainers(t *testing.T) {
 }
 
 func TestStartDoesNotWaitForSlowInspection(t *testing.T) {
-	tracker := newTracker(config.Default())
+	tracker := newTracker(defaultOptions())
 	synctest.Test(t, func(t *testing.T) {
-		tracker.inspectAsRoot = func(context.Context, *config.Config) (Report, []*os.File, error) {
+		tracker.inspectAsRoot = func(context.Context, config.Ports) (Report, []*os.File, error) {
 			time.Sleep(inspectTimeout)
 			return Report{}, nil, os.ErrDeadlineExceeded
 		}
@@ -142,8 +142,8 @@ func TestStartDoesNotWaitForSlowInspection(t *testing.T) {
 }
 
 func TestRunReportsLateResult(t *testing.T) {
-	tracker := newTracker(config.Default())
-	tracker.inspectAsRoot = func(context.Context, *config.Config) (Report, []*os.File, error) { return Report{}, nil, nil }
+	tracker := newTracker(defaultOptions())
+	tracker.inspectAsRoot = func(context.Context, config.Ports) (Report, []*os.File, error) { return Report{}, nil, nil }
 	tracker.lateResult = make(chan struct{})
 	close(tracker.lateResult)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -43,11 +43,11 @@ func portsOf(listeners []sessions.Listener) (ports []uint16) {
 
 // unprotectedListeners returns the listeners whose port is not protected. It omits those on an address that the config
 // exempts, because protecting their port would have no effect.
-func unprotectedListeners(all []sessions.Listener, cfg *config.Config) []sessions.Listener {
-	protected := cfg.CandidatePorts()
+func unprotectedListeners(all []sessions.Listener, protected config.Ports) []sessions.Listener {
+	candidates := protected.Candidates()
 	return slices.DeleteFunc(slices.Clone(all), func(l sessions.Listener) bool {
-		isExempt := slices.ContainsFunc(cfg.Exempt, func(p netip.Prefix) bool { return p.Contains(l.Addr) })
-		return isExempt || slices.Contains(protected, l.Port)
+		isExempt := protected.IsExempt(l.Addr)
+		return isExempt || slices.Contains(candidates, l.Port)
 	})
 }
 
@@ -64,8 +64,8 @@ func postfixPorts(ctx context.Context, listeners []sessions.Listener, snapshot *
 
 // unprotectedSMTPPorts returns the ports that are not protected although the group accepts SMTP on them. The argument
 // all holds the listeners of the group's namespace. The result may contain duplicates.
-func (g *processGroup) unprotectedSMTPPorts(ctx context.Context, all []sessions.Listener, cfg *config.Config) []uint16 {
-	unprotected := unprotectedListeners(all, cfg)
+func (g *processGroup) unprotectedSMTPPorts(ctx context.Context, all []sessions.Listener, protected config.Ports) []uint16 {
+	unprotected := unprotectedListeners(all, protected)
 	ports := portsOf(onPorts(unprotected, standardSMTPPorts))
 	if snapshot, _ := g.readPostfixConfig(ctx, unprotected); snapshot != nil {
 		ports = append(ports, postfixPorts(ctx, unprotected, snapshot)...)
@@ -77,10 +77,10 @@ func (g *processGroup) unprotectedSMTPPorts(ctx context.Context, all []sessions.
 		}
 	}
 	if alternatives := onPorts(unprotected, alternativeSMTPPorts); len(alternatives) > 0 {
-		knownPorts := slices.Concat(cfg.MXPorts, cfg.SubmissionPorts, standardSMTPPorts)
+		knownPorts := slices.Concat(protected.MX, protected.Submission, standardSMTPPorts)
 		for h := range g.holders(ctx, nil, slices.Concat(alternatives, onPorts(all, knownPorts))) {
 			if len(onPorts(h.listeners, knownPorts)) > 0 {
-				ports = append(ports, portsOf(onPorts(unprotectedListeners(h.listeners, cfg), alternativeSMTPPorts))...)
+				ports = append(ports, portsOf(onPorts(unprotectedListeners(h.listeners, protected), alternativeSMTPPorts))...)
 			}
 		}
 	}
@@ -127,18 +127,18 @@ func (c *inspectedContainer) isReachable() bool { return c.hasOwnAddress() || le
 // addUnprotectedOf records the unprotected ports through which other hosts reach the SMTP listeners of a container.
 // Mail containers often have internal SMTP ports, so a port counts only if it is published, or if the container is on
 // a macvlan or ipvlan network or has a public address.
-func (r *Report) addUnprotectedOf(c *inspectedContainer, cfg *config.Config) {
+func (r *Report) addUnprotectedOf(c *inspectedContainer, protected config.Ports) {
 	if c.hasOwnAddress() {
 		r.addUnprotected(c.Addr, c.otherSMTPPorts)
 	}
-	smtpPorts := slices.Concat(cfg.MXPorts, standardSMTPPorts, c.otherSMTPPorts)
+	smtpPorts := slices.Concat(protected.MX, standardSMTPPorts, c.otherSMTPPorts)
 	var onHost []sessions.Listener
 	for _, p := range c.published {
 		if slices.Contains(smtpPorts, p.innerPort) {
 			onHost = append(onHost, p.listener)
 		}
 	}
-	r.addUnprotected(netip.Addr{}, portsOf(unprotectedListeners(onHost, cfg)))
+	r.addUnprotected(netip.Addr{}, portsOf(unprotectedListeners(onHost, protected)))
 }
 
 // addUnprotected adds ports to r.Unprotected.

@@ -6,7 +6,6 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -52,8 +51,8 @@ func readMulticastLists() string {
 }
 
 // unprotectedInterfaces returns the names of those of the host's interfaces whose packets do not pass the filter.
-func unprotectedInterfaces(indexes []int, cfg *config.Config) (names []string) {
-	protected, _ := bpf.ResolveInterfaces(cfg.Interfaces) // attaching the filter reports this error
+func unprotectedInterfaces(indexes []int, patterns []string) (names []string) {
+	protected, _ := bpf.ResolveInterfaces(patterns) // attaching the filter reports this error
 	links, _ := netlink.LinkList()
 	for _, l := range links {
 		if slices.Contains(indexes, l.Attrs().Index) && !passesFilter(l, links, protected) {

@@ -25,7 +25,7 @@ import (
 // search returns the attached network namespaces that listen on a mail port or that other hosts can reach. It sets
 // r.Attached and r.Visible. The argument published is the result of dockerPorts. If ctx is done, search stops early.
 func (r *Report) search(
-	ctx context.Context, groups []*processGroup, published map[netip.Addr][]publishedPort, cfg *config.Config,
+	ctx context.Context, groups []*processGroup, published map[netip.Addr][]publishedPort, protected config.Ports,
 ) (found []*inspectedContainer, err error) {
 	bridgesByID, err := attachedNamespaces()
 	if err != nil {
@@ -34,7 +34,7 @@ func (r *Report) search(
 	r.Attached = len(bridgesByID)
 	targets := sync.OnceValue(func() map[netip.AddrPort]uint16 {
 		// Without conntrack, selectServers draws conclusions from the listeners.
-		targets, _ := sessions.ForwardingTargets(cfg.CandidatePorts())
+		targets, _ := sessions.ForwardingTargets(protected.Candidates())
 		return targets
 	})
 	for _, group := range vethsFirst(ctx, groups, bridgesByID) {
@@ -63,7 +63,7 @@ func (r *Report) search(
 		for _, addr := range c.addrs {
 			c.published = append(c.published, published[addr]...)
 		}
-		c.Ports = portsOf(onPorts(c.listeners, slices.AppendSeq(cfg.CandidatePorts(), maps.Keys(c.Forwarded))))
+		c.Ports = portsOf(onPorts(c.listeners, slices.AppendSeq(protected.Candidates(), maps.Keys(c.Forwarded))))
 		if len(c.Ports) > 0 || c.isReachable() {
 			found = append(found, c)
 		}

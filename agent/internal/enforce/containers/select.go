@@ -18,12 +18,12 @@ type selection struct {
 
 // selectServers decides which containers serve the protected SMTP ports. A forwarded connection proves that a container
 // does. Until there is one, a container that listens on an MX port is assumed to, if mayAssume agrees.
-func selectServers(all []*Container, mayAssume func(*Container) bool, cfg *config.Config) (s selection) {
+func selectServers(all []*Container, mayAssume func(*Container) bool, protected config.Ports) (s selection) {
 	filter := func(list []*Container, keep func(*Container) bool) []*Container {
 		return slices.DeleteFunc(slices.Clone(list), func(c *Container) bool { return !keep(c) })
 	}
-	listensOnMX := func(c *Container) bool { return overlap(c.Ports, cfg.MXPorts) }
-	candidates := filter(all, func(c *Container) bool { return c.receivesAny(cfg.MXPorts) })
+	listensOnMX := func(c *Container) bool { return overlap(c.Ports, protected.MX) }
+	candidates := filter(all, func(c *Container) bool { return c.receivesAny(protected.MX) })
 	s.proven = len(candidates) > 0
 	if !s.proven {
 		candidates = filter(all, func(c *Container) bool { return listensOnMX(c) && mayAssume(c) })
@@ -44,7 +44,7 @@ func selectServers(all []*Container, mayAssume func(*Container) bool, cfg *confi
 		s.server = servers[0]
 	}
 	s.serving = filter(all, func(c *Container) bool {
-		return slices.Contains(candidates, c) || c.receivesAny(cfg.SubmissionPorts)
+		return slices.Contains(candidates, c) || c.receivesAny(protected.Submission)
 	})
 	return s
 }

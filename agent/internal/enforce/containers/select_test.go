@@ -40,7 +40,7 @@ func TestSelectServersFindsPublishedContainer(t *testing.T) {
 		{"another server and a relay on its network", list{highPort, appRelay}, false, highPort, list{highPort}},
 		{"separate submission server", list{published, submitter}, false, published, list{published, submitter}},
 	} {
-		if got := selectServers(c.all, func(*Container) bool { return !c.hostServes }, config.Default()); got.server != c.server || !slices.Equal(got.serving, c.serving) {
+		if got := selectServers(c.all, func(*Container) bool { return !c.hostServes }, config.Default().Ports); got.server != c.server || !slices.Equal(got.serving, c.serving) {
 			t.Errorf("%s: got server %+v and %d serving containers", c.name, got.server, len(got.serving))
 		}
 	}

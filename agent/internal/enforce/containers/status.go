@@ -55,7 +55,7 @@ func (t *Tracker) Notes() []string {
 func (t *Tracker) podmanNotes() []string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.lastReport.PodmanForwards || len(t.cfg.Logs) > 0 || t.cfg.NoLogs {
+	if !t.lastReport.PodmanForwards || !t.opts.DiscoversLogs {
 		return nil
 	}
 	return []string{"the mail server runs in Podman, whose containers' logs are not discovered; " +
@@ -85,7 +85,7 @@ func (t *Tracker) Unprotected() (notes []string) {
 			"extend `ports.mx` or `ports.submission` in the config", server, control.PortList(unprotected[addr])))
 	}
 	for _, c := range direct {
-		for _, name := range unprotectedInterfaces(c.Parents, t.cfg) {
+		for _, name := range unprotectedInterfaces(c.Parents, t.opts.Interfaces) {
 			notes = append(notes, fmt.Sprintf("container %s is on a macvlan or ipvlan network whose parent %s is not "+
 				"protected, so blocked clients can still reach it; add %[2]s to `interfaces` in the config", c.Addr, name))
 		}
@@ -99,7 +99,7 @@ func (t *Tracker) secondServerNotes() (notes []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.tracked {
-		if c.hasParent() && overlap(c.Ports, t.cfg.MXPorts) && !slices.Contains(t.selected.serving, c.Container) {
+		if c.hasParent() && overlap(c.Ports, t.opts.Ports.MX) && !slices.Contains(t.selected.serving, c.Container) {
 			notes = append(notes, fmt.Sprintf("container %s is a second mail server, on a macvlan or ipvlan network; "+
 				"the connections of blocked clients are closed, but its floods are not detected and its settings are "+
 				"not used; see `mxshieldctl manual containers`", c.Addr))

@@ -29,13 +29,21 @@ const (
 	startTimeout = 2 * time.Second // how long the agent's start waits for the first inspection
 )
 
+// Options holds the settings of a Tracker.
+type Options struct {
+	Ports         config.Ports
+	Interfaces    []string // names or patterns of the protected interfaces
+	OwnDomains    []string
+	DiscoversLogs bool // whether the agent finds the logs itself
+}
+
 // A Tracker follows the containers that run a mail server. A nil Tracker finds none. It is safe for concurrent use.
 type Tracker struct {
-	cfg           *config.Config
+	opts          Options
 	sessions      sessions.Set
 	hasOwnDomains atomic.Bool // whether the config lists the mail domains
 	// inspectAsRoot calls Inspect with the necessary privileges.
-	inspectAsRoot func(context.Context, *config.Config) (Report, []*os.File, error)
+	inspectAsRoot func(context.Context, config.Ports) (Report, []*os.File, error)
 	cancelStart   context.CancelFunc // cancels the inspection of Start; nil after Find
 	lateResult    chan struct{}      // closed when that inspection ends; nil unless Start returned before it
 
@@ -60,23 +68,23 @@ type trackedContainer struct {
 }
 
 // Find returns a Tracker with the containers that are running now. The caller must close it.
-func Find(ctx context.Context, cfg *config.Config) *Tracker {
-	t := newTracker(cfg)
+func Find(ctx context.Context, o Options) *Tracker {
+	t := newTracker(o)
 	t.inspect(ctx)
 	return t
 }
 
 // Start is like Find, but returns after startTimeout at the latest. The inspection then continues in the background,
 // and Run reports its result as a change.
-func Start(ctx context.Context, cfg *config.Config) *Tracker {
-	t := newTracker(cfg)
+func Start(ctx context.Context, o Options) *Tracker {
+	t := newTracker(o)
 	t.start(ctx)
 	return t
 }
 
-func newTracker(cfg *config.Config) *Tracker {
-	t := &Tracker{cfg: cfg, inspectAsRoot: inspectAsRoot, mta: mtaconf.DiscoverOptions{NotFoundYet: !hasLocalPostfix()}}
-	t.Configure(cfg)
+func newTracker(o Options) *Tracker {
+	t := &Tracker{opts: o, inspectAsRoot: inspectAsRoot, mta: mtaconf.DiscoverOptions{NotFoundYet: !hasLocalPostfix()}}
+	t.SetOwnDomains(o.OwnDomains)
 	return t
 }
 
@@ -94,10 +102,10 @@ func (t *Tracker) start(ctx context.Context) {
 	}
 }
 
-// Configure applies a reloaded config.
-func (t *Tracker) Configure(cfg *config.Config) {
+// SetOwnDomains applies the own_domains of a reloaded config.
+func (t *Tracker) SetOwnDomains(domains []string) {
 	if t != nil {
-		t.hasOwnDomains.Store(len(cfg.OwnDomains) > 0)
+		t.hasOwnDomains.Store(len(domains) > 0)
 	}
 }
 
@@ -239,7 +247,7 @@ func (t *Tracker) observeHost() (hostState, []sessions.Listener) {
 	for i, l := range veths {
 		indexes[i] = l.Attrs().Index
 	}
-	mx := onPorts(listeners, t.cfg.MXPorts)
+	mx := onPorts(listeners, t.opts.Ports.MX)
 	ports := slices.DeleteFunc(portsOf(listeners), func(p uint16) bool { return p >= firstEphemeralPort })
 	return hostState{
 		interfaces:  fmt.Sprint(indexes, readMulticastLists()),
@@ -269,14 +277,14 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 	host, listeners := t.observeHost()
 	localPostfix := hasLocalPostfix()
 	t.swapObserved(host)
-	report, files, err := t.inspectAsRoot(ctx, t.cfg)
+	report, files, err := t.inspectAsRoot(ctx, t.opts.Ports)
 	timedOut := report.TimedOut || errors.Is(err, os.ErrDeadlineExceeded)
 	if !host.hasVeths { // no port can be forwarded to a container, so a listener is the mail server
 		report.HostServes = host.listensOnMX
 		err = nil
 	}
 	if localPostfix { // postconf also works if the root helper is unavailable or cannot see the host's processes
-		report.addUnprotected(netip.Addr{}, postfixPorts(ctx, unprotectedListeners(listeners, t.cfg), nil))
+		report.addUnprotected(netip.Addr{}, postfixPorts(ctx, unprotectedListeners(listeners, t.opts.Ports), nil))
 	}
 	var found []*trackedContainer
 	for i := range report.Containers {
@@ -305,9 +313,9 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 }
 
 // inspectAsRoot calls Inspect, through the root helper unless this process is root.
-func inspectAsRoot(ctx context.Context, cfg *config.Config) (r Report, files []*os.File, err error) {
+func inspectAsRoot(ctx context.Context, protected config.Ports) (r Report, files []*os.File, err error) {
 	if os.Geteuid() == 0 {
-		return Inspect(ctx, cfg)
+		return Inspect(ctx, protected)
 	}
 	if files, err = privsep.InspectContainers(ctx, &r); err == nil && len(files) != len(r.Containers)*filesPerContainer {
 		err = errors.New("the hook service passed the wrong number of files")
@@ -379,7 +387,7 @@ func (t *Tracker) selectLocked() (changed bool) {
 	for i, c := range t.tracked {
 		all[i] = c.Container
 	}
-	t.selected = selectServers(all, t.mayAssumeLocked, t.cfg)
+	t.selected = selectServers(all, t.mayAssumeLocked, t.opts.Ports)
 	t.hostHasServed = t.hostHasServed || t.lastReport.HostServes
 	if t.selected.proven && t.selected.server != nil {
 		t.provenAddr = t.selected.server.Addr
@@ -388,7 +396,7 @@ func (t *Tracker) selectLocked() (changed bool) {
 	for i, c := range t.tracked {
 		translated := maps.Clone(c.Forwarded)
 		maps.DeleteFunc(translated, func(inner, _ uint16) bool {
-			return slices.Contains(t.cfg.CandidatePorts(), inner)
+			return slices.Contains(t.opts.Ports.Candidates(), inner)
 		})
 		members[i] = sessions.Container{
 			Namespace:   c.namespace,

@@ -8,6 +8,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
+// defaultOptions returns the options that an empty config file gives.
+func defaultOptions() Options {
+	cfg := config.Default()
+	return Options{Ports: cfg.Ports, Interfaces: cfg.Interfaces, DiscoversLogs: true}
+}
+
 func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
 	postfix := func(addr string, forwarded map[uint16]uint16) *Container {
 		return &Container{
@@ -23,7 +29,7 @@ func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
 	unreadable := &Container{Addr: server.Addr, Ports: server.Ports, ReadError: "timeout"}
 	macvlan := postfix("192.0.2.30", nil)
 	macvlan.Parents = []int{2}
-	tracker := &Tracker{cfg: config.Default(), localPostfix: true}
+	tracker := &Tracker{opts: defaultOptions(), localPostfix: true}
 	for _, step := range []struct {
 		name       string
 		running    []*Container
@@ -53,11 +59,11 @@ func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
 }
 
 func TestPodmanNoteAsksForLogs(t *testing.T) {
-	tracker := &Tracker{cfg: config.Default(), lastReport: Report{PodmanForwards: true}}
+	tracker := &Tracker{opts: defaultOptions(), lastReport: Report{PodmanForwards: true}}
 	if notes := tracker.Notes(); len(notes) != 1 {
 		t.Errorf("without `logs`: got notes %q, want one", notes)
 	}
-	tracker.cfg.Logs = []config.Log{{Stdin: true}}
+	tracker.opts.DiscoversLogs = false
 	if notes := tracker.Notes(); len(notes) != 0 {
 		t.Errorf("with `logs`: got notes %q, want none", notes)
 	}

@@ -3,7 +3,6 @@ package datapath
 import (
 	"errors"
 	"log/slog"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -50,10 +49,10 @@ func newAttachment(o *Options, onAttach func()) *Attachment {
 		log:            o.Log,
 		warnings:       o.Warnings,
 		shield:         o.Shield,
-		wantGenericXDP: o.Config.Attach == string(bpf.Generic),
-		markerDir:      filepath.Dir(o.Config.StatePath),
+		wantGenericXDP: o.Attach == bpf.Generic,
+		markerDir:      o.StateDir,
 		onAttach:       onAttach,
-		socket:         o.Config.Socket,
+		socket:         o.Socket,
 		table:          o.Table,
 	}
 	att.setOffMarker(o.OffMarker)

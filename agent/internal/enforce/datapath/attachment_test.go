@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 )
 
@@ -20,7 +19,7 @@ func TestShieldStaysOffWhenMarkerCannotBeWritten(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	// The marker cannot be written, because its directory is a regular file.
 	p := newAttachment(&Options{
-		Config:   &config.Config{StatePath: filepath.Join(file, "state.db")},
+		StateDir: file,
 		Table:    block.New(block.Options{Origin: "mx1"}),
 		Warnings: health.NewWarnings(log),
 		Log:      log,

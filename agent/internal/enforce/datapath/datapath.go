@@ -19,7 +19,12 @@ import (
 
 // Options holds the dependencies of the components that New creates.
 type Options struct {
-	Config    *config.Config
+	Ports    config.Ports
+	Attach   bpf.Mode
+	NoLogs   bool   // whether the agent is configured to read no logs
+	StateDir string // directory of the state file
+	Socket   string // path of the control socket
+
 	Shield    *bpf.Shield     // nil in a dry run
 	OffMarker *control.Marker // record of a `mxshieldctl off` from before the agent started, or nil
 	Table     *block.Table

@@ -1,47 +1,30 @@
 package datapath
 
 import (
-	"log/slog"
 	"net/netip"
 
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/bpf"
 )
 
 // OpenShield loads the BPF programs into the kernel. In a dry run it returns nil.
-func OpenShield(cfg *config.Config, holdBudget int, log *slog.Logger, warnings *health.Warnings) (*bpf.Shield, error) {
-	if cfg.DryRun {
+func OpenShield(o bpf.Options, dryRun bool, warnings *health.Warnings) (*bpf.Shield, error) {
+	if dryRun {
 		// Detach the programs of a previous agent, because they would keep dropping packets. The programs of an agent
 		// that is still running must stay attached.
-		if err := bpf.InUse(cfg.Pins); err != nil {
+		if err := bpf.InUse(o.Pins); err != nil {
 			return nil, err
 		}
-		was, err := bpf.Off(cfg.Pins, false)
+		was, err := bpf.Off(o.Pins, false)
 		if len(was) > 0 {
-			log.Warn("dry run: detached the eBPF filter of a previous run", "interfaces", len(was))
+			o.Log.Warn("dry run: detached the eBPF filter of a previous run", "interfaces", len(was))
 		}
 		if err != nil {
 			warnings.Warn("dry_run", "cannot detach the eBPF filter of a previous run, so it may still drop packets", err)
 		}
 		return nil, nil
 	}
-	opts := filterOptions(cfg)
-	opts.Log = log
-	opts.HoldBudget = holdBudget
-	return OpenWithFallback(bpf.Open, opts, warnings)
-}
-
-// filterOptions returns the options of the filter that the config determines.
-func filterOptions(cfg *config.Config) bpf.Options {
-	return bpf.Options{
-		Pins: cfg.Pins, Interfaces: cfg.Interfaces, Attach: bpf.Mode(cfg.Attach),
-		MXPorts: cfg.MXPorts, SubmissionPorts: cfg.SubmissionPorts, Exempt: cfg.Exempt,
-		SYNPerSource: cfg.Limits.SYNPerSource, SYNTotal: cfg.Limits.SYNTotal, Flood: cfg.Limits.Flood,
-		Answers: cfg.TellBlocked.Enabled,
-		Trials:  true, // closing connections needs it too
-		Hold:    cfg.DNS.BeforeAccept,
-	}
+	return OpenWithFallback(bpf.Open, o, warnings)
 }
 
 // OpenWithFallback loads the BPF program by calling open. If the kernel rejects it, OpenWithFallback retries without

@@ -74,7 +74,7 @@ func (m *logMonitor) observeEvent(e *maillog.Event) {
 // check looks for unlogged connections. It reports whether the logs have stopped, and whether they lack the logins on
 // the protected IMAP and POP3 ports. It must be called every few seconds.
 func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
-	if m.opts.Config.NoLogs {
+	if m.opts.NoLogs {
 		return false, false
 	}
 
@@ -110,15 +110,14 @@ func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 
 // groupConnections returns the connections that the mail server has served, by group of ports.
 func (m *logMonitor) groupConnections(conns []clientConn, now time.Time, events *eventSummary) (mx, other []clientConn) {
-	cfg := m.opts.Config
 	// A log of the IMAP server that was never read has not stopped. The mailbox detector reports that case.
 	watchMailboxes := events.showsMailboxes || events.total == 0
 	for _, c := range conns {
 		switch {
 		case m.isHandledByAgent(c.peer.Addr(), now):
-		case slices.Contains(cfg.MXPorts, c.port):
+		case slices.Contains(m.opts.Ports.MX, c.port):
 			mx = append(mx, c)
-		case watchMailboxes || slices.Contains(cfg.SubmissionPorts, c.port):
+		case watchMailboxes || slices.Contains(m.opts.Ports.Submission, c.port):
 			other = append(other, c)
 		}
 	}
@@ -133,7 +132,7 @@ func (m *logMonitor) isHandledByAgent(a netip.Addr, now time.Time) bool {
 
 func (m *logMonitor) listEnded() (list []clientConn) {
 	if m.watcher == nil {
-		m.watcher = m.opts.Sessions.WatchPublicEnds(m.opts.Config.CandidatePorts())
+		m.watcher = m.opts.Sessions.WatchPublicEnds(m.opts.Ports.Candidates())
 	}
 	ended, err := m.watcher.Read()
 	if err != nil {
@@ -153,7 +152,7 @@ func (m *logMonitor) listEnded() (list []clientConn) {
 }
 
 func (m *logMonitor) listOpen() (list []clientConn) {
-	ports := m.opts.Config.CandidatePorts()
+	ports := m.opts.Ports.Candidates()
 	clients, err := m.opts.Sessions.Clients(ports)
 	if err != nil {
 		m.opts.Log.Debug("cannot list the mail server's connections", "error", err)

@@ -36,7 +36,7 @@ func (ps *Ports) protectedMailboxPorts() []uint16 {
 	if ps.opts.Shield == nil {
 		return nil
 	}
-	ports := slices.Concat(ps.detectedMailboxes().Ports, ps.opts.Config.SubmissionPorts)
+	ports := slices.Concat(ps.detectedMailboxes().Ports, ps.opts.Ports.Submission)
 	return slices.DeleteFunc(ports, func(p uint16) bool { return !slices.Contains(config.MailboxPorts, p) })
 }
 
@@ -44,7 +44,7 @@ func (ps *Ports) protectedMailboxPorts() []uint16 {
 func (ps *Ports) RestoreMailboxPorts() {
 	b := ps.opts.State.TakePersistedValue(mailboxKey)
 	var m mailboxState
-	if ps.opts.Config.PortsExplicit || ps.opts.Shield == nil || b == nil || json.Unmarshal(b, &m) != nil {
+	if ps.opts.Ports.Explicit || ps.opts.Shield == nil || b == nil || json.Unmarshal(b, &m) != nil {
 		return
 	}
 	m.Ports = slices.DeleteFunc(m.Ports, func(p uint16) bool { return !slices.Contains(config.MailboxPorts, p) })
@@ -53,7 +53,7 @@ func (ps *Ports) RestoreMailboxPorts() {
 
 // DetectMailboxPorts protects the ports of an IMAP/POP3 server that has started since the last call.
 func (ps *Ports) DetectMailboxPorts() {
-	if ps.opts.Config.PortsExplicit || ps.opts.Shield == nil {
+	if ps.opts.Ports.Explicit || ps.opts.Shield == nil {
 		return
 	}
 	found, err := ps.opts.Sessions.ListeningPorts(config.MailboxPorts)

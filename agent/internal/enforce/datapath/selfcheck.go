@@ -51,7 +51,7 @@ func (s *SelfCheck) CountLines(input string, lines, events int) {
 // addresses from protection, because the log does not show whether the client connected to one of them.
 func (s *SelfCheck) ObserveSession(e *maillog.Event, inTrial bool, now time.Time) {
 	s.logs.observeEvent(e)
-	if inTrial || e.Kind != maillog.Connect || s.opts.Shield == nil || s.attachment.OffMarker() != nil || len(s.opts.Config.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
+	if inTrial || e.Kind != maillog.Connect || s.opts.Shield == nil || s.attachment.OffMarker() != nil || len(s.opts.Ports.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
 		return
 	}
 	on := s.opts.Table.Decide(netip.PrefixFrom(e.Source, e.Source.BitLen()), now)

@@ -53,7 +53,7 @@ func TestWarnsWhenLogStops(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer l.Close()
-			d := agenttest.New(t, agenttest.Config(func(cfg *config.Config) { cfg.NoLogs = c.noLogs }))
+			d := agenttest.New(t, agenttest.Config(func(cfg *config.Config) { cfg.Logs.None = c.noLogs }))
 			defer d.SelfCheck.Close()
 			logLine := func(line string) {
 				line = time.Now().Format(time.RFC3339) + " mx1 " + line

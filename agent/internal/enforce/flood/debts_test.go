@@ -175,7 +175,7 @@ func TestSlowClientStallsBehindAFullQueueIfNothingCanBeClosed(t *testing.T) {
 	start := time.Now()
 	ctl := &controller{
 		opts: &Options{
-			Config:  config.Default(),
+			Ports:   config.Default().Ports,
 			Closer:  new(sessions.Closer),
 			History: history.New(score.DefaultConfig()),
 			OnStall: func(score.Stall) { stalls++ },

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
@@ -139,7 +138,6 @@ func TestAllowlistedAddressIsNotEvictedAsUnknown(t *testing.T) {
 	}
 	ctl := &controller{
 		opts: &Options{
-			Config:       &config.Config{},
 			Table:        table,
 			History:      history.New(score.DefaultConfig()),
 			IsResponding: func(netip.Addr) bool { return false },

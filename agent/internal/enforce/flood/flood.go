@@ -40,7 +40,10 @@ import (
 
 // Options holds the dependencies and callbacks for New.
 type Options struct {
-	Config     *config.Config
+	Enabled   bool // value of limits.flood
+	Ports     config.Ports
+	Resolvers []netip.AddrPort
+
 	Shield     *bpf.Shield
 	Closer     *sessions.Closer
 	Table      *block.Table

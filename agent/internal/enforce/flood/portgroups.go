@@ -28,15 +28,15 @@ type portGroup struct {
 
 // New returns the controllers of the port groups, or nil if flood control is disabled or unavailable.
 func New(o Options) (groups PortGroups) {
-	if !o.Config.Limits.Flood || o.Shield == nil || !o.Shield.HasAdmissionControl() {
+	if !o.Enabled || o.Shield == nil || !o.Shield.HasAdmissionControl() {
 		return nil
 	}
 	logIsBusy := wake.New()
 	priorities := newPriorities(&o)
 	closeErr := sessions.CheckKernel()
 	for _, d := range []portGroup{
-		{scope: bpf.ScopeMX, ports: o.Config.MXPorts, name: "the mail server"},
-		{scope: bpf.ScopeSubmission, ports: o.Config.SubmissionPorts, name: "the submission service"},
+		{scope: bpf.ScopeMX, ports: o.Ports.MX, name: "the mail server"},
+		{scope: bpf.ScopeSubmission, ports: o.Ports.Submission, name: "the submission service"},
 	} {
 		// Always create the controller for the MX ports, because it also updates the BPF map of known senders.
 		if d.scope == bpf.ScopeMX || len(d.ports) > 0 {

@@ -62,7 +62,7 @@ type priorities struct {
 
 func newPriorities(o *Options) *priorities {
 	lookups, err := newLookups(resolve.Options{
-		Servers: o.Config.DNS.Resolvers,
+		Servers: o.Resolvers,
 		Timeout: queryTimeout,
 		OnPanic: func(v any, stack []byte) { o.Panics.Record("DNS answer", v, stack) },
 	}, o.Lists)

@@ -89,7 +89,7 @@ func (ctl *controller) listSessions() ([]sessions.Session, error) {
 	opened, _ := ctl.opts.Containers.Sessions().PassiveOpens() // read the counter before listing, so that no new session is missed
 	ports := ctl.group.ports
 	if ctl.processLimit.SharedByAllPorts {
-		ports = slices.Concat(ctl.opts.Config.MXPorts, ctl.opts.Config.SubmissionPorts)
+		ports = ctl.opts.Ports.Configured()
 	}
 	all, err := ctl.opts.Containers.Sessions().List(ports)
 	if err != nil {

@@ -2,7 +2,6 @@ package flood
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"time"
 
@@ -94,7 +93,7 @@ type acceptQueues func(ports []uint16) (int, error)
 func (groups PortGroups) readOnce(queues *sessions.AcceptQueues) acceptQueues {
 	o := groups[0].opts
 	read := sync.OnceValues(func() (map[uint16]int, error) {
-		return queues.Lens(o.Containers.Sessions(), slices.Concat(o.Config.MXPorts, o.Config.SubmissionPorts))
+		return queues.Lens(o.Containers.Sessions(), o.Ports.Configured())
 	})
 	return func(ports []uint16) (n int, err error) {
 		lens, err := read()

@@ -2,7 +2,6 @@ package flood
 
 import (
 	"net/netip"
-	"slices"
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/bpf"
@@ -49,7 +48,7 @@ func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, list []
 
 // isExemptAddr reports whether the config excludes a local address from protection.
 func (ctl *controller) isExemptAddr(local netip.Addr) bool {
-	return slices.ContainsFunc(ctl.opts.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(local) })
+	return ctl.opts.Ports.IsExempt(local)
 }
 
 func (c *Sample) add(s *session) {
@@ -86,7 +85,7 @@ func countBySource(list []*session) map[netip.Prefix]int {
 func (ctl *controller) evict(list []*session) (closed []*session) {
 	for _, s := range list {
 		// sampleSessions does not see the public address of a container.
-		if len(ctl.opts.Config.Exempt) > 0 && ctl.isExemptAddr(s.PublicAddr()) {
+		if len(ctl.opts.Ports.Exempt) > 0 && ctl.isExemptAddr(s.PublicAddr()) {
 			continue
 		}
 		if ctl.closeErr == nil {

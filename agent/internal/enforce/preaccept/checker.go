@@ -89,7 +89,9 @@ type lookupResult struct {
 
 // Options holds the dependencies and callbacks of a Checker.
 type Options struct {
-	Config       *config.Config
+	DNS            config.DNS
+	BlockThreshold float64
+
 	Shield       *bpf.Shield // nil in a dry run
 	Lists        *dnslist.Engine
 	Resolver     *resolve.Resolver
@@ -110,9 +112,8 @@ type Options struct {
 // New returns a Checker, or nil if dns.before_accept is disabled or in a dry run. It restores the number of SYNs that
 // were delayed today before the agent restarted.
 func New(o Options) *Checker {
-	cfg := o.Config
 	saved := o.State.TakePersistedValue(limiterKey)
-	if !cfg.DNS.BeforeAccept || o.Shield == nil {
+	if !o.DNS.BeforeAccept || o.Shield == nil {
 		return nil
 	}
 	c := &Checker{
@@ -125,8 +126,8 @@ func New(o Options) *Checker {
 		dnsAllowlist: o.DNSAllowlist,
 		lookupSlots:  make(chan struct{}, maxConcurrentLookups),
 		wake:         wake.New(),
-		threshold:    cfg.DNS.BeforeAcceptThreshold(cfg.Block.Threshold),
-		limiter:      newHoldLimiter(HoldBudget(cfg.DNS.Lists), time.Now()),
+		threshold:    o.DNS.BeforeAcceptThreshold(o.BlockThreshold),
+		limiter:      newHoldLimiter(HoldBudget(o.DNS.Lists), time.Now()),
 		inFlight:     map[netip.Prefix]struct{}{},
 		results:      map[netip.Prefix]*lookupResult{},
 	}
@@ -164,8 +165,8 @@ func (c *Checker) save() ([]byte, bool) {
 
 // Reconfigure applies the block threshold and the query limits of a new config. It cannot turn the check on or off,
 // because that is fixed when the BPF program is loaded.
-func (c *Checker) Reconfigure(cfg *config.Config) {
-	budget := HoldBudget(cfg.DNS.Lists)
+func (c *Checker) Reconfigure(dns *config.DNS) {
+	budget := HoldBudget(dns.Lists)
 	if err := c.shield.SetHoldBudget(budget); err != nil {
 		c.warnings.Warn("hold budget", "cannot update the pre-accept lookup rate in the eBPF filter, so the previous limit still applies", err)
 		return
@@ -173,7 +174,7 @@ func (c *Checker) Reconfigure(cfg *config.Config) {
 	c.warnings.Clear("hold budget")
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.threshold = cfg.DNS.BeforeAcceptThreshold(cfg.Block.Threshold)
+	c.threshold = dns.BeforeAcceptThreshold(c.opts.BlockThreshold)
 	c.limiter.setBudget(budget, time.Now())
 }
 

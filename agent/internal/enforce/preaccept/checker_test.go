@@ -39,7 +39,7 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 		Pins:       dir + "/pins",
 		Interfaces: []string{"eth0"},
 		Attach:     bpf.Auto,
-		MXPorts:    config.Default().MXPorts,
+		MXPorts:    config.Default().Ports.MX,
 		MaxExact:   1024,
 		MaxCIDRs:   1024,
 		Hold:       true,

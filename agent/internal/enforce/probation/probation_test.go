@@ -50,7 +50,7 @@ func (x *fixture) listSessions([]uint16) ([]sessions.Session, error) {
 func newFixture() *fixture {
 	x := &fixture{}
 	x.Listener = New(Options{
-		Config:          config.Default(),
+		MXPorts:         config.Default().Ports.MX,
 		Kernel:          x,
 		Floods:          x,
 		Table:           block.New(block.Options{Origin: "mx1"}),

@@ -50,7 +50,9 @@ const (
 
 // Options holds the dependencies of a Tracker.
 type Options struct {
-	Config     *config.Config
+	Ports config.Ports
+	Block config.Block
+
 	Table      *block.Table
 	History    *history.History
 	MTA        mtaconf.Locator
@@ -193,7 +195,7 @@ func (t *Tracker) observeEnds(ended []sessions.Ended, now time.Time) {
 		for _, c := range ended {
 			if listeners.Contains(c.Local) {
 				t.peers.observeEnd(c, standings[c.Peer], now)
-			} else if slices.Contains(t.opts.Config.MXPorts, c.Local.Port()) {
+			} else if slices.Contains(t.opts.Ports.MX, c.Local.Port()) {
 				t.peers.observeDirectEnd(c.Peer, now)
 			}
 		}
@@ -213,7 +215,7 @@ func (t *Tracker) standingOf(addr netip.Addr, now time.Time) (s standing) {
 	}
 
 	for _, b := range t.opts.Table.CoveringBlocks(single, now) {
-		if b.Prefix.Bits() < t.opts.Config.SourceOf(addr).Bits() {
+		if b.Prefix.Bits() < t.opts.Block.SourceOf(addr).Bits() {
 			continue // the block of a network says nothing about this host
 		}
 		switch b.Cause {
@@ -282,7 +284,7 @@ func (t *Tracker) ports() (ports []uint16) {
 		ports = append(ports, l.Port)
 	}
 	if len(ports) > 0 {
-		ports = append(ports, t.opts.Config.MXPorts...)
+		ports = append(ports, t.opts.Ports.MX...)
 	}
 	slices.Sort(ports)
 	return slices.Compact(ports)
@@ -308,7 +310,7 @@ func (t *Tracker) unfilteredLocked() sessions.Endpoints {
 	if t.learningSince.IsZero() {
 		return nil
 	}
-	return t.opts.Sessions.PublicListeners(Listeners(t.settings)).OnPorts(t.opts.Config.CandidatePorts())
+	return t.opts.Sessions.PublicListeners(Listeners(t.settings)).OnPorts(t.opts.Ports.Candidates())
 }
 
 // Rules returns a never-block rule for each proxy.

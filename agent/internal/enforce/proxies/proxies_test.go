@@ -47,7 +47,8 @@ func newFixture(t *testing.T, state *store.Writer) *fixture {
 	log := slog.New(slog.DiscardHandler)
 	f := &fixture{t: t, now: time.Now()}
 	f.Tracker = New(Options{
-		Config:     config.Default(),
+		Ports:      config.Default().Ports,
+		Block:      config.DefaultBlock(),
 		Table:      block.New(block.Options{Origin: "mx1"}),
 		History:    history.New(score.DefaultConfig()),
 		State:      state,

@@ -14,13 +14,13 @@ import (
 
 // CustomFormatLogs returns the logs that custom log format definitions refer to, except those already listed under
 // `logs` in the config.
-func CustomFormatLogs(cfg *config.Config) (list []config.Log) {
+func CustomFormatLogs(cfg config.Logs) (list []config.Log) {
 	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
 		named := func(o config.Log) bool {
 			match, _ := filepath.Match(o.File, l.File)
 			return l.File != "" && (match || o.File == l.File) || l.Unit != "" && o.Journal == l.Unit
 		}
-		if f.Shipped || slices.ContainsFunc(cfg.Logs, named) || slices.ContainsFunc(list, named) {
+		if f.Shipped || slices.ContainsFunc(cfg.Inputs, named) || slices.ContainsFunc(list, named) {
 			return
 		}
 		in := config.Log{File: l.File, Journal: l.Unit}
@@ -34,7 +34,7 @@ func CustomFormatLogs(cfg *config.Config) (list []config.Log) {
 
 // DiscoverOptions returns the options for log discovery. They make it search also for the logs that the built-in log
 // format definitions refer to.
-func DiscoverOptions(cfg *config.Config) (o tail.DiscoverOptions) {
+func DiscoverOptions(cfg config.Logs) (o tail.DiscoverOptions) {
 	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
 		if !f.Shipped {
 			return
@@ -49,7 +49,7 @@ func DiscoverOptions(cfg *config.Config) (o tail.DiscoverOptions) {
 	return o
 }
 
-func forEachFormatLog(cfg *config.Config, visit func(*format.Format, format.Log)) {
+func forEachFormatLog(cfg config.Logs, visit func(*format.Format, format.Log)) {
 	if cfg.Formats == nil {
 		return
 	}
@@ -62,7 +62,7 @@ func forEachFormatLog(cfg *config.Config, visit func(*format.Format, format.Log)
 
 // CheckFormats parses the last lines of each log. If the log belongs to a format and an expected kind of event is
 // absent, it calls p to print the format's hint on how to enable logging of that event.
-func CheckFormats(ctx context.Context, cfg *config.Config, opened []tail.Input, p func(name, format string, a ...any)) {
+func CheckFormats(ctx context.Context, cfg config.Logs, opened []tail.Input, p func(name, format string, a ...any)) {
 	if cfg.Formats == nil {
 		return
 	}
@@ -71,7 +71,7 @@ func CheckFormats(ctx context.Context, cfg *config.Config, opened []tail.Input, 
 			continue // these units have built-in parsers, and searching the journal is slow
 		}
 		mta := maillog.Auto
-		for _, l := range cfg.Logs {
+		for _, l := range cfg.Inputs {
 			if OpenInput(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil).ID() == in.ID() {
 				mta = l.MTA
 			}

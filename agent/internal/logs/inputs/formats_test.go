@@ -26,7 +26,7 @@ func TestCheckFormatsFindsMissingEventInPodLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		var out strings.Builder
-		inputs.CheckFormats(t.Context(), config.Default(), []tail.Input{tail.NewFile(path, tail.FileOptions{})}, func(_, format string, a ...any) {
+		inputs.CheckFormats(t.Context(), config.Default().Logs, []tail.Input{tail.NewFile(path, tail.FileOptions{})}, func(_, format string, a ...any) {
 			fmt.Fprintf(&out, format, a...)
 		})
 		if strings.Contains(out.String(), "no auth_failure event") != wantHint {

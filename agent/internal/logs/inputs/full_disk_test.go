@@ -43,7 +43,7 @@ func TestExhaustedResource(t *testing.T) {
 
 func statusWarnings(in tail.Input) map[string]string {
 	log := slog.New(slog.DiscardHandler)
-	r := New(config.Default(), nil, log, health.NewWarnings(log))
+	r := New(config.Default().Logs, nil, log, health.NewWarnings(log))
 	r.All = []tail.Input{in}
 	warnings := map[string]string{}
 	r.AddStatus(&control.Status{Now: time.Now()}, warnings)

@@ -26,7 +26,7 @@ const BackfillPeriod = 14 * 24 * time.Hour
 
 // Logs is the set of inputs that the agent reads, either configured or discovered.
 type Logs struct {
-	cfg      *config.Config
+	cfg      config.Logs
 	sockets  *fdstore.Sockets
 	log      *slog.Logger
 	warnings *health.Warnings
@@ -39,7 +39,7 @@ type Logs struct {
 	newestEventTime map[string]time.Time // time of the newest event, by input ID
 }
 
-func New(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *Logs {
+func New(cfg config.Logs, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *Logs {
 	return &Logs{
 		cfg:             cfg,
 		sockets:         sockets,
@@ -62,18 +62,18 @@ func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 	}
 	jo := tail.JournalOptions{ParseTimestamp: parseTimestamp, Since: journalPeriod, Log: r.log}
 	r.migrateJournalCheckpoint(checkpoints)
-	for _, l := range r.cfg.Logs {
+	for _, l := range r.cfg.Inputs {
 		in := OpenInput(l, fo, jo, checkpoints, r.sockets)
 		r.All = append(r.All, in)
 		r.mtaByInput[in.ID()] = l.MTA
 	}
-	if r.cfg.NoLogs {
+	if r.cfg.None {
 		return
 	}
 	for _, l := range CustomFormatLogs(r.cfg) {
 		r.All = append(r.All, OpenInput(l, fo, jo, checkpoints, r.sockets))
 	}
-	if len(r.cfg.Logs) > 0 {
+	if len(r.cfg.Inputs) > 0 {
 		return
 	}
 	discoverOpts := DiscoverOptions(r.cfg)
@@ -127,7 +127,7 @@ func newTimestampFunc() tail.TimestampFunc {
 // that other mail servers have written since that checkpoint are read as well.
 func (r *Logs) migrateJournalCheckpoint(checkpoints map[string][]byte) {
 	const before, now = "journal:postfix", "journal:" + tail.MailJournal
-	if checkpoints[before] == nil || checkpoints[now] != nil || slices.ContainsFunc(r.cfg.Logs, func(l config.Log) bool { return l.Journal == "postfix" }) {
+	if checkpoints[before] == nil || checkpoints[now] != nil || slices.ContainsFunc(r.cfg.Inputs, func(l config.Log) bool { return l.Journal == "postfix" }) {
 		return
 	}
 	checkpoints[now] = checkpoints[before]

@@ -26,7 +26,7 @@ func (s fixedInput) ID() string { return s.Input }
 func TestStatusReportsLag(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
-	r := inputs.New(config.Default(), nil, log, health.NewWarnings(log))
+	r := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
 	now := time.Now()
 	for _, c := range []struct {
 		s           tail.Status
@@ -54,7 +54,7 @@ func TestStatusReportsLag(t *testing.T) {
 func TestStatusWarnsOfLostLinesForOneDay(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
-	r := inputs.New(config.Default(), nil, log, health.NewWarnings(log))
+	r := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
 	now := time.Now()
 	for ago, want := range map[time.Duration]int{time.Hour: 1, 25 * time.Hour: 0} {
 		r.All = []tail.Input{fixedInput(tail.Status{Input: "file:/mail.log", State: tail.Following, LossDetectedAt: now.Add(-ago)})}
@@ -69,7 +69,7 @@ func TestStatusWarnsOfLostLinesForOneDay(t *testing.T) {
 func TestStatusWarnsOfIgnoredLoginsForOneHour(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
-	r := inputs.New(config.Default(), nil, log, health.NewWarnings(log))
+	r := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
 	now := time.Now()
 	for ago, want := range map[time.Duration]int{time.Minute: 1, 2 * time.Hour: 0} {
 		r.All = []tail.Input{fixedInput(tail.Status{Input: "file:/0.log", State: tail.Following, LoginIgnoredAt: now.Add(-ago)})}

@@ -21,7 +21,7 @@ import (
 
 // openAbuseIPDB reads the API key and sets up the client. If there is no key, abuse reports by mail still work.
 func (r *Reporter) openAbuseIPDB() {
-	c := r.opts.Config.AbuseIPDB
+	c := r.opts.AbuseIPDB
 	k := r.opts.State
 	if c.KeyFile == "" {
 		return
@@ -32,7 +32,7 @@ func (r *Reporter) openAbuseIPDB() {
 		return
 	}
 	r.abuseIPDB = NewAbuseIPDB(AbuseIPDBURL, key, control.AgentName())
-	if c.Report && !r.opts.Config.DryRun {
+	if c.Report && !r.opts.DryRun {
 		may := func(a netip.Addr) bool {
 			return !r.opts.IsFilteringOff() && r.checkReportable(a, false, time.Now()) == nil
 		}

@@ -56,7 +56,13 @@ const (
 
 // Options holds the dependencies of a Reporter.
 type Options struct {
-	Config         *config.Config
+	Report      config.Report
+	AbuseIPDB   config.AbuseIPDB
+	Block       config.Block
+	OwnPrefixes []netip.Prefix // the operator's own addresses
+	MailServer  string         // address of the SMTP server that sends the reports
+	DryRun      bool
+
 	Node           string
 	Resolver       *resolve.Resolver
 	Table          *block.Table
@@ -73,7 +79,7 @@ type Options struct {
 func New(o Options) (*Reporter, error) {
 	k := o.State
 	r := &Reporter{opts: o}
-	c := o.Config.Report
+	c := o.Report
 	r.From = Sender{Address: c.From, Name: c.Name, Signature: c.Signature}
 	r.limiter = NewMailLimiter(k.TakePersistedValue(mailLimiterKey))
 	k.Register(mailLimiterKey, r.limiter.Save)
@@ -111,7 +117,7 @@ func (r *Reporter) checkReportable(a netip.Addr, spam bool, now time.Time) error
 	if slices.ContainsFunc(block.BuiltinNever(false), func(n block.Never) bool { return n.Prefix.Contains(a) }) {
 		return conflictError("look for the machine in your own network", "%s is not a public IP address", a)
 	}
-	if slices.ContainsFunc(r.opts.Config.DNS.OwnPrefixes, func(own netip.Prefix) bool { return own.Contains(a) }) {
+	if slices.ContainsFunc(r.opts.OwnPrefixes, func(own netip.Prefix) bool { return own.Contains(a) }) {
 		return conflictError("contact the customer who uses it; a report would harm the reputation of your own network", "%s is one of your own IP addresses", a)
 	}
 	if spam {
@@ -359,7 +365,7 @@ func (r *Reporter) Send(ctx context.Context, operator, name string, now time.Tim
 	if f := r.limiter.Reserve(SentMail{Source: d.source, To: d.message.To, Time: r.opts.Table.TrustedNow(now)}); f != nil {
 		return x, mailLimitError(d.source, d.message.To, f)
 	}
-	reply, err := notify.Deliver(ctx, r.opts.Config.MailServer(), d.message.From.Address, d.message.To, d.message.Encode())
+	reply, err := notify.Deliver(ctx, r.opts.MailServer, d.message.From.Address, d.message.To, d.message.Encode())
 	if err != nil && ctx.Err() != nil { // the MTA may have accepted the mail
 		return x, conflictError("check the mail server's log before you send the report again", "timed out waiting for the mail server; the report may or may not have been accepted")
 	}
@@ -379,5 +385,5 @@ func (r *Reporter) Send(ctx context.Context, operator, name string, now time.Tim
 }
 
 func (r *Reporter) sourcePrefix(a netip.Addr) netip.Prefix {
-	return block.SourceOf(a, r.opts.Config.Block.IPv6Prefix)
+	return r.opts.Block.SourceOf(a)
 }

@@ -25,7 +25,7 @@ func (r *faultyService) Withdraw(context.Context, netip.Addr) error { return nil
 func TestRunRestartsAfterPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := block.New(block.Options{})
-		r, err := New(Options{Config: config.Default(), Table: table, State: storetest.Open(t, t.TempDir())})
+		r, err := New(Options{Block: config.DefaultBlock(), Table: table, State: storetest.Open(t, t.TempDir())})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,7 +11,6 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
 	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
@@ -23,7 +22,9 @@ import (
 
 // AccountOptions holds the dependencies of AccountHandler.
 type AccountOptions struct {
-	Config   *config.Config
+	Retention     time.Duration // time after which account data is deleted
+	HasUnlockHook bool
+
 	State    *store.Writer
 	Table    *block.Table
 	Pipeline *pipeline.Pipeline
@@ -127,11 +128,11 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 	}
 	words := "incident closed for " + hint.JoinFirst(list, 3)
 	if wasOwner {
-		words += "; the same activity will not trigger another alert for " + hint.Count(int(h.opts.Config.Privacy.Retention/(24*time.Hour)), "day", "days")
+		words += "; the same activity will not trigger another alert for " + hint.Count(int(h.opts.Retention/(24*time.Hour)), "day", "days")
 	}
 	switch {
 	case !hasLock(open):
-	case h.opts.Config.UnlockHook == "":
+	case !h.opts.HasUnlockHook:
 		words += "; the account stays locked until you unlock it, because unlock_hook is not set"
 	default:
 		words += "; unlock_hook is unlocking the account"

@@ -41,7 +41,7 @@ func addActivity(sum *control.Activity, s history.Standing) *control.Activity {
 // blockedActivity returns the activity of those blocks among rows whose clients are known. A client in a blocked network
 // counts for the narrowest such network, unless it is exempt or has been unblocked.
 func blockedActivity(
-	cfg *config.Config, table *block.Table, h *history.History, rows []block.Listed, now time.Time,
+	cfg *config.Block, table *block.Table, h *history.History, rows []block.Listed, now time.Time,
 ) map[netip.Prefix]*control.Activity {
 	found := map[netip.Prefix]*control.Activity{}
 	add := func(blocked netip.Prefix, client netip.Addr) {

@@ -25,7 +25,7 @@ func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, e
 		Node:      h.opts.Node,
 		Now:       time.Now().UTC(),
 		Lists:     []control.ListAnswer{},
-		Threshold: h.opts.Config.Block.Threshold,
+		Threshold: h.opts.Block.Threshold,
 	}
 	var lookups task.Group
 	newlyAllowed := false

@@ -30,7 +30,12 @@ import (
 
 // PublicOptions holds the dependencies of PublicHandler.
 type PublicOptions struct {
-	Config     *config.Config
+	Policy          control.Policy // without Passes and the lists
+	Feeds           []config.Feed
+	Block           config.Block
+	ConfiguredLists []dnsbl.List
+	DryRun          bool
+
 	Log        *slog.Logger
 	State      *store.Writer
 	Table      *block.Table
@@ -55,7 +60,7 @@ type PublicHandler struct{ opts PublicOptions }
 func NewPublicHandler(o PublicOptions) *PublicHandler { return &PublicHandler{o} }
 
 func (h *PublicHandler) dropsNothing() bool {
-	return h.opts.Attachment.OffMarker() != nil || h.opts.Config.DryRun
+	return h.opts.Attachment.OffMarker() != nil || h.opts.DryRun
 }
 
 // blockInfo returns the public details of a sender's block. Its mail passes only if no node enforces the block.
@@ -67,20 +72,11 @@ func (h *PublicHandler) blockInfo(sender netip.Prefix, now time.Time) control.Ow
 
 // Policy returns the public summary of how this host blocks senders, based on its config.
 func (h *PublicHandler) Policy() (control.Policy, error) {
-	c := h.opts.Config
 	if err := h.opts.Page.CheckEnabled(); err != nil {
 		return control.Policy{}, err
 	}
-	p := control.Policy{
-		Page:    c.BlockedPage,
-		Contact: c.TellBlocked.Contact,
-		Spam:    c.Report.From,
-		Reports: c.Report.From != "" || c.AbuseIPDB.Report,
-		Passes:  h.dropsNothing() && len(h.opts.Cluster.EnforcingPeers()) == 0,
-		First:   int(c.Block.Duration.Hours()),
-		Longest: int(c.Block.MaxDuration.Hours()),
-		Longer:  len(c.Feeds) > 0 || c.DNS.BeforeAccept,
-	}
+	p := h.opts.Policy
+	p.Passes = h.dropsNothing() && len(h.opts.Cluster.EnforcingPeers()) == 0
 	add := func(zone string) {
 		if name, page := dnsbl.Publisher(zone); name != "" && !slices.ContainsFunc(p.Lists, func(l control.PublicList) bool { return l.Name == name }) {
 			p.Lists = append(p.Lists, control.PublicList{Name: name, URL: page})
@@ -98,7 +94,7 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 			add(l.Zone)
 		}
 	}
-	for _, f := range c.Feeds {
+	for _, f := range h.opts.Feeds {
 		if name, page := config.FeedPublisher(f); name == "" {
 			p.OwnList = true
 		} else if !slices.ContainsFunc(p.Lists, func(l control.PublicList) bool { return l.Name == name }) {

@@ -123,7 +123,7 @@ func (h *PublicHandler) queryDNSBLs(ctx context.Context, a netip.Addr) (answers 
 
 // isDNSWL reports whether the configured list with the given name can only lower a score.
 func (h *PublicHandler) isDNSWL(name string) bool {
-	return slices.ContainsFunc(h.opts.Config.DNS.Lists, func(l dnsbl.List) bool {
+	return slices.ContainsFunc(h.opts.ConfiguredLists, func(l dnsbl.List) bool {
 		return l.Name == name && slices.ContainsFunc(l.Codes, func(c dnsbl.Code) bool { return c.Points < 0 }) &&
 			!slices.ContainsFunc(l.Codes, func(c dnsbl.Code) bool { return c.Points > 0 })
 	})
@@ -150,10 +150,10 @@ func addDNSBLResults(c *control.SenderCheck, answers []dnslist.Answer) {
 
 // sampleLines returns log lines with offences by the client that contains a.
 func (h *PublicHandler) sampleLines(a netip.Addr) []string {
-	if lines := h.opts.History.Samples(h.opts.Config.SourceOf(a)); len(lines) > 0 {
+	if lines := h.opts.History.Samples(h.opts.Block.SourceOf(a)); len(lines) > 0 {
 		return lines
 	}
-	if e := h.opts.Evidence.Stored(h.opts.Config.SourceOf(a)); e != nil { // after a restart
+	if e := h.opts.Evidence.Stored(h.opts.Block.SourceOf(a)); e != nil { // after a restart
 		return e.Samples
 	}
 	return nil

@@ -26,7 +26,8 @@ import (
 
 // EditorOptions holds the dependencies of Editor.
 type EditorOptions struct {
-	Config     *config.Config
+	Block config.Block
+
 	State      *store.Writer
 	Table      *block.Table
 	Submit     func(engine.Input)
@@ -101,7 +102,7 @@ func (h *Editor) applyAndSync(who string, e block.Entry) (block.Result, error) {
 
 // Block serves `mxshieldctl block`.
 func (h *Editor) Block(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
-	dur = cmp.Or(dur, h.opts.Config.Block.Duration)
+	dur = cmp.Or(dur, h.opts.Block.Duration)
 	return h.applyAndSync(who, block.Entry{
 		Prefix: p,
 		Kind:   block.Block,

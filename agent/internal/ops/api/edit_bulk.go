@@ -43,7 +43,7 @@ func (h *Editor) applyBatch(who string, part []control.Order, sum *control.Order
 	var cleared []netip.Prefix
 	for i := range part {
 		o := &part[i]
-		end := o.End(now, h.opts.Config.Block.Duration)
+		end := o.End(now, h.opts.Block.Duration)
 		if !end.IsZero() && !end.After(now) && o.Kind != block.Clear {
 			sum.Ended++
 			continue

@@ -15,7 +15,7 @@ func (h *Editor) affectedKnownSenders(list []control.Order) (known []netip.Prefi
 	for i := range list {
 		if o := &list[i]; o.Kind == block.Block {
 			p := o.Prefix
-			if source := h.opts.Config.SourceOf(p.Addr()); source.Bits() < p.Bits() { // accepted mail is tracked per IPv6 /64
+			if source := h.opts.Block.SourceOf(p.Addr()); source.Bits() < p.Bits() { // accepted mail is tracked per IPv6 /64
 				p = source
 			}
 			_ = sources.Add(p) // a prefix that is too wide is rejected later

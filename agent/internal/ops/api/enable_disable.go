@@ -10,7 +10,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/diskio"
@@ -20,7 +19,8 @@ import (
 
 // SwitchOptions holds the dependencies of Switch.
 type SwitchOptions struct {
-	Config     *config.Config
+	Clustered bool // whether this node is a member of a cluster
+
 	Log        *slog.Logger
 	Warnings   *health.Warnings
 	State      *store.Writer
@@ -51,7 +51,7 @@ func (h *Switch) Off(who, reason string) (string, error) {
 		on = "detached from " + strings.Join(names, ", ")
 	}
 	words := "filtering is off: " + on + ". Existing blocks are kept and new ones are recorded, but none are enforced until you run `mxshieldctl on`"
-	if h.opts.Config.Cluster != nil {
+	if h.opts.Clustered {
 		words += ". This affects only this node, and its peers keep filtering; to unblock a client on all nodes, run `mxshieldctl unblock`"
 	}
 	if unwritten != nil {

@@ -35,7 +35,10 @@ import (
 
 // ExplainerOptions holds the dependencies of Explainer.
 type ExplainerOptions struct {
-	Config     *config.Config
+	Block     config.Block
+	Clustered bool // whether this node is a member of a cluster
+	DryRun    bool
+
 	Node       string
 	State      *store.Writer
 	Table      *block.Table
@@ -90,7 +93,7 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	}
 	w.History = history
 	h.addScoreDetails(&w, p, now)
-	if p.Bits() >= h.opts.Config.SourceOf(p.Addr()).Bits() {
+	if p.Bits() >= h.opts.Block.SourceOf(p.Addr()).Bits() {
 		w.Activity = activityOf(h.opts.History, p.Addr(), now)
 	}
 	w.Before = h.opts.Preaccept.Explain(p)
@@ -104,7 +107,7 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	}
 
 	rejection := ""
-	if p.Bits() >= h.opts.Config.SourceOf(p.Addr()).Bits() {
+	if p.Bits() >= h.opts.Block.SourceOf(p.Addr()).Bits() {
 		rejection = h.opts.MTARejects.DescribeRejection(p.Addr())
 	}
 	w.Words = DescribeDecision(&w, h.opts.Node, rejection, now)
@@ -127,11 +130,11 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	}
 	if w.Decision.Drop {
 		h.addProbation(&w, now)
-		if p.Bits() >= h.opts.Config.SourceOf(p.Addr()).Bits() {
+		if p.Bits() >= h.opts.Block.SourceOf(p.Addr()).Bits() {
 			w.Page = h.opts.Page.Link(p.Addr(), w.Decision.Until)
 		}
 		everywhere := ""
-		if h.opts.Config.Cluster != nil {
+		if h.opts.Clustered {
 			everywhere = " on all nodes"
 		}
 		w.Unblock = "run `mxshieldctl unblock " + control.ShortPrefix(p) + "` to end the block immediately" + everywhere + ", reset the score to 0 and start a 1h grace period without automatic blocks (see --hold)"
@@ -141,12 +144,12 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 
 // addEnforcement adds to w which nodes enforce its block, if not all of them do.
 func (h *Explainer) addEnforcement(w *control.Why, now time.Time) {
-	if by := w.Decision.By; h.opts.Config.Cluster != nil && by.Cause != block.Feed && !by.Local {
+	if by := w.Decision.By; h.opts.Clustered && by.Cause != block.Feed && !by.Local {
 		isInReplicationLog := func(e block.Entry) bool { return e.Seq != 0 }
 		w.Unshared = !slices.ContainsFunc(h.opts.Table.CoveringBlocks(w.Prefix, now), isInReplicationLog)
 	}
 
-	w.PassReason = control.PassReason(h.opts.Attachment.OffMarker() != nil, h.opts.Config.DryRun)
+	w.PassReason = control.PassReason(h.opts.Attachment.OffMarker() != nil, h.opts.DryRun)
 	if w.PassReason == "" {
 		return
 	}
@@ -174,9 +177,9 @@ func enforcingPeers(table *block.Table, peers *cluster.Cluster, p netip.Prefix, 
 
 // addScoreDetails adds the score and evidence for p to the response w.
 func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Time) {
-	source := h.opts.Config.SourceOf(p.Addr())
+	source := h.opts.Block.SourceOf(p.Addr())
 	if a := h.opts.History.Standing(p.Addr(), now); a.IsScored {
-		w.Known = evidence.ForAPI(source, &a.Evidence, h.opts.History.Samples(h.opts.Config.SourceOf(p.Addr())))
+		w.Known = evidence.ForAPI(source, &a.Evidence, h.opts.History.Samples(h.opts.Block.SourceOf(p.Addr())))
 		c := w.Decision.Clear
 		if e := w.Evidence; e != nil && (c == nil || !c.IsDelisting()) && e.Last.Equal(w.Known.Last) && maps.Equal(e.Counts, w.Known.Counts) {
 			w.Known = nil // nothing happened since the block, so the Known field would duplicate the Evidence field

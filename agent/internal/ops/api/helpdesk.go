@@ -23,7 +23,7 @@ func (h *Explainer) Ask(ctx context.Context, text string) (control.Answer, error
 		Resolver:   h.opts.Resolver,
 		Site:       h.localIdentity(),
 		Now:        time.Now,
-		PassReason: control.PassReason(h.opts.Attachment.OffMarker() != nil, h.opts.Config.DryRun),
+		PassReason: control.PassReason(h.opts.Attachment.OffMarker() != nil, h.opts.DryRun),
 		DelayReason: func(a netip.Addr) string {
 			if h.opts.Floods.ExplainKnownSender(a) != "" {
 				return ""

@@ -15,7 +15,8 @@ import (
 
 // ListOptions holds the dependencies of ListHandler.
 type ListOptions struct {
-	Config   *config.Config
+	Block config.Block
+
 	Table    *block.Table
 	History  *history.History
 	Shield   *bpf.Shield // nil in dry-run mode
@@ -56,7 +57,7 @@ func (h *ListHandler) List(q block.Query) control.List {
 	now := time.Now()
 	rows, total := h.opts.Table.List(q, now)
 	l := control.List{Total: total, Entries: make([]control.Listed, len(rows))}
-	activity := blockedActivity(h.opts.Config, h.opts.Table, h.opts.History, rows, now)
+	activity := blockedActivity(&h.opts.Block, h.opts.Table, h.opts.History, rows, now)
 	for i := range rows {
 		l.Entries[i] = control.Listed{Listed: rows[i], Drops: datapath.DropCount(h.opts.Shield, rows[i].Prefix)}
 		l.Entries[i].Activity = activity[rows[i].Prefix]

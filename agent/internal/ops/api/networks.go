@@ -23,7 +23,8 @@ import (
 
 // NetworkOptions holds the dependencies of Networks.
 type NetworkOptions struct {
-	Config   *config.Config
+	Block config.Block
+
 	Table    *block.Table
 	Shield   *bpf.Shield // nil in dry-run mode
 	Resolver *resolve.Resolver
@@ -122,7 +123,7 @@ func (n *Networks) newBlockGrouper(by string) (blockGrouper, error) {
 			owners:      map[uint64]control.Owner{},
 		}, nil
 	}
-	return causeGrouper{groupTotals{}, func(a netip.Addr) block.Decision { return n.opts.Table.Decide(n.opts.Config.SourceOf(a), time.Now()) }}, nil
+	return causeGrouper{groupTotals{}, func(a netip.Addr) block.Decision { return n.opts.Table.Decide(n.opts.Block.SourceOf(a), time.Now()) }}, nil
 }
 
 // forEachKnownSender calls visit for each source whose mail was accepted in the last four weeks.
@@ -157,7 +158,7 @@ func (n *Networks) Writers(ctx context.Context, area control.NetworkSelector) (w
 		return w, err
 	}
 	n.forEachKnownSender(time.Now(), func(m *known.Sender) {
-		source := n.opts.Config.SourceOf(m.Source)
+		source := n.opts.Block.SourceOf(m.Source)
 		if !nets.Covers(source) {
 			return
 		}
@@ -232,7 +233,7 @@ func (n *Networks) BlockAS(who string, as uint32, dur time.Duration, forever boo
 		return done, err
 	}
 	if dur == 0 && !forever {
-		dur = n.opts.Config.Block.Duration
+		dur = n.opts.Block.Duration
 	}
 	done.AS = as
 	done.Name = name

@@ -21,7 +21,11 @@ import (
 
 // StatusOptions holds the dependencies of StatusHandler.
 type StatusOptions struct {
-	Config     *config.Config
+	Block        config.Block
+	Limits       config.Limits
+	SharesBlocks bool // whether automatic blocks are replicated
+	DryRun       bool
+
 	Node       string
 	Started    time.Time
 	Settings   control.Settings
@@ -50,7 +54,7 @@ func (h *StatusHandler) Status() control.Status {
 	// The number of blocked clients with accepted mail or logins is computed only here, because it requires a scan of the
 	// blocklist, which is too slow for every metrics scrape.
 	blocks, _ := h.opts.Table.List(block.Query{Limit: 10_000}, now)
-	s.Accepted = len(blockedActivity(h.opts.Config, h.opts.Table, h.opts.History, blocks, now))
+	s.Accepted = len(blockedActivity(&h.opts.Block, h.opts.Table, h.opts.History, blocks, now))
 	return s
 }
 
@@ -69,12 +73,12 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		PID:        os.Getpid(),
 		Started:    h.opts.Started.UTC(),
 		Now:        now.UTC(),
-		DryRun:     h.opts.Config.DryRun,
+		DryRun:     h.opts.DryRun,
 		Interfaces: []control.Interface{},
 		Packets:    map[string]uint64{},
 		Blocks:     h.opts.Table.Count(now),
 		Never:      slices.DeleteFunc(h.opts.Table.Never(), isDNSAllowRule),
-		Limits:     rateLimitStatus(h.opts.Config),
+		Limits:     rateLimitStatus(h.opts.Limits, h.opts.DryRun),
 	}
 	s.Uses = h.opts.Registry.UsageCounts(s.Never)
 	warnings := map[string]string{}
@@ -113,7 +117,7 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		h.opts.Panics.Guard("status section", func() { report(&s, warnings) })
 	}
 	if s.Cluster != nil {
-		s.Cluster.Unshared = !h.opts.Config.Cluster.SharesBlocks()
+		s.Cluster.Unshared = !h.opts.SharesBlocks
 	}
 	h.opts.Panics.Status(&s, warnings)
 	if s.Blocks.Unenforced > 0 {
@@ -145,9 +149,8 @@ func isDNSAllowRule(n block.Never) bool {
 }
 
 // rateLimitStatus returns the SYN rate limits for the status, or nil if none are in effect.
-func rateLimitStatus(cfg *config.Config) *control.Limits {
-	l := cfg.Limits
-	if l.SYNPerSource == 0 && l.SYNTotal == 0 || cfg.DryRun {
+func rateLimitStatus(l config.Limits, dryRun bool) *control.Limits {
+	if l.SYNPerSource == 0 && l.SYNTotal == 0 || dryRun {
 		return nil
 	}
 	return &control.Limits{

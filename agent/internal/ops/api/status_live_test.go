@@ -20,7 +20,7 @@ func TestLiveViewShowsNewestBlocksAndLaggingLogs(t *testing.T) {
 		warnings["x"] = "a warning"
 	}
 	status := api.NewStatusHandler(api.StatusOptions{
-		Config:     agent.Config,
+		Block:      agent.Config.Block,
 		Warnings:   agent.Warnings,
 		Panics:     agent.Panics,
 		Table:      agent.Table,

@@ -37,7 +37,13 @@ import (
 // Run prints what the agent would do with this config and why, followed by the warnings of the running agent. It
 // returns the same information as a Report, and the errors that it found. It changes nothing.
 func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (Report, error) {
-	c := checker{cfg: cfg, configPath: path, out: out, containers: containers.Find(ctx, cfg)}
+	c := checker{cfg: cfg, configPath: path, out: out}
+	c.containers = containers.Find(ctx, containers.Options{
+		Ports:         cfg.Ports,
+		Interfaces:    cfg.Interfaces,
+		OwnDomains:    cfg.OwnDomains,
+		DiscoversLogs: cfg.Logs.AreDiscovered(),
+	})
 	defer c.containers.Close()
 	running, runningErr := fetchAgentStatus(ctx, cfg)
 	c.agentStatus = running
@@ -51,7 +57,8 @@ func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (R
 	c.checkAllowlist(ctx)
 	c.checkDNSBLs(ctx)
 	c.checkIntegrations()
-	c.errs = append(c.errs, notify.Check(ctx, c.cfg, c.configPath, c.printLine)...)
+	destinations := notify.Destinations{Notify: cfg.Notify, Hooks: cfg.Hooks, OwnDomains: cfg.OwnDomains}
+	c.errs = append(c.errs, notify.Check(ctx, destinations, c.configPath, c.printLine)...)
 	c.checkFeeds(ctx)
 	c.printPreAccept()
 	if cfg.TellBlocked.Enabled {
@@ -116,8 +123,8 @@ func (c *checker) checkDatapath() {
 		c.printLine("interface", "%s", describePlan(plan))
 	}
 	c.printPorts()
-	if len(c.cfg.Exempt) > 0 {
-		c.printLine("exempt", "%s (packets to these local IP addresses are never dropped)", hint.List(c.cfg.Exempt))
+	if len(c.cfg.Ports.Exempt) > 0 {
+		c.printLine("exempt", "%s (packets to these local IP addresses are never dropped)", hint.List(c.cfg.Ports.Exempt))
 	}
 	for _, l := range []struct {
 		what     string
@@ -138,7 +145,7 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 	if err != nil && !mtaconf.IsNotInstalled(err) {
 		notes = append(notes, "cannot get mynetworks from Postfix: "+err.Error())
 	}
-	never, more := allowlist.BaseRules(c.cfg, c.cfg.Allow, nets)
+	never, more := allowlist.BaseRules(c.cfg.Allow, nets, c.cfg.DNS.Resolvers, c.cfg.Block.IncludePrivate)
 	settings, err := mtaconf.QueryProxies(ctx, c.containers.MTA())
 	if err != nil {
 		notes = append(notes, "cannot read which proxies the mail server trusts: "+err.Error())
@@ -280,14 +287,14 @@ func describePlan(plan bpf.Plan) string {
 // checkFloodProtection prints what limits.flood does, and whether it can work on this host.
 func (c *checker) checkFloodProtection(ctx context.Context) {
 	c.printLine("flood", "%s", flood.Describe(os.ReadFile))
-	capacity, err := mtaconf.QueryProcessLimit(ctx, c.cfg.MXPorts, c.containers.MTA())
+	capacity, err := mtaconf.QueryProcessLimit(ctx, c.cfg.Ports.MX, c.containers.MTA())
 	if err != nil {
 		c.printLine("", "note: cannot read the mail server's process limit, so the agent will estimate it: %s", hint.OneLine(err))
 	}
 	if err := sessions.CheckKernel(); err != nil {
 		c.warn("", "stalled sessions keep their processes until the mail server's timeout: "+hint.OneLine(err))
 	}
-	if why := flood.UndetectableReason(c.cfg.MXPorts, capacity, c.containers.Sessions()); why != "" {
+	if why := flood.UndetectableReason(c.cfg.Ports.MX, capacity, c.containers.Sessions()); why != "" {
 		c.warn("", why)
 	} else if capacity.Limit > 0 {
 		c.printLine("", "%s serves up to %s at a time", capacity.Server, hint.Count(capacity.Limit, "client", "clients"))

@@ -28,13 +28,13 @@ func (c *checker) checkKernel() {
 
 // printPorts prints the protected ports.
 func (c *checker) printPorts() {
-	p := datapath.PlanPorts(c.cfg, c.containers.Sessions())
-	if c.agentStatus != nil && !c.cfg.PortsExplicit { // a running agent still protects the ports of a stopped IMAP/POP3 server
+	p := datapath.PlanPorts(c.cfg.Ports, c.containers.Sessions())
+	if c.agentStatus != nil && !c.cfg.Ports.Explicit { // a running agent still protects the ports of a stopped IMAP/POP3 server
 		p.Mailbox = slices.Compact(slices.Sorted(slices.Values(append(p.Mailbox, c.agentStatus.Ports.Mailbox...))))
 	}
 	c.report.Ports = &p
-	c.printLine("ports", "%s", describePorts(p, c.cfg.PortsExplicit))
-	if note := datapath.ListenerNote(c.cfg, c.containers.Sessions()); note != "" {
+	c.printLine("ports", "%s", describePorts(p, c.cfg.Ports.Explicit))
+	if note := datapath.ListenerNote(c.cfg.Ports, c.containers.Sessions()); note != "" {
 		c.printLine("", "note: %s", note)
 	}
 	for _, container := range c.containers.List() {

@@ -15,18 +15,18 @@ import (
 func (c *checker) checkInputs(ctx context.Context) error {
 	cfg := c.cfg
 	p := c.printLine
-	if cfg.NoLogs {
+	if cfg.Logs.None {
 		p("input", "none; blocks come only from peers, DNSBLs and manual commands")
 		return nil
 	}
-	for _, f := range cfg.Formats.Formats {
+	for _, f := range cfg.Logs.Formats.Formats {
 		if note := f.Note(); note != "" {
 			p("", "note: log format %s, %s", f.Name, note)
 		}
 	}
 	var named []string
 	var opened []tail.Input
-	for _, l := range append(inputs.CustomFormatLogs(cfg), cfg.Logs...) {
+	for _, l := range append(inputs.CustomFormatLogs(cfg.Logs), cfg.Logs.Inputs...) {
 		in := inputs.OpenInput(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil)
 		p("input", "%s", in.ID())
 		c.checkInput(in)
@@ -34,16 +34,16 @@ func (c *checker) checkInputs(ctx context.Context) error {
 		named = append(named, in.ID())
 		opened = append(opened, in)
 	}
-	found, err := tail.Discover(ctx, inputs.DiscoverOptions(cfg))
+	found, err := tail.Discover(ctx, inputs.DiscoverOptions(cfg.Logs))
 	if err != nil {
 		return err
 	}
-	if len(cfg.Logs) > 0 {
+	if len(cfg.Logs.Inputs) > 0 {
 		for _, f := range found.NotReadBy(named) {
 			p("", "not read: %s (%s): not listed under logs in the config", f.Name(), f.Reason)
 		}
 		inputs.CheckLoginNames(ctx, opened, p)
-		inputs.CheckFormats(ctx, cfg, opened, p)
+		inputs.CheckFormats(ctx, cfg.Logs, opened, p)
 		return nil
 	}
 	automatic := found.Open(tail.FileOptions{}, tail.GlobOptions{}, tail.JournalOptions{})
@@ -54,7 +54,7 @@ func (c *checker) checkInputs(ctx context.Context) error {
 		checkProtectHome(ctx, found.Inputs[i].File, p)
 	}
 	inputs.CheckLoginNames(ctx, opened, p)
-	inputs.CheckFormats(ctx, cfg, opened, p)
+	inputs.CheckFormats(ctx, cfg.Logs, opened, p)
 	for _, l := range found.Skipped {
 		p("", "not read: %s: %s", l.Name, l.Reason)
 	}

@@ -69,7 +69,8 @@ const (
 
 // InboxOptions holds the dependencies of an Inbox.
 type InboxOptions struct {
-	Config        *config.Config
+	Block config.Block
+
 	Table         *block.Table
 	State         *store.Writer
 	History       *history.History
@@ -572,5 +573,5 @@ func (in *Inbox) Status(s *control.Status, _ map[string]string) {
 }
 
 func (in *Inbox) sourcePrefix(a netip.Addr) netip.Prefix {
-	return block.SourceOf(a, in.opts.Config.Block.IPv6Prefix)
+	return in.opts.Block.SourceOf(a)
 }

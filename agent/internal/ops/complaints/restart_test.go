@@ -22,7 +22,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		var fault tasktest.Fault
 		log := slog.New(slog.DiscardHandler)
 		inbox := NewInbox(InboxOptions{
-			Config:        config.Default(),
+			Block:         config.DefaultBlock(),
 			Table:         block.New(block.Options{Origin: "mx1"}),
 			State:         storetest.Open(t, t.TempDir()),
 			Counter:       NewCounter(),

@@ -11,7 +11,6 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/ops/anomaly"
@@ -21,7 +20,8 @@ import (
 
 // AccountOptions holds the dependencies of an AccountMonitor.
 type AccountOptions struct {
-	Config    *config.Config
+	HasUnlockHook bool
+
 	Table     *block.Table
 	State     *store.Writer
 	Log       *slog.Logger

@@ -32,7 +32,7 @@ func (m *AccountMonitor) unlock(c *control.AccountCase, owner bool, now time.Tim
 		names = append(names, l.Login)
 	}
 	for _, name := range m.withOtherNames(names, c.Login, now) {
-		if m.opts.Config.UnlockHook == "" {
+		if !m.opts.HasUnlockHook {
 			m.opts.Logins.RecordUnlock(name, true, now) // discards the failure of a hook that has since been removed
 		}
 		m.opts.Alerts.CallUnlockHook(now, name, reason)
@@ -52,7 +52,7 @@ func (m *AccountMonitor) withOtherNames(names []string, login string, now time.T
 // awaitsUnlock reports whether an incident must stay open until an operator closes it. A locked account sends no mail,
 // so its alarm ends by itself, and nothing would then show the lock or run unlock_hook.
 func (m *AccountMonitor) awaitsUnlock(c *control.AccountCase) bool {
-	return c.LockState() == control.LockConfirmed || len(c.Locks) > 0 && m.opts.Config.UnlockHook != ""
+	return c.LockState() == control.LockConfirmed || len(c.Locks) > 0 && m.opts.HasUnlockHook
 }
 
 // hasUncertainLock reports whether account_hook has run for the account, but the account is not known to be locked.

@@ -35,7 +35,7 @@ type lockRig struct {
 func newLockRig(t *testing.T, lock, unlock string, more ...agenttest.Option) *lockRig {
 	r := &lockRig{t: t, dir: t.TempDir()}
 	r.Agent = agenttest.New(t, append(more, agenttest.Config(func(c *config.Config) {
-		c.OwnDomains, c.AccountHook, c.UnlockHook = []string{"example.org"}, r.writeHook("lock", lock), r.writeHook("unlock", unlock)
+		c.OwnDomains, c.Hooks.Account, c.Hooks.Unlock = []string{"example.org"}, r.writeHook("lock", lock), r.writeHook("unlock", unlock)
 	}))...)
 	for day := 14; day > 0; day-- {
 		for i := range 5 {

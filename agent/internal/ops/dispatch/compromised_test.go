@@ -24,7 +24,7 @@ func TestCompromisedAccountIsReportedOnce(t *testing.T) {
 	if err := os.WriteFile(hook, []byte("#!/bin/sh\nprintf '%s|' \"$@\" >>"+output+"\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.AccountHook = hook }))
+	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Hooks.Account = hook }))
 	now := time.Now()
 	var log agenttest.MailLog
 	for day := 14; day > 0; day-- {
@@ -89,7 +89,7 @@ func TestUnlockHookArguments(t *testing.T) {
 	if err := os.WriteFile(hook, []byte("#!/bin/sh\nprintf '%s|' \"$@\" >>"+output+"\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.UnlockHook = hook }))
+	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Hooks.Unlock = hook }))
 	agent.Accounts.CloseIncident(&control.AccountCase{Kind: control.CaseHacked, Login: "anna"}, true, time.Now())
 	agent.Accounts.CloseIncident(&control.AccountCase{Kind: control.CaseHacked, Login: "berta"}, false, time.Now())
 	stop := agenttest.Go(t, agent.Alerts.Notifier.Run)

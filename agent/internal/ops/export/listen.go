@@ -4,47 +4,18 @@
 package export
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"net"
-	"net/netip"
 	"syscall"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
-	"github.com/mxshield/mxshield/gossip"
 )
 
 // listenRetryInterval is the delay before a failed server is started again.
 const listenRetryInterval = 30 * time.Second
-
-// ListenAddrs returns the addresses on which the agent listens. systemd keeps these sockets open across restarts.
-func ListenAddrs(cfg *config.Config) (list []net.Addr) {
-	both := func(addr netip.AddrPort) {
-		list = append(list, net.UDPAddrFromAddrPort(addr), net.TCPAddrFromAddrPort(addr))
-	}
-	if p := cfg.DNS.Publish; p != nil {
-		both(p.Listen)
-	}
-	if c := cfg.Cluster; c != nil {
-		if addr, err := gossip.ParseBind(cmp.Or(c.Bind, "0.0.0.0")); err == nil { // cannot fail: the config is validated
-			both(addr)
-		}
-	}
-	for _, l := range cfg.Logs {
-		if addr, err := netip.ParseAddrPort(l.Syslog); err == nil { // other syslog addresses are Unix socket paths
-			list = append(list, net.UDPAddrFromAddrPort(addr))
-		}
-	}
-	if cfg.Metrics.IsValid() {
-		list = append(list, net.TCPAddrFromAddrPort(cfg.Metrics))
-	}
-	return list
-}
 
 // ServeWithRetry calls serve until ctx is canceled. When serve fails, it raises a warning and retries after a delay.
 func ServeWithRetry(ctx context.Context, warnings *health.Warnings, key, text string, serve func() error) {

@@ -42,7 +42,11 @@ type Store struct {
 
 // StoreOptions are the options of NewStore.
 type StoreOptions struct {
-	Config      *config.Config
+	Feeds    []config.Feed
+	Block    config.Block
+	StateDir string // directory of the state file
+	Frozen   bool   // whether the agent adds no blocks because its config is invalid
+
 	Table       *block.Table
 	State       *store.Writer
 	Warnings    *health.Warnings
@@ -57,7 +61,7 @@ type StoreOptions struct {
 func NewStore(o StoreOptions) *Store {
 	f := &Store{
 		opts:     o,
-		dir:      filepath.Join(filepath.Dir(o.Config.StatePath), store.FeedDir),
+		dir:      filepath.Join(o.StateDir, store.FeedDir),
 		unloaded: map[string]bool{},
 	}
 	f.initFetcher()
@@ -125,7 +129,7 @@ func (s *Store) KnownSendersIn(list *block.Prefixes) (known block.Prefixes) {
 	}
 
 	for p := range list.Each { // a list may name single addresses of an IPv6 source
-		if source := s.opts.Config.SourceOf(p.Addr()); notCovered[source] {
+		if source := s.opts.Block.SourceOf(p.Addr()); notCovered[source] {
 			_ = known.Add(source)
 			delete(notCovered, source)
 		}

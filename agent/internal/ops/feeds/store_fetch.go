@@ -32,7 +32,7 @@ func (s *Store) initFetcher() {
 	path := filepath.Join(s.dir, fetchStateFile)
 	saved, _ := os.ReadFile(path) // if the file is missing, all lists are fetched again
 	s.Fetcher = New(Options{
-		Feeds:     s.opts.Config.Feeds,
+		Feeds:     s.opts.Feeds,
 		UserAgent: control.AgentName(),
 		Saved:     saved,
 		Table:     s,
@@ -52,7 +52,7 @@ func (s *Store) initFetcher() {
 // Run fetches the configured feeds until ctx is canceled.
 func (s *Store) Run(ctx context.Context) {
 	// If the config file was unreadable (Frozen), do not run the fetcher, which would remove the configured feeds.
-	if !s.opts.Config.Frozen {
+	if !s.opts.Frozen {
 		s.Fetcher.Run(ctx)
 	}
 }

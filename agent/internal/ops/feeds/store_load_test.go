@@ -8,14 +8,12 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
@@ -64,7 +62,7 @@ func newRestartedStore(t *testing.T) restartedStore {
 	state := storetest.Open(t, dir)
 	open := func() *Store {
 		return NewStore(StoreOptions{
-			Config:      &config.Config{StatePath: filepath.Join(dir, "state.db")},
+			StateDir:    dir,
 			Table:       block.New(block.Options{Origin: "mx1", Sink: kernel}),
 			State:       state,
 			Warnings:    health.NewWarnings(log),

@@ -81,14 +81,13 @@ func runCollector(t *testing.T, edit func(*notify.CollectorOptions)) *notify.Col
 	}
 	t.Cleanup(func() { state.Close() })
 	o := notify.CollectorOptions{
-		Config:  config.Default(),
 		Node:    "test",
 		State:   state,
 		Table:   table,
 		Log:     log,
 		Cluster: func() *gossip.Cluster { return nil },
 	}
-	o.Accounts = accounts.New(o.Config.Privacy.Retention)
+	o.Accounts = accounts.New(config.Default().Privacy.Retention)
 	edit(&o)
 	c := notify.NewCollector(o)
 	agenttest.Go(t, c.Notifier.Run)
@@ -258,7 +257,7 @@ func TestFailedDeliveryRaisesStatusWarning(t *testing.T) {
 	t.Parallel()
 	from := notify.Sources{ListedAddresses: func() []reputation.OwnAddress { return nil }}
 	c := runCollector(t, func(o *notify.CollectorOptions) {
-		o.Config.Notify.Command = "/nowhere/secret"
+		o.Destinations.Notify.Command = "/nowhere/secret"
 		from.Status = func() (control.Status, map[string]string) {
 			return control.Status{}, map[string]string{"own 192.0.2.1": "x", "unread x": "x is gone", "config on disk": "x"}
 		}
@@ -291,7 +290,7 @@ func TestFloodIsReported(t *testing.T) {
 	warnings := map[string]string{"flood few the mail server": "connections are queuing", "unenforced": "9 blocklist entries are missing from the eBPF filter"}
 	from := notify.Sources{ListedAddresses: func() []reputation.OwnAddress { return nil }}
 	c := runCollector(t, func(o *notify.CollectorOptions) {
-		o.Config.Notify.Webhook = url
+		o.Destinations.Notify.Webhook = url
 		from.Status = func() (control.Status, map[string]string) { return status, maps.Clone(warnings) }
 	})
 	for i := range 300 {

@@ -46,7 +46,8 @@ const (
 
 // CollectorOptions are the options of NewCollector.
 type CollectorOptions struct {
-	Config   *config.Config
+	Destinations Destinations
+
 	Node     string
 	State    *store.Writer
 	Table    *block.Table
@@ -72,7 +73,7 @@ func NewCollector(o CollectorOptions) *Collector {
 	m := &Collector{opts: o}
 	m.Notifier = New(Options{
 		Node:         o.Node,
-		Channels:     configuredChannels(o.Config, o.Node),
+		Channels:     configuredChannels(o.Destinations, o.Node),
 		Topics:       topics,
 		Saved:        o.State.TakePersistedValue(stateFileKey),
 		ScheduleSave: o.State.ScheduleCommit,
@@ -85,8 +86,15 @@ func NewCollector(o CollectorOptions) *Collector {
 	return m
 }
 
+// Destinations holds the settings that determine where notifications go.
+type Destinations struct {
+	Notify     config.Notify
+	Hooks      config.Hooks
+	OwnDomains []string // domains for the default sender address
+}
+
 // configuredChannels returns the notification channels and hooks that cfg defines.
-func configuredChannels(cfg *config.Config, node string) (list []Channel) {
+func configuredChannels(cfg Destinations, node string) (list []Channel) {
 	c := cfg.Notify
 	host, _ := os.Hostname() // if this fails, the recipient's address may be used as the sender
 	for _, to := range c.Mail {
@@ -98,14 +106,14 @@ func configuredChannels(cfg *config.Config, node string) (list []Channel) {
 	if c.Command != "" {
 		list = append(list, CommandChannel(c.Command, node))
 	}
-	if cfg.DNS.OwnHook != "" {
-		list = append(list, HookChannel(listingHook, cfg.DNS.OwnHook, node))
+	if cfg.Hooks.Listing != "" {
+		list = append(list, HookChannel(listingHook, cfg.Hooks.Listing, node))
 	}
-	if cfg.AccountHook != "" {
-		list = append(list, HookChannel(accountHook, cfg.AccountHook, node))
+	if cfg.Hooks.Account != "" {
+		list = append(list, HookChannel(accountHook, cfg.Hooks.Account, node))
 	}
-	if cfg.UnlockHook != "" {
-		list = append(list, HookChannel(unlockHook, cfg.UnlockHook, node))
+	if cfg.Hooks.Unlock != "" {
+		list = append(list, HookChannel(unlockHook, cfg.Hooks.Unlock, node))
 	}
 	return list
 }
@@ -113,7 +121,7 @@ func configuredChannels(cfg *config.Config, node string) (list []Channel) {
 // senderAddress returns the From address for notifications to the given recipient. The recipient's own address is used
 // if it is in a local domain. An address at another provider is avoided, because that provider would reject the mail as
 // forged (RFC 7208, RFC 7489).
-func senderAddress(cfg *config.Config, host, to string) string {
+func senderAddress(cfg Destinations, host, to string) string {
 	_, domain, _ := strings.Cut(strings.ToLower(to), "@")
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
 	switch {

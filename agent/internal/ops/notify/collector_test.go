@@ -30,7 +30,7 @@ func TestSenderAddressPrefersOwnDomain(t *testing.T) {
 		{"", "", "mx1", "me@provider.example", "me@provider.example"},
 		{"x@ours.example", "", "mx1", "me@provider.example", "x@ours.example"},
 	} {
-		cfg := &config.Config{Notify: config.Notify{From: tt.from}}
+		cfg := Destinations{Notify: config.Notify{From: tt.from}}
 		if tt.own != "" {
 			cfg.OwnDomains = []string{tt.own}
 		}

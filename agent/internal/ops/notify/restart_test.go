@@ -34,16 +34,14 @@ func TestCollectorRestartsAfterPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var fault tasktest.Fault
 		log := slog.New(slog.DiscardHandler)
-		cfg := config.Default()
-		cfg.Notify.Command = "/nonexistent"
 		c := NewCollector(CollectorOptions{
-			Config:   cfg,
-			Node:     "mx1",
-			State:    storetest.Open(t, t.TempDir()),
-			Log:      log,
-			Table:    block.New(block.Options{Origin: "mx1"}),
-			Accounts: accounts.New(day),
-			Cluster:  func() *gossip.Cluster { return nil },
+			Destinations: Destinations{Notify: config.Notify{Command: "/nonexistent"}},
+			Node:         "mx1",
+			State:        storetest.Open(t, t.TempDir()),
+			Log:          log,
+			Table:        block.New(block.Options{Origin: "mx1"}),
+			Accounts:     accounts.New(day),
+			Cluster:      func() *gossip.Cluster { return nil },
 		})
 		from := Sources{
 			ListedAddresses: func() []reputation.OwnAddress { return nil },

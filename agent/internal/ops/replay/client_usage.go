@@ -81,9 +81,9 @@ func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at ti
 // blocksService reports whether a block of the given scope drops packets to a service. If the config lists the
 // protected ports explicitly, IMAP and POP3 are affected only if their ports are listed.
 func (r *replay) blocksService(scope block.Scope, s maillog.Service) bool {
-	if s == maillog.ServiceMailbox && r.cfg.PortsExplicit {
+	if s == maillog.ServiceMailbox && r.cfg.Ports.Explicit {
 		isMailbox := func(port uint16) bool { return port == 110 || port == 143 || port == 993 || port == 995 }
-		return scope == block.ScopeAll && slices.ContainsFunc(r.cfg.SubmissionPorts, isMailbox)
+		return scope == block.ScopeAll && slices.ContainsFunc(r.cfg.Ports.Submission, isMailbox)
 	}
 	return s == maillog.ServiceMX || scope == block.ScopeAll
 }

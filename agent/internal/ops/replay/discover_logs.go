@@ -100,11 +100,11 @@ func (f *discoveredLogs) permissionError(command string) error {
 // discoverLogs selects the logs that `mxshield-agent check` would find, and prints them in one line.
 func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr io.Writer) error {
 	var f discoveredLogs
-	for _, l := range append(inputs.CustomFormatLogs(cfg), cfg.Logs...) {
+	for _, l := range append(inputs.CustomFormatLogs(cfg.Logs), cfg.Logs.Inputs...) {
 		o.addInputLogs(&f, inputs.OpenInput(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil))
 	}
-	if len(cfg.Logs) == 0 {
-		found, err := tail.Discover(ctx, inputs.DiscoverOptions(cfg))
+	if len(cfg.Logs.Inputs) == 0 {
+		found, err := tail.Discover(ctx, inputs.DiscoverOptions(cfg.Logs))
 		if err != nil {
 			return err
 		}

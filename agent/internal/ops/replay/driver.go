@@ -49,13 +49,15 @@ func (r *replay) initEngine() {
 		Log:      slog.New(slog.DiscardHandler),
 	})
 	r.engine = engine.New(engine.Options{
-		Config:    r.cfg,
-		Node:      nodeName,
-		Table:     r.table,
-		History:   r.history,
-		Logins:    accounts.New(r.cfg.Privacy.Retention),
-		Trials:    trials.New(1),
-		Allowlist: &r.allowlist,
+		Scoring:     r.cfg.Scoring,
+		GivesTrials: r.cfg.GivesTrials(),
+		Clustered:   r.cfg.Cluster != nil,
+		Node:        nodeName,
+		Table:       r.table,
+		History:     r.history,
+		Logins:      accounts.New(r.cfg.Privacy.Retention),
+		Trials:      trials.New(1),
+		Allowlist:   &r.allowlist,
 	})
 	if r.cfg.DNS.DetectLists && r.cfg.Weights[maillog.DNSBLReject] > 0 {
 		r.dnsblRejects = mtareject.New(mtareject.Options{OnEnforcedChange: func([]string) {}})
@@ -64,7 +66,7 @@ func (r *replay) initEngine() {
 		r.skipKinds[k] = r.cfg.Weights[k] == 0
 	}
 	var notes []string
-	r.baseRules, notes = allowlist.BaseRules(r.cfg, r.cfg.Allow, r.opts.myNetworks)
+	r.baseRules, notes = allowlist.BaseRules(r.cfg.Allow, r.opts.myNetworks, r.cfg.DNS.Resolvers, r.cfg.Block.IncludePrivate)
 	for _, n := range notes {
 		r.printNote(n)
 	}

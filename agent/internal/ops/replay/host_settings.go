@@ -35,7 +35,12 @@ func (o *options) prepareLookups(ctx context.Context, cfg *config.Config, noDNS 
 	if o.printEvents {
 		return func() {}, nil
 	}
-	found := containers.Find(ctx, cfg)
+	found := containers.Find(ctx, containers.Options{
+		Ports:         cfg.Ports,
+		Interfaces:    cfg.Interfaces,
+		OwnDomains:    cfg.OwnDomains,
+		DiscoversLogs: cfg.Logs.AreDiscovered(),
+	})
 	settings := found.MTA()
 	found.Close()
 	o.mailServer = func() mtaconf.DiscoverOptions { return settings }

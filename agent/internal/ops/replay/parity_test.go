@@ -158,7 +158,7 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Allow("domain:pool.example"))
-			if err := os.WriteFile(agent.Config.Logs[0].File, []byte(log.encode(form)), 0o600); err != nil {
+			if err := os.WriteFile(agent.Config.Logs.Inputs[0].File, []byte(log.encode(form)), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			checkParity(t, agent, resolver)
@@ -171,7 +171,7 @@ func checkParity(t *testing.T, agent *agenttest.Agent, resolver *resolve.Resolve
 	describe := func(p netip.Prefix, cause block.Cause, scope block.Scope, d time.Duration) string {
 		return fmt.Sprintf("%s %s %s %.0fh", p, cause, scope, d.Hours())
 	}
-	o := options{files: []string{agent.Config.Logs[0].File}, resolver: resolver, trustDNSBLs: true}
+	o := options{files: []string{agent.Config.Logs.Inputs[0].File}, resolver: resolver, trustDNSBLs: true}
 	r := newReplay(agent.Config, o, nil, io.Discard, io.Discard)
 	if err := r.run(context.Background()); err != nil {
 		t.Fatal(err)

@@ -191,7 +191,7 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 	if o.startTime.IsZero() {
 		o.startTime = time.Now()
 	}
-	traps, ours, _ := allowlist.ValidTraps(cfg, o.mailServer)
+	traps, ours, _ := allowlist.ValidTraps(cfg.Traps, cfg.OwnDomains, o.mailServer)
 	r := &replay{
 		opts:     o,
 		cfg:      cfg,
@@ -202,7 +202,7 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 		parser: maillog.New(maillog.Options{
 			MTA:               o.mta,
 			MultipleLogs:      len(o.files) > 1,
-			Formats:           cfg.Formats,
+			Formats:           cfg.Logs.Formats,
 			Traps:             traps,
 			Recipients:        true,
 			HoldEvents:        !o.printEvents, // --events shows each line by itself

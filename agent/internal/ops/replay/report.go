@@ -188,7 +188,7 @@ func (r *replay) blockedPorts(scope block.Scope) string {
 	if scope == block.ScopeAll {
 		return "all"
 	}
-	return strings.ReplaceAll(hint.List(r.cfg.MXPorts), " ", "")
+	return strings.ReplaceAll(hint.List(r.cfg.Ports.MX), " ", "")
 }
 
 // printConclusion ends the output with a plain-language summary for the operator.

@@ -43,7 +43,7 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 	output := filepath.Join(t.TempDir(), "output")
 	hook := writeScript(t, `printf '%s|' "$MXSHIELD_NODE" "$@" >`+output+`.new; mv `+output+`.new `+output)
 	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
-		c.DNS.Lists, c.DNS.OwnHook = []dnsbl.List{l}, hook
+		c.DNS.Lists, c.Hooks.Listing = []dnsbl.List{l}, hook
 		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.0.26/32")}
 	}))
 	own := agent.Reputation

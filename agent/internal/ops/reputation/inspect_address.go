@@ -30,8 +30,8 @@ type MailHost struct {
 	Helo        func(context.Context) (string, error) // returns the MTA's HELO name
 }
 
-func newMailHost(cfg *config.Config, r Resolver, mxs *allowlist.OwnMXs) MailHost {
-	return MailHost{Resolver: r, OwnPrefixes: cfg.DNS.OwnPrefixes, Domains: mxs.Domains, Helo: mxs.HeloName}
+func newMailHost(cfg *config.DNS, r Resolver, mxs *allowlist.OwnMXs) MailHost {
+	return MailHost{Resolver: r, OwnPrefixes: cfg.OwnPrefixes, Domains: mxs.Domains, Helo: mxs.HeloName}
 }
 
 // sendsFrom reports whether the local MTA sends mail from the address a. That is assumed if a is on a local interface,

@@ -42,16 +42,16 @@ type Monitor struct {
 
 // NewMonitor returns a Monitor whose state is restored from the state file. The mxs argument supplies the local mail
 // domains.
-func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, k *store.Writer, now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger) (*Monitor, error) {
+func NewMonitor(cfg *config.DNS, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, k *store.Writer, now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger) (*Monitor, error) {
 	r := &Monitor{state: k, hook: hook, log: log, Host: newMailHost(cfg, dns, mxs)}
 	saved := k.TakePersistedValue(statusStateKey)
 	history := k.TakePersistedValue(historyStateKey)
-	if len(cfg.DNS.OwnPrefixes) == 0 || lists == nil {
+	if len(cfg.OwnPrefixes) == 0 || lists == nil {
 		return r, nil
 	}
 	var err error
 	if r.Checker, err = NewChecker(Options{
-		Own: cfg.DNS.OwnPrefixes, Lists: lists, DailyLimit: dailyCheckLimit(cfg.DNS.Lists), Saved: saved, SavedHistory: history, OnEvent: r.handleEvent, Log: log,
+		Own: cfg.OwnPrefixes, Lists: lists, DailyLimit: dailyCheckLimit(cfg.Lists), Saved: saved, SavedHistory: history, OnEvent: r.handleEvent, Log: log,
 		Now: now,
 	}); err != nil {
 		return nil, err

@@ -45,7 +45,10 @@ type delisting struct {
 
 // PageOptions holds the dependencies of a Page.
 type PageOptions struct {
-	Config   *config.Config
+	URL     string          // address of the page, ending in a slash, or empty
+	Contact string          // contact shown to blocked senders
+	Cluster *config.Cluster // nil for a standalone node
+
 	Table    *block.Table
 	State    *store.Writer
 	History  *history.History
@@ -54,7 +57,7 @@ type PageOptions struct {
 
 // NewPage returns a Page that is restored from the state file, or nil if blocked_page is not set.
 func NewPage(o PageOptions) *Page {
-	if o.Config.BlockedPage == "" {
+	if o.URL == "" {
 		return nil
 	}
 	p := &Page{opts: o}
@@ -81,7 +84,7 @@ func (p *Page) Save() ([]byte, bool) {
 // linkKeys returns the keys that verify the signature in a link to the page for blocked senders. The first key also
 // signs new links. All nodes of a cluster share the keys.
 func (p *Page) linkKeys() [][]byte {
-	c := p.opts.Config.Cluster
+	c := p.opts.Cluster
 	if c == nil || c.KeyFile == "" {
 		return [][]byte{p.saved.SigningKey} // the key is immutable, so no lock is needed
 	}
@@ -105,7 +108,7 @@ func (p *Page) Link(a netip.Addr, until time.Time) string {
 		t.Source = n
 	}
 	if token := p.Sign(t); token != "" {
-		return p.opts.Config.BlockedPage + token
+		return p.opts.URL + token
 	}
 	return ""
 }

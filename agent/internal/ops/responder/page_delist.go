@@ -47,7 +47,7 @@ func (p *Page) FindToken(text string) string {
 	}, plain)
 	keys := p.linkKeys()
 	for range maxLinksExamined {
-		_, rest, ok := strings.Cut(plain, p.opts.Config.BlockedPage)
+		_, rest, ok := strings.Cut(plain, p.opts.URL)
 		if !ok {
 			return ""
 		}
@@ -92,7 +92,7 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 	if !d.Drop || d.By == nil {
 		return o
 	}
-	o.Contact = p.opts.Config.TellBlocked.Contact
+	o.Contact = p.opts.Contact
 	if d.By.Prefix.Bits() < source.Bits() {
 		o.Network = d.By.Prefix
 	}

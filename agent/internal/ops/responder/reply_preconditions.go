@@ -80,8 +80,8 @@ type localMX struct{ name, domain string }
 // checkSafety returns this host's MX name if it is safe to reply to blocked senders, and otherwise the reason why it is
 // not.
 func (r *Responder) checkSafety(ctx context.Context) (mx localMX, risk string) {
-	classifier := newMXClassifier(r.opts.Config, r.opts.OwnAddrs(), r.opts.Peers())
-	return classifier.checkSafety(ctx, r.opts.Resolver, r.opts.Config.MXPorts, r.opts.MXs.ConfiguredDomains())
+	classifier := newMXClassifier(r.opts.OwnPrefixes, r.opts.OwnAddrs(), r.opts.Peers())
+	return classifier.checkSafety(ctx, r.opts.Resolver, r.opts.MXPorts, r.opts.MXs.ConfiguredDomains())
 }
 
 // DescribePlan returns a sentence for `mxshield-agent check` that states whether blocked senders would get an SMTP
@@ -97,8 +97,8 @@ func DescribePlan(ctx context.Context, cfg *config.Config) string {
 		risk = hint.OneLine(err)
 	} else {
 		defer r.Close()
-		never, _ := allowlist.BaseRules(cfg, cfg.Allow, nil)
-		mx, risk = newMXClassifier(cfg, allowlist.OwnAddrs(never), allowlist.PeerRules(cfg.Cluster)).checkSafety(ctx, r, cfg.MXPorts, cfg.OwnDomains)
+		never, _ := allowlist.BaseRules(cfg.Allow, nil, cfg.DNS.Resolvers, cfg.Block.IncludePrivate)
+		mx, risk = newMXClassifier(cfg.DNS.OwnPrefixes, allowlist.OwnAddrs(never), allowlist.PeerRules(cfg.Cluster)).checkSafety(ctx, r, cfg.Ports.MX, cfg.OwnDomains)
 	}
 	if risk != "" {
 		return "blocked senders would get no reject message: " + risk
@@ -137,8 +137,8 @@ type mxClassifier struct {
 	peers      []block.Never
 }
 
-func newMXClassifier(cfg *config.Config, own []netip.Addr, members []block.Never) *mxClassifier {
-	p := &mxClassifier{localAddrs: slices.Clone(cfg.DNS.OwnPrefixes), peers: members}
+func newMXClassifier(ownPrefixes []netip.Prefix, own []netip.Addr, members []block.Never) *mxClassifier {
+	p := &mxClassifier{localAddrs: slices.Clone(ownPrefixes), peers: members}
 	if name, err := os.Hostname(); err == nil {
 		p.host = strings.ToLower(name)
 	}

@@ -76,7 +76,13 @@ type kernelShield interface {
 
 // Options holds the dependencies of a Responder.
 type Options struct {
-	Config      *config.Config
+	TellBlocked config.TellBlocked
+	Block       config.Block
+	MXPorts     []uint16
+	OwnPrefixes []netip.Prefix // the operator's own addresses
+	Clustered   bool           // whether this node is a member of a cluster
+	DryRun      bool
+
 	Node        string
 	Shield      *bpf.Shield // nil in a dry run
 	Table       *block.Table
@@ -98,11 +104,11 @@ type Options struct {
 }
 
 func New(o Options) *Responder {
-	if !o.Config.TellBlocked.Enabled {
+	if !o.TellBlocked.Enabled {
 		return nil
 	}
 	initialReason := "the safety check has not finished yet"
-	if o.Config.DryRun {
+	if o.DryRun {
 		initialReason = dryRunReason
 	}
 	r := &Responder{
@@ -346,7 +352,7 @@ func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
 	name := r.name
 	domain := r.domain
 	r.mu.Unlock()
-	help := helpText(r.opts.Link(peer.Addr(), d.Until), r.opts.Config.TellBlocked.Contact, domain)
+	help := helpText(r.opts.Link(peer.Addr(), d.Until), r.opts.TellBlocked.Contact, domain)
 	rules := ""
 	if d.Drop && d.By != nil {
 		if grounds := r.opts.Evidence.ExplainBlock(d.By, peer.Addr()); grounds != nil {
@@ -358,10 +364,10 @@ func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
 
 // mayBeLegitimate reports whether this node or a peer may have accepted mail from a client before it was blocked.
 func (r *Responder) mayBeLegitimate(a netip.Addr) bool {
-	if r.opts.Config.Cluster != nil || r.opts.History.Activity(a, time.Now()).IsKnown() {
+	if r.opts.Clustered || r.opts.History.Activity(a, time.Now()).IsKnown() {
 		return true
 	}
-	e := r.opts.Evidence.Stored(r.opts.Config.SourceOf(a))
+	e := r.opts.Evidence.Stored(r.opts.Block.SourceOf(a))
 	return e != nil && e.Accepted > 0
 }
 

@@ -144,11 +144,8 @@ func TestPeerChangeTriggersEarlySafetyCheck(t *testing.T) {
 }
 
 func TestStatusExplainsDryRun(t *testing.T) {
-	cfg := config.Default()
-	cfg.DryRun = true
-	cfg.TellBlocked.Enabled = true
 	var s control.Status
-	New(Options{Config: cfg}).Status(&s, nil)
+	New(Options{TellBlocked: config.TellBlocked{Enabled: true}, DryRun: true}).Status(&s, nil)
 	if s.Told == nil || s.Told.Why != "no clients are blocked in a dry run" {
 		t.Errorf("%+v", s.Told)
 	}
@@ -156,16 +153,19 @@ func TestStatusExplainsDryRun(t *testing.T) {
 
 // A session that continues after `mxshieldctl off` must not claim that mail is rejected.
 func TestNoRejectionWhileFilteringIsOff(t *testing.T) {
-	cfg := config.Default()
 	table := block.New(block.Options{Origin: "test"})
 	off := false
-	cfg.TellBlocked.Enabled = true
 	source := netip.MustParseAddr("198.18.0.1")
 	until := time.Now().Add(time.Hour)
 	if _, err := table.Apply(block.Entry{Prefix: netip.PrefixFrom(source, 32), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: until}, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	r := New(Options{Config: cfg, Table: table, IsShieldOff: func() bool { return off }})
+	r := New(Options{
+		TellBlocked: config.TellBlocked{Enabled: true},
+		Block:       config.DefaultBlock(),
+		Table:       table,
+		IsShieldOff: func() bool { return off },
+	})
 	if v, may := r.lookupBlock(source); !v.Drop || !may {
 		t.Errorf("%+v, %v", v, may)
 	}

@@ -54,11 +54,11 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	names.Set("example.org.", "MX", "10 mx.example.org.")
 	names.Set("mx.example.org.", "A", "192.0.2.25")
 	log := slog.New(slog.DiscardHandler)
-	cfg := config.Default()
-	cfg.TellBlocked.Enabled, cfg.MXPorts = true, []uint16{mta.Addr().(*net.TCPAddr).AddrPort().Port()}
 	no := func() bool { return false }
 	r := New(Options{
-		Config:      cfg,
+		TellBlocked: config.TellBlocked{Enabled: true},
+		Block:       config.DefaultBlock(),
+		MXPorts:     []uint16{mta.Addr().(*net.TCPAddr).AddrPort().Port()},
 		Node:        "mx1",
 		Table:       block.New(block.Options{Origin: "mx1"}),
 		Resolver:    resolver,
