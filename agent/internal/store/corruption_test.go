@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -10,6 +11,8 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+
+	bolt "go.etcd.io/bbolt"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/scripts/seeds"
@@ -127,32 +130,54 @@ func TestOpenRecoversFromRandomBitFlips(t *testing.T) {
 	t.Logf("%d of %d files were repaired", repaired, rounds)
 }
 
-// findPage returns the ID of a bucket's root page or, if below is set, of the root's first child.
-func findPage(t *testing.T, file []byte, bucket string, below bool) uint64 {
+// These are the sizes of a page's header and of each element after it, in bbolt's format.
+const pageHeaderSize, elementSize = 16, 16
+
+// viewFile calls view with a transaction on an intact file that has the given content.
+func viewFile(t *testing.T, file []byte, view func(*bolt.Tx)) {
 	t.Helper()
-	list, err := readSnapshots(bytes.NewReader(file))
-	if err != nil || len(list) == 0 {
-		t.Fatal("no valid meta page in the file: ", err)
+	path := filepath.Join(t.TempDir(), "state.db")
+	if err := os.WriteFile(path, file, 0o600); err != nil {
+		t.Fatal(err)
 	}
-	page := func(id uint64) []byte { return file[int64(id)*list[0].pageSize:][:list[0].pageSize] }
-	top := page(list[0].root)
-	for i := range int(nativeEndian.Uint16(top[10:])) {
-		e, ok := elementAt(top, i, true)
-		if !ok || string(e.key) != bucket {
-			continue
-		}
-		root := nativeEndian.Uint64(e.value)
-		if !below {
-			return root
-		}
-		child, ok := elementAt(page(root), 0, false)
-		if !ok || nativeEndian.Uint16(page(root)[8:]) != branchPage {
-			t.Fatalf("bucket %s has one page only", bucket)
-		}
-		return child.page
+	db, err := bolt.Open(path, 0o600, &bolt.Options{ReadOnly: true})
+	if err != nil {
+		t.Fatal(err)
 	}
-	t.Fatalf("no bucket %s", bucket)
-	return 0
+	defer db.Close()
+
+	tx, err := db.Begin(false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer tx.Rollback()
+	view(tx)
+}
+
+// findTopPages returns the IDs of the newest meta page and of the page that lists the buckets.
+func findTopPages(t *testing.T, file []byte) (meta, root int) {
+	t.Helper()
+	viewFile(t, file, func(tx *bolt.Tx) {
+		meta = tx.ID() % 2
+		root = int(tx.Cursor().Bucket().Root())
+	})
+	return meta, root
+}
+
+// findPage returns the ID of a bucket's root page or, if below is set, of the root's first child.
+func findPage(t *testing.T, file []byte, bucket string, below bool) (id uint64) {
+	t.Helper()
+	viewFile(t, file, func(tx *bolt.Tx) {
+		b := tx.Bucket([]byte(bucket))
+		if depth := b.Stats().Depth; depth < 2 {
+			t.Fatalf("bucket %s has depth %d, want several levels", bucket, depth)
+		}
+		id = uint64(b.Root())
+	})
+	if below {
+		return binary.NativeEndian.Uint64(file[int(id)*os.Getpagesize()+pageHeaderSize+8:])
+	}
+	return id
 }
 
 // A destroyed leaf page loses only its own records, and a destroyed branch page loses none.
@@ -173,18 +198,18 @@ func TestOpenSalvagesRecordsAroundDestroyedPages(t *testing.T) {
 		{"the page above all entries", func(b []byte) []byte { fill(b[findPage(t, b, "entries", false)*size:][:size]); return b }, 0},
 		{"a page with entries", func(b []byte) []byte { fill(b[findPage(t, b, "entries", true)*size:][:size]); return b }, size / 40},
 		{"the page above all buckets", func(b []byte) []byte {
-			list, _ := readSnapshots(bytes.NewReader(b))
-			fill(b[list[0].root*size:][:size])
+			_, root := findTopPages(t, b)
+			fill(b[root*size:][:size])
 			return b
 		}, 100}, // the entries of the last transaction may be lost
 		{"a page that references itself", func(b []byte) []byte {
 			id := findPage(t, b, "entries", false)
-			nativeEndian.PutUint64(b[id*size+pageHeaderSize+8:], id)
+			binary.NativeEndian.PutUint64(b[id*size+pageHeaderSize+8:], id)
 			return b
 		}, 0},
 		{"the newest state's beginning", func(b []byte) []byte {
-			list, _ := readSnapshots(bytes.NewReader(b))
-			fill(b[list[0].txid%2*size:][:size])
+			meta, _ := findTopPages(t, b)
+			fill(b[meta*size:][:size])
 			return b
 		}, 100},
 		{"both beginnings", func(b []byte) []byte { fill(b[:2*size]); return b }, len(want.entries)},
@@ -271,7 +296,7 @@ func TestWrongOverflowCountLosesNoOtherPages(t *testing.T) {
 
 	for page := 2; page < min(8, len(file)/os.Getpagesize()); page++ {
 		damaged := slices.Clone(file)
-		nativeEndian.PutUint32(damaged[page*os.Getpagesize()+overflowOffset:], claimedPages)
+		binary.NativeEndian.PutUint32(damaged[page*os.Getpagesize()+overflowOffset:], claimedPages)
 
 		_, got, _ := openAndExercise(t, damaged)
 		if len(got.entries) != len(want.entries) {
@@ -283,14 +308,11 @@ func TestWrongOverflowCountLosesNoOtherPages(t *testing.T) {
 // A bit flip in the page that lists the buckets can affect a whole bucket, but at most the last transaction may be lost.
 func TestBitFlipInRootPageLosesNoBucket(t *testing.T) {
 	file, want := makePopulatedFile(t, 300)
-	list, err := readSnapshots(bytes.NewReader(file))
-	if err != nil {
-		t.Fatal(err)
-	}
-	offset := int(list[0].root) * int(list[0].pageSize)
-	root := bytes.TrimRight(file[offset:][:list[0].pageSize], "\x00")
+	_, rootID := findTopPages(t, file)
+	offset := rootID * os.Getpagesize()
+	root := bytes.TrimRight(file[offset:][:os.Getpagesize()], "\x00")
 
-	lastElement := pageHeaderSize + (int(nativeEndian.Uint16(root[10:]))-1)*elementSize
+	lastElement := pageHeaderSize + (int(binary.NativeEndian.Uint16(root[10:]))-1)*elementSize
 	entriesEnd := bytes.Index(root, bucketEntries) + len(bucketEntries)
 	positions := []int{
 		lastElement + 8, // length of the last name

@@ -8,11 +8,12 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/store/boltfile"
 )
 
 // ErrDamaged indicates that the state file is corrupt or that the disk cannot read a page of it. Call Repair to
 // recover.
-var ErrDamaged = errors.New("file is corrupt")
+var ErrDamaged = boltfile.ErrDamaged
 
 // isCorruption reports whether err proves that the file is not a valid state file. Errors that the host may have
 // caused, such as I/O errors, do not count, because quarantining a good file would lose all blocks, scores and log

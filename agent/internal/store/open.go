@@ -4,13 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/bits"
 	"os"
 	"path/filepath"
 	"syscall"
 	"time"
 
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/mxshield/mxshield/agent/internal/store/boltfile"
 )
 
 // Open opens the state file, creating it with mode 0600 and its parent directory if necessary.
@@ -148,7 +149,7 @@ func open(path string) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	records, err := verifyFile(f)
+	records, err := pagesOf(f).Verify()
 	if err != nil {
 		f.Close()
 		return nil, fmt.Errorf("state file %s: %w", path, err)
@@ -194,7 +195,7 @@ func (s *Store) initBuckets() error {
 		if meta := tx.Bucket(bucketMeta); meta != nil {
 			v := meta.Get(formatVersionKey)
 			complete = complete && string(v) == version
-			if len(v) > 0 && string(v) != version && !isOneBitOff(v, version) {
+			if len(v) > 0 && string(v) != version && !boltfile.IsOneBitOff(v, version) {
 				return fmt.Errorf("cannot open %s: %w (found %.20q, expected %q)", s.path, ErrVersion, v, version)
 			}
 		}
@@ -234,34 +235,7 @@ func highestSeqs(tx *bolt.Tx) (entries, audit uint64) {
 	return last(bucketEntries), max(last(auditBuckets[manualAudit]), last(auditBuckets[automaticAudit]))
 }
 
-// isOneBitOff reports whether a and b differ in exactly one bit. That is treated as corruption, because real format
-// versions and bucket names differ in more bits.
-func isOneBitOff(a []byte, b string) bool {
-	off := 0
-	for i := range min(len(a), len(b)) {
-		off += bits.OnesCount8(a[i] ^ b[i])
-	}
-	return len(a) == len(b) && off == 1
-}
-
-// verifyFile checks the whole file before bbolt opens it, so that corruption is found at startup, while the intact data
-// can still be salvaged. It returns the number of records in each bucket.
-func verifyFile(f *os.File) (records map[string]int, err error) {
-	fi, err := f.Stat()
-	if err != nil || fi.Size() == 0 { // an empty file is a new database
-		return nil, err
-	}
-	t, err := newestSnapshot(f)
-	if err != nil {
-		return nil, err
-	}
-	w, err := newPageWalker(f, t)
-	if err != nil {
-		return nil, err
-	}
-	w.walk()
-	if w.firstErr != nil {
-		return nil, fmt.Errorf("%w: %w", ErrDamaged, w.firstErr)
-	}
-	return w.recordCounts, nil
+// pagesOf returns a state file for reading without bbolt.
+func pagesOf(f *os.File) boltfile.File {
+	return boltfile.File{File: f, Buckets: append([][]byte{bucketBalances}, buckets...)}
 }

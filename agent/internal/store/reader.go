@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/store/boltfile"
 )
 
 // Reader reads a state file without locking or modifying it. It therefore works while a hung agent has the file open,
@@ -46,30 +46,14 @@ func (r *Reader) ModTime() time.Time {
 // records may be missing or wrong: the file is corrupt (ErrDamaged), or it was modified meanwhile (ErrConcurrentWrite),
 // in which case a retry may succeed.
 func (r *Reader) forEachRecord(bucket []byte, f func(k, v []byte)) error {
-	fail := func(err error) error { return fmt.Errorf("cannot read state file %s: %w", r.path, err) }
-	t, err := newestSnapshot(r.file)
-	if err != nil {
-		return fail(err)
-	}
-	w, err := newPageWalker(r.file, t)
-	if err != nil {
-		return fail(err)
-	}
-	w.onlyBucket, w.onRecord = string(bucket), func(_ string, k, v []byte) { f(k, v) }
-	w.visitSubtree(nil, w.root, keyRange{}, 0)
-	// bbolt leaves the pages just read intact during the next write transaction, but the one after that may overwrite
-	// them.
-	if now, err := newestSnapshot(r.file); err != nil || now.txid > t.txid+1 {
-		return fail(cmp.Or(err, ErrConcurrentWrite))
-	}
-	if w.firstErr != nil {
-		return fail(fmt.Errorf("%w: %w", ErrDamaged, w.firstErr))
+	if err := pagesOf(r.file).ForEach(bucket, f); err != nil {
+		return fmt.Errorf("cannot read state file %s: %w", r.path, err)
 	}
 	return nil
 }
 
 // ErrConcurrentWrite indicates that the file was modified while it was being read.
-var ErrConcurrentWrite = errors.New("file changed while being read")
+var ErrConcurrentWrite = boltfile.ErrConcurrentWrite
 
 // Entries calls f for every block table entry in the file, including old versions that a newer entry has replaced.
 func (r *Reader) Entries(f func(block.Entry)) error {

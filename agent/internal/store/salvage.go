@@ -1,7 +1,6 @@
 package store
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -14,172 +13,24 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// salvageBatchSize is the number of salvaged records that are written per transaction.
-const salvageBatchSize = 20_000
-
-// salvage copies all readable records of a damaged file to a new file at path. For key ranges that cannot be read, it
-// searches the pages that are no longer reachable from the root, and the database as of the previous transaction, which
-// bbolt has not overwritten yet. It returns a description of what may be missing.
+// salvage copies all readable records of a damaged file to a new file at path. It returns a description of what may be
+// missing.
 func salvage(f *os.File, path string) (lost string, err error) {
-	states, err := readSnapshots(f)
-	if err != nil {
-		return "", err
-	}
-	if err := os.Remove(path); err != nil && !os.IsNotExist(err) { // a killed agent may have left the file
-		return "", err
-	}
-	db, err := bolt.Open(path, 0o600, &bolt.Options{
-		Timeout:      time.Second,
-		FreelistType: bolt.FreelistMapType,
-		NoSync:       true,
-		OpenFile:     openFile,
-	})
-	if err != nil {
-		return "", err
-	}
-	defer db.Close()
-	c := salvageWriter{db: db, sequences: map[string]uint64{}}
-	var gaps []keyRange
-	if len(states) == 0 {
-		gaps = []keyRange{{}}
-	}
-	for i, t := range states[:min(2, len(states))] {
-		w, err := newPageWalker(f, t)
-		if err != nil {
-			return "", err
+	copied, incomplete, err := pagesOf(f).Salvage(func() (*bolt.DB, error) {
+		if err := os.Remove(path); err != nil && !os.IsNotExist(err) { // a killed agent may have left the file
+			return nil, err
 		}
-		w.onBucket = c.addBucket
-		w.onRecord = c.addRecord
-		if i > 0 {
-			c.ranges = gaps
-		}
-		whole := w.excludeFreePages()
-		w.visitSubtree(nil, w.root, keyRange{}, 0)
-		if i == 0 {
-			gaps = w.unreadableRanges
-			c.ranges = gaps
-			if whole && !w.visitOrphans() {
-				gaps = append(gaps, keyRange{})
-			}
-			if len(gaps) == 0 {
-				break // no records are missing
-			}
-		}
-	}
-	if err := c.flush(); err != nil {
-		return "", err
-	}
-	if err := db.Sync(); err != nil {
-		return "", err
-	}
-	return describeLoss(gaps, c.copiedCount), nil
-}
-
-// excludeFreePages marks the free pages as visited, so that a corrupt page pointer cannot lead to stale data. It
-// returns false if the freelist itself is corrupt.
-func (w *pageWalker) excludeFreePages() bool {
-	ids, err := w.readFreelist()
-	if err != nil || !slices.IsSorted(ids) || len(ids) > 0 && (ids[0] < 2 || ids[len(ids)-1] >= w.highWater) {
-		return false
-	}
-	for _, id := range ids {
-		w.visited.add(id)
-		w.firstPages.add(id)
-	}
-	return true
-}
-
-// visitOrphans visits the leaf pages that are in use but unreachable because a page above them is corrupt. Each page is
-// assigned to the first unreadable range that contains its keys. visitOrphans reports whether each had such a range.
-func (w *pageWalker) visitOrphans() (allAssigned bool) {
-	gaps := w.unreadableRanges
-	allAssigned = true
-	for id := uint64(2); id < w.highWater; id++ {
-		if w.visited.has(id) {
-			continue
-		}
-		p, err := w.readPage(id, 0)
-		if err != nil || nativeEndian.Uint16(p[8:]) != leafPage {
-			continue
-		}
-		n := int(nativeEndian.Uint16(p[10:]))
-		first, ok := elementAt(p, 0, true)
-		last, ok2 := elementAt(p, n-1, true)
-		if n == 0 || !ok || !ok2 {
-			continue
-		}
-		i := slices.IndexFunc(gaps, func(g keyRange) bool {
-			return g.bucket != "" && g.contains(first.key) && g.contains(last.key)
+		return bolt.Open(path, 0o600, &bolt.Options{
+			Timeout:      time.Second,
+			FreelistType: bolt.FreelistMapType,
+			NoSync:       true,
+			OpenFile:     openFile,
 		})
-		if i < 0 {
-			allAssigned = false
-			continue
-		}
-		w.visitElements(&gaps[i].bucket, p, keyRange{bucket: gaps[i].bucket}, 0)
-	}
-	return allAssigned
-}
-
-// salvageWriter writes salvaged records to the new file in batches.
-type salvageWriter struct {
-	db          *bolt.DB
-	ranges      []keyRange // key ranges to copy; nil means all
-	sequences   map[string]uint64
-	pending     []salvagedRecord
-	copiedCount int
-	err         error
-}
-
-type salvagedRecord struct {
-	bucket string
-	k, v   []byte
-}
-
-func (c *salvageWriter) addBucket(bucket string, sequence uint64) {
-	c.sequences[bucket] = max(c.sequences[bucket], sequence)
-}
-
-func (c *salvageWriter) addRecord(bucket string, k, v []byte) {
-	if c.ranges != nil && !slices.ContainsFunc(c.ranges, func(g keyRange) bool { return g.bucket == "" || g.bucket == bucket && g.contains(k) }) {
-		return
-	}
-	c.pending = append(c.pending, salvagedRecord{bucket, slices.Clone(k), slices.Clone(v)})
-	if len(c.pending) >= salvageBatchSize {
-		c.err = errors.Join(c.err, c.flush())
-	}
-}
-
-// flush writes the pending records. If two records have the same key, the first one wins, because the newest snapshot
-// is salvaged first.
-func (c *salvageWriter) flush() error {
-	err := c.db.Update(func(tx *bolt.Tx) error {
-		for name, n := range c.sequences {
-			b, err := tx.CreateBucketIfNotExists([]byte(name))
-			if err != nil {
-				return err
-			}
-			if err := b.SetSequence(max(n, b.Sequence())); err != nil {
-				return err
-			}
-		}
-		for _, r := range c.pending {
-			b, err := tx.CreateBucketIfNotExists([]byte(r.bucket))
-			if err != nil {
-				return err
-			}
-			b.FillPercent = 0.95
-			if b.Get(r.k) != nil {
-				continue
-			}
-			if err := b.Put(r.k, r.v); err != nil {
-				return err
-			}
-			c.copiedCount++
-		}
-		return nil
 	})
-	c.pending = c.pending[:0]
-	return errors.Join(c.err, err)
+	if err != nil {
+		return "", err
+	}
+	return describeLoss(incomplete, copied), nil
 }
 
 // bucketDescriptions maps bucket names to descriptions of their content for messages.
@@ -188,14 +39,14 @@ var bucketDescriptions = map[string]string{
 	"audit": "history", "audit_agent": "history",
 }
 
-func describeLoss(gaps []keyRange, recovered int) string {
-	if len(gaps) == 0 {
+func describeLoss(incomplete []string, recovered int) string {
+	if len(incomplete) == 0 {
 		return fmt.Sprintf("recovered all records (%d)", recovered)
 	}
 	var what []string
-	for _, g := range gaps {
-		word := bucketDescriptions[g.bucket]
-		if g.bucket == "" {
+	for _, bucket := range incomplete {
+		word := bucketDescriptions[bucket]
+		if bucket == "" {
 			word = "records of any kind"
 		}
 		if word != "" && !slices.Contains(what, word) {

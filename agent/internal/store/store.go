@@ -11,7 +11,7 @@
 //	entries      sequence number (8 bytes, big-endian) -> binary block.Entry
 //	balances     source key -> score state of the source (package score)
 //	scores       score state in the format of version 0.1.0
-//	marks        input ID -> log checkpoint (package tail)
+//	marks        input ID -> log checkpoint (package stream)
 //	evidence     prefix -> JSON
 //	audit        sequence number and prefix -> Audit as JSON, for manual changes
 //	audit_agent  like audit, for the agent's automatic actions

@@ -1,4 +1,4 @@
-package store
+package boltfile
 
 import (
 	"cmp"
@@ -8,14 +8,9 @@ import (
 	"hash/fnv"
 	"io"
 	"math/bits"
-	"os"
 	"slices"
 )
 
-// This file parses the pages of a bbolt file and validates each of them. bbolt itself trusts its file: a bit flip that
-// adds a gigabyte to a value's length causes a memory fault when the value is read, and a page that points to itself
-// causes an endless loop. Every file is therefore checked here before bbolt opens it.
-//
 // The format is that of bbolt v1.5.0, internal/common (page.go, meta.go, inode.go, bucket.go). Numbers are in native
 // byte order. A page consists of a header, elements of 16 bytes each, and then the elements' keys and values without
 // padding.
@@ -110,6 +105,7 @@ func (g *keyRange) contains(k []byte) bool {
 type pageWalker struct {
 	snapshot
 	file             io.ReaderAt
+	knownBuckets     [][]byte
 	visited          pageSet
 	firstPages       pageSet // the visited pages that were not only overflow pages
 	buffers          [maxTreeDepth][]byte
@@ -121,8 +117,8 @@ type pageWalker struct {
 	recordCounts     map[string]int
 }
 
-func newPageWalker(f *os.File, t snapshot) (*pageWalker, error) {
-	fi, err := f.Stat()
+func newPageWalker(f File, t snapshot) (*pageWalker, error) {
+	fi, err := f.File.Stat()
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +126,8 @@ func newPageWalker(f *os.File, t snapshot) (*pageWalker, error) {
 	words := t.highWater/64 + 1
 	return &pageWalker{
 		snapshot:     t,
-		file:         f,
+		file:         f.File,
+		knownBuckets: f.Buckets,
 		visited:      make(pageSet, words),
 		firstPages:   make(pageSet, words),
 		recordCounts: map[string]int{},
@@ -319,8 +316,8 @@ func (w *pageWalker) visitLeafElement(b *string, e *element, part keyRange, page
 func (w *pageWalker) visitRootElement(e *element, depth int) {
 	name := string(e.key)
 	isKnown := false
-	for _, known := range append([][]byte{bucketBalances}, buckets...) {
-		if isOneBitOff(known, name) { // otherwise the bucket would be ignored, like one of a later release
+	for _, known := range w.knownBuckets {
+		if IsOneBitOff(known, name) { // otherwise the bucket would be ignored, like one of a later release
 			w.recordError(fmt.Errorf("%w: bucket %s is named %q", errDamagedPage, known, name))
 			name = string(known)
 		}

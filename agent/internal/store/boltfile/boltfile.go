@@ -1,0 +1,90 @@
+// Package boltfile checks, reads and salvages a bbolt file by parsing its pages.
+//
+// bbolt itself trusts its file: a bit flip that adds a gigabyte to a value's length causes a memory fault when the
+// value is read, and a page that points to itself causes an endless loop. This package validates every page, and takes
+// no lock. It depends on bbolt's private format, which pages.go describes.
+package boltfile
+
+import (
+	"errors"
+	"fmt"
+	"math/bits"
+	"os"
+)
+
+var (
+	// ErrDamaged indicates that the file is corrupt.
+	ErrDamaged = errors.New("file is corrupt")
+	// ErrConcurrentWrite indicates that the file was modified while it was being read.
+	ErrConcurrentWrite = errors.New("file changed while being read")
+)
+
+// A File is an open bbolt file without nested buckets.
+type File struct {
+	File *os.File
+	// Buckets lists the expected bucket names. Other buckets are valid too, unless the name is one bit off.
+	Buckets [][]byte
+}
+
+// Verify checks the whole file. Call it before bbolt opens the file, so that corruption is found while the intact data
+// can still be salvaged. It returns the number of records in each bucket.
+func (f File) Verify() (records map[string]int, err error) {
+	fi, err := f.File.Stat()
+	if err != nil || fi.Size() == 0 { // an empty file is a new database
+		return nil, err
+	}
+
+	w, err := f.newestWalker()
+	if err != nil {
+		return nil, err
+	}
+	w.walk()
+	if w.firstErr != nil {
+		return nil, fmt.Errorf("%w: %w", ErrDamaged, w.firstErr)
+	}
+	return w.recordCounts, nil
+}
+
+// ForEach calls visit for each record of a bucket. k and v are valid only during the call. Another process may have the
+// file open for writing. An error means that records may be missing or wrong.
+func (f File) ForEach(bucket []byte, visit func(k, v []byte)) error {
+	w, err := f.newestWalker()
+	if err != nil {
+		return err
+	}
+	w.onlyBucket = string(bucket)
+	w.onRecord = func(_ string, k, v []byte) { visit(k, v) }
+	w.visitSubtree(nil, w.root, keyRange{}, 0)
+
+	// bbolt leaves the pages just read intact during the next write transaction, but the one after that may overwrite
+	// them.
+	newest, err := newestSnapshot(f.File)
+	switch {
+	case err != nil:
+		return err
+	case newest.txid > w.txid+1:
+		return ErrConcurrentWrite
+	case w.firstErr != nil:
+		return fmt.Errorf("%w: %w", ErrDamaged, w.firstErr)
+	}
+	return nil
+}
+
+// newestWalker returns a walker for the snapshot that bbolt would use.
+func (f File) newestWalker() (*pageWalker, error) {
+	newest, err := newestSnapshot(f.File)
+	if err != nil {
+		return nil, err
+	}
+	return newPageWalker(f, newest)
+}
+
+// IsOneBitOff reports whether a and b differ in exactly one bit. That is treated as corruption, because real format
+// versions and bucket names differ in more bits.
+func IsOneBitOff(a []byte, b string) bool {
+	off := 0
+	for i := range min(len(a), len(b)) {
+		off += bits.OnesCount8(a[i] ^ b[i])
+	}
+	return len(a) == len(b) && off == 1
+}
