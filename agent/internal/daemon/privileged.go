@@ -23,7 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/syslog"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
 	"github.com/mxshield/mxshield/gossip"
@@ -81,7 +81,7 @@ func isStateFile(name, state string) bool {
 }
 
 // makeSyslogGroupDirs creates a directory for each syslog socket that must belong to a configured group. In that
-// directory, the agent can create such a socket without being a member of the group; see tail.GroupDir. Granting the
+// directory, the agent can create such a socket without being a member of the group; see syslog.GroupDir. Granting the
 // agent CAP_CHOWN instead would be equivalent to granting it root, because it could then take over files in /sys.
 func makeSyslogGroupDirs(logs []config.Log, uid int) (err error) {
 	for _, l := range logs {
@@ -94,7 +94,7 @@ func makeSyslogGroupDirs(logs []config.Log, uid int) (err error) {
 		}
 		gid, gerr := strconv.Atoi(g.Gid)
 		if gerr == nil {
-			gerr = privsep.MakeGroupDir(tail.GroupDir(l.Syslog, l.Group), uid, gid)
+			gerr = privsep.MakeGroupDir(syslog.GroupDir(l.Syslog, l.Group), uid, gid)
 		}
 		err = errors.Join(err, gerr)
 	}

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
@@ -21,7 +21,7 @@ func TestWatchdogStopsNotifyingWhileLoopHangs(t *testing.T) {
 		env := map[string]string{"WATCHDOG_USEC": "120000000", "WATCHDOG_PID": strconv.Itoa(os.Getpid())}
 		watchdog := newWatchdog(func(name string) string { return env[name] }, func() { beats.Add(1) })
 		go watchdog.run(ctx)
-		go new(pipeline.Pipeline).Run(ctx, make(chan tail.Batch), watchdog.pipelineProbe)
+		go new(pipeline.Pipeline).Run(ctx, make(chan stream.Batch), watchdog.pipelineProbe)
 		work := func() (hang func()) { // simulates the maintenance loop
 			ctx, hang := context.WithCancel(ctx)
 			go func() {

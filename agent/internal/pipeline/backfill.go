@@ -9,8 +9,9 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/logs/journal"
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/reread"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
@@ -31,7 +32,7 @@ func (l *LoadedState) JournalBackfillPeriod() time.Duration {
 	if l.FirstStart.IsZero() {
 		return 0
 	}
-	return tail.JournalBackfillPeriod(tail.JournalDirs, inputs.BackfillPeriod, maxBackfillBytes)
+	return journal.BackfillPeriod(journal.Dirs, inputs.BackfillPeriod, maxBackfillBytes)
 }
 
 // Backfill reads the rotated logs on the agent's first start. (The current log files are read from their beginning by
@@ -99,11 +100,11 @@ func (p *Pipeline) backfillOptions() oldlogs.Options {
 		OnNote:     func(text string) { p.warnAboutRotatedLog(errors.New(text)) },
 	}
 	for _, in := range p.opts.Inputs.ActiveInputs() {
-		files, err := tail.RotatedLogs(in, p.opts.FirstStart.Add(-inputs.BackfillPeriod))
+		files, err := reread.RotatedLogs(in, p.opts.FirstStart.Add(-inputs.BackfillPeriod))
 		p.warnAboutRotatedLog(err)
 		o.Files = append(o.Files, files...)
 		for _, name := range files {
-			o.Programs[name] = tail.ContainerProgram(in)
+			o.Programs[name] = reread.ContainerProgram(in)
 		}
 	}
 

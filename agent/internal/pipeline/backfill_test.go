@@ -14,7 +14,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
 const backfillMessages = 10_000
@@ -109,7 +109,7 @@ func TestBackfillIsAbandonedOnceLogsHaveBeenFollowed(t *testing.T) {
 	t.Parallel()
 	a := newBackfillAgent(t)
 	stopBackfill(t, a)
-	a.Pipeline.Process(&tail.Batch{Input: "file:/log", Checkpoint: []byte("1")})
+	a.Pipeline.Process(&stream.Batch{Input: "file:/log", Checkpoint: []byte("1")})
 	a.Commit(t)
 
 	if next := a.Restart(t); !next.FirstStart.IsZero() {

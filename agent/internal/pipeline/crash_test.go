@@ -11,7 +11,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -71,7 +71,7 @@ func (c *crashAgent) readRemaining(logs map[string][]string, rnd *rand.Rand, aft
 			id := []string{mailLogInput, dovecotLogInput}[i]
 			for end := min(len(logs[id]), limit+rnd.IntN(ahead)); c.linesRead[id] < end; {
 				n := min(1+rnd.IntN(6), end-c.linesRead[id])
-				b := tail.Batch{Input: id, ReadTime: time.Now()}
+				b := stream.Batch{Input: id, ReadTime: time.Now()}
 				for _, l := range logs[id][c.linesRead[id] : c.linesRead[id]+n] {
 					b.Lines = append(b.Lines, []byte(l))
 				}

@@ -21,7 +21,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
@@ -103,8 +103,8 @@ func newAgentWithLists(t testing.TB, r dnslist.Resolver, sites ...string) *agent
 
 // newSourcesBatch returns log lines from n new sources. Each source connects and, if sessions is true, also tries one
 // recipient and disconnects.
-func newSourcesBatch(n, round int, sessions bool) *tail.Batch {
-	b := &tail.Batch{Input: "file:test", ReadTime: time.Now()}
+func newSourcesBatch(n, round int, sessions bool) *stream.Batch {
+	b := &stream.Batch{Input: "file:test", ReadTime: time.Now()}
 	stamp := b.ReadTime.Format(time.Stamp)
 	for i := range n {
 		a := netip.AddrFrom4([4]byte{11 + byte(round), byte(i >> 16), byte(i >> 8), byte(i)})
@@ -197,7 +197,7 @@ func TestDNSBLRejectionsCountOnlyAfterOwnLookup(t *testing.T) {
 func TestOldLogLinesCauseNoDNSBLQueries(t *testing.T) {
 	t.Parallel()
 	d := newAgentWithLists(t, hangingResolver{make(chan struct{}, 1)}, "bl.example.net")
-	b := &tail.Batch{Input: "file:test", ReadTime: time.Now()}
+	b := &stream.Batch{Input: "file:test", ReadTime: time.Now()}
 	for _, ago := range []time.Duration{3 * time.Hour, 2 * time.Hour} {
 		for _, s := range []string{"connect from unknown[198.18.0.1]", dnsblRejectLine("198.18.0.1")} {
 			b.Lines = append(b.Lines, []byte(b.ReadTime.Add(-ago).Format(time.RFC3339)+" mx postfix/smtpd[7]: "+s))

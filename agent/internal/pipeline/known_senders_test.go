@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
 // batchAt returns a batch of Postfix messages that were logged at the given time.
-func batchAt(at time.Time, messages ...string) *tail.Batch {
-	b := &tail.Batch{Input: "file:/log", Checkpoint: []byte("1")}
+func batchAt(at time.Time, messages ...string) *stream.Batch {
+	b := &stream.Batch{Input: "file:/log", Checkpoint: []byte("1")}
 	for _, m := range messages {
 		b.Lines = append(b.Lines, []byte(at.UTC().Format("2006-01-02T15:04:05.000000Z")+" mx1 postfix/"+m))
 	}

@@ -6,13 +6,13 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // Run processes batches of lines until ctx is done. The watchdog sends on the channel named probe to check that the
 // loop is running.
-func (p *Pipeline) Run(ctx context.Context, lines <-chan tail.Batch, probe <-chan struct{}) {
+func (p *Pipeline) Run(ctx context.Context, lines <-chan stream.Batch, probe <-chan struct{}) {
 	var idle <-chan time.Time // nil until the first batch
 	for ctx.Err() == nil {    // no line may be processed after an interrupted backfill
 		select {
@@ -37,7 +37,7 @@ func (p *Pipeline) Run(ctx context.Context, lines <-chan tail.Batch, probe <-cha
 const linesPerLock = 64
 
 // Process handles a batch of log lines. The log checkpoint is saved in the same transaction as their results.
-func (p *Pipeline) Process(b *tail.Batch) {
+func (p *Pipeline) Process(b *stream.Batch) {
 	p.opts.State.BeginLines()
 	defer p.opts.State.EndLines(b.Input, b.Checkpoint)
 	at := p.driver.clock()
@@ -54,7 +54,7 @@ func (p *Pipeline) Process(b *tail.Batch) {
 }
 
 // processChunk handles some lines of b and returns the time of their last event, or the zero time if there was none.
-func (p *Pipeline) processChunk(b *tail.Batch, lines [][]byte, at *engine.Clock) (last time.Time) {
+func (p *Pipeline) processChunk(b *stream.Batch, lines [][]byte, at *engine.Clock) (last time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.parserUnsaved = true

@@ -10,7 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
 // TestPanicSkipsOnlyOffendingLogLine checks that a line that causes a panic is skipped and counted, and that later
@@ -19,9 +19,9 @@ func TestPanicSkipsOnlyOffendingLogLine(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.WithSpamtrap)
 	d.Pipeline.WithoutEngine(func() {
-		d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 3), Checkpoint: []byte("1")})
+		d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 3), Checkpoint: []byte("1")})
 	})
-	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(3, 1), Checkpoint: []byte("2")})
+	d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: agenttest.AttackLines(3, 1), Checkpoint: []byte("2")})
 	if n := d.Table.Count(time.Now()).Blocks; n != 1 {
 		t.Errorf("%d blocks", n)
 	}
@@ -59,7 +59,7 @@ func TestBlockAndEvidenceShareTransaction(t *testing.T) {
 func TestHeldFailuresCountWithoutFurtherLines(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t)
-	batch := tail.Batch{Input: "file:/log", ReadTime: time.Now().Add(-time.Minute), Checkpoint: []byte("1")}
+	batch := stream.Batch{Input: "file:/log", ReadTime: time.Now().Add(-time.Minute), Checkpoint: []byte("1")}
 	for i := range 12 {
 		const format = "%s mx dovecot: auth: sql(user%d,198.18.0.7,<s%[2]d>): unknown user"
 		batch.Lines = append(batch.Lines, fmt.Appendf(nil, format, batch.ReadTime.Format(time.RFC3339), i))
@@ -68,8 +68,8 @@ func TestHeldFailuresCountWithoutFurtherLines(t *testing.T) {
 	if d.Drops("198.18.0.7") {
 		t.Fatal("the client was blocked before another database could accept its logins")
 	}
-	batches := make(chan tail.Batch, 1)
-	batches <- tail.Batch{Input: batch.Input, Checkpoint: batch.Checkpoint} // starts the timer, but releases nothing
+	batches := make(chan stream.Batch, 1)
+	batches <- stream.Batch{Input: batch.Input, Checkpoint: batch.Checkpoint} // starts the timer, but releases nothing
 	agenttest.Go(t, func(ctx context.Context) { d.Pipeline.Run(ctx, batches, nil) })
 	agenttest.Eventually(t, "the client is blocked", func() bool { return d.Drops("198.18.0.7") })
 }

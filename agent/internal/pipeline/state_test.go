@@ -16,7 +16,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -364,7 +364,7 @@ func TestInstallTimeSurvivesRestart(t *testing.T) {
 	if age := time.Since(start); age < 0 || age > time.Minute {
 		t.Fatalf("installed %v ago", age)
 	}
-	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 10), Checkpoint: []byte("1")})
+	d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 10), Checkpoint: []byte("1")})
 	d.Commit(t)
 	if again := d.Restart(t).History.InstallTime(); !again.Equal(start) {
 		t.Errorf("installed %v, after the restart %v", start, again)

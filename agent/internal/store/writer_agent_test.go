@@ -8,17 +8,17 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
 // A manual change reaches the disk ahead of many queued blocks and survives a kill.
 func TestUnblockSurvivesKill(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.WithSpamtrap)
-	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 100), Checkpoint: []byte("1")})
+	d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 100), Checkpoint: []byte("1")})
 	d.Commit(t)
 	for i := range 5 {
-		d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(100+i*100, 100), Checkpoint: []byte("2")})
+		d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: agenttest.AttackLines(100+i*100, 100), Checkpoint: []byte("2")})
 		d.State.QueueBatch()
 	}
 	unblocked := netip.PrefixFrom(agenttest.Attacker(7), 32)
@@ -55,7 +55,7 @@ func TestUnblockSurvivesKill(t *testing.T) {
 func TestHistoryOrdersBlockBeforeUnblock(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.WithSpamtrap)
-	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 1), Checkpoint: []byte("1")})
+	d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 1), Checkpoint: []byte("1")})
 	p := netip.MustParsePrefix("20.0.0.0/32")
 	if _, err := d.Server.Unblock("root", []netip.Prefix{p}, 0, ""); err != nil {
 		t.Fatal(err)
@@ -73,7 +73,7 @@ func TestHistoryOrdersBlockBeforeUnblock(t *testing.T) {
 func TestTruncatedFileIsRecreated(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.WithSpamtrap)
-	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 400), Checkpoint: []byte("1")})
+	d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 400), Checkpoint: []byte("1")})
 	d.Commit(t)
 	if err := os.Truncate(d.Config.StatePath, 8192); err != nil {
 		t.Fatal(err)
@@ -127,7 +127,7 @@ func TestStateFileIsPurgedWeekly(t *testing.T) {
 func TestPurgeErasesEvidenceOfEndedBlocks(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.WithSpamtrap)
-	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 1), Checkpoint: []byte("1")})
+	d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 1), Checkpoint: []byte("1")})
 	blocked := netip.PrefixFrom(agenttest.Attacker(0), 32)
 	ended := netip.MustParsePrefix("198.18.0.1/32")
 	d.State.PutEvidence(ended, []byte("log lines of an ended block"))

@@ -7,7 +7,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -59,7 +59,7 @@ func rejectedRecipient(client, user string) string {
 
 // ProcessSMTPD processes the given Postfix smtpd messages as one batch of log lines with the current time.
 func (a *Agent) ProcessSMTPD(messages ...string) {
-	b := &tail.Batch{Input: "file:test", ReadTime: time.Now()}
+	b := &stream.Batch{Input: "file:test", ReadTime: time.Now()}
 	for _, m := range messages {
 		b.Lines = append(b.Lines, []byte(b.ReadTime.Format(time.Stamp)+" mx postfix/smtpd[7]: "+m))
 	}

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
 // A MailLog collects Postfix log lines for Agent.ProcessLog. The zero value is ready to use.
@@ -55,6 +55,6 @@ func (l *MailLog) Submit(at time.Time, login, source, to string, delivered bool)
 
 // ProcessLog processes the lines of l as one batch, and removes them from l.
 func (a *Agent) ProcessLog(l *MailLog) {
-	a.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: l.lines, Checkpoint: []byte("1")})
+	a.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: l.lines, Checkpoint: []byte("1")})
 	l.lines = nil
 }

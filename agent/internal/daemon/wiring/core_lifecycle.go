@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -87,7 +87,7 @@ func (c *Core) Attach() (wait func(), err error) {
 // starts a new one. The watchdog sends on the channel named probe to check that the log reading loop is alive.
 // respond answers the queries of peers, and may be nil.
 func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks []Task) {
-	lines := make(chan tail.Batch, 4)
+	lines := make(chan stream.Batch, 4)
 	for _, in := range c.Inputs.All {
 		tasks = append(tasks, Task{in.ID(), func(ctx context.Context) error {
 			return in.Run(ctx, c.Checkpoints[in.ID()], lines)

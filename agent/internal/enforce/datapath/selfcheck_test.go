@@ -18,7 +18,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -57,7 +57,7 @@ func TestWarnsWhenLogStops(t *testing.T) {
 			defer d.SelfCheck.Close()
 			logLine := func(line string) {
 				line = time.Now().Format(time.RFC3339) + " mx1 " + line
-				d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: [][]byte{[]byte(line)}, ReadTime: time.Now()})
+				d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: [][]byte{[]byte(line)}, ReadTime: time.Now()})
 			}
 			now := time.Now()
 			warns := func() bool {
@@ -129,7 +129,7 @@ func TestWarnsWhenMailboxLoginsAreNotLogged(t *testing.T) {
 					runSession(t, l, net.IPv4(127, 0, 1, 1), c.replies, false)
 				}
 				line = time.Now().Format(time.RFC3339) + " mx1 " + line
-				agent.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: [][]byte{[]byte(line)}, ReadTime: time.Now()})
+				agent.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: [][]byte{[]byte(line)}, ReadTime: time.Now()})
 				now = now.Add(5 * time.Second)
 				agent.SelfCheck.UpdateWarnings(now)
 				return agent.Warnings.All()["blind logins"] != ""

@@ -7,6 +7,10 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/logs/discover"
+	"github.com/mxshield/mxshield/agent/internal/logs/journal"
+	"github.com/mxshield/mxshield/agent/internal/logs/reread"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -34,12 +38,12 @@ func CustomFormatLogs(cfg config.Logs) (list []config.Log) {
 
 // DiscoverOptions returns the options for log discovery. They make it search also for the logs that the built-in log
 // format definitions refer to.
-func DiscoverOptions(cfg config.Logs) (o tail.DiscoverOptions) {
+func DiscoverOptions(cfg config.Logs) (o discover.Options) {
 	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
 		if !f.Shipped {
 			return
 		}
-		found := tail.DiscoveredLog{File: l.File, Reason: "used by log format " + f.Name}
+		found := discover.Log{File: l.File, Reason: "used by log format " + f.Name}
 		if l.Unit != "" {
 			found.Units = []string{l.Unit}
 			found.Users = []string{l.User}
@@ -62,17 +66,17 @@ func forEachFormatLog(cfg config.Logs, visit func(*format.Format, format.Log)) {
 
 // CheckFormats parses the last lines of each log. If the log belongs to a format and an expected kind of event is
 // absent, it calls p to print the format's hint on how to enable logging of that event.
-func CheckFormats(ctx context.Context, cfg config.Logs, opened []tail.Input, p func(name, format string, a ...any)) {
+func CheckFormats(ctx context.Context, cfg config.Logs, opened []stream.Input, p func(name, format string, a ...any)) {
 	if cfg.Formats == nil {
 		return
 	}
 	for _, in := range opened {
-		if in.ID() == "journal:"+tail.MailJournal {
+		if in.ID() == "journal:"+discover.MailJournal {
 			continue // these units have built-in parsers, and searching the journal is slow
 		}
 		mta := maillog.Auto
 		for _, l := range cfg.Inputs {
-			if OpenInput(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil).ID() == in.ID() {
+			if OpenInput(l, tail.FileOptions{}, journal.Options{}, nil, nil).ID() == in.ID() {
 				mta = l.MTA
 			}
 		}
@@ -95,10 +99,10 @@ func CheckFormats(ctx context.Context, cfg config.Logs, opened []tail.Input, p f
 }
 
 // parseLastBlock parses the end of a log and calls f for each event. It returns the number of lines.
-func parseLastBlock(ctx context.Context, in tail.Input, parser *maillog.Parser, f func(*maillog.Event)) (lines int) {
+func parseLastBlock(ctx context.Context, in stream.Input, parser *maillog.Parser, f func(*maillog.Event)) (lines int) {
 	ctx, stop := context.WithTimeout(ctx, 5*time.Second) // journalctl can be slow
 	defer stop()
-	blocks, _ := tail.ReadBackward(ctx, []tail.Input{in}, func([]byte) bool { return true }, nil)
+	blocks, _ := reread.Backward(ctx, []stream.Input{in}, func([]byte) bool { return true }, nil)
 	for b := range blocks {
 		var e maillog.Event
 		for line, ref := range b.Lines() {

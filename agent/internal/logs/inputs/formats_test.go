@@ -9,6 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
@@ -26,7 +27,7 @@ func TestCheckFormatsFindsMissingEventInPodLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		var out strings.Builder
-		inputs.CheckFormats(t.Context(), config.Default().Logs, []tail.Input{tail.NewFile(path, tail.FileOptions{})}, func(_, format string, a ...any) {
+		inputs.CheckFormats(t.Context(), config.Default().Logs, []stream.Input{tail.NewFile(path, tail.FileOptions{})}, func(_, format string, a ...any) {
 			fmt.Fprintf(&out, format, a...)
 		})
 		if strings.Contains(out.String(), "no auth_failure event") != wantHint {

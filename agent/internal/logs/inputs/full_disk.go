@@ -7,11 +7,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/journal"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
 // describeFullDisk returns a warning if one of the logs of an input is on a full file system, and otherwise "".
-func describeFullDisk(input string, logs []tail.Status) string {
+func describeFullDisk(input string, logs []stream.Status) string {
 	for _, l := range logs {
 		for _, path := range storagePaths(l.Input) {
 			var fs unix.Statfs_t
@@ -35,7 +36,7 @@ func storagePaths(id string) []string {
 	case "file":
 		return []string{path, filepath.Dir(path)}
 	case "journal":
-		dirs := slices.Clone(tail.JournalDirs)
+		dirs := slices.Clone(journal.Dirs)
 		slices.Reverse(dirs) // journald prefers the persistent directory
 		return dirs
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -41,10 +42,10 @@ func TestExhaustedResource(t *testing.T) {
 	}
 }
 
-func statusWarnings(in tail.Input) map[string]string {
+func statusWarnings(in stream.Input) map[string]string {
 	log := slog.New(slog.DiscardHandler)
 	r := New(config.Default().Logs, nil, log, health.NewWarnings(log))
-	r.All = []tail.Input{in}
+	r.All = []stream.Input{in}
 	warnings := map[string]string{}
 	r.AddStatus(&control.Status{Now: time.Now()}, warnings)
 	return warnings
@@ -94,7 +95,7 @@ func TestStatusWarnsOfCRLineEnds(t *testing.T) {
 		}
 		in := tail.NewFile(path, tail.FileOptions{})
 		ctx, cancel := context.WithCancel(t.Context())
-		batches := make(chan tail.Batch)
+		batches := make(chan stream.Batch)
 		done := make(chan error)
 		go func() { done <- in.Run(ctx, nil, batches) }()
 		<-batches

@@ -17,6 +17,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
+	"github.com/mxshield/mxshield/agent/internal/logs/daemons"
+	"github.com/mxshield/mxshield/agent/internal/logs/discover"
+	"github.com/mxshield/mxshield/agent/internal/logs/docker"
+	"github.com/mxshield/mxshield/agent/internal/logs/journal"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/logs/syslog"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -30,7 +36,7 @@ type Logs struct {
 	sockets  *fdstore.Sockets
 	log      *slog.Logger
 	warnings *health.Warnings
-	All      []tail.Input
+	All      []stream.Input
 	// mtaByInput maps an input ID to the MTA configured for it. For other inputs, the MTA is detected from each line.
 	mtaByInput map[string]maillog.MTA
 
@@ -60,7 +66,7 @@ func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 		ParseTimestamp: parseTimestamp,
 		Log:            r.log,
 	}
-	jo := tail.JournalOptions{ParseTimestamp: parseTimestamp, Since: journalPeriod, Log: r.log}
+	jo := journal.Options{ParseTimestamp: parseTimestamp, Since: journalPeriod, Log: r.log}
 	r.migrateJournalCheckpoint(checkpoints)
 	for _, l := range r.cfg.Inputs {
 		in := OpenInput(l, fo, jo, checkpoints, r.sockets)
@@ -77,12 +83,12 @@ func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 		return
 	}
 	discoverOpts := DiscoverOptions(r.cfg)
-	found, err := tail.Discover(ctx, discoverOpts)
+	found, err := discover.Logs(ctx, discoverOpts)
 	if err != nil {
 		r.warnings.Warn("input", "mail log discovery failed", err)
 	}
 	warned := 0
-	report := func(found tail.Discovered) {
+	report := func(found discover.Result) {
 		for i := range max(warned, len(found.Warnings)) {
 			if key := fmt.Sprintf("input %d", i); i < len(found.Warnings) {
 				r.warnings.Warn(key, found.Warnings[i], nil)
@@ -99,7 +105,7 @@ func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 		}
 	}
 	report(found)
-	r.All = append(r.All, tail.NewAutoDiscovery(found, tail.AutoOptions{
+	r.All = append(r.All, discover.NewAuto(found, discover.AutoOptions{
 		Discover:    discoverOpts,
 		File:        fo,
 		Journal:     jo,
@@ -110,10 +116,10 @@ func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 }
 
 // multiInput is an input that consists of several logs, such as a glob pattern or a container.
-type multiInput interface{ Parts() []tail.Status }
+type multiInput interface{ Parts() []stream.Status }
 
 // newTimestampFunc returns a function, safe for concurrent use, that parses the timestamp of a log line.
-func newTimestampFunc() tail.TimestampFunc {
+func newTimestampFunc() stream.TimestampFunc {
 	var mu sync.Mutex
 	parser := maillog.New(maillog.Options{})
 	return func(line []byte, ref time.Time) (time.Time, bool) {
@@ -126,25 +132,25 @@ func newTimestampFunc() tail.TimestampFunc {
 // migrateJournalCheckpoint converts the journal checkpoint of version 0.1.0, which read only Postfix's units. Records
 // that other mail servers have written since that checkpoint are read as well.
 func (r *Logs) migrateJournalCheckpoint(checkpoints map[string][]byte) {
-	const before, now = "journal:postfix", "journal:" + tail.MailJournal
+	const before, now = "journal:postfix", "journal:" + discover.MailJournal
 	if checkpoints[before] == nil || checkpoints[now] != nil || slices.ContainsFunc(r.cfg.Inputs, func(l config.Log) bool { return l.Journal == "postfix" }) {
 		return
 	}
 	checkpoints[now] = checkpoints[before]
 }
 
-func OpenInput(l config.Log, fo tail.FileOptions, jo tail.JournalOptions, checkpoints map[string][]byte, sockets *fdstore.Sockets) tail.Input {
+func OpenInput(l config.Log, fo tail.FileOptions, jo journal.Options, checkpoints map[string][]byte, sockets *fdstore.Sockets) stream.Input {
 	switch {
-	case l.Journal == tail.MailJournal:
+	case l.Journal == discover.MailJournal:
 		jo.Name = l.Journal
-		return tail.NewJournal(tail.MailUnits(), jo)
+		return journal.New(daemons.Units(), jo)
 	case l.Journal != "":
 		jo.Users = l.Users
-		return tail.NewJournal([]string{l.Journal}, jo)
+		return journal.New([]string{l.Journal}, jo)
 	case l.Docker != "":
-		return tail.NewContainer(l.Docker, tail.ContainerOptions{File: fo, Journal: jo, Checkpoints: checkpoints})
+		return docker.New(l.Docker, docker.Options{File: fo, Journal: jo, Checkpoints: checkpoints})
 	case l.Syslog != "":
-		return tail.NewSyslog(l.Network, l.Syslog, tail.SyslogOptions{
+		return syslog.New(l.Network, l.Syslog, syslog.Options{
 			Users:          l.Users,
 			Group:          l.Group,
 			ParseTimestamp: fo.ParseTimestamp,
@@ -160,9 +166,9 @@ func OpenInput(l config.Log, fo tail.FileOptions, jo tail.JournalOptions, checkp
 }
 
 // ActiveInputs returns the inputs that are currently followed. Discovered logs are listed individually.
-func (r *Logs) ActiveInputs() (list []tail.Input) {
+func (r *Logs) ActiveInputs() (list []stream.Input) {
 	for _, in := range r.All {
-		if found, ok := in.(*tail.AutoDiscovery); ok {
+		if found, ok := in.(*discover.Auto); ok {
 			list = append(list, found.Inputs()...)
 		} else {
 			list = append(list, in)
@@ -173,17 +179,17 @@ func (r *Logs) ActiveInputs() (list []tail.Input) {
 
 // HasMultipleLogs reports whether there is more than one log.
 func (r *Logs) HasMultipleLogs() bool {
-	return len(r.All) > 1 || slices.ContainsFunc(r.All, func(in tail.Input) bool {
+	return len(r.All) > 1 || slices.ContainsFunc(r.All, func(in stream.Input) bool {
 		_, parts := in.(multiInput)
 		return parts
 	})
 }
 
 // MTA returns the mail server that is configured for the batch's input, or Auto if none is configured.
-func (r *Logs) MTA(b *tail.Batch) maillog.MTA { return r.mtaByInput[cmp.Or(b.Parent, b.Input)] }
+func (r *Logs) MTA(b *stream.Batch) maillog.MTA { return r.mtaByInput[cmp.Or(b.Parent, b.Input)] }
 
 // RecordBatch records that b has been read. at is the time of its newest event, or zero if it had no events.
-func (r *Logs) RecordBatch(b *tail.Batch, at time.Time) {
+func (r *Logs) RecordBatch(b *stream.Batch, at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -201,13 +207,13 @@ func (r *Logs) RecordBatch(b *tail.Batch, at time.Time) {
 func (r *Logs) AllCaughtUp() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return !slices.ContainsFunc(r.All, func(in tail.Input) bool { return !r.caughtUp[in.ID()] })
+	return !slices.ContainsFunc(r.All, func(in stream.Input) bool { return !r.caughtUp[in.ID()] })
 }
 
 // AddStatus appends the status of each input to the agent's status and adds any problems to warnings. The files that
 // match a glob pattern are listed after the pattern.
 func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
-	add := func(t tail.Status, parent string) {
+	add := func(t stream.Status, parent string) {
 		in := control.Input{
 			ID:         t.Input,
 			Of:         parent,
@@ -228,7 +234,7 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 		r.mu.Lock()
 		newestEvent := r.newestEventTime[t.Input]
 		r.mu.Unlock()
-		if lag := to.Now.Sub(newestEvent); (t.State == tail.Reading || t.Lag > 0) && !newestEvent.IsZero() && lag > 0 {
+		if lag := to.Now.Sub(newestEvent); (t.State == stream.Reading || t.Lag > 0) && !newestEvent.IsZero() && lag > 0 {
 			in.LagSeconds = lag.Round(time.Millisecond).Seconds()
 		}
 		if t.Suppressed > 0 {
@@ -243,7 +249,7 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 		if t.Dropped > 0 {
 			warnings["dropped "+t.Input] = fmt.Sprintf("%s: the kernel dropped %s because the receive buffer was full, so log lines were lost; raise net.core.rmem_max, or use a Unix socket", t.Input, hint.Count(t.Dropped, "datagram", "datagrams"))
 		}
-		if t.State == tail.Ended {
+		if t.State == stream.Ended {
 			warnings["ended "+t.Input] = t.Detail + "; restart the agent together with the command that pipes the log to it"
 		}
 		to.Inputs = append(to.Inputs, in)
@@ -254,7 +260,7 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 			warnings["unread "+t.Input] = text
 		}
 		g, ok := in.(multiInput)
-		parts := []tail.Status{t}
+		parts := []stream.Status{t}
 		if ok {
 			parts = g.Parts()
 		}
@@ -276,7 +282,7 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 			LastError: t.LastError,
 		})
 		for i, p := range sortForDisplay(parts) {
-			if i < maxListedFiles || p.Suppressed > 0 || !p.LossDetectedAt.IsZero() || !p.LoginIgnoredAt.IsZero() || p.State == tail.Failed {
+			if i < maxListedFiles || p.Suppressed > 0 || !p.LossDetectedAt.IsZero() || !p.LoginIgnoredAt.IsZero() || p.State == stream.Failed {
 				add(p, t.Input)
 			}
 		}
@@ -289,9 +295,9 @@ const maxListedFiles = 64
 
 // sortForDisplay sorts file statuses by most recent line if there are more than maxListedFiles. A shorter list stays
 // sorted by name.
-func sortForDisplay(parts []tail.Status) []tail.Status {
+func sortForDisplay(parts []stream.Status) []stream.Status {
 	if len(parts) > maxListedFiles {
-		slices.SortStableFunc(parts, func(a, b tail.Status) int { return b.LastLineAt.Compare(a.LastLineAt) })
+		slices.SortStableFunc(parts, func(a, b stream.Status) int { return b.LastLineAt.Compare(a.LastLineAt) })
 	}
 	return parts
 }

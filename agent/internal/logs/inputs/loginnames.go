@@ -3,7 +3,7 @@ package inputs
 import (
 	"context"
 
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -54,7 +54,7 @@ func (l *LoginNameStats) Warnings() (texts []string) {
 
 // CheckLoginNames samples the end of the log and calls p to print a warning if login failures lack a user name. It does
 // nothing if there are several logs, because the names may be in another log, which only the running agent can detect.
-func CheckLoginNames(ctx context.Context, inputs []tail.Input, p func(name, format string, a ...any)) {
+func CheckLoginNames(ctx context.Context, inputs []stream.Input, p func(name, format string, a ...any)) {
 	if len(inputs) != 1 {
 		return
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
@@ -38,7 +39,7 @@ func TestCheckWarnsOfLoginFailuresWithoutUserName(t *testing.T) {
 		if err := os.WriteFile(path, []byte(text.String()), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		CheckLoginNames(t.Context(), []tail.Input{tail.NewFile(path, tail.FileOptions{})}, func(_, format string, a ...any) {
+		CheckLoginNames(t.Context(), []stream.Input{tail.NewFile(path, tail.FileOptions{})}, func(_, format string, a ...any) {
 			fmt.Fprintf(&out, format, a...)
 		})
 		if got := out.String(); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {

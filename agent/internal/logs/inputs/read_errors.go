@@ -4,15 +4,15 @@ import (
 	"fmt"
 
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
 // describeProblem returns why an input or some of its files cannot be read, and how to fix that. It returns "" if there
 // is no problem.
-func describeProblem(t *tail.Status) string {
+func describeProblem(t *stream.Status) string {
 	const advice = "); set `logs` in the config to the mail server's log (run `mxshield-agent check` to list the available logs)"
 	switch {
-	case t.State == tail.Failed:
+	case t.State == stream.Failed:
 		return t.Input + ": " + t.LastError
 	case t.ExcessFiles > 0:
 		return fmt.Sprintf("%s: the pattern matches too many files, so %s not read; narrow the pattern, or split it into several patterns", t.Input, hint.Count(t.ExcessFiles, "file is", "files are"))

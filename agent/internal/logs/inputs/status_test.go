@@ -10,15 +10,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
 // fixedInput is a fake input that reports a fixed status.
-type fixedInput tail.Status
+type fixedInput stream.Status
 
-func (s fixedInput) Run(context.Context, []byte, chan<- tail.Batch) error { return nil }
+func (s fixedInput) Run(context.Context, []byte, chan<- stream.Batch) error { return nil }
 
-func (s fixedInput) Status() tail.Status { return tail.Status(s) }
+func (s fixedInput) Status() stream.Status { return stream.Status(s) }
 
 func (s fixedInput) ID() string { return s.Input }
 
@@ -29,19 +29,19 @@ func TestStatusReportsLag(t *testing.T) {
 	r := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
 	now := time.Now()
 	for _, c := range []struct {
-		s           tail.Status
+		s           stream.Status
 		newestEvent time.Duration // age of the newest event; 0 if none has been read
 		want        float64
 	}{
-		{tail.Status{Input: "file:/reading", State: tail.Reading}, 90 * time.Second, 90},
-		{tail.Status{Input: "file:/behind", State: tail.Following, Lag: 5}, 1500 * time.Millisecond, 1.5},
-		{tail.Status{Input: "file:/quiet", State: tail.Following}, time.Hour, 0},
-		{tail.Status{Input: "file:/new", State: tail.Reading, Lag: 5}, 0, 0},
-		{tail.Status{Input: "file:/future", State: tail.Reading, Lag: 5}, -time.Hour, 0},
+		{stream.Status{Input: "file:/reading", State: stream.Reading}, 90 * time.Second, 90},
+		{stream.Status{Input: "file:/behind", State: stream.Following, Lag: 5}, 1500 * time.Millisecond, 1.5},
+		{stream.Status{Input: "file:/quiet", State: stream.Following}, time.Hour, 0},
+		{stream.Status{Input: "file:/new", State: stream.Reading, Lag: 5}, 0, 0},
+		{stream.Status{Input: "file:/future", State: stream.Reading, Lag: 5}, -time.Hour, 0},
 	} {
-		r.All = []tail.Input{fixedInput(c.s)}
+		r.All = []stream.Input{fixedInput(c.s)}
 		if c.newestEvent != 0 {
-			r.RecordBatch(&tail.Batch{Input: c.s.Input, Checkpoint: []byte("{}")}, now.Add(-c.newestEvent))
+			r.RecordBatch(&stream.Batch{Input: c.s.Input, Checkpoint: []byte("{}")}, now.Add(-c.newestEvent))
 		}
 		s := control.Status{Now: now}
 		r.AddStatus(&s, map[string]string{})
@@ -57,7 +57,7 @@ func TestStatusWarnsOfLostLinesForOneDay(t *testing.T) {
 	r := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
 	now := time.Now()
 	for ago, want := range map[time.Duration]int{time.Hour: 1, 25 * time.Hour: 0} {
-		r.All = []tail.Input{fixedInput(tail.Status{Input: "file:/mail.log", State: tail.Following, LossDetectedAt: now.Add(-ago)})}
+		r.All = []stream.Input{fixedInput(stream.Status{Input: "file:/mail.log", State: stream.Following, LossDetectedAt: now.Add(-ago)})}
 		warnings := map[string]string{}
 		r.AddStatus(&control.Status{Now: now}, warnings)
 		if len(warnings) != want {
@@ -72,7 +72,7 @@ func TestStatusWarnsOfIgnoredLoginsForOneHour(t *testing.T) {
 	r := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
 	now := time.Now()
 	for ago, want := range map[time.Duration]int{time.Minute: 1, 2 * time.Hour: 0} {
-		r.All = []tail.Input{fixedInput(tail.Status{Input: "file:/0.log", State: tail.Following, LoginIgnoredAt: now.Add(-ago)})}
+		r.All = []stream.Input{fixedInput(stream.Status{Input: "file:/0.log", State: stream.Following, LoginIgnoredAt: now.Add(-ago)})}
 		warnings := map[string]string{}
 		r.AddStatus(&control.Status{Now: now}, warnings)
 		if len(warnings) != want {

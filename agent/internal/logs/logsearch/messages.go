@@ -9,7 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/reread"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -60,7 +61,7 @@ const (
 
 // FindMessages searches the logs of the inputs for all given messages in a single pass. It stops when every message is
 // found or when the logs are older than the oldest message.
-func FindMessages(ctx context.Context, inputs []tail.Input, messages []Message) MessageResults {
+func FindMessages(ctx context.Context, inputs []stream.Input, messages []Message) MessageResults {
 	ctx, stop := context.WithTimeout(ctx, messageSearchTimeout)
 	defer stop()
 	s := messageSearch{
@@ -96,7 +97,7 @@ func FindMessages(ctx context.Context, inputs []tail.Input, messages []Message) 
 			s.idSuffixes[suffixHash([]byte(id))] = true
 		}
 	}
-	blocks, unread := tail.ReadBackward(ctx, inputs, s.isRelevant, s.recordReadError)
+	blocks, unread := reread.Backward(ctx, inputs, s.isRelevant, s.recordReadError)
 	whole := true
 	for b := range blocks {
 		if !s.searchBlock(&b) {
@@ -200,7 +201,7 @@ var idBytes = func() (set [256]bool) {
 }()
 
 // searchBlock searches one block of a log and reports whether the search should continue.
-func (s *messageSearch) searchBlock(b *tail.Block) bool {
+func (s *messageSearch) searchBlock(b *reread.Block) bool {
 	s.result.BytesSearched += int64(b.Size)
 	s.recordProgress(b)
 	if b.Relevant {

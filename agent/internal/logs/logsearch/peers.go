@@ -12,7 +12,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -60,12 +60,12 @@ func (f *Result) recordPeerEvent(e *maillog.Event, accepted bool) {
 }
 
 // AnswerPeerSearch searches the inputs for the domain in a peer's request and returns the encoded response.
-func AnswerPeerSearch(ctx context.Context, inputs []tail.Input, request []byte) []byte {
+func AnswerPeerSearch(ctx context.Context, inputs []stream.Input, request []byte) []byte {
 	b, _ := json.Marshal(respond(ctx, inputs, request)) // cannot fail: log timestamps are within the range of RFC 3339
 	return b
 }
 
-func respond(ctx context.Context, inputs []tail.Input, request []byte) (r peerResponse) {
+func respond(ctx context.Context, inputs []stream.Input, request []byte) (r peerResponse) {
 	var q peerRequest
 	err := json.Unmarshal(request, &q)
 	domain, ok := resolve.NormalizeHostName(q.Domain)

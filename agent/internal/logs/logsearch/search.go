@@ -15,7 +15,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/reread"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -77,7 +78,7 @@ type Result struct {
 }
 
 // Search searches the logs of the inputs for a sender until ctx is done or the search limits are reached.
-func Search(ctx context.Context, inputs []tail.Input, q Query) Result {
+func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 	ctx, stop := context.WithTimeout(ctx, searchTimeout)
 	defer stop()
 	s := search{
@@ -92,7 +93,7 @@ func Search(ctx context.Context, inputs []tail.Input, q Query) Result {
 	for _, p := range q.Clients {
 		s.needles = append(s.needles, addressNeedle(p))
 	}
-	blocks, unread := tail.ReadBackward(ctx, inputs, s.isRelevant, s.recordReadError)
+	blocks, unread := reread.Backward(ctx, inputs, s.isRelevant, s.recordReadError)
 	s.result.Unsearchable, s.result.Complete = unread, true
 	for b := range blocks {
 		if !s.searchBlock(&b) {
@@ -139,7 +140,7 @@ func (s *search) recordReadError(err error) {
 }
 
 // searchBlock searches one block of a log and reports whether the search should continue.
-func (s *search) searchBlock(b *tail.Block) bool {
+func (s *search) searchBlock(b *reread.Block) bool {
 	s.result.BytesSearched += int64(b.Size)
 	s.recordProgress(b)
 	if b.Relevant {
@@ -152,7 +153,7 @@ func (s *search) searchBlock(b *tail.Block) bool {
 }
 
 // recordProgress records the oldest timestamp that the search has reached in the log that b belongs to.
-func (s *search) recordProgress(b *tail.Block) {
+func (s *search) recordProgress(b *reread.Block) {
 	for line, ref := range b.Lines() {
 		if at, ok := s.parser.Timestamp(line, ref); ok {
 			if was, known := s.oldestTimestamps[b.InputID]; !known || at.Before(was) {
@@ -177,7 +178,7 @@ func (s *search) searchedSince() (at time.Time) {
 
 // parseLines parses lines of a block. If recordMatches is false, the lines are parsed only to rebuild the parser's
 // state of open sessions.
-func (s *search) parseLines(b *tail.Block, lines iter.Seq2[[]byte, time.Time], recordMatches bool) {
+func (s *search) parseLines(b *reread.Block, lines iter.Seq2[[]byte, time.Time], recordMatches bool) {
 	var e maillog.Event
 	for line, ref := range lines {
 		if !s.parser.Parse(line, ref, &e) || !recordMatches {
@@ -190,7 +191,7 @@ func (s *search) parseLines(b *tail.Block, lines iter.Seq2[[]byte, time.Time], r
 }
 
 // addEvent adds an event about the sender to the result.
-func (s *search) addEvent(b *tail.Block, line []byte, e *maillog.Event, otherMailbox bool) {
+func (s *search) addEvent(b *reread.Block, line []byte, e *maillog.Event, otherMailbox bool) {
 	// OpenSMTPD logs the sender only together with the recipient.
 	accepted := e.Kind == maillog.Delivered || e.Kind == maillog.Recipient && e.MTA == maillog.OpenSMTPD
 	if !accepted && !isRejection(e, line) {

@@ -9,13 +9,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/logs/reread"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 var testDay = time.Date(2026, 12, 23, 12, 0, 0, 0, time.Local)
 
-func writeLogInput(t testing.TB, text string) []tail.Input {
+func writeLogInput(t testing.TB, text string) []stream.Input {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "mail.log")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -24,7 +26,7 @@ func writeLogInput(t testing.TB, text string) []tail.Input {
 	if err := os.Chtimes(path, testDay, testDay); err != nil {
 		t.Fatal(err)
 	}
-	return []tail.Input{tail.NewFile(path, tail.FileOptions{})}
+	return []stream.Input{tail.NewFile(path, tail.FileOptions{})}
 }
 
 // sampleLogs holds the same scenario in each MTA's format: 192.0.2.10 delivers a message from News@Partner.Example at
@@ -168,7 +170,7 @@ func TestSearchAcrossNewYear(t *testing.T) {
 func TestSearchReportsUnreadableLogs(t *testing.T) {
 	dir := t.TempDir()
 	for _, path := range []string{dir, filepath.Join(dir, "gone.log")} {
-		got := Search(t.Context(), []tail.Input{tail.NewFile(path, tail.FileOptions{})}, Query{Domain: "partner.example"})
+		got := Search(t.Context(), []stream.Input{tail.NewFile(path, tail.FileOptions{})}, Query{Domain: "partner.example"})
 		if len(got.Unsearchable) != 1 {
 			t.Errorf("%s: %+v", path, got)
 		}
@@ -177,7 +179,7 @@ func TestSearchReportsUnreadableLogs(t *testing.T) {
 
 func TestSearchReportsTruncatedArchive(t *testing.T) {
 	inputs := writeLogInput(t, sampleLogs["postfix"])
-	archive := tail.LogFiles(inputs)[0] + ".1.bz2"
+	archive := reread.LogFiles(inputs)[0] + ".1.bz2"
 	if err := os.WriteFile(archive, []byte("BZh91AY"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -191,10 +193,10 @@ func TestSearchDatesContainerLinesByTheirRecords(t *testing.T) {
 	const record = `{"log":"%s 1tPabc-000123-4X <= a@partner.example H=mx.partner.example [192.0.2.10] P=esmtps S=1200\n","stream":"stdout","time":"%s"}` + "\n"
 	want := time.Date(2026, 12, 23, 10, 12, 1, 0, time.UTC)
 	local := want.In(time.FixedZone("", (5*60+45)*60)).Format(time.DateTime)
-	path := tail.LogFiles(writeLogInput(t, fmt.Sprintf(record, local, want.Format(time.RFC3339))))[0]
+	path := reread.LogFiles(writeLogInput(t, fmt.Sprintf(record, local, want.Format(time.RFC3339))))[0]
 	in := tail.NewFile(path, tail.FileOptions{ParseTimestamp: maillog.New(maillog.Options{}).Timestamp})
 
-	got := Search(t.Context(), []tail.Input{in}, Query{Domain: "partner.example"})
+	got := Search(t.Context(), []stream.Input{in}, Query{Domain: "partner.example"})
 	if got.Accepted == nil || !got.Accepted.Time.Equal(want) {
 		t.Errorf("Search found %+v, want a message at %s", got.Accepted, want)
 	}

@@ -1,7 +1,7 @@
 // Package mtaconf queries the configuration of the local mail server: its domains, its trusted networks, its HELO name,
 // its process limits, its proxies, the DNSBLs that it uses, and whether it is an open relay. It runs postconf, exim or
 // doveconf, or reads their configuration files; snapshot.go covers a Postfix in a container. It reads no logs; see
-// package tail for that.
+// package discover for that.
 package mtaconf
 
 import (

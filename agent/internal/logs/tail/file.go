@@ -13,24 +13,26 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/logs/pace"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // FileOptions configures a File. Zero values select the defaults.
 type FileOptions struct {
-	MaxBackfill    int64         // bytes of an existing file to read if there is no checkpoint; default 256 MiB
-	SkipBefore     time.Time     // if there is no checkpoint, lines with an older timestamp are skipped
-	Linger         time.Duration // idle time after which a rotated file is closed; default 3 s
-	PollInterval   time.Duration // time between polls of a file that seems unchanged; default 1 s
-	Synchronizer   *Synchronizer // optional; reads the old lines of several files in timestamp order
-	ParseTimestamp TimestampFunc // parses timestamps to detect the log's time zone; optional
-	Log            *slog.Logger  // logger; default: discard
+	MaxBackfill    int64                // bytes of an existing file to read if there is no checkpoint; default 256 MiB
+	SkipBefore     time.Time            // if there is no checkpoint, lines with an older timestamp are skipped
+	Linger         time.Duration        // idle time after which a rotated file is closed; default 3 s
+	PollInterval   time.Duration        // time between polls of a file that seems unchanged; default 1 s
+	Synchronizer   *Synchronizer        // optional; reads the old lines of several files in timestamp order
+	ParseTimestamp stream.TimestampFunc // parses timestamps to detect the log's time zone; optional
+	Log            *slog.Logger         // logger; default: discard
 
-	program      string         // program name to insert into container lines without a syslog tag
-	hub          *watchHub      // inotify instance shared by the files of a glob
-	hostZone     *time.Location // overrides the host's time zone in tests
-	onFileClosed func(position) // called with the last read position when a rotated file is closed
-	testHook     func()         // called between file system operations in tests
+	program      string                // program name to insert into container lines without a syslog tag
+	hub          *pace.Hub             // inotify instance shared by the files of a glob
+	HostZone     *time.Location        // overrides the host's time zone in tests
+	onFileClosed func(stream.Position) // called with the last read position when a rotated file is closed
+	testHook     func()                // called between file system operations in tests
 }
 
 // File follows a log file by name, across rotations.
@@ -60,7 +62,7 @@ type FileOptions struct {
 type File struct {
 	path   string
 	opts   FileOptions
-	status statusHolder
+	status stream.StatusHolder
 
 	mu   sync.Mutex
 	ino  uint64 // inode of the current file
@@ -69,12 +71,12 @@ type File struct {
 
 // NewFile returns an input for the log file at path, which need not exist.
 func NewFile(path string, opts FileOptions) *File {
-	opts.MaxBackfill = positiveOr(opts.MaxBackfill, 256<<20)
-	opts.Linger = positiveOr(opts.Linger, 3*time.Second)
-	opts.PollInterval = positiveOr(opts.PollInterval, time.Second)
+	opts.MaxBackfill = stream.PositiveOr(opts.MaxBackfill, 256<<20)
+	opts.Linger = stream.PositiveOr(opts.Linger, 3*time.Second)
+	opts.PollInterval = stream.PositiveOr(opts.PollInterval, time.Second)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	f := &File{path: filepath.Clean(path), opts: opts}
-	f.status.current = Status{Input: f.ID(), State: Stopped}
+	f.status.Set(stream.Status{Input: f.ID(), State: stream.Stopped})
 	if opts.Synchronizer != nil {
 		opts.Synchronizer.join(f.ID())
 	}
@@ -86,17 +88,20 @@ func (f *File) ID() string { return "file:" + f.path }
 
 // Check returns the error that would currently prevent Run from reading, or nil. The error may carry a hint.
 func (f *File) Check() error {
-	file, _, err := openRegular(f.path)
+	file, _, err := OpenRegular(f.path)
 	if err != nil {
 		return err
 	}
 	return file.Close()
 }
 
+// FileOptions returns the options with which the file is read.
+func (f *File) FileOptions() FileOptions { return f.opts }
+
 // Status returns the state and the counters of the input. It is safe to call from any goroutine.
-func (f *File) Status() Status {
-	s := f.status.get()
-	if s.State == Following || s.State == Reading {
+func (f *File) Status() stream.Status {
+	s := f.status.Get()
+	if s.State == stream.Following || s.State == stream.Reading {
 		f.mu.Lock()
 		ino := f.ino
 		size := f.size
@@ -109,13 +114,13 @@ func (f *File) Status() Status {
 	return s
 }
 
-// Run implements Input. It returns an error only if the path refers to something other than a regular file.
-func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- Batch) error {
+// Run implements stream.Input. It returns an error only if the path refers to something other than a regular file.
+func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- stream.Batch) error {
 	fo := f.newFollower(out)
 	defer fo.close()
 	defer fo.leaveSynchronizer()
 	if err := f.Check(); errors.Is(err, errNotRegular) {
-		fo.status.update(func(s *Status) { s.State, s.LastError = Failed, hint.Text(err) })
+		fo.Status.Update(func(s *stream.Status) { s.State, s.LastError = stream.Failed, hint.Text(err) })
 		return err
 	}
 	if checkpointData != nil {
@@ -123,12 +128,12 @@ func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- Batch)
 	}
 	hub := f.opts.hub
 	if hub == nil {
-		hub = newWatchHub(ctx, fo.log)
-		defer hub.close()
+		hub = pace.NewHub(ctx, fo.Log)
+		defer hub.Close()
 	}
-	w := newDirWatch(f.path, hub, f.opts.PollInterval)
-	defer w.close()
-	for ; ctx.Err() == nil; w.wait(ctx) {
+	w := pace.WatchDir(f.path, hub, f.opts.PollInterval)
+	defer w.Close()
+	for ; ctx.Err() == nil; w.Wait(ctx) {
 		if err := fo.poll(ctx); err != nil && ctx.Err() == nil {
 			fo.reportError(err)
 		}
@@ -138,21 +143,21 @@ func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- Batch)
 
 // follower holds the state of one call of File.Run.
 type follower struct {
-	output
+	stream.Output
 	file    *File
 	path    string
 	opts    FileOptions
 	readBuf []byte // read buffer set by tests; if nil, one is taken from the pool
 
-	files           []*openFile // open files, oldest first; all but the last have been rotated
-	freshStart      bool        // started without a checkpoint, and the file has never been missing
-	resumePositions []position  // saved read positions whose files have not been reopened yet
+	files           []*openFile       // open files, oldest first; all but the last have been rotated
+	freshStart      bool              // started without a checkpoint, and the file has never been missing
+	resumePositions []stream.Position // saved read positions whose files have not been reopened yet
 	// unreadSince is the time after which rotated files count as unread. It is set to the checkpoint's timestamp on
 	// restore, and cleared once the newest file in the checkpoint has been found.
 	unreadSince    time.Time
-	predecessor    *predecessor // the newest file, if it is gone and no other file has been opened since
-	finalPositions []position   // offsets at which reading stopped in closed rotated files
-	dirty          bool         // a read position has changed since the last batch
+	predecessor    *predecessor      // the newest file, if it is gone and no other file has been opened since
+	finalPositions []stream.Position // offsets at which reading stopped in closed rotated files
+	dirty          bool              // a read position has changed since the last batch
 
 	zoneDetector *record.ZoneDetector // detects the time zone of the timestamps
 	skipBefore   time.Time            // FileOptions.SkipBefore; cleared once a newer line is read
@@ -169,10 +174,10 @@ type follower struct {
 	loggedMissing     bool      // a warning about the missing file has been logged
 }
 
-func (f *File) newFollower(out chan<- Batch) *follower {
-	zones := record.NewZoneDetector(f.opts.ParseTimestamp, f.opts.hostZone)
+func (f *File) newFollower(out chan<- stream.Batch) *follower {
+	zones := record.NewZoneDetector(f.opts.ParseTimestamp, f.opts.HostZone)
 	return &follower{
-		output:       newOutput(f.ID(), out, f.opts.Log, &f.status),
+		Output:       stream.NewOutput(f.ID(), out, f.opts.Log, &f.status),
 		file:         f,
 		path:         f.path,
 		opts:         f.opts,
@@ -186,17 +191,17 @@ func (f *File) newFollower(out chan<- Batch) *follower {
 
 // restoreCheckpoint makes the follower resume at an encoded checkpoint.
 func (fo *follower) restoreCheckpoint(checkpointData []byte) {
-	m, err := decodeCheckpoint(checkpointData)
+	m, err := stream.DecodeCheckpoint(checkpointData)
 	if err == nil && m.Cursor != "" {
-		err = fmt.Errorf("%w: belongs to the journal, not to a file", errBadCheckpoint)
+		err = fmt.Errorf("%w: belongs to the journal, not to a file", stream.ErrBadCheckpoint)
 	}
 	if err != nil {
-		fo.log.Warn("starting without a checkpoint; lines may be counted twice", "input", fo.id, "error", err)
+		fo.Log.Warn("starting without a checkpoint; lines may be counted twice", "input", fo.InputID, "error", err)
 		return
 	}
 	// Make resumePositions non-nil even if the checkpoint lists no files. If it were nil, poll would skip the search of
 	// the compressed rotated files.
-	fo.freshStart, fo.resumePositions, fo.unreadSince, fo.lastRotationCheck = false, append([]position{}, m.Files...), m.timestamp(), m.timestamp()
+	fo.freshStart, fo.resumePositions, fo.unreadSince, fo.lastRotationCheck = false, append([]stream.Position{}, m.Files...), m.Timestamp(), m.Timestamp()
 	fo.skipBefore = time.Time{}
 	fo.zoneDetector.Load(m.Zones)
 }
@@ -205,7 +210,7 @@ func (fo *follower) close() {
 	for _, s := range fo.files {
 		s.close()
 	}
-	fo.reportStop()
+	fo.ReportStop()
 }
 
 // poll reads all available lines and checks once whether the log was rotated.
@@ -241,9 +246,9 @@ func (fo *follower) poll(ctx context.Context) error {
 	if err != nil || fo.hasNoFile() {
 		return err
 	}
-	if fo.lastLoggedError != "" || fo.loggedMissing {
-		fo.log.Info("following", "input", fo.id)
-		fo.lastLoggedError = ""
+	if fo.LastLoggedError != "" || fo.loggedMissing {
+		fo.Log.Info("following", "input", fo.InputID)
+		fo.LastLoggedError = ""
 		fo.loggedMissing = false
 	}
 	return nil
@@ -276,7 +281,7 @@ func (fo *follower) reopen(ctx context.Context, cause error) error {
 // leaveSynchronizer removes this file from the Synchronizer, so that it no longer waits for other logs or delays them.
 func (fo *follower) leaveSynchronizer() {
 	if fo.synchronizer != nil {
-		fo.synchronizer.leave(fo.id)
+		fo.synchronizer.leave(fo.InputID)
 		fo.synchronizer = nil
 	}
 }
@@ -284,14 +289,14 @@ func (fo *follower) leaveSynchronizer() {
 // reportError logs err and shows it in Status. The next poll retries the read.
 func (fo *follower) reportError(err error) {
 	fo.leaveSynchronizer()
-	fo.reportFailure("cannot read log; retrying", "retrying", err)
+	fo.ReportFailure("cannot read log; retrying", "retrying", err)
 }
 
 // reportMissing logs that the file does not exist yet and shows that in Status.
 func (fo *follower) reportMissing() {
 	fo.leaveSynchronizer()
 	if !fo.loggedMissing {
-		fo.log.Warn("log file does not exist; waiting for it to be created", "input", fo.id, "path", fo.path)
+		fo.Log.Warn("log file does not exist; waiting for it to be created", "input", fo.InputID, "path", fo.path)
 		fo.loggedMissing = true
 	}
 	detail := "waiting for " + fo.path + " to be created"
@@ -299,8 +304,8 @@ func (fo *follower) reportMissing() {
 	if home != "" {
 		detail += ": " + ProtectHomeHint(home)
 	}
-	fo.status.update(func(s *Status) {
-		s.State = Waiting
+	fo.Status.Update(func(s *stream.Status) {
+		s.State = stream.Waiting
 		s.Detail = detail
 		s.LastError = ""
 		s.Missing = true

@@ -13,182 +13,16 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
-
-	"github.com/mxshield/mxshield/agent/hint"
 )
-
-// testTimeout is how long a test waits for an expected event.
-const testTimeout = time.Minute
-
-// inputRun is a running input, with the lines and the checkpoint that the test has committed.
-type inputRun struct {
-	t      *testing.T
-	in     Input
-	out    chan Batch
-	cancel context.CancelFunc
-	done   chan error
-
-	lines      []string
-	checkpoint []byte
-	last       Batch
-}
-
-func startInput(t *testing.T, in Input, checkpointData []byte) *inputRun {
-	t.Helper()
-	ctx, cancel := context.WithCancel(context.Background())
-	r := &inputRun{
-		t:          t,
-		in:         in,
-		out:        make(chan Batch),
-		cancel:     cancel,
-		done:       make(chan error, 1),
-		checkpoint: checkpointData,
-	}
-	go func() { r.done <- in.Run(ctx, checkpointData, r.out) }()
-	t.Cleanup(r.stop)
-	return r
-}
-
-// stop cancels Run. A batch that was about to be delivered is lost, as in a crash.
-func (r *inputRun) stop() {
-	if r.cancel == nil {
-		return
-	}
-	r.cancel()
-	r.cancel = nil
-	select {
-	case err := <-r.done:
-		if err != nil {
-			r.t.Errorf("Run: %v", err)
-		}
-	case <-time.After(testTimeout):
-		r.t.Error("Run did not return")
-	}
-}
-
-// commitNext receives a batch and commits it.
-func (r *inputRun) commitNext() Batch {
-	r.t.Helper()
-	b, ok := r.receive()
-	if !ok {
-		r.t.Fatalf("no batch; %d lines so far, status %+v", len(r.lines), r.in.Status())
-	}
-	r.commit(b)
-	return b
-}
-
-func (r *inputRun) receive() (Batch, bool) {
-	select {
-	case b := <-r.out:
-		return b, true
-	case err := <-r.done:
-		r.done <- err
-		r.t.Fatalf("Run returned early: %v", err)
-	case <-time.After(testTimeout):
-	}
-	return Batch{}, false
-}
-
-func (r *inputRun) commit(b Batch) {
-	r.t.Helper()
-	if len(b.Lines) > maxBatchLines {
-		r.t.Fatalf("batch of %d lines", len(b.Lines))
-	}
-	size := 0
-	for _, l := range b.Lines {
-		r.lines = append(r.lines, string(l))
-		size += len(l)
-	}
-	if size > maxBatchBytes || b.Input != r.in.ID() || b.ReadTime.IsZero() {
-		r.t.Fatalf("batch of %d bytes, input %q", size, b.Input)
-	}
-	if _, err := decodeCheckpoint(b.Checkpoint); err != nil {
-		r.t.Fatalf("checkpoint %s: %v", b.Checkpoint, err)
-	}
-	r.checkpoint = b.Checkpoint
-	r.last = b
-}
-
-// wantLines receives batches until it has the expected number of lines and the input is caught up, and then compares
-// the lines.
-func (r *inputRun) wantLines(want ...string) {
-	r.t.Helper()
-	for len(r.lines) < len(want) || !r.last.CaughtUp {
-		r.commitNext()
-	}
-	wantEqualLines(r.t, r.lines, want)
-}
-
-func wantEqualLines(t *testing.T, got, want []string) {
-	t.Helper()
-	if slices.Equal(got, want) {
-		return
-	}
-	for i := range max(len(got), len(want)) {
-		if i >= len(got) || i >= len(want) || got[i] != want[i] {
-			lo := max(0, i-2)
-			t.Fatalf("%d lines, want %d; first difference at %d:\n got %.200q\nwant %.200q", len(got), len(want), i,
-				got[min(lo, len(got)):min(i+3, len(got))], want[min(lo, len(want)):min(i+3, len(want))])
-		}
-	}
-}
-
-func (r *inputRun) waitStatus(what string, ok func(Status) bool) Status {
-	r.t.Helper()
-	deadline := time.Now().Add(testTimeout)
-	for {
-		s := r.in.Status()
-		if ok(s) {
-			return s
-		}
-		if time.Now().After(deadline) {
-			r.t.Fatalf("timed out waiting for status %s: %+v", what, s)
-		}
-		select {
-		case b := <-r.out:
-			r.commit(b)
-		case <-time.After(5 * time.Millisecond):
-		}
-	}
-}
-
-func numberedLines(from, to int) []string {
-	var out []string
-	for i := from; i < to; i++ {
-		out = append(out, numberedLine(i))
-	}
-	return out
-}
-
-func numberedLine(i int) string {
-	return fmt.Sprintf("2026-01-31T12:00:00.%06d+00:00 mx1 postfix/smtpd[%d]: line %d", i%1e6, i%977, i)
-}
-
-func joinLines(lines []string) string {
-	if len(lines) == 0 {
-		return ""
-	}
-	return strings.Join(lines, "\n") + "\n"
-}
-
-func appendTo(t testing.TB, path, text string) {
-	t.Helper()
-	f, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o640)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	if _, err := io.WriteString(f, text); err != nil {
-		t.Fatal(err)
-	}
-}
 
 func must(t testing.TB, err error) {
 	t.Helper()
@@ -204,42 +38,42 @@ func newFastFile(path string) *File {
 
 func TestFileDeliversAppendedLines(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	appendTo(t, path, "one\r\ntwo\n\nfour\n")
+	logtest.AppendTo(t, path, "one\r\ntwo\n\nfour\n")
 	// With a poll interval of an hour, only inotify can wake the follower.
-	r := startInput(t, NewFile(path, FileOptions{PollInterval: time.Hour}), nil)
-	r.wantLines("one", "two", "", "four")
-	appendTo(t, path, "fi")
-	appendTo(t, path, "ve")
-	appendTo(t, path, "!\nsix\nsev")
-	r.wantLines("one", "two", "", "four", "five!", "six")
+	r := logtest.Start(t, NewFile(path, FileOptions{PollInterval: time.Hour}), nil)
+	r.WantLines("one", "two", "", "four")
+	logtest.AppendTo(t, path, "fi")
+	logtest.AppendTo(t, path, "ve")
+	logtest.AppendTo(t, path, "!\nsix\nsev")
+	r.WantLines("one", "two", "", "four", "five!", "six")
 	// Status is updated only after a batch has been received, so the test must wait for it.
-	s := r.waitStatus("following", func(s Status) bool { return s.State == Following && s.Lines == 6 && s.Lag == 3 })
+	s := r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following && s.Lines == 6 && s.Lag == 3 })
 	if s.LastLineAt.IsZero() || s.Input != "file:"+path {
 		t.Errorf("status %+v", s)
 	}
-	r.stop()
-	if s := r.in.Status(); s.State != Stopped {
+	r.Stop()
+	if s := r.Input.Status(); s.State != stream.Stopped {
 		t.Errorf("state %s", s.State)
 	}
 	// The next run delivers the incomplete line once it has been completed.
-	appendTo(t, path, "en\n")
-	r = startInput(t, r.in, r.checkpoint)
-	r.wantLines("seven")
+	logtest.AppendTo(t, path, "en\n")
+	r = logtest.Start(t, r.Input, r.Checkpoint)
+	r.WantLines("seven")
 }
 
 func TestFileLimitsBatchSize(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	lines := numberedLines(0, 3*maxBatchLines+5)
+	lines := logtest.NumberedLines(0, 3*stream.MaxBatchLines+5)
 	for i := range 100 { // add lines that fill a batch by size instead of by count
 		lines = append(lines, strings.Repeat(string(rune('a'+i%26)), 40<<10))
 	}
-	appendTo(t, path, joinLines(lines))
-	r := startInput(t, newFastFile(path), nil)
-	b := r.commitNext()
-	if len(b.Lines) != maxBatchLines || b.CaughtUp {
+	logtest.AppendTo(t, path, logtest.JoinLines(lines))
+	r := logtest.Start(t, newFastFile(path), nil)
+	b := r.CommitNext()
+	if len(b.Lines) != stream.MaxBatchLines || b.CaughtUp {
 		t.Errorf("first batch: %d lines, caught up %v", len(b.Lines), b.CaughtUp)
 	}
-	if s := r.in.Status(); s.Lag <= 0 {
+	if s := r.Input.Status(); s.Lag <= 0 {
 		t.Errorf("status %+v", s)
 	}
 	// The receiver owns the memory, so appending to a line must not overwrite the next one.
@@ -248,13 +82,13 @@ func TestFileLimitsBatchSize(t *testing.T) {
 	if string(b.Lines[1]) != keep {
 		t.Error("lines share capacity")
 	}
-	r.wantLines(lines...)
+	r.WantLines(lines...)
 }
 
 func TestFileLimitsBackfill(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	lines := numberedLines(0, 1000)
-	appendTo(t, path, joinLines(lines))
+	lines := logtest.NumberedLines(0, 1000)
+	logtest.AppendTo(t, path, logtest.JoinLines(lines))
 	size := int64(len(lines[999]) + 1)
 	for _, c := range []struct {
 		back int64
@@ -265,51 +99,34 @@ func TestFileLimitsBackfill(t *testing.T) {
 		{2*size - 1, lines[999:]}, // in the middle of a line
 		{1, nil},
 	} {
-		r := startInput(t, NewFile(path, FileOptions{MaxBackfill: c.back}), nil)
-		r.wantLines(c.want...)
-		r.stop()
+		r := logtest.Start(t, NewFile(path, FileOptions{MaxBackfill: c.back}), nil)
+		r.WantLines(c.want...)
+		r.Stop()
 	}
 	// A file that appears after startup is read in full.
 	late := filepath.Join(t.TempDir(), "mail.log")
-	r := startInput(t, NewFile(late, FileOptions{MaxBackfill: 1, PollInterval: 20 * time.Millisecond}), nil)
-	r.waitStatus("waiting", func(s Status) bool { return s.State == Waiting })
+	r := logtest.Start(t, NewFile(late, FileOptions{MaxBackfill: 1, PollInterval: 20 * time.Millisecond}), nil)
+	r.WaitStatus("waiting", func(s stream.Status) bool { return s.State == stream.Waiting })
 	must(t, os.Rename(path, late))
-	r.wantLines(lines...)
+	r.WantLines(lines...)
 }
 
 func TestFileWaitsForLogToAppear(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "postfix") // even the directory is missing
 	path := filepath.Join(dir, "mail.log")
-	var logOutput syncBuffer
+	var logOutput logtest.SyncBuffer
 	f := NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Log: slog.New(slog.NewTextHandler(&logOutput, nil))})
-	r := startInput(t, f, nil)
-	s := r.waitStatus("waiting", func(s Status) bool { return s.State == Waiting })
+	r := logtest.Start(t, f, nil)
+	s := r.WaitStatus("waiting", func(s stream.Status) bool { return s.State == stream.Waiting })
 	if s.Detail != "waiting for "+path+" to be created" {
 		t.Errorf("detail %q", s.Detail)
 	}
 	must(t, os.Mkdir(dir, 0o755))
-	appendTo(t, path, "one\n")
-	r.wantLines("one")
+	logtest.AppendTo(t, path, "one\n")
+	r.WantLines("one")
 	if got := logOutput.String(); strings.Count(got, "waiting for it") != 1 || !strings.Contains(got, path) {
 		t.Errorf("log:\n%s", got)
 	}
-}
-
-type syncBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (s *syncBuffer) Write(p []byte) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.b.Write(p)
-}
-
-func (s *syncBuffer) String() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.b.String()
 }
 
 func TestFileAcceptsOnlyRegularFilesAndSymlinks(t *testing.T) {
@@ -324,22 +141,22 @@ func TestFileAcceptsOnlyRegularFilesAndSymlinks(t *testing.T) {
 	}
 	real := filepath.Join(dir, "real.log")
 	link := filepath.Join(dir, "mail.log")
-	appendTo(t, real, "one\n")
+	logtest.AppendTo(t, real, "one\n")
 	must(t, os.Symlink(real, link))
-	r := startInput(t, newFastFile(link), nil)
-	r.wantLines("one")
+	r := logtest.Start(t, newFastFile(link), nil)
+	r.WantLines("one")
 	// The rotation takes place at the target of the link.
 	must(t, os.Rename(real, real+".1"))
-	appendTo(t, real+".1", "two\n")
-	appendTo(t, real, "three\n")
-	r.wantLines("one", "two", "three")
-	checkpointData := r.checkpoint
-	r.stop()
-	appendTo(t, real, "four\n")
+	logtest.AppendTo(t, real+".1", "two\n")
+	logtest.AppendTo(t, real, "three\n")
+	r.WantLines("one", "two", "three")
+	checkpointData := r.Checkpoint
+	r.Stop()
+	logtest.AppendTo(t, real, "four\n")
 	must(t, os.Rename(real, real+"-20260131"))
-	appendTo(t, real, "five\n")
-	r = startInput(t, newFastFile(link), checkpointData)
-	r.wantLines("four", "five")
+	logtest.AppendTo(t, real, "five\n")
+	r = logtest.Start(t, newFastFile(link), checkpointData)
+	r.WantLines("four", "five")
 }
 
 // TestFileRecoversFromNonRegularFileAtPath replaces the log with something other than a regular file. Status must
@@ -357,26 +174,26 @@ func TestFileRecoversFromNonRegularFileAtPath(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
-			appendTo(t, path, "one\n")
-			r := startInput(t, newFastFile(path), nil)
-			r.wantLines("one")
+			logtest.AppendTo(t, path, "one\n")
+			r := logtest.Start(t, newFastFile(path), nil)
+			r.WantLines("one")
 			must(t, os.Rename(path, path+".1"))
-			appendTo(t, path+".1", "two\n")
+			logtest.AppendTo(t, path+".1", "two\n")
 			must(t, c.put(path))
-			r.waitStatus("failed", func(s Status) bool {
-				return s.State == Failed && strings.Contains(s.LastError, c.wantErr)
+			r.WaitStatus("failed", func(s stream.Status) bool {
+				return s.State == stream.Failed && strings.Contains(s.LastError, c.wantErr)
 			})
-			r.wantLines("one", "two") // the old file is still read
+			r.WantLines("one", "two") // the old file is still read
 			must(t, os.Remove(path))
-			appendTo(t, path, "three\n")
-			r.wantLines("one", "two", "three")
-			r.waitStatus("following", func(s Status) bool { return s.State == Following })
+			logtest.AppendTo(t, path, "three\n")
+			r.WantLines("one", "two", "three")
+			r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following })
 			// A symbolic link to a regular file is followed normally.
 			real := filepath.Join(t.TempDir(), "real.log")
 			must(t, os.Rename(path, path+".2"))
 			must(t, os.Symlink(real, path))
-			appendTo(t, real, "four\n")
-			r.wantLines("one", "two", "three", "four")
+			logtest.AppendTo(t, real, "four\n")
+			r.WantLines("one", "two", "three", "four")
 		})
 	}
 }
@@ -391,7 +208,7 @@ func TestFileRecoversFromPermissionErrors(t *testing.T) {
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	must(t, os.Chmod(dir, 0o755))
 	path := filepath.Join(dir, "mail.log")
-	appendTo(t, path, "one\n")
+	logtest.AppendTo(t, path, "one\n")
 	must(t, os.Chmod(path, 0o600))
 	exe := filepath.Join(dir, "test")
 	self, err := os.ReadFile("/proc/self/exe")
@@ -403,12 +220,12 @@ func TestFileRecoversFromPermissionErrors(t *testing.T) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
 	stdin, err := cmd.StdinPipe()
 	must(t, err)
-	var out syncBuffer
+	var out logtest.SyncBuffer
 	cmd.Stdout = &out
 	cmd.Stderr = &out
 	must(t, cmd.Start())
 	defer cmd.Process.Kill()
-	for deadline := time.Now().Add(testTimeout); !strings.Contains(out.String(), "denied:"); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(logtest.Timeout); !strings.Contains(out.String(), "denied:"); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("the child did not report the denial:\n%s", out.String())
 		}
@@ -419,7 +236,7 @@ func TestFileRecoversFromPermissionErrors(t *testing.T) {
 	must(t, os.Chmod(path, 0o644)) // reading must recover without a restart
 	waitForOutput := func(what string) {
 		t.Helper()
-		for deadline := time.Now().Add(testTimeout); !strings.Contains(out.String(), what); time.Sleep(10 * time.Millisecond) {
+		for deadline := time.Now().Add(logtest.Timeout); !strings.Contains(out.String(), what); time.Sleep(10 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatalf("the child did not print %q:\n%s", what, out.String())
 			}
@@ -428,13 +245,13 @@ func TestFileRecoversFromPermissionErrors(t *testing.T) {
 	waitForOutput("read one\n")
 	// Permission is revoked while the file is open, and then the log is rotated to an unreadable new file.
 	must(t, os.Chmod(path, 0o600))
-	appendTo(t, path, "two\n")
+	logtest.AppendTo(t, path, "two\n")
 	waitForOutput("read two\n")
 	must(t, os.Rename(path, path+".1"))
-	appendTo(t, path, "three\n")
+	logtest.AppendTo(t, path, "three\n")
 	must(t, os.Chmod(path, 0o600))
 	waitForOutput("denied again: ")
-	appendTo(t, path, "four\n")
+	logtest.AppendTo(t, path, "four\n")
 	must(t, os.Chmod(path, 0o644))
 	waitForOutput("read three four\n")
 	stdin.Close()
@@ -449,35 +266,35 @@ func TestPermissionHelperProcess(t *testing.T) {
 	if path == "" {
 		return // this is not the child process of another test
 	}
-	r := startInput(t, newFastFile(path), nil)
-	s := r.waitStatus("failed", func(s Status) bool { return s.State == Failed })
+	r := logtest.Start(t, newFastFile(path), nil)
+	s := r.WaitStatus("failed", func(s stream.Status) bool { return s.State == stream.Failed })
 	fmt.Printf("denied: %s\n", s.LastError)
-	r.wantLines("one")
+	r.WantLines("one")
 	fmt.Println("read one")
-	r.wantLines("one", "two")
+	r.WantLines("one", "two")
 	fmt.Println("read two")
-	s = r.waitStatus("failed", func(s Status) bool { return s.State == Failed })
+	s = r.WaitStatus("failed", func(s stream.Status) bool { return s.State == stream.Failed })
 	fmt.Printf("denied again: %s\n", s.LastError)
-	r.wantLines("one", "two", "three", "four")
+	r.WantLines("one", "two", "three", "four")
 	fmt.Println("read three four")
 	io.Copy(io.Discard, os.Stdin)
 }
 
 func TestFileTruncatesLongLines(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	exact := strings.Repeat("e", maxLine)
+	exact := strings.Repeat("e", stream.MaxLine)
 	long := strings.Repeat("0123456789", 1<<20)
-	appendTo(t, path, "one\n"+exact+"\n"+exact+"x\n"+long+"\nlast\n")
-	r := startInput(t, newFastFile(path), nil)
-	r.wantLines("one", exact, exact, long[:maxLine], "last")
-	if s := r.in.Status(); s.Truncated != 2 {
+	logtest.AppendTo(t, path, "one\n"+exact+"\n"+exact+"x\n"+long+"\nlast\n")
+	r := logtest.Start(t, newFastFile(path), nil)
+	r.WantLines("one", exact, exact, long[:stream.MaxLine], "last")
+	if s := r.Input.Status(); s.Truncated != 2 {
 		t.Errorf("truncated %d", s.Truncated)
 	}
 	// An unterminated line is buffered only up to the line limit.
-	appendTo(t, path, long)
-	r.waitStatus("behind", func(s Status) bool { return s.Lag == int64(len(long)) })
-	appendTo(t, path, "\nend\n")
-	r.wantLines("one", exact, exact, long[:maxLine], "last", long[:maxLine], "end")
+	logtest.AppendTo(t, path, long)
+	r.WaitStatus("behind", func(s stream.Status) bool { return s.Lag == int64(len(long)) })
+	logtest.AppendTo(t, path, "\nend\n")
+	r.WantLines("one", exact, exact, long[:stream.MaxLine], "last", long[:stream.MaxLine], "end")
 }
 
 func TestPartialLineBufferIsBounded(t *testing.T) {
@@ -486,7 +303,7 @@ func TestPartialLineBufferIsBounded(t *testing.T) {
 	for range 1000 {
 		s.appendPartial(chunk)
 	}
-	if cap(s.partialLine) > 2*maxLine || s.readOffset() != 1000*256<<10 {
+	if cap(s.partialLine) > 2*stream.MaxLine || s.readOffset() != 1000*256<<10 {
 		t.Errorf("holds %d bytes, read offset %d", cap(s.partialLine), s.readOffset())
 	}
 }
@@ -496,29 +313,29 @@ func TestFileSkipsHolesInSparseFile(t *testing.T) {
 	f, err := os.Create(path) // opened without O_APPEND
 	must(t, err)
 	defer f.Close()
-	first := numberedLines(0, 100)
-	io.WriteString(f, joinLines(first))
-	r := startInput(t, newFastFile(path), nil)
-	r.wantLines(first...)
+	first := logtest.NumberedLines(0, 100)
+	io.WriteString(f, logtest.JoinLines(first))
+	r := logtest.Start(t, newFastFile(path), nil)
+	r.WantLines(first...)
 	// After truncation the writer continues at its old offset, and everything before that reads as NULs.
 	must(t, f.Truncate(0))
-	r.waitStatus("at the start again", func(s Status) bool { return s.Lag == 0 })
+	r.WaitStatus("at the start again", func(s stream.Status) bool { return s.Lag == 0 })
 	io.WriteString(f, "after\n")
-	r.wantLines(append(first, "after")...)
+	r.WantLines(append(first, "after")...)
 	// A huge hole is skipped without being read.
 	_, err = f.Seek(1<<40, io.SeekStart)
 	must(t, err)
 	io.WriteString(f, "far\n")
-	r.wantLines(append(first, "after", "far")...)
-	checkpointData := r.checkpoint
-	r.stop()
-	r = startInput(t, newFastFile(path), checkpointData)
+	r.WantLines(append(first, "after", "far")...)
+	checkpointData := r.Checkpoint
+	r.Stop()
+	r = logtest.Start(t, newFastFile(path), checkpointData)
 	io.WriteString(f, "on\n")
-	r.wantLines("on")
+	r.WantLines("on")
 	// Holes are also skipped when starting without a checkpoint.
-	r.stop()
-	r = startInput(t, NewFile(path, FileOptions{MaxBackfill: 1 << 50}), nil)
-	r.wantLines("after", "far", "on")
+	r.Stop()
+	r = logtest.Start(t, NewFile(path, FileOptions{MaxBackfill: 1 << 50}), nil)
+	r.WantLines("after", "far", "on")
 }
 
 // A log of numbered lines is written and rotated by renaming, with both of logrotate's naming schemes, while it is
@@ -530,8 +347,8 @@ func TestFileFollowsRenameRotation(t *testing.T) {
 			const total = 20000
 			w := &logWriter{path: path, dateSuffixes: dates, linger: 0}
 			must(t, w.write(1)) // without a checkpoint, files rotated before startup are not read
-			r := startInput(t, NewFile(path, FileOptions{}), nil)
-			r.wantLines(numberedLines(0, 1)...)
+			r := logtest.Start(t, NewFile(path, FileOptions{}), nil)
+			r.WantLines(logtest.NumberedLines(0, 1)...)
 			wrote := make(chan error, 1)
 			go func() {
 				for w.next < total {
@@ -548,14 +365,14 @@ func TestFileFollowsRenameRotation(t *testing.T) {
 				}
 				wrote <- nil
 			}()
-			for len(r.lines) < total {
-				r.commitNext()
+			for len(r.Lines) < total {
+				r.CommitNext()
 			}
 			must(t, <-wrote)
-			for len(r.lines) < w.next {
-				r.commitNext()
+			for len(r.Lines) < w.next {
+				r.CommitNext()
 			}
-			wantEqualLines(t, r.lines, numberedLines(0, w.next))
+			logtest.WantEqualLines(t, r.Lines, logtest.NumberedLines(0, w.next))
 		})
 	}
 }
@@ -574,7 +391,7 @@ type logWriter struct {
 func (w *logWriter) write(n int) error {
 	var text []byte
 	for range n {
-		text = append(append(text, numberedLine(w.next)...), '\n')
+		text = append(append(text, logtest.NumberedLine(w.next)...), '\n')
 		w.next++
 	}
 	if w.f == nil {
@@ -654,35 +471,35 @@ func TestFileReadsLateWritesToRotatedFile(t *testing.T) {
 	old, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o640)
 	must(t, err)
 	defer old.Close()
-	io.WriteString(old, joinLines(numberedLines(0, 10)))
+	io.WriteString(old, logtest.JoinLines(logtest.NumberedLines(0, 10)))
 	f := NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour})
-	r := startInput(t, f, nil)
-	r.wantLines(numberedLines(0, 10)...)
+	r := logtest.Start(t, f, nil)
+	r.WantLines(logtest.NumberedLines(0, 10)...)
 	must(t, os.Rename(path, path+".1"))
-	io.WriteString(old, joinLines(numberedLines(10, 12)))
-	r.wantLines(numberedLines(0, 12)...)
-	appendTo(t, path, joinLines(numberedLines(12, 14)))
-	r.wantLines(numberedLines(0, 14)...)
-	io.WriteString(old, joinLines(numberedLines(14, 16)))
-	r.wantLines(numberedLines(0, 16)...)
-	if m, _ := decodeCheckpoint(r.checkpoint); len(m.Files) != 2 {
-		t.Fatalf("checkpoint %s", r.checkpoint)
+	io.WriteString(old, logtest.JoinLines(logtest.NumberedLines(10, 12)))
+	r.WantLines(logtest.NumberedLines(0, 12)...)
+	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(12, 14)))
+	r.WantLines(logtest.NumberedLines(0, 14)...)
+	io.WriteString(old, logtest.JoinLines(logtest.NumberedLines(14, 16)))
+	r.WantLines(logtest.NumberedLines(0, 16)...)
+	if m, _ := stream.DecodeCheckpoint(r.Checkpoint); len(m.Files) != 2 {
+		t.Fatalf("checkpoint %s", r.Checkpoint)
 	}
-	if s := r.in.Status(); !strings.Contains(s.Detail, "finishing 1 ") {
+	if s := r.Input.Status(); !strings.Contains(s.Detail, "finishing 1 ") {
 		t.Errorf("detail %q", s.Detail)
 	}
-	r.stop()
-	io.WriteString(old, joinLines(numberedLines(16, 18))+"no newline")
-	appendTo(t, path, joinLines(numberedLines(18, 20)))
-	r = startInput(t, f, r.checkpoint)
-	r.wantLines(append(numberedLines(16, 18), numberedLines(18, 20)...)...)
-	checkpointData := r.checkpoint
-	r.stop()
+	r.Stop()
+	io.WriteString(old, logtest.JoinLines(logtest.NumberedLines(16, 18))+"no newline")
+	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(18, 20)))
+	r = logtest.Start(t, f, r.Checkpoint)
+	r.WantLines(append(logtest.NumberedLines(16, 18), logtest.NumberedLines(18, 20)...)...)
+	checkpointData := r.Checkpoint
+	r.Stop()
 	// Once the old file is idle, its incomplete line is delivered and it is removed from the checkpoint.
-	r = startInput(t, NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Millisecond}), checkpointData)
-	r.wantLines("no newline")
-	if m, _ := decodeCheckpoint(r.checkpoint); len(m.Files) != 1 {
-		t.Fatalf("checkpoint %s", r.checkpoint)
+	r = logtest.Start(t, NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Millisecond}), checkpointData)
+	r.WantLines("no newline")
+	if m, _ := stream.DecodeCheckpoint(r.Checkpoint); len(m.Files) != 1 {
+		t.Fatalf("checkpoint %s", r.Checkpoint)
 	}
 }
 
@@ -701,7 +518,7 @@ func TestFileReadsRotationsAfterDowntime(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
 			// The directory also contains compressed files, leftovers and unrelated files.
 			for _, other := range []string{".gz", ".2.gz", "-20250101.xz", ".offset", ".swp", "rotate.conf", ".99"} {
-				appendTo(t, path+other, "not this\n")
+				logtest.AppendTo(t, path+other, "not this\n")
 			}
 			must(t, os.Chtimes(path+".99", time.Now(), time.Now().AddDate(0, 0, -9)))
 			w := &logWriter{path: path}
@@ -709,20 +526,20 @@ func TestFileReadsRotationsAfterDowntime(t *testing.T) {
 				c.setup(w)
 			}
 			must(t, w.write(50))
-			r := startInput(t, newFastFile(path), nil)
-			r.wantLines(numberedLines(0, 50)...)
-			r.stop()
+			r := logtest.Start(t, newFastFile(path), nil)
+			r.WantLines(logtest.NumberedLines(0, 50)...)
+			r.Stop()
 			must(t, w.write(5)) // these lines are still unread when the log is rotated
 			for range c.rotations {
 				must(t, w.rotate())
 				must(t, w.write(5))
 			}
-			r = startInput(t, newFastFile(path), r.checkpoint)
-			r.wantLines(numberedLines(50, w.next)...)
-			r.stop()
-			r = startInput(t, newFastFile(path), r.checkpoint)
+			r = logtest.Start(t, newFastFile(path), r.Checkpoint)
+			r.WantLines(logtest.NumberedLines(50, w.next)...)
+			r.Stop()
+			r = logtest.Start(t, newFastFile(path), r.Checkpoint)
 			must(t, w.write(1))
-			r.wantLines(numberedLine(w.next - 1))
+			r.WantLines(logtest.NumberedLine(w.next - 1))
 		})
 	}
 }
@@ -733,23 +550,23 @@ func TestFileReadsRotationsWhenLogIsNotRecreated(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "mail.log")
 		w := &logWriter{path: path, dateSuffixes: dates}
 		must(t, w.write(50))
-		r := startInput(t, newFastFile(path), nil)
-		r.wantLines(numberedLines(0, 50)...)
-		r.stop()
+		r := logtest.Start(t, newFastFile(path), nil)
+		r.WantLines(logtest.NumberedLines(0, 50)...)
+		r.Stop()
 		for range 3 {
 			must(t, w.write(5))
 			must(t, w.rotate())
 		}
 		must(t, os.Remove(path)) // the removed file was empty
-		r = startInput(t, newFastFile(path), r.checkpoint)
-		r.wantLines(numberedLines(50, 65)...)
-		r.stop()
+		r = logtest.Start(t, newFastFile(path), r.Checkpoint)
+		r.WantLines(logtest.NumberedLines(50, 65)...)
+		r.Stop()
 		// After another restart, the recreated log is read.
 		w.f.Close()
 		w.f = nil
 		must(t, w.write(5))
-		r = startInput(t, newFastFile(path), r.checkpoint)
-		r.wantLines(numberedLines(65, 70)...)
+		r = logtest.Start(t, newFastFile(path), r.Checkpoint)
+		r.WantLines(logtest.NumberedLines(65, 70)...)
 	}
 }
 
@@ -763,18 +580,18 @@ func TestFileReadsLateWritesToEmptyRotatedFile(t *testing.T) {
 				return NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour})
 			}
 			w := &logWriter{path: path}
-			var r *inputRun
+			var r *logtest.Run
 			if start == "no mark" {
-				appendTo(t, path, "")
-				r = startInput(t, in(), nil)
-				r.waitStatus("following", func(s Status) bool { return s.State == Following })
+				logtest.AppendTo(t, path, "")
+				r = logtest.Start(t, in(), nil)
+				r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following })
 			} else {
 				must(t, w.write(3))
-				r = startInput(t, in(), nil)
-				r.wantLines(numberedLines(0, 3)...)
+				r = logtest.Start(t, in(), nil)
+				r.WantLines(logtest.NumberedLines(0, 3)...)
 			}
 			if start == "was down" {
-				r.stop()
+				r.Stop()
 			}
 			must(t, w.rotate()) // the file created by this rotation stays empty
 			must(t, w.rotate())
@@ -783,24 +600,24 @@ func TestFileReadsLateWritesToEmptyRotatedFile(t *testing.T) {
 			defer empty.Close()
 			must(t, w.write(2))
 			if start == "was down" {
-				r = startInput(t, in(), r.checkpoint)
+				r = logtest.Start(t, in(), r.Checkpoint)
 			}
 			if start == "was down" {
-				r.wantLines(numberedLines(3, w.next)...)
+				r.WantLines(logtest.NumberedLines(3, w.next)...)
 			} else {
-				r.wantLines(numberedLines(0, w.next)...)
+				r.WantLines(logtest.NumberedLines(0, w.next)...)
 			}
-			before := len(r.lines)
+			before := len(r.Lines)
 			for i := range 3 {
 				io.WriteString(empty, "late "+strconv.Itoa(i)+"\n")
 			}
-			r.wantLines(append(slices.Clone(r.lines[:before]), "late 0", "late 1", "late 2")...)
+			r.WantLines(append(slices.Clone(r.Lines[:before]), "late 0", "late 1", "late 2")...)
 			// The checkpoint includes the position in the formerly empty file.
-			r.stop()
+			r.Stop()
 			io.WriteString(empty, "later\n")
 			must(t, w.write(1))
-			r = startInput(t, in(), r.checkpoint)
-			r.wantLines("later", numberedLine(w.next-1))
+			r = logtest.Start(t, in(), r.Checkpoint)
+			r.WantLines("later", logtest.NumberedLine(w.next-1))
 		})
 	}
 }
@@ -808,22 +625,22 @@ func TestFileReadsLateWritesToEmptyRotatedFile(t *testing.T) {
 // A copy that logrotate has not filled yet must not be mistaken for a log that was rotated while empty.
 func TestFileIgnoresInitiallyEmptyCopy(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	appendTo(t, path, "")
+	logtest.AppendTo(t, path, "")
 	in := NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour})
-	r := startInput(t, in, nil)
-	r.waitStatus("following", func(s Status) bool { return s.State == Following })
-	appendTo(t, path+".1", "")
-	appendTo(t, path, "one\ntwo\n")
-	r.wantLines("one", "two")
-	if m, _ := decodeCheckpoint(r.checkpoint); len(m.Files) != 2 {
-		t.Fatalf("test setup: checkpoint %s does not have two files", r.checkpoint)
+	r := logtest.Start(t, in, nil)
+	r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following })
+	logtest.AppendTo(t, path+".1", "")
+	logtest.AppendTo(t, path, "one\ntwo\n")
+	r.WantLines("one", "two")
+	if m, _ := stream.DecodeCheckpoint(r.Checkpoint); len(m.Files) != 2 {
+		t.Fatalf("test setup: checkpoint %s does not have two files", r.Checkpoint)
 	}
-	appendTo(t, path+".1", "one\n") // the copy is only half complete at first
-	r.waitStatus("done with the copy", func(s Status) bool { return s.Detail == "" })
-	appendTo(t, path+".1", "two\n")
+	logtest.AppendTo(t, path+".1", "one\n") // the copy is only half complete at first
+	r.WaitStatus("done with the copy", func(s stream.Status) bool { return s.Detail == "" })
+	logtest.AppendTo(t, path+".1", "two\n")
 	must(t, os.Truncate(path, 0))
-	appendTo(t, path, "three\n")
-	r.wantLines("one", "two", "three")
+	logtest.AppendTo(t, path, "three\n")
+	r.WantLines("one", "two", "three")
 }
 
 // The log was rotated and compressed one or more times while the agent was down, with or without delaycompress.
@@ -836,11 +653,11 @@ func TestFileReadsCompressedRotationsAfterDowntime(t *testing.T) {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
 			w := &logWriter{path: path}
-			appendTo(t, path, "")
+			logtest.AppendTo(t, path, "")
 			must(t, w.write(c.first))
-			r := startInput(t, newFastFile(path), nil)
-			r.wantLines(numberedLines(0, c.first)...)
-			r.stop()
+			r := logtest.Start(t, newFastFile(path), nil)
+			r.WantLines(logtest.NumberedLines(0, c.first)...)
+			r.Stop()
 			time.Sleep(2 * clockTick)
 			must(t, w.write(5))
 			for range c.rotations {
@@ -855,15 +672,15 @@ func TestFileReadsCompressedRotationsAfterDowntime(t *testing.T) {
 				}
 			}
 			in := newFastFile(path)
-			r = startInput(t, in, r.checkpoint)
-			r.wantLines(numberedLines(c.first, w.next)...)
+			r = logtest.Start(t, in, r.Checkpoint)
+			r.WantLines(logtest.NumberedLines(c.first, w.next)...)
 			if !in.Status().LossDetectedAt.IsZero() {
 				t.Error("Status reports lost lines")
 			}
-			r.stop()
-			r = startInput(t, newFastFile(path), r.checkpoint)
+			r.Stop()
+			r = logtest.Start(t, newFastFile(path), r.Checkpoint)
 			must(t, w.write(1))
-			r.wantLines(numberedLine(w.next - 1))
+			r.WantLines(logtest.NumberedLine(w.next - 1))
 		})
 	}
 }
@@ -872,16 +689,16 @@ func TestFileReportsLossForCorruptCompressedLog(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	w := &logWriter{path: path}
 	must(t, w.write(50))
-	r := startInput(t, newFastFile(path), nil)
-	r.wantLines(numberedLines(0, 50)...)
-	r.stop()
+	r := logtest.Start(t, newFastFile(path), nil)
+	r.WantLines(logtest.NumberedLines(0, 50)...)
+	r.Stop()
 	must(t, os.Remove(path))
 	w.f = nil
-	appendTo(t, path+".1.gz", "no gzip")
+	logtest.AppendTo(t, path+".1.gz", "no gzip")
 	must(t, w.write(5))
 	in := newFastFile(path)
-	r = startInput(t, in, r.checkpoint)
-	r.wantLines(numberedLines(50, 55)...)
+	r = logtest.Start(t, in, r.Checkpoint)
+	r.WantLines(logtest.NumberedLines(50, 55)...)
 	if in.Status().LossDetectedAt.IsZero() {
 		t.Error("Status does not report lost lines")
 	}
@@ -891,9 +708,9 @@ func TestFileContinuesWhenCheckpointFileIsDeleted(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	w := &logWriter{path: path}
 	must(t, w.write(50))
-	r := startInput(t, newFastFile(path), nil)
-	r.wantLines(numberedLines(0, 50)...)
-	r.stop()
+	r := logtest.Start(t, newFastFile(path), nil)
+	r.WantLines(logtest.NumberedLines(0, 50)...)
+	r.Stop()
 	hour := time.Now().Add(time.Hour)
 	must(t, w.rotate())
 	must(t, w.write(5))
@@ -901,28 +718,28 @@ func TestFileContinuesWhenCheckpointFileIsDeleted(t *testing.T) {
 	must(t, w.write(5))
 	must(t, os.Remove(path+".2"))
 	must(t, os.Chtimes(path+".1", hour, hour)) // later than the checkpoint at any clock resolution
-	r = startInput(t, newFastFile(path), r.checkpoint)
-	r.wantLines(numberedLines(50, 60)...)
+	r = logtest.Start(t, newFastFile(path), r.Checkpoint)
+	r.WantLines(logtest.NumberedLines(50, 60)...)
 }
 
 // A file that is removed and recreated often gets the same inode. The test empties the file, which always has that result.
 func TestFileDetectsInodeReuse(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	appendTo(t, path, joinLines(numberedLines(0, 100)))
-	r := startInput(t, newFastFile(path), nil)
-	r.wantLines(numberedLines(0, 100)...)
-	r.stop()
+	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(0, 100)))
+	r := logtest.Start(t, newFastFile(path), nil)
+	r.WantLines(logtest.NumberedLines(0, 100)...)
+	r.Stop()
 
 	must(t, os.Truncate(path, 0))
-	appendTo(t, path, joinLines(numberedLines(500, 700))) // the new content extends beyond the old offset
-	r = startInput(t, newFastFile(path), r.checkpoint)
-	r.wantLines(numberedLines(500, 700)...)
-	r.stop()
+	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(500, 700))) // the new content extends beyond the old offset
+	r = logtest.Start(t, newFastFile(path), r.Checkpoint)
+	r.WantLines(logtest.NumberedLines(500, 700)...)
+	r.Stop()
 	// A shorter file that starts like the old one is a copy of it.
 	must(t, os.Truncate(path, 0))
-	appendTo(t, path, joinLines(numberedLines(500, 510)))
-	r = startInput(t, newFastFile(path), r.checkpoint)
-	r.wantLines()
+	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(500, 510)))
+	r = logtest.Start(t, newFastFile(path), r.Checkpoint)
+	r.WantLines()
 }
 
 func inode(t *testing.T, path string) uint64 {
@@ -935,63 +752,63 @@ func inode(t *testing.T, path string) uint64 {
 func TestFileFollowsCopyTruncateRotation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	w := &logWriter{path: path}
-	r := startInput(t, newFastFile(path), nil)
+	r := logtest.Start(t, newFastFile(path), nil)
 	for range 5 { // rotations while the reader is running
 		must(t, w.write(100))
-		r.wantLines(numberedLines(0, w.next)...)
+		r.WantLines(logtest.NumberedLines(0, w.next)...)
 		must(t, w.write(3))
 		must(t, w.copyTruncate())
 		must(t, w.write(100)) // the reader may see the file shorter or longer than before
-		r.wantLines(numberedLines(0, w.next)...)
+		r.WantLines(logtest.NumberedLines(0, w.next)...)
 	}
-	r.stop()
+	r.Stop()
 	must(t, w.write(50)) // these lines are unread and exist only in the copy
 	must(t, w.copyTruncate())
 	must(t, w.write(150))
 	must(t, w.copyTruncate())
 	must(t, w.write(10))
-	before := len(r.lines)
-	r = startInput(t, newFastFile(path), r.checkpoint)
-	r.wantLines(numberedLines(before, w.next)...)
+	before := len(r.Lines)
+	r = logtest.Start(t, newFastFile(path), r.Checkpoint)
+	r.WantLines(logtest.NumberedLines(before, w.next)...)
 }
 
 func TestFileRestartsAfterTruncation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	appendTo(t, path, joinLines(numberedLines(0, 10)))
-	r := startInput(t, newFastFile(path), nil)
-	r.wantLines(numberedLines(0, 10)...)
+	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(0, 10)))
+	r := logtest.Start(t, newFastFile(path), nil)
+	r.WantLines(logtest.NumberedLines(0, 10)...)
 	must(t, os.WriteFile(path, []byte("new one\n"), 0o640)) // shorter than before, with different content
-	r.wantLines(append(numberedLines(0, 10), "new one")...)
-	r.stop()
+	r.WantLines(append(logtest.NumberedLines(0, 10), "new one")...)
+	r.Stop()
 	must(t, os.WriteFile(path, []byte("x\n"), 0o640))
-	r = startInput(t, newFastFile(path), r.checkpoint)
-	r.wantLines("x")
+	r = logtest.Start(t, newFastFile(path), r.Checkpoint)
+	r.WantLines("x")
 }
 
 func TestFileDoesNotRereadFileMovedBack(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	appendTo(t, path, "one\n")
-	r := startInput(t, NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour}), nil)
-	r.wantLines("one")
+	logtest.AppendTo(t, path, "one\n")
+	r := logtest.Start(t, NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour}), nil)
+	r.WantLines("one")
 	must(t, os.Rename(path, path+".1"))
-	appendTo(t, path, "two\n")
-	r.wantLines("one", "two")
+	logtest.AppendTo(t, path, "two\n")
+	r.WantLines("one", "two")
 	must(t, os.Rename(path+".1", path))
-	appendTo(t, path, "three\n")
-	r.wantLines("one", "two", "three")
+	logtest.AppendTo(t, path, "three\n")
+	r.WantLines("one", "two", "three")
 }
 
 func TestFileIgnoresInvalidCheckpoint(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	appendTo(t, path, "one\n")
+	logtest.AppendTo(t, path, "one\n")
 	for _, bad := range []string{"", "nonsense", `{"v":2}`, `{"v":1,"time":5,"cursor":"s=1"}`} {
-		var logOutput syncBuffer
-		r := startInput(t, NewFile(path, FileOptions{Log: slog.New(slog.NewTextHandler(&logOutput, nil))}), []byte(bad))
-		r.wantLines("one")
+		var logOutput logtest.SyncBuffer
+		r := logtest.Start(t, NewFile(path, FileOptions{Log: slog.New(slog.NewTextHandler(&logOutput, nil))}), []byte(bad))
+		r.WantLines("one")
 		if !strings.Contains(logOutput.String(), "without a checkpoint") {
 			t.Errorf("%q: log %q", bad, logOutput.String())
 		}
-		r.stop()
+		r.Stop()
 	}
 }
 
@@ -1000,16 +817,16 @@ func TestFileKeepsCheckpointUntilLogReturns(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
 	path := filepath.Join(dir, "mail.log")
 	must(t, os.Mkdir(dir, 0o755))
-	appendTo(t, path, "one\n")
-	r := startInput(t, newFastFile(path), nil)
-	r.wantLines("one")
-	r.stop()
+	logtest.AppendTo(t, path, "one\n")
+	r := logtest.Start(t, newFastFile(path), nil)
+	r.WantLines("one")
+	r.Stop()
 	must(t, os.Rename(dir, dir+".away"))
-	r = startInput(t, newFastFile(path), r.checkpoint)
-	r.waitStatus("waiting", func(s Status) bool { return s.State == Waiting })
-	appendTo(t, filepath.Join(dir+".away", "mail.log"), "two\n")
+	r = logtest.Start(t, newFastFile(path), r.Checkpoint)
+	r.WaitStatus("waiting", func(s stream.Status) bool { return s.State == stream.Waiting })
+	logtest.AppendTo(t, filepath.Join(dir+".away", "mail.log"), "two\n")
 	must(t, os.Rename(dir+".away", dir))
-	r.wantLines("two")
+	r.WantLines("two")
 }
 
 // The committed batches must contain every line exactly once. A writer writes and rotates the log in every mode while
@@ -1049,11 +866,11 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 			must(t, w.rotate())
 		}
 	}
-	first := startInput(t, newFastFile(path), nil) // without a checkpoint, files rotated before startup are not read
-	first.wantLines(numberedLines(0, 1)...)
-	first.stop()
-	got := first.lines
-	checkpointData := first.checkpoint
+	first := logtest.Start(t, newFastFile(path), nil) // without a checkpoint, files rotated before startup are not read
+	first.WantLines(logtest.NumberedLines(0, 1)...)
+	first.Stop()
+	got := first.Lines
+	checkpointData := first.Checkpoint
 	crashes := 0
 	for w.next < total || len(got) < w.next {
 		linger := 50 * time.Millisecond
@@ -1065,7 +882,7 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 				linger = time.Hour
 			}
 		}
-		r := startInput(t, NewFile(path, FileOptions{Linger: linger, PollInterval: 10 * time.Millisecond}), checkpointData)
+		r := logtest.Start(t, NewFile(path, FileOptions{Linger: linger, PollInterval: 10 * time.Millisecond}), checkpointData)
 		for batches := rnd.IntN(8); batches >= 0; batches-- {
 			for range rnd.IntN(3) {
 				if w.next < total {
@@ -1078,20 +895,20 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 			if rnd.IntN(3) == 0 && w.next < total { // sometimes write on without waiting for the reader
 				continue
 			}
-			b, ok := r.receive()
+			b, ok := r.Receive()
 			if !ok {
-				t.Fatalf("no batch; %d of %d lines, status %+v\ncheckpoint %s", len(got), w.next, r.in.Status(), checkpointData)
+				t.Fatalf("no batch; %d of %d lines, status %+v\ncheckpoint %s", len(got), w.next, r.Input.Status(), checkpointData)
 			}
 			if batches == 0 && rnd.IntN(2) == 0 && w.next < total {
 				break // simulate a crash between receiving and committing the batch
 			}
-			r.commit(b)
+			r.Commit(b)
 			for _, l := range b.Lines {
 				got = append(got, string(l))
 			}
 			checkpointData = b.Checkpoint
 		}
-		r.stop()
+		r.Stop()
 		crashes++
 		keep = false
 		for range rnd.IntN(3) { // write while the reader is down
@@ -1101,24 +918,24 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 		}
 	}
 	t.Logf("%d lines, %d rotations, %d restarts", w.next, w.rotations, crashes)
-	want := numberedLines(0, w.next)
+	want := logtest.NumberedLines(0, w.next)
 	if mode == "linger" { // two files are written alternately, so their relative order is undefined
 		slices.Sort(got)
 		slices.Sort(want)
 	}
-	wantEqualLines(t, got, want)
+	logtest.WantEqualLines(t, got, want)
 }
 
 func testLog(w io.Writer) *slog.Logger { return slog.New(slog.NewTextHandler(w, nil)) }
 
 func BenchmarkFile(b *testing.B) {
 	path := filepath.Join(b.TempDir(), "mail.log")
-	text := joinLines(numberedLines(0, 200000))
-	appendTo(b, path, text)
+	text := logtest.JoinLines(logtest.NumberedLines(0, 200000))
+	logtest.AppendTo(b, path, text)
 	b.SetBytes(int64(len(text)))
 	for b.Loop() {
 		ctx, cancel := context.WithCancel(context.Background())
-		out := make(chan Batch)
+		out := make(chan stream.Batch)
 		done := make(chan error, 1)
 		go func() { done <- newFastFile(path).Run(ctx, nil, out) }()
 		for n := 0; n < 200000; {
@@ -1128,4 +945,33 @@ func BenchmarkFile(b *testing.B) {
 		<-done
 	}
 	b.ReportMetric(200000*float64(b.N)/b.Elapsed().Seconds(), "lines/s")
+}
+
+// TestFileDecodesCRIFormat checks a Kubernetes container log that is configured as a plain file.
+func TestFileDecodesCRIFormat(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "0.log")
+	at := time.Date(2026, 12, 10, 8, 0, 0, 0, time.UTC)
+	stamp := at.Format(time.RFC3339Nano)
+	one := logtest.SyslogLine(at, "one")
+	two := logtest.SyslogLine(at, "two stdout F x")
+	logtest.AppendTo(t, path, stamp+" stdout F "+one+"\n"+stamp+" stdout P "+two+"\n"+stamp+" stderr F \n"+stamp+" stdout F  end\n"+"nonsense\n"+stamp+" stdout F lost\n"+stamp+" stdout F "+one+"\n")
+	r := logtest.Start(t, NewFile(path, FileOptions{ParseTimestamp: logtest.ParseTimestamp}), nil)
+	r.WantLines(one, "2026-12-10T08:00:00.000000Z localhost container: ", two+" end", one)
+}
+
+// With a poll interval of an hour, only inotify can wake the follower.
+func TestFileFollowsSymlinkIntoAnotherDirectory(t *testing.T) {
+	link := filepath.Join(t.TempDir(), "mail.log")
+	first := filepath.Join(t.TempDir(), "a.log")
+	second := filepath.Join(t.TempDir(), "b.log")
+	logtest.AppendTo(t, first, "one\n")
+	must(t, os.Symlink(first, link))
+	r := logtest.Start(t, NewFile(link, FileOptions{PollInterval: time.Hour}), nil)
+	r.WantLines("one")
+	logtest.AppendTo(t, second, "two\n")
+	must(t, os.Symlink(second, link+".new"))
+	must(t, os.Rename(link+".new", link))
+	r.WantLines("one", "two")
+	logtest.AppendTo(t, second, "three\n")
+	r.WantLines("one", "two", "three")
 }

@@ -13,14 +13,16 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/logs/pace"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
 // StdinOptions configures a Stdin input. Zero values select the defaults.
 type StdinOptions struct {
-	File           *os.File      // file to read; default os.Stdin
-	ParseTimestamp TimestampFunc // parses timestamps to detect the log's time zone; optional
-	Log            *slog.Logger  // logger; default: discard
+	File           *os.File             // file to read; default os.Stdin
+	ParseTimestamp stream.TimestampFunc // parses timestamps to detect the log's time zone; optional
+	Log            *slog.Logger         // logger; default: discard
 }
 
 // Stdin reads lines from standard input, which must be a pipe, a socket or a terminal. Such input cannot be reread, so
@@ -28,7 +30,7 @@ type StdinOptions struct {
 // again after every restart.
 type Stdin struct {
 	opts   StdinOptions
-	status statusHolder
+	status stream.StatusHolder
 }
 
 // NewStdin returns an input for standard input. Create only one, because two would compete for the lines.
@@ -36,7 +38,7 @@ func NewStdin(opts StdinOptions) *Stdin {
 	opts.File = cmp.Or(opts.File, os.Stdin)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	s := &Stdin{opts: opts}
-	s.status.current = Status{Input: s.ID(), State: Stopped}
+	s.status.Set(stream.Status{Input: s.ID(), State: stream.Stopped})
 	return s
 }
 
@@ -44,9 +46,9 @@ func NewStdin(opts StdinOptions) *Stdin {
 func (s *Stdin) ID() string { return "stdin" }
 
 // Status returns the state and the counters of the input. It is safe to call from any goroutine.
-func (s *Stdin) Status() Status {
-	st := s.status.get()
-	if st.State == Following || st.State == Reading {
+func (s *Stdin) Status() stream.Status {
+	st := s.status.Get()
+	if st.State == stream.Following || st.State == stream.Reading {
 		if n, err := unix.IoctlGetInt(int(s.opts.File.Fd()), unix.TIOCINQ); err == nil {
 			st.Lag += int64(n)
 		}
@@ -54,41 +56,41 @@ func (s *Stdin) Status() Status {
 	return st
 }
 
-// Run implements Input. At the end of the input it delivers the last line, even if incomplete, and returns nil.
-func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
+// Run implements stream.Input. At the end of the input it delivers the last line, even if incomplete, and returns nil.
+func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error {
 	fi, err := s.opts.File.Stat()
 	if err == nil && fi.Mode().IsRegular() {
 		err = hint.New("set logs: [{file: PATH}] in the config to follow the file, or run `mxshield-agent replay` to analyze it", "standard input is a regular file, not a pipe")
 	}
 	if err != nil {
-		s.status.update(func(st *Status) { st.State, st.LastError = Failed, hint.Text(err) })
+		s.status.Update(func(st *stream.Status) { st.State, st.LastError = stream.Failed, hint.Text(err) })
 		return err
 	}
 	r := &stdinReader{
-		output: newOutput(s.ID(), out, s.opts.Log, &s.status),
+		Output: stream.NewOutput(s.ID(), out, s.opts.Log, &s.status),
 		zones:  record.NewZoneDetector(s.opts.ParseTimestamp, nil),
 	}
-	defer r.reportStop()
+	defer r.ReportStop()
 	fd := int(s.opts.File.Fd())
-	watch, err := watchFD(ctx, fd)
+	watch, err := pace.WatchFD(ctx, fd)
 	if err != nil {
 		return fmt.Errorf("cannot read standard input: %w", err)
 	}
-	defer watch.close()
-	return r.read(ctx, fd, newPacer(watch))
+	defer watch.Close()
+	return r.read(ctx, fd, pace.New(watch))
 }
 
 // stdinIdleDelay is the time without input after which the writer is assumed to have sent its old lines.
 const stdinIdleDelay = 5 * time.Millisecond
 
 // read delivers the lines from fd until ctx is done or the input ends.
-func (r *stdinReader) read(ctx context.Context, fd int, pace *pacer) error {
-	buf := make([]byte, pipeCapacity)
+func (r *stdinReader) read(ctx context.Context, fd int, readPacer *pace.Pacer) error {
+	buf := make([]byte, pace.PipeCapacity)
 	var empty time.Time // last time that the input was empty; data read later was written after it
 	for deadline := time.Now().Add(20 * stdinIdleDelay); ctx.Err() == nil; {
-		if start := time.Now(); pace.wait(ctx, deadline) {
+		if start := time.Now(); readPacer.Wait(ctx, deadline) {
 			// A writer that still sends old lines would have filled the pipe during such a pause.
-			paused := time.Since(start) >= batchInterval/2
+			paused := time.Since(start) >= pace.BatchInterval/2
 			n, err := unix.Read(fd, buf)
 			if err == unix.EINTR || err == unix.EAGAIN {
 				continue
@@ -96,12 +98,12 @@ func (r *stdinReader) read(ctx context.Context, fd int, pace *pacer) error {
 			if n <= 0 {
 				return r.handleEOF(ctx, err)
 			}
-			pace.recordRead(pipeFill(n))
+			readPacer.RecordRead(pace.PipeFill(n))
 			r.zones.RecordArrival(empty, time.Now(), buf[:n])
 			if r.addLines(ctx, buf[:n]) != nil {
 				return nil
 			}
-			if !r.caughtUp && !paused || pipeFill(n) >= 1 {
+			if !r.CaughtUp && !paused || pace.PipeFill(n) >= 1 {
 				deadline = time.Now().Add(stdinIdleDelay)
 				continue
 			}
@@ -117,7 +119,7 @@ func (r *stdinReader) read(ctx context.Context, fd int, pace *pacer) error {
 
 // stdinReader holds the state of one call of Stdin.Run.
 type stdinReader struct {
-	output
+	stream.Output
 	zones   *record.ZoneDetector
 	format  record.Format   // format of the first line
 	decoder *record.Decoder // nil until the first line
@@ -142,19 +144,19 @@ func (r *stdinReader) addLines(ctx context.Context, b []byte) error {
 func (r *stdinReader) addLine(ctx context.Context, line []byte, size int64) error {
 	line, zone, err := r.decode(bytes.TrimSuffix(line, []byte("\r")))
 	if err != nil {
-		r.countSkipped(err)
+		r.CountSkipped(err)
 		r.lineBuf.advance(size)
 		return nil
 	}
 
-	if !r.accepts(line, zone) {
+	if !r.Accepts(line, zone) {
 		if err := r.flush(ctx, false); err != nil {
 			return err
 		}
 	}
-	r.add(line, zone)
+	r.Add(line, zone)
 	if r.lineBuf.advance(size) {
-		r.truncatedLines++
+		r.TruncatedLines++
 	}
 	return nil
 }
@@ -179,7 +181,7 @@ func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
 			return nil
 		}
 	}
-	r.caughtUp = false
+	r.CaughtUp = false
 	if r.flush(ctx, true) != nil {
 		return nil
 	}
@@ -187,24 +189,24 @@ func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
 	if cause != nil {
 		text = "cannot read standard input: " + cause.Error()
 	}
-	r.log.Warn(text, "input", r.id, "hint", "restart the agent together with the command that pipes the log to it")
-	r.status.update(func(st *Status) {
-		st.State = Ended
+	r.Log.Warn(text, "input", r.InputID, "hint", "restart the agent together with the command that pipes the log to it")
+	r.Status.Update(func(st *stream.Status) {
+		st.State = stream.Ended
 		st.Detail = text
 	})
 	return nil
 }
 
 func (r *stdinReader) flush(ctx context.Context, end bool) error {
-	if b := r.takeBatch(end); r.hasNews(&b) {
-		if err := r.deliver(ctx, b, checkpoint{Time: b.ReadTime.UnixMicro()}); err != nil {
+	if b := r.TakeBatch(end); r.HasNews(&b) {
+		if err := r.Deliver(ctx, b, stream.Checkpoint{Time: b.ReadTime.UnixMicro()}); err != nil {
 			return err
 		}
 	}
-	r.reportProgress(func(st *Status) {
-		st.State, st.TimeZoneNote = Reading, r.zones.Describe(time.Now())
+	r.ReportProgress(func(st *stream.Status) {
+		st.State, st.TimeZoneNote = stream.Reading, r.zones.Describe(time.Now())
 		if end {
-			st.State = Following
+			st.State = stream.Following
 		}
 		st.CRLineEnds = r.lineBuf.hasCRLineEnds()
 	})

@@ -12,6 +12,9 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
+	"github.com/mxshield/mxshield/agent/internal/logs/pace"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
@@ -19,33 +22,33 @@ func TestStdinDeliversLinesUntilEOF(t *testing.T) {
 	rd, wr, err := os.Pipe()
 	must(t, err)
 	defer rd.Close()
-	r := startInput(t, NewStdin(StdinOptions{File: rd}), nil)
+	r := logtest.Start(t, NewStdin(StdinOptions{File: rd}), nil)
 	write := func(s string) {
 		t.Helper()
 		_, err := io.WriteString(wr, s)
 		must(t, err)
 	}
-	if b := r.commitNext(); !b.CaughtUp || len(b.Lines) != 0 {
+	if b := r.CommitNext(); !b.CaughtUp || len(b.Lines) != 0 {
 		t.Fatalf("first batch %+v", b)
 	}
 	write("one\r\ntwo\nthr")
-	r.wantLines("one", "two")
+	r.WantLines("one", "two")
 	write("ee\n\n")
-	r.wantLines("one", "two", "three", "")
-	long := strings.Repeat("x", 3*maxLine)
+	r.WantLines("one", "two", "three", "")
+	long := strings.Repeat("x", 3*stream.MaxLine)
 	go func() {
 		io.WriteString(wr, long+"\nlast, without newline")
 		wr.Close()
 	}()
-	r.wantLines("one", "two", "three", "", long[:maxLine], "last, without newline")
-	s := r.waitStatus("ended", func(s Status) bool { return s.State == Ended })
+	r.WantLines("one", "two", "three", "", long[:stream.MaxLine], "last, without newline")
+	s := r.WaitStatus("ended", func(s stream.Status) bool { return s.State == stream.Ended })
 	if s.Truncated != 1 || s.Lines != 6 || !strings.Contains(s.Detail, "closed") {
 		t.Errorf("status %+v", s)
 	}
-	if err := <-r.done; err != nil {
+	if err := <-r.Done; err != nil {
 		t.Errorf("Run: %v", err)
 	}
-	r.done <- nil
+	r.Done <- nil
 }
 
 func TestStdinReportsUnreadPipeBytesAsLag(t *testing.T) {
@@ -53,16 +56,16 @@ func TestStdinReportsUnreadPipeBytesAsLag(t *testing.T) {
 	must(t, err)
 	defer rd.Close()
 	defer wr.Close()
-	r := startInput(t, NewStdin(StdinOptions{File: rd}), nil)
-	r.commitNext()
+	r := logtest.Start(t, NewStdin(StdinOptions{File: rd}), nil)
+	r.CommitNext()
 	_, err = io.WriteString(wr, "one\n")
 	must(t, err)
-	r.wantLines("one")
-	r.waitStatus("read", func(s Status) bool { return s.Lag == 0 && s.State == Following })
-	r.stop()
+	r.WantLines("one")
+	r.WaitStatus("read", func(s stream.Status) bool { return s.Lag == 0 && s.State == stream.Following })
+	r.Stop()
 	io.WriteString(wr, "two\n")
 	in := NewStdin(StdinOptions{File: rd})
-	in.status.current.State = Reading
+	in.status.Set(stream.Status{State: stream.Reading})
 	if s := in.Status(); s.Lag != 4 {
 		t.Errorf("status %+v", s)
 	}
@@ -76,7 +79,7 @@ func TestStdinRejectsRegularFile(t *testing.T) {
 	defer f.Close()
 	in := NewStdin(StdinOptions{File: f})
 	err = in.Run(context.Background(), nil, nil)
-	if err == nil || !strings.Contains(hint.Text(err), "replay") || in.Status().State != Failed {
+	if err == nil || !strings.Contains(hint.Text(err), "replay") || in.Status().State != stream.Failed {
 		t.Errorf("%v, %+v", err, in.Status())
 	}
 }
@@ -88,12 +91,14 @@ func TestStdinDeliversSteadyLinesBeforeBatchIsFull(t *testing.T) {
 		must(t, err)
 		defer rd.Close()
 		defer wr.Close()
-		out := make(chan Batch)
-		to := newOutput("stdin", out, slog.New(slog.DiscardHandler), new(statusHolder))
-		r := &stdinReader{output: to, zones: record.NewZoneDetector(nil, nil)}
-		pace := newPacer(steadyInput{wr})
-		pace.credit = 0
-		go r.read(t.Context(), int(rd.Fd()), pace)
+		out := make(chan stream.Batch)
+		to := stream.NewOutput("stdin", out, slog.New(slog.DiscardHandler), new(stream.StatusHolder))
+		r := &stdinReader{Output: to, zones: record.NewZoneDetector(nil, nil)}
+		readPacer := pace.New(steadyInput{wr})
+		for range 100 { // use up the reads that a quiet input may make in a burst
+			readPacer.RecordRead(0)
+		}
+		go r.read(t.Context(), int(rd.Fd()), readPacer)
 		if b := <-out; len(b.Lines) > 3 || !b.CaughtUp {
 			t.Errorf("the first batch has %d lines; caught up: %v", len(b.Lines), b.CaughtUp)
 		}
@@ -103,23 +108,23 @@ func TestStdinDeliversSteadyLinesBeforeBatchIsFull(t *testing.T) {
 // steadyInput writes a line to a pipe whenever it is asked for one.
 type steadyInput struct{ pipe *os.File }
 
-func (in steadyInput) isReadable() bool {
+func (in steadyInput) IsReadable() bool {
 	time.Sleep(time.Millisecond)
 	_, err := in.pipe.WriteString("line\n")
 	return err == nil
 }
 
-func (in steadyInput) waitReadable(time.Time) bool { return in.isReadable() }
+func (in steadyInput) WaitReadable(time.Time) bool { return in.IsReadable() }
 
 func TestStdinDecodesRecords(t *testing.T) {
 	rd, wr, err := os.Pipe()
 	must(t, err)
 	defer rd.Close()
-	_, err = wr.WriteString(journalJSON("_UID", "1000") + journalJSON())
+	_, err = wr.WriteString(logtest.JournalJSON("_UID", "1000") + logtest.JournalJSON())
 	must(t, err)
 	defer wr.Close()
 
-	r := startInput(t, NewStdin(StdinOptions{File: rd}), nil)
-	r.wantLines("2026-11-22T03:07:00.774834Z mx1 postfix/smtpd[4711]: hello")
-	r.stop()
+	r := logtest.Start(t, NewStdin(StdinOptions{File: rd}), nil)
+	r.WantLines("2026-11-22T03:07:00.774834Z mx1 postfix/smtpd[4711]: hello")
+	r.Stop()
 }

@@ -4,13 +4,15 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
 // Synchronizer makes several files deliver their old lines in roughly chronological order, because two logs on a host
 // may record the same event. Measured by line timestamps, no file gets more than about twice maxSyncSkew ahead of
 // another. A file participates until its end is first reached or it cannot be read.
 type Synchronizer struct {
-	parseTimestamp TimestampFunc
+	parseTimestamp stream.TimestampFunc
 
 	mu              sync.Mutex
 	progress        map[string]time.Time // log time reached by each file, by input ID; zero if not started
@@ -23,7 +25,7 @@ const maxSyncSkew = 30 * time.Second
 
 // NewSynchronizer returns a Synchronizer that parses line timestamps with the given function. NewFile registers each
 // file that has the Synchronizer in its options. Every registered file must be run, or the others block forever.
-func NewSynchronizer(parseTimestamp TimestampFunc) *Synchronizer {
+func NewSynchronizer(parseTimestamp stream.TimestampFunc) *Synchronizer {
 	return &Synchronizer{
 		parseTimestamp:  parseTimestamp,
 		progress:        map[string]time.Time{},

@@ -7,6 +7,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
 // TestSynchronizerKeepsFilesInStep reads files with very different line rates and checks that they advance together.
@@ -22,10 +25,10 @@ func TestSynchronizerKeepsFilesInStep(t *testing.T) {
 			fmt.Fprintf(&b, "%s %s\n", t0.Add(time.Duration(s)*time.Second).Format(time.RFC3339), name)
 		}
 		b.WriteString("no stamp\n")
-		appendTo(t, at(name), b.String())
+		logtest.AppendTo(t, at(name), b.String())
 	}
-	appendTo(t, at("empty.log"), "")
-	appendTo(t, at("old.log"), t0.Add(-24*time.Hour).Format(time.RFC3339)+" old.log\n")
+	logtest.AppendTo(t, at("empty.log"), "")
+	logtest.AppendTo(t, at("old.log"), t0.Add(-24*time.Hour).Format(time.RFC3339)+" old.log\n")
 	must(t, os.Mkdir(at("directory.log"), 0o755))
 	synchronizer := NewSynchronizer(func(line []byte, _ time.Time) (time.Time, bool) {
 		stamp, _, _ := strings.Cut(string(line), " ")
@@ -53,7 +56,7 @@ func TestSynchronizerKeepsFilesInStep(t *testing.T) {
 			done = done && len(r.lines[name]) == n+1
 			for other, m := range want {
 				// The other file's next line may be up to one line interval later.
-				if len(r.lines[other]) < m && reached[name].Sub(laterTime(t0, reached[other])) > 4*maxSyncSkew+time.Duration(span/m)*time.Second {
+				if len(r.lines[other]) < m && reached[name].Sub(stream.Later(t0, reached[other])) > 4*maxSyncSkew+time.Duration(span/m)*time.Second {
 					t.Fatalf("%s is at %s, and %s at %s", name, reached[name], other, reached[other])
 				}
 			}

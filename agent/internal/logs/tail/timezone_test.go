@@ -1,44 +1,27 @@
 package tail
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 	"time"
 	_ "time/tzdata"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
-// parseTestTimestamp parses a syslog timestamp in the year and zone of ref, or an RFC 3339 timestamp in UTC.
-func parseTestTimestamp(line []byte, ref time.Time) (time.Time, bool) {
-	if len(line) >= 20 && line[19] == 'Z' {
-		t, err := time.Parse(time.RFC3339, string(line[:20]))
-		return t, err == nil
-	}
-	if len(line) < 16 {
-		return time.Time{}, false
-	}
-	t, err := time.ParseInLocation("2006 "+time.Stamp, fmt.Sprint(ref.Year(), " ", string(line[:15])), ref.Location())
-	return t, err == nil
-}
-
-func loadLocation(t *testing.T, name string) *time.Location {
-	l, err := time.LoadLocation(name)
-	must(t, err)
-	return l
-}
-
 // nextLines returns the next batch that has lines.
-func (r *inputRun) nextLines() Batch {
-	r.t.Helper()
+func nextLines(r *logtest.Run) stream.Batch {
+	r.T.Helper()
 	for {
-		b, ok := r.receive()
+		b, ok := r.Receive()
 		if !ok {
-			r.t.Fatalf("no batch: %+v", r.in.Status())
+			r.T.Fatalf("no batch: %+v", r.Input.Status())
 		}
 		if len(b.Lines) > 0 {
 			return b
 		}
-		r.commit(b)
+		r.Commit(b)
 	}
 }
 
@@ -46,36 +29,36 @@ func (r *inputRun) nextLines() Batch {
 // in UTC.
 func TestFileDetectsTimeZoneAndPersistsIt(t *testing.T) {
 	path := t.TempDir() + "/mail.log"
-	appendTo(t, path, "")
+	logtest.AppendTo(t, path, "")
 	o := FileOptions{
-		ParseTimestamp: parseTestTimestamp,
-		hostZone:       loadLocation(t, "Asia/Kolkata"),
+		ParseTimestamp: logtest.ParseTimestamp,
+		HostZone:       logtest.LoadLocation(t, "Asia/Kolkata"),
 		PollInterval:   10 * time.Millisecond,
 	}
-	r := startInput(t, NewFile(path, o), nil)
-	r.waitStatus("waiting or following", func(s Status) bool { return s.State == Following || s.State == Waiting })
+	r := logtest.Start(t, NewFile(path, o), nil)
+	r.WaitStatus("waiting or following", func(s stream.Status) bool { return s.State == stream.Following || s.State == stream.Waiting })
 	write := func(t time.Time) string { return t.UTC().Format(time.Stamp) + " mail postfix/smtpd[7]: x\n" }
 	for i := range 25 {
 		written := time.Now().Truncate(time.Second)
-		appendTo(t, path, write(written))
-		b := r.nextLines()
+		logtest.AppendTo(t, path, write(written))
+		b := nextLines(r)
 		if len(b.Lines) != 1 {
 			t.Fatalf("line %d: %+v", i, b)
 		}
-		if at, ok := parseTestTimestamp(b.Lines[0], b.ReadTime); !ok || !at.Equal(written) {
+		if at, ok := logtest.ParseTimestamp(b.Lines[0], b.ReadTime); !ok || !at.Equal(written) {
 			t.Fatalf("line %d was parsed as %s, want %s", i, at, written)
 		}
-		r.commit(b)
+		r.Commit(b)
 	}
-	if s := r.in.Status(); !strings.Contains(s.TimeZoneNote, "5h30m behind") {
+	if s := r.Input.Status(); !strings.Contains(s.TimeZoneNote, "5h30m behind") {
 		t.Errorf("status %+v", s)
 	}
-	r.stop()
+	r.Stop()
 	at := time.Now().Add(-10 * time.Second)
-	appendTo(t, path, strings.Repeat(write(at), 30))
-	r = startInput(t, NewFile(path, o), r.checkpoint)
-	b := r.nextLines()
-	if got, ok := parseTestTimestamp(b.Lines[0], b.ReadTime); !ok || at.Sub(got).Abs() > time.Second {
+	logtest.AppendTo(t, path, strings.Repeat(write(at), 30))
+	r = logtest.Start(t, NewFile(path, o), r.Checkpoint)
+	b := nextLines(r)
+	if got, ok := logtest.ParseTimestamp(b.Lines[0], b.ReadTime); !ok || at.Sub(got).Abs() > time.Second {
 		t.Fatalf("after the restart %+v, %s", b, got)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
 // The login must be erased from memory and from the state file, while text about other accounts is kept.
@@ -63,7 +63,7 @@ func TestForgetAccountErasesLogin(t *testing.T) {
 func TestForgetAccountErasesLoginFromEvidence(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
-	batch := &tail.Batch{Input: "file:/log", ReadTime: time.Now()}
+	batch := &stream.Batch{Input: "file:/log", ReadTime: time.Now()}
 	for _, name := range strings.Fields("yorick a b c d e f g h i") {
 		batch.Lines = append(batch.Lines, []byte(batch.ReadTime.Format(time.Stamp)+" mx dovecot: imap-login: "+
 			"Disconnected (auth failed, 1 attempts in 2 secs): user=<"+name+">, method=PLAIN, rip=192.0.2.9, lip=192.0.2.1"))

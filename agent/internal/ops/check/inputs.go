@@ -7,7 +7,10 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/logs/discover"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/logs/journal"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
@@ -25,16 +28,16 @@ func (c *checker) checkInputs(ctx context.Context) error {
 		}
 	}
 	var named []string
-	var opened []tail.Input
+	var opened []stream.Input
 	for _, l := range append(inputs.CustomFormatLogs(cfg.Logs), cfg.Logs.Inputs...) {
-		in := inputs.OpenInput(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil)
+		in := inputs.OpenInput(l, tail.FileOptions{}, journal.Options{}, nil, nil)
 		p("input", "%s", in.ID())
 		c.checkInput(in)
 		checkProtectHome(ctx, l.File, p)
 		named = append(named, in.ID())
 		opened = append(opened, in)
 	}
-	found, err := tail.Discover(ctx, inputs.DiscoverOptions(cfg.Logs))
+	found, err := discover.Logs(ctx, inputs.DiscoverOptions(cfg.Logs))
 	if err != nil {
 		return err
 	}
@@ -46,7 +49,7 @@ func (c *checker) checkInputs(ctx context.Context) error {
 		inputs.CheckFormats(ctx, cfg.Logs, opened, p)
 		return nil
 	}
-	automatic := found.Open(tail.FileOptions{}, tail.GlobOptions{}, tail.JournalOptions{})
+	automatic := found.Open(tail.FileOptions{}, tail.GlobOptions{}, journal.Options{})
 	opened = append(opened, automatic...)
 	for i, in := range automatic {
 		p("input", "%s (%s)", in.ID(), found.Inputs[i].Reason)
@@ -64,7 +67,7 @@ func (c *checker) checkInputs(ctx context.Context) error {
 	return nil
 }
 
-func (c *checker) checkInput(in tail.Input) {
+func (c *checker) checkInput(in stream.Input) {
 	if checkable, ok := in.(interface{ Check() error }); ok {
 		if err := checkable.Check(); err != nil {
 			c.warn("", hint.OneLine(err)+"; the agent would wait until this log is available")

@@ -26,7 +26,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
@@ -80,7 +80,7 @@ type InboxOptions struct {
 	Warnings      *health.Warnings
 	Log           *slog.Logger
 	// Logs returns the mail logs to search for the messages that users complain about.
-	Logs func() []tail.Input
+	Logs func() []stream.Input
 	// UserName resolves the logged name or UID of a local user whose programs send mail.
 	UserName func(logged string) string
 	Submit   func(engine.Input)

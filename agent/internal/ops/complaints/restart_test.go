@@ -13,7 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 )
 
@@ -29,7 +29,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 			UserEstimator: new(UserEstimator),
 			Warnings:      health.NewWarnings(log),
 			Log:           log,
-			Logs: func() []tail.Input {
+			Logs: func() []stream.Input {
 				fault.Check()
 				return nil
 			},

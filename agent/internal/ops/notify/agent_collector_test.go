@@ -23,7 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/ops/api"
 	"github.com/mxshield/mxshield/agent/internal/ops/notify"
 	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
@@ -146,7 +146,7 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	})
 	stopMonitor()
 	stopLookups()
-	agent.Pipeline.Process(&tail.Batch{Input: "mail.log", Lines: agenttest.AttackLines(0, 10_000)})
+	agent.Pipeline.Process(&stream.Batch{Input: "mail.log", Lines: agenttest.AttackLines(0, 10_000)})
 	if n := agent.Table.Count(time.Now()).Blocks; n < 9000 {
 		t.Fatalf("%d blocks", n)
 	}

@@ -12,8 +12,12 @@ import (
 	"github.com/mxshield/mxshield/agent/cmdline"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/logs/discover"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/logs/journal"
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
+	"github.com/mxshield/mxshield/agent/internal/logs/reread"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
@@ -29,10 +33,10 @@ type discoveredLogs struct {
 }
 
 // addInputLogs adds to f the files and journals that hold the past lines of a log input.
-func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
+func (o *options) addInputLogs(f *discoveredLogs, in stream.Input) {
 	known := len(f.names)
 	since := o.startTime.Add(-inputs.BackfillPeriod)
-	files, journals, err := tail.RetainedLogs(in, since)
+	files, journals, err := reread.RetainedLogs(in, since)
 	if err != nil {
 		o.discoveryErrors = append(o.discoveryErrors, err)
 	}
@@ -52,7 +56,7 @@ func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
 		f.descriptions = append(f.descriptions, name)
 	}
 	for _, j := range journals {
-		if closed := tail.UnreadableJournalFile(tail.JournalDirs); closed != "" && f.recordIfUnreadable(closed, "the journal") {
+		if closed := journal.UnreadableFile(journal.Dirs); closed != "" && f.recordIfUnreadable(closed, "the journal") {
 			continue
 		}
 		if o.journals == nil {
@@ -66,7 +70,7 @@ func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
 		o.programs = map[string]string{}
 	}
 	for _, name := range f.names[known:] {
-		o.programs[name] = tail.ContainerProgram(in)
+		o.programs[name] = reread.ContainerProgram(in)
 	}
 }
 
@@ -101,15 +105,15 @@ func (f *discoveredLogs) permissionError(command string) error {
 func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr io.Writer) error {
 	var f discoveredLogs
 	for _, l := range append(inputs.CustomFormatLogs(cfg.Logs), cfg.Logs.Inputs...) {
-		o.addInputLogs(&f, inputs.OpenInput(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil))
+		o.addInputLogs(&f, inputs.OpenInput(l, tail.FileOptions{}, journal.Options{}, nil, nil))
 	}
 	if len(cfg.Logs.Inputs) == 0 {
-		found, err := tail.Discover(ctx, inputs.DiscoverOptions(cfg.Logs))
+		found, err := discover.Logs(ctx, inputs.DiscoverOptions(cfg.Logs))
 		if err != nil {
 			return err
 		}
 		for _, in := range found.Inputs {
-			if in.Units != nil && len(in.ActiveUnits) == 0 && tail.UnreadableJournalFile(tail.JournalDirs) == "" {
+			if in.Units != nil && len(in.ActiveUnits) == 0 && journal.UnreadableFile(journal.Dirs) == "" {
 				continue // no MTA has written to the journal
 			}
 			if len(in.ActiveUnits) > 0 {
@@ -117,7 +121,7 @@ func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr i
 				// as long to search all possible MTA units.
 				in.Units = in.ActiveUnits
 			}
-			o.addInputLogs(&f, in.Open(tail.FileOptions{}, tail.GlobOptions{}, tail.JournalOptions{}))
+			o.addInputLogs(&f, in.Open(tail.FileOptions{}, tail.GlobOptions{}, journal.Options{}))
 		}
 		for _, l := range found.Skipped {
 			f.recordIfUnreadable(l.Name, l.Name)

@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/logs/journal"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
@@ -25,7 +27,7 @@ func (o *options) expandFail2banLogs(against []string, configDir string) ([]stri
 	if _, err := os.Stat(defaultAgainstValue); err == nil { // a file named "fail2ban" takes precedence
 		return against, nil
 	}
-	var in tail.Input = tail.NewJournal([]string{"fail2ban.service"}, tail.JournalOptions{})
+	var in stream.Input = journal.New([]string{"fail2ban.service"}, journal.Options{})
 	target := fail2banLogTarget(configDir)
 	if filepath.IsAbs(target) {
 		in = tail.NewFile(target, tail.FileOptions{})

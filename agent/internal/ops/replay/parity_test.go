@@ -19,7 +19,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
 // A parityLog generates the log of a Postfix and Dovecot host.
@@ -101,15 +101,15 @@ func (l *parityLog) encode(form logForm) string {
 }
 
 // followLog yields a batch for each line that the agent's input reads from its log.
-func followLog(t *testing.T, agent *agenttest.Agent) iter.Seq[*tail.Batch] {
-	batches := make(chan tail.Batch)
+func followLog(t *testing.T, agent *agenttest.Agent) iter.Seq[*stream.Batch] {
+	batches := make(chan stream.Batch)
 	agenttest.Go(t, func(ctx context.Context) { _ = agent.Inputs.All[0].Run(ctx, nil, batches) })
 
-	return func(yield func(*tail.Batch) bool) {
-		for b := (tail.Batch{}); !b.CaughtUp; {
+	return func(yield func(*stream.Batch) bool) {
+		for b := (stream.Batch{}); !b.CaughtUp; {
 			b = <-batches
 			for line := range slices.Chunk(b.Lines, 1) {
-				if !yield(&tail.Batch{Input: b.Input, ReadTime: b.ReadTime, Lines: line}) {
+				if !yield(&stream.Batch{Input: b.Input, ReadTime: b.ReadTime, Lines: line}) {
 					return
 				}
 			}

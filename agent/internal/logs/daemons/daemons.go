@@ -1,0 +1,145 @@
+// Package daemons lists the supported mail servers, with the users, syslog tags, systemd units and files by which
+// their logs are recognized.
+package daemons
+
+import (
+	"bytes"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// A Daemon describes how to find the log of one mail server program.
+type Daemon struct {
+	Name string
+	// users lists the non-root accounts that the server's logging processes run as. It excludes accounts that also run
+	// untrusted programs (nobody, vmail, dovenull).
+	users []string
+	tags  []string // syslog tags; "postfix" also matches postfix/smtpd and postfix-in/smtpd
+	Units []string // systemd units for journalctl; patterns match only units that have already started
+	Files []string // log files that the server writes itself, by default or as set by a distribution or hosting panel
+}
+
+// These constants are indexes into All.
+const (
+	Postfix = iota
+	Dovecot
+	Exim
+	OpenSMTPD
+	Sendmail
+	Courier
+	Cyrus
+)
+
+// All lists all mail servers whose logs package maillog can parse. The units and files are those of the Debian,
+// Ubuntu, RHEL, Fedora, openSUSE, Arch and Alpine packages, and of cPanel, DirectAdmin, Hestia and iRedMail.
+var All = []Daemon{
+	Postfix: {Name: "Postfix", users: []string{"postfix"},
+		tags:  []string{"postfix"},
+		Units: []string{"postfix.service", "postfix@-.service", "postfix*.service"}},
+	Dovecot: {Name: "Dovecot", users: []string{"dovecot"},
+		tags:  []string{"dovecot", "imap-login", "pop3-login", "managesieve-login", "submission-login"},
+		Units: []string{"dovecot.service", "dovecot*.service"},
+		Files: []string{"/var/log/dovecot.log", "/var/log/dovecot-info.log", "/var/log/dovecot/dovecot.log", "/var/log/dovecot/info.log"}},
+	Exim: {Name: "Exim", users: []string{"Debian-exim", "exim", "mailnull"},
+		tags:  []string{"exim", "exim4"},
+		Units: []string{"exim4.service", "exim.service", "exim*.service"},
+		Files: []string{"/var/log/exim4/mainlog", "/var/log/exim4/rejectlog", "/var/log/exim_mainlog", "/var/log/exim_rejectlog",
+			"/var/log/exim/mainlog", "/var/log/exim/rejectlog", "/var/log/exim/main.log", "/var/log/exim/reject.log",
+			"/var/spool/exim/log/mainlog", "/var/spool/exim/log/rejectlog"}},
+	OpenSMTPD: {Name: "OpenSMTPD", users: []string{"_smtpd", "smtpd", "opensmtpd"},
+		tags:  []string{"smtpd", "opensmtpd"},
+		Units: []string{"opensmtpd.service", "smtpd.service", "opensmtpd*.service"}},
+	Sendmail: {Name: "Sendmail", users: []string{"smmsp", "smmta"},
+		tags:  []string{"sendmail", "sm"},
+		Units: []string{"sendmail.service", "sm-client.service", "sendmail*.service"}},
+	Courier: {Name: "Courier", users: []string{"courier"},
+		tags: []string{"courierd", "courieresmtpd", "courierimaplogin", "courierpop3login", "esmtpd", "imapd", "pop3d", "imaplogin", "pop3login"},
+		Units: []string{"courier.service", "courier-mta.service", "courier-mta-ssl.service", "courier-msa.service", "courier-imap.service",
+			"courier-imap-ssl.service", "courier-pop.service", "courier-pop-ssl.service", "courier*.service", "esmtpd*.service"}},
+	Cyrus: {Name: "Cyrus", users: []string{"cyrus"},
+		tags:  []string{"cyrus", "imap", "imaps", "pop3", "pop3s", "timsieved"},
+		Units: []string{"cyrus-imapd.service", "cyrus-imap.service", "cyrus.service", "cyrus*.service"}},
+}
+
+// postfixPrograms lists Postfix's daemon programs. In a syslog tag they can have any prefix, set by syslog_name, as in
+// mx2/smtpd.
+var postfixPrograms = []string{"smtpd", "smtp", "lmtp", "postscreen", "qmgr", "cleanup", "pickup", "master", "local", "virtual", "pipe", "bounce", "anvil"}
+
+// Units returns the systemd units of all mail servers, under the names that the various distributions use.
+func Units() []string { return SelectUnits(func(int) bool { return true }) }
+
+// SelectUnits returns the systemd units of the mail servers whose index in All satisfies want.
+func SelectUnits(want func(int) bool) (units []string) {
+	for i, d := range All {
+		if want(i) {
+			units = append(units, d.Units...)
+		}
+	}
+	return units
+}
+
+// ForUnit returns the index in All of the mail server that owns a systemd unit, or -1.
+func ForUnit(unit string) int {
+	return slices.IndexFunc(All, func(d Daemon) bool {
+		return slices.ContainsFunc(d.Units, func(u string) bool {
+			stem, isPattern := strings.CutSuffix(u, "*.service")
+			return u == unit || isPattern && strings.HasPrefix(unit, stem) && strings.HasSuffix(unit, ".service")
+		})
+	})
+}
+
+// ForLine returns the index in All of the mail server that wrote a syslog line, or -1, along with the message
+// text. It is used only for discovery, so it accepts any header that has a known tag among its first words.
+func ForLine(line []byte) (server int, message []byte) {
+	rest := line
+	for range 8 {
+		rest = bytes.TrimLeft(rest, " ")
+		word, after, _ := bytes.Cut(rest, []byte(" "))
+		if len(word) == 0 {
+			break
+		}
+		name := strings.TrimPrefix(string(word[:min(len(word), 100)]), "[") // metalog writes the tag as [tag]
+		name, _, _ = strings.Cut(name, "[")
+		name = strings.TrimRight(name, ":]")
+		server = ForTag(name)
+		if server >= 0 {
+			return server, after
+		}
+		if word[len(word)-1] == ':' { // this word was the tag, and it is not a known one
+			if IsDovecotInstance(word, after) {
+				return Dovecot, after
+			}
+			break
+		}
+		rest = after
+	}
+	return -1, nil
+}
+
+// IsDovecotInstance reports whether a syslog tag is Dovecot's instance_name. As in package maillog, a name that does not
+// contain "dovecot" must lack a PID and precede the message of a login or auth process.
+func IsDovecotInstance(tag, message []byte) bool {
+	if bytes.Contains(bytes.ToLower(tag), []byte("dovecot")) {
+		return true
+	}
+	return bytes.IndexByte(tag, '[') < 0 && dovecotServicePattern.Match(message)
+}
+
+var dovecotServicePattern = regexp.MustCompile(`^((imap|pop3|managesieve|submission)-login|auth|auth-worker)(: |\()`)
+
+// ForTag returns the index in All of the mail server that uses a syslog tag, or -1.
+func ForTag(name string) int {
+	if first, last, ok := strings.Cut(name, "/"); ok && first != "cyrus" {
+		last = last[strings.LastIndexByte(last, '/')+1:]
+		if slices.Contains(postfixPrograms, last) {
+			return Postfix
+		}
+	}
+	return slices.IndexFunc(All, func(d Daemon) bool {
+		return slices.ContainsFunc(d.tags, func(tag string) bool {
+			rest, ok := strings.CutPrefix(name, tag)
+			return ok && (rest == "" || rest[0] == '/' || rest[0] == '-')
+		})
+	})
+}

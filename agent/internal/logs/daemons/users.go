@@ -1,0 +1,43 @@
+package daemons
+
+import (
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Users returns the non-root users under which mail servers log.
+func Users() (users []string) {
+	for _, d := range All {
+		users = append(users, d.users...)
+	}
+	return users
+}
+
+// TrustedUIDs returns the configured UIDs or, if there are none, those of the named users and of root.
+func TrustedUIDs(configured []uint32, passwd string, users []string) []uint32 {
+	if configured != nil {
+		return configured
+	}
+	return append(lookupUsers(passwd, users), 0)
+}
+
+// lookupUsers returns the UIDs of the named users that exist in the given passwd file.
+func lookupUsers(passwd string, names []string) []uint32 {
+	b, err := os.ReadFile(passwd)
+	if err != nil {
+		return nil
+	}
+	var out []uint32
+	for line := range strings.Lines(string(b)) {
+		f := strings.Split(line, ":")
+		if len(f) < 3 || !slices.Contains(names, f[0]) {
+			continue
+		}
+		if uid, err := strconv.ParseUint(f[2], 10, 32); err == nil {
+			out = append(out, uint32(uid))
+		}
+	}
+	return out
+}

@@ -1,0 +1,275 @@
+package discover
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/logs/journal"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+)
+
+// AutoOptions configures an Auto input. Zero values select the defaults.
+type AutoOptions struct {
+	Discover    Options
+	File        tail.FileOptions
+	Journal     journal.Options
+	Checkpoints map[string][]byte // saved read positions by input ID; may include unrelated inputs
+	// RescanInterval is the interval between searches for logs. A followed log is replaced by a newly found one only if
+	// no lines arrived during the interval. The default is 10 min.
+	RescanInterval time.Duration
+	// InitialRescanInterval is the delay before the search for logs is first repeated. Each further delay doubles, up
+	// to RescanInterval. The default is 15 s.
+	InitialRescanInterval time.Duration
+	OnChange              func(Result) // called when the set of followed logs changes
+	Log                   *slog.Logger // logger; default: discard
+}
+
+// Auto follows the logs that Logs finds and repeats the discovery periodically, because the agent may have
+// started before Docker or the mail server, syslog may have been removed, or a log may have moved. A log that replaces
+// another is read from the timestamp at which the old one ended.
+//
+// While lines are arriving, logs are added but never replaced. For example, Postfix may have been given its own log
+// file while Dovecot still logs to syslog.
+type Auto struct {
+	opts    AutoOptions
+	batches chan stream.Batch // receives the batches of all followed logs
+
+	caughtUp bool // the initial logs were read to the end and a CaughtUp batch was sent
+
+	mu          sync.Mutex
+	followed    []*autoFollowedLog
+	checkpoints map[string][]byte
+	lastLineAt  time.Time // time at which the last line arrived
+}
+
+// autoFollowedLog is one log that an Auto input follows.
+type autoFollowedLog struct {
+	log      Log
+	input    stream.Input
+	caughtUp bool
+	cancel   context.CancelFunc
+	done     chan struct{}
+}
+
+// NewAuto returns an input that starts by following the logs in found.
+func NewAuto(found Result, opts AutoOptions) *Auto {
+	opts.RescanInterval = stream.PositiveOr(opts.RescanInterval, 10*time.Minute)
+	opts.InitialRescanInterval = stream.PositiveOr(opts.InitialRescanInterval, 15*time.Second)
+	if opts.OnChange == nil {
+		opts.OnChange = func(Result) {}
+	}
+	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
+	a := &Auto{opts: opts, batches: make(chan stream.Batch), checkpoints: map[string][]byte{}}
+	for id, m := range opts.Checkpoints {
+		a.checkpoints[id] = m
+		if k, err := stream.DecodeCheckpoint(m); err == nil {
+			a.lastLineAt = stream.Later(a.lastLineAt, k.Timestamp())
+		}
+	}
+	for _, f := range found.Inputs {
+		a.followed = append(a.followed, a.newFollowedLog(f))
+	}
+	return a
+}
+
+// ID returns the string "found", which is the input ID of every Auto.
+func (a *Auto) ID() string { return "found" }
+
+// Inputs returns the inputs that are currently followed.
+func (a *Auto) Inputs() (list []stream.Input) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, p := range a.followed {
+		list = append(list, p.input)
+	}
+	return list
+}
+
+// Parts returns the status of each followed log.
+func (a *Auto) Parts() (list []stream.Status) {
+	for _, in := range a.Inputs() {
+		list = append(list, in.Status())
+	}
+	return list
+}
+
+// Status returns the combined status of all followed logs.
+func (a *Auto) Status() stream.Status {
+	s := stream.Status{Input: a.ID(), State: stream.Stopped}
+	for i, p := range a.Parts() {
+		if i == 0 || p.State == stream.Failed || p.State == stream.Reading && s.State == stream.Following {
+			s.State = p.State
+		}
+		s.Lines, s.Lag, s.LastLineAt = s.Lines+p.Lines, s.Lag+p.Lag, stream.Later(s.LastLineAt, p.LastLineAt)
+	}
+	return s
+}
+
+// newFollowedLog creates the input for a discovered log. If the log has no checkpoint, it starts at the time that the
+// other logs have reached, so that no line is counted twice.
+func (a *Auto) newFollowedLog(f Log) *autoFollowedLog {
+	fo := a.opts.File
+	jo := a.opts.Journal
+	fo.SkipBefore = a.lastLineAt
+	if !a.lastLineAt.IsZero() {
+		jo.Since = min(time.Since(a.lastLineAt)+time.Second, time.Hour)
+	}
+	return &autoFollowedLog{
+		log:   f,
+		input: f.Open(fo, tail.GlobOptions{Checkpoints: maps.Clone(a.checkpoints), Log: a.opts.Log}, jo),
+		done:  make(chan struct{}),
+	}
+}
+
+// Run implements stream.Input. It forwards the batches of all followed logs, and sends one extra batch without lines once the
+// initial logs have been read to the end.
+func (a *Auto) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error {
+	ctx, stop := context.WithCancel(ctx)
+	defer func() {
+		stop()
+		for _, p := range a.followed {
+			<-p.done
+		}
+	}()
+	for _, p := range a.followed {
+		a.startFollowing(ctx, p)
+	}
+	pause := a.opts.InitialRescanInterval
+	timer := time.NewTimer(pause)
+	defer timer.Stop()
+	results := make(chan Result, 1) // discovery runs in the background while reading continues
+	var discovering sync.WaitGroup
+	defer discovering.Wait()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case b := <-a.batches:
+			if !a.forward(ctx, b, out) {
+				return nil
+			}
+		case <-timer.C:
+			discovering.Go(func() {
+				if found, err := Logs(ctx, a.opts.Discover); err == nil { // Discover fails only if ctx is done
+					results <- found
+				}
+			})
+		case found := <-results:
+			a.mu.Lock()
+			busy := time.Since(a.lastLineAt) < pause
+			a.mu.Unlock()
+			if !a.updateFollowedLogs(ctx, found, busy, out) {
+				return nil
+			}
+			pause = min(2*pause, a.opts.RescanInterval)
+			if busy {
+				pause = a.opts.RescanInterval
+			}
+			timer.Reset(pause)
+		}
+	}
+}
+
+// forward sends the batch of a followed log to out. It returns false when ctx is done.
+func (a *Auto) forward(ctx context.Context, b stream.Batch, out chan<- stream.Batch) bool {
+	if !stream.Send(ctx, out, b) {
+		return false
+	}
+	if !a.recordBatch(&b) || a.caughtUp {
+		return true
+	}
+	a.caughtUp = true
+	return stream.Send(ctx, out, stream.Batch{Input: a.ID(), CaughtUp: true, ReadTime: time.Now()})
+}
+
+// recordBatch stores the checkpoint of b and reports whether all logs have been read to the end.
+func (a *Auto) recordBatch(b *stream.Batch) (all bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if len(b.Lines) > 0 {
+		a.lastLineAt = b.ReadTime
+	}
+	if b.Checkpoint == nil {
+		delete(a.checkpoints, b.Input)
+	} else {
+		a.checkpoints[b.Input] = b.Checkpoint
+	}
+	all = true
+	for _, p := range a.followed {
+		p.caughtUp = p.caughtUp || b.CaughtUp && b.Input == p.input.ID()
+		all = all && p.caughtUp
+	}
+	return all
+}
+
+func (a *Auto) startFollowing(ctx context.Context, p *autoFollowedLog) {
+	ctx, p.cancel = context.WithCancel(ctx)
+	checkpointData := a.checkpoints[p.input.ID()]
+	go func() {
+		defer close(p.done)
+		if err := p.input.Run(ctx, checkpointData, a.batches); err != nil { // the input's Status also reports the error
+			a.opts.Log.Warn("cannot follow discovered log", "input", p.input.ID(), "error", hint.Text(err))
+		}
+	}()
+}
+
+// updateFollowedLogs replaces the followed logs with the newly discovered ones. If busy is set because lines are
+// arriving, it never removes a log. It returns false when ctx is done.
+func (a *Auto) updateFollowedLogs(ctx context.Context, found Result, busy bool, out chan<- stream.Batch) bool {
+	same := func(p *autoFollowedLog) func(Log) bool {
+		return func(f Log) bool {
+			return f.File == p.log.File && f.Container == p.log.Container && slices.Equal(f.Units, p.log.Units)
+		}
+	}
+	a.mu.Lock()
+	old := a.followed
+	a.mu.Unlock()
+	var parts []*autoFollowedLog
+	for _, p := range old {
+		if slices.ContainsFunc(found.Inputs, same(p)) {
+			parts = append(parts, p)
+		}
+	}
+	if len(parts) == len(found.Inputs) && len(parts) == len(old) || busy && len(parts) < len(old) {
+		return true
+	}
+	for _, p := range old {
+		if !slices.Contains(parts, p) && !a.stopFollowing(ctx, p, out) {
+			return false
+		}
+	}
+	for _, f := range found.Inputs {
+		if !slices.ContainsFunc(old, func(p *autoFollowedLog) bool { return same(p)(f) }) {
+			p := a.newFollowedLog(f)
+			a.startFollowing(ctx, p)
+			parts = append(parts, p)
+		}
+	}
+	a.mu.Lock()
+	a.followed = parts
+	a.mu.Unlock()
+	a.opts.OnChange(found)
+	return true
+}
+
+// stopFollowing stops following a log and waits for its goroutine. It returns false when ctx is done.
+func (a *Auto) stopFollowing(ctx context.Context, p *autoFollowedLog, out chan<- stream.Batch) bool {
+	p.cancel()
+	for {
+		select {
+		case b := <-a.batches: // the batch may belong to another log, so it must not be dropped
+			if !a.forward(ctx, b, out) {
+				return false
+			}
+		case <-p.done:
+			return true
+		}
+	}
+}

@@ -1,0 +1,104 @@
+package discover
+
+import (
+	"context"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+)
+
+// TestAutoDiscoverySwitchesToNewLog starts the agent before the mail server. The log must be found when it appears, and
+// a log that later replaces it must be read from where the old one ended.
+func TestAutoDiscoverySwitchesToNewLog(t *testing.T) {
+	h := newMailHost(t)
+	found, err := Logs(t.Context(), h.opts)
+	must(t, err)
+	changes := make(chan Result, 16)
+	o := AutoOptions{
+		Discover:              h.opts,
+		File:                  tail.FileOptions{ParseTimestamp: logtest.ParseTimestamp, PollInterval: 10 * time.Millisecond},
+		RescanInterval:        50 * time.Millisecond,
+		InitialRescanInterval: 10 * time.Millisecond,
+		OnChange:              func(d Result) { changes <- d },
+	}
+	in := NewAuto(found, o)
+	r := logtest.StartMulti(t, in, nil)
+	ids := func() (list []string) {
+		for _, p := range in.Inputs() {
+			list = append(list, strings.TrimPrefix(p.ID(), "file:"+h.opts.Root))
+		}
+		return list
+	}
+	if got := ids(); !slices.Equal(got, []string{"/var/log/mail.log"}) {
+		t.Fatalf("followed logs: %q", got)
+	}
+	line := func(age time.Duration, text string) string {
+		return time.Now().Add(-age).Format(time.Stamp) + " mx1 postfix/smtpd[7]: " + text
+	}
+	one := line(time.Hour, "one")
+	two := line(time.Minute, "two")
+	h.writeFile("/var/log/maillog", 0, one, two)
+	r.WantLines(one, two)
+	if d := <-changes; len(d.Inputs) != 1 || !strings.HasSuffix(d.Inputs[0].File, "maillog") {
+		t.Errorf("OnChange was called with %+v", d)
+	}
+
+	// Syslog switches to another file, which also contains a copy of older lines.
+	before := line(time.Hour, "copied")
+	now := line(-time.Second, "three")
+	must(t, os.Remove(h.opts.underRoot("/var/log/maillog")))
+	h.writeFile("/var/log/mail.log", 0, before, now)
+	r.WantLines(one, two, now)
+	if got := ids(); !slices.Equal(got, []string{"/var/log/mail.log"}) {
+		t.Errorf("followed logs: %q", got)
+	}
+	if s := in.Status(); s.State != stream.Following && s.State != stream.Reading {
+		t.Errorf("status %+v", s)
+	}
+	r.Stop()
+
+	// After a restart, the new file is discovered and reading resumes at its checkpoint.
+	found, err = Logs(t.Context(), h.opts)
+	must(t, err)
+	o.Checkpoints = r.Checkpoints
+	r = logtest.StartMulti(t, NewAuto(found, o), r.Checkpoints)
+	four := line(-time.Second, "four")
+	logtest.AppendTo(t, h.opts.underRoot("/var/log/mail.log"), four+"\n")
+	r.WantLines(four)
+}
+
+// TestAutoDiscoveryRemovesNoLogWhileLinesArrive checks that a busy log is never replaced, and that another server's log
+// is added next to it.
+func TestAutoDiscoveryRemovesNoLogWhileLinesArrive(t *testing.T) {
+	h := newMailHost(t)
+	h.writeFile("/var/log/exim_mainlog", 0, eximLine)
+	found, err := Logs(t.Context(), h.opts)
+	must(t, err)
+	in := NewAuto(found, AutoOptions{})
+	before := len(in.Inputs())
+	ctx, stop := context.WithCancel(t.Context())
+	rescan := func() int {
+		found, err := Logs(ctx, h.opts)
+		must(t, err)
+		if !in.updateFollowedLogs(ctx, found, true, nil) {
+			t.Fatal("updateParts returned false")
+		}
+		return len(in.Inputs())
+	}
+	h.writeFile("/var/log/maillog", 0, dovecotSyslogLine)
+	if n := rescan(); n != before+1 {
+		t.Errorf("%d logs are followed, previously %d", n, before)
+	}
+	must(t, os.Remove(h.opts.underRoot("/var/log/exim_mainlog"))) // simulate a rotation in progress
+	if n := rescan(); n != before+1 {
+		t.Errorf("%d logs are followed during a rotation, previously %d", n, before+1)
+	}
+	stop()
+	<-in.followed[before].done
+}

@@ -1,0 +1,174 @@
+package discover
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/logs/daemons"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+)
+
+// A directLog is a file that a mail server writes directly, without syslog.
+type directLog struct {
+	path    string
+	daemon  int
+	setting string // the setting that names the file; empty for a default path
+}
+
+// findDirectLogs queries each mail server for its log files. If a server cannot be queried, the files at its default
+// paths are used.
+func findDirectLogs(ctx context.Context, opts *Options) (logs []directLog, warnings []string) {
+	add := func(server int, why string, paths ...string) {
+		for _, p := range paths {
+			p = filepath.Clean(p)
+			if !slices.ContainsFunc(logs, func(l directLog) bool { return l.path == p }) {
+				logs = append(logs, directLog{p, server, why})
+			}
+		}
+	}
+	path, err := postfixLog(ctx, opts.Postconf)
+	if err != nil {
+		warnings = append(warnings, err.Error())
+	} else if path != "" {
+		add(daemons.Postfix, "maillog_file in Postfix's main.cf", path)
+	}
+	configured := map[int]bool{}
+	list, ok := eximLogs(ctx, opts.Exim, opts.Root)
+	add(daemons.Exim, "log_file_path in the Exim config", list...)
+	configured[daemons.Exim] = ok
+	list, ok = dovecotLogs(ctx, opts.Doveconf, opts.underRoot("/etc/dovecot"))
+	add(daemons.Dovecot, "log_path in the Dovecot config", list...)
+	configured[daemons.Dovecot] = ok
+	for server, d := range daemons.All {
+		if configured[server] {
+			continue
+		}
+		for _, p := range d.Files {
+			if fi, err := os.Stat(opts.underRoot(p)); err == nil && fi.Mode().IsRegular() && !(slices.Contains(opts.Files, opts.underRoot(p)) && isWrittenBySyslog(opts.underRoot(p))) {
+				add(server, "", opts.underRoot(p))
+			}
+		}
+	}
+	return logs, warnings
+}
+
+// isWrittenBySyslog reports whether the last line of a Dovecot log was written by syslog rather than by Dovecot itself.
+// The file name does not show this, because some hosts have syslog write Dovecot's lines to one of Dovecot's default
+// log paths. Only syslog adds the prefix "HOST INSTANCE: ".
+func isWrittenBySyslog(path string) bool {
+	text := bytes.TrimSpace(sampleLog(path).text)
+	words := bytes.Fields(text[bytes.LastIndexByte(text, '\n')+1:])
+	// Only the first syslog tag counts, because a client may control the text after it.
+	tag := slices.IndexFunc(words, func(w []byte) bool { return w[len(w)-1] == ':' })
+	return tag > 0 && daemons.IsDovecotInstance(words[tag], bytes.Join(words[tag+1:], []byte(" ")))
+}
+
+// postfixLog returns the file that Postfix (3.4 or later) writes directly, or "" if Postfix logs to syslog or standard
+// output.
+func postfixLog(ctx context.Context, postconf string) (string, error) {
+	value, err := privsep.Output(ctx, postconf, "-x", "-h", "maillog_file")
+	value = strings.TrimSpace(value)
+	switch {
+	case mtaconf.IsNotInstalled(err): // Postfix is not installed
+		return "", nil
+	case err != nil:
+		return "", fmt.Errorf("cannot get the log file path from Postfix: %w", err)
+	case value == "" || value == "/dev/stdout":
+		return "", nil
+	case !filepath.IsAbs(value) || strings.ContainsAny(value, "\r\n"):
+		return "", fmt.Errorf("maillog_file in Postfix's main.cf is not an absolute path: %.100q", value)
+	}
+	return value, nil
+}
+
+// eximLogPathPattern matches the log_file_path setting in Exim's config.
+var eximLogPathPattern = regexp.MustCompile(`(?m)^[ \t]*log_file_path[ \t]*=[ \t]*(.+)$`)
+
+// eximLogs returns the paths of Exim's main and reject logs. If running Exim fails, for example because of the agent's
+// systemd sandbox, its config file is read instead. ok is false if neither method yields a path.
+func eximLogs(ctx context.Context, programs []string, root string) (logs []string, ok bool) {
+	for _, program := range programs {
+		value, err := privsep.Output(ctx, program, "-bP", "log_file_path")
+		if err != nil {
+			continue
+		}
+		_, value, _ = strings.Cut(strings.TrimSpace(value), "=")
+		if value == "" {
+			break // Exim uses its compiled-in default path
+		}
+		return parseEximLogPath(value), true
+	}
+	for _, path := range mtaconf.EximConfigs {
+		text, err := os.ReadFile(filepath.Join(root, path))
+		if err != nil {
+			continue
+		}
+		if m := eximLogPathPattern.FindSubmatch(text); m != nil {
+			logs = parseEximLogPath(string(m[1]))
+			return logs, len(logs) > 0 // a value without a path may be an Exim macro, which cannot be resolved here
+		}
+	}
+	return nil, false
+}
+
+// parseEximLogPath parses log_file_path, a list of paths and the word "syslog". In a path, %s stands for main, reject
+// or panic, and %D and %M stand for the date (Exim specification, chapter 53).
+func parseEximLogPath(value string) (logs []string) {
+	for _, p := range strings.Split(value, ":") {
+		p = strings.TrimSpace(p)
+		if !filepath.IsAbs(p) || !strings.Contains(p, "%s") {
+			continue
+		}
+		p = strings.NewReplacer("%D", "*", "%M", "*").Replace(p)
+		logs = append(logs, strings.Replace(p, "%s", "main", 1))
+		// The main log also contains the rejections, unless an ACL overrides that with log_reject_target.
+		if reject := strings.Replace(p, "%s", "reject", 1); matchesAnyFile(reject) {
+			logs = append(logs, reject)
+		}
+	}
+	return logs
+}
+
+func matchesAnyFile(pattern string) bool {
+	list, _ := filepath.Glob(pattern)
+	return len(list) > 0
+}
+
+// dovecotLogPathPattern matches a log file setting in Dovecot's config. Logins are written to the info log.
+var dovecotLogPathPattern = regexp.MustCompile(`(?m)^[ \t]*(?:info_)?log_path[ \t]*=[ \t]*(/[^\s#]+)`)
+
+// dovecotLogs returns the files named by log_path and info_log_path. If doveconf fails, the config files are read
+// instead, without following includes into other directories. ok is false if neither method yields a path.
+func dovecotLogs(ctx context.Context, doveconf, etc string) (logs []string, ok bool) {
+	add := func(p string) {
+		if filepath.IsAbs(p) && !strings.HasPrefix(p, "/dev/") && !slices.Contains(logs, p) {
+			logs = append(logs, p)
+		}
+	}
+	value, err := privsep.Output(ctx, doveconf, "-h", "log_path", "info_log_path")
+	if err == nil {
+		for line := range strings.Lines(value) {
+			add(strings.TrimSpace(line))
+		}
+		return logs, true
+	}
+	files, _ := filepath.Glob(filepath.Join(etc, "*.conf"))
+	more, _ := filepath.Glob(filepath.Join(etc, "conf.d", "*.conf"))
+	for _, f := range append(files, more...) {
+		text, err := os.ReadFile(f)
+		if err != nil {
+			continue
+		}
+		for _, m := range dovecotLogPathPattern.FindAllSubmatch(text, -1) {
+			add(string(m[1]))
+		}
+	}
+	return logs, len(logs) > 0
+}

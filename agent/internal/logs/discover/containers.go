@@ -1,0 +1,84 @@
+package discover
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/logs/docker"
+)
+
+// These ports and name patterns identify the containers that run a mail server.
+var (
+	smtpPorts             = []string{"25", "465", "587"}
+	mailboxPorts          = []string{"110", "143", "993", "995", "4190"}
+	auxiliaryNamePattern  = regexp.MustCompile(`(?i)tlspol|mta-sts|webmail|exporter|auto(discover|config)`)
+	mailServerNamePattern = regexp.MustCompile(`(?i)postfix|dovecot|exim|opensmtpd|sendmail|stalwart|maddy|smtp|imap|mailserver|(^|[-_])(mta|mx|mail)([-_]|$)`)
+)
+
+func publishesAny(c docker.Container, ports []string) bool {
+	return slices.ContainsFunc(c.Ports, func(p string) bool { return slices.Contains(ports, p) })
+}
+
+// mailContainers selects the containers that run mail servers: those that publish an SMTP port, and those in the same
+// Compose project that publish an IMAP or POP3 port or are named like a mail server. If a project has a container named
+// like a mail server and a different one publishes the SMTP port, the latter may be a proxy. Proxies are returned
+// separately, because their logs contain no mail server lines. The exception is Mailu's front service, in which Dovecot
+// handles the logins.
+func mailContainers(all []docker.Container) (mail, proxies []docker.Container) {
+	projects := map[string]bool{}
+	for _, c := range all {
+		if c.Running && c.Project != "" && publishesAny(c, smtpPorts) {
+			projects[c.Project] = true
+		}
+	}
+	named := map[string]bool{}
+	called := func(c docker.Container) bool {
+		word := c.Service
+		word = cmp.Or(word, c.Name)
+		return mailServerNamePattern.MatchString(word) && !auxiliaryNamePattern.MatchString(word)
+	}
+	for _, c := range all {
+		if c.Running && projects[c.Project] && called(c) {
+			named[c.Project] = true
+		}
+	}
+	for _, c := range all {
+		switch {
+		case !c.Running:
+		case projects[c.Project] && called(c), c.Service == "front" && publishesAny(c, smtpPorts):
+			mail = append(mail, c)
+		case publishesAny(c, smtpPorts) && named[c.Project]:
+			proxies = append(proxies, c)
+		case publishesAny(c, smtpPorts), projects[c.Project] && publishesAny(c, mailboxPorts) && !named[c.Project]:
+			mail = append(mail, c)
+		}
+	}
+	slices.SortFunc(mail, func(a, b docker.Container) int { return strings.Compare(a.Name, b.Name) })
+	return mail, proxies
+}
+
+// addContainers selects the logs of the containers that run mail servers.
+func (s *discoverer) addContainers() {
+	all, err := docker.List(s.opts.Root)
+	if err != nil {
+		s.Warnings = append(s.Warnings, hint.Text(err))
+	}
+	mail, proxies := mailContainers(all)
+	for _, c := range mail {
+		why := "container in the mail server's Compose project " + c.Project
+		if publishesAny(c, smtpPorts) {
+			why = "container publishes " + formatPorts(c.Ports)
+		}
+		if err := c.CheckDriver(); err != nil {
+			s.Warnings = append(s.Warnings, hint.Text(err))
+			continue
+		}
+		s.Inputs = append(s.Inputs, Log{Container: c.Name, Reason: why})
+	}
+	for _, c := range proxies {
+		s.skipLog("docker:"+c.Name, "publishes %s but is assumed to be a proxy, based on its name; the mail server containers behind it are read instead", formatPorts(c.Ports))
+	}
+}

@@ -1,0 +1,267 @@
+// Package docker lists the containers of Docker and podman, and follows their logs. It reads their state files and
+// never uses the Docker socket.
+package docker
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/logs/journal"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+)
+
+// Options configures an Input. Zero values select the defaults.
+type Options struct {
+	Root         string            // prefix for the paths of Docker and podman; default: none
+	File         tail.FileOptions  // used if the container logs to a file
+	Journal      journal.Options   // used if the container logs to the journal
+	Checkpoints  map[string][]byte // saved read positions by input ID; may include unrelated inputs
+	PollInterval time.Duration     // interval between lookups of the container; default 2 s
+}
+
+// Input follows the standard output of a Docker or podman container, identified by name. The container need not
+// exist yet. If it is replaced by another one with the same name, the old log is read to its end and the new one from
+// its start.
+//
+// Docker's state files show whether the log is a file (json-file driver) or in the journal (journald driver). Status
+// reports an error for other drivers.
+//
+// Docker deletes the log together with the container. Lines that have not been read by then are lost.
+type Input struct {
+	name  string
+	opts  Options
+	files *tail.Glob
+
+	mu                 sync.Mutex
+	store              *containerStore
+	journal            *journal.Input // nil until the container is found to log to the journal
+	running            bool           // true while Run is executing
+	matchingContainers []Container
+	err                error
+}
+
+// New returns an input for the named container.
+func New(name string, opts Options) *Input {
+	opts.PollInterval = stream.PositiveOr(opts.PollInterval, 2*time.Second)
+	c := &Input{name: name, opts: opts, store: newContainerStore(opts.Root)}
+	c.files = tail.NewGlob("", tail.GlobOptions{
+		File:           opts.File,
+		Checkpoints:    opts.Checkpoints,
+		ScanInterval:   opts.PollInterval,
+		Log:            opts.File.Log,
+		ID:             c.ID(),
+		ListFiles:      c.logFiles,
+		ProgramForFile: c.programFor,
+	})
+	return c
+}
+
+// ID returns "docker:" followed by the container name.
+func (c *Input) ID() string { return "docker:" + c.name }
+
+// lookup returns the containers with the configured name. There can be two while one replaces the other.
+func (c *Input) lookup() []Container {
+	all, err := c.store.list()
+	found := slices.DeleteFunc(all, func(o Container) bool { return o.Name != c.name })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.matchingContainers = found
+	c.err = err
+	return found
+}
+
+// logFiles returns the paths of the container's log files.
+func (c *Input) logFiles() (paths []string) {
+	for _, o := range c.lookup() {
+		if o.logPath != "" {
+			paths = append(paths, o.logPath)
+		}
+	}
+	return paths
+}
+
+func (c *Input) programFor(path string) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, o := range c.matchingContainers {
+		if o.logPath == path || path == "" {
+			return o.program
+		}
+	}
+	return c.name
+}
+
+// Program returns the program that the container runs. It is the syslog tag for the lines that have none.
+func (c *Input) Program() string {
+	c.lookup()
+	return c.programFor("")
+}
+
+// FileOptions returns the options with which the container's log files are read.
+func (c *Input) FileOptions() tail.FileOptions { return c.opts.File }
+
+// Logs returns the files and the journals that hold the container's output.
+func (c *Input) Logs() (files []string, journals []*journal.Input) {
+	for _, info := range c.lookup() {
+		switch {
+		case info.logPath != "":
+			files = append(files, info.logPath)
+		case info.driver == "journald":
+			journals = append(journals, c.newJournal(func() string { return info.program }))
+		}
+	}
+	return files, journals
+}
+
+// newJournal returns an input for the container's records in the journal.
+func (c *Input) newJournal(program func() string) *journal.Input {
+	o := c.opts.Journal
+	o.Name = ""
+	o.Container = c.name
+	o.ParseTimestamp = c.opts.File.ParseTimestamp
+	o.Program = program
+	return journal.New(nil, o)
+}
+
+// Check returns the error that would currently prevent Run from reading, or nil. The error may carry a hint.
+func (c *Input) Check() error {
+	c.lookup()
+	return c.lookupError()
+}
+
+// lookupError returns why the last lookup found no readable log, or nil if it found one.
+func (c *Input) lookupError() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.matchingContainers) == 0 {
+		if c.err != nil {
+			return c.err
+		}
+		return hint.New("run `docker ps` to list the container names", "no container named %s", c.name)
+	}
+	for _, o := range c.matchingContainers {
+		if o.CheckDriver() == nil {
+			return nil
+		}
+	}
+	return c.matchingContainers[0].CheckDriver()
+}
+
+// CheckDriver returns an error if the container has a logging driver whose output cannot be read.
+func (c *Container) CheckDriver() error {
+	if c.logPath != "" || c.driver == "journald" {
+		return nil
+	}
+	return hint.New("recreate the container with the json-file or journald logging driver; in docker-compose.yml, set logging: {driver: json-file}",
+		"container %s uses the unsupported logging driver %q", c.Name, c.driver)
+}
+
+// Status returns the combined status of the container's log files and journal.
+func (c *Input) Status() stream.Status {
+	s := c.files.Status()
+	c.mu.Lock()
+	j := c.journal
+	running := c.running
+	c.mu.Unlock()
+	if !running {
+		return s
+	}
+	if j != nil {
+		o := j.Status()
+		s.Lines = s.Lines + o.Lines
+		s.Truncated = s.Truncated + o.Truncated
+		s.Suppressed = s.Suppressed + o.Suppressed
+		s.Untrusted = s.Untrusted + o.Untrusted
+		s.LastLineAt = stream.Later(s.LastLineAt, o.LastLineAt)
+		s.State = o.State
+		s.Detail = o.Detail
+		s.LastError = o.LastError
+		s.Missing = false
+	}
+	if err := c.lookupError(); err != nil {
+		s.State, s.LastError, s.Missing = stream.Waiting, hint.Text(err), true
+		s.Detail = "waiting for a container with this name and the json-file or journald logging driver"
+	}
+	return s
+}
+
+// Parts returns the status of each of the container's logs.
+func (c *Input) Parts() []stream.Status {
+	parts := c.files.Parts()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.journal != nil {
+		parts = append(parts, c.journal.Status())
+	}
+	return parts
+}
+
+// Run implements stream.Input. It forwards the batches of the container's logs to out, with Batch.Parent set to the
+// container's input ID.
+func (c *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error {
+	ctx, stop := context.WithCancel(ctx)
+	var all sync.WaitGroup
+	defer all.Wait()
+	defer stop()
+	c.mu.Lock()
+	c.running = true
+	c.mu.Unlock()
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.running = false
+	}()
+	if !c.dropStaleCheckpoints(ctx, out) {
+		return nil
+	}
+	all.Go(func() { _ = c.files.Run(ctx, nil, out) }) // Glob.Run fails only for an invalid pattern, and no pattern is used here
+	for {
+		if c.journal == nil && slices.ContainsFunc(c.lookup(), func(o Container) bool { return o.driver == "journald" }) {
+			all.Go(c.startJournal(ctx, out))
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-task.NextTick(c.opts.PollInterval):
+		}
+	}
+}
+
+// startJournal creates the journal input for the container and returns a function that runs it.
+func (c *Input) startJournal(ctx context.Context, out chan<- stream.Batch) func() {
+	j := c.newJournal(func() string { return c.programFor("") })
+	c.mu.Lock()
+	c.journal = j
+	c.mu.Unlock()
+	return func() {
+		lines := make(chan stream.Batch)
+		var run sync.WaitGroup
+		defer run.Wait()
+		run.Go(func() { _ = j.Run(ctx, c.opts.Checkpoints[j.ID()], lines) })
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case b := <-lines:
+				b.Parent = c.ID()
+				stream.Send(ctx, out, b)
+			}
+		}
+	}
+}
+
+// dropStaleCheckpoints sends batches that make the consumer delete the checkpoints of removed containers. It returns
+// false when ctx is done.
+func (c *Input) dropStaleCheckpoints(ctx context.Context, out chan<- stream.Batch) bool {
+	for id := range c.opts.Checkpoints {
+		if c.store.isRemoved(id) && !stream.Send(ctx, out, stream.Batch{Input: id, Parent: c.ID(), ReadTime: time.Now()}) {
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,141 @@
+package journal
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"runtime"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/logs/pace"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
+)
+
+// errJournalctlExited means that journalctl exited with status 0.
+var errJournalctlExited = errors.New("journalctl exited")
+
+// maxJournalRecordSize limits the size of one JSON object from journalctl. Without --all, journalctl writes null for
+// fields over 4096 bytes, so even a message encoded as an array of numbers is much shorter than this.
+const maxJournalRecordSize = 256 << 10
+
+// journalctl represents one journalctl process.
+type journalctl struct {
+	args   []string
+	stderr privsep.TailBuffer
+}
+
+// run starts journalctl, sends its output to entries, and closes entries when the process has exited. It terminates the
+// process when ctx is done. The returned error is never nil.
+func (c *journalctl) run(ctx context.Context, entries chan<- record.Record) error {
+	defer close(entries)
+	// With Pdeathsig, the kernel kills journalctl when the thread that started it exits. Locking the thread keeps it
+	// alive.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+
+	// The command does not use ctx, because the goroutine below stops journalctl with SIGTERM first and SIGKILL later.
+	cmd := privsep.Command(context.Background(), c.args[0], c.args[1:]...)
+	cmd.Stderr = &c.stderr
+	cmd.Env = append(cmd.Env, "SYSTEMD_COLORS=0")
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
+	cmd.WaitDelay = killDelay
+	stdout, writeEnd, err := pace.NewPipe(ctx)
+	if err != nil {
+		return fmt.Errorf("cannot start %s: %w", c.args[0], err)
+	}
+	defer stdout.Close()
+	cmd.Stdout = writeEnd
+	err = cmd.Start()
+	writeEnd.Close()
+	if err != nil {
+		if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
+			return hint.New("install systemd, or configure the mail server to write a log file", "cannot start %s: %w", c.args[0], err)
+		}
+		return fmt.Errorf("cannot start %s: %w", c.args[0], err)
+	}
+	exited := make(chan struct{})
+	var killer sync.WaitGroup
+	killer.Go(func() {
+		select {
+		case <-exited:
+			return
+		case <-ctx.Done():
+		}
+		syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM)
+		select {
+		case <-exited:
+		case <-time.After(killDelay):
+			syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
+		}
+	})
+	var scanner sync.WaitGroup // a separate goroutine, because waking one that is locked to a thread is expensive
+	scanner.Go(func() {
+		scanEntries(stdout, func(e record.Record) bool {
+			select {
+			case entries <- e:
+				return true
+			case <-ctx.Done():
+				return false
+			}
+		})
+	})
+	scanner.Wait()
+	err = cmd.Wait()
+	close(exited)
+	killer.Wait()
+	stderr := strings.TrimSpace(c.stderr.String())
+	switch {
+	case err == nil && stderr == "":
+		return errJournalctlExited
+	case err == nil:
+		return fmt.Errorf("%w: %q", errJournalctlExited, stderr)
+	default:
+		return fmt.Errorf("journalctl: %w: %q", err, stderr)
+	}
+}
+
+// scanEntries reads one JSON object per line and calls fn for each until fn returns false. It skips lines that are not
+// objects. An overlong or malformed line yields a record without a cursor.
+func scanEntries(in io.Reader, fn func(record.Record) bool) {
+	br := bufio.NewReaderSize(in, 64<<10)
+	var line []byte
+	long := false
+	for {
+		part, err := br.ReadSlice('\n')
+		if !long && len(line)+len(part) > maxJournalRecordSize {
+			long = true
+			line = nil
+		}
+		if !long {
+			line = append(line, part...)
+		}
+		if err == bufio.ErrBufferFull {
+			continue
+		}
+		if err != nil {
+			return // any remaining data is an incomplete line
+		}
+
+		isObject := long || bytes.HasPrefix(line, []byte("{"))
+		r, _ := record.ParseJournal(line)
+		if !stream.ValidCursor(r.Cursor) {
+			r.Cursor = ""
+		}
+		line = line[:0]
+		long = false
+		if isObject && !fn(r) {
+			return
+		}
+	}
+}

@@ -1,0 +1,355 @@
+// Package journal reads the systemd journal by running journalctl.
+package journal
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/logs/daemons"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
+)
+
+// Options configures an Input. Zero values select the defaults.
+type Options struct {
+	Name           string               // sets the ID to "journal:NAME", independent of the units; optional
+	Command        []string             // command line that runs journalctl, e.g. with --directory; default {"journalctl"}
+	Since          time.Duration        // how far back to read if there is no checkpoint; default 1 h
+	TrustedUIDs    []uint32             // UIDs whose records are accepted; default: root and Users
+	Users          []string             // user names, resolved in Passwd when Run starts; default: all mail server users
+	Passwd         string               // path of the user database; default /etc/passwd
+	Container      string               // name of a container with the journald driver, to follow instead of units
+	ParseTimestamp stream.TimestampFunc // parses the timestamps of container lines; optional
+	Dirs           []string             // directories of the journal files; default Dirs
+	IdleTimeout    time.Duration        // time without records after which journalctl is restarted; default 10 min
+	Backoff        time.Duration        // initial delay before rerunning journalctl, doubling up to 30 s; default 250 ms
+	Log            *slog.Logger         // logger; default: discard
+
+	Program func() string // returns the program that the container runs
+}
+
+// Input follows the records of a set of units in the systemd journal by running journalctl.
+//
+// Only records from root and from the mail server's user are delivered; journald obtains the UID from the kernel. Any
+// other user can write records tagged postfix/smtpd, even within Postfix's unit, where local(8) runs programs on behalf
+// of users. Status.Untrusted counts such records.
+//
+// journalctl silently misses new records when the journal gains a directory, for example when it is made persistent
+// (systemd issues 1282 and 8262). It is therefore restarted in that case, and after a long period without records.
+//
+// The checkpoint holds the journal cursor. If that record has been deleted, reading resumes at the next one. CaughtUp
+// is a heuristic: the last record is recent, or no record arrived for half a second.
+type Input struct {
+	units  []string
+	opts   Options
+	status stream.StatusHolder
+}
+
+// New returns an input for the given units, such as "postfix@-.service". The units need not exist. Patterns are
+// allowed, but journalctl exits and is retried as long as they match nothing.
+func New(units []string, opts Options) *Input {
+	if len(opts.Command) == 0 {
+		opts.Command = []string{"journalctl"}
+	}
+	opts.Since = stream.PositiveOr(opts.Since, time.Hour)
+	opts.Passwd = cmp.Or(opts.Passwd, "/etc/passwd")
+	if opts.Users == nil {
+		opts.Users = daemons.Users()
+	}
+	if opts.Dirs == nil {
+		opts.Dirs = Dirs
+	}
+	opts.IdleTimeout = stream.PositiveOr(opts.IdleTimeout, 10*time.Minute)
+	opts.Backoff = stream.PositiveOr(opts.Backoff, 250*time.Millisecond)
+	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
+	j := &Input{units: slices.Clone(units), opts: opts}
+	j.status.Set(stream.Status{Input: j.ID(), State: stream.Stopped})
+	return j
+}
+
+// ID returns "journal:" followed by Options.Name if set, otherwise by "CONTAINER_NAME=" and the container name,
+// or by the sorted unit names.
+func (j *Input) ID() string {
+	if j.opts.Name != "" {
+		return "journal:" + j.opts.Name
+	}
+	if j.opts.Container != "" {
+		return "journal:" + j.containerMatch()
+	}
+	units := slices.Clone(j.units)
+	slices.Sort(units)
+	return "journal:" + strings.Join(units, ",")
+}
+
+func (j *Input) containerMatch() string { return "CONTAINER_NAME=" + j.opts.Container }
+
+// Status returns the state and the counters of the input. It is safe to call from any goroutine.
+func (j *Input) Status() stream.Status { return j.status.Get() }
+
+// These constants are the delays and timeouts of the journal reader.
+const (
+	maxBackoff        = 30 * time.Second
+	journalBatchDelay = 2 * time.Millisecond   // idle time after which a batch is delivered
+	journalIdleDelay  = 500 * time.Millisecond // idle time after which the end of the journal is assumed
+	recentRecordAge   = 5 * time.Second        // a record younger than this is assumed to be near the end of the journal
+	killDelay         = 2 * time.Second        // time between SIGTERM and SIGKILL
+)
+
+// Run implements stream.Input. It returns nil when ctx is done, and an error only if no unit is given.
+func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- stream.Batch) error {
+	if len(j.units) == 0 && j.opts.Container == "" { // without a filter, journalctl would print the whole journal
+		return hint.New("specify the mail server's systemd unit, such as postfix@-.service", "cannot follow the journal: no unit specified")
+	}
+	r := j.newReader(out)
+	r.checkpoint = stream.Checkpoint{Time: time.Now().Add(-j.opts.Since).UnixMicro()}
+	if checkpointData != nil {
+		m, err := stream.DecodeCheckpoint(checkpointData)
+		if err == nil && len(m.Files) > 0 {
+			err = fmt.Errorf("%w: belongs to a file, not to the journal", stream.ErrBadCheckpoint)
+		}
+		if err != nil {
+			r.Log.Warn("starting without a checkpoint; lines may be counted twice", "input", r.InputID, "error", err)
+		} else {
+			r.checkpoint = m
+		}
+	}
+	defer r.ReportStop()
+
+	// Save the starting point at once. After a restart, Since may be shorter, and journalctl can be slow to start.
+	if checkpointData == nil && r.Deliver(ctx, r.TakeBatch(false), r.checkpoint) != nil {
+		return nil
+	}
+
+	pause := j.opts.Backoff
+	for {
+		started := r.recordCount
+		err := r.follow(ctx)
+		if ctx.Err() != nil {
+			return nil
+		}
+		r.restarting = err == errRestartJournalctl
+		if r.restarting {
+			continue
+		}
+		if r.recordCount > started {
+			pause = j.opts.Backoff
+		} else if r.checkpoint.Cursor != "" && strings.Contains(strings.ToLower(err.Error()), "cursor") {
+			r.Log.Warn("journalctl rejected the saved cursor; resuming from its timestamp", "input", r.InputID,
+				"time", r.checkpoint.Timestamp(), "error", err)
+			r.checkpoint.Cursor = ""
+		}
+		r.ReportFailure("cannot follow the journal; retrying", "retrying in "+hint.Duration(pause), err)
+		if !task.Sleep(ctx, pause) {
+			return nil
+		}
+		pause = min(2*pause, maxBackoff)
+	}
+}
+
+// trustedUIDs returns the UIDs whose records are accepted.
+func (j *Input) trustedUIDs() []uint32 {
+	return daemons.TrustedUIDs(j.opts.TrustedUIDs, j.opts.Passwd, j.opts.Users)
+}
+
+// journalReader holds the state of one call of Input.Run.
+type journalReader struct {
+	stream.Output
+	journal     *Input
+	trustedUIDs []uint32
+	decoder     *record.Decoder
+
+	checkpoint     stream.Checkpoint // position after the lines in the pending batch
+	ignoredRecords int               // number of records since the last batch that produced no log line
+	recordCount    uint64
+	restarting     bool // journalctl is being restarted deliberately, not after a failure
+}
+
+// errRestartJournalctl signals that journalctl should be restarted without delay.
+var errRestartJournalctl = errors.New("journal directories changed")
+
+func (j *Input) newReader(out chan<- stream.Batch) *journalReader {
+	return &journalReader{
+		Output:      stream.NewOutput(j.ID(), out, j.opts.Log, &j.status),
+		journal:     j,
+		trustedUIDs: j.trustedUIDs(),
+		decoder:     record.NewDecoder(record.NewZoneDetector(j.opts.ParseTimestamp, nil), record.Options{}),
+	}
+}
+
+// commandLine returns the journalctl command line that selects the records of j, with the given options.
+func (j *Input) commandLine(options ...string) []string {
+	args := slices.Concat(j.opts.Command, options, []string{"--no-pager", "--output=json", "--output-fields=" + record.JournalFields})
+	for _, u := range j.units {
+		args = append(args, "--unit="+u)
+	}
+	if j.opts.Container != "" {
+		args = append(args, j.containerMatch())
+	}
+	return args
+}
+
+// args returns the journalctl command line that resumes at the checkpoint.
+func (r *journalReader) args() []string {
+	since := r.checkpoint.Time + 1
+	start := fmt.Sprintf("--since=@%d.%06d", since/1e6, since%1e6)
+	if r.checkpoint.Cursor != "" {
+		// --after-cursor is avoided because it always skips the first record, even if the cursor's own record has been
+		// deleted.
+		start = "--cursor=" + r.checkpoint.Cursor
+	}
+	return r.journal.commandLine("--follow", "--no-tail", start)
+}
+
+// follow runs journalctl once and delivers its records until it exits or ctx is done.
+func (r *journalReader) follow(ctx context.Context) error {
+	cctx, cancel := context.WithCancel(ctx)
+	entries := make(chan record.Record, 256)
+	c := &journalctl{args: r.args()}
+	ended := make(chan error, 1)
+	go func() { ended <- c.run(cctx, entries) }() // run closes entries
+	defer func() {
+		cancel()
+		for range entries {
+		}
+	}()
+
+	if !r.restarting {
+		r.Status.Update(func(s *stream.Status) {
+			s.State = stream.Reading
+			s.Detail = ""
+		})
+		r.CaughtUp = false
+	}
+	dirs := listJournalDirs(r.journal.opts.Dirs)
+	started := time.Now()
+	last := time.Now()
+	dirCheckInterval := min(time.Second, r.journal.opts.IdleTimeout)
+	dirCheck := task.NextTick(dirCheckInterval)
+	timer := time.NewTimer(2 * journalIdleDelay) // journalctl needs extra time to open the journal files
+	defer timer.Stop()
+	for {
+		select {
+		case e, ok := <-entries:
+			if !ok {
+				if err := r.flush(ctx, false); err != nil {
+					return err
+				}
+				return <-ended
+			}
+			if err := r.addEntry(ctx, e); err != nil {
+				return err
+			}
+			last = time.Now()
+			timer.Reset(journalBatchDelay)
+		case now := <-dirCheck:
+			dirCheck = task.NextTick(dirCheckInterval)
+			// journalctl is also restarted hourly, because unit patterns match only the units that existed when it
+			// started.
+			if listJournalDirs(r.journal.opts.Dirs).isSubsetOf(dirs) && now.Sub(last) < r.journal.opts.IdleTimeout && now.Sub(started) < max(time.Hour, r.journal.opts.IdleTimeout) {
+				continue
+			}
+			if err := r.flush(ctx, false); err != nil {
+				return err
+			}
+			return errRestartJournalctl
+		case <-timer.C:
+			pending := r.PendingLines() > 0
+			near := time.Since(r.checkpoint.Timestamp()) < recentRecordAge
+			if err := r.flush(ctx, !pending || near); err != nil {
+				return err
+			}
+			if pending && !near {
+				timer.Reset(journalIdleDelay)
+			} else {
+				r.handleCaughtUp(c)
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// handleCaughtUp is called at the end of the journal. It reports missing read permission, or recovery from an earlier
+// error.
+func (r *journalReader) handleCaughtUp(c *journalctl) {
+	if text := c.stderr.String(); r.recordCount == 0 && strings.Contains(text, "not seeing messages") {
+		err := hint.New("add the agent's user to group systemd-journal, or run the agent as root", "cannot read the journal: permission denied")
+		r.ReportFailure("no permission to read the journal", "", err)
+		return
+	}
+	r.ReportRecovery()
+}
+
+func (r *journalReader) addEntry(ctx context.Context, rec record.Record) error {
+	if rec.Cursor != "" && sameRecord(rec.Cursor, r.checkpoint.Cursor) {
+		return nil // the record at the checkpoint's cursor has already been delivered
+	}
+	r.recordCount++
+	if rec.Cursor == "" {
+		r.CountSkipped(record.ErrDamaged)
+		return nil // the next record will move the checkpoint past this one
+	}
+
+	if line, err := r.decode(rec); err != nil {
+		r.CountSkipped(err)
+		r.ignoredRecords++
+	} else {
+		zone := line.RefTime.Location()
+		if !r.Accepts(line.Text, zone) {
+			if err := r.flush(ctx, false); err != nil {
+				return err
+			}
+		}
+		r.Add(line.Text, zone)
+	}
+
+	if r.decoder.HasPending() {
+		return nil // the checkpoint must stay before an incomplete line
+	}
+	r.checkpoint.Cursor, r.checkpoint.Time = rec.Cursor, rec.Time.UnixMicro()
+	if r.ignoredRecords >= stream.MaxBatchLines { // flush so that the checkpoint advances
+		return r.flush(ctx, false)
+	}
+	return nil
+}
+
+// decode returns the line that a record completes, if the record is from a trusted user.
+func (r *journalReader) decode(rec record.Record) (record.Line, error) {
+	if rec.UID < 0 || !slices.Contains(r.trustedUIDs, uint32(rec.UID)) {
+		return record.Line{}, record.ErrUntrusted
+	}
+	if program := r.journal.opts.Program; program != nil {
+		r.decoder.Program = program()
+	}
+	return r.decoder.Add(rec)
+}
+
+// flush sends the pending lines as a batch. If there are none, it sends an empty batch only to advance the checkpoint
+// past stream.MaxBatchLines ignored records, or to signal that the end of the journal was just reached.
+func (r *journalReader) flush(ctx context.Context, end bool) error {
+	if b := r.TakeBatch(end); r.HasNews(&b) || r.ignoredRecords >= stream.MaxBatchLines {
+		if err := r.Deliver(ctx, b, r.checkpoint); err != nil {
+			return err
+		}
+		r.ignoredRecords = 0
+	}
+	r.ReportProgress(func(s *stream.Status) {
+		s.State = stream.Reading
+		s.Detail = ""
+		if end {
+			s.State = stream.Following
+		}
+		if s.Untrusted > 0 {
+			s.Detail = fmt.Sprintf("ignored %s from untrusted users", hint.Count(s.Untrusted, "record", "records"))
+		}
+	})
+	return nil
+}

@@ -1,0 +1,36 @@
+package logtest
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+// DockerHost simulates the directory in which Docker stores its container state.
+type DockerHost struct {
+	T    *testing.T
+	Root string
+}
+
+// CreateContainer writes the files that dockerd writes when it starts a container, and returns the log path. more is
+// added to config.v2.json, and host to hostconfig.json.
+func (d *DockerHost) CreateContainer(id, name, more, host string) (log string) {
+	d.T.Helper()
+	dir := filepath.Join(d.Root, "var/lib/docker/containers", id)
+	must(d.T, os.MkdirAll(dir, 0o700))
+	if host == "" {
+		host = `"LogConfig":{"Type":"json-file","Config":{"max-size":"10m"}}`
+	}
+	must(d.T, os.WriteFile(filepath.Join(dir, "hostconfig.json"), []byte("{"+host+"}"), 0o600))
+	must(d.T, os.WriteFile(filepath.Join(dir, "config.v2.json"), []byte(fmt.Sprintf(`{"State":{"Running":true,"Pid":7},"ID":%q,"Name":"/%s","Args":[]%s}`, id, name, more)), 0o600))
+	return filepath.Join(dir, id+"-json.log")
+}
+
+// JSONLine returns a record of Docker's json-file driver.
+func JSONLine(text, stream string, at time.Time) string {
+	b, _ := json.Marshal(map[string]string{"log": text, "stream": stream, "time": at.UTC().Format(time.RFC3339Nano)})
+	return string(b) + "\n" // the sorted keys match Docker's field order
+}

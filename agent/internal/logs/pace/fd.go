@@ -1,0 +1,75 @@
+package pace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// An FDWatch is the readiness of a file descriptor. Unlike a descriptor in Go's own poller, it wakes the process only
+// while WaitReadable runs. Unlike poll(2), it blocks no thread, which would keep the runtime's monitor thread awake. To
+// that end, Go's poller watches a private epoll instance, in which the descriptor is enabled for one event at a time.
+type FDWatch struct {
+	fd    int
+	epoll *os.File
+	conn  syscall.RawConn
+	stop  func() bool
+}
+
+// WatchFD returns a watch whose waits end when ctx is done. The caller must close it before closing fd.
+func WatchFD(ctx context.Context, fd int) (*FDWatch, error) {
+	epfd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	if err != nil {
+		return nil, fmt.Errorf("cannot create an epoll instance: %w", err)
+	}
+	// EPERM means that fd is always readable, like /dev/null.
+	if err = unix.EpollCtl(epfd, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLONESHOT}); err == nil || err == unix.EPERM {
+		err = unix.SetNonblock(epfd, true) // makes os.NewFile add it to Go's poller
+	}
+	w := &FDWatch{fd: fd, epoll: os.NewFile(uintptr(epfd), "epoll")}
+	var connErr error
+	w.conn, connErr = w.epoll.SyscallConn()
+	if err = errors.Join(err, connErr, w.epoll.SetReadDeadline(time.Time{})); err != nil {
+		w.epoll.Close()
+		return nil, fmt.Errorf("cannot set up an epoll instance: %w", err)
+	}
+	w.stop = context.AfterFunc(ctx, func() { w.epoll.Close() })
+	return w, nil
+}
+
+// Close releases the watch, but not the file descriptor.
+func (w *FDWatch) Close() {
+	w.stop()
+	w.epoll.Close()
+}
+
+// IsReadable reports whether a read would return data, EOF or an error without blocking.
+func (w *FDWatch) IsReadable() bool {
+	n, _ := unix.Poll([]unix.PollFd{{Fd: int32(w.fd), Events: unix.POLLIN}}, 0)
+	return n > 0
+}
+
+// WaitReadable implements Readiness.
+func (w *FDWatch) WaitReadable(deadline time.Time) bool {
+	if w.epoll.SetReadDeadline(deadline) != nil {
+		return false
+	}
+	enabled := false
+	return w.conn.Read(func(epfd uintptr) (done bool) {
+		if !enabled {
+			enabled = true
+			if unix.EpollCtl(int(epfd), unix.EPOLL_CTL_MOD, w.fd, &unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLONESHOT}) != nil {
+				return true
+			}
+		}
+		// Check before the first wait too: an event that arrived after a wait had timed out causes no further wake-up.
+		var event [1]unix.EpollEvent
+		n, _ := unix.EpollWait(int(epfd), event[:], 0)
+		return n > 0
+	}) == nil
+}

@@ -1,0 +1,206 @@
+package pace
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"log/slog"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
+)
+
+// dirEvents are the inotify events that can mean new lines or a rotation.
+const dirEvents = unix.IN_MODIFY | unix.IN_ATTRIB | unix.IN_CREATE | unix.IN_DELETE | unix.IN_MOVE | unix.IN_DELETE_SELF | unix.IN_MOVE_SELF
+
+// A Hub notifies the readers of log files of changes, at the times that its pacer allows. The files of a glob
+// share one, because the kernel allows only 128 inotify instances per user (fs.inotify.max_user_instances).
+type Hub struct {
+	fd     int // -1 if inotify is unavailable
+	log    *slog.Logger
+	events *FDWatch
+	pace   *Pacer
+	buf    []byte
+	shared bool // a goroutine reads the events; otherwise the only reader does, which saves waking a second thread
+
+	mu         sync.Mutex
+	dirs       map[int]map[string]map[*DirWatch]bool // readers by watch descriptor and base name of their log
+	numReaders int
+	failedDirs map[string]bool // directories for which a warning has been logged
+}
+
+// A watchedName is the base name of a log in a watched directory. An event matches if its name starts with base.
+type watchedName struct {
+	wd   int
+	base string
+}
+
+// NewHub returns a hub for one reader, which works until ctx is done. Close it after its watch.
+func NewHub(ctx context.Context, log *slog.Logger) *Hub {
+	h := &Hub{fd: -1, log: log, dirs: map[int]map[string]map[*DirWatch]bool{}, failedDirs: map[string]bool{}}
+	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
+	if err == nil {
+		if h.events, err = WatchFD(ctx, fd); err != nil {
+			unix.Close(fd)
+		}
+	}
+	if err != nil {
+		log.Warn("cannot watch log directory; falling back to polling", "error", err, "hint", "raise fs.inotify.max_user_instances")
+		return h
+	}
+	h.fd, h.pace, h.buf = fd, New(h.events), make([]byte, 64<<10)
+	return h
+}
+
+// StartSharedHub returns a hub for any number of readers. Call stop after closing all of its watches.
+func StartSharedHub(ctx context.Context, log *slog.Logger) (h *Hub, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	h = NewHub(ctx, log)
+	h.shared = true
+	var running sync.WaitGroup
+	running.Go(func() {
+		for h.fd >= 0 && ctx.Err() == nil {
+			h.readEvents(ctx, time.Time{})
+		}
+	})
+	return h, func() {
+		cancel()
+		running.Wait()
+		h.Close()
+	}
+}
+
+// Close releases the inotify instance.
+func (h *Hub) Close() {
+	if h.fd >= 0 {
+		h.events.Close()
+		unix.Close(h.fd)
+	}
+}
+
+// readEvents waits until it has notified a reader, the deadline passes, or ctx is done. Changes to other files in the
+// same directories do not count as reads, so a busy log does not delay a quiet one next to it.
+func (h *Hub) readEvents(ctx context.Context, deadline time.Time) {
+	for h.pace.Wait(ctx, deadline) {
+		if n, err := unix.Read(h.fd, h.buf); err == nil && h.dispatch(h.buf[:n]) {
+			h.pace.RecordRead(float64(n) / float64(len(h.buf)))
+			return
+		}
+		if !deadline.IsZero() && time.Now().After(deadline) {
+			return
+		}
+	}
+}
+
+// waitForChange reports whether the log of w changes before the deadline passes or ctx is done.
+func (h *Hub) waitForChange(ctx context.Context, w *DirWatch, deadline time.Time) bool {
+	if h.fd >= 0 && !h.shared {
+		h.readEvents(ctx, deadline)
+		if len(w.changed) == 0 {
+			return false
+		}
+		<-w.changed
+		return true
+	}
+	select {
+	case <-w.changed:
+		return true
+	case <-ctx.Done():
+	case <-time.After(time.Until(deadline)):
+	}
+	return false
+}
+
+// dispatch notifies the readers that a sequence of struct inotify_event concerns, and reports whether there were any.
+func (h *Hub) dispatch(events []byte) (found bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for ne := binary.NativeEndian; len(events) >= unix.SizeofInotifyEvent; {
+		wd := int(int32(ne.Uint32(events)))
+		mask := ne.Uint32(events[4:])
+		end := unix.SizeofInotifyEvent + int(ne.Uint32(events[12:]))
+		name := bytes.TrimRight(events[unix.SizeofInotifyEvent:end], "\x00")
+		events = events[end:]
+		notify := func(readers map[*DirWatch]bool) {
+			for w := range readers {
+				w.notify(mask != unix.IN_MODIFY)
+				found = true
+			}
+		}
+		for n := 1; n <= len(name); n++ { // the names of rotated files start with that of the log
+			notify(h.dirs[wd][string(name[:n])])
+		}
+		if len(name) > 0 {
+			continue
+		}
+		for dir, logs := range h.dirs { // the directory itself has changed, or events were lost
+			if dir == wd || mask&unix.IN_Q_OVERFLOW != 0 {
+				for _, readers := range logs {
+					notify(readers)
+				}
+			}
+		}
+	}
+	return found
+}
+
+// watch makes the hub notify w of changes at the given locations, instead of those from the previous call.
+func (h *Hub) watch(w *DirWatch, locations []oldlogs.Location) {
+	if h.fd < 0 {
+		return
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	old := w.names
+	for _, n := range old {
+		delete(h.dirs[n.wd][n.base], w)
+	}
+	w.names = nil
+	for _, l := range locations {
+		// The kernel returns the existing watch descriptor unless the directory has been replaced.
+		wd, err := unix.InotifyAddWatch(h.fd, l.Dir, dirEvents|unix.IN_MASK_ADD)
+		if err != nil {
+			h.warnOnceLocked(l.Dir, err)
+			continue
+		}
+		if h.dirs[wd] == nil {
+			h.dirs[wd] = map[string]map[*DirWatch]bool{}
+		}
+		if h.dirs[wd][l.Base] == nil {
+			h.dirs[wd][l.Base] = map[*DirWatch]bool{}
+		}
+		h.dirs[wd][l.Base][w] = true
+		w.names = append(w.names, watchedName{wd, l.Base})
+	}
+	h.numReaders += min(len(w.names), 1) - min(len(old), 1)
+	for _, n := range old {
+		if len(h.dirs[n.wd][n.base]) == 0 {
+			delete(h.dirs[n.wd], n.base)
+		}
+		if len(h.dirs[n.wd]) == 0 {
+			delete(h.dirs, n.wd)
+			_, _ = unix.InotifyRmWatch(h.fd, uint32(n.wd)) // fails if the directory was deleted
+		}
+	}
+}
+
+func (h *Hub) warnOnceLocked(dir string, err error) {
+	if err == unix.ENOENT || err == unix.ENOTDIR || h.failedDirs[dir] { // the reader reports a missing log
+		return
+	}
+	h.failedDirs[dir] = true
+	h.log.Warn("cannot watch log directory; falling back to polling", "path", dir, "error", err, "hint", "raise fs.inotify.max_user_watches")
+}
+
+// pollInterval adjusts the interval at which a reader polls its log in case that inotify misses a change.
+func (h *Hub) pollInterval(d time.Duration) time.Duration {
+	if h.fd < 0 {
+		return min(d, 200*time.Millisecond)
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return max(d, time.Duration(h.numReaders)*2*time.Millisecond) // with thousands of files, each is polled less often
+}

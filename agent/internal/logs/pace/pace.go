@@ -1,0 +1,83 @@
+// Package pace decides when a log input is read: at once if it has been quiet, and at intervals if it is busy.
+//
+// A Pacer limits the rate of reads. FDWatch and Pipe apply it to sockets and pipes. Hub and DirWatch apply it to log
+// files, whose changes they learn from inotify or by polling.
+package pace
+
+import (
+	"context"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+)
+
+// These constants limit how often an input is read. Waking the agent for a batch takes as much CPU time as processing
+// dozens of lines.
+const (
+	// BatchInterval is the time between reads of an input that is constantly busy, and thus the longest delay of a line.
+	BatchInterval = 50 * time.Millisecond
+	// After a quieter period, up to burstReads reads are only burstInterval apart, so that the start of an attack is
+	// not delayed.
+	burstReads    = 60
+	burstInterval = 2 * time.Millisecond
+)
+
+// A Readiness reports when an input has something to read.
+type Readiness interface {
+	// IsReadable reports whether a read would not block.
+	IsReadable() bool
+	// WaitReadable returns false if the deadline passes first, or if the input is stopped. A zero deadline never passes.
+	WaitReadable(deadline time.Time) bool
+}
+
+// A Pacer decides when an input is read. It is a token bucket that gains one read per BatchInterval.
+type Pacer struct {
+	input Readiness
+
+	credit   time.Duration // content of the bucket; a read costs BatchInterval
+	lastRead time.Time
+	nextRead time.Time // earliest time of the next read
+	busy     bool      // the input last became readable before nextRead
+}
+
+// New returns a Pacer for an input that has been quiet.
+func New(input Readiness) *Pacer {
+	return &Pacer{input: input, credit: burstReads * BatchInterval, lastRead: time.Now()}
+}
+
+// Wait blocks until the input is readable and may be read. It returns false if ctx is done or the deadline passes.
+func (p *Pacer) Wait(ctx context.Context, deadline time.Time) bool {
+	// A busy input is not watched during the pause, because that would take a second wake-up for each batch.
+	if p.busy {
+		if !task.Sleep(ctx, time.Until(p.nextRead)) {
+			return false
+		}
+		if p.input.IsReadable() {
+			return true
+		}
+	}
+	ready := p.input.WaitReadable(deadline)
+	p.busy = ready && time.Now().Before(p.nextRead)
+	return ready && task.Sleep(ctx, time.Until(p.nextRead))
+}
+
+// RecordRead schedules the next read. fill is the fraction of the input's buffer that was in use, or 0 if the input has
+// no such limit. The pause is shortened to fill about a third of the buffer, because a full one blocks the writer.
+func (p *Pacer) RecordRead(fill float64) {
+	now := time.Now()
+	elapsed := now.Sub(p.lastRead)
+	p.lastRead = now
+	p.credit = max(0, min(p.credit+elapsed, burstReads*BatchInterval)-BatchInterval)
+	p.nextRead = now.Add(burstInterval)
+	if p.credit < BatchInterval {
+		p.nextRead = task.TickAfter(now, BatchInterval)
+	}
+	switch {
+	case fill >= 1: // the writer was blocked, so its rate is unknown
+		p.nextRead = now
+	case fill > 0 && elapsed < BatchInterval*2:
+		if limit := now.Add(time.Duration(float64(elapsed) / fill / 3)); limit.Before(p.nextRead) {
+			p.nextRead = limit
+		}
+	}
+}

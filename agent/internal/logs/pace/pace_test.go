@@ -1,0 +1,150 @@
+package pace
+
+import (
+	"context"
+	"io"
+	"os"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A scriptedInput receives lines at fixed times.
+type scriptedInput struct {
+	arrivals []time.Time // arrival times of the unread lines
+	watches  int         // number of calls of WaitReadable
+}
+
+// addLines schedules n lines that are gap apart, the first one pause after the last line or the current time.
+func (in *scriptedInput) addLines(pause time.Duration, n int, gap time.Duration) {
+	start := time.Now()
+	if len(in.arrivals) > 0 {
+		start = in.arrivals[len(in.arrivals)-1]
+	}
+	for i := range n {
+		in.arrivals = append(in.arrivals, start.Add(pause+time.Duration(i)*gap))
+	}
+}
+
+func (in *scriptedInput) IsReadable() bool {
+	return len(in.arrivals) > 0 && !in.arrivals[0].After(time.Now())
+}
+
+func (in *scriptedInput) WaitReadable(time.Time) bool {
+	if len(in.arrivals) == 0 {
+		return false
+	}
+	in.watches++
+	time.Sleep(time.Until(in.arrivals[0]))
+	return true
+}
+
+// readAll returns the size of each batch and the delay of each line. capacity is the size of the buffer, in lines.
+func (in *scriptedInput) readAll(ctx context.Context, capacity float64) (batches []int, delays []time.Duration) {
+	for p := New(in); p.Wait(ctx, time.Time{}); {
+		n := 0
+		for ; in.IsReadable(); n++ {
+			delays = append(delays, time.Since(in.arrivals[0]))
+			in.arrivals = in.arrivals[1:]
+		}
+		batches = append(batches, n)
+		p.RecordRead(float64(n) / capacity)
+	}
+	return batches, delays
+}
+
+const unlimitedCapacity = 1e9
+
+func TestPacerDoesNotDelayQuietInput(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var in scriptedInput
+		in.addLines(0, 500, 200*time.Millisecond)
+		if _, delays := in.readAll(t.Context(), unlimitedCapacity); slices.Max(delays) != 0 {
+			t.Errorf("a line was delayed by %v", slices.Max(delays))
+		}
+	})
+}
+
+func TestPacerBatchesBusyInput(t *testing.T) {
+	for _, rate := range []int{50, 500, 3000} {
+		synctest.Test(t, func(t *testing.T) {
+			var in scriptedInput
+			in.addLines(0, 60*rate, time.Second/time.Duration(rate))
+			batches, delays := in.readAll(t.Context(), unlimitedCapacity)
+			if limit := burstReads + int(time.Minute/BatchInterval) + 1; len(batches) > limit || in.watches > 2*burstReads {
+				t.Errorf("%d lines per second: %d reads (limit %d) and %d watches in a minute", rate, len(batches), limit, in.watches)
+			}
+			if slices.Max(delays) > BatchInterval {
+				t.Errorf("%d lines per second: a line was delayed by %v", rate, slices.Max(delays))
+			}
+		})
+	}
+}
+
+func TestPacerDoesNotDelayAttackAfterQuietPeriod(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const earlierLines = 5000
+		var in scriptedInput
+		in.addLines(0, earlierLines, time.Millisecond)
+		in.addLines(10*time.Second, 100, time.Millisecond)
+		_, delays := in.readAll(t.Context(), unlimitedCapacity)
+		if attack := delays[earlierLines:]; attack[0] != 0 || slices.Max(attack) > burstInterval {
+			t.Errorf("delays: %v", attack)
+		}
+	})
+}
+
+func TestPacerKeepsSmallBufferFromFilling(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const capacity = 11 // a Unix socket with the kernel's default queue length
+		var in scriptedInput
+		in.addLines(0, 30_000, time.Second/3000)
+		if batches, _ := in.readAll(t.Context(), capacity); slices.Max(batches) >= capacity {
+			t.Errorf("%d lines were queued", slices.Max(batches))
+		}
+	})
+}
+
+func TestPacedPipeDeliversDataAndEndsWithContext(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	pipe, writeEnd, err := NewPipe(ctx)
+	must(t, err)
+	defer pipe.Close()
+	defer writeEnd.Close()
+	want := make([]byte, 10*PipeCapacity)
+	go writeEnd.Write(want)
+	_, err = io.ReadFull(pipe, make([]byte, len(want)))
+	must(t, err)
+	go cancel()
+	if n, err := pipe.Read(make([]byte, 1)); n != 0 || err != io.EOF {
+		t.Errorf("after cancellation: %d, %v", n, err)
+	}
+}
+
+func TestWatchSeesDataThatArrivedAfterTimeout(t *testing.T) {
+	rd, wr, err := os.Pipe()
+	must(t, err)
+	defer rd.Close()
+	defer wr.Close()
+	w, err := WatchFD(t.Context(), int(rd.Fd()))
+	must(t, err)
+	defer w.Close()
+	if w.WaitReadable(time.Now().Add(5 * time.Millisecond)) {
+		t.Fatal("an empty pipe is readable")
+	}
+	_, err = wr.WriteString("x")
+	must(t, err)
+	time.Sleep(10 * time.Millisecond) // lets Go's poller consume the notification; the test also passes without that
+	if !w.WaitReadable(time.Now().Add(10 * time.Second)) {
+		t.Error("the data was missed")
+	}
+}

@@ -1,0 +1,198 @@
+package reread
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
+)
+
+// errScanStopped means that the consumer wants no more blocks.
+var errScanStopped = errors.New("scan stopped")
+
+const (
+	blockSize            = 4 << 20
+	precedingContextSize = 256 << 10
+	irrelevantHeadSize   = 16 << 10 // enough records to tell when a block starts
+)
+
+// reverseFileReader reads log files and their rotated files backwards.
+type reverseFileReader struct {
+	ctx            context.Context // context of the current search
+	id             string
+	paths          []string
+	isRelevant     func(raw []byte) bool
+	onError        func(error)
+	program        string // program that the container runs, for container logs
+	parseTimestamp stream.TimestampFunc
+}
+
+// blocks yields the blocks of all files, one file after the other.
+func (f *reverseFileReader) blocks(yield func(Block) bool) {
+	rotated, err := oldlogs.Rotated(f.paths, time.Time{})
+	if err != nil {
+		f.onError(err)
+	}
+	// A glob pattern may have matched a rotated file already.
+	rotated = slices.DeleteFunc(rotated, func(path string) bool { return slices.Contains(f.paths, path) })
+	for _, path := range slices.Concat(f.paths, rotated) {
+		err := f.scanFile(path, yield)
+		if errors.Is(err, errScanStopped) || f.ctx.Err() != nil {
+			return
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // a missing file has just been rotated
+			f.onError(fmt.Errorf("cannot read %s: %w", path, err))
+		}
+	}
+}
+
+// IsReadable reports whether any part of the log can be read. Right after a rotation, only rotated files may exist.
+func (f *reverseFileReader) isReadable() bool {
+	for _, path := range f.paths {
+		file, _, err := tail.OpenRegular(path)
+		if err == nil {
+			file.Close()
+			return true
+		}
+		if errors.Is(err, fs.ErrNotExist) && len(oldlogs.Predecessors(path)) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// scanFile yields the blocks of one file.
+func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error {
+	file, _, err := tail.OpenRegular(path)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	fi, err := file.Stat()
+	if err != nil {
+		return err
+	}
+
+	isCompressed := oldlogs.IsCompressed(path)
+	var format *record.Format
+	pass := func(lead, text []byte) bool {
+		if format == nil {
+			head := text // a compressed file is read from its start
+			if !isCompressed {
+				head, _ = tail.ReadHead(file) // after an error, the text is searched as it is
+			}
+			format = new(record.Detect(head))
+		}
+
+		b := Block{
+			InputID:   f.id,
+			Preceding: lead,
+			Text:      text,
+			Size:      len(text),
+			Relevant:  f.isRelevant(text),
+			refTime:   fi.ModTime(),
+		}
+		if *format != record.Plain {
+			f.decode(&b, *format)
+		}
+		return f.ctx.Err() == nil && yield(b)
+	}
+
+	if isCompressed {
+		return scanCompressed(f.ctx, file, path, pass)
+	}
+	return scanBackward(file, fi.Size(), pass)
+}
+
+// decode replaces the records of a block with their lines.
+func (f *reverseFileReader) decode(b *Block, format record.Format) {
+	if !b.Relevant {
+		b.Preceding = nil
+		b.Text = b.Text[:min(len(b.Text), irrelevantHeadSize)]
+	}
+
+	decoder := record.NewDecoder(record.NewZoneDetector(f.parseTimestamp, nil), record.Options{Program: f.program})
+	decode := func(line []byte) (record.Line, error) { return decoder.Decode(format, bytes.TrimRight(line, "\r\n")) }
+	b.Preceding, b.precedingRefTimes = decodeAll(bytes.Lines(b.Preceding), decode)
+	b.Text, b.textRefTimes = decodeAll(bytes.Lines(b.Text), decode)
+}
+
+// scanBackward reads f from the end and calls yield for each block of whole lines.
+func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) error {
+	buf := make([]byte, min(end, precedingContextSize+blockSize))
+	for end > 0 {
+		start := max(0, end-int64(len(buf)))
+		n, err := f.ReadAt(buf[:end-start], start)
+		if err != nil && err != io.EOF {
+			return err
+		}
+		b := buf[:n]
+		lead := 0
+		if start > 0 {
+			b = b[bytes.IndexByte(b, '\n')+1:] // skip the partial first line
+			lead = nextLineStart(b, precedingContextSize)
+		}
+		if !yield(b[:lead], b[lead:]) {
+			return errScanStopped
+		}
+		end = start + int64(n-len(b)+lead)
+		if lead == 0 {
+			end = start // reached the start of the file, or a line as long as a block
+		}
+	}
+	return nil
+}
+
+// nextLineStart returns the offset of the first line in b that starts after offset at, or 0 if there is none.
+func nextLineStart(b []byte, at int) int {
+	if at >= len(b) {
+		return 0
+	}
+	if i := bytes.IndexByte(b[at:], '\n'); i >= 0 && at+i+1 < len(b) {
+		return at + i + 1
+	}
+	return 0
+}
+
+// scanCompressed decompresses f from the start and calls yield for each block of whole lines.
+func scanCompressed(ctx context.Context, f *os.File, name string, yield func(lead, text []byte) bool) error {
+	in, err := oldlogs.Decompress(ctx, f, name)
+	if err != nil {
+		return err
+	}
+	buf := make([]byte, precedingContextSize+blockSize)
+	lead, have := 0, 0
+	for {
+		n, err := io.ReadFull(in, buf[have:])
+		have += n
+		whole := bytes.LastIndexByte(buf[:have], '\n') + 1
+		atEnd := err == io.EOF || err == io.ErrUnexpectedEOF
+		if atEnd || err == nil && whole <= lead {
+			whole = have // reached the end of the file, or a line as long as a block
+		}
+		if whole > lead && !yield(buf[:lead], buf[lead:whole]) {
+			return errScanStopped
+		}
+		if atEnd {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		from := nextLineStart(buf[:whole], max(0, whole-precedingContextSize))
+		if from == 0 {
+			from = whole
+		}
+		lead, have = whole-from, copy(buf, buf[from:have])
+	}
+}

@@ -1,0 +1,138 @@
+package stream
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
+)
+
+// These constants define the version and the size limits of a checkpoint.
+const (
+	checkpointVersion  = 1
+	maxCheckpointSize  = 64 << 10
+	maxCheckpointFiles = 128
+	maxCursorLen       = 1024
+	MaxHeadSize        = 256 // number of bytes at the start of a file that are hashed
+	headHashDigits     = 32  // number of hex digits of the hash that are stored
+)
+
+// ErrBadCheckpoint is wrapped by every error about an unusable checkpoint.
+var ErrBadCheckpoint = errors.New("invalid checkpoint")
+
+// Checkpoint is the read position of an input: either positions in files or a journal cursor. It is stored as at most
+// 64 KiB of JSON:
+//
+//	{"v":1,"time":1795316820674122,"files":[{"dev":2049,"ino":131,"off":5120,"n":256,"head":"9f86d081884c7d65..."}]}
+//	{"v":1,"time":1795316820674122,"cursor":"s=aa5d66...;i=3;b=eb9d18...;m=31170de6;t=660d4c55c8fb2;x=36e846a2247fd1da"}
+//
+// It lists several files while a rotated file is still being read. If a journal checkpoint has no cursor, all records
+// after Time are unread.
+type Checkpoint struct {
+	Version int `json:"v"`
+	// Time is the time of the newest journal record or of the last complete poll of the files, in Unix microseconds.
+	Time   int64      `json:"time"`
+	Files  []Position `json:"files,omitempty"`
+	Cursor string     `json:"cursor,omitempty"`
+	// Zones holds the detected time zone of each program in the log. It is set only if some zone differs from the
+	// host's. Version 0.1.0 rejects a checkpoint with this field.
+	Zones map[string]int `json:"zones,omitempty"`
+}
+
+// Position is an offset in a specific file. The file is identified by a hash of its first bytes, because inode numbers
+// are quickly reused after a file is deleted.
+type Position struct {
+	Dev    uint64 `json:"dev"`
+	Ino    uint64 `json:"ino"`
+	Offset int64  `json:"off"`
+	N      int    `json:"n"` // number of leading bytes that were hashed
+	// Fingerprint is the encoded fingerprint of the lines before Offset; it may be empty. Releases up to 0.4.0 reject
+	// unknown keys, but ignore case and use the last value of a key. They accept this field, and so keep their position
+	// after a downgrade, because it is named like Head and precedes it.
+	Fingerprint string `json:"HEAD,omitempty"`
+	Head        string `json:"head"` // first half of the SHA-256 of the file's first N bytes; empty if N is 0
+}
+
+// Encode returns the JSON encoding of m. It runs for every batch, so it avoids reflection in the usual case.
+func (m Checkpoint) Encode() []byte {
+	m.Version = checkpointVersion
+	if len(m.Files) > 1 || m.Cursor != "" || len(m.Zones) > 0 {
+		b, _ := json.Marshal(m) // cannot fail: the struct holds only numbers and strings
+		return b
+	}
+	b := strconv.AppendInt(append(make([]byte, 0, 320), `{"v":`...), checkpointVersion, 10)
+	b = strconv.AppendInt(append(b, `,"time":`...), m.Time, 10)
+	for _, p := range m.Files {
+		b = strconv.AppendUint(append(b, `,"files":[{"dev":`...), p.Dev, 10)
+		b = strconv.AppendUint(append(b, `,"ino":`...), p.Ino, 10)
+		b = strconv.AppendInt(append(b, `,"off":`...), p.Offset, 10)
+		b = strconv.AppendInt(append(b, `,"n":`...), int64(p.N), 10)
+		if p.Fingerprint != "" {
+			b = append(append(append(b, `,"HEAD":"`...), p.Fingerprint...), '"')
+		}
+		b = append(append(append(b, `,"head":"`...), p.Head...), `"}]`...)
+	}
+	return append(b, '}')
+}
+
+// Timestamp returns m.Time as a time.
+func (m Checkpoint) Timestamp() time.Time { return time.UnixMicro(m.Time) }
+
+// DecodeCheckpoint parses and validates a checkpoint in its JSON encoding.
+func DecodeCheckpoint(b []byte) (Checkpoint, error) {
+	if len(b) > maxCheckpointSize {
+		return Checkpoint{}, fmt.Errorf("%w: too large (%d bytes)", ErrBadCheckpoint, len(b))
+	}
+	var m Checkpoint
+	d := json.NewDecoder(bytes.NewReader(b))
+	d.DisallowUnknownFields()
+	if err := d.Decode(&m); err != nil {
+		return Checkpoint{}, fmt.Errorf("%w: %v", ErrBadCheckpoint, err)
+	}
+	if _, err := d.Token(); err != io.EOF {
+		return Checkpoint{}, fmt.Errorf("%w: trailing data", ErrBadCheckpoint)
+	}
+	switch {
+	case m.Version != checkpointVersion:
+		return Checkpoint{}, fmt.Errorf("%w: version %d, want %d", ErrBadCheckpoint, m.Version, checkpointVersion)
+	case m.Time < 0:
+		return Checkpoint{}, fmt.Errorf("%w: negative time %d", ErrBadCheckpoint, m.Time)
+	case len(m.Files) > maxCheckpointFiles:
+		return Checkpoint{}, fmt.Errorf("%w: too many files (%d)", ErrBadCheckpoint, len(m.Files))
+	case len(m.Files) > 0 && m.Cursor != "":
+		return Checkpoint{}, fmt.Errorf("%w: contains both file positions and a journal cursor", ErrBadCheckpoint)
+	case !record.ValidZones(m.Zones):
+		return Checkpoint{}, fmt.Errorf("%w: invalid time zone data", ErrBadCheckpoint)
+	case !ValidCursor(m.Cursor):
+		return Checkpoint{}, fmt.Errorf("%w: malformed cursor %.40q", ErrBadCheckpoint, m.Cursor)
+	}
+	for _, p := range m.Files {
+		digits, err := hex.DecodeString(p.Head)
+		if err != nil || p.Offset < 0 || p.N < 0 || p.N > MaxHeadSize || (p.N > 0) != (len(digits) == headHashDigits/2) || (p.N == 0 && p.Head != "") {
+			return Checkpoint{}, fmt.Errorf("%w: malformed position (inode %d, offset %d)", ErrBadCheckpoint, p.Ino, p.Offset)
+		}
+	}
+	return m, nil
+}
+
+// ValidCursor reports whether s is safe to pass to journalctl: it must be empty, or printable ASCII without spaces.
+func ValidCursor(s string) bool {
+	return len(s) <= maxCursorLen && !strings.ContainsFunc(s, func(c rune) bool { return c <= ' ' || c >= 0x7f })
+}
+
+// HeadHash returns the value of Position.Head for a file that starts with head.
+func HeadHash(head []byte) string {
+	if len(head) == 0 {
+		return ""
+	}
+	sum := sha256.Sum256(head)
+	return hex.EncodeToString(sum[:])[:headHashDigits]
+}

@@ -1,0 +1,152 @@
+package stream
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
+)
+
+// An Output collects the lines of one call of Input.Run, delivers them in batches, and reports the input's progress and
+// errors.
+type Output struct {
+	InputID     string
+	out         chan<- Batch
+	Log         *slog.Logger
+	Status      *StatusHolder
+	suppression suppressionMonitor
+
+	buf      []byte         // lines of the next batch
+	lineEnds []int          // end offset of each line in buf
+	zone     *time.Location // time zone of the lines' timestamps; nil means the host's zone
+
+	CaughtUp        bool   // the last batch reached the end of the log
+	LastLoggedError string // the most recently logged error
+
+	// Counts that are not yet added to Status.
+	deliveredLines, TruncatedLines, suppressedMessages uint64
+}
+
+// NewOutput returns an Output that sends the batches of the input with the given ID to out.
+func NewOutput(id string, out chan<- Batch, log *slog.Logger, status *StatusHolder) Output {
+	return Output{InputID: id, out: out, Log: log, Status: status, suppression: suppressionMonitor{log: log, input: id}}
+}
+
+// PendingLines returns the number of lines in the next batch.
+func (o *Output) PendingLines() int { return len(o.lineEnds) }
+
+// PendingBytes returns the size of the lines in the next batch.
+func (o *Output) PendingBytes() int { return len(o.buf) }
+
+// HasRoom reports whether a line of n bytes fits into the batch.
+func (o *Output) HasRoom(n int) bool {
+	return len(o.lineEnds) < MaxBatchLines && (len(o.lineEnds) == 0 || len(o.buf)+n <= MaxBatchBytes)
+}
+
+// Accepts reports whether a line in the given time zone may be added to the batch. All lines of a batch must have the
+// same time zone.
+func (o *Output) Accepts(line []byte, zone *time.Location) bool {
+	return o.HasRoom(len(line)) && (len(o.lineEnds) == 0 || o.zone == zone)
+}
+
+// Add appends a line to the next batch.
+func (o *Output) Add(line []byte, zone *time.Location) {
+	o.zone = zone
+	o.buf = append(o.buf, line...)
+	o.lineEnds = append(o.lineEnds, len(o.buf))
+	o.suppressedMessages += o.suppression.checkLine(record.SkipPRI(line), time.Now())
+}
+
+// CountSkipped counts a record for which a record.Decoder has returned an error in place of a line.
+func (o *Output) CountSkipped(err error) {
+	switch err {
+	case record.ErrDamaged:
+		o.Status.Update(func(s *Status) { s.Truncated++ })
+	case record.ErrUntrusted:
+		o.Status.Update(func(s *Status) { s.Untrusted++ })
+	case record.ErrForgeable:
+		o.Status.Update(func(s *Status) { s.LoginIgnoredAt = time.Now() })
+	}
+}
+
+// TakeBatch returns the collected lines and starts a new batch. end indicates that the end of the log was reached.
+func (o *Output) TakeBatch(end bool) Batch {
+	b := Batch{Input: o.InputID, CaughtUp: end, ReadTime: time.Now()}
+	if o.zone != nil {
+		b.ReadTime = b.ReadTime.In(o.zone)
+	}
+	b.Lines = slices.Grow(b.Lines, len(o.lineEnds))
+	start := 0
+	for _, end := range o.lineEnds {
+		b.Lines = append(b.Lines, o.buf[start:end:end])
+		start = end
+	}
+	o.buf = nil
+	o.lineEnds = o.lineEnds[:0]
+	return b
+}
+
+// HasNews reports whether b has lines, or is the first batch to reach the end of the log.
+func (o *Output) HasNews(b *Batch) bool { return len(b.Lines) > 0 || b.CaughtUp && !o.CaughtUp }
+
+// Deliver sends b with the checkpoint that covers its lines. It fails only if ctx is done.
+func (o *Output) Deliver(ctx context.Context, b Batch, m Checkpoint) error {
+	b.Checkpoint = m.Encode()
+	if !Send(ctx, o.out, b) {
+		return ctx.Err()
+	}
+	o.CaughtUp = b.CaughtUp
+	o.deliveredLines += uint64(len(b.Lines))
+	return nil
+}
+
+// ReportProgress adds the pending counts to Status, and applies update in the same step.
+func (o *Output) ReportProgress(update func(*Status)) {
+	o.Status.Update(func(s *Status) {
+		s.Lines += o.deliveredLines
+		s.Truncated += o.TruncatedLines
+		s.Suppressed += o.suppressedMessages
+		if o.deliveredLines > 0 {
+			s.LastLineAt = time.Now()
+		}
+		update(s)
+	})
+	o.deliveredLines = 0
+	o.TruncatedLines = 0
+	o.suppressedMessages = 0
+}
+
+// ReportFailure shows err and detail in Status. It logs message unless err repeats the previous error.
+func (o *Output) ReportFailure(message, detail string, err error) {
+	text := hint.Text(err)
+	if text != o.LastLoggedError {
+		o.Log.Warn(message, "input", o.InputID, "error", err, "hint", hint.Of(err))
+		o.LastLoggedError = text
+	}
+	o.Status.Update(func(s *Status) {
+		s.State = Failed
+		s.Detail = detail
+		s.LastError = text
+	})
+}
+
+// ReportRecovery logs that the input is read again, if a failure was logged before.
+func (o *Output) ReportRecovery() {
+	if o.LastLoggedError != "" {
+		o.Log.Info("following", "input", o.InputID)
+		o.LastLoggedError = ""
+	}
+}
+
+// ReportStop sets the state to Stopped, unless the input has failed or ended.
+func (o *Output) ReportStop() {
+	o.Status.Update(func(s *Status) {
+		if s.State != Failed && s.State != Ended {
+			s.State = Stopped
+			s.Detail = ""
+		}
+	})
+}

@@ -1,0 +1,133 @@
+// Package stream defines what all log inputs have in common. An Input delivers complete lines in batches to a single
+// consumer and does not interpret them. Packages tail, journal, docker and syslog implement Input with the help of
+// Output.
+//
+// Each Batch carries a checkpoint that covers all lines up to the end of the batch. The consumer should commit it
+// together with the effects of those lines, and pass the last committed checkpoint to Run after a restart. No line is
+// then lost or counted twice, apart from the exceptions that each input documents.
+//
+//	in := tail.NewFile("/var/log/mail.log", tail.FileOptions{Log: log})
+//	out := make(chan stream.Batch)
+//	go func() { done <- in.Run(ctx, checkpoint, out) }()
+//	for b := range out { process(b.Lines); commit(b.Input, b.Checkpoint) }
+package stream
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
+)
+
+// These constants limit the size of a batch and of a line. Lines longer than MaxLine bytes are truncated. Batches are
+// small because all state changes from one batch are written to disk together, which blocks other work.
+const (
+	MaxBatchLines = 512
+	MaxBatchBytes = 1 << 20
+	MaxLine       = 64 << 10
+)
+
+// These are the values of Status.State.
+const (
+	Stopped   = "stopped"   // Run is not running
+	Waiting   = "waiting"   // there is nothing to read yet; Detail describes what is missing
+	Reading   = "reading"   // the input is reading its backlog
+	Following = "following" // the input is at the end; new lines are delivered within pace.BatchInterval
+	Failed    = "failed"    // reading failed with LastError and is retried until it succeeds
+	Ended     = "ended"     // standard input was closed, so no more lines can arrive
+)
+
+// Batch is a sequence of complete lines from one input. The receiver owns its memory.
+type Batch struct {
+	Input      string    // input ID, e.g. "file:/var/log/mail.log"; the key for storing Checkpoint
+	Parent     string    // ID of the enclosing glob or container, e.g. "file:/var/log/exim4/*log", if any
+	Lines      [][]byte  // lines without newlines; empty if only Checkpoint or CaughtUp changed
+	Checkpoint []byte    // position after these lines; nil means that the stored checkpoint can be deleted
+	CaughtUp   bool      // the end of the input was reached with this batch
+	ReadTime   time.Time // when the batch was read, in the time zone of the log's timestamps
+}
+
+// Send sends b to out. It returns false if ctx is done first.
+func Send(ctx context.Context, out chan<- Batch, b Batch) bool {
+	select {
+	case out <- b:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// PositiveOr returns v if it is positive, and def otherwise.
+func PositiveOr[T int | int64 | time.Duration](v, def T) T {
+	if v > 0 {
+		return v
+	}
+	return def
+}
+
+// Status describes the state of an input. Its counters start at zero when the process starts.
+type Status struct {
+	Input               string
+	State               string    // Stopped, Waiting, Reading, Following, Failed or Ended
+	Detail              string    // human-readable detail, e.g. "waiting for /var/log/mail.log to appear"
+	Lag                 int64     // bytes not yet delivered (for files, and for standard input if it is a pipe)
+	Lines               uint64    // number of lines delivered
+	Truncated           uint64    // number of lines over 64 KiB and of journal records too large to read
+	Suppressed          uint64    // messages that rsyslog or journald reported as dropped; a notice without a number counts as 1
+	Untrusted           uint64    // journal records and datagrams ignored because their sender is not a trusted user
+	Dropped             uint64    // datagrams that the kernel dropped because the receive buffer was full (UDP only)
+	Missing             bool      // the path does not exist, or no file matches the pattern
+	HiddenByProtectHome bool      // the file is missing because ProtectHome hides its directory from the agent
+	CRLineEnds          bool      // the first or the last lines end in CR without LF, so they are not read as lines
+	ExcessFiles         int       // number of matching files that are not followed because of GlobOptions.MaxFiles
+	LossDetectedAt      time.Time // when the input detected that lines from before startup were lost, or zero
+	LoginIgnoredAt      time.Time // when a container's login line was last ignored because clients can forge it, or zero
+	TimeZoneNote        string    // human-readable note on timestamps that are not in the host's time zone, if any
+	LastLineAt          time.Time
+	LastError           string
+}
+
+// Input is a source of log lines. Only one Run may be active at a time. Status may be called from any goroutine.
+type Input interface {
+	// Run sends batches to out until ctx is done, and then returns nil. It returns an error only for problems that
+	// retrying cannot fix. checkpointData is the last committed checkpoint, or nil.
+	Run(ctx context.Context, checkpointData []byte, out chan<- Batch) error
+	Status() Status
+	// ID returns an identifier that is stable across restarts.
+	ID() string
+}
+
+// StatusHolder guards an input's Status with a mutex.
+type StatusHolder struct {
+	mu      sync.Mutex
+	current Status
+}
+
+// Set replaces the status.
+func (b *StatusHolder) Set(s Status) { b.Update(func(current *Status) { *current = s }) }
+
+// Update calls fn with the status while it holds the lock.
+func (b *StatusHolder) Update(fn func(*Status)) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	fn(&b.current)
+}
+
+// Get returns a copy of the status.
+func (b *StatusHolder) Get() Status {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.current
+}
+
+// TimestampFunc parses the timestamp of a line.
+type TimestampFunc = record.TimestampFunc
+
+// Later returns the later of two times.
+func Later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}

@@ -1,0 +1,110 @@
+package stream
+
+import (
+	"bytes"
+	"log/slog"
+	"time"
+)
+
+// suppressionMonitor detects notices from syslog daemons that messages were dropped by rate limiting, which mostly
+// happens during an attack.
+type suppressionMonitor struct {
+	log             *slog.Logger
+	input           string
+	lastWarning     time.Time
+	unreportedDrops uint64 // messages dropped since the last warning
+}
+
+// checkLine returns the number of dropped messages that line reports, and logs a warning at most once a minute.
+func (w *suppressionMonitor) checkLine(line []byte, now time.Time) uint64 {
+	n, setting := parseSuppressionNotice(line)
+	if n == 0 {
+		return 0
+	}
+	w.unreportedDrops += n
+	if now.Sub(w.lastWarning) >= time.Minute {
+		w.log.Warn("log is incomplete: messages were dropped by rate limiting", "input", w.input,
+			"dropped", w.unreportedDrops, "hint", setting)
+		w.lastWarning = now
+		w.unreportedDrops = 0
+	}
+	return n
+}
+
+const (
+	journaldRateLimitHint = "set RateLimitBurst=0 in /etc/systemd/journald.conf, or LogRateLimitBurst=0 in the mail server's unit"
+	rsyslogRateLimitHint  = "set SysSock.RateLimit.Interval=\"0\" for imuxsock ($SystemLogRateLimitInterval 0 in old syntax; " +
+		"RateLimit.Interval for imjournal) in /etc/rsyslog.conf"
+)
+
+// parseSuppressionNotice returns the number of dropped messages that line reports, and a hint about the setting to
+// change. It returns 0 for any other line. These notices have been observed:
+//
+//	systemd-journald[321]: Suppressed 1432 messages from postfix@-.service
+//	rsyslogd: imuxsock[pid 4711]: begin to drop messages due to rate-limiting
+//	rsyslogd-2177: imuxsock lost 60 messages from pid 12 due to rate-limiting
+//	rsyslogd: imjournal: 1432 messages lost due to rate-limiting (20000 allowed within 600 seconds)
+//
+// Lines with other tags are not searched, so they cost almost nothing. A local user can forge such a line in a file,
+// but that only causes a warning.
+func parseSuppressionNotice(line []byte) (uint64, string) {
+	rest := skipTimeAndHost(line)
+	switch {
+	case bytes.HasPrefix(rest, []byte("rsyslogd")):
+		if !bytes.Contains(rest, []byte("rate-limiting")) {
+			return 0, ""
+		}
+		return max(1, numberBefore(rest, " messages")), rsyslogRateLimitHint
+	case bytes.HasPrefix(rest, []byte("systemd-journal")):
+		_, msg, ok := bytes.Cut(rest, []byte(": Suppressed "))
+		if !ok {
+			return 0, ""
+		}
+		return max(1, numberBefore(msg, " messages")), journaldRateLimitHint
+	}
+	return 0, ""
+}
+
+// skipTimeAndHost returns a syslog line without its timestamp (ISO 8601 or RFC 3164) and host name, or nil if it does
+// not recognize the header.
+func skipTimeAndHost(line []byte) []byte {
+	if len(line) < 20 {
+		return nil
+	}
+	if c := line[0]; c >= '0' && c <= '9' {
+		i := bytes.IndexByte(line[:min(len(line), 40)], ' ')
+		if i < 0 {
+			return nil
+		}
+		line = line[i+1:]
+	} else if c >= 'A' && c <= 'Z' && line[3] == ' ' && line[15] == ' ' {
+		line = line[16:]
+	} else {
+		return nil
+	}
+	i := bytes.IndexByte(line[:min(len(line), 256)], ' ')
+	if i < 0 {
+		return nil
+	}
+	return line[i+1:]
+}
+
+// numberBefore returns the decimal number directly before word, capped at 1e9, or 0 if there is none.
+func numberBefore(b []byte, word string) uint64 {
+	i := bytes.Index(b, []byte(word))
+	if i < 0 {
+		return 0
+	}
+	start := i
+	for start > 0 && b[start-1] >= '0' && b[start-1] <= '9' {
+		start--
+	}
+	var n uint64
+	for _, c := range b[start:i] {
+		n = n*10 + uint64(c-'0')
+		if n > 1e9 {
+			return 1e9
+		}
+	}
+	return n
+}

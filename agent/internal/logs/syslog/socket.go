@@ -1,0 +1,221 @@
+package syslog
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// listen creates and binds the socket.
+func (r *syslogReader) listen() error {
+	if r.input.network == "udp" {
+		return r.listenUDP()
+	}
+	path := r.input.address
+	old := syscall.Umask(0o022) // the unit's umask denies all access, but the syslog daemon must reach the socket
+	err := os.MkdirAll(filepath.Dir(path), 0o755)
+	syscall.Umask(old)
+	if err != nil {
+		return fmt.Errorf("cannot create the syslog socket directory: %w", err)
+	}
+	if fi, err := os.Lstat(path); err == nil {
+		if fi.Mode()&os.ModeSocket == 0 {
+			return hint.New("use a path that does not exist yet", "cannot listen on %s: path exists and is not a socket", path)
+		}
+		if c, err := net.Dial("unixgram", path); err == nil {
+			c.Close()
+			return hint.New("stop the other process, or use another path", "cannot listen on %s: socket is in use by another process", path)
+		} else if !errors.Is(err, syscall.ECONNREFUSED) {
+			return hint.New("use a path that does not exist yet", "cannot listen on %s: path exists: %w", path, err)
+		}
+		if err := os.Remove(path); err != nil {
+			return fmt.Errorf("cannot remove stale syslog socket: %w", err)
+		}
+	}
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return fmt.Errorf("cannot create syslog socket: %w", err)
+	}
+	// SO_PASSCRED must be set before bind, so that every datagram carries its sender's credentials.
+	if err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1); err == nil {
+		err = r.bind(fd, path)
+	}
+	if err != nil {
+		unix.Close(fd)
+		return hint.New("check that the agent may write to the directory; under systemd, use a path in /run/mxshield or in the unit's ReadWritePaths", "cannot listen on %s: %w", path, err)
+	}
+	r.fd = fd
+	return nil
+}
+
+// GroupDir returns the directory in which the syslog socket is created if the agent's user is not a member of the group
+// that must own the socket. New files in that directory inherit the group (inode_init_owner in the kernel's
+// fs/inode.c), and the socket is then moved to its final path. The directory is created as root, by `mxshield-agent
+// own`.
+func GroupDir(socket, group string) string {
+	return filepath.Join(filepath.Dir(socket), ".group-"+group)
+}
+
+// bind binds fd to path. Only root can use the socket until its group is set.
+func (r *syslogReader) bind(fd int, path string) error {
+	// bind(2) creates the socket file with the mode of fd.
+	if err := unix.Fchmod(fd, 0o600); err != nil {
+		return err
+	}
+	made := path
+	dir := GroupDir(path, r.input.opts.Group)
+	if _, err := os.Stat(dir); err == nil {
+		made = filepath.Join(dir, filepath.Base(path))
+		_ = os.Remove(made) // a killed agent may have left a socket there
+	}
+	if err := unix.Bind(fd, &unix.SockaddrUnix{Name: made}); err != nil {
+		return err
+	}
+	if err := os.Rename(made, path); err != nil {
+		return err
+	}
+	gid := -1
+	if g, err := user.LookupGroup(r.input.opts.Group); err == nil {
+		if n, err := strconv.Atoi(g.Gid); err == nil {
+			gid = n
+		}
+	} else {
+		r.Log.Warn("group does not exist; only root can write to the syslog socket", "input", r.InputID, "group", r.input.opts.Group)
+	}
+	fi, err := os.Lstat(path)
+	if err == nil && int(fi.Sys().(*syscall.Stat_t).Gid) != gid { // the group may already be inherited from GroupDir
+		err = os.Lchown(path, -1, gid)
+	}
+	if err == nil {
+		err = os.Chmod(path, 0o660)
+	}
+	if err == nil {
+		r.ino, err = lstatInode(path)
+	}
+	if err != nil {
+		os.Remove(path)
+	}
+	return err
+}
+
+func (r *syslogReader) listenUDP() error {
+	c, err := r.input.opts.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.MustParseAddrPort(r.input.address)))
+	if err != nil {
+		return hint.New("check whether another process is using the port", "%w", err)
+	}
+	defer c.Close()
+	fd := -1
+	raw, err := c.SyscallConn()
+	if err == nil {
+		cerr := raw.Control(func(c uintptr) { fd, err = unix.FcntlInt(c, unix.F_DUPFD_CLOEXEC, 0) })
+		err = errors.Join(err, cerr)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot create syslog socket: %w", err)
+	}
+	// SO_RCVBUFFORCE may exceed net.core.rmem_max, and needs CAP_NET_ADMIN.
+	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, r.input.opts.BufferSize) != nil {
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, r.input.opts.BufferSize)
+	}
+	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RXQ_OVFL, 1); err != nil {
+		unix.Close(fd)
+		return fmt.Errorf("cannot enable the socket's drop counter: %w", err)
+	}
+	// Count drops from zero, even though a socket that systemd kept across a restart still has the previous agent's
+	// drop count. Older drops are then reported twice, but drops during the restart are not missed.
+	r.fd = fd
+	r.kernelDrops = 0
+	return nil
+}
+
+func (r *syslogReader) close() {
+	if ino, err := lstatInode(r.input.address); r.input.network == "unixgram" && err == nil && ino == r.ino {
+		os.Remove(r.input.address)
+	}
+	unix.Close(r.fd)
+}
+
+func lstatInode(path string) (uint64, error) {
+	var st unix.Stat_t
+	err := unix.Lstat(path, &st)
+	return st.Ino, err
+}
+
+// parseAncillary parses the control messages of a datagram. It returns the sender's UID, records the kernel's drop
+// count, and closes any file descriptors that were passed.
+func (r *syslogReader) parseAncillary(oob []byte) (uid uint32, ok bool) {
+	if len(oob) == 0 {
+		return 0, false
+	}
+	msgs, err := unix.ParseSocketControlMessage(oob)
+	if err != nil {
+		return 0, false
+	}
+	for i := range msgs {
+		m := &msgs[i]
+		if m.Header.Level != unix.SOL_SOCKET {
+			continue
+		}
+		switch m.Header.Type {
+		case unix.SCM_CREDENTIALS:
+			if len(m.Data) < unix.SizeofUcred {
+				continue
+			}
+			if c, err := unix.ParseUnixCredentials(m); err == nil {
+				uid = c.Uid
+				ok = true
+			}
+		case unix.SCM_RIGHTS:
+			fds, _ := unix.ParseUnixRights(m)
+			for _, fd := range fds {
+				unix.Close(fd)
+			}
+		case unix.SO_RXQ_OVFL:
+			if len(m.Data) >= 4 {
+				now := binary.NativeEndian.Uint32(m.Data)
+				r.dropped += uint64(now - r.kernelDrops) // the unsigned subtraction handles counter wraparound
+				r.kernelDrops = now
+			}
+		}
+	}
+	return uid, ok
+}
+
+func fromLoopback(sa unix.Sockaddr) bool {
+	switch a := sa.(type) {
+	case *unix.SockaddrInet4:
+		return netip.AddrFrom4(a.Addr).IsLoopback()
+	case *unix.SockaddrInet6:
+		return netip.AddrFrom16(a.Addr).Unmap().IsLoopback()
+	}
+	return false
+}
+
+// maxQueuedDatagrams and maxQueuedBytes are about what fits into a socket buffer of the default size, 208 KiB. On a Unix
+// socket, the sender's buffer is the limit.
+const maxQueuedDatagrams, maxQueuedBytes = 160, 64 << 10
+
+// queueCapacity returns the number of datagrams that can wait in the socket before a sender blocks or loses some.
+func (r *syslogReader) queueCapacity() int {
+	if r.input.network == "udp" {
+		return maxQueuedDatagrams
+	}
+	b, _ := os.ReadFile("/proc/sys/net/unix/max_dgram_qlen")
+	n, err := strconv.Atoi(strings.TrimSpace(string(b)))
+	if err != nil {
+		n = 10 // the kernel's default; systemd raises it to 512
+	}
+	return min(n+1, maxQueuedDatagrams)
+}

@@ -1,0 +1,294 @@
+// Package syslog receives log lines on a Unix datagram socket or over UDP.
+package syslog
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/logs/daemons"
+	"github.com/mxshield/mxshield/agent/internal/logs/pace"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
+)
+
+// Options configures an Input. Zero values select the defaults.
+type Options struct {
+	Users          []string             // trusted senders besides root; default: all mail server users and "syslog"
+	TrustedUIDs    []uint32             // UIDs of the trusted senders; overrides root and Users
+	Passwd         string               // path of the user database; default /etc/passwd
+	Group          string               // group that may write to the socket; default mxshield
+	RetryInterval  time.Duration        // how often to retry creating the socket and to check that it still exists; default 1 s
+	BufferSize     int                  // receive buffer size in bytes, subject to kernel limits; default 8 MiB
+	ParseTimestamp stream.TimestampFunc // parses timestamps to detect the senders' time zones; optional
+	Log            *slog.Logger         // logger; default: discard
+	// ListenUDP opens the socket if the network is "udp". The default is net.ListenUDP.
+	ListenUDP func(network string, at *net.UDPAddr) (*net.UDPConn, error)
+}
+
+// Input reads datagrams that each carry one RFC 3164 or RFC 5424 message, with or without <PRI>:
+//
+//	<22>Jan 31 12:00:00 mx1 postfix/smtpd[4711]: connect from unknown[192.0.2.1]
+//	<22>1 2026-01-31T12:00:00.123456Z mx1 postfix/smtpd 4711 - - connect from unknown[192.0.2.1]
+//
+// On a Unix socket, only datagrams from trusted users are accepted, based on the credentials that the kernel attaches.
+// Status.Untrusted counts the others. A syslog daemon is a trusted user, so its rules decide which lines from local
+// users are forwarded. Senders block while the agent is busy.
+//
+// Over UDP, any local user can send lines, and only loopback addresses are allowed. Status.Dropped counts the datagrams
+// that the kernel drops because they arrive too fast.
+//
+// Datagrams are lost if they are sent while the agent is down, or are uncommitted when it is killed.
+type Input struct {
+	network, address string
+	opts             Options
+	status           stream.StatusHolder
+}
+
+// New returns an input for network "unixgram" with a path, or for "udp" with a loopback address and port.
+func New(network, address string, opts Options) *Input {
+	if opts.Users == nil {
+		opts.Users = append(daemons.Users(), "syslog")
+	}
+	opts.Passwd = cmp.Or(opts.Passwd, "/etc/passwd")
+	opts.Group = cmp.Or(opts.Group, "mxshield")
+	opts.RetryInterval = stream.PositiveOr(opts.RetryInterval, time.Second)
+	opts.BufferSize = stream.PositiveOr(opts.BufferSize, 8<<20)
+	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
+	if opts.ListenUDP == nil {
+		opts.ListenUDP = net.ListenUDP
+	}
+	s := &Input{network: network, address: address, opts: opts}
+	s.status.Set(stream.Status{Input: s.ID(), State: stream.Stopped})
+	return s
+}
+
+// ID returns "syslog:NETWORK:ADDRESS".
+func (s *Input) ID() string { return "syslog:" + s.network + ":" + s.address }
+
+// Status returns the state and the counters of the input. It is safe to call from any goroutine.
+func (s *Input) Status() stream.Status { return s.status.Get() }
+
+// maxDatagramAge is how long before it is read a datagram is assumed to have been sent.
+const maxDatagramAge = 4 * pace.BatchInterval
+
+// Run implements stream.Input. It returns an error if listening on the address is not allowed.
+func (s *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error {
+	r := &syslogReader{
+		Output:      stream.NewOutput(s.ID(), out, s.opts.Log, &s.status),
+		input:       s,
+		trustedUIDs: daemons.TrustedUIDs(s.opts.TrustedUIDs, s.opts.Passwd, s.opts.Users),
+		zones:       record.NewZoneDetector(s.opts.ParseTimestamp, nil),
+		datagram:    make([]byte, stream.MaxLine+1),
+		oob:         make([]byte, unix.CmsgSpace(unix.SizeofUcred)),
+	}
+	if err := s.validateAddress(); err != nil {
+		s.status.Update(func(st *stream.Status) { st.State, st.LastError = stream.Failed, hint.Text(err) })
+		return err
+	}
+	defer s.status.Update(func(st *stream.Status) {
+		st.State = stream.Stopped
+		st.Detail = ""
+	})
+	s.status.Update(func(st *stream.Status) {
+		st.State = stream.Waiting
+		st.Detail = "creating the socket"
+	})
+	// A socket has no backlog of old lines, so the input is caught up immediately.
+	if err := r.sendPending(ctx); err != nil {
+		return nil
+	}
+	for ctx.Err() == nil {
+		err := r.listen()
+		if err == nil {
+			r.ReportRecovery()
+			err = r.read(ctx)
+			r.close()
+		}
+		if err == nil || ctx.Err() != nil {
+			continue // either ctx is done or the socket must be recreated
+		}
+		r.ReportFailure("cannot read syslog socket; retrying", "retrying", err)
+		task.Sleep(ctx, s.opts.RetryInterval)
+	}
+	return nil
+}
+
+// validateAddress returns an error if listening on the network and address is not allowed.
+func (s *Input) validateAddress() error {
+	switch s.network {
+	case "unixgram":
+		if !filepath.IsAbs(s.address) || len(s.address) > 107 {
+			return hint.New("use an absolute path of at most 107 bytes, such as /run/mxshield/log", "invalid syslog socket path %.120q", s.address)
+		}
+	case "udp":
+		if a, err := netip.ParseAddrPort(s.address); err != nil || !a.Addr().IsLoopback() || a.Port() == 0 {
+			return hint.New("use a loopback address and port, such as 127.0.0.1:5514; syslog messages from the network can be forged",
+				"invalid syslog UDP address %.120q", s.address)
+		}
+	default:
+		return hint.New("use unixgram or udp", "unsupported syslog transport %.40q", s.network)
+	}
+	return nil
+}
+
+// syslogReader holds the state of one call of Input.Run.
+type syslogReader struct {
+	stream.Output
+	input       *Input
+	trustedUIDs []uint32
+	zones       *record.ZoneDetector
+	datagram    []byte
+	oob         []byte
+
+	fd                 int
+	ino                uint64 // inode of the socket file
+	kernelDrops        uint32 // last value of the kernel's drop counter for this socket
+	dropped, untrusted uint64 // counts not yet added to Status
+}
+
+// read delivers incoming datagrams until ctx is done. It also returns nil if the socket file has disappeared and must
+// be recreated.
+func (r *syslogReader) read(ctx context.Context) error {
+	socket, err := pace.WatchFD(ctx, r.fd)
+	if err != nil {
+		return err
+	}
+	defer socket.Close()
+	r.updateStatus()
+	readPacer := pace.New(socket)
+	capacity := r.queueCapacity()
+	var nextCheck time.Time // stays zero for UDP
+	for ctx.Err() == nil {
+		if now := time.Now(); r.input.network == "unixgram" && !now.Before(nextCheck) {
+			if ino, err := lstatInode(r.input.address); errors.Is(err, fs.ErrNotExist) || err == nil && ino != r.ino {
+				r.Log.Warn("syslog socket was removed; recreating it", "input", r.InputID)
+				r.drain(ctx)
+				return nil
+			}
+			nextCheck = task.TickAfter(now, r.input.opts.RetryInterval)
+		}
+		if !readPacer.Wait(ctx, nextCheck) {
+			continue
+		}
+		n := 0
+		for ; n < stream.MaxBatchLines && r.HasRoom(stream.MaxLine); n++ {
+			if err := r.receive(ctx); err == unix.EAGAIN {
+				break
+			} else if err != nil {
+				return err
+			}
+		}
+		readPacer.RecordRead(max(float64(n)/float64(capacity), float64(r.PendingBytes())/maxQueuedBytes))
+		if err := r.flush(ctx); err != nil {
+			return nil
+		}
+	}
+	return nil
+}
+
+// drain reads the datagrams still queued in a socket that is about to be closed. Connected senders get errors from now
+// on and will reconnect to the new socket.
+func (r *syslogReader) drain(ctx context.Context) {
+	if unix.Shutdown(r.fd, unix.SHUT_RD) != nil {
+		return
+	}
+	for {
+		// Once a socket has been shut down and emptied, it may return empty datagrams without credentials forever, so
+		// stop at the first one.
+		if _, oobn, _, _, err := unix.Recvmsg(r.fd, nil, r.oob, unix.MSG_DONTWAIT|unix.MSG_PEEK); err == nil && oobn == 0 {
+			_ = r.flush(ctx)
+			return
+		}
+		err := r.receive(ctx)
+		if (err != nil || !r.HasRoom(stream.MaxLine)) && r.flush(ctx) != nil || err != nil {
+			return
+		}
+	}
+}
+
+// receive reads one datagram, or returns EAGAIN if there is none. It flushes the pending batch first if the new line
+// has a different time zone.
+func (r *syslogReader) receive(ctx context.Context) error {
+	n, oobn, flags, from, err := unix.Recvmsg(r.fd, r.datagram, r.oob, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
+	switch {
+	case err == unix.EINTR:
+		return nil
+	case err != nil:
+		return err
+	}
+	uid, hasUID := r.parseAncillary(r.oob[:oobn])
+	if r.input.network == "unixgram" {
+		if !hasUID || !slices.Contains(r.trustedUIDs, uid) {
+			r.untrusted++
+			return nil
+		}
+	} else if !fromLoopback(from) {
+		r.untrusted++
+		return nil
+	}
+	line := r.datagram[:n]
+	if flags&unix.MSG_TRUNC != 0 || n > stream.MaxLine {
+		line = line[:stream.MaxLine]
+		r.TruncatedLines++
+	}
+	line = record.Sanitize(line)
+	if len(line) == 0 {
+		return nil
+	}
+	now := time.Now()
+	r.zones.RecordArrival(now.Add(-maxDatagramAge), now, nil)
+	zone := r.zones.ZoneForLine(line)
+	if !r.Accepts(line, zone) {
+		if err := r.flush(ctx); err != nil {
+			return err
+		}
+	}
+	r.Add(line, zone)
+	return nil
+}
+
+// flush sends the pending lines. It fails only if ctx is done.
+func (r *syslogReader) flush(ctx context.Context) error {
+	err := r.sendPending(ctx)
+	r.updateStatus()
+	return err
+}
+
+func (r *syslogReader) sendPending(ctx context.Context) error {
+	b := r.TakeBatch(true)
+	if !r.HasNews(&b) {
+		return nil
+	}
+	return r.Deliver(ctx, b, stream.Checkpoint{Time: b.ReadTime.UnixMicro()})
+}
+
+func (r *syslogReader) updateStatus() {
+	if r.dropped > 0 {
+		r.Log.Warn("kernel dropped syslog datagrams because the receive buffer was full", "input", r.InputID, "dropped", r.dropped,
+			"hint", "raise net.core.rmem_max, or use a Unix socket")
+	}
+	r.ReportProgress(func(s *stream.Status) {
+		s.State = stream.Following
+		s.Dropped += r.dropped
+		s.Untrusted += r.untrusted
+		r.dropped = 0
+		r.untrusted = 0
+		s.Detail, s.TimeZoneNote = "", r.zones.Describe(time.Now())
+		if s.Untrusted > 0 {
+			s.Detail = fmt.Sprintf("ignored %s from untrusted senders", hint.Count(s.Untrusted, "datagram", "datagrams"))
+		}
+	})
+}

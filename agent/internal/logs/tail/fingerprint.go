@@ -1,0 +1,163 @@
+package tail
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/binary"
+	"hash/crc32"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+)
+
+const (
+	fingerprintLines = 8       // number of recent lines that a fingerprint identifies
+	fingerprintBytes = 4 << 10 // number of bytes that loadFingerprint searches for these lines
+	maxStampedPrefix = 128     // number of bytes at the start of a line that are searched for a timestamp
+)
+
+// A lineHash identifies a line. The upper half is its length without the newline, and the lower half is its CRC. It is
+// computed for every line, so it must be cheap. The zero value matches only an empty line.
+type lineHash uint64
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+func hashLine(line []byte) lineHash {
+	return lineHash(len(line))<<32 | lineHash(crc32.Checksum(line, castagnoli))
+}
+
+func (h lineHash) lineLen() int64 { return int64(h >> 32) }
+
+// A fingerprint describes the part of a file that has been read, so that the same lines can be recognized after the
+// file has been edited. The zero value describes no lines.
+type fingerprint struct {
+	fingerprintData
+	readAt   time.Time // time at which the last line was read
+	lastLine []byte    // start of the last line, until updateTimes has parsed it
+}
+
+// fingerprintData is the part of a fingerprint that is stored in a checkpoint.
+type fingerprintData struct {
+	First  lineHash                   // the first line, as far as it is within stream.MaxHeadSize
+	Recent [fingerprintLines]lineHash // the last lines, newest first
+	End    int64                      // offset after the newline of Recent[0]
+	// FirstTime and LastTime are the timestamps of the first and the last line in Unix microseconds, or 0. They are
+	// compared only with timestamps from the same log, so its time zone does not matter.
+	FirstTime, LastTime int64
+}
+
+// add records a line that ends at the given offset.
+func (f *fingerprint) add(line []byte, end int64) {
+	if len(line) == 0 {
+		return
+	}
+	copy(f.Recent[1:], f.Recent[:])
+	f.Recent[0] = hashLine(line)
+	f.End = end
+	f.lastLine = append(f.lastLine[:0], line[:min(len(line), maxStampedPrefix)]...)
+}
+
+// updateTimes completes the fingerprint after calls of add. head holds the first bytes of the file.
+func (f *fingerprint) updateTimes(head []byte, parse stream.TimestampFunc) {
+	if len(f.lastLine) == 0 {
+		return
+	}
+	if f.First == 0 {
+		f.First, f.FirstTime = describeFirstLine(head, parse)
+	}
+	if t := lineTime(f.lastLine, parse); t != 0 {
+		f.LastTime = t
+	}
+	f.readAt = time.Now()
+	f.lastLine = f.lastLine[:0]
+}
+
+// describeFirstLine returns the hash and the timestamp of the first line in head.
+func describeFirstLine(head []byte, parse stream.TimestampFunc) (lineHash, int64) {
+	line, _, _ := bytes.Cut(head, []byte("\n"))
+	return hashLine(line), lineTime(line, parse)
+}
+
+// lineTime returns the timestamp of a line in Unix microseconds, or 0 if it has none or parse is nil.
+func lineTime(line []byte, parse stream.TimestampFunc) int64 {
+	if parse == nil {
+		return 0
+	}
+	t, ok := parse(line[:min(len(line), maxStampedPrefix)], time.Now().UTC())
+	if !ok {
+		return 0
+	}
+	return t.UnixMicro()
+}
+
+// endsIn reports whether file still has the last line at the same offset. It returns true if there is no last line, and
+// after a read error, which the next read reports.
+func (f *fingerprintData) endsIn(file io.ReaderAt) bool {
+	if f.End == 0 {
+		return true
+	}
+	line := make([]byte, f.Recent[0].lineLen())
+	_, err := file.ReadAt(line, f.End-1-int64(len(line)))
+	if err != nil {
+		return err != io.EOF
+	}
+	return hashLine(line) == f.Recent[0]
+}
+
+// linesAfter returns how many lines followed the given line. ok is false if it is not one of the recent lines.
+func (f *fingerprintData) linesAfter(line []byte) (n int, ok bool) {
+	n = slices.Index(f.Recent[:], hashLine(line))
+	return n, n >= 0 && len(line) > 0
+}
+
+// encode returns the text that a checkpoint stores, or "" if the fingerprint describes no lines.
+func (f *fingerprintData) encode() string {
+	if f.End == 0 {
+		return ""
+	}
+	b := make([]byte, 0, 8*(fingerprintLines+4))
+	b = binary.BigEndian.AppendUint64(b, uint64(f.First))
+	for _, h := range f.Recent {
+		b = binary.BigEndian.AppendUint64(b, uint64(h))
+	}
+	for _, v := range [...]int64{f.End, f.FirstTime, f.LastTime} {
+		b = binary.BigEndian.AppendUint64(b, uint64(v))
+	}
+	return base64.RawURLEncoding.EncodeToString(b)
+}
+
+// decodeFingerprint is the inverse of encode. If text is invalid, the result describes no lines.
+func decodeFingerprint(text string) *fingerprintData {
+	f := new(fingerprintData)
+	b, err := base64.RawURLEncoding.DecodeString(text)
+	if err != nil {
+		return f
+	}
+	_, err = binary.Decode(b, binary.BigEndian, f)
+	if n := f.Recent[0].lineLen(); err != nil || n > stream.MaxLine || n >= f.End {
+		return new(fingerprintData)
+	}
+	return f
+}
+
+// loadFingerprint sets the fingerprint from the lines before the read position. It is for a file whose earlier lines
+// were skipped, or were read by a previous run.
+func (s *openFile) loadFingerprint(parse stream.TimestampFunc) {
+	start := max(0, s.pos-fingerprintBytes)
+	b := make([]byte, s.pos-start)
+	if _, err := s.file.ReadAt(b, start); err != nil {
+		return // the next read reports the error or the truncation
+	}
+	s.fingerprint = fingerprint{}
+	end := start
+	for line := range bytes.Lines(b) {
+		isWhole := end > start || start == 0
+		end += int64(len(line))
+		if text, ok := bytes.CutSuffix(line, []byte("\n")); ok && isWhole {
+			s.fingerprint.add(text, end)
+		}
+	}
+	s.fingerprint.updateTimes(s.head, parse)
+}

@@ -1,0 +1,337 @@
+package tail
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+)
+
+// steppedFollower is a follower that a test advances one step at a time.
+type steppedFollower struct {
+	t          *testing.T
+	path       string
+	fo         *follower
+	out        chan stream.Batch
+	checkpoint []byte
+}
+
+// newSteppedFollower returns a follower that keeps rotated files open until stepAfterLinger is called.
+func newSteppedFollower(t *testing.T, path string, checkpointData []byte) *steppedFollower {
+	t.Helper()
+	r := &steppedFollower{t: t, path: path, out: make(chan stream.Batch, 64), checkpoint: checkpointData}
+	r.fo = NewFile(path, FileOptions{Linger: time.Hour}).newFollower(r.out)
+	t.Cleanup(r.fo.close)
+	if checkpointData != nil {
+		r.fo.restoreCheckpoint(checkpointData)
+	}
+	return r
+}
+
+// step runs one step, checks that it delivers the wanted lines, and commits them.
+func (r *steppedFollower) step(want ...string) {
+	r.t.Helper()
+	must(r.t, r.fo.poll(r.t.Context()))
+	var got []string
+	for len(r.out) > 0 {
+		b := <-r.out
+		for _, l := range b.Lines {
+			got = append(got, string(l))
+		}
+		r.checkpoint = b.Checkpoint
+	}
+	logtest.WantEqualLines(r.t, got, want)
+}
+
+// stepAfterLinger runs one step as if Linger had expired, so that idle rotated files are closed.
+func (r *steppedFollower) stepAfterLinger(want ...string) {
+	r.t.Helper()
+	r.fo.opts.Linger = -1
+	r.step(want...)
+	r.fo.opts.Linger = time.Hour
+}
+
+// renameSuffixes renames files next to the log. moves holds pairs of old and new suffixes of path.
+func renameSuffixes(t *testing.T, path string, moves ...string) {
+	t.Helper()
+	for i := 0; i < len(moves); i += 2 {
+		must(t, os.Rename(path+moves[i], path+moves[i+1]))
+	}
+}
+
+// setModTime sets the modification time of a file.
+func setModTime(t *testing.T, path string, at time.Time) {
+	t.Helper()
+	must(t, os.Chtimes(path, time.Time{}, at))
+}
+
+// ageCheckpoint returns the checkpoint with its time moved back by d.
+func ageCheckpoint(t *testing.T, checkpointData []byte, d time.Duration) []byte {
+	t.Helper()
+	m, err := stream.DecodeCheckpoint(checkpointData)
+	must(t, err)
+	m.Time -= d.Microseconds()
+	return m.Encode()
+}
+
+// logrotate's "extension" directive puts the number or date before the extension. Two such rotations must be read both
+// while the agent runs and after a downtime.
+func TestFileRotationWithSuffixBeforeExtension(t *testing.T) {
+	for _, names := range [][2]string{{"mail.2.log", "mail.1.log"}, {"mail-20260130.log", "mail-20260131.log"}} {
+		dir := t.TempDir()
+		path := filepath.Join(dir, "mail.log")
+		twice := func(n string) {
+			logtest.AppendTo(t, path, "a"+n+"\n")
+			must(t, os.Rename(path, filepath.Join(dir, names[0])))
+			logtest.AppendTo(t, path, "b"+n+"\n")
+			must(t, os.Rename(path, filepath.Join(dir, names[1])))
+			logtest.AppendTo(t, filepath.Join(dir, "mail-2.log"), "another log\n")
+			logtest.AppendTo(t, path, "c"+n+"\n")
+		}
+		logtest.AppendTo(t, path, "one\n")
+		r := newSteppedFollower(t, path, nil)
+		r.step("one")
+		twice("1")
+		r.step("a1", "b1", "c1")
+		r = newSteppedFollower(t, path, r.checkpoint)
+		r.step()
+		r.stepAfterLinger()
+		must(t, os.Remove(filepath.Join(dir, names[0])))
+		twice("2")
+		newSteppedFollower(t, path, r.checkpoint).step("a2", "b2", "c2")
+	}
+}
+
+// The log is missing or empty at startup, and is then written and rotated between two polls.
+func TestFileReadsLogRotatedBetweenPolls(t *testing.T) {
+	for _, empty := range []bool{false, true} {
+		path := filepath.Join(t.TempDir(), "mail.log")
+		if empty {
+			logtest.AppendTo(t, path, "")
+		}
+		r := newSteppedFollower(t, path, nil)
+		r.step()
+		logtest.AppendTo(t, path, "one\n")
+		// The kernel sets file times from its last tick, so they can lag behind the clock.
+		setModTime(t, path, r.fo.unreadSince.Add(-clockTick/2))
+		renameSuffixes(t, path, "", ".1")
+		logtest.AppendTo(t, path, "two\n")
+		r.step("one", "two")
+	}
+}
+
+// A rotated file is read immediately, even if no file is open or at the path, because it may be compressed before the
+// next line recreates the log.
+func TestFileReadsRotatedFileWhileLogIsMissing(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	logtest.AppendTo(t, path, "one\n")
+	r := newSteppedFollower(t, path, nil)
+	r.step("one")
+	must(t, os.Truncate(path, 0))
+	logtest.AppendTo(t, path, "2\n")
+	renameSuffixes(t, path, "", ".1")
+	r.step("2")
+	// The same applies if the checkpoint's file has been deleted.
+	logtest.AppendTo(t, path, "three\n")
+	must(t, os.Remove(path+".1"))
+	renameSuffixes(t, path, "", ".1")
+	newSteppedFollower(t, path, r.checkpoint).step("three")
+}
+
+// After the log is removed, a closed rotated file that has been appended to is read from its final position, not from
+// its start.
+func TestFileResumesRotatedFileAfterLogRemoval(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	logtest.AppendTo(t, path, "one\n")
+	r := newSteppedFollower(t, path, nil)
+	r.step("one")
+	renameSuffixes(t, path, "", ".1")
+	logtest.AppendTo(t, path, "two\n")
+	r.step("two")
+	r.stepAfterLinger()
+	must(t, os.Remove(path))
+	logtest.AppendTo(t, path+".1", "late\n")
+	logtest.AppendTo(t, path, "three\n")
+	r.step("late", "three")
+	// A file that was closed long ago and has not changed is not reread either.
+	r.stepAfterLinger()
+	must(t, os.Remove(path))
+	logtest.AppendTo(t, path, "four\n")
+	r.step("four")
+	// The same applies to a file that was rotated before the agent started.
+	logtest.AppendTo(t, path+".1", "unfini")
+	setModTime(t, path+".1", time.Now().Add(-time.Minute))
+	r = newSteppedFollower(t, path, nil)
+	r.step("four")
+	must(t, os.Remove(path))
+	logtest.AppendTo(t, path, "five\n")
+	r.step("five")
+	logtest.AppendTo(t, path+".1", "shed\nlater\n")
+	must(t, os.Remove(path))
+	logtest.AppendTo(t, path, "six\n")
+	r.step("unfinished", "later", "six")
+}
+
+func TestFileKeepsGrowingRotatedFileOpen(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	logtest.AppendTo(t, path, "one\n")
+	r := newSteppedFollower(t, path, nil)
+	r.step("one")
+	renameSuffixes(t, path, "", ".1")
+	logtest.AppendTo(t, path, "two\n")
+	r.step("two")
+	logtest.AppendTo(t, path+".1", "late\n")
+	r.stepAfterLinger("late")
+	logtest.AppendTo(t, path+".1", "later\n")
+	r.step("later")
+	r.stepAfterLinger()
+	logtest.AppendTo(t, path+".1", "too late\n")
+	r.step()
+}
+
+// A file that is moved back to the path while or after it is closed is read from its previous position.
+func TestFileResumesClosedFileMovedBack(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	logtest.AppendTo(t, path, "one\n")
+	r := newSteppedFollower(t, path, nil)
+	r.step("one")
+	renameSuffixes(t, path, "", ".1")
+	logtest.AppendTo(t, path, "two\n")
+	r.step("two")
+	renameSuffixes(t, path, "", ".2", ".1", "")
+	logtest.AppendTo(t, path, "three\n")
+	r.stepAfterLinger("three")
+	r.step()
+	renameSuffixes(t, path, "", ".1", ".2", "")
+	logtest.AppendTo(t, path, "four\n")
+	r.step("four")
+	r.stepAfterLinger()
+	renameSuffixes(t, path, "", ".2", ".1", "")
+	logtest.AppendTo(t, path, "five\n")
+	r.step("five")
+}
+
+// A writer keeps appending to a rotated file, so its modification time is later than that of the next rotated file.
+func TestFileOrdersRotationsByNameNotModTime(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	logtest.AppendTo(t, path, "one\n")
+	r := newSteppedFollower(t, path, nil)
+	r.step("one")
+	checkpointData := ageCheckpoint(t, r.checkpoint, time.Hour)
+	renameSuffixes(t, path, "", ".2")
+	logtest.AppendTo(t, path, "three\n")
+	setModTime(t, path, time.Now().Add(-30*time.Minute))
+	renameSuffixes(t, path, "", ".1")
+	logtest.AppendTo(t, path+".2", "two\n")
+	logtest.AppendTo(t, path, "four\n")
+	newSteppedFollower(t, path, checkpointData).step("two", "three", "four")
+	// The newer files are also found if the checkpoint's file has been deleted.
+	m, err := stream.DecodeCheckpoint(r.checkpoint)
+	must(t, err)
+	must(t, os.Remove(path+".2"))
+	setModTime(t, path+".1", m.Timestamp())
+	newSteppedFollower(t, path, r.checkpoint).step("three", "four")
+	// They are also found if the clock was set back in the meantime.
+	r = newSteppedFollower(t, path, nil)
+	r.step("four")
+	renameSuffixes(t, path, ".1", ".3", "", ".2")
+	setModTime(t, path+".2", time.Now().Add(-2*time.Hour))
+	logtest.AppendTo(t, path, "five\n")
+	setModTime(t, path, time.Now().Add(-time.Hour))
+	renameSuffixes(t, path, "", ".1")
+	logtest.AppendTo(t, path, "six\n")
+	newSteppedFollower(t, path, r.checkpoint).step("five", "six")
+}
+
+// The agent stops in the middle of a long rotated file, before it has searched for newer ones. That file is then
+// compressed.
+func TestFileFindsNewerRotationsAfterStoppingInOldFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	logtest.AppendTo(t, path, "one\n")
+	r := newSteppedFollower(t, path, nil)
+	r.step("one")
+	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(0, 2*stream.MaxBatchLines)))
+	renameSuffixes(t, path, "", ".2")
+	logtest.AppendTo(t, path, "two\n")
+	renameSuffixes(t, path, "", ".1")
+	logtest.AppendTo(t, path, "three\n")
+	setModTime(t, path+".1", time.Now().Add(-time.Minute))
+	r = newSteppedFollower(t, path, ageCheckpoint(t, r.checkpoint, time.Hour))
+	must(t, r.fo.poll(t.Context()))
+	first := <-r.out
+	if first.CaughtUp {
+		t.Fatal("test setup: the first batch already reached the end")
+	}
+	must(t, os.Remove(path+".2"))
+	newSteppedFollower(t, path, first.Checkpoint).step("two", "three")
+}
+
+// The log was truncated and its newest copy was compressed. Older copies must not be read again.
+func TestFileDoesNotRereadOlderCopies(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	copyTruncate := func(to string) {
+		b, err := os.ReadFile(path)
+		must(t, err)
+		must(t, os.WriteFile(path+to, b, 0o640))
+		must(t, os.Truncate(path, 0))
+	}
+	logtest.AppendTo(t, path, "one\n")
+	r := newSteppedFollower(t, path, nil)
+	r.step("one")
+	renameSuffixes(t, path, "", "-20260101")
+	logtest.AppendTo(t, path, "two\n")
+	r.step("two")
+	copyTruncate("-20260102")
+	logtest.AppendTo(t, path, "three\n")
+	r.step("three")
+	copyTruncate("-20260103")
+	must(t, os.Remove(path+"-20260103"))
+	logtest.AppendTo(t, path, "4\n")
+	setModTime(t, path+"-20260102", time.Now().Add(-time.Second))
+	r = newSteppedFollower(t, path, r.checkpoint)
+	r.step("4")
+	// While the agent runs, an older open file is moved back and truncated.
+	renameSuffixes(t, path, "", "-20260104")
+	logtest.AppendTo(t, path, "five\n")
+	r.step("five")
+	renameSuffixes(t, path, "", "-20260105", "-20260104", "")
+	copyTruncate("-20260106")
+	logtest.AppendTo(t, path, "6\n")
+	r.step("6")
+}
+
+// A file in the checkpoint was empty, and its inode now belongs to another file.
+func TestFileHandlesReusedInodeOfEmptyFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	logtest.AppendTo(t, path, "one\n")
+	r := newSteppedFollower(t, path, nil)
+	r.step("one")
+	m, err := stream.DecodeCheckpoint(r.checkpoint)
+	must(t, err)
+	with := func(ino uint64) []byte {
+		n := m
+		n.Files = append([]stream.Position{{Dev: m.Files[0].Dev, Ino: ino}}, m.Files...)
+		return n.Encode()
+	}
+	// The inode is reused by a copy of data that has been read.
+	logtest.AppendTo(t, path+".1", "one\n")
+	must(t, os.Truncate(path, 0))
+	logtest.AppendTo(t, path, "2\n")
+	newSteppedFollower(t, path, with(inode(t, path+".1"))).step("2")
+	// The inode is reused by the log itself. The file rotated before it must not be skipped.
+	must(t, os.Remove(path))
+	must(t, os.Remove(path+".1"))
+	logtest.AppendTo(t, path, "three\n")
+	renameSuffixes(t, path, "", ".1")
+	logtest.AppendTo(t, path, "four\n")
+	newSteppedFollower(t, path, with(inode(t, path))).step("three", "four")
+	// The inode is reused by an empty file that was rotated after another file.
+	must(t, os.Remove(path+".1"))
+	renameSuffixes(t, path, "", ".2")
+	logtest.AppendTo(t, path+".1", "")
+	logtest.AppendTo(t, path, "five\n")
+	newSteppedFollower(t, path, with(inode(t, path+".1"))).step("four", "five")
+}
