@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks that imports follow the data flow: logs -> parse -> detect -> block table -> enforce. A package may import only
-# what its line below allows, and a package without a line may import no other package of this module.
+# Checks that imports follow the order in ctl/manual/development.md. A package may import only what its line below
+# allows, and a package without a line may import no other package of this module.
 set -euo pipefail
 set -f # the patterns below are for case
 cd "$(dirname "$0")/.."
@@ -9,8 +9,8 @@ module=$("$go" list -m)
 
 in=agent/internal
 exported='agent/block agent/control agent/door agent/listfile bpf gossip gossip/replica'
-base="$exported $in/lib/* $in/parse/* $in/config $in/health $in/store"
-stages="$base $in/logs/* $in/detect/* $in/enforce/* $in/cluster"
+base="$exported $in/lib/* $in/parse/* $in/config $in/config/* $in/health $in/store"
+stages="$base $in/logs/* $in/detect/* $in/enforce/*"
 
 # allowed prints the patterns of the packages that package $1 may import.
 allowed() {
@@ -23,15 +23,20 @@ allowed() {
 	"$in"/lib/netkey) ;;
 	"$in"/lib/*) echo "$exported $in/lib/*" ;;
 	"$in"/parse/*) echo "$in/parse/* $in/lib/dnsblkey $in/lib/recent" ;;
+	"$in"/config) echo "$exported $in/lib/* $in/parse/* $in/config/*" ;;
+	"$in"/config/*) echo "agent/block $in/lib/* $in/parse/*" ;;
+	"$in"/health) echo agent/block agent/control $in/lib/dnsblkey ;;
+	"$in"/store/boltfile) ;;
+	"$in"/store*) echo "agent/block agent/control $in/lib/* $in/health $in/store $in/store/boltfile" ;;
+	"$in"/logs/logtest) echo $in/logs/stream scripts/testenv ;;
 	"$in"/logs/*) echo "$base $in/logs/*" ;;
 	"$in"/detect/*) echo "$base $in/logs/* $in/detect/*" ;;
-	"$in"/enforce/* | "$in"/cluster | "$in"/pipeline) echo "$stages" ;;
-	"$in"/ops/*) echo "$stages $in/pipeline $in/ops/* agent/offline" ;;
+	"$in"/enforce/* | "$in"/cluster) echo "$stages" ;;
+	"$in"/pipeline) echo "$stages $in/cluster" ;;
+	"$in"/ops/*) echo "$stages $in/cluster $in/pipeline $in/ops/* agent/offline" ;;
 	"$in"/daemon/agenttest) echo "$exported $in/* scripts/testenv" ;;
 	"$in"/daemon*) echo "$exported $in/* agent/offline" ;;
-	"$in"/config) echo "$exported $in/lib/* $in/parse/* $in/logs/* $in/detect/* $in/enforce/dnszone" ;; # to validate values
-	"$in"/health) echo agent/block agent/control $in/lib/dnsblkey ;;
-	"$in"/store*) echo "agent/block agent/control $in/lib/* $in/health $in/store" ;;
+	bpf | bpf/internal/*) echo "bpf/internal/*" ;;
 	ctl | ctl/mxshieldctl) echo ctl/internal/commands ;;
 	ctl/internal/commands) echo "agent/block agent/control agent/listfile agent/offline bpf ctl/internal/* ctl/manual" ;;
 	ctl/internal/web) echo agent/block agent/control agent/door ;;

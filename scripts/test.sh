@@ -9,9 +9,9 @@ cd "$(dirname "$0")/.."
 go=${GO:-go}
 
 # go test starts packages in the order given. These take the longest and mostly wait, so they start first.
-slow=(./bpf ./agent/internal/{cluster,daemon,logs/tail,ops/replay,pipeline,store} ./gossip ./scripts/lab ./ctl/...)
+slow=(./bpf ./agent/internal/{cluster,daemon,logs/{journal,tail},ops/replay,pipeline,store} ./gossip ./scripts/lab ./ctl/...)
 slow+=(./agent/internal/{detect/dnslist,enforce/flood,logs/mtaconf,ops/diagnose})
-list=$("$go" list -e ./scripts/bench/... ./scripts/loggen/... ./agent/internal/{parse/...,config,detect/score} ./agent/block)
+list=$("$go" list -e ./scripts/bench/... ./scripts/loggen/... ./agent/internal/{parse/...,config/...,detect/score} ./agent/block)
 mapfile -t compute <<<"$list"
 list=$("$go" list -e ./... | grep -vxF "$list" | grep -v '/scripts/e2e$')
 mapfile -t rest <<<"$list"

@@ -4,7 +4,7 @@
 //
 //	event -> rule (offence.go, repeats.go, credit.go) -> points (package rules) -> scores (ruleset.go) -> Verdict
 //
-// A source is an IPv4 address or, by default, an IPv6 /64. It has one score for each rules.Category. Offences raise a score,
+// A source is an IPv4 address or, by default, an IPv6 /64. It has one score for each category. Offences raise a score,
 // accepted mail and logins lower it, and it decays exponentially. A verdict is returned when a score reaches the
 // threshold. The code in siteprofile.go detects sources whose block would cause collateral damage.
 package score
