@@ -2,46 +2,27 @@ package netkey
 
 import (
 	"net/netip"
-	"slices"
+
+	"github.com/gaissmai/bart"
 )
 
-// A PrefixSet is a set of prefixes with longest-prefix match. The zero value is an empty set.
+// A PrefixSet is a set of prefixes with longest-prefix match. An IPv4-mapped prefix counts as IPv6. The zero value is
+// an empty set. A PrefixSet must not be copied after first use.
 type PrefixSet struct {
-	members map[netip.Prefix]bool
-	lengths [2][]int // prefix lengths in use, in ascending order, for IPv4 and for IPv6
+	members bart.Lite
 }
-
-func familyIndex(p netip.Prefix) int { return p.Addr().BitLen() / 128 }
 
 // Add adds p to the set and reports whether it is new. It ignores an invalid prefix.
 func (s *PrefixSet) Add(p netip.Prefix) bool {
-	p = p.Masked()
-	if !p.IsValid() || s.members[p] {
-		return false
-	}
-	if s.members == nil {
-		s.members = map[netip.Prefix]bool{}
-	}
-	s.members[p] = true
-	lengths := &s.lengths[familyIndex(p)]
-	if i, found := slices.BinarySearch(*lengths, p.Bits()); !found {
-		*lengths = slices.Insert(*lengths, i, p.Bits())
-	}
-	return true
+	before := s.Len()
+	s.members.Insert(p)
+	return s.Len() > before
 }
 
 // Len returns the number of prefixes.
-func (s *PrefixSet) Len() int { return len(s.members) }
+func (s *PrefixSet) Len() int { return s.members.Size() }
 
-// Covering returns the narrowest member that contains all of p. It tries only the prefix lengths in use.
+// Covering returns the narrowest member that contains all of p.
 func (s *PrefixSet) Covering(p netip.Prefix) (netip.Prefix, bool) {
-	for _, bits := range slices.Backward(s.lengths[familyIndex(p)]) {
-		if bits > p.Bits() {
-			continue
-		}
-		if outer, _ := p.Addr().Prefix(bits); s.members[outer] {
-			return outer, true
-		}
-	}
-	return netip.Prefix{}, false
+	return s.members.LookupPrefixLPM(p)
 }
