@@ -53,42 +53,37 @@ type overlappingBlock struct {
 
 // overlappingBlocks returns the active blocks that cover k or lie inside it.
 func (d *decider) overlappingBlocks(k prefixKey, at uint32) (list []overlappingBlock) {
-	add := func(i uint32) {
-		if d.records.at(i).kind != Block || !d.isActiveBlock(i, at) {
-			return
+	add := func(b overlappingBlock) {
+		b.wasDropping = d.decide(b.overlap, at).drop
+		list = append(list, b)
+	}
+	addRecord := func(id uint32, overlap prefixKey) {
+		if d.records.at(id).kind == Block && d.isActiveBlock(id, at) {
+			add(overlappingBlock{recordID: id, overlap: overlap})
 		}
-		region := d.records.at(i).key()
-		if region.bits < k.bits {
-			region = k
+	}
+
+	if feed, listed := d.feeds.findBlocking(k, at); feed != nil {
+		add(overlappingBlock{feed: feed, feedPrefix: listed, overlap: k})
+	}
+	for _, feed := range d.feeds {
+		if feed.isExpired(at) {
+			continue
 		}
-		list = append(list, overlappingBlock{recordID: i, overlap: region, wasDropping: d.decide(region, at).drop})
-	}
-	if f, part := d.feeds.findBlocking(k, at); f != nil {
-		list = append(list, overlappingBlock{feed: f, feedPrefix: part, overlap: k, wasDropping: d.decide(k, at).drop})
-	}
-	for _, f := range d.feeds {
-		f.List.eachInside(k, func(o prefixKey) bool {
-			if o != k && !f.isExpired(at) {
-				list = append(list, overlappingBlock{
-					feed:        f,
-					feedPrefix:  o,
-					overlap:     o,
-					wasDropping: d.decide(o, at).drop,
-				})
-			}
-			return true
-		})
-	}
-	// The slice is cloned, because add also calls coveringRecords, which reuses its buffer.
-	for _, i := range slices.Clone(d.records.coveringRecords(k)) {
-		add(i)
-	}
-	d.records.eachInside(k, func(o prefixKey) bool {
-		for i := d.records.firstRecord(o); i != 0; i = d.records.at(i).next {
-			add(i)
+		for inner := range feed.List.inside(k) {
+			add(overlappingBlock{feed: feed, feedPrefix: inner, overlap: inner})
 		}
-		return true
-	})
+	}
+
+	// The slice is cloned, because addRecord also calls coveringRecords, which reuses its buffer.
+	for _, id := range slices.Clone(d.records.coveringRecords(k)) {
+		addRecord(id, k)
+	}
+	for inner := range d.records.prefixesInside(k) {
+		for id := range d.records.withPrefix(inner) {
+			addRecord(id, inner)
+		}
+	}
 	return list
 }
 

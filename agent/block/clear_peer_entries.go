@@ -23,11 +23,11 @@ func (t *Table) ClearOrigin(target string, now time.Time) (Entry, error) {
 	e.Epoch, e.Seq = t.origins.currentLog().epoch, t.origins.nextSeq(t.origins.ownLog)
 	// If the target node has entries with timestamps in the future, extend e.Until so that they are voided too.
 	if id, ok := t.origins.ids[target]; ok {
-		t.records.eachFromOrigin(id, func(_ uint32, n *record) {
-			if at := n.stamp.Time().Add(time.Second); n.stamp > e.Stamp && at.After(e.Until) {
-				e.Until = at
+		for _, rec := range t.records.fromOrigin(id) {
+			if after := rec.stamp.Time().Add(time.Second); rec.stamp > e.Stamp && after.After(e.Until) {
+				e.Until = after
 			}
-		})
+		}
 	}
 	if err := e.validate(); err != nil {
 		return Entry{}, err

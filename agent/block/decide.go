@@ -339,13 +339,46 @@ func (d *decider) toDecision(o outcome) Decision {
 
 // hasExactPrefix reports whether an entry, a never-block rule or a feed has exactly the prefix k.
 func (d *decider) hasExactPrefix(k prefixKey) bool {
-	return d.records.firstRecord(k) != 0 || d.neverBlock.rules[k] != nil || d.feeds.hasExactPrefix(k)
+	return d.records.firstRecord(k) != 0 || d.neverBlock.exactRule(k) != nil || d.feeds.hasExactPrefix(k)
 }
 
 // hasCoveringPrefix reports whether an entry, a never-block rule or a feed covers k. Entries that are ignored on this
 // node are included.
 func (d *decider) hasCoveringPrefix(k prefixKey) bool {
 	return d.neverBlock.exemptingRule(k) != nil || len(d.records.allCoveringRecords(k)) > 0 || d.feeds.covers(k)
+}
+
+// appendInside appends to list the prefixes of the entries, never-block rules and feeds that lie strictly inside k.
+func (d *decider) appendInside(list []prefixKey, k prefixKey) []prefixKey {
+	list = slices.AppendSeq(list, d.records.prefixesInside(k))
+
+	for p := range d.neverBlock.index.Subnets(k.prefix()) {
+		if inner := newPrefixKey(p); inner != k {
+			list = append(list, inner)
+		}
+	}
+
+	for _, feed := range d.feeds {
+		list = slices.AppendSeq(list, feed.List.inside(k))
+		list = slices.AppendSeq(list, feed.Known.inside(k))
+	}
+	return list
+}
+
+// isInsideBlock reports whether an entry or a feed has a prefix that is wider than k, covers it, and is blocked.
+func (d *decider) isInsideBlock(k prefixKey, at uint32) bool {
+	isWiderBlock := func(outer prefixKey) bool { return outer != k && d.decide(outer, at).drop }
+
+	for outer := range d.records.prefixesCovering(k) {
+		if isWiderBlock(outer) {
+			return true
+		}
+	}
+
+	return slices.ContainsFunc(d.feeds, func(feed *activeFeed) bool {
+		i := feed.List.coveringIndex(k)
+		return i >= 0 && isWiderBlock(feed.List.at(i))
+	})
 }
 
 // findGracePeriod returns the ID of an unblock record that still protects k from automatic blocks at the time stamp.

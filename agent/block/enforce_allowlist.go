@@ -61,9 +61,9 @@ func (a *allowlistSync) pushIfChanged(at uint32) error {
 
 // allowedPrefixes returns the allowlisted prefixes in sorted order.
 func (a *allowlistSync) allowedPrefixes(at uint32) []netip.Prefix {
-	rules := a.decider.neverBlock.rules
-	list := make([]netip.Prefix, 0, len(rules)+len(a.recordIDs))
-	for k := range rules {
+	ruleKeys := a.decider.neverBlock.keys
+	list := make([]netip.Prefix, 0, len(ruleKeys)+len(a.recordIDs))
+	for _, k := range ruleKeys {
 		list = append(list, k.prefix())
 	}
 	a.nextExpiry = 0
@@ -81,9 +81,8 @@ func (a *allowlistSync) allowedPrefixes(at uint32) []netip.Prefix {
 
 // isRevoked reports whether a Disallow entry cancels the allow record n.
 func (a *allowlistSync) isRevoked(n *record) bool {
-	records := a.decider.records
-	for i := records.firstRecord(n.key()); i != 0; i = records.at(i).next {
-		if records.at(i).cancels(n) {
+	for _, other := range a.decider.records.withPrefix(n.key()) {
+		if other.cancels(n) {
 			return true
 		}
 	}

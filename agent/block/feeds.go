@@ -115,15 +115,6 @@ func (fs feedSet) covers(k prefixKey) bool {
 	return slices.ContainsFunc(fs, func(f *activeFeed) bool { return f.coveringIndex(k) >= 0 })
 }
 
-// eachCovering calls visit for each feed prefix that covers k.
-func (fs feedSet) eachCovering(k prefixKey, visit func(prefixKey)) {
-	for _, f := range fs {
-		if i := f.coveringIndex(k); i >= 0 {
-			visit(f.List.at(i))
-		}
-	}
-}
-
 // hasExactPrefix reports whether any feed has exactly k in its list or among its known senders.
 func (fs feedSet) hasExactPrefix(k prefixKey) bool {
 	for _, f := range fs {
@@ -135,14 +126,6 @@ func (fs feedSet) hasExactPrefix(k prefixKey) bool {
 		}
 	}
 	return false
-}
-
-// eachInside calls visit for each feed prefix that is inside or equal to k, until visit returns false.
-func (fs feedSet) eachInside(k prefixKey, visit func(prefixKey) bool) {
-	for _, f := range fs {
-		f.List.eachInside(k, visit)
-		f.Known.eachInside(k, visit)
-	}
 }
 
 // each calls visit for every prefix of every feed. visit must return true.
@@ -355,16 +338,19 @@ func (fs feedSet) markVisited(m feedBitmaps, k prefixKey) (found, isNew bool) {
 	return false, false
 }
 
-// overlaps reports whether a feed blocks k or a prefix inside it.
+// overlaps reports whether a feed blocks k, or has a prefix that is equal to k or inside it.
 func (fs feedSet) overlaps(k prefixKey, at uint32) bool {
-	f, _ := fs.findBlocking(k, at)
-	if f != nil {
+	if f, _ := fs.findBlocking(k, at); f != nil || fs.hasExactPrefix(k) {
 		return true
 	}
-	inside := false
-	fs.eachInside(k, func(prefixKey) bool {
-		inside = true
-		return false
-	})
-	return inside
+
+	for _, f := range fs {
+		for range f.List.inside(k) {
+			return true
+		}
+		for range f.Known.inside(k) {
+			return true
+		}
+	}
+	return false
 }

@@ -70,7 +70,7 @@ func (t *Table) findUnexplainedRules(feeds []FeedList, each func(yield func(Enfo
 			for _, e := range rules {
 				switch k, until := newPrefixKey(e.Prefix), e.Until.UTC(); {
 				case !until.IsZero() && !until.After(now):
-				case e.Scope == uint8(ScopeNone) && t.records.firstRecord(k) == 0 && t.decider.neverBlock.rules[k] == nil:
+				case e.Scope == uint8(ScopeNone) && t.records.firstRecord(k) == 0 && t.decider.neverBlock.exactRule(k) == nil:
 					exceptions = append(exceptions, k)
 				case e.Scope == uint8(Feed.Scope()) && !isExplained(k):
 					if groups[until] == nil {
@@ -92,9 +92,9 @@ func (t *Table) findUnexplainedRules(feeds []FeedList, each func(yield func(Enfo
 func (t *Table) oldestUnblockTime(now time.Time) time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for i := uint32(1); i <= t.records.maxID; i++ {
-		if n := t.records.at(i); n.isManualUnblock() {
-			now = earlierTime(now, n.stamp.Time())
+	for _, rec := range t.records.all() {
+		if rec.isManualUnblock() {
+			now = earlierTime(now, rec.stamp.Time())
 		}
 	}
 	return now

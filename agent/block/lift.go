@@ -45,6 +45,7 @@ func (n *record) givenProof() proof {
 func (n *record) lifts(b *record) bool {
 	given := n.givenProof()
 	needed := b.neededProof()
+
 	if given == proofNotListed && needed == proofMail {
 		// Releases up to 0.5.0 set no scope, so they write the same lift for a block from scoring with this cause.
 		return b.cause == DNSBL
@@ -66,11 +67,4 @@ func (n *record) isObsoleteLift(at uint32) bool { return n.isLift() && n.until+u
 type liftRole struct {
 	cause Cause
 	scope Scope
-}
-
-func liftRoleOf(kind Kind, cause Cause, scope Scope) liftRole {
-	if !isLift(kind, cause) {
-		return liftRole{}
-	}
-	return liftRole{cause, scope}
 }

@@ -70,8 +70,8 @@ func (t *Table) SetNever(list []Never, now time.Time) error {
 	// A peer's block is ignored if it covers an address of this host, so such blocks must be re-evaluated when those
 	// addresses change.
 	if !slices.Equal(old.ownAddrs, rules.ownAddrs) {
-		for _, o := range slices.Concat(old.ownAddrs, rules.ownAddrs) {
-			t.records.eachCovering(o, func(w prefixKey) { changed = append(changed, w) })
+		for _, addr := range slices.Concat(old.ownAddrs, rules.ownAddrs) {
+			changed = slices.AppendSeq(changed, t.records.prefixesCovering(addr))
 		}
 	}
 	changed = t.records.appendTranslated(changed, changed)
@@ -80,11 +80,12 @@ func (t *Table) SetNever(list []Never, now time.Time) error {
 
 // Never returns the rules for prefixes that must never be blocked, sorted by prefix.
 func (t *Table) Never() []Never {
-	rules := t.neverRules().rules
-	list := make([]Never, 0, len(rules))
-	for _, n := range rules {
-		list = append(list, *n)
+	index := &t.neverRules().index
+	list := make([]Never, 0, index.Size())
+	for _, rule := range index.All() {
+		list = append(list, *rule)
 	}
+
 	slices.SortFunc(list, func(a, b Never) int { return a.Prefix.Compare(b.Prefix) })
 	return list
 }

@@ -3,123 +3,108 @@ package block
 import (
 	"cmp"
 	"slices"
+
+	"github.com/gaissmai/bart"
 )
 
 // neverBlockRules is an immutable index of the never-block rules, for finding the rule that covers a prefix. A change
 // replaces the whole index.
 type neverBlockRules struct {
-	rules map[prefixKey]*Never
-	keys  []prefixKey // keys of the rules map, sorted by address
-	// The next three fields each hold an IPv4 and an IPv6 list of prefixes, sorted by address. Each list omits prefixes
-	// that lie inside another prefix of the same list.
-	absolutePrefixes    [2][]prefixKey // rules that no block overrides
-	senderPrefixes      [2][]prefixKey // DNS-based allowlist entries for all ports
-	portLimitedPrefixes [2][]prefixKey // DNS-based allowlist entries for some ports only
-	ownAddrs            []prefixKey
-	nat64Prefixes       []prefixKey // the built-in NAT64 ranges, which are in none of the lists above
+	index    bart.Table[*Never]
+	keys     []prefixKey // prefixes of all rules, sorted by address
+	ownAddrs []prefixKey // prefixes of the rules for this host's addresses and gateways, sorted by address
 }
 
+// newNeverBlockRules indexes the rules in list. Of several rules for one prefix, it keeps the first, unless a later one
+// forbids more blocks.
 func newNeverBlockRules(list []Never) *neverBlockRules {
-	s := &neverBlockRules{rules: make(map[prefixKey]*Never, len(list))}
-	for _, n := range list {
-		if !n.Prefix.IsValid() {
+	s := new(neverBlockRules)
+	for _, rule := range list {
+		if !rule.Prefix.IsValid() {
 			continue
 		}
-		n.Prefix = n.Prefix.Masked()
-		k := newPrefixKey(n.Prefix)
-		if was, dup := s.rules[k]; !dup {
-			s.keys = append(s.keys, k)
-		} else if !was.Sender && was.Rule != ruleNAT64 || n.Sender {
-			continue
+
+		rule.Prefix = rule.Prefix.Masked()
+		k := newPrefixKey(rule.Prefix) // the index would take an IPv4-mapped prefix for IPv6
+		if earlier := s.exactRule(k); earlier == nil || (!earlier.isAbsolute() && !rule.Sender) {
+			s.index.Insert(k.prefix(), &rule)
 		}
-		s.rules[k] = &n
 	}
-	slices.SortFunc(s.keys, comparePrefixKeys)
-	for _, k := range s.keys {
-		if s.rules[k].Own {
+
+	for p, rule := range s.index.AllSorted() {
+		k := newPrefixKey(p)
+		s.keys = append(s.keys, k)
+		if rule.Own {
 			s.ownAddrs = append(s.ownAddrs, k)
-		}
-	}
-	for _, k := range s.keys { // of two keys with the same address, the wider one comes first
-		w := &s.absolutePrefixes[familyIndex(k)]
-		switch n := s.rules[k]; {
-		case n.Rule == ruleNAT64:
-			w = &s.nat64Prefixes
-		case n.Sender && n.Ports != 0:
-			w = &s.portLimitedPrefixes[familyIndex(k)]
-		case n.Sender:
-			w = &s.senderPrefixes[familyIndex(k)]
-		}
-		if n := len(*w); n == 0 || !(*w)[n-1].covers(k) {
-			*w = append(*w, k)
 		}
 	}
 	return s
 }
 
+// isNAT64 reports whether n is the built-in rule for a NAT64 range, which does not apply to single addresses.
+func (n *Never) isNAT64() bool { return n.Rule == ruleNAT64 }
+
+// isAbsolute reports whether no block overrides n.
+func (n *Never) isAbsolute() bool { return !n.Sender && !n.isNAT64() }
+
+// exactRule returns the rule that has exactly the prefix k, or nil.
+func (s *neverBlockRules) exactRule(k prefixKey) *Never {
+	rule, _ := s.index.Get(k.prefix())
+	return rule
+}
+
 // diff returns the prefixes whose rule was added, changed or removed since old.
-func (s *neverBlockRules) diff(old *neverBlockRules) (list []prefixKey) {
-	for k, was := range old.rules {
-		if now := s.rules[k]; now == nil || *now != *was {
-			list = append(list, k)
+func (s *neverBlockRules) diff(old *neverBlockRules) (changed []prefixKey) {
+	for _, k := range old.keys {
+		if rule := s.exactRule(k); rule == nil || *rule != *old.exactRule(k) {
+			changed = append(changed, k)
 		}
 	}
-	for k := range s.rules {
-		if _, was := old.rules[k]; !was {
-			list = append(list, k)
+
+	for _, k := range s.keys {
+		if old.exactRule(k) == nil {
+			changed = append(changed, k)
 		}
 	}
-	return list
+	return changed
 }
 
 // containsOwnAddr reports whether k is a network that contains one of this host's addresses or gateways.
 func (s *neverBlockRules) containsOwnAddr(k prefixKey) bool {
-	return k.bits < 128 && slices.ContainsFunc(s.ownAddrs, k.covers)
-}
-
-// eachInside calls visit for each rule whose prefix is inside or equal to k.
-func (s *neverBlockRules) eachInside(k prefixKey, visit func(prefixKey)) {
-	i, _ := slices.BinarySearchFunc(s.keys, prefixKey{k.hi, k.lo, 0}, comparePrefixKeys)
-	for _, o := range s.keys[i:] {
-		if m := o.masked(k.bits); m.hi != k.hi || m.lo != k.lo {
-			break
-		}
-		if k.covers(o) {
-			visit(o)
-		}
-	}
+	return k.bits < addrBits && slices.ContainsFunc(s.ownAddrs, k.covers)
 }
 
 // rulesInside returns the never-block rules inside k that still apply if k is blocked. If the block is manual,
 // DNS-based allowlist entries are omitted, because it overrides them.
 func (s *neverBlockRules) rulesInside(k prefixKey, manual bool) (list []Never) {
-	s.eachInside(k, func(o prefixKey) {
-		if n := s.rules[o]; n.Ports == 0 && (!manual || !n.Sender) {
-			list = append(list, *n)
+	for _, rule := range s.index.Subnets(k.prefix()) {
+		isOverridden := manual && rule.Sender
+		if rule.Ports == 0 && !isOverridden {
+			list = append(list, *rule)
 		}
-	})
+	}
 	return list
 }
 
 // absoluteRule returns the widest rule that covers k and that no block can override, or nil.
 func (s *neverBlockRules) absoluteRule(k prefixKey) *Never {
-	if n := s.findInEitherForm(&s.absolutePrefixes, k); n != nil || k.is4() {
-		return n
+	if rule := s.findInEitherForm(k, (*Never).isAbsolute); rule != nil || k.is4() {
+		return rule
 	}
 	if _, translated := k.untranslate(); translated {
 		return nil
 	}
-	return s.find(s.nat64Prefixes, k)
+	return s.findWidest(k, (*Never).isNAT64)
 }
 
-// dnsAllowRule returns the widest DNS-based allowlist entry that covers k, or nil.
+// dnsAllowRule returns the widest DNS-based allowlist entry that covers k on all ports, or nil.
 func (s *neverBlockRules) dnsAllowRule(k prefixKey) *Never {
-	return s.findInEitherForm(&s.senderPrefixes, k)
+	return s.findInEitherForm(k, func(rule *Never) bool { return rule.Sender && rule.Ports == 0 })
 }
 
-// portLimitedRule returns the DNS-based allowlist entry that keeps only some ports open for k, or nil.
+// portLimitedRule returns the widest DNS-based allowlist entry that keeps only some ports open for k, or nil.
 func (s *neverBlockRules) portLimitedRule(k prefixKey) *Never {
-	return s.findInEitherForm(&s.portLimitedPrefixes, k)
+	return s.findInEitherForm(k, func(rule *Never) bool { return rule.Sender && rule.Ports != 0 })
 }
 
 // exemptingRule returns the rule that prevents an automatic block of k, or nil.
@@ -127,16 +112,12 @@ func (s *neverBlockRules) exemptingRule(k prefixKey) *Never {
 	return cmp.Or(s.absoluteRule(k), s.dnsAllowRule(k))
 }
 
-func (s *neverBlockRules) find(wide []prefixKey, k prefixKey) *Never {
-	if len(wide) == 0 {
-		return nil
+// findWidest returns the widest rule that covers k and matches, or nil.
+func (s *neverBlockRules) findWidest(k prefixKey, matches func(*Never) bool) (widest *Never) {
+	for _, rule := range s.index.Supernets(k.prefix()) { // narrowest first
+		if matches(rule) {
+			widest = rule
+		}
 	}
-	i, exact := slices.BinarySearchFunc(wide, k, comparePrefixKeys)
-	if !exact {
-		i-- // step back to the last key that sorts before k
-	}
-	if i < 0 || !wide[i].covers(k) {
-		return nil
-	}
-	return s.rules[wide[i]]
+	return widest
 }

@@ -25,7 +25,12 @@ func (t *Table) OverBudget(name string) (n int) {
 	if !ok || t.origins.origins[id].budget.blockCount == 0 || !t.origins.origins[id].budget.hasDeferred {
 		return 0
 	}
-	t.records.eachFromOrigin(id, func(_ uint32, b *record) { n += boolToInt(b.flags&flagOverBudget != 0) })
+
+	for _, rec := range t.records.fromOrigin(id) {
+		if rec.flags&flagOverBudget != 0 {
+			n++
+		}
+	}
 	return n
 }
 
@@ -125,11 +130,12 @@ func (q *budgetState) needsRecompute(at uint32) bool {
 
 // budgetedBlocks returns the IDs of a peer's blocks that count against the per-peer limit, oldest first.
 func (r *recordSet) budgetedBlocks(origin uint16) (list []uint32) {
-	r.eachFromOrigin(origin, func(i uint32, n *record) {
-		if r.origins.budgetFor(n) != nil {
-			list = append(list, i)
+	for id, rec := range r.fromOrigin(origin) {
+		if r.origins.budgetFor(rec) != nil {
+			list = append(list, id)
 		}
-	})
+	}
+
 	slices.SortFunc(list, func(a, b uint32) int {
 		x, y := r.at(a), r.at(b)
 		return cmp.Or(

@@ -97,7 +97,9 @@ func (t *originTrust) suspend(name string, on bool, now time.Time) bool {
 func (t *originTrust) refreshOrigin(origin uint16, now time.Time) {
 	t.enforcer.allowSync.stale = true
 	var keys []prefixKey
-	t.store.records.eachFromOrigin(origin, func(_ uint32, n *record) { keys = append(keys, n.key()) })
+	for _, rec := range t.store.records.fromOrigin(origin) {
+		keys = append(keys, rec.key())
+	}
 	_ = t.enforcer.refresh(ceilUnix32(now), keys...) // failed kernel updates are retried later
 }
 

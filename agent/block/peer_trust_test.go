@@ -98,9 +98,11 @@ func TestReplicatedStateConvergesInAnyMergeOrder(t *testing.T) {
 			for i := range a.origins.origins {
 				o := a.origins.origins[i]
 				n := 0
-				a.records.eachFromOrigin(uint16(i), func(_ uint32, b *record) {
-					n += boolToInt(a.origins.budgetFor(b) != nil)
-				})
+				for _, rec := range a.records.fromOrigin(uint16(i)) {
+					if a.origins.budgetFor(rec) != nil {
+						n++
+					}
+				}
 				if n != o.budget.blockCount {
 					t.Fatalf("%s: %d blocks, counted as %d", o.name, n, o.budget.blockCount)
 				}

@@ -2,6 +2,7 @@ package block
 
 import (
 	"fmt"
+	"iter"
 	"net/netip"
 	"slices"
 )
@@ -12,8 +13,8 @@ const (
 	MinFeedBits4, MinFeedBits6 = 11, 24
 )
 
-// Prefixes is a compact set of prefixes; a million IPv4 prefixes take 8 MB. Prefixes that lie inside another member are
-// dropped when the set is first read.
+// Prefixes is a compact set of prefixes; a million IPv4 prefixes take 8 MB, a fraction of what a trie would need.
+// Prefixes that lie inside another member are dropped when the set is first read.
 type Prefixes struct {
 	v4     []uint64 // address and length in one word, sorted in comparePrefixKeys order
 	v6     []prefixKey
@@ -126,12 +127,13 @@ func (s *Prefixes) search(k prefixKey) (int, bool) {
 	return len(s.v4) + i, exact
 }
 
-// eachInside calls visit for each prefix that is inside or equal to k, until visit returns false.
-func (s *Prefixes) eachInside(k prefixKey, visit func(prefixKey) bool) {
-	first, _ := s.search(k)
-	for i := first; i < len(s.v4)+len(s.v6); i++ {
-		if o := s.at(i); !k.covers(o) || !visit(o) {
-			return
+// inside iterates over the prefixes that lie strictly inside k.
+func (s *Prefixes) inside(k prefixKey) iter.Seq[prefixKey] {
+	return func(yield func(prefixKey) bool) {
+		for i := s.indexAfter(k); i < s.Len(); i++ {
+			if inner := s.at(i); !k.covers(inner) || !yield(inner) {
+				return
+			}
 		}
 	}
 }

@@ -74,23 +74,20 @@ func (c *entryCounts) recountPrefix(k prefixKey, at uint32) {
 
 // recount recomputes the counts by scanning the whole table.
 func (c *entryCounts) recount(at uint32) {
-	c.decider.records.eachPrefix(func(k prefixKey) bool {
-		c.recountPrefix(k, at)
-		return true
-	})
+	for p := range c.decider.records.index.All() {
+		c.recountPrefix(newPrefixKey(p), at)
+	}
 	c.stale = false
 	c.lastRecount = at
 }
 
 // updatePrefix updates the counts for the entries with exactly the prefix k. o must be the decision for k.
 func (c *entryCounts) updatePrefix(k prefixKey, o *outcome, at uint32) {
-	for i := c.decider.records.firstRecord(k); i != 0; {
-		n := c.decider.records.at(i)
-		if before := n.countedInEffect; c.decider.inEffect(i, o, at) != before {
-			c.setCounted(n, !before)
-			c.trackRecentBlock(i, n)
+	for id, rec := range c.decider.records.withPrefix(k) {
+		if inEffect := c.decider.inEffect(id, o, at); inEffect != rec.countedInEffect {
+			c.setCounted(rec, inEffect)
+			c.trackRecentBlock(id, rec)
 		}
-		i = n.next
 	}
 }
 

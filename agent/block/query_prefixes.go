@@ -2,7 +2,6 @@ package block
 
 import (
 	"net/netip"
-	"slices"
 	"time"
 )
 
@@ -19,8 +18,8 @@ func (t *Table) Prefixes(q Query, now time.Time) []netip.Prefix {
 			found = append(found, n.key())
 		}
 	})
-	slices.SortFunc(found, comparePrefixKeys)
-	found = slices.Compact(found)
+
+	found = sortUnique(found)
 	list := make([]netip.Prefix, len(found))
 	for i, k := range found {
 		list[i] = k.prefix()

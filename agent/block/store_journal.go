@@ -71,7 +71,7 @@ func (j *journal) take(limit int, origins []*originState) []Entry {
 			list[i] = e
 		} else {
 			log := &j.logs[n.next]
-			n.fillEntry(&list[i], origins[log.origin].name, log.epoch, &j.evidencePool)
+			list[i] = n.toEntry(origins[log.origin].name, log.epoch, &j.evidencePool)
 		}
 		j.taken++
 	}

@@ -64,7 +64,7 @@ func New(o Options) *Table {
 	}
 	t := &Table{unshared: o.Unshared, maxRetainedManual: MaxManual / 2, wallClock: wallClock{uptime: o.Uptime}}
 	t.origins = newOriginRegistry(o.Origin, o.Epoch, o.Budget)
-	t.records = newRecordSet(&t.origins)
+	t.records = recordSet{origins: &t.origins, reasons: map[uint32]string{}}
 	t.decider = decider{records: &t.records, neverBlock: newNeverBlockRules(nil)}
 	t.changes = changeLog{decider: &t.decider}
 	t.counter = entryCounts{decider: &t.decider, nextSweep: &t.store.nextSweep, changes: &t.changes}

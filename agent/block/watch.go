@@ -274,25 +274,24 @@ func (cl *changeLog) currentState(k prefixKey, at uint32) Change {
 // blocked ports.
 func (cl *changeLog) isException(k prefixKey, at uint32) bool {
 	d := cl.decider
-	closed := ScopeNone
 	if !d.hasExactPrefix(k) {
 		return false
 	}
-	own := false
-	d.records.eachCovering(k, func(o prefixKey) { // visits the widest prefix first and k last
-		for i := d.records.firstRecord(o); i != 0; i = d.records.at(i).next {
-			switch n := d.records.at(i); {
-			case !n.countedInEffect || n.kind != Block && n.kind != Allow:
-			case o == k:
-				own = true
-			case n.kind == Allow:
-				closed = ScopeNone
-			default:
-				closed |= n.scope
-			}
+
+	closed := ScopeNone
+	for _, id := range d.records.allCoveringRecords(k) { // widest first
+		switch rec := d.records.at(id); {
+		case !rec.countedInEffect:
+		case rec.kind != Block && rec.kind != Allow:
+		case rec.key() == k:
+			return false
+		case rec.kind == Allow:
+			closed = ScopeNone
+		default:
+			closed |= rec.scope
 		}
-	})
-	return !own && closed != ScopeNone && closed&^d.decide(k, at).scope != 0
+	}
+	return closed != ScopeNone && closed&^d.decide(k, at).scope != 0
 }
 
 // appendSnapshot appends the next batch of the snapshot of all entries in effect, starting at cursor p.
@@ -320,7 +319,7 @@ func (cl *changeLog) appendSnapshot(list []Change, p watchCursor, limit int, now
 	if p.nextRecord <= r.maxID {
 		return list, p
 	}
-	for k := range cl.decider.neverBlock.rules {
+	for _, k := range cl.decider.neverBlock.keys {
 		if r.firstRecord(k) == 0 {
 			add(k)
 		}
