@@ -391,11 +391,29 @@ func (d *decider) findGracePeriod(k prefixKey, stamp Stamp) (uint32, bool) {
 	return 0, false
 }
 
-// isActiveBlock reports whether block i has not expired, is not ignored on this node, and is not cancelled by an
+// isActiveBlock reports whether a block has not expired, is not ignored on this node, and is not cancelled by an
 // unblock record that covers its prefix.
-func (d *decider) isActiveBlock(i, at uint32) bool {
-	b := d.records.at(i)
-	return !b.isExpired(at) && !d.records.origins.isIgnored(b) && d.cancelledBy(b, d.records.coveringRecords(b.key())) == 0
+func (d *decider) isActiveBlock(id, at uint32) bool {
+	rec := d.records.at(id)
+	if rec.isExpired(at) || d.records.origins.isIgnored(rec) {
+		return false
+	}
+	return d.cancelledBy(rec, d.records.coveringRecords(rec.key())) == 0
+}
+
+// isActiveAllow reports whether rec is an allow that has not expired, is not ignored on this node, and is not cancelled
+// by a Disallow entry.
+func (d *decider) isActiveAllow(rec *record, at uint32) bool {
+	if rec.kind != Allow || rec.isExpired(at) || d.records.origins.isIgnored(rec) {
+		return false
+	}
+
+	for _, other := range d.records.withPrefix(rec.key()) {
+		if other.cancels(rec) {
+			return false
+		}
+	}
+	return true
 }
 
 // overlapsManual reports whether unblocking k would cancel a manual block that is not already cancelled for those
@@ -425,4 +443,10 @@ func (d *decider) inEffect(i uint32, o *outcome, at uint32) bool {
 		return o.rule == RuleManualAllow && o.recordID == i
 	}
 	return true
+}
+
+// isEffective is like inEffect, but computes the decision itself.
+func (d *decider) isEffective(id, at uint32) bool {
+	o := d.decide(d.records.at(id).key(), at)
+	return d.inEffect(id, &o, at)
 }

@@ -2,6 +2,7 @@ package block
 
 import (
 	"errors"
+	"slices"
 	"testing"
 	"time"
 )
@@ -20,7 +21,7 @@ func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
 	drops := func(p string) bool { return s.scope(mustPrefix(p).Addr(), now) != ScopeNone }
 	want := func(why string, first, second bool) {
 		t.Helper()
-		blocks := boolToInt(first) + boolToInt(second)
+		blocks := len(slices.DeleteFunc([]bool{first, second}, func(drops bool) bool { return !drops }))
 		if drops("198.51.100.1") != first || drops("198.51.100.2") != second || tab.Count(now).Blocks != blocks || len(tab.Prefixes(Query{}, now)) != blocks || len(tab.Decide(mustPrefix("198.51.100.1"), now).Unenforced) > 0 {
 			t.Errorf("%s: kernel %v, counts %+v", why, s.set, tab.Count(now))
 		}

@@ -16,12 +16,13 @@ type Allower interface {
 // allowlistSync keeps the kernel's list of prefixes that are exempt from rate limits up to date. It tracks the IDs of
 // allow records, so that it does not have to search for them among a million blocks.
 type allowlistSync struct {
-	decider    *decider
-	sink       Allower // nil if the packet filter takes no allowlist
-	recordIDs  map[uint32]struct{}
-	stale      bool   // whether the kernel's copy of the allowlist is out of date
-	nextExpiry uint32 // earliest expiry in the allowlist last sent; 0 means never
-	lastPushed uint32 // when the allowlist was last sent, in Unix seconds
+	decider   *decider
+	sink      Allower // nil if the packet filter takes no allowlist
+	recordIDs map[uint32]struct{}
+
+	stale      bool     // whether the kernel's copy of the allowlist is out of date
+	nextExpiry wakeTime // earliest expiry in the allowlist last sent
+	lastPushed uint32   // when the allowlist was last sent, in Unix seconds
 }
 
 // allowlistThrottleSize is the number of allows above which the allowlist is sent to the kernel at most once per
@@ -49,42 +50,34 @@ func (a *allowlistSync) trackRecord(i uint32, kind Kind, added bool) {
 // pushIfChanged sends the allowlist to the kernel if it has changed. If that fails or is throttled, Table.Expire tries
 // again.
 func (a *allowlistSync) pushIfChanged(at uint32) error {
-	ended := a.nextExpiry != 0 && at >= a.nextExpiry // check the time, since expired allows may stay in the table
-	if a.sink == nil || !a.stale && !ended || len(a.recordIDs) > allowlistThrottleSize && a.lastPushed == at {
+	changed := a.stale || a.nextExpiry.isDue(at) // check the time, since expired allows may stay in the table
+	throttled := len(a.recordIDs) > allowlistThrottleSize && a.lastPushed == at
+	if a.sink == nil || !changed || throttled {
 		return nil
 	}
+
 	a.lastPushed = at
 	err := a.sink.SetAllowed(a.allowedPrefixes(at))
 	a.stale = err != nil
 	return err
 }
 
-// allowedPrefixes returns the allowlisted prefixes in sorted order.
+// allowedPrefixes returns the allowlisted prefixes in sorted order, and updates a.nextExpiry.
 func (a *allowlistSync) allowedPrefixes(at uint32) []netip.Prefix {
 	ruleKeys := a.decider.neverBlock.keys
 	list := make([]netip.Prefix, 0, len(ruleKeys)+len(a.recordIDs))
 	for _, k := range ruleKeys {
 		list = append(list, k.prefix())
 	}
+
 	a.nextExpiry = 0
-	for i := range a.recordIDs {
-		if n := a.decider.records.at(i); !n.isExpired(at) && !a.isRevoked(n) && !a.decider.records.origins.isIgnored(n) {
-			list = append(list, n.key().prefix())
-			if n.until != 0 && (a.nextExpiry == 0 || n.until < a.nextExpiry) {
-				a.nextExpiry = n.until
-			}
+	for id := range a.recordIDs {
+		if rec := a.decider.records.at(id); a.decider.isActiveAllow(rec, at) {
+			list = append(list, rec.key().prefix())
+			a.nextExpiry.schedule(rec.until)
 		}
 	}
+
 	slices.SortFunc(list, netip.Prefix.Compare)
 	return slices.Compact(list)
-}
-
-// isRevoked reports whether a Disallow entry cancels the allow record n.
-func (a *allowlistSync) isRevoked(n *record) bool {
-	for _, other := range a.decider.records.withPrefix(n.key()) {
-		if other.cancels(n) {
-			return true
-		}
-	}
-	return false
 }

@@ -33,32 +33,37 @@ func (w *sinkWriter) writeException(k prefixKey, at uint32) error {
 	if err == nil {
 		return w.recordResult(k, nil)
 	}
+
 	w.failed[k] = err
 	if w.withheldFor[k] {
 		return nil
 	}
+
 	if err := w.removeBlocksAround(k, at); err != nil {
 		return err
 	}
 	w.withheldFor[k] = true
-	eachEnclosing(k, func(wide prefixKey) { w.withheld[wide]++ })
+	for outer := range k.enclosing {
+		w.withheld[outer]++
+	}
 	return nil
 }
 
-// removeBlocksAround removes the rule for k, and every wider rule that is not an exception. It marks the blocks as failed,
-// so that they are retried.
+// removeBlocksAround removes the rule for k, and every wider rule that is not an exception. It marks the blocks as
+// failed, so that they are retried.
 func (w *sinkWriter) removeBlocksAround(k prefixKey, at uint32) (first error) {
-	eachEnclosing(k, func(wide prefixKey) {
-		want := w.desired(wide, at)
-		if wide != k && want.isException() {
-			return
+	for outer := range k.enclosing {
+		want := w.desired(outer, at)
+		if outer != k && want.isException() {
+			continue
 		}
-		err := w.sink.Remove(wide.prefix())
+
+		err := w.sink.Remove(outer.prefix())
 		first = cmp.Or(first, err)
-		if wide != k && !want.remove && err == nil {
-			w.failed[wide] = errWithheld
+		if outer != k && !want.remove && err == nil {
+			w.failed[outer] = errWithheld
 		}
-	})
+	}
 	return first
 }
 
@@ -67,22 +72,12 @@ func (w *sinkWriter) releaseBlocksAround(k prefixKey) {
 	if !w.withheldFor[k] {
 		return
 	}
-	delete(w.withheldFor, k)
-	eachEnclosing(k, func(wide prefixKey) {
-		w.withheld[wide]--
-		if w.withheld[wide] == 0 {
-			delete(w.withheld, wide)
-		}
-	})
-}
 
-// eachEnclosing calls f for k, and then for each wider prefix of its address family.
-func eachEnclosing(k prefixKey, f func(prefixKey)) {
-	minBits := 0
-	if k.is4() {
-		minBits = v4MappedBits
-	}
-	for bits := int(k.bits); bits >= minBits; bits-- {
-		f(k.masked(uint8(bits)))
+	delete(w.withheldFor, k)
+	for outer := range k.enclosing {
+		w.withheld[outer]--
+		if w.withheld[outer] == 0 {
+			delete(w.withheld, outer)
+		}
 	}
 }

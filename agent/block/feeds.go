@@ -53,30 +53,6 @@ type activeFeed struct {
 	FeedList
 	since, until uint32
 	stamp        Stamp
-
-	// These fields cache the last search of the feed, because each table change looks up the same prefix about five
-	// times.
-	cachedKey   prefixKey
-	cachedIndex int
-	cachedFound bool
-}
-
-// find is a cached version of List.search.
-func (f *activeFeed) find(k prefixKey) (int, bool) {
-	if k != f.cachedKey {
-		f.cachedKey = k
-		f.cachedIndex, f.cachedFound = f.List.search(k)
-	}
-	return f.cachedIndex, f.cachedFound
-}
-
-// coveringIndex is a cached version of List.coveringIndex.
-func (f *activeFeed) coveringIndex(k prefixKey) int {
-	i, listed := f.find(k)
-	if listed {
-		return i
-	}
-	return f.List.precedingIndexIfCovers(i, k)
 }
 
 func (f *activeFeed) isExpired(at uint32) bool { return f.until != 0 && f.until <= at }
@@ -101,39 +77,27 @@ type feedSet []*activeFeed
 
 // findBlocking returns the feed that blocks k, and the listed prefix that covers k. If several feeds match, it returns
 // the one that expires last.
-func (fs feedSet) findBlocking(k prefixKey, at uint32) (best *activeFeed, part prefixKey) {
+func (fs feedSet) findBlocking(k prefixKey, at uint32) (best *activeFeed, listed prefixKey) {
 	for _, f := range fs {
-		if i := f.coveringIndex(k); i >= 0 && !f.isExpired(at) && (best == nil || expiresLater(f.until, best.until)) {
-			best, part = f, f.List.at(i)
+		i := f.List.coveringIndex(k)
+		if i < 0 || f.isExpired(at) {
+			continue
+		}
+		if best == nil || expiresLater(f.until, best.until) {
+			best, listed = f, f.List.at(i)
 		}
 	}
-	return best, part
+	return best, listed
 }
 
 // covers reports whether any feed lists a prefix that covers k, even if the listing is not currently enforced.
 func (fs feedSet) covers(k prefixKey) bool {
-	return slices.ContainsFunc(fs, func(f *activeFeed) bool { return f.coveringIndex(k) >= 0 })
+	return slices.ContainsFunc(fs, func(f *activeFeed) bool { return f.List.coveringIndex(k) >= 0 })
 }
 
 // hasExactPrefix reports whether any feed has exactly k in its list or among its known senders.
 func (fs feedSet) hasExactPrefix(k prefixKey) bool {
-	for _, f := range fs {
-		if _, listed := f.find(k); listed {
-			return true
-		}
-		if _, known := f.Known.search(k); known {
-			return true
-		}
-	}
-	return false
-}
-
-// each calls visit for every prefix of every feed. visit must return true.
-func (fs feedSet) each(visit func(prefixKey) bool) {
-	for _, f := range fs {
-		f.List.each(visit)
-		f.Known.each(visit)
-	}
+	return slices.ContainsFunc(fs, func(f *activeFeed) bool { return f.List.has(k) || f.Known.has(k) })
 }
 
 // SetFeed activates a feed, replacing any feed with the same name. It returns once the whole feed has been written to
@@ -251,37 +215,37 @@ func (d *decider) replaceFeed(f *activeFeed, name string, now time.Time) (old *a
 // applyFeedDiff writes the differences between two versions of a feed to the kernel. It locks the table for one batch
 // of prefixes at a time.
 func (t *Table) applyFeedDiff(old, next *activeFeed, now time.Time) (first error) {
-	if old == nil {
-		old = &activeFeed{}
-	}
-	if next == nil {
-		next = &activeFeed{}
-	}
-	same := old.until == next.until
+	old = cmp.Or(old, &activeFeed{})
+	next = cmp.Or(next, &activeFeed{})
+	expiryChanged := old.until != next.until
 	growth := next.List.Len() - old.List.Len()
-	_ = eachBatch(func(yield func(prefixKey) bool) error {
-		// Write the feed's known senders first, because they are exceptions to its blocks.
-		for _, s := range [][2]*Prefixes{{&old.Known, &next.Known}, {&old.List, &next.List}} {
-			diffPrefixes(s[1], s[0], same, yield)
-			diffPrefixes(s[0], s[1], true, yield)
+
+	eachChanged := func(yield func(prefixKey) bool) error {
+		// The known senders come first, because they are exceptions to the feed's blocks.
+		for _, versions := range [][2]*Prefixes{{&old.Known, &next.Known}, {&old.List, &next.List}} {
+			before, after := versions[0], versions[1]
+			for k := range after.all {
+				if expiryChanged || !before.has(k) {
+					yield(k)
+				}
+			}
+			for k := range before.all {
+				if !after.has(k) {
+					yield(k)
+				}
+			}
 		}
 		return nil
-	}, func(keys []prefixKey) {
-		t.withLock(func() { first = cmp.Or(first, t.enforcer.refreshAhead(ceilUnix32(now), keys, growth)) })
+	}
+
+	_ = eachBatch(eachChanged, func(keys []prefixKey) {
+		t.withLock(func() {
+			err := t.enforcer.refreshAhead(ceilUnix32(now), keys, growth)
+			first = cmp.Or(first, err)
+		})
 		growth -= len(keys)
 	})
 	return first
-}
-
-// diffPrefixes calls visit for each prefix in s. If skipCommon is true, it skips prefixes that are also in other.
-// visit must return true.
-func diffPrefixes(s, other *Prefixes, skipCommon bool, visit func(prefixKey) bool) {
-	for i := range s.Len() {
-		k := s.at(i)
-		if _, both := other.search(k); !both || !skipCommon {
-			visit(k)
-		}
-	}
 }
 
 // removeExpiredFeeds removes and returns the feeds that have expired.
@@ -307,35 +271,6 @@ func (fs feedSet) count() (n Families) {
 		n.IPv6 += len(f.List.v6)
 	}
 	return n
-}
-
-// feedBitmaps holds one bit for each prefix of each feed.
-type feedBitmaps [][]uint64
-
-func (fs feedSet) newBitmaps() (m feedBitmaps) {
-	for _, f := range fs {
-		m = append(m, make([]uint64, f.List.Len()/64+1), make([]uint64, f.Known.Len()/64+1))
-	}
-	return m
-}
-
-// markVisited sets the bit for k in m. It reports whether any feed has k, and whether the bit was previously unset.
-func (fs feedSet) markVisited(m feedBitmaps, k prefixKey) (found, isNew bool) {
-	for i, f := range fs {
-		n, ok := f.find(k)
-		of := m[2*i]
-		if !ok {
-			n, ok = f.Known.search(k)
-			of = m[2*i+1]
-		}
-		if ok {
-			bit := uint64(1) << (n % 64)
-			isNew = of[n/64]&bit == 0
-			of[n/64] |= bit
-			return true, isNew
-		}
-	}
-	return false, false
 }
 
 // overlaps reports whether a feed blocks k, or has a prefix that is equal to k or inside it.

@@ -1,17 +1,18 @@
 package block
 
-import "fmt"
+import (
+	"fmt"
+	"math"
+)
 
 // originRegistry tracks the origins, which are the nodes that created the stored entries, and their replication logs.
 // This node is one of them.
 type originRegistry struct {
-	origins      []*originState // state of each node, indexed by ID; ID 0 is this node
-	ids          map[string]uint16
-	cachedOrigin uint16 // ID of the node that was looked up last
+	origins []*originState // state of each node, indexed by ID; ID 0 is this node
+	ids     map[string]uint16
 
 	logs        []*originLog
 	logIDs      map[logKey]uint16
-	cachedLog   uint16 // ID of the replication log that was looked up last
 	ownLog      uint16 // ID of the log that this node currently writes to
 	ownDNSBLLog uint16 // ID of the log for this node's DNSBL-only blocks
 
@@ -105,25 +106,15 @@ func (o *originRegistry) isIgnored(n *record) bool {
 	return by.suspended || n.stamp <= by.voidUpTo
 }
 
-// find returns the ID of the node with the given name.
-func (o *originRegistry) find(name string) (id uint16, ok bool) {
-	if o.origins[o.cachedOrigin].name == name {
-		return o.cachedOrigin, true
-	}
-	if id, ok = o.ids[name]; ok {
-		o.cachedOrigin = id
-	}
-	return id, ok
-}
-
 // add returns the ID of the node with the given name, registering the node if necessary.
 func (o *originRegistry) add(name string) (uint16, error) {
-	if id, ok := o.find(name); ok {
+	if id, ok := o.ids[name]; ok {
 		return id, nil
 	}
-	if len(o.origins) >= 1<<16-1 {
+	if len(o.origins) >= math.MaxUint16 {
 		return 0, fmt.Errorf("%w: too many nodes", errMalformedEntry)
 	}
+
 	id := uint16(len(o.origins))
 	o.origins = append(o.origins, &originState{name: name, budget: budgetState{limit: o.budget}})
 	o.ids[name] = id
@@ -132,56 +123,59 @@ func (o *originRegistry) add(name string) (uint16, error) {
 
 // addLog returns the ID of the replication log of a node and epoch, creating the log if necessary.
 func (o *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
-	if l := o.logs[o.cachedLog]; l.origin == origin && l.epoch == epoch {
-		return o.cachedLog, nil
-	}
-	k := logKey{origin, epoch}
-	if id, ok := o.logIDs[k]; ok {
-		o.cachedLog = id
+	key := logKey{origin, epoch}
+	if id, ok := o.logIDs[key]; ok {
 		return id, nil
 	}
-	n := 0
-	empty := -1
-	for id, l := range o.logs {
-		if l.origin == origin {
-			n++
-			if l.entryCount == 0 && !o.isWritableLog(uint16(id)) {
-				empty = id
-			}
+
+	// Count the node's logs, and look for an empty one to reuse.
+	epochs, empty := 0, -1
+	for id, log := range o.logs {
+		if log.origin != origin {
+			continue
+		}
+		epochs++
+		if log.entryCount == 0 && !o.isWritableLog(uint16(id)) {
+			empty = id
 		}
 	}
+
 	if empty >= 0 {
-		l := o.logs[empty]
-		delete(o.logIDs, logKey{origin, l.epoch})
-		l.epoch = epoch
-		l.lastSeq = 0
-		o.logIDs[k] = uint16(empty)
+		log := o.logs[empty]
+		delete(o.logIDs, logKey{origin, log.epoch})
+		log.epoch = epoch
+		log.lastSeq = 0
+		o.logIDs[key] = uint16(empty)
 		return uint16(empty), nil
 	}
-	if n >= maxEpochs || len(o.logs) >= 1<<16-1 {
+
+	if epochs >= maxEpochs || len(o.logs) >= math.MaxUint16 {
 		return 0, fmt.Errorf("%w: node %.40q has too many epochs", errMalformedEntry, o.origins[origin].name)
 	}
 	id := uint16(len(o.logs))
 	o.logs = append(o.logs, &originLog{origin: origin, epoch: epoch})
-	o.logIDs[k] = id
+	o.logIDs[key] = id
 	return id, nil
 }
 
 // findLog returns the replication log of the named node and epoch, or nil.
 func (o *originRegistry) findLog(name string, epoch uint64) *originLog {
-	if id, ok := o.find(name); ok {
-		if l, ok := o.logIDs[logKey{id, epoch}]; ok {
-			return o.logs[l]
-		}
+	origin, ok := o.ids[name]
+	if !ok {
+		return nil
 	}
-	return nil
+	id, ok := o.logIDs[logKey{origin, epoch}]
+	if !ok {
+		return nil
+	}
+	return o.logs[id]
 }
 
 func (o *originRegistry) logInfo(id int) LogInfo {
-	l := o.logs[id]
-	info := LogInfo{Origin: o.origins[l.origin].name, Epoch: l.epoch, Live: l.seqs.count, Top: l.seqs.maxSeq()}
+	log := o.logs[id]
+	info := LogInfo{Origin: o.origins[log.origin].name, Epoch: log.epoch, Live: log.seqs.count, Top: log.seqs.maxSeq()}
 	if o.isWritableLog(uint16(id)) {
-		info.Top = l.lastSeq
+		info.Top = log.lastSeq
 	}
 	return info
 }

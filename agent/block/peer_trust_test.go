@@ -358,14 +358,13 @@ func TestSeqIndexMatchesMap(t *testing.T) {
 		to := rapid.Uint64Range(0, 6000).Draw(t, "to")
 		last := uint64(0)
 		n := 0
-		l.each(from, to, func(seq uint64, i uint32) bool {
+		for seq, i := range l.between(from, to) {
 			if seq <= last || seq < from || seq > to || want[seq] != i {
 				t.Fatalf("%d: record %d, want %d", seq, i, want[seq])
 			}
 			last = seq
 			n++
-			return true
-		})
+		}
 		for seq := range want {
 			if seq >= from && seq <= to {
 				n--

@@ -54,12 +54,13 @@ func (s *Prefixes) Len() int {
 
 // Each calls visit for all prefixes, sorted by address, until visit returns false.
 func (s *Prefixes) Each(visit func(netip.Prefix) bool) {
-	s.each(func(k prefixKey) bool { return visit(k.prefix()) })
+	s.all(func(k prefixKey) bool { return visit(k.prefix()) })
 }
 
-func (s *Prefixes) each(visit func(prefixKey) bool) {
+// all is an iterator over the prefixes, sorted by address.
+func (s *Prefixes) all(yield func(prefixKey) bool) {
 	for i := range s.Len() {
-		if !visit(s.at(i)) {
+		if !yield(s.at(i)) {
 			return
 		}
 	}
@@ -101,21 +102,17 @@ func (s *Prefixes) Covers(p netip.Prefix) bool {
 
 // coveringIndex returns the index of the prefix that covers k, or -1.
 func (s *Prefixes) coveringIndex(k prefixKey) int {
-	i, exact := s.search(k)
-	if exact {
-		return i
-	}
-	return s.precedingIndexIfCovers(i, k)
-}
-
-// precedingIndexIfCovers returns i-1 if the prefix at that index covers k, and otherwise -1. i must be the index that
-// s.search(k) returned.
-func (s *Prefixes) precedingIndexIfCovers(i int, k prefixKey) int {
-	i-- // step back to the last prefix that sorts before k
-	if i < 0 || i < len(s.v4) != k.is4() || !s.at(i).covers(k) {
+	i := s.indexAfter(k) - 1 // members do not overlap, so no earlier one can cover k
+	if i < 0 || !s.at(i).covers(k) {
 		return -1
 	}
 	return i
+}
+
+// has reports whether the set has exactly the prefix k.
+func (s *Prefixes) has(k prefixKey) bool {
+	_, found := s.search(k)
+	return found
 }
 
 // search returns the index of the first prefix that does not sort before k, and whether that prefix equals k.
@@ -147,25 +144,26 @@ func (s *Prefixes) indexAfter(k prefixKey) int {
 	return i
 }
 
-// eachOverlapping calls visit for each prefix that overlaps k, starting at index first. A nil k matches all prefixes.
-// It stops and returns false if visit returns false.
-func (s *Prefixes) eachOverlapping(k *prefixKey, first int, visit func(prefixKey) bool) bool {
-	end := s.Len()
+// overlapping iterates over the prefixes that overlap k and their indexes, starting at index first. A nil k matches all
+// prefixes.
+func (s *Prefixes) overlapping(k *prefixKey, first int) iter.Seq2[int, prefixKey] {
 	if k != nil {
-		i := s.coveringIndex(*k)
-		if i < 0 {
-			i, _ = s.search(*k)
+		start := s.coveringIndex(*k)
+		if start < 0 {
+			start = s.indexAfter(*k)
 		}
-		first = max(first, i)
+		first = max(first, start)
 	}
-	for i := first; i < end; i++ {
-		o := s.at(i)
-		if k != nil && !k.covers(o) && !o.covers(*k) {
-			return true
-		}
-		if !visit(o) {
-			return false
+
+	return func(yield func(int, prefixKey) bool) {
+		for i := first; i < s.Len(); i++ {
+			member := s.at(i)
+			if k != nil && !k.overlaps(member) {
+				return
+			}
+			if !yield(i, member) {
+				return
+			}
 		}
 	}
-	return true
 }

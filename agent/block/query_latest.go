@@ -18,7 +18,7 @@ func (t *Table) Latest(limit int, now time.Time) []Listed {
 	limit = min(limit, MaxLatest)
 	if t.pruneRecentBlocks() < min(limit, t.counter.counts.Blocks) {
 		t.counter.recentBlocks = &newestRecordCollector{records: &t.records, limit: 2 * MaxLatest}
-		t.eachMatch(&Query{All: true}, at, t.counter.trackRecentBlock)
+		t.eachMatch(t.newFilter(Query{All: true}, at), t.counter.trackRecentBlock)
 		t.pruneRecentBlocks()
 	}
 	list := []Listed{}

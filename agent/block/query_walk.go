@@ -20,93 +20,79 @@ const walkBatchSize = 1 << 13
 // entries added or removed meanwhile may be missed. The slice passed to visit is valid only during the call.
 func (t *Table) Walk(q Query, now time.Time, visit func([]Blocked)) {
 	q.Kinds = nil
-	wanted := q.newFilter()
-	at := ceilUnix32(now)
-	part := make([]Blocked, 0, walkBatchSize)
+	filter := t.newFilter(q, ceilUnix32(now))
+
+	batch := make([]Blocked, 0, walkBatchSize)
 	for from := uint32(1); from != 0; {
-		part = part[:0]
-		from = t.walkEntries(&q, &wanted, from, at, &part)
-		visit(part)
+		batch, from = t.walkEntries(filter, from, batch[:0])
+		visit(batch)
 	}
-	if q.Cause != Feed && (q.Cause != NoCause || !q.Within.IsValid()) {
-		return // as in Table.List, skip feeds unless q filters by cause or prefix
-	}
+
 	t.mu.Lock()
-	all := t.decider.feeds
-	own := t.origins.self().name
+	feeds := t.decider.feeds
+	includesFeeds := filter.includesFeeds()
 	t.mu.Unlock()
-	if q.Origin != "" && q.Origin != own {
+	if !includesFeeds {
 		return
 	}
-	for _, f := range all {
-		for from, more := 0, true; more; {
-			part = part[:0]
-			from, more = t.walkFeed(f, &q, wanted.within, from, at, &part)
-			visit(part)
+
+	for _, feed := range feeds {
+		for from := 0; from >= 0; {
+			batch, from = t.walkFeed(filter, feed, from, batch[:0])
+			visit(batch)
 		}
 	}
 }
 
-// walkEntries examines one batch of records and appends the matching blocks to *part. It returns the record ID at which
-// to continue, or 0 at the end.
-func (t *Table) walkEntries(q *Query, wanted *queryFilter, from, at uint32, part *[]Blocked) uint32 {
+// walkEntries examines one batch of records and appends the matching blocks to batch. It also returns the record ID at
+// which to continue, or 0 at the end.
+func (t *Table) walkEntries(filter *queryFilter, from uint32, batch []Blocked) ([]Blocked, uint32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.counter.recountIfStale(at)
-	match := func(i uint32, n *record) bool {
-		if !wanted.matches(n) || q.Origin != "" && t.origins.originOf(n).name != q.Origin {
-			return false
+
+	t.counter.recountIfStale(filter.at)
+	for id := from; id <= t.records.maxID; id++ {
+		if id == from+walkBatchSize {
+			return batch, id
 		}
-		if q.All {
-			return true
+		if rec := t.records.at(id); filter.matches(rec) && t.firstMatchLike(rec, filter) == id {
+			batch = append(batch, Blocked{rec.key().prefix(), rec.cause})
 		}
-		if n.isExpired(at) || !n.countedInEffect {
-			return false
-		}
-		o := t.decider.decide(n.key(), at)
-		return t.decider.inEffect(i, &o, at)
 	}
-	for i := from; i <= t.records.maxID; i++ {
-		if i == from+walkBatchSize {
-			return i
+	return batch, 0
+}
+
+// firstMatchLike returns the ID of the first record that List would return and that has the same prefix and cause as
+// rec, or 0.
+func (t *Table) firstMatchLike(rec *record, filter *queryFilter) uint32 {
+	for id, other := range t.records.withPrefix(rec.key()) {
+		if other.cause != rec.cause || !filter.matches(other) {
+			continue
 		}
-		n := t.records.at(i)
-		if match(i, n) && !t.hasEarlierMatch(i, n, match) {
-			*part = append(*part, Blocked{n.key().prefix(), n.cause})
+		if filter.All || t.decider.isEffective(id, filter.at) {
+			return id
 		}
 	}
 	return 0
 }
 
-// hasEarlierMatch reports whether a matching record with the same prefix and cause precedes record i in the prefix's
-// linked list.
-func (t *Table) hasEarlierMatch(i uint32, n *record, match func(uint32, *record) bool) bool {
-	for j := t.records.firstRecord(n.key()); j != i; {
-		m := t.records.at(j)
-		if m.cause == n.cause && match(j, m) {
-			return true
-		}
-		j = m.next
-	}
-	return false
-}
-
 // walkFeed examines one batch of a feed's prefixes, starting at the given index, and appends the matching ones to
-// *part. It returns the index at which to continue, and whether any prefixes remain.
-func (t *Table) walkFeed(f *activeFeed, q *Query, within *prefixKey, from int, at uint32, part *[]Blocked) (next int, more bool) {
+// batch. It also returns the index at which to continue, or -1 at the end.
+func (t *Table) walkFeed(filter *queryFilter, feed *activeFeed, from int, batch []Blocked) ([]Blocked, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	left := walkBatchSize
-	more = !f.List.eachOverlapping(within, from, func(k prefixKey) bool {
-		if left == 0 {
-			return false
+
+	examined := 0
+	for i, k := range feed.List.overlapping(filter.within, from) {
+		if examined == walkBatchSize {
+			return batch, i
 		}
-		left--
-		next = f.List.indexAfter(k)
-		if o := t.decider.decide(k, at); q.All || o.drop && o.feed == f {
-			*part = append(*part, Blocked{k.prefix(), Feed})
+		examined++
+
+		o := t.decider.decide(k, filter.at)
+		if effective := o.drop && o.feed == feed; effective || filter.All {
+			batch = append(batch, Blocked{k.prefix(), Feed})
 		}
-		return true
-	})
-	return next, more
+	}
+	return batch, -1
 }

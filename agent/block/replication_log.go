@@ -48,14 +48,18 @@ func (t *Table) LogLen(origin string, epoch uint64) int {
 func (t *Table) Log(origin string, epoch, from, to uint64, visit func(*Entry) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	l := t.origins.findLog(origin, epoch)
-	if l == nil {
+
+	log := t.origins.findLog(origin, epoch)
+	if log == nil {
 		return
 	}
-	l.seqs.each(from, to, func(_ uint64, i uint32) bool {
-		e := t.store.entryForPeers(i)
-		return visit(&e)
-	})
+
+	for _, id := range log.seqs.between(from, to) {
+		e := t.store.entryForPeers(id)
+		if !visit(&e) {
+			return
+		}
+	}
 }
 
 // entryForPeers is like logEntry, but returns the expiry that applies on other nodes.
@@ -92,47 +96,59 @@ func (t *Table) LastListSeq() (epoch, seq uint64) {
 func (t *Table) Renumber(epoch uint64, move func(LogInfo) uint64) []Entry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if epoch <= t.origins.currentLog().epoch {
 		return nil
 	}
-	var list []uint32
-	for id, l := range t.origins.logs {
-		if l.origin != 0 {
-			continue
-		}
-		if from := move(t.origins.logInfo(id)); from < math.MaxUint64 {
-			l.seqs.each(from+1, math.MaxUint64, func(_ uint64, i uint32) bool {
-				staysUnshared := t.unshared && isStandaloneEpoch(l.epoch) && i < originClearBit && t.records.at(i).isAutomatic()
-				if !staysUnshared {
-					list = append(list, i)
-				}
-				return true
-			})
-		}
-	}
-	id, err := t.origins.addLog(0, epoch)
+	ids := t.selectForRenumbering(move)
+
+	// Set ownLog first. Otherwise the second addLog call could reuse the new log, because it is still empty.
+	log, err := t.origins.addLog(0, epoch)
 	if err != nil {
 		return nil
 	}
-	// Set ownLog first. Otherwise the next addLog call could reuse the new log, because it is still empty.
-	t.origins.ownLog = id
-	if id, err = t.origins.addLog(0, ListEpoch(epoch)); err != nil {
+	t.origins.ownLog = log
+	dnsblLog, err := t.origins.addLog(0, ListEpoch(epoch))
+	if err != nil {
 		return nil
 	}
-	t.origins.ownDNSBLLog = id
-	moved := make([]Entry, 0, len(list))
-	for _, i := range list {
-		if i >= originClearBit {
-			t.store.originClears.renumber(int(i-originClearBit), t.origins.ownLog, t.origins.nextSeq(t.origins.ownLog))
+	t.origins.ownDNSBLLog = dnsblLog
+
+	moved := make([]Entry, 0, len(ids))
+	for _, id := range ids {
+		if id >= originClearBit {
+			t.store.originClears.renumber(int(id-originClearBit), log, t.origins.nextSeq(log))
 		} else {
-			n := t.records.at(i)
-			t.store.removeFromLog(i, n)
-			n.log = t.origins.logFor(n.dnsblID())
-			n.seq = t.origins.nextSeq(n.log)
-			t.store.addToLog(i, n)
+			rec := t.records.at(id)
+			t.store.removeFromLog(id, rec)
+			rec.log = t.origins.logFor(rec.dnsblID())
+			rec.seq = t.origins.nextSeq(rec.log)
+			t.store.addToLog(id, rec)
 		}
-		t.store.queueForPersist(i)
-		moved = append(moved, t.store.logEntry(i))
+		t.store.queueForPersist(id)
+		moved = append(moved, t.store.logEntry(id))
 	}
 	return moved
+}
+
+// selectForRenumbering returns the IDs of the entries that Renumber moves.
+func (t *Table) selectForRenumbering(move func(LogInfo) uint64) (ids []uint32) {
+	for logID, log := range t.origins.logs {
+		if log.origin != 0 {
+			continue
+		}
+		lastKept := move(t.origins.logInfo(logID))
+		if lastKept == math.MaxUint64 {
+			continue
+		}
+
+		keepsAutomatic := t.unshared && isStandaloneEpoch(log.epoch)
+		for _, id := range log.seqs.between(lastKept+1, math.MaxUint64) {
+			staysUnshared := keepsAutomatic && id < originClearBit && t.records.at(id).isAutomatic()
+			if !staysUnshared {
+				ids = append(ids, id)
+			}
+		}
+	}
+	return ids
 }

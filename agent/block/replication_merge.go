@@ -1,6 +1,9 @@
 package block
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // Merge adds an entry created by a peer and reports whether it was new. An entry older than the stored one changes
 // nothing. An operator's entry or a lift is not new either if its node has only renumbered it, as after a restart.
@@ -20,41 +23,50 @@ const mergeBatchSize = 256
 // MergeAll is a much faster equivalent of calling Merge for each entry in order. It calls done with the index and
 // result of each entry. The table is locked during that call, so done must not use it.
 func (t *Table) MergeAll(list []Entry, now time.Time, done func(i int, isNew bool, err error)) {
-	for from := 0; from < len(list); from += mergeBatchSize {
-		t.mergeBatch(list[from:min(from+mergeBatchSize, len(list))], now, func(i int, isNew bool, err error) { done(from+i, isNew, err) })
+	merged := 0
+	for batch := range slices.Chunk(list, mergeBatchSize) {
+		t.mergeBatch(batch, now, func(isNew bool, err error) {
+			done(merged, isNew, err)
+			merged++
+		})
 	}
 }
 
-func (t *Table) mergeBatch(list []Entry, now time.Time, done func(i int, isNew bool, err error)) {
+// mergeBatch merges the entries in list while it holds the lock, and calls done for each of them in order.
+func (t *Table) mergeBatch(list []Entry, now time.Time, done func(isNew bool, err error)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.trust.initOnce(now)
 	latest := maxValidStamp(now)
-	changed := t.mergeScratch[:0]
-	refresh := func() {
+
+	// Blocks reach the kernel together, but before any later entry that can lift them.
+	var changed []prefixKey
+	flush := func() {
 		if len(changed) > 0 {
 			_ = t.enforcer.refresh(ceilUnix32(now), changed...) // failed kernel updates are retried later
 			changed = changed[:0]
 		}
 	}
+
 	for i := range list {
 		e := &list[i]
 		isRenumbered := !e.Automatic() && t.store.hasInOtherEpoch(e)
 		if e.CanUnblock() {
-			refresh()
+			flush()
 			isStored, err := t.mergeUnblockingEntry(e, now)
-			done(i, isStored && !isRenumbered, err)
+			done(isStored && !isRenumbered, err)
 			continue
 		}
-		n, err := t.store.merge(e, latest)
-		if n != 0 {
-			t.store.queueForPersist(n)
-			changed = append(changed, t.records.at(n).key())
+
+		id, err := t.store.merge(e, latest)
+		if id != 0 {
+			t.store.queueForPersist(id)
+			changed = append(changed, t.records.at(id).key())
 		}
-		done(i, n != 0 && !isRenumbered, err)
+		done(id != 0 && !isRenumbered, err)
 	}
-	refresh()
-	t.mergeScratch = changed
+	flush()
 }
 
 // mergeUnblockingEntry merges an entry that can lift blocks, and adds the number of lifted blocks to the counter of the
@@ -83,11 +95,10 @@ func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isStored bool, er
 // ContainsAll checks for each entry in list whether the block table has an entry with the same key. It appends the
 // results to the given slice and returns the extended slice.
 func (t *Table) ContainsAll(list []Entry, held []bool) []bool {
-	for from := 0; from < len(list); from += mergeBatchSize {
-		part := list[from:min(from+mergeBatchSize, len(list))]
+	for batch := range slices.Chunk(list, mergeBatchSize) {
 		t.mu.Lock()
-		for i := range part {
-			held = append(held, t.store.contains(&part[i]))
+		for i := range batch {
+			held = append(held, t.store.contains(&batch[i]))
 		}
 		t.mu.Unlock()
 	}

@@ -93,7 +93,7 @@ func (l *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 
 // contains reports whether the store has an entry with the same key as e.
 func (l *entryStore) contains(e *Entry) bool {
-	id, ok := l.origins.find(e.Origin)
+	id, ok := l.origins.ids[e.Origin]
 	if !ok || e.Kind == OriginClear {
 		return ok
 	}
@@ -107,7 +107,7 @@ func (l *entryStore) contains(e *Entry) bool {
 
 // hasInOtherEpoch reports whether the store has the same entry as e, with the number of another epoch.
 func (l *entryStore) hasInOtherEpoch(e *Entry) bool {
-	by, ok := l.origins.find(e.Origin)
+	by, ok := l.origins.ids[e.Origin]
 	if !ok {
 		return false
 	}

@@ -1,8 +1,9 @@
 package block
 
 import (
+	"cmp"
+	"iter"
 	"slices"
-	"sort"
 )
 
 // seqIndex maps the sequence numbers of a replication log to record IDs, so that peers can fetch the entries they are
@@ -13,93 +14,95 @@ type seqIndex struct {
 	count  int
 }
 
-// seqChunk holds the sequence numbers that share the same high bits, which are stored in the key field.
+// seqChunk holds the sequence numbers that share the same high bits.
 type seqChunk struct {
-	key   uint64
-	items []uint64 // sorted values of (low bits of the sequence number)<<32 | record ID
+	high  uint64
+	items []seqItem // sorted by sequence number
+}
+
+// seqItem maps the low bits of a sequence number to a record ID.
+type seqItem struct {
+	low uint16
+	id  uint32
 }
 
 // seqChunkBits is the number of low bits in which the sequence numbers of one chunk differ, so a chunk holds up to 1024
 // of them.
 const seqChunkBits = 10
 
-func (idx *seqIndex) find(key uint64) (int, bool) {
-	if n := len(idx.chunks); n > 0 && idx.chunks[n-1].key <= key { // fast path for the usual append
-		return n - 1 + boolToInt(idx.chunks[n-1].key < key), idx.chunks[n-1].key == key
-	}
-	i := sort.Search(len(idx.chunks), func(i int) bool { return idx.chunks[i].key >= key })
-	return i, i < len(idx.chunks) && idx.chunks[i].key == key
+// find returns the position of the chunk for seq, and whether that chunk exists.
+func (idx *seqIndex) find(seq uint64) (int, bool) {
+	return slices.BinarySearchFunc(idx.chunks, seq>>seqChunkBits, func(c seqChunk, high uint64) int {
+		return cmp.Compare(c.high, high)
+	})
 }
 
-func boolToInt(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
+func lowSeqBits(seq uint64) uint16 { return uint16(seq & (1<<seqChunkBits - 1)) }
+
+// seq returns the sequence number of an item of c.
+func (c *seqChunk) seq(item seqItem) uint64 { return c.high<<seqChunkBits | uint64(item.low) }
+
+// find returns the position of the item for seq, and whether that item exists.
+func (c *seqChunk) find(seq uint64) (int, bool) {
+	return slices.BinarySearchFunc(c.items, lowSeqBits(seq), func(item seqItem, low uint16) int {
+		return cmp.Compare(item.low, low)
+	})
 }
 
-func encodeSeqItem(seq uint64, i uint32) uint64 { return seq&(1<<seqChunkBits-1)<<32 | uint64(i) }
-
-func (r *seqChunk) find(seq uint64) (int, bool) {
-	want := seq & (1<<seqChunkBits - 1)
-	if n := len(r.items); n > 0 && r.items[n-1]>>32 < want {
-		return n, false
-	}
-	j := sort.Search(len(r.items), func(j int) bool { return r.items[j]>>32 >= want })
-	return j, j < len(r.items) && r.items[j]>>32 == want
-}
-
-// put maps seq to record i.
-func (idx *seqIndex) put(seq uint64, i uint32) {
-	at, ok := idx.find(seq >> seqChunkBits)
+// put maps seq to the given record ID.
+func (idx *seqIndex) put(seq uint64, id uint32) {
+	i, ok := idx.find(seq)
 	if !ok {
-		idx.chunks = slices.Insert(idx.chunks, at, seqChunk{key: seq >> seqChunkBits})
+		idx.chunks = slices.Insert(idx.chunks, i, seqChunk{high: seq >> seqChunkBits})
 	}
-	r := &idx.chunks[at]
-	j, ok := r.find(seq)
+
+	chunk := &idx.chunks[i]
+	j, ok := chunk.find(seq)
 	if ok {
-		r.items[j] = encodeSeqItem(seq, i)
+		chunk.items[j].id = id
 		return
 	}
-	r.items = slices.Insert(r.items, j, encodeSeqItem(seq, i))
+	chunk.items = slices.Insert(chunk.items, j, seqItem{lowSeqBits(seq), id})
 	idx.count++
 }
 
-// remove deletes seq if it maps to record i.
-func (idx *seqIndex) remove(seq uint64, i uint32) {
-	at, ok := idx.find(seq >> seqChunkBits)
+// remove deletes seq if it maps to the given record ID.
+func (idx *seqIndex) remove(seq uint64, id uint32) {
+	i, ok := idx.find(seq)
 	if !ok {
 		return
 	}
-	r := &idx.chunks[at]
-	j, ok := r.find(seq)
-	if !ok || uint32(r.items[j]) != i {
+	chunk := &idx.chunks[i]
+	j, ok := chunk.find(seq)
+	if !ok || chunk.items[j].id != id {
 		return
 	}
+
+	chunk.items = slices.Delete(chunk.items, j, j+1)
 	idx.count--
-	switch n := len(r.items); {
-	case n == 1:
-		idx.chunks = slices.Delete(idx.chunks, at, at+1)
-	case n*4 <= cap(r.items):
-		short := make([]uint64, 0, n)
-		r.items = append(append(short, r.items[:j]...), r.items[j+1:]...)
-	default:
-		r.items = slices.Delete(r.items, j, j+1)
+
+	// Release the memory of a chunk that is empty or mostly unused.
+	if len(chunk.items) == 0 {
+		idx.chunks = slices.Delete(idx.chunks, i, i+1)
+	} else if len(chunk.items) < cap(chunk.items)/4 {
+		chunk.items = slices.Clone(chunk.items)
 	}
 }
 
-// each calls visit in order for the sequence numbers between from and to inclusive, until visit returns false. visit
-// must not modify the index.
-func (idx *seqIndex) each(from, to uint64, visit func(seq uint64, i uint32) bool) {
-	at, _ := idx.find(from >> seqChunkBits)
-	for _, r := range idx.chunks[min(at, len(idx.chunks)):] {
-		for _, it := range r.items {
-			seq := r.key<<seqChunkBits | it>>32
-			if seq < from {
-				continue
-			}
-			if seq > to || !visit(seq, uint32(it)) {
-				return
+// between iterates in order over the sequence numbers in the range [from, to], and their record IDs. The index must not
+// be modified meanwhile.
+func (idx *seqIndex) between(from, to uint64) iter.Seq2[uint64, uint32] {
+	return func(yield func(uint64, uint32) bool) {
+		first, _ := idx.find(from)
+		for _, chunk := range idx.chunks[first:] {
+			for _, item := range chunk.items {
+				seq := chunk.seq(item)
+				if seq < from {
+					continue
+				}
+				if seq > to || !yield(seq, item.id) {
+					return
+				}
 			}
 		}
 	}
@@ -110,6 +113,6 @@ func (idx *seqIndex) maxSeq() uint64 {
 	if len(idx.chunks) == 0 {
 		return 0
 	}
-	r := idx.chunks[len(idx.chunks)-1]
-	return r.key<<seqChunkBits | r.items[len(r.items)-1]>>32
+	last := &idx.chunks[len(idx.chunks)-1]
+	return last.seq(last.items[len(last.items)-1])
 }

@@ -50,10 +50,9 @@ type Table struct {
 	watchPaused chan struct{} // non-nil while Watch is paused; closed on resume
 	wallClock   wallClock
 
-	unshared          bool        // see Options.Unshared
-	maxRetainedManual int         // manual entry count above which expired ones are removed
-	mergeScratch      []prefixKey // scratch buffer reused by mergeBatch
-	lastExpireTime    uint32      // when expired entries were last removed from the kernel
+	unshared          bool   // see Options.Unshared
+	maxRetainedManual int    // manual entry count above which expired ones are removed
+	lastExpireTime    uint32 // when expired entries were last removed from the kernel
 }
 
 // New returns an empty table.

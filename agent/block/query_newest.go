@@ -1,0 +1,76 @@
+package block
+
+import (
+	"cmp"
+	"slices"
+)
+
+// newestRecordCollector collects the records with the latest timestamps. It holds little more than twice its limit at
+// any time.
+type newestRecordCollector struct {
+	records *recordSet
+	limit   int    // maximum number of results; 0 means no limit
+	after   Cursor // collect only records after this cursor
+
+	list     []timedRecord
+	minStamp Stamp // records older than this cannot be among the results
+	total    int   // number of records after the cursor, including those beyond the limit
+}
+
+// timedRecord pairs a record ID with its timestamp, so that most comparisons need not load the record.
+type timedRecord struct {
+	stamp Stamp
+	id    uint32
+}
+
+func (c *newestRecordCollector) add(id uint32) {
+	rec := timedRecord{c.records.at(id).stamp, id}
+	if !c.isAfterCursor(rec) {
+		return
+	}
+	c.total++
+	if rec.stamp < c.minStamp {
+		return
+	}
+
+	const slack = 64 // so that a small limit does not cause a sort every few records
+	c.list = append(c.list, rec)
+	if c.limit > 0 && len(c.list) >= 2*c.limit+slack {
+		c.sortAndTruncate()
+		c.minStamp = c.list[c.limit-1].stamp
+	}
+}
+
+func (c *newestRecordCollector) isAfterCursor(rec timedRecord) bool {
+	if c.after.Stamp == 0 || rec.stamp < c.after.Stamp {
+		return true
+	}
+	return rec.stamp == c.after.Stamp && compareCursors(c.records.cursor(rec.id), c.after) > 0
+}
+
+// compare orders records newest first.
+func (c *newestRecordCollector) compare(a, b timedRecord) int {
+	if a.stamp != b.stamp {
+		return cmp.Compare(b.stamp, a.stamp)
+	}
+	return compareCursors(c.records.cursor(a.id), c.records.cursor(b.id))
+}
+
+// sortAndTruncate sorts the collected records, newest first, and drops those beyond the limit.
+func (c *newestRecordCollector) sortAndTruncate() {
+	slices.SortFunc(c.list, c.compare)
+	if c.limit > 0 && len(c.list) > c.limit {
+		c.list = c.list[:c.limit]
+	}
+}
+
+// sortedIDs returns the IDs of the collected records, newest first, up to the limit.
+func (c *newestRecordCollector) sortedIDs() []uint32 {
+	c.sortAndTruncate()
+
+	ids := make([]uint32, len(c.list))
+	for i, rec := range c.list {
+		ids[i] = rec.id
+	}
+	return ids
+}
