@@ -17,7 +17,8 @@ type HeldError struct {
 }
 
 func (e *HeldError) Error() string {
-	return fmt.Sprintf("%s was unblocked and cannot be blocked automatically until its grace period ends at %s", e.Prefix, e.Clear.Until.Format(time.RFC3339))
+	return fmt.Sprintf("%s was unblocked and cannot be blocked automatically until its grace period ends at %s",
+		e.Prefix, e.Clear.Until.Format(time.RFC3339))
 }
 
 // ErrManualBlock is returned for a lift that overlaps a manual block, which peers up to release 0.5.0 would cancel.
@@ -46,6 +47,7 @@ func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.trust.initOnce(now)
+
 	if e.Kind == OriginClear {
 		return Result{}, fmt.Errorf("%w: an origin_clear entry must be created with ClearOrigin", errMalformedEntry)
 	}
@@ -53,60 +55,89 @@ func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 	if err := e.validate(); err != nil {
 		return Result{}, err
 	}
-	k := newPrefixKey(e.Prefix)
-	at := ceilUnix32(now)
-	if err := t.checkAllowedLocked(&e, k, now); err != nil {
+	if err := t.checkAllowedLocked(&e, now); err != nil {
 		return Result{}, err
 	}
-	isShared := e.Cause != Feed && !e.Local && !(t.unshared && e.Automatic())
-	as := entryRole(&e, 0)
-	as.unshared = as.unshared && !isShared // e has no sequence number yet
-	var res Result
-	if e.Kind == Block {
+
+	// Look at the existing blocks before the new entry changes their effect.
+	k := newPrefixKey(e.Prefix)
+	at := ceilUnix32(now)
+	var result Result
+	var overlapping []overlappingBlock
+	switch e.Kind {
+	case Block:
 		manual, hasManual := t.decider.findActiveBlock(k, recordRole{kind: Block}, at)
 		if hasManual && e.Automatic() { // an existing manual block makes the automatic one unnecessary
 			return Result{Entry: t.records.entry(manual), Already: true}, nil
 		}
-		autoRole := as
-		autoRole.automatic = true
-		auto, hasAutomatic := t.decider.findActiveBlock(k, autoRole, at)
+
+		auto, hasAutomatic := t.decider.findActiveBlock(k, t.automaticRole(&e), at)
 		if hasAutomatic && e.Automatic() {
-			e.extendFrom(t.records.at(auto), t.records.evidenceOf(t.records.at(auto)), now)
+			old := t.records.at(auto)
+			e.extendFrom(old, t.records.evidenceOf(old), now)
 		}
-		res.Already = hasManual || hasAutomatic
-		res.Open = t.decider.neverBlock.rulesInside(k, e.Cause == Manual)
-	}
-	var touched []overlappingBlock
-	if e.Kind == Clear || e.Kind == Allow {
-		touched = t.decider.overlappingBlocks(k, at)
+		result.Already = hasManual || hasAutomatic
+		result.Open = t.decider.neverBlock.rulesInside(k, e.Cause == Manual)
+	case Clear, Allow:
+		overlapping = t.decider.overlappingBlocks(k, at)
 	}
 
-	e.Stamp = t.store.clock.next(now)
+	id := t.storeOwnLocked(&e, now)
+	if err := t.enforcer.refresh(at, k); err != nil {
+		result.Unenforced = err.Error()
+	}
+
+	result.Entry = t.records.entry(id)
+	result.describeEffects(&t.decider, overlapping, at)
+	return result, nil
+}
+
+// isShared reports whether the new entry e is replicated to peers.
+func (t *Table) isShared(e *Entry) bool {
+	if e.Cause == Feed || e.Local {
+		return false
+	}
+	return !t.unshared || !e.Automatic()
+}
+
+// automaticRole returns the role of the automatic block that the new block e would continue.
+func (t *Table) automaticRole(e *Entry) recordRole {
+	role := entryRole(e, 0)
+	role.automatic = true
+	role.unshared = role.unshared && !t.isShared(e) // e has no sequence number yet
+	return role
+}
+
+// storeOwnLocked assigns a timestamp and a sequence number to a new entry of this node, stores it, and returns its ID.
+func (t *Table) storeOwnLocked(e *Entry, now time.Time) uint32 {
 	log := t.origins.logFor(e.List)
-	if isShared {
+	e.Stamp = t.store.clock.next(now)
+	if t.isShared(e) {
 		e.Seq = t.origins.nextSeq(log)
 	}
-	n := newRecord(&e)
-	n.log, n.flags = log, n.flags|t.store.unusedDNSBLFlag(e.List)
-	i := t.store.put(&n, as, &e)
+
+	rec := newRecord(e)
+	rec.log = log
+	rec.flags |= t.store.unusedDNSBLFlag(e.List)
+
+	id := t.store.put(&rec, e)
 	if !e.Local {
-		t.store.queueForPersist(i)
+		t.store.queueForPersist(id)
 	}
-	if err := t.enforcer.refresh(at, k); err != nil {
-		res.Unenforced = err.Error()
-	}
-	res.Entry = t.records.entry(i)
-	res.describeEffects(&t.decider, k, touched, at)
-	return res, nil
+	return id
 }
 
 // fillDefaults sets the fields that the caller of Apply omits, and caps the expiry. The timestamp and sequence number
 // are assigned later, once the entry has been accepted.
-func (l *entryStore) fillDefaults(e *Entry, now time.Time) {
-	e.Origin, e.Epoch, e.Seq, e.Stamp = l.origins.self().name, l.origins.logs[l.origins.logFor(e.List)].epoch, 0, 1
+func (s *entryStore) fillDefaults(e *Entry, now time.Time) {
+	e.Origin = s.origins.self().name
+	e.Epoch = s.origins.logs[s.origins.logFor(e.List)].epoch
+	e.Seq = 0
+	e.Stamp = 1
 	if e.Since.IsZero() {
 		e.Since = now
 	}
+
 	if e.IsDelisting() {
 		e.Until = now.Truncate(time.Second) // rounding up would be a grace period on peers up to release 0.5.0
 	}
@@ -115,44 +146,42 @@ func (l *entryStore) fillDefaults(e *Entry, now time.Time) {
 		e.Until = now
 	case e.Kind == Clear:
 		e.Until = earlierTime(e.Until, now.Add(MaxHold))
+
 		// A repeated unblock never shortens the grace period. A lift carries its end too, because peers up to release
 		// 0.5.0 replace the operator's record with the lift.
-		if old, ok := l.records.find(newPrefixKey(e.Prefix), recordRole{kind: Clear}); ok {
-			if u := fromUnix32(l.records.at(old).until); u.After(e.Until) {
-				e.Until = u
-			}
+		if old, ok := s.records.find(newPrefixKey(e.Prefix), recordRole{kind: Clear}); ok {
+			e.Until = laterTime(e.Until, fromUnix32(s.records.at(old).until))
 		}
 	case e.Automatic():
 		e.Until = earlierTime(e.Until, now.Add(MaxAutomatic))
 	}
 }
 
-func earlierTime(a, b time.Time) time.Time {
-	if b.Before(a) {
-		return b
-	}
-	return a
-}
-
 // checkAllowedLocked returns an error if this node is not permitted to create e.
-func (t *Table) checkAllowedLocked(e *Entry, k prefixKey, now time.Time) error {
-	if n := t.store.manualRuleCount; n >= MaxManual && (e.Kind == Allow || e.Kind == Block && e.Cause == Manual) {
-		if _, ok := t.records.find(k, entryRole(e, 0)); !ok {
+func (t *Table) checkAllowedLocked(e *Entry, now time.Time) error {
+	k := newPrefixKey(e.Prefix)
+
+	isManualBlock := e.Kind == Block && e.Cause == Manual
+	isManualRule := isManualBlock || e.Kind == Allow
+	if isManualRule && t.store.manualRuleCount >= MaxManual {
+		if _, replaces := t.records.find(k, entryRole(e, 0)); !replaces {
 			return hint.New("remove old entries, or load large lists of IP addresses as a feed on each node",
-				"too many manual blocks and allowlist entries (%d, the limit is %d)", n, MaxManual)
+				"too many manual blocks and allowlist entries (%d, the limit is %d)",
+				t.store.manualRuleCount, MaxManual)
 		}
 	}
 	if e.IsDelisting() && t.decider.overlapsManual(k, ceilUnix32(now)) {
 		return ErrManualBlock
 	}
+
 	if e.Kind != Block {
 		return nil
 	}
 	if err := t.decider.checkNeverBlocked(e.Prefix, e.Automatic(), now); err != nil {
 		return err
 	}
-	if n := t.records.usedCount; n >= t.store.maxEntries && e.Automatic() {
-		return fmt.Errorf("%w: %d entries", ErrFull, n)
+	if e.Automatic() && t.records.usedCount >= t.store.maxEntries {
+		return fmt.Errorf("%w: %d entries", ErrFull, t.records.usedCount)
 	}
 	return nil
 }
@@ -160,18 +189,18 @@ func (t *Table) checkAllowedLocked(e *Entry, k prefixKey, now time.Time) error {
 // checkNeverBlocked returns an error if a never-block rule or a grace period forbids a block of p.
 func (d *decider) checkNeverBlocked(p netip.Prefix, isAutomatic bool, now time.Time) error {
 	k := newPrefixKey(p)
-	if by := d.neverBlock.absoluteRule(k); by != nil {
-		return &NeverError{p, *by}
+	if rule := d.neverBlock.absoluteRule(k); rule != nil {
+		return &NeverError{p, *rule}
 	}
 	if !isAutomatic {
 		return nil
 	}
 
-	if by := d.neverBlock.dnsAllowRule(k); by != nil {
-		return &NeverError{p, *by}
+	if rule := d.neverBlock.dnsAllowRule(k); rule != nil {
+		return &NeverError{p, *rule}
 	}
-	if c, ok := d.findGracePeriod(k, StampAt(now)); ok {
-		return &HeldError{p, d.records.entry(c)}
+	if unblock, ok := d.findGracePeriod(k, StampAt(now)); ok {
+		return &HeldError{p, d.records.entry(unblock)}
 	}
 	return nil
 }
@@ -196,15 +225,16 @@ func (e *Entry) extendFrom(old *record, oldEvidence evidence, now time.Time) {
 	if e.Local || e.List != 0 { // a block based on a DNSBL response keeps its own expiry
 		return
 	}
+
 	e.Scope |= old.scope
 	if old.cause == AuthBrute && e.Cause != AuthBrute { // the block must still need a login to be lifted
 		e.Cause = AuthBrute
 		e.Grounds = oldEvidence.summary
 		e.Reason = ""
 	}
+
 	// The clock may have been wrong when the old block was created, so its expiry is capped too.
-	if u := fromUnix32(min(old.until, ceilUnix32(now.Add(MaxAutomatic)))); u.After(e.Until) {
-		e.Until = u
-	}
+	oldUntil := min(old.until, ceilUnix32(now.Add(MaxAutomatic)))
+	e.Until = laterTime(e.Until, fromUnix32(oldUntil))
 	e.Hits = max(e.Hits, oldEvidence.hits) // the new count already includes the old events, so do not add
 }

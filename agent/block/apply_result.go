@@ -8,32 +8,40 @@ import (
 // Result describes what Apply changed. Each list is truncated to 100 entries; the totals are not truncated.
 type Result struct {
 	Entry Entry `json:"entry"` // entry as it was stored
+
 	// Already is set if the block existed before and only its expiry, scope or hit count changed. For an allowlist
 	// entry that was requested together with an unblock, it means that an existing, longer allowlist entry was kept
 	// instead.
 	Already bool `json:"already,omitempty"`
+
 	// Cancelled lists the blocks that an unblock cancelled. A block that is wider than the unblock is cancelled only
 	// for the unblocked addresses.
 	Cancelled      []Entry `json:"cancelled,omitempty"`
 	CancelledTotal int     `json:"cancelled_total,omitempty"` // number of cancelled blocks, including those not listed
+
 	// Overridden lists the blocks that an allowlist entry makes ineffective. They drop packets again when the allowlist
 	// entry expires or is revoked.
 	Overridden      []Entry `json:"overridden,omitempty"`
 	OverriddenTotal int     `json:"overridden_total,omitempty"` // number of overridden blocks, including those not listed
+
 	// Remaining lists the blocks that overlap the prefix of an unblock or allowlist entry and still drop packets. For
 	// an allowlist entry, these are more specific manual blocks.
 	Remaining      []Entry `json:"remaining,omitempty"`
 	RemainingTotal int     `json:"remaining_total,omitempty"` // number of remaining blocks, including those not listed
+
 	// Held is the end of an unblock's grace period, during which the prefix cannot be blocked
 	// automatically, and may come from the unblock of an enclosing network. An unblock never shortens an earlier grace
 	// period, unless it has no grace period itself.
 	Held time.Time `json:"held,omitzero"`
+
 	// Open lists the prefixes inside a newly blocked network that stay reachable because a never-block rule exempts
 	// them.
 	Open []Never `json:"open,omitempty"`
+
 	// Then is set for a temporary manual block if another block will still drop the same packets after it expires. It
 	// holds that other block.
 	Then *Entry `json:"then,omitempty"`
+
 	// Unenforced is the error text if the entry could not be written to the kernel. The entry remains in the block
 	// table, which retries the write.
 	Unenforced string `json:"unenforced,omitempty"`
@@ -87,44 +95,53 @@ func (d *decider) overlappingBlocks(k prefixKey, at uint32) (list []overlappingB
 	return list
 }
 
-// describeEffects records in r which existing blocks the new entry with prefix k cancelled, overrode or left in force.
-// It also records the end of the grace period after an unblock, and the block that takes over when a temporary manual
+// describeEffects records in r which of the overlapping blocks the new entry cancelled, overrode or left in force. It
+// also records the end of the grace period after an unblock, and the block that takes over when a temporary manual
 // block expires.
-func (r *Result) describeEffects(d *decider, k prefixKey, touched []overlappingBlock, at uint32) {
-	appendTo := func(to *[]Entry, total *int, b *overlappingBlock) {
-		*total++
-		if *total > maxResultEntries {
-			return
-		}
-		if b.feed != nil {
-			*to = append(*to, b.feed.entry(r.Entry.Origin, b.feedPrefix))
-		} else {
-			*to = append(*to, d.records.entry(b.recordID))
-		}
-	}
+func (r *Result) describeEffects(d *decider, overlapping []overlappingBlock, at uint32) {
 	added := newRecord(&r.Entry)
-	for i := range touched {
-		b := &touched[i]
-		outlastsLift := added.isLift() && (b.feed != nil || !added.cancels(d.records.at(b.recordID)))
-		switch o := d.decide(b.overlap, at); {
-		case o.drop && o.recordID == b.recordID && o.feed == b.feed, o.drop && outlastsLift:
-			appendTo(&r.Remaining, &r.RemainingTotal, b)
-		case r.Entry.Kind == Clear && !outlastsLift:
-			appendTo(&r.Cancelled, &r.CancelledTotal, b)
-		case b.wasDropping && !o.drop:
-			appendTo(&r.Overridden, &r.OverriddenTotal, b)
-		}
+	for _, b := range overlapping {
+		r.classifyBlock(d, &added, b, at)
 	}
-	switch e := &r.Entry; {
-	case e.Kind == Clear:
-		for _, i := range d.records.coveringRecords(k) {
-			if c := d.records.at(i); c.isManualUnblock() && fromUnix32(c.until).After(r.Held) {
-				r.Held = fromUnix32(c.until)
+
+	switch {
+	case added.kind == Clear:
+		for _, id := range d.records.coveringRecords(added.key()) {
+			if rec := d.records.at(id); rec.isManualUnblock() {
+				r.Held = laterTime(r.Held, fromUnix32(rec.until))
 			}
 		}
-	case e.Kind == Block && e.Cause == Manual && !e.Until.IsZero():
-		if o := d.toDecision(d.decide(k, ceilUnix32(e.Until))); o.Drop {
-			r.Then = o.By
+	case added.kind == Block && added.cause == Manual && added.until != 0:
+		afterwards := d.decide(added.key(), added.until)
+		if afterwards.drop {
+			r.Then = d.toDecision(afterwards).By
 		}
+	}
+}
+
+// classifyBlock adds b to the list of r that describes what the added record did to it, if there is one.
+func (r *Result) classifyBlock(d *decider, added *record, b overlappingBlock, at uint32) {
+	addTo := func(list *[]Entry, total *int) {
+		*total++
+		switch {
+		case *total > maxResultEntries:
+		case b.feed != nil:
+			*list = append(*list, b.feed.entry(r.Entry.Origin, b.feedPrefix))
+		default:
+			*list = append(*list, d.records.entry(b.recordID))
+		}
+	}
+
+	o := d.decide(b.overlap, at)
+	stillDecides := o.recordID == b.recordID && o.feed == b.feed
+	outlastsLift := added.isLift() && (b.feed != nil || !added.cancels(d.records.at(b.recordID)))
+
+	switch {
+	case o.drop && (stillDecides || outlastsLift):
+		addTo(&r.Remaining, &r.RemainingTotal)
+	case added.kind == Clear && !outlastsLift:
+		addTo(&r.Cancelled, &r.CancelledTotal)
+	case b.wasDropping && !o.drop:
+		addTo(&r.Overridden, &r.OverriddenTotal)
 	}
 }

@@ -13,31 +13,36 @@ func (t *Table) ClearOrigin(target string, now time.Time) (Entry, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.trust.initOnce(now)
+
 	e := Entry{
 		Origin: t.origins.self().name,
 		Kind:   OriginClear,
 		Target: target,
 		Since:  now,
 		Stamp:  t.store.clock.next(now),
+		Epoch:  t.origins.currentLog().epoch,
+		Seq:    t.origins.nextSeq(t.origins.ownLog),
 	}
-	e.Epoch, e.Seq = t.origins.currentLog().epoch, t.origins.nextSeq(t.origins.ownLog)
+
 	// If the target node has entries with timestamps in the future, extend e.Until so that they are voided too.
 	if id, ok := t.origins.ids[target]; ok {
 		for _, rec := range t.records.fromOrigin(id) {
-			if after := rec.stamp.Time().Add(time.Second); rec.stamp > e.Stamp && after.After(e.Until) {
-				e.Until = after
+			if rec.stamp > e.Stamp {
+				e.Until = laterTime(e.Until, rec.stamp.Time().Add(time.Second))
 			}
 		}
 	}
+
 	if err := e.validate(); err != nil {
 		return Entry{}, err
 	}
 	e.Until = originClearExpiry(&e)
-	i, err := t.store.originClears.merge(&e, 0, false)
+
+	id, err := t.store.originClears.merge(&e, 0, 0)
 	if err != nil {
 		return Entry{}, err
 	}
-	t.store.queueForPersist(i)
+	t.store.queueForPersist(id)
 	t.trust.applyOriginClears(now)
 	return e, nil
 }
@@ -85,18 +90,19 @@ const maxOriginClears = 4096
 // into originClearSet.list. Otherwise they are a record ID.
 const originClearBit = 1 << 31
 
-// merge adds the OriginClear entry e, which the node with the ID by created. It returns the ID under which e appears in
-// its replication log, or 0 if e is not newer than the stored entry.
-func (c *originClearSet) merge(e *Entry, by uint16, early bool) (uint32, error) {
+// merge adds the OriginClear entry e, which the node with the ID author created. Of flags, only flagFutureDated is used.
+// It returns the ID under which e appears in its replication log, or 0 if e is not newer than the stored entry.
+func (c *originClearSet) merge(e *Entry, author uint16, flags recordFlags) (uint32, error) {
 	target, err := c.origins.add(e.Target)
 	if err != nil {
 		return 0, err
 	}
-	log, err := c.origins.addLog(by, e.Epoch)
+	log, err := c.origins.addLog(author, e.Epoch)
 	if err != nil {
 		return 0, err
 	}
 	c.origins.observeSeq(log, e.Seq)
+
 	next := originClear{
 		stamp:       e.Stamp,
 		seq:         e.Seq,
@@ -104,9 +110,10 @@ func (c *originClearSet) merge(e *Entry, by uint16, early bool) (uint32, error) 
 		until:       ceilUnix32(originClearExpiry(e)),
 		log:         log,
 		target:      target,
-		futureDated: early,
+		futureDated: flags&flagFutureDated != 0,
 	}
-	i := slices.IndexFunc(c.list, func(o originClear) bool { return o.target == target && c.authorOf(&o) == by })
+
+	i := slices.IndexFunc(c.list, func(o originClear) bool { return o.target == target && c.authorOf(&o) == author })
 	if i < 0 {
 		if len(c.list) >= maxOriginClears {
 			return 0, fmt.Errorf("%w: %d origin_clear entries", ErrFull, len(c.list))
@@ -115,15 +122,19 @@ func (c *originClearSet) merge(e *Entry, by uint16, early bool) (uint32, error) 
 		c.list = append(c.list, next)
 	} else {
 		old := c.list[i]
-		if cmp.Or(
-			cmp.Compare(next.stamp, old.stamp), cmp.Compare(e.Epoch, c.origins.logs[old.log].epoch),
-			cmp.Compare(next.seq, old.seq), cmp.Compare(next.until, old.until),
-		) <= 0 {
+		order := cmp.Or(
+			cmp.Compare(next.stamp, old.stamp),
+			cmp.Compare(e.Epoch, c.origins.logs[old.log].epoch),
+			cmp.Compare(next.seq, old.seq),
+			cmp.Compare(next.until, old.until),
+		)
+		if order <= 0 {
 			return 0, nil
 		}
 		c.removeFromLog(i)
 		c.list[i] = next
 	}
+
 	c.addToLog(i)
 	return originClearBit | uint32(i), nil
 }
@@ -153,17 +164,17 @@ func (c *originClearSet) renumber(i int, log uint16, seq uint64) {
 }
 
 func (c *originClearSet) entry(i int) Entry {
-	o := &c.list[i]
-	log := c.origins.logs[o.log]
+	stored := &c.list[i]
+	log := c.origins.logs[stored.log]
 	return Entry{
 		Origin: c.origins.origins[log.origin].name,
 		Kind:   OriginClear,
-		Target: c.origins.origins[o.target].name,
-		Since:  fromUnix32(o.since),
-		Until:  fromUnix32(o.until),
-		Stamp:  o.stamp,
+		Target: c.origins.origins[stored.target].name,
+		Since:  fromUnix32(stored.since),
+		Until:  fromUnix32(stored.until),
+		Stamp:  stored.stamp,
 		Epoch:  log.epoch,
-		Seq:    o.seq,
+		Seq:    stored.seq,
 	}
 }
 
@@ -185,19 +196,22 @@ func (c *originClearSet) voidStamps(now time.Time, wake *wakeTime) map[uint16]St
 	name := func(id uint16) string { return c.origins.origins[id].name }
 	slices.SortFunc(order, func(a, b *originClear) int {
 		return cmp.Or(
-			cmp.Compare(b.stamp, a.stamp), cmp.Compare(name(c.authorOf(b)), name(c.authorOf(a))), cmp.Compare(name(b.target), name(a.target)),
+			cmp.Compare(b.stamp, a.stamp),
+			cmp.Compare(name(c.authorOf(b)), name(c.authorOf(a))),
+			cmp.Compare(name(b.target), name(a.target)),
 		)
 	})
+
 	void := make(map[uint16]Stamp, len(order))
-	for _, o := range order {
-		by := c.authorOf(o)
+	for _, entry := range order {
+		author := c.authorOf(entry)
 		switch {
-		case c.origins.origins[by].suspended || o.stamp <= void[by]:
-		case o.futureDated && activationTime(o.stamp) > ceilUnix32(now):
-			wake.schedule(activationTime(o.stamp))
+		case c.origins.origins[author].suspended || entry.stamp <= void[author]:
+		case entry.futureDated && activationTime(entry.stamp) > ceilUnix32(now):
+			wake.schedule(activationTime(entry.stamp))
 		default:
-			o.futureDated = false
-			void[o.target] = max(void[o.target], o.voidUpTo())
+			entry.futureDated = false
+			void[entry.target] = max(void[entry.target], entry.voidUpTo())
 		}
 	}
 	return void

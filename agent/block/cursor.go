@@ -25,54 +25,62 @@ type Place struct {
 
 // Cursor returns the list position directly after e.
 func (e *Entry) Cursor() Cursor {
-	p := Cursor{Stamp: e.Stamp, Prefix: e.Prefix, Kind: e.Kind, Origin: e.Origin}
+	c := Cursor{Stamp: e.Stamp, Prefix: e.Prefix, Kind: e.Kind, Origin: e.Origin}
 	if e.Cause == Feed {
-		p.Feed = e.Reason
+		c.Feed = e.Reason
 	}
-	return p
+	return c
 }
 
-func (r *recordSet) cursor(i uint32) Cursor {
-	n := r.at(i)
-	return Cursor{Stamp: n.stamp, Prefix: n.key().prefix(), Kind: n.kind, Origin: r.origins.originOf(n).name}
+func (r *recordSet) cursor(id uint32) Cursor {
+	rec := r.at(id)
+	return Cursor{Stamp: rec.stamp, Prefix: rec.key().prefix(), Kind: rec.kind, Origin: r.origins.originOf(rec).name}
 }
 
 // compareCursors orders entries that are not from feeds: newest first, with ties broken by prefix, kind and the name of
 // the creating node.
 func compareCursors(a, b Cursor) int {
-	return cmp.Or(cmp.Compare(b.Stamp, a.Stamp), a.Prefix.Compare(b.Prefix), cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Origin, b.Origin))
+	return cmp.Or(
+		cmp.Compare(b.Stamp, a.Stamp),
+		a.Prefix.Compare(b.Prefix),
+		cmp.Compare(a.Kind, b.Kind),
+		cmp.Compare(a.Origin, b.Origin),
+	)
 }
 
 // MarshalText encodes the cursor as a string without spaces. The zero Cursor encodes as the empty string.
-func (p Cursor) MarshalText() ([]byte, error) {
-	if p == (Cursor{}) {
+func (c Cursor) MarshalText() ([]byte, error) {
+	if c == (Cursor{}) {
 		return nil, nil
 	}
-	return fmt.Appendf(nil, "%x,%s,%s,%s,%s", uint64(p.Stamp), p.Prefix, p.Kind, p.Feed, p.Origin), nil
+	return fmt.Appendf(nil, "%x,%s,%s,%s,%s", uint64(c.Stamp), c.Prefix, c.Kind, c.Feed, c.Origin), nil
 }
 
 // UnmarshalText decodes the output of MarshalText.
-func (p *Cursor) UnmarshalText(b []byte) error {
-	*p = Cursor{}
-	if len(b) == 0 {
+func (c *Cursor) UnmarshalText(text []byte) error {
+	*c = Cursor{}
+	if len(text) == 0 {
 		return nil
 	}
-	parts := strings.SplitN(string(b), ",", 5)
+
+	parts := strings.SplitN(string(text), ",", 5)
 	if len(parts) != 5 {
-		return fmt.Errorf("invalid list cursor %.80q", b)
+		return fmt.Errorf("invalid list cursor %.80q", text)
 	}
+
 	stamp, err := strconv.ParseUint(parts[0], 16, 64)
 	if err == nil {
-		p.Prefix, err = netip.ParsePrefix(parts[1])
+		c.Prefix, err = netip.ParsePrefix(parts[1])
 	}
 	if err == nil {
-		err = p.Kind.UnmarshalText([]byte(parts[2]))
+		err = c.Kind.UnmarshalText([]byte(parts[2]))
 	}
 	if err != nil {
-		return fmt.Errorf("invalid list cursor %.80q: %w", b, err)
+		return fmt.Errorf("invalid list cursor %.80q: %w", text, err)
 	}
-	p.Stamp = Stamp(stamp)
-	p.Feed = parts[3]
-	p.Origin = parts[4]
+
+	c.Stamp = Stamp(stamp)
+	c.Feed = parts[3]
+	c.Origin = parts[4]
 	return nil
 }

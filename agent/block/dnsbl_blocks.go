@@ -16,20 +16,20 @@ func (e *Entry) UntilWithoutTrials() time.Time {
 	if e.List == 0 {
 		return e.Until
 	}
-	n := newRecord(e)
-	return fromUnix32(n.untilWithoutTrials())
+	rec := newRecord(e)
+	return fromUnix32(rec.untilWithoutTrials())
 }
 
-func (n *record) untilWithoutTrials() uint32 {
-	if n.dnsblID() == 0 {
-		return n.until
+func (rec *record) untilWithoutTrials() uint32 {
+	if rec.dnsblID() == 0 {
+		return rec.until
 	}
-	return min(n.until, n.stamp.addUnix32(DNSBLTrialInterval))
+	return min(rec.until, rec.stamp.addUnix32(DNSBLTrialInterval))
 }
 
 // isExpiredWithoutTrials is like isExpired, for a peer or a watcher.
-func (n *record) isExpiredWithoutTrials(at uint32) bool {
-	return n.until != 0 && n.untilWithoutTrials() <= at
+func (rec *record) isExpiredWithoutTrials(at uint32) bool {
+	return rec.until != 0 && rec.untilWithoutTrials() <= at
 }
 
 // SetRejectingLists sets the DNSBLs for which this host's MTA rejects every listed client, and reports whether the set
@@ -40,22 +40,24 @@ func (n *record) isExpiredWithoutTrials(at uint32) bool {
 func (t *Table) SetRejectingLists(lists []uint16, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	rejecting := make(map[uint16]bool, len(lists))
-	for _, l := range lists {
-		rejecting[l] = true
+	for _, list := range lists {
+		rejecting[list] = true
 	}
 	if maps.Equal(rejecting, t.store.rejectingDNSBLs) {
 		return false
 	}
 	t.store.rejectingDNSBLs = rejecting
+
 	var changed []prefixKey
-	for i := uint32(1); i <= t.records.maxID; i++ {
-		n := t.records.at(i)
-		if list := n.dnsblID(); list != 0 && n.flags&flagUnusedDNSBL != t.store.unusedDNSBLFlag(list) {
-			n.flags ^= flagUnusedDNSBL
-			changed = append(changed, n.key())
+	for _, rec := range t.records.all() {
+		if list := rec.dnsblID(); list != 0 && rec.flags&flagUnusedDNSBL != t.store.unusedDNSBLFlag(list) {
+			rec.flags ^= flagUnusedDNSBL
+			changed = append(changed, rec.key())
 		}
 	}
+
 	if !t.trust.initialized { // still loading; ResyncEach updates the kernel later
 		t.counter.stale = true
 		return true
@@ -74,8 +76,8 @@ func (t *Table) RejectsByList(list uint16) bool {
 
 // unusedDNSBLFlag returns flagUnusedDNSBL if the local MTA does not reject clients on the given DNSBL, and 0 otherwise.
 // Blocks with that flag are ignored on this node.
-func (l *entryStore) unusedDNSBLFlag(list uint16) recordFlags {
-	if list == 0 || l.rejectingDNSBLs[list] {
+func (s *entryStore) unusedDNSBLFlag(list uint16) recordFlags {
+	if list == 0 || s.rejectingDNSBLs[list] {
 		return 0
 	}
 	return flagUnusedDNSBL

@@ -32,8 +32,8 @@
 //	table.go       Table and its options
 //	entry*         Entry, its encoding and its timestamp; enums.go: kinds, causes and scopes
 //	apply*         local changes and their results; expire.go, wallclock.go: expiry and clock errors
-//	decide.go      which entry applies to an address; mailbox_ports.go, dnsbl_blocks.go: mailbox ports and DNSBL blocks
-//	lift.go        which blocks a lift cancels
+//	decide.go      which entry applies to an address; decision.go: the methods that report it
+//	precedence.go  which of two entries wins; lift.go: which blocks a lift cancels
 //	never*         never-block rules
 //	store_*        storage and indexes for the entries
 //	replication_*  merging and comparing entries, and the replication logs; node_registry.go: the known nodes
@@ -41,7 +41,8 @@
 //	query_*        listing and counting; cursor.go: the position in a paged list
 //	enforce*       updates of the Sink
 //	feeds*         external blocklists; prefix_set.go: their compact storage
-//	watch.go       change notifications
+//	watch*         change notifications
 //
-// parse.go, prefix_key.go and source_prefix.go contain helpers for prefixes and durations.
+// mailbox_ports.go and dnsbl_blocks.go contain the special rules for IMAP and POP3 and for DNSBL-only blocks. parse.go,
+// prefix_key.go, source_prefix.go and unix_time.go contain helpers for prefixes and times.
 package block

@@ -35,15 +35,15 @@ func newAllowlistSync(d *decider, sink Sink) allowlistSync {
 }
 
 // trackRecord updates the set of allow records. It must be called for every record that is added or removed.
-func (a *allowlistSync) trackRecord(i uint32, kind Kind, added bool) {
+func (a *allowlistSync) trackRecord(id uint32, kind Kind, added bool) {
 	if kind != Allow && kind != Disallow {
 		return
 	}
 	a.stale = true
 	if kind == Allow && added {
-		a.recordIDs[i] = struct{}{}
+		a.recordIDs[id] = struct{}{}
 	} else {
-		delete(a.recordIDs, i)
+		delete(a.recordIDs, id)
 	}
 }
 

@@ -23,7 +23,11 @@ type Sink interface {
 type batchSink interface {
 	// SetMany is equivalent to calling Set, in order, for each prefix that entries yields. sizeHint is the approximate
 	// number of prefixes, or 0 if unknown. SetMany calls failed for each prefix that it could not set.
-	SetMany(sizeHint int, entries func(yield func(p netip.Prefix, scope uint8, until time.Time) bool), failed func(p netip.Prefix, err error))
+	SetMany(
+		sizeHint int,
+		entries func(yield func(p netip.Prefix, scope uint8, until time.Time) bool),
+		failed func(p netip.Prefix, err error),
+	)
 }
 
 // sinkUpdate is one change to the kernel's rules: it sets or removes the rule for a prefix.
@@ -76,10 +80,7 @@ func newSinkWriter(sink Sink, desired func(k prefixKey, at uint32) sinkUpdate) s
 // wider prefixes come first, so that an exception is removed only after the block that encloses it.
 func sortUpdates(updates []sinkUpdate) {
 	slices.SortFunc(updates, func(a, b sinkUpdate) int {
-		if r := a.writeOrder() - b.writeOrder(); r != 0 {
-			return r
-		}
-		return int(a.key.bits) - int(b.key.bits)
+		return cmp.Or(cmp.Compare(a.writeOrder(), b.writeOrder()), cmp.Compare(a.key.bits, b.key.bits))
 	})
 }
 
@@ -94,23 +95,38 @@ func (w *sinkWriter) writeAhead(updates []sinkUpdate, total int, at uint32) (n i
 	if w.sink == nil || len(updates) == 0 {
 		return 0, nil
 	}
+
 	sortUpdates(updates)
-	blocks := sort.Search(len(updates), func(i int) bool { return !updates[i].isException() })
-	removals := sort.Search(len(updates), func(i int) bool { return updates[i].remove })
-	for _, u := range updates[:blocks] {
-		first = cmp.Or(first, w.writeException(u.key, at))
+	firstBlock := sort.Search(len(updates), func(i int) bool { return !updates[i].isException() })
+	firstRemoval := sort.Search(len(updates), func(i int) bool { return updates[i].remove })
+
+	for _, u := range updates[:firstBlock] {
+		err := w.writeException(u.key, at)
+		first = cmp.Or(first, err)
 	}
-	sizeHint := max(removals, total+total/8) // with room for the next blocks
-	first = cmp.Or(first, w.setBlocks(updates[blocks:removals], sizeHint))
-	for _, u := range updates[removals:] {
-		if w.needsException(u) {
-			first = cmp.Or(first, w.writeException(u.key, at))
-		} else {
-			first = cmp.Or(first, w.recordResult(u.key, w.sink.Remove(u.key.prefix())))
-		}
+
+	sizeHint := max(firstRemoval, total+total/8) // with room for the next blocks
+	err := w.setBlocks(updates[firstBlock:firstRemoval], sizeHint)
+	first = cmp.Or(first, err)
+
+	for _, u := range updates[firstRemoval:] {
+		err := w.remove(u, at)
+		first = cmp.Or(first, err)
 	}
 	return len(updates), first
 }
+
+// remove deletes a rule from the kernel, or replaces it with an exception if a wider rule would drop an exempt prefix.
+func (w *sinkWriter) remove(u sinkUpdate, at uint32) error {
+	if w.needsException(u) {
+		return w.writeException(u.key, at)
+	}
+	err := w.sink.Remove(u.key.prefix())
+	return w.recordResult(u.key, err)
+}
+
+// minSizeForBatch is the smallest number of new rules for which SetMany is used.
+const minSizeForBatch = 16
 
 // setBlocks sends drop rules to the kernel, except for those that are withheld. It returns the first error.
 func (w *sinkWriter) setBlocks(updates []sinkUpdate, sizeHint int) (first error) {
@@ -127,21 +143,27 @@ func (w *sinkWriter) setBlocks(updates []sinkUpdate, sizeHint int) (first error)
 			return true
 		})
 	}
-	many, ok := w.sink.(batchSink)
-	if !ok || sizeHint < 16 {
-		for _, o := range updates {
-			first = cmp.Or(first, w.recordResult(o.key, w.sink.Set(o.key.prefix(), uint8(o.scope), fromUnix32(o.until))))
+
+	batcher, ok := w.sink.(batchSink)
+	if !ok || sizeHint < minSizeForBatch {
+		for _, u := range updates {
+			err := w.sink.Set(u.key.prefix(), uint8(u.scope), fromUnix32(u.until))
+			first = cmp.Or(first, w.recordResult(u.key, err))
 		}
 		return first
 	}
-	many.SetMany(sizeHint, func(yield func(netip.Prefix, uint8, time.Time) bool) {
-		for _, o := range updates {
-			delete(w.failed, o.key)
-			if !yield(o.key.prefix(), uint8(o.scope), fromUnix32(o.until)) {
+
+	entries := func(yield func(netip.Prefix, uint8, time.Time) bool) {
+		for _, u := range updates {
+			delete(w.failed, u.key)
+			if !yield(u.key.prefix(), uint8(u.scope), fromUnix32(u.until)) {
 				return
 			}
 		}
-	}, func(p netip.Prefix, err error) { first = cmp.Or(first, w.recordResult(newPrefixKey(p), err)) })
+	}
+	batcher.SetMany(sizeHint, entries, func(p netip.Prefix, err error) {
+		first = cmp.Or(first, w.recordResult(newPrefixKey(p), err))
+	})
 	return first
 }
 

@@ -20,25 +20,30 @@ type Entry struct {
 	Cause  Cause        `json:"cause,omitzero"` // cause of a block, such as dictionary, auth_brute or manual
 	Scope  Scope        `json:"scope,omitzero"` // ports that a block closes: mx, submission or all
 	Since  time.Time    `json:"since"`          // start time, rounded down to whole seconds
+
 	// Until is the expiry of a block or allowlist entry, rounded up to whole seconds; zero means never. For an unblock
 	// record, it is the end of the grace period. For an OriginClear entry, it is the time up to which the target node's
 	// entries are voided, if that is later than the Stamp field.
 	Until time.Time `json:"until,omitzero"`
 	Stamp Stamp     `json:"stamp"` // hybrid logical clock timestamp of the entry's creation
+
 	// Epoch identifies one run of sequence numbers by the timestamp of its start. A node starts a new epoch whenever it
 	// may have lost entries that it numbered earlier.
 	Epoch uint64 `json:"epoch,omitzero"`
 	// Seq is the entry's sequence number in the replication log of the node that created it. It starts at 1 in each
 	// epoch, and is 0 for an entry that is not replicated.
 	Seq uint64 `json:"seq"`
+
 	// Hits is the number of log events that led to the block. It is capped at 65,535 for a block based only on a DNSBL.
 	// In an unblock that the sender triggered, it is nonzero if evidence supports the unblock; see SelfService.
 	Hits uint32 `json:"hits,omitempty"`
+
 	// List is the ID of the DNSBL whose listing is the only reason for an automatic block; it is 0 for all other
 	// entries. Such a DNSBL-only block applies only on hosts whose MTA rejects clients on that list; see
 	// SetRejectingLists. It is independent of other blocks of its prefix, and is replicated in a separate log; see
 	// ListEpoch.
 	List uint16 `json:"list,omitzero"`
+
 	// Reason is the operator's comment on a manual entry. It is not replicated.
 	Reason string `json:"reason,omitempty"`
 	// Grounds is a compact summary of the evidence that led to an automatic block. Package score decodes it for
@@ -56,10 +61,10 @@ func (e *Entry) Automatic() bool { return e.Kind == Block && e.Cause != Manual }
 // CanUnblock reports whether e is of a kind that can cancel or override blocks.
 func (e *Entry) CanUnblock() bool { return e.Kind == Clear || e.Kind == Allow || e.Kind == OriginClear }
 
-// IsDelisting reports whether e is a lift, an unblock triggered by the blocked sender itself. A lift has no grace period.
-// It carries the cause of the block that it is for, and a scope if that block comes from scoring. It cancels the older
-// blocks of the same class, from all nodes. The classes are blocks for brute force, other blocks from scoring, and
-// blocks for a DNSBL listing. A lift never cancels a manual block or a feed's entry.
+// IsDelisting reports whether e is a lift, an unblock triggered by the blocked sender itself. A lift has no grace
+// period. It carries the cause of the block that it is for, and a scope if that block comes from scoring. It cancels
+// the older blocks of the same class, from all nodes. The classes are blocks for brute force, other blocks from
+// scoring, and blocks for a DNSBL listing. A lift never cancels a manual block or a feed's entry.
 func (e *Entry) IsDelisting() bool { return isLift(e.Kind, e.Cause) }
 
 // Cancels reports whether e cancels the other entry for the addresses that both cover.
@@ -78,39 +83,17 @@ const MaxAutomatic = 7 * 24 * time.Hour
 // MaxHold is the maximum grace period of an unblock record, measured from its timestamp.
 const MaxHold = 30 * 24 * time.Hour
 
-// maxReasonLen is the maximum length of Entry.Reason in bytes.
-const maxReasonLen = 500
-
-// ceilUnix32 returns t in Unix seconds, rounded up. It returns 0 for the zero time, which means no expiry.
-func ceilUnix32(t time.Time) uint32 {
-	if t.IsZero() {
-		return 0
-	}
-	s := t.Unix()
-	if t.Nanosecond() > 0 {
-		s++
-	}
-	return uint32(max(1, min(s, 1<<32-1)))
-}
-
-// floorUnix32 is like ceilUnix32, but rounds down. It is used for the start time of an entry, which must not move
-// later.
-func floorUnix32(t time.Time) uint32 {
-	if t.IsZero() {
-		return 0
-	}
-	return uint32(max(1, min(t.Unix(), 1<<32-1)))
-}
-
-// fromUnix32 converts Unix seconds to a UTC time. It returns the zero time for 0.
-func fromUnix32(s uint32) time.Time {
-	if s == 0 {
-		return time.Time{}
-	}
-	return time.Unix(int64(s), 0).UTC()
-}
+const (
+	maxReasonLen   = 500 // maximum length of Entry.Reason in bytes
+	maxNodeNameLen = 255 // maximum length of Entry.Origin and Entry.Target in bytes
+)
 
 var errMalformedEntry = errors.New("malformed entry")
+
+// malformedf returns an error that wraps errMalformedEntry.
+func malformedf(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", errMalformedEntry, fmt.Sprintf(format, args...))
+}
 
 // cappedExpiry returns the entry's expiry in Unix seconds, limited to the maximum duration of an automatic block or of
 // an unblock's grace period. Both limits are measured from the entry's timestamp, so that it expires in the same second
@@ -128,32 +111,41 @@ func (e *Entry) cappedExpiry() uint32 {
 
 // validate returns an error if e is an entry that no node is permitted to create.
 func (e *Entry) validate() error {
+	isOriginClear := e.Kind == OriginClear
+	hasValidTarget := isOriginClear == (e.Target != "") && len(e.Target) <= maxNodeNameLen
+	isCompleteBlock := e.Cause != NoCause && (e.Scope == ScopeMX || e.Scope == ScopeAll)
+	mayBeLocal := e.Automatic() && e.Seq == 0
+	mayHaveList := e.Automatic() && !e.Local
+	mayHaveGrounds := e.Automatic() && e.List == 0 && e.Reason == ""
+
 	switch {
 	case e.Kind < Block || e.Kind > OriginClear:
-		return fmt.Errorf("%w: unknown kind %d", errMalformedEntry, e.Kind)
-	case (e.Kind == OriginClear) != (e.Target != "") || len(e.Target) > 255 || e.Kind == OriginClear && e.Prefix.IsValid():
-		return fmt.Errorf("%w: an origin_clear entry must have a target and no prefix, and other kinds must not have a target", errMalformedEntry)
+		return malformedf("unknown kind %d", e.Kind)
+	case !hasValidTarget, isOriginClear && e.Prefix.IsValid():
+		return malformedf("an origin_clear entry must have a target and no prefix, " +
+			"and other kinds must not have a target")
 	case e.Cause > Manual:
-		return fmt.Errorf("%w: unknown cause %d", errMalformedEntry, e.Cause)
-	case e.Kind == Block && (e.Cause == NoCause || e.Scope != ScopeMX && e.Scope != ScopeAll):
-		return fmt.Errorf("%w: a block must have a cause and a scope", errMalformedEntry)
-	case e.Kind == Block && e.Automatic() && e.Until.IsZero():
-		return fmt.Errorf("%w: an automatic block must have an expiry", errMalformedEntry)
+		return malformedf("unknown cause %d", e.Cause)
+	case e.Kind == Block && !isCompleteBlock:
+		return malformedf("a block must have a cause and a scope")
+	case e.Automatic() && e.Until.IsZero():
+		return malformedf("an automatic block must have an expiry")
 	case e.Kind == Clear && e.Until.IsZero():
-		return fmt.Errorf("%w: an unblock must have a grace period", errMalformedEntry)
-	case e.Local && (!e.Automatic() || e.Seq != 0):
-		return fmt.Errorf("%w: only an automatic block without a sequence number can be local", errMalformedEntry)
-	case e.List != 0 && (!e.Automatic() || e.Local):
-		return fmt.Errorf("%w: only a replicated automatic block can be based on a DNSBL alone", errMalformedEntry)
+		return malformedf("an unblock must have a grace period")
+	case e.Local && !mayBeLocal:
+		return malformedf("only an automatic block without a sequence number can be local")
+	case e.List != 0 && !mayHaveList:
+		return malformedf("only a replicated automatic block can be based on a DNSBL alone")
 	case (e.List != 0) != isListEpoch(e.Epoch):
-		return fmt.Errorf("%w: DNSBL-only blocks, and no other entries, must use a DNSBL epoch", errMalformedEntry)
-	case e.Grounds != "" && (!e.Automatic() || e.List != 0 || e.Reason != "" || len(e.Grounds) > MaxGrounds):
-		return fmt.Errorf("%w: evidence is limited to %d bytes, and to automatic blocks that are not based on a DNSBL alone", errMalformedEntry, MaxGrounds)
+		return malformedf("DNSBL-only blocks, and no other entries, must use a DNSBL epoch")
+	case e.Grounds != "" && !mayHaveGrounds, len(e.Grounds) > MaxGrounds:
+		return malformedf("evidence is limited to %d bytes, "+
+			"and to automatic blocks that are not based on a DNSBL alone", MaxGrounds)
 	case len(e.Reason) > maxReasonLen:
-		return fmt.Errorf("%w: the reason is too long (%d bytes, the limit is %d)", errMalformedEntry, len(e.Reason), maxReasonLen)
-	case e.Origin == "" || len(e.Origin) > 255:
-		return fmt.Errorf("%w: invalid node name", errMalformedEntry)
-	case e.Kind == OriginClear:
+		return malformedf("the reason is too long (%d bytes, the limit is %d)", len(e.Reason), maxReasonLen)
+	case e.Origin == "" || len(e.Origin) > maxNodeNameLen:
+		return malformedf("invalid node name")
+	case isOriginClear:
 		return nil
 	}
 	return checkWidth(e.Prefix, e.Automatic())

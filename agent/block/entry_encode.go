@@ -2,7 +2,6 @@ package block
 
 import (
 	"encoding/binary"
-	"fmt"
 	"net/netip"
 	"strings"
 )
@@ -28,9 +27,12 @@ const (
 	evidencePrefix = "\x01"
 )
 
-// extraHeaderLen maps a format version to the number of header bytes that it has in addition to those of version 1.
-// Invalid versions map to a size larger than any entry.
-var extraHeaderLen = [...]int{1 << 20, 0, epochFieldsLen, epochFieldsLen + listFieldLen, 1 << 20}
+// headerLens maps each format version to the size of its header.
+var headerLens = map[byte]int{
+	version1: entryHeaderLen,
+	version2: entryHeaderLen + epochFieldsLen,
+	version3: entryHeaderLen + epochFieldsLen + listFieldLen,
+}
 
 // MarshalBinary encodes the entry for the state file.
 func (e *Entry) MarshalBinary() ([]byte, error) {
@@ -39,43 +41,43 @@ func (e *Entry) MarshalBinary() ([]byte, error) {
 
 // AppendBinary appends the encoding of MarshalBinary to b.
 func (e *Entry) AppendBinary(b []byte) ([]byte, error) {
-	if len(e.Origin) > 255 || len(e.Reason) > maxReasonLen || len(e.Target) > 255 || e.Prefix.IsValid() == (e.Kind == OriginClear) || e.Local {
-		return b, fmt.Errorf("%w: cannot encode it (node name %d bytes, reason %d bytes, target %d bytes, prefix %v, local %v)", errMalformedEntry, len(e.Origin), len(e.Reason), len(e.Target), e.Prefix, e.Local)
+	fits := len(e.Origin) <= maxNodeNameLen && len(e.Target) <= maxNodeNameLen && len(e.Reason) <= maxReasonLen
+	needsPrefix := e.Kind != OriginClear
+	if !fits || e.Prefix.IsValid() != needsPrefix || e.Local {
+		return b, malformedf(
+			"cannot encode it (node name %d bytes, reason %d bytes, target %d bytes, prefix %v, local %v)",
+			len(e.Origin), len(e.Reason), len(e.Target), e.Prefix, e.Local)
 	}
+
+	version := byte(version1)
+	if e.List != 0 {
+		version = version3
+	} else if e.Epoch != 0 || e.Target != "" {
+		version = version2
+	}
+
 	reason := e.Reason
 	if e.Grounds != "" {
 		reason = evidencePrefix + string(e.Grounds)
 	}
-	version := byte(version1)
-	family := byte(0)
-	bits := byte(0)
-	a := [16]byte{}
-	if e.Epoch != 0 || e.Target != "" {
-		version = version2
-	}
-	if e.List != 0 {
-		version = version3
-	}
-	if e.Prefix.IsValid() {
-		family, bits, a = 6, byte(e.Prefix.Bits()), e.Prefix.Addr().As16()
-		if e.Prefix.Addr().Is4() {
-			family = 4
-		}
-	}
+	family, bits, addr := encodePrefix(e.Prefix)
+
 	b = append(b, version, byte(e.Kind), byte(e.Cause), byte(e.Scope), bits, family, byte(len(e.Origin)))
 	b = binary.BigEndian.AppendUint16(b, uint16(len(reason)))
-	b = append(b, a[:]...)
+	b = append(b, addr[:]...)
 	b = binary.BigEndian.AppendUint64(b, uint64(e.Stamp))
 	b = binary.BigEndian.AppendUint64(b, e.Seq)
 	b = binary.BigEndian.AppendUint32(b, floorUnix32(e.Since))
 	b = binary.BigEndian.AppendUint32(b, ceilUnix32(e.Until))
 	b = binary.BigEndian.AppendUint32(b, e.Hits)
 	if version >= version2 {
-		b = append(binary.BigEndian.AppendUint64(b, e.Epoch), byte(len(e.Target)))
+		b = binary.BigEndian.AppendUint64(b, e.Epoch)
+		b = append(b, byte(len(e.Target)))
 	}
 	if version == version3 {
 		b = binary.BigEndian.AppendUint16(b, e.List)
 	}
+
 	b = append(b, e.Origin...)
 	b = append(b, reason...)
 	return append(b, e.Target...), nil
@@ -84,78 +86,104 @@ func (e *Entry) AppendBinary(b []byte) ([]byte, error) {
 // UnmarshalBinary decodes the output of MarshalBinary. It rejects any other input, because the file may have been
 // edited.
 func (e *Entry) UnmarshalBinary(b []byte) error {
-	if len(b) < entryHeaderLen || len(b) < entryHeaderLen+extraHeaderLen[min(b[0], version3+1)] {
-		return fmt.Errorf("%w: too short (%d bytes)", errMalformedEntry, len(b))
+	if len(b) == 0 || headerLens[b[0]] == 0 || len(b) < headerLens[b[0]] {
+		return malformedf("too short (%d bytes)", len(b))
 	}
-	kind := Kind(b[1])
-	cause := Cause(b[2])
-	scope := Scope(b[3])
-	bits := int(b[4])
-	family := b[5]
-	no := int(b[6])
-	nr := int(binary.BigEndian.Uint16(b[7:]))
-	text := b[entryHeaderLen:]
-	nt := 0
-	epoch := uint64(0)
-	list := uint16(0)
-	if b[0] >= version2 {
-		epoch = binary.BigEndian.Uint64(text)
-		nt = int(text[8])
-		text = text[epochFieldsLen:]
-		if epoch == 0 && nt == 0 {
-			return fmt.Errorf("%w: fields do not match the version", errMalformedEntry)
+
+	version := b[0]
+	decoded := Entry{
+		Kind:  Kind(b[1]),
+		Cause: Cause(b[2]),
+		Scope: Scope(b[3]),
+		Stamp: Stamp(binary.BigEndian.Uint64(b[25:])),
+		Seq:   binary.BigEndian.Uint64(b[33:]),
+		Since: fromUnix32(binary.BigEndian.Uint32(b[41:])),
+		Until: fromUnix32(binary.BigEndian.Uint32(b[45:])),
+		Hits:  binary.BigEndian.Uint32(b[49:]),
+	}
+	bits, family := b[4], b[5]
+	originLen := int(b[6])
+	reasonLen := int(binary.BigEndian.Uint16(b[7:]))
+	addr := [16]byte(b[9:25])
+
+	// The encoder uses the lowest version that can hold the entry, so the additional fields must be in use.
+	targetLen := 0
+	if version >= version2 {
+		decoded.Epoch = binary.BigEndian.Uint64(b[entryHeaderLen:])
+		targetLen = int(b[entryHeaderLen+8])
+		if decoded.Epoch == 0 && targetLen == 0 {
+			return malformedf("fields do not match the version")
 		}
 	}
-	if b[0] == version3 {
-		list = binary.BigEndian.Uint16(text)
-		text = text[listFieldLen:]
-		if list == 0 {
-			return fmt.Errorf("%w: fields do not match the version", errMalformedEntry)
+	if version == version3 {
+		decoded.List = binary.BigEndian.Uint16(b[entryHeaderLen+epochFieldsLen:])
+		if decoded.List == 0 {
+			return malformedf("fields do not match the version")
 		}
 	}
-	if len(text) != no+nr+nt || nr > maxReasonLen {
-		return fmt.Errorf("%w: inconsistent field lengths", errMalformedEntry)
+
+	text := b[headerLens[version]:]
+	if len(text) != originLen+reasonLen+targetLen || reasonLen > maxReasonLen {
+		return malformedf("inconsistent field lengths")
 	}
-	a := netip.AddrFrom16([16]byte(b[9:25]))
-	if family == 4 {
-		a = a.Unmap()
-	}
-	var p netip.Prefix
-	switch {
-	case family == 0:
-		if bits != 0 || a != netip.IPv6Unspecified() {
-			return fmt.Errorf("%w: invalid prefix", errMalformedEntry)
-		}
-	case (family == 4) != a.Is4() || family != 4 && family != 6:
-		return fmt.Errorf("%w: invalid address family", errMalformedEntry)
-	default:
-		var err error
-		if p, err = a.Prefix(bits); err != nil || p.Addr() != a {
-			return fmt.Errorf("%w: invalid prefix", errMalformedEntry)
-		}
-	}
-	n := Entry{
-		Origin: string(text[:no]),
-		Prefix: p,
-		Kind:   kind,
-		Cause:  cause,
-		Scope:  scope,
-		Epoch:  epoch,
-		Stamp:  Stamp(binary.BigEndian.Uint64(b[25:])),
-		Seq:    binary.BigEndian.Uint64(b[33:]),
-		Since:  fromUnix32(binary.BigEndian.Uint32(b[41:])),
-		Until:  fromUnix32(binary.BigEndian.Uint32(b[45:])),
-		Hits:   binary.BigEndian.Uint32(b[49:]),
-		List:   list,
-		Reason: string(text[no : no+nr]),
-		Target: string(text[no+nr:]),
-	}
-	if g, ok := strings.CutPrefix(n.Reason, evidencePrefix); ok && g != "" && len(g) <= MaxGrounds && n.Automatic() {
-		n.Reason, n.Grounds = "", Grounds(g)
-	}
-	if err := n.validate(); err != nil {
+	decoded.Origin = string(text[:originLen])
+	decoded.setStoredReason(string(text[originLen:][:reasonLen]))
+	decoded.Target = string(text[originLen+reasonLen:])
+
+	var err error
+	decoded.Prefix, err = decodePrefix(family, bits, addr)
+	if err != nil {
 		return err
 	}
-	*e = n
+	if err := decoded.validate(); err != nil {
+		return err
+	}
+
+	*e = decoded
 	return nil
+}
+
+// setStoredReason sets e.Grounds if the stored reason field holds an evidence summary, and otherwise e.Reason.
+func (e *Entry) setStoredReason(reason string) {
+	grounds, isMarked := strings.CutPrefix(reason, evidencePrefix)
+	hasValidLen := len(grounds) > 0 && len(grounds) <= MaxGrounds
+	if isMarked && hasValidLen && e.Automatic() {
+		e.Grounds = Grounds(grounds)
+	} else {
+		e.Reason = reason
+	}
+}
+
+// encodePrefix returns the stored fields of p, which are all zero if p is invalid.
+func encodePrefix(p netip.Prefix) (family, bits byte, addr [16]byte) {
+	switch {
+	case !p.IsValid():
+		return 0, 0, addr
+	case p.Addr().Is4():
+		return 4, byte(p.Bits()), p.Addr().As16()
+	default:
+		return 6, byte(p.Bits()), p.Addr().As16()
+	}
+}
+
+// decodePrefix is the inverse of encodePrefix. It rejects a prefix with host bits.
+func decodePrefix(family, bits byte, stored [16]byte) (netip.Prefix, error) {
+	addr := netip.AddrFrom16(stored)
+	switch {
+	case family == 0:
+		if bits != 0 || addr != netip.IPv6Unspecified() {
+			return netip.Prefix{}, malformedf("invalid prefix")
+		}
+		return netip.Prefix{}, nil
+	case family == 4 && addr.Is4In6():
+		addr = addr.Unmap()
+	case family != 6:
+		return netip.Prefix{}, malformedf("invalid address family")
+	}
+
+	p, err := addr.Prefix(int(bits))
+	if err != nil || p.Addr() != addr {
+		return netip.Prefix{}, malformedf("invalid prefix")
+	}
+	return p, nil
 }

@@ -24,7 +24,13 @@ const (
 	OriginClear
 )
 
-var kindNames = [...]string{Block: "block", Allow: "allow", Clear: "clear", Disallow: "disallow", OriginClear: "origin_clear"}
+var kindNames = [...]string{
+	Block:       "block",
+	Allow:       "allow",
+	Clear:       "clear",
+	Disallow:    "disallow",
+	OriginClear: "origin_clear",
+}
 
 func (k Kind) String() string { return enumName(kindNames[:], uint8(k)) }
 
@@ -55,8 +61,17 @@ const (
 )
 
 var causeNames = [...]string{
-	NoCause: "none", Dictionary: "dictionary", DNSBL: "dnsbl", RelayProbe: "relay_probe", AuthBrute: "auth_brute",
-	Trap: "trap", Complaint: "complaint", ProtocolAbuse: "protocol_abuse", Flood: "flood", Feed: "feed", Manual: "manual",
+	NoCause:       "none",
+	Dictionary:    "dictionary",
+	DNSBL:         "dnsbl",
+	RelayProbe:    "relay_probe",
+	AuthBrute:     "auth_brute",
+	Trap:          "trap",
+	Complaint:     "complaint",
+	ProtocolAbuse: "protocol_abuse",
+	Flood:         "flood",
+	Feed:          "feed",
+	Manual:        "manual",
 }
 
 // Causes returns all causes of blocks.
@@ -124,11 +139,13 @@ func enumName(names []string, i uint8) string {
 	return fmt.Sprintf("unknown(%d)", i)
 }
 
+// parseEnumName stores in *to the index of the name b. The parameter what names the type in the error message.
 func parseEnumName(to *uint8, names []string, what string, b []byte) error {
 	if i := slices.Index(names, string(b)); i >= 0 && len(b) > 0 {
 		*to = uint8(i)
 		return nil
 	}
+
 	known := slices.DeleteFunc(slices.Clone(names), func(n string) bool { return n == "" })
 	return fmt.Errorf("unknown %s %q (valid values: %s)", what, b, strings.Join(known, ", "))
 }

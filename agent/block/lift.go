@@ -14,36 +14,36 @@ const (
 	proofNotListed              // the client's DNSBL listing no longer applies
 )
 
-// neededProof returns the proof that ends the block n.
-func (n *record) neededProof() proof {
+// neededProof returns the proof that ends the block rec.
+func (rec *record) neededProof() proof {
 	switch {
-	case n.cause == Manual || n.cause == Feed:
+	case rec.cause == Manual || rec.cause == Feed:
 		return noProof
-	case n.flags&(flagDNSBLOnly|flagLocal) != 0:
+	case rec.flags&(flagDNSBLOnly|flagLocal) != 0:
 		return proofNotListed
-	case n.scope == ScopeAll && n.cause != Flood:
+	case rec.scope == ScopeAll && rec.cause != Flood:
 		// Releases up to 0.5.0 change the cause of a brute-force block when they extend it, but keep its scope.
 		return proofLogin
 	}
 	return proofMail
 }
 
-// givenProof returns the proof that the lift n stands for.
-func (n *record) givenProof() proof {
+// givenProof returns the proof that the lift rec stands for.
+func (rec *record) givenProof() proof {
 	switch {
-	case n.cause == Feed:
+	case rec.cause == Feed:
 		return noProof
-	case n.cause == DNSBL && n.scope == ScopeNone:
+	case rec.cause == DNSBL && rec.scope == ScopeNone:
 		return proofNotListed
-	case n.cause == AuthBrute:
+	case rec.cause == AuthBrute:
 		return proofLogin
 	}
 	return proofMail
 }
 
-// lifts reports whether the lift n gives the proof that the block b needs.
-func (n *record) lifts(b *record) bool {
-	given := n.givenProof()
+// lifts reports whether the lift rec gives the proof that the block b needs.
+func (rec *record) lifts(b *record) bool {
+	given := rec.givenProof()
 	needed := b.neededProof()
 
 	if given == proofNotListed && needed == proofMail {
@@ -55,13 +55,13 @@ func (n *record) lifts(b *record) bool {
 
 func isLift(kind Kind, cause Cause) bool { return kind == Clear && cause != NoCause && cause != Manual }
 
-func (n *record) isLift() bool { return isLift(n.kind, n.cause) }
+func (rec *record) isLift() bool { return isLift(rec.kind, rec.cause) }
 
-// isManualUnblock reports whether n is an operator's unblock record.
-func (n *record) isManualUnblock() bool { return n.kind == Clear && !n.isLift() }
+// isManualUnblock reports whether rec is an operator's unblock record.
+func (rec *record) isManualUnblock() bool { return rec.kind == Clear && !rec.isLift() }
 
-// isObsoleteLift reports whether n is a lift so old that every block that it can cancel has expired.
-func (n *record) isObsoleteLift(at uint32) bool { return n.isLift() && n.until+unblockRetention <= at }
+// isObsoleteLift reports whether rec is a lift so old that every block that it can cancel has expired.
+func (rec *record) isObsoleteLift(at uint32) bool { return rec.isLift() && rec.until+unblockRetention <= at }
 
 // A liftRole keeps a lift from replacing an unblock record that cancels other blocks. It is zero for other entries.
 type liftRole struct {

@@ -16,18 +16,23 @@ func (t *Table) ShieldMailboxes(since time.Time) {
 // cumulative: ScopeMX closes the MX ports, ScopeSubmission also the submission ports, and ScopeAll also the mailbox
 // ports.
 func (enf *enforcer) sinkScope(o *outcome) Scope {
-	if o.recordID == 0 {
+	if o.recordID == 0 || o.scope != ScopeAll {
 		return o.scope
 	}
-	if n := enf.decider.records.at(o.recordID); o.scope == ScopeAll && !n.isAutomatic() && n.since < enf.mailboxProtectionStart {
+
+	rec := enf.decider.records.at(o.recordID)
+	if !rec.isAutomatic() && rec.since < enf.mailboxProtectionStart {
 		return ScopeSubmission
 	}
-	return o.scope
+	return ScopeAll
 }
 
 // ClosesMailboxes reports whether a decision blocks access to the IMAP, POP3 and ManageSieve ports.
 func (t *Table) ClosesMailboxes(d *Decision) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return d.Drop && d.Scope == ScopeAll && !(d.By != nil && !d.By.Automatic() && ceilUnix32(d.By.Since) < t.enforcer.mailboxProtectionStart)
+
+	isManual := d.By != nil && !d.By.Automatic()
+	predatesProtection := isManual && ceilUnix32(d.By.Since) < t.enforcer.mailboxProtectionStart
+	return d.Drop && d.Scope == ScopeAll && !predatesProtection
 }

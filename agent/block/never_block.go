@@ -11,14 +11,18 @@ import (
 type Never struct {
 	Prefix netip.Prefix `json:"prefix"` // IP address or network that is exempt
 	Rule   string       `json:"rule"`   // description, such as "own address", "gateway" or "private range"
+
 	// Config marks an allowlist entry from the config file. `allow list` shows it, but `allow remove` cannot remove it.
 	Config bool `json:"config,omitempty"`
+
 	// Sender marks a DNS-based allowlist entry (spf:, domain:). It prevents only automatic blocks, so that an operator
 	// can still block one abusive host of a large sender.
 	Sender bool `json:"sender,omitempty"`
+
 	// Ports limits a DNS-based allowlist entry to the given port groups, so that automatic blocks still close the
 	// remaining ports. Zero means that the entry applies to all ports.
 	Ports Scope `json:"ports,omitzero"`
+
 	// Own marks an address of this host or of a gateway. A peer's automatic block that covers such an address is
 	// ignored on this node, because it would also block hosts on the local network, which the peer knows nothing about.
 	Own bool `json:"own,omitempty"`
@@ -27,8 +31,12 @@ type Never struct {
 	Peer string `json:"peer,omitempty"` // name of the cluster peer that has the address, if any
 }
 
-// ruleLocalNetwork is the rule description shown when a peer's block is ignored because it covers the local network.
-const ruleLocalNetwork = "the local network exemption, which ignores blocks from peers"
+// These are values of Never.Rule that the table treats specially.
+const (
+	rulePrivate = "private range"
+	// ruleLocalNetwork is shown when a peer's block is ignored because it covers the local network.
+	ruleLocalNetwork = "the local network exemption, which ignores blocks from peers"
+)
 
 // BuiltinNever returns the ranges that never belong to a remote mail server: loopback, link-local, multicast, the
 // unspecified address and the NAT64 ranges. If private is false, it also returns the private ranges: RFC 1918, CGNAT
@@ -52,6 +60,7 @@ func BuiltinNever(private bool) []Never {
 	if private {
 		return list
 	}
+
 	for _, p := range []string{"10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"} {
 		list = append(list, Never{Prefix: netip.MustParsePrefix(p), Rule: rulePrivate})
 	}
@@ -62,11 +71,13 @@ func BuiltinNever(private bool) []Never {
 func (t *Table) SetNever(list []Never, now time.Time) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	old := t.decider.neverBlock
 	rules := newNeverBlockRules(list)
 	t.decider.neverBlock = rules
 	t.allowSync.stale = true
 	changed := rules.diff(old)
+
 	// A peer's block is ignored if it covers an address of this host, so such blocks must be re-evaluated when those
 	// addresses change.
 	if !slices.Equal(old.ownAddrs, rules.ownAddrs) {
@@ -74,6 +85,7 @@ func (t *Table) SetNever(list []Never, now time.Time) error {
 			changed = slices.AppendSeq(changed, t.records.prefixesCovering(addr))
 		}
 	}
+
 	changed = t.records.appendTranslated(changed, changed)
 	return t.enforcer.refresh(ceilUnix32(now), changed...)
 }
@@ -104,25 +116,22 @@ type NeverError struct {
 
 func (e *NeverError) Error() string {
 	if e.By.Sender {
-		return fmt.Sprintf("%s cannot be blocked automatically: it is exempt because of %s (%s)", e.Prefix, e.By.Rule, e.By.Prefix)
+		return fmt.Sprintf("%s cannot be blocked automatically: it is exempt because of %s (%s)",
+			e.Prefix, e.By.Rule, e.By.Prefix)
 	}
 	return fmt.Sprintf("%s is never blocked: it is in %s (%s)", e.Prefix, e.By.Prefix, e.By.Rule)
 }
 
-const rulePrivate = "private range"
-
 // HintText returns advice on how to resolve the error.
 func (e *NeverError) HintText() string {
-	if e.By.Sender {
+	switch {
+	case e.By.Sender:
 		return "run `mxshieldctl block " + e.Prefix.String() + "` to block it manually"
-	}
-	if e.By.Config {
+	case e.By.Config:
 		return "to block it, remove the allowlist entry from the config and reload the agent"
-	}
-	if e.By.Rule == ruleNAT64 {
+	case e.By.Rule == ruleNAT64:
 		return "block one translated address at a time, such as 64:ff9b::192.0.2.1"
-	}
-	if e.By.Rule == rulePrivate {
+	case e.By.Rule == rulePrivate:
 		return "to block private ranges, set `block: {private: true}` in the config"
 	}
 	return "run `mxshieldctl allow list --all` to see all allowlist entries and exemptions"

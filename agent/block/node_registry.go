@@ -92,18 +92,18 @@ func (o *originRegistry) observeSeq(log uint16, seq uint64) {
 	}
 }
 
-// originID returns the ID of the node that created n. ID 0 is this node.
-func (o *originRegistry) originID(n *record) uint16 { return o.logs[n.log].origin }
+// originID returns the ID of the node that created rec. ID 0 is this node.
+func (o *originRegistry) originID(rec *record) uint16 { return o.logs[rec.log].origin }
 
-func (o *originRegistry) originOf(n *record) *originState { return o.origins[o.originID(n)] }
+func (o *originRegistry) originOf(rec *record) *originState { return o.origins[o.originID(rec)] }
 
-// isIgnored reports whether n is stored but has no effect on this node.
-func (o *originRegistry) isIgnored(n *record) bool {
-	if n.flags&flagsIgnored != 0 {
+// isIgnored reports whether rec is stored but has no effect on this node.
+func (o *originRegistry) isIgnored(rec *record) bool {
+	if rec.flags&flagsIgnored != 0 {
 		return true
 	}
-	by := o.originOf(n)
-	return by.suspended || n.stamp <= by.voidUpTo
+	by := o.originOf(rec)
+	return by.suspended || rec.stamp <= by.voidUpTo
 }
 
 // add returns the ID of the node with the given name, registering the node if necessary.

@@ -23,13 +23,15 @@ func ParsePrefix(s string) (netip.Prefix, error) {
 	if len(s) > 64 {
 		return netip.Prefix{}, fmt.Errorf("%w: %q... is too long", ErrPrefix, s[:64])
 	}
-	if a, err := netip.ParseAddr(s); err == nil {
-		if a.Zone() != "" {
+
+	if addr, err := netip.ParseAddr(s); err == nil {
+		if addr.Zone() != "" {
 			return netip.Prefix{}, fmt.Errorf("%w: %q has an IPv6 zone", ErrPrefix, s)
 		}
-		a = a.Unmap()
-		return netip.PrefixFrom(a, a.BitLen()), nil
+		addr = addr.Unmap()
+		return netip.PrefixFrom(addr, addr.BitLen()), nil
 	}
+
 	p, err := netip.ParsePrefix(s)
 	if err != nil {
 		return netip.Prefix{}, fmt.Errorf("%w: %q", ErrPrefix, s)
@@ -46,36 +48,41 @@ func ParsePrefix(s string) (netip.Prefix, error) {
 	return p, nil
 }
 
+// checkWidth returns an error if p is not in canonical form, or is too wide for an entry.
 func checkWidth(p netip.Prefix, automatic bool) error {
-	if !p.IsValid() || p.Addr().Zone() != "" || p.Addr().Is4In6() || p != p.Masked() {
+	if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() {
 		return fmt.Errorf("%w: %v is not in canonical form", ErrPrefix, p)
 	}
-	min := MinBits6
+
+	minBits := MinBits6
 	switch v4 := p.Addr().Is4(); {
 	case v4 && automatic:
-		min = MinAutoBits4
+		minBits = MinAutoBits4
 	case v4:
-		min = MinBits4
+		minBits = MinBits4
 	case automatic:
-		min = MinAutoBits6
+		minBits = MinAutoBits6
 	}
-	if p.Bits() < min {
-		return fmt.Errorf("%w: %s is wider than /%d", ErrPrefix, p, min)
+
+	if p.Bits() < minBits {
+		return fmt.Errorf("%w: %s is wider than /%d", ErrPrefix, p, minBits)
 	}
 	return nil
 }
 
+// longUnits holds the units of a duration that time.ParseDuration lacks.
+var longUnits = map[byte]time.Duration{'d': 24 * time.Hour, 'w': 7 * 24 * time.Hour}
+
 // ParseDuration accepts the syntax of time.ParseDuration (90s, 15m, 72h), and also days and weeks (3d, 1w).
 func ParseDuration(s string) (time.Duration, error) {
-	if n := len(s); n > 1 && n < 10 {
-		unit := map[byte]time.Duration{'d': 24 * time.Hour, 'w': 7 * 24 * time.Hour}[s[n-1]]
-		if unit != 0 {
-			var k int
-			if _, err := fmt.Sscanf(s[:n-1]+"\n", "%d\n", &k); err == nil && k >= 0 && k < 100_000 {
-				return time.Duration(k) * unit, nil
-			}
+	if last := len(s) - 1; last > 0 && last < 9 && longUnits[s[last]] != 0 {
+		var count int
+		_, err := fmt.Sscanf(s[:last]+"\n", "%d\n", &count)
+		if err == nil && count >= 0 && count < 100_000 {
+			return time.Duration(count) * longUnits[s[last]], nil
 		}
 	}
+
 	d, err := time.ParseDuration(s)
 	if err != nil || d < 0 {
 		return 0, fmt.Errorf("invalid duration %.40q", s)

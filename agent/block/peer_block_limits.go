@@ -21,8 +21,12 @@ var DefaultBudget = Budget{Minute: 100_000, Live: 500_000}
 func (t *Table) OverBudget(name string) (n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	id, ok := t.origins.ids[name]
-	if !ok || t.origins.origins[id].budget.blockCount == 0 || !t.origins.origins[id].budget.hasDeferred {
+	if !ok {
+		return 0
+	}
+	if budget := &t.origins.origins[id].budget; budget.blockCount == 0 || !budget.hasDeferred {
 		return 0
 	}
 
@@ -41,11 +45,13 @@ func (t *Table) OverBudget(name string) (n int) {
 // An arriving block gets a provisional admission time, computed as if blocks arrived in timestamp order. If that defers
 // the block, recompute later determines the exact admission times of all blocks.
 type budgetState struct {
-	limit         Budget
-	blockCount    int
-	rateUsedUntil Stamp  // time up to which earlier blocks have used up the per-minute limit
-	hasDeferred   bool   // whether any of the peer's blocks is deferred
-	nextAdmission uint32 // earliest admission time of a deferred block, in Unix seconds; 0 if none
+	limit      Budget
+	blockCount int
+
+	rateUsedUntil Stamp    // time up to which earlier blocks have used up the per-minute limit
+	hasDeferred   bool     // whether any of the peer's blocks is deferred
+	nextAdmission wakeTime // earliest admission time of a deferred block
+
 	stale         bool   // whether the set of deferred blocks must be recomputed
 	nextRecompute uint32 // earliest time to call recompute, which is costly because it sorts all blocks
 }
@@ -53,79 +59,92 @@ type budgetState struct {
 const stampsPerMinute = Stamp(60_000 << 16)
 
 // reserve charges a block with timestamp s to the peer's rate limit and returns the time from which it may be enforced.
-func (q *budgetState) reserve(s Stamp) (turn Stamp) {
-	each := stampsPerMinute / Stamp(max(1, q.limit.Minute))
-	turn = s
-	if q.rateUsedUntil > s+stampsPerMinute-each {
-		turn = q.rateUsedUntil - (stampsPerMinute - each)
+func (b *budgetState) reserve(s Stamp) (admission Stamp) {
+	cost := stampsPerMinute / Stamp(max(1, b.limit.Minute))
+	burst := stampsPerMinute - cost
+
+	admission = s
+	if b.rateUsedUntil > s+burst {
+		admission = b.rateUsedUntil - burst
 	}
-	q.rateUsedUntil = max(q.rateUsedUntil, s) + each
-	return turn
+	b.rateUsedUntil = max(b.rateUsedUntil, s) + cost
+	return admission
 }
 
-// budgetFor returns the state of the per-peer block limit that n counts against. It returns nil for this node's
+// budgetFor returns the state of the per-peer block limit that rec counts against. It returns nil for this node's
 // entries, for voided entries, and for anything but automatic blocks.
-func (o *originRegistry) budgetFor(n *record) *budgetState {
-	by := o.originOf(n)
-	if n.isAutomatic() && n.stamp > by.voidUpTo && by != o.self() {
-		return &by.budget
+func (o *originRegistry) budgetFor(rec *record) *budgetState {
+	origin := o.originOf(rec)
+	if rec.isAutomatic() && rec.stamp > origin.voidUpTo && origin != o.self() {
+		return &origin.budget
 	}
 	return nil
 }
 
-// add counts the block n against its peer's limit, and sets flagOverBudget if n may have to be deferred. The parameter
+// add counts the block rec against its peer's limit, and sets flagOverBudget if rec may have to be deferred. The parameter
 // at is the current time in Unix seconds. It is 0 while the state file is loading, in which case originTrust.initOnce
 // applies the limit later.
-func (q *budgetState) add(n *record, at uint32) {
-	q.blockCount++
-	wait := n.flags&flagFutureDated == 0 && q.reserve(n.stamp) > max(n.stamp, stampAtUnix32(at)) || q.blockCount > q.limit.Live
-	if q.blockCount <= min(q.limit.Minute, q.limit.Live) || !wait {
+func (b *budgetState) add(rec *record, at uint32) {
+	b.blockCount++
+	overRate := false
+	if rec.flags&flagFutureDated == 0 {
+		admission := b.reserve(rec.stamp)
+		overRate = admission > max(rec.stamp, stampAtUnix32(at))
+	}
+
+	mayExceed := b.blockCount > min(b.limit.Minute, b.limit.Live)
+	isDeferred := overRate || b.blockCount > b.limit.Live
+	if !mayExceed || !isDeferred {
 		return
 	}
-	q.stale = true
+
+	b.stale = true
 	if at != 0 {
-		n.flags |= flagOverBudget
-		q.hasDeferred = true
+		rec.flags |= flagOverBudget
+		b.hasDeferred = true
 	}
 }
 
-func (q *budgetState) remove() {
-	q.blockCount--
-	q.stale = q.stale || q.blockCount >= q.limit.Live
+func (b *budgetState) remove() {
+	b.blockCount--
+	b.stale = b.stale || b.blockCount >= b.limit.Live
 }
 
 // recompute determines which of a peer's blocks exceed its limit, and updates their flagOverBudget. The slice blocks
 // must hold all blocks that count against the limit, oldest first. It returns the prefixes whose flag changed.
-func (q *budgetState) recompute(r *recordSet, blocks []uint32, at uint32) (changed []prefixKey) {
-	q.blockCount = len(blocks)
-	q.rateUsedUntil = 0
-	q.hasDeferred = false
-	q.nextAdmission = 0
-	q.stale = false
-	for position, i := range blocks {
-		n := r.at(i)
-		wait := position >= q.limit.Live
-		if !wait && n.flags&flagFutureDated == 0 {
-			turn := q.reserve(n.stamp)
-			wait = turn > max(n.stamp, stampAtUnix32(at))
-			if wait && q.nextAdmission == 0 {
-				q.nextAdmission = ceilUnix32(turn.Time())
+func (b *budgetState) recompute(records *recordSet, blocks []uint32, at uint32) (changed []prefixKey) {
+	*b = budgetState{limit: b.limit, blockCount: len(blocks)}
+
+	for position, id := range blocks {
+		rec := records.at(id)
+		isDeferred := position >= b.limit.Live
+		if !isDeferred && rec.flags&flagFutureDated == 0 {
+			admission := b.reserve(rec.stamp)
+			isDeferred = admission > max(rec.stamp, stampAtUnix32(at))
+			if isDeferred && b.nextAdmission == 0 {
+				b.nextAdmission = wakeTime(ceilUnix32(admission.Time()))
 			}
 		}
-		if wait != (n.flags&flagOverBudget != 0) {
-			n.flags ^= flagOverBudget
-			changed = append(changed, n.key())
+
+		if isDeferred != (rec.flags&flagOverBudget != 0) {
+			rec.flags ^= flagOverBudget
+			changed = append(changed, rec.key())
 		}
-		q.hasDeferred = q.hasDeferred || wait
+		b.hasDeferred = b.hasDeferred || isDeferred
 	}
-	q.nextRecompute = at + 1 + uint32(len(blocks)/50_000)
+
+	// Sorting takes longer with more blocks, so it is done less often.
+	b.nextRecompute = at + 1 + uint32(len(blocks)/50_000)
 	return changed
 }
 
 // needsRecompute reports whether it is time to determine again which of the peer's blocks are deferred.
-func (q *budgetState) needsRecompute(at uint32) bool {
-	throttled := at < q.nextRecompute && q.nextRecompute-at < 60
-	return !throttled && (q.stale || q.nextAdmission != 0 && at >= q.nextAdmission)
+func (b *budgetState) needsRecompute(at uint32) bool {
+	const maxDelay = 60 // seconds; a longer one means that the clock was set back
+	if at < b.nextRecompute && b.nextRecompute-at < maxDelay {
+		return false
+	}
+	return b.stale || b.nextAdmission.isDue(at)
 }
 
 // budgetedBlocks returns the IDs of a peer's blocks that count against the per-peer limit, oldest first.
@@ -139,8 +158,10 @@ func (r *recordSet) budgetedBlocks(origin uint16) (list []uint32) {
 	slices.SortFunc(list, func(a, b uint32) int {
 		x, y := r.at(a), r.at(b)
 		return cmp.Or(
-			cmp.Compare(x.stamp, y.stamp), cmp.Compare(r.origins.logs[x.log].epoch, r.origins.logs[y.log].epoch),
-			cmp.Compare(x.seq, y.seq), comparePrefixKeys(x.key(), y.key()),
+			cmp.Compare(x.stamp, y.stamp),
+			cmp.Compare(r.origins.logs[x.log].epoch, r.origins.logs[y.log].epoch),
+			cmp.Compare(x.seq, y.seq),
+			comparePrefixKeys(x.key(), y.key()),
 		)
 	})
 	return list

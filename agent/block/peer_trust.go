@@ -8,16 +8,26 @@ func (t *Table) Suspend(name string, on bool, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.trust.initOnce(now)
-	return t.trust.suspend(name, on, now)
+
+	id, err := t.origins.add(name)
+	if err != nil || t.origins.origins[id].suspended == on {
+		return false
+	}
+
+	t.origins.origins[id].suspended = on
+	t.trust.refreshOrigin(id, now)
+	t.trust.applyOriginClears(now) // a suspended node cannot void other nodes' entries either
+	return true
 }
 
 // Suspended returns the names of the nodes whose entries Suspend has disabled.
 func (t *Table) Suspended() (names []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, o := range t.origins.origins {
-		if o.suspended {
-			names = append(names, o.name)
+
+	for _, origin := range t.origins.origins {
+		if origin.suspended {
+			names = append(names, origin.name)
 		}
 	}
 	return names
@@ -29,6 +39,7 @@ func (t *Table) Suspended() (names []string) {
 func (t *Table) UnblockedBy(name string) (lifted, active int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if id, ok := t.origins.ids[name]; ok {
 		lifted = t.origins.origins[id].unblockedCount
 	}
@@ -50,52 +61,47 @@ func (t *originTrust) initOnce(now time.Time) {
 		return
 	}
 	t.initialized = true
-	l := t.store
+
+	store := t.store
 	limit := maxValidStamp(now)
-	if l.maxLoadedStamp <= limit {
-		l.clock.observe(l.maxLoadedStamp)
+	if store.maxLoadedStamp <= limit {
+		store.clock.observe(store.maxLoadedStamp)
 	} else {
 		t.flagFutureEntries(limit)
 	}
+
 	t.applyOriginClears(now)
 	t.applyBudgets(ceilUnix32(now))
 }
 
 // flagFutureEntries flags peer entries with a timestamp above limit. They are ignored until that time.
 func (t *originTrust) flagFutureEntries(limit Stamp) {
-	l := t.store
-	for i := range l.originClears.list {
-		c := &l.originClears.list[i]
-		c.futureDated = c.stamp > limit && l.originClears.authorOf(c) != 0
+	store := t.store
+	for i := range store.originClears.list {
+		c := &store.originClears.list[i]
+		c.futureDated = c.stamp > limit && store.originClears.authorOf(c) != 0
 	}
-	for i := uint32(1); i <= l.records.maxID; i++ {
-		switch n := l.records.at(i); {
-		case n.kind == 0 || l.origins.originID(n) == 0:
-		case n.stamp <= limit:
-			l.clock.observe(n.stamp)
+
+	for _, rec := range store.records.all() {
+		switch {
+		case store.origins.originID(rec) == 0:
+			// This node's own entries always apply.
+		case rec.stamp <= limit:
+			store.clock.observe(rec.stamp)
 		default:
-			l.counter.setCounted(n, false)
-			n.flags |= flagFutureDated
-			l.nextSweep.schedule(activationTime(n.stamp))
+			store.counter.setCounted(rec, false)
+			rec.flags |= flagFutureDated
+			store.nextSweep.schedule(activationTime(rec.stamp))
 		}
 	}
-	l.counter.stale = true
-}
 
-func (t *originTrust) suspend(name string, on bool, now time.Time) bool {
-	id, err := t.store.origins.add(name)
-	if err != nil || t.store.origins.origins[id].suspended == on {
-		return false
-	}
-	t.store.origins.origins[id].suspended = on
-	t.refreshOrigin(id, now)
-	t.applyOriginClears(now) // a suspended node cannot void other nodes' entries either
-	return true
+	store.counter.stale = true
 }
 
 // refreshOrigin recomputes the blocking decision for every prefix that has an entry from the given node.
 func (t *originTrust) refreshOrigin(origin uint16, now time.Time) {
 	t.enforcer.allowSync.stale = true
+
 	var keys []prefixKey
 	for _, rec := range t.store.records.fromOrigin(origin) {
 		keys = append(keys, rec.key())
@@ -109,17 +115,21 @@ func (t *originTrust) applyOriginClears(now time.Time) {
 	if len(t.store.originClears.list) == 0 {
 		return
 	}
+
 	void := t.store.originClears.voidStamps(now, &t.store.nextSweep)
-	for i, o := range t.store.origins.origins {
+	for i, origin := range t.store.origins.origins {
 		id := uint16(i)
-		if void[id] == o.voidUpTo {
+		if void[id] == origin.voidUpTo {
 			continue
 		}
-		o.voidUpTo = void[id]
+
 		// Voided blocks do not count against the per-peer limit, so the set of deferred blocks may change. Recompute it
 		// before any of the peer's blocks is enforced.
-		o.budget.stale, o.budget.nextRecompute = id != 0, 0
+		origin.voidUpTo = void[id]
+		origin.budget.stale = id != 0
+		origin.budget.nextRecompute = 0
 		t.applyBudgets(ceilUnix32(now))
+
 		t.refreshOrigin(id, now)
 	}
 }
@@ -128,11 +138,13 @@ func (t *originTrust) applyOriginClears(now time.Time) {
 // limit.
 func (t *originTrust) applyBudgets(at uint32) {
 	t.store.origins.lastBudgetCheck = at
-	for id, o := range t.store.origins.origins {
-		if !o.budget.needsRecompute(at) {
+	for id, origin := range t.store.origins.origins {
+		if !origin.budget.needsRecompute(at) {
 			continue
 		}
-		changed := o.budget.recompute(t.store.records, t.store.records.budgetedBlocks(uint16(id)), at)
+
+		blocks := t.store.records.budgetedBlocks(uint16(id))
+		changed := origin.budget.recompute(t.store.records, blocks, at)
 		_ = t.enforcer.refresh(at, changed...) // failed kernel updates are retried later
 	}
 }

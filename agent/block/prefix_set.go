@@ -10,7 +10,8 @@ import (
 // These are the shortest IPv4 and IPv6 prefix lengths allowed in a feed. Feeds may list wider networks than manual
 // blocks may, because networks of this size exist that contain no mail server.
 const (
-	MinFeedBits4, MinFeedBits6 = 11, 24
+	MinFeedBits4 = 11
+	MinFeedBits6 = 24
 )
 
 // Prefixes is a compact set of prefixes; a million IPv4 prefixes take 8 MB, a fraction of what a trie would need.
@@ -30,6 +31,7 @@ func (s *Prefixes) Add(p netip.Prefix) error {
 	if p.Bits() < minBits {
 		return fmt.Errorf("%w: %s is wider than /%d", ErrPrefix, p, minBits)
 	}
+
 	s.add(newPrefixKey(p))
 	return nil
 }
@@ -43,7 +45,9 @@ func (s *Prefixes) add(k prefixKey) {
 	}
 }
 
-func encodeKey4(k prefixKey) uint64 { return k.lo<<8&(1<<40-1) | uint64(k.bits) }
+// encodeKey4 packs an IPv4 prefix into one word: the address, followed by one byte for the length.
+func encodeKey4(k prefixKey) uint64 { return uint64(uint32(k.lo))<<8 | uint64(k.bits) }
+
 func decodeKey4(v uint64) prefixKey { return prefixKey{0, 0xffff<<32 | v>>8, uint8(v)} }
 
 // Len returns the number of prefixes.
@@ -80,8 +84,11 @@ func (s *Prefixes) sort() {
 		return
 	}
 	s.sorted = true
+
 	slices.Sort(s.v4)
 	slices.SortFunc(s.v6, comparePrefixKeys)
+
+	// A network sorts directly before the prefixes inside it.
 	var last prefixKey
 	isCovered := func(k prefixKey) bool {
 		if last.bits > 0 && last.covers(k) {

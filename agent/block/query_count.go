@@ -26,29 +26,35 @@ type Counts struct {
 func (t *Table) Count(now time.Time) Counts {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.counter.recountIfStale(ceilUnix32(now))
-	c := t.counter.counts
-	c.Causes, c.Origins = t.counter.byCause(), t.origins.countByOrigin()
-	if fed := t.decider.feeds.count(); fed.Sum() > 0 {
-		c.Blocks += fed.Sum()
-		c.Causes[Feed] = Families{c.Causes[Feed].IPv4 + fed.IPv4, c.Causes[Feed].IPv6 + fed.IPv6}
+	counts := t.counter.counts
+	counts.Entries = t.records.usedCount
+	counts.Causes = t.counter.byCause()
+	counts.Origins = t.origins.countByOrigin()
+
+	if listed := t.decider.feeds.count(); listed.Sum() > 0 {
+		counts.Blocks += listed.Sum()
+		counts.Causes[Feed] = Families{counts.Causes[Feed].IPv4 + listed.IPv4, counts.Causes[Feed].IPv6 + listed.IPv6}
 	}
-	c.Entries = t.records.usedCount
-	c.Unenforced = len(t.enforcer.writer.failed)
+
+	counts.Unenforced = len(t.enforcer.writer.failed)
 	for _, err := range t.enforcer.writer.failed {
-		c.WhyUnenforced = err.Error()
+		counts.WhyUnenforced = err.Error()
 		break
 	}
-	return c
+	return counts
 }
 
 // entryCounts counts the entries that are in effect. Every component that changes a prefix updates it.
 type entryCounts struct {
-	decider      *decider
-	nextSweep    *wakeTime
-	changes      *changeLog
-	counts       Counts
-	causes       [len(causeNames)]Families
+	decider   *decider
+	nextSweep *wakeTime
+	changes   *changeLog
+
+	counts Counts
+	causes [len(causeNames)]Families
+
 	stale        bool                   // whether a recount is needed, as after loading the state file
 	lastRecount  uint32                 // time of the last full recount, in Unix seconds
 	recentBlocks *newestRecordCollector // cache of the newest blocks; nil until Latest is called
@@ -57,28 +63,32 @@ type entryCounts struct {
 // isStale reports whether the counts may be wrong. That is the case after loading the state file, and if an entry
 // expired a few seconds ago but has not been removed, because Table.Expire has not run or distrusts the clock.
 func (c *entryCounts) isStale(at uint32) bool {
-	late := *c.nextSweep != 0 && at >= uint32(*c.nextSweep)+2 && (at >= c.lastRecount+10 || at < c.lastRecount)
-	return c.stale || late
+	const (
+		maxSweepDelay      = 2  // seconds
+		minRecountInterval = 10 // seconds
+	)
+
+	sweepIsLate := *c.nextSweep != 0 && at >= uint32(*c.nextSweep)+maxSweepDelay
+	justRecounted := at >= c.lastRecount && at < c.lastRecount+minRecountInterval
+	return c.stale || (sweepIsLate && !justRecounted)
 }
 
+// recountIfStale recomputes the counts by scanning the whole table, if they may be wrong.
 func (c *entryCounts) recountIfStale(at uint32) {
-	if c.isStale(at) {
-		c.recount(at)
+	if !c.isStale(at) {
+		return
 	}
-}
 
-func (c *entryCounts) recountPrefix(k prefixKey, at uint32) {
-	o := c.decider.decide(k, at)
-	c.updatePrefix(k, &o, at)
-}
-
-// recount recomputes the counts by scanning the whole table.
-func (c *entryCounts) recount(at uint32) {
 	for p := range c.decider.records.index.All() {
 		c.recountPrefix(newPrefixKey(p), at)
 	}
 	c.stale = false
 	c.lastRecount = at
+}
+
+func (c *entryCounts) recountPrefix(k prefixKey, at uint32) {
+	o := c.decider.decide(k, at)
+	c.updatePrefix(k, &o, at)
 }
 
 // updatePrefix updates the counts for the entries with exactly the prefix k. o must be the decision for k.
@@ -91,28 +101,29 @@ func (c *entryCounts) updatePrefix(k prefixKey, o *outcome, at uint32) {
 	}
 }
 
-// setCounted adds n to the counts if inEffect is true, and removes it otherwise.
-func (c *entryCounts) setCounted(n *record, inEffect bool) {
-	if n.countedInEffect == inEffect {
+// setCounted adds rec to the counts if inEffect is true, and removes it otherwise.
+func (c *entryCounts) setCounted(rec *record, inEffect bool) {
+	if rec.countedInEffect == inEffect {
 		return
 	}
-	n.countedInEffect = inEffect
-	c.changes.trackRecord(n, inEffect)
-	d := -1
+	rec.countedInEffect = inEffect
+	c.changes.trackRecord(rec, inEffect)
+
+	delta := -1
 	if inEffect {
-		d = 1
+		delta = 1
 	}
-	switch n.kind {
+	switch rec.kind {
 	case Block:
-		c.counts.Blocks += d
-		c.causes[n.cause].add(n.key(), d)
-		if n.cause == Manual {
-			c.counts.Manual += d
+		c.counts.Blocks += delta
+		c.causes[rec.cause].add(rec.key(), delta)
+		if rec.cause == Manual {
+			c.counts.Manual += delta
 		}
 	case Allow:
-		c.counts.Allows += d
+		c.counts.Allows += delta
 	case Clear:
-		c.counts.Clears += d
+		c.counts.Clears += delta
 	}
 }
 
@@ -133,11 +144,11 @@ type Families struct {
 	IPv6 int `json:"ipv6"` // count for IPv6 prefixes
 }
 
-func (f *Families) add(k prefixKey, d int) {
+func (f *Families) add(k prefixKey, delta int) {
 	if k.is4() {
-		f.IPv4 += d
+		f.IPv4 += delta
 	} else {
-		f.IPv6 += d
+		f.IPv6 += delta
 	}
 }
 
@@ -163,12 +174,14 @@ func (o *originRegistry) countByOrigin() []OriginCount {
 			list = append(list, OriginCount{other.name, other.entryCounts})
 		}
 	}
+
 	slices.SortFunc(list[1:], func(a, b OriginCount) int {
 		return cmp.Or(cmp.Compare(b.Sum(), a.Sum()), cmp.Compare(a.Origin, b.Origin))
 	})
 	if len(list) <= maxOriginCounts {
 		return list
 	}
+
 	var rest OriginCount
 	for _, c := range list[maxOriginCounts:] {
 		rest.IPv4 += c.IPv4

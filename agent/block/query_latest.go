@@ -13,34 +13,38 @@ const MaxLatest = 100
 func (t *Table) Latest(limit int, now time.Time) []Listed {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	at := ceilUnix32(now)
 	t.counter.recountIfStale(at)
 	limit = min(limit, MaxLatest)
+
 	if t.pruneRecentBlocks() < min(limit, t.counter.counts.Blocks) {
 		t.counter.recentBlocks = &newestRecordCollector{records: &t.records, limit: 2 * MaxLatest}
 		t.eachMatch(t.newFilter(Query{All: true}, at), t.counter.trackRecentBlock)
 		t.pruneRecentBlocks()
 	}
+
 	list := []Listed{}
 	if t.counter.recentBlocks == nil {
 		return list
 	}
-	for _, s := range t.counter.recentBlocks.list {
+
+	for _, recent := range t.counter.recentBlocks.list {
 		if len(list) == limit {
 			break
 		}
-		o := t.decider.decide(t.records.at(s.id).key(), at)
-		if t.decider.inEffect(s.id, &o, at) { // skip blocks that have expired since the last Expire call
-			list = append(list, Listed{t.records.entry(s.id), true, o.rule})
+		o := t.decider.decide(t.records.at(recent.id).key(), at)
+		if t.decider.inEffect(recent.id, &o, at) { // skip blocks that have expired since the last Expire call
+			list = append(list, Listed{t.records.entry(recent.id), true, o.rule})
 		}
 	}
 	return list
 }
 
-// trackRecentBlock adds record i to the cache of newest blocks if it is an active block and the cache is in use.
-func (c *entryCounts) trackRecentBlock(i uint32, n *record) {
-	if c.recentBlocks != nil && n.kind == Block && n.countedInEffect {
-		c.recentBlocks.add(i)
+// trackRecentBlock adds a record to the cache of newest blocks if it is an active block and the cache is in use.
+func (c *entryCounts) trackRecentBlock(id uint32, rec *record) {
+	if c.recentBlocks != nil && rec.kind == Block && rec.countedInEffect {
+		c.recentBlocks.add(id)
 	}
 }
 
@@ -50,10 +54,12 @@ func (t *Table) pruneRecentBlocks() int {
 	if c == nil {
 		return 0
 	}
-	c.list = slices.DeleteFunc(c.list, func(s timedRecord) bool {
-		n := t.records.at(s.id)
-		return n.kind != Block || !n.countedInEffect || n.stamp != s.stamp
+
+	c.list = slices.DeleteFunc(c.list, func(cached timedRecord) bool {
+		rec := t.records.at(cached.id)
+		return rec.kind != Block || !rec.countedInEffect || rec.stamp != cached.stamp
 	})
+
 	slices.SortFunc(c.list, c.compare)
 	c.list = slices.Compact(c.list)
 	return len(c.list)

@@ -9,8 +9,8 @@ import (
 // may differ although both work correctly: entries that may be in flight, and entries that a node may have removed.
 type Comparison struct {
 	At time.Time
-	// Pruning must be set if MayPruneManual is true on either node. It also leaves out expired manual entries. It leaves
-	// out old manual blocks too, because the unblock that cancelled one may be gone.
+	// Pruning must be set if MayPruneManual is true on either node. It also leaves out expired manual entries. It
+	// leaves out old manual blocks too, because the unblock that cancelled one may be gone.
 	Pruning bool
 }
 
@@ -35,25 +35,32 @@ func (t *Table) MayPruneManual() bool {
 func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() Entry)) {
 	newest := StampAt(c.At.Add(-comparedAfter))
 	horizon := ceilUnix32(c.At.Add(comparedUntil))
+
+	// One closure serves all entries, which saves an allocation for each.
 	var id uint32
 	entry := func() Entry { return t.store.entryForPeers(id) }
+
 	for from, done := uint32(1), false; !done; from += compareBatchSize {
 		t.mu.Lock()
 		names := t.origins.nameHashes()
+
 		for id = from; id < from+compareBatchSize && id <= t.records.maxID; id++ {
-			n := t.records.at(id)
-			isShared := n.kind != 0 && n.seq != 0 && !isStandaloneEpoch(t.origins.logs[n.log].epoch)
-			if isShared && n.stamp <= newest && n.isCompared(horizon, c.Pruning) && !t.records.hasNewerUnblock(n, horizon) {
-				role := uint64(n.bits)<<32 | uint64(n.kind)<<24 | uint64(n.cause)<<16 | uint64(n.dnsblID())
-				visit(hashWords(names[t.origins.originID(n)], n.hi, n.lo, role, uint64(n.stamp), t.origins.logs[n.log].epoch, n.seq), entry)
+			rec := t.records.at(id)
+			if !t.origins.isReplicated(rec) || rec.stamp > newest {
+				continue
+			}
+			if rec.isCompared(horizon, c.Pruning) && !t.records.hasNewerUnblock(rec, horizon) {
+				visit(t.origins.hashRecord(rec, names), entry)
 			}
 		}
+
+		// The OriginClear entries follow the last batch.
 		done = id > t.records.maxID
 		if done {
-			for i, o := range t.store.originClears.list {
+			for i, stored := range t.store.originClears.list {
 				id = originClearBit | uint32(i)
-				if o.stamp <= newest {
-					visit(hashWords(names[t.store.originClears.authorOf(&o)], names[o.target], uint64(o.stamp), t.origins.logs[o.log].epoch, o.seq), entry)
+				if stored.stamp <= newest {
+					visit(t.origins.hashOriginClear(&stored, names), entry)
 				}
 			}
 		}
@@ -61,34 +68,53 @@ func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() 
 	}
 }
 
-// isCompared reports whether every node keeps n until the time horizon.
-func (n *record) isCompared(horizon uint32, pruning bool) bool {
-	switch {
-	case n.isAutomatic():
-		return !n.isExpiredWithoutTrials(horizon)
-	case n.isLift():
-		return !n.isObsoleteLift(horizon)
-	case !pruning:
-		return true
-	case n.kind == Clear:
-		return n.until+unblockRetention > horizon
-	case n.kind == Block && ceilUnix32(n.stamp.Time())+unblockRetention <= horizon:
-		return false
-	}
-	return !n.isExpired(horizon)
+// isReplicated reports whether rec is in use and belongs to a replication log that peers receive.
+func (o *originRegistry) isReplicated(rec *record) bool {
+	return rec.kind != 0 && rec.seq != 0 && !isStandaloneEpoch(o.logs[rec.log].epoch)
 }
 
-// hasNewerUnblock reports whether n is an unblock record, and its node has made a newer one for the same prefix that is
+// hashRecord returns the hash that EachCompared reports for rec. names is the result of nameHashes.
+func (o *originRegistry) hashRecord(rec *record, names []uint64) uint64 {
+	log := o.logs[rec.log]
+	role := uint64(rec.bits)<<32 | uint64(rec.kind)<<24 | uint64(rec.cause)<<16 | uint64(rec.dnsblID())
+	return hashWords(names[log.origin], rec.hi, rec.lo, role, uint64(rec.stamp), log.epoch, rec.seq)
+}
+
+// hashOriginClear is like hashRecord for an OriginClear entry.
+func (o *originRegistry) hashOriginClear(c *originClear, names []uint64) uint64 {
+	log := o.logs[c.log]
+	return hashWords(names[log.origin], names[c.target], uint64(c.stamp), log.epoch, c.seq)
+}
+
+// isCompared reports whether every node keeps rec until the time horizon.
+func (rec *record) isCompared(horizon uint32, pruning bool) bool {
+	switch {
+	case rec.isAutomatic():
+		return !rec.isExpiredWithoutTrials(horizon)
+	case rec.isLift():
+		return !rec.isObsoleteLift(horizon)
+	case !pruning:
+		return true
+	case rec.kind == Clear:
+		return rec.until+unblockRetention > horizon
+	case rec.kind == Block && ceilUnix32(rec.stamp.Time())+unblockRetention <= horizon:
+		return false
+	}
+	return !rec.isExpired(horizon)
+}
+
+// hasNewerUnblock reports whether rec is an unblock record, and its node has made a newer one for the same prefix that is
 // kept until the time horizon. Release 0.5.0 keeps only the newest, even if it is a lift, so only that is compared.
-func (r *recordSet) hasNewerUnblock(n *record, horizon uint32) bool {
-	if n.kind != Clear {
+func (r *recordSet) hasNewerUnblock(rec *record, horizon uint32) bool {
+	if rec.kind != Clear {
 		return false
 	}
 
-	for i := r.firstRecord(n.key()); i != 0; i = r.at(i).next {
-		other := r.at(i)
-		isNewer := other.kind == Clear && other.stamp > n.stamp && r.origins.originID(other) == r.origins.originID(n)
-		if isNewer && other.flags&flagFutureDated == n.flags&flagFutureDated && !other.isObsoleteLift(horizon) {
+	for _, other := range r.withPrefix(rec.key()) {
+		isNewer := other.kind == Clear && other.stamp > rec.stamp
+		sameOrigin := r.origins.originID(other) == r.origins.originID(rec)
+		sameTiming := other.flags&flagFutureDated == rec.flags&flagFutureDated
+		if isNewer && sameOrigin && sameTiming && !other.isObsoleteLift(horizon) {
 			return true
 		}
 	}

@@ -20,12 +20,16 @@ type LogInfo struct {
 func (t *Table) Logs() []LogInfo {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	list := make([]LogInfo, 0, len(t.origins.logs))
-	for id, l := range t.origins.logs {
-		if l.entryCount > 0 || id == int(t.origins.ownLog) || id == int(t.origins.ownDNSBLLog) && l.lastSeq > 0 {
+	for id, log := range t.origins.logs {
+		isCurrent := id == int(t.origins.ownLog)
+		isUsedDNSBLLog := id == int(t.origins.ownDNSBLLog) && log.lastSeq > 0
+		if log.entryCount > 0 || isCurrent || isUsedDNSBLLog {
 			list = append(list, t.origins.logInfo(id))
 		}
 	}
+
 	slices.SortFunc(list, func(a, b LogInfo) int {
 		return cmp.Or(cmp.Compare(a.Origin, b.Origin), cmp.Compare(a.Epoch, b.Epoch))
 	})
@@ -36,8 +40,8 @@ func (t *Table) Logs() []LogInfo {
 func (t *Table) LogLen(origin string, epoch uint64) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if l := t.origins.findLog(origin, epoch); l != nil {
-		return l.seqs.count
+	if log := t.origins.findLog(origin, epoch); log != nil {
+		return log.seqs.count
 	}
 	return 0
 }
@@ -63,8 +67,8 @@ func (t *Table) Log(origin string, epoch, from, to uint64, visit func(*Entry) bo
 }
 
 // entryForPeers is like logEntry, but returns the expiry that applies on other nodes.
-func (l *entryStore) entryForPeers(i uint32) Entry {
-	e := l.logEntry(i)
+func (s *entryStore) entryForPeers(id uint32) Entry {
+	e := s.logEntry(id)
 	e.Until = e.UntilWithoutTrials()
 	return e
 }
@@ -81,8 +85,8 @@ func (t *Table) LastSeq() (epoch, seq uint64) {
 func (t *Table) LastListSeq() (epoch, seq uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	l := t.origins.logs[t.origins.ownDNSBLLog]
-	return l.epoch, l.lastSeq
+	log := t.origins.logs[t.origins.ownDNSBLLog]
+	return log.epoch, log.lastSeq
 }
 
 // Renumber starts a new replication epoch, and moves some of this node's entries into it. For each of the node's

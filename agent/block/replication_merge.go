@@ -9,9 +9,8 @@ import (
 // nothing. An operator's entry or a lift is not new either if its node has only renumbered it, as after a restart.
 // Merge returns an error for an invalid entry.
 func (t *Table) Merge(e Entry, now time.Time) (isNew bool, err error) {
-	t.MergeAll([]Entry{e}, now, func(_ int, n bool, e error) {
-		isNew = n
-		err = e
+	t.MergeAll([]Entry{e}, now, func(_ int, mergedIsNew bool, mergeErr error) {
+		isNew, err = mergedIsNew, mergeErr
 	})
 	return isNew, err
 }
@@ -78,17 +77,21 @@ func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isStored bool, er
 
 	t.counter.recountIfStale(ceilUnix32(now))
 	before := t.counter.counts.Blocks
-	n, err := t.store.merge(e, maxValidStamp(now))
-	if n == 0 {
+
+	id, err := t.store.merge(e, maxValidStamp(now))
+	if id == 0 {
 		return false, err
 	}
-	t.store.queueForPersist(n)
+	t.store.queueForPersist(id)
+
 	if e.Kind == OriginClear {
 		t.trust.applyOriginClears(now)
 	} else {
-		_ = t.enforcer.refresh(ceilUnix32(now), t.records.at(n).key())
+		_ = t.enforcer.refresh(ceilUnix32(now), t.records.at(id).key())
 	}
-	t.origins.origins[t.origins.ids[e.Origin]].unblockedCount += max(0, before-t.counter.counts.Blocks)
+
+	author := t.origins.origins[t.origins.ids[e.Origin]]
+	author.unblockedCount += max(0, before-t.counter.counts.Blocks)
 	return true, nil
 }
 

@@ -10,34 +10,24 @@ import (
 // entryStore holds the entries of the block table and merges new ones into them. Nodes that have received the same
 // entries store the same state, except for blocks that are not replicated.
 type entryStore struct {
-	records         *recordSet
-	origins         *originRegistry
-	counter         *entryCounts
-	allowSync       *allowlistSync
-	originClears    originClearSet
-	clock           hybridClock
-	maxLoadedStamp  Stamp // latest timestamp among the peer entries in the state file
-	maxEntries      int   // maximum number of stored entries
-	manualCount     int   // number of entries other than automatic blocks and lifts
-	manualRuleCount int   // number of manual blocks and allows
-	unsaved         journal
-	nextSweep       wakeTime
-	rejectingDNSBLs map[uint16]bool   // DNSBLs whose listed clients the local MTA rejects
+	records      *recordSet
+	origins      *originRegistry
+	counter      *entryCounts
+	allowSync    *allowlistSync
+	originClears originClearSet
+	unsaved      journal
+
+	clock          hybridClock
+	maxLoadedStamp Stamp // latest timestamp among the peer entries in the state file
+
+	maxEntries      int // maximum number of stored entries
+	manualCount     int // number of entries other than automatic blocks and lifts
+	manualRuleCount int // number of manual blocks and allows
+
+	nextSweep       wakeTime          // when the next entry becomes active or expires
 	retainUntil     map[uint32]uint32 // by record ID, when to recheck an expired unblock record
+	rejectingDNSBLs map[uint16]bool   // DNSBLs whose listed clients the local MTA rejects
 }
-
-// wakeTime is the next time at which an entry becomes active or expires, in Unix seconds. 0 means never.
-type wakeTime uint32
-
-// schedule sets the wake time to s, unless an earlier time is already set.
-func (w *wakeTime) schedule(s uint32) {
-	if s != 0 && (*w == 0 || s < uint32(*w)) {
-		*w = wakeTime(s)
-	}
-}
-
-// isDue reports whether the wake time has been reached.
-func (w wakeTime) isDue(at uint32) bool { return w != 0 && at >= uint32(w) }
 
 // MaxManual is the maximum number of manual blocks and allows in a cluster. Further ones are rejected.
 const MaxManual = 100_000
@@ -46,115 +36,138 @@ const MaxManual = 100_000
 // replication log, or 0 if it is not newer than the stored entry. The parameter latest is the highest timestamp that
 // takes effect at once; an entry with a higher one is deferred. If it is 0, originTrust.initOnce checks the timestamp
 // later.
-func (l *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
+func (s *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	if e.Local {
 		return 0, fmt.Errorf("%w: a local entry cannot be replicated", errMalformedEntry)
 	}
 	if err := e.validate(); err != nil {
 		return 0, err
 	}
-	by, err := l.origins.add(e.Origin)
+
+	origin, err := s.origins.add(e.Origin)
 	if err != nil {
 		return 0, err
 	}
-	flags := l.observeStamp(e.Stamp, by, latest)
+	flags := s.observeStamp(e.Stamp, origin, latest)
 	if e.Kind == OriginClear {
-		return l.originClears.merge(e, by, flags&flagFutureDated != 0)
+		return s.originClears.merge(e, origin, flags)
 	}
-	n := newRecord(e)
-	k := n.key()
-	as := entryRole(e, by)
-	old, found := l.records.find(k, as)
-	if found && !l.supersedes(&n, e, old) {
-		return 0, nil // drop an entry older than the stored one, even if future-dated
+
+	// Drop an entry that is older than the stored one. A future-dated entry is stored beside the current record, and
+	// must also be newer than any other that waits there.
+	rec := newRecord(e)
+	current, found := s.records.find(rec.key(), rec.role(origin))
+	if found && !s.supersedes(&rec, e, current) {
+		return 0, nil
 	}
-	as.futureDated = flags&flagFutureDated != 0
-	if as.futureDated {
-		if waits, ok := l.records.find(k, as); ok {
-			found = true
-			if !l.supersedes(&n, e, waits) {
-				return 0, nil
-			}
+	if flags&flagFutureDated != 0 {
+		rec.flags |= flagFutureDated
+		waiting, isWaiting := s.records.find(rec.key(), rec.role(origin))
+		if isWaiting && !s.supersedes(&rec, e, waiting) {
+			return 0, nil
 		}
+		found = found || isWaiting
 	}
-	if n := l.records.usedCount; !found && (n >= l.maxEntries && e.Automatic() || n >= l.maxEntries+2*MaxManual) {
-		return 0, fmt.Errorf("%w: %d entries", ErrFull, n)
+
+	capacity := s.maxEntries
+	if !e.Automatic() {
+		capacity += 2 * MaxManual // an attack that fills the table must not lock out operators
 	}
-	if n.log, err = l.origins.addLog(by, e.Epoch); err != nil {
+	if !found && s.records.usedCount >= capacity {
+		return 0, fmt.Errorf("%w: %d entries", ErrFull, s.records.usedCount)
+	}
+
+	rec.log, err = s.origins.addLog(origin, e.Epoch)
+	if err != nil {
 		return 0, err
 	}
-	l.origins.observeSeq(n.log, e.Seq)
-	if by != 0 && n.isTooWide() {
-		flags |= flagTooWide
+	s.origins.observeSeq(rec.log, e.Seq)
+
+	if origin != 0 && rec.isTooWide() {
+		rec.flags |= flagTooWide
 	}
-	n.flags |= flags | l.unusedDNSBLFlag(e.List)
-	return l.put(&n, as, e), nil
+	rec.flags |= s.unusedDNSBLFlag(e.List)
+	return s.put(&rec, e), nil
 }
 
 // contains reports whether the store has an entry with the same key as e.
-func (l *entryStore) contains(e *Entry) bool {
-	id, ok := l.origins.ids[e.Origin]
+func (s *entryStore) contains(e *Entry) bool {
+	origin, ok := s.origins.ids[e.Origin]
 	if !ok || e.Kind == OriginClear {
 		return ok
 	}
+
 	k := newPrefixKey(e.Prefix)
-	as := entryRole(e, id)
-	_, ok = l.records.find(k, as)
-	as.futureDated = true
-	_, waits := l.records.find(k, as)
-	return ok || waits
+	role := entryRole(e, origin)
+	_, isCurrent := s.records.find(k, role)
+	role.futureDated = true
+	_, isWaiting := s.records.find(k, role)
+	return isCurrent || isWaiting
 }
 
 // hasInOtherEpoch reports whether the store has the same entry as e, with the number of another epoch.
-func (l *entryStore) hasInOtherEpoch(e *Entry) bool {
-	by, ok := l.origins.ids[e.Origin]
+func (s *entryStore) hasInOtherEpoch(e *Entry) bool {
+	origin, ok := s.origins.ids[e.Origin]
 	if !ok {
 		return false
 	}
-	isSame := func(stamp Stamp, log uint16) bool { return stamp == e.Stamp && l.origins.logs[log].epoch != e.Epoch }
+	isSame := func(stamp Stamp, log uint16) bool { return stamp == e.Stamp && s.origins.logs[log].epoch != e.Epoch }
 
 	if e.Kind == OriginClear {
-		return slices.ContainsFunc(l.originClears.list, func(c originClear) bool {
-			return l.originClears.authorOf(&c) == by && isSame(c.stamp, c.log)
+		return slices.ContainsFunc(s.originClears.list, func(c originClear) bool {
+			return s.originClears.authorOf(&c) == origin && isSame(c.stamp, c.log)
 		})
 	}
-	i, ok := l.records.find(newPrefixKey(e.Prefix), entryRole(e, by))
-	return ok && isSame(l.records.at(i).stamp, l.records.at(i).log)
+
+	id, ok := s.records.find(newPrefixKey(e.Prefix), entryRole(e, origin))
+	return ok && isSame(s.records.at(id).stamp, s.records.at(id).log)
 }
 
-// isTooWide reports whether n is an automatic block that covers more than one host. Such blocks from peers are not
+// isTooWide reports whether rec is an automatic block that covers more than one host. Such blocks from peers are not
 // enforced: a node may block a network for itself, but not for the whole cluster.
-func (n *record) isTooWide() bool {
-	return n.isAutomatic() && n.bits != 128 && (n.bits < 64 || n.key().is4())
+func (rec *record) isTooWide() bool {
+	hostBits := uint8(SourceBits6)
+	if rec.key().is4() {
+		hostBits = addrBits
+	}
+	return rec.isAutomatic() && rec.bits < hostBits
 }
 
-// supersedes reports whether the entry e replaces record i, which has the same key. en is e converted to a record. The
-// comparison is a total order, so all nodes keep the same entry regardless of arrival order. Release 0.2.0 relays
+// supersedes reports whether the entry e replaces a stored record with the same key. rec is e converted to a record.
+// The comparison is a total order, so all nodes keep the same entry regardless of arrival order. Release 0.2.0 relays
 // entries without their evidence summary, so a copy with a summary wins over one without.
-func (l *entryStore) supersedes(en *record, e *Entry, i uint32) bool {
-	n := l.records.at(i)
-	a := l.records.evidenceOf(n)
-	return cmp.Or(
-		cmp.Compare(en.stamp, n.stamp), cmp.Compare(e.Epoch, l.origins.logs[n.log].epoch), cmp.Compare(en.seq, n.seq),
-		cmp.Compare(en.until, n.until), cmp.Compare(en.cause, n.cause), cmp.Compare(en.scope, n.scope),
-		cmp.Compare(en.hits, a.hits), cmp.Compare(en.since, n.since), cmp.Compare(e.Grounds, a.summary),
-	) > 0
+func (s *entryStore) supersedes(rec *record, e *Entry, storedID uint32) bool {
+	old := s.records.at(storedID)
+	oldEvidence := s.records.evidenceOf(old)
+
+	order := cmp.Or(
+		cmp.Compare(rec.stamp, old.stamp),
+		cmp.Compare(e.Epoch, s.origins.logs[old.log].epoch),
+		cmp.Compare(rec.seq, old.seq),
+		cmp.Compare(rec.until, old.until),
+		cmp.Compare(rec.cause, old.cause),
+		cmp.Compare(rec.scope, old.scope),
+		cmp.Compare(rec.hits, oldEvidence.hits),
+		cmp.Compare(rec.since, old.since),
+		cmp.Compare(e.Grounds, oldEvidence.summary),
+	)
+	return order > 0
 }
 
 // maxValidStamp returns the highest timestamp that a peer's entry may have to take effect now, allowing for clock skew
 // of up to MaxAhead.
 func maxValidStamp(now time.Time) Stamp { return StampAt(now.Add(MaxAhead)) | 0xffff }
 
-// observeStamp advances the hybrid clock to s. If s is too far in the future, it returns flagFutureDated instead, and
-// the entry must be deferred.
-func (l *entryStore) observeStamp(s Stamp, by uint16, latest Stamp) recordFlags {
+// observeStamp advances the hybrid clock to stamp. If that is too far in the future, it returns flagFutureDated
+// instead, and the entry must be deferred.
+func (s *entryStore) observeStamp(stamp Stamp, origin uint16, latest Stamp) recordFlags {
 	switch {
-	case latest == 0 && by != 0:
-		l.maxLoadedStamp = max(l.maxLoadedStamp, s)
-	case latest != 0 && s > latest:
+	case latest == 0 && origin != 0:
+		s.maxLoadedStamp = max(s.maxLoadedStamp, stamp)
+	case latest != 0 && stamp > latest:
 		return flagFutureDated
 	default:
-		l.clock.observe(s)
+		s.clock.observe(stamp)
 	}
 	return 0
 }
@@ -162,108 +175,115 @@ func (l *entryStore) observeStamp(s Stamp, by uint16, latest Stamp) recordFlags 
 // activationTime returns when a future-dated entry with timestamp s takes effect, in Unix seconds, rounded up.
 func activationTime(s Stamp) uint32 { return ceilUnix32(s.Time().Add(-MaxAhead)) }
 
-// put stores the record e and adds it to its replication log. It replaces any record with the same prefix and
-// recordRole. The parameter from is the Entry that e was made from, and supplies the reason and the evidence summary.
-func (l *entryStore) put(e *record, as recordRole, from *Entry) uint32 {
-	i, ok := l.records.find(e.key(), as)
-	if ok {
-		old := l.records.at(i)
-		l.counter.setCounted(old, false)
-		l.removeFromLog(i, old)
-		l.records.releaseEvidence(old)
-		delete(l.records.reasons, i)
-		delete(l.retainUntil, i)
+// put stores a copy of rec and adds it to its replication log. It replaces any record with the same prefix and role.
+// The entry e, from which rec was made, supplies the reason and the evidence summary.
+func (s *entryStore) put(rec *record, e *Entry) uint32 {
+	id, replaces := s.records.find(rec.key(), rec.role(s.origins.originID(rec)))
+	if replaces {
+		old := s.records.at(id)
+		s.counter.setCounted(old, false)
+		s.removeFromLog(id, old)
+		s.records.releaseEvidence(old)
+		delete(s.records.reasons, id)
+		delete(s.retainUntil, id)
 	} else {
-		i = l.records.add(e.key(), e.kind)
+		id = s.records.add(rec.key(), rec.kind)
 	}
-	l.allowSync.trackRecord(i, e.kind, true)
-	n := l.records.at(i)
-	e.next = n.next
-	l.records.evidencePool.attach(e, from.Grounds)
-	*n = *e
-	l.addToLog(i, n)
-	if from.Reason != "" {
-		l.records.reasons[i] = from.Reason
+
+	stored := s.records.at(id)
+	rec.next = stored.next
+	s.records.attach(rec, e.Grounds)
+	*stored = *rec
+	if e.Reason != "" {
+		s.records.reasons[id] = e.Reason
 	}
-	l.nextSweep.schedule(n.until)
-	if as.futureDated {
-		l.nextSweep.schedule(activationTime(n.stamp))
+
+	s.allowSync.trackRecord(id, stored.kind, true)
+	s.addToLog(id, stored)
+	s.nextSweep.schedule(stored.until)
+	if stored.flags&flagFutureDated != 0 {
+		s.nextSweep.schedule(activationTime(stored.stamp))
 	}
-	return i
+	return id
 }
 
-// removeRecord removes record i from the store, its log and the counts.
-func (l *entryStore) removeRecord(i uint32) {
-	n := l.records.at(i)
-	l.allowSync.trackRecord(i, n.kind, false)
-	l.counter.setCounted(n, false)
-	l.removeFromLog(i, n)
-	l.records.remove(i)
-	delete(l.retainUntil, i)
+// removeRecord removes a record from the store, its log and the counts.
+func (s *entryStore) removeRecord(id uint32) {
+	rec := s.records.at(id)
+	s.allowSync.trackRecord(id, rec.kind, false)
+	s.counter.setCounted(rec, false)
+	s.removeFromLog(id, rec)
+	s.records.remove(id)
+	delete(s.retainUntil, id)
 }
 
-// addToLog adds record i to its replication log and to the counters of the node that created it.
-func (l *entryStore) addToLog(i uint32, n *record) {
-	log := l.origins.logs[n.log]
+// addToLog adds a record to its replication log and to the counters of the node that created it.
+func (s *entryStore) addToLog(id uint32, rec *record) {
+	log := s.origins.logs[rec.log]
 	log.entryCount++
-	if n.seq != 0 {
-		log.seqs.put(n.seq, i)
+	if rec.seq != 0 {
+		log.seqs.put(rec.seq, id)
 	}
-	l.countManual(n, 1)
-	l.origins.originOf(n).entryCounts.add(n.key(), 1)
-	if q := l.origins.budgetFor(n); q != nil {
-		q.add(n, l.origins.lastBudgetCheck)
+
+	s.countManual(rec, 1)
+	s.origins.originOf(rec).entryCounts.add(rec.key(), 1)
+	if budget := s.origins.budgetFor(rec); budget != nil {
+		budget.add(rec, s.origins.lastBudgetCheck)
 	}
 }
 
-// removeFromLog removes record i from its replication log and from the counters of the node that created it.
-func (l *entryStore) removeFromLog(i uint32, n *record) {
-	log := l.origins.logs[n.log]
+// removeFromLog removes a record from its replication log and from the counters of the node that created it.
+func (s *entryStore) removeFromLog(id uint32, rec *record) {
+	log := s.origins.logs[rec.log]
 	log.entryCount--
-	if n.seq != 0 {
-		log.seqs.remove(n.seq, i)
+	if rec.seq != 0 {
+		log.seqs.remove(rec.seq, id)
 	}
-	l.countManual(n, -1)
-	l.origins.originOf(n).entryCounts.add(n.key(), -1)
-	if q := l.origins.budgetFor(n); q != nil {
-		q.remove()
+
+	s.countManual(rec, -1)
+	s.origins.originOf(rec).entryCounts.add(rec.key(), -1)
+	if budget := s.origins.budgetFor(rec); budget != nil {
+		budget.remove()
 	}
 }
 
-func (l *entryStore) countManual(n *record, by int) {
-	if n.isAutomatic() || n.isLift() {
+func (s *entryStore) countManual(rec *record, delta int) {
+	if rec.isAutomatic() || rec.isLift() {
 		return
 	}
-	l.manualCount += by
+	s.manualCount += delta
+
 	// Only blocks and allows count towards the limit on manual entries (MaxManual), so that many unblocks do not use it
 	// up.
-	if n.kind == Block || n.kind == Allow {
-		l.manualRuleCount += by
+	if rec.kind == Block || rec.kind == Allow {
+		s.manualRuleCount += delta
 	}
 }
 
 // logEntry returns the entry for an ID from a replication log. The ID refers to either a record or an OriginClear
 // entry.
-func (l *entryStore) logEntry(i uint32) Entry {
-	if i >= originClearBit {
-		return l.originClears.entry(int(i - originClearBit))
+func (s *entryStore) logEntry(id uint32) Entry {
+	if id >= originClearBit {
+		return s.originClears.entry(int(id - originClearBit))
 	}
-	return l.records.entry(i)
+	return s.records.entry(id)
 }
 
-// queueForPersist queues an entry to be returned by the next Drain call and written to the state file. i is the ID
+// queueForPersist queues an entry to be returned by the next Drain call and written to the state file. id is the ID
 // under which the entry appears in its replication log.
-func (l *entryStore) queueForPersist(i uint32) {
-	if l.unsaved.overflowed || l.unsaved.len >= 2*l.records.usedCount+maxJournalExcess {
-		l.unsaved = journal{overflowed: true}
+func (s *entryStore) queueForPersist(id uint32) {
+	if s.unsaved.overflowed || s.unsaved.len >= 2*s.records.usedCount+maxJournalExcess {
+		s.unsaved = journal{overflowed: true}
 		return
 	}
-	if i >= originClearBit || l.records.reasons[i] != "" {
-		e := l.logEntry(i)
-		l.unsaved.addFullEntry(&e)
+
+	if id >= originClearBit || s.records.reasons[id] != "" {
+		e := s.logEntry(id)
+		s.unsaved.addFullEntry(&e)
 		return
 	}
-	n := l.records.at(i)
-	log := l.origins.logs[n.log]
-	l.unsaved.add(n, logKey{log.origin, log.epoch}, l.records.evidenceOf(n))
+
+	rec := s.records.at(id)
+	log := s.origins.logs[rec.log]
+	s.unsaved.add(rec, logKey{log.origin, log.epoch}, s.records.evidenceOf(rec))
 }

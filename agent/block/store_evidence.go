@@ -1,5 +1,7 @@
 package block
 
+import "cmp"
+
 // Grounds is a compact evidence summary that explains an automatic block. Unlike Entry.Reason, it is replicated to all
 // nodes. Package score encodes and decodes it. The table only limits its length, because a peer can send anything.
 type Grounds string
@@ -12,22 +14,24 @@ const MaxGrounds = 32
 func (t *Table) EachMissingEvidence(visit func(origin string, epoch, from, to uint64)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	type ends struct{ from, to uint64 }
-	found := make([]ends, len(t.origins.logs))
-	for i := uint32(1); i <= t.records.maxID; i++ {
-		n := t.records.at(i)
-		if !n.isAutomatic() || n.flags&(flagHasEvidence|flagDNSBLOnly) != 0 || n.seq == 0 || t.origins.originID(n) == 0 {
+
+	// Sequence numbers start at 1, so the zero value marks a log without such blocks.
+	type seqRange struct{ from, to uint64 }
+	missing := make([]seqRange, len(t.origins.logs))
+	for _, rec := range t.records.all() {
+		lacksEvidence := rec.isAutomatic() && rec.flags&(flagHasEvidence|flagDNSBLOnly) == 0
+		if !lacksEvidence || rec.seq == 0 || t.origins.originID(rec) == 0 {
 			continue
 		}
-		if e := &found[n.log]; e.from == 0 {
-			*e = ends{n.seq, n.seq}
-		} else {
-			*e = ends{min(e.from, n.seq), max(e.to, n.seq)}
-		}
+
+		r := &missing[rec.log]
+		r.from = min(cmp.Or(r.from, rec.seq), rec.seq)
+		r.to = max(r.to, rec.seq)
 	}
-	for id, e := range found {
-		if l := t.origins.logs[id]; e.from != 0 {
-			visit(t.origins.origins[l.origin].name, l.epoch, e.from, e.to)
+
+	for id, r := range missing {
+		if log := t.origins.logs[id]; r.from != 0 {
+			visit(t.origins.origins[log.origin].name, log.epoch, r.from, r.to)
 		}
 	}
 }
@@ -58,11 +62,12 @@ const maxEvidenceValues = 1 << 18
 
 // acquire returns the ID of the given evidence value, adding the value if necessary, and increments its reference
 // count. It returns false if the pool is full.
-func (pool *evidencePool) acquire(a evidence) (uint32, bool) {
-	if id, ok := pool.ids[a]; ok {
+func (pool *evidencePool) acquire(value evidence) (uint32, bool) {
+	if id, ok := pool.ids[value]; ok {
 		pool.list[id].refCount++
 		return id, true
 	}
+
 	var id uint32
 	switch n := len(pool.free); {
 	case n > 0:
@@ -74,40 +79,42 @@ func (pool *evidencePool) acquire(a evidence) (uint32, bool) {
 	default:
 		return 0, false
 	}
+
 	if pool.ids == nil {
 		pool.ids = map[evidence]uint32{}
 	}
-	pool.list[id] = evidenceRef{a, 1}
-	pool.ids[a] = id
+	pool.list[id] = evidenceRef{value, 1}
+	pool.ids[value] = id
 	return id, true
 }
 
-// attach stores the hit count of n and the evidence summary g in the pool, and replaces n.hits with their ID. If the
-// pool is full, n is left unchanged.
-func (pool *evidencePool) attach(n *record, g Grounds) {
-	if g == "" {
+// attach stores the hit count of rec and the evidence summary in the pool, and replaces rec.hits with their ID. If the
+// pool is full, rec is left unchanged.
+func (pool *evidencePool) attach(rec *record, summary Grounds) {
+	if summary == "" {
 		return
 	}
-	if id, ok := pool.acquire(evidence{n.hits, g}); ok {
-		n.hits = id
-		n.flags = n.flags | flagHasEvidence
+	if id, ok := pool.acquire(evidence{rec.hits, summary}); ok {
+		rec.hits = id
+		rec.flags |= flagHasEvidence
 	}
 }
 
 // release decrements the reference count of an evidence ID, and frees the ID when the count reaches zero.
 func (pool *evidencePool) release(id uint32) {
-	use := &pool.list[id]
-	use.refCount--
-	if use.refCount == 0 {
-		delete(pool.ids, use.evidence)
-		*use, pool.free = evidenceRef{}, append(pool.free, id)
+	ref := &pool.list[id]
+	ref.refCount--
+	if ref.refCount == 0 {
+		delete(pool.ids, ref.evidence)
+		*ref = evidenceRef{}
+		pool.free = append(pool.free, id)
 	}
 }
 
-// evidenceOf returns the hit count and evidence summary of n.
-func (pool *evidencePool) evidenceOf(n *record) evidence {
-	if n.flags&flagHasEvidence != 0 {
-		return pool.list[n.hits].evidence
+// evidenceOf returns the hit count and evidence summary of rec.
+func (pool *evidencePool) evidenceOf(rec *record) evidence {
+	if rec.flags&flagHasEvidence != 0 {
+		return pool.list[rec.hits].evidence
 	}
-	return evidence{hits: n.hits}
+	return evidence{hits: rec.hits}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"math"
+	"runtime"
 	"sync"
 	"time"
 )
@@ -12,22 +13,30 @@ import (
 type Options struct {
 	Origin string // this node's name, 1 to 255 bytes
 	Sink   Sink   // packet filter that enforces blocks; nil for a dry run
+
 	// Epoch identifies this node's current replication log. It must be a new value (see NewEpoch) if the state file may
 	// lack sequence numbers that this node has assigned. 0 means that the node has never been in a cluster.
 	Epoch uint64
+
 	// Unshared keeps this node's new automatic blocks out of its replication logs, so that peers never receive them.
 	// They are persisted and enforced like any other block.
 	Unshared bool
+
 	// MaxEntries is the capacity of the table. When it is full, automatic blocks are rejected. 0 means 2,097,152.
 	MaxEntries int
+
 	// Budget limits how many of each peer's automatic blocks are enforced. The zero value means DefaultBudget.
 	Budget Budget
+
 	// Uptime is a monotonic clock that the table uses to detect wall clock steps. If it is nil, the table uses the
 	// monotonic readings of the times passed to Expire. Times from time.Now and from tickers have such a reading.
 	Uptime func() time.Duration
+
 	// Deprecated: The Fault field has no effect.
 	Fault Fault
 }
+
+const defaultMaxEntries = 2 << 20
 
 // ErrFull is returned for an automatic block if the table already has MaxEntries entries.
 var ErrFull = errors.New("the blocklist is full")
@@ -56,27 +65,28 @@ type Table struct {
 }
 
 // New returns an empty table.
-func New(o Options) *Table {
-	o.MaxEntries = cmp.Or(o.MaxEntries, 2<<20)
-	if o.Budget == (Budget{}) {
-		o.Budget = DefaultBudget
+func New(opts Options) *Table {
+	opts.MaxEntries = cmp.Or(opts.MaxEntries, defaultMaxEntries)
+	if opts.Budget == (Budget{}) {
+		opts.Budget = DefaultBudget
 	}
-	t := &Table{unshared: o.Unshared, maxRetainedManual: MaxManual / 2, wallClock: wallClock{uptime: o.Uptime}}
-	t.origins = newOriginRegistry(o.Origin, o.Epoch, o.Budget)
+
+	t := &Table{unshared: opts.Unshared, maxRetainedManual: MaxManual / 2, wallClock: wallClock{uptime: opts.Uptime}}
+	t.origins = newOriginRegistry(opts.Origin, opts.Epoch, opts.Budget)
 	t.records = recordSet{origins: &t.origins, reasons: map[uint32]string{}}
 	t.decider = decider{records: &t.records, neverBlock: newNeverBlockRules(nil)}
 	t.changes = changeLog{decider: &t.decider}
 	t.counter = entryCounts{decider: &t.decider, nextSweep: &t.store.nextSweep, changes: &t.changes}
-	t.allowSync = newAllowlistSync(&t.decider, o.Sink)
+	t.allowSync = newAllowlistSync(&t.decider, opts.Sink)
 	t.enforcer = enforcer{decider: &t.decider, counter: &t.counter, allowSync: &t.allowSync, changes: &t.changes}
-	t.enforcer.writer = newSinkWriter(o.Sink, t.enforcer.desiredState)
+	t.enforcer.writer = newSinkWriter(opts.Sink, t.enforcer.desiredState)
 	t.store = entryStore{
 		records:      &t.records,
 		origins:      &t.origins,
 		counter:      &t.counter,
 		allowSync:    &t.allowSync,
 		originClears: originClearSet{origins: &t.origins},
-		maxEntries:   o.MaxEntries,
+		maxEntries:   opts.MaxEntries,
 		retainUntil:  map[uint32]uint32{},
 	}
 	t.trust = originTrust{store: &t.store, enforcer: &t.enforcer}
@@ -87,30 +97,34 @@ func New(o Options) *Table {
 func (t *Table) Load(e Entry) (bool, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	i, err := t.store.merge(&e, 0)
+
+	id, err := t.store.merge(&e, 0)
 	if err == nil {
 		t.wallClock.observePersisted(e.Stamp.Time())
 	}
 	t.counter.stale = true
-	return i != 0, err
+	return id != 0, err
 }
 
 // Drain returns the entries created or merged since the last call, so that the caller can persist them. If they far
 // outnumber the entries in the table, it returns those instead.
 func (t *Table) Drain() []Entry { return t.DrainInParts()(math.MaxInt) }
 
-// DrainInParts is like Drain, but returns a function that yields about limit entries with each call, and none at the end.
-// Until then, the entries take a third of the memory.
+// DrainInParts is like Drain, but returns a function that yields about limit entries with each call, and none at the
+// end. Until then, the entries take a third of the memory.
 func (t *Table) DrainInParts() (next func(limit int) []Entry) {
 	t.mu.Lock()
 	unsaved := t.store.unsaved
 	origins := t.origins.origins
 	t.store.unsaved = journal{}
 	t.mu.Unlock()
+
 	if !unsaved.overflowed {
 		// This needs no lock: node names never change, and origins is append-only.
 		return func(limit int) []Entry { return unsaved.take(limit, origins) }
 	}
+
+	// The journal was discarded, so return the whole table.
 	from := uint32(0)
 	done := false
 	return func(limit int) (list []Entry) {
@@ -136,12 +150,13 @@ func (t *Table) Contains(e *Entry) bool {
 func (t *Table) Entries(from uint32, limit int) (list []Entry, next uint32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if from == 0 {
 		list = t.store.originClears.entries()
 	}
 	for next = from; next < t.records.maxID && len(list) < limit; {
 		next++
-		if n := t.records.at(next); n.kind != 0 && n.flags&flagLocal == 0 {
+		if rec := t.records.at(next); rec.kind != 0 && rec.flags&flagLocal == 0 {
 			list = append(list, t.records.entry(next))
 		}
 	}
@@ -160,8 +175,38 @@ func (t *Table) ClockLead(now time.Time) time.Duration {
 func (t *Table) Newest() time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if n := max(t.store.clock.last, t.store.maxLoadedStamp); n != 0 {
-		return n.Time()
+	if newest := max(t.store.clock.last, t.store.maxLoadedStamp); newest != 0 {
+		return newest.Time()
 	}
 	return time.Time{}
+}
+
+// lockBatchSize is the number of prefixes that a long operation processes each time it locks the table. A batch takes
+// about a millisecond.
+const lockBatchSize = 1 << 10
+
+// withLock runs one step of a long operation, and then lets waiting goroutines take the lock.
+func (t *Table) withLock(f func()) {
+	defer runtime.Gosched()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f()
+}
+
+// eachBatch passes the values that each yields to f, up to lockBatchSize at a time. f must not retain the slice.
+func eachBatch[T any](each func(yield func(T) bool) error, f func([]T)) error {
+	var batch []T
+	err := each(func(v T) bool {
+		batch = append(batch, v)
+		if len(batch) == lockBatchSize {
+			f(batch)
+			batch = batch[:0]
+		}
+		return true
+	})
+
+	if err == nil && len(batch) > 0 {
+		f(batch)
+	}
+	return err
 }

@@ -56,17 +56,22 @@ func (w *wallClock) isTrusted(now time.Time) bool {
 func (w *wallClock) trustedNow(now time.Time) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.uptime == nil && hasMonotonic(w.startTime) && !hasMonotonic(now) {
 		return now // not a reading of the clock, so it says nothing about steps
 	}
+
 	up := w.elapsed(now)
-	switch right := w.isTrustedAt(now.Round(0), up); {
-	case right, !w.hasBaseline && !w.hasSavedTime:
+	isTrusted := w.isTrustedAt(now.Round(0), up)
+	switch {
+	case isTrusted:
 		return now
 	case w.hasBaseline:
 		return w.trustedStartTime.Add(up)
+	case w.hasSavedTime:
+		return w.newestPersistedTime.Add(up)
 	}
-	return w.newestPersistedTime.Add(up)
+	return now
 }
 
 // hasMonotonic reports whether t has a monotonic clock reading, which Round(0) removes.
@@ -85,42 +90,61 @@ func (w *wallClock) elapsed(now time.Time) time.Duration {
 	return now.Sub(w.startTime)
 }
 
+// isTrustedAt evaluates one reading of the wall clock, taken when the agent had been running for up.
 func (w *wallClock) isTrustedAt(now time.Time, up time.Duration) bool {
-	origin := now.Add(-up)
-	near := func(a time.Time) bool { return origin.Sub(a).Abs() <= maxClockStep }
-	lagging := now.Add(maxClockLag).Before(w.newestPersistedTime)
-	if !w.hasBaseline && w.newestPersistedTime.IsZero() {
-		return w.acceptBaseline(origin)
-	}
-	if w.hasBaseline && near(w.trustedStartTime) || !w.hasBaseline && !lagging && !now.After(w.newestPersistedTime.Add(maxClockStep+up)) {
-		return w.acceptBaseline(origin)
-	}
-	if !w.untrusted || !near(w.untrustedStartTime) {
-		w.untrusted = true
-		w.untrustedStartTime = origin
-		w.untrustedSince = up
-		switch {
-		case w.hasBaseline:
-			w.problem = describeClockStep(origin.Sub(w.trustedStartTime))
-		case lagging:
-			w.problem = fmt.Sprintf("the system clock is behind the newest blocklist entry (%s)", w.newestPersistedTime.Format(time.RFC3339))
-		default:
-			w.problem = fmt.Sprintf("the system clock is %s ahead of the newest blocklist entry", hint.Duration(now.Sub(w.newestPersistedTime)))
+	start := now.Add(-up)
+	if !w.isPlausible(now, up) {
+		// The waiting time starts again with each further step.
+		if !w.untrusted || !withinClockStep(start, w.untrustedStartTime) {
+			w.untrusted = true
+			w.untrustedStartTime = start
+			w.untrustedSince = up
+			w.problem = w.describeProblem(now, up) +
+				"; expired entries are not deleted until the clock has been stable for an hour"
 		}
-		w.problem += "; expired entries are not deleted until the clock has been stable for an hour"
+		if up-w.untrustedSince < clockSettleTime {
+			return false
+		}
 	}
-	if up-w.untrustedSince >= clockSettleTime {
-		return w.acceptBaseline(origin)
-	}
-	return false
-}
 
-func (w *wallClock) acceptBaseline(origin time.Time) bool {
 	w.hasBaseline = true
-	w.trustedStartTime = origin
+	w.trustedStartTime = start
 	w.untrusted = false
 	w.problem = ""
 	return true
+}
+
+// isPlausible reports whether a reading agrees with the last trusted one or, at startup, with the state file.
+func (w *wallClock) isPlausible(now time.Time, up time.Duration) bool {
+	if w.hasBaseline {
+		return withinClockStep(now.Add(-up), w.trustedStartTime)
+	}
+	if w.newestPersistedTime.IsZero() {
+		return true
+	}
+
+	isAhead := now.After(w.newestPersistedTime.Add(maxClockStep + up))
+	return !isAhead && !w.isBehindStateFile(now)
+}
+
+func withinClockStep(a, b time.Time) bool { return a.Sub(b).Abs() <= maxClockStep }
+
+func (w *wallClock) isBehindStateFile(now time.Time) bool {
+	return now.Add(maxClockLag).Before(w.newestPersistedTime)
+}
+
+// describeProblem explains why a reading is not plausible.
+func (w *wallClock) describeProblem(now time.Time, up time.Duration) string {
+	switch {
+	case w.hasBaseline:
+		return describeClockStep(now.Add(-up).Sub(w.trustedStartTime))
+	case w.isBehindStateFile(now):
+		newest := w.newestPersistedTime.Format(time.RFC3339)
+		return fmt.Sprintf("the system clock is behind the newest blocklist entry (%s)", newest)
+	default:
+		lead := hint.Duration(now.Sub(w.newestPersistedTime))
+		return fmt.Sprintf("the system clock is %s ahead of the newest blocklist entry", lead)
+	}
 }
 
 // currentProblem returns the reason why the clock is untrusted, or "" if it is trusted.
@@ -134,9 +158,7 @@ func (w *wallClock) currentProblem() string {
 func (w *wallClock) observePersisted(at time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if at.After(w.newestPersistedTime) {
-		w.newestPersistedTime = at
-	}
+	w.newestPersistedTime = laterTime(w.newestPersistedTime, at)
 }
 
 // RestoreClock supplies the wall time at which the state file was last written, so that a wrong clock can be detected.
@@ -147,6 +169,7 @@ func (t *Table) RestoreClock(last, now time.Time) {
 	w := &t.wallClock
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.hasSavedTime = true
 	if w.newestPersistedTime.After(now) || last.After(w.newestPersistedTime) {
 		w.newestPersistedTime = last

@@ -1,0 +1,148 @@
+package block
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// Rule identifies the rule that produced a Decision.
+type Rule string
+
+// These are the rules that can decide whether an address is blocked, in order of precedence.
+const (
+	RuleNever       Rule = "never_block"
+	RuleConfig      Rule = "config_allow"
+	RuleManualBlock Rule = "manual_block"
+	RuleManualAllow Rule = "manual_allow"
+	RuleSender      Rule = "sender_allow" // a DNS-based allowlist entry (spf:, domain:)
+	RuleBlock       Rule = "block"        // an automatic block
+	RuleCleared     Rule = "cleared"      // a block exists, but an unblock cancels it
+	RuleNone        Rule = "none"         // no entry applies to the address
+)
+
+// A Decision describes what currently happens to packets from an address to the protected ports.
+type Decision struct {
+	Drop  bool      `json:"drop"`           // whether a block applies; no packets are dropped in a dry run or while off
+	Scope Scope     `json:"scope,omitzero"` // ports that are blocked: mx, submission or all
+	Until time.Time `json:"until,omitzero"` // expiry of the block; zero means never
+
+	// Rule is what decided: RuleBlock (an automatic block), RuleManualBlock, RuleCleared (an unblock), RuleManualAllow,
+	// RuleConfig, RuleSender (a DNS-based allowlist entry), RuleNever, or RuleNone if no entry applies.
+	Rule  Rule   `json:"rule"`
+	By    *Entry `json:"by,omitempty"`    // entry that determined the decision, if any
+	Never *Never `json:"never,omitempty"` // the never-block rule that determined the decision, if any
+	Clear *Entry `json:"clear,omitempty"` // for RuleCleared, the unblock record that cancels the block
+
+	// Unenforced is the error text if the kernel rejected an update and therefore does not enforce this decision.
+	Unenforced string `json:"unenforced,omitempty"`
+}
+
+// Decide returns the decision for packets from p. If p is a network, the decision applies to those of its addresses
+// that have no more specific entry.
+func (t *Table) Decide(p netip.Prefix, now time.Time) Decision {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	k := newPrefixKey(p)
+	at := ceilUnix32(now)
+	o := t.decider.decide(k, at)
+
+	d := t.decider.toDecision(o)
+	d.Unenforced = t.enforcer.enforcementError(k, at)
+	return d
+}
+
+// Blocks reports whether p is blocked on the port groups given by scope. It is cheaper than Decide, which also returns
+// an explanation.
+func (t *Table) Blocks(p netip.Prefix, scope Scope, now time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	o := t.decider.decide(newPrefixKey(p), ceilUnix32(now))
+	return o.drop && o.scope >= scope
+}
+
+// OverlapsManual reports whether a manual block is in force for any address of p.
+func (t *Table) OverlapsManual(p netip.Prefix, now time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.decider.overlapsManual(newPrefixKey(p), ceilUnix32(now))
+}
+
+// CoveringEntries returns every entry whose prefix covers p, widest first, whether or not it is in effect.
+func (t *Table) CoveringEntries(p netip.Prefix) []Entry {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	k := newPrefixKey(p)
+	var list []Entry
+	for _, id := range t.records.allCoveringRecords(k) {
+		list = append(list, t.records.entry(id))
+	}
+
+	for _, f := range t.decider.feeds {
+		if i := f.List.coveringIndex(k); i >= 0 {
+			list = append(list, f.entry(t.origins.self().name, f.List.at(i)))
+		}
+	}
+	return list
+}
+
+// CoveringBlocks returns the blocks among the CoveringEntries of p that have not expired and are not cancelled for p.
+// It includes those that are overridden or ignored on this node, but not a feed that exempts p as a known sender.
+func (t *Table) CoveringBlocks(p netip.Prefix, now time.Time) []Entry {
+	entries := t.CoveringEntries(p)
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	covering := t.records.coveringRecords(newPrefixKey(p))
+	return slices.DeleteFunc(entries, func(e Entry) bool {
+		isExpired := !e.Until.IsZero() && !e.Until.After(now)
+		if e.Kind != Block || isExpired {
+			return true
+		}
+
+		if e.Cause == Feed {
+			exempts := func(f *activeFeed) bool { return f.Name == e.Reason && f.Known.Covers(p) }
+			return slices.ContainsFunc(t.decider.feeds, exempts) || t.decider.feedCancelledBy(e.Stamp, covering) != 0
+		}
+
+		rec := newRecord(&e)
+		return t.decider.cancelledBy(&rec, covering) != 0
+	})
+}
+
+// ClearedAt returns the timestamp of the newest unblock record that covers p and is not ignored on this node, or 0 if
+// there is none. Offences from before that timestamp no longer count towards a block. The record may be a lift, so
+// older blocks may still apply; see CoveringBlocks.
+func (t *Table) ClearedAt(p netip.Prefix) (newest Stamp) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	for _, id := range t.records.coveringRecords(newPrefixKey(p)) {
+		if rec := t.records.at(id); rec.kind == Clear {
+			newest = max(newest, rec.stamp)
+		}
+	}
+	return newest
+}
+
+// toDecision converts an outcome to a Decision.
+func (d *decider) toDecision(o outcome) Decision {
+	decision := Decision{Drop: o.drop, Scope: o.scope, Until: fromUnix32(o.until), Rule: o.rule}
+
+	if o.recordID != 0 {
+		decision.By = new(d.records.entry(o.recordID))
+	} else if o.feed != nil {
+		decision.By = new(o.feed.entry(d.records.origins.self().name, o.feedPrefix))
+	}
+	if o.unblockID != 0 {
+		decision.Clear = new(d.records.entry(o.unblockID))
+	}
+	if o.neverBlockRule != nil {
+		decision.Never = new(*o.neverBlockRule)
+	}
+	return decision
+
+}
