@@ -3,10 +3,12 @@ package listfile
 import (
 	"fmt"
 	"iter"
+	"math"
 	"net/netip"
 	"slices"
 	"strings"
 
+	"github.com/gaissmai/bart"
 	"go4.org/netipx"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -123,41 +125,46 @@ func (e *entries) apply(start, end int, a action) {
 
 // result returns the wanted entries without the exceptions.
 func (e *entries) result() (List, error) {
-	var l List
-	except := e.exceptions()
-	l.Prefixes = slices.Grow(l.Prefixes, e.count-len(except.sorted))
+	exceptions := e.exceptions()
+	list := List{Prefixes: slices.Grow([]netip.Prefix(nil), e.count-exceptions.count)}
+
 	for i := range e.count {
-		d := e.at(i)
-		p := d.prefix()
-		parts := []netip.Prefix{p}
-		if !e.includes(d.action) || except.precedes(p, i) {
-			l.countSpared(d)
+		item := e.at(i)
+		p := item.prefix()
+		if !e.includes(item.action) || exceptions.precedes(p, i) {
+			list.countSkipped(item)
 			continue
 		}
-		if len(except.sorted) > 0 {
-			parts = except.subtractFrom(p)
+
+		parts := []netip.Prefix{p}
+		if exceptions.count > 0 {
+			parts = exceptions.subtractFrom(p)
 		}
-		for _, p := range parts {
-			if IsUnroutable(p) {
-				l.LeftOut++
+		for _, part := range parts {
+			if IsUnroutable(part) {
+				list.LeftOut++
 			} else {
-				l.Prefixes = append(l.Prefixes, p)
+				list.Prefixes = append(list.Prefixes, part)
 			}
 		}
-		if len(l.Prefixes) > maxPrefixes {
-			return List{}, fmt.Errorf("line %d: %w", d.line, errTooManyEntries)
+
+		if len(list.Prefixes) > maxPrefixes {
+			return List{}, fmt.Errorf("line %d: %w", item.line, errTooManyEntries)
 		}
 	}
-	return l, nil
+	return list, nil
 }
 
-func (l *List) countSpared(d *entry) {
-	if d.continued {
+// countSkipped records an entry that is left out because of its action. A range counts once.
+func (l *List) countSkipped(item *entry) {
+	if item.continued {
 		return
 	}
+
+	const maxLines = 10
 	l.Spared++
-	if len(l.SparedLines) < 10 && !slices.Contains(l.SparedLines, int(d.line)) {
-		l.SparedLines = append(l.SparedLines, int(d.line))
+	if len(l.SparedLines) < maxLines && !slices.Contains(l.SparedLines, int(item.line)) {
+		l.SparedLines = append(l.SparedLines, int(item.line))
 	}
 }
 
@@ -167,47 +174,37 @@ func (l *List) countSpared(d *entry) {
 // a cidr table, but the author's intent is clear. An exception applies to a narrower entry only if it precedes that
 // entry in a table in which the first match wins.
 type exceptionSet struct {
-	sorted     []netip.Prefix
-	firstIndex map[netip.Prefix]int // position of each exception that is in an ordered table
-	lengths    []int                // distinct prefix lengths in firstIndex
-	split      map[netip.Prefix]bool
+	// positions holds the index of each exception's first entry in an ordered table, or math.MaxInt if it has none.
+	positions bart.Table[int]
+	count     int                   // number of entries that are exceptions, including repetitions
+	split     map[netip.Prefix]bool // prefixes that subtractFrom has split
 }
 
 func (e *entries) exceptions() *exceptionSet {
-	s := &exceptionSet{firstIndex: map[netip.Prefix]int{}, split: map[netip.Prefix]bool{}}
+	s := &exceptionSet{split: map[netip.Prefix]bool{}}
 	for i := range e.count {
-		d := e.at(i)
-		if e.includes(d.action) || d.action == inactive {
+		item := e.at(i)
+		if e.includes(item.action) || item.action == inactive {
 			continue
 		}
-		p := d.prefix()
-		s.sorted = append(s.sorted, p)
-		if _, seen := s.firstIndex[p]; d.ordered && !seen {
-			s.firstIndex[p] = i
-			if !slices.Contains(s.lengths, p.Bits()) {
-				s.lengths = append(s.lengths, p.Bits())
-			}
-		}
-	}
-	slices.SortFunc(s.sorted, compareByAddress)
-	return s
-}
 
-// compareByAddress orders prefixes so that each one is followed by those that it contains.
-func compareByAddress(a, b netip.Prefix) int {
-	if c := a.Addr().Compare(b.Addr()); c != 0 {
-		return c
+		position := math.MaxInt
+		if item.ordered {
+			position = i
+		}
+		if earlier, ok := s.positions.Get(item.prefix()); !ok || position < earlier {
+			s.positions.Insert(item.prefix(), position)
+		}
+		s.count++
 	}
-	return a.Bits() - b.Bits()
+	return s
 }
 
 // precedes reports whether an exception in an ordered table contains p and comes before the given index.
 func (s *exceptionSet) precedes(p netip.Prefix, index int) bool {
-	for _, bits := range s.lengths {
-		if bits <= p.Bits() {
-			if i, ok := s.firstIndex[netip.PrefixFrom(p.Addr(), bits).Masked()]; ok && i < index {
-				return true
-			}
+	for _, position := range s.positions.Supernets(p) {
+		if position < index {
+			return true
 		}
 	}
 	return false
@@ -216,20 +213,28 @@ func (s *exceptionSet) precedes(p netip.Prefix, index int) bool {
 // subtractFrom returns the parts of p that remain without the exceptions inside it. It splits each prefix only once and
 // returns nothing for a repetition, which would otherwise take quadratic time.
 func (s *exceptionSet) subtractFrom(p netip.Prefix) (parts []netip.Prefix) {
-	i, _ := slices.BinarySearchFunc(s.sorted, p, compareByAddress)
-	if i == len(s.sorted) || !p.Contains(s.sorted[i].Addr()) {
-		return []netip.Prefix{p}
-	}
 	if s.split[p] {
 		return nil
 	}
-	s.split[p] = true
-	next := p.Addr() // the first address after the exceptions so far; invalid at the end of the address space
-	for ; i < len(s.sorted) && p.Contains(s.sorted[i].Addr()) && next.IsValid() && len(parts) <= maxPrefixes; i++ {
-		if x := s.sorted[i]; !x.Addr().Less(next) {
-			parts = append(parts, netipx.IPRangeFrom(next, x.Addr().Prev()).Prefixes()...)
-			next = netipx.PrefixLastIP(x).Next()
+
+	next := p.Addr()                                // the first address after the exceptions so far; invalid at the end of the address space
+	for exception := range s.positions.Subnets(p) { // sorted by address
+		s.split[p] = true
+		if !next.IsValid() || len(parts) > maxPrefixes {
+			break
 		}
+		if exception.Addr().Less(next) {
+			continue // it lies inside the previous exception
+		}
+
+		gap := netipx.IPRangeFrom(next, exception.Addr().Prev())
+		parts = append(parts, gap.Prefixes()...)
+		next = netipx.PrefixLastIP(exception).Next()
 	}
-	return append(parts, netipx.IPRangeFrom(next, netipx.PrefixLastIP(p)).Prefixes()...)
+
+	if !s.split[p] {
+		return []netip.Prefix{p}
+	}
+	rest := netipx.IPRangeFrom(next, netipx.PrefixLastIP(p))
+	return append(parts, rest.Prefixes()...)
 }

@@ -31,9 +31,9 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
-	"slices"
 	"strings"
 
+	"github.com/gaissmai/bart"
 	bom "golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 
@@ -42,20 +42,20 @@ import (
 
 // unroutablePrefixes are networks from which no mail client on the Internet connects (RFC 6890, RFC 5771, RFC 4291).
 // Some lists include them among public networks.
-var unroutablePrefixes = []netip.Prefix{
-	netip.MustParsePrefix("0.0.0.0/8"), netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("100.64.0.0/10"),
-	netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("169.254.0.0/16"), netip.MustParsePrefix("172.16.0.0/12"),
-	netip.MustParsePrefix("192.168.0.0/16"), netip.MustParsePrefix("224.0.0.0/3"),
-	netip.MustParsePrefix("::/8"), netip.MustParsePrefix("fc00::/7"), netip.MustParsePrefix("fe80::/10"), netip.MustParsePrefix("ff00::/8"),
-}
+var unroutablePrefixes = func() *bart.Lite {
+	set := new(bart.Lite)
+	for _, text := range []string{
+		"0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12", "192.168.0.0/16",
+		"224.0.0.0/3", "::/8", "fc00::/7", "fe80::/10", "ff00::/8",
+	} {
+		set.Insert(netip.MustParsePrefix(text))
+	}
+	return set
+}()
 
 // IsUnroutable reports whether p lies in a private, loopback, multicast or similar range, from which no mail client on
 // the Internet connects.
-func IsUnroutable(p netip.Prefix) bool {
-	return slices.ContainsFunc(unroutablePrefixes, func(n netip.Prefix) bool {
-		return n.Bits() <= p.Bits() && n.Contains(p.Addr())
-	})
-}
+func IsUnroutable(p netip.Prefix) bool { return unroutablePrefixes.LookupPrefix(p) }
 
 // List is the result of parsing an address list.
 type List struct {
