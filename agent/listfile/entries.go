@@ -49,7 +49,12 @@ func (e *entry) prefix() netip.Prefix {
 	if e.bits == noPrefix {
 		return netip.Prefix{}
 	}
-	return netip.PrefixFrom(netip.AddrFrom16(e.addr).Unmap(), int(e.bits))
+
+	addr := netip.AddrFrom16(e.addr)
+	if e.bits <= 32 { // an IPv6 range can contain all of ::ffff:0:0/96, which is not an IPv4 prefix
+		addr = addr.Unmap()
+	}
+	return netip.PrefixFrom(addr, int(e.bits))
 }
 
 // add adds an IP address, a CIDR or a range.

@@ -217,3 +217,15 @@ func BenchmarkRead(b *testing.B) {
 		})
 	}
 }
+
+func TestRangeAroundMappedAddressesYieldsNoInvalidPrefix(t *testing.T) {
+	const text = "::fffe:ffff:ffff-::1:0:0:0"
+
+	list, err := Read(strings.NewReader(text))
+	if err != nil {
+		t.Fatalf("Read(%q): %v", text, err)
+	}
+	if len(list.Prefixes) != 0 || list.LeftOut != 3 {
+		t.Errorf("Read(%q) = %+v, want all three prefixes left out as unroutable", text, list)
+	}
+}
