@@ -1,7 +1,7 @@
 package block
 
 import (
-	"errors"
+	"math"
 	"testing"
 	"time"
 )
@@ -9,126 +9,124 @@ import (
 // TestLocalBlockIsEnforcedButNotPersistedOrReplicated also checks that a local block can be unblocked, and that it is
 // independent of a regular block of the same prefix.
 func TestLocalBlockIsEnforcedButNotPersistedOrReplicated(t *testing.T) {
+	const client = "198.18.0.1"
 	sink := newFakeSink()
-	x := New(Options{Origin: "mx1", Sink: sink, Epoch: 7})
+	tab := New(Options{Origin: "mx1", Sink: sink, Epoch: 7})
 	now := t0
-	listed := func(p string, d time.Duration) (Result, error) { return x.ApplyLocal(autoBlock(p, DNSBL, d, now), now) }
-	must := func(r Result, err error) Result {
+	mustApplyLocal := func(p string, d time.Duration) Result {
 		t.Helper()
+		result, err := tab.ApplyLocal(autoBlock(p, DNSBL, d, now), now)
 		if err != nil {
-			t.Fatal(err)
+			t.Fatalf("ApplyLocal(%s): %v", p, err)
 		}
-		return r
+		return result
 	}
-	drops := func(p string) Scope { return sink.scope(mustPrefix(p).Addr(), now) }
 
-	r := must(listed("198.18.0.1", time.Hour))
-	if !r.Entry.Local || r.Entry.Seq != 0 || r.Already || drops("198.18.0.1") != ScopeMX {
-		t.Errorf("%+v", r)
-	}
-	if d := x.Drain(); len(d) != 0 {
-		t.Errorf("Drain returned the local block: %v", d)
-	}
-	if _, seq := x.LastSeq(); seq != 0 || x.LogLen("mx1", 7) != 0 {
-		t.Errorf("the local block has sequence number %d", seq)
-	}
-	x.Log("mx1", 7, 0, 1<<60, func(e *Entry) bool {
-		t.Errorf("the local block is in the replication log: %v", e)
+	// The block is enforced.
+	result := mustApplyLocal(client, time.Hour)
+	local := result.Entry
+	wantEqual(t, "Entry.Local", local.Local, true)
+	wantEqual(t, "Result.Already", result.Already, false)
+	wantScope(t, sink, client, now, ScopeMX)
+	wantDecidedScope(t, tab, client, now, ScopeMX)
+	wantEqual(t, "deciding entry", decidingEntry(t, tab.Decide(local.Prefix, now)), local)
+	wantEqual(t, "Contains", tab.Contains(&local), true)
+	wantEqual(t, "Counts.Blocks", tab.Count(now).Blocks, 1)
+
+	// It reaches neither the state file nor a replication log.
+	wantEqual(t, "Entry.Seq", local.Seq, 0)
+	wantEqual(t, "entries to persist", tab.Drain(), nil)
+	wantEqual(t, "replication logs", tab.Logs(), []LogInfo{{Origin: "mx1", Epoch: 7}})
+	tab.Log("mx1", 7, 0, math.MaxUint64, func(e *Entry) bool {
+		t.Errorf("the replication log contains %+v, want it empty", e)
 		return true
 	})
-	if m := x.Renumber(8, func(LogInfo) uint64 { return 0 }); len(m) != 0 {
-		t.Errorf("Renumber moved the local block: %v", m)
-	}
-	if _, err := r.Entry.MarshalBinary(); !errors.Is(err, errMalformedEntry) {
-		t.Errorf("MarshalBinary of a local block returned %v", err)
-	}
-	if _, err := x.Merge(r.Entry, now); !errors.Is(err, errMalformedEntry) {
-		t.Errorf("Merge of a local block returned %v", err)
-	}
-	if _, err := x.Load(r.Entry); !errors.Is(err, errMalformedEntry) {
-		t.Errorf("Load of a local block returned %v", err)
-	}
-	if d := x.Decide(mustPrefix("198.18.0.1"), now); !d.Drop || d.By == nil || !d.By.Local || !x.Contains(d.By) {
-		t.Errorf("%+v", d)
-	}
-	if c := x.Count(now); c.Blocks != 1 {
-		t.Errorf("%+v", c)
-	}
+	wantEqual(t, "renumbered entries", tab.Renumber(8, func(LogInfo) uint64 { return 0 }), nil)
+
+	_, err := local.MarshalBinary()
+	wantError(t, "MarshalBinary of a local block", err, errMalformedEntry)
+	_, err = tab.Merge(local, now)
+	wantError(t, "Merge of a local block", err, errMalformedEntry)
+	_, err = tab.Load(local)
+	wantError(t, "Load of a local block", err, errMalformedEntry)
 
 	// A new DNSBL response replaces the expiry, even with an earlier one.
 	now = now.Add(time.Minute)
-	r = must(listed("198.18.0.1", 10*time.Minute))
-	if !r.Already || !r.Entry.Until.Equal(now.Add(10*time.Minute)) || !r.Entry.Since.Equal(t0) {
-		t.Errorf("%+v", r)
-	}
+	result = mustApplyLocal(client, 10*time.Minute)
+	wantEqual(t, "Already of the renewed block", result.Already, true)
+	wantEqual(t, "Since of the renewed block", result.Entry.Since, t0)
+	wantEqual(t, "Until of the renewed block", result.Entry.Until, now.Add(10*time.Minute))
 
 	// A regular block coexists with the local one, and neither changes the other.
-	r = must(x.Apply(autoBlock("198.18.0.1", AuthBrute, 5*time.Minute, now), now))
-	if r.Entry.Local || r.Entry.Seq != 1 || !r.Entry.Until.Equal(now.Add(5*time.Minute)) || !r.Entry.Since.Equal(now) || drops("198.18.0.1") != ScopeAll {
-		t.Errorf("%+v", r)
-	}
-	r = must(listed("198.18.0.1", 20*time.Minute))
-	if !r.Entry.Local || x.LogLen("mx1", 8) != 1 {
-		t.Errorf("%+v", r)
-	}
-	if d := x.Drain(); len(d) != 1 || d[0].Cause != AuthBrute {
-		t.Errorf("%v", d)
-	}
+	regular := mustApply(t, tab, autoBlock(client, AuthBrute, 5*time.Minute, now), now).Entry
+	wantEqual(t, "Local of the regular block", regular.Local, false)
+	wantEqual(t, "Seq of the regular block", regular.Seq, 1)
+	wantEqual(t, "Since of the regular block", regular.Since, now)
+	wantEqual(t, "Until of the regular block", regular.Until, now.Add(5*time.Minute))
+	wantScope(t, sink, client, now, ScopeAll)
+
+	result = mustApplyLocal(client, 20*time.Minute)
+	wantEqual(t, "Local of the renewed block", result.Entry.Local, true)
+	wantEqual(t, "length of the replication log", tab.LogLen("mx1", 8), 1)
+	wantEqual(t, "entries to persist", tab.Drain(), []Entry{regular})
+
+	// The regular block expires first, and then the local one.
 	now = now.Add(6 * time.Minute)
-	x.Expire(now)
-	if drops("198.18.0.1") != ScopeMX {
-		t.Error("the local block expired together with the regular one")
-	}
+	tab.Expire(now)
+	wantScope(t, sink, client, now, ScopeMX)
+
 	now = now.Add(15 * time.Minute)
-	x.Expire(now)
-	if drops("198.18.0.1") != ScopeNone || x.Count(now).Entries != 0 || len(sink.set) != 0 {
-		t.Errorf("the expired block is still present: %+v", sink.set)
-	}
+	tab.Expire(now)
+	wantEqual(t, "Counts.Entries", tab.Count(now).Entries, 0)
+	wantRuleCount(t, sink, 0)
 
-	// No local block is created if there is a manual block, a grace period or a never-block rule.
-	must(x.Apply(manualBlock("198.18.0.2", now.Add(time.Hour)), now))
-	r = must(listed("198.18.0.2", 2*time.Hour))
-	if r.Entry.Cause != Manual || !r.Already {
-		t.Errorf("%+v", r)
-	}
-	must(listed("198.18.0.3", time.Hour))
-	must(x.Apply(Entry{Prefix: mustPrefix("198.18.0.3"), Kind: Clear, Until: now.Add(time.Hour)}, now))
-	if drops("198.18.0.3") != ScopeNone {
-		t.Error("an unblock did not cancel the local block")
-	}
-	var held *HeldError
-	if _, err := listed("198.18.0.3", time.Hour); !errors.As(err, &held) {
-		t.Errorf("ApplyLocal during the grace period returned %v", err)
-	}
-	var never *NeverError
-	if err := x.SetNever([]Never{{Prefix: mustPrefix("198.18.1.0/24"), Rule: "spf:example.org", Sender: true}}, now); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := listed("198.18.1.9", time.Hour); !errors.As(err, &never) {
-		t.Errorf("ApplyLocal of an allowlisted sender returned %v", err)
-	}
-	if _, err := listed("198.0.0.0/8", time.Hour); err == nil {
-		t.Error("a /8 can be blocked")
-	}
-	if _, err := x.ApplyLocal(manualBlock("198.18.0.4", now.Add(time.Hour)), now); !errors.Is(err, errMalformedEntry) {
-		t.Errorf("ApplyLocal of a manual block returned %v", err)
-	}
-	if r, err := x.Apply(Entry{Prefix: mustPrefix("198.18.0.4"), Kind: Block, Cause: DNSBL, Scope: ScopeMX, Until: now.Add(time.Hour), Local: true}, now); err != nil || r.Entry.Local || r.Entry.Seq == 0 {
-		t.Errorf("Apply created a local block: %+v %v", r, err)
-	}
+	// An unblock cancels a local block.
+	mustApplyLocal("198.18.0.3", time.Hour)
+	mustApply(t, tab, manualUnblock("198.18.0.3", now.Add(time.Hour)), now)
+	wantScope(t, sink, "198.18.0.3", now, ScopeNone)
 
-	// After a restart, the table does not know the local block and removes it from the kernel.
-	must(listed("2001:db8:9::/64", time.Hour))
-	y := New(Options{Origin: "mx1", Sink: sink})
-	for _, e := range x.Drain() {
-		if _, err := y.Load(e); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if _, err := resync(y, sink.all(), now, true); err != nil {
-		t.Fatal(err)
-	}
-	if drops("2001:db8:9::") != ScopeNone || drops("198.18.0.2") != ScopeAll {
-		t.Errorf("%+v", sink.set)
-	}
+	// After a restart, the table does not know a local block and removes it from the kernel.
+	mustApply(t, tab, manualBlock("198.18.0.2", now.Add(time.Hour)), now)
+	mustApplyLocal("2001:db8:9::/64", time.Hour)
+
+	restarted := New(Options{Origin: "mx1", Sink: sink})
+	mustLoad(t, restarted, tab.Drain()...)
+	mustResync(t, restarted, sink, now)
+	wantScope(t, sink, "2001:db8:9::", now, ScopeNone)
+	wantScope(t, sink, "198.18.0.2", now, ScopeAll)
+}
+
+func TestLocalBlockIsSubjectToSameChecks(t *testing.T) {
+	tab, _ := newTable(t)
+	manual := mustApply(t, tab, manualBlock("198.18.0.2", t0.Add(time.Hour)), t0).Entry
+	mustApply(t, tab, manualUnblock("198.18.0.3", t0.Add(time.Hour)), t0)
+	mustSetNever(t, tab, t0, Never{Prefix: mustPrefix("198.18.1.0/24"), Rule: "spf:example.org", Sender: true})
+	applyLocal := func(p string) (Result, error) { return tab.ApplyLocal(autoBlock(p, DNSBL, 2*time.Hour, t0), t0) }
+
+	result, err := applyLocal("198.18.0.2")
+	wantError(t, "ApplyLocal of a manually blocked address", err, nil)
+	wantEqual(t, "result for a manually blocked address", result, Result{Entry: manual, Already: true})
+
+	_, err = applyLocal("198.18.0.3")
+	_ = wantErrorAs[*HeldError](t, "ApplyLocal during a grace period", err)
+
+	_, err = applyLocal("198.18.1.9")
+	_ = wantErrorAs[*NeverError](t, "ApplyLocal of an allowlisted sender", err)
+
+	_, err = applyLocal("198.0.0.0/8")
+	wantError(t, "ApplyLocal of a /8", err, ErrPrefix)
+
+	_, err = tab.ApplyLocal(manualBlock("198.18.0.4", t0.Add(time.Hour)), t0)
+	wantError(t, "ApplyLocal of a manual block", err, errMalformedEntry)
+}
+
+func TestApplyIgnoresLocalField(t *testing.T) {
+	tab, _ := newTable(t)
+	e := autoBlock("198.18.0.4", DNSBL, time.Hour, t0)
+	e.Local = true
+
+	stored := mustApply(t, tab, e, t0).Entry
+
+	wantEqual(t, "Entry.Local", stored.Local, false)
+	wantEqual(t, "Entry.Seq", stored.Seq, 1)
 }

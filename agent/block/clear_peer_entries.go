@@ -90,8 +90,8 @@ const maxOriginClears = 4096
 // into originClearSet.list. Otherwise they are a record ID.
 const originClearBit = 1 << 31
 
-// merge adds the OriginClear entry e, which the node with the ID author created. Of flags, only flagFutureDated is used.
-// It returns the ID under which e appears in its replication log, or 0 if e is not newer than the stored entry.
+// merge adds the OriginClear entry e, which the node with the ID author created. Of flags, only flagFutureDated is
+// used. It returns the ID under which e appears in its replication log, or 0 if e is not newer than the stored entry.
 func (c *originClearSet) merge(e *Entry, author uint16, flags recordFlags) (uint32, error) {
 	target, err := c.origins.add(e.Target)
 	if err != nil {

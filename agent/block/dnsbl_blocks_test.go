@@ -1,7 +1,8 @@
 package block
 
 import (
-	"errors"
+	"math"
+	"net/netip"
 	"slices"
 	"testing"
 	"time"
@@ -16,110 +17,130 @@ func dnsblBlock(p string, list uint16, d time.Duration, at time.Time) Entry {
 
 // TestDNSBLBlockAppliesOnlyIfMTAUsesList covers DNSBL-only blocks from both this node and a peer.
 func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
-	tab, s := newTable(t)
-	now := t0
-	drops := func(p string) bool { return s.scope(mustPrefix(p).Addr(), now) != ScopeNone }
-	want := func(why string, first, second bool) {
+	const own, peers = "198.51.100.1", "198.51.100.2"
+	const ownList, peersList = 3, 300
+	tab, sink := newTable(t)
+	wantBlocked := func(want ...string) {
 		t.Helper()
-		blocks := len(slices.DeleteFunc([]bool{first, second}, func(drops bool) bool { return !drops }))
-		if drops("198.51.100.1") != first || drops("198.51.100.2") != second || tab.Count(now).Blocks != blocks || len(tab.Prefixes(Query{}, now)) != blocks || len(tab.Decide(mustPrefix("198.51.100.1"), now).Unenforced) > 0 {
-			t.Errorf("%s: kernel %v, counts %+v", why, s.set, tab.Count(now))
+
+		var wantPrefixes []netip.Prefix
+		for _, addr := range []string{own, peers} {
+			scope := ScopeNone
+			if slices.Contains(want, addr) {
+				scope = ScopeMX
+				wantPrefixes = append(wantPrefixes, mustPrefix(addr))
+			}
+			wantScope(t, sink, addr, t0, scope)
+			wantEqual(t, "Decision.Unenforced", tab.Decide(mustPrefix(addr), t0).Unenforced, "")
 		}
+		wantEqual(t, "Prefixes", tab.Prefixes(Query{}, t0), wantPrefixes)
+		wantEqual(t, "Counts.Blocks", tab.Count(t0).Blocks, len(want))
 	}
-	tab.SetRejectingLists([]uint16{3}, now)
-	mustApply(t, tab, dnsblBlock("198.51.100.1", 3, time.Hour, now), now)
-	mustMerge(t, tab, fromPeer(dnsblBlock("198.51.100.2", 300, time.Hour, now), "mx2", 1, now), now)
-	want("the second list is not ours", true, false)
-	tab.SetRejectingLists([]uint16{3, 300}, now)
-	want("both are", true, true)
-	tab.SetRejectingLists([]uint16{300}, now)
-	want("only the second is", false, true)
-	if l, _ := tab.List(Query{All: true}, now); len(l) != 2 || l[0].Effective == l[1].Effective {
-		t.Errorf("%+v", l)
+
+	tab.SetRejectingLists([]uint16{ownList}, t0)
+	mustApply(t, tab, dnsblBlock(own, ownList, time.Hour, t0), t0)
+	mustMerge(t, tab, fromPeer(dnsblBlock(peers, peersList, time.Hour, t0), "mx2", 1, t0), t0)
+	wantBlocked(own)
+
+	tab.SetRejectingLists([]uint16{ownList, peersList}, t0)
+	wantBlocked(own, peers)
+
+	tab.SetRejectingLists([]uint16{peersList}, t0)
+	wantBlocked(peers)
+	if rows, _ := tab.List(Query{All: true}, t0); len(rows) != 2 || rows[0].Effective == rows[1].Effective {
+		t.Errorf("List = %+v, want one effective and one ineffective block", rows)
 	}
 
 	// After a restart, nothing is written to the kernel before the resync, and the resync changes nothing.
-	next := New(Options{Origin: "mx1", Sink: s})
-	for _, e := range tab.Drain() {
-		b, err := e.MarshalBinary()
-		if err != nil {
-			t.Fatal(err)
-		}
-		var read Entry
-		if err := read.UnmarshalBinary(b); err != nil || read != e {
-			t.Fatalf("%+v became %+v, %v", e, read, err)
-		}
-		if _, err := next.Load(read); err != nil {
-			t.Fatal(err)
-		}
+	saved := tab.Drain()
+	tab = New(Options{Origin: "mx1", Sink: sink})
+	for _, e := range saved {
+		mustLoad(t, tab, mustRoundTrip(t, e))
 	}
-	s.ops = nil
-	next.SetRejectingLists([]uint16{300}, now)
-	if n, err := resync(next, s.all(), now, true); n != 0 || err != nil || len(s.ops) > 0 {
-		t.Errorf("a restart changes %d prefixes: %v, %v", n, s.ops, err)
-	}
-	tab = next
-	want("after a restart", false, true)
+	sink.ops = nil
+	tab.SetRejectingLists([]uint16{peersList}, t0)
+	wantEqual(t, "changes by the resync", mustResync(t, tab, sink, t0), 0)
+	wantEqual(t, "changes to the Sink after a restart", sink.ops, nil)
+	wantBlocked(peers)
 
 	// An operator's unblock also overrides DNSBL-only blocks.
-	mustApply(t, tab, Entry{Prefix: mustPrefix("198.51.100.2"), Kind: Clear, Until: now.Add(time.Hour)}, now)
-	want("it was unblocked", false, false)
-	var held *HeldError
-	if _, err := tab.Apply(dnsblBlock("198.51.100.2", 300, time.Hour, now), now); !errors.As(err, &held) {
-		t.Errorf("Apply during the grace period returned %v", err)
-	}
+	mustApply(t, tab, manualUnblock(peers, t0.Add(time.Hour)), t0)
+	wantBlocked()
+	_, err := tab.Apply(dnsblBlock(peers, peersList, time.Hour, t0), t0)
+	_ = wantErrorAs[*HeldError](t, "Apply during the grace period", err)
 }
 
 // TestDNSBLBlockIsIndependentOfOtherBlocks checks that a DNSBL-only block continues the previous block for the same
 // list and changes no other block.
 func TestDNSBLBlockIsIndependentOfOtherBlocks(t *testing.T) {
-	tab, s := newTable(t)
-	const p = "198.51.100.1"
+	const client = "198.51.100.1"
+	tab, sink := newTable(t)
 	tab.SetRejectingLists([]uint16{3, 4}, t0)
-	mustApply(t, tab, dnsblBlock(p, 3, 4*time.Hour, t0), t0)
-	mustApply(t, tab, dnsblBlock(p, 4, 3*time.Hour, t0), t0)
-	mustApply(t, tab, autoBlock(p, AuthBrute, 30*time.Minute, t0), t0)
+	mustApply(t, tab, dnsblBlock(client, 3, 4*time.Hour, t0), t0)
+	mustApply(t, tab, dnsblBlock(client, 4, 3*time.Hour, t0), t0)
+	mustApply(t, tab, autoBlock(client, AuthBrute, 30*time.Minute, t0), t0)
+
+	// A renewal keeps the start time, but has its own expiry and scope.
 	now := t0.Add(time.Minute)
-	e := dnsblBlock(p, 3, time.Hour, now)
-	e.Hits = 100_000
-	r := mustApply(t, tab, e, now)
-	if e := r.Entry; !r.Already || !e.Since.Equal(t0) || !e.Until.Equal(now.Add(time.Hour)) || e.Scope != ScopeMX || e.List != 3 || e.Hits != 1<<16-1 || e.Seq != 3 {
-		t.Errorf("%+v", r)
-	}
-	if epoch, seq := tab.LastListSeq(); seq != 3 || tab.LogLen("mx1", epoch) != 2 {
-		t.Errorf("%d sequence numbers assigned, %d in use", seq, tab.LogLen("mx1", epoch))
-	}
-	if _, seq := tab.LastSeq(); seq != 1 {
-		t.Errorf("the regular log has %d sequence numbers", seq)
-	}
+	renewal := dnsblBlock(client, 3, time.Hour, now)
+	renewal.Hits = 100_000
+	result := mustApply(t, tab, renewal, now)
+	wantEqual(t, "Result.Already", result.Already, true)
+	wantEqual(t, "renewed block", result.Entry, Entry{
+		Origin: "mx1",
+		Prefix: mustPrefix(client),
+		Kind:   Block,
+		Cause:  DNSBL,
+		Scope:  ScopeMX,
+		Since:  t0,
+		Until:  now.Add(time.Hour),
+		Stamp:  StampAt(now),
+		Epoch:  ListEpoch(0),
+		Seq:    3,
+		Hits:   math.MaxUint16,
+		List:   3,
+	})
+
+	listEpoch, listSeq := tab.LastListSeq()
+	_, seq := tab.LastSeq()
+	wantEqual(t, "last sequence number of the DNSBL log", listSeq, 3)
+	wantEqual(t, "length of the DNSBL log", tab.LogLen("mx1", listEpoch), 2)
+	wantEqual(t, "last sequence number of the regular log", seq, 1)
+
+	// The blocks expire one by one.
 	for _, step := range []struct {
-		at    time.Duration
-		scope Scope
-		left  int
-	}{{31 * time.Minute, ScopeMX, 2}, {2 * time.Hour, ScopeMX, 1}, {3*time.Hour + time.Minute, ScopeNone, 0}} {
-		now = t0.Add(step.at)
+		after       time.Duration
+		wantScope   Scope
+		wantEntries int
+	}{
+		{31 * time.Minute, ScopeMX, 2},
+		{2 * time.Hour, ScopeMX, 1},
+		{3*time.Hour + time.Minute, ScopeNone, 0},
+	} {
+		now = t0.Add(step.after)
 		tab.Expire(now)
-		if got := s.scope(mustPrefix(p).Addr(), now); got != step.scope || tab.Count(now).Entries != step.left {
-			t.Errorf("after %s: %s and %d entries, want %s and %d", step.at, got, tab.Count(now).Entries, step.scope, step.left)
-		}
+		wantScope(t, sink, client, now, step.wantScope)
+		wantEqual(t, "entries after "+step.after.String(), tab.Count(now).Entries, step.wantEntries)
+	}
+}
+
+func TestOnlyReplicatedAutomaticBlockMayHaveList(t *testing.T) {
+	const client = "198.51.100.1"
+	tab, _ := newTable(t)
+
+	for _, e := range []Entry{manualBlock(client, forever), manualAllow(client, forever)} {
+		e.List = 3
+		_, err := tab.Apply(e, t0)
+		wantError(t, "Apply of a manual "+e.Kind.String()+" with a list", err, errMalformedEntry)
 	}
 
-	// Only an automatic block that is not local may set List.
-	for name, e := range map[string]Entry{
-		"by hand": {Prefix: mustPrefix(p), Kind: Block, Cause: Manual, Scope: ScopeAll, List: 3}, "an allow": {Prefix: mustPrefix(p), Kind: Allow, Cause: Manual, List: 3},
-	} {
-		if _, err := tab.Apply(e, now); !errors.Is(err, errMalformedEntry) {
-			t.Errorf("%s: %v", name, err)
-		}
-	}
-	if _, err := tab.ApplyLocal(dnsblBlock(p, 3, time.Hour, now), now); !errors.Is(err, errMalformedEntry) {
-		t.Errorf("local: %v", err)
-	}
-	e = fromPeer(dnsblBlock(p, 3, time.Hour, now), "mx2", 1, now)
+	_, err := tab.ApplyLocal(dnsblBlock(client, 3, time.Hour, t0), t0)
+	wantError(t, "ApplyLocal of a DNSBL-only block", err, errMalformedEntry)
+
+	e := fromPeer(dnsblBlock(client, 3, time.Hour, t0), "mx2", 1, t0)
 	e.Epoch = 7
-	if _, err := tab.Merge(e, now); !errors.Is(err, errMalformedEntry) {
-		t.Errorf("Merge of a DNSBL-only block in a regular epoch returned %v", err)
-	}
+	_, err = tab.Merge(e, t0)
+	wantError(t, "Merge of a DNSBL-only block in a regular epoch", err, errMalformedEntry)
 }
 
 func TestRenumberKeepsDNSBLBlocksInSeparateLog(t *testing.T) {
@@ -127,12 +148,14 @@ func TestRenumberKeepsDNSBLBlocksInSeparateLog(t *testing.T) {
 	mustApply(t, tab, dnsblBlock("198.51.100.1", 3, time.Hour, t0), t0)
 	mustApply(t, tab, autoBlock("198.51.100.1", Dictionary, time.Hour, t0), t0)
 	mustApply(t, tab, dnsblBlock("198.51.100.2", 3, time.Hour, t0), t0)
-	if moved := tab.Renumber(9, func(LogInfo) uint64 { return 0 }); len(moved) != 3 {
-		t.Errorf("moved %+v", moved)
-	}
-	if tab.LogLen("mx1", 9) != 1 || tab.LogLen("mx1", ListEpoch(9)) != 2 || len(tab.Logs()) != 2 {
-		t.Errorf("%+v", tab.Logs())
-	}
+
+	moved := tab.Renumber(9, func(LogInfo) uint64 { return 0 })
+
+	wantEqual(t, "number of renumbered entries", len(moved), 3)
+	wantEqual(t, "replication logs", tab.Logs(), []LogInfo{
+		{Origin: "mx1", Epoch: 9, Live: 1, Top: 1},
+		{Origin: "mx1", Epoch: ListEpoch(9), Live: 2, Top: 2},
+	})
 }
 
 func TestWatchersHoldDNSBLBlockForThreeHours(t *testing.T) {

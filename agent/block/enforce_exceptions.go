@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// This file makes sure that the kernel never drops an exempt prefix, even if it cannot hold exactly what the table wants:
+// This file makes sure that the kernel never drops an exempt prefix, even if it cannot hold all of the table's rules:
 //
 //   - If an exception cannot be written, the blocks around it are withheld from the kernel until it can.
 //   - If the kernel holds a wider block that the table lacks or could not remove, the exempt prefix gets an exception.

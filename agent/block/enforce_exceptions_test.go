@@ -21,34 +21,30 @@ func (s *limitedSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
 }
 
 func TestBlockIsWithheldUntilItsExceptionFits(t *testing.T) {
-	s := &limitedSink{newFakeSink(), 2}
-	tab := New(Options{Origin: "mx1", Sink: s})
-	expect := func(when string, want map[string]Scope) {
-		t.Helper()
-		for addr, scope := range want {
-			if got := s.scope(netip.MustParseAddr(addr), t0); got != scope {
-				t.Errorf("%s: the kernel has scope %v for %s, want %v", when, got, addr, scope)
-			}
-		}
-	}
-	mustApply(t, tab, manualBlock("203.0.113.0/24", time.Time{}), t0)
-	mustApply(t, tab, manualBlock("198.51.100.0/24", time.Time{}), t0)
-	if r := mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.7"), Kind: Clear}, t0); r.Unenforced != "" {
-		t.Errorf("the unblock is reported as not enforced: %s", r.Unenforced)
-	}
+	const exempt, neighbor = "203.0.113.7", "203.0.113.8"
+	sink := &limitedSink{fakeSink: newFakeSink(), capacity: 2}
+	tab := New(Options{Origin: "mx1", Sink: sink})
+	mustApply(t, tab, manualBlock("203.0.113.0/24", forever), t0)
+	mustApply(t, tab, manualBlock("198.51.100.0/24", forever), t0)
+
+	// The exception does not fit, so the block around it is removed. Retries do not change that.
+	result := mustApply(t, tab, manualUnblock(exempt, time.Time{}), t0)
+	wantEqual(t, "Unenforced of the unblock", result.Unenforced, "")
 	for range 3 {
-		expect("while full", map[string]Scope{"203.0.113.7": ScopeNone, "203.0.113.8": ScopeNone, "198.51.100.1": ScopeAll})
-		exempt := tab.Decide(mustPrefix("203.0.113.7"), t0)
-		neighbor := tab.Decide(mustPrefix("203.0.113.8"), t0)
-		if exempt.Unenforced != "" || neighbor.Unenforced == "" {
-			t.Errorf("not enforced: %q for the exempt address, and %q for its neighbor", exempt.Unenforced, neighbor.Unenforced)
+		wantScope(t, sink.fakeSink, exempt, t0, ScopeNone)
+		wantScope(t, sink.fakeSink, neighbor, t0, ScopeNone)
+		wantScope(t, sink.fakeSink, "198.51.100.1", t0, ScopeAll)
+		wantEqual(t, "Unenforced of the exempt address", tab.Decide(mustPrefix(exempt), t0).Unenforced, "")
+		if d := tab.Decide(mustPrefix(neighbor), t0); d.Unenforced == "" {
+			t.Errorf("Decide(%s) = %+v, want it reported as not enforced", neighbor, d)
 		}
 		tab.Expire(t0)
 	}
-	s.capacity = 3
+
+	// With room for both rules, the block returns.
+	sink.capacity = 3
 	tab.Expire(t0)
-	expect("with room", map[string]Scope{"203.0.113.7": ScopeNone, "203.0.113.8": ScopeAll})
-	if n := tab.Count(t0).Unenforced; n != 0 {
-		t.Errorf("%d entries are still not enforced", n)
-	}
+	wantScope(t, sink.fakeSink, exempt, t0, ScopeNone)
+	wantScope(t, sink.fakeSink, neighbor, t0, ScopeAll)
+	wantEqual(t, "Counts.Unenforced", tab.Count(t0).Unenforced, 0)
 }

@@ -11,59 +11,61 @@ import (
 // largeFeed returns a feed of 198.51.100.0/24 and several batches of addresses in 198.18.0.0/16.
 func largeFeed(t *testing.T) FeedList {
 	t.Helper()
-	f := FeedList{Name: "drop", Since: t0, Until: t0.Add(time.Hour)}
-	f.List.add(newPrefixKey(mustPrefix("198.51.100.0/24")))
-	for i := range 3 * lockBatchSize {
-		f.List.add(newPrefixKey(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)))
-	}
-	return f
-}
 
-func eachOf(rules []Enforced) func(func(Enforced) bool) error {
-	return func(yield func(Enforced) bool) error {
-		slices.Values(rules)(yield)
-		return nil
+	feed := FeedList{Name: "drop", Since: t0, Until: t0.Add(time.Hour)}
+	mustAdd(t, &feed.List, mustPrefix("198.51.100.0/24"))
+	for i := range 3 * lockBatchSize {
+		mustAdd(t, &feed.List, nthIPv4(i))
 	}
+	return feed
 }
 
 // The table is unlocked between the steps of a resync, and the resync undoes no change that is made meanwhile.
 func TestResyncKeepsConcurrentChanges(t *testing.T) {
-	tab, s := newTable(t)
-	if _, err := tab.SetFeed(largeFeed(t), t0); err != nil {
-		t.Fatal(err)
-	}
+	tab, sink := newTable(t)
+	mustSetFeed(t, tab, largeFeed(t), t0)
 	mustApply(t, tab, autoBlock("203.0.113.2", Dictionary, time.Minute, t0), t0)
-	// These rules come first, so the resync has found them to be wrong before the changes are made.
-	kernel := []Enforced{
-		{mustPrefix("198.18.0.1"), 1, t0.Add(time.Minute)}, {mustPrefix("203.0.113.1"), 1, t0.Add(time.Hour)}, {mustPrefix("203.0.113.9"), 1, t0.Add(time.Hour)},
-	}
+
+	// The kernel lacks some rules and has some wrong ones. The wrong ones come first, so the resync has found them
+	// before the changes are made.
 	for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.18.0.3", "198.51.100.0/24", "203.0.113.2"} {
-		delete(s.set, mustPrefix(p))
+		delete(sink.set, mustPrefix(p))
 	}
-	kernel = append(kernel, s.all()...)
-	for _, e := range kernel[:3] {
-		s.set[e.Prefix] = e
+	wrong := []Enforced{
+		{mustPrefix("198.18.0.1"), uint8(ScopeMX), t0.Add(time.Minute)},
+		{mustPrefix("203.0.113.1"), uint8(ScopeMX), t0.Add(time.Hour)},
+		{mustPrefix("203.0.113.9"), uint8(ScopeMX), t0.Add(time.Hour)},
 	}
-	later := t0.Add(2 * time.Minute)
-	_, err := tab.ResyncEach(func(yield func(Enforced) bool) error {
+	kernel := slices.Concat(wrong, sink.all())
+	for _, rule := range wrong {
+		sink.set[rule.Prefix] = rule
+	}
+
+	readAndChange := func(yield func(Enforced) bool) error {
 		slices.Values(kernel)(yield)
+
 		for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.51.100.7"} {
-			mustApply(t, tab, Entry{Prefix: mustPrefix(p), Kind: Clear}, t0.Add(time.Second))
+			mustApply(t, tab, manualUnblock(p, time.Time{}), t0.Add(time.Second))
 		}
-		mustApply(t, tab, manualBlock("203.0.113.1", time.Time{}), t0.Add(time.Second))
-		tab.Expire(later)
+		mustApply(t, tab, manualBlock("203.0.113.1", forever), t0.Add(time.Second))
+		tab.Expire(t0.Add(2 * time.Minute))
 		return nil
-	}, t0, true)
-	if err != nil {
+	}
+	if _, err := tab.ResyncEach(readAndChange, t0, true); err != nil {
 		t.Fatal(err)
 	}
-	for a, want := range map[string]Scope{
-		"198.18.0.1": ScopeNone, "198.18.0.2": ScopeNone, "198.51.100.7": ScopeNone, "203.0.113.2": ScopeNone, "203.0.113.9": ScopeNone,
-		"198.18.0.3": ScopeMX, "198.51.100.8": ScopeMX, "203.0.113.1": ScopeAll,
+
+	for addr, want := range map[string]Scope{
+		"198.18.0.1":   ScopeNone,
+		"198.18.0.2":   ScopeNone,
+		"198.18.0.3":   ScopeMX,
+		"198.51.100.7": ScopeNone,
+		"198.51.100.8": ScopeMX,
+		"203.0.113.1":  ScopeAll,
+		"203.0.113.2":  ScopeNone,
+		"203.0.113.9":  ScopeNone,
 	} {
-		if got := s.scope(netip.MustParseAddr(a), t0); got != want {
-			t.Errorf("%s: the kernel blocks %q, want %q", a, got, want)
-		}
+		wantScope(t, sink, addr, t0, want)
 	}
 }
 
@@ -73,85 +75,92 @@ type batchSizeSink struct {
 	largest int
 }
 
-func (s *batchSizeSink) SetMany(hint int, entries func(yield func(netip.Prefix, uint8, time.Time) bool), failed func(netip.Prefix, error)) {
-	before := s.n
+func (s *batchSizeSink) SetMany(hint int, entries ruleSeq, failed func(netip.Prefix, error)) {
+	before := s.written
 	s.discardBatchSink.SetMany(hint, entries, failed)
-	s.largest = max(s.largest, s.n-before)
+	s.largest = max(s.largest, s.written-before)
 }
 
 func TestFeedIsWrittenInSmallBatches(t *testing.T) {
-	s := new(batchSizeSink)
+	sink := new(batchSizeSink)
+	tab := New(Options{Origin: "mx1", Sink: sink})
 	feed := largeFeed(t)
-	tab := New(Options{Origin: "mx1", Sink: s})
-	if _, err := tab.SetFeed(feed, t0); err != nil {
+
+	mustSetFeed(t, tab, feed, t0)
+	if _, err := resync(tab, nil, t0, false); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := resync(tab, nil, t0, false); err != nil || s.n != 2*feed.List.Len() || s.largest > lockBatchSize {
-		t.Errorf("%d rules were written, up to %d at a time; %v", s.n, s.largest, err)
+
+	wantEqual(t, "rules written by SetFeed and a resync", sink.written, 2*feed.List.Len())
+	if sink.largest > lockBatchSize {
+		t.Errorf("the largest batch had %d rules, want at most %d", sink.largest, lockBatchSize)
 	}
 }
 
 func TestAdoptedFeedsKeepKernelRules(t *testing.T) {
 	large := largeFeed(t)
+	mustAdd(t, &large.Known, mustPrefix("198.51.100.5"))
 	small := FeedList{Name: "small", Since: t0}
-	large.Known.add(newPrefixKey(mustPrefix("198.51.100.5")))
-	small.List.add(newPrefixKey(mustPrefix("192.0.2.1")))
+	mustAdd(t, &small.List, mustPrefix("192.0.2.1"))
+
 	for name, feeds := range map[string][]FeedList{
 		"names only":    {{Name: "drop"}, {Name: "small"}},
 		"with metadata": {{Name: "small", Since: t0}, {Name: "drop", Since: t0, Until: large.Until}},
 		"mixed":         {{Name: "small"}, {Name: "drop", Since: t0, Until: large.Until}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			old, s := newTable(t)
-			for _, f := range []FeedList{large, small} {
-				if _, err := old.SetFeed(f, t0); err != nil {
-					t.Fatal(err)
-				}
-			}
-			mustApply(t, old, Entry{Prefix: mustPrefix("198.51.100.6"), Kind: Clear}, t0.Add(time.Second))
-			mustApply(t, old, autoBlock("203.0.113.1", Dictionary, time.Hour, t0), t0)
-			want := maps.Clone(s.set)
-			now := t0.Add(time.Minute)
-			s.set[mustPrefix("203.0.113.9")] = Enforced{mustPrefix("203.0.113.9"), 3, large.Until} // stale
+			// The previous process leaves its rules in the kernel, and one that nothing explains.
+			previous, sink := newTable(t)
+			mustSetFeed(t, previous, large, t0)
+			mustSetFeed(t, previous, small, t0)
+			mustApply(t, previous, manualUnblock("198.51.100.6", time.Time{}), t0.Add(time.Second))
+			mustApply(t, previous, autoBlock("203.0.113.1", Dictionary, time.Hour, t0), t0)
+			wantRules := maps.Clone(sink.set)
+			orphan := Enforced{mustPrefix("203.0.113.9"), uint8(ScopeAll), large.Until}
+			sink.set[orphan.Prefix] = orphan
 
-			tab := New(Options{Origin: "mx1", Sink: s})
-			for _, e := range old.Drain() {
-				if _, err := tab.Load(e); err != nil {
-					t.Fatal(err)
-				}
+			now := t0.Add(time.Minute)
+			tab := New(Options{Origin: "mx1", Sink: sink})
+			mustLoad(t, tab, previous.Drain()...)
+			if err := tab.AdoptFeeds(feeds, eachOf(sink.all()), now); err != nil {
+				t.Fatalf("AdoptFeeds: %v", err)
 			}
-			if err := tab.AdoptFeeds(feeds, eachOf(s.all()), now); err != nil {
-				t.Fatal(err)
-			}
-			if _, err := resync(tab, s.all(), now, true); err != nil || !maps.Equal(s.set, want) {
-				t.Errorf("the kernel has %d rules, want %d; %v", len(s.set), len(want), err)
-			}
-			for a, feed := range map[string]string{"192.0.2.1": "small", "198.18.0.1": "drop", "198.51.100.9": "drop"} {
-				if d := tab.Decide(mustPrefix(a), now); !d.Drop || d.By.Reason != feed {
-					t.Errorf("%s: %+v", a, d)
-				}
-			}
-			if n := tab.Count(now).Blocks; n != large.List.Len()+2 {
-				t.Errorf("%d blocks", n)
+			mustResync(t, tab, sink, now)
+
+			wantEqual(t, "rules in the kernel", sink.set, wantRules)
+			wantEqual(t, "Counts.Blocks", tab.Count(now).Blocks, large.List.Len()+2)
+
+			wantFeeds := map[string]string{"192.0.2.1": "small", "198.18.0.1": "drop", "198.51.100.9": "drop"}
+			for addr, feed := range wantFeeds {
+				wantDecidedScope(t, tab, addr, now, ScopeMX)
+				wantEqual(t, "feed that blocks "+addr, decidingEntry(t, tab.Decide(mustPrefix(addr), now)).Reason, feed)
 			}
 		})
 	}
 }
 
-// If nothing drains the journal, as while the disk hangs, it stays bounded and no entry is lost.
-func TestJournalIsBounded(t *testing.T) {
-	tab := New(Options{Origin: "mx1"})
-	mustApply(t, tab, manualBlock("192.0.2.1", time.Time{}), t0)
-	e := autoBlock("192.0.2.2", Dictionary, time.Hour, t0)
-	for range maxJournalExcess + 10 {
-		e.Hits++
-		mustApply(t, tab, e, t0)
+func TestResyncRemovesUnknownPrefixesOnlyOnRequest(t *testing.T) {
+	const blocked, unblocked, unknown, exempt = "198.51.100.1", "198.51.100.2", "198.51.100.3", "127.0.0.1"
+	tab, sink := newTable(t)
+	mustApply(t, tab, autoBlock(blocked, Dictionary, time.Hour, t0), t0)
+	mustApply(t, tab, manualUnblock(unblocked, t0.Add(time.Hour)), t0)
+
+	rulesFor := func(addrs ...string) map[netip.Prefix]Enforced {
+		rules := map[netip.Prefix]Enforced{}
+		for _, addr := range addrs {
+			rules[mustPrefix(addr)] = Enforced{mustPrefix(addr), uint8(ScopeMX), t0.Add(time.Hour)}
+		}
+		return rules
 	}
-	if list := tab.Drain(); len(list) != 2 || list[0].Cause != Manual || list[1].Hits != e.Hits {
-		t.Errorf("Drain returned %d entries", len(list))
+	sink.set = rulesFor(unblocked, unknown, exempt)
+
+	if _, err := resync(tab, sink.all(), t0, false); err != nil {
+		t.Fatal(err)
 	}
-	mustApply(t, tab, e, t0)
-	if n := len(tab.Drain()); n != 1 {
-		t.Errorf("the next Drain returned %d entries", n)
-	}
+	wantEqual(t, "rules after a resync that keeps orphans", sink.set, rulesFor(blocked, unknown))
+
+	wantEqual(t, "changes by a resync that removes orphans", mustResync(t, tab, sink, t0), 1)
+	wantEqual(t, "rules after a resync that removes orphans", sink.set, rulesFor(blocked))
+
+	wantEqual(t, "changes to an up-to-date Sink", mustResync(t, tab, sink, t0), 0)
 }

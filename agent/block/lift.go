@@ -61,7 +61,9 @@ func (rec *record) isLift() bool { return isLift(rec.kind, rec.cause) }
 func (rec *record) isManualUnblock() bool { return rec.kind == Clear && !rec.isLift() }
 
 // isObsoleteLift reports whether rec is a lift so old that every block that it can cancel has expired.
-func (rec *record) isObsoleteLift(at uint32) bool { return rec.isLift() && rec.until+unblockRetention <= at }
+func (rec *record) isObsoleteLift(at uint32) bool {
+	return rec.isLift() && rec.until+unblockRetention <= at
+}
 
 // A liftRole keeps a lift from replacing an unblock record that cancels other blocks. It is zero for other entries.
 type liftRole struct {

@@ -12,22 +12,11 @@ func liftFor(cause Cause, scope Scope) Entry {
 	return Entry{Prefix: mustPrefix(liftedClient), Kind: Clear, Cause: cause, Scope: scope, Hits: 1}
 }
 
-func wantClientScope(t *testing.T, sink *fakeSink, now time.Time, want Scope) {
-	t.Helper()
-	if got := sink.scope(mustPrefix(liftedClient).Addr(), now); got != want {
-		t.Errorf("closed ports of the client = %v, want %v", got, want)
-	}
-}
-
 func setFeedAroundClient(t *testing.T, table *Table) {
 	t.Helper()
 	feed := FeedList{Name: "own"}
-	if err := feed.List.Add(mustPrefix("198.51.100.0/24")); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := table.SetFeed(feed, t0); err != nil {
-		t.Fatal(err)
-	}
+	mustAdd(t, &feed.List, mustPrefix("198.51.100.0/24"))
+	mustSetFeed(t, table, feed, t0)
 }
 
 func TestLiftCancelsOneClassOfBlocksInAnyOrder(t *testing.T) {
@@ -44,7 +33,7 @@ func TestLiftCancelsOneClassOfBlocksInAnyOrder(t *testing.T) {
 	endedByLogin := []string{"brute force", "extended brute force"}
 	now := t0.Add(time.Minute)
 
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name string
 		lift Entry
 		ends []string
@@ -57,15 +46,15 @@ func TestLiftCancelsOneClassOfBlocksInAnyOrder(t *testing.T) {
 		{"end of a listing", liftFor(DNSBL, ScopeNone), []string{"listing", "scored DNSBL"}},
 		{"feed in release 0.5.0", liftFor(Feed, ScopeNone), nil},
 	} {
-		for name, b := range blocks {
-			t.Run(c.name+"/"+name, func(t *testing.T) {
-				b.Prefix = mustPrefix(liftedClient)
-				b.Kind = Block
-				b.Until = t0.Add(time.Hour)
-				blocked := mustApply(t, New(Options{Origin: "mx2"}), b, t0).Entry
-				lift := mustApply(t, New(Options{Origin: "mx3"}), c.lift, now).Entry
-				want := b.Scope
-				if slices.Contains(c.ends, name) {
+		for name, block := range blocks {
+			t.Run(tt.name+"/"+name, func(t *testing.T) {
+				block.Prefix = mustPrefix(liftedClient)
+				block.Kind = Block
+				block.Until = t0.Add(time.Hour)
+				blocked := mustApply(t, New(Options{Origin: "mx2"}), block, t0).Entry
+				lift := mustApply(t, New(Options{Origin: "mx3"}), tt.lift, now).Entry
+				want := block.Scope
+				if slices.Contains(tt.ends, name) {
 					want = ScopeNone
 				}
 
@@ -73,12 +62,11 @@ func TestLiftCancelsOneClassOfBlocksInAnyOrder(t *testing.T) {
 					table, sink := newTable(t)
 					table.SetRejectingLists([]uint16{3}, now)
 					for _, e := range order {
-						if _, err := table.Merge(e, now); err != nil {
-							t.Fatal(err)
-						}
+						mustMerge(t, table, e, now)
 					}
-					wantClientScope(t, sink, now, want)
-					if got := table.CoveringBlocks(b.Prefix, now); (len(got) == 0) != (want == ScopeNone) {
+
+					wantScope(t, sink, liftedClient, now, want)
+					if got := table.CoveringBlocks(block.Prefix, now); (len(got) == 0) != (want == ScopeNone) {
 						t.Errorf("CoveringBlocks = %v, want blocks with scope %v", got, want)
 					}
 				}
@@ -91,14 +79,15 @@ func TestLiftFreesOneClientOfANetworkWithoutGracePeriod(t *testing.T) {
 	table, sink := newTable(t)
 	now := t0.Add(time.Second / 2)
 	mustApply(t, table, autoBlock("198.51.100.0/24", RelayProbe, time.Hour, t0), t0)
+
 	mustApply(t, table, liftFor(Dictionary, ScopeMX), now)
-	wantClientScope(t, sink, now, ScopeNone)
+	wantScope(t, sink, liftedClient, now, ScopeNone)
 	if !table.Blocks(mustPrefix("198.51.100.8"), ScopeMX, now) {
 		t.Error("another address of the network passes, want it blocked")
 	}
 
 	mustApply(t, table, autoBlock(liftedClient, Dictionary, time.Hour, now), now)
-	wantClientScope(t, sink, now, ScopeMX)
+	wantScope(t, sink, liftedClient, now, ScopeMX)
 }
 
 func TestExtendedBruteForceBlockNeedsLogin(t *testing.T) {
@@ -108,10 +97,10 @@ func TestExtendedBruteForceBlockNeedsLogin(t *testing.T) {
 			mustApply(t, table, autoBlock(liftedClient, cause, time.Hour, t0), t0)
 		}
 		mustApply(t, table, liftFor(Flood, ScopeMX), t0)
-		wantClientScope(t, sink, t0, ScopeAll)
+		wantScope(t, sink, liftedClient, t0, ScopeAll)
 
 		mustApply(t, table, liftFor(AuthBrute, ScopeAll), t0)
-		wantClientScope(t, sink, t0, ScopeNone)
+		wantScope(t, sink, liftedClient, t0, ScopeNone)
 	}
 }
 
@@ -119,11 +108,12 @@ func TestLiftLeavesFeedAndExpires(t *testing.T) {
 	table, sink := newTable(t)
 	setFeedAroundClient(t, table)
 	mustApply(t, table, autoBlock(liftedClient, Dictionary, MaxAutomatic, t0), t0)
+
 	result := mustApply(t, table, liftFor(Dictionary, ScopeMX), t0.Add(time.Second))
 	if result.CancelledTotal != 1 || result.RemainingTotal != 1 {
 		t.Errorf("the lift cancels %v and leaves %v, want the block and the feed", result.Cancelled, result.Remaining)
 	}
-	wantClientScope(t, sink, t0, ScopeMX)
+	wantScope(t, sink, liftedClient, t0, ScopeMX)
 
 	table.Expire(t0.Add(MaxAutomatic))
 	if !table.Contains(&result.Entry) {
@@ -135,7 +125,7 @@ func TestLiftLeavesFeedAndExpires(t *testing.T) {
 	if table.Contains(&result.Entry) {
 		t.Error("the lift is stored after a week, want it removed")
 	}
-	wantClientScope(t, sink, later, ScopeMX)
+	wantScope(t, sink, liftedClient, later, ScopeMX)
 	if isNew, err := table.Merge(result.Entry, later); isNew || err != nil {
 		t.Errorf("Merge of the expired lift = %v, %v, want false and no error", isNew, err)
 	}
@@ -145,8 +135,8 @@ func TestLiftKeepsOtherUnblockRecords(t *testing.T) {
 	table, sink := newTable(t)
 	client := mustPrefix(liftedClient)
 	setFeedAroundClient(t, table)
-	mustApply(t, table, manualBlock(liftedClient, time.Time{}), t0)
-	unblock := mustApply(t, table, Entry{Prefix: client, Kind: Clear, Until: t0.Add(time.Hour)}, t0).Entry
+	mustApply(t, table, manualBlock(liftedClient, forever), t0)
+	unblock := mustApply(t, table, manualUnblock(liftedClient, t0.Add(time.Hour)), t0).Entry
 
 	early := mustApply(t, table, liftFor(Dictionary, ScopeMX), t0.Add(time.Minute)).Entry
 	if !early.Until.Equal(unblock.Until) {
@@ -157,17 +147,15 @@ func TestLiftKeepsOtherUnblockRecords(t *testing.T) {
 	mustApply(t, table, autoBlock("198.51.100.0/24", Dictionary, time.Hour, now), now)
 	mustApply(t, table, liftFor(Dictionary, ScopeMX), now)
 	mustApply(t, table, liftFor(AuthBrute, ScopeAll), now)
-	wantClientScope(t, sink, now, ScopeNone)
+	wantScope(t, sink, liftedClient, now, ScopeNone)
 	if got := table.store.manualCount; got != 2 {
 		t.Errorf("%d entries count towards the removal of manual entries, want 2", got)
 	}
 
 	now = now.Add(2 * MaxAutomatic)
 	table.Expire(now)
-	wantClientScope(t, sink, now, ScopeNone)
-	if got := table.Decide(client, now).Clear; got == nil || *got != unblock {
-		t.Errorf("unblock record = %+v, want %+v", got, unblock)
-	}
+	wantScope(t, sink, liftedClient, now, ScopeNone)
+	wantEqual(t, "unblock record", table.Decide(client, now).Clear, &unblock)
 }
 
 // Release 0.5.0 stores one unblock record for each node and prefix, and must compute the same checksum.
@@ -179,9 +167,9 @@ func TestOnlyNewestUnblockOfANodeIsCompared(t *testing.T) {
 
 	for age, want := range map[time.Duration]Entry{time.Hour: lift, MaxAutomatic: unblock} {
 		var got []Entry
-		table.EachCompared(Comparison{At: t0.Add(age)}, func(_ uint64, entry func() Entry) { got = append(got, entry()) })
-		if !slices.Equal(got, []Entry{want}) {
-			t.Errorf("compared after %v: %+v, want only %+v", age, got, want)
-		}
+		table.EachCompared(Comparison{At: t0.Add(age)}, func(_ uint64, entry func() Entry) {
+			got = append(got, entry())
+		})
+		wantEqual(t, "entries compared after "+age.String(), got, []Entry{want})
 	}
 }

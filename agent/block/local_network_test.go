@@ -8,53 +8,53 @@ import (
 // TestPeerCannotBlockLocalNetwork checks both orders in which the peer's block and the local address can become known.
 // Peer blocks of single hosts in the local network, and this node's own blocks, still apply.
 func TestPeerCannotBlockLocalNetwork(t *testing.T) {
-	own := []Never{{Prefix: mustPrefix("2001:db8:1::5/128"), Rule: "own address", Own: true}, {Prefix: mustPrefix("198.18.1.5"), Rule: "own address", Own: true}}
-	for _, late := range []bool{false, true} {
-		sink := newFakeSink()
-		x := New(Options{Origin: "mx1", Sink: sink, Epoch: 7})
-		other := New(Options{Origin: "mx2", Epoch: 8})
-		never := func() {
-			if err := x.SetNever(own, t0); err != nil {
-				t.Fatal(err)
+	ownAddrs := []Never{
+		{Prefix: mustPrefix("2001:db8:1::5"), Rule: "own address", Own: true},
+		{Prefix: mustPrefix("198.18.1.5"), Rule: "own address", Own: true},
+	}
+
+	for name, blocksFirst := range map[string]bool{"addresses first": false, "blocks first": true} {
+		t.Run(name, func(t *testing.T) {
+			sink := newFakeSink()
+			tab := New(Options{Origin: "mx1", Sink: sink, Epoch: 7})
+			peer := New(Options{Origin: "mx2", Epoch: 8})
+			wantClosed := func(addr string, want Scope) {
+				t.Helper()
+				wantDecidedScope(t, tab, addr, t0, want)
+				wantScope(t, sink, addr, t0, want)
 			}
-		}
-		if !late {
-			never()
-		}
-		for _, p := range []string{"2001:db8:1::/64", "2001:db8:2::/64", "198.18.1.0/24", "198.18.1.77/32"} {
-			r, err := other.Apply(autoBlock(p, Dictionary, time.Hour, t0), t0)
-			if err != nil {
-				t.Fatal(err)
+
+			if !blocksFirst {
+				mustSetNever(t, tab, t0, ownAddrs...)
 			}
-			if _, err := x.Merge(r.Entry, t0); err != nil {
-				t.Fatal(err)
+			for _, p := range []string{"2001:db8:1::/64", "2001:db8:2::/64", "198.18.1.0/24", "198.18.1.77/32"} {
+				block := mustApply(t, peer, autoBlock(p, Dictionary, time.Hour, t0), t0).Entry
+				mustMerge(t, tab, block, t0)
 			}
-		}
-		if late {
-			if sink.scope(mustPrefix("2001:db8:1::9/128").Addr(), t0) == 0 {
-				t.Error("precondition failed: the network is not blocked before SetNever")
+			if blocksFirst {
+				wantClosed("2001:db8:1::9", ScopeMX)
+				mustSetNever(t, tab, t0, ownAddrs...)
 			}
-			never()
-		}
-		for a, want := range map[string]bool{"2001:db8:1::9/128": false, "2001:db8:2::9/128": true, "198.18.1.9/32": false, "198.18.1.77/32": true} {
-			if d, k := x.Decide(mustPrefix(a), t0), sink.scope(mustPrefix(a).Addr(), t0) != 0; d.Drop != want || k != want {
-				t.Errorf("late %v: %s: table %v (%s), kernel %v, want %v", late, a, d.Drop, d.Rule, k, want)
-			}
-		}
-		if d := x.Decide(mustPrefix("2001:db8:1::9/128"), t0); d.By == nil || d.By.Origin != "mx2" || d.Never == nil {
-			t.Errorf("the decision does not explain the exemption: %+v", d)
-		}
-		if _, err := x.Apply(autoBlock("2001:db8:1::9/128", Dictionary, time.Hour, t0), t0); err != nil {
-			t.Fatal(err)
-		}
-		if !x.Decide(mustPrefix("2001:db8:1::9/128"), t0).Drop || x.Decide(mustPrefix("2001:db8:1::10/128"), t0).Drop {
-			t.Error("this node's block of one host is not enforced, or also affects its neighbour")
-		}
-		if err := x.SetNever(nil, t0); err != nil { // simulate a change of this host's address
-			t.Fatal(err)
-		}
-		if !x.Decide(mustPrefix("2001:db8:1::10/128"), t0).Drop || sink.scope(mustPrefix("2001:db8:1::10/128").Addr(), t0) == 0 {
-			t.Error("the peer's block is not enforced after this host left the network")
-		}
+
+			wantClosed("2001:db8:1::9", ScopeNone)
+			wantClosed("2001:db8:2::9", ScopeMX)
+			wantClosed("198.18.1.9", ScopeNone)
+			wantClosed("198.18.1.77", ScopeMX)
+
+			// The decision explains the exemption.
+			d := tab.Decide(mustPrefix("2001:db8:1::9"), t0)
+			wantRule := &Never{Prefix: mustPrefix("2001:db8:1::/64"), Rule: ruleLocalNetwork, Sender: true}
+			wantEqual(t, "Decision.Never", d.Never, wantRule)
+			wantEqual(t, "node of the ignored block", decidingEntry(t, d).Origin, "mx2")
+
+			// This node can block a host in its own network.
+			mustApply(t, tab, autoBlock("2001:db8:1::9", Dictionary, time.Hour, t0), t0)
+			wantClosed("2001:db8:1::9", ScopeMX)
+			wantClosed("2001:db8:1::10", ScopeNone)
+
+			// The peer's block applies once this host has left the network.
+			mustSetNever(t, tab, t0)
+			wantClosed("2001:db8:1::10", ScopeMX)
+		})
 	}
 }

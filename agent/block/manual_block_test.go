@@ -1,18 +1,16 @@
 package block
 
 import (
-	"errors"
-	"net/netip"
 	"testing"
 	"time"
 )
 
 func TestOnlyOperatorEndsManualBlock(t *testing.T) {
-	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
-	source := netip.MustParsePrefix("2001:db8:1:2::/64")
-	for _, c := range []struct {
+	const source = "2001:db8:1:2::/64"
+
+	for _, tt := range []struct {
 		name, manual, unblocked string
-		want                    error
+		wantLiftErr             error
 	}{
 		{"inside", "2001:db8:1:2::7/128", "", ErrManualBlock},
 		{"same prefix", "2001:db8:1:2::/64", "", ErrManualBlock},
@@ -21,26 +19,21 @@ func TestOnlyOperatorEndsManualBlock(t *testing.T) {
 		{"ended by an operator", "2001:db8:1:2::7/128", "2001:db8:1:2::7/128", nil},
 		{"around, with a hole by an operator", "2001:db8:1::/48", "2001:db8:1:2::/64", nil},
 	} {
-		table := New(Options{Origin: "mx1"})
-		entries := []Entry{{Prefix: netip.MustParsePrefix(c.manual), Kind: Block, Cause: Manual, Scope: ScopeAll}}
-		if c.unblocked != "" {
-			entries = append(entries, Entry{Prefix: netip.MustParsePrefix(c.unblocked), Kind: Clear})
-		}
-		entries = append(entries, Entry{Prefix: source, Kind: Block, Cause: Dictionary, Scope: ScopeMX, Until: now.Add(time.Hour)})
-		for i, e := range entries {
-			if _, err := table.Apply(e, now.Add(time.Duration(i)*time.Minute)); err != nil {
-				t.Fatal(err)
+		t.Run(tt.name, func(t *testing.T) {
+			tab := New(Options{Origin: "mx1"})
+			mustApply(t, tab, manualBlock(tt.manual, forever), t0)
+			if tt.unblocked != "" {
+				mustApply(t, tab, manualUnblock(tt.unblocked, time.Time{}), t0.Add(time.Minute))
 			}
-		}
-		later := now.Add(10 * time.Minute)
-		if _, err := table.Apply(Entry{Prefix: source, Kind: Clear, Cause: Dictionary}, later); !errors.Is(err, c.want) {
-			t.Errorf("%s: got %v, want %v", c.name, err, c.want)
-		}
-		if got := table.Decide(source, later).Drop; got != (c.want != nil) {
-			t.Errorf("%s: the source is blocked: %v", c.name, got)
-		}
-		if _, err := table.Apply(Entry{Prefix: source, Kind: Clear}, later); err != nil || table.OverlapsManual(source, later) {
-			t.Errorf("%s: an operator's unblock does not end it: %v", c.name, err)
-		}
+			mustApply(t, tab, autoBlock(source, Dictionary, time.Hour, t0), t0.Add(2*time.Minute))
+
+			later := t0.Add(10 * time.Minute)
+			_, err := tab.Apply(Entry{Prefix: mustPrefix(source), Kind: Clear, Cause: Dictionary}, later)
+			wantError(t, "Apply of a lift", err, tt.wantLiftErr)
+			wantEqual(t, "Drop after the lift", tab.Decide(mustPrefix(source), later).Drop, tt.wantLiftErr != nil)
+
+			mustApply(t, tab, manualUnblock(source, time.Time{}), later)
+			wantEqual(t, "OverlapsManual after an unblock", tab.OverlapsManual(mustPrefix(source), later), false)
+		})
 	}
 }

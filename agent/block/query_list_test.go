@@ -2,10 +2,9 @@ package block
 
 import (
 	"encoding/json"
-	"errors"
+	"fmt"
 	"math/rand/v2"
-	"net/netip"
-	"reflect"
+	"slices"
 	"testing"
 	"time"
 )
@@ -13,6 +12,7 @@ import (
 // listPaged reads a list page by page, passing each cursor through its JSON encoding.
 func listPaged(t *testing.T, tab *Table, q Query, now time.Time) (all []Listed) {
 	t.Helper()
+
 	for {
 		rows, total := tab.List(q, now)
 		all = append(all, rows...)
@@ -20,10 +20,14 @@ func listPaged(t *testing.T, tab *Table, q Query, now time.Time) (all []Listed) 
 			return all
 		}
 		if len(rows) == 0 {
-			t.Fatalf("got an empty page although %d entries remain", total)
+			t.Fatalf("List returned an empty page with total %d, want at least one entry", total)
 		}
-		b, err := json.Marshal(rows[len(rows)-1].Cursor())
-		if err = errors.Join(err, json.Unmarshal(b, &q.After)); err != nil {
+
+		encoded, err := json.Marshal(rows[len(rows)-1].Cursor())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := json.Unmarshal(encoded, &q.After); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -36,48 +40,57 @@ func TestPagedListReturnsEveryEntry(t *testing.T) {
 		e := autoBlock("198.18.0.1", Dictionary, time.Hour, t0)
 		e.Prefix = nthIPv4(i * 7 % 300)
 		mustApply(t, tab, e, t0)
-		e.Origin, e.Stamp, e.Epoch, e.Seq = "mx2", StampAt(t0), 1, uint64(i+1) // all peer entries share one timestamp
-		if _, err := tab.Merge(e, t0); err != nil {
-			t.Fatal(err)
-		}
+
+		// All of the peer's entries share one timestamp.
+		e = createdBy(e, "mx2", t0)
+		e.Epoch = 1
+		e.Seq = uint64(i + 1)
+		mustMerge(t, tab, e, t0)
 	}
+
 	for _, name := range []string{"a", "b"} {
-		f := FeedList{Name: name, Since: t0}
+		feed := FeedList{Name: name, Since: t0}
 		for i := range 50 {
-			if err := f.List.Add(netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, byte(i), name[0]}), 32)); err != nil {
-				t.Fatal(err)
-			}
+			mustAdd(t, &feed.List, hostPrefix(203, 0, byte(i), name[0]))
 		}
-		if _, err := tab.SetFeed(f, t0); err != nil {
-			t.Fatal(err)
-		}
+		mustSetFeed(t, tab, feed, t0)
 	}
-	for _, q := range []Query{{}, {Cause: Feed}, {Within: mustPrefix("203.0.0.0/19")}, {Within: mustPrefix("203.0.7.97")}, {Origin: "mx2"}, {Within: mustPrefix("0.0.0.0/0")}} {
-		whole, total := tab.List(q, t0)
-		if len(whole) == 0 || total != len(whole) {
-			t.Errorf("%+v: %d of %d", q, len(whole), total)
+
+	for _, q := range []Query{
+		{},
+		{Cause: Feed},
+		{Origin: "mx2"},
+		{Within: mustPrefix("203.0.0.0/19")},
+		{Within: mustPrefix("203.0.7.97")},
+		{Within: mustPrefix("0.0.0.0/0")},
+	} {
+		want, total := tab.List(q, t0)
+		if len(want) == 0 || total != len(want) {
+			t.Errorf("List(%+v) returned %d of %d entries, want all and at least one", q, len(want), total)
 		}
-		for _, q.Limit = range []int{1, 7, 50, 100, 299, 1000} {
-			if got := listPaged(t, tab, q, t0); !reflect.DeepEqual(got, whole) {
-				t.Errorf("%+v: %d entries when paged, %d in a single call", q, len(got), len(whole))
+
+		for _, limit := range []int{1, 7, 50, 100, 299, 1000} {
+			q.Limit = limit
+			if got := listPaged(t, tab, q, t0); !slices.Equal(got, want) {
+				wantEqual(t, fmt.Sprintf("pages of %+v", q), got, want)
 			}
 		}
 	}
 }
 
 func TestListOrderIsIndependentOfInsertionOrder(t *testing.T) {
-	r := rand.New(rand.NewPCG(1, 2))
+	rng := rand.New(rand.NewPCG(1, 2))
 	want, _ := newFilledTable(t, nil, 2000).List(Query{}, t0)
+
 	for range 5 {
 		tab := New(Options{Origin: "mx1"})
-		for _, i := range r.Perm(len(want)) {
-			if _, err := tab.Load(want[i].Entry); err != nil {
-				t.Fatal(err)
-			}
+		for _, i := range rng.Perm(len(want)) {
+			mustLoad(t, tab, want[i].Entry)
 		}
+
 		for _, limit := range []int{10, 100, 900} {
-			if got := listPaged(t, tab, Query{Limit: limit}, t0); !reflect.DeepEqual(got, want) {
-				t.Errorf("page size %d: %d entries, want %d in the original order", limit, len(got), len(want))
+			if got := listPaged(t, tab, Query{Limit: limit}, t0); !slices.Equal(got, want) {
+				wantEqual(t, fmt.Sprintf("pages of %d entries", limit), got, want)
 			}
 		}
 	}
@@ -88,41 +101,46 @@ func TestListOrderIsIndependentOfInsertionOrder(t *testing.T) {
 func TestAllowedReportsOverriddenManualAllow(t *testing.T) {
 	tab, _ := newTable(t)
 	p := mustPrefix("198.51.100.7")
-	at := t0
+	now := t0
+
 	for _, step := range []struct {
 		kind Kind
 		want bool
-	}{{Allow, true}, {Block, true}, {Disallow, false}, {Allow, true}} {
-		at = at.Add(time.Second)
-		e := Entry{Prefix: p, Kind: step.kind, Until: at.Add(time.Hour)}
+	}{
+		{Allow, true},
+		{Block, true},
+		{Disallow, false},
+		{Allow, true},
+	} {
+		now = now.Add(time.Second)
+		e := Entry{Prefix: p, Kind: step.kind, Until: now.Add(time.Hour)}
 		if step.kind == Block {
 			e.Cause = Manual
 			e.Scope = ScopeAll
 		}
-		mustApply(t, tab, e, at)
-		if got := tab.Allowed(p, at); got != step.want {
-			t.Errorf("after %s: %v", step.kind, got)
+		mustApply(t, tab, e, now)
+
+		if got := tab.Allowed(p, now); got != step.want {
+			t.Errorf("Allowed after an entry of kind %s = %t, want %t", step.kind, got, step.want)
 		}
 	}
-	if tab.Allowed(mustPrefix("198.51.100.0/24"), at) || tab.Allowed(p, at.Add(2*time.Hour)) {
-		t.Error("Allowed is true for a different prefix or an expired allow")
-	}
+
+	wantEqual(t, "Allowed for the enclosing network", tab.Allowed(mustPrefix("198.51.100.0/24"), now), false)
+	wantEqual(t, "Allowed after the expiry", tab.Allowed(p, now.Add(2*time.Hour)), false)
 }
 
 // BenchmarkListAll pages through a million entries, as mxshieldctl does. After a restart, they may be stored either
 // oldest first or newest first.
 func BenchmarkListAll(b *testing.B) {
 	const n = 1 << 20
-	upwards := newFilledTable(b, new(discardSink), n)
-	all, _ := upwards.List(Query{}, t0)
-	downwards := New(Options{Origin: "mx1"})
-	for i := range all {
-		if _, err := downwards.Load(all[i].Entry); err != nil {
-			b.Fatal(err)
-		}
+	oldestFirst := newFilledTable(b, new(discardSink), n)
+	all, _ := oldestFirst.List(Query{}, t0)
+	newestFirst := New(Options{Origin: "mx1"})
+	for _, row := range all {
+		mustLoad(b, newestFirst, row.Entry)
 	}
-	all = nil
-	for name, tab := range map[string]*Table{"oldest first": upwards, "newest first": downwards} {
+
+	for name, tab := range map[string]*Table{"oldest first": oldestFirst, "newest first": newestFirst} {
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {
 				q := Query{Limit: 10_000}
@@ -135,10 +153,53 @@ func BenchmarkListAll(b *testing.B) {
 					}
 					q.After = rows[len(rows)-1].Cursor()
 				}
+
 				if got != n {
-					b.Fatalf("%d entries", got)
+					b.Fatalf("the pages have %d entries, want %d", got, n)
 				}
 			}
 		})
+	}
+}
+
+func TestInsideReturnsActiveBlocksWithinPrefix(t *testing.T) {
+	tab, _ := newTable(t)
+	blocked := []string{"203.0.112.9", "203.0.113.7", "203.0.113.8", "203.0.113.0/25", "203.0.114.1", "203.0.112.0/23"}
+	for i, p := range blocked {
+		mustApply(t, tab, manualBlock(p, forever), t0.Add(time.Duration(i)*time.Second))
+	}
+	mustApply(t, tab, autoBlock("203.0.113.200", Dictionary, time.Minute, t0), t0.Add(time.Minute))
+	mustApply(t, tab, manualUnblock("203.0.113.8", t0.Add(time.Hour)), t0.Add(time.Minute))
+	now := t0.Add(2 * time.Minute)
+
+	all, total := tab.Inside(mustPrefix("203.0.112.0/23"), 0, now)
+	wantBlocks(t, "blocks inside the /23", all, total, "203.0.112.9/32", "203.0.113.0/25", "203.0.113.7/32")
+
+	newest, total := tab.Inside(mustPrefix("203.0.112.0/23"), 1, now)
+	wantBlocks(t, "newest block inside the /23", newest, len(newest), "203.0.113.0/25")
+	wantEqual(t, "total with a limit", total, 3)
+
+	none, total := tab.Inside(mustPrefix("203.0.113.7"), 1, now)
+	wantBlocks(t, "blocks inside a single address", none, total)
+}
+
+func TestListLimitReturnsNewestEntriesAndTotal(t *testing.T) {
+	tab, _ := newTable(t)
+	rng := rand.New(rand.NewPCG(1, 2))
+	e := autoBlock("198.51.100.1", Dictionary, time.Hour, t0)
+	for range 2000 {
+		e.Prefix = hostPrefix(198, 18, byte(rng.IntN(8)), byte(rng.IntN(256)))
+		mustApply(t, tab, e, t0)
+	}
+	all, wantTotal := tab.List(Query{}, t0)
+
+	for _, limit := range []int{1, 2, 7, 100, 1000, 5000} {
+		got, total := tab.List(Query{Limit: limit}, t0)
+		if total != wantTotal {
+			t.Errorf("List with limit %d has total %d, want %d", limit, total, wantTotal)
+		}
+		if want := all[:min(limit, wantTotal)]; !slices.Equal(got, want) {
+			wantEqual(t, fmt.Sprintf("List with limit %d", limit), got, want)
+		}
 	}
 }

@@ -1,8 +1,8 @@
 package block
 
 import (
+	"fmt"
 	"maps"
-	"net/netip"
 	"testing"
 	"time"
 )
@@ -17,37 +17,49 @@ func TestWalkVisitsSameBlocksAsList(t *testing.T) {
 		}
 		e.Prefix = nthIPv4(i)
 		mustApply(t, tab, e, t0)
+
 		if i%3 == 0 { // a peer blocks every third prefix too
-			e.Origin, e.Stamp, e.Epoch, e.Seq = "mx2", StampAt(t0), 1, uint64(i+1)
-			if _, err := tab.Merge(e, t0); err != nil {
-				t.Fatal(err)
-			}
+			e = createdBy(e, "mx2", t0)
+			e.Epoch = 1
+			e.Seq = uint64(i + 1)
+			mustMerge(t, tab, e, t0)
 		}
 	}
 	mustApply(t, tab, Entry{Prefix: nthIPv4(7), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
-	f := FeedList{Name: "drop", Since: t0}
+
+	feed := FeedList{Name: "drop", Since: t0}
 	for i := range 2*walkBatchSize + 1 {
-		if err := f.List.Add(netip.PrefixFrom(netip.AddrFrom4([4]byte{203, byte(i >> 16), byte(i >> 8), byte(i)}), 32)); err != nil {
-			t.Fatal(err)
-		}
+		mustAdd(t, &feed.List, hostPrefix(203, byte(i>>16), byte(i>>8), byte(i)))
 	}
-	if _, err := tab.SetFeed(f, t0); err != nil {
-		t.Fatal(err)
-	}
-	for _, q := range []Query{{}, {All: true}, {Cause: AuthBrute}, {Cause: Feed}, {Origin: "mx2"}, {Within: mustPrefix("203.0.0.0/18")}, {Within: mustPrefix("198.18.0.0/24")}} {
+	mustSetFeed(t, tab, feed, t0)
+
+	for _, q := range []Query{
+		{},
+		{All: true},
+		{Cause: AuthBrute},
+		{Cause: Feed},
+		{Origin: "mx2"},
+		{Within: mustPrefix("203.0.0.0/18")},
+		{Within: mustPrefix("198.18.0.0/24")},
+	} {
 		want := map[Blocked]int{}
-		got := map[Blocked]int{}
 		rows, _ := tab.List(q, t0)
-		for _, r := range rows {
-			want[Blocked{r.Prefix, r.Cause}] = 1
+		for _, row := range rows {
+			want[Blocked{row.Prefix, row.Cause}] = 1
 		}
-		tab.Walk(q, t0, func(part []Blocked) {
-			for _, b := range part {
+		if len(want) == 0 {
+			t.Errorf("List(%+v) is empty, want some blocks", q)
+		}
+
+		got := map[Blocked]int{}
+		tab.Walk(q, t0, func(batch []Blocked) {
+			for _, b := range batch {
 				got[b]++
 			}
 		})
-		if len(want) == 0 || !maps.Equal(got, want) {
-			t.Errorf("%+v: Walk has %d, List has %d", q, len(got), len(want))
+
+		if !maps.Equal(got, want) {
+			wantEqual(t, fmt.Sprintf("visits of Walk(%+v)", q), got, want)
 		}
 	}
 }

@@ -103,8 +103,8 @@ func (rec *record) isCompared(horizon uint32, pruning bool) bool {
 	return !rec.isExpired(horizon)
 }
 
-// hasNewerUnblock reports whether rec is an unblock record, and its node has made a newer one for the same prefix that is
-// kept until the time horizon. Release 0.5.0 keeps only the newest, even if it is a lift, so only that is compared.
+// hasNewerUnblock reports whether rec is an unblock record, and its node has made a newer one for the same prefix that
+// is kept until the time horizon. Release 0.5.0 keeps only the newest, even if it is a lift, so only that is compared.
 func (r *recordSet) hasNewerUnblock(rec *record, horizon uint32) bool {
 	if rec.kind != Clear {
 		return false

@@ -15,7 +15,7 @@ func (t *Table) Merge(e Entry, now time.Time) (isNew bool, err error) {
 	return isNew, err
 }
 
-// mergeBatchSize is the number of entries merged per acquisition of the table lock. A batch takes less than a
+// mergeBatchSize is the number of entries merged per acquisition of the table lock. A batch takes about a
 // millisecond, so that an operator's command is not delayed by a burst of blocks.
 const mergeBatchSize = 256
 

@@ -2,7 +2,7 @@ package block
 
 import (
 	"fmt"
-	"maps"
+	"math"
 	"math/rand/v2"
 	"runtime"
 	"slices"
@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"pgregory.net/rapid"
 )
 
 // A restarted node sends its entries again. Its old unblocks must not reset scores a second time.
@@ -21,7 +22,9 @@ func TestRenumberedOrderIsStoredButNotNew(t *testing.T) {
 		{Kind: OriginClear, Target: "mx3"},
 	} {
 		table, _ := newTable(t)
-		e.Origin, e.Seq, e.Stamp, e.Since, e.Until = "mx2", 1, StampAt(t0), t0, t0.Add(time.Hour)
+		e = createdBy(e, "mx2", t0)
+		e.Seq = 1
+		e.Until = t0.Add(time.Hour)
 
 		for i, want := range []bool{true, false} {
 			e.Epoch = uint64(5 + i)
@@ -29,88 +32,98 @@ func TestRenumberedOrderIsStoredButNotNew(t *testing.T) {
 				t.Errorf("Merge(%v in epoch %d) = %t, %v; want %t", e.Kind, e.Epoch, isNew, err, want)
 			}
 		}
+
 		if !slices.ContainsFunc(table.Logs(), func(l LogInfo) bool { return l.Epoch == e.Epoch && l.Top == 1 }) {
 			t.Errorf("%v: the logs are %+v, want the entry in epoch %d", e.Kind, table.Logs(), e.Epoch)
 		}
 	}
 }
 
-// TestMergeAllMatchesRepeatedMerge compares the results, the Sink, the counts and the persisted entries.
-func TestMergeAllMatchesRepeatedMerge(t *testing.T) {
-	r := rand.New(rand.NewPCG(17, 7))
-	prefixes := []string{"198.51.100.1", "198.51.100.2", "198.51.100.0/24", "203.0.113.9", "2001:db8:1::/64", "2001:db8:1:1::/64", "2001:db8::/32"}
-	draw := func(seq int) Entry {
-		now := t0.Add(time.Duration(r.IntN(100)) * time.Second)
-		e := Entry{
-			Origin: []string{"mx2", "mx3"}[r.IntN(2)],
-			Epoch:  5,
-			Seq:    uint64(seq),
-			Stamp:  StampAt(now),
-			Since:  now.Truncate(time.Second),
-			Until:  now.Truncate(time.Second).Add(time.Hour),
-		}
-		if r.IntN(20) == 0 {
-			e.Kind = OriginClear
-			e.Target = "mx3"
-			return e
-		}
-		e.Prefix, e.Kind = mustPrefix(prefixes[r.IntN(len(prefixes))]), []Kind{Block, Block, Block, Allow, Clear, Disallow}[r.IntN(6)]
-		if e.Kind == Block {
-			e.Cause = []Cause{Dictionary, Manual}[r.IntN(2)]
-			e.Scope = ScopeMX
-		}
+// randomPeerEntry returns an entry of one of two peers for one of a few overlapping prefixes.
+func randomPeerEntry(rng *rand.Rand, seq uint64) Entry {
+	prefixes := []string{
+		"198.51.100.1", "198.51.100.2", "198.51.100.0/24", "203.0.113.9",
+		"2001:db8:1::/64", "2001:db8:1:1::/64", "2001:db8::/32",
+	}
+	kinds := []Kind{Block, Block, Block, Allow, Clear, Disallow}
+
+	created := t0.Add(time.Duration(rng.IntN(100)) * time.Second)
+	origin := []string{"mx2", "mx3"}[rng.IntN(2)]
+	e := createdBy(Entry{Epoch: 5, Seq: seq, Until: created.Add(time.Hour)}, origin, created)
+
+	if rng.IntN(20) == 0 {
+		e.Kind = OriginClear
+		e.Target = "mx3"
 		return e
 	}
-	type result struct {
-		isNew bool
-		err   string
+
+	e.Prefix = mustPrefix(prefixes[rng.IntN(len(prefixes))])
+	e.Kind = kinds[rng.IntN(len(kinds))]
+	if e.Kind == Block {
+		e.Cause = []Cause{Dictionary, Manual}[rng.IntN(2)]
+		e.Scope = ScopeMX
 	}
+	return e
+}
+
+// TestMergeAllMatchesRepeatedMerge compares the results, the Sink, the counts and the persisted entries.
+func TestMergeAllMatchesRepeatedMerge(t *testing.T) {
+	type result struct {
+		IsNew bool
+		Err   string
+	}
+	rng := rand.New(rand.NewPCG(17, 7))
+	now := t0.Add(time.Minute)
+
 	for round := range 200 {
-		list := make([]Entry, 3*mergeBatchSize/2)
-		for i := range list {
-			list[i] = draw(i + 1)
+		entries := make([]Entry, 3*mergeBatchSize/2)
+		for i := range entries {
+			entries[i] = randomPeerEntry(rng, uint64(i+1))
 		}
-		one, oneSink := newTable(t)
-		all, allSink := newTable(t)
-		now := t0.Add(time.Minute)
-		var want, got []result
-		for _, e := range list {
-			isNew, err := one.Merge(e, now)
+
+		single, singleSink := newTable(t)
+		var want []result
+		for _, e := range entries {
+			isNew, err := single.Merge(e, now)
 			want = append(want, result{isNew, fmt.Sprint(err)})
 		}
-		all.MergeAll(list, now, func(i int, isNew bool, err error) {
+
+		batch, batchSink := newTable(t)
+		var got []result
+		batch.MergeAll(entries, now, func(i int, isNew bool, err error) {
 			if i != len(got) {
-				t.Fatalf("entry %d comes after %d", i, len(got))
+				t.Fatalf("round %d: MergeAll reports entry %d, want entry %d next", round, i, len(got))
 			}
 			got = append(got, result{isNew, fmt.Sprint(err)})
 		})
+
 		if !slices.Equal(got, want) {
-			t.Fatalf("round %d: the results differ", round)
+			wantEqual(t, "results of MergeAll", got, want)
 		}
-		if !maps.Equal(allSink.set, oneSink.set) {
-			t.Fatalf("round %d: the Sink has %v, want %v", round, allSink.set, oneSink.set)
+		wantEqual(t, "rules after MergeAll", batchSink.set, singleSink.set)
+		wantEqual(t, "counts after MergeAll", batch.Count(now), single.Count(now))
+
+		gotSaved, wantSaved := batch.Drain(), single.Drain()
+		if len(gotSaved) == 0 || !slices.Equal(gotSaved, wantSaved) {
+			t.Errorf("Drain after MergeAll = %v, want %v and at least one entry", gotSaved, wantSaved)
 		}
-		if a, b := all.Drain(), one.Drain(); len(a) == 0 || !slices.Equal(a, b) {
-			t.Fatalf("round %d: the state file gets %v, want %v", round, a, b)
-		}
-		a, b := all.Count(now), one.Count(now)
-		if fmt.Sprint(a) != fmt.Sprint(b) {
-			t.Fatalf("round %d: %+v, want %+v", round, a, b)
-		}
+
 		for _, name := range []string{"mx2", "mx3"} {
-			opened, _ := all.UnblockedBy(name)
-			if want, _ := one.UnblockedBy(name); opened != want {
-				t.Fatalf("round %d: %s lifted %d blocks, want %d", round, name, opened, want)
-			}
+			gotLifted, _ := batch.UnblockedBy(name)
+			wantLifted, _ := single.UnblockedBy(name)
+			wantEqual(t, "blocks lifted by "+name, gotLifted, wantLifted)
+		}
+		if t.Failed() {
+			t.Fatalf("MergeAll differs from Merge in round %d", round)
 		}
 	}
 }
 
 // threadTime returns the CPU time used by the current thread.
 func threadTime() time.Duration {
-	var t unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &t)
-	return time.Duration(t.Nano())
+	var ts unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts)
+	return time.Duration(ts.Nano())
 }
 
 // BenchmarkLocked merges a burst of 100,000 blocks and measures, in CPU time, how long the table lock is held at a
@@ -121,34 +134,165 @@ func BenchmarkLocked(b *testing.B) {
 		b.Run(fmt.Sprintf("have=%d", have), func(b *testing.B) {
 			runtime.LockOSThread()
 			defer runtime.UnlockOSThread()
-			list := make([]Entry, burst)
-			for i := range list {
-				list[i] = autoBlock("198.51.100.7", Dictionary, time.Hour, t0)
-				list[i].Origin, list[i].Epoch, list[i].Seq, list[i].Prefix = "mx2", 5, uint64(i+1), nthIPv4(have+i)
-				list[i].Stamp = StampAt(t0.Add(time.Duration(i) * time.Millisecond / 2))
+
+			entries := make([]Entry, burst)
+			for i := range entries {
+				e := autoBlock("198.51.100.7", Dictionary, time.Hour, t0)
+				e.Prefix = nthIPv4(have + i)
+				entries[i] = fromPeer(e, "mx2", uint64(i+1), t0.Add(time.Duration(i)*time.Millisecond/2))
 			}
-			var longest, all []time.Duration
-			merge := func(t *Table, list []Entry) { t.MergeAll(list, t0.Add(time.Minute), func(int, bool, error) {}) }
+
+			var longest, p999 []time.Duration
 			for b.Loop() {
 				b.StopTimer()
 				tab := newFilledTable(b, new(discardSink), have)
 				runtime.GC()
-				var each []time.Duration
 				b.StartTimer()
-				for part := range slices.Chunk(list, mergeBatchSize) {
-					began := threadTime()
-					merge(tab, part)
-					each = append(each, threadTime()-began)
+
+				var held []time.Duration
+				for batch := range slices.Chunk(entries, mergeBatchSize) {
+					start := threadTime()
+					tab.MergeAll(batch, t0.Add(time.Minute), func(int, bool, error) {})
+					held = append(held, threadTime()-start)
 				}
-				slices.Sort(each)
-				longest = append(longest, each[len(each)-1])
-				all = append(all, each[len(each)*999/1000])
+
+				slices.Sort(held)
+				longest = append(longest, held[len(held)-1])
+				p999 = append(p999, held[len(held)*999/1000])
 			}
+
+			// Report the median of the runs.
 			slices.Sort(longest)
-			slices.Sort(all)
+			slices.Sort(p999)
 			b.ReportMetric(float64(longest[len(longest)/2].Microseconds()), "longest-µs")
-			b.ReportMetric(float64(all[len(all)/2].Microseconds()), "p99.9-µs")
+			b.ReportMetric(float64(p999[len(p999)/2].Microseconds()), "p99.9-µs")
 			b.ReportMetric(0, "ns/op")
 		})
 	}
+}
+
+// drawShuffled returns the concatenation of the lists in random order.
+func drawShuffled(t *rapid.T, lists ...[]Entry) []Entry {
+	return rapid.Permutation(slices.Concat(lists...)).Draw(t, "order")
+}
+
+// wantSameDecisions checks that two tables treat all probe addresses alike.
+func wantSameDecisions(t *rapid.T, first, second *Table, now time.Time) {
+	t.Helper()
+	effect := func(d Decision) Decision { return Decision{Drop: d.Drop, Scope: d.Scope, Until: d.Until, Rule: d.Rule} }
+
+	for _, addr := range probeAddrs {
+		want := first.Decide(mustPrefix(addr), now)
+		got := second.Decide(mustPrefix(addr), now)
+		if effect(got) != effect(want) {
+			t.Fatalf("Decide(%s) = %+v in the second table, want %+v as in the first", addr, got, want)
+		}
+	}
+}
+
+func TestMergeIsCommutativeAndIdempotent(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		var entries []Entry
+		for i := range rapid.IntRange(1, 20).Draw(t, "n") {
+			e := drawEntry(t, t0)
+			if e.Automatic() {
+				e.Prefix = mustPrefix("198.51.100.1")
+			}
+			e.Origin = rapid.SampledFrom([]string{"mx1", "mx2", "mx3"}).Draw(t, "origin")
+			e.Stamp = StampAt(t0.Add(time.Duration(rapid.IntRange(0, 5).Draw(t, "stamp")) * time.Minute))
+			e.Seq = uint64(i)
+			e.setEpoch(0)
+			entries = append(entries, e)
+		}
+		now := t0.Add(10 * time.Minute)
+
+		inOrder := New(Options{Origin: "me"})
+		inOrder.SetRejectingLists([]uint16{1, 2}, t0)
+		for _, e := range entries {
+			mustMerge(t, inOrder, e, now)
+		}
+
+		// The second table receives each entry twice, and learns of its DNSBLs last.
+		shuffled := New(Options{Origin: "me"})
+		for _, e := range drawShuffled(t, entries, entries) {
+			mustMerge(t, shuffled, e, now)
+		}
+		shuffled.SetRejectingLists([]uint16{1, 2}, t0)
+
+		wantSameDecisions(t, inOrder, shuffled, t0)
+	})
+}
+
+// dumpLogs returns all entries in the replication logs as lines of text, whether or not they are enforced.
+func dumpLogs(tab *Table) (lines []string) {
+	for _, log := range tab.Logs() {
+		if log.Live > 0 {
+			lines = append(lines, fmt.Sprintf("%s/%d live %d top %d", log.Origin, log.Epoch, log.Live, log.Top))
+		}
+		tab.Log(log.Origin, log.Epoch, 1, math.MaxUint64, func(e *Entry) bool {
+			lines = append(lines, fmt.Sprintf("%+v", *e))
+			return true
+		})
+	}
+	return lines
+}
+
+// drawPeerEntry generates a valid entry of one of three peers. A few are OriginClear entries, or are dated after now.
+func drawPeerEntry(t *rapid.T, now time.Time) Entry {
+	origins := rapid.SampledFrom([]string{"mx1", "mx2", "mx3"})
+
+	e := drawEntry(t, t0)
+	isWideIPv6 := e.Prefix.Addr().Is6() && e.Prefix.Bits() < MinAutoBits6
+	if isWideIPv6 || checkWidth(e.Prefix, e.Automatic()) != nil {
+		e.Prefix = mustPrefix("198.51.100.1")
+	}
+	if rapid.IntRange(0, 9).Draw(t, "clears an origin") == 0 {
+		e = Entry{Kind: OriginClear, Target: origins.Draw(t, "target"), Since: t0}
+	}
+
+	e.Origin = origins.Draw(t, "origin")
+	e.setEpoch(uint64(rapid.IntRange(0, 1).Draw(t, "epoch")))
+	e.Stamp = StampAt(t0.Add(time.Duration(rapid.IntRange(0, 5).Draw(t, "stamp")) * time.Minute))
+	if rapid.IntRange(0, 9).Draw(t, "ahead") == 0 {
+		e.Stamp = StampAt(now.Add(time.Duration(rapid.IntRange(2, 5).Draw(t, "by")) * time.Minute))
+	}
+	return e
+}
+
+// TestReplicatedStateConvergesInAnyMergeOrder checks that merging is commutative, associative and idempotent for the
+// whole state, including logs and clocks.
+func TestReplicatedStateConvergesInAnyMergeOrder(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		now := t0.Add(10 * time.Minute)
+		entries := make([]Entry, rapid.IntRange(1, 30).Draw(t, "n"))
+		for i := range entries {
+			entries[i] = drawPeerEntry(t, now)
+			entries[i].Seq = uint64(i + 1)
+		}
+
+		opts := Options{Origin: "me", Budget: Budget{Minute: 3, Live: 5}}
+		inOrder, shuffled := New(opts), New(opts)
+		for _, e := range entries {
+			_, _ = inOrder.Merge(e, now)
+		}
+		for _, e := range drawShuffled(t, entries, entries[:len(entries)/2]) {
+			_, _ = shuffled.Merge(e, now)
+		}
+
+		// Compare before and after the future-dated entries take effect.
+		for _, at := range []time.Time{now, now.Add(6 * time.Minute)} {
+			for range 3 { // repeat so that throttled budget recomputations finish
+				inOrder.Expire(at)
+				shuffled.Expire(at)
+				at = at.Add(time.Second)
+			}
+
+			wantEqual(t, "logs after merging in another order", dumpLogs(shuffled), dumpLogs(inOrder))
+			wantSameDecisions(t, inOrder, shuffled, at)
+			for id, origin := range inOrder.origins.origins {
+				stored := inOrder.records.budgetedBlocks(uint16(id))
+				wantEqual(t, "blocks in the budget of "+origin.name, origin.budget.blockCount, len(stored))
+			}
+		}
+	})
 }

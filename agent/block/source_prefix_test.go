@@ -6,20 +6,23 @@ import (
 )
 
 func TestSourceOfGroupsIPv6ByPrefix(t *testing.T) {
-	for a, want := range map[string]string{
-		"192.0.2.7":           "192.0.2.7/32",
-		"::ffff:192.0.2.7":    "192.0.2.7/32",
-		"2001:db8:1:2:3:4::5": "2001:db8:1:2::/64",
-		"fe80::1%eth0":        "fe80::/64",
+	for _, tt := range []struct {
+		addr  string
+		bits6 int
+		want  string
+	}{
+		{"192.0.2.7", SourceBits6, "192.0.2.7/32"},
+		{"::ffff:192.0.2.7", SourceBits6, "192.0.2.7/32"},
+		{"2001:db8:1:2:3:4::5", SourceBits6, "2001:db8:1:2::/64"},
+		{"fe80::1%eth0", SourceBits6, "fe80::/64"},
+		{"2001:db8:1:2::3", 56, "2001:db8:1::/56"},
 	} {
-		if got := SourceOf(netip.MustParseAddr(a), SourceBits6); got.String() != want {
-			t.Errorf("%s counts as %s, want %s", a, got, want)
+		if got := SourceOf(netip.MustParseAddr(tt.addr), tt.bits6); got.String() != tt.want {
+			t.Errorf("SourceOf(%s, %d) = %s, want %s", tt.addr, tt.bits6, got, tt.want)
 		}
 	}
-	if got := SourceOf(netip.MustParseAddr("2001:db8:1:2::3"), 56); got != netip.MustParsePrefix("2001:db8:1::/56") {
-		t.Errorf("with /56: %s", got)
-	}
+
 	if got := SourceOf(netip.Addr{}, SourceBits6); got.IsValid() {
-		t.Errorf("the zero address counts as %s", got)
+		t.Errorf("SourceOf of the zero address = %s, want an invalid prefix", got)
 	}
 }

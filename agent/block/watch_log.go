@@ -49,8 +49,8 @@ func (cl *changeLog) canResumeAt(pos watchCursor) bool {
 	return pos.sessionID == cl.sessionID && pos.seq <= cl.lastSeq && cl.lastSeq-pos.seq <= uint64(len(cl.recent))
 }
 
-// trackRecord queues a pending change for the prefix of rec. It must be called when rec takes effect, and just before rec
-// stops being in effect.
+// trackRecord queues a pending change for the prefix of rec. It must be called when rec takes effect, and just before
+// rec stops being in effect.
 func (cl *changeLog) trackRecord(rec *record, inEffect bool) {
 	gracePeriodEnded := rec.kind == Clear && !inEffect
 	if cl.lastPolled == 0 || gracePeriodEnded || rec.kind == Disallow {

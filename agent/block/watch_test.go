@@ -2,10 +2,9 @@ package block
 
 import (
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"net/netip"
-	"slices"
+	"strings"
 	"testing"
 	"time"
 )
@@ -19,13 +18,14 @@ type watchClient struct {
 	resets int // number of WatchAll changes received
 }
 
-func (wc *watchClient) readAll(t *Table, limit int, now time.Time) {
-	for wc.readBatch(t, limit, now) {
+func (wc *watchClient) readAll(tab *Table, limit int, now time.Time) {
+	for wc.readBatch(tab, limit, now) {
 	}
 }
 
-func (wc *watchClient) readBatch(t *Table, limit int, now time.Time) (more bool) {
-	list, place, _ := t.Watch(wc.cursor, limit, now)
+// readBatch calls Watch once, and reports whether the cursor has advanced.
+func (wc *watchClient) readBatch(tab *Table, limit int, now time.Time) (more bool) {
+	list, next, _ := tab.Watch(wc.cursor, limit, now)
 	for _, c := range list {
 		line := string(c.What)
 		switch c.What {
@@ -44,19 +44,21 @@ func (wc *watchClient) readBatch(t *Table, limit int, now time.Time) (more bool)
 		}
 		wc.lines = append(wc.lines, line)
 	}
-	more = place != wc.cursor
-	wc.cursor = place
+
+	more = next != wc.cursor
+	wc.cursor = next
 	return more
 }
 
-// blockedScope returns the ports that a firewall fed by this client would close to a. An allow overrides the blocks
+// blockedScope returns the ports that a firewall fed by this client would close to addr. An allow overrides the blocks
 // that enclose it.
-func (wc *watchClient) blockedScope(a netip.Addr, now time.Time) Scope {
+func (wc *watchClient) blockedScope(addr netip.Addr, now time.Time) Scope {
 	closed := ScopeNone
 	for bits := range 33 {
-		p, _ := a.Prefix(bits)
+		p, _ := addr.Prefix(bits)
 		switch c := wc.state[p]; {
 		case !c.Entry.Until.IsZero() && !c.Entry.Until.After(now):
+			// The entry has expired.
 		case c.What == WatchAllow:
 			closed = ScopeNone
 		case c.What == WatchBlock:
@@ -67,136 +69,175 @@ func (wc *watchClient) blockedScope(a netip.Addr, now time.Time) Scope {
 }
 
 func TestWatchReportsEachKindOfChange(t *testing.T) {
-	x := New(Options{Origin: "mx1"})
-	f := &watchClient{}
+	tab := New(Options{Origin: "mx1"})
+	client := &watchClient{}
 	now := t0
-	do := func(want string, what func()) {
+	wantChanges := func(want string) {
 		t.Helper()
-		what()
-		x.Expire(now)
-		f.lines = nil
-		f.readAll(x, 100, now)
-		if got := fmt.Sprint(f.lines); got != "["+want+"]" {
-			t.Errorf("got %s, want [%s]", got, want)
+		tab.Expire(now)
+		client.lines = nil
+		client.readAll(tab, 100, now)
+		if got := strings.Join(client.lines, " "); got != want {
+			t.Errorf("the watcher received %q, want %q", got, want)
 		}
 	}
-	must := func(e Entry) func() {
-		return func() {
-			t.Helper()
-			if _, err := x.Apply(e, now); err != nil {
-				t.Fatal(err)
-			}
-		}
+	unblock := func(p string) {
+		t.Helper()
+		mustApply(t, tab, manualUnblock(p, now.Add(time.Hour)), now)
 	}
-	clear := func(p string) Entry { return Entry{Prefix: mustPrefix(p), Kind: Clear, Until: now.Add(time.Hour)} }
-	must(autoBlock("198.18.0.9", Dictionary, 2*time.Minute, now))()
-	do("all block 198.18.0.9/32 now", func() {})
-	do("", func() {})
-	do("block 198.18.0.1/32 now", must(autoBlock("198.18.0.1", Dictionary, time.Hour, now)))
-	do("block 198.18.0.1/32 now", must(autoBlock("198.18.0.1", Dictionary, 2*time.Hour, now))) // extends the block
-	do("clear 198.18.0.1/32 now", must(clear("198.18.0.1")))
-	do("clear 198.18.0.2/32 now", must(clear("198.18.0.2"))) // unblocks an unblocked address
-	do("clear 198.18.0.9/32 now", func() { now = now.Add(3 * time.Minute) })
-	do("block 198.18.1.0/24 now", must(manualBlock("198.18.1.0/24", time.Time{})))
-	do("allow 198.18.1.7/32 now", must(clear("198.18.1.7"))) // creates an exception inside the /24 block
-	do("allow 198.18.1.8/32 now", must(Entry{Prefix: mustPrefix("198.18.1.8"), Kind: Allow}))
-	do("clear 198.18.1.0/24 clear 198.18.1.7/32 now", must(clear("198.18.1.0/24")))
-	do("clear 198.18.1.8/32 now", must(Entry{Prefix: mustPrefix("198.18.1.8"), Kind: Disallow}))
-	do("feed drop 2 now", func() {
-		var l Prefixes
-		l.Add(mustPrefix("198.18.8.0/24"))
-		l.Add(mustPrefix("198.18.9.0/24"))
-		if _, err := x.SetFeed(FeedList{Name: "drop", List: l}, now); err != nil {
-			t.Fatal(err)
-		}
-	})
-	do("feed drop 0 now", func() {
-		if _, err := x.RemoveFeed("drop", now); err != nil {
-			t.Fatal(err)
-		}
-	})
-	_, _, more := x.Watch(f.cursor, 100, now)
-	must(autoBlock("198.18.0.5", Dictionary, time.Hour, now))()
+
+	// A new watcher receives a snapshot, and then nothing.
+	mustApply(t, tab, autoBlock("198.18.0.9", Dictionary, 2*time.Minute, now), now)
+	wantChanges("all block 198.18.0.9/32 now")
+	wantChanges("")
+
+	// A block is added, extended and cancelled.
+	mustApply(t, tab, autoBlock("198.18.0.1", Dictionary, time.Hour, now), now)
+	wantChanges("block 198.18.0.1/32 now")
+	mustApply(t, tab, autoBlock("198.18.0.1", Dictionary, 2*time.Hour, now), now)
+	wantChanges("block 198.18.0.1/32 now")
+	unblock("198.18.0.1")
+	wantChanges("clear 198.18.0.1/32 now")
+
+	// An address without a block is unblocked, and the first block expires.
+	unblock("198.18.0.2")
+	wantChanges("clear 198.18.0.2/32 now")
+	now = now.Add(3 * time.Minute)
+	wantChanges("clear 198.18.0.9/32 now")
+
+	// An unblock and an allow create exceptions inside a network.
+	mustApply(t, tab, manualBlock("198.18.1.0/24", forever), now)
+	wantChanges("block 198.18.1.0/24 now")
+	unblock("198.18.1.7")
+	wantChanges("allow 198.18.1.7/32 now")
+	mustApply(t, tab, Entry{Prefix: mustPrefix("198.18.1.8"), Kind: Allow}, now)
+	wantChanges("allow 198.18.1.8/32 now")
+
+	// The first exception ends with the block around it, and the second with its allow.
+	unblock("198.18.1.0/24")
+	wantChanges("clear 198.18.1.0/24 clear 198.18.1.7/32 now")
+	mustApply(t, tab, Entry{Prefix: mustPrefix("198.18.1.8"), Kind: Disallow}, now)
+	wantChanges("clear 198.18.1.8/32 now")
+
+	// A feed is loaded and removed.
+	feed := FeedList{Name: "drop"}
+	mustAdd(t, &feed.List, mustPrefix("198.18.8.0/24"))
+	mustAdd(t, &feed.List, mustPrefix("198.18.9.0/24"))
+	mustSetFeed(t, tab, feed, now)
+	wantChanges("feed drop 2 now")
+	if _, err := tab.RemoveFeed("drop", now); err != nil {
+		t.Fatal(err)
+	}
+	wantChanges("feed drop 0 now")
+
+	// A change wakes a waiting watcher.
+	_, _, more := tab.Watch(client.cursor, 100, now)
+	mustApply(t, tab, autoBlock("198.18.0.5", Dictionary, time.Hour, now), now)
+	wantWoken(t, more)
+
+	// After the idle timeout, the watcher starts over.
+	now = now.Add(2 * time.Hour)
+	wantChanges("all now")
+}
+
+// wantWoken checks that a channel from Watch has been closed.
+func wantWoken(t *testing.T, more <-chan struct{}) {
+	t.Helper()
 	select {
 	case <-more:
 	default:
-		t.Error("the watcher was not woken by a new block")
+		t.Error("the watcher is still waiting, want it woken by the change")
 	}
-	now = now.Add(2 * time.Hour) // exceed the idle timeout
-	do("all now", func() {})
+}
+
+// wantStartOver checks that Watch does not resume at the given cursor.
+func wantStartOver(t *testing.T, tab *Table, cursor string) {
+	t.Helper()
+	if list, _, _ := tab.Watch(cursor, 10, t0); len(list) == 0 || list[0].What != WatchAll {
+		t.Errorf("Watch(%q) = %+v, want WatchAll first", cursor, list)
+	}
+}
+
+// makeRandomChange changes tab within 198.18.0.0/22, or lets time pass, and returns the new time. It ignores errors,
+// because the table rejects some of the entries. seq is the sequence number for an entry of a peer.
+func makeRandomChange(rng *rand.Rand, tab *Table, seq uint64, now time.Time) time.Time {
+	randomPrefix := func() netip.Prefix {
+		addr := netip.AddrFrom4([4]byte{198, 18, byte(rng.IntN(3)), byte(rng.IntN(6))})
+		lengths := []int{32, 32, 32, 32, 30, 24, 22}
+		return netip.PrefixFrom(addr, lengths[rng.IntN(len(lengths))]).Masked()
+	}
+	p := randomPrefix()
+	end := now.Add(time.Duration(rng.IntN(3600)) * time.Second)
+	block := func(cause Cause) Entry {
+		return Entry{Prefix: p, Kind: Block, Cause: cause, Scope: cause.Scope(), Until: end}
+	}
+
+	switch rng.IntN(12) {
+	case 0, 1, 2, 3:
+		_, _ = tab.Apply(block(Dictionary), now)
+	case 4:
+		_, _ = tab.Apply(block(AuthBrute), now)
+	case 5:
+		_, _ = tab.Apply(block(Manual), now)
+	case 6:
+		_, _ = tab.Apply(Entry{Prefix: p, Kind: Clear, Until: end}, now)
+	case 7:
+		_, _ = tab.Apply(Entry{Prefix: p, Kind: Allow, Until: end}, now)
+	case 8:
+		_, _ = tab.Apply(Entry{Prefix: p, Kind: Disallow}, now)
+	case 9:
+		_ = tab.SetNever([]Never{
+			{Prefix: p, Rule: "config", Config: true},
+			{Prefix: randomPrefix(), Rule: "spf:example.org", Sender: true},
+		}, now)
+	case 10:
+		e := createdBy(block(Dictionary), "mx2", now)
+		e.Seq = seq
+		_, _ = tab.Merge(e, now)
+	case 11:
+		now = now.Add(time.Duration(rng.IntN(600)) * time.Second)
+		tab.Expire(now)
+	}
+	return now
 }
 
 // TestWatcherStateMatchesKernel applies random changes while a watcher reads slowly. The watcher must end up with all
 // active blocks, and a firewall that it feeds must pass the same addresses as the kernel.
 func TestWatcherStateMatchesKernel(t *testing.T) {
 	for seed := range uint64(40) {
-		r := rand.New(rand.NewPCG(seed, 1))
-		s := newFakeSink()
+		rng := rand.New(rand.NewPCG(seed, 1))
+		sink := newFakeSink()
+		tab := New(Options{Origin: "mx1", Sink: sink})
+		client := &watchClient{}
+
 		now := t0
-		x := New(Options{Origin: "mx1", Sink: s})
-		f := &watchClient{}
-		prefix := func() netip.Prefix {
-			a := netip.AddrFrom4([4]byte{198, 18, byte(r.IntN(3)), byte(r.IntN(6))})
-			p, _ := a.Prefix([]int{32, 32, 32, 32, 30, 24, 22}[r.IntN(7)])
-			return p
-		}
-		for step := range 400 {
-			p := prefix()
-			switch end := now.Add(time.Duration(r.IntN(3600)) * time.Second); r.IntN(12) {
-			case 0, 1, 2, 3:
-				_, _ = x.Apply(Entry{Prefix: p, Kind: Block, Cause: Dictionary, Scope: ScopeMX, Until: end}, now)
-			case 4:
-				_, _ = x.Apply(Entry{Prefix: p, Kind: Block, Cause: AuthBrute, Scope: ScopeAll, Until: end}, now)
-			case 5:
-				_, _ = x.Apply(Entry{Prefix: p, Kind: Block, Cause: Manual, Scope: ScopeAll, Until: end}, now)
-			case 6:
-				_, _ = x.Apply(Entry{Prefix: p, Kind: Clear, Until: end}, now)
-			case 7:
-				_, _ = x.Apply(Entry{Prefix: p, Kind: Allow, Until: end}, now)
-			case 8:
-				_, _ = x.Apply(Entry{Prefix: p, Kind: Disallow}, now)
-			case 9:
-				_ = x.SetNever([]Never{{Prefix: p, Rule: "config", Config: true}, {Prefix: prefix(), Rule: "spf:example.org", Sender: true}}, now)
-			case 10:
-				_, _ = x.Merge(Entry{
-					Origin: "mx2",
-					Prefix: p,
-					Kind:   Block,
-					Cause:  Dictionary,
-					Scope:  ScopeMX,
-					Since:  now,
-					Until:  end,
-					Stamp:  StampAt(now),
-					Seq:    uint64(step + 1),
-				}, now)
-			case 11:
-				now = now.Add(time.Duration(r.IntN(600)) * time.Second)
-				x.Expire(now)
-			}
-			if r.IntN(10) == 0 {
-				f.readBatch(x, 1+r.IntN(20), now) // read only some of the pending changes
+		for step := range uint64(400) {
+			now = makeRandomChange(rng, tab, step+1, now)
+			if rng.IntN(10) == 0 {
+				client.readBatch(tab, 1+rng.IntN(20), now) // read only some of the pending changes
 			}
 		}
-		x.Expire(now)
-		f.readAll(x, 7, now)
+		tab.Expire(now)
+		client.readAll(tab, 7, now)
+
 		want := map[netip.Prefix]bool{}
-		list, _ := x.List(Query{}, now)
-		for _, e := range list {
-			want[e.Prefix] = true
+		rows, _ := tab.List(Query{}, now)
+		for _, row := range rows {
+			want[row.Prefix] = true
 		}
 		got := map[netip.Prefix]bool{}
-		for p, c := range f.state {
-			if c.What == WatchBlock {
+		for p, change := range client.state {
+			if change.What == WatchBlock {
 				got[p] = true
 			}
 		}
-		if !maps.Equal(got, want) {
-			t.Errorf("seed %d: the watcher has %v, want %v", seed, slices.Collect(maps.Keys(got)), slices.Collect(maps.Keys(want)))
-		}
+		wantEqual(t, fmt.Sprintf("seed %d: blocks of the watcher", seed), got, want)
+
 		for i := range 3 * 256 {
-			a := netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
-			if got, want := f.blockedScope(a, now), s.scope(a, now); got != want {
-				t.Errorf("seed %d: a firewall closes %s to %s, and the kernel %s; %+v", seed, got, a, want, x.Decide(mustPrefix(a.String()), now))
+			p := nthIPv4(i)
+			if got, want := client.blockedScope(p.Addr(), now), sink.scope(p.Addr(), now); got != want {
+				t.Errorf("seed %d: a firewall closes %s to %s, want %s like the kernel; decision %+v",
+					seed, got, p, want, tab.Decide(p, now))
 				break
 			}
 		}
@@ -204,72 +245,66 @@ func TestWatcherStateMatchesKernel(t *testing.T) {
 }
 
 func TestLaggingWatcherRestartsFromSnapshot(t *testing.T) {
-	x := New(Options{Origin: "mx1"})
-	f := &watchClient{}
-	f.readAll(x, 100, t0)
-	block := func(i int) {
-		p := netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}), 32)
-		if _, err := x.Apply(Entry{Prefix: p, Kind: Block, Cause: Dictionary, Scope: ScopeMX, Until: t0.Add(time.Hour)}, t0); err != nil {
-			t.Fatal(err)
+	tab := New(Options{Origin: "mx1"})
+	client := &watchClient{}
+	client.readAll(tab, 100, t0)
+
+	blocked := 0
+	addBlocks := func(n int) {
+		e := autoBlock("198.18.0.0", Dictionary, time.Hour, t0)
+		for range n {
+			e.Prefix = nthIPv4(blocked)
+			mustApply(t, tab, e, t0)
+			blocked++
 		}
 	}
-	for i := range minRetainedChanges {
-		block(i)
-	}
-	f.readAll(x, 1000, t0)
-	if f.resets != 1 || len(f.state) != minRetainedChanges {
-		t.Errorf("the watcher was reset %d times and has %d blocks", f.resets, len(f.state))
-	}
-	for i := range 2*minRetainedChanges + 1 {
-		block(minRetainedChanges + i)
-	}
-	f.readAll(x, 1000, t0)
-	if f.resets != 2 || len(f.state) != 3*minRetainedChanges+1 {
-		t.Errorf("the watcher was reset %d times and has %d blocks", f.resets, len(f.state))
-	}
-	for _, place := range []string{"x", "1.1", f.cursor + ".1.1", "1..", f.cursor + "0", "-1.1", ""} {
-		if list, _, _ := x.Watch(place, 1, t0); len(list) == 0 || list[0].What != WatchAll {
-			t.Errorf("%q was accepted as a cursor", place)
-		}
+
+	// The table retains this many changes.
+	addBlocks(minRetainedChanges)
+	client.readAll(tab, 1000, t0)
+	wantEqual(t, "snapshots received", client.resets, 1)
+	wantEqual(t, "blocks of the watcher", len(client.state), blocked)
+
+	// It does not retain more than twice as many.
+	addBlocks(2*minRetainedChanges + 1)
+	client.readAll(tab, 1000, t0)
+	wantEqual(t, "snapshots received", client.resets, 2)
+	wantEqual(t, "blocks of the watcher", len(client.state), blocked)
+
+	for _, invalid := range []string{"x", "1.1", client.cursor + ".1.1", "1..", client.cursor + "0", "-1.1", ""} {
+		wantStartOver(t, tab, invalid)
 	}
 }
 
 func TestPausedWatchReportsEmptySet(t *testing.T) {
-	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
-	table := New(Options{Origin: "mx1"})
-	f := &watchClient{}
-	block := func(p string) {
+	tab := New(Options{Origin: "mx1"})
+	client := &watchClient{}
+	client.readAll(tab, 10, t0)
+
+	// wantBlocksAfter makes a change while the client is waiting.
+	wantBlocksAfter := func(want int, change func()) {
 		t.Helper()
-		if _, err := table.Apply(Entry{Prefix: netip.MustParsePrefix(p), Kind: Block, Cause: Manual, Scope: ScopeAll}, now); err != nil {
-			t.Fatal(err)
+		_, _, more := tab.Watch(client.cursor, 10, t0)
+		change()
+		wantWoken(t, more)
+
+		client.readAll(tab, 10, t0)
+		if len(client.state) != want {
+			t.Errorf("the watcher has %d blocks, want %d: %q", len(client.state), want, client.lines)
 		}
 	}
-	// change calls do while the client is waiting, and checks that the client is woken and then has want blocks.
-	change := func(want int, do func()) {
-		t.Helper()
-		_, _, more := table.Watch(f.cursor, 10, now)
-		do()
-		select {
-		case <-more:
-		default:
-			t.Error("the watcher was not woken")
-		}
-		f.readAll(table, 10, now)
-		if len(f.state) != want {
-			t.Errorf("the watcher has %d blocks, want %d: %q", len(f.state), want, f.lines)
-		}
-	}
-	f.readAll(table, 10, now)
-	change(1, func() { block("192.0.2.1/32") })
-	beforePause := f.cursor
-	change(0, func() { table.PauseWatch(true) })
-	block("192.0.2.2/32")
-	table.PauseWatch(true)
-	if list, _, _ := table.Watch(f.cursor, 10, now); len(list) > 0 {
-		t.Errorf("changes while paused: %+v", list)
-	}
-	change(2, func() { table.PauseWatch(false) })
-	if list, _, _ := table.Watch(beforePause, 10, now); len(list) == 0 || list[0].What != WatchAll {
-		t.Errorf("a watcher that missed the pause does not get the full set: %+v", list)
-	}
+
+	wantBlocksAfter(1, func() { mustApply(t, tab, manualBlock("192.0.2.1", forever), t0) })
+	beforePause := client.cursor
+	wantBlocksAfter(0, func() { tab.PauseWatch(true) })
+
+	// Neither a block nor a second pause is reported.
+	mustApply(t, tab, manualBlock("192.0.2.2", forever), t0)
+	tab.PauseWatch(true)
+	changes, _, _ := tab.Watch(client.cursor, 10, t0)
+	wantEqual(t, "changes while paused", changes, nil)
+
+	// All blocks are reported afterwards, also to a watcher that missed the pause.
+	wantBlocksAfter(2, func() { tab.PauseWatch(false) })
+	wantStartOver(t, tab, beforePause)
 }

@@ -1,0 +1,74 @@
+package block
+
+import (
+	"testing"
+	"time"
+)
+
+func TestExpireWaitsWhileClockLagsTimestamps(t *testing.T) {
+	tab, _ := newTable(t)
+	longAgo := t0.Add(-48 * time.Hour)
+	current := createdBy(autoBlock("198.51.100.7", Dictionary, time.Hour, t0), "mx1", t0)
+	expired := createdBy(autoBlock("198.51.100.8", Dictionary, time.Second, longAgo), "mx1", longAgo)
+	mustLoad(t, tab, current, expired)
+
+	wantEqual(t, "entries removed while the clock lags", tab.Expire(t0.Add(-time.Hour)), 0)
+	wantEqual(t, "entries removed once it has caught up", tab.Expire(t0.Add(time.Second)), 1)
+}
+
+func TestUnblockRecordIsRetainedWhileItCancelsBlock(t *testing.T) {
+	tab, _ := newTable(t)
+	mustMerge(t, tab, createdBy(manualBlock("198.51.100.0/24", forever), "mx2", t0), t0)
+	mustApply(t, tab, manualUnblock("198.51.100.7", t0.Add(time.Hour)), t0.Add(time.Second))
+	mustApply(t, tab, manualUnblock("203.0.113.7", t0.Add(time.Hour)), t0.Add(time.Second))
+
+	now := t0.Add(60 * 24 * time.Hour)
+	wantEqual(t, "unblock records removed below the retention limit", tab.Expire(now), 0)
+
+	// Above the limit, only the record that cancels nothing is removed.
+	tab.maxRetainedManual = 1
+	tab.store.nextSweep.schedule(1) // force a sweep
+	now = now.Add(25 * time.Hour)
+	wantEqual(t, "unblock records removed above the retention limit", tab.Expire(now), 1)
+	wantDecidedScope(t, tab, "198.51.100.7", now, ScopeNone)
+}
+
+// TestExpireUpdatesSinkEvenIfCountRanFirst lets Count or a merged unblock notice an expired block before Expire does.
+// The Sink must still receive the narrower blocks that now take effect.
+func TestExpireUpdatesSinkEvenIfCountRanFirst(t *testing.T) {
+	now := t0.Add(80 * time.Second)
+	peerUnblock := fromPeer(manualUnblock("203.0.113.1", now.Add(time.Hour)), "mx2", 1, now)
+
+	for name, noticeExpiry := range map[string]func(*testing.T, *Table){
+		"count": func(_ *testing.T, tab *Table) { tab.Count(now) },
+		"merge": func(t *testing.T, tab *Table) { mustMerge(t, tab, peerUnblock, now) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			sink := newFakeSink()
+			tab := New(Options{Origin: "mx1", Sink: sink})
+			mustApply(t, tab, autoBlock("198.51.100.0/24", Dictionary, time.Hour, t0), t0)
+			mustApply(t, tab, manualBlock("198.51.0.0/16", t0.Add(time.Minute)), t0)
+			tab.Expire(t0)
+			tab.Count(t0)
+
+			noticeExpiry(t, tab)
+			tab.Expire(now)
+
+			wantScope(t, sink, "198.51.100.7", now, ScopeMX)
+		})
+	}
+}
+
+func TestExpireLimitsRemovalsPerCall(t *testing.T) {
+	if testing.Short() {
+		t.Skip("short")
+	}
+	tab := newFilledTable(t, nil, maxExpirePerCall+10)
+	end := t0.Add(7 * 24 * time.Hour)
+
+	for i, want := range []int{maxExpirePerCall, 10, 0} {
+		if got := tab.Expire(end); got != want {
+			t.Errorf("call %d of Expire removed %d entries, want %d", i+1, got, want)
+		}
+	}
+}
