@@ -31,31 +31,37 @@ const noArgument = "\n"
 // actionWords holds the actions of Postfix's access(5) and postscreen_access_list, those of Sendmail's access_db, and
 // their usual names in other tables. As in access(5), DEFER rejects and DISCARD does not.
 var actionWords = func() map[string]actionWord {
-	m := map[string]actionWord{}
-	for words, w := range map[string]actionWord{
-		"reject defer":       {action: reject, mta: true},
-		"ok permit":          {action: permit, mta: true},
-		"relay":              {action: permit, mta: true, common: true, arg: noArgument},
-		"dunno discard warn": {action: neutral, mta: true},
-		"skip":               {action: neutral, mta: true, arg: noArgument},
-		"hold info sleep":    {action: neutral, mta: true, common: true},
-		"filter prepend":     {action: neutral, mta: true, common: true, arg: ":"},
-		"bcc redirect":       {action: neutral, mta: true, common: true, arg: "@"},
-
-		"block blocked ban banned deny denied drop rejected blacklist blacklisted blocklist denylist": {action: reject},
-		"allow allowed permitted whitelist whitelisted allowlist allowlisted trusted exempt":          {action: permit},
-		"accept accepted pass trust white":                                            {action: permit, arg: noArgument},
-		"ignore ignored bypass except exception exclude excluded greylist quarantine": {action: neutral, arg: noArgument},
-		"captcha challenge throttle simulated expired inactive disabled clear":        {action: inactive, arg: noArgument},
-		"deleted removed delisted unban unbanned unblock unblocked":                   {action: inactive},
-		"log monitor watch alert":                                                     {action: inactive, common: true, arg: noArgument},
-		"active enabled listed":                                                       {action: noAction, arg: noArgument},
-	} {
-		for word := range strings.FieldsSeq(words) {
-			m[word] = w
+	words := map[string]actionWord{}
+	add := func(meaning actionWord, names string) {
+		for name := range strings.FieldsSeq(names) {
+			words[name] = meaning
 		}
 	}
-	return m
+
+	// Access maps.
+	add(actionWord{action: reject, mta: true}, "reject defer")
+	add(actionWord{action: permit, mta: true}, "ok permit")
+	add(actionWord{action: permit, mta: true, common: true, arg: noArgument}, "relay")
+	add(actionWord{action: neutral, mta: true}, "dunno discard warn")
+	add(actionWord{action: neutral, mta: true, arg: noArgument}, "skip")
+	add(actionWord{action: neutral, mta: true, common: true}, "hold info sleep")
+	add(actionWord{action: neutral, mta: true, common: true, arg: ":"}, "filter prepend")
+	add(actionWord{action: neutral, mta: true, common: true, arg: "@"}, "bcc redirect")
+
+	// Other tables.
+	add(actionWord{action: reject},
+		"block blocked ban banned deny denied drop rejected blacklist blacklisted blocklist denylist")
+	add(actionWord{action: permit},
+		"allow allowed permitted whitelist whitelisted allowlist allowlisted trusted exempt")
+	add(actionWord{action: permit, arg: noArgument}, "accept accepted pass trust white")
+	add(actionWord{action: neutral, arg: noArgument},
+		"ignore ignored bypass except exception exclude excluded greylist quarantine")
+	add(actionWord{action: inactive}, "deleted removed delisted unban unbanned unblock unblocked")
+	add(actionWord{action: inactive, arg: noArgument},
+		"captcha challenge throttle simulated expired inactive disabled clear")
+	add(actionWord{action: inactive, common: true, arg: noArgument}, "log monitor watch alert")
+	add(actionWord{action: noAction, arg: noArgument}, "active enabled listed")
+	return words
 }()
 
 // restrictionPrefixes start the names of Postfix's restrictions. Whether these reject depends on more than the address.
@@ -84,38 +90,51 @@ func parseLabel(text string) label {
 	word, arg := cutWord(strings.Trim(text, ` "'()-=:`))
 	arg = strings.TrimSpace(arg)
 	name := strings.ToLower(word)
-	w, known := actionWords[name]
+
+	// Some actions of access maps are recognized by their form.
 	tag, _, tagged := strings.Cut(word, ":")
+	isRestriction := slices.ContainsFunc(restrictionPrefixes, func(p string) bool { return strings.HasPrefix(name, p) })
 	switch {
 	case tagged && tag == "ERROR": // Sendmail
-		return label{reject, certain, true}
-	case tagged && (tag == "QUARANTINE" || tag == "DISCARD"),
-		slices.ContainsFunc(restrictionPrefixes, func(p string) bool { return strings.HasPrefix(name, p) }):
-		return label{neutral, certain, true}
-	case len(word) == 3 && (word[0] == '4' || word[0] == '5') && isNumber(word) && arg != "":
-		return label{reject, replyCode, true}
-	case !known:
+		return label{action: reject, certainty: certain, mta: true}
+	case tagged && tag == "QUARANTINE", tagged && tag == "DISCARD", isRestriction:
+		return label{action: neutral, certainty: certain, mta: true}
+	case isErrorCode(word) && arg != "":
+		return label{action: reject, certainty: replyCode, mta: true}
+	}
+
+	meaning, known := actionWords[name]
+	if !known {
 		return label{}
 	}
-	l := label{w.action, possible, w.mta}
-	upper := w.mta && word == strings.ToUpper(word)
+
+	isUpperCaseAction := meaning.mta && word == strings.ToUpper(word)
+	argFits := arg == "" || strings.Contains(arg, meaning.arg)
+	expectsArg := meaning.arg != "" || (meaning.mta && meaning.action == reject)
+
+	l := label{action: meaning.action, certainty: possible, mta: meaning.mta}
 	switch {
-	case arg != "" && !strings.Contains(arg, w.arg):
-		if !upper {
-			return label{}
-		}
-	case upper, arg == "" && !w.common, arg != "" && (w.arg != "" || w.mta && w.action == reject):
+	case !argFits && !isUpperCaseAction:
+		return label{}
+	case !argFits:
+	// The word is written like an action, but the text after it is not its argument.
+	case isUpperCaseAction, arg == "" && !meaning.common, arg != "" && expectsArg:
 		l.certainty = certain
-	case arg != "" && (w.action == permit || name == "dunno"):
+	case arg != "" && meaning.action == permit, arg != "" && name == "dunno":
 		l.certainty = probable
 	}
 	return l
 }
 
+// isErrorCode reports whether word is an SMTP reply code from 400 to 599.
+func isErrorCode(word string) bool {
+	return len(word) == 3 && isNumber(word) && strings.ContainsAny(word[:1], "45")
+}
+
 // actionOfWord returns the action that word names, or noAction if it may be a remark.
 func actionOfWord(word string) action {
-	if w := actionWords[strings.ToLower(word)]; !w.common {
-		return w.action
+	if meaning := actionWords[strings.ToLower(word)]; !meaning.common {
+		return meaning.action
 	}
 	return noAction
 }
@@ -125,9 +144,11 @@ func isNumber(s string) bool { return s != "" && strings.Trim(s, "0123456789") =
 // These patterns match the names of ipsets, JSON fields and columns that say what their entries are for.
 var (
 	inactiveName = regexp.MustCompile(`(^|[^a-z])(deleted|removed|expired|disabled|simulated|unban|unblock)`)
-	rejectName   = regexp.MustCompile(`blacklist|blocklist|(^|[^a-z])(black|block|deny|denied|drop|reject|ban(s|ned|list)?($|[^a-z]))`)
-	permitName   = regexp.MustCompile(`whitelist|allowlist|(^|[^a-z])((not?|never|dont)[-_]?(block|ban)|white|allow|trust|permit|ignore|exempt|except|exclu|safe|wl($|[^a-z]))`)
-	negatedName  = regexp.MustCompile(`(not?|dis|un|non)[-_]?(allow|trust|permit|white)`)
+	rejectName   = regexp.MustCompile(`blacklist|blocklist|` +
+		`(^|[^a-z])(black|block|deny|denied|drop|reject|ban(s|ned|list)?($|[^a-z]))`)
+	permitName = regexp.MustCompile(`whitelist|allowlist|(^|[^a-z])((not?|never|dont)[-_]?(block|ban)|` +
+		`white|allow|trust|permit|ignore|exempt|except|exclu|safe|wl($|[^a-z]))`)
+	negatedName = regexp.MustCompile(`(not?|dis|un|non)[-_]?(allow|trust|permit|white)`)
 )
 
 // actionOfName returns the action that a name such as "whitelist" or "perm_bans" implies.
@@ -149,37 +170,43 @@ func actionOfName(name string) action {
 // actionOfFlag returns the action that a Boolean column or JSON field implies, such as "whitelisted: true" or
 // "enabled: no". It returns noAction for other fields.
 func actionOfFlag(name, value string) action {
-	var set bool
+	var isTrue bool
 	switch strings.ToLower(value) {
 	case "true", "yes", "y", "1":
-		set = true
+		isTrue = true
 	case "false", "no", "n", "0":
 	default:
 		return noAction
 	}
+
 	name = strings.ToLower(name)
-	w, known := actionWords[strings.TrimLeft(strings.TrimPrefix(name, "is"), "_")]
+	meaning, known := actionWords[strings.TrimLeft(strings.TrimPrefix(name, "is"), "_")]
 	switch {
-	case name == "queued_for_unban" && set: // mailcow
+	case name == "queued_for_unban" && isTrue: // mailcow
 		return inactive
-	case !known || w.common:
+	case !known || meaning.common:
 		return noAction
-	case set:
-		return w.action
-	case w.action == reject || w.action == noAction:
+	case isTrue:
+		return meaning.action
+	case meaning.action == reject || meaning.action == noAction:
 		return inactive
-	case w.action == permit:
+	case meaning.action == permit:
 		return reject
 	}
 	return noAction
 }
 
-// isActionName reports whether a column or JSON field with this name must hold an action.
-func isActionName(name string) bool {
-	return slices.Contains([]string{"action", "policy", "verdict", "decision", "disposition", "remediation"}, strings.ToLower(name))
-}
+// These are the names of table columns and JSON fields that must hold an action, and of those that hold free text.
+var (
+	actionNames = []string{"action", "policy", "verdict", "decision", "disposition", "remediation"}
+	remarkNames = []string{
+		"reason", "comment", "remark", "note", "description", "message", "name", "scenario", "category", "cause", "tag",
+	}
+)
 
-// isRemarkName reports whether a column or JSON field with this name holds free text.
+func isActionName(name string) bool { return slices.Contains(actionNames, strings.ToLower(name)) }
+
 func isRemarkName(name string) bool {
-	return slices.Contains([]string{"reason", "comment", "remark", "note", "description", "message", "name", "scenario", "category", "cause", "tag"}, strings.TrimSuffix(strings.ToLower(name), "s"))
+	singular := strings.TrimSuffix(strings.ToLower(name), "s")
+	return slices.Contains(remarkNames, singular)
 }

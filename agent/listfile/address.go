@@ -16,9 +16,9 @@ import (
 // parseAddress parses an IP address, a CIDR or a range such as 192.0.2.1-192.0.2.9.
 func parseAddress(text string) (netipx.IPRange, error) {
 	if first, last, ok := strings.Cut(text, "-"); ok {
-		from, err1 := netip.ParseAddr(first)
-		to, err2 := netip.ParseAddr(last)
-		if err1 == nil && err2 == nil {
+		from, fromErr := netip.ParseAddr(first)
+		to, toErr := netip.ParseAddr(last)
+		if fromErr == nil && toErr == nil {
 			r := netipx.IPRangeFrom(from.Unmap(), to.Unmap())
 			if !r.IsValid() || from.Zone()+to.Zone() != "" {
 				return r, fmt.Errorf("invalid IP address range %.100q", text)
@@ -26,6 +26,7 @@ func parseAddress(text string) (netipx.IPRange, error) {
 			return r, nil
 		}
 	}
+
 	p, err := block.ParsePrefix(text)
 	return netipx.RangeOfPrefix(p), err
 }
@@ -41,11 +42,20 @@ func isPlainAddress(text string) bool {
 
 // addressPattern matches IP addresses, networks and ranges, including mistyped ones. It does not match dates, times or
 // host names.
-var addressPattern = regexp.MustCompile(`(?i)^[!\[]?(\d+\.\d+\.\d+\.[\d*]+|[\da-f:]*[\da-f]::[\da-f:.]*|::[\da-f:.]+|([\da-f]{1,4}:){7}[\da-f]+)]?([-/:][\da-f.:]*)?\.?$`)
+var addressPattern = regexp.MustCompile(`(?i)^[!\[]?` +
+	`(\d+\.\d+\.\d+\.[\d*]+|` + // IPv4
+	`[\da-f:]*[\da-f]::[\da-f:.]*|::[\da-f:.]+|([\da-f]{1,4}:){7}[\da-f]+)` + // IPv6
+	`]?([-/:][\da-f.:]*)?\.?$`) // the end of a range, a prefix length or a port
 
 // looksLikeAddress reports whether word was meant to be an IP address, a network or a range. It may be invalid.
 func looksLikeAddress(word string) bool {
-	return len(word) <= 100 && (strings.Count(word, ".") >= 3 || strings.Contains(word, "::") || strings.Count(word, ":") >= 7) && addressPattern.MatchString(word)
+	if len(word) > 100 {
+		return false
+	}
+
+	// Counting is much faster than the pattern, and rules out most words.
+	hasSeparators := strings.Count(word, ".") >= 3 || strings.Contains(word, "::") || strings.Count(word, ":") >= 7
+	return hasSeparators && addressPattern.MatchString(word)
 }
 
 func isSeparator(r rune) bool {
@@ -57,12 +67,13 @@ func cutWord(text string) (word, rest string) {
 	text = strings.TrimLeftFunc(text, unicode.IsSpace)
 	text, quoted := strings.CutPrefix(text, `"`)
 	text = strings.TrimLeftFunc(text, unicode.IsSpace)
+
 	end := strings.IndexFunc(text, isSeparator)
 	if end < 0 {
 		return text, ""
 	}
-	word = text[:end]
-	rest = text[end:]
+
+	word, rest = text[:end], text[end:]
 	if quoted {
 		rest = strings.TrimPrefix(rest, `"`)
 	}
@@ -72,6 +83,8 @@ func cutWord(text string) (word, rest string) {
 // cutAddress is like cutWord, but it joins a range that has spaces around its hyphen.
 func cutAddress(text string) (word, rest string) {
 	word, rest = cutWord(text)
+
+	// The hyphen and the last address make up at most two more words.
 	joined := word
 	after := rest
 	for range 2 {
@@ -80,13 +93,15 @@ func cutAddress(text string) (word, rest string) {
 		if !strings.HasSuffix(joined, "-") && !strings.HasPrefix(next, "-") {
 			break
 		}
+
 		joined += next
-		if !strings.HasSuffix(joined, "-") {
-			if _, last, _ := strings.Cut(joined, "-"); looksLikeAddress(last) {
-				return joined, strings.TrimPrefix(after, `"`)
-			}
-			break
+		if strings.HasSuffix(joined, "-") {
+			continue
 		}
+		if _, last, _ := strings.Cut(joined, "-"); looksLikeAddress(last) {
+			return joined, strings.TrimPrefix(after, `"`)
+		}
+		break
 	}
 	return word, rest
 }
@@ -100,12 +115,16 @@ func cutAddresses(text string) (words []string, rest string) {
 		if word == ":" {
 			word, after = cutAddress(after)
 		}
+
+		// The list ends with the line, which may have a continuation mark or a comment.
 		if word == "" || word == `\` {
 			after = strings.TrimSpace(after)
-			if after == "" || after[0] == '#' && !strings.HasPrefix(text, ",#") {
+			isComment := strings.HasPrefix(after, "#") && !strings.HasPrefix(text, ",#")
+			if after == "" || isComment {
 				return words, ""
 			}
 		}
+
 		if !looksLikeAddress(word) {
 			return words, text
 		}
@@ -117,15 +136,23 @@ func cutAddresses(text string) (words []string, rest string) {
 // mayBeRange reports whether two addresses could also mean the first and last address of a network, or a network and
 // its netmask.
 func mayBeRange(first, second string) bool {
-	from, err1 := netip.ParseAddr(first)
-	to, err2 := netip.ParseAddr(second)
-	return err1 == nil && err2 == nil && (from.As16()[15]%4 == 0 || strings.HasPrefix(second, "255.") || from.BitLen() != to.BitLen())
+	from, fromErr := netip.ParseAddr(first)
+	to, toErr := netip.ParseAddr(second)
+	if fromErr != nil || toErr != nil {
+		return false
+	}
+
+	mayStartNetwork := from.As16()[15]%4 == 0
+	mayBeNetmask := strings.HasPrefix(second, "255.")
+	return mayStartNetwork || mayBeNetmask || from.BitLen() != to.BitLen()
 }
 
 // These are the names of table columns and JSON fields that hold an address, and of those that change its extent.
 var (
 	addressNames = []string{"value", "cidr", "ipaddress", "prefix", "ip", "address", "ip_address", "network"}
-	extentNames  = []string{"cidr", "prefix", "mask", "netmask", "prefixlen", "prefix_length", "bits", "end_ip", "ip_end"}
+	extentNames  = []string{
+		"cidr", "prefix", "mask", "netmask", "prefixlen", "prefix_length", "bits", "end_ip", "ip_end",
+	}
 )
 
 func isAddressName(name string) bool { return slices.Contains(addressNames, strings.ToLower(name)) }

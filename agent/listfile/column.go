@@ -30,6 +30,7 @@ type column struct {
 	hasNonLength bool   // some label cannot be a prefix length
 }
 
+// A sample is a text and its line, kept for an error message.
 type sample struct {
 	line int // 0 if there is no sample
 	text string
@@ -63,28 +64,39 @@ func (r *textReader) addLabel(index int, text string, l label) {
 	if text == "" {
 		return
 	}
+
 	for len(r.columns) <= index {
 		r.columns = append(r.columns, column{})
 	}
-	c := &r.columns[index]
-	c.addLength(r.at(r.lastStart).prefix(), r.line, text)
+	col := &r.columns[index]
+	col.addLength(r.at(r.lastStart).prefix(), r.line, text)
+
 	switch l.certainty {
 	case remark:
-		c.remark.setOnce(r.line, text)
+		col.remark.setOnce(r.line, text)
 		count, rest := cutWord(text)
-		c.hasCounts = c.hasCounts || isNumber(count) && rest != ""
+		if isNumber(count) && rest != "" {
+			col.hasCounts = true
+		}
 	case possible, probable:
 		if !r.includes(l.action) {
 			r.applyToRow(noAction)
-			r.undecided = append(r.undecided, undecidedLabel{sample{r.line, text}, l, index, r.lastStart, r.len()})
+			r.undecided = append(r.undecided, undecidedLabel{
+				sample: sample{r.line, text},
+				label:  l,
+				column: index,
+				start:  r.lastStart,
+				end:    r.len(),
+			})
 		}
 	case replyCode:
-		c.code.setOnce(r.line, text)
+		col.code.setOnce(r.line, text)
 		r.applyToRow(l.action)
 	case certain:
-		c.action.setOnce(r.line, text)
-		if l.mta && index == 0 || !r.includes(l.action) {
-			c.conflict.setOnce(r.line, text)
+		col.action.setOnce(r.line, text)
+		isAccessMap := l.mta && index == 0
+		if isAccessMap || !r.includes(l.action) {
+			col.conflict.setOnce(r.line, text)
 		}
 		r.applyToRow(l.action)
 	}
@@ -95,10 +107,12 @@ func (c *column) addLength(p netip.Prefix, line int, text string) {
 	if c.hasNonLength {
 		return
 	}
+
 	bits, err := strconv.Atoi(strings.TrimSpace(text))
 	network := netip.PrefixFrom(p.Addr(), bits)
-	c.hasNonLength = err != nil || !p.IsSingleIP() || !network.IsValid() || network != network.Masked()
-	if !c.hasNonLength && bits <= p.Bits()-8 {
+	mayBeLength := err == nil && p.IsSingleIP() && network.IsValid() && network == network.Masked()
+	c.hasNonLength = !mayBeLength
+	if mayBeLength && bits <= p.Bits()-8 {
 		c.network.setOnce(line, text)
 	}
 }
@@ -107,33 +121,41 @@ func (c *column) addLength(p netip.Prefix, line int, text string) {
 // that the error is about.
 func (r *textReader) resolveColumns() error {
 	const advice = `start remarks with #, or add a header that names the column "action" or "comment"`
+
 	for i := range r.columns {
-		c := &r.columns[i]
-		if i == 0 && !c.hasCounts {
-			c.action.setOnce(c.code.line, c.code.text)
-			c.conflict.setOnce(c.code.line, c.code.text)
+		col := &r.columns[i]
+		if i == 0 && !col.hasCounts {
+			col.action.setOnce(col.code.line, col.code.text)
+			col.conflict.setOnce(col.code.line, col.code.text)
 		}
+
 		switch {
-		case c.conflict.line > 0 && c.remark.line > 0:
-			r.line = c.remark.line
-			return fmt.Errorf("%.40q is not a known action, but line %d has the action %.40q in the same column; %s", c.remark.text, c.conflict.line, c.conflict.text, advice)
-		case c.network.line > 0 && !c.hasNonLength:
-			r.line = c.network.line
-			return fmt.Errorf("%.40q may be a prefix length or a remark; write networks in CIDR notation, and start remarks with #", c.network.text)
+		case col.conflict.line > 0 && col.remark.line > 0:
+			r.line = col.remark.line
+			return fmt.Errorf("%.40q is not a known action, but line %d has the action %.40q in the same column; %s",
+				col.remark.text, col.conflict.line, col.conflict.text, advice)
+		case col.network.line > 0 && !col.hasNonLength:
+			r.line = col.network.line
+			return fmt.Errorf("%.40q may be a prefix length or a remark; "+
+				"write networks in CIDR notation, and start remarks with #", col.network.text)
 		}
 	}
-	for _, u := range r.undecided {
-		c := &r.columns[u.column]
-		hasActions := c.action.line > 0
-		hasRemarks := c.remark.line > 0
+
+	for _, undecided := range r.undecided {
+		col := &r.columns[undecided.column]
+		hasActions := col.action.line > 0
+		hasRemarks := col.remark.line > 0
+
 		switch {
 		case hasActions && !hasRemarks:
-			r.apply(u.start, u.end, u.action)
-		// Allowlists often have remarks such as "monitor" or "blocked by mistake", and a wrong entry loses no mail.
-		case !hasActions && (r.wanted == permit || hasRemarks && u.certainty == possible):
+			r.apply(undecided.start, undecided.end, undecided.action)
+		case !hasActions && hasRemarks && undecided.certainty == possible:
+		// The label is a remark like the others.
+		case !hasActions && r.wanted == permit:
+			// Allowlists often have remarks such as "monitor" or "blocked by mistake", and a wrong entry loses no mail.
 		default:
-			r.line = u.line
-			return fmt.Errorf("%.40q may be an action or a remark; %s", u.text, advice)
+			r.line = undecided.line
+			return fmt.Errorf("%.40q may be an action or a remark; %s", undecided.text, advice)
 		}
 	}
 	return nil

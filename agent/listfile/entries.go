@@ -66,11 +66,12 @@ func (e *entries) add(text string, a action) error {
 		}
 		return e.addPrefix(p, entry{action: a})
 	}
-	r, err := parseAddress(text)
+
+	addresses, err := parseAddress(text)
 	if err != nil {
 		return err
 	}
-	for i, p := range r.Prefixes() {
+	for i, p := range addresses.Prefixes() {
 		if err := e.addPrefix(p, entry{action: a, continued: i > 0}); err != nil {
 			return err
 		}
@@ -92,14 +93,16 @@ func (e *entries) addPrefix(p netip.Prefix, details entry) error {
 	if e.count == maxPrefixes {
 		return errTooManyEntries
 	}
-	if e.count%chunkSize == 0 {
-		e.chunks = append(e.chunks, new([chunkSize]entry))
-	}
+
 	details.addr = p.Addr().As16()
-	details.bits = noPrefix
 	details.line = int32(e.line)
+	details.bits = noPrefix
 	if p.IsValid() {
 		details.bits = uint8(p.Bits())
+	}
+
+	if e.count%chunkSize == 0 {
+		e.chunks = append(e.chunks, new([chunkSize]entry))
 	}
 	*e.at(e.count) = details
 	e.count++
@@ -115,7 +118,10 @@ func (e *entries) includes(a action) bool { return a == noAction || a == e.wante
 
 // combine returns the action of an entry that has two. An action that excludes the entry takes precedence.
 func (e *entries) combine(a, b action) action {
-	if b == noAction || !e.includes(a) && b != inactive {
+	switch {
+	case b == inactive:
+		return b
+	case b == noAction, !e.includes(a):
 		return a
 	}
 	return b
@@ -222,7 +228,8 @@ func (s *exceptionSet) subtractFrom(p netip.Prefix) (parts []netip.Prefix) {
 		return nil
 	}
 
-	next := p.Addr()                                // the first address after the exceptions so far; invalid at the end of the address space
+	// next is the first address after the exceptions so far. It is invalid at the end of the address space.
+	next := p.Addr()
 	for exception := range s.positions.Subnets(p) { // sorted by address
 		s.split[p] = true
 		if !next.IsValid() || len(parts) > maxPrefixes {

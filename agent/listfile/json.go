@@ -20,6 +20,7 @@ import (
 type jsonReader struct {
 	*entries
 	decoder *json.Decoder
+
 	pending bytes.Buffer // input that the decoder has read, from offset on; used to count lines
 	offset  int64
 	depth   int
@@ -33,18 +34,21 @@ func readJSON(list *entries, in io.Reader) error {
 	r := &jsonReader{entries: list}
 	r.decoder = bounded.NewJSONDecoder(io.TeeReader(in, &r.pending))
 	r.decoder.UseNumber()
+
 	for {
-		t, err := r.token()
+		token, err := r.token()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
+
 		var unread sample
 		if err == nil {
-			unread, err = r.readValue(t)
+			unread, err = r.readValue(token)
 		}
 		if errors.Is(err, io.EOF) {
 			err = io.ErrUnexpectedEOF
 		}
+
 		var syntax *json.SyntaxError
 		switch {
 		case errors.As(err, &syntax), errors.Is(err, io.ErrUnexpectedEOF):
@@ -53,15 +57,18 @@ func readJSON(list *entries, in io.Reader) error {
 			return err
 		case unread.line > 0:
 			r.line = unread.line
-			return fmt.Errorf(`cannot tell whether %.60q is an entry; use an array of addresses, or of objects with an "ip" field`, unread.text)
+			return fmt.Errorf("cannot tell whether %.60q is an entry; "+
+				`use an array of addresses, or of objects with an "ip" field`, unread.text)
 		}
 	}
 }
 
+// token returns the next token, and advances r.line to its end.
 func (r *jsonReader) token() (json.Token, error) {
 	t, err := r.decoder.Token()
 	end := r.decoder.InputOffset()
-	r.line += bytes.Count(r.pending.Next(int(end-r.offset)), []byte("\n"))
+	consumed := r.pending.Next(int(end - r.offset))
+	r.line += bytes.Count(consumed, []byte("\n"))
 	r.offset = end
 	return t, err
 }
@@ -74,6 +81,7 @@ func (r *jsonReader) readValue(t json.Token) (unread sample, err error) {
 		return unread, fmt.Errorf("invalid JSON after byte %d: nested more than %d levels deep", r.offset, maxJSONDepth)
 	}
 	defer func() { r.depth-- }()
+
 	switch t {
 	case json.Delim('['):
 		return r.readArray()
@@ -95,19 +103,21 @@ func (r *jsonReader) noteAddress(first *sample, t json.Token) {
 
 // readArray reads an array of addresses or of other values. Addresses must not be mixed with other strings.
 func (r *jsonReader) readArray() (unread sample, err error) {
-	var other sample
-	for hasAddress := false; ; {
-		t, err := r.token()
+	var other sample // the first string that is not an address
+	hasAddress := false
+	for {
+		token, err := r.token()
 		if err != nil {
 			return unread, err
 		}
-		if t == json.Delim(']') {
+		if token == json.Delim(']') {
 			if hasAddress {
 				unread.setOnce(other.line, other.text)
 			}
 			return unread, nil
 		}
-		if text, _ := t.(string); text != "" {
+
+		if text, _ := token.(string); text != "" {
 			if _, err := parseAddress(text); err == nil {
 				if err := r.add(text, noAction); err != nil {
 					return unread, err
@@ -117,7 +127,8 @@ func (r *jsonReader) readArray() (unread sample, err error) {
 			}
 			other.setOnce(r.line, text)
 		}
-		inner, err := r.readValue(t)
+
+		inner, err := r.readValue(token)
 		if err != nil {
 			return unread, err
 		}
@@ -127,167 +138,201 @@ func (r *jsonReader) readArray() (unread sample, err error) {
 
 // jsonObject holds the fields of an object that determine its entries.
 type jsonObject struct {
-	addresses     []sample
-	extent        sample // a prefix length or netmask in a field of its own
+	addresses []sample
+	extent    sample // a prefix length or netmask in a field of its own
+
 	action        action
 	ownAction     action // from fields that mean something else in a container, such as "status": "ok" or "expired": 1
 	unknownAction sample
-	unread        sample // see readValue
-	blacklist     sample // an address in mailcow's "blacklist", which its "perm_bans" repeats
 
-	scope, decisionType                              string // fields of a CrowdSec decision
+	unread    sample // see readValue
+	blacklist sample // an address in mailcow's "blacklist", which its "perm_bans" repeats
+
+	scope, decisionType string // fields of a CrowdSec decision
+
 	hasValue, hasDuration, hasDecisions, hasPermBans bool
 }
 
 // readObject reads an object, which is either an entry or a container of entries.
 func (r *jsonReader) readObject() (unread sample, err error) {
-	var o jsonObject
+	var object jsonObject
 	start := r.len()
 	for {
-		t, err := r.token()
+		token, err := r.token()
 		if err != nil {
 			return unread, err
 		}
-		if t == json.Delim('}') {
+		if token == json.Delim('}') {
 			break
 		}
-		r.noteAddress(&o.unread, t)
-		key, _ := t.(string)
-		if err := r.readField(&o, strings.ToLower(key)); err != nil {
+
+		r.noteAddress(&object.unread, token)
+		key, _ := token.(string)
+		if err := r.readField(&object, strings.ToLower(key)); err != nil {
 			return unread, err
 		}
 	}
-	if o.hasDuration && o.decisionType != "" && !strings.EqualFold(o.decisionType, "ban") { // captchas and custom decisions
-		o.action = inactive
+
+	isDecision := object.hasDuration && object.decisionType != ""
+	if isDecision && !strings.EqualFold(object.decisionType, "ban") { // captchas and custom decisions
+		object.action = inactive
 	}
+
 	switch {
-	case len(o.addresses) == 0:
+	case len(object.addresses) == 0:
+		// The object is a container.
 	case r.len() == start:
-		if err := r.addObject(&o); err != nil {
+		if err := r.addObject(&object); err != nil {
 			return unread, err
 		}
-	case !o.hasDecisions:
-		r.line = o.addresses[0].line
-		return unread, fmt.Errorf("ambiguous entry: it has both %.50q and a list of addresses", o.addresses[0].text)
+	case !object.hasDecisions:
+		address := object.addresses[0]
+		r.line = address.line
+		return unread, fmt.Errorf("ambiguous entry: it has both %.50q and a list of addresses", address.text)
 	}
-	if o.unknownAction.line > 0 && r.len() > start {
-		r.line = o.unknownAction.line
-		return unread, fmt.Errorf("unknown action %.40q", o.unknownAction.text)
+
+	if object.unknownAction.line > 0 && r.len() > start {
+		r.line = object.unknownAction.line
+		return unread, fmt.Errorf("unknown action %.40q", object.unknownAction.text)
 	}
-	r.apply(start, r.len(), o.action)
-	if len(o.addresses) > 0 || o.hasDecisions {
+	r.apply(start, r.len(), object.action)
+
+	// Other addresses in an entry are its attributes. In a container, they may be entries that were missed.
+	if len(object.addresses) > 0 || object.hasDecisions {
 		return unread, nil
 	}
-	if !o.hasPermBans {
-		o.unread.setOnce(o.blacklist.line, o.blacklist.text)
+	if !object.hasPermBans {
+		object.unread.setOnce(object.blacklist.line, object.blacklist.text)
 	}
-	return o.unread, nil
+	return object.unread, nil
 }
 
 // readField reads the value of the field with the given lower-case key.
-func (r *jsonReader) readField(o *jsonObject, key string) error {
-	t, err := r.token()
+func (r *jsonReader) readField(object *jsonObject, key string) error {
+	token, err := r.token()
 	if err != nil {
 		return err
 	}
-	o.hasDecisions = o.hasDecisions || key == "decisions"
-	o.hasDuration = o.hasDuration || key == "duration"
-	o.hasPermBans = o.hasPermBans || key == "perm_bans"
-	switch t := t.(type) {
+
+	object.hasDecisions = object.hasDecisions || key == "decisions"
+	object.hasDuration = object.hasDuration || key == "duration"
+	object.hasPermBans = object.hasPermBans || key == "perm_bans"
+
+	switch token := token.(type) {
 	case string:
-		return r.readString(o, key, t)
+		return r.readString(object, key, token)
 	case bool:
-		o.action = r.combine(o.action, actionOfFlag(key, strconv.FormatBool(t)))
+		object.action = r.combine(object.action, actionOfFlag(key, strconv.FormatBool(token)))
 	case json.Number:
-		o.ownAction = r.combine(o.ownAction, actionOfFlag(key, t.String()))
+		object.ownAction = r.combine(object.ownAction, actionOfFlag(key, token.String()))
 		if isExtentName(key) {
-			o.extent.setOnce(r.line, t.String())
+			object.extent.setOnce(r.line, token.String())
 		}
 	case json.Delim:
-		if t == '{' || key == "meta" { // CrowdSec's "meta" has pairs of "key" and "value" that describe the attack
-			unread, err := r.skipValue()
-			if key != "meta" {
-				o.unread.setOnce(unread.line, unread.text)
-			}
-			return err
-		}
-		start := r.len()
-		unread, err := r.readValue(t)
-		if r.len() > start {
-			r.apply(start, r.len(), actionOfName(key))
-		}
-		if key == "decisions" && unread.line > 0 && err == nil {
-			err = fmt.Errorf("cannot tell whether %.60q is an entry", unread.text)
-		}
-		o.unread.setOnce(unread.line, unread.text)
-		return err
+		return r.readNested(object, key, token)
 	}
 	return nil
 }
 
+// readNested handles a field whose value is an array or an object, after its opening delimiter.
+func (r *jsonReader) readNested(object *jsonObject, key string, open json.Delim) error {
+	if key == "meta" { // CrowdSec's "meta" has pairs of "key" and "value" that describe the attack
+		_, err := r.skipValue()
+		return err
+	}
+	if open == '{' {
+		unread, err := r.skipValue()
+		object.unread.setOnce(unread.line, unread.text)
+		return err
+	}
+
+	start := r.len()
+	unread, err := r.readValue(open)
+	if err != nil {
+		return err
+	}
+	if key == "decisions" && unread.line > 0 {
+		return fmt.Errorf("cannot tell whether %.60q is an entry", unread.text)
+	}
+
+	if r.len() > start {
+		r.apply(start, r.len(), actionOfName(key))
+	}
+	object.unread.setOnce(unread.line, unread.text)
+	return nil
+}
+
 // readString handles a field whose value is a string.
-func (r *jsonReader) readString(o *jsonObject, key, text string) error {
+func (r *jsonReader) readString(object *jsonObject, key, text string) error {
 	switch {
 	case text == "", isRemarkName(key):
-	case isExtentName(key) && (!isAddressName(key) || isNumber(text)):
-		o.extent.setOnce(r.line, text)
-	case (key == "network" || key == "address") && !looksLikeAddress(text): // the name of a network, or a postal address
+	case isExtentName(key) && !isAddressName(key), isExtentName(key) && isNumber(text):
+		object.extent.setOnce(r.line, text)
+	case key == "network" && !looksLikeAddress(text), key == "address" && !looksLikeAddress(text):
+		// This is the name of a network, or a postal address.
 	case isAddressName(key):
-		o.addresses = append(o.addresses, sample{r.line, text})
-		o.hasValue = o.hasValue || key == "value"
+		object.addresses = append(object.addresses, sample{r.line, text})
+		object.hasValue = object.hasValue || key == "value"
+
 	case key == "scope":
-		o.scope = text
+		object.scope = text
 	case key == "blacklist":
-		r.noteAddress(&o.blacklist, text)
+		r.noteAddress(&object.blacklist, text)
 	case key == "whitelist": // mailcow has one address or host name per line
 		for word := range strings.FieldsSeq(text) {
 			if err := r.add(word, permit); err != nil && r.wanted == permit {
 				return err
 			}
 		}
+
 	case isActionName(key):
 		l := parseLabel(text)
-		o.action = r.combine(o.action, l.action)
+		object.action = r.combine(object.action, l.action)
 		if l.certainty == remark {
-			o.unknownAction.setOnce(r.line, text)
+			object.unknownAction.setOnce(r.line, text)
 		}
 	case key == "type":
-		o.decisionType = text
+		object.decisionType = text
 		fallthrough
 	case key == "kind", key == "list":
-		o.action = r.combine(o.action, actionOfWord(text))
+		object.action = r.combine(object.action, actionOfWord(text))
 	case key == "status", key == "state":
-		o.ownAction = r.combine(o.ownAction, actionOfWord(text))
+		object.ownAction = r.combine(object.ownAction, actionOfWord(text))
 	default:
-		o.ownAction = r.combine(o.ownAction, actionOfFlag(key, text))
-		r.noteAddress(&o.unread, text)
+		object.ownAction = r.combine(object.ownAction, actionOfFlag(key, text))
+		r.noteAddress(&object.unread, text)
 	}
 	return nil
 }
 
 // addObject adds the entry that an object describes.
-func (r *jsonReader) addObject(o *jsonObject) error {
-	if o.hasValue && o.scope != "" && !strings.EqualFold(o.scope, "ip") && !strings.EqualFold(o.scope, "range") {
-		return r.addPrefix(netip.Prefix{}, entry{action: inactive}) // CrowdSec also has decisions for countries and users
+func (r *jsonReader) addObject(object *jsonObject) error {
+	hasAddressScope := slices.Contains([]string{"", "ip", "range"}, strings.ToLower(object.scope))
+	if object.hasValue && !hasAddressScope { // CrowdSec also has decisions for countries and users
+		return r.addPrefix(netip.Prefix{}, entry{action: inactive})
 	}
+
 	// mailcow repeats the first address of "network" in "ip".
-	entry := slices.MaxFunc(o.addresses, func(a, b sample) int { return cmp.Compare(len(a.text), len(b.text)) })
-	end := r.line
-	r.line = entry.line
-	first, _, _ := strings.Cut(entry.text, "/")
-	for _, a := range o.addresses {
-		if a.text != entry.text && a.text != first {
-			return fmt.Errorf("ambiguous entry: it has both %.50q and %.50q", a.text, entry.text)
+	longest := slices.MaxFunc(object.addresses, func(a, b sample) int { return cmp.Compare(len(a.text), len(b.text)) })
+	endLine := r.line
+	r.line = longest.line
+	first, _, _ := strings.Cut(longest.text, "/")
+	for _, address := range object.addresses {
+		if address.text != longest.text && address.text != first {
+			return fmt.Errorf("ambiguous entry: it has both %.50q and %.50q", address.text, longest.text)
 		}
 	}
+
 	start := r.len()
-	if err := r.add(entry.text, o.ownAction); err != nil {
+	if err := r.add(longest.text, object.ownAction); err != nil {
 		return err
 	}
-	if o.extent.line > 0 && !repeatsExtent(r.at(start).prefix(), o.extent.text) {
-		return fmt.Errorf("ambiguous entry: %.40q may be the extent of %.50q; write networks in CIDR notation", o.extent.text, entry.text)
+	if object.extent.line > 0 && !repeatsExtent(r.at(start).prefix(), object.extent.text) {
+		return fmt.Errorf("ambiguous entry: %.40q may be the extent of %.50q; write networks in CIDR notation",
+			object.extent.text, longest.text)
 	}
-	r.line = end
+
+	r.line = endLine
 	return nil
 }
 
@@ -298,6 +343,7 @@ func (r *jsonReader) skipValue() (unread sample, err error) {
 		if err != nil {
 			return unread, err
 		}
+
 		switch t {
 		case json.Delim('{'), json.Delim('['):
 			depth++

@@ -31,6 +31,7 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/gaissmai/bart"
@@ -77,23 +78,15 @@ func read(r io.Reader, wanted action) (List, error) {
 	list := &entries{wanted: wanted, line: 1}
 	text := transform.NewReader(bounded.NewReader(r, bounded.MaxInput), bom.BOMOverride(transform.Nop))
 	in := bufio.NewReaderSize(&progressReader{in: text, list: list}, 64<<10)
-	indent := 0
-	for {
-		b, err := in.Peek(1)
-		if err != nil || !strings.ContainsAny(string(b), " \t\r\n") {
-			break
-		}
-		indent++
-		if b[0] == '\n' {
-			list.line = list.line + 1
-			indent = 0
-		}
-		_, _ = in.ReadByte()
-	}
+
+	// The first bytes after any whitespace determine the format.
+	blankLines, indent := skipWhitespace(in)
+	list.line += blankLines
 	head, _ := in.Peek(64)
 	if bytes.ContainsFunc(head, func(r rune) bool { return r < ' ' && !strings.ContainsRune("\t\r\n\f", r) }) {
 		return List{}, errors.New("not a text file; if it is compressed, decompress it first")
 	}
+
 	var err error
 	if looksLikeJSON(string(head)) {
 		err = readJSON(list, in)
@@ -104,6 +97,23 @@ func read(r io.Reader, wanted action) (List, error) {
 		return List{}, fmt.Errorf("line %d: %w", list.line, err)
 	}
 	return list.result()
+}
+
+// skipWhitespace consumes leading whitespace. It returns the number of line feeds, and of bytes after the last one.
+func skipWhitespace(in *bufio.Reader) (lines, indent int) {
+	for {
+		next, err := in.Peek(1)
+		if err != nil || !bytes.ContainsAny(next, " \t\r\n") {
+			return lines, indent
+		}
+
+		indent++
+		if next[0] == '\n' {
+			lines++
+			indent = 0
+		}
+		_, _ = in.ReadByte()
+	}
 }
 
 // maxBytesPerEntry limits the input from one entry to the next, so that endless input without entries fails early. It
@@ -128,6 +138,7 @@ func (r *progressReader) Read(p []byte) (int, error) {
 	if r.byteCount > maxBytesPerEntry {
 		return 0, errNoEntry
 	}
+
 	n, err := r.in.Read(p)
 	r.byteCount += n
 	return n, err
@@ -145,11 +156,10 @@ func nextLine(in *bufio.Reader) (string, error) {
 
 // looksLikeJSON reports whether head is the start of JSON. The output of fail2ban is similar but uses single quotes.
 func looksLikeJSON(head string) bool {
-	head = strings.Map(func(r rune) rune {
-		if strings.ContainsRune(" \t\r\n", r) {
-			return -1
-		}
-		return r
-	}, head)
-	return strings.HasPrefix(head, "{\"") || strings.HasPrefix(head, "[{\"") || strings.HasPrefix(head, "[\"") || strings.HasPrefix(head, "[]")
+	for _, space := range []string{" ", "\t", "\r", "\n"} {
+		head = strings.ReplaceAll(head, space, "")
+	}
+
+	starts := []string{`{"`, `[{"`, `["`, `[]`}
+	return slices.ContainsFunc(starts, func(start string) bool { return strings.HasPrefix(head, start) })
 }

@@ -15,49 +15,67 @@ var expand = strings.NewReplacer("$A", "192.0.2.1", "$B", "192.0.2.2", "$C", "19
 // checkLists compares what read returns for each text with a list of prefixes, or with the start of an error.
 func checkLists(t *testing.T, read func(io.Reader) (List, error), cases map[string]string) {
 	t.Helper()
+
 	for text, want := range cases {
-		l, err := read(strings.NewReader(expand(text)))
-		got := strings.ReplaceAll(strings.Trim(fmt.Sprint(l.Prefixes), "[]"), "/32", "")
-		want = expand(want)
-		if err != nil && strings.HasPrefix(want, "line ") && strings.HasPrefix(err.Error(), want) {
-			continue
-		}
-		if err != nil || got != want {
-			t.Errorf("%q: got %q, %v; want %q", text, got, err, want)
+		text, want = expand(text), expand(want)
+		list, err := read(strings.NewReader(text))
+		got := strings.ReplaceAll(formatPrefixes(list.Prefixes), "/32", "")
+
+		wantsError := strings.HasPrefix(want, "line ")
+		switch {
+		case wantsError && err != nil && strings.HasPrefix(err.Error(), want):
+		case err != nil:
+			t.Errorf("reading %q failed with %q, want %q", text, err, want)
+		case got != want:
+			t.Errorf("reading %q returned %q, want %q", text, got, want)
 		}
 	}
 }
 
+// TestAccessMapActions gives each action to $A, in a map that rejects $B and permits $C.
 func TestAccessMapActions(t *testing.T) {
-	for want, actions := range map[action][]string{
-		reject: {
-			"REJECT", "REJECT relay probes", "REJECT ok; see 192.0.2.9, \"policy", "550 5.7.1 go away", "521 bot", "450 later", "DEFER", "DEFER later",
-			`ERROR:"550 go away"`, "ERROR:5.7.1:550 go away", `"550 go away"`,
+	for _, tt := range []struct {
+		actions                  []string
+		wantBlocked, wantAllowed string
+	}{
+		{
+			actions: []string{
+				"REJECT", "REJECT relay probes", "REJECT ok; see 192.0.2.9, \"policy", "DEFER", "DEFER later",
+				"550 5.7.1 go away", "521 bot", "450 later", `"550 go away"`,
+				`ERROR:"550 go away"`, "ERROR:5.7.1:550 go away",
+			},
+			wantBlocked: "$A $B",
+			wantAllowed: "$C",
 		},
-		permit: {"OK", "OK partner", "permit", "RELAY", "OK # partner"},
-		neutral: {
-			"DUNNO", "SKIP", "WARN", "WARN watch this", "INFO seen", "HOLD", "HOLD for review", "DISCARD", "DISCARD spam", "QUARANTINE:review",
-			"FILTER smtp:[127.0.0.1]:10025", "PREPEND X-Spam: yes", "REDIRECT a@example.org", "BCC a@example.org", "DEFER_IF_PERMIT later",
-			"DEFER_IF_REJECT", "permit_auth_destination", "permit_mynetworks, reject", "reject_unknown_client_hostname",
-			"check_policy_service inet:127.0.0.1:10023", "warn_if_reject reject", "sleep 5",
+		{
+			actions:     []string{"OK", "OK partner", "permit", "RELAY", "OK # partner"},
+			wantBlocked: "$B",
+			wantAllowed: "$A $C",
+		},
+		{
+			actions: []string{
+				"DUNNO", "SKIP", "WARN", "WARN watch this", "INFO seen", "HOLD", "HOLD for review",
+				"DISCARD", "DISCARD spam", "QUARANTINE:review", "FILTER smtp:[127.0.0.1]:10025", "PREPEND X-Spam: yes",
+				"REDIRECT a@example.org", "BCC a@example.org", "DEFER_IF_PERMIT later", "DEFER_IF_REJECT",
+				"permit_auth_destination", "permit_mynetworks, reject", "reject_unknown_client_hostname",
+				"check_policy_service inet:127.0.0.1:10023", "warn_if_reject reject", "sleep 5",
+			},
+			wantBlocked: "$B",
+			wantAllowed: "$C",
 		},
 	} {
-		blocked := map[action]string{reject: "$A $B"}[want]
-		allowed := map[action]string{permit: "$A $C"}[want]
-		if blocked == "" {
-			blocked = "$B"
-		}
-		if allowed == "" {
-			allowed = "$C"
-		}
-		for _, a := range actions {
-			for _, entry := range []string{"$A " + a, "$A\t\t" + a, "$A\n  " + a, "$A " + a + "\n  more text"} {
-				text := entry + "\n$B REJECT\n$C OK\n"
-				checkLists(t, Read, map[string]string{text: blocked})
-				checkLists(t, ReadAllowlist, map[string]string{text: allowed})
+		for _, action := range tt.actions {
+			for _, layout := range []string{"$A %s", "$A\t\t%s", "$A\n  %s", "$A %s\n  more text"} {
+				text := fmt.Sprintf(layout, action) + "\n$B REJECT\n$C OK\n"
+				checkLists(t, Read, map[string]string{text: tt.wantBlocked})
+				checkLists(t, ReadAllowlist, map[string]string{text: tt.wantAllowed})
 			}
-			if !strings.Contains(a, "ERROR") && !strings.Contains(a, "QUARANTINE") { // Postfix ignores case
-				checkLists(t, Read, map[string]string{"$A " + strings.ToLower(a) + "\n$B reject\n": blocked})
+
+			// Postfix ignores case.
+			isSendmail := strings.Contains(action, "ERROR") || strings.Contains(action, "QUARANTINE")
+			if !isSendmail {
+				text := "$A " + strings.ToLower(action) + "\n$B reject\n"
+				checkLists(t, Read, map[string]string{text: tt.wantBlocked})
 			}
 		}
 	}
@@ -65,14 +83,15 @@ func TestAccessMapActions(t *testing.T) {
 
 func TestAccessMapStructure(t *testing.T) {
 	checkLists(t, Read, map[string]string{
-		"$A REJECT\n$N OK\n":                   "$A",
-		"$A REJECT\n0.0.0.0/0 DUNNO\n":         "$A",
-		"$N OK\n$A REJECT\n":                   "",
-		"$A WARN\n$N REJECT\n":                 "192.0.2.0 192.0.2.2/31",
-		"$N REJECT\n$A OK\n":                   "192.0.2.0 192.0.2.2/31",
-		"$N\n$A - $C OK\n":                     "192.0.2.0",
-		"  $A REJECT\n  $B OK\n":               "$A",
-		"$A OK\r$B REJECT\r":                   "$B",
+		"$A REJECT\n$N OK\n":           "$A",
+		"$A REJECT\n0.0.0.0/0 DUNNO\n": "$A",
+		"$N OK\n$A REJECT\n":           "",
+		"$A WARN\n$N REJECT\n":         "192.0.2.0 192.0.2.2/31",
+		"$N REJECT\n$A OK\n":           "192.0.2.0 192.0.2.2/31",
+		"$N\n$A - $C OK\n":             "192.0.2.0",
+		"  $A REJECT\n  $B OK\n":       "$A",
+		"$A OK\r$B REJECT\r":           "$B",
+
 		"$A REJECT\n$B partners\n":             `line 2: "partners" is not a known action`,
 		"\n\n$B 1700000000\n$A 550 go away\n":  `line 3: "1700000000" is not a known action`,
 		"$A REJECT write to\n  $B\n":           "line 2: ambiguous line",
@@ -96,9 +115,11 @@ func TestRemarksAreNotActions(t *testing.T) {
 		"$A 550 attempts\n$B 17 attempts\n":                    "$A $B",
 		"$A 29.10.2026 21:59:41\n$B 2.2.0.192.example.net\n":   "$A $B",
 		"ip,reason\n$A,OK\n$B,relay\n$C,\"$A, allow\"\n":       "$A $B $C",
-		"$A info stealer\n":                                    `line 1: "info stealer" may be an action or a remark`,
-		"$A spam\n$B ok since May\n":                           `line 2: "ok since May" may be an action or a remark`,
+
+		"$A info stealer\n":          `line 1: "info stealer" may be an action or a remark`,
+		"$A spam\n$B ok since May\n": `line 2: "ok since May" may be an action or a remark`,
 	})
+
 	checkLists(t, ReadAllowlist, map[string]string{
 		"$A monitor\n$B blocked by mistake\n$C relay for the branch\n": "$A $B $C",
 	})
@@ -120,13 +141,14 @@ func TestTables(t *testing.T) {
 		"ip,port,target\n$A,25,$B\n":                             "$A",
 		"ip,reason\n\"$A, $B\",spam\n":                           "$A $B",
 		"PREFIX  CAUSE  PORTS  REASON\n$A  relay  25  not ok\n":  "$A",
-		"$A,spam\n$B,allow\n":                                    `line 1: "spam" is not a known action`,
-		"ip,action\n$A,block\n$B,review\n":                       "line 3: unknown action",
-		"ip,reason,action\n$A,spam\n":                            `line 2: column "action" is empty`,
-		"ip,reason\n$A,\"see\n$B\"\n":                            "line 2: a quote is not closed",
-		"network,prefix\n192.0.2.0,24\n":                         "line 2: ambiguous line",
-		"ip,last\n$A,$C\n":                                       "line 2: ambiguous line",
-		"192.0.2.0,24\n$A,32\n":                                  `line 1: "24" may be a prefix length`,
+
+		"$A,spam\n$B,allow\n":              `line 1: "spam" is not a known action`,
+		"ip,action\n$A,block\n$B,review\n": "line 3: unknown action",
+		"ip,reason,action\n$A,spam\n":      `line 2: column "action" is empty`,
+		"ip,reason\n$A,\"see\n$B\"\n":      "line 2: a quote is not closed",
+		"network,prefix\n192.0.2.0,24\n":   "line 2: ambiguous line",
+		"ip,last\n$A,$C\n":                 "line 2: ambiguous line",
+		"192.0.2.0,24\n$A,32\n":            `line 1: "24" may be a prefix length`,
 	})
 }
 
@@ -138,16 +160,22 @@ func TestNoLineIsReadInPart(t *testing.T) {
 		"$A-$A $B - $C":        "$A $B/31",
 		"\"$A\",\"$B\",\"$C\"": "$A $B $C",
 	}
+
 	for _, line := range []string{
-		"$A $B spam", "$A; spam; $B", "$A and $B", "$A to $C", "$A – $C", "$A 192.0.2.777", "$A 192.0.2.*", "$A - 192.0.2.777", "$N : !$A", "$N EXCEPT $A",
-		"$A : *.example.org", "$A : +relay_hosts", "192.0.2.0 /24", "192.0.2.0 netmask 255.255.255.0", "$A timeout 1h, $B timeout 1h", "$A|$B", "$A : 2001::db8::::1",
+		"$A $B spam", "$A; spam; $B", "$A and $B", "$A to $C", "$A – $C", "$A|$B", "$A timeout 1h, $B timeout 1h",
+		"$A 192.0.2.777", "$A 192.0.2.*", "$A - 192.0.2.777", "$A : 2001::db8::::1",
+		"$N : !$A", "$N EXCEPT $A", "$A : *.example.org", "$A : +relay_hosts",
+		"192.0.2.0 /24", "192.0.2.0 netmask 255.255.255.0",
 		"[{'postfix': ['$A', '192.0",
+
 		// These formats are not supported.
-		"ALL: $A", "deny $A;", "allow $A;", "Deny from $A", "Require not ip $A", "-A INPUT -s $A/32 -j DROP", "*filter", "table inet filter {",
+		"ALL: $A", "deny $A;", "allow $A;", "Deny from $A", "Require not ip $A",
+		"-A INPUT -s $A/32 -j DROP", "*filter", "table inet filter {",
 		"elements = { $A, $B }", "add element inet filter bad { $A }", "hostlist bad = $A : $B", "del bad $A",
 	} {
 		cases["# comment\n"+line] = "line 2: "
 	}
+
 	checkLists(t, Read, cases)
 }
 
@@ -162,6 +190,7 @@ func TestIPSets(t *testing.T) {
 		"add s $A,tcp:80\n": "line 1: ipset element",
 		"add s $A,$B\n":     "line 1: ipset element",
 	})
+
 	checkLists(t, ReadAllowlist, map[string]string{twoSets: "$A $B"})
 }
 
@@ -169,35 +198,51 @@ func TestJSON(t *testing.T) {
 	const (
 		mailcow = `{"ban_time":1800,"regex":{"1":"x"},"whitelist":"$C\nmx.example.org","blacklist":"198.51.100.0\/24",
 			"perm_bans":[{"network":"198.51.100.0\/24","ip":"198.51.100.0"}],
-			"active_bans":[{"queued_for_unban":0,"network":"$A\/32","ip":"$A"},{"queued_for_unban":1,"network":"$B\/32","ip":"$B"}]}`
-		export = `{"kind":"allow","prefix":"$A/32"}` + "\n" + `{"kind":"block","prefix":"$B/32","scope":"mx","reason":"ok"}`
+			"active_bans":[
+				{"queued_for_unban":0,"network":"$A\/32","ip":"$A"},
+				{"queued_for_unban":1,"network":"$B\/32","ip":"$B"}]}`
+		export = `{"kind":"allow","prefix":"$A/32"}
+			{"kind":"block","prefix":"$B/32","scope":"mx","reason":"ok"}`
+		crowdSecAlerts = `[
+			{"decisions":[{"duration":"3h","scope":"Ip","type":"ban","value":"$A"}],
+				"events":[{"meta":[{"key":"service","value":"smtp"},{"key":"target","value":"$B"}]}],
+				"meta":[{"key":"user","value":"[\"x\"]"}],
+				"source":{"ip":"$A","range":"$N"}},
+			{"decisions":[{"value":"$C"}],"simulated":true}]`
 	)
+
 	checkLists(t, Read, map[string]string{
-		mailcow: "198.51.100.0/24 $A",
-		export:  "$B",
-		`[{"decisions":[{"duration":"3h","scope":"Ip","type":"ban","value":"$A"}],"events":[{"meta":[{"key":"service","value":"smtp"},{"key":"target","value":"$B"}]}],
-			"meta":[{"key":"user","value":"[\"x\"]"}],"source":{"ip":"$A","range":"$N"}},{"decisions":[{"value":"$C"}],"simulated":true}]`: "$A",
+		mailcow:        "198.51.100.0/24 $A",
+		export:         "$B",
+		crowdSecAlerts: "$A",
+
 		`{"deleted":[{"scope":"Ip","value":"$A"}],"new":[{"scope":"Ip","value":"$B"}]}`:        "$B",
 		`{"blacklist":["$N"],"whitelist":["$B","$C"]}`:                                         "192.0.2.0/31",
 		`[{"action":"allow","ips":["$A"]},{"ip":"$B","action":"deny"},{"ip":"$C","active":0}]`: "$B",
 		`{"status":"ok","expired":1,"data":[{"ip":"$A","network":"Example","seen_by":"$B"}]}`:  "$A",
 		`[{"ipAddress":"$A","isWhitelisted":true},{"address":"$B"}]`:                           "$B",
-		"[\"$A\",\n\"192.0.2.777\"]":                                                           "line 2: cannot tell",
-		"[\"$A\",\n\"mx.example.org\"]":                                                        "line 2: cannot tell",
-		"\n{\"v4\":[\"$A\"],\n\"more\":{\"$B\":true}}":                                         "line 3: cannot tell",
-		`[{"ip":"$A"},{"host":"$B"}]`:                                                          "line 1: cannot tell",
-		`{"ip":"$A","action":"review"}`:                                                        "line 1: unknown action",
-		`{"ip":"$A","network":"$N"}`:                                                           "line 1: ambiguous entry",
-		`{"ip":"192.0.2.0","prefix":24}`:                                                       "line 1: ambiguous entry",
-		`{"ip":"$A","nameservers":["$B"]}`:                                                     "line 1: ambiguous entry",
+
+		"[\"$A\",\n\"192.0.2.777\"]":                   "line 2: cannot tell",
+		"[\"$A\",\n\"mx.example.org\"]":                "line 2: cannot tell",
+		"\n{\"v4\":[\"$A\"],\n\"more\":{\"$B\":true}}": "line 3: cannot tell",
+		`[{"ip":"$A"},{"host":"$B"}]`:                  "line 1: cannot tell",
+		`{"ip":"$A","action":"review"}`:                "line 1: unknown action",
+		`{"ip":"$A","network":"$N"}`:                   "line 1: ambiguous entry",
+		`{"ip":"192.0.2.0","prefix":24}`:               "line 1: ambiguous entry",
+		`{"ip":"$A","nameservers":["$B"]}`:             "line 1: ambiguous entry",
 	})
+
 	checkLists(t, ReadAllowlist, map[string]string{export: "$A"})
 }
 
 func TestSkippedLinesAreReported(t *testing.T) {
-	l, err := Read(strings.NewReader(expand("\n$A-$B OK\n$C REJECT\n198.51.100.7 HOLD\n")))
-	if err != nil || l.Spared != 2 || !slices.Equal(l.SparedLines, []int{2, 4}) {
-		t.Errorf("got %+v, %v; want two entries skipped, in lines 2 and 4", l, err)
+	list := mustRead(t, expand("\n$A-$B OK\n$C REJECT\n198.51.100.7 HOLD\n"))
+
+	if list.Spared != 2 {
+		t.Errorf("Spared = %d, want 2", list.Spared)
+	}
+	if want := []int{2, 4}; !slices.Equal(list.SparedLines, want) {
+		t.Errorf("SparedLines = %v, want %v", list.SparedLines, want)
 	}
 }
 
@@ -206,32 +251,38 @@ func TestSkippedLinesAreReported(t *testing.T) {
 func FuzzAccessMap(f *testing.F) {
 	f.Add([]byte{1, 0, 1, 0, 4, 0, 9, 0, 2, 0, 8, 3})
 	f.Add([]byte{0, 3, 0, 5, 0, 1, 0, 3, 0, 255, 0, 0})
+
 	f.Fuzz(func(t *testing.T, data []byte) {
+		// Each row takes three bytes: the address, the prefix length and the action.
 		actions := []string{"REJECT relay probes", "OK", "WARN", "permit_auth_destination"}
 		var text strings.Builder
 		var prefixes []netip.Prefix
 		var rejects []bool
-		for b := range slices.Chunk(data[:min(len(data)/3, 50)*3], 3) {
-			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{192, 0, 2, b[0]}), 32-int(b[1]%9)).Masked()
+		for row := range slices.Chunk(data[:min(len(data)/3, 50)*3], 3) {
+			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{192, 0, 2, row[0]}), 32-int(row[1]%9)).Masked()
 			prefixes = append(prefixes, p)
-			rejects = append(rejects, b[2]%4 == 0)
-			fmt.Fprintln(&text, p, actions[b[2]%4])
+			rejects = append(rejects, row[2]%4 == 0)
+			fmt.Fprintln(&text, p, actions[row[2]%4])
 		}
-		l, err := Read(strings.NewReader(text.String()))
-		if err != nil {
-			t.Fatal(err)
-		}
+
+		list := mustRead(t, text.String())
+
 		for host := range 256 {
-			a := netip.AddrFrom4([4]byte{192, 0, 2, byte(host)})
-			contains := func(p netip.Prefix) bool { return p.Contains(a) }
+			addr := netip.AddrFrom4([4]byte{192, 0, 2, byte(host)})
+			contains := func(p netip.Prefix) bool { return p.Contains(addr) }
 			first := slices.IndexFunc(prefixes, contains)
 			rejected := first >= 0 && rejects[first]
+
 			overridden := false
 			for i, p := range prefixes {
-				overridden = overridden || rejected && !rejects[i] && contains(p) && p.Bits() >= prefixes[first].Bits()
+				isException := !rejects[i] && contains(p)
+				if rejected && isException && p.Bits() >= prefixes[first].Bits() {
+					overridden = true
+				}
 			}
-			if blocked := slices.ContainsFunc(l.Prefixes, contains); blocked != rejected && !overridden {
-				t.Fatalf("%s: blocked is %t for\n%s", a, blocked, &text)
+
+			if blocked := slices.ContainsFunc(list.Prefixes, contains); blocked != rejected && !overridden {
+				t.Fatalf("%s is blocked: %t, want %t for\n%s", addr, blocked, rejected, &text)
 			}
 		}
 	})

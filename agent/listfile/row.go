@@ -20,14 +20,18 @@ func (r *textReader) readHeader(line string) bool {
 	if first, _ := cutWord(line); !isAddressName(first) {
 		return false
 	}
-	if n := len("ip address"); len(line) >= n && strings.EqualFold(line[:n], "ip address") { // one column, not two
-		line = "ip" + line[n:]
+
+	const twoWords = "ip address" // one column, not two
+	if len(line) >= len(twoWords) && strings.EqualFold(line[:len(twoWords)], twoWords) {
+		line = "ip" + line[len(twoWords):]
 	}
+
 	delimiter := firstDelimiter(line)
 	names, err := splitFields(strings.TrimSuffix(line, "|"), delimiter)
 	if err != nil || slices.ContainsFunc(strings.FieldsFunc(line, isSeparator), looksLikeAddress) {
 		return false
 	}
+
 	if len(names) > 1 {
 		r.header = names
 		r.delimiter = delimiter
@@ -42,16 +46,21 @@ func (r *textReader) readRow(line, first, rest string) error {
 			return err
 		}
 	}
+
 	more, rest := cutAddresses(rest)
-	if len(more) > 0 && rest != "" || len(more) == 1 && mayBeRange(first, more[0]) {
+	mayBeOneRange := len(more) == 1 && mayBeRange(first, more[0])
+	mayBeRemark := len(more) > 0 && rest != ""
+	if mayBeOneRange || mayBeRemark {
 		return fmt.Errorf("%.40q is followed by %.40q; put one IP address, CIDR or range on each line", first, more[0])
 	}
+
 	if err := r.add(first, noAction); err != nil {
 		return err
 	}
 	if len(more) > 0 {
 		return r.addAll(slices.Values(more), noAction)
 	}
+
 	if rest == "" {
 		r.last = bareLine
 		return nil
@@ -73,6 +82,7 @@ func (r *textReader) readLabels(text string) error {
 			return nil
 		}
 	}
+
 	delimiter := firstDelimiter(text)
 	fields := []string{text}
 	if delimiter != ' ' {
@@ -94,44 +104,55 @@ func (r *textReader) readPipeSeparated(line string) error {
 			return err
 		}
 	}
+
 	fields, err := splitFields(cutComment(line), '|')
 	if err != nil {
 		return err
 	}
-	for i, f := range fields {
-		f = strings.TrimPrefix(f, "s=")
-		if looksLikeAddress(f) {
-			if err := r.add(f, noAction); err != nil {
-				return err
-			}
-			fields[i] = ""
-			return r.readUnnamedFields(fields)
+
+	for i, field := range fields {
+		address := strings.TrimPrefix(field, "s=")
+		if !looksLikeAddress(address) {
+			continue
 		}
+
+		if err := r.add(address, noAction); err != nil {
+			return err
+		}
+		fields[i] = ""
+		return r.readUnnamedFields(fields)
 	}
 	return fmt.Errorf("no IP address found in %.80q", line)
 }
 
+// readUnnamedFields reads the fields that accompany an address in a table without a header.
 func (r *textReader) readUnnamedFields(fields []string) error {
-	for i, f := range fields {
-		if continuesAddress(f) {
-			return fmt.Errorf("ambiguous line: %.60q may be a remark or part of the entry; put one IP address, CIDR or range on each line, and start remarks with #", f)
+	for i, field := range fields {
+		if continuesAddress(field) {
+			return fmt.Errorf("ambiguous line: %.60q may be a remark or part of the entry; "+
+				"put one IP address, CIDR or range on each line, and start remarks with #", field)
 		}
-		l := parseLabel(f)
-		if i > 0 && l.certainty < replyCode && strings.ContainsFunc(f, unicode.IsSpace) {
+
+		l := parseLabel(field)
+		if i > 0 && l.certainty < replyCode && strings.ContainsFunc(field, unicode.IsSpace) {
 			l = label{} // only access maps have text after an action
 		}
-		r.addLabel(i, f, l)
+		r.addLabel(i, field, l)
 	}
 	return nil
 }
 
 // connectors are words that join two addresses, or an address and its netmask.
-var connectors = []string{"and", "or", "to", "through", "except", "not", "mask", "netmask", "&", "+", "/", "!", ":", "..", "...", "->", "--", "–", "—"}
+var connectors = []string{
+	"and", "or", "to", "through", "except", "not", "mask", "netmask",
+	"&", "+", "/", "!", ":", "..", "...", "->", "--", "–", "—",
+}
 
 // continuesAddress reports whether a field that follows an address names more hosts or changes the address's extent.
 func continuesAddress(field string) bool {
 	word, rest := cutWord(field)
 	next, _ := cutWord(rest)
+
 	switch {
 	case looksLikeAddress(strings.TrimLeft(strings.TrimPrefix(word, "s="), ":-–—")):
 		return true
@@ -139,8 +160,8 @@ func continuesAddress(field string) bool {
 		return isNumber(next) || looksLikeAddress(next)
 	case strings.HasPrefix(word, "/"):
 		return isNumber(word[1:]) || looksLikeAddress(word[1:])
-	case word == ":" && strings.ContainsAny(next, ".*+!@^/") && strings.ContainsFunc(next, unicode.IsLetter): // a host name or list in Exim
-		return true
+	case word == ":" && strings.ContainsAny(next, ".*+!@^/") && strings.ContainsFunc(next, unicode.IsLetter):
+		return true // a host name or list in Exim
 	}
 	return looksLikeAddress(next) && slices.Contains(connectors, strings.ToLower(word))
 }
@@ -148,24 +169,29 @@ func continuesAddress(field string) bool {
 // readNamedFields reads a row of a table that has a header. It returns false for a row that does not use the header's
 // delimiter, unless the table has an action column.
 func (r *textReader) readNamedFields(line string) (bool, error) {
-	actionColumn := slices.IndexFunc(r.header, isActionName)
 	fields, err := splitFields(cutComment(line), r.delimiter)
 	if err != nil {
 		return true, err
 	}
-	if actionColumn >= len(fields) || actionColumn > 0 && fields[actionColumn] == "" {
+
+	actionColumn := slices.IndexFunc(r.header, isActionName)
+	hasActionColumn := actionColumn > 0 // the first column holds the addresses
+	if hasActionColumn && (actionColumn >= len(fields) || fields[actionColumn] == "") {
 		return true, fmt.Errorf("column %.40q is empty", r.header[actionColumn])
 	}
 	if len(fields) == 0 {
 		return false, nil
 	}
+
 	addresses, rest := cutAddresses(fields[0])
-	if rest != "" || len(addresses) == 0 || len(addresses) == 2 && mayBeRange(addresses[0], addresses[1]) {
-		if actionColumn > 0 {
+	mayBeOneRange := len(addresses) == 2 && mayBeRange(addresses[0], addresses[1])
+	if rest != "" || len(addresses) == 0 || mayBeOneRange {
+		if hasActionColumn {
 			return true, fmt.Errorf("%.60q is not one IP address, CIDR or range", fields[0])
 		}
 		return false, nil
 	}
+
 	if err := r.addAll(slices.Values(addresses), noAction); err != nil {
 		return true, err
 	}
@@ -178,26 +204,35 @@ func (r *textReader) readNamedFields(line string) (bool, error) {
 	return true, nil
 }
 
+// readNamedField reads a field other than the first in a table that has a header.
 func (r *textReader) readNamedField(column int, text string) error {
 	name := r.header[column]
 	if text == "" || isRemarkName(name) {
 		return nil
 	}
-	a := actionOfFlag(name, text)
-	switch l := parseLabel(text); {
+
+	act := actionOfFlag(name, text)
+	l := parseLabel(text)
+	changesExtent := isExtentName(name) && !repeatsExtent(r.at(r.lastStart).prefix(), text)
+
+	switch {
 	case isActionName(name) && l.certainty == remark:
 		return fmt.Errorf("unknown action %.40q in column %.40q", text, name)
 	case isActionName(name):
-		a = l.action
-	case isExtentName(name) && !repeatsExtent(r.at(r.lastStart).prefix(), text), column == 1 && continuesAddress(text):
-		return fmt.Errorf("ambiguous line: %.40q in column %.40q may be part of the entry; put the IP address, CIDR or range in the first column only", text, name)
-	case a == noAction:
-		if l.certainty != certain && l.certainty != possible || strings.ContainsFunc(text, unicode.IsSpace) {
+		act = l.action
+	case changesExtent, column == 1 && continuesAddress(text):
+		return fmt.Errorf("ambiguous line: %.40q in column %.40q may be part of the entry; "+
+			"put the IP address, CIDR or range in the first column only", text, name)
+	case act == noAction:
+		// In a column whose name says nothing, only a single word can be an action.
+		mayBeAction := l.certainty == certain || l.certainty == possible
+		if !mayBeAction || strings.ContainsFunc(text, unicode.IsSpace) {
 			l = label{}
 		}
 		r.addLabel(column, text, l)
 	}
-	r.applyToRow(a)
+
+	r.applyToRow(act)
 	return nil
 }
 
@@ -220,52 +255,72 @@ const maxFields = 1000
 // splitFields splits text into trimmed fields, which may be quoted as in RFC 4180. A space as the delimiter stands for
 // any amount of whitespace.
 func splitFields(text string, delimiter byte) (fields []string, err error) {
+	isDelimiter := func(r rune) bool { return r == rune(delimiter) }
+	if delimiter == ' ' {
+		isDelimiter = func(r rune) bool { return r == ' ' || r == '\t' }
+	}
+	isPadding := func(r rune) bool {
+		if r == '\t' {
+			return delimiter != '\t'
+		}
+		return unicode.IsSpace(r)
+	}
+
 	for more := true; more; {
 		if len(fields) == maxFields {
 			return nil, fmt.Errorf("the line has more than %d columns", maxFields)
 		}
-		text = strings.TrimLeftFunc(text, func(r rune) bool {
-			return unicode.IsSpace(r) && (r != '\t' || delimiter != '\t')
-		})
+
+		text = strings.TrimLeftFunc(text, isPadding)
 		if delimiter == ' ' && text == "" {
 			break
 		}
-		quoted := 0
-		for strings.HasPrefix(text[quoted:], `"`) {
-			n := strings.IndexByte(text[quoted+1:], '"')
-			if n < 0 && delimiter == ' ' { // not CSV
-				break
-			} else if n < 0 {
-				return nil, errors.New("a quote is not closed; a field cannot span lines")
-			}
-			quoted += n + 2
+
+		// A delimiter in quotes belongs to the field. A table with spaces is not CSV, so its quotes need not be closed.
+		quotedLen, isClosed := measureQuoted(text)
+		if !isClosed && delimiter != ' ' {
+			return nil, errors.New("a quote is not closed; a field cannot span lines")
 		}
-		end := strings.IndexFunc(text[quoted:], func(r rune) bool {
-			return r == rune(delimiter) || delimiter == ' ' && r == '\t'
-		})
+
 		field := text
+		end := strings.IndexFunc(text[quotedLen:], isDelimiter)
 		more = end >= 0
 		if more {
-			field = text[:quoted+end]
-			text = text[quoted+end+1:]
+			field, text = text[:quotedLen+end], text[quotedLen+end+1:]
 		}
 		fields = append(fields, strings.TrimFunc(field, func(r rune) bool { return unicode.IsSpace(r) || r == '"' }))
 	}
 	return fields, nil
 }
 
+// measureQuoted returns the length of the quoted strings at the start of text. isClosed is false if they are followed
+// by a quote that is not closed.
+func measureQuoted(text string) (length int, isClosed bool) {
+	for strings.HasPrefix(text[length:], `"`) {
+		n := strings.IndexByte(text[length+1:], '"')
+		if n < 0 {
+			return length, false
+		}
+		length += n + 2
+	}
+	return length, true
+}
+
 // cutComment removes the comment from text. A "#" does not start a comment in quotes, or before a number in a table, as
 // in "192.0.2.7,ticket #12,allow".
 func cutComment(text string) string {
-	quoted, inTable := false, false
+	var quoted, inTable bool
 	for i := range len(text) {
 		switch c := text[i]; {
 		case c == '"':
 			quoted = !quoted && strings.Contains(text[i+1:], `"`)
 		case strings.IndexByte(delimiters, c) >= 0:
 			inTable = true
-		case c == '#' && !quoted && !(inTable && i+1 < len(text) && isNumber(text[i+1:i+2])):
-			return text[:i]
+		case c == '#' && !quoted:
+			precedesDigit := i+1 < len(text) && isNumber(text[i+1:i+2])
+			if !inTable || !precedesDigit {
+				return text[:i]
+			}
 		}
 	}
 	return text

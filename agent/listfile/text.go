@@ -17,7 +17,7 @@ import (
 type textReader struct {
 	*entries
 	table
-	ipsets map[string]ipset
+	ipsets map[string]*ipset
 
 	// These fields describe the last line that was neither a comment nor a continuation.
 	last       lineKind
@@ -25,6 +25,7 @@ type textReader struct {
 	lastStart  int // index of its first entry
 }
 
+// A lineKind tells whether an indented line may continue a line.
 type lineKind uint8
 
 const (
@@ -36,41 +37,57 @@ const (
 
 // readText adds the entries in a text file to list. The caller has consumed the first line's indentation.
 func readText(list *entries, in *bufio.Reader, indent int) error {
-	r := &textReader{entries: list, ipsets: map[string]ipset{}}
+	r := &textReader{entries: list, ipsets: map[string]*ipset{}}
 	for {
 		text, err := nextLine(in)
 		if errors.Is(err, io.EOF) {
 			return r.resolveColumns()
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
+
 		for line := range strings.SplitSeq(strings.TrimRight(text, "\r"), "\r") { // CR alone also ends a line
 			trimmed := strings.TrimLeftFunc(line, unicode.IsSpace)
-			if err := r.readLine(strings.TrimRightFunc(trimmed, unicode.IsSpace), indent+len(line)-len(trimmed)); err != nil {
+			indent += len(line) - len(trimmed)
+			if err := r.readLine(strings.TrimRightFunc(trimmed, unicode.IsSpace), indent); err != nil {
 				return err
 			}
-			r.line = r.line + 1
+			r.line++
 			indent = 0
 		}
 	}
 }
 
+// startLine records the start of a line that is neither a comment nor a continuation.
+func (r *textReader) startLine(kind lineKind, indent int) {
+	r.last = kind
+	r.lastIndent = indent
+	r.lastStart = r.len()
+}
+
+// readLine determines the format of a trimmed line, and reads it.
 func (r *textReader) readLine(line string, indent int) error {
-	if line == "" || line[0] == '#' || line[0] == ';' || strings.Trim(line, `,"`) == "" {
+	isEmpty := strings.Trim(line, `,"`) == ""
+	if isEmpty || line[0] == '#' || line[0] == ';' {
 		return nil
 	}
+
 	if r.header == nil && indent <= r.lastIndent && isPlainAddress(line) { // fast path for the most common kind of line
-		r.last, r.lastIndent, r.lastStart = bareLine, indent, r.len()
+		r.startLine(bareLine, indent)
 		return r.add(line, noAction)
 	}
+
 	first, rest := cutAddress(line)
 	if indent > r.lastIndent {
 		if ok, err := r.readContinuation(line, first); ok {
 			return err
 		}
 	}
+
 	isFirst := r.last == noLine
-	r.last, r.lastIndent, r.lastStart = otherLine, indent, r.len()
+	r.startLine(otherLine, indent)
+
 	_, err := parseAddress(first)
 	switch {
 	case err == nil:
@@ -87,7 +104,8 @@ func (r *textReader) readLine(line string, indent int) error {
 	case fail2banStatusPattern.MatchString(line):
 		return nil
 	case line[0] == '!':
-		return errors.New(`negation with "!" is not supported, because Postfix and Exim interpret it differently; write an exception as "ADDRESS OK"`)
+		return errors.New(`negation with "!" is not supported, because Postfix and Exim interpret it differently; ` +
+			`write an exception as "ADDRESS OK"`)
 	case strings.EqualFold(first, "if"), strings.EqualFold(first, "endif"):
 		return errors.New(`"if" and "endif" are not supported`)
 	case strings.Contains(cutComment(line), "|"):
@@ -105,7 +123,8 @@ func (r *textReader) readLine(line string, indent int) error {
 func (r *textReader) readContinuation(line, firstWord string) (bool, error) {
 	switch {
 	case r.last == accessLine && looksLikeAddress(firstWord):
-		return true, errors.New("ambiguous line: in an access map, an indented line continues the previous one; remove the indentation or join the lines")
+		return true, errors.New("ambiguous line: in an access map, an indented line continues the previous one; " +
+			"remove the indentation or join the lines")
 	case r.last == accessLine:
 		return true, nil
 	case r.last == bareLine && parseLabel(cutComment(line)).mta:
@@ -122,12 +141,14 @@ func (r *textReader) readFail2banJails(line string) error {
 	if !strings.HasSuffix(strings.TrimSpace(cutComment(line)), "}]") {
 		return errors.New("the output of fail2ban-client is truncated")
 	}
+
 	for {
 		_, line, _ = strings.Cut(line, "'")
 		quoted, rest, ok := strings.Cut(line, "'")
 		if !ok {
 			return nil
 		}
+
 		if !strings.HasPrefix(rest, ":") {
 			if err := r.add(quoted, noAction); err != nil {
 				return err
@@ -145,42 +166,61 @@ type ipset struct {
 
 // readIPSetCommand reads a "create" or "add" line of "ipset save". See ipset(8).
 func (r *textReader) readIPSetCommand(line string) error {
-	if start, end := strings.IndexByte(line, '"'), strings.LastIndexByte(line, '"'); start < end && strings.HasSuffix(line[:start], "comment ") {
+	// Remove the comment option, which may contain any words.
+	start, end := strings.IndexByte(line, '"'), strings.LastIndexByte(line, '"')
+	if start < end && strings.HasSuffix(line[:start], "comment ") {
 		line = line[:start] + line[end+1:]
 	}
+
 	words := strings.Fields(cutComment(line))
 	if len(words) < 3 {
 		return fmt.Errorf("incomplete ipset command %.80q", line)
 	}
 	name := words[1]
 	options := words[3:]
-	set, ok := r.ipsets[name]
-	if !ok {
-		set.action = actionOfName(name)
-	}
-	if words[0] == "create" {
-		if slices.Contains(options, "bitmask") {
-			return errors.New("ipsets with a bitmask are not supported")
-		}
-		if i := slices.Index(options, "netmask"); i >= 0 && i+1 < len(options) {
-			var err error
-			if set.netmask, err = strconv.Atoi(options[i+1]); err != nil {
-				return fmt.Errorf("netmask %.40q is not a prefix length", options[i+1])
-			}
-		}
+
+	set := r.ipsets[name]
+	if set == nil {
+		set = &ipset{action: actionOfName(name)}
 		r.ipsets[name] = set
+	}
+
+	if words[0] == "create" {
+		return set.configure(options)
+	}
+	return r.addIPSetElement(set, words[2], options)
+}
+
+// configure applies the options of a "create" command.
+func (s *ipset) configure(options []string) error {
+	if slices.Contains(options, "bitmask") {
+		return errors.New("ipsets with a bitmask are not supported")
+	}
+
+	i := slices.Index(options, "netmask")
+	if i < 0 || i+1 == len(options) {
 		return nil
 	}
-	r.ipsets[name] = set
-	element, condition, _ := strings.Cut(strings.Trim(words[2], `"`), ",")
+	netmask, err := strconv.Atoi(options[i+1])
+	if err != nil {
+		return fmt.Errorf("netmask %.40q is not a prefix length", options[i+1])
+	}
+	s.netmask = netmask
+	return nil
+}
+
+// addIPSetElement adds the entry of an "add" command.
+func (r *textReader) addIPSetElement(set *ipset, element string, options []string) error {
+	address, condition, _ := strings.Cut(strings.Trim(element, `"`), ",")
 	if condition != "" && condition != "tcp:25" && condition != "25" {
-		return fmt.Errorf("ipset element %.80q matches more than a client's IP address", words[2])
+		return fmt.Errorf("ipset element %.80q matches more than a client's IP address", element)
 	}
-	if a, err := netip.ParseAddr(element); err == nil && set.netmask > 0 {
-		element = netip.PrefixFrom(a, set.netmask).Masked().String()
+	if addr, err := netip.ParseAddr(address); err == nil && set.netmask > 0 {
+		address = netip.PrefixFrom(addr, set.netmask).Masked().String()
 	}
+
 	if slices.Contains(options, "nomatch") {
-		return r.add(element, neutral)
+		return r.add(address, neutral)
 	}
-	return r.add(element, set.action)
+	return r.add(address, set.action)
 }
