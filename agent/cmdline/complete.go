@@ -59,59 +59,94 @@ func isShellSafe(word string) bool {
 	return strings.Trim(strings.ToLower(word), "abcdefghijklmnopqrstuvwxyz0123456789-_./:=,+@%") == ""
 }
 
+// A commandLine is a command line that is being read word by word.
+type commandLine struct {
+	Request
+
+	flags    []cli.Flag     // flags that the current command accepts
+	commands []*cli.Command // its subcommands
+	usage    string         // its positional arguments
+
+	pendingFlag cli.DocGenerationFlag // flag whose value is the next word
+	onlyArgs    bool                  // whether "--" has ended the flags
+}
+
 func completionCandidates(app *cli.App, words []string, values func(*Request) []Value) []Value {
 	last := len(words) - 1
-	r := &Request{Flags: map[string]string{}, Typed: words[last]}
-	flags := app.Flags
-	commands := app.Commands
-	usage := ""
-	var pendingFlag cli.DocGenerationFlag // flag whose value is the next word
-	onlyArgs := false
-	for _, w := range words[:last] {
-		switch {
-		case pendingFlag != nil:
-			r.Flags[pendingFlag.Names()[0]] = w
-			pendingFlag = nil
-		case w == "--":
-			onlyArgs = true
-		case !onlyArgs && len(w) > 1 && w[0] == '-':
-			name, value, joined := strings.Cut(strings.TrimLeft(w, "-"), "=")
-			f := findFlag(flags, name)
-			if f == nil {
-				break
-			}
-			r.Flags[f.Names()[0]] = value
-			if f.TakesValue() && !joined {
-				pendingFlag = f
-			}
-		default:
-			if c := findCommand(commands, w); c != nil && len(r.Args) == 0 {
-				r.Command = strings.TrimSpace(r.Command + " " + c.Name)
-				flags = slices.Concat(c.Flags, flags)
-				commands = c.Subcommands
-				usage = c.ArgsUsage
-				break
-			}
-			r.Args = append(r.Args, w)
+	line := commandLine{
+		Request:  Request{Flags: map[string]string{}, Typed: words[last]},
+		flags:    app.Flags,
+		commands: app.Commands,
+	}
+	for _, word := range words[:last] {
+		line.addWord(word)
+	}
+	return line.candidates(values)
+}
+
+// addWord reads a complete word.
+func (l *commandLine) addWord(word string) {
+	switch {
+	case l.pendingFlag != nil:
+		l.Flags[l.pendingFlag.Names()[0]] = word
+		l.pendingFlag = nil
+	case word == "--":
+		l.onlyArgs = true
+	case !l.onlyArgs && len(word) > 1 && word[0] == '-':
+		l.addFlag(word)
+	default:
+		l.addCommandOrArg(word)
+	}
+}
+
+func (l *commandLine) addFlag(word string) {
+	name, value, joined := strings.Cut(strings.TrimLeft(word, "-"), "=")
+	flag := findFlag(l.flags, name)
+	if flag == nil {
+		return
+	}
+
+	l.Flags[flag.Names()[0]] = value
+	if flag.TakesValue() && !joined {
+		l.pendingFlag = flag
+	}
+}
+
+func (l *commandLine) addCommandOrArg(word string) {
+	i := slices.IndexFunc(l.commands, func(c *cli.Command) bool { return c.HasName(word) })
+	if i < 0 || len(l.Args) > 0 {
+		l.Args = append(l.Args, word)
+		return
+	}
+
+	command := l.commands[i]
+	l.Command = strings.TrimSpace(l.Command + " " + command.Name)
+	l.flags = slices.Concat(command.Flags, l.flags)
+	l.commands = command.Subcommands
+	l.usage = command.ArgsUsage
+}
+
+// candidates returns the completions of the last word.
+func (l *commandLine) candidates(values func(*Request) []Value) []Value {
+	if l.pendingFlag != nil {
+		return l.candidatesFor(flagPlaceholder(l.pendingFlag), values)
+	}
+
+	if !l.onlyArgs && strings.HasPrefix(l.Typed, "-") {
+		name, value, joined := strings.Cut(l.Typed, "=")
+		flag := findFlag(l.flags, strings.TrimLeft(name, "-"))
+		if joined && flag != nil && flag.TakesValue() {
+			l.Typed = value
+			return addPrefix(name+"=", l.candidatesFor(flagPlaceholder(flag), values))
 		}
+		return l.keepMatchingCandidates(flagCandidates(l.flags))
 	}
-	if pendingFlag != nil {
-		return r.candidatesFor(flagPlaceholder(pendingFlag), values)
+
+	if len(l.commands) > 0 && len(l.Args) == 0 {
+		return l.keepMatchingCandidates(commandCandidates(l.commands))
 	}
-	if !onlyArgs && strings.HasPrefix(r.Typed, "-") {
-		if name, value, joined := strings.Cut(r.Typed, "="); joined {
-			if f := findFlag(flags, strings.TrimLeft(name, "-")); f != nil && f.TakesValue() {
-				r.Typed = value
-				return addPrefix(name+"=", r.candidatesFor(flagPlaceholder(f), values))
-			}
-		}
-		return r.keepMatchingCandidates(flagCandidates(flags))
-	}
-	if len(commands) > 0 && len(r.Args) == 0 {
-		return r.keepMatchingCandidates(commandCandidates(commands))
-	}
-	if placeholder := argPlaceholder(usage, len(r.Args)); placeholder != "" {
-		return r.candidatesFor(placeholder, values)
+	if placeholder := argPlaceholder(l.usage, len(l.Args)); placeholder != "" {
+		return l.candidatesFor(placeholder, values)
 	}
 	return nil
 }
@@ -129,6 +164,7 @@ func (r *Request) keepMatchingCandidates(list []Value) []Value {
 	})
 }
 
+// addPrefix returns a copy of list with prefix before each candidate, except for Files and Directories.
 func addPrefix(prefix string, list []Value) []Value {
 	list = slices.Clone(list)
 	for i := range list {
@@ -153,12 +189,14 @@ func argPlaceholder(usage string, n int) string {
 	if len(fields) == 0 {
 		return ""
 	}
+
 	if n >= len(fields) {
 		n = len(fields) - 1
 		if !strings.Contains(fields[n], "...") {
 			return ""
 		}
 	}
+
 	placeholder, _, _ := strings.Cut(strings.Trim(fields[n], "[]"), "...")
 	return placeholder
 }
@@ -166,34 +204,34 @@ func argPlaceholder(usage string, n int) string {
 func findFlag(list []cli.Flag, name string) cli.DocGenerationFlag {
 	for _, f := range list {
 		if slices.Contains(f.Names(), name) {
-			d, _ := f.(cli.DocGenerationFlag)
-			return d
+			documented, _ := f.(cli.DocGenerationFlag)
+			return documented
 		}
 	}
 	return nil
 }
 
-func flagCandidates(list []cli.Flag) (values []Value) {
+// visibleFlags returns the flags in list that have a description and are not hidden.
+func visibleFlags(list []cli.Flag) (visible []cli.DocGenerationFlag) {
 	for _, f := range list {
-		d, ok := f.(cli.DocGenerationFlag)
-		if v, can := f.(cli.VisibleFlag); !ok || can && !v.IsVisible() {
+		if hideable, ok := f.(cli.VisibleFlag); ok && !hideable.IsVisible() {
 			continue
 		}
-		v := Value{"--" + f.Names()[0], d.GetUsage()}
+		if documented, ok := f.(cli.DocGenerationFlag); ok {
+			visible = append(visible, documented)
+		}
+	}
+	return visible
+}
+
+func flagCandidates(list []cli.Flag) (values []Value) {
+	for _, f := range visibleFlags(list) {
+		v := Value{"--" + f.Names()[0], f.GetUsage()}
 		if !slices.Contains(values, v) {
 			values = append(values, v)
 		}
 	}
 	return append(values, Value{"--help", "show help"})
-}
-
-func findCommand(list []*cli.Command, name string) *cli.Command {
-	for _, c := range list {
-		if c.HasName(name) {
-			return c
-		}
-	}
-	return nil
 }
 
 func commandCandidates(list []*cli.Command) (values []Value) {

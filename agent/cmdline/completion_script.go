@@ -13,9 +13,11 @@ var Shells = []string{"bash", "zsh", "fish"}
 
 // Script returns the completion script of program for shell, which must be one of Shells.
 func Script(shell, program string) string {
-	b, err := scripts.ReadFile("shell/" + shell)
+	template, err := scripts.ReadFile("shell/" + shell)
 	if err != nil {
 		panic(err) // The scripts are embedded at build time.
 	}
-	return strings.NewReplacer("PROGRAM", program, "FUNCTION", strings.ReplaceAll(program, "-", "_")).Replace(string(b))
+
+	function := strings.ReplaceAll(program, "-", "_")
+	return strings.NewReplacer("PROGRAM", program, "FUNCTION", function).Replace(string(template))
 }

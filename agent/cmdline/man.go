@@ -10,33 +10,40 @@ import (
 // NewProgramPage starts the man page of a program with its description, flags and commands.
 func NewProgramPage(app *cli.App, section int) *Page {
 	p := NewPage(app.Name, section, app.Version, app.Usage)
+
 	p.Section("SYNOPSIS")
 	p.buf.WriteString(formatSynopsis(app.Name+" [OPTION...] [COMMAND [OPTION...] [ARGUMENT...]]") + "\n")
+
 	if app.Description != "" {
 		p.Section("DESCRIPTION")
 		p.Text(app.Description)
 	}
+
 	p.Section("OPTIONS")
 	p.writeFlags(app.Flags)
+
 	p.Section("COMMANDS")
 	p.writeCommands(app.Commands, "", app.Flags)
 	return p
 }
 
 func (p *Page) writeCommands(list []*cli.Command, parentPath string, globalFlags []cli.Flag) {
-	for _, c := range list {
-		if c.Hidden {
+	for _, command := range list {
+		if command.Hidden {
 			continue
 		}
-		name := parentPath + c.Name
+
 		// A command that only groups subcommands has no item, unless it has a description.
-		if len(c.Subcommands) == 0 || c.Description != "" {
-			p.Item(strings.TrimSpace(name+" "+c.ArgsUsage), capitalize(ensurePeriod(c.Usage))+" "+ensurePeriod(c.Description))
-			if own := excludeFlags(c.Flags, globalFlags); len(own) > 0 {
+		name := parentPath + command.Name
+		if len(command.Subcommands) == 0 || command.Description != "" {
+			term := strings.TrimSpace(name + " " + command.ArgsUsage)
+			p.Item(term, capitalize(ensurePeriod(command.Usage))+" "+ensurePeriod(command.Description))
+			if own := excludeFlags(command.Flags, globalFlags); len(own) > 0 {
 				p.Indent(func() { p.writeFlags(own) })
 			}
 		}
-		p.writeCommands(c.Subcommands, name+" ", globalFlags)
+
+		p.writeCommands(command.Subcommands, name+" ", globalFlags)
 	}
 }
 
@@ -48,27 +55,29 @@ func excludeFlags(flags, others []cli.Flag) []cli.Flag {
 }
 
 func (p *Page) writeFlags(list []cli.Flag) {
-	for _, f := range list {
-		d, ok := f.(cli.DocGenerationFlag)
-		if v, can := f.(cli.VisibleFlag); !ok || can && !v.IsVisible() {
-			continue
-		}
-		value, text := parseFlagUsage(d)
+	for _, f := range visibleFlags(list) {
+		value, text := parseFlagUsage(f)
 		text = strings.TrimPrefix(text, value+": ")
-		if def := strings.Trim(d.GetDefaultText(), `"`); d.TakesValue() && def != "" && def != "0" {
-			text += " (default: " + def + ")"
+
+		defaultValue := strings.Trim(f.GetDefaultText(), `"`)
+		if f.TakesValue() && defaultValue != "" && defaultValue != "0" {
+			text += " (default: " + defaultValue + ")"
 		}
-		if env := d.GetEnvVars(); len(env) > 0 {
+		if env := f.GetEnvVars(); len(env) > 0 {
 			text = ensurePeriod(text) + " $" + strings.Join(env, ", $") + " also sets this option."
 		}
-		names := f.Names()
-		for i, n := range names {
-			names[i] = "--" + n
-			if len(n) == 1 {
-				names[i] = "-" + n
+
+		var names []string
+		for _, name := range f.Names() {
+			if len(name) == 1 {
+				names = append(names, "-"+name)
+			} else {
+				names = append(names, "--"+name)
 			}
 		}
-		p.Item(strings.TrimSpace(strings.Join(names, ", ")+" "+value), capitalize(ensurePeriod(text)))
+
+		term := strings.TrimSpace(strings.Join(names, ", ") + " " + value)
+		p.Item(term, capitalize(ensurePeriod(text)))
 	}
 }
 
@@ -79,6 +88,7 @@ func parseFlagUsage(f cli.DocGenerationFlag) (value, text string) {
 	if !f.TakesValue() {
 		return "", text
 	}
+
 	if before, rest, ok := strings.Cut(text, "`"); ok {
 		if word, after, ok := strings.Cut(rest, "`"); ok {
 			return word, before + word + after

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 )
 
 // A Page builds a man page in the man(7) format. Its methods take plain text and set words between backticks in bold.
@@ -17,7 +18,10 @@ type Page struct{ buf strings.Builder }
 // description.
 func NewPage(name string, section int, version, about string) *Page {
 	p := new(Page)
-	fmt.Fprintf(&p.buf, ".TH %s %d %s %s mxshield\n", quote(strings.ToUpper(name)), section, pageDate(), quote("mxshield "+version))
+	title := quote(strings.ToUpper(name))
+	source := quote("mxshield " + version)
+	fmt.Fprintf(&p.buf, ".TH %s %d %s %s mxshield\n", title, section, pageDate(), source)
+
 	p.Section("NAME")
 	fmt.Fprintf(&p.buf, "%s \\- %s\n", escape(name), escape(about))
 	return p
@@ -77,8 +81,8 @@ func (p *Page) Indent(f func()) {
 func (p *Page) Example(lines ...string) {
 	p.writeMacro(".PP")
 	p.writeMacro(".nf")
-	for _, l := range lines {
-		p.buf.WriteString(escapeLeadingDot(escape(l)) + "\n")
+	for _, line := range lines {
+		p.buf.WriteString(escapeLeadingDot(escape(line)) + "\n")
 	}
 	p.writeMacro(".fi")
 }
@@ -88,11 +92,12 @@ const maxLineLength = 78
 
 func (p *Page) writeWrappedText(text string) {
 	column := 0
-	for _, word := range strings.Fields(strings.Join(markupBackticks(text), "")) {
+	for _, word := range strings.Fields(markupBackticks(text)) {
 		if column > 0 && column+1+len(word) > maxLineLength {
 			p.buf.WriteByte('\n')
 			column = 0
 		}
+
 		if column == 0 {
 			word = escapeLeadingDot(word)
 		} else {
@@ -102,47 +107,58 @@ func (p *Page) writeWrappedText(text string) {
 		p.buf.WriteString(word)
 		column += len(word)
 	}
+
 	if column > 0 {
 		p.buf.WriteByte('\n')
 	}
 }
 
 // markupBackticks escapes text for roff and sets the parts between backticks in bold.
-func markupBackticks(text string) (parts []string) {
-	quoted := strings.Split(text, "`")
-	for i, part := range quoted {
+func markupBackticks(text string) string {
+	parts := strings.Split(text, "`")
+	for i, part := range parts {
 		switch {
 		case i%2 == 0:
-			parts = append(parts, escape(part))
-		case i == len(quoted)-1: // unmatched final backtick
-			parts = append(parts, escape("`"+part))
+			parts[i] = escape(part)
+		case i == len(parts)-1: // unmatched final backtick
+			parts[i] = escape("`" + part)
 		default:
-			parts = append(parts, `\fB`+escape(part)+`\fR`)
+			parts[i] = `\fB` + escape(part) + `\fR`
 		}
 	}
-	return parts
+	return strings.Join(parts, "")
 }
 
 // formatSynopsis formats a term for roff, with literal words in bold and upper-case placeholders in italics.
 func formatSynopsis(term string) string {
 	words := strings.Fields(term)
-	for i, w := range words {
+	for i, word := range words {
+		isPlaceholder := word == strings.ToUpper(word) && word != strings.ToLower(word)
 		font := `\fB`
-		if bare := strings.Trim(w, "[].,|"); bare != "" && bare == strings.ToUpper(bare) && strings.ToLower(bare) != bare {
+		if isPlaceholder {
 			font = `\fI`
 		}
-		words[i] = font + escape(w) + `\fR`
+		words[i] = font + escape(word) + `\fR`
 	}
 	return strings.Join(words, " ")
 }
 
 // roffEscaper escapes the characters that have a special meaning in roff (groff_char(7), "Basic Latin").
-var roffEscaper = strings.NewReplacer(`\`, `\e`, `-`, `\-`, `'`, `\(aq`, `"`, `\(dq`, "`", `\(ga`, `^`, `\(ha`, `~`, `\(ti`)
+var roffEscaper = strings.NewReplacer(
+	`\`, `\e`,
+	`-`, `\-`,
+	`'`, `\(aq`,
+	`"`, `\(dq`,
+	"`", `\(ga`,
+	`^`, `\(ha`,
+	`~`, `\(ti`,
+)
 
+// escape returns s as ASCII text that roff renders literally.
 func escape(s string) string {
 	var b strings.Builder
 	for _, r := range roffEscaper.Replace(s) {
-		if r < 0x80 {
+		if r <= unicode.MaxASCII {
 			b.WriteRune(r)
 		} else {
 			fmt.Fprintf(&b, `\[u%04X]`, r)

@@ -12,31 +12,40 @@ import (
 
 // TestPageEscapesRoffSyntax checks that characters with a special meaning in roff are rendered literally.
 func TestPageEscapesRoffSyntax(t *testing.T) {
-	p := NewPage("odd", 1, "v1", `it's "odd" \n`)
-	p.Section(`A "SECTION"`)
-	p.Text(".TH is no macro here, 'nor is this, \\fBnor\\fR this; ~ ^ - é; `bold words` and a lone `")
-	p.Item("--flag VALUE", ".so what")
-	p.Example(".SH nothing", `  "quoted" \(co`)
-	source := p.String()
-	for l := range strings.Lines(source) {
-		if strings.HasPrefix(l, ".TH is") || strings.HasPrefix(l, "'") || strings.HasPrefix(l, ".so") || strings.HasPrefix(l, ".SH nothing") {
-			t.Errorf("text was emitted as a macro: %q", l)
+	page := NewPage("odd", 1, "v1", `it's "odd" \n`)
+	page.Section(`A "SECTION"`)
+	page.Text(".TH is no macro here, 'nor is this, \\fBnor\\fR this; ~ ^ - é; `bold words` and a lone `")
+	page.Item("--flag VALUE", ".so what")
+	page.Example(".SH nothing", `  "quoted" \(co`)
+	source := page.String()
+
+	for line := range strings.Lines(source) {
+		for _, text := range []string{".TH is", "'", ".so", ".SH nothing"} {
+			if strings.HasPrefix(line, text) {
+				t.Errorf("line %q is a macro, want it escaped", line)
+			}
 		}
 	}
+
 	testenv.Require(t, testenv.Program("groff"))
 	cmd := exec.Command("groff", "-ww", "-man", "-Tutf8", "-P-cbou")
 	cmd.Stdin = strings.NewReader(source)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Fatal(err, string(out))
+		t.Fatalf("groff: %v\n%s", err, out)
 	}
+
 	got := strings.Join(strings.Fields(string(out)), " ")
 	for _, want := range []string{
-		`odd - it's "odd" \n`, `A "SECTION"`, ".TH is no macro here, 'nor is this, \\fBnor\\fR this; ~ ^ - é; bold words and a lone `", "--flag VALUE .so what",
-		".SH nothing", `"quoted" \(co`,
+		`odd - it's "odd" \n`,
+		`A "SECTION"`,
+		".TH is no macro here, 'nor is this, \\fBnor\\fR this; ~ ^ - é; bold words and a lone `",
+		"--flag VALUE .so what",
+		".SH nothing",
+		`"quoted" \(co`,
 	} {
 		if !strings.Contains(got, want) {
-			t.Errorf("%q is missing from\n%s", want, out)
+			t.Errorf("the rendered page is\n%s\nwant it to contain %q", out, want)
 		}
 	}
 }
@@ -46,11 +55,13 @@ func TestPageEscapesRoffSyntax(t *testing.T) {
 func TestCompleteOmitsUnsafeWords(t *testing.T) {
 	app := &cli.App{Commands: []*cli.Command{{Name: "get", ArgsUsage: "NODE"}}}
 	var out strings.Builder
+
 	Complete(&out, app, []string{"get", ""}, func(*Request) []Value {
 		return Words("mx1.example.org", "$(reboot)", "a;b", "`x`", "a b", "a\nb")
 	})
-	if got := out.String(); got != "mx1.example.org\t\n" {
-		t.Errorf("%q", got)
+
+	if got, want := out.String(), "mx1.example.org\t\n"; got != want {
+		t.Errorf("Complete wrote %q, want %q", got, want)
 	}
 }
 
@@ -59,13 +70,22 @@ func TestCompletionCandidatesForPartialLines(t *testing.T) {
 		Name:  "p",
 		Flags: []cli.Flag{&cli.StringFlag{Name: "config", Usage: "a `FILE`"}},
 		Commands: []*cli.Command{
-			{Name: "get", Aliases: []string{"g"}, ArgsUsage: "KEY [PLACE]", Flags: []cli.Flag{&cli.StringFlag{Name: "as", Aliases: []string{"a"}}, &cli.BoolFlag{Name: "all"}}},
-			{Name: "put", ArgsUsage: "KEY...", Subcommands: nil}, {Name: "secret", Hidden: true},
+			{
+				Name:      "get",
+				Aliases:   []string{"g"},
+				ArgsUsage: "KEY [PLACE]",
+				Flags:     []cli.Flag{&cli.StringFlag{Name: "as", Aliases: []string{"a"}}, &cli.BoolFlag{Name: "all"}},
+			},
+			{Name: "put", ArgsUsage: "KEY..."},
+			{Name: "secret", Hidden: true},
 		},
 	}
+
+	// The only candidate for a value describes the request.
 	values := func(r *Request) []Value {
 		return Words(r.Wants + "/" + r.Command + "/" + strings.Join(r.Args, ",") + "/" + r.Flags["config"])
 	}
+
 	for line, want := range map[string]string{
 		"":                      "get put",
 		"g":                     "get",
@@ -87,7 +107,7 @@ func TestCompletionCandidatesForPartialLines(t *testing.T) {
 			got = append(got, v.Word)
 		}
 		if strings.Join(got, " ") != want {
-			t.Errorf("%q: %q, want %q", line, got, want)
+			t.Errorf("candidates for %q = %q, want %q", line, got, want)
 		}
 	}
 }
