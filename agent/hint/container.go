@@ -16,10 +16,12 @@ func Adapt(text string) string {
 	if name == "" {
 		return text
 	}
+
 	runtime := "docker"
 	if os.Getenv("container") == "podman" { // Podman sets this variable in its containers
 		runtime = "podman"
 	}
+
 	for _, advice := range containerAdvice {
 		if strings.Contains(text, advice.onHost) {
 			replacement := strings.NewReplacer("RUNTIME", runtime, "NAME", name).Replace(advice.inImage)
@@ -34,7 +36,8 @@ func Adapt(text string) string {
 var containerAdvice = []struct{ onHost, inImage string }{
 	{
 		"systemctl stop mxshield-agent; mxshieldctl off --purge",
-		"RUNTIME stop NAME; then run `mxshieldctl off --purge` in a new container (see `mxshieldctl manual containers`)",
+		"RUNTIME stop NAME; then run `mxshieldctl off --purge` in a new container " +
+			"(see `mxshieldctl manual containers`)",
 	},
 	{"systemctl start mxshield-agent", "RUNTIME start NAME"},
 	{"systemctl stop mxshield-agent", "RUNTIME stop NAME"},

@@ -14,16 +14,17 @@ import (
 
 func TestHintNamesContainerRuntime(t *testing.T) {
 	err := New("run `systemctl restart mxshield-agent`", "failed")
-	for _, c := range []struct{ name, runtime, want string }{
+	for _, tt := range []struct{ name, runtime, want string }{
 		{"", "", "run `systemctl restart mxshield-agent`"},
 		{"", "podman", "run `systemctl restart mxshield-agent`"}, // the package, in a container with systemd
 		{"mxshield", "", "run `docker restart mxshield`"},
 		{"shield", "podman", "run `podman restart shield`"},
 	} {
-		t.Setenv("MXSHIELD_CONTAINER", c.name)
-		t.Setenv("container", c.runtime)
-		if got := Of(err); got != c.want {
-			t.Errorf("name %q, runtime %q: got hint %q, want %q", c.name, c.runtime, got, c.want)
+		t.Setenv("MXSHIELD_CONTAINER", tt.name)
+		t.Setenv("container", tt.runtime)
+
+		if got := Of(err); got != tt.want {
+			t.Errorf("name %q, runtime %q: Of(err) = %q, want %q", tt.name, tt.runtime, got, tt.want)
 		}
 	}
 }
@@ -38,22 +39,15 @@ func programStrings(t *testing.T) (literals []string) {
 		if strings.HasSuffix(path, "_test.go") || strings.HasSuffix(path, "hint/container.go") {
 			return nil
 		}
+
 		src, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
-		var s scanner.Scanner
-		s.Init(token.NewFileSet().AddFile(path, -1, len(src)), src, nil, 0)
-		for {
-			_, kind, text := s.Scan()
-			if kind == token.EOF {
-				return nil
-			}
-			if kind == token.STRING {
-				literals = append(literals, text)
-			}
-		}
+		literals = append(literals, stringLiterals(path, src)...)
+		return nil
 	}
+
 	for _, dir := range []string{"agent", "bpf", "ctl", "gossip"} {
 		if err := filepath.WalkDir(filepath.Join("../..", dir), scanFile); err != nil {
 			t.Fatal(err)
@@ -62,20 +56,43 @@ func programStrings(t *testing.T) (literals []string) {
 	return literals
 }
 
+// stringLiterals returns the string literals in Go source. It joins those that are concatenated with a plus sign, as
+// the parts of a long message are.
+func stringLiterals(path string, src []byte) (literals []string) {
+	var s scanner.Scanner
+	s.Init(token.NewFileSet().AddFile(path, -1, len(src)), src, nil, 0)
+
+	var previous, beforePrevious token.Token
+	for {
+		_, kind, text := s.Scan()
+		switch {
+		case kind == token.EOF:
+			return literals
+		case kind == token.STRING && previous == token.ADD && beforePrevious == token.STRING:
+			literals[len(literals)-1] += text[1 : len(text)-1]
+		case kind == token.STRING:
+			literals = append(literals, text[1:len(text)-1])
+		}
+		beforePrevious, previous = previous, kind
+	}
+}
+
 func TestContainerAdviceMatchesMessages(t *testing.T) {
 	t.Setenv("MXSHIELD_CONTAINER", "mxshield")
 	systemdCommand := regexp.MustCompile(`systemctl \w|journalctl -u`)
 	notInImage := regexp.MustCompile(`ProtectHome=|mxshield-hook@`) // these messages need the systemd units
+
 	messages := programStrings(t)
 	for _, message := range messages {
 		adapted := Adapt(message)
 		if systemdCommand.MatchString(adapted) && !notInImage.MatchString(adapted) {
-			t.Errorf("containerAdvice has no replacement for the command in %s", adapted)
+			t.Errorf("containerAdvice has no replacement for the command in %q", adapted)
 		}
 		if again := Adapt(adapted); again != adapted {
-			t.Errorf("adapting twice gives %s, want %s", again, adapted)
+			t.Errorf("adapting twice gives %q, want %q", again, adapted)
 		}
 	}
+
 	for _, advice := range containerAdvice {
 		isUsed := slices.ContainsFunc(messages, func(m string) bool { return strings.Contains(m, advice.onHost) })
 		if !isUsed {

@@ -10,29 +10,28 @@ import (
 )
 
 func TestHintSurvivesWrapping(t *testing.T) {
-	err := fmt.Errorf("read the log: %w", hint.New("start the agent as root", "open %s: %w", "mail.log", io.EOF))
-	if got := hint.Of(err); got != "start the agent as root" {
-		t.Errorf("the hint is %q", got)
+	const advice = "start the agent as root"
+	err := fmt.Errorf("read the log: %w", hint.New(advice, "open %s: %w", "mail.log", io.EOF))
+
+	for _, tt := range []struct{ call, got, want string }{
+		{"Of(err)", hint.Of(err), advice},
+		{"Text(err)", hint.Text(err), "read the log: open mail.log: EOF (start the agent as root)"},
+		{"Text(io.EOF)", hint.Text(io.EOF), "EOF"},
+		{"Of(Add(err))", hint.Of(hint.Add(err, "try again")), advice},
+		{"Of(Add(io.EOF))", hint.Of(hint.Add(io.EOF, "try again")), "try again"},
+	} {
+		if tt.got != tt.want {
+			t.Errorf("%s = %q, want %q", tt.call, tt.got, tt.want)
+		}
 	}
-	if got := hint.Text(err); got != "read the log: open mail.log: EOF (start the agent as root)" {
-		t.Errorf("Text returned %q", got)
-	}
+
 	if !errors.Is(err, io.EOF) {
-		t.Error("the cause is lost")
-	}
-	if got := hint.Of(hint.Add(err, "try again")); got != "start the agent as root" {
-		t.Errorf("the inner hint was replaced by %q", got)
-	}
-	if got := hint.Of(hint.Add(io.EOF, "try again")); got != "try again" {
-		t.Errorf("the hint added to an error without one is %q", got)
+		t.Errorf("errors.Is(%v, io.EOF) = false, want true", err)
 	}
 	if got := hint.Add(io.EOF, ""); got != io.EOF {
-		t.Errorf("Add with an empty hint returned %#v", got)
+		t.Errorf("Add with an empty hint = %#v, want the error unchanged", got)
 	}
-	if got := hint.Text(io.EOF); got != "EOF" {
-		t.Errorf("without a hint: %q", got)
-	}
-	if hint.Add(nil, "try again") != nil {
-		t.Error("Add(nil) returned an error")
+	if got := hint.Add(nil, "try again"); got != nil {
+		t.Errorf("Add(nil) = %v, want nil", got)
 	}
 }

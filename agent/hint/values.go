@@ -10,16 +10,18 @@ import (
 // days. Examples are "1m", "1h30m", "24h" and "7d". It rounds to seconds from one minute, and to milliseconds from one
 // millisecond.
 func Duration(d time.Duration) string {
-	const day = 24 * time.Hour
 	switch {
 	case d.Abs() >= time.Minute:
 		d = d.Round(time.Second)
 	case d.Abs() >= time.Millisecond:
 		d = d.Round(time.Millisecond)
 	}
+
+	const day = 24 * time.Hour
 	if d.Abs() >= 2*day && d%day == 0 {
 		return fmt.Sprintf("%dd", d/day)
 	}
+
 	s := d.String()
 	if strings.HasSuffix(s, "m0s") {
 		s = strings.TrimSuffix(s, "0s")
