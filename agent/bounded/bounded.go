@@ -21,6 +21,7 @@ var (
 	ErrNotRegular = errors.New("not a regular file")
 )
 
+// tooLarge returns an error that wraps ErrTooLarge and names the limit.
 func tooLarge(limit int64) error {
 	size := fmt.Sprintf("%d bytes", limit)
 	switch {
@@ -46,6 +47,7 @@ func (r *reader) Read(p []byte) (n int, err error) {
 		n, err = r.in.Read(p[:min(int64(len(p)), r.limit-r.count+1)])
 		r.count += int64(n)
 	}
+
 	if r.count > r.limit {
 		return max(n-1, 0), fmt.Errorf("the input is %w", tooLarge(r.limit))
 	}
@@ -56,19 +58,22 @@ func (r *reader) Read(p []byte) (n int, err error) {
 // it is the usual way to mask a configuration file. All errors have the type *fs.PathError.
 func ReadFile(path string, limit int64) ([]byte, error) {
 	fail := func(err error) ([]byte, error) { return nil, &fs.PathError{Op: "read", Path: path, Err: err} }
+
 	// Without O_NONBLOCK, opening a FIFO would wait for a writer.
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
+
 	info, err := f.Stat()
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case !info.Mode().IsRegular() && !isNullDevice(info):
+	}
+	if !info.Mode().IsRegular() && !isNullDevice(info) {
 		return fail(ErrNotRegular)
 	}
+
 	var text bytes.Buffer
 	size := info.Size()
 	if size <= limit {

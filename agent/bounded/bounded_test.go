@@ -32,7 +32,8 @@ func TestReadFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		path, text string
 		err        error
 	}{
@@ -45,9 +46,9 @@ func TestReadFile(t *testing.T) {
 		{".", "", ErrNotRegular},
 		{"missing", "", fs.ErrNotExist},
 	} {
-		got, err := ReadFile(c.path, 4)
-		if string(got) != c.text || !errors.Is(err, c.err) {
-			t.Errorf("ReadFile(%q) = %q, %v; want %q, %v", c.path, got, err, c.text, c.err)
+		got, err := ReadFile(tt.path, 4)
+		if string(got) != tt.text || !errors.Is(err, tt.err) {
+			t.Errorf("ReadFile(%q) = %q, %v; want %q, %v", tt.path, got, err, tt.text, tt.err)
 		}
 	}
 }
@@ -55,7 +56,7 @@ func TestReadFile(t *testing.T) {
 func TestJSONDecoderLimitsEachValue(t *testing.T) {
 	const limit = 4 << 10
 	longest := `"` + strings.Repeat("x", limit-10) + `"`
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name, text string
 		want       error
 	}{
@@ -64,17 +65,23 @@ func TestJSONDecoderLimitsEachValue(t *testing.T) {
 		{"a number", strings.Repeat("1", 2*limit), ErrTooLarge},
 		{"whitespace", strings.Repeat(" ", 2*limit), ErrTooLarge},
 	} {
-		values := newJSONDecoder(strings.NewReader(c.text), limit)
-		tokens := newJSONDecoder(strings.NewReader(c.text), limit)
-		var valueErr, tokenErr error
+		values := newJSONDecoder(strings.NewReader(tt.text), limit)
+		var valueErr error
 		for valueErr == nil {
 			valueErr = values.Decode(new(any))
 		}
+		if !errors.Is(valueErr, tt.want) {
+			t.Errorf("%s: Decode returned %v, want %v", tt.name, valueErr, tt.want)
+		}
+
+		tokens := newJSONDecoder(strings.NewReader(tt.text), limit)
+		var tokenErr error
 		for tokenErr == nil {
 			_, tokenErr = tokens.Token()
 		}
-		if !errors.Is(valueErr, c.want) || !errors.Is(tokenErr, c.want) {
-			t.Errorf("%s: Decode returned %v and Token %v, want %v", c.name, valueErr, tokenErr, c.want)
+
+		if !errors.Is(tokenErr, tt.want) {
+			t.Errorf("%s: Token returned %v, want %v", tt.name, tokenErr, tt.want)
 		}
 	}
 }

@@ -19,12 +19,14 @@ func newJSONDecoder(r io.Reader, limit int64) *json.Decoder {
 	return source.decoder
 }
 
+// A jsonSource is the input of a decoder. It limits how far the decoder reads beyond what it has consumed.
 type jsonSource struct {
 	in      io.Reader
 	decoder *json.Decoder
 	limit   int64
-	count   int64 // bytes passed to the decoder
-	err     error // from in
+
+	count int64 // bytes passed to the decoder
+	err   error // from in
 }
 
 // Read fills p if it can. Decoder.Token scans whitespace from its start after each read, so short reads would take
@@ -34,6 +36,7 @@ func (s *jsonSource) Read(p []byte) (n int, err error) {
 	if remaining <= 0 {
 		return 0, fmt.Errorf("a JSON value is %w", tooLarge(s.limit))
 	}
+
 	p = p[:min(int64(len(p)), remaining)]
 	for n < len(p) && s.err == nil {
 		var more int
@@ -41,6 +44,7 @@ func (s *jsonSource) Read(p []byte) (n int, err error) {
 		n += more
 	}
 	s.count += int64(n)
+
 	if n > 0 {
 		return n, nil
 	}

@@ -34,13 +34,10 @@ type Client struct{ Net, Host string }
 // /48, since allocations of that size are easy to obtain. An IPv4-mapped IPv6 address counts as IPv4.
 func ClientAt(a netip.Addr) Client {
 	a = a.Unmap().WithZone("")
-	host := 32
-	net := 24
 	if a.Is6() {
-		host = 64
-		net = 48
+		return Client{Net: prefixString(a, 48), Host: prefixString(a, 64)}
 	}
-	return Client{Net: prefixString(a, net), Host: prefixString(a, host)}
+	return Client{Net: prefixString(a, 24), Host: prefixString(a, 32)}
 }
 
 func prefixString(a netip.Addr, bits int) string {
@@ -71,9 +68,10 @@ func New(n int) *Limiter {
 
 // A Slot is the permit for one open connection, issued by a Limiter. A new slot counts as idle.
 type Slot struct {
-	limiter          *Limiter
-	client           Client
-	onEvict          func()
+	limiter *Limiter
+	client  Client
+	onEvict func()
+
 	changedAt        uint64 // value of Limiter.clock at the slot's last state change
 	awaitingResponse bool   // true while the client awaits a response
 }
@@ -82,15 +80,16 @@ type Slot struct {
 // evicted and its onEvict function is called without the lock held. Acquire returns nil if the new connection is the
 // one to evict.
 func (l *Limiter) Acquire(from Client, onEvict func()) *Slot {
-	n := &Slot{limiter: l, client: from, onEvict: onEvict}
-	evicted := l.add(n)
-	if evicted == n {
+	slot := &Slot{limiter: l, client: from, onEvict: onEvict}
+	evicted := l.add(slot)
+	if evicted == slot {
 		return nil
 	}
+
 	if evicted != nil {
 		evicted.onEvict()
 	}
-	return n
+	return slot
 }
 
 // InUse returns the number of occupied slots.
@@ -100,22 +99,25 @@ func (l *Limiter) InUse() int {
 	return len(l.slots)
 }
 
-// add inserts n. If that exceeds the limit, it removes and returns the slot to evict, which may be n.
-func (l *Limiter) add(n *Slot) (evicted *Slot) {
+// add inserts slot. If that exceeds the limit, it removes and returns the slot to evict, which may be the new one.
+func (l *Limiter) add(slot *Slot) (evicted *Slot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.slots[n] = struct{}{}
-	l.adjustCountsLocked(n.client, 1)
-	l.setStateLocked(n, true) // count the new client as waiting, so that idle ones are evicted first
+
+	l.slots[slot] = struct{}{}
+	l.adjustCountsLocked(slot.client, 1)
+	l.setStateLocked(slot, true) // count the new client as waiting, so that idle ones are evicted first
+
 	if len(l.slots) > l.maxSlots {
-		for c := range l.slots {
-			if evicted == nil || l.evictsBeforeLocked(c, evicted) {
-				evicted = c
+		for candidate := range l.slots {
+			if evicted == nil || l.evictsBeforeLocked(candidate, evicted) {
+				evicted = candidate
 			}
 		}
 		l.removeLocked(evicted)
 	}
-	n.awaitingResponse = false
+
+	slot.awaitingResponse = false
 	return evicted
 }
 
@@ -125,33 +127,42 @@ func (l *Limiter) evictsBeforeLocked(a, b *Slot) bool {
 	if a.awaitingResponse != b.awaitingResponse {
 		return b.awaitingResponse
 	}
-	byCount := cmp.Or(cmp.Compare(l.slotsPerNet[a.client.Net], l.slotsPerNet[b.client.Net]), cmp.Compare(l.slotsPerHost[a.client.Host], l.slotsPerHost[b.client.Host]))
+
+	byCount := cmp.Or(
+		cmp.Compare(l.slotsPerNet[a.client.Net], l.slotsPerNet[b.client.Net]),
+		cmp.Compare(l.slotsPerHost[a.client.Host], l.slotsPerHost[b.client.Host]),
+	)
 	if byCount != 0 {
 		return byCount > 0
 	}
-	return (a.changedAt < b.changedAt) != a.awaitingResponse
+
+	if a.awaitingResponse {
+		return a.changedAt >= b.changedAt // the newest request
+	}
+	return a.changedAt < b.changedAt // the longest idle time
 }
 
-func (l *Limiter) setStateLocked(c *Slot, waiting bool) {
+func (l *Limiter) setStateLocked(slot *Slot, waiting bool) {
 	l.clock++
-	c.changedAt = l.clock
-	c.awaitingResponse = waiting
+	slot.changedAt = l.clock
+	slot.awaitingResponse = waiting
 }
 
-func (l *Limiter) removeLocked(c *Slot) {
-	if _, ok := l.slots[c]; !ok {
+func (l *Limiter) removeLocked(slot *Slot) {
+	if _, ok := l.slots[slot]; !ok {
 		return
 	}
-	delete(l.slots, c)
-	l.adjustCountsLocked(c.client, -1)
+	delete(l.slots, slot)
+	l.adjustCountsLocked(slot.client, -1)
 }
 
-func (l *Limiter) adjustCountsLocked(from Client, n int) {
-	l.slotsPerNet[from.Net] += n
+func (l *Limiter) adjustCountsLocked(from Client, delta int) {
+	l.slotsPerNet[from.Net] += delta
 	if l.slotsPerNet[from.Net] == 0 {
 		delete(l.slotsPerNet, from.Net)
 	}
-	l.slotsPerHost[from.Host] += n
+
+	l.slotsPerHost[from.Host] += delta
 	if l.slotsPerHost[from.Host] == 0 {
 		delete(l.slotsPerHost, from.Host)
 	}

@@ -32,7 +32,7 @@ func (c *namedClients) connect(name string) {
 // Each case fills three slots and then adds a fourth client. In the setup steps, "?a/1" means that a/1 sent a request
 // and "!a/1" that it received the response.
 func TestEvictionOrder(t *testing.T) {
-	for _, c := range []struct{ name, setup, newClient, wantEvicted string }{
+	for _, tt := range []struct{ name, setup, newClient, wantEvicted string }{
 		{"the oldest connection has been idle longest", "a/1 b/1 c/1", "d/1", "a/1"},
 		{"a response resets the idle time", "a/1 b/1 c/1 ?a/1 !a/1", "d/1", "b/1"},
 		{"a connection that awaits a response is kept", "a/1 b/1 c/1 ?a/1 ?b/1", "d/1", "c/1"},
@@ -42,26 +42,30 @@ func TestEvictionOrder(t *testing.T) {
 		{"no host of a smaller network, however many connections it has", "a/1#1 b/1 b/2", "b/3", "b/1"},
 		{"a waiting connection is kept although its network is large", "a/1 b/1 b/2 ?b/1 ?b/2", "c/1", "a/1"},
 		{"if all are waiting, the new connection is evicted", "a/1 b/1 c/1 ?a/1 ?b/1 ?c/1", "d/1", "d/1"},
-		{"if all are waiting, the largest network loses its newest connection", "a/1 a/2 a/3 ?a/3 ?a/2 ?a/1", "d/1", "a/1"},
+		{"if all are waiting, the largest network loses its newest", "a/1 a/2 a/3 ?a/3 ?a/2 ?a/1", "d/1", "a/1"},
 	} {
-		p := newNamedClients(3)
-		for _, step := range strings.Fields(c.setup) {
-			switch step[0] {
-			case '?':
-				p.slotByName[step[1:]].MarkRequestReceived()
-			case '!':
-				p.slotByName[step[1:]].MarkResponded()
-			default:
-				p.connect(step)
+		t.Run(tt.name, func(t *testing.T) {
+			clients := newNamedClients(3)
+			for step := range strings.FieldsSeq(tt.setup) {
+				switch step[0] {
+				case '?':
+					clients.slotByName[step[1:]].MarkRequestReceived()
+				case '!':
+					clients.slotByName[step[1:]].MarkResponded()
+				default:
+					clients.connect(step)
+				}
 			}
-		}
-		if len(p.evicted) > 0 {
-			t.Errorf("%s: %v evicted before the limit was reached", c.name, p.evicted)
-		}
-		p.connect(c.newClient)
-		if !slices.Equal(p.evicted, []string{c.wantEvicted}) {
-			t.Errorf("%s: evicted %v, want %s", c.name, p.evicted, c.wantEvicted)
-		}
+			if len(clients.evicted) > 0 {
+				t.Errorf("the setup evicted %v, want no eviction below the limit", clients.evicted)
+			}
+
+			clients.connect(tt.newClient)
+
+			if !slices.Equal(clients.evicted, []string{tt.wantEvicted}) {
+				t.Errorf("connecting %s evicted %v, want %s", tt.newClient, clients.evicted, tt.wantEvicted)
+			}
+		})
 	}
 }
 
@@ -76,70 +80,80 @@ func TestAttackerCannotEvictLegitimateClient(t *testing.T) {
 		"a /48 full of /64s": func(i int) string { return fmt.Sprintf("2001:db8:2:%x::1", i%65536) },
 		"eight /48s":         func(i int) string { return fmt.Sprintf("2001:db8:%x:%x::1", 2+i%8, i) },
 	} {
-		p := New(32)
-		attack := func(i int) { p.Acquire(ClientAt(netip.MustParseAddr(addr(i))), func() {}) }
-		for i := range 1000 {
-			attack(i)
+		limiter := New(32)
+		attack := func() {
+			for i := range 1000 {
+				limiter.Acquire(ClientAt(netip.MustParseAddr(addr(i))), func() {})
+			}
 		}
-		lost := false
-		slot := p.Acquire(ClientAt(legitimate), func() { lost = true })
-		for i := range 1000 {
-			attack(i)
+
+		attack()
+		evicted := false
+		slot := limiter.Acquire(ClientAt(legitimate), func() { evicted = true })
+		attack()
+
+		if slot == nil {
+			t.Errorf("%s: the legitimate client was denied a slot, want it admitted", what)
 		}
-		if slot == nil || lost {
-			t.Errorf("%s: the legitimate client was denied a slot or evicted", what)
+		if evicted {
+			t.Errorf("%s: the legitimate client was evicted, want it kept", what)
 		}
-		if n := p.InUse(); n != 32 {
+		if n := limiter.InUse(); n != 32 {
 			t.Errorf("%s: %d slots in use, want 32", what, n)
 		}
 	}
 }
 
 func TestReleaseLeavesNoState(t *testing.T) {
-	p := newNamedClients(10)
+	clients := newNamedClients(10)
 	for i := range 100 {
-		p.connect(fmt.Sprintf("%d/%d#%d", i%7, i%13, i))
+		clients.connect(fmt.Sprintf("%d/%d#%d", i%7, i%13, i))
 	}
-	if len(p.evicted) != 90 {
-		t.Errorf("%d evictions, want 90", len(p.evicted))
+	if len(clients.evicted) != 90 {
+		t.Errorf("%d evictions, want 90", len(clients.evicted))
 	}
-	for _, c := range p.slotByName {
-		if c != nil {
-			c.Release()
-			c.Release()
-			c.MarkResponded()
+
+	for _, slot := range clients.slotByName {
+		if slot != nil {
+			slot.Release()
+			slot.Release()
+			slot.MarkResponded()
 		}
 	}
-	if len(p.slots)+len(p.slotsPerNet)+len(p.slotsPerHost) != 0 {
-		t.Errorf("state remains after all slots were released: %v %v %v", p.slots, p.slotsPerNet, p.slotsPerHost)
+
+	if len(clients.slots)+len(clients.slotsPerNet)+len(clients.slotsPerHost) != 0 {
+		t.Errorf("state after releasing all slots = %v, %v, %v, want none",
+			clients.slots, clients.slotsPerNet, clients.slotsPerHost)
 	}
 }
 
 func TestClientAtGroupsAddressesByPrefix(t *testing.T) {
-	for a, want := range map[string]Client{
+	for addr, want := range map[string]Client{
 		"192.0.2.7":             {"192.0.2.0/24", "192.0.2.7/32"},
 		"::ffff:192.0.2.7":      {"192.0.2.0/24", "192.0.2.7/32"},
 		"2001:db8:1:2:3:4:5:6":  {"2001:db8:1::/48", "2001:db8:1:2::/64"},
 		"fe80::1%eth0":          {"fe80::/48", "fe80::/64"},
 		"::ffff:192.0.2.7%eth0": {"192.0.2.0/24", "192.0.2.7/32"},
 	} {
-		if got := ClientAt(netip.MustParseAddr(a)); got != want {
-			t.Errorf("%s: %v, want %v", a, got, want)
+		if got := ClientAt(netip.MustParseAddr(addr)); got != want {
+			t.Errorf("ClientAt(%s) = %v, want %v", addr, got, want)
 		}
 	}
-	if ClientAt(netip.Addr{}) != ClientAt(Addr(nil)) {
-		t.Error("invalid addresses map to different clients")
+
+	if got, want := ClientAt(Addr(nil)), ClientAt(netip.Addr{}); got != want {
+		t.Errorf("client for a nil endpoint = %v, want %v as for any invalid address", got, want)
 	}
 }
 
 // BenchmarkFull measures Acquire when all slots are in use.
 func BenchmarkFull(b *testing.B) {
-	p := New(256)
+	limiter := New(256)
 	from := make([]Client, 4096)
 	for i := range from {
 		from[i] = ClientAt(netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 1}))
 	}
+
 	for i := 0; b.Loop(); i++ {
-		p.Acquire(from[i%len(from)], func() {})
+		limiter.Acquire(from[i%len(from)], func() {})
 	}
 }

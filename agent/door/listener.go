@@ -26,14 +26,14 @@ type Listener struct {
 	saturated atomic.Bool // set when a connection was just evicted or denied a slot
 }
 
-// Listen wraps l so that each connection needs a slot of p. identify returns the client that a connection is counted
-// against, and whether the connection is allowed. A disallowed connection is closed at once and uses no slot. If
-// identify is nil, all connections are allowed and are counted by IP address.
-func Listen(l net.Listener, p *Limiter, identify func(net.Conn) (Client, bool)) *Listener {
+// Listen wraps l so that each connection needs a slot of the limiter. identify returns the client that a connection is
+// counted against, and whether the connection is allowed. A disallowed connection is closed at once and uses no slot.
+// If identify is nil, all connections are allowed and are counted by IP address.
+func Listen(l net.Listener, limiter *Limiter, identify func(net.Conn) (Client, bool)) *Listener {
 	if identify == nil {
 		identify = func(c net.Conn) (Client, bool) { return ClientAt(Addr(c.RemoteAddr())), true }
 	}
-	return &Listener{Listener: l, limiter: p, identify: identify}
+	return &Listener{Listener: l, limiter: limiter, identify: identify}
 }
 
 // Addr returns the IP address of a TCP endpoint, or the zero Addr for any other type of endpoint.
@@ -52,21 +52,24 @@ func (l *Listener) Accept() (net.Conn, error) {
 			// pause gives existing connections time to send their requests.
 			time.Sleep(evictionGracePeriod / time.Duration(l.limiter.maxSlots))
 		}
-		c, err := l.Listener.Accept()
+
+		conn, err := l.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
-		from, ok := l.identify(c)
+
+		from, ok := l.identify(conn)
 		if !ok {
-			c.Close()
+			conn.Close()
 			continue
 		}
+
 		evict := func() {
 			l.saturated.Store(true)
-			c.Close()
+			conn.Close()
 		}
 		if slot := l.limiter.Acquire(from, evict); slot != nil {
-			return &Conn{Conn: c, slot: slot}, nil
+			return &Conn{Conn: conn, slot: slot}, nil
 		}
 		evict()
 	}
@@ -98,8 +101,8 @@ func (c *Conn) Write(b []byte) (int, error) {
 	} else {
 		c.slot.MarkResponded()
 	}
-	now := time.Now()
-	c.writeStarted.Store(&now)
+
+	c.writeStarted.Store(new(time.Now()))
 	defer c.writeStarted.Store(nil)
 	return c.Conn.Write(b)
 }
@@ -119,6 +122,7 @@ func (c *Conn) CloseWrite() error {
 	return nil
 }
 
+// slotKey is the context key of a request's *Slot.
 type slotKey struct{}
 
 // Serve is like srv.Serve(l), but also records in the limiter which connections await a response. The Handler,
@@ -127,14 +131,16 @@ func Serve(srv *http.Server, l *Listener) error {
 	handler := srv.Handler
 	connContext := srv.ConnContext
 	connState := srv.ConnState
+
 	srv.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		if connContext != nil {
 			ctx = connContext(ctx, c)
 		}
-		d := c.(*Conn)
-		d.multiWrite = true
-		return context.WithValue(ctx, slotKey{}, d.slot)
+		conn := c.(*Conn)
+		conn.multiWrite = true
+		return context.WithValue(ctx, slotKey{}, conn.slot)
 	}
+
 	srv.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		slot := r.Context().Value(slotKey{}).(*Slot)
 		if r.ContentLength == 0 {
@@ -144,14 +150,16 @@ func Serve(srv *http.Server, l *Listener) error {
 		}
 		handler.ServeHTTP(w, r)
 	})
-	srv.ConnState = func(c net.Conn, s http.ConnState) {
-		if s == http.StateIdle { // the whole response has been written
+
+	srv.ConnState = func(c net.Conn, state http.ConnState) {
+		if state == http.StateIdle { // the whole response has been written
 			c.(*Conn).slot.MarkResponded()
 		}
 		if connState != nil {
-			connState(c, s)
+			connState(c, state)
 		}
 	}
+
 	return srv.Serve(l)
 }
 
@@ -161,8 +169,8 @@ type requestBody struct {
 	slot *Slot
 }
 
-func (b *requestBody) Read(to []byte) (int, error) {
-	n, err := b.ReadCloser.Read(to)
+func (b *requestBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
 	if err == io.EOF {
 		b.slot.MarkRequestReceived()
 	}

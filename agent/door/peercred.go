@@ -15,20 +15,23 @@ func PeerUID(c net.Conn) (uid uint32, known bool) {
 // Credentials returns the user ID and process ID of the peer of a unix socket. pid is 0 if the process is outside this
 // PID namespace.
 func Credentials(c net.Conn) (uid uint32, pid int, known bool) {
-	u, ok := c.(*net.UnixConn)
+	unixConn, ok := c.(*net.UnixConn)
 	if !ok {
 		return 0, 0, false
 	}
-	raw, err := u.SyscallConn()
+	raw, err := unixConn.SyscallConn()
 	if err != nil {
 		return 0, 0, false
 	}
+
 	_ = raw.Control(func(fd uintptr) {
-		if cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
-			uid = cred.Uid
-			pid = int(cred.Pid)
-			known = true
+		cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
+		if err != nil {
+			return
 		}
+		uid = cred.Uid
+		pid = int(cred.Pid)
+		known = true
 	})
 	return uid, pid, known
 }

@@ -23,10 +23,13 @@ func Context() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	received := make(chan os.Signal, 1)
 	signal.Notify(received, syscall.SIGINT, syscall.SIGTERM)
+
 	go func() {
 		sig := (<-received).(syscall.Signal)
 		cancel()
 		time.Sleep(gracePeriod)
+
+		// Wait for callers of DelayExit, and give the program the same time again. The lock is never released.
 		if !delays.TryLock() {
 			delays.Lock()
 			time.Sleep(gracePeriod)

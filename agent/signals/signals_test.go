@@ -17,12 +17,14 @@ func TestMain(m *testing.M) {
 	if behavior == "" {
 		os.Exit(m.Run())
 	}
+
 	ctx := Context()
 	release := DelayExit()
 	if behavior == "blocked" {
 		release()
 	}
 	fmt.Println("ready")
+
 	<-ctx.Done()
 	if behavior == "blocked" {
 		time.Sleep(time.Minute)
@@ -31,7 +33,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestSignalEndsTheProgram(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		behavior string
 		signal   syscall.Signal
 		want     string
@@ -40,29 +42,33 @@ func TestSignalEndsTheProgram(t *testing.T) {
 		{"blocked", syscall.SIGINT, "signal: interrupt"},
 		{"saving", syscall.SIGTERM, "exit status 0"},
 	} {
-		t.Run(c.behavior+"/"+c.signal.String(), func(t *testing.T) {
+		t.Run(tt.behavior+"/"+tt.signal.String(), func(t *testing.T) {
 			t.Parallel()
+
 			cmd := exec.CommandContext(t.Context(), "/proc/self/exe")
-			cmd.Env = append(os.Environ(), behaviorEnv+"="+c.behavior)
+			cmd.Env = append(os.Environ(), behaviorEnv+"="+tt.behavior)
 			out, err := cmd.StdoutPipe()
-			if err == nil {
-				err = cmd.Start()
-			}
-			if err == nil {
-				_, err = out.Read(make([]byte, 10))
-			}
-			if err == nil {
-				err = cmd.Process.Signal(c.signal)
-			}
 			if err != nil {
 				t.Fatal(err)
 			}
+			if err := cmd.Start(); err != nil {
+				t.Fatal(err)
+			}
+
+			// The program prints a line once it handles signals.
+			if _, err := out.Read(make([]byte, 10)); err != nil {
+				t.Fatal(err)
+			}
+			if err := cmd.Process.Signal(tt.signal); err != nil {
+				t.Fatal(err)
+			}
 			_ = cmd.Wait()
+
 			got := cmd.ProcessState.String()
 			// A shell starts its background jobs with SIGINT ignored, and child processes inherit that.
-			wasIgnored := c.signal == syscall.SIGINT && got == "exit status 130"
-			if got != c.want && !wasIgnored {
-				t.Errorf("the program ended with %q, want %q", got, c.want)
+			wasIgnored := tt.signal == syscall.SIGINT && got == "exit status 130"
+			if got != tt.want && !wasIgnored {
+				t.Errorf("the program ended with %q, want %q", got, tt.want)
 			}
 		})
 	}

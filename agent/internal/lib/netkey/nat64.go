@@ -24,10 +24,12 @@ func translatedKey(a netip.Addr) (key uint64, ok bool) {
 	b := a.As16()
 	network := binary.BigEndian.Uint64(b[:])
 	host := binary.BigEndian.Uint64(b[8:])
+
 	// Zeros in the last three bytes indicate a translator with a shorter prefix, or the address of a network.
 	if host>>32 != 0 || host&0xffffff == 0 {
 		return 0, false
 	}
+
 	switch {
 	case network == wellKnownNetwork:
 		return wellKnownTag<<32 | host, true
@@ -48,6 +50,7 @@ func translatedAddr(key uint64) netip.Addr {
 	if tag := key >> 32; tag != wellKnownTag {
 		network = localUseNetwork | tag&0xffff
 	}
+
 	var b [16]byte
 	binary.BigEndian.PutUint64(b[:], network)
 	binary.BigEndian.PutUint32(b[12:], uint32(key))

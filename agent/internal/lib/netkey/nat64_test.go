@@ -15,11 +15,12 @@ func TestTranslatedAddressesHaveTheirOwnKeys(t *testing.T) {
 		"2001:db8::c633:6407":       {"2001:db8::", "2001:db8::c633:6407"},
 		"::ffff:198.51.100.7":       {"198.51.100.7", "198.51.100.7"},
 	} {
-		a := netip.MustParseAddr(text)
-		first := Addr(Of(a)).String()
-		untranslated := Untranslate(a).String()
-		if first != want.first || untranslated != want.untranslated {
-			t.Errorf("%s: Addr(Of) = %s and Untranslate = %s, want %s and %s", a, first, untranslated, want.first, want.untranslated)
+		addr := netip.MustParseAddr(text)
+		if got := Addr(Of(addr)); got.String() != want.first {
+			t.Errorf("Addr(Of(%s)) = %s, want %s", addr, got, want.first)
+		}
+		if got := Untranslate(addr); got.String() != want.untranslated {
+			t.Errorf("Untranslate(%s) = %s, want %s", addr, got, want.untranslated)
 		}
 	}
 }

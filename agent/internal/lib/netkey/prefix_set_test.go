@@ -6,17 +6,18 @@ import (
 )
 
 func TestCoveringReturnsNarrowestMember(t *testing.T) {
-	var s PrefixSet
+	var set PrefixSet
 	for _, text := range []string{"10.0.0.0/24", "10.1.2.3/8", "10.0.0.1/32", "2001:db8::/32"} {
 		for _, want := range []bool{true, false} {
-			if got := s.Add(netip.MustParsePrefix(text)); got != want {
+			if got := set.Add(netip.MustParsePrefix(text)); got != want {
 				t.Errorf("Add(%s) = %t, want %t", text, got, want)
 			}
 		}
 	}
-	if s.Add(netip.Prefix{}) {
+	if set.Add(netip.Prefix{}) {
 		t.Error("Add of an invalid prefix = true, want false")
 	}
+
 	for query, member := range map[string]string{
 		"10.0.0.1/32":   "10.0.0.1/32",
 		"10.0.0.2/32":   "10.0.0.0/24",
@@ -28,7 +29,7 @@ func TestCoveringReturnsNarrowestMember(t *testing.T) {
 	} {
 		p, _ := netip.ParsePrefix(query)
 		want, _ := netip.ParsePrefix(member)
-		if got, ok := s.Covering(p); got != want || ok != want.IsValid() {
+		if got, ok := set.Covering(p); got != want || ok != want.IsValid() {
 			t.Errorf("Covering(%s) = %s, %t, want %s", p, got, ok, want)
 		}
 	}

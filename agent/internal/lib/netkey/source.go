@@ -17,6 +17,7 @@ func Of(a netip.Addr) uint64 {
 		b := a.As4()
 		return IPv4Tag | uint64(binary.BigEndian.Uint32(b[:]))
 	}
+
 	if key, ok := translatedKey(a); ok {
 		return key
 	}
@@ -32,6 +33,7 @@ func Addr(key uint64) netip.Addr {
 	if IsTranslatedKey(key) {
 		return translatedAddr(key)
 	}
+
 	var b [16]byte
 	binary.BigEndian.PutUint64(b[:], key)
 	if Is4(key) {

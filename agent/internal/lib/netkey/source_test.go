@@ -6,7 +6,7 @@ import (
 )
 
 func TestEncodingIsStable(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		addr    string
 		key     uint64
 		decoded string
@@ -16,11 +16,11 @@ func TestEncodingIsStable(t *testing.T) {
 		{"2001:db8:1:2::3", 0x20010db8_00010002, "2001:db8:1:2::"},
 		{"::1", 0, "::"},
 	} {
-		if got := Of(netip.MustParseAddr(c.addr)); got != c.key {
-			t.Errorf("Of(%s) = %#x, want %#x", c.addr, got, c.key)
+		if got := Of(netip.MustParseAddr(tt.addr)); got != tt.key {
+			t.Errorf("Of(%s) = %#x, want %#x", tt.addr, got, tt.key)
 		}
-		if got := Addr(c.key); got.String() != c.decoded {
-			t.Errorf("Addr(%#x) = %s, want %s", c.key, got, c.decoded)
+		if got := Addr(tt.key); got.String() != tt.decoded {
+			t.Errorf("Addr(%#x) = %s, want %s", tt.key, got, tt.decoded)
 		}
 	}
 }
