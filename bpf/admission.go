@@ -56,6 +56,7 @@ func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*a
 	if err != nil {
 		return nil, err
 	}
+
 	a := &admission{
 		jiffies:         jiffies,
 		usesAllowlist:   o.usesAllowlist(),
@@ -87,31 +88,36 @@ func (a *admission) setAllowed(list []netip.Prefix) error {
 	if !a.usesAllowlist {
 		return nil
 	}
-	m := a.maps[shieldMapAllowed]
+
+	trie := a.maps[shieldMapAllowed]
 	var errs []error
 	wanted := make(map[netip.Prefix]struct{}, len(list))
 	for _, p := range list {
 		wanted[p] = struct{}{}
 	}
+
 	// Delete obsolete prefixes before adding new ones, to free capacity. Prefixes that remain on the allowlist stay in
 	// the map throughout.
 	for p := range a.allowedPrefixes {
 		if _, ok := wanted[p]; ok {
 			continue
 		}
-		if err := m.Delete(allowedKey(p)); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+		if err := trie.Delete(allowedKey(p)); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
 			errs = append(errs, fmt.Errorf("remove %s from the allowlist map: %w", p, err))
 			continue
 		}
 		delete(a.allowedPrefixes, p)
 	}
+
 	for p := range wanted {
 		if _, ok := a.allowedPrefixes[p]; ok {
 			continue
 		}
+
 		err := checkPrefix(p)
 		if err == nil {
-			err = putMapEntry(m, allowedKey(p), uint32(1), "use fewer allowlist entries, or combine them into larger networks")
+			const ifFull = "use fewer allowlist entries, or combine them into larger networks"
+			err = putMapEntry(trie, allowedKey(p), uint32(1), ifFull)
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("add %s to the allowlist map: %w", p, err))
@@ -214,6 +220,7 @@ func (a *admission) renewHoldLease(v4, v6 time.Time) error {
 		if err != nil {
 			return err
 		}
+
 		for i, until := range []time.Time{v4, v6} {
 			left := min(time.Until(until), maxHoldLease)
 			if left <= 0 {
@@ -229,13 +236,14 @@ func (a *admission) renewHoldLease(v4, v6 time.Time) error {
 // releaseHeldSource ends the delay for addr, so that its next SYN passes; see [Shield.Release].
 func (a *admission) releaseHeldSource(addr netip.Addr) error {
 	return a.withSYNDelay(func() error {
-		m := a.maps[shieldMapSeen]
+		seen := a.maps[shieldMapSeen]
 		key := sourceKey(addr)
-		var v shieldSeenValue
-		err := m.Lookup(&key, &v)
+		var value shieldSeenValue
+
+		err := seen.Lookup(&key, &value)
 		if err == nil {
-			v.Until = 0
-			err = m.Update(&key, &v, ebpf.UpdateExist)
+			value.Until = 0
+			err = seen.Update(&key, &value, ebpf.UpdateExist)
 		}
 		if errors.Is(err, ebpf.ErrKeyNotExist) {
 			return nil
@@ -264,6 +272,7 @@ func (a *admission) markSeen(list []netip.Addr) error {
 			if err != nil {
 				return err
 			}
+
 			v := shieldSeenValue{Last: now}
 			for _, addr := range part {
 				key := sourceKey(addr)
@@ -280,6 +289,7 @@ func (a *admission) markSeen(list []netip.Addr) error {
 	return nil
 }
 
+// sourceKey returns the map key of the IPv4 address, or of the IPv6 /64 that contains a.
 func sourceKey(a netip.Addr) (k shieldSource) {
 	a = a.Unmap()
 	b := a.AsSlice()
@@ -301,6 +311,7 @@ func (a *admission) readHeldSYNs(ctx context.Context, f func(HeldSYN)) error {
 	if err != nil {
 		return err
 	}
+
 	return r.forEach(ctx, "delayed SYN events", heldSYNEventSize, func(b []byte) error {
 		until, err := a.heldUntil(binary.NativeEndian.Uint32(b[20:]))
 		if err == nil {
@@ -318,6 +329,7 @@ func (a *admission) heldUntil(at uint32) (until time.Time, err error) {
 		if err != nil {
 			return err
 		}
+
 		ago := time.Duration(int32(uint32(now)-at)) * time.Second / time.Duration(a.jiffies.hz)
 		until = time.Now().Add(firstSYNDelay - max(0, ago))
 		return nil

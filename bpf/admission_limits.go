@@ -35,14 +35,19 @@ const (
 // CheckLimits validates the rate limits for [Options], in new connections per second from one source and from all
 // sources. Zero means no limit. The burst size is five seconds of the per-source rate and one second of the total rate.
 func CheckLimits(perSource, total int) error {
-	for _, l := range []struct {
+	for _, limit := range []struct {
 		name string
-		n    int
-	}{{"per-client SYN limit", perSource}, {"total SYN limit", total}} {
-		if l.n < 0 || l.n > maxSYNRate {
-			return withHint(fmt.Errorf("limits: %s %d is out of range", l.name, l.n), fmt.Sprintf("use 1 to %d per second, or 0 for no limit", maxSYNRate))
+		rate int
+	}{
+		{"per-client SYN limit", perSource},
+		{"total SYN limit", total},
+	} {
+		if limit.rate < 0 || limit.rate > maxSYNRate {
+			return withHint(fmt.Errorf("limits: %s %d is out of range", limit.name, limit.rate),
+				fmt.Sprintf("use 1 to %d per second, or 0 for no limit", maxSYNRate))
 		}
 	}
+
 	if total > 0 && perSource > total {
 		return withHint(fmt.Errorf("limits: per-client SYN limit (%d) exceeds the total limit (%d)", perSource, total),
 			"raise the total limit, so that a single client cannot exhaust it")
@@ -69,29 +74,30 @@ func tokenBucketParams(perSecond, burst int, hz uint64) shieldRate {
 // setAdmissionConstants writes the options that restrict new connections into the BPF programs' constants, and sizes
 // the related maps.
 func setAdmissionConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
-	var on uint32
-	var hold shieldHold
+	var checksNew uint32
 	if o.checksNewConnections() {
-		on = 1
-	}
-	if o.Hold {
-		hold = shieldHold{
-			Time:   hz * uint64(firstSYNDelay) / uint64(time.Second),
-			Lately: hz * uint64(seenSourceTTL/time.Second),
-		}
-		spec.Maps[shieldMapSeen].MaxEntries = maxSeenSources
+		checksNew = 1
 	}
 	if o.SYNPerSource > 0 {
 		spec.Maps[shieldMapBuckets].MaxEntries = maxRateLimitedSources
 	}
-	ringSize := heldSYNRingSize
-	if !o.Hold {
-		ringSize = os.Getpagesize() // minimum size of a ring buffer
+
+	// The ring buffer of a disabled feature has the minimum size.
+	spec.Maps[shieldMapFirsts].MaxEntries = uint32(os.Getpagesize())
+	spec.Maps[shieldMapWaiting].MaxEntries = uint32(os.Getpagesize())
+
+	var hold shieldHold
+	if o.Hold {
+		spec.Maps[shieldMapSeen].MaxEntries = maxSeenSources
+		spec.Maps[shieldMapFirsts].MaxEntries = heldSYNRingSize
+		hold = shieldHold{
+			Time:   hz * uint64(firstSYNDelay) / uint64(time.Second),
+			Lately: hz * uint64(seenSourceTTL/time.Second),
+		}
 	}
-	spec.Maps[shieldMapFirsts].MaxEntries = uint32(ringSize)
+
 	var jiffiesPerSecond uint64
 	var backlog uint32
-	spec.Maps[shieldMapWaiting].MaxEntries = uint32(os.Getpagesize())
 	if o.Flood {
 		spec.Maps[shieldMapWaits].MaxEntries = waitSets
 		spec.Maps[shieldMapWaiting].MaxEntries = waitingRingSize
@@ -99,8 +105,9 @@ func setAdmissionConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) erro
 		backlog = kernelOffsets().acceptBacklog
 		jiffiesPerSecond = hz
 	}
+
 	return setVariables(spec, map[string]any{
-		shieldVarNewConnections:    on,
+		shieldVarNewConnections:    checksNew,
 		shieldVarJiffiesPerSecond:  jiffiesPerSecond,
 		shieldVarFirstReportBudget: tokenBucketParams(waitingReportRate, waitingReportRate/2, hz),
 		shieldVarRetryReportBudget: tokenBucketParams(waitingReportRate, waitingReportRate, hz),

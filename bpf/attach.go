@@ -43,7 +43,7 @@ type Attachment struct {
 func Attachments(pins string) ([]Attachment, error) {
 	var all []Attachment
 	err := forEachHook(pinDir(pins), func(h hook) error {
-		if l, ok := h.(*pinnedLink); ok && strings.HasPrefix(filepath.Base(l.path), tempPinPrefix) {
+		if l, isLink := h.(*pinnedLink); isLink && strings.HasPrefix(filepath.Base(l.path), tempPinPrefix) {
 			return nil // skip a temporary link that is about to replace another
 		}
 		if at, ok := h.attachment(); ok {
@@ -102,37 +102,41 @@ func (s *interfaceManager) newAttacher() *attacher {
 
 // attach attaches the BPF programs to the configured interfaces and detaches them from interfaces that should not be
 // protected; see [Shield.Attach].
-func (s *interfaceManager) attach() error {
+func (m *interfaceManager) attach() error {
 	links, err := listLinks()
 	if err != nil {
 		return err
 	}
-	errs := []error{s.followRenames()}
-	names, auto, resolveErr := s.uplinks.resolve(s.namePatterns, links)
+
+	errs := []error{m.followRenames()}
+	names, auto, resolveErr := m.uplinks.resolve(m.namePatterns, links)
 	errs = append(errs, resolveErr)
+
 	for _, link := range links {
 		// An XDP program on a member interface of a bond prevents native XDP on the bond itself, so detach from the
 		// member. This leaves no gap in protection, because an interface must be down to join a bond.
 		if bond := bondOf(links, link); bond != nil && slices.Contains(names, bond.Attrs().Name) {
-			errs = append(errs, s.detachBondPort(names, link.Attrs().Name, bond.Attrs().Name))
+			errs = append(errs, m.detachBondPort(names, link.Attrs().Name, bond.Attrs().Name))
 		}
 	}
-	a := s.newAttacher()
+
+	a := m.newAttacher()
 	for i, name := range names {
-		if parent := s.tryVLANParent(a, links, name, auto[name]); parent != "" {
+		if parent := m.tryVLANParent(a, links, name, auto[name]); parent != "" {
 			names[i] = parent
 			continue
 		}
-		at, err := a.attach(name, s.mode)
+		at, err := a.attach(name, m.mode)
 		if err == nil {
-			s.linkIDs[at.Index] = at.LinkID
+			m.linkIDs[at.Index] = at.LinkID
 		} else if isGone(linkByName(links, name), name) {
 			continue // the next Attach protects a replacement, or reports a configured interface as missing
 		}
 		errs = append(errs, err)
 	}
-	errs = append(errs, s.detachUnwanted(links, names, resolveErr == nil))
-	s.pruneRemovedInterfaces(links)
+
+	errs = append(errs, m.detachUnwanted(links, names, resolveErr == nil))
+	m.pruneRemovedInterfaces(links)
 	return errors.Join(errs...)
 }
 
@@ -147,66 +151,79 @@ func isGone(listed netlink.Link, name string) bool {
 
 // pruneRemovedInterfaces deletes the state of interfaces that no longer exist, because the kernel eventually reuses
 // their indexes.
-func (s *interfaceManager) pruneRemovedInterfaces(links []netlink.Link) {
-	maps.DeleteFunc(s.linkIDs, func(index int, _ uint32) bool { return linkByIndex(links, index) == nil })
-	maps.DeleteFunc(s.drawbacks, func(index int, _ string) bool { return linkByIndex(links, index) == nil })
+func (m *interfaceManager) pruneRemovedInterfaces(links []netlink.Link) {
+	maps.DeleteFunc(m.linkIDs, func(index int, _ uint32) bool { return linkByIndex(links, index) == nil })
+	maps.DeleteFunc(m.drawbacks, func(index int, _ string) bool { return linkByIndex(links, index) == nil })
 	isRemoved := func(index int, _ bool) bool { return linkByIndex(links, index) == nil }
-	maps.DeleteFunc(s.nativeUnsupported, isRemoved)
-	maps.DeleteFunc(s.nativeBroken, isRemoved)
+	maps.DeleteFunc(m.nativeUnsupported, isRemoved)
+	maps.DeleteFunc(m.nativeBroken, isRemoved)
 }
 
 // tryVLANParent attaches native XDP to the parent of a VLAN device, if the VLAN device was selected by `interfaces:
 // auto` and the rules in attach_devices.go allow it. It returns the parent's name, or "" if it did not attach to the
 // parent.
-func (s *interfaceManager) tryVLANParent(a *attacher, links []netlink.Link, name string, auto bool) string {
+func (m *interfaceManager) tryVLANParent(a *attacher, links []netlink.Link, name string, auto bool) string {
 	dev := linkByName(links, name)
 	if dev == nil {
 		return ""
 	}
-	parent := nativeVLANParent(links, dev, auto, s.mode)
-	if parent == nil || s.nativeUnsupported[parent.Attrs().Index] || s.mode == Auto && s.nativeBroken[parent.Attrs().Index] {
+	parent := nativeVLANParent(links, dev, auto, m.mode)
+	if parent == nil {
 		return ""
 	}
-	at, err := a.attach(parent.Attrs().Name, Native)
+
+	index, parentName := parent.Attrs().Index, parent.Attrs().Name
+	isAbandoned := m.mode == Auto && m.nativeBroken[index]
+	if m.nativeUnsupported[index] || isAbandoned {
+		return ""
+	}
+
+	at, err := a.attach(parentName, Native)
 	if err != nil {
 		// Do not try native XDP on this device again, because some drivers take the link down on each attempt.
-		s.nativeUnsupported[parent.Attrs().Index] = true
-		s.log.Info("native XDP unavailable on the VLAN's parent interface; attaching to the VLAN interface",
-			"interface", name, "under", parent.Attrs().Name, "err", err)
+		m.nativeUnsupported[index] = true
+		m.log.Info("native XDP unavailable on the VLAN's parent interface; attaching to the VLAN interface",
+			"interface", name, "under", parentName, "err", err)
 		return ""
 	}
-	if s.linkIDs[at.Index] != at.LinkID {
-		s.log.Info("attached to the VLAN's parent interface; all of its VLANs are protected", "interface", name, "under", at.Interface)
+
+	if m.linkIDs[at.Index] != at.LinkID {
+		m.log.Info("attached to the VLAN's parent interface; all of its VLANs are protected",
+			"interface", name, "under", at.Interface)
 	}
-	s.linkIDs[at.Index] = at.LinkID
+	m.linkIDs[at.Index] = at.LinkID
 	return at.Interface
 }
 
 // detachUnwanted detaches the programs from interfaces that should not be protected. The names parameter lists the
 // interfaces to protect, and the complete parameter is false if an error may have cut that list short.
-func (s *interfaceManager) detachUnwanted(links []netlink.Link, names []string, complete bool) error {
-	pinned, err := pinnedInterfaces(s.pinDir)
+func (m *interfaceManager) detachUnwanted(links []netlink.Link, names []string, complete bool) error {
+	pinned, err := pinnedInterfaces(m.pinDir)
 	errs := []error{err}
 	for _, name := range pinned {
 		if !slices.Contains(names, name) {
-			errs = append(errs, s.detachIfUnwanted(links, names, name, complete))
+			errs = append(errs, m.detachIfUnwanted(links, names, name, complete))
 		}
 	}
-	filters, err := listOwnFilters(s.pinDir)
+
+	filters, err := listOwnFilters(m.pinDir)
 	errs = append(errs, err)
 	for _, f := range filters {
-		if at, ok := f.attachment(); ok && complete && !slices.Contains(names, at.Interface) && !s.staysProtected(links, names, at) {
-			s.log.Info("detaching from interface that is no longer selected", "interface", at.Interface)
-			errs = append(errs, f.remove())
-			delete(s.linkIDs, at.Index)
+		at, ok := f.attachment()
+		if !ok || !complete || slices.Contains(names, at.Interface) || m.staysProtected(links, names, at) {
+			continue
 		}
+
+		m.log.Info("detaching from interface that is no longer selected", "interface", at.Interface)
+		errs = append(errs, f.remove())
+		delete(m.linkIDs, at.Index)
 	}
 	return errors.Join(errs...)
 }
 
 // detachIfUnwanted removes the pinned link of one interface if the interface is gone or should not be protected.
-func (s *interfaceManager) detachIfUnwanted(links []netlink.Link, names []string, name string, complete bool) error {
-	l, err := openLink(filepath.Join(s.pinDir, linkPinName(name)))
+func (m *interfaceManager) detachIfUnwanted(links []netlink.Link, names []string, name string, complete bool) error {
+	l, err := openLink(linkPinPath(m.pinDir, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -214,35 +231,38 @@ func (s *interfaceManager) detachIfUnwanted(links []netlink.Link, names []string
 		return err
 	}
 	defer l.Close()
+
 	at, live := l.attachment()
 	switch {
 	case !live && l.isInterfaceRemoved():
-		s.log.Info("interface removed", "interface", name)
+		m.log.Info("interface removed", "interface", name)
 	case !live || !complete:
 		return nil // if in doubt stay attached: protecting an extra interface is harmless
-	case s.staysProtected(links, names, at):
+	case m.staysProtected(links, names, at):
 		return nil
 	default:
-		s.log.Info("detaching from interface that is no longer selected", "interface", name)
+		m.log.Info("detaching from interface that is no longer selected", "interface", name)
 	}
+
 	if err := l.remove(); err != nil {
 		return err
 	}
-	delete(s.linkIDs, at.Index)
+	delete(m.linkIDs, at.Index)
 	return nil
 }
 
 // staysProtected reports whether an interface keeps its program although the config no longer selects it. That is the
-// case if this Shield attached to it, unless it is a VLAN device whose parent is now protected, or native XDP has become
-// harmful on it.
-func (s *interfaceManager) staysProtected(links []netlink.Link, names []string, at Attachment) bool {
+// case if this Shield attached to it, unless it is a VLAN device whose parent is now protected, or native XDP has
+// become harmful on it.
+func (m *interfaceManager) staysProtected(links []netlink.Link, names []string, at Attachment) bool {
 	dev := linkByIndex(links, at.Index)
-	if dev != nil && s.mode == Auto && at.Mode == Native {
+	if dev != nil && m.mode == Auto && at.Mode == Native {
 		if why := nativeDrawback(dev); why != "" && why != unreadableDriver {
 			return false
 		}
 	}
-	id, known := s.linkIDs[at.Index]
+
+	id, known := m.linkIDs[at.Index]
 	return known && id == at.LinkID && !isParentProtected(links, names, at.Index)
 }
 
@@ -258,44 +278,47 @@ func isParentProtected(links []netlink.Link, names []string, index int) bool {
 
 // detachBondPort detaches the programs from a member interface of a protected bond, unless the config names that
 // member.
-func (s *interfaceManager) detachBondPort(names []string, port, bond string) error {
+func (m *interfaceManager) detachBondPort(names []string, port, bond string) error {
 	if slices.Contains(names, port) {
 		return nil
 	}
-	left := false
-	err := s.detachMatching(func(name string) bool {
-		left = left || name == port
+
+	detached := false
+	err := m.detachMatching(func(name string) bool {
+		detached = detached || name == port
 		return name == port
 	})
-	if left {
-		s.log.Info("detached from bond member; the bond itself is protected", "interface", port, "bond", bond)
+
+	if detached {
+		m.log.Info("detached from bond member; the bond itself is protected", "interface", port, "bond", bond)
 	}
 	return err
 }
 
 // detachMatching detaches the programs from each interface whose name satisfies isChosen.
-func (s *interfaceManager) detachMatching(isChosen func(name string) bool) error {
-	return forEachHook(s.pinDir, func(h hook) error {
+func (m *interfaceManager) detachMatching(isChosen func(name string) bool) error {
+	return forEachHook(m.pinDir, func(h hook) error {
 		at, ok := h.attachment()
 		if !ok || !isChosen(at.Interface) {
 			return nil
 		}
-		delete(s.linkIDs, at.Index)
+		delete(m.linkIDs, at.Index)
 		return h.remove()
 	})
 }
 
 // followRenames renames the link pins of interfaces that have been renamed.
-func (s *interfaceManager) followRenames() error {
-	names, err := pinnedInterfaces(s.pinDir)
+func (m *interfaceManager) followRenames() error {
+	names, err := pinnedInterfaces(m.pinDir)
 	if err != nil {
 		return err
 	}
+
 	type move struct{ from, to string }
 	var moves []move
 	var errs []error
 	for _, name := range names {
-		l, err := openLink(filepath.Join(s.pinDir, linkPinName(name)))
+		l, err := openLink(linkPinPath(m.pinDir, name))
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -305,39 +328,40 @@ func (s *interfaceManager) followRenames() error {
 		}
 		l.Close()
 	}
+
 	// Two interfaces may have swapped names, so all pins get a temporary name first. If the process dies before the
 	// second rename, the next Attach recovers the pins.
-	for _, m := range moves {
-		errs = append(errs, os.Rename(filepath.Join(s.pinDir, linkPinName(m.from)), filepath.Join(s.pinDir, tempPinPrefix+linkPinName(m.to))))
+	for _, rename := range moves {
+		errs = append(errs, os.Rename(linkPinPath(m.pinDir, rename.from), tempLinkPinPath(m.pinDir, rename.to)))
 	}
-	for _, m := range moves {
-		if err := os.Rename(filepath.Join(s.pinDir, tempPinPrefix+linkPinName(m.to)), filepath.Join(s.pinDir, linkPinName(m.to))); err != nil {
+	for _, rename := range moves {
+		if err := os.Rename(tempLinkPinPath(m.pinDir, rename.to), linkPinPath(m.pinDir, rename.to)); err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		s.log.Info("interface renamed; filter remains attached", "old", m.from, "interface", m.to)
+		m.log.Info("interface renamed; filter remains attached", "old", rename.from, "interface", rename.to)
 	}
 	return errors.Join(errs...)
 }
 
 // markNativeBroken records that native XDP does not work on the named interfaces; see [Shield.LeaveNative].
-func (s *interfaceManager) markNativeBroken(names []string) {
+func (m *interfaceManager) markNativeBroken(names []string) {
 	for _, name := range names {
 		if dev, err := netlink.LinkByName(name); err == nil { // an error means that the interface no longer exists
-			s.nativeBroken[dev.Attrs().Index] = true
-			delete(s.linkIDs, dev.Attrs().Index)
+			m.nativeBroken[dev.Attrs().Index] = true
+			delete(m.linkIDs, dev.Attrs().Index)
 		}
 	}
 }
 
 // detach removes the BPF programs from all interfaces.
-func (s *interfaceManager) detach() error {
-	clear(s.nativeUnsupported) // lets the next Attach try native XDP again
-	_, err := removeHooks(s.pinDir)
+func (m *interfaceManager) detach() error {
+	clear(m.nativeUnsupported) // lets the next Attach try native XDP again
+	_, err := removeHooks(m.pinDir)
 	return err
 }
 
 // detachFrom removes the BPF programs from the named interfaces.
-func (s *interfaceManager) detachFrom(names []string) error {
-	return s.detachMatching(func(name string) bool { return slices.Contains(names, name) })
+func (m *interfaceManager) detachFrom(names []string) error {
+	return m.detachMatching(func(name string) bool { return slices.Contains(names, name) })
 }

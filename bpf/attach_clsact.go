@@ -40,7 +40,8 @@ type tcFilter struct {
 
 // filterName returns the filter name for a pin directory. A path that is too long is truncated at the front.
 func filterName(pins string) string {
-	return filterPrefix + pins[max(0, len(pins)-(maxFilterNameLen-len(filterPrefix))):]
+	const room = maxFilterNameLen - len(filterPrefix)
+	return filterPrefix + pins[max(0, len(pins)-room):]
 }
 
 // listOwnFilters returns the tc filters whose name contains the given pin directory, from all interfaces in this
@@ -50,6 +51,7 @@ func listOwnFilters(pins string) ([]*tcFilter, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list qdiscs: %w", err)
 	}
+
 	var own []*tcFilter
 	for _, index := range indexes {
 		all, err := listFilters(index)
@@ -71,8 +73,11 @@ func clsactInterfaces() (indexes []int, err error) {
 		if len(body) < nl.SizeofTcMsg {
 			return true
 		}
+
 		forEachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
-			if name := unix.ByteSliceToString(value); kind == nl.TCA_KIND && (name == "clsact" || name == "ingress") {
+			name := unix.ByteSliceToString(value)
+			isIngressQdisc := name == "clsact" || name == "ingress"
+			if kind == nl.TCA_KIND && isIngressQdisc {
 				indexes = append(indexes, int(int32(binary.NativeEndian.Uint32(body[4:]))))
 			}
 		})
@@ -88,6 +93,7 @@ func listFilters(index int) ([]*tcFilter, error) {
 		request := make([]byte, nl.SizeofTcMsg)
 		binary.NativeEndian.PutUint32(request[4:], uint32(index))
 		binary.NativeEndian.PutUint32(request[12:], netlink.HANDLE_MIN_INGRESS)
+
 		err = netlinkDump(unix.RTM_GETTFILTER, request, func(body []byte) bool {
 			if len(body) >= nl.SizeofTcMsg {
 				all = append(all, parseFilter(body))
@@ -96,6 +102,7 @@ func listFilters(index int) ([]*tcFilter, error) {
 		})
 		return all, err
 	})
+
 	// These errors mean that the interface or its qdisc has just been removed.
 	if errors.Is(err, unix.ENODEV) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
 		return nil, nil
@@ -106,6 +113,7 @@ func listFilters(index int) ([]*tcFilter, error) {
 	return all, nil
 }
 
+// parseFilter parses a netlink message that consists of a struct tcmsg and attributes.
 func parseFilter(body []byte) *tcFilter {
 	info := binary.NativeEndian.Uint32(body[16:])
 	f := &tcFilter{
@@ -114,6 +122,7 @@ func parseFilter(body []byte) *tcFilter {
 		priority: uint16(info >> 16),
 		protocol: uint16(info),
 	}
+
 	forEachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
 		switch {
 		case kind == nl.TCA_KIND:
@@ -132,6 +141,7 @@ func parseFilter(body []byte) *tcFilter {
 	return f
 }
 
+// ethPAllNetOrder is ETH_P_ALL in network byte order.
 var ethPAllNetOrder = binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
 
 // addFilter attaches the program to an interface as a clsact filter, ahead of other filters if possible.
@@ -145,16 +155,19 @@ func addFilter(dev netlink.Link, pins string, prog *ebpf.Program) (*tcFilter, er
 	if err != nil && !errors.Is(err, unix.EEXIST) { // an existing clsact or ingress qdisc is sufficient
 		return nil, clsactError(dev, err)
 	}
+
 	others, err := listFilters(index)
 	if err != nil {
 		return nil, err
 	}
+
 	f := &tcFilter{ifindex: index, handle: filterHandle, protocol: ethPAllNetOrder, name: filterName(pins)}
-	for _, o := range others {
-		if strings.HasPrefix(o.name, filterPrefix) && o.name != f.name {
-			return nil, withHint(fmt.Errorf("%w: tc filter %q", errOtherAgent, o.name), otherAgentHint)
+	for _, other := range others {
+		if strings.HasPrefix(other.name, filterPrefix) && other.name != f.name {
+			return nil, withHint(fmt.Errorf("%w: tc filter %q", errOtherAgent, other.name), otherAgentHint)
 		}
 	}
+
 	f.priority = lowestUsablePriority(others)
 	if err := f.Update(prog); err != nil {
 		return nil, clsactError(dev, err)
@@ -167,8 +180,9 @@ func addFilter(dev netlink.Link, pins string, prog *ebpf.Program) (*tcFilter, er
 // (cls_bpf_change in net/sched/cls_bpf.c).
 func lowestUsablePriority(others []*tcFilter) uint16 {
 	for priority := uint16(1); ; priority++ {
-		taken := func(o *tcFilter) bool {
-			return o.priority == priority && (o.kind != "bpf" || o.protocol != ethPAllNetOrder)
+		taken := func(other *tcFilter) bool {
+			canShare := other.kind == "bpf" && other.protocol == ethPAllNetOrder
+			return other.priority == priority && !canShare
 		}
 		if !slices.ContainsFunc(others, taken) {
 			return priority
@@ -180,11 +194,14 @@ func clsactError(dev netlink.Link, err error) error {
 	err = fmt.Errorf("clsact: %w", err)
 	switch {
 	case errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP):
-		return withHint(err, "run `modprobe -a sch_ingress cls_bpf`, or install the kernel package that provides these modules")
+		return withHint(err,
+			"run `modprobe -a sch_ingress cls_bpf`, or install the kernel package that provides these modules")
 	case errors.Is(err, unix.EPERM):
 		return err // attachError adds the hint for EPERM
 	}
-	return withHint(err, fmt.Sprintf("check for conflicts with `tc qdisc show dev %s` and `tc filter show dev %[1]s ingress`", dev.Attrs().Name))
+
+	const hint = "check for conflicts with `tc qdisc show dev %s` and `tc filter show dev %[1]s ingress`"
+	return withHint(err, fmt.Sprintf(hint, dev.Attrs().Name))
 }
 
 func (f *tcFilter) toNetlink(fd int) *netlink.BpfFilter {
@@ -223,6 +240,7 @@ func (f *tcFilter) Update(prog *ebpf.Program) error {
 	if err := netlink.FilterReplace(f.toNetlink(prog.FD())); err != nil {
 		return err
 	}
+
 	if info, err := prog.Info(); err == nil {
 		f.program, _ = info.ID()
 	}
@@ -234,10 +252,12 @@ func (f *tcFilter) remove() error {
 	if err == nil {
 		return nil
 	}
+
 	// The filter may have been removed along with its interface or qdisc. The kernel reports that with several
 	// different errors, so check whether the filter still exists.
 	left, listErr := listFilters(f.ifindex)
-	if listErr == nil && !slices.ContainsFunc(left, func(o *tcFilter) bool { return o.name == f.name && o.handle == f.handle }) {
+	isSame := func(other *tcFilter) bool { return other.name == f.name && other.handle == f.handle }
+	if listErr == nil && !slices.ContainsFunc(left, isSame) {
 		return nil
 	}
 	return withHint(fmt.Errorf("cannot remove the clsact filter: %w", err),

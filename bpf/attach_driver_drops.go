@@ -63,6 +63,7 @@ func readDriverStats(name string) (map[string]uint64, error) {
 	if count != int(order.Uint32(names[8:])) {
 		return nil, unix.EAGAIN
 	}
+
 	stats := make(map[string]uint64, count)
 	for i := range count {
 		key := unix.ByteSliceToString(names[namesHeader+i*nameSize:][:nameSize])

@@ -10,9 +10,9 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// This file holds what is known about native XDP in each network driver. Auto uses native XDP only with a driver that is
-// listed here without a drawback. The facts come from the sources of Linux 5.10, 6.1, 6.12 and 7.2, and the MTU limits are
-// those for pages of 4 kB.
+// This file holds what is known about native XDP in each network driver. Automatic mode selection uses native XDP only
+// with a driver that is listed here without a drawback. The facts come from the sources of Linux 5.10, 6.1, 6.12 and
+// 7.2, and the MTU limits are those for pages of 4 kB.
 
 // A kernelVersion is a Linux release. The zero value precedes all releases.
 type kernelVersion struct{ major, minor uint32 }
@@ -36,38 +36,45 @@ type driver struct {
 var drivers = map[string]driver{
 	// bnxt_xdp_set
 	"bnxt_en": {
-		mtu: 3502, jumboIn: &kernelVersion{5, 19},
+		mtu:      3502,
+		jumboIn:  &kernelVersion{5, 19},
 		requires: "Combined channels, and a free TX ring for each RX ring",
-		effect:   "Restarts the queues, also when the agent starts or enlarges its tables. Turns off LRO and hardware GRO.",
+		effect: "Restarts the queues, also when the agent starts or enlarges its tables. " +
+			"Turns off LRO and hardware GRO.",
 	},
 	// bond_xdp_set and bond_enslave
 	"bonding": {drawback: "native XDP on a bond would prevent adding member interfaces that do not support it"},
 	// ena_xdp_set; see also nicSettings.mtuLimit
 	"ena": {
-		mtu:      3498,
-		requires: "At most half of the channels in use. Amazon's own driver lifts the MTU limit in 2.14, and this one in 2.17.",
-		effect:   "Restarts the queues. Rejects an MTU above the limit later.",
+		mtu: 3498,
+		requires: "At most half of the channels in use. " +
+			"Amazon's own driver lifts the MTU limit in 2.14, and this one in 2.17.",
+		effect: "Restarts the queues. Rejects an MTU above the limit later.",
 	},
 	// gve_verify_xdp_configuration
 	"gve": {
-		mtu:      2032,
-		requires: "No LRO, hardware GRO or header split, and equal RX and TX queue counts of at most half the maximum. Older drivers reject XDP with DQO queues.",
-		effect:   "Restarts the queues. Packets bypass the filter if you enable header split later.",
+		mtu: 2032,
+		requires: "No LRO, hardware GRO or header split, and equal RX and TX queue counts of at most half " +
+			"the maximum. Older drivers reject XDP with DQO queues.",
+		effect: "Restarts the queues. Packets bypass the filter if you enable header split later.",
 	},
 	// netvsc_bpf; netvsc_register_vf ignores the result of netvsc_vf_setxdp
 	"hv_netvsc": {
-		drawback: "hv_netvsc lets packets bypass native XDP if the host adds a virtual function that rejects the program",
+		drawback: "hv_netvsc lets packets bypass native XDP if the host adds a virtual function " +
+			"that rejects the program",
 		mtu:      3506,
 		requires: "No LRO",
 	},
 	// i40e_xdp_setup
 	"i40e": {
-		mtu: 3046, jumboIn: &kernelVersion{6, 4},
-		effect: "Resets the NIC and its virtual functions.",
+		mtu:     3046,
+		jumboIn: &kernelVersion{6, 4},
+		effect:  "Resets the NIC and its virtual functions.",
 	},
 	// ice_xdp_setup_prog
 	"ice": {
-		mtu: 3046, jumboIn: &kernelVersion{6, 3},
+		mtu:      3046,
+		jumboIn:  &kernelVersion{6, 3},
 		requires: "Free TX queues for half of the CPUs",
 		effect:   "Restarts the queues.",
 	},
@@ -75,9 +82,10 @@ var drivers = map[string]driver{
 	"igb": {mtu: 3046, effect: "Resets the NIC, which takes the link down. Rejects a larger MTU later."},
 	// igc_xdp_set_prog; the fix may be older than 7.2, but 6.12 lacks it
 	"igc": {
-		drawback: "igc takes the link down whenever a native XDP program is updated", fixedIn: &kernelVersion{7, 2},
-		mtu:    1500,
-		effect: "Restarts the queues.",
+		drawback: "igc takes the link down whenever a native XDP program is updated",
+		fixedIn:  &kernelVersion{7, 2},
+		mtu:      1500,
+		effect:   "Restarts the queues.",
 	},
 	// ixgbe_xdp_setup
 	"ixgbe": {
@@ -91,7 +99,8 @@ var drivers = map[string]driver{
 	"mlx4_en": {mtu: 3498, effect: "Restarts the port."},
 	// mlx5e_xdp_set; c/packet_copy.h handles the empty first buffer of its jumbo frames
 	"mlx5_core": {
-		mtu: 3498, jumboIn: &kernelVersion{6, 4},
+		mtu:      3498,
+		jumboIn:  &kernelVersion{6, 4},
 		requires: "No LRO or hardware GRO",
 		effect:   "Replaces the queues.",
 	},
@@ -103,9 +112,11 @@ var drivers = map[string]driver{
 	"vif": {drawback: "with native XDP, xen-netfront drops packets that are larger than a page, on all ports"},
 	// virtnet_xdp_set accepts an MTU up to about 4,070, but receive_mergeable drops frames that exceed this limit
 	"virtio_net": {
-		mtu: 3486, jumboIn: &kernelVersion{6, 3},
+		mtu:      3486,
+		jumboIn:  &kernelVersion{6, 3},
 		requires: "Mergeable buffers, and a hypervisor that lets the guest turn off its receive offloads",
-		effect:   "Turns off the receive offloads, so that bulk transfers take more CPU time. Rejects `ethtool -L` later.",
+		effect: "Turns off the receive offloads, so that bulk transfers take more CPU time. " +
+			"Rejects `ethtool -L` later.",
 	},
 	// vmxnet3_reset_work and vmxnet3_change_mtu recreate the receive rings without the program
 	"vmxnet3": {
@@ -124,16 +135,19 @@ const unreadableDriver = "native XDP is not known to be safe with the driver of 
 
 func (d nicSettings) nativeDrawback() string {
 	known, ok := drivers[d.driver]
+	isFixed := known.fixedIn != nil && known.fixedIn.isReached()
+
 	switch {
 	case d.driver == "":
 		return unreadableDriver
 	case !ok:
 		return "native XDP is not known to be safe with the driver " + d.driver
-	case known.drawback != "" && (known.fixedIn == nil || !known.fixedIn.isReached()):
+	case known.drawback != "" && !isFixed:
 		return known.drawback
 	case d.lacksMergeableBuffers:
 		// receive_big in drivers/net/virtio_net.c does not run the program.
-		return "virtio_net may not run native XDP without mergeable buffers (on the hypervisor, set mrg_rxbuf=on for the virtual NIC)"
+		return "virtio_net may not run native XDP without mergeable buffers " +
+			"(on the hypervisor, set mrg_rxbuf=on for the virtual NIC)"
 	case d.exceedsMTULimit():
 		cause, commands := d.diagnoseRejection(nil)
 		return cause + " (" + commands + ")"
@@ -182,10 +196,15 @@ func withDetachableMTU(index int, detach func() error) error {
 	if err != nil {
 		return detach()
 	}
+
 	d := readNICSettings(dev)
-	if !d.exceedsMTULimit() || netlink.LinkSetMTU(dev, d.mtuLimit()) != nil {
+	if !d.exceedsMTULimit() {
 		return detach()
 	}
+	if err := netlink.LinkSetMTU(dev, d.mtuLimit()); err != nil {
+		return detach()
+	}
+
 	detachErr := detach()
 	if err := netlink.LinkSetMTU(dev, d.mtu); err != nil {
 		return errors.Join(detachErr, fmt.Errorf("restore the MTU of %d: %w", d.mtu, err))

@@ -34,11 +34,13 @@ func forEachHook(pins string, f func(h hook) error) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("read pin directory: %w", err)
 	}
-	for _, e := range entries {
-		if !strings.HasPrefix(strings.TrimPrefix(e.Name(), tempPinPrefix), linkPinPrefix) {
+
+	for _, entry := range entries {
+		if !strings.HasPrefix(strings.TrimPrefix(entry.Name(), tempPinPrefix), linkPinPrefix) {
 			continue
 		}
-		l, err := openLink(filepath.Join(pins, e.Name()))
+
+		l, err := openLink(filepath.Join(pins, entry.Name()))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // the pin was removed after the directory was read
 		}
@@ -50,12 +52,13 @@ func forEachHook(pins string, f func(h hook) error) error {
 			return err
 		}
 	}
+
 	filters, err := listOwnFilters(pins)
 	if err != nil {
 		return err
 	}
-	for _, flt := range filters {
-		if err := f(flt); err != nil {
+	for _, filter := range filters {
+		if err := f(filter); err != nil {
 			return err
 		}
 	}
@@ -65,15 +68,15 @@ func forEachHook(pins string, f func(h hook) error) error {
 // countHooksByMap returns, for each BPF map, the number of attached programs that use it. Callers use the count to find
 // out which set of pinned maps (generation) is in use, because each set has its own state map.
 func countHooksByMap(pins string) (map[ebpf.MapID]int, error) {
-	n := map[ebpf.MapID]int{}
+	counts := map[ebpf.MapID]int{}
 	err := forEachHook(pins, func(h hook) error {
 		ids, err := mapIDs(h, pins)
 		for _, id := range ids {
-			n[id]++
+			counts[id]++
 		}
 		return err
 	})
-	return n, err
+	return counts, err
 }
 
 // mapIDs returns the IDs of the maps that a hook's program uses, or nil if they cannot be determined.
@@ -82,6 +85,7 @@ func mapIDs(h hook, pins string) ([]ebpf.MapID, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	prog, err := ebpf.NewProgramFromID(id)
 	if errors.Is(err, unix.EPERM) {
 		// Opening a program by ID requires CAP_SYS_ADMIN, which the agent lacks, so search the pinned programs instead.
@@ -95,6 +99,7 @@ func mapIDs(h hook, pins string) ([]ebpf.MapID, error) {
 		return nil, fmt.Errorf("open attached BPF program: %w", err)
 	}
 	defer prog.Close()
+
 	info, err := prog.Info()
 	if err != nil {
 		return nil, fmt.Errorf("get info of attached BPF program: %w", err)
@@ -107,16 +112,19 @@ func mapIDs(h hook, pins string) ([]ebpf.MapID, error) {
 // directory.
 func pinnedMapIDs(pins string, id ebpf.ProgramID) []ebpf.MapID {
 	var found []ebpf.MapID
-	_ = filepath.WalkDir(pins, func(path string, e fs.DirEntry, err error) error {
+	_ = filepath.WalkDir(pins, func(path string, entry fs.DirEntry, err error) error {
 		// A pin that cannot be opened is not an mxshield program, or has just been removed.
-		if err != nil || e.IsDir() || !strings.HasPrefix(strings.TrimPrefix(e.Name(), tempPinPrefix), "prog-") {
+		name := strings.TrimPrefix(filepath.Base(path), tempPinPrefix)
+		if err != nil || entry.IsDir() || !strings.HasPrefix(name, "prog-") {
 			return nil
 		}
+
 		prog, err := ebpf.LoadPinnedProgram(path, nil)
 		if err != nil {
 			return nil
 		}
 		defer prog.Close()
+
 		info, err := prog.Info()
 		if err != nil {
 			return nil
@@ -146,11 +154,13 @@ func (b *generationBuilder) switchHooks(g *generation) error {
 	if err != nil {
 		return err
 	}
+
 	return forEachHook(b.opts.Pins, func(h hook) error {
 		ids, err := mapIDs(h, b.opts.Pins)
 		if err != nil || slices.Contains(ids, id) {
 			return err
 		}
+
 		at, ok := h.attachment()
 		if !ok {
 			b.log.Debug("BPF link is no longer attached")
@@ -163,6 +173,7 @@ func (b *generationBuilder) switchHooks(g *generation) error {
 		if err != nil {
 			return err
 		}
+
 		prog, err := b.program(g, programPin(dev, at.Mode))
 		if err != nil {
 			return err

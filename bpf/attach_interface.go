@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"sync"
 
 	"github.com/cilium/ebpf"
@@ -31,6 +30,7 @@ func (n *attachNotes) get(index int) string {
 func (n *attachNotes) set(index int, text string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	if text == "" {
 		delete(n.byIndex, index)
 		return
@@ -48,7 +48,7 @@ type attacher struct {
 	program func(pin string) (*ebpf.Program, error)
 	notes   *attachNotes
 	// linkIDs maps an interface index to the ID of its existing BPF link. In mode Auto, such a link keeps its attach
-	// mode until its entry in drawbacks is outdated, because some drivers take the interface down on each attempt to attach.
+	// mode until its entry in drawbacks is outdated, because some drivers take the link down on each attempt to attach.
 	linkIDs map[int]uint32
 	// drawbacks maps an interface index to the reason against native XDP that applied when its mode was chosen.
 	drawbacks map[int]string
@@ -58,7 +58,8 @@ type attacher struct {
 
 // errNativeBroken explains in the status report that native XDP was abandoned because the driver did not run the
 // program; see Shield.LeaveNative.
-var errNativeBroken = errors.New("native XDP was disabled because the driver did not pass received packets to the filter")
+var errNativeBroken = errors.New(
+	"native XDP was disabled because the driver did not pass received packets to the filter")
 
 // attach ensures that the current program is attached to the interface in the requested mode.
 func (a *attacher) attach(name string, want Mode) (Attachment, error) {
@@ -76,16 +77,18 @@ func attachError(name string, err error) error {
 
 func (a *attacher) attachByName(name string, want Mode) (Attachment, error) {
 	dev, err := netlink.LinkByName(name)
+	if errors.As(err, &netlink.LinkNotFoundError{}) {
+		return Attachment{}, noInterfaceError(name)
+	}
 	if err != nil {
-		if errors.As(err, &netlink.LinkNotFoundError{}) {
-			return Attachment{}, noInterfaceError(name)
-		}
 		return Attachment{}, err
 	}
+
 	modes, why, err := candidateModes(dev, want)
 	if err != nil {
 		return Attachment{}, err
 	}
+
 	old, at, err := a.currentHook(dev)
 	if err != nil {
 		return Attachment{}, err
@@ -93,14 +96,18 @@ func (a *attacher) attachByName(name string, want Mode) (Attachment, error) {
 	if old != nil {
 		defer old.Close()
 	}
+
 	if want != Auto {
 		return a.attachInMode(dev, want, why, old, at)
 	}
+
 	id, known := a.linkIDs[at.Index]
+	isOwnChoice := old != nil && known && id == at.LinkID
 	isUnchanged := a.drawbacks[at.Index] == why || why == unreadableDriver
-	if old != nil && known && id == at.LinkID && isUnchanged {
+	if isOwnChoice && isUnchanged {
 		return a.updateProgram(dev, old, at)
 	}
+
 	at, err = a.attachAuto(dev, modes, why, old, at)
 	if err == nil && a.drawbacks != nil {
 		a.drawbacks[at.Index] = why
@@ -109,7 +116,9 @@ func (a *attacher) attachByName(name string, want Mode) (Attachment, error) {
 }
 
 // attachInMode attaches in the specific mode that the config requests.
-func (a *attacher) attachInMode(dev netlink.Link, want Mode, why string, old hook, was Attachment) (at Attachment, err error) {
+func (a *attacher) attachInMode(dev netlink.Link, want Mode, why string, old hook, was Attachment) (Attachment, error) {
+	var at Attachment
+	var err error
 	switch {
 	case old == nil:
 		at, err = a.createHook(dev, want, nil)
@@ -125,6 +134,7 @@ func (a *attacher) attachInMode(dev netlink.Link, want Mode, why string, old hoo
 	if err != nil {
 		return at, err
 	}
+
 	if want == Generic {
 		why = "generic XDP slows down all incoming traffic; set `attach: auto` in the config to use a faster mode"
 	}
@@ -135,7 +145,9 @@ func (a *attacher) attachInMode(dev netlink.Link, want Mode, why string, old hoo
 
 // attachAuto tries the attach modes in order and uses the first that works. It detaches the old program only after the
 // new one is attached. The why parameter is the reason for which modes lacks native XDP.
-func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, why string, old hook, was Attachment) (Attachment, error) {
+func (a *attacher) attachAuto(
+	dev netlink.Link, modes []Mode, why string, old hook, was Attachment,
+) (Attachment, error) {
 	if old != nil && was.Mode == Generic && modes[0] == Native {
 		// The kernel rejects native XDP while generic XDP is attached. Switch to tcx or clsact first, which can coexist
 		// with native XDP, and then try native XDP.
@@ -145,11 +157,15 @@ func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, why string, old ho
 		}
 		return a.attachByName(dev.Attrs().Name, Auto)
 	}
+
 	var errs []error
 	if modes[0] == Native && a.nativeBroken[dev.Attrs().Index] {
 		modes = modes[1:]
-		errs = append(errs, withHint(errNativeBroken, fmt.Sprintf("set `attach: %s` in the config to keep this mode after a restart; a newer kernel may fix the driver", modes[0])))
+		const hint = "set `attach: %s` in the config to keep this mode after a restart; " +
+			"a newer kernel may fix the driver"
+		errs = append(errs, withHint(errNativeBroken, fmt.Sprintf(hint, modes[0])))
 	}
+
 	for _, mode := range modes {
 		var at Attachment
 		var err error
@@ -158,6 +174,7 @@ func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, why string, old ho
 		} else {
 			at, err = a.createHook(dev, mode, old)
 		}
+
 		if err == nil {
 			a.notes.set(at.Index, cmp.Or(why, fallbackNote(errs)))
 			a.logModeChange(dev, was, at)
@@ -171,8 +188,10 @@ func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, why string, old ho
 	if old == nil {
 		return Attachment{}, errors.Join(errs...)
 	}
+
 	// Keep the existing mode rather than leave the interface unprotected.
-	a.log.Warn("no preferred attach mode is available; keeping the current mode", "interface", was.Interface, "mode", was.Mode, "err", errors.Join(errs...))
+	a.log.Warn("no preferred attach mode is available; keeping the current mode",
+		"interface", was.Interface, "mode", was.Mode, "err", errors.Join(errs...))
 	a.notes.set(was.Index, fallbackNote(errs))
 	return a.updateProgram(dev, old, was)
 }
@@ -181,6 +200,7 @@ func (a *attacher) logModeChange(dev netlink.Link, was, now Attachment) {
 	if was.Mode == now.Mode {
 		return
 	}
+
 	args := []any{"interface", dev.Attrs().Name, "mode", now.Mode}
 	if was.Mode != "" {
 		args = append(args, "before", was.Mode)
@@ -199,11 +219,13 @@ func (a *attacher) updateProgram(dev netlink.Link, old hook, at Attachment) (Att
 	if err != nil {
 		return Attachment{}, err
 	}
+
 	if info, err := prog.Info(); err == nil {
 		if id, ok := info.ID(); ok && uint32(id) == at.ProgramID {
 			return at, nil
 		}
 	}
+
 	if err := old.Update(prog); err != nil {
 		return Attachment{}, explainAttachError(dev, at.Mode, err)
 	}
@@ -224,10 +246,12 @@ func liveAttachment(h hook) (Attachment, error) {
 // switchXDPMode switches between native and generic XDP. The kernel does not allow both at once, so the interface is
 // briefly unprotected. If the new mode fails, the old one is restored.
 func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old hook, was Attachment) (Attachment, error) {
-	a.log.Warn("interface is briefly unprotected while switching between native and generic XDP", "interface", was.Interface)
+	a.log.Warn("interface is briefly unprotected while switching between native and generic XDP",
+		"interface", was.Interface)
 	if err := old.remove(); err != nil {
 		return Attachment{}, err
 	}
+
 	at, err := a.createHook(dev, want, nil)
 	if err == nil {
 		return at, nil
@@ -241,39 +265,44 @@ func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old hook, was Atta
 // currentHook returns mxshield's BPF link or clsact filter on the interface, or nil. It removes defunct links, and any
 // duplicate attachment that a killed process left behind.
 func (a *attacher) currentHook(dev netlink.Link) (hook, Attachment, error) {
-	l, at, err := a.currentLink(dev)
+	pinned, at, err := a.currentLink(dev)
 	if err != nil {
 		return nil, at, err
 	}
+
 	filters, err := listFilters(dev.Attrs().Index)
 	if err != nil {
 		return nil, at, err
 	}
-	for _, f := range filters {
-		if f.name != filterName(a.pinDir) {
+	for _, filter := range filters {
+		if filter.name != filterName(a.pinDir) {
 			continue
 		}
-		if l == nil {
-			at, ok := f.attachment()
+		if pinned == nil {
+			at, ok := filter.attachment()
 			if !ok {
 				return nil, at, errInterfaceRemoved
 			}
-			return f, at, nil
+			return filter, at, nil
 		}
-		if err := f.remove(); err != nil {
+		if err := filter.remove(); err != nil {
 			return nil, at, err
 		}
 	}
-	if l == nil {
+
+	if pinned == nil {
 		return nil, at, nil
 	}
-	return l, at, nil
+	return pinned, at, nil
 }
 
+// currentLink returns mxshield's BPF link on the interface, or nil. It completes or reverts a replacement of the link
+// that a killed process has begun.
 func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error) {
 	name := dev.Attrs().Name
-	path := filepath.Join(a.pinDir, linkPinName(name))
-	tmp := filepath.Join(a.pinDir, tempPinPrefix+linkPinName(name))
+	path := linkPinPath(a.pinDir, name)
+	tmp := tempLinkPinPath(a.pinDir, name)
+
 	old, err := openLink(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		old, err = nil, nil
@@ -281,6 +310,7 @@ func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error
 	if err != nil {
 		return nil, Attachment{}, err
 	}
+
 	if old != nil {
 		if at, ok := old.attachment(); ok && at.Index == dev.Attrs().Index {
 			// If a temporary link also exists, a process was killed while it replaced the link. Keep the old link and
@@ -290,6 +320,7 @@ func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error
 			}
 			return old, at, nil
 		}
+
 		a.log.Info("removing stale BPF link; its interface was removed or recreated", "interface", name, "pin", path)
 		// Detach explicitly, because the link may still be attached to an interface that was renamed.
 		_ = old.Detach()
@@ -298,6 +329,7 @@ func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error
 			return nil, Attachment{}, fmt.Errorf("remove stale BPF link: %w", err)
 		}
 	}
+
 	// A process may have been killed after it removed the old link but before it renamed the new link's temporary pin.
 	// Complete that rename.
 	if err := os.Rename(tmp, path); err == nil {
@@ -312,6 +344,7 @@ func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment
 	if err != nil {
 		return Attachment{}, err
 	}
+
 	if mode == Clsact {
 		f, err := addFilter(dev, a.pinDir, prog)
 		if err != nil {
@@ -324,6 +357,7 @@ func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment
 		}
 		return liveAttachment(f)
 	}
+
 	l, err := a.createLink(dev, mode, prog)
 	if err != nil {
 		return Attachment{}, err
@@ -346,6 +380,7 @@ func (a *attacher) createLink(dev netlink.Link, mode Mode, prog *ebpf.Program) (
 		}
 		return l, nil
 	}
+
 	flags := link.XDPDriverMode
 	if mode == Generic {
 		flags = link.XDPGenericMode
@@ -359,12 +394,14 @@ func (a *attacher) createLink(dev netlink.Link, mode Mode, prog *ebpf.Program) (
 
 // pinLink pins a new BPF link and removes the link or filter that it replaces, if any.
 func (a *attacher) pinLink(l link.Link, old hook, name string) (Attachment, error) {
-	path := filepath.Join(a.pinDir, linkPinName(name))
-	tmp := filepath.Join(a.pinDir, tempPinPrefix+linkPinName(name))
+	path := linkPinPath(a.pinDir, name)
+	tmp := tempLinkPinPath(a.pinDir, name)
 	defer l.Close() // the pin keeps the link alive
+
 	if err := l.Pin(tmp); err != nil {
 		return Attachment{}, fmt.Errorf("pin BPF link: %w", err)
 	}
+
 	if old != nil {
 		if err := old.remove(); err != nil {
 			a.log.Warn("cannot detach the old BPF program", "interface", name, "err", err)
@@ -374,6 +411,7 @@ func (a *attacher) pinLink(l link.Link, old hook, name string) (Attachment, erro
 		os.Remove(tmp)
 		return Attachment{}, fmt.Errorf("pin BPF link: %w", err)
 	}
+
 	pinned, err := openLink(path)
 	if err != nil {
 		return Attachment{}, err

@@ -19,10 +19,20 @@ import (
 // A link is pinned under the name of its interface. The name is escaped, because bpffs does not allow dots, which VLAN
 // interface names contain.
 
-var escapeName = strings.NewReplacer("%", "%25", ".", "%2E")
-var unescapeName = strings.NewReplacer("%2E", ".", "%25", "%")
+var (
+	escapeName   = strings.NewReplacer("%", "%25", ".", "%2E")
+	unescapeName = strings.NewReplacer("%2E", ".", "%25", "%")
+)
 
 func linkPinName(name string) string { return linkPinPrefix + escapeName.Replace(name) }
+
+// linkPinPath returns the path at which the link of an interface is pinned.
+func linkPinPath(pins, name string) string { return filepath.Join(pins, linkPinName(name)) }
+
+// tempLinkPinPath returns the path of a link that is about to replace the one at linkPinPath.
+func tempLinkPinPath(pins, name string) string {
+	return filepath.Join(pins, tempPinPrefix+linkPinName(name))
+}
 
 // pinnedInterfaces returns the names of the interfaces that have a pinned link.
 func pinnedInterfaces(pins string) ([]string, error) {
@@ -30,6 +40,7 @@ func pinnedInterfaces(pins string) ([]string, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read pin directory: %w", err)
 	}
+
 	var names []string
 	for _, e := range entries {
 		if name, ok := strings.CutPrefix(e.Name(), linkPinPrefix); ok {
@@ -54,15 +65,18 @@ func openLink(path string) (*pinnedLink, error) {
 	if err != nil {
 		return nil, withHint(fmt.Errorf("open pinned link %s: not a BPF link: %w", path, err), "run `rm "+path+"`")
 	}
+
 	info, err := l.Info()
 	if err != nil {
 		l.Close()
 		return nil, fmt.Errorf("read pinned link %s: %w", path, err)
 	}
+
 	// Reading a program's name requires CAP_SYS_ADMIN, which the agent lacks. If the name is unavailable, the pin is
 	// trusted, because only root can write to the directory.
 	progName := programName(info.Program)
-	if info.XDP() == nil && info.TCX() == nil || progName != unknownProgramName && !isOwnProgram(progName) {
+	isNetworkLink := info.XDP() != nil || info.TCX() != nil
+	if !isNetworkLink || isForeignProgram(progName) {
 		l.Close()
 		return nil, withHint(fmt.Errorf("open pinned link %s: link belongs to another BPF program, %q", path, progName),
 			"find out which software created the pin; `rm "+path+"` detaches its program")
@@ -77,6 +91,7 @@ func (l *pinnedLink) attachment() (Attachment, bool) {
 	if err != nil {
 		return Attachment{}, false
 	}
+
 	at := Attachment{LinkID: uint32(info.ID), ProgramID: uint32(info.Program)}
 	if x := info.XDP(); x != nil {
 		at.Index = int(x.Ifindex)
@@ -87,21 +102,26 @@ func (l *pinnedLink) attachment() (Attachment, bool) {
 	if at.Index == 0 {
 		return Attachment{}, false
 	}
+
 	dev, err := netlink.LinkByIndex(at.Index)
 	if err != nil {
 		return Attachment{}, false
 	}
 	at.Interface = dev.Attrs().Name
+
 	if at.Mode == TCX {
-		q, err := link.QueryPrograms(link.QueryOptions{Target: at.Index, Attach: ebpf.AttachTCXIngress})
-		return at, err == nil && slices.ContainsFunc(q.Programs, func(p link.AttachedProgram) bool { return p.ID == info.Program })
+		query, err := link.QueryPrograms(link.QueryOptions{Target: at.Index, Attach: ebpf.AttachTCXIngress})
+		isOurs := func(p link.AttachedProgram) bool { return p.ID == info.Program }
+		return at, err == nil && slices.ContainsFunc(query.Programs, isOurs)
 	}
+
 	// The link may belong to another network namespace, in which the index denotes a different interface. Check that
 	// this interface really runs the link's program.
 	xdp := dev.Attrs().Xdp
 	if xdp == nil || xdp.ProgId != at.ProgramID {
 		return Attachment{}, false
 	}
+
 	at.Mode = Native
 	if xdp.AttachMode == nl.XDP_ATTACHED_SKB {
 		at.Mode = Generic
@@ -116,6 +136,7 @@ func (l *pinnedLink) isInterfaceRemoved() bool {
 	if err != nil {
 		return false
 	}
+
 	index := 0
 	if x := info.XDP(); x != nil {
 		index = int(x.Ifindex)
@@ -141,6 +162,7 @@ func (l *pinnedLink) programID() (ebpf.ProgramID, error) {
 // remove detaches the link and removes its pin.
 func (l *pinnedLink) remove() error {
 	at, ok := l.attachment()
+
 	// Detach explicitly, because an unpinned link stays attached while another process, such as an agent, has it open.
 	detach := l.Detach
 	if ok && at.Mode == Native {
@@ -149,6 +171,7 @@ func (l *pinnedLink) remove() error {
 	if err := detach(); err != nil && ok {
 		return fmt.Errorf("cannot detach from %s: %w", at.Interface, err)
 	}
+
 	if err := os.Remove(l.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove pin: %w", err)
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // This file selects the attach mode for a device. Native XDP is the fastest, but is harmful with some drivers; see
-// attach_drivers.go. Auto never uses generic XDP, which copies every packet that the host receives and costs up to three
+// package nic. Auto never uses generic XDP, which copies every packet that the host receives and costs up to three
 // quarters of the throughput.
 
 // Plan describes how an interface would be protected, as far as that can be determined without attaching.
@@ -31,30 +31,35 @@ func Plans(interfaces []string, attach Mode) ([]Plan, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	names, auto, err := new(uplinkFinder).resolve(interfaces, links)
 	errs := []error{err}
+
 	var plans []Plan
 	for _, name := range names {
 		dev := linkByName(links, name)
 		if dev == nil {
 			continue
 		}
+
 		modes, why, err := candidateModes(dev, attach)
 		if err != nil {
 			errs = append(errs, attachError(name, err))
 			continue
 		}
+
 		if why == "" && modes[0] == Native {
 			why = predictNativeRejection(dev)
 			if why != "" && attach == Auto {
 				modes = modes[1:]
 			}
 		}
-		p := Plan{Interface: name, Ways: modes, Why: why}
+
+		plan := Plan{Interface: name, Ways: modes, Why: why}
 		if parent := nativeVLANParent(links, dev, auto[name], attach); parent != nil {
-			p.Under = parent.Attrs().Name
+			plan.Under = parent.Attrs().Name
 		}
-		plans = append(plans, p)
+		plans = append(plans, plan)
 	}
 	return plans, errors.Join(errs...)
 }
@@ -62,13 +67,12 @@ func Plans(interfaces []string, attach Mode) ([]Plan, error) {
 // predictNativeRejection returns why the kernel would reject a native program, as far as that can be determined without
 // attaching, or "".
 func predictNativeRejection(dev netlink.Link) string {
-	if x := dev.Attrs().Xdp; x != nil && x.ProgId != 0 {
-		// A program whose name cannot be read for lack of privileges may be mxshield's own, so it is not reported as a
-		// conflict.
-		if progName := programName(ebpf.ProgramID(x.ProgId)); progName != unknownProgramName && !isOwnProgram(progName) {
+	if xdp := dev.Attrs().Xdp; xdp != nil && xdp.ProgId != 0 {
+		if progName := programName(ebpf.ProgramID(xdp.ProgId)); isForeignProgram(progName) {
 			return fmt.Sprintf("another XDP program is attached: %q", progName)
 		}
 	}
+
 	cause, commands := readNICSettings(dev).diagnoseRejection(nil)
 	if cause == "" {
 		return ""
@@ -82,20 +86,20 @@ func predictNativeRejection(dev netlink.Link) string {
 // candidateModes returns the attach modes to try on a device, in order, and any reason to avoid native XDP on it. It
 // returns an error if the requested mode is impossible.
 func candidateModes(dev netlink.Link, want Mode) (modes []Mode, why string, err error) {
-	if !hasEthernet(dev) {
+	if hasEthernet(dev) {
+		why = nativeDrawback(dev)
+	} else {
 		why = "the interface has no Ethernet header"
-		if want == Native || want == Generic {
+		if isXDP(want) {
 			return nil, why, withAutoHint(errNoEthernet, "to use "+string(skbModes()[0]))
 		}
-	} else {
-		why = nativeDrawback(dev)
 	}
+
 	switch {
-	case want != Auto:
-		if want != Native {
-			why = ""
-		}
+	case want == Native:
 		return []Mode{want}, why, nil
+	case want != Auto:
+		return []Mode{want}, "", nil
 	case why != "":
 		return skbModes(), why, nil
 	}
@@ -134,7 +138,7 @@ func driverInfo(dev netlink.Link) (name, version string) {
 // programPin returns the pin name of the program to use for a device and an attach mode.
 func programPin(dev netlink.Link, mode Mode) string {
 	switch {
-	case mode == Native || mode == Generic:
+	case isXDP(mode):
 		return xdpProgramPin
 	case hasEthernet(dev):
 		return tcProgramPin

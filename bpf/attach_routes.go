@@ -30,7 +30,10 @@ const (
 // isDefaultRoute reports whether a route with this prefix length acts as a default route. VPNs add two /1 routes, which
 // override the default route, and some IPv6 hosts use 2000::/3.
 func isDefaultRoute(family uint8, bits uint8) bool {
-	return bits <= 1 || family == unix.AF_INET6 && bits <= 3
+	if family == unix.AF_INET6 {
+		return bits <= 3
+	}
+	return bits <= 1
 }
 
 // uplinkFinder finds the interfaces with a default route. It caches the result for large IPv6 tables.
@@ -49,59 +52,69 @@ type routeSummary struct {
 // add parses one route message, which is a struct rtmsg followed by attributes.
 func (r *routeSummary) add(body []byte) {
 	r.routeCount++
+
 	// The fields of struct rtmsg are address family, dst_len, src_len, tos, table, protocol, scope, type and flags.
 	if len(body) < unix.SizeofRtMsg || body[7] != unix.RTN_UNICAST {
 		return // skip unreachable, blackhole and local routes
 	}
-	byDefault := isDefaultRoute(body[0], body[1])
-	hop := func(kind uint16, value []byte) {
-		var gw netip.Addr
+	r.addAttrs(body[unix.SizeofRtMsg:], isDefaultRoute(body[0], body[1]))
+}
+
+// addAttrs parses the attributes of a route or of one of its next hops.
+func (r *routeSummary) addAttrs(attrs []byte, isDefault bool) {
+	forEachAttr(attrs, func(kind uint16, value []byte) {
 		switch {
 		case kind == unix.RTA_OIF && len(value) == 4:
-			r.addUplink(byDefault, int(int32(binary.NativeEndian.Uint32(value))))
+			r.addUplink(value, isDefault)
 		case kind == unix.RTA_GATEWAY:
-			gw, _ = netip.AddrFromSlice(value)
-		// RTA_VIA holds a 2-byte address family and a gateway of that family, such as an IPv6 gateway for an IPv4 route
-		// (RFC 5549).
+			r.addGateway(value)
 		case kind == unix.RTA_VIA && len(value) > 2:
-			gw, _ = netip.AddrFromSlice(value[2:])
-		}
-		if gw.IsValid() && !slices.Contains(r.gateways, gw) {
-			r.gateways = append(r.gateways, gw)
-		}
-	}
-	forEachAttr(body[unix.SizeofRtMsg:], func(kind uint16, value []byte) {
-		if kind != unix.RTA_MULTIPATH {
-			hop(kind, value)
-			return
-		}
-		for len(value) >= unix.SizeofRtNexthop { // struct rtnexthop: length, flags, weight, index, attributes
-			size := int(binary.NativeEndian.Uint16(value))
-			if size < unix.SizeofRtNexthop || size > len(value) {
-				return
-			}
-			r.addUplink(byDefault, int(int32(binary.NativeEndian.Uint32(value[4:]))))
-			forEachAttr(value[unix.SizeofRtNexthop:size], hop)
-			value = value[min((size+3)&^3, len(value)):]
+			// The value is a 2-byte address family and a gateway of that family, such as an IPv6 gateway for an IPv4
+			// route (RFC 5549).
+			r.addGateway(value[2:])
+		case kind == unix.RTA_MULTIPATH:
+			r.addNextHops(value, isDefault)
 		}
 	})
 }
 
-func (r *routeSummary) addUplink(byDefault bool, index int) {
-	if byDefault && index > 0 && !slices.Contains(r.uplinks, index) {
+// addNextHops parses a list of struct rtnexthop: length, flags, weight, interface index and attributes.
+func (r *routeSummary) addNextHops(hops []byte, isDefault bool) {
+	for len(hops) >= unix.SizeofRtNexthop {
+		size := int(binary.NativeEndian.Uint16(hops))
+		if size < unix.SizeofRtNexthop || size > len(hops) {
+			return
+		}
+
+		r.addUplink(hops[4:], isDefault)
+		r.addAttrs(hops[unix.SizeofRtNexthop:size], isDefault)
+		hops = hops[min((size+3)&^3, len(hops)):]
+	}
+}
+
+func (r *routeSummary) addUplink(rawIndex []byte, isDefault bool) {
+	index := int(int32(binary.NativeEndian.Uint32(rawIndex)))
+	if isDefault && index > 0 && !slices.Contains(r.uplinks, index) {
 		r.uplinks = append(r.uplinks, index)
+	}
+}
+
+func (r *routeSummary) addGateway(rawAddr []byte) {
+	if gateway, ok := netip.AddrFromSlice(rawAddr); ok && !slices.Contains(r.gateways, gateway) {
+		r.gateways = append(r.gateways, gateway)
 	}
 }
 
 // readRoutes reads a routing table, or all tables if table is 0. It stops early if the callback returns false.
 func readRoutes(family uint8, table uint32, more func(r *routeSummary, body []byte) bool) (routeSummary, error) {
 	return retryDump(func() (routeSummary, error) {
-		var r routeSummary
 		filter := make([]byte, unix.SizeofRtMsg)
 		filter[0] = family
 		if table != 0 {
 			filter = appendAttr(filter, unix.RTA_TABLE, table)
 		}
+
+		var r routeSummary
 		err := netlinkDump(unix.RTM_GETROUTE, filter, func(body []byte) bool {
 			r.add(body)
 			return more == nil || more(&r, body)
@@ -125,14 +138,16 @@ func referencedTables(family uint8, links []netlink.Link) ([]uint32, error) {
 	tables, err := retryDump(func() (tables []uint32, err error) {
 		filter := make([]byte, unix.SizeofRtMsg) // struct fib_rule_hdr has the same size as struct rtmsg
 		filter[0] = family
+
 		err = netlinkDump(unix.RTM_GETRULE, filter, func(body []byte) bool {
-			if len(body) >= unix.SizeofRtMsg {
-				forEachAttr(body[unix.SizeofRtMsg:], func(kind uint16, value []byte) {
-					if kind == unix.FRA_TABLE && len(value) == 4 {
-						tables = append(tables, binary.NativeEndian.Uint32(value))
-					}
-				})
+			if len(body) < unix.SizeofRtMsg {
+				return true
 			}
+			forEachAttr(body[unix.SizeofRtMsg:], func(kind uint16, value []byte) {
+				if kind == unix.FRA_TABLE && len(value) == 4 {
+					tables = append(tables, binary.NativeEndian.Uint32(value))
+				}
+			})
 			return true
 		})
 		return tables, err
@@ -140,15 +155,18 @@ func referencedTables(family uint8, links []netlink.Link) ([]uint32, error) {
 	if err != nil && !isFamilyUnsupported(err) { // a kernel without policy routing has only one table
 		return nil, err
 	}
+
 	for _, l := range links {
 		if vrf, ok := l.(*netlink.Vrf); ok {
 			tables = append(tables, vrf.Table)
 		}
 	}
 	tables = append(tables, unix.RT_TABLE_MAIN)
-	slices.Sort(tables)
+
 	// Skip the local table, which holds only this host's own addresses.
-	return slices.DeleteFunc(slices.Compact(tables), func(t uint32) bool { return t == 0 || t == unix.RT_TABLE_LOCAL }), nil
+	tables = slices.DeleteFunc(tables, func(t uint32) bool { return t == 0 || t == unix.RT_TABLE_LOCAL })
+	slices.Sort(tables)
+	return slices.Compact(tables), nil
 }
 
 // findUplinks returns the indexes of the interfaces with a default route, sorted.
@@ -164,10 +182,12 @@ func (u *uplinkFinder) findUplinks(links []netlink.Link, now time.Time) ([]int, 
 		}
 		found = append(found, r.uplinks...)
 	}
+
 	slices.Sort(found)
 	return slices.Compact(found), nil
 }
 
+// findInLargeTables reads the tables one by one, and only as far as necessary.
 func (u *uplinkFinder) findInLargeTables(family uint8, links []netlink.Link, now time.Time) ([]int, error) {
 	var more func(*routeSummary, []byte) bool
 	if family == unix.AF_INET {
@@ -175,6 +195,7 @@ func (u *uplinkFinder) findInLargeTables(family uint8, links []netlink.Link, now
 	} else if !u.cachedAt.IsZero() && now.Sub(u.cachedAt) < routeCacheTTL {
 		return u.cachedIndexes, nil
 	}
+
 	tables, err := referencedTables(family, links)
 	if err != nil {
 		return nil, err
@@ -187,6 +208,7 @@ func (u *uplinkFinder) findInLargeTables(family uint8, links []netlink.Link, now
 		}
 		found = append(found, r.uplinks...)
 	}
+
 	if family == unix.AF_INET6 {
 		u.cachedAt = now
 		u.cachedIndexes = found
@@ -225,6 +247,7 @@ func Addresses() ([]netip.Addr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list IP addresses: %w", err)
 	}
+
 	var all []netip.Addr
 	for i := range list {
 		if a, ok := netip.AddrFromSlice(list[i].IP); ok {

@@ -31,6 +31,7 @@ func Watch(ctx context.Context, log *slog.Logger, changed func()) {
 	w.run(ctx)
 }
 
+// A linkWatcher turns netlink notifications into calls of onChange.
 type linkWatcher struct {
 	openSocket    func() (*os.File, error)
 	onChange      func()
@@ -46,6 +47,7 @@ func subscribeToLinkChanges(rcvbuf int) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open netlink socket: %w", err)
 	}
+
 	if rcvbuf > 0 {
 		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, rcvbuf)
 	}
@@ -59,30 +61,34 @@ func subscribeToLinkChanges(rcvbuf int) (*os.File, error) {
 		unix.Close(fd)
 		return nil, fmt.Errorf("subscribe to interface and route changes: %w", err)
 	}
+
 	return os.NewFile(uintptr(fd), "rtnetlink"), nil
 }
 
+// run subscribes to the changes, and subscribes again after each failure, until ctx is done.
 func (w *linkWatcher) run(ctx context.Context) {
 	warned := false
 	for ctx.Err() == nil {
-		f, err := w.openSocket()
+		socket, err := w.openSocket()
 		if err == nil {
 			warned = false
 			// Report a change now, because any changes made before the socket was opened were missed.
 			w.onChange()
-			stop := context.AfterFunc(ctx, func() { f.Close() })
-			err = w.read(f)
+			stop := context.AfterFunc(ctx, func() { socket.Close() })
+			err = w.read(socket)
 			if stop() {
-				f.Close()
+				socket.Close()
 			}
 		}
 		if ctx.Err() != nil {
 			return
 		}
+
 		if errors.Is(err, unix.ENOBUFS) {
 			w.log.Debug("netlink socket overflowed; rescanning all interfaces")
 			continue
 		}
+
 		if !warned {
 			warned = true
 			w.log.Warn("cannot watch for interface changes; falling back to polling", "err", err)
@@ -95,37 +101,43 @@ func (w *linkWatcher) run(ctx context.Context) {
 }
 
 // read calls w.onChange for each burst of changes until the socket fails.
-func (w *linkWatcher) read(f *os.File) error {
+func (w *linkWatcher) read(socket *os.File) error {
 	buf := make([]byte, 64<<10) // larger than any netlink message from the kernel
 	for {
-		if err := f.SetReadDeadline(time.Time{}); err != nil {
+		if err := socket.SetReadDeadline(time.Time{}); err != nil {
 			return err
 		}
-		n, err := f.Read(buf)
+		n, err := socket.Read(buf)
 		if err != nil {
 			return err
 		}
 		if !isRelevantChange(buf[:n]) {
 			continue
 		}
-		end := time.Now().Add(w.maxDelay)
-		for {
-			wait := time.Now().Add(w.debounce)
-			if wait.After(end) {
-				wait = end
-			}
-			if err := f.SetReadDeadline(wait); err != nil {
-				return err
-			}
-			_, err := f.Read(buf)
-			if errors.Is(err, os.ErrDeadlineExceeded) {
-				break
-			}
-			if err != nil {
-				return err // linkWatcher.run reports the change after reopening the socket
-			}
+
+		if err := w.awaitEndOfBurst(socket, buf); err != nil {
+			return err // run reports the change after reopening the socket
 		}
 		w.onChange()
+	}
+}
+
+// awaitEndOfBurst discards notifications until none has arrived for w.debounce, or w.maxDelay has passed.
+func (w *linkWatcher) awaitEndOfBurst(f *os.File, buf []byte) error {
+	end := time.Now().Add(w.maxDelay)
+	for {
+		wait := min(w.debounce, time.Until(end))
+		if err := f.SetReadDeadline(time.Now().Add(wait)); err != nil {
+			return err
+		}
+
+		_, err := f.Read(buf)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
 	}
 }
 
@@ -136,6 +148,7 @@ func isRelevantChange(b []byte) bool {
 	if err != nil {
 		return true
 	}
+
 	for _, m := range msgs {
 		switch m.Header.Type {
 		case unix.RTM_NEWLINK, unix.RTM_DELLINK:

@@ -53,9 +53,11 @@ func openClock(spec *ebpf.ProgramSpec) (*jiffyClock, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load BPF program %s: %w", shieldProgMxshieldClock, err)
 	}
+
 	c := &jiffyClock{prog: prog, hz: kernelHZ.Load()}
 	if c.hz == 0 {
-		if c.hz, err = c.measureHZ(); err != nil {
+		c.hz, err = c.measureHZ()
+		if err != nil {
 			prog.Close()
 			return nil, err
 		}
@@ -79,18 +81,21 @@ func (c *jiffyClock) measureHZ() (uint64, error) {
 	if hz, relErr := hzFromUptime(j, mono); relErr <= maxHZError {
 		return roundHZ(hz, relErr), nil
 	}
+
 	hz := uint64(0)
 	for range 5 { // retry, because a delayed reading on a busy machine gives an implausible value
-		j, mono, err := c.waitForNextJiffy()
+		startJiffies, start, err := c.waitForNextJiffy()
 		if err != nil {
 			return 0, err
 		}
 		time.Sleep(300 * time.Millisecond)
-		j2, mono2, err := c.waitForNextJiffy()
+		endJiffies, end, err := c.waitForNextJiffy()
 		if err != nil {
 			return 0, err
 		}
-		hz = roundHZ(float64(j2-j)*1e9/float64(mono2-mono), maxHZError)
+
+		hz = roundHZ(float64(endJiffies-startJiffies)*1e9/float64(end-start), maxHZError)
+
 		if hz%50 == 0 {
 			break
 		}
@@ -147,17 +152,22 @@ func (c *jiffyClock) measureOffset() (int64, error) {
 	var offset int64
 	best := int64(math.MaxInt64)
 	for range 3 {
-		var a, b unix.Timespec
-		errA := unix.ClockGettime(unix.CLOCK_REALTIME, &a)
-		j, _, err := c.read()
-		if err := errors.Join(errA, err, unix.ClockGettime(unix.CLOCK_REALTIME, &b)); err != nil {
+		var before, after unix.Timespec
+		errBefore := unix.ClockGettime(unix.CLOCK_REALTIME, &before)
+		jiffies, _, errRead := c.read()
+		errAfter := unix.ClockGettime(unix.CLOCK_REALTIME, &after)
+		if err := errors.Join(errBefore, errRead, errAfter); err != nil {
 			return 0, fmt.Errorf("compare BPF clock with system clock: %w", err)
 		}
-		if width := b.Nano() - a.Nano(); width >= 0 && width < best {
+
+		if width := after.Nano() - before.Nano(); width >= 0 && width < best {
 			best = width
-			offset = a.Nano() - int64(mulDiv(j+1-bootJiffies(c.hz), 1e9, c.hz))
+			sinceBoot := mulDiv(jiffies+1-bootJiffies(c.hz), 1e9, c.hz)
+			offset = before.Nano() - int64(sinceBoot)
+
 		}
 	}
+
 	if best == math.MaxInt64 {
 		return 0, errors.New("compare BPF clock with system clock: system clock went backward")
 	}
@@ -190,20 +200,23 @@ func (c *jiffyClock) toClockUnits(t time.Time, offset int64) uint32 {
 	case t.After(maxWallTime):
 		t = maxWallTime
 	}
+
 	ns := t.UnixNano()
 	if ns <= offset { // t is before the current boot
 		return 0
 	}
+
 	hi, lo := bits.Mul64(uint64(ns)-uint64(offset), c.hz)
 	unit := uint64(1e9) << c.shift
 	if hi >= unit {
 		return timeNoExpiry - 1
 	}
-	q, rest := bits.Div64(hi, lo, unit)
+
+	units, rest := bits.Div64(hi, lo, unit)
 	if rest > 0 {
-		q++
+		units++
 	}
-	return uint32(min(q, timeNoExpiry-1))
+	return uint32(min(units, timeNoExpiry-1))
 }
 
 // toWallTime converts units of the BPF clock to wall time.
@@ -222,6 +235,7 @@ func (t *blockTables) updateClockOffset(clock int64) (stepped bool) {
 	if step.Abs() <= maxClockStep {
 		return false
 	}
+
 	t.log.Warn("system clock was stepped or the host was suspended; rewriting block expiry times", "step", step)
 	t.clockOffset = clock
 	atomic.StoreInt64(&t.gen.state.Clock, clock)

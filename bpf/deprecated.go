@@ -46,6 +46,20 @@ func (s *Shield) LetInAt(scope uint8, share float64, waiting int, until time.Tim
 	return s.Admit(scope, share, waiting, until)
 }
 
+// TakeLuck is the old name of [Shield.Penalize].
+//
+// Deprecated: Use [Shield.Penalize].
+func (s *Shield) TakeLuck(prefix netip.Prefix, until time.Time) error {
+	return s.Penalize(prefix, until)
+}
+
+// GiveLuckBack is the old name of [Shield.RemovePenalties].
+//
+// Deprecated: Use [Shield.RemovePenalties].
+func (s *Shield) GiveLuckBack(list []netip.Prefix) error {
+	return s.RemovePenalties(list)
+}
+
 // Forgive is the old name of [Shield.RemovePenalties].
 //
 // Deprecated: Use [Shield.RemovePenalties].

@@ -19,19 +19,23 @@ const maxExemptPrefixes = 16
 func CheckExempt(list []netip.Prefix) error {
 	v4, v6 := 0, 0
 	for _, p := range list {
+		isCanonical := p.IsValid() && p == p.Masked() && !p.Addr().Is4In6() && p.Addr().Zone() == ""
 		switch {
-		case !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() || p.Addr().Zone() != "":
+		case !isCanonical:
 			return fmt.Errorf("exempt: %v is not a canonical CIDR range", p)
 		case p.Bits() == 0:
-			return withHint(fmt.Errorf("exempt: %s covers every IP address", p), "run `mxshieldctl off` to disable the filter instead")
+			return withHint(fmt.Errorf("exempt: %s covers every IP address", p),
+				"run `mxshieldctl off` to disable the filter instead")
 		case p.Addr().Is4():
 			v4++
 		default:
 			v6++
 		}
 	}
+
 	if v4 > maxExemptPrefixes || v6 > maxExemptPrefixes {
-		return withHint(fmt.Errorf("exempt: too many entries (%d IPv4, %d IPv6); the limit is %d of each", v4, v6, maxExemptPrefixes),
+		const message = "exempt: too many entries (%d IPv4, %d IPv6); the limit is %d of each"
+		return withHint(fmt.Errorf(message, v4, v6, maxExemptPrefixes),
 			"combine IP addresses into CIDR ranges")
 	}
 	return nil
@@ -66,7 +70,8 @@ func setExemptConstants(spec *ebpf.CollectionSpec, prefixes []netip.Prefix, list
 		}
 	}
 	if max(len(v4), len(v6)) > maxExemptPrefixes {
-		return fmt.Errorf("more than %d exempt addresses and unfiltered listeners of one address family", maxExemptPrefixes)
+		return fmt.Errorf("more than %d exempt addresses and unfiltered listeners of one address family",
+			maxExemptPrefixes)
 	}
 
 	var slots4 [maxExemptPrefixes]shieldExemptV4

@@ -48,6 +48,7 @@ func (s *Shield) Admit(scope uint8, share float64, waiting int, until time.Time)
 	} else if share == 1 {
 		until = time.Time{}
 	}
+
 	limits := [Priorities]AdmissionLimit{PriorityHighest: limit, PriorityHigh: limit, PriorityNormal: limit}
 	return s.AdmitByPriority(scope, limits, until)
 }
@@ -64,6 +65,16 @@ type AdmissionLimit struct {
 	Retries int
 }
 
+func (l AdmissionLimit) validate() error {
+	if !(l.Share >= 0 && l.Share <= 1) { // also rejects NaN
+		return fmt.Errorf("admission rate %g is not between 0 and 1", l.Share)
+	}
+	if l.Queue < 0 || l.Retries < 0 {
+		return fmt.Errorf("negative limit %d", min(l.Queue, l.Retries))
+	}
+	return nil
+}
+
 // AdmitByPriority is like [Shield.Admit], but has a limit for each [Priority].
 func (s *Shield) AdmitByPriority(scope uint8, limits [Priorities]AdmissionLimit, until time.Time) error {
 	if !s.builder.opts.Flood {
@@ -72,22 +83,21 @@ func (s *Shield) AdmitByPriority(scope uint8, limits [Priorities]AdmissionLimit,
 	if scope != ScopeMX && scope != ScopeSubmission {
 		return fmt.Errorf("admission control: unsupported scope %d", scope)
 	}
-	for _, l := range limits {
-		if !(l.Share >= 0 && l.Share <= 1) {
-			return fmt.Errorf("admission control: admission rate %g is not between 0 and 1", l.Share)
-		}
-		if l.Queue < 0 || l.Retries < 0 {
-			return fmt.Errorf("admission control: negative limit %d", min(l.Queue, l.Retries))
+	for _, limit := range limits {
+		if err := limit.validate(); err != nil {
+			return fmt.Errorf("admission control: %w", err)
 		}
 	}
+
 	return s.withTables(func(t *blockTables) error {
-		all := &t.gen.state.Strangers
-		expiry := &all.Mx.Until
+		control := &t.gen.state.Strangers
+		expiry := &control.Mx.Until
 		group := &s.admission.kernelState.Mx
 		if scope == ScopeSubmission {
-			expiry = &all.Submission.Until
+			expiry = &control.Submission.Until
 			group = &s.admission.kernelState.Submission
 		}
+
 		left := min(time.Until(until), maxAdmissionLease)
 		if left <= 0 {
 			atomic.StoreUint64(expiry, 0)
@@ -97,17 +107,21 @@ func (s *Shield) AdmitByPriority(scope uint8, limits [Priorities]AdmissionLimit,
 		if err != nil {
 			return err
 		}
-		if atomic.LoadUint64(&all.Mx.Until)|atomic.LoadUint64(&all.Submission.Until) == 0 {
-			atomic.StoreUint64(&all.Secret, rand.Uint64())
+
+		// Each flood gets a new secret for the hash that selects the admitted clients.
+		wasDisabled := atomic.LoadUint64(&control.Mx.Until) == 0 && atomic.LoadUint64(&control.Submission.Until) == 0
+		if wasDisabled {
+			atomic.StoreUint64(&control.Secret, rand.Uint64())
 		}
-		for i, l := range limits {
+
+		for i, limit := range limits {
 			to := &group.Limits[i]
-			atomic.StoreUint32(&to.Share, uint32(l.Share*math.MaxUint32))
-			atomic.StoreUint32(&to.Queue, uint32(min(l.Queue, math.MaxInt32)))
-			atomic.StoreUint32(&to.Retries, uint32(min(l.Retries, math.MaxInt32)))
+			atomic.StoreUint32(&to.Share, uint32(limit.Share*math.MaxUint32))
+			atomic.StoreUint32(&to.Queue, uint32(min(limit.Queue, math.MaxInt32)))
+			atomic.StoreUint32(&to.Retries, uint32(min(limit.Retries, math.MaxInt32)))
 		}
 		atomic.StoreUint32(&group.Favored, 0)
-		atomic.StoreUint64(expiry, now+mulDiv(uint64(left), s.jiffies.hz, uint64(time.Second))+1)
+		atomic.StoreUint64(expiry, now+s.toJiffies(left))
 		return nil
 	})
 }
@@ -200,6 +214,7 @@ func newSenderMap(n int) (*ebpf.Map, error) {
 	for size < n+n/4 {
 		size *= 2
 	}
+
 	return ebpf.NewMap(&ebpf.MapSpec{
 		Name:       "senders",
 		Type:       ebpf.Hash,
@@ -211,9 +226,10 @@ func newSenderMap(n int) (*ebpf.Map, error) {
 }
 
 func addSenders(m *ebpf.Map, list []netip.Addr) error {
+	const ifFull = "the remaining known senders are treated as unknown clients during a flood"
 	for _, addr := range list {
 		key := sourceKey(addr)
-		if err := putMapEntry(m, &key, uint32(1), "the remaining known senders are treated as unknown clients during a flood"); err != nil {
+		if err := putMapEntry(m, &key, uint32(1), ifFull); err != nil {
 			return fmt.Errorf("add known senders: %w", err)
 		}
 	}

@@ -29,14 +29,15 @@ const maxPriorities = 1 << 16
 // keyIsNetwork is the flag that marks a map key as an IPv4 /24 or IPv6 /48; KEY_IS_NETWORK in c/flood_admission.h.
 const keyIsNetwork = 2
 
-// SetPriority gives a prefix a priority in admission control ([Shield.AdmitByPriority]) until the given time. The prefix
-// is a source (an IPv4 address or IPv6 /64) or a network (an IPv4 /24 or IPv6 /48), and a source's priority overrides
-// its network's. An expired entry remains until [Shield.RemovePenalties] removes it. SetPriority returns [ErrFull] if
-// there are too many entries.
+// SetPriority gives a prefix a priority in admission control ([Shield.AdmitByPriority]) until the given time. The
+// prefix is a source (an IPv4 address or IPv6 /64) or a network (an IPv4 /24 or IPv6 /48), and a source's priority
+// overrides its network's. An expired entry remains until [Shield.RemovePenalties] removes it. SetPriority returns
+// [ErrFull] if there are too many entries.
 func (s *Shield) SetPriority(prefix netip.Prefix, priority Priority, until time.Time) error {
 	if priority >= Priorities {
 		return fmt.Errorf("admission control: invalid priority %d", priority)
 	}
+
 	return s.withFloodMap(shieldMapPriorities, func(m *ebpf.Map) error {
 		now, err := s.admission.nowJiffies()
 		if err != nil {
@@ -46,12 +47,14 @@ func (s *Shield) SetPriority(prefix netip.Prefix, priority Priority, until time.
 		if err != nil {
 			return err
 		}
+
 		left := max(0, time.Until(until))
 		value := shieldPriorityValue{
 			Until:    now + mulDiv(uint64(left), s.jiffies.hz, uint64(time.Second)),
 			Priority: uint32(priority),
 		}
-		return putMapEntry(m, &key, &value, "the remaining clients are admitted at the same rate as other unknown clients")
+		const ifFull = "the remaining clients are admitted at the same rate as other unknown clients"
+		return putMapEntry(m, &key, &value, ifFull)
 	})
 }
 
@@ -78,22 +81,21 @@ func (s *Shield) RemovePenalties(list []netip.Prefix) error {
 }
 
 // priorityKey returns the map key of a source or network; see c/flood_admission.h.
-func priorityKey(p netip.Prefix) (k shieldSource, err error) {
-	k = sourceKey(p.Masked().Addr())
-	source := 32
-	network := 24
+func priorityKey(p netip.Prefix) (key shieldSource, err error) {
+	key = sourceKey(p.Masked().Addr())
+	source, network := 32, 24
 	if p.Addr().Is6() {
-		source = 64
-		network = 48
+		source, network = 64, 48
 	}
+
 	switch p.Bits() {
 	case source:
 	case network:
-		k.Ipv6 |= keyIsNetwork
+		key.Ipv6 |= keyIsNetwork
 	default:
-		return k, fmt.Errorf("admission priority of %s: prefix must be an IPv4 /32 or /24, or an IPv6 /64 or /48", p)
+		return key, fmt.Errorf("admission priority of %s: prefix must be an IPv4 /32 or /24, or an IPv6 /64 or /48", p)
 	}
-	return k, nil
+	return key, nil
 }
 
 // withFloodMap calls f with one of the maps of admission control, which stays open during the call.
@@ -101,6 +103,7 @@ func (s *Shield) withFloodMap(name string, f func(*ebpf.Map) error) error {
 	if !s.builder.opts.Flood {
 		return errFloodDisabled
 	}
+
 	s.admission.mu.Lock()
 	defer s.admission.mu.Unlock()
 	if s.admission.closed {
@@ -108,15 +111,3 @@ func (s *Shield) withFloodMap(name string, f func(*ebpf.Map) error) error {
 	}
 	return f(s.admission.maps[name])
 }
-
-// TakeLuck is the old name of [Shield.Penalize].
-//
-// Deprecated: Use [Shield.Penalize].
-func (s *Shield) TakeLuck(prefix netip.Prefix, until time.Time) error {
-	return s.Penalize(prefix, until)
-}
-
-// GiveLuckBack is the old name of [Shield.RemovePenalties].
-//
-// Deprecated: Use [Shield.RemovePenalties].
-func (s *Shield) GiveLuckBack(list []netip.Prefix) error { return s.RemovePenalties(list) }

@@ -35,6 +35,7 @@ func (s *Shield) WaitingClients(ctx context.Context, f func(WaitingClient)) erro
 	if err != nil {
 		return err
 	}
+
 	return r.forEach(ctx, "waiting clients", waitingEventSize, func(b []byte) error {
 		f(WaitingClient{
 			Source: decodeAddr(b, b[16] != 0),

@@ -20,6 +20,7 @@ var kernelOffsets = sync.OnceValue(func() (offsets fieldOffsets) {
 	if err != nil {
 		return offsets
 	}
+
 	complete := true
 	offsetOf := func(structName, field string) int64 {
 		var s *btf.Struct
@@ -31,7 +32,9 @@ var kernelOffsets = sync.OnceValue(func() (offsets fieldOffsets) {
 		complete = false
 		return 0
 	}
+
 	offsets.acceptBacklog = uint32(offsetOf("sock", "sk_ack_backlog"))
+
 	node := offsetOf("wait_queue_entry", "entry")
 	pollNode := offsetOf("poll_table_entry", "wait") + node
 	waitQueue := &processOffsets{
@@ -41,6 +44,7 @@ var kernelOffsets = sync.OnceValue(func() (offsets fieldOffsets) {
 		Events:  offsetOf("poll_table_entry", "key") - pollNode,
 		Address: offsetOf("poll_table_entry", "wait_address") - pollNode,
 	}
+
 	if offsetOf("socket_wq", "wait") == 0 && complete {
 		offsets.waitQueue = waitQueue
 	}

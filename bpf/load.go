@@ -38,9 +38,11 @@ func parseELF() (*ebpf.CollectionSpec, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, name := range []string{cidrRegionsMap, stateMap, admissionMap, allowedRegionsMap} {
 		m := spec.Maps[name]
-		m.Flags, m.Contents = unix.BPF_F_MMAPABLE, nil // a new map is zeroed anyway
+		m.Flags = unix.BPF_F_MMAPABLE
+		m.Contents = nil // a new map is zeroed anyway
 	}
 	return spec, nil
 }
@@ -62,6 +64,7 @@ func (b *generationBuilder) configuredSpec() (*ebpf.CollectionSpec, error) {
 		// Reserve one extra slot, because kernels before 6.13 cannot update an entry of a full LPM trie.
 		spec.Maps[name].MaxEntries = uint32(b.opts.MaxCIDRs) + 1
 	}
+
 	if err := setPortConstants(spec, b.opts, b.unfiltered...); err != nil {
 		return nil, err
 	}
@@ -86,11 +89,13 @@ func (b *generationBuilder) programSpec(name string, g *generation) (*ebpf.Colle
 	if err != nil {
 		return nil, err
 	}
+
 	prog := spec.Programs[name]
 	spec.Programs = map[string]*ebpf.ProgramSpec{name: prog}
 	for name, m := range g.maps {
 		spec.Maps[name].MaxEntries = m.MaxEntries()
 	}
+
 	if prog.Type == ebpf.XDP && hasMultiBufferXDP() {
 		return spec, spec.Variables[shieldVarMultiBuffer].Set(uint32(1))
 	}
@@ -111,6 +116,7 @@ func (b *generationBuilder) loadProgram(pin string, g *generation) (*ebpf.Progra
 	if err != nil {
 		return nil, err
 	}
+
 	opts := ebpf.CollectionOptions{MapReplacements: g.maps}
 	coll, err := ebpf.NewCollectionWithOptions(spec, opts)
 	if err != nil && b.opts.Flood && spec.Variables[shieldVarBacklogAt].Set(uint32(0)) == nil {
@@ -120,6 +126,7 @@ func (b *generationBuilder) loadProgram(pin string, g *generation) (*ebpf.Progra
 	if err != nil {
 		return nil, fmt.Errorf("cannot load BPF program %s: %w", name, err)
 	}
+
 	defer coll.Close()
 	return coll.DetachProgram(name), nil
 }
@@ -130,6 +137,7 @@ func (b *generationBuilder) program(g *generation, pin string) (*ebpf.Program, e
 	if prog := g.progs[pin]; prog != nil {
 		return prog, nil
 	}
+
 	prog, err := b.loadProgram(pin, g)
 	if err != nil {
 		return nil, err
@@ -149,7 +157,8 @@ func (b *generationBuilder) reloadPrograms(g *generation, previous string) (err 
 		if _, err := os.Lstat(filepath.Join(previous, pin)); err != nil && pin != xdpProgramPin {
 			continue
 		}
-		if g.progs[pin], err = b.loadProgram(pin, g); err != nil {
+		g.progs[pin], err = b.loadProgram(pin, g)
+		if err != nil {
 			return err
 		}
 	}
@@ -176,9 +185,12 @@ func (b *generationBuilder) create(old *generation, sizes tableSizes) (_ *genera
 	if err != nil {
 		return nil, err
 	}
+
 	g := b.newGeneration(old.number + 1)
 	maps.Copy(g.maps, old.maps)
 	delete(g.maps, stateMap)
+
+	// The maps that are deleted from g here are created below.
 	replace := func(entries int, names ...string) {
 		for _, name := range names {
 			delete(g.maps, name)
@@ -197,11 +209,13 @@ func (b *generationBuilder) create(old *generation, sizes tableSizes) (_ *genera
 		delete(g.maps, cidrRegionsMap)
 		sharedIndex = nil
 	}
+
 	defer func() {
 		if err != nil {
 			g.close(old.maps)
 		}
 	}()
+
 	for _, name := range mapNames {
 		if g.maps[name] != nil {
 			continue
@@ -212,27 +226,39 @@ func (b *generationBuilder) create(old *generation, sizes tableSizes) (_ *genera
 		}
 		g.maps[name] = m
 	}
+
 	if err := g.mmapTables(); err != nil {
 		return nil, err
 	}
 	if err := g.mmapCIDRIndex(sharedIndex); err != nil {
 		return nil, err
 	}
-	st := g.state
+
+	g.initState(old, sizes)
+	return g, nil
+}
+
+// initState copies the state of old, and seeds the exact-match tables that are new in g.
+func (g *generation) initState(old *generation, sizes tableSizes) {
 	if old.state != nil {
-		*st = *old.state
-		g.v4.entryCount, g.v4.deletedSinceRebuild = old.v4.entryCount, old.v4.deletedSinceRebuild
-		g.v6.entryCount, g.v6.deletedSinceRebuild = old.v6.entryCount, old.v6.deletedSinceRebuild
+		*g.state = *old.state
 	}
+
 	if sizes.v4 > 0 {
-		st.V4, st.LinesV4, g.v4.entryCount, g.v4.deletedSinceRebuild = newSeeds(), uint32(g.v4.lineCount()), 0, 0
+		g.state.V4 = newSeeds()
+		g.state.LinesV4 = uint32(g.v4.lineCount())
+	} else {
+		g.v4.tableCounts = old.v4.tableCounts
 	}
 	if sizes.v6 > 0 {
-		st.V6, st.LinesV6, g.v6.entryCount, g.v6.deletedSinceRebuild = newSeeds(), uint32(g.v6.lineCount()), 0, 0
+		g.state.V6 = newSeeds()
+		g.state.LinesV6 = uint32(g.v6.lineCount())
+	} else {
+		g.v6.tableCounts = old.v6.tableCounts
 	}
-	g.v4.seeds = st.V4
-	g.v6.seeds = st.V6
-	return g, nil
+
+	g.v4.seeds = g.state.V4
+	g.v6.seeds = g.state.V6
 }
 
 // open opens the maps that are pinned in the directory gen-N, where N is n, without loading any program.
@@ -241,26 +267,33 @@ func (b *generationBuilder) open(n int) (_ *generation, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	g := b.newGeneration(n)
 	defer func() {
 		if err != nil {
 			g.close(nil)
 		}
 	}()
+
 	for _, name := range mapNames {
 		if name == cidrRegionsMap {
 			continue // each start builds a new CIDR index
 		}
-		m, err := openOrCreateMap(g.pinPath(pinName(name)), name, spec.Maps[name])
+		path := g.pinPath(pinName(name))
+		want := spec.Maps[name]
+		m, err := openOrCreateMap(path, name, want)
 		if err != nil {
 			return nil, err
 		}
 		g.maps[name] = m
-		if m.Type() == ebpf.LPMTrie && isPinned(name) && m.MaxEntries() != spec.Maps[name].MaxEntries {
+
+		if m.Type() == ebpf.LPMTrie && isPinned(name) && m.MaxEntries() != want.MaxEntries {
 			b.log.Warn("pinned BPF map differs from the configured size; keeping the map and its blocks",
-				"pin", g.pinPath(pinName(name)), "size", m.MaxEntries(), "configured", spec.Maps[name].MaxEntries, "hint", "to resize the map, "+resetPinsHint)
+				"pin", path, "size", m.MaxEntries(), "configured", want.MaxEntries,
+				"hint", "to resize the map, "+resetPinsHint)
 		}
 	}
+
 	if err := g.mmapTables(); err != nil {
 		return nil, err
 	}
@@ -273,7 +306,7 @@ func (b *generationBuilder) open(n int) (_ *generation, err error) {
 // repairExactTables validates the exact-match hash tables that an earlier process pinned, and repairs them if that
 // process was killed during a write.
 func (b *generationBuilder) repairExactTables(g *generation) error {
-	for _, c := range []struct {
+	for _, family := range []struct {
 		table        *exactTable
 		seeds        shieldSeeds
 		lines        uint32
@@ -282,13 +315,15 @@ func (b *generationBuilder) repairExactTables(g *generation) error {
 		{g.v4, g.state.V4, g.state.LinesV4, shieldMapExactV4, shieldMapBloomV4},
 		{g.v6, g.state.V6, g.state.LinesV6, shieldMapExactV6, shieldMapBloomV6},
 	} {
-		if e, b := g.maps[c.exact].MaxEntries(), g.maps[c.bloom].MaxEntries(); e != c.lines || b != c.lines {
+		buckets, words := g.maps[family.exact].MaxEntries(), g.maps[family.bloom].MaxEntries()
+		if buckets != family.lines || words != family.lines {
 			return withHint(fmt.Errorf("open pinned map %s: has %d buckets and %d Bloom filter words, want %d of each",
-				g.pinPath(pinName(c.exact)), e, b, c.lines), resetPinsHint)
+				g.pinPath(pinName(family.exact)), buckets, words, family.lines), resetPinsHint)
 		}
-		c.table.seeds = c.seeds
-		if repaired := c.table.recountAndRepair(); repaired > 0 {
-			b.log.Info("repaired BPF map after an unclean shutdown", "table", c.exact, "entries", repaired)
+
+		family.table.seeds = family.seeds
+		if repaired := family.table.recountAndRepair(); repaired > 0 {
+			b.log.Info("repaired BPF map after an unclean shutdown", "table", family.exact, "entries", repaired)
 		}
 	}
 	return nil
@@ -298,26 +333,31 @@ func (b *generationBuilder) repairExactTables(g *generation) error {
 // removes the pins of the old generation. After an error, the old generation remains in use.
 func (b *generationBuilder) switchGeneration(old, g *generation) (err error) {
 	for pin := range old.progs {
-		if g.progs[pin], err = b.loadProgram(pin, g); err != nil {
+		g.progs[pin], err = b.loadProgram(pin, g)
+		if err != nil {
 			return err
 		}
 	}
+
 	// If `mxshieldctl off --purge` has removed the pins, do not pin the new generation. The next Attach does that.
 	if _, statErr := os.Lstat(old.pinPath(pinName(stateMap))); statErr == nil {
 		if err := g.pinAll(); err != nil {
 			return err
 		}
 	}
+
 	if err := b.switchHooks(g); err != nil {
-		back := b.switchHooks(old)
-		if back == nil {
-			back = removeGeneration(g.dir)
+		undoErr := b.switchHooks(old)
+		if undoErr == nil {
+			undoErr = removeGeneration(g.dir)
 		}
-		return errors.Join(err, back)
+		return errors.Join(err, undoErr)
 	}
+
 	if err := removeGeneration(old.dir); err != nil {
 		b.log.Warn("cannot remove old BPF pins; they will be removed at the next start", "err", err)
 	}
+
 	// Switch the interfaces to the new programs a second time, because `mxshieldctl on` may have attached an old
 	// program before its pin was removed.
 	if err := b.switchHooks(g); err != nil {
@@ -345,6 +385,7 @@ func openOrCreateMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 			return nil, err
 		}
 	}
+
 	m, err := ebpf.NewMap(want)
 	if err != nil {
 		return nil, fmt.Errorf("cannot create BPF map %s: %w", name, err)
@@ -362,9 +403,11 @@ func openMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 	if err != nil {
 		return nil, withHint(fmt.Errorf("open pinned map %s: not a BPF map: %w", path, err), resetPinsHint)
 	}
+
 	if diff := describeMapMismatch(m, name, want); diff != "" {
 		m.Close()
-		return nil, withHint(fmt.Errorf("open pinned map %s: created by another version or other software: %s", path, diff), resetPinsHint)
+		err := fmt.Errorf("open pinned map %s: created by another version or other software: %s", path, diff)
+		return nil, withHint(err, resetPinsHint)
 	}
 	return m, nil
 }
@@ -372,7 +415,10 @@ func openMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 // describeMapMismatch describes how a pinned map differs from the given spec, or returns "" if the map is usable. The
 // exact-match tables and the CIDR tables may have any size.
 func describeMapMismatch(m *ebpf.Map, name string, want *ebpf.MapSpec) string {
-	sized := slices.Contains([]string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrHash}, name)
+	resizable := []string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrHash}
+	isArray := m.Type() == ebpf.Array || m.Type() == ebpf.PerCPUArray
+	hasFixedSize := isArray && !slices.Contains(resizable, name)
+
 	switch {
 	case m.Type() != want.Type:
 		return fmt.Sprintf("type is %s, want %s", m.Type(), want.Type)
@@ -382,7 +428,7 @@ func describeMapMismatch(m *ebpf.Map, name string, want *ebpf.MapSpec) string {
 		return fmt.Sprintf("value size is %d, want %d", m.ValueSize(), want.ValueSize)
 	case m.Flags() != want.Flags:
 		return fmt.Sprintf("flags are %#x, want %#x", m.Flags(), want.Flags)
-	case (m.Type() == ebpf.Array || m.Type() == ebpf.PerCPUArray) && !sized && m.MaxEntries() != want.MaxEntries:
+	case hasFixedSize && m.MaxEntries() != want.MaxEntries:
 		return fmt.Sprintf("capacity is %d, want %d", m.MaxEntries(), want.MaxEntries)
 	}
 	return ""

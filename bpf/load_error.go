@@ -21,7 +21,8 @@ var (
 	errNoEthernet = errors.New("native and generic XDP require an interface with Ethernet headers")
 )
 
-const otherAgentHint = "the other agent uses a different pin directory; run `mxshieldctl off` for that agent, or stop it"
+const otherAgentHint = "the other agent uses a different pin directory; " +
+	"run `mxshieldctl off` for that agent, or stop it"
 
 // A modeError is an error that automatic mode selection avoids.
 type modeError struct{ error }
@@ -42,6 +43,7 @@ func explainAttachError(dev netlink.Link, mode Mode, err error) error {
 		err = errno
 	}
 	err = fmt.Errorf("%s: %w", modeLabels[mode], err)
+
 	if !isXDP(mode) {
 		return err
 	}
@@ -51,6 +53,7 @@ func explainAttachError(dev netlink.Link, mode Mode, err error) error {
 	if mode != Native {
 		return err
 	}
+
 	d := readNICSettings(dev)
 	if cause, commands := d.diagnoseRejection(err); cause != "" {
 		err = fmt.Errorf("%w: %s", err, cause)
@@ -59,11 +62,13 @@ func explainAttachError(dev netlink.Link, mode Mode, err error) error {
 		}
 		return withHint(err, commands)
 	}
+
 	if !isXDPUnsupported(err) {
 		return err
 	}
 	if dev.Type() == "vlan" {
-		return withAutoHint(fmt.Errorf("VLAN interfaces do not support %w", err), useAnotherMode+", or protect the parent interface, which receives the tagged packets")
+		return withAutoHint(fmt.Errorf("VLAN interfaces do not support %w", err),
+			useAnotherMode+", or protect the parent interface, which receives the tagged packets")
 	}
 	return withAutoHint(fmt.Errorf("the driver does not support %w", err), useAnotherMode)
 }
@@ -76,18 +81,23 @@ func isXDPUnsupported(err error) bool {
 	return errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.Errno(524))
 }
 
+// otherProgramError names the XDP program that occupies an interface. It returns err if there is none.
 func otherProgramError(dev netlink.Link, err error) error {
 	now, nowErr := netlink.LinkByIndex(dev.Attrs().Index)
 	if nowErr != nil || now.Attrs().Xdp == nil || now.Attrs().Xdp.ProgId == 0 {
 		return err
 	}
+
 	id := now.Attrs().Xdp.ProgId
 	progName := programName(ebpf.ProgramID(id))
 	if isOwnProgram(progName) {
 		return withHint(fmt.Errorf("%w: %q (id %d): %w", errOtherAgent, progName, id, err), otherAgentHint)
 	}
+
+	const advice = "to run alongside the other program, or detach it with `ip link set dev %s xdp off`, " +
+		"or stop the software that attached it"
 	return withAutoHint(fmt.Errorf("%w: %q (id %d): %w", errOtherProgram, progName, id, err),
-		fmt.Sprintf("to run alongside the other program, or detach it with `ip link set dev %s xdp off`, or stop the software that attached it", dev.Attrs().Name))
+		fmt.Sprintf(advice, dev.Attrs().Name))
 }
 
 // nicSettings holds the settings that drivers check before they accept a native XDP program.
@@ -239,26 +249,11 @@ func fallbackNote(errs []error) string {
 	if len(errs) == 0 {
 		return ""
 	}
+
 	text := errs[0].Error()
 	_, recommendsAuto := errors.AsType[modeError](errs[0])
 	if h, ok := errors.AsType[*HintError](errs[0]); ok && !recommendsAuto {
 		text += " (" + h.Hint + ")"
 	}
 	return text
-}
-
-// unknownProgramName replaces the name of a BPF program that this process is not permitted to inspect.
-const unknownProgramName = "?"
-
-func programName(id ebpf.ProgramID) string {
-	prog, err := ebpf.NewProgramFromID(id)
-	if err != nil {
-		return unknownProgramName
-	}
-	defer prog.Close()
-	info, err := prog.Info()
-	if err != nil {
-		return unknownProgramName
-	}
-	return info.Name
 }

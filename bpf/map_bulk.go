@@ -40,26 +40,31 @@ type bulkFailure struct {
 // flush writes the pending entries.
 func (b *bulkWriter) flush() {
 	b.failures = b.failures[:0]
-	for done, grown := 0, -1; done < len(b.pending); {
+
+	grownFor := -1 // index of the entry for which the table has last grown
+	for done := 0; done < len(b.pending); {
 		needed := 0
 		err := b.shield.withTables(func(t *blockTables) (err error) {
-			if done, err = b.writePending(t, done); err != nil {
-				x, _ := t.gen.exactTable(b.pending[done].prefix)
-				needed = x.entryCount + max(1, min(b.remaining-done, t.maxExactEntries-x.entryCount))
+			done, err = b.writePending(t, done)
+			if err != nil {
+				table, _ := t.gen.exactTable(b.pending[done].prefix)
+				needed = table.entryCount + max(1, min(b.remaining-done, t.maxExactEntries-table.entryCount))
 			}
 			return err
 		})
 		if err == nil {
 			break
 		}
+
 		e := b.pending[done]
 		switch {
 		case errors.Is(err, os.ErrClosed):
 			err = fmt.Errorf("set %s: %w", e.prefix, err)
-		case grown != done:
+		case grownFor != done:
 			// The table has no room for this entry. Grow it in one step to fit all remaining entries.
-			grown = done
-			if err = b.shield.growTable(e.prefix.Addr().Is4(), needed); err == nil {
+			grownFor = done
+			err = b.shield.growTable(e.prefix.Addr().Is4(), needed)
+			if err == nil {
 				continue
 			}
 			err = growError(err)
@@ -72,9 +77,10 @@ func (b *bulkWriter) flush() {
 		}
 		done++
 	}
+
 	b.remaining = max(0, b.remaining-len(b.pending))
-	for _, r := range b.failures {
-		b.onError(b.pending[r.index].prefix, r.err)
+	for _, failure := range b.failures {
+		b.onError(b.pending[failure.index].prefix, failure.err)
 	}
 	b.pending = b.pending[:0]
 }
@@ -84,22 +90,26 @@ func (b *bulkWriter) flush() {
 func (b *bulkWriter) writePending(t *blockTables, from int) (done int, err error) {
 	for i := from; i < len(b.pending); i++ {
 		if p := b.pending[i].prefix; p.IsValid() && isExactSize(p) {
-			x, key := t.gen.exactTable(p)
-			b.keys[i], b.locations[i] = key, x.locate(key)
-			b.prefetchSum += x.prefetch(b.locations[i : i+1])
+			table, key := t.gen.exactTable(p)
+			b.keys[i] = key
+			b.locations[i] = table.locate(key)
+			b.prefetchSum += table.prefetch(b.locations[i : i+1])
 		}
 	}
+
 	for i := from; i < len(b.pending); i++ {
 		e := &b.pending[i]
 		err := checkEntry(e.prefix, e.scope)
 		switch {
 		case err != nil:
 		case t.belongsInExact(e.prefix, e.scope):
-			x, _ := t.gen.exactTable(e.prefix)
-			err = t.putExactAt(e.prefix, entry{expiryAndScope: t.packExpiryAndScope(e.scope, e.until)}, x, b.keys[i], b.locations[i])
+			table, _ := t.gen.exactTable(e.prefix)
+			value := entry{expiryAndScope: t.packExpiryAndScope(e.scope, e.until)}
+			err = t.putExactAt(e.prefix, value, table, b.keys[i], b.locations[i])
 		default:
 			err = t.set(e.prefix, t.packExpiryAndScope(e.scope, e.until))
 		}
+
 		if errors.Is(err, errNoRoom) {
 			return i, err
 		}

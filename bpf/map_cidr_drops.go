@@ -25,12 +25,15 @@ func readPinnedCIDRDrops(pins string, object *ebpf.CollectionSpec) (map[uint64]u
 		return nil, err
 	}
 	defer m.Close()
+
 	mem, err := mmapArray(m, shieldMapCidrHash)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = unix.Munmap(mem) }()
-	return dropsByKey(unsafe.Slice((*shieldLineV6)(unsafe.Pointer(&mem[0])), m.MaxEntries())), nil
+
+	lines := unsafe.Slice((*shieldLineV6)(unsafe.Pointer(&mem[0])), m.MaxEntries())
+	return dropsByKey(lines), nil
 }
 
 // pinCIDRHash pins the hash table of g's CIDR index in place of the previous one.

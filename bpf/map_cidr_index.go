@@ -43,15 +43,17 @@ func (x *cidrIndex) isFull() bool { return x.usedSlots > x.capacity() }
 
 // openCIDRIndex returns the index in the memory of its two maps. It initializes new maps.
 func openCIDRIndex(regions cidrRegions, lines []shieldLineV6) *cidrIndex {
-	x := &cidrIndex{regions: regions, header: regions.header(), lines: lines}
-	if h := x.header; h.lines == 0 {
+	index := &cidrIndex{regions: regions, header: regions.header(), lines: lines}
+	if h := index.header; h.lines == 0 {
 		h.seeds = newSeeds()
-		h.lines = uint32(len(x.lines) - (maxCIDRLines - 1))
-		// With 4 to 8 regions for each prefix of the capacity, few unblocked sources pass the bitmap. A larger one costs
-		// more in cache misses than it saves.
-		h.shift = uint32(32 - min(maxBitmapBits, max(minBitmapBits, bits.Len(uint(x.capacity()))+2)))
+		h.lines = uint32(len(index.lines) - (maxCIDRLines - 1))
+
+		// With 4 to 8 regions for each prefix of the capacity, few unblocked sources pass the bitmap. A larger one
+		// costs more in cache misses than it saves.
+		bitmapBits := bits.Len(uint(index.capacity())) + 2
+		h.shift = uint32(32 - min(maxBitmapBits, max(minBitmapBits, bitmapBits)))
 	}
-	return x
+	return index
 }
 
 // cidrKey returns the key of p in the hash table, without any eighths, and the bit of its class. If p has no class, the
@@ -63,15 +65,18 @@ func cidrKey(p netip.Prefix) (key uint64, class uint8) {
 	source := binary.BigEndian.Uint64(a[:]) >> 16 << 1
 	hostBits := 48 - p.Bits()
 	if p.Addr().Is4() {
-		source, hostBits = cidrBlockIPv4|uint64(binary.BigEndian.Uint32(a[12:]))<<1, 32-p.Bits()
+		source = cidrBlockIPv4 | uint64(binary.BigEndian.Uint32(a[12:]))<<1
+		hostBits = 32 - p.Bits()
 	}
-	c := (hostBits + 1) / 4
-	if hostBits < 0 || c >= cidrClasses {
+
+	classIndex := (hostBits + 1) / 4
+	if hostBits < 0 || classIndex >= cidrClasses {
 		return 0, searchTrie
 	}
-	block := (source>>(4*c)&^7 | 4) << (4 * c)
-	node := (8 | source>>(4*c)&7) >> ((hostBits + 1) % 4)
-	return block<<cidrKeyShift | node<<8, 1 << c
+
+	block := (source>>(4*classIndex)&^7 | 4) << (4 * classIndex)
+	node := (8 | source>>(4*classIndex)&7) >> ((hostBits + 1) % 4)
+	return block<<cidrKeyShift | node<<8, 1 << classIndex
 }
 
 // A cidrSlot is a slot of the hash table. Its "until" word is 0 if its prefix was deleted.
@@ -86,11 +91,14 @@ func (x *cidrIndex) slotsFor(key uint64) iter.Seq[cidrSlot] {
 		if x == nil || key == 0 {
 			return
 		}
-		start := int(hashKey(&x.header.seeds, key>>cidrKeyShift) >> 32 * uint64(x.header.lines) >> 32)
+
+		hash := hashKey(&x.header.seeds, key>>cidrKeyShift)
+		start := int(hash >> 32 * uint64(x.header.lines) >> 32)
 		for i := range maxCIDRLines * slotsV6 {
 			line := &x.lines[start+i/slotsV6]
 			slot := i % slotsV6
-			if unused := line.Key[slot] == 0; !yield(cidrSlot{&line.Key[slot], &line.Until[slot], &line.Drops[slot]}) || unused {
+			isUnused := line.Key[slot] == 0
+			if !yield(cidrSlot{&line.Key[slot], &line.Until[slot], &line.Drops[slot]}) || isUnused {
 				return
 			}
 		}
@@ -124,19 +132,23 @@ func (x *cidrIndex) put(p netip.Prefix, word uint32) {
 	if x == nil {
 		return
 	}
+
 	key, class := cidrKey(p)
-	s, ok := x.find(key)
-	if key != 0 && (!ok || *s.key == 0) {
+	slot, ok := x.find(key)
+	needsSlot := !ok || *slot.key == 0
+	if key != 0 && needsSlot {
 		x.usedSlots++
 	}
+
 	if ok {
-		atomic.StoreUint32(s.drops, 0)
-		atomic.StoreUint32(s.until, word|indexedBit)
-		atomic.OrUint64(s.key, key)
+		atomic.StoreUint32(slot.drops, 0)
+		atomic.StoreUint32(slot.until, word|indexedBit)
+		atomic.OrUint64(slot.key, key)
 		x.assignEighths(key, 0)
 	} else {
 		class = searchTrie
 	}
+
 	x.regions.addClass(p, class)
 	x.regions.setBits(p)
 }
@@ -149,6 +161,7 @@ func (x *cidrIndex) assignEighths(key, except uint64) {
 			slots[*s.key>>8&15] = s.key
 		}
 	}
+
 	var owned [16]uint64
 	for eighth := range 8 {
 		node := 8 + eighth
@@ -157,6 +170,8 @@ func (x *cidrIndex) assignEighths(key, except uint64) {
 		}
 		owned[node] |= 1 << eighth
 	}
+
+	// Add eighths to their new owners before taking them from the old ones, so that a lookup always finds an owner.
 	for node, k := range slots {
 		if k != nil && owned[node]&^*k != 0 {
 			atomic.OrUint64(k, owned[node])
@@ -175,11 +190,13 @@ func (x *cidrIndex) remove(p netip.Prefix, remaining map[netip.Prefix]uint32) {
 	if x == nil {
 		return
 	}
+
 	key, _ := cidrKey(p)
 	if s, ok := x.find(key); ok {
 		x.assignEighths(key, key)
 		atomic.StoreUint32(s.until, 0)
 	}
+
 	forEachRegionRange(p, classesBits, func(_, n int) { x.staleWeight += n })
 	if x.staleWeight > 256+len(remaining)/4 {
 		x.clearStaleMarks(remaining)
@@ -198,6 +215,7 @@ func (x *cidrIndex) clearStaleMarks(prefixes map[netip.Prefix]uint32) {
 		fresh.addClass(p, class)
 		fresh.setBits(p)
 	}
+
 	for i, w := range fresh {
 		if x.regions[i] != w {
 			atomic.StoreUint64(&x.regions[i], w)

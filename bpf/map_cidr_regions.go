@@ -45,12 +45,14 @@ func forEachRegionRange(p netip.Prefix, regionBits int, f func(first, n int)) {
 	a := p.Addr().As16()
 	switch {
 	case p.Addr().Is4():
-		f(int(binary.BigEndian.Uint32(a[12:])>>(32-regionBits)), 1<<max(0, regionBits-p.Bits()))
+		region := binary.BigEndian.Uint32(a[12:]) >> (32 - regionBits)
+		f(int(region), 1<<max(0, regionBits-p.Bits()))
 	case p.Bits() < 16: // marking all regions is quicker than hashing each /29
 		f(0, 1<<regionBits)
 	default:
 		for i := range uint32(1) << max(0, 29-p.Bits()) {
-			f(int(regionV6(binary.BigEndian.Uint32(a[:])+i<<3)>>(32-regionBits)), 1)
+			region := regionV6(binary.BigEndian.Uint32(a[:])+i<<3) >> (32 - regionBits)
+			f(int(region), 1)
 		}
 	}
 }
@@ -117,7 +119,7 @@ func (r cidrRegions) exactRegions(v6 bool) exactRegions {
 	if v6 {
 		start = bitmapV6Start
 	}
-	return exactRegions{r[start:][:1<<(32-shift)/32], shift, v6}
+	return exactRegions{bitmap: r[start:][:1<<(32-shift)/32], shift: shift, v6: v6}
 }
 
 // locate returns the word and the bit for the region of a key of the exactTable.
@@ -142,11 +144,13 @@ func (e exactRegions) rebuild(t *exactTable) {
 	if e.bitmap == nil {
 		return
 	}
+
 	fresh := make([]uint64, len(e.bitmap))
 	t.forEach(func(_, _ int, key uint64, _ uint32) {
 		i, bit := e.locate(key)
 		fresh[i] |= bit
 	})
+
 	for i, w := range fresh {
 		atomic.StoreUint64(&e.bitmap[i], e.bitmap[i]&hasCIDRBits|w)
 	}

@@ -33,6 +33,7 @@ func (c *cidrSet) put(p netip.Prefix, word uint32) {
 	if !isNew {
 		return
 	}
+
 	if p.Addr().Is4() {
 		c.countV4++
 	}
@@ -48,9 +49,10 @@ func (c *cidrSet) remove(p netip.Prefix) {
 		c.countV4--
 	}
 	if isLongerThan64(p) {
-		c.countInside64[enclosing64(p)]--
-		if c.countInside64[enclosing64(p)] == 0 {
-			delete(c.countInside64, enclosing64(p))
+		around := enclosing64(p)
+		c.countInside64[around]--
+		if c.countInside64[around] == 0 {
+			delete(c.countInside64, around)
 		}
 	}
 }

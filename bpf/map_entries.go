@@ -28,54 +28,59 @@ func (g *generation) cidrTable(p netip.Prefix) (m *ebpf.Map, key any) {
 }
 
 func (t *blockTables) getExact(p netip.Prefix) (entry, bool) {
-	x, key := t.gen.exactTable(p)
-	line, slot, ok := x.find(key)
+	table, key := t.gen.exactTable(p)
+	line, slot, ok := table.find(key)
 	if !ok {
 		return entry{}, false
 	}
-	_, word := x.get(line, slot)
-	return entry{word, uint64(atomic.LoadUint32(x.dropCounter(line, slot))) + t.overflowDrops[p]}, true
+
+	_, word := table.get(line, slot)
+	drops := uint64(atomic.LoadUint32(table.dropCounter(line, slot))) + t.overflowDrops[p]
+	return entry{word, drops}, true
 }
 
 // getCIDR reads the entry of a prefix from the LPM trie. The prefix must be in t.cidrs, because otherwise the trie
 // would return the entry of a wider prefix.
 func (t *blockTables) getCIDR(p netip.Prefix) (entry, bool, error) {
-	m, key := t.gen.cidrTable(p)
-	var v shieldCidrValue
-	err := m.Lookup(key, &v)
+	trie, key := t.gen.cidrTable(p)
+	var value shieldCidrValue
+	err := trie.Lookup(key, &value)
 	if errors.Is(err, ebpf.ErrKeyNotExist) {
 		return entry{}, false, nil
 	}
+
 	if n := t.gen.cidrIndex.dropCounter(p); n != nil {
-		v.Drops += uint64(atomic.LoadUint32(n))
+		value.Drops += uint64(atomic.LoadUint32(n))
 	}
-	return entry{v.Until, v.Drops}, err == nil, err
+	return entry{value.Until, value.Drops}, err == nil, err
 }
 
 // putExact writes an entry to the exact-match table. If the entry exists, e.drops is added to its drop count.
 func (t *blockTables) putExact(p netip.Prefix, e entry) error {
-	x, key := t.gen.exactTable(p)
-	return t.putExactAt(p, e, x, key, x.locate(key))
+	table, key := t.gen.exactTable(p)
+	return t.putExactAt(p, e, table, key, table.locate(key))
 }
 
-func (t *blockTables) putExactAt(p netip.Prefix, e entry, x *exactTable, key uint64, at keyLocation) error {
-	line, slot, ok := x.findAt(at, key)
+func (t *blockTables) putExactAt(p netip.Prefix, e entry, table *exactTable, key uint64, at keyLocation) error {
+	line, slot, ok := table.findAt(at, key)
 	if ok {
-		x.set(line, slot, key, e.expiryAndScope)
-		t.addDrops(p, x.dropCounter(line, slot), e.drops)
+		table.set(line, slot, key, e.expiryAndScope)
+		t.addDrops(p, table.dropCounter(line, slot), e.drops)
 		return nil
 	}
-	if x.entryCount >= t.maxExactEntries {
+
+	if table.entryCount >= t.maxExactEntries {
 		return tableFullError(t.maxExactEntries, shortenBlocksHint)
 	}
-	if x.entryCount >= x.capacity() {
+	if table.entryCount >= table.capacity() {
 		return errNoRoom
 	}
+
 	kernelDrops := e.drops
 	if kernelDrops > maxKernelDrops {
 		kernelDrops = 0
 	}
-	if !x.addAt(at, key, e.expiryAndScope, uint32(kernelDrops)) {
+	if !table.addAt(at, key, e.expiryAndScope, uint32(kernelDrops)) {
 		return errNoRoom
 	}
 	if kernelDrops != e.drops {
@@ -105,16 +110,18 @@ func (t *blockTables) collectDrops(now time.Time) {
 		return
 	}
 	t.dropsCollectedAt = now
-	for _, x := range []*exactTable{t.gen.v4, t.gen.v6} {
-		x.forEach(func(line, slot int, key uint64, _ uint32) {
-			if n := x.dropCounter(line, slot); atomic.LoadUint32(n) >= maxKernelDrops {
-				atomic.AddUint32(n, ^uint32(maxKernelDrops-1))
-				t.overflowDrops[x.prefixOf(key)] += maxKernelDrops
+
+	for _, table := range []*exactTable{t.gen.v4, t.gen.v6} {
+		table.forEach(func(line, slot int, key uint64, _ uint32) {
+			if counter := table.dropCounter(line, slot); atomic.LoadUint32(counter) >= maxKernelDrops {
+				atomic.AddUint32(counter, ^uint32(maxKernelDrops-1))
+				t.overflowDrops[table.prefixOf(key)] += maxKernelDrops
 			}
 		})
 	}
+
 	for p, word := range t.cidrs.prefixes {
-		if n := t.gen.cidrIndex.dropCounter(p); n != nil && atomic.LoadUint32(n) >= maxKernelDrops {
+		if counter := t.gen.cidrIndex.dropCounter(p); counter != nil && atomic.LoadUint32(counter) >= maxKernelDrops {
 			if e, found, _ := t.getCIDR(p); found {
 				_ = t.putCIDR(p, entry{word, e.drops}) // after an error, the count stays in the index
 			}
@@ -123,23 +130,27 @@ func (t *blockTables) collectDrops(now time.Time) {
 }
 
 func (t *blockTables) deleteExact(p netip.Prefix) {
-	x, key := t.gen.exactTable(p)
-	if x.remove(key) {
+	table, key := t.gen.exactTable(p)
+	if table.remove(key) {
 		delete(t.overflowDrops, p)
 	}
 }
 
 // putCIDR writes an entry to the trie and the CIDR index. The trie gets the whole drop count.
 func (t *blockTables) putCIDR(p netip.Prefix, e entry) error {
-	m, key := t.gen.cidrTable(p)
+	trie, key := t.gen.cidrTable(p)
 	isNew := !t.cidrs.has(p)
+
 	// Keep one slot free, because kernels before 6.13 cannot update an entry of a full trie.
-	if limit := int(m.MaxEntries()) - 1; isNew && t.cidrs.count(p.Addr().Is4()) >= limit {
+	if limit := int(trie.MaxEntries()) - 1; isNew && t.cidrs.count(p.Addr().Is4()) >= limit {
 		return tableFullError(limit, shortenBlocksHint)
 	}
-	if err := putMapEntry(m, key, &shieldCidrValue{Until: e.expiryAndScope, Drops: e.drops}, shortenBlocksHint); err != nil {
+
+	value := shieldCidrValue{Until: e.expiryAndScope, Drops: e.drops}
+	if err := putMapEntry(trie, key, &value, shortenBlocksHint); err != nil {
 		return err
 	}
+
 	t.gen.cidrIndex.put(p, e.expiryAndScope)
 	t.cidrs.put(p, e.expiryAndScope)
 	t.storeCIDRCounts()
@@ -147,10 +158,11 @@ func (t *blockTables) putCIDR(p netip.Prefix, e entry) error {
 }
 
 func (t *blockTables) deleteCIDR(p netip.Prefix) error {
-	m, key := t.gen.cidrTable(p)
-	if err := m.Delete(key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+	trie, key := t.gen.cidrTable(p)
+	if err := trie.Delete(key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
 		return err
 	}
+
 	t.cidrs.remove(p)
 	t.storeCIDRCounts()
 	t.gen.cidrIndex.remove(p, t.cidrs.prefixes)
@@ -172,10 +184,10 @@ func tableFullError(size int, text string) error {
 }
 
 // putMapEntry writes an entry to a BPF map. If the map is full, it returns ErrFull with the given hint text.
-func putMapEntry(m *ebpf.Map, key, e any, ifFull string) error {
+func putMapEntry(m *ebpf.Map, key, value any, ifFull string) error {
 	wait := 100 * time.Microsecond
 	for {
-		err := m.Put(key, e)
+		err := m.Put(key, value)
 		switch {
 		case errors.Is(err, unix.E2BIG), errors.Is(err, unix.ENOSPC):
 			return tableFullError(int(m.MaxEntries()), ifFull)

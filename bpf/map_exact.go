@@ -23,6 +23,11 @@ type exactTable struct {
 	seeds       shieldSeeds
 	moveCounter *uint64
 
+	tableCounts
+}
+
+// tableCounts is the part of an exactTable that is not in the kernel's memory.
+type tableCounts struct {
 	entryCount          int
 	deletedSinceRebuild int // number of entries deleted since the Bloom filter was rebuilt
 }
@@ -110,6 +115,7 @@ func (t *exactTable) set(line, slot int, key uint64, word uint32) {
 		atomic.StoreUint64(&t.v4[line].Slot[slot], uint64(word)<<32|key)
 		return
 	}
+
 	l := &t.v6[line]
 	if atomic.LoadUint64(&l.Key[slot]) != key {
 		atomic.StoreUint32(&l.Until[slot], 0)
@@ -145,6 +151,7 @@ func (t *exactTable) findFreeSlot(line int) int {
 		}
 		return -1
 	}
+
 	for i := range t.slotsPerLine() {
 		if _, word := t.get(line, i); word == 0 {
 			return i
@@ -205,14 +212,17 @@ func (t *exactTable) addAt(at keyLocation, key uint64, word, drops uint32) bool 
 	line := at.firstLine
 	slot := t.findFreeSlot(at.firstLine)
 	if slot < 0 {
-		line, slot = at.secondLine, t.findFreeSlot(at.secondLine)
+		line = at.secondLine
+		slot = t.findFreeSlot(line)
 	}
 	if slot < 0 {
 		var ok bool
-		if line, slot, ok = t.makeRoom(at.firstLine, at.secondLine); !ok {
+		line, slot, ok = t.makeRoom(at.firstLine, at.secondLine)
+		if !ok {
 			return false
 		}
 	}
+
 	// Update the bitmap and the Bloom filter before the entry is written, because the BPF programs check them first.
 	t.regions.mark(key)
 	t.addToBloom(at)
@@ -239,7 +249,8 @@ func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 		slot int // slot in the previous step's bucket whose entry would move here
 	}
 	path := append(make([]step, 0, maxCuckooSearch+slotsV4), step{first, -1, 0}, step{second, -1, 0})
-	beenIn := func(at, line int) bool {
+
+	isOnPath := func(at, line int) bool {
 		for ; at >= 0; at = path[at].from {
 			if path[at].line == line {
 				return true
@@ -247,6 +258,7 @@ func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 		}
 		return false
 	}
+
 	for at := 0; at < len(path) && len(path) < maxCuckooSearch; at++ {
 		here := path[at].line
 		if empty := t.findFreeSlot(here); empty >= 0 {
@@ -257,14 +269,15 @@ func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 			}
 			return path[at].line, empty, true
 		}
+
 		for i := range t.slotsPerLine() {
 			key, _ := t.get(here, i)
-			a, b := t.candidateLines(key)
-			if a == here {
-				a = b
+			alternate, other := t.candidateLines(key)
+			if alternate == here {
+				alternate = other
 			}
-			if !beenIn(at, a) {
-				path = append(path, step{a, at, i})
+			if !isOnPath(at, alternate) {
+				path = append(path, step{alternate, at, i})
 			}
 		}
 	}
@@ -277,9 +290,11 @@ func (t *exactTable) move(fromLine, fromSlot, toLine, toSlot int) {
 	key, word := t.get(fromLine, fromSlot)
 	was := atomic.LoadUint32(t.dropCounter(fromLine, fromSlot))
 	atomic.StoreUint32(t.dropCounter(toLine, toSlot), was)
+
 	t.set(toLine, toSlot, key, word)
 	atomic.AddUint64(t.moveCounter, 1)
 	t.erase(fromLine, fromSlot)
+
 	// Add the drops that were counted in the old slot during the move. Later increments of that slot are lost.
 	if more := atomic.LoadUint32(t.dropCounter(fromLine, fromSlot)) - was; more > 0 {
 		atomic.AddUint32(t.dropCounter(toLine, toSlot), more)
@@ -292,6 +307,7 @@ func (t *exactTable) remove(key uint64) bool {
 	if t.bloom[at.bloomWord]&at.bloomMask != at.bloomMask {
 		return false
 	}
+
 	found := false
 	for _, line := range []int{at.firstLine, at.secondLine} {
 		for i := t.findInLine(line, key); i >= 0; i = t.findInLine(line, key) {
@@ -302,6 +318,7 @@ func (t *exactTable) remove(key uint64) bool {
 	if !found {
 		return false
 	}
+
 	t.entryCount--
 	t.deletedSinceRebuild++
 	if t.deletedSinceRebuild > 4096 && t.deletedSinceRebuild > t.capacity()/4 {
@@ -318,6 +335,7 @@ func (t *exactTable) rebuildBloom() {
 		at := t.locate(key)
 		fresh[at.bloomWord] |= at.bloomMask
 	})
+
 	for i, w := range fresh {
 		atomic.StoreUint64(&t.bloom[i], w)
 	}
@@ -368,29 +386,33 @@ func (t *exactTable) forEach(f func(line, slot int, key uint64, word uint32)) {
 func (t *exactTable) recountAndRepair() (repaired int) {
 	t.entryCount = 0
 	t.deletedSinceRebuild = 0
+
 	t.forEach(func(line, slot int, key uint64, _ uint32) {
-		p := t.locate(key)
-		at, i, ok := t.findInLines(p, key)
+		location := t.locate(key)
+		foundLine, foundSlot, ok := t.findInLines(location, key)
+		isMisplaced := line != location.firstLine && line != location.secondLine
+
 		switch {
-		case line != p.firstLine && line != p.secondLine || !ok:
+		case isMisplaced || !ok:
 			// The entry is in the wrong hash bucket, where no lookup can find it, so it is erased. An interrupted write
 			// cannot cause this.
-		case at == line && i == slot:
+		case foundLine == line && foundSlot == slot:
 			t.entryCount++
-			if t.bloom[p.bloomWord]&p.bloomMask == p.bloomMask {
+			if t.bloom[location.bloomWord]&location.bloomMask == location.bloomMask {
 				return
 			}
-			t.addToBloom(p)
+			t.addToBloom(location)
 			repaired++
 			return
 		default:
 			// This is a duplicate. Lookups find the other copy first, so merge the drop counts and erase this one.
-			atomic.AddUint32(t.dropCounter(at, i), atomic.LoadUint32(t.dropCounter(line, slot)))
+			atomic.AddUint32(t.dropCounter(foundLine, foundSlot), atomic.LoadUint32(t.dropCounter(line, slot)))
 			atomic.AddUint64(t.moveCounter, 1)
 		}
 		t.erase(line, slot)
 		repaired++
 	})
+
 	// Deleted entries leave bits set in the Bloom filter, and the number of deletions is unknown after a restart.
 	// Rebuild the filter if clearly more bits are set than expected for the number of entries.
 	expected := 1 - math.Exp(-4*float64(t.entryCount)/float64(64*t.lineCount()))

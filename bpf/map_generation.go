@@ -80,7 +80,10 @@ func generationDirName(n int) string { return generationDirPrefix + strconv.Itoa
 func parseGenerationDirName(name string) (int, bool) {
 	digits, ok := strings.CutPrefix(name, generationDirPrefix)
 	n, err := strconv.Atoi(digits)
-	return n, ok && err == nil && n > 0 && generationDirName(n) == name
+	if !ok || err != nil {
+		return n, false
+	}
+	return n, n > 0 && generationDirName(n) == name
 }
 
 // listGenerations returns the sorted numbers of the pinned generations.
@@ -89,6 +92,7 @@ func listGenerations(pins string) ([]int, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read pin directory: %w", err)
 	}
+
 	var all []int
 	for _, e := range entries {
 		if n, ok := parseGenerationDirName(e.Name()); ok {
@@ -111,12 +115,14 @@ func currentGeneration(pins string) (int, error) {
 	if len(all) == 1 {
 		return newest, nil
 	}
+
 	links, err := countHooksByMap(pins)
 	if err != nil {
 		return 0, err
 	}
 	for _, n := range slices.Backward(all) {
-		if links[stateMapID(filepath.Join(pins, generationDirName(n)))] > 0 {
+		dir := filepath.Join(pins, generationDirName(n))
+		if links[stateMapID(dir)] > 0 {
 			return n, nil
 		}
 	}
@@ -144,6 +150,7 @@ func removeOtherGenerations(pins string, keep int) error {
 	if err != nil {
 		return err
 	}
+
 	for _, n := range all {
 		if n == keep {
 			continue
@@ -165,14 +172,16 @@ func removeGeneration(dir string) error {
 	if err != nil {
 		return fmt.Errorf("remove old BPF pins: %w", err)
 	}
+
 	// Unpin the map "state" first. Its absence marks the directory as incomplete, so the remaining pins are not used.
 	if i := slices.IndexFunc(entries, func(e os.DirEntry) bool { return e.Name() == pinName(stateMap) }); i > 0 {
 		entries[0], entries[i] = entries[i], entries[0]
 	}
-	left := false
+
+	hasForeignPins := false
 	for _, e := range entries {
 		if !isGenerationPin(e.Name()) {
-			left = true
+			hasForeignPins = true
 			continue
 		}
 		if err := os.Remove(filepath.Join(dir, e.Name())); err != nil {
@@ -180,7 +189,8 @@ func removeGeneration(dir string) error {
 		}
 		testHookStep()
 	}
-	if left {
+
+	if hasForeignPins {
 		return nil
 	}
 	if err := os.Remove(dir); err != nil {
@@ -206,6 +216,7 @@ func (g *generation) pinAll() (err error) {
 	if err := errors.Join(removeGeneration(tmp), removeGeneration(g.dir)); err != nil {
 		return err
 	}
+
 	if err := os.Mkdir(tmp, 0o700); err != nil {
 		return fmt.Errorf("pin BPF objects: %w", err)
 	}
@@ -214,6 +225,7 @@ func (g *generation) pinAll() (err error) {
 			_ = removeGeneration(tmp)
 		}
 	}()
+
 	testHookStep()
 	for name, m := range g.maps {
 		if !isPinned(name) {
@@ -230,6 +242,7 @@ func (g *generation) pinAll() (err error) {
 		}
 		testHookStep()
 	}
+
 	if err := os.Rename(tmp, g.dir); err != nil {
 		return fmt.Errorf("pin BPF objects: %w", err)
 	}
@@ -242,6 +255,7 @@ func (g *generation) restoreMissingPins() error {
 	if err := os.MkdirAll(filepath.Dir(g.dir), 0o700); err != nil {
 		return fmt.Errorf("create pin directory: %w", err)
 	}
+
 	isMissing := func(path string) bool {
 		_, err := os.Lstat(path)
 		return errors.Is(err, fs.ErrNotExist)
@@ -254,6 +268,7 @@ func (g *generation) restoreMissingPins() error {
 	if isMissing(g.dir) {
 		return g.pinAll()
 	}
+
 	for name, m := range g.maps {
 		if path := g.pinPath(pinName(name)); isPinned(name) && isMissing(path) {
 			if err := pinMap(m, path); err != nil {
@@ -310,6 +325,7 @@ func (g *generation) mmapTables() error {
 		}
 		at[name] = p
 	}
+
 	g.state = (*shieldStateValue)(at[stateMap])
 	lines4 := g.maps[shieldMapExactV4].MaxEntries()
 	lines6 := g.maps[shieldMapExactV6].MaxEntries()
@@ -337,13 +353,17 @@ func (g *generation) mmapCIDRIndex(shared *cidrIndex) error {
 		}
 		at[i] = p
 	}
+
 	regions := unsafe.Slice((*uint64)(at[0]), regionsEnd)
 	lines := unsafe.Slice((*shieldLineV6)(at[1]), g.maps[shieldMapCidrHash].MaxEntries())
 	g.cidrIndex = openCIDRIndex(regions, lines)
 	if shared != nil {
-		g.cidrIndex.usedSlots, g.cidrIndex.staleWeight = shared.usedSlots, shared.staleWeight
+		g.cidrIndex.usedSlots = shared.usedSlots
+		g.cidrIndex.staleWeight = shared.staleWeight
 	}
-	g.v4.regions, g.v6.regions = cidrRegions(regions).exactRegions(false), cidrRegions(regions).exactRegions(true)
+
+	g.v4.regions = g.cidrIndex.regions.exactRegions(false)
+	g.v6.regions = g.cidrIndex.regions.exactRegions(true)
 	return nil
 }
 
@@ -352,14 +372,17 @@ func (g *generation) close(keep map[string]*ebpf.Map) {
 	if g == nil {
 		return
 	}
+
 	for _, mem := range g.mappings {
 		_ = unix.Munmap(mem)
 	}
+
 	g.mappings = nil
 	g.v4 = nil
 	g.v6 = nil
 	g.cidrIndex = nil
 	g.state = nil
+
 	g.progs.close()
 	for name, m := range g.maps {
 		if keep[name] != m {

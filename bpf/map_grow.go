@@ -8,15 +8,17 @@ import (
 	"time"
 )
 
-// This file resizes the hash tables. Resizing creates a new set of maps and programs; see
-// map_generation.go.
+// This file resizes the hash tables. Resizing creates a new set of maps and programs; see map_generation.go.
+
+// maxGrowAttempts limits how often a table is rebuilt for one entry.
+const maxGrowAttempts = 8
 
 // updateGrowingIfFull applies a change to the block tables. If the exact-match table has no room for p, it grows that
 // table and retries.
 func (s *Shield) updateGrowingIfFull(p netip.Prefix, change func(t *blockTables) error) error {
 	for try := 0; ; try++ {
 		err := s.withTables(change)
-		if !errors.Is(err, errNoRoom) || try == 8 {
+		if !errors.Is(err, errNoRoom) || try == maxGrowAttempts {
 			s.resizeCIDRIndex(false)
 			return err
 		}
@@ -34,20 +36,24 @@ func growError(err error) error {
 // small for the given number of entries. Otherwise the cause was hash collisions, and the table is rebuilt at the same
 // size with new seeds.
 func (s *Shield) growTable(v4 bool, entries int) error {
-	return s.rebuildTable(v4, func(x *exactTable) int { return grownCapacity(x, entries, s.tables.maxExactEntries) })
+	return s.rebuildTable(v4, func(table *exactTable) int {
+		return grownCapacity(table, entries, s.tables.maxExactEntries)
+	})
 }
 
 // rebuildTable replaces an exact-match table with a copy that has new hash seeds. The callback runs with the tables
 // locked and returns the new capacity, or 0 to leave the table unchanged.
-func (s *Shield) rebuildTable(v4 bool, next func(x *exactTable) int) error {
+func (s *Shield) rebuildTable(v4 bool, next func(*exactTable) int) error {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
+
 	return s.withTables(func(t *blockTables) error {
 		old := t.gen
 		capacity := next(old.exactTableFor(v4))
 		if capacity == 0 {
 			return nil
 		}
+
 		sizes := tableSizes{v6: capacity}
 		if v4 {
 			sizes = tableSizes{v4: capacity}
@@ -56,13 +62,16 @@ func (s *Shield) rebuildTable(v4 bool, next func(x *exactTable) int) error {
 		if err != nil {
 			return err
 		}
-		if err = g.exactTableFor(v4).copyFrom(old.exactTableFor(v4)); err == nil {
+
+		err = g.exactTableFor(v4).copyFrom(old.exactTableFor(v4))
+		if err == nil {
 			err = s.builder.switchGeneration(old, g)
 		}
 		if err != nil {
 			g.close(old.maps)
 			return err
 		}
+
 		t.gen = g
 		g.exactTableFor(v4).mergeDrops(old.exactTableFor(v4))
 		old.close(g.maps)
@@ -73,50 +82,64 @@ func (s *Shield) rebuildTable(v4 bool, next func(x *exactTable) int) error {
 // resizeCIDRIndex replaces the CIDR index if it is full, or if it is mostly empty and shrink is true.
 // A failure only slows down lookups, because the tries decide where the index has no room.
 func (s *Shield) resizeCIDRIndex(shrink bool) {
-	isDue := func(t *blockTables) bool {
-		x := t.gen.cidrIndex
-		return x.isFull() && (shrink || !t.cidrIndexFailed) || shrink && 4*t.cidrIndexCapacity() <= x.capacity()
-	}
-	due := false
+	isDue := false
 	_ = s.withTables(func(t *blockTables) error {
-		due = isDue(t)
+		isDue = t.isCIDRResizeDue(shrink)
 		return nil
 	})
-	if !due {
+	if !isDue {
 		return // most calls end here, without waiting for attachMu
 	}
+
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
 	err := s.withTables(func(t *blockTables) error {
-		if !isDue(t) {
+		if !t.isCIDRResizeDue(shrink) {
 			return nil
 		}
-		t.cidrIndexFailed = true
-		old := t.gen
-		g, err := s.builder.create(old, tableSizes{cidrIndex: t.cidrIndexCapacity()})
-		if err != nil {
-			return err
-		}
-		t.fillCIDRIndex(g)
-		if err := s.builder.switchGeneration(old, g); err != nil {
-			g.close(old.maps)
-			return err
-		}
-		t.gen = g
-		t.cidrIndexFailed = false
-		g.cidrIndex.addDrops(dropsByKey(old.cidrIndex.lines))
-		old.close(g.maps)
-		if _, err := os.Lstat(g.dir); err != nil {
-			return nil // `mxshieldctl off --purge` has removed the pins
-		}
-		if err := g.pinCIDRHash(); err != nil {
-			s.log.Warn("the drop counts of blocked networks will be lost at the next restart", "err", err)
-		}
-		return nil
+		return s.replaceCIDRIndexLocked()
 	})
 	if err != nil && !errors.Is(err, os.ErrClosed) {
 		s.log.Warn("cannot resize the index of blocked networks; lookups are slower until the next attempt", "err", err)
 	}
+}
+
+func (t *blockTables) isCIDRResizeDue(shrink bool) bool {
+	index := t.gen.cidrIndex
+	if shrink {
+		return index.isFull() || 4*t.cidrIndexCapacity() <= index.capacity()
+	}
+	return index.isFull() && !t.cidrIndexFailed
+}
+
+// replaceCIDRIndexLocked switches to a generation with a new CIDR index. The caller must hold attachMu and mu.
+func (s *Shield) replaceCIDRIndexLocked() error {
+	t := &s.tables
+	t.cidrIndexFailed = true
+
+	old := t.gen
+	g, err := s.builder.create(old, tableSizes{cidrIndex: t.cidrIndexCapacity()})
+	if err != nil {
+		return err
+	}
+	t.fillCIDRIndex(g)
+	if err := s.builder.switchGeneration(old, g); err != nil {
+		g.close(old.maps)
+		return err
+	}
+
+	t.gen = g
+	t.cidrIndexFailed = false
+	g.cidrIndex.addDrops(dropsByKey(old.cidrIndex.lines))
+	old.close(g.maps)
+
+	if _, err := os.Lstat(g.dir); err != nil {
+		return nil // `mxshieldctl off --purge` has removed the pins
+	}
+	if err := g.pinCIDRHash(); err != nil {
+		s.log.Warn("the drop counts of blocked networks will be lost at the next restart", "err", err)
+	}
+	return nil
 }
 
 // cidrIndexCapacity returns the capacity of a new CIDR index.
@@ -134,12 +157,12 @@ func (t *blockTables) fillCIDRIndex(g *generation) {
 }
 
 // grownCapacity returns the next capacity of a table that must hold the given number of entries.
-func grownCapacity(x *exactTable, entries, limit int) int {
-	c := x.capacity()
-	if max(x.entryCount+1, entries) <= c {
-		return c
+func grownCapacity(table *exactTable, entries, limit int) int {
+	current := table.capacity()
+	if max(table.entryCount+1, entries) <= current {
+		return current
 	}
-	return max(c, min(max(nextCapacity(c), entries), limit))
+	return max(current, min(max(nextCapacity(current), entries), limit))
 }
 
 // nextCapacity returns the capacity after one growth step. Small tables use little memory, so they grow in large steps,
@@ -164,6 +187,7 @@ const shrinkDelay = 10 * time.Minute
 func (s *Shield) shrinkTables(now time.Time) {
 	s.resizeCIDRIndex(true)
 	for i, v4 := range []bool{true, false} {
+
 		isDue := false
 		_ = s.withTables(func(t *blockTables) error {
 			switch {
@@ -179,9 +203,11 @@ func (s *Shield) shrinkTables(now time.Time) {
 		if !isDue {
 			continue
 		}
+
 		was, smaller := 0, 0
-		err := s.rebuildTable(v4, func(x *exactTable) int {
-			was, smaller = x.capacity(), shrunkCapacity(x, s.tables.maxExactEntries)
+		err := s.rebuildTable(v4, func(table *exactTable) int {
+			was = table.capacity()
+			smaller = shrunkCapacity(table, s.tables.maxExactEntries)
 			s.tables.sparseSince[i] = time.Time{} // after a failure, wait shrinkDelay before retrying
 			return smaller
 		})
@@ -198,10 +224,10 @@ func (s *Shield) shrinkTables(now time.Time) {
 // shrunkCapacity returns the new capacity for a mostly empty table, or 0 if the table should not shrink. The result is
 // twice the number of entries and at most a quarter of the current capacity. A table that has shrunk therefore grows
 // only after its entries have doubled, and shrinks again only after three quarters of them are removed.
-func shrunkCapacity(x *exactTable, limit int) int {
-	c := max(2*x.entryCount, min(initialCapacity, limit))
-	if 4*c > x.capacity() {
+func shrunkCapacity(table *exactTable, limit int) int {
+	smaller := max(2*table.entryCount, min(initialCapacity, limit))
+	if 4*smaller > table.capacity() {
 		return 0
 	}
-	return c
+	return smaller
 }

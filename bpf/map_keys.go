@@ -11,7 +11,10 @@ import (
 
 // isExactSize reports whether p is an IPv4 /32 or an IPv6 /64, the prefix lengths that the exact-match tables hold.
 func isExactSize(p netip.Prefix) bool {
-	return p.Addr().Is4() && p.Bits() == 32 || p.Addr().Is6() && p.Bits() == 64
+	if p.Addr().Is4() {
+		return p.Bits() == 32
+	}
+	return p.Bits() == 64
 }
 
 // isLongerThan64 reports whether p is an IPv6 prefix longer than /64.
@@ -25,7 +28,8 @@ func checkPrefix(p netip.Prefix) error {
 	case p.Addr().Is4() && p.Bits() == 32:
 		return nil // fast path: nearly all entries are single IPv4 addresses
 	case !p.IsValid():
-		return withHint(errors.New("invalid prefix"), "use an IP address and a prefix length, such as 192.0.2.7/32 or 2001:db8::/64")
+		return withHint(errors.New("invalid prefix"),
+			"use an IP address and a prefix length, such as 192.0.2.7/32 or 2001:db8::/64")
 	case p.Addr().Is4In6():
 		return withHint(fmt.Errorf("prefix %s is an IPv4-mapped IPv6 prefix", p), "use the plain IPv4 form")
 	case p.Masked() != p:

@@ -117,8 +117,10 @@ func (t *blockTables) set(p netip.Prefix, word uint32) error {
 		}
 		e.drops = old.drops
 	}
+
 	if !isExactSize(p) {
-		if limit := t.maxBlockedCIDRs(p); e.scope() != 0 && !inCIDRs && t.cidrs.count(p.Addr().Is4()) >= limit {
+		isNewBlock := e.scope() != 0 && !inCIDRs
+		if limit := t.maxBlockedCIDRs(p); isNewBlock && t.cidrs.count(p.Addr().Is4()) >= limit {
 			return tableFullError(limit, shortenBlocksHint)
 		}
 		if isLongerThan64(p) && !inCIDRs {
@@ -138,6 +140,7 @@ func (t *blockTables) set(p netip.Prefix, word uint32) error {
 		}
 		return nil
 	}
+
 	if err := t.putExact(p, e); err != nil {
 		return err
 	}
@@ -148,8 +151,8 @@ func (t *blockTables) set(p netip.Prefix, word uint32) error {
 	return nil
 }
 
-// maxBlockedCIDRs returns the number of entries from which the trie for p accepts only exceptions. It reserves 1,024 of every
-// 65,536 entries for them.
+// maxBlockedCIDRs returns the number of entries from which the trie for p accepts only exceptions. It reserves 1,024 of
+// every 65,536 entries for them.
 func (t *blockTables) maxBlockedCIDRs(p netip.Prefix) int {
 	m, _ := t.gen.cidrTable(p)
 	capacity := int(m.MaxEntries()) - 1 // see putCIDR
@@ -166,6 +169,7 @@ func (t *blockTables) setInside64(p netip.Prefix, e entry) error {
 			return err
 		}
 	}
+
 	if err := t.putCIDR(p, e); err != nil {
 		// Undo the copy of the /64 to the trie. The original is still in the exact-match table.
 		if inExact {
@@ -173,6 +177,7 @@ func (t *blockTables) setInside64(p netip.Prefix, e entry) error {
 		}
 		return err
 	}
+
 	if inExact {
 		t.deleteExact(around)
 	}
@@ -188,6 +193,7 @@ func (t *blockTables) remove(p netip.Prefix) error {
 			return err
 		}
 	}
+
 	if isLongerThan64(p) && t.cidrs.countInside64[enclosing64(p)] == 0 {
 		return t.moveToExact(enclosing64(p))
 	}
@@ -204,6 +210,7 @@ func (t *blockTables) moveToExact(p netip.Prefix) error {
 	if err != nil || e.scope() == 0 {
 		return err
 	}
+
 	if err := t.putExact(p, e); err != nil {
 		if errors.Is(err, ErrFull) {
 			return nil // the entry stays in the trie, which is slower but equally correct
@@ -233,7 +240,13 @@ func (t *blockTables) get(p netip.Prefix) (e entry, found bool, err error) {
 // belongsInExact reports whether p can be written directly to the exact-match table. This requires that p is a blocked
 // IPv4 /32 or IPv6 /64, and that the tries contain neither p nor a longer prefix inside p.
 func (t *blockTables) belongsInExact(p netip.Prefix, scope uint8) bool {
-	return isExactSize(p) && scope != 0 && (len(t.cidrs.prefixes) == 0 || !t.cidrs.has(p) && t.cidrs.countInside64[p] == 0)
+	if !isExactSize(p) || scope == 0 {
+		return false
+	}
+	if len(t.cidrs.prefixes) == 0 {
+		return true // avoids the map lookups
+	}
+	return !t.cidrs.has(p) && t.cidrs.countInside64[p] == 0
 }
 
 // restore rebuilds the in-memory state from the pinned maps of an earlier process. If that process was killed while it
@@ -251,6 +264,7 @@ func (t *blockTables) restore() error {
 			}
 		}
 	}
+
 	// In the exact-match table, a /64 would hide any longer prefix inside it. Move each /64 that contains one to the
 	// trie.
 	for p := range t.cidrs.countInside64 {
@@ -278,17 +292,19 @@ func (t *blockTables) restoreClock() (err error) {
 
 // forEachCIDR calls f with each prefix in the tries and its packed expiry and scope.
 func (g *generation) forEachCIDR(f func(p netip.Prefix, word uint32)) error {
-	var v shieldCidrValue
-	var k4 shieldCidrV4Key
+	var value shieldCidrValue
+	var key4 shieldCidrV4Key
 	v4 := g.maps[shieldMapCidrV4].Iterate()
-	for v4.Next(&k4, &v) {
-		f(cidrV4Prefix(k4), v.Until)
+	for v4.Next(&key4, &value) {
+		f(cidrV4Prefix(key4), value.Until)
 	}
-	var k6 shieldCidrV6Key
+
+	var key6 shieldCidrV6Key
 	v6 := g.maps[shieldMapCidrV6].Iterate()
-	for v6.Next(&k6, &v) {
-		f(cidrV6Prefix(k6), v.Until)
+	for v6.Next(&key6, &value) {
+		f(cidrV6Prefix(key6), value.Until)
 	}
+
 	if err := errors.Join(v4.Err(), v6.Err()); err != nil {
 		return fmt.Errorf("read CIDR maps: %w", err)
 	}
@@ -303,6 +319,7 @@ func (t *blockTables) repairDuplicate(p netip.Prefix) error {
 	if err != nil {
 		return err
 	}
+
 	if e.scope() == 0 || t.cidrs.countInside64[p] > 0 {
 		t.deleteExact(p)
 		return nil
@@ -333,13 +350,14 @@ type tableSnapshot struct {
 }
 
 func (t *blockTables) snapshot() tableSnapshot {
-	entries := func(x *exactTable) []exactEntrySnapshot {
-		all := make([]exactEntrySnapshot, 0, x.entryCount)
-		x.forEach(func(line, slot int, key uint64, word uint32) {
-			all = append(all, exactEntrySnapshot{key, word, atomic.LoadUint32(x.dropCounter(line, slot))})
+	entries := func(table *exactTable) []exactEntrySnapshot {
+		all := make([]exactEntrySnapshot, 0, table.entryCount)
+		table.forEach(func(line, slot int, key uint64, word uint32) {
+			all = append(all, exactEntrySnapshot{key, word, atomic.LoadUint32(table.dropCounter(line, slot))})
 		})
 		return all
 	}
+
 	return tableSnapshot{
 		v4:            entries(t.gen.v4),
 		v6:            entries(t.gen.v6),
@@ -351,14 +369,16 @@ func (t *blockTables) snapshot() tableSnapshot {
 
 // forEachExact calls f for each IPv4 /32 and IPv6 /64 copied from the exact-match tables. It stops and returns false if
 // f returns false.
-func (c *tableSnapshot) forEachExact(f func(p netip.Prefix, e entry) bool) bool {
-	for _, e := range c.v4 {
-		if p := exactV4Prefix(uint32(e.key)); !f(p, entry{e.expiryAndScope, uint64(e.drops) + c.overflowDrops[p]}) {
+func (s *tableSnapshot) forEachExact(f func(p netip.Prefix, e entry) bool) bool {
+	for _, e := range s.v4 {
+		p := exactV4Prefix(uint32(e.key))
+		if !f(p, entry{e.expiryAndScope, uint64(e.drops) + s.overflowDrops[p]}) {
 			return false
 		}
 	}
-	for _, e := range c.v6 {
-		if p := exactV6Prefix(e.key); !f(p, entry{e.expiryAndScope, uint64(e.drops) + c.overflowDrops[p]}) {
+	for _, e := range s.v6 {
+		p := exactV6Prefix(e.key)
+		if !f(p, entry{e.expiryAndScope, uint64(e.drops) + s.overflowDrops[p]}) {
 			return false
 		}
 	}

@@ -20,13 +20,14 @@ import (
 func Off(pins string, purge bool) ([]Attachment, error) {
 	pins = pinDir(pins)
 	_, statErr := os.Lstat(pins)
-	none := errors.Is(statErr, fs.ErrNotExist)
-	if none {
+	hasNoPins := errors.Is(statErr, fs.ErrNotExist)
+	if hasNoPins {
 		// Even without a pin directory there may be clsact filters, which need no pins.
 		if filters, err := listOwnFilters(pins); err != nil || filters == nil {
 			return nil, err
 		}
 	}
+
 	if err := checkCapabilities(); err != nil {
 		return nil, err
 	}
@@ -34,40 +35,49 @@ func Off(pins string, purge bool) ([]Attachment, error) {
 	if err != nil {
 		return detached, explainEPERM(err)
 	}
-	if none || !purge {
+
+	if hasNoPins || !purge {
 		return detached, nil
 	}
+	return detached, purgePins(pins)
+}
+
+// purgePins removes mxshield's pins, and the directory if it has no others.
+func purgePins(pins string) error {
 	entries, err := os.ReadDir(pins)
 	if err != nil {
-		return detached, fmt.Errorf("read pin directory: %w", err)
+		return fmt.Errorf("read pin directory: %w", err)
 	}
+
 	left := 0
 	for _, e := range entries {
 		if !IsPin(e.Name()) {
 			left++
 			continue
 		}
+
 		path := filepath.Join(pins, e.Name())
 		if !e.IsDir() {
 			if err := os.Remove(path); err != nil {
-				return detached, fmt.Errorf("remove pin: %w", err)
+				return fmt.Errorf("remove pin: %w", err)
 			}
 			continue
 		}
 		if err := removeGeneration(path); err != nil {
-			return detached, err
+			return err
 		}
 		if _, err := os.Lstat(path); err == nil {
 			left++ // the directory remains because it has pins of other software
 		}
 	}
+
 	if left > 0 {
-		return detached, nil
+		return nil
 	}
 	if err := os.Remove(pins); err != nil {
-		return detached, fmt.Errorf("remove pin directory: %w", err)
+		return fmt.Errorf("remove pin directory: %w", err)
 	}
-	return detached, nil
+	return nil
 }
 
 // On reattaches the pinned programs without an agent. The second argument is the result of Off, or any list with
@@ -78,38 +88,39 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 	if err := checkCapabilities(); err != nil {
 		return nil, err
 	}
+
 	n, err := currentGeneration(pins)
 	if err != nil {
 		return nil, err
 	}
+
 	// If nothing is pinned (n is 0), use the directory gen-1 anyway, so that openProgram fails with a helpful hint.
 	dir := filepath.Join(pins, generationDirName(max(n, 1)))
 	loaded := programs{}
 	defer loaded.close()
 	program := func(pin string) (*ebpf.Program, error) {
-		if loaded[pin] == nil {
-			kind := ebpf.SchedCLS
-			if pin == xdpProgramPin {
-				kind = ebpf.XDP
-			}
-			prog, err := openProgram(filepath.Join(dir, pin), kind)
-			if err != nil {
-				return nil, err
-			}
-			loaded[pin] = prog
+		if prog := loaded[pin]; prog != nil {
+			return prog, nil
 		}
-		return loaded[pin], nil
+
+		kind := ebpf.SchedCLS
+		if pin == xdpProgramPin {
+			kind = ebpf.XDP
+		}
+		prog, err := openProgram(filepath.Join(dir, pin), kind)
+		loaded[pin] = prog
+		return prog, err
 	}
 	if _, err := program(xdpProgramPin); err != nil {
 		return nil, err // the XDP program is not pinned or cannot be opened
 	}
+
 	// Discard the attacher's log, because the caller can see the outcome in the returned attachments.
 	a := &attacher{pinDir: pins, log: slog.New(slog.DiscardHandler), program: program, notes: new(attachNotes)}
 	var now []Attachment
 	var errs []error
 	for _, w := range want {
-		w.Mode = cmp.Or(w.Mode, Auto)
-		at, err := a.attach(w.Interface, w.Mode)
+		at, err := a.attach(w.Interface, cmp.Or(w.Mode, Auto))
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -119,17 +130,21 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 	return now, errors.Join(errs...)
 }
 
+// openProgram opens a pinned program and checks its type.
 func openProgram(path string, want ebpf.ProgramType) (*ebpf.Program, error) {
 	prog, err := ebpf.LoadPinnedProgram(path, nil)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, withHint(fmt.Errorf("pinned BPF program %s not found", path), "start mxshield-agent to load and pin the program")
+		return nil, withHint(fmt.Errorf("pinned BPF program %s not found", path),
+			"start mxshield-agent to load and pin the program")
 	}
 	if err != nil {
 		return nil, explainEPERM(withHint(fmt.Errorf("open pinned program %s: %w", path, err), resetPinsHint))
 	}
+
 	if prog.Type() != want {
 		prog.Close()
-		return nil, withHint(fmt.Errorf("open pinned program %s: type is %s, want %s", path, prog.Type(), want), resetPinsHint)
+		err := fmt.Errorf("open pinned program %s: type is %s, want %s", path, prog.Type(), want)
+		return nil, withHint(err, resetPinsHint)
 	}
 	return prog, nil
 }

@@ -15,6 +15,7 @@ func Open(opts Options) (_ *Shield, err error) {
 	if err := opts.validate(); err != nil {
 		return nil, fmt.Errorf("invalid filter options: %w", err)
 	}
+
 	if err := check64BitKernel(); err != nil {
 		return nil, err
 	}
@@ -36,16 +37,21 @@ func Open(opts Options) (_ *Shield, err error) {
 			s.Close()
 		}
 	}()
-	if s.lockedPinDir, err = lockPins(opts.Pins, s.log); err != nil {
+
+	s.lockedPinDir, err = lockPins(opts.Pins, s.log)
+	if err != nil {
 		return nil, err
 	}
+
 	object, err := parseELF()
 	if err != nil {
 		return nil, err
 	}
-	if s.jiffies, err = openClock(object.Programs[shieldProgMxshieldClock]); err != nil {
+	s.jiffies, err = openClock(object.Programs[shieldProgMxshieldClock])
+	if err != nil {
 		return nil, explainEPERM(err)
 	}
+
 	s.builder = generationBuilder{opts: opts, log: s.log, jiffies: s.jiffies, elfSpec: object}
 	s.tables = newBlockTables(opts, s.jiffies)
 	s.interfaces = newInterfaceManager(opts, s.program)
@@ -68,11 +74,13 @@ func (s *Shield) openTables() error {
 	if err != nil {
 		return err
 	}
+
 	// Until the new generation is complete, the tables are those of the earlier process.
 	old := s.builder.newGeneration(0)
 	sizes := tableSizes{}
 	if n > 0 {
-		if old, err = s.builder.open(n); err != nil {
+		old, err = s.builder.open(n)
+		if err != nil {
 			return err
 		}
 		s.tables.gen = old
@@ -85,6 +93,7 @@ func (s *Shield) openTables() error {
 		sizes.v4 = min(initialCapacity, s.builder.opts.MaxExact)
 		sizes.v6 = sizes.v4
 	}
+
 	sizes.cidrIndex = s.tables.cidrIndexCapacity()
 	g, err := s.builder.create(old, sizes)
 	if err != nil {
@@ -92,13 +101,16 @@ func (s *Shield) openTables() error {
 	}
 	s.tables.gen = g
 	old.close(g.maps)
+
 	if err := s.tables.restoreClock(); err != nil {
 		return err
 	}
 	s.tables.fillCIDRIndex(g)
-	if s.admission, err = newAdmission(s.builder.opts, s.jiffies, g.maps); err != nil {
+	s.admission, err = newAdmission(s.builder.opts, s.jiffies, g.maps)
+	if err != nil {
 		return err
 	}
+
 	if err := s.builder.reloadPrograms(g, old.dir); err != nil {
 		return err
 	}
@@ -108,6 +120,8 @@ func (s *Shield) openTables() error {
 	if err := s.builder.switchHooks(g); err != nil {
 		return err
 	}
+
+	// No interface uses the programs of the earlier process any longer.
 	if err := s.takeOverCIDRDrops(); err != nil {
 		return err
 	}

@@ -44,12 +44,14 @@ func (o Options) withDefaults() Options {
 		o.Interfaces = []string{"auto"}
 	}
 	o.Attach = cmp.Or(o.Attach, Auto)
+
 	if o.MXPorts == nil {
 		o.MXPorts = []uint16{25}
 	}
 	if o.SubmissionPorts == nil {
 		o.SubmissionPorts = []uint16{465, 587}
 	}
+
 	o.MaxExact = cmp.Or(o.MaxExact, 1<<24)
 	o.MaxCIDRs = cmp.Or(o.MaxCIDRs, 1<<18)
 	o.HoldBudget = cmp.Or(o.HoldBudget, defaultHoldBudget)
@@ -65,6 +67,7 @@ func (o Options) validate() error {
 	if o.MaxExact < 0 || o.MaxCIDRs < 0 {
 		return errors.New("BPF map size must not be negative")
 	}
+
 	if _, err := portTable(o); err != nil {
 		return err
 	}
@@ -85,24 +88,33 @@ func (o *Options) usesAllowlist() bool { return o.checksNewConnections() || o.Fl
 
 // portTable returns the protected ports in the layout that the programs expect.
 func portTable(opts Options) (table [maxPorts]shieldPort, err error) {
-	if n := len(opts.MXPorts) + len(opts.SubmissionPorts) + len(opts.MailboxPorts); n > maxPorts {
+	n := len(opts.MXPorts) + len(opts.SubmissionPorts) + len(opts.MailboxPorts)
+	if n > maxPorts {
 		return table, fmt.Errorf("too many protected ports (%d); the limit is %d", n, maxPorts)
-	} else if n == 0 {
+	}
+	if n == 0 {
 		return table, withHint(errors.New("no protected ports are configured"), "set ports: {mx: [25]} in the config")
 	}
+
 	seen := map[uint16]bool{}
 	i := 0
 	for _, group := range []struct {
 		ports []uint16
 		scope uint8
-	}{{opts.MXPorts, ScopeMX}, {opts.SubmissionPorts, ScopeSubmission}, {opts.MailboxPorts, ScopeAll}} {
+	}{
+		{opts.MXPorts, ScopeMX},
+		{opts.SubmissionPorts, ScopeSubmission},
+		{opts.MailboxPorts, ScopeAll},
+	} {
 		for _, port := range group.ports {
 			if port == 0 {
 				return table, errors.New("port 0 cannot be protected")
 			}
 			if seen[port] {
-				return table, withHint(fmt.Errorf("port %d is listed twice", port), "list each port in only one group: mx, submission or mailbox")
+				return table, withHint(fmt.Errorf("port %d is listed twice", port),
+					"list each port in only one group: mx, submission or mailbox")
 			}
+
 			seen[port] = true
 			table[i] = shieldPort{Port: bits.ReverseBytes16(port), Scope: group.scope}
 			i++
@@ -118,18 +130,18 @@ func setPortConstants(spec *ebpf.CollectionSpec, opts Options, unfiltered ...net
 	if err != nil {
 		return err
 	}
+
 	// DeleteFunc moves the remaining ports to the front and zeroes the rest, which ends the list.
 	_ = slices.DeleteFunc(ports[:], func(p shieldPort) bool {
 		return slices.Contains(unfiltered, netip.AddrPortFrom(netip.Addr{}, bits.ReverseBytes16(p.Port)))
 	})
-	var bits uint64 // bitmask for a quick port check; see maybe_protected() in c/ports.h
+
+	var mask uint64 // bitmask for a quick port check; see maybe_protected() in c/ports.h
 	for _, p := range ports {
 		if p.Scope != 0 {
-			bits |= 1 << (p.Port >> 8 & 63)
+			mask |= 1 << (p.Port >> 8 & 63)
 		}
 	}
-	if err := errors.Join(spec.Variables[shieldVarPorts].Set(ports), spec.Variables[shieldVarPortBits].Set(bits)); err != nil {
-		return fmt.Errorf("set ports: %w", err)
-	}
-	return nil
+
+	return setVariables(spec, map[string]any{shieldVarPorts: ports, shieldVarPortBits: mask})
 }

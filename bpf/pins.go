@@ -21,6 +21,7 @@ const (
 	linkPinPrefix = "link-"
 
 	resetPinsHint = "run `mxshieldctl off --purge && mxshieldctl on`; blocks are restored from the state file"
+	pinsInUseHint = "stop the other mxshield-agent, or set `pins` in the config to a different directory"
 )
 
 // pinDir returns the canonical path of the pin directory. Clsact filters are found by a name that contains this path,
@@ -32,6 +33,7 @@ func pinDir(pins string) string {
 	return filepath.Clean(pins)
 }
 
+// pinName returns the name under which a map is pinned.
 func pinName(mapName string) string {
 	if mapName == cidrRegionsMap {
 		// Releases up to 0.3.0 take this name for a temporary pin of their own, and remove it with the generation.
@@ -55,13 +57,15 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 			dir.Close()
 		}
 	}()
-	if err := lockDir(dir); err != nil {
-		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, withHint(fmt.Errorf("pin directory %s is in use by another agent", pins),
-				"stop the other mxshield-agent, or set `pins` in the config to a different directory")
-		}
+
+	err = lockDir(dir)
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		return nil, withHint(fmt.Errorf("pin directory %s is in use by another agent", pins), pinsInUseHint)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("cannot lock %s: %w", pins, err)
 	}
+
 	names, err := dir.Readdirnames(-1)
 	if err != nil {
 		return nil, fmt.Errorf("read pin directory: %w", err)
@@ -97,8 +101,9 @@ func removeLeftoverPin(path string) error {
 
 // IsPin reports whether name is one that mxshield uses in the pin directory.
 func IsPin(name string) bool {
-	_, gen := parseGenerationDirName(name)
-	return gen || name == responderLinkPin || strings.HasPrefix(name, linkPinPrefix) || strings.HasPrefix(name, tempPinPrefix)
+	_, isGeneration := parseGenerationDirName(name)
+	hasOurPrefix := strings.HasPrefix(name, linkPinPrefix) || strings.HasPrefix(name, tempPinPrefix)
+	return isGeneration || hasOurPrefix || name == responderLinkPin
 }
 
 // pinMap pins a map at path. It pins a clone, because pinning the map itself would move any existing pin of that map.
@@ -108,6 +113,7 @@ func pinMap(m *ebpf.Map, path string) error {
 		return fmt.Errorf("pin map %s: %w", path, err)
 	}
 	defer clone.Close()
+
 	if err := clone.Pin(path); err != nil {
 		return fmt.Errorf("pin map %s: %w", path, err)
 	}
@@ -124,19 +130,21 @@ func replaceMapPin(m *ebpf.Map, path string) error {
 
 // replaceProgramPin pins a program, atomically replacing any existing pin at path.
 func replaceProgramPin(prog *ebpf.Program, path string) error {
-	dir, name := filepath.Split(path)
-	tmp := filepath.Join(dir, tempPinPrefix+name)
 	clone, err := prog.Clone()
 	if err != nil {
 		return fmt.Errorf("pin %s: %w", path, err)
 	}
 	defer clone.Close()
+
+	dir, name := filepath.Split(path)
+	tmp := filepath.Join(dir, tempPinPrefix+name)
 	if err := os.Remove(tmp); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("pin %s: %w", path, err)
 	}
 	if err := clone.Pin(tmp); err != nil {
 		return fmt.Errorf("pin %s: %w", path, err)
 	}
+
 	if err := os.Rename(tmp, path); err != nil {
 		os.Remove(tmp)
 		return fmt.Errorf("pin %s: %w", path, err)

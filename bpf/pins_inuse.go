@@ -36,8 +36,10 @@ func InUse(pins string) error {
 		return fmt.Errorf("cannot open pin directory: %w", err)
 	}
 	defer dir.Close() // also releases the lock
-	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
-		return withHint(fmt.Errorf("%s: %w", pins, ErrInUse), "stop the other mxshield-agent, or set `pins` in the config to a different directory")
+
+	err = unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		return withHint(fmt.Errorf("%s: %w", pins, ErrInUse), pinsInUseHint)
 	}
 	return nil
 }

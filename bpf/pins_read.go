@@ -43,12 +43,14 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 	if err := checkCapabilities(); err != nil {
 		return nil, err
 	}
+
 	defer func() {
 		if err != nil {
 			p.Close()
 			err = explainEPERM(err)
 		}
 	}()
+
 	object, err := parseELF()
 	if err != nil {
 		return nil, err
@@ -63,6 +65,7 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 			// Skip a partly removed directory. The map "state" is always unpinned first.
 			continue
 		}
+
 		t := &pinnedTables{generation: generation{maps: map[string]*ebpf.Map{}}, cidrs: map[netip.Prefix]struct{}{}}
 		p.generations = append(p.generations, t)
 		if err := t.open(dir, object); err != nil {
@@ -72,6 +75,7 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 	if len(p.generations) == 0 {
 		return nil, fmt.Errorf("cannot open the pinned BPF maps in %s: %w", p.pinDir, fs.ErrNotExist)
 	}
+
 	p.indexDrops, _ = readPinnedCIDRDrops(p.pinDir, object) // missing counts must not prevent an unblock
 	p.jiffies, err = openClock(object.Programs[shieldProgMxshieldClock])
 	return p, err
@@ -89,18 +93,24 @@ func (p *Pinned) Close() {
 }
 
 func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
-	for _, name := range []string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrV4, shieldMapCidrV6, stateMap} {
+	for _, name := range []string{
+		shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6,
+		shieldMapCidrV4, shieldMapCidrV6, stateMap,
+	} {
 		m, err := openMap(filepath.Join(dir, pinName(name)), name, object.Maps[name])
 		if err != nil {
 			return err
 		}
 		t.maps[name] = m
 	}
-	for bloom, table := range map[string]string{shieldMapBloomV4: shieldMapExactV4, shieldMapBloomV6: shieldMapExactV6} {
+
+	tableOf := map[string]string{shieldMapBloomV4: shieldMapExactV4, shieldMapBloomV6: shieldMapExactV6}
+	for bloom, table := range tableOf {
 		if t.maps[bloom].MaxEntries() != t.maps[table].MaxEntries() {
 			return withHint(fmt.Errorf("open pinned map %s: size does not match its hash table", bloom), resetPinsHint)
 		}
 	}
+
 	if err := t.mmapTables(); err != nil {
 		return err
 	}
@@ -121,6 +131,7 @@ func (t *pinnedTables) openRegions(dir string, object *ebpf.CollectionSpec) erro
 	if err != nil {
 		return err
 	}
+
 	t.maps[cidrRegionsMap] = m
 	regions, err := t.mmap(cidrRegionsMap)
 	if err == nil {
@@ -135,19 +146,25 @@ func (p *Pinned) Attachments() ([]Attachment, error) { return Attachments(p.pinD
 // Each calls f for each rule, including expired ones, until f returns false.
 func (p *Pinned) Each(f func(Rule) bool) error {
 	t := p.generations[len(p.generations)-1]
-	on := true
-	for _, x := range []*exactTable{t.v4, t.v6} {
-		x.forEach(func(line, slot int, key uint64, word uint32) {
-			on = on && f(p.toRule(t, x.prefixOf(key), word, uint64(atomic.LoadUint32(x.dropCounter(line, slot)))))
+	more := true
+	for _, table := range []*exactTable{t.v4, t.v6} {
+		table.forEach(func(line, slot int, key uint64, word uint32) {
+			if more {
+				drops := atomic.LoadUint32(table.dropCounter(line, slot))
+				more = f(p.toRule(t, table.prefixOf(key), word, uint64(drops)))
+			}
 		})
 	}
+
 	for prefix := range t.cidrs {
-		v, found, err := t.getCIDR(prefix)
+		value, found, err := t.getCIDR(prefix)
 		if err != nil {
 			return err
 		}
-		on = on && (!found || f(p.cidrRule(t, prefix, v)))
-		if !on {
+		if more && found {
+			more = f(p.cidrRule(t, prefix, value))
+		}
+		if !more {
 			return nil
 		}
 	}
@@ -173,16 +190,19 @@ func (p *Pinned) Lookup(prefix netip.Prefix) (r Rule, found bool, err error) {
 	if err := checkPrefix(prefix); err != nil {
 		return r, false, fmt.Errorf("look up entry: %w", err)
 	}
+
 	t := p.generations[len(p.generations)-1]
 	if isExactSize(prefix) {
-		x, key := t.exactTable(prefix)
-		if line, slot, ok := x.find(key); ok {
-			_, word := x.get(line, slot)
-			return p.toRule(t, prefix, word, uint64(atomic.LoadUint32(x.dropCounter(line, slot)))), true, nil
+		table, key := t.exactTable(prefix)
+		if line, slot, ok := table.find(key); ok {
+			_, word := table.get(line, slot)
+			drops := atomic.LoadUint32(table.dropCounter(line, slot))
+			return p.toRule(t, prefix, word, uint64(drops)), true, nil
 		}
 	}
-	v, found, err := t.getCIDR(prefix)
-	return p.cidrRule(t, prefix, v), found, err
+
+	value, found, err := t.getCIDR(prefix)
+	return p.cidrRule(t, prefix, value), found, err
 }
 
 // getCIDR reads the trie entry for exactly p. It checks t.cidrs first, because the trie would return a wider match.
@@ -191,6 +211,7 @@ func (t *pinnedTables) getCIDR(p netip.Prefix) (v shieldCidrValue, found bool, e
 	if !found {
 		return v, false, nil
 	}
+
 	m, key := t.cidrTable(p)
 	if err := m.Lookup(key, &v); err != nil {
 		return v, false, fmt.Errorf("read %s from BPF map: %w", p, err)
@@ -203,29 +224,33 @@ func (p *Pinned) End(prefix netip.Prefix) error {
 	if err := checkPrefix(prefix); err != nil {
 		return fmt.Errorf("expire entry: %w", err)
 	}
-	j, _, err := p.jiffies.read()
+
+	jiffies, _, err := p.jiffies.read()
 	if err != nil {
 		return err
 	}
 	for _, t := range p.generations {
-		now := uint32((j-bootJiffies(p.jiffies.hz))>>p.jiffies.shift + t.state.Skew) // current BPF clock; see c/clock.h
+		sinceBoot := jiffies - bootJiffies(p.jiffies.hz)
+		now := uint32(sinceBoot>>p.jiffies.shift + t.state.Skew) // current BPF clock; see c/clock.h
 		if isExactSize(prefix) {
-			x, key := t.exactTable(prefix)
-			x.expire(key, now)
+			table, key := t.exactTable(prefix)
+			table.expire(key, now)
 		}
+
 		// Only the agent can update the CIDR index, so make the trie decide. That also covers an entry that a killed
 		// agent has deleted only from the trie. A running agent may clear the mark, but then applies the queued
 		// command.
 		if t.regions != nil {
 			t.regions.addClass(prefix, searchTrie)
 		}
-		v, found, err := t.getCIDR(prefix)
+
+		value, found, err := t.getCIDR(prefix)
 		if err != nil {
 			return err
 		}
-		if found && v.Until>>timeShift > now {
-			v.Until = now<<timeShift | v.Until&(1<<timeShift-1)
-			if err := t.putCIDR(prefix, &v); err != nil {
+		if found && value.Until>>timeShift > now {
+			value.Until = withExpiry(value.Until, now)
+			if err := t.putCIDR(prefix, &value); err != nil {
 				return err
 			}
 		}
@@ -245,6 +270,7 @@ func (p *Pinned) Pass(prefix netip.Prefix, until time.Time) error {
 			return err
 		}
 	}
+
 	for _, t := range p.generations {
 		for wide := range t.cidrs {
 			if wide.Bits() < prefix.Bits() && wide.Contains(prefix.Addr()) {
@@ -262,7 +288,8 @@ func (p *Pinned) Pass(prefix netip.Prefix, until time.Time) error {
 func (t *pinnedTables) putCIDR(p netip.Prefix, v *shieldCidrValue) error {
 	m, key := t.cidrTable(p)
 	if err := m.Put(key, v); err != nil {
-		return withHint(fmt.Errorf("cannot update %s in the BPF map: %w", p, err), "run `mxshieldctl off` to stop dropping packets altogether")
+		return withHint(fmt.Errorf("cannot update %s in the BPF map: %w", p, err),
+			"run `mxshieldctl off` to stop dropping packets altogether")
 	}
 	t.cidrs[p] = struct{}{}
 	return nil
@@ -276,14 +303,18 @@ func (t *exactTable) expire(key uint64, now uint32) {
 	for _, line := range []int{at.firstLine, at.secondLine} {
 		for slot := range t.slotsPerLine() {
 			for {
-				k, word := t.get(line, slot)
-				if k != key || word == 0 || word>>timeShift <= now || t.compareAndSwap(line, slot, key, word, now<<timeShift|word&(1<<timeShift-1)) {
+				stored, word := t.get(line, slot)
+				isLive := stored == key && word != 0 && word>>timeShift > now
+				if !isLive || t.compareAndSwap(line, slot, key, word, withExpiry(word, now)) {
 					break
 				}
 			}
 		}
 	}
 }
+
+// withExpiry replaces the expiry in a packed expiry and scope.
+func withExpiry(word, expiry uint32) uint32 { return expiry<<timeShift | word&(1<<timeShift-1) }
 
 // compareAndSwap replaces the packed expiry and scope in a slot if they still have the given old value.
 func (t *exactTable) compareAndSwap(line, slot int, key uint64, was, word uint32) bool {

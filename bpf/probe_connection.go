@@ -24,15 +24,15 @@ func (s *Shield) AllowProbe(source netip.Addr, d time.Duration) error {
 }
 
 // ProbeUsed reports whether a source has opened the connection that [Shield.AllowProbe] permitted.
-func (s *Shield) ProbeUsed(source netip.Addr) (found bool, err error) {
+func (s *Shield) ProbeUsed(source netip.Addr) (used bool, err error) {
 	err = s.withResponder(func(g *generation, _ uint64) error {
-		var v shieldVisit
+		var visit shieldVisit
 		key := sourceKey(source)
-		if err := g.maps[shieldMapVisits].Lookup(&key, &v); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+		if err := g.maps[shieldMapVisits].Lookup(&key, &visit); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
 			return err
 		}
-		found = v.Chance != 0 && v.Port != 0
+		used = visit.Chance != 0 && visit.Port != 0
 		return nil
 	})
-	return found, err
+	return used, err
 }

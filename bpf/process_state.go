@@ -28,6 +28,7 @@ func NewProcessProbe() (*ProcessProbe, error) {
 	if offsets == nil {
 		return nil, errors.New("the kernel has no BTF for socket wait queues")
 	}
+
 	spec, err := loadProcess()
 	if err != nil {
 		return nil, err
@@ -35,6 +36,7 @@ func NewProcessProbe() (*ProcessProbe, error) {
 	if err := spec.Variables[processVarOffsets].Set(offsets); err != nil {
 		return nil, fmt.Errorf("set kernel offsets: %w", err)
 	}
+
 	var programs processPrograms
 	if err := spec.LoadAndAssign(&programs, nil); err != nil {
 		return nil, fmt.Errorf("cannot load BPF program: %w", err)
@@ -48,6 +50,7 @@ func (p *ProcessProbe) State(netnsID int, local, peer netip.AddrPort) ProcessSta
 	if p == nil {
 		return ProcessUnknown
 	}
+
 	tuple := append(peer.Addr().AsSlice(), local.Addr().AsSlice()...)
 	tuple = binary.BigEndian.AppendUint16(tuple, peer.Port())
 	tuple = binary.BigEndian.AppendUint16(tuple, local.Port())
@@ -56,6 +59,7 @@ func (p *ProcessProbe) State(netnsID int, local, peer netip.AddrPort) ProcessSta
 	binary.NativeEndian.PutUint64(request[16:], uint64(netnsID))
 	binary.NativeEndian.PutUint32(request[24:], uint32(len(tuple)))
 	copy(request[28:], tuple)
+
 	state, err := p.prog.Run(&ebpf.RunOptions{Data: request[:]})
 	if err != nil {
 		return ProcessUnknown

@@ -18,7 +18,8 @@ var ErrPermission = errors.New("permission denied")
 // CheckHost returns the reasons why this process could not load the programs and pin them to the directory pins. It
 // changes nothing.
 func CheckHost(pins string) []error {
-	return slices.DeleteFunc([]error{check64BitKernel(), checkCapabilities(), checkBPFFS(pins)}, func(err error) bool { return err == nil })
+	errs := []error{check64BitKernel(), checkCapabilities(), checkBPFFS(pins)}
+	return slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 }
 
 // checkCapabilities returns an error that names the capabilities this process lacks to load and attach programs.
@@ -29,6 +30,7 @@ func checkCapabilities() error {
 		return fmt.Errorf("read process capabilities: %w", err)
 	}
 	has := func(c int) bool { return data[c/32].Effective&(1<<(c%32)) != 0 }
+
 	var missing []string
 	// CAP_SYS_ADMIN implies CAP_BPF and CAP_PERFMON, but not CAP_NET_ADMIN.
 	for _, c := range []struct {
@@ -40,13 +42,15 @@ func checkCapabilities() error {
 		{"CAP_NET_ADMIN", unix.CAP_NET_ADMIN, false},
 		{"CAP_PERFMON", unix.CAP_PERFMON, true},
 	} {
-		if !has(c.bit) && !(c.sysAdmin && has(unix.CAP_SYS_ADMIN)) {
+		isImplied := c.sysAdmin && has(unix.CAP_SYS_ADMIN)
+		if !has(c.bit) && !isImplied {
 			missing = append(missing, c.name)
 		}
 	}
 	if missing == nil {
 		return nil
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		self = "PROGRAM"
@@ -72,8 +76,11 @@ func checkMachineIs64Bit(machine string) error {
 	if ok, err := regexp.MatchString(`^(i[3-6]86|armv[1-7].*|mips|mipsel)$`, machine); !ok {
 		return err
 	}
-	return withHint(fmt.Errorf("cannot load BPF programs: a 64-bit kernel is required, but this kernel is 32-bit (%s)", machine),
-		"install a 64-bit kernel; only dry_run: true and `mxshield-agent replay` work on this kernel, and neither drops packets")
+
+	const message = "cannot load BPF programs: a 64-bit kernel is required, but this kernel is 32-bit (%s)"
+	return withHint(fmt.Errorf(message, machine),
+		"install a 64-bit kernel; only dry_run: true and `mxshield-agent replay` work on this kernel, "+
+			"and neither drops packets")
 }
 
 // checkBPFFS returns an error unless dir, or its nearest existing ancestor, is on a bpf file system.
@@ -81,6 +88,7 @@ func checkBPFFS(dir string) error {
 	if !filepath.IsAbs(dir) {
 		return fmt.Errorf("pin directory %q is not an absolute path", dir)
 	}
+
 	at := dir
 	for {
 		var st unix.Statfs_t
@@ -92,6 +100,7 @@ func checkBPFFS(dir string) error {
 		if err != nil {
 			return fmt.Errorf("cannot use pin directory %s: %w", dir, &os.PathError{Op: "statfs", Path: at, Err: err})
 		}
+
 		// Statfs_t.Type is signed on 32-bit hosts, so it is converted for the comparison.
 		if uint32(st.Type) == unix.BPF_FS_MAGIC {
 			return nil
@@ -106,6 +115,7 @@ func explainEPERM(err error) error {
 	if !errors.Is(err, unix.EPERM) {
 		return err
 	}
-	return withHint(fmt.Errorf("%w (%w)", err, ErrPermission), "the process has the required capabilities; check whether a container, user namespace, kernel lockdown or security "+
-		"module prohibits BPF, and on kernels before 5.11 set LimitMEMLOCK=infinity in the systemd unit")
+	return withHint(fmt.Errorf("%w (%w)", err, ErrPermission),
+		"the process has the required capabilities; check whether a container, user namespace, kernel lockdown or "+
+			"security module prohibits BPF, and on kernels before 5.11 set LimitMEMLOCK=infinity in the systemd unit")
 }

@@ -36,26 +36,35 @@ const (
 	maxResponderLease   = time.Minute
 )
 
+// These are the bits of the variable "answers" in c/responder.h.
+const (
+	responderEnabled = 1 << iota
+	probesEnabled
+	trialsEnabled
+)
+
 var errResponderDisabled = errors.New("filter was opened without Options.Answers")
 
 // setResponderConstants writes the constants of c/responder.h and sizes its maps.
 func setResponderConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
 	spec.Maps[shieldMapKnocks].MaxEntries = uint32(os.Getpagesize()) // minimum size of a ring buffer
-	var on uint32
+
+	var enabled uint32
 	if o.Chances {
-		on |= 2 // PROBES_ENABLED in c/responder.h
+		enabled |= probesEnabled
 		spec.Maps[shieldMapVisits].MaxEntries = maxProbeSources
 	}
 	if o.Answers {
-		on |= 1 // RESPONDER_ENABLED in c/responder.h
+		enabled |= responderEnabled
 		spec.Maps[shieldMapVisits].MaxEntries = maxResponderSources
 	}
 	if o.Trials {
-		on |= 4 // TRIALS_ENABLED in c/responder.h
+		enabled |= trialsEnabled
 	}
+
 	return errors.Join(
 		setTrialConstants(spec, o, hz),
-		spec.Variables[shieldVarAnswers].Set(on),
+		spec.Variables[shieldVarAnswers].Set(enabled),
 		spec.Variables[shieldVarAnswerBudget].Set(tokenBucketParams(AnswersPerSecond, AnswersPerSecond, hz)),
 	)
 }
@@ -68,7 +77,8 @@ func CanAnswer() error {
 	return nil
 }
 
-const responderKernelHint = "use Linux 5.9 or later with BPF socket maps (CONFIG_BPF_STREAM_PARSER or CONFIG_NET_SOCK_MSG)"
+const responderKernelHint = "use Linux 5.9 or later with BPF socket maps " +
+	"(CONFIG_BPF_STREAM_PARSER or CONFIG_NET_SOCK_MSG)"
 
 // AnswerAt attaches the BPF program that redirects connections of blocked sources to the given listeners, in the
 // network namespace of the calling thread. Only connections that [Shield.Invite] has permitted are redirected. One
@@ -81,12 +91,14 @@ func (s *Shield) AnswerAt(v4, v6 *net.TCPListener) error {
 	if !s.builder.opts.Answers {
 		return errResponderDisabled
 	}
+
 	prog, sockets, err := s.loadResponder()
 	if err != nil {
 		return explainEPERM(err)
 	}
 	defer prog.Close()
 	defer sockets.Close()
+
 	for i, l := range []*net.TCPListener{v4, v6} {
 		if l == nil {
 			continue
@@ -108,17 +120,25 @@ func (s *Shield) loadResponder() (prog *ebpf.Program, sockets *ebpf.Map, err err
 	if err := setPortConstants(spec, s.builder.opts); err != nil {
 		return nil, nil, err
 	}
+
 	var visits *ebpf.Map
-	if err := s.withTables(func(t *blockTables) (err error) { visits, err = t.gen.maps[shieldMapVisits].Clone(); return err }); err != nil {
+	err = s.withTables(func(t *blockTables) (err error) {
+		visits, err = t.gen.maps[shieldMapVisits].Clone()
+		return err
+	})
+	if err != nil {
 		return nil, nil, err
 	}
 	defer visits.Close()
 	spec.Maps[answerMapVisits].MaxEntries = visits.MaxEntries()
+
 	// The C headers declare the maps of all programs. This program needs only two of them, and its constants.
 	maps.DeleteFunc(spec.Maps, func(name string, _ *ebpf.MapSpec) bool {
 		return name != answerMapVisits && name != answerMapSockets && name != ".rodata"
 	})
-	coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: map[string]*ebpf.Map{answerMapVisits: visits}})
+
+	opts := ebpf.CollectionOptions{MapReplacements: map[string]*ebpf.Map{answerMapVisits: visits}}
+	coll, err := ebpf.NewCollectionWithOptions(spec, opts)
 	if err != nil {
 		return nil, nil, withHint(fmt.Errorf("cannot load the BPF program for reject messages: %w", err),
 			responderKernelHint)
@@ -142,16 +162,19 @@ func (s *Shield) attachResponder(prog *ebpf.Program) error {
 	if err := detachResponder(s.builder.opts.Pins); err != nil {
 		return err
 	}
+
 	ns, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
 		return fmt.Errorf("open network namespace: %w", err)
 	}
 	defer ns.Close()
+
 	l, err := link.AttachNetNs(int(ns.Fd()), prog)
 	if err != nil {
 		return explainEPERM(fmt.Errorf("cannot attach the BPF program for reject messages: %w", err))
 	}
 	defer l.Close()
+
 	if err := l.Pin(filepath.Join(s.builder.opts.Pins, responderLinkPin)); err != nil {
 		return fmt.Errorf("cannot pin the BPF program for reject messages: %w", err)
 	}
@@ -194,6 +217,7 @@ func (s *Shield) BlockedSYNs(ctx context.Context, f func(peer netip.AddrPort)) e
 	if err != nil {
 		return err
 	}
+
 	return r.forEach(ctx, "blocked SYN events", blockedSYNEventSize, func(b []byte) error {
 		f(netip.AddrPortFrom(decodeAddr(b, b[16] != 0), binary.BigEndian.Uint16(b[20:])))
 		return nil
@@ -224,27 +248,28 @@ func (s *Shield) Ignore(source netip.Addr, quiet time.Duration) error {
 func (s *Shield) HasRedirected() (found bool, err error) {
 	err = s.withResponder(func(g *generation, _ uint64) error {
 		var key shieldSource
-		var v shieldVisit
+		var visit shieldVisit
 		all := g.maps[shieldMapVisits].Iterate()
-		for !found && all.Next(&key, &v) {
-			found = v.Steered != 0
+		for !found && all.Next(&key, &visit) {
+			found = visit.Steered != 0
 		}
 		return all.Err()
 	})
 	return found, err
 }
 
-func (s *Shield) putRedirectEntry(peer netip.AddrPort, steered bool, d, quiet time.Duration) error {
+// putRedirectEntry permits the connection from peer for d, and suppresses the reports of its source for quiet.
+func (s *Shield) putRedirectEntry(peer netip.AddrPort, isRedirected bool, d, quiet time.Duration) error {
 	return s.withResponder(func(g *generation, now uint64) error {
 		key := sourceKey(peer.Addr())
-		v := shieldVisit{Port: bits.ReverseBytes16(peer.Port()), Quiet: now + s.toJiffies(quiet)}
-		if steered {
-			v.Steered = v.Port
+		visit := shieldVisit{Port: bits.ReverseBytes16(peer.Port()), Quiet: now + s.toJiffies(quiet)}
+		if isRedirected {
+			visit.Steered = visit.Port
 		}
 		if d > 0 {
-			v.Until = now + s.toJiffies(d)
+			visit.Until = now + s.toJiffies(d)
 		}
-		return g.maps[shieldMapVisits].Put(&key, &v)
+		return g.maps[shieldMapVisits].Put(&key, &visit)
 	})
 }
 
@@ -261,6 +286,7 @@ func (s *Shield) withResponder(f func(g *generation, now uint64) error) error {
 	return s.withJiffies(f)
 }
 
+// withJiffies calls f with s.mu held, and passes the current BPF maps and the time in jiffies.
 func (s *Shield) withJiffies(f func(g *generation, now uint64) error) error {
 	return s.withTables(func(t *blockTables) error {
 		now, err := s.admission.nowJiffies()

@@ -43,10 +43,13 @@ func (r *ringReader) pollSamples(ctx context.Context, f func(Sample)) error {
 		if err != nil || ctx.Err() != nil {
 			return err
 		}
+
+		// Wake at a multiple of the interval, together with other periodic jobs.
+		wait := next - time.Duration(time.Now().UnixNano())%next
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(next - time.Duration(time.Now().UnixNano())%next): // shares the wake-ups of other periodic jobs
+		case <-time.After(wait):
 		}
 	}
 }
@@ -58,6 +61,7 @@ func (r *ringReader) readSamples(ctx context.Context, f func(Sample)) error {
 		return fmt.Errorf("read samples: %w", err)
 	}
 	wall := time.Now()
+
 	r.SetDeadline(wall)
 	for {
 		b, err := r.next()
@@ -69,6 +73,7 @@ func (r *ringReader) readSamples(ctx context.Context, f func(Sample)) error {
 		case len(b) < sampleSize:
 			return fmt.Errorf("read samples: got %d bytes, want %d", len(b), sampleSize)
 		}
+
 		f(Sample{
 			Time:      wall.Add(time.Duration(int64(binary.NativeEndian.Uint64(b)) - mono.Nano())),
 			Source:    decodeAddr(b[8:], b[34] != 0),

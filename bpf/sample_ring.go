@@ -24,11 +24,13 @@ func openRing(ctx context.Context, m *ebpf.Map, name string) (*ringReader, error
 	if err != nil {
 		return nil, fmt.Errorf("open ring buffer %s: %w", name, err)
 	}
+
 	rd, err := ringbuf.NewReader(clone)
 	if err != nil {
 		clone.Close()
 		return nil, fmt.Errorf("open ring buffer %s: %w", name, err)
 	}
+
 	return &ringReader{
 		Reader:            rd,
 		ringMap:           clone,
@@ -57,6 +59,7 @@ func (r *ringReader) forEach(ctx context.Context, what string, size int, f func(
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		if err == nil && len(b) < size {
 			err = fmt.Errorf("got %d bytes, want %d", len(b), size)
 		}

@@ -47,10 +47,12 @@ func (s *Shield) Close() {
 	defer s.attachMu.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closed {
 		return
 	}
 	s.closed = true
+
 	if s.admission != nil {
 		s.admission.close()
 	}
@@ -89,7 +91,11 @@ func (s *Shield) Set(p netip.Prefix, scope uint8, until time.Time) error {
 // memory for many entries is prefetched together. The first argument is the approximate number of entries, or 0 if it
 // is unknown. For each entry that cannot be set, SetMany calls the error callback and continues. The iterator and the
 // callback may call other methods of s, which then take effect between entries.
-func (s *Shield) SetMany(expected int, entries func(yield func(p netip.Prefix, scope uint8, until time.Time) bool), failed func(p netip.Prefix, err error)) {
+func (s *Shield) SetMany(
+	expected int,
+	entries func(yield func(p netip.Prefix, scope uint8, until time.Time) bool),
+	failed func(p netip.Prefix, err error),
+) {
 	b := bulkWriter{shield: s, remaining: expected, onError: failed, pending: make([]bulkEntry, 0, bulkChunkSize)}
 	entries(func(p netip.Prefix, scope uint8, until time.Time) bool {
 		b.pending = append(b.pending, bulkEntry{p, scope, until})
@@ -98,6 +104,7 @@ func (s *Shield) SetMany(expected int, entries func(yield func(p netip.Prefix, s
 		}
 		return true
 	})
+
 	b.flush()
 	s.resizeCIDRIndex(false)
 }
@@ -119,15 +126,16 @@ func (s *Shield) Lookup(p netip.Prefix) (r Rule, found bool, err error) {
 	if err := checkPrefix(p); err != nil {
 		return Rule{}, false, fmt.Errorf("look up entry: %w", err)
 	}
+
 	err = s.withTables(func(t *blockTables) error {
-		var e entry
-		var err error
-		if e, found, err = t.get(p); found && err == nil {
+		e, ok, err := t.get(p)
+		if ok && err == nil {
 			r = t.toRule(p, e, t.clockOffset)
+			found = true
 		}
 		return err
 	})
-	return r, found && err == nil, err
+	return r, found, err
 }
 
 // Each calls f for each entry, including expired ones, in no particular order, until f returns false. f may call other
@@ -136,14 +144,21 @@ func (s *Shield) Lookup(p netip.Prefix) (r Rule, found bool, err error) {
 // IPv4 /32 and IPv6 /64 entries come from a consistent snapshot. Concurrent changes to other prefixes may or may not be
 // visible. A /64 may be reported twice if a longer prefix inside it is added or removed concurrently.
 func (s *Shield) Each(f func(Rule) bool) error {
-	var c tableSnapshot
-	if err := s.withTables(func(t *blockTables) error { c = t.snapshot(); return nil }); err != nil {
+	var snapshot tableSnapshot
+	err := s.withTables(func(t *blockTables) error {
+		snapshot = t.snapshot()
+		return nil
+	})
+	if err != nil {
 		return err
 	}
-	if !c.forEachExact(func(p netip.Prefix, e entry) bool { return f(s.tables.toRule(p, e, c.clockOffset)) }) {
+
+	report := func(p netip.Prefix, e entry) bool { return f(s.tables.toRule(p, e, snapshot.clockOffset)) }
+	if !snapshot.forEachExact(report) {
 		return nil
 	}
-	for _, p := range c.cidrs {
+
+	for _, p := range snapshot.cidrs {
 		var e entry
 		found := false
 		err := s.withTables(func(t *blockTables) (err error) {
@@ -158,7 +173,8 @@ func (s *Shield) Each(f func(Rule) bool) error {
 		if err != nil {
 			return fmt.Errorf("read BPF maps: %w", err)
 		}
-		if found && !f(s.tables.toRule(p, e, c.clockOffset)) {
+
+		if found && !report(p, e) {
 			return nil
 		}
 	}
@@ -192,6 +208,7 @@ func (s *Shield) ClockStepped() bool {
 	if err != nil {
 		return false
 	}
+
 	stepped := false
 	_ = s.withTables(func(t *blockTables) error {
 		stepped = t.updateClockOffset(clock)
@@ -227,14 +244,16 @@ func (s *Shield) SetUnfilteredPorts(ports []uint16) error {
 func replacePorts[T comparable](s *Shield, list *[]T, ports []T) error {
 	var was []T
 	changed := false
-	err := s.rebuildTable(true, func(x *exactTable) int {
+	err := s.rebuildTable(true, func(table *exactTable) int {
 		was = *list
 		if slices.Equal(was, ports) {
 			return 0
 		}
-		*list, changed = slices.Clone(ports), true
-		return x.capacity()
+		*list = slices.Clone(ports)
+		changed = true
+		return table.capacity()
 	})
+
 	if err != nil && changed {
 		s.attachMu.Lock()
 		defer s.attachMu.Unlock()
