@@ -1,12 +1,11 @@
 package bpf
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"runtime"
-	"slices"
 	"testing"
 	"time"
 
@@ -39,7 +38,11 @@ func BenchmarkHold(b *testing.B) {
 
 type holdCell struct{ hold, source string }
 
-var holdCells = []holdCell{{"off", "known"}, {"on", "known"}, {"off", "new"}, {"on", "new"}, {"off", "held"}, {"on", "held"}}
+var holdCells = []holdCell{
+	{"off", "known"}, {"on", "known"},
+	{"off", "new"}, {"on", "new"},
+	{"off", "held"}, {"on", "held"},
+}
 
 // generator returns the baseline cell that measures only the cost of generating c's sources.
 func (c holdCell) generator() holdCell {
@@ -54,43 +57,32 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 		blocked         = 1_000_000
 		rounds, packets = 31, 30_000
 	)
+
 	cells := append([]holdCell{{"none", "known"}, {"none", "new"}}, holdCells...)
 	progs := map[holdCell]*ebpf.Program{}
 	shields := map[holdCell]*Shield{}
 	var ring *ringbuf.Reader
 	for _, c := range cells {
-		o := Options{
+		opts := Options{
 			MaxExact:   blocked,
 			Log:        slog.New(slog.DiscardHandler),
 			Hold:       c.hold == "on",
 			HoldBudget: maxSYNRate,
 		}
 		if c.source == "new" {
-			o.HoldBudget = 1
+			opts.HoldBudget = 1
 		}
-		s := openTestShield(b, o)
+
+		s := openTestShield(b, opts)
 		shields[c] = s
 		// Block a range of sources that is disjoint from the known ones.
 		blockSources(b, s, blocked, func(i uint32) netip.Prefix { return sourcePrefix(i + 1<<31) })
+
 		spec, err := loadBench()
 		must(b, err)
-		for name := range spec.Programs {
-			if name != "mxshield_bench" {
-				delete(spec.Programs, name)
-			}
-		}
-		flag := map[bool]uint32{true: 1}
-		must(b, errors.Join(
-			spec.Variables["clock"].Set(s.jiffies.constants()), setPortConstants(spec, s.builder.opts), setAdmissionConstants(spec, s.builder.opts, s.jiffies.hz),
-			spec.Variables["bench_what"].Set(map[bool]uint32{false: 2}[c.hold == "none"]), // selects BENCH_TABLE or BENCH_DROP
-			spec.Variables["bench_miss"].Set(flag[c.source != "known"]),
-			spec.Variables["bench_size"].Set(uint32(KnownSources)),
-		))
-		replace := map[string]*ebpf.Map{}
-		for name, m := range s.tables.gen.maps {
-			spec.Maps[name].MaxEntries = m.MaxEntries()
-			replace[name] = m
-		}
+		must(b, setAdmissionConstants(spec, s.builder.opts, s.jiffies.hz))
+		replace := maps.Clone(s.tables.gen.maps)
+
 		if c == (holdCell{"on", "held"}) { // enlarge the ring buffer to hold a whole round
 			spec.Maps[shieldMapFirsts].MaxEntries = 1 << 21
 			m, err := ebpf.NewMap(spec.Maps[shieldMapFirsts])
@@ -101,6 +93,7 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 			must(b, err)
 			b.Cleanup(func() { ring.Close() })
 		}
+
 		if c == (holdCell{"on", "known"}) {
 			var known []netip.Addr
 			for i := range uint32(KnownSources) {
@@ -108,11 +101,14 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 			}
 			must(b, s.MarkSeen(known))
 		}
-		coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: replace})
-		must(b, err)
-		b.Cleanup(coll.Close)
-		progs[c] = coll.Programs["mxshield_bench"]
+
+		progs[c] = loadBenchProgram(b, spec, "mxshield_bench", s, replace, map[string]uint32{
+			"bench_what": 2 * oneIf(c.hold != "none"), // BENCH_TABLE or BENCH_DROP
+			"bench_miss": oneIf(c.source != "known"),
+			"bench_size": KnownSources,
+		})
 	}
+
 	// drain discards the events in the ring buffer.
 	drain := func() {
 		var rec ringbuf.Record
@@ -123,20 +119,21 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 			}
 		}
 	}
+
 	run := func(c holdCell, n int) float64 {
 		if c.hold == "on" {
 			drain()
 			must(b, shields[c].HoldAlive(time.Now().Add(10*time.Second), time.Time{}))
 		}
-		before, err := shields[c].Counters()
-		must(b, err)
+
+		before := mustCounters(b, shields[c])
 		data := synPacket("192.0.2.1")
 		start := threadTime(b)
-		_, err = progs[c].Run(&ebpf.RunOptions{Data: data, Repeat: uint32(n)})
+		_, err := progs[c].Run(&ebpf.RunOptions{Data: data, Repeat: uint32(n)})
 		took := threadTime(b) - start
 		must(b, err)
-		after, err := shields[c].Counters()
-		must(b, err)
+		after := mustCounters(b, shields[c])
+
 		// Check that the cell measures the intended path. A few packets per thousand differ: those within the initial
 		// budget, and sources that are blocked or generated twice.
 		if c.hold != "none" {
@@ -145,11 +142,12 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 				want = DropHeld
 			}
 			if got := after[want] - before[want]; float64(got) < 0.98*float64(n) {
-				b.Fatalf("%v: %d of %d are %s", c, got, n, want)
+				b.Fatalf("%v: %d of %d packets are counted as %s, want at least 98%%", c, got, n, want)
 			}
 		}
 		return float64(took.Nanoseconds()) / float64(n)
 	}
+
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	samples := map[holdCell][]float64{}
@@ -159,9 +157,10 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 			samples[c] = append(samples[c], run(c, packets))
 		}
 	}
+
 	medians := map[holdCell]float64{}
 	for c, all := range samples {
-		medians[c] = median(slices.Clone(all))
+		medians[c] = median(all)
 	}
 	return medians
 }

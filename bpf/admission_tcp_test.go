@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"runtime"
@@ -19,63 +20,58 @@ import (
 // tcpTestbed is a veth pair with an echo server in place of the MTA at one end, and several client addresses at the
 // other.
 type tcpTestbed struct {
-	*testLink
+	*linkPair
 	shield *Shield
 }
 
 const clientIP, clientIP2, otherIP = "198.18.7.1", "198.18.7.2", "198.18.7.3"
 
-func newTCPTestbed(t *testing.T, o Options) *tcpTestbed {
+func newTCPTestbed(t *testing.T, opts Options) *tcpTestbed {
 	t.Helper()
-	w := newVethPair(t)
+	pair := newVethPair(t)
+
 	// Discard replies to spoofed sources, which would otherwise wait for ARP responses that never come.
-	_, forged, err := net.ParseCIDR("198.19.0.0/16")
+	_, spoofed, err := net.ParseCIDR("198.19.0.0/16")
 	must(t, err)
-	must(t, netlink.RouteAdd(&netlink.Route{Dst: forged, Type: unix.RTN_BLACKHOLE}))
-	must(t, netns.Set(w.attacker))
+	must(t, netlink.RouteAdd(&netlink.Route{Dst: spoofed, Type: unix.RTN_BLACKHOLE}))
+
+	must(t, netns.Set(pair.attacker))
 	peer := mustLinkByName(t, peerDev)
 	for _, a := range []string{attackerIP, clientIP, clientIP2, otherIP} {
 		addr, err := netlink.ParseAddr(a + "/16")
 		must(t, err)
 		must(t, netlink.AddrAdd(peer, addr))
 	}
-	must(t, netns.Set(w.host))
+	must(t, netns.Set(pair.host))
+
 	// The test's thread is in the mail host's namespace, so the socket is too.
-	l, err := net.Listen("tcp", "198.18.255.1:25")
+	listener, err := net.Listen("tcp", "198.18.255.1:25")
 	must(t, err)
-	t.Cleanup(func() { l.Close() })
+	t.Cleanup(func() { listener.Close() })
 	go func() {
 		for {
-			c, err := l.Accept()
+			conn, err := listener.Accept()
 			if err != nil {
 				return
 			}
 			go func() {
-				defer c.Close()
-				b := make([]byte, 64)
-				for {
-					n, err := c.Read(b)
-					if err != nil {
-						return
-					}
-					if _, err := c.Write(b[:n]); err != nil {
-						return
-					}
-				}
+				defer conn.Close()
+				_, _ = io.Copy(conn, struct{ io.Reader }{conn}) // hides WriteTo, so that no splice is used
 			}()
 		}
 	}()
-	o.Interfaces = []string{hostDev}
-	st := &tcpTestbed{w, openTestShield(t, o)}
-	must(t, st.shield.Attach())
-	return st
+
+	opts.Interfaces = []string{hostDev}
+	bed := &tcpTestbed{pair, openTestShield(t, opts)}
+	must(t, bed.shield.Attach())
+	return bed
 }
 
 // dial connects to the server from the given address in the client namespace.
-func (st *tcpTestbed) dial(t *testing.T, from string, timeout time.Duration) (*net.TCPConn, error) {
+func (bed *tcpTestbed) dial(t *testing.T, from string, timeout time.Duration) (*net.TCPConn, error) {
 	t.Helper()
-	must(t, netns.Set(st.attacker))
-	defer func() { must(t, netns.Set(st.host)) }()
+	must(t, netns.Set(bed.attacker))
+	defer func() { must(t, netns.Set(bed.host)) }()
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: timeout, KeepAlive: -1}
 	c, err := d.DialContext(t.Context(), "tcp4", "198.18.255.1:25")
 	if err != nil {
@@ -86,20 +82,22 @@ func (st *tcpTestbed) dial(t *testing.T, from string, timeout time.Duration) (*n
 }
 
 // connectRetransmits connects to the server and returns the number of SYN retransmissions.
-func (st *tcpTestbed) connectRetransmits(t *testing.T, from string) (again uint32) {
+func (bed *tcpTestbed) connectRetransmits(t *testing.T, from string) uint32 {
 	t.Helper()
-	c, err := st.dial(t, from, 30*time.Second)
+	c, err := bed.dial(t, from, 30*time.Second)
 	must(t, err)
+
 	raw, err := c.SyscallConn()
 	must(t, err)
-	must(t, errors.Join(raw.Control(func(fd uintptr) {
-		var info *unix.TCPInfo
-		if info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-			again = info.Total_retrans
-		}
-	}), err))
+
+	var info *unix.TCPInfo
+	must(t, raw.Control(func(fd uintptr) {
+		info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+	}))
+	must(t, err)
+
 	must(t, checkEcho(c))
-	return again
+	return info.Total_retrans
 }
 
 func checkEcho(c net.Conn) error {
@@ -115,10 +113,10 @@ func checkEcho(c net.Conn) error {
 }
 
 // flood sends n SYNs as fast as possible, from the sources that f returns.
-func (st *tcpTestbed) flood(t *testing.T, n int, f func(i int) string) {
+func (bed *tcpTestbed) flood(t *testing.T, n int, f func(i int) string) {
 	t.Helper()
 	for i := range n {
-		must(t, st.send(f(i), uint32(2*i)))
+		must(t, bed.send(f(i), uint32(2*i)))
 	}
 }
 
@@ -130,35 +128,38 @@ type pacedSender struct {
 	initialCount uint64 // packet count before the first SYN was sent
 }
 
-func (st *tcpTestbed) newPacedSender(t *testing.T) *pacedSender {
+func (bed *tcpTestbed) newPacedSender(t *testing.T) *pacedSender {
 	t.Helper()
-	n, err := st.shield.Counters()
-	must(t, err)
-	return &pacedSender{testbed: st, initialCount: totalPackets(n)}
+	return &pacedSender{testbed: bed, initialCount: mustCounters(t, bed.shield).Packets()}
 }
 
-func totalPackets(c Counters) (sum uint64) {
-	for _, n := range c {
-		sum += n
-	}
-	return sum
-}
-
-func (c *pacedSender) send(src string) error {
-	const ahead = 64
-	c.sent++
-	if c.sent%ahead == 0 {
-		for deadline := time.Now().Add(30 * time.Second); ; runtime.Gosched() {
-			n, err := c.testbed.shield.Counters()
-			if err != nil || totalPackets(n)-c.initialCount+ahead >= c.sent {
-				return errors.Join(err, c.testbed.send(src, uint32(2*c.sent)))
-			}
-			if time.Now().After(deadline) {
-				return fmt.Errorf("%d sent, %d came", c.sent, totalPackets(n)-c.initialCount)
-			}
+func (p *pacedSender) send(src string) error {
+	p.sent++
+	if p.sent%maxPacketsInFlight == 0 {
+		if err := p.awaitReceiver(); err != nil {
+			return err
 		}
 	}
-	return c.testbed.send(src, uint32(2*c.sent))
+	return p.testbed.send(src, uint32(2*p.sent))
+}
+
+const maxPacketsInFlight = 64
+
+func (p *pacedSender) awaitReceiver() error {
+	for deadline := time.Now().Add(30 * time.Second); ; runtime.Gosched() {
+		counters, err := p.testbed.shield.Counters()
+		if err != nil {
+			return err
+		}
+
+		received := counters.Packets() - p.initialCount
+		if received+maxPacketsInFlight >= p.sent {
+			return nil
+		}
+		if time.Now().After(deadline) {
+			return fmt.Errorf("only %d of %d packets arrived", received, p.sent)
+		}
+	}
 }
 
 func spoofedAddr(i int) string {
@@ -167,124 +168,124 @@ func spoofedAddr(i int) string {
 
 // A flooding source is rate limited, but its open session continues and other sources connect without delay.
 func TestSourceRateLimitWithRealTCP(t *testing.T) {
-	st := newTCPTestbed(t, Options{SYNPerSource: 2})
-	st.shield.admission.freeze(1 << 40) // stops token refills, so that a slow machine cannot affect the result
-	open, err := st.dial(t, attackerIP, 10*time.Second)
+	bed := newTCPTestbed(t, Options{SYNPerSource: 2})
+	bed.shield.admission.freeze(1 << 40) // stops token refills, so that a slow machine cannot affect the result
+	open, err := bed.dial(t, attackerIP, 10*time.Second)
 	must(t, err)
-	st.flood(t, 5000, func(int) string { return attackerIP })
-	var ne net.Error
-	if _, err := st.dial(t, attackerIP, 150*time.Millisecond); !errors.As(err, &ne) || !ne.Timeout() {
+
+	bed.flood(t, 5000, func(int) string { return attackerIP })
+	var netErr net.Error
+	if _, err := bed.dial(t, attackerIP, 150*time.Millisecond); !errors.As(err, &netErr) || !netErr.Timeout() {
 		t.Errorf("dial from the flooding source: %v, want a timeout", err)
 	}
 	must(t, checkEcho(open))
+
 	for range 5 { // stays within the burst size of ten
-		st.connectRetransmits(t, clientIP)
+		bed.connectRetransmits(t, clientIP)
 	}
-	n, err := st.shield.Counters()
-	must(t, err)
+
 	// Expect 5001 SYNs plus those of the last dial, minus a burst of ten and any packets lost on the link.
-	if limited := n[DropLimitedSource]; limited < 1000 || limited > 4999 {
+	if limited := mustCounters(t, bed.shield)[DropLimitedSource]; limited < 1000 || limited > 4999 {
 		t.Errorf("%d SYNs were rate limited, want 1000 to 4999", limited)
 	}
+
 	// An allowlisted source is not rate limited.
-	must(t, st.shield.SetAllowed(prefixes(attackerIP+"/32")))
-	st.connectRetransmits(t, attackerIP)
+	must(t, bed.shield.SetAllowed(prefixes(attackerIP+"/32")))
+	bed.connectRetransmits(t, attackerIP)
 }
 
 // A flood from spoofed sources exhausts the total limit without affecting open sessions or allowlisted sources.
 func TestTotalRateLimitWithRealTCP(t *testing.T) {
-	st := newTCPTestbed(t, Options{SYNTotal: 20})
-	must(t, st.shield.SetAllowed(prefixes(clientIP+"/32")))
-	open, err := st.dial(t, otherIP, 10*time.Second)
+	bed := newTCPTestbed(t, Options{SYNTotal: 20})
+	must(t, bed.shield.SetAllowed(prefixes(clientIP+"/32")))
+	open, err := bed.dial(t, otherIP, 10*time.Second)
 	must(t, err)
-	stop := make(chan struct{})
-	done := make(chan error, 1)
-	c := st.newPacedSender(t)
-	go func() {
-		for i := 0; ; i++ {
-			select {
-			case <-stop:
-				done <- nil
-				return
-			default:
-			}
-			if err := c.send(spoofedAddr(i)); err != nil || i == 5_000_000 {
-				done <- errors.Join(err, fmt.Errorf("%d sent", i))
-				return
-			}
+
+	sender := bed.newPacedSender(t)
+	stop := repeatInBackground(func() error {
+		if sender.sent > 5_000_000 {
+			return errors.New("the test has not ended after five million packets")
 		}
-	}()
-	eventually(t, "the total limit is exhausted", func() bool {
-		n, err := st.shield.Counters()
-		must(t, err)
-		return n[DropLimitedTotal] > 1000
+		return sender.send(spoofedAddr(int(sender.sent)))
 	})
+
+	eventually(t, "the total limit is exhausted", func() bool {
+		return mustCounters(t, bed.shield)[DropLimitedTotal] > 1000
+	})
+
 	for range 20 {
 		must(t, checkEcho(open))
-		if n := st.connectRetransmits(t, clientIP); n > 0 {
-			t.Errorf("an allowlisted source needed %d retransmissions", n)
+		if n := bed.connectRetransmits(t, clientIP); n > 0 {
+			t.Errorf("an allowlisted source needed %d retransmissions, want none", n)
 		}
 	}
-	close(stop)
-	must(t, <-done)
+	must(t, stop())
 }
 
 // The first connection of a source needs a second SYN, and later ones do not. Without an agent, no SYN is held.
 func TestFirstSYNDelayWithRealTCP(t *testing.T) {
-	st := newTCPTestbed(t, Options{Hold: true})
+	bed := newTCPTestbed(t, Options{Hold: true})
 	ctx, cancel := context.WithCancel(t.Context())
 	var reported atomic.Int32
 	done := make(chan error, 1)
 	go func() {
-		done <- st.shield.FirstSeen(ctx, func(f HeldSYN) {
+		done <- bed.shield.FirstSeen(ctx, func(f HeldSYN) {
 			if f.Source.String() == clientIP {
 				reported.Add(1)
 			}
 		})
 	}()
-	must(t, st.shield.HoldAlive(time.Now().Add(10*time.Second), time.Now().Add(10*time.Second)))
+
+	must(t, bed.shield.HoldAlive(time.Now().Add(10*time.Second), time.Now().Add(10*time.Second)))
 	// Two retransmissions are possible if a busy machine processes the first SYN a tenth of a second late.
-	if n := st.connectRetransmits(t, clientIP); n < 1 || n > 2 {
+	if n := bed.connectRetransmits(t, clientIP); n < 1 || n > 2 {
 		t.Errorf("a new source needed %d retransmissions, want 1 or 2", n)
 	}
 	eventually(t, "the held SYN is reported", func() bool { return reported.Load() == 1 })
-	if n := st.connectRetransmits(t, clientIP); n != 0 {
-		t.Errorf("the second connection needed %d retransmissions", n)
+
+	if n := bed.connectRetransmits(t, clientIP); n != 0 {
+		t.Errorf("the second connection needed %d retransmissions, want none", n)
 	}
+
 	// Simulate a crashed agent by ending its heartbeat. The next new source must not be delayed.
-	must(t, st.shield.HoldAlive(time.Time{}, time.Time{}))
-	if n := st.connectRetransmits(t, clientIP2); n != 0 {
-		t.Errorf("without the agent, a connection needed %d retransmissions", n)
+	must(t, bed.shield.HoldAlive(time.Time{}, time.Time{}))
+	if n := bed.connectRetransmits(t, clientIP2); n != 0 {
+		t.Errorf("without the agent, a connection needed %d retransmissions, want none", n)
 	}
 	cancel()
 	must(t, <-done)
 
 	// During a spoofed flood, legitimate clients connect and are delayed at most once.
 	const flood = 30_000
-	must(t, st.shield.HoldAlive(time.Now().Add(10*time.Second), time.Now().Add(10*time.Second)))
-	c := st.newPacedSender(t)
+	must(t, bed.shield.HoldAlive(time.Now().Add(10*time.Second), time.Now().Add(10*time.Second)))
+	sender := bed.newPacedSender(t)
 	go func() {
 		for i := range flood {
-			if err := c.send(spoofedAddr(i)); err != nil {
+			if err := sender.send(spoofedAddr(i)); err != nil {
 				done <- err
 				return
 			}
 		}
 		done <- nil
 	}()
+
 	for range 3 {
 		for _, src := range []string{clientIP, clientIP2, otherIP} {
-			must(t, st.shield.HoldAlive(time.Now().Add(10*time.Second), time.Now().Add(10*time.Second)))
-			if n := st.connectRetransmits(t, src); n > 2 || n > 0 && src == clientIP {
-				t.Errorf("%s needed %d retransmissions", src, n)
+			must(t, bed.shield.HoldAlive(time.Now().Add(10*time.Second), time.Now().Add(10*time.Second)))
+			limit := uint32(2)
+			if src == clientIP {
+				limit = 0 // it was seen before
+			}
+			if n := bed.connectRetransmits(t, src); n > limit {
+				t.Errorf("%s needed %d retransmissions, want at most %d", src, n, limit)
 			}
 		}
 	}
 	must(t, <-done)
-	n, err := st.shield.Counters()
-	must(t, err)
-	if n[DropHeld] > flood/10 { // the budget is 200 per second, plus retransmissions
-		t.Errorf("%d SYNs were held, more than the budget allows", n[DropHeld])
+
+	held := mustCounters(t, bed.shield)[DropHeld]
+	if held > flood/10 { // the budget is 200 per second, plus retransmissions
+		t.Errorf("%d SYNs were held, want at most %d", held, flood/10)
 	}
-	t.Logf("%d of %d spoofed SYNs were held", n[DropHeld], flood)
+	t.Logf("%d of %d spoofed SYNs were held", held, flood)
 }

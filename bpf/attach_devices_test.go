@@ -15,12 +15,12 @@ func fakeLink(kind, name string, index, parent, master int) netlink.Link {
 	a.Index = index
 	a.ParentIndex = parent
 	a.MasterIndex = master
+
 	switch kind {
 	case "vlan":
 		return &netlink.Vlan{LinkAttrs: a}
 	case "bond":
-		b := netlink.NewLinkBond(a)
-		return b
+		return netlink.NewLinkBond(a)
 	case "bridge":
 		return &netlink.Bridge{LinkAttrs: a}
 	case "veth":
@@ -38,31 +38,45 @@ func TestVLANParentSelection(t *testing.T) {
 	v100 := fakeLink("vlan", "eth0.100", 3, 2, 0)
 	foreignVLAN := fakeLink("vlan", "eth9.1", 20, 2, 0)
 	foreignVLAN.Attrs().NetNsID = 1
-	for _, c := range []struct {
-		what  string
+	doubleTagged := fakeLink("vlan", "eth0.100.5", 6, 3, 0)
+	tripleTagged := fakeLink("vlan", "eth0.100.5.7", 7, 6, 0)
+	v200 := fakeLink("vlan", "eth0.200", 4, 2, 0)
+	macvlan := fakeLink("macvlan", "mv0", 5, 2, 0)
+	veth := fakeLink("veth", "veth0", 5, 2, 0)
+
+	bridge := fakeLink("bridge", "br0", 9, 0, 0)
+	bridgedEth0 := fakeLink("", "eth0", 2, 0, 9)
+	bridgedV100 := fakeLink("vlan", "eth0.100", 3, 2, 9)
+	bridgedV200 := fakeLink("vlan", "eth0.200", 4, 2, 9)
+
+	bond := fakeLink("bond", "bond0", 2, 0, 0)
+	bondPort := fakeLink("", "eth0", 8, 0, 2)
+
+	for _, tt := range []struct {
+		name  string
 		links []netlink.Link
 		dev   netlink.Link
 		want  string
 	}{
 		{"a VLAN", []netlink.Link{eth0, v100}, v100, "eth0"},
 		{"no VLAN", []netlink.Link{eth0, v100}, eth0, ""},
-		{"two VLANs", []netlink.Link{eth0, v100, fakeLink("vlan", "eth0.200", 4, 2, 0)}, v100, "eth0"},
-		{"the other VLAN is a bridge's", []netlink.Link{eth0, v100, fakeLink("vlan", "eth0.200", 4, 2, 9), fakeLink("bridge", "br0", 9, 0, 0)}, v100, ""},
-		{"this VLAN is a bridge's", []netlink.Link{eth0, fakeLink("vlan", "eth0.100", 3, 2, 9)}, fakeLink("vlan", "eth0.100", 3, 2, 9), ""},
-		{"the wire is a bridge's", []netlink.Link{fakeLink("", "eth0", 2, 0, 9), v100}, v100, ""},
-		{"a container on the wire", []netlink.Link{eth0, v100, fakeLink("macvlan", "mv0", 5, 2, 0)}, v100, ""},
-		{"a veth whose peer has that index", []netlink.Link{eth0, v100, fakeLink("veth", "veth0", 5, 2, 0)}, v100, "eth0"},
-		{"two tags", []netlink.Link{eth0, v100, fakeLink("vlan", "eth0.100.5", 6, 3, 0)}, fakeLink("vlan", "eth0.100.5", 6, 3, 0), "eth0"},
-		{"three tags", []netlink.Link{eth0, v100, fakeLink("vlan", "q2", 6, 3, 0), fakeLink("vlan", "q3", 7, 6, 0)}, fakeLink("vlan", "q3", 7, 6, 0), ""},
-		{"on a bond", []netlink.Link{fakeLink("bond", "bond0", 2, 0, 0), fakeLink("", "eth0", 8, 0, 2), v100}, v100, "bond0"},
-		{"the wire is in another namespace", []netlink.Link{foreignVLAN}, foreignVLAN, ""},
+		{"two VLANs", []netlink.Link{eth0, v100, v200}, v100, "eth0"},
+		{"the other VLAN is a bridge port", []netlink.Link{eth0, v100, bridgedV200, bridge}, v100, ""},
+		{"this VLAN is a bridge port", []netlink.Link{eth0, bridgedV100}, bridgedV100, ""},
+		{"the parent is a bridge port", []netlink.Link{bridgedEth0, v100}, v100, ""},
+		{"a container on the parent", []netlink.Link{eth0, v100, macvlan}, v100, ""},
+		{"a veth whose peer has that index", []netlink.Link{eth0, v100, veth}, v100, "eth0"},
+		{"two tags", []netlink.Link{eth0, v100, doubleTagged}, doubleTagged, "eth0"},
+		{"three tags", []netlink.Link{eth0, v100, doubleTagged, tripleTagged}, tripleTagged, ""},
+		{"on a bond", []netlink.Link{bond, bondPort, v100}, v100, "bond0"},
+		{"the parent is in another namespace", []netlink.Link{foreignVLAN}, foreignVLAN, ""},
 	} {
 		got := ""
-		if l := vlanParent(c.links, c.dev); l != nil {
-			got = l.Attrs().Name
+		if parent := vlanParent(tt.links, tt.dev); parent != nil {
+			got = parent.Attrs().Name
 		}
-		if got != c.want {
-			t.Errorf("%s: %q, want %q", c.what, got, c.want)
+		if got != tt.want {
+			t.Errorf("%s: VLANParent(%s) = %q, want %q", tt.name, tt.dev.Attrs().Name, got, tt.want)
 		}
 	}
 }
@@ -70,25 +84,30 @@ func TestVLANParentSelection(t *testing.T) {
 func TestGlobSkipsPortsOfMatchedBond(t *testing.T) {
 	for _, kind := range []string{"bond", "team"} {
 		links := []netlink.Link{
-			fakeLink("", "eth0", 2, 0, 10), fakeLink("", "eth1", 3, 0, 10), fakeLink("", "eth2", 4, 0, 0), fakeLink(kind, "bond0", 10, 0, 0),
-			fakeLink("", "eth3", 5, 0, 11), fakeLink("bridge", "br0", 11, 0, 0),
+			fakeLink(kind, "bond0", 10, 0, 0), fakeLink("", "eth0", 2, 0, 10), fakeLink("", "eth1", 3, 0, 10),
+			fakeLink("", "eth2", 4, 0, 0),
+			fakeLink("bridge", "br0", 11, 0, 0), fakeLink("", "eth3", 5, 0, 11),
 		}
+
 		for specs, want := range map[string]string{
-			"*":    "[bond0 br0 eth2 eth3]", // bridge ports are not excluded
-			"eth*": "[eth0 eth1 eth2 eth3]", "bond0": "[bond0]", "eth0 bond0": "[bond0 eth0]", "bond* eth[01]": "[bond0]",
-			"eth2 wan*": "[eth2]",
+			"*":             "[bond0 br0 eth2 eth3]", // bridge ports are not excluded
+			"eth*":          "[eth0 eth1 eth2 eth3]",
+			"bond0":         "[bond0]",
+			"eth0 bond0":    "[bond0 eth0]",
+			"bond* eth[01]": "[bond0]",
+			"eth2 wan*":     "[eth2]",
 		} {
-			var list []string
-			for s := range strings.FieldsSeq(specs) {
-				list = append(list, s)
+			got, auto, err := new(uplinkFinder).resolve(strings.Fields(specs), links)
+			if err != nil {
+				t.Errorf("%s: Select(%s): %v", kind, specs, err)
 			}
-			got, auto, err := new(uplinkFinder).resolve(list, links)
-			if err != nil || fmt.Sprint(got) != want || len(auto) > 0 {
-				t.Errorf("%s: %s: %v, %v, %v; want %s", kind, specs, got, auto, err, want)
+			if fmt.Sprint(got) != want || len(auto) > 0 {
+				t.Errorf("%s: Select(%s) = %v, automatic %v; want %s, none automatic", kind, specs, got, auto, want)
 			}
 		}
+
 		if _, _, err := new(uplinkFinder).resolve([]string{"wan*", "ppp?"}, links); err == nil {
-			t.Error("no error although no glob matched")
+			t.Error("Select succeeded although no glob matched, want an error")
 		}
 	}
 }

@@ -3,14 +3,14 @@ package bpf
 import "testing"
 
 func TestDriverDropsEqualDropsOfFilter(t *testing.T) {
-	w := newVethPair(t)
+	pair := newVethPair(t)
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: Native})
 	blockAttacker(t, s)
 	must(t, s.Attach())
 
 	const packets = 5
 	for range packets {
-		w.passes(t, attackerIP)
+		pair.passes(t, attackerIP)
 	}
 
 	// The driver updates its counters after it has passed on the last packet.

@@ -24,7 +24,8 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 		t.Skip("needs an emulated machine (sudo make kernels)")
 	}
 	requireBPF(t)
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name   string
 		nic    int // index in testedNICs in scripts/kernels
 		mtu    int
@@ -38,28 +39,32 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 		{"igb", 3, 1500, true},
 		{"igb with jumbo frames", 3, 9000, false},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			w := newNICPair(t, emulatedNIC(t, c.nic, 1), emulatedNIC(t, c.nic, 2))
+		t.Run(tt.name, func(t *testing.T) {
+			pair := newNICPair(t, emulatedNIC(t, tt.nic, 1), emulatedNIC(t, tt.nic, 2))
+			must(t, pair.setMTU(t, tt.mtu))
+
+			opts := Options{Pins: testPins(t), Interfaces: []string{pair.dev.Attrs().Name}}
 			largeMTU := 9000
-			must(t, w.setMTU(t, c.mtu))
-			opts := Options{Pins: testPins(t), Interfaces: []string{w.dev.Attrs().Name}}
-			if c.name == "vmxnet3 after native XDP" && kernelAtLeast(6, 6) {
+			if tt.name == "vmxnet3 after native XDP" && kernelAtLeast(6, 6) {
 				largeMTU = 1500 // the emulated NIC loses jumbo frames once native XDP has been attached
 				// Start from a native attachment, as version 0.1.0 left it.
 				old := openTestShield(t, Options{Pins: opts.Pins, Interfaces: opts.Interfaces, Attach: Native})
 				must(t, old.Attach())
 				if at := singleAttachment(t, old); at.Mode != Native || at.Note == "" {
-					t.Errorf("%+v", at)
+					t.Errorf("attachment = %+v, want native XDP with a note", at)
 				}
 				old.Close()
 			}
+
 			s := openTestShield(t, opts)
 			blockAttacker(t, s)
 			must(t, s.Attach())
-			if at := singleAttachment(t, s); (at.Mode == Native) != c.native || (at.Note == "") != c.native {
-				t.Errorf("%+v; want native XDP: %v", at, c.native)
+
+			at := singleAttachment(t, s)
+			if (at.Mode == Native) != tt.native || (at.Note == "") != tt.native {
+				t.Errorf("attachment = %+v, want native XDP without a note: %t", at, tt.native)
 			}
-			checkFilterAcrossNICChanges(t, w, s, largeMTU)
+			checkFilterAcrossNICChanges(t, pair, s, largeMTU)
 		})
 	}
 }
@@ -69,6 +74,7 @@ func emulatedNIC(t *testing.T, index, end int) netlink.Link {
 	t.Helper()
 	links, err := listLinks()
 	must(t, err)
+
 	mac := fmt.Sprintf("52:54:00:00:%02x:%02x", index, end)
 	i := slices.IndexFunc(links, func(l netlink.Link) bool { return l.Attrs().HardwareAddr.String() == mac })
 	if i < 0 {
@@ -79,38 +85,42 @@ func emulatedNIC(t *testing.T, index, end int) netlink.Link {
 
 // checkFilterAcrossNICChanges resets a NIC and changes its MTU. A blocked source must stay blocked on port 25, and its
 // transfers to another port must arrive whole.
-func checkFilterAcrossNICChanges(t *testing.T, w *testLink, s *Shield, largeMTU int) {
+func checkFilterAcrossNICChanges(t *testing.T, pair *linkPair, s *Shield, largeMTU int) {
 	t.Helper()
-	for _, c := range []struct {
+	for _, step := range []struct {
 		what string
 		do   func() error
 	}{
 		{"attached", func() error { return nil }},
-		{"down and up", func() error { return netlink.LinkSetDown(w.dev) }},
-		{"MTU 1400", func() error { return w.setMTU(t, 1400) }},
-		{fmt.Sprint("MTU ", largeMTU), func() error { return w.setMTU(t, largeMTU) }},
+		{"down and up", func() error { return netlink.LinkSetDown(pair.dev) }},
+		{"MTU 1400", func() error { return pair.setMTU(t, 1400) }},
+		{fmt.Sprint("MTU ", largeMTU), func() error { return pair.setMTU(t, largeMTU) }},
 	} {
-		if err := c.do(); err != nil {
-			if d := readNICSettings(w.dev); d.driver != "igb" || singleAttachment(t, s).Mode != Native {
-				t.Fatalf("%s: %v", c.what, err)
+		if err := step.do(); err != nil {
+			isDocumented := readNICSettings(pair.dev).driver == "igb" && singleAttachment(t, s).Mode == Native
+			if !isDocumented {
+				t.Fatalf("%s: %v", step.what, err)
 			}
-			t.Logf("%s: rejected by the driver, as documented: %v", c.what, err)
+			t.Logf("%s: rejected by the driver, as documented: %v", step.what, err)
 		}
-		w.bringUpNIC(t)
-		if w.passes(t, attackerIP) {
-			t.Errorf("%s: a packet of the blocked source passed", c.what)
+
+		pair.bringUpNIC(t)
+		if pair.passes(t, attackerIP) {
+			t.Errorf("%s: a packet of the blocked source passed", step.what)
 		}
+
 		must(t, s.Attach()) // as the agent does after each change of an interface
-		w.bringUpNIC(t)
-		if err := w.transfer(t); err != nil {
-			t.Errorf("%s: transfer to another port: %v", c.what, err)
+		pair.bringUpNIC(t)
+		if err := pair.transfer(t); err != nil {
+			t.Errorf("%s: transfer to another port: %v", step.what, err)
 		}
-		t.Logf("%s: %+v", c.what, singleAttachment(t, s))
+		t.Logf("%s: attached as %+v", step.what, singleAttachment(t, s))
 	}
+
 	must(t, s.Detach())
-	w.bringUpNIC(t)
+	pair.bringUpNIC(t)
 	// igb resets the NIC on a detach, and loses packets until the link has settled.
-	for deadline := time.Now().Add(10 * time.Second); !w.passes(t, attackerIP); {
+	for deadline := time.Now().Add(10 * time.Second); !pair.passes(t, attackerIP); {
 		if time.Now().After(deadline) {
 			t.Fatal("still dropping 10 s after Detach")
 		}
@@ -118,35 +128,38 @@ func checkFilterAcrossNICChanges(t *testing.T, w *testLink, s *Shield, largeMTU 
 }
 
 // setMTU changes the MTU of the NIC and then of its peer.
-func (w *testLink) setMTU(t *testing.T, mtu int) error {
+func (p *linkPair) setMTU(t *testing.T, mtu int) error {
 	t.Helper()
-	if err := netlink.LinkSetMTU(w.dev, mtu); err != nil {
+	if err := netlink.LinkSetMTU(p.dev, mtu); err != nil {
 		return err
 	}
-	must(t, netns.Set(w.attacker))
-	defer func() { must(t, netns.Set(w.host)) }()
-	return netlink.LinkSetMTU(w.peer, mtu)
+	must(t, netns.Set(p.attacker))
+	defer func() { must(t, netns.Set(p.host)) }()
+	return netlink.LinkSetMTU(p.peer, mtu)
 }
 
 // transfer sends two megabytes over TCP from the blocked source to an unprotected port, and compares what arrives.
-func (w *testLink) transfer(t *testing.T) error {
+func (p *linkPair) transfer(t *testing.T) error {
 	t.Helper()
 	listener, err := net.Listen("tcp4", nicIP+":0")
 	must(t, err)
 	defer listener.Close()
-	must(t, netns.Set(w.attacker))
+
+	must(t, netns.Set(p.attacker))
 	client, err := net.DialTimeout("tcp4", listener.Addr().String(), time.Minute)
-	must(t, netns.Set(w.host))
+	must(t, netns.Set(p.host))
 	if err != nil {
 		return err
 	}
 	defer client.Close()
+
 	sent := make([]byte, 2<<20)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(sent)
 	go func() {
 		_, _ = client.Write(sent) // a failure shows as missing data
 		client.Close()
 	}()
+
 	server, err := listener.Accept()
 	must(t, err)
 	defer server.Close()
@@ -161,47 +174,53 @@ func (w *testLink) transfer(t *testing.T) error {
 const nicIP = "198.18.255.1"
 
 // newNICPair is like newVethPair but uses real NICs. The peer moves to the attacker's namespace until the test ends.
-func newNICPair(t *testing.T, dev, peer netlink.Link) *testLink {
+func newNICPair(t *testing.T, dev, peer netlink.Link) *linkPair {
 	t.Helper()
 	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 	host, err := netns.Get()
 	must(t, err)
-	w := &testLink{host: host, attacker: newNS(t), dev: dev}
+
+	pair := &linkPair{host: host, attacker: newNS(t), dev: dev}
 	must(t, netns.Set(host))
-	must(t, netlink.LinkSetNsFd(peer, int(w.attacker)))
+	must(t, netlink.LinkSetNsFd(peer, int(pair.attacker)))
+
 	addr, err := netlink.ParseAddr(nicIP + "/16")
 	must(t, err)
 	must(t, netlink.AddrAdd(dev, addr))
-	must(t, netns.Set(w.attacker))
-	there := mustLinkByName(t, peer.Attrs().Name)
-	w.peer = there
+
+	must(t, netns.Set(pair.attacker))
+	movedPeer := mustLinkByName(t, peer.Attrs().Name)
+	pair.peer = movedPeer
 	peerAddr, err := netlink.ParseAddr(attackerIP + "/16")
 	must(t, err)
-	must(t, netlink.AddrAdd(there, peerAddr))
-	must(t, netlink.LinkSetUp(there))
-	w.tx, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
+	must(t, netlink.AddrAdd(movedPeer, peerAddr))
+	must(t, netlink.LinkSetUp(movedPeer))
+
+	pair.tx, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
 	must(t, err)
-	must(t, unix.Bind(w.tx, &unix.SockaddrLinklayer{Ifindex: there.Attrs().Index}))
+	must(t, unix.Bind(pair.tx, &unix.SockaddrLinklayer{Ifindex: movedPeer.Attrs().Index}))
+
 	must(t, netns.Set(host))
-	w.rx, err = unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
+	pair.rx, err = unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
 	must(t, err)
-	w.bringUpNIC(t)
+	pair.bringUpNIC(t)
+
 	t.Cleanup(func() {
-		unix.Close(w.tx)
-		unix.Close(w.rx)
+		unix.Close(pair.tx)
+		unix.Close(pair.rx)
 		must(t, netlink.AddrDel(dev, addr))
 		must(t, netlink.LinkSetDown(dev))
-		must(t, netns.Set(w.attacker))
-		must(t, netlink.LinkSetNsFd(there, int(host)))
+		must(t, netns.Set(pair.attacker))
+		must(t, netlink.LinkSetNsFd(movedPeer, int(host)))
 		must(t, netns.Set(host))
 		host.Close()
 	})
-	return w
+	return pair
 }
 
 // bringUpNIC sets the NIC up and waits until packets of unblocked sources arrive.
-func (w *testLink) bringUpNIC(t *testing.T) {
+func (p *linkPair) bringUpNIC(t *testing.T) {
 	t.Helper()
-	must(t, netlink.LinkSetUp(w.dev))
-	w.passes(t, legitimateIP) // also empties the socket, which a transfer fills
+	must(t, netlink.LinkSetUp(p.dev))
+	p.passes(t, legitimateIP) // also empties the socket, which a transfer fills
 }

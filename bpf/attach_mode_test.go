@@ -17,49 +17,37 @@ import (
 
 // No packet of a blocked source passes while a new agent changes the attach mode.
 func TestModeChangeLeaksNoPackets(t *testing.T) {
-	for _, c := range []struct{ from, to Mode }{
-		{Generic, Auto}, {Generic, Clsact}, {Native, Clsact}, {Clsact, Auto}, {Native, TCX}, {TCX, Clsact}, {Clsact, TCX},
+	for _, tt := range []struct{ from, to Mode }{
+		{Generic, Auto}, {Generic, Clsact},
+		{Native, Clsact}, {Native, TCX},
+		{Clsact, Auto}, {Clsact, TCX},
+		{TCX, Clsact},
 	} {
-		t.Run(string(c.from+" to "+c.to), func(t *testing.T) {
-			if (c.from == TCX || c.to == TCX) && !haveTCX() {
-				t.Skip("skipped: tcx needs kernel 6.6")
+		t.Run(string(tt.from+" to "+tt.to), func(t *testing.T) {
+			if tt.from == TCX || tt.to == TCX {
+				requireTCX(t)
 			}
-			w := newVethPair(t)
-			opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: c.from}
+
+			pair := newVethPair(t)
+			opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: tt.from}
 			s := openTestShield(t, opts)
 			blockAttacker(t, s)
 			must(t, s.Attach())
 			s.Close()
-			opts.Attach = c.to
+
+			opts.Attach = tt.to
 			s = openTestShield(t, opts)
 
-			stop := make(chan struct{})
-			sent := make(chan error, 1)
-			go func() {
-				for {
-					select {
-					case <-stop:
-						sent <- nil
-						return
-					default:
-					}
-					if err := w.send(attackerIP, 0); err != nil {
-						sent <- err
-						return
-					}
-				}
-			}()
+			stop := repeatInBackground(func() error { return pair.send(attackerIP, 0) })
 			must(t, s.Attach())
-			close(stop)
-			must(t, <-sent)
-			w.checkNoLeaks(t)
-			want := c.to
-			if c.to == Auto {
+			must(t, stop())
+
+			pair.checkNoLeaks(t)
+			want := tt.to
+			if tt.to == Auto {
 				want = Native
 			}
-			if at := singleAttachment(t, s); at.Mode != want {
-				t.Errorf("%+v", at)
-			}
+			wantMode(t, s, want)
 		})
 	}
 }
@@ -67,19 +55,22 @@ func TestModeChangeLeaksNoPackets(t *testing.T) {
 // A veth that an earlier version attached to natively is switched, without a gap, to a mode that does not slow down its
 // other traffic.
 func TestAutoAvoidsNativeXDPOnVeth(t *testing.T) {
-	w := newVethPair(t)
+	pair := newVethPair(t)
 	opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}}
 	for i, want := range []Mode{Native, fallbackMode()} {
 		if i > 0 {
 			restoreVethDrawback(t)
 		}
+
 		s := openTestShield(t, opts)
 		blockAttacker(t, s)
 		must(t, s.Attach())
-		if at := singleAttachment(t, s); at.Mode != want || strings.Contains(at.Note, "segmentation offload") != (i > 0) {
-			t.Errorf("%+v, want %s", at, want)
+
+		at := wantMode(t, s, want)
+		if hasNote := strings.Contains(at.Note, "segmentation offload"); hasNote != (i > 0) {
+			t.Errorf("%s: note = %q, want a mention of segmentation offload: %t", want, at.Note, i > 0)
 		}
-		if w.passes(t, attackerIP) {
+		if pair.passes(t, attackerIP) {
 			t.Errorf("%s: a packet of the blocked source passed", want)
 		}
 		s.Close()
@@ -87,7 +78,7 @@ func TestAutoAvoidsNativeXDPOnVeth(t *testing.T) {
 }
 
 func TestAutoUsesNativeXDPOnlyWhereItIsKnownToBeSafe(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		d      nicSettings
 		native bool
 		reason string
@@ -98,93 +89,77 @@ func TestAutoUsesNativeXDPOnlyWhereItIsKnownToBeSafe(t *testing.T) {
 		{nicSettings{driver: "mlx5_core", mtu: 9000}, kernelAtLeast(6, 4), "MTU 9000"},
 		{nicSettings{driver: "igb", mtu: 1500}, true, ""},
 		{nicSettings{driver: "igc", mtu: 1500}, kernelAtLeast(7, 2), "link down"},
-		{nicSettings{driver: "ena", mtu: 9001, channels: 2, maxChannels: 2}, false, "mtu 3498 && ethtool -L eth0 combined 1"},
+		{
+			nicSettings{driver: "ena", mtu: 9001, channels: 2, maxChannels: 2},
+			false, "mtu 3498 && ethtool -L eth0 combined 1",
+		},
 		{nicSettings{driver: "vif", mtu: 1500}, false, "xen-netfront"},
 		{nicSettings{driver: "sfc", mtu: 1500}, false, "not known to be safe with the driver sfc"},
 		{nicSettings{mtu: 1500}, false, "not known to be safe"},
 	} {
-		c.d.name = "eth0"
-		got := c.d.nativeDrawback()
-		if c.native != (got == "") || !c.native && !strings.Contains(got, c.reason) {
-			t.Errorf("%+v: drawback %q; want native XDP: %v, or else %q", c.d, got, c.native, c.reason)
+		tt.d.name = "eth0"
+		got := tt.d.nativeDrawback()
+		if tt.native && got != "" {
+			t.Errorf("%+v: Drawback() = %q, want none", tt.d, got)
+		}
+		if !tt.native && !strings.Contains(got, tt.reason) {
+			t.Errorf("%+v: Drawback() = %q, want it to contain %q", tt.d, got, tt.reason)
 		}
 	}
 }
 
 // Some drivers accept an MTU at which native XDP drops packets. The interface then changes its mode and keeps the MTU.
 func TestAutoLeavesNativeXDPWhenMTUExceedsLimit(t *testing.T) {
-	w := newVethPair(t)
+	pair := newVethPair(t)
 	drivers["veth"] = driver{mtu: 1500}
+
 	t.Cleanup(func() { drivers["veth"] = driver{} })
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}})
 	blockAttacker(t, s)
 	must(t, s.Attach())
-	if at := singleAttachment(t, s); at.Mode != Native {
-		t.Fatalf("%+v", at)
-	}
-	must(t, netlink.LinkSetMTU(w.dev, 2000))
+	wantMode(t, s, Native)
+
+	must(t, netlink.LinkSetMTU(pair.dev, 2000))
 	must(t, s.Attach())
-	if at := singleAttachment(t, s); at.Mode != fallbackMode() || !strings.Contains(at.Note, "MTU 2000") {
-		t.Errorf("%+v", at)
-	}
+	wantNote(t, wantMode(t, s, fallbackMode()), "MTU 2000")
+
 	if mtu := mustLinkByName(t, hostDev).Attrs().MTU; mtu != 2000 {
 		t.Errorf("the MTU is %d, want 2000", mtu)
 	}
-	if w.passes(t, attackerIP) {
+	if pair.passes(t, attackerIP) {
 		t.Error("a packet of the blocked source passed")
 	}
-	must(t, netlink.LinkSetMTU(w.dev, 1500))
+
+	// Follow the advice of the note.
+	must(t, netlink.LinkSetMTU(pair.dev, 1500))
 	must(t, s.Attach())
-	if at := singleAttachment(t, s); at.Mode != Native || at.Note != "" {
-		t.Errorf("after following the advice: %+v", at)
-	}
+	wantNote(t, wantMode(t, s, Native), "")
 }
 
 // After LeaveNative, an interface switches to the fallback mode and keeps it, unless the config requests native XDP.
 func TestLeaveNativeSwitchesToFallbackMode(t *testing.T) {
-	w := newVethPair(t)
-	for _, c := range []struct{ attach, want Mode }{{Auto, fallbackMode()}, {Native, Native}} {
-		s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: c.attach})
+	pair := newVethPair(t)
+	for _, tt := range []struct{ attach, want Mode }{{Auto, fallbackMode()}, {Native, Native}} {
+		s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: tt.attach})
 		blockAttacker(t, s)
 		must(t, s.Attach())
-		if at := singleAttachment(t, s); at.Mode != Native || at.Note != "" {
-			t.Fatalf("%+v", at)
-		}
+		wantNote(t, wantMode(t, s, Native), "")
+
 		s.LeaveNative([]string{hostDev, "gone0"})
 		for range 2 {
 			must(t, s.Attach())
-			if at := singleAttachment(t, s); at.Mode != c.want || strings.Contains(at.Note, "native XDP was disabled") != (c.want != Native) {
-				t.Errorf("%s: %+v", c.attach, at)
+			at := wantMode(t, s, tt.want)
+			if hasNote := strings.Contains(at.Note, "native XDP was disabled"); hasNote != (tt.want != Native) {
+				t.Errorf("%s: note = %q, want a mention of disabled native XDP only in the fallback mode",
+					tt.attach, at.Note)
 			}
-			if w.passes(t, attackerIP) {
-				t.Errorf("%s: a packet of the blocked source passed", c.attach)
+			if pair.passes(t, attackerIP) {
+				t.Errorf("%s: a packet of the blocked source passed", tt.attach)
 			}
 			must(t, s.Detach()) // like `mxshieldctl off`; the next iteration reattaches
 		}
 		s.Close()
 	}
-}
-
-// checkNoLeaks sends a marker packet from a legitimate source and fails if a blocked packet arrived before it.
-func (w *testLink) checkNoLeaks(t *testing.T) {
-	t.Helper()
-	const mark = 1 << 30
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
-		must(t, w.send(legitimateIP, mark))
-		for {
-			src, seq, ok := w.receive(200 * time.Millisecond)
-			if ok && src.String() == attackerIP {
-				t.Fatal("a packet of the blocked source passed during the change")
-			}
-			if ok && src.String() == legitimateIP && seq == mark {
-				return
-			}
-			if !ok {
-				break
-			}
-		}
-	}
-	t.Fatal("packets of the legitimate source do not arrive")
 }
 
 // A tun device with the default route, as VPNs create, is protected although it has no Ethernet header.
@@ -210,13 +185,17 @@ func TestTunDeviceIsProtected(t *testing.T) {
 		plans, err := Plans([]string{"auto"}, mode)
 		must(t, err)
 		must(t, s.Attach())
+
 		want := Clsact
 		if mode == Auto {
 			want = fallbackMode()
 		}
-		if at := singleAttachment(t, s); at.Interface != "ppp0" || at.Mode != want || len(plans) != 1 || plans[0].Interface != "ppp0" || plans[0].Ways[0] != want {
-			t.Errorf("%s: %+v, planned %+v", mode, at, plans)
+		wantInterface(t, s, "ppp0")
+		wantMode(t, s, want)
+		if len(plans) != 1 || plans[0].Interface != "ppp0" || plans[0].Ways[0] != want {
+			t.Errorf("Plans(auto, %s) = %+v, want ppp0 with %s first", mode, plans, want)
 		}
+
 		wantDrops(t, s, []string{attackerIP, legitimateIP, attackerIPv6, legitimateIPv6}, func(src string) {
 			_, err := wire.Write(frame{src: src, port: 25}.bytes()[14:])
 			must(t, err)
@@ -224,6 +203,7 @@ func TestTunDeviceIsProtected(t *testing.T) {
 		must(t, s.Detach())
 		s.Close()
 	}
+
 	for _, mode := range []Mode{Native, Generic} {
 		s := openTestShield(t, Options{Interfaces: []string{"ppp0"}, Attach: mode})
 		wantHint(t, s.Attach(), "ppp0", "Ethernet", "attach: auto")
@@ -240,13 +220,14 @@ func wantDrops(t *testing.T, s *Shield, sources []string, send func(src string))
 	t.Helper()
 	blockAttacker(t, s)
 	must(t, s.Set(netip.MustParsePrefix("2001:db8:bad::/64"), ScopeMX, time.Time{}))
+
 	for _, src := range sources {
 		want := PassNotBlocked
 		if src == attackerIP || src == attackerIPv6 {
 			want = DropExact
 		}
-		before, err := s.Counters()
-		must(t, err)
+
+		before := mustCounters(t, s)
 		send(src)
 		eventually(t, src+" is counted as "+want.String(), func() bool {
 			now, err := s.Counters()
@@ -257,52 +238,45 @@ func wantDrops(t *testing.T, s *Shield, sources []string, send func(src string))
 
 // Kernel tunnels are protected, including those that leave the outer header at the start of the skb.
 func TestGREAnd6in4TunnelsAreProtected(t *testing.T) {
-	const remote = "198.18.0.9"
-	for _, c := range []struct {
+	local, remote := net.IPv4(198, 18, 255, 1), net.IPv4(198, 18, 0, 9)
+	attrs := netlink.NewLinkAttrs()
+	attrs.Name = "tunnel0"
+
+	for _, tt := range []struct {
 		name    string
 		proto   byte
-		make    func(a netlink.LinkAttrs, local, remote net.IP) netlink.Link
-		head    func(inner []byte) []byte
+		tunnel  netlink.Link
+		header  func(inner []byte) []byte
 		sources []string
 	}{
-		{"gre", 47, func(a netlink.LinkAttrs, local, remote net.IP) netlink.Link {
-			return &netlink.Gretun{LinkAttrs: a, Local: local, Remote: remote}
-		}, func(inner []byte) []byte {
-			if inner[0]>>4 == 4 {
-				return []byte{0, 0, 0x08, 0x00}
-			}
-			return []byte{0, 0, 0x86, 0xdd}
-		}, []string{attackerIP, legitimateIP, attackerIPv6, legitimateIPv6}},
-		{"6in4", 41, func(a netlink.LinkAttrs, local, remote net.IP) netlink.Link {
-			return &netlink.Sittun{LinkAttrs: a, Local: local, Remote: remote}
-		}, func([]byte) []byte { return nil }, []string{attackerIPv6, legitimateIPv6}},
+		{
+			name:    "gre",
+			proto:   unix.IPPROTO_GRE,
+			tunnel:  &netlink.Gretun{LinkAttrs: attrs, Local: local, Remote: remote},
+			header:  greHeader,
+			sources: []string{attackerIP, legitimateIP, attackerIPv6, legitimateIPv6},
+		},
+		{
+			name:    "6in4",
+			proto:   unix.IPPROTO_IPV6,
+			tunnel:  &netlink.Sittun{LinkAttrs: attrs, Local: local, Remote: remote},
+			header:  func([]byte) []byte { return nil },
+			sources: []string{attackerIPv6, legitimateIPv6},
+		},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			w := newVethPair(t)
-			a := netlink.NewLinkAttrs()
-			a.Name = "tunnel0"
-			addDevice(t, c.make(a, net.IPv4(198, 18, 255, 1), net.ParseIP(remote)))
+		t.Run(tt.name, func(t *testing.T) {
+			pair := newVethPair(t)
+			addDevice(t, tt.tunnel)
+
 			for _, mode := range []Mode{Auto, Clsact} {
 				s := openTestShield(t, Options{Interfaces: []string{"tunnel0"}, Attach: mode})
 				must(t, s.Attach())
 				singleAttachment(t, s)
-				wantDrops(t, s, c.sources, func(src string) {
+
+				wantDrops(t, s, tt.sources, func(src string) {
 					inner := frame{src: src, port: 25}.bytes()[14:]
-					b := append(c.head(inner), inner...)
-					outer := make([]byte, 14+20, 14+20+len(b))
-					copy(outer, w.dev.Attrs().HardwareAddr)
-					outer[12], outer[13] = 0x08, 0x00
-					ip := outer[14:]
-					ip[0], ip[8], ip[9] = 0x45, 64, c.proto
-					binary.BigEndian.PutUint16(ip[2:], uint16(20+len(b)))
-					copy(ip[12:], net.ParseIP(remote).To4())
-					copy(ip[16:], []byte{198, 18, 255, 1})
-					sum := uint32(0)
-					for i := 0; i < 20; i += 2 {
-						sum += uint32(binary.BigEndian.Uint16(ip[i:]))
-					}
-					binary.BigEndian.PutUint16(ip[10:], ^uint16(sum+sum>>16))
-					_, err := unix.Write(w.tx, append(outer, b...))
+					payload := append(tt.header(inner), inner...)
+					_, err := unix.Write(pair.tx, pair.encapsulate(tt.proto, remote, local, payload))
 					must(t, err)
 				})
 				must(t, s.Detach())
@@ -312,14 +286,45 @@ func TestGREAnd6in4TunnelsAreProtected(t *testing.T) {
 	}
 }
 
+// greHeader returns the GRE header for an IPv4 or IPv6 packet.
+func greHeader(inner []byte) []byte {
+	if inner[0]>>4 == 4 {
+		return []byte{0, 0, 0x08, 0x00}
+	}
+	return []byte{0, 0, 0x86, 0xdd}
+}
+
+// encapsulate returns an Ethernet frame for the mail host, with an IPv4 packet that carries the payload.
+func (p *linkPair) encapsulate(proto byte, src, dst net.IP, payload []byte) []byte {
+	headers := make([]byte, 14+20)
+	copy(headers, p.dev.Attrs().HardwareAddr)
+	binary.BigEndian.PutUint16(headers[12:], unix.ETH_P_IP)
+
+	ip := headers[14:]
+	ip[0] = 4<<4 | 5 // version and header length
+	ip[8] = 64       // TTL
+	ip[9] = proto
+	binary.BigEndian.PutUint16(ip[2:], uint16(len(ip)+len(payload)))
+	copy(ip[12:], src.To4())
+	copy(ip[16:], dst.To4())
+	setIPv4Checksum(ip)
+
+	return append(headers, payload...)
+}
+
 // Filters of other software are kept, and run after mxshield's filter where possible.
 func TestClsactKeepsForeignFilters(t *testing.T) {
-	w := newVethPair(t)
-	index := w.dev.Attrs().Index
-	must(t, netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_INGRESS}}))
+	pair := newVethPair(t)
+	index := pair.dev.Attrs().Index
+	must(t, netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: netlink.QdiscAttrs{
+		LinkIndex: index,
+		Handle:    netlink.MakeHandle(0xffff, 0),
+		Parent:    netlink.HANDLE_INGRESS,
+	}}))
 	opts := Options{Interfaces: []string{hostDev}, Attach: Clsact}
 	s := openTestShield(t, opts)
 	blockAttacker(t, s)
+
 	tc, err := s.program(tcProgramPin)
 	must(t, err)
 	other := &netlink.BpfFilter{
@@ -335,29 +340,44 @@ func TestClsactKeepsForeignFilters(t *testing.T) {
 		DirectAction: true,
 	}
 	must(t, netlink.FilterAdd(other))
+
 	for range 2 {
 		must(t, s.Attach())
-		if w.passes(t, attackerIP) {
+		if pair.passes(t, attackerIP) {
 			t.Error("a packet of the blocked source passed")
 		}
-		if all, err := listFilters(index); err != nil || len(filterNames(all)) != 2 || filterNames(all)[0] != filterName(s.builder.opts.Pins) {
-			t.Errorf("filters: %q, %v", filterNames(all), err)
+		if got, want := filterNames(t, index), filterName(s.builder.opts.Pins); len(got) != 2 || got[0] != want {
+			t.Errorf("filters = %q, want two, with %q first", got, want)
 		}
 	}
+
 	// The filter of another mxshield agent causes an error.
 	opts.Pins = ""
 	second := openTestShield(t, opts)
 	wantHint(t, second.Attach(), hostDev, "different pin directory")
+
 	must(t, s.Detach())
-	if all, err := listFilters(index); err != nil || fmt.Sprint(filterNames(all)) != "[somebody_else]" {
-		t.Errorf("after detaching: %q, %v", filterNames(all), err)
+	if got := filterNames(t, index); fmt.Sprint(got) != "[somebody_else]" {
+		t.Errorf("filters after Detach = %q, want only somebody_else", got)
 	}
-	if f := lowestUsablePriority([]*tcFilter{{priority: 1, kind: "u32"}, {priority: 2, kind: "bpf", protocol: 8}, {priority: 3, kind: "bpf", protocol: ethPAllNetOrder}}); f != 3 {
-		t.Errorf("priority %d", f)
+
+	// A priority can be shared only with BPF filters for all protocols.
+	others := []*tcFilter{
+		{priority: 1, kind: "u32"},
+		{priority: 2, kind: "bpf", protocol: 8},
+		{priority: 3, kind: "bpf", protocol: ethPAllNetOrder},
+	}
+	if got := lowestUsablePriority(others); got != 3 {
+		t.Errorf("lowestUsablePriority() = %d, want 3", got)
 	}
 }
 
-func filterNames(all []*tcFilter) (names []string) {
+// filterNames returns the names of the ingress filters of an interface, in the order in which they run.
+func filterNames(t *testing.T, index int) (names []string) {
+	t.Helper()
+	all, err := listFilters(index)
+	must(t, err)
+
 	for _, f := range all {
 		if f.name != "" {
 			names = append(names, f.name)
@@ -368,60 +388,128 @@ func filterNames(all []*tcFilter) (names []string) {
 
 // Off finds the clsact filter even if the pin directory is gone, for example after bpffs was remounted.
 func TestOffFindsClsactFilterWithoutPins(t *testing.T) {
-	w := newVethPair(t)
+	pair := newVethPair(t)
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: Clsact})
 	blockAttacker(t, s)
 	must(t, s.Attach())
 	s.Close()
+
 	must(t, os.RemoveAll(s.builder.opts.Pins))
-	if w.passes(t, attackerIP) {
+	if pair.passes(t, attackerIP) {
 		t.Fatal("the filter stopped dropping when the pins were removed")
 	}
+
 	detached, err := Off(s.builder.opts.Pins+"/", false)
-	if err != nil || len(detached) != 1 || detached[0].Mode != Clsact {
-		t.Errorf("%+v, %v", detached, err)
+	must(t, err)
+	if len(detached) != 1 || detached[0].Mode != Clsact {
+		t.Errorf("Off() = %+v, want one clsact filter", detached)
 	}
-	if !w.passes(t, attackerIP) {
+	if !pair.passes(t, attackerIP) {
 		t.Error("still dropping after Off")
 	}
 }
 
 // These drivers cannot run here, so the cases use the limits and errors from their source code.
 func TestDriverRejectionIsDiagnosed(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		d               nicSettings
 		err             error
 		cause, commands string
 	}{
-		{nicSettings{driver: "ena", mtu: 9001, channels: 8, maxChannels: 8}, unix.EINVAL, "MTU 9001", "`ip link set dev eth0 mtu 3498 && ethtool -L eth0 combined 4`"},
-		{nicSettings{driver: "ena", mtu: 1500, channels: 8, maxChannels: 8}, unix.EINVAL, "8 of 8 channels", "`ethtool -L eth0 combined 4`"},
-		{nicSettings{driver: "ena", mtu: 1500, channels: 1, maxChannels: 1}, unix.EINVAL, "instance type", ""},
-		{nicSettings{driver: "hv_netvsc", mtu: 1500, lro: true}, unix.EOPNOTSUPP, "LRO", "`ethtool -K eth0 lro off`"},
-		{nicSettings{driver: "hv_netvsc", mtu: 1500, lro: true}, unix.ENODEV, "", ""},
-		{nicSettings{driver: "gve", mtu: 8896, lro: true, rxQueues: 8, txQueues: 8, maxTXQueues: 8}, unix.EOPNOTSUPP, "LRO", "`ip link set dev eth0 mtu 2032 && ethtool -K eth0 lro off && ethtool -L eth0 rx 4 tx 4`"},
-		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 8, txQueues: 8, maxTXQueues: 16}, unix.EOPNOTSUPP, "rx-gro-hw", "`ethtool -K eth0 rx-gro-hw off`"},
-		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 4, maxTXQueues: 16}, unix.EINVAL, "RX 2, TX 4", "`ethtool -L eth0 rx 2 tx 2`"},
-		{nicSettings{driver: "virtio_net", mtu: 1500}, unix.EOPNOTSUPP, "the hypervisor", "ctrl_guest_offloads=on"},
-		{nicSettings{driver: "sfc", mtu: 9000}, unix.EINVAL, "MTU 9000", "`ip link set dev eth0 mtu 1500`"},
-		{nicSettings{driver: "virtio_net", mtu: 1500, channels: 4, maxChannels: 4}, unix.ENOMEM, "4 of 4", "`ethtool -L eth0 combined 2`"},
-		{nicSettings{driver: "ixgbe", mtu: 9000}, unix.EINVAL, "MTU 9000", "`ip link set dev eth0 mtu 3046`"},
-		{nicSettings{driver: "bridge", mtu: 1500}, unix.EOPNOTSUPP, "", ""},
+		{
+			d:        nicSettings{driver: "ena", mtu: 9001, channels: 8, maxChannels: 8},
+			err:      unix.EINVAL,
+			cause:    "MTU 9001",
+			commands: "`ip link set dev eth0 mtu 3498 && ethtool -L eth0 combined 4`",
+		},
+		{
+			d:        nicSettings{driver: "ena", mtu: 1500, channels: 8, maxChannels: 8},
+			err:      unix.EINVAL,
+			cause:    "8 of 8 channels",
+			commands: "`ethtool -L eth0 combined 4`",
+		},
+		{
+			d:     nicSettings{driver: "ena", mtu: 1500, channels: 1, maxChannels: 1},
+			err:   unix.EINVAL,
+			cause: "instance type",
+		},
+		{
+			d:        nicSettings{driver: "hv_netvsc", mtu: 1500, lro: true},
+			err:      unix.EOPNOTSUPP,
+			cause:    "LRO",
+			commands: "`ethtool -K eth0 lro off`",
+		},
+		{
+			d:        nicSettings{driver: "gve", mtu: 8896, lro: true, rxQueues: 8, txQueues: 8, maxTXQueues: 8},
+			err:      unix.EOPNOTSUPP,
+			cause:    "LRO",
+			commands: "`ip link set dev eth0 mtu 2032 && ethtool -K eth0 lro off && ethtool -L eth0 rx 4 tx 4`",
+		},
+		{
+			d:        nicSettings{driver: "gve", mtu: 1460, rxQueues: 8, txQueues: 8, maxTXQueues: 16},
+			err:      unix.EOPNOTSUPP,
+			cause:    "rx-gro-hw",
+			commands: "`ethtool -K eth0 rx-gro-hw off`",
+		},
+		{
+			d:        nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 4, maxTXQueues: 16},
+			err:      unix.EINVAL,
+			cause:    "RX 2, TX 4",
+			commands: "`ethtool -L eth0 rx 2 tx 2`",
+		},
+		{
+			d:        nicSettings{driver: "virtio_net", mtu: 1500},
+			err:      unix.EOPNOTSUPP,
+			cause:    "the hypervisor",
+			commands: "ctrl_guest_offloads=on",
+		},
+		{
+			d:        nicSettings{driver: "sfc", mtu: 9000},
+			err:      unix.EINVAL,
+			cause:    "MTU 9000",
+			commands: "`ip link set dev eth0 mtu 1500`",
+		},
+		{
+			d:        nicSettings{driver: "virtio_net", mtu: 1500, channels: 4, maxChannels: 4},
+			err:      unix.ENOMEM,
+			cause:    "4 of 4",
+			commands: "`ethtool -L eth0 combined 2`",
+		},
+		{
+			d:        nicSettings{driver: "ixgbe", mtu: 9000},
+			err:      unix.EINVAL,
+			cause:    "MTU 9000",
+			commands: "`ip link set dev eth0 mtu 3046`",
+		},
+
+		// No setting explains these errors.
+		{d: nicSettings{driver: "hv_netvsc", mtu: 1500, lro: true}, err: unix.ENODEV},
+		{d: nicSettings{driver: "bridge", mtu: 1500}, err: unix.EOPNOTSUPP},
+
 		// These cases predict a rejection before any attempt to attach.
-		{nicSettings{driver: "ena", mtu: 1500, channels: 2, maxChannels: 2}, nil, "2 of 2 channels", "`ethtool -L eth0 combined 1`"},
-		{nicSettings{driver: "virtio_net", mtu: 1500, channels: 2, maxChannels: 2}, nil, "", ""},
-		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 2, maxTXQueues: 4}, nil, "", ""},
-		{nicSettings{driver: "sfc", mtu: 9000}, nil, "", ""},
+		{
+			d:        nicSettings{driver: "ena", mtu: 1500, channels: 2, maxChannels: 2},
+			cause:    "2 of 2 channels",
+			commands: "`ethtool -L eth0 combined 1`",
+		},
+		{d: nicSettings{driver: "virtio_net", mtu: 1500, channels: 2, maxChannels: 2}},
+		{d: nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 2, maxTXQueues: 4}},
+		{d: nicSettings{driver: "sfc", mtu: 9000}},
 	} {
-		c.d.name = "eth0"
-		cause, commands := c.d.diagnoseRejection(c.err)
-		if !strings.Contains(cause, c.cause) || (cause == "") != (c.cause == "") || cause != "" && !strings.Contains(commands, c.commands) {
-			t.Errorf("%+v: %q, %q", c.d, cause, commands)
+		tt.d.name = "eth0"
+		cause, commands := tt.d.diagnoseRejection(tt.err)
+
+		if !strings.Contains(cause, tt.cause) || (cause == "") != (tt.cause == "") {
+			t.Errorf("%+v: Diagnose(%v) returns the cause %q, want %q", tt.d, tt.err, cause, tt.cause)
+		}
+		if !strings.Contains(commands, tt.commands) {
+			t.Errorf("%+v: Diagnose(%v) returns the commands %q, want %q", tt.d, tt.err, commands, tt.commands)
 		}
 	}
 }
 
 func TestPredictedRejectionDependsOnVersions(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		d                  nicSettings
 		mtu, channels, lro bool
 	}{
@@ -432,11 +520,12 @@ func TestPredictedRejectionDependsOnVersions(t *testing.T) {
 		{d: nicSettings{driver: "hv_netvsc", mtu: 3506, lro: true}, lro: !kernelAtLeast(7, 3)},
 		{d: nicSettings{driver: "hv_netvsc", mtu: 3507}, mtu: true},
 	} {
-		c.d.channels, c.d.maxChannels = 8, 8
-		cause, _ := c.d.diagnoseRejection(nil)
-		for word, want := range map[string]bool{"MTU": c.mtu, "channels": c.channels, "LRO": c.lro} {
+		tt.d.channels, tt.d.maxChannels = 8, 8
+		cause, _ := tt.d.diagnoseRejection(nil)
+
+		for word, want := range map[string]bool{"MTU": tt.mtu, "channels": tt.channels, "LRO": tt.lro} {
 			if strings.Contains(cause, word) != want {
-				t.Errorf("%+v: got %q; mention of %s: want %v", c.d, cause, word, want)
+				t.Errorf("%+v: got %q; mention of %s: want %v", tt.d, cause, word, want)
 			}
 		}
 	}
@@ -445,9 +534,13 @@ func TestPredictedRejectionDependsOnVersions(t *testing.T) {
 func TestReadNICSettings(t *testing.T) {
 	enterNewNS(t)
 	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "a0", MTU: 1400}, PeerName: "a1"}))
+
 	d := readNICSettings(mustLinkByName(t, "a0"))
-	if d.driver != "veth" || d.version == "" || d.mtu != 1400 || d.name != "a0" || d.lro {
-		t.Errorf("%+v", d)
+	if d.name != "a0" || d.driver != "veth" || d.version == "" {
+		t.Errorf("Read(a0) = %+v, want the name a0 and the driver veth with a version", d)
+	}
+	if d.mtu != 1400 || d.lro {
+		t.Errorf("Read(a0) = %+v, want MTU 1400 and no LRO", d)
 	}
 }
 
@@ -461,10 +554,12 @@ func TestRetryDumpRepeatsInterruptedDump(t *testing.T) {
 		return tries, nil
 	})
 	if got != 4 || err != nil {
-		t.Errorf("%d, %v", got, err)
+		t.Errorf("Retry with three interruptions = %d, %v; want the result of attempt 4", got, err)
 	}
-	if _, err := retryDump(func() (int, error) { return 0, netlink.ErrDumpInterrupted }); !errors.Is(err, netlink.ErrDumpInterrupted) {
-		t.Errorf("dump that is always interrupted: %v", err)
+
+	_, err = retryDump(func() (int, error) { return 0, netlink.ErrDumpInterrupted })
+	if !errors.Is(err, netlink.ErrDumpInterrupted) {
+		t.Errorf("Retry of a dump that is always interrupted: %v, want ErrDumpInterrupted", err)
 	}
 }
 

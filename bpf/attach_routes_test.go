@@ -9,7 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/scripts/testenv"
@@ -48,6 +50,7 @@ func TestDefaultRoutesAreFoundInAllTables(t *testing.T) {
 	addRoute(t, netlink.Route{}, "vpn0", "128.0.0.0/1")
 	addRoute(t, netlink.Route{}, "inner0", "10.0.0.0/8")
 	addRoute(t, netlink.Route{Table: 7, Type: unix.RTN_UNREACHABLE}, "", "0.0.0.0/0")
+
 	for dev, addr := range map[string]string{"eth2": "192.0.2.2/24", "eth3": "198.51.100.2/24"} {
 		a, err := netlink.ParseAddr(addr)
 		must(t, err)
@@ -60,20 +63,31 @@ func TestDefaultRoutesAreFoundInAllTables(t *testing.T) {
 			{LinkIndex: mustLinkByName(t, "eth3").Attrs().Index, Gw: net.IPv4(198, 51, 100, 1)},
 		},
 	}, "", "0.0.0.0/0")
+
 	want := []string{"eth0", "eth1", "eth2", "eth3", "vpn0", "wg0"}
 	if hasIPv6() {
 		addRoute(t, netlink.Route{Table: 200}, "six0", "2000::/3")
 		want = []string{"eth0", "eth1", "eth2", "eth3", "six0", "vpn0", "wg0"}
 	}
-	if got, err := DefaultInterfaces(); err != nil || !slices.Equal(got, want) {
-		t.Errorf("%v, %v; want %v", got, err, want)
+
+	got, err := DefaultInterfaces()
+	must(t, err)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("uplinks mismatch (-want +got):\n%s", diff)
 	}
-	gws, err := Gateways()
-	if err != nil || !slices.Contains(gws, netip.MustParseAddr("192.0.2.1")) || !slices.Contains(gws, netip.MustParseAddr("198.51.100.1")) {
-		t.Errorf("gateways: %v, %v", gws, err)
+
+	gateways, err := Gateways()
+	must(t, err)
+	for _, want := range []string{"192.0.2.1", "198.51.100.1"} {
+		if !slices.Contains(gateways, netip.MustParseAddr(want)) {
+			t.Errorf("Gateways() = %v, want %s among them", gateways, want)
+		}
 	}
-	if own, err := Addresses(); err != nil || !slices.Contains(own, netip.MustParseAddr("192.0.2.2")) {
-		t.Errorf("addresses: %v, %v", own, err)
+
+	addresses, err := Addresses()
+	must(t, err)
+	if !slices.Contains(addresses, netip.MustParseAddr("192.0.2.2")) {
+		t.Errorf("Addresses() = %v, want 192.0.2.2 among them", addresses)
 	}
 }
 
@@ -88,7 +102,8 @@ func addManyRoutes(t *testing.T, family uint8, index, n int) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
 	must(t, err)
 	defer unix.Close(fd)
-	var b []byte
+
+	var batch []byte
 	for i := range n {
 		dst := binary.BigEndian.AppendUint32(nil, 0x0b000000+uint32(i)<<8)
 		bits := byte(24)
@@ -97,17 +112,25 @@ func addManyRoutes(t *testing.T, family uint8, index, n int) {
 			bits = 64
 			dst = append(dst, make([]byte, 8)...)
 		}
-		msg := []byte{family, bits, 0, 0, unix.RT_TABLE_MAIN, unix.RTPROT_STATIC, unix.RT_SCOPE_LINK, unix.RTN_UNICAST, 0, 0, 0, 0}
-		msg = binary.NativeEndian.AppendUint16(msg, uint16(4+len(dst)))
-		msg = append(binary.NativeEndian.AppendUint16(msg, unix.RTA_DST), dst...)
-		msg = appendAttr(msg, unix.RTA_OIF, uint32(index))
-		b = binary.NativeEndian.AppendUint32(b, uint32(16+len(msg)))
-		b = binary.NativeEndian.AppendUint16(b, unix.RTM_NEWROUTE)
-		b = binary.NativeEndian.AppendUint16(b, unix.NLM_F_REQUEST|unix.NLM_F_CREATE)
-		b = append(append(b, make([]byte, 8)...), msg...)
-		if len(b) > 60_000 || i == n-1 {
-			must(t, unix.Sendto(fd, b, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}))
-			b = b[:0]
+
+		// The message is a struct rtmsg and two attributes.
+		request := nl.NewNetlinkRequest(unix.RTM_NEWROUTE, unix.NLM_F_CREATE)
+		request.AddData(&nl.RtMsg{RtMsg: unix.RtMsg{
+			Family:   family,
+			Dst_len:  bits,
+			Table:    unix.RT_TABLE_MAIN,
+			Protocol: unix.RTPROT_STATIC,
+			Scope:    unix.RT_SCOPE_LINK,
+			Type:     unix.RTN_UNICAST,
+		}})
+		request.AddData(nl.NewRtAttr(unix.RTA_DST, dst))
+		request.AddData(nl.NewRtAttr(unix.RTA_OIF, nl.Uint32Attr(uint32(index))))
+
+		batch = append(batch, request.Serialize()...)
+
+		if len(batch) > 60_000 || i == n-1 {
+			must(t, unix.Sendto(fd, batch, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}))
+			batch = batch[:0]
 		}
 	}
 }
@@ -121,6 +144,7 @@ func TestDefaultRouteLookupIsFastWithManyRoutes(t *testing.T) {
 	if testing.Short() {
 		n = 20_000
 	}
+
 	addManyRoutes(t, unix.AF_INET, mustLinkByName(t, "core0").Attrs().Index, n)
 	addRoute(t, netlink.Route{}, "eth0", "0.0.0.0/0")
 	addRoute(t, netlink.Route{Table: 51820}, "eth1", "0.0.0.0/0")
@@ -129,29 +153,33 @@ func TestDefaultRouteLookupIsFastWithManyRoutes(t *testing.T) {
 	rule.Family = unix.AF_INET
 	must(t, netlink.RuleAdd(rule))
 	want := "[eth0 eth1]"
+
 	if hasIPv6() {
 		addBridges(t, "six0")
 		addManyRoutes(t, unix.AF_INET6, mustLinkByName(t, "core0").Attrs().Index, 5000)
 		addRoute(t, netlink.Route{}, "six0", "::/0")
 		want = "[eth0 eth1 six0]"
 	}
+
 	all := averageCPUTime(t, 1, func() {
 		if r, err := readRoutes(unix.AF_INET, 0, nil); err != nil || r.routeCount < n {
-			t.Fatalf("%d routes, %v", r.routeCount, err)
+			t.Fatalf("read %d routes (error %v), want at least %d", r.routeCount, err, n)
 		}
 	})
+
 	links, err := listLinks()
 	must(t, err)
 	var u uplinkFinder
 	lookup := func() {
 		got, err := u.uplinkNames(links)
 		if err != nil || fmt.Sprint(got) != want {
-			t.Fatalf("%v, %v; want %s", got, err, want)
+			t.Fatalf("uplinks = %v, %v; want %s", got, err, want)
 		}
 		_, err = Gateways()
 		must(t, err)
 	}
 	lookup() // the first call reads the large IPv6 table
+
 	each := averageCPUTime(t, 20, lookup)
 	t.Logf("%s of CPU time per lookup with %d routes, %s to read them all", each, n, all)
 	if 2*each > all && n >= 100_000 {
@@ -168,5 +196,7 @@ func averageCPUTime(t *testing.T, rounds int, f func()) time.Duration {
 		f()
 	}
 	must(t, unix.Getrusage(unix.RUSAGE_THREAD, &after))
-	return time.Duration(after.Utime.Nano()+after.Stime.Nano()-before.Utime.Nano()-before.Stime.Nano()) / time.Duration(rounds)
+
+	used := after.Utime.Nano() + after.Stime.Nano() - before.Utime.Nano() - before.Stime.Nano()
+	return time.Duration(used) / time.Duration(rounds)
 }

@@ -2,17 +2,14 @@ package bpf
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"runtime"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -28,185 +25,6 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// testLink connects a mail host and an attacker, in two anonymous network namespaces, with a veth pair. The test's
-// goroutine is locked to a thread in the mail host's namespace. The thread and the namespaces end with the test.
-type testLink struct {
-	host, attacker netns.NsHandle
-	dev            netlink.Link // the mail host's end of the veth pair
-	peer           netlink.Link // the attacker's end; set only for real NICs
-	tx, rx         int          // AF_PACKET socket of the attacker; raw TCP socket of the mail host
-	seq            uint32
-	tags           []uint16 // VLAN EtherTypes of outgoing frames
-}
-
-const hostDev, peerDev = "mx0.25", "attacker0" // the name contains a dot, like that of a VLAN interface
-
-func newNS(t testing.TB) netns.NsHandle {
-	t.Helper()
-	testenv.Require(t, testenv.Kernel)
-	ns, err := netns.New() // also switches the thread to the new namespace
-	if err != nil {
-		t.Fatal("cannot make a network namespace:", err)
-	}
-	t.Cleanup(func() { ns.Close() })
-	return ns
-}
-
-// enterNewNS locks the test to its own thread in a new network namespace.
-func enterNewNS(t *testing.T) netns.NsHandle {
-	t.Helper()
-	requireBPF(t)
-	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
-	ns := newNS(t)
-	must(t, netlink.LinkSetUp(mustLinkByName(t, "lo")))
-	return ns
-}
-
-func newVethPair(t testing.TB) *testLink {
-	t.Helper()
-	requireBPF(t)
-	runtime.LockOSThread()
-	w := &testLink{attacker: newNS(t)}
-	w.host = newNS(t)
-	w.createVeth(t)
-
-	var err error
-	w.rx, err = unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
-	must(t, err)
-	t.Cleanup(func() { unix.Close(w.rx) })
-	return w
-}
-
-// createVeth creates the veth pair. It can be called again after the pair was deleted.
-func (w *testLink) createVeth(t testing.TB) {
-	t.Helper()
-	must(t, netlink.LinkAdd(&netlink.Veth{
-		LinkAttrs:     netlink.LinkAttrs{Name: hostDev},
-		PeerName:      peerDev,
-		PeerNamespace: netlink.NsFd(w.attacker),
-	}))
-	w.dev = mustLinkByName(t, hostDev)
-	addr, err := netlink.ParseAddr("198.18.255.1/16")
-	must(t, err)
-	must(t, netlink.AddrAdd(w.dev, addr))
-	must(t, netlink.LinkSetUp(w.dev))
-
-	must(t, netns.Set(w.attacker))
-	defer func() { must(t, netns.Set(w.host)) }()
-	peer := mustLinkByName(t, peerDev)
-	must(t, netlink.LinkSetUp(peer))
-	w.tx, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
-	must(t, err)
-	tx := w.tx
-	t.Cleanup(func() { unix.Close(tx) })
-	must(t, unix.Bind(w.tx, &unix.SockaddrLinklayer{Ifindex: peer.Attrs().Index}))
-	// Packets are lost until the carrier is up.
-	eventually(t, "the carrier is up", func() bool {
-		return mustLinkByName(t, peerDev).Attrs().OperState == netlink.OperUp
-	})
-}
-
-// send sends a SYN from src, with a sequence number that identifies it.
-func (w *testLink) send(src string, seq uint32) error {
-	pkt := frame{src: src, port: 25, tags: w.tags}.bytes()
-	copy(pkt, w.dev.Attrs().HardwareAddr)
-	binary.BigEndian.PutUint32(pkt[14+4*len(w.tags)+20+4:], seq)
-	for {
-		_, err := unix.Write(w.tx, pkt)
-		if err == unix.ENOBUFS || err == unix.EAGAIN {
-			continue
-		}
-		return err
-	}
-}
-
-// receive returns the source and sequence number of the next packet that reached the mail host's stack, or false after
-// the timeout.
-func (w *testLink) receive(timeout time.Duration) (src netip.Addr, seq uint32, ok bool) {
-	tv := unix.NsecToTimeval(int64(max(timeout, time.Microsecond)))
-	_ = unix.SetsockoptTimeval(w.rx, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &tv)
-	b := make([]byte, 256)
-	n, _, err := unix.Recvfrom(w.rx, b, 0)
-	if err != nil || n < 40 {
-		return netip.Addr{}, 0, false
-	}
-	return netip.AddrFrom4([4]byte(b[12:16])), binary.BigEndian.Uint32(b[24:]), true
-}
-
-const attackerIP, legitimateIP = "198.18.0.66", "198.18.0.5"
-
-// passes reports whether a packet from src reaches the mail host. It then sends a marker packet from a legitimate
-// source and waits for that, because a veth does not reorder packets.
-func (w *testLink) passes(t testing.TB, src string) bool {
-	t.Helper()
-	w.seq += 2
-	must(t, w.send(src, w.seq))
-	deadline := time.Now().Add(time.Minute)
-	passed := false
-	for time.Now().Before(deadline) {
-		must(t, w.send(legitimateIP, w.seq+1))
-		for {
-			from, seq, ok := w.receive(200 * time.Millisecond)
-			if !ok {
-				break // the marker was lost while the carrier came up, so resend it
-			}
-			if from.String() == src && seq == w.seq {
-				passed = true
-			}
-			if from.String() == legitimateIP && seq == w.seq+1 {
-				return passed
-			}
-		}
-	}
-	t.Fatal("packets of the legitimate source do not arrive")
-	return false
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
-func mustLinkByName(t testing.TB, name string) netlink.Link {
-	t.Helper()
-	l, err := netlink.LinkByName(name)
-	must(t, err)
-	return l
-}
-
-func eventually(t testing.TB, what string, f func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(time.Minute)
-	for !f() {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out after a minute waiting until %s", what)
-		}
-		time.Sleep(time.Millisecond)
-	}
-}
-
-func wantHint(t *testing.T, err error, words ...string) {
-	t.Helper()
-	if err == nil {
-		t.Fatalf("no error; want one with %q", words)
-	}
-	var h interface{ HintText() string }
-	text := err.Error()
-	if !errors.As(err, &h) {
-		t.Errorf("no hint: %v", err)
-	} else {
-		text += "\nhint: " + h.HintText()
-	}
-	for _, word := range words {
-		if !strings.Contains(text, word) {
-			t.Errorf("%q is not in: %s", word, text)
-		}
-	}
-	t.Log("error:", text)
-}
-
 func singleAttachment(t *testing.T, s *Shield) Attachment {
 	t.Helper()
 	all, err := s.Attachments()
@@ -217,41 +35,128 @@ func singleAttachment(t *testing.T, s *Shield) Attachment {
 	return all[0]
 }
 
-func blockAttacker(t testing.TB, s *Shield) {
+// wantMode checks the mode of the only attachment, and returns that attachment.
+func wantMode(t *testing.T, s *Shield, want Mode) Attachment {
 	t.Helper()
-	must(t, s.Set(netip.MustParsePrefix(attackerIP+"/32"), ScopeMX, time.Time{}))
+	at := singleAttachment(t, s)
+	if at.Mode != want {
+		t.Errorf("attachment = %+v, want mode %s", at, want)
+	}
+	return at
+}
+
+// wantInterface checks the interface of the only attachment, and returns that attachment.
+func wantInterface(t *testing.T, s *Shield, want string) Attachment {
+	t.Helper()
+	at := singleAttachment(t, s)
+	if at.Interface != want {
+		t.Errorf("attachment = %+v, want interface %s", at, want)
+	}
+	return at
+}
+
+// wantNote checks that the note of an attachment contains want, or that there is none if want is empty.
+func wantNote(t *testing.T, at Attachment, want string) {
+	t.Helper()
+	if !strings.Contains(at.Note, want) || (at.Note == "") != (want == "") {
+		t.Errorf("note of the attachment to %s = %q, want %q", at.Interface, at.Note, want)
+	}
 }
 
 // Every mode drops packets, and each mode change leaves exactly one program. TestModeChangeLeaksNoPackets covers the
 // other transitions.
 func TestEveryAttachModeDropsPackets(t *testing.T) {
-	w := newVethPair(t)
+	pair := newVethPair(t)
 	pins := testPins(t)
-	for _, mode := range []Mode{TCX, Native, Generic, TCX, Generic, Native, Clsact, Generic, TCX, Auto, Clsact, Native} {
+	modes := []Mode{TCX, Native, Generic, TCX, Generic, Native, Clsact, Generic, TCX, Auto, Clsact, Native}
+	index := pair.dev.Attrs().Index
+
+	for _, mode := range modes {
 		if mode == TCX && !haveTCX() {
 			continue
 		}
+
 		s := openTestShield(t, Options{Pins: pins, Interfaces: []string{hostDev}, Attach: mode})
 		must(t, s.Attach())
 		blockAttacker(t, s)
+
 		want := mode
 		if mode == Auto {
 			want = Native
 		}
-		if at := singleAttachment(t, s); at.Mode != want || at.Interface != hostDev || at.Index != w.dev.Attrs().Index {
-			t.Fatalf("%s: %+v", mode, at)
+		if at := wantMode(t, s, want); at.Interface != hostDev || at.Index != index {
+			t.Fatalf("%s: attachment = %+v, want interface %s with index %d", mode, at, hostDev, index)
 		}
-		if w.passes(t, attackerIP) {
+		if pair.passes(t, attackerIP) {
 			t.Errorf("%s: a packet of the blocked source passed", mode)
 		}
-		if q, err := link.QueryPrograms(link.QueryOptions{Target: w.dev.Attrs().Index, Attach: ebpf.AttachTCXIngress}); err == nil && mode != TCX && len(q.Programs) > 0 {
-			t.Errorf("%s: the tcx program is left", mode)
+
+		// The program of the previous mode must be gone.
+		tcx, err := link.QueryPrograms(link.QueryOptions{Target: index, Attach: ebpf.AttachTCXIngress})
+		if err == nil && mode != TCX && len(tcx.Programs) > 0 {
+			t.Errorf("%s: %d tcx programs are attached, want none", mode, len(tcx.Programs))
 		}
-		if f, err := listFilters(w.dev.Attrs().Index); err != nil || mode != Clsact && len(f) > 0 {
-			t.Errorf("%s: a filter is left: %v", mode, err)
+		filters, err := listFilters(index)
+		must(t, err)
+		if mode != Clsact && len(filters) > 0 {
+			t.Errorf("%s: %d tc filters are attached, want none", mode, len(filters))
 		}
 		s.Close()
 	}
+}
+
+// backgroundTraffic sends packets of the blocked and the legitimate source, and counts those that arrive.
+type backgroundTraffic struct {
+	sent, legitimate, leaked atomic.Uint64
+	stop                     func()
+}
+
+func startTraffic(t *testing.T, pair *linkPair) *backgroundTraffic {
+	const window = 32 // limits legitimate packets in flight, so that a slow machine keeps up
+	traffic := new(backgroundTraffic)
+
+	var lost uint64
+	stopSender := repeatInBackground(func() error {
+		seq := traffic.sent.Load()
+		src := attackerIP
+		if seq%16 == 0 {
+			src = legitimateIP
+			deadline := time.Now().Add(20 * time.Millisecond) // after this, packets count as lost
+			for seq/16 > traffic.legitimate.Load()+lost+window {
+				if time.Now().After(deadline) {
+					lost = seq/16 - traffic.legitimate.Load()
+				}
+				runtime.Gosched()
+			}
+		}
+
+		traffic.sent.Add(1)
+		return pair.send(src, uint32(seq))
+	})
+
+	stopReceiver := repeatInBackground(func() error {
+		for {
+			src, _, ok := pair.receive(50 * time.Millisecond)
+			switch {
+			case !ok:
+				return nil
+			case src.String() == attackerIP:
+				traffic.leaked.Add(1)
+			default:
+				traffic.legitimate.Add(1)
+			}
+		}
+	})
+
+	traffic.stop = func() { must(t, errors.Join(stopSender(), stopReceiver())) }
+	return traffic
+}
+
+// awaitFlow waits until further legitimate packets have arrived.
+func (b *backgroundTraffic) awaitFlow(t *testing.T) {
+	t.Helper()
+	n := b.legitimate.Load()
+	eventually(t, "packets flow", func() bool { return b.legitimate.Load() > n+20 })
 }
 
 // A new process with different ports takes over under traffic. The link is kept, the program is replaced, and no packet
@@ -262,68 +167,17 @@ func TestRestartLeaksNoPackets(t *testing.T) {
 			if mode == TCX {
 				requireTCX(t)
 			}
-			w := newVethPair(t)
+
+			pair := newVethPair(t)
 			opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: mode}
 			s := openTestShield(t, opts)
 			blockAttacker(t, s)
 			must(t, s.Attach())
 			first := singleAttachment(t, s)
 
-			var sent, legitimate, leaked atomic.Uint64
-			const window = 32 // limits legitimate packets in flight, so that a slow machine keeps up
-			stop := make(chan struct{})
-			var wg sync.WaitGroup
-			wg.Add(2)
-			go func() {
-				defer wg.Done()
-				lost := uint64(0)
-				for i := uint32(0); ; i++ {
-					select {
-					case <-stop:
-						return
-					default:
-					}
-					src := attackerIP
-					if i%16 == 0 {
-						src = legitimateIP
-						full := time.Now().Add(20 * time.Millisecond) // after this, packets count as lost
-						for on := uint64(i / 16); on > legitimate.Load()+lost+window; {
-							if time.Now().After(full) {
-								lost = on - legitimate.Load()
-							}
-							runtime.Gosched()
-						}
-					}
-					if err := w.send(src, i); err != nil {
-						t.Error(err)
-						return
-					}
-					sent.Add(1)
-				}
-			}()
-			go func() {
-				defer wg.Done()
-				for {
-					src, _, ok := w.receive(50 * time.Millisecond)
-					switch {
-					case ok && src.String() == attackerIP:
-						leaked.Add(1)
-					case ok:
-						legitimate.Add(1)
-					default:
-						select {
-						case <-stop:
-							return
-						default:
-						}
-					}
-				}
-			}()
-			flowing := func() {
-				n := legitimate.Load()
-				eventually(t, "packets flow", func() bool { return legitimate.Load() > n+20 })
-			}
-			flowing()
+			traffic := startTraffic(t, pair)
+			traffic.awaitFlow(t)
+
 			var last Attachment
 			restarts := 2
 			if testenv.Long.IsMet() {
@@ -331,34 +185,37 @@ func TestRestartLeaksNoPackets(t *testing.T) {
 			}
 			for i := range restarts {
 				s.Close()
-				flowing()
+				traffic.awaitFlow(t)
 				opts.SubmissionPorts = []uint16{uint16(1000 + i)}
 				s = openTestShield(t, opts)
 				must(t, s.Attach())
 				last = singleAttachment(t, s)
 				if last.LinkID != first.LinkID {
-					t.Errorf("link %d became %d", first.LinkID, last.LinkID)
+					t.Errorf("link ID after a restart = %d, want %d as before", last.LinkID, first.LinkID)
 				}
-				flowing()
+				traffic.awaitFlow(t)
 			}
-			close(stop)
-			wg.Wait()
+			traffic.stop()
+
 			if last.ProgramID == first.ProgramID {
 				t.Error("the program was not replaced")
 			}
-			c, err := s.Counters()
-			must(t, err)
-			if n := leaked.Load(); n > 0 {
-				t.Errorf("%d packets of the blocked source passed", n)
+			if n := traffic.leaked.Load(); n > 0 {
+				t.Errorf("%d packets of the blocked source passed, want none", n)
 			}
-			t.Logf("%d packets sent, %d dropped, %d legitimate ones passed", sent.Load(), c.Drops(), legitimate.Load())
-			if c.Drops() < sent.Load()/2 {
-				t.Errorf("only %d drops counted", c.Drops())
+
+			sent := traffic.sent.Load()
+			drops := mustCounters(t, s).Drops()
+			t.Logf("%d packets sent, %d dropped, %d legitimate ones passed", sent, drops, traffic.legitimate.Load())
+			if drops < sent/2 {
+				t.Errorf("%d drops counted for %d packets, want at least half", drops, sent)
 			}
+
 			// Each restart, and the end of the burst, discards what the CPUs have not yet added to the entry.
 			maxMissing := uint64((restarts + 1) * runtime.NumCPU() * (dropStep - 1))
-			if r, _, _ := s.Lookup(netip.MustParsePrefix(attackerIP + "/32")); c.Drops()-r.Drops > maxMissing {
-				t.Errorf("the entry counts %d drops, want up to %d fewer than the total of %d", r.Drops, maxMissing, c.Drops())
+			if r := mustLookup(t, s, netip.MustParsePrefix(attackerIP+"/32")); drops-r.Drops > maxMissing {
+				t.Errorf("the entry counts %d drops, want up to %d fewer than the total of %d",
+					r.Drops, maxMissing, drops)
 			}
 		})
 	}
@@ -378,31 +235,37 @@ func loadForeignXDP(t *testing.T, name string) *ebpf.Program {
 }
 
 func TestAttachAlongsideForeignXDPProgram(t *testing.T) {
-	w := newVethPair(t)
+	pair := newVethPair(t)
 	other := loadForeignXDP(t, "somebody_else")
-	l, err := link.AttachXDP(link.XDPOptions{Program: other, Interface: w.dev.Attrs().Index, Flags: link.XDPDriverMode})
+	l, err := link.AttachXDP(link.XDPOptions{Program: other, Interface: pair.dev.Attrs().Index, Flags: link.XDPDriverMode})
 	must(t, err)
 	defer l.Close()
 	info, err := other.Info()
 	must(t, err)
 	id, _ := info.ID()
+
 	for _, mode := range []Mode{Native, Generic} {
 		s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: mode})
 		wantHint(t, s.Attach(), hostDev, "somebody_else", fmt.Sprint(id), "attach: auto")
 		s.Close()
 	}
+
 	// Auto, which the hint suggests, works alongside the other program. It sets a note and logs no warning.
 	var log logBuffer
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}, Log: log.logger()})
 	blockAttacker(t, s)
 	must(t, s.Attach())
-	if at := singleAttachment(t, s); at.Mode != fallbackMode() || !strings.Contains(at.Note, "somebody_else") || len(log.warnings()) > 0 {
-		t.Errorf("alongside another program: %+v, %s", at, log.warnings())
+
+	wantNote(t, wantMode(t, s, fallbackMode()), "somebody_else")
+	if warnings := log.warnings(); len(warnings) > 0 {
+		t.Errorf("warnings = %q, want none", warnings)
 	}
-	if plans, err := Plans([]string{hostDev}, Auto); err != nil || plans[0].Ways[0] != fallbackMode() || !strings.Contains(plans[0].Why, "somebody_else") {
-		t.Errorf("planned: %+v, %v", plans, err)
+	plans, err := Plans([]string{hostDev}, Auto)
+	must(t, err)
+	if plans[0].Ways[0] != fallbackMode() || !strings.Contains(plans[0].Why, "somebody_else") {
+		t.Errorf("Plans() = %+v, want %s first, because of somebody_else", plans, fallbackMode())
 	}
-	if w.passes(t, attackerIP) {
+	if pair.passes(t, attackerIP) {
 		t.Error("alongside another program: a packet of the blocked source passed")
 	}
 }
@@ -426,6 +289,8 @@ func TestOpenHandlesForeignPins(t *testing.T) {
 	openTestShield(t, Options{Pins: pins}).Close()
 	gen := filepath.Join(pins, generationDirName(1))
 	path := filepath.Join(gen, "exact-v4")
+
+	// Replace a pinned map with maps of another layout, and then with a program.
 	for _, spec := range []ebpf.MapSpec{
 		{Type: ebpf.Hash, KeySize: 4, ValueSize: 64, MaxEntries: 8, Flags: unix.BPF_F_NO_PREALLOC},
 		{Type: ebpf.Array, KeySize: 4, ValueSize: 24, MaxEntries: 8, Flags: unix.BPF_F_MMAPABLE},
@@ -439,6 +304,7 @@ func TestOpenHandlesForeignPins(t *testing.T) {
 		wantHint(t, err, path, "mxshieldctl off --purge && mxshieldctl on")
 		m.Close()
 	}
+
 	prog := loadForeignXDP(t, "somebody_else")
 	must(t, os.Remove(path))
 	must(t, prog.Pin(path))
@@ -457,18 +323,23 @@ func TestOpenHandlesForeignPins(t *testing.T) {
 		t.Errorf("the foreign pin was not logged: %s", log.String())
 	}
 	s.Close()
+
 	// A pinned map of a different size is kept, with a warning.
 	log.Reset()
 	s = openTestShield(t, Options{Pins: pins, MaxCIDRs: 7, Log: slog.New(slog.NewTextHandler(&log, nil))})
-	if got := s.tables.gen.maps[shieldMapCidrV4].MaxEntries(); got != 1024+1 || !strings.Contains(log.String(), "differs from the configured size") {
-		t.Errorf("size %d; %s", got, log.String())
+	if got := s.tables.gen.maps[shieldMapCidrV4].MaxEntries(); got != 1024+1 {
+		t.Errorf("size of the CIDR table = %d, want 1025 as before", got)
+	}
+	if want := "differs from the configured size"; !strings.Contains(log.String(), want) {
+		t.Errorf("log = %q, want it to contain %q", log.String(), want)
 	}
 	s.Close()
+
 	if _, err := Off(pins, true); err != nil {
 		t.Error(err)
 	}
 	if names, _ := os.ReadDir(pins); len(names) != 1 || names[0].Name() != "visitor" {
-		t.Errorf("after the purge there is %v", names)
+		t.Errorf("pins after the purge = %v, want only visitor", names)
 	}
 }
 
@@ -490,25 +361,33 @@ func TestAttachAfterInterfaceIsRecreated(t *testing.T) {
 			if mode == TCX {
 				requireTCX(t)
 			}
-			w := newVethPair(t)
+
+			pair := newVethPair(t)
 			s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: mode})
 			blockAttacker(t, s)
 			must(t, s.Attach())
 			first := singleAttachment(t, s)
-			must(t, netlink.LinkDel(w.dev))
+
+			must(t, netlink.LinkDel(pair.dev))
 			if all, err := s.Attachments(); err != nil || len(all) != 0 {
-				t.Errorf("with the interface gone: %+v, %v", all, err)
+				t.Errorf("Attachments() without the interface = %+v, %v; want none", all, err)
 			}
 			wantHint(t, s.Attach(), hostDev, "lo")
-			w.createVeth(t)
-			if !w.passes(t, attackerIP) {
+
+			pair.createVeth(t)
+			if !pair.passes(t, attackerIP) {
 				t.Error("dropped without a program")
 			}
+
 			must(t, s.Attach())
-			if at := singleAttachment(t, s); mode != Clsact && at.LinkID == first.LinkID || at.Index != w.dev.Attrs().Index {
-				t.Errorf("%+v, before %+v", at, first)
+			at := singleAttachment(t, s)
+			if mode != Clsact && at.LinkID == first.LinkID {
+				t.Errorf("link ID = %d as before, want a new link", at.LinkID)
 			}
-			if w.passes(t, attackerIP) {
+			if want := pair.dev.Attrs().Index; at.Index != want {
+				t.Errorf("interface index = %d, want %d", at.Index, want)
+			}
+			if pair.passes(t, attackerIP) {
 				t.Error("a packet of the blocked source passed")
 			}
 		})
@@ -522,7 +401,8 @@ func TestOffDetachesAndOnReattaches(t *testing.T) {
 			if mode == TCX {
 				requireTCX(t)
 			}
-			w := newVethPair(t)
+
+			pair := newVethPair(t)
 			opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: mode}
 			s := openTestShield(t, opts)
 			blockAttacker(t, s)
@@ -532,68 +412,73 @@ func TestOffDetachesAndOnReattaches(t *testing.T) {
 				must(t, err)
 				defer held.Close()
 			}
-			if w.passes(t, attackerIP) {
+			if pair.passes(t, attackerIP) {
 				t.Fatal("a packet of the blocked source passed")
 			}
 
 			detached, err := Off(opts.Pins, false)
 			must(t, err)
 			if len(detached) != 1 || detached[0].Interface != hostDev || detached[0].Mode != mode {
-				t.Errorf("Off: %+v", detached)
+				t.Errorf("Off() = %+v, want %s on %s", detached, mode, hostDev)
 			}
-			if !w.passes(t, attackerIP) {
+			if !pair.passes(t, attackerIP) {
 				t.Error("still dropping after Off")
 			}
 			if again, err := Off(opts.Pins, false); err != nil || len(again) != 0 {
-				t.Errorf("second Off: %+v, %v", again, err)
+				t.Errorf("second Off() = %+v, %v; want nothing detached", again, err)
 			}
+
 			s.Close()
 			now, err := On(opts.Pins, detached)
 			must(t, err)
 			if len(now) != 1 || now[0].Interface != hostDev || now[0].Mode != mode {
-				t.Errorf("On: %+v", now)
+				t.Errorf("On() = %+v, want %s on %s", now, mode, hostDev)
 			}
-			if w.passes(t, attackerIP) {
+			if pair.passes(t, attackerIP) {
 				t.Error("after On, a packet of the blocked source passed")
 			}
-			if twice, err := On(opts.Pins, detached); err != nil || len(twice) != 1 || twice[0].LinkID != now[0].LinkID {
-				t.Errorf("second On: %+v, %v", twice, err)
+			twice, err := On(opts.Pins, detached)
+			must(t, err)
+			if len(twice) != 1 || twice[0].LinkID != now[0].LinkID {
+				t.Errorf("second On() = %+v, want only link %d", twice, now[0].LinkID)
 			}
 
 			// A restarted agent reuses the link that On created.
 			s = openTestShield(t, opts)
 			must(t, s.Attach())
 			if at := singleAttachment(t, s); at.LinkID != now[0].LinkID {
-				t.Errorf("the agent made another link: %+v", at)
+				t.Errorf("attachment after a restart = %+v, want link %d", at, now[0].LinkID)
 			}
+
 			must(t, s.Detach())
-			if !w.passes(t, attackerIP) {
+			if !pair.passes(t, attackerIP) {
 				t.Error("still dropping after Detach")
 			}
 			must(t, s.Attach())
 
-			if _, err = Off(opts.Pins, true); err != nil {
-				t.Error(err)
-			}
+			// After a purge, On has no programs to attach.
+			_, err = Off(opts.Pins, true)
+			must(t, err)
+
 			if _, err := os.Lstat(opts.Pins); !errors.Is(err, os.ErrNotExist) {
-				t.Errorf("Lstat of the pin directory after a purge: %v", err)
+				t.Errorf("Lstat of the pin directory after a purge: %v, want ErrNotExist", err)
 			}
-			if !w.passes(t, attackerIP) {
+			if !pair.passes(t, attackerIP) {
 				t.Error("still dropping after a purge")
 			}
+
 			_, err = On(opts.Pins, detached)
 			wantHint(t, err, "mxshield-agent")
 
 			// A running agent restores the pins and the attachment.
 			must(t, s.Attach())
-			if w.passes(t, attackerIP) {
+			if pair.passes(t, attackerIP) {
 				t.Error("after a purge and Attach, a packet of the blocked source passed")
 			}
+
 			s.Close()
 			s = openTestShield(t, opts)
-			if _, ok, err := s.Lookup(netip.MustParsePrefix(attackerIP + "/32")); !ok || err != nil {
-				t.Errorf("the block was lost: %v", err)
-			}
+			mustLookup(t, s, netip.MustParsePrefix(attackerIP+"/32"))
 		})
 	}
 }
@@ -604,52 +489,53 @@ func TestAutoFallsBackWithoutNativeXDP(t *testing.T) {
 	// Neither a bridge nor lo supports native XDP.
 	must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "plain0"}}))
 	must(t, netlink.LinkSetUp(mustLinkByName(t, "plain0")))
+
 	for _, name := range []string{"plain0", "lo"} {
 		var log logBuffer
 		opts := Options{Pins: testPins(t), Interfaces: []string{name}, Log: log.logger()}
 		s := openTestShield(t, opts)
 		must(t, s.Attach())
-		at := singleAttachment(t, s)
-		if at.Mode != fallbackMode() || !strings.Contains(at.Note, "native XDP") || strings.Contains(at.Note, "attach: auto") {
-			t.Errorf("%+v", at)
+		at := wantMode(t, s, fallbackMode())
+		wantNote(t, at, "native XDP")
+		if strings.Contains(at.Note, "attach: auto") {
+			t.Errorf("note = %q, want no advice to use the mode that is already set", at.Note)
 		}
+
 		must(t, s.Attach()) // a second Attach changes neither the mode nor the note
-		if again := singleAttachment(t, s); again != at || len(log.warnings()) > 0 {
-			t.Errorf("%+v, was %+v; %s", again, at, log.warnings())
+		if again := singleAttachment(t, s); again != at {
+			t.Errorf("attachment after a second Attach = %+v, want %+v", again, at)
+		}
+		if warnings := log.warnings(); len(warnings) > 0 {
+			t.Errorf("warnings = %q, want none", warnings)
 		}
 		s.Close()
 
 		opts.Attach = Native
 		s = openTestShield(t, opts)
 		wantHint(t, s.Attach(), name, "attach: auto")
-		if at := singleAttachment(t, s); at.Mode != fallbackMode() { // the working attachment is kept
-			t.Errorf("%+v", at)
-		}
+		wantMode(t, s, fallbackMode()) // the working attachment is kept
 		s.Close()
 
 		opts.Attach = Generic
 		s = openTestShield(t, opts)
 		must(t, s.Attach())
-		if at := singleAttachment(t, s); at.Mode != Generic || !strings.Contains(at.Note, "attach: auto") {
-			t.Errorf("%+v", at)
-		}
+		wantNote(t, wantMode(t, s, Generic), "attach: auto")
 		s.Close()
+
 		// Switching from generic to native XDP needs a gap. If native XDP fails, generic XDP is restored.
 		opts.Attach = Native
 		s = openTestShield(t, opts)
 		wantHint(t, s.Attach(), name)
-		if at := singleAttachment(t, s); at.Mode != Generic {
-			t.Errorf("%+v", at)
-		}
+		wantMode(t, s, Generic)
 		s.Close()
+
 		// Auto replaces a generic attachment, which version 0.1.0 used as its fallback.
 		opts.Attach = Auto
 		s = openTestShield(t, opts)
 		must(t, s.Attach())
-		if at := singleAttachment(t, s); at.Mode != fallbackMode() {
-			t.Errorf("%+v", at)
-		}
+		wantMode(t, s, fallbackMode())
 		s.Close()
+
 		_, err := Off(opts.Pins, true)
 		must(t, err)
 	}
@@ -657,55 +543,46 @@ func TestAutoFallsBackWithoutNativeXDP(t *testing.T) {
 
 func TestResolveInterfaceNamesAndGlobs(t *testing.T) {
 	enterNewNS(t)
-	if _, err := DefaultInterfaces(); true {
-		wantHint(t, err, "bring up the network") // lo must not be selected, as no mail arrives on it
-	}
-	for _, name := range []string{"eth-a", "eth-b", "other0"} {
-		must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name}}))
-		must(t, netlink.LinkSetUp(mustLinkByName(t, name)))
-	}
-	route := func(dev, dst string, metric int) {
-		t.Helper()
-		_, ip, err := net.ParseCIDR(dst)
-		must(t, err)
-		must(t, netlink.RouteAdd(&netlink.Route{
-			LinkIndex: mustLinkByName(t, dev).Attrs().Index,
-			Dst:       ip,
-			Priority:  metric,
-			Scope:     netlink.SCOPE_LINK,
-		}))
-	}
-	if _, err := DefaultInterfaces(); true {
-		wantHint(t, err, "interfaces: [eth-a, eth-b, other0]")
-	}
-	route("eth-b", "0.0.0.0/0", 1)
-	route("eth-a", "0.0.0.0/0", 2)
-	route("other0", "10.0.0.0/8", 1)
+	_, err := DefaultInterfaces()
+	wantHint(t, err, "bring up the network") // lo must not be selected, as no mail arrives on it
+
+	addBridges(t, "eth-a", "eth-b", "other0")
+	_, err = DefaultInterfaces()
+	wantHint(t, err, "interfaces: [eth-a, eth-b, other0]")
+
+	addRoute(t, netlink.Route{Priority: 1}, "eth-b", "0.0.0.0/0")
+	addRoute(t, netlink.Route{Priority: 2}, "eth-a", "0.0.0.0/0")
+	addRoute(t, netlink.Route{Priority: 1}, "other0", "10.0.0.0/8")
 	if got, err := DefaultInterfaces(); err != nil || fmt.Sprint(got) != "[eth-a eth-b]" {
-		t.Errorf("%v, %v", got, err)
+		t.Errorf("DefaultInterfaces() = %v, %v; want [eth-a eth-b]", got, err)
 	}
 	if _, err := os.Stat("/proc/sys/net/ipv6"); err == nil {
-		_, ip, _ := net.ParseCIDR("::/0")
-		must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: mustLinkByName(t, "other0").Attrs().Index, Dst: ip}))
+		addRoute(t, netlink.Route{}, "other0", "::/0")
 		if got, err := DefaultInterfaces(); err != nil || fmt.Sprint(got) != "[eth-a eth-b other0]" {
-			t.Errorf("with IPv6: %v, %v", got, err)
+			t.Errorf("DefaultInterfaces() with an IPv6 route = %v, %v; want [eth-a eth-b other0]", got, err)
 		}
 	}
-	for _, c := range []struct{ specs, want string }{
-		{"eth-b", "[eth-b]"}, {"eth-*", "[eth-a eth-b]"}, {"eth-* eth-a auto", "[eth-a eth-b other0]"},
-		{"*", "[eth-a eth-b other0]"}, {"lo", "[lo]"}, {"eth-?", "[eth-a eth-b]"},
+
+	for specs, want := range map[string]string{
+		"eth-b":            "[eth-b]",
+		"eth-*":            "[eth-a eth-b]",
+		"eth-?":            "[eth-a eth-b]",
+		"eth-* eth-a auto": "[eth-a eth-b other0]",
+		"*":                "[eth-a eth-b other0]",
+		"lo":               "[lo]",
 	} {
-		if got, err := ResolveInterfaces(strings.Fields(c.specs)); err != nil || fmt.Sprint(got) != c.want {
-			t.Errorf("%s: %v, %v; want %s", c.specs, got, err, c.want)
+		if got, err := ResolveInterfaces(strings.Fields(specs)); err != nil || fmt.Sprint(got) != want {
+			t.Errorf("ResolveInterfaces(%s) = %v, %v; want %s", specs, got, err, want)
 		}
 	}
+
 	got, err := ResolveInterfaces([]string{"eth-a", "nowhere0"})
 	if fmt.Sprint(got) != "[eth-a]" {
-		t.Errorf("%v", got)
+		t.Errorf("ResolveInterfaces(eth-a nowhere0) = %v, want [eth-a]", got)
 	}
 	wantHint(t, err, "nowhere0", "eth-a, eth-b")
 	if _, err := ResolveInterfaces([]string{"wan*"}); err == nil {
-		t.Error("a glob that matches nothing did not cause an error")
+		t.Error("ResolveInterfaces succeeded with a glob that matches nothing, want an error")
 	}
 
 	// A missing interface does not prevent the others from being protected, and one that is no longer configured is
@@ -713,38 +590,37 @@ func TestResolveInterfaceNamesAndGlobs(t *testing.T) {
 	pins := testPins(t)
 	s := openTestShield(t, Options{Pins: pins, Interfaces: []string{"eth-a", "nowhere0"}})
 	wantHint(t, s.Attach(), "nowhere0")
-	if at := singleAttachment(t, s); at.Interface != "eth-a" {
-		t.Errorf("%+v", at)
-	}
+	wantInterface(t, s, "eth-a")
 	s.Close()
+
 	s = openTestShield(t, Options{Pins: pins, Interfaces: []string{"eth-b"}})
 	must(t, s.Attach())
-	if at := singleAttachment(t, s); at.Interface != "eth-b" {
-		t.Errorf("%+v", at)
-	}
+	wantInterface(t, s, "eth-b")
 }
 
 // Jumbo frames arrive in several buffers. The kernel would reject a native program without xdp.frags here.
 func TestNativeXDPDropsJumboFrames(t *testing.T) {
-	w := newVethPair(t)
-	must(t, netlink.LinkSetMTU(w.dev, 9000))
-	must(t, netns.Set(w.attacker))
+	pair := newVethPair(t)
+	must(t, netlink.LinkSetMTU(pair.dev, 9000))
+	must(t, netns.Set(pair.attacker))
 	must(t, netlink.LinkSetMTU(mustLinkByName(t, peerDev), 9000))
-	must(t, netns.Set(w.host))
+	must(t, netns.Set(pair.host))
+
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: Native})
 	blockAttacker(t, s)
 	if v, err := features.LinuxVersionCode(); err == nil && v < 5<<16|18<<8 {
 		wantHint(t, s.Attach(), "MTU 9000", "ip link set dev "+hostDev+" mtu 1500")
 		return
 	}
+
 	must(t, s.Attach())
-	if w.passes(t, attackerIP) {
+	if pair.passes(t, attackerIP) {
 		t.Error("a packet of the blocked source passed")
 	}
+
 	big := append(frame{src: attackerIP, port: 25}.bytes(), make([]byte, 8000)...)
-	before, err := s.Counters()
-	must(t, err)
-	_, err = unix.Write(w.tx, big)
+	before := mustCounters(t, s)
+	_, err := unix.Write(pair.tx, big)
 	must(t, err)
 	eventually(t, "a jumbo frame is dropped", func() bool {
 		c, err := s.Counters()
@@ -764,16 +640,18 @@ func TestNativeXDPDropsJumboFrames(t *testing.T) {
 // Attach recovers if a process died between attaching a new link and removing the old one.
 func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
 	requireTCX(t)
-	w := newVethPair(t)
+	pair := newVethPair(t)
 	opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: Native}
 	s := openTestShield(t, opts)
 	blockAttacker(t, s)
 	must(t, s.Attach())
+
+	// Leave a second link under a temporary pin, as a killed process would.
 	pin := filepath.Join(opts.Pins, linkPinName(hostDev))
 	tmp := filepath.Join(opts.Pins, tempPinPrefix+linkPinName(hostDev))
 	tc, err := s.program(tcProgramPin)
 	must(t, err)
-	l, err := s.interfaces.newAttacher().createLink(w.dev, TCX, tc)
+	l, err := s.interfaces.newAttacher().createLink(pair.dev, TCX, tc)
 	must(t, err)
 	must(t, l.Pin(tmp))
 	l.Close()
@@ -782,9 +660,7 @@ func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
 	// If both links exist, the old one is kept.
 	s = openTestShield(t, opts)
 	must(t, s.Attach())
-	if at := singleAttachment(t, s); at.Mode != Native {
-		t.Errorf("%+v", at)
-	}
+	wantMode(t, s, Native)
 	if _, err := os.Lstat(tmp); !errors.Is(err, os.ErrNotExist) {
 		t.Error("the temporary link was not removed")
 	}
@@ -792,19 +668,18 @@ func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
 	// If only the new link exists, it is adopted.
 	tc, err = s.program(tcProgramPin)
 	must(t, err)
-	l, err = s.interfaces.newAttacher().createLink(w.dev, TCX, tc)
+	l, err = s.interfaces.newAttacher().createLink(pair.dev, TCX, tc)
 	must(t, err)
 	must(t, l.Pin(tmp))
 	l.Close()
 	must(t, os.Remove(pin))
+
 	s.Close()
 	opts.Attach = TCX
 	s = openTestShield(t, opts)
 	must(t, s.Attach())
-	if at := singleAttachment(t, s); at.Mode != TCX {
-		t.Errorf("%+v", at)
-	}
-	if w.passes(t, attackerIP) {
+	wantMode(t, s, TCX)
+	if pair.passes(t, attackerIP) {
 		t.Error("a packet of the blocked source passed")
 	}
 }

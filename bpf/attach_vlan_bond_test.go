@@ -23,11 +23,11 @@ func addDevice(t *testing.T, l netlink.Link) netlink.Link {
 }
 
 // moveAddr moves the mail host's address to dev.
-func (w *testLink) moveAddr(t *testing.T, dev netlink.Link) {
+func (p *linkPair) moveAddr(t *testing.T, dev netlink.Link) {
 	t.Helper()
 	addr, err := netlink.ParseAddr("198.18.255.1/16")
 	must(t, err)
-	_ = netlink.AddrDel(w.dev, addr) // the address may already have been removed
+	_ = netlink.AddrDel(p.dev, addr) // the address may already have been removed
 	must(t, netlink.AddrAdd(dev, addr))
 }
 
@@ -42,41 +42,48 @@ func fallbackMode() Mode {
 // For a VLAN device with the default route, the program is attached natively to the parent. It is attached to the VLAN
 // device itself if the config names it, or if the parent also carries traffic of other hosts.
 func TestAttachChoosesVLANDeviceOrParent(t *testing.T) {
-	w := newVethPair(t)
+	pair := newVethPair(t)
 	vlan := func(name string, id int) netlink.Link {
-		a := netlink.NewLinkAttrs()
-		a.Name, a.ParentIndex = name, w.dev.Attrs().Index
-		return addDevice(t, &netlink.Vlan{LinkAttrs: a, VlanId: id, VlanProtocol: netlink.VLAN_PROTOCOL_8021Q})
+		attrs := netlink.NewLinkAttrs()
+		attrs.Name = name
+		attrs.ParentIndex = pair.dev.Attrs().Index
+		return addDevice(t, &netlink.Vlan{LinkAttrs: attrs, VlanId: id, VlanProtocol: netlink.VLAN_PROTOCOL_8021Q})
 	}
+
 	v42 := vlan("v42", 42) // the VLAN ID that test frames use
-	w.moveAddr(t, v42)
-	w.tags = []uint16{0x8100}
+	pair.moveAddr(t, v42)
+	pair.tags = []uint16{0x8100}
 	defaultRoute(t, "v42", 1)
-	drops := func(s *Shield) {
+
+	wantDropped := func(s *Shield) {
 		t.Helper()
 		blockAttacker(t, s)
-		if w.passes(t, attackerIP) {
+		if pair.passes(t, attackerIP) {
 			t.Error("a tagged packet of the blocked source passed")
 		}
 	}
+
+	// "auto" selects the parent.
 	for _, mode := range []Mode{Auto, Native} {
 		s := openTestShield(t, Options{Interfaces: []string{"auto"}, Attach: mode})
 		for range 2 {
 			must(t, s.Attach())
-			if at := singleAttachment(t, s); at.Interface != hostDev || at.Mode != Native {
-				t.Errorf("%s: %+v", mode, at)
-			}
+			wantInterface(t, s, hostDev)
+			wantMode(t, s, Native)
 		}
-		drops(s)
+
+		wantDropped(s)
 		s.LeaveNative([]string{hostDev}) // simulates a driver that loses the program
 		must(t, s.Attach())
 		if at := singleAttachment(t, s); (at.Interface == "v42") != (mode == Auto) {
-			t.Errorf("%s, after LeaveNative: %+v", mode, at)
+			t.Errorf("%s: attachment after LeaveNative = %+v, want v42 only in mode auto", mode, at)
 		}
-		drops(s)
+		wantDropped(s)
 		must(t, s.Detach())
 		s.Close()
 	}
+
+	// A configured name, or a mode other than native XDP, selects the VLAN device.
 	for _, opts := range []Options{{Interfaces: []string{"v42"}}, {Interfaces: []string{"auto"}, Attach: Generic}} {
 		s := openTestShield(t, opts)
 		must(t, s.Attach())
@@ -84,13 +91,13 @@ func TestAttachChoosesVLANDeviceOrParent(t *testing.T) {
 		if opts.Attach == Generic {
 			want = Generic
 		}
-		if at := singleAttachment(t, s); at.Interface != "v42" || at.Mode != want {
-			t.Errorf("%+v: %+v", opts, at)
-		}
-		drops(s)
+		wantInterface(t, s, "v42")
+		wantMode(t, s, want)
+		wantDropped(s)
 		must(t, s.Detach())
 		s.Close()
 	}
+
 	s := openTestShield(t, Options{Interfaces: []string{"v42"}, Attach: Native})
 	wantHint(t, s.Attach(), "v42", "the parent interface")
 	s.Close()
@@ -101,53 +108,53 @@ func TestAttachChoosesVLANDeviceOrParent(t *testing.T) {
 	must(t, netlink.LinkSetMaster(bridgedVLAN, br))
 	s = openTestShield(t, Options{Interfaces: []string{"auto"}})
 	must(t, s.Attach())
-	if at := singleAttachment(t, s); at.Interface != "v42" || at.Mode != fallbackMode() {
-		t.Errorf("with a bridged VLAN: %+v", at)
-	}
-	drops(s)
+	wantInterface(t, s, "v42")
+	wantMode(t, s, fallbackMode())
+	wantDropped(s)
+
 	// Without the bridged VLAN, the program moves from the VLAN device to its parent.
 	must(t, netlink.LinkDel(bridgedVLAN))
 	must(t, s.Attach())
-	if at := singleAttachment(t, s); at.Interface != hostDev || at.Mode != Native {
-		t.Errorf("after removing the bridged VLAN: %+v", at)
-	}
-	drops(s)
+	wantInterface(t, s, hostDev)
+	wantMode(t, s, Native)
+	wantDropped(s)
 }
 
 // When a protected interface joins a bond, the program moves to the bond. A glob that matches both selects the bond.
 func TestAttachMovesFromPortToBond(t *testing.T) {
-	w := newVethPair(t)
+	pair := newVethPair(t)
 	s := openTestShield(t, Options{Interfaces: []string{"auto"}})
 	blockAttacker(t, s)
 	defaultRoute(t, hostDev, 1)
 	must(t, s.Attach())
-	if at := singleAttachment(t, s); at.Interface != hostDev {
-		t.Fatalf("%+v", at)
-	}
-	a := netlink.NewLinkAttrs()
-	a.Name = "bond0"
-	b := netlink.NewLinkBond(a)
-	b.Mode = netlink.BOND_MODE_ACTIVE_BACKUP
-	b.Miimon = 50
-	bond := addDevice(t, b)
-	must(t, netlink.LinkSetDown(w.dev))
-	must(t, netlink.LinkSetMaster(w.dev, bond))
-	must(t, netlink.LinkSetUp(w.dev))
-	w.moveAddr(t, bond)
-	w.dev = mustLinkByName(t, hostDev)
+	wantInterface(t, s, hostDev)
+
+	attrs := netlink.NewLinkAttrs()
+	attrs.Name = "bond0"
+	config := netlink.NewLinkBond(attrs)
+	config.Mode = netlink.BOND_MODE_ACTIVE_BACKUP
+	config.Miimon = 50
+	bond := addDevice(t, config)
+
+	// Move the interface, its address and its route to the bond.
+	must(t, netlink.LinkSetDown(pair.dev))
+	must(t, netlink.LinkSetMaster(pair.dev, bond))
+	must(t, netlink.LinkSetUp(pair.dev))
+	pair.moveAddr(t, bond)
+	pair.dev = mustLinkByName(t, hostDev)
 	bond = mustLinkByName(t, "bond0")
-	w.dev.Attrs().HardwareAddr = bond.Attrs().HardwareAddr
+	pair.dev.Attrs().HardwareAddr = bond.Attrs().HardwareAddr
 	eventually(t, "the bond is up", func() bool {
 		return mustLinkByName(t, "bond0").Attrs().OperState == netlink.OperUp
 	})
 	defaultRoute(t, "bond0", 1)
+
 	for range 2 {
 		must(t, s.Attach())
-		if at := singleAttachment(t, s); at.Interface != "bond0" || at.Mode != fallbackMode() {
-			t.Errorf("%+v", at)
-		}
+		wantInterface(t, s, "bond0")
+		wantMode(t, s, fallbackMode())
 	}
-	if w.passes(t, attackerIP) {
+	if pair.passes(t, attackerIP) {
 		t.Error("a packet of the blocked source passed")
 	}
 	must(t, s.Detach())

@@ -21,7 +21,7 @@ import (
 // Attach periodically.
 func Watch(ctx context.Context, log *slog.Logger, changed func()) {
 	w := linkWatcher{
-		openSocket:    func() (*os.File, error) { return subscribeToLinkChanges(0) },
+		openSocket:    subscribeToLinkChanges,
 		onChange:      changed,
 		log:           log,
 		debounce:      50 * time.Millisecond,
@@ -42,26 +42,17 @@ type linkWatcher struct {
 }
 
 // subscribeToLinkChanges opens a netlink socket that receives link and route changes.
-func subscribeToLinkChanges(rcvbuf int) (*os.File, error) {
+func subscribeToLinkChanges() (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_ROUTE)
 	if err != nil {
 		return nil, fmt.Errorf("open netlink socket: %w", err)
 	}
 
-	if rcvbuf > 0 {
-		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, rcvbuf)
-	}
-	if err == nil {
-		err = unix.Bind(fd, &unix.SockaddrNetlink{
-			Family: unix.AF_NETLINK,
-			Groups: unix.RTMGRP_LINK | unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE,
-		})
-	}
-	if err != nil {
+	const groups = unix.RTMGRP_LINK | unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE
+	if err := unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: groups}); err != nil {
 		unix.Close(fd)
 		return nil, fmt.Errorf("subscribe to interface and route changes: %w", err)
 	}
-
 	return os.NewFile(uintptr(fd), "rtnetlink"), nil
 }
 

@@ -71,6 +71,7 @@ func inNS(t *testing.T, ns netns.NsHandle, f func(ctx context.Context)) {
 		}
 		f(ctx)
 	}()
+
 	t.Cleanup(func() {
 		cancel()
 		<-done
@@ -127,32 +128,38 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 				testenv.Require(t, testenv.Long)
 			}
 			pinned := mode != Clsact && haveTCX() // without tcx, Auto uses clsact, which has no pins
-			w := newVethPair(t)
-			must(t, netlink.LinkDel(w.dev))
+
+			pair := newVethPair(t)
+			must(t, netlink.LinkDel(pair.dev))
 			// Add a permanent interface, so that Attach never warns that there is nothing to protect.
 			must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}))
+
 			var log logBuffer
 			s := openTestShield(t, Options{Interfaces: []string{"br0", "mx*"}, Attach: mode, Log: log.logger()})
 			blockAttacker(t, s)
 			must(t, s.Attach())
-			calls := attachOnChange(t, w.host, s, &log)
+			calls := attachOnChange(t, pair.host, s, &log)
 			eventually(t, "Watch has started", func() bool { return calls.Load() > 0 })
 			before := len(log.warnings()) // ignores any warnings about the bridge's lack of native XDP
 
+			// Add and delete an interface.
 			for range 2 {
-				w.createVeth(t)
+				pair.createVeth(t)
 				eventually(t, "the new interface is protected", func() bool {
 					return slices.Contains(attachedTo(t, s), hostDev)
 				})
-				if w.passes(t, attackerIP) {
+				if pair.passes(t, attackerIP) {
 					t.Error("a packet of the blocked source passed")
 				}
-				must(t, netlink.LinkDel(w.dev))
+				must(t, netlink.LinkDel(pair.dev))
 				eventually(t, "the deleted interface is no longer tracked", func() bool {
-					return fmt.Sprint(attachedTo(t, s)) == "[br0]" && (!pinned || len(pinNames(t, s.builder.opts.Pins)) == 1)
+					hasOnePin := !pinned || len(pinNames(t, s.builder.opts.Pins)) == 1
+					return hasOnePin && fmt.Sprint(attachedTo(t, s)) == "[br0]"
 				})
 			}
-			w.createVeth(t)
+
+			// Rename an interface several times.
+			pair.createVeth(t)
 			eventually(t, "the new interface is protected", func() bool {
 				return slices.Contains(attachedTo(t, s), hostDev)
 			})
@@ -161,10 +168,11 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 			must(t, err)
 			was := all[slices.IndexFunc(all, func(a Attachment) bool { return a.Interface == hostDev })]
 			for _, name := range []string{"wan0", "wan.1", hostDev, "uplink"} {
-				must(t, netlink.LinkSetDown(w.dev)) // kernels before 6.2 rename only interfaces that are down
-				must(t, netlink.LinkSetName(w.dev, name))
-				must(t, netlink.LinkSetUp(w.dev))
-				if w.passes(t, attackerIP) {
+				must(t, netlink.LinkSetDown(pair.dev)) // kernels before 6.2 rename only interfaces that are down
+				must(t, netlink.LinkSetName(pair.dev, name))
+				must(t, netlink.LinkSetUp(pair.dev))
+
+				if pair.passes(t, attackerIP) {
 					t.Errorf("renamed to %s: a packet of the blocked source passed", name)
 				}
 				eventually(t, "the pin is renamed to "+name, func() bool {
@@ -178,20 +186,23 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 				must(t, err)
 				i := slices.IndexFunc(all, func(a Attachment) bool { return a.Interface == name })
 				if i < 0 || all[i].LinkID != was.LinkID {
-					t.Errorf("renamed to %s: %+v, was %+v", name, all, was)
+					t.Errorf("attachments after renaming to %s = %+v, want link %d on it", name, all, was.LinkID)
 				}
 			}
+
 			// A new interface that reuses the old name gets its own attachment.
 			must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: hostDev}, PeerName: "mx-peer"}))
 			eventually(t, "the interface with the old name is protected", func() bool {
 				return fmt.Sprint(attachedTo(t, s)) == "[br0 mx-peer "+hostDev+" uplink]"
 			})
-			if w.passes(t, attackerIP) {
+			if pair.passes(t, attackerIP) {
 				t.Error("a packet of the blocked source passed")
 			}
+
 			if warnings := log.warnings()[before:]; len(warnings) > 0 {
 				t.Errorf("unexpected warnings: %s", warnings)
 			}
+
 			// On some devices, attaching causes a link notification. That must not result in an endless loop.
 			eventually(t, "the notifications stop", func() bool {
 				n := calls.Load()
@@ -203,26 +214,29 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 }
 
 func TestInterfaceReplacedDuringAttachIsNoError(t *testing.T) {
-	w := newVethPair(t)
+	pair := newVethPair(t)
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}})
 	blockAttacker(t, s)
+
 	load := s.interfaces.program
 	replaced := false
 	s.interfaces.program = func(pin string) (*ebpf.Program, error) {
 		s.interfaces.program = load
 		if pin == xdpProgramPin {
-			must(t, netlink.LinkDel(w.dev))
-			w.createVeth(t)
+			must(t, netlink.LinkDel(pair.dev))
+			pair.createVeth(t)
 			replaced = true
 		}
 		return load(pin)
 	}
+
 	must(t, s.Attach())
 	if !replaced {
 		t.Fatal("Attach did not load the XDP program first")
 	}
+
 	must(t, s.Attach())
-	if w.passes(t, attackerIP) {
+	if pair.passes(t, attackerIP) {
 		t.Error("a packet of the blocked source passed")
 	}
 }
@@ -235,6 +249,7 @@ func TestAttachFollowsSwappedInterfaceNames(t *testing.T) {
 	}
 	s := openTestShield(t, Options{Interfaces: []string{"a0", "b0"}})
 	must(t, s.Attach())
+
 	links := func() map[string]uint32 {
 		m := map[string]uint32{}
 		all, err := s.Attachments()
@@ -244,18 +259,20 @@ func TestAttachFollowsSwappedInterfaceNames(t *testing.T) {
 		}
 		return m
 	}
+
 	was := links()
 	a := mustLinkByName(t, "a0")
 	b := mustLinkByName(t, "b0")
 	must(t, netlink.LinkSetName(a, "tmp"))
 	must(t, netlink.LinkSetName(b, "a0"))
 	must(t, netlink.LinkSetName(a, "b0"))
+
 	must(t, s.Attach())
 	if now := links(); len(now) != 2 || now["a0"] != was["b0"] || now["b0"] != was["a0"] {
-		t.Errorf("%v, were %v", now, was)
+		t.Errorf("link IDs after the swap = %v, want those of %v exchanged", now, was)
 	}
 	if got := pinNames(t, s.builder.opts.Pins); len(got) != 2 {
-		t.Errorf("pins: %v", got)
+		t.Errorf("link pins = %v, want two", got)
 	}
 }
 
@@ -278,21 +295,24 @@ func TestInterfaceStaysProtectedWithoutDefaultRoute(t *testing.T) {
 	host, err := netns.Get()
 	must(t, err)
 	defer host.Close()
+
 	for _, name := range []string{"eth0", "eth1"} {
 		must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer-" + name}))
 		must(t, netlink.LinkSetUp(mustLinkByName(t, name)))
 		must(t, netlink.LinkSetUp(mustLinkByName(t, "peer-"+name)))
 	}
 	route := defaultRoute(t, "eth0", 1)
+
 	var log logBuffer
 	pins := testPins(t)
 	s := openTestShield(t, Options{Pins: pins, Interfaces: []string{"auto"}, Log: log.logger()})
 	must(t, s.Attach())
 	first := singleAttachment(t, s)
+
 	must(t, netlink.RouteDel(route))
 	wantHint(t, s.Attach(), "no default route")
 	if at := singleAttachment(t, s); at != first {
-		t.Errorf("without a default route: %+v, was %+v", at, first)
+		t.Errorf("attachment without a default route = %+v, want %+v as before", at, first)
 	}
 	s.Close()
 
@@ -300,8 +320,9 @@ func TestInterfaceStaysProtectedWithoutDefaultRoute(t *testing.T) {
 	s = openTestShield(t, Options{Pins: pins, Interfaces: []string{"auto"}, Log: log.logger()})
 	wantHint(t, s.Attach(), "no default route")
 	if at := singleAttachment(t, s); at.LinkID != first.LinkID {
-		t.Errorf("started without a default route: %+v, was %+v", at, first)
+		t.Errorf("attachment after a start without a default route = %+v, want link %d", at, first.LinkID)
 	}
+
 	defaultRoute(t, "eth0", 1)
 	calls := attachOnChange(t, host, s, &log)
 	eventually(t, "Watch has started", func() bool { return calls.Load() > 0 })
@@ -309,11 +330,12 @@ func TestInterfaceStaysProtectedWithoutDefaultRoute(t *testing.T) {
 	eventually(t, "the second interface is protected", func() bool {
 		return fmt.Sprint(attachedTo(t, s)) == "[eth0 eth1]"
 	})
+
 	must(t, netlink.RouteDel(route))
 	n := calls.Load()
 	eventually(t, "the change is seen", func() bool { return calls.Load() > n })
 	if got := fmt.Sprint(attachedTo(t, s)); got != "[eth0 eth1]" {
-		t.Errorf("attached after the first route was removed: %s", got)
+		t.Errorf("attached to %s after the first route was removed, want [eth0 eth1]", got)
 	}
 	if warnings := log.warnings(); len(warnings) > 0 {
 		t.Errorf("unexpected warnings: %s", warnings)
@@ -330,12 +352,11 @@ func TestRestartDetachesUnconfiguredInterface(t *testing.T) {
 	s := openTestShield(t, Options{Pins: pins, Interfaces: []string{"eth0"}})
 	must(t, s.Attach())
 	s.Close()
+
 	defaultRoute(t, "eth1", 1)
 	s = openTestShield(t, Options{Pins: pins, Interfaces: []string{"auto"}})
 	must(t, s.Attach())
-	if at := singleAttachment(t, s); at.Interface != "eth1" {
-		t.Errorf("%+v", at)
-	}
+	wantInterface(t, s, "eth1")
 }
 
 // After Auto has chosen a fallback mode, later calls of Attach neither retry nor log it again.
@@ -344,6 +365,7 @@ func TestFallbackModeIsLoggedOnce(t *testing.T) {
 	must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "plain0"}}))
 	var log logBuffer
 	s := openTestShield(t, Options{Interfaces: []string{"plain0"}, Log: log.logger()})
+
 	for range 4 {
 		must(t, s.Attach())
 	}
@@ -358,121 +380,139 @@ func TestWatcherResubscribes(t *testing.T) {
 	host, err := netns.Get()
 	must(t, err)
 	defer host.Close()
+
 	var log logBuffer
 	var calls, opens atomic.Int64
 	var mu sync.Mutex
 	var last *os.File
-	gate := make(chan struct{}) // changed blocks until this channel is closed
+	gate := make(chan struct{}) // onChange blocks until this channel is closed
 	close(gate)
-	w := linkWatcher{
+
+	watcher := linkWatcher{
 		openSocket: func() (*os.File, error) {
 			if opens.Add(1) < 3 {
-				return nil, errors.New("not today")
+				return nil, errors.New("simulated failure")
 			}
-			f, err := subscribeToLinkChanges(4096)
+			socket, err := subscribeToLinkChanges()
+			if err == nil {
+				err = shrinkReceiveBuffer(socket)
+			}
 			mu.Lock()
 			defer mu.Unlock()
-			last = f
-			return f, err
+			last = socket
+			return socket, err
 		},
 		onChange: func() {
 			calls.Add(1)
 			mu.Lock()
-			g := gate
+			closedGate := gate
 			mu.Unlock()
-			<-g
+			<-closedGate
 		},
 		log:           log.logger(),
 		debounce:      20 * time.Millisecond,
 		maxDelay:      100 * time.Millisecond,
 		retryInterval: time.Millisecond,
 	}
-	inNS(t, host, w.run)
+
+	inNS(t, host, watcher.run)
 	eventually(t, "the watcher has subscribed", func() bool { return calls.Load() == 1 })
-	if n := len(log.warnings()); n != 1 {
-		t.Errorf("%d warnings for consecutive failures, want 1:\n%s", n, log.String())
+	if opensBefore := len(log.warnings()); opensBefore != 1 {
+		t.Errorf("%d warnings for consecutive failures, want 1:\n%s", opensBefore, log.String())
 	}
 
-	// Overflow the socket buffer while changed is blocked.
-	g := make(chan struct{})
+	// Overflow the socket buffer while onChange is blocked.
+	closedGate := make(chan struct{})
 	mu.Lock()
-	gate = g
+	gate = closedGate
 	mu.Unlock()
-	open := sync.OnceFunc(func() { close(g) })
-	t.Cleanup(open) // keeps a failing test from deadlocking
+	openGate := sync.OnceFunc(func() { close(closedGate) })
+	t.Cleanup(openGate) // keeps a failing test from deadlocking
 	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "a0"}, PeerName: "a1"}))
-	eventually(t, "changed is blocked", func() bool { return calls.Load() == 2 })
+	eventually(t, "onChange is blocked", func() bool { return calls.Load() == 2 })
 	for i := range 200 {
 		must(t, netlink.LinkSetMTU(mustLinkByName(t, "a0"), 1400+i%2))
 	}
-	n := opens.Load()
-	open()
+
+	opensBefore := opens.Load()
+	openGate()
 	eventually(t, "a new socket is opened after the overflow", func() bool {
-		return opens.Load() > n && calls.Load() > 2
+		return opens.Load() > opensBefore && calls.Load() > 2
 	})
 
 	// Close the socket while the watcher is using it.
-	n = opens.Load()
+	opensBefore = opens.Load()
 	mu.Lock()
 	last.Close()
 	mu.Unlock()
-	eventually(t, "a new socket is opened after the close", func() bool { return opens.Load() > n })
-	c := calls.Load()
+	eventually(t, "a new socket is opened after the close", func() bool { return opens.Load() > opensBefore })
+	callsBefore := calls.Load()
 	eventually(t, "changes are reported", func() bool {
 		_ = netlink.LinkSetMTU(mustLinkByName(t, "a0"), 1300+int(time.Now().UnixMilli()%100))
-		return calls.Load() > c+1
+		return calls.Load() > callsBefore+1
 	})
+}
+
+// shrinkReceiveBuffer makes a socket overflow after a few messages.
+func shrinkReceiveBuffer(socket *os.File) error {
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return err
+	}
+
+	var errSet error
+	err = raw.Control(func(fd uintptr) { errSet = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 4096) })
+	return errors.Join(err, errSet)
 }
 
 func TestWatcherIgnoresNonDefaultRoutes(t *testing.T) {
 	enterNewNS(t)
-	f, err := subscribeToLinkChanges(0)
+	socket, err := subscribeToLinkChanges()
 	must(t, err)
-	defer f.Close()
-	next := func() bool {
+	defer socket.Close()
+	isNextRelevant := func() bool {
 		t.Helper()
 		buf := make([]byte, 64<<10)
-		must(t, f.SetReadDeadline(time.Now().Add(10*time.Second)))
-		n, err := f.Read(buf)
+		must(t, socket.SetReadDeadline(time.Now().Add(10*time.Second)))
+		n, err := socket.Read(buf)
 		must(t, err)
 		return isRelevantChange(buf[:n])
 	}
+
 	must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}))
-	if !next() {
+	if !isNextRelevant() {
 		t.Error("a new link was ignored")
 	}
+
 	must(t, netlink.LinkSetUp(mustLinkByName(t, "br0")))
-	drain := func() {
-		t.Helper()
-		for buf := make([]byte, 64<<10); ; {
-			must(t, f.SetReadDeadline(time.Now().Add(300*time.Millisecond)))
-			if _, err := f.Read(buf); errors.Is(err, os.ErrDeadlineExceeded) {
-				return
-			} else if err != nil {
-				t.Fatal(err)
-			}
+	for buf := make([]byte, 64<<10); ; { // discards the notifications about the link
+		must(t, socket.SetReadDeadline(time.Now().Add(300*time.Millisecond)))
+		_, err := socket.Read(buf)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			break
 		}
+		must(t, err)
 	}
-	drain()
-	_, dst, _ := net.ParseCIDR("10.0.0.0/8")
-	must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: mustLinkByName(t, "br0").Attrs().Index, Dst: dst, Scope: netlink.SCOPE_LINK}))
-	if next() {
+
+	addRoute(t, netlink.Route{}, "br0", "10.0.0.0/8")
+
+	if isNextRelevant() {
 		t.Error("a non-default route was not ignored")
 	}
+
 	route := defaultRoute(t, "br0", 1)
-	if !next() {
+	if !isNextRelevant() {
 		t.Error("a new default route was ignored")
 	}
 	must(t, netlink.RouteDel(route))
-	if !next() {
+	if !isNextRelevant() {
 		t.Error("a deleted default route was ignored")
 	}
-	for _, b := range [][]byte{bytes.Repeat([]byte{0xff}, 40)} {
-		if !isRelevantChange(b) {
-			t.Errorf("%x: an unparsable datagram was ignored", b)
-		}
+
+	if !isRelevantChange(bytes.Repeat([]byte{0xff}, 40)) {
+		t.Error("an unparsable datagram was ignored")
 	}
-	if isRelevantChange(nil) || unix.SizeofRtMsg != 12 {
+	if isRelevantChange(nil) {
 		t.Error("an empty datagram was not ignored")
 	}
 }

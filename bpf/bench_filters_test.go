@@ -19,7 +19,7 @@ import (
 	"github.com/cilium/ebpf/link"
 	"go4.org/netipx"
 
-	distribution "github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/lab"
 )
 
 // A benchFilter is one of the filters that BenchmarkPacketRate compares.
@@ -40,7 +40,6 @@ type installedFilter struct {
 
 // verdict returns the code that the program must return for the traffic.
 func (f installedFilter) verdict(traffic benchTraffic) int32 {
-	const xdpDrop, xdpPass, tcxDrop, tcxNext = 1, 2, 2, -1
 	drop := int32(xdpDrop)
 	pass := int32(xdpPass)
 	if f.prog.Type() != ebpf.XDP {
@@ -125,7 +124,9 @@ func shieldInstaller(pin, objectPath string) installFunc {
 				name = strings.TrimPrefix(name, variableMapPrefix)
 			}
 			if table := spec.Maps[name]; table != nil && table.ValueSize == m.ValueSize() {
-				table.MaxEntries, table.Flags, table.Contents = m.MaxEntries(), m.Flags(), nil
+				table.MaxEntries = m.MaxEntries()
+				table.Flags = m.Flags()
+				table.Contents = nil
 				tables[name] = m
 			}
 		}
@@ -187,7 +188,7 @@ func installDropAll(b *testing.B, _ benchTraffic, _ []netip.Prefix) (installedFi
 }
 
 func filterToolsRoot(b *testing.B) (string, error) {
-	return distribution.Root(b.Context(), distribution.CacheDir(), distribution.KindFilters, nil)
+	return lab.Root(b.Context(), lab.CacheDir(), lab.KindFilters, nil)
 }
 
 // installXDPFilter uses the variant of the distribution's xdp-filter that matches addresses and passes by default. The
@@ -253,7 +254,8 @@ func installNftables(b *testing.B, traffic benchTraffic, blocked []netip.Prefix)
 
 	return f, runTool(b, func(w io.Writer) {
 		fmt.Fprintf(w, "table netdev shield {\n chain in { type filter hook ingress device %q priority 0; }\n", hostDev)
-		fmt.Fprintf(w, " set blocked { type ipv4_addr; %s elements = { %s } }\n}\n", flags, strings.Join(elements, ", "))
+		fmt.Fprintf(w, " set blocked { type ipv4_addr; %s elements = { %s } }\n}\n",
+			flags, strings.Join(elements, ", "))
 		fmt.Fprintln(w, "add rule netdev shield in tcp dport 25 ip saddr @blocked counter drop")
 	}, "nft", "-f", "-")
 }

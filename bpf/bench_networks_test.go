@@ -70,7 +70,10 @@ func networkCells() (cells []networkCell) {
 
 // These tables hold the share of each prefix length, in tenths of a percent.
 var (
-	networkLengthsV4 = [...]int{14: 2, 15: 3, 16: 15, 17: 10, 18: 15, 19: 30, 20: 45, 21: 50, 22: 130, 23: 100, 24: 450, 25: 20, 26: 20, 27: 20, 28: 20, 29: 20, 30: 20, 31: 30}
+	networkLengthsV4 = [...]int{
+		14: 2, 15: 3, 16: 15, 17: 10, 18: 15, 19: 30, 20: 45, 21: 50, 22: 130, 23: 100,
+		24: 450, 25: 20, 26: 20, 27: 20, 28: 20, 29: 20, 30: 20, 31: 30,
+	}
 	networkLengthsV6 = [...]int{29: 150, 32: 400, 36: 30, 40: 50, 44: 50, 48: 320}
 )
 
@@ -106,12 +109,14 @@ func benchNetworks(b *testing.B, set string, n int) (list []netip.Prefix) {
 				list = append(list, p.Masked())
 			}
 		}
+
 		if len(list) < n {
 			return nil
 		}
 		r.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
 		return list[:n]
 	}
+
 	seen := map[netip.Prefix]bool{}
 	next := uint32(0)
 	for len(list) < n {
@@ -129,6 +134,7 @@ func benchNetworks(b *testing.B, set string, n int) (list []netip.Prefix) {
 			p = netip.PrefixFrom(addrV4(next), length)
 			next += size
 		}
+
 		if !seen[p] {
 			list = append(list, p)
 			seen[p] = true
@@ -151,6 +157,7 @@ func newSourceArray(b *testing.B, next func() netip.Addr) *ebpf.Map {
 	})
 	must(b, err)
 	b.Cleanup(func() { m.Close() })
+
 	mem, err := mmapArray(m, "bench_sources")
 	must(b, err)
 	sources := unsafe.Slice((*[8]byte)(unsafe.Pointer(&mem[0])), benchSourceCount)
@@ -195,6 +202,7 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 	for pair := range slices.Chunk(networkCells(), 2) {
 		hit := pair[0]
 		miss := pair[1]
+
 		blocked := make([]netip.Prefix, size)
 		r := rand.New(rand.NewPCG(7, 8))
 		for i := range blocked {
@@ -203,6 +211,7 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 				blocked[i] = netip.PrefixFrom(randomAddr(r, true), 64)
 			}
 		}
+
 		targets := blocked
 		if !hit.isBaseline() {
 			targets = benchNetworks(b, hit.set, size)
@@ -211,32 +220,43 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 			}
 			blocked = append(blocked, targets...)
 		}
+
 		s := openTestShield(b, Options{MaxExact: size, MaxCIDRs: 2 * size, Log: slog.New(slog.DiscardHandler)})
 		blockSources(b, s, len(blocked), func(i uint32) netip.Prefix { return blocked[i] })
-		for c, next := range map[networkCell]func() netip.Addr{hit: randomAddrIn(targets), miss: randomAddrOutside(blocked)} {
+		sources := map[networkCell]func() netip.Addr{hit: randomAddrIn(targets), miss: randomAddrOutside(blocked)}
+		for c, next := range sources {
 			spec, err := loadBench()
 			must(b, err)
 			replace := maps.Clone(s.tables.gen.maps)
 			replace["bench_sources"] = newSourceArray(b, next)
-			progs[c] = loadBenchProgram(b, spec, "mxshield_listed", s, replace, map[string]uint32{"bench_v6": map[bool]uint32{true: 1}[c.v6()]})
+			constants := map[string]uint32{"bench_v6": oneIf(c.v6())}
+			progs[c] = loadBenchProgram(b, spec, "mxshield_listed", s, replace, constants)
 		}
+
 		if !hit.isBaseline() {
 			cells = append(cells, hit, miss)
 		}
 	}
+
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	run := func(c networkCell, n int) float64 {
-		f := frame{src: map[bool]string{false: "192.0.2.1", true: "2001:db8::1"}[c.v6()], port: 25}
+		f := frame{src: "192.0.2.1", port: 25}
+		if c.v6() {
+			f.src = "2001:db8::1"
+		}
+
 		start := threadTime(b)
 		ret, err := progs[c].Run(&ebpf.RunOptions{Data: f.bytes(), Repeat: uint32(n)})
 		took := threadTime(b) - start
 		must(b, err)
-		if ret != map[string]uint32{"hit": 1, "miss": 2}[c.kind] {
-			b.Fatalf("%v: verdict %d", c, ret)
+
+		if want := map[string]uint32{"hit": xdpDrop, "miss": xdpPass}[c.kind]; ret != want {
+			b.Fatalf("%v: verdict %d, want %d", c, ret, want)
 		}
 		return float64(took.Nanoseconds()) / float64(n)
 	}
+
 	// Each sample is divided by a sample of its baseline from just before, because the speed of a shared CPU varies.
 	times := map[networkCell][]float64{}
 	ratios := map[networkCell][]float64{}
@@ -244,9 +264,11 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 		for _, c := range cells {
 			baseline := runWarm(c.baseline(), run)
 			ns := runWarm(c, run)
-			times[c], ratios[c] = append(times[c], ns), append(ratios[c], ns/baseline)
+			times[c] = append(times[c], ns)
+			ratios[c] = append(ratios[c], ns/baseline)
 		}
 	}
+
 	costs := map[networkCell]networkCost{}
 	for _, c := range cells {
 		costs[c] = networkCost{median(times[c]), median(ratios[c])}

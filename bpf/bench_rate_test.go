@@ -126,6 +126,7 @@ type rateMeasurement struct {
 // measurePacketRates measures all filters, interleaved, and returns the rates of each round by filter and metric.
 func measurePacketRates(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) map[string]map[string][]float64 {
 	all := prepareMeasurements(b, traffic, blocked)
+
 	samples := map[string]map[string][]float64{}
 	for range 11 {
 		for _, m := range all {

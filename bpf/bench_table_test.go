@@ -35,13 +35,15 @@ func BenchmarkTable(b *testing.B) {
 		var measured map[string]tableCosts
 		for _, name := range []string{"cacheline", "cacheline_v6", "hash"} {
 			for _, op := range []string{"insert", "set", "update", "scan", "filter", "rebuild", "restart", "expire"} {
-				if name == "hash" && (op != "insert" || size.n > 1_000_000) {
+				isMeasured := name != "hash" || op == "insert" && size.n <= 1_000_000
+				if !isMeasured {
 					continue
 				}
 				b.Run(fmt.Sprintf("table=%s/size=%s/op=%s", name, size.name, op), func(b *testing.B) {
 					if measured == nil {
 						measured = measureTables(b, size.n)
 					}
+
 					c := measured[name]
 					b.ReportMetric(0, "ns/op")
 					b.ReportMetric(c.ns[op]/float64(size.n), "ns/entry")
@@ -68,6 +70,7 @@ func measureTables(b *testing.B, size int) map[string]tableCosts {
 	if size > 1_000_000 {
 		rounds = 1
 	}
+
 	all := map[string]map[string][]float64{"cacheline": {}, "cacheline_v6": {}, "hash": {}}
 	costs := map[string]tableCosts{}
 	timed := func(name, op string, f func()) {
@@ -75,13 +78,16 @@ func measureTables(b *testing.B, size int) map[string]tableCosts {
 		f()
 		all[name][op] = append(all[name][op], float64((threadTime(b) - start).Nanoseconds()))
 	}
+
 	for range rounds {
 		for _, name := range []string{"cacheline", "cacheline_v6"} {
-			costs[name] = measureShield(b, size, name == "cacheline_v6", func(op string, f func()) { timed(name, op, f) })
+			timedOp := func(op string, f func()) { timed(name, op, f) }
+			costs[name] = measureShield(b, size, name == "cacheline_v6", timedOp)
 		}
 		if size > 1_000_000 {
 			continue
 		}
+
 		m := newLegacyMaps(b, size)["exact_v4"]
 		timed("hash", "insert", func() {
 			for i := range size {
@@ -93,11 +99,12 @@ func measureTables(b *testing.B, size int) map[string]tableCosts {
 		})
 		m.Close()
 	}
+
 	for name, ops := range all {
 		c := costs[name]
 		c.ns = map[string]float64{}
-		for op, x := range ops {
-			c.ns[op] = median(x)
+		for op, samples := range ops {
+			c.ns[op] = median(samples)
 		}
 		costs[name] = c
 	}
@@ -105,7 +112,7 @@ func measureTables(b *testing.B, size int) map[string]tableCosts {
 }
 
 // measureShield times each operation on a Shield with the given number of entries.
-func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func())) (c tableCosts) {
+func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func())) (costs tableCosts) {
 	prefix := sourcePrefix
 	exact := shieldMapExactV4
 	bloom := shieldMapBloomV4
@@ -114,6 +121,7 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 		exact = shieldMapExactV6
 		bloom = shieldMapBloomV6
 	}
+
 	opts := Options{MaxExact: size, Log: slog.New(slog.DiscardHandler)}
 	set := func(s *Shield, until time.Time) func() {
 		return func() {
@@ -124,6 +132,7 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 			}
 		}
 	}
+
 	s := openTestShield(b, opts)
 	timed("set", set(s, time.Time{}))
 	s.Close()
@@ -133,10 +142,11 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 	s = openTestShield(b, opts)
 	timed("insert", func() { blockSources(b, s, size, prefix) })
 	for _, name := range []string{exact, bloom} {
-		c.bytes += int(s.tables.gen.maps[name].MaxEntries()) * int(s.tables.gen.maps[name].ValueSize())
+		costs.bytes += int(s.tables.gen.maps[name].MaxEntries()) * int(s.tables.gen.maps[name].ValueSize())
 	}
-	c.rss = residentMB(b)
+	costs.rss = residentMB(b)
 	timed("update", set(s, futureTime))
+
 	n := 0
 	timed("scan", func() {
 		must(b, s.Each(func(Rule) bool {
@@ -147,14 +157,10 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 	if n != size {
 		b.Fatalf("%d entries, want %d", n, size)
 	}
-	timed("filter", func() {
-		if v6 {
-			s.tables.gen.v6.rebuildBloom()
-		} else {
-			s.tables.gen.v4.rebuildBloom()
-		}
-	})
+
+	timed("filter", s.tables.gen.exactTableFor(!v6).rebuildBloom)
 	timed("rebuild", func() { must(b, s.growTable(!v6, 0)) })
+
 	timed("restart", func() {
 		s.Close()
 		s, err = Open(s.builder.opts)
@@ -167,10 +173,11 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 			}
 		}
 	})
+
 	s.Close()
 	_, err = Off(s.builder.opts.Pins, true)
 	must(b, err)
-	return c
+	return costs
 }
 
 // residentMB returns the resident set size of the process, in MB.

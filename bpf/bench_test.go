@@ -156,6 +156,7 @@ type legacyMaps map[string]*ebpf.Map
 func newLegacyMaps(tb testing.TB, size int) legacyMaps {
 	spec, err := loadHash()
 	must(tb, err)
+
 	made := legacyMaps{}
 	for _, name := range []string{"exact_v4", "exact_v6", "cidr_v4"} {
 		spec.Maps[name].MaxEntries = uint32(size) + 1
@@ -175,6 +176,7 @@ func fillHash[K any](tb testing.TB, m *ebpf.Map, size int, key func(i uint32) K)
 		keys[i] = key(uint32(i))
 		values[i] = hashValue
 	}
+
 	for i := 0; i < size; i += 10_000 {
 		to := min(i+10_000, size)
 		_, err := m.BatchUpdate(keys[i:to], values[i:to], nil)
@@ -195,6 +197,7 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 	quiet := slog.New(slog.DiscardHandler)
 	s := openTestShield(b, Options{MaxExact: size, Log: quiet})
 	old := newLegacyMaps(b, size)
+
 	blockSources(b, s, size, sourcePrefix)
 	fillHash(b, old["exact_v4"], size, benchSource)
 	if has("cacheline", "hit_v6") {
@@ -214,16 +217,22 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 		}
 		spec, err := read()
 		must(b, err)
-		flag := map[bool]uint32{true: 1}
+
+		// These are the values of enum bench_what in c/test/bench.h.
 		what := map[string]uint32{"drop": 0, "parse": 1, "cacheline": 2, "hash": 2, "lpm": 3, "load": 5}[c.table]
 		return loadBenchProgram(b, spec, "mxshield_bench", s, replace, map[string]uint32{
-			"bench_what": what, "bench_miss": flag[c.miss()], "bench_v6": flag[c.v6()], "bench_size": uint32(size),
+			"bench_what": what,
+			"bench_miss": oneIf(c.miss()),
+			"bench_v6":   oneIf(c.v6()),
+			"bench_size": uint32(size),
 		})
 	}
+
 	progs := map[benchCell]*ebpf.Program{}
 	for _, c := range cells {
 		progs[c] = load(c)
 	}
+
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	run := func(c benchCell, n int) float64 {
@@ -234,25 +243,30 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 		if c.kind == "other_port" {
 			f.port = 443
 		}
+
 		start := threadTime(b)
 		ret, err := progs[c].Run(&ebpf.RunOptions{Data: f.bytes(), Repeat: uint32(n)})
 		took := threadTime(b) - start
 		must(b, err)
-		want := uint32(1)
-		if (c.miss() || c.kind == "other_port") && slices.Contains([]string{"cacheline", "hash", "lpm"}, c.table) {
-			want = 2
+
+		want := uint32(xdpDrop)
+		hasTable := slices.Contains([]string{"cacheline", "hash", "lpm"}, c.table)
+		if hasTable && (c.miss() || c.kind == "other_port") {
+			want = xdpPass
 		}
 		if ret != want {
 			b.Fatalf("%v: verdict %d, want %d", c, ret, want)
 		}
 		return float64(took.Nanoseconds()) / float64(n)
 	}
+
 	samples := map[benchCell][]float64{}
 	for range benchRounds {
 		for _, c := range cells {
 			samples[c] = append(samples[c], runWarm(c, run))
 		}
 	}
+
 	medians := map[benchCell]float64{}
 	for c, all := range samples {
 		medians[c] = median(all)
@@ -260,12 +274,24 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 	return medians
 }
 
+// oneIf converts a condition to the value of a flag in the C code.
+func oneIf(condition bool) uint32 {
+	if condition {
+		return 1
+	}
+	return 0
+}
+
 // loadBenchProgram loads a program of spec with the settings of s, the given maps and the given constants.
-func loadBenchProgram(b *testing.B, spec *ebpf.CollectionSpec, program string, s *Shield, replace map[string]*ebpf.Map, constants map[string]uint32) *ebpf.Program {
+func loadBenchProgram(
+	b *testing.B, spec *ebpf.CollectionSpec, program string,
+	s *Shield, replace map[string]*ebpf.Map, constants map[string]uint32,
+) *ebpf.Program {
 	maps.DeleteFunc(spec.Programs, func(name string, _ *ebpf.ProgramSpec) bool { return name != program })
 	for name, m := range replace {
 		spec.Maps[name].MaxEntries = m.MaxEntries()
 	}
+
 	if v := spec.Variables["clock"]; v != nil {
 		must(b, v.Set(s.jiffies.constants()))
 	}
@@ -273,6 +299,7 @@ func loadBenchProgram(b *testing.B, spec *ebpf.CollectionSpec, program string, s
 	for name, value := range constants {
 		must(b, spec.Variables[name].Set(value))
 	}
+
 	coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: replace})
 	must(b, err)
 	b.Cleanup(coll.Close)
@@ -288,9 +315,9 @@ func runWarm[C any](cell C, run func(c C, packets int) float64) float64 {
 	return run(cell, 20_000)
 }
 
-func median(x []float64) float64 {
-	x = slices.Sorted(slices.Values(x))
-	return x[len(x)/2]
+func median(samples []float64) float64 {
+	samples = slices.Sorted(slices.Values(samples))
+	return samples[len(samples)/2]
 }
 
 // threadTime returns the CPU time of the current thread, which excludes time used by other processes.

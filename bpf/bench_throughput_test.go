@@ -28,13 +28,15 @@ func BenchmarkNonMailThroughput(b *testing.B) {
 func measureThroughput(b *testing.B, mode Mode) {
 	const rounds, slice = 12, 50 * time.Millisecond
 	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
-	w := &testLink{attacker: newNS(b)}
-	w.host = newNS(b)
-	w.createVeth(b)
-	s := openTestShield(b, Options{Interfaces: []string{w.dev.Attrs().Name}, Attach: mode, Log: slog.New(slog.DiscardHandler)})
+	pair := &linkPair{attacker: newNS(b)}
+	pair.host = newNS(b)
+	pair.createVeth(b)
+	opts := Options{Interfaces: []string{hostDev}, Attach: mode, Log: slog.New(slog.DiscardHandler)}
+	s := openTestShield(b, opts)
 	blockAttacker(b, s)
-	read, hangUp := w.startStream(b)
+	read, hangUp := pair.startStream(b)
 	defer hangUp()
+
 	var ratios, shielded []float64
 	for range 9 {
 		var with, without float64
@@ -47,6 +49,7 @@ func measureThroughput(b *testing.B, mode Mode) {
 		shielded = append(shielded, with/rounds)
 		ratios = append(ratios, with/without)
 	}
+
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(median(shielded), "MB/cpu-s")
 	b.ReportMetric(median(ratios), "ratio")
@@ -54,48 +57,54 @@ func measureThroughput(b *testing.B, mode Mode) {
 
 // startStream starts a TCP stream to an unprotected port. read receives for the given duration and returns the
 // megabytes per second of this process's CPU time.
-func (w *testLink) startStream(t testing.TB) (read func(duration time.Duration) float64, hangUp func()) {
+func (p *linkPair) startStream(t testing.TB) (read func(duration time.Duration) float64, hangUp func()) {
 	t.Helper()
-	l, err := net.Listen("tcp4", "198.18.255.1:8080")
+	listener, err := net.Listen("tcp4", "198.18.255.1:8080")
 	must(t, err)
-	defer l.Close()
-	must(t, netns.Set(w.attacker))
+	defer listener.Close()
+
+	must(t, netns.Set(p.attacker))
 	addr, err := netlink.ParseAddr("198.18.0.5/16")
 	must(t, err)
 	must(t, netlink.AddrReplace(mustLinkByName(t, peerDev), addr))
-	out, err := net.DialTimeout("tcp4", l.Addr().String(), time.Minute)
-	must(t, netns.Set(w.host))
+	out, err := net.DialTimeout("tcp4", listener.Addr().String(), time.Minute)
+	must(t, netns.Set(p.host))
 	must(t, err)
-	in, err := l.Accept()
+	in, err := listener.Accept()
 	must(t, err)
-	b := make([]byte, 256<<10)
+
+	buf := make([]byte, 256<<10)
 	go func() {
-		b := make([]byte, 256<<10)
+		buf := make([]byte, 256<<10)
 		for {
-			if _, err := out.Write(b); err != nil {
+			if _, err := out.Write(buf); err != nil {
 				return // the connection was closed
 			}
 		}
 	}()
-	some := func(duration time.Duration) float64 {
+
+	measure := func(duration time.Duration) float64 {
 		n := 0
 		start := time.Now()
 		spent := processTime(t)
 		for time.Since(start) < duration {
 			must(t, in.SetReadDeadline(time.Now().Add(time.Minute)))
-			m, err := in.Read(b)
+			m, err := in.Read(buf)
 			must(t, err)
 			n += m
 		}
 		return float64(n) / 1e6 / (processTime(t) - spent).Seconds()
 	}
-	return func(duration time.Duration) float64 {
-			some(duration / 5) // lets the stream reach a steady rate
-			return some(duration)
-		}, func() {
-			in.Close()
-			out.Close()
-		}
+
+	read = func(duration time.Duration) float64 {
+		measure(duration / 5) // lets the stream reach a steady rate
+		return measure(duration)
+	}
+	hangUp = func() {
+		in.Close()
+		out.Close()
+	}
+	return read, hangUp
 }
 
 func processTime(t testing.TB) time.Duration {

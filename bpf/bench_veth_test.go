@@ -25,14 +25,14 @@ import (
 // come from a packet socket, so each already has an skb, which the veth copies before it runs an XDP program. A NIC's
 // driver runs the program without either step, so this understates the advantage of XDP.
 type vethBench struct {
-	*testLink
+	*linkPair
 	napiPID    int // PID of the receiving kernel thread
 	nextSource func() netip.Addr
 }
 
 // newVethBench creates a veth pair and leaves the thread in the namespace of its receiving end.
 func newVethBench(b *testing.B, nextSource func() netip.Addr) (*vethBench, error) {
-	l := &vethBench{testLink: newVethPair(b), nextSource: nextSource}
+	l := &vethBench{linkPair: newVethPair(b), nextSource: nextSource}
 	before := napiThreads()
 	// With GRO, a veth receives through NAPI even without XDP, as a NIC does, provided that its peer has no TSO.
 	const setTSO, setGRO = 0x1f, 0x2c // ETHTOOL_STSO and ETHTOOL_SGRO in <linux/ethtool.h>

@@ -57,16 +57,13 @@ func newDropCounters(t *testing.T, prefixes [2]string) (first, second *dropCount
 
 // send sends at least n packets. An interrupted system call repeats some, so the totals tell how many.
 func (c *dropCounter) send(n int) {
-	before, err := c.shield.Counters()
-	must(c.t, err)
+	before := mustCounters(c.t, c.shield)
 
 	packet := frame{src: c.prefix.Addr().String(), port: 25}.bytes()
-	_, err = xdpProgram(c.shield).Run(&ebpf.RunOptions{Data: packet, Repeat: uint32(n)})
+	_, err := xdpProgram(c.shield).Run(&ebpf.RunOptions{Data: packet, Repeat: uint32(n)})
 	must(c.t, err)
 
-	after, err := c.shield.Counters()
-	must(c.t, err)
-	dropped := after.Drops() - before.Drops()
+	dropped := mustCounters(c.t, c.shield).Drops() - before.Drops()
 	if dropped < uint64(n) {
 		c.t.Fatalf("the totals count %d drops for %d packets, want all", dropped, n)
 	}
@@ -75,9 +72,7 @@ func (c *dropCounter) send(n int) {
 
 // missing returns the number of packets that the entry has not counted.
 func (c *dropCounter) missing() int {
-	r, _, err := c.shield.Lookup(c.prefix)
-	must(c.t, err)
-	return int(c.sent - r.Drops)
+	return int(c.sent - mustLookup(c.t, c.shield, c.prefix).Drops)
 }
 
 func (c *dropCounter) clockUnit() uint64 {

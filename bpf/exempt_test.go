@@ -8,8 +8,6 @@ import (
 	"testing"
 	"time"
 	"unsafe"
-
-	"github.com/cilium/ebpf"
 )
 
 func prefixes(list ...string) (out []netip.Prefix) {
@@ -22,9 +20,10 @@ func prefixes(list ...string) (out []netip.Prefix) {
 // Packets of a blocked source pass if they are addressed to an exempt prefix, but not to the addresses on either side
 // of it. Packets that pass at an earlier check keep that reason.
 func TestExemptDestinationPassesBlockedSource(t *testing.T) {
-	l := newVerdictFixtureWith(t, Options{Exempt: testExempt}, testRules)
+	filter := newVerdictFixtureWith(t, Options{Exempt: testExempt}, testRules)
 	const bad4, good4, bad6 = "198.18.0.2", "198.18.0.5", "2001:db8:0:2::1"
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		src, dst string
 		port     uint16
 		want     Reason
@@ -50,15 +49,13 @@ func TestExemptDestinationPassesBlockedSource(t *testing.T) {
 		{bad6, "2001:db8:99:7fff::1", 25, DropExact},
 		{bad6, "2001:db8:25::7", 443, PassOtherPort},
 	} {
-		l.expect(t, c.want, frame{src: c.src, dst: c.dst, port: c.port}.bytes())
+		filter.expect(t, tt.want, frame{src: tt.src, dst: tt.dst, port: tt.port}.bytes())
 	}
+
 	// With too many extension headers the port is unknown, but the destination can still be exempt.
-	var exts []extHeader
-	for range 7 {
-		exts = append(exts, extHeader{typ: protoDestOpts})
-	}
+	exts := destOptions(7)
 	for dst, want := range map[string]Reason{"2001:db8:25::7": PassExempt, "2001:db8:25::8": DropExtHeaders} {
-		l.expect(t, want, frame{src: bad6, dst: dst, port: 25, exts: exts}.bytes())
+		filter.expect(t, want, frame{src: bad6, dst: dst, port: 25, exts: exts}.bytes())
 	}
 }
 
@@ -75,7 +72,7 @@ func TestUnfilteredListenerLeavesOtherAddressesAndPortsFiltered(t *testing.T) {
 		netip.MustParseAddrPort("192.0.2.21:0"),
 	}))
 
-	l := &verdictFixture{shield: s, progs: map[string]*ebpf.Program{"xdp": xdpProgram(s)}}
+	filter := fixtureFor(t, s)
 	for _, tt := range []struct {
 		src, dst string
 		port     uint16
@@ -89,7 +86,7 @@ func TestUnfilteredListenerLeavesOtherAddressesAndPortsFiltered(t *testing.T) {
 		{blocked6, "2001:db8:25::99", 465, DropExact},
 		{blocked6, "2001:db8:25::21", 25, DropExact},
 	} {
-		if got, _ := l.run(t, "xdp", frame{src: tt.src, dst: tt.dst, port: tt.port}.bytes()); got != tt.want {
+		if got, _ := filter.run(t, "xdp", frame{src: tt.src, dst: tt.dst, port: tt.port}.bytes()); got != tt.want {
 			t.Errorf("packet to port %d of %s: got %s, want %s", tt.port, tt.dst, got, tt.want)
 		}
 	}
@@ -106,18 +103,24 @@ func TestExemptListCapacity(t *testing.T) {
 	for i := range maxExemptPrefixes {
 		list = append(list, prefixes(fmt.Sprintf("198.18.%d.0/24", 100+i), fmt.Sprintf("2001:db8:%x::/48", 0x100+i))...)
 	}
-	l := newVerdictFixtureWith(t, Options{Exempt: list}, testRules)
+	filter := newVerdictFixtureWith(t, Options{Exempt: list}, testRules)
+
 	for i := range maxExemptPrefixes {
-		for src, dst := range map[string]string{"198.18.0.2": fmt.Sprintf("198.18.%d.9", 100+i), "2001:db8:0:2::1": fmt.Sprintf("2001:db8:%x::9", 0x100+i)} {
-			l.expect(t, PassExempt, frame{src: src, dst: dst, port: 25}.bytes())
-		}
+		filter.expect(t, PassExempt, frame{src: "198.18.0.2", dst: fmt.Sprintf("198.18.%d.9", 100+i), port: 25}.bytes())
+		dst6 := fmt.Sprintf("2001:db8:%x::9", 0x100+i)
+		filter.expect(t, PassExempt, frame{src: "2001:db8:0:2::1", dst: dst6, port: 25}.bytes())
 	}
+
 	_, err := Open(Options{Pins: testPins(t), Exempt: append(list, prefixes("192.0.2.1/32")...)})
 	wantHint(t, err, "limit is 16", "CIDR")
 	wantHint(t, CheckExempt(prefixes("0.0.0.0/0")), "mxshieldctl off")
-	for _, p := range []netip.Prefix{{}, netip.PrefixFrom(netip.MustParseAddr("192.0.2.1"), 24), netip.MustParsePrefix("::ffff:192.0.2.1/128")} {
+	for _, p := range []netip.Prefix{
+		{},
+		netip.PrefixFrom(netip.MustParseAddr("192.0.2.1"), 24),
+		netip.MustParsePrefix("::ffff:192.0.2.1/128"),
+	} {
 		if CheckExempt([]netip.Prefix{p}) == nil {
-			t.Errorf("CheckExempt accepted %v", p)
+			t.Errorf("CheckExempt(%v) succeeded, want an error", p)
 		}
 	}
 }
@@ -135,11 +138,12 @@ func TestUnusedExemptSlotsAddNoInstructions(t *testing.T) {
 		}
 		return len(insns)
 	}
+
 	none := size(nil)
 	one := size(prefixes("198.18.255.7/32"))
 	two := size(prefixes("198.18.255.7/32", "198.18.255.8/32"))
-	if !(none < one && one < two) {
-		t.Errorf("instructions with 0, 1, 2 prefixes: %d, %d, %d", none, one, two)
+	if none >= one || one >= two {
+		t.Errorf("instructions with 0, 1 and 2 prefixes = %d, %d and %d, want more for each prefix", none, one, two)
 	}
 	if per := two - one; one-none > 4*per {
 		t.Errorf("the first prefix adds %d instructions and the second %d, want a similar cost", one-none, per)
@@ -150,17 +154,20 @@ func TestExemptConstantsMatchCLayout(t *testing.T) {
 	spec, err := loadShield()
 	must(t, err)
 	for name, want := range map[string]uintptr{
-		shieldVarExemptV4: unsafe.Sizeof([maxExemptPrefixes]shieldExemptV4{}), shieldVarExemptV6: unsafe.Sizeof([maxExemptPrefixes]shieldExemptV6{}),
+		shieldVarExemptV4: unsafe.Sizeof([maxExemptPrefixes]shieldExemptV4{}),
+		shieldVarExemptV6: unsafe.Sizeof([maxExemptPrefixes]shieldExemptV6{}),
 	} {
 		if got := spec.Variables[name].Size(); uintptr(got) != want {
 			t.Errorf("%s: %d bytes, want %d", name, got, want)
 		}
 	}
+
 	// The program's constants must hold the address and the mask in network order.
 	must(t, setExemptConstants(spec, prefixes("198.18.255.6/31")))
 	var v4 [maxExemptPrefixes]shieldExemptV4
 	must(t, spec.Variables[shieldVarExemptV4].Get(&v4))
-	if got := unsafe.Slice((*byte)(unsafe.Pointer(&v4[0])), 8); !bytes.Equal(got, []byte{198, 18, 255, 6, 255, 255, 255, 254}) {
-		t.Errorf("%v", got)
+	got := unsafe.Slice((*byte)(unsafe.Pointer(&v4[0])), 8)
+	if want := []byte{198, 18, 255, 6, 255, 255, 255, 254}; !bytes.Equal(got, want) {
+		t.Errorf("address and mask of 198.18.255.6/31 = %v, want %v", got, want)
 	}
 }

@@ -21,16 +21,18 @@ func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
 	if kernelOffsets().acceptBacklog == 0 {
 		t.Skip("skipped: this kernel has no BTF")
 	}
+
 	for _, name := range []string{"xdp", "tc", "ip"} {
-		l := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram(name)
-		l.setKnownSenders(t, "192.0.2.7")
+		filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram(name)
+		filter.setKnownSenders(t, "192.0.2.7")
 		expect := func(want Reason, pkt []byte) {
 			t.Helper()
-			if got, _ := l.run(t, name, pkt); got != want {
+			if got, _ := filter.run(t, name, pkt); got != want {
 				t.Errorf("%s: got %s, want %s", name, got, want)
 			}
 		}
-		must(t, l.shield.Admit(ScopeMX, 1, 4, time.Now().Add(5*time.Second)))
+
+		must(t, filter.shield.Admit(ScopeMX, 1, 4, time.Now().Add(5*time.Second)))
 		var queue []net.Conn
 		for i := range 7 {
 			want := PassNotBlocked
@@ -40,18 +42,21 @@ func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
 			expect(want, synPacket("192.0.2.1"))
 			expect(want, synPacket("2001:db8::1"))
 			expect(PassNotBlocked, synPacket("192.0.2.7"))
-			c, err := net.Dial("tcp", "127.0.0.1:25")
+			conn, err := net.Dial("tcp", "127.0.0.1:25")
 			must(t, err)
-			queue = append(queue, c)
+			queue = append(queue, conn)
 		}
 		expect(PassNotBlocked, frame{src: "192.0.2.1", port: 465}.bytes()) // this port has no listener
-		must(t, l.shield.Admit(ScopeMX, 1, 0, time.Now().Add(5*time.Second)))
+
+		// Without a limit, the length of the queue does not matter.
+		must(t, filter.shield.Admit(ScopeMX, 1, 0, time.Now().Add(5*time.Second)))
 		expect(PassNotBlocked, synPacket("192.0.2.1"))
-		for _, c := range queue {
+
+		for _, conn := range queue {
 			served, _, err := unix.Accept(fd)
 			must(t, err)
 			unix.Close(served)
-			c.Close()
+			conn.Close()
 		}
 	}
 }
@@ -62,6 +67,7 @@ func TestAcceptQueueInOtherNamespaceLimitsUnknownClients(t *testing.T) {
 	if kernelOffsets().acceptBacklog == 0 {
 		t.Skip("skipped: this kernel has no BTF")
 	}
+
 	container, err := netns.Get()
 	must(t, err)
 	defer container.Close()
@@ -75,11 +81,15 @@ func TestAcceptQueueInOtherNamespaceLimitsUnknownClients(t *testing.T) {
 	enterNewNS(t)
 	const containerID = 7
 	must(t, netlink.SetNetNsIdByFd(int(container), containerID))
-	l := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
-	for id, want := range map[int]Reason{-1: PassNotBlocked, containerID: DropStranger, containerID + 1: PassNotBlocked} {
-		must(t, l.shield.SetListenerNamespace(id))
-		must(t, l.shield.Admit(ScopeMX, 1, 1, time.Now().Add(10*time.Second)))
-		if got, _ := l.run(t, "xdp", synPacket("192.0.2.1")); got != want {
+	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
+	for id, want := range map[int]Reason{
+		-1:              PassNotBlocked,
+		containerID:     DropStranger,
+		containerID + 1: PassNotBlocked,
+	} {
+		must(t, filter.shield.SetListenerNamespace(id))
+		must(t, filter.shield.Admit(ScopeMX, 1, 1, time.Now().Add(10*time.Second)))
+		if got, _ := filter.run(t, "xdp", synPacket("192.0.2.1")); got != want {
 			t.Errorf("namespace %d: got %s, want %s", id, got, want)
 		}
 	}

@@ -1,15 +1,20 @@
 package bpf
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/features"
@@ -26,31 +31,39 @@ func TestMain(m *testing.M) {
 	const marker = "MXSHIELD_TEST_OWN_MOUNTS"
 	if checkBPFFS(bpffs) != nil && testenv.Kernel.IsMet() {
 		if os.Getenv(marker) == "" {
-			cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
-			cmd.Env = append(os.Environ(), marker+"=1")
-			cmd.Stdin = os.Stdin
-			cmd.Stdout = os.Stdout
-			cmd.Stderr = os.Stderr
-			cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
-			err := cmd.Run()
-			var exit *exec.ExitError
-			switch {
-			case errors.As(err, &exit):
-				os.Exit(exit.ExitCode())
-			case err != nil:
-				fmt.Fprintln(os.Stderr, "cannot make a mount namespace:", err)
-			default:
-				os.Exit(0)
-			}
-		} else if err := errors.Join(
-			unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""),
-			unix.Mount("bpf", bpffs, "bpf", 0, ""),
-		); err != nil {
-			fmt.Fprintln(os.Stderr, "cannot mount a bpf file system:", err)
+			exitAfterRerun(marker + "=1")
+		} else {
+			mountBPFFS()
 		}
 	}
+
 	drivers["veth"] = driver{} // tests use veths in place of real NICs
 	os.Exit(m.Run())
+}
+
+// exitAfterRerun runs the tests in a new mount namespace, with a further environment variable, and exits with their
+// status. It returns only if they cannot be started.
+func exitAfterRerun(variable string) {
+	cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
+	cmd.Env = append(os.Environ(), variable)
+	cmd.Stdin = os.Stdin
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
+
+	err := cmd.Run()
+	if cmd.ProcessState != nil {
+		os.Exit(cmd.ProcessState.ExitCode())
+	}
+	fmt.Fprintln(os.Stderr, "cannot make a mount namespace:", err)
+}
+
+func mountBPFFS() {
+	errPrivate := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
+	errMount := unix.Mount("bpf", bpffs, "bpf", 0, "")
+	if err := errors.Join(errPrivate, errMount); err != nil {
+		fmt.Fprintln(os.Stderr, "cannot mount a bpf file system:", err)
+	}
 }
 
 var realVeth = drivers["veth"]
@@ -89,6 +102,7 @@ var pinCount atomic.Int32
 func testPins(t testing.TB) string {
 	t.Helper()
 	requireBPF(t)
+
 	dir := filepath.Join(bpffs, fmt.Sprintf("mxshield-test-%d-%d", os.Getpid(), pinCount.Add(1)))
 	t.Cleanup(func() {
 		if _, err := removeHooks(dir); err != nil {
@@ -107,18 +121,15 @@ func openTestShield(t testing.TB, opts Options) *Shield {
 	if opts.Pins == "" {
 		opts.Pins = testPins(t)
 	}
-	if opts.MaxExact == 0 {
-		opts.MaxExact = 1024
-	}
-	if opts.MaxCIDRs == 0 {
-		opts.MaxCIDRs = 1024
-	}
+	opts.MaxExact = cmp.Or(opts.MaxExact, 1024)
+	opts.MaxCIDRs = cmp.Or(opts.MaxCIDRs, 1024)
 	if opts.Interfaces == nil {
 		opts.Interfaces = []string{"none"}
 	}
 	if opts.Log == nil {
 		opts.Log = slog.New(slog.NewTextHandler(testWriter{t}, nil))
 	}
+
 	s, err := Open(opts)
 	if err != nil {
 		t.Fatal(err)
@@ -130,9 +141,88 @@ func openTestShield(t testing.TB, opts Options) *Shield {
 // xdpProgram returns the XDP program of a shield.
 func xdpProgram(s *Shield) *ebpf.Program { return s.tables.gen.progs[xdpProgramPin] }
 
+// repeatInBackground calls f in another goroutine until it fails or stop is called. stop returns the error of f, and
+// may be called more than once.
+func repeatInBackground(f func() error) (stop func() error) {
+	var isStopped atomic.Bool
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		for err == nil && !isStopped.Load() {
+			err = f()
+		}
+		done <- err
+	}()
+
+	return sync.OnceValue(func() error {
+		isStopped.Store(true)
+		return <-done
+	})
+}
+
+// mustCounters returns the packet counts of a shield.
+func mustCounters(t testing.TB, s *Shield) Counters {
+	t.Helper()
+	counters, err := s.Counters()
+	must(t, err)
+	return counters
+}
+
+// mustLookup returns the entry for exactly p, which must exist.
+func mustLookup(t testing.TB, s *Shield, p netip.Prefix) Rule {
+	t.Helper()
+	r, found, err := s.Lookup(p)
+	if err != nil || !found {
+		t.Fatalf("Lookup(%s) = _, %t, %v; want an entry", p, found, err)
+	}
+	return r
+}
+
+// testWriter writes to the log of a test.
 type testWriter struct{ t testing.TB }
 
 func (w testWriter) Write(p []byte) (int, error) {
 	w.t.Logf("%s", p)
 	return len(p), nil
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func eventually(t testing.TB, what string, f func() bool) {
+	t.Helper()
+	deadline := time.Now().Add(time.Minute)
+	for !f() {
+		if time.Now().After(deadline) {
+			t.Fatalf("timed out after a minute waiting until %s", what)
+		}
+		time.Sleep(time.Millisecond)
+	}
+}
+
+// wantHint checks that err has a hint, and that its message or its hint contains each of the words.
+func wantHint(t *testing.T, err error, words ...string) {
+	t.Helper()
+	if err == nil {
+		t.Fatalf("no error; want one with %q", words)
+	}
+
+	var hinted interface{ HintText() string }
+	text := err.Error()
+	if !errors.As(err, &hinted) {
+		t.Errorf("no hint: %v", err)
+	} else {
+		text += "\nhint: " + hinted.HintText()
+	}
+
+	for _, word := range words {
+		if !strings.Contains(text, word) {
+			t.Errorf("%q is not in: %s", word, text)
+		}
+	}
+	t.Log("error:", text)
 }

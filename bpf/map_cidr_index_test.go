@@ -13,16 +13,16 @@ import (
 )
 
 // verdictFor returns the reason for a packet from src to port 25, using the shield's current program.
-func (l *verdictFixture) verdictFor(t *testing.T, src string) Reason {
+func (f *verdictFixture) verdictFor(t *testing.T, src string) Reason {
 	t.Helper()
-	l.progs = map[string]*ebpf.Program{"xdp": xdpProgram(l.shield)}
-	reason, _ := l.run(t, "xdp", frame{src: src, port: 25}.bytes())
+	f.progs = map[string]*ebpf.Program{"xdp": xdpProgram(f.shield)}
+	reason, _ := f.run(t, "xdp", frame{src: src, port: 25}.bytes())
 	return reason
 }
 
-func (l *verdictFixture) restart(t *testing.T) {
-	l.shield.Close()
-	l.shield = openTestShield(t, l.shield.builder.opts)
+func (f *verdictFixture) restart(t *testing.T) {
+	f.shield.Close()
+	f.shield = openTestShield(t, f.shield.builder.opts)
 }
 
 // indexedDrops returns the number of packets that p has dropped without a search of the trie.
@@ -50,26 +50,42 @@ func lastAddr(p netip.Prefix) netip.Addr {
 }
 
 func TestCIDROfAnyLengthCoversExactlyItsAddresses(t *testing.T) {
-	l := newVerdictFixture(t, nil)
-	s := l.shield
-	for _, a := range []netip.Addr{netip.MustParseAddr("170.170.170.170"), netip.MustParseAddr("aaaa:aaaa:aaaa:aaaa:aaaa:aaaa:aaaa:aaaa")} {
+	filter := newVerdictFixture(t, nil)
+	s := filter.shield
+	for _, text := range []string{"170.170.170.170", "aaaa:aaaa:aaaa:aaaa:aaaa:aaaa:aaaa:aaaa"} {
+		a := netip.MustParseAddr(text)
 		for length := range a.BitLen() + 1 {
 			p := netip.PrefixFrom(a, length).Masked()
 			if isExactSize(p) {
 				continue
 			}
+
 			must(t, s.Set(p, ScopeAll, time.Time{}))
-			for src, want := range map[netip.Addr]Reason{p.Addr(): DropCIDR, lastAddr(p): DropCIDR, p.Addr().Prev(): PassNotBlocked, lastAddr(p).Next(): PassNotBlocked} {
-				if src.IsValid() && l.verdictFor(t, src.String()) != want {
-					t.Errorf("%s with %s blocked: want %s", src, p, want)
+			for src, want := range map[netip.Addr]Reason{
+				p.Addr().Prev():    PassNotBlocked,
+				p.Addr():           DropCIDR,
+				lastAddr(p):        DropCIDR,
+				lastAddr(p).Next(): PassNotBlocked,
+			} {
+				if !src.IsValid() {
+					continue
+				}
+				if got := filter.verdictFor(t, src.String()); got != want {
+					t.Errorf("%s with %s blocked: got %s, want %s", src, p, got, want)
 				}
 			}
-			if indexed := a.Is4() && length >= 6 || a.Is6() && length >= 22 && length <= 48; indexed != (indexedDrops(s, p) == 2) {
-				t.Errorf("%s: the index counted %d drops", p, indexedDrops(s, p))
+
+			isIndexed := length >= 6
+			if a.Is6() {
+				isIndexed = length >= 22 && length <= 48
 			}
+			if got := indexedDrops(s, p); (got == 2) != isIndexed {
+				t.Errorf("%s: the index counted %d drops, want both drops there: %t", p, got, isIndexed)
+			}
+
 			must(t, s.Remove(p))
-			if got := l.verdictFor(t, a.String()); got != PassNotBlocked {
-				t.Errorf("after %s was removed: %s", p, got)
+			if got := filter.verdictFor(t, a.String()); got != PassNotBlocked {
+				t.Errorf("after %s was removed: got %s, want %s", p, got, PassNotBlocked)
 			}
 			s.tables.gen.cidrIndex.clearStaleMarks(nil)
 		}
@@ -77,130 +93,151 @@ func TestCIDROfAnyLengthCoversExactlyItsAddresses(t *testing.T) {
 }
 
 func TestLongestOfNestedCIDRsDecides(t *testing.T) {
-	l := newVerdictFixture(t, nil)
+	filter := newVerdictFixture(t, nil)
 	for length := 18; length < 32; length++ {
-		must(t, l.shield.Set(netip.PrefixFrom(netip.MustParseAddr("198.18.0.0"), length), uint8(1-length%2), time.Time{}))
+		p := netip.PrefixFrom(netip.MustParseAddr("198.18.0.0"), length)
+		must(t, filter.shield.Set(p, uint8(1-length%2), time.Time{})) // blocks alternate with exceptions
 	}
+
 	for length := 18; length < 31; length++ {
 		src := lastAddr(netip.PrefixFrom(netip.MustParseAddr("198.18.0.0"), length))
-		if got, want := l.verdictFor(t, src.String()), []Reason{DropCIDR, PassHole}[length%2]; got != want {
+		if got, want := filter.verdictFor(t, src.String()), []Reason{DropCIDR, PassHole}[length%2]; got != want {
 			t.Errorf("%s: got %s, want %s", src, got, want)
 		}
 	}
 }
 
 func TestMarksOfRemovedCIDRsAreCleared(t *testing.T) {
-	l := newVerdictFixture(t, nil)
-	s := l.shield
+	filter := newVerdictFixture(t, nil)
+	s := filter.shield
 	must(t, s.Set(netip.MustParsePrefix("198.18.3.0/24"), ScopeAll, time.Time{}))
 	for i := range 1000 {
 		p := netip.PrefixFrom(netip.AddrFrom4([4]byte{10 + byte(i>>8), byte(i), 0, 0}), 24)
 		must(t, errors.Join(s.Set(p, ScopeMX, time.Time{}), s.Remove(p)))
 	}
+
 	if n := markedBits(s); n > 600 {
-		t.Errorf("%d bits are set for one prefix", n)
+		t.Errorf("%d bits are set for one prefix, want at most 600", n)
 	}
+
 	wide := netip.MustParsePrefix("64.0.0.0/8")
 	must(t, errors.Join(s.Set(wide, ScopeMX, time.Time{}), s.Remove(wide)))
-	if n, got := markedBits(s), l.verdictFor(t, "198.18.3.7"); n != 2 || got != DropCIDR {
-		t.Errorf("after a wide prefix was removed: %d bits are set, and the remaining prefix gets %s", n, got)
+	if n := markedBits(s); n != 2 {
+		t.Errorf("%d bits are set after a wide prefix was removed, want 2", n)
+	}
+	if got := filter.verdictFor(t, "198.18.3.7"); got != DropCIDR {
+		t.Errorf("packet from the remaining prefix: got %s, want %s", got, DropCIDR)
 	}
 }
 
 // While there are CIDR entries, an exact entry is found only if its region is marked.
 func TestExactEntriesAreFoundBesideCIDRs(t *testing.T) {
-	l := newVerdictFixtureWith(t, Options{MaxExact: 4 * initialCapacity, MaxCIDRs: 10_000}, nil)
+	filter := newVerdictFixtureWith(t, Options{MaxExact: 4 * initialCapacity, MaxCIDRs: 10_000}, nil)
 	var clients []netip.Prefix
 	r := rand.New(rand.NewPCG(1, 2))
 	check := func(when string) {
 		t.Helper()
-		for _, p := range []netip.Prefix{netip.PrefixFrom(randomAddr(r, false), 32), netip.PrefixFrom(randomAddr(r, true), 64)} {
-			must(t, l.shield.Set(p, ScopeAll, time.Time{}))
+		v4 := netip.PrefixFrom(randomAddr(r, false), 32)
+		v6 := netip.PrefixFrom(randomAddr(r, true), 64)
+		for _, p := range []netip.Prefix{v4, v6} {
+			must(t, filter.shield.Set(p, ScopeAll, time.Time{}))
 			clients = append(clients, p)
 		}
 		for _, p := range clients {
-			if got := l.verdictFor(t, p.Addr().String()); got != DropExact {
-				t.Errorf("%s: %s gets %s", when, p, got)
+			if got := filter.verdictFor(t, p.Addr().String()); got != DropExact {
+				t.Errorf("%s: %s gets %s, want %s", when, p, got, DropExact)
 			}
 		}
 	}
+
 	check("without networks")
 	for _, network := range []string{"198.18.0.0/24", "2001:db8::/32"} {
-		must(t, l.shield.Set(netip.MustParsePrefix(network), ScopeAll, time.Time{}))
+		must(t, filter.shield.Set(netip.MustParsePrefix(network), ScopeAll, time.Time{}))
 	}
 	check("with networks")
-	l.restart(t)
+
+	filter.restart(t)
 	check("after a restart")
-	must(t, errors.Join(l.shield.growTable(true, 2*initialCapacity), l.shield.growTable(false, 2*initialCapacity)))
+	must(t, errors.Join(filter.shield.growTable(true, 2*initialCapacity), filter.shield.growTable(false, 2*initialCapacity)))
 	check("after the exact tables have grown")
-	blockSources(t, l.shield, 4*minCIDRIndexCapacity, func(i uint32) netip.Prefix {
+
+	blockSources(t, filter.shield, 4*minCIDRIndexCapacity, func(i uint32) netip.Prefix {
 		return netip.PrefixFrom(addrV4(10<<24|i<<8), 24)
 	})
 	check("after the index has grown")
-	l.shield.tables.gen.cidrIndex.clearStaleMarks(l.shield.tables.cidrs.prefixes)
+	filter.shield.tables.gen.cidrIndex.clearStaleMarks(filter.shield.tables.cidrs.prefixes)
 	check("after stale marks were cleared")
 
-	marked := markedBits(l.shield)
-	must(t, errors.Join(l.shield.Remove(clients[0]), l.shield.Remove(clients[1])))
+	marked := markedBits(filter.shield)
+	must(t, errors.Join(filter.shield.Remove(clients[0]), filter.shield.Remove(clients[1])))
 	clients = clients[2:]
-	l.shield.tables.gen.v4.rebuildBloom()
-	l.shield.tables.gen.v6.rebuildBloom()
-	if got := markedBits(l.shield); got != marked-2 {
-		t.Errorf("%d bits are set after two of %d became stale", got, marked)
+	filter.shield.tables.gen.v4.rebuildBloom()
+	filter.shield.tables.gen.v6.rebuildBloom()
+	if got := markedBits(filter.shield); got != marked-2 {
+		t.Errorf("%d bits are set after two of %d became stale, want %d", got, marked, marked-2)
 	}
 	check("after the Bloom filters were rebuilt")
 }
 
 func TestCIDRIndexKeepsVerdictsAndDropsAcrossResizesAndRestarts(t *testing.T) {
-	l := newVerdictFixtureWith(t, Options{MaxCIDRs: 10_000}, nil)
+	filter := newVerdictFixtureWith(t, Options{MaxCIDRs: 10_000}, nil)
 	first := netip.MustParsePrefix("198.18.0.0/22")
-	must(t, l.shield.Set(first, ScopeAll, time.Time{}))
+	must(t, filter.shield.Set(first, ScopeAll, time.Time{}))
 	var drops uint64
 	check := func(when string, capacity func(int) bool) {
 		t.Helper()
-		before := indexedDrops(l.shield, first)
-		got := l.verdictFor(t, "198.18.1.1")
-		drops++
-		r, _, err := l.shield.Lookup(first)
-		if got != DropCIDR || err != nil || r.Drops != drops || indexedDrops(l.shield, first) != before+1 {
-			t.Fatalf("%s: %s, with %d drops, want %d, counted by the index: %v", when, got, r.Drops, drops, err)
+		before := indexedDrops(filter.shield, first)
+		if got := filter.verdictFor(t, "198.18.1.1"); got != DropCIDR {
+			t.Fatalf("%s: got %s, want %s", when, got, DropCIDR)
 		}
-		if x := l.shield.tables.gen.cidrIndex; x.isFull() || !capacity(x.capacity()) {
-			t.Fatalf("%s: capacity %d, %d slots used", when, x.capacity(), x.usedSlots)
+		drops++
+
+		if r := mustLookup(t, filter.shield, first); r.Drops != drops {
+			t.Fatalf("%s: the entry counts %d drops, want %d", when, r.Drops, drops)
+		}
+		if got := indexedDrops(filter.shield, first); got != before+1 {
+			t.Fatalf("%s: the index counts %d drops, want %d", when, got, before+1)
+		}
+		if index := filter.shield.tables.gen.cidrIndex; index.isFull() || !capacity(index.capacity()) {
+			t.Fatalf("%s: the index has capacity %d and %d used slots, want it to fit the entries",
+				when, index.capacity(), index.usedSlots)
 		}
 	}
+
 	const n = 4 * minCIDRIndexCapacity
 	small := func(c int) bool { return c < 2*minCIDRIndexCapacity }
 	large := func(c int) bool { return c >= n }
 	network := func(i uint32) netip.Prefix {
 		return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 0}), 24)
 	}
+
 	check("at first", small)
-	blockSources(t, l.shield, n, network)
+	blockSources(t, filter.shield, n, network)
 	check("after growing", large)
-	l.restart(t)
+	filter.restart(t)
 	check("after a restart", large)
-	must(t, l.shield.Set(first, ScopeMX, time.Time{}))
+	must(t, filter.shield.Set(first, ScopeMX, time.Time{}))
 	check("after an update", large)
+
 	for i := range uint32(n) {
-		if i%64 == 0 && l.verdictFor(t, network(i).Addr().String()) != DropCIDR {
+		if i%64 == 0 && filter.verdictFor(t, network(i).Addr().String()) != DropCIDR {
 			t.Fatalf("%s is not blocked", network(i))
 		}
-		must(t, l.shield.Remove(network(i)))
+		must(t, filter.shield.Remove(network(i)))
 	}
-	l.shield.ClockStepped()
+	filter.shield.ClockStepped()
 	check("after shrinking", small)
 
-	*l.shield.tables.gen.cidrIndex.dropCounter(first) += maxKernelDrops
+	*filter.shield.tables.gen.cidrIndex.dropCounter(first) += maxKernelDrops
 	drops += maxKernelDrops
-	l.shield.tables.collectDrops(time.Now().Add(time.Hour))
+	filter.shield.tables.collectDrops(time.Now().Add(time.Hour))
 	check("after draining the counter", small)
-	if indexedDrops(l.shield, first) != 1 {
-		t.Errorf("the counter is still %d", indexedDrops(l.shield, first))
+	if got := indexedDrops(filter.shield, first); got != 1 {
+		t.Errorf("the index counts %d drops after draining, want 1", got)
 	}
 
-	l.shield.Close()
-	pinned, err := OpenPinned(l.shield.builder.opts.Pins)
+	filter.shield.Close()
+	pinned, err := OpenPinned(filter.shield.builder.opts.Pins)
 	must(t, err)
 	defer pinned.Close()
 	if r, _, err := pinned.Lookup(first); err != nil || r.Drops != drops {
@@ -209,9 +246,10 @@ func TestCIDRIndexKeepsVerdictsAndDropsAcrossResizesAndRestarts(t *testing.T) {
 }
 
 func TestTrieDecidesWhereCIDRIndexIsFull(t *testing.T) {
-	l := newVerdictFixtureWith(t, Options{MaxCIDRs: 10_000}, nil)
-	s := l.shield
+	filter := newVerdictFixtureWith(t, Options{MaxCIDRs: 10_000}, nil)
+	s := filter.shield
 	s.tables.cidrIndexFailed = true // prevents the resize
+
 	must(t, s.Set(netip.MustParsePrefix("10.0.0.0/8"), ScopeAll, time.Time{}))
 	exception := func(i int) netip.Prefix {
 		return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 5), byte(i << 3), 0}), 24)
@@ -220,14 +258,18 @@ func TestTrieDecidesWhereCIDRIndexIsFull(t *testing.T) {
 	for i := range n {
 		must(t, s.Set(exception(i), 0, time.Time{}))
 	}
+
 	for _, full := range []bool{true, false} {
 		if got := s.tables.gen.cidrIndex.isFull(); got != full {
-			t.Fatalf("isFull() = %v", got)
+			t.Fatalf("isFull() = %t, want %t", got, full)
 		}
 		for i := 0; i < n; i += 97 {
 			p := exception(i)
-			if in, out := l.verdictFor(t, p.Addr().String()), l.verdictFor(t, lastAddr(p).Next().String()); in != PassHole || out != DropCIDR {
-				t.Errorf("full: %v: got %s in %s and %s beside it", full, in, p, out)
+			if got := filter.verdictFor(t, p.Addr().String()); got != PassHole {
+				t.Errorf("full: %t: packet from %s: got %s, want %s", full, p, got, PassHole)
+			}
+			if got := filter.verdictFor(t, lastAddr(p).Next().String()); got != DropCIDR {
+				t.Errorf("full: %t: packet from beside %s: got %s, want %s", full, p, got, DropCIDR)
 			}
 		}
 		s.ClockStepped()
@@ -241,8 +283,10 @@ func TestCIDRIndexIsRebuiltAfterManyDeletions(t *testing.T) {
 		p := netip.PrefixFrom(addrV4(10<<24|i<<10), 22)
 		must(t, errors.Join(s.Set(p, ScopeMX, time.Time{}), s.Remove(p)))
 	}
-	if x := s.tables.gen.cidrIndex; x.usedSlots > 200 || x.capacity() != minCIDRIndexCapacity {
-		t.Errorf("capacity %d, %d slots used", x.capacity(), x.usedSlots)
+
+	if index := s.tables.gen.cidrIndex; index.usedSlots > 200 || index.capacity() != minCIDRIndexCapacity {
+		t.Errorf("the index has capacity %d and %d used slots, want %d and at most 200",
+			index.capacity(), index.usedSlots, minCIDRIndexCapacity)
 	}
 }
 
@@ -259,18 +303,20 @@ func TestExceptionHoldsDuringHandover(t *testing.T) {
 		must(t, s.Remove(netip.PrefixFrom(addrV4(0x0a010000|i<<7), 25)))
 	}
 	must(t, s.Set(inner, 0, time.Time{}))
+
 	done := make(chan error)
 	go func() {
 		_, err := xdpProgram(s).Run(&ebpf.RunOptions{Data: frame{src: "10.1.1.1", port: 25}.bytes(), Repeat: 1_000_000})
 		done <- err
 	}()
+
 	key, _ := cidrKey(inner)
 	for index := s.tables.gen.cidrIndex; ; {
 		select {
 		case err := <-done:
 			must(t, err)
-			if r, _, err := s.Lookup(wide); err != nil || r.Drops > 0 {
-				t.Errorf("%d packets were dropped: %v", r.Drops, err)
+			if r := mustLookup(t, s, wide); r.Drops > 0 {
+				t.Errorf("the wider block dropped %d packets, want none", r.Drops)
 			}
 			return
 		default:
@@ -283,21 +329,24 @@ func TestExceptionHoldsDuringHandover(t *testing.T) {
 // A /64 can be left in the trie by a kill. The earlier program stays attached during the next start, and must drop it.
 func TestStartKeepsEntryOfTrieVisibleToEarlierProgram(t *testing.T) {
 	client := netip.MustParsePrefix("2001:db8:1:2::/64")
-	l := newVerdictFixture(t, []Rule{{Prefix: netip.MustParsePrefix("3fff::/32"), Scope: ScopeAll}})
-	must(t, l.shield.tables.putCIDR(client, entry{expiryAndScope: l.shield.tables.cidrs.prefixes[netip.MustParsePrefix("3fff::/32")]}))
-	earlier, err := xdpProgram(l.shield).Clone()
+	filter := newVerdictFixture(t, []Rule{{Prefix: netip.MustParsePrefix("3fff::/32"), Scope: ScopeAll}})
+	word := filter.shield.tables.cidrs.prefixes[netip.MustParsePrefix("3fff::/32")]
+	must(t, filter.shield.tables.putCIDR(client, entry{expiryAndScope: word}))
+
+	earlier, err := xdpProgram(filter.shield).Clone()
 	must(t, err)
 	defer earlier.Close()
-	l.restart(t)
-	l.progs = map[string]*ebpf.Program{"xdp": earlier}
-	if got, _ := l.run(t, "xdp", frame{src: "2001:db8:1:2::1", port: 25}.bytes()); got != DropCIDR {
-		t.Errorf("got %s", got)
+	filter.restart(t)
+
+	filter.progs = map[string]*ebpf.Program{"xdp": earlier}
+	if got, _ := filter.run(t, "xdp", frame{src: "2001:db8:1:2::1", port: 25}.bytes()); got != DropCIDR {
+		t.Errorf("the earlier program returns %s, want %s", got, DropCIDR)
 	}
 }
 
 func TestOfflineUnblockWithDamagedIndex(t *testing.T) {
 	p := netip.MustParsePrefix("10.0.0.0/8")
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name   string
 		damage func(tables *blockTables) error
 		want   Reason
@@ -312,15 +361,16 @@ func TestOfflineUnblockWithDamagedIndex(t *testing.T) {
 			return trie.Delete(key)
 		}, PassNotBlocked},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			l := newVerdictFixture(t, []Rule{{Prefix: p, Scope: ScopeAll}})
-			must(t, c.damage(&l.shield.tables))
-			pinned, err := OpenPinned(l.shield.builder.opts.Pins)
+		t.Run(tt.name, func(t *testing.T) {
+			filter := newVerdictFixture(t, []Rule{{Prefix: p, Scope: ScopeAll}})
+			must(t, tt.damage(&filter.shield.tables))
+
+			pinned, err := OpenPinned(filter.shield.builder.opts.Pins)
 			must(t, err)
 			defer pinned.Close()
 			must(t, pinned.Pass(netip.MustParsePrefix("10.1.1.1/32"), time.Time{}))
-			if got := l.verdictFor(t, "10.1.1.1"); got != c.want {
-				t.Errorf("got %s, want %s", got, c.want)
+			if got := filter.verdictFor(t, "10.1.1.1"); got != tt.want {
+				t.Errorf("packet after Pass: got %s, want %s", got, tt.want)
 			}
 		})
 	}

@@ -185,11 +185,16 @@ func (t *exactTable) prefetch(locations []keyLocation) (sum uint64) {
 	return sum
 }
 
+// mayContain reports whether the Bloom filter has the bits of a key.
+func (t *exactTable) mayContain(at keyLocation) bool {
+	return t.bloom[at.bloomWord]&at.bloomMask == at.bloomMask
+}
+
 // find returns the line (hash bucket) and the slot that hold a key.
 func (t *exactTable) find(key uint64) (line, slot int, ok bool) { return t.findAt(t.locate(key), key) }
 
 func (t *exactTable) findAt(at keyLocation, key uint64) (line, slot int, ok bool) {
-	if t.bloom[at.bloomWord]&at.bloomMask != at.bloomMask {
+	if !t.mayContain(at) {
 		return 0, -1, false
 	}
 	return t.findInLines(at, key)
@@ -304,7 +309,7 @@ func (t *exactTable) move(fromLine, fromSlot, toLine, toSlot int) {
 // remove erases a key and reports whether it was present.
 func (t *exactTable) remove(key uint64) bool {
 	at := t.locate(key)
-	if t.bloom[at.bloomWord]&at.bloomMask != at.bloomMask {
+	if !t.mayContain(at) {
 		return false
 	}
 
@@ -398,7 +403,7 @@ func (t *exactTable) recountAndRepair() (repaired int) {
 			// cannot cause this.
 		case foundLine == line && foundSlot == slot:
 			t.entryCount++
-			if t.bloom[location.bloomWord]&location.bloomMask == location.bloomMask {
+			if t.mayContain(location) {
 				return
 			}
 			t.addToBloom(location)

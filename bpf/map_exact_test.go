@@ -21,11 +21,6 @@ func newHeapTable(v6 bool, entries int) *exactTable {
 	return t
 }
 
-func (t *exactTable) inFilter(key uint64) bool {
-	at := t.locate(key)
-	return t.bloom[at.bloomWord]&at.bloomMask == at.bloomMask
-}
-
 // check compares the table's contents with want.
 func (t *exactTable) check(tb testing.TB, want map[uint64]uint32) {
 	tb.Helper()
@@ -36,18 +31,19 @@ func (t *exactTable) check(tb testing.TB, want map[uint64]uint32) {
 		}
 		have[key] = word
 		if l, i, ok := t.find(key); !ok || l != line || i != slot {
-			tb.Errorf("%#x is in line %d slot %d, found in %d %d, %v", key, line, slot, l, i, ok)
+			tb.Errorf("find(%#x) = line %d, slot %d, %t; want line %d, slot %d", key, l, i, ok, line, slot)
 		}
-		if !t.inFilter(key) {
+		if !t.mayContain(t.locate(key)) {
 			tb.Errorf("%#x is not in the filter", key)
 		}
 	})
+
 	if len(have) != len(want) || t.entryCount != len(want) {
 		tb.Fatalf("%d entries, %d by count, want %d", len(have), t.entryCount, len(want))
 	}
 	for key, word := range want {
 		if have[key] != word {
-			tb.Fatalf("%#x: %#x, want %#x", key, have[key], word)
+			tb.Fatalf("value of key %#x = %#x, want %#x", key, have[key], word)
 		}
 	}
 }
@@ -55,67 +51,74 @@ func (t *exactTable) check(tb testing.TB, want map[uint64]uint32) {
 func TestExactTableInsertRemoveAndRepair(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	for _, v6 := range []bool{false, true} {
-		x := newHeapTable(v6, 3000)
+		table := newHeapTable(v6, 3000)
 		want := map[uint64]uint32{}
 		var keys []uint64
+
 		for step := range 60_000 {
 			key := r.Uint64()
 			if !v6 {
 				key = uint64(r.Uint32())
 			}
-			if len(keys) > 0 && (r.IntN(8) == 0 || x.entryCount >= x.capacity()) {
+
+			mustRemove := r.IntN(8) == 0 || table.entryCount >= table.capacity()
+			if len(keys) > 0 && mustRemove {
 				i := r.IntN(len(keys))
-				if _, there := want[keys[i]]; x.remove(keys[i]) != there {
-					t.Fatal("remove returned the wrong result")
+				_, there := want[keys[i]]
+				if got := table.remove(keys[i]); got != there {
+					t.Fatalf("remove(%#x) = %t, want %t", keys[i], got, there)
 				}
 				delete(want, keys[i])
 				keys[i] = keys[len(keys)-1]
 				keys = keys[:len(keys)-1]
 				continue
 			}
+
 			if _, there := want[key]; !there {
 				word := r.Uint32() | 1
-				if !x.add(key, word, 0) {
-					t.Fatalf("step %d: no room at load %d of %d", step, x.entryCount, x.capacity())
+				if !table.add(key, word, 0) {
+					t.Fatalf("step %d: no room at load %d of %d", step, table.entryCount, table.capacity())
 				}
 				want[key] = word
 				keys = append(keys, key)
 			}
 		}
-		x.check(t, want)
-		x.rebuildBloom()
-		x.check(t, want)
+
+		table.check(t, want)
+		table.rebuildBloom()
+		table.check(t, want)
+
 		wrong := 0
 		const lookups = 100_000
 		for range lookups {
-			if x.inFilter(r.Uint64() >> 32) {
+			if table.mayContain(table.locate(r.Uint64() >> 32)) {
 				wrong++
 			}
 		}
-		t.Logf("v6 %v: %d of %d slots, false positive rate %.2f%%", v6, x.entryCount, x.lineCount()*x.slotsPerLine(), 100*float64(wrong)/lookups)
+		t.Logf("v6 %v: %d of %d slots, false positive rate %.2f%%",
+			v6, table.entryCount, table.lineCount()*table.slotsPerLine(), 100*float64(wrong)/lookups)
 		if wrong > lookups/50 {
-			t.Errorf("the Bloom filter has %d false positives in %d lookups", wrong, lookups)
+			t.Errorf("the Bloom filter has %d false positives in %d lookups, want at most 2%%", wrong, lookups)
 		}
 
 		// Simulate duplicates left by a kill during a move, and entries whose Bloom filter bits are missing.
-		n := 0
+		duplicates := 0
 		for key, word := range want {
-			first, second := x.candidateLines(key)
-			line, slot, _ := x.find(key)
+			first, second := table.candidateLines(key)
+			line, slot, _ := table.find(key)
 			other := first + second - line
-			if empty := x.findFreeSlot(other); other != line && empty >= 0 {
-				*x.dropCounter(line, slot), *x.dropCounter(other, empty) = 3, 4
-				x.set(other, empty, key, word)
-				n++
+			if empty := table.findFreeSlot(other); other != line && empty >= 0 {
+				*table.dropCounter(line, slot) = 3
+				*table.dropCounter(other, empty) = 4
+				table.set(other, empty, key, word)
+				duplicates++
 			}
 		}
-		for i := range x.bloom[:10] {
-			x.bloom[i] = 0
+		clear(table.bloom[:10])
+		if repaired := table.recountAndRepair(); repaired < duplicates || duplicates == 0 {
+			t.Errorf("recountAndRepair() = %d with %d duplicates, want at least as many and more than 0", repaired, duplicates)
 		}
-		if repaired := x.recountAndRepair(); repaired < n || n == 0 {
-			t.Errorf("%d duplicates, %d repaired", n, repaired)
-		}
-		x.check(t, want)
+		table.check(t, want)
 	}
 }
 
@@ -141,29 +144,31 @@ func TestExactTableResistsHashCollisionAttack(t *testing.T) {
 	if testenv.Long.IsMet() {
 		draws = 20
 	}
+
 	for name, key := range patterns {
 		for range draws {
-			x := newHeapTable(true, n)
+			table := newHeapTable(true, n)
 			want := 0
 			seen := map[uint64]bool{}
 			for i := range uint64(n) {
 				if k := key(i); !seen[k] {
 					seen[k] = true
 					want++
-					if !x.add(k, 1, 0) {
+					if !table.add(k, 1, 0) {
 						t.Fatalf("%s: no room for number %d", name, i)
 					}
 				}
 			}
-			if x.entryCount != want {
-				t.Errorf("%s: %d of %d", name, x.entryCount, want)
+			if table.entryCount != want {
+				t.Errorf("%s: the table has %d entries, want %d", name, table.entryCount, want)
 			}
 		}
 	}
+
 	// Repeat the check with as many IPv4 addresses as a /15 has.
-	x := newHeapTable(false, 1<<17)
+	table := newHeapTable(false, 1<<17)
 	for i := range uint64(1 << 17) {
-		if !x.add(i<<15&0xffffffff|i>>17, 1, 0) {
+		if !table.add(i<<15&0xffffffff|i>>17, 1, 0) {
 			t.Fatalf("IPv4: no room for number %d", i)
 		}
 	}
@@ -173,19 +178,22 @@ func TestExactTableResistsHashCollisionAttack(t *testing.T) {
 func TestTableGrowthStaysWithinMemoryLimits(t *testing.T) {
 	const perLine = 64 + 8 // a line and its word of the Bloom filter
 	bytes := func(entries, slots int) int { return linesFor(entries, slots) * perLine }
-	c := initialCapacity
+
+	size := initialCapacity
 	copied := 0
 	steps := 0
-	for c < 10_000_000 {
-		copied += c
-		c = capacity(linesFor(nextCapacity(c), slotsV4), slotsV4)
+	for size < 10_000_000 {
+		copied += size
+		size = capacity(linesFor(nextCapacity(size), slotsV4), slotsV4)
 		steps++
 	}
-	t.Logf("10 million entries: %d MB after %d steps, %.1f copies per entry", bytes(c, slotsV4)/1e6, steps, float64(copied)/1e7)
-	if n := bytes(c, slotsV4); n > 200e6 {
-		t.Errorf("10 million IPv4 entries take %d bytes", n)
+	t.Logf("10 million entries: %d MB after %d steps, %.1f copies per entry",
+		bytes(size, slotsV4)/1e6, steps, float64(copied)/1e7)
+
+	if n := bytes(size, slotsV4); n > 200e6 {
+		t.Errorf("10 million IPv4 entries take %d bytes, want at most 200 MB", n)
 	}
 	if n := bytes(initialCapacity, slotsV4) + bytes(initialCapacity, slotsV6); n > 3e6 {
-		t.Errorf("an empty shield takes %d bytes", n)
+		t.Errorf("an empty shield takes %d bytes, want at most 3 MB", n)
 	}
 }

@@ -19,7 +19,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
@@ -31,6 +30,7 @@ func checkSingleGeneration(t *testing.T, pins string) {
 	t.Helper()
 	entries, err := os.ReadDir(pins)
 	must(t, err)
+
 	gens := 0
 	for _, e := range entries {
 		if _, ok := parseGenerationDirName(e.Name()); ok {
@@ -40,7 +40,7 @@ func checkSingleGeneration(t *testing.T, pins string) {
 		}
 	}
 	if gens != 1 {
-		t.Errorf("%d generations are pinned", gens)
+		t.Errorf("%d generations are pinned, want 1", gens)
 	}
 }
 
@@ -51,16 +51,18 @@ func TestTableGrowthPreservesBlocksAndCounters(t *testing.T) {
 			if mode == TCX {
 				requireTCX(t)
 			}
-			w := newVethPair(t)
+
+			pair := newVethPair(t)
 			opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: mode, MaxExact: 1000}
 			s := openTestShield(t, opts)
 			blockAttacker(t, s)
 			must(t, s.Set(netip.MustParsePrefix("198.18.7.0/24"), ScopeMX, time.Time{}))
 			must(t, s.Attach())
-			if w.passes(t, attackerIP) {
+			if pair.passes(t, attackerIP) {
 				t.Fatal("a packet of the blocked source passed")
 			}
 			first := singleAttachment(t, s)
+
 			s.tables.maxExactEntries = 4000
 			n := 1
 			for _, v6 := range []bool{false, true} {
@@ -71,28 +73,28 @@ func TestTableGrowthPreservesBlocksAndCounters(t *testing.T) {
 					}
 					must(t, s.Set(p, ScopeMX, futureTime))
 					n++
-					if i%1000 == 500 && w.passes(t, attackerIP) {
+					if i%1000 == 500 && pair.passes(t, attackerIP) {
 						t.Fatalf("with %d entries a packet of the blocked source passed", n)
 					}
 				}
 			}
+
 			if s.tables.gen.number < 3 { // each exact table must have grown at least once
-				t.Errorf("only %d generations", s.tables.gen.number)
+				t.Errorf("the generation is number %d, want at least 3", s.tables.gen.number)
 			}
 			checkSingleGeneration(t, opts.Pins)
 			if at := singleAttachment(t, s); at.LinkID != first.LinkID || at.ProgramID == first.ProgramID {
-				t.Errorf("link %d program %d became %d, %d", first.LinkID, first.ProgramID, at.LinkID, at.ProgramID)
+				t.Errorf("attachment = %+v, want the link of %+v with another program", at, first)
 			}
-			if w.passes(t, attackerIP) || w.passes(t, "198.18.7.9") {
+			if pair.passes(t, attackerIP) || pair.passes(t, "198.18.7.9") {
 				t.Error("a packet of a blocked source passed")
 			}
-			c, err := s.Counters()
-			must(t, err)
-			r, _, err := s.Lookup(netip.MustParsePrefix(attackerIP + "/32"))
-			must(t, err)
-			if r.Drops != c[DropExact] || r.Drops < 8 {
-				t.Errorf("the entry counts %d drops, the total is %d", r.Drops, c[DropExact])
+
+			total := mustCounters(t, s)[DropExact]
+			if r := mustLookup(t, s, netip.MustParsePrefix(attackerIP+"/32")); r.Drops != total || r.Drops < 8 {
+				t.Errorf("the entry counts %d drops, want the total of %d, and at least 8", r.Drops, total)
 			}
+
 			before := collectRules(t, s)
 			if len(before) != n+1 {
 				t.Errorf("%d rules, want %d", len(before), n+1)
@@ -100,19 +102,19 @@ func TestTableGrowthPreservesBlocksAndCounters(t *testing.T) {
 			s.Close()
 
 			// Off and On must find the current generation.
-			_, err = Off(opts.Pins, false)
+			_, err := Off(opts.Pins, false)
 			must(t, err)
-			if _, err := On(opts.Pins, []Attachment{{Interface: hostDev, Mode: mode}}); err != nil {
-				t.Fatal(err)
-			}
-			if w.passes(t, attackerIP) {
+			_, err = On(opts.Pins, []Attachment{{Interface: hostDev, Mode: mode}})
+			must(t, err)
+			if pair.passes(t, attackerIP) {
 				t.Error("after On, a packet of the blocked source passed")
 			}
+
 			again := openTestShield(t, opts)
 			after := collectRules(t, again)
 			for p, r := range before {
 				if got := after[p]; got.Scope != r.Scope || !got.Until.Equal(r.Until) || got.Drops < r.Drops {
-					t.Fatalf("after a restart %+v, was %+v", got, r)
+					t.Fatalf("rule after a restart = %+v, want %+v with at least as many drops", got, r)
 				}
 			}
 			checkSingleGeneration(t, opts.Pins)
@@ -124,7 +126,7 @@ func TestTableGrowthPreservesBlocksAndCounters(t *testing.T) {
 // change.
 func TestMostlyEmptyTableShrinks(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	w := newVethPair(t)
+	pair := newVethPair(t)
 	opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: Native, MaxExact: 1_000_000}
 	s := openTestShield(t, opts)
 	blockAttacker(t, s)
@@ -133,7 +135,7 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 	blockSources(t, s, wave, sourcePrefix)
 	blockSources(t, s, 1000, sourcePrefixV6)
 	large := s.tables.gen.v4.capacity()
-	six := s.tables.gen.v6.capacity()
+	capacityV6 := s.tables.gen.v6.capacity()
 	link := singleAttachment(t, s).LinkID
 
 	start := time.Now()
@@ -141,20 +143,26 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 		t.Helper()
 		gen := s.tables.gen.number
 		s.shrinkTables(start.Add(after))
-		if c := s.tables.gen.v4.capacity(); c < want || c > want+100 || s.tables.gen.v6.capacity() != six {
-			t.Fatalf("after %s the capacities are %d and %d, want %d and %d", after, c, s.tables.gen.v6.capacity(), want, six)
+
+		if got := s.tables.gen.v4.capacity(); got < want || got > want+100 {
+			t.Fatalf("after %s the IPv4 capacity is %d, want about %d", after, got, want)
 		}
-		if changed := want != large; changed != (s.tables.gen.number != gen) {
-			t.Fatalf("after %s generation %d became %d", after, gen, s.tables.gen.number)
+		if got := s.tables.gen.v6.capacity(); got != capacityV6 {
+			t.Fatalf("after %s the IPv6 capacity is %d, want %d", after, got, capacityV6)
+		}
+		if got, wantNew := s.tables.gen.number != gen, want != large; got != wantNew {
+			t.Fatalf("after %s there is a new generation: %t, want %t", after, got, wantNew)
 		}
 	}
 	checkShrink(0, large)
 	checkShrink(time.Hour, large) // the table is still full
+
 	for i := left; i < wave; i++ {
 		must(t, s.Remove(sourcePrefix(uint32(i))))
 	}
 	checkShrink(2*time.Hour, large)
 	checkShrink(2*time.Hour+shrinkDelay-1, large)
+
 	// Refilling the table restarts the delay.
 	blockSources(t, s, wave/2, sourcePrefix)
 	checkShrink(3*time.Hour, large)
@@ -164,57 +172,24 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 	checkShrink(3*time.Hour+shrinkDelay, large)
 
 	// Send packets from another goroutine while the table is replaced.
-	stop := make(chan struct{})
-	sent := make(chan error, 1)
-	go func() {
-		for i := 0; ; i++ {
-			select {
-			case <-stop:
-				sent <- nil
-				return
-			default:
-			}
-			if err := w.send(attackerIP, 0); err != nil {
-				sent <- err
-				return
-			}
-		}
-	}()
+	stop := repeatInBackground(func() error { return pair.send(attackerIP, 0) })
 	checkShrink(3*time.Hour+2*shrinkDelay, initialCapacity)
-	close(stop)
-	must(t, <-sent)
-	// Read all packets up to a marker from a legitimate source.
-	const mark = 1 << 30
-	for deadline, through := time.Now().Add(30*time.Second), false; !through; {
-		must(t, w.send(legitimateIP, mark))
-		for {
-			src, seq, ok := w.receive(200 * time.Millisecond)
-			if ok && src.String() == attackerIP {
-				t.Fatal("a packet of a blocked source passed during the change")
-			}
-			through = ok && src.String() == legitimateIP && seq == mark
-			if through || !ok {
-				break
-			}
-		}
-		if time.Now().After(deadline) {
-			t.Fatal("packets of the legitimate source do not arrive")
-		}
-	}
+	must(t, stop())
+	pair.checkNoLeaks(t)
+
 	if at := singleAttachment(t, s); at.LinkID != link {
-		t.Errorf("link %d became %d", link, at.LinkID)
+		t.Errorf("link ID = %d, want %d as before", at.LinkID, link)
 	}
 	checkSingleGeneration(t, opts.Pins)
 	if n := len(collectRules(t, s)); n != left+1+1000 {
 		t.Errorf("%d rules are left, want %d", n, left+1+1000)
 	}
-	r, _, err := s.Lookup(netip.MustParsePrefix(attackerIP + "/32"))
-	must(t, err)
-	c, err := s.Counters()
-	must(t, err)
-	if r.Drops == 0 || r.Drops > c[DropExact] {
-		t.Errorf("the entry counts %d drops, the total is %d", r.Drops, c[DropExact])
+
+	total := mustCounters(t, s)[DropExact]
+	if r := mustLookup(t, s, netip.MustParsePrefix(attackerIP+"/32")); r.Drops == 0 || r.Drops > total {
+		t.Errorf("the entry counts %d drops, want from 1 to the total of %d", r.Drops, total)
 	}
+
 	// The table does not shrink below its initial size, and can grow again.
 	gen := s.tables.gen.number
 	s.shrinkTables(start.Add(5 * time.Hour))
@@ -222,6 +197,7 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 	if s.tables.gen.number != gen {
 		t.Error("the table shrank again")
 	}
+
 	blockSources(t, s, wave, sourcePrefix)
 	s.Close()
 	if n := len(collectRules(t, openTestShield(t, opts))); n != wave+1+1000 {
@@ -234,6 +210,7 @@ func TestDropCountExceeds32Bits(t *testing.T) {
 	s := openTestShield(t, Options{})
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	must(t, s.Set(p, ScopeMX, time.Time{}))
+
 	want := uint64(0)
 	for range 5 {
 		line, slot, _ := s.tables.gen.v4.find(exactKey(p))
@@ -241,21 +218,24 @@ func TestDropCountExceeds32Bits(t *testing.T) {
 		want += 5 << 28
 		s.tables.dropsCollectedAt = time.Time{}
 		s.ClockStepped()
-		if r, _, err := s.Lookup(p); err != nil || r.Drops != want {
-			t.Fatalf("%d drops, want %d: %v", r.Drops, want, err)
+
+		if r := mustLookup(t, s, p); r.Drops != want {
+			t.Fatalf("Lookup reports %d drops, want %d", r.Drops, want)
 		}
 		if r := collectRules(t, s)[p]; r.Drops != want {
 			t.Fatalf("Each reports %d drops, want %d", r.Drops, want)
 		}
 	}
+
 	// The drop count survives a move to the trie and back.
 	must(t, errors.Join(s.Set(p, 0, time.Time{}), s.Set(p, ScopeMX, time.Time{})))
-	if r, _, err := s.Lookup(p); err != nil || r.Drops != want {
-		t.Errorf("after a move %d drops, want %d: %v", r.Drops, want, err)
+	if r := mustLookup(t, s, p); r.Drops != want {
+		t.Errorf("the entry counts %d drops after a move, want %d", r.Drops, want)
 	}
+
 	must(t, errors.Join(s.Remove(p), s.Set(p, ScopeMX, time.Time{})))
-	if r, _, err := s.Lookup(p); err != nil || r.Drops != 0 {
-		t.Errorf("a new entry begins with %d drops: %v", r.Drops, err)
+	if r := mustLookup(t, s, p); r.Drops != 0 {
+		t.Errorf("a new entry begins with %d drops, want 0", r.Drops)
 	}
 }
 
@@ -272,6 +252,7 @@ func runKillVictim(t *testing.T, pins string) {
 	must(t, err)
 	fmt.Println("OPEN")
 	must(t, s.Attach())
+
 	from, err := strconv.Atoi(os.Getenv("MXSHIELD_TEST_FROM"))
 	must(t, err)
 	if at, err := strconv.Atoi(os.Getenv("MXSHIELD_TEST_AT")); err == nil {
@@ -283,6 +264,7 @@ func runKillVictim(t *testing.T, pins string) {
 			}
 		}
 	}
+
 	for i := from; ; i++ {
 		must(t, s.Set(sourcePrefix(uint32(i)), ScopeMX, time.Time{}))
 		fmt.Println("SET", i)
@@ -316,118 +298,166 @@ func TestTableRebuildSurvivesProcessKill(t *testing.T) {
 
 func runKillRounds(t *testing.T, mode Mode) {
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
-	w := newVethPair(t)
+	pair := newVethPair(t)
 	// Use two interfaces, whose links are switched one after the other.
 	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: otherDev}, PeerName: otherPeer}))
 	opts := Options{Pins: testPins(t), Interfaces: killTestDevs, Attach: mode, MaxExact: 1 << 16}
 	s := openTestShield(t, opts)
 	blockAttacker(t, s)
 	must(t, s.Attach())
+
 	// Count the steps of one generation switch.
 	steps := 0
 	testHookStep = func() { steps++ }
 	must(t, s.growTable(true, 0))
 	testHookStep = func() {}
 	s.Close()
+
 	// The first half of the steps pins the new generation, two steps switch the links, and the rest remove the old
 	// generation.
-	at := []int{steps / 4, steps / 2, steps/2 + 1, steps/2 + 3}
+	killSteps := []int{steps / 4, steps / 2, steps/2 + 1, steps/2 + 3}
 	if mode != Native {
-		at = at[2:3] // the modes differ only in how links are switched
+		killSteps = killSteps[2:3] // the modes differ only in how links are switched
 	}
 	if testenv.Long.IsMet() {
-		at = make([]int, 200)
-		for i := 0; i < len(at); i += 2 {
-			at[i] = 1 + r.IntN(2*steps)
+		killSteps = make([]int, 200)
+		for i := 0; i < len(killSteps); i += 2 {
+			killSteps[i] = 1 + r.IntN(2*steps)
 		}
 	}
-	set, gens := 0, 0
-	var half, two, split, removing int // number of kills that left each kind of state
-	for round, at := range at {        // step 0 means a kill at a random time
-		cmd := exec.Command("/proc/self/exe", "-test.run=^TestTableRebuildSurvivesProcessKill$")
-		cmd.Env = append(os.Environ(), "MXSHIELD_TEST_KILL="+opts.Pins, "MXSHIELD_TEST_MODE="+string(mode), "MXSHIELD_TEST_FROM="+strconv.Itoa(set))
-		if at > 0 {
-			cmd.Env = append(cmd.Env, "MXSHIELD_TEST_AT="+strconv.Itoa(at))
-		}
-		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-		out, err := cmd.StdoutPipe()
-		must(t, err)
-		must(t, cmd.Start())
-		lines := bufio.NewScanner(out)
-		opened := lines.Scan() && lines.Text() == "OPEN"
-		if !opened {
-			rest, _ := io.ReadAll(out)
-			t.Fatalf("%s\n%s", lines.Text(), rest)
-		}
-		pid := cmd.Process
-		if at == 0 {
-			time.AfterFunc(time.Duration(r.IntN(300_000))*time.Microsecond, func() { _ = pid.Kill() })
-		}
-		for lines.Scan() {
-			if lines.Text() == "HALT" && at > 0 {
-				must(t, pid.Kill())
-				continue
-			}
-			n, err := strconv.Atoi(strings.TrimPrefix(lines.Text(), "SET "))
-			if err != nil {
-				rest, _ := io.ReadAll(out)
-				t.Fatalf("the child process failed before the kill: %s\n%s", lines.Text(), rest)
-			}
-			set = n + 1
-		}
-		_ = cmd.Wait()
 
-		all, err := listGenerations(opts.Pins)
-		must(t, err)
-		tempGens, err := filepath.Glob(filepath.Join(opts.Pins, tempPinPrefix+generationDirPrefix+"*"))
-		must(t, err)
-		links, err := countHooksByMap(opts.Pins)
-		must(t, err)
-		state := func(n int) ebpf.MapID { return stateMapID(filepath.Join(opts.Pins, generationDirName(n))) }
-		switch {
-		case len(tempGens) > 0:
-			half++
-		case len(all) < 2:
-		case state(all[0]) == 0:
-			removing++
-		case links[state(all[0])] == 1:
-			split++
-		default:
-			two++
-		}
-		if w.passes(t, attackerIP) {
+	set, gens := 0, 0
+	states := map[killState]int{}
+	for round, step := range killSteps { // step 0 means a kill at a random time
+		delay := time.Duration(r.IntN(300_000)) * time.Microsecond
+		set = runAndKillVictim(t, opts, set, step, delay)
+		states[stateAfterKill(t, opts.Pins)]++
+		if pair.passes(t, attackerIP) {
 			t.Fatalf("round %d: after the kill, a packet of the blocked source passed", round)
 		}
+
 		s := openTestShield(t, opts)
-		if w.passes(t, attackerIP) {
+		if pair.passes(t, attackerIP) {
 			t.Fatalf("round %d: after Open, a packet of the blocked source passed", round)
 		}
-		checkSingleGeneration(t, opts.Pins)
-		for i := range set {
-			if _, ok, err := s.Lookup(sourcePrefix(uint32(i))); !ok || err != nil {
-				t.Fatalf("round %d: block %d of %d is lost: %v", round, i, set, err)
-			}
-		}
-		if n := len(collectRules(t, s)); n < set+1 || n > set+2 { // one more block may have been set but not yet printed
-			t.Fatalf("round %d: %d rules, want %d", round, n, set+1)
-		}
-		if links, err = countHooksByMap(opts.Pins); err != nil || links[stateMapID(s.tables.gen.dir)] != 2 {
-			t.Fatalf("round %d: of the two links %d run on the generation: %v", round, links[stateMapID(s.tables.gen.dir)], err)
-		}
-		must(t, s.Attach())
-		if at, err := s.Attachments(); err != nil || len(at) != 2 {
-			t.Fatalf("round %d: attached: %+v: %v", round, at, err)
-		}
+		checkRecovery(t, s, set)
 		gens = s.tables.gen.number
 		s.Close()
 		if t.Failed() {
-			t.FailNow()
+			t.Fatalf("the start failed to recover in round %d", round)
 		}
 	}
-	t.Logf("%s: %d rounds, %d blocks, %d generations of %d steps; kills left a half made generation %d times, two whole ones %d times, "+
-		"the links on one each %d times, a half removed one %d times", mode, len(at), set, gens, steps, half, two, split, removing)
-	if split == 0 || len(at) > 1 && (half == 0 || two == 0 || removing == 0) {
-		t.Error("the kills did not cover all intermediate states")
+
+	t.Logf("%s: %d rounds, %d blocks, %d generations of %d steps; states: %v", mode, len(killSteps), set, gens, steps, states)
+	wanted := []killState{linksSplit}
+	if len(killSteps) > 1 {
+		wanted = append(wanted, halfPinned, twoGenerations, halfRemoved)
+	}
+	for _, state := range wanted {
+		if states[state] == 0 {
+			t.Errorf("no kill left %s, want at least one", state)
+		}
+	}
+}
+
+// runAndKillVictim starts a process that adds blocks, beginning with number from. It kills the process at the given
+// step, or after the delay if the step is 0, and returns the number of the next block.
+func runAndKillVictim(t *testing.T, opts Options, from, step int, delay time.Duration) (next int) {
+	cmd := exec.Command("/proc/self/exe", "-test.run=^TestTableRebuildSurvivesProcessKill$")
+	cmd.Env = append(os.Environ(),
+		"MXSHIELD_TEST_KILL="+opts.Pins,
+		"MXSHIELD_TEST_MODE="+string(opts.Attach),
+		"MXSHIELD_TEST_FROM="+strconv.Itoa(from))
+	if step > 0 {
+		cmd.Env = append(cmd.Env, "MXSHIELD_TEST_AT="+strconv.Itoa(step))
+	}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	out, err := cmd.StdoutPipe()
+	must(t, err)
+	must(t, cmd.Start())
+
+	lines := bufio.NewScanner(out)
+	if !lines.Scan() || lines.Text() != "OPEN" {
+		rest, _ := io.ReadAll(out)
+		t.Fatalf("the child process failed to open the shield: %s\n%s", lines.Text(), rest)
+	}
+	if step == 0 {
+		time.AfterFunc(delay, func() { _ = cmd.Process.Kill() })
+	}
+
+	next = from
+	for lines.Scan() {
+		if lines.Text() == "HALT" && step > 0 {
+			must(t, cmd.Process.Kill())
+			continue
+		}
+		n, err := strconv.Atoi(strings.TrimPrefix(lines.Text(), "SET "))
+		if err != nil {
+			rest, _ := io.ReadAll(out)
+			t.Fatalf("the child process failed before the kill: %s\n%s", lines.Text(), rest)
+		}
+		next = n + 1
+	}
+
+	_ = cmd.Wait()
+	return next
+}
+
+// A killState describes what a killed process has left in the pin directory.
+type killState string
+
+const (
+	oneGeneration  killState = "one generation"
+	halfPinned     killState = "a partly pinned generation"
+	twoGenerations killState = "two complete generations"
+	linksSplit     killState = "one link on each generation"
+	halfRemoved    killState = "a partly removed generation"
+)
+
+func stateAfterKill(t *testing.T, pins string) killState {
+	all, err := listGenerations(pins)
+	must(t, err)
+	tempGens, err := filepath.Glob(filepath.Join(pins, tempPinPrefix+generationDirPrefix+"*"))
+	must(t, err)
+	links, err := countHooksByMap(pins)
+	must(t, err)
+
+	if len(tempGens) > 0 {
+		return halfPinned
+	}
+	if len(all) < 2 {
+		return oneGeneration
+	}
+	switch older := stateMapID(filepath.Join(pins, generationDirName(all[0]))); {
+	case older == 0:
+		return halfRemoved
+	case links[older] == 1:
+		return linksSplit
+	}
+	return twoGenerations
+}
+
+// checkRecovery checks a shield that was opened after a kill, when the victims had reported the given number of blocks.
+func checkRecovery(t *testing.T, s *Shield, blocks int) {
+	pins := s.builder.opts.Pins
+	checkSingleGeneration(t, pins)
+
+	for i := range blocks {
+		mustLookup(t, s, sourcePrefix(uint32(i)))
+	}
+	// The attacker is blocked too, and one more block may have been set but not yet printed.
+	if n := len(collectRules(t, s)); n < blocks+1 || n > blocks+2 {
+		t.Errorf("the shield has %d rules, want %d or %d", n, blocks+1, blocks+2)
+	}
+
+	links, err := countHooksByMap(pins)
+	must(t, err)
+	if n := links[stateMapID(s.tables.gen.dir)]; n != 2 {
+		t.Errorf("%d links use the current generation, want 2", n)
+	}
+	must(t, s.Attach())
+	if names := attachedTo(t, s); len(names) != 2 {
+		t.Errorf("attached to %v, want two interfaces", names)
 	}
 }
 
@@ -437,28 +467,29 @@ func TestPortChangesTakeEffectImmediately(t *testing.T) {
 	must(t, s.Set(netip.MustParsePrefix("198.18.0.1/32"), ScopeAll, time.Time{}))
 	verdict := func(port uint16) Reason {
 		t.Helper()
-		l := &verdictFixture{shield: s, progs: map[string]*ebpf.Program{"xdp": xdpProgram(s)}}
-		var err error
-		if l.lastCounters, err = s.Counters(); err != nil {
-			t.Fatal(err)
-		}
-		r, _ := l.run(t, "xdp", frame{src: "198.18.0.1", port: port}.bytes())
+		r, _ := fixtureFor(t, s).run(t, "xdp", frame{src: "198.18.0.1", port: port}.bytes())
 		return r
 	}
+
 	if r := verdict(143); r != PassOtherPort {
-		t.Errorf("port 143: %s", r)
+		t.Errorf("unprotected port 143: got %s, want %s", r, PassOtherPort)
 	}
 	for _, ports := range [][]uint16{{143, 993}, {143, 993}, {993}} {
 		must(t, s.SetMailboxPorts(ports))
 		for port, want := range map[uint16]bool{25: true, 587: true, 143: slices.Contains(ports, 143), 993: true} {
 			if r := verdict(port); r.Drop() != want {
-				t.Errorf("%v: port %d: %s", ports, port, r)
+				t.Errorf("mailbox ports %v: port %d: got %s, want a drop: %t", ports, port, r, want)
 			}
 		}
 	}
-	if err := s.SetMailboxPorts([]uint16{25}); err == nil || s.builder.opts.MailboxPorts[0] != 993 {
-		t.Errorf("port 25 in two groups: %v, %v", err, s.builder.opts.MailboxPorts)
+
+	if err := s.SetMailboxPorts([]uint16{25}); err == nil {
+		t.Error("SetMailboxPorts succeeded with the MX port, want an error")
 	}
+	if got := s.builder.opts.MailboxPorts; got[0] != 993 {
+		t.Errorf("mailbox ports after the failed change = %v, want [993]", got)
+	}
+
 	for _, unfiltered := range [][]uint16{{25}, {25, 465, 587, 993}, {587, 2525}, nil} {
 		must(t, s.SetUnfilteredPorts(unfiltered))
 		for _, port := range []uint16{25, 587, 993} {
@@ -477,12 +508,14 @@ func TestRemoveGenerationUnpinsStateFirst(t *testing.T) {
 			must(t, os.WriteFile(filepath.Join(dir, pinName(name)), nil, 0o600))
 		}
 	}
+
 	defer func(hook func()) { testHookStep = hook }(testHookStep)
 	testHookStep = func() {
 		if _, err := os.Lstat(filepath.Join(dir, pinName(stateMap))); err == nil {
 			t.Error("another pin was removed before state")
 		}
 	}
+
 	must(t, removeGeneration(dir))
 	if _, err := os.Lstat(dir); err == nil {
 		t.Error("the directory remains")

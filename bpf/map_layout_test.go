@@ -17,6 +17,7 @@ func checkReasonEnum(t *testing.T, spec *ebpf.CollectionSpec) {
 	if err := spec.Types.TypeByName("reason", &enum); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, v := range enum.Values {
 		if v.Name == "REASONS" {
 			continue
@@ -33,11 +34,10 @@ func checkReasonEnum(t *testing.T, spec *ebpf.CollectionSpec) {
 // The structs that Go and C share must have the same sizes.
 func TestGoStructsMatchCLayout(t *testing.T) {
 	spec, err := loadShield()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, c := range []struct {
-		m          string
+	must(t, err)
+
+	for _, tt := range []struct {
+		name       string
 		key, value uintptr
 	}{
 		{shieldMapExactV4, 4, unsafe.Sizeof(shieldLineV4{})},
@@ -52,17 +52,20 @@ func TestGoStructsMatchCLayout(t *testing.T) {
 		{stateMap, 4, unsafe.Sizeof(shieldStateValue{})},
 		{shieldMapCounters, unsafe.Sizeof(shieldReason(0)), 8},
 	} {
-		m := spec.Maps[c.m]
-		if uintptr(m.KeySize) != c.key || uintptr(m.ValueSize) != c.value {
-			t.Errorf("%s: key %d value %d, want %d %d", c.m, m.KeySize, m.ValueSize, c.key, c.value)
+		m := spec.Maps[tt.name]
+		if uintptr(m.KeySize) != tt.key || uintptr(m.ValueSize) != tt.value {
+			t.Errorf("%s: key and value have %d and %d bytes in C, want %d and %d",
+				tt.name, m.KeySize, m.ValueSize, tt.key, tt.value)
 		}
 	}
+
 	if got, want := spec.Variables[shieldVarPorts].Size(), uint32(unsafe.Sizeof([maxPorts]shieldPort{})); got != want {
 		t.Errorf("ports: %d bytes, want %d", got, want)
 	}
 	if got, want := spec.Variables[shieldVarClock].Size(), uint32(unsafe.Sizeof(shieldClock{})); got != want {
 		t.Errorf("clock: %d bytes, want %d", got, want)
 	}
+
 	for name := range spec.Maps {
 		if !strings.HasPrefix(name, ".") && !slices.Contains(mapNames, name) {
 			t.Errorf("map %s is missing from mapNames", name)

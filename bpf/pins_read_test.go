@@ -13,56 +13,62 @@ import (
 func TestPinnedTablesCanBeUnblockedWithoutAgent(t *testing.T) {
 	until := time.Now().Add(time.Hour)
 	pins := testPins(t)
-	l := newVerdictFixtureWith(t, Options{Pins: pins}, []Rule{
-		rule("198.18.0.1/32", ScopeMX, until), rule("198.18.0.2/32", ScopeMX, until), rule("198.18.1.0/24", ScopeMX, time.Time{}),
-		rule("2001:db8:1::/64", ScopeMX, until), rule("2001:db8:2::/64", ScopeMX, until), rule("2001:db8:3::/48", ScopeMX, until),
+	filter := newVerdictFixtureWith(t, Options{Pins: pins}, []Rule{
+		rule("198.18.0.1/32", ScopeMX, until),
+		rule("198.18.0.2/32", ScopeMX, until),
+		rule("198.18.1.0/24", ScopeMX, time.Time{}),
+		rule("2001:db8:1::/64", ScopeMX, until),
+		rule("2001:db8:2::/64", ScopeMX, until),
+		rule("2001:db8:3::/48", ScopeMX, until),
 	})
-	p, err := OpenPinned(pins)
+	pinned, err := OpenPinned(pins)
 	must(t, err)
-	defer p.Close()
+	defer pinned.Close()
+
 	n := 0
-	must(t, p.Each(func(Rule) bool {
+	must(t, pinned.Each(func(Rule) bool {
 		n++
 		return true
 	}))
 	if n != 6 {
-		t.Errorf("%d rules, want 6", n)
+		t.Errorf("Each saw %d rules, want 6", n)
 	}
-	drops := func(want bool, sources ...string) {
+
+	wantDrops := func(want bool, sources ...string) {
 		t.Helper()
 		for _, src := range sources {
-			if got, _ := l.run(t, "xdp", frame{src: src, port: 25}.bytes()); got.Drop() != want {
+			if got, _ := filter.run(t, "xdp", frame{src: src, port: 25}.bytes()); got.Drop() != want {
 				t.Errorf("%s: %s, want a drop: %v", src, got, want)
 			}
 		}
 	}
-	drops(true, "198.18.0.1", "198.18.0.2", "198.18.1.7", "2001:db8:1::7", "2001:db8:2::7", "2001:db8:3::7")
+	wantDrops(true, "198.18.0.1", "198.18.0.2", "198.18.1.7", "2001:db8:1::7", "2001:db8:2::7", "2001:db8:3::7")
 
 	for _, prefix := range []string{"198.18.0.1/32", "2001:db8:1::/64", "198.18.9.9/32"} {
-		must(t, p.End(netip.MustParsePrefix(prefix)))
+		must(t, pinned.End(netip.MustParsePrefix(prefix)))
 	}
-	drops(false, "198.18.0.1", "2001:db8:1::7")
-	drops(true, "198.18.0.2", "198.18.1.7", "2001:db8:2::7", "2001:db8:3::7")
+	wantDrops(false, "198.18.0.1", "2001:db8:1::7")
+	wantDrops(true, "198.18.0.2", "198.18.1.7", "2001:db8:2::7", "2001:db8:3::7")
 
 	// Pass adds an exception to a CIDR, and unblocks the whole /64 for a single IPv6 address.
 	for _, prefix := range []string{"198.18.1.7/32", "2001:db8:2::7/128", "2001:db8:3:1::/64"} {
-		must(t, p.Pass(netip.MustParsePrefix(prefix), until))
+		must(t, pinned.Pass(netip.MustParsePrefix(prefix), until))
 	}
-	drops(false, "198.18.1.7", "2001:db8:2::7", "2001:db8:3:1::7")
-	drops(true, "198.18.0.2", "198.18.1.8", "2001:db8:3:2::7")
+	wantDrops(false, "198.18.1.7", "2001:db8:2::7", "2001:db8:3:1::7")
+	wantDrops(true, "198.18.0.2", "198.18.1.8", "2001:db8:3:2::7")
 
-	must(t, p.End(netip.MustParsePrefix("198.18.1.0/24")))
-	drops(false, "198.18.1.8")
+	must(t, pinned.End(netip.MustParsePrefix("198.18.1.0/24")))
+	wantDrops(false, "198.18.1.8")
 
 	// When the agent resumes, its writes take effect again.
-	must(t, l.shield.Set(netip.MustParsePrefix("198.18.0.1/32"), ScopeMX, until))
-	must(t, l.shield.Set(netip.MustParsePrefix("198.18.1.0/24"), ScopeMX, until))
-	drops(true, "198.18.0.1", "198.18.1.8")
+	must(t, filter.shield.Set(netip.MustParsePrefix("198.18.0.1/32"), ScopeMX, until))
+	must(t, filter.shield.Set(netip.MustParsePrefix("198.18.1.0/24"), ScopeMX, until))
+	wantDrops(true, "198.18.0.1", "198.18.1.8")
 }
 
 func TestOpenPinnedFailsWithoutPins(t *testing.T) {
 	requireBPF(t)
 	if _, err := OpenPinned(filepath.Join(bpffs, "mxshield-test-none")); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("without pins: %v", err)
+		t.Errorf("OpenPinned without pins: %v, want fs.ErrNotExist", err)
 	}
 }

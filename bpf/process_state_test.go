@@ -30,6 +30,7 @@ func acceptBlocking(t *testing.T, address string) (fd int, client net.Conn) {
 	t.Cleanup(func() { unix.Close(listener) })
 	must(t, unix.Bind(listener, &unix.SockaddrInet6{Port: 25}))
 	must(t, unix.Listen(listener, 1))
+
 	client, err = net.Dial("tcp", address)
 	must(t, err)
 	t.Cleanup(func() { client.Close() })
@@ -46,7 +47,8 @@ func TestProcessProbeTellsWhetherServerWaitsForClient(t *testing.T) {
 			return err
 		}
 	}
-	for name, c := range map[string]struct {
+
+	for name, tt := range map[string]struct {
 		address string
 		wait    func(fd int) error // returns when the client has disconnected
 		want    ProcessState
@@ -69,34 +71,37 @@ func TestProcessProbeTellsWhetherServerWaitsForClient(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			enterNewNS(t)
 			probe := newTestProbe(t)
-			fd, client := acceptBlocking(t, c.address)
-			local := netip.MustParseAddrPort(c.address)
+			fd, client := acceptBlocking(t, tt.address)
+			local := netip.MustParseAddrPort(tt.address)
 			peer := netip.MustParseAddrPort(client.LocalAddr().String())
+
 			if got := probe.State(-1, local, peer); got != ProcessBusy {
 				t.Errorf("before the wait: state %d, want %d", got, ProcessBusy)
 			}
 			if got := probe.State(-1, local, netip.AddrPortFrom(peer.Addr(), 1)); got != ProcessUnknown {
 				t.Errorf("connection that does not exist: state %d, want %d", got, ProcessUnknown)
 			}
+
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
-				for c.wait(fd) == unix.EINTR {
+				for tt.wait(fd) == unix.EINTR {
 				}
 			}()
 			defer func() {
 				client.Close()
 				<-done
 			}()
+
 			// The state must last, because the goroutine may not have started waiting yet.
 			for start, matches := time.Now(), 0; matches < 20; time.Sleep(time.Millisecond) {
 				got := probe.State(-1, local, peer)
 				matches++
-				if got != c.want {
+				if got != tt.want {
 					matches = 0
 				}
 				if time.Since(start) > time.Minute {
-					t.Fatalf("during the wait: state %d, want %d", got, c.want)
+					t.Fatalf("during the wait: state %d, want %d", got, tt.want)
 				}
 			}
 		})

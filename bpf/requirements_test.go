@@ -15,9 +15,13 @@ import (
 // thread that it never unlocks.
 func TestErrorNamesMissingCapability(t *testing.T) {
 	requireBPF(t)
-	all := []int{unix.CAP_BPF, unix.CAP_NET_ADMIN, unix.CAP_PERFMON}
-	names := map[int]string{unix.CAP_BPF: "CAP_BPF", unix.CAP_NET_ADMIN: "CAP_NET_ADMIN", unix.CAP_PERFMON: "CAP_PERFMON"}
-	for _, missing := range all {
+	names := map[int]string{
+		unix.CAP_BPF:       "CAP_BPF",
+		unix.CAP_NET_ADMIN: "CAP_NET_ADMIN",
+		unix.CAP_PERFMON:   "CAP_PERFMON",
+	}
+
+	for missing := range names {
 		t.Run(names[missing], func(t *testing.T) {
 			pins := testPins(t)
 			runtime.LockOSThread()
@@ -29,16 +33,18 @@ func TestErrorNamesMissingCapability(t *testing.T) {
 				data[c/32].Effective &^= 1 << (c % 32)
 			}
 			must(t, unix.Capset(&hdr, &data[0]))
+
 			_, openErr := Open(Options{Pins: pins})
 			must(t, os.MkdirAll(pins, 0o700))
 			_, offErr := Off(pins, false)
 			_, onErr := On(pins, nil)
 			must(t, unix.Capset(&hdr, &was[0])) // restores the capabilities for the cleanup
+
 			for _, err := range []error{openErr, offErr, onErr} {
 				wantHint(t, err, "missing "+names[missing], "AmbientCapabilities", "setcap")
-				for _, c := range all {
-					if c != missing && strings.Contains(err.Error(), names[c]) {
-						t.Errorf("%s is not missing: %v", names[c], err)
+				for capability, name := range names {
+					if capability != missing && strings.Contains(err.Error(), name) {
+						t.Errorf("error = %q, want no mention of %s", err, name)
 					}
 				}
 			}
@@ -58,6 +64,7 @@ func TestOpenWorksWithMinimalCapabilities(t *testing.T) {
 		s.Close()
 		return
 	}
+
 	pins := testPins(t)
 	setpriv, err := exec.LookPath("setpriv")
 	if err != nil {
@@ -66,9 +73,11 @@ func TestOpenWorksWithMinimalCapabilities(t *testing.T) {
 	if help, _ := exec.Command(setpriv, "--help").CombinedOutput(); !bytes.Contains(help, []byte("--reuid")) {
 		t.Skip("skipped: this setpriv cannot change the user")
 	}
+
 	// The directory belongs to the agent's user, as it would under systemd.
 	must(t, os.Mkdir(pins, 0o700))
 	must(t, os.Chown(pins, 65534, 65534))
+
 	// Copy the test binary to a world-readable directory, because the build directory of go test may be private.
 	bin, err := os.ReadFile("/proc/self/exe")
 	must(t, err)
@@ -77,14 +86,16 @@ func TestOpenWorksWithMinimalCapabilities(t *testing.T) {
 	defer os.RemoveAll(dir)
 	must(t, os.Chmod(dir, 0o755))
 	must(t, os.WriteFile(dir+"/bpf.test", bin, 0o755))
+
 	caps := "+bpf,+net_admin,+perfmon"
 	cmd := exec.Command(setpriv, "--reuid=65534", "--regid=65534", "--clear-groups", "--bounding-set=-all,"+caps,
-		"--inh-caps=-all,"+caps, "--ambient-caps=-all,"+caps, dir+"/bpf.test", "-test.run=^TestOpenWorksWithMinimalCapabilities$", "-test.v")
+		"--inh-caps=-all,"+caps, "--ambient-caps=-all,"+caps,
+		dir+"/bpf.test", "-test.run=^TestOpenWorksWithMinimalCapabilities$", "-test.v")
 	cmd.Dir = dir
 	cmd.Env = []string{"MXSHIELD_TEST_LEAST=" + pins, "PATH=" + os.Getenv("PATH")}
 	out, err := cmd.CombinedOutput()
 	if err != nil || !bytes.Contains(out, []byte("--- PASS: TestOpenWorksWithMinimalCapabilities")) {
-		t.Errorf("%v\n%s", err, out)
+		t.Errorf("the test with minimal capabilities did not pass: %v\n%s", err, out)
 	}
 }
 
@@ -94,7 +105,7 @@ func TestCheckMachineRejects32BitKernels(t *testing.T) {
 		"i686": false, "i386": false, "armv7l": false, "armv6l": false, "armv5tel": false,
 	} {
 		if err := checkMachineIs64Bit(machine); ok != (err == nil) {
-			t.Errorf("%s: %v", machine, err)
+			t.Errorf("checkMachineIs64Bit(%s) = %v, want success: %t", machine, err, ok)
 		} else if !ok {
 			wantHint(t, err, machine, "64-bit kernel")
 		}

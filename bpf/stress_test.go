@@ -5,8 +5,6 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"runtime"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -16,32 +14,34 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// A specLoader returns an object that has the program mxshield_bench.
+type specLoader func() (*ebpf.CollectionSpec, error)
+
 // stressProgram is a program of c/test/bench.h that runs in stress mode on a shield's tables.
 type stressProgram struct{ coll *ebpf.Collection }
 
 // loadStressProgram loads a stressProgram. It holds the shield's lock, so that the tables are not replaced meanwhile.
-func loadStressProgram(t testing.TB, s *Shield, load func() (*ebpf.CollectionSpec, error), blocked, firstUnblocked int) *stressProgram {
+func loadStressProgram(t testing.TB, s *Shield, load specLoader, blocked, firstUnblocked int) *stressProgram {
 	t.Helper()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	spec, err := load()
 	must(t, err)
-	for name := range spec.Programs {
-		if name != "mxshield_bench" {
-			delete(spec.Programs, name)
-		}
-	}
+	spec.Programs = map[string]*ebpf.ProgramSpec{"mxshield_bench": spec.Programs["mxshield_bench"]}
 	for name, m := range s.tables.gen.maps {
 		spec.Maps[name].MaxEntries = m.MaxEntries()
 	}
+
 	must(t, errors.Join(
 		setPortConstants(spec, s.builder.opts),
 		spec.Variables["clock"].Set(s.jiffies.constants()),
-		spec.Variables["bench_what"].Set(uint32(4)),
+		spec.Variables["bench_what"].Set(uint32(4)), // BENCH_STRESS
 		spec.Variables["bench_size"].Set(uint32(blocked)),
 		spec.Variables["bench_innocent"].Set(uint32(firstUnblocked)),
 		spec.Variables["bench_run"].Set(rand.Uint32()),
 	))
+
 	coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: s.tables.gen.maps})
 	must(t, err)
 	return &stressProgram{coll}
@@ -49,27 +49,30 @@ func loadStressProgram(t testing.TB, s *Shield, load func() (*ebpf.CollectionSpe
 
 // run processes n packets, half of them from blocked sources. It returns the total numbers of blocked packets that
 // passed and of unblocked packets that were dropped.
-func (x *stressProgram) run(t testing.TB, n uint32) (missed, falseDrops uint64) {
+func (p *stressProgram) run(t testing.TB, n uint32) (missed, falseDrops uint64) {
 	t.Helper()
-	_, err := x.coll.Programs["mxshield_bench"].Run(&ebpf.RunOptions{Data: frame{src: "192.0.2.1", port: 25}.bytes(), Repeat: n})
+	_, err := p.coll.Programs["mxshield_bench"].Run(&ebpf.RunOptions{Data: synPacket("192.0.2.1"), Repeat: n})
 	must(t, err)
-	must(t, errors.Join(x.coll.Variables["bench_missed"].Get(&missed), x.coll.Variables["bench_hurt"].Get(&falseDrops)))
+
+	must(t, p.coll.Variables["bench_missed"].Get(&missed))
+	must(t, p.coll.Variables["bench_hurt"].Get(&falseDrops))
 	return missed, falseDrops
 }
 
 // moveToAlternateLine moves an entry to its other line, and reports whether a slot was free.
-func (x *exactTable) moveToAlternateLine(key uint64) bool {
-	line, slot, ok := x.find(key)
-	first, second := x.candidateLines(key)
+func (t *exactTable) moveToAlternateLine(key uint64) bool {
+	line, slot, ok := t.find(key)
+	first, second := t.candidateLines(key)
 	other := first + second - line
 	if !ok || other == line {
 		return false
 	}
-	empty := x.findFreeSlot(other)
+
+	empty := t.findFreeSlot(other)
 	if empty < 0 {
 		return false
 	}
-	x.move(line, slot, other, empty)
+	t.move(line, slot, other, empty)
 	return true
 }
 
@@ -83,7 +86,8 @@ func TestVerdictsStayCorrectDuringWrites(t *testing.T) {
 		period = 60 * time.Second
 	}
 	if missed, falseDrops := runStress(t, loadBench, size, size/10, period); missed > 0 || falseDrops > 0 {
-		t.Errorf("%d packets of blocked sources passed, %d of unblocked sources were dropped", missed, falseDrops)
+		t.Errorf("%d packets of blocked sources passed and %d of unblocked sources were dropped, want none",
+			missed, falseDrops)
 	}
 }
 
@@ -93,17 +97,21 @@ func TestStressTestFailsWithoutLookupRetry(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	missed, falseDrops := runStress(t, loadBroken, 200, 1_000_000, time.Minute)
 	if missed == 0 || falseDrops > 0 {
-		t.Errorf("without the retry, %d packets of blocked sources passed, %d of unblocked sources were dropped", missed, falseDrops)
+		t.Errorf("without the retry, %d packets of blocked sources passed and %d of unblocked sources were dropped; "+
+			"want some and none", missed, falseDrops)
 	}
 }
 
 // runStress runs until a verdict is wrong or the period has passed. Once per rebuildEvery writes, it may rebuild the
 // Bloom filter or the generation.
-func runStress(t *testing.T, load func() (*ebpf.CollectionSpec, error), size, rebuildEvery int, period time.Duration) (missed, falseDrops uint64) {
+func runStress(
+	t *testing.T, load specLoader, size, rebuildEvery int, period time.Duration,
+) (missed, falseDrops uint64) {
 	t.Helper()
 	if runtime.NumCPU() < 2 {
 		t.Skip("skipped: needs two CPUs")
 	}
+
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	s := openTestShield(t, Options{MaxExact: 4 * size})
 	stay, churn := size/2, size // numbers of permanent and of constantly changing entries
@@ -112,67 +120,56 @@ func runStress(t *testing.T, load func() (*ebpf.CollectionSpec, error), size, re
 	}
 	model := make([]bool, churn)
 
-	stop := make(chan struct{})
-	done := make(chan error, 1)
-	var writes, rebuilds atomic.Uint64
-	go func() {
-		done <- func() error {
-			for n := 0; ; n++ {
-				select {
-				case <-stop:
-					return nil
-				default:
-				}
-				i := r.IntN(churn)
-				p := sourcePrefix(uint32(stay + i))
-				var err error
-				switch k := r.IntN(100); {
-				case k < 50 && !model[i]:
-					err = s.Set(p, ScopeAll, time.Time{})
-					model[i] = true
-				case k < 50:
-					err = s.Remove(p)
-					model[i] = false
-				case k < 95 || n%rebuildEvery != 0:
-					s.mu.Lock()
-					s.tables.gen.v4.moveToAlternateLine(uint64(benchSource(uint32(r.IntN(stay)))))
-					s.mu.Unlock()
-				case k < 97:
-					s.mu.Lock()
-					s.tables.gen.v4.rebuildBloom()
-					s.mu.Unlock()
-				default:
-					err = s.growTable(true, 0)
-					rebuilds.Add(1)
-				}
-				if err != nil {
-					return err
-				}
-				writes.Add(1)
-			}
-		}()
-	}()
-	var packets uint64
-	for deadline := time.Now().Add(period); missed == 0 && falseDrops == 0 && time.Now().Before(deadline); {
-		x := loadStressProgram(t, s, load, stay, stay+churn)
-		s.mu.Lock()
-		gen := s.tables.gen.number
-		s.mu.Unlock()
-		for now := gen; now == gen && missed == 0 && falseDrops == 0 && time.Now().Before(deadline); {
-			missed, falseDrops = x.run(t, 50_000)
-			packets += 50_000
+	var writes, rebuilds int
+	stop := repeatInBackground(func() (err error) {
+		i := r.IntN(churn)
+		p := sourcePrefix(uint32(stay + i))
+
+		switch percent := r.IntN(100); {
+		case percent < 50 && !model[i]:
+			err = s.Set(p, ScopeAll, time.Time{})
+			model[i] = true
+		case percent < 50:
+			err = s.Remove(p)
+			model[i] = false
+		case percent < 95 || writes%rebuildEvery != 0:
 			s.mu.Lock()
-			now = s.tables.gen.number
+			s.tables.gen.v4.moveToAlternateLine(uint64(benchSource(uint32(r.IntN(stay)))))
 			s.mu.Unlock()
+		case percent < 97:
+			s.mu.Lock()
+			s.tables.gen.v4.rebuildBloom()
+			s.mu.Unlock()
+		default:
+			err = s.growTable(true, 0)
+			rebuilds++
 		}
-		x.coll.Close()
+
+		writes++
+		return err
+	})
+
+	// Each generation needs a program of its own.
+	generation := func() int {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.tables.gen.number
 	}
-	close(stop)
-	must(t, <-done)
-	s.mu.Lock()
-	moves := s.tables.gen.state.Moves
-	s.mu.Unlock()
-	t.Logf("%d packets, %d writes, %d new generations, %d moves in the last", packets, writes.Load(), rebuilds.Load(), moves)
+	deadline := time.Now().Add(period)
+	isDone := func() bool { return missed > 0 || falseDrops > 0 || time.Now().After(deadline) }
+	packets := 0
+	for !isDone() {
+		prog := loadStressProgram(t, s, load, stay, stay+churn)
+		for gen := generation(); generation() == gen && !isDone(); packets += 50_000 {
+			missed, falseDrops = prog.run(t, 50_000)
+		}
+		prog.coll.Close()
+	}
+	must(t, stop())
+
+	t.Logf("%d packets, %d writes, %d new generations, %d moves in the last",
+		packets, writes, rebuilds, s.tables.gen.state.Moves)
+
 	want := map[uint64]uint32{}
 	word := uint32(timeNoExpiry<<timeShift | uint32(ScopeAll))
 	for i := range stay {
@@ -199,31 +196,22 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 	if runtime.NumCPU() < 2 {
 		t.Skip("skipped: needs two CPUs")
 	}
+
 	s := openTestShield(t, Options{})
 	key := uint64(benchSource(0))
 	must(t, s.Set(sourcePrefix(0), ScopeAll, time.Time{}))
 	for !s.tables.gen.v4.moveToAlternateLine(key) {
 		must(t, s.growTable(true, 0)) // both lines of the key are the same, so reseed the table
 	}
-	stop := make(chan struct{})
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		for {
-			select {
-			case <-stop:
-				return
-			default:
-			}
-			for range 1000 {
-				s.tables.gen.v4.moveToAlternateLine(key)
-			}
+
+	stop := repeatInBackground(func() error {
+		for range 1000 {
+			s.tables.gen.v4.moveToAlternateLine(key)
 		}
-	}()
-	defer func() {
-		close(stop)
-		<-done
-	}()
+		return nil
+	})
+	defer func() { _ = stop() }()
+
 	broken := loadStressProgram(t, s, loadBroken, 1, 1000)
 	defer broken.coll.Close()
 	var packets, missed uint64
@@ -235,6 +223,7 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 		t.Errorf("none of %d packets passed without the retry, so this test detects nothing", packets)
 	}
 	t.Logf("without the retry, %d of %d packets of a blocked source passed", missed, packets)
+
 	good := loadStressProgram(t, s, loadBench, 1, 1000)
 	defer good.coll.Close()
 	n := max(packets*4, 2_000_000)
@@ -243,7 +232,8 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 	}
 	for done := uint64(0); done < n; done += 500_000 {
 		if missed, falseDrops := good.run(t, 1_000_000); missed > 500_000/packetsPerAllowedMiss || falseDrops > 0 {
-			t.Fatalf("with the retry, %d of %d blocked packets passed, %d unblocked ones were dropped", missed, done+500_000, falseDrops)
+			t.Fatalf("with the retry, %d of %d blocked packets passed, %d unblocked ones were dropped",
+				missed, done+500_000, falseDrops)
 		}
 	}
 }
@@ -255,67 +245,52 @@ func TestIPv6VerdictsStayCorrectDuringWrites(t *testing.T) {
 	if runtime.NumCPU() < 2 {
 		t.Skip("skipped: needs two CPUs")
 	}
+
 	s := openTestShield(t, Options{MaxExact: 12}) // only 16 lines, so entries often share a line
 	p := netip.MustParsePrefix("2001:db8:0:1::/64")
 	must(t, s.Set(p, ScopeAll, time.Time{}))
 	_, key := s.tables.gen.exactTable(p)
-	stop := make(chan struct{})
-	done := make(chan error, 1)
-	go func() {
-		done <- func() error {
-			r := rand.New(rand.NewPCG(1, 2))
-			for {
-				select {
-				case <-stop:
-					return nil
-				default:
-				}
-				other := netip.PrefixFrom(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 1, 0, 0, byte(r.IntN(11))}), 64)
-				// The neighbors have a narrower scope than p, so a read that mixes up two slots changes the verdict.
-				err := errors.Join(
-					s.Set(other, ScopeMX, time.Now().Add(time.Hour)),
-					s.Set(p, ScopeAll, time.Now().Add(time.Duration(1+r.IntN(100))*time.Hour)),
-					s.Remove(other))
-				s.mu.Lock()
-				for range 10 {
-					s.tables.gen.v6.moveToAlternateLine(key)
-				}
-				s.mu.Unlock()
-				if err != nil {
-					return err
-				}
-			}
-		}()
-	}()
-	end := sync.OnceValue(func() error {
-		close(stop)
-		return <-done
+
+	r := rand.New(rand.NewPCG(1, 2))
+	stop := repeatInBackground(func() error {
+		// The neighbors have a narrower scope than p, so a read that mixes up two slots changes the verdict.
+		other := netip.PrefixFrom(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 1, 0, 0, byte(r.IntN(11))}), 64)
+		err := errors.Join(
+			s.Set(other, ScopeMX, time.Now().Add(time.Hour)),
+			s.Set(p, ScopeAll, time.Now().Add(time.Duration(1+r.IntN(100))*time.Hour)),
+			s.Remove(other))
+
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for range 10 {
+			s.tables.gen.v6.moveToAlternateLine(key)
+		}
+		return err
 	})
-	defer func() { _ = end() }() // stops the writer before a failing test unmaps the table
+	defer func() { _ = stop() }() // stops the writer before a failing test unmaps the table
+
 	blocked := frame{src: "2001:db8:0:1::1", port: 587}.bytes()
 	unblocked := frame{src: "2001:db8:100:3::1", port: 587}.bytes()
-	var want uint64
-	for range 30 {
-		before, err := s.Counters()
+	const rounds, repeat = 30, 50_000
+	run := func(pkt []byte) (packets, drops uint64) {
+		before := mustCounters(t, s)
+		_, err := xdpProgram(s).Run(&ebpf.RunOptions{Data: pkt, Repeat: repeat})
 		must(t, err)
-		_, err = xdpProgram(s).Run(&ebpf.RunOptions{Data: blocked, Repeat: 50_000})
-		must(t, err)
-		c, err := s.Counters()
-		must(t, err)
-		want += 50_000
-		if d, n := c.Drops()-before.Drops(), c.Packets()-before.Packets(); n-d > n/packetsPerAllowedMiss || n < 50_000 {
-			t.Fatalf("%d of %d packets of the blocked /64 passed", n-d, n)
+		after := mustCounters(t, s)
+		return after.Packets() - before.Packets(), after.Drops() - before.Drops()
+	}
+
+	for range rounds {
+		if packets, drops := run(blocked); packets < repeat || packets-drops > packets/packetsPerAllowedMiss {
+			t.Fatalf("%d of %d packets of the blocked /64 passed, want at most one in %d",
+				packets-drops, packets, packetsPerAllowedMiss)
 		}
-		_, err = xdpProgram(s).Run(&ebpf.RunOptions{Data: unblocked, Repeat: 50_000})
-		must(t, err)
-		after, err := s.Counters()
-		must(t, err)
-		if d := after.Drops() - c.Drops(); d > 0 {
-			t.Fatalf("%d packets to a port that was not blocked were dropped", d)
+		if _, drops := run(unblocked); drops > 0 {
+			t.Fatalf("%d packets to a port that was not blocked were dropped, want none", drops)
 		}
 	}
-	must(t, end())
-	s.mu.Lock()
-	t.Logf("%d packets, %d moves", 2*want, s.tables.gen.state.Moves)
-	s.mu.Unlock()
+
+	must(t, stop())
+	t.Logf("%d packets, %d moves", 2*rounds*repeat, s.tables.gen.state.Moves)
+
 }

@@ -20,18 +20,18 @@ type trialSYN struct {
 func collectTrialSYNs(t *testing.T, s *Shield) <-chan trialSYN {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	c := make(chan trialSYN, 1<<12)
+	reports := make(chan trialSYN, 1<<12)
 	done := make(chan error, 1)
 	go func() {
 		done <- s.TrialSYNs(ctx, func(peer netip.AddrPort, port uint16, isOpen bool) {
-			c <- trialSYN{peer, port, isOpen}
+			reports <- trialSYN{peer, port, isOpen}
 		})
 	}()
 	t.Cleanup(func() {
 		cancel()
 		must(t, <-done)
 	})
-	return c
+	return reports
 }
 
 // wantReport checks the next reported SYN. Reports arrive in order, so this also shows that none was made in between.
@@ -51,53 +51,59 @@ func wantReport(t *testing.T, reports <-chan trialSYN, from *blockedClient, isOp
 func TestTrialAdmitsOnlyItsConnection(t *testing.T) {
 	for _, prog := range []string{"xdp", "tc", "ip"} {
 		t.Run(prog, func(t *testing.T) {
-			l := newAdmissionFixture(t, Options{Trials: true, Answers: prog == "tc"}, testRules).onlyProgram(prog)
-			reports := collectTrialSYNs(t, l.shield)
+			filter := newAdmissionFixture(t, Options{Trials: true, Answers: prog == "tc"}, testRules).onlyProgram(prog)
+			reports := collectTrialSYNs(t, filter.shield)
 			for _, src := range []string{"198.18.0.1", "198.18.1.1", "2001:db8:0:1::9", "2001:db8:1::9"} {
-				client := &blockedClient{l, prog, src, 40001}
-				other := &blockedClient{l, prog, src, 40002}
+				client := &blockedClient{filter, prog, src, 40001}
+				other := &blockedClient{filter, prog, src, 40002}
 				blocked := other.send(t, tcpSYN) // not reported, because trials are inactive
-				must(t, l.shield.ActivateTrials(true))
+				must(t, filter.shield.ActivateTrials(true))
 				other.expectVerdict(t, tcpACK, blocked) // not reported, because it is no SYN
 				client.expectVerdict(t, tcpSYN, blocked)
 				wantReport(t, reports, client, false)
 
-				must(t, l.shield.OfferTrial(client.peer().Addr(), 2, time.Minute))
-				third := &blockedClient{l, prog, src, 40003}
+				// An offer admits the next two connections.
+				must(t, filter.shield.OfferTrial(client.peer().Addr(), 2, time.Minute))
+				third := &blockedClient{filter, prog, src, 40003}
 				for _, c := range []*blockedClient{third, client} {
 					c.expectVerdict(t, tcpACK, blocked)
 					c.expectVerdict(t, tcpSYN, PassHole)
 					c.expectVerdict(t, tcpACK, PassHole)
 					wantReport(t, reports, c, true)
 				}
-				must(t, l.shield.OfferTrial(client.peer().Addr(), 2, time.Minute)) // for a late report
+
+				must(t, filter.shield.OfferTrial(client.peer().Addr(), 2, time.Minute)) // for a late report
 				other.expectVerdict(t, tcpSYN, blocked)
-				must(t, l.shield.DeferTrial(client.peer().Addr(), time.Minute))
-				must(t, l.shield.AdmitTrial(client.peer(), 25, time.Minute))
-				must(t, l.shield.AdmitTrial(third.peer(), 587, time.Minute))
-				l.advanceClock(trialLeaseSeconds * l.model.hz)
+
+				// After the offer, only an admitted connection to the right port passes.
+				must(t, filter.shield.DeferTrial(client.peer().Addr(), time.Minute))
+				must(t, filter.shield.AdmitTrial(client.peer(), 25, time.Minute))
+				must(t, filter.shield.AdmitTrial(third.peer(), 587, time.Minute))
+				filter.advanceClock(trialLeaseSeconds * filter.model.hz)
 				third.expectVerdict(t, tcpACK, blocked)
 				for c, want := range map[*blockedClient]bool{client: true, third: false, other: false} {
-					if got := l.shield.IsAdmitted(c.peer(), 25); got != want {
+					if got := filter.shield.IsAdmitted(c.peer(), 25); got != want {
 						t.Errorf("IsAdmitted(%s) = %t, want %t", c.peer(), got, want)
 					}
 				}
+
 				for _, flags := range []byte{tcpSYN, tcpACK, tcpACK | tcpFIN} {
 					client.expectVerdict(t, flags, PassHole)
 					other.expectVerdict(t, flags, blocked)
 				}
 				client.expectVerdict(t, tcpSYN, blocked) // a new connection from the same port needs an offer
-				(&blockedClient{l, prog, src, 0}).expectVerdict(t, tcpACK, blocked)
+				(&blockedClient{filter, prog, src, 0}).expectVerdict(t, tcpACK, blocked)
 
-				must(t, l.shield.AdmitTrial(client.peer(), 25, 0))
+				// The admission ends when it is revoked, when it expires, and when trials become inactive.
+				must(t, filter.shield.AdmitTrial(client.peer(), 25, 0))
 				client.expectVerdict(t, tcpACK, blocked)
-				must(t, l.shield.AdmitTrial(client.peer(), 25, time.Minute))
-				l.advanceClock(61 * l.model.hz)
+				must(t, filter.shield.AdmitTrial(client.peer(), 25, time.Minute))
+				filter.advanceClock(61 * filter.model.hz)
 				client.expectVerdict(t, tcpSYN, blocked)
 				wantReport(t, reports, client, false)
 
-				must(t, l.shield.AdmitTrial(client.peer(), 25, time.Minute))
-				must(t, l.shield.ActivateTrials(false))
+				must(t, filter.shield.AdmitTrial(client.peer(), 25, time.Minute))
+				must(t, filter.shield.ActivateTrials(false))
 				client.expectVerdict(t, tcpACK, blocked)
 			}
 		})
@@ -117,14 +123,17 @@ func withData(f frame) []byte {
 
 func TestDrainedConnectionPassesOnlySegmentsWithoutData(t *testing.T) {
 	for _, prog := range []string{"xdp", "tc", "ip"} {
-		l := newAdmissionFixture(t, Options{Trials: true, Flood: true}, testRules).onlyProgram(prog)
-		must(t, l.shield.ActivateDraining(true))
-		must(t, l.shield.AdmitByPriority(ScopeMX, [Priorities]AdmissionLimit{}, time.Now().Add(time.Minute)))
+		filter := newAdmissionFixture(t, Options{Trials: true, Flood: true}, testRules).onlyProgram(prog)
+		must(t, filter.shield.ActivateDraining(true))
+		must(t, filter.shield.AdmitByPriority(ScopeMX, [Priorities]AdmissionLimit{}, time.Now().Add(time.Minute)))
 
-		for src, isBlocked := range map[string]bool{"198.18.0.1": true, "2001:db8:0:1::9": true, "192.0.2.9": false, "2001:db9::9": false} {
+		for src, isBlocked := range map[string]bool{
+			"198.18.0.1": true, "2001:db8:0:1::9": true,
+			"192.0.2.9": false, "2001:db9::9": false,
+		} {
 			wantPass := func(what string, packet []byte, want bool) {
 				t.Helper()
-				if reason, _ := l.run(t, prog, packet); reason.Drop() == want {
+				if reason, _ := filter.run(t, prog, packet); reason.Drop() == want {
 					t.Errorf("%s, %s: %s gets %s, want it to pass: %t", prog, src, what, reason, want)
 				}
 			}
@@ -138,16 +147,16 @@ func TestDrainedConnectionPassesOnlySegmentsWithoutData(t *testing.T) {
 				exts:  []extHeader{{typ: protoFragment, frag: 1}},
 			}
 
-			must(t, l.shield.Drain(peer, 25, time.Minute))
+			must(t, filter.shield.Drain(peer, 25, time.Minute))
 			wantPass("an ACK", ack.bytes(), true)
 			wantPass("an ACK with Ethernet padding", append(ack.bytes(), 0, 0), true)
 			wantPass("data", withData(ack), false)
 			wantPass("a first fragment", fragment.bytes(), false)
-			if l.shield.IsAdmitted(peer, 25) {
+			if filter.shield.IsAdmitted(peer, 25) {
 				t.Errorf("%s, %s: a drained connection counts as admitted", prog, src)
 			}
 
-			must(t, l.shield.Drain(peer, 25, 0))
+			must(t, filter.shield.Drain(peer, 25, 0))
 			wantPass("an ACK after the draining", ack.bytes(), !isBlocked)
 			wantPass("data after the draining", withData(ack), !isBlocked)
 		}
@@ -155,44 +164,48 @@ func TestDrainedConnectionPassesOnlySegmentsWithoutData(t *testing.T) {
 }
 
 func TestTrialReportsAreRateLimited(t *testing.T) {
-	l := newAdmissionFixture(t, Options{Trials: true}, testRules).onlyProgram("xdp")
-	reports := collectTrialSYNs(t, l.shield)
-	must(t, l.shield.ActivateTrials(true))
-	flooder := &blockedClient{l, "xdp", "198.18.0.1", 40001}
-	later := &blockedClient{l, "xdp", "198.18.1.1", 40002}
+	filter := newAdmissionFixture(t, Options{Trials: true}, testRules).onlyProgram("xdp")
+	reports := collectTrialSYNs(t, filter.shield)
+	must(t, filter.shield.ActivateTrials(true))
+	flooder := &blockedClient{filter, "xdp", "198.18.0.1", 40001}
+	later := &blockedClient{filter, "xdp", "198.18.1.1", 40002}
+
 	for range 2 * trialSYNsPerSecond {
 		flooder.send(t, tcpSYN)
 	}
-	l.advanceClock(l.model.hz)
+	filter.advanceClock(filter.model.hz)
 	later.send(t, tcpSYN)
+
 	for range trialSYNsPerSecond {
 		wantReport(t, reports, flooder, false)
 	}
 	wantReport(t, reports, later, false)
 }
 
-// BenchmarkTrials measures a dropped SYN with trials disabled, suspended as in a flood, and active. The measurements are
-// interleaved, so that their ratios are meaningful.
+// BenchmarkTrials measures a dropped SYN with trials disabled, suspended as in a flood, and active. The measurements
+// are interleaved, so that their ratios are meaningful.
 func BenchmarkTrials(b *testing.B) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	names := []string{"off", "suspended", "active"}
 	took := map[string]time.Duration{}
-	labs := map[string]*admissionFixture{}
-	for _, n := range names {
-		labs[n] = newAdmissionFixture(b, Options{Trials: n != "off"}, testRules).onlyProgram("xdp")
+	fixtures := map[string]*admissionFixture{}
+	for _, name := range names {
+		fixtures[name] = newAdmissionFixture(b, Options{Trials: name != "off"}, testRules).onlyProgram("xdp")
 	}
-	must(b, labs["active"].shield.ActivateTrials(true))
+	must(b, fixtures["active"].shield.ActivateTrials(true))
+
 	for range b.N {
-		for _, n := range names {
+		for _, name := range names {
 			start := threadTime(b)
-			_, err := labs[n].progs["xdp"].Run(&ebpf.RunOptions{Data: synPacket("198.18.0.2"), Repeat: 300_000})
+			_, err := fixtures[name].progs["xdp"].Run(&ebpf.RunOptions{Data: synPacket("198.18.0.2"), Repeat: 300_000})
 			must(b, err)
-			took[n] += threadTime(b) - start
+			took[name] += threadTime(b) - start
 		}
 	}
+
 	b.ReportMetric(0, "ns/op")
-	for _, n := range names {
-		b.ReportMetric(float64(took[n].Nanoseconds())/float64(b.N)/300_000, n+"-ns/pkt")
+	for _, name := range names {
+		b.ReportMetric(float64(took[name].Nanoseconds())/float64(b.N)/300_000, name+"-ns/pkt")
 	}
 }

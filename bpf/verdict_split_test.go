@@ -14,51 +14,53 @@ import (
 
 // splitPackets makes the fixture run only the XDP program, and returns a pointer to the length of each packet's first
 // buffer. It skips the test if the kernel cannot split a test packet.
-func (l *verdictFixture) splitPackets(t *testing.T) *uint32 {
+func (f *verdictFixture) splitPackets(t *testing.T) *uint32 {
 	t.Helper()
-	prog := l.progs["xdp"]
+	prog := f.progs["xdp"]
 	_, err := prog.Run(&ebpf.RunOptions{Data: frame{src: "192.0.2.1", port: 80}.bytes(), Context: [6]uint32{}})
 	if errors.Is(err, unix.EINVAL) {
 		t.Skip("skipped: this kernel cannot run a program on a packet with a short first buffer")
 	}
 	must(t, err)
-	l.lastCounters, err = l.shield.Counters()
-	must(t, err)
-	l.progs = map[string]*ebpf.Program{"xdp": prog}
-	l.firstBuffer = new(uint32)
-	return l.firstBuffer
+	f.lastCounters = mustCounters(t, f.shield)
+	f.progs = map[string]*ebpf.Program{"xdp": prog}
+	f.firstBuffer = new(uint32)
+	return f.firstBuffer
 }
 
 // With jumbo frames, mlx5 leaves the first buffer empty, and other drivers can end it after any header.
 func TestVerdictDoesNotDependOnFirstBuffer(t *testing.T) {
-	l := newVerdictFixtureWith(t, Options{Exempt: testExempt}, testRules)
-	length := l.splitPackets(t)
+	filter := newVerdictFixtureWith(t, Options{Exempt: testExempt}, testRules)
+	length := filter.splitPackets(t)
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
+
 	for i := 0; i < 3000 && !t.Failed(); i++ {
 		pkt := randomPacket(r)
 		*length = uint32(r.IntN(2) * r.IntN(len(pkt)))
-		l.check(t, pkt)
+		filter.check(t, pkt)
 	}
+
 	for _, src := range []string{"198.18.0.2", "2001:db8:0:2::1"} {
 		pkt := frame{src: src, port: 25}.bytes()
 		for n := range pkt {
 			*length = uint32(n)
-			l.expect(t, DropExact, pkt)
+			filter.expect(t, DropExact, pkt)
 		}
 	}
 }
 
 // Flags in the second buffer must not make a packet of an admitted session look like a SYN.
 func TestAdmissionDoesNotDependOnFirstBuffer(t *testing.T) {
-	l := newAdmissionFixture(t, Options{Flood: true}, nil)
-	length := l.splitPackets(t)
-	l.admitMX(t, 0, 10*time.Second)
+	filter := newAdmissionFixture(t, Options{Flood: true}, nil)
+	length := filter.splitPackets(t)
+	filter.admitMX(t, 0, 10*time.Second)
+
 	for _, src := range []string{"192.0.2.1", "2001:db8::25"} {
 		syn := synPacket(src)
 		for n := range syn {
 			*length = uint32(n)
-			l.expect(t, DropStranger, syn)
-			l.expect(t, PassNotBlocked, frame{src: src, port: 25, flags: tcpACK}.bytes())
+			filter.expect(t, DropStranger, syn)
+			filter.expect(t, PassNotBlocked, frame{src: src, port: 25, flags: tcpACK}.bytes())
 		}
 	}
 }

@@ -1,0 +1,191 @@
+package bpf
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
+)
+
+// linkPair connects a mail host and an attacker, in two anonymous network namespaces, with a veth pair. The test's
+// goroutine is locked to a thread in the mail host's namespace. The thread and the namespaces end with the test.
+type linkPair struct {
+	host, attacker netns.NsHandle
+	dev            netlink.Link // the mail host's end of the veth pair
+	peer           netlink.Link // the attacker's end; set only for real NICs
+	tx, rx         int          // AF_PACKET socket of the attacker; raw TCP socket of the mail host
+	seq            uint32
+	tags           []uint16 // VLAN EtherTypes of outgoing frames
+}
+
+const hostDev, peerDev = "mx0.25", "attacker0" // the name contains a dot, like that of a VLAN interface
+
+const attackerIP, legitimateIP = "198.18.0.66", "198.18.0.5"
+
+func newNS(t testing.TB) netns.NsHandle {
+	t.Helper()
+	testenv.Require(t, testenv.Kernel)
+	ns, err := netns.New() // also switches the thread to the new namespace
+	if err != nil {
+		t.Fatal("cannot make a network namespace:", err)
+	}
+	t.Cleanup(func() { ns.Close() })
+	return ns
+}
+
+// enterNewNS locks the test to its own thread in a new network namespace.
+func enterNewNS(t *testing.T) netns.NsHandle {
+	t.Helper()
+	requireBPF(t)
+	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
+	ns := newNS(t)
+	must(t, netlink.LinkSetUp(mustLinkByName(t, "lo")))
+	return ns
+}
+
+// newVethPair creates the namespaces and the veth pair, and leaves the thread in the mail host's namespace.
+func newVethPair(t testing.TB) *linkPair {
+	t.Helper()
+	requireBPF(t)
+	runtime.LockOSThread()
+
+	pair := &linkPair{attacker: newNS(t)}
+	pair.host = newNS(t)
+	pair.createVeth(t)
+
+	var err error
+	pair.rx, err = unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
+	must(t, err)
+	t.Cleanup(func() { unix.Close(pair.rx) })
+	return pair
+}
+
+// createVeth creates the veth pair. It can be called again after the pair was deleted.
+func (p *linkPair) createVeth(t testing.TB) {
+	t.Helper()
+	must(t, netlink.LinkAdd(&netlink.Veth{
+		LinkAttrs:     netlink.LinkAttrs{Name: hostDev},
+		PeerName:      peerDev,
+		PeerNamespace: netlink.NsFd(p.attacker),
+	}))
+	p.dev = mustLinkByName(t, hostDev)
+
+	addr, err := netlink.ParseAddr("198.18.255.1/16")
+	must(t, err)
+	must(t, netlink.AddrAdd(p.dev, addr))
+	must(t, netlink.LinkSetUp(p.dev))
+
+	must(t, netns.Set(p.attacker))
+	defer func() { must(t, netns.Set(p.host)) }()
+	peer := mustLinkByName(t, peerDev)
+	must(t, netlink.LinkSetUp(peer))
+
+	p.tx, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
+	must(t, err)
+	tx := p.tx
+	t.Cleanup(func() { unix.Close(tx) })
+	must(t, unix.Bind(p.tx, &unix.SockaddrLinklayer{Ifindex: peer.Attrs().Index}))
+
+	// Packets are lost until the carrier is up.
+	eventually(t, "the carrier is up", func() bool {
+		return mustLinkByName(t, peerDev).Attrs().OperState == netlink.OperUp
+	})
+}
+
+// send sends a SYN from src, with a sequence number that identifies it.
+func (p *linkPair) send(src string, seq uint32) error {
+	pkt := frame{src: src, port: 25, tags: p.tags}.bytes()
+	copy(pkt, p.dev.Attrs().HardwareAddr)
+	binary.BigEndian.PutUint32(pkt[14+4*len(p.tags)+20+4:], seq)
+
+	for {
+		_, err := unix.Write(p.tx, pkt)
+		if err == unix.ENOBUFS || err == unix.EAGAIN {
+			continue
+		}
+		return err
+	}
+}
+
+// receive returns the source and sequence number of the next packet that reached the mail host's stack, or false after
+// the timeout.
+func (p *linkPair) receive(timeout time.Duration) (src netip.Addr, seq uint32, ok bool) {
+	tv := unix.NsecToTimeval(int64(max(timeout, time.Microsecond)))
+	_ = unix.SetsockoptTimeval(p.rx, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &tv)
+
+	b := make([]byte, 256)
+	n, _, err := unix.Recvfrom(p.rx, b, 0)
+	if err != nil || n < 40 {
+		return netip.Addr{}, 0, false
+	}
+	return netip.AddrFrom4([4]byte(b[12:16])), binary.BigEndian.Uint32(b[24:]), true
+}
+
+// passes reports whether a packet from src reaches the mail host. It then sends a marker packet from a legitimate
+// source and waits for that, because a veth does not reorder packets.
+func (p *linkPair) passes(t testing.TB, src string) bool {
+	t.Helper()
+	p.seq += 2
+	must(t, p.send(src, p.seq))
+
+	deadline := time.Now().Add(time.Minute)
+	passed := false
+	for time.Now().Before(deadline) {
+		must(t, p.send(legitimateIP, p.seq+1))
+		for {
+			from, seq, ok := p.receive(200 * time.Millisecond)
+			if !ok {
+				break // the marker was lost while the carrier came up, so resend it
+			}
+			if from.String() == src && seq == p.seq {
+				passed = true
+			}
+			if from.String() == legitimateIP && seq == p.seq+1 {
+				return passed
+			}
+		}
+	}
+	t.Fatal("packets of the legitimate source do not arrive")
+	return false
+}
+
+// checkNoLeaks sends a marker packet from a legitimate source and fails if a blocked packet arrived before it.
+func (p *linkPair) checkNoLeaks(t *testing.T) {
+	t.Helper()
+	const mark = 1 << 30
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
+		must(t, p.send(legitimateIP, mark))
+		for {
+			src, seq, ok := p.receive(200 * time.Millisecond)
+			if !ok {
+				break
+			}
+			if src.String() == attackerIP {
+				t.Fatal("a packet of the blocked source passed during the change")
+			}
+			if src.String() == legitimateIP && seq == mark {
+				return
+			}
+		}
+	}
+	t.Fatal("packets of the legitimate source do not arrive")
+}
+
+func mustLinkByName(t testing.TB, name string) netlink.Link {
+	t.Helper()
+	l, err := netlink.LinkByName(name)
+	must(t, err)
+	return l
+}
+
+func blockAttacker(t testing.TB, s *Shield) {
+	t.Helper()
+	must(t, s.Set(netip.MustParsePrefix(attackerIP+"/32"), ScopeMX, time.Time{}))
+}
