@@ -12,7 +12,8 @@ type architecture struct {
 }
 
 var amd64 = &architecture{
-	goarch: "amd64", qemu: "qemu-system-x86_64",
+	goarch: "amd64",
+	qemu:   "qemu-system-x86_64",
 	// Five-level paging (la57) is off because it is slow to emulate.
 	qemuArgs:   []string{"-cpu", "max,la57=off", "-serial", "chardev:console", "-serial", "chardev:output"},
 	kernelArgs: "console=ttyS0 tsc=reliable no_timer_check",
@@ -20,7 +21,8 @@ var amd64 = &architecture{
 }
 
 var arm64 = &architecture{
-	goarch: "arm64", qemu: "qemu-system-aarch64",
+	goarch: "arm64",
+	qemu:   "qemu-system-aarch64",
 	// The Neoverse N1 is a common server CPU, and has no pointer authentication, which is slow to emulate. In older
 	// versions of QEMU the board has only one serial port, so the second is a PCI card.
 	qemuArgs: []string{

@@ -24,9 +24,11 @@ const (
 )
 
 func (c *cpioWriter) addDir(name string) { c.writeEntry(name, modeDir|0o755, nil) }
+
 func (c *cpioWriter) addFile(name string, mode int, body []byte) {
 	c.writeEntry(name, modeFile|mode, body)
 }
+
 func (c *cpioWriter) addSymlink(name, to string) { c.writeEntry(name, modeLink|0o777, []byte(to)) }
 func (c *cpioWriter) writeTrailer()              { c.writeEntry("TRAILER!!!", 0, nil) }
 
@@ -36,6 +38,7 @@ func (c *cpioWriter) writeEntry(name string, mode int, body []byte) {
 	// including the NUL, and checksum.
 	head := fmt.Sprintf("070701%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x",
 		c.inode, mode, 0, 0, 1, 0, len(body), 0, 0, 0, 0, len(name)+1, 0) + name + "\x00"
+
 	c.write([]byte(head))
 	c.pad(len(head))
 	c.write(body)

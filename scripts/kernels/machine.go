@@ -78,27 +78,31 @@ func (m *virtualMachine) buildInitramfs(root string) (version string, err error)
 	if _, err := os.Stat(m.kernelPath); err != nil {
 		m.kernelPath = filepath.Join(root, "boot/vmlinuz-"+version) // path of the kernel image before Linux 7.0
 	}
+
 	busybox, err := os.ReadFile(filepath.Join(root, "usr/bin/busybox"))
 	if err != nil {
 		return version, err
 	}
-	f, err := os.Create(m.initrdPath)
+
+	file, err := os.Create(m.initrdPath)
 	if err != nil {
 		return version, err
 	}
-	defer f.Close()
-	w := newCPIOWriter(f)
+	defer file.Close()
+
+	archive := newCPIOWriter(file)
 	for _, dir := range []string{"bin", "dev", "proc", "sys", "tmp", "run", "etc", "tests", "lib"} {
-		w.addDir(dir)
+		archive.addDir(dir)
 	}
-	w.addFile("bin/busybox", 0o755, busybox)
+	archive.addFile("bin/busybox", 0o755, busybox)
 	for _, name := range []string{
 		"sh", "mount", "mkdir", "cat", "echo", "insmod", "ip", "sync", "sleep", "poweroff", "stty", "ls", "setpriv",
 	} {
-		w.addSymlink("bin/"+name, "busybox")
+		archive.addSymlink("bin/"+name, "busybox")
 	}
-	w.addFile("etc/passwd", 0o644, []byte("root:x:0:0:root:/:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n"))
-	w.addFile("etc/group", 0o644, []byte("root:x:0:\nnogroup:x:65534:\n"))
+	archive.addFile("etc/passwd", 0o644, []byte("root:x:0:0:root:/:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n"))
+	archive.addFile("etc/group", 0o644, []byte("root:x:0:\nnogroup:x:65534:\n"))
+
 	modules, err := readRequiredModules(dirs[0])
 	if err != nil {
 		return version, err
@@ -106,28 +110,30 @@ func (m *virtualMachine) buildInitramfs(root string) (version string, err error)
 	var list strings.Builder
 	for _, mod := range modules {
 		name := "lib/" + mod.name + ".ko"
-		w.addFile(name, 0o644, mod.body)
+		archive.addFile(name, 0o644, mod.body)
 		list.WriteString("/" + name + "\n")
 	}
-	w.addFile("modules", 0o644, []byte(list.String()))
+	archive.addFile("modules", 0o644, []byte(list.String()))
+
 	binaries, err := os.ReadDir(m.binDir)
 	if err != nil {
 		return version, err
 	}
-	for _, b := range binaries {
-		body, err := os.ReadFile(filepath.Join(m.binDir, b.Name()))
+	for _, binary := range binaries {
+		body, err := os.ReadFile(filepath.Join(m.binDir, binary.Name()))
 		if err != nil {
 			return version, err
 		}
-		w.addFile("tests/"+b.Name(), 0o755, body)
+		archive.addFile("tests/"+binary.Name(), 0o755, body)
 	}
+
 	match := ""
 	if m.runPattern != "" {
 		match = "'-test.run=" + strings.ReplaceAll(m.runPattern, "'", `'\''`) + "'"
 	}
-	w.addFile("init", 0o755, fmt.Appendf(nil, initScript, m.arch.outputTTY, m.timeout, match, doneMarker))
-	w.writeTrailer()
-	return version, w.err
+	archive.addFile("init", 0o755, fmt.Appendf(nil, initScript, m.arch.outputTTY, m.timeout, match, doneMarker))
+	archive.writeTrailer()
+	return version, archive.err
 }
 
 // run runs the tests, and restarts the virtual machine if it crashes before they begin. Such crashes happen because the
@@ -136,6 +142,7 @@ func (m *virtualMachine) buildInitramfs(root string) (version string, err error)
 func (m *virtualMachine) run(ctx context.Context) (results []testResult, err error) {
 	ctx, cancel := context.WithTimeout(ctx, m.timeout)
 	defer cancel()
+
 	for range 3 {
 		var started bool
 		results, started, err = m.runOnce(ctx)
@@ -146,6 +153,23 @@ func (m *virtualMachine) run(ctx context.Context) (results []testResult, err err
 	return results, err
 }
 
+// qemuArgs returns the arguments of the emulator, which writes the test output to descriptor 3 and inherits the tap
+// device as descriptor 4.
+func (m *virtualMachine) qemuArgs() []string {
+	const kernelArgs = " loglevel=5 panic=-1 softlockup_panic=1 watchdog_thresh=60 mitigations=off random.trust_cpu=on"
+
+	return slices.Concat(m.arch.qemuArgs, nicArgs(), tapNICArgs(4), []string{
+		// Some tests need two CPUs. The CPUs share one emulator thread, because with separate threads one CPU can
+		// execute code that the other is patching, and then hang or crash on the temporary int3 breakpoint.
+		"-accel", "tcg,thread=single", "-smp", "2", "-m", "3000",
+		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
+		"-kernel", m.kernelPath, "-initrd", m.initrdPath,
+		"-append", m.arch.kernelArgs + kernelArgs,
+		"-chardev", "file,id=console,path=" + m.logPath + ".console",
+		"-chardev", "file,id=output,path=/dev/fd/3",
+	})
+}
+
 // runOnce boots the virtual machine and waits until it exits or the timeout expires.
 func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, started bool, err error) {
 	log, err := os.Create(m.logPath)
@@ -153,31 +177,25 @@ func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, sta
 		return nil, false, err
 	}
 	defer log.Close()
+
 	testOutput, pipeWriter, err := os.Pipe()
 	if err != nil {
 		return nil, false, err
 	}
 	defer testOutput.Close()
 	defer pipeWriter.Close()
+
 	server, err := startTapServer()
 	if err != nil {
 		return nil, false, err
 	}
 	defer server.close()
 
-	cmd, err := qemuCommand(ctx, m.qemuRoot, m.arch.qemu, slices.Concat(m.arch.qemuArgs, nicArgs(), tapNICArgs(4), []string{
-		// Some tests need two CPUs. The CPUs share one emulator thread, because with separate threads one CPU can
-		// execute code that the other is patching, and then hang or crash on the temporary int3 breakpoint.
-		"-accel", "tcg,thread=single", "-smp", "2", "-m", "3000",
-		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
-		"-kernel", m.kernelPath, "-initrd", m.initrdPath,
-		"-append", m.arch.kernelArgs + " loglevel=5 panic=-1 softlockup_panic=1 watchdog_thresh=60 mitigations=off random.trust_cpu=on",
-		"-chardev", "file,id=console,path=" + m.logPath + ".console",
-		"-chardev", "file,id=output,path=/dev/fd/3",
-	}))
+	cmd, err := qemuCommand(ctx, m.qemuRoot, m.arch.qemu, m.qemuArgs())
 	if err != nil {
 		return nil, false, err
 	}
+
 	cmd.ExtraFiles = []*os.File{pipeWriter, server.tap} // descriptors 3 and 4
 	cmd.Stdout = log
 	cmd.Stderr = log
@@ -185,16 +203,19 @@ func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, sta
 		return nil, false, err
 	}
 	pipeWriter.Close()
+
 	var output io.Writer = log
 	if m.verbose {
 		output = io.MultiWriter(log, os.Stderr)
 	}
 	results, started, done := parseTestOutput(io.TeeReader(testOutput, output))
 	err = cmd.Wait()
+
 	if console, rerr := os.ReadFile(m.logPath + ".console"); rerr == nil {
 		fmt.Fprintf(log, "\nKernel console:\n%s", console)
 		os.Remove(m.logPath + ".console")
 	}
+
 	switch {
 	case ctx.Err() != nil:
 		return results, started, fmt.Errorf("aborted (time limit %s): %w", hint.Duration(m.timeout), ctx.Err())
@@ -230,15 +251,17 @@ func parseTestOutput(r io.Reader) (results []testResult, started, done bool) {
 	pkg := ""
 	running := ""
 	failures := 0
+
 	for lines.Scan() {
 		line := strings.TrimRight(lines.Text(), "\r")
-		if m := resultLine.FindStringSubmatch(line); m != nil {
-			results = append(results, testResult{m[2], testStatus(m[1])})
-			if testStatus(m[1]) == failed {
+		if match := resultLine.FindStringSubmatch(line); match != nil {
+			results = append(results, testResult{match[2], testStatus(match[1])})
+			if testStatus(match[1]) == failed {
 				failures++
 			}
 			running = ""
 		}
+
 		if name, ok := strings.CutPrefix(line, "=== RUN   "); ok && !strings.Contains(name, "/") {
 			running = name
 		}
@@ -247,13 +270,12 @@ func parseTestOutput(r io.Reader) (results []testResult, started, done bool) {
 			failures = 0
 			started = true
 		}
-		if code, ok := strings.CutPrefix(line, "EXIT "); ok {
-			if code != "0" && failures == 0 {
-				results = append(results, testResult{fmt.Sprintf("%s, exit code %s, %s", pkg, code, running), failed})
-			}
+		if code, ok := strings.CutPrefix(line, "EXIT "); ok && code != "0" && failures == 0 {
+			results = append(results, testResult{fmt.Sprintf("%s, exit code %s, %s", pkg, code, running), failed})
 		}
 		done = done || line == doneMarker
 	}
+
 	_, _ = io.Copy(io.Discard, r)
 	return results, started, done
 }

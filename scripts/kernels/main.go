@@ -47,7 +47,12 @@ var kernels = []kernel{
 
 // testedPackages lists the packages that use kernel interfaces that have changed since Linux 5.10, and this package,
 // which has the test of the shipped programs.
-var testedPackages = []string{"./bpf", "./agent/internal/enforce/sessions", "./agent/internal/enforce/containers", "./scripts/kernels"}
+var testedPackages = []string{
+	"./bpf",
+	"./agent/internal/enforce/sessions",
+	"./agent/internal/enforce/containers",
+	"./scripts/kernels",
+}
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -80,6 +85,7 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	tmp, err := os.MkdirTemp("", "mxshield-kernels-")
 	if err != nil {
 		return err
@@ -88,6 +94,7 @@ func run(ctx context.Context) error {
 	if err := os.MkdirAll(logDir, 0o755); err != nil {
 		return err
 	}
+
 	binDirs := map[*architecture]string{}
 	for _, k := range wanted {
 		if binDirs[k.arch] == "" {
@@ -102,46 +109,54 @@ func run(ctx context.Context) error {
 	var rows []kernelReport
 	for _, k := range wanted {
 		logProgress("%s: building the virtual machine", k.name)
-		m := virtualMachine{
+		machine := virtualMachine{
 			arch:       k.arch,
 			qemuRoot:   qemuRoot,
 			binDir:     binDirs[k.arch],
 			runPattern: match,
 			timeout:    limit,
 			logPath:    filepath.Join(logDir, k.name+".log"),
+			initrdPath: filepath.Join(tmp, "initrd"),
 			verbose:    verbose,
 		}
-		r := kernelReport{kernel: k.name}
-		root, err := lab.Root(ctx, lab.CacheDir(), k.kind, func(s string) { logProgress("%s: %s", k.name, s) })
-		if err == nil {
-			m.initrdPath = filepath.Join(tmp, "initrd")
-			r.kernel, err = m.buildInitramfs(root)
-		}
-		if err == nil {
-			logProgress("%s: running", r.kernel)
-			start := time.Now()
-			r.results, err = m.run(ctx)
-			r.duration = time.Since(start)
-		}
-		r.err = err
-		rows = append(rows, r)
+		report := machine.test(ctx, k)
+		rows = append(rows, report)
 		if ctx.Err() != nil {
 			break
 		}
-		for _, name := range r.failedTests() {
-			logProgress("%s: FAIL %s", r.kernel, name)
+
+		for _, name := range report.failedTests() {
+			logProgress("%s: FAIL %s", report.kernel, name)
 		}
-		if err != nil {
-			logProgress("%s: %v", r.kernel, err)
+		if report.err != nil {
+			logProgress("%s: %v", report.kernel, report.err)
 		}
 	}
+
 	fmt.Print(formatSummary(rows))
-	for _, r := range rows {
-		if r.err != nil || len(r.failedTests()) > 0 {
+	for _, report := range rows {
+		if report.err != nil || len(report.failedTests()) > 0 {
 			return fmt.Errorf("some tests failed or did not finish; see the logs in %s", logDir)
 		}
 	}
 	return ctx.Err()
+}
+
+// test builds the initramfs for a kernel, and runs the tests on it.
+func (m *virtualMachine) test(ctx context.Context, k kernel) kernelReport {
+	root, err := lab.Root(ctx, lab.CacheDir(), k.kind, func(s string) { logProgress("%s: %s", k.name, s) })
+	if err != nil {
+		return kernelReport{kernel: k.name, err: err}
+	}
+	version, err := m.buildInitramfs(root)
+	if err != nil {
+		return kernelReport{kernel: version, err: err}
+	}
+
+	logProgress("%s: running", version)
+	start := time.Now()
+	results, err := m.run(ctx)
+	return kernelReport{kernel: version, results: results, duration: time.Since(start), err: err}
 }
 
 func logProgress(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
@@ -157,6 +172,7 @@ func selectKernels(list string) ([]kernel, error) {
 			selected = append(selected, k)
 		}
 	}
+
 	for _, name := range names {
 		if list != "" && !slices.Contains(known, name) {
 			return nil, fmt.Errorf("unknown kernel %q; use one of %s", name, strings.Join(known, ", "))
@@ -168,10 +184,10 @@ func selectKernels(list string) ([]kernel, error) {
 // buildBinaries builds the test binaries in dir, and mxshield's programs with the make target that the packages use.
 // All are statically linked, because the initramfs has no libraries.
 func buildBinaries(ctx context.Context, arch *architecture, dir string) error {
-	for _, args := range [][]string{
-		{"make", "-s", "build", "BIN=" + dir},
-		append([]string{"go", "test", "-c", "-trimpath", "-vet=off", "-ldflags", "-s -w", "-o", dir + "/"}, testedPackages...),
-	} {
+	buildPrograms := []string{"make", "-s", "build", "BIN=" + dir}
+	buildTests := []string{"go", "test", "-c", "-trimpath", "-vet=off", "-ldflags", "-s -w", "-o", dir + "/"}
+
+	for _, args := range [][]string{buildPrograms, append(buildTests, testedPackages...)} {
 		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 		cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOARCH="+arch.goarch)
 		if text, err := cmd.CombinedOutput(); err != nil {
@@ -191,8 +207,8 @@ type kernelReport struct {
 
 func (r kernelReport) count(s testStatus) int {
 	n := 0
-	for _, x := range r.results {
-		if x.status == s {
+	for _, result := range r.results {
+		if result.status == s {
 			n++
 		}
 	}
@@ -201,9 +217,9 @@ func (r kernelReport) count(s testStatus) int {
 
 func (r kernelReport) failedTests() []string {
 	var names []string
-	for _, x := range r.results {
-		if x.status == failed {
-			names = append(names, x.name)
+	for _, result := range r.results {
+		if result.status == failed {
+			names = append(names, result.name)
 		}
 	}
 	return names
@@ -213,7 +229,8 @@ func formatSummary(rows []kernelReport) string {
 	var b strings.Builder
 	b.WriteString("| kernel | passed | failed | skipped | minutes |\n|---|---|---|---|---|\n")
 	for _, r := range rows {
-		fmt.Fprintf(&b, "| %s | %d | %d | %d | %.1f |", r.kernel, r.count(passed), r.count(failed), r.count(skipped), r.duration.Minutes())
+		fmt.Fprintf(&b, "| %s | %d | %d | %d | %.1f |",
+			r.kernel, r.count(passed), r.count(failed), r.count(skipped), r.duration.Minutes())
 		if r.err != nil {
 			fmt.Fprintf(&b, " incomplete: %s |", strings.ReplaceAll(firstLine(r.err), "|", "/"))
 		}

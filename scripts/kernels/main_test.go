@@ -4,9 +4,10 @@ package main
 
 import (
 	"errors"
-	"slices"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestParseTestOutputCountsResultsAndCrashes(t *testing.T) {
@@ -23,26 +24,51 @@ PASS
 EXIT 0
 `
 	all := []testResult{{"TestA", passed}, {"TestB", skipped}}
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name, text    string
 		want          []testResult
 		started, done bool
 	}{
-		{"good", good + doneMarker + "\n", all, true, true},
-		{"with the returns of a serial line", strings.ReplaceAll(good+doneMarker+"\n", "\n", "\r\n"), all, true, true},
-		{"died in between", good, all, true, false},
-		{"died before", "[    0.1] panic\n", nil, false, false},
-		{"a failed one counts once", "PACKAGE bpf.test\n--- FAIL: TestC (0.00s)\nFAIL\nEXIT 1\n" + doneMarker,
-			[]testResult{{"TestC", failed}}, true, true},
-		{"a crash is a failure", "PACKAGE bpf.test\n=== RUN   TestD\n=== RUN   TestD/x\npanic: oops\nEXIT 2\n" + doneMarker,
-			[]testResult{{"bpf.test, exit code 2, TestD", failed}}, true, true},
-		{"the failures of one package do not hide the crash of the next",
-			"PACKAGE a\n--- FAIL: TestC (0.00s)\nEXIT 1\nPACKAGE b\n=== RUN   TestD\nEXIT 2\n" + doneMarker,
-			[]testResult{{"TestC", failed}, {"b, exit code 2, TestD", failed}}, true, true},
+		{name: "complete", text: good + doneMarker + "\n", want: all, started: true, done: true},
+		{name: "stopped during the tests", text: good, want: all, started: true},
+		{name: "stopped before the tests", text: "[    0.1] panic\n"},
+		{
+			name:    "with the carriage returns of a serial line",
+			text:    strings.ReplaceAll(good+doneMarker+"\n", "\n", "\r\n"),
+			want:    all,
+			started: true,
+			done:    true,
+		},
+		{
+			name:    "a failure counts once",
+			text:    "PACKAGE bpf.test\n--- FAIL: TestC (0.00s)\nFAIL\nEXIT 1\n" + doneMarker,
+			want:    []testResult{{"TestC", failed}},
+			started: true,
+			done:    true,
+		},
+		{
+			name:    "a crash is a failure",
+			text:    "PACKAGE bpf.test\n=== RUN   TestD\n=== RUN   TestD/x\npanic: oops\nEXIT 2\n" + doneMarker,
+			want:    []testResult{{"bpf.test, exit code 2, TestD", failed}},
+			started: true,
+			done:    true,
+		},
+		{
+			name:    "the failures of one package do not hide the crash of the next",
+			text:    "PACKAGE a\n--- FAIL: TestC (0.00s)\nEXIT 1\nPACKAGE b\n=== RUN   TestD\nEXIT 2\n" + doneMarker,
+			want:    []testResult{{"TestC", failed}, {"b, exit code 2, TestD", failed}},
+			started: true,
+			done:    true,
+		},
 	} {
-		got, started, done := parseTestOutput(strings.NewReader(c.text))
-		if !slices.Equal(got, c.want) || started != c.started || done != c.done {
-			t.Errorf("%s: got %v, started %v, done %v; want %v, %v, %v", c.name, got, started, done, c.want, c.started, c.done)
+		got, started, done := parseTestOutput(strings.NewReader(tt.text))
+
+		if diff := cmp.Diff(tt.want, got, cmp.AllowUnexported(testResult{})); diff != "" {
+			t.Errorf("%s: results mismatch (-want +got):\n%s", tt.name, diff)
+		}
+		if started != tt.started || done != tt.done {
+			t.Errorf("%s: started %t, done %t; want %t, %t", tt.name, started, done, tt.started, tt.done)
 		}
 	}
 }
@@ -52,6 +78,7 @@ func TestSummaryShowsCountsAndErrors(t *testing.T) {
 		{kernel: "5.10.0", results: []testResult{{"A", passed}, {"B", passed}, {"C", failed}, {"D", skipped}}},
 		{kernel: "6.1.0", err: errors.New("boom\nand more")},
 	})
+
 	for _, line := range []string{"| 5.10.0 | 2 | 1 | 1 |", "| 6.1.0 | 0 | 0 | 0 | 0.0 | incomplete: boom |"} {
 		if !strings.Contains(got, line) {
 			t.Errorf("table does not contain %q:\n%s", line, got)
@@ -75,6 +102,7 @@ func TestSelectKernels(t *testing.T) {
 		if err != nil {
 			got = append(got, err.Error())
 		}
+
 		if strings.Join(got, " ") != want {
 			t.Errorf("selectKernels(%q) = %q, want %q", list, got, want)
 		}

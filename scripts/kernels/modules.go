@@ -42,6 +42,7 @@ func readRequiredModules(dir string) ([]module, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var all []module
 	var add func(names []string) error
 	add = func(names []string) error {
@@ -51,6 +52,7 @@ func readRequiredModules(dir string) ([]module, error) {
 				continue
 			}
 			delete(unread, name)
+
 			body, err := readModule(path)
 			if err != nil {
 				return err
@@ -59,6 +61,7 @@ func readRequiredModules(dir string) ([]module, error) {
 			if err != nil {
 				return fmt.Errorf("%s: %w", path, err)
 			}
+
 			if err := add(depends); err != nil {
 				return err
 			}
@@ -66,6 +69,7 @@ func readRequiredModules(dir string) ([]module, error) {
 		}
 		return nil
 	}
+
 	if err := add(requiredModules); err != nil {
 		return nil, err
 	}
@@ -90,6 +94,7 @@ func moduleDependencies(body []byte) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for field := range strings.SplitSeq(string(info), "\x00") {
 		if list, ok := strings.CutPrefix(field, "depends="); ok && list != "" {
 			return strings.Split(normalizeModuleName(list), ","), nil

@@ -48,12 +48,14 @@ func (p *programs) startAgent(setting string, host *lab.Host) {
 	must(t, os.WriteFile(config, fmt.Appendf(nil,
 		"logs: [{file: %s}]\nstate: %s/state.db\nsocket: %s\npins: %s\ndns: {resolvers: [127.0.0.1]}\n%s\n",
 		p.mailLog.Name(), p.dir, socket, pins, setting), 0o644))
+
 	t.Setenv("MXSHIELD_STATE_DIR", p.dir)
 	t.Setenv("MXSHIELD_SOCKET", socket)
 	t.Setenv("MXSHIELD_PINS", pins)
 
 	p.agent = exec.CommandContext(t.Context(), filepath.Join(p.bin, "mxshield-agent"), "--config", config)
-	p.agent.Stdout, p.agent.Stderr = os.Stdout, os.Stdout
+	p.agent.Stdout = os.Stdout
+	p.agent.Stderr = os.Stdout
 	if host != nil {
 		must(t, host.Do(p.agent.Start))
 	} else {
@@ -80,10 +82,10 @@ func (p *programs) mustCtl(args ...string) []byte {
 
 func TestShippedProgramsDropBlockedClients(t *testing.T) {
 	p := newPrograms(t)
-	l, err := lab.New()
+	network, err := lab.New()
 	must(t, err)
-	t.Cleanup(func() { must(t, l.Close()) })
-	top, err := l.StandardTopology()
+	t.Cleanup(func() { must(t, network.Close()) })
+	top, err := network.StandardTopology()
 	must(t, err)
 	p.startAgent("attach: native", top.MX[0])
 
@@ -111,13 +113,16 @@ func TestShippedProgramsDropBlockedClients(t *testing.T) {
 	for i := range 50 {
 		_, err := fmt.Fprintf(p.mailLog, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 "+
 			"<user%[3]d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+
-			"from=<s@example.net> to=<user%[3]d@example.org> proto=ESMTP helo=<h>\n", time.Now().Format(time.RFC3339), automatic, i)
+			"from=<s@example.net> to=<user%[3]d@example.org> proto=ESMTP helo=<h>\n",
+			time.Now().Format(time.RFC3339), automatic, i)
 		must(t, err)
 	}
 	checkBlocked(automatic, lab.Legitimate4)
+
 	// The entry of an IPv4 CIDR range is aligned to only 4 bytes, which matters for atomic operations on arm64.
 	p.mustCtl("block", "198.18.9.0/24")
 	checkBlocked(netip.MustParseAddr("198.18.9.1"), lab.Legitimate4)
+
 	p.mustCtl("block", manual.String())
 	checkBlocked(manual, lab.Legitimate6)
 	p.mustCtl("unblock", manual.String())

@@ -11,13 +11,14 @@ import (
 	"slices"
 )
 
-// qemuCommand returns a command that runs an emulator from a private root file system. It uses that file system's dynamic
-// loader instead of chroot, because the emulator reads and writes files outside it.
+// qemuCommand returns a command that runs an emulator from a private root file system. It uses that file system's
+// dynamic loader instead of chroot, because the emulator reads and writes files outside it.
 func qemuCommand(ctx context.Context, root, emulator string, args []string) (*exec.Cmd, error) {
 	loaders, _ := filepath.Glob(filepath.Join(root, "usr/lib/*-linux-gnu/ld-linux-*.so.*"))
 	if len(loaders) != 1 {
 		return nil, fmt.Errorf("found %d dynamic loaders in %s, want 1", len(loaders), root)
 	}
+
 	libraries := filepath.Dir(loaders[0])
 	cmd := exec.CommandContext(ctx, loaders[0], slices.Concat([]string{
 		"--library-path", libraries, filepath.Join(root, "usr/bin", emulator),
@@ -31,7 +32,8 @@ func qemuCommand(ctx context.Context, root, emulator string, args []string) (*ex
 var testedNICs = []string{"vmxnet3", "virtio-net-pci", "virtio-net-pci,mrg_rxbuf=off,host_mtu=9000", "igb"}
 
 // nicArgs returns the arguments that add each of testedNICs, and connect it to a peer of its own. The MAC addresses end
-// with the index, and 1 for the tested NIC or 2 for its peer. The machine does not boot from a NIC, so they need no ROM.
+// with the index, and 1 for the tested NIC or 2 for its peer. The machine does not boot from a NIC, so they need no
+// ROM.
 func nicArgs() (args []string) {
 	for i, tested := range testedNICs {
 		for end, device := range []string{tested, "virtio-net-pci"} {

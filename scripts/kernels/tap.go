@@ -81,6 +81,7 @@ func startTapServer() (*tapServer, error) {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 		}
 	})
+
 	s.http.Handler = routes
 	go func() { _ = s.http.Serve(listener) }() // ends with close
 	return s, nil

@@ -27,6 +27,7 @@ func TestVirtioWithOffloads(t *testing.T) {
 	nic := setUpTapNIC(t)
 	p.startAgent(fmt.Sprintf("interfaces: [%s]", nic.Attrs().Name), nil)
 	p.mustCtl("block", tapServerIP)
+
 	status := func() (s control.Status) {
 		must(t, json.Unmarshal(p.mustCtl("--output", "json", "status"), &s))
 		return s
@@ -74,13 +75,14 @@ func TestVirtioWithOffloads(t *testing.T) {
 			t.Errorf("%s: packets of the blocked server are dropped: %t, want %t", command, got, isOn)
 		}
 	}
+
 	body.Close()
 	if hasLossWarning() {
 		t.Errorf("status warns about lost packets, want no warning: %q", status().Warnings)
 	}
 
-	// The hypervisor will now send frames that the driver drops. The server is on the hypervisor, so even its handshakes
-	// will lack their checksum, and the connections must be opened first.
+	// The hypervisor will now send frames that the driver drops. The server is on the hypervisor, so even its
+	// handshakes will lack their checksum, and the connections must be opened first.
 	dialer := net.Dialer{KeepAlive: -1} // the responses to probes would be lost
 	connections := make([]net.Conn, 180)
 	for i := range connections {
