@@ -37,9 +37,8 @@ type HeldSYN struct {
 // tables are rebuilt, so admission does not need the lock of those tables. Only the map of recently seen sources is
 // pinned, so that no client is delayed again after the agent restarts.
 type admission struct {
-	jiffies       *jiffyClock
-	usesAllowlist bool // whether a rate limit, the first-SYN delay or admission control is enabled
-	holdEnabled   bool
+	jiffies     *jiffyClock
+	holdEnabled bool
 
 	mu      sync.Mutex // guards the fields below
 	closed  bool
@@ -59,7 +58,6 @@ func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*a
 
 	a := &admission{
 		jiffies:         jiffies,
-		usesAllowlist:   o.usesAllowlist(),
 		holdEnabled:     o.Hold,
 		maps:            maps,
 		mmapped:         mem,
@@ -74,18 +72,24 @@ func (a *admission) close() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.closed = true
-	a.closeSenderMap()
+	a.knownSenders.Close()
 	_ = unix.Munmap(a.mmapped)
 }
 
-// setAllowed replaces the allowlist in the kernel; see [Shield.SetAllowed].
-func (a *admission) setAllowed(list []netip.Prefix) error {
+// SetAllowed replaces the allowlist of prefixes whose new connections are never rate limited, delayed or subject to
+// admission control. It does nothing if those features are disabled. It does not affect blocks, which are checked
+// first.
+//
+// It returns an error if a prefix is not canonical, or [ErrFull] if there are more than 1 << 20 prefixes. The other
+// prefixes are still added.
+func (s *Shield) SetAllowed(list []netip.Prefix) error {
+	a := s.admission
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.closed {
 		return os.ErrClosed
 	}
-	if !a.usesAllowlist {
+	if !s.builder.opts.usesAllowlist() {
 		return nil
 	}
 
@@ -102,7 +106,7 @@ func (a *admission) setAllowed(list []netip.Prefix) error {
 		if _, ok := wanted[p]; ok {
 			continue
 		}
-		if err := trie.Delete(allowedKey(p)); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+		if err := deleteMapEntry(trie, allowedKey(p)); err != nil {
 			errs = append(errs, fmt.Errorf("remove %s from the allowlist map: %w", p, err))
 			continue
 		}
@@ -156,15 +160,11 @@ func (a *admission) storeAllowedRegions() error {
 }
 
 func allowedKey(p netip.Prefix) *shieldAllowedKey {
-	k := &shieldAllowedKey{Bits: 32 + uint32(p.Bits())}
-	b := p.Addr().AsSlice()
+	key := &shieldAllowedKey{Bits: 32 + uint32(p.Bits()), Addr: networkOrderWords(p.Addr().AsSlice())}
 	if p.Addr().Is6() {
-		k.Ipv6 = 1
+		key.Ipv6 = 1
 	}
-	for i := range len(b) / 4 {
-		k.Addr[i] = binary.NativeEndian.Uint32(b[4*i:])
-	}
-	return k
+	return key
 }
 
 // withSYNDelay calls f with a.mu held. It fails if the shield is closed or the first-SYN delay (Options.Hold) is
@@ -191,8 +191,9 @@ func (a *admission) nowJiffies() (uint64, error) {
 	return j, err
 }
 
-// setHoldBudget validates and sets how many first SYNs may be delayed per second. Zero selects the default.
-func (a *admission) setHoldBudget(perSecond int) error {
+// SetHoldBudget sets how many first SYNs of new sources may be delayed per second. Zero selects the default.
+func (s *Shield) SetHoldBudget(perSecond int) error {
+	a := s.admission
 	if err := checkHoldBudget(perSecond); err != nil {
 		return err
 	}
@@ -212,9 +213,12 @@ func (a *admission) storeHoldBudget(perSecond int) {
 	atomic.StoreUint64(&b.Ahead, r.Ahead)
 }
 
-// renewHoldLease keeps the delay of first SYNs enabled until the given times, one per address family; see
-// [Shield.HoldAlive].
-func (a *admission) renewHoldLease(v4, v6 time.Time) error {
+// HoldAlive is a heartbeat that keeps the BPF programs delaying the first SYN of new sources. The delay stays enabled
+// until the given times, one for IPv4 and one for IPv6, and for ten seconds at most. Afterwards, new connections pass
+// without delay. A time in the past takes effect immediately. Call HoldAlive about once per second, and keep
+// [Shield.FirstSeen] running meanwhile.
+func (s *Shield) HoldAlive(v4, v6 time.Time) error {
+	a := s.admission
 	return a.withSYNDelay(func() error {
 		now, err := a.nowJiffies()
 		if err != nil {
@@ -227,14 +231,16 @@ func (a *admission) renewHoldLease(v4, v6 time.Time) error {
 				atomic.StoreUint64(&a.kernelState.Alive[i], 0)
 				continue
 			}
-			atomic.StoreUint64(&a.kernelState.Alive[i], now+mulDiv(uint64(left), a.jiffies.hz, uint64(time.Second))+1)
+			atomic.StoreUint64(&a.kernelState.Alive[i], now+s.toJiffies(left))
 		}
 		return nil
 	})
 }
 
-// releaseHeldSource ends the delay for addr, so that its next SYN passes; see [Shield.Release].
-func (a *admission) releaseHeldSource(addr netip.Addr) error {
+// Release ends the 0.9 s delay of a new source's first connection early, so that its next SYN passes. It succeeds if
+// the source is not being delayed.
+func (s *Shield) Release(addr netip.Addr) error {
+	a := s.admission
 	return a.withSYNDelay(func() error {
 		seen := a.maps[shieldMapSeen]
 		key := sourceKey(addr)
@@ -252,20 +258,22 @@ func (a *admission) releaseHeldSource(addr netip.Addr) error {
 	})
 }
 
-// forgetSource removes addr from the map of recently seen sources; see [Shield.Forget].
-func (a *admission) forgetSource(addr netip.Addr) error {
+// Forget removes a source from the set of recently seen sources, so that its next SYN is delayed like that of a new
+// source.
+func (s *Shield) Forget(addr netip.Addr) error {
+	a := s.admission
 	return a.withSYNDelay(func() error {
 		key := sourceKey(addr)
-		if err := a.maps[shieldMapSeen].Delete(&key); !errors.Is(err, ebpf.ErrKeyNotExist) {
-			return err
-		}
-		return nil
+		return deleteMapEntry(a.maps[shieldMapSeen], &key)
 	})
 }
 
-// markSeen records the addresses as recently seen, so that their first SYN is not delayed. It works in chunks, so that
-// it does not hold the lock for long.
-func (a *admission) markSeen(list []netip.Addr) error {
+// MarkSeen records sources as just seen, so that their first SYN is not delayed for the next day. If there are more
+// than [KnownSources], some may be evicted sooner.
+func (s *Shield) MarkSeen(list []netip.Addr) error {
+	a := s.admission
+
+	// Work in chunks, so that the lock is not held for long.
 	for part := range slices.Chunk(list, 256) {
 		err := a.withSYNDelay(func() error {
 			now, err := a.nowJiffies()
@@ -301,8 +309,11 @@ func sourceKey(a netip.Addr) (k shieldSource) {
 	return k
 }
 
-// readHeldSYNs calls f for each delayed SYN that the BPF programs report, until ctx is done; see [Shield.FirstSeen].
-func (a *admission) readHeldSYNs(ctx context.Context, f func(HeldSYN)) error {
+// FirstSeen calls f for each delayed SYN until ctx is done. A SYN is delayed if its source (an IPv4 address or IPv6
+// /64) has not been seen for a day. f should return quickly: up to 2048 events are queued, and further SYNs pass
+// without delay. A source may be reported twice if two CPUs see it simultaneously. Only one call may run at a time.
+func (s *Shield) FirstSeen(ctx context.Context, f func(HeldSYN)) error {
+	a := s.admission
 	var r *ringReader
 	err := a.withSYNDelay(func() (err error) {
 		r, err = openRing(ctx, a.maps[shieldMapFirsts], shieldMapFirsts)
@@ -337,8 +348,10 @@ func (a *admission) heldUntil(at uint32) (until time.Time, err error) {
 	return until, err
 }
 
-// unreportedSYNs returns how many first SYNs passed without delay because the ring buffer that reports them was full.
-func (a *admission) unreportedSYNs() uint64 {
+// UnreportedSYNs returns the number of first SYNs since the shield was opened that passed without delay because the
+// queue of [Shield.FirstSeen] was full.
+func (s *Shield) UnreportedSYNs() uint64 {
+	a := s.admission
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.closed {

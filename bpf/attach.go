@@ -3,7 +3,6 @@ package bpf
 import (
 	"errors"
 	"io/fs"
-	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
@@ -55,54 +54,35 @@ func Attachments(pins string) ([]Attachment, error) {
 }
 
 // interfaceManager keeps the BPF programs attached to exactly the configured interfaces. Its methods are called with
-// Shield.attachMu held. The notes field has its own lock.
+// Shield.attachMu held. The notes of its attacher have their own lock.
 type interfaceManager struct {
-	pinDir       string
+	attacher
 	namePatterns []string // names, globs or "auto", from Options.Interfaces
 	mode         Mode     // attach mode, from Options.Attach
-	log          *slog.Logger
-	program      func(pin string) (*ebpf.Program, error)
 	uplinks      uplinkFinder
 
-	// The following maps are keyed by interface index.
-	linkIDs           map[int]uint32 // ID of the BPF link that this Shield created or found
-	drawbacks         map[int]string // see attacher.drawbacks
-	nativeUnsupported map[int]bool   // true for VLAN parent devices that lack native XDP
-	// nativeBroken marks interfaces whose driver accepts a native XDP program but does not run it. See
-	// Shield.LeaveNative.
-	nativeBroken map[int]bool
-	notes        attachNotes
+	nativeUnsupported map[int]bool // indexes of the VLAN parent devices that lack native XDP
 }
 
 func newInterfaceManager(o Options, program func(pin string) (*ebpf.Program, error)) *interfaceManager {
 	return &interfaceManager{
-		pinDir:            o.Pins,
+		attacher: attacher{
+			pinDir:       o.Pins,
+			log:          o.Log,
+			program:      program,
+			linkIDs:      map[int]uint32{},
+			drawbacks:    map[int]string{},
+			nativeBroken: map[int]bool{},
+		},
 		namePatterns:      o.Interfaces,
 		mode:              o.Attach,
-		log:               o.Log,
-		program:           program,
-		linkIDs:           map[int]uint32{},
-		drawbacks:         map[int]string{},
 		nativeUnsupported: map[int]bool{},
-		nativeBroken:      map[int]bool{},
 	}
 }
 
-func (s *interfaceManager) newAttacher() *attacher {
-	return &attacher{
-		pinDir:       s.pinDir,
-		log:          s.log,
-		program:      s.program,
-		notes:        &s.notes,
-		linkIDs:      s.linkIDs,
-		drawbacks:    s.drawbacks,
-		nativeBroken: s.nativeBroken,
-	}
-}
-
-// attach attaches the BPF programs to the configured interfaces and detaches them from interfaces that should not be
+// attachAll attaches the BPF programs to the configured interfaces and detaches them from interfaces that should not be
 // protected; see [Shield.Attach].
-func (m *interfaceManager) attach() error {
+func (m *interfaceManager) attachAll() error {
 	links, err := listLinks()
 	if err != nil {
 		return err
@@ -120,13 +100,12 @@ func (m *interfaceManager) attach() error {
 		}
 	}
 
-	a := m.newAttacher()
 	for i, name := range names {
-		if parent := m.tryVLANParent(a, links, name, auto[name]); parent != "" {
+		if parent := m.tryVLANParent(links, name, auto[name]); parent != "" {
 			names[i] = parent
 			continue
 		}
-		at, err := a.attach(name, m.mode)
+		at, err := m.attach(name, m.mode)
 		if err == nil {
 			m.linkIDs[at.Index] = at.LinkID
 		} else if isGone(linkByName(links, name), name) {
@@ -162,7 +141,7 @@ func (m *interfaceManager) pruneRemovedInterfaces(links []netlink.Link) {
 // tryVLANParent attaches native XDP to the parent of a VLAN device, if the VLAN device was selected by `interfaces:
 // auto` and the rules in attach_devices.go allow it. It returns the parent's name, or "" if it did not attach to the
 // parent.
-func (m *interfaceManager) tryVLANParent(a *attacher, links []netlink.Link, name string, auto bool) string {
+func (m *interfaceManager) tryVLANParent(links []netlink.Link, name string, auto bool) string {
 	dev := linkByName(links, name)
 	if dev == nil {
 		return ""
@@ -178,7 +157,7 @@ func (m *interfaceManager) tryVLANParent(a *attacher, links []netlink.Link, name
 		return ""
 	}
 
-	at, err := a.attach(parentName, Native)
+	at, err := m.attach(parentName, Native)
 	if err != nil {
 		// Do not try native XDP on this device again, because some drivers take the link down on each attempt.
 		m.nativeUnsupported[index] = true
@@ -359,9 +338,4 @@ func (m *interfaceManager) detach() error {
 	clear(m.nativeUnsupported) // lets the next Attach try native XDP again
 	_, err := removeHooks(m.pinDir)
 	return err
-}
-
-// detachFrom removes the BPF programs from the named interfaces.
-func (m *interfaceManager) detachFrom(names []string) error {
-	return m.detachMatching(func(name string) bool { return slices.Contains(names, name) })
 }

@@ -46,7 +46,8 @@ type attacher struct {
 	pinDir  string
 	log     *slog.Logger
 	program func(pin string) (*ebpf.Program, error)
-	notes   *attachNotes
+	notes   attachNotes
+
 	// linkIDs maps an interface index to the ID of its existing BPF link. In mode Auto, such a link keeps its attach
 	// mode until its entry in drawbacks is outdated, because some drivers take the link down on each attempt to attach.
 	linkIDs map[int]uint32
@@ -315,7 +316,7 @@ func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error
 		if at, ok := old.attachment(); ok && at.Index == dev.Attrs().Index {
 			// If a temporary link also exists, a process was killed while it replaced the link. Keep the old link and
 			// remove the temporary one.
-			if _, err := removePin(a.pinDir, tempPinPrefix+linkPinName(name)); err != nil {
+			if err := removeLink(tmp); err != nil {
 				return nil, at, err
 			}
 			return old, at, nil

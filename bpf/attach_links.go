@@ -84,6 +84,17 @@ func openLink(path string) (*pinnedLink, error) {
 	return &pinnedLink{Link: l, path: path}, nil
 }
 
+// interfaceIndex returns the index of the interface of an XDP or tcx link, or 0 if the link is detached.
+func interfaceIndex(info *link.Info) int {
+	if xdp := info.XDP(); xdp != nil {
+		return int(xdp.Ifindex)
+	}
+	if tcx := info.TCX(); tcx != nil {
+		return int(tcx.Ifindex)
+	}
+	return 0
+}
+
 // attachment queries the kernel for the interface to which the link is attached. It returns false if the link is not
 // attached in this network namespace.
 func (l *pinnedLink) attachment() (Attachment, bool) {
@@ -92,13 +103,7 @@ func (l *pinnedLink) attachment() (Attachment, bool) {
 		return Attachment{}, false
 	}
 
-	at := Attachment{LinkID: uint32(info.ID), ProgramID: uint32(info.Program)}
-	if x := info.XDP(); x != nil {
-		at.Index = int(x.Ifindex)
-	} else if t := info.TCX(); t != nil {
-		at.Index = int(t.Ifindex)
-		at.Mode = TCX
-	}
+	at := Attachment{Index: interfaceIndex(info), LinkID: uint32(info.ID), ProgramID: uint32(info.Program)}
 	if at.Index == 0 {
 		return Attachment{}, false
 	}
@@ -109,7 +114,8 @@ func (l *pinnedLink) attachment() (Attachment, bool) {
 	}
 	at.Interface = dev.Attrs().Name
 
-	if at.Mode == TCX {
+	if info.TCX() != nil {
+		at.Mode = TCX
 		query, err := link.QueryPrograms(link.QueryOptions{Target: at.Index, Attach: ebpf.AttachTCXIngress})
 		isOurs := func(p link.AttachedProgram) bool { return p.ID == info.Program }
 		return at, err == nil && slices.ContainsFunc(query.Programs, isOurs)
@@ -137,12 +143,7 @@ func (l *pinnedLink) isInterfaceRemoved() bool {
 		return false
 	}
 
-	index := 0
-	if x := info.XDP(); x != nil {
-		index = int(x.Ifindex)
-	} else if t := info.TCX(); t != nil {
-		index = int(t.Ifindex)
-	}
+	index := interfaceIndex(info)
 	if index == 0 {
 		return true
 	}
@@ -178,20 +179,15 @@ func (l *pinnedLink) remove() error {
 	return nil
 }
 
-// removePin detaches and unpins the BPF link with the given pin name, and returns its former attachment. The Interface
-// field of the result is empty if the link was not attached.
-func removePin(pins, name string) (Attachment, error) {
-	l, err := openLink(filepath.Join(pins, name))
+// removeLink detaches and unpins the BPF link at path, if there is one.
+func removeLink(path string) error {
+	l, err := openLink(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return Attachment{}, nil
+		return nil
 	}
 	if err != nil {
-		return Attachment{}, err
+		return err
 	}
 	defer l.Close()
-	at, ok := l.attachment()
-	if !ok {
-		at = Attachment{}
-	}
-	return at, l.remove()
+	return l.remove()
 }

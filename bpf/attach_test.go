@@ -630,10 +630,9 @@ func TestNativeXDPDropsJumboFrames(t *testing.T) {
 
 	// The error for a program without xdp.frags, as on kernels before 5.18, includes a hint.
 	plain := loadForeignXDP(t, shieldProgMxshieldXdp)
-	a := s.interfaces.newAttacher()
-	a.program = func(string) (*ebpf.Program, error) { return plain, nil }
+	s.interfaces.program = func(string) (*ebpf.Program, error) { return plain, nil }
 	must(t, s.Detach())
-	_, err = a.attach(hostDev, Native)
+	_, err = s.interfaces.attach(hostDev, Native)
 	wantHint(t, err, "MTU 9000", "ip link set dev "+hostDev+" mtu 1500")
 }
 
@@ -651,7 +650,7 @@ func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
 	tmp := filepath.Join(opts.Pins, tempPinPrefix+linkPinName(hostDev))
 	tc, err := s.program(tcProgramPin)
 	must(t, err)
-	l, err := s.interfaces.newAttacher().createLink(pair.dev, TCX, tc)
+	l, err := s.interfaces.createLink(pair.dev, TCX, tc)
 	must(t, err)
 	must(t, l.Pin(tmp))
 	l.Close()
@@ -668,7 +667,7 @@ func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
 	// If only the new link exists, it is adopted.
 	tc, err = s.program(tcProgramPin)
 	must(t, err)
-	l, err = s.interfaces.newAttacher().createLink(pair.dev, TCX, tc)
+	l, err = s.interfaces.createLink(pair.dev, TCX, tc)
 	must(t, err)
 	must(t, l.Pin(tmp))
 	l.Close()

@@ -241,3 +241,8 @@ func (t *blockTables) updateClockOffset(clock int64) (stepped bool) {
 	atomic.StoreInt64(&t.gen.state.Clock, clock)
 	return true
 }
+
+// toJiffies converts a duration to jiffies, adding one so that a lease does not end early.
+func (s *Shield) toJiffies(d time.Duration) uint64 {
+	return mulDiv(uint64(d), s.jiffies.hz, uint64(time.Second)) + 1
+}

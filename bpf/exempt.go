@@ -1,7 +1,6 @@
 package bpf
 
 import (
-	"encoding/binary"
 	"fmt"
 	"math/bits"
 	"net"
@@ -84,12 +83,4 @@ func setExemptConstants(spec *ebpf.CollectionSpec, prefixes []netip.Prefix, list
 		shieldVarExemptsV4: uint32(len(v4)),
 		shieldVarExemptsV6: uint32(len(v6)),
 	})
-}
-
-// networkOrderWords converts an address or netmask to words without changing the order of its bytes.
-func networkOrderWords(b []byte) (words [4]uint32) {
-	for i := range len(b) / 4 {
-		words[i] = binary.NativeEndian.Uint32(b[4*i:])
-	}
-	return words
 }

@@ -6,7 +6,6 @@ import (
 	"math"
 	"math/rand/v2"
 	"net/netip"
-	"os"
 	"sync/atomic"
 	"time"
 	"unsafe"
@@ -142,69 +141,46 @@ func (s *Shield) SetListenerNamespace(id int) error {
 // the list has more than [KnownSenders] addresses, it returns [ErrFull], and the excess addresses are treated as
 // unknown clients.
 func (s *Shield) SetKnownSenders(list []netip.Addr) error {
-	if !s.builder.opts.Flood {
-		return errFloodDisabled
-	}
-	return s.admission.setKnownSenders(list)
+	return s.withFloodMap(shieldMapKnownSenders, func(outer *ebpf.Map) error {
+		senders, err := newSenderMap(len(list))
+		if err != nil {
+			return fmt.Errorf("create known senders map: %w", err)
+		}
+
+		addErr := addSenders(senders, list)
+		if addErr != nil && !errors.Is(addErr, ErrFull) {
+			senders.Close()
+			return addErr
+		}
+		if err := outer.Put(uint32(0), senders); err != nil {
+			senders.Close()
+			return fmt.Errorf("activate known senders map: %w", err)
+		}
+
+		s.admission.knownSenders.Close()
+		s.admission.knownSenders = senders
+		return addErr
+	})
 }
 
 // ChangeKnownSenders updates the list of known senders incrementally, applying removals before additions. If it returns
 // [ErrFull], some addresses were not added. The caller should then pass the whole list to [Shield.SetKnownSenders],
 // which creates a larger map.
 func (s *Shield) ChangeKnownSenders(removed, added []netip.Addr) error {
-	if !s.builder.opts.Flood {
-		return errFloodDisabled
-	}
-	return s.admission.changeKnownSenders(removed, added)
-}
-
-func (a *admission) setKnownSenders(list []netip.Addr) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.closed {
-		return os.ErrClosed
-	}
-	m, err := newSenderMap(len(list))
-	if err != nil {
-		return fmt.Errorf("create known senders map: %w", err)
-	}
-	full := addSenders(m, list)
-	if full != nil && !errors.Is(full, ErrFull) {
-		m.Close()
-		return full
-	}
-	if err := a.maps[shieldMapKnownSenders].Put(uint32(0), m); err != nil {
-		m.Close()
-		return fmt.Errorf("activate known senders map: %w", err)
-	}
-	a.closeSenderMap()
-	a.knownSenders = m
-	return full
-}
-
-func (a *admission) changeKnownSenders(removed, added []netip.Addr) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	switch {
-	case a.closed:
-		return os.ErrClosed
-	case a.knownSenders == nil:
-		return tableFullError(0, "call SetKnownSenders first")
-	}
-	for _, addr := range removed {
-		key := sourceKey(addr)
-		if err := a.knownSenders.Delete(&key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
-			return fmt.Errorf("remove known sender: %w", err)
+	return s.withFloodMap(shieldMapKnownSenders, func(*ebpf.Map) error {
+		senders := s.admission.knownSenders
+		if senders == nil {
+			return tableFullError(0, "call SetKnownSenders first")
 		}
-	}
-	return addSenders(a.knownSenders, added)
-}
 
-func (a *admission) closeSenderMap() {
-	if a.knownSenders != nil {
-		a.knownSenders.Close()
-		a.knownSenders = nil
-	}
+		for _, addr := range removed {
+			key := sourceKey(addr)
+			if err := deleteMapEntry(senders, &key); err != nil {
+				return fmt.Errorf("remove known sender: %w", err)
+			}
+		}
+		return addSenders(senders, added)
+	})
 }
 
 // newSenderMap creates a map for n known senders, with spare capacity; see c/flood_admission.h. Since Linux 5.10

@@ -1,7 +1,6 @@
 package bpf
 
 import (
-	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -72,7 +71,7 @@ func (s *Shield) RemovePenalties(list []netip.Prefix) error {
 			if err != nil {
 				return err
 			}
-			if err := m.Delete(&key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+			if err := deleteMapEntry(m, &key); err != nil {
 				return fmt.Errorf("remove admission priority of %s: %w", p, err)
 			}
 		}

@@ -93,7 +93,7 @@ func (b *bulkWriter) writePending(t *blockTables, from int) (done int, err error
 			table, key := t.gen.exactTable(p)
 			b.keys[i] = key
 			b.locations[i] = table.locate(key)
-			b.prefetchSum += table.prefetch(b.locations[i : i+1])
+			b.prefetchSum += table.prefetch(&b.locations[i])
 		}
 	}
 

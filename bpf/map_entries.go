@@ -159,7 +159,7 @@ func (t *blockTables) putCIDR(p netip.Prefix, e entry) error {
 
 func (t *blockTables) deleteCIDR(p netip.Prefix) error {
 	trie, key := t.gen.cidrTable(p)
-	if err := trie.Delete(key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+	if err := deleteMapEntry(trie, key); err != nil {
 		return err
 	}
 
@@ -200,4 +200,12 @@ func putMapEntry(m *ebpf.Map, key, value any, ifFull string) error {
 			return err
 		}
 	}
+}
+
+// deleteMapEntry deletes an entry from a BPF map. It succeeds if there is no such entry.
+func deleteMapEntry(m *ebpf.Map, key any) error {
+	if err := m.Delete(key); !errors.Is(err, ebpf.ErrKeyNotExist) {
+		return err
+	}
+	return nil
 }

@@ -170,19 +170,13 @@ func (t *exactTable) findInLine(line int, key uint64) int {
 	return -1
 }
 
-// prefetch loads the cache lines that inserts at these locations will need. A single insert stalls on memory three
-// times, whereas these loads run in parallel. The returned sum only keeps the compiler from removing the loads.
-func (t *exactTable) prefetch(locations []keyLocation) (sum uint64) {
-	for i := range locations {
-		p := &locations[i]
-		sum += t.bloom[p.bloomWord]
-		if t.v6 != nil {
-			sum += t.v6[p.firstLine].Key[0] + t.v6[p.secondLine].Key[0]
-		} else {
-			sum += t.v4[p.firstLine].Slot[0] + t.v4[p.secondLine].Slot[0]
-		}
+// prefetch loads the cache lines that an insert at this location will need. An insert stalls on memory three times,
+// whereas the loads for many locations run in parallel. The returned sum only keeps the compiler from removing them.
+func (t *exactTable) prefetch(at *keyLocation) uint64 {
+	if t.v6 != nil {
+		return t.bloom[at.bloomWord] + t.v6[at.firstLine].Key[0] + t.v6[at.secondLine].Key[0]
 	}
-	return sum
+	return t.bloom[at.bloomWord] + t.v4[at.firstLine].Slot[0] + t.v4[at.secondLine].Slot[0]
 }
 
 // mayContain reports whether the Bloom filter has the bits of a key.

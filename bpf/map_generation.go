@@ -54,23 +54,23 @@ const (
 	allowedRegionsMap = variableMapPrefix + "allowed_regions"
 )
 
-// mapNames lists the maps of the ELF object, except .rodata.
-var mapNames = []string{
+// pinnedMaps lists the maps that are pinned in the directory of a generation.
+var pinnedMaps = []string{
 	shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrV4, shieldMapCidrV6,
-	shieldMapCidrNear, cidrRegionsMap, shieldMapCidrHash, stateMap, shieldMapCounters,
-	admissionMap, allowedRegionsMap, shieldMapAllowed, shieldMapBuckets, shieldMapSeen, shieldMapFirsts, shieldMapSamples, shieldMapSamplesLost,
-	shieldMapKnownSenders, shieldMapPriorities, shieldMapVisits, shieldMapKnocks, shieldMapWaits, shieldMapWaiting,
-	shieldMapTallies, shieldMapTrials, shieldMapTrialSyns,
+	shieldMapCidrNear, cidrRegionsMap, stateMap, shieldMapCounters, shieldMapSeen,
 }
 
 // unpinnedMaps lists the maps that each process recreates, because their contents are useless to the next process.
 // For the one exception, see cidrHashPin.
 var unpinnedMaps = []string{
-	shieldMapCidrHash,
-	admissionMap, allowedRegionsMap, shieldMapAllowed, shieldMapBuckets, shieldMapFirsts, shieldMapSamples, shieldMapSamplesLost,
-	shieldMapKnownSenders, shieldMapPriorities, shieldMapVisits, shieldMapKnocks, shieldMapWaits, shieldMapWaiting,
-	shieldMapTallies, shieldMapTrials, shieldMapTrialSyns,
+	shieldMapCidrHash, shieldMapSamples, shieldMapSamplesLost, shieldMapTallies,
+	admissionMap, allowedRegionsMap, shieldMapAllowed, shieldMapBuckets, shieldMapFirsts,
+	shieldMapKnownSenders, shieldMapPriorities, shieldMapWaits, shieldMapWaiting,
+	shieldMapVisits, shieldMapKnocks, shieldMapTrials, shieldMapTrialSyns,
 }
+
+// mapNames lists the maps of the ELF object, except .rodata.
+var mapNames = slices.Concat(pinnedMaps, unpinnedMaps)
 
 func isPinned(mapName string) bool { return !slices.Contains(unpinnedMaps, mapName) }
 
@@ -202,9 +202,8 @@ func removeGeneration(dir string) error {
 // isGenerationPin reports whether name is one that mxshield uses for a pin in a generation directory.
 func isGenerationPin(name string) bool {
 	name = strings.TrimPrefix(name, tempPinPrefix)
-	return programNames[name] != "" || slices.ContainsFunc(mapNames, func(m string) bool {
-		return isPinned(m) && pinName(m) == name
-	})
+	isMap := slices.ContainsFunc(pinnedMaps, func(m string) bool { return pinName(m) == name })
+	return isMap || programNames[name] != ""
 }
 
 // pinPath returns the path of one of the generation's pins.
@@ -227,11 +226,8 @@ func (g *generation) pinAll() (err error) {
 	}()
 
 	testHookStep()
-	for name, m := range g.maps {
-		if !isPinned(name) {
-			continue
-		}
-		if err := pinMap(m, filepath.Join(tmp, pinName(name))); err != nil {
+	for _, name := range pinnedMaps {
+		if err := pinMap(g.maps[name], filepath.Join(tmp, pinName(name))); err != nil {
 			return err
 		}
 		testHookStep()
@@ -269,9 +265,9 @@ func (g *generation) restoreMissingPins() error {
 		return g.pinAll()
 	}
 
-	for name, m := range g.maps {
-		if path := g.pinPath(pinName(name)); isPinned(name) && isMissing(path) {
-			if err := pinMap(m, path); err != nil {
+	for _, name := range pinnedMaps {
+		if path := g.pinPath(pinName(name)); isMissing(path) {
+			if err := pinMap(g.maps[name], path); err != nil {
 				return err
 			}
 		}

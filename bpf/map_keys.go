@@ -66,12 +66,8 @@ func cidrV4Key(p netip.Prefix) *shieldCidrV4Key {
 }
 
 func cidrV6Key(p netip.Prefix) *shieldCidrV6Key {
-	k := &shieldCidrV6Key{Bits: uint32(p.Bits())}
 	a := p.Addr().As16()
-	for i := range k.Addr {
-		k.Addr[i] = binary.NativeEndian.Uint32(a[4*i:])
-	}
-	return k
+	return &shieldCidrV6Key{Bits: uint32(p.Bits()), Addr: networkOrderWords(a[:])}
 }
 
 func cidrV4Prefix(k shieldCidrV4Key) netip.Prefix {
@@ -92,4 +88,12 @@ func (t *exactTable) prefixOf(key uint64) netip.Prefix {
 		return exactV6Prefix(key)
 	}
 	return exactV4Prefix(uint32(key))
+}
+
+// networkOrderWords converts an address or netmask to words without changing the order of its bytes.
+func networkOrderWords(b []byte) (words [4]uint32) {
+	for i := range len(b) / 4 {
+		words[i] = binary.NativeEndian.Uint32(b[4*i:])
+	}
+	return words
 }

@@ -96,12 +96,12 @@ func (t *blockTables) packExpiryAndScope(scope uint8, until time.Time) uint32 {
 	return t.jiffies.toClockUnits(until, t.clockOffset)<<timeShift | uint32(scope)
 }
 
-// toRule converts an entry that was written with the given clock offset to a Rule. It needs no lock.
-func (t *blockTables) toRule(p netip.Prefix, e entry, clock int64) Rule {
+// toRule converts an entry that was written with the given clock offset to a Rule.
+func (c *jiffyClock) toRule(p netip.Prefix, e entry, offset int64) Rule {
 	return Rule{
 		Prefix: p,
 		Scope:  e.scope(),
-		Until:  t.jiffies.toWallTime(e.expiryAndScope>>timeShift, clock),
+		Until:  c.toWallTime(e.expiryAndScope>>timeShift, offset),
 		Drops:  e.drops,
 	}
 }

@@ -116,7 +116,7 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 	}
 
 	// Discard the attacher's log, because the caller can see the outcome in the returned attachments.
-	a := &attacher{pinDir: pins, log: slog.New(slog.DiscardHandler), program: program, notes: new(attachNotes)}
+	a := &attacher{pinDir: pins, log: slog.New(slog.DiscardHandler), program: program}
 	var now []Attachment
 	var errs []error
 	for _, w := range want {

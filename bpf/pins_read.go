@@ -7,11 +7,13 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"time"
 	"unsafe"
 
 	"github.com/cilium/ebpf"
+	"github.com/gaissmai/bart"
 )
 
 // Pinned gives access to the pinned block tables while the agent is not responding. The agent is normally their only
@@ -29,7 +31,7 @@ type Pinned struct {
 // pinnedTables holds the block tables that are pinned in one gen-N directory.
 type pinnedTables struct {
 	generation
-	cidrs   map[netip.Prefix]struct{}
+	cidrs   bart.Lite   // prefixes in the tries
 	regions cidrRegions // nil if the programs have no CIDR index
 }
 
@@ -66,7 +68,7 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 			continue
 		}
 
-		t := &pinnedTables{generation: generation{maps: map[string]*ebpf.Map{}}, cidrs: map[netip.Prefix]struct{}{}}
+		t := &pinnedTables{generation: generation{maps: map[string]*ebpf.Map{}}}
 		p.generations = append(p.generations, t)
 		if err := t.open(dir, object); err != nil {
 			return nil, err
@@ -119,7 +121,7 @@ func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
 	if err := t.openRegions(dir, object); err != nil {
 		return err
 	}
-	return t.forEachCIDR(func(p netip.Prefix, _ uint32) { t.cidrs[p] = struct{}{} })
+	return t.forEachCIDR(func(p netip.Prefix, _ uint32) { t.cidrs.Insert(p) })
 }
 
 // openRegions opens the regions of the CIDR index. Generations of releases up to 0.3.0 have none.
@@ -156,7 +158,7 @@ func (p *Pinned) Each(f func(Rule) bool) error {
 		})
 	}
 
-	for prefix := range t.cidrs {
+	for _, prefix := range slices.Collect(t.cidrs.All()) { // f may add exceptions
 		value, found, err := t.getCIDR(prefix)
 		if err != nil {
 			return err
@@ -172,12 +174,7 @@ func (p *Pinned) Each(f func(Rule) bool) error {
 }
 
 func (p *Pinned) toRule(t *pinnedTables, prefix netip.Prefix, word uint32, drops uint64) Rule {
-	return Rule{
-		Prefix: prefix,
-		Scope:  uint8(word) & ScopeAll,
-		Until:  p.jiffies.toWallTime(word>>timeShift, atomic.LoadInt64(&t.state.Clock)),
-		Drops:  drops,
-	}
+	return p.jiffies.toRule(prefix, entry{word, drops}, atomic.LoadInt64(&t.state.Clock))
 }
 
 func (p *Pinned) cidrRule(t *pinnedTables, prefix netip.Prefix, v shieldCidrValue) Rule {
@@ -207,8 +204,7 @@ func (p *Pinned) Lookup(prefix netip.Prefix) (r Rule, found bool, err error) {
 
 // getCIDR reads the trie entry for exactly p. It checks t.cidrs first, because the trie would return a wider match.
 func (t *pinnedTables) getCIDR(p netip.Prefix) (v shieldCidrValue, found bool, err error) {
-	_, found = t.cidrs[p]
-	if !found {
+	if !t.cidrs.Get(p) {
 		return v, false, nil
 	}
 
@@ -271,15 +267,15 @@ func (p *Pinned) Pass(prefix netip.Prefix, until time.Time) error {
 		}
 	}
 
+	wider := netip.PrefixFrom(prefix.Addr(), prefix.Bits()-1).Masked()
 	for _, t := range p.generations {
-		for wide := range t.cidrs {
-			if wide.Bits() < prefix.Bits() && wide.Contains(prefix.Addr()) {
-				hole := shieldCidrValue{Until: p.jiffies.toClockUnits(until, atomic.LoadInt64(&t.state.Clock)) << timeShift}
-				if err := t.putCIDR(prefix, &hole); err != nil {
-					return err
-				}
-				break
-			}
+		if !t.cidrs.LookupPrefix(wider) {
+			continue
+		}
+
+		expiry := p.jiffies.toClockUnits(until, atomic.LoadInt64(&t.state.Clock))
+		if err := t.putCIDR(prefix, &shieldCidrValue{Until: expiry << timeShift}); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -291,7 +287,7 @@ func (t *pinnedTables) putCIDR(p netip.Prefix, v *shieldCidrValue) error {
 		return withHint(fmt.Errorf("cannot update %s in the BPF map: %w", p, err),
 			"run `mxshieldctl off` to stop dropping packets altogether")
 	}
-	t.cidrs[p] = struct{}{}
+	t.cidrs.Insert(p)
 	return nil
 }
 

@@ -273,10 +273,6 @@ func (s *Shield) putRedirectEntry(peer netip.AddrPort, isRedirected bool, d, qui
 	})
 }
 
-func (s *Shield) toJiffies(d time.Duration) uint64 {
-	return mulDiv(uint64(d), s.jiffies.hz, uint64(time.Second)) + 1
-}
-
 // withResponder calls f with the current BPF maps and the time in jiffies. It fails unless Options.Answers or
 // Options.Chances is set.
 func (s *Shield) withResponder(f func(g *generation, now uint64) error) error {

@@ -130,7 +130,7 @@ func (s *Shield) Lookup(p netip.Prefix) (r Rule, found bool, err error) {
 	err = s.withTables(func(t *blockTables) error {
 		e, ok, err := t.get(p)
 		if ok && err == nil {
-			r = t.toRule(p, e, t.clockOffset)
+			r = s.jiffies.toRule(p, e, t.clockOffset)
 			found = true
 		}
 		return err
@@ -153,7 +153,7 @@ func (s *Shield) Each(f func(Rule) bool) error {
 		return err
 	}
 
-	report := func(p netip.Prefix, e entry) bool { return f(s.tables.toRule(p, e, snapshot.clockOffset)) }
+	report := func(p netip.Prefix, e entry) bool { return f(s.jiffies.toRule(p, e, snapshot.clockOffset)) }
 	if !snapshot.forEachExact(report) {
 		return nil
 	}
@@ -308,7 +308,7 @@ func (s *Shield) Attach() error {
 	if err := s.tables.gen.restoreMissingPins(); err != nil {
 		return err
 	}
-	return s.interfaces.attach()
+	return s.interfaces.attachAll()
 }
 
 // Detach detaches the programs from all interfaces. The tables and counters are kept, and Attach reattaches them.
@@ -322,7 +322,7 @@ func (s *Shield) Detach() error {
 func (s *Shield) DetachFrom(interfaces []string) error {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
-	return s.interfaces.detachFrom(interfaces)
+	return s.interfaces.detachMatching(func(name string) bool { return slices.Contains(interfaces, name) })
 }
 
 // LeaveNative abandons native XDP on the given interfaces, whose drivers accept the program but do not run it on all
@@ -342,43 +342,3 @@ func (s *Shield) Attachments() ([]Attachment, error) {
 	}
 	return all, err
 }
-
-// SetAllowed replaces the allowlist of prefixes whose new connections are never rate limited, delayed or subject to
-// admission control. It does nothing if those features are disabled. It does not affect blocks, which are checked
-// first.
-//
-// It returns an error if a prefix is not canonical, or [ErrFull] if there are more than 1 << 20 prefixes. The other
-// prefixes are still added.
-func (s *Shield) SetAllowed(list []netip.Prefix) error { return s.admission.setAllowed(list) }
-
-// SetHoldBudget sets how many first SYNs of new sources may be delayed per second. Zero selects the default.
-func (s *Shield) SetHoldBudget(perSecond int) error { return s.admission.setHoldBudget(perSecond) }
-
-// HoldAlive is a heartbeat that keeps the BPF programs delaying the first SYN of new sources. The delay stays enabled
-// until the given times, one for IPv4 and one for IPv6, and for ten seconds at most. Afterwards, new connections pass
-// without delay. A time in the past takes effect immediately. Call HoldAlive about once per second, and keep
-// [Shield.FirstSeen] running meanwhile.
-func (s *Shield) HoldAlive(v4, v6 time.Time) error { return s.admission.renewHoldLease(v4, v6) }
-
-// FirstSeen calls f for each delayed SYN until ctx is done. A SYN is delayed if its source (an IPv4 address or IPv6
-// /64) has not been seen for a day. f should return quickly: up to 2048 events are queued, and further SYNs pass
-// without delay. A source may be reported twice if two CPUs see it simultaneously. Only one call may run at a time.
-func (s *Shield) FirstSeen(ctx context.Context, f func(HeldSYN)) error {
-	return s.admission.readHeldSYNs(ctx, f)
-}
-
-// Release ends the 0.9 s delay of a new source's first connection early, so that its next SYN passes. It succeeds if
-// the source is not being delayed.
-func (s *Shield) Release(a netip.Addr) error { return s.admission.releaseHeldSource(a) }
-
-// Forget removes a source from the set of recently seen sources, so that its next SYN is delayed like that of a new
-// source.
-func (s *Shield) Forget(a netip.Addr) error { return s.admission.forgetSource(a) }
-
-// MarkSeen records sources as just seen, so that their first SYN is not delayed for the next day. If there are more
-// than [KnownSources], some may be evicted sooner.
-func (s *Shield) MarkSeen(list []netip.Addr) error { return s.admission.markSeen(list) }
-
-// UnreportedSYNs returns the number of first SYNs since the shield was opened that passed without delay because the
-// queue of [Shield.FirstSeen] was full.
-func (s *Shield) UnreportedSYNs() uint64 { return s.admission.unreportedSYNs() }
