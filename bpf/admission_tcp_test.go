@@ -15,6 +15,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 )
 
 // tcpTestbed is a veth pair with an echo server in place of the MTA at one end, and several client addresses at the
@@ -36,7 +38,7 @@ func newTCPTestbed(t *testing.T, opts Options) *tcpTestbed {
 	must(t, netlink.RouteAdd(&netlink.Route{Dst: spoofed, Type: unix.RTN_BLACKHOLE}))
 
 	must(t, netns.Set(pair.attacker))
-	peer := mustLinkByName(t, peerDev)
+	peer := nettest.Link(t, peerDev)
 	for _, a := range []string{attackerIP, clientIP, clientIP2, otherIP} {
 		addr, err := netlink.ParseAddr(a + "/16")
 		must(t, err)

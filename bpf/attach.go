@@ -11,6 +11,10 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
+
+	"github.com/mxshield/mxshield/bpf/internal/iface"
+	"github.com/mxshield/mxshield/bpf/internal/nic"
+	"github.com/mxshield/mxshield/bpf/internal/route"
 )
 
 // Mode is the mechanism by which a program is attached to an interface.
@@ -59,7 +63,7 @@ type interfaceManager struct {
 	attacher
 	namePatterns []string // names, globs or "auto", from Options.Interfaces
 	mode         Mode     // attach mode, from Options.Attach
-	uplinks      uplinkFinder
+	routes       route.Finder
 
 	nativeUnsupported map[int]bool // indexes of the VLAN parent devices that lack native XDP
 }
@@ -83,19 +87,19 @@ func newInterfaceManager(o Options, program func(pin string) (*ebpf.Program, err
 // attachAll attaches the BPF programs to the configured interfaces and detaches them from interfaces that should not be
 // protected; see [Shield.Attach].
 func (m *interfaceManager) attachAll() error {
-	links, err := listLinks()
+	links, err := iface.All()
 	if err != nil {
 		return err
 	}
 
 	errs := []error{m.followRenames()}
-	names, auto, resolveErr := m.uplinks.resolve(m.namePatterns, links)
-	errs = append(errs, resolveErr)
+	names, auto, selectErrs := links.Select(m.namePatterns, &m.routes)
+	errs = append(errs, joinInterfaceErrors(selectErrs))
 
 	for _, link := range links {
 		// An XDP program on a member interface of a bond prevents native XDP on the bond itself, so detach from the
 		// member. This leaves no gap in protection, because an interface must be down to join a bond.
-		if bond := bondOf(links, link); bond != nil && slices.Contains(names, bond.Attrs().Name) {
+		if bond := links.BondOf(link); bond != nil && slices.Contains(names, bond.Attrs().Name) {
 			errs = append(errs, m.detachBondPort(names, link.Attrs().Name, bond.Attrs().Name))
 		}
 	}
@@ -108,13 +112,13 @@ func (m *interfaceManager) attachAll() error {
 		at, err := m.attach(name, m.mode)
 		if err == nil {
 			m.linkIDs[at.Index] = at.LinkID
-		} else if isGone(linkByName(links, name), name) {
+		} else if isGone(links.ByName(name), name) {
 			continue // the next Attach protects a replacement, or reports a configured interface as missing
 		}
 		errs = append(errs, err)
 	}
 
-	errs = append(errs, m.detachUnwanted(links, names, resolveErr == nil))
+	errs = append(errs, m.detachUnwanted(links, names, len(selectErrs) == 0))
 	m.pruneRemovedInterfaces(links)
 	return errors.Join(errs...)
 }
@@ -130,19 +134,19 @@ func isGone(listed netlink.Link, name string) bool {
 
 // pruneRemovedInterfaces deletes the state of interfaces that no longer exist, because the kernel eventually reuses
 // their indexes.
-func (m *interfaceManager) pruneRemovedInterfaces(links []netlink.Link) {
-	maps.DeleteFunc(m.linkIDs, func(index int, _ uint32) bool { return linkByIndex(links, index) == nil })
-	maps.DeleteFunc(m.drawbacks, func(index int, _ string) bool { return linkByIndex(links, index) == nil })
-	isRemoved := func(index int, _ bool) bool { return linkByIndex(links, index) == nil }
+func (m *interfaceManager) pruneRemovedInterfaces(links iface.List) {
+	maps.DeleteFunc(m.linkIDs, func(index int, _ uint32) bool { return links.ByIndex(index) == nil })
+	maps.DeleteFunc(m.drawbacks, func(index int, _ string) bool { return links.ByIndex(index) == nil })
+	isRemoved := func(index int, _ bool) bool { return links.ByIndex(index) == nil }
 	maps.DeleteFunc(m.nativeUnsupported, isRemoved)
 	maps.DeleteFunc(m.nativeBroken, isRemoved)
 }
 
 // tryVLANParent attaches native XDP to the parent of a VLAN device, if the VLAN device was selected by `interfaces:
-// auto` and the rules in attach_devices.go allow it. It returns the parent's name, or "" if it did not attach to the
+// auto` and the rules in package iface allow it. It returns the parent's name, or "" if it did not attach to the
 // parent.
-func (m *interfaceManager) tryVLANParent(links []netlink.Link, name string, auto bool) string {
-	dev := linkByName(links, name)
+func (m *interfaceManager) tryVLANParent(links iface.List, name string, auto bool) string {
+	dev := links.ByName(name)
 	if dev == nil {
 		return ""
 	}
@@ -176,7 +180,7 @@ func (m *interfaceManager) tryVLANParent(links []netlink.Link, name string, auto
 
 // detachUnwanted detaches the programs from interfaces that should not be protected. The names parameter lists the
 // interfaces to protect, and the complete parameter is false if an error may have cut that list short.
-func (m *interfaceManager) detachUnwanted(links []netlink.Link, names []string, complete bool) error {
+func (m *interfaceManager) detachUnwanted(links iface.List, names []string, complete bool) error {
 	pinned, err := pinnedInterfaces(m.pinDir)
 	errs := []error{err}
 	for _, name := range pinned {
@@ -201,7 +205,7 @@ func (m *interfaceManager) detachUnwanted(links []netlink.Link, names []string, 
 }
 
 // detachIfUnwanted removes the pinned link of one interface if the interface is gone or should not be protected.
-func (m *interfaceManager) detachIfUnwanted(links []netlink.Link, names []string, name string, complete bool) error {
+func (m *interfaceManager) detachIfUnwanted(links iface.List, names []string, name string, complete bool) error {
 	l, err := openLink(linkPinPath(m.pinDir, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -233,10 +237,10 @@ func (m *interfaceManager) detachIfUnwanted(links []netlink.Link, names []string
 // staysProtected reports whether an interface keeps its program although the config no longer selects it. That is the
 // case if this Shield attached to it, unless it is a VLAN device whose parent is now protected, or native XDP has
 // become harmful on it.
-func (m *interfaceManager) staysProtected(links []netlink.Link, names []string, at Attachment) bool {
-	dev := linkByIndex(links, at.Index)
+func (m *interfaceManager) staysProtected(links iface.List, names []string, at Attachment) bool {
+	dev := links.ByIndex(at.Index)
 	if dev != nil && m.mode == Auto && at.Mode == Native {
-		if why := nativeDrawback(dev); why != "" && why != unreadableDriver {
+		if why := nic.Read(dev).Drawback(); why != "" && why != nic.UnreadableDriver {
 			return false
 		}
 	}
@@ -246,12 +250,12 @@ func (m *interfaceManager) staysProtected(links []netlink.Link, names []string, 
 }
 
 // isParentProtected reports whether the parent of a VLAN device is among the named protected interfaces.
-func isParentProtected(links []netlink.Link, names []string, index int) bool {
-	dev := linkByIndex(links, index)
+func isParentProtected(links iface.List, names []string, index int) bool {
+	dev := links.ByIndex(index)
 	if dev == nil {
 		return false
 	}
-	parent := vlanParent(links, dev)
+	parent := links.VLANParent(dev)
 	return parent != nil && slices.Contains(names, parent.Attrs().Name)
 }
 

@@ -11,6 +11,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/rtnl"
 )
 
 // Kernels before 6.6 have no tcx. On them the program is attached as a clsact filter, which sees the same packets.
@@ -47,7 +49,7 @@ func filterName(pins string) string {
 // listOwnFilters returns the tc filters whose name contains the given pin directory, from all interfaces in this
 // network namespace.
 func listOwnFilters(pins string) ([]*tcFilter, error) {
-	indexes, err := retryDump(clsactInterfaces)
+	indexes, err := rtnl.Retry(clsactInterfaces)
 	if err != nil {
 		return nil, fmt.Errorf("list qdiscs: %w", err)
 	}
@@ -69,12 +71,12 @@ func listOwnFilters(pins string) ([]*tcFilter, error) {
 
 // clsactInterfaces returns the indexes of interfaces with a clsact or ingress qdisc.
 func clsactInterfaces() (indexes []int, err error) {
-	err = netlinkDump(unix.RTM_GETQDISC, make([]byte, nl.SizeofTcMsg), func(body []byte) bool {
+	err = rtnl.Dump(unix.RTM_GETQDISC, make([]byte, nl.SizeofTcMsg), func(body []byte) bool {
 		if len(body) < nl.SizeofTcMsg {
 			return true
 		}
 
-		forEachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
+		rtnl.ForEachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
 			name := unix.ByteSliceToString(value)
 			isIngressQdisc := name == "clsact" || name == "ingress"
 			if kind == nl.TCA_KIND && isIngressQdisc {
@@ -88,13 +90,13 @@ func clsactInterfaces() (indexes []int, err error) {
 
 // listFilters returns all ingress filters of an interface, including those of other software.
 func listFilters(index int) ([]*tcFilter, error) {
-	all, err := retryDump(func() (all []*tcFilter, err error) {
+	all, err := rtnl.Retry(func() (all []*tcFilter, err error) {
 		// The request is a struct tcmsg: address family, padding, interface index, handle, parent, info.
 		request := make([]byte, nl.SizeofTcMsg)
 		binary.NativeEndian.PutUint32(request[4:], uint32(index))
 		binary.NativeEndian.PutUint32(request[12:], netlink.HANDLE_MIN_INGRESS)
 
-		err = netlinkDump(unix.RTM_GETTFILTER, request, func(body []byte) bool {
+		err = rtnl.Dump(unix.RTM_GETTFILTER, request, func(body []byte) bool {
 			if len(body) >= nl.SizeofTcMsg {
 				all = append(all, parseFilter(body))
 			}
@@ -123,12 +125,12 @@ func parseFilter(body []byte) *tcFilter {
 		protocol: uint16(info),
 	}
 
-	forEachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
+	rtnl.ForEachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
 		switch {
 		case kind == nl.TCA_KIND:
 			f.kind = unix.ByteSliceToString(value)
 		case kind == nl.TCA_OPTIONS && f.kind == "bpf":
-			forEachAttr(value, func(kind uint16, value []byte) {
+			rtnl.ForEachAttr(value, func(kind uint16, value []byte) {
 				switch {
 				case kind == nl.TCA_BPF_NAME:
 					f.name = unix.ByteSliceToString(value)

@@ -15,6 +15,11 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/iface"
+	"github.com/mxshield/mxshield/bpf/internal/kernel"
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
+	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
 
 // Real drivers differ in when they lose an XDP program, and in which packets they drop because of it. scripts/kernels
@@ -27,25 +32,25 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 
 	for _, tt := range []struct {
 		name   string
-		nic    int // index in testedNICs in scripts/kernels
+		index  int // index in testedNICs in scripts/kernels
 		mtu    int
 		native bool
 	}{
 		{"vmxnet3", 0, 1500, false},
 		{"vmxnet3 after native XDP", 0, 1500, false},
 		{"virtio_net", 1, 1500, true},
-		{"virtio_net with jumbo frames", 1, 9000, kernelAtLeast(6, 3)},
+		{"virtio_net with jumbo frames", 1, 9000, kernel.AtLeast(6, 3)},
 		{"virtio_net without mergeable buffers", 2, 1500, false},
 		{"igb", 3, 1500, true},
 		{"igb with jumbo frames", 3, 9000, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			pair := newNICPair(t, emulatedNIC(t, tt.nic, 1), emulatedNIC(t, tt.nic, 2))
+			pair := newNICPair(t, emulatedNIC(t, tt.index, 1), emulatedNIC(t, tt.index, 2))
 			must(t, pair.setMTU(t, tt.mtu))
 
 			opts := Options{Pins: testPins(t), Interfaces: []string{pair.dev.Attrs().Name}}
 			largeMTU := 9000
-			if tt.name == "vmxnet3 after native XDP" && kernelAtLeast(6, 6) {
+			if tt.name == "vmxnet3 after native XDP" && kernel.AtLeast(6, 6) {
 				largeMTU = 1500 // the emulated NIC loses jumbo frames once native XDP has been attached
 				// Start from a native attachment, as version 0.1.0 left it.
 				old := openTestShield(t, Options{Pins: opts.Pins, Interfaces: opts.Interfaces, Attach: Native})
@@ -72,7 +77,7 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 // emulatedNIC returns a NIC under test (end 1) or its peer (end 2).
 func emulatedNIC(t *testing.T, index, end int) netlink.Link {
 	t.Helper()
-	links, err := listLinks()
+	links, err := iface.All()
 	must(t, err)
 
 	mac := fmt.Sprintf("52:54:00:00:%02x:%02x", index, end)
@@ -97,9 +102,9 @@ func checkFilterAcrossNICChanges(t *testing.T, pair *linkPair, s *Shield, largeM
 		{fmt.Sprint("MTU ", largeMTU), func() error { return pair.setMTU(t, largeMTU) }},
 	} {
 		if err := step.do(); err != nil {
-			isDocumented := readNICSettings(pair.dev).driver == "igb" && singleAttachment(t, s).Mode == Native
+			isDocumented := nic.Read(pair.dev).Driver == "igb" && singleAttachment(t, s).Mode == Native
 			if !isDocumented {
-				t.Fatalf("%s: %v", step.what, err)
+				t.Fatalf("step %q failed: %v", step.what, err)
 			}
 			t.Logf("%s: rejected by the driver, as documented: %v", step.what, err)
 		}
@@ -180,7 +185,7 @@ func newNICPair(t *testing.T, dev, peer netlink.Link) *linkPair {
 	host, err := netns.Get()
 	must(t, err)
 
-	pair := &linkPair{host: host, attacker: newNS(t), dev: dev}
+	pair := &linkPair{host: host, attacker: nettest.NewNamespace(t), dev: dev}
 	must(t, netns.Set(host))
 	must(t, netlink.LinkSetNsFd(peer, int(pair.attacker)))
 
@@ -189,7 +194,7 @@ func newNICPair(t *testing.T, dev, peer netlink.Link) *linkPair {
 	must(t, netlink.AddrAdd(dev, addr))
 
 	must(t, netns.Set(pair.attacker))
-	movedPeer := mustLinkByName(t, peer.Attrs().Name)
+	movedPeer := nettest.Link(t, peer.Attrs().Name)
 	pair.peer = movedPeer
 	peerAddr, err := netlink.ParseAddr(attackerIP + "/16")
 	must(t, err)
@@ -223,4 +228,26 @@ func (p *linkPair) bringUpNIC(t *testing.T) {
 	t.Helper()
 	must(t, netlink.LinkSetUp(p.dev))
 	p.passes(t, legitimateIP) // also empties the socket, which a transfer fills
+}
+
+func TestDriverDropsEqualDropsOfFilter(t *testing.T) {
+	pair := newVethPair(t)
+	s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: Native})
+	blockAttacker(t, s)
+	must(t, s.Attach())
+
+	const packets = 5
+	for range packets {
+		pair.passes(t, attackerIP)
+	}
+
+	// The driver updates its counters after it has passed on the last packet.
+	eventually(t, "the driver counts 5 drops", func() bool {
+		got, err := DriverDrops(hostDev)
+		must(t, err)
+		return got == packets
+	})
+	if got, err := DriverDrops("lo"); got != 0 {
+		t.Errorf("DriverDrops(lo) = %d, %v; want 0 for a driver without statistics", got, err)
+	}
 }

@@ -12,6 +12,9 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/link"
 	"github.com/vishvananda/netlink"
+
+	"github.com/mxshield/mxshield/bpf/internal/iface"
+	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
 
 // attachNotes holds, by interface index, the text in the status report that explains why native XDP is not used or not
@@ -79,7 +82,7 @@ func attachError(name string, err error) error {
 func (a *attacher) attachByName(name string, want Mode) (Attachment, error) {
 	dev, err := netlink.LinkByName(name)
 	if errors.As(err, &netlink.LinkNotFoundError{}) {
-		return Attachment{}, noInterfaceError(name)
+		return Attachment{}, explainInterfaceError(iface.NotFoundError(name))
 	}
 	if err != nil {
 		return Attachment{}, err
@@ -104,7 +107,7 @@ func (a *attacher) attachByName(name string, want Mode) (Attachment, error) {
 
 	id, known := a.linkIDs[at.Index]
 	isOwnChoice := old != nil && known && id == at.LinkID
-	isUnchanged := a.drawbacks[at.Index] == why || why == unreadableDriver
+	isUnchanged := a.drawbacks[at.Index] == why || why == nic.UnreadableDriver
 	if isOwnChoice && isUnchanged {
 		return a.updateProgram(dev, old, at)
 	}

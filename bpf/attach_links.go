@@ -14,6 +14,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
 
 // A link is pinned under the name of its interface. The name is escaped, because bpffs does not allow dots, which VLAN
@@ -167,7 +169,7 @@ func (l *pinnedLink) remove() error {
 	// Detach explicitly, because an unpinned link stays attached while another process, such as an agent, has it open.
 	detach := l.Detach
 	if ok && at.Mode == Native {
-		detach = func() error { return withDetachableMTU(at.Index, l.Detach) }
+		detach = func() error { return nic.WithDetachableMTU(at.Index, l.Detach) }
 	}
 	if err := detach(); err != nil && ok {
 		return fmt.Errorf("cannot detach from %s: %w", at.Interface, err)

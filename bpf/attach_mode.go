@@ -3,12 +3,14 @@ package bpf
 import (
 	"errors"
 	"fmt"
-	"unsafe"
 
 	"github.com/cilium/ebpf"
-	"github.com/cilium/ebpf/features"
 	"github.com/vishvananda/netlink"
-	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/iface"
+	"github.com/mxshield/mxshield/bpf/internal/kernel"
+	"github.com/mxshield/mxshield/bpf/internal/nic"
+	"github.com/mxshield/mxshield/bpf/internal/route"
 )
 
 // This file selects the attach mode for a device. Native XDP is the fastest, but is harmful with some drivers; see
@@ -27,17 +29,17 @@ type Plan struct {
 // nothing and needs no privileges. If some interfaces cannot be protected, the error names them, and plans are returned
 // for the rest.
 func Plans(interfaces []string, attach Mode) ([]Plan, error) {
-	links, err := listLinks()
+	links, err := iface.All()
 	if err != nil {
 		return nil, err
 	}
 
-	names, auto, err := new(uplinkFinder).resolve(interfaces, links)
-	errs := []error{err}
+	names, auto, selectErrs := links.Select(interfaces, new(route.Finder))
+	errs := []error{joinInterfaceErrors(selectErrs)}
 
 	var plans []Plan
 	for _, name := range names {
-		dev := linkByName(links, name)
+		dev := links.ByName(name)
 		if dev == nil {
 			continue
 		}
@@ -73,7 +75,7 @@ func predictNativeRejection(dev netlink.Link) string {
 		}
 	}
 
-	cause, commands := readNICSettings(dev).diagnoseRejection(nil)
+	cause, commands := nic.Read(dev).Diagnose(nil)
 	if cause == "" {
 		return ""
 	}
@@ -87,7 +89,7 @@ func predictNativeRejection(dev netlink.Link) string {
 // returns an error if the requested mode is impossible.
 func candidateModes(dev netlink.Link, want Mode) (modes []Mode, why string, err error) {
 	if hasEthernet(dev) {
-		why = nativeDrawback(dev)
+		why = nic.Read(dev).Drawback()
 	} else {
 		why = "the interface has no Ethernet header"
 		if isXDP(want) {
@@ -106,33 +108,32 @@ func candidateModes(dev netlink.Link, want Mode) (modes []Mode, why string, err 
 	return append([]Mode{Native}, skbModes()...), "", nil
 }
 
+// nativeVLANParent returns the parent of a VLAN device if native XDP should be tried on it, or nil.
+func nativeVLANParent(links iface.List, dev netlink.Link, auto bool, mode Mode) netlink.Link {
+	parent := links.VLANParent(dev)
+	if !auto || parent == nil {
+		return nil
+	}
+
+	isAdvisable := mode == Auto && nic.Read(parent).Drawback() == ""
+	if mode == Native || isAdvisable {
+		return parent
+	}
+	return nil
+}
+
 // skbModes returns the attach modes that run on socket buffers (tcx and clsact), which work on every device.
 func skbModes() []Mode {
-	if kernelAtLeast(6, 6) {
+	if kernel.AtLeast(6, 6) {
 		return []Mode{TCX, Clsact} // some kernels are built without tcx, so clsact remains a fallback
 	}
 	return []Mode{Clsact}
-}
-
-func kernelAtLeast(major, minor uint32) bool {
-	v, err := features.LinuxVersionCode()
-	return err != nil || v >= major<<16|minor<<8
 }
 
 // hasEthernet reports whether a device's packets have an Ethernet header. WireGuard, PPP, tun, GRE and 6in4 have none.
 func hasEthernet(dev netlink.Link) bool {
 	t := dev.Attrs().EncapType
 	return t == "ether" || t == "loopback"
-}
-
-// driverInfo returns the name and version of a device's driver. It uses the ethtool ioctl, because /sys shows the
-// devices of the network namespace in which it was mounted.
-func driverInfo(dev netlink.Link) (name, version string) {
-	info := unix.EthtoolDrvinfo{Cmd: unix.ETHTOOL_GDRVINFO}
-	if ethtool(dev.Attrs().Name, unsafe.Pointer(&info)) != nil {
-		return "", ""
-	}
-	return unix.ByteSliceToString(info.Driver[:]), unix.ByteSliceToString(info.Version[:])
 }
 
 // programPin returns the pin name of the program to use for a device and an attach mode.
@@ -145,3 +146,8 @@ func programPin(dev netlink.Link, mode Mode) string {
 	}
 	return rawIPProgramPin
 }
+
+// DriverDrops returns the number of packets that the driver of an interface has dropped in its XDP path, according to
+// `ethtool -S`. Besides the packets that the filter has dropped, they include those on which the driver could not run
+// it. The result is 0 if the driver has no such counter.
+func DriverDrops(name string) (uint64, error) { return nic.XDPDrops(name) }

@@ -13,6 +13,9 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
+	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
 
 // No packet of a blocked source passes while a new agent changes the attach mode.
@@ -77,43 +80,12 @@ func TestAutoAvoidsNativeXDPOnVeth(t *testing.T) {
 	}
 }
 
-func TestAutoUsesNativeXDPOnlyWhereItIsKnownToBeSafe(t *testing.T) {
-	for _, tt := range []struct {
-		d      nicSettings
-		native bool
-		reason string
-	}{
-		{nicSettings{driver: "virtio_net", mtu: 1500}, true, ""},
-		{nicSettings{driver: "virtio_net", mtu: 3487}, kernelAtLeast(6, 3), "ip link set dev eth0 mtu 3486"},
-		{nicSettings{driver: "virtio_net", mtu: 1500, lacksMergeableBuffers: true}, false, "mrg_rxbuf=on"},
-		{nicSettings{driver: "mlx5_core", mtu: 9000}, kernelAtLeast(6, 4), "MTU 9000"},
-		{nicSettings{driver: "igb", mtu: 1500}, true, ""},
-		{nicSettings{driver: "igc", mtu: 1500}, kernelAtLeast(7, 2), "link down"},
-		{
-			nicSettings{driver: "ena", mtu: 9001, channels: 2, maxChannels: 2},
-			false, "mtu 3498 && ethtool -L eth0 combined 1",
-		},
-		{nicSettings{driver: "vif", mtu: 1500}, false, "xen-netfront"},
-		{nicSettings{driver: "sfc", mtu: 1500}, false, "not known to be safe with the driver sfc"},
-		{nicSettings{mtu: 1500}, false, "not known to be safe"},
-	} {
-		tt.d.name = "eth0"
-		got := tt.d.nativeDrawback()
-		if tt.native && got != "" {
-			t.Errorf("%+v: Drawback() = %q, want none", tt.d, got)
-		}
-		if !tt.native && !strings.Contains(got, tt.reason) {
-			t.Errorf("%+v: Drawback() = %q, want it to contain %q", tt.d, got, tt.reason)
-		}
-	}
-}
-
 // Some drivers accept an MTU at which native XDP drops packets. The interface then changes its mode and keeps the MTU.
 func TestAutoLeavesNativeXDPWhenMTUExceedsLimit(t *testing.T) {
 	pair := newVethPair(t)
-	drivers["veth"] = driver{mtu: 1500}
+	nic.Drivers["veth"] = nic.Driver{MTU: 1500}
 
-	t.Cleanup(func() { drivers["veth"] = driver{} })
+	t.Cleanup(func() { nic.Drivers["veth"] = nic.Driver{} })
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}})
 	blockAttacker(t, s)
 	must(t, s.Attach())
@@ -123,7 +95,7 @@ func TestAutoLeavesNativeXDPWhenMTUExceedsLimit(t *testing.T) {
 	must(t, s.Attach())
 	wantNote(t, wantMode(t, s, fallbackMode()), "MTU 2000")
 
-	if mtu := mustLinkByName(t, hostDev).Attrs().MTU; mtu != 2000 {
+	if mtu := nettest.Link(t, hostDev).Attrs().MTU; mtu != 2000 {
 		t.Errorf("the MTU is %d, want 2000", mtu)
 	}
 	if pair.passes(t, attackerIP) {
@@ -164,7 +136,7 @@ func TestLeaveNativeSwitchesToFallbackMode(t *testing.T) {
 
 // A tun device with the default route, as VPNs create, is protected although it has no Ethernet header.
 func TestTunDeviceIsProtected(t *testing.T) {
-	enterNewNS(t)
+	nettest.Enter(t)
 	tun := &netlink.Tuntap{
 		LinkAttrs:  netlink.LinkAttrs{Name: "ppp0"},
 		Mode:       netlink.TUNTAP_MODE_TUN,
@@ -177,7 +149,7 @@ func TestTunDeviceIsProtected(t *testing.T) {
 	}
 	wire := tun.Fds[0]
 	defer wire.Close()
-	must(t, netlink.LinkSetUp(mustLinkByName(t, "ppp0")))
+	must(t, netlink.LinkSetUp(nettest.Link(t, "ppp0")))
 	defaultRoute(t, "ppp0", 1)
 
 	for _, mode := range []Mode{Auto, Clsact} {
@@ -307,7 +279,7 @@ func (p *linkPair) encapsulate(proto byte, src, dst net.IP, payload []byte) []by
 	binary.BigEndian.PutUint16(ip[2:], uint16(len(ip)+len(payload)))
 	copy(ip[12:], src.To4())
 	copy(ip[16:], dst.To4())
-	setIPv4Checksum(ip)
+	nettest.SetIPv4Checksum(ip)
 
 	return append(headers, payload...)
 }
@@ -406,160 +378,6 @@ func TestOffFindsClsactFilterWithoutPins(t *testing.T) {
 	}
 	if !pair.passes(t, attackerIP) {
 		t.Error("still dropping after Off")
-	}
-}
-
-// These drivers cannot run here, so the cases use the limits and errors from their source code.
-func TestDriverRejectionIsDiagnosed(t *testing.T) {
-	for _, tt := range []struct {
-		d               nicSettings
-		err             error
-		cause, commands string
-	}{
-		{
-			d:        nicSettings{driver: "ena", mtu: 9001, channels: 8, maxChannels: 8},
-			err:      unix.EINVAL,
-			cause:    "MTU 9001",
-			commands: "`ip link set dev eth0 mtu 3498 && ethtool -L eth0 combined 4`",
-		},
-		{
-			d:        nicSettings{driver: "ena", mtu: 1500, channels: 8, maxChannels: 8},
-			err:      unix.EINVAL,
-			cause:    "8 of 8 channels",
-			commands: "`ethtool -L eth0 combined 4`",
-		},
-		{
-			d:     nicSettings{driver: "ena", mtu: 1500, channels: 1, maxChannels: 1},
-			err:   unix.EINVAL,
-			cause: "instance type",
-		},
-		{
-			d:        nicSettings{driver: "hv_netvsc", mtu: 1500, lro: true},
-			err:      unix.EOPNOTSUPP,
-			cause:    "LRO",
-			commands: "`ethtool -K eth0 lro off`",
-		},
-		{
-			d:        nicSettings{driver: "gve", mtu: 8896, lro: true, rxQueues: 8, txQueues: 8, maxTXQueues: 8},
-			err:      unix.EOPNOTSUPP,
-			cause:    "LRO",
-			commands: "`ip link set dev eth0 mtu 2032 && ethtool -K eth0 lro off && ethtool -L eth0 rx 4 tx 4`",
-		},
-		{
-			d:        nicSettings{driver: "gve", mtu: 1460, rxQueues: 8, txQueues: 8, maxTXQueues: 16},
-			err:      unix.EOPNOTSUPP,
-			cause:    "rx-gro-hw",
-			commands: "`ethtool -K eth0 rx-gro-hw off`",
-		},
-		{
-			d:        nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 4, maxTXQueues: 16},
-			err:      unix.EINVAL,
-			cause:    "RX 2, TX 4",
-			commands: "`ethtool -L eth0 rx 2 tx 2`",
-		},
-		{
-			d:        nicSettings{driver: "virtio_net", mtu: 1500},
-			err:      unix.EOPNOTSUPP,
-			cause:    "the hypervisor",
-			commands: "ctrl_guest_offloads=on",
-		},
-		{
-			d:        nicSettings{driver: "sfc", mtu: 9000},
-			err:      unix.EINVAL,
-			cause:    "MTU 9000",
-			commands: "`ip link set dev eth0 mtu 1500`",
-		},
-		{
-			d:        nicSettings{driver: "virtio_net", mtu: 1500, channels: 4, maxChannels: 4},
-			err:      unix.ENOMEM,
-			cause:    "4 of 4",
-			commands: "`ethtool -L eth0 combined 2`",
-		},
-		{
-			d:        nicSettings{driver: "ixgbe", mtu: 9000},
-			err:      unix.EINVAL,
-			cause:    "MTU 9000",
-			commands: "`ip link set dev eth0 mtu 3046`",
-		},
-
-		// No setting explains these errors.
-		{d: nicSettings{driver: "hv_netvsc", mtu: 1500, lro: true}, err: unix.ENODEV},
-		{d: nicSettings{driver: "bridge", mtu: 1500}, err: unix.EOPNOTSUPP},
-
-		// These cases predict a rejection before any attempt to attach.
-		{
-			d:        nicSettings{driver: "ena", mtu: 1500, channels: 2, maxChannels: 2},
-			cause:    "2 of 2 channels",
-			commands: "`ethtool -L eth0 combined 1`",
-		},
-		{d: nicSettings{driver: "virtio_net", mtu: 1500, channels: 2, maxChannels: 2}},
-		{d: nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 2, maxTXQueues: 4}},
-		{d: nicSettings{driver: "sfc", mtu: 9000}},
-	} {
-		tt.d.name = "eth0"
-		cause, commands := tt.d.diagnoseRejection(tt.err)
-
-		if !strings.Contains(cause, tt.cause) || (cause == "") != (tt.cause == "") {
-			t.Errorf("%+v: Diagnose(%v) returns the cause %q, want %q", tt.d, tt.err, cause, tt.cause)
-		}
-		if !strings.Contains(commands, tt.commands) {
-			t.Errorf("%+v: Diagnose(%v) returns the commands %q, want %q", tt.d, tt.err, commands, tt.commands)
-		}
-	}
-}
-
-func TestPredictedRejectionDependsOnVersions(t *testing.T) {
-	for _, tt := range []struct {
-		d                  nicSettings
-		mtu, channels, lro bool
-	}{
-		{d: nicSettings{driver: "ena", version: "6.17.0-1-aws", mtu: 9001}, mtu: true, channels: true},
-		{d: nicSettings{driver: "ena", version: "2.13.3g", mtu: 9001}, mtu: true, channels: true},
-		{d: nicSettings{driver: "ena", version: "2.14.0g", mtu: 9001}, mtu: !kernelAtLeast(5, 18), channels: true},
-		{d: nicSettings{driver: "ena", version: "2.17.0g", mtu: 9001}, mtu: !kernelAtLeast(5, 18)},
-		{d: nicSettings{driver: "hv_netvsc", mtu: 3506, lro: true}, lro: !kernelAtLeast(7, 3)},
-		{d: nicSettings{driver: "hv_netvsc", mtu: 3507}, mtu: true},
-	} {
-		tt.d.channels, tt.d.maxChannels = 8, 8
-		cause, _ := tt.d.diagnoseRejection(nil)
-
-		for word, want := range map[string]bool{"MTU": tt.mtu, "channels": tt.channels, "LRO": tt.lro} {
-			if strings.Contains(cause, word) != want {
-				t.Errorf("%+v: got %q; mention of %s: want %v", tt.d, cause, word, want)
-			}
-		}
-	}
-}
-
-func TestReadNICSettings(t *testing.T) {
-	enterNewNS(t)
-	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "a0", MTU: 1400}, PeerName: "a1"}))
-
-	d := readNICSettings(mustLinkByName(t, "a0"))
-	if d.name != "a0" || d.driver != "veth" || d.version == "" {
-		t.Errorf("Read(a0) = %+v, want the name a0 and the driver veth with a version", d)
-	}
-	if d.mtu != 1400 || d.lro {
-		t.Errorf("Read(a0) = %+v, want MTU 1400 and no LRO", d)
-	}
-}
-
-func TestRetryDumpRepeatsInterruptedDump(t *testing.T) {
-	tries := 0
-	got, err := retryDump(func() (int, error) {
-		tries++
-		if tries < 4 {
-			return tries, fmt.Errorf("%w: partly", netlink.ErrDumpInterrupted)
-		}
-		return tries, nil
-	})
-	if got != 4 || err != nil {
-		t.Errorf("Retry with three interruptions = %d, %v; want the result of attempt 4", got, err)
-	}
-
-	_, err = retryDump(func() (int, error) { return 0, netlink.ErrDumpInterrupted })
-	if !errors.Is(err, netlink.ErrDumpInterrupted) {
-		t.Errorf("Retry of a dump that is always interrupted: %v, want ErrDumpInterrupted", err)
 	}
 }
 

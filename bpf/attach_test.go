@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -22,6 +23,8 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/mxshield/mxshield/bpf/internal/kernel"
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
@@ -72,7 +75,7 @@ func TestEveryAttachModeDropsPackets(t *testing.T) {
 	index := pair.dev.Attrs().Index
 
 	for _, mode := range modes {
-		if mode == TCX && !haveTCX() {
+		if mode == TCX && !kernel.AtLeast(6, 6) {
 			continue
 		}
 
@@ -485,10 +488,10 @@ func TestOffDetachesAndOnReattaches(t *testing.T) {
 
 // If the driver has no native XDP, Auto uses tcx or clsact, never generic XDP, and reports the reason.
 func TestAutoFallsBackWithoutNativeXDP(t *testing.T) {
-	enterNewNS(t)
+	nettest.Enter(t)
 	// Neither a bridge nor lo supports native XDP.
 	must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "plain0"}}))
-	must(t, netlink.LinkSetUp(mustLinkByName(t, "plain0")))
+	must(t, netlink.LinkSetUp(nettest.Link(t, "plain0")))
 
 	for _, name := range []string{"plain0", "lo"} {
 		var log logBuffer
@@ -542,22 +545,22 @@ func TestAutoFallsBackWithoutNativeXDP(t *testing.T) {
 }
 
 func TestResolveInterfaceNamesAndGlobs(t *testing.T) {
-	enterNewNS(t)
+	nettest.Enter(t)
 	_, err := DefaultInterfaces()
 	wantHint(t, err, "bring up the network") // lo must not be selected, as no mail arrives on it
 
-	addBridges(t, "eth-a", "eth-b", "other0")
+	nettest.AddBridges(t, "eth-a", "eth-b", "other0")
 	_, err = DefaultInterfaces()
 	wantHint(t, err, "interfaces: [eth-a, eth-b, other0]")
 
-	addRoute(t, netlink.Route{Priority: 1}, "eth-b", "0.0.0.0/0")
-	addRoute(t, netlink.Route{Priority: 2}, "eth-a", "0.0.0.0/0")
-	addRoute(t, netlink.Route{Priority: 1}, "other0", "10.0.0.0/8")
+	nettest.AddRoute(t, netlink.Route{Priority: 1}, "eth-b", "0.0.0.0/0")
+	nettest.AddRoute(t, netlink.Route{Priority: 2}, "eth-a", "0.0.0.0/0")
+	nettest.AddRoute(t, netlink.Route{Priority: 1}, "other0", "10.0.0.0/8")
 	if got, err := DefaultInterfaces(); err != nil || fmt.Sprint(got) != "[eth-a eth-b]" {
 		t.Errorf("DefaultInterfaces() = %v, %v; want [eth-a eth-b]", got, err)
 	}
 	if _, err := os.Stat("/proc/sys/net/ipv6"); err == nil {
-		addRoute(t, netlink.Route{}, "other0", "::/0")
+		nettest.AddRoute(t, netlink.Route{}, "other0", "::/0")
 		if got, err := DefaultInterfaces(); err != nil || fmt.Sprint(got) != "[eth-a eth-b other0]" {
 			t.Errorf("DefaultInterfaces() with an IPv6 route = %v, %v; want [eth-a eth-b other0]", got, err)
 		}
@@ -603,7 +606,7 @@ func TestNativeXDPDropsJumboFrames(t *testing.T) {
 	pair := newVethPair(t)
 	must(t, netlink.LinkSetMTU(pair.dev, 9000))
 	must(t, netns.Set(pair.attacker))
-	must(t, netlink.LinkSetMTU(mustLinkByName(t, peerDev), 9000))
+	must(t, netlink.LinkSetMTU(nettest.Link(t, peerDev), 9000))
 	must(t, netns.Set(pair.host))
 
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: Native})
@@ -680,5 +683,21 @@ func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
 	wantMode(t, s, TCX)
 	if pair.passes(t, attackerIP) {
 		t.Error("a packet of the blocked source passed")
+	}
+}
+
+func TestAddressesIncludesThoseOfAllInterfaces(t *testing.T) {
+	nettest.Enter(t)
+	nettest.AddBridges(t, "eth0")
+	addr, err := netlink.ParseAddr("192.0.2.2/24")
+	must(t, err)
+	must(t, netlink.AddrAdd(nettest.Link(t, "eth0"), addr))
+
+	got, err := Addresses()
+	must(t, err)
+	for _, want := range []string{"127.0.0.1", "192.0.2.2"} {
+		if !slices.Contains(got, netip.MustParseAddr(want)) {
+			t.Errorf("Addresses() = %v, want %s among them", got, want)
+		}
 	}
 }

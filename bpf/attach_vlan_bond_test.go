@@ -7,6 +7,9 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/kernel"
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 )
 
 // addDevice creates a device, or skips the test if the kernel lacks its driver.
@@ -17,7 +20,7 @@ func addDevice(t *testing.T, l netlink.Link) netlink.Link {
 		t.Skipf("needs an emulated machine (sudo make kernels): this kernel has no %s devices", l.Type())
 	}
 	must(t, err)
-	dev := mustLinkByName(t, l.Attrs().Name)
+	dev := nettest.Link(t, l.Attrs().Name)
 	must(t, netlink.LinkSetUp(dev))
 	return dev
 }
@@ -33,7 +36,7 @@ func (p *linkPair) moveAddr(t *testing.T, dev netlink.Link) {
 
 // fallbackMode returns the mode that Auto uses if native XDP is unavailable.
 func fallbackMode() Mode {
-	if haveTCX() {
+	if kernel.AtLeast(6, 6) {
 		return TCX
 	}
 	return Clsact
@@ -141,11 +144,11 @@ func TestAttachMovesFromPortToBond(t *testing.T) {
 	must(t, netlink.LinkSetMaster(pair.dev, bond))
 	must(t, netlink.LinkSetUp(pair.dev))
 	pair.moveAddr(t, bond)
-	pair.dev = mustLinkByName(t, hostDev)
-	bond = mustLinkByName(t, "bond0")
+	pair.dev = nettest.Link(t, hostDev)
+	bond = nettest.Link(t, "bond0")
 	pair.dev.Attrs().HardwareAddr = bond.Attrs().HardwareAddr
 	eventually(t, "the bond is up", func() bool {
-		return mustLinkByName(t, "bond0").Attrs().OperState == netlink.OperUp
+		return nettest.Link(t, "bond0").Attrs().OperState == netlink.OperUp
 	})
 	defaultRoute(t, "bond0", 1)
 

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/route"
 )
 
 // Watch monitors the network namespace of the calling thread until ctx is done. It runs the callback whenever
@@ -146,7 +148,7 @@ func isRelevantChange(b []byte) bool {
 			return true
 		case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
 			// The first two bytes of struct rtmsg are the address family and the prefix length.
-			if len(m.Data) < unix.SizeofRtMsg || isDefaultRoute(m.Data[0], m.Data[1]) {
+			if len(m.Data) < unix.SizeofRtMsg || route.IsDefault(m.Data[0], m.Data[1]) {
 				return true
 			}
 		}

@@ -22,6 +22,8 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/mxshield/mxshield/bpf/internal/kernel"
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
@@ -127,7 +129,7 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 				requireTCX(t)
 				testenv.Require(t, testenv.Long)
 			}
-			pinned := mode != Clsact && haveTCX() // without tcx, Auto uses clsact, which has no pins
+			pinned := mode != Clsact && kernel.AtLeast(6, 6) // without tcx, Auto uses clsact, which has no pins
 
 			pair := newVethPair(t)
 			must(t, netlink.LinkDel(pair.dev))
@@ -243,7 +245,7 @@ func TestInterfaceReplacedDuringAttachIsNoError(t *testing.T) {
 
 // Two interfaces swap their names between two calls of Attach.
 func TestAttachFollowsSwappedInterfaceNames(t *testing.T) {
-	enterNewNS(t)
+	nettest.Enter(t)
 	for _, name := range []string{"a0", "b0"} {
 		must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer-" + name}))
 	}
@@ -261,8 +263,8 @@ func TestAttachFollowsSwappedInterfaceNames(t *testing.T) {
 	}
 
 	was := links()
-	a := mustLinkByName(t, "a0")
-	b := mustLinkByName(t, "b0")
+	a := nettest.Link(t, "a0")
+	b := nettest.Link(t, "b0")
 	must(t, netlink.LinkSetName(a, "tmp"))
 	must(t, netlink.LinkSetName(b, "a0"))
 	must(t, netlink.LinkSetName(a, "b0"))
@@ -280,7 +282,7 @@ func defaultRoute(t *testing.T, dev string, metric int) *netlink.Route {
 	t.Helper()
 	_, all, _ := net.ParseCIDR("0.0.0.0/0")
 	r := &netlink.Route{
-		LinkIndex: mustLinkByName(t, dev).Attrs().Index,
+		LinkIndex: nettest.Link(t, dev).Attrs().Index,
 		Dst:       all,
 		Priority:  metric,
 		Scope:     netlink.SCOPE_LINK,
@@ -291,15 +293,15 @@ func defaultRoute(t *testing.T, dev string, metric int) *netlink.Route {
 
 // An interface stays protected if it loses its default route, and an interface that gains one is added.
 func TestInterfaceStaysProtectedWithoutDefaultRoute(t *testing.T) {
-	enterNewNS(t)
+	nettest.Enter(t)
 	host, err := netns.Get()
 	must(t, err)
 	defer host.Close()
 
 	for _, name := range []string{"eth0", "eth1"} {
 		must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer-" + name}))
-		must(t, netlink.LinkSetUp(mustLinkByName(t, name)))
-		must(t, netlink.LinkSetUp(mustLinkByName(t, "peer-"+name)))
+		must(t, netlink.LinkSetUp(nettest.Link(t, name)))
+		must(t, netlink.LinkSetUp(nettest.Link(t, "peer-"+name)))
 	}
 	route := defaultRoute(t, "eth0", 1)
 
@@ -343,10 +345,10 @@ func TestInterfaceStaysProtectedWithoutDefaultRoute(t *testing.T) {
 }
 
 func TestRestartDetachesUnconfiguredInterface(t *testing.T) {
-	enterNewNS(t)
+	nettest.Enter(t)
 	for _, name := range []string{"eth0", "eth1"} {
 		must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer-" + name}))
-		must(t, netlink.LinkSetUp(mustLinkByName(t, name)))
+		must(t, netlink.LinkSetUp(nettest.Link(t, name)))
 	}
 	pins := testPins(t)
 	s := openTestShield(t, Options{Pins: pins, Interfaces: []string{"eth0"}})
@@ -361,7 +363,7 @@ func TestRestartDetachesUnconfiguredInterface(t *testing.T) {
 
 // After Auto has chosen a fallback mode, later calls of Attach neither retry nor log it again.
 func TestFallbackModeIsLoggedOnce(t *testing.T) {
-	enterNewNS(t)
+	nettest.Enter(t)
 	must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "plain0"}}))
 	var log logBuffer
 	s := openTestShield(t, Options{Interfaces: []string{"plain0"}, Log: log.logger()})
@@ -376,7 +378,7 @@ func TestFallbackModeIsLoggedOnce(t *testing.T) {
 
 // After the socket fails to open, overflows or is closed, the watcher opens a new one and reports a change.
 func TestWatcherResubscribes(t *testing.T) {
-	enterNewNS(t)
+	nettest.Enter(t)
 	host, err := netns.Get()
 	must(t, err)
 	defer host.Close()
@@ -431,7 +433,7 @@ func TestWatcherResubscribes(t *testing.T) {
 	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "a0"}, PeerName: "a1"}))
 	eventually(t, "onChange is blocked", func() bool { return calls.Load() == 2 })
 	for i := range 200 {
-		must(t, netlink.LinkSetMTU(mustLinkByName(t, "a0"), 1400+i%2))
+		must(t, netlink.LinkSetMTU(nettest.Link(t, "a0"), 1400+i%2))
 	}
 
 	opensBefore := opens.Load()
@@ -448,7 +450,7 @@ func TestWatcherResubscribes(t *testing.T) {
 	eventually(t, "a new socket is opened after the close", func() bool { return opens.Load() > opensBefore })
 	callsBefore := calls.Load()
 	eventually(t, "changes are reported", func() bool {
-		_ = netlink.LinkSetMTU(mustLinkByName(t, "a0"), 1300+int(time.Now().UnixMilli()%100))
+		_ = netlink.LinkSetMTU(nettest.Link(t, "a0"), 1300+int(time.Now().UnixMilli()%100))
 		return calls.Load() > callsBefore+1
 	})
 }
@@ -466,7 +468,7 @@ func shrinkReceiveBuffer(socket *os.File) error {
 }
 
 func TestWatcherIgnoresNonDefaultRoutes(t *testing.T) {
-	enterNewNS(t)
+	nettest.Enter(t)
 	socket, err := subscribeToLinkChanges()
 	must(t, err)
 	defer socket.Close()
@@ -484,7 +486,7 @@ func TestWatcherIgnoresNonDefaultRoutes(t *testing.T) {
 		t.Error("a new link was ignored")
 	}
 
-	must(t, netlink.LinkSetUp(mustLinkByName(t, "br0")))
+	must(t, netlink.LinkSetUp(nettest.Link(t, "br0")))
 	for buf := make([]byte, 64<<10); ; { // discards the notifications about the link
 		must(t, socket.SetReadDeadline(time.Now().Add(300*time.Millisecond)))
 		_, err := socket.Read(buf)
@@ -494,7 +496,7 @@ func TestWatcherIgnoresNonDefaultRoutes(t *testing.T) {
 		must(t, err)
 	}
 
-	addRoute(t, netlink.Route{}, "br0", "10.0.0.0/8")
+	nettest.AddRoute(t, netlink.Route{}, "br0", "10.0.0.0/8")
 
 	if isNextRelevant() {
 		t.Error("a non-default route was not ignored")

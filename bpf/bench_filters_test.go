@@ -19,6 +19,7 @@ import (
 	"github.com/cilium/ebpf/link"
 	"go4.org/netipx"
 
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -161,7 +162,7 @@ func configureEarlierObject(b *testing.B, path, name string, current *ebpf.Colle
 
 // attachToHostDev attaches a program with native XDP or tcx.
 func attachToHostDev(b *testing.B, prog *ebpf.Program) (err error) {
-	index := mustLinkByName(b, hostDev).Attrs().Index
+	index := nettest.Link(b, hostDev).Attrs().Index
 	var l link.Link
 	if prog.Type() == ebpf.XDP {
 		l, err = link.AttachXDP(link.XDPOptions{Program: prog, Interface: index, Flags: link.XDPDriverMode})

@@ -11,6 +11,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 )
 
 // BenchmarkNonMailThroughput measures how much the shield slows down traffic other than mail, in the mode that Auto
@@ -28,8 +30,8 @@ func BenchmarkNonMailThroughput(b *testing.B) {
 func measureThroughput(b *testing.B, mode Mode) {
 	const rounds, slice = 12, 50 * time.Millisecond
 	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
-	pair := &linkPair{attacker: newNS(b)}
-	pair.host = newNS(b)
+	pair := &linkPair{attacker: nettest.NewNamespace(b)}
+	pair.host = nettest.NewNamespace(b)
 	pair.createVeth(b)
 	opts := Options{Interfaces: []string{hostDev}, Attach: mode, Log: slog.New(slog.DiscardHandler)}
 	s := openTestShield(b, opts)
@@ -66,7 +68,7 @@ func (p *linkPair) startStream(t testing.TB) (read func(duration time.Duration) 
 	must(t, netns.Set(p.attacker))
 	addr, err := netlink.ParseAddr("198.18.0.5/16")
 	must(t, err)
-	must(t, netlink.AddrReplace(mustLinkByName(t, peerDev), addr))
+	must(t, netlink.AddrReplace(nettest.Link(t, peerDev), addr))
 	out, err := net.DialTimeout("tcp4", listener.Addr().String(), time.Minute)
 	must(t, netns.Set(p.host))
 	must(t, err)

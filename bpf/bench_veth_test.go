@@ -1,7 +1,6 @@
 package bpf
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -19,6 +18,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 )
 
 // vethBench measures the CPU time of the kernel thread that receives packets on a veth (threaded NAPI). The packets
@@ -79,7 +80,7 @@ func (l *vethBench) checkFilter(b *testing.B, blocked []netip.Prefix) {
 func (l *vethBench) rate(b *testing.B) float64 {
 	const batches, batchSize = 250, 200 // the ring of a veth holds 256 packets
 	must(b, netns.Set(l.host))
-	received := func() uint64 { return mustLinkByName(b, hostDev).Attrs().Statistics.RxPackets }
+	received := func() uint64 { return nettest.Link(b, hostDev).Attrs().Statistics.RxPackets }
 	pkt := frame{src: "0.0.0.0", port: 25}.bytes()
 	copy(pkt, l.dev.Attrs().HardwareAddr)
 	header := pkt[14:34]
@@ -90,7 +91,7 @@ func (l *vethBench) rate(b *testing.B) float64 {
 		}
 		for range batchSize {
 			copy(header[12:], l.nextSource().AsSlice())
-			setIPv4Checksum(header)
+			nettest.SetIPv4Checksum(header)
 			if _, err := unix.Write(l.tx, pkt); err != nil && err != unix.ENOBUFS {
 				b.Fatal(err)
 			}
@@ -98,16 +99,6 @@ func (l *vethBench) rate(b *testing.B) float64 {
 		time.Sleep(200 * time.Microsecond)
 	}
 	return 1000 * float64(received()-before) / float64(l.receiverCPUTime(b)-cpu)
-}
-
-func setIPv4Checksum(header []byte) {
-	header[10], header[11] = 0, 0
-	var sum uint32
-	for word := range slices.Chunk(header, 2) {
-		sum += uint32(binary.BigEndian.Uint16(word))
-	}
-	sum = sum&0xffff + sum>>16
-	binary.BigEndian.PutUint16(header[10:], ^uint16(sum+sum>>16))
 }
 
 // receiverCPUTime returns the CPU time of the receiving thread, in nanoseconds.

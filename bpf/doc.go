@@ -19,22 +19,30 @@
 //	map_*         the block tables: the choice of a table (map_tables.go), single and batched updates
 //	              (map_entries.go, map_bulk.go), IPv4 /32 and IPv6 /64 (map_exact.go), other prefixes
 //	              (map_cidr*), and resizing (map_generation.go, map_grow.go)
-//	attach*       attaching to interfaces: which ones (attach.go, attach_names.go, attach_devices.go,
-//	              attach_routes.go), native XDP, tcx or clsact (attach_mode.go, attach_drivers.go), one
-//	              interface (attach_interface.go), existing attachments (attach_hooks.go), changes
-//	              (attach_watch.go), and the driver's own drop count (attach_driver_drops.go)
+//	attach*       attaching to interfaces: which ones (attach.go, attach_names.go), native XDP, tcx or
+//	              clsact (attach_mode.go), one interface (attach_interface.go), existing attachments
+//	              (attach_hooks.go), and changes (attach_watch.go)
 //	admission*    new connections: the allowlist, rate limits and the delay of the first SYN
 //	flood*        admission control for unknown clients during a flood
 //	pins*         the pin directory, and access to it without an agent (pins_read.go)
 //	sample*       samples of dropped packets
 //	responder.go  redirecting blocked sources to the SMTP responder
 //	probe*        probe connections, which let a blocked source reach the MTA once
+//	trials.go     trial connections of blocked sources, and draining
 //	exempt.go     local addresses that are not protected
 //	off_on.go     Off and On, which need no agent
 //	reason.go     verdict reasons and their counters
 //	clock.go      conversion between wall time and the clock of the programs
 //
 // requirements.go checks the kernel, the file system and the process. The *_bpfel* files are generated; see gen.go.
+//
+// The packages in the directory internal know nothing about the programs or maps:
+//
+//	iface    selects interfaces by name, glob or default route; bonds and VLANs
+//	route    finds default routes and gateways; rtnl reads long netlink dumps for it
+//	nic      what each driver requires for native XDP, and why it has rejected a program
+//	kernel   the version of the kernel
+//	nettest  network namespaces for tests
 //
 // # C files
 //

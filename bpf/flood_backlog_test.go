@@ -8,11 +8,13 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 )
 
 // While four connections are in the accept queue, unknown clients are dropped on that port and known senders pass.
 func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
-	enterNewNS(t)
+	nettest.Enter(t)
 	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	must(t, err)
 	defer unix.Close(fd)
@@ -63,7 +65,7 @@ func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
 
 // The accept queue of a mail server in a container is found through the ID of its network namespace.
 func TestAcceptQueueInOtherNamespaceLimitsUnknownClients(t *testing.T) {
-	enterNewNS(t)
+	nettest.Enter(t)
 	if kernelOffsets().acceptBacklog == 0 {
 		t.Skip("skipped: this kernel has no BTF")
 	}
@@ -78,7 +80,7 @@ func TestAcceptQueueInOtherNamespaceLimitsUnknownClients(t *testing.T) {
 	must(t, err)
 	defer queued.Close()
 
-	enterNewNS(t)
+	nettest.Enter(t)
 	const containerID = 7
 	must(t, netlink.SetNetNsIdByFd(int(container), containerID))
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 )
 
 const tcpSYN, tcpACK, tcpRST, tcpFIN = 2, 16, 4, 1
@@ -93,7 +95,7 @@ func (f frame) ipv4Header(src, dst netip.Addr, payload int) []byte {
 	for i := 20; i < len(ip); i++ {
 		ip[i] = 1 // the NOP option
 	}
-	setIPv4Checksum(ip)
+	nettest.SetIPv4Checksum(ip)
 	return ip
 }
 

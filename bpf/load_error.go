@@ -3,12 +3,13 @@ package bpf
 import (
 	"errors"
 	"fmt"
-	"strings"
-	"unsafe"
 
 	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/kernel"
+	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
 
 // This file explains why the kernel rejected a program, and how the operator can fix it.
@@ -54,8 +55,7 @@ func explainAttachError(dev netlink.Link, mode Mode, err error) error {
 		return err
 	}
 
-	d := readNICSettings(dev)
-	if cause, commands := d.diagnoseRejection(err); cause != "" {
+	if cause, commands := nic.Read(dev).Diagnose(err); cause != "" {
 		err = fmt.Errorf("%w: %s", err, cause)
 		if commands == "" {
 			return withAutoHint(err, useAnotherMode)
@@ -63,7 +63,7 @@ func explainAttachError(dev netlink.Link, mode Mode, err error) error {
 		return withHint(err, commands)
 	}
 
-	if !isXDPUnsupported(err) {
+	if !nic.IsUnsupported(err) {
 		return err
 	}
 	if dev.Type() == "vlan" {
@@ -74,12 +74,6 @@ func explainAttachError(dev netlink.Link, mode Mode, err error) error {
 }
 
 var modeLabels = map[Mode]string{Native: "native XDP", Generic: "generic XDP", TCX: "tcx", Clsact: "clsact"}
-
-// isXDPUnsupported reports whether err means that the driver has no native XDP, either at all or with its current
-// settings. Drivers return the same error for both. 524 is the kernel-internal ENOTSUPP, which some drivers leak.
-func isXDPUnsupported(err error) bool {
-	return errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.Errno(524))
-}
 
 // otherProgramError names the XDP program that occupies an interface. It returns err if there is none.
 func otherProgramError(dev netlink.Link, err error) error {
@@ -100,145 +94,9 @@ func otherProgramError(dev netlink.Link, err error) error {
 		fmt.Sprintf(advice, dev.Attrs().Name))
 }
 
-// nicSettings holds the settings that drivers check before they accept a native XDP program.
-type nicSettings struct {
-	name, driver string
-	version      string // of the driver; an in-tree driver reports the kernel release
-	mtu          int
-	lro          bool
-
-	lacksMergeableBuffers bool // set only for virtio_net
-
-	// These are the NIC's current and maximum numbers of channels and queues, as ethtool reports them. Zero means
-	// unknown.
-	channels, maxChannels           int
-	rxQueues, txQueues, maxTXQueues int
-}
-
-// diagnoseRejection returns the NIC setting that makes the driver reject native XDP, and any commands that fix it. It
-// returns an empty cause if it finds no such setting.
-func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
-	var causes, cmds []string
-	add := func(cause, command string, args ...any) {
-		causes = append(causes, cause)
-		cmds = append(cmds, fmt.Sprintf(command, args...))
-	}
-	if d.exceedsMTULimit() {
-		add(fmt.Sprintf("MTU %d exceeds the XDP limit of %d", d.mtu, d.mtuLimit()), "ip link set dev %s mtu %d", d.name, d.mtuLimit())
-	}
-	lro := func(feature, words string) {
-		add(words, "ethtool -K %s %s off", d.name, feature)
-	}
-	switch d.driver {
-	case "ena": // limits from ena_xdp_allowed in drivers/net/ethernet/amazon/ena/ena_xdp.h
-		if d.amazonENARelease() >= 17 {
-			break
-		}
-		if d.maxChannels > 1 && 2*d.channels > d.maxChannels {
-			add(fmt.Sprintf("%d of %d channels are in use, but XDP requires half of them to be free", d.channels, d.maxChannels),
-				"ethtool -L %s combined %d", d.name, d.maxChannels/2)
-		} else if d.maxChannels == 1 {
-			causes = append(causes, "XDP requires a second channel, which this instance type does not have")
-		}
-	case "hv_netvsc": // netvsc_xdp_set in drivers/net/hyperv/netvsc_bpf.c
-		// Up to Linux 7.2, the driver rejects XDP while LRO is on. Later kernels may turn LRO off themselves, so it is
-		// reported there only after a rejection.
-		if d.lro && (isXDPUnsupported(err) || err == nil && !kernelAtLeast(7, 3)) {
-			lro("lro", "LRO is enabled, which is incompatible with XDP")
-		}
-	case "gve": // limits from gve_verify_xdp_configuration in drivers/net/ethernet/google/gve/gve_main.c
-		if d.lro {
-			lro("lro", "LRO is enabled, which is incompatible with XDP")
-		} else if isXDPUnsupported(err) && len(causes) == 0 {
-			lro("rx-gro-hw", "either the NIC has DQO queues, with which older drivers reject XDP, or hardware GRO (rx-gro-hw) is enabled; `dmesg` tells which")
-		}
-		if half := d.maxTXQueues / 2; half > 0 && (d.rxQueues != d.txQueues || d.txQueues > half) {
-			add(fmt.Sprintf("the queue counts (RX %d, TX %d) must be equal and at most %d", d.rxQueues, d.txQueues, half),
-				"ethtool -L %s rx %d tx %[2]d", d.name, min(half, max(d.rxQueues, 1)))
-		}
-	case "virtio_net": // limits from virtnet_xdp_set in drivers/net/virtio_net.c
-		switch {
-		case isXDPUnsupported(err):
-			return "the hypervisor coalesces packets and does not let the guest disable this offload",
-				"on the hypervisor, set ctrl_guest_offloads=on or guest_tso4=off,guest_tso6=off,guest_ecn=off,guest_ufo=off,guest_csum=off for the virtual NIC"
-		case errors.Is(err, unix.ENOMEM): // kernels before 5.10.61 and 5.13 return ENOMEM if queues are lacking
-			if half := d.maxChannels / 2; half > 0 && d.channels > half {
-				add(fmt.Sprintf("%d of %d channels are in use, but XDP requires dedicated channels", d.channels, d.maxChannels), "ethtool -L %s combined %d", d.name, half)
-			} else {
-				return "XDP requires one TX queue per CPU", "on the hypervisor, give the virtual NIC more queues (vhost queues=N, where N is twice the number of CPUs)"
-			}
-		}
-	}
-	if causes == nil && d.mtu > 1500 && mayBeMTUError(err) {
-		add(fmt.Sprintf("MTU %d may be too large for XDP", d.mtu), "ip link set dev %s mtu 1500", d.name)
-		if d.driver == "veth" {
-			return causes[0], "run `" + cmds[0] + "`, and also lower the MTU of the veth peer"
-		}
-	}
-	if cmds == nil {
-		return strings.Join(causes, "; "), ""
-	}
-	return strings.Join(causes, "; "), "run `" + strings.Join(cmds, " && ") + "`"
-}
-
-// mayBeMTUError reports whether err is one of the errors with which drivers reject XDP because the MTU is too large.
-func mayBeMTUError(err error) bool {
-	return isXDPUnsupported(err) ||
-		errors.Is(err, unix.ERANGE) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EFAULT) || errors.Is(err, unix.E2BIG)
-}
-
-func readNICSettings(dev netlink.Link) nicSettings {
-	d := nicSettings{name: dev.Attrs().Name, mtu: dev.Attrs().MTU}
-	d.driver, d.version = driverInfo(dev)
-	d.lacksMergeableBuffers = d.driver == "virtio_net" && lacksMergeableBuffers(d.name)
-	if dev.Attrs().EncapType == "loopback" {
-		// Ignore the large MTU of a loopback interface, which is harmless.
-		d.mtu = 0
-	}
-	// The anonymous structs mirror struct ethtool_channels and struct ethtool_value of <linux/ethtool.h>.
-	channels := struct {
-		cmd, maxRX, maxTX, maxOther, maxCombined, rx, tx, other, combined uint32
-	}{cmd: unix.ETHTOOL_GCHANNELS}
-	if ethtool(d.name, unsafe.Pointer(&channels)) == nil {
-		d.channels = int(channels.combined)
-		d.maxChannels = int(channels.maxCombined)
-		d.rxQueues = int(channels.rx)
-		d.txQueues = int(channels.tx)
-		d.maxTXQueues = int(channels.maxTX)
-	}
-	const flagLRO = 1 << 15 // ETH_FLAG_LRO in <linux/ethtool.h>
-	flags := struct{ cmd, data uint32 }{cmd: unix.ETHTOOL_GFLAGS}
-	if ethtool(d.name, unsafe.Pointer(&flags)) == nil {
-		d.lro = flags.data&flagLRO != 0
-	}
-	return d
-}
-
-// ethtool issues a SIOCETHTOOL ioctl. cmd points to a struct that starts with the command number and receives the
-// result.
-func ethtool(name string, cmd unsafe.Pointer) error {
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	defer unix.Close(fd)
-	// This mirrors struct ifreq of <linux/if.h>: a name, and a union that starts with the pointer. The union has 24
-	// bytes, or 16 on 32-bit hosts.
-	request := struct {
-		name [unix.IFNAMSIZ]byte
-		data unsafe.Pointer
-		rest [16]byte
-	}{data: cmd}
-	copy(request.name[:unix.IFNAMSIZ-1], name)
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCETHTOOL, uintptr(unsafe.Pointer(&request))); errno != 0 {
-		return errno
-	}
-	return nil
-}
-
 func tcxError(err error) error {
 	err = fmt.Errorf("tcx: %w", err)
-	if !kernelAtLeast(6, 6) {
+	if !kernel.AtLeast(6, 6) {
 		return withHint(err, "tcx requires Linux 6.6 or later; set `attach: clsact` in the config on older kernels")
 	}
 	return err

@@ -17,13 +17,17 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
-	"github.com/cilium/ebpf/features"
 	"golang.org/x/sys/unix"
 
+	"github.com/mxshield/mxshield/bpf/internal/kernel"
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
+	"github.com/mxshield/mxshield/bpf/internal/nic"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 const bpffs = "/sys/fs/bpf"
+
+var must = nettest.Must
 
 // TestMain provides a bpf file system. If none is mounted, it reruns the tests in a private mount namespace and mounts
 // one there, leaving the host unchanged.
@@ -37,7 +41,7 @@ func TestMain(m *testing.M) {
 		}
 	}
 
-	drivers["veth"] = driver{} // tests use veths in place of real NICs
+	nic.Drivers["veth"] = nic.Driver{} // tests use veths in place of real NICs
 	os.Exit(m.Run())
 }
 
@@ -66,12 +70,12 @@ func mountBPFFS() {
 	}
 }
 
-var realVeth = drivers["veth"]
+var realVeth = nic.Drivers["veth"]
 
 // restoreVethDrawback makes Auto avoid native XDP on veths, as in production, until the test ends.
 func restoreVethDrawback(t testing.TB) {
-	drivers["veth"] = realVeth
-	t.Cleanup(func() { drivers["veth"] = driver{} })
+	nic.Drivers["veth"] = realVeth
+	t.Cleanup(func() { nic.Drivers["veth"] = nic.Driver{} })
 }
 
 // requireBPF skips the test if BPF cannot be used.
@@ -83,15 +87,9 @@ func requireBPF(t testing.TB) {
 	}
 }
 
-// haveTCX reports whether the kernel has the tcx hook.
-func haveTCX() bool {
-	v, err := features.LinuxVersionCode()
-	return err == nil && v >= 6<<16|6<<8
-}
-
 func requireTCX(t testing.TB) {
 	t.Helper()
-	if !haveTCX() {
+	if !kernel.AtLeast(6, 6) {
 		t.Skip("skipped: tcx needs kernel 6.6")
 	}
 }
@@ -184,13 +182,6 @@ type testWriter struct{ t testing.TB }
 func (w testWriter) Write(p []byte) (int, error) {
 	w.t.Logf("%s", p)
 	return len(p), nil
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func eventually(t testing.TB, what string, f func() bool) {

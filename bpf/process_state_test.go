@@ -9,6 +9,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 )
 
 func newTestProbe(t *testing.T) *ProcessProbe {
@@ -69,7 +71,7 @@ func TestProcessProbeTellsWhetherServerWaitsForClient(t *testing.T) {
 		}, ProcessUnknown},
 	} {
 		t.Run(name, func(t *testing.T) {
-			enterNewNS(t)
+			nettest.Enter(t)
 			probe := newTestProbe(t)
 			fd, client := acceptBlocking(t, tt.address)
 			local := netip.MustParseAddrPort(tt.address)
@@ -109,7 +111,7 @@ func TestProcessProbeTellsWhetherServerWaitsForClient(t *testing.T) {
 }
 
 func TestProcessProbeFindsConnectionInContainer(t *testing.T) {
-	enterNewNS(t)
+	nettest.Enter(t)
 	probe := newTestProbe(t)
 	container, err := netns.Get()
 	must(t, err)
@@ -118,7 +120,7 @@ func TestProcessProbeFindsConnectionInContainer(t *testing.T) {
 	local := netip.MustParseAddrPort("127.0.0.1:25")
 	peer := netip.MustParseAddrPort(client.LocalAddr().String())
 
-	enterNewNS(t)
+	nettest.Enter(t)
 	const containerID = 7
 	must(t, netlink.SetNetNsIdByFd(int(container), containerID))
 	for id, want := range map[int]ProcessState{-1: ProcessUnknown, containerID: ProcessBusy} {

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/kernel"
 )
 
 // The error names exactly the missing capability. Capabilities are per thread, so the test drops them on a locked
@@ -57,7 +59,7 @@ func TestOpenWorksWithMinimalCapabilities(t *testing.T) {
 	if os.Getenv("MXSHIELD_TEST_LEAST") != "" {
 		s, err := Open(Options{Pins: os.Getenv("MXSHIELD_TEST_LEAST")})
 		must(t, err)
-		if haveTCX() {
+		if kernel.AtLeast(6, 6) {
 			_, err = s.program(tcProgramPin)
 			must(t, err)
 		}

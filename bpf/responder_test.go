@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 )
 
 // blockedClient is a blocked source that sends packets from one source port.
@@ -221,7 +223,7 @@ func newResponderTestbed(t *testing.T) *responderTestbed {
 	must(t, bed.shield.Set(netip.MustParsePrefix(attackerIP+"/32"), ScopeMX, futureTime))
 	must(t, bed.shield.Set(netip.MustParsePrefix(otherIP+"/32"), ScopeMX, futureTime))
 
-	must(t, netlink.LinkSetUp(mustLinkByName(t, "lo")))
+	must(t, netlink.LinkSetUp(nettest.Link(t, "lo")))
 	var config net.ListenConfig
 	config.SetMultipathTCP(false)
 	listener, err := config.Listen(t.Context(), "tcp4", "127.0.0.1:0")

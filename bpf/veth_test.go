@@ -11,7 +11,7 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
-	"github.com/mxshield/mxshield/scripts/testenv"
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 )
 
 // linkPair connects a mail host and an attacker, in two anonymous network namespaces, with a veth pair. The test's
@@ -29,35 +29,14 @@ const hostDev, peerDev = "mx0.25", "attacker0" // the name contains a dot, like 
 
 const attackerIP, legitimateIP = "198.18.0.66", "198.18.0.5"
 
-func newNS(t testing.TB) netns.NsHandle {
-	t.Helper()
-	testenv.Require(t, testenv.Kernel)
-	ns, err := netns.New() // also switches the thread to the new namespace
-	if err != nil {
-		t.Fatal("cannot make a network namespace:", err)
-	}
-	t.Cleanup(func() { ns.Close() })
-	return ns
-}
-
-// enterNewNS locks the test to its own thread in a new network namespace.
-func enterNewNS(t *testing.T) netns.NsHandle {
-	t.Helper()
-	requireBPF(t)
-	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
-	ns := newNS(t)
-	must(t, netlink.LinkSetUp(mustLinkByName(t, "lo")))
-	return ns
-}
-
 // newVethPair creates the namespaces and the veth pair, and leaves the thread in the mail host's namespace.
 func newVethPair(t testing.TB) *linkPair {
 	t.Helper()
 	requireBPF(t)
 	runtime.LockOSThread()
 
-	pair := &linkPair{attacker: newNS(t)}
-	pair.host = newNS(t)
+	pair := &linkPair{attacker: nettest.NewNamespace(t)}
+	pair.host = nettest.NewNamespace(t)
 	pair.createVeth(t)
 
 	var err error
@@ -75,7 +54,7 @@ func (p *linkPair) createVeth(t testing.TB) {
 		PeerName:      peerDev,
 		PeerNamespace: netlink.NsFd(p.attacker),
 	}))
-	p.dev = mustLinkByName(t, hostDev)
+	p.dev = nettest.Link(t, hostDev)
 
 	addr, err := netlink.ParseAddr("198.18.255.1/16")
 	must(t, err)
@@ -84,7 +63,7 @@ func (p *linkPair) createVeth(t testing.TB) {
 
 	must(t, netns.Set(p.attacker))
 	defer func() { must(t, netns.Set(p.host)) }()
-	peer := mustLinkByName(t, peerDev)
+	peer := nettest.Link(t, peerDev)
 	must(t, netlink.LinkSetUp(peer))
 
 	p.tx, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
@@ -95,7 +74,7 @@ func (p *linkPair) createVeth(t testing.TB) {
 
 	// Packets are lost until the carrier is up.
 	eventually(t, "the carrier is up", func() bool {
-		return mustLinkByName(t, peerDev).Attrs().OperState == netlink.OperUp
+		return nettest.Link(t, peerDev).Attrs().OperState == netlink.OperUp
 	})
 }
 
@@ -176,13 +155,6 @@ func (p *linkPair) checkNoLeaks(t *testing.T) {
 		}
 	}
 	t.Fatal("packets of the legitimate source do not arrive")
-}
-
-func mustLinkByName(t testing.TB, name string) netlink.Link {
-	t.Helper()
-	l, err := netlink.LinkByName(name)
-	must(t, err)
-	return l
 }
 
 func blockAttacker(t testing.TB, s *Shield) {

@@ -49,6 +49,8 @@ var kernels = []kernel{
 // which has the test of the shipped programs.
 var testedPackages = []string{
 	"./bpf",
+	"./bpf/internal/nic",
+	"./bpf/internal/route",
 	"./agent/internal/enforce/sessions",
 	"./agent/internal/enforce/containers",
 	"./scripts/kernels",

@@ -1,4 +1,16 @@
-package bpf
+// Package route finds the interfaces that have a default route, and the gateways, in the network namespace of the
+// calling thread.
+//
+// Default routes are searched in all routing tables, because hosts with two uplinks or with WireGuard use extra tables.
+//
+// Most hosts have few routes, so one dump of all tables is short. A router may have a million. The dump therefore stops
+// after 1,024 routes, and each table that a rule refers to is then read separately:
+//
+//   - IPv4: the kernel dumps a table in address order, so default routes come first (fib_table_dump in
+//     net/ipv4/fib_trie.c). The rest is not read.
+//   - IPv6: default routes come last (fib6_walk_continue in net/ipv6/ip6_fib.c), so the whole table must be read.
+//     The result is cached for a minute.
+package route
 
 import (
 	"encoding/binary"
@@ -9,35 +21,29 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
-)
 
-// Default routes are searched in all routing tables, because hosts with two uplinks or with WireGuard use extra tables.
-//
-// Most hosts have few routes, so one dump of all tables is short. A router may have a million. The dump therefore stops
-// after maxDumpedRoutes, and each table that a rule refers to is then read separately:
-//
-//   - IPv4: the kernel dumps a table in address order, so default routes come first (fib_table_dump in
-//     net/ipv4/fib_trie.c). The rest is not read.
-//   - IPv6: default routes come last (fib6_walk_continue in net/ipv6/ip6_fib.c), so the whole table must be read.
-//     The result is cached for a minute.
+	"github.com/mxshield/mxshield/bpf/internal/rtnl"
+)
 
 const (
 	maxDumpedRoutes = 1024
 	routeCacheTTL   = time.Minute
 )
 
-// isDefaultRoute reports whether a route with this prefix length acts as a default route. VPNs add two /1 routes, which
+// IsDefault reports whether a route with this prefix length acts as a default route. VPNs add two /1 routes, which
 // override the default route, and some IPv6 hosts use 2000::/3.
-func isDefaultRoute(family uint8, bits uint8) bool {
+func IsDefault(family uint8, bits uint8) bool {
 	if family == unix.AF_INET6 {
 		return bits <= 3
 	}
 	return bits <= 1
 }
 
-// uplinkFinder finds the interfaces with a default route. It caches the result for large IPv6 tables.
-type uplinkFinder struct {
+// A Finder finds the interfaces with a default route. It caches the result for large IPv6 tables. The zero
+// value is ready for use.
+type Finder struct {
 	cachedAt      time.Time // when a large IPv6 table was last read; zero if never
 	cachedIndexes []int     // cached indexes of the interfaces with an IPv6 default route
 }
@@ -57,12 +63,12 @@ func (r *routeSummary) add(body []byte) {
 	if len(body) < unix.SizeofRtMsg || body[7] != unix.RTN_UNICAST {
 		return // skip unreachable, blackhole and local routes
 	}
-	r.addAttrs(body[unix.SizeofRtMsg:], isDefaultRoute(body[0], body[1]))
+	r.addAttrs(body[unix.SizeofRtMsg:], IsDefault(body[0], body[1]))
 }
 
 // addAttrs parses the attributes of a route or of one of its next hops.
 func (r *routeSummary) addAttrs(attrs []byte, isDefault bool) {
-	forEachAttr(attrs, func(kind uint16, value []byte) {
+	rtnl.ForEachAttr(attrs, func(kind uint16, value []byte) {
 		switch {
 		case kind == unix.RTA_OIF && len(value) == 4:
 			r.addUplink(value, isDefault)
@@ -107,15 +113,15 @@ func (r *routeSummary) addGateway(rawAddr []byte) {
 
 // readRoutes reads a routing table, or all tables if table is 0. It stops early if the callback returns false.
 func readRoutes(family uint8, table uint32, more func(r *routeSummary, body []byte) bool) (routeSummary, error) {
-	return retryDump(func() (routeSummary, error) {
+	return rtnl.Retry(func() (routeSummary, error) {
 		filter := make([]byte, unix.SizeofRtMsg)
 		filter[0] = family
 		if table != 0 {
-			filter = appendAttr(filter, unix.RTA_TABLE, table)
+			filter = append(filter, nl.NewRtAttr(unix.RTA_TABLE, nl.Uint32Attr(table)).Serialize()...)
 		}
 
 		var r routeSummary
-		err := netlinkDump(unix.RTM_GETROUTE, filter, func(body []byte) bool {
+		err := rtnl.Dump(unix.RTM_GETROUTE, filter, func(body []byte) bool {
 			r.add(body)
 			return more == nil || more(&r, body)
 		})
@@ -135,15 +141,15 @@ func isBelowRouteLimit(r *routeSummary, _ []byte) bool { return r.routeCount < m
 
 // referencedTables returns the routing tables that routing rules or VRF devices refer to.
 func referencedTables(family uint8, links []netlink.Link) ([]uint32, error) {
-	tables, err := retryDump(func() (tables []uint32, err error) {
+	tables, err := rtnl.Retry(func() (tables []uint32, err error) {
 		filter := make([]byte, unix.SizeofRtMsg) // struct fib_rule_hdr has the same size as struct rtmsg
 		filter[0] = family
 
-		err = netlinkDump(unix.RTM_GETRULE, filter, func(body []byte) bool {
+		err = rtnl.Dump(unix.RTM_GETRULE, filter, func(body []byte) bool {
 			if len(body) < unix.SizeofRtMsg {
 				return true
 			}
-			forEachAttr(body[unix.SizeofRtMsg:], func(kind uint16, value []byte) {
+			rtnl.ForEachAttr(body[unix.SizeofRtMsg:], func(kind uint16, value []byte) {
 				if kind == unix.FRA_TABLE && len(value) == 4 {
 					tables = append(tables, binary.NativeEndian.Uint32(value))
 				}
@@ -169,13 +175,13 @@ func referencedTables(family uint8, links []netlink.Link) ([]uint32, error) {
 	return slices.Compact(tables), nil
 }
 
-// findUplinks returns the indexes of the interfaces with a default route, sorted.
-func (u *uplinkFinder) findUplinks(links []netlink.Link, now time.Time) ([]int, error) {
+// Uplinks returns the indexes of the interfaces with a default route, sorted.
+func (f *Finder) Uplinks(links []netlink.Link) ([]int, error) {
 	var found []int
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		r, err := readRoutes(family, 0, isBelowRouteLimit)
 		if err == nil && r.routeCount >= maxDumpedRoutes {
-			r.uplinks, err = u.findInLargeTables(family, links, now)
+			r.uplinks, err = f.findInLargeTables(family, links)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("list routes: %w", err)
@@ -188,12 +194,12 @@ func (u *uplinkFinder) findUplinks(links []netlink.Link, now time.Time) ([]int, 
 }
 
 // findInLargeTables reads the tables one by one, and only as far as necessary.
-func (u *uplinkFinder) findInLargeTables(family uint8, links []netlink.Link, now time.Time) ([]int, error) {
+func (f *Finder) findInLargeTables(family uint8, links []netlink.Link) ([]int, error) {
 	var more func(*routeSummary, []byte) bool
 	if family == unix.AF_INET {
 		more = func(_ *routeSummary, body []byte) bool { return hasZeroDestination(body) }
-	} else if !u.cachedAt.IsZero() && now.Sub(u.cachedAt) < routeCacheTTL {
-		return u.cachedIndexes, nil
+	} else if !f.cachedAt.IsZero() && time.Since(f.cachedAt) < routeCacheTTL {
+		return f.cachedIndexes, nil
 	}
 
 	tables, err := referencedTables(family, links)
@@ -210,8 +216,8 @@ func (u *uplinkFinder) findInLargeTables(family uint8, links []netlink.Link, now
 	}
 
 	if family == unix.AF_INET6 {
-		u.cachedAt = now
-		u.cachedIndexes = found
+		f.cachedAt = time.Now()
+		f.cachedIndexes = found
 	}
 	return found, nil
 }
@@ -219,7 +225,7 @@ func (u *uplinkFinder) findInLargeTables(family uint8, links []netlink.Link, now
 // hasZeroDestination reports whether a route's prefix starts at 0.0.0.0, as that of a default route does.
 func hasZeroDestination(body []byte) bool {
 	zero := true
-	forEachAttr(body[min(unix.SizeofRtMsg, len(body)):], func(kind uint16, value []byte) {
+	rtnl.ForEachAttr(body[min(unix.SizeofRtMsg, len(body)):], func(kind uint16, value []byte) {
 		if kind == unix.RTA_DST {
 			zero = !slices.ContainsFunc(value, func(b byte) bool { return b != 0 })
 		}
@@ -237,22 +243,6 @@ func Gateways() ([]netip.Addr, error) {
 			return nil, fmt.Errorf("list routes: %w", err)
 		}
 		all = append(all, r.gateways...)
-	}
-	return all, nil
-}
-
-// Addresses returns the addresses of all interfaces in this network namespace.
-func Addresses() ([]netip.Addr, error) {
-	list, err := retryDump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
-	if err != nil {
-		return nil, fmt.Errorf("list IP addresses: %w", err)
-	}
-
-	var all []netip.Addr
-	for i := range list {
-		if a, ok := netip.AddrFromSlice(list[i].IP); ok {
-			all = append(all, a.Unmap())
-		}
 	}
 	return all, nil
 }

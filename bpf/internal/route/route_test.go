@@ -1,4 +1,4 @@
-package bpf
+package route
 
 import (
 	"encoding/binary"
@@ -14,65 +14,43 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-func addRoute(t *testing.T, r netlink.Route, dev, dst string) {
-	t.Helper()
-	_, ip, err := net.ParseCIDR(dst)
-	must(t, err)
-	r.Dst = ip
-	if dev != "" {
-		r.LinkIndex = mustLinkByName(t, dev).Attrs().Index
-	}
-	if r.Gw == nil && dev != "" && ip.IP.To4() != nil {
-		r.Scope = netlink.SCOPE_LINK
-	}
-	must(t, netlink.RouteAdd(&r))
-}
-
-// addBridges creates bridge interfaces and sets them up.
-func addBridges(t *testing.T, names ...string) {
-	t.Helper()
-	for _, name := range names {
-		must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name}}))
-		must(t, netlink.LinkSetUp(mustLinkByName(t, name)))
-	}
-}
+var must = nettest.Must
 
 // Default routes are found in extra routing tables, as the /1 routes of VPNs, and in multipath routes.
 func TestDefaultRoutesAreFoundInAllTables(t *testing.T) {
-	enterNewNS(t)
-	addBridges(t, "eth0", "eth1", "eth2", "eth3", "wg0", "vpn0", "inner0", "six0")
-	addRoute(t, netlink.Route{}, "eth0", "0.0.0.0/0")
-	addRoute(t, netlink.Route{Table: 100}, "eth1", "0.0.0.0/0")
-	addRoute(t, netlink.Route{Table: 51820}, "wg0", "0.0.0.0/0")
-	addRoute(t, netlink.Route{}, "vpn0", "128.0.0.0/1")
-	addRoute(t, netlink.Route{}, "inner0", "10.0.0.0/8")
-	addRoute(t, netlink.Route{Table: 7, Type: unix.RTN_UNREACHABLE}, "", "0.0.0.0/0")
+	nettest.Enter(t)
+	nettest.AddBridges(t, "eth0", "eth1", "eth2", "eth3", "wg0", "vpn0", "inner0", "six0")
+	nettest.AddRoute(t, netlink.Route{}, "eth0", "0.0.0.0/0")
+	nettest.AddRoute(t, netlink.Route{Table: 100}, "eth1", "0.0.0.0/0")
+	nettest.AddRoute(t, netlink.Route{Table: 51820}, "wg0", "0.0.0.0/0")
+	nettest.AddRoute(t, netlink.Route{}, "vpn0", "128.0.0.0/1")
+	nettest.AddRoute(t, netlink.Route{}, "inner0", "10.0.0.0/8")
+	nettest.AddRoute(t, netlink.Route{Table: 7, Type: unix.RTN_UNREACHABLE}, "", "0.0.0.0/0")
 
 	for dev, addr := range map[string]string{"eth2": "192.0.2.2/24", "eth3": "198.51.100.2/24"} {
 		a, err := netlink.ParseAddr(addr)
 		must(t, err)
-		must(t, netlink.AddrAdd(mustLinkByName(t, dev), a))
+		must(t, netlink.AddrAdd(nettest.Link(t, dev), a))
 	}
-	addRoute(t, netlink.Route{
+	nettest.AddRoute(t, netlink.Route{
 		Table: 300,
 		MultiPath: []*netlink.NexthopInfo{
-			{LinkIndex: mustLinkByName(t, "eth2").Attrs().Index, Gw: net.IPv4(192, 0, 2, 1)},
-			{LinkIndex: mustLinkByName(t, "eth3").Attrs().Index, Gw: net.IPv4(198, 51, 100, 1)},
+			{LinkIndex: nettest.Link(t, "eth2").Attrs().Index, Gw: net.IPv4(192, 0, 2, 1)},
+			{LinkIndex: nettest.Link(t, "eth3").Attrs().Index, Gw: net.IPv4(198, 51, 100, 1)},
 		},
 	}, "", "0.0.0.0/0")
 
 	want := []string{"eth0", "eth1", "eth2", "eth3", "vpn0", "wg0"}
 	if hasIPv6() {
-		addRoute(t, netlink.Route{Table: 200}, "six0", "2000::/3")
+		nettest.AddRoute(t, netlink.Route{Table: 200}, "six0", "2000::/3")
 		want = []string{"eth0", "eth1", "eth2", "eth3", "six0", "vpn0", "wg0"}
 	}
 
-	got, err := DefaultInterfaces()
-	must(t, err)
-	if diff := cmp.Diff(want, got); diff != "" {
+	if diff := cmp.Diff(want, uplinkNames(t, new(Finder))); diff != "" {
 		t.Errorf("uplinks mismatch (-want +got):\n%s", diff)
 	}
 
@@ -83,12 +61,23 @@ func TestDefaultRoutesAreFoundInAllTables(t *testing.T) {
 			t.Errorf("Gateways() = %v, want %s among them", gateways, want)
 		}
 	}
+}
 
-	addresses, err := Addresses()
+// uplinkNames returns the sorted names of the interfaces that f finds.
+func uplinkNames(t *testing.T, f *Finder) (names []string) {
+	t.Helper()
+	links, err := netlink.LinkList()
 	must(t, err)
-	if !slices.Contains(addresses, netip.MustParseAddr("192.0.2.2")) {
-		t.Errorf("Addresses() = %v, want 192.0.2.2 among them", addresses)
+	indexes, err := f.Uplinks(links)
+	must(t, err)
+
+	for _, link := range links {
+		if slices.Contains(indexes, link.Attrs().Index) {
+			names = append(names, link.Attrs().Name)
+		}
 	}
+	slices.Sort(names)
+	return names
 }
 
 func hasIPv6() bool {
@@ -138,16 +127,16 @@ func addManyRoutes(t *testing.T, family uint8, index, n int) {
 // On a router with a full Internet routing table, default routes are found without reading the whole table.
 func TestDefaultRouteLookupIsFastWithManyRoutes(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	enterNewNS(t)
-	addBridges(t, "eth0", "eth1", "core0")
+	nettest.Enter(t)
+	nettest.AddBridges(t, "eth0", "eth1", "core0")
 	n := 100_000
 	if testing.Short() {
 		n = 20_000
 	}
 
-	addManyRoutes(t, unix.AF_INET, mustLinkByName(t, "core0").Attrs().Index, n)
-	addRoute(t, netlink.Route{}, "eth0", "0.0.0.0/0")
-	addRoute(t, netlink.Route{Table: 51820}, "eth1", "0.0.0.0/0")
+	addManyRoutes(t, unix.AF_INET, nettest.Link(t, "core0").Attrs().Index, n)
+	nettest.AddRoute(t, netlink.Route{}, "eth0", "0.0.0.0/0")
+	nettest.AddRoute(t, netlink.Route{Table: 51820}, "eth1", "0.0.0.0/0")
 	rule := netlink.NewRule()
 	rule.Table = 51820
 	rule.Family = unix.AF_INET
@@ -155,9 +144,9 @@ func TestDefaultRouteLookupIsFastWithManyRoutes(t *testing.T) {
 	want := "[eth0 eth1]"
 
 	if hasIPv6() {
-		addBridges(t, "six0")
-		addManyRoutes(t, unix.AF_INET6, mustLinkByName(t, "core0").Attrs().Index, 5000)
-		addRoute(t, netlink.Route{}, "six0", "::/0")
+		nettest.AddBridges(t, "six0")
+		addManyRoutes(t, unix.AF_INET6, nettest.Link(t, "core0").Attrs().Index, 5000)
+		nettest.AddRoute(t, netlink.Route{}, "six0", "::/0")
 		want = "[eth0 eth1 six0]"
 	}
 
@@ -167,15 +156,12 @@ func TestDefaultRouteLookupIsFastWithManyRoutes(t *testing.T) {
 		}
 	})
 
-	links, err := listLinks()
-	must(t, err)
-	var u uplinkFinder
+	var finder Finder
 	lookup := func() {
-		got, err := u.uplinkNames(links)
-		if err != nil || fmt.Sprint(got) != want {
-			t.Fatalf("uplinks = %v, %v; want %s", got, err, want)
+		if got := uplinkNames(t, &finder); fmt.Sprint(got) != want {
+			t.Fatalf("uplinks = %v, want %s", got, want)
 		}
-		_, err = Gateways()
+		_, err := Gateways()
 		must(t, err)
 	}
 	lookup() // the first call reads the large IPv6 table

@@ -1,4 +1,4 @@
-package bpf
+package nic
 
 import (
 	"encoding/binary"
@@ -9,10 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// DriverDrops returns the number of packets that the driver of an interface has dropped in its XDP path, according to
-// `ethtool -S`. Besides the packets that the filter has dropped, they include those on which the driver could not run
-// it. The result is 0 if the driver has no such counter.
-func DriverDrops(name string) (uint64, error) {
+// XDPDrops returns the number of packets that the driver of an interface has dropped in its XDP path, or 0 if it has
+// no such counter.
+func XDPDrops(name string) (uint64, error) {
 	stats, err := readDriverStats(name)
 	if err != nil {
 		return 0, fmt.Errorf("read the driver statistics of %s: %w", name, err)
@@ -38,7 +37,7 @@ func sumXDPDrops(stats map[string]uint64) uint64 {
 // readDriverStats returns the counters of `ethtool -S` by name.
 func readDriverStats(name string) (map[string]uint64, error) {
 	info := unix.EthtoolDrvinfo{Cmd: unix.ETHTOOL_GDRVINFO}
-	if err := ethtool(name, unsafe.Pointer(&info)); err != nil || info.N_stats == 0 {
+	if err := Ethtool(name, unsafe.Pointer(&info)); err != nil || info.N_stats == 0 {
 		return nil, err
 	}
 
@@ -54,7 +53,7 @@ func readDriverStats(name string) (map[string]uint64, error) {
 	order.PutUint32(names[4:], statsSet)
 	order.PutUint32(values, unix.ETHTOOL_GSTATS)
 	for _, request := range [][]byte{names, values} {
-		if err := ethtool(name, unsafe.Pointer(&request[0])); err != nil {
+		if err := Ethtool(name, unsafe.Pointer(&request[0])); err != nil {
 			return nil, err
 		}
 	}

@@ -1,4 +1,4 @@
-package bpf
+package iface
 
 import (
 	"fmt"
@@ -54,25 +54,25 @@ func TestVLANParentSelection(t *testing.T) {
 
 	for _, tt := range []struct {
 		name  string
-		links []netlink.Link
+		links List
 		dev   netlink.Link
 		want  string
 	}{
-		{"a VLAN", []netlink.Link{eth0, v100}, v100, "eth0"},
-		{"no VLAN", []netlink.Link{eth0, v100}, eth0, ""},
-		{"two VLANs", []netlink.Link{eth0, v100, v200}, v100, "eth0"},
-		{"the other VLAN is a bridge port", []netlink.Link{eth0, v100, bridgedV200, bridge}, v100, ""},
-		{"this VLAN is a bridge port", []netlink.Link{eth0, bridgedV100}, bridgedV100, ""},
-		{"the parent is a bridge port", []netlink.Link{bridgedEth0, v100}, v100, ""},
-		{"a container on the parent", []netlink.Link{eth0, v100, macvlan}, v100, ""},
-		{"a veth whose peer has that index", []netlink.Link{eth0, v100, veth}, v100, "eth0"},
-		{"two tags", []netlink.Link{eth0, v100, doubleTagged}, doubleTagged, "eth0"},
-		{"three tags", []netlink.Link{eth0, v100, doubleTagged, tripleTagged}, tripleTagged, ""},
-		{"on a bond", []netlink.Link{bond, bondPort, v100}, v100, "bond0"},
-		{"the parent is in another namespace", []netlink.Link{foreignVLAN}, foreignVLAN, ""},
+		{"a VLAN", List{eth0, v100}, v100, "eth0"},
+		{"no VLAN", List{eth0, v100}, eth0, ""},
+		{"two VLANs", List{eth0, v100, v200}, v100, "eth0"},
+		{"the other VLAN is a bridge port", List{eth0, v100, bridgedV200, bridge}, v100, ""},
+		{"this VLAN is a bridge port", List{eth0, bridgedV100}, bridgedV100, ""},
+		{"the parent is a bridge port", List{bridgedEth0, v100}, v100, ""},
+		{"a container on the parent", List{eth0, v100, macvlan}, v100, ""},
+		{"a veth whose peer has that index", List{eth0, v100, veth}, v100, "eth0"},
+		{"two tags", List{eth0, v100, doubleTagged}, doubleTagged, "eth0"},
+		{"three tags", List{eth0, v100, doubleTagged, tripleTagged}, tripleTagged, ""},
+		{"on a bond", List{bond, bondPort, v100}, v100, "bond0"},
+		{"the parent is in another namespace", List{foreignVLAN}, foreignVLAN, ""},
 	} {
 		got := ""
-		if parent := vlanParent(tt.links, tt.dev); parent != nil {
+		if parent := tt.links.VLANParent(tt.dev); parent != nil {
 			got = parent.Attrs().Name
 		}
 		if got != tt.want {
@@ -83,7 +83,7 @@ func TestVLANParentSelection(t *testing.T) {
 
 func TestGlobSkipsPortsOfMatchedBond(t *testing.T) {
 	for _, kind := range []string{"bond", "team"} {
-		links := []netlink.Link{
+		links := List{
 			fakeLink(kind, "bond0", 10, 0, 0), fakeLink("", "eth0", 2, 0, 10), fakeLink("", "eth1", 3, 0, 10),
 			fakeLink("", "eth2", 4, 0, 0),
 			fakeLink("bridge", "br0", 11, 0, 0), fakeLink("", "eth3", 5, 0, 11),
@@ -97,16 +97,16 @@ func TestGlobSkipsPortsOfMatchedBond(t *testing.T) {
 			"bond* eth[01]": "[bond0]",
 			"eth2 wan*":     "[eth2]",
 		} {
-			got, auto, err := new(uplinkFinder).resolve(strings.Fields(specs), links)
-			if err != nil {
-				t.Errorf("%s: Select(%s): %v", kind, specs, err)
+			got, auto, errs := links.Select(strings.Fields(specs), nil)
+			if len(errs) > 0 {
+				t.Errorf("%s: Select(%s): %v", kind, specs, errs)
 			}
 			if fmt.Sprint(got) != want || len(auto) > 0 {
 				t.Errorf("%s: Select(%s) = %v, automatic %v; want %s, none automatic", kind, specs, got, auto, want)
 			}
 		}
 
-		if _, _, err := new(uplinkFinder).resolve([]string{"wan*", "ppp?"}, links); err == nil {
+		if _, _, errs := links.Select([]string{"wan*", "ppp?"}, nil); len(errs) == 0 {
 			t.Error("Select succeeded although no glob matched, want an error")
 		}
 	}

@@ -1,0 +1,164 @@
+// Package iface selects network interfaces by the names, globs and "auto" of the config, and tells how VLAN devices and
+// bonds are stacked on them.
+package iface
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/route"
+	"github.com/mxshield/mxshield/bpf/internal/rtnl"
+)
+
+var (
+	// ErrNotFound is wrapped by the error for a name or glob that matches no interface.
+	ErrNotFound = errors.New("not found")
+	// ErrNoDefaultRoute means that "auto" selects no interface.
+	ErrNoDefaultRoute = errors.New("cannot detect the interfaces to protect: no default route")
+)
+
+// NotFoundError returns the error for a name or glob that matches no interface.
+func NotFoundError(spec string) error { return fmt.Errorf("interface %s %w", spec, ErrNotFound) }
+
+// A List holds the interfaces of a network namespace at one moment.
+type List []netlink.Link
+
+// All returns the interfaces in the network namespace of the calling thread.
+func All() (List, error) {
+	links, err := rtnl.Retry(netlink.LinkList)
+	if err != nil {
+		return nil, fmt.Errorf("list interfaces: %w", err)
+	}
+	return links, nil
+}
+
+// ByIndex returns the interface with the given index, or nil.
+func (l List) ByIndex(index int) netlink.Link {
+	for _, link := range l {
+		if link.Attrs().Index == index {
+			return link
+		}
+	}
+	return nil
+}
+
+// ByName returns the interface with the given name, or nil.
+func (l List) ByName(name string) netlink.Link {
+	for _, link := range l {
+		if link.Attrs().Name == name {
+			return link
+		}
+	}
+	return nil
+}
+
+// Uplinks returns the sorted names of the interfaces with a default route.
+func (l List) Uplinks(routes *route.Finder) ([]string, error) {
+	indexes, err := routes.Uplinks(l)
+	if err != nil {
+		return nil, err
+	}
+
+	var names []string
+	for _, index := range indexes {
+		// Skip an interface that was added after the list was made.
+		if link := l.ByIndex(index); link != nil {
+			names = append(names, link.Attrs().Name)
+		}
+	}
+	if names == nil {
+		return nil, ErrNoDefaultRoute
+	}
+
+	slices.Sort(names)
+	return names, nil
+}
+
+// Select expands names, globs and "auto" into a sorted list of interface names without duplicates. A glob matches
+// neither loopback interfaces nor the ports of a bond that is in the result. The set auto holds the interfaces that
+// only "auto" has selected.
+//
+// There is an error for each name or "auto" that matches nothing. A glob that matches nothing is an error only if the
+// whole result is empty.
+func (l List) Select(specs []string, routes *route.Finder) (names []string, auto map[string]bool, errs []error) {
+	auto = map[string]bool{}
+	named := map[string]bool{}
+	globbed := map[string]bool{}
+	var globErrs []error
+
+	for _, spec := range specs {
+		if spec == "auto" {
+			uplinks, err := l.Uplinks(routes)
+			if err != nil {
+				errs = append(errs, err)
+			}
+			for _, name := range uplinks {
+				auto[name] = true
+			}
+			continue
+		}
+
+		found, err := l.match(spec, named, globbed)
+		switch {
+		case err != nil:
+			return nil, nil, []error{err}
+		case found:
+		case isGlob(spec):
+			globErrs = append(globErrs, NotFoundError(spec))
+		default:
+			errs = append(errs, NotFoundError(spec))
+		}
+	}
+
+	// The program on a bond sees the packets of all its ports.
+	for _, link := range l {
+		bond := l.BondOf(link)
+		if bond == nil || auto[link.Attrs().Name] {
+			continue
+		}
+		if name := bond.Attrs().Name; named[name] || auto[name] || globbed[name] {
+			delete(globbed, link.Attrs().Name)
+		}
+	}
+
+	// Merge the three sets.
+	maps.Copy(named, globbed)
+	maps.DeleteFunc(auto, func(name string, _ bool) bool { return named[name] })
+	maps.Copy(named, auto)
+	if len(named) == 0 {
+		errs = append(errs, globErrs...)
+	}
+	return slices.Sorted(maps.Keys(named)), auto, errs
+}
+
+func isGlob(spec string) bool { return strings.ContainsAny(spec, "*?[") }
+
+// match records the interfaces that match spec, and reports whether there are any. An exact match is added to
+// the named parameter, and a glob match to the globbed parameter.
+func (l List) match(spec string, named, globbed map[string]bool) (found bool, err error) {
+	for _, link := range l {
+		name := link.Attrs().Name
+		if name == spec {
+			named[name] = true
+			found = true
+			continue
+		}
+
+		ok, err := path.Match(spec, name)
+		if err != nil {
+			return false, fmt.Errorf("invalid interface pattern %q", spec)
+		}
+		if ok && isGlob(spec) && link.Attrs().RawFlags&unix.IFF_LOOPBACK == 0 {
+			globbed[name] = true
+			found = true
+		}
+	}
+	return found, nil
+}

@@ -1,0 +1,190 @@
+package nic
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/kernel"
+	"github.com/mxshield/mxshield/bpf/internal/nettest"
+)
+
+func TestAutoUsesNativeXDPOnlyWhereItIsKnownToBeSafe(t *testing.T) {
+	for _, tt := range []struct {
+		settings Settings
+		native   bool
+		reason   string
+	}{
+		{Settings{Driver: "virtio_net", mtu: 1500}, true, ""},
+		{Settings{Driver: "virtio_net", mtu: 3487}, kernel.AtLeast(6, 3), "ip link set dev eth0 mtu 3486"},
+		{Settings{Driver: "virtio_net", mtu: 1500, lacksMergeableBuffers: true}, false, "mrg_rxbuf=on"},
+		{Settings{Driver: "mlx5_core", mtu: 9000}, kernel.AtLeast(6, 4), "MTU 9000"},
+		{Settings{Driver: "igb", mtu: 1500}, true, ""},
+		{Settings{Driver: "igc", mtu: 1500}, kernel.AtLeast(7, 2), "link down"},
+		{
+			Settings{Driver: "ena", mtu: 9001, channels: 2, maxChannels: 2},
+			false, "mtu 3498 && ethtool -L eth0 combined 1",
+		},
+		{Settings{Driver: "vif", mtu: 1500}, false, "xen-netfront"},
+		{Settings{Driver: "sfc", mtu: 1500}, false, "not known to be safe with the driver sfc"},
+		{Settings{mtu: 1500}, false, "not known to be safe"},
+	} {
+		tt.settings.name = "eth0"
+		got := tt.settings.Drawback()
+		if tt.native && got != "" {
+			t.Errorf("%+v: Drawback() = %q, want none", tt.settings, got)
+		}
+		if !tt.native && !strings.Contains(got, tt.reason) {
+			t.Errorf("%+v: Drawback() = %q, want it to contain %q", tt.settings, got, tt.reason)
+		}
+	}
+}
+
+// These drivers cannot run here, so the cases use the limits and errors from their source code.
+func TestDriverRejectionIsDiagnosed(t *testing.T) {
+	for _, tt := range []struct {
+		settings        Settings
+		err             error
+		cause, commands string
+	}{
+		{
+			settings: Settings{Driver: "ena", mtu: 9001, channels: 8, maxChannels: 8},
+			err:      unix.EINVAL,
+			cause:    "MTU 9001",
+			commands: "`ip link set dev eth0 mtu 3498 && ethtool -L eth0 combined 4`",
+		},
+		{
+			settings: Settings{Driver: "ena", mtu: 1500, channels: 8, maxChannels: 8},
+			err:      unix.EINVAL,
+			cause:    "8 of 8 channels",
+			commands: "`ethtool -L eth0 combined 4`",
+		},
+		{
+			settings: Settings{Driver: "ena", mtu: 1500, channels: 1, maxChannels: 1},
+			err:      unix.EINVAL,
+			cause:    "instance type",
+		},
+		{
+			settings: Settings{Driver: "hv_netvsc", mtu: 1500, lro: true},
+			err:      unix.EOPNOTSUPP,
+			cause:    "LRO",
+			commands: "`ethtool -K eth0 lro off`",
+		},
+		{
+			settings: Settings{Driver: "gve", mtu: 8896, lro: true, rxQueues: 8, txQueues: 8, maxTXQueues: 8},
+			err:      unix.EOPNOTSUPP,
+			cause:    "LRO",
+			commands: "`ip link set dev eth0 mtu 2032 && ethtool -K eth0 lro off && ethtool -L eth0 rx 4 tx 4`",
+		},
+		{
+			settings: Settings{Driver: "gve", mtu: 1460, rxQueues: 8, txQueues: 8, maxTXQueues: 16},
+			err:      unix.EOPNOTSUPP,
+			cause:    "rx-gro-hw",
+			commands: "`ethtool -K eth0 rx-gro-hw off`",
+		},
+		{
+			settings: Settings{Driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 4, maxTXQueues: 16},
+			err:      unix.EINVAL,
+			cause:    "RX 2, TX 4",
+			commands: "`ethtool -L eth0 rx 2 tx 2`",
+		},
+		{
+			settings: Settings{Driver: "virtio_net", mtu: 1500},
+			err:      unix.EOPNOTSUPP,
+			cause:    "the hypervisor",
+			commands: "ctrl_guest_offloads=on",
+		},
+		{
+			settings: Settings{Driver: "sfc", mtu: 9000},
+			err:      unix.EINVAL,
+			cause:    "MTU 9000",
+			commands: "`ip link set dev eth0 mtu 1500`",
+		},
+		{
+			settings: Settings{Driver: "virtio_net", mtu: 1500, channels: 4, maxChannels: 4},
+			err:      unix.ENOMEM,
+			cause:    "4 of 4",
+			commands: "`ethtool -L eth0 combined 2`",
+		},
+		{
+			settings: Settings{Driver: "ixgbe", mtu: 9000},
+			err:      unix.EINVAL,
+			cause:    "MTU 9000",
+			commands: "`ip link set dev eth0 mtu 3046`",
+		},
+
+		// No setting explains these errors.
+		{settings: Settings{Driver: "hv_netvsc", mtu: 1500, lro: true}, err: unix.ENODEV},
+		{settings: Settings{Driver: "bridge", mtu: 1500}, err: unix.EOPNOTSUPP},
+
+		// These cases predict a rejection before any attempt to attach.
+		{
+			settings: Settings{Driver: "ena", mtu: 1500, channels: 2, maxChannels: 2},
+			cause:    "2 of 2 channels",
+			commands: "`ethtool -L eth0 combined 1`",
+		},
+		{settings: Settings{Driver: "virtio_net", mtu: 1500, channels: 2, maxChannels: 2}},
+		{settings: Settings{Driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 2, maxTXQueues: 4}},
+		{settings: Settings{Driver: "sfc", mtu: 9000}},
+	} {
+		tt.settings.name = "eth0"
+		cause, commands := tt.settings.Diagnose(tt.err)
+
+		if !strings.Contains(cause, tt.cause) || (cause == "") != (tt.cause == "") {
+			t.Errorf("%+v: Diagnose(%v) returns the cause %q, want %q", tt.settings, tt.err, cause, tt.cause)
+		}
+		if !strings.Contains(commands, tt.commands) {
+			t.Errorf("%+v: Diagnose(%v) returns the commands %q, want %q", tt.settings, tt.err, commands, tt.commands)
+		}
+	}
+}
+
+func TestPredictedRejectionDependsOnVersions(t *testing.T) {
+	for _, tt := range []struct {
+		settings           Settings
+		mtu, channels, lro bool
+	}{
+		{settings: Settings{Driver: "ena", version: "6.17.0-1-aws", mtu: 9001}, mtu: true, channels: true},
+		{settings: Settings{Driver: "ena", version: "2.13.3g", mtu: 9001}, mtu: true, channels: true},
+		{settings: Settings{Driver: "ena", version: "2.14.0g", mtu: 9001}, mtu: !kernel.AtLeast(5, 18), channels: true},
+		{settings: Settings{Driver: "ena", version: "2.17.0g", mtu: 9001}, mtu: !kernel.AtLeast(5, 18)},
+		{settings: Settings{Driver: "hv_netvsc", mtu: 3506, lro: true}, lro: !kernel.AtLeast(7, 3)},
+		{settings: Settings{Driver: "hv_netvsc", mtu: 3507}, mtu: true},
+	} {
+		tt.settings.channels, tt.settings.maxChannels = 8, 8
+		cause, _ := tt.settings.Diagnose(nil)
+
+		for word, want := range map[string]bool{"MTU": tt.mtu, "channels": tt.channels, "LRO": tt.lro} {
+			if strings.Contains(cause, word) != want {
+				t.Errorf("%+v: got %q; mention of %s: want %v", tt.settings, cause, word, want)
+			}
+		}
+	}
+}
+
+func TestReadNICSettings(t *testing.T) {
+	nettest.Enter(t)
+	nettest.Must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "a0", MTU: 1400}, PeerName: "a1"}))
+
+	got := Read(nettest.Link(t, "a0"))
+	if got.name != "a0" || got.Driver != "veth" || got.version == "" {
+		t.Errorf("Read(a0) = %+v, want the name a0 and the driver veth with a version", got)
+	}
+	if got.mtu != 1400 || got.lro {
+		t.Errorf("Read(a0) = %+v, want MTU 1400 and no LRO", got)
+	}
+}
+
+func TestXDPDropsAreCountedOnce(t *testing.T) {
+	for name, stats := range map[string]map[string]uint64{
+		"queues":           {"rx_queue_0_xdp_drops": 3, "rx_queue_1_xdp_drops": 4, "rx_queue_0_drops": 9},
+		"total":            {"rx_xdp_drop": 7, "tx_xdp_tx_drops": 9},
+		"queues and total": {"rx_xdp_drops": 7, "rx0_xdp_drops": 3, "rx1_xdp_drops": 4},
+	} {
+		if got := sumXDPDrops(stats); got != 7 {
+			t.Errorf("%s: sumXDPDrops = %d, want 7", name, got)
+		}
+	}
+}
