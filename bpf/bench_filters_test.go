@@ -1,26 +1,16 @@
 package bpf
 
 import (
-	"context"
 	"errors"
-	"fmt"
-	"io"
 	"net/netip"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/cilium/ebpf"
-	"github.com/cilium/ebpf/asm"
-	"github.com/cilium/ebpf/link"
-	"go4.org/netipx"
 
-	"github.com/mxshield/mxshield/bpf/internal/nettest"
-	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/bpf/internal/bench"
 )
 
 // A benchFilter is one of the filters that BenchmarkPacketRate compares.
@@ -139,7 +129,7 @@ func shieldInstaller(pin, objectPath string) installFunc {
 		if traffic.isFloodMode {
 			f.renew = enterFloodMode(b, s)
 		}
-		return f, attachToHostDev(b, f.prog)
+		return f, bench.Attach(b, hostDev, f.prog)
 	}
 }
 
@@ -160,136 +150,35 @@ func configureEarlierObject(b *testing.B, path, name string, current *ebpf.Colle
 	return spec
 }
 
-// attachToHostDev attaches a program with native XDP or tcx.
-func attachToHostDev(b *testing.B, prog *ebpf.Program) (err error) {
-	index := nettest.Link(b, hostDev).Attrs().Index
-	var l link.Link
-	if prog.Type() == ebpf.XDP {
-		l, err = link.AttachXDP(link.XDPOptions{Program: prog, Interface: index, Flags: link.XDPDriverMode})
-	} else {
-		l, err = link.AttachTCX(link.TCXOptions{Program: prog, Interface: index, Attach: ebpf.AttachTCXIngress})
-	}
-
-	if err == nil {
-		b.Cleanup(func() { l.Close() })
-	}
-	return err
-}
-
 func installDropAll(b *testing.B, _ benchTraffic, _ []netip.Prefix) (installedFilter, error) {
-	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{
-		Type:         ebpf.XDP,
-		AttachType:   ebpf.AttachXDP,
-		License:      "GPL",
-		Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, 1), asm.Return()},
-	})
-	must(b, err)
-	b.Cleanup(func() { prog.Close() })
-	return installedFilter{prog: prog, dropsAll: true}, attachToHostDev(b, prog)
+	prog, err := bench.DropAll(b, hostDev)
+	return installedFilter{prog: prog, dropsAll: true}, err
 }
 
-func filterToolsRoot(b *testing.B) (string, error) {
-	return lab.Root(b.Context(), lab.CacheDir(), lab.KindFilters, nil)
-}
-
-// installXDPFilter uses the variant of the distribution's xdp-filter that matches addresses and passes by default. The
-// tool itself would run it behind libxdp's dispatcher, which costs slightly more, and size its map for 10,000 entries.
-func installXDPFilter(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (f installedFilter, err error) {
+func installXDPFilter(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (installedFilter, error) {
 	if !isExactSize(blocked[0]) || traffic.isFloodMode {
-		return f, errors.New("it can only block addresses")
+		return installedFilter{}, errors.New("it can only block addresses")
 	}
-
-	root, err := filterToolsRoot(b)
-	must(b, err)
-	objects, err := filepath.Glob(filepath.Join(root, "usr/lib/*/bpf/xdpfilt_alw_ip.o"))
-	if err != nil || len(objects) != 1 {
-		return f, errors.Join(errors.New("there is no xdpfilt_alw_ip.o"), err)
-	}
-	spec, err := ebpf.LoadCollectionSpec(objects[0])
-	must(b, err)
-
-	table := "filter_ipv4"
-	if traffic.isV6() {
-		table = "filter_ipv6"
-	}
-	for _, m := range spec.Maps {
-		m.Pinning = ebpf.PinNone
-	}
-	spec.Maps[table].MaxEntries = uint32(len(blocked)) + 1
-	coll, err := ebpf.NewCollection(spec)
-	if err != nil {
-		return f, err
-	}
-	b.Cleanup(coll.Close)
-
-	const flagSource = 1 // MAP_FLAG_SRC in xdp-filter
-	cpus := slices.Repeat([]uint64{flagSource}, ebpf.MustPossibleCPU())
-	for _, p := range blocked {
-		must(b, coll.Maps[table].Put(p.Addr().AsSlice(), cpus))
-	}
-
-	for _, prog := range coll.Programs {
-		return installedFilter{prog: prog}, attachToHostDev(b, prog)
-	}
-	return f, errors.New("there is no program in xdpfilt_alw_ip.o")
+	prog, err := bench.XDPFilter(b, hostDev, blocked)
+	return installedFilter{prog: prog}, err
 }
 
-// installNftables uses a set at the ingress hook, which is the earliest one of nftables.
-func installNftables(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (f installedFilter, err error) {
+func installNftables(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (installedFilter, error) {
 	if !traffic.isMain() {
-		return f, errors.New("it is measured only on a veth")
+		return installedFilter{}, errors.New("it is measured only on a veth")
 	}
-
-	var elements []string
-	flags := ""
-	if blocked[0].IsSingleIP() {
-		for _, p := range blocked {
-			elements = append(elements, p.Addr().String())
-		}
-	} else {
-		flags = "flags interval;"
-		for _, r := range prefixSet(blocked).Ranges() { // the intervals of a set must not overlap
-			elements = append(elements, r.String())
-		}
-	}
-
-	return f, runTool(b, func(w io.Writer) {
-		fmt.Fprintf(w, "table netdev shield {\n chain in { type filter hook ingress device %q priority 0; }\n", hostDev)
-		fmt.Fprintf(w, " set blocked { type ipv4_addr; %s elements = { %s } }\n}\n",
-			flags, strings.Join(elements, ", "))
-		fmt.Fprintln(w, "add rule netdev shield in tcp dport 25 ip saddr @blocked counter drop")
-	}, "nft", "-f", "-")
+	return installedFilter{}, bench.Nftables(b, hostDev, blocked)
 }
 
-func prefixSet(list []netip.Prefix) *netipx.IPSet {
-	var builder netipx.IPSetBuilder
-	for _, p := range list {
-		builder.AddPrefix(p)
+// checkFilter fails the benchmark unless the installed filter drops a blocked source and passes another.
+func (p *linkPair) checkFilter(b *testing.B, blocked []netip.Prefix) {
+	for want, next := range map[bool]func() netip.Addr{false: randomAddrIn(blocked), true: randomAddrOutside(blocked)} {
+		a := next()
+		for first := a.As4()[0]; first == 0 || first == 127 || first >= 224; first = a.As4()[0] {
+			a = next()
+		}
+		if got := p.passes(b, a.String()); got != want {
+			b.Fatalf("a packet from %s passes: %t, want %t", a, got, want)
+		}
 	}
-	set, _ := builder.IPSet() // fails only for invalid prefixes
-	return set
-}
-
-// runTool runs one of the distribution's tools from its private root, in this thread's network namespace.
-func runTool(b *testing.B, input func(w io.Writer), name string, args ...string) error {
-	root, err := filterToolsRoot(b)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(b.Context(), 2*time.Minute)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, "chroot", append([]string{root, "/usr/sbin/" + name}, args...)...)
-	if input != nil {
-		r, w := io.Pipe()
-		go func() {
-			input(w)
-			w.Close()
-		}()
-		defer r.Close()
-		cmd.Stdin = r
-	}
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %.300s", name, err, out)
-	}
-	return nil
 }

@@ -17,6 +17,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/bench"
 )
 
 // benchmarkNetworks measures the blocklist with n blocked clients and n blocked networks. ns/run includes reading the
@@ -184,7 +186,7 @@ func randomAddrIn(list []netip.Prefix) func() netip.Addr {
 // randomAddrOutside returns a function that picks a random address that is in none of the prefixes.
 func randomAddrOutside(list []netip.Prefix) func() netip.Addr {
 	r := rand.New(rand.NewPCG(5, 6))
-	blocked := prefixSet(list)
+	blocked := bench.PrefixSet(list)
 	return func() netip.Addr {
 		for {
 			if a := randomAddr(r, list[0].Addr().Is6()); !blocked.Contains(a) {
@@ -225,7 +227,7 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 		blockSources(b, s, len(blocked), func(i uint32) netip.Prefix { return blocked[i] })
 		sources := map[networkCell]func() netip.Addr{hit: randomAddrIn(targets), miss: randomAddrOutside(blocked)}
 		for c, next := range sources {
-			spec, err := loadBench()
+			spec, err := bench.LoadBench()
 			must(b, err)
 			replace := maps.Clone(s.tables.gen.maps)
 			replace["bench_sources"] = newSourceArray(b, next)

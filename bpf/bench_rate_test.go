@@ -11,6 +11,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/bench"
 )
 
 // lineRate is the packet rate of 10 Gigabit Ethernet with frames of the minimum size, in millions per second.
@@ -24,7 +26,7 @@ const lineRate = 14.88
 //	2-cores       the same on two cores at once, in total
 //	1-core-1-ip   like program, if all packets come from one blocked address or network
 //	2-cores-1-ip  the same on two cores, which then count the drops of one entry
-//	veth          the whole receive path of a veth; see vethBench
+//	veth          the whole receive path of a veth; see bench.Veth
 //
 // cores-10GbE is the number of cores that the program alone needs for lineRate.
 //
@@ -141,7 +143,7 @@ func measurePacketRates(b *testing.B, traffic benchTraffic, blocked []netip.Pref
 
 // prepareMeasurements installs each filter in a namespace of its own, and returns the measurements that apply to it.
 func prepareMeasurements(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (all []rateMeasurement) {
-	if _, err := filterToolsRoot(b); err != nil { // the namespaces of the filters have no network for the download
+	if _, err := bench.ToolsRoot(b); err != nil { // the namespaces of the filters have no network for the download
 		b.Skip("skipped:", err)
 	}
 
@@ -150,10 +152,20 @@ func prepareMeasurements(b *testing.B, traffic benchTraffic, blocked []netip.Pre
 	oneEntry := newSourceArray(b, randomAddrIn(blocked[1:2]))
 
 	for _, f := range benchFilters() {
-		veth, err := newVethBench(b, randomAddrIn(blocked))
-		if err != nil {
+		pair := newVethPair(b)
+		veth := &bench.Veth{
+			Dev:        hostDev,
+			PeerDev:    peerDev,
+			Host:       pair.host,
+			Peer:       pair.attacker,
+			Socket:     pair.tx,
+			Packet:     synPacket("0.0.0.0"),
+			NextSource: randomAddrIn(blocked),
+		}
+		if err := veth.Prepare(b); err != nil {
 			b.Skip("skipped:", err)
 		}
+
 		installed, err := f.install(b, traffic, blocked)
 		if err != nil {
 			b.Logf("%s: %v", f.name, err)
@@ -162,9 +174,9 @@ func prepareMeasurements(b *testing.B, traffic benchTraffic, blocked []netip.Pre
 
 		if traffic.isMain() {
 			if !installed.dropsAll {
-				veth.checkFilter(b, blocked)
+				pair.checkFilter(b, blocked)
 			}
-			all = append(all, rateMeasurement{f.name, "veth", func() float64 { return veth.rate(b) }})
+			all = append(all, rateMeasurement{f.name, "veth", func() float64 { return veth.Rate(b) }})
 		}
 		if installed.prog == nil {
 			continue
@@ -191,12 +203,12 @@ func prepareMeasurements(b *testing.B, traffic benchTraffic, blocked []netip.Pre
 // newGenerator returns a program that runs the filter on packets from the given sources. Each core starts elsewhere in
 // the list.
 func newGenerator(b *testing.B, f installedFilter, traffic benchTraffic, sources *ebpf.Map, core int) *ebpf.Program {
-	spec, err := loadFlood()
+	spec, err := bench.LoadFlood()
 	must(b, err)
 
-	name := floodProgMxshieldFlood
+	name := bench.FloodProgMxshieldFlood
 	if f.prog.Type() != ebpf.XDP {
-		name = floodProgMxshieldFloodTc
+		name = bench.FloodProgMxshieldFloodTc
 	}
 	spec.Programs = map[string]*ebpf.ProgramSpec{name: spec.Programs[name]}
 	spec.Programs[name].Flags = f.flags // the kernel requires the same flags for both programs

@@ -35,8 +35,8 @@ func BenchmarkTable(b *testing.B) {
 		var measured map[string]tableCosts
 		for _, name := range []string{"cacheline", "cacheline_v6", "hash"} {
 			for _, op := range []string{"insert", "set", "update", "scan", "filter", "rebuild", "restart", "expire"} {
-				isMeasured := name != "hash" || op == "insert" && size.n <= 1_000_000
-				if !isMeasured {
+				isMeasuredForHash := op == "insert" && size.n <= 1_000_000
+				if name == "hash" && !isMeasuredForHash {
 					continue
 				}
 				b.Run(fmt.Sprintf("table=%s/size=%s/op=%s", name, size.name, op), func(b *testing.B) {

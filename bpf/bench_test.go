@@ -14,6 +14,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/bench"
 )
 
 // BenchmarkVerdict runs packets with the random sources of c/test/bench.h through these variants:
@@ -154,7 +156,7 @@ func blockSources(tb testing.TB, s *Shield, size int, prefix func(uint32) netip.
 type legacyMaps map[string]*ebpf.Map
 
 func newLegacyMaps(tb testing.TB, size int) legacyMaps {
-	spec, err := loadHash()
+	spec, err := bench.LoadHash()
 	must(tb, err)
 
 	made := legacyMaps{}
@@ -167,11 +169,11 @@ func newLegacyMaps(tb testing.TB, size int) legacyMaps {
 	return made
 }
 
-var hashValue = hashEntry{Until: ^uint64(0), Scope: ScopeAll}
+var hashValue = bench.HashEntry{Until: ^uint64(0), Scope: ScopeAll}
 
 func fillHash[K any](tb testing.TB, m *ebpf.Map, size int, key func(i uint32) K) {
 	keys := make([]K, size)
-	values := make([]hashEntry, size)
+	values := make([]bench.HashEntry, size)
 	for i := range keys {
 		keys[i] = key(uint32(i))
 		values[i] = hashValue
@@ -186,7 +188,7 @@ func fillHash[K any](tb testing.TB, m *ebpf.Map, size int, key func(i uint32) K)
 
 func fillTrie(tb testing.TB, m *ebpf.Map, size int, bits, mask uint32) {
 	for i := range size {
-		must(tb, putMapEntry(m, hashCidrV4Key{Bits: bits, Addr: benchSource(uint32(i)) & mask}, &hashValue, ""))
+		must(tb, putMapEntry(m, bench.HashCidrV4Key{Bits: bits, Addr: benchSource(uint32(i)) & mask}, &hashValue, ""))
 	}
 }
 
@@ -209,10 +211,10 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 	}
 
 	load := func(c benchCell) *ebpf.Program {
-		read := loadBench
+		read := bench.LoadBench
 		replace := s.tables.gen.maps
 		if c.table == "hash" || c.table == "lpm" {
-			read = loadHash
+			read = bench.LoadHash
 			replace = old
 		}
 		spec, err := read()

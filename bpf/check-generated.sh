@@ -26,16 +26,18 @@ fi
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
 trap 'exit 1' INT TERM HUP
-mkdir "$tmp/bpf"
+mkdir -p "$tmp/bpf/internal/bench"
 cp "$root/go.mod" "$root/go.sum" "$tmp/"
-cp -R "$bpf/c" "$bpf/gen.go" "$bpf/bench_gen_test.go" "$tmp/bpf/"
+cp -R "$bpf/c" "$bpf/gen.go" "$tmp/bpf/"
 (cd "$tmp/bpf" && GOFLAGS="-buildvcs=false -mod=mod" "${GO:-go}" generate . >/dev/null)
 
 status=0
 for file in clang-version.txt shield_bpfel.go shield_bpfel.o answer_bpfel.go answer_bpfel.o \
 	process_bpfel.go process_bpfel.o \
-	bench_bpfel_test.go bench_bpfel_test.o broken_bpfel_test.go broken_bpfel_test.o hash_bpfel_test.go hash_bpfel_test.o \
-	flood_bpfel_test.go flood_bpfel_test.o; do
+	internal/bench/bench_bpfel.go internal/bench/bench_bpfel.o \
+	internal/bench/broken_bpfel.go internal/bench/broken_bpfel.o \
+	internal/bench/hash_bpfel.go internal/bench/hash_bpfel.o \
+	internal/bench/flood_bpfel.go internal/bench/flood_bpfel.o; do
 	if ! cmp "$bpf/$file" "$tmp/bpf/$file"; then
 		status=1
 	fi

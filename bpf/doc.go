@@ -43,6 +43,7 @@
 //	nic      what each driver requires for native XDP, and why it has rejected a program
 //	kernel   the version of the kernel
 //	nettest  network namespaces for tests
+//	bench    the objects of c/test, and the filters that the benchmarks compare mxshield with
 //
 // # C files
 //

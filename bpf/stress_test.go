@@ -10,6 +10,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
+	"github.com/mxshield/mxshield/bpf/internal/bench"
 	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -85,7 +86,7 @@ func TestVerdictsStayCorrectDuringWrites(t *testing.T) {
 		size = 1_000_000
 		period = 60 * time.Second
 	}
-	if missed, falseDrops := runStress(t, loadBench, size, size/10, period); missed > 0 || falseDrops > 0 {
+	if missed, falseDrops := runStress(t, bench.LoadBench, size, size/10, period); missed > 0 || falseDrops > 0 {
 		t.Errorf("%d packets of blocked sources passed and %d of unblocked sources were dropped, want none",
 			missed, falseDrops)
 	}
@@ -95,7 +96,7 @@ func TestVerdictsStayCorrectDuringWrites(t *testing.T) {
 // moves often. TestLookupRetryFindsMovingEntry shows the same for a single entry.
 func TestStressTestFailsWithoutLookupRetry(t *testing.T) {
 	testenv.Require(t, testenv.Long)
-	missed, falseDrops := runStress(t, loadBroken, 200, 1_000_000, time.Minute)
+	missed, falseDrops := runStress(t, bench.LoadBroken, 200, 1_000_000, time.Minute)
 	if missed == 0 || falseDrops > 0 {
 		t.Errorf("without the retry, %d packets of blocked sources passed and %d of unblocked sources were dropped; "+
 			"want some and none", missed, falseDrops)
@@ -212,7 +213,7 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 	})
 	defer func() { _ = stop() }()
 
-	broken := loadStressProgram(t, s, loadBroken, 1, 1000)
+	broken := loadStressProgram(t, s, bench.LoadBroken, 1, 1000)
 	defer broken.coll.Close()
 	var packets, missed uint64
 	for deadline := time.Now().Add(20 * time.Second); missed < 5 && time.Now().Before(deadline); {
@@ -224,7 +225,7 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 	}
 	t.Logf("without the retry, %d of %d packets of a blocked source passed", missed, packets)
 
-	good := loadStressProgram(t, s, loadBench, 1, 1000)
+	good := loadStressProgram(t, s, bench.LoadBench, 1, 1000)
 	defer good.coll.Close()
 	n := max(packets*4, 2_000_000)
 	if testenv.Long.IsMet() {

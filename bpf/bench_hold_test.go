@@ -11,6 +11,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/ringbuf"
+
+	"github.com/mxshield/mxshield/bpf/internal/bench"
 )
 
 // BenchmarkHold measures the production verdict for a SYN from an unblocked source, with a million blocks, with and
@@ -78,7 +80,7 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 		// Block a range of sources that is disjoint from the known ones.
 		blockSources(b, s, blocked, func(i uint32) netip.Prefix { return sourcePrefix(i + 1<<31) })
 
-		spec, err := loadBench()
+		spec, err := bench.LoadBench()
 		must(b, err)
 		must(b, setAdmissionConstants(spec, s.builder.opts, s.jiffies.hz))
 		replace := maps.Clone(s.tables.gen.maps)
