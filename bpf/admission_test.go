@@ -284,7 +284,8 @@ func TestTotalRateLimitDropsOnlyNewConnections(t *testing.T) {
 // Allowlisted addresses and CIDRs are not rate limited until they are removed from the allowlist.
 func TestAllowlistBypassesRateLimit(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{SYNPerSource: 1}, testRules).onlyProgram("xdp")
-	filter.setAllowlist(t, "192.0.2.1/32", "203.0.113.0/24", "203.0.113.64/26", "2001:db8:600d::/48", "2001:db8:ffff::7/128")
+	filter.setAllowlist(t,
+		"192.0.2.1/32", "203.0.113.0/24", "203.0.113.64/26", "2001:db8:600d::/48", "2001:db8:ffff::7/128")
 
 	limited := func(src string) bool {
 		t.Helper()

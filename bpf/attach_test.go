@@ -240,7 +240,8 @@ func loadForeignXDP(t *testing.T, name string) *ebpf.Program {
 func TestAttachAlongsideForeignXDPProgram(t *testing.T) {
 	pair := newVethPair(t)
 	other := loadForeignXDP(t, "somebody_else")
-	l, err := link.AttachXDP(link.XDPOptions{Program: other, Interface: pair.dev.Attrs().Index, Flags: link.XDPDriverMode})
+	index := pair.dev.Attrs().Index
+	l, err := link.AttachXDP(link.XDPOptions{Program: other, Interface: index, Flags: link.XDPDriverMode})
 	must(t, err)
 	defer l.Close()
 	info, err := other.Info()

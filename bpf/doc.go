@@ -75,7 +75,8 @@
 //	            A clsact filter has no pin and is found by its name
 //	new-...     a temporary pin that is about to replace another. The next start removes leftovers
 //	answer      the link of the program that redirects blocked sources to the SMTP responder
-//	gen-N/      a generation: a set of maps and their programs. Two exist briefly at a start and while a table is rebuilt
+//	gen-N/      a generation: a set of maps and their programs. Two exist briefly at a start and while a
+//	            table is rebuilt
 //	new-cidr-hash  the hash table of the CIDR index, for its drop counts. Despite its name, it is not temporary
 //
 // A generation contains:

@@ -76,7 +76,8 @@ func TestEveryRetransmissionCountsTowardsLimit(t *testing.T) {
 	filter.expect(t, DropStranger, synPacket("192.0.2.2"))
 
 	filter.advanceClock(filter.model.hz)
-	filter.admitByPriority(t, ScopeMX, [Priorities]AdmissionLimit{PriorityNormal: {Share: 1, Retries: 1}}, 10*time.Second)
+	limits := [Priorities]AdmissionLimit{PriorityNormal: {Share: 1, Retries: 1}}
+	filter.admitByPriority(t, ScopeMX, limits, 10*time.Second)
 	filter.expect(t, PassNotBlocked, synPacket("192.0.2.1"))
 	filter.expect(t, DropStranger, synPacket("192.0.2.2"))
 	filter.expect(t, PassNotBlocked, synPacket("192.0.2.3")) // a first SYN

@@ -36,10 +36,10 @@ const minCIDRIndexCapacity = 1 << 11
 // are used. They are the lines at which a search can start, and those into which the last search extends.
 func cidrHashSize(capacity int) int { return (2*capacity+slotsV6-1)/slotsV6 + maxCIDRLines - 1 }
 
-func (x *cidrIndex) capacity() int { return int(x.header.lines) * slotsV6 / 2 }
+func (idx *cidrIndex) capacity() int { return int(idx.header.lines) * slotsV6 / 2 }
 
 // isFull reports whether so many slots are used that searches become long.
-func (x *cidrIndex) isFull() bool { return x.usedSlots > x.capacity() }
+func (idx *cidrIndex) isFull() bool { return idx.usedSlots > idx.capacity() }
 
 // openCIDRIndex returns the index in the memory of its two maps. It initializes new maps.
 func openCIDRIndex(regions cidrRegions, lines []shieldLineV6) *cidrIndex {
@@ -86,16 +86,16 @@ type cidrSlot struct {
 }
 
 // slotsFor yields the slots that a search for key reads, up to and including the first unused one.
-func (x *cidrIndex) slotsFor(key uint64) iter.Seq[cidrSlot] {
+func (idx *cidrIndex) slotsFor(key uint64) iter.Seq[cidrSlot] {
 	return func(yield func(cidrSlot) bool) {
-		if x == nil || key == 0 {
+		if idx == nil || key == 0 {
 			return
 		}
 
-		hash := hashKey(&x.header.seeds, key>>cidrKeyShift)
-		start := int(hash >> 32 * uint64(x.header.lines) >> 32)
+		hash := hashKey(&idx.header.seeds, key>>cidrKeyShift)
+		start := int(hash >> 32 * uint64(idx.header.lines) >> 32)
 		for i := range maxCIDRLines * slotsV6 {
-			line := &x.lines[start+i/slotsV6]
+			line := &idx.lines[start+i/slotsV6]
 			slot := i % slotsV6
 			isUnused := line.Key[slot] == 0
 			if !yield(cidrSlot{&line.Key[slot], &line.Until[slot], &line.Drops[slot]}) || isUnused {
@@ -106,8 +106,8 @@ func (x *cidrIndex) slotsFor(key uint64) iter.Seq[cidrSlot] {
 }
 
 // find returns the slot that has the given key, or else the unused slot in which it belongs.
-func (x *cidrIndex) find(key uint64) (s cidrSlot, ok bool) {
-	for s := range x.slotsFor(key) {
+func (idx *cidrIndex) find(key uint64) (s cidrSlot, ok bool) {
+	for s := range idx.slotsFor(key) {
 		if *s.key&^eighthsMask == key || *s.key == 0 {
 			return s, true
 		}
@@ -116,9 +116,9 @@ func (x *cidrIndex) find(key uint64) (s cidrSlot, ok bool) {
 }
 
 // dropCounter returns the counter of the packets that p has dropped through the index, or nil if p is not in the table.
-func (x *cidrIndex) dropCounter(p netip.Prefix) *uint32 {
+func (idx *cidrIndex) dropCounter(p netip.Prefix) *uint32 {
 	key, _ := cidrKey(p)
-	if s, ok := x.find(key); ok && *s.until != 0 {
+	if s, ok := idx.find(key); ok && *s.until != 0 {
 		return s.drops
 	}
 	return nil
@@ -128,35 +128,35 @@ func (x *cidrIndex) dropCounter(p netip.Prefix) *uint32 {
 const indexedBit = 1 << 2
 
 // put sets the packed expiry and scope of p, and resets its counter.
-func (x *cidrIndex) put(p netip.Prefix, word uint32) {
-	if x == nil {
+func (idx *cidrIndex) put(p netip.Prefix, word uint32) {
+	if idx == nil {
 		return
 	}
 
 	key, class := cidrKey(p)
-	slot, ok := x.find(key)
+	slot, ok := idx.find(key)
 	needsSlot := !ok || *slot.key == 0
 	if key != 0 && needsSlot {
-		x.usedSlots++
+		idx.usedSlots++
 	}
 
 	if ok {
 		atomic.StoreUint32(slot.drops, 0)
 		atomic.StoreUint32(slot.until, word|indexedBit)
 		atomic.OrUint64(slot.key, key)
-		x.assignEighths(key, 0)
+		idx.assignEighths(key, 0)
 	} else {
 		class = searchTrie
 	}
 
-	x.regions.addClass(p, class)
-	x.regions.setBits(p)
+	idx.regions.addClass(p, class)
+	idx.regions.setBits(p)
 }
 
 // assignEighths gives each eighth of the block of key to its longest prefix, other than the one with the key except.
-func (x *cidrIndex) assignEighths(key, except uint64) {
+func (idx *cidrIndex) assignEighths(key, except uint64) {
 	var slots [16]*uint64 // by number of the prefix
-	for s := range x.slotsFor(key) {
+	for s := range idx.slotsFor(key) {
 		if *s.key>>cidrKeyShift == key>>cidrKeyShift && *s.until != 0 {
 			slots[*s.key>>8&15] = s.key
 		}
@@ -179,37 +179,37 @@ func (x *cidrIndex) assignEighths(key, except uint64) {
 	}
 	for node, k := range slots {
 		if k != nil && *k&eighthsMask != owned[node] {
-			atomic.AddUint64(&x.header.handovers, 1)
+			atomic.AddUint64(&idx.header.handovers, 1)
 			atomic.StoreUint64(k, *k&^eighthsMask|owned[node])
 		}
 	}
 }
 
 // remove deletes p. Its regions stay marked until enough marks are stale to justify a pass over the remaining prefixes.
-func (x *cidrIndex) remove(p netip.Prefix, remaining map[netip.Prefix]uint32) {
-	if x == nil {
+func (idx *cidrIndex) remove(p netip.Prefix, remaining map[netip.Prefix]uint32) {
+	if idx == nil {
 		return
 	}
 
 	key, _ := cidrKey(p)
-	if s, ok := x.find(key); ok {
-		x.assignEighths(key, key)
+	if s, ok := idx.find(key); ok {
+		idx.assignEighths(key, key)
 		atomic.StoreUint32(s.until, 0)
 	}
 
-	forEachRegionRange(p, classesBits, func(_, n int) { x.staleWeight += n })
-	if x.staleWeight > 256+len(remaining)/4 {
-		x.clearStaleMarks(remaining)
+	forEachRegionRange(p, classesBits, func(_, n int) { idx.staleWeight += n })
+	if idx.staleWeight > 256+len(remaining)/4 {
+		idx.clearStaleMarks(remaining)
 	}
 }
 
 // clearStaleMarks clears the marks of deleted prefixes. The BPF programs may read the regions concurrently, because the
 // marks of the given prefixes stay set throughout.
-func (x *cidrIndex) clearStaleMarks(prefixes map[netip.Prefix]uint32) {
-	fresh := x.regions.withoutCIDRs()
+func (idx *cidrIndex) clearStaleMarks(prefixes map[netip.Prefix]uint32) {
+	fresh := idx.regions.withoutCIDRs()
 	for p := range prefixes {
 		_, class := cidrKey(p)
-		if x.dropCounter(p) == nil {
+		if idx.dropCounter(p) == nil {
 			class = searchTrie
 		}
 		fresh.addClass(p, class)
@@ -217,17 +217,17 @@ func (x *cidrIndex) clearStaleMarks(prefixes map[netip.Prefix]uint32) {
 	}
 
 	for i, w := range fresh {
-		if x.regions[i] != w {
-			atomic.StoreUint64(&x.regions[i], w)
+		if idx.regions[i] != w {
+			atomic.StoreUint64(&idx.regions[i], w)
 		}
 	}
-	x.staleWeight = 0
+	idx.staleWeight = 0
 }
 
 // addDrops adds the drop counts of an earlier index; see dropsByKey.
-func (x *cidrIndex) addDrops(drops map[uint64]uint32) {
+func (idx *cidrIndex) addDrops(drops map[uint64]uint32) {
 	for key, n := range drops {
-		if s, ok := x.find(key); ok && *s.until != 0 {
+		if s, ok := idx.find(key); ok && *s.until != 0 {
 			atomic.AddUint32(s.drops, n)
 		}
 	}

@@ -158,7 +158,8 @@ func TestExactEntriesAreFoundBesideCIDRs(t *testing.T) {
 
 	filter.restart(t)
 	check("after a restart")
-	must(t, errors.Join(filter.shield.growTable(true, 2*initialCapacity), filter.shield.growTable(false, 2*initialCapacity)))
+	must(t, filter.shield.growTable(true, 2*initialCapacity))
+	must(t, filter.shield.growTable(false, 2*initialCapacity))
 	check("after the exact tables have grown")
 
 	blockSources(t, filter.shield, 4*minCIDRIndexCapacity, func(i uint32) netip.Prefix {

@@ -102,8 +102,8 @@ func (t *exactTable) candidateLines(key uint64) (first, second int) {
 // get returns the key in a slot and its packed expiry and scope, which is 0 if the slot is empty.
 func (t *exactTable) get(line, slot int) (key uint64, word uint32) {
 	if t.v6 != nil {
-		l := &t.v6[line]
-		return atomic.LoadUint64(&l.Key[slot]), atomic.LoadUint32(&l.Until[slot])
+		bucket := &t.v6[line]
+		return atomic.LoadUint64(&bucket.Key[slot]), atomic.LoadUint32(&bucket.Until[slot])
 	}
 	both := atomic.LoadUint64(&t.v4[line].Slot[slot])
 	return both & 0xffffffff, uint32(both >> 32)
@@ -116,12 +116,12 @@ func (t *exactTable) set(line, slot int, key uint64, word uint32) {
 		return
 	}
 
-	l := &t.v6[line]
-	if atomic.LoadUint64(&l.Key[slot]) != key {
-		atomic.StoreUint32(&l.Until[slot], 0)
-		atomic.StoreUint64(&l.Key[slot], key)
+	bucket := &t.v6[line]
+	if atomic.LoadUint64(&bucket.Key[slot]) != key {
+		atomic.StoreUint32(&bucket.Until[slot], 0)
+		atomic.StoreUint64(&bucket.Key[slot], key)
 	}
-	atomic.StoreUint32(&l.Until[slot], word)
+	atomic.StoreUint32(&bucket.Until[slot], word)
 }
 
 func (t *exactTable) erase(line, slot int) {
@@ -143,9 +143,9 @@ func (t *exactTable) dropCounter(line, slot int) *uint32 {
 // findFreeSlot returns the index of an empty slot in a line (hash bucket), or -1 if the line is full.
 func (t *exactTable) findFreeSlot(line int) int {
 	if t.v6 == nil {
-		l := &t.v4[line]
-		for i := range l.Slot {
-			if atomic.LoadUint64(&l.Slot[i])>>32 == 0 {
+		bucket := &t.v4[line]
+		for i := range bucket.Slot {
+			if atomic.LoadUint64(&bucket.Slot[i])>>32 == 0 {
 				return i
 			}
 		}

@@ -116,7 +116,8 @@ func TestExactTableInsertRemoveAndRepair(t *testing.T) {
 		}
 		clear(table.bloom[:10])
 		if repaired := table.recountAndRepair(); repaired < duplicates || duplicates == 0 {
-			t.Errorf("recountAndRepair() = %d with %d duplicates, want at least as many and more than 0", repaired, duplicates)
+			t.Errorf("recountAndRepair() = %d with %d duplicates, want at least as many and more than 0",
+				repaired, duplicates)
 		}
 		table.check(t, want)
 	}

@@ -348,7 +348,8 @@ func runKillRounds(t *testing.T, mode Mode) {
 		}
 	}
 
-	t.Logf("%s: %d rounds, %d blocks, %d generations of %d steps; states: %v", mode, len(killSteps), set, gens, steps, states)
+	t.Logf("%s: %d rounds, %d blocks, %d generations of %d steps; states: %v",
+		mode, len(killSteps), set, gens, steps, states)
 	wanted := []killState{linksSplit}
 	if len(killSteps) > 1 {
 		wanted = append(wanted, halfPinned, twoGenerations, halfRemoved)

@@ -86,7 +86,8 @@ func TestLongestMatchingPrefixDeterminesVerdict(t *testing.T) {
 				best := model.longestMatch(a)
 				want := model[best] >= testPorts[port]
 				if got.Drop() != want {
-					t.Fatalf("step %d: %s to port %d: got %s, want a drop: %t\nmodel: %v", step, a, port, got, want, model)
+					t.Fatalf("step %d: %s to port %d: got %s, want a drop: %t\nmodel: %v",
+						step, a, port, got, want, model)
 				}
 				if want {
 					drops[best]++

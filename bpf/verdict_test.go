@@ -286,7 +286,7 @@ func TestVerdictForValidAndMalformedPackets(t *testing.T) {
 		{"seven headers", frame{src: v6, port: 25, exts: destOptions(7)}, DropExtHeaders},
 		{"seven headers, not blocked", frame{src: legitimate6, port: 25, exts: destOptions(7)}, PassExtHeaders},
 		{"seven headers, other port", frame{src: v6, port: 443, exts: destOptions(7)}, DropExtHeaders},
-		{"seven headers, submission only", frame{src: "2001:db8:0:1::1", port: 443, exts: destOptions(7)}, DropExtHeaders},
+		{"seven headers, mx only", frame{src: "2001:db8:0:1::1", port: 443, exts: destOptions(7)}, DropExtHeaders},
 		{"seven headers, hole", frame{src: "2001:db8:0:4::7", port: 25, exts: destOptions(7)}, PassExtHeaders},
 	} {
 		t.Run(tt.name, func(t *testing.T) { filter.expect(t, tt.want, tt.f.bytes()) })

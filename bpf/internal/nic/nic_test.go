@@ -33,6 +33,7 @@ func TestAutoUsesNativeXDPOnlyWhereItIsKnownToBeSafe(t *testing.T) {
 	} {
 		tt.settings.name = "eth0"
 		got := tt.settings.Drawback()
+
 		if tt.native && got != "" {
 			t.Errorf("%+v: Drawback() = %q, want none", tt.settings, got)
 		}
