@@ -61,7 +61,7 @@ func benchFilters() []benchFilter {
 }
 
 // openAgentShield opens a shield as the agent does with an empty config; TestEmptyConfigGivesBenchmarkedOptions in
-// package datapath checks that. Trials are inactive, as they are above 20,000 drops per second.
+// package daemon checks that. Trials are inactive, as they are above 20,000 drops per second.
 func openAgentShield(b *testing.B, blocked []netip.Prefix) *Shield {
 	opts := Options{Flood: true, Trials: true}.withDefaults()
 	opts.Pins = ""

@@ -36,6 +36,7 @@ allowed() {
 	"$in"/ops/*) echo "$stages $in/cluster $in/pipeline $in/ops/* agent/offline" ;;
 	"$in"/daemon/agenttest) echo "$exported $in/* scripts/testenv" ;;
 	"$in"/daemon*) echo "$exported $in/* agent/offline" ;;
+	bpf/internal/bench | bpf/internal/nettest) echo "bpf/internal/* scripts/lab scripts/testenv" ;;
 	bpf | bpf/internal/*) echo "bpf/internal/*" ;;
 	ctl | ctl/mxshieldctl) echo ctl/internal/commands ;;
 	ctl/internal/commands) echo "agent/block agent/control agent/listfile agent/offline bpf ctl/internal/* ctl/manual" ;;
