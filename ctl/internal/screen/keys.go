@@ -1,8 +1,6 @@
 package screen
 
-import (
-	"unicode/utf8"
-)
+import "unicode/utf8"
 
 // Key is a typed character, or one of the negative constants for special keys.
 type Key rune
@@ -25,13 +23,14 @@ func (s *Screen) Keys() <-chan []Key { return s.keys }
 
 func (s *Screen) readKeys() {
 	defer close(s.keys)
-	b := make([]byte, 4096)
+
+	buf := make([]byte, 4096)
 	for {
-		n, err := s.in.Read(b)
+		n, err := s.in.Read(buf)
 		if err != nil || n == 0 {
 			return
 		}
-		if keys := decodeKeys(b[:n]); len(keys) > 0 {
+		if keys := decodeKeys(buf[:n]); len(keys) > 0 {
 			s.keys <- keys
 		}
 	}
@@ -43,27 +42,25 @@ var escapeSequences = map[string]Key{
 	"A": Up, "B": Down, "H": Home, "F": End, "5~": PageUp, "6~": PageDown, "1~": Home, "4~": End, "7~": Home, "8~": End,
 }
 
+// esc is the character that the Escape key sends, and that starts an escape sequence.
+const esc = 0x1b
+
 // decodeKeys converts terminal input to keys. It ignores unknown escape sequences.
-func decodeKeys(b []byte) (keys []Key) {
-	for len(b) > 0 {
-		if b[0] == 0x1b && len(b) > 1 {
-			end := 2
-			if b[1] == '[' || b[1] == 'O' {
-				for end < len(b) && (b[end] < '@' || b[end] > '~') {
-					end++
-				}
-				end = min(end+1, len(b))
-			}
-			if k, ok := escapeSequences[string(b[2:end])]; ok {
+func decodeKeys(input []byte) (keys []Key) {
+	for len(input) > 0 {
+		if input[0] == esc && len(input) > 1 {
+			n := escapeLength(input)
+			if k, ok := escapeSequences[string(input[2:n])]; ok {
 				keys = append(keys, k)
 			}
-			b = b[end:]
+			input = input[n:]
 			continue
 		}
-		r, n := utf8.DecodeRune(b)
-		b = b[n:]
+
+		r, n := utf8.DecodeRune(input)
+		input = input[n:]
 		switch r {
-		case 0x1b:
+		case esc:
 			keys = append(keys, Escape)
 		case '\r', '\n':
 			keys = append(keys, Enter)
@@ -72,4 +69,17 @@ func decodeKeys(b []byte) (keys []Key) {
 		}
 	}
 	return keys
+}
+
+// escapeLength returns the length of the escape sequence at the start of input, which has at least two bytes.
+func escapeLength(input []byte) int {
+	if input[1] != '[' && input[1] != 'O' {
+		return 2 // Alt and a character
+	}
+	for i := 2; i < len(input); i++ {
+		if isFinalByte := '@' <= input[i] && input[i] <= '~'; isFinalByte {
+			return i + 1
+		}
+	}
+	return len(input)
 }

@@ -28,6 +28,16 @@ const (
 	Reverse Style = "\x1b[7m" // reverse video across the full screen width
 )
 
+// These are control sequences of ECMA-48 and DEC, which xterm, screen, tmux and the Linux console support.
+const (
+	moveTo      = "\x1b[%d;%dH" // format string that takes the row and the column, from 1
+	clearScreen = "\x1b[H\x1b[2J"
+	eraseLine   = "\x1b[K" // from the cursor to the end of the line
+	resetStyle  = "\x1b[0m"
+	beginFrame  = "\x1b[?25l\x1b[?7l" // hide the cursor and turn autowrap off
+	endFrame    = "\x1b[?7h\x1b[?25h" // turn autowrap on and show the cursor
+)
+
 // Line is one line of a page, with its style.
 type Line struct {
 	Text  string
@@ -60,12 +70,14 @@ func Open(in, out *os.File) (*Screen, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the terminal settings: %w", err)
 	}
+
 	s := &Screen{in: in, out: out, savedTermios: saved, keys: make(chan []Key), resizeSignals: make(chan os.Signal, 1)}
 	if err := s.Resize(); err != nil {
 		return nil, err
 	}
 	signal.Notify(s.resizeSignals, unix.SIGWINCH, unix.SIGCONT)
 	go s.readKeys()
+
 	_, err = out.WriteString(strings.Repeat("\n", s.Height)) // Move the existing contents into the scrollback.
 	return s, err
 }
@@ -76,15 +88,18 @@ func (s *Screen) ResizeSignals() <-chan os.Signal { return s.resizeSignals }
 
 // Resize reapplies the terminal settings and reads the terminal size. The next frame is redrawn in full.
 func (s *Screen) Resize() (err error) {
-	t := *s.savedTermios
-	t.Lflag &^= unix.ICANON | unix.ECHO
-	t.Iflag &^= unix.IXON // Otherwise Ctrl-S would freeze the output.
-	t.Cc[unix.VMIN], t.Cc[unix.VTIME] = 1, 0
-	if err := unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, &t); err != nil {
+	termios := *s.savedTermios
+	termios.Lflag &^= unix.ICANON | unix.ECHO
+	termios.Iflag &^= unix.IXON // Otherwise Ctrl-S would freeze the output.
+	termios.Cc[unix.VMIN] = 1   // A read returns as soon as there is one byte.
+	termios.Cc[unix.VTIME] = 0
+	if err := unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, &termios); err != nil {
 		return fmt.Errorf("cannot change the terminal settings: %w", err)
 	}
+
 	s.lastFrame = nil
-	if s.Width, s.Height, err = term.GetSize(int(s.out.Fd())); err != nil {
+	s.Width, s.Height, err = term.GetSize(int(s.out.Fd()))
+	if err != nil {
 		return fmt.Errorf("cannot read the terminal size: %w", err)
 	}
 	if s.Width == 0 || s.Height == 0 { // A serial console reports no size.
@@ -96,14 +111,15 @@ func (s *Screen) Resize() (err error) {
 
 // Draw displays a page and leaves the cursor at the end of its last line.
 func (s *Screen) Draw(page []Line) error {
-	_, err := s.out.WriteString(s.renderFrame(page[:min(len(page), s.Height)]))
+	frame := s.renderFrame(page[:min(len(page), s.Height)])
+	_, err := s.out.WriteString(frame)
 	return err
 }
 
 // Close restores the terminal settings and clears the last line for the shell prompt.
 func (s *Screen) Close() error {
 	signal.Stop(s.resizeSignals)
-	_, err := fmt.Fprintf(s.out, "\x1b[%d;1H\x1b[K", s.Height)
+	_, err := fmt.Fprintf(s.out, moveTo+eraseLine, s.Height, 1)
 	if restoreErr := unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, s.savedTermios); restoreErr != nil {
 		return restoreErr
 	}
@@ -111,37 +127,42 @@ func (s *Screen) Close() error {
 }
 
 // renderFrame returns the output that updates the screen to page, for a single write. It skips unchanged lines to avoid
-// flicker. It uses ECMA-48 sequences and the DEC modes for cursor visibility (25) and autowrap (7), which xterm,
-// screen, tmux and the Linux console support.
+// flicker.
 func (s *Screen) renderFrame(page []Line) string {
 	var b strings.Builder
-	b.WriteString("\x1b[?25l\x1b[?7l")
+	b.WriteString(beginFrame)
 	if s.lastFrame == nil {
-		b.WriteString("\x1b[H\x1b[2J")
+		b.WriteString(clearScreen)
 	}
+
 	for row := range max(len(page), len(s.lastFrame)) {
-		var l Line
+		var line Line
 		if row < len(page) {
-			l = page[row]
+			line = page[row]
 		}
-		if row < len(s.lastFrame) && s.lastFrame[row] == l {
+		if row < len(s.lastFrame) && s.lastFrame[row] == line {
 			continue
 		}
-		text := Clip(l.Text, s.Width)
-		if l.Style == Reverse {
+
+		text := Clip(line.Text, s.Width)
+		if line.Style == Reverse {
 			text = Pad(text, s.Width)
 		}
-		fmt.Fprintf(&b, "\x1b[%d;1H%s%s\x1b[0m", row+1, l.Style, text)
+		fmt.Fprintf(&b, moveTo, row+1, 1)
+		b.WriteString(string(line.Style) + text + resetStyle)
 		// Erase the rest of the line, unless the text fills it. In a full line the cursor stays on the last character,
 		// which would be erased too.
 		if Width(text) < s.Width {
-			b.WriteString("\x1b[K")
+			b.WriteString(eraseLine)
 		}
 	}
+
 	if n := len(page); n > 0 {
-		fmt.Fprintf(&b, "\x1b[%d;%dH", n, min(Width(page[n-1].Text)+1, s.Width))
+		column := min(Width(page[n-1].Text)+1, s.Width)
+		fmt.Fprintf(&b, moveTo, n, column)
 	}
-	b.WriteString("\x1b[?7h\x1b[?25h")
-	s.lastFrame = append([]Line{}, page...)
+	b.WriteString(endFrame)
+
+	s.lastFrame = append([]Line{}, page...) // not nil, even for an empty page
 	return b.String()
 }

@@ -5,62 +5,89 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"unicode"
 	"unicode/utf8"
 )
 
 func TestDecodeKeysParsesEscapeSequences(t *testing.T) {
 	for in, want := range map[string][]Key{
-		"jk": {'j', 'k'}, "\x1b": {Escape}, "\r": {Enter}, "ü": {'ü'}, "\xff": {utf8.RuneError},
-		"\x1b[A\x1bOB": {Up, Down}, "\x1b[5~\x1b[6~q": {PageUp, PageDown, 'q'}, "\x1b[1~\x1b[F": {Home, End},
+		"jk":              {'j', 'k'},
+		"\x1b":            {Escape},
+		"\r":              {Enter},
+		"ü":               {'ü'},
+		"\xff":            {utf8.RuneError},
+		"\x1b[A\x1bOB":    {Up, Down},
+		"\x1b[5~\x1b[6~q": {PageUp, PageDown, 'q'},
+		"\x1b[1~\x1b[F":   {Home, End},
+
 		// These sequences have a modifier, use Alt, are unknown or are truncated.
-		"\x1b[1;5Au": {'u'}, "\x1bu": nil, "\x1b[200~": nil, "\x1b[": nil, "\x1b[3": nil,
+		"\x1b[1;5Au": {'u'},
+		"\x1bu":      nil,
+		"\x1b[200~":  nil,
+		"\x1b[":      nil,
+		"\x1b[3":     nil,
 	} {
 		if got := decodeKeys([]byte(in)); !slices.Equal(got, want) {
-			t.Errorf("%q: %v, want %v", in, got, want)
+			t.Errorf("decodeKeys(%q) = %v, want %v", in, got, want)
 		}
 	}
 }
 
 func TestWidthAndClipHandleWideCharacters(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		in    string
 		width int
 		clip5 string
 	}{
-		{"", 0, ""}, {"abcde", 5, "abcde"}, {"abcdef", 6, "abcd>"}, {"größe", 5, "größe"}, {"e\u0301tat", 4, "e\u0301tat"},
-		{"客户", 4, "客户"}, {"客户x", 5, "客户x"}, {"客户ab", 6, "客户>"}, {"客户客", 6, "客户>"}, {"a客户客", 7, "a客>"},
-		{"\x1b", 4, `\x1b`}, {"\x1b[2J", 7, `\x1b>`}, {"👍👍👍", 6, "👍👍>"},
+		{"", 0, ""},
+		{"abcde", 5, "abcde"},
+		{"abcdef", 6, "abcd>"},
+		{"größe", 5, "größe"},
+		{"e\u0301tat", 4, "e\u0301tat"},
+		{"客户", 4, "客户"},
+		{"客户x", 5, "客户x"},
+		{"客户ab", 6, "客户>"},
+		{"客户客", 6, "客户>"},
+		{"a客户客", 7, "a客>"},
+		{"\x1b", 4, `\x1b`},
+		{"\x1b[2J", 7, `\x1b>`},
+		{"👍👍👍", 6, "👍👍>"},
 	} {
-		if got := Width(c.in); got != c.width {
-			t.Errorf("%q has %d columns, want %d", c.in, got, c.width)
+		if got := Width(tt.in); got != tt.width {
+			t.Errorf("Width(%q) = %d, want %d", tt.in, got, tt.width)
 		}
-		if got := Clip(c.in, 5); got != c.clip5 {
-			t.Errorf("%q is clipped to %q, want %q", c.in, got, c.clip5)
+		if got := Clip(tt.in, 5); got != tt.clip5 {
+			t.Errorf("Clip(%q, 5) = %q, want %q", tt.in, got, tt.clip5)
 		}
 	}
-	if got := Pad("客", 4) + PadLeft("户", 4) + Pad("long", 2); got != "客    户long" {
-		t.Errorf("%q", got)
+
+	got := Pad("客", 4) + PadLeft("户", 4) + Pad("long", 2)
+	if want := "客    户long"; got != want {
+		t.Errorf("padded cells = %q, want %q", got, want)
 	}
 }
 
 func TestWrapIndentsContinuationLines(t *testing.T) {
-	for in, want := range map[string][]string{
-		"": {""}, "short": {"short"}, "12345678901234567890": {"12345678901234567890"},
-		"  name  one two three four":                         {"  name  one two", "    three four"},
-		"2001:db8:1234:5678:9abc:def0:1234:5678 is":          {"2001:db8:1234:5678:9", "  abc:def0:1234:5678", "  is"},
-		"客户客户客户客户客户客户":                                       {"客户客户客户客户客户", "  客户"},
-		"                              far to the right ...": {"                              far to the right ..."},
+	for _, tt := range []struct {
+		in   string
+		want []string
+	}{
+		{"", []string{""}},
+		{"short", []string{"short"}},
+		{"12345678901234567890", []string{"12345678901234567890"}},
+		{"  name  one two three four", []string{"  name  one two", "    three four"}},
+		{"2001:db8:1234:5678:9abc:def0:1234:5678 is", []string{"2001:db8:1234:5678:9", "  abc:def0:1234:5678", "  is"}},
+		{"客户客户客户客户客户客户", []string{"客户客户客户客户客户", "  客户"}},
 	} {
-		got := Wrap(in, 20)
-		if strings.HasPrefix(in, "          ") {
-			if len(got) < 2 { // The break positions do not matter, as long as Wrap terminates.
-				t.Errorf("%q: %q", in, got)
-			}
-			continue
+		if got := Wrap(tt.in, 20); !slices.Equal(got, tt.want) {
+			t.Errorf("Wrap(%q, 20) = %q, want %q", tt.in, got, tt.want)
 		}
-		if !slices.Equal(got, want) {
-			t.Errorf("%q: %q, want %q", in, got, want)
-		}
+	}
+
+	// If the indentation exceeds the width, the break positions do not matter, as long as Wrap terminates.
+	indented := strings.Repeat(" ", 30) + "far to the right ..."
+	if got := Wrap(indented, 20); len(got) < 2 {
+		t.Errorf("Wrap(%q, 20) = %q, want at least two lines", indented, got)
 	}
 }
 
@@ -71,21 +98,35 @@ var allowedEscapesRE = regexp.MustCompile(`\x1b\[(\?25[lh]|\?7[lh]|H|2J|K|\d+;\d
 func TestRenderFrameRedrawsOnlyChangedLines(t *testing.T) {
 	s := &Screen{Width: 20, Height: 5}
 	page := []Line{{Text: "one", Style: Bold}, {Text: "two\x1b[2J\u009b1m\r\n"}, {Text: "three", Style: Reverse}}
+
 	first := s.renderFrame(page)
-	for _, text := range []string{"\x1b[2J", "\x1b[1;1H\x1b[1mone\x1b[0m\x1b[K", "\x1b[3;1H\x1b[7mthree" + strings.Repeat(" ", 15) + "\x1b[0m\x1b[3;6H"} {
-		if !strings.Contains(first, text) {
-			t.Errorf("%q is missing from %q", text, first)
+	for _, want := range []string{
+		"\x1b[2J",
+		"\x1b[1;1H\x1b[1mone\x1b[0m\x1b[K",
+		"\x1b[3;1H\x1b[7mthree" + strings.Repeat(" ", 15) + "\x1b[0m\x1b[3;6H",
+	} {
+		if !strings.Contains(first, want) {
+			t.Errorf("first frame = %q, want it to contain %q", first, want)
 		}
 	}
-	if rest := allowedEscapesRE.ReplaceAllString(first, ""); strings.ContainsAny(rest, "\x1b\u009b\r\n") {
-		t.Errorf("%q", rest)
+	if text := allowedEscapesRE.ReplaceAllString(first, ""); strings.ContainsAny(text, "\x1b\u009b\r\n") {
+		t.Errorf("text of the first frame = %q, want no control characters", text)
 	}
-	if again := s.renderFrame(page); strings.Contains(again, "one") || strings.Contains(again, "three") {
-		t.Errorf("unchanged lines were redrawn: %q", again)
+
+	// Draw the same page again.
+	again := s.renderFrame(page)
+	if strings.Contains(again, "one") || strings.Contains(again, "three") {
+		t.Errorf("frame for an unchanged page = %q, want no lines in it", again)
 	}
+
+	// Change the first line and remove the last.
 	page[0].Text = "four"
-	if next := s.renderFrame(page[:2]); !strings.Contains(next, "four") || strings.Contains(next, "two") || !strings.Contains(next, "\x1b[3;1H\x1b[0m\x1b[K") {
-		t.Errorf("%q", next)
+	next := s.renderFrame(page[:2])
+	if !strings.Contains(next, "four") || strings.Contains(next, "two") {
+		t.Errorf("frame after a change = %q, want only the changed line in it", next)
+	}
+	if erase := "\x1b[3;1H\x1b[0m\x1b[K"; !strings.Contains(next, erase) {
+		t.Errorf("frame after removing a line = %q, want it to contain %q", next, erase)
 	}
 }
 
@@ -98,9 +139,13 @@ func FuzzText(f *testing.F) {
 		if width >= 20 {
 			lines = append(lines, Wrap(text, width)...)
 		}
-		for _, l := range lines {
-			if Width(l) > width || strings.ContainsFunc(l, func(r rune) bool { return r < ' ' || r >= 0x7f && r < 0xa0 }) {
-				t.Errorf("%q does not fit into %d columns: %q", text, width, l)
+
+		for _, line := range lines {
+			if got := Width(line); got > width {
+				t.Errorf("line %q of %q has %d columns, want at most %d", line, text, got, width)
+			}
+			if strings.ContainsFunc(line, unicode.IsControl) {
+				t.Errorf("line %q of %q contains a control character", line, text)
 			}
 		}
 	})

@@ -47,7 +47,10 @@ func Clip(s string, n int) string {
 	if bytesThatFit(s, n) == len(s) {
 		return s
 	}
-	return s[:bytesThatFit(s, n-1)] + ">"[:min(n, 1)]
+	if n == 0 {
+		return ""
+	}
+	return s[:bytesThatFit(s, n-1)] + ">"
 }
 
 // Pad appends spaces to s until it is n columns wide.
@@ -58,19 +61,25 @@ func PadLeft(s string, n int) string { return strings.Repeat(" ", max(0, n-Width
 
 // Wrap breaks s at spaces into lines of at most n columns, and indents the continuation lines. It does not wrap if n is
 // less than 20.
-func Wrap(s string, n int) (parts []string) {
+func Wrap(s string, n int) (lines []string) {
+	const minWidth, maxIndent = 20, 10
 	s = control.Printable(s)
-	indent := strings.Repeat(" ", min(len(s)-len(strings.TrimLeft(s, " "))+2, 10))
-	for n >= 20 {
+	leadingSpaces := len(s) - len(strings.TrimLeft(s, " "))
+	indent := strings.Repeat(" ", min(leadingSpaces+2, maxIndent))
+
+	for n >= minWidth {
 		end := bytesThatFit(s, n)
 		if end == len(s) {
 			break
 		}
-		if space := strings.LastIndexByte(s[:end], ' '); strings.TrimSpace(s[:space+1]) != "" {
-			end = space + 1
+
+		// Break after the last space, unless the first word alone is too long.
+		afterSpace := strings.LastIndexByte(s[:end], ' ') + 1
+		if strings.TrimSpace(s[:afterSpace]) != "" {
+			end = afterSpace
 		}
-		parts = append(parts, strings.TrimRight(s[:end], " "))
+		lines = append(lines, strings.TrimRight(s[:end], " "))
 		s = indent + strings.TrimLeft(s[end:], " ")
 	}
-	return append(parts, s)
+	return append(lines, s)
 }
