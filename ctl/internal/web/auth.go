@@ -34,34 +34,45 @@ type peerCred struct {
 	known bool
 }
 
+// peerCredOf returns the credentials of the connection on which r arrived. They are unknown for a TCP connection.
+func peerCredOf(r *http.Request) peerCred {
+	cred, _ := r.Context().Value(peerCredKey{}).(peerCred)
+	return cred
+}
+
 // authenticate returns the user that sent a request.
-func (s *Server) authenticate(r *http.Request) (v visitor, err error) {
-	refuse := func(hint, format string, args ...any) (visitor, error) {
-		return v, &control.Error{Status: http.StatusForbidden, Text: fmt.Sprintf(format, args...), Hint: hint}
+func (s *Server) authenticate(r *http.Request) (visitor, error) {
+	reject := func(help, format string, args ...any) (visitor, error) {
+		return visitor{}, &control.Error{Status: http.StatusForbidden, Text: fmt.Sprintf(format, args...), Hint: help}
 	}
-	p, _ := r.Context().Value(peerCredKey{}).(peerCred)
-	if !p.known { // the request arrived on a loopback port
-		// A request from a local browser is indistinguishable from one forwarded by an open reverse proxy, so the
-		// access key is required.
+
+	// On a loopback port, a request from a local browser is indistinguishable from one forwarded by an open reverse
+	// proxy, so the access key is required.
+	peer := peerCredOf(r)
+	if !peer.known {
 		if !s.hasAccessKey(r) {
-			return v, errNoAccessKey
+			return visitor{}, errNoAccessKey
 		}
 		return visitor{Role: "helpdesk"}, nil
 	}
-	if !slices.Contains(s.ProxyUIDs, p.uid) {
-		return refuse("set the reverse proxy's user with `mxshieldctl web --proxy-user`", "%s is not a trusted reverse proxy user", control.DescribeUser(p.uid))
+
+	// On a Unix socket, only the reverse proxy may say who the user is.
+	if !slices.Contains(s.ProxyUIDs, peer.uid) {
+		return reject("set the reverse proxy's user with `mxshieldctl web --proxy-user`",
+			"%s is not a trusted reverse proxy user", control.DescribeUser(peer.uid))
 	}
-	const how = "see `mxshieldctl manual web` for the headers that the reverse proxy must send"
-	roles := r.Header.Values(roleHeader)
+
+	const headerHelp = "see `mxshieldctl manual web` for the headers that the reverse proxy must send"
+	v := visitor{Role: r.Header.Get(roleHeader), Name: sanitizeUserName(r.Header.Get(userHeader))}
 	switch {
-	case len(roles) != 1 || len(r.Header.Values(userHeader)) > 1:
-		return refuse(how, "the reverse proxy must send exactly one %s header", roleHeader)
-	case roles[0] != "admin" && roles[0] != "helpdesk":
-		return refuse(how, "unknown role %.40q (must be helpdesk or admin)", roles[0])
-	}
-	v = visitor{roles[0], sanitizeUserName(r.Header.Get(userHeader))}
-	if v.Name == "" { // $remote_user is empty if the reverse proxy does not require a login
-		return refuse("configure it to require a login and to send the user name in the header "+userHeader+"; see `mxshieldctl manual web`", "the reverse proxy did not authenticate the user")
+	case len(r.Header.Values(roleHeader)) != 1 || len(r.Header.Values(userHeader)) > 1:
+		return reject(headerHelp, "the reverse proxy must send exactly one %s header", roleHeader)
+	case v.Role != "admin" && v.Role != "helpdesk":
+		return reject(headerHelp, "unknown role %.40q (must be helpdesk or admin)", v.Role)
+	case v.Name == "": // $remote_user is empty if the reverse proxy does not require a login
+		const help = "configure it to require a login and to send the user name in the header " + userHeader +
+			"; see `mxshieldctl manual web`"
+		return reject(help, "the reverse proxy did not authenticate the user")
 	}
 	return v, nil
 }
@@ -81,6 +92,7 @@ func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) {
 		s.renderError(w, pageData{}, errNoAccessKey)
 		return
 	}
+
 	http.SetCookie(w, &http.Cookie{
 		Name:     keyCookieName(r),
 		Value:    s.accessKey,
@@ -89,8 +101,7 @@ func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) {
 		SameSite: http.SameSiteStrictMode,
 	})
 	w.Header().Set("Cache-Control", "no-store")
-	w.Header().Set("Location", "../")
-	w.WriteHeader(http.StatusSeeOther)
+	redirect(w, "../")
 }
 
 // hasAccessKey reports whether the request has a cookie with the valid access key.
@@ -114,7 +125,8 @@ func keyCookieName(r *http.Request) string {
 var errNoAccessKey = &control.Error{
 	Status: http.StatusForbidden,
 	Text:   "the access key is missing or out of date",
-	Hint: "Open the URL that `mxshieldctl web` printed when it last started. If you already did and then followed a link to this page, click the address bar and press Enter. " +
+	Hint: "Open the URL that `mxshieldctl web` printed when it last started. " +
+		"If you already did and then followed a link to this page, click the address bar and press Enter. " +
 		"A reverse proxy must use the Unix socket; see `mxshieldctl manual web`",
 }
 

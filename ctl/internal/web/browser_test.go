@@ -2,7 +2,6 @@ package web
 
 import (
 	"bufio"
-	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -27,65 +26,86 @@ type browser struct {
 	loaderID string // DevTools loader ID of the current page; it changes with each navigation
 }
 
-// openBrowser starts Chromium, or skips the test if it is not installed. The browser can reach only loopback.
+// findChromium returns the path of a Chromium browser, or skips the test if none is installed.
+func findChromium(t *testing.T) string {
+	t.Helper()
+	// Chrome comes first. On Ubuntu, the other two are a snap or a script that only asks to install it.
+	for _, name := range []string{"google-chrome", "chromium", "chromium-browser"} {
+		if path, err := exec.LookPath(name); err == nil {
+			return path
+		}
+	}
+	testenv.Require(t, testenv.Program("chromium"))
+	return ""
+}
+
+// startChromium runs Chromium until the test ends, and returns the pipes to and from it. The browser can reach only
+// loopback.
+func startChromium(t *testing.T) (in, out *os.File) {
+	t.Helper()
+	args := []string{
+		"--headless", "--disable-gpu", "--no-first-run",
+		"--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic",
+		"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1",
+		"--remote-debugging-pipe", "--user-data-dir=" + t.TempDir(),
+	}
+	if os.Getuid() == 0 {
+		args = append(args, "--no-sandbox") // Chromium does not start as root with its sandbox
+	}
+	cmd := exec.Command(findChromium(t), append(args, "about:blank")...)
+
+	theirIn, in, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer theirIn.Close()
+	out, theirOut, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer theirOut.Close()
+	cmd.ExtraFiles = []*os.File{theirIn, theirOut} // file descriptors 3 and 4
+
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		in.Close() // Chromium exits when its pipe is closed
+		out.Close()
+		kill := time.AfterFunc(10*time.Second, func() { _ = cmd.Process.Kill() })
+		defer kill.Stop()
+		_ = cmd.Wait()
+	})
+	return in, out
+}
+
+// openBrowser starts Chromium with one empty tab, or skips the test if it is not installed.
 func openBrowser(t *testing.T) *browser {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("skipped: browser tests are slow")
 	}
-	path := ""
-	// Chrome comes first. On Ubuntu, the other two are a snap or a script that only asks to install it.
-	for _, name := range []string{"google-chrome", "chromium", "chromium-browser"} {
-		if found, err := exec.LookPath(name); err == nil {
-			path = found
-			break
-		}
-	}
-	if path == "" {
-		testenv.Require(t, testenv.Program("chromium"))
-	}
-	args := []string{
-		"--headless", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic",
-		"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1", "--remote-debugging-pipe", "--user-data-dir=" + t.TempDir(),
-	}
-	if os.Getuid() == 0 {
-		args = append(args, "--no-sandbox") // Chromium does not start as root with its sandbox
-	}
-	cmd := exec.Command(path, append(args, "about:blank")...)
-	theirIn, in, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	out, theirOut, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd.ExtraFiles = []*os.File{theirIn, theirOut} // file descriptors 3 and 4
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	theirIn.Close()
-	theirOut.Close()
-	b := &browser{t: t, in: in, out: bufio.NewReaderSize(out, 1<<20)}
-	t.Cleanup(func() {
-		in.Close() // Chromium exits when its pipe is closed
-		out.Close()
-		end := time.AfterFunc(10*time.Second, func() { _ = cmd.Process.Kill() })
-		defer end.Stop()
-		_ = cmd.Wait()
-	})
+
+	in, out := startChromium(t)
 	if err := out.SetReadDeadline(time.Now().Add(3 * time.Minute)); err != nil {
 		t.Fatal(err)
 	}
+	b := &browser{t: t, in: in, out: bufio.NewReaderSize(out, 1<<20)}
+
+	// Check that the browser responds at all.
 	_, _ = in.WriteString(`{"id":0,"method":"Browser.getVersion"}` + "\x00")
 	if _, err := b.out.Peek(1); err != nil {
 		testenv.Require(t, testenv.Feature("a browser that starts, unlike a snap", err))
 	}
+
+	// Open a tab and attach to it.
 	var target struct{ TargetID string }
 	b.call("Target.createTarget", map[string]any{"url": "about:blank"}, &target)
 	var session struct{ SessionID string }
 	b.call("Target.attachToTarget", map[string]any{"targetId": target.TargetID, "flatten": true}, &session)
 	b.session = session.SessionID
+
+	// Subscribe to page loads, and note the current page in order to recognize the next one.
 	b.call("Page.enable", nil, nil)
 	b.call("Page.setLifecycleEventsEnabled", map[string]any{"enabled": true}, nil)
 	var tree struct {
@@ -111,7 +131,7 @@ type devToolsMessage struct {
 func (b *browser) call(method string, params, result any) {
 	b.t.Helper()
 	if callErr := b.tryCall(method, params, result); callErr != nil {
-		b.t.Fatalf("%s: %s", method, callErr)
+		b.t.Fatalf("the browser rejected %s: %s", method, callErr)
 	}
 }
 
@@ -119,51 +139,51 @@ func (b *browser) call(method string, params, result any) {
 func (b *browser) tryCall(method string, params, result any) (callErr json.RawMessage) {
 	b.t.Helper()
 	b.send(method, params)
-	b.await(func(m *devToolsMessage) bool {
-		if m.ID != b.lastID {
-			return false
+	response := b.await(func(m *devToolsMessage) bool { return m.ID == b.lastID })
+
+	if response.Error == nil && result != nil {
+		if err := json.Unmarshal(response.Result, result); err != nil {
+			b.t.Fatalf("decoding the result of %s: %v", method, err)
 		}
-		if callErr = m.Error; callErr == nil && result != nil {
-			if err := json.Unmarshal(m.Result, result); err != nil {
-				b.t.Fatalf("%s: %v", method, err)
-			}
-		}
-		return true
-	})
-	return callErr
+	}
+	return response.Error
 }
 
 func (b *browser) send(method string, params any) {
 	b.t.Helper()
 	b.lastID++
-	text, err := json.Marshal(map[string]any{"id": b.lastID, "method": method, "params": params, "sessionId": b.session})
-	if params == nil {
-		text, err = json.Marshal(map[string]any{"id": b.lastID, "method": method, "sessionId": b.session})
+	message := map[string]any{"id": b.lastID, "method": method}
+	if params != nil {
+		message["params"] = params
 	}
-	if b.session == "" {
-		text, err = json.Marshal(map[string]any{"id": b.lastID, "method": method, "params": params})
+	if b.session != "" {
+		message["sessionId"] = b.session
 	}
-	if err == nil {
-		_, err = b.in.Write(append(text, 0))
-	}
+
+	text, err := json.Marshal(message)
 	if err != nil {
-		b.t.Fatalf("%s: %v", method, err)
+		b.t.Fatalf("encoding %s: %v", method, err)
+	}
+	if _, err := b.in.Write(append(text, 0)); err != nil {
+		b.t.Fatalf("sending %s: %v", method, err)
 	}
 }
 
-func (b *browser) await(ok func(*devToolsMessage) bool) {
+// await returns the next message for which ok is true, and discards those before it.
+func (b *browser) await(ok func(*devToolsMessage) bool) *devToolsMessage {
 	b.t.Helper()
 	for {
 		text, err := b.out.ReadBytes(0)
 		if err != nil {
 			b.t.Fatalf("reading from the browser: %v", err)
 		}
+
 		var m devToolsMessage
 		if err := json.Unmarshal(text[:len(text)-1], &m); err != nil {
-			b.t.Fatal(err)
+			b.t.Fatalf("decoding the message %q: %v", text, err)
 		}
 		if ok(&m) {
-			return
+			return &m
 		}
 	}
 }
@@ -172,13 +192,10 @@ func (b *browser) await(ok func(*devToolsMessage) bool) {
 func (b *browser) callAndWaitForLoad(method string, params any) {
 	b.t.Helper()
 	b.send(method, params)
-	b.await(func(m *devToolsMessage) bool {
-		if m.Method != "Page.lifecycleEvent" || m.Params.Name != "load" || m.Params.LoaderID == b.loaderID {
-			return false
-		}
-		b.loaderID = m.Params.LoaderID
-		return true
+	loaded := b.await(func(m *devToolsMessage) bool {
+		return m.Method == "Page.lifecycleEvent" && m.Params.Name == "load" && m.Params.LoaderID != b.loaderID
 	})
+	b.loaderID = loaded.Params.LoaderID
 }
 
 func (b *browser) open(url string) {
@@ -186,15 +203,34 @@ func (b *browser) open(url string) {
 	b.callAndWaitForLoad("Page.navigate", map[string]any{"url": url})
 }
 
+func (b *browser) disableJavaScript() {
+	b.t.Helper()
+	b.call("Emulation.setScriptExecutionDisabled", map[string]any{"value": true}, nil)
+}
+
+// setLanguage sets the Accept-Language header of the following requests.
+func (b *browser) setLanguage(header string) {
+	b.t.Helper()
+	b.call("Network.enable", nil, nil)
+	b.call("Network.setExtraHTTPHeaders", map[string]any{"headers": map[string]string{"Accept-Language": header}}, nil)
+}
+
+// setWidth sets the width of the window in pixels. A narrow window behaves like that of a phone.
+func (b *browser) setWidth(width int) {
+	b.t.Helper()
+	metrics := map[string]any{"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 600}
+	b.call("Emulation.setDeviceMetricsOverride", metrics, nil)
+}
+
 // back navigates to the previous history entry.
 func (b *browser) back() {
 	b.t.Helper()
-	var h struct {
+	var history struct {
 		CurrentIndex int
 		Entries      []struct{ ID int }
 	}
-	b.call("Page.getNavigationHistory", nil, &h)
-	b.call("Page.navigateToHistoryEntry", map[string]any{"entryId": h.Entries[h.CurrentIndex-1].ID}, nil)
+	b.call("Page.getNavigationHistory", nil, &history)
+	b.call("Page.navigateToHistoryEntry", map[string]any{"entryId": history.Entries[history.CurrentIndex-1].ID}, nil)
 }
 
 // eval evaluates JavaScript, even if the page has scripts disabled, and returns its value.
@@ -206,7 +242,7 @@ func (b *browser) eval(format string, args ...any) any {
 	}
 	b.call("Runtime.evaluate", map[string]any{"expression": fmt.Sprintf(format, args...), "returnByValue": true}, &r)
 	if r.ExceptionDetails != nil {
-		b.t.Fatalf("%s: %s", format, r.ExceptionDetails)
+		b.t.Fatalf("evaluating %s: %s", format, r.ExceptionDetails)
 	}
 	return r.Result.Value
 }
@@ -230,13 +266,10 @@ func (b *browser) text() string {
 // wantText fails the test unless the page contains all the given strings and xssPayload had no effect.
 func (b *browser) wantText(words ...string) {
 	b.t.Helper()
-	text := b.text()
-	for _, w := range words {
-		if !strings.Contains(text, w) {
-			b.t.Errorf("the page does not contain %q:\n%s", w, text)
-		}
-	}
-	if title := b.eval("document.title"); strings.Contains(fmt.Sprint(title), "owned") || b.eval("document.querySelector('img')") != nil {
+	wantContains(b.t, "page", b.text(), words...)
+
+	title := fmt.Sprint(b.eval("document.title"))
+	if strings.Contains(title, "owned") || b.eval("document.querySelector('img')") != nil {
 		b.t.Error("attacker input was interpreted as HTML")
 	}
 }
@@ -263,12 +296,14 @@ func (b *browser) waitForFocus(selector string) {
 // pressEnter presses Enter and waits for the next page to load.
 func (b *browser) pressEnter() {
 	b.t.Helper()
-	b.callAndWaitForLoad("Input.dispatchKeyEvent", map[string]any{"type": "keyDown", "key": "Enter", "code": "Enter", "text": "\r", "windowsVirtualKeyCode": 13})
+	key := map[string]any{"type": "keyDown", "key": "Enter", "code": "Enter", "text": "\r", "windowsVirtualKeyCode": 13}
+	b.callAndWaitForLoad("Input.dispatchKeyEvent", key)
 }
 
 func (b *browser) pressTab() {
 	b.t.Helper()
-	b.call("Input.dispatchKeyEvent", map[string]any{"type": "keyDown", "key": "Tab", "code": "Tab", "windowsVirtualKeyCode": 9}, nil)
+	key := map[string]any{"type": "keyDown", "key": "Tab", "code": "Tab", "windowsVirtualKeyCode": 9}
+	b.call("Input.dispatchKeyEvent", key, nil)
 }
 
 // screenshotDir is the directory for screenshots. If it is empty, none are taken.
@@ -280,23 +315,27 @@ func (b *browser) screenshot(name string) {
 	if screenshotDir == "" {
 		return
 	}
-	for _, as := range []struct {
-		name  string
-		width int
-		dark  string
-	}{{"desktop", 1200, "light"}, {"phone", 390, "light"}, {"dark", 1200, "dark"}} {
-		b.call("Emulation.setDeviceMetricsOverride", map[string]any{"width": as.width, "height": 800, "deviceScaleFactor": 1, "mobile": as.width < 600}, nil)
-		b.call("Emulation.setEmulatedMedia", map[string]any{"features": []any{map[string]any{"name": "prefers-color-scheme", "value": as.dark}}}, nil)
+
+	for _, view := range []struct {
+		name   string
+		width  int
+		scheme string
+	}{
+		{"desktop", 1200, "light"},
+		{"phone", 390, "light"},
+		{"dark", 1200, "dark"},
+	} {
+		b.setWidth(view.width)
+		scheme := map[string]any{"name": "prefers-color-scheme", "value": view.scheme}
+		b.call("Emulation.setEmulatedMedia", map[string]any{"features": []any{scheme}}, nil)
 		if b.eval("document.documentElement.scrollWidth > document.documentElement.clientWidth") != false {
-			b.t.Errorf("%s overflows horizontally in the %s view", name, as.name)
+			b.t.Errorf("%s overflows horizontally in the %s view", name, view.name)
 		}
-		var shot struct{ Data string }
-		b.call("Page.captureScreenshot", map[string]any{"captureBeyondViewport": true}, &shot)
-		png, err := base64.StdEncoding.DecodeString(shot.Data)
-		if err == nil {
-			err = os.WriteFile(filepath.Join(screenshotDir, name+"-"+as.name+".png"), png, 0o600)
-		}
-		if err != nil {
+
+		var png struct{ Data []byte } // encoding/json decodes the base64
+		b.call("Page.captureScreenshot", map[string]any{"captureBeyondViewport": true}, &png)
+		path := filepath.Join(screenshotDir, name+"-"+view.name+".png")
+		if err := os.WriteFile(path, png.Data, 0o600); err != nil {
 			b.t.Fatal(err)
 		}
 	}

@@ -2,11 +2,13 @@ package web
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"math"
 	"net/http"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -17,7 +19,8 @@ import (
 )
 
 // xssPayload is attacker input with HTML, a bidirectional override and a terminal escape sequence.
-const xssPayload = `</code><script>document.title="owned"</script><img src=x onerror='document.title="owned"'>` + "\u202e\x1b[31m"
+const xssPayload = `</code><script>document.title="owned"</script><img src=x onerror='document.title="owned"'>` +
+	"\u202e\x1b[31m"
 
 // fakeAgent implements control.Agent with a block table and canned data.
 type fakeAgent struct {
@@ -37,7 +40,11 @@ var (
 func newFakeAgent(t *testing.T) *fakeAgent {
 	a := &fakeAgent{table: block.New(block.Options{Origin: "mx1"})}
 	now := time.Now()
-	for p, cause := range map[netip.Prefix]block.Cause{attackerPrefix: block.Dictionary, phonePrefix: block.AuthBrute, netip.MustParsePrefix("198.18.7.0/24"): block.DNSBL} {
+	for p, cause := range map[netip.Prefix]block.Cause{
+		attackerPrefix:                         block.Dictionary,
+		phonePrefix:                            block.AuthBrute,
+		netip.MustParsePrefix("198.18.7.0/24"): block.DNSBL,
+	} {
 		e := block.Entry{
 			Prefix: p,
 			Kind:   block.Block,
@@ -61,18 +68,24 @@ func (a *fakeAgent) Status() control.Status {
 		Blocks:   a.table.Count(time.Now()),
 		Off:      a.off,
 		Warnings: []string{"the log " + xssPayload + " does not exist; remove it from the config"},
-		DNS:      &control.DNS{Lists: []control.DNSList{{Zone: "zen.spamhaus.org", IPv4: "ok", Asked: 12345, Listed: 678}, {Zone: "off.example.net", IPv4: "suspended", Reason: "it lists 127.0.0.1"}}},
-		Own:      &control.OwnCount{Watched: 3, Listed: 1},
+		DNS: &control.DNS{Lists: []control.DNSList{
+			{Zone: "zen.spamhaus.org", IPv4: "ok", Asked: 12345, Listed: 678},
+			{Zone: "off.example.net", IPv4: "suspended", Reason: "it lists 127.0.0.1"},
+		}},
+		Own: &control.OwnCount{Watched: 3, Listed: 1},
 	}
 }
 
 func (a *fakeAgent) History() control.History {
+	const minutes, hours = 24 * 60, 31 * 24
 	h := control.History{Now: time.Now()}
-	for i := range 24 * 60 {
-		h.Day = append(h.Day, historySample(h.Now.Add(time.Duration(i+1-24*60)*time.Minute), i))
+	for i := range minutes {
+		age := time.Duration(minutes-1-i) * time.Minute
+		h.Day = append(h.Day, historySample(h.Now.Add(-age), i))
 	}
-	for i := range 31 * 24 {
-		h.Month = append(h.Month, historySample(h.Now.Add(time.Duration(i+1-31*24)*time.Hour), i))
+	for i := range hours {
+		age := time.Duration(hours-1-i) * time.Hour
+		h.Month = append(h.Month, historySample(h.Now.Add(-age), i))
 	}
 	return h
 }
@@ -100,32 +113,42 @@ func (a *fakeAgent) Peers() control.Peers {
 	return control.Peers{
 		Node:      "mx1",
 		Clustered: true,
-		Members:   []control.Peer{{Name: "mx1", Self: true, State: "alive"}, {Name: "mx2", State: "unreached", Problem: "no route to host"}},
+		Members: []control.Peer{
+			{Name: "mx1", Self: true, State: "alive"},
+			{Name: "mx2", State: "unreached", Problem: "no route to host"},
+		},
 	}
 }
 
 func (a *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
 	now := time.Now()
-	w := control.Why{
+	why := control.Why{
 		Prefix:   p,
 		Now:      now,
 		Decision: a.table.Decide(p, now),
 		Words:    control.ShortPrefix(p) + " is not blocked",
 	}
-	if w.Decision.Drop {
-		w.Page = "https://mx.example.org/blocked/xhIAAWsv9tBBK9iFyOXPQHVl"
-		w.Parole = "one trial connection every 15 minutes " + xssPayload
-		w.Words = control.ShortPrefix(p) + " is blocked: 12 unknown recipients, 0 messages accepted, in 3 s"
-		w.Evidence = &control.Evidence{
-			Words:   "12 unknown recipients, 0 messages accepted, in 3 s",
-			Sums:    []control.Sum{{Points: 120, Words: "dictionary attack, 120 points: 12 unknown recipients [unknown-recipient] +120"}},
-			Samples: []string{"NOQUEUE: reject: RCPT from " + xssPayload + "[198.18.0.1]: 550 5.1.1 from=<" + xssPayload + "> helo=<" + xssPayload + ">"},
+
+	if why.Decision.Drop {
+		why.Page = "https://mx.example.org/blocked/xhIAAWsv9tBBK9iFyOXPQHVl"
+		why.Parole = "one trial connection every 15 minutes " + xssPayload
+		why.Words = control.ShortPrefix(p) + " is blocked: 12 unknown recipients, 0 messages accepted, in 3 s"
+		why.Evidence = &control.Evidence{
+			Words: "12 unknown recipients, 0 messages accepted, in 3 s",
+			Sums: []control.Sum{
+				{Points: 120, Words: "dictionary attack, 120 points: 12 unknown recipients [unknown-recipient] +120"},
+			},
+			Samples: []string{
+				fmt.Sprintf("NOQUEUE: reject: RCPT from %s[198.18.0.1]: 550 5.1.1 from=<%[1]s> helo=<%[1]s>",
+					xssPayload),
+			},
 		}
 	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	w.History = append(w.History, a.history...)
-	return w, nil
+	why.History = append(why.History, a.history...)
+	return why, nil
 }
 
 // Ask answers questions about IP addresses and the domain partner.example.
@@ -136,12 +159,15 @@ func (a *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 		Result: control.ResultFree,
 		Words:  "Mail from this sender is not blocked.",
 	}
+
 	senders := []control.AskSender{}
 	switch p, err := block.ParsePrefix(text); {
 	case err == nil:
 		senders = append(senders, control.AskSender{Prefix: p, Known: []string{"address"}})
 	case strings.Contains(text, "partner.example"):
-		senders = append(senders, control.AskSender{Prefix: attackerPrefix, Name: "mail." + xssPayload, Known: []string{"spf"}}, control.AskSender{Prefix: netip.MustParsePrefix("192.0.2.25/32"), Known: []string{"mx"}})
+		senders = append(senders,
+			control.AskSender{Prefix: attackerPrefix, Name: "mail." + xssPayload, Known: []string{"spf"}},
+			control.AskSender{Prefix: netip.MustParsePrefix("192.0.2.25/32"), Known: []string{"mx"}})
 	default:
 		return control.Answer{
 			Now:    time.Now(),
@@ -149,36 +175,42 @@ func (a *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 			Words:  "There is no sender in " + text,
 		}, nil
 	}
-	for _, s := range senders {
-		w, _ := a.Why(s.Prefix)
-		s.Blocked = w.Decision.Drop
-		if at := control.RecentUnblockTime(&w.Decision, answer.Now); !at.IsZero() {
+
+	for _, sender := range senders {
+		why, _ := a.Why(sender.Prefix)
+		sender.Blocked = why.Decision.Drop
+		if at := control.RecentUnblockTime(&why.Decision, answer.Now); !at.IsZero() {
 			answer.LetIn = at
 			answer.Words = "It was unblocked. " + control.RetryNotice
 		}
-		if s.Blocked {
+		if sender.Blocked {
 			answer.Result = control.ResultBlocked
-			answer.Words = w.Words
+			answer.Words = why.Words
 		}
-		if s.Blocked || len(senders) == 1 {
-			s.Why = &w
+		if sender.Blocked || len(senders) == 1 {
+			sender.Why = &why
 		}
-		answer.Senders = append(answer.Senders, s)
+		answer.Senders = append(answer.Senders, sender)
 	}
 	return answer, nil
 }
 
+// apply adds e to the block table and to the start of the history.
 func (a *fakeAgent) apply(who, action string, e block.Entry) (block.Result, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	now := time.Now()
-	a.history = append([]control.Audit{{Time: now, Who: who, Action: action, Prefix: e.Prefix, Detail: e.Reason}}, a.history...)
+	audit := control.Audit{Time: now, Who: who, Action: action, Prefix: e.Prefix, Detail: e.Reason}
+	a.history = slices.Insert(a.history, 0, audit)
 	return a.table.Apply(e, now)
 }
 
-func (a *fakeAgent) Unblock(who string, list []netip.Prefix, hold time.Duration, reason string) (res []block.Result, err error) {
+func (a *fakeAgent) Unblock(
+	who string, list []netip.Prefix, hold time.Duration, reason string,
+) (res []block.Result, err error) {
 	for _, p := range list {
-		r, err := a.apply(who, "unblock", block.Entry{Prefix: p, Kind: block.Clear, Until: time.Now().Add(hold), Reason: reason})
+		e := block.Entry{Prefix: p, Kind: block.Clear, Until: time.Now().Add(hold), Reason: reason}
+		r, err := a.apply(who, "unblock", e)
 		if err != nil {
 			return res, err
 		}
@@ -188,7 +220,8 @@ func (a *fakeAgent) Unblock(who string, list []netip.Prefix, hold time.Duration,
 }
 
 func (a *fakeAgent) Allow(who string, p netip.Prefix, d time.Duration, _ bool, reason string) (block.Result, error) {
-	return a.apply(who, "allow", block.Entry{Prefix: p, Kind: block.Allow, Cause: block.Manual, Until: time.Now().Add(d), Reason: reason})
+	e := block.Entry{Prefix: p, Kind: block.Allow, Cause: block.Manual, Until: time.Now().Add(d), Reason: reason}
+	return a.apply(who, "allow", e)
 }
 
 func (a *fakeAgent) Block(who string, p netip.Prefix, d time.Duration, _ bool, reason string) (block.Result, error) {
@@ -208,23 +241,26 @@ func runAgent(t *testing.T, a control.Agent) (path string, stop func()) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "control.sock")
 	ctx, cancel := context.WithCancel(context.Background())
-	var all sync.WaitGroup
-	for _, socket := range []control.Socket{control.ControlSocket(path), control.HelpdeskSocket(path), control.SenderSocket(path)} {
+	var servers sync.WaitGroup
+
+	sockets := []control.Socket{control.ControlSocket(path), control.HelpdeskSocket(path), control.SenderSocket(path)}
+	for _, socket := range sockets {
 		l, err := socket.Listen()
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := control.NewServer(a, slog.New(slog.DiscardHandler))
-		s.Limit(socket.Rights)
-		all.Go(func() {
-			if err := s.Run(ctx, l); err != nil {
-				t.Error(err)
+		server := control.NewServer(a, slog.New(slog.DiscardHandler))
+		server.Limit(socket.Rights)
+		servers.Go(func() {
+			if err := server.Run(ctx, l); err != nil {
+				t.Errorf("serving %s: %v", socket.Path, err)
 			}
 		})
 	}
+
 	stop = func() {
 		cancel()
-		all.Wait()
+		servers.Wait()
 	}
 	t.Cleanup(stop)
 	return path, stop
@@ -234,10 +270,10 @@ func runAgent(t *testing.T, a control.Agent) (path string, stop func()) {
 func startServer(t *testing.T, o Options) (address string) {
 	t.Helper()
 	o.Log = slog.New(slog.DiscardHandler)
-	o.OnListen = func(s string) error {
-		address = s
+	o.OnListen = func(url string) error { // called before the server accepts requests
+		address = url
 		return nil
-	} // called before the server accepts requests
+	}
 	runUntilCleanup(t, o.Listen, New(o).Run)
 	return address
 }
@@ -251,9 +287,10 @@ func runUntilCleanup(t *testing.T, at string, run func(context.Context) error) {
 	t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {
-			t.Error(err)
+			t.Errorf("running the server at %s: %v", at, err)
 		}
 	})
+
 	client := http.Client{Transport: transportTo(at)}
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(5 * time.Millisecond) {
 		r, err := client.Get("http://localhost/icon.svg")
@@ -262,7 +299,7 @@ func runUntilCleanup(t *testing.T, at string, run func(context.Context) error) {
 			return
 		}
 		if time.Now().After(end) {
-			t.Fatal(err)
+			t.Fatalf("the server at %s did not start: %v", at, err)
 		}
 	}
 }

@@ -27,18 +27,32 @@ func describeOffence(e *control.Listed) string { return toSentence(control.Offen
 // These maps translate identifiers of the control API into plain words.
 var (
 	actionWords = map[string]string{
-		"block": "blocked", "unblock": "unblocked", "allow": "added to the allowlist", "disallow": "removed from the allowlist",
-		"spare": "exempted from a block",
+		"block":    "blocked",
+		"unblock":  "unblocked",
+		"allow":    "added to the allowlist",
+		"disallow": "removed from the allowlist",
+		"spare":    "exempted from a block",
 	}
 	peerStateWords = map[string]string{
-		"alive": "online", "failed": "not responding", "left": "shut down", "incompatible": "incompatible version", "unreached": "not reached yet", "gone": "no longer in the cluster",
+		"alive":        "online",
+		"failed":       "not responding",
+		"left":         "shut down",
+		"incompatible": "incompatible version",
+		"unreached":    "not reached yet",
+		"gone":         "no longer in the cluster",
 	}
-	dnsblStateWords = map[string]string{"new": "being tested", "ok": "working", "suspended": "not in use", "unsupported": "does not cover IPv4"}
+	dnsblStateWords = map[string]string{
+		"new":         "being tested",
+		"ok":          "working",
+		"suspended":   "not in use",
+		"unsupported": "does not cover IPv4",
+	}
 )
 
-func describeAction(action string) string    { return cmp.Or(actionWords[action], action) }
-func describePeerState(state string) string  { return cmp.Or(peerStateWords[state], state) }
-func describeDNSBLState(state string) string { return cmp.Or(dnsblStateWords[state], state) }
+// lookupIn returns a template function that translates an identifier with words, or else leaves it as it is.
+func lookupIn(words map[string]string) func(id string) string {
+	return func(id string) string { return cmp.Or(words[id], id) }
+}
 
 // HasPenalty reports whether a score category has points, or penalties that the client's credit offsets. The other
 // categories hold only credit or have decayed completely, so the helpdesk page and the why command omit them.
@@ -49,16 +63,18 @@ func HasPenalty(sum control.Sum) bool {
 
 // backticksToHTML escapes s for HTML and wraps text in `backticks` in code elements.
 func backticksToHTML(s string) template.HTML {
-	parts := strings.Split(template.HTMLEscapeString(control.Printable(s)), "`")
+	escaped := template.HTMLEscapeString(control.Printable(s))
+	parts := strings.Split(escaped, "`")
+
 	var b strings.Builder
-	for i, p := range parts {
+	for i, part := range parts {
 		switch {
 		case i%2 == 0:
-			b.WriteString(p)
+			b.WriteString(part)
 		case i == len(parts)-1: // the last backtick is unmatched
-			b.WriteString("`" + p)
+			b.WriteString("`" + part)
 		default:
-			b.WriteString("<code>" + p + "</code>")
+			b.WriteString("<code>" + part + "</code>")
 		}
 	}
 	return template.HTML(b.String())
@@ -67,12 +83,14 @@ func backticksToHTML(s string) template.HTML {
 // unblockAdvice maps the cause of a block to advice on what the helpdesk should do before unblocking. The entry for
 // block.NoCause is the default.
 var unblockAdvice = map[block.Cause]string{
-	block.NoCause:   "If you know this sender, unblock it.",
-	block.DNSBL:     "If you know this sender, unblock it. The sender should also request removal from these blocklists, because other mail servers reject its mail too.",
-	block.AuthBrute: "The usual cause is a phone or computer with an old password. Have the user update the password on that device, then unblock it.",
-	block.Feed:      "Many attacks come from this IP address or its network. Unblock it only if you know the sender well.",
-	block.Trap:      "Do not give the sender any more details. If you know the sender well, unblock it.",
-	block.Manual:    "Check with the colleague who blocked it before you unblock it. Their name is in the history below.",
+	block.NoCause: "If you know this sender, unblock it.",
+	block.DNSBL: "If you know this sender, unblock it. " +
+		"The sender should also request removal from these blocklists, because other mail servers reject its mail too.",
+	block.AuthBrute: "The usual cause is a phone or computer with an old password. " +
+		"Have the user update the password on that device, then unblock it.",
+	block.Feed:   "Many attacks come from this IP address or its network. Unblock it only if you know the sender well.",
+	block.Trap:   "Do not give the sender any more details. If you know the sender well, unblock it.",
+	block.Manual: "Check with the colleague who blocked it before you unblock it. Their name is in the history below.",
 }
 
 // formatTime formats a time for display in the host's time zone.
@@ -91,8 +109,11 @@ func formatTime(t time.Time) string {
 func formatDate(t time.Time) string { return t.Local().Format("2 January 2006") }
 
 // formatTimeSpan formats the approximate duration between two times.
-func formatTimeSpan(from, to time.Time) string {
-	switch d := to.Sub(from); {
+func formatTimeSpan(from, to time.Time) string { return formatDuration(to.Sub(from)) }
+
+// formatDuration formats d approximately, in one unit.
+func formatDuration(d time.Duration) string {
+	switch {
 	case d < 2*time.Minute:
 		return "a minute"
 	case d < 2*time.Hour:
@@ -104,18 +125,20 @@ func formatTimeSpan(from, to time.Time) string {
 	}
 }
 
-// formatCount formats a number with commas as thousands separators.
+// formatCount formats a non-negative integer of any type with commas as thousands separators.
 func formatCount(n any) string {
-	s := fmt.Sprint(n)
-	if _, err := strconv.ParseUint(s, 10, 64); err != nil {
-		return s
+	text := fmt.Sprint(n)
+	if _, err := strconv.ParseUint(text, 10, 64); err != nil {
+		return text
 	}
-	var b strings.Builder
-	for i, c := range s {
-		if i > 0 && (len(s)-i)%3 == 0 {
-			b.WriteByte(',')
-		}
-		b.WriteRune(c)
+
+	for i := len(text) - 3; i > 0; i -= 3 {
+		text = text[:i] + "," + text[i:]
 	}
-	return b.String()
+	return text
+}
+
+// truncate returns the first n bytes of text, with invalid UTF-8 replaced by a question mark.
+func truncate(text string, n int) string {
+	return strings.ToValidUTF8(text[:min(len(text), n)], "?")
 }

@@ -22,8 +22,18 @@ import (
 var assets embed.FS
 
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
-	"text": control.Printable, "time": formatTime, "left": formatTimeSpan, "count": formatCount, "offence": describeOffence, "marked": backticksToHTML, "short": control.ShortPrefix, "date": formatDate,
-	"action": describeAction, "peerState": describePeerState, "dnsblState": describeDNSBLState, "hasPenalty": HasPenalty,
+	"action":     lookupIn(actionWords),
+	"count":      formatCount,
+	"date":       formatDate,
+	"dnsblState": lookupIn(dnsblStateWords),
+	"hasPenalty": HasPenalty,
+	"left":       formatTimeSpan,
+	"marked":     backticksToHTML,
+	"offence":    describeOffence,
+	"peerState":  lookupIn(peerStateWords),
+	"short":      control.ShortPrefix,
+	"text":       control.Printable,
+	"time":       formatTime,
 }).ParseFS(assets, "page/*.html"))
 
 // pageData is the template data for page.html.
@@ -33,10 +43,11 @@ type pageData struct {
 	TimeZone    string // time zone of all displayed times
 	Text        string // text that the user entered in the lookup form
 	MaxTextSize int    // size limit for the lookup text, in bytes
-	Problem     *errorView
-	Answer      *answerView
-	Overview    *overview
-	Reputation  *reputationView
+
+	Problem    *errorView
+	Answer     *answerView
+	Overview   *overview
+	Reputation *reputationView
 }
 
 // errorView is an error as shown to the user.
@@ -45,15 +56,25 @@ type errorView struct {
 	OutageText string // how mail is filtered while the agent is down; otherwise empty
 }
 
-// securityHeaders are set on every response. The referrer policy is same-origin rather than no-referrer, because the
-// latter makes browsers withhold the Origin header (Fetch, "serializing a request origin"). CSRF protection relies on
-// that header for older browsers.
-var securityHeaders = map[string]string{
-	"Content-Security-Policy":      "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
-	"X-Content-Type-Options":       "nosniff",
-	"Referrer-Policy":              "same-origin",
-	"Cross-Origin-Resource-Policy": "same-origin",
-}
+// These errors concern the request itself.
+var (
+	errPageNotFound = &control.Error{
+		Status: http.StatusNotFound,
+		Text:   "page not found; nothing was changed",
+		Hint:   "start with a lookup in the field above",
+	}
+	errCrossOrigin = &control.Error{
+		Status: http.StatusForbidden,
+		Text:   "this request came from another website, so nothing was changed",
+		Hint:   "open this page directly and try again",
+	}
+	errTooLong = &control.Error{
+		Status: http.StatusRequestEntityTooLarge,
+		Text:   "the text is too long",
+		Hint:   fmt.Sprintf("paste only the beginning (at most %d kB)", maxTextSize>>10),
+	}
+	errInvalidForm = &control.Error{Status: http.StatusBadRequest, Text: "the submitted form is invalid"}
+)
 
 // Handler returns the HTTP handler of the helpdesk UI. All links are relative, so a reverse proxy may mount it under
 // any path.
@@ -66,74 +87,67 @@ func (s *Server) Handler() http.Handler {
 	mux.HandleFunc("POST /let-in", s.withAuth(s.serveUnblock))
 	mux.HandleFunc("POST /block", s.withAuth(s.serveBlock))
 	for _, name := range []string{"style.css", "enter.js", "icon.svg"} {
-		mux.HandleFunc("GET /"+name, func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set("Cache-Control", "max-age=3600")
-			http.ServeFileFS(w, r, assets, "page/"+name)
-		})
+		mux.HandleFunc("GET /"+name, func(w http.ResponseWriter, r *http.Request) { serveAsset(w, r, name) })
 	}
-	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
-		s.renderError(w, pageData{}, &control.Error{Status: http.StatusNotFound, Text: "page not found; nothing was changed", Hint: "start with a lookup in the field above"})
-	})
-	cross := http.NewCrossOriginProtection()
-	cross.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		s.renderError(w, pageData{}, &control.Error{Status: http.StatusForbidden, Text: "this request came from another website, so nothing was changed", Hint: "open this page directly and try again"})
-	}))
-	safe := cross.Handler(mux)
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		for name, v := range securityHeaders {
-			w.Header().Set(name, v)
-		}
-		safe.ServeHTTP(w, r)
-	})
+	mux.HandleFunc("/", s.errorHandler(errPageNotFound))
+
+	return protect(mux, s.errorHandler(errCrossOrigin))
+}
+
+// errorHandler returns a handler that always shows err.
+func (s *Server) errorHandler(err error) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) { s.renderError(w, pageData{}, err) }
 }
 
 // withAuth wraps a handler so that the user is authenticated and the form is parsed first.
-func (s *Server) withAuth(f func(http.ResponseWriter, *http.Request, pageData)) http.HandlerFunc {
+func (s *Server) withAuth(serve func(http.ResponseWriter, *http.Request, pageData)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		v, err := s.authenticate(r)
 		if err != nil {
 			s.renderError(w, pageData{}, err)
 			return
 		}
-		p := pageData{Visitor: v}
+		page := pageData{Visitor: v}
+
 		r.Body = http.MaxBytesReader(w, r.Body, maxFormSize)
-		if err := r.ParseForm(); err != nil {
-			var long *http.MaxBytesError
-			if errors.As(err, &long) {
-				err = errTooLong
-			} else {
-				err = &control.Error{Status: http.StatusBadRequest, Text: "the submitted form is invalid"}
-			}
-			s.renderError(w, p, err)
-			return
+		switch err := r.ParseForm(); {
+		case errors.As(err, new(*http.MaxBytesError)):
+			s.renderError(w, page, errTooLong)
+		case err != nil:
+			s.renderError(w, page, errInvalidForm)
+		default:
+			serve(w, r, page)
 		}
-		f(w, r, p)
 	}
 }
 
 // render sends a page. It executes the template into a buffer first, so that a slow client ties up only that buffer and
 // not the page data.
-func (s *Server) render(w http.ResponseWriter, status int, p pageData) {
-	p.MaxTextSize, p.TimeZone = maxTextSize, time.Now().Format("MST")
-	var b bytes.Buffer
-	if err := templates.ExecuteTemplate(&b, "page.html", p); err != nil {
+func (s *Server) render(w http.ResponseWriter, status int, page pageData) {
+	page.MaxTextSize = maxTextSize
+	page.TimeZone = time.Now().Format("MST")
+
+	var body bytes.Buffer
+	if err := templates.ExecuteTemplate(&body, "page.html", page); err != nil {
 		s.Log.Error("cannot render page", "error", err)
-		http.Error(w, "The page cannot be displayed. See the mxshield-web log for details.", http.StatusInternalServerError)
+		http.Error(w, "The page cannot be displayed. See the mxshield-web log for details.",
+			http.StatusInternalServerError)
 		return
 	}
+
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
-	if _, err := w.Write(b.Bytes()); err != nil {
+	if _, err := w.Write(body.Bytes()); err != nil {
 		s.Log.Debug("cannot send page", "error", err)
 	}
 }
 
 // renderError shows an error page. If the agent is unreachable, the page also explains how mail is filtered while it is
 // down.
-func (s *Server) renderError(w http.ResponseWriter, p pageData, err error) {
-	p.Problem = s.newErrorView(err)
-	s.render(w, httpStatus(err), p)
+func (s *Server) renderError(w http.ResponseWriter, page pageData, err error) {
+	page.Problem = s.newErrorView(err)
+	s.render(w, httpStatus(err), page)
 }
 
 func (s *Server) newErrorView(err error) *errorView {
@@ -141,108 +155,111 @@ func (s *Server) newErrorView(err error) *errorView {
 	case errors.Is(err, fs.ErrPermission):
 		return &errorView{
 			Text: "this page does not have permission to send that request to the agent",
-			Hint: "ask the server administrator to add the page's user to the required group; see `mxshieldctl manual web`",
+			Hint: "ask the server administrator to add the page's user to the required group; " +
+				"see `mxshieldctl manual web`",
 		}
 	case !errors.Is(err, control.ErrUnreachable):
 		return &errorView{Text: err.Error(), Hint: hint.Of(err)}
 	}
+
 	_, _ = s.status.get() // refresh the status only so that the failure is logged
 	return &errorView{Text: "The mxshield agent is not responding", OutageText: s.status.outageText()}
 }
 
 // serveHome shows the result of the lookup given in the URL, or the status overview if the URL has none.
-func (s *Server) serveHome(w http.ResponseWriter, r *http.Request, p pageData) {
-	p.Text = strings.TrimSpace(r.Form.Get("q"))
-	if name := r.Form.Get("asked"); name != "" {
-		text, err := s.questions.get(name)
+func (s *Server) serveHome(w http.ResponseWriter, r *http.Request, page pageData) {
+	page.Text = strings.TrimSpace(r.Form.Get("q"))
+	if id := r.Form.Get("asked"); id != "" {
+		text, err := s.questions.get(id)
 		if err != nil {
-			s.renderError(w, p, err)
+			s.renderError(w, page, err)
 			return
 		}
-		p.Text = text
+		page.Text = text
 	}
-	if p.Text != "" {
-		s.serveAnswer(w, r, p)
+	if page.Text != "" {
+		s.serveAnswer(w, r, page)
 		return
 	}
-	now, err := s.status.get()
+
+	snapshot, err := s.status.get()
 	if err != nil {
-		s.renderError(w, p, err)
+		s.renderError(w, page, err)
 		return
 	}
-	p.Node, p.Overview = now.status.Node, newOverview(now)
-	s.render(w, http.StatusOK, p)
+	page.Node = snapshot.status.Node
+	page.Overview = newOverview(snapshot)
+	s.render(w, http.StatusOK, page)
 }
 
 // serveLookup handles the lookup form by redirecting the browser to the result page. An IP address or host name goes
 // into the URL, so that the link can be shared with a colleague.
 func (s *Server) serveLookup(w http.ResponseWriter, r *http.Request, _ pageData) {
 	text := strings.TrimSpace(r.PostForm.Get("text"))
-	if len(text) < 256 && !strings.ContainsAny(text, "@ \t\r\n") {
-		redirectHome(w, url.Values{"q": {text}})
+	if isShareable := len(text) < 256 && !strings.ContainsAny(text, "@ \t\r\n"); isShareable {
+		redirect(w, "./?q="+url.QueryEscape(text))
 		return
 	}
-	redirectHome(w, url.Values{"asked": {s.questions.add(strings.ToValidUTF8(text[:min(len(text), maxTextSize)], "?"))}})
+
+	id := s.questions.add(truncate(text, maxTextSize))
+	redirect(w, "./?asked="+id)
 }
 
-// redirectHome redirects to the home page with the query q. The redirect is relative, because the public URL is known
-// only to the reverse proxy.
-func redirectHome(w http.ResponseWriter, q url.Values) {
-	w.Header().Set("Location", "./?"+q.Encode())
-	w.WriteHeader(http.StatusSeeOther)
-}
-
-func (s *Server) serveAnswer(w http.ResponseWriter, r *http.Request, p pageData) {
-	p.Text = strings.ToValidUTF8(p.Text[:min(len(p.Text), maxTextSize)], "?")
-	var a control.Answer
+func (s *Server) serveAnswer(w http.ResponseWriter, r *http.Request, page pageData) {
+	page.Text = truncate(page.Text, maxTextSize)
+	var answer control.Answer
 	err := s.callAgent(r.Context(), func(ctx context.Context) error {
-		return s.helpdeskClient.Post(ctx, "/v1/ask", control.AskRequest{Text: p.Text}, &a)
+		return s.helpdeskClient.Post(ctx, "/v1/ask", control.AskRequest{Text: page.Text}, &answer)
 	})
 	if err != nil {
-		s.renderError(w, p, err)
+		s.renderError(w, page, err)
 		return
 	}
-	p.Answer = newAnswerView(&a, p.Visitor)
-	s.render(w, http.StatusOK, p)
+
+	page.Answer = newAnswerView(&answer, page.Visitor)
+	s.render(w, http.StatusOK, page)
 }
 
 // serveUnblock unblocks an address and allowlists it for the chosen period.
-func (s *Server) serveUnblock(w http.ResponseWriter, r *http.Request, p pageData) {
-	f := r.PostForm
+func (s *Server) serveUnblock(w http.ResponseWriter, r *http.Request, page pageData) {
+	form := r.PostForm
 	req := control.UnblockRequest{
-		Prefixes: []string{f.Get("prefix")},
-		Allow:    f.Get("for"),
-		Ticket:   f.Get("ticket"),
-		Person:   p.Visitor.Name,
-		Reason:   f.Get("note"),
+		Prefixes: []string{form.Get("prefix")},
+		Allow:    form.Get("for"),
+		Ticket:   form.Get("ticket"),
+		Person:   cmp.Or(page.Visitor.Name, form.Get("person")),
+		Reason:   form.Get("note"),
 	}
-	req.Person = cmp.Or(req.Person, f.Get("person"))
-	s.submitChange(w, r, p, "/v1/unblock", req, url.Values{"q": {f.Get("prefix")}})
+	s.submitChange(w, r, page, "/v1/unblock", req)
 }
 
 // serveBlock adds a manual block for an address.
-func (s *Server) serveBlock(w http.ResponseWriter, r *http.Request, p pageData) {
-	f := r.PostForm
-	reason := f.Get("note")
-	if p.Visitor.Name != "" {
-		reason = strings.TrimSpace(fmt.Sprintf("%s (by %s)", reason, p.Visitor.Name))
+func (s *Server) serveBlock(w http.ResponseWriter, r *http.Request, page pageData) {
+	form := r.PostForm
+	reason := form.Get("note")
+	if page.Visitor.Name != "" {
+		reason = strings.TrimSpace(fmt.Sprintf("%s (by %s)", reason, page.Visitor.Name))
 	}
-	s.submitChange(w, r, p, "/v1/block", control.BlockRequest{Prefix: f.Get("prefix"), For: f.Get("for"), Reason: reason}, url.Values{"q": {f.Get("prefix")}})
+
+	req := control.BlockRequest{Prefix: form.Get("prefix"), For: form.Get("for"), Reason: reason}
+	s.submitChange(w, r, page, "/v1/block", req)
 }
 
-func (s *Server) submitChange(w http.ResponseWriter, r *http.Request, p pageData, path string, req any, then url.Values) {
+// submitChange sends a change to the agent in the visitor's role, and then shows the new state of the form's prefix.
+func (s *Server) submitChange(w http.ResponseWriter, r *http.Request, page pageData, path string, req any) {
 	var done control.Done
 	err := s.callAgent(r.Context(), func(ctx context.Context) error {
-		return s.clientFor(p.Visitor).Post(ctx, path, req, &done)
+		return s.clientFor(page.Visitor).Post(ctx, path, req, &done)
 	})
-	p.Text = r.PostForm.Get("prefix")
+
+	page.Text = r.PostForm.Get("prefix")
 	switch {
 	case err != nil:
-		s.renderError(w, p, err)
+		s.renderError(w, page, err)
 	case done.Cluster != nil && len(done.Cluster.Unconfirmed) > 0:
-		p.Problem = &errorView{Text: p.Text + " is unblocked on this server", Hint: done.Cluster.String()}
-		s.render(w, http.StatusOK, p)
+		page.Problem = &errorView{Text: page.Text + " is unblocked on this server", Hint: done.Cluster.String()}
+		s.render(w, http.StatusOK, page)
 	default:
-		redirectHome(w, then)
+		redirect(w, "./?q="+url.QueryEscape(page.Text))
 	}
 }

@@ -12,34 +12,44 @@ import (
 // ticket number.
 func TestHelpdeskLooksUpAndUnblocksSender(t *testing.T) {
 	b := openBrowser(t)
-	a := newFakeAgent(t)
-	socket, stop := runAgent(t, a)
-	at := freePort(t)
-	b.open(startServer(t, Options{Listen: at, Socket: socket}))
+	agent := newFakeAgent(t)
+	socket, stop := runAgent(t, agent)
+	b.open(startServer(t, Options{Listen: freePort(t), Socket: socket}))
 	b.wantText("Whose mail is not arriving?", "Blocking is on", "off.example.net", "mx2", "<script>")
 	b.screenshot("home")
 
+	// Look up a domain and expand the details.
 	b.fill("#text", "partner.example")
 	b.pressEnter()
-	b.wantText("Yes, we are blocking this sender", "198.18.0.1", "It tried to send mail to nonexistent recipients.", "https://mx.example.org/blocked/xhIAAWsv9tBBK9iFyOXPQHVl", "192.0.2.25", "<script>")
+	b.wantText("Yes, we are blocking this sender", "198.18.0.1", "It tried to send mail to nonexistent recipients.",
+		"https://mx.example.org/blocked/xhIAAWsv9tBBK9iFyOXPQHVl", "192.0.2.25", "<script>")
 	b.eval("document.querySelectorAll('details').forEach(d => d.open = true)")
 	b.wantText("NOQUEUE: reject", "<img src=x", "Probation", "one trial connection every 15 minutes </code><script>")
 	b.screenshot("blocked")
 
+	// Unblock its server.
 	b.fill("[name=ticket]", "4711")
 	b.fill("[name=person]", "alice")
 	b.pressEnter()
 	b.wantText("This sender has been unblocked", "It was unblocked", "usually within an hour")
 	b.screenshot("let-in")
-	if len(a.history) != 2 || !strings.HasSuffix(a.history[0].Who, `for "alice"`) || a.history[0].Detail != "ticket 4711" {
-		t.Errorf("unexpected audit history: %+v", a.history)
+	if len(agent.history) != 2 {
+		t.Fatalf("history = %+v, want an unblock and an allowlist entry", agent.history)
+	}
+	if got, want := agent.history[0].Who, `for "alice"`; !strings.HasSuffix(got, want) {
+		t.Errorf("the change was made by %q, want the suffix %q", got, want)
+	}
+	if got, want := agent.history[0].Detail, "ticket 4711"; got != want {
+		t.Errorf("the change has the reason %q, want %q", got, want)
 	}
 
+	// Look up a phone with a wrong password.
 	b.fill("#text", "2001:db8:1:2::77")
 	b.pressEnter()
 	b.wantText("Yes, we are blocking this sender", "old password", "Unblock 2001:db8:1:2::/64")
 	b.screenshot("phone-password")
 
+	// Look up a sender while the agent is down.
 	stop()
 	b.fill("#text", "198.18.0.1")
 	b.pressEnter()
@@ -50,16 +60,18 @@ func TestHelpdeskLooksUpAndUnblocksSender(t *testing.T) {
 // TestUnblockWorksWithoutJavaScript unblocks a sender using only the keyboard.
 func TestUnblockWorksWithoutJavaScript(t *testing.T) {
 	b := openBrowser(t)
-	a := newFakeAgent(t)
-	socket, _ := runAgent(t, a)
-	at := freePort(t)
-	address := startServer(t, Options{Listen: at, Socket: socket})
-	b.call("Emulation.setScriptExecutionDisabled", map[string]any{"value": true}, nil)
+	socket, _ := runAgent(t, newFakeAgent(t))
+	address := startServer(t, Options{Listen: freePort(t), Socket: socket})
+	b.disableJavaScript()
+
+	// Look up the sender.
 	b.open(address)
 	b.waitForFocus("#text")
 	b.typeText("198.18.0.1")
 	b.pressTab()
 	b.pressEnter()
+
+	// Tab to the unblock form and fill it in.
 	for !strings.Contains(fmt.Sprint(b.eval("document.activeElement.name")), "ticket") {
 		b.pressTab()
 	}
@@ -67,27 +79,32 @@ func TestUnblockWorksWithoutJavaScript(t *testing.T) {
 	b.pressTab()
 	b.typeText("alice")
 	b.pressEnter()
-	if text := b.text(); !strings.Contains(text, "It was unblocked") {
-		t.Errorf("the sender was not unblocked:\n%s", text)
-	}
+
+	wantContains(t, "page after the unblock", b.text(), "It was unblocked")
 }
 
 // TestBrowserCrossSiteFormIsRejected opens an attacker's page that submits a form to the helpdesk UI.
 func TestBrowserCrossSiteFormIsRejected(t *testing.T) {
 	b := openBrowser(t)
-	a := newFakeAgent(t)
-	socket, _ := runAgent(t, a)
+	agent := newFakeAgent(t)
+	socket, _ := runAgent(t, agent)
 	at := freePort(t)
 	b.open(startServer(t, Options{Listen: at, Socket: socket})) // the browser now has the access key cookie
+
 	evil := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/html")
-		fmt.Fprintf(w, `<form method=post action="http://%s/let-in"><input name=prefix value=198.18.0.1><input name=ticket value=1><input name=for value=30d><button autofocus>You have won</button></form>`, at)
+		fmt.Fprintf(w, `<form method=post action="http://%s/let-in">`+
+			`<input name=prefix value=198.18.0.1><input name=ticket value=1><input name=for value=30d>`+
+			`<button autofocus>You have won</button></form>`, at)
 	}))
 	defer evil.Close()
+
 	b.open(evil.URL)
 	b.waitForFocus("button")
 	b.pressEnter()
-	if text := b.text(); !strings.Contains(text, "this request came from another website") || len(a.history) > 0 {
-		t.Errorf("changed %+v:\n%s", a.history, text)
+
+	wantContains(t, "response to the form", b.text(), "this request came from another website")
+	if len(agent.history) > 0 {
+		t.Errorf("history = %+v, want no changes", agent.history)
 	}
 }

@@ -59,18 +59,22 @@ func (s *SenderServer) policy(ctx context.Context) (*control.Policy, error) {
 	if !expired {
 		return cached, nil
 	}
-	var p control.Policy
+
 	ctx, cancel := context.WithTimeout(ctx, senderAgentTimeout)
 	defer cancel()
-	err := s.agent.Get(ctx, "/v1/policy", nil, &p)
+	var policy control.Policy
+	err := s.agent.Get(ctx, "/v1/policy", nil, &policy)
 	if err == nil {
-		s.policyCache.set(&p, time.Now())
-		return &p, nil
+		s.policyCache.set(&policy, time.Now())
+		return &policy, nil
 	}
-	if cached != nil || isNotFound(err) || httpStatus(err) == http.StatusForbidden { // an agent without the route denies the request
-		err = nil
+
+	// An agent without the route denies the request.
+	hasNoLandingPage := isNotFound(err) || httpStatus(err) == http.StatusForbidden
+	if cached != nil || hasNoLandingPage {
+		return cached, nil
 	}
-	return cached, err
+	return nil, err
 }
 
 // get returns the cached policy, and whether the caller must fetch a new one. Other callers use an expired policy in
@@ -98,257 +102,213 @@ func isLandingPath(name string, p *control.Policy) bool {
 	if p == nil {
 		return false
 	}
-	whole := strings.TrimSuffix(p.Page, "/")
-	return name == "" || name == whole[strings.LastIndexByte(whole, '/')+1:]
+	return name == "" || name == lastSegment(strings.TrimSuffix(p.Page, "/"))
 }
+
+// lastSegment returns the part of a path or URL after the last slash.
+func lastSegment(path string) string { return path[strings.LastIndexByte(path, '/')+1:] }
 
 const maxPastedSize = 16 << 10 // size limit of a pasted bounce, in bytes
 
 // serveLanding handles GET and POST requests for the landing page. With reduced service, it does not look up the
 // visitor's address, and analyzes one pasted bounce at a time.
-func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, t *language, p *control.Policy) {
+func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, lang *language, policy *control.Policy) {
 	kind := landingView
-	from := s.visitorOf(r)
 	if r.Method == http.MethodPost {
 		kind = pastedBounce
 	}
+	from := s.visitorOf(r)
+
 	decision := s.limiter.admit(kind, from, s.now())
-	slots := s.requestSlots
-	switch decision {
-	case overLimit:
-		s.renderRateLimited(w, t)
+	if decision == overLimit {
+		s.renderRateLimited(w, lang)
 		return
-	case reduced:
-		slots = s.overflowSlot
 	}
+
 	w.Header().Del("X-Robots-Tag") // search engines may index the landing page
 	if kind == pastedBounce {
-		s.servePastedBounce(w, r, t, p, slots)
+		s.servePastedBounce(w, r, lang, policy, s.slotsFor(decision))
 		return
 	}
-	page := t.newLandingPage(p)
+
+	page := lang.newLandingPage(policy)
 	var own control.VisitorAnswer
 	if from.trusted && from.addr.IsValid() {
-		if decision == admitted && s.post(r.Context(), slots, "/v1/policy/visitor", control.Visitor{Address: from.addr}, &own) == nil {
-			t.addVisitorStatus(&page, &own)
-		} else {
-			page.VisitorStatus = t.landing.visitorUnchecked
+		page.VisitorStatus = lang.landing.visitorUnchecked
+		if decision == admitted {
+			err := s.post(r.Context(), s.requestSlots, "/v1/policy/visitor", control.Visitor{Address: from.addr}, &own)
+			if err == nil {
+				lang.setVisitorStatus(&page, &own)
+			}
 		}
 	}
+
 	if !strings.Contains(r.Header.Get("Accept"), "text/html") {
-		s.servePlainText(w, r, t, p, &page, &own)
+		s.servePlainText(w, r, lang, &page, &own)
 		return
 	}
-	s.renderTemplate(w, http.StatusOK, "landing.html", t.code, page)
+	s.renderTemplate(w, http.StatusOK, "landing.html", lang.code, page)
 }
 
 // servePastedBounce responds to an error message that the visitor pasted.
-func (s *SenderServer) servePastedBounce(w http.ResponseWriter, r *http.Request, t *language, p *control.Policy, slots chan struct{}) {
+func (s *SenderServer) servePastedBounce(
+	w http.ResponseWriter, r *http.Request, lang *language, policy *control.Policy, slots chan struct{},
+) {
 	r.Body = http.MaxBytesReader(w, r.Body, maxFormSize)
-	text := r.PostFormValue("message")
-	var m control.MessageAnswer
-	if err := s.post(r.Context(), slots, "/v1/policy/message", control.Message{Text: strings.ToValidUTF8(text[:min(len(text), maxPastedSize)], "?")}, &m); err != nil {
-		s.renderAgentError(w, t, err)
+	message := control.Message{Text: truncate(r.PostFormValue("message"), maxPastedSize)}
+	var answer control.MessageAnswer
+	if err := s.post(r.Context(), slots, "/v1/policy/message", message, &answer); err != nil {
+		s.renderAgentError(w, lang, err)
 		return
 	}
-	if m.Verdict == control.VerdictLink {
-		to := "./" + m.Link
-		if m.Domain != "" {
-			to += "?" + url.Values{"from": {m.Domain}}.Encode()
+
+	// If the bounce contains the link to a block, show that block.
+	if answer.Verdict == control.VerdictLink {
+		location := "./" + answer.Link
+		if answer.Domain != "" {
+			location += "?from=" + url.QueryEscape(answer.Domain)
 		}
-		w.Header().Set("Location", to)
-		w.WriteHeader(http.StatusSeeOther)
+		redirect(w, location)
 		return
 	}
-	page := t.newLandingPage(p)
-	page.Banner = t.bounceBanner(&m, p)
+
+	page := lang.newLandingPage(policy)
+	page.Banner = lang.bounceBanner(&answer, policy)
 	page.IsBounceResult = true
 	page.Title = page.Banner.Headline
-	s.renderTemplate(w, http.StatusOK, "landing.html", t.code, page)
-}
-
-func (s *SenderServer) renderTemplate(w http.ResponseWriter, status int, name, lang string, data any) {
-	var b bytes.Buffer
-	if err := templates.ExecuteTemplate(&b, name, data); err != nil {
-		s.Log.Error("cannot render page", "error", err)
-		http.Error(w, "Internal server error", http.StatusInternalServerError)
-		return
-	}
-	s.writeResponse(w, status, "text/html; charset=utf-8", lang, b.Bytes())
+	s.renderTemplate(w, http.StatusOK, "landing.html", lang.code, page)
 }
 
 // servePlainText writes a plain-text report on the client's own address, for use with curl on a mail server.
-func (s *SenderServer) servePlainText(w http.ResponseWriter, r *http.Request, t *language, p *control.Policy, page *landingPage, own *control.VisitorAnswer) {
-	var b bytes.Buffer
-	f := t.landing
+func (s *SenderServer) servePlainText(
+	w http.ResponseWriter, r *http.Request, lang *language, page *landingPage, own *control.VisitorAnswer,
+) {
 	var checks []senderCheckRow
 	if own.Link != "" {
 		var ended bool
-		checks, ended = s.checkSender(r.Context(), t, own.Link, "", &own.OwnBlock)
+		checks, ended = s.checkSender(r.Context(), lang, own.Link, "", &own.OwnBlock)
 		if ended {
-			lifted := t.blockLiftedPage(&own.OwnBlock)
+			lifted := lang.blockLiftedPage(&own.OwnBlock)
 			page.Banner = nil
 			page.VisitorStatus = lifted.Headline + "\n" + lifted.Text
 		}
 	}
-	switch box := page.Banner; {
-	case box != nil:
-		fmt.Fprintf(&b, "%s\n%s\n%s\n", box.Headline, box.Text, box.NextStep)
+
+	var body bytes.Buffer
+	switch banner := page.Banner; {
+	case banner != nil:
+		fmt.Fprintf(&body, "%s\n%s\n%s\n", banner.Headline, banner.Text, banner.NextStep)
 		if own.Link != "" {
-			fmt.Fprintln(&b)
-			rows := tabwriter.NewWriter(&b, 0, 0, 3, ' ', 0)
+			fmt.Fprintln(&body)
+			rows := tabwriter.NewWriter(&body, 0, 0, 3, ' ', 0)
 			for _, row := range checks {
 				fmt.Fprintf(rows, "%s\t%s\n", row.Name, row.plainText())
 			}
 			rows.Flush()
-			fmt.Fprintf(&b, "\n%s:\n%s%s\n", f.DetailsLink, p.Page, own.Link)
+			fmt.Fprintf(&body, "\n%s:\n%s%s\n", lang.landing.DetailsLink, page.Policy.Page, own.Link)
 		}
 	case page.VisitorStatus != "":
-		fmt.Fprintln(&b, page.VisitorStatus)
+		fmt.Fprintln(&body, page.VisitorStatus)
 	default:
-		fmt.Fprintf(&b, "%s\n%s\n", f.Title, p.Page)
+		fmt.Fprintf(&body, "%s\n%s\n", lang.landing.Title, page.Policy.Page)
 	}
-	fmt.Fprintf(&b, "\n%s\n", f.curlTip)
-	s.writeResponse(w, http.StatusOK, "text/plain; charset=utf-8", t.code, b.Bytes())
+	fmt.Fprintf(&body, "\n%s\n", lang.landing.curlTip)
+
+	s.writeResponse(w, http.StatusOK, "text/plain; charset=utf-8", lang.code, body.Bytes())
 }
 
 // newLandingPage returns the landing page without a result banner.
-func (t *language) newLandingPage(p *control.Policy) landingPage {
-	f := t.landing
+func (l *language) newLandingPage(policy *control.Policy) landingPage {
+	texts := l.landing
 	page := landingPage{
-		Lang:        t.code,
-		Title:       f.Title,
-		Texts:       f,
-		Policy:      p,
-		CurlCommand: "curl " + p.Page,
-		ContactText: f.noContactHint,
+		Lang:        l.code,
+		Title:       texts.Title,
+		Texts:       texts,
+		Policy:      policy,
+		CurlCommand: "curl " + policy.Page,
+		ContactText: texts.noContactHint,
 	}
-	if p.Contact != "" {
-		page.ContactText = fmt.Sprintf(f.contactHint, p.Contact)
+
+	if policy.Contact != "" {
+		page.ContactText = fmt.Sprintf(texts.contactHint, policy.Contact)
 	}
-	if spam := cmp.Or(p.Spam, p.Contact); spam != "" {
-		page.AbuseText = fmt.Sprintf(f.abuseHint, spam)
+	if spam := cmp.Or(policy.Spam, policy.Contact); spam != "" {
+		page.AbuseText = fmt.Sprintf(texts.abuseHint, spam)
 	}
-	page.DurationText = fmt.Sprintf(f.blockDurationsFormat, t.formatBlockDuration(p.First), t.formatBlockDuration(p.Longest)) + " "
-	if p.Longer {
-		page.DurationText += f.manualOrListedBlockNote
-	} else {
-		page.DurationText += f.manualBlockNote
+
+	note := texts.manualBlockNote
+	if policy.Longer {
+		note = texts.manualOrListedBlockNote
 	}
+	first, longest := l.formatBlockDuration(policy.First), l.formatBlockDuration(policy.Longest)
+	page.DurationText = fmt.Sprintf(texts.blockDurationsFormat, first, longest) + " " + note
 	return page
 }
 
 // formatBlockDuration formats a number of hours, in days if it is a multiple of 24.
-func (t *language) formatBlockDuration(hours int) string {
-	unit := 0
-	n := max(1, hours)
-	if n%24 == 0 {
-		unit = 1
-		n = n / 24
+func (l *language) formatBlockDuration(hours int) string {
+	if hours > 0 && hours%24 == 0 {
+		return l.landing.days.format(hours / 24)
 	}
-	if n == 1 {
-		return t.landing.durationUnits[unit][0]
-	}
-	return fmt.Sprintf(t.landing.durationUnits[unit][1], n)
+	return l.landing.hours.format(hours)
 }
 
-// addVisitorStatus adds to page whether the visitor's own address is blocked.
-func (t *language) addVisitorStatus(page *landingPage, v *control.VisitorAnswer) {
-	if !v.Blocked || v.Passes {
-		page.VisitorStatus = fmt.Sprintf(t.landing.visitorNotBlocked, control.ShortPrefix(v.Source))
+// setVisitorStatus makes page say whether the visitor's own address is blocked.
+func (l *language) setVisitorStatus(page *landingPage, own *control.VisitorAnswer) {
+	if !own.Blocked || own.Passes {
+		page.VisitorStatus = fmt.Sprintf(l.landing.visitorNotBlocked, control.ShortPrefix(own.Source))
 		return
 	}
-	p := t.newBlockPage(&v.OwnBlock)
+
+	blockPage := l.newBlockPage(&own.OwnBlock)
+	page.VisitorStatus = ""
 	page.Banner = &landingBanner{
-		CSSClass: p.CSSClass,
-		Icon:     p.Icon,
-		Headline: p.Headline,
-		Text:     t.landing.visitorBlocked + " " + p.Text,
-		NextStep: p.ExpiryText,
-		Link:     v.Link,
+		CSSClass: blockPage.CSSClass,
+		Icon:     blockPage.Icon,
+		Headline: blockPage.Headline,
+		Text:     l.landing.visitorBlocked + " " + blockPage.Text,
+		NextStep: blockPage.ExpiryText,
+		Link:     own.Link,
 	}
-	page.Title = p.Headline
+	page.Title = blockPage.Headline
 }
 
 // bounceBanner returns the banner that explains which server rejected a message.
-func (t *language) bounceBanner(m *control.MessageAnswer, p *control.Policy) *landingBanner {
-	f := t.landing
-	v, known := f.bounceTexts[m.Verdict]
-	if !known {
-		v = f.bounceTexts[control.VerdictUnclear]
+func (l *language) bounceBanner(answer *control.MessageAnswer, policy *control.Policy) *landingBanner {
+	texts := l.landing
+	bounce := cmp.Or(
+		texts.dnsblBounceTexts[answer.DNSBL],
+		texts.bounceTexts[answer.Verdict],
+		texts.bounceTexts[control.VerdictUnclear],
+	)
+	banner := &landingBanner{
+		CSSClass: "warn",
+		Icon:     "!",
+		Headline: bounce.headline,
+		Text:     bounce.text,
+		NextStep: bounce.nextStep,
 	}
-	if byDNSBL, ok := f.dnsblBounceTexts[m.DNSBL]; ok {
-		v = byDNSBL
-	}
-	box := &landingBanner{CSSClass: "warn", Icon: "!", Headline: v.headline, Text: v.text, NextStep: v.nextStep}
-	switch m.Verdict {
+
+	switch answer.Verdict {
 	case control.VerdictSilent:
-		host := p.Page
-		if u, err := url.Parse(p.Page); err == nil {
+		host := policy.Page
+		if u, err := url.Parse(policy.Page); err == nil {
 			host = u.Hostname()
 		}
-		box.Code = fmt.Sprintf(f.noteForAdmin, host, p.Page)
-		if p.Contact != "" {
-			box.NextStep = fmt.Sprintf(f.urgentContact, p.Contact)
+		banner.Code = fmt.Sprintf(texts.noteForAdmin, host, policy.Page)
+		if policy.Contact != "" {
+			banner.NextStep = fmt.Sprintf(texts.urgentContact, policy.Contact)
 		}
 	case control.VerdictElsewhere:
-		box.CSSClass = "info"
-		box.Icon = "→"
-		box.Text = fmt.Sprintf(v.text, m.By)
+		banner.CSSClass = "info"
+		banner.Icon = "→"
+		banner.Text = fmt.Sprintf(bounce.text, answer.By)
 	case control.VerdictReply:
-		box.Code = m.Reply
-		if p.Contact != "" {
-			box.NextStep = strings.TrimSpace(v.nextStep + " " + fmt.Sprintf(f.urgentContact, p.Contact))
+		banner.Code = answer.Reply
+		if policy.Contact != "" {
+			urgent := fmt.Sprintf(texts.urgentContact, policy.Contact)
+			banner.NextStep = strings.TrimSpace(bounce.nextStep + " " + urgent)
 		}
 	}
-	return box
-}
-
-// delistingRequest returns an email that a blocked sender can send from another host. It contains everything that the
-// helpdesk needs.
-func (t *language) delistingRequest(o *control.OwnBlock, link, why string) (subject, text string) {
-	f := t.landing
-	source := control.ShortPrefix(o.Source)
-	var b strings.Builder
-	fmt.Fprintln(&b, fmt.Sprintf(f.delistRequestServerLine, source))
-	if !o.Since.IsZero() {
-		fmt.Fprintln(&b, fmt.Sprintf(f.delistRequestSinceLine, o.Since.UTC().Format(t.dateLayout)))
-	}
-	fmt.Fprintf(&b, "\"%s\"\n%s\n\n%s\n", why, link, f.delistRequestQuestion)
-	return fmt.Sprintf(f.delistRequestSubject, source), strings.ReplaceAll(b.String(), "\u00a0", " ")
-}
-
-// blockDetailsPage is the template data for sender.html. For a blocked server, it adds the check results and a
-// delisting request to the block status.
-type blockDetailsPage struct {
-	senderPage
-	ChecksTitle  string
-	Checks       []senderCheckRow
-	RequestIntro string
-	Subject      string
-	MailTo       string // mailto URL of the delisting request; empty without a contact email
-	RequestBody  string
-}
-
-// buildBlockDetailsPage builds the page that explains a block to the affected sender.
-func (s *SenderServer) buildBlockDetailsPage(r *http.Request, t *language, p *control.Policy, token string, o *control.OwnBlock) blockDetailsPage {
-	page := blockDetailsPage{senderPage: t.newBlockPage(o)}
-	if p == nil || !o.Blocked || o.Passes {
-		return page
-	}
-	checks, ended := s.checkSender(r.Context(), t, token, r.URL.Query().Get("from"), o)
-	if ended {
-		return blockDetailsPage{senderPage: t.blockLiftedPage(o)}
-	}
-	page.ChecksTitle = t.landing.checksTitle
-	page.Checks = checks
-	if page.Contact == "" {
-		return page
-	}
-	page.RequestIntro = t.landing.delistRequestIntro
-	page.Subject, page.RequestBody = t.delistingRequest(o, p.Page+token, page.Text+" "+page.ExpiryText)
-	if local, domain, ok := strings.Cut(o.Contact, "@"); ok && local != "" && strings.Contains(domain, ".") && !strings.ContainsAny(o.Contact, " /<>?&") {
-		page.MailTo = "mailto:" + o.Contact + "?subject=" + url.PathEscape(page.Subject) + "&body=" + url.PathEscape(strings.ReplaceAll(page.RequestBody, "\n", "\r\n"))
-	}
-	return page
+	return banner
 }

@@ -2,6 +2,7 @@ package web
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -17,6 +18,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/testenv"
@@ -26,6 +29,7 @@ import (
 // return.
 type landingAgent struct {
 	*senderAgent
+
 	mu       sync.Mutex // guards the fields below
 	policy   control.Policy
 	visitors []netip.Addr // visitor addresses passed to AboutVisitor
@@ -33,7 +37,10 @@ type landingAgent struct {
 	domain   string
 }
 
-var publicDNSBLs = []control.PublicList{{Name: "Spamhaus", URL: "https://check.spamhaus.org/"}, {Name: "PSBL", URL: "https://psbl.org/"}}
+var publicDNSBLs = []control.PublicList{
+	{Name: "Spamhaus", URL: "https://check.spamhaus.org/"},
+	{Name: "PSBL", URL: "https://psbl.org/"},
+}
 
 func newLandingAgent() *landingAgent {
 	return &landingAgent{
@@ -85,6 +92,7 @@ func (a *landingAgent) ReadMessage(text string) (control.MessageAnswer, error) {
 func (a *landingAgent) AboutVisitor(from netip.Addr) (v control.VisitorAnswer, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	a.visitors = append(a.visitors, from)
 	v.Source = netip.PrefixFrom(from, from.BitLen())
 	if from == netip.MustParseAddr("198.51.100.7") {
@@ -107,58 +115,79 @@ func (a *landingAgent) CheckSender(_ context.Context, _, domain string) (control
 func TestLandingPageExplainsPastedBounce(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	b := openBrowser(t)
-	a := newLandingAgent()
-	unknownClient := a.cases["stranger"]
-	unknownClient.Contact = a.policy.Contact
-	a.cases["stranger"] = unknownClient
-	at, _ := serveSender(t, a)
-	b.call("Emulation.setScriptExecutionDisabled", map[string]any{"value": true}, nil)
-	b.call("Network.enable", nil, nil)
+	agent := newLandingAgent()
+	unknownClient := agent.cases["stranger"]
+	unknownClient.Contact = agent.policy.Contact
+	agent.cases["stranger"] = unknownClient
+	at, _ := serveSender(t, agent)
+	b.disableJavaScript()
 	page := "http://" + at + "/blocked/"
-	for code, words := range map[string][]string{
-		"en": {"Paste the error message", "after 3 days", "up to 7 days", "based on a list", "Spamhaus, PSBL", "postmaster@example.org"},
+
+	wantWords := map[string][]string{
+		"en": {
+			"Paste the error message", "after 3 days", "up to 7 days", "based on a list",
+			"Spamhaus, PSBL", "postmaster@example.org",
+		},
 		"de": {"Fügen Sie die Fehlermeldung ein", "nach 3 Tagen", "nach höchstens 7 Tagen"},
 		"fr": {"message d’erreur", "3 jours", "7 jours"},
-	} {
-		b.call("Network.setExtraHTTPHeaders", map[string]any{"headers": map[string]string{"Accept-Language": code}}, nil)
+	}
+	verdicts := []control.Verdict{
+		control.VerdictSilent, control.VerdictElsewhere, control.VerdictNobody,
+		control.VerdictReply, control.VerdictUnclear,
+	}
+	for _, l := range languages {
+		b.setLanguage(l.code)
+
+		// The form is visible without scrolling.
 		for _, width := range []int{390, 1000} {
-			b.call("Emulation.setDeviceMetricsOverride", map[string]any{"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 600}, nil)
+			b.setWidth(width)
 			b.open(page)
-			b.wantText(words...)
-			if end, _ := b.eval("document.querySelector('form.message button').getBoundingClientRect().bottom").(float64); end > 600 {
-				t.Errorf("language %s, width %d: the button ends at y=%v, want at most 600", code, width, end)
+			b.wantText(wantWords[l.code]...)
+			end, _ := b.eval("document.querySelector('form.message button').getBoundingClientRect().bottom").(float64)
+			if end > 600 {
+				t.Errorf("language %s, width %d: the button ends at y=%v, want at most 600", l.code, width, end)
 			}
 		}
-		b.screenshot("front-" + code)
-		for _, v := range []control.Verdict{control.VerdictSilent, control.VerdictElsewhere, control.VerdictNobody, control.VerdictReply, control.VerdictUnclear} {
+		b.screenshot("front-" + l.code)
+
+		// Each kind of bounce gets its own explanation.
+		for _, verdict := range verdicts {
 			b.open(page)
-			b.fill("#message", string(v))
+			b.fill("#message", string(verdict))
 			b.pressTab()
 			b.waitForFocus("form.message button")
 			b.pressEnter()
-			l := languages[slices.IndexFunc(languages, func(l *language) bool { return l.code == code })]
-			b.wantText(l.landing.bounceTexts[v].headline, l.landing.BackLink)
-			b.screenshot("front-" + code + "-" + string(v))
+			b.wantText(l.landing.bounceTexts[verdict].headline, l.landing.BackLink)
+			b.screenshot("front-" + l.code + "-" + string(verdict))
 		}
 	}
-	b.call("Network.setExtraHTTPHeaders", map[string]any{"headers": map[string]string{"Accept-Language": "en"}}, nil)
+
+	// A bounce with a link leads to the page of that block.
+	b.setLanguage("en")
 	b.open(page)
 	b.fill("#message", string(control.VerdictLink))
 	b.pressTab()
 	b.pressEnter()
-	b.wantText("We are blocking mail from 198.51.100.7", "How your server appears to others", "Spamhaus", "not authorized to send for partner.example", "Please unblock 198.51.100.7", "What caused the problem")
+	b.wantText("We are blocking mail from 198.51.100.7", "How your server appears to others", "Spamhaus",
+		"not authorized to send for partner.example", "Please unblock 198.51.100.7", "What caused the problem")
 	b.screenshot("front-link")
-	if a.domain != "partner.example" {
-		t.Errorf("checked domain %q, want partner.example", a.domain)
+	if agent.domain != "partner.example" {
+		t.Errorf("checked domain %q, want partner.example", agent.domain)
 	}
-	mail, _ := b.eval("document.querySelector('a[href^=mailto]').href").(string)
-	u, err := url.Parse(mail)
-	if err != nil || u.Opaque != "postmaster@example.org" {
-		t.Fatalf("%s: %v", mail, err)
+
+	// That page offers a delisting request.
+	href, _ := b.eval("document.querySelector('a[href^=mailto]').href").(string)
+	mailto, err := url.Parse(href)
+	if err != nil {
+		t.Fatalf("parsing the mailto link: %v", err)
 	}
-	if q := u.Query(); !strings.Contains(q.Get("body"), "https://mx.example.org/blocked/stranger\r\n") || q.Get("subject") != "Please unblock 198.51.100.7" {
-		t.Errorf("unexpected mailto query %q", q)
+	if got, want := mailto.Opaque, "postmaster@example.org"; got != want {
+		t.Errorf("the request goes to %q, want %q", got, want)
 	}
+	if got, want := mailto.Query().Get("subject"), "Please unblock 198.51.100.7"; got != want {
+		t.Errorf("the request has the subject %q, want %q", got, want)
+	}
+	wantContains(t, "request body", mailto.Query().Get("body"), "https://mx.example.org/blocked/stranger\r\n")
 }
 
 // serveLandingSite serves the landing page on a Unix socket. If trusted is true, the current user counts as the reverse
@@ -173,31 +202,38 @@ func serveLandingSite(t *testing.T, a control.Agent, trusted bool) *testClient {
 	return &testClient{t, o.Listen, http.Header{}}
 }
 
+// forwardedFor returns a client for the same server that sends the given X-Forwarded-For header.
+func (c *testClient) forwardedFor(addresses string) *testClient {
+	return c.withHeader(http.Header{"X-Forwarded-For": {addresses}})
+}
+
 // TestLandingPageReportsBlockToCurl checks the plain-text report for a blocked server, and that a forged
 // X-Forwarded-For header reveals nothing.
 func TestLandingPageReportsBlockToCurl(t *testing.T) {
-	a := newLandingAgent()
-	from := func(s *testClient, address string) *testClient {
-		return &testClient{t, s.addr, http.Header{"X-Forwarded-For": {address}}}
+	agent := newLandingAgent()
+	proxy := serveLandingSite(t, agent, true)
+
+	// The last address in the header counts.
+	proxy.forwardedFor("192.0.2.1, 198.51.100.7").
+		wantResponse(http.StatusOK, "We are blocking mail from 198.51.100.7\n", "/blocked/", nil)
+
+	_, text := proxy.forwardedFor("198.51.100.7").do("/blocked/", nil)
+	wantContains(t, "report", text,
+		"Spamhaus (https://check.spamhaus.org/)", "https://mx.example.org/blocked/stranger\n", "curl -4")
+	wantLacks(t, "report", text, "\x1b", "\u202e")
+
+	proxy.forwardedFor("198.51.100.8").wantResponse(http.StatusOK, "We are not blocking that IP address", "/", nil)
+	if len(agent.visitors) != 3 {
+		t.Errorf("the agent was queried for %v, want 3 queries", agent.visitors)
 	}
-	trusted := serveLandingSite(t, a, true)
-	from(trusted, "192.0.2.1, 198.51.100.7").wantResponse(http.StatusOK, "We are blocking mail from 198.51.100.7\n", "/blocked/", nil)
-	_, text := from(trusted, "198.51.100.7").do("/blocked/", nil)
-	for _, words := range []string{"Spamhaus (https://check.spamhaus.org/)", "https://mx.example.org/blocked/stranger\n", "curl -4"} {
-		if !strings.Contains(text, words) {
-			t.Errorf("the response does not contain %q:\n%s", words, text)
-		}
-	}
-	if strings.ContainsAny(text, "\x1b\u202e") {
-		t.Errorf("the response contains terminal control characters: %q", text)
-	}
-	from(trusted, "198.51.100.8").wantResponse(http.StatusOK, "We are not blocking that IP address", "/", nil)
-	if want := []string{"198.51.100.7", "198.51.100.7", "198.51.100.8"}; len(a.visitors) != len(want) {
-		t.Errorf("the agent was queried for %v, want 3 queries", a.visitors)
-	}
-	a.visitors = nil
-	if _, text := from(serveLandingSite(t, a, false), "198.51.100.7").do("/blocked/", nil); len(a.visitors) > 0 || strings.Contains(text, "198.51.100.7") {
-		t.Errorf("a forged header revealed the status of %v:\n%s", a.visitors, text)
+
+	// The header of another local user is ignored.
+	agent.visitors = nil
+	untrusted := serveLandingSite(t, agent, false)
+	_, text = untrusted.forwardedFor("198.51.100.7").do("/blocked/", nil)
+	wantLacks(t, "report for a forged header", text, "198.51.100.7")
+	if len(agent.visitors) > 0 {
+		t.Errorf("a forged header caused queries for %v, want none", agent.visitors)
 	}
 }
 
@@ -207,38 +243,42 @@ func TestLandingPageReflectsPolicy(t *testing.T) {
 	whole.policy.Passes = true
 	bare := newLandingAgent()
 	bare.policy = control.Policy{Page: whole.policy.Page, First: 1, Longest: 24}
+
 	html := http.Header{"Accept": {"text/html"}}
-	_, with := (&testClient{t, serveLandingSite(t, whole, true).addr, html}).do("/blocked/", nil)
-	_, without := (&testClient{t, serveLandingSite(t, bare, true).addr, html}).do("/blocked/", nil)
-	for _, words := range []string{
-		"Spamhaus</a>", "PSBL</a>", "our own list of attackers", "based on a list can last longer", "We report attackers", "abuse@example.org", "We are not blocking any servers", "Contact us: ",
-	} {
-		if !strings.Contains(with, words) || strings.Contains(without, words) {
-			t.Errorf("%q: shown %v with the settings, %v without them", words, strings.Contains(with, words), strings.Contains(without, words))
-		}
+	_, with := serveLandingSite(t, whole, true).withHeader(html).do("/blocked/", nil)
+	_, without := serveLandingSite(t, bare, true).withHeader(html).do("/blocked/", nil)
+
+	optional := []string{
+		"Spamhaus</a>", "PSBL</a>", "our own list of attackers", "based on a list can last longer",
+		"We report attackers", "abuse@example.org", "We are not blocking any servers", "Contact us: ",
 	}
-	for _, words := range []string{"Only a manual block can last longer", "after one hour", "up to one day", "Call the person"} {
-		if !strings.Contains(without, words) {
-			t.Errorf("the page does not contain %q:\n%s", words, without)
-		}
-	}
+	wantContains(t, "page with all settings", with, optional...)
+	wantLacks(t, "page without settings", without, optional...)
+	wantContains(t, "page without settings", without,
+		"Only a manual block can last longer", "after one hour", "up to one day", "Call the person")
 }
 
 func TestLandingPageUsesCachedPolicyWhileAgentIsDown(t *testing.T) {
 	socket, stop := runAgent(t, newLandingAgent())
 	s := NewSenderServer(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
-	get := func() (int, string) {
+	get := func(when string) string {
 		r := httptest.NewRequest(http.MethodGet, "/blocked/", nil)
-		w := httptest.NewRecorder()
 		r.Header.Set("Accept", "text/html")
+		w := httptest.NewRecorder()
 		s.Handler().ServeHTTP(w, r)
-		return w.Code, w.Body.String()
+		if w.Code != http.StatusOK {
+			t.Errorf("status %s = %d, want %d", when, w.Code, http.StatusOK)
+		}
+		return w.Body.String()
 	}
-	status, before := get()
+	before := get("with the agent")
+
 	stop()
 	s.policyCache.fetchedAt = time.Time{} // expire the cached policy
-	if later, after := get(); status != http.StatusOK || later != status || before != after {
-		t.Errorf("status %d, then %d:\n%s", status, later, after)
+	after := get("without the agent")
+
+	if diff := cmp.Diff(before, after); diff != "" {
+		t.Errorf("page without the agent mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -246,140 +286,179 @@ func TestLandingPageIsAvailableAsSoonAsAgentStarts(t *testing.T) {
 	socket, _ := runAgent(t, newLandingAgent())
 	path := control.SenderSocket(socket).Path
 	s := NewSenderServer(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
+
 	for _, step := range []struct {
-		from, to string
+		name     string
+		from, to string // how the agent's socket is renamed
 		want     int
-	}{{path, path + "~", http.StatusServiceUnavailable}, {path + "~", path, http.StatusOK}} {
+	}{
+		{"before the agent starts", path, path + "~", http.StatusServiceUnavailable},
+		{"after the agent has started", path + "~", path, http.StatusOK},
+	} {
 		if err := os.Rename(step.from, step.to); err != nil {
 			t.Fatal(err)
 		}
 		w := httptest.NewRecorder()
 		s.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/blocked/", nil))
 		if w.Code != step.want {
-			t.Errorf("status %d, want %d", w.Code, step.want)
+			t.Errorf("status %s = %d, want %d", step.name, w.Code, step.want)
 		}
 	}
 }
 
 func TestDNSBLRowAgreesWithBlock(t *testing.T) {
 	for _, l := range languages {
-		f := l.landing
-		for _, x := range []struct {
+		texts := l.landing
+		for _, tt := range []struct {
 			check control.SenderCheck
 			cause block.Cause
 			want  string
 		}{
-			{control.SenderCheck{Asked: true}, block.Dictionary, f.notListed},
-			{control.SenderCheck{Asked: true}, block.DNSBL, f.noCurrentListing},
+			{control.SenderCheck{Asked: true}, block.Dictionary, texts.notListed},
+			{control.SenderCheck{Asked: true}, block.DNSBL, texts.noCurrentListing},
 			{control.SenderCheck{Asked: true}, block.Feed, ""},
 			{control.SenderCheck{}, block.DNSBL, ""},
-			{control.SenderCheck{Asked: true, OtherList: true}, block.DNSBL, f.listedUnnamed},
-			{control.SenderCheck{Incomplete: true}, block.Dictionary, f.listingUnknown},
+			{control.SenderCheck{Asked: true, OtherList: true}, block.DNSBL, texts.listedUnnamed},
+			{control.SenderCheck{Incomplete: true}, block.Dictionary, texts.listingUnknown},
 			{control.SenderCheck{Incomplete: true, Lists: publicDNSBLs[1:]}, block.DNSBL, "PSBL (https://psbl.org/)"},
 		} {
 			got := ""
-			for _, row := range l.senderCheckRows(&x.check, x.cause) {
+			for _, row := range l.senderCheckRows(&tt.check, tt.cause) {
 				got += row.plainText()
 			}
-			if got != control.Printable(x.want) {
-				t.Errorf("%s, %s, %+v: %q, want %q", l.code, x.cause, x.check, got, x.want)
+			if got != control.Printable(tt.want) {
+				t.Errorf("%s text for the cause %s and %+v = %q, want %q", l.code, tt.cause, tt.check, got, tt.want)
 			}
 		}
 	}
 }
 
 func TestBounceBannerExplainsDNSBLRejection(t *testing.T) {
-	p := newLandingAgent().policy
+	policy := newLandingAgent().policy
 	for _, l := range languages {
 		headlines := map[string]bool{}
 		for _, outcome := range []control.DNSBLOutcome{"", control.DNSBLListed, control.DNSBLFailed} {
-			b := l.bounceBanner(&control.MessageAnswer{Verdict: control.VerdictReply, Reply: "554 no", DNSBL: outcome}, &p)
-			if headlines[b.Headline] || b.Code != "554 no" || !strings.Contains(b.NextStep, p.Contact) || !strings.HasPrefix(b.NextStep, l.landing.dnsblBounceTexts[outcome].nextStep) {
-				t.Errorf("%s, %q: %+v", l.code, outcome, b)
+			answer := &control.MessageAnswer{Verdict: control.VerdictReply, Reply: "554 no", DNSBL: outcome}
+
+			got := l.bounceBanner(answer, &policy)
+
+			what := fmt.Sprintf("%s banner for the outcome %q", l.code, outcome)
+			if headlines[got.Headline] {
+				t.Errorf("%s repeats the headline %q, want its own", what, got.Headline)
 			}
-			headlines[b.Headline] = true
+			headlines[got.Headline] = true
+			if got.Code != answer.Reply {
+				t.Errorf("%s quotes %q, want %q", what, got.Code, answer.Reply)
+			}
+			if want := l.landing.dnsblBounceTexts[outcome].nextStep; !strings.HasPrefix(got.NextStep, want) {
+				t.Errorf("%s has the next step %q, want the prefix %q", what, got.NextStep, want)
+			}
+			wantContains(t, what, got.NextStep, policy.Contact)
 		}
 	}
 }
 
 func TestCurlReportOmitsLiftedBlock(t *testing.T) {
-	a := newLandingAgent()
-	a.check.Ended = true
-	_, text := (&testClient{t, serveLandingSite(t, a, true).addr, http.Header{"X-Forwarded-For": {"198.51.100.7"}}}).do("/blocked/", nil)
-	if !strings.HasPrefix(text, "We are not blocking 198.51.100.7\n") || !strings.Contains(text, "we have lifted the block") || strings.Contains(text, "We are blocking") {
-		t.Errorf("got:\n%s", text)
+	agent := newLandingAgent()
+	agent.check.Ended = true
+
+	_, text := serveLandingSite(t, agent, true).forwardedFor("198.51.100.7").do("/blocked/", nil)
+
+	if want := "We are not blocking 198.51.100.7\n"; !strings.HasPrefix(text, want) {
+		t.Errorf("report = %q, want the prefix %q", text, want)
 	}
+	wantContains(t, "report", text, "we have lifted the block")
+	wantLacks(t, "report", text, "We are blocking")
 }
 
 // TestLandingPageRateLimitsPerVisitor checks that one visitor cannot overload the agent or lock out others.
 func TestLandingPageRateLimitsPerVisitor(t *testing.T) {
-	s := serveLandingSite(t, newLandingAgent(), true)
-	from := func(address string) *testClient {
-		return &testClient{t, s.addr, http.Header{"X-Forwarded-For": {address}}}
-	}
+	from := serveLandingSite(t, newLandingAgent(), true).forwardedFor
+	bounce := url.Values{"message": {"nobody"}}
+
 	counts := map[int]int{}
 	for range 100 {
-		status, _ := from("192.0.2.1").do("/blocked/", url.Values{"message": {"nobody"}})
+		status, _ := from("192.0.2.1").do("/blocked/", bounce)
 		counts[status]++
 	}
 	// The loop may span two rate limit windows.
-	if counts[http.StatusOK] < maxRequests[pastedBounce] || counts[http.StatusOK] > 2*maxRequests[pastedBounce] {
-		t.Errorf("status counts for 100 messages: %v", counts)
+	limit := maxRequests[pastedBounce]
+	if got := counts[http.StatusOK]; got < limit || got > 2*limit {
+		t.Errorf("100 messages got the statuses %v, want %d to %d of them OK", counts, limit, 2*limit)
 	}
-	from("192.0.2.2").wantResponse(http.StatusOK, "This email address does not exist here", "/blocked/", url.Values{"message": {"nobody"}})
+
+	// Other visitors, and other requests of the same visitor, are not affected.
+	from("192.0.2.2").wantResponse(http.StatusOK, "This email address does not exist here", "/blocked/", bounce)
 	from("192.0.2.1").wantResponse(http.StatusOK, "We are blocking mail", "/blocked/stranger", nil)
-	if status, _ := from("192.0.2.3").do("/blocked/", url.Values{"message": {strings.Repeat("x", 10<<20)}}); status != http.StatusOK && status != http.StatusRequestEntityTooLarge {
-		t.Errorf("status for a 10 MB message: %d", status)
+
+	status, _ := from("192.0.2.3").do("/blocked/", url.Values{"message": {strings.Repeat("x", 10<<20)}})
+	if status != http.StatusOK && status != http.StatusRequestEntityTooLarge {
+		t.Errorf("status for a 10 MB message = %d, want 200 or 413", status)
 	}
 }
 
 var formatVerbs = regexp.MustCompile(`%[a-z]`)
 
+// compareTexts checks that a translation has the same texts as its original, with the same format verbs.
+func compareTexts(t *testing.T, path string, original, translation reflect.Value) {
+	t.Helper()
+	switch original.Kind() {
+	case reflect.String:
+		if (original.String() == "") != (translation.String() == "") {
+			t.Errorf("%s is %q in English and %q here, want both or neither empty", path, original, translation)
+		}
+		got := formatVerbs.FindAllString(translation.String(), -1)
+		want := formatVerbs.FindAllString(original.String(), -1)
+		if !slices.Equal(got, want) {
+			t.Errorf("%s has the format verbs %q, want %q", path, got, want)
+		}
+
+	case reflect.Struct:
+		for i := range original.NumField() {
+			compareTexts(t, path+"."+original.Type().Field(i).Name, original.Field(i), translation.Field(i))
+		}
+
+	case reflect.Array:
+		for i := range original.Len() {
+			compareTexts(t, path, original.Index(i), translation.Index(i))
+		}
+
+	case reflect.Map:
+		if translation.Len() != original.Len() {
+			t.Errorf("%s has %d texts, want %d", path, translation.Len(), original.Len())
+		}
+		for _, key := range original.MapKeys() {
+			compareTexts(t, path+"."+key.String(), original.MapIndex(key), translation.MapIndex(key))
+		}
+
+	default:
+		t.Fatalf("%s is a %s, which this test cannot compare", path, original.Kind())
+	}
+}
+
 // TestLandingTranslationsAreComplete checks that each language has all texts, with the same format verbs.
 func TestLandingTranslationsAreComplete(t *testing.T) {
-	var compare func(where string, want, got reflect.Value)
-	compare = func(where string, want, got reflect.Value) {
-		switch want.Kind() {
-		case reflect.String:
-			if (want.String() == "") != (got.String() == "") || !slices.Equal(formatVerbs.FindAllString(want.String(), -1), formatVerbs.FindAllString(got.String(), -1)) {
-				t.Errorf("%s: %q and %q", where, want, got)
-			}
-		case reflect.Struct:
-			for i := range want.NumField() {
-				compare(where+"."+want.Type().Field(i).Name, want.Field(i), got.Field(i))
-			}
-		case reflect.Array:
-			for i := range want.Len() {
-				compare(where, want.Index(i), got.Index(i))
-			}
-		case reflect.Map:
-			if want.Len() != got.Len() {
-				t.Errorf("%s has %d texts", where, got.Len())
-			}
-			for _, k := range want.MapKeys() {
-				compare(where+"."+k.String(), want.MapIndex(k), got.MapIndex(k))
-			}
-		default:
-			t.Fatalf("%s is a %s", where, want.Kind())
-		}
-	}
 	for _, l := range languages[1:] {
-		compare(l.code, reflect.ValueOf(*languages[0].landing), reflect.ValueOf(*l.landing))
+		compareTexts(t, l.code, reflect.ValueOf(landingEnglish), reflect.ValueOf(*l.landing))
 	}
+
+	// The delisting request combines several format strings.
 	for _, l := range languages {
-		for _, c := range []block.Cause{block.Trap, block.Dictionary} {
-			o := control.OwnBlock{
+		for _, cause := range []block.Cause{block.Trap, block.Dictionary} {
+			own := control.OwnBlock{
 				Source:  attackerPrefix,
 				Blocked: true,
-				Cause:   c,
+				Cause:   cause,
 				Stays:   control.StaysUnknown,
 				Since:   time.Now(),
 				Until:   time.Now().Add(time.Hour),
 			}
-			p := l.newBlockPage(&o)
-			if subject, text := l.delistingRequest(&o, "https://mx.example.org/blocked/x", p.Text); !strings.Contains(subject, "198.18.0.1") || strings.Contains(subject+text, "%!") {
-				t.Errorf("%s: %s\n%s", l.code, subject, text)
-			}
+			page := l.newBlockPage(&own)
+
+			subject, body := l.delistingRequest(&own, "https://mx.example.org/blocked/x", page.Text)
+
+			wantContains(t, l.code+" subject", subject, "198.18.0.1")
+			wantLacks(t, l.code+" request", subject+body, "%!")
 		}
 	}
 }

@@ -41,60 +41,70 @@ type statusCache struct {
 	lastRefresh  time.Time
 }
 
-func newStatusCache(c *control.Client, log *slog.Logger) *statusCache {
-	return &statusCache{client: c, log: log, timeout: statusTimeout}
-}
-
 func (c *statusCache) get() (*statusSnapshot, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if time.Since(c.lastRefresh) < statusTTL {
 		return c.lastSnapshot, c.err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), c.timeout)
-	defer cancel()
-	now := &statusSnapshot{fetchedAt: time.Now()}
-	before := c.err
-	for _, q := range []struct {
-		path  string
-		query url.Values
-		to    any
-	}{
-		{"/v1/status", nil, &now.status},
-		{"/v1/history", nil, &now.history},
-		{"/v1/peers", nil, &now.peers},
-		{"/v1/list", url.Values{"kind": {"block"}, "limit": {fmt.Sprint(maxRecentBlocks)}}, &now.blocks},
-	} {
-		c.err = c.client.Get(ctx, q.path, q.query, q.to)
-		if c.err != nil {
-			break
-		}
+
+	snapshot, err := c.fetch()
+	if err == nil {
+		c.lastSnapshot = snapshot
+	} else if c.err == nil { // Log only the first of a series of failures.
+		c.log.Warn("cannot get status from the agent", "error", err, "hint", hint.Of(err))
 	}
-	if c.err != nil && ctx.Err() != nil { // the agent did not respond in time
-		c.err = fmt.Errorf("%w in time: %w", control.ErrUnreachable, c.err)
-	}
-	switch {
-	case c.err == nil:
-		c.lastSnapshot = now
-	case before == nil:
-		c.log.Warn("cannot get status from the agent", "error", c.err, "hint", hint.Of(c.err))
-	}
+	c.err = err
 	c.lastRefresh = time.Now()
 	return c.lastSnapshot, c.err
+}
+
+// fetch requests all parts of a snapshot from the agent.
+func (c *statusCache) fetch() (*statusSnapshot, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), c.timeout)
+	defer cancel()
+
+	snapshot := &statusSnapshot{fetchedAt: time.Now()}
+	for _, req := range []struct {
+		path     string
+		query    url.Values
+		response any
+	}{
+		{"/v1/status", nil, &snapshot.status},
+		{"/v1/history", nil, &snapshot.history},
+		{"/v1/peers", nil, &snapshot.peers},
+		{"/v1/list", url.Values{"kind": {"block"}, "limit": {fmt.Sprint(maxRecentBlocks)}}, &snapshot.blocks},
+	} {
+		err := c.client.Get(ctx, req.path, req.query, req.response)
+		if err != nil && ctx.Err() != nil {
+			return nil, fmt.Errorf("%w in time: %w", control.ErrUnreachable, err)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return snapshot, nil
 }
 
 // outageText describes how traffic is filtered while the agent is down.
 func (c *statusCache) outageText() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	const rest = "Existing blocks stay in effect until they expire, and no new blocks are added. All other mail arrives as usual."
+
+	const usualEffect = "Existing blocks stay in effect until they expire, and no new blocks are added. " +
+		"All other mail arrives as usual."
 	if c.lastSnapshot == nil {
-		return rest
+		return usualEffect
 	}
-	if c.lastSnapshot.status.Off != nil || c.lastSnapshot.status.DryRun {
-		return fmt.Sprintf("Blocking was not in effect at the last check (%s), so all mail arrives as usual.", formatTime(c.lastSnapshot.fetchedAt))
+
+	status := &c.lastSnapshot.status
+	checked := formatTime(c.lastSnapshot.fetchedAt)
+	if status.Off != nil || status.DryRun {
+		return fmt.Sprintf("Blocking was not in effect at the last check (%s), so all mail arrives as usual.", checked)
 	}
-	return fmt.Sprintf("Blocked senders at the last check (%s): %s. %s", formatTime(c.lastSnapshot.fetchedAt), formatCount(c.lastSnapshot.status.Blocks.Blocks), rest)
+	return fmt.Sprintf("Blocked senders at the last check (%s): %s. %s",
+		checked, formatCount(status.Blocks.Blocks), usualEffect)
 }
 
 // overview is the template data for the status section of the home page.
@@ -107,38 +117,42 @@ type overview struct {
 	RecentBlocks       []control.Listed
 }
 
-func newOverview(now *statusSnapshot) *overview {
-	s := &now.status
+func newOverview(snapshot *statusSnapshot) *overview {
+	status := &snapshot.status
 	o := &overview{
-		Status:       *s,
+		Status:       *status,
 		CSSClass:     "good",
 		Headline:     "Blocking is on",
-		Peers:        now.peers,
-		RecentBlocks: now.blocks.Entries,
+		Peers:        snapshot.peers,
+		RecentBlocks: snapshot.blocks.Entries,
 	}
+
 	switch {
-	case s.Off != nil:
-		o.CSSClass, o.Headline = "bad", fmt.Sprintf("Blocking has been OFF since %s: all senders can connect", formatTime(s.Off.Since))
-	case s.DryRun:
+	case status.Off != nil:
+		o.CSSClass = "bad"
+		o.Headline = "Blocking has been OFF since " + formatTime(status.Off.Since) + ": all senders can connect"
+	case status.DryRun:
 		o.CSSClass = "warn"
 		o.Headline = "This is a dry run: all senders can connect to this host"
-	case s.Flood != nil && !s.Flood.Since.IsZero():
+	case status.Flood != nil && !status.Flood.Since.IsZero():
 		o.CSSClass = "warn"
-		o.Headline = "The mail server is being flooded. Mail from unknown senders is delayed, but known senders are not affected"
-	case s.FloodSubmission != nil && !s.FloodSubmission.Since.IsZero():
+		o.Headline = "The mail server is being flooded. " +
+			"Mail from unknown senders is delayed, but known senders are not affected"
+	case status.FloodSubmission != nil && !status.FloodSubmission.Since.IsZero():
 		o.CSSClass = "warn"
-		o.Headline = "The ports for sending mail are being flooded. Users at a new IP address may need several attempts to log in"
+		o.Headline = "The ports for sending mail are being flooded. " +
+			"Users at a new IP address may need several attempts to log in"
 	}
-	for _, m := range now.history.Day {
-		if now.history.Now.Sub(m.Time) <= time.Hour {
-			o.LastHour.Drops += m.Drops
-			o.LastHour.Made += m.Made
+
+	history := &snapshot.history
+	for _, sample := range history.Day {
+		if history.Now.Sub(sample.Time) <= time.Hour {
+			o.LastHour.Drops += sample.Drops
+			o.LastHour.Made += sample.Made
 		}
 	}
-	o.Charts = []chart{
-		newChart("Last 24 hours", "24 hours ago", now.history.Day, now.history.Now, 24*time.Hour, 15*time.Minute, "at 15:04"),
-		newChart("Last 31 days", "31 days ago", now.history.Month, now.history.Now, 31*24*time.Hour, 6*time.Hour, "on 2 Jan"),
-	}
+
+	o.Charts = []chart{newChart(lastDay, history.Day, history.Now), newChart(lastMonth, history.Month, history.Now)}
 	return o
 }
 
@@ -152,49 +166,69 @@ type chart struct {
 // barGraph is an SVG path in a view box that is one unit wide per bar and 100 units high.
 type barGraph struct{ CSSClass, Name, Caption, Path string }
 
-// newChart aggregates samples into bars of equal duration. layout is the time format for the captions. Periods in which
-// the agent did not run stay empty.
-func newChart(title, begin string, list []control.HistorySample, now time.Time, span, bar time.Duration, layout string) chart {
-	from := now.Add(-span)
-	c := chart{Title: title, StartLabel: begin, BarCount: int(span / bar)}
+// A chartPeriod describes the time axis of a chart.
+type chartPeriod struct {
+	name      string
+	span, bar time.Duration // duration of the whole chart and of one bar
+	layout    string        // time format for the captions
+}
+
+var (
+	lastDay   = chartPeriod{"24 hours", 24 * time.Hour, 15 * time.Minute, "at 15:04"}
+	lastMonth = chartPeriod{"31 days", 31 * 24 * time.Hour, 6 * time.Hour, "on 2 Jan"}
+)
+
+// newChart aggregates samples into bars of equal duration. Bars for which the agent did not run stay empty.
+func newChart(period chartPeriod, samples []control.HistorySample, now time.Time) chart {
+	from := now.Add(-period.span)
+	c := chart{Title: "Last " + period.name, StartLabel: period.name + " ago", BarCount: int(period.span / period.bar)}
+
 	drops := make([]float64, c.BarCount)
 	blocks := make([]float64, c.BarCount)
 	var sum uint64
 	var last, busiest, fullest control.HistorySample
-	for _, m := range list {
-		i := int(m.Time.Sub(from) / bar)
-		if m.Time.Before(from) || i >= c.BarCount {
+	for _, sample := range samples {
+		i := int(sample.Time.Sub(from) / period.bar)
+		if sample.Time.Before(from) || i >= c.BarCount {
 			continue
 		}
-		drops[i] += float64(m.Drops)
-		blocks[i] = max(blocks[i], float64(m.Blocks))
-		sum = sum + m.Drops
-		last = m
-		if m.Drops > busiest.Drops {
-			busiest = m
+		drops[i] += float64(sample.Drops)
+		blocks[i] = max(blocks[i], float64(sample.Blocks))
+		sum += sample.Drops
+		last = sample
+		if sample.Drops > busiest.Drops {
+			busiest = sample
 		}
-		if m.Blocks > fullest.Blocks {
-			fullest = m
+		if sample.Blocks > fullest.Blocks {
+			fullest = sample
 		}
 	}
+
 	dropped, blocked := "none", "none"
 	if sum > 0 {
-		dropped = fmt.Sprintf("%s, peaking %s", formatCount(sum), busiest.Time.Local().Format(layout))
+		dropped = fmt.Sprintf("%s, peaking %s", formatCount(sum), busiest.Time.Local().Format(period.layout))
 	}
 	if fullest.Blocks > 0 {
-		blocked = fmt.Sprintf("%s now, peaking at %s %s", formatCount(last.Blocks), formatCount(fullest.Blocks), fullest.Time.Local().Format(layout))
+		blocked = fmt.Sprintf("%s now, peaking at %s %s",
+			formatCount(last.Blocks), formatCount(fullest.Blocks), fullest.Time.Local().Format(period.layout))
 	}
-	c.Graphs = []barGraph{{"drops", "Dropped packets", dropped, barsPath(drops)}, {"blocks", "Blocked senders", blocked, barsPath(blocks)}}
+	c.Graphs = []barGraph{
+		{"drops", "Dropped packets", dropped, barsPath(drops)},
+		{"blocks", "Blocked senders", blocked, barsPath(blocks)},
+	}
 	return c
 }
 
 // barsPath returns the SVG path of a bar graph. The largest value reaches the top, and every nonzero value is visible.
 func barsPath(bars []float64) string {
-	top := slices.Max(bars)
+	const fullHeight, minHeight = 100, 3
+	largest := slices.Max(bars)
+
 	var b strings.Builder
-	for i, v := range bars {
-		if v > 0 {
-			fmt.Fprintf(&b, "M%d 100V%.1fh.8V100z", i, 100-max(3, 100*v/top))
+	for i, value := range bars {
+		if value > 0 {
+			height := max(minHeight, fullHeight*value/largest)
+			fmt.Fprintf(&b, "M%d 100V%.1fh.8V100z", i, fullHeight-height)
 		}
 	}
 	return b.String()

@@ -3,6 +3,7 @@ package web
 import (
 	"crypto/rand"
 	"net/http"
+	"slices"
 	"sync"
 
 	"github.com/mxshield/mxshield/agent/control"
@@ -12,38 +13,41 @@ import (
 // URL carries only the ID, because the text may be an email address or a message, which must not appear in web server
 // logs. With the ID in the URL, the browser can reload the page and navigate back to it.
 type questionStore struct {
-	mu    sync.Mutex
-	texts map[string]string
-	ids   [maxQuestions]string // ring buffer of IDs in insertion order
-	next  int
+	mu     sync.Mutex
+	recent []question // oldest first
 }
+
+type question struct{ id, text string }
 
 const maxQuestions = 200 // number of recent helpdesk lookup texts (questions) that are kept
 
-func (q *questionStore) add(text string) (id string) {
-	id = rand.Text()
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.texts == nil {
-		q.texts = map[string]string{}
+var errQuestionExpired = &control.Error{
+	Status: http.StatusGone,
+	Text:   "this lookup has expired",
+	Hint:   "enter the text again",
+}
+
+// add stores text, and returns its ID, which needs no escaping in a URL.
+func (s *questionStore) add(text string) (id string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if len(s.recent) == maxQuestions {
+		s.recent = slices.Delete(s.recent, 0, 1)
 	}
-	delete(q.texts, q.ids[q.next])
-	q.texts[id] = text
-	q.ids[q.next] = id
-	q.next = (q.next + 1) % maxQuestions
+	id = rand.Text()
+	s.recent = append(s.recent, question{id, text})
 	return id
 }
 
-func (q *questionStore) get(id string) (string, error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	text, ok := q.texts[id]
-	if !ok {
-		return "", &control.Error{
-			Status: http.StatusGone,
-			Text:   "this lookup has expired",
-			Hint:   "enter the text again",
+func (s *questionStore) get(id string) (string, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for _, q := range s.recent {
+		if q.id == id {
+			return q.text, nil
 		}
 	}
-	return text, nil
+	return "", errQuestionExpired
 }

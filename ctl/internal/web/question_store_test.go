@@ -2,24 +2,30 @@ package web
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 )
 
 func TestQuestionStoreEvictsOldest(t *testing.T) {
-	var q questionStore
-	var names []string
+	var store questionStore
+	var ids []string
 	for i := range 3 * maxQuestions {
-		names = append(names, q.add(fmt.Sprint(i)))
+		ids = append(ids, store.add(fmt.Sprint(i)))
 	}
-	for i, name := range names {
-		text, err := q.get(name)
-		if retained := i >= 2*maxQuestions; (err == nil) != retained || retained && text != fmt.Sprint(i) {
-			t.Errorf("question %d: %q, %v", i, text, err)
+
+	const evicted = 2 * maxQuestions
+	for i, id := range ids {
+		text, err := store.get(id)
+		switch {
+		case i < evicted && err == nil:
+			t.Errorf("question %d is still stored, want it evicted", i)
+		case i >= evicted && err != nil:
+			t.Errorf("getting question %d: %v", i, err)
+		case i >= evicted && text != fmt.Sprint(i):
+			t.Errorf("question %d = %q, want \"%[1]d\"", i, text)
 		}
 	}
-	if len(q.texts) != maxQuestions {
-		t.Errorf("the store holds %d questions, want maxQuestions", len(q.texts))
+	if len(store.recent) != maxQuestions {
+		t.Errorf("the store holds %d questions, want %d", len(store.recent), maxQuestions)
 	}
 }
 
@@ -29,23 +35,23 @@ func TestBackButtonWorksWithoutEmailAddressInURL(t *testing.T) {
 	b := openBrowser(t)
 	socket, _ := runAgent(t, newFakeAgent(t))
 	at := freePort(t)
+	wantPage := func(words string) {
+		t.Helper()
+		wantContains(t, "page", b.text(), words)
+		wantLacks(t, "URL", fmt.Sprint(b.eval("location.href")), "partner")
+	}
+	const blocked = "Yes, we are blocking this sender"
+
 	b.open(startServer(t, Options{Listen: at, Socket: socket}))
 	b.fill("#text", "news@partner.example")
 	b.pressEnter()
-	wantText := func(words string) {
-		t.Helper()
-		if text := b.text(); !strings.Contains(text, words) {
-			t.Errorf("the page does not contain %q:\n%s", words, text)
-		}
-		if address := fmt.Sprint(b.eval("location.href")); strings.Contains(address, "partner") {
-			t.Error("the email address is in " + address)
-		}
-	}
-	wantText("Yes, we are blocking this sender")
+	wantPage(blocked)
+
 	b.open("http://" + at + "/?q=192.0.2.25")
-	wantText("No, we are not blocking this sender")
+	wantPage("No, we are not blocking this sender")
+
 	b.back()
-	b.waitUntil(`document.readyState == "complete" && document.body.innerText.includes("Yes, we are blocking this sender")`)
+	b.waitUntil(`document.readyState == "complete" && document.body.innerText.includes("` + blocked + `")`)
 	b.callAndWaitForLoad("Page.reload", nil)
-	wantText("Yes, we are blocking this sender")
+	wantPage(blocked)
 }

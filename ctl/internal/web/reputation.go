@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -20,90 +21,113 @@ const maxOwnListings = 20_000
 // of them.
 type reputationView struct {
 	banner
-	QueryAddress    string // the address that the user entered
-	AddressDetails  *control.OwnAddressDetails
+
+	// These fields describe all addresses.
 	MonitoredCount  int
 	Listed          []control.OwnAddress
 	OmittedCount    int // listed addresses left out to keep the page short
-	Lists           []control.OwnListStatus
-	PastListings    []control.OwnListing
-	Timeline        *timeline
 	MonthlyListings *monthlyListings
+
+	// These fields describe one address.
+	QueryAddress   string // the address that the user entered
+	AddressDetails *control.OwnAddressDetails
+	Lists          []control.OwnListStatus
+	PastListings   []control.OwnListing
+	Timeline       *timeline
 }
 
 const maxListedRows = 200
 
 var suitabilityBanners = map[string]banner{
-	control.FitYes:  {"good", "✓", "Yes, this IP address is suitable for sending mail", ""},
-	control.FitWait: {"warn", "!", "Not yet: this IP address was listed recently", "Other mail servers remember a listing for several weeks, and the IP address may be listed again."},
-	control.FitNo:   {"bad", "✕", "No, this IP address is on a spam blocklist", "Request removal from the blocklist, and send mail from a different IP address in the meantime."},
+	control.FitYes: {"good", "✓", "Yes, this IP address is suitable for sending mail", ""},
+	control.FitWait: {
+		"warn", "!", "Not yet: this IP address was listed recently",
+		"Other mail servers remember a listing for several weeks, and the IP address may be listed again.",
+	},
+	control.FitNo: {
+		"bad", "✕", "No, this IP address is on a spam blocklist",
+		"Request removal from the blocklist, and send mail from a different IP address in the meantime.",
+	},
 }
 
 // serveReputation shows the DNSBL status of the site's own addresses.
-func (s *Server) serveReputation(w http.ResponseWriter, r *http.Request, p pageData) {
+func (s *Server) serveReputation(w http.ResponseWriter, r *http.Request, page pageData) {
 	address := strings.TrimSpace(r.Form.Get("address"))
-	q := url.Values{"limit": {fmt.Sprint(maxOwnListings)}}
+	query := url.Values{"limit": {fmt.Sprint(maxOwnListings)}}
 	if address != "" {
-		q.Set("address", address)
+		query.Set("address", address)
 	}
-	var rep control.Reputation
-	if err := s.callAgent(r.Context(), func(ctx context.Context) error { return s.helpdeskClient.Get(ctx, "/v1/reputation", q, &rep) }); err != nil {
-		s.renderError(w, p, err)
+
+	var reputation control.Reputation
+	err := s.callAgent(r.Context(), func(ctx context.Context) error {
+		return s.helpdeskClient.Get(ctx, "/v1/reputation", query, &reputation)
+	})
+	if err != nil {
+		s.renderError(w, page, err)
 		return
 	}
+
 	if address != "" {
-		p.Reputation = addressReputation(&rep, address)
+		page.Reputation = addressReputation(&reputation, address)
 	} else {
-		p.Reputation = summarizeReputation(&rep)
+		page.Reputation = summarizeReputation(&reputation)
 	}
-	s.render(w, http.StatusOK, p)
+	s.render(w, http.StatusOK, page)
 }
 
 // summarizeReputation builds the template data for the DNSBL status of all of the site's own addresses.
 func summarizeReputation(r *control.Reputation) *reputationView {
-	o := &reputationView{MonitoredCount: len(r.Own), MonthlyListings: countMonthlyListings(r.Listings, r.Now)}
-	for _, a := range r.Own {
-		a.Lists = slices.DeleteFunc(a.Lists, func(l control.OwnListStatus) bool { return l.Says != "listed" })
-		if len(a.Lists) > 0 {
-			o.Listed = append(o.Listed, a)
-		}
-	}
-	o.banner = banner{"good", "✓", "None of our own IP addresses is on a spam blocklist", ""}
+	view := &reputationView{MonitoredCount: len(r.Own), MonthlyListings: countMonthlyListings(r.Listings, r.Now)}
 	unknown := 0
-	for _, a := range r.Own {
-		if a.Fit == control.FitUnknown {
+	for _, own := range r.Own {
+		own.Lists = slices.DeleteFunc(own.Lists, func(l control.OwnListStatus) bool { return l.Says != "listed" })
+		if len(own.Lists) > 0 {
+			view.Listed = append(view.Listed, own)
+		}
+		if own.Fit == control.FitUnknown {
 			unknown++
 		}
 	}
-	if unknown > 0 {
-		o.banner = banner{"info", "?", "No listings found for our own IP addresses", fmt.Sprintf("However, recent results are missing for %s of %s.", formatCount(unknown), formatCount(o.MonitoredCount))}
+
+	share := func(n int) string { return formatCount(n) + " of " + formatCount(len(r.Own)) }
+	listed := len(view.Listed)
+	switch {
+	case listed > 0:
+		view.banner = banner{
+			"warn", "!", "Our own IP addresses on spam blocklists: " + share(listed),
+			"Other mail servers may reject our mail. Select an IP address to see where to request removal.",
+		}
+	case unknown > 0:
+		view.banner = banner{
+			"info", "?", "No listings found for our own IP addresses",
+			"However, recent results are missing for " + share(unknown) + ".",
+		}
+	default:
+		view.banner = banner{"good", "✓", "None of our own IP addresses is on a spam blocklist", ""}
 	}
-	if n := len(o.Listed); n > 0 {
-		o.banner = banner{"warn", "!", fmt.Sprintf("Our own IP addresses on spam blocklists: %s of %s", formatCount(n), formatCount(o.MonitoredCount)), "Other mail servers may reject our mail. Select an IP address to see where to request removal."}
-		o.OmittedCount = max(0, n-maxListedRows)
-		o.Listed = o.Listed[:n-o.OmittedCount]
-	}
-	return o
+
+	view.Listed = view.Listed[:min(listed, maxListedRows)]
+	view.OmittedCount = listed - len(view.Listed)
+	return view
 }
 
 // addressReputation builds the template data for the DNSBL status of one of the site's own addresses.
 func addressReputation(r *control.Reputation, address string) *reputationView {
-	o := &reputationView{
+	view := &reputationView{
 		QueryAddress:   address,
 		AddressDetails: r.About,
 		PastListings:   r.Listings,
 		banner:         banner{"info", "?", "No result yet", "The blocklists are checked every few hours."},
 	}
+
 	if r.About != nil {
-		if v, ok := suitabilityBanners[r.About.Fit]; ok {
-			o.banner = v
-		}
-		o.Timeline = newTimeline(r)
+		view.banner = cmp.Or(suitabilityBanners[r.About.Fit], view.banner)
+		view.Timeline = newTimeline(r)
 	}
-	for _, a := range r.Own {
-		o.Lists = append(o.Lists, a.Lists...)
+	for _, own := range r.Own {
+		view.Lists = append(view.Lists, own.Lists...)
 	}
-	return o
+	return view
 }
 
 // timeline shows the listing history of one address. Each DNSBL has a row, with a thin line while the address was
@@ -116,59 +140,77 @@ type timeline struct {
 
 type timelineRow struct{ List, Caption, MonitoredPath, ListedPath string }
 
-const timelineWidth, minBarWidth = 1000, 5
+// These are dimensions of a timeline row, in a view box that is 100 units high.
+const (
+	timelineWidth = 1000
+	minBarWidth   = 5
+	monitoredTop  = 88 // upper edge of the thin line
+	listedTop     = 10 // upper edge of the tall bar
+)
 
 func newTimeline(r *control.Reputation) *timeline {
+	// The timeline covers everything that is known, and at least a month.
 	t := &timeline{From: r.Now.AddDate(0, -1, 0)}
-	for _, p := range r.About.Watched {
-		t.From = minTime(t.From, p.From)
+	for _, period := range r.About.Watched {
+		t.From = minTime(t.From, period.From)
 	}
 	for _, l := range r.Listings {
 		t.From = minTime(t.From, l.From)
 	}
-	at := func(x time.Time) float64 {
-		return min(timelineWidth, max(0, timelineWidth*float64(x.Sub(t.From))/float64(r.Now.Sub(t.From))))
+	position := func(at time.Time) float64 {
+		x := timelineWidth * float64(at.Sub(t.From)) / float64(r.Now.Sub(t.From))
+		return min(timelineWidth, max(0, x))
 	}
+
 	for year := t.From.Local().Year() + 1; year <= r.Now.Local().Year(); year++ {
-		t.YearTicks += fmt.Sprintf("M%.1f 0v100h1v-100z", at(time.Date(year, 1, 1, 0, 0, 0, 0, time.Local)))
+		newYear := time.Date(year, 1, 1, 0, 0, 0, 0, time.Local)
+		t.YearTicks += fmt.Sprintf("M%.1f 0v100h1v-100z", position(newYear))
 	}
-	watched := ""
-	for _, p := range r.About.Watched {
-		watched += periodPath(at(p.From), at(p.Until), 88)
+
+	monitored := ""
+	for _, period := range r.About.Watched {
+		monitored += periodPath(position(period.From), position(period.Until), monitoredTop)
 	}
-	for _, list := range dnsblZones(r) {
-		s := timelineRow{List: list, MonitoredPath: watched, Caption: "never listed"}
-		times := 0
-		sum := time.Duration(0)
+
+	for _, zone := range dnsblZones(r) {
+		row := timelineRow{List: zone, MonitoredPath: monitored}
+		var count int
+		var total time.Duration
 		for _, l := range r.Listings {
-			if l.List == list {
-				s.ListedPath += periodPath(at(l.From), at(l.Until), 10)
-				times, sum = times+1, sum+l.Until.Sub(l.From)
+			if l.List == zone {
+				row.ListedPath += periodPath(position(l.From), position(l.Until), listedTop)
+				count++
+				total += l.Until.Sub(l.From)
 			}
 		}
-		if slices.ContainsFunc(r.Own, func(o control.OwnAddress) bool { return listStatus(o.Lists, list) == "unknown" }) {
-			s.Caption = "not responding"
-		}
-		switch {
-		case times == 0 && slices.ContainsFunc(r.Own, func(o control.OwnAddress) bool {
-			return listStatus(o.Lists, list) == "listed"
-		}):
-			s.Caption = "just listed"
-		case times == 1:
-			s.Caption = "listed once, for " + formatTimeSpan(time.Time{}, time.Time{}.Add(sum))
-		case times > 1:
-			s.Caption = fmt.Sprintf("listed %d times, for %s in total", times, formatTimeSpan(time.Time{}, time.Time{}.Add(sum)))
-		}
-		t.Rows = append(t.Rows, s)
+		row.Caption = timelineCaption(count, total, currentResult(r, zone))
+		t.Rows = append(t.Rows, row)
 	}
 	return t
 }
 
-// listStatus returns the current status of an address on the given DNSBL.
-func listStatus(by []control.OwnListStatus, list string) string {
-	for _, l := range by {
-		if l.Zone == list {
-			return l.Says
+// timelineCaption summarizes how often and how long a DNSBL has listed an address. current is its latest result.
+func timelineCaption(count int, total time.Duration, current string) string {
+	switch {
+	case count > 1:
+		return fmt.Sprintf("listed %d times, for %s in total", count, formatDuration(total))
+	case count == 1:
+		return "listed once, for " + formatDuration(total)
+	case current == "listed":
+		return "just listed"
+	case current == "unknown":
+		return "not responding"
+	}
+	return "never listed"
+}
+
+// currentResult returns the latest result of a DNSBL for the single address that r describes, or "" if there is none.
+func currentResult(r *control.Reputation, zone string) string {
+	for _, own := range r.Own {
+		for _, l := range own.Lists {
+			if l.Zone == zone {
+				return l.Says
+			}
 		}
 	}
 	return ""
@@ -188,18 +230,18 @@ func minTime(a, b time.Time) time.Time {
 }
 
 // dnsblZones returns the DNSBLs that are currently queried or have listed the address in the past.
-func dnsblZones(r *control.Reputation) (names []string) {
-	for _, o := range r.Own {
-		for _, l := range o.Lists {
-			names = append(names, l.Zone)
+func dnsblZones(r *control.Reputation) (zones []string) {
+	for _, own := range r.Own {
+		for _, l := range own.Lists {
+			zones = append(zones, l.Zone)
 		}
 	}
 	for _, l := range r.Listings {
-		if !slices.Contains(names, l.List) {
-			names = append(names, l.List)
+		if !slices.Contains(zones, l.List) {
+			zones = append(zones, l.List)
 		}
 	}
-	return names
+	return zones
 }
 
 // monthlyListings counts how many of the site's own addresses were listed in each month of the last five years.
@@ -217,29 +259,32 @@ type monthCount struct {
 
 const historyMonths = 60
 
-func countMonthlyListings(list []control.OwnListing, now time.Time) *monthlyListings {
-	if len(list) == 0 {
+func countMonthlyListings(listings []control.OwnListing, now time.Time) *monthlyListings {
+	if len(listings) == 0 {
 		return nil
 	}
-	m := &monthlyListings{BarCount: historyMonths}
+
+	monthly := &monthlyListings{BarCount: historyMonths}
 	first := time.Date(now.Year(), now.Month()-historyMonths+1, 1, 0, 0, 0, 0, time.UTC)
 	bars := make([]float64, historyMonths)
 	for i := range bars {
 		begin := first.AddDate(0, i, 0)
 		end := first.AddDate(0, i+1, 0)
-		named := map[netip.Addr]bool{}
-		for _, l := range list {
+		listed := map[netip.Addr]bool{}
+		for _, l := range listings {
 			if l.From.Before(end) && !l.Until.Before(begin) {
-				named[l.Address] = true
+				listed[l.Address] = true
 			}
 		}
-		bars[i] = float64(len(named))
-		if len(named) > 0 {
-			m.Rows = append(m.Rows, monthCount{begin, len(named)})
-			m.MaxCount = max(m.MaxCount, len(named))
+
+		bars[i] = float64(len(listed))
+		if len(listed) > 0 {
+			monthly.Rows = append(monthly.Rows, monthCount{begin, len(listed)})
+			monthly.MaxCount = max(monthly.MaxCount, len(listed))
 		}
 	}
-	slices.Reverse(m.Rows)
-	m.Path = barsPath(bars)
-	return m
+
+	slices.Reverse(monthly.Rows)
+	monthly.Path = barsPath(bars)
+	return monthly
 }

@@ -11,23 +11,27 @@ import (
 
 // This file presents the DNSBL, PTR, HELO and SPF checks of a blocked mail server.
 
-// checkSender requests the checks for the block o from the agent, which has its own limits for them. ended is true if
+// checkSender requests the checks for a block from the agent, which has its own limits for them. ended is true if
 // the agent has lifted the block as a result.
-func (s *SenderServer) checkSender(ctx context.Context, t *language, token, domain string, o *control.OwnBlock) (rows []senderCheckRow, ended bool) {
+func (s *SenderServer) checkSender(
+	ctx context.Context, lang *language, token, domain string, own *control.OwnBlock,
+) (rows []senderCheckRow, ended bool) {
 	ctx, cancel := context.WithTimeout(ctx, senderAgentTimeout)
 	defer cancel()
-	var c control.SenderCheck
-	if err := s.agent.Post(ctx, "/v1/own-block/check", control.CheckRequest{Token: token, Domain: domain}, &c); err != nil {
-		c = control.SenderCheck{Incomplete: true}
+
+	req := control.CheckRequest{Token: token, Domain: domain}
+	var check control.SenderCheck
+	if err := s.agent.Post(ctx, "/v1/own-block/check", req, &check); err != nil {
+		check = control.SenderCheck{Incomplete: true}
 	}
-	return t.senderCheckRows(&c, o.Cause), c.Ended
+	return lang.senderCheckRows(&check, own.Cause), check.Ended
 }
 
-// blockLiftedPage tells a sender that the block o was lifted because its DNSBL listing has ended.
-func (t *language) blockLiftedPage(o *control.OwnBlock) senderPage {
-	p := t.newBlockPage(&control.OwnBlock{Source: o.Source})
-	p.Text = fmt.Sprintf(t.landing.blockEnded, control.ShortPrefix(o.Source)) + " " + p.Text
-	return p
+// blockLiftedPage tells a sender that its block was lifted because its DNSBL listing has ended.
+func (l *language) blockLiftedPage(own *control.OwnBlock) senderPage {
+	page := l.newBlockPage(&control.OwnBlock{Source: own.Source})
+	page.Text = fmt.Sprintf(l.landing.blockEnded, control.ShortPrefix(own.Source)) + " " + page.Text
+	return page
 }
 
 // senderCheckRow is one row in the table of a mail server's public reputation and DNS setup.
@@ -48,50 +52,56 @@ func (r *senderCheckRow) plainText() string {
 }
 
 // senderCheckRows converts the check results for a mail server to table rows. cause is the cause of its block.
-func (t *language) senderCheckRows(c *control.SenderCheck, cause block.Cause) (rows []senderCheckRow) {
-	f := t.landing
+func (l *language) senderCheckRows(check *control.SenderCheck, cause block.Cause) (rows []senderCheckRow) {
+	texts := l.landing
 	add := func(name, text string, lists ...control.PublicList) {
 		rows = append(rows, senderCheckRow{name, text, lists})
 	}
-	if c.Address.Is6() { // the rest of the page may name only the /64
-		add(f.addressLabel, c.Address.String())
+
+	if check.Address.Is6() { // the rest of the page may name only the /64
+		add(texts.addressLabel, check.Address.String())
 	}
+
 	switch {
-	case len(c.Lists) > 0 && c.OtherList:
-		add(f.dnsblLabel, f.listedUnnamed+", ", c.Lists...)
-	case len(c.Lists) > 0:
-		add(f.dnsblLabel, "", c.Lists...)
-	case c.OtherList:
-		add(f.dnsblLabel, f.listedUnnamed)
-	case c.Incomplete:
-		add(f.dnsblLabel, f.listingUnknown)
-	case !c.Asked || cause == block.Feed: // the checks do not cover the feed that lists the server
+	case len(check.Lists) > 0 && check.OtherList:
+		add(texts.dnsblLabel, texts.listedUnnamed+", ", check.Lists...)
+	case len(check.Lists) > 0:
+		add(texts.dnsblLabel, "", check.Lists...)
+	case check.OtherList:
+		add(texts.dnsblLabel, texts.listedUnnamed)
+	case check.Incomplete:
+		add(texts.dnsblLabel, texts.listingUnknown)
+	case !check.Asked || cause == block.Feed: // the checks do not cover the feed that lists the server
 	case cause == block.DNSBL: // the listing may have ended, or be that of another address or of a peer's DNSBL
-		add(f.dnsblLabel, f.noCurrentListing)
+		add(texts.dnsblLabel, texts.noCurrentListing)
 	default:
-		add(f.dnsblLabel, f.notListed)
+		add(texts.dnsblLabel, texts.notListed)
 	}
-	switch c.RDNS {
+
+	switch check.RDNS {
 	case "verified":
-		add(f.ptrLabel, c.Name)
+		add(texts.ptrLabel, check.Name)
 	case "none":
-		add(f.ptrLabel, f.ptrMissing)
+		add(texts.ptrLabel, texts.ptrMissing)
 	case "mismatch":
-		add(f.ptrLabel, fmt.Sprintf(f.ptrMismatch, c.Name))
+		add(texts.ptrLabel, fmt.Sprintf(texts.ptrMismatch, check.Name))
 	}
-	if c.Helo != "" && c.RDNS == "verified" && !strings.EqualFold(c.Helo, c.Name) {
-		add(f.heloLabel, fmt.Sprintf(f.heloMismatch, c.Helo, c.Name))
-	} else if c.Helo != "" {
-		add(f.heloLabel, c.Helo)
+
+	if check.Helo != "" && check.RDNS == "verified" && !strings.EqualFold(check.Helo, check.Name) {
+		add(texts.heloLabel, fmt.Sprintf(texts.heloMismatch, check.Helo, check.Name))
+	} else if check.Helo != "" {
+		add(texts.heloLabel, check.Helo)
 	}
-	switch c.SPF {
+
+	switch check.SPF {
 	case "pass":
-		add(f.spfLabel, fmt.Sprintf(f.spfPass, c.Domain))
+		add(texts.spfLabel, fmt.Sprintf(texts.spfPass, check.Domain))
 	case "fail", "softfail":
-		add(f.spfLabel, fmt.Sprintf(f.spfFail, c.Domain))
+		add(texts.spfLabel, fmt.Sprintf(texts.spfFail, check.Domain))
 	}
-	if c.Tries {
-		add(f.retryLabel, f.retriesDeliveryText)
+
+	if check.Tries {
+		add(texts.retryLabel, texts.retriesDeliveryText)
 	}
 	return rows
 }

@@ -24,10 +24,15 @@ type publicVisitor struct {
 
 // visitorOf returns the origin of r. It logs a warning if the reverse proxy has not set X-Forwarded-For.
 func (s *SenderServer) visitorOf(r *http.Request) publicVisitor {
-	p, _ := r.Context().Value(peerCredKey{}).(peerCred)
-	v := publicVisitor{addr: forwardedFor(r), trusted: p.known && slices.Contains(s.ProxyUIDs, p.uid)}
-	if hour := s.now().Unix() / 3600; v.trusted && !v.addr.IsValid() && s.lastHeaderWarnHour.Swap(hour) != hour {
-		s.Log.Warn("the reverse proxy does not set X-Forwarded-For, so visitors can forge their IP address", "hint", "see `mxshieldctl manual blocked-senders`")
+	peer := peerCredOf(r)
+	v := publicVisitor{addr: forwardedFor(r), trusted: peer.known && slices.Contains(s.ProxyUIDs, peer.uid)}
+
+	if v.trusted && !v.addr.IsValid() {
+		hour := s.now().Unix() / 3600
+		if s.lastHeaderWarnHour.Swap(hour) != hour {
+			s.Log.Warn("the reverse proxy does not set X-Forwarded-For, so visitors can forge their IP address",
+				"hint", "see `mxshieldctl manual blocked-senders`")
+		}
 	}
 	return v
 }
@@ -35,13 +40,10 @@ func (s *SenderServer) visitorOf(r *http.Request) publicVisitor {
 // forwardedFor returns the client address from X-Forwarded-For. It uses the last entry, which the reverse proxy itself
 // added.
 func forwardedFor(r *http.Request) netip.Addr {
-	list := r.Header.Values("X-Forwarded-For")
-	if len(list) == 0 {
-		return netip.Addr{}
-	}
-	last := list[len(list)-1]
-	a, _ := netip.ParseAddr(strings.TrimSpace(last[strings.LastIndexByte(last, ',')+1:]))
-	return a.Unmap().WithZone("")
+	entries := strings.Join(r.Header.Values("X-Forwarded-For"), ",")
+	last := entries[strings.LastIndexByte(entries, ',')+1:]
+	addr, _ := netip.ParseAddr(strings.TrimSpace(last))
+	return addr.Unmap().WithZone("")
 }
 
 // requestKind is a kind of request with its own rate limits.
@@ -97,12 +99,16 @@ func (l *rateLimiter) admit(kind requestKind, v publicVisitor, now time.Time) ad
 	if !v.addr.IsValid() {
 		return reduced
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if m := now.Unix() / 60; m != l.minute || l.counts == nil {
-		l.minute = m
+
+	if minute := now.Unix() / 60; minute != l.minute || l.counts == nil {
+		l.minute = minute
 		l.counts = map[limitKey]int{}
 	}
+
+	// Check all levels before counting, so that a request that is not admitted uses up no limit.
 	var keys [len(limitLevels)]limitKey
 	for i, level := range limitLevels {
 		bits := level.bits6
@@ -115,8 +121,9 @@ func (l *rateLimiter) admit(kind requestKind, v publicVisitor, now time.Time) ad
 			return level.exceeded
 		}
 	}
-	for _, k := range keys {
-		l.counts[k]++
+
+	for _, key := range keys {
+		l.counts[key]++
 	}
 	return admitted
 }

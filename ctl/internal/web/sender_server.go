@@ -1,6 +1,7 @@
 package web
 
 import (
+	"bytes"
 	"context"
 	"net/http"
 	"strings"
@@ -18,12 +19,14 @@ import (
 // Any other block requires the page's button.
 type SenderServer struct {
 	Options
-	agent              *control.Client
-	requestSlots       chan struct{}
-	overflowSlot       chan struct{} // serializes the requests that the limiter has neither admitted nor rejected
-	limiter            rateLimiter
-	now                func() time.Time // clock of the limiter
-	policyCache        policyCache
+	agent        *control.Client
+	requestSlots chan struct{}
+	overflowSlot chan struct{} // serializes the requests that the limiter has neither admitted nor rejected
+
+	limiter     rateLimiter
+	now         func() time.Time // clock of the limiter
+	policyCache policyCache
+
 	lastHeaderWarnHour atomic.Int64 // Unix hour of the last warning about a missing X-Forwarded-For header
 	lastWarnMinute     atomic.Int64 // Unix minute of the last warning that the agent is unreachable
 }
@@ -57,83 +60,90 @@ func (s *SenderServer) Run(ctx context.Context) error {
 // Handler returns the HTTP handler of the page for blocked senders. It uses only the last path segment, so a reverse
 // proxy may mount it under any path.
 func (s *SenderServer) Handler() http.Handler {
-	cross := http.NewCrossOriginProtection()
-	cross.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		s.renderPage(w, http.StatusForbidden, negotiateLanguage(r).noticePage(noticeCrossSite))
-	}))
-	safe := cross.Handler(http.HandlerFunc(s.serveRequest))
+	deny := func(w http.ResponseWriter, r *http.Request) {
+		s.renderNotice(w, http.StatusForbidden, negotiateLanguage(r), noticeCrossSite)
+	}
+	protected := protect(http.HandlerFunc(s.serveRequest), http.HandlerFunc(deny))
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		for name, v := range securityHeaders {
-			w.Header().Set(name, v)
-		}
 		w.Header().Set("X-Robots-Tag", "noindex")
-		safe.ServeHTTP(w, r)
+		protected.ServeHTTP(w, r)
 	})
 }
 
 func (s *SenderServer) serveRequest(w http.ResponseWriter, r *http.Request) {
-	whole := strings.TrimRight(r.URL.Path, "/")
-	name := whole[strings.LastIndexByte(whole, '/')+1:]
-	read := r.Method == http.MethodGet || r.Method == http.MethodHead
+	path := strings.TrimRight(r.URL.Path, "/")
+	name := lastSegment(path)
+	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
+	isAsset := name == "style.css" || name == "icon.svg"
 	switch {
-	case !read && r.Method != http.MethodPost:
+	case !isRead && r.Method != http.MethodPost:
 		w.Header().Set("Allow", "GET, HEAD, POST")
 		http.Error(w, "Method not allowed", http.StatusMethodNotAllowed)
 		return
-	case read && (name == "style.css" || name == "icon.svg"):
-		w.Header().Set("Cache-Control", "max-age=3600")
-		http.ServeFileFS(w, r, assets, "page/"+name)
+	case isRead && isAsset:
+		serveAsset(w, r, name)
 		return
 	}
-	t := negotiateLanguage(r)
-	p, err := s.policy(r.Context())
-	if err != nil {
-		s.renderAgentError(w, t, err)
-		return
+
+	lang := negotiateLanguage(r)
+	policy, err := s.policy(r.Context())
+	switch {
+	case err != nil:
+		s.renderAgentError(w, lang, err)
+	case !isLandingPath(name, policy):
+		token := strings.TrimRight(name, `.,;:!?>)]'"`) // mail clients include trailing punctuation in the URL
+		s.serveLink(w, r, lang, policy, token)
+	case path != "" && !strings.HasSuffix(r.URL.Path, "/"): // relative links need the trailing slash
+		http.Redirect(w, r, policy.Page, http.StatusMovedPermanently)
+	default:
+		s.serveLanding(w, r, lang, policy)
 	}
-	if isLandingPath(name, p) {
-		if whole != "" && !strings.HasSuffix(r.URL.Path, "/") { // relative links need the trailing slash
-			http.Redirect(w, r, p.Page, http.StatusMovedPermanently)
-			return
-		}
-		s.serveLanding(w, r, t, p)
-		return
-	}
-	s.serveLink(w, r, t, p, strings.TrimRight(name, `.,;:!?>)]'"`)) // mail clients include trailing punctuation in the URL
 }
 
 // serveLink shows the block that a token refers to, or lifts it in response to a POST request.
-func (s *SenderServer) serveLink(w http.ResponseWriter, r *http.Request, t *language, p *control.Policy, token string) {
+func (s *SenderServer) serveLink(
+	w http.ResponseWriter, r *http.Request, lang *language, policy *control.Policy, token string,
+) {
 	route := "/v1/own-block"
-	from := s.visitorOf(r)
 	if r.Method == http.MethodPost {
 		route += "/end"
 	}
+
 	// A visitor over the limit is only delayed, because it may share its address with a client that guesses tokens.
-	slots := s.requestSlots
-	if s.limiter.admit(tokenLookup, from, s.now()) != admitted {
-		slots = s.overflowSlot
-	}
-	var o control.OwnBlock
-	switch err := s.post(r.Context(), slots, route, control.TokenRequest{Token: token}, &o); {
+	from := s.visitorOf(r)
+	decision := s.limiter.admit(tokenLookup, from, s.now())
+	var own control.OwnBlock
+	err := s.post(r.Context(), s.slotsFor(decision), route, control.TokenRequest{Token: token}, &own)
+
+	switch {
 	case isNotFound(err):
-		s.renderPage(w, http.StatusNotFound, t.noticePage(noticeInvalidLink))
+		s.renderNotice(w, http.StatusNotFound, lang, noticeInvalidLink)
 	case err != nil:
-		s.renderAgentError(w, t, err)
-	case r.Method == http.MethodPost: // redirect, so that a reload does not resubmit the form
-		w.Header().Set("Location", "./"+token)
-		w.WriteHeader(http.StatusSeeOther)
+		s.renderAgentError(w, lang, err)
+	case r.Method == http.MethodPost:
+		redirect(w, "./"+token) // so that a reload does not resubmit the form
 	case s.limiter.admit(linkView, from, s.now()) == overLimit:
-		s.renderRateLimited(w, t)
+		s.renderRateLimited(w, lang)
 	default:
-		s.renderTemplate(w, http.StatusOK, "sender.html", t.code, s.buildBlockDetailsPage(r, t, p, token, &o))
+		page := s.buildBlockDetailsPage(r, lang, policy, token, &own)
+		s.renderTemplate(w, http.StatusOK, "sender.html", lang.code, page)
 	}
+}
+
+// slotsFor returns the slots in which a request waits for the agent, given the limiter's decision.
+func (s *SenderServer) slotsFor(decision admission) chan struct{} {
+	if decision == admitted {
+		return s.requestSlots
+	}
+	return s.overflowSlot
 }
 
 // post sends a request to the agent as soon as one of slots is free.
 func (s *SenderServer) post(ctx context.Context, slots chan struct{}, route string, request, response any) error {
 	ctx, cancel := context.WithTimeout(ctx, senderAgentTimeout)
 	defer cancel()
+
 	select {
 	case slots <- struct{}{}:
 		defer func() { <-slots }()
@@ -146,20 +156,30 @@ func (s *SenderServer) post(ctx context.Context, slots chan struct{}, route stri
 // isNotFound reports whether the agent responded with status 404, as it does for an invalid token.
 func isNotFound(err error) bool { return httpStatus(err) == http.StatusNotFound }
 
-func (s *SenderServer) renderAgentError(w http.ResponseWriter, t *language, err error) {
+func (s *SenderServer) renderAgentError(w http.ResponseWriter, lang *language, err error) {
 	if minute := time.Now().Unix() / 60; s.lastWarnMinute.Swap(minute) != minute {
 		s.Log.Warn("cannot query the agent; the self-service page is unavailable", "error", err)
 	}
-	s.renderPage(w, http.StatusServiceUnavailable, t.noticePage(noticeAgentDown))
+	s.renderNotice(w, http.StatusServiceUnavailable, lang, noticeAgentDown)
 }
 
-func (s *SenderServer) renderRateLimited(w http.ResponseWriter, t *language) {
+func (s *SenderServer) renderRateLimited(w http.ResponseWriter, lang *language) {
 	w.Header().Set("Retry-After", "60")
-	s.renderPage(w, http.StatusTooManyRequests, t.noticePage(noticeRateLimited))
+	s.renderNotice(w, http.StatusTooManyRequests, lang, noticeRateLimited)
 }
 
-func (s *SenderServer) renderPage(w http.ResponseWriter, status int, p senderPage) {
-	s.renderTemplate(w, status, "sender.html", p.Lang, blockDetailsPage{senderPage: p})
+func (s *SenderServer) renderNotice(w http.ResponseWriter, status int, lang *language, kind noticeKind) {
+	s.renderTemplate(w, status, "sender.html", lang.code, blockDetailsPage{senderPage: lang.noticePage(kind)})
+}
+
+func (s *SenderServer) renderTemplate(w http.ResponseWriter, status int, name, lang string, data any) {
+	var body bytes.Buffer
+	if err := templates.ExecuteTemplate(&body, name, data); err != nil {
+		s.Log.Error("cannot render page", "error", err)
+		http.Error(w, "Internal server error", http.StatusInternalServerError)
+		return
+	}
+	s.writeResponse(w, status, "text/html; charset=utf-8", lang, body.Bytes())
 }
 
 func (s *SenderServer) writeResponse(w http.ResponseWriter, status int, contentType, lang string, body []byte) {
@@ -168,6 +188,7 @@ func (s *SenderServer) writeResponse(w http.ResponseWriter, status int, contentT
 	h.Set("Content-Language", lang)
 	h.Set("Vary", "Accept-Language, Accept")
 	h.Set("Cache-Control", "no-store")
+
 	w.WriteHeader(status)
 	if _, err := w.Write(body); err != nil {
 		s.Log.Debug("cannot send page", "error", err)

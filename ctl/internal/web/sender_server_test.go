@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 )
@@ -31,23 +33,31 @@ func newSenderAgent() *senderAgent {
 		Cause:   block.Dictionary,
 		Until:   now.Add(71 * time.Hour),
 	}
-	of := func(cause block.Cause, stays control.DelistDenial) control.OwnBlock {
-		o := blocked
-		o.Cause = cause
-		o.Stays = stays
-		return o
+	variant := func(cause block.Cause, stays control.DelistDenial) control.OwnBlock {
+		own := blocked
+		own.Cause = cause
+		own.Stays = stays
+		return own
 	}
-	manual := of(block.Manual, control.StaysByHand)
+
+	manual := variant(block.Manual, control.StaysByHand)
 	manual.Until = time.Time{}
-	six := of(block.DNSBL, control.StaysMonth)
-	six.Source = netip.MustParsePrefix("2001:db8:1234:5678::/64")
-	network := of(block.Dictionary, control.StaysUnknown)
-	dry := blocked
+	ipv6 := variant(block.DNSBL, control.StaysMonth)
+	ipv6.Source = netip.MustParsePrefix("2001:db8:1234:5678::/64")
+	network := variant(block.Dictionary, control.StaysUnknown)
 	network.Network = netip.MustParsePrefix("198.51.100.0/24")
+	dry := blocked
 	dry.Passes = true
+
 	return &senderAgent{cases: map[string]control.OwnBlock{
-		"known": blocked, "stranger": of(block.Trap, control.StaysUnknown), "hand": manual, "month": six, "today": of(block.Flood, control.StaysToday),
-		"later": of(block.NoCause, "moon"), "network": network, "dry": dry,
+		"known":    blocked,
+		"stranger": variant(block.Trap, control.StaysUnknown),
+		"hand":     manual,
+		"month":    ipv6,
+		"today":    variant(block.Flood, control.StaysToday),
+		"later":    variant(block.NoCause, "moon"), // a reason that only a later agent knows
+		"network":  network,
+		"dry":      dry,
 	}}
 }
 
@@ -72,7 +82,8 @@ func (a *senderAgent) EndOwnBlock(token string) (control.OwnBlock, error) {
 func serveSender(t *testing.T, a control.Agent) (at string, stop func()) {
 	socket, stop := runAgent(t, a)
 	at = freePort(t)
-	runUntilCleanup(t, at, NewSenderServer(Options{Listen: at, Socket: socket, Log: slog.New(slog.DiscardHandler)}).Run)
+	s := NewSenderServer(Options{Listen: at, Socket: socket, Log: slog.New(slog.DiscardHandler)})
+	runUntilCleanup(t, at, s.Run)
 	return at, stop
 }
 
@@ -81,48 +92,47 @@ func serveSender(t *testing.T, a control.Agent) (at string, stop func()) {
 func TestSelfServiceDelistingInBrowser(t *testing.T) {
 	b := openBrowser(t)
 	at, stop := serveSender(t, newSenderAgent())
-	b.call("Emulation.setScriptExecutionDisabled", map[string]any{"value": true}, nil)
-	setLanguage := func(languages string) {
-		b.call("Network.setExtraHTTPHeaders", map[string]any{"headers": map[string]string{"Accept-Language": languages}}, nil)
-	}
+	b.disableJavaScript()
 	wantText := func(words ...string) {
 		t.Helper()
 		text := b.text()
-		for _, w := range words {
-			if !strings.Contains(text, w) {
-				t.Errorf("the page does not contain %q:\n%s", w, text)
-			}
-		}
-		if strings.Contains(text, "mxshield") {
-			t.Errorf("the page mentions mxshield:\n%s", text)
-		}
+		wantContains(t, "page", text, words...)
+		wantLacks(t, "page", text, "mxshield")
 	}
-	b.call("Network.enable", nil, nil)
-	setLanguage("en")
+
+	// These blocks cannot be lifted from the page.
+	b.setLanguage("en")
 	for token, words := range map[string][]string{
-		"stranger": {"We are blocking mail from 198.51.100.7", "(in 3 days)", "unwanted mail to our users", "What you can do", "by phone"},
-		"hand":     {"blocked it manually", "does not expire", "Only we can lift this block"},
-		"month":    {"We are blocking mail from 2001:db8:1234:5678::/64", "less than a month ago"},
-		"today":    {"try again tomorrow"},
-		"later":    {"like a spam source", "by phone"},
-		"unknown":  {"This link is not valid"},
+		"stranger": {
+			"We are blocking mail from 198.51.100.7", "(in 3 days)", "unwanted mail to our users",
+			"What you can do", "by phone",
+		},
+		"hand":    {"blocked it manually", "does not expire", "Only we can lift this block"},
+		"month":   {"We are blocking mail from 2001:db8:1234:5678::/64", "less than a month ago"},
+		"today":   {"try again tomorrow"},
+		"later":   {"like a spam source", "by phone"},
+		"unknown": {"This link is not valid"},
 	} {
 		b.open("http://" + at + "/blocked/" + token)
 		wantText(words...)
 		if b.eval("document.querySelector('button')") != nil {
-			t.Errorf("%s: unexpected delisting button", token)
+			t.Errorf("the page for the token %s has a delisting button, want none", token)
 		}
 		b.screenshot("sender-" + token)
 	}
-	setLanguage("de-CH,de;q=0.9,en;q=0.8")
+
+	// The page follows the browser's language, and ignores punctuation after the token.
+	b.setLanguage("de-CH,de;q=0.9,en;q=0.8")
 	b.open("http://" + at + "/blocked/known.")
 	wantText("Wir nehmen keine E-Mails von 198.51.100.7 an", "(in 3 Tagen)")
 	b.screenshot("sender-german")
-	setLanguage("nl, fr;q=0.5, en;q=0.3")
+	b.setLanguage("nl, fr;q=0.5, en;q=0.3")
 	b.open("http://" + at + "/blocked/known")
 	wantText("Nous bloquons les e-mails de 198.51.100.7", "(dans 3 jours)")
 	b.screenshot("sender-french")
-	setLanguage("en")
+
+	// A known sender lifts its block.
+	b.setLanguage("en")
 	b.open("http://" + at + "/blocked/known")
 	b.screenshot("sender-known")
 	b.pressTab()
@@ -130,6 +140,7 @@ func TestSelfServiceDelistingInBrowser(t *testing.T) {
 	b.pressEnter()
 	wantText("We are not blocking 198.51.100.7", "Send your message again")
 	b.screenshot("sender-unblocked")
+
 	stop()
 	b.open("http://" + at + "/blocked/known")
 	wantText("temporarily unavailable")
@@ -138,23 +149,29 @@ func TestSelfServiceDelistingInBrowser(t *testing.T) {
 // TestSenderPageUnblocksOnlyOnSameOriginPost also checks that the helpdesk routes are not served on the public
 // listener.
 func TestSenderPageUnblocksOnlyOnSameOriginPost(t *testing.T) {
-	a := newSenderAgent()
-	at, _ := serveSender(t, a)
+	agent := newSenderAgent()
+	at, _ := serveSender(t, agent)
 	page := &testClient{t, at, http.Header{}}
+
+	// The routes of the helpdesk count as invalid tokens.
 	for _, path := range []string{"/", "/?q=198.18.0.1", "/let-in", "/block", "/enter.js", "/blocked/"} {
 		page.wantResponse(http.StatusNotFound, "This link is not valid", path, nil)
 	}
-	page.wantResponse(http.StatusNotFound, "This link is not valid", "/let-in", url.Values{"prefix": {"198.18.0.1"}, "ticket": {"1"}})
+	unblock := url.Values{"prefix": {"198.18.0.1"}, "ticket": {"1"}}
+	page.wantResponse(http.StatusNotFound, "This link is not valid", "/let-in", unblock)
+
+	// Neither GET requests nor a form on another site lift the block.
 	for range 3 {
 		page.wantResponse(http.StatusOK, "Unblock 198.51.100.7 now", "/blocked/known?button=1", nil)
 	}
 	evil := &testClient{t, at, http.Header{"Sec-Fetch-Site": {"cross-site"}, "Accept-Language": {"fr"}}}
 	evil.wantResponse(http.StatusForbidden, "Aucune modification n’a été effectuée", "/blocked/known", url.Values{})
-	if !a.cases["known"].Blocked {
+	if !agent.cases["known"].Blocked {
 		t.Error("the block was lifted by a GET or cross-site request")
 	}
+
 	page.wantResponse(http.StatusSeeOther, "", "/blocked/known", url.Values{})
-	if a.cases["known"].Blocked {
+	if agent.cases["known"].Blocked {
 		t.Error("the block was not lifted by a same-origin POST")
 	}
 }
@@ -162,16 +179,20 @@ func TestSenderPageUnblocksOnlyOnSameOriginPost(t *testing.T) {
 // TestSenderPageDescribesDryRunAndNetworkBlock checks that the page claims no block during a dry run, and attributes a
 // network block to the network.
 func TestSenderPageDescribesDryRunAndNetworkBlock(t *testing.T) {
-	a := newSenderAgent()
+	agent := newSenderAgent()
+	dry := agent.cases["dry"]
+	network := agent.cases["network"]
+
 	for _, l := range languages {
-		dry := a.cases["dry"]
-		network := a.cases["network"]
-		if p := l.newBlockPage(&dry); p.Headline != fmt.Sprintf(l.notBlocked.headline, "198.51.100.7") || p.DelistButton != "" {
-			t.Errorf("%s, in a dry run: %+v", l.code, p)
+		page := l.newBlockPage(&dry)
+		if want := fmt.Sprintf(l.notBlocked.headline, "198.51.100.7"); page.Headline != want {
+			t.Errorf("%s headline in a dry run = %q, want %q", l.code, page.Headline, want)
 		}
-		if p := l.newBlockPage(&network); !strings.Contains(p.Text, "198.51.100.0/24") {
-			t.Errorf("%s, for a network block: %+v", l.code, p)
+		if page.DelistButton != "" {
+			t.Errorf("%s page in a dry run has the button %q, want none", l.code, page.DelistButton)
 		}
+
+		wantContains(t, l.code+" text for a network block", l.newBlockPage(&network).Text, "198.51.100.0/24")
 	}
 }
 
@@ -179,17 +200,22 @@ func TestSenderPageDescribesDryRunAndNetworkBlock(t *testing.T) {
 // contact details.
 func TestSenderPageHidesSpamtrap(t *testing.T) {
 	for _, l := range languages {
-		o := control.OwnBlock{
+		own := control.OwnBlock{
 			Source:  attackerPrefix,
 			Blocked: true,
 			Cause:   block.Trap,
 			Stays:   control.StaysUnknown,
 			Contact: "+41 1 234 56 78",
 		}
-		trap := l.newBlockPage(&o)
-		o.Cause = block.Complaint
-		if complaint := l.newBlockPage(&o); trap != complaint || !strings.HasSuffix(trap.Contact, ": "+o.Contact) {
-			t.Errorf("%+v\n%+v", trap, complaint)
+		trap := l.newBlockPage(&own)
+		own.Cause = block.Complaint
+		complaint := l.newBlockPage(&own)
+
+		if diff := cmp.Diff(complaint, trap); diff != "" {
+			t.Errorf("%s page reveals the spamtrap (-complaint +trap):\n%s", l.code, diff)
+		}
+		if want := ": " + own.Contact; !strings.HasSuffix(trap.Contact, want) {
+			t.Errorf("%s contact = %q, want the suffix %q", l.code, trap.Contact, want)
 		}
 	}
 }
@@ -209,6 +235,7 @@ func TestInvalidTokensDoNotLockOutValidOnes(t *testing.T) {
 			t.Errorf("%s gets status %d for %s, want %d", from, w.Code, link, status)
 		}
 	}
+
 	for i := range 300 {
 		want(http.StatusNotFound, fmt.Sprint("wrong", i), fmt.Sprintf("192.0.2.1, 198.51.100.%d", i%256))
 	}
@@ -221,31 +248,47 @@ func TestInvalidTokensDoNotLockOutValidOnes(t *testing.T) {
 func TestSenderTranslationsAreComplete(t *testing.T) {
 	for _, l := range languages {
 		for cause := block.NoCause + 1; cause <= block.Manual; cause++ {
-			if r := l.reasons[cause]; cause != block.Trap && (r.explanation == "" || r.advice == "") {
+			reason := l.reasons[cause]
+			isComplete := reason.explanation != "" && reason.advice != ""
+			if cause != block.Trap && !isComplete {
 				t.Errorf("%s has no text for %s", l.code, cause)
 			}
 		}
-		for _, s := range []control.DelistDenial{control.StaysByHand, control.StaysLogins, control.StaysUnknown, control.StaysMonth, control.StaysToday} {
-			if l.delistDenied[s] == "" {
-				t.Errorf("%s has no text for %s", l.code, s)
+
+		for _, denial := range []control.DelistDenial{
+			control.StaysByHand, control.StaysLogins, control.StaysUnknown, control.StaysMonth, control.StaysToday,
+		} {
+			if l.delistDenied[denial] == "" {
+				t.Errorf("%s has no text for %s", l.code, denial)
 			}
 		}
+
 		if slices.Contains(l.notices[:], notice{}) {
 			t.Errorf("%s has no text for a notice", l.code)
 		}
+
 		for _, d := range []time.Duration{0, time.Minute, 50 * time.Minute, 3 * time.Hour, 60 * time.Hour} {
-			o := newSenderAgent().cases["known"]
-			o.Until = o.Now.Add(d)
-			if p := l.newBlockPage(&o); strings.Contains(fmt.Sprint(p, l.noticePage(noticeInvalidLink)), "%!") {
-				t.Errorf("%+v", p)
-			}
+			own := newSenderAgent().cases["known"]
+			own.Until = own.Now.Add(d)
+			text := fmt.Sprint(l.newBlockPage(&own), l.noticePage(noticeInvalidLink))
+			wantLacks(t, fmt.Sprintf("%s page for a block of %v", l.code, d), text, "%!")
 		}
 	}
-	for accept, want := range map[string]string{"": "en", "*": "en", "de": "de", "FR-ca, en;q=0.1": "fr", "es, de;q=x, fr;q=0.2": "fr", "en;q=0, de;q=0.1": "de", strings.Repeat(",;q=", 4000): "en"} {
+
+	for accept, want := range map[string]string{
+		"":                     "en",
+		"*":                    "en",
+		"de":                   "de",
+		"FR-ca, en;q=0.1":      "fr",
+		"es, de;q=x, fr;q=0.2": "fr",
+		"en;q=0, de;q=0.1":     "de",
+
+		strings.Repeat(",;q=", 4000): "en",
+	} {
 		r := httptest.NewRequest(http.MethodGet, "/", nil)
 		r.Header.Set("Accept-Language", accept)
 		if got := negotiateLanguage(r).code; got != want {
-			t.Errorf("%.40q gets %s, want %s", accept, got, want)
+			t.Errorf("negotiateLanguage(%.40q) = %s, want %s", accept, got, want)
 		}
 	}
 }

@@ -77,7 +77,7 @@ func New(o Options) *Server {
 		Options:        o,
 		helpdeskClient: helpdesk,
 		adminClient:    control.NewClient(o.Socket, clientTimeout),
-		status:         newStatusCache(helpdesk, o.Log),
+		status:         &statusCache{client: helpdesk, log: o.Log, timeout: statusTimeout},
 		requestSlots:   make(chan struct{}, maxAgentRequests),
 		accessKey:      rand.Text(),
 	}
@@ -89,6 +89,7 @@ func (s *Server) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if l.Addr().Network() == "tcp" {
 		if err := s.OnListen("http://" + l.Addr().String() + "/key/" + s.accessKey); err != nil {
 			return errors.Join(err, l.Close())
@@ -99,7 +100,7 @@ func (s *Server) Run(ctx context.Context) error {
 
 // runHTTPServer serves h on l until ctx ends.
 func runHTTPServer(ctx context.Context, l net.Listener, log *slog.Logger, h http.Handler) error {
-	srv := &http.Server{
+	server := &http.Server{
 		Handler:           h,
 		ReadHeaderTimeout: 5 * time.Second,
 		ReadTimeout:       15 * time.Second,
@@ -112,42 +113,87 @@ func runHTTPServer(ctx context.Context, l net.Listener, log *slog.Logger, h http
 			return context.WithValue(ctx, peerCredKey{}, peerCred{uid, known})
 		},
 	}
+
 	log.Info("listening", "address", l.Addr().String())
 	done := make(chan error, 1)
-	go func() { done <- door.Serve(srv, door.Listen(l, door.New(maxConns), nil)) }()
+	go func() { done <- door.Serve(server, door.Listen(l, door.New(maxConns), nil)) }()
 	select {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
 	}
-	end, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+
+	shutdownCtx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	if srv.Shutdown(end) != nil {
-		srv.Close()
+	if server.Shutdown(shutdownCtx) != nil {
+		server.Close()
 	}
 	<-done
 	return nil
 }
 
+// securityHeaders are set on every response. The referrer policy is same-origin rather than no-referrer, because the
+// latter makes browsers withhold the Origin header (Fetch, "serializing a request origin"). CSRF protection relies on
+// that header for older browsers.
+var securityHeaders = map[string]string{
+	"Content-Security-Policy": "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; " +
+		"form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+	"X-Content-Type-Options":       "nosniff",
+	"Referrer-Policy":              "same-origin",
+	"Cross-Origin-Resource-Policy": "same-origin",
+}
+
+// protect wraps h so that every response has the securityHeaders, and cross-origin form submissions go to deny.
+func protect(h, deny http.Handler) http.Handler {
+	protection := http.NewCrossOriginProtection()
+	protection.SetDenyHandler(deny)
+	h = protection.Handler(h)
+
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		for name, value := range securityHeaders {
+			w.Header().Set(name, value)
+		}
+		h.ServeHTTP(w, r)
+	})
+}
+
+// serveAsset serves a static file from the directory page.
+func serveAsset(w http.ResponseWriter, r *http.Request, name string) {
+	w.Header().Set("Cache-Control", "max-age=3600")
+	http.ServeFileFS(w, r, assets, "page/"+name)
+}
+
+// redirect sends the browser to a relative URL. Unlike [http.Redirect], it keeps the URL relative, because the public
+// URL is known only to the reverse proxy.
+func redirect(w http.ResponseWriter, location string) {
+	w.Header().Set("Location", location)
+	w.WriteHeader(http.StatusSeeOther)
+}
+
 // listen opens a loopback port or a Unix socket. The socket is world-writable, because clients are identified by their
 // peer credentials.
-func listen(at string) (net.Listener, error) {
-	if !strings.HasPrefix(at, "/") {
-		a, err := netip.ParseAddrPort(at)
-		if err != nil || !a.Addr().IsLoopback() {
-			return nil, hint.New("use a value such as 127.0.0.1:8025 or the path of a Unix socket; for remote access, use a reverse proxy (see `mxshieldctl manual web`)",
-				"invalid listen address %.80q: must be a loopback IP address and port", at)
+func listen(address string) (net.Listener, error) {
+	if !strings.HasPrefix(address, "/") {
+		addrPort, err := netip.ParseAddrPort(address)
+		if err != nil || !addrPort.Addr().IsLoopback() {
+			const help = "use a value such as 127.0.0.1:8025 or the path of a Unix socket; " +
+				"for remote access, use a reverse proxy (see `mxshieldctl manual web`)"
+			return nil, hint.New(help, "invalid listen address %.80q: must be a loopback IP address and port", address)
 		}
-		return net.Listen("tcp", at)
+		return net.Listen("tcp", address)
 	}
-	if fi, err := os.Lstat(at); err == nil && fi.Mode()&os.ModeSocket != 0 && !control.IsListening(at) {
-		_ = os.Remove(at) // stale socket of a killed server; if removal fails, Listen reports an error
+
+	// Remove the stale socket of a killed server. If that fails, Listen reports an error.
+	info, err := os.Lstat(address)
+	if err == nil && info.Mode()&os.ModeSocket != 0 && !control.IsListening(address) {
+		_ = os.Remove(address)
 	}
-	l, err := net.Listen("unix", at)
+
+	l, err := net.Listen("unix", address)
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Chmod(at, 0o666); err != nil {
+	if err := os.Chmod(address, 0o666); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
@@ -157,14 +203,10 @@ func listen(at string) (net.Listener, error) {
 func (s *Server) callAgent(ctx context.Context, f func(ctx context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
+
 	select {
 	case s.requestSlots <- struct{}{}:
 		defer func() { <-s.requestSlots }()
-		err := f(ctx)
-		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			return fmt.Errorf("%w in time: %w", control.ErrUnreachable, err)
-		}
-		return err
 	case <-ctx.Done():
 		return &control.Error{
 			Status: http.StatusServiceUnavailable,
@@ -172,6 +214,12 @@ func (s *Server) callAgent(ctx context.Context, f func(ctx context.Context) erro
 			Hint:   "try again in a moment",
 		}
 	}
+
+	err := f(ctx)
+	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return fmt.Errorf("%w in time: %w", control.ErrUnreachable, err)
+	}
+	return err
 }
 
 // httpStatus returns the HTTP status code for an error.
@@ -180,10 +228,4 @@ func httpStatus(err error) int {
 		return cmp.Or(e.Status, http.StatusServiceUnavailable)
 	}
 	return http.StatusServiceUnavailable
-}
-
-var errTooLong = &control.Error{
-	Status: http.StatusRequestEntityTooLarge,
-	Text:   "the text is too long",
-	Hint:   fmt.Sprintf("paste only the beginning (at most %d kB)", maxTextSize>>10),
 }

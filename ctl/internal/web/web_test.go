@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"net/http/cookiejar"
 	"net/http/httptest"
-	"net/netip"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -18,9 +17,31 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 )
+
+// wantContains checks that text, which what describes, contains all parts.
+func wantContains(t *testing.T, what, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(text, part) {
+			t.Errorf("%s: want %q in:\n%s", what, part, text)
+		}
+	}
+}
+
+// wantLacks checks that text, which what describes, contains none of parts.
+func wantLacks(t *testing.T, what, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if strings.Contains(text, part) {
+			t.Errorf("%s: want no %q in:\n%s", what, part, text)
+		}
+	}
+}
+
+// keepRedirect makes an http.Client return a redirect instead of following it.
+func keepRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 
 // transportTo returns a transport that connects to the given address regardless of the URL.
 func transportTo(at string) *http.Transport {
@@ -43,60 +64,69 @@ type testClient struct {
 	header http.Header
 }
 
-func serveBehindProxy(t *testing.T, socket string, proxy int) *testClient {
-	s := &testClient{t, filepath.Join(t.TempDir(), "web.sock"), http.Header{}}
-	startServer(t, Options{Listen: s.addr, Socket: socket, ProxyUIDs: []uint32{uint32(proxy)}})
-	return s
+// serveBehindProxy serves the helpdesk UI on a Unix socket, and trusts the user proxyUID as its reverse proxy.
+func serveBehindProxy(t *testing.T, socket string, proxyUID int) *testClient {
+	c := &testClient{t, filepath.Join(t.TempDir(), "web.sock"), http.Header{}}
+	startServer(t, Options{Listen: c.addr, Socket: socket, ProxyUIDs: []uint32{uint32(proxyUID)}})
+	return c
+}
+
+// withHeader returns a client for the same server that sends the given header.
+func (c *testClient) withHeader(header http.Header) *testClient {
+	return &testClient{c.t, c.addr, header}
 }
 
 // asUser returns a client for the same server with another role and user name.
-func (s *testClient) asUser(role, user string) *testClient {
-	return &testClient{s.t, s.addr, http.Header{roleHeader: {role}, userHeader: {user}}}
+func (c *testClient) asUser(role, user string) *testClient {
+	return c.withHeader(http.Header{roleHeader: {role}, userHeader: {user}})
 }
 
 // do posts form to path, or sends a GET request if form is nil.
-func (s *testClient) do(path string, form url.Values) (status int, text string) {
-	s.t.Helper()
+func (c *testClient) do(path string, form url.Values) (status int, text string) {
+	c.t.Helper()
 	method := http.MethodGet
 	if form != nil {
 		method = http.MethodPost
 	}
-	r, err := http.NewRequestWithContext(s.t.Context(), method, "http://mx.example.org"+path, strings.NewReader(form.Encode()))
+	body := strings.NewReader(form.Encode())
+	req, err := http.NewRequestWithContext(c.t.Context(), method, "http://mx.example.org"+path, body)
 	if err != nil {
-		s.t.Fatal(err)
+		c.t.Fatal(err)
 	}
-	r.Header = s.header.Clone()
+	req.Header = c.header.Clone()
 	if form != nil {
-		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	}
-	client := http.Client{
-		Transport:     transportTo(s.addr),
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	}
-	resp, err := client.Do(r)
+
+	client := http.Client{Transport: transportTo(c.addr), CheckRedirect: keepRedirect}
+	resp, err := client.Do(req)
 	if err != nil {
-		s.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	b, err := io.ReadAll(resp.Body)
+
+	page, err := io.ReadAll(resp.Body)
 	if err != nil {
-		s.t.Fatal(err)
+		c.t.Fatal(err)
 	}
-	return resp.StatusCode, string(b)
+	return resp.StatusCode, string(page)
 }
 
-func (s *testClient) wantResponse(status int, words, path string, form url.Values) {
-	s.t.Helper()
-	if got, text := s.do(path, form); got != status || !strings.Contains(text, words) {
-		s.t.Errorf("%s %v: status %d, want %d with %q\n%s", path, form, got, status, words, text)
+// wantResponse sends a request like do, and checks that the response has the given status and contains words.
+func (c *testClient) wantResponse(status int, words, path string, form url.Values) {
+	c.t.Helper()
+	got, text := c.do(path, form)
+	if got != status {
+		c.t.Errorf("request for %s with the form %.200q: status %d, want %d", path, form.Encode(), got, status)
 	}
+	wantContains(c.t, "response to "+path, text, words)
 }
 
 // TestRolesAreEnforced checks that the agent denies admin actions to the helpdesk, and that the reverse proxy must
 // identify the user.
 func TestRolesAreEnforced(t *testing.T) {
-	a := newFakeAgent(t)
-	socket, _ := runAgent(t, a)
+	agent := newFakeAgent(t)
+	socket, _ := runAgent(t, agent)
 	page := serveBehindProxy(t, socket, os.Getuid())
 	helpdesk := page.asUser("helpdesk", "alice")
 	admin := page.asUser("admin", "bob")
@@ -104,40 +134,54 @@ func TestRolesAreEnforced(t *testing.T) {
 	network := url.Values{"prefix": {"198.18.7.0/24"}, "for": {"forever"}}
 	forever := url.Values{"prefix": {"198.18.0.1"}, "for": {"forever"}, "ticket": {"1"}}
 
+	// The helpdesk cannot exceed its rights.
 	helpdesk.wantResponse(http.StatusForbidden, "not available to the helpdesk", "/block", block)
 	helpdesk.wantResponse(http.StatusForbidden, "the helpdesk can only unblock a single IP address", "/let-in", network)
 	helpdesk.wantResponse(http.StatusForbidden, "at most 30 days", "/let-in", forever)
-	helpdesk.wantResponse(http.StatusForbidden, "needs a ticket number", "/let-in", url.Values{"prefix": {"198.18.0.1"}})
-	if len(a.history) > 0 {
-		t.Errorf("the helpdesk changed %+v", a.history)
-	}
-	admin.wantResponse(http.StatusSeeOther, "", "/block", block)
-	admin.wantResponse(http.StatusSeeOther, "", "/let-in", network)
-	if who := control.DescribeUser(uint32(os.Getuid())) + ` for "bob"`; len(a.history) != 3 || a.history[0].Who != who || a.history[2].Detail != "spam run (by bob)" {
-		t.Errorf("unexpected audit history: %+v", a.history)
-	}
-	admin.wantResponse(http.StatusOK, "Block 198.18.3.3", "/?q=198.18.3.3", nil)
-	if _, text := helpdesk.do("/?q=198.18.3.3", nil); strings.Contains(text, "Block 198.18.3.3") {
-		t.Error("the helpdesk sees the block form")
+	noTicket := url.Values{"prefix": {"198.18.0.1"}}
+	helpdesk.wantResponse(http.StatusForbidden, "needs a ticket number", "/let-in", noTicket)
+	if len(agent.history) > 0 {
+		t.Errorf("history after the helpdesk's requests = %+v, want no changes", agent.history)
 	}
 
+	// An admin can make the same changes, and is named in the history.
+	admin.wantResponse(http.StatusSeeOther, "", "/block", block)
+	admin.wantResponse(http.StatusSeeOther, "", "/let-in", network)
+	if len(agent.history) != 3 {
+		t.Fatalf("history = %+v, want a block, an unblock and an allowlist entry", agent.history)
+	}
+	if got, want := agent.history[0].Who, control.DescribeUser(uint32(os.Getuid()))+` for "bob"`; got != want {
+		t.Errorf("the last change was made by %q, want %q", got, want)
+	}
+	if got, want := agent.history[2].Detail, "spam run (by bob)"; got != want {
+		t.Errorf("the block has the reason %q, want %q", got, want)
+	}
+
+	// Only an admin sees the block form.
+	admin.wantResponse(http.StatusOK, "Block 198.18.3.3", "/?q=198.18.3.3", nil)
+	_, text := helpdesk.do("/?q=198.18.3.3", nil)
+	wantLacks(t, "page for the helpdesk", text, "Block 198.18.3.3")
+
+	// The user must be identified unambiguously, and by the trusted proxy.
 	page.wantResponse(http.StatusForbidden, "exactly one Mxshield-Role header", "/", nil)
 	page.asUser("root", "eve").wantResponse(http.StatusForbidden, "must be helpdesk or admin", "/", nil)
 	page.asUser("admin", "").wantResponse(http.StatusForbidden, "did not authenticate the user", "/", nil)
 	twice := page.asUser("helpdesk", "alice")
 	twice.header.Add(roleHeader, "admin")
 	twice.wantResponse(http.StatusForbidden, "exactly one Mxshield-Role header", "/", nil)
-	serveBehindProxy(t, socket, os.Getuid()+1).asUser("admin", "eve").wantResponse(http.StatusForbidden, "not a trusted reverse proxy user", "/", nil)
+	untrusted := serveBehindProxy(t, socket, os.Getuid()+1).asUser("admin", "eve")
+	untrusted.wantResponse(http.StatusForbidden, "not a trusted reverse proxy user", "/", nil)
 }
 
 // TestLongOrNonUTF8UserNameIsAccepted covers reverse proxies that send a certificate subject or use another character
 // set.
 func TestLongOrNonUTF8UserNameIsAccepted(t *testing.T) {
-	a := newFakeAgent(t)
-	socket, _ := runAgent(t, a)
+	socket, _ := runAgent(t, newFakeAgent(t))
 	page := serveBehindProxy(t, socket, os.Getuid())
+	form := url.Values{"prefix": {"198.18.0.1"}, "ticket": {"1"}, "for": {"1d"}}
+
 	for _, name := range []string{"CN=" + strings.Repeat("é", 150), "J\xfcrgen"} {
-		page.asUser("helpdesk", name).wantResponse(http.StatusSeeOther, "", "/let-in", url.Values{"prefix": {"198.18.0.1"}, "ticket": {"1"}, "for": {"1d"}})
+		page.asUser("helpdesk", name).wantResponse(http.StatusSeeOther, "", "/let-in", form)
 	}
 }
 
@@ -147,53 +191,66 @@ func TestLoopbackPortRequiresAccessKey(t *testing.T) {
 	socket, _ := runAgent(t, newFakeAgent(t))
 	at := freePort(t)
 	address := startServer(t, Options{Listen: at, Socket: socket})
+
+	// Requests without a key, or with the key of another server, are rejected.
 	unknownClient := &testClient{t, at, http.Header{}}
 	form := url.Values{"prefix": {"198.18.0.1"}, "for": {"1d"}, "ticket": {"1"}}
-	_, old, _ := strings.Cut(startServer(t, Options{Listen: freePort(t), Socket: socket}), "/key/") // each server generates its own key
+	_, otherKey, _ := strings.Cut(startServer(t, Options{Listen: freePort(t), Socket: socket}), "/key/")
 	unknownClient.wantResponse(http.StatusForbidden, "must use the Unix socket", "/", nil)
 	unknownClient.wantResponse(http.StatusForbidden, "must use the Unix socket", "/let-in", form)
-	unknownClient.wantResponse(http.StatusForbidden, "printed when it last started", "/key/"+old, nil)
+	unknownClient.wantResponse(http.StatusForbidden, "printed when it last started", "/key/"+otherKey, nil)
 
+	// The login URL grants access to all pages, and the key disappears from the address bar.
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	browser := http.Client{Jar: jar}
-	for _, open := range []string{address, "http://" + at + "/own"} {
-		resp, err := browser.Get(open)
+	for _, target := range []string{address, "http://" + at + "/own"} {
+		resp, err := browser.Get(target)
 		if err != nil {
 			t.Fatal(err)
 		}
 		resp.Body.Close()
-		if now := resp.Request.URL.String(); resp.StatusCode != http.StatusOK || strings.Contains(now, "key") {
-			t.Errorf("%s: status %d at %s", open, resp.StatusCode, now)
+		if resp.StatusCode != http.StatusOK {
+			t.Errorf("opening %s: status %d, want %d", target, resp.StatusCode, http.StatusOK)
 		}
+		wantLacks(t, "final URL", resp.Request.URL.String(), "key")
 	}
-	resp, err := (&http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}).Get(address)
+
+	// The key is kept in a cookie that scripts and other sites cannot use.
+	client := http.Client{CheckRedirect: keepRedirect}
+	resp, err := client.Get(address)
 	if err != nil {
 		t.Fatal(err)
 	}
 	resp.Body.Close()
-	if c := resp.Cookies(); len(c) != 1 || !c[0].HttpOnly || c[0].SameSite != http.SameSiteStrictMode {
-		t.Errorf("want one HttpOnly, SameSite=Strict cookie, got %v", c)
+	cookies := resp.Cookies()
+	if len(cookies) != 1 {
+		t.Fatalf("the login URL sets the cookies %v, want one", cookies)
+	}
+	if c := cookies[0]; !c.HttpOnly || c.SameSite != http.SameSiteStrictMode {
+		t.Errorf("cookie = %v, want HttpOnly and SameSite=Strict", c)
 	}
 }
 
 func TestCrossOriginRequestsAreRejected(t *testing.T) {
-	a := newFakeAgent(t)
-	socket, _ := runAgent(t, a)
+	agent := newFakeAgent(t)
+	socket, _ := runAgent(t, agent)
 	form := url.Values{"prefix": {"198.18.0.1"}, "for": {"1d"}, "ticket": {"1"}}
-	behind := serveBehindProxy(t, socket, os.Getuid()).asUser("admin", "bob")
+	page := serveBehindProxy(t, socket, os.Getuid()).asUser("admin", "bob")
+
 	for name, value := range map[string]string{"Sec-Fetch-Site": "cross-site", "Origin": "https://evil.example"} {
-		evil := behind.asUser("admin", "bob")
+		evil := page.asUser("admin", "bob")
 		evil.header.Set(name, value)
 		evil.wantResponse(http.StatusForbidden, "another website", "/let-in", form)
 	}
-	if len(a.history) > 0 {
-		t.Errorf("a cross-site request made changes: %+v", a.history)
+	if len(agent.history) > 0 {
+		t.Errorf("a cross-site request made changes: %+v", agent.history)
 	}
-	behind.header.Set("Origin", "http://mx.example.org")
-	behind.wantResponse(http.StatusSeeOther, "", "/let-in", form)
+
+	page.header.Set("Origin", "http://mx.example.org")
+	page.wantResponse(http.StatusSeeOther, "", "/let-in", form)
 }
 
 // countingAgent counts the calls to Status.
@@ -213,11 +270,15 @@ func (c *countingAgent) Status() control.Status {
 // TestServerEnforcesResourceLimits checks that oversized questions are rejected, that idle clients do not lock out
 // others, and that concurrent requests share one status query.
 func TestServerEnforcesResourceLimits(t *testing.T) {
-	a := &countingAgent{fakeAgent: newFakeAgent(t)}
-	socket, _ := runAgent(t, a)
+	agent := &countingAgent{fakeAgent: newFakeAgent(t)}
+	socket, _ := runAgent(t, agent)
 	page := serveBehindProxy(t, socket, os.Getuid()).asUser("helpdesk", "alice")
-	page.wantResponse(http.StatusRequestEntityTooLarge, "too long", "/", url.Values{"text": {strings.Repeat("x y ", maxFormSize)}})
+
+	oversized := url.Values{"text": {strings.Repeat("x y ", maxFormSize)}}
+	page.wantResponse(http.StatusRequestEntityTooLarge, "too long", "/", oversized)
 	page.wantResponse(http.StatusSeeOther, "", "/", url.Values{"text": {strings.Repeat("é ", maxTextSize/3)}})
+
+	// These clients never send the body that they announce.
 	for range 3 * maxConns {
 		c, err := net.Dial("unix", page.addr)
 		if err != nil {
@@ -226,14 +287,16 @@ func TestServerEnforcesResourceLimits(t *testing.T) {
 		defer c.Close()
 		fmt.Fprint(c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n")
 	}
+
 	start := time.Now()
-	var all sync.WaitGroup
+	var requests sync.WaitGroup
 	for range 30 {
-		all.Go(func() { page.wantResponse(http.StatusOK, "Blocking is on", "/", nil) })
+		requests.Go(func() { page.wantResponse(http.StatusOK, "Blocking is on", "/", nil) })
 	}
-	all.Wait()
-	if limit := 1 + int(time.Since(start)/statusTTL); a.calls > limit {
-		t.Errorf("the agent was queried %d times, want at most %d", a.calls, limit)
+	requests.Wait()
+
+	if limit := 1 + int(time.Since(start)/statusTTL); agent.calls > limit {
+		t.Errorf("the agent was queried %d times, want at most %d", agent.calls, limit)
 	}
 }
 
@@ -255,139 +318,42 @@ func TestHangingAgentIsReportedAsUnreachable(t *testing.T) {
 	defer l.Close()
 	s := New(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
 	s.status.timeout = 50 * time.Millisecond
+
 	w := s.openHome()
-	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "The mxshield agent is not responding") {
-		t.Errorf("%d\n%s", w.Code, w.Body)
+
+	if w.Code != http.StatusServiceUnavailable {
+		t.Errorf("status of the home page = %d, want %d", w.Code, http.StatusServiceUnavailable)
 	}
+	wantContains(t, "home page", w.Body.String(), "The mxshield agent is not responding")
 }
 
 // TestOutageTextReflectsDisabledShield checks that the page claims no blocks during an agent outage if the shield was
 // off before.
 func TestOutageTextReflectsDisabledShield(t *testing.T) {
-	a := newFakeAgent(t)
-	a.off = &control.Off{Since: time.Now()}
-	socket, stop := runAgent(t, a)
+	agent := newFakeAgent(t)
+	agent.off = &control.Off{Since: time.Now()}
+	socket, stop := runAgent(t, agent)
 	s := New(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
-	w := s.openHome()
-	if text := w.Body.String(); !strings.Contains(text, "all senders can connect") || strings.Contains(text, "blocked now") {
-		t.Errorf("while the shield is off:\n%s", text)
-	}
+
+	home := s.openHome().Body.String()
+	wantContains(t, "home page while filtering is off", home, "all senders can connect")
+	wantLacks(t, "home page while filtering is off", home, "blocked now")
+
 	stop()
-	if words := s.status.outageText(); strings.Contains(words, "stay in effect") || !strings.Contains(words, "Blocking was not in effect") {
-		t.Error(words)
-	}
-}
-
-// TestForgedSenderIsNotOfferedForUnblock checks that a host known only from MAIL FROM gets no unblock form beside a
-// verified sender, and a warning otherwise.
-func TestForgedSenderIsNotOfferedForUnblock(t *testing.T) {
-	why := &control.Why{Decision: block.Decision{Drop: true}}
-	sender := func(a, known string) control.AskSender {
-		return control.AskSender{Prefix: netip.MustParsePrefix(a), Known: []string{known}, Blocked: true, Why: why}
-	}
-	a := control.Answer{
-		Result:  control.ResultBlocked,
-		Senders: []control.AskSender{sender("198.18.0.1/32", "spf"), sender("198.18.0.2/32", "mail_from")},
-	}
-	if p := newAnswerView(&a, visitor{}); len(p.Blocked) != 1 || p.Blocked[0].UnblockPrefix != "198.18.0.1" || len(p.OtherSenders) != 1 {
-		t.Errorf("%+v", p)
-	}
-	a.Senders = a.Senders[1:]
-	if p := newAnswerView(&a, visitor{}); len(p.Blocked) != 1 || !strings.Contains(p.Blocked[0].Advice, "may be forged") {
-		t.Errorf("%+v", p)
-	}
-}
-
-// TestLookupShowsThatTrafficPassesWhileShieldIsOff checks that the page does not claim that mail is blocked while the
-// shield is off.
-func TestLookupShowsThatTrafficPassesWhileShieldIsOff(t *testing.T) {
-	now := time.Now()
-	by := block.Entry{Kind: block.Block, Cause: block.Dictionary, Prefix: netip.MustParsePrefix("2001:db8::/48")}
-	x := control.AskSender{
-		Prefix:  netip.MustParsePrefix("2001:db8::7/128"),
-		Known:   []string{"address"},
-		Blocked: true,
-		Why:     &control.Why{Now: now, Decision: block.Decision{Drop: true, By: &by}},
-	}
-	a := control.Answer{
-		Result:  control.ResultBlocked,
-		Senders: []control.AskSender{x},
-		Passes:  control.PassReason(true, false),
-	}
-	p := newAnswerView(&a, visitor{})
-	if !strings.Contains(p.Headline, "would be blocked") || len(p.Blocked) != 1 || !strings.HasPrefix(p.Blocked[0].Effect, "None for now") {
-		t.Errorf("%+v", p)
-	}
-	if in := p.Blocked[0].UnblockPrefix; in != "2001:db8::/64" {
-		t.Errorf("the form unblocks %s, want the whole /64", in)
-	}
-}
-
-// TestLookupShowsSenderDelayedByFlood covers an unknown client that is not blocked but is delayed by admission control.
-func TestLookupShowsSenderDelayedByFlood(t *testing.T) {
-	w := &control.Why{Prefix: attackerPrefix, Waits: "is delayed until the flood ends"}
-	a := control.Answer{
-		Result:  control.ResultRefused,
-		Words:   "It is delayed. To admit it immediately, run: mxshieldctl allow add 192.0.2.7 --for 1d",
-		Senders: []control.AskSender{{Why: w}},
-	}
-	a.Summary = "It is delayed."
-	if p := newAnswerView(&a, visitor{}); p.CSSClass != "warn" || !strings.Contains(p.Headline, "is delayed") || p.DelayedForm == nil || p.Words != "It is delayed." {
-		t.Errorf("%+v, %+v, %s", p.banner, p.DelayedForm, p.Words)
-	}
-}
-
-func TestLookupDoesNotDependOnWording(t *testing.T) {
-	blocked := control.AskSender{
-		Prefix:  attackerPrefix,
-		Known:   []string{"login"},
-		Blocked: true,
-		Why:     &control.Why{Decision: block.Decision{Drop: true}},
-	}
-	blockedOnPeer := blocked
-	blockedOnPeer.Why = &control.Why{}
-
-	for _, tt := range []struct {
-		name       string
-		answer     control.Answer
-		wantBanner banner
-		wantWords  string
-	}{
-		{"user", control.Answer{Result: control.ResultOwn, Account: true}, ownUserBanner, "words"},
-		{"server", control.Answer{Result: control.ResultOwn}, resultBanners[control.ResultOwn], "words"},
-		{"button", control.Answer{Result: control.ResultBlocked, Summary: "summary", Senders: []control.AskSender{blocked}}, blockedUserBanner, "summary"},
-		{"no button", control.Answer{Result: control.ResultBlocked, Summary: "summary", Senders: []control.AskSender{blockedOnPeer}}, blockedUserBanner, "words"},
-		{"older agent", control.Answer{Result: control.ResultBlocked, Senders: []control.AskSender{blocked}}, blockedUserBanner, "words"},
-	} {
-		tt.answer.Words = "words"
-		view := newAnswerView(&tt.answer, visitor{})
-		if view.banner != tt.wantBanner || view.Words != tt.wantWords {
-			t.Errorf("%s: got %q with %q, want %q with %q", tt.name, view.Headline, view.Words, tt.wantBanner.Headline, tt.wantWords)
-		}
-	}
+	outage := s.status.outageText()
+	wantContains(t, "outage text", outage, "Blocking was not in effect")
+	wantLacks(t, "outage text", outage, "stay in effect")
 }
 
 func TestOverviewWarnsAboutSubmissionFlood(t *testing.T) {
-	now := &statusSnapshot{status: control.Status{Flood: &control.Flood{}, FloodSubmission: &control.Flood{Since: time.Now()}}}
-	if o := newOverview(now); o.CSSClass != "warn" || !strings.Contains(o.Headline, "log in") {
-		t.Errorf("%s: %s", o.CSSClass, o.Headline)
-	}
-}
+	status := control.Status{Flood: &control.Flood{}, FloodSubmission: &control.Flood{Since: time.Now()}}
 
-// TestLookupConfirmsUnblock checks that the page confirms an unblock instead of showing an earlier rejection.
-func TestLookupConfirmsUnblock(t *testing.T) {
-	a := control.Answer{
-		Result: control.ResultFree,
-		LetIn:  time.Now(),
-		Words:  "198.18.0.2 is not blocked: it was unblocked at 12:05. " + control.RetryNotice,
+	got := newOverview(&statusSnapshot{status: status})
+
+	if got.CSSClass != "warn" {
+		t.Errorf("banner class = %q, want warn", got.CSSClass)
 	}
-	if p := newAnswerView(&a, visitor{}); p.Headline != "This sender has been unblocked" || p.NextStep != "" {
-		t.Errorf("%+v", p.banner)
-	}
-	a = control.Answer{Result: control.ResultFree, Refusal: &control.Rejection{Ours: true, Silent: true}}
-	if p := newAnswerView(&a, visitor{}); !strings.Contains(p.NextStep, "the most recent error message") {
-		t.Errorf("advice after a pasted bounce: %s", p.NextStep)
-	}
+	wantContains(t, "headline", got.Headline, "log in")
 }
 
 func TestListenAcceptsOnlyLoopbackAndUnixSockets(t *testing.T) {
@@ -397,6 +363,8 @@ func TestListenAcceptsOnlyLoopbackAndUnixSockets(t *testing.T) {
 			t.Errorf("listen accepted %q, want an error", at)
 		}
 	}
+
+	// The socket that a killed server has left behind is replaced.
 	stale := filepath.Join(t.TempDir(), "sock")
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: stale})
 	if err != nil {
@@ -404,9 +372,10 @@ func TestListenAcceptsOnlyLoopbackAndUnixSockets(t *testing.T) {
 	}
 	l.SetUnlinkOnClose(false)
 	l.Close()
+
 	again, err := listen(stale)
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("listening on a stale socket: %v", err)
 	}
 	again.Close()
 }
@@ -414,45 +383,29 @@ func TestListenAcceptsOnlyLoopbackAndUnixSockets(t *testing.T) {
 func TestTemplateFormattingFunctions(t *testing.T) {
 	for n, want := range map[any]string{0: "0", uint64(999): "999", 1000: "1,000", 1234567: "1,234,567"} {
 		if got := formatCount(n); got != want {
-			t.Errorf("formatCount(%v) = %q", n, got)
+			t.Errorf("formatCount(%v) = %q, want %q", n, got, want)
 		}
 	}
+
 	now := time.Now()
-	for d, want := range map[time.Duration]string{time.Second: "a minute", 5 * time.Minute: "5 minutes", 71 * time.Hour: "3 days", 26 * time.Hour: "26 hours"} {
-		if got := formatTimeSpan(now, now.Add(d)); got != want {
-			t.Errorf("formatTimeSpan for %s = %q", d, got)
-		}
-	}
-	for in, want := range map[string]string{"run `a <b>` now": "run <code>a &lt;b&gt;</code> now", "an odd ` one": "an odd ` one", "": ""} {
-		if got := string(backticksToHTML(in)); got != want {
-			t.Errorf("backticksToHTML(%q) = %q", in, got)
-		}
-	}
-}
-
-func TestAnswerPageShowsTrialsAndLifts(t *testing.T) {
-	blocked := &control.Why{Decision: block.Decision{Drop: true}, Parole: "the last trial failed"}
-	lifted := &control.Why{
-		Decision: block.Decision{Clear: &block.Entry{Kind: block.Clear, Cause: block.Dictionary}},
-		Evidence: &control.Evidence{Words: "0 messages accepted"},
-		History:  []control.Audit{{Who: "agent", Action: "unblock"}},
-	}
-	for want, answer := range map[string]*control.Answer{
-		"<dd>the last trial failed": {Result: control.ResultBlocked, Senders: []control.AskSender{{Blocked: true, Why: blocked}}},
-		"has been lifted":           {Result: control.ResultFree, LetIn: time.Now(), Senders: []control.AskSender{{Why: lifted}}},
+	for d, want := range map[time.Duration]string{
+		time.Second:     "a minute",
+		5 * time.Minute: "5 minutes",
+		26 * time.Hour:  "26 hours",
+		71 * time.Hour:  "3 days",
 	} {
-		var page strings.Builder
-		if err := templates.ExecuteTemplate(&page, "answer", pageData{Answer: newAnswerView(answer, visitor{})}); err != nil {
-			t.Fatal(err)
+		if got := formatTimeSpan(now, now.Add(d)); got != want {
+			t.Errorf("formatTimeSpan for %s = %q, want %q", d, got, want)
 		}
+	}
 
-		if !strings.Contains(page.String(), want) {
-			t.Errorf("page = %s, want it to contain %q", &page, want)
-		}
-		for _, unwanted := range []string{"0 messages accepted", "unblocked"} {
-			if strings.Contains(page.String(), unwanted) {
-				t.Errorf("page = %s, want it without %q", &page, unwanted)
-			}
+	for in, want := range map[string]string{
+		"run `a <b>` now": "run <code>a &lt;b&gt;</code> now",
+		"an odd ` one":    "an odd ` one",
+		"":                "",
+	} {
+		if got := string(backticksToHTML(in)); got != want {
+			t.Errorf("backticksToHTML(%q) = %q, want %q", in, got, want)
 		}
 	}
 }

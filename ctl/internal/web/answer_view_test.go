@@ -1,0 +1,218 @@
+package web
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+func TestHeadlineClaimsOnlyConfirmedLock(t *testing.T) {
+	for state, want := range map[string]banner{
+		"":                      resultBanners[control.ResultOwn],
+		control.LockConfirmed:   lockedAccountBanner,
+		control.LockFailed:      compromisedAccountBanner,
+		control.LockUnconfirmed: compromisedAccountBanner,
+	} {
+		view := newAnswerView(&control.Answer{Result: control.ResultOwn, Lock: state}, visitor{})
+		if view.banner != want {
+			t.Errorf("banner for the lock state %q = %+v, want %+v", state, view.banner, want)
+		}
+	}
+}
+
+// TestForgedSenderIsNotOfferedForUnblock checks that a host known only from MAIL FROM gets no unblock form beside a
+// verified sender, and a warning otherwise.
+func TestForgedSenderIsNotOfferedForUnblock(t *testing.T) {
+	why := &control.Why{Decision: block.Decision{Drop: true}}
+	sender := func(prefix, known string) control.AskSender {
+		return control.AskSender{Prefix: netip.MustParsePrefix(prefix), Known: []string{known}, Blocked: true, Why: why}
+	}
+	answer := control.Answer{
+		Result:  control.ResultBlocked,
+		Senders: []control.AskSender{sender("198.18.0.1/32", "spf"), sender("198.18.0.2/32", "mail_from")},
+	}
+
+	view := newAnswerView(&answer, visitor{})
+	if len(view.Blocked) != 1 || len(view.OtherSenders) != 1 {
+		t.Fatalf("got %d blocked and %d other senders, want one of each", len(view.Blocked), len(view.OtherSenders))
+	}
+	if got, want := view.Blocked[0].UnblockPrefix, "198.18.0.1"; got != want {
+		t.Errorf("the form unblocks %q, want %q", got, want)
+	}
+
+	// Remove the verified sender.
+	answer.Senders = answer.Senders[1:]
+	view = newAnswerView(&answer, visitor{})
+	if len(view.Blocked) != 1 {
+		t.Fatalf("without a verified sender, got %d blocked senders, want one", len(view.Blocked))
+	}
+	wantContains(t, "advice", view.Blocked[0].Advice, "may be forged")
+}
+
+// TestLookupShowsThatTrafficPassesWhileShieldIsOff checks that the page does not claim that mail is blocked while the
+// shield is off.
+func TestLookupShowsThatTrafficPassesWhileShieldIsOff(t *testing.T) {
+	now := time.Now()
+	by := block.Entry{Kind: block.Block, Cause: block.Dictionary, Prefix: netip.MustParsePrefix("2001:db8::/48")}
+	sender := control.AskSender{
+		Prefix:  netip.MustParsePrefix("2001:db8::7/128"),
+		Known:   []string{"address"},
+		Blocked: true,
+		Why:     &control.Why{Now: now, Decision: block.Decision{Drop: true, By: &by}},
+	}
+	answer := control.Answer{
+		Result:  control.ResultBlocked,
+		Senders: []control.AskSender{sender},
+		Passes:  control.PassReason(true, false),
+	}
+
+	view := newAnswerView(&answer, visitor{})
+
+	wantContains(t, "headline", view.Headline, "would be blocked")
+	if len(view.Blocked) != 1 {
+		t.Fatalf("got %d blocked senders, want one", len(view.Blocked))
+	}
+	if got, want := view.Blocked[0].Effect, "None for now"; !strings.HasPrefix(got, want) {
+		t.Errorf("effect = %q, want the prefix %q", got, want)
+	}
+	if got := view.Blocked[0].UnblockPrefix; got != "2001:db8::/64" {
+		t.Errorf("the form unblocks %s, want the whole /64", got)
+	}
+}
+
+// TestLookupShowsSenderDelayedByFlood covers an unknown client that is not blocked but is delayed by admission control.
+func TestLookupShowsSenderDelayedByFlood(t *testing.T) {
+	why := &control.Why{Prefix: attackerPrefix, Waits: "is delayed until the flood ends"}
+	answer := control.Answer{
+		Result:  control.ResultRefused,
+		Words:   "It is delayed. To admit it immediately, run: mxshieldctl allow add 192.0.2.7 --for 1d",
+		Senders: []control.AskSender{{Why: why}},
+		Summary: "It is delayed.",
+	}
+
+	view := newAnswerView(&answer, visitor{})
+
+	wantContains(t, "headline", view.Headline, "is delayed")
+	if view.CSSClass != "warn" {
+		t.Errorf("banner class = %q, want warn", view.CSSClass)
+	}
+	if view.DelayedForm == nil {
+		t.Error("the page has no form to allowlist the sender")
+	}
+	if view.Words != "It is delayed." {
+		t.Errorf("text = %q, want the summary without the command", view.Words)
+	}
+}
+
+func TestLookupDoesNotDependOnWording(t *testing.T) {
+	blocked := control.AskSender{
+		Prefix:  attackerPrefix,
+		Known:   []string{"login"},
+		Blocked: true,
+		Why:     &control.Why{Decision: block.Decision{Drop: true}},
+	}
+	blockedOnPeer := blocked
+	blockedOnPeer.Why = &control.Why{}
+	answerAbout := func(sender control.AskSender, summary string) control.Answer {
+		return control.Answer{Result: control.ResultBlocked, Summary: summary, Senders: []control.AskSender{sender}}
+	}
+
+	for _, tt := range []struct {
+		name       string
+		answer     control.Answer
+		wantBanner banner
+		wantWords  string
+	}{
+		{
+			name:       "user",
+			answer:     control.Answer{Result: control.ResultOwn, Account: true},
+			wantBanner: ownUserBanner,
+			wantWords:  "words",
+		},
+		{
+			name:       "server",
+			answer:     control.Answer{Result: control.ResultOwn},
+			wantBanner: resultBanners[control.ResultOwn],
+			wantWords:  "words",
+		},
+		{
+			name:       "button",
+			answer:     answerAbout(blocked, "summary"),
+			wantBanner: blockedUserBanner,
+			wantWords:  "summary",
+		},
+		{
+			name:       "no button",
+			answer:     answerAbout(blockedOnPeer, "summary"),
+			wantBanner: blockedUserBanner,
+			wantWords:  "words",
+		},
+		{
+			name:       "older agent",
+			answer:     answerAbout(blocked, ""),
+			wantBanner: blockedUserBanner,
+			wantWords:  "words",
+		},
+	} {
+		tt.answer.Words = "words"
+		view := newAnswerView(&tt.answer, visitor{})
+		if view.banner != tt.wantBanner || view.Words != tt.wantWords {
+			t.Errorf("%s: got %q with %q, want %q with %q",
+				tt.name, view.Headline, view.Words, tt.wantBanner.Headline, tt.wantWords)
+		}
+	}
+}
+
+// TestLookupConfirmsUnblock checks that the page confirms an unblock instead of showing an earlier rejection.
+func TestLookupConfirmsUnblock(t *testing.T) {
+	answer := control.Answer{
+		Result: control.ResultFree,
+		LetIn:  time.Now(),
+		Words:  "198.18.0.2 is not blocked: it was unblocked at 12:05. " + control.RetryNotice,
+	}
+	view := newAnswerView(&answer, visitor{})
+	if want := "This sender has been unblocked"; view.Headline != want {
+		t.Errorf("headline = %q, want %q", view.Headline, want)
+	}
+	if view.NextStep != "" {
+		t.Errorf("next step = %q, want none", view.NextStep)
+	}
+
+	answer = control.Answer{Result: control.ResultFree, Refusal: &control.Rejection{Ours: true, Silent: true}}
+	view = newAnswerView(&answer, visitor{})
+	wantContains(t, "advice after a pasted bounce", view.NextStep, "the most recent error message")
+}
+
+func TestAnswerPageShowsTrialsAndLifts(t *testing.T) {
+	blocked := &control.Why{Decision: block.Decision{Drop: true}, Parole: "the last trial failed"}
+	lifted := &control.Why{
+		Decision: block.Decision{Clear: &block.Entry{Kind: block.Clear, Cause: block.Dictionary}},
+		Evidence: &control.Evidence{Words: "0 messages accepted"},
+		History:  []control.Audit{{Who: "agent", Action: "unblock"}},
+	}
+
+	for want, answer := range map[string]*control.Answer{
+		"<dd>the last trial failed": {
+			Result:  control.ResultBlocked,
+			Senders: []control.AskSender{{Blocked: true, Why: blocked}},
+		},
+		"has been lifted": {
+			Result:  control.ResultFree,
+			LetIn:   time.Now(),
+			Senders: []control.AskSender{{Why: lifted}},
+		},
+	} {
+		var page strings.Builder
+		data := pageData{Answer: newAnswerView(answer, visitor{})}
+		if err := templates.ExecuteTemplate(&page, "answer", data); err != nil {
+			t.Fatal(err)
+		}
+
+		wantContains(t, "page", page.String(), want)
+		wantLacks(t, "page", page.String(), "0 messages accepted", "unblocked")
+	}
+}
