@@ -4,10 +4,11 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"io"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/hint"
 )
@@ -25,50 +26,50 @@ func TestOnlyReadOnlyCommandsAcceptHostNames(t *testing.T) {
 			return nil, errors.New("no such host")
 		},
 	}
-	got, err := c.resolveNames(t.Context(), []string{"198.18.0.1", "mail.example.org", "[198.18.0.2]", "::ffff:198.18.0.3", "198.18.0.0/24", "2001:db8::", "nonsense", "192.0.2.300"})
-	want := []string{"198.18.0.1", "192.0.2.7", "2001:db8::7", "198.18.0.2", "::ffff:198.18.0.3", "198.18.0.0/24", "2001:db8::", "nonsense", "192.0.2.300"}
-	if err != nil || !slices.Equal(got, want) {
-		t.Errorf("%q, %v; want %q", got, err, want)
-	}
-	if output.String() != "mail.example.org resolves to 192.0.2.7, 2001:db8::7\n" {
-		t.Errorf("standard error is %q", output.String())
-	}
-	for _, bad := range []string{"mail.example.net", "x.y"} {
-		if got, err := c.resolveNames(t.Context(), []string{bad}); err == nil || hint.Of(err) == "" {
-			t.Errorf("%s: %q, %v", bad, got, err)
-		}
-	}
-	if got, err := c.requireAddrs(t.Context(), "unblock", []string{"[198.18.0.2]", "2001:db8::/64"}); err != nil || !slices.Equal(got, []string{"198.18.0.2", "2001:db8::/64"}) {
-		t.Errorf("%q, %v", got, err)
-	}
-	_, err = c.requireAddrs(t.Context(), "unblock", []string{"mail.example.org"})
-	if err == nil || !strings.HasSuffix(hint.Of(err), "mxshieldctl unblock 192.0.2.7 2001:db8::7`") {
-		t.Errorf("%v, hint %q", err, hint.Of(err))
-	}
-	if _, err = c.requireAddrs(t.Context(), "unblock", []string{"x.y"}); err == nil || !strings.HasPrefix(hint.Of(err), "run `mxshieldctl why x.y`") {
-		t.Errorf("%v, hint %q", err, hint.Of(err))
-	}
-}
 
-func TestClosestCommandCorrectsTypos(t *testing.T) {
-	app := newCtl(io.Discard, io.Discard).newApp()
-	for word, want := range map[string]string{
-		"unblok": "unblock", "blcok": "block", "lst": "list", "satus": "status", "peer": "peers", "looku": "lookup", "frobnicate": "", "x": "", "of": "off",
-		strings.Repeat("block", 1000): "",
-	} {
-		if got := closestCommand(word, app.Commands); got != want {
-			t.Errorf("%.40s: %q, want %q", word, got, want)
+	// A query replaces host names and leaves everything else to the agent.
+	args := []string{
+		"198.18.0.1", "mail.example.org", "[198.18.0.2]",
+		"::ffff:198.18.0.3", "198.18.0.0/24", "2001:db8::", "nonsense", "192.0.2.300",
+	}
+	want := []string{
+		"198.18.0.1", "192.0.2.7", "2001:db8::7", "198.18.0.2",
+		"::ffff:198.18.0.3", "198.18.0.0/24", "2001:db8::", "nonsense", "192.0.2.300",
+	}
+	got, err := c.resolveNames(t.Context(), args)
+	if err != nil {
+		t.Fatalf("resolveNames(%q): %v", args, err)
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("resolveNames(%q) mismatch (-want +got):\n%s", args, diff)
+	}
+	if want := "mail.example.org resolves to 192.0.2.7, 2001:db8::7\n"; output.String() != want {
+		t.Errorf("resolveNames printed %q, want %q", &output, want)
+	}
+
+	for _, unknown := range []string{"mail.example.net", "x.y"} {
+		got, err := c.resolveNames(t.Context(), []string{unknown})
+		if err == nil || hint.Of(err) == "" {
+			t.Errorf("resolveNames(%q) = %q, %v; want an error with a hint", unknown, got, err)
 		}
 	}
-	for _, to := range commandSynonyms {
-		c := app.Command(strings.Fields(to)[0])
-		if c == nil || len(strings.Fields(to)) == 2 && c.Subcommands == nil && c.ArgsUsage == "" {
-			t.Errorf("synonym target %s is not a command", to)
-		}
+
+	// A change accepts only addresses.
+	args = []string{"[198.18.0.2]", "2001:db8::/64"}
+	got, err = c.requireAddrs(t.Context(), "unblock", args)
+	if err != nil {
+		t.Fatalf("requireAddrs(%q): %v", args, err)
 	}
-	for from := range commandSynonyms {
-		if app.Command(from) != nil {
-			t.Errorf("synonym %s is itself a command", from)
-		}
+	if want := []string{"198.18.0.2", "2001:db8::/64"}; !slices.Equal(got, want) {
+		t.Errorf("requireAddrs(%q) = %q, want %q", args, got, want)
+	}
+
+	_, err = c.requireAddrs(t.Context(), "unblock", []string{"mail.example.org"})
+	if want := "mxshieldctl unblock 192.0.2.7 2001:db8::7`"; !strings.HasSuffix(hint.Of(err), want) {
+		t.Errorf("a resolvable name gives the error %v with the hint %q, want the suffix %q", err, hint.Of(err), want)
+	}
+	_, err = c.requireAddrs(t.Context(), "unblock", []string{"x.y"})
+	if want := "run `mxshieldctl why x.y`"; !strings.HasPrefix(hint.Of(err), want) {
+		t.Errorf("an unknown name gives the error %v with the hint %q, want the prefix %q", err, hint.Of(err), want)
 	}
 }

@@ -35,12 +35,26 @@ var offlinePaths = map[string]bool{
 	"/v1/block": true, "/v1/unblock": true, "/v1/allow": true, "/v1/disallow": true, "/v1/orders": true,
 }
 
+// These hints apply if the agent is stopped, and if it is hung or outdated.
+const (
+	startAgentHint   = "run `systemctl start mxshield-agent`"
+	restartAgentHint = "run `systemctl restart mxshield-agent`"
+)
+
 // locationFlags returns the flags that locate the pinned BPF objects and the state directory, for commands that work
 // without an agent.
 func locationFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "pins", Value: bpf.DefaultPins, Usage: "look for pinned BPF objects in `DIR` (config key pins)"},
-		&cli.StringFlag{Name: "state-dir", Value: control.DefaultStateDir, Usage: "look for the state file in `DIR` (config key state)"},
+		&cli.StringFlag{
+			Name:  "pins",
+			Value: bpf.DefaultPins,
+			Usage: "look for pinned BPF objects in `DIR` (config key pins)",
+		},
+		&cli.StringFlag{
+			Name:  "state-dir",
+			Value: control.DefaultStateDir,
+			Usage: "look for the state file in `DIR` (config key state)",
+		},
 	}
 }
 
@@ -54,31 +68,37 @@ func globalLocationFlags() []cli.Flag {
 }
 
 // inheritedFlag returns the value of a flag that may be given before or after the command name.
-func inheritedFlag(x *cli.Context, flag string) string {
-	for _, up := range x.Lineage() {
-		if up.IsSet(flag) {
-			return up.String(flag)
+func inheritedFlag(cmd *cli.Context, flag string) string {
+	for _, level := range cmd.Lineage() {
+		if level.IsSet(flag) {
+			return level.String(flag)
 		}
 	}
-	return x.String(flag)
+	return cmd.String(flag)
 }
 
 // agentClient sends requests to the agent, or to the offline fallback if the agent is unreachable.
 type agentClient struct {
-	term            *terminal // terminal that shows the notice that the agent is offline
+	term            *terminal // shows the notice that the agent is offline
 	client          *control.Client
-	explicitTimeout bool             // whether the timeout was set explicitly, which disables hang detection
-	fallback        *offlineFallback // replaces the agent once it is found to be unreachable; nil until then
-	agentHung       bool             // whether the agent accepts connections but does not respond
+	explicitTimeout bool // whether the timeout was set explicitly, which disables hang detection
+
 	// These are the paths of the control socket, the pinned BPF objects and the state directory.
 	socket, pins, stateDir string
+
+	fallback  *offlineFallback // replaces the agent once it is found to be unreachable; nil until then
+	agentHung bool             // whether the agent accepts connections but does not respond
 }
+
+// A sendFunc sends one request through a client and decodes the response.
+type sendFunc func(context.Context, *control.Client) error
 
 // offlineFallback holds the client's state after the agent was found to be unreachable.
 type offlineFallback struct {
 	err    error           // why the agent is unreachable
 	client *control.Client // serves requests offline, in place of the agent; may be nil
 	close  func()
+
 	// notice is the warning that responses are produced without the agent. It includes the number of sources that the
 	// kernel still drops.
 	notice      string
@@ -103,49 +123,56 @@ func (a *agentClient) isAgentStarting(err error) bool {
 }
 
 // sendWithRetry sends a request to the agent, and retries for up to startupTimeout while the agent is starting.
-func (a *agentClient) sendWithRetry(ctx context.Context, client *control.Client, send func(context.Context, *control.Client) error) error {
+func (a *agentClient) sendWithRetry(ctx context.Context, send sendFunc) error {
 	if a.fallback != nil {
 		return a.fallback.err
 	}
-	err := a.sendOnce(ctx, client, send)
-	for end := time.Now().Add(startupTimeout); a.isAgentStarting(err) && time.Now().Before(end) && ctx.Err() == nil; {
+
+	err := a.sendOnce(ctx, send)
+	deadline := time.Now().Add(startupTimeout)
+	for a.isAgentStarting(err) && time.Now().Before(deadline) && ctx.Err() == nil {
 		time.Sleep(20 * time.Millisecond)
-		err = a.sendOnce(ctx, client, send)
+		err = a.sendOnce(ctx, send)
 	}
 	return err
 }
 
 // sendOnce sends a request to the agent. It keeps waiting for a slow agent, but aborts the request if the agent is
 // hung.
-func (a *agentClient) sendOnce(ctx context.Context, client *control.Client, send func(context.Context, *control.Client) error) error {
+func (a *agentClient) sendOnce(ctx context.Context, send sendFunc) error {
 	if a.explicitTimeout {
-		return send(ctx, client)
+		return send(ctx, a.client)
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	result := make(chan error, 1)
-	go func() { result <- send(ctx, client) }()
+	go func() { result <- send(ctx, a.client) }()
 	select {
 	case err := <-result:
 		return err
 	case <-time.After(slowRequestTimeout):
 	}
+
+	// The request is slow. Keep waiting for it while checking whether the agent responds at all.
 	alive := make(chan bool, 1)
 	go func() { alive <- a.isAgentAlive(ctx) }()
 	select {
 	case err := <-result:
 		return err
-	case yes := <-alive:
-		if yes || ctx.Err() != nil {
+	case isAlive := <-alive:
+		if isAlive || ctx.Err() != nil {
 			return <-result
 		}
 	}
+
+	// The agent is hung, unless the response has arrived in the meantime.
 	cancel()
 	if <-result == nil {
 		return nil
 	}
 	a.agentHung = true
-	return hint.New("run `systemctl restart mxshield-agent`; existing blocks stay in effect during the restart",
+	return hint.New(restartAgentHint+"; existing blocks stay in effect during the restart",
 		"%w: it accepts connections on %s but does not respond", control.ErrUnreachable, a.socket)
 }
 
@@ -156,25 +183,49 @@ func (a *agentClient) isAgentAlive(ctx context.Context) bool {
 	return err == nil || statusOf(err) != 0
 }
 
-// request sends a request to the agent, or to the offline fallback if the agent is unreachable.
-func (a *agentClient) request(ctx context.Context, client *control.Client, path string, send func(context.Context, *control.Client) error) error {
-	err := a.sendWithRetry(ctx, client, send)
-	if !errors.Is(err, control.ErrUnreachable) || errors.Is(err, fs.ErrPermission) {
+// isAgentDown reports whether err means that the agent is stopped or hung, rather than that the user has no access to
+// its socket.
+func isAgentDown(err error) bool {
+	return errors.Is(err, control.ErrUnreachable) && !errors.Is(err, fs.ErrPermission)
+}
+
+// isPermissionError reports whether err means that access to a file or to a BPF object was denied.
+func isPermissionError(err error) bool {
+	return errors.Is(err, fs.ErrPermission) || errors.Is(err, bpf.ErrPermission)
+}
+
+// request sends a request to the agent, or to the offline fallback if the agent is unreachable. It then sanitizes the
+// response, into which send has decoded.
+func (a *agentClient) request(ctx context.Context, path string, response any, send sendFunc) error {
+	err := a.sendWithRetry(ctx, send)
+	if isAgentDown(err) {
+		err = a.sendOffline(ctx, path, send, err)
+	}
+	if err != nil {
 		return err
 	}
-	changes, ok := offlinePaths[path]
+
+	a.sanitize(response)
+	return nil
+}
+
+// sendOffline sends a request to the offline fallback, which it opens on first use. connErr is why the agent is
+// unreachable.
+func (a *agentClient) sendOffline(ctx context.Context, path string, send sendFunc, connErr error) error {
+	isChange, worksOffline := offlinePaths[path]
 	if a.fallback == nil {
-		a.fallback = &offlineFallback{err: err, close: func() {}}
-		if ok {
-			a.openFallback(changes)
+		a.fallback = &offlineFallback{err: connErr}
+		if worksOffline {
+			a.openFallback(isChange)
 		}
 	}
-	if !ok || a.fallback.client == nil {
+	if !worksOffline || !a.isOffline() {
 		return a.fallback.err
 	}
-	err = send(ctx, a.fallback.client)
+
+	err := send(ctx, a.fallback.client)
 	if statusOf(err) == http.StatusNotImplemented {
-		return hint.New("run `systemctl start mxshield-agent`", "%w; this command requires a running agent", a.fallback.err)
+		return hint.New(startAgentHint, "%w; this command requires a running agent", a.fallback.err)
 	}
 	if err == nil && !a.fallback.noticeShown {
 		a.fallback.noticeShown = true
@@ -185,24 +236,32 @@ func (a *agentClient) request(ctx context.Context, client *control.Client, path 
 
 // openFallback opens the state file and the pinned BPF maps, and prepares the notice that tells the user that responses
 // are produced without the agent.
-func (a *agentClient) openFallback(changes bool) {
-	offlineAgent, err := offline.Open(a.stateDir, a.pins, control.DescribeUser(uint32(os.Getuid())))
+func (a *agentClient) openFallback(isChange bool) {
+	offlineAgent, err := offline.Open(a.stateDir, a.pins, currentUser())
 	if err != nil {
 		a.fallback.err = wrapOfflineError(a.fallback.err, err)
 		return
 	}
-	a.fallback.client, a.fallback.close = control.NewLocalClient(offlineAgent), offlineAgent.Close
-	a.fallback.notice = fmt.Sprintf("note: %v; %s\nnote: %s\n", a.fallback.err, offlineCaveat(offlineAgent, changes), formatStillDroppedCount(offlineAgent.Dropped()))
+
+	a.fallback.client = control.NewLocalClient(offlineAgent)
+	a.fallback.close = offlineAgent.Close
+	a.fallback.notice = fmt.Sprintf("note: %v; %s\nnote: %s\n",
+		a.fallback.err, offlineCaveat(offlineAgent, isChange), formatStillDroppedCount(offlineAgent.Dropped()))
 }
+
+// currentUser describes the user who runs this program, for the history of changes.
+func currentUser() string { return control.DescribeUser(uint32(os.Getuid())) }
 
 // offlineCaveat returns a sentence for the user about what an offline response may lack, or when an offline change
 // takes effect.
-func offlineCaveat(a *offline.Agent, changes bool) string {
+func offlineCaveat(a *offline.Agent, isChange bool) string {
 	switch {
-	case changes:
-		return "the change is queued until the agent starts; unblocks and allowlist entries take effect now, but new blocks do not"
+	case isChange:
+		return "the change is queued until the agent starts; " +
+			"unblocks and allowlist entries take effect now, but new blocks do not"
 	case a.Saved.IsZero():
-		return fmt.Sprintf("the state file cannot be read (%v), so only the blocks in the eBPF filter are shown", a.Trouble)
+		return fmt.Sprintf("the state file cannot be read (%v), so only the blocks in the eBPF filter are shown",
+			a.Trouble)
 	case a.Trouble != nil:
 		return "showing the readable part of the damaged state file and the blocks in the eBPF filter"
 	}
@@ -212,7 +271,7 @@ func offlineCaveat(a *offline.Agent, changes bool) string {
 // wrapOfflineError combines the agent's connection error with an error from opening the offline state. If the latter is
 // a permission error, it suggests sudo instead.
 func wrapOfflineError(connErr, err error) error {
-	if errors.Is(err, fs.ErrPermission) || errors.Is(err, bpf.ErrPermission) {
+	if isPermissionError(err) {
 		return hint.New(fmt.Sprintf("run %s to do this without the agent", sudoCommandLine()), "%w", connErr)
 	}
 	return errors.Join(connErr, err)
@@ -236,19 +295,23 @@ func formatStillDroppedCount(n int) string {
 	case 1:
 		return "1 client stays blocked until its block expires; run `mxshieldctl off` to stop blocking now"
 	}
-	return fmt.Sprintf("%d clients stay blocked until their blocks expire; run `mxshieldctl off` to stop blocking now", n)
+	return fmt.Sprintf("%d clients stay blocked until their blocks expire; run `mxshieldctl off` to stop blocking now",
+		n)
 }
 
 // printStillDroppedCount prints how many sources the kernel still drops. It is called after the error that the agent is
 // unreachable has been printed.
 func (a *agentClient) printStillDroppedCount(err error) {
 	// Print nothing if the user has no access to the agent, or has already seen the number of dropped sources.
-	if errors.Is(err, fs.ErrPermission) || a.fallback != nil && a.fallback.noticeShown {
+	alreadyShown := a.fallback != nil && a.fallback.noticeShown
+	if errors.Is(err, fs.ErrPermission) || alreadyShown {
 		return
 	}
+
 	n, err := offline.Dropped(a.pins)
 	if err != nil {
-		fmt.Fprintln(a.term.err, "note: existing blocks stay in effect until they expire; run `sudo mxshieldctl off` to stop blocking now")
+		fmt.Fprintln(a.term.err, "note: existing blocks stay in effect until they expire; "+
+			"run `sudo mxshieldctl off` to stop blocking now")
 		return
 	}
 	fmt.Fprintln(a.term.err, "note: "+formatStillDroppedCount(n))
@@ -259,36 +322,71 @@ func (a *agentClient) isOffline() bool { return a.fallback != nil && a.fallback.
 
 // closeFallback releases the resources that openFallback acquired.
 func (a *agentClient) closeFallback() {
-	if a.fallback != nil {
+	if a.isOffline() {
 		a.fallback.close()
 	}
 }
 
-// get sends a GET request and decodes the response into v. The strings in v are sanitized, so tables can print them
-// directly.
-func (a *agentClient) get(ctx context.Context, path string, q url.Values, v any) error {
-	return a.sanitizeResponse(a.request(ctx, a.client, path, func(ctx context.Context, client *control.Client) error { return client.Get(ctx, path, q, v) }), v)
+// get sends a GET request and decodes the response. Its strings are sanitized, so tables can print them directly.
+func (a *agentClient) get(ctx context.Context, path string, query url.Values, response any) error {
+	return a.request(ctx, path, response, func(ctx context.Context, client *control.Client) error {
+		return client.Get(ctx, path, query, response)
+	})
 }
 
-// post sends a POST request through the given client and decodes the response into v.
-func (a *agentClient) post(ctx context.Context, client *control.Client, path string, req, v any) error {
-	return a.sanitizeResponse(a.request(ctx, client, path, func(ctx context.Context, client *control.Client) error { return client.Post(ctx, path, req, v) }), v)
+// getFrom is like get, but makes a single attempt through the given client, without the offline fallback.
+func (a *agentClient) getFrom(
+	ctx context.Context, client *control.Client, path string, query url.Values, response any,
+) error {
+	if err := client.Get(ctx, path, query, response); err != nil {
+		return err
+	}
+	a.sanitize(response)
+	return nil
+}
+
+// post is like get, but sends req as the JSON body of a POST request.
+func (a *agentClient) post(ctx context.Context, path string, req, response any) error {
+	return a.request(ctx, path, response, func(ctx context.Context, client *control.Client) error {
+		return client.Post(ctx, path, req, response)
+	})
 }
 
 // send is like post, but takes the HTTP method and a raw body of any length.
-func (a *agentClient) send(ctx context.Context, method, path string, q url.Values, body []byte, v any) error {
-	return a.sanitizeResponse(a.request(ctx, a.client, path, func(ctx context.Context, client *control.Client) error {
-		return client.Send(ctx, method, path, q, bytes.NewReader(body), v)
-	}), v)
+func (a *agentClient) send(
+	ctx context.Context, method, path string, query url.Values, body []byte, response any,
+) error {
+	return a.request(ctx, path, response, func(ctx context.Context, client *control.Client) error {
+		return client.Send(ctx, method, path, query, bytes.NewReader(body), response)
+	})
+}
+
+// fetchStatus returns the agent's status, or nil if the request fails.
+func (a *agentClient) fetchStatus(ctx context.Context) *control.Status {
+	var status control.Status
+	if a.get(ctx, "/v1/status", nil, &status) != nil {
+		return nil
+	}
+	return &status
 }
 
 // show gets a response from the agent and prints it as JSON or with printText.
-func show[T any](c *ctl, x *cli.Context, path string, q url.Values, printText func(*T)) error {
-	var v T
-	if err := c.get(x.Context, path, q, &v); err != nil {
+func show[T any](ctx context.Context, c *ctl, path string, query url.Values, printText func(*terminal, *T)) error {
+	var response T
+	if err := c.get(ctx, path, query, &response); err != nil {
 		return err
 	}
-	return c.render(v, func() { printText(&v) })
+	return c.render(response, func() { printText(c.terminal, &response) })
+}
+
+// wrapOldAgentError replaces the "no such request" error of a 0.1.0 agent with a hint to restart the agent.
+func wrapOldAgentError(err error) error {
+	e, ok := errors.AsType[*control.Error](err)
+	if ok && e.Status == http.StatusNotFound && strings.HasPrefix(e.Text, "no such request") {
+		return hint.New(restartAgentHint,
+			"the running agent is older than mxshieldctl and does not support this command")
+	}
+	return err
 }
 
 // statusOf returns the HTTP status of an error response from the agent, or 0 for any other error.

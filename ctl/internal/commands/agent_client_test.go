@@ -14,10 +14,10 @@ import (
 // TestClientWaitsForStartingAgent checks that a command waits for an agent that is restarting because of a reload.
 func TestClientWaitsForStartingAgent(t *testing.T) {
 	dir := t.TempDir()
-	was := serviceSocket
-	defer func() { serviceSocket = was }()
+	defer func(path string) { serviceSocket = path }(serviceSocket)
 	serviceSocket = filepath.Join(dir, "control.sock")
-	a := &agentClient{socket: serviceSocket}
+	a := &agentClient{socket: serviceSocket, client: control.NewClient(serviceSocket, slowRequestTimeout)}
+
 	attempts := 0
 	send := func(ctx context.Context, c *control.Client) error {
 		attempts++
@@ -34,17 +34,24 @@ func TestClientWaitsForStartingAgent(t *testing.T) {
 		}
 		return c.Get(ctx, "/v1/status", nil, new(struct{}))
 	}
-	client := control.NewClient(serviceSocket, slowRequestTimeout)
-	if err := a.sendWithRetry(t.Context(), client, send); err != nil || attempts != 2 {
-		t.Errorf("%d attempts, want 2: %v", attempts, err)
+
+	if err := a.sendWithRetry(t.Context(), send); err != nil {
+		t.Errorf("request to a starting agent: %v", err)
+	}
+	if attempts != 2 {
+		t.Errorf("request to a starting agent took %d attempts, want 2", attempts)
 	}
 
 	// A stopped agent has no socket directory, so the client must not retry.
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
-	attempts = 2
-	if err := a.sendWithRetry(t.Context(), client, send); err == nil || attempts != 3 {
-		t.Errorf("%d attempts, want 1: %v", attempts-2, err)
+	const earlier = 2 // so that send does not create the socket again
+	attempts = earlier
+	if err := a.sendWithRetry(t.Context(), send); err == nil {
+		t.Error("request to a stopped agent succeeded, want an error")
+	}
+	if got := attempts - earlier; got != 1 {
+		t.Errorf("request to a stopped agent took %d attempts, want 1", got)
 	}
 }

@@ -2,6 +2,7 @@ package commands
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -32,13 +33,13 @@ var (
 		Name:      "file",
 		Aliases:   []string{"f"},
 		TakesFile: true,
-		Usage:     "read the list from `FILE` (- for standard input): one IP address or CIDR range per line, or the output of fail2ban-client, ipset save or cscli -o json",
+		Usage: "read the list from `FILE` (- for standard input): one IP address or CIDR range per line, " +
+			"or the output of fail2ban-client, ipset save or cscli -o json",
 	}
 	dryRunFlag = &cli.BoolFlag{
 		Name:  "dry-run",
 		Usage: "show the clients with mail credit on the list and change nothing",
 	}
-
 	skipKnownFlag = &cli.BoolFlag{
 		Name:  "skip-known",
 		Usage: "skip IP addresses and networks that contain a client with mail credit",
@@ -46,69 +47,74 @@ var (
 )
 
 // isBulkChange reports whether the command has several prefixes, or a flag that only the bulk request supports.
-func isBulkChange(x *cli.Context) bool {
-	return x.IsSet("file") || x.NArg() > 1 || x.Bool("dry-run") || x.Bool("skip-known")
+func isBulkChange(cmd *cli.Context) bool {
+	return cmd.IsSet("file") || cmd.NArg() > 1 || cmd.Bool("dry-run") || cmd.Bool("skip-known")
 }
 
 // collectPrefixes returns the prefixes from the command's arguments and from --file.
-func collectPrefixes(c *ctl, x *cli.Context, command string, kind block.Kind) (all []netip.Prefix, err error) {
-	if x.NArg() > 0 {
-		args, err := c.requireAddrs(x.Context, command, x.Args().Slice())
-		if err != nil {
-			return nil, err
-		}
-		for _, a := range args {
-			p, err := block.ParsePrefix(a)
-			if err != nil {
-				return nil, newUsageError("give an IP address or CIDR range, such as 192.0.2.7, 192.0.2.0/24 or 2001:db8::/64", "%w", err)
-			}
-			all = append(all, p)
-		}
+func (c *ctl) collectPrefixes(cmd *cli.Context, command string, kind block.Kind) (all []netip.Prefix, err error) {
+	args, err := c.requireAddrs(cmd.Context, command, cmd.Args().Slice())
+	if err != nil {
+		return nil, err
 	}
-	if x.String("file") != "" {
-		list, err := readPrefixFile(c.terminal, x, kind)
+	for _, arg := range args {
+		prefix, err := block.ParsePrefix(arg)
+		if err != nil {
+			const help = "give an IP address or CIDR range, such as 192.0.2.7, 192.0.2.0/24 or 2001:db8::/64"
+			return nil, newUsageError(help, "%w", err)
+		}
+		all = append(all, prefix)
+	}
+
+	if path := cmd.String("file"); path != "" {
+		list, err := readPrefixFile(c.terminal, path, kind)
 		if err != nil {
 			return nil, err
 		}
 		all = append(all, list...)
 	}
+
 	if len(all) == 0 {
 		return nil, newUsageError("", "the list contains no IP addresses")
 	}
 	return all, nil
 }
 
-// readPrefixFile returns the prefixes in the file named by --file. If kind is block.Allow, they are those that the file
-// permits, and otherwise those that it rejects.
-func readPrefixFile(to *terminal, x *cli.Context, kind block.Kind) ([]netip.Prefix, error) {
-	path := x.String("file")
+// readPrefixFile returns the prefixes in a file. If kind is block.Allow, they are those that the file permits, and
+// otherwise those that it rejects.
+func readPrefixFile(to *terminal, path string, kind block.Kind) ([]netip.Prefix, error) {
 	f, err := openList(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
+
 	read := listfile.Read
 	verb := "block"
 	if kind == block.Allow {
 		read = listfile.ReadAllowlist
 		verb = "allow"
 	}
-	l, err := read(f)
+	list, err := read(f)
 	if err != nil {
-		return nil, hint.New("nothing was changed; `mxshieldctl manual feeds` lists the accepted formats", "cannot read %s: %w", path, err)
+		return nil, hint.New("nothing was changed; `mxshieldctl manual feeds` lists the accepted formats",
+			"cannot read %s: %w", path, err)
 	}
-	if l.LeftOut > 0 {
-		fmt.Fprintf(to.err, "note: skipped %s (private, loopback or multicast)\n", hint.Count(l.LeftOut, "network", "networks"))
+
+	if list.LeftOut > 0 {
+		fmt.Fprintf(to.err, "note: skipped %s (private, loopback or multicast)\n",
+			hint.Count(list.LeftOut, "network", "networks"))
 	}
-	if l.Spared > 0 {
-		fmt.Fprintf(to.err, "note: skipped %s that the list does not %s (%s)\n", hint.Count(l.Spared, "entry", "entries"), verb, formatSkippedLines(l))
+	if list.Spared > 0 {
+		fmt.Fprintf(to.err, "note: skipped %s that the list does not %s (%s)\n",
+			hint.Count(list.Spared, "entry", "entries"), verb, formatSkippedLines(list))
 	}
-	return l.Prefixes, nil
+	return list.Prefixes, nil
 }
 
 // formatSkippedLines names the first lines whose entries were skipped because of their action.
 func formatSkippedLines(l listfile.List) string {
-	numbers := strings.ReplaceAll(strings.Trim(fmt.Sprint(l.SparedLines), "[]"), " ", ", ")
+	numbers := hint.List(l.SparedLines)
 	switch {
 	case len(l.SparedLines) == 1:
 		return "line " + numbers
@@ -120,126 +126,127 @@ func formatSkippedLines(l listfile.List) string {
 
 // runBulkChange blocks, allows or unblocks many prefixes, depending on kind. duration is the value of the --for flag,
 // or of the --hold flag for an unblock.
-func runBulkChange(c *ctl, x *cli.Context, command string, kind block.Kind, duration string) error {
-	list, err := collectPrefixes(c, x, command, kind)
+func (c *ctl) runBulkChange(cmd *cli.Context, command string, kind block.Kind, duration string) error {
+	list, err := c.collectPrefixes(cmd, command, kind)
 	if err != nil {
 		return err
 	}
-	if kind == block.Block && (len(list) > feedThreshold || x.Bool("dry-run")) {
-		err := putFeed(c, x, feedName(x), list)
-		if errors.Is(err, control.ErrUnreachable) && !x.Bool("dry-run") {
-			err = hint.New("run `systemctl start mxshield-agent`", "a list of more than %d prefixes is stored as a feed, which requires a running agent: %w", feedThreshold, err)
+
+	if kind == block.Block && (len(list) > feedThreshold || cmd.Bool("dry-run")) {
+		err := c.putFeed(cmd, feedName(cmd), list)
+		if errors.Is(err, control.ErrUnreachable) && !cmd.Bool("dry-run") {
+			err = hint.New(startAgentHint,
+				"a list of more than %d prefixes is stored as a feed, which requires a running agent: %w",
+				feedThreshold, err)
 		}
 		return err
 	}
+
 	var body bytes.Buffer
-	e := json.NewEncoder(&body)
-	for _, p := range list {
-		if err := e.Encode(control.Order{Kind: kind, Prefix: p, For: duration, Reason: x.String("reason"), SkipKnown: x.Bool("skip-known")}); err != nil {
+	encoder := json.NewEncoder(&body)
+	for _, prefix := range list {
+		order := control.Order{
+			Kind:      kind,
+			Prefix:    prefix,
+			For:       duration,
+			Reason:    cmd.String("reason"),
+			SkipKnown: cmd.Bool("skip-known"),
+		}
+		if err := encoder.Encode(order); err != nil {
 			return err
 		}
 	}
-	return sendOrders(c, x, body.Bytes(), pastTenseByKind[kind])
+	return c.sendOrders(cmd.Context, body.Bytes(), pastTenseByKind[kind])
 }
 
 // pastTenseByKind maps each kind of entry to the verb that is printed after the change, such as "blocked".
-var pastTenseByKind = map[block.Kind]string{block.Block: "blocked", block.Allow: "allowlisted", block.Clear: "unblocked"}
-
-// sendOrders sends block, allow or unblock requests to the agent in batches and prints a summary. body has one JSON
-// control.Order per line. verb describes the change in the summary, for example "blocked".
-func sendOrders(c *ctl, x *cli.Context, body []byte, verb string) error {
-	var sum control.OrderSummary
-	for len(body) > 0 {
-		part := firstLines(body, maxOrdersPerRequest)
-		body = body[len(part):]
-		var batchResult control.OrderSummary
-		if err := c.send(x.Context, http.MethodPost, "/v1/orders", nil, part, &batchResult); err != nil {
-			if sum.Done > 0 {
-				err = fmt.Errorf("%s %s before the request failed: %w", hint.Count(sum.Done, "prefix", "prefixes"), verb, err)
-			}
-			return wrapOldAgentError(err)
-		}
-		sum.Add(&batchResult)
-	}
-	err := c.render(sum, func() {
-		fmt.Fprintf(c.out, "%s %s", hint.Count(sum.Done, "prefix", "prefixes"), verb)
-		if sum.Cancelled > 0 {
-			fmt.Fprintf(c.out, ", %s removed", formatBlockCount(sum.Cancelled))
-		}
-		if sum.Ended > 0 {
-			fmt.Fprintf(c.out, ", %d skipped (already expired)", sum.Ended)
-		}
-		fmt.Fprintln(c.out)
-		printRefusals(c.terminal, sum.Why)
-		if sum.KnownSenders > 0 {
-			fmt.Fprintf(c.out, "  WARNING: this blocks %s: %s\n", hint.Count(sum.KnownSenders, "client with mail credit", "clients with mail credit"), formatFirstPrefixes(sum.Known, sum.KnownSenders))
-			fmt.Fprintln(c.out, "  run `mxshieldctl unblock` to undo this, and use --skip-known to leave clients with mail credit out of a list")
-		}
-		if sum.Skipped > 0 {
-			fmt.Fprintf(c.out, "  skipped %s containing a client with mail credit: %s\n", hint.Count(sum.Skipped, "entry", "entries"), formatFirstPrefixes(sum.SkippedKnown, sum.Skipped))
-		}
-		if sum.Unchecked {
-			fmt.Fprintln(c.out, "  WARNING: the agent is unreachable, so the list was not checked for clients with mail credit")
-		}
-		printClusterConfirmation(c.terminal, sum.Cluster)
-	})
-	if err == nil && sum.Refused > 0 {
-		return &control.Error{
-			Status: http.StatusConflict,
-			Text:   fmt.Sprintf("%s rejected", hint.Count(sum.Refused, "prefix", "prefixes")),
-			Hint:   sum.Why[0].Hint,
-		}
-	}
-	return err
-}
-
-// printRefusals prints the first ten distinct reasons for which the agent rejected requested changes.
-func printRefusals(to *terminal, refusals []control.Refusal) {
-	var printed []string
-	for _, r := range refusals {
-		if len(printed) < 10 && !slices.Contains(printed, r.Error) {
-			printed = append(printed, r.Error)
-			fmt.Fprintf(to.out, "  rejected: %s\n", r.Error)
-		}
-	}
+var pastTenseByKind = map[block.Kind]string{
+	block.Block: "blocked",
+	block.Allow: "allowlisted",
+	block.Clear: "unblocked",
 }
 
 // maxOrdersPerRequest is the maximum number of block, allow or unblock operations (control.Order) in one request. The
 // agent accepts twice as many.
 const maxOrdersPerRequest = 100_000
 
-// firstLines returns the first n lines of text.
-func firstLines(text []byte, n int) []byte {
-	end := 0
-	for ; n > 0 && end < len(text); n-- {
-		i := bytes.IndexByte(text[end:], '\n')
-		if i < 0 {
-			return text
+// sendOrders sends block, allow or unblock requests to the agent in batches and prints a summary. body has one JSON
+// control.Order per line. verb describes the change in the summary, for example "blocked".
+func (c *ctl) sendOrders(ctx context.Context, body []byte, verb string) error {
+	var sum control.OrderSummary
+	orders := slices.Collect(bytes.Lines(body))
+	for batch := range slices.Chunk(orders, maxOrdersPerRequest) {
+		var result control.OrderSummary
+		if err := c.send(ctx, http.MethodPost, "/v1/orders", nil, slices.Concat(batch...), &result); err != nil {
+			if sum.Done > 0 {
+				err = fmt.Errorf("%s %s before the request failed: %w", formatPrefixCount(sum.Done), verb, err)
+			}
+			return wrapOldAgentError(err)
 		}
-		end += i + 1
+		sum.Add(&result)
 	}
-	return text[:end]
-}
 
-// wrapOldAgentError replaces the "no such request" error of a 0.1.0 agent with a hint to restart the agent.
-func wrapOldAgentError(err error) error {
-	if e, ok := errors.AsType[*control.Error](err); ok && e.Status == http.StatusNotFound && strings.HasPrefix(e.Text, "no such request") {
-		return hint.New("run `systemctl restart mxshield-agent`", "the running agent is older than mxshieldctl and does not support this command")
+	err := c.render(sum, func() { printOrderSummary(c.terminal, &sum, verb) })
+	if err == nil && sum.Refused > 0 {
+		return newRejectedError(sum.Why[0].Hint, "%s rejected", formatPrefixCount(sum.Refused))
 	}
 	return err
 }
 
+func printOrderSummary(to *terminal, sum *control.OrderSummary, verb string) {
+	to.printf("%s %s", formatPrefixCount(sum.Done), verb)
+	if sum.Cancelled > 0 {
+		to.printf(", %s removed", formatBlockCount(sum.Cancelled))
+	}
+	if sum.Ended > 0 {
+		to.printf(", %d skipped (already expired)", sum.Ended)
+	}
+	to.println()
+
+	printRejections(to, sum.Why)
+	if sum.KnownSenders > 0 {
+		to.printf("  WARNING: this blocks %s: %s\n",
+			formatKnownCount(sum.KnownSenders), formatFirstPrefixes(sum.Known, sum.KnownSenders))
+		to.println("  run `mxshieldctl unblock` to undo this, " +
+			"and use --skip-known to leave clients with mail credit out of a list")
+	}
+	if sum.Skipped > 0 {
+		to.printf("  skipped %s containing a client with mail credit: %s\n",
+			hint.Count(sum.Skipped, "entry", "entries"), formatFirstPrefixes(sum.SkippedKnown, sum.Skipped))
+	}
+	if sum.Unchecked {
+		to.println("  WARNING: the agent is unreachable, so the list was not checked for clients with mail credit")
+	}
+	printClusterConfirmation(to, sum.Cluster)
+}
+
+// printRejections prints the first distinct reasons for which the agent rejected requested changes.
+func printRejections(to *terminal, rejections []control.Refusal) {
+	const maxShown = 10
+	var printed []string
+	for _, r := range rejections {
+		if len(printed) < maxShown && !slices.Contains(printed, r.Error) {
+			printed = append(printed, r.Error)
+			to.printf("  rejected: %s\n", r.Error)
+		}
+	}
+}
+
 // feedName returns the name of the feed under which a long prefix list is stored. A list from standard input gets a
 // unique name, because reusing a name would replace the earlier feed and unblock all of its prefixes.
-func feedName(x *cli.Context) string {
-	if n := x.String("name"); n != "" {
-		return n
+func feedName(cmd *cli.Context) string {
+	if name := cmd.String("name"); name != "" {
+		return name
 	}
-	name := filepath.Base(x.String("file"))
+
+	const maxLength = 64
+	invalidChars := regexp.MustCompile(`[^a-z0-9._-]+`)
+	name := filepath.Base(cmd.String("file"))
 	name = strings.TrimSuffix(name, filepath.Ext(name))
-	name = strings.Trim(regexp.MustCompile(`[^a-z0-9._-]+`).ReplaceAllString(strings.ToLower(name), "-"), ".-_")
+	name = invalidChars.ReplaceAllString(strings.ToLower(name), "-")
+	name = strings.Trim(name, ".-_")
 	if name == "" {
 		return "list-" + time.Now().UTC().Format("20060102-150405.000")
 	}
-	return name[:min(len(name), 64)]
+	return name[:min(len(name), maxLength)]
 }

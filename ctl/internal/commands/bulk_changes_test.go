@@ -17,15 +17,17 @@ func TestFeedNameIsUniqueForStandardInput(t *testing.T) {
 		f.String("name", given, "")
 		return feedName(cli.NewContext(nil, f, nil))
 	}
-	if got := name("/tmp/My DROP list.txt", ""); got != "my-drop-list" {
-		t.Error(got)
+
+	if got, want := name("/tmp/My DROP list.txt", ""), "my-drop-list"; got != want {
+		t.Errorf("feed name for a file = %q, want %q", got, want)
 	}
-	if got := name("-", "drop"); got != "drop" {
-		t.Error(got)
+	if got, want := name("-", "drop"), "drop"; got != want {
+		t.Errorf("feed name with --name = %q, want %q", got, want)
 	}
+
 	first := name("-", "")
 	time.Sleep(2 * time.Millisecond) // Generated names have millisecond resolution.
 	if second := name("-", ""); second == first {
-		t.Errorf("got the name %s twice", first)
+		t.Errorf("two lists from standard input are both named %s, want different names", first)
 	}
 }

@@ -13,162 +13,182 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-func accountCommands(c *ctl) []*cli.Command {
-	return []*cli.Command{{
-		Name: "accounts", Usage: "show compromised or attacked accounts, or the login history of one account", ArgsUsage: "[LOGIN]",
-		Description: "Without LOGIN, lists the accounts that need attention. With LOGIN, shows the networks from which the account logs in\n" +
+func accountsCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:      "accounts",
+		Usage:     "show compromised or attacked accounts, or the login history of one account",
+		ArgsUsage: "[LOGIN]",
+		Description: "Without LOGIN, lists the accounts that need attention. " +
+			"With LOGIN, shows the networks from which the account logs in\n" +
 			"and its failed logins. A LOGIN without a domain matches that user name in every domain.",
-		Action: withArgs(0, 1, "accounts [LOGIN]", func(x *cli.Context) error {
-			login := x.Args().First()
-			return show(c, x, "/v1/accounts", url.Values{"login": {login}}, func(a *control.Accounts) {
-				if login == "" {
-					printAccounts(c.terminal, a)
-				} else {
-					printMatchingAccounts(c.terminal, a, login)
-				}
-			})
+		Action:      withArgs(0, 1, "accounts [LOGIN]", c.showAccounts),
+		Subcommands: []*cli.Command{accountsClearCommand(c), accountsForgetCommand(c), accountsQueueCommand(c)},
+	}
+}
+
+func accountsForgetCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:      "forget",
+		Usage:     "delete all stored data about an account",
+		ArgsUsage: "LOGIN",
+		Action: withArgs(1, 1, "accounts forget LOGIN", func(cmd *cli.Context) error {
+			return c.postChange(cmd.Context, "/v1/accounts/forget", control.AccountRequest{Login: cmd.Args().First()})
 		}),
-		Subcommands: []*cli.Command{accountsClearCommand(c), {
-			Name: "forget", Usage: "delete all stored data about an account", ArgsUsage: "LOGIN",
-			Action: withArgs(1, 1, "accounts forget LOGIN", func(x *cli.Context) error {
-				return postChange(c, x, "/v1/accounts/forget", control.AccountRequest{Login: x.Args().First()})
-			}),
-		}, accountsQueueCommand(c)},
-	}}
+	}
+}
+
+func (c *ctl) showAccounts(cmd *cli.Context) error {
+	login := cmd.Args().First()
+	return show(cmd.Context, c, "/v1/accounts", url.Values{"login": {login}}, func(to *terminal, a *control.Accounts) {
+		if login == "" {
+			printAccounts(to, a)
+		} else {
+			printMatchingAccounts(to, a, login)
+		}
+	})
 }
 
 // printAccounts prints one line for each account problem that needs the operator's attention.
 func printAccounts(to *terminal, a *control.Accounts) {
 	if len(a.Accounts) == 0 {
-		fmt.Fprintf(to.out, "no problems found (%s tracked)\n", hint.Count(a.Known, "account", "accounts"))
+		to.printf("no problems found (%s tracked)\n", hint.Count(a.Known, "account", "accounts"))
 		return
 	}
-	w := to.newTable()
-	fmt.Fprintln(w, addZoneToHeader("LOGIN\tSINCE\tPROBLEM"))
-	for i := range a.Accounts {
-		x := &a.Accounts[i]
-		if g := x.Guessed; g != nil {
-			fmt.Fprintf(w, "%s\t%s\t%s\n", quoteLogin(x.Login), formatTimeCell(g.Since), formatBruteForce(g))
+
+	table := to.newTable("LOGIN", "SINCE", "PROBLEM")
+	for _, account := range a.Accounts {
+		login := quoteLogin(account.Login)
+		if g := account.Guessed; g != nil {
+			table.addRow(login, formatTimeCell(g.Since), formatBruteForce(g))
 		}
-		for _, k := range x.Cases {
-			if k.NeedsAttention() && k.Kind != control.CaseGuessed {
-				fmt.Fprintf(w, "%s\t%s\t%s\n", quoteLogin(x.Login), formatTimeCell(k.Since), formatAccountCase(&k))
+		for _, incident := range account.Cases {
+			if incident.NeedsAttention() && incident.Kind != control.CaseGuessed {
+				table.addRow(login, formatTimeCell(incident.Since), formatAccountCase(&incident))
 			}
 		}
-		for _, f := range x.Failures {
-			if f.Known && x.Guessed == nil && !isLocked(x) { // a locked account fails with the right password too
-				fmt.Fprintf(w, "%s\t%s\t%s\n", quoteLogin(x.Login), formatTimeCell(f.Since), formatLoginFailure(&f))
+		for _, f := range account.Failures {
+			// A locked account fails with the right password too.
+			if f.Known && account.Guessed == nil && !isLocked(&account) {
+				table.addRow(login, formatTimeCell(f.Since), formatLoginFailure(&f))
 			}
 		}
 	}
-	w.Flush()
+	table.flush()
 }
 
 // formatAccountCase describes an incident (case) that was recorded for an account. If the account is compromised, it
 // states that first, because the incident's text lists only the symptoms.
-func formatAccountCase(k *control.AccountCase) string {
-	switch lock := k.DescribeLock(); {
-	case k.Kind != control.CaseHacked:
-		return k.Text
+func formatAccountCase(incident *control.AccountCase) string {
+	switch lock := incident.DescribeLock(); {
+	case incident.Kind != control.CaseHacked:
+		return incident.Text
 	case lock != "":
-		return "possibly compromised (" + lock + "): " + k.Text
+		return "possibly compromised (" + lock + "): " + incident.Text
 	}
-	return "possibly compromised: " + k.Text
+	return "possibly compromised: " + incident.Text
 }
 
-func isLocked(x *control.Account) bool {
-	return slices.ContainsFunc(x.Cases, func(k control.AccountCase) bool {
-		return k.LockState() == control.LockConfirmed
+func isLocked(account *control.Account) bool {
+	return slices.ContainsFunc(account.Cases, func(incident control.AccountCase) bool {
+		return incident.LockState() == control.LockConfirmed
 	})
 }
 
 func formatBruteForce(g *control.AccountGuess) string {
-	t := "distributed brute force from about " + hint.Count(g.Sources, "client", "clients")
+	text := "distributed brute force from about " + hint.Count(g.Sources, "client", "clients")
 	// Omit the failure count if it is below the source count. That happens when the sources were counted across the
 	// cluster, but the failures only on this host.
 	if g.Failures >= g.Sources {
-		t += fmt.Sprintf(", %s", hint.Count(g.Failures, "failed login", "failed logins"))
+		text += ", " + hint.Count(g.Failures, "failed login", "failed logins")
 	}
 	if g.Members > 0 {
-		t += fmt.Sprintf("; also seen by %s", hint.Count(g.Members, "peer", "peers"))
+		text += "; also seen by " + hint.Count(g.Members, "peer", "peers")
 	}
-	return t
+	return text
 }
 
 func formatLoginFailure(f *control.AccountFailure) string {
-	t := fmt.Sprintf("wrong password from %s, %s", control.ShortPrefix(f.Source), hint.Count(f.Times, "failed login", "failed logins"))
+	text := fmt.Sprintf("wrong password from %s, %s",
+		control.ShortPrefix(f.Source), hint.Count(f.Times, "failed login", "failed logins"))
 	if f.Blocked {
-		t += "; this IP address is BLOCKED"
+		text += "; this IP address is BLOCKED"
 	}
 	if f.Others > 0 {
-		t += fmt.Sprintf("; %s in from that network", hint.Count(f.Others, "other account logs", "other accounts log"))
+		text += "; " + hint.Count(f.Others, "other account logs", "other accounts log") + " in from that network"
 	}
-	return t
+	return text
 }
 
 // printMatchingAccounts prints the details of every account that matches login.
 func printMatchingAccounts(to *terminal, a *control.Accounts, login string) {
 	if len(a.Accounts) == 0 {
-		fmt.Fprintf(to.out, "no logins as %s on this node in the last %s\n", quoteLogin(login), hint.Count(a.Days, "day", "days"))
-		fmt.Fprintln(to.out, "to ask all nodes of a cluster whether the user is blocked, run `mxshieldctl why` with the same name")
+		to.printf("no logins as %s on this node in the last %s\n", quoteLogin(login), hint.Count(a.Days, "day", "days"))
+		to.println("to ask all nodes of a cluster whether the user is blocked, " +
+			"run `mxshieldctl why` with the same name")
 		return
 	}
+
 	for i := range a.Accounts {
 		if i > 0 {
-			fmt.Fprintln(to.out)
+			to.println()
 		}
 		printAccount(to, &a.Accounts[i], a.Server)
 	}
 }
 
-func printAccount(to *terminal, x *control.Account, server string) {
+// printAccount prints everything that is known about an account. server is the name of the local MTA.
+func printAccount(to *terminal, account *control.Account, server string) {
 	p := to.newFieldPrinter("", 10)
-	p("login", "%s", quoteLogin(x.Login))
-	if len(x.Also) > 0 {
-		p("", "also logged as %s (simultaneous logins from one client)", quoteLogin(strings.Join(x.Also, ", ")))
+	p("login", "%s", quoteLogin(account.Login))
+	if len(account.Also) > 0 {
+		p("", "also logged as %s (simultaneous logins from one client)", quoteLogin(strings.Join(account.Also, ", ")))
 	}
-	if x.Last.IsZero() {
-		p("last login", "none")
-	} else {
-		p("last login", "%s", control.LocalTime(x.Last))
+	lastLogin := "none"
+	if !account.Last.IsZero() {
+		lastLogin = formatTime(account.Last)
 	}
-	if x.Guessed != nil {
-		p("ATTACKED", "%s: %s", control.LocalTime(x.Guessed.Since), formatBruteForce(x.Guessed))
+	p("last login", "%s", lastLogin)
+
+	if account.Guessed != nil {
+		p("ATTACKED", "%s: %s", formatTime(account.Guessed.Since), formatBruteForce(account.Guessed))
 	}
-	for _, k := range x.Cases {
-		if k.Kind == control.CaseGuessed && x.Guessed != nil && !k.Done {
+	for _, incident := range account.Cases {
+		if incident.Kind == control.CaseGuessed && account.Guessed != nil && !incident.Done {
 			continue // The brute-force attack was already printed above.
 		}
-		over := ""
-		if k.Done {
-			over = " (closed)"
+		closed := ""
+		if incident.Done {
+			closed = " (closed)"
 		}
-		p("incident", "%s: %s%s", control.LocalTime(k.Since), formatAccountCase(&k), over)
-		if len(k.Queue) > 0 {
-			p("", "queue IDs: %s", formatQueueIDs(k.Queue))
+		p("incident", "%s: %s%s", formatTime(incident.Since), formatAccountCase(&incident), closed)
+		if len(incident.Queue) > 0 {
+			const maxShown = 20
+			p("", "queue IDs: %s", joinFirst(incident.Queue, " ", maxShown))
 		}
-		if k.Kind == control.CaseHacked && k.NeedsAttention() {
-			printRemediation(p, x.Login, &k, server)
+		if incident.Kind == control.CaseHacked && incident.NeedsAttention() {
+			printRemediation(p, account.Login, &incident, server)
 		}
 	}
-	printOutboundStats(p, x.Mail)
-	if len(x.Networks) > 0 {
-		fmt.Fprintln(to.out)
-		w := to.newTable()
-		fmt.Fprintln(w, addZoneToHeader("LOGINS FROM\tSINCE\tLAST\tDAYS\tOTHER ACCOUNTS\tBLOCKED"))
-		for _, n := range x.Networks {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\n", n.Network, formatTimeCell(n.First), formatTimeCell(n.Last), n.Days, n.Others, formatBlockedCell(n.Blocked, n.Source))
+	printOutboundStats(p, account.Mail)
+
+	if len(account.Networks) > 0 {
+		to.println()
+		table := to.newTable("LOGINS FROM", "SINCE", "LAST", "DAYS", "OTHER ACCOUNTS", "BLOCKED")
+		for _, n := range account.Networks {
+			table.addRow(n.Network, formatTimeCell(n.First), formatTimeCell(n.Last),
+				n.Days, n.Others, formatBlockedCell(n.Blocked, n.Source))
 		}
-		w.Flush()
+		table.flush()
 	}
-	if len(x.Failures) > 0 {
-		fmt.Fprintln(to.out)
-		w := to.newTable()
-		fmt.Fprintln(w, addZoneToHeader("FAILED LOGINS FROM\tSINCE\tLAST\tFAILURES\tOTHER ACCOUNTS\tBLOCKED"))
-		for _, f := range x.Failures {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\n", control.ShortPrefix(f.Source), formatTimeCell(f.Since), formatTimeCell(f.Last), f.Times, f.Others, formatBlockedCell(f.Blocked, f.Source))
+
+	if len(account.Failures) > 0 {
+		to.println()
+		table := to.newTable("FAILED LOGINS FROM", "SINCE", "LAST", "FAILURES", "OTHER ACCOUNTS", "BLOCKED")
+		for _, f := range account.Failures {
+			table.addRow(control.ShortPrefix(f.Source), formatTimeCell(f.Since), formatTimeCell(f.Last),
+				f.Times, f.Others, formatBlockedCell(f.Blocked, f.Source))
 		}
-		w.Flush()
+		table.flush()
 	}
 }
 
@@ -181,7 +201,7 @@ func formatBlockedCell(isBlocked bool, client netip.Prefix) string {
 
 // quoteLogin quotes login if it contains unusual characters. Logins are untrusted, because a client can try any name.
 func quoteLogin(login string) string {
-	if strings.Trim(strings.ToLower(login), "abcdefghijklmnopqrstuvwxyz0123456789-_.+@/, ") == "" {
+	if isAlphanumericOr(login, "-_.+@/, ") {
 		return login
 	}
 	return quoteText(login)

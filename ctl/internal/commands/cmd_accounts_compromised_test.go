@@ -11,23 +11,32 @@ import (
 
 // compromisedAccount returns a response that describes one compromised account.
 func compromisedAccount(login string, now time.Time) control.Accounts {
-	c := control.AccountCase{
+	incident := control.AccountCase{
 		Login: login,
 		Kind:  control.CaseHacked,
 		Since: now,
 		Text:  "900 recipients in one hour, usually at most 20; 40% bounced or rejected; logins from 7 new networks",
 	}
 	for i := range 22 {
-		c.Queue = append(c.Queue, fmt.Sprintf("4ZkQ%02dz", i))
+		incident.Queue = append(incident.Queue, fmt.Sprintf("4ZkQ%02dz", i))
 	}
+
 	return control.Accounts{
 		Now:    now,
 		Days:   30,
 		Known:  1,
 		Server: "postfix",
 		Accounts: []control.Account{{
-			Login: login, Last: now, Cases: []control.AccountCase{c},
-			Mail: &control.AccountMail{Hour: 900, Usual: 20, Points: 180, Limit: 100, Signs: []control.MailSign{{Sign: "failures", Points: 150}, {Sign: "many recipients", Points: 30}}},
+			Login: login,
+			Last:  now,
+			Cases: []control.AccountCase{incident},
+			Mail: &control.AccountMail{
+				Hour:   900,
+				Usual:  20,
+				Points: 180,
+				Limit:  100,
+				Signs:  []control.MailSign{{Sign: "failures", Points: 150}, {Sign: "many recipients", Points: 30}},
+			},
 		}},
 	}
 }
@@ -35,10 +44,16 @@ func compromisedAccount(login string, now time.Time) control.Accounts {
 // TestQuoteShellOperand checks that a shell would pass each login on as a single literal operand.
 func TestQuoteShellOperand(t *testing.T) {
 	for login, want := range map[string]string{
-		"anna@example.org": "anna@example.org", "-rf": "-- -rf", "a b": "'a b'", "$(id)": "'$(id)'", "it's": `'it'\''s'`, "-x;id": "-- '-x;id'", "": "''",
+		"anna@example.org": "anna@example.org",
+		"-rf":              "-- -rf",
+		"a b":              "'a b'",
+		"$(id)":            "'$(id)'",
+		"it's":             `'it'\''s'`,
+		"-x;id":            "-- '-x;id'",
+		"":                 "''",
 	} {
 		if got := quoteShellOperand(login); got != want {
-			t.Errorf("%q: %s, want %s", login, got, want)
+			t.Errorf("quoteShellOperand(%q) = %s, want %s", login, got, want)
 		}
 	}
 }
@@ -46,39 +61,55 @@ func TestQuoteShellOperand(t *testing.T) {
 // TestRemediationMatchesSenderType checks that a password change is suggested only for logins, and that script paths
 // from the log are shell-quoted.
 func TestRemediationMatchesSenderType(t *testing.T) {
-	for _, c := range []struct{ senderType, script, want string }{
-		{"", "", "change its password"}, {control.OfMachine, "", "from that host"}, {control.OfProgram, "", "web form"}, {control.OfProgram, "contact.php", "find the script contact.php"},
-		{control.OfProgram, "/home/shop/img", "find /home/shop/img -type f"}, {control.OfProgram, "/home/$(id)/x", "find '/home/$(id)/x' -type f"},
+	for _, tt := range []struct{ senderType, script, want string }{
+		{"", "", "change its password"},
+		{control.OfMachine, "", "from that host"},
+		{control.OfProgram, "", "web form"},
+		{control.OfProgram, "contact.php", "find the script contact.php"},
+		{control.OfProgram, "/home/shop/img", "find /home/shop/img -type f"},
+		{control.OfProgram, "/home/$(id)/x", "find '/home/$(id)/x' -type f"},
 		{control.OfProgram, "/home/shop/a b.php:12", "chmod 000 '/home/shop/a b.php'"},
 	} {
-		var got []string
-		k := control.AccountCase{Of: c.senderType, Place: c.script}
-		printRemediation(func(_, format string, args ...any) { got = append(got, fmt.Sprintf(format, args...)) }, "www-data", &k, "postfix")
-		if len(got) != 3 || !strings.Contains(got[0], c.want) || strings.Contains(got[0], "password") != (c.senderType == "") {
-			t.Errorf("%+v: %q", c, got)
+		var steps []string
+		collect := func(_, format string, args ...any) { steps = append(steps, fmt.Sprintf(format, args...)) }
+
+		printRemediation(collect, "www-data", &control.AccountCase{Of: tt.senderType, Place: tt.script}, "postfix")
+
+		what := fmt.Sprintf("advice for sender type %q and script %q", tt.senderType, tt.script)
+		if len(steps) != 3 {
+			t.Fatalf("%s = %q, want 3 steps", what, steps)
+		}
+		wantContains(t, what, steps[0], tt.want)
+		if isLogin := tt.senderType == ""; isLogin {
+			wantContains(t, what, steps[0], "password")
+		} else {
+			wantLacks(t, what, steps[0], "password")
 		}
 	}
 }
 
 func TestAccountsShowLockState(t *testing.T) {
 	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
-	for _, c := range []struct{ state, summary, action string }{
+	for _, tt := range []struct{ state, summary, action string }{
 		{control.LockConfirmed, "(locked by account_hook at ", "the account is locked"},
 		{control.LockUnconfirmed, "did not report a lock", "check whether"},
 		{control.LockFailed, "account_hook failed", "lock the account or"},
 		{control.LockUsed, "used again", "the account was unlocked"},
 		{control.LockUnlockFailed, "may still be locked", "run again"},
 	} {
-		a := compromisedAccount("anna", now)
-		k := &a.Accounts[0].Cases[0]
-		k.Locks = []control.AccountLock{{Login: "anna", State: c.state, Time: now}}
-		k.Done = c.state == control.LockUnlockFailed
+		accounts := compromisedAccount("anna", now)
+		incident := &accounts.Accounts[0].Cases[0]
+		incident.Locks = []control.AccountLock{{Login: "anna", State: tt.state, Time: now}}
+		incident.Done = tt.state == control.LockUnlockFailed
+
 		var list, details strings.Builder
-		printAccounts(&terminal{out: &list}, &a)
-		printMatchingAccounts(&terminal{out: &details}, &a, "anna")
-		if text := details.String(); !strings.Contains(list.String(), c.summary) || !strings.Contains(text, c.summary) || !strings.Contains(text, c.action) ||
-			strings.Contains(text, "lock the account") != (c.state == control.LockFailed) {
-			t.Errorf("%s:\n%s\n%s", c.state, &list, text)
+		printAccounts(&terminal{out: &list}, &accounts)
+		printMatchingAccounts(&terminal{out: &details}, &accounts, "anna")
+
+		wantContains(t, "list in the state "+tt.state, list.String(), tt.summary)
+		wantContains(t, "details in the state "+tt.state, details.String(), tt.summary, tt.action)
+		if tt.state != control.LockFailed {
+			wantLacks(t, "details in the state "+tt.state, details.String(), "lock the account")
 		}
 	}
 }

@@ -2,6 +2,7 @@ package commands
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"net/url"
 	"slices"
@@ -15,105 +16,127 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-func allowCommands(c *ctl) []*cli.Command {
-	return []*cli.Command{{
-		Name: "allow", Usage: "manage the allowlist of clients that are never blocked automatically",
+func allowCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:  "allow",
+		Usage: "manage the allowlist of clients that are never blocked automatically",
 		Subcommands: []*cli.Command{
 			{
-				Name: "add", Usage: "add IP addresses, CIDR ranges or a DNS-based entry to the allowlist", ArgsUsage: "PREFIX...|NAME", Flags: []cli.Flag{durationFlag, reasonFlag, fileFlag},
-				Description: "NAME is spf:example.org (the IP addresses in the domain's SPF record), domain:example.org (clients whose FCrDNS name is in\n" +
-					"the domain) or host:home.example.org (the host's current IP addresses). DNS-based entries apply only to this node.",
-				Action: func(x *cli.Context) error { return addAllow(c, x) },
+				Name:      "add",
+				Usage:     "add IP addresses, CIDR ranges or a DNS-based entry to the allowlist",
+				ArgsUsage: "PREFIX...|NAME",
+				Description: "NAME is spf:example.org (the IP addresses in the domain's SPF record), " +
+					"domain:example.org (clients whose FCrDNS name is in\n" +
+					"the domain) or host:home.example.org (the host's current IP addresses). " +
+					"DNS-based entries apply only to this node.",
+				Flags:  []cli.Flag{durationFlag, reasonFlag, fileFlag},
+				Action: c.addAllow,
 			},
 			{
-				Name: "remove", Usage: "remove an allowlist entry", ArgsUsage: "PREFIX|NAME",
-				Action: withArgs(1, 1, "allow remove PREFIX|NAME", func(x *cli.Context) error {
-					return postChange(c, x, "/v1/disallow", control.BlockRequest{Prefix: trimBrackets(x.Args().First())})
+				Name:      "remove",
+				Usage:     "remove an allowlist entry",
+				ArgsUsage: "PREFIX|NAME",
+				Action: withArgs(1, 1, "allow remove PREFIX|NAME", func(cmd *cli.Context) error {
+					req := control.BlockRequest{Prefix: trimBrackets(cmd.Args().First())}
+					return c.postChange(cmd.Context, "/v1/disallow", req)
 				}),
 			},
 			{
-				Name: "list", Usage: "list the allowlist entries, including those from the config",
-				Flags:  []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "also list built-in entries, such as own IP addresses, private ranges and large providers"}},
-				Action: withArgs(0, 0, "allow list [--all]", func(x *cli.Context) error { return listAllows(c, x) }),
+				Name:  "list",
+				Usage: "list the allowlist entries, including those from the config",
+				Flags: []cli.Flag{&cli.BoolFlag{
+					Name:  "all",
+					Usage: "also list built-in entries, such as own IP addresses, private ranges and large providers",
+				}},
+				Action: withArgs(0, 0, "allow list [--all]", c.listAllows),
 			},
 		},
-	}}
+	}
 }
 
 // addAllow implements `allow add`, which adds prefixes or a name to the allowlist.
-func addAllow(c *ctl, x *cli.Context) error {
-	if isBulkChange(x) {
-		return runBulkChange(c, x, "allow add", block.Allow, x.String("for"))
+func (c *ctl) addAllow(cmd *cli.Context) error {
+	if isBulkChange(cmd) {
+		return c.runBulkChange(cmd, "allow add", block.Allow, cmd.String("for"))
 	}
-	if err := checkArgCount(x, 1, 1, "allow add PREFIX|NAME [--for DURATION] [--reason TEXT]"); err != nil {
+	if err := checkArgCount(cmd, 1, 1, "allow add PREFIX|NAME [--for DURATION] [--reason TEXT]"); err != nil {
 		return err
 	}
-	what := trimBrackets(x.Args().First())
-	if isDomainName(what) {
-		help := fmt.Sprintf("use host:%[1]s for the host's IP addresses, domain:%[1]s for all hosts in the domain, or spf:%[1]s for the IP addresses in its SPF record", what)
-		return newUsageError(help, "%q is ambiguous: it could be a host or a domain", what)
+
+	entry := trimBrackets(cmd.Args().First())
+	if isDomainName(entry) {
+		help := fmt.Sprintf("use host:%[1]s for the host's IP addresses, domain:%[1]s for all hosts in the domain, "+
+			"or spf:%[1]s for the IP addresses in its SPF record", entry)
+		return newUsageError(help, "%q is ambiguous: it could be a host or a domain", entry)
 	}
-	return postChange(c, x, "/v1/allow", control.BlockRequest{Prefix: what, For: x.String("for"), Reason: x.String("reason")})
+
+	req := control.BlockRequest{Prefix: entry, For: cmd.String("for"), Reason: cmd.String("reason")}
+	return c.postChange(cmd.Context, "/v1/allow", req)
 }
 
 // printNameAllowResult prints the result of adding or removing an allowlist entry that is given as a DNS name, such as
 // spf:example.org.
-func printNameAllowResult(to *terminal, path string, r *control.Sender) {
+func printNameAllowResult(to *terminal, path string, entry *control.Sender) {
 	if path == "/v1/disallow" {
 		still := ""
-		if r.Preset || !r.Refreshed.IsZero() {
+		if entry.Preset || !entry.Refreshed.IsZero() {
 			still = ", but the config still allowlists it"
 		}
-		fmt.Fprintf(to.out, "%s was removed from the allowlist%s\n", r.Rule, still)
+		to.printf("%s was removed from the allowlist%s\n", entry.Rule, still)
 		return
 	}
-	fmt.Fprintf(to.out, "%s is allowlisted %s: %s\n", r.Rule, formatExpiry(r.Until), formatNameAllowState(r))
-	if r.Error != "" {
-		fmt.Fprintln(to.out, "  the agent will retry the DNS lookup until it succeeds")
+
+	to.printf("%s is allowlisted %s: %s\n", entry.Rule, formatExpiry(entry.Until), formatNameAllowState(entry))
+	if entry.Error != "" {
+		to.println("  the agent will retry the DNS lookup until it succeeds")
 	}
 }
 
 // warnNotReplicated warns that a change to a DNS-based allowlist entry applies only to this node. It prints nothing if
 // the node has no peers.
-func warnNotReplicated(c *ctl, x *cli.Context) {
-	if s := fetchStatus(c, x); s != nil && s.Cluster != nil && s.Cluster.Peers > 0 {
-		fmt.Fprintln(c.out, "  DNS-based entries are not replicated: run the same command on the other nodes")
+func (c *ctl) warnNotReplicated(ctx context.Context) {
+	s := c.fetchStatus(ctx)
+	if s != nil && s.Cluster != nil && s.Cluster.Peers > 0 {
+		c.println("  DNS-based entries are not replicated: run the same command on the other nodes")
 	}
 }
 
 // listAllows implements `allow list`.
-func listAllows(c *ctl, x *cli.Context) error {
+func (c *ctl) listAllows(cmd *cli.Context) error {
 	allows := []control.Listed{}
-	if _, err := c.fetchEntries(x.Context, url.Values{"kind": {"allow"}}, 0, func(part []control.Listed) error {
-		allows = append(allows, part...)
+	_, err := c.fetchEntries(cmd.Context, url.Values{"kind": {"allow"}}, noLimit, func(page []control.Listed) error {
+		allows = append(allows, page...)
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	var s control.Status
-	if err := c.get(x.Context, "/v1/status", nil, &s); err != nil {
+
+	var status control.Status
+	if err := c.get(cmd.Context, "/v1/status", nil, &status); err != nil {
 		if !c.isOffline() {
 			return err
 		}
 		fmt.Fprintln(c.err, "note: entries from the config and DNS-based entries cannot be listed without the agent")
 	}
 	config := []block.Never{}
-	for _, n := range s.Never {
-		if n.Config || x.Bool("all") {
-			config = append(config, n)
+	for _, entry := range status.Never {
+		if entry.Config || cmd.Bool("all") {
+			config = append(config, entry)
 		}
 	}
-	v := struct {
+
+	output := struct {
 		Config  []block.Never    `json:"config"`
 		Senders []control.Sender `json:"senders"`
 		Allows  []control.Listed `json:"allows"`
-	}{config, s.Senders, allows}
-	return c.render(v, func() {
-		if len(config)+len(allows)+len(s.Senders) == 0 {
-			fmt.Fprintln(c.out, "the allowlist has only built-in entries; use --all to list them")
+	}{config, status.Senders, allows}
+	return c.render(output, func() {
+		if len(config)+len(allows)+len(status.Senders) == 0 {
+			c.println("the allowlist has only built-in entries; use --all to list them")
 			return
 		}
-		printAllows(c.terminal, &s, allows, config, x.Bool("all"))
+		printAllows(c.terminal, &status, allows, config, cmd.Bool("all"))
 	})
 }
 
@@ -128,53 +151,56 @@ const (
 // printAllows prints the allowlist. Unless all is true, it prints only the number of built-in entries for large mail
 // providers, not the entries themselves.
 func printAllows(to *terminal, s *control.Status, allows []control.Listed, config []block.Never, all bool) {
-	var rows [allowSourceBuiltin + 1][]string
+	var rows [allowSourceBuiltin + 1][][]any
+	add := func(source int, cells ...any) { rows[source] = append(rows[source], cells) }
 	var reviewHints []string
-	for i := range allows {
-		e := &allows[i]
-		rows[allowSourceManual] = append(rows[allowSourceManual], fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s\t%s", formatEntryPrefix(e.Entry),
-			formatTimeCell(e.Since), formatExpiryCell(e.Until), e.Used, cmp.Or(e.By, "-"), e.Origin, quoteIfNonEmpty(e.Reason)))
-		reviewHints = append(reviewHints, allowReviewHint(formatEntryPrefix(e.Entry), e.Until, e.Used, s.Now))
+
+	for _, e := range allows {
+		prefix := control.ShortPrefix(e.Prefix)
+		add(allowSourceManual, prefix, formatTimeCell(e.Since), formatExpiryCell(e.Until),
+			e.Used, cmp.Or(e.By, "-"), e.Origin, quoteIfNonEmpty(e.Reason))
+		reviewHints = append(reviewHints, allowReviewHint(prefix, e.Until, e.Used, s.Now))
 	}
-	for i := range s.Senders {
-		r := &s.Senders[i]
-		from := allowSourceConfig
-		if r.By != "" {
-			from = allowSourceManual
-			reviewHints = append(reviewHints, allowReviewHint(r.Rule, r.Until, r.Used, s.Now))
-		} else if r.Preset {
-			from = allowSourceProviders
+
+	for _, e := range s.Senders {
+		source, origin := allowSourceConfig, "config"
+		if e.By != "" {
+			source, origin = allowSourceManual, s.Node
+			reviewHints = append(reviewHints, allowReviewHint(e.Rule, e.Until, e.Used, s.Now))
+		} else if e.Preset {
+			source, origin = allowSourceProviders, "big_senders"
 		}
-		since := r.Since
-		if since.IsZero() {
-			since = r.Refreshed
-		}
-		rows[from] = append(rows[from], fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s\t%s", r.Rule, formatSinceCell(since),
-			formatExpiryCell(r.Until), r.Used, cmp.Or(r.By, "-"), nameAllowOrigin(r, s.Node), formatNameAllowReason(r)))
+		add(source, e.Rule, formatNameAllowSince(&e), formatExpiryCell(e.Until),
+			e.Used, cmp.Or(e.By, "-"), origin, formatNameAllowReason(&e))
 	}
-	for _, n := range config {
-		from := allowSourceBuiltin
-		by := "built-in"
-		used := "-"
-		if n.Config {
-			from, by, used = allowSourceConfig, "config", fmt.Sprint(s.Uses[n.Prefix.String()])
+
+	for _, e := range config {
+		if e.Config {
+			add(allowSourceConfig, e.Prefix, "-", noExpiryText, s.Uses[e.Prefix.String()], "-", "config", e.Rule)
+		} else {
+			add(allowSourceBuiltin, e.Prefix, "-", noExpiryText, "-", "-", "built-in", e.Rule)
 		}
-		rows[from] = append(rows[from], fmt.Sprintf("%s\t-\t%s\t%s\t-\t%s\t%s", n.Prefix, noExpiryText, used, by, n.Rule))
 	}
-	providers := len(rows[allowSourceProviders])
+
+	hidden := 0
 	if !all {
+		hidden = len(rows[allowSourceProviders])
 		rows[allowSourceProviders] = nil
 	}
-	if list := slices.Concat(rows[:]...); len(list) > 0 {
-		w := to.newTable()
-		fmt.Fprintln(w, addZoneToHeader("PREFIX\tSINCE\tUNTIL\tUSED\tBY\tNODE\tREASON"))
-		fmt.Fprintln(w, strings.Join(list, "\n"))
-		w.Flush()
+	if shown := slices.Concat(rows[:]...); len(shown) > 0 {
+		table := to.newTable("PREFIX", "SINCE", "UNTIL", "USED", "BY", "NODE", "REASON")
+		for _, row := range shown {
+			table.addRow(row...)
+		}
+		table.flush()
 	}
-	if providers > 0 && !all {
-		fmt.Fprintf(to.out, "%s not shown (big_senders); use --all to list every entry\n", hint.Count(providers, "large provider", "large providers"))
+	if hidden > 0 {
+		to.printf("%s not shown (big_senders); use --all to list every entry\n",
+			hint.Count(hidden, "large provider", "large providers"))
 	}
-	printReviewHints(to, reviewHints)
+
+	reviewHints = slices.DeleteFunc(reviewHints, func(text string) bool { return text == "" })
+	to.printLines(reviewHints[:min(len(reviewHints), maxReviewHints)])
 }
 
 // An allowlist entry is flagged for review if it was used and expires soon, or if it was used so often that it may be
@@ -182,13 +208,15 @@ func printAllows(to *terminal, s *control.Status, allows []control.Listed, confi
 const (
 	reviewExpiryWindow = 7 * 24 * time.Hour
 	reviewUseThreshold = 100
+	maxReviewHints     = 10
 )
 
 // allowReviewHint returns a suggestion to review an allowlist entry, or "" if the entry needs no review.
 func allowReviewHint(name string, until time.Time, used uint64, now time.Time) string {
 	times := name + " has prevented " + hint.Count(used, "block", "blocks")
+	expiresSoon := !until.IsZero() && until.Sub(now) < reviewExpiryWindow
 	switch {
-	case used > 0 && !until.IsZero() && until.Sub(now) < reviewExpiryWindow:
+	case used > 0 && expiresSoon:
 		return fmt.Sprintf("%s and expires soon; to extend it, run: mxshieldctl allow add %s --for 30d", times, name)
 	case used >= reviewUseThreshold:
 		return fmt.Sprintf("%s; if it is no longer needed, run: mxshieldctl allow remove %s", times, name)
@@ -196,55 +224,37 @@ func allowReviewHint(name string, until time.Time, used uint64, now time.Time) s
 	return ""
 }
 
-const maxReviewHints = 10
-
-func printReviewHints(to *terminal, reviewHints []string) {
-	n := 0
-	for _, d := range reviewHints {
-		if d != "" && n < maxReviewHints {
-			fmt.Fprintln(to.out, d)
-			n++
-		}
-	}
-}
-
-// formatSinceCell formats a start time for a table cell. It returns "-" for the zero time.
-func formatSinceCell(t time.Time) string {
-	if t.IsZero() {
-		return "-"
-	}
-	return formatTimeCell(t)
-}
-
-func nameAllowOrigin(r *control.Sender, node string) string {
+// formatNameAllowSince formats the time at which a DNS-based entry was added or, for one from the config, refreshed.
+func formatNameAllowSince(entry *control.Sender) string {
 	switch {
-	case r.By != "":
-		return node
-	case r.Preset:
-		return "big_senders"
+	case !entry.Since.IsZero():
+		return formatTimeCell(entry.Since)
+	case !entry.Refreshed.IsZero():
+		return formatTimeCell(entry.Refreshed)
 	}
-	return "config"
+	return "-"
 }
 
-func formatNameAllowReason(r *control.Sender) string {
-	if r.Reason != "" {
-		return quoteText(r.Reason) + "; " + formatNameAllowState(r)
+func formatNameAllowReason(entry *control.Sender) string {
+	if entry.Reason != "" {
+		return quoteText(entry.Reason) + "; " + formatNameAllowState(entry)
 	}
-	return formatNameAllowState(r)
+	return formatNameAllowState(entry)
 }
 
 // formatNameAllowState returns how many ranges or addresses a DNS-based allowlist entry has resolved to, followed by
 // any lookup error.
-func formatNameAllowState(r *control.Sender) string {
-	t := fmt.Sprintf("%s resolved", hint.Count(r.Ranges, "range", "ranges"))
+func formatNameAllowState(entry *control.Sender) string {
+	text := hint.Count(entry.Ranges, "range", "ranges") + " resolved"
 	switch {
-	case strings.HasPrefix(r.Rule, "domain:"):
-		t = fmt.Sprintf("%s verified", hint.Count(r.Ranges, "IP address", "IP addresses"))
-	case strings.HasPrefix(r.Rule, "host:"):
-		t = fmt.Sprintf("%s resolved", hint.Count(r.Ranges, "IP address", "IP addresses"))
+	case strings.HasPrefix(entry.Rule, "domain:"):
+		text = hint.Count(entry.Ranges, "IP address", "IP addresses") + " verified"
+	case strings.HasPrefix(entry.Rule, "host:"):
+		text = hint.Count(entry.Ranges, "IP address", "IP addresses") + " resolved"
 	}
-	if r.Error != "" {
-		t += "; " + r.Error
+
+	if entry.Error != "" {
+		text += "; " + entry.Error
 	}
-	return t
+	return text
 }

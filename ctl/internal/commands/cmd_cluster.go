@@ -3,7 +3,6 @@ package commands
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -13,110 +12,133 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-func clusterCommands(c *ctl) []*cli.Command {
-	return []*cli.Command{
-		{
-			Name: "peers", Usage: "show the nodes of the cluster and their replication state",
-			Description: "BLOCKS counts the entries (blocks, unblocks and allowlist entries) that this node holds from each node, and MISSING those\nit has yet to receive. CLOCK is how far the peer's clock is ahead. PROTOCOL is the negotiated protocol version.",
-			Action: withArgs(0, 0, "peers", func(x *cli.Context) error {
-				return show(c, x, "/v1/peers", nil, func(p *control.Peers) { printPeers(c.terminal, p) })
-			}),
-		},
-		{
-			Name: "cluster", Usage: "manage the cluster's encryption keys",
-			Subcommands: []*cli.Command{{
-				Name: "key", Usage: "create, add, activate and remove encryption keys",
-				Description: "To rotate the key, create a new key, `add` it on every node, `use` it on every node, and then `remove` the old key on\nevery node. Keys are never sent over the network.",
-				Subcommands: keyCommands(c),
-			}},
-		},
-		{
-			Name: "origin", Usage: "suspend, resume or undo the blocks and allowlist entries of a peer",
-			Subcommands: []*cli.Command{
-				originCommand(c, "suspend", "ignore a peer's entries on this node until `origin resume`"),
-				originCommand(c, "resume", "apply a suspended peer's entries again"),
-				originCommand(c, "clear", "undo all blocks, unblocks and allowlist entries that a node has created, on all nodes"),
-			},
-		},
-	}
-}
-
-func originCommand(c *ctl, do, usage string) *cli.Command {
+func peersCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name:      do,
-		Usage:     usage,
-		ArgsUsage: "NODE",
-		Action: withArgs(1, 1, "origin "+do+" NODE", func(x *cli.Context) error {
-			return postChange(c, x, "/v1/origin", control.OriginRequest{Do: do, Node: x.Args().First()})
+		Name:  "peers",
+		Usage: "show the nodes of the cluster and their replication state",
+		Description: "BLOCKS counts the entries (blocks, unblocks and allowlist entries) " +
+			"that this node holds from each node, and MISSING those\n" +
+			"it has yet to receive. CLOCK is how far the peer's clock is ahead. " +
+			"PROTOCOL is the negotiated protocol version.",
+		Action: withArgs(0, 0, "peers", func(cmd *cli.Context) error {
+			return show(cmd.Context, c, "/v1/peers", nil, printPeers)
 		}),
 	}
 }
 
-func keyCommands(c *ctl) []*cli.Command {
-	force := &cli.BoolFlag{Name: "force", Usage: "proceed even if a peer may become unreachable"}
-	byID := func(do, usage string) *cli.Command {
+func clusterCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:  "cluster",
+		Usage: "manage the cluster's encryption keys",
+		Subcommands: []*cli.Command{{
+			Name:  "key",
+			Usage: "create, add, activate and remove encryption keys",
+			Description: "To rotate the key, create a new key, `add` it on every node, `use` it on every node, " +
+				"and then `remove` the old key on\n" +
+				"every node. Keys are never sent over the network.",
+			Subcommands: []*cli.Command{
+				newKeyCommand(c),
+				addKeyCommand(c),
+				changeKeyCommand(c, "use", "encrypt this node's traffic with a key; "+
+					"requires that all nodes have the key"),
+				changeKeyCommand(c, "remove", "remove a key; requires that no node uses the key"),
+				listKeysCommand(c),
+			},
+		}},
+	}
+}
+
+func originCommand(c *ctl) *cli.Command {
+	subcommand := func(name, usage string) *cli.Command {
 		return &cli.Command{
-			Name:      do,
+			Name:      name,
 			Usage:     usage,
-			ArgsUsage: "ID",
-			Flags:     []cli.Flag{force},
-			Action: withArgs(1, 1, "cluster key "+do+" ID [--force]", func(x *cli.Context) error {
-				return postChange(c, x, "/v1/cluster/key", control.KeyRequest{Do: do, ID: x.Args().First(), Force: x.Bool("force")})
+			ArgsUsage: "NODE",
+			Action: withArgs(1, 1, "origin "+name+" NODE", func(cmd *cli.Context) error {
+				req := control.OriginRequest{Do: name, Node: cmd.Args().First()}
+				return c.postChange(cmd.Context, "/v1/origin", req)
 			}),
 		}
 	}
-	return []*cli.Command{
-		newKeyCommand(c),
-		{
-			Name: "add", Usage: "add a key that this node accepts", ArgsUsage: "[FILE]",
-			Description: "Reads the key from FILE or standard input, because other users could see a key on the command line.",
-			Action: withArgs(0, 1, "cluster key add [FILE]", func(x *cli.Context) error {
-				k, err := readKey(c.terminal, x.Args().First())
-				if err != nil {
-					return err
-				}
-				return postChange(c, x, "/v1/cluster/key", control.KeyRequest{Do: "add", Key: k})
-			}),
-		},
-		byID("use", "encrypt this node's traffic with a key; requires that all nodes have the key"),
-		byID("remove", "remove a key; requires that no node uses the key"),
-		{
-			Name: "list", Usage: "list the keys and the nodes that have them",
-			Action: withArgs(0, 0, "cluster key list", func(x *cli.Context) error {
-				return show(c, x, "/v1/cluster/keys", nil, func(k *control.Keys) { printKeys(c.terminal, k.Keys) })
-			}),
+
+	return &cli.Command{
+		Name:  "origin",
+		Usage: "suspend, resume or undo the blocks and allowlist entries of a peer",
+		Subcommands: []*cli.Command{
+			subcommand("suspend", "ignore a peer's entries on this node until `origin resume`"),
+			subcommand("resume", "apply a suspended peer's entries again"),
+			subcommand("clear", "undo all blocks, unblocks and allowlist entries that a node has created, "+
+				"on all nodes"),
 		},
 	}
 }
 
-func printKeys(to *terminal, list []control.Key) {
-	if len(list) == 0 {
-		fmt.Fprintln(to.out, "no cluster key is configured")
+func addKeyCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:      "add",
+		Usage:     "add a key that this node accepts",
+		ArgsUsage: "[FILE]",
+		Description: "Reads the key from FILE or standard input, " +
+			"because other users could see a key on the command line.",
+		Action: withArgs(0, 1, "cluster key add [FILE]", func(cmd *cli.Context) error {
+			key, err := readKey(c.terminal, cmd.Args().First())
+			if err != nil {
+				return err
+			}
+			return c.postChange(cmd.Context, "/v1/cluster/key", control.KeyRequest{Do: "add", Key: key})
+		}),
+	}
+}
+
+// changeKeyCommand returns a command that acts on an installed key.
+func changeKeyCommand(c *ctl, name, usage string) *cli.Command {
+	return &cli.Command{
+		Name:      name,
+		Usage:     usage,
+		ArgsUsage: "ID",
+		Flags:     []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "proceed even if a peer may become unreachable"}},
+		Action: withArgs(1, 1, "cluster key "+name+" ID [--force]", func(cmd *cli.Context) error {
+			req := control.KeyRequest{Do: name, ID: cmd.Args().First(), Force: cmd.Bool("force")}
+			return c.postChange(cmd.Context, "/v1/cluster/key", req)
+		}),
+	}
+}
+
+func listKeysCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:  "list",
+		Usage: "list the keys and the nodes that have them",
+		Action: withArgs(0, 0, "cluster key list", func(cmd *cli.Context) error {
+			return show(cmd.Context, c, "/v1/cluster/keys", nil, printKeys)
+		}),
+	}
+}
+
+func printKeys(to *terminal, keys *control.Keys) {
+	if len(keys.Keys) == 0 {
+		to.println("no cluster key is configured")
 		return
 	}
-	w := to.newTable()
-	fmt.Fprintln(w, "KEY\tTHIS NODE\tINSTALLED ON\tACTIVE ON\tMISSING ON")
-	for _, k := range list {
+
+	table := to.newTable("KEY", "THIS NODE", "INSTALLED ON", "ACTIVE ON", "MISSING ON")
+	for _, k := range keys.Keys {
 		here := "missing"
 		if k.Used {
 			here = "active"
 		} else if k.Held {
 			here = "installed"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", k.ID, here, formatNodeNames(k.HeldBy), formatNodeNames(k.UsedBy), formatNodeNames(k.Missing))
+		table.addRow(k.ID, here, formatNodeNames(k.HeldBy), formatNodeNames(k.UsedBy), formatNodeNames(k.Missing))
 	}
-	w.Flush()
+	table.flush()
 }
 
 func formatNodeNames(list []string) string {
 	const maxShown = 8
-	switch {
-	case len(list) == 0:
+	if len(list) == 0 {
 		return "-"
-	case len(list) > maxShown:
-		return fmt.Sprintf("%s and %d more", strings.Join(list[:maxShown], ","), len(list)-maxShown)
 	}
-	return strings.Join(list, ",")
+	return joinFirst(list, ",", maxShown)
 }
 
 // clusterErrorCounters describes the counters in control.Peers that indicate a problem.
@@ -141,47 +163,22 @@ var clusterErrorCounters = []struct{ key, singular, plural, outcome string }{
 
 func printPeers(to *terminal, p *control.Peers) {
 	if !p.Clustered {
-		fmt.Fprintln(to.out, "no cluster is configured")
+		to.println("no cluster is configured")
 		return
 	}
-	w := to.newTable()
-	fmt.Fprintln(w, "NODE\tSTATE\tADDRESS\tBLOCKS\tMISSING\tCLOCK\tRTT\tKEY\tAGENT\tPROTOCOL")
-	for _, m := range p.Members {
-		state := displayName(peerStateNames, m.State)
-		if m.Self {
-			state = "this node"
-		}
-		if m.UDP != "" {
-			state += ", TCP only"
-		}
-		if m.Suspended {
-			state += ", SUSPENDED"
-		}
-		clock := "-"
-		rtt := "-"
-		wire := "-"
-		lag := fmt.Sprint(m.Lag)
-		if m.ClockOffset != nil {
-			clock = strings.Replace(fmt.Sprintf("%+.3fs", *m.ClockOffset), "-0.000", "+0.000", 1)
-		}
-		if m.RTT != nil {
-			rtt = time.Duration(*m.RTT * float64(time.Second)).Round(10 * time.Microsecond).String()
-		}
-		if m.Wire > 0 {
-			wire = fmt.Sprint(m.Wire)
-		}
-		if m.Self {
-			lag = "-"
-		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\n", m.Name, state, cmp.Or(m.Addr, "-"), m.Entries, lag, clock, rtt,
-			cmp.Or(m.Key, "-"), cmp.Or(m.Version, "-"), wire)
+
+	table := to.newTable("NODE", "STATE", "ADDRESS", "BLOCKS", "MISSING", "CLOCK", "RTT", "KEY", "AGENT", "PROTOCOL")
+	for i := range p.Members {
+		addPeerRow(table, &p.Members[i])
 	}
-	w.Flush()
+	table.flush()
+
 	if p.Addr == "" {
-		fmt.Fprintln(to.out, "the cluster port is not open yet; run `mxshieldctl status` for the reason")
+		to.println("the cluster port is not open yet; run `mxshieldctl status` for the reason")
 	} else if !p.Encrypted { // agents up to 0.5.0 set the field only once the port is open
-		fmt.Fprintln(to.out, "cluster traffic is not encrypted (loopback only)")
+		to.println("cluster traffic is not encrypted (loopback only)")
 	}
+
 	var errorCounts []string
 	for _, e := range clusterErrorCounters {
 		if n := p.Counters[e.key]; n > 0 {
@@ -189,9 +186,40 @@ func printPeers(to *terminal, p *control.Peers) {
 		}
 	}
 	if len(errorCounts) > 0 {
-		fmt.Fprintf(to.out, "errors since the agent started: %s\n", strings.Join(errorCounts, "; "))
+		to.printf("errors since the agent started: %s\n", strings.Join(errorCounts, "; "))
 	}
-	for w := range slices.Values(p.Warnings) {
-		fmt.Fprintf(to.out, "WARNING: %s\n", w)
+
+	for _, w := range p.Warnings {
+		to.printf("WARNING: %s\n", w)
 	}
+}
+
+func addPeerRow(table *table, peer *control.Peer) {
+	state := displayName(peerStateNames, peer.State)
+	lag := fmt.Sprint(peer.Lag)
+	if peer.Self {
+		state = "this node"
+		lag = "-"
+	}
+	if peer.UDP != "" {
+		state += ", TCP only"
+	}
+	if peer.Suspended {
+		state += ", SUSPENDED"
+	}
+
+	clock, rtt, protocol := "-", "-", "-"
+	if peer.ClockOffset != nil {
+		clock = fmt.Sprintf("%+.3fs", *peer.ClockOffset)
+		clock = strings.Replace(clock, "-0.000", "+0.000", 1)
+	}
+	if peer.RTT != nil {
+		rtt = secondsToDuration(*peer.RTT).Round(10 * time.Microsecond).String()
+	}
+	if peer.Wire > 0 {
+		protocol = fmt.Sprint(peer.Wire)
+	}
+
+	table.addRow(peer.Name, state, cmp.Or(peer.Addr, "-"), peer.Entries, lag, clock, rtt,
+		cmp.Or(peer.Key, "-"), cmp.Or(peer.Version, "-"), protocol)
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -23,25 +22,29 @@ import (
 
 func newKeyCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name:        "new",
-		Usage:       "create a key (does not require the agent)",
-		ArgsUsage:   "[FILE]",
-		Description: "Writes a new key to FILE, such as /etc/mxshield/cluster.key, readable only by its owner. Copy the file to every node.\nWithout FILE, the key is printed.",
-		Action: withArgs(0, 1, "cluster key new [FILE]", func(x *cli.Context) error {
-			path := x.Args().First()
-			if path == "" || path == "-" {
-				return printKey(c.terminal)
-			}
-			if err := writeKey(path, newKey()); err != nil {
-				return err
-			}
-			return c.render(struct {
-				File string `json:"file"`
-			}{path}, func() {
-				fmt.Fprintf(c.out, "wrote a new key to %s; copy the file to every node and set cluster.key_file in the config\n", quoteIfUnsafe(path))
-			})
-		}),
+		Name:      "new",
+		Usage:     "create a key (does not require the agent)",
+		ArgsUsage: "[FILE]",
+		Description: "Writes a new key to FILE, such as /etc/mxshield/cluster.key, readable only by its owner. " +
+			"Copy the file to every node.\n" +
+			"Without FILE, the key is printed.",
+		Action: withArgs(0, 1, "cluster key new [FILE]", c.createKey),
 	}
+}
+
+func (c *ctl) createKey(cmd *cli.Context) error {
+	path := cmd.Args().First()
+	if path == "" || path == "-" {
+		return printKey(c.terminal)
+	}
+
+	if err := writeKey(path, newKey()); err != nil {
+		return err
+	}
+	return c.render(map[string]string{"file": path}, func() {
+		c.printf("wrote a new key to %s; copy the file to every node and set cluster.key_file in the config\n",
+			quoteIfUnsafe(path))
+	})
 }
 
 // printKey generates a key and prints it, provided that the output is a terminal, a pipe or a file that no other user
@@ -52,10 +55,9 @@ func printKey(to *terminal) error {
 			return err
 		}
 	}
-	k := newKey()
-	return to.render(struct {
-		Key string `json:"key"`
-	}{k}, func() { fmt.Fprintln(to.out, k) })
+
+	key := newKey()
+	return to.render(map[string]string{"key": key}, func() { to.println(key) })
 }
 
 // newKey returns a new cluster key, which is 32 random bytes in base64.
@@ -65,43 +67,40 @@ func newKey() string {
 	return base64.StdEncoding.EncodeToString(b)
 }
 
-// newRefusedError returns the error for a command that is rejected for safety, for example because it would disclose or
-// overwrite a key.
-func newRefusedError(hint, format string, a ...any) error {
-	return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf(format, a...), Hint: hint}
-}
-
 // checkOutputIsPrivate returns an error if the output is redirected to a file that other users can read. Changing the
 // mode would not help: the shell created the file before this program started, and a process that has already opened it
 // can still read it.
 func checkOutputIsPrivate(f *os.File) error {
-	st, err := f.Stat()
-	if err != nil || !st.Mode().IsRegular() {
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() {
 		return nil // The output is a terminal or a pipe.
 	}
-	exposure := describeExposure(st)
+	exposure := describeExposure(info)
 	if exposure == "" {
 		return nil
 	}
+
 	path, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", f.Fd()))
 	if err != nil {
 		path = "FILE"
 	}
-	hint := fmt.Sprintf("run `mxshieldctl cluster key new %s` to create a private file", quoteShellWord(path+".new"))
-	if st.Size() == 0 {
-		hint = fmt.Sprintf("pass the file name instead of redirecting: rm %s; mxshieldctl cluster key new %[1]s", quoteShellWord(path))
+	help := fmt.Sprintf("run `mxshieldctl cluster key new %s` to create a private file", quoteShellWord(path+".new"))
+	if info.Size() == 0 {
+		help = fmt.Sprintf("pass the file name instead of redirecting: rm %s; mxshieldctl cluster key new %[1]s",
+			quoteShellWord(path))
 	}
-	return newRefusedError(hint, "refusing to write the key to %s, which %s", quoteIfUnsafe(path), exposure)
+	return newRejectedError(help, "refusing to write the key to %s, which %s", quoteIfUnsafe(path), exposure)
 }
 
 // describeExposure explains why other users can read a file, or returns "" if they cannot. ACLs need no separate check,
 // because the group bits are the upper bound of what they grant (acl(5)).
-func describeExposure(st os.FileInfo) string {
-	if sys, ok := st.Sys().(*syscall.Stat_t); ok && int(sys.Uid) != os.Geteuid() && sys.Uid != 0 {
-		return fmt.Sprintf("is owned by %s", control.DescribeUser(sys.Uid))
+func describeExposure(info os.FileInfo) string {
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	if ok && int(stat.Uid) != os.Geteuid() && stat.Uid != 0 {
+		return "is owned by " + control.DescribeUser(stat.Uid)
 	}
-	if m := st.Mode().Perm(); m&0o077 != 0 {
-		return fmt.Sprintf("is accessible to other users (mode %04o)", m)
+	if mode := info.Mode().Perm(); mode&0o077 != 0 {
+		return fmt.Sprintf("is accessible to other users (mode %04o)", mode)
 	}
 	return ""
 }
@@ -109,7 +108,7 @@ func describeExposure(st os.FileInfo) string {
 // writeKey creates a file that contains key. It removes the file if the write fails.
 func writeKey(path, key string) error {
 	dir := filepath.Dir(path)
-	st, err := os.Stat(dir)
+	info, err := os.Stat(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return &control.Error{
@@ -118,19 +117,24 @@ func writeKey(path, key string) error {
 		}
 	case err != nil:
 		return wrapKeyFileError("cannot create the key file", err)
-	case st.Mode().Perm()&0o022 != 0 && st.Mode()&os.ModeSticky == 0:
-		return newRefusedError(fmt.Sprintf("run `chmod go-w %s`, or choose another directory", quoteShellWord(dir)), "directory %s is writable by other users (mode %04o), so the key could be replaced", quoteIfUnsafe(dir), st.Mode().Perm())
+	case info.Mode().Perm()&0o022 != 0 && info.Mode()&os.ModeSticky == 0:
+		help := fmt.Sprintf("run `chmod go-w %s`, or choose another directory", quoteShellWord(dir))
+		return newRejectedError(help, "directory %s is writable by other users (mode %04o), "+
+			"so the key could be replaced", quoteIfUnsafe(dir), info.Mode().Perm())
 	}
+
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if errors.Is(err, fs.ErrExist) {
-		return newRefusedError("choose another file name, or remove the file if no node uses its key", "%s already exists", quoteIfUnsafe(path))
+		return newRejectedError("choose another file name, or remove the file if no node uses its key",
+			"%s already exists", quoteIfUnsafe(path))
 	}
 	if err != nil {
 		return wrapKeyFileError("cannot create the key file", err)
 	}
+
 	_, err = io.WriteString(f, key+"\n")
 	err = errors.Join(err, f.Sync(), f.Close())
-	if d, oerr := os.Open(dir); err == nil && oerr == nil {
+	if d, openErr := os.Open(dir); err == nil && openErr == nil {
 		err = errors.Join(d.Sync(), d.Close()) // Make the directory entry durable too.
 	}
 	if err != nil {
@@ -142,16 +146,16 @@ func writeKey(path, key string) error {
 
 // wrapKeyFileError adds a hint to an error from reading or writing a key file.
 func wrapKeyFileError(what string, err error) error {
-	hint := "check the directory and the free disk space"
+	help := "check the directory and the free disk space"
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		hint = "run the command with sudo"
+		help = "run the command with sudo"
 	case errors.Is(err, syscall.EROFS):
-		hint = "choose a writable directory; in a container, mount the directory without `:ro`"
+		help = "choose a writable directory; in a container, mount the directory without `:ro`"
 	case errors.Is(err, fs.ErrNotExist):
-		hint = "run `mxshieldctl cluster key new FILE` to create a key"
+		help = "run `mxshieldctl cluster key new FILE` to create a key"
 	}
-	return &control.Error{Text: fmt.Sprintf("%s: %v", what, err), Hint: hint}
+	return &control.Error{Text: fmt.Sprintf("%s: %v", what, err), Hint: help}
 }
 
 const maxKeyInputBytes = 1024
@@ -167,26 +171,22 @@ func readKey(to *terminal, path string) (string, error) {
 		defer f.Close()
 		from = f
 	}
-	if st, err := from.Stat(); err == nil && st.Mode().IsRegular() {
-		if exposure := describeExposure(st); exposure != "" {
-			fmt.Fprintf(to.err, "WARNING: the key file %s; if the key may have leaked, create a new key with `mxshieldctl cluster key new FILE`\n", exposure)
+
+	if info, err := from.Stat(); err == nil && info.Mode().IsRegular() {
+		if exposure := describeExposure(info); exposure != "" {
+			fmt.Fprintf(to.err, "WARNING: the key file %s; if the key may have leaked, "+
+				"create a new key with `mxshieldctl cluster key new FILE`\n", exposure)
 		}
 	}
-	b, err := io.ReadAll(io.LimitReader(from, maxKeyInputBytes+1))
+
+	input, err := io.ReadAll(io.LimitReader(from, maxKeyInputBytes+1))
 	if err != nil {
 		return "", wrapKeyFileError("cannot read the key", err)
 	}
-	k := strings.TrimSpace(string(b))
-	if k == "" || len(b) > maxKeyInputBytes || strings.ContainsAny(k, "\n\r") {
-		return "", newUsageError("run `mxshieldctl cluster key new` to create a key", "expected exactly one key on a single line")
+	key := strings.TrimSpace(string(input))
+	if key == "" || len(input) > maxKeyInputBytes || strings.ContainsAny(key, "\n\r") {
+		return "", newUsageError("run `mxshieldctl cluster key new` to create a key",
+			"expected exactly one key on a single line")
 	}
-	return k, nil
-}
-
-// quoteShellWord quotes s, if necessary, for use in a shell command that a hint suggests.
-func quoteShellWord(s string) string {
-	if quoteIfUnsafe(s) == s {
-		return s
-	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+	return key, nil
 }

@@ -15,21 +15,30 @@ import (
 func runKeyNew(t *testing.T, out *os.File, args ...string) (code int, output string) {
 	t.Helper()
 	var stderr bytes.Buffer
-	code = run(t.Context(), append([]string{"mxshieldctl", "--socket", "/nowhere", "cluster", "key", "new"}, args...), out, &stderr)
+	args = append([]string{"mxshieldctl", "--socket", "/nowhere", "cluster", "key", "new"}, args...)
+	code = run(t.Context(), args, out, &stderr)
 	return code, stderr.String()
 }
 
+// readValidKey returns the decoded key in a file, and checks its format.
 func readValidKey(t *testing.T, path string) string {
 	t.Helper()
-	b, err := os.ReadFile(path)
+	text, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	k, err := base64.StdEncoding.DecodeString(strings.TrimSpace(string(b)))
-	if err != nil || len(k) != 32 || bytes.Count(b, []byte("\n")) != 1 {
-		t.Errorf("%q: %d bytes, %v", b, len(k), err)
+
+	key, err := base64.StdEncoding.DecodeString(strings.TrimSpace(string(text)))
+	if err != nil {
+		t.Fatalf("decoding the key file %q: %v", text, err)
 	}
-	return string(k)
+	if len(key) != 32 {
+		t.Errorf("the key has %d bytes, want 32", len(key))
+	}
+	if lines := bytes.Count(text, []byte("\n")); lines != 1 {
+		t.Errorf("the key file has %d lines, want 1", lines)
+	}
+	return string(key)
 }
 
 // TestKeyNewCreatesPrivateFile checks that only the owner can read a new key file, and that an existing file is never
@@ -37,13 +46,14 @@ func readValidKey(t *testing.T, path string) string {
 func TestKeyNewCreatesPrivateFile(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "cluster.key")
+
 	if code, output := runKeyNew(t, os.Stderr, path); code != exitOK {
-		t.Fatalf("exit %d: %s", code, output)
+		t.Fatalf("creating a key: exit %d with %q, want success", code, output)
 	}
-	if st, err := os.Stat(path); err != nil || st.Mode() != 0o600 {
-		t.Errorf("mode %v, %v", st.Mode(), err)
-	}
+	wantMode(t, path, 0o600)
 	first := readValidKey(t, path)
+
+	// Unsafe and impossible paths are rejected.
 	link := filepath.Join(dir, "link")
 	if err := os.Symlink(filepath.Join(dir, "elsewhere"), link); err != nil {
 		t.Fatal(err)
@@ -55,33 +65,57 @@ func TestKeyNewCreatesPrivateFile(t *testing.T) {
 	if err := os.Chmod(open, 0o777); err != nil { // Mkdir's mode is reduced by the umask.
 		t.Fatal(err)
 	}
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		path string
 		code int
 		want string
 	}{
-		{path, exitRefused, "already exists"}, {link, exitRefused, "already exists"}, {open + "/k", exitRefused, "is writable by other users"},
-		{dir + "/none/k", exitFailed, "mkdir -m 750"}, {path + "/k", exitFailed, "hint: "},
+		{path, exitRejected, "already exists"},
+		{link, exitRejected, "already exists"},
+		{open + "/k", exitRejected, "is writable by other users"},
+		{dir + "/none/k", exitFailed, "mkdir -m 750"},
+		{path + "/k", exitFailed, "hint: "},
 	} {
-		if code, output := runKeyNew(t, os.Stderr, c.path); code != c.code || !strings.Contains(output, c.want) || !strings.Contains(output, "hint: ") {
-			t.Errorf("%s: exit %d, %s", c.path, code, output)
+		code, output := runKeyNew(t, os.Stderr, tt.path)
+		if code != tt.code {
+			t.Errorf("creating %s: exit %d, want %d", tt.path, code, tt.code)
 		}
+		wantContains(t, "error for "+tt.path, output, tt.want, "hint: ")
 	}
 	if readValidKey(t, path) != first {
 		t.Error("the key was overwritten")
 	}
+
+	// The sticky bit keeps other users from replacing the key.
 	if err := os.Chmod(open, 0o777|os.ModeSticky); err != nil {
 		t.Fatal(err)
 	}
-	if code, output := runKeyNew(t, os.Stderr, open+"/k"); code != exitOK || readValidKey(t, open+"/k") == first {
-		t.Errorf("in a sticky world-writable directory: exit %d, %s", code, output)
+	if code, output := runKeyNew(t, os.Stderr, open+"/k"); code != exitOK {
+		t.Fatalf("creating a key in a sticky directory: exit %d with %q, want success", code, output)
+	}
+	if readValidKey(t, open+"/k") == first {
+		t.Error("the second key equals the first, want a new key")
+	}
+}
+
+func wantMode(t *testing.T, path string, want os.FileMode) {
+	t.Helper()
+	info, err := os.Stat(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if info.Mode() != want {
+		t.Errorf("%s has the mode %v, want %v", path, info.Mode(), want)
 	}
 }
 
 // TestKeyNewRejectsExposedOutputFile checks that a key is written to redirected output only if no other user can have
 // the file open.
 func TestKeyNewRejectsExposedOutputFile(t *testing.T) {
-	for mode, want := range map[os.FileMode]int{0o600: exitOK, 0o400: exitOK, 0o644: exitRefused, 0o620: exitRefused, 0o604: exitRefused} {
+	for mode, want := range map[os.FileMode]int{
+		0o600: exitOK, 0o400: exitOK,
+		0o644: exitRejected, 0o620: exitRejected, 0o604: exitRejected,
+	} {
 		path := filepath.Join(t.TempDir(), "cluster.key")
 		f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, mode)
 		if err != nil {
@@ -90,19 +124,25 @@ func TestKeyNewRejectsExposedOutputFile(t *testing.T) {
 		if err := f.Chmod(mode); err != nil { // OpenFile's mode is reduced by the umask.
 			t.Fatal(err)
 		}
+
 		code, output := runKeyNew(t, f)
 		f.Close()
+
 		switch {
 		case code != want:
-			t.Errorf("mode %o: exit %d, %s", mode, code, output)
+			t.Errorf("output file with mode %o: exit %d with %q, want exit %d", mode, code, output, want)
 		case code == exitOK:
 			readValidKey(t, path)
 		default:
-			if st, err := os.Stat(path); err != nil || st.Size() > 0 || st.Mode() != mode || !strings.Contains(output, "rm "+path+"; mxshieldctl cluster key new "+path) {
-				t.Errorf("mode %o: %v, %v, %s", mode, st, err, output)
+			wantContains(t, "error", output, "rm "+path+"; mxshieldctl cluster key new "+path)
+			wantMode(t, path, mode)
+			if text, err := os.ReadFile(path); err != nil || len(text) > 0 {
+				t.Errorf("reading the output file with mode %o returned %q, %v; want it empty", mode, text, err)
 			}
 		}
 	}
+
+	// A file of another user is exposed whatever its mode.
 	testenv.Require(t, testenv.Root)
 	path := filepath.Join(t.TempDir(), "cluster.key")
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)
@@ -110,10 +150,13 @@ func TestKeyNewRejectsExposedOutputFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if err := f.Chown(65534, 65534); err != nil {
+	if err := f.Chown(nobodyID, nobodyID); err != nil {
 		t.Fatal(err)
 	}
-	if code, output := runKeyNew(t, f); code != exitRefused || !strings.Contains(output, "is owned by") {
-		t.Errorf("another user's file: exit %d, %s", code, output)
+
+	code, output := runKeyNew(t, f)
+	if code != exitRejected {
+		t.Errorf("output file of another user: exit %d, want %d", code, exitRejected)
 	}
+	wantContains(t, "error for another user's file", output, "is owned by")
 }

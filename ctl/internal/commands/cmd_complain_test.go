@@ -2,10 +2,10 @@ package commands
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -15,24 +15,23 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-func (d *fakeAgent) Complain(_ context.Context, _ string, c control.Complaint) (control.ComplaintResult, error) {
-	who := "this user"
-	does := "reports"
-	what := fmt.Sprintf("a message of %d bytes", len(c.Text))
-	when := ""
-	if c.Reporter != "" {
-		who = c.Reporter
-	}
+// Complain describes the complaint that it has received.
+func (fa *fakeAgent) Complain(_ context.Context, _ string, c control.Complaint) (control.ComplaintResult, error) {
+	reporter := cmp.Or(c.Reporter, "this user")
+	verb := "reports"
 	if c.NotSpam {
-		does = "withdraws"
+		verb = "withdraws"
 	}
+	subject := fmt.Sprintf("a message of %d bytes", len(c.Text))
 	if c.Address.IsValid() {
-		what = c.Address.String()
+		subject = c.Address.String()
 	}
+
+	words := reporter + " " + verb + " " + subject
 	if c.Later {
-		when = ", later"
+		words += ", later"
 	}
-	return control.ComplaintResult{Words: who + " " + does + " " + what + when}, nil
+	return control.ComplaintResult{Words: words}, nil
 }
 
 // overloadedListener closes the first connections, like an agent that has no free connection slot.
@@ -62,18 +61,12 @@ func TestComplainRetriesDroppedConnections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() {
-		done <- control.NewServer(newFakeAgent(), slog.New(slog.DiscardHandler)).Run(ctx, &overloadedListener{l, 3})
-	}()
-	t.Cleanup(func() {
-		cancel()
-		<-done
-	})
-	var stdout, stderr bytes.Buffer
-	if code := run(t.Context(), []string{"mxshieldctl", "--socket", socket, "complain", "--later", mail}, &stdout, &stderr); code != exitOK {
-		t.Errorf("exit %d: %s", code, &stderr)
+	t.Cleanup(startServer(t, newControlServer(newFakeAgent()), &overloadedListener{Listener: l, remainingDrops: 3}))
+
+	got := runCtl(t, "--socket", socket, "complain", "--later", mail)
+
+	if got.code != exitOK {
+		t.Errorf("complain: exit %d with %q, want success", got.code, got.stderr)
 	}
 }
 

@@ -18,34 +18,26 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/cmdline"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/ctl/manual"
 )
 
-// This file implements shell completion and the command that prints man pages.
-
-func shellCommands(c *ctl) []*cli.Command {
-	return []*cli.Command{{
-		Name: "completion", Usage: "print a completion script for bash, zsh or fish", ArgsUsage: "[SHELL]",
-		Description: "Run `source <(mxshieldctl completion)` to enable completion in the current bash session.\nThe packages and `make install` install the scripts for all three shells.",
-		Action: withArgs(0, 1, "completion [bash|zsh|fish]", func(x *cli.Context) error {
-			shell := cmp.Or(x.Args().First(), "bash")
+func completionCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:      "completion",
+		Usage:     "print a completion script for bash, zsh or fish",
+		ArgsUsage: "[SHELL]",
+		Description: "Run `source <(mxshieldctl completion)` to enable completion in the current bash session.\n" +
+			"The packages and `make install` install the scripts for all three shells.",
+		Action: withArgs(0, 1, "completion [bash|zsh|fish]", func(cmd *cli.Context) error {
+			shell := cmp.Or(cmd.Args().First(), "bash")
 			if !slices.Contains(cmdline.Shells, shell) {
-				return newUsageError("use one of: "+strings.Join(cmdline.Shells, ", "), "unsupported shell %.20q", shell)
+				return newUsageError("use one of: "+hint.List(cmdline.Shells), "unsupported shell %.20q", shell)
 			}
 			fmt.Fprint(c.out, cmdline.Script(shell, "mxshieldctl"))
 			return nil
 		}),
-	}, {
-		Name: "man", Hidden: true, Usage: "print a man page (used by `make install` and the packages)", ArgsUsage: "[PAGE]",
-		Action: withArgs(0, 1, "man [PAGE]", func(x *cli.Context) error {
-			write := manPages[cmp.Or(x.Args().First(), "mxshieldctl.1")]
-			if write == nil {
-				return newUsageError("use one of: "+strings.Join(slices.Sorted(maps.Keys(manPages)), ", "), "unknown man page %.40q", x.Args().First())
-			}
-			fmt.Fprint(c.out, write(x.App))
-			return nil
-		}),
-	}}
+	}
 }
 
 // maxCompletions is the maximum number of addresses offered as shell completions. It applies after the addresses have
@@ -75,8 +67,11 @@ func newCompleter(ctx context.Context) func(*cmdline.Request) []cmdline.Value {
 		case "TOPIC":
 			return topicCompletions()
 		}
+
+		// The other candidates come from the agent.
 		socket := cmp.Or(r.Flags["socket"], os.Getenv("MXSHIELD_SOCKET"), control.DefaultSocket)
-		return (&agentCompleter{ctx, control.NewClient(socket, time.Second)}).complete(r)
+		completer := agentCompleter{ctx: ctx, client: control.NewClient(socket, time.Second)}
+		return completer.complete(r)
 	}
 }
 
@@ -164,18 +159,19 @@ func (c *agentCompleter) ownAddresses(typed string) (list []cmdline.Value) {
 }
 
 func (c *agentCompleter) matchingPrefixes(kind block.Kind, typed string) (list []cmdline.Value) {
-	q := url.Values{"kind": {kind.String()}, "limit": {strconv.Itoa(maxCompletions)}}
+	query := url.Values{"kind": {kind.String()}, "limit": {strconv.Itoa(maxCompletions)}}
 	if p, ok := prefixOfPartialAddr(typed); ok {
-		q.Set("within", p.String())
+		query.Set("within", p.String())
 	}
-	var l control.List
-	_ = c.client.Get(c.ctx, "/v1/list", q, &l)
-	for _, e := range l.Entries {
+
+	var page control.List
+	_ = c.client.Get(c.ctx, "/v1/list", query, &page)
+	for _, e := range page.Entries {
 		about := e.Cause.String()
 		if kind == block.Allow {
 			about = control.Printable(e.Reason)
 		}
-		list = append(list, cmdline.Value{Word: formatEntryPrefix(e.Entry), About: about})
+		list = append(list, cmdline.Value{Word: control.ShortPrefix(e.Prefix), About: about})
 	}
 	return list
 }
@@ -184,14 +180,15 @@ func (c *agentCompleter) matchingPrefixes(kind block.Kind, typed string) (list [
 // uses only complete octets or IPv6 groups.
 func prefixOfPartialAddr(typed string) (netip.Prefix, bool) {
 	if i := strings.LastIndexByte(typed, '.'); i > 0 {
-		n := strings.Count(typed[:i], ".") + 1
-		a, err := netip.ParseAddr(typed[:i] + strings.Repeat(".0", 4-min(n, 4)))
-		return netip.PrefixFrom(a, 8*n), err == nil && n >= 2 // The agent rejects queries wider than /16.
+		octets := strings.Count(typed[:i], ".") + 1
+		addr, err := netip.ParseAddr(typed[:i] + strings.Repeat(".0", 4-min(octets, 4)))
+		return netip.PrefixFrom(addr, 8*octets), err == nil && octets >= 2 // The agent rejects queries wider than /16.
 	}
+
 	if i := strings.LastIndexByte(typed, ':'); i > 0 && !strings.Contains(typed, "::") {
-		n := strings.Count(typed[:i], ":") + 1
-		a, err := netip.ParseAddr(typed[:i] + "::")
-		return netip.PrefixFrom(a, 16*n), err == nil && n >= 2 && n < 8
+		groups := strings.Count(typed[:i], ":") + 1
+		addr, err := netip.ParseAddr(typed[:i] + "::")
+		return netip.PrefixFrom(addr, 16*groups), err == nil && groups >= 2 && groups < 8
 	}
 	return netip.Prefix{}, false
 }

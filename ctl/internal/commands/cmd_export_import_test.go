@@ -16,16 +16,21 @@ func TestImportErrorsDescribeTheFile(t *testing.T) {
 		`{"kind":"block","until":5}`:            `fields "since" and "until" must be strings`,
 		`{"ip":"192.0.2.7"}`:                    "not a block or an allowlist entry",
 	} {
-		if _, err := convertExportToOrders(strings.NewReader(valid+text), false); err == nil || err.Error() != "entry 2: "+want {
-			t.Errorf("%s: got %v, want %s", text, err, want)
+		want = "entry 2: " + want
+		_, err := convertExportToOrders(strings.NewReader(valid+text), false)
+		if err == nil || err.Error() != want {
+			t.Errorf("importing %s returned %v, want %s", text, err, want)
 		}
 	}
 }
 
 func TestImportRejectsOverlongEntry(t *testing.T) {
 	text := `{"kind":"block","reason":"` + strings.Repeat("x", 2<<20)
+
+	_, err := convertExportToOrders(strings.NewReader(text), false)
+
 	const want = "entry 1: a JSON value is larger than the limit of 1 MB"
-	if _, err := convertExportToOrders(strings.NewReader(text), false); err == nil || err.Error() != want {
+	if err == nil || err.Error() != want {
 		t.Errorf("importing a string of 2 MB returned %v, want %s", err, want)
 	}
 }

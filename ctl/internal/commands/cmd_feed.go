@@ -1,12 +1,9 @@
 package commands
 
 import (
-	"bytes"
-	"fmt"
 	"net/http"
 	"net/netip"
 	"net/url"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -16,91 +13,113 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-func feedCommands(c *ctl) []*cli.Command {
-	return []*cli.Command{{
-		Name: "feed", Usage: "manage feeds: large blocklists such as Spamhaus DROP",
+func feedCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:  "feed",
+		Usage: "manage feeds: large blocklists such as Spamhaus DROP",
 		Subcommands: []*cli.Command{
 			{
-				Name: "set", Usage: "create or replace a feed from a list", ArgsUsage: "NAME",
-				Description: "A feed blocks port 25 on this node only and exempts clients with mail credit. It expires after 7 days unless --for is given, so\nreplace it daily.",
-				Flags:       []cli.Flag{fileFlag, durationFlag, reasonFlag, dryRunFlag},
-				Action: withArgs(1, 1, "feed set NAME --file FILE", func(x *cli.Context) error {
-					if x.String("file") == "" {
-						return newUsageError("run `mxshieldctl feed set NAME --file FILE`, or use --file - for standard input", "feed set requires --file")
-					}
-					list, err := readPrefixFile(c.terminal, x, block.Block)
-					if err != nil {
-						return err
-					}
-					return putFeed(c, x, x.Args().First(), list)
+				Name:      "set",
+				Usage:     "create or replace a feed from a list",
+				ArgsUsage: "NAME",
+				Description: "A feed blocks port 25 on this node only and exempts clients with mail credit. " +
+					"It expires after 7 days unless --for is given, so\n" +
+					"replace it daily.",
+				Flags:  []cli.Flag{fileFlag, durationFlag, reasonFlag, dryRunFlag},
+				Action: withArgs(1, 1, "feed set NAME --file FILE", c.setFeed),
+			},
+			{
+				Name:  "list",
+				Usage: "list the feeds",
+				Action: withArgs(0, 0, "feed list", func(cmd *cli.Context) error {
+					err := show(cmd.Context, c, "/v1/feeds", nil, printFeeds)
+					return wrapOldAgentError(err)
 				}),
 			},
 			{
-				Name: "list", Usage: "list the feeds",
-				Action: withArgs(0, 0, "feed list", func(x *cli.Context) error {
-					return wrapOldAgentError(show(c, x, "/v1/feeds", nil, func(all *[]control.Feed) { printFeeds(c.terminal, *all) }))
+				Name:      "accept",
+				Usage:     "approve a feed update that is on hold",
+				ArgsUsage: "NAME",
+				Description: "The agent holds an update that contains many clients with mail credit " +
+					"or differs greatly from the previous version.\n" +
+					"`mxshieldctl feed list` shows the reason.",
+				Action: withArgs(1, 1, "feed accept NAME", func(cmd *cli.Context) error {
+					return c.changeFeed(cmd, http.MethodPost, "/accept")
 				}),
 			},
 			{
-				Name: "accept", Usage: "approve a feed update that is on hold", ArgsUsage: "NAME",
-				Description: "The agent holds an update that contains many clients with mail credit or differs greatly from the previous version.\n`mxshieldctl feed list` shows the reason.",
-				Action: withArgs(1, 1, "feed accept NAME", func(x *cli.Context) error {
-					return changeFeed(c, x, http.MethodPost, "/accept")
-				}),
-			},
-			{
-				Name: "remove", Usage: "remove a feed", ArgsUsage: "NAME",
-				Action: withArgs(1, 1, "feed remove NAME", func(x *cli.Context) error {
-					return changeFeed(c, x, http.MethodDelete, "")
+				Name:      "remove",
+				Usage:     "remove a feed",
+				ArgsUsage: "NAME",
+				Action: withArgs(1, 1, "feed remove NAME", func(cmd *cli.Context) error {
+					return c.changeFeed(cmd, http.MethodDelete, "")
 				}),
 			},
 		},
-	}}
+	}
 }
 
-func printFeeds(to *terminal, all []control.Feed) {
-	if len(all) == 0 {
-		fmt.Fprintln(to.out, "no feeds; set `feeds` in the config, or run `mxshieldctl feed set NAME --file FILE`")
+func (c *ctl) setFeed(cmd *cli.Context) error {
+	path := cmd.String("file")
+	if path == "" {
+		return newUsageError("run `mxshieldctl feed set NAME --file FILE`, or use --file - for standard input",
+			"feed set requires --file")
+	}
+
+	list, err := readPrefixFile(c.terminal, path, block.Block)
+	if err != nil {
+		return err
+	}
+	return c.putFeed(cmd, cmd.Args().First(), list)
+}
+
+func printFeeds(to *terminal, feeds *[]control.Feed) {
+	if len(*feeds) == 0 {
+		to.println("no feeds; set `feeds` in the config, or run `mxshieldctl feed set NAME --file FILE`")
 		return
 	}
-	w := to.newTable()
-	fmt.Fprintln(w, addZoneToHeader("NAME\tPREFIXES\tEXEMPT SENDERS\tSINCE\tUNTIL\tAGE\tREASON"))
-	for _, f := range all {
-		if f.Since.IsZero() {
-			fmt.Fprintf(w, "%s\t-\t-\t-\t-\t-\t%s\n", f.Name, quoteIfNonEmpty(f.From))
+
+	table := to.newTable("NAME", "PREFIXES", "EXEMPT SENDERS", "SINCE", "UNTIL", "AGE", "REASON")
+	for _, f := range *feeds {
+		if f.Since.IsZero() { // The feed is not active yet.
+			table.addRow(f.Name, "-", "-", "-", "-", "-", quoteIfNonEmpty(f.From))
 			continue
 		}
 		age := "-" // A feed that was uploaded manually has no known age.
 		if f.From != "" {
 			age = formatDuration(time.Since(f.Checked))
 		}
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\t%s\t%s\n", f.Name, f.Prefixes, f.Known, formatTimeCell(f.Since), formatExpiryCell(f.Until), age, quoteIfNonEmpty(f.Reason))
+		table.addRow(f.Name, f.Prefixes, f.Known, formatTimeCell(f.Since), formatExpiryCell(f.Until),
+			age, quoteIfNonEmpty(f.Reason))
 	}
-	w.Flush()
-	for i := range all {
-		for _, line := range feedNotices(&all[i]) {
-			fmt.Fprintf(to.out, "%s: %s\n", all[i].Name, line)
-		}
+	table.flush()
+
+	for _, f := range *feeds {
+		printFeedNotices(to, &f)
 	}
 }
 
-// feedNotices returns messages about a feed: which known senders are exempt from it, whether an update awaits approval,
-// and its last error.
-func feedNotices(f *control.Feed) (lines []string) {
+// printFeedNotices prints which known senders are exempt from a feed, whether an update awaits approval, and the feed's
+// last error.
+func printFeedNotices(to *terminal, f *control.Feed) {
 	if f.Known > 0 {
-		lines = append(lines, fmt.Sprintf("%s listed but exempt: %s", hint.Count(f.Known, "client with mail credit is", "clients with mail credit are"), formatFirstPrefixes(f.Senders, f.Known)))
+		clients := hint.Count(f.Known, "client with mail credit is", "clients with mail credit are")
+		to.printf("%s: %s listed but exempt: %s\n", f.Name, clients, formatFirstPrefixes(f.Senders, f.Known))
 	}
-	if w := f.Waiting; w != nil {
-		lines = append(lines, fmt.Sprintf("an update with %s has been on hold since %s because %s", hint.Count(w.Prefixes, "prefix", "prefixes"), formatTime(w.Since), w.Why))
-		if w.Known > 0 {
-			lines = append(lines, fmt.Sprintf("the update lists %s, which would be exempt: %s", hint.Count(w.Known, "client with mail credit", "clients with mail credit"), formatFirstPrefixes(w.Senders, w.Known)))
+
+	if update := f.Waiting; update != nil {
+		to.printf("%s: an update with %s has been on hold since %s because %s\n",
+			f.Name, formatPrefixCount(update.Prefixes), formatTime(update.Since), update.Why)
+		if update.Known > 0 {
+			to.printf("%s: the update lists %s, which would be exempt: %s\n",
+				f.Name, formatKnownCount(update.Known), formatFirstPrefixes(update.Senders, update.Known))
 		}
-		lines = append(lines, fmt.Sprintf("run `mxshieldctl feed accept %s` to apply the update", f.Name))
+		to.printf("%s: run `mxshieldctl feed accept %[1]s` to apply the update\n", f.Name)
 	}
+
 	if f.Problem != "" {
-		lines = append(lines, formatFeedError(f))
+		to.printf("%s: %s\n", f.Name, formatFeedError(f))
 	}
-	return lines
 }
 
 func formatFeedError(f *control.Feed) string {
@@ -111,61 +130,52 @@ func formatFeedError(f *control.Feed) string {
 }
 
 // putFeed uploads a list of prefixes as the named feed and prints the result.
-func putFeed(c *ctl, x *cli.Context, name string, list []netip.Prefix) error {
-	var body bytes.Buffer
-	for _, p := range list {
-		b := p.AppendTo(body.AvailableBuffer())
-		body.Write(append(b, '\n'))
+func (c *ctl) putFeed(cmd *cli.Context, name string, list []netip.Prefix) error {
+	var body []byte
+	for _, prefix := range list {
+		body = append(prefix.AppendTo(body), '\n')
 	}
-	q := url.Values{"for": {x.String("for")}, "reason": {x.String("reason")}}
-	if x.Bool("dry-run") {
-		q.Set("dry_run", "1")
+	query := url.Values{"for": {cmd.String("for")}, "reason": {cmd.String("reason")}}
+	if cmd.Bool("dry-run") {
+		query.Set("dry_run", "1")
 	}
-	var d control.FeedDone
-	if err := c.send(x.Context, http.MethodPut, "/v1/feeds/"+url.PathEscape(name), q, body.Bytes(), &d); err != nil {
+
+	var done control.FeedDone
+	if err := c.send(cmd.Context, http.MethodPut, "/v1/feeds/"+url.PathEscape(name), query, body, &done); err != nil {
 		return wrapOldAgentError(err)
 	}
-	return c.render(d, func() {
-		f := d.Feed
-		if x.Bool("dry-run") {
-			fmt.Fprintf(c.out, "dry run, nothing was blocked: the list has %s", hint.Count(f.Prefixes, "prefix", "prefixes"))
-		} else {
-			fmt.Fprintf(c.out, "feed %s blocks %s %s (port 25, this node only)", f.Name, hint.Count(f.Prefixes, "prefix", "prefixes"), formatExpiry(f.Until))
-		}
-		fmt.Fprintln(c.out)
-		if f.Known > 0 {
-			label := "  not blocked: "
-			// Use a neutral label in a dry run. A short list is blocked entry by entry rather than as a feed, and then
-			// its known senders are blocked too.
-			if x.Bool("dry-run") {
-				label = "  the list includes "
-			}
-			fmt.Fprintf(c.out, "%s%s: %s\n", label, hint.Count(f.Known, "client with mail credit", "clients with mail credit"), formatFirstPrefixes(d.Known, f.Known))
-		}
-		if d.Unenforced != "" {
-			fmt.Fprintf(c.out, "  WARNING: part of the feed is not enforced: %s; see `mxshieldctl manual limitations`\n", d.Unenforced)
-		}
-	})
+	return c.render(done, func() { printFeedResult(c.terminal, &done, cmd.Bool("dry-run")) })
 }
 
-// formatFirstPrefixes formats up to ten prefixes, followed by "..." if there are more in total.
-func formatFirstPrefixes(list []netip.Prefix, total int) string {
-	var t []string
-	for _, p := range list[:min(10, len(list))] {
-		t = append(t, control.ShortPrefix(p))
+func printFeedResult(to *terminal, done *control.FeedDone, dryRun bool) {
+	feed := done.Feed
+	knownLabel := "not blocked:"
+	if dryRun {
+		to.printf("dry run, nothing was blocked: the list has %s\n", formatPrefixCount(feed.Prefixes))
+		// Use a neutral label. A short list is blocked entry by entry rather than as a feed, and then its known senders
+		// are blocked too.
+		knownLabel = "the list includes"
+	} else {
+		to.printf("feed %s blocks %s %s (port 25, this node only)\n",
+			feed.Name, formatPrefixCount(feed.Prefixes), formatExpiry(feed.Until))
 	}
-	words := strings.Join(t, " ")
-	if total > len(t) {
-		words += " ..."
+
+	if feed.Known > 0 {
+		to.printf("  %s %s: %s\n",
+			knownLabel, formatKnownCount(feed.Known), formatFirstPrefixes(done.Known, feed.Known))
 	}
-	return words
+	if done.Unenforced != "" {
+		to.printf("  WARNING: part of the feed is not enforced: %s; see `mxshieldctl manual limitations`\n",
+			done.Unenforced)
+	}
 }
 
 // changeFeed sends a request for the feed that the argument names, and prints the result. suffix ends the path.
-func changeFeed(c *ctl, x *cli.Context, method, suffix string) error {
-	var d control.Done
-	if err := c.send(x.Context, method, "/v1/feeds/"+url.PathEscape(x.Args().First())+suffix, nil, nil, &d); err != nil {
+func (c *ctl) changeFeed(cmd *cli.Context, method, suffix string) error {
+	path := "/v1/feeds/" + url.PathEscape(cmd.Args().First()) + suffix
+	var done control.Done
+	if err := c.send(cmd.Context, method, path, nil, nil, &done); err != nil {
 		return wrapOldAgentError(err)
 	}
-	return c.renderDone(d)
+	return c.renderDone(done)
 }

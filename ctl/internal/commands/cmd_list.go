@@ -3,6 +3,7 @@ package commands
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -13,99 +14,119 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
 )
 
-func listCommands(c *ctl) []*cli.Command {
-	return []*cli.Command{
-		{
-			Name: "list", Usage: "list blocks, newest first", ArgsUsage: "[PREFIX]",
-			Description: "With PREFIX, lists only the blocks that overlap it.",
-			Flags: []cli.Flag{
-				&cli.StringFlag{Name: "cause", Usage: "list only blocks with this `CAUSE`, such as dictionary or manual"},
-				&cli.StringFlag{Name: "origin", Usage: "list only blocks created by `NODE`"},
-				&cli.BoolFlag{Name: "known", Usage: "list only known clients, with the numbers of their accepted messages and logins on this node"},
-				groupByFlag,
-				&cli.StringFlag{Name: "sort", Value: "since", Usage: "sort by `COLUMN`: since, until, drops, events or prefix; with --by: blocks, drops or senders"},
-				&cli.BoolFlag{Name: "all", Usage: "include removed and overridden blocks, and manual blocks that have expired"},
-				&cli.IntFlag{Name: "limit", Value: 1000, Usage: "print at most `N` rows, or all rows if 0"},
+func listCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:        "list",
+		Usage:       "list blocks, newest first",
+		ArgsUsage:   "[PREFIX]",
+		Description: "With PREFIX, lists only the blocks that overlap it.",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "cause", Usage: "list only blocks with this `CAUSE`, such as dictionary or manual"},
+			&cli.StringFlag{Name: "origin", Usage: "list only blocks created by `NODE`"},
+			&cli.BoolFlag{
+				Name:  "known",
+				Usage: "list only known clients, with the numbers of their accepted messages and logins on this node",
 			},
-			Action: withArgs(0, 1, "list [PREFIX]", func(x *cli.Context) error { return runList(c, x) }),
+			&cli.StringFlag{Name: "by", Usage: "count blocks by `FIELD`: net, as, country or cause"},
+			&cli.StringFlag{
+				Name:  "sort",
+				Value: "since",
+				Usage: "sort by `COLUMN`: since, until, drops, events or prefix; with --by: blocks, drops or senders",
+			},
+			&cli.BoolFlag{
+				Name:  "all",
+				Usage: "include removed and overridden blocks, and manual blocks that have expired",
+			},
+			&cli.IntFlag{Name: "limit", Value: 1000, Usage: "print at most `N` rows, or all rows if 0"},
 		},
+		Action: withArgs(0, 1, "list [PREFIX]", c.runList),
 	}
 }
 
-func runList(c *ctl, x *cli.Context) error {
-	q := url.Values{"cause": {x.String("cause")}, "origin": {x.String("origin")}}
-	if x.NArg() == 1 {
-		q.Set("within", trimBrackets(x.Args().First()))
+func (c *ctl) runList(cmd *cli.Context) error {
+	query := url.Values{"cause": {cmd.String("cause")}, "origin": {cmd.String("origin")}}
+	if cmd.NArg() == 1 {
+		query.Set("within", trimBrackets(cmd.Args().First()))
 	}
-	if x.Bool("all") {
-		q.Set("all", "1")
+	if cmd.Bool("all") {
+		query.Set("all", "1")
 	}
-	if x.IsSet("by") && x.Bool("known") {
-		return newUsageError(helpHint(x), "--known cannot be combined with --by")
+
+	if !cmd.IsSet("by") {
+		return c.listBlocks(cmd, query)
 	}
-	if x.IsSet("by") {
-		return listGroups(c, x, q)
+	if cmd.Bool("known") {
+		return newUsageError(helpHint(cmd), "--known cannot be combined with --by")
 	}
-	column := x.String("sort")
+	return c.listGroups(cmd, query)
+}
+
+// listBlocks implements `list` without --by. query holds the filters.
+func (c *ctl) listBlocks(cmd *cli.Context, query url.Values) error {
+	column := cmd.String("sort")
 	if column == "hits" { // the former name of the column
 		column = "events"
 	}
-	less, ok := listComparators[column]
+	compare, ok := listComparators[column]
 	if !ok {
-		return newUsageError("use since, until, drops, events or prefix", "unknown sort column %.40q", x.String("sort"))
+		return newUsageError("use since, until, drops, events or prefix", "unknown sort column %.40q", column)
 	}
-	rows := &listPrinter{term: c.terminal, includeInactive: x.Bool("all"), showActivity: x.Bool("known")}
+
+	onlyKnown := cmd.Bool("known")
 	var keep func(*control.Listed) bool
-	if rows.showActivity {
-		if err := checkActivitySupport(c, x); err != nil {
+	if onlyKnown {
+		// Without a running agent that reports the activity of clients, the list would wrongly be empty. The agents
+		// that report it also have the summary route.
+		if err := c.get(cmd.Context, "/v1/summary", nil, new(control.Summary)); err != nil {
 			return err
 		}
 		keep = func(e *control.Listed) bool { return e.Activity != nil }
 	}
-	sum, err := c.fetchSortedEntries(x.Context, q, x.Int("limit"), less, keep, rows.printRows)
+
+	printer := &listPrinter{term: c.terminal, includeInactive: cmd.Bool("all"), showActivity: onlyKnown}
+	sum, err := c.fetchSortedEntries(cmd.Context, query, cmd.Int("limit"), compare, keep, printer.printRows)
 	if err != nil {
 		return err
 	}
 	if c.jsonMode {
-		return rows.endJSON(sum)
+		return printer.endJSON(sum)
 	}
-	filtered := x.NArg() > 0 || x.IsSet("cause") || x.IsSet("origin") || rows.showActivity
-	switch {
-	case sum.returnedCount == 0 && rows.showActivity:
-		fmt.Fprintln(c.out, "no blocked client has accepted mail or logins on this node")
-	case sum.returnedCount == 0 && filtered:
-		fmt.Fprintln(c.out, "no matching blocks")
-	case sum.agentTooOld:
-		fmt.Fprintf(c.out, "%d more not shown because the running agent is older than mxshieldctl; run `systemctl restart mxshield-agent`\n", sum.omittedCount)
-	case sum.omittedCount > 0:
-		fmt.Fprintf(c.out, "%d more not shown; use --limit 0 to list all\n", sum.omittedCount)
-	}
-	if filtered {
-		return nil
-	}
-	// Feed entries are listed only on request, because there may be a million of them.
-	if n := countFeedPrefixes(c, x); n > 0 {
-		fmt.Fprintf(c.out, "not shown: %s blocked by feeds; use --cause feed to list feed entries\n", hint.Count(n, "prefix", "prefixes"))
-	} else if sum.returnedCount == 0 {
-		fmt.Fprintln(c.out, "no active blocks")
-	}
+	c.printListFooter(cmd, sum)
 	return nil
 }
 
-// checkActivitySupport returns an error unless an agent is running that reports the activity of clients. Otherwise,
-// `list --known` would wrongly show no client. Such agents also have the summary route.
-func checkActivitySupport(c *ctl, x *cli.Context) error {
-	var s control.Summary
-	return c.get(x.Context, "/v1/summary", nil, &s)
+// printListFooter says what the list lacks, or why it is empty.
+func (c *ctl) printListFooter(cmd *cli.Context, sum listSummary) {
+	isFiltered := cmd.NArg() > 0 || cmd.IsSet("cause") || cmd.IsSet("origin") || cmd.Bool("known")
+	switch {
+	case sum.returnedCount == 0 && cmd.Bool("known"):
+		c.println("no blocked client has accepted mail or logins on this node")
+	case sum.returnedCount == 0 && isFiltered:
+		c.println("no matching blocks")
+	case sum.agentTooOld:
+		c.printf("%d more not shown because the running agent is older than mxshieldctl; %s\n",
+			sum.omittedCount, restartAgentHint)
+	case sum.omittedCount > 0:
+		c.printf("%d more not shown; use --limit 0 to list all\n", sum.omittedCount)
+	}
+	if isFiltered {
+		return
+	}
+
+	// Feed entries are listed only on request, because there may be a million of them.
+	if n := c.countFeedPrefixes(cmd.Context); n > 0 {
+		c.printf("not shown: %s blocked by feeds; use --cause feed to list feed entries\n", formatPrefixCount(n))
+	} else if sum.returnedCount == 0 {
+		c.println("no active blocks")
+	}
 }
 
 // countFeedPrefixes returns the total number of prefixes in all feeds.
-func countFeedPrefixes(c *ctl, x *cli.Context) (n int) {
+func (c *ctl) countFeedPrefixes(ctx context.Context) (n int) {
 	var feeds []block.FeedInfo
-	if c.get(x.Context, "/v1/feeds", nil, &feeds) != nil {
+	if c.get(ctx, "/v1/feeds", nil, &feeds) != nil {
 		return 0 // The agent is unreachable or too old to support feeds.
 	}
 	for _, f := range feeds {
@@ -134,8 +155,9 @@ type listPrinter struct {
 	term            *terminal
 	includeInactive bool // whether the list includes blocks that are not in effect
 	showActivity    bool // whether to show accepted mail and logins
-	table           *table
-	jsonStarted     bool // whether the opening of the JSON object has been written
+
+	table       *table
+	jsonStarted bool // whether the opening of the JSON object has been written
 }
 
 func (l *listPrinter) printRows(rows []control.Listed) error {
@@ -145,35 +167,49 @@ func (l *listPrinter) printRows(rows []control.Listed) error {
 	if l.term.jsonMode {
 		return l.printJSON(rows)
 	}
+
 	if l.table == nil {
-		l.table = l.term.newTable()
-		counts := "EVENTS\tDROPS"
-		if l.showActivity {
-			counts = "ACCEPTED\tLOGINS"
-		}
-		head := addZoneToHeader("PREFIX\tCAUSE\tPORTS\tSINCE\tUNTIL\t" + counts + "\tNODE\tREASON")
-		if l.includeInactive {
-			head += "\tACTIVE"
-		}
-		fmt.Fprintln(l.table, head)
+		l.table = l.term.newTable(l.header()...)
 	}
 	for i := range rows {
-		e := &rows[i]
-		counts := fmt.Sprintf("%d\t%d", e.Hits, e.Drops)
-		if a := e.Activity; l.showActivity {
-			counts = formatActivityCell(a.Accepted, a.LastMail) + "\t" + formatActivityCell(a.Logins, a.LastLogin)
-			if *a == (control.Activity{KnownToPeers: true}) {
-				counts = "peer\tpeer"
-			}
-		}
-		fmt.Fprintf(l.table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s", formatEntryPrefix(e.Entry), e.Cause, formatScope(e.Scope), formatTimeCell(e.Since), formatExpiryCell(e.Until), counts, e.Origin, describeEntryReason(e))
-		if l.includeInactive {
-			fmt.Fprint(l.table, "\t"+formatInEffectCell(e))
-		}
-		fmt.Fprintln(l.table)
+		l.table.addRow(l.cells(&rows[i])...)
 	}
-	l.table.Flush()
+	l.table.flush()
 	return nil
+}
+
+func (l *listPrinter) header() []string {
+	first, second := "EVENTS", "DROPS"
+	if l.showActivity {
+		first, second = "ACCEPTED", "LOGINS"
+	}
+
+	header := []string{"PREFIX", "CAUSE", "PORTS", "SINCE", "UNTIL", first, second, "NODE", "REASON"}
+	if l.includeInactive {
+		header = append(header, "ACTIVE")
+	}
+	return header
+}
+
+func (l *listPrinter) cells(e *control.Listed) []any {
+	var first, second any // the two counts
+	switch a := e.Activity; {
+	case !l.showActivity:
+		first, second = e.Hits, e.Drops
+	case *a == control.Activity{KnownToPeers: true}:
+		first, second = "peer", "peer"
+	default:
+		first, second = formatActivityCell(a.Accepted, a.LastMail), formatActivityCell(a.Logins, a.LastLogin)
+	}
+
+	cells := []any{
+		control.ShortPrefix(e.Prefix), e.Cause, formatScope(e.Scope),
+		formatTimeCell(e.Since), formatExpiryCell(e.Until), first, second, e.Origin, describeEntryReason(e),
+	}
+	if l.includeInactive {
+		cells = append(cells, formatInEffectCell(e))
+	}
+	return cells
 }
 
 // formatActivityCell formats a count of messages or logins. The count restarts with the client's score, so only the
@@ -225,14 +261,16 @@ func (l *listPrinter) printJSON(rows []control.Listed) error {
 		if err != nil {
 			return err
 		}
-		before := ",\n    "
+
+		separator := ",\n    "
 		if !l.jsonStarted {
-			before = "{\n  \"entries\": [\n    "
+			separator = "{\n  \"entries\": [\n    "
 			l.jsonStarted = true
 		}
-		b.WriteString(before)
+		b.WriteString(separator)
 		b.Write(text)
 	}
+
 	_, err := l.term.out.Write(b.Bytes())
 	return err
 }
@@ -246,6 +284,7 @@ func (l *listPrinter) endJSON(sum listSummary) error {
 	if sum.omittedCount > 0 {
 		end += fmt.Sprintf(",\n  \"left_out\": %d", sum.omittedCount)
 	}
+
 	_, err := io.WriteString(l.term.out, end+"\n}\n")
 	return err
 }

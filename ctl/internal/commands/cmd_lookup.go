@@ -9,57 +9,53 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-func lookupCommands(c *ctl) []*cli.Command {
-	return []*cli.Command{{
-		Name: "lookup", Usage: "look up IP addresses on DNSBLs and in reverse DNS", ArgsUsage: "ADDR...",
-		Description: "Shows each DNSBL's return code, its meaning and the delisting page, the PTR records and their FCrDNS result, and whether\n" +
-			"the IP address is blocked or allowlisted. Queries the DNSBLs in dns.lists or, if none are configured, the DNSBLs\n" +
+func lookupCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:      "lookup",
+		Usage:     "look up IP addresses on DNSBLs and in reverse DNS",
+		ArgsUsage: "ADDR...",
+		Description: "Shows each DNSBL's return code, its meaning and the delisting page, " +
+			"the PTR records and their FCrDNS result, and whether\n" +
+			"the IP address is blocked or allowlisted. " +
+			"Queries the DNSBLs in dns.lists or, if none are configured, the DNSBLs\n" +
 			"that the mail server uses to reject clients.",
-		Action: withArgs(1, -1, "lookup ADDR...", func(x *cli.Context) error {
-			return c.forEachAddrArg(x, func(a string) error {
-				return show(c, x, "/v1/lookup", url.Values{"address": {a}}, func(l *control.Lookup) { printLookup(c.terminal, l) })
-			})
-		}),
-	}, reputationCommand(c)}
+		Action: withArgs(1, unlimited, "lookup ADDR...", c.runLookup),
+	}
+}
+
+func (c *ctl) runLookup(cmd *cli.Context) error {
+	addrs, err := c.resolveNames(cmd.Context, cmd.Args().Slice())
+	if err != nil {
+		return err
+	}
+
+	for i, addr := range addrs {
+		c.separateResult(i)
+		if err := show(cmd.Context, c, "/v1/lookup", url.Values{"address": {addr}}, printLookup); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func printLookup(to *terminal, l *control.Lookup) {
 	p := to.newFieldPrinter("", 10)
 	p("client", "%s, looked up by %s at %s", l.Address, l.Node, l.Now.UTC().Format("2006-01-02 15:04:05 UTC"))
 	p("status", "%s", l.Words)
-	if l.Allowed != "" {
-		p("allowlist", "%s", l.Allowed)
-	}
+	p.ifSet("allowlist", l.Allowed)
 	if l.Owner != nil {
 		p("network", "%s", l.Owner.Words())
 	}
 	printPTRNames(p, l.Names, l.RDNS)
-	for _, r := range l.Lists {
-		t := quoteIfUnsafe(r.Zone) + ": "
-		switch r.Says {
-		case "clean", "no_ipv6":
-			t += listResultNames[r.Says]
-		case "unknown":
-			t += "no result: " + r.Why
-		default:
-			t += fmt.Sprintf("%s, %s", displayName(listResultNames, r.Says), join(r.Codes, " "))
-			t += control.Parenthesize(r.Words)
-			if r.Points != 0 {
-				t += ", " + formatPoints(r.Points)
-			}
-		}
-		p("DNSBL", "%s", t)
-		if r.TXT != "" {
-			p("", "%s", quoteText(r.TXT))
-		}
-		if r.Page != "" {
-			p("", "see %s", r.Page)
-		}
+
+	for _, answer := range l.Lists {
+		printListAnswer(p, &answer, formatLookupResult(&answer))
 	}
 	// The MTA's own DNSBLs block a client without adding points, so a total of 0 would wrongly suggest a clean client.
 	if l.Sum != 0 {
 		p("total", "%s (block threshold %g)", formatPoints(l.Sum), l.Threshold)
 	}
+
 	if l.AbuseIPDB != nil {
 		p("AbuseIPDB", "%s", formatAbuseIPDBResult(l.AbuseIPDB))
 	}
@@ -68,28 +64,53 @@ func printLookup(to *terminal, l *control.Lookup) {
 	}
 }
 
+// formatLookupResult describes the answer of one DNSBL or DNSWL.
+func formatLookupResult(answer *control.ListAnswer) string {
+	name := displayName(listResultNames, answer.Says)
+	switch answer.Says {
+	case "clean", "no_ipv6":
+		return name
+	case "unknown":
+		return "no result: " + answer.Why
+	}
+
+	text := name + ", " + join(answer.Codes, " ") + control.Parenthesize(answer.Words)
+	if answer.Points != 0 {
+		text += ", " + formatPoints(answer.Points)
+	}
+	return text
+}
+
+// printListAnswer prints the result of a DNSBL query, followed by the TXT record and the delisting page, if any.
+func printListAnswer(p fieldPrinter, answer *control.ListAnswer, result string) {
+	p("DNSBL", "%s: %s", quoteIfUnsafe(answer.Zone), result)
+	p.ifSet("", quoteIfNonEmpty(answer.TXT))
+	if answer.Page != "" {
+		p("", "see %s", answer.Page)
+	}
+}
+
 func printPTRNames(p fieldPrinter, names []control.Name, state string) {
-	head := "PTR"
+	label := "PTR"
 	for _, n := range names {
 		text := "forward-confirmed"
 		if !n.Verified {
 			text = "NOT forward-confirmed"
 		}
-		p(head, "%s, %s", quoteIfUnsafe(n.Name), text)
-		head = ""
+		p(label, "%s, %s", quoteIfUnsafe(n.Name), text)
+		label = ""
 	}
+
 	switch {
 	case state == "temporary":
-		p(head, "lookup incomplete (temporary DNS failure)")
+		p(label, "lookup incomplete (temporary DNS failure)")
 	case len(names) == 0:
-		p(head, "none")
+		p(label, "none")
 	}
 }
 
+// formatPoints formats a non-zero score with its sign.
 func formatPoints(n float64) string {
-	if n == 0 {
-		return "0 points"
-	}
 	if n == 1 || n == -1 {
 		return fmt.Sprintf("%+g point", n)
 	}

@@ -7,41 +7,48 @@ import (
 	"strings"
 
 	"github.com/urfave/cli/v2"
-	"golang.org/x/term"
 
 	"github.com/mxshield/mxshield/ctl/manual"
 )
 
-func manualCommands(c *ctl) []*cli.Command {
-	return []*cli.Command{{
-		Name: "manual", Usage: "read or search the manual", ArgsUsage: "[TOPIC | WORD...]",
-		Description: "Without arguments, lists the topics. With a topic, shows its page, through $PAGER on a terminal. With any other word or phrase, searches all pages.",
-		Action: func(x *cli.Context) error {
-			all, err := manual.Pages()
-			if err != nil {
-				return err
-			}
-			if x.NArg() == 0 {
-				for i := range all {
-					all[i].Text = ""
-				}
-				return c.render(all, func() { printTopics(c.terminal) })
-			}
-			text := strings.Join(x.Args().Slice(), " ")
-			if p, ok := manual.Lookup(all, text); ok {
-				return c.render(p, func() { printManualPage(c.terminal, &p) })
-			}
-			return findInManual(c.terminal, all, strings.ToLower(text))
-		},
-	}}
+func manualCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:      "manual",
+		Usage:     "read or search the manual",
+		ArgsUsage: "[TOPIC | WORD...]",
+		Description: "Without arguments, lists the topics. With a topic, shows its page, " +
+			"through $PAGER on a terminal. With any other word or phrase, searches all pages.",
+		Action: c.runManual,
+	}
+}
+
+func (c *ctl) runManual(cmd *cli.Context) error {
+	pages, err := manual.Pages()
+	if err != nil {
+		return err
+	}
+
+	if cmd.NArg() == 0 {
+		for i := range pages {
+			pages[i].Text = "" // The JSON output lists only the topics.
+		}
+		return c.render(pages, func() { printTopics(c.terminal) })
+	}
+
+	text := strings.Join(cmd.Args().Slice(), " ")
+	if page, ok := manual.Lookup(pages, text); ok {
+		return c.render(page, func() { printManualPage(c.terminal, &page) })
+	}
+	return findInManual(c.terminal, pages, strings.ToLower(text))
 }
 
 func printManualPage(to *terminal, p *manual.Page) {
-	if to.file == nil || !term.IsTerminal(int(to.file.Fd())) || os.Getenv("TERM") == "dumb" {
+	if to.file == nil || !isTerminal(to.file) || os.Getenv("TERM") == "dumb" {
 		fmt.Fprint(to.out, p.Text)
 		return
 	}
-	to.showInPager(p.Terminal(cmp.Or(to.width(), 80))) // A serial console reports a width of 0.
+	width := cmp.Or(to.width(), 80) // A serial console reports a width of 0.
+	to.showInPager(p.Terminal(width))
 }
 
 // maxSearchResults is the maximum number of pages listed by a search of the manual.
@@ -57,23 +64,24 @@ func findInManual(to *terminal, all []manual.Page, word string) error {
 	if len(found) == 0 {
 		return newUsageError("run `mxshieldctl manual` to list the topics", "%.40q was not found in the manual", word)
 	}
+
 	found = found[:min(len(found), maxSearchResults)]
 	return to.render(found, func() {
-		w := to.newTable()
-		for _, p := range found {
-			fmt.Fprintf(w, "mxshieldctl manual %s\t%s\t%s\n", p.Topic, p.Heading, p.Line)
+		table := to.newTable()
+		for _, match := range found {
+			table.addRow("mxshieldctl manual "+match.Topic, match.Heading, match.Line)
 		}
-		w.Flush()
+		table.flush()
 	})
 }
 
 func printTopics(to *terminal) {
-	for _, g := range manual.Index() {
-		fmt.Fprintf(to.out, "%s\n", g.Name)
-		for _, e := range g.Entries {
-			fmt.Fprintf(to.out, "  %-16s %s\n", e.Topic, e.Subjects)
+	for _, group := range manual.Index() {
+		to.println(group.Name)
+		for _, entry := range group.Entries {
+			to.printf("  %-16s %s\n", entry.Topic, entry.Subjects)
 		}
-		fmt.Fprintln(to.out)
+		to.println()
 	}
-	fmt.Fprintln(to.out, "Run `mxshieldctl manual TOPIC` to read a page, or `mxshieldctl manual WORD` to search.")
+	to.println("Run `mxshieldctl manual TOPIC` to read a page, or `mxshieldctl manual WORD` to search.")
 }

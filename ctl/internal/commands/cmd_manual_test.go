@@ -1,16 +1,14 @@
 package commands
 
 import (
-	"bytes"
-	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
-	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/ctl/manual"
 )
 
@@ -18,155 +16,187 @@ import (
 func readDocs(t *testing.T) map[string]string {
 	t.Helper()
 	paths, err := filepath.Glob("../../manual/*.md")
-	if err != nil || len(paths) < 10 {
-		t.Fatalf("%q, %v", paths, err)
+	if err != nil {
+		t.Fatal(err)
 	}
-	all := map[string]string{}
-	for _, p := range append(paths, "../../../README.md", "../../../CHANGELOG.md") {
-		b, err := os.ReadFile(p)
+	if len(paths) < 10 {
+		t.Fatalf("found the manual pages %q, want at least 10", paths)
+	}
+
+	docs := map[string]string{}
+	for _, path := range append(paths, "../../../README.md", "../../../CHANGELOG.md") {
+		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		all[p] = string(b)
+		docs[path] = string(text)
 	}
-	return all
+	return docs
+}
+
+// headingAnchors returns the link fragments of the headings in a Markdown text, such as "#see-also".
+func headingAnchors(text string) (anchors []string) {
+	heading := regexp.MustCompile(`(?m)^#+ (.*)$`)
+	punctuation := regexp.MustCompile(`[^a-z0-9 _-]`)
+	for _, match := range heading.FindAllStringSubmatch(text, -1) {
+		name := punctuation.ReplaceAllString(strings.ToLower(match[1]), "")
+		anchors = append(anchors, "#"+strings.ReplaceAll(name, " ", "-"))
+	}
+	return anchors
 }
 
 // TestDocLinksResolve checks that every link in the README and the manual has a target, and that every topic named in
 // the sample config exists.
 func TestDocLinksResolve(t *testing.T) {
+	docs := readDocs(t)
+
 	link := regexp.MustCompile(`\]\(([^)#\s]*)(#[^)]*)?\)`)
-	heading := regexp.MustCompile(`(?m)^#+ (.*)$`)
-	anchors := func(text string) string {
-		var all strings.Builder
-		for _, h := range heading.FindAllStringSubmatch(text, -1) {
-			name := regexp.MustCompile(`[^a-z0-9 _-]`).ReplaceAllString(strings.ToLower(h[1]), "")
-			all.WriteString("#" + strings.ReplaceAll(name, " ", "-") + "\n")
-		}
-		return all.String()
-	}
-	all := readDocs(t)
-	for from, text := range all {
-		for _, l := range link.FindAllStringSubmatch(text, -1) {
-			if strings.Contains(l[1], "://") {
+	for from, text := range docs {
+		for _, match := range link.FindAllStringSubmatch(text, -1) {
+			file, anchor := match[1], match[2]
+			if strings.Contains(file, "://") {
 				continue
 			}
+
 			to := from
-			if l[1] != "" {
-				to = filepath.Join(filepath.Dir(from), l[1])
+			if file != "" {
+				to = filepath.Join(filepath.Dir(from), file)
 			}
 			if _, err := os.Stat(to); err != nil {
-				t.Errorf("%s: %v", from, err)
-			} else if l[2] != "" && !strings.Contains(anchors(all[strings.Replace(to, "../../../ctl/", "../../", 1)]), l[2]+"\n") {
-				t.Errorf("%s: %s has no heading %s", from, to, l[2])
+				t.Errorf("%s has a broken link: %v", from, err)
+				continue
+			}
+
+			target := docs[strings.Replace(to, "../../../ctl/", "../../", 1)]
+			if anchor != "" && !slices.Contains(headingAnchors(target), anchor) {
+				t.Errorf("%s has a broken link: %s has no heading %s", from, to, anchor)
 			}
 		}
 	}
+
 	sample, err := os.ReadFile("../../manual/mxshield.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, m := range regexp.MustCompile("`mxshieldctl manual ([a-z0-9-]+)`").FindAllStringSubmatch(string(sample), -1) {
-		if all["../../manual/"+m[1]+".md"] == "" {
-			t.Errorf("mxshield.yaml: the manual has no page %s", m[1])
+	reference := regexp.MustCompile("`mxshieldctl manual ([a-z0-9-]+)`")
+	for _, match := range reference.FindAllStringSubmatch(string(sample), -1) {
+		if topic := match[1]; docs["../../manual/"+topic+".md"] == "" {
+			t.Errorf("mxshield.yaml refers to the page %s, which does not exist", topic)
 		}
 	}
+}
+
+// documentedCommands returns the mxshieldctl command lines in the code blocks of a text, without comments and
+// redirections.
+func documentedCommands(text string) (lines []string) {
+	command := regexp.MustCompile(`(?m)^(?:    |\$ )(?:sudo )?(mxshieldctl .*)$`)
+	for _, match := range command.FindAllStringSubmatch(text, -1) {
+		line, _, _ := strings.Cut(match[1], " #")
+		line, _, _ = strings.Cut(line, " >")
+		lines = append(lines, strings.Split(line, " && ")...)
+	}
+	return lines
 }
 
 // TestDocumentedCommandsHaveValidSyntax runs every mxshieldctl command in the README and the manual. The fake agent
 // rejects some of them, but none may cause a usage error.
 func TestDocumentedCommandsHaveValidSyntax(t *testing.T) {
 	dir := t.TempDir()
-	l, err := control.Listen(filepath.Join(dir, "sock"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	done := make(chan error, 1)
-	go func() { done <- control.NewServer(newFakeAgent(), slog.New(slog.DiscardHandler)).Run(t.Context(), l) }()
-	t.Cleanup(func() { <-done })
-	command := regexp.MustCompile(`(?m)^(?:    |\$ )(?:sudo )?(mxshieldctl .*)$`)
-	n := 0
-	for from, text := range readDocs(t) {
-		for _, m := range command.FindAllStringSubmatch(text, -1) {
-			line, _, _ := strings.Cut(m[1], " #")
-			line, _, _ = strings.Cut(line, " >")
-			for _, one := range strings.Split(line, " && ") {
-				args := strings.Fields(strings.ReplaceAll(one, "/etc/mxshield", dir))
-				if args[1] == "off" || args[1] == "on" {
-					args = append(args, "--state-dir", filepath.Join(dir, "state"), "--pins", filepath.Join(dir, "pins"))
-				}
-				if args[1] == "watch" { // Without a hook that exits, watch would run forever.
-					args = append(args, "--", "head", "-n1")
-				}
-				var out, errs bytes.Buffer
-				args = append([]string{args[0], "--socket", filepath.Join(dir, "sock")}, args[1:]...)
-				if code := run(t.Context(), args, &out, &errs); code == exitUsage {
-					t.Errorf("%s: %s: %s", from, one, &errs)
-				}
-				n++
+	socket := serveAgent(t, newFakeAgent())
+
+	count := 0
+	for path, text := range readDocs(t) {
+		for _, line := range documentedCommands(text) {
+			args := strings.Fields(strings.ReplaceAll(line, "/etc/mxshield", dir))[1:]
+			switch args[0] {
+			case "off", "on": // These commands must not touch the host's real state.
+				args = append(args, "--state-dir", filepath.Join(dir, "state"), "--pins", filepath.Join(dir, "pins"))
+			case "watch": // Without a hook that exits, watch would run forever.
+				args = append(args, "--", "head", "-n1")
 			}
+
+			got := runCtl(t, append([]string{"--socket", socket}, args...)...)
+			if got.code == exitUsage {
+				t.Errorf("%s: `%s` causes a usage error: %s", path, line, got.stderr)
+			}
+			count++
 		}
 	}
-	if n < 20 {
-		t.Errorf("found only %d commands", n)
+
+	if count < 20 {
+		t.Errorf("found %d commands, want at least 20", count)
 	}
 }
 
 func TestManualShowsTopicsAndSearchResults(t *testing.T) {
 	show := func(args ...string) string {
-		var out, errs bytes.Buffer
-		if code := run(t.Context(), append([]string{"mxshieldctl", "manual"}, args...), &out, &errs); code != exitOK {
-			t.Errorf("%q: exit %d, %s", args, code, &errs)
-		}
-		return out.String()
+		t.Helper()
+		return mustRunCtl(t, append([]string{"manual"}, args...)...)
 	}
+
+	// Every topic is listed and can be shown.
 	list := show()
-	for _, g := range manual.Index() {
-		for _, e := range g.Entries {
-			if !strings.Contains(list, "\n  "+e.Topic+" ") || !strings.HasPrefix(show(e.Topic), "# ") {
-				t.Errorf("the topic %s is not listed or not shown", e.Topic)
+	for _, group := range manual.Index() {
+		for _, entry := range group.Entries {
+			wantContains(t, "list of topics", list, "\n  "+entry.Topic+" ")
+			if page := show(entry.Topic); !strings.HasPrefix(page, "# ") {
+				t.Errorf("manual %s begins with %.40q, want a title", entry.Topic, page)
 			}
 		}
 	}
 	if show("figures") != show("benchmarks") {
 		t.Error("a former topic name does not show the page that replaces it")
 	}
-	if !strings.Contains(show("config"), "#interfaces: [auto]") {
-		t.Error("the config page does not include the sample config")
+	wantContains(t, "config page", show("config"), "#interfaces: [auto]")
+
+	// Any other text is searched for.
+	if got := runCtl(t, "manual", "sneezing"); got.code != exitUsage {
+		t.Errorf("search without a result: exit %d with %q, want exit %d", got.code, got.stderr, exitUsage)
 	}
-	var errs bytes.Buffer
-	if code := run(t.Context(), []string{"mxshieldctl", "manual", "sneezing"}, &errs, &errs); code != exitUsage {
-		t.Errorf("exit %d: %s", code, &errs)
-	}
-	for word, page := range map[string]string{
-		"bounce": "unblock", "whitelist": "allowlist", "slack": "notifications", "half_life": "config", "Junk": "complaints",
-		"dictionary attack": "scoring", "--log-level": "cli",
+	for text, page := range map[string]string{
+		"bounce":            "unblock",
+		"whitelist":         "allowlist",
+		"slack":             "notifications",
+		"half_life":         "config",
+		"Junk":              "complaints",
+		"dictionary attack": "scoring",
+		"--log-level":       "cli",
 	} {
-		if first := show(strings.Fields(word)...); !strings.HasPrefix(first, "mxshieldctl manual "+page+" ") {
-			t.Errorf("%s:\n%s", word, first)
+		if results := show(strings.Fields(text)...); !strings.HasPrefix(results, "mxshieldctl manual "+page+" ") {
+			t.Errorf("search for %q: want the page %s first, got:\n%s", text, page, results)
 		}
 	}
 }
+
+// boldTitle is how the page "limitations" begins when it is formatted for a terminal.
+const boldTitle = "\x1b[1mLimitations"
 
 // TestManualUsesPagerOnTerminal checks that a page is formatted for the terminal and piped through $PAGER, if a pager
 // is available.
 func TestManualUsesPagerOnTerminal(t *testing.T) {
 	t.Setenv("TERM", "xterm")
 	for pager, want := range map[string]string{
-		"sed s/^/paged:/": "paged:\x1b[1mLimitations", "cat": "\x1b[1mLimitations", "": "\x1b[1mLimitations", "/none/such": "\x1b[1mLimitations",
+		"sed s/^/paged:/": "paged:" + boldTitle,
+		"cat":             boldTitle,
+		"":                boldTitle,
+		"/none/such":      boldTitle,
 	} {
 		t.Setenv("PAGER", pager)
 		shown := runInPTY(t, "", "mxshieldctl", "manual", "limitations")
-		if _, errors, found := strings.Cut(shown, "not found\r\n"); found { // Skip the shell's error about the missing pager.
-			shown = errors
+
+		// Skip the shell's error about the missing pager.
+		if _, rest, found := strings.Cut(shown, "not found\r\n"); found {
+			shown = rest
 		}
 		if !strings.HasPrefix(shown, want) {
-			t.Errorf("PAGER=%q: %.200q", pager, shown)
+			t.Errorf("with PAGER=%q, the output is %.200q, want the prefix %q", pager, shown, want)
 		}
 	}
+
 	t.Setenv("TERM", "dumb")
-	if shown := runInPTY(t, "", "mxshieldctl", "manual", "limitations"); !strings.HasPrefix(shown, "# Limitations") {
-		t.Errorf("on a dumb terminal: %.200q", shown)
+	shown := runInPTY(t, "", "mxshieldctl", "manual", "limitations")
+	if want := "# Limitations"; !strings.HasPrefix(shown, want) {
+		t.Errorf("on a dumb terminal, the output is %.200q, want the prefix %q", shown, want)
 	}
 }
 
@@ -179,7 +209,10 @@ func TestManualIsShownWithoutShell(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", t.TempDir())
-	if shown := runInPTY(t, "", program, "manual", "limitations"); !strings.HasPrefix(shown, "\x1b[1mLimitations") {
-		t.Errorf("got %.200q", shown)
+
+	shown := runInPTY(t, "", program, "manual", "limitations")
+
+	if !strings.HasPrefix(shown, boldTitle) {
+		t.Errorf("without a shell, the output is %.200q, want the prefix %q", shown, boldTitle)
 	}
 }

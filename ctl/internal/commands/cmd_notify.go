@@ -10,61 +10,66 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-func notifyCommands(c *ctl) []*cli.Command {
-	return []*cli.Command{{
-		Name: "notify", Usage: "test notifications",
+func notifyCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:  "notify",
+		Usage: "test notifications",
 		Subcommands: []*cli.Command{{
-			Name: "test", Usage: "send a test notification to every configured recipient",
-			Action: withArgs(0, 0, "notify test", func(x *cli.Context) error {
-				var t control.NotifyTest
-				if err := c.post(x.Context, c.client, "/v1/notify/test", struct{}{}, &t); err != nil {
-					return err
-				}
-				if err := c.render(t, func() { printNotifyTestResults(c.terminal, t.Answers) }); err != nil {
-					return err
-				}
-				for _, a := range t.Answers {
-					if a.Error != "" {
-						return hint.New("run `mxshield-agent check` to test the settings without sending anything", "at least one notification failed")
-					}
-				}
-				return nil
-			}),
+			Name:   "test",
+			Usage:  "send a test notification to every configured recipient",
+			Action: withArgs(0, 0, "notify test", c.testNotifications),
 		}},
-	}}
+	}
 }
 
-func printNotifyTestResults(to *terminal, list []control.NotifyAnswer) {
+func (c *ctl) testNotifications(cmd *cli.Context) error {
+	var result control.NotifyTest
+	if err := c.post(cmd.Context, "/v1/notify/test", struct{}{}, &result); err != nil {
+		return err
+	}
+	if err := c.render(result, func() { printNotifyTestResults(c.terminal, result.Answers) }); err != nil {
+		return err
+	}
+
+	for _, a := range result.Answers {
+		if a.Error != "" {
+			return hint.New("run `mxshield-agent check` to test the settings without sending anything",
+				"at least one notification failed")
+		}
+	}
+	return nil
+}
+
+func printNotifyTestResults(to *terminal, answers []control.NotifyAnswer) {
 	p := to.newFieldPrinter("", 12)
-	for _, a := range list {
+	for _, a := range answers {
 		if a.Error != "" {
 			p(a.Way, "%s: FAILED: %s", a.To, a.Error)
 		} else {
 			p(a.Way, "%s: sent, %s", a.To, a.Says)
-			if a.Shows != "" {
-				p("", "%s", a.Shows)
-			}
+			p.ifSet("", a.Shows)
 		}
 	}
 }
 
 // printNotifyStatus prints a status line for each notification channel.
 func printNotifyStatus(channels []control.NotifyChannel, p fieldPrinter) {
-	for _, w := range channels {
+	for _, channel := range channels {
 		label := "notify"
-		t := fmt.Sprintf("%s to %s, %d sent", w.Way, w.To, w.Sent)
-		if strings.HasSuffix(w.Way, "_hook") {
+		if strings.HasSuffix(channel.Way, "_hook") {
 			label = "hook"
 		}
-		if w.Way == "command" || label == "hook" {
-			t = fmt.Sprintf("%s %s, ran %s", w.Way, w.To, hint.Count(w.Sent, "time", "times"))
+
+		text := fmt.Sprintf("%s to %s, %d sent", channel.Way, channel.To, channel.Sent)
+		if channel.Way == "command" || label == "hook" {
+			text = fmt.Sprintf("%s %s, ran %s", channel.Way, channel.To, hint.Count(channel.Sent, "time", "times"))
 		}
-		if w.Waiting > 0 {
-			t += fmt.Sprintf(", %d queued", w.Waiting)
+		if channel.Waiting > 0 {
+			text += fmt.Sprintf(", %d queued", channel.Waiting)
 		}
-		if w.Failed > 0 {
-			t += fmt.Sprintf(", %d failed", w.Failed)
+		if channel.Failed > 0 {
+			text += fmt.Sprintf(", %d failed", channel.Failed)
 		}
-		p(label, "%s", t)
+		p(label, "%s", text)
 	}
 }

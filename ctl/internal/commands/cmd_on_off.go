@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"strings"
 	"time"
 
@@ -20,67 +19,82 @@ import (
 // operator who is locked out must not wait for a hung agent. The on command is not urgent and uses the normal timeout.
 const offCommandTimeout = 3 * time.Second
 
-func onOffCommands(c *ctl) []*cli.Command {
-	return []*cli.Command{
-		{
-			Name: "off", Usage: "stop dropping packets on this node until `on` (works without the agent)",
-			Description: "Detaches the eBPF filter from all interfaces. The filter stays detached even if the agent restarts.\nWatch hooks receive an empty blocklist. Other nodes of the cluster keep dropping packets. Blocks are kept.\nWith --purge, the pinned BPF maps are also removed unless an agent is using them; the agent rebuilds them from the state file.",
-			Flags: append([]cli.Flag{
-				reasonFlag,
-				&cli.BoolFlag{Name: "purge", Usage: "also remove the pinned BPF maps and programs (fixes stale or foreign pins)"},
-			}, locationFlags()...),
-			Action: withArgs(0, 0, "off [--reason TEXT] [--purge]", func(x *cli.Context) error {
-				return switchOff(c, x)
-			}),
+func offCommand(c *ctl) *cli.Command {
+	flags := []cli.Flag{
+		reasonFlag,
+		&cli.BoolFlag{
+			Name:  "purge",
+			Usage: "also remove the pinned BPF maps and programs (fixes stale or foreign pins)",
 		},
-		{
-			Name: "on", Usage: "resume dropping packets after `off` (works without the agent)", Flags: locationFlags(),
-			Action: withArgs(0, 0, "on", func(x *cli.Context) error {
-				return switchOn(c, x)
-			}),
-		},
+	}
+	return &cli.Command{
+		Name:  "off",
+		Usage: "stop dropping packets on this node until `on` (works without the agent)",
+		Description: "Detaches the eBPF filter from all interfaces. " +
+			"The filter stays detached even if the agent restarts.\n" +
+			"Watch hooks receive an empty blocklist. " +
+			"Other nodes of the cluster keep dropping packets. Blocks are kept.\n" +
+			"With --purge, the pinned BPF maps are also removed unless an agent is using them; " +
+			"the agent rebuilds them from the state file.",
+		Flags:  append(flags, locationFlags()...),
+		Action: withArgs(0, 0, "off [--reason TEXT] [--purge]", c.switchOff),
 	}
 }
 
-func switchOff(c *ctl, x *cli.Context) error {
-	client := control.NewClient(c.socket, offCommandTimeout)
-	var d control.Done
-	err := c.post(x.Context, client, "/v1/off", control.OffRequest{Reason: x.String("reason")}, &d)
-	if err == nil && !x.Bool("purge") {
-		return c.renderDone(d)
+func onCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:   "on",
+		Usage:  "resume dropping packets after `off` (works without the agent)",
+		Flags:  locationFlags(),
+		Action: withArgs(0, 0, "on", c.switchOn),
 	}
-	agent := "the agent is unreachable"
-	if err == nil {
-		agent = "the agent is running"
+}
+
+func (c *ctl) switchOff(cmd *cli.Context) error {
+	c.client = control.NewClient(c.socket, offCommandTimeout)
+	var done control.Done
+	agentErr := c.post(cmd.Context, "/v1/off", control.OffRequest{Reason: cmd.String("reason")}, &done)
+	if agentErr == nil && !cmd.Bool("purge") {
+		return c.renderDone(done)
 	}
+
 	// Skip the purge if an agent is using the pinned BPF objects, because the agent would pin them again.
-	purge := x.Bool("purge") && !errors.Is(bpf.InUse(c.pins), bpf.ErrInUse)
-	detached, markerErr, oerr := detachWithoutAgent(c, x.String("reason"), purge)
+	purge := cmd.Bool("purge") && !errors.Is(bpf.InUse(c.pins), bpf.ErrInUse)
+	detached, markerErr, err := c.detachWithoutAgent(cmd.String("reason"), purge)
+	agentState := "the agent is running"
 	var pauseErr error
+	if agentErr != nil {
+		agentState = "the agent is unreachable"
+		pauseErr = pauseWatchers(cmd.Context, c.socket)
+	}
 	if err != nil {
-		pauseErr = pauseWatchers(x.Context, c.socket)
+		return wrapPermissionError("turn filtering off while the agent is unreachable", err)
 	}
-	if oerr != nil {
-		return wrapPermissionError("turn filtering off while the agent is unreachable", oerr)
+	if cmd.Bool("purge") && !purge {
+		return newRejectedError("stop the agent first: systemctl stop mxshield-agent; mxshieldctl off --purge",
+			"filtering is off, but the pinned BPF objects were not removed because an agent is using them")
 	}
-	if x.Bool("purge") && !purge {
-		return newRefusedError("stop the agent first: systemctl stop mxshield-agent; mxshieldctl off --purge", "filtering is off, but the pinned BPF objects were not removed because an agent is using them")
-	}
-	d.Words = fmt.Sprintf("filtering is off: %s; %s; run `mxshieldctl on` to resume\nthis applies only to this node; other nodes of a cluster keep dropping packets", formatAttachments("detached from", detached), agent)
-	if len(detached) == 0 && err != nil {
-		d.Words += fmt.Sprintf("\nno attached filter was found in %s; if the config sets another pins directory, pass it with --pins", c.pins)
+
+	// Filtering is off. Report anything that may still drop packets or turn it on again.
+	done.Words = fmt.Sprintf("filtering is off: %s; %s; run `mxshieldctl on` to resume\n"+
+		"this applies only to this node; other nodes of a cluster keep dropping packets",
+		formatAttachments("detached from", detached), agentState)
+	if len(detached) == 0 && agentErr != nil {
+		done.Words += "\nno attached filter was found in " + c.pins +
+			"; if the config sets another pins directory, pass it with --pins"
 	}
 	if markerErr != nil {
-		d.Words += "\nWARNING: " + control.OffNotSavedWarning + ": " + markerErr.Error()
+		done.Words += "\nWARNING: " + control.OffNotSavedWarning + ": " + markerErr.Error()
 	}
 	if pauseErr != nil {
-		d.Words += hint.Adapt("\nWARNING: watch hooks may still drop packets; stop them with `systemctl stop 'mxshield-watch@*'`: ")
-		d.Words += pauseErr.Error()
+		const warning = "watch hooks may still drop packets; stop them with `systemctl stop 'mxshield-watch@*'`"
+		done.Words += "\nWARNING: " + hint.Adapt(warning) + ": " + pauseErr.Error()
 	}
 	if purge {
-		d.Words += "\nthe pinned BPF objects were removed; the agent rebuilds them from the state file when it starts"
+		done.Words += "\nthe pinned BPF objects were removed; " +
+			"the agent rebuilds them from the state file when it starts"
 	}
-	return c.renderDone(d)
+	return c.renderDone(done)
 }
 
 // pauseWatchers creates the file that pauses all running watch commands, and returns once they have had time to notice
@@ -101,22 +115,25 @@ func pauseWatchers(ctx context.Context, socket string) error {
 // detachWithoutAgent detaches the eBPF programs directly. It first writes the marker file that keeps the shield off, so
 // that an agent that starts at the same moment stays detached. A failure to write that file is returned as markerErr
 // and does not prevent detaching, because a full disk must not keep an operator locked out.
-func detachWithoutAgent(c *ctl, reason string, purge bool) (detached []bpf.Attachment, markerErr, err error) {
-	m := &control.Marker{Off: control.Off{Since: time.Now(), By: control.DescribeUser(uint32(os.Getuid())), Reason: reason}}
+func (c *ctl) detachWithoutAgent(reason string, purge bool) (detached []bpf.Attachment, markerErr, err error) {
+	marker := &control.Marker{Off: control.Off{Since: time.Now(), By: currentUser(), Reason: reason}}
 	if old, err := control.ReadMarker(c.stateDir); err == nil && old != nil {
-		m.Interfaces = old.Interfaces
+		marker.Interfaces = old.Interfaces
 	}
-	markerErr = control.WriteMarker(c.stateDir, m)
+	markerErr = control.WriteMarker(c.stateDir, marker)
+
 	detached, err = bpf.Off(c.pins, purge)
 	for _, a := range detached {
-		m.Interfaces = append(m.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
+		marker.Interfaces = append(marker.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
 	}
 	if purge {
-		m.Interfaces = nil // Clear the saved interfaces, because a purge leaves no pinned program for `on` to reattach.
+		// A purge leaves no pinned program for `on` to reattach.
+		marker.Interfaces = nil
 	}
 	if markerErr == nil && (len(detached) > 0 || purge) {
-		markerErr = control.WriteMarker(c.stateDir, m)
+		markerErr = control.WriteMarker(c.stateDir, marker)
 	}
+
 	// A permission error on the marker file means that the user is not root, so report it as a failure. bpf.Off returns
 	// the same error, but only if a program is attached.
 	if errors.Is(markerErr, fs.ErrPermission) {
@@ -128,7 +145,7 @@ func detachWithoutAgent(c *ctl, reason string, purge bool) (detached []bpf.Attac
 // wrapPermissionError replaces a permission error with a single message that suggests sudo. It returns other errors
 // unchanged.
 func wrapPermissionError(what string, err error) error {
-	if errors.Is(err, fs.ErrPermission) || errors.Is(err, bpf.ErrPermission) {
+	if isPermissionError(err) {
 		return hint.New("run "+sudoCommandLine(), "root privileges are required to %s", what)
 	}
 	return err
@@ -145,37 +162,41 @@ func formatAttachments(verb string, list []bpf.Attachment) string {
 	return verb + " " + strings.Join(names, ", ")
 }
 
-func switchOn(c *ctl, x *cli.Context) error {
-	var d control.Done
-	err := c.post(x.Context, c.client, "/v1/on", struct{}{}, &d)
-	var apiErr *control.Error
-	switch {
-	case err == nil:
-		return c.renderDone(d)
-	case !errors.Is(err, control.ErrUnreachable) && errors.As(err, &apiErr): // A busy agent counts as unreachable.
-		return err // The agent responded with an error.
+func (c *ctl) switchOn(cmd *cli.Context) error {
+	var done control.Done
+	err := c.post(cmd.Context, "/v1/on", struct{}{}, &done)
+	if err == nil {
+		return c.renderDone(done)
 	}
-	if d.Words, err = attachWithoutAgent(c); err != nil {
+	_, isResponse := errors.AsType[*control.Error](err)
+	if isResponse && !errors.Is(err, control.ErrUnreachable) { // A busy agent counts as unreachable.
+		return err
+	}
+
+	done.Words, err = c.attachWithoutAgent()
+	if err != nil {
 		return wrapPermissionError("turn filtering on while the agent is unreachable", err)
 	}
-	return c.renderDone(d)
+	return c.renderDone(done)
 }
 
 // attachWithoutAgent reattaches the pinned eBPF programs directly, and returns a message that describes the result.
-func attachWithoutAgent(c *ctl) (string, error) {
-	m, err := control.ReadMarker(c.stateDir)
+func (c *ctl) attachWithoutAgent() (string, error) {
+	marker, err := control.ReadMarker(c.stateDir)
 	if err != nil {
 		return "", err
 	}
 	if err := control.ResumeWatchers(c.socket); err != nil {
 		return "", err
 	}
-	if m == nil {
+
+	if marker == nil {
 		return "filtering was not off, but the agent is unreachable; start mxshield-agent to attach the filter", nil
 	}
+
 	var want []bpf.Attachment
-	for _, i := range m.Interfaces {
-		want = append(want, bpf.Attachment{Interface: i.Name, Mode: bpf.Mode(i.Mode)})
+	for _, iface := range marker.Interfaces {
+		want = append(want, bpf.Attachment{Interface: iface.Name, Mode: bpf.Mode(iface.Mode)})
 	}
 	if err := control.RemoveMarker(c.stateDir); err != nil {
 		return "", err
@@ -183,9 +204,12 @@ func attachWithoutAgent(c *ctl) (string, error) {
 	if len(want) == 0 {
 		return "filtering is enabled again; start mxshield-agent to attach the filter", nil
 	}
-	got, err := bpf.On(c.pins, want)
+
+	attached, err := bpf.On(c.pins, want)
 	if err != nil {
-		return "", fmt.Errorf("filtering is enabled again, but the filter cannot be attached without the agent: %w", err)
+		return "", fmt.Errorf("filtering is enabled again, but the filter cannot be attached without the agent: %w",
+			err)
 	}
-	return fmt.Sprintf("filtering is on: %s with the existing blocks; the agent is unreachable, so start mxshield-agent to block new clients", formatAttachments("attached to", got)), nil
+	return "filtering is on: " + formatAttachments("attached to", attached) + " with the existing blocks; " +
+		"the agent is unreachable, so start mxshield-agent to block new clients", nil
 }

@@ -17,61 +17,75 @@ func reputationCommand(c *ctl) *cli.Command {
 		Name:      "reputation",
 		Usage:     "show the current and past DNSBL listings of your own IP addresses",
 		ArgsUsage: "[ADDR]",
-		Description: "Covers the IP addresses in dns.own. Without ADDR, shows those that are listed. With ADDR, shows its listing history,\n" +
+		Description: "Covers the IP addresses in dns.own. Without ADDR, shows those that are listed. " +
+			"With ADDR, shows its listing history,\n" +
 			"other problems that may get its mail rejected, and whether it is suitable for sending mail.",
-		Flags: []cli.Flag{&cli.IntFlag{Name: "limit", Value: 50, Usage: "print at most `N` events and listings"}, &cli.BoolFlag{Name: "json", Usage: "print JSON (same as -o json)"}},
-		Action: withArgs(0, 1, "reputation [ADDR]", func(x *cli.Context) error {
-			c.jsonMode = c.jsonMode || x.Bool("json")
-			q := url.Values{"limit": {strconv.Itoa(x.Int("limit"))}}
-			if x.NArg() == 1 {
-				q.Set("address", x.Args().First())
-			}
-			return show(c, x, "/v1/reputation", q, func(r *control.Reputation) {
-				if r.About != nil {
-					printOwnAddressReputation(c.terminal, r)
-					return
-				}
-				printReputation(c.terminal, r, x.NArg() == 1)
-			})
-		}),
+		Flags: []cli.Flag{
+			&cli.IntFlag{Name: "limit", Value: 50, Usage: "print at most `N` events and listings"},
+			&cli.BoolFlag{Name: "json", Usage: "print JSON (same as -o json)"},
+		},
+		Action: withArgs(0, 1, "reputation [ADDR]", c.showReputation),
 	}
+}
+
+func (c *ctl) showReputation(cmd *cli.Context) error {
+	c.jsonMode = c.jsonMode || cmd.Bool("json")
+	query := url.Values{"limit": {strconv.Itoa(cmd.Int("limit"))}}
+	hasAddr := cmd.NArg() == 1
+	if hasAddr {
+		query.Set("address", cmd.Args().First())
+	}
+
+	return show(cmd.Context, c, "/v1/reputation", query, func(to *terminal, r *control.Reputation) {
+		if r.About != nil {
+			printOwnAddressReputation(to, r)
+		} else {
+			printReputation(to, r, hasAddr)
+		}
+	})
 }
 
 // printOwnAddressReputation prints the reputation details of one of the operator's own addresses.
 func printOwnAddressReputation(to *terminal, r *control.Reputation) {
-	a := r.About
-	fmt.Fprintln(to.out, a.Words)
+	about := r.About
+	to.println(about.Words)
+
 	p := to.newFieldPrinter("  ", 6)
-	for _, o := range r.Own {
-		for _, l := range o.Lists {
-			printDNSBLStatus(p, &l)
+	for _, own := range r.Own {
+		for _, l := range own.Lists {
+			printListAnswer(p, &l.ListAnswer, formatOwnListResult(&l))
 		}
 	}
-	printPTRNames(p, a.Names, a.RDNS)
-	if h := a.Helo; h != nil {
+	printPTRNames(p, about.Names, about.RDNS)
+	if h := about.Helo; h != nil {
 		p("HELO", "%s, %s", quoteIfUnsafe(h.Name), heloResultText[h.Fits])
 	}
-	printSPF(p, a.SPF)
-	for _, m := range a.Mail {
+	printSPF(p, about.SPF)
+	for _, m := range about.Mail {
 		p("mail", "%s accepted by this node in %d", hint.Count(m.Messages, "message", "messages"), m.Year)
 	}
+
 	if len(r.Listings) == 0 {
 		return
 	}
-	fmt.Fprintln(to.out)
-	w := to.newTable()
-	fmt.Fprintln(w, addZoneToHeader("LISTED BY\tSINCE\tUNTIL\tMEANING"))
+	to.println()
+	table := to.newTable("LISTED BY", "SINCE", "UNTIL", "MEANING")
 	for _, l := range r.Listings {
 		until := formatTimeCell(l.Until)
 		if l.Open {
 			until = "last seen " + until
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", l.List, formatTimeCell(l.From), until, strings.TrimSpace(join(l.Codes, " ")+" "+l.Words))
+		meaning := strings.TrimSpace(join(l.Codes, " ") + " " + l.Words)
+		table.addRow(l.List, formatTimeCell(l.From), until, meaning)
 	}
-	w.Flush()
+	table.flush()
 }
 
-var heloResultText = map[string]string{"yes": "resolves to this IP address", "no": "does NOT resolve to this IP address", "unknown": "could not be checked (DNS lookup failed)"}
+var heloResultText = map[string]string{
+	"yes":     "resolves to this IP address",
+	"no":      "does NOT resolve to this IP address",
+	"unknown": "could not be checked (DNS lookup failed)",
+}
 
 // printSPF prints the SPF result of an address for each domain. Domains that pass share one line.
 func printSPF(p fieldPrinter, list []control.OwnSPF) {
@@ -86,34 +100,29 @@ func printSPF(p fieldPrinter, list []control.OwnSPF) {
 			p("SPF", "%s: %s", quoteIfUnsafe(s.Domain), s.Result)
 		}
 	}
+
 	if len(pass) > 0 {
-		p("SPF", "%s: pass", hint.JoinFirst(pass, maxSPFPassDomains))
+		const maxShown = 5
+		p("SPF", "%s: pass", hint.JoinFirst(pass, maxShown))
 	}
 }
 
-func printDNSBLStatus(p fieldPrinter, l *control.OwnListStatus) {
+// formatOwnListResult describes the last answer of a DNSBL about one of the operator's own addresses.
+func formatOwnListResult(l *control.OwnListStatus) string {
 	result := displayName(listResultNames, l.Says)
 	if l.Says == "listed" {
 		result += ", " + join(l.Codes, " ")
 	}
 	result += control.Parenthesize(l.Words)
+
 	if !l.Checked.IsZero() {
 		result += ", checked " + formatTime(l.Checked)
 	}
 	if l.Why != "" {
 		result += "; latest query failed: " + l.Why
 	}
-	p("DNSBL", "%s: %s", quoteIfUnsafe(l.Zone), result)
-	if l.TXT != "" {
-		p("", "%s", quoteText(l.TXT))
-	}
-	if l.Page != "" {
-		p("", "see %s", l.Page)
-	}
+	return result
 }
-
-// maxSPFPassDomains is the maximum number of domains with an SPF pass that are printed by name.
-const maxSPFPassDomains = 5
 
 // maxUnlistedAddrRows limits the size of the reputation table. If more addresses than this are monitored, those that
 // are on no DNSBL are only counted and get no row.
@@ -122,70 +131,85 @@ const maxUnlistedAddrRows = 50
 // printReputation prints a row for each address and each DNSBL that lists it. If all is set, it prints a row for every
 // DNSBL.
 func printReputation(to *terminal, r *control.Reputation, all bool) {
-	w := to.newTable()
-	fmt.Fprintln(w, addZoneToHeader("ADDRESS\tDNSBL\tRESULT\tSINCE\tCHECKED"))
-	clean := 0
-	waiting := 0
-	undetermined := 0
-	for _, o := range r.Own {
-		good := 0
-		unknown := 0
-		rows := 0
-		for _, l := range o.Lists {
-			if l.Why != "" {
-				unknown++
-			} else if l.Says != "listed" {
-				good++
-			}
-			if !all && l.Says != "listed" {
-				continue
-			}
-			result := displayName(listResultNames, l.Says)
-			result += control.Parenthesize(l.Words)
-			if l.Why != "" {
-				result += "; latest query failed: " + l.Why
-			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", o.Address, l.Zone, result, formatTimeCell(l.Since), formatTimeCell(l.Checked))
-			rows++
+	table := to.newTable("ADDRESS", "DNSBL", "RESULT", "SINCE", "CHECKED")
+	var clean, waiting, undetermined int // addresses without a row
+	for _, own := range r.Own {
+		if addListingRows(table, &own, all) {
+			continue
 		}
-		if rows == 0 && len(r.Own) > maxUnlistedAddrRows {
-			switch {
-			case o.Asked.IsZero():
-				waiting++
-			case o.Fit == control.FitUnknown:
-				undetermined++
-			default:
-				clean++
-			}
-		} else if rows == 0 {
-			result := fmt.Sprintf("not listed (%s checked)", hint.Count(good, "DNSBL", "DNSBLs"))
-			if o.Asked.IsZero() {
-				result = "not checked yet"
-			} else if unknown > 0 {
-				result += fmt.Sprintf(", %d unavailable", unknown)
-			}
-			fmt.Fprintf(w, "%s\t-\t%s\t\t%s\n", o.Address, result, formatTimeCell(o.Asked))
+		switch {
+		case len(r.Own) <= maxUnlistedAddrRows:
+			table.addRow(own.Address, "-", formatUnlistedResult(&own), "", formatTimeCell(own.Asked))
+		case own.Asked.IsZero():
+			waiting++
+		case own.Fit == control.FitUnknown:
+			undetermined++
+		default:
+			clean++
 		}
 	}
-	w.Flush()
+	table.flush()
+
 	if undetermined > 0 {
-		fmt.Fprintf(to.out, "no current result for %s because a DNSBL is not responding\n", hint.Count(undetermined, "IP address", "IP addresses"))
+		to.printf("no current result for %s because a DNSBL is not responding\n",
+			hint.Count(undetermined, "IP address", "IP addresses"))
 	}
 	if clean+waiting > 0 {
-		fmt.Fprintf(to.out, "%s not listed, %d not checked yet\n", hint.Count(clean, "other IP address", "other IP addresses"), waiting)
+		to.printf("%s not listed, %d not checked yet\n",
+			hint.Count(clean, "other IP address", "other IP addresses"), waiting)
 	}
-	if len(r.Events) == 0 {
-		return
+
+	if len(r.Events) > 0 {
+		to.println()
+		printReputationEvents(to, r.Events)
 	}
-	fmt.Fprintln(to.out)
-	w = to.newTable()
-	fmt.Fprintln(w, addZoneToHeader("WHEN\tADDRESS\tEVENT\tDNSBL\tCODES\tMEANING"))
-	for _, e := range r.Events {
+}
+
+// addListingRows adds a row for each DNSBL that lists an address, or for every DNSBL if all is set. It reports whether
+// it added any.
+func addListingRows(table *table, own *control.OwnAddress, all bool) (added bool) {
+	for _, l := range own.Lists {
+		if !all && l.Says != "listed" {
+			continue
+		}
+
+		result := displayName(listResultNames, l.Says) + control.Parenthesize(l.Words)
+		if l.Why != "" {
+			result += "; latest query failed: " + l.Why
+		}
+		table.addRow(own.Address, l.Zone, result, formatTimeCell(l.Since), formatTimeCell(l.Checked))
+		added = true
+	}
+	return added
+}
+
+// formatUnlistedResult summarizes the answers about an address that is on no DNSBL.
+func formatUnlistedResult(own *control.OwnAddress) string {
+	if own.Asked.IsZero() {
+		return "not checked yet"
+	}
+
+	failed := 0
+	for _, l := range own.Lists {
+		if l.Why != "" {
+			failed++
+		}
+	}
+	result := fmt.Sprintf("not listed (%s checked)", hint.Count(len(own.Lists)-failed, "DNSBL", "DNSBLs"))
+	if failed > 0 {
+		result += fmt.Sprintf(", %d unavailable", failed)
+	}
+	return result
+}
+
+func printReputationEvents(to *terminal, events []control.ReputationEvent) {
+	table := to.newTable("WHEN", "ADDRESS", "EVENT", "DNSBL", "CODES", "MEANING")
+	for _, e := range events {
 		meaning := e.Words
 		if e.TXT != "" {
 			meaning += " " + quoteText(e.TXT)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", formatTimeCell(e.Time), e.Address, e.What, e.List, join(e.Codes, " "), meaning)
+		table.addRow(formatTimeCell(e.Time), e.Address, e.What, e.List, join(e.Codes, " "), meaning)
 	}
-	w.Flush()
+	table.flush()
 }

@@ -12,22 +12,26 @@ import (
 // TestReputationSummarizesUnlistedAddresses checks that, with thousands of own addresses, only the listed ones get a
 // row.
 func TestReputationSummarizesUnlistedAddresses(t *testing.T) {
-	r := control.Reputation{}
-	a := netip.MustParseAddr("198.18.0.0")
+	reputation := control.Reputation{}
+	addr := netip.MustParseAddr("198.18.0.0")
 	for i := range 4096 {
-		o := control.OwnAddress{Address: a}
+		own := control.OwnAddress{Address: addr}
 		if i < 4000 {
-			o.Asked = fixedNow
-			o.Lists = []control.OwnListStatus{{ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}}}
+			own.Asked = fixedNow
+			own.Lists = []control.OwnListStatus{{ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}}}
 		}
 		if i == 7 {
-			o.Lists[0].Says = "listed"
+			own.Lists[0].Says = "listed"
 		}
-		r.Own, a = append(r.Own, o), a.Next()
+		reputation.Own = append(reputation.Own, own)
+		addr = addr.Next()
 	}
+
 	var out bytes.Buffer
-	printReputation(newTerminal(&out, &out), &r, false)
-	if text := out.String(); strings.Count(text, "\n") != 3 || !strings.Contains(text, "198.18.0.7") || !strings.Contains(text, "3999 other IP addresses not listed, 96 not checked yet") {
-		t.Error(text)
+	printReputation(newTerminal(&out, &out), &reputation, false)
+
+	if lines := strings.Count(out.String(), "\n"); lines != 3 {
+		t.Errorf("the output has %d lines, want a header, one row and a summary:\n%s", lines, &out)
 	}
+	wantContains(t, "output", out.String(), "198.18.0.7", "3999 other IP addresses not listed, 96 not checked yet")
 }

@@ -2,9 +2,7 @@ package commands
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"strings"
 	"time"
 
@@ -32,29 +30,33 @@ var healthCheckTimeout = 8 * time.Second
 
 // checkHealth implements `status --check`. It prints one line with the state and performance data, and then one line
 // for each warning.
-func checkHealth(ctx context.Context, c *ctl) error {
+func (c *ctl) checkHealth(ctx context.Context) error {
 	client := c.client
 	if !c.explicitTimeout {
 		client = control.NewClient(c.socket, healthCheckTimeout)
 	}
-	var s control.Status
+	var status control.Status
+	err := c.getFrom(ctx, client, "/v1/status", nil, &status)
+
 	var health control.Health
 	var summary, perfData string
-	switch err := c.sanitizeResponse(client.Get(ctx, "/v1/status", nil, &s), &s); {
+	switch {
 	case err == nil:
-		health, summary = s.Health()
-		perfData = fmt.Sprintf(" | blocks=%d warnings=%d", s.Blocks.Blocks, len(s.Warnings))
-	case errors.Is(err, control.ErrUnreachable) && !errors.Is(err, fs.ErrPermission):
+		health, summary = status.Health()
+		perfData = fmt.Sprintf(" | blocks=%d warnings=%d", status.Blocks.Blocks, len(status.Warnings))
+	case isAgentDown(err):
 		health, summary = control.HealthCritical, err.Error()
 	default:
 		health, summary = control.HealthUnknown, hint.OneLine(err)
 	}
+
 	// Replace "|", because in the output of a Nagios plugin it starts the performance data.
 	oneLine := strings.NewReplacer("|", "/", "\n", " ").Replace
-	err := c.render(healthReport{health.String(), int(health), summary, s.Warnings}, func() {
-		fmt.Fprintf(c.out, "MXSHIELD %s - %s%s\n", health, oneLine(summary), perfData)
-		for _, w := range s.Warnings {
-			fmt.Fprintln(c.out, oneLine(w))
+	report := healthReport{State: health.String(), Code: int(health), Summary: summary, Warnings: status.Warnings}
+	err = c.render(report, func() {
+		c.printf("MXSHIELD %s - %s%s\n", health, oneLine(summary), perfData)
+		for _, w := range status.Warnings {
+			c.println(oneLine(w))
 		}
 	})
 	if err != nil {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"net"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -27,15 +26,14 @@ func TestHealthCheckReportsHungAgentBeforeNRPETimeout(t *testing.T) {
 	defer hung.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), nrpeTimeout)
 	defer cancel()
+
 	var out bytes.Buffer
 	code := run(ctx, []string{"mxshieldctl", "--socket", hung.Addr().String(), "status", "--check"}, &out, &out)
 	if code != int(control.HealthCritical) {
 		t.Errorf("with a hung agent: exit %d with %q, want CRITICAL", code, &out)
 	}
 
-	out.Reset()
-	run(t.Context(), []string{"mxshieldctl", "--socket", serveAgent(t, newFakeAgent()), "--timeout", "1m", "status", "--check"}, &out, &out)
-	if !strings.Contains(out.String(), "blocks=") {
-		t.Errorf("with --timeout 1m: got %q, want the agent's status", &out)
-	}
+	// An explicit timeout replaces the default.
+	got := runCtl(t, "--socket", serveAgent(t, newFakeAgent()), "--timeout", "1m", "status", "--check")
+	wantContains(t, "output with --timeout 1m", got.stdout, "blocks=")
 }

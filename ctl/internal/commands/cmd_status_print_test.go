@@ -2,9 +2,10 @@ package commands
 
 import (
 	"bytes"
-	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -20,10 +21,14 @@ func typicalStatus() *control.Status {
 		Started:    now.Add(-50 * time.Hour),
 		Now:        now,
 		Interfaces: []control.Interface{{Name: "eth0", Mode: "tcx"}},
-		Ports:      control.Ports{MX: []uint16{25}, Submission: []uint16{465, 587}, Mailbox: []uint16{110, 143, 993, 995}},
-		Blocks:     block.Counts{Blocks: 1234, Manual: 2, Allows: 1, Clears: 1},
-		Packets:    map[string]uint64{"drop_exact": 90000, "pass_not_ip": 12, "pass_out_of_scope": 3},
-		Ended:      3,
+		Ports: control.Ports{
+			MX:         []uint16{25},
+			Submission: []uint16{465, 587},
+			Mailbox:    []uint16{110, 143, 993, 995},
+		},
+		Blocks:  block.Counts{Blocks: 1234, Manual: 2, Allows: 1, Clears: 1},
+		Packets: map[string]uint64{"drop_exact": 90000, "pass_not_ip": 12, "pass_out_of_scope": 3},
+		Ended:   3,
 		Inputs: []control.Input{
 			{ID: "file:/var/log/mail.log", State: "following", Lines: 123456, LastLine: now.Add(-3 * time.Second)},
 			{ID: "file:/var/log/dovecot.log", State: "following", Lines: 1, LastLine: now.Add(-time.Minute)},
@@ -36,15 +41,19 @@ func typicalStatus() *control.Status {
 				{Zone: "bl.example.net", Refuses: true, IPv4: "new"},
 			},
 		},
-		Limits:   &control.Limits{SYNPerSource: 5, SourceBurst: 25},
-		Flood:    &control.Flood{Known: 2},
-		Told:     &control.ResponderStatus{},
-		Cluster:  &control.ClusterStatus{Addr: "192.0.2.1:7946", Peers: 1, Alive: 1},
-		Notify:   []control.NotifyChannel{{Way: "account_hook", To: "/usr/local/bin/lock-account", Sent: 1}, {Way: "command", To: "/usr/local/bin/page", Sent: 2}},
+		Limits:  &control.Limits{SYNPerSource: 5, SourceBurst: 25},
+		Flood:   &control.Flood{Known: 2},
+		Told:    &control.ResponderStatus{},
+		Cluster: &control.ClusterStatus{Addr: "192.0.2.1:7946", Peers: 1, Alive: 1},
+		Notify: []control.NotifyChannel{
+			{Way: "account_hook", To: "/usr/local/bin/lock-account", Sent: 1},
+			{Way: "command", To: "/usr/local/bin/page", Sent: 2},
+		},
 		Settings: &control.Settings{Threshold: 100, ForSeconds: 3 * 86400, MaxSeconds: 7 * 86400},
 		Notes:    []string{"eth0: the driver has no native XDP"},
 	}
 	s.AttachNotes = s.Notes
+
 	for i := range 15 {
 		s.Senders = append(s.Senders, control.Sender{Preset: true, Ranges: 1})
 		if i > 0 {
@@ -77,43 +86,37 @@ cluster      1 of 1 peer reachable; in sync
 hook         account_hook /usr/local/bin/lock-account, ran 1 time
 notify       command /usr/local/bin/page, ran 2 times
 `
-	if got := statusText(typicalStatus(), false); got != want {
-		t.Errorf("got:\n%s\nwant:\n%s", got, want)
+	if diff := cmp.Diff(want, statusText(typicalStatus(), false)); diff != "" {
+		t.Errorf("status of a typical host mismatch (-want +got):\n%s", diff)
 	}
 }
 
 func TestLongStatusShowsInternals(t *testing.T) {
 	got := statusText(typicalStatus(), true)
-	for _, want := range []string{"pid 7", "attach mode tcx", "no native XDP", "pass_not_ip", "state.db", "127.0.0.1:53, ok, 3 ms", "rate limit", "none; 2 known senders exempt", "on, 0 sent", "for 3d, repeat offenders for up to 7d"} {
-		if !strings.Contains(got, want) {
-			t.Errorf("missing %q in:\n%s", want, got)
-		}
-	}
+	wantContains(t, "long status", got,
+		"pid 7", "attach mode tcx", "no native XDP", "pass_not_ip", "state.db", "127.0.0.1:53, ok, 3 ms",
+		"rate limit", "none; 2 known senders exempt", "on, 0 sent", "for 3d, repeat offenders for up to 7d")
 }
 
 func TestShortStatusShowsProblems(t *testing.T) {
 	s := typicalStatus()
-	s.DNS.Resolvers[0].Down, s.DNS.Resolvers[0].Why = true, "timeout"
+	s.DNS.Resolvers[0].Down = true
+	s.DNS.Resolvers[0].Why = "timeout"
 	s.Cluster.Alive = 0
 	s.Inputs = append(s.Inputs,
 		control.Input{ID: "file:/healthy.log", Of: "file:/*.log", State: "following"},
 		control.Input{ID: "file:/broken.log", Of: "file:/*.log", State: "following", LastError: "permission denied"})
 	s.Warnings = []string{"the disk is full"}
+
 	got := statusText(s, false)
-	for _, want := range []string{"DOWN: timeout", "0 of 1 peer reachable\n", "/broken.log", "WARNING      the disk is full\nhint         see `mxshieldctl manual warnings`"} {
-		if !strings.Contains(got, want) {
-			t.Errorf("missing %q in:\n%s", want, got)
-		}
-	}
-	if strings.Contains(got, "/healthy.log") {
-		t.Errorf("a healthy file of a glob is listed:\n%s", got)
-	}
+
+	wantContains(t, "status", got, "DOWN: timeout", "0 of 1 peer reachable\n", "/broken.log",
+		"WARNING      the disk is full\nhint         see `mxshieldctl manual warnings`")
+	wantLacks(t, "status", got, "/healthy.log")
 }
 
 func TestStatusShowsUnsharedBlocks(t *testing.T) {
 	s := typicalStatus()
 	s.Cluster.Unshared = true
-	if got, want := statusText(s, false), "cluster.share_blocks: false"; !strings.Contains(got, want) {
-		t.Errorf("the status is\n%swant it to contain %q", got, want)
-	}
+	wantContains(t, "status", statusText(s, false), "cluster.share_blocks: false")
 }

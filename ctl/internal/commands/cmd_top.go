@@ -18,62 +18,74 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
-func topCommands(c *ctl) []*cli.Command {
-	return []*cli.Command{{
-		Name: "top", Usage: "show the clients whose packets are being dropped",
-		Description: "On a terminal, refreshes every second and also shows the newest blocks and any warnings; press h for the keys.\n" +
+func topCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:  "top",
+		Usage: "show the clients whose packets are being dropped",
+		Description: "On a terminal, refreshes every second and also shows the newest blocks and any warnings; " +
+			"press h for the keys.\n" +
 			"With --limit, -o json or a pipe, prints one table and exits.\n" +
-			"Rates are averaged over about 10 seconds. They are counted for blocks, and estimated from a sample of about 1 in 1024\npackets for rate limits and floods. DROPS is the total for the whole block.",
-		Flags: []cli.Flag{&cli.IntFlag{Name: "limit", Value: 20, Usage: "print at most `N` rows"}},
-		Action: withArgs(0, 0, "top", func(x *cli.Context) error {
-			q := url.Values{"limit": {strconv.Itoa(x.Int("limit"))}}
-			draw := !c.jsonMode && !x.IsSet("limit") && screen.IsInteractive(os.Stdin, c.file)
-			if draw {
-				q.Set("newest", strconv.Itoa(block.MaxLatest))
-			} else if !c.jsonMode {
-				q.Set("newest", "0") // The status summary says whether this host drops packets.
-			}
-			var t control.Top
-			if err := c.get(x.Context, "/v1/top", q, &t); err != nil {
-				return err
-			}
-			if draw && t.Live != nil { // An older agent sends no data for the live view.
-				return runInteractiveTop(x, c, &t)
-			}
-			return c.render(t, func() { printTop(c.terminal, &t) })
-		}),
-	}}
+			"Rates are averaged over about 10 seconds. " +
+			"They are counted for blocks, and estimated from a sample of about 1 in 1024\n" +
+			"packets for rate limits and floods. DROPS is the total for the whole block.",
+		Flags:  []cli.Flag{&cli.IntFlag{Name: "limit", Value: 20, Usage: "print at most `N` rows"}},
+		Action: withArgs(0, 0, "top", c.runTop),
+	}
 }
 
-func printTop(to *terminal, t *control.Top) {
-	if l := t.Live; l != nil && (l.DryRun || l.Off != nil) {
-		reason := control.PassReason(l.Off != nil, l.DryRun)
-		fmt.Fprintf(to.out, "%s; run `mxshieldctl list` to see which clients would be blocked\n", reason)
-	} else if len(t.Talkers) == 0 {
-		fmt.Fprintln(to.out, "no drops observed in the last minute; run `mxshieldctl list` for the drop count of each block")
+func (c *ctl) runTop(cmd *cli.Context) error {
+	query := url.Values{"limit": {strconv.Itoa(cmd.Int("limit"))}}
+	interactive := !c.jsonMode && !cmd.IsSet("limit") && screen.IsInteractive(os.Stdin, c.file)
+	if interactive {
+		query.Set("newest", strconv.Itoa(block.MaxLatest))
+	} else if !c.jsonMode {
+		query.Set("newest", "0") // The status summary says whether this host drops packets.
 	}
-	if len(t.Talkers) == 0 {
+
+	var top control.Top
+	if err := c.get(cmd.Context, "/v1/top", query, &top); err != nil {
+		return err
+	}
+
+	if interactive && top.Live != nil { // An older agent sends no data for the live view.
+		return c.runInteractiveTop(cmd.Context, &top)
+	}
+	return c.render(top, func() { printTop(c.terminal, &top) })
+}
+
+// isPassingAll reports whether the filter drops nothing, because it is off or this is a dry run.
+func isPassingAll(live *control.Live) bool { return live.DryRun || live.Off != nil }
+
+func printTop(to *terminal, top *control.Top) {
+	if top.Live != nil && isPassingAll(top.Live) {
+		reason := control.PassReason(top.Live.Off != nil, top.Live.DryRun)
+		to.printf("%s; run `mxshieldctl list` to see which clients would be blocked\n", reason)
+	} else if len(top.Talkers) == 0 {
+		to.println("no drops observed in the last minute; run `mxshieldctl list` for the drop count of each block")
+	}
+	if len(top.Talkers) == 0 {
 		return
 	}
-	w := to.newTable()
-	fmt.Fprintln(w, "CLIENT\tPACKETS/S\tREASON\tPORTS\tLAST\tDROPS\tBLOCK")
-	for _, k := range t.Talkers {
+
+	table := to.newTable("CLIENT", "PACKETS/S", "REASON", "PORTS", "LAST", "DROPS", "BLOCK")
+	for _, talker := range top.Talkers {
 		block, drops := "-", "-"
-		if k.Block.IsValid() {
-			block = control.ShortPrefix(k.Block) + " " + formatCauseName(k.Cause)
-			drops = strconv.FormatUint(k.Drops, 10)
+		if talker.Block.IsValid() {
+			block = control.ShortPrefix(talker.Block) + " " + formatCauseName(talker.Cause)
+			drops = strconv.FormatUint(talker.Drops, 10)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s ago\t%s\t%s\n", control.ShortPrefix(k.Source), formatRate(k.Rate), formatDropReasons(k.Reasons),
-			cmp.Or(join(k.Ports, ","), "-"), formatDuration(t.Now.Sub(k.Last)), drops, block)
+		table.addRow(control.ShortPrefix(talker.Source), formatRate(talker.Rate), formatDropReasons(talker.Reasons),
+			cmp.Or(join(talker.Ports, ","), "-"), formatDuration(top.Now.Sub(talker.Last))+" ago", drops, block)
 	}
-	w.Flush()
+	table.flush()
+
 	sum := 0.0
-	for _, rate := range t.Reasons {
+	for _, rate := range top.Reasons {
 		sum += rate
 	}
-	fmt.Fprintf(to.out, "total %s packets/s: %s\n", formatRate(sum), formatDropReasons(t.Reasons))
-	if t.Lost > 0 {
-		fmt.Fprintf(to.out, "%s lost because the agent was busy\n", hint.Count(t.Lost, "sample was", "samples were"))
+	to.printf("total %s packets/s: %s\n", formatRate(sum), formatDropReasons(top.Reasons))
+	if top.Lost > 0 {
+		to.printf("%s lost because the agent was busy\n", hint.Count(top.Lost, "sample was", "samples were"))
 	}
 }
 
@@ -87,16 +99,18 @@ func formatRate(n float64) string {
 }
 
 // formatDropReasons formats drop reasons with their rates, highest rate first.
-func formatDropReasons(m map[string]float64) string {
-	keys := slices.SortedFunc(maps.Keys(m), func(a, b string) int {
-		return cmp.Or(cmp.Compare(m[b], m[a]), cmp.Compare(a, b))
+func formatDropReasons(rates map[string]float64) string {
+	reasons := slices.SortedFunc(maps.Keys(rates), func(a, b string) int {
+		return cmp.Or(cmp.Compare(rates[b], rates[a]), cmp.Compare(a, b))
 	})
-	for i, k := range keys {
-		name := strings.TrimPrefix(displayName(dropReasonNames, k), "drop_")
-		keys[i] = name
-		if len(m) > 1 {
-			keys[i] = name + " " + formatRate(m[k])
+
+	var items []string
+	for _, reason := range reasons {
+		item := strings.TrimPrefix(displayName(dropReasonNames, reason), "drop_")
+		if len(rates) > 1 {
+			item += " " + formatRate(rates[reason])
 		}
+		items = append(items, item)
 	}
-	return strings.Join(keys, ", ")
+	return strings.Join(items, ", ")
 }

@@ -1,7 +1,6 @@
 package commands
 
 import (
-	"fmt"
 	"strings"
 	"unicode"
 
@@ -9,14 +8,22 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
-const topHelp = "j, k, arrows   select a client\nw, Enter       show why the client is blocked\nu              unblock the client (prompts first)\na              allowlist the client, for 30 days in helpdesk mode (prompts first)\ns              show the agent's status and all warnings\nspace          pause or resume updates\nq, Ctrl-C      quit\n\nDROPPED NOW lists the clients whose packets are being dropped, highest rate first. PACKETS/S is averaged over about 10 seconds. DROPS is the total for the whole block.\n\nNEWEST BLOCKS lists the latest blocks from all nodes of the cluster, excluding feeds."
-
-// quit is the value that handleKey returns when the user closes the view.
-const quit = true
+const topHelp = "j, k, arrows   select a client\n" +
+	"w, Enter       show why the client is blocked\n" +
+	"u              unblock the client (prompts first)\n" +
+	"a              allowlist the client, for 30 days in helpdesk mode (prompts first)\n" +
+	"s              show the agent's status and all warnings\n" +
+	"space          pause or resume updates\n" +
+	"q, Ctrl-C      quit\n" +
+	"\n" +
+	"DROPPED NOW lists the clients whose packets are being dropped, highest rate first. " +
+	"PACKETS/S is averaged over about 10 seconds. DROPS is the total for the whole block.\n" +
+	"\n" +
+	"NEWEST BLOCKS lists the latest blocks from all nodes of the cluster, excluding feeds."
 
 // handleKey processes a key press and reports whether to quit. It may set p.pendingArgs to a command for the caller to
 // run.
-func (p *topPage) handleKey(k screen.Key, height int) bool {
+func (p *topPage) handleKey(k screen.Key, height int) (quit bool) {
 	switch {
 	case p.textView != nil:
 		if p.textView.handleKey(k, height) {
@@ -24,17 +31,17 @@ func (p *topPage) handleKey(k screen.Key, height int) bool {
 		}
 	case p.prompt != nil:
 		p.handlePromptKey(k)
+	case k == 'q':
+		return true
 	default:
-		return p.handleCommandKey(k)
+		p.handleCommandKey(k)
 	}
-	return !quit
+	return false
 }
 
-func (p *topPage) handleCommandKey(k screen.Key) bool {
+func (p *topPage) handleCommandKey(k screen.Key) {
 	p.keyPressed = true
 	switch k {
-	case 'q':
-		return quit
 	case 'k', screen.Up:
 		p.selectedRow = max(p.selectedRow-1, 0)
 	case 'j', screen.Down:
@@ -44,54 +51,54 @@ func (p *topPage) handleCommandKey(k screen.Key) bool {
 	case 's':
 		p.pendingArgs = []string{"status"}
 	case 'h', '?':
-		p.textView = newTextPage("mxshieldctl top", topHelp)
+		p.textView = &textPage{title: "mxshieldctl top", lines: strings.Split(topHelp, "\n")}
 	}
+
+	// The other keys act on the selected row.
 	if p.selectedRow >= len(p.rows) {
-		return !quit
+		return
 	}
-	source := control.ShortPrefix(p.rows[p.selectedRow].prefix)
-	switch k {
-	case 'w', screen.Enter:
-		p.pendingArgs = []string{"why", source}
-	case 'u':
-		p.prompt = p.newPrompt(fmt.Sprintf("Unblock %s on all nodes?", source), "unblock", source)
-	case 'a':
-		p.prompt = p.newPrompt(fmt.Sprintf("Add %s to the allowlist?", source), "allow", "add", source)
-		if p.isHelpdesk {
-			p.prompt = p.newPrompt(fmt.Sprintf("Unblock %s and allowlist it for 30 days?", source), "unblock", source, "--allow=30d")
-		}
+	client := control.ShortPrefix(p.rows[p.selectedRow].prefix)
+	switch {
+	case k == 'w' || k == screen.Enter:
+		p.pendingArgs = []string{"why", client}
+	case k == 'u':
+		p.openPrompt("Unblock "+client+" on all nodes?", "unblock", client)
+	case k == 'a' && p.isHelpdesk:
+		p.openPrompt("Unblock "+client+" and allowlist it for 30 days?", "unblock", client, "--allow=30d")
+	case k == 'a':
+		p.openPrompt("Add "+client+" to the allowlist?", "allow", "add", client)
 	}
-	return !quit
 }
 
-func (p *topPage) newPrompt(text string, args ...string) *confirmPrompt {
-	q := &confirmPrompt{text: text, commandArgs: args}
-	if p.isHelpdesk {
-		q.ticket = new(string)
-	}
-	return q
+// openPrompt asks the user whether to run mxshieldctl with args.
+func (p *topPage) openPrompt(question string, args ...string) {
+	p.prompt = &confirmPrompt{question: question, commandArgs: args, needsTicket: p.isHelpdesk}
 }
 
 // handlePromptKey processes a key press while a prompt is open, either as a yes/no reply or as part of a ticket number.
 func (p *topPage) handlePromptKey(k screen.Key) {
-	q := p.prompt
-	if q.ticket == nil {
+	prompt := p.prompt
+	if !prompt.needsTicket {
 		if k == 'y' || k == 'Y' {
-			p.pendingArgs = q.commandArgs
+			p.pendingArgs = prompt.commandArgs
 		}
 		p.prompt = nil
 		return
 	}
+
 	const backspace, del = '\b', '\x7f' // Terminals send either code for the backspace key.
-	switch typed := []rune(*q.ticket); {
-	case k == screen.Escape || k == screen.Enter:
-		if t := strings.TrimSpace(*q.ticket); k == screen.Enter && t != "" {
-			p.pendingArgs = append(q.commandArgs, "--ticket="+t)
+	switch {
+	case k == screen.Escape:
+		p.prompt = nil
+	case k == screen.Enter:
+		if ticket := strings.TrimSpace(string(prompt.ticket)); ticket != "" {
+			p.pendingArgs = append(prompt.commandArgs, "--ticket="+ticket)
 		}
 		p.prompt = nil
 	case k == backspace || k == del:
-		*q.ticket = string(typed[:max(len(typed)-1, 0)])
+		prompt.ticket = prompt.ticket[:max(len(prompt.ticket)-1, 0)]
 	case k > 0 && unicode.IsPrint(rune(k)):
-		*q.ticket += string(rune(k))
+		prompt.ticket = append(prompt.ticket, rune(k))
 	}
 }

@@ -3,17 +3,17 @@ package commands
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"net/url"
 	"os"
 	"os/signal"
 	"runtime/debug"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
-
-	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -32,9 +32,10 @@ type topLoop struct {
 }
 
 // runInteractiveTop shows the interactive top view until the user quits.
-func runInteractiveTop(x *cli.Context, c *ctl, first *control.Top) error {
-	ctx, stop := signal.NotifyContext(x.Context, syscall.SIGHUP, syscall.SIGQUIT)
+func (c *ctl) runInteractiveTop(ctx context.Context, first *control.Top) error {
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP, syscall.SIGQUIT)
 	defer stop()
+
 	l := &topLoop{
 		ctl:       c,
 		ctx:       ctx,
@@ -47,49 +48,60 @@ func runInteractiveTop(x *cli.Context, c *ctl, first *control.Top) error {
 }
 
 func (l *topLoop) run(in, out *os.File) error {
-	s, err := screen.Open(in, out)
+	scr, err := screen.Open(in, out)
 	if err != nil {
 		return err
 	}
-	defer s.Close() // This also restores the terminal after a panic.
+	defer scr.Close() // This also restores the terminal after a panic.
+
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
+
 	for {
-		if err := s.Draw(l.draw(s.Width, s.Height, time.Now())); err != nil {
+		page := l.draw(scr.Width, scr.Height, time.Now())
+		if err := scr.Draw(page); err != nil {
 			return err
 		}
+
 		select {
 		case <-l.ctx.Done():
 			return nil
-		case <-s.ResizeSignals():
-			if err := s.Resize(); err != nil {
+		case <-scr.ResizeSignals():
+			if err := scr.Resize(); err != nil {
 				return err
 			}
 		case <-ticker.C:
-			l.refresh(s.Height)
-		case f := <-l.callbacks:
-			f()
-		case keys, ok := <-s.Keys():
-			if !ok {
-				return nil // The terminal was closed.
-			}
-			for _, k := range keys {
-				previousPrompt := l.prompt
-				if l.handleKey(k, s.Height) {
-					return nil
-				}
-				if l.prompt != previousPrompt {
-					// A prompt has opened or closed, so discard the remaining buffered keys. Otherwise pasted text
-					// could confirm a new prompt, or the rest of a reply could run as commands.
-					break
-				}
-			}
-			if args := l.pendingArgs; args != nil {
-				l.pendingArgs = nil
-				l.runCommand(args)
+			l.refresh(scr.Height)
+		case callback := <-l.callbacks:
+			callback()
+		case keys, ok := <-scr.Keys():
+			if !ok || l.handleKeys(keys, scr.Height) {
+				return nil // The terminal was closed, or the user has quit.
 			}
 		}
 	}
+}
+
+// handleKeys processes the keys that arrived in one read, starts the command that they ask for, and reports whether to
+// quit.
+func (l *topLoop) handleKeys(keys []screen.Key, height int) (quit bool) {
+	for _, k := range keys {
+		previousPrompt := l.prompt
+		if l.handleKey(k, height) {
+			return true
+		}
+		if l.prompt != previousPrompt {
+			// A prompt has opened or closed, so discard the remaining buffered keys. Otherwise pasted text could
+			// confirm a new prompt, or the rest of a reply could run as commands.
+			break
+		}
+	}
+
+	if args := l.pendingArgs; args != nil {
+		l.pendingArgs = nil
+		l.runCommand(args)
+	}
+	return false
 }
 
 // runInBackground runs f in a new goroutine, and then runs the function that f returns on the event loop. A panic in f
@@ -117,18 +129,19 @@ func (l *topLoop) refresh(rows int) {
 		return
 	}
 	l.refreshing = true
-	n := strconv.Itoa(min(rows, block.MaxLatest))
+
+	limit := strconv.Itoa(min(rows, block.MaxLatest))
 	l.runInBackground(func() func() {
-		var t control.Top
-		err := l.ctl.client.Get(l.ctx, "/v1/top", url.Values{"limit": {n}, "newest": {n}}, &t)
-		if err == nil && t.Live == nil {
-			err = fmt.Errorf("the agent was replaced by an older version")
+		var top control.Top
+		err := l.ctl.client.Get(l.ctx, "/v1/top", url.Values{"limit": {limit}, "newest": {limit}}, &top)
+		if err == nil && top.Live == nil {
+			err = errors.New("the agent was replaced by an older version")
 		}
 		return func() {
 			l.refreshing = false
 			l.refreshErr = err
 			if err == nil {
-				l.update(&t, time.Now())
+				l.update(&top, time.Now())
 			}
 		}
 	})
@@ -138,9 +151,10 @@ func (l *topLoop) refresh(rows int) {
 func (l *topLoop) runCommand(args []string) {
 	title := "mxshieldctl " + strings.Join(args, " ")
 	l.textView = &textPage{title: title, lines: []string{"running..."}}
+
 	l.runInBackground(func() func() {
 		var out bytes.Buffer
-		run(l.ctx, append(l.baseArgs[:len(l.baseArgs):len(l.baseArgs)], args...), &out, &out)
+		run(l.ctx, slices.Concat(l.baseArgs, args), &out, &out)
 		return func() {
 			// The user may have closed the text view while the command was running.
 			if l.textView != nil && l.textView.title == title {

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -26,9 +27,11 @@ type topPage struct {
 	// reordered.
 	keyPressed bool
 	paused     bool
+
 	// isHelpdesk is true if the user is connected to the helpdesk socket, which grants fewer rights and requires a
 	// ticket number for changes.
-	isHelpdesk  bool
+	isHelpdesk bool
+
 	prompt      *confirmPrompt
 	pendingArgs []string  // arguments of the command to run next
 	textView    *textPage // text that is shown in place of the tables, or nil
@@ -43,31 +46,32 @@ type topRow struct {
 
 // confirmPrompt is a prompt that the user must confirm before the interactive top view unblocks or allows a source.
 type confirmPrompt struct {
-	text        string
+	question    string
 	commandArgs []string
-	ticket      *string // ticket number typed so far by a helpdesk user; nil for a yes/no prompt
+	needsTicket bool   // whether to confirm with a ticket number instead of yes or no
+	ticket      []rune // ticket number typed so far
 }
 
-func (q *confirmPrompt) displayText() string {
-	if q.ticket != nil {
-		return q.text + " Ticket number: " + *q.ticket
+func (c *confirmPrompt) displayText() string {
+	if c.needsTicket {
+		return c.question + " Ticket number: " + string(c.ticket)
 	}
-	return q.text + " [y/N] "
+	return c.question + " [y/N] "
 }
 
 // update stores a new response from the agent and recomputes the drop rate, unless the view is paused.
-func (p *topPage) update(t *control.Top, now time.Time) {
+func (p *topPage) update(top *control.Top, now time.Time) {
+	p.receivedAt = now
 	if p.paused {
-		p.receivedAt = now
 		return
 	}
-	rate := -1.
-	if old := p.latestResponse; old != nil && t.Now.After(old.Now) && t.Live.Dropped >= old.Live.Dropped {
-		rate = float64(t.Live.Dropped-old.Live.Dropped) / t.Now.Sub(old.Now).Seconds()
+
+	old := p.latestResponse
+	p.latestResponse = top
+	p.dropRate = -1
+	if old != nil && top.Now.After(old.Now) && top.Live.Dropped >= old.Live.Dropped {
+		p.dropRate = float64(top.Live.Dropped-old.Live.Dropped) / top.Now.Sub(old.Now).Seconds()
 	}
-	p.latestResponse = t
-	p.receivedAt = now
-	p.dropRate = rate
 }
 
 const topKeyHelp = "w why  u unblock  a allow  s status  space pause  h help  q quit"
@@ -77,44 +81,45 @@ func (p *topPage) draw(width, height int, now time.Time) []screen.Line {
 	if p.textView != nil {
 		return p.textView.draw(width, height)
 	}
+
 	page := append(p.headerLines(width, height/3, now), screen.Line{})
 	p.layoutRows(height - len(page) - 4) // Reserve lines for two headings, a separator and the key help.
 	page = append(page, p.tableLines()...)
-	page = page[:min(len(page), max(height-1, 0))]
-	for len(page) < height-1 {
-		page = append(page, screen.Line{})
-	}
+
+	footer := screen.Line{Text: topKeyHelp + " "}
 	if p.prompt != nil {
-		return append(page, screen.Line{Text: p.prompt.displayText(), Style: screen.Bold})
+		footer = screen.Line{Text: p.prompt.displayText(), Style: screen.Bold}
 	}
-	return append(page, screen.Line{Text: topKeyHelp + " "})
+	return withFooter(page, footer, height)
 }
 
 // headerLines returns the lines at the top of the page: whether the shield is on, and any problems. It stops adding
 // problems once it has maxLines lines.
 func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen.Line) {
-	t := p.latestResponse
-	l := p.latestResponse.Live
+	live := p.latestResponse.Live
 	state := "on"
 	switch {
-	case l.Off != nil:
+	case live.Off != nil:
 		state = "OFF: no packets are dropped on this host until `mxshieldctl on`"
-	case l.DryRun:
+	case live.DryRun:
 		state = "DRY RUN: no packets are dropped on this host"
 	}
-	title := fmt.Sprintf("%s  %s  filter %s", l.Node, t.Now.Local().Format(time.TimeOnly), state)
+	title := fmt.Sprintf("%s  %s  filter %s", live.Node, p.latestResponse.Now.Local().Format(time.TimeOnly), state)
 	if p.paused {
 		title += "  PAUSED (space to resume)"
 	}
+
 	rate := "..."
 	if p.dropRate >= 0 {
 		rate = p.formatTotalRate()
 	}
-	blocked := hint.Count(l.Blocks, "client", "clients") + " blocked"
-	if l.DryRun || l.Off != nil {
-		blocked = hint.Count(l.Blocks, "client", "clients") + " would be blocked"
+	verb := " blocked"
+	if isPassingAll(live) {
+		verb = " would be blocked"
 	}
-	page = []screen.Line{{Text: title, Style: screen.Bold}, {Text: rate + " packets/s dropped, " + blocked}}
+	totals := rate + " packets/s dropped, " + hint.Count(live.Blocks, "client", "clients") + verb
+
+	page = []screen.Line{{Text: title, Style: screen.Bold}, {Text: totals}}
 	for _, text := range p.listProblems(now) {
 		if len(page) >= maxLines {
 			return append(page, screen.Line{Text: "Press s to see all warnings."})
@@ -129,25 +134,30 @@ func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen
 // formatTotalRate formats the total drop rate. The rows are averages over about ten seconds and decay more slowly than
 // the rate of the last second, so the total is raised to their sum.
 func (p *topPage) formatTotalRate() string {
-	rows := 0.0
-	for _, k := range p.latestResponse.Talkers {
-		rows += k.Rate
-	}
-	if p.dropRate == 0 && len(p.latestResponse.Talkers) == 0 {
+	talkers := p.latestResponse.Talkers
+	if p.dropRate == 0 && len(talkers) == 0 {
 		return "0"
 	}
-	return formatRate(max(p.dropRate, rows))
+
+	sum := 0.0
+	for _, t := range talkers {
+		sum += t.Rate
+	}
+	return formatRate(max(p.dropRate, sum))
 }
 
 // listProblems returns the conditions that need the operator's attention, most important first.
 func (p *topPage) listProblems(now time.Time) (list []string) {
-	if old := now.Sub(p.receivedAt); p.refreshErr != nil {
-		list = append(list, fmt.Sprintf("NO UPDATE for %s: %v. Existing blocks stay in effect.", formatDuration(old), p.refreshErr))
-	} else if old > 5*time.Second {
-		list = append(list, fmt.Sprintf("NO UPDATE for %s: the agent is not responding. Existing blocks stay in effect.", formatDuration(old)))
+	const noUpdate = "NO UPDATE for %s: %v. Existing blocks stay in effect."
+	age := now.Sub(p.receivedAt)
+	if p.refreshErr != nil {
+		list = append(list, fmt.Sprintf(noUpdate, formatDuration(age), p.refreshErr))
+	} else if age > 5*time.Second {
+		list = append(list, fmt.Sprintf(noUpdate, formatDuration(age), "the agent is not responding"))
 	}
-	for _, i := range p.latestResponse.Live.Behind {
-		list = append(list, formatInputLag(&i))
+
+	for _, in := range p.latestResponse.Live.Behind {
+		list = append(list, formatInputLag(&in))
 	}
 	for _, w := range p.latestResponse.Live.Warnings {
 		list = append(list, "WARNING "+w)
@@ -155,108 +165,127 @@ func (p *topPage) listProblems(now time.Time) (list []string) {
 	return list
 }
 
-func formatInputLag(i *control.Input) string {
-	if i.LastError != "" {
-		return fmt.Sprintf("LOG ERROR %s: %s", i.ID, i.LastError)
+func formatInputLag(in *control.Input) string {
+	if in.LastError != "" {
+		return fmt.Sprintf("LOG ERROR %s: %s", in.ID, in.LastError)
 	}
-	return fmt.Sprintf("LOG BACKLOG %s: %s, %s", i.ID, formatDuration(time.Duration(i.LagSeconds*float64(time.Second))), hint.Count(i.Lag, "byte", "bytes"))
+	lag := secondsToDuration(in.LagSeconds)
+	return fmt.Sprintf("LOG BACKLOG %s: %s, %s", in.ID, formatDuration(lag), hint.Count(in.Lag, "byte", "bytes"))
 }
 
 // layoutRows builds up to maxRows rows: a third for the top talkers and the rest for the newest blocks. The selected
 // source stays selected if it is still shown.
 func (p *topPage) layoutRows(maxRows int) {
-	t := p.latestResponse
+	top := p.latestResponse
 	previous := topRow{}
 	if p.selectedRow < len(p.rows) {
 		previous = p.rows[p.selectedRow]
 	}
+
 	maxRows = max(maxRows, 0)
-	talkerCount := min(len(t.Talkers), max(maxRows/3, maxRows-len(t.Live.Newest)))
+	talkerCount := min(len(top.Talkers), max(maxRows/3, maxRows-len(top.Live.Newest)))
 	p.rows = nil
-	for i := range t.Talkers[:talkerCount] {
-		p.rows = append(p.rows, talkerRow(&t.Talkers[i]))
+	for i := range top.Talkers[:talkerCount] {
+		p.rows = append(p.rows, talkerRow(&top.Talkers[i]))
 	}
+
 	// An empty list of top talkers still needs one line for its placeholder text.
 	rest := max(maxRows-max(talkerCount, 1), 0)
-	for i := range t.Live.Newest[:min(len(t.Live.Newest), rest)] {
-		p.rows = append(p.rows, newestBlockRow(t.Now, &t.Live.Newest[i]))
+	for i := range top.Live.Newest[:min(len(top.Live.Newest), rest)] {
+		p.rows = append(p.rows, newestBlockRow(top.Now, &top.Live.Newest[i]))
 	}
-	if i := slices.IndexFunc(p.rows, func(r topRow) bool { return r.prefix == previous.prefix && r.inNewestList == previous.inNewestList }); i >= 0 && p.keyPressed {
+
+	i := slices.IndexFunc(p.rows, func(r topRow) bool {
+		return r.prefix == previous.prefix && r.inNewestList == previous.inNewestList
+	})
+	if i >= 0 && p.keyPressed {
 		p.selectedRow = i
 	}
 	p.selectedRow = max(0, min(p.selectedRow, len(p.rows)-1))
 }
 
-func talkerRow(k *control.Talker) topRow {
-	why := formatCauseName(k.Cause)
+func talkerRow(t *control.Talker) topRow {
+	cause := formatCauseName(t.Cause)
 	drops := "-"
-	if k.Block.IsValid() {
-		drops = strconv.FormatUint(k.Drops, 10)
+	if t.Block.IsValid() {
+		drops = strconv.FormatUint(t.Drops, 10)
 	} else {
-		why = formatDropReasons(k.Reasons)
+		cause = formatDropReasons(t.Reasons)
 	}
-	if len(k.Ports) > 0 {
-		why += ", port " + join(k.Ports, ",")
+	if len(t.Ports) > 0 {
+		cause += ", port " + join(t.Ports, ",")
 	}
-	return topRow{k.Source, false, []string{control.ShortPrefix(k.Source), formatRate(k.Rate), drops, why}}
+
+	cells := []string{control.ShortPrefix(t.Source), formatRate(t.Rate), drops, cause}
+	return topRow{prefix: t.Source, cells: cells}
 }
 
 func newestBlockRow(now time.Time, e *control.Listed) topRow {
-	why := control.DescribeCause(e.Cause)
+	cause := control.DescribeCause(e.Cause)
 	switch {
 	case e.Reason == "":
 	case e.Automatic() && e.Cause != block.Feed:
-		why = formatRules(e.Reason) // The rules imply the cause, and the column is narrow.
+		cause = formatRules(e.Reason) // The rules imply the cause, and the column is narrow.
 	default:
-		why += ": " + quoteRuleNames(e.Reason)
+		cause += ": " + quoteRuleNames(e.Reason)
 	}
-	return topRow{e.Prefix, true, []string{control.ShortPrefix(e.Prefix), formatDuration(now.Sub(e.Since)), strconv.FormatUint(e.Drops, 10), why}}
+
+	cells := []string{control.ShortPrefix(e.Prefix), formatDuration(now.Sub(e.Since)), fmt.Sprint(e.Drops), cause}
+	return topRow{prefix: e.Prefix, inNewestList: true, cells: cells}
 }
 
 // tableLines returns the tables of top talkers and of newest blocks with their headings, aligned in columns.
 func (p *topPage) tableLines() (page []screen.Line) {
-	talkerCount := slices.IndexFunc(p.rows, func(r topRow) bool { return r.inNewestList })
-	if talkerCount < 0 {
-		talkerCount = len(p.rows)
+	talkersHeading := []string{"DROPPED NOW", "PACKETS/S", "DROPS", "CAUSE"}
+	newestHeading := []string{"NEWEST BLOCKS", "AGE", "DROPS", "CAUSE"}
+	if isPassingAll(p.latestResponse.Live) {
+		newestHeading[0] = "WOULD BE BLOCKED"
 	}
-	heads := [][]string{{"DROPPED NOW", "PACKETS/S", "DROPS", "CAUSE"}, {"NEWEST BLOCKS", "AGE", "DROPS", "CAUSE"}}
-	if l := p.latestResponse.Live; l.DryRun || l.Off != nil {
-		heads[1][0] = "WOULD BE BLOCKED"
+
+	var columns topColumns
+	columns.fit(talkersHeading)
+	columns.fit(newestHeading)
+	for _, row := range p.rows {
+		columns.fit(row.cells)
 	}
-	widths := make([]int, len(heads[0])-1) // The last column is not padded.
-	for i := range widths {
-		for _, cells := range heads {
-			widths[i] = max(widths[i], screen.Width(cells[i]))
+
+	var talkers, newest []screen.Line
+	for i, row := range p.rows {
+		line := screen.Line{Text: "  " + columns.align(row.cells)}
+		if i == p.selectedRow {
+			line = screen.Line{Text: "> " + columns.align(row.cells), Style: screen.Reverse}
 		}
-		for _, r := range p.rows {
-			widths[i] = max(widths[i], screen.Width(r.cells[i]))
-		}
-	}
-	line := func(marker string, cells []string) string {
-		text := marker + screen.Pad(cells[0], widths[0])
-		for i, cell := range cells[1:len(widths)] {
-			text += "  " + screen.PadLeft(cell, widths[i+1])
-		}
-		return text + "  " + cells[len(widths)]
-	}
-	add := func(rows []topRow, from int) {
-		for i, r := range rows {
-			l := screen.Line{Text: line("  ", r.cells)}
-			if from+i == p.selectedRow {
-				l = screen.Line{Text: line("> ", r.cells), Style: screen.Reverse}
-			}
-			page = append(page, l)
+		if row.inNewestList {
+			newest = append(newest, line)
+		} else {
+			talkers = append(talkers, line)
 		}
 	}
-	page = append(page, screen.Line{Text: line("  ", heads[0]), Style: screen.Bold})
-	add(p.rows[:talkerCount], 0)
-	if talkerCount == 0 {
-		page = append(page, screen.Line{Text: "  no drops observed in the last minute"})
+	if talkers == nil {
+		talkers = []screen.Line{{Text: "  no drops observed in the last minute"}}
 	}
-	page = append(page, screen.Line{}, screen.Line{Text: line("  ", heads[1]), Style: screen.Bold})
-	add(p.rows[talkerCount:], talkerCount)
-	if talkerCount == len(p.rows) {
-		page = append(page, screen.Line{Text: "  none"})
+	if newest == nil {
+		newest = []screen.Line{{Text: "  none"}}
 	}
-	return page
+
+	page = append(page, screen.Line{Text: "  " + columns.align(talkersHeading), Style: screen.Bold})
+	page = append(page, talkers...)
+	page = append(page, screen.Line{}, screen.Line{Text: "  " + columns.align(newestHeading), Style: screen.Bold})
+	return append(page, newest...)
+}
+
+// topColumns holds the widths of the columns that both tables share. The fourth and last column is not padded.
+type topColumns [3]int
+
+// fit widens the columns to fit the cells of a row.
+func (c *topColumns) fit(cells []string) {
+	for i := range c {
+		c[i] = max(c[i], screen.Width(cells[i]))
+	}
+}
+
+// align joins the cells of a row, with the two numbers aligned to the right.
+func (c *topColumns) align(cells []string) string {
+	padded := []string{screen.Pad(cells[0], c[0]), screen.PadLeft(cells[1], c[1]), screen.PadLeft(cells[2], c[2])}
+	return strings.Join(padded, "  ") + "  " + cells[3]
 }

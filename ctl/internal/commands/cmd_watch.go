@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
-	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -23,44 +22,60 @@ import (
 
 func watchCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "watch", Usage: "stream blocks, unblocks and allowlist changes as they happen", ArgsUsage: "[-- PROGRAM ARGUMENTS...]",
-		Description: "Each line has the fields ACTION PREFIX SECONDS SCOPE CAUSE NODE REASON. ACTION is block, allow or clear. SECONDS is 0 for\nan entry that never expires. " +
-			"The stream starts with the line `all` (discard all earlier state), followed by the active\nblocks and the line `now`. " +
-			"The blocklist is empty in a dry run and after `off`.\n" +
-			"PROGRAM receives the lines on standard input, and the command exits when PROGRAM exits.\nSee `mxshieldctl manual integrations` for examples.",
-		Flags: []cli.Flag{&cli.StringFlag{Name: "after", Usage: "resume after `CURSOR`, the place field of an event in -o json output"}},
-		Action: func(x *cli.Context) error {
-			if x.NArg() == 0 {
-				return c.streamChanges(x.Context, x.String("after"), "", c.out)
+		Name:      "watch",
+		Usage:     "stream blocks, unblocks and allowlist changes as they happen",
+		ArgsUsage: "[-- PROGRAM ARGUMENTS...]",
+		Description: "Each line has the fields ACTION PREFIX SECONDS SCOPE CAUSE NODE REASON. " +
+			"ACTION is block, allow or clear. SECONDS is 0 for\n" +
+			"an entry that never expires. " +
+			"The stream starts with the line `all` (discard all earlier state), followed by the active\n" +
+			"blocks and the line `now`. The blocklist is empty in a dry run and after `off`.\n" +
+			"PROGRAM receives the lines on standard input, and the command exits when PROGRAM exits.\n" +
+			"See `mxshieldctl manual integrations` for examples.",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name:  "after",
+				Usage: "resume after `CURSOR`, the place field of an event in -o json output",
+			},
+		},
+		Action: func(cmd *cli.Context) error {
+			if cmd.NArg() > 0 {
+				return c.watchWithHook(cmd.Context, cmd.String("after"), cmd.Args().Slice())
 			}
-			program := x.Args().First()
-			// The report function sends the agent the reason why the hook program failed. It ignores errors, because
-			// the reason is also printed.
-			report := func(reason string) {
-				failure := control.WatchFailure{Program: program, Error: reason}
-				_ = control.NewClient(selectWatchSocket(c.socket), time.Second).Post(x.Context, "/v1/watch/failure", failure, new(control.Done))
-			}
-			h := watchHook{
-				args:         x.Args().Slice(),
-				stdout:       c.out,
-				stderr:       c.err,
-				stallTimeout: hookStallTimeout,
-				onStall: func() {
-					fmt.Fprintln(c.err, program, "is not reading its input")
-					report("the hook is not reading its input, so its blocklist is out of date")
-				},
-			}
-			err := h.run(x.Context, func(ctx context.Context, to io.Writer) error {
-				return c.streamChanges(ctx, x.String("after"), program, to)
-			})
-			if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-				report(exit.Error())
-			} else if err != nil && !errors.Is(err, control.ErrUnreachable) {
-				report(err.Error())
-			}
-			return err
+			return c.streamChanges(cmd.Context, cmd.String("after"), "", c.out)
 		},
 	}
+}
+
+// watchWithHook streams the changes after cursor to the program that args describe, and tells the agent if it fails.
+func (c *ctl) watchWithHook(ctx context.Context, cursor string, args []string) error {
+	program := args[0]
+	report := func(reason string) {
+		client := control.NewClient(selectWatchSocket(c.socket), time.Second)
+		failure := control.WatchFailure{Program: program, Error: reason}
+		_ = client.Post(ctx, "/v1/watch/failure", failure, new(control.Done)) // The reason is also printed.
+	}
+
+	hook := watchHook{
+		args:         args,
+		stdout:       c.out,
+		stderr:       c.err,
+		stallTimeout: hookStallTimeout,
+		onStall: func() {
+			fmt.Fprintln(c.err, program, "is not reading its input")
+			report("the hook is not reading its input, so its blocklist is out of date")
+		},
+	}
+	err := hook.run(ctx, func(ctx context.Context, to io.Writer) error {
+		return c.streamChanges(ctx, cursor, program, to)
+	})
+
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		report(exit.Error())
+	} else if err != nil && !errors.Is(err, control.ErrUnreachable) {
+		report(err.Error())
+	}
+	return err
 }
 
 const (
@@ -74,7 +89,8 @@ const (
 // program, which the agent shows in its status.
 func (c *ctl) streamChanges(ctx context.Context, cursor, program string, to io.Writer) error {
 	s := changeStreamer{ctl: c, out: bufio.NewWriter(to), program: program}
-	for ; ctx.Err() == nil; cursor = "" {
+	for ctx.Err() == nil {
+		// A phase lasts until watching is paused or resumed.
 		paused := control.WatchersPaused(c.socket)
 		phase, cancel := context.WithCancel(ctx)
 		go func() {
@@ -82,6 +98,7 @@ func (c *ctl) streamChanges(ctx context.Context, cursor, program string, to io.W
 			}
 			cancel()
 		}()
+
 		var err error
 		if paused {
 			err = s.writeEmptySet(phase)
@@ -92,6 +109,7 @@ func (c *ctl) streamChanges(ctx context.Context, cursor, program string, to io.W
 		if err != nil {
 			return err
 		}
+		cursor = "" // The next phase starts with the whole blocklist.
 	}
 	return nil
 }
@@ -106,6 +124,7 @@ func sleepContext(ctx context.Context, d time.Duration) bool {
 	}
 }
 
+// A changeStreamer writes the changes of one watch command to its output or its hook.
 type changeStreamer struct {
 	*ctl
 	out        *bufio.Writer
@@ -116,7 +135,8 @@ type changeStreamer struct {
 // writeEmptySet writes the lines that mean that nothing is blocked, and then waits until ctx is done.
 func (s *changeStreamer) writeEmptySet(ctx context.Context) error {
 	now := time.Now().UTC()
-	err := s.writeChanges(&control.WatchResponse{Changes: []control.Change{{What: block.WatchAll, At: now}, {What: block.WatchNow, At: now}}})
+	changes := []control.Change{{What: block.WatchAll, At: now}, {What: block.WatchNow, At: now}}
+	err := s.writeChanges(&control.WatchResponse{Changes: changes})
 	if err == nil {
 		<-ctx.Done()
 	}
@@ -126,10 +146,12 @@ func (s *changeStreamer) writeEmptySet(ctx context.Context) error {
 // poll long-polls the agent and writes the changes after cursor, until ctx is done.
 func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 	client := control.NewClient(selectWatchSocket(s.socket), watchPollTimeout+10*time.Second)
-	for lost := false; ; {
-		var w control.WatchResponse
-		query := url.Values{"after": {cursor}, "wait": {fmt.Sprint(int(watchPollTimeout.Seconds()))}, "program": {s.program}}
-		err := s.sanitizeResponse(client.Get(ctx, "/v1/watch", query, &w), &w)
+	wait := fmt.Sprint(int(watchPollTimeout.Seconds()))
+	lost := false // whether the user was told that the agent is unreachable
+	for {
+		var response control.WatchResponse
+		query := url.Values{"after": {cursor}, "wait": {wait}, "program": {s.program}}
+		err := s.getFrom(ctx, client, "/v1/watch", query, &response)
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -141,58 +163,48 @@ func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 			sleepContext(ctx, watchRetryInterval)
 			continue
 		case statusOf(err) == http.StatusNotFound:
-			return hint.New("run `systemctl restart mxshield-agent`", "the running agent is older than mxshieldctl and does not support watch")
+			return hint.New(restartAgentHint, "the running agent is older than mxshieldctl and does not support watch")
 		case err != nil:
 			return err
 		}
-		if err := s.writeChanges(&w); err != nil {
+
+		if err := s.writeChanges(&response); err != nil {
 			return err
 		}
-		cursor = w.Place
+		cursor = response.Place
 		lost = false
 	}
 }
 
-func (s *changeStreamer) writeChanges(w *control.WatchResponse) error {
+func (s *changeStreamer) writeChanges(response *control.WatchResponse) error {
 	s.hasWritten = true
-	for i := range w.Changes {
-		if err := s.writeChange(s.out, &w.Changes[i], w.Now); err != nil {
+	for i := range response.Changes {
+		if err := s.writeChange(&response.Changes[i], response.Now); err != nil {
 			return err
 		}
 	}
 	return s.out.Flush()
 }
 
-// selectWatchSocket returns the path of the watch-only socket if the current user can access that socket but not the
-// control socket at path. Otherwise it returns path.
-func selectWatchSocket(path string) string {
-	if watch := control.WatchSocket(path).Path; unix.Access(path, unix.W_OK) == unix.EACCES && unix.Access(watch, unix.W_OK) == nil {
-		return watch
+func (s *changeStreamer) writeChange(change *control.Change, now time.Time) error {
+	if s.jsonMode {
+		return json.NewEncoder(s.out).Encode(change)
 	}
-	return path
-}
 
-func (c *ctl) writeChange(to io.Writer, ch *control.Change, now time.Time) error {
-	if c.jsonMode {
-		b, err := json.Marshal(ch)
-		if err != nil {
-			return err
-		}
-		_, err = to.Write(append(b, '\n'))
-		return err
-	}
-	if ch.Listed == nil {
-		if ch.What == block.WatchFeed {
+	if change.Listed == nil {
+		if change.What == block.WatchFeed {
 			return nil // Text output omits feed changes, because they carry no prefixes.
 		}
-		_, err := fmt.Fprintln(to, ch.What)
+		_, err := fmt.Fprintln(s.out, change.What)
 		return err
 	}
-	e := ch.Listed
+
+	e := change.Listed
 	seconds := int64(0)
 	if !e.Until.IsZero() {
 		seconds = max(1, int64(e.Until.Sub(now).Round(time.Second)/time.Second))
 	}
-	_, err := fmt.Fprintf(to, "%s %s %d %s %s %s %s\n", ch.What, e.Prefix, seconds, e.Scope, e.Cause, quoteIfUnsafe(e.Origin), cmp.Or(formatEntryReason(e), "-"))
+	_, err := fmt.Fprintln(s.out,
+		change.What, e.Prefix, seconds, e.Scope, e.Cause, quoteIfUnsafe(e.Origin), cmp.Or(formatEntryReason(e), "-"))
 	return err
 }

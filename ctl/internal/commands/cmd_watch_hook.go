@@ -32,25 +32,28 @@ type watchHook struct {
 // run starts the hook program and passes the program's standard input to the write callback. It returns when the
 // program exits or the callback returns.
 func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writer) error) error {
-	r, w, err := os.Pipe()
+	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {
 		return err
 	}
-	defer w.Close()
+	defer writeEnd.Close()
+
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
 	cmd := exec.CommandContext(running, h.args[0], h.args[1:]...)
-	cmd.Stdin = r
+	cmd.Stdin = readEnd
 	cmd.Stdout = h.stdout
 	cmd.Stderr = h.stderr
-	cmd.Cancel = w.Close // Closing the pipe ends a program that reads until EOF.
+	cmd.Cancel = writeEnd.Close // Closing the pipe ends a program that reads until EOF.
 	cmd.WaitDelay = 5 * time.Second
 	err = cmd.Start()
-	r.Close()
+	readEnd.Close()
 	if err != nil {
-		return hint.Add(fmt.Errorf("cannot start the hook: %w", err), "check the program name, which is the first argument after --")
+		return hint.New("check the program name, which is the first argument after --",
+			"cannot start the hook: %w", err)
 	}
-	in := &countingPipe{file: w}
+
+	in := &countingPipe{file: writeEnd}
 	go h.detectStalls(running, in)
 	written := make(chan error, 1)
 	go func() {
@@ -58,23 +61,28 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 		cancel()
 		written <- err
 	}()
+
 	release := signals.DelayExit() // the program must not outlive this process
-	ended := cmd.Wait()
+	exitErr := cmd.Wait()
 	release()
 	cancel()
-	w.Close() // This unblocks a pending write if a child of the program has inherited the pipe.
-	if err := <-written; err != nil && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, os.ErrClosed) {
-		return err
+	writeEnd.Close() // This unblocks a pending write if a child of the program has inherited the pipe.
+
+	// The write fails with EPIPE or ErrClosed whenever the program exits first.
+	writeErr := <-written
+	if writeErr != nil && !errors.Is(writeErr, syscall.EPIPE) && !errors.Is(writeErr, os.ErrClosed) {
+		return writeErr
 	}
-	if ended != nil && ctx.Err() == nil && !errors.Is(ended, context.Canceled) {
-		return fmt.Errorf("%s exited: %w", h.args[0], ended)
+	if exitErr != nil && ctx.Err() == nil && !errors.Is(exitErr, context.Canceled) {
+		return fmt.Errorf("%s exited: %w", h.args[0], exitErr)
 	}
 	return nil
 }
 
 // detectStalls calls h.onStall whenever input has been pending for a whole interval in which the program read nothing.
 func (h *watchHook) detectStalls(ctx context.Context, in *countingPipe) {
-	for last := int64(-1); sleepContext(ctx, h.stallTimeout); {
+	last := int64(-1) // bytes read as of the previous check, or -1 if no input was pending then
+	for sleepContext(ctx, h.stallTimeout) {
 		read, waiting := in.readProgress()
 		switch {
 		case !waiting:

@@ -19,13 +19,15 @@ func TestHookThatDoesNotReadIsReported(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	err := h.run(ctx, func(ctx context.Context, to io.Writer) error {
 		_, err := io.WriteString(to, "all\nnow\n")
 		<-ctx.Done()
 		return err
 	})
+
 	if err == nil || !strings.Contains(err.Error(), "exit status 7") {
-		t.Errorf("the stall was not reported: %v", err)
+		t.Errorf("run returned %v, want exit status 7, with which the hook exits once the stall is reported", err)
 	}
 }
 
@@ -33,11 +35,13 @@ func TestHookThatDoesNotReadIsReported(t *testing.T) {
 // fails first.
 func TestHookThatExitsEarlyIsAnError(t *testing.T) {
 	h := watchHook{args: []string{"sh", "-c", "exec <&-; sleep 0.1; exit 3"}, stallTimeout: time.Hour}
+
 	err := h.run(t.Context(), func(_ context.Context, to io.Writer) error {
 		_, err := to.Write(make([]byte, 4<<20))
 		return err
 	})
+
 	if err == nil || !strings.Contains(err.Error(), "exit status 3") {
-		t.Errorf("got %v", err)
+		t.Errorf("run returned %v, want the hook's exit status 3", err)
 	}
 }

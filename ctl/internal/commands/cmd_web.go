@@ -18,32 +18,58 @@ import (
 // defaultProxyUsers are the user names under which Linux distributions run web servers.
 var defaultProxyUsers = []string{"www-data", "nginx", "apache", "caddy"}
 
-func webCommands(c *ctl) []*cli.Command {
-	return []*cli.Command{{
-		Name: "web", Usage: "serve the helpdesk page or the self-service page for blocked senders",
-		Description: "Run by the services mxshield-web and mxshield-sender. See `mxshieldctl manual web` and `mxshieldctl manual blocked-senders`.",
+func webCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name:  "web",
+		Usage: "serve the helpdesk page or the self-service page for blocked senders",
+		Description: "Run by the services mxshield-web and mxshield-sender. " +
+			"See `mxshieldctl manual web` and `mxshieldctl manual blocked-senders`.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "listen", Value: web.DefaultListen, Usage: "listen on `ADDRESS`: a Unix socket path for a reverse proxy, or a loopback port such as 127.0.0.1:8025 for access through the printed secret URL", EnvVars: []string{"MXSHIELD_WEB_LISTEN"}},
-			&cli.BoolFlag{Name: "senders", Usage: "serve only the self-service page for blocked senders; --listen then defaults to " + web.DefaultSenderListen},
-			&cli.StringSliceFlag{Name: "proxy-user", Usage: "trust the login names passed by a reverse proxy that runs as `USER` (default: www-data, nginx, apache and caddy)", EnvVars: []string{"MXSHIELD_WEB_PROXY_USER"}},
+			&cli.StringFlag{
+				Name:  "listen",
+				Value: web.DefaultListen,
+				Usage: "listen on `ADDRESS`: a Unix socket path for a reverse proxy, " +
+					"or a loopback port such as 127.0.0.1:8025 for access through the printed secret URL",
+				EnvVars: []string{"MXSHIELD_WEB_LISTEN"},
+			},
+			&cli.BoolFlag{
+				Name: "senders",
+				Usage: "serve only the self-service page for blocked senders; " +
+					"--listen then defaults to " + web.DefaultSenderListen,
+			},
+			&cli.StringSliceFlag{
+				Name: "proxy-user",
+				Usage: "trust the login names passed by a reverse proxy that runs as `USER` " +
+					"(default: www-data, nginx, apache and caddy)",
+				EnvVars: []string{"MXSHIELD_WEB_PROXY_USER"},
+			},
 		},
-		Action: withArgs(0, 0, "web", func(x *cli.Context) error {
-			defer signals.DelayExit()() // requests in progress have two seconds to complete
-			o := web.Options{Listen: x.String("listen"), Socket: inheritedFlag(x, "socket"), Log: slog.New(slog.NewTextHandler(c.err, nil))}
-			var err error
-			if o.ProxyUIDs, err = lookupProxyUIDs(x.StringSlice("proxy-user")); err != nil {
-				return err
-			}
-			if x.Bool("senders") {
-				if !x.IsSet("listen") {
-					o.Listen = web.DefaultSenderListen
-				}
-				return web.NewSenderServer(o).Run(x.Context)
-			}
-			o.OnListen = c.announceURL
-			return web.New(o).Run(x.Context)
-		}),
-	}}
+		Action: withArgs(0, 0, "web", c.runWeb),
+	}
+}
+
+func (c *ctl) runWeb(cmd *cli.Context) error {
+	defer signals.DelayExit()() // Requests in progress have two seconds to complete.
+
+	proxyUIDs, err := lookupProxyUIDs(cmd.StringSlice("proxy-user"))
+	if err != nil {
+		return err
+	}
+	opts := web.Options{
+		Listen:    cmd.String("listen"),
+		Socket:    inheritedFlag(cmd, "socket"),
+		ProxyUIDs: proxyUIDs,
+		Log:       slog.New(slog.NewTextHandler(c.err, nil)),
+	}
+
+	if cmd.Bool("senders") {
+		if !cmd.IsSet("listen") {
+			opts.Listen = web.DefaultSenderListen
+		}
+		return web.NewSenderServer(opts).Run(cmd.Context)
+	}
+	opts.OnListen = c.announceURL
+	return web.New(opts).Run(cmd.Context)
 }
 
 // announceURL prints the URL of the web page, which contains a secret key. Because the output of a systemd service is
@@ -51,20 +77,23 @@ func webCommands(c *ctl) []*cli.Command {
 func (c *ctl) announceURL(address string) error {
 	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" {
 		file := filepath.Join(dir, "address")
-		_, _ = fmt.Fprintf(c.out, "the URL of the helpdesk page is in %s\n", file)
+		c.printf("the URL of the helpdesk page is in %s\n", file)
 		return os.WriteFile(file, []byte(address+"\n"), 0o600)
 	}
-	_, err := fmt.Fprintf(c.out, "Open %s\nKeep this URL secret, because it grants permission to unblock clients. It is valid until this command exits.\n", address)
+
+	_, err := fmt.Fprintf(c.out, "Open %s\nKeep this URL secret, because it grants permission to unblock clients. "+
+		"It is valid until this command exits.\n", address)
 	return err
 }
 
 // lookupProxyUIDs returns the UIDs of the named users. If names is empty, it looks up defaultProxyUsers instead and
 // skips the users that do not exist.
-func lookupProxyUIDs(names []string) (list []uint32, err error) {
+func lookupProxyUIDs(names []string) (uids []uint32, err error) {
 	useDefaults := len(names) == 0
 	if useDefaults {
 		names = defaultProxyUsers
 	}
+
 	for _, name := range names {
 		u, err := user.Lookup(name)
 		if err != nil {
@@ -73,11 +102,12 @@ func lookupProxyUIDs(names []string) (list []uint32, err error) {
 			}
 			return nil, hint.Add(err, "set --proxy-user to the user that runs the web server, as shown by `ps aux`")
 		}
+
 		uid, err := strconv.ParseUint(u.Uid, 10, 32)
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, uint32(uid))
+		uids = append(uids, uint32(uid))
 	}
-	return list, nil
+	return uids, nil
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 )
 
@@ -12,18 +11,29 @@ import (
 // file when running as a service.
 func TestWebURLSecretIsNotLoggedToJournal(t *testing.T) {
 	const address = "http://127.0.0.1:8025/key/SECRET"
+
+	// Run by a user.
 	var out bytes.Buffer
 	t.Setenv("RUNTIME_DIRECTORY", "")
-	if err := newCtl(&out, &out).announceURL(address); err != nil || !strings.Contains(out.String(), address+"\n") {
-		t.Errorf("interactive: error %v, output %s", err, &out)
+	if err := newCtl(&out, &out).announceURL(address); err != nil {
+		t.Fatalf("announceURL for a user: %v", err)
 	}
+	wantContains(t, "output for a user", out.String(), address+"\n")
+
+	// Run by systemd.
 	out.Reset()
 	dir := t.TempDir()
 	t.Setenv("RUNTIME_DIRECTORY", dir)
-	if err := newCtl(&out, &out).announceURL(address); err != nil || strings.Contains(out.String(), "SECRET") {
-		t.Errorf("as a service: error %v, output %s", err, &out)
+	if err := newCtl(&out, &out).announceURL(address); err != nil {
+		t.Fatalf("announceURL for a service: %v", err)
 	}
-	if b, err := os.ReadFile(filepath.Join(dir, "address")); err != nil || string(b) != address+"\n" {
-		t.Errorf("address file: error %v, contents %s", err, b)
+	wantLacks(t, "output of a service", out.String(), "SECRET")
+
+	saved, err := os.ReadFile(filepath.Join(dir, "address"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if want := address + "\n"; string(saved) != want {
+		t.Errorf("the address file contains %q, want %q", saved, want)
 	}
 }

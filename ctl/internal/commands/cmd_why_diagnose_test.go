@@ -1,8 +1,8 @@
 package commands
 
 import (
-	"bytes"
 	"context"
+	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -14,19 +14,25 @@ import (
 )
 
 // Ask returns canned diagnoses for partner.example, which has one blocked host, and for texts that mention gmail.com.
-func (d *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) {
+func (fa *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) {
 	a := control.Answer{Now: fixedNow, Senders: []control.AskSender{}}
 	switch {
 	case strings.Contains(text, "gmail.com"):
 		a.Result = control.ResultElsewhere
 		a.Words = "This message was rejected by gmail.com, not by your mail server."
 		a.Refusal = &control.Rejection{By: "gmail.com", Reply: "550 \x1b[31mno"}
+
 	case strings.Contains(text, "partner.example"):
 		a.Result = control.ResultBlocked
 		a.Words = "partner.example is BLOCKED"
 		a.About = text
 		a.Senders = []control.AskSender{
-			{Prefix: netip.MustParsePrefix("198.18.0.1/32"), Name: "mail.partner.example", Known: []string{"mx", "spf"}, Blocked: true},
+			{
+				Prefix:  netip.MustParsePrefix("198.18.0.1/32"),
+				Name:    "mail.partner.example",
+				Known:   []string{"mx", "spf"},
+				Blocked: true,
+			},
 			{Prefix: netip.MustParsePrefix("198.18.0.9/32"), Known: []string{"mail_from"}},
 		}
 		a.Passed = &control.LogMatch{
@@ -36,12 +42,14 @@ func (d *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 			Line:   "from=<n***@partner.example>",
 		}
 		a.Logs = &control.LogSearchExtent{Since: fixedNow.AddDate(0, 0, -7), Whole: true}
+
 	case text == "nobody.example":
 		a.Result = control.ResultUnclear
 		a.Words = "No mail servers were found for nobody.example."
 		a.About = text
+
 	default:
-		return a, &control.Error{Status: 501, Text: "not implemented"}
+		return a, &control.Error{Status: http.StatusNotImplemented, Text: "not implemented"}
 	}
 	return a, nil
 }
@@ -50,11 +58,13 @@ func (d *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 func TestWhyEscapesUntrustedDiagnosis(t *testing.T) {
 	socket := serveHostileAgent(t, false)
 	for _, format := range []string{"table", "json"} {
-		var out bytes.Buffer
-		code := run(t.Context(), []string{"mxshieldctl", "--socket", socket, "-o", format, "why", "news@partner.example"}, &out, &out)
-		if code != exitOK || controlCharRE.MatchString(out.String()) || forgedLineRE.MatchString(out.String()) || !strings.Contains(out.String(), "[31m") {
-			t.Errorf("-o %s: exit %d, %q", format, code, out.String())
+		got := runCtl(t, "--socket", socket, "-o", format, "why", "news@partner.example")
+
+		if got.code != exitOK {
+			t.Errorf("why -o %s: exit %d, want success", format, got.code)
 		}
+		wantEscaped(t, "why -o "+format, got.stdout+got.stderr)
+		wantContains(t, "why -o "+format, got.stdout, hostileTextTrace)
 	}
 }
 
@@ -75,9 +85,17 @@ func TestReadPastedTextHandlesEncodings(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer f.Close()
+
 		got, err := readPastedText(f, &terminal{})
-		if err != nil || !strings.HasPrefix(got, "Empfänger") || len(got) > control.MaxAsk || !utf8.ValidString(got) {
-			t.Errorf("%s: %.40q, %d bytes, %v", name, got, len(got), err)
+
+		if err != nil {
+			t.Fatalf("reading %s text: %v", name, err)
+		}
+		if !strings.HasPrefix(got, "Empfänger") || !utf8.ValidString(got) {
+			t.Errorf("%s text was read as %.40q, want valid UTF-8 that begins with Empfänger", name, got)
+		}
+		if len(got) > control.MaxAsk {
+			t.Errorf("%s text was read as %d bytes, want at most %d", name, len(got), control.MaxAsk)
 		}
 	}
 }

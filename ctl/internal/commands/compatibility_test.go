@@ -1,9 +1,7 @@
 package commands
 
 import (
-	"bytes"
 	"encoding/json"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -23,19 +21,21 @@ type cliSurface struct {
 // TestFlagsAndJSONFieldsStayCompatible checks that every flag and JSON field of release 0.1.0 still exists.
 // testdata/release-0.1.0.json holds the result of collectCLISurface for that release.
 func TestFlagsAndJSONFieldsStayCompatible(t *testing.T) {
-	var old cliSurface
-	b, err := os.ReadFile(filepath.Join("testdata", "release-0.1.0.json"))
-	if err == nil {
-		err = json.Unmarshal(b, &old)
-	}
+	text, err := os.ReadFile(filepath.Join("testdata", "release-0.1.0.json"))
 	if err != nil {
 		t.Fatal(err)
 	}
+	var old cliSurface
+	if err := json.Unmarshal(text, &old); err != nil {
+		t.Fatal(err)
+	}
+
 	now := collectCLISurface(t, serveHostileAgent(t, false))
+
 	for command, flags := range old.Flags {
 		for _, f := range flags {
 			if !slices.Contains(now.Flags[command], f) {
-				t.Errorf("mxshieldctl %s has no flag --%s", command, f)
+				t.Errorf("mxshieldctl %s has lost the flag --%s", command, f)
 			}
 		}
 	}
@@ -46,25 +46,27 @@ func TestFlagsAndJSONFieldsStayCompatible(t *testing.T) {
 	}
 }
 
+// collectCLISurface runs every command against the agent at socket.
 func collectCLISurface(t *testing.T, socket string) cliSurface {
 	t.Helper()
-	app := newCtl(io.Discard, io.Discard).newApp()
-	r := cliSurface{map[string][]string{"": flagNames(app.Flags)}, map[string]any{}}
-	args := commandArguments(t)
-	for command, c := range leafCommands(app.Commands) {
-		r.Flags[command] = flagNames(c.Flags)
-		if needsNoAgent(command) {
+	app := newTestApp()
+	surface := cliSurface{Flags: map[string][]string{"": flagNames(app.Flags)}, Fields: map[string]any{}}
+	arguments := commandArguments(t)
+
+	for name, command := range leafCommands(app.Commands) {
+		surface.Flags[name] = flagNames(command.Flags)
+		if needsNoAgent(name) {
 			continue
 		}
-		var stdout, stderr bytes.Buffer
-		run(t.Context(), append([]string{"mxshieldctl", "--socket", socket, "-o", "json"}, strings.Fields(command+" "+args[command])...), &stdout, &stderr)
-		var v any
-		if err := json.NewDecoder(&stdout).Decode(&v); err != nil {
-			t.Errorf("%s: %v: %s", command, err, stderr.String())
+
+		got := runCommandLine(t, socket, "-o json "+name+" "+arguments[name])
+		var output any
+		if err := json.NewDecoder(strings.NewReader(got.stdout)).Decode(&output); err != nil {
+			t.Errorf("decoding the JSON output of %s: %v; standard error: %s", name, err, got.stderr)
 		}
-		r.Fields[command] = jsonShape(v)
+		surface.Fields[name] = jsonShape(output)
 	}
-	return r
+	return surface
 }
 
 func flagNames(flags []cli.Flag) (names []string) {
@@ -84,14 +86,14 @@ func jsonShape(v any) any {
 		}
 		return v
 	case map[string]any:
-		m := map[string]any{}
-		for k, x := range v {
-			if strings.ContainsRune(k, 0x1b) {
-				k = "*"
+		shape := map[string]any{}
+		for key, value := range v {
+			if strings.ContainsRune(key, '\x1b') { // The key is hostileText.
+				key = "*"
 			}
-			m[k] = jsonShape(x)
+			shape[key] = jsonShape(value)
 		}
-		return m
+		return shape
 	case string:
 		return "text"
 	case float64:
@@ -103,7 +105,7 @@ func jsonShape(v any) any {
 }
 
 // missingPaths returns the JSON paths in old that are absent from now or have another type there.
-func missingPaths(old, now any, path string) (all []string) {
+func missingPaths(old, now any, path string) (missing []string) {
 	switch old := old.(type) {
 	case []any:
 		list, ok := now.([]any)
@@ -111,20 +113,20 @@ func missingPaths(old, now any, path string) (all []string) {
 			return []string{path + "[]"}
 		}
 		for i := range old {
-			all = append(all, missingPaths(old[i], list[i], path+"[]")...)
+			missing = append(missing, missingPaths(old[i], list[i], path+"[]")...)
 		}
 	case map[string]any:
-		m, ok := now.(map[string]any)
+		object, ok := now.(map[string]any)
 		if !ok {
 			return []string{path}
 		}
-		for k, x := range old {
-			all = append(all, missingPaths(x, m[k], path+"."+k)...)
+		for key, value := range old {
+			missing = append(missing, missingPaths(value, object[key], path+"."+key)...)
 		}
 	default:
 		if old != now {
 			return []string{path}
 		}
 	}
-	return all
+	return missing
 }

@@ -1,7 +1,7 @@
-// Package commands implements mxshieldctl, with one file per group of commands. A function such as listCommands returns
-// the commands of a group. Commands send requests through an agentClient, which falls back to the state file and the
-// pinned BPF maps if the agent is unreachable. They print tables or JSON to a terminal. The scripts in testdata/script
-// exercise every command, and a test reports the commands that they miss.
+// Package commands implements mxshieldctl, with one file per command or group of commands. A function such as
+// listCommand declares a command, and a method of ctl runs it. Commands send requests through an agentClient, which
+// falls back to the state file and the pinned BPF maps if the agent is unreachable. They print tables or JSON to a
+// terminal. The scripts in testdata/script exercise every command, and a test reports the commands that they miss.
 //
 // The exit codes are:
 //
@@ -15,14 +15,18 @@
 //
 // # Files
 //
-//	main.go          the entry point
-//	app.go           global flags and the list of commands
-//	usage.go         usage errors and suggestions for unknown commands
-//	cmd_*            one command, or one group of commands
-//	output_*         tables, times, escaping, the terminal and the pager
-//	agent_client.go  the agentClient and its offline fallback
-//	helpdesk.go      the socket selection and the ticket flag for helpdesk users
-//	pagination.go    fetching long lists in pages
-//	bulk_changes.go  changes to many prefixes at once
-//	address_args.go  IP addresses and host names as arguments
+//	main.go           the entry point
+//	app.go            global flags and the list of commands
+//	flag_order.go     flags that follow positional arguments
+//	usage.go          suggestions for unknown commands
+//	cmd_*             one command, or one group of commands
+//	output_*          tables, formatting, escaping, the terminal and the pager
+//	prompt.go         confirmation prompts
+//	agent_client.go   the agentClient and its offline fallback
+//	helpdesk.go       the choice of a socket for users with fewer rights, and the ticket flag
+//	pagination.go     fetching long lists in pages
+//	single_change.go  one change, and the explanation of its result
+//	bulk_changes.go   changes to many prefixes at once
+//	list_input.go     reading lists from files and pipes
+//	address_args.go   IP addresses and host names as arguments
 package commands

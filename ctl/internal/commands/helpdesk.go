@@ -15,10 +15,25 @@ var ticketFlag = &cli.StringFlag{
 
 // selectControlSocket returns the path of the control socket, or of the helpdesk socket if the current user can access
 // only the helpdesk socket.
-func selectControlSocket(x *cli.Context) string {
-	path := x.String("socket")
-	if helpdesk := control.HelpdeskSocket(path).Path; !x.IsSet("socket") && unix.Access(path, unix.W_OK) == unix.EACCES && unix.Access(helpdesk, unix.W_OK) == nil {
-		return helpdesk
+func selectControlSocket(cmd *cli.Context) string {
+	path := cmd.String("socket")
+	if cmd.IsSet("socket") {
+		return path
 	}
-	return path
+	return accessibleSocket(path, control.HelpdeskSocket(path).Path)
+}
+
+// selectWatchSocket returns the path of the control socket, or of the watch socket if the current user can access only
+// the watch socket.
+func selectWatchSocket(path string) string {
+	return accessibleSocket(path, control.WatchSocket(path).Path)
+}
+
+// accessibleSocket returns restricted if the current user is denied access to preferred but can access restricted.
+// Otherwise it returns preferred.
+func accessibleSocket(preferred, restricted string) string {
+	if unix.Access(preferred, unix.W_OK) == unix.EACCES && unix.Access(restricted, unix.W_OK) == nil {
+		return restricted
+	}
+	return preferred
 }

@@ -25,13 +25,15 @@ func openList(path string) (io.ReadCloser, error) {
 		}
 		in = file
 	}
+
 	info, err := file.Stat()
 	if err != nil || !info.Mode().IsRegular() {
 		return startReadAhead(in, bounded.MaxInput), nil
 	}
 	if info.Size() > bounded.MaxInput {
 		in.Close()
-		return nil, fmt.Errorf("cannot read %s: the file is %w of %d MB", path, bounded.ErrTooLarge, bounded.MaxInput>>20)
+		return nil, fmt.Errorf("cannot read %s: the file is %w of %d MB",
+			path, bounded.ErrTooLarge, bounded.MaxInput>>20)
 	}
 	return in, nil
 }
@@ -61,17 +63,20 @@ func startReadAhead(in io.ReadCloser, limit int64) *readAhead {
 
 func (r *readAhead) fill(ctx context.Context, in io.Reader) {
 	defer close(r.chunks)
+
 	var free []byte
 	for ctx.Err() == nil {
 		if len(free) == 0 {
 			free = make([]byte, 64<<10)
 		}
+
 		n, err := in.Read(free)
 		select {
 		case r.chunks <- free[:n]:
 		case <-ctx.Done():
 		}
 		free = free[n:]
+
 		if errors.Is(err, io.EOF) {
 			return
 		}
@@ -86,12 +91,14 @@ func (r *readAhead) Read(p []byte) (int, error) {
 	for more && len(r.current) == 0 {
 		r.current, more = <-r.chunks
 	}
+
 	if err := r.err(); err != nil {
 		return 0, err
 	}
 	if !more {
 		return 0, io.EOF
 	}
+
 	n := copy(p, r.current)
 	r.current = r.current[n:]
 	return n, nil

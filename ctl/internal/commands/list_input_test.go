@@ -19,6 +19,7 @@ func TestOpenListRejectsLargeFile(t *testing.T) {
 		if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, size)); err != nil {
 			t.Fatal(err)
 		}
+
 		f, err := openList(path)
 		if !errors.Is(err, want) {
 			t.Errorf("opening a file of %d bytes returned %v, want %v", size, err, want)
@@ -31,7 +32,7 @@ func TestOpenListRejectsLargeFile(t *testing.T) {
 
 func TestReadAheadReportsErrorsBeforeData(t *testing.T) {
 	text := strings.Repeat("192.0.2.7\n", 20_000)
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name string
 		in   io.Reader
 		want string
@@ -44,12 +45,17 @@ func TestReadAheadReportsErrorsBeforeData(t *testing.T) {
 		{"failed read", iotest.TimeoutReader(strings.NewReader(text)), "", iotest.ErrTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			r := startReadAhead(io.NopCloser(c.in), int64(len(text)))
+			r := startReadAhead(io.NopCloser(tt.in), int64(len(text)))
 			defer r.Close()
 			synctest.Wait()
+
 			got, err := io.ReadAll(r)
-			if string(got) != c.want || !errors.Is(err, c.err) {
-				t.Errorf("%s: got %d bytes and %v, want %d bytes and %v", c.name, len(got), err, len(c.want), c.err)
+
+			if !errors.Is(err, tt.err) {
+				t.Errorf("%s: got error %v, want %v", tt.name, err, tt.err)
+			}
+			if string(got) != tt.want {
+				t.Errorf("%s: read %d bytes, want the first %d bytes of the input", tt.name, len(got), len(tt.want))
 			}
 		})
 	}
@@ -58,7 +64,8 @@ func TestReadAheadReportsErrorsBeforeData(t *testing.T) {
 // synctest.Test fails if the goroutine stays blocked on the full buffer.
 func TestReadAheadStopsOnClose(t *testing.T) {
 	synctest.Test(t, func(*testing.T) {
-		r := startReadAhead(io.NopCloser(iotest.OneByteReader(strings.NewReader("192.0.2.7\n"))), 100)
+		in := iotest.OneByteReader(strings.NewReader("192.0.2.7\n"))
+		r := startReadAhead(io.NopCloser(in), 100)
 		synctest.Wait()
 		r.Close()
 	})

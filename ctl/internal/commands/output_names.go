@@ -2,11 +2,9 @@ package commands
 
 import (
 	"cmp"
-	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // This file maps identifiers of the control API, which cannot change, to the terms that text output uses.
@@ -27,6 +25,10 @@ var (
 		"no_mail": "not email", "no_complaint": "not about spam", "elsewhere": "received elsewhere",
 		"own_user": "sent by a local user", "not_in_log": "not in the log", "log_ended": "older than the log",
 		"by_list": "resent by a mailing list", "again": "repeated", "too_many": "over the limit",
+	}
+	senderRelationNames = map[string]string{
+		"address": "A/AAAA record", "spf": "SPF record", "mx": "MX record",
+		"text": "found in the text", "mail_from": "seen in MAIL FROM", "login": "logins of the account",
 	}
 	// overridingRuleNames explains why a block is not in effect, given the rule that decides instead.
 	overridingRuleNames = map[block.Rule]string{
@@ -64,9 +66,4 @@ var signNames = map[string]string{
 	"new networks":                 "new providers",
 	"other networks":               "new networks",
 	"many recipients":              "high volume",
-}
-
-// join formats values with sep between them.
-func join[T any](values []T, sep string) string {
-	return strings.ReplaceAll(hint.List(values), ", ", sep)
 }

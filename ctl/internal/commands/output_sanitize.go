@@ -11,11 +11,11 @@ import (
 // functions in this file also confine such text to its column and line, so that it cannot forge a table row or a
 // warning.
 
-func (a *agentClient) sanitizeResponse(err error, v any) error {
-	if err == nil && !a.term.jsonMode { // JSON output has its own escaping and must keep the original values.
+// sanitize escapes the unprintable characters in the response that v points to.
+func (a *agentClient) sanitize(v any) {
+	if !a.term.jsonMode { // JSON output has its own escaping and must keep the original values.
 		sanitizeValue(reflect.ValueOf(v))
 	}
-	return err
 }
 
 // sanitizeValue escapes the unprintable characters in all strings in v, including map keys.
@@ -50,17 +50,28 @@ func sanitizeMap(v reflect.Value) {
 	if v.IsNil() || !v.CanSet() {
 		return
 	}
-	m := reflect.MakeMapWithSize(v.Type(), v.Len())
-	for i := v.MapRange(); i.Next(); {
+
+	sanitized := reflect.MakeMapWithSize(v.Type(), v.Len())
+	for iter := v.MapRange(); iter.Next(); {
 		key := reflect.New(v.Type().Key()).Elem()
 		value := reflect.New(v.Type().Elem()).Elem()
-		key.Set(i.Key())
-		value.Set(i.Value())
+		key.Set(iter.Key())
+		value.Set(iter.Value())
 		sanitizeValue(key)
 		sanitizeValue(value)
-		m.SetMapIndex(key, value)
+		sanitized.SetMapIndex(key, value)
 	}
-	v.Set(m)
+	v.Set(sanitized)
+}
+
+const (
+	letters = "abcdefghijklmnopqrstuvwxyz"
+	digits  = "0123456789"
+)
+
+// isAlphanumericOr reports whether s consists only of letters, digits and the characters in extra.
+func isAlphanumericOr(s, extra string) bool {
+	return strings.Trim(strings.ToLower(s), letters+digits+extra) == ""
 }
 
 // quoteText returns untrusted text in double quotes, with embedded quotes and unprintable characters escaped.
@@ -76,10 +87,13 @@ func quoteIfNonEmpty(s string) string {
 	return quoteText(s)
 }
 
+// quoteInParentheses returns s quoted, in parentheses and with a leading space, or "" if s is empty.
+func quoteInParentheses(s string) string { return control.Parenthesize(quoteIfNonEmpty(s)) }
+
 // quoteRuleNames returns a list of rule names unchanged, or quoted if it has unexpected characters. The list is
 // untrusted, because a peer can send arbitrary text as the reason of a block.
 func quoteRuleNames(s string) string {
-	if strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789-., ") == "" {
+	if strings.Trim(s, letters+digits+"-., ") == "" {
 		return s
 	}
 	return quoteText(s)
@@ -88,8 +102,19 @@ func quoteRuleNames(s string) string {
 // quoteIfUnsafe returns an untrusted name unchanged if it has only the usual characters of host names and paths, and
 // quoted otherwise.
 func quoteIfUnsafe(s string) string {
-	if strings.Trim(strings.ToLower(s), "abcdefghijklmnopqrstuvwxyz0123456789-_./") == "" {
+	if isAlphanumericOr(s, "-_./") {
 		return s
 	}
 	return quoteText(s)
 }
+
+// quoteShellWord quotes s, if necessary, for use in a shell command that a hint suggests.
+func quoteShellWord(s string) string {
+	if isAlphanumericOr(s, "-_./") {
+		return s
+	}
+	return singleQuote(s)
+}
+
+// singleQuote returns s as one word in the shell's single quotes.
+func singleQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }

@@ -1,10 +1,8 @@
 package commands
 
 import (
-	"bytes"
 	"encoding/json"
-	"errors"
-	"io"
+	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
@@ -12,10 +10,12 @@ import (
 	"path/filepath"
 	"reflect"
 	"regexp"
-	"strings"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/control"
@@ -25,10 +25,24 @@ import (
 // output.
 const hostileText = "x\x1b[31m\u009b2J\u0085\x7f\u202ey\u2066\u2028\rerror: a\nWARNING: b\nhint: c\td"
 
+// hostileTextTrace is a part of hostileText that remains after escaping. It shows that the text was printed at all.
+const hostileTextTrace = "[31m"
+
 var (
 	controlCharRE = regexp.MustCompile("[\x00-\x08\x0b-\x1f\x7f-\u009f\u2028\u2029\u202a-\u202e\u2066-\u2069]")
 	forgedLineRE  = regexp.MustCompile(`(?m)^(error: a|WARNING: b|hint: c)\b`)
 )
+
+// wantEscaped checks that hostileText has had no effect on output, which what describes.
+func wantEscaped(t *testing.T, what, output string) {
+	t.Helper()
+	if char := controlCharRE.FindString(output); char != "" {
+		t.Errorf("%s: the control character %q is not escaped in %q", what, char, output)
+	}
+	if line := forgedLineRE.FindString(output); line != "" {
+		t.Errorf("%s: the line %q was forged in %q", what, line, output)
+	}
+}
 
 // fillWithHostileText sets every string in v to hostileText, and every other field to a non-zero value.
 func fillWithHostileText(v reflect.Value) {
@@ -43,6 +57,7 @@ func fillWithHostileText(v reflect.Value) {
 		*p = netip.MustParseAddr("198.18.0.1")
 		return
 	}
+
 	switch v.Kind() {
 	case reflect.String:
 		v.SetString(hostileText)
@@ -82,42 +97,65 @@ func newHostileValue[T any]() any {
 	return v
 }
 
-// serveHostileAgent starts a fake agent that puts hostileText in every response. If refuse is set, every response is an
+// serveHostileAgent starts a fake agent that puts hostileText in every response. If reject is set, every response is an
 // error.
-func serveHostileAgent(t *testing.T, refuse bool) (socket string) {
+func serveHostileAgent(t *testing.T, reject bool) (socket string) {
 	t.Helper()
-	answers := map[string]any{
-		"/v1/status": newHostileValue[control.Status](), "/v1/list": newHostileValue[control.List](), "/v1/why": newHostileValue[control.Why](), "/v1/top": newHostileValue[control.Top](),
-		"/v1/lookup": newHostileValue[control.Lookup](), "/v1/reputation": newHostileValue[control.Reputation](), "/v1/peers": newHostileValue[control.Peers](), "/v1/cluster/keys": newHostileValue[control.Keys](),
-		"/v1/feeds": newHostileValue[[]control.Feed](), "/v1/feeds/x": newHostileValue[control.FeedDone](), "/v1/ask": newHostileValue[control.Answer](), "/v1/accounts": newHostileValue[control.Accounts](),
-		"/v1/complain": newHostileValue[control.ComplaintResult](), "/v1/watch": newHostileValue[control.WatchResponse](),
-		"/v1/notify/test": control.NotifyTest{Answers: []control.NotifyAnswer{{Way: hostileText, To: hostileText, Says: hostileText}}},
-		"/v1/report":      control.AbuseReport{From: hostileText, To: hostileText, By: hostileText, Subject: hostileText, Lines: []string{hostileText}, Earlier: hostileText, Says: hostileText},
-		"/v1/summary":     newHostileValue[control.Summary](),
-		"/v1/orders":      control.OrderSummary{Done: 1, Why: []control.Refusal{{Error: hostileText}}},
+	responses := map[string]any{
+		"/v1/accounts":     newHostileValue[control.Accounts](),
+		"/v1/ask":          newHostileValue[control.Answer](),
+		"/v1/cluster/keys": newHostileValue[control.Keys](),
+		"/v1/complain":     newHostileValue[control.ComplaintResult](),
+		"/v1/feeds":        newHostileValue[[]control.Feed](),
+		"/v1/feeds/x":      newHostileValue[control.FeedDone](),
+		"/v1/list":         newHostileValue[control.List](),
+		"/v1/lookup":       newHostileValue[control.Lookup](),
+		"/v1/peers":        newHostileValue[control.Peers](),
+		"/v1/reputation":   newHostileValue[control.Reputation](),
+		"/v1/status":       newHostileValue[control.Status](),
+		"/v1/summary":      newHostileValue[control.Summary](),
+		"/v1/top":          newHostileValue[control.Top](),
+		"/v1/watch":        newHostileValue[control.WatchResponse](),
+		"/v1/why":          newHostileValue[control.Why](),
+
+		"/v1/orders": control.OrderSummary{Done: 1, Why: []control.Refusal{{Error: hostileText}}},
+		"/v1/notify/test": control.NotifyTest{
+			Answers: []control.NotifyAnswer{{Way: hostileText, To: hostileText, Says: hostileText}},
+		},
+		"/v1/report": control.AbuseReport{
+			From:    hostileText,
+			To:      hostileText,
+			By:      hostileText,
+			Subject: hostileText,
+			Lines:   []string{hostileText},
+			Earlier: hostileText,
+			Says:    hostileText,
+		},
 	}
+
 	socket = filepath.Join(t.TempDir(), "sock")
 	l, err := net.Listen("unix", socket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		v := answers[r.URL.Path]
-		if v == nil {
-			v = newHostileValue[control.Done]()
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		response := responses[r.URL.Path]
+		if response == nil {
+			response = newHostileValue[control.Done]()
 		}
-		if refuse {
-			v = newHostileValue[control.Error]()
+		if reject {
+			response = newHostileValue[control.Error]()
 			w.WriteHeader(http.StatusForbidden)
 		}
-		if err := json.NewEncoder(w).Encode(v); err != nil {
-			t.Error(err)
+		if err := json.NewEncoder(w).Encode(response); err != nil {
+			t.Errorf("encoding the response to %s: %v", r.URL.Path, err)
 		}
 	})}
+
 	done := make(chan error, 1)
-	go func() { done <- s.Serve(l) }()
+	go func() { done <- server.Serve(l) }()
 	t.Cleanup(func() {
-		s.Close()
+		server.Close()
 		<-done
 	})
 	return socket
@@ -125,7 +163,7 @@ func serveHostileAgent(t *testing.T, refuse bool) (socket string) {
 
 // needsNoAgent reports whether a command never contacts the agent.
 func needsNoAgent(command string) bool {
-	return command == "completion" || command == "man" || command == "manual" || command == "web" || command == "cluster key new"
+	return slices.Contains([]string{"completion", "man", "manual", "web", "cluster key new"}, command)
 }
 
 // commandArguments returns valid arguments for each command that requires some.
@@ -134,18 +172,44 @@ func commandArguments(t *testing.T) map[string]string {
 	dir := t.TempDir()
 	key := filepath.Join(dir, "key")
 	list := filepath.Join(dir, "list")
-	if err := errors.Join(writeKey(key, newKey()), os.WriteFile(list, []byte(`{"kind":"block","prefix":"192.0.2.7/32"}`), 0o600)); err != nil {
+	if err := writeKey(key, newKey()); err != nil {
 		t.Fatal(err)
 	}
+	if err := os.WriteFile(list, []byte(`{"kind":"block","prefix":"192.0.2.7/32"}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
 	// The off and on commands also work without an agent, so point them at a temporary directory instead of the host's
 	// real state.
-	own := " --state-dir " + dir + " --pins " + dir + "/pins"
+	locations := " --state-dir " + dir + " --pins " + dir + "/pins"
 	return map[string]string{
-		"cluster key add": key, "import": list, "feed set": "x --file " + list, "feed remove": "x", "feed accept": "x", "off": own, "on": own,
-		"block": "192.0.2.7", "unblock": "192.0.2.7", "why": "192.0.2.7", "lookup": "192.0.2.7", "report": "192.0.2.7", "allow add": "192.0.2.7", "allow remove": "192.0.2.7", "list": "--all", "allow list": "--all",
-		"fail2ban": "unban 192.0.2.7 --jail x", "origin suspend": "x", "origin resume": "x", "origin clear": "x", "cluster key use": "x", "cluster key remove": "x",
-		// Without a hook that exits, watch would run forever.
-		"accounts forget": "x", "accounts clear": "x --fixed", "accounts queue": "x", "complain": "192.0.2.7", "watch": "-- head -n1",
+		"accounts clear":     "x --fixed",
+		"accounts forget":    "x",
+		"accounts queue":     "x",
+		"allow add":          "192.0.2.7",
+		"allow list":         "--all",
+		"allow remove":       "192.0.2.7",
+		"block":              "192.0.2.7",
+		"cluster key add":    key,
+		"cluster key remove": "x",
+		"cluster key use":    "x",
+		"complain":           "192.0.2.7",
+		"fail2ban":           "unban 192.0.2.7 --jail x",
+		"feed accept":        "x",
+		"feed remove":        "x",
+		"feed set":           "x --file " + list,
+		"import":             list,
+		"list":               "--all",
+		"lookup":             "192.0.2.7",
+		"off":                locations,
+		"on":                 locations,
+		"origin clear":       "x",
+		"origin resume":      "x",
+		"origin suspend":     "x",
+		"report":             "192.0.2.7",
+		"unblock":            "192.0.2.7",
+		"watch":              "-- head -n1", // Without a hook that exits, watch would run forever.
+		"why":                "192.0.2.7",
 	}
 }
 
@@ -167,46 +231,65 @@ func leafCommands(list []*cli.Command) map[string]*cli.Command {
 // escapes nor forge output lines, and that JSON output keeps the original values.
 func TestAllCommandsEscapeUntrustedText(t *testing.T) {
 	arguments := commandArguments(t)
-	for _, refuse := range []bool{false, true} {
-		socket := serveHostileAgent(t, refuse)
-		for command := range leafCommands(newCtl(io.Discard, io.Discard).newApp().Commands) {
+	for _, reject := range []bool{false, true} {
+		socket := serveHostileAgent(t, reject)
+		for command := range leafCommands(newTestApp().Commands) {
 			if command == "web" { // The web command never exits.
 				continue
 			}
+			wantCode := exitOK
+			if reject && !needsNoAgent(command) && command != "off" { // off succeeds even if the agent rejects it.
+				wantCode = exitRejected
+			}
+
 			for _, format := range []string{"table", "json"} {
-				var stdout, stderr bytes.Buffer
-				args := append([]string{"mxshieldctl", "--socket", socket, "-o", format}, strings.Fields(command+" "+arguments[command])...)
-				code := run(t.Context(), args, &stdout, &stderr)
+				line := "-o " + format + " " + command + " " + arguments[command]
+				got := runCommandLine(t, socket, line)
 				// The off command pauses the watchers if the agent rejects the request.
 				if err := control.ResumeWatchers(socket); err != nil {
 					t.Fatal(err)
 				}
-				local := needsNoAgent(command)
-				// The off command succeeds even if the agent rejects it.
-				if want := map[bool]int{true: exitRefused}[refuse && !local && command != "off"]; code != want {
-					t.Errorf("%s -o %s: exit %d, want %d: %s", command, format, code, want, stderr.String())
+
+				if got.code != wantCode {
+					t.Errorf("%s: exit %d with %q, want exit %d", line, got.code, got.stderr, wantCode)
 				}
-				for _, out := range []string{stdout.String(), stderr.String()} {
-					if command != "completion" && (controlCharRE.MatchString(out) || forgedLineRE.MatchString(out)) {
-						t.Errorf("%s -o %s: %q", command, format, out)
-					}
+				if command != "completion" {
+					wantEscaped(t, line, got.stdout)
+					wantEscaped(t, line, got.stderr)
 				}
-				if !refuse && !local && !strings.Contains(stdout.String(), "[31m") {
-					t.Errorf("%s -o %s did not print the text: %q", command, format, stdout.String())
+				if !reject && !needsNoAgent(command) {
+					wantContains(t, line, got.stdout, hostileTextTrace)
 				}
 			}
 		}
 	}
-	var out bytes.Buffer
-	var got control.Status
-	if code := run(t.Context(), []string{"mxshieldctl", "--socket", serveHostileAgent(t, false), "status", "-o", "json"}, &out, &out); code != exitOK || json.Unmarshal(out.Bytes(), &got) != nil || !reflect.DeepEqual(&got, newHostileValue[control.Status]()) {
-		t.Errorf("exit %d, JSON output differs from the response: %s", code, out.String())
+
+	// JSON output decodes to the agent's response.
+	output := mustRunCtl(t, "--socket", serveHostileAgent(t, false), "status", "-o", "json")
+	var status control.Status
+	if err := json.Unmarshal([]byte(output), &status); err != nil {
+		t.Fatalf("decoding the JSON status: %v", err)
 	}
-	for _, args := range [][]string{{hostileText}, {"--" + hostileText}, {"-o", hostileText, "status"}, {"--socket", "/" + hostileText, "status"}, {"cluster", "key", "new", "/none/" + hostileText}, {"cluster", "key", "add", "/none/" + hostileText}} {
-		out.Reset()
-		if code := run(t.Context(), append([]string{"mxshieldctl"}, args...), &out, &out); code == exitOK || controlCharRE.MatchString(out.String()) || forgedLineRE.MatchString(out.String()) {
-			t.Errorf("%q: exit %d, %q", args, code, out.String())
+	equateAddrs := cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{})
+	if diff := cmp.Diff(newHostileValue[control.Status](), &status, equateAddrs); diff != "" {
+		t.Errorf("JSON status mismatch (-want +got):\n%s", diff)
+	}
+
+	// Error messages escape the arguments that they repeat.
+	for _, args := range [][]string{
+		{hostileText},
+		{"--" + hostileText},
+		{"-o", hostileText, "status"},
+		{"--socket", "/" + hostileText, "status"},
+		{"cluster", "key", "new", "/none/" + hostileText},
+		{"cluster", "key", "add", "/none/" + hostileText},
+	} {
+		got := runCtl(t, args...)
+		what := fmt.Sprintf("mxshieldctl %q", args)
+		if got.code == exitOK {
+			t.Errorf("%s succeeded, want an error", what)
 		}
+		wantEscaped(t, what, got.stdout+got.stderr)
 	}
 }
 
@@ -214,15 +297,15 @@ func TestAllCommandsEscapeUntrustedText(t *testing.T) {
 func TestOutputUsesSingularForOne(t *testing.T) {
 	arguments := commandArguments(t)
 	socket := serveHostileAgent(t, false)
-	many := regexp.MustCompile(`\b1 (?:(?:known|new|other|own|rotated) )?[a-z]{2,}[^s\W]s[ ,;:.)\n]`)
-	for command := range leafCommands(newCtl(io.Discard, io.Discard).newApp().Commands) {
+	plural := regexp.MustCompile(`\b1 (?:(?:known|new|other|own|rotated) )?[a-z]{2,}[^s\W]s[ ,;:.)\n]`)
+
+	for command := range leafCommands(newTestApp().Commands) {
 		if needsNoAgent(command) {
 			continue
 		}
-		var out bytes.Buffer
-		run(t.Context(), append([]string{"mxshieldctl", "--socket", socket}, strings.Fields(command+" "+arguments[command])...), &out, &out)
-		for _, m := range many.FindAllString(out.String(), -1) {
-			t.Errorf("%s: %q", command, m)
+		got := runCommandLine(t, socket, command+" "+arguments[command])
+		for _, match := range plural.FindAllString(got.stdout+got.stderr, -1) {
+			t.Errorf("%s printed %q, want the singular", command, match)
 		}
 	}
 }

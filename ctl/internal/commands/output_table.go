@@ -6,21 +6,23 @@ import (
 	"io"
 	"regexp"
 	"strings"
+	"time"
 	"unicode/utf8"
 )
 
-// table aligns tab-separated rows like a tabwriter, and prints them on Flush. If the table is wider than the terminal,
-// it drops the year and seconds from times, and then moves the last columns to a labeled line below each row. Output to
-// a file or pipe is never shortened.
+// A table aligns rows in columns, and prints them on flush. If the table is wider than the terminal, it drops the year
+// and seconds from times, and then moves the last columns to a labeled line below each row. Output to a file or pipe is
+// never shortened.
 //
 // A long table can be flushed in parts. Column widths carry over between flushes and grow when a wider cell arrives.
 type table struct {
-	bytes.Buffer
-	out          io.Writer
-	termWidth    int // terminal width; 0 if the output is not a terminal
+	out       io.Writer
+	termWidth int // terminal width; 0 if the output is not a terminal
+
 	header       []string
-	columnWidths []int // width of the widest cell so far in each column
-	wrapsRows    bool
+	pending      [][]string // rows that were added since the last flush
+	columnWidths []int      // width of the widest cell so far in each column
+	isFolded     bool       // whether the table has turned out to be wider than the terminal
 }
 
 const (
@@ -31,39 +33,75 @@ const (
 // fullTimestampRE matches a time in the format of formatTimeCell.
 var fullTimestampRE = regexp.MustCompile(`\b\d{4}-(\d\d-\d\d \d\d:\d\d):\d\d\b`)
 
-// Flush prints the rows that were written since the last Flush.
-func (t *table) Flush() {
-	text := t.String()
-	t.Reset()
-	if !t.wrapsRows && t.termWidth > 0 && lineWidth(t.growColumns(splitCells(text))) > t.termWidth {
-		t.wrapsRows = true
-		t.columnWidths = nil
+// newTable returns a table that is limited to the width of the terminal. The headings of the columns that hold times
+// get the name of the local time zone, which formatTimeCell omits.
+func (t *terminal) newTable(header ...string) *table {
+	for i, heading := range header {
+		switch heading {
+		case "SINCE", "UNTIL", "WHEN", "CHECKED":
+			header[i] += " (" + zoneName(time.Now()) + ")"
+		}
 	}
-	if t.wrapsRows {
-		text = fullTimestampRE.ReplaceAllString(text, "$1")
+
+	table := &table{out: t.out, termWidth: t.width()}
+	if len(header) > 0 {
+		table.pending = [][]string{header}
 	}
-	rows := splitCells(text)
-	if len(rows) == 0 {
-		return
+	return table
+}
+
+// addRow adds a row, and formats each of its cells like [fmt.Sprint].
+func (t *table) addRow(cells ...any) {
+	row := make([]string, len(cells))
+	for i, cell := range cells {
+		row[i] = fmt.Sprint(cell)
 	}
-	columns := t.growColumns(rows)
-	first := t.header == nil
-	if first {
-		t.header = rows[0]
+	t.pending = append(t.pending, row)
+}
+
+// flush prints the rows that were added since the last flush.
+func (t *table) flush() {
+	rows := t.pending
+	t.pending = nil
+
+	if !t.isFolded {
+		t.growColumns(rows)
+		if t.termWidth > 0 && lineWidth(t.columnWidths) > t.termWidth {
+			t.isFolded = true
+			t.columnWidths = nil
+		}
 	}
+	if t.isFolded {
+		shortenTimes(rows)
+		t.growColumns(rows)
+	}
+
 	var b bytes.Buffer
-	for i, row := range rows {
-		if t.wrapsRows {
-			t.writeFoldedRow(&b, row, columns, first && i == 0)
+	for _, row := range rows {
+		isHeader := t.header == nil
+		if isHeader {
+			t.header = row
+		}
+		if t.isFolded {
+			t.writeFoldedRow(&b, row, isHeader)
 		} else {
-			fmt.Fprintln(&b, alignRow(row, columns))
+			fmt.Fprintln(&b, t.align(row))
 		}
 	}
 	_, _ = t.out.Write(b.Bytes())
 }
 
-// growColumns widens the columns to fit rows, and returns the width of each column.
-func (t *table) growColumns(rows [][]string) []int {
+// shortenTimes removes the year and the seconds from the times in rows.
+func shortenTimes(rows [][]string) {
+	for _, row := range rows {
+		for i, cell := range row {
+			row[i] = fullTimestampRE.ReplaceAllString(cell, "$1")
+		}
+	}
+}
+
+// growColumns widens the columns to fit rows.
+func (t *table) growColumns(rows [][]string) {
 	for _, row := range rows {
 		for i, cell := range row {
 			if i == len(t.columnWidths) {
@@ -72,26 +110,16 @@ func (t *table) growColumns(rows [][]string) []int {
 			t.columnWidths[i] = max(t.columnWidths[i], utf8.RuneCountInString(cell))
 		}
 	}
-	return t.columnWidths
 }
 
-// alignRow pads the cells of a row to their column widths. The last cell is not padded.
-func alignRow(row []string, columns []int) string {
+// align pads the cells of a row to their column widths. The last cell is not padded.
+func (t *table) align(row []string) string {
 	var b strings.Builder
-	for i, cell := range row {
-		b.WriteString(cell)
-		if i < len(row)-1 {
-			b.WriteString(strings.Repeat(" ", columns[i]+columnGap-utf8.RuneCountInString(cell)))
-		}
+	last := len(row) - 1
+	for i, cell := range row[:last] {
+		fmt.Fprintf(&b, "%-*s", t.columnWidths[i]+columnGap, cell)
 	}
-	return b.String()
-}
-
-func splitCells(text string) (rows [][]string) {
-	for line := range strings.Lines(text) {
-		rows = append(rows, strings.Split(strings.TrimSuffix(line, "\n"), "\t"))
-	}
-	return rows
+	return b.String() + row[last]
 }
 
 func lineWidth(columns []int) (sum int) {
@@ -105,15 +133,17 @@ func lineWidth(columns []int) (sum int) {
 }
 
 // writeFoldedRow writes a row, and puts the columns that exceed the terminal width on an indented line below it.
-func (t *table) writeFoldedRow(b *bytes.Buffer, row []string, columns []int, isHeader bool) {
-	visible := len(columns)
-	for visible > 1 && lineWidth(columns[:visible]) > t.termWidth {
+func (t *table) writeFoldedRow(b *bytes.Buffer, row []string, isHeader bool) {
+	visible := len(t.columnWidths)
+	for visible > 1 && lineWidth(t.columnWidths[:visible]) > t.termWidth {
 		visible--
 	}
-	fmt.Fprintln(b, strings.TrimRight(alignRow(row[:min(visible, len(row))], columns), " "))
+	line := t.align(row[:min(visible, len(row))])
+	fmt.Fprintln(b, strings.TrimRight(line, " "))
 	if isHeader || len(row) <= visible {
 		return
 	}
+
 	var rest []string
 	for i, cell := range row[visible:] {
 		if cell != "" && cell != "-" {

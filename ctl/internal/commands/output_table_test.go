@@ -1,45 +1,51 @@
 package commands
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 	"unicode/utf8"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // TestTableFoldsToTerminalWidth checks that a table fits the terminal without losing cells, and that it is not folded
 // for other outputs.
 func TestTableFoldsToTerminalWidth(t *testing.T) {
-	rows := [][]string{
-		{"PREFIX", "CAUSE", "SCOPE", "SINCE (UTC)", "UNTIL (UTC)", "HITS", "DROPS", "ORIGIN", "REASON"},
-		{"2001:db8:bad:1::/64", "dictionary", "mx", "2026-11-22 11:00:00", "2026-11-25 11:00:00", "12", "3", "mx1", "unknown-recipient 10x"},
-		{"198.18.0.1", "manual", "all", "2026-11-22 11:00:00", "forever", "0", "3", "mx1", ""},
+	format := func(width int) string {
+		var out strings.Builder
+		table := &table{out: &out, termWidth: width}
+		table.addRow("PREFIX", "CAUSE", "SCOPE", "SINCE (UTC)", "UNTIL (UTC)", "HITS", "DROPS", "ORIGIN", "REASON")
+		table.addRow("2001:db8:bad:1::/64", "dictionary", "mx", "2026-11-22 11:00:00", "2026-11-25 11:00:00",
+			12, 3, "mx1", "unknown-recipient 10x")
+		table.addRow("198.18.0.1", "manual", "all", "2026-11-22 11:00:00", "forever", 0, 3, "mx1", "")
+		table.flush()
+		return out.String()
 	}
-	print := func(width int) string {
-		var b strings.Builder
-		w := &table{out: &b, termWidth: width}
-		for _, r := range rows {
-			fmt.Fprintln(w, strings.Join(r, "\t"))
-		}
-		w.Flush()
-		return b.String()
+
+	// A pipe and a wide terminal get the whole table.
+	whole := format(0)
+	wantContains(t, "table for a pipe", whole, "2026-11-25 11:00:00")
+	if lines := strings.Count(whole, "\n"); lines != 3 {
+		t.Errorf("the table for a pipe has %d lines, want 3:\n%s", lines, whole)
 	}
-	whole := print(0)
-	if whole != print(200) || !strings.Contains(whole, "2026-11-25 11:00:00") || strings.Count(whole, "\n") != 3 {
-		t.Errorf("with unlimited width:\n%s", whole)
+	if diff := cmp.Diff(whole, format(200)); diff != "" {
+		t.Errorf("table at a width of 200 mismatch (-want +got):\n%s", diff)
 	}
+
+	// A narrow terminal gets short times and folded rows.
 	const narrow = `PREFIX               CAUSE       SCOPE  SINCE (UTC)  UNTIL (UTC)  HITS  DROPS
 2001:db8:bad:1::/64  dictionary  mx     11-22 11:00  11-25 11:00  12    3
     origin mx1, reason unknown-recipient 10x
 198.18.0.1           manual      all    11-22 11:00  forever      0     3
     origin mx1
 `
-	if got := print(80); got != narrow {
-		t.Errorf("at a width of 80:\n%s", got)
+	if diff := cmp.Diff(narrow, format(80)); diff != "" {
+		t.Errorf("table at a width of 80 mismatch (-want +got):\n%s", diff)
 	}
-	for l := range strings.Lines(print(40)) {
-		if n := utf8.RuneCountInString(strings.TrimSuffix(l, "\n")); n > 40 && !strings.HasPrefix(l, foldIndent) {
-			t.Errorf("line of %d columns at a width of 40: %s", n, l)
+	for line := range strings.Lines(format(40)) {
+		width := utf8.RuneCountInString(strings.TrimSuffix(line, "\n"))
+		if width > 40 && !strings.HasPrefix(line, foldIndent) {
+			t.Errorf("the line %q has %d columns, want at most 40", line, width)
 		}
 	}
 }

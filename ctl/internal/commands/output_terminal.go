@@ -23,21 +23,35 @@ func newTerminal(stdout, stderr io.Writer) *terminal {
 	return &terminal{out: control.NewTerminalWriter(stdout), err: control.NewTerminalWriter(stderr), file: file}
 }
 
+// printf and println write to standard output. Write errors are checked once, before the program exits.
+func (t *terminal) printf(format string, args ...any) { fmt.Fprintf(t.out, format, args...) }
+func (t *terminal) println(args ...any)               { fmt.Fprintln(t.out, args...) }
+
+func (t *terminal) printLines(lines []string) {
+	for _, line := range lines {
+		t.println(line)
+	}
+}
+
+// separateResult prints a blank line before the result with index i, unless it is the first or the output is JSON.
+func (t *terminal) separateResult(i int) {
+	if i > 0 && !t.jsonMode {
+		t.println()
+	}
+}
+
 // render prints v as JSON in JSON mode, and otherwise calls printText.
 func (t *terminal) render(v any, printText func()) error {
 	if t.jsonMode {
-		e := json.NewEncoder(t.out)
-		e.SetIndent("", "  ")
-		return e.Encode(v)
+		encoder := json.NewEncoder(t.out)
+		encoder.SetIndent("", "  ")
+		return encoder.Encode(v)
 	}
 	printText()
 	return nil
 }
 
-// newTable returns an empty table that is limited to the width of the terminal.
-func (t *terminal) newTable() *table {
-	return &table{out: t.out, termWidth: t.width()}
-}
+func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
 
 // width returns the width of the terminal in columns, or 0 if the output is not a terminal.
 func (t *terminal) width() int {
@@ -52,16 +66,23 @@ func (t *terminal) width() int {
 }
 
 // fieldPrinter prints one line that consists of a label, which may be empty, and a formatted value.
-type fieldPrinter func(name, format string, a ...any)
+type fieldPrinter func(label, format string, args ...any)
 
-// newFieldPrinter returns a fieldPrinter that starts each line with indent and pads the label to width.
-func (t *terminal) newFieldPrinter(indent string, width int) fieldPrinter {
-	return func(name, format string, a ...any) {
-		fmt.Fprintf(t.out, "%s%-*s %s\n", indent, width, name, fmt.Sprintf(format, a...))
+// ifSet prints a line with value, unless value is empty.
+func (p fieldPrinter) ifSet(label, value string) {
+	if value != "" {
+		p(label, "%s", value)
 	}
 }
 
-// renderDone prints d as JSON, or its message as text.
-func (t *terminal) renderDone(d control.Done) error {
-	return t.render(d, func() { fmt.Fprintln(t.out, d.Words) })
+// newFieldPrinter returns a fieldPrinter that starts each line with indent and pads the label to width.
+func (t *terminal) newFieldPrinter(indent string, width int) fieldPrinter {
+	return func(label, format string, args ...any) {
+		fmt.Fprintf(t.out, "%s%-*s %s\n", indent, width, label, fmt.Sprintf(format, args...))
+	}
+}
+
+// renderDone prints done as JSON, or its message as text.
+func (t *terminal) renderDone(done control.Done) error {
+	return t.render(done, func() { t.println(done.Words) })
 }

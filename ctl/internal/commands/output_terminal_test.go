@@ -38,7 +38,8 @@ func TestLostOutputIsFailure(t *testing.T) {
 
 func TestClosedPipeIsNoFailure(t *testing.T) {
 	var stderr bytes.Buffer
-	if code := run(t.Context(), []string{"mxshieldctl", "--version"}, failingWriter{syscall.EPIPE}, &stderr); code != exitOK {
-		t.Errorf("exit code %d with %q, want 0", code, &stderr)
+	code := run(t.Context(), []string{"mxshieldctl", "--version"}, failingWriter{syscall.EPIPE}, &stderr)
+	if code != exitOK {
+		t.Errorf("writing to a closed pipe: exit code %d with %q, want 0", code, &stderr)
 	}
 }

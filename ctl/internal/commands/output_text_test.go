@@ -2,7 +2,6 @@ package commands
 
 import (
 	"bytes"
-	"io"
 	"net/netip"
 	"regexp"
 	"strings"
@@ -14,15 +13,17 @@ import (
 )
 
 func TestLookupOmitsPointsOfMTAList(t *testing.T) {
+	lookup := &control.Lookup{Threshold: 100, Lists: []control.ListAnswer{{Zone: "bl.example.net", Says: "listed"}}}
+
 	var out bytes.Buffer
-	printLookup(newTerminal(&out, &out), &control.Lookup{Threshold: 100, Lists: []control.ListAnswer{{Zone: "bl.example.net", Says: "listed"}}})
-	if got := out.String(); !strings.Contains(got, "bl.example.net: LISTED") || strings.Contains(got, "point") {
-		t.Errorf("want a listing without points, got:\n%s", got)
-	}
+	printLookup(newTerminal(&out, &out), lookup)
+
+	wantContains(t, "lookup", out.String(), "bl.example.net: LISTED")
+	wantLacks(t, "lookup", out.String(), "point")
 }
 
 func TestTopTotalIsNotBelowItsRows(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		lastSecond float64
 		rows       []control.Talker
 		want       string
@@ -32,25 +33,26 @@ func TestTopTotalIsNotBelowItsRows(t *testing.T) {
 		{0, []control.Talker{{Rate: 20}, {Rate: 5}}, "25"},
 		{4000, []control.Talker{{Rate: 20}}, "4000"},
 	} {
-		p := topPage{dropRate: c.lastSecond, latestResponse: &control.Top{Talkers: c.rows}}
-		if got := p.formatTotalRate(); got != c.want {
-			t.Errorf("%+v: got %s", c, got)
+		p := topPage{dropRate: tt.lastSecond, latestResponse: &control.Top{Talkers: tt.rows}}
+		if got := p.formatTotalRate(); got != tt.want {
+			t.Errorf("total for the rate %g and the rows %+v = %s, want %s", tt.lastSecond, tt.rows, got, tt.want)
 		}
 	}
 }
 
 func TestWhyOmitsCategoriesWithoutPenalties(t *testing.T) {
-	var out bytes.Buffer
-	printWhyLong(newTerminal(&out, &out), &control.Why{Known: &control.Evidence{Sums: []control.Sum{
+	why := &control.Why{Known: &control.Evidence{Sums: []control.Sum{
 		{Words: "positive", Points: 30},
 		{Words: "offset by credit", Points: -35, Before: -45, Rules: []control.Rule{{Points: 10}}},
 		{Words: "only credit", Points: -45, Before: -45},
 		{Words: "decayed", Points: 0.2, Faded: 9.8, Rules: []control.Rule{{Points: 10}}},
-	}}})
-	got := out.String()
-	if !strings.Contains(got, "\n  now ") || !strings.Contains(got, "positive") || !strings.Contains(got, "offset by credit") || strings.Contains(got, "only credit") || strings.Contains(got, "decayed") {
-		t.Errorf("got:\n%s", got)
-	}
+	}}}
+
+	var out bytes.Buffer
+	printWhyLong(newTerminal(&out, &out), why)
+
+	wantContains(t, "why --long", out.String(), "\n  now ", "positive", "offset by credit")
+	wantLacks(t, "why --long", out.String(), "only credit", "decayed")
 }
 
 func TestHelpConventions(t *testing.T) {
@@ -58,7 +60,8 @@ func TestHelpConventions(t *testing.T) {
 	placeholderInPhrase := regexp.MustCompile("^[a-z][^`]*`[A-Z]+`")
 	checkFlags := func(flags []cli.Flag) {
 		for _, f := range flags {
-			if d := f.(cli.DocGenerationFlag); d.TakesValue() && !placeholderInPhrase.MatchString(d.GetUsage()) {
+			d := f.(cli.DocGenerationFlag)
+			if d.TakesValue() && !placeholderInPhrase.MatchString(d.GetUsage()) {
 				t.Errorf("--%s: %q has no placeholder inside a phrase", f.Names()[0], d.GetUsage())
 			}
 		}
@@ -70,9 +73,11 @@ func TestHelpConventions(t *testing.T) {
 			checkCommands(c.Subcommands)
 		}
 	}
-	app := newCtl(io.Discard, io.Discard).newApp()
+
+	app := newTestApp()
 	checkFlags(app.Flags)
 	checkCommands(app.Commands)
+
 	for _, c := range app.VisibleCommands() {
 		if c.Category == "" && c.Name != "manual" && c.Name != "completion" {
 			t.Errorf("command %s has no category", c.Name)
@@ -86,11 +91,12 @@ func TestWhyDoesNotRepeatSummaryAsWarning(t *testing.T) {
 		Warnings: []string{"filtering is OFF", "cannot read the block history"},
 	}
 	w.PassReason = w.Warnings[0]
+
 	for _, printWhy := range []func(*terminal, *control.Why){printWhyShort, printWhyLong} {
 		var out bytes.Buffer
 		printWhy(newTerminal(&out, &out), w)
 		if want := w.Words + "\n  WARNING    cannot read the block history\n"; out.String() != want {
-			t.Errorf("got %q, want %q", &out, want)
+			t.Errorf("why printed %q, want %q", &out, want)
 		}
 	}
 }
@@ -101,9 +107,9 @@ func TestDiagnosisShowsProbation(t *testing.T) {
 		Blocked: true,
 		Why:     &control.Why{Parole: "the last trial failed"},
 	}
+
 	var out strings.Builder
 	printDiagnosis(&terminal{out: &out}, &control.Answer{Senders: []control.AskSender{sender}}, false)
-	if want := "probation  192.0.2.7: the last trial failed"; !strings.Contains(out.String(), want) {
-		t.Errorf("output = %q, want it to contain %q", out.String(), want)
-	}
+
+	wantContains(t, "diagnosis", out.String(), "probation  192.0.2.7: the last trial failed")
 }

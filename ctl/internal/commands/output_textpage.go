@@ -1,10 +1,6 @@
 package commands
 
-import (
-	"strings"
-
-	"github.com/mxshield/mxshield/ctl/internal/screen"
-)
+import "github.com/mxshield/mxshield/ctl/internal/screen"
 
 // textPage is a scrollable view of a text.
 type textPage struct {
@@ -14,10 +10,6 @@ type textPage struct {
 	maxScrollOffset int // largest valid scroll offset, as of the last draw
 }
 
-func newTextPage(title, text string) *textPage {
-	return &textPage{title: title, lines: strings.Split(text, "\n")}
-}
-
 func (p *textPage) draw(width, height int) []screen.Line {
 	var body []screen.Line
 	for _, l := range p.lines {
@@ -25,25 +17,32 @@ func (p *textPage) draw(width, height int) []screen.Line {
 			body = append(body, screen.Line{Text: part})
 		}
 	}
+
 	bodyHeight := max(height-3, 0) // Reserve lines for the title, a blank line and the key help.
 	p.maxScrollOffset = max(len(body)-bodyHeight, 0)
 	p.scrollOffset = min(p.scrollOffset, p.maxScrollOffset)
-	page := append([]screen.Line{{Text: p.title, Style: screen.Bold}, {}}, body[p.scrollOffset:min(p.scrollOffset+bodyHeight, len(body))]...)
-	for len(page) < height-1 {
-		page = append(page, screen.Line{})
-	}
+	visible := body[p.scrollOffset:min(p.scrollOffset+bodyHeight, len(body))]
+	page := append([]screen.Line{{Text: p.title, Style: screen.Bold}, {}}, visible...)
+
 	keys := "q back "
 	if p.maxScrollOffset > 0 {
 		keys = "j, k, space scroll  q back "
 	}
-	return append(page[:max(height-1, 0)], screen.Line{Text: keys})
+	return withFooter(page, screen.Line{Text: keys}, height)
+}
+
+// withFooter truncates or pads page so that footer is on the last line of a screen of the given height.
+func withFooter(page []screen.Line, footer screen.Line, height int) []screen.Line {
+	lines := make([]screen.Line, max(height-1, 0))
+	copy(lines, page)
+	return append(lines, footer)
 }
 
 // handleKey scrolls the text for a key press, and reports whether to close the view.
-func (p *textPage) handleKey(k screen.Key, height int) bool {
+func (p *textPage) handleKey(k screen.Key, height int) (done bool) {
 	switch k {
 	case 'q', screen.Escape, screen.Enter:
-		return quit
+		return true
 	case 'j', screen.Down:
 		p.scrollOffset++
 	case 'k', screen.Up:
@@ -57,6 +56,7 @@ func (p *textPage) handleKey(k screen.Key, height int) bool {
 	case screen.End, 'G':
 		p.scrollOffset = p.maxScrollOffset
 	}
+
 	p.scrollOffset = max(0, min(p.scrollOffset, p.maxScrollOffset))
-	return !quit
+	return false
 }

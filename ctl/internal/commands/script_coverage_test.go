@@ -1,49 +1,57 @@
 package commands
 
 import (
-	"io"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/urfave/cli/v2"
 )
 
 // TestEveryCommandIsCoveredByTestScript checks that the scripts cover each command's success, JSON output, invalid
 // arguments, an unreachable agent and missing permission. Coverage of empty results cannot be detected automatically.
 func TestEveryCommandIsCoveredByTestScript(t *testing.T) {
-	commands := leafCommands(newCtl(io.Discard, io.Discard).newApp().Commands)
+	commands := leafCommands(newTestApp().Commands)
 	files, err := filepath.Glob(filepath.Join("testdata", "script", "*.txtar"))
-	if err != nil || len(files) == 0 {
-		t.Fatal(files, err)
+	if err != nil {
+		t.Fatal(err)
 	}
-	shown := map[string]bool{}
+	if len(files) == 0 {
+		t.Fatal("found no scripts in testdata/script")
+	}
+
+	type coverage struct{ command, scenario string }
+	covered := map[coverage]bool{}
 	for _, path := range files {
-		b, err := os.ReadFile(path)
+		archive, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		script, _, _ := strings.Cut(string(b), "\n-- ")
-		noAgent := false
+
+		script, _, _ := strings.Cut(string(archive), "\n-- ")
+		noAgent := false // whether the script has pointed mxshieldctl away from the agent
 		for line := range strings.Lines(script) {
 			words := strings.Fields(line)
 			if len(words) == 2 && words[0] == "env" && strings.HasPrefix(words[1], "MXSHIELD_SOCKET=") {
 				noAgent = true
 			}
-			for _, what := range scenariosCovered(line, words, noAgent) {
-				shown[what+" "+invokedCommand(words, commands)] = true
+			for _, scenario := range scenariosCovered(line, words, noAgent) {
+				covered[coverage{invokedCommand(words, commands), scenario}] = true
 			}
 		}
 	}
+
 	for _, command := range slices.Sorted(maps.Keys(commands)) {
 		wanted := []string{"success", "json", "wrong argument", "no agent", "no permission"}
 		if needsNoAgent(command) {
 			wanted = []string{"success", "wrong argument"}
 		}
-		for _, what := range wanted {
-			if !shown[what+" "+command] {
-				t.Errorf("no script covers: mxshieldctl %s, %s", command, what)
+		for _, scenario := range wanted {
+			if !covered[coverage{command, scenario}] {
+				t.Errorf("no script covers the scenario %q of mxshieldctl %s", scenario, command)
 			}
 		}
 	}
@@ -70,11 +78,12 @@ func scenariosCovered(line string, words []string, noAgent bool) (list []string)
 }
 
 // invokedCommand returns the longest command name that a script line invokes.
-func invokedCommand[V any](words []string, commands map[string]V) (found string) {
+func invokedCommand(words []string, commands map[string]*cli.Command) (found string) {
 	i := slices.IndexFunc(words, func(w string) bool { return w == "mxshieldctl" || w == "impatient" || w == "nobody" })
 	if i < 0 {
 		return ""
 	}
+
 	var rest []string
 	for i++; i < len(words); i++ {
 		if slices.Contains([]string{"--socket", "--timeout", "-o"}, words[i]) {
@@ -82,10 +91,8 @@ func invokedCommand[V any](words []string, commands map[string]V) (found string)
 			continue
 		}
 		rest = append(rest, words[i])
-		if name := strings.Join(rest, " "); len(rest) <= 3 {
-			if _, ok := commands[name]; ok {
-				found = name
-			}
+		if name := strings.Join(rest, " "); commands[name] != nil {
+			found = name
 		}
 	}
 	return found

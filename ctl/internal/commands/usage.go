@@ -2,20 +2,26 @@ package commands
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
+	"github.com/xrash/smetrics"
 )
 
 // This file builds the suggestions that are printed for an unknown or misspelled command.
 
 // commandSynonyms maps command names from other tools to the equivalent mxshieldctl commands.
 var commandSynonyms = map[string]string{
-	"ban": "block", "banip": "block", "deny": "block", "drop": "block", "add": "block", "reject": "block", "blacklist": "block", "blocklist": "block", "denylist": "block",
-	"clear": "unblock", "unban": "unblock", "unbanip": "unblock", "release": "unblock", "remove": "unblock", "rm": "unblock", "delete": "unblock", "del": "unblock", "undo": "unblock", "flush": "unblock",
+	"ban": "block", "banip": "block", "deny": "block", "drop": "block", "add": "block", "reject": "block",
+	"blacklist": "block", "blocklist": "block", "denylist": "block",
+	"clear": "unblock", "unban": "unblock", "unbanip": "unblock", "release": "unblock", "remove": "unblock",
+	"rm": "unblock", "delete": "unblock", "del": "unblock", "undo": "unblock", "flush": "unblock",
 	"whitelist": "allow add", "allowlist": "allow add", "unallow": "allow remove", "disallow": "allow remove",
-	"explain": "why", "show": "why", "info": "why", "check": "why", "search": "why", "find": "why", "grep": "why", "history": "why",
-	"ls": "list", "blocks": "list", "blocked": "list", "banned": "list", "bans": "list", "decisions": "list", "dump": "list",
+	"explain": "why", "show": "why", "info": "why", "check": "why",
+	"search": "why", "find": "why", "grep": "why", "history": "why",
+	"ls": "list", "blocks": "list", "blocked": "list", "banned": "list", "bans": "list",
+	"decisions": "list", "dump": "list",
 	"members": "peers", "nodes": "peers", "suspend": "origin suspend", "resume": "origin resume", "key": "cluster key",
 	"stop": "off", "disable": "off", "pause": "off", "kill": "off", "shutdown": "off", "start": "on", "enable": "on",
 	"dnsbl": "lookup", "rbl": "lookup", "stats": "status", "ping": "status", "health": "status", "metrics": "status",
@@ -24,7 +30,8 @@ var commandSynonyms = map[string]string{
 
 // hintsForOtherTasks holds the hints for tasks that no mxshieldctl command performs.
 var hintsForOtherTasks = map[string]string{
-	"check":      checkConfigHint + ", `mxshieldctl status --check` to check the agent, or `mxshieldctl why ADDRESS` to check a sender",
+	"check": checkConfigHint + ", `mxshieldctl status --check` to check the agent, " +
+		"or `mxshieldctl why ADDRESS` to check a sender",
 	"configtest": checkConfigHint,
 	"validate":   checkConfigHint,
 	"test":       checkConfigHint + ", or `mxshield-agent replay` to see what would be blocked",
@@ -44,105 +51,94 @@ const (
 
 // subcommandSynonyms maps subcommand names from other tools to the equivalent mxshieldctl subcommands.
 var subcommandSynonyms = map[string]string{
-	"del": "remove", "delete": "remove", "rm": "remove", "unset": "remove", "show": "list", "ls": "list", "create": "new", "generate": "new",
+	"del": "remove", "delete": "remove", "rm": "remove", "unset": "remove", "show": "list", "ls": "list",
+	"create": "new", "generate": "new",
 	"stop": "suspend", "ban": "suspend", "start": "resume", "unban": "resume",
 }
 
-// unknownCommandError returns a usage error that suggests the intended command. Synonyms take precedence over spelling
-// corrections: "ban" must not suggest "man", and "stop", which users type in an emergency, must not suggest "top".
-func unknownCommandError(x *cli.Context, commands []*cli.Command) error {
-	word := x.Args().First()
-	rest := formatTrailingArgs(x.Args().Tail())
-	path := strings.Join(commandPath(x), " ")
-	text := fmt.Sprintf("unknown command %.40q", word)
-	low := strings.ToLower(word)
-	if path != "" {
-		text += " for " + path
+// unknownCommandError returns a usage error that suggests which of commands the user intended.
+func unknownCommandError(cmd *cli.Context, commands []*cli.Command) error {
+	word := cmd.Args().First()
+	help := suggestCommand(cmd, commands)
+	if path := commandPath(cmd); path != "" {
+		return newUsageError(help, "unknown command %.40q for %s", word, path)
 	}
-	other := subcommandSynonyms[low]
+	return newUsageError(help, "unknown command %.40q", word)
+}
+
+// suggestCommand returns the hint for an unknown command. Synonyms take precedence over spelling corrections: "ban"
+// must not suggest "man", and "stop", which users type in an emergency, must not suggest "top".
+func suggestCommand(cmd *cli.Context, commands []*cli.Command) string {
+	word := cmd.Args().First()
+	key := strings.ToLower(word)
+	path := commandPath(cmd)
+	commandLine := func(name string) string {
+		return "mxshieldctl " + strings.TrimSpace(path+" "+name) + formatTrailingArgs(cmd.Args().Tail())
+	}
+
 	if path == "" {
-		other = commandSynonyms[low]
-	} else if findCommand(commands, other) == nil {
-		other = ""
+		synonym := commandSynonyms[key]
+		task := hintsForOtherTasks[key]
+		// `check 192.0.2.7` asks about a sender, whereas `check` and `check --config FILE` do not.
+		hasOperand := cmd.NArg() > 1 && !strings.HasPrefix(cmd.Args().Get(1), "-")
+		if synonym != "" && (task == "" || hasOperand) {
+			return "use " + commandLine(synonym)
+		}
+		if task != "" {
+			return task
+		}
+	} else if synonym := subcommandSynonyms[key]; cmd.Command.Command(synonym) != nil {
+		return "use " + commandLine(synonym)
 	}
-	help := helpHint(x)
-	// `check 192.0.2.7` asks about a sender, whereas `check` and `check --config FILE` do not.
-	isSynonymWithOperand := other != "" && x.NArg() > 1 && !strings.HasPrefix(x.Args().Get(1), "-")
-	if task, ok := hintsForOtherTasks[low]; ok && path == "" && !isSynonymWithOperand {
-		help = task
-	} else if other != "" {
-		help = "use mxshieldctl " + strings.TrimSpace(path+" "+other) + rest
-	} else if near := closestCommand(word, commands); near != "" {
-		help = "did you mean mxshieldctl " + strings.TrimSpace(path+" "+near) + rest + "?"
-	} else if path == "allow" {
-		help = fmt.Sprintf("use mxshieldctl allow add %.64s", word)
+
+	if closest := closestCommand(word, commands); closest != "" {
+		return "did you mean " + commandLine(closest) + "?"
 	}
-	return newUsageError(help, "%s", text)
+	if path == "allow" {
+		return fmt.Sprintf("use mxshieldctl allow add %.64s", word)
+	}
+	return helpHint(cmd)
 }
 
 // formatTrailingArgs joins args so that they can be appended to a suggested command. It returns "" if they are long or
 // would need quoting.
 func formatTrailingArgs(args []string) string {
 	text := strings.Join(args, " ")
-	if text == "" || len(text) > 100 || strings.Trim(strings.ToLower(text), "abcdefghijklmnopqrstuvwxyz0123456789-_.:/@=, ") != "" {
+	if text == "" || len(text) > 100 || !isAlphanumericOr(text, "-_.:/@=, ") {
 		return ""
 	}
 	return " " + text
 }
 
-// commandPath returns the names of the current command and its parents, outermost first.
-func commandPath(x *cli.Context) (words []string) {
-	for _, up := range x.Lineage() {
-		if c := up.Command; c != nil && c.Name != "" && c.Name != "mxshieldctl" {
-			words = append([]string{c.Name}, words...)
+// commandPath returns the full name of the current command, such as "cluster key", or "" at the top level.
+func commandPath(cmd *cli.Context) string {
+	var names []string
+	for _, level := range slices.Backward(cmd.Lineage()) {
+		if c := level.Command; c != nil && c.Name != "" && c.Name != "mxshieldctl" {
+			names = append(names, c.Name)
 		}
 	}
-	return words
+	return strings.Join(names, " ")
 }
 
-func helpHint(x *cli.Context) string {
-	if words := commandPath(x); len(words) > 0 {
-		return fmt.Sprintf("see `mxshieldctl %s --help`", strings.Join(words, " "))
+func helpHint(cmd *cli.Context) string {
+	if path := commandPath(cmd); path != "" {
+		return "see `mxshieldctl " + path + " --help`"
 	}
 	return "run `mxshieldctl help` to list the commands"
 }
 
 // closestCommand returns the command name that is closest in spelling to word, or "" if none is close.
 func closestCommand(word string, commands []*cli.Command) (name string) {
-	best := 3
+	const maxEdits = 2
+	best := maxEdits + 1
 	for _, c := range commands {
-		if c.Hidden {
-			continue
-		}
-		if d := editDistance(strings.ToLower(word), c.Name); d < best && d < len(c.Name)-1 {
-			best = d
+		// This is the Levenshtein distance: an insertion, a deletion and a substitution each cost 1.
+		edits := smetrics.WagnerFischer(strings.ToLower(word), c.Name, 1, 1, 1)
+		if !c.Hidden && edits < best && edits < len(c.Name)-1 {
+			best = edits
 			name = c.Name
 		}
 	}
 	return name
-}
-
-// editDistance returns the Levenshtein distance between a and b: the number of insertions, deletions and substitutions
-// needed.
-func editDistance(a, b string) int {
-	if len(a) > 40 {
-		return len(a)
-	}
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			d := diagonal
-			if a[i] != b[j] {
-				d = 1 + min(d, row[j], row[j+1])
-			}
-			diagonal = row[j+1]
-			row[j+1] = d
-		}
-	}
-	return row[len(b)]
 }

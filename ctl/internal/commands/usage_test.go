@@ -1,8 +1,6 @@
 package commands
 
 import (
-	"bytes"
-	"io"
 	"strings"
 	"testing"
 )
@@ -24,12 +22,12 @@ func TestUnknownCommandSuggestsAlternative(t *testing.T) {
 		"unblok 192.0.2.7":       "did you mean mxshieldctl unblock 192.0.2.7?",
 		"cluster key lst":        "did you mean mxshieldctl cluster key list?",
 		"ban $(x)":               "use mxshieldctl block",
-		"mna":                    "run `mxshieldctl help` to list the commands", // The hidden man command is never suggested.
+		// The hidden man command is never suggested.
+		"mna": "run `mxshieldctl help` to list the commands",
 	} {
-		var out bytes.Buffer
-		code := run(t.Context(), append([]string{"mxshieldctl"}, strings.Fields(line)...), io.Discard, &out)
-		if code != exitUsage || !strings.HasSuffix(out.String(), "\nhint: "+want+"\n") {
-			t.Errorf("%s: exit %d, %s", line, code, &out)
+		got := runCtl(t, strings.Fields(line)...)
+		if got.code != exitUsage || !strings.HasSuffix(got.stderr, "\nhint: "+want+"\n") {
+			t.Errorf("%s: exit %d with %q, want exit %d and the hint %q", line, got.code, got.stderr, exitUsage, want)
 		}
 	}
 }
@@ -46,10 +44,46 @@ func TestUnknownCommandPointsToOtherProgram(t *testing.T) {
 		"version":               "`mxshieldctl --version`",
 		"feed reload":           "`mxshieldctl feed --help`",
 	} {
-		var out bytes.Buffer
-		code := run(t.Context(), append([]string{"mxshieldctl"}, strings.Fields(line)...), io.Discard, &out)
-		if code != exitUsage || !strings.Contains(out.String(), want) {
-			t.Errorf("%s: exit %d with %q, want exit %d and a hint with %q", line, code, &out, exitUsage, want)
+		got := runCtl(t, strings.Fields(line)...)
+		if got.code != exitUsage || !strings.Contains(got.stderr, want) {
+			t.Errorf("%s: exit %d with %q, want exit %d and a hint with %q",
+				line, got.code, got.stderr, exitUsage, want)
+		}
+	}
+}
+
+func TestClosestCommandCorrectsTypos(t *testing.T) {
+	app := newTestApp()
+	for word, want := range map[string]string{
+		"unblok":     "unblock",
+		"blcok":      "block",
+		"lst":        "list",
+		"satus":      "status",
+		"peer":       "peers",
+		"looku":      "lookup",
+		"of":         "off",
+		"frobnicate": "",
+		"x":          "",
+
+		strings.Repeat("block", 1000): "",
+	} {
+		if got := closestCommand(word, app.Commands); got != want {
+			t.Errorf("closestCommand(%.40q) = %q, want %q", word, got, want)
+		}
+	}
+
+	// A synonym must lead to a command, and must not be one itself.
+	for synonym, target := range commandSynonyms {
+		if app.Command(synonym) != nil {
+			t.Errorf("synonym %s is itself a command", synonym)
+		}
+
+		name, argument, _ := strings.Cut(target, " ")
+		command := app.Command(name)
+		if command == nil {
+			t.Errorf("synonym %s leads to %s, which is not a command", synonym, name)
+		} else if argument != "" && command.Subcommands == nil && command.ArgsUsage == "" {
+			t.Errorf("synonym %s leads to %q, but %s takes no arguments", synonym, target, name)
 		}
 	}
 }

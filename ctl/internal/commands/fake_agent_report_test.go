@@ -10,10 +10,11 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-func (d *fakeAgent) WriteSpamReport(_ context.Context, text []byte, _ string) (control.AbuseReport, error) {
-	a := netip.MustParseAddr("198.51.100.9")
+// This file implements the fakeAgent's abuse reports. Only the draft about 192.0.2.7 can be sent.
+
+func (fa *fakeAgent) WriteSpamReport(_ context.Context, text []byte, _ string) (control.AbuseReport, error) {
 	return control.AbuseReport{
-		Address: a,
+		Address: netip.MustParseAddr("198.51.100.9"),
 		To:      "abuse@example.net",
 		Subject: "Abuse report: 198.51.100.9 sent spam",
 		Lines:   strings.Split(string(text), "\n"),
@@ -21,33 +22,34 @@ func (d *fakeAgent) WriteSpamReport(_ context.Context, text []byte, _ string) (c
 	}, nil
 }
 
-func (d *fakeAgent) WriteReport(_ context.Context, a netip.Addr, to string) (control.AbuseReport, error) {
-	if !a.Is4() {
+func (fa *fakeAgent) WriteReport(_ context.Context, addr netip.Addr, to string) (control.AbuseReport, error) {
+	if !addr.Is4() {
 		return control.AbuseReport{}, &control.Error{
 			Status: http.StatusConflict,
-			Text:   a.String() + " is not blocked, so it cannot be reported",
+			Text:   addr.String() + " is not blocked, so it cannot be reported",
 			Hint:   "run `mxshieldctl why` for details",
 		}
 	}
-	r := control.AbuseReport{
-		Address: a,
+
+	report := control.AbuseReport{
+		Address: addr,
 		From:    "abuse@example.org",
 		To:      to,
-		Subject: fmt.Sprintf("Abuse report: %s, 7 failed logins", a),
+		Subject: fmt.Sprintf("Abuse report: %s, 7 failed logins", addr),
 		Lines:   []string{"Hello,", "", "Please investigate."},
-		Draft:   "draft of " + a.String(),
+		Draft:   "draft of " + addr.String(),
 	}
 	if to == "" {
-		r.To = "abuse@example.net"
-		r.By = "RDAP"
+		report.To = "abuse@example.net"
+		report.By = "RDAP"
 	}
-	if a == netip.MustParseAddr("192.0.2.8") {
-		r.Earlier = "the network 192.0.2.0/24 was already reported today"
+	if addr == netip.MustParseAddr("192.0.2.8") {
+		report.Earlier = "the network 192.0.2.0/24 was already reported today"
 	}
-	return r, nil
+	return report, nil
 }
 
-func (d *fakeAgent) SendReport(_ context.Context, _, draft string) (control.AbuseReport, error) {
+func (fa *fakeAgent) SendReport(_ context.Context, _, draft string) (control.AbuseReport, error) {
 	if draft != "draft of 192.0.2.7" {
 		return control.AbuseReport{}, &control.Error{
 			Status: http.StatusConflict,

@@ -8,7 +8,7 @@ import (
 )
 
 func TestOnlyRulesAreDescribedInWords(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		cause                   block.Cause
 		reason, inList, inWatch string
 	}{
@@ -20,13 +20,14 @@ func TestOnlyRulesAreDescribedInWords(t *testing.T) {
 	} {
 		e := new(control.Listed)
 		e.Kind = block.Block
-		e.Cause = c.cause
-		e.Reason = c.reason
-		if got := describeEntryReason(e); got != c.inList {
-			t.Errorf("list shows the %s reason %q as %q, want %q", c.cause, c.reason, got, c.inList)
+		e.Cause = tt.cause
+		e.Reason = tt.reason
+
+		if got := describeEntryReason(e); got != tt.inList {
+			t.Errorf("list shows the %s reason %q as %q, want %q", tt.cause, tt.reason, got, tt.inList)
 		}
-		if got := formatEntryReason(e); got != c.inWatch {
-			t.Errorf("watch shows the %s reason %q as %q, want %q", c.cause, c.reason, got, c.inWatch)
+		if got := formatEntryReason(e); got != tt.inWatch {
+			t.Errorf("watch shows the %s reason %q as %q, want %q", tt.cause, tt.reason, got, tt.inWatch)
 		}
 	}
 }

@@ -1,0 +1,33 @@
+package commands
+
+import (
+	"testing"
+	"time"
+)
+
+func TestParseSinceAcceptsDurationsAndTimes(t *testing.T) {
+	now := time.Date(2026, 11, 22, 12, 0, 0, 0, time.FixedZone("CET", 3600))
+
+	for text, want := range map[string]string{
+		"2h":                   "2026-11-22T10:00:00+01:00",
+		"3d":                   "2026-11-19T12:00:00+01:00",
+		"11:30":                "2026-11-22T11:30:00+01:00",
+		"13:30":                "2026-11-21T13:30:00+01:00",
+		"2026-11-20":           "2026-11-20T00:00:00+01:00",
+		"2026-11-20 08:15":     "2026-11-20T08:15:00+01:00",
+		"2026-11-20T08:15:00Z": "2026-11-20T08:15:00Z",
+	} {
+		since, err := parseSince(text, now)
+		if err != nil {
+			t.Errorf("parseSince(%q): %v", text, err)
+		} else if got := since.Format(time.RFC3339); got != want {
+			t.Errorf("parseSince(%q) = %s, want %s", text, got, want)
+		}
+	}
+
+	for _, text := range []string{"yesterday", "", "-2h", "25:00"} {
+		if got, err := parseSince(text, now); err == nil {
+			t.Errorf("parseSince(%q) = %v, want an error", text, got)
+		}
+	}
+}

@@ -1,0 +1,96 @@
+package commands
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+)
+
+// moveFlagsBeforeArgs moves the flags of a command before its positional arguments. Users write `block 192.0.2.7 --for
+// 3h`, but the cli library stops parsing flags at the first argument. Arguments after `--` are not reordered. For the
+// manual command, an unknown flag is an argument, so that `manual --log-level` searches for that text.
+func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
+	if len(args) == 0 || args[len(args)-1] == "--generate-bash-completion" { // The cli library needs this flag last.
+		return args, nil
+	}
+
+	var (
+		out        = []string{args[0]} // command names and flags
+		positional []string
+		current    = &cli.Command{Flags: app.Flags, Subcommands: app.Commands} // innermost command so far
+	)
+	for i := 1; i < len(args); i++ {
+		arg := args[i]
+		isSearch := current.Name == "manual"
+		switch {
+		case arg == "--" && isSearch:
+			return slices.Concat(out, []string{"--"}, positional, args[i+1:]), nil
+
+		case arg == "--":
+			return slices.Concat(out, positional, args[i:]), nil
+
+		case isSearch && !isCompleteFlag(current.Flags, args[i:]):
+			positional = append(positional, arg)
+
+		case len(arg) > 1 && arg[0] == '-':
+			out = append(out, arg)
+			if _, needsValue := parseFlag(current.Flags, arg); !needsValue {
+				continue
+			}
+			i++
+			if i == len(args) {
+				const help = "add --help to the command to list its flags"
+				return nil, newUsageError(help, "flag %s requires a value", arg)
+			}
+			out = append(out, args[i])
+
+		case len(positional) == 0 && current.Command(arg) != nil:
+			out = append(out, arg)
+			current = current.Command(arg)
+
+		case len(current.Subcommands) > 0 && current.ArgsUsage == "":
+			// The subcommand is unknown. Pass the rest of the line, including flags, to unknownCommandError.
+			return slices.Concat(out, []string{"--"}, args[i:]), nil
+
+		default:
+			positional = append(positional, arg)
+		}
+	}
+
+	if current.Name == "manual" && len(positional) > 0 {
+		if slices.Contains(out, "--help") || slices.Contains(out, "-h") {
+			return out, nil // The cli library would treat an argument as a help topic.
+		}
+		out = append(out, "--")
+	}
+	return append(out, positional...), nil
+}
+
+// isCompleteFlag reports whether args starts with the help flag or one of flags, including any value that it requires.
+func isCompleteFlag(flags []cli.Flag, args []string) bool {
+	if !strings.HasPrefix(args[0], "-") {
+		return false
+	}
+	flags = append(slices.Clip(flags), cli.HelpFlag)
+	isKnown, needsValue := parseFlag(flags, args[0])
+	return isKnown && (!needsValue || len(args) > 1)
+}
+
+// parseFlag reports whether arg, such as --for or --for=3h, is one of flags, and whether the next argument is its
+// value.
+func parseFlag(flags []cli.Flag, arg string) (isKnown, needsValue bool) {
+	name, _, hasValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
+	flag, isKnown := findFlag(flags, name).(cli.DocGenerationFlag)
+	return isKnown, isKnown && flag.TakesValue() && !hasValue
+}
+
+// findFlag returns the flag with the given name or alias, or nil.
+func findFlag(flags []cli.Flag, name string) cli.Flag {
+	for _, f := range flags {
+		if slices.Contains(f.Names(), name) {
+			return f
+		}
+	}
+	return nil
+}
