@@ -19,7 +19,7 @@ type table struct {
 	out       io.Writer
 	termWidth int // terminal width; 0 if the output is not a terminal
 
-	header       []string
+	header       []string   // nil if the table has none
 	pending      [][]string // rows that were added since the last flush
 	columnWidths []int      // width of the widest cell so far in each column
 	isFolded     bool       // whether the table has turned out to be wider than the terminal
@@ -43,11 +43,16 @@ func (t *terminal) newTable(header ...string) *table {
 		}
 	}
 
-	table := &table{out: t.out, termWidth: t.width()}
-	if len(header) > 0 {
-		table.pending = [][]string{header}
+	return newTable(t.out, t.width(), header)
+}
+
+// newTable returns a table for a terminal of the given width, or for a file or pipe if that is 0.
+func newTable(out io.Writer, termWidth int, header []string) *table {
+	t := &table{out: out, termWidth: termWidth, header: header}
+	if header != nil {
+		t.pending = [][]string{header}
 	}
-	return table
+	return t
 }
 
 // addRow adds a row, and formats each of its cells like [fmt.Sprint].
@@ -63,6 +68,7 @@ func (t *table) addRow(cells ...any) {
 func (t *table) flush() {
 	rows := t.pending
 	t.pending = nil
+	startsWithHeader := t.header != nil && t.columnWidths == nil
 
 	if !t.isFolded {
 		t.growColumns(rows)
@@ -77,13 +83,9 @@ func (t *table) flush() {
 	}
 
 	var b bytes.Buffer
-	for _, row := range rows {
-		isHeader := t.header == nil
-		if isHeader {
-			t.header = row
-		}
+	for i, row := range rows {
 		if t.isFolded {
-			t.writeFoldedRow(&b, row, isHeader)
+			t.writeFoldedRow(&b, row, startsWithHeader && i == 0)
 		} else {
 			fmt.Fprintln(&b, t.align(row))
 		}
@@ -146,9 +148,13 @@ func (t *table) writeFoldedRow(b *bytes.Buffer, row []string, isHeader bool) {
 
 	var rest []string
 	for i, cell := range row[visible:] {
-		if cell != "" && cell != "-" {
-			rest = append(rest, strings.ToLower(t.header[visible+i])+" "+cell)
+		if cell == "" || cell == "-" {
+			continue
 		}
+		if t.header != nil {
+			cell = strings.ToLower(t.header[visible+i]) + " " + cell
+		}
+		rest = append(rest, cell)
 	}
 	if rest != nil {
 		fmt.Fprintln(b, foldIndent+strings.Join(rest, ", "))

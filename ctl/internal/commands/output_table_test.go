@@ -11,10 +11,10 @@ import (
 // TestTableFoldsToTerminalWidth checks that a table fits the terminal without losing cells, and that it is not folded
 // for other outputs.
 func TestTableFoldsToTerminalWidth(t *testing.T) {
+	header := []string{"PREFIX", "CAUSE", "SCOPE", "SINCE (UTC)", "UNTIL (UTC)", "HITS", "DROPS", "ORIGIN", "REASON"}
 	format := func(width int) string {
 		var out strings.Builder
-		table := &table{out: &out, termWidth: width}
-		table.addRow("PREFIX", "CAUSE", "SCOPE", "SINCE (UTC)", "UNTIL (UTC)", "HITS", "DROPS", "ORIGIN", "REASON")
+		table := newTable(&out, width, header)
 		table.addRow("2001:db8:bad:1::/64", "dictionary", "mx", "2026-11-22 11:00:00", "2026-11-25 11:00:00",
 			12, 3, "mx1", "unknown-recipient 10x")
 		table.addRow("198.18.0.1", "manual", "all", "2026-11-22 11:00:00", "forever", 0, 3, "mx1", "")
@@ -47,5 +47,24 @@ func TestTableFoldsToTerminalWidth(t *testing.T) {
 		if width > 40 && !strings.HasPrefix(line, foldIndent) {
 			t.Errorf("the line %q has %d columns, want at most 40", line, width)
 		}
+	}
+}
+
+// The search results of the manual are a table without a header.
+func TestTableWithoutHeaderFoldsWithoutLabels(t *testing.T) {
+	var out strings.Builder
+	table := newTable(&out, 20, nil)
+	table.addRow("unblock", "Bounces", "the first excerpt")
+	table.addRow("dnsbl", "Lists", "the second excerpt")
+
+	table.flush()
+
+	const want = `unblock  Bounces
+    the first excerpt
+dnsbl    Lists
+    the second excerpt
+`
+	if diff := cmp.Diff(want, out.String()); diff != "" {
+		t.Errorf("table at a width of 20 mismatch (-want +got):\n%s", diff)
 	}
 }
