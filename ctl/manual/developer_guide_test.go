@@ -14,54 +14,80 @@ import (
 
 const repoRoot = "../.."
 
-// TestDeveloperGuidePathsExist checks that every file and directory named in development.md exists, which catches stale
-// paths after a rename.
-func TestDeveloperGuidePathsExist(t *testing.T) {
+func readDeveloperGuide(t *testing.T) string {
+	t.Helper()
 	page, err := files.ReadFile("development.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := 0
-	for _, m := range regexp.MustCompile("`([a-z0-9_]+/[a-z0-9_/]*(?:\\.go)?)`").FindAllStringSubmatch(string(page), -1) {
-		n++
-		found := false
-		// Paths on the page may be relative to any of these directories.
-		for _, above := range []string{"", "agent", "agent/internal", "ctl/internal"} {
-			_, err := os.Stat(filepath.Join(repoRoot, above, m[1]))
-			found = found || err == nil
+	return string(page)
+}
+
+// listGoFiles returns the paths of the Go files below dir.
+func listGoFiles(t *testing.T, dir string) (paths []string) {
+	t.Helper()
+	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() && strings.HasSuffix(path, ".go") {
+			paths = append(paths, path)
 		}
-		if !found {
-			t.Errorf("development.md names %s, which does not exist", m[1])
-		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
-	if n < 30 {
-		t.Errorf("found only %d paths", n)
+	return paths
+}
+
+// readPackageComment returns the package comment in a Go file, or "" if the file has none.
+func readPackageComment(t *testing.T, path string) string {
+	t.Helper()
+	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.PackageClauseOnly|parser.ParseComments)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return file.Doc.Text()
+}
+
+func fileExists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+// TestDeveloperGuidePathsExist checks that every file and directory named in development.md exists, which catches stale
+// paths after a rename.
+func TestDeveloperGuidePathsExist(t *testing.T) {
+	pathRE := regexp.MustCompile("`([a-z0-9_]+/[a-z0-9_/]*(?:\\.go)?)`")
+	matches := pathRE.FindAllStringSubmatch(readDeveloperGuide(t), -1)
+	if len(matches) < 30 {
+		t.Errorf("found %d paths in development.md, want at least 30", len(matches))
+	}
+
+	// Paths on the page may be relative to any of these directories.
+	parents := []string{"", "agent", "agent/internal", "ctl/internal"}
+	for _, m := range matches {
+		path := m[1]
+		existsIn := func(parent string) bool { return fileExists(filepath.Join(repoRoot, parent, path)) }
+		if !slices.ContainsFunc(parents, existsIn) {
+			t.Errorf("development.md names %s, which does not exist", path)
+		}
 	}
 }
 
 func TestDeveloperGuideDescribesEveryPackage(t *testing.T) {
-	page, err := files.ReadFile("development.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	tree, _, _ := strings.Cut(string(page), "Data flows one way")
-	named := map[string]bool{}
-	for _, word := range regexp.MustCompile(`[a-z0-9-]+`).FindAllString(tree, -1) {
-		named[word] = true
-	}
+	sourceTree, _, _ := strings.Cut(readDeveloperGuide(t), "Data flows one way")
+	named := regexp.MustCompile(`[a-z0-9-]+`).FindAllString(sourceTree, -1)
+
 	packages := map[string]bool{}
-	err = filepath.WalkDir(repoRoot, func(path string, e fs.DirEntry, err error) error {
-		if err == nil && strings.HasSuffix(path, ".go") {
-			packages[filepath.Dir(path)] = true
-		}
-		return err
-	})
-	if err != nil || len(packages) < 30 {
-		t.Errorf("%d packages, %v", len(packages), err)
+	for _, path := range listGoFiles(t, repoRoot) {
+		packages[filepath.Dir(path)] = true
 	}
+	if len(packages) < 30 {
+		t.Errorf("found %d packages in the repository, want at least 30", len(packages))
+	}
+
 	for dir := range packages {
 		// Packages named *test are test helpers of their parent package and need no description.
-		if !named[filepath.Base(dir)] && !strings.HasSuffix(dir, "test") {
+		if !slices.Contains(named, filepath.Base(dir)) && !strings.HasSuffix(dir, "test") {
 			t.Errorf("development.md does not describe %s", dir)
 		}
 	}
@@ -71,21 +97,26 @@ func TestDeveloperGuideDescribesEveryPackage(t *testing.T) {
 // together.
 func TestDaemonPackageCommentListsAllFiles(t *testing.T) {
 	dir := filepath.Join(repoRoot, "agent/internal/daemon")
-	f, err := parser.ParseFile(token.NewFileSet(), filepath.Join(dir, "main.go"), nil, parser.PackageClauseOnly|parser.ParseComments)
+	comment := readPackageComment(t, filepath.Join(dir, "main.go"))
+	patterns := regexp.MustCompile(`[a-z0-9_*]+\.go`).FindAllString(comment, -1)
+
+	names, err := fs.Glob(os.DirFS(dir), "*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	listed := regexp.MustCompile(`[a-z0-9_*]+\.go`).FindAllString(f.Doc.Text(), -1)
-	paths, err := filepath.Glob(filepath.Join(dir, "*.go"))
-	if err != nil || len(paths) < 8 {
-		t.Fatalf("%d files, %v", len(paths), err)
+	if len(names) < 8 {
+		t.Fatalf("found %d Go files in %s, want at least 8", len(names), dir)
 	}
-	for _, p := range paths {
-		name := filepath.Base(p)
+
+	for _, name := range names {
 		if name == "main.go" || strings.HasSuffix(name, "_test.go") {
 			continue
 		}
-		if !slices.ContainsFunc(listed, func(l string) bool { ok, _ := filepath.Match(l, name); return ok }) {
+		isListed := slices.ContainsFunc(patterns, func(pattern string) bool {
+			matches, _ := filepath.Match(pattern, name)
+			return matches
+		})
+		if !isListed {
 			t.Errorf("the file list in main.go is missing %s", name)
 		}
 	}
@@ -94,25 +125,19 @@ func TestDaemonPackageCommentListsAllFiles(t *testing.T) {
 // TestFilesNamedInPackageCommentsExist checks that every bare file name in a package comment refers to a file of that
 // package.
 func TestFilesNamedInPackageCommentsExist(t *testing.T) {
-	name := regexp.MustCompile(`(?:^|[\s(])([a-z0-9_]+\.(?:go|c|h))\b`)
-	n := 0
-	err := filepath.WalkDir(repoRoot, func(path string, e fs.DirEntry, err error) error {
-		if err != nil || e.IsDir() || !strings.HasSuffix(path, ".go") {
-			return err
-		}
-		f, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.PackageClauseOnly|parser.ParseComments)
-		if err != nil {
-			return err
-		}
-		for _, m := range name.FindAllStringSubmatch(f.Doc.Text(), -1) {
-			n++
-			if _, err := os.Stat(filepath.Join(filepath.Dir(path), m[1])); err != nil {
+	fileNameRE := regexp.MustCompile(`(?:^|[\s(])([a-z0-9_]+\.(?:go|c|h))\b`)
+
+	checked := 0
+	for _, path := range listGoFiles(t, repoRoot) {
+		for _, m := range fileNameRE.FindAllStringSubmatch(readPackageComment(t, path), -1) {
+			checked++
+			if !fileExists(filepath.Join(filepath.Dir(path), m[1])) {
 				t.Errorf("%s names %s, which does not exist", path, m[1])
 			}
 		}
-		return nil
-	})
-	if err != nil || n < 50 {
-		t.Errorf("%d files, %v", n, err)
+	}
+
+	if checked < 50 {
+		t.Errorf("found %d file names in package comments, want at least 50", checked)
 	}
 }

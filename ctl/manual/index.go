@@ -24,6 +24,7 @@ type IndexEntry struct {
 	Subjects string
 }
 
+// indexRowRE matches the topic and the subjects in a row of the table of contents.
 var indexRowRE = regexp.MustCompile(`^\| \[([a-z0-9-]+)\]\(.*\.md\) \| (.*) \|$`)
 
 // Index returns the table of contents.
@@ -31,9 +32,13 @@ func Index() (groups []Group) {
 	for line := range strings.SplitSeq(indexText, "\n") {
 		if name, ok := strings.CutPrefix(line, "## "); ok {
 			groups = append(groups, Group{Name: name})
-		} else if m := indexRowRE.FindStringSubmatch(line); m != nil {
-			g := &groups[len(groups)-1]
-			g.Entries = append(g.Entries, IndexEntry{m[1], strings.ReplaceAll(m[2], "`", "")})
+			continue
+		}
+
+		if m := indexRowRE.FindStringSubmatch(line); m != nil {
+			entry := IndexEntry{Topic: m[1], Subjects: strings.ReplaceAll(m[2], "`", "")}
+			group := &groups[len(groups)-1]
+			group.Entries = append(group.Entries, entry)
 		}
 	}
 	return groups
@@ -59,10 +64,12 @@ var formerTopics = map[string]string{
 // Lookup returns the page with the given current or former topic name. It ignores case and the suffix ".md", and
 // accepts spaces for hyphens.
 func Lookup(pages []Page, name string) (Page, bool) {
-	topic := strings.ReplaceAll(strings.TrimSuffix(strings.ToLower(name), ".md"), " ", "-")
+	topic := strings.TrimSuffix(strings.ToLower(name), ".md")
+	topic = strings.ReplaceAll(topic, " ", "-")
 	if current, ok := formerTopics[topic]; ok {
 		topic = current
 	}
+
 	for _, p := range pages {
 		if p.Topic == topic {
 			return p, true

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 func loadPages(t *testing.T) []Page {
@@ -21,28 +23,30 @@ func loadPages(t *testing.T) []Page {
 
 func TestIndexListsEveryPageOnce(t *testing.T) {
 	var indexed, topics []string
-	for _, g := range Index() {
-		for _, e := range g.Entries {
-			indexed = append(indexed, e.Topic)
+	for _, group := range Index() {
+		for _, entry := range group.Entries {
+			indexed = append(indexed, entry.Topic)
 		}
 	}
 	for _, p := range loadPages(t) {
 		topics = append(topics, p.Topic)
 	}
+
 	slices.Sort(indexed)
 	slices.Sort(topics)
-	if !slices.Equal(indexed, topics) {
-		t.Errorf("the index lists\n%q\nbut the pages are\n%q", indexed, topics)
+	if diff := cmp.Diff(topics, indexed); diff != "" {
+		t.Errorf("topics of Index() differ from the pages (-want +got):\n%s", diff)
 	}
 }
 
 func TestLookupAcceptsReleasedTopicNames(t *testing.T) {
+	const released = `abuse accounts answers cluster commands complaints config containers developing dns fail2ban
+		figures flood formats install limits links lists logs messages reports score status unblock watch web`
 	pages := loadPages(t)
-	const released = "abuse accounts answers cluster commands complaints config containers developing dns fail2ban figures " +
-		"flood formats install limits links lists logs messages reports score status unblock watch web"
+
 	for _, name := range append(strings.Fields(released), "Blocked senders", "DNSBL.md") {
 		if _, ok := Lookup(pages, name); !ok {
-			t.Errorf("no page for %q", name)
+			t.Errorf("Lookup(%q) found no page, want one", name)
 		}
 	}
 }
@@ -50,20 +54,27 @@ func TestLookupAcceptsReleasedTopicNames(t *testing.T) {
 // TestSourcesReferToCurrentTopics checks the topics that messages, units and scripts tell the user to read.
 func TestSourcesReferToCurrentTopics(t *testing.T) {
 	pages := loadPages(t)
-	reference := regexp.MustCompile("`mxshieldctl manual ([a-z][a-z0-9-]*)`")
-	for _, dir := range []string{"agent", "bpf", "ctl", "gossip", "scripts"} {
-		err := filepath.WalkDir(filepath.Join("../..", dir), func(path string, d fs.DirEntry, err error) error {
-			if err != nil || !d.Type().IsRegular() || strings.Contains(path, "testdata") {
-				return err
-			}
-			text, err := os.ReadFile(path)
-			for _, m := range reference.FindAllSubmatch(text, -1) {
-				if p, _ := Lookup(pages, string(m[1])); p.Topic != string(m[1]) {
-					t.Errorf("%s: %s is not a current topic", path, m[1])
-				}
-			}
+	referenceRE := regexp.MustCompile("`mxshieldctl manual ([a-z][a-z0-9-]*)`")
+	checkFile := func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() || strings.Contains(path, "testdata") {
 			return err
-		})
+		}
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+
+		for _, m := range referenceRE.FindAllSubmatch(text, -1) {
+			topic := string(m[1])
+			if p, _ := Lookup(pages, topic); p.Topic != topic {
+				t.Errorf("%s: %s is not a current topic", path, topic)
+			}
+		}
+		return nil
+	}
+
+	for _, dir := range []string{"agent", "bpf", "ctl", "gossip", "scripts"} {
+		err := filepath.WalkDir(filepath.Join(repoRoot, dir), checkFile)
 		if err != nil {
 			t.Fatal(err)
 		}

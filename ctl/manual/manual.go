@@ -32,25 +32,28 @@ var markerRE = regexp.MustCompile(`(?m)^<!-- .* -->\n\n?`)
 
 // Pages returns all pages, sorted by topic. The sample config is appended to the config page.
 func Pages() (all []Page, err error) {
-	found, err := files.ReadDir(".")
+	entries, err := files.ReadDir(".")
 	if err != nil {
 		return nil, err
 	}
-	for _, f := range found {
-		topic, ok := strings.CutSuffix(f.Name(), ".md")
-		if !ok || f.Name() == indexFile {
+
+	for _, entry := range entries {
+		topic, isMarkdown := strings.CutSuffix(entry.Name(), ".md")
+		if !isMarkdown || entry.Name() == indexFile {
 			continue
 		}
-		text, err := files.ReadFile(f.Name())
+
+		data, err := files.ReadFile(entry.Name())
 		if err != nil {
 			return nil, err
 		}
-		title, _, _ := strings.Cut(strings.TrimPrefix(string(text), "# "), "\n")
-		p := Page{topic, title, markerRE.ReplaceAllString(string(text), "")}
+
+		text := markerRE.ReplaceAllString(string(data), "")
 		if topic == "config" {
-			p.Text += "\n" + Config()
+			text += "\n" + Config()
 		}
-		all = append(all, p)
+		title, _, _ := strings.Cut(strings.TrimPrefix(text, "# "), "\n")
+		all = append(all, Page{Topic: topic, Title: title, Text: text})
 	}
 	return all, nil
 }

@@ -10,27 +10,36 @@ import (
 // This file renders a manual page for a terminal. It supports the subset of Markdown that the pages use: headings,
 // paragraphs, lists, tables, indented and fenced code, **bold**, `code` and [links](to.md). It omits images.
 
+// These escape sequences begin and end bold type.
 const (
-	sgrBold, sgrReset = "\x1b[1m", "\x1b[m"
-	maxLineWidth      = 100 // wider text is hard to read, even if the terminal has room
-	columnGap         = "  "
+	sgrBold  = "\x1b[1m"
+	sgrReset = "\x1b[m"
+)
+
+const (
+	minLineWidth = 20
+	maxLineWidth = 100 // wider text is hard to read, even if the terminal has room
+	codeIndent   = "    "
 )
 
 // Terminal renders the page for a terminal that is width columns wide.
 func (p *Page) Terminal(width int) string {
-	r := renderer{width: max(20, min(width, maxLineWidth))}
-	text, config := strings.CutSuffix(p.Text, Config())
+	r := renderer{width: max(minLineWidth, min(width, maxLineWidth))}
+	text, hasConfig := strings.CutSuffix(p.Text, Config())
+
 	lines := strings.Split(strings.TrimRight(text, "\n"), "\n")
 	for len(lines) > 0 {
 		lines = lines[r.writeBlock(lines):]
 	}
-	if config {
+
+	if hasConfig {
 		r.out.WriteByte('\n')
 		r.writeConfig(Config())
 	}
 	return r.out.String()
 }
 
+// A renderer collects the lines of a page, which it wraps at width columns.
 type renderer struct {
 	out   strings.Builder
 	width int
@@ -45,29 +54,29 @@ var (
 // writeBlock renders the Markdown block at the start of lines, and returns the number of lines consumed.
 func (r *renderer) writeBlock(lines []string) int {
 	first := lines[0]
-	if isFence(first) {
-		return r.writeFencedCode(lines)
-	}
-	if imageRE.MatchString(first) {
-		return min(2, len(lines)) // also skips the blank line after the image
-	}
-	n := 1
-	for n < len(lines) && continuesBlock(first, lines[n]) {
-		n++
-	}
-	text := strings.Join(lines[:n], " ")
-	switch marker := listItemRE.FindString(first); {
+	switch {
 	case first == "" || isCodeLine(first):
 		r.out.WriteString(first + "\n")
 		return 1
+	case isFence(first):
+		return r.writeFencedCode(lines)
+	case imageRE.MatchString(first):
+		return min(2, len(lines)) // also skips the blank line after the image
 	case first[0] == '#':
-		r.writeParagraph("", parseInline("**"+strings.TrimLeft(first, "# ")+"**"))
+		heading := strings.TrimLeft(first, "# ")
+		r.writeParagraph("", parseInline("**"+heading+"**"))
 		return 1
-	case first[0] == '|':
-		r.writeTable(lines[:n])
-	default:
-		r.writeParagraph(marker, parseInline(text[len(marker):]))
 	}
+
+	n := blockLen(lines)
+	if first[0] == '|' {
+		r.writeTable(lines[:n])
+		return n
+	}
+
+	marker := listItemRE.FindString(first)
+	text := strings.Join(lines[:n], " ")
+	r.writeParagraph(marker, parseInline(text[len(marker):]))
 	return n
 }
 
@@ -78,21 +87,35 @@ func (r *renderer) writeFencedCode(lines []string) int {
 		if isFence(line) {
 			return i + 2
 		}
-		r.out.WriteString(strings.TrimRight("    "+line, " ") + "\n")
+		r.out.WriteString(strings.TrimRight(codeIndent+line, " ") + "\n")
 	}
 	return len(lines)
 }
 
 func isFence(line string) bool { return strings.HasPrefix(line, "```") }
 
-func isCodeLine(line string) bool { return strings.HasPrefix(line, "    ") }
+func isCodeLine(line string) bool { return strings.HasPrefix(line, codeIndent) }
 
-// continuesBlock reports whether line belongs to the Markdown block that starts with first.
-func continuesBlock(first, line string) bool {
-	if first == "" || line == "" || first[0] == '#' || isCodeLine(first) || isCodeLine(line) || isFence(line) {
-		return false
+// isRunningText reports whether line is part of a paragraph, a list or a table.
+func isRunningText(line string) bool {
+	return line != "" && line[0] != '#' && !isCodeLine(line) && !isFence(line)
+}
+
+// blockLen returns the number of lines in the Markdown block at the start of lines. Only a paragraph, a list item or a
+// table has more than one.
+func blockLen(lines []string) int {
+	if !isRunningText(lines[0]) {
+		return 1
 	}
-	return (first[0] == '|') == (line[0] == '|') && line[0] != '#' && !listItemRE.MatchString(line)
+
+	isTable := lines[0][0] == '|'
+	for n := 1; n < len(lines); n++ {
+		line := lines[n]
+		if !isRunningText(line) || listItemRE.MatchString(line) || (line[0] == '|') != isTable {
+			return n
+		}
+	}
+	return len(lines)
 }
 
 // A word is a unit of text that is never split across lines.
@@ -101,59 +124,76 @@ type word struct {
 	width int
 }
 
-// parseInline splits text into words and applies the inline Markdown: links, bold and code.
-func parseInline(text string) (list []word) {
-	text = linkRE.ReplaceAllStringFunc(text, func(l string) string {
-		m := linkRE.FindStringSubmatch(l)
-		if strings.Contains(m[2], "://") {
-			return m[1] + " (" + m[2] + ")"
-		}
-		if page, _, _ := strings.Cut(m[2], "#"); strings.HasSuffix(page, ".md") && !strings.Contains(page, "/") {
-			return m[1] + " (manual " + strings.TrimSuffix(page, ".md") + ")"
-		}
-		return m[1]
-	})
-	strong, code := false, false
-	for _, w := range strings.Fields(text) {
-		var b strings.Builder
-		width := 0
-		for w != "" {
-			switch {
-			case w[0] == '`':
-				code = !code
-				w = w[1:]
-				continue
-			case strings.HasPrefix(w, "**") && !code:
-				strong = !strong
-				w = w[2:]
-				continue
-			}
-			end := strings.IndexAny(w[1:], "`*") + 1
-			if end == 0 {
-				end = len(w)
-			}
-			if strong || code {
-				b.WriteString(sgrBold + w[:end] + sgrReset)
-			} else {
-				b.WriteString(w[:end])
-			}
-			width += screen.Width(w[:end])
-			w = w[end:]
-		}
-		list = append(list, word{b.String(), width})
+// renderLink returns the text of a Markdown link, followed by its target if that is a URL or a page of the manual.
+func renderLink(link string) string {
+	m := linkRE.FindStringSubmatch(link)
+	text, target := m[1], m[2]
+	if strings.Contains(target, "://") {
+		return text + " (" + target + ")"
 	}
-	return list
+
+	path, _, _ := strings.Cut(target, "#")
+	topic, isMarkdown := strings.CutSuffix(path, ".md")
+	if isMarkdown && !strings.Contains(topic, "/") {
+		return text + " (manual " + topic + ")"
+	}
+	return text
+}
+
+// parseInline splits text into words and applies the inline Markdown: links, bold and code.
+func parseInline(text string) (words []word) {
+	text = linkRE.ReplaceAllStringFunc(text, renderLink)
+
+	var style inlineStyle
+	for field := range strings.FieldsSeq(text) {
+		words = append(words, style.renderWord(field))
+	}
+	return words
+}
+
+// An inlineStyle holds the markup that is open, which can span several words.
+type inlineStyle struct{ inStrong, inCode bool }
+
+// renderWord replaces the markup in text by escape sequences. Both bold type and code are shown in bold.
+func (s *inlineStyle) renderWord(text string) (w word) {
+	for text != "" {
+		if rest, ok := strings.CutPrefix(text, "`"); ok {
+			s.inCode = !s.inCode
+			text = rest
+			continue
+		}
+		if rest, ok := strings.CutPrefix(text, "**"); ok && !s.inCode {
+			s.inStrong = !s.inStrong
+			text = rest
+			continue
+		}
+
+		// Copy the text up to the next character that may be markup.
+		part := text
+		if i := strings.IndexAny(text[1:], "`*"); i >= 0 {
+			part = text[:1+i]
+		}
+		text = text[len(part):]
+
+		w.width += screen.Width(part)
+		if s.inStrong || s.inCode {
+			part = sgrBold + part + sgrReset
+		}
+		w.text += part
+	}
+	return w
 }
 
 // wrapWords joins words into lines of at most width columns. A longer word gets a line of its own.
 func wrapWords(words []word, width int) (lines []word) {
 	for _, w := range words {
-		if n := len(lines) - 1; n >= 0 && lines[n].width+1+w.width <= width {
-			lines[n].text += " " + w.text
-			lines[n].width += 1 + w.width
-		} else {
+		last := len(lines) - 1
+		if last < 0 || lines[last].width+1+w.width > width {
 			lines = append(lines, w)
+			continue
 		}
+		lines[last].text += " " + w.text
+		lines[last].width += 1 + w.width
 	}
 	return lines
 }
@@ -161,8 +201,8 @@ func wrapWords(words []word, width int) (lines []word) {
 // writeParagraph writes words as wrapped lines. The first line starts with marker, such as a list bullet, and later
 // lines are indented to match.
 func (r *renderer) writeParagraph(marker string, words []word) {
-	for _, l := range wrapWords(words, r.width-len(marker)) {
-		r.out.WriteString(marker + l.text + "\n")
+	for _, line := range wrapWords(words, r.width-len(marker)) {
+		r.out.WriteString(marker + line.text + "\n")
 		marker = strings.Repeat(" ", len(marker))
 	}
 }
@@ -171,20 +211,23 @@ func (r *renderer) writeParagraph(marker string, words []word) {
 func (r *renderer) writeConfig(text string) {
 	var comment []word
 	flush := func() {
-		for _, l := range wrapWords(comment, r.width-2) {
-			r.out.WriteString("# " + l.text + "\n")
+		for _, line := range wrapWords(comment, r.width-len("# ")) {
+			r.out.WriteString("# " + line.text + "\n")
 		}
 		comment = nil
 	}
-	for l := range strings.Lines(text) {
-		if about, ok := strings.CutPrefix(l, "# "); ok && about[0] != ' ' {
-			for _, w := range strings.Fields(about) {
-				comment = append(comment, word{w, screen.Width(w)})
-			}
+
+	for line := range strings.Lines(text) {
+		prose, isComment := strings.CutPrefix(line, "# ")
+		if !isComment || prose[0] == ' ' { // an indented comment is an example
+			flush()
+			r.out.WriteString(line)
 			continue
 		}
-		flush()
-		r.out.WriteString(l)
+
+		for field := range strings.FieldsSeq(prose) {
+			comment = append(comment, word{text: field, width: screen.Width(field)})
+		}
 	}
 	flush()
 }

@@ -1,24 +1,20 @@
 package manual
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
+
+const columnGap = "  "
+
+// A tableRow holds the words of each cell in a row.
+type tableRow [][]word
 
 // writeTable writes a Markdown table. It narrows the widest columns and wraps their cells until the table fits. If even
 // the longest words do not fit side by side, it writes each row as a list.
 func (r *renderer) writeTable(lines []string) {
-	var rows [][][]word
-	for i, l := range lines {
-		if i == 1 {
-			continue // Skip the |---| separator row.
-		}
-		var row [][]word
-		for _, cell := range splitCells(l) {
-			if i == 0 && strings.TrimSpace(cell) != "" {
-				cell = "**" + strings.TrimSpace(cell) + "**"
-			}
-			row = append(row, parseInline(cell))
-		}
-		rows = append(rows, row)
-	}
+	rows := parseTable(lines)
+
 	widths, ok := r.fitColumns(rows)
 	if !ok {
 		r.writeRowsAsLists(rows)
@@ -29,82 +25,115 @@ func (r *renderer) writeTable(lines []string) {
 	}
 }
 
+// parseTable returns the rows of a Markdown table. The first has the column headings, in bold.
+func parseTable(lines []string) (rows []tableRow) {
+	for i, line := range lines {
+		if i == 1 {
+			continue // Skip the |---| separator row.
+		}
+
+		var row tableRow
+		for _, cell := range splitCells(line) {
+			if i == 0 && cell != "" {
+				cell = "**" + cell + "**"
+			}
+			row = append(row, parseInline(cell))
+		}
+		rows = append(rows, row)
+	}
+	return rows
+}
+
 // splitCells returns the cells of a table row. A pipe after a backslash is part of its cell.
-func splitCells(row string) []string {
+func splitCells(row string) (cells []string) {
 	const placeholder = "\x00"
-	cells := strings.Split(strings.Trim(strings.ReplaceAll(row, `\|`, placeholder), "|"), "|")
-	for i := range cells {
-		cells[i] = strings.ReplaceAll(cells[i], placeholder, "|")
+	row = strings.ReplaceAll(row, `\|`, placeholder)
+
+	for cell := range strings.SplitSeq(strings.Trim(row, "|"), "|") {
+		cell = strings.ReplaceAll(cell, placeholder, "|")
+		cells = append(cells, strings.TrimSpace(cell))
 	}
 	return cells
 }
 
-// fitColumns returns the width of each column. ok is false if the columns cannot fit the terminal width.
-func (r *renderer) fitColumns(rows [][][]word) (widths []int, ok bool) {
-	var minWidths []int
+// measureColumns returns for each column the width of its longest cell, and that of its longest word.
+func measureColumns(rows []tableRow) (widths, minWidths []int) {
 	for _, row := range rows {
 		for i, cell := range row {
 			if i == len(widths) {
 				widths = append(widths, 0)
 				minWidths = append(minWidths, 0)
 			}
-			whole := -1
+
+			cellWidth := len(cell) - 1 // the spaces between the words
 			for _, w := range cell {
+				cellWidth += w.width
 				minWidths[i] = max(minWidths[i], w.width)
-				whole += 1 + w.width
 			}
-			widths[i] = max(widths[i], whole)
+			widths[i] = max(widths[i], cellWidth)
 		}
 	}
-	available := r.width - len(columnGap)*(len(widths)-1)
-	for {
-		sum := 0
-		widestCol := -1
-		for i, w := range widths {
-			sum += w
-			if w > minWidths[i] && (widestCol < 0 || w > widths[widestCol]) {
-				widestCol = i
-			}
-		}
-		if sum <= available {
-			return widths, true
-		}
-		if widestCol < 0 {
-			return nil, false
-		}
-		widths[widestCol]--
-	}
+	return widths, minWidths
 }
 
-func (r *renderer) writeRow(row [][]word, widths []int) {
-	cells := make([][]word, len(row))
+// fitColumns returns the width of each column. ok is false if the columns cannot fit the terminal width.
+func (r *renderer) fitColumns(rows []tableRow) (widths []int, ok bool) {
+	widths, minWidths := measureColumns(rows)
+
+	tableWidth := len(columnGap) * (len(widths) - 1)
+	for _, width := range widths {
+		tableWidth += width
+	}
+
+	// Narrow the widest column that can still wrap, by one character at a time.
+	for ; tableWidth > r.width; tableWidth-- {
+		widest := -1
+		for i, width := range widths {
+			canWrap := width > minWidths[i]
+			if canWrap && (widest < 0 || width > widths[widest]) {
+				widest = i
+			}
+		}
+		if widest < 0 {
+			return nil, false
+		}
+		widths[widest]--
+	}
+	return widths, true
+}
+
+// writeRow writes a row on as many lines as its highest cell needs. No line ends in spaces.
+func (r *renderer) writeRow(row tableRow, widths []int) {
+	wrapped := make([][]word, len(row))
 	height := 0
 	for i, cell := range row {
-		cells[i] = wrapWords(cell, widths[i])
-		height = max(height, len(cells[i]))
+		wrapped[i] = wrapWords(cell, widths[i])
+		height = max(height, len(wrapped[i]))
 	}
+
 	for y := range height {
-		var line strings.Builder
 		padding := 0 // spaces to write before the next cell
-		for i := range cells {
-			if y < len(cells[i]) {
-				line.WriteString(strings.Repeat(" ", padding) + cells[i][y].text)
-				padding = -cells[i][y].width
+		for i, lines := range wrapped {
+			if y < len(lines) {
+				r.out.WriteString(strings.Repeat(" ", padding) + lines[y].text)
+				padding = -lines[y].width
 			}
 			padding += widths[i] + len(columnGap)
 		}
-		r.out.WriteString(line.String() + "\n")
+		r.out.WriteByte('\n')
 	}
 }
 
 // writeRowsAsLists writes each table row as a list of its cells, labeled with their column headings.
-func (r *renderer) writeRowsAsLists(rows [][][]word) {
+func (r *renderer) writeRowsAsLists(rows []tableRow) {
+	headings := rows[0]
 	for _, row := range rows[1:] {
 		for i, cell := range row {
 			if i == 0 {
 				r.writeParagraph("", cell)
 			} else if len(cell) > 0 {
-				r.writeParagraph(columnGap, append(append([]word{}, rows[0][min(i, len(rows[0])-1)]...), cell...))
+				heading := headings[min(i, len(headings)-1)]
+				r.writeParagraph(columnGap, slices.Concat(heading, cell))
 			}
 		}
 	}

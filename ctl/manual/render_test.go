@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
@@ -62,30 +64,36 @@ one  a cell that is longer than its column
 x
   <another_long_word> y
 `
+
+	// Angle brackets stand for bold type.
 	got := strings.NewReplacer(sgrBold, "<", sgrReset, ">").Replace(p.Terminal(42))
-	if got != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("Terminal(42) mismatch (-want +got):\n%s", diff)
 	}
 }
 
 // TestPagesFitIn80Columns checks that no line other than code exceeds 80 columns, and that rendering loses no word.
 func TestPagesFitIn80Columns(t *testing.T) {
-	pages, err := Pages()
-	if err != nil {
-		t.Fatal(err)
-	}
-	nonAlnum := regexp.MustCompile(`[^\pL\pN]+`)
-	for _, p := range pages {
-		text := sgrRE.ReplaceAllString(p.Terminal(80), "")
-		for line := range strings.Lines(text) {
-			if w := screen.Width(strings.TrimRight(line, "\n")); w > 80 && !isCodeLine(line) && line[0] != '#' {
-				t.Errorf("%s: %d columns: %s", p.Topic, w, line)
+	fenceRE := regexp.MustCompile("(?m)^```.*")
+	wordRE := regexp.MustCompile(`[\pL\pN]+`)
+
+	for _, p := range loadPages(t) {
+		rendered := sgrRE.ReplaceAllString(p.Terminal(80), "")
+
+		for line := range strings.SplitSeq(rendered, "\n") {
+			isVerbatim := isCodeLine(line) || strings.HasPrefix(line, "#") // the sample config has such lines
+			if width := screen.Width(line); width > 80 && !isVerbatim {
+				t.Errorf("%s: a line has %d columns, want at most 80: %s", p.Topic, width, line)
 			}
 		}
-		source := regexp.MustCompile("(?m)^```.*").ReplaceAllString(imageRE.ReplaceAllString(p.Text, ""), "")
-		for _, word := range strings.Fields(nonAlnum.ReplaceAllString(linkRE.ReplaceAllString(source, "$1"), " ")) {
-			if !strings.Contains(text, word) {
-				t.Errorf("%s: %s is missing", p.Topic, word)
+
+		// Images, fences and the targets of links are not shown.
+		source := imageRE.ReplaceAllString(p.Text, "")
+		source = fenceRE.ReplaceAllString(source, "")
+		source = linkRE.ReplaceAllString(source, "$1")
+		for _, word := range wordRE.FindAllString(source, -1) {
+			if !strings.Contains(rendered, word) {
+				t.Errorf("%s: the rendered page lacks the word %q", p.Topic, word)
 			}
 		}
 	}

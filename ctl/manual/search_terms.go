@@ -8,10 +8,11 @@ import (
 )
 
 // stopWords say nothing about the subject of a search.
-var stopWords = strings.Fields(`a about an and are as at be been being by can could did do does for from get gets getting
-	happens has have how i if in into is it its many me much my need of on or our s should that the their there this to
-	use using want was we what when where which who will with you your
-	am any anyone anything everything just keeps please some somebody someone something them they`)
+var stopWords = strings.Fields(`
+	a about am an and any anyone anything are as at be been being by can could did do does everything for from
+	get gets getting happens has have how i if in into is it its just keeps many me much my need of on or our
+	please s should some somebody someone something that the their them there they this to use using want was we
+	what when where which who will with you your`)
 
 // spellings normalizes contractions, and phrases that are equivalent to one word.
 var spellings = strings.NewReplacer(
@@ -49,6 +50,7 @@ var synonyms = mapToFirstStem(
 	"kubernetes k8s",
 )
 
+// mapToFirstStem maps the stem of each word in a group to the stem of the group's first word.
 func mapToFirstStem(groups ...string) map[string]string {
 	first := map[string]string{}
 	for _, group := range groups {
@@ -69,8 +71,11 @@ func stem(word string) string {
 			word = rest
 		}
 	}
-	if n := len(word); n > minLen && word[n-1] == word[n-2] && unicode.IsLetter(rune(word[n-1])) {
-		return word[:n-1] // as in "banned"
+
+	// A doubled letter comes from an ending, as in "banned".
+	n := len(word)
+	if n > minLen && word[n-1] == word[n-2] && unicode.IsLetter(rune(word[n-1])) {
+		return word[:n-1]
 	}
 	return word
 }
@@ -78,13 +83,16 @@ func stem(word string) string {
 // splitWords returns the normalized words of text, without stop words.
 func splitWords(text string) (words []string) {
 	isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '\'' }
-	text = strings.Join(strings.FieldsFunc(strings.ToLower(text), isSeparator), " ")
-	text = spellings.Replace(text + " ")
-	for w := range strings.FieldsSeq(strings.ReplaceAll(text, "'", " ")) {
-		if !slices.Contains(stopWords, w) {
-			w = stem(w)
-			words = append(words, cmp.Or(synonyms[w], w))
+	fields := strings.FieldsFunc(strings.ToLower(text), isSeparator)
+	text = spellings.Replace(strings.Join(fields, " ") + " ")
+	text = strings.ReplaceAll(text, "'", " ")
+
+	for w := range strings.FieldsSeq(text) {
+		if slices.Contains(stopWords, w) {
+			continue
 		}
+		w = stem(w)
+		words = append(words, cmp.Or(synonyms[w], w))
 	}
 	return words
 }

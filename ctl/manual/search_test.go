@@ -6,13 +6,24 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 )
+
+// firstTopics returns the topics of the first n results of a search.
+func firstTopics(c *corpus, text string, n int) (topics []string) {
+	found := c.find(text)
+	for _, m := range found[:min(len(found), n)] {
+		topics = append(topics, m.Topic)
+	}
+	return topics
+}
 
 // TestFindRanksPageOfStandardTermFirst checks the terms that a postmaster searches for. If two pages cover a term, they
 // must be the first two results.
 func TestFindRanksPageOfStandardTermFirst(t *testing.T) {
-	topicsByTerm := map[string][]string{}
-	for topic, terms := range map[string][]string{
+	termsByTopic := map[string][]string{
 		"quickstart":      {"dry run", "false positive"},
 		"install":         {"deb", "RPM", "systemd", "uninstall"},
 		"upgrade":         {"rolling upgrade", "rollback"},
@@ -46,22 +57,21 @@ func TestFindRanksPageOfStandardTermFirst(t *testing.T) {
 		"benchmarks":      {"median", "p90", "packets per second"},
 		"datapath":        {"cuckoo hashing", "LPM trie"},
 		"replication":     {"memberlist", "anti-entropy"},
-	} {
+	}
+	topicsByTerm := map[string][]string{}
+	for topic, terms := range termsByTopic {
 		for _, term := range terms {
 			topicsByTerm[term] = append(topicsByTerm[term], topic)
 		}
 	}
+
 	manual := newCorpus(loadPages(t))
 	for term, want := range topicsByTerm {
-		var got []string
-		for _, m := range manual.find(term) {
-			got = append(got, m.Topic)
-		}
-		got = got[:min(len(got), len(want))]
+		got := firstTopics(manual, term, len(want))
 		slices.Sort(got)
 		slices.Sort(want)
 		if !slices.Equal(got, want) {
-			t.Errorf("%q: the first results are %q, want %q", term, got, want)
+			t.Errorf("find(%q): the first results are %q, want %q", term, got, want)
 		}
 	}
 }
@@ -71,18 +81,27 @@ func TestFindMatchesPhrasesAndRowNames(t *testing.T) {
 		{Topic: "a", Text: "# A\n\n## First\n\nStops a brute\nforce attack with `max`.\n\n```text\n# max\n```\n"},
 		{Topic: "config", Text: "# B\n\n| Key | Default |\n|---|---|\n| `block.max` | 7d |\n"},
 	}
-	for text, want := range map[string]Match{
+
+	tests := map[string]Match{
 		"Brute-Force":  {Topic: "a", Heading: "First", Line: "Stops a brute force attack with max."},
 		"attack stops": {Topic: "a", Heading: "First", Line: "Stops a brute force attack with max."},
 		"max":          {Topic: "config", Heading: "B", Line: "block.max 7d"},
-	} {
+	}
+
+	for text, want := range tests {
 		found := Find(pages, text)
-		if len(found) == 0 || found[0].Topic != want.Topic || found[0].Heading != want.Heading || found[0].Line != want.Line {
-			t.Errorf("%q: got %+v, want %+v first", text, found, want)
+		if len(found) == 0 {
+			t.Errorf("Find(%q) found nothing, want %+v", text, want)
+			continue
+		}
+		if diff := cmp.Diff(want, found[0], cmpopts.IgnoreUnexported(Match{})); diff != "" {
+			t.Errorf("Find(%q): first result mismatch (-want +got):\n%s", text, diff)
 		}
 	}
-	if found := Find(pages, "(\xff"); len(found) != 0 {
-		t.Errorf("an invalid pattern matches %+v", found)
+
+	const invalidPattern = "(\xff"
+	if found := Find(pages, invalidPattern); len(found) != 0 {
+		t.Errorf("Find(%q) = %+v, want nothing", invalidPattern, found)
 	}
 }
 
@@ -94,20 +113,19 @@ func TestFindRanksExpectedPageFirst(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	manual := newCorpus(loadPages(t))
 	for line := range strings.Lines(string(data)) {
 		if strings.HasPrefix(line, "#") {
 			continue
 		}
+
 		topics, searches, _ := strings.Cut(strings.TrimSpace(line), ": ")
 		want := strings.Fields(topics)
 		for text := range strings.SplitSeq(searches, "; ") {
-			var got []string
-			for _, m := range manual.find(text) {
-				got = append(got, m.Topic)
-			}
+			got := firstTopics(manual, text, 3)
 			if len(got) == 0 || !slices.Contains(want, got[0]) {
-				t.Errorf("%q: the first results are %q, want one of %q first", text, got[:min(len(got), 3)], want)
+				t.Errorf("find(%q): the first results are %q, want one of %q first", text, got, want)
 			}
 		}
 	}
@@ -116,33 +134,40 @@ func TestFindRanksExpectedPageFirst(t *testing.T) {
 func TestKeywordsBelongToPages(t *testing.T) {
 	pages := loadPages(t)
 	for line := range strings.Lines(keywords) {
+		if strings.HasPrefix(line, "#") {
+			continue
+		}
 		topic, _, _ := strings.Cut(line, ":")
-		if p, _ := Lookup(pages, topic); p.Topic != topic && !strings.HasPrefix(line, "#") {
+		if p, _ := Lookup(pages, topic); p.Topic != topic {
 			t.Errorf("keywords.txt: %q is not a topic", topic)
 		}
 	}
 }
 
 func TestFindRanksDefinitionFirst(t *testing.T) {
-	pages := loadPages(t)
-	manual := newCorpus(pages)
-	for topic, pattern := range map[string]string{
+	// Each pattern matches the name at the start of a table row.
+	patternsByTopic := map[string]string{
 		"config":   "`(\\w+[._]\\S+)`",
 		"metrics":  "`(mxshield_\\w+)`",
 		"cli":      "`(--[a-z-]+)",
 		"api":      "`([A-Z]+ /v1/\\S+)`",
 		"warnings": `([a-z]+ [a-z]+ [^|]+) \|`,
-	} {
+	}
+	pages := loadPages(t)
+	manual := newCorpus(pages)
+
+	for topic, pattern := range patternsByTopic {
 		page, _ := Lookup(pages, topic)
 		rows := regexp.MustCompile(`(?m)^\| `+pattern).FindAllStringSubmatch(page.Text, -1)
 		if len(rows) == 0 {
 			t.Errorf("%s has no row that matches %s", topic, pattern)
 		}
+
 		const sampleEvery = 5 // keeps the test fast
 		for sample := range slices.Chunk(rows, sampleEvery) {
 			name := sample[0][1]
-			if found := manual.find(name); len(found) == 0 || found[0].Topic != topic {
-				t.Errorf("%q: got %+v, want %s first", name, found[:min(len(found), 1)], topic)
+			if got := firstTopics(manual, name, 1); !slices.Contains(got, topic) {
+				t.Errorf("find(%q): the first result is %q, want %q", name, got, topic)
 			}
 		}
 	}

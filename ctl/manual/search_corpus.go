@@ -1,0 +1,134 @@
+package manual
+
+import (
+	"cmp"
+	_ "embed" // for the keywords
+	"regexp"
+	"slices"
+	"strings"
+)
+
+//go:embed keywords.txt
+var keywords string
+
+// A corpus holds pages that are prepared for searching.
+type corpus struct {
+	documents []document // in the order of the table of contents
+	pageCount termCounts // number of pages that contain each term
+}
+
+// A document holds the search terms of one page.
+type document struct {
+	topic    string
+	position int  // in the table of contents
+	isGuide  bool // false for reference and contributor pages
+
+	subjects []termCounts // the first is the topic
+	body     termCounts
+	sections []section
+}
+
+// A section is the part of a page from one heading to the next.
+type section struct {
+	lines         []string // the heading, followed by the paragraphs, table rows and lines of code
+	heading, body termCounts
+}
+
+func (s *section) title() string { return strings.TrimLeft(s.lines[0], "# ") }
+
+func newCorpus(pages []Page) *corpus {
+	c := &corpus{pageCount: termCounts{}}
+	index := Index()
+
+	for _, p := range pages {
+		d := newDocument(p, index)
+		for term := range d.body {
+			c.pageCount[term]++
+		}
+		c.documents = append(c.documents, d)
+	}
+
+	slices.SortStableFunc(c.documents, func(a, b document) int { return cmp.Compare(a.position, b.position) })
+	return c
+}
+
+var subjectSeparatorRE = regexp.MustCompile(`[,;:()]| and | or `)
+
+func newDocument(p Page, index []Group) document {
+	d := document{topic: p.Topic}
+
+	// The subjects of a page are its topic, its title, its keywords and its row in the table of contents.
+	subjects := p.Topic + "," + p.Title
+	for line := range strings.Lines(keywords) {
+		if list, ok := strings.CutPrefix(line, p.Topic+":"); ok {
+			subjects += "," + list
+		}
+	}
+
+	position := 0
+	for _, group := range index {
+		for _, entry := range group.Entries {
+			position++
+			if entry.Topic == p.Topic {
+				d.position = position
+				d.isGuide = group.Name != "Reference" && group.Name != "Contributing"
+				subjects += "," + entry.Subjects
+			}
+		}
+	}
+
+	phrases := subjectSeparatorRE.Split(subjects, -1)
+	for _, phrase := range phrases {
+		d.subjects = append(d.subjects, countTerms(phrase))
+	}
+
+	// The body has the terms of the subjects and of all sections.
+	d.body = countTerms(phrases...)
+	for _, lines := range splitSections(p) {
+		s := section{lines: lines, heading: countTerms(lines[0]), body: countTerms(lines...)}
+		for term, n := range s.body {
+			d.body[term] += n
+		}
+		d.sections = append(d.sections, s)
+	}
+	return d
+}
+
+// splitSections returns the lines of each section. It joins the lines of a paragraph, because a phrase can span a line
+// break.
+func splitSections(p Page) (sections [][]string) {
+	lines := strings.Split(strings.TrimSuffix(p.Text, Config()), "\n")
+	inFence := false
+
+	for len(lines) > 0 {
+		first := lines[0]
+		if isFence(first) {
+			inFence = !inFence
+		}
+
+		isHeading := !inFence && strings.HasPrefix(first, "#")
+		if isHeading || len(sections) == 0 {
+			sections = append(sections, nil)
+		}
+
+		n := 1
+		if !inFence && !strings.HasPrefix(first, "|") {
+			n = blockLen(lines)
+		}
+		last := len(sections) - 1
+		sections[last] = append(sections[last], joinLines(lines[:n]))
+		lines = lines[n:]
+	}
+	return sections
+}
+
+// joinLines returns lines as one line with single spaces, and without the targets of links.
+func joinLines(lines []string) string {
+	text := singleSpaced(strings.Join(lines, " "))
+	if !strings.Contains(text, "](") {
+		return text // most lines have no link, and the regular expression is slow
+	}
+	return linkRE.ReplaceAllString(text, "$1")
+}
+
+func singleSpaced(text string) string { return strings.Join(strings.Fields(text), " ") }
