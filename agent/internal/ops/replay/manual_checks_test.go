@@ -40,6 +40,7 @@ func (l *manualLog) replayed() *replay {
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	o := options{files: []string{"-"}, trustDNSBLs: true}
 	l.result = newReplay(cfg, o, strings.NewReader(strings.Join(l.lines, "\n")), io.Discard, io.Discard)
 	if err := l.result.run(l.t.Context()); err != nil {
@@ -93,6 +94,7 @@ func check(f func(l *manualLog) (problem string)) logStep {
 			position = fmt.Sprintf("%s:%d", name, line)
 		}
 	}
+
 	return func(l *manualLog) {
 		if problem := f(l); problem != "" {
 			l.t.Errorf("%s: %s\n%s", position, problem, l.describe())
@@ -119,8 +121,10 @@ func adds(c rules.Category, want float64, steps ...logStep) logStep {
 	return check(func(l *manualLog) string {
 		before := l.points(c)
 		l.run(steps...)
+
 		got := l.points(c) - before
-		if math.Abs(got-want) > 0.02 { // a trace of old credit may have been rounded away in before
+		const tolerance = 0.02 // a trace of old credit may have been rounded away in before
+		if math.Abs(got-want) > tolerance {
 			return mismatch("added points", roundPoints(got), want)
 		}
 		return ""
@@ -139,8 +143,9 @@ func addsNothing(steps ...logStep) logStep {
 		before := scores(l)
 		events := l.replayed().eventCount
 		l.run(steps...)
+
 		if l.replayed().eventCount == events {
-			return "the lines have no event"
+			return "got no event from the lines, want one that adds no points"
 		}
 		return mismatch("scores", scores(l), before)
 	})
@@ -180,13 +185,21 @@ func blockedBetween(first, last int, pause time.Duration, steps ...logStep) logS
 		if first > 1 {
 			l.run(every(pause, first-1, steps...), elapse(pause))
 		}
+
 		if len(l.replayed().blocks) > before {
 			return fmt.Sprintf("got a block within %d runs, want none before run %d", first-1, first)
 		}
+
 		l.run(every(pause, last-first+1, steps...))
 		return mismatch(fmt.Sprintf("blocks by run %d", last), len(l.replayed().blocks)-before, 1)
 	})
 }
+
+// noPause is the pause between steps that happen in the same second.
+const noPause = 0
+
+// causesBlock runs steps, and checks that they cause one block.
+func causesBlock(steps ...logStep) logStep { return blockedAt(1, noPause, steps...) }
 
 // blockedAt repeats steps with a pause, and checks that run number n causes a block and no earlier run does.
 func blockedAt(n int, pause time.Duration, steps ...logStep) logStep {
@@ -206,12 +219,14 @@ func neverBlocked(pause time.Duration, steps ...logStep) logStep {
 	return branch(every(pause, int(12*time.Hour/pause), steps...), hasBlocks(0))
 }
 
+// checkLastBlock is like check for a property of the latest block.
 func checkLastBlock(f func(b *simulatedBlock) (problem string)) logStep {
 	return check(func(l *manualLog) string {
 		blocks := l.replayed().blocks
 		if len(blocks) == 0 {
 			return "got no block, want one"
 		}
+
 		// The blocks are sorted by time and address. Within one second, a wider block follows the narrower ones.
 		last := blocks[0]
 		for _, b := range blocks {
@@ -249,9 +264,9 @@ func blockHasTrials(minutes ...int) logStep {
 // exemptBy runs steps on a copy of the log, and checks that a gate prevents the block that they would cause.
 func exemptBy(gate *engine.Gate, steps ...logStep) logStep {
 	return branch(sequence(steps...), hasBlocks(0), check(func(l *manualLog) string {
-		for prefix, x := range l.replayed().exemptSources {
+		for prefix, exemption := range l.replayed().exemptSources {
 			if prefix.Contains(netip.MustParseAddr(l.client)) {
-				return mismatch("exemption", x.Gate, gate.Name)
+				return mismatch("exemption", exemption.Gate, gate.Name)
 			}
 		}
 		return "got no exemption, want " + gate.Name
@@ -259,7 +274,7 @@ func exemptBy(gate *engine.Gate, steps ...logStep) logStep {
 }
 
 // notExempt runs steps on a copy of the log, and checks that they cause a block.
-func notExempt(steps ...logStep) logStep { return branch(blockedAt(1, 0, steps...)) }
+func notExempt(steps ...logStep) logStep { return branch(causesBlock(steps...)) }
 
 // hasNotice checks that the replay has raised a warning.
 func hasNotice(key string) logStep {
@@ -278,6 +293,7 @@ func forPeriods(period time.Duration, event, remembered, forgotten logStep) logS
 	return sequence(branch(event, outcome), branch(advanceTo(period-time.Minute), event, outcome))
 }
 
+// forTwoToFourWeeks is forPeriods for the scorer's lists of recent names.
 func forTwoToFourWeeks(event, remembered, forgotten logStep) logStep {
 	return forPeriods(14*day, event, remembered, forgotten)
 }

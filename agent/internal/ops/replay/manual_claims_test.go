@@ -12,7 +12,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// The manual_*_test.go files check the numbers and promises of scoring.md, rules.md and the README.
+// The manual_*_test.go files check the numbers and promises of the README and of the manual's pages on scoring.
 //
 // A claim quotes a passage and has the steps that check it. The steps in manual_log_test.go write a log, and those in
 // manual_checks_test.go replay the lines so far and check the result. A passage that a replay cannot check is listed in
@@ -20,9 +20,12 @@ import (
 
 const (
 	repositoryRoot = "../../../.."
-	scoringPage    = "ctl/manual/scoring.md" // stands for itself and the conditions in rulesPage; see readPage
-	rulesPage      = "ctl/manual/rules.md"
-	readmePage     = "README.md"
+
+	readmePage    = "README.md"
+	scoringPage   = "ctl/manual/scoring.md"
+	probationPage = "ctl/manual/probation.md"
+	rulesPage     = "ctl/manual/rules.md"
+	glossaryPage  = "ctl/manual/glossary.md"
 )
 
 // A claim is a passage of a page, and the steps that check it.
@@ -35,13 +38,13 @@ func says(quote string, steps ...logStep) claim { return claim{quote, steps} }
 
 func claimsByPage() map[string][]claim {
 	return map[string][]claim{
-		scoringPage: slices.Concat(termClaims, thresholdClaims, creditClaims, repeatClaims, relayClaims, slowAttackClaims,
-			notCountedClaims, spamtrapClaims, durationClaims, networkClaims, exemptionClaims, evidenceClaims,
-			exampleClaims, detectorClaims, stormClaims),
-		"ctl/manual/glossary.md":  glossaryClaims,
-		"ctl/manual/probation.md": probationClaims,
-		rulesPage:                 weightClaims,
-		readmePage:                readmeClaims,
+		readmePage:    readmeClaims,
+		scoringPage:   slices.Concat(scoreClaims, protectionClaims, situationClaims),
+		probationPage: probationClaims,
+		rulesPage: slices.Concat(weightClaims, thresholdClaims, creditClaims, repeatClaims, relayClaims,
+			slowAttackClaims, notCountedClaims, stormClaims, spamtrapClaims, durationClaims, networkClaims,
+			exemptionClaims, evidenceExampleClaims, evidenceClaims, detectorClaims),
+		glossaryPage: glossaryClaims,
 	}
 }
 
@@ -52,15 +55,12 @@ func plainText(markdown string) string {
 	return strings.Join(strings.Fields(markup.ReplaceAllString(markdown, "")), " ")
 }
 
+// readPage returns the text of a file, given its path in the repository.
 func readPage(t *testing.T, page string) string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(repositoryRoot, page))
 	if err != nil {
 		t.Fatal(err)
-	}
-	if page == scoringPage {
-		_, conditions, _ := strings.Cut(readPage(t, rulesPage), "\n## Thresholds\n")
-		return string(text) + conditions
 	}
 	return string(text)
 }
@@ -73,16 +73,29 @@ func newManualLog(t *testing.T) *manualLog {
 	return l
 }
 
-func TestManualClaimsHoldInReplay(t *testing.T) {
-	testenv.Require(t, testenv.Slow)
+// wantQuotedOnce checks that the plain text of a page has a quote, and that the quote is unambiguous.
+func wantQuotedOnce(t *testing.T, page, text, quote string) {
+	t.Helper()
+	quote = plainText(quote)
+	if n := strings.Count(text, quote); n != 1 {
+		t.Errorf("%s has this passage %d times, want once: %s", page, n, quote)
+	}
+}
+
+func TestClaimsQuoteTheManual(t *testing.T) {
 	for page, claims := range claimsByPage() {
 		text := plainText(readPage(t, page))
 		for _, c := range claims {
-			quote := plainText(c.quote)
-			t.Run(filepath.Base(page)+"/"+subtestName(quote), func(t *testing.T) {
-				if n := strings.Count(text, quote); n != 1 {
-					t.Errorf("%s has this passage %d times, want once: %s", page, n, quote)
-				}
+			wantQuotedOnce(t, page, text, c.quote)
+		}
+	}
+}
+
+func TestManualClaimsHoldInReplay(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
+	for page, claims := range claimsByPage() {
+		for _, c := range claims {
+			t.Run(filepath.Base(page)+"/"+subtestName(c.quote), func(t *testing.T) {
 				newManualLog(t).run(c.steps...)
 			})
 		}
@@ -112,29 +125,44 @@ func textBetween(t *testing.T, text, first, next string) string {
 	return text[start:end]
 }
 
+// quotedBytes reports for each byte of text, which is from the given page, whether a claim or a passage quotes it.
+func quotedBytes(page, text string) []bool {
+	var quotes []string
+	for _, c := range claimsByPage()[page] {
+		quotes = append(quotes, plainText(c.quote))
+	}
+	for _, p := range checkedElsewhere[page] {
+		quotes = append(quotes, plainText(p.quote))
+	}
+
+	isQuoted := make([]bool, len(text))
+	for _, quote := range quotes {
+		if start := strings.Index(text, quote); start >= 0 {
+			copy(isQuoted[start:], slices.Repeat([]bool{true}, len(quote)))
+		}
+	}
+	return isQuoted
+}
+
 func TestEveryNumberInManualIsChecked(t *testing.T) {
 	readme := readPage(t, readmePage)
-	for page, markdown := range map[string]string{
+	_, conditions, _ := strings.Cut(readPage(t, rulesPage), "\n## Thresholds\n") // the generated tables come before
+	checkedParts := map[string]string{
 		scoringPage: readPage(t, scoringPage),
+		rulesPage:   conditions,
 		readmePage: textBetween(t, readme, "# mxshield", "To see what") +
 			textBetween(t, readme, "## How it works", "## Performance"),
-	} {
-		var quotes []string
-		for _, c := range claimsByPage()[page] {
-			quotes = append(quotes, c.quote)
-		}
-		for _, p := range checkedElsewhere[page] {
-			quotes = append(quotes, p.quote)
-		}
+	}
+
+	for page, markdown := range checkedParts {
 		text := plainText(markdown)
-		isQuoted := make([]bool, len(text))
-		for _, quote := range quotes {
-			quote = plainText(quote)
-			if start := strings.Index(text, quote); start >= 0 {
-				copy(isQuoted[start:], slices.Repeat([]bool{true}, len(quote)))
-			}
+		isQuoted := quotedBytes(page, text)
+
+		numbers := numberPattern.FindAllStringIndex(text, -1)
+		if len(numbers) == 0 {
+			t.Errorf("%s: found no number in the checked part, want some", page)
 		}
-		for _, match := range numberPattern.FindAllStringIndex(text, -1) {
+		for _, match := range numbers {
 			start, end := match[0], match[1]
 			if slices.Contains(isQuoted[start:end], false) {
 				context := text[max(0, start-50):min(len(text), end+50)]
@@ -148,9 +176,7 @@ func TestPassagesCheckedElsewhereNameExistingTests(t *testing.T) {
 	for page, passages := range checkedElsewhere {
 		text := plainText(readPage(t, page))
 		for _, p := range passages {
-			if n := strings.Count(text, plainText(p.quote)); n != 1 {
-				t.Errorf("%s has this passage %d times, want once: %s", page, n, plainText(p.quote))
-			}
+			wantQuotedOnce(t, page, text, p.quote)
 			for _, test := range p.tests {
 				if !testExists(t, test) {
 					t.Errorf("there is no test %s to check: %s", test, plainText(p.quote))
@@ -167,6 +193,7 @@ func testExists(t *testing.T, test string) bool {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return slices.ContainsFunc(files, func(file string) bool {
 		return strings.Contains(readPage(t, file), "\nfunc "+name+"(t *testing.T)")
 	})

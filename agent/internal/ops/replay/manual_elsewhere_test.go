@@ -25,8 +25,12 @@ const (
 
 var checkedElsewhere = map[string][]passage{
 	scoringPage: {
-		// These passages need a running agent or an operator.
 		checkedBy(`mxshieldctl why --long 198.51.100.7`, "ctl/internal/commands.TestDocumentedCommandsHaveValidSyntax"),
+		checkedBy(`mxshieldctl unblock 198.51.100.7 This clears`, scoreTests+"TestRepeatedBlocksDoubleInDuration"),
+		checkedBy(`It also starts a grace period of an hour`, engineTests+"TestEachGateCanExemptClient"),
+	},
+	rulesPage: {
+		// These passages need a running agent or an operator.
 		checkedBy(`A log line that is more than 90 minutes old when it is read adds points, but causes no block.`,
 			scoreTests+"TestEventTimestampsAffectDecay"),
 		checkedBy(`An unblock by an operator clears all points.`, scoreTests+"TestRepeatedBlocksDoubleInDuration"),
@@ -41,8 +45,8 @@ var checkedElsewhere = map[string][]passage{
 		checkedBy(`They survive a restart.`, scoreTests+"TestThresholdsAreExact"),
 		checkedBy(`The log lines are up to five, including the one that caused the block.`,
 			scoreTests+"TestSamplesIncludeLineThatCausedVerdict"),
-		checkedBy(`A score is deleted after 90 days without activity.`, scoreTests+"TestExpireDeletesDataOfInactiveHost"),
-		checkedBy(`mxshieldctl unblock 198.51.100.7 This clears`, scoreTests+"TestRepeatedBlocksDoubleInDuration"),
+		checkedBy(`A score is deleted after 90 days without activity.`,
+			scoreTests+"TestExpireDeletesDataOfInactiveHost"),
 
 		// These passages need peers.
 		checkedBy(`at most 50 from one peer and 75 from all, and never for brute force. Mail that peers have accepted
@@ -65,23 +69,24 @@ var checkedElsewhere = map[string][]passage{
 		// These passages would need a log with a million clients.
 		checkedBy(`The agent keeps the scores of about a million clients, and replay of 400,000.`,
 			replayTests+"TestManualStatesTableSizes"),
-		checkedBy(`If the table is full, a new client replaces one without accepted mail or logins. Clients with accepted
-			mail or logins can take three quarters of the table. Above that, those with the least credit can be replaced too,
-			first in any IPv6 /32 or IPv4 /16 that holds more than a 64th of them.`,
+		checkedBy(`If the table is full, a new client replaces one without accepted mail or logins. Clients with
+			accepted mail or logins can take three quarters of the table. Above that, those with the least credit
+			can be replaced too.`,
 			scoreTests+"TestFloodDoesNotEvictLegitimateClients"),
 		checkedBy(`The agent keeps the counts and the last 20 names of 32,768 offenders`,
 			replayTests+"TestManualStatesTableSizes", scoreTests+"TestRepeatsAreRecognizedWithoutCompleteList"),
 		checkedBy(`The agent keeps the users, sender domains and recipients of 131,072 clients, to recognize shared IP
-			addresses. Clients without logins can take 32,768 of these entries. At either limit, the agent drops the eighth
+			addresses. Clients without logins can take 32,768 of these entries. At either limit, the agent drops those
 			that are furthest from an exemption.`,
 			scoreTests+"TestManualStatesLimits", scoreTests+"TestFullTableOfSharedAddressesKeepsTheClosest"),
-		checkedBy(`Each list of the last two to four weeks, such as local recipients, failed login names or networks with
-			accepted mail, holds about four million entries. A full list keeps its entries and takes no new ones. No network is
-			blocked while the list of networks is full.`,
+		checkedBy(`Each list of the last two to four weeks, such as local recipients, failed login names or networks
+			with accepted mail, holds about four million entries. A full list keeps its entries and takes no new
+			ones. No network is blocked while the list of networks is full.`,
 			scoreTests+"TestManualStatesLimits", scoreTests+"TestFullRecentSetRenewsItsKeys",
 			scoreTests+"TestFullSetOfNetworksPreventsNetworkBlocks"),
-		checkedBy(`Names are stored as 32-bit hashes, so with 100,000 mailboxes, one unknown recipient in 43,000 passes as a
-			local one.`, scoreTests+"TestThresholdsHoldOnLargeSite"),
+		checkedBy(`The lists hold hashes, so on a very large site an unknown recipient occasionally passes as a
+			local one.`,
+			scoreTests+"TestThresholdsHoldOnLargeSite"),
 	},
 	readmePage: {
 		checkedBy(`replicated to the other MX hosts of a cluster.`,
@@ -93,18 +98,19 @@ var checkedElsewhere = map[string][]passage{
 		checkedBy(`The host's own IP addresses, gateways, resolvers, mynetworks, proxies, private ranges, your other
 			MX hosts`,
 			"agent/internal/detect/allowlist.TestRefreshPassesRulesToTable", e2eTests+"TestProxyIsNeverBlocked"),
-		checkedBy(`the filter admits known senders first and other mail servers next. Clients whose sessions keep stalling
-			are blocked.`,
+		checkedBy(`the filter admits known senders first and other mail servers next. Clients whose sessions keep
+			stalling are blocked.`,
 			e2eTests+"TestMailServersAreAdmittedFirstInFlood", e2eTests+"TestFloodEndsWhenAttackersAreBlocked"),
 	},
 }
 
 func TestManualStatesTableSizes(t *testing.T) {
-	const clientsPerOffender = maxSources / 12_500 // a claim replays a log with that many offenders
-	agentSources := score.DefaultConfig().MaxSources
 	if maxSources != 400_000 {
 		t.Errorf("replay keeps %d clients, but the manual says 400,000", maxSources)
 	}
+
+	const clientsPerOffender = maxSources / 12_500 // a claim replays a log with that many offenders
+	agentSources := score.DefaultConfig().MaxSources
 	if agentSources/clientsPerOffender != 32_768 {
 		t.Errorf("the agent keeps %d clients, but the manual says about a million, and 32,768 offenders", agentSources)
 	}

@@ -6,7 +6,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file has the claims on the worked examples of the manual, and on its instructions for weights.
+// This file has the claims of rules.md on its example of evidence, and on its instructions for weights.
 
 var (
 	twoFormerRecipients = sequence(rcptUnknown("former1"), rcptUnknown("former2"))
@@ -14,27 +14,11 @@ var (
 	whyExampleStart = sequence(mailTo("anna"), atOnce(6, newUnknownRcpt), atOnce(2, twoFormerRecipients))
 )
 
-var exampleClaims = []claim{
-	says(`| Time | What the client does | Change | Dictionary score |
-		|---|---|---|---|
-		| 09:00 | It delivers a message to one recipient. | -24 | -24 |
-		| 09:00 | It tries 8 different recipients that do not exist. | +80 | 56 |
-		| 09:00 | It tries 2 of them again. Repeats do not count. | 0 | 56 |
-		| 10:30 | It has been silent for 90 minutes, so the score has halved. | -28 | 28 |
-		| 10:30 | It tries 7 more recipients that do not exist. | +70 | 98 |
-		| 10:30 | It tries another. | +10 | 108 |
-		The last attempt closes port 25 to this client for three days. If it delivers a message in its first
-		trial, which is due at 10:45, the block is lifted.`,
-		advanceTo(9*time.Hour), mailTo("anna"), hasPoints(inDictionary, -24),
-		atOnce(6, newUnknownRcpt), twoFormerRecipients, hasPoints(inDictionary, 56),
-		addsNothing(twoFormerRecipients),
-		elapse(90*time.Minute), hasPoints(inDictionary, 28),
-		blockedAt(8, 0, newUnknownRcpt), hasPoints(inDictionary, 108), blockCloses(block.ScopeMX), blockLasts(3*day),
-		elapse(14*time.Minute), mailTo("ben"), blockIsLifted(false),
-		elapse(time.Minute), mailTo("ben"), blockIsLifted(true)),
+var evidenceExampleClaims = []claim{
 	says(`This client delivered one message, and then tried 18 unknown recipients at once. Two of the early attempts
 		were repeats.`,
 		whyExampleStart, atOnce(8, newUnknownRcpt), showsEvidence("18 unknown recipients, 1 message accepted")),
+
 	says(`198.51.100.7 is BLOCKED on port 25 until 04:20 on 2026-12-31 (3d left) because it tried to send mail to
 		nonexistent recipients
 		entry block 198.51.100.7/32 (dictionary attack, ports: 25) by node mx1, since 2026-12-28 04:20:36 UTC, until
@@ -65,13 +49,14 @@ var exampleClaims = []claim{
 			"earlier credit -24, 13 unknown recipients [unknown-recipient] +130, 2 repeats not counted"),
 		atOnce(3, newUnknownRcpt),
 		showsEvidence("136 points: earlier credit -24, 16 unknown recipients [unknown-recipient] +160, 2 repeats")),
+
 	says(`| evidence | The events up to the moment of the block, whether or not they added points. The block came at
 		the 15th attempt. |
 		| score | The highest of the client's scores at that moment. |
 		| line below score | How that score adds up. The message had earned 24 points of credit, 13 different
 		recipients added 10 points each, and the 2 repeats added nothing. The name in brackets is the rule's key in
 		weights. |`,
-		whyExampleStart, blockedAt(5, 0, newUnknownRcpt), hasPoints(inDictionary, 13*10-24)),
+		whyExampleStart, blockedAt(5, noPause, newUnknownRcpt), hasPoints(inDictionary, 13*10-24)),
 }
 
 // turnsOff checks that a series of events causes a block, unless their kind has the weight 0.
@@ -91,10 +76,12 @@ var detectorClaims = []claim{
 		turnsOff("protocol_error", smtpError),
 		turnsOff("spam_reject", spamRejected),
 		turnsOff("dnsbl_reject", dnsblSession)),
+
 	says(`do not depend on points, and continue without a weight for auth_failure.`,
-		withConfig("weights: {auth_failure: 0}"), distributedAttack, blockedAt(1, 0, failAs("anna"))),
+		withConfig("weights: {auth_failure: 0}"), distributedAttack, causesBlock(failAs("anna"))),
 }
 
+// unknownRecipientsAdd checks the points for an unknown recipient, for one after a valid recipient, and for a bounce.
 func unknownRecipientsAdd(plain, afterValid, bounce float64) logStep {
 	return branch(
 		adds(inDictionary, plain, newUnknownRcpt),
@@ -111,28 +98,17 @@ var weightClaims = []claim{
 		unknownRecipientsAdd(10, 5, 0.5),
 		withConfig("weights: {unknown-recipient: 20}"), unknownRecipientsAdd(20, 5, 0.5),
 		withConfig("weights: {unknown_recipient: 20}"), unknownRecipientsAdd(20, 10, 1)),
+
 	says(`if one of them has 0 points, the other rules of its kind add none either.`,
 		withConfig("weights: {unknown-beside-good: 0}"), unknownRecipientsAdd(10, 0, 0.5),
 		withConfig("weights: {unknown-recipient: 0, relay: 0, wrong-login: 0}"), unknownRecipientsAdd(0, 0, 0),
 		addsNothing(atOnce(5, relayAttempt("sender", "other"))), addsNothing(authNotOffered)),
+
 	says(`weights: {unknown-beside-good: 3, unknown_recipient: 20}`,
 		withConfig("weights: {unknown-beside-good: 3, unknown_recipient: 20}"),
 		adds(inDictionary, 3, rcptAfterValid("sender@partner.example")), adds(inDictionary, 20, newUnknownRcpt),
 		adds(inDictionary, 1, rcptBounce(anyNew))),
+
 	says(`auth_failure: 40 doubles the default weight of 20, so a failed login with a new name adds 30 points`,
 		withConfig("weights: {auth_failure: 40}"), adds(inBruteForce, 30, newLoginName)),
-}
-
-var probationClaims = []claim{
-	says(`| Time | What happens |
-		|---|---|
-		| 10:00 | Ten messages are rejected, and the server is blocked for a dictionary attack. |
-		| 10:05 | It connects again. No trial is due yet, so its packets are dropped. |
-		| 10:15 | It gets a trial. Twenty more rejections use up the budget, which doubles the pause. |
-		| 10:45 | In the next trial, the last ten are rejected and the good message is accepted. The block is lifted. |`,
-		blockedAt(10, 0, newUnknownRcpt),
-		elapse(5*time.Minute), newUnknownRcpt,
-		elapse(10*time.Minute), atOnce(20, newUnknownRcpt),
-		branch(elapse(29*time.Minute), mailTo("anna"), blockIsLifted(false)),
-		elapse(30*time.Minute), atOnce(10, newUnknownRcpt), mailTo("anna"), blockHasTrials(15, 30), blockIsLifted(true)),
 }

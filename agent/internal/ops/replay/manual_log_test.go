@@ -23,9 +23,11 @@ const (
 type manualLog struct {
 	t      *testing.T
 	config string
+
 	at     time.Time
 	client string
 	lines  []string
+
 	lastID int
 	result *replay // replay of lines; nil if they have changed since
 }
@@ -51,6 +53,7 @@ func (l *manualLog) newID() string {
 // anyNew is the name that stands for a different name at each use.
 const anyNew = "*"
 
+// name returns its argument, or a new name if that is anyNew.
 func (l *manualLog) name(name string) string {
 	if name == anyNew {
 		return "n" + strings.ToLower(l.newID())
@@ -181,21 +184,24 @@ func mailToList(n int) logStep { return mailTo(slices.Repeat([]string{anyNew}, n
 func submission(user string) logStep {
 	return func(l *manualLog) {
 		id := l.newID()
-		l.add("postfix/submission/smtpd[7]: %s: client=CLIENT, sasl_method=PLAIN, sasl_username=%s", id, l.mailbox(user))
+		l.add("postfix/submission/smtpd[7]: %s: client=CLIENT, sasl_method=PLAIN, sasl_username=%s",
+			id, l.mailbox(user))
 		l.queueMessage(id, l.mailbox(user), anyNew)
 	}
 }
 
 // outboundMail logs that a local user sends a message to the client, which is the MX host of partner.example.
 func outboundMail(user string) logStep {
+	sender := user + "@example.org"
 	return logLines(
-		"postfix/submission/smtpd[7]: NEWID: client=pc[203.0.113.9], sasl_method=PLAIN, sasl_username="+user+"@example.org",
-		"postfix/qmgr[8]: NEWID: from=<"+user+"@example.org>, size=900, nrcpt=1 (queue active)",
+		"postfix/submission/smtpd[7]: NEWID: client=pc[203.0.113.9], sasl_method=PLAIN, sasl_username="+sender,
+		"postfix/qmgr[8]: NEWID: from=<"+sender+">, size=900, nrcpt=1 (queue active)",
 		"postfix/smtp[9]: NEWID: to=<sales@partner.example>, relay=CLIENT:25, delay=1, delays=0/0/0/1, dsn=2.0.0, "+
 			"status=sent (250 2.0.0 Ok)",
 		"postfix/qmgr[8]: NEWID: removed")
 }
 
+// imapSession logs the result of a user's IMAP login.
 func imapSession(result, user string) logStep {
 	return func(l *manualLog) {
 		l.add("dovecot: imap-login: %s: user=<%s>, method=PLAIN, rip=ADDR, lip=203.0.113.25, TLS, session=<%s>",
@@ -246,8 +252,9 @@ func rcptCallout(recipient string) logStep {
 func rcptAfterValid(sender string) logStep {
 	return func(l *manualLog) {
 		id := l.newID()
+		reply := fmt.Sprintf(userUnknown, l.mailbox(anyNew), sender)
 		l.add("postfix/smtpd[7]: %s: client=CLIENT", id)
-		l.add("postfix/smtpd[7]: %s: reject: RCPT from CLIENT: %s", id, fmt.Sprintf(userUnknown, l.mailbox(anyNew), sender))
+		l.add("postfix/smtpd[7]: %s: reject: RCPT from CLIENT: %s", id, reply)
 	}
 }
 
@@ -264,10 +271,12 @@ func relayAttempt(sender string, domains ...string) logStep {
 	}
 }
 
+// envelopeToAnna ends Postfix's line about a message to a valid recipient.
+const envelopeToAnna = "; from=<sender@partner.example> to=<anna@example.org> proto=ESMTP helo=<host>"
+
 // rcptRejected logs that Postfix rejects a valid recipient with the given reply.
 func rcptRejected(reply string) logStep {
-	return logLines("postfix/smtpd[7]: NOQUEUE: reject: RCPT from CLIENT: " + reply +
-		"; from=<sender@partner.example> to=<anna@example.org> proto=ESMTP helo=<host>")
+	return logLines("postfix/smtpd[7]: NOQUEUE: reject: RCPT from CLIENT: " + reply + envelopeToAnna)
 }
 
 func heloRejected(code string) logStep {
@@ -284,8 +293,7 @@ func ptrRejected(code string) logStep {
 
 // cleanupAction logs a message on which Postfix's cleanup daemon takes an action.
 func cleanupAction(action string) logStep {
-	return logLines("postfix/smtpd[7]: NEWID: client=CLIENT",
-		"postfix/cleanup[9]: NEWID: "+action+"; from=<sender@partner.example> to=<anna@example.org> proto=ESMTP helo=<host>")
+	return logLines("postfix/smtpd[7]: NEWID: client=CLIENT", "postfix/cleanup[9]: NEWID: "+action+envelopeToAnna)
 }
 
 // discardedAs logs a message that a content filter discards after Postfix has accepted it.
@@ -299,21 +307,26 @@ func discardedAs(reason string) logStep {
 }
 
 var (
-	newUnknownRcpt  = rcptUnknown(anyNew)
-	newLoginName    = failAs(anyNew)
-	newRelayDomain  = relayAttempt("sender", anyNew)
-	spamRejected    = cleanupAction("milter-reject: END-OF-MESSAGE from CLIENT: 5.7.1 Spam message rejected")
+	newUnknownRcpt = rcptUnknown(anyNew)
+	newLoginName   = failAs(anyNew)
+	newRelayDomain = relayAttempt("sender", anyNew)
+
+	spamRejected = cleanupAction("milter-reject: END-OF-MESSAGE from CLIENT: 5.7.1 Spam message rejected")
+
 	namelessFailure = logLines(
 		"postfix/submission/smtpd[7]: warning: CLIENT: SASL LOGIN authentication failed: UGFzc3dvcmQ6",
 		"postfix/submission/smtpd[7]: disconnect from CLIENT ehlo=2 starttls=1 auth=0/1 quit=1 commands=4/5")
+
 	smtpError       = logLines("postfix/smtpd[7]: warning: non-SMTP command from CLIENT: GET / HTTP/1.1")
 	pregreetAndDrop = logLines(
 		`postfix/postscreen[6]: PREGREET 11 after 0.1 from [ADDR]:4711: EHLO host\r\n`,
 		"postfix/postscreen[6]: HANGUP after 0.2 from [ADDR]:4711 in tests after SMTP handshake",
 		"postfix/postscreen[6]: DISCONNECT [ADDR]:4711")
+
 	authNotOffered = logLines("postfix/smtpd[7]: disconnect from CLIENT ehlo=1 auth=0/1 commands=1/2")
 	authBeforeTLS  = logLines("postfix/submission/smtpd[7]: disconnect from CLIENT ehlo=1 auth=0/1 commands=1/2")
-	dnsblSession   = sequence(
+
+	dnsblSession = sequence(
 		rcptRejected("554 5.7.1 Service unavailable; Client host [ADDR] blocked using bl.example.net"),
 		logLines("postfix/smtpd[7]: disconnect from CLIENT ehlo=1 mail=1 rcpt=0/1 quit=1 commands=3/4"))
 	discardedInQueue = discardedAs("spam")

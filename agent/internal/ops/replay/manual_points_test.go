@@ -1,12 +1,8 @@
 package replay
 
-import (
-	"time"
+import "time"
 
-	"github.com/mxshield/mxshield/agent/block"
-)
-
-// This file has the claims of glossary.md, and those of scoring.md on the threshold and credit.
+// This file has the claims of glossary.md, and those of rules.md on the threshold and credit.
 
 var (
 	// mailWithoutCredit is an accepted message, followed by offences that use up its credit.
@@ -14,81 +10,40 @@ var (
 	// loginWithoutCredit is a login, followed by offences that use up its credit.
 	loginWithoutCredit = sequence(loginAs("anna"), atOnce(2, newLoginName))
 	// mailFromThreeUsers makes the client a host to which local users send mail.
-	mailFromThreeUsers = sequence(outboundMail("anna"), elapse(day), outboundMail("ben"), elapse(day), outboundMail("cleo"))
+	mailFromThreeUsers = sequence(
+		outboundMail("anna"), elapse(day), outboundMail("ben"), elapse(day), outboundMail("cleo"))
 )
-
-var termClaims = []claim{
-	says(`A client (an IPv4 address or IPv6 /64) is blocked when it reaches the threshold of 100 points.`,
-		branch(blockedAt(10, 0, newUnknownRcpt), hasPoints(inDictionary, 100), blockCovers("198.51.100.7/32")),
-		branch(fromEach("2001:db8::%x", 10, newUnknownRcpt), blockCovers("2001:db8::/64")),
-		branch(fromEach("2001:db8:0:%x::1", 10, newUnknownRcpt), hasBlocks(0))),
-}
 
 var glossaryClaims = []claim{
 	says(`A client has users while it has credit for a login.`,
 		isUnknown(), loginAs("anna"), elapse(30*day), hasUsers()),
-	says(`After failed logins have used up the credit, it has users until 64 to 128 hours after its last login.`,
-		forPeriods(64*time.Hour, loginWithoutCredit, hasUsers(), isKnown())),
+
 	says(`| known client | This node has accepted its mail or seen a login from it in the last 30 days, or it has mail
 		credit or users, or it is a known sender.`,
-		branch(mailWithoutCredit, newRelayDomain, advanceTo(31*day-time.Second), isKnown(), advanceTo(31*day), isUnknown()),
+		branch(mailWithoutCredit, newRelayDomain,
+			advanceTo(31*day-time.Second), isKnown(),
+			advanceTo(31*day), isUnknown()),
 		branch(mailTo("anna"), elapse(75*day), otherTraffic, isKnown()),
 		branch(outboundMail("anna"), isKnown()),
 		fromAddr(neighborAddr, mailTo("anna"), loginAs("ben")), isUnknown()),
 }
 
 var thresholdClaims = []claim{
-	says(`## Points, threshold and half-life A client has four separate scores, and any of them can trigger a block.`,
-		atOnce(9, newUnknownRcpt, spamRejected, smtpError), atOnce(6, newLoginName), hasBlocks(0),
-		branch(newUnknownRcpt, hasBlocks(1)),
-		branch(spamRejected, hasBlocks(1)),
-		branch(smtpError, hasBlocks(1)),
-		branch(newLoginName, hasBlocks(1))),
-	says(`| dictionary attack | unknown recipients, spamtraps | 25 |`,
-		branch(dictionaryAttack, blockCloses(block.ScopeMX)),
-		withSpamtraps, adds(inDictionary, 1000, spamtrapHit), blockCloses(block.ScopeMX)),
-	says(`| spam | mail rejected by a content filter such as Rspamd, DNSBL listings, complaints | 25 |`,
-		adds(inSpam, 100, atOnce(10, spamRejected)), blockCloses(block.ScopeMX)),
-	says(`| protocol violations | pregreet, relay probes, SMTP errors, stalled sessions in a flood | 25 |`,
-		adds(inProtocol, 100, pregreetAndDrop, atOnce(2, newRelayDomain, smtpError)), blockCloses(block.ScopeMX)),
-	says(`| brute force | failed logins | all protected ports |`, bruteForceAttack, blockCloses(block.ScopeAll)),
-	says(`Penalties decay with a half-life of 90 minutes, except for those of slow attacks.`,
-		atOnce(8, newUnknownRcpt, spamRejected, smtpError), atOnce(4, newLoginName), elapse(90*time.Minute),
-		hasPoints(inDictionary, 40), hasPoints(inSpam, 40), hasPoints(inProtocol, 40), hasPoints(inBruteForce, 60)),
-	says(`A score of 99.22 or more counts as having reached the threshold, so that a minute of decay does not matter.`,
+	says(`A score that is up to a minute of decay below the threshold counts as having reached it.`,
+		// A minute of decay is 0.78 points.
 		newUnknownRcpt,
 		withConfig("weights: {unknown-recipient: 99.21}"), hasBlocks(0),
 		withConfig("weights: {unknown-recipient: 99.22}"), hasBlocks(1)),
 
-	says(`| 10 different unknown recipients | 10 | a minute |`,
-		branch(adds(inDictionary, 10, newUnknownRcpt)),
-		branch(atOnce(10, rcptUnknown("former")), hasBlocks(0)),
-		blockedWithin(10, time.Minute, 2*time.Minute, newUnknownRcpt)),
-	says(`| 20 different unknown recipients in messages that also have a valid recipient (Postfix only) | 5 | a minute |`,
-		branch(adds(inDictionary, 5, rcptAfterValid("sender@partner.example"))),
-		blockedWithin(20, time.Minute, 2*time.Minute, rcptAfterValid("sender@partner.example"))),
-	says(`| 10 messages that a content filter rejects, or discards as spam | 10 | a minute |`,
-		branch(adds(inSpam, 10, spamRejected), adds(inSpam, 10, discardedInQueue)),
-		blockedWithin(10, time.Minute, 2*time.Minute, spamRejected)),
-	says(`| 10 SMTP protocol errors | 10 | a minute |`,
-		branch(adds(inProtocol, 10, smtpError)),
-		blockedWithin(10, time.Minute, 2*time.Minute, smtpError)),
-	says(`| relay attempts to 7 different domains | 15 | five minutes |`,
-		blockedWithin(7, 5*time.Minute, 10*time.Minute, newRelayDomain)),
-	says(`| 2 pregreets | 50 | one calendar day in UTC |`,
-		branch(adds(inProtocol, 50, pregreetAndDrop)),
-		blockedWithin(2, day-time.Minute, day, pregreetAndDrop)),
-	says(`| 7 AUTH commands on port 25, if AUTH is not offered there | 15 | 48 hours |`,
-		branch(adds(inProtocol, 15, authNotOffered)),
-		advanceTo(day-time.Minute), blockedWithin(7, 48*time.Hour, 49*time.Hour, authNotOffered)),
-	says(`| failed logins under 7 different names | 15 | 48 hours |`,
-		branch(adds(inBruteForce, 15, newLoginName)),
-		advanceTo(day-time.Minute), blockedWithin(7, 48*time.Hour, 49*time.Hour, newLoginName)),
-	says(`| 1 message to a spamtrap | 1,000 | |`,
-		withSpamtraps, blockedAt(1, 0, spamtrapHit), hasPoints(inDictionary, 1000)),
-	says(`One new unknown recipient every 13 minutes leads to a block at the 30th, and one every 14 minutes never does.`,
+	says(`One new unknown recipient every 13 minutes leads to a block at the 30th, and one every 14 minutes never
+		does.`,
 		branch(blockedAt(30, 13*time.Minute, newUnknownRcpt)),
 		every(14*time.Minute, 300, newUnknownRcpt), hasBlocks(0)),
+
+	says(`| The message also has a valid recipient (Postfix only), so that a new client is blocked at the 20th
+		within a minute. | 5 |`,
+		branch(adds(inDictionary, 5, rcptAfterValid("sender@partner.example"))),
+		blockedWithin(20, time.Minute, 2*time.Minute, rcptAfterValid("sender@partner.example"))),
 
 	says(`| A sender with more than 80 points of dictionary credit has tried it in the last two to four weeks, so it is
 		probably a deleted mailbox. | 3 |`,
@@ -97,10 +52,12 @@ var thresholdClaims = []claim{
 			withConfig("weights: {accepted: 81}"), hasPoints(inDictionary, 3)),
 		forTwoToFourWeeks(fromAddr(distantAddr, mailToEach(5), rcptUnknown("former")),
 			adds(inDictionary, 3, rcptUnknown("former")), adds(inDictionary, 10, rcptUnknown("former")))),
-	says(`| The message is a bounce, such as backscatter, or a sender verification callout, and has no valid recipient so
-		far. | 0.5 |`,
+
+	says(`| The message is a bounce, such as backscatter, or a sender verification callout, and has no valid
+		recipient so far. | 0.5 |`,
 		adds(inDictionary, 0.5, rcptBounce(anyNew)), adds(inDictionary, 0.5, rcptCallout(anyNew)),
 		adds(inDictionary, 5, rcptAfterValid(""))),
+
 	says(`| The same, from the fourth recipient of a burst with at most a second between them, unless the client has
 		credit for more than five messages. Bursts of backscatter from such a sender stay at 0.5. | 5 |`,
 		branch(every(time.Second, 3, rcptBounce(anyNew)), hasPoints(inDictionary, 1.5),
@@ -109,8 +66,9 @@ var thresholdClaims = []claim{
 		branch(atOnce(5, mailTo("anna")), adds(inDictionary, 3*0.5+7*5+0.5, atOnce(10, rcptBounce(anyNew)),
 			elapse(2*time.Second), rcptBounce(anyNew))),
 		branch(atOnce(6, mailTo("anna")), adds(inDictionary, 10*0.5, atOnce(10, rcptBounce(anyNew))))),
-	says(`| Three of your users have sent mail to the client, on three different days of the last two to four weeks. Mail
-		within ten minutes after a message from the same domain is a reply, and does not count. | 0.5 |`,
+
+	says(`| Three of your users have sent mail to the client, on three different days of the last two to four weeks.
+		Mail within ten minutes after a message from the same domain is a reply, and does not count. | 0.5 |`,
 		branch(mailFromThreeUsers,
 			branch(advanceTo(28*day-time.Minute), otherTraffic, adds(inDictionary, 0.5, newUnknownRcpt)),
 			branch(advanceTo(28*day), otherTraffic, adds(inDictionary, 10, newUnknownRcpt))),
@@ -121,11 +79,12 @@ var thresholdClaims = []claim{
 		fromAddr(distantAddr, mailTo("cleo")),
 		branch(elapse(10*time.Minute-time.Second), outboundMail("cleo"), adds(inDictionary, 10, newUnknownRcpt)),
 		branch(elapse(10*time.Minute), outboundMail("cleo"), adds(inDictionary, 0.5, newUnknownRcpt))),
+
 	says(`A client can also be blocked below the threshold: for a DNSBL listing, as part of a network, or for
 		distributed brute force on one account.`,
 		branch(blockedAt(2, time.Minute, dnsblSession), hasPoints(inSpam, 0)),
 		branch(networkAttack, blockCovers("198.51.100.0/24"), hasPoints(inDictionary, 30)),
-		distributedAttack, blockedAt(1, 0, failAs("anna")), hasPoints(inBruteForce, 15)),
+		distributedAttack, causesBlock(failAs("anna")), hasPoints(inBruteForce, 15)),
 }
 
 // distributedAttack is a distributed brute-force attack on the account anna, in which manualClient takes no part.
@@ -137,54 +96,70 @@ var creditClaims = []claim{
 		atOnce(400, mailTo(anyNew), loginAs(anyNew)),
 		hasPoints(inDictionary, -5000), hasPoints(inSpam, -5000),
 		hasPoints(inProtocol, -5000), hasPoints(inBruteForce, -5000)),
+
 	says(`Unless offences use it up, the credit for a single message or login lasts about 11 weeks.`,
 		branch(mailTo("anna"), advanceTo(75*day), otherTraffic, isKnown(), advanceTo(79*day), isUnknown()),
 		branch(loginAs("anna"), advanceTo(75*day), otherTraffic, hasUsers(), advanceTo(79*day), isUnknown())),
+
 	says(`| An accepted message | | -20 | | |`,
 		adds(inSpam, -20, mailTo("anna", "ben")), adds(inSpam, -20, mailTo("anna")), hasPoints(inBruteForce, 0)),
+
 	says(`| A recipient that has had no mail from the client recently | -24 | | -15 | |`,
 		mailTo("anna"), hasPoints(inDictionary, -24), hasPoints(inProtocol, -15),
 		mailTo("anna", "ben", "cleo"), hasPoints(inDictionary, -3*24), hasPoints(inProtocol, -3*15)),
+
 	says(`| A message to a repeated recipient, if the client sends to about six recipients or more | -2 | | -1 | |`,
 		branch(mailToEach(5), adds(inDictionary, 0, mailToEach(1)), adds(inProtocol, 0, mailToEach(1))),
 		branch(mailToEach(6), adds(inDictionary, -2, mailToEach(1)), adds(inProtocol, -1, mailToEach(1)))),
-	says(`| The client's first login of a day in UTC, for each user who has logged in from it in the last 64 to 128 hours
-		| | | | -20 |`,
+
+	says(`| The client's first login of a day in UTC, for each user who has logged in from it in the last 64 to 128
+		hours | | | | -20 |`,
 		forPeriods(64*time.Hour, loginOfEach(3),
 			adds(inBruteForce, -3*20, loginOfEach(1)), adds(inBruteForce, -20, loginOfEach(1))),
 		loginAs("anna"), advanceTo(day-time.Second), addsNothing(loginAs("anna")),
 		advanceTo(day), adds(inBruteForce, -20, loginAs("anna"))),
+
 	says(`| A later login on that day, by a user who is new to the client | | | | -20 |`,
 		loginAs("anna"), adds(inBruteForce, -20, loginAs("ben")), addsNothing(loginAs("ben"))),
-	says(`| A successful login under a name that added points when it failed, if the score is still positive | | | | -15 |`,
+
+	says(`| A successful login under a name that added points when it failed, if the score is still positive | | | |
+		-15 |`,
 		branch(atOnce(3, newLoginName), failAs("anna"), adds(inBruteForce, -15-20, loginAs("anna"))),
 		branch(loginAs("ben"), failAs("anna"), adds(inBruteForce, -20, loginAs("anna")))),
+
 	says(`The client's recipients and users are forgotten every four days, and then count as new.`,
 		mailTo("anna"), loginOfEach(2),
 		branch(advanceTo(4*day-time.Minute), adds(inDictionary, 0, mailTo("anna")),
 			loginOfEach(1), adds(inBruteForce, 0, loginOfEach(2))),
 		branch(advanceTo(4*day), adds(inDictionary, -24, mailTo("anna")),
 			loginOfEach(1), adds(inBruteForce, -20, loginOfEach(2)))),
+
 	says(`after about 90 recipients all count as new.`,
 		branch(mailToEach(70), adds(inDictionary, -2, mailToEach(1))),
 		branch(mailToEach(110), adds(inDictionary, -24, mailToEach(1)))),
+
 	says(`While the recipients of three messages are not in the log yet, a further message earns only 8 points of
 		dictionary credit and its spam credit.`,
 		atOnce(3, queuedMessage), hasPoints(inDictionary, -3*24),
 		queuedMessage, hasPoints(inDictionary, -3*24-8), hasPoints(inSpam, -4*20), hasPoints(inProtocol, -3*15)),
+
 	says(`A message that is rejected or discarded after it was accepted loses its credit.`,
 		discardedInQueue, hasPoints(inDictionary, 0), hasPoints(inProtocol, 0), hasPoints(inSpam, 10)),
+
 	says(`Mail from authenticated users earns none.`, loginAs("anna"), addsNothing(submission("anna"))),
-	says(`An accepted message also cancels up to 50 points for earlier protocol violations, except for relay attempts and
-		AUTH before STARTTLS.`,
+
+	says(`An accepted message also cancels up to 50 points for earlier protocol violations, except for relay
+		attempts and AUTH before STARTTLS.`,
 		branch(atOnce(9, smtpError), adds(inProtocol, -50-15, mailTo("anna"))),
 		branch(atOnce(4, newRelayDomain), atOnce(10, authBeforeTLS), adds(inProtocol, -15, mailTo("anna")))),
+
 	says(`a mailing list that has just delivered to 100 recipients has credit for about 200 stale subscribers.`,
-		mailToList(100), blockedBetween(180, 220, 0, newUnknownRcpt)),
+		mailToList(100), blockedBetween(180, 220, noPause, newUnknownRcpt)),
+
 	says(`After a week of daily logins, a block takes about 14 failed login names for an IP address with one user, and
 		about 30 with three.`,
-		branch(every(day, 7, loginOfEach(1)), blockedBetween(13, 15, 0, newLoginName)),
-		branch(every(day, 7, loginOfEach(3)), blockedBetween(27, 33, 0, newLoginName))),
+		branch(every(day, 7, loginOfEach(1)), blockedBetween(13, 15, noPause, newLoginName)),
+		branch(every(day, 7, loginOfEach(3)), blockedBetween(27, 33, noPause, newLoginName))),
 }
 
 // queuedMessage is an accepted message whose recipients are not logged.

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// This file checks the points in the generated table of rules.md, to which scoring.md refers.
+// This file checks the points in the generated table of rules.md.
 
 // ruleExamples holds for each rule a log that applies it. The evidence lists credits only after an offence.
 var ruleExamples = map[string]logStep{
@@ -75,14 +75,20 @@ func pointsOfRule(l *manualLog, rule string) string {
 	breakdowns := l.evidence().Breakdowns()
 	for _, category := range allScores {
 		for _, b := range breakdowns {
+			if b.Category != category.String() {
+				continue
+			}
+
 			label, _, _ := strings.Cut(b.Describe(), ",")
 			for _, item := range b.Rules {
-				if b.Category == category.String() && item.Rule == rule {
-					parts = append(parts, fmt.Sprintf("%+g %s", item.Points/float64(max(1, item.Times)), label))
+				if item.Rule == rule {
+					points := item.Points / float64(max(1, item.Times))
+					parts = append(parts, fmt.Sprintf("%+g %s", points, label))
 				}
 			}
 		}
 	}
+
 	if slices.ContainsFunc(parts, func(part string) bool { return strings.HasPrefix(part, "+0 ") }) {
 		return "0"
 	}
@@ -90,24 +96,27 @@ func pointsOfRule(l *manualLog, rule string) string {
 }
 
 func TestManualRulePointsHoldInReplay(t *testing.T) {
-	table := textBetween(t, readPage(t, "ctl/manual/rules.md"), "begin generated: rules", "end generated: rules")
+	table := textBetween(t, readPage(t, rulesPage), "begin generated: rules", "end generated: rules")
 	rows := ruleRow.FindAllStringSubmatch(table, -1)
 	if want := len(ruleExamples) + len(rulesWithoutLogLine); len(rows) != want {
 		t.Errorf("the table has %d rules, but this test knows %d", len(rows), want)
 	}
+
 	for _, row := range rows {
-		rule := row[1]
-		want := row[2]
+		rule, want := row[1], row[2]
 		if slices.Contains(rulesWithoutLogLine, rule) {
 			continue
 		}
+
 		t.Run(rule, func(t *testing.T) {
 			example := ruleExamples[rule]
 			if example == nil {
 				t.Fatal("the rule is missing from ruleExamples")
 			}
+
 			l := newManualLog(t)
 			l.run(example)
+
 			if got := pointsOfRule(l, rule); got != want {
 				t.Errorf("got points %q, want %q\n%s", got, want, l.describe())
 			}

@@ -9,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file has the claims on storms, foreign recipients and greylisting. See manual_claims_test.go.
+// This file has the claims of rules.md on storms, foreign recipients and greylisting.
 
 // hangUp logs a session in which the client says nothing to a service of Postfix.
 func hangUp(service string) logStep {
@@ -23,8 +23,8 @@ func rejectedSession(reply string, recipients ...string) logStep {
 	return func(l *manualLog) {
 		l.add("postfix/smtpd[7]: connect from CLIENT")
 		for _, name := range recipients {
-			l.add("postfix/smtpd[7]: NOQUEUE: reject: RCPT from CLIENT: %s; from=<sender@partner.example> to=<%s> proto=ESMTP helo=<host>",
-				reply, l.mailbox(name))
+			l.add("postfix/smtpd[7]: NOQUEUE: reject: RCPT from CLIENT: %s; "+
+				"from=<sender@partner.example> to=<%s> proto=ESMTP helo=<host>", reply, l.mailbox(name))
 		}
 		l.add("postfix/smtpd[7]: disconnect from CLIENT ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/4", len(recipients))
 	}
@@ -43,8 +43,10 @@ func newForeignRcpt(reply string) logStep {
 	return func(l *manualLog) { l.run(rejectedSession(reply, "info@"+l.name(anyNew)+".example")) }
 }
 
+// dovecotEnd logs the end of a session without a login. fields follow the addresses.
 func dovecotEnd(service, text, fields string) logStep {
-	return logLines("dovecot: " + service + "-login: " + text + ": user=<>, rip=ADDR, lip=203.0.113.25" + fields + ", session=<NEWID>")
+	const format = "dovecot: %s-login: %s: user=<>, rip=ADDR, lip=203.0.113.25%s, session=<NEWID>"
+	return logLines(fmt.Sprintf(format, service, text, fields))
 }
 
 const noAuthAttempts = "Disconnected: Connection closed (no auth attempts in 0 secs)"
@@ -59,29 +61,33 @@ var (
 
 	// healthChecks logs one check of each port.
 	healthChecks = sequence(
-		logLines("postfix/postscreen[6]: CONNECT from [ADDR]:4711 to [203.0.113.25]:25", "postfix/postscreen[6]: PASS OLD [ADDR]:4711"),
+		logLines("postfix/postscreen[6]: CONNECT from [ADDR]:4711 to [203.0.113.25]:25",
+			"postfix/postscreen[6]: PASS OLD [ADDR]:4711"),
 		hangUp("smtpd"), hangUp("submission/smtpd"), hangUp("smtps/smtpd"),
-		dovecotEnd("imap", noAuthAttempts, ""), dovecotEnd("imap", noAuthAttempts, ", TLS handshaking: Connection closed"),
+		dovecotEnd("imap", noAuthAttempts, ""),
+		dovecotEnd("imap", noAuthAttempts, ", TLS handshaking: Connection closed"),
 		dovecotEnd("pop3", noAuthAttempts, ""))
 )
 
 var stormClaims = []claim{
-	says(`| 500 fruitless sessions or rejections (a storm) | 100 for all | five minutes |`,
-		blockedWithin(500, 5*time.Minute, 6*time.Minute, hangUp("smtpd"))),
 	says(`A storm is 500 sessions, or 500 rejections, of an unknown client on one service: the MX ports, the submission
 		ports or the mailbox ports. The current minute of the clock and the five before it count.`,
-		branch(atOnce(499, hangUp("smtpd"), hangUp("submission/smtpd"), dovecotEnd("imap", noAuthAttempts, "")), hasBlocks(0)),
-		branch(blockedAt(50, 0, rejectedSession(deniedReply, slices.Repeat([]string{anyNew}, 10)...))),
-		branch(blockedAt(500, 0, rejectedSession(noPTRReply, anyNew))),
+		branch(atOnce(499, hangUp("smtpd"), hangUp("submission/smtpd"), dovecotEnd("imap", noAuthAttempts, "")),
+			hasBlocks(0)),
+		branch(blockedAt(50, noPause, rejectedSession(deniedReply, slices.Repeat([]string{anyNew}, 10)...))),
+		branch(blockedAt(500, noPause, rejectedSession(noPTRReply, anyNew))),
 		branch(mailTo("anna"), noStorm(hangUp("smtpd"))),
 		branch(loginAs("anna"), noStorm(hangUp("smtpd"))),
 		blockedWithin(500, 6*time.Minute-time.Second, 6*time.Minute, hangUp("smtpd"))),
+
 	says(`A storm adds 100 points, at most once in that time.`,
 		adds(inProtocol, 100, atOnce(1000, hangUp("smtpd")))),
+
 	says(`On the MX ports it closes port 25, and on the others all protected ports, even if port 25 is already closed.`,
 		atOnce(500, hangUp("smtpd")), blockCloses(block.ScopeMX),
 		branch(atOnce(500, dovecotEnd("imap", noAuthAttempts, "")), blockCloses(block.ScopeAll)),
 		branch(atOnce(500, authBeforeTLS), blockCloses(block.ScopeAll))),
+
 	says(`Greylisting, a failure of your server, a retry of a deferred recipient or a further bounce to the same unknown
 		recipient is no rejection, and excuses one session.`,
 		noStorm(rcptBounce("former"), hangUp("smtpd")),
@@ -89,25 +95,30 @@ var stormClaims = []claim{
 		noStorm(rejectedSession("451 4.3.0 <x@example.org>: Temporary lookup failure", anyNew)),
 		noStorm(rejectedSession("552 5.2.2 <x@example.org>: Recipient address rejected: Mailbox is full", anyNew)),
 		noStorm(rejectedSession(noPTRReply, "anna")),
-		localMail, noStorm(rejectedSession("550 5.1.1 <anna@example.org>: Recipient address rejected: User unknown", "anna"))),
-	says(`Sessions are counted for each port that the log distinguishes, so a monitor may check each of them once a second.`,
+		localMail,
+		noStorm(rejectedSession("550 5.1.1 <anna@example.org>: Recipient address rejected: User unknown", "anna"))),
+
+	says(`Sessions are counted for each port that the log distinguishes, so a monitor may check each of them once a
+		second.`,
 		every(time.Second, 600, healthChecks), hasBlocks(0)),
 
 	says(`If another restriction rejects a recipient in a foreign domain first, a new domain adds 15 points too, and
 		repeats add none.`,
 		localMail,
-		branch(blockedAt(7, 0, newForeignRcpt(noPTRReply))),
-		branch(blockedAt(7, 0, newForeignRcpt(deniedReply))),
+		branch(blockedAt(7, noPause, newForeignRcpt(noPTRReply))),
+		branch(blockedAt(7, noPause, newForeignRcpt(deniedReply))),
 		adds(inProtocol, 15, atOnce(50, rejectedSession(noPTRReply, "a@one.example", "b@two.example")))),
-	says(`A domain is foreign if it has had no mail and is not in own_domains, once any local domain is known. Greylisting and
-		failures of your server do not count.`,
+
+	says(`A domain is foreign if it has had no mail and is not in own_domains, once any local domain is known.
+		Greylisting and failures of your server do not count.`,
 		adds(inProtocol, 0, newForeignRcpt(noPTRReply)), localMail,
 		adds(inProtocol, 0, rejectedSession(noPTRReply, anyNew), newForeignRcpt(greylistReply)),
 		adds(inProtocol, 0, newForeignRcpt("451 4.3.5 Server configuration error"))),
 
-	says(`A greylisted recipient that has had mail in the last two to four weeks offsets the client's next two unknown
-		recipients, so that a new mailing list is not blocked while its valid recipients wait. Each does so once for a client
-		in that time. Unused offsets expire after a day without offences or further such recipients.`,
+	says(`A greylisted recipient that has had mail in the last two to four weeks offsets the client's next two
+		unknown recipients, so that a new mailing list is not blocked while its valid recipients wait. Each does so
+		once for a client in that time. Unused offsets expire after a day without offences or further such
+		recipients.`,
 		localMail,
 		branch(rcptGreylisted(anyNew), adds(inDictionary, 10, newUnknownRcpt)),
 		atOnce(3, rcptGreylisted("anna")),
@@ -117,42 +128,89 @@ var stormClaims = []claim{
 		rcptGreylisted("ben"), adds(inDictionary, 0, newUnknownRcpt)),
 }
 
-func TestStormsAreRecognizedOnEachServer(t *testing.T) {
-	const exim, host = "exim[7]: ", "H=(host) [ADDR] F=<sender@partner.example> "
-	smtpd := func(lines ...string) logStep {
-		return func(l *manualLog) {
-			id := fmt.Sprintf("smtpd[7]: %016x smtp ", len(l.lines))
-			l.add("%sconnected address=ADDR host=<unknown>", id)
-			for _, line := range lines {
-				l.add("%s%s", id, line)
-			}
-			l.add("%sdisconnected reason=quit", id)
+// openSMTPDSession logs a session of OpenSMTPD that has the given lines between its start and its end.
+func openSMTPDSession(lines ...string) logStep {
+	return func(l *manualLog) {
+		prefix := fmt.Sprintf("smtpd[7]: %016x smtp ", len(l.lines))
+		l.add("%sconnected address=ADDR host=<unknown>", prefix)
+		for _, line := range lines {
+			l.add("%s%s", prefix, line)
 		}
+		l.add("%sdisconnected reason=quit", prefix)
+	}
+}
+
+func TestStormsAreRecognizedOnEachServer(t *testing.T) {
+	const (
+		postfixWarning = "postfix/smtpd[7]: warning: CLIENT: "
+		eximClient     = "exim[7]: H=(host) [ADDR] F=<sender@partner.example> "
+	)
+	tests := map[string]struct {
+		session logStep
+		want    block.Scope // ScopeNone if the sessions are no storm
+	}{
+		"Postfix, invalid mechanism": {
+			session: logLines(postfixWarning + "SASL LOGIN authentication failed: Invalid authentication mechanism"),
+			want:    block.ScopeMX,
+		},
+		"Postfix, login server down": {
+			session: sequence(
+				logLines(postfixWarning+"SASL PLAIN authentication failed: Connection lost to authentication server"),
+				hangUp("smtpd")),
+			want: block.ScopeNone,
+		},
+		"postscreen, hang-up": {
+			session: logLines("postfix/postscreen[6]: HANGUP after 0 from [ADDR]:4711 in tests before SMTP handshake"),
+			want:    block.ScopeMX,
+		},
+		"Exim, access denied": {
+			session: logLines(eximClient + "rejected RCPT <NEWID@example.org>: go away"),
+			want:    block.ScopeMX,
+		},
+		"Exim, deferred": {
+			session: logLines(
+				eximClient+"temporarily rejected RCPT <NEWID@example.org>: lookup deferred",
+				"exim[7]: SMTP connection from (host) [ADDR] closed by QUIT"),
+			want: block.ScopeNone,
+		},
+		"Sendmail, no MAIL": {
+			session: logLines("sm-mta[7]: 622ANEWID: host.example.net [ADDR] " +
+				"did not issue MAIL/EXPN/VRFY/ETRN during connection to MTA"),
+			want: block.ScopeMX,
+		},
+		"OpenSMTPD, only QUIT": {
+			session: openSMTPDSession(),
+			want:    block.ScopeMX,
+		},
+		"OpenSMTPD, server failure": {
+			session: openSMTPDSession(
+				`failed-command command="RCPT TO:<anna@example.org>" result="451 Temporary failure"`),
+			want: block.ScopeNone,
+		},
+		"Dovecot, POP3 without TLS": {
+			session: dovecotEnd("pop3", "Disconnected: Connection closed (tried to use disallowed plaintext auth)", ""),
+			want:    block.ScopeAll,
+		},
+		"Dovecot, auth process down": {
+			session: dovecotEnd("imap",
+				"Disconnected: Auth process broken (disconnected before auth was ready, waited 0 secs)", ""),
+			want: block.ScopeNone,
+		},
+		"Cyrus, invalid mechanism": {
+			session: logLines("cyrus/imap[7]: badlogin: host.example.net [ADDR] NTLM " +
+				"[SASL(-4): no mechanism available: none]"),
+			want: block.ScopeAll,
+		},
 	}
 
-	for name, c := range map[string]struct {
-		session logStep
-		want    block.Scope
-	}{
-		"Postfix, invalid mechanism": {logLines("postfix/smtpd[7]: warning: CLIENT: SASL LOGIN authentication failed: Invalid authentication mechanism"), block.ScopeMX},
-		"Postfix, login server down": {sequence(logLines("postfix/smtpd[7]: warning: CLIENT: SASL PLAIN authentication failed: Connection lost to authentication server"), hangUp("smtpd")), block.ScopeNone},
-		"postscreen, hang-up":        {logLines("postfix/postscreen[6]: HANGUP after 0 from [ADDR]:4711 in tests before SMTP handshake"), block.ScopeMX},
-		"Exim, access denied":        {logLines(exim + host + "rejected RCPT <NEWID@example.org>: go away"), block.ScopeMX},
-		"Exim, deferred":             {logLines(exim+host+"temporarily rejected RCPT <NEWID@example.org>: lookup deferred", exim+"SMTP connection from (host) [ADDR] closed by QUIT"), block.ScopeNone},
-		"Sendmail, no MAIL":          {logLines("sm-mta[7]: 622ANEWID: host.example.net [ADDR] did not issue MAIL/EXPN/VRFY/ETRN during connection to MTA"), block.ScopeMX},
-		"OpenSMTPD, only QUIT":       {smtpd(), block.ScopeMX},
-		"OpenSMTPD, server failure":  {smtpd(`failed-command command="RCPT TO:<anna@example.org>" result="451 Temporary failure"`), block.ScopeNone},
-		"Dovecot, POP3 without TLS":  {dovecotEnd("pop3", "Disconnected: Connection closed (tried to use disallowed plaintext auth)", ""), block.ScopeAll},
-		"Dovecot, auth process down": {dovecotEnd("imap", "Disconnected: Auth process broken (disconnected before auth was ready, waited 0 secs)", ""), block.ScopeNone},
-		"Cyrus, invalid mechanism":   {logLines("cyrus/imap[7]: badlogin: host.example.net [ADDR] NTLM [SASL(-4): no mechanism available: none]"), block.ScopeAll},
-	} {
+	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			l := newManualLog(t)
-			if c.want == block.ScopeNone {
-				l.run(noStorm(c.session))
+			if tt.want == block.ScopeNone {
+				l.run(noStorm(tt.session))
 				return
 			}
-			l.run(blockedAt(500, 0, c.session), blockCloses(c.want))
+			l.run(blockedAt(500, noPause, tt.session), blockCloses(tt.want))
 		})
 	}
 }
