@@ -74,7 +74,8 @@ func TestDeveloperGuidePathsExist(t *testing.T) {
 }
 
 func TestDeveloperGuideDescribesEveryPackage(t *testing.T) {
-	sourceTree, _, _ := strings.Cut(readDeveloperGuide(t), "Data flows one way")
+	_, sourceTree, _ := strings.Cut(readDeveloperGuide(t), "\n## Source tree\n")
+	sourceTree, _, _ = strings.Cut(sourceTree, "\n## ")
 	named := regexp.MustCompile(`[a-z0-9-]+`).FindAllString(sourceTree, -1)
 
 	packages := map[string]bool{}
