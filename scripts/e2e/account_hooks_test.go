@@ -22,6 +22,7 @@ func hookExample(t *testing.T, hook, intro string) string {
 	t.Helper()
 	_, text, _ := strings.Cut(hook, intro)
 	_, text, _ = strings.Cut(text, "\n#\n")
+
 	var example strings.Builder
 	for line := range strings.Lines(text) {
 		line, ok := strings.CutPrefix(line, "#     ")
@@ -30,6 +31,7 @@ func hookExample(t *testing.T, hook, intro string) string {
 		}
 		example.WriteString(line)
 	}
+
 	if example.Len() == 0 {
 		t.Fatalf("the hook has no example after %q", intro)
 	}
@@ -60,9 +62,13 @@ func (h accountHookHost) lock(login string) {
 
 func (h accountHookHost) expectLockToFail(login, want string) {
 	h.t.Helper()
-	if out, err := h.postfix.Run("/lock-account", login); err == nil || !strings.Contains(string(out), want) || strings.Contains(string(out), "\nlocked") {
-		h.t.Errorf("lock-account %q: %v, %q; want an error with %q", login, err, out, want)
+	out, err := h.postfix.Run("/lock-account", login)
+	if err == nil {
+		h.t.Errorf("lock-account %q succeeded, want an error", login)
 	}
+	what := fmt.Sprintf("lock-account %q", login)
+	expectContains(h.t, what, string(out), want)
+	expectLacks(h.t, what, string(out), "\nlocked")
 }
 
 func (h accountHookHost) expectList(want string) {
@@ -74,7 +80,7 @@ func (h accountHookHost) expectList(want string) {
 
 func (h accountHookHost) canSend(login string) bool {
 	o := lab.LegitimateOptions{Talk: longTimeouts, User: login, Password: "secret", To: []string{"user3@example.org"}}
-	return lab.SendLegitimateMail(h.t.Context(), h.topology.Net, lab.Legitimate4, submissionAddr, o).Accepted == 1
+	return h.sendMail(lab.Legitimate4, submissionAddr, o).Accepted == 1
 }
 
 // openIMAPSession logs in, and returns a function that waits until the server closes the connection.
@@ -86,6 +92,7 @@ func (h accountHookHost) openIMAPSession(login string) (awaitClose func()) {
 	}
 	h.t.Cleanup(func() { conn.Close() })
 	_ = conn.SetDeadline(time.Now().Add(waitTimeout))
+
 	c := textproto.NewConn(conn)
 	_ = c.PrintfLine("a LOGIN %s secret", login) // an error shows in the reply
 	for line := ""; !strings.HasPrefix(line, "a OK"); {
@@ -93,6 +100,7 @@ func (h accountHookHost) openIMAPSession(login string) (awaitClose func()) {
 			h.t.Fatalf("IMAP login: %v", err)
 		}
 	}
+
 	return func() {
 		h.t.Helper()
 		if _, err := io.Copy(io.Discard, c.R); os.IsTimeout(err) {
@@ -106,106 +114,145 @@ func (h accountHookHost) openIMAPSession(login string) (awaitClose func()) {
 func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
-	for _, c := range []struct {
+	tests := []struct {
 		version string
 		kind    lab.Kind
 		extra   string
 	}{
-		{"2.3", lab.KindDovecot, "auth_username_format = %u\npassdb {\n  driver = passwd-file\n  args = username_format=%Lu /etc/dovecot/users\n}\n"},
-		{"2.4", lab.KindDovecot24, "auth_username_format = %{user}\npassdb passwd-file {\n  auth_username_format = %{user | lower}\n}\n"},
-	} {
-		t.Run("Dovecot "+c.version, func(t *testing.T) {
+		{
+			version: "2.3",
+			kind:    lab.KindDovecot,
+			extra: "auth_username_format = %u\n" +
+				"passdb {\n  driver = passwd-file\n  args = username_format=%Lu /etc/dovecot/users\n}\n",
+		},
+		{
+			version: "2.4",
+			kind:    lab.KindDovecot24,
+			extra: "auth_username_format = %{user}\n" +
+				"passdb passwd-file {\n  auth_username_format = %{user | lower}\n}\n",
+		},
+	}
+	for _, tt := range tests {
+		t.Run("Dovecot "+tt.version, func(t *testing.T) {
 			d := daemon{
-				kind:    c.kind,
+				kind:    tt.kind,
 				logPath: syslogLog,
-				options: lab.Options{Mailboxes: true, Extra: c.extra + "auth_cache_size = 1M\nauth_username_chars =\n"},
+				options: lab.Options{
+					Mailboxes: true,
+					Extra:     tt.extra + "auth_cache_size = 1M\nauth_username_chars =\n",
+				},
 			}
 			r := d.newRig(t)
+
 			h := accountHookHost{r, r.mta.(*lab.Postfix)}
-			for _, name := range []string{"unlock-account", "lock-account"} {
-				b, err := os.ReadFile("../package/hooks/" + name)
-				if err != nil {
-					t.Fatal(err)
-				}
-				h.sh(`printf %s "$2" >"/$1"; chmod 755 "/$1"`, name, string(b))
-			}
-			hook := h.sh("cat /lock-account")
-			h.sh("umask 077\n" + hookExample(t, hook, "First create the list"))
-			h.sh(`cd /etc/dovecot
-				mkdir conf.d
-				sed -n '/^passdb/,/^}/p' dovecot.conf >conf.d/10-auth.conf
-				sed -i '/^passdb/,/^}/d' dovecot.conf
-				echo '!include conf.d/*.conf' >>dovecot.conf
-				printf %s "$1" >conf.d/99-locked.conf
-				echo "o'brien@example.org:{PLAIN}secret" >>users`, hookExample(t, hook, "For Dovecot "+c.version))
-
-			h.expectLockToFail("user9@example.org", "first passdb")
-			h.sh("cd /etc/dovecot/conf.d; mv 99-locked.conf 00-locked.conf")
-			h.sh("/unlock-account user9@example.org; doveadm reload")
-			r.eventually("users can send", func() bool {
-				return h.canSend("USER1@example.org") && h.canSend("user2@example.org")
-			})
-
-			awaitClose := h.openIMAPSession("user1@example.org")
-			h.sh(`printf '\357\273\277# comment\r\n  user4@example.org \r\nuser5@example.org' >/etc/dovecot/locked
-				chown root:dovecot /etc/dovecot/locked; chmod 640 /etc/dovecot/locked`)
-			h.lock("User1@example.org")
-			awaitClose()
-			r.eventually("no smtpd uses the old passdbs", func() bool { return !h.canSend("user5@example.org") })
-			if err := h.postfix.Reload(t.Context()); err != nil { // waits for the remaining smtpd processes to exit
-				t.Fatal(err)
-			}
-			for login, want := range map[string]bool{"user1@example.org": false, "USER1@example.org": false, "user4@example.org": false, "user2@example.org": true} {
-				if got := h.canSend(login); got != want {
-					t.Errorf("%s can send: %v, want %v", login, got, want)
-				}
-			}
-			h.sh("/unlock-account uSer1@example.org")
-			h.expectList("# comment\nuser4@example.org\nuser5@example.org\n")
-			r.eventually("the account is unlocked", func() bool { return h.canSend("user1@example.org") })
-			if got := h.sh("stat -c '%a %G' /etc/dovecot/locked"); got != "640 dovecot\n" {
-				t.Errorf("mode and group of the list: %s", got)
-			}
-
-			for _, login := range []string{"", "a\nuser2@example.org", "user2@example.org:x", "#a", "user*", "a "} {
-				h.expectLockToFail(login, "unsupported characters")
-			}
-			h.sh("rm /etc/dovecot/locked; /unlock-account user4@example.org; ln -s 999999999 /run/mxshield-account-hook.lock") // left by a killed hook
-			h.lock("o'brien@example.org")
-			h.expectList("o'brien@example.org\n")
-
-			// Each lock coincides with an unlock and with a second lock of the same account.
-			var want strings.Builder
-			for i := range 5 {
-				fmt.Fprintf(&want, "-new%d\n", i)
-			}
-			h.sh(`seq -f old%g 0 4 >/etc/dovecot/locked
-				for i in 0 1 2 3 4; do /lock-account -new$i & /unlock-account old$i & /lock-account -new$i & done; wait`)
-			h.expectList(want.String())
-
-			h.sh("chmod 600 /etc/dovecot/locked")
-			h.expectLockToFail("user2@example.org", "can read")
+			h.installHooks(tt.version)
+			h.testLockAndUnlock()
+			h.testUnusualInput()
 		})
 	}
+}
+
+// installHooks installs both hooks, and configures Dovecot with the examples in lock-account.
+func (h accountHookHost) installHooks(dovecotVersion string) {
+	for _, name := range []string{"unlock-account", "lock-account"} {
+		h.sh(`printf %s "$2" >"/$1"; chmod 755 "/$1"`, name, readFile(h.t, "../package/hooks/"+name))
+	}
+
+	hook := h.sh("cat /lock-account")
+	h.sh("umask 077\n" + hookExample(h.t, hook, "First create the list"))
+	h.sh(`cd /etc/dovecot
+		mkdir conf.d
+		sed -n '/^passdb/,/^}/p' dovecot.conf >conf.d/10-auth.conf
+		sed -i '/^passdb/,/^}/d' dovecot.conf
+		echo '!include conf.d/*.conf' >>dovecot.conf
+		printf %s "$1" >conf.d/99-locked.conf
+		echo "o'brien@example.org:{PLAIN}secret" >>users`, hookExample(h.t, hook, "For Dovecot "+dovecotVersion))
+
+	// The hook fails until the passdb of locked accounts is the first.
+	h.expectLockToFail("user9@example.org", "first passdb")
+	h.sh("cd /etc/dovecot/conf.d; mv 99-locked.conf 00-locked.conf")
+	h.sh("/unlock-account user9@example.org; doveadm reload")
+	h.eventually("users can send", func() bool {
+		return h.canSend("USER1@example.org") && h.canSend("user2@example.org")
+	})
+}
+
+// testLockAndUnlock locks and unlocks an account, using a list that was edited by hand.
+func (h accountHookHost) testLockAndUnlock() {
+	t := h.t
+
+	// A lock closes the open sessions of the account, and applies to its name in any case.
+	awaitClose := h.openIMAPSession("user1@example.org")
+	h.sh(`printf '\357\273\277# comment\r\n  user4@example.org \r\nuser5@example.org' >/etc/dovecot/locked
+		chown root:dovecot /etc/dovecot/locked; chmod 640 /etc/dovecot/locked`)
+	h.lock("User1@example.org")
+	awaitClose()
+
+	h.eventually("no smtpd uses the old passdbs", func() bool { return !h.canSend("user5@example.org") })
+	if err := h.postfix.Reload(t.Context()); err != nil { // waits for the remaining smtpd processes to exit
+		t.Fatal(err)
+	}
+	for login, want := range map[string]bool{
+		"user1@example.org": false,
+		"USER1@example.org": false,
+		"user4@example.org": false,
+		"user2@example.org": true,
+	} {
+		if got := h.canSend(login); got != want {
+			t.Errorf("%s can send: %v, want %v", login, got, want)
+		}
+	}
+
+	// An unlock preserves the other lines of the list, and its mode and group.
+	h.sh("/unlock-account uSer1@example.org")
+	h.expectList("# comment\nuser4@example.org\nuser5@example.org\n")
+	h.eventually("the account is unlocked", func() bool { return h.canSend("user1@example.org") })
+	if got, want := h.sh("stat -c '%a %G' /etc/dovecot/locked"), "640 dovecot\n"; got != want {
+		t.Errorf("mode and group of the list are %q, want %q", got, want)
+	}
+}
+
+// testUnusualInput runs the hooks with invalid logins, without a list, concurrently, and with an unreadable list.
+func (h accountHookHost) testUnusualInput() {
+	for _, login := range []string{"", "a\nuser2@example.org", "user2@example.org:x", "#a", "user*", "a "} {
+		h.expectLockToFail(login, "unsupported characters")
+	}
+
+	// The list is missing, and a killed hook has left its lock file.
+	h.sh("rm /etc/dovecot/locked; /unlock-account user4@example.org; ln -s 999999999 /run/mxshield-account-hook.lock")
+	h.lock("o'brien@example.org")
+	h.expectList("o'brien@example.org\n")
+
+	// Each lock coincides with an unlock and with a second lock of the same account.
+	var want strings.Builder
+	for i := range 5 {
+		fmt.Fprintf(&want, "-new%d\n", i)
+	}
+	h.sh(`seq -f old%g 0 4 >/etc/dovecot/locked
+		for i in 0 1 2 3 4; do /lock-account -new$i & /unlock-account old$i & /lock-account -new$i & done; wait`)
+	h.expectList(want.String())
+
+	// Dovecot cannot read the list.
+	h.sh("chmod 600 /etc/dovecot/locked")
+	h.expectLockToFail("user2@example.org", "can read")
 }
 
 // TestUpgradeUpdatesUneditedHookCopies runs the packages' update_hooks on copies of the hooks of release 0.3.0.
 func TestUpgradeUpdatesUneditedHookCopies(t *testing.T) {
 	testenv.Require(t, testenv.History)
 	postfixRoot := requireRootFS(t, lab.KindPostfix)
-	common, err := os.ReadFile("../package/common.sh")
-	if err != nil {
-		t.Fatal(err)
-	}
-	files := map[string]string{"common.sh": string(common)}
+
+	files := map[string]string{"common.sh": readFile(t, "../package/common.sh")}
 	for _, name := range []string{"lock-account", "unlock-account", "nft.sh", "database.sh", "syslog.sh"} {
 		old, err := exec.Command("git", "show", "3087e3ec:scripts/hooks/"+name).Output()
 		if err != nil {
 			t.Fatal(err)
 		}
-		files["old/"+name], files["new/"+name] = string(old), "new "+name
+		files["old/"+name] = string(old)
+		files["new/"+name] = "new " + name
 	}
-	if _, err := lab.RunInRoot(t.Context(), postfixRoot, files, `set -ex
+
+	const script = `set -ex
 		. /common.sh
 		install -D -m 750 -t /etc/mxshield/hooks /old/*
 		install -D -t /usr/local/bin /old/*-account
@@ -214,7 +261,8 @@ func TestUpgradeUpdatesUneditedHookCopies(t *testing.T) {
 		diff -r /new /etc/mxshield/hooks
 		[ "$(stat -c %a /etc/mxshield/hooks/lock-account)" = 750 ]
 		cmp /new/lock-account /usr/local/bin/lock-account
-		grep edited /usr/local/bin/unlock-account`); err != nil {
-		t.Error(err)
+		grep edited /usr/local/bin/unlock-account`
+	if _, err := lab.RunInRoot(t.Context(), postfixRoot, files, script); err != nil {
+		t.Errorf("update_hooks must replace exactly the unedited copies: %v", err)
 	}
 }

@@ -25,16 +25,7 @@ import (
 func (r *rig) awaitWarning(words ...string) {
 	r.t.Helper()
 	r.eventually(fmt.Sprintf("status warns of %q", words), func() bool {
-		for _, w := range r.status().Warnings {
-			all := true
-			for _, word := range words {
-				all = all && strings.Contains(w, word)
-			}
-			if all {
-				return true
-			}
-		}
-		return false
+		return slices.ContainsFunc(r.status().Warnings, func(w string) bool { return containsAll(w, words...) })
 	})
 }
 
@@ -51,17 +42,30 @@ func TestWarnsWhenBlockedSourcesBypassFilter(t *testing.T) {
 	defer log.Close()
 	r.writeConfig(fmt.Sprintf("logs: [{file: %s}]\ntraps: [trap@example.org]\n", path))
 	r.start()
+
 	write := func(ahead time.Duration, format string, a netip.Addr) {
-		line := time.Now().Add(ahead).UTC().Format("2006-01-02T15:04:05.000000+00:00") + " mx1 postfix/smtpd[9]: " + fmt.Sprintf(format, a) + "\n"
+		stamp := time.Now().Add(ahead).UTC().Format("2006-01-02T15:04:05.000000+00:00")
+		line := stamp + " mx1 postfix/smtpd[9]: " + fmt.Sprintf(format, a) + "\n"
 		if _, err := log.WriteString(line); err != nil {
 			t.Fatal(err)
 		}
 	}
-	sources := []netip.Addr{netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.2.2"), netip.MustParseAddr("198.18.3.3")}
+
+	// Three sources are blocked for hitting the spamtrap.
+	const trapHit = "NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <trap@example.org>: " +
+		"Recipient address rejected: User unknown in virtual mailbox table; " +
+		"from=<s@example.com> to=<trap@example.org> proto=ESMTP helo=<h>"
+	sources := []netip.Addr{
+		netip.MustParseAddr("198.18.1.1"),
+		netip.MustParseAddr("198.18.2.2"),
+		netip.MustParseAddr("198.18.3.3"),
+	}
 	for _, a := range sources {
-		write(0, "NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <trap@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.com> to=<trap@example.org> proto=ESMTP helo=<h>", a)
+		write(0, trapHit, a)
 		r.awaitBlock(a)
 	}
+
+	// They still reach the mail server.
 	for _, a := range sources {
 		write(time.Second, "connect from unknown[%s]", a) // connection already in flight when the block was made
 	}
@@ -75,10 +79,12 @@ func TestWarnsWhenBlockedSourcesBypassFilter(t *testing.T) {
 func TestWarnsAboutLogWithoutMailEvents(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
 	path := filepath.Join(r.dir, "syslog")
-	text := strings.Repeat(time.Now().UTC().Format("2006-01-02T15:04:05.000000+00:00")+" mx1 cron[7]: (root) CMD (true)\n", 400)
+	stamp := time.Now().UTC().Format("2006-01-02T15:04:05.000000+00:00")
+	text := strings.Repeat(stamp+" mx1 cron[7]: (root) CMD (true)\n", 400)
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	r.writeConfig(fmt.Sprintf("logs: [{file: %s}]\n", path))
 	r.start()
 	r.awaitWarning(path, "none is a mail server event")
@@ -96,7 +102,11 @@ func TestReattachesWhenForeignProgramBypassesFilter(t *testing.T) {
 	r.writeConfig(fmt.Sprintf("attach: auto\nlogs: [{file: %s}]\n", path))
 	r.start()
 	r.awaitBlock(attacker)
-	for _, text := range []string{"the filter is being reattached", "reattaching did not help, so tcx or clsact is being tried"} {
+
+	for _, text := range []string{
+		"the filter is being reattached",
+		"reattaching did not help, so tcx or clsact is being tried",
+	} {
 		if !r.connectTimesOut(attacker, mxAddr) {
 			t.Fatal("the attacker is not dropped")
 		}
@@ -104,9 +114,12 @@ func TestReattachesWhenForeignProgramBypassesFilter(t *testing.T) {
 		if r.connectTimesOut(attacker, mxAddr) {
 			t.Fatal("invalid test setup: the other program does not pass all packets")
 		}
+
+		// Generate traffic until the agent warns. The status is checked after every 20th connection.
+		const bypassed = "eth0: the eBPF filter sees none of the incoming packets"
 		warned := func() bool {
 			return slices.ContainsFunc(r.status().Warnings, func(w string) bool {
-				return strings.HasPrefix(w, "eth0: the eBPF filter sees none of the incoming packets") && strings.Contains(w, text)
+				return strings.HasPrefix(w, bypassed) && strings.Contains(w, text)
 			})
 		}
 		end := time.Now().Add(4 * time.Minute)
@@ -120,6 +133,7 @@ func TestReattachesWhenForeignProgramBypassesFilter(t *testing.T) {
 			}
 		}
 	}
+
 	if !r.connectTimesOut(attacker, mxAddr) {
 		t.Error("the attacker is not dropped")
 	}
@@ -129,23 +143,34 @@ func TestReattachesWhenForeignProgramBypassesFilter(t *testing.T) {
 // program sees any.
 func attachPassAllTCX(t *testing.T, host *lab.Host) {
 	t.Helper()
-	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: "somebody_else", Type: ebpf.SchedCLS, License: "GPL",
-		Instructions: asm.Instructions{asm.LoadImm(asm.R0, 0, asm.DWord), asm.Return()}}) // TCX_PASS
+	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{
+		Name:         "somebody_else",
+		Type:         ebpf.SchedCLS,
+		License:      "GPL",
+		Instructions: asm.Instructions{asm.LoadImm(asm.R0, 0, asm.DWord), asm.Return()}, // TCX_PASS
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer prog.Close()
-	if err := host.Do(func() error {
+
+	err = host.Do(func() error {
 		dev, err := netlink.LinkByName("eth0")
 		if err != nil {
 			return err
 		}
-		l, err := link.AttachTCX(link.TCXOptions{Program: prog, Interface: dev.Attrs().Index, Attach: ebpf.AttachTCXIngress, Anchor: link.Head()})
+		l, err := link.AttachTCX(link.TCXOptions{
+			Program:   prog,
+			Interface: dev.Attrs().Index,
+			Attach:    ebpf.AttachTCXIngress,
+			Anchor:    link.Head(),
+		})
 		if err == nil {
 			t.Cleanup(func() { l.Close() })
 		}
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		t.Skip("skipped: no tcx: ", err)
 	}
 }

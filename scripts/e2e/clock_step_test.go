@@ -36,6 +36,7 @@ func testClockStep(t *testing.T, step time.Duration, warning string) {
 		allowed  = netip.MustParseAddr("198.18.3.2")
 		sender   = netip.MustParseAddr("198.18.4.1")
 	)
+
 	r := newRigWithoutMTA(t, "")
 	log, err := os.OpenFile(r.dir+"/mail.log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
 	mustSucceed(t, err)
@@ -49,7 +50,8 @@ func testClockStep(t *testing.T, step time.Duration, warning string) {
 		messages++
 		const lines = "%[1]s mx1 postfix/smtpd[7]: 4ABC%[2]d: client=mail.example.net[%[3]s]\n" +
 			"%[1]s mx1 postfix/qmgr[8]: 4ABC%[2]d: from=<a@example.net>, size=900, nrcpt=1 (queue active)\n" +
-			"%[1]s mx1 postfix/smtpd[7]: disconnect from mail.example.net[%[3]s] ehlo=1 mail=1 rcpt=1 data=1 quit=1 commands=5\n"
+			"%[1]s mx1 postfix/smtpd[7]: disconnect from mail.example.net[%[3]s] " +
+			"ehlo=1 mail=1 rcpt=1 data=1 quit=1 commands=5\n"
 		_, err := fmt.Fprintf(log, lines, at.Format(time.RFC3339Nano), 1000+messages, sender)
 		mustSucceed(t, err)
 	}
@@ -70,6 +72,7 @@ func testClockStep(t *testing.T, step time.Duration, warning string) {
 		}
 	}
 
+	// Create state of every kind that expires.
 	for range 3 {
 		acceptMessage(time.Now())
 	}
@@ -81,15 +84,15 @@ func testClockStep(t *testing.T, step time.Duration, warning string) {
 	r.awaitBlock(attacker)
 	awaitCredit("before the step")
 
+	// The agent keeps working with the wrong clock.
 	r.setClockOffset(step)
 	r.awaitWarning(warning) // the job that deletes expired entries raises it
 	acceptMessage(time.Now().Add(step))
 	awaitCredit("with the wrong clock")
 
+	// All of the state is there after the correction, and was stored.
 	r.setClockOffset(0)
-	r.eventually("the warning is cleared", func() bool {
-		return !strings.Contains(strings.Join(r.status().Warnings, "\n"), warning)
-	})
+	r.eventually("the warning is cleared", func() bool { return !strings.Contains(r.warnings(), warning) })
 	awaitState("after the correction")
 	r.stop()
 	r.start()
@@ -110,8 +113,10 @@ func (r *rig) setClockOffset(offset time.Duration) {
 	memory, err := os.OpenFile(fmt.Sprintf("/proc/%d/mem", r.agent.Process.Pid), os.O_WRONLY, 0)
 	testenv.Require(r.t, testenv.Feature("access to the agent's memory", err))
 	defer memory.Close()
+
+	constant := binary.LittleEndian.AppendUint32(nil, uint32(epochSeconds+offset/time.Second))
 	r.freeze()
-	_, err = memory.WriteAt(binary.LittleEndian.AppendUint32(nil, uint32(epochSeconds+offset/time.Second)), address)
+	_, err = memory.WriteAt(constant, address)
 	r.resume()
 	testenv.Require(r.t, testenv.Feature("access to the agent's memory", err))
 }
@@ -125,6 +130,7 @@ func findEpochConstant(t *testing.T, program string) int64 {
 	if f.Machine != elf.EM_X86_64 || f.Type != elf.ET_EXEC {
 		t.Skip("skipped: stepping the clock needs an x86-64 program with fixed addresses")
 	}
+
 	symbols, err := f.Symbols()
 	mustSucceed(t, err)
 	i := slices.IndexFunc(symbols, func(s elf.Symbol) bool { return s.Name == "time.Now" })
@@ -132,10 +138,12 @@ func findEpochConstant(t *testing.T, program string) int64 {
 		t.Fatalf("%s has no symbol time.Now", program)
 	}
 	now := symbols[i]
+
 	text := f.Section(".text")
 	code := make([]byte, now.Size)
 	_, err = text.ReadAt(code, int64(now.Value-text.Addr))
 	mustSucceed(t, err)
+
 	constant := binary.LittleEndian.AppendUint32(nil, epochSeconds)
 	if n := bytes.Count(code, constant); n != 1 {
 		t.Fatalf("time.Now of this Go version contains its epoch %d times, not once", n)

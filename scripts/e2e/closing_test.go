@@ -85,7 +85,8 @@ func (r *rig) serveSlowFilter(addr string, release <-chan struct{}) *atomic.Int6
 	return &requests
 }
 
-// Clients are blocked while their messages are in a filter, and bots take all places of the waiting connections.
+// TestMessageInASlowFilterGetsItsReply blocks clients while their messages are in a filter, and lets bots take all
+// places of the connections that wait to be closed.
 func TestMessageInASlowFilterGetsItsReply(t *testing.T) {
 	runFirst(t)
 	filter := netip.AddrPortFrom(lab.MX4, 10023).String()
@@ -113,24 +114,29 @@ func (r *rig) testSlowFilter(filter string) {
 	messages := r.serveSlowFilter(filter, filtering.Done())
 	r.start()
 
+	// Two clients send a message each, which stays in the filter.
 	const message = "From: a@example.net\r\nDate: Mon, 2 Mar 2026 12:00:00 +0000\r\n\r\nHello\r\n"
 	senders := map[netip.Addr]*textproto.Conn{}
 	for from, to := range map[netip.Addr]netip.AddrPort{lab.Legitimate4: mxAddr, lab.Legitimate6: mxAddr6} {
 		session, err := r.greet(ctx, from, to)
 		mustSucceed(t, err)
-		fmt.Fprintf(session.W, "%sRCPT TO:<user1@example.org>\r\nBDAT %d LAST\r\n%s", unknownRecipients(from, 1), len(message), message)
+		fmt.Fprintf(session.W, "%sRCPT TO:<user1@example.org>\r\nBDAT %d LAST\r\n%s",
+			unknownRecipients(from, 1), len(message), message)
 		mustSucceed(t, session.W.Flush())
 		senders[from] = session
 	}
 	r.eventually("both messages are in the filter", func() bool { return messages.Load() == 2 })
 	start := time.Now()
 
+	// Both clients are blocked, and so are many bots.
 	r.mustCtl("block", lab.Legitimate4.String(), lab.Legitimate6.String(), "--yes")
 	r.startPipeliningBots(400 * time.Millisecond)
 	r.eventually("bots without a place are closed", func() bool { return r.status().Ended >= 3 })
 	if testenv.Long.IsMet() {
 		time.Sleep(90*time.Second - time.Since(start))
 	}
+
+	// Each client gets the reply to its message, but none to a later command.
 	for _, session := range senders {
 		mustSucceed(t, session.PrintfLine("NOOP"))
 	}
@@ -140,7 +146,8 @@ func (r *rig) testSlowFilter(filter string) {
 		replies, err := io.ReadAll(session.R)
 		lines := strings.Split(strings.TrimSpace(string(replies)), "\n")
 		if len(lines) != 4 || !strings.Contains(lines[3], "queued as") || ctx.Err() != nil {
-			t.Errorf("%s got %q and then %v, want four replies up to that for its message, and then a reset", from, lines, err)
+			t.Errorf("%s got %q and then %v, want four replies up to that for its message, and then a reset",
+				from, lines, err)
 		}
 	}
 }
@@ -150,6 +157,7 @@ func (r *rig) testSlowFilter(filter string) {
 func TestBlockedBotsDoNotFillTheServer(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	runAlone(t)
+
 	for server, start := range map[string]func(*testing.T) *rig{
 		"postfix": func(t *testing.T) *rig { return newRig(t, lab.Options{Main: harness.StockPostfixSettings}, "") },
 		"exim":    func(t *testing.T) *rig { return serversWithoutBacklog[0].start(t, "auto") },
@@ -160,24 +168,26 @@ func TestBlockedBotsDoNotFillTheServer(t *testing.T) {
 			r.startPipeliningBots(50 * time.Millisecond)
 			time.Sleep(10 * time.Second)
 
-			var all sync.WaitGroup
+			var senders sync.WaitGroup
 			var greeted atomic.Int64
 			for i := range 100 {
-				all.Go(func() {
+				senders.Go(func() {
 					ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 					defer cancel()
-					if _, err := r.greet(ctx, netip.AddrFrom4([4]byte{198, 18, 250, byte(1 + i)}), mxAddr); err == nil {
+					sender := netip.AddrFrom4([4]byte{198, 18, 250, byte(1 + i)})
+					if _, err := r.greet(ctx, sender, mxAddr); err == nil {
 						greeted.Add(1)
 					}
 				})
 				time.Sleep(300 * time.Millisecond)
 			}
-			all.Wait()
+			senders.Wait()
 
 			status := r.status()
-			t.Logf("%d of 100 senders were greeted; %d floods, %d connections closed", greeted.Load(), status.Flood.Floods, status.Ended)
+			t.Logf("%d of 100 senders were greeted; %d floods, %d connections closed",
+				greeted.Load(), status.Flood.Floods, status.Ended)
 			if greeted.Load() < 95 {
-				t.Error("want at least 95 senders to be greeted")
+				t.Errorf("%d senders were greeted, want at least 95", greeted.Load())
 			}
 		})
 	}

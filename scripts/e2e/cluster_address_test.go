@@ -25,18 +25,20 @@ func TestClusterFollowsAddressChange(t *testing.T) {
 	c.startAll(configured)
 	c.awaitMembership(c.nodes...)
 
+	// The node that detects its address rejoins, and replicates in both directions.
 	detected.replaceAddr(lab.MXAddr4(2), lab.MXAddr4(4))
 	configured.replaceAddr(lab.MXAddr4(3), lab.MXAddr4(5))
 	first.mustCtl("block", c.nextSources(1)[0].String())
 	detected.mustCtl("block", c.nextSources(1)[0].String())
 	c.eventually("the node advertises its new address", func() bool {
-		k := detected.tryStatus().Cluster
-		return k != nil && k.Addr == lab.MXAddr4(4).String()+":7946"
+		status := detected.tryStatus().Cluster
+		return status != nil && status.Addr == lab.MXAddr4(4).String()+":7946"
 	})
 	if got := c.awaitConvergence(c.nodes[:3]...); len(got) != 2 {
 		t.Errorf("after the address change, the nodes have %d entries, want 2", len(got))
 	}
 
+	// The other node warns until it has its configured address again.
 	warns := func() bool {
 		return slices.ContainsFunc(configured.status().Warnings, func(w string) bool {
 			return strings.Contains(w, lab.MXAddr4(3).String()+" is no longer an address of this host")
@@ -59,7 +61,9 @@ func (r *rig) replaceAddr(from, to netip.Addr) {
 		if err != nil {
 			return err
 		}
-		addr := list[slices.IndexFunc(list, func(a netlink.Addr) bool { return a.IP.String() == from.String() })]
+
+		i := slices.IndexFunc(list, func(a netlink.Addr) bool { return a.IP.String() == from.String() })
+		addr := list[i]
 		if err := netlink.AddrDel(link, &addr); err != nil {
 			return err
 		}

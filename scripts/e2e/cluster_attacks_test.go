@@ -39,10 +39,12 @@ func TestClusterResistsAttacks(t *testing.T) {
 		noise = 1_000_000
 		flood = 300_000
 	}
+
 	c := newCluster(t, 3, 2, 1, "traps: ["+spamtrapAddr+"]\n")
-	var w wireCapture
-	c.runSubtest("no personal data is sent", func() { w = c.testNoPersonalDataOnWire() })
-	c.runSubtest("garbage", func() { c.testGarbageTraffic(noise, w) })
+
+	var recorded wireCapture
+	c.runSubtest("no personal data is sent", func() { recorded = c.testNoPersonalDataOnWire() })
+	c.runSubtest("garbage", func() { c.testGarbageTraffic(noise, recorded) })
 	c.runSubtest("flood", func() { c.testBogusBlockFlood(flood) })
 	if testenv.Long.IsMet() {
 		c.runSubtest("idle", c.testIdleCost)
@@ -53,10 +55,12 @@ func TestClusterResistsAttacks(t *testing.T) {
 func (c *cluster) testIdleCost() {
 	const minute = time.Minute
 	t := c.t
+
 	capture, err := c.topology.Net.Capture(gossipPort)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cpu := map[*rig]time.Duration{}
 	for _, r := range c.nodes {
 		cpu[r] = -r.agentCPUTime()
@@ -65,23 +69,26 @@ func (c *cluster) testIdleCost() {
 	for _, r := range c.nodes {
 		cpu[r] += r.agentCPUTime()
 	}
-	all, err := capture.Stop()
+	segments, err := capture.Stop()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	sent := map[netip.Addr]int{}
-	for _, s := range all {
-		head := 14 + 20 + 8
+	for _, s := range segments {
+		headers := 14 + 20 + 8 // Ethernet, IPv4 and UDP
 		if s.Proto == unix.IPPROTO_TCP {
-			head += 12
+			headers += 12
 		}
-		sent[s.From.Addr()] += head + len(s.Payload)
+		sent[s.From.Addr()] += headers + len(s.Payload)
 	}
+
 	for _, r := range c.nodes {
 		rate := sent[r.smtpAddr(lab.Legitimate4).Addr()] / int(minute.Seconds())
-		t.Logf("%s, idle with %d entries: it sends %d bytes/s, headers included, and takes %.2f%% of a core", r.host.Name(), r.tryStatus().Blocks.Entries, rate, 100*cpu[r].Seconds()/minute.Seconds())
+		t.Logf("%s, idle with %d entries: it sends %d bytes/s, headers included, and takes %.2f%% of a core",
+			r.host.Name(), r.tryStatus().Blocks.Entries, rate, 100*cpu[r].Seconds()/minute.Seconds())
 		if rate > 3000 {
-			t.Errorf("%d bytes/s, want at most 3000", rate)
+			t.Errorf("%s sends %d bytes/s when idle, want at most 3000", r.host.Name(), rate)
 		}
 	}
 }
@@ -93,9 +100,10 @@ func (r *rig) agentCPUTime() time.Duration {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	f := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:]))
-	user, _ := strconv.Atoi(f[11])
-	system, _ := strconv.Atoi(f[12])
+
+	fields := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:]))
+	user, _ := strconv.Atoi(fields[11])
+	system, _ := strconv.Atoi(fields[12])
 	return time.Duration(user+system) * 10 * time.Millisecond
 }
 
@@ -103,7 +111,7 @@ func (r *rig) agentCPUTime() time.Duration {
 func (r *rig) fetchPeers() (p control.Peers) {
 	r.t.Helper()
 	if err := r.client().Get(r.t.Context(), "/v1/peers", nil, &p); err != nil {
-		r.t.Fatalf("%s: %v", r.host.Name(), err)
+		r.t.Fatalf("fetch the peers of %s: %v", r.host.Name(), err)
 	}
 	return p
 }
@@ -135,19 +143,21 @@ func (r *rig) resourceUsage() (now, peak, files int) {
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	for line := range strings.Lines(string(b)) {
-		f := strings.Fields(line)
-		if len(f) < 2 {
+		fields := strings.Fields(line)
+		if len(fields) < 2 {
 			continue
 		}
-		n, _ := strconv.Atoi(f[1])
-		switch f[0] {
+		n, _ := strconv.Atoi(fields[1])
+		switch fields[0] {
 		case "VmRSS:":
 			now = n << 10
 		case "VmHWM:":
 			peak = n << 10
 		}
 	}
+
 	open, err := os.ReadDir(proc + "/fd")
 	if err != nil {
 		r.t.Fatal(err)
@@ -163,198 +173,244 @@ func (r *rig) resetPeakMemory() {
 	}
 }
 
+// gossipPacketsSeen returns the number of packets that the node has processed on its gossip port, valid or not.
+func (r *rig) gossipPacketsSeen() uint64 {
+	counters := r.fetchPeers().Counters
+	return counters["packets"] + counters["refused"] + counters["malformed"]
+}
+
+// nodeSnapshot is the state of a node before it receives garbage.
+type nodeSnapshot struct {
+	members       string
+	memory, files int
+	packetsSeen   uint64
+}
+
 // testGarbageTraffic sends spoofed UDP packets and TCP streams to the gossip port of every node. They contain random
 // bytes or captured cluster traffic that is truncated, altered, spliced or replayed. The nodes must keep replicating
 // meanwhile.
 func (c *cluster) testGarbageTraffic(total int, recorded wireCapture) {
 	t := c.t
 	if len(recorded.packets) < 50 || len(recorded.requests) < 2 {
-		t.Fatalf("the capture is too small: %d datagrams and %d requests", len(recorded.packets), len(recorded.requests))
+		t.Fatalf("the capture has %d datagrams and %d requests, want at least 50 and 2",
+			len(recorded.packets), len(recorded.requests))
 	}
+
 	before := c.awaitConvergence(c.nodes...)
-	type state struct {
-		members       any
-		memory, files int
-		seen          uint64
-	}
-	was := map[*rig]state{}
-	seen := func(r *rig) (n uint64) {
-		p := r.fetchPeers()
-		for _, k := range []string{"packets", "refused", "malformed"} {
-			n += p.Counters[k]
-		}
-		return n
-	}
+	snapshots := map[*rig]nodeSnapshot{}
 	for _, r := range c.nodes {
 		r.resetPeakMemory()
 		memory, _, files := r.resourceUsage()
-		was[r] = state{fmt.Sprint(r.membershipSnapshot()), memory, files, seen(r)}
+		snapshots[r] = nodeSnapshot{fmt.Sprint(r.membershipSnapshot()), memory, files, r.gossipPacketsSeen()}
 	}
 
-	seed := seeds.ForTest(t)
+	// Make blocks and unblocks for as long as the garbage arrives.
+	random := rand.New(rand.NewPCG(seeds.ForTest(t), 2))
 	var sent, streams int
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		sent, streams = c.sendGarbage(rand.New(rand.NewPCG(seed, 2)), total, recorded, seen)
+		sent, streams = c.sendGarbage(random, total, recorded)
 	}()
-	made := 0
-	for over := false; !over; {
-		a := c.nextSources(2)
-		r := c.nodes[made%len(c.nodes)]
-		r.mustCtl("block", a[0].String())
-		r.mustCtl("block", a[1].String())
-		c.awaitDropping(c.nodes, true, a...)
-		c.nodes[(made+1)%len(c.nodes)].mustCtl("unblock", a[1].String())
-		c.awaitDropping(c.nodes, false, a[1])
-		c.awaitDropping(c.nodes, true, a[0])
-		made++
+	rounds := c.replicateUntil(done)
+
+	// The nodes have the earlier entries and the new ones, and no others.
+	after := c.awaitConvergence(c.nodes...)
+	if want := len(before) + 3*rounds; len(after) != want {
+		t.Errorf("the nodes have %d entries after %d rounds, want %d", len(after), rounds, want)
+	}
+	for _, e := range before {
+		if !slices.Contains(after, e) {
+			t.Errorf("an entry was lost or changed: %+v", e)
+		}
+	}
+
+	// The nodes have processed most of the garbage, without any effect on them.
+	var processed uint64
+	for _, r := range c.nodes {
+		processed += r.gossipPacketsSeen() - snapshots[r].packetsSeen
+		r.expectUnchangedSince(snapshots[r])
+	}
+	t.Logf("%d packets and %d streams; %d were seen; meanwhile %d blocks and %d unblocks spread",
+		sent, streams, processed, 2*rounds, rounds)
+	if processed < uint64(sent)*9/10 {
+		t.Errorf("the nodes processed %d of %d packets, want at least 90%%", processed, sent)
+	}
+}
+
+// replicateUntil replicates two blocks and one unblock in each round until done is closed, and returns the number of
+// rounds. The nodes take turns in making the entries.
+func (c *cluster) replicateUntil(done <-chan struct{}) (rounds int) {
+	for {
+		src := c.nextSources(2)
+		blocker := c.nodes[rounds%len(c.nodes)]
+		blocker.mustCtl("block", src[0].String())
+		blocker.mustCtl("block", src[1].String())
+		c.awaitDropping(c.nodes, true, src...)
+
+		unblocker := c.nodes[(rounds+1)%len(c.nodes)]
+		unblocker.mustCtl("unblock", src[1].String())
+		c.awaitDropping(c.nodes, false, src[1])
+		c.awaitDropping(c.nodes, true, src[0])
+		rounds++
+
 		for _, r := range c.nodes {
 			if err := r.agent.Process.Signal(nullSignal); err != nil {
-				t.Fatalf("the agent of %s has exited: %v", r.host.Name(), err)
+				c.t.Fatalf("the agent of %s has exited: %v", r.host.Name(), err)
 			}
 		}
 		select {
 		case <-done:
-			over = true
+			return rounds
 		default:
 		}
 	}
-	after := c.awaitConvergence(c.nodes...)
-	if len(after) != len(before)+3*made {
-		t.Errorf("%d entries before, %d after, of which %d were made", len(before), len(after), 3*made)
+}
+
+// expectUnchangedSince checks that the node has the same members as before, no warnings, and about the same resources.
+func (r *rig) expectUnchangedSince(before nodeSnapshot) {
+	t, name := r.t, r.host.Name()
+	if members := fmt.Sprint(r.membershipSnapshot()); members != before.members {
+		t.Errorf("%s has the members\n%s\nwant them unchanged:\n%s", name, members, before.members)
 	}
-	for _, e := range before {
-		if !slices.Contains(after, e) {
-			t.Errorf("lost or changed: %+v", e)
-		}
+	peers := r.fetchPeers()
+	if peers.Muted != "" {
+		t.Errorf("%s is muted (%s), want it to keep replicating", name, peers.Muted)
 	}
-	got := uint64(0)
-	for _, r := range c.nodes {
-		got += seen(r) - was[r].seen
-		if now := fmt.Sprint(r.membershipSnapshot()); now != was[r].members {
-			t.Errorf("%s: the members were\n%s\nand are\n%s", r.host.Name(), was[r].members, now)
-		}
-		p := r.fetchPeers()
-		if p.Muted != "" || len(p.Warnings) > 0 {
-			t.Errorf("%s: %s %q", r.host.Name(), p.Muted, p.Warnings)
-		}
-		r.eventually("the agent has closed the streams", func() bool {
-			_, _, files := r.resourceUsage()
-			return files <= was[r].files+5
-		})
-		_, peak, _ := r.resourceUsage()
-		t.Logf("%s: %d MB before, %d MB at most; %d packets rejected, %d malformed, %d streams over the limit", r.host.Name(), was[r].memory>>20, peak>>20,
-			p.Counters["refused"], p.Counters["malformed"], p.Counters["busy"])
-		if peak > was[r].memory+64<<20 {
-			t.Errorf("%s had %d MB in memory, before %d", r.host.Name(), peak>>20, was[r].memory>>20)
-		}
+	if len(peers.Warnings) > 0 {
+		t.Errorf("%s has the warnings %q, want none", name, peers.Warnings)
 	}
-	t.Logf("%d packets and %d streams; %d were seen; meanwhile %d blocks and %d unblocks spread", sent, streams, got, 2*made, made)
-	if got < uint64(sent)*9/10 {
-		t.Errorf("of %d packets only %d were processed", sent, got)
+
+	r.eventually("the agent has closed the streams", func() bool {
+		_, _, files := r.resourceUsage()
+		return files <= before.files+5
+	})
+	_, peak, _ := r.resourceUsage()
+	t.Logf("%s: %d MB before, %d MB at most; %d packets rejected, %d malformed, %d streams over the limit",
+		name, before.memory>>20, peak>>20,
+		peers.Counters["refused"], peers.Counters["malformed"], peers.Counters["busy"])
+	if peak > before.memory+64<<20 {
+		t.Errorf("the memory of %s grew from %d to %d MB, want at most 64 MB more", name, before.memory>>20, peak>>20)
+	}
+}
+
+// corruptMessage picks one of the captured messages and usually damages it. If broken is true, no node may accept or
+// answer the result.
+func corruptMessage(random *rand.Rand, messages [][]byte) (b []byte, broken bool) {
+	const longest = 1400
+	noise := func(n int) []byte {
+		b := make([]byte, n)
+		for i := range b {
+			b[i] = byte(random.Uint32())
+		}
+		return b
+	}
+
+	original := messages[random.IntN(len(messages))]
+	b = bytes.Clone(original)
+	at := random.IntN(len(b))
+
+	switch random.IntN(8) {
+	case 0:
+		return noise(1 + random.IntN(longest)), true
+	case 1: // random bytes after a valid label
+		return append(b[:min(len(b), 10)], noise(1+random.IntN(longest-10))...), true
+	case 2:
+		return b[:at], true
+	case 3:
+		b[at] ^= 1 << random.IntN(8)
+		return b, true
+	case 4: // the start of one message spliced to the end of another
+		other := messages[random.IntN(len(messages))]
+		b = append(b[:at], other[min(at, len(other)):]...)
+		b = b[:min(len(b), longest)]
+		return b, !bytes.HasPrefix(b, original) && !bytes.HasPrefix(b, other)
+	case 5:
+		b = append(b[:min(len(b), longest-1)], byte(random.Uint32()))
+		return b, !bytes.HasPrefix(b, original) // receivers ignore bytes after a complete frame
+	}
+	return b, false // unmodified replay
+}
+
+// sendGossipRequest sends request to the node's gossip port over TCP, and checks that a broken one gets no answer.
+func (r *rig) sendGossipRequest(request []byte, broken bool) {
+	to := netip.AddrPortFrom(r.smtpAddr(lab.Legitimate4).Addr(), gossipPort)
+	conn, err := r.topology.Net.Dial(r.t.Context(), lab.Sources(lab.Attack4, 1)[0], to)
+	if err != nil {
+		return // this test has filled the node's listen backlog
+	}
+	defer conn.Close()
+
+	_ = conn.SetDeadline(time.Now().Add(waitTimeout))
+	_, _ = conn.Write(request) // the node may close the connection after the first bytes
+	_ = conn.(*net.TCPConn).CloseWrite()
+
+	answer, _ := io.ReadAll(conn)
+	if broken && len(answer) > 0 {
+		r.t.Errorf("%s answered a corrupt request with %d bytes, want no answer", r.host.Name(), len(answer))
 	}
 }
 
 // sendGarbage sends total garbage packets and some streams. It throttles itself so that the nodes process most of them,
 // because a packet that overflows a socket buffer tests nothing.
-func (c *cluster) sendGarbage(r *rand.Rand, total int, recorded wireCapture, seen func(*rig) uint64) (sent, streams int) {
-	t, ctx := c.t, c.t.Context()
-	forger, err := c.topology.Net.NewSpoofer()
+func (c *cluster) sendGarbage(random *rand.Rand, total int, recorded wireCapture) (sent, streams int) {
+	const packetsPerRound, streamsPerRound = 400, 4 // the packets are for each node
+	t := c.t
+	spoofer, err := c.topology.Net.NewSpoofer()
 	if err != nil {
-		t.Error(err)
+		t.Errorf("open a raw socket: %v", err)
 		return 0, 0
 	}
-	defer forger.Close()
+	defer spoofer.Close()
+
+	// The spoofed senders are current and potential cluster nodes, and some other hosts.
 	var addrs []netip.AddrPort
-	for i := range c.topology.MX { // spoofed senders: current and potential cluster nodes
+	for i := range c.topology.MX {
 		addrs = append(addrs, netip.AddrPortFrom(lab.MXAddr4(i), gossipPort))
 	}
-	addrs = append(addrs, netip.AddrPortFrom(lab.Legitimate4, gossipPort), netip.MustParseAddrPort("198.18.66.6:6666"), netip.MustParseAddrPort("10.1.2.3:53"))
-	noise := func(n int) []byte {
-		b := make([]byte, n)
-		for i := range b {
-			b[i] = byte(r.Uint32())
-		}
-		return b
-	}
-	// corrupt picks a captured message and usually damages it. If broken is true, no node may accept or answer the
-	// result.
-	corrupt := func(list [][]byte) (b []byte, broken bool) {
-		const longest = 1400
-		p := list[r.IntN(len(list))]
-		b = bytes.Clone(p)
-		at := r.IntN(len(b))
-		switch r.IntN(8) {
-		case 0:
-			return noise(1 + r.IntN(longest)), true
-		case 1: // random bytes after a valid label
-			return append(b[:min(len(b), 10)], noise(1+r.IntN(longest-10))...), true
-		case 2:
-			return b[:at], true
-		case 3:
-			b[at] ^= 1 << r.IntN(8)
-			return b, true
-		case 4: // the start of one message spliced to the end of another
-			o := list[r.IntN(len(list))]
-			b = append(b[:at], o[min(at, len(o)):]...)
-			b = b[:min(len(b), longest)]
-			return b, !bytes.HasPrefix(b, p) && !bytes.HasPrefix(b, o)
-		case 5:
-			b = append(b[:min(len(b), longest-1)], byte(r.Uint32()))
-			return b, !bytes.HasPrefix(b, p) // receivers ignore bytes after a complete frame
-		}
-		return b, false // unmodified replay
-	}
-	var calls sync.WaitGroup
-	defer calls.Wait()
+	addrs = append(addrs, netip.AddrPortFrom(lab.Legitimate4, gossipPort),
+		netip.MustParseAddrPort("198.18.66.6:6666"), netip.MustParseAddrPort("10.1.2.3:53"))
+
+	var requests sync.WaitGroup
+	defer requests.Wait()
 	slots := make(chan struct{}, 8)
-	call := func(n *rig, b []byte, broken bool) {
-		defer func() { <-slots }()
-		conn, err := c.topology.Net.Dial(ctx, lab.Sources(lab.Attack4, 1)[0], netip.AddrPortFrom(n.smtpAddr(lab.Legitimate4).Addr(), gossipPort))
-		if err != nil {
-			return // this test has filled the node's listen backlog
-		}
-		defer conn.Close()
-		_ = conn.SetDeadline(time.Now().Add(waitTimeout))
-		_, _ = conn.Write(b) // the node may close the connection after the first bytes
-		_ = conn.(*net.TCPConn).CloseWrite()
-		if answer, _ := io.ReadAll(conn); broken && len(answer) > 0 {
-			t.Errorf("%s answered a corrupt request with %d bytes", n.host.Name(), len(answer))
-		}
+	seenBefore := map[*rig]uint64{}
+	for _, node := range c.nodes {
+		seenBefore[node] = node.gossipPacketsSeen()
 	}
-	base := map[*rig]uint64{}
-	to := map[*rig]uint64{}
-	for _, n := range c.nodes {
-		base[n] = seen(n)
-	}
+
 	for sent < total {
-		for range 400 {
-			for i, n := range c.nodes {
-				b, _ := corrupt(recorded.packets)
+		for range packetsPerRound {
+			for i := range c.nodes {
+				b, _ := corruptMessage(random, recorded.packets)
 				// Never spoof the target's own address, because the kernel would drop the packet.
-				from := addrs[(i+1+r.IntN(len(addrs)-1))%len(addrs)]
-				if err := forger.Send(from, addrs[i], b); err != nil {
+				from := addrs[(i+1+random.IntN(len(addrs)-1))%len(addrs)]
+				if err := spoofer.Send(from, addrs[i], b); err != nil {
 					t.Errorf("send %d bytes from %s to %s: %v", len(b), from, addrs[i], err)
 					return sent, streams
 				}
-				to[n]++
 				sent++
 			}
 		}
-		for range 4 {
-			b, broken := corrupt(recorded.requests)
+
+		for range streamsPerRound {
+			b, broken := corruptMessage(random, recorded.requests)
 			slots <- struct{}{}
-			n := c.nodes[r.IntN(len(c.nodes))]
-			calls.Go(func() { call(n, b, broken) })
+			node := c.nodes[random.IntN(len(c.nodes))]
+			requests.Go(func() {
+				defer func() { <-slots }()
+				node.sendGossipRequest(b, broken)
+			})
 			streams++
 		}
-		for _, n := range c.nodes {
-			for end := time.Now().Add(2 * time.Second); seen(n)-base[n]+200 < to[n] && time.Now().Before(end); {
+
+		// Give each node time to process half of its packets.
+		for _, node := range c.nodes {
+			end := time.Now().Add(2 * time.Second)
+			for node.gossipPacketsSeen()-seenBefore[node] < packetsPerRound/2 && time.Now().Before(end) {
 				time.Sleep(2 * time.Millisecond)
 			}
-			base[n] = seen(n)
-			to[n] = 0
+			seenBefore[node] = node.gossipPacketsSeen()
 		}
 	}
 	return sent, streams
@@ -364,8 +420,8 @@ func (c *cluster) sendGarbage(r *rand.Rand, total int, recorded wireCapture, see
 // nodes that receive mail from those senders must suspend it without losing any mail, and one command must remove its
 // blocks from all nodes.
 func (c *cluster) testBogusBlockFlood(total int) {
-	t, ctx := c.t, c.t.Context()
-	mail := c.nodes[:2]
+	t := c.t
+	mailNodes := c.nodes[:2]
 	all := slices.Clone(c.nodes)
 	var hosts []netip.Addr
 	for i := range 15 {
@@ -373,8 +429,8 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	}
 	deliver := func(r *rig, a netip.Addr) {
 		t.Helper()
-		if h := lab.SendLegitimateMail(ctx, c.topology.Net, a, r.smtpAddr(a), lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
-			t.Errorf("the mail of %s to %s: %+v", a, r.host.Name(), h.Result)
+		if got := r.sendMail(a, r.smtpAddr(a), lab.LegitimateOptions{Messages: 3}); got.Accepted != 3 {
+			t.Errorf("%s accepted %d messages from %s, want 3: %+v", r.host.Name(), got.Accepted, a, got.Result)
 		}
 	}
 	deliverAll := func(r *rig) {
@@ -384,10 +440,13 @@ func (c *cluster) testBogusBlockFlood(total int) {
 		}
 		senders.Wait()
 	}
-	for _, r := range mail {
+
+	// The hosts become known senders on the nodes that receive mail.
+	for _, r := range mailNodes {
 		deliverAll(r)
 		r.awaitLogRead()
 	}
+
 	blocks := func(r *rig) int { return r.tryStatus().Blocks.Blocks }
 	before := map[*rig]int{}
 	for _, r := range all {
@@ -395,32 +454,37 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	}
 	entriesBefore := len(c.awaitConvergence(all...))
 
+	// Those nodes suspend the malicious node when it blocks their known senders.
 	start := time.Now()
 	malicious := c.startMaliciousNode(total, hosts)
 	c.awaitMaliciousPeer(all...)
 	malicious.sendLine("flood")
-	for _, r := range mail {
+	for _, r := range mailNodes {
 		c.eventually(r.host.Name()+" suspends the malicious node", func() bool {
 			return findPeer(r, malicious.name).Suspended
 		})
 	}
+
+	// Keep delivering mail until all bogus blocks are replicated. None of them takes effect on those nodes.
 	rounds := 0
-	for replicated := false; !replicated; rounds++ { // keep delivering mail until all bogus blocks are replicated
+	for replicated := false; !replicated; rounds++ {
 		replicated = !slices.ContainsFunc(all, func(r *rig) bool {
 			p := findPeer(r, malicious.name)
 			return p.Entries < total || p.Lag > 0
 		})
-		for _, r := range mail {
+		for _, r := range mailNodes {
 			deliver(r, hosts[rounds%len(hosts)])
 		}
 	}
 	malicious.expectLine("flooded")
-	for _, r := range mail {
+
+	for _, r := range mailNodes {
 		deliverAll(r)
 		if n := blocks(r); n != before[r] {
-			t.Errorf("%s enforces %d blocks, before %d", r.host.Name(), n, before[r])
+			t.Errorf("%s enforces %d blocks, want %d as before the flood", r.host.Name(), n, before[r])
 		}
 	}
+
 	// The node without mail traffic has no reason to suspend the malicious node, but it limits the number of its
 	// blocks.
 	idle := all[2]
@@ -428,15 +492,21 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	enforced := blocks(idle) - before[idle]
 	elapsed := time.Since(start) + time.Second      // the table rounds the time up
 	limit := int(100_000 * (1 + elapsed.Minutes())) // the initial burst, and the rate since
-	if enforced < min(total, 50_000)/2 || enforced > limit {
-		t.Errorf("%s enforces %d of the malicious node's %d blocks, want at most %d", idle.host.Name(), enforced, total, limit)
+	least := min(total, 50_000) / 2
+	if enforced < least || enforced > limit {
+		t.Errorf("%s enforces %d of the malicious node's %d blocks, want %d to %d",
+			idle.host.Name(), enforced, total, least, limit)
 	}
-	t.Logf("%d bogus blocks: %d enforced where no mail goes, none where it does; %d rounds of mail went through meanwhile", total, blocks(idle)-before[idle], rounds)
+	t.Logf("%d bogus blocks: %d enforced where no mail goes, none where it does; %d rounds of mail meanwhile",
+		total, blocks(idle)-before[idle], rounds)
+
 	// Blocks from the other nodes still replicate.
 	a := c.nextSources(1)[0]
-	lab.RunDictionaryAttack(ctx, c.topology.Net, a, mail[0].smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+	mailNodes[0].guessRecipients(a, 40)
+
 	c.awaitDropping(all, true, a)
 
+	// One command removes the bogus blocks from all nodes.
 	idle.mustCtl("origin", "clear", malicious.name)
 	for _, r := range all {
 		c.eventually(r.host.Name()+" enforces no block of the malicious node, resumed or not", func() bool {
@@ -444,16 +514,19 @@ func (c *cluster) testBogusBlockFlood(total int) {
 			return blocks(r) == before[r]+1
 		})
 	}
+
 	c.awaitDropping(all, false, append(hosts, bogusAddr(0), bogusAddr(100))...)
-	for _, r := range mail {
+	for _, r := range mailNodes {
 		deliver(r, hosts[0])
 	}
+
 	malicious.stop()
 	c.eventually("the earlier entries are still present", func() bool {
 		return len(all[0].replicatedEntries()) >= entriesBefore
 	})
 }
 
+// findPeer returns the named member in r's list of peers, or the zero value.
 func findPeer(r *rig, name string) control.Peer {
 	p := r.fetchPeers()
 	if i := slices.IndexFunc(p.Members, func(m control.Peer) bool { return m.Name == name }); i >= 0 {
@@ -467,8 +540,8 @@ func (c *cluster) awaitMaliciousPeer(nodes ...*rig) {
 	c.t.Helper()
 	for _, r := range nodes {
 		c.eventually(r.host.Name()+" sees the malicious node", func() bool {
-			k := r.tryStatus().Cluster
-			return k != nil && k.Alive == len(nodes)
+			status := r.tryStatus().Cluster
+			return status != nil && status.Alive == len(nodes)
 		})
 	}
 }
@@ -483,23 +556,25 @@ type maliciousProcess struct {
 	stop func()
 }
 
-func (c *cluster) startMaliciousNode(flood int, hosts []netip.Addr) *maliciousProcess {
+func (c *cluster) startMaliciousNode(blockCount int, victims []netip.Addr) *maliciousProcess {
 	c.t.Helper()
 	i := len(c.nodes)
-	key := filepath.Join(c.dir, "liar.key")
-	if err := os.WriteFile(key, []byte(c.key), 0o600); err != nil {
+	keyFile := filepath.Join(c.dir, "malicious.key")
+	if err := os.WriteFile(keyFile, []byte(c.key), 0o600); err != nil {
 		c.t.Fatal(err)
 	}
+
 	p := &maliciousProcess{c: c, name: c.topology.MX[i].Name()}
 	config := maliciousConfig{
 		Name:       p.name,
 		Bind:       netip.AddrPortFrom(lab.MXAddr4(i), gossipPort).String(),
 		Peer:       lab.MXAddr4(0).String(),
-		KeyFile:    key,
+		KeyFile:    keyFile,
 		PeerCount:  len(c.nodes),
-		BlockCount: flood,
-		Victims:    hosts,
+		BlockCount: blockCount,
+		Victims:    victims,
 	}
+
 	cmd := c.topology.MX[i].Command(os.Args[0])
 	cmd.Env = append(os.Environ(), maliciousNodeEnv+"="+config.String())
 	cmd.Stderr = os.Stderr
@@ -511,9 +586,11 @@ func (c *cluster) startMaliciousNode(flood int, hosts []netip.Addr) *maliciousPr
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	if err := cmd.Start(); err != nil {
 		c.t.Fatal(err)
 	}
+
 	p.out = bufio.NewScanner(out)
 	p.stop = sync.OnceFunc(func() {
 		_ = cmd.Process.Kill()

@@ -49,14 +49,18 @@ func TestBlockReasonsSurviveOriginFailure(t *testing.T) {
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 
-	lab.RunDictionaryAttack(t.Context(), c.topology.Net, src[0], first.smtpAddr(src[0]), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
-	lab.RunDictionaryAttack(t.Context(), c.topology.Net, src[1], first.smtpAddr(src[1]), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 3})
+	// The first node blocks one source for its behavior and one for a DNSBL listing.
+	first.guessRecipients(src[0], 40)
+	first.guessRecipients(src[1], 3)
 	var made [2]control.Why
 	var reasons [2]string
 	for i, a := range src {
-		made[i], reasons[i] = first.awaitBlock(a), first.listedReason(a)
+		made[i] = first.awaitBlock(a)
+		reasons[i] = first.listedReason(a)
 	}
 	c.awaitConvergence(c.nodes...)
+
+	// The origin fails, and one of its peers restarts.
 	first.kill()
 	others[1].stop()
 	others[1].start()
@@ -64,20 +68,24 @@ func TestBlockReasonsSurviveOriginFailure(t *testing.T) {
 	for _, r := range others {
 		for i, a := range src {
 			w := r.why(a)
-			if w.Grounds == nil || !reflect.DeepEqual(w.Grounds, made[i].Grounds) || w.BlockReason() != made[i].BlockReason() {
-				t.Errorf("%s: %q\n%+v, on the origin node %+v", r.host.Name(), w.Words, w.Grounds, made[i].Grounds)
+			if w.Grounds == nil || !reflect.DeepEqual(w.Grounds, made[i].Grounds) {
+				t.Errorf("%s has the grounds %+v for %s, want %+v", r.host.Name(), w.Grounds, a, made[i].Grounds)
+			}
+			if got, want := w.BlockReason(), made[i].BlockReason(); got != want {
+				t.Errorf("%s explains the block of %s with %q, want %q", r.host.Name(), a, got, want)
 			}
 			if got := r.listedReason(a); got != reasons[i] || got == "" {
 				t.Errorf("%s lists %s with reason %q, the origin node with %q", r.host.Name(), a, got, reasons[i])
 			}
 		}
-		if out := r.mustCtl("why", "--long", src[0].String()); !strings.Contains(out, "dictionary attack, ") || !strings.Contains(out, " unknown recipients [unknown-recipient] ") {
-			t.Errorf("%s", out)
-		}
-		out := r.mustCtl("why", "--long", src[1].String())
-		if !strings.Contains(out, " spam, 100 points: DNSBL listing [listed] +100") || !strings.Contains(out, "https://check.spamhaus.org/results/?query="+src[1].String()) {
-			t.Errorf("%s", out)
-		}
+
+		out := r.mustCtl("why", "--long", src[0].String())
+		expectContains(t, "why --long", out, "dictionary attack, ", " unknown recipients [unknown-recipient] ")
+		out = r.mustCtl("why", "--long", src[1].String())
+		expectContains(t, "why --long", out,
+			" spam, 100 points: DNSBL listing [listed] +100",
+			"https://check.spamhaus.org/results/?query="+src[1].String())
+
 		t.Log(out)
 	}
 }
@@ -89,53 +97,65 @@ func TestBlockReasonsReplicateInMixedVersionCluster(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	programs := []string{requireRelease(t, release010), requireRelease(t, release020), binDir, binDir}
 	c := newCluster(t, 0, 0, len(programs), "")
-	for i, p := range programs {
+
+	for i, dir := range programs {
 		if i == 3 {
 			c.addNode(c.key, "", noLogConfig)
 			continue
 		}
 		r := c.addNode(c.key, "", "")
-		r.binDir = p
+		r.binDir = dir
 		r.startPostfix(lab.Options{Hostname: r.host.Name() + ".example.org"})
 	}
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
-	maker := c.nodes[2]
+
+	origin := c.nodes[2]
 	late := c.nodes[3]
 	src := lab.Sources(lab.Attack4, 4)
 	attack := func(r *rig, a netip.Addr) {
 		t.Helper()
-		lab.RunDictionaryAttack(t.Context(), c.topology.Net, a, r.smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+		r.guessRecipients(a, 40)
 		r.awaitBlock(a)
 	}
+
+	// The blocks of all versions reach all nodes, but only those of the current version have a reason.
 	for i, r := range c.nodes[:3] {
 		attack(r, src[i])
 	}
 	c.awaitDropping(c.nodes, true, src[:3]...)
+
 	for i, r := range c.nodes[:2] {
-		if w := late.why(src[i]); w.Grounds != nil || !strings.Contains(w.Words, "because it tried to send mail to nonexistent recipients; for details, run `mxshieldctl why` on node "+r.host.Name()+" (an older release created or forwarded this block)") {
-			t.Errorf("%s", w.Words)
+		w := late.why(src[i])
+		if w.Grounds != nil {
+			t.Errorf("the block from %s has the grounds %+v, want none", r.host.Name(), w.Grounds)
 		}
+		expectContains(t, "why", w.Words, "because it tried to send mail to nonexistent recipients; "+
+			"for details, run `mxshieldctl why` on node "+r.host.Name()+
+			" (an older release created or forwarded this block)")
 	}
 	if w := late.why(src[2]); w.Grounds == nil || !strings.Contains(w.Rules(), "unknown-recipient") {
-		t.Errorf("%s", w.Words)
+		t.Errorf("why %s = %q, want grounds with the rule unknown-recipient", src[2], w.Words)
 	}
 
 	// The late node first receives this block only from the older nodes. Then the origin node comes back.
 	late.stop()
-	attack(maker, src[3])
+	attack(origin, src[3])
 	c.awaitDropping(c.nodes[:2], true, src[3])
-	maker.stop()
+	origin.stop()
 	late.start()
 	c.awaitDropping([]*rig{late}, true, src[3])
-	if w := late.why(src[3]); w.Grounds != nil || !strings.Contains(w.Words, "an older release created or forwarded this block") {
-		t.Errorf("%s", w.Words)
+	w := late.why(src[3])
+	if w.Grounds != nil {
+		t.Errorf("the forwarded block has the grounds %+v, want none", w.Grounds)
 	}
-	maker.start()
+	expectContains(t, "why", w.Words, "an older release created or forwarded this block")
+
+	origin.start()
 	c.eventually("the reason is known", func() bool { return late.why(src[3]).Grounds != nil })
 	for _, r := range c.nodes {
 		if r.hasSkippedMessages() {
-			t.Errorf("%s warns: %q", r.host.Name(), r.tryStatus().Warnings)
+			t.Errorf("%s warns %q, want no skipped messages", r.host.Name(), r.tryStatus().Warnings)
 		}
 	}
 }
@@ -149,6 +169,7 @@ func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 	c := newCluster(t, 0, 0, 5, "")
 	src := lab.Sources(lab.Attack4, 3)
 	lists := listings{mtaDNSBL: listedAs("127.0.0.4", src...)}
+
 	for range 2 {
 		r := c.addNode(c.key, "", resolverOnlyConfig)
 		o := postfixWithDNSBL(mtaDNSBL)
@@ -159,7 +180,8 @@ func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 	for range 3 {
 		c.addNode(c.key, "", noLogConfig)
 	}
-	maker := c.nodes[0]
+
+	origin := c.nodes[0]
 	same := c.nodes[1]
 	without := c.nodes[2]
 	released := c.nodes[3]
@@ -168,41 +190,58 @@ func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 	c.startAll(c.nodes[:4]...)
 	c.awaitMembership(c.nodes[:4]...)
 
-	refused := func(r *rig, a netip.Addr) {
+	// Both nodes that use the DNSBL make a block, and enforce each other's.
+	getRejected := func(r *rig, a netip.Addr) {
 		t.Helper()
-		was := r.countDNSBLRejections(mtaDNSBL, a)
-		lab.SendCommands(t.Context(), c.topology.Net, a, r.smtpAddr(a), longTimeouts, []string{"EHLO client.example.net", "MAIL FROM:<sender@example.net>", "RCPT TO:<user2@example.org>", "QUIT"})
+		before := r.countDNSBLRejections(mtaDNSBL, a)
+		commands := []string{
+			"EHLO client.example.net", "MAIL FROM:<sender@example.net>", "RCPT TO:<user2@example.org>", "QUIT",
+		}
+		lab.SendCommands(t.Context(), c.topology.Net, a, r.smtpAddr(a), longTimeouts, commands)
 		r.eventually("the MTA has logged the rejection", func() bool {
-			return r.countDNSBLRejections(mtaDNSBL, a) > was
+			return r.countDNSBLRejections(mtaDNSBL, a) > before
 		})
 	}
-	for i, r := range []*rig{maker, same} {
+	for i, r := range []*rig{origin, same} {
 		for range 2 {
-			refused(r, src[i])
+			getRejected(r, src[i])
 		}
 		r.awaitBlock(src[i])
 	}
-	c.awaitDropping([]*rig{maker, same}, true, src[:2]...)
+	c.awaitDropping([]*rig{origin, same}, true, src[:2]...)
+
+	// A node that joins later receives the entries, even when their origin is down.
 	late.start()
 	c.eventually("the late node has both entries", func() bool {
 		return len(late.why(src[0]).Entries) > 0 && len(late.why(src[1]).Entries) > 0
 	})
-	maker.kill()
+
+	origin.kill()
 	late.kill()
 	if err := os.Remove(filepath.Join(late.dir, "state.db")); err != nil {
 		t.Fatal(err)
 	}
 	late.start() // the node must now sync from the surviving peers
 	c.eventually("the late node has the entry again", func() bool { return len(late.why(src[0]).Entries) > 0 })
+
+	// Nodes without the DNSBL have the entry but do not enforce it.
 	for _, r := range []*rig{without, late} {
-		if w := r.why(src[0]); w.Decision.Drop || r.isDropping(src[0]) || len(w.Entries) == 0 {
-			t.Errorf("%s, whose MTA uses no DNSBL: %s", r.host.Name(), w.Words)
+		w := r.why(src[0])
+		if w.Decision.Drop || r.isDropping(src[0]) {
+			t.Errorf("%s enforces the block although its MTA uses no DNSBL: %s", r.host.Name(), w.Words)
+		}
+		if len(w.Entries) == 0 {
+			t.Errorf("%s has no entry for %s, want one: %s", r.host.Name(), src[0], w.Words)
 		}
 	}
-	if w := released.why(src[0]); len(w.Entries) > 0 || released.hasSkippedMessages() {
-		t.Errorf("0.2.0: %s %q", w.Words, released.tryStatus().Warnings)
+
+	// The older release is not sent the entry.
+	if w := released.why(src[0]); len(w.Entries) > 0 {
+		t.Errorf("0.2.0 has an entry for %s, want none: %s", src[0], w.Words)
 	}
-	if out := same.mustCtl("why", src[0].String()); !strings.Contains(out, "it is listed on "+mtaDNSBL) {
-		t.Errorf("%s", out)
+	if released.hasSkippedMessages() {
+		t.Errorf("0.2.0 warns %q, want no skipped messages", released.tryStatus().Warnings)
 	}
+
+	expectContains(t, "why", same.mustCtl("why", src[0].String()), "it is listed on "+mtaDNSBL)
 }

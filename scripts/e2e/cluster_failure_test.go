@@ -52,30 +52,39 @@ func (c *cluster) testKillTwoNodes(i, j int) {
 			alive = append(alive, r)
 		}
 	}
+
 	src := c.nextSources(5)
 	known := src[0]
 	unblocked := src[1]
 	lastBlock := src[2]
 	missed := src[3]
 	kept := src[4]
+
 	for _, a := range []netip.Addr{known, unblocked} {
 		dead[0].mustCtl("block", a.String())
 	}
 	dead[1].mustCtl("block", kept.String())
 	c.awaitDropping(c.nodes, true, known, unblocked, kept)
+
 	// This block is acknowledged, so it must not be lost, but it may not have reached the peers before the kill.
 	dead[0].mustCtl("block", lastBlock.String())
 	for _, r := range dead {
 		r.kill()
 	}
+
+	// While the agents are down, their filters keep the old state.
 	alive[0].mustCtl("unblock", unblocked.String())
 	alive[1].mustCtl("block", missed.String())
 	c.awaitDropStates(dead, map[netip.Addr]bool{known: true, unblocked: true, kept: true, missed: false})
 	c.awaitDropping(dead[:1], true, lastBlock)
+
+	// After a restart, all nodes have all changes.
 	c.startAll(dead...)
 	c.awaitMembership(c.nodes...)
 	c.awaitConvergence(c.nodes...)
-	c.awaitDropStates(c.nodes, map[netip.Addr]bool{known: true, unblocked: false, lastBlock: true, missed: true, kept: true})
+	c.awaitDropStates(c.nodes, map[netip.Addr]bool{
+		known: true, unblocked: false, lastBlock: true, missed: true, kept: true,
+	})
 }
 
 // TestClusterKeyRotationLosesNoBlocks rotates the cluster key while all nodes are making blocks. No block may be lost
@@ -89,9 +98,9 @@ func TestClusterKeyRotationLosesNoBlocks(t *testing.T) {
 		}
 	}
 
+	// Each node makes blocks continuously during the rotation.
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	// Each node makes blocks continuously during the rotation.
 	blocked := make([][]netip.Addr, len(c.nodes))
 	var writers sync.WaitGroup
 	for i, r := range c.nodes {
@@ -109,66 +118,48 @@ func TestClusterKeyRotationLosesNoBlocks(t *testing.T) {
 			}
 		})
 	}
-	refusedBefore := c.rejectedMessageCounts()
-	old := ctlJSON[control.Keys](c.nodes[0], "cluster", "key", "list").Keys[0].ID
-	file := filepath.Join(c.dir, "new.key")
-	if err := os.WriteFile(file, []byte(newKey(t)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	c.nodes[0].mustCtl("cluster", "key", "add", file)
-	var fresh string
-	for _, k := range ctlJSON[control.Keys](c.nodes[0], "cluster", "key", "list").Keys {
-		if k.ID != old {
-			fresh = k.ID
-		}
-	}
-	if fresh == "" {
-		t.Fatal("the added key is not listed")
-	}
-	if out, code := c.nodes[0].ctl("cluster", "key", "use", fresh); code == 0 || !strings.Contains(out, "mx5") {
-		t.Errorf("a key that no peer has can be activated: exit %d\n%s", code, out)
-	}
-	for _, r := range c.nodes[1:] {
-		r.mustCtl("cluster", "key", "add", file)
-	}
-	step := func(do, id string) {
-		for _, r := range c.nodes {
-			c.eventually(fmt.Sprintf("%s may %s %s", r.host.Name(), do, id), func() bool {
-				_, code := r.ctl("cluster", "key", do, id)
-				return code == 0
-			})
-		}
-	}
-	step("use", fresh)
-	step("remove", old)
+
+	rejectedBefore := c.rejectedMessageCounts()
+	fresh := c.rotateKey()
 	stop()
 	writers.Wait()
-	if now := c.rejectedMessageCounts(); !slices.Equal(now, refusedBefore) {
-		t.Errorf("messages were rejected during the rotation: %v, before %v", now, refusedBefore)
+
+	// No message was rejected, and no block was lost.
+	if got := c.rejectedMessageCounts(); !slices.Equal(got, rejectedBefore) {
+		t.Errorf("counts of rejected messages are %v after the rotation, want %v as before", got, rejectedBefore)
 	}
-	all := c.awaitConvergence(c.nodes...)
-	n := 0
-	for i, list := range blocked {
-		for _, a := range list {
-			n++
-			if !slices.ContainsFunc(all, func(e block.Entry) bool {
-				return e.Origin == c.nodes[i].host.Name() && e.Prefix == netip.PrefixFrom(a, 32) && e.Kind == block.Block
-			}) {
-				t.Errorf("lost: %s of %s", a, c.nodes[i].host.Name())
+	entries := c.awaitConvergence(c.nodes...)
+	total := 0
+	for i, addrs := range blocked {
+		origin := c.nodes[i].host.Name()
+		total += len(addrs)
+		for _, a := range addrs {
+			isBlock := func(e block.Entry) bool {
+				return e.Origin == origin && e.Prefix == netip.PrefixFrom(a, 32) && e.Kind == block.Block
+			}
+			if !slices.ContainsFunc(entries, isBlock) {
+				t.Errorf("the block of %s that %s made was lost", a, origin)
 			}
 		}
 	}
-	t.Logf("%d blocks, none lost", n)
+	t.Logf("%d blocks were made", total)
+
+	// All nodes use only the new key.
 	for _, r := range c.nodes {
-		keys := ctlJSON[control.Keys](r, "cluster", "key", "list").Keys
-		if len(keys) != 1 || keys[0].ID != fresh || !keys[0].Used || len(keys[0].UsedBy) != len(c.nodes) {
-			t.Errorf("%s: %+v", r.host.Name(), keys)
+		keys := r.listKeys().Keys
+		if len(keys) != 1 || keys[0].ID != fresh {
+			t.Errorf("%s has the keys %+v, want only %s", r.host.Name(), keys, fresh)
+		} else if !keys[0].Used || len(keys[0].UsedBy) != len(c.nodes) {
+			t.Errorf("%s has the key %+v, want it to be used by all nodes", r.host.Name(), keys[0])
 		}
 	}
-	// The key files were updated too, so a restarted node rejoins. A node whose file has only the old key cannot.
+
+	// The key files were updated too, so a restarted node rejoins.
 	c.nodes[1].kill()
 	c.nodes[1].start()
 	c.awaitMembership(c.nodes...)
+
+	// A node whose file has only the old key cannot.
 	c.nodes[4].kill()
 	if err := os.WriteFile(filepath.Join(c.nodes[4].dir, "cluster.key"), []byte(c.key), 0o600); err != nil {
 		t.Fatal(err)
@@ -177,16 +168,69 @@ func TestClusterKeyRotationLosesNoBlocks(t *testing.T) {
 	c.eventually("the node with the old key no longer counts as alive", func() bool {
 		return c.nodes[0].tryStatus().Cluster.Alive == 3
 	})
-	if k := c.nodes[4].tryStatus().Cluster; k == nil || k.Alive != 0 {
-		t.Errorf("the node with the old key has peers: %+v", k)
+	if status := c.nodes[4].tryStatus().Cluster; status == nil || status.Alive != 0 {
+		t.Errorf("the node with the old key has the cluster status %+v, want no live peer", status)
 	}
 }
 
-// rejectedMessageCounts returns, for each node, the number of messages that none of its keys could decrypt.
+func (r *rig) listKeys() control.Keys {
+	r.t.Helper()
+	return ctlJSON[control.Keys](r, "cluster", "key", "list")
+}
+
+// rotateKey replaces the key of a five-node cluster, and returns the ID of the new key.
+func (c *cluster) rotateKey() (fresh string) {
+	t, first := c.t, c.nodes[0]
+	old := first.listKeys().Keys[0].ID
+	file := filepath.Join(c.dir, "new.key")
+	if err := os.WriteFile(file, []byte(newKey(t)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	first.mustCtl("cluster", "key", "add", file)
+	for _, k := range first.listKeys().Keys {
+		if k.ID != old {
+			fresh = k.ID
+		}
+	}
+	if fresh == "" {
+		t.Fatal("the added key is not listed")
+	}
+
+	// The key cannot be used until all peers have it.
+	out, code := first.ctl("cluster", "key", "use", fresh)
+	if code == 0 {
+		t.Error("cluster key use succeeded with a key that no peer has, want an error")
+	}
+	expectContains(t, "cluster key use", out, "mx5")
+	for _, r := range c.nodes[1:] {
+		r.mustCtl("cluster", "key", "add", file)
+	}
+
+	runOnAll := func(command, id string) {
+		for _, r := range c.nodes {
+			c.eventually(fmt.Sprintf("%s may %s %s", r.host.Name(), command, id), func() bool {
+				_, code := r.ctl("cluster", "key", command, id)
+				return code == 0
+			})
+		}
+	}
+	runOnAll("use", fresh)
+	runOnAll("remove", old)
+	return fresh
+}
+
+// rejectedMessageCount returns the number of messages that none of the node's keys could decrypt.
+func (r *rig) rejectedMessageCount() uint64 {
+	r.t.Helper()
+	return ctlJSON[control.Peers](r, "peers").Counters["refused"]
+}
+
+// rejectedMessageCounts returns the rejectedMessageCount of each node.
 func (c *cluster) rejectedMessageCounts() (list []uint64) {
 	c.t.Helper()
 	for _, r := range c.nodes {
-		list = append(list, ctlJSON[control.Peers](r, "peers").Counters["refused"])
+		list = append(list, r.rejectedMessageCount())
 	}
 	return list
 }
@@ -197,55 +241,76 @@ func (c *cluster) testUnauthorizedHosts() {
 	t := c.t
 	members := slices.Clone(c.nodes)
 	src := c.nextSources(4)
-	wrong := c.addNode(newKey(t), "", noLogConfig)
-	none := c.addNode("", "  bind: 127.0.0.1:7946\n", noLogConfig)
+	wrongKey := c.addNode(newKey(t), "", noLogConfig)
+	noKey := c.addNode("", "  bind: 127.0.0.1:7946\n", noLogConfig)
 	defer func() {
-		for _, r := range []*rig{wrong, none} {
+		for _, r := range []*rig{wrongKey, noKey} {
 			r.kill()
 		}
 		c.nodes = members
 	}()
+
+	// The unauthorized hosts and the members make blocks.
 	before := c.awaitConvergence(members...)
-	c.startAll(wrong, none)
-	wrong.mustCtl("block", src[0].String())
-	none.mustCtl("block", src[1].String())
+	c.startAll(wrongKey, noKey)
+	wrongKey.mustCtl("block", src[0].String())
+	noKey.mustCtl("block", src[1].String())
 	members[len(members)-1].mustCtl("block", src[2].String())
 	c.awaitDropping(members, true, src[2])
 	c.eventually("both seed nodes have rejected the host with the wrong key", func() bool {
-		return ctlJSON[control.Peers](members[0], "peers").Counters["refused"] > 0 && ctlJSON[control.Peers](members[1], "peers").Counters["refused"] > 0
+		return members[0].rejectedMessageCount() > 0 && members[1].rejectedMessageCount() > 0
 	})
+
 	members[0].mustCtl("block", src[3].String())
 	c.awaitDropping(members, true, src[3])
+
+	// The members have only their own two new entries.
+	isUnauthorized := func(name string) bool { return name == wrongKey.host.Name() || name == noKey.host.Name() }
 	all := c.awaitConvergence(members...)
-	if len(all) != len(before)+2 || slices.ContainsFunc(all, func(e block.Entry) bool {
-		return e.Origin == wrong.host.Name() || e.Origin == none.host.Name()
-	}) {
-		t.Errorf("the members have %d entries, before %d: %+v", len(all), len(before), all[len(all)-1])
+	if len(all) != len(before)+2 {
+		t.Errorf("the members have %d entries, want %d", len(all), len(before)+2)
 	}
-	for i, r := range []*rig{wrong, none} {
-		e := r.replicatedEntries()
-		if k := r.tryStatus().Cluster; len(e) != 1 || e[0].Origin != r.host.Name() || k == nil || k.Alive != 0 || k.Learned != 0 {
-			t.Errorf("%s has received data from the cluster: %+v %+v", r.host.Name(), k, e)
+	for _, e := range all {
+		if isUnauthorized(e.Origin) {
+			t.Errorf("the members accepted an entry from an unauthorized host: %+v", e)
 		}
+	}
+
+	// Each unauthorized host has only its own entry.
+	for i, r := range []*rig{wrongKey, noKey} {
+		if entries := r.replicatedEntries(); len(entries) != 1 || entries[0].Origin != r.host.Name() {
+			t.Errorf("%s has the entries %+v, want only its own", r.host.Name(), entries)
+		}
+		if status := r.tryStatus().Cluster; status == nil || status.Alive != 0 || status.Learned != 0 {
+			t.Errorf("%s has the cluster status %+v, want no peer and nothing learned", r.host.Name(), status)
+		}
+
 		c.awaitDropStates([]*rig{r}, map[netip.Addr]bool{src[i]: true, src[1-i]: false, src[2]: false, src[3]: false})
 	}
+
+	// The members neither enforce the blocks of those hosts nor list them as peers.
 	c.awaitDropping(members, false, src[0], src[1])
 	for _, r := range members {
 		for _, m := range ctlJSON[control.Peers](r, "peers").Members {
-			if m.Name == wrong.host.Name() || m.Name == none.host.Name() {
-				t.Errorf("%s lists %+v", r.host.Name(), m)
+			if isUnauthorized(m.Name) {
+				t.Errorf("%s lists an unauthorized host as a member: %+v", r.host.Name(), m)
 			}
 		}
 	}
+
 	// An agent that has no key and is not bound to loopback protects only its own host and opens no cluster port.
-	none.kill()
-	none.writeConfig("cluster: {name: mx9, peers: [192.0.2.25]}\n" + noLogConfig)
-	none.start()
+	noKey.kill()
+	noKey.writeConfig("cluster: {name: mx9, peers: [192.0.2.25]}\n" + noLogConfig)
+	noKey.start()
 	c.eventually("the agent warns about the missing key", func() bool {
-		return strings.Contains(strings.Join(none.tryStatus().Warnings, "\n"), "key_file is missing")
+		return strings.Contains(strings.Join(noKey.tryStatus().Warnings, "\n"), "key_file is missing")
 	})
-	if s := none.status(); s.Cluster != nil || len(s.Interfaces) == 0 {
-		t.Errorf("cluster %+v, interfaces %v", s.Cluster, s.Interfaces)
+	status := noKey.status()
+	if status.Cluster != nil {
+		t.Errorf("the agent without a key has the cluster status %+v, want none", status.Cluster)
 	}
-	c.awaitDropping([]*rig{none}, true, src[1])
+	if len(status.Interfaces) == 0 {
+		t.Error("the agent without a key protects no interface")
+	}
+	c.awaitDropping([]*rig{noKey}, true, src[1])
 }

@@ -35,30 +35,34 @@ type cluster struct {
 	nodes       []*rig
 }
 
-// newCluster starts a cluster of n nodes and waits until they all see each other. The parameter mail is the number of
-// nodes that run Postfix, and more is the number of spare hosts for addNode.
-func newCluster(t *testing.T, n, mail, more int, config string) *cluster {
+// newCluster starts a cluster of n nodes and waits until they all see each other. The first withPostfix nodes run
+// Postfix. The lab has unusedHosts more mail hosts for addNode.
+func newCluster(t *testing.T, n, withPostfix, unusedHosts int, config string) *cluster {
 	t.Helper()
-	if mail > 0 {
+	if withPostfix > 0 {
 		requireRootFS(t, lab.KindPostfix)
 	}
+
 	l := newLab(t)
-	top, err := l.Cluster(n + more)
+	top, err := l.Cluster(n + unusedHosts)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := top.Net.StartNXDomainResolver(t.Context(), lab.Router4); err != nil {
 		t.Fatal(err)
 	}
+
 	config += fmt.Sprintf("dns: {resolvers: [%s]}\n", lab.Router4)
 	c := &cluster{t: t, topology: top, dir: l.Dir(), key: newKey(t)}
 	for i := range n {
-		if i < mail {
-			c.addNode(c.key, "", config).startPostfix(lab.Options{Hostname: fmt.Sprintf("mx%d.example.org", i+1)})
+		if i < withPostfix {
+			node := c.addNode(c.key, "", config)
+			node.startPostfix(lab.Options{Hostname: fmt.Sprintf("mx%d.example.org", i+1)})
 		} else {
 			c.addNode(c.key, "", noLogConfig+config)
 		}
 	}
+
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 	return c
@@ -86,15 +90,17 @@ func newKey(t *testing.T) string {
 }
 
 // addNode creates a rig on the next unused mail host without starting its agent. It writes a key file unless key is
-// empty, and appends more to the cluster section of the config.
-func (c *cluster) addNode(key, more, config string) *rig {
+// empty, and appends clusterKeys to the cluster section of the config.
+func (c *cluster) addNode(key, clusterKeys, config string) *rig {
 	c.t.Helper()
 	i := len(c.nodes)
-	dir := filepath.Join(c.dir, c.topology.MX[i].Name())
+	name := c.topology.MX[i].Name()
+	dir := filepath.Join(c.dir, name)
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		c.t.Fatal(err)
 	}
-	section := fmt.Sprintf("cluster:\n  name: %s\n  peers: [%s, %s]\n", c.topology.MX[i].Name(), lab.MXAddr4(0), lab.MXAddr4(1))
+
+	section := fmt.Sprintf("cluster:\n  name: %s\n  peers: [%s, %s]\n", name, lab.MXAddr4(0), lab.MXAddr4(1))
 	if key != "" {
 		path := filepath.Join(dir, "cluster.key")
 		if err := os.WriteFile(path, []byte(key), 0o600); err != nil {
@@ -102,7 +108,8 @@ func (c *cluster) addNode(key, more, config string) *rig {
 		}
 		section += "  key_file: " + path + "\n"
 	}
-	section += more
+	section += clusterKeys
+
 	r := newRigOnHost(c.t, c.topology, i, dir, section+config)
 	c.nodes = append(c.nodes, r)
 	return r
@@ -118,6 +125,7 @@ func (c *cluster) runSubtest(name string, part func()) {
 				r.t = t
 			}
 		}
+
 		set(t)
 		defer set(outer)
 		part()
@@ -139,8 +147,8 @@ func (c *cluster) awaitMembership(nodes ...*rig) {
 	c.t.Helper()
 	for _, r := range nodes {
 		c.eventually(fmt.Sprintf("%s sees %d peers", r.host.Name(), len(nodes)-1), func() bool {
-			k := r.tryStatus().Cluster
-			return k != nil && k.Alive == len(nodes)-1
+			status := r.tryStatus().Cluster
+			return status != nil && status.Alive == len(nodes)-1
 		})
 	}
 }
@@ -157,12 +165,14 @@ func (r *rig) tryStatus() (s control.Status) {
 func (r *rig) replicatedEntries() (all []block.Entry) {
 	r.t.Helper()
 	for _, kind := range []block.Kind{block.Block, block.Allow, block.Clear, block.Disallow} {
-		var l control.List
-		err := r.client().Get(r.t.Context(), "/v1/list", url.Values{"kind": {kind.String()}, "all": {"1"}, "limit": {"0"}}, &l)
+		var list control.List
+		query := url.Values{"kind": {kind.String()}, "all": {"1"}, "limit": {"0"}}
+		err := r.client().Get(r.t.Context(), "/v1/list", query, &list)
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		for _, e := range l.Entries {
+
+		for _, e := range list.Entries {
 			if e.Entry.Seq == 0 {
 				continue
 			}
@@ -170,6 +180,7 @@ func (r *rig) replicatedEntries() (all []block.Entry) {
 			all = append(all, e.Entry)
 		}
 	}
+
 	slices.SortFunc(all, func(a, b block.Entry) int {
 		return cmp.Or(cmp.Compare(a.Origin, b.Origin), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Seq, b.Seq))
 	})
@@ -177,37 +188,39 @@ func (r *rig) replicatedEntries() (all []block.Entry) {
 }
 
 // awaitConvergence waits until the nodes have the same entries, and returns those entries.
-func (c *cluster) awaitConvergence(list ...*rig) (all []block.Entry) {
+func (c *cluster) awaitConvergence(nodes ...*rig) (all []block.Entry) {
 	c.t.Helper()
-	differ := ""
-	ok := func() bool {
-		all = list[0].replicatedEntries()
-		for _, r := range list[1:] {
+	difference := ""
+	converged := func() bool {
+		all = nodes[0].replicatedEntries()
+		for _, r := range nodes[1:] {
 			if other := r.replicatedEntries(); !slices.Equal(all, other) {
-				differ = describeDifference(list[0].host.Name(), all, r.host.Name(), other)
+				difference = describeDifference(nodes[0].host.Name(), all, r.host.Name(), other)
 				return false
 			}
 		}
 		return true
 	}
-	for end := time.Now().Add(clusterTimeout); !ok(); time.Sleep(100 * time.Millisecond) {
+
+	for end := time.Now().Add(clusterTimeout); !converged(); time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(end) {
-			c.t.Fatalf("after %s the nodes still differ: %s", clusterTimeout, differ)
+			c.t.Fatalf("after %s the nodes still differ: %s", clusterTimeout, difference)
 		}
 	}
 	return all
 }
 
-func describeDifference(an string, a []block.Entry, bn string, b []block.Entry) string {
-	text := fmt.Sprintf("%s has %d entries, %s %d", an, len(a), bn, len(b))
+// describeDifference names the first entry in which the lists of two nodes differ.
+func describeDifference(nameA string, a []block.Entry, nameB string, b []block.Entry) string {
+	text := fmt.Sprintf("%s has %d entries, %s %d", nameA, len(a), nameB, len(b))
 	for _, e := range a {
 		if !slices.Contains(b, e) {
-			return text + fmt.Sprintf("; an entry of %s is missing or different on %s: %+v", an, bn, e)
+			return text + fmt.Sprintf("; an entry of %s is missing or different on %s: %+v", nameA, nameB, e)
 		}
 	}
 	for _, e := range b {
 		if !slices.Contains(a, e) {
-			return text + fmt.Sprintf("; an entry of %s is missing or different on %s: %+v", bn, an, e)
+			return text + fmt.Sprintf("; an entry of %s is missing or different on %s: %+v", nameB, nameA, e)
 		}
 	}
 	return text
@@ -237,39 +250,44 @@ func (c *cluster) awaitDropping(nodes []*rig, drop bool, list ...netip.Addr) {
 	c.awaitDropStates(nodes, want)
 }
 
+// awaitDropStates waits until every node drops exactly those addresses for which want is true.
 func (c *cluster) awaitDropStates(nodes []*rig, want map[netip.Addr]bool) {
 	c.t.Helper()
 	type probe struct {
-		r *rig
-		a netip.Addr
+		node *rig
+		from netip.Addr
 	}
-	var left []probe
-	for a := range want {
-		for _, r := range nodes {
-			left = append(left, probe{r, a})
+	var pending []probe
+	for from := range want {
+		for _, node := range nodes {
+			pending = append(pending, probe{node, from})
 		}
 	}
+
+	// Each round runs its probes concurrently, and repeats those that had the wrong result.
 	for end := time.Now().Add(clusterTimeout); ; {
 		var mu sync.Mutex
-		var not []probe
-		var all sync.WaitGroup
-		for _, d := range left {
-			all.Go(func() {
-				if d.r.isDropping(d.a) != want[d.a] {
+		var wrong []probe
+		var round sync.WaitGroup
+		for _, p := range pending {
+			round.Go(func() {
+				if p.node.isDropping(p.from) != want[p.from] {
 					mu.Lock()
 					defer mu.Unlock()
-					not = append(not, d)
+					wrong = append(wrong, p)
 				}
 			})
 		}
-		all.Wait()
-		left = not
-		if len(left) == 0 {
+		round.Wait()
+
+		pending = wrong
+		if len(pending) == 0 {
 			return
 		}
 		if time.Now().After(end) {
-			d := left[0]
-			c.t.Fatalf("timed out after %s waiting until %s drops %s: %v (and %d others)", clusterTimeout, d.r.host.Name(), d.a, want[d.a], len(left)-1)
+			p := pending[0]
+			c.t.Fatalf("timed out after %s waiting until %s drops %s: %v (and %d others)",
+				clusterTimeout, p.node.host.Name(), p.from, want[p.from], len(pending)-1)
 		}
 	}
 }
@@ -278,6 +296,7 @@ func (c *cluster) awaitDropStates(nodes []*rig, want map[netip.Addr]bool) {
 // for each node.
 func (c *cluster) startProbing(from netip.Addr, nodes ...*rig) (stop func() [][]lab.Probe) {
 	ctx, cancel := context.WithCancel(c.t.Context())
+
 	type result struct {
 		i   int
 		all []lab.Probe
@@ -290,9 +309,11 @@ func (c *cluster) startProbing(from netip.Addr, nodes ...*rig) (stop func() [][]
 			results <- result{i, all, err}
 		}()
 	}
+
 	return func() [][]lab.Probe {
 		c.t.Helper()
 		cancel()
+
 		out := make([][]lab.Probe, len(nodes))
 		for range nodes {
 			r := <-results

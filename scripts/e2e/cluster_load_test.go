@@ -30,6 +30,8 @@ func (c *cluster) testStarvation(n int, extra time.Duration) {
 	unblocked := src[0]
 	lastBlock := src[1]
 	missed := src[2]
+
+	// The last block may not reach the peers before the nodes are suspended.
 	starved[0].mustCtl("block", unblocked.String())
 	c.awaitConvergence(c.nodes...)
 	starved[0].mustCtl("block", lastBlock.String())
@@ -37,11 +39,14 @@ func (c *cluster) testStarvation(n int, extra time.Duration) {
 		r.freeze()
 	}
 	c.awaitMembership(running...)
+
+	// The suspended nodes miss these changes, and their filters keep the old state.
 	running[0].mustCtl("unblock", unblocked.String())
 	running[1].mustCtl("block", missed.String())
 	c.awaitDropStates(starved, map[netip.Addr]bool{unblocked: true, missed: false})
 	time.Sleep(extra)
 
+	// All nodes have all changes after the suspended ones resume.
 	for _, r := range starved {
 		r.resume()
 	}
@@ -58,8 +63,11 @@ func (c *cluster) awaitInSync() {
 	c.t.Helper()
 	for _, r := range c.nodes {
 		c.eventually(r.host.Name()+" is in sync", func() bool {
-			k := r.tryStatus().Cluster
-			return k != nil && k.Alive == len(c.nodes)-1 && k.Lag == 0 && len(k.Unmatched) == 0
+			status := r.tryStatus().Cluster
+			if status == nil || status.Alive != len(c.nodes)-1 {
+				return false
+			}
+			return status.Lag == 0 && len(status.Unmatched) == 0
 		})
 	}
 }
@@ -72,6 +80,7 @@ func TestIdleTrafficOfFiftyNodes(t *testing.T) {
 		maxBytesPerSecond = 2000
 	)
 	runAlone(t)
+
 	c := newCluster(t, 0, 0, nodes, "")
 	for range nodes {
 		c.addNode(c.key, "", noLogConfig)
@@ -90,6 +99,7 @@ func TestIdleTrafficOfFiftyNodes(t *testing.T) {
 	}
 	start := time.Now()
 	time.Sleep(2 * time.Minute) // memberlist's push/pull interval at this size
+
 	var sum uint64
 	for i, r := range c.nodes {
 		sent := r.uplink().Statistics.TxBytes - before[i]
@@ -100,6 +110,7 @@ func TestIdleTrafficOfFiftyNodes(t *testing.T) {
 	if sum/nodes > maxBytesPerSecond {
 		t.Errorf("an idle node sends %d bytes per second, want at most %d", sum/nodes, maxBytesPerSecond)
 	}
+
 	c.runSubtest("ten starved nodes", func() { c.testStarvation(10, 0) })
 }
 
@@ -110,6 +121,7 @@ func (c *cluster) addPermanentNeighbors() {
 	for _, r := range c.nodes {
 		links = append(links, r.uplink())
 	}
+
 	for i, r := range c.nodes {
 		for j, peer := range links {
 			neighbor := &netlink.Neigh{

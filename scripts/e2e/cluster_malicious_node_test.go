@@ -59,31 +59,44 @@ func (d *deferredTransport) Peers() []string {
 	}
 	return nil
 }
+
 func (d *deferredTransport) Send(peer string, msg []byte) bool {
 	c := d.cluster.Load()
 	return c != nil && c.Send(peer, msg)
 }
+
 func (d *deferredTransport) Stream(peer string, msg []byte) bool {
 	c := d.cluster.Load()
 	return c != nil && c.Stream(peer, msg)
 }
+
 func (d *deferredTransport) WireVersion(peer string) uint32 {
 	return d.cluster.Load().WireVersion(peer)
 }
+
 func (d *deferredTransport) Behind() time.Duration { return 0 }
 
+// runMaliciousNode joins the cluster and prints "met". It prints "flooded" after each flood.
 func runMaliciousNode(config string) error {
 	var cfg maliciousConfig
 	if err := json.Unmarshal([]byte(config), &cfg); err != nil {
 		return err
 	}
-	var net deferredTransport
+
+	var transport deferredTransport
 	table := block.New(block.Options{Origin: cfg.Name})
-	node, err := replica.New(replica.Options{Node: cfg.Name, Clock: time.Now, Rand: rand.New(rand.NewPCG(1, 2)), Net: &net, Table: table})
+	node, err := replica.New(replica.Options{
+		Node:  cfg.Name,
+		Clock: time.Now,
+		Rand:  rand.New(rand.NewPCG(1, 2)),
+		Net:   &transport,
+		Table: table,
+	})
 	if err != nil {
 		return err
 	}
-	g, err := gossip.Open(gossip.Options{
+
+	cluster, err := gossip.Open(gossip.Options{
 		Name:    cfg.Name,
 		Bind:    cfg.Bind,
 		KeyFile: cfg.KeyFile,
@@ -97,11 +110,13 @@ func runMaliciousNode(config string) error {
 	if err != nil {
 		return err
 	}
-	defer g.Close()
-	net.cluster.Store(g)
-	for len(g.Peers()) < cfg.PeerCount {
+	defer cluster.Close()
+	transport.cluster.Store(cluster)
+
+	for len(cluster.Peers()) < cfg.PeerCount {
 		time.Sleep(10 * time.Millisecond)
 	}
+
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	go func() {
@@ -110,29 +125,39 @@ func runMaliciousNode(config string) error {
 			time.Sleep(50 * time.Millisecond)
 		}
 	}()
+
 	fmt.Println("met")
 	in := bufio.NewScanner(os.Stdin)
 	for in.Scan() {
-		for i := range cfg.BlockCount {
-			list := []netip.Addr{bogusAddr(i)}
-			if i < len(cfg.Victims) {
-				list = append(list, cfg.Victims[i])
-			}
-			for _, a := range list {
-				now := time.Now()
-				e := block.Entry{
-					Prefix: netip.PrefixFrom(a, a.BitLen()),
-					Kind:   block.Block,
-					Cause:  block.Dictionary,
-					Scope:  block.ScopeMX,
-					Until:  now.Add(72 * time.Hour),
-				}
-				if _, err := table.Apply(e, now); err != nil {
-					return err
-				}
-			}
+		if err := cfg.flood(table); err != nil {
+			return err
 		}
 		fmt.Println("flooded")
 	}
 	return in.Err()
+}
+
+// flood adds the bogus blocks and those of the victims to table.
+func (c *maliciousConfig) flood(table *block.Table) error {
+	for i := range c.BlockCount {
+		addrs := []netip.Addr{bogusAddr(i)}
+		if i < len(c.Victims) {
+			addrs = append(addrs, c.Victims[i])
+		}
+
+		for _, a := range addrs {
+			now := time.Now()
+			entry := block.Entry{
+				Prefix: netip.PrefixFrom(a, a.BitLen()),
+				Kind:   block.Block,
+				Cause:  block.Dictionary,
+				Scope:  block.ScopeMX,
+				Until:  now.Add(72 * time.Hour),
+			}
+			if _, err := table.Apply(entry, now); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }

@@ -38,7 +38,8 @@ func (c *cluster) runAndAwaitReplication(from *rig, command string, a netip.Addr
 	for _, r := range c.nodes {
 		c.eventually(fmt.Sprintf("%s has the %s", r.host.Name(), command), func() bool {
 			var w control.Why
-			return r.client().Get(c.t.Context(), "/v1/why", url.Values{"prefix": {a.String()}}, &w) == nil && w.Decision.Drop == (command == "block")
+			err := r.client().Get(c.t.Context(), "/v1/why", url.Values{"prefix": {a.String()}}, &w)
+			return err == nil && w.Decision.Drop == (command == "block")
 		})
 	}
 	c.t.Logf("%s on %s is on all nodes after %s", command, from.host.Name(), time.Since(start).Round(time.Millisecond))
@@ -50,44 +51,48 @@ func (c *cluster) runAndAwaitReplication(from *rig, command string, a netip.Addr
 func TestClusterFallsBackToTCPWithoutUDP(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
-	const chain = "add table inet test; add chain inet test %[1]s { type filter hook %[1]s priority 0; }; add rule inet test %[1]s udp dport 7946 %[2]s drop;"
-	for _, x := range []struct{ name, rules, warning string }{
+
+	const chain = "add table inet test; add chain inet test %[1]s { type filter hook %[1]s priority 0; }; " +
+		"add rule inet test %[1]s udp dport 7946 %[2]s drop;"
+	for _, tt := range []struct{ name, rules, warning string }{
 		{"inbound", fmt.Sprintf(chain, "input", ""), "open UDP port 7946"},
 		{"both directions", fmt.Sprintf(chain, "input", "") + fmt.Sprintf(chain, "output", ""), "open UDP port 7946"},
 		{"large packets", fmt.Sprintf(chain, "input", "udp length > 500"), "large UDP packets"},
 	} {
-		t.Run(x.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			c := newCluster(t, 3, 0, 0, "")
 			first := c.nodes[0]
-			closed := c.nodes[2]
-			nft := closed.nftRunner()
-			nft(x.rules)
+			firewalled := c.nodes[2]
+			nft := firewalled.nftRunner()
+			nft(tt.rules)
 			start := time.Now()
+
+			// Single entries replicate in both directions.
 			src := lab.Sources(lab.Attack4, 200)
 			c.runAndAwaitReplication(first, "block", src[0])
-			c.runAndAwaitReplication(closed, "unblock", src[0])
+			c.runAndAwaitReplication(firewalled, "unblock", src[0])
 
-			list := []string{"block"}
+			// So does a batch of them.
+			args := []string{"block"}
 			for _, a := range src[2:] { // this many blocks need large datagrams
-				list = append(list, a.String())
+				args = append(args, a.String())
 			}
-			first.mustCtl(list...)
-			c.runAndAwaitReplication(closed, "block", src[1])
+			first.mustCtl(args...)
+			c.runAndAwaitReplication(firewalled, "block", src[1])
 			c.awaitConvergence(c.nodes...)
 			c.runAndAwaitReplication(first, "unblock", src[1])
 
-			warns := func() bool { return strings.Contains(strings.Join(first.tryStatus().Warnings, "\n"), x.warning) }
+			// The operator is told about the problem.
+			warns := func() bool { return strings.Contains(strings.Join(first.tryStatus().Warnings, "\n"), tt.warning) }
 			c.eventually("status warns", warns)
 			t.Logf("the warning appears after %s", time.Since(start).Round(time.Second))
-			if out := first.mustCtl("peers"); !strings.Contains(out, "alive, TCP only") || !strings.Contains(out, "mx3 (192.0.2.27:7946)") {
-				t.Errorf("peers:\n%s", out)
-			}
-			if out, code := first.ctl("status", "--check"); code != 1 || !strings.Contains(out, x.warning) {
-				t.Errorf("status --check: exit %d\n%s", code, out)
-			}
+			expectContains(t, "peers", first.mustCtl("peers"), "alive, TCP only", "mx3 (192.0.2.27:7946)")
+			first.expectCtl(1, tt.warning, "status", "--check")
 			c.eventually("an unblock is confirmed over TCP", func() bool {
 				return strings.Contains(c.runAndAwaitReplication(first, "unblock", src[2]), "confirmed by 2 of 2 peers")
 			})
+
+			// The node notices when UDP works again.
 			nft("delete table inet test")
 			c.eventually("the warning ends", func() bool { return !warns() })
 		})
@@ -105,6 +110,7 @@ func TestClusterInteroperatesWithRelease030(t *testing.T) {
 	old.binDir = programs
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
+
 	src := lab.Sources(lab.Attack4, 2)
 	c.runAndAwaitReplication(old, "block", src[0])
 	c.runAndAwaitReplication(current, "block", src[1])
@@ -112,13 +118,19 @@ func TestClusterInteroperatesWithRelease030(t *testing.T) {
 	c.eventually("the old node confirms", func() bool {
 		return strings.Contains(c.runAndAwaitReplication(current, "unblock", src[0]), "confirmed by 1 of 1 peer")
 	})
-	if out, _ := current.ctl("why", "joe@partner.example"); !strings.Contains(out, "The logs on mx1 were not searched: peer runs an older release") {
-		t.Errorf("why:\n%s", out)
-	}
+
+	out, _ := current.ctl("why", "joe@partner.example")
+	expectContains(t, "why", out, "The logs on mx1 were not searched: peer runs an older release")
+
 	for _, r := range c.nodes {
-		p := ctlJSON[control.Peers](r, "peers")
-		if n := p.Counters; len(p.Warnings) > 0 || n["malformed"]+n["messages_malformed"]+n["unknown_kind"] > 0 {
-			t.Errorf("%s: warnings %q, counters %v", r.host.Name(), p.Warnings, n)
+		peers := ctlJSON[control.Peers](r, "peers")
+		if len(peers.Warnings) > 0 {
+			t.Errorf("%s has the warnings %q, want none", r.host.Name(), peers.Warnings)
+		}
+		for _, counter := range []string{"malformed", "messages_malformed", "unknown_kind"} {
+			if n := peers.Counters[counter]; n > 0 {
+				t.Errorf("%s has the counter %s = %d, want 0", r.host.Name(), counter, n)
+			}
 		}
 	}
 }

@@ -6,9 +6,11 @@ import (
 	"bufio"
 	"context"
 	"fmt"
+	"io"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -22,15 +24,13 @@ import (
 // title.
 func complaintsExample(t *testing.T, title string) string {
 	t.Helper()
-	b, err := os.ReadFile("../../ctl/manual/complaints.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, text, ok := strings.Cut(string(b), "\n"+title)
-	_, text, there := strings.Cut(text, "\n\n")
-	if !ok || !there {
+	page := readFile(t, "../../ctl/manual/complaints.md")
+	_, text, hasTitle := strings.Cut(page, "\n"+title)
+	_, text, hasExample := strings.Cut(text, "\n\n")
+	if !hasTitle || !hasExample {
 		t.Fatalf("the manual has no %q", title)
 	}
+
 	var example strings.Builder
 	for line := range strings.Lines(text) {
 		line, ok := strings.CutPrefix(line, "    ")
@@ -46,17 +46,53 @@ func complaintsExample(t *testing.T, title string) string {
 // message to the Junk folder, and withdraws it by moving the message out.
 func TestMovingMailToJunkFilesComplaint(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
+	tests := []struct {
 		title string
 		kind  lab.Kind
-	}{{"This is `/etc/dovecot/conf.d/99-complain.conf` for Dovecot 2.3", lab.KindSieve}, {"The same for Dovecot 2.4", lab.KindSieve24}} {
-		t.Run(string(c.kind), func(t *testing.T) { testJunkFolder(t, c.kind, complaintsExample(t, c.title)) })
+	}{
+		{"This is `/etc/dovecot/conf.d/99-complain.conf` for Dovecot 2.3", lab.KindSieve},
+		{"The same for Dovecot 2.4", lab.KindSieve24},
 	}
+	for _, tt := range tests {
+		t.Run(string(tt.kind), func(t *testing.T) { testJunkFolder(t, tt.kind, complaintsExample(t, tt.title)) })
+	}
+}
+
+// installComplaintScripts puts mxshieldctl, the manual's Sieve scripts and the socket for complaints into Dovecot's
+// chroot.
+func (r *rig) installComplaintScripts() {
+	t := r.t
+	scripts := filepath.Join(r.dir, "mta/dovecot/complain")
+	mustSucceed(t, os.Mkdir(scripts, 0o755))
+	for name, text := range map[string]string{
+		"mxshieldctl":    readFile(t, filepath.Join(binDir, "mxshieldctl")),
+		"junk.sieve":     complaintsExample(t, "`/etc/dovecot/complain/junk.sieve`"),
+		"not-junk.sieve": complaintsExample(t, "`/etc/dovecot/complain/not-junk.sieve`"),
+	} {
+		mustSucceed(t, os.WriteFile(filepath.Join(scripts, name), []byte(text), 0o755))
+	}
+
+	socket := filepath.Join(r.dir, "complain.sock")
+	r.eventually("the socket for complaints is open", func() bool { return control.IsListening(socket) })
+	mustSucceed(t, os.Link(socket, filepath.Join(scripts, "complain.sock")))
+	// The group that may complain does not exist on the test machine.
+	mustSucceed(t, os.Chown(socket, 0, lab.ComplainGroup))
+}
+
+// receiveSpam sends one message from sender, and waits until the agent has read its log lines.
+func (r *rig) receiveSpam(sender netip.Addr) {
+	r.t.Helper()
+	got := r.sendMail(sender, mxAddr, lab.LegitimateOptions{Talk: lab.Talk{Reply: waitTimeout}})
+	if got.Accepted != 1 {
+		r.t.Fatalf("the message was not accepted: %+v", got)
+	}
+	r.awaitLogRead()
 }
 
 func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 	// The mail server's chroot has neither /usr/bin/mxshieldctl nor /run/mxshield.
-	config = strings.Replace(config, "/usr/bin/mxshieldctl", "/etc/dovecot/complain/mxshieldctl --socket /etc/dovecot/complain/complain.sock", 1)
+	config = strings.Replace(config, "/usr/bin/mxshieldctl",
+		"/etc/dovecot/complain/mxshieldctl --socket /etc/dovecot/complain/complain.sock", 1)
 	d := daemon{kind: kind, logPath: "log/mail.log", options: lab.Options{Mailboxes: true, Extra: config}}
 	r := d.newRig(t)
 	t.Cleanup(func() {
@@ -66,69 +102,50 @@ func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 		}
 	})
 	r.start()
-	scripts := filepath.Join(r.dir, "mta/dovecot/complain")
-	if err := os.Mkdir(scripts, 0o755); err != nil {
-		t.Fatal(err)
-	}
-	program, err := os.ReadFile(filepath.Join(binDir, "mxshieldctl"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for name, text := range map[string]string{
-		"mxshieldctl": string(program),
-		"junk.sieve":  complaintsExample(t, "`/etc/dovecot/complain/junk.sieve`"), "not-junk.sieve": complaintsExample(t, "`/etc/dovecot/complain/not-junk.sieve`"),
-	} {
-		if err := os.WriteFile(filepath.Join(scripts, name), []byte(text), 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	socket := filepath.Join(r.dir, "complain.sock")
-	r.eventually("the socket for complaints is open", func() bool { return control.IsListening(socket) })
-	if err := os.Link(socket, filepath.Join(scripts, "complain.sock")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Chown(socket, 0, lab.ComplainGroup); err != nil { // the complaint group does not exist on the test machine
-		t.Fatal(err)
-	}
 
+	r.installComplaintScripts()
+
+	// A message arrives.
 	sender := netip.MustParseAddr("198.18.7.7")
-	if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{Talk: lab.Talk{Reply: waitTimeout}}); x.Accepted != 1 {
-		t.Fatalf("the mail was not accepted: %+v", x)
-	}
-	r.awaitLogRead()
+	r.receiveSpam(sender)
 	reader := openMailbox(t, r)
 	reader.command("CREATE Junk")
 	r.eventually("the message has been delivered", func() bool {
 		return strings.Contains(reader.command("SELECT INBOX"), "* 1 EXISTS")
 	})
+
+	// Moving it to Junk files a complaint.
 	reader.command("MOVE 1 Junk")
 	complaints := func() uint32 { return eventCount(r.why(sender), "complaint") }
 	r.eventually("the complaint counts", func() bool { return complaints() == 1 })
+
+	// Moving it back withdraws the complaint.
 	reader.command("SELECT Junk")
 	reader.command("MOVE 1 INBOX")
 	r.eventually("the complaint is withdrawn", func() bool { return complaints() == 0 })
 
 	// A hung or dead agent must not prevent users from moving messages.
-	moves := func(from, to string) {
+	expectQuickMove := func(from, to string) {
 		reader.command("SELECT " + from)
 		start := time.Now()
 		reader.command("MOVE 1 " + to)
 		if d := time.Since(start); d > 5*time.Second {
-			t.Errorf("a mail took %s from %s to %s", d, from, to)
+			t.Errorf("moving a message from %s to %s took %s, want at most 5s", from, to, d)
 		}
 	}
+
 	r.freeze()
-	moves("INBOX", "Junk")
+	expectQuickMove("INBOX", "Junk")
 	r.kill()
-	moves("Junk", "INBOX")
-	moves("INBOX", "Junk")
+	expectQuickMove("Junk", "INBOX")
+	expectQuickMove("INBOX", "Junk")
 }
 
 // imapClient is a minimal IMAP client.
 type imapClient struct {
 	t       *testing.T
 	in      *bufio.Reader
-	out     interface{ Write([]byte) (int, error) }
+	out     io.Writer
 	lastTag int
 }
 
@@ -136,17 +153,18 @@ func openMailbox(t *testing.T, r *rig) *imapClient {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	c, err := r.topology.Net.Dial(ctx, lab.Legitimate4, netip.AddrPortFrom(mxAddr.Addr(), 143))
+	conn, err := r.topology.Net.Dial(ctx, lab.Legitimate4, netip.AddrPortFrom(mxAddr.Addr(), 143))
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { c.Close() })
-	if err := c.SetDeadline(time.Now().Add(3 * waitTimeout)); err != nil {
+	t.Cleanup(func() { conn.Close() })
+	if err := conn.SetDeadline(time.Now().Add(3 * waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
-	m := &imapClient{t: t, in: bufio.NewReader(c), out: c}
-	m.command("LOGIN user1@example.org secret")
-	return m
+
+	client := &imapClient{t: t, in: bufio.NewReader(conn), out: conn}
+	client.command("LOGIN user1@example.org secret")
+	return client
 }
 
 // command sends an IMAP command and returns the server's complete response.
@@ -157,14 +175,17 @@ func (c *imapClient) command(command string) string {
 	if _, err := fmt.Fprintf(c.out, "%s%s\r\n", tag, command); err != nil {
 		c.t.Fatal(err)
 	}
+
 	var answer strings.Builder
 	for {
 		line, err := c.in.ReadString('\n')
 		answer.WriteString(line)
-		if err != nil || strings.HasPrefix(line, tag) && !strings.HasPrefix(line, tag+"OK") {
-			c.t.Fatalf("%s: %v\n%s", command, err, answer.String())
+		isLast := strings.HasPrefix(line, tag)
+		isFailure := isLast && !strings.HasPrefix(line, tag+"OK")
+		if err != nil || isFailure {
+			c.t.Fatalf("IMAP command %s failed: %v\n%s", command, err, answer.String())
 		}
-		if strings.HasPrefix(line, tag) {
+		if isLast {
 			return answer.String()
 		}
 	}
@@ -175,32 +196,30 @@ func TestComplainAboutDeliveredMessage(t *testing.T) {
 	d := daemon{kind: lab.KindDovecot, logPath: syslogLog, options: lab.Options{Syslog: "iso", Mailboxes: true}}
 	r := d.newRig(t)
 	r.start()
+
 	sender := netip.MustParseAddr("198.18.7.7")
-	if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{Talk: lab.Talk{Reply: waitTimeout}}); x.Accepted != 1 {
-		t.Fatalf("the mail was not accepted: %+v", x)
-	}
-	r.awaitLogRead()
+	r.receiveSpam(sender)
 	reader := openMailbox(t, r)
 	r.eventually("the message has been delivered", func() bool {
 		return strings.Contains(reader.command("SELECT INBOX"), "* 1 EXISTS")
 	})
+
 	_, mail, _ := strings.Cut(reader.command("FETCH 1 BODY.PEEK[]"), "}\r\n")
 	file := filepath.Join(r.dir, "spam.eml")
 	if err := os.WriteFile(file, []byte(mail), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out := r.mustCtl("complain", file, "--reporter", "user1@example.org"); !strings.HasPrefix(out, "1 user has complained about 198.18.7.7 ") {
-		t.Errorf("%s%s", out, mail)
-	}
-	if out, code := r.ctl("complain", file, "--reporter", "user1@example.org"); code != 4 || !strings.Contains(out, "already complained about 198.18.7.7") {
-		t.Errorf("again: exit %d, %s", code, out)
-	}
-	if out := r.mustCtl("complain", sender.String(), "--reporter", "user2@example.org"); !strings.HasPrefix(out, "2 users have complained") {
-		t.Errorf("%s", out)
-	}
-	if out, code := r.ctl("complain", "198.18.7.8"); code != 4 || !strings.Contains(out, "the mail log has no accepted message from 198.18.7.8") {
-		t.Errorf("complaint about an unknown client: exit %d, %s", code, out)
-	}
+
+	// Each user can complain once, about the message or about its sender's address.
+	out := r.mustCtl("complain", file, "--reporter", "user1@example.org")
+	expectPrefix(t, "complaint about the message\n"+mail, out, "1 user has complained about 198.18.7.7 ")
+	r.expectCtl(4, "already complained about 198.18.7.7", "complain", file, "--reporter", "user1@example.org")
+	out = r.mustCtl("complain", sender.String(), "--reporter", "user2@example.org")
+	expectPrefix(t, "complaint of a second user", out, "2 users have complained")
+
+	// A complaint about an unknown client is rejected.
+	r.expectCtl(4, "the mail log has no accepted message from 198.18.7.8", "complain", "198.18.7.8")
+
 	t.Logf("%s\n%s", r.mustCtl("status"), r.mustCtl("why", sender.String()))
 }
 
@@ -209,32 +228,34 @@ func TestComplainAboutDeliveredMessage(t *testing.T) {
 func TestComplainWorksWithOtherMTAs(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
+	// Sendmail is left out because the lab's Sendmail delivers no mail.
+	kinds := []lab.Kind{lab.KindExim, lab.KindOpenSMTPD, lab.KindCourier}
 	for _, d := range daemons {
-		// Sendmail is left out because the lab's Sendmail delivers no mail.
-		if d.kind != lab.KindExim && d.kind != lab.KindOpenSMTPD && d.kind != lab.KindCourier || d.longOnly {
+		if !slices.Contains(kinds, d.kind) || d.longOnly {
 			continue
 		}
 		t.Run(d.name, func(t *testing.T) {
 			d.options.Inbox = true
 			r := d.newRig(t)
 			r.start()
+
 			sender := netip.MustParseAddr("198.18.7.7")
-			if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{Talk: lab.Talk{Reply: waitTimeout}}); x.Accepted != 1 {
-				t.Fatalf("the mail was not accepted: %+v", x)
-			}
-			r.awaitLogRead()
+			r.receiveSpam(sender)
 			var mail string
 			r.eventually("the message has been delivered", func() bool {
 				mail = r.mta.(*lab.Daemon).Inbox()
 				return strings.Contains(mail, "Hello.")
 			})
+
 			file := filepath.Join(r.dir, "spam.eml")
 			if err := os.WriteFile(file, []byte(mail), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			if out, code := r.ctl("complain", file); code != 0 || !strings.HasPrefix(out, "1 user has complained about 198.18.7.7 ") {
-				t.Errorf("exit %d: %s%s", code, out, mail)
+			out, code := r.ctl("complain", file)
+			if code != 0 {
+				t.Errorf("complain: exit code %d, want 0", code)
 			}
+			expectPrefix(t, "complaint about the message\n"+mail, out, "1 user has complained about 198.18.7.7 ")
 		})
 	}
 }

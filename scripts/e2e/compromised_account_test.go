@@ -29,6 +29,7 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 	}
 	r.writeConfig("account_hook: " + hook + "\nunlock_hook: " + hook + "\n")
 	r.start()
+
 	send := func(user int, from netip.Addr, to string) {
 		o := lab.LegitimateOptions{
 			Talk:     longTimeouts,
@@ -36,52 +37,57 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 			Password: "secret",
 			To:       []string{to},
 		}
-		if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted != 1 {
-			t.Fatalf("%s could not send to %s: %+v", from, to, x)
+		if got := r.sendMail(from, submissionAddr, o); got.Accepted != 1 {
+			t.Fatalf("%s could not send to %s: %+v", from, to, got)
 		}
 	}
-	send(2, lab.Legitimate4, "friend@example.com") // this legitimate message also stays queued
+
+	// One user sends a legitimate message, and the botnet sends spam as another.
+	send(2, lab.Legitimate4, "friend@example.com") // stays in the queue too
 	for i, from := range lab.Sources(lab.Attack4, 50) {
 		send(1, from, fmt.Sprintf("victim%d@example.%s", i, [...]string{"net", "com"}[i%2]))
 	}
 	r.awaitLogRead()
+
+	// Only the account of the botnet is reported.
 	r.eventually("the hook is called", func() bool {
 		b, _ := os.ReadFile(hookOutput)
 		return len(b) > 0
 	})
-	if text := strings.Join(r.status().Warnings, "\n"); !strings.Contains(text, "possibly compromised account is sending mail: user1@example.org (") || strings.Contains(text, "user2") {
-		t.Errorf("status warns: %s", text)
-	}
-	if text := r.mustCtl("accounts", "user1@example.org"); !strings.Contains(text, "postsuper -d -") {
-		t.Errorf("the accounts command gives no instructions: %s", text)
-	} else {
-		t.Log(text)
-	}
-	if a := ctlJSON[control.Accounts](r, "accounts", "user2@example.org"); len(a.Accounts) != 1 || len(a.Accounts[0].Cases) != 0 {
-		t.Errorf("the unaffected account: %+v", a)
+	warnings := r.warnings()
+	expectContains(t, "warnings", warnings, "possibly compromised account is sending mail: user1@example.org (")
+	expectLacks(t, "warnings", warnings, "user2")
+	instructions := r.mustCtl("accounts", "user1@example.org")
+	t.Log(instructions)
+	expectContains(t, "accounts user1@example.org", instructions, "postsuper -d -")
+	unaffected := ctlJSON[control.Accounts](r, "accounts", "user2@example.org").Accounts
+	if len(unaffected) != 1 || len(unaffected[0].Cases) != 0 {
+		t.Errorf("accounts user2@example.org = %+v, want one account without a case", unaffected)
 	}
 
+	// Following the instructions removes only the spam from the queue.
 	ids := r.mustCtl("accounts", "queue", "user1@example.org")
-	p := r.mta.(*lab.Postfix)
-	if out, err := p.Run("sh", "-c", "printf '%s' '"+ids+"' | postsuper -d -"); err != nil {
+	postfix := r.mta.(*lab.Postfix)
+	if out, err := postfix.Run("sh", "-c", "printf '%s' '"+ids+"' | postsuper -d -"); err != nil {
 		t.Fatalf("postsuper: %v: %s", err, out)
 	}
-	out, err := p.Run("postqueue", "-p")
-	if err != nil || !strings.Contains(string(out), "friend@example.com") || strings.Contains(string(out), "victim") {
-		t.Errorf("the queue has, %v: %s", err, out)
+	out, err := postfix.Run("postqueue", "-p")
+	if err != nil {
+		t.Errorf("postqueue: %v", err)
 	}
-	if b, err := os.ReadFile(hookOutput); err != nil || !strings.HasPrefix(string(b), "user1@example.org|") || strings.Count(string(b), "|") != 2 {
-		t.Errorf("the hook received %q, %v", b, err)
+	expectContains(t, "the queue", string(out), "friend@example.com")
+	expectLacks(t, "the queue", string(out), "victim")
+	args := readFile(t, hookOutput)
+	if !strings.HasPrefix(args, "user1@example.org|") || strings.Count(args, "|") != 2 {
+		t.Errorf("the hook received %q, want one call with user1@example.org and a reason", args)
 	}
-	if out, code := r.ctl("accounts", "clear", "user1@example.org"); code != 2 || !strings.Contains(out, "--false-positive") {
-		t.Errorf("exit %d: %s", code, out)
-	}
+
+	// Closing the case requires its outcome, and unlocks the account.
+	r.expectCtl(2, "--false-positive", "accounts", "clear", "user1@example.org")
 	r.mustCtl("accounts", "clear", "user1@example.org", "--fixed")
 	r.eventually("the hook is called to unlock it", func() bool {
 		b, _ := os.ReadFile(hookOutput)
 		return strings.Count(string(b), "user1@example.org|") == 2
 	})
-	if text := r.mustCtl("accounts"); !strings.Contains(text, "no problems found") {
-		t.Errorf("the case is still open: %s", text)
-	}
+	expectContains(t, "accounts", r.mustCtl("accounts"), "no problems found")
 }

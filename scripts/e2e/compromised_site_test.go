@@ -25,36 +25,39 @@ cp /var/www/shop/img/x.php /var/www/blog/note.php`
 func TestCompromisedWebSiteIsIdentified(t *testing.T) {
 	r := newRigWithoutMTA(t, "")
 	root := requireRootFS(t, lab.KindExim)
-	m, err := lab.StartDaemon(t.Context(), r.host, lab.KindExim, root, filepath.Join(r.dir, "mta"), lab.Options{Extra: "log_selector = +arguments +pid\n"})
+	options := lab.Options{Extra: "log_selector = +arguments +pid\n"}
+	exim, err := lab.StartDaemon(t.Context(), r.host, lab.KindExim, root, filepath.Join(r.dir, "mta"), options)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.mta = m
-	r.writeConfig("logs: [{file: " + m.LogPath() + "}]\n")
+	r.mta = exim
+	r.writeConfig("logs: [{file: " + exim.LogPath() + "}]\n")
 	r.start()
+
 	run := func(script string) {
 		t.Helper()
-		if out, err := m.Run("sh", "-c", script); err != nil {
-			t.Fatalf("%v: %s", err, out)
+		if out, err := exim.Run("sh", "-c", script); err != nil {
+			t.Fatalf("run %q: %v\n%s", script, err, out)
 		}
 	}
 	run(createSitesScript)
 	php := func(subdir, script, to, times string) {
-		run("cd " + subdir + " && exec chroot --userspec=nobody:nogroup --skip-chdir / $(ls /usr/bin/php[0-9]* | head -1) " + script + " " + to + " " + times)
+		run("cd " + subdir + " && exec chroot --userspec=nobody:nogroup --skip-chdir / " +
+			"$(ls /usr/bin/php[0-9]* | head -1) " + script + " " + to + " " + times)
 	}
+
 	php("/var/www/blog", "note.php", "reader", "3")
 	php("/var/www/shop/html", "order.php", "customer", "3")
 	php("/var/www/shop/img", "x.php", "victim", "50")
+
 	r.eventually("the compromised site is reported", func() bool {
-		return strings.Contains(strings.Join(r.status().Warnings, "\n"), "possibly compromised account is sending mail: /var/www/shop (")
+		return strings.Contains(r.warnings(), "possibly compromised account is sending mail: /var/www/shop (")
 	})
-	a := ctlJSON[control.Accounts](r, "accounts")
-	if len(a.Accounts) != 1 || len(a.Accounts[0].Cases) != 1 || a.Accounts[0].Cases[0].Place != "/var/www/shop/img" {
-		t.Errorf("%+v", a.Accounts)
+	accounts := ctlJSON[control.Accounts](r, "accounts").Accounts
+	if len(accounts) != 1 || len(accounts[0].Cases) != 1 || accounts[0].Cases[0].Place != "/var/www/shop/img" {
+		t.Errorf("accounts = %+v, want one account with one case in /var/www/shop/img", accounts)
 	}
-	if text := r.mustCtl("accounts", "/var/www/shop"); !strings.Contains(text, "find /var/www/shop/img -type f") || !strings.Contains(text, "exim -Mrm") {
-		t.Errorf("the accounts command gives no instructions:\n%s", text)
-	} else {
-		t.Log(text)
-	}
+	instructions := r.mustCtl("accounts", "/var/www/shop")
+	t.Log(instructions)
+	expectContains(t, "accounts /var/www/shop", instructions, "find /var/www/shop/img -type f", "exim -Mrm")
 }

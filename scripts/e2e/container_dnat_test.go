@@ -30,6 +30,7 @@ func newContainerRig(t *testing.T, config string) (*rig, *lab.Lab) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r := newRigOnHost(t, top, 0, l.Dir(), config+"logs: [{file: "+l.Dir()+"/postfix*/log/mail.log}]\n")
 	r.serveHookSocket(config)
 	return r, l
@@ -40,22 +41,24 @@ func newContainerRig(t *testing.T, config string) (*rig, *lab.Lab) {
 func (r *rig) attackAndLinger(from netip.Addr, to netip.AddrPort) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), 10*time.Second)
 	defer cancel()
-	c, err := r.topology.Net.Dial(ctx, from, to)
+	conn, err := r.topology.Net.Dial(ctx, from, to)
 	if err != nil {
 		return
 	}
-	r.t.Cleanup(func() { c.Close() })
-	replies := bufio.NewReader(c)
+	r.t.Cleanup(func() { conn.Close() })
+
+	replies := bufio.NewReader(conn)
 	commands := []string{"HELO client.example.net", "MAIL FROM:<a@example.net>"}
 	for i := range 60 {
 		commands = append(commands, fmt.Sprintf("RCPT TO:<guess%d.%x@example.org>", i, from.AsSlice()))
 	}
+
 	for _, command := range commands {
-		_ = c.SetDeadline(time.Now().Add(10 * time.Second))
+		_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
 		if _, err := replies.ReadString('\n'); err != nil {
 			return
 		}
-		_, _ = fmt.Fprintf(c, "%s\r\n", command)
+		_, _ = fmt.Fprintf(conn, "%s\r\n", command)
 	}
 }
 
@@ -72,35 +75,38 @@ func (r *rig) awaitSessionsEnded(network string, attackers ...netip.Addr) {
 
 func (r *rig) isNeverBlocked(a netip.Addr) bool { return r.why(a).Decision.Rule == block.RuleNever }
 
-// TestPostfixBehindDNATIsProtected attacks a Postfix with 100 processes from 110 clients, which would otherwise keep all
-// processes until they time out. It then recreates the container with other settings.
+// TestPostfixBehindDNATIsProtected attacks a Postfix with 100 processes from 110 clients, which would otherwise keep
+// all processes until they time out. It then recreates the container with other settings.
 func TestPostfixBehindDNATIsProtected(t *testing.T) {
 	r, l := newContainerRig(t, "")
 	trusted := netip.MustParsePrefix("203.0.113.128/25")
 	postfix := r.startPostfixInContainer(l, "postfix1", lab.Options{
 		HardErrorLimit: 100,
 		MyNetworks:     []netip.Prefix{trusted},
-		Main:           map[string]string{"list": "bl.example.net", "smtpd_data_restrictions": "reject_rbl_client $list"},
+		Main: map[string]string{
+			"list":                    "bl.example.net",
+			"smtpd_data_restrictions": "reject_rbl_client $list",
+		},
 	})
 	r.publishPort(25, 0, 25)
 	r.start()
+
+	// The agent finds the container and reads its settings.
 	s := r.status()
 	if len(s.Containers) != 1 || s.Containers[0].Address != lab.ContainerAddr4(0) || !s.Containers[0].Settings {
-		t.Fatalf("containers: %+v, notes: %q", s.Containers, s.Notes)
+		t.Fatalf("containers are %+v, want %s with its settings; notes: %q",
+			s.Containers, lab.ContainerAddr4(0), s.Notes)
 	}
-	if notes := strings.Join(s.Notes, "\n"); strings.Contains(notes, "container") {
-		t.Errorf("notes: %s", notes)
-	}
+	expectLacks(t, "notes", strings.Join(s.Notes, "\n"), "container")
 	if !r.isNeverBlocked(trusted.Addr().Next()) {
 		t.Error("the container's mynetworks is not exempt")
 	}
-	report, _ := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", filepath.Join(r.dir, "conf.yaml"), "check").CombinedOutput()
-	for _, want := range []string{"Postfix serves up to 100 clients", "from the mail server: bl.example.net", "automatically: example.org", "Postfix settings in use"} {
-		if !strings.Contains(string(report), want) {
-			t.Errorf("check does not print %q:\n%s", want, report)
-		}
-	}
+	config := filepath.Join(r.dir, "conf.yaml")
+	report, _ := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", config, "check").CombinedOutput()
+	expectContains(t, "check", string(report), "Postfix serves up to 100 clients",
+		"from the mail server: bl.example.net", "automatically: example.org", "Postfix settings in use")
 
+	// The sessions of blocked clients are closed, so processes remain for legitimate mail.
 	attackers := lab.Sources(lab.Attack4, 110)
 	for batch := range slices.Chunk(attackers, 5) { // small batches do not start flood mode
 		var all sync.WaitGroup
@@ -111,10 +117,9 @@ func TestPostfixBehindDNATIsProtected(t *testing.T) {
 		t.Cleanup(all.Wait)
 	}
 	r.awaitSessionsEnded("198.18.", attackers...)
-	if res := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{}); res.Accepted != 1 {
-		t.Errorf("legitimate mail: %+v", res)
-	}
+	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{})
 
+	// The settings of the container outlast it, and a restart of the agent.
 	if err := errors.Join(postfix.Stop(), r.host.DetachContainer(0)); err != nil {
 		t.Fatal(err)
 	}
@@ -122,12 +127,18 @@ func TestPostfixBehindDNATIsProtected(t *testing.T) {
 	if !r.isNeverBlocked(trusted.Addr().Next()) {
 		t.Error("mynetworks is forgotten while the container is down")
 	}
+
 	r.kill()
 	r.start()
 	if !r.isNeverBlocked(trusted.Addr().Next()) {
 		t.Error("mynetworks is forgotten if the agent starts before the container")
 	}
-	r.startPostfixInContainer(l, "postfix2", lab.Options{HardErrorLimit: 100, MyNetworks: []netip.Prefix{netip.MustParsePrefix("203.0.113.64/26")}})
+
+	// The settings of a new container replace them.
+	r.startPostfixInContainer(l, "postfix2", lab.Options{
+		HardErrorLimit: 100,
+		MyNetworks:     []netip.Prefix{netip.MustParsePrefix("203.0.113.64/26")},
+	})
 	attacker6 := lab.Attack6.Addr().Next()
 	r.attackAndLinger(attacker6, mxAddr6)
 	r.awaitSessionsEnded("2001:db8:bad:", attacker6)
@@ -143,14 +154,15 @@ func TestFloodBehindDNATIsDetected(t *testing.T) {
 	r.startPostfixInContainer(l, "postfix", lab.Options{ProcessLimit: 10})
 	r.publishPort(25, 0, 25)
 	r.start()
+
 	sources := lab.Sources(lab.Attack4, 4000)
 	r.eventually("flood mode closes idle connections", func() bool {
 		for _, a := range sources[:20] {
 			go r.connectAndIdle(a, mxAddr)
 		}
 		sources = append(sources[20:], sources[:20]...)
-		f := r.status().Flood
-		return f.Floods > 0 && f.Ended > 0
+		flood := r.status().Flood
+		return flood.Floods > 0 && flood.Ended > 0
 	})
 }
 
@@ -169,6 +181,7 @@ func (r *rig) serveInContainer(container *lab.Host, port uint16) (isOpen func(ne
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	process := container.Command("sleep", "infinity")
 	if err := process.Start(); err != nil {
 		r.t.Fatal(err)
@@ -178,6 +191,7 @@ func (r *rig) serveInContainer(container *lab.Host, port uint16) (isOpen func(ne
 		_ = process.Process.Kill()
 		_ = process.Wait()
 	})
+
 	var open sync.Map
 	go func() {
 		for {
@@ -194,6 +208,7 @@ func (r *rig) serveInContainer(container *lab.Host, port uint16) (isOpen func(ne
 			}()
 		}
 	}()
+
 	return func(client netip.Addr) bool {
 		_, ok := open.Load(client)
 		return ok
@@ -214,6 +229,8 @@ func TestSeparateContainersAndTranslatedPorts(t *testing.T) {
 	r.startPostfixInContainer(l, "postfix", lab.Options{MyNetworks: []netip.Prefix{lab.Attack4}})
 	r.publishPort(25, 1, 2525)
 	r.publishPort(143, 2, 143)
+
+	// The connections exist before the agent starts.
 	attacker := netip.MustParseAddr("198.18.0.1")
 	viaExempt := netip.MustParseAddr("198.18.0.2")
 	r.connectAndIdle(attacker, mxAddr)
@@ -222,11 +239,12 @@ func TestSeparateContainersAndTranslatedPorts(t *testing.T) {
 	r.eventually("the connections are open", func() bool {
 		return smtpOpen(attacker) && imapOpen(attacker) && smtpOpen(viaExempt)
 	})
+
 	r.start()
 	r.eventually("the IMAP port is protected", func() bool { return slices.Contains(r.status().Ports.Mailbox, 143) })
-	if notes := strings.Join(r.status().Notes, "\n"); !strings.Contains(notes, "container 172.22.1.3 does not run Postfix") {
-		t.Errorf("notes: %s", notes)
-	}
+	expectContains(t, "notes", strings.Join(r.status().Notes, "\n"), "container 172.22.1.3 does not run Postfix")
+
+	// A block closes connections in both containers, except those to the exempt address.
 	r.mustCtl("block", viaExempt.String(), attacker.String())
 	r.eventually("the attacker's connections are closed", func() bool {
 		return !smtpOpen(attacker) && !imapOpen(attacker)
@@ -242,6 +260,7 @@ func TestSandboxedAgentProtectsContainer(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	m := bootDebian(t, lab.KindDebian12, nil)
 	m.apt("install", "/root/package.deb")
+
 	m.run("sh", "-ec", `postconf mynetworks=203.0.113.128/25
 		mkdir /etc/systemd/system/postfix@.service.d
 		printf '[Service]\nPrivateNetwork=yes\n' >/etc/systemd/system/postfix@.service.d/network.conf
@@ -255,6 +274,7 @@ func TestSandboxedAgentProtectsContainer(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.publishPort(25, 0, 25)
+
 	// The host has a postconf of its own, so only a forwarded connection shows that the container is the mail server.
 	attacker := netip.MustParseAddr("198.18.0.1")
 	m.connectAndIdle(attacker, mxAddr)
@@ -262,6 +282,8 @@ func TestSandboxedAgentProtectsContainer(t *testing.T) {
 		return strings.Contains(m.run("mxshieldctl", "why", "203.0.113.129"), "mynetworks") &&
 			strings.Contains(m.run("mxshieldctl", "status"), "Postfix settings in use")
 	})
+
+	// A block closes the session.
 	logged := func(what string) func() bool {
 		return func() bool {
 			return strings.Contains(m.run("journalctl", "--no-pager"), what+" from unknown[198.18.0.1]")

@@ -43,7 +43,9 @@ func (r *rig) publishPort(public uint16, n int, inner uint16) {
 // startPostfixInContainer starts Postfix in a new container with the number 0. The mail host has no postconf.
 func (r *rig) startPostfixInContainer(l *lab.Lab, name string, o lab.Options) *lab.Postfix {
 	r.t.Helper()
-	p, err := lab.StartPostfix(r.t.Context(), r.newContainer(l, name, 0), requireRootFS(r.t, lab.KindPostfix), filepath.Join(r.dir, name), o)
+	container := r.newContainer(l, name, 0)
+	root := requireRootFS(r.t, lab.KindPostfix)
+	p, err := lab.StartPostfix(r.t.Context(), container, root, filepath.Join(r.dir, name), o)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -55,6 +57,7 @@ func (r *rig) startPostfixInContainer(l *lab.Lab, name string, o lab.Options) *l
 // connection. The agent gets a private /run, so that it does not reach the socket of the machine.
 func (r *rig) serveHookSocket(config string) {
 	r.t.Helper()
+
 	// The helper trusts only a config that belongs to root, which the rig's directory does not.
 	dir := r.t.TempDir()
 	configPath := filepath.Join(dir, "mxshield.yaml")
@@ -62,6 +65,7 @@ func (r *rig) serveHookSocket(config string) {
 	if err := os.WriteFile(configPath, []byte(config), 0o600); err != nil {
 		r.t.Fatal(err)
 	}
+
 	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: socket})
 	if err == nil {
 		err = os.Chown(socket, agentUID, agentUID)
@@ -74,6 +78,7 @@ func (r *rig) serveHookSocket(config string) {
 		listener.Close()
 		helpers.Wait()
 	})
+
 	serve := func(conn *net.UnixConn, helper *exec.Cmd) {
 		defer conn.Close()
 		if stdin, err := conn.File(); err == nil {
@@ -94,6 +99,7 @@ func (r *rig) serveHookSocket(config string) {
 			})
 		}
 	})
+
 	r.commandPrefix = []string{"unshare", "--mount", "sh", "-ec",
 		`mount -t tmpfs -o mode=755 tmpfs /run; ln -s "$0" /run/mxshield-hook.sock; exec "$@"`, socket}
 }

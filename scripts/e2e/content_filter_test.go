@@ -1,3 +1,5 @@
+//go:build linux
+
 package e2e
 
 import (
@@ -17,12 +19,13 @@ import (
 // serveContentFilter acts as an after-queue content filter with the replies of amavis. It accepts every message,
 // reports it as discarded if it contains a key of verdicts, and never delivers it. It also rejects recipients that
 // start with x as unknown, so that it can serve as a mail store.
-func serveContentFilter(c net.Conn, verdicts map[string]string) {
-	defer c.Close()
-	in := bufio.NewScanner(c)
-	respond := func(s string) { fmt.Fprintf(c, "%s\r\n", s) }
+func serveContentFilter(conn net.Conn, verdicts map[string]string) {
+	defer conn.Close()
+	in := bufio.NewScanner(conn)
+	respond := func(s string) { fmt.Fprintf(conn, "%s\r\n", s) }
+
 	respond("220 filter ESMTP")
-	for n := 0; in.Scan(); {
+	for discarded := 0; in.Scan(); {
 		switch line := strings.ToUpper(in.Text()); {
 		case strings.HasPrefix(line, "DATA"):
 			respond("354 go on")
@@ -30,20 +33,32 @@ func serveContentFilter(c net.Conn, verdicts map[string]string) {
 			for in.Scan() && in.Text() != "." {
 				for word, text := range verdicts {
 					if strings.Contains(in.Text(), word) {
-						n++
-						reply = fmt.Sprintf("250 2.7.0 Ok, discarded, id=%05d-01 - %s", n, text)
+						discarded++
+						reply = fmt.Sprintf("250 2.7.0 Ok, discarded, id=%05d-01 - %s", discarded, text)
 					}
 				}
 			}
 			respond(reply)
 		case strings.HasPrefix(line, "RCPT TO:<X"):
-			respond("550 5.1.1 <" + in.Text()[len("RCPT TO:<"):] + ": Recipient address rejected: User unknown in virtual mailbox table")
+			recipient := in.Text()[len("RCPT TO:"):]
+			respond("550 5.1.1 " + recipient + ": Recipient address rejected: User unknown in virtual mailbox table")
 		case strings.HasPrefix(line, "QUIT"):
 			respond("221 2.0.0 bye")
 			return
 		default:
 			respond("250 2.0.0 Ok")
 		}
+	}
+}
+
+// mustQueue sends a message with the given body to a user at example.org. It ends the test unless Postfix queues it.
+func (r *rig) mustQueue(from netip.Addr, user, body string) {
+	r.t.Helper()
+	replies := r.sendCommands(from, mxAddr, lab.Talk{},
+		"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<"+user+"@example.org>",
+		"DATA", "Subject: x\r\n\r\n"+body+"\r\n.", "QUIT")
+	if len(replies) < 5 || !strings.HasPrefix(replies[4], "250 2.0.0 Ok: queued") {
+		r.t.Fatalf("%s got the replies %q, want its message to be queued", from, replies)
 	}
 }
 
@@ -56,26 +71,25 @@ func TestSpamDiscardedByContentFilterLeadsToBlock(t *testing.T) {
 		serveContentFilter(c, map[string]string{"buy-this": "spam", "an-exe": "BANNED: .exe"})
 	})
 	r.start()
+
 	src := lab.Sources(lab.Attack4, 3)
 	spammer := src[0]
-	list := src[1]
+	mailingList := src[1]
 	banned := src[2]
 	sent := 0
 	message := func(from netip.Addr, text string) {
 		t.Helper()
-		replies := lab.SendCommands(t.Context(), r.topology.Net, from, mxAddr, lab.Talk{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user2@example.org>",
-			"DATA", "Subject: x\r\n\r\n" + text + "\r\n.", "QUIT"})
-		if len(replies) < 5 || !strings.HasPrefix(replies[4], "250 2.0.0 Ok: queued") {
-			t.Fatalf("%s: replies %q", from, replies)
-		}
+		r.mustQueue(from, "user2", text)
 		sent++
 	}
+
+	// Eight spam messages are too few for a block. Mostly clean mail and banned attachments cause none either.
 	for i := range 12 {
 		text := "hello"
 		if i%3 == 2 {
 			text = "buy-this now"
 		}
-		message(list, text)
+		message(mailingList, text)
 		message(banned, "an-exe")
 		if i < 8 {
 			message(spammer, "buy-this now")
@@ -86,61 +100,54 @@ func TestSpamDiscardedByContentFilterLeadsToBlock(t *testing.T) {
 		return err == nil && bytes.Count(b, []byte("status=sent (250 2.")) == sent
 	})
 	r.awaitLogRead()
-	for _, a := range src {
-		if w := r.why(a); w.Decision.Drop {
-			t.Errorf("%s is blocked: %+v", a, w)
-		}
-	}
+
+	r.expectNoBlockEntry("after eight spam messages", src...)
+
+	// Ten are enough.
 	message(spammer, "buy-this now")
 	message(spammer, "buy-this now") // tenth spam message; the filter's verdict is logged after Postfix accepts it
-	if w := r.awaitBlock(spammer); w.Decision.By == nil || w.Decision.By.Cause != block.ProtocolAbuse {
-		t.Errorf("the spammer: %+v", w)
-	}
-	for _, a := range []netip.Addr{list, banned} {
-		if w := r.why(a); w.Decision.Drop {
-			t.Errorf("%s is blocked: %+v", a, w)
-		}
-	}
+	expectCause(t, r.awaitBlock(spammer), block.ProtocolAbuse)
+	r.expectNoBlockEntry("after the spammer was blocked", mailingList, banned)
 }
 
 // TestBouncedRecipientsCountAsDictionaryAttack uses a Postfix that accepts all recipients and a mail store that rejects
 // the unknown ones. These bounces must count as if Postfix had rejected the recipients. A source that also sends to
 // valid recipients is not blocked for occasional bounces.
 func TestBouncedRecipientsCountAsDictionaryAttack(t *testing.T) {
-	r := newRig(t, lab.Options{Main: map[string]string{"virtual_mailbox_maps": "static:all", "virtual_transport": "smtp:[127.0.0.1]:2525"}}, "")
+	r := newRig(t, lab.Options{Main: map[string]string{
+		"virtual_mailbox_maps": "static:all",
+		"virtual_transport":    "smtp:[127.0.0.1]:2525",
+	}}, "")
 	r.serveTCP("127.0.0.1:2525", func(c net.Conn) { serveContentFilter(c, nil) })
 	r.start()
+
 	src := lab.Sources(lab.Attack4, 2)
 	guesser := src[0]
-	list := src[1]
+	mailingList := src[1]
 	sent := 0
 	message := func(from netip.Addr, to string) {
 		t.Helper()
-		replies := lab.SendCommands(t.Context(), r.topology.Net, from, mxAddr, lab.Talk{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<" + to + "@example.org>",
-			"DATA", "Subject: x\r\n\r\nhello\r\n.", "QUIT"})
-		if len(replies) < 5 || !strings.HasPrefix(replies[4], "250 2.0.0 Ok: queued") {
-			t.Fatalf("%s: replies %q", from, replies)
-		}
+		r.mustQueue(from, to, "hello")
 		sent++
 	}
+
 	for i := range 8 {
 		message(guesser, fmt.Sprintf("x%d", i))
-		message(list, fmt.Sprintf("user%d", i))
-		message(list, fmt.Sprintf("x%d", i))
+		message(mailingList, fmt.Sprintf("user%d", i))
+		message(mailingList, fmt.Sprintf("x%d", i))
 	}
 	r.eventually("all messages are delivered or bounced", func() bool {
 		b, err := os.ReadFile(r.mta.LogPath())
 		return err == nil && bytes.Count(b, []byte("postfix/smtp[")) == sent
 	})
+
+	// The attacker continues, one bounce at a time, until it is blocked.
 	for i := 8; i < 30 && !r.why(guesser).Decision.Drop; i++ {
 		message(guesser, fmt.Sprintf("x%d", i))
 		isCounted := func() bool { return eventCount(r.why(guesser), "unknown_recipient") > uint32(i) }
 		r.eventually("the agent has counted the bounce", isCounted)
 	}
-	if w := r.awaitBlock(guesser); w.Decision.By == nil || w.Decision.By.Cause != block.Dictionary {
-		t.Errorf("dictionary attacker: %+v", w)
-	}
-	if w := r.why(list); w.Decision.Drop {
-		t.Errorf("source with half of its recipients valid: %+v", w)
-	}
+
+	expectCause(t, r.awaitBlock(guesser), block.Dictionary)
+	r.expectNoBlockEntry("with half of its recipients valid", mailingList)
 }

@@ -35,6 +35,7 @@ type footprintInput struct {
 // newFootprintInput creates the hosts of both agents. old is the directory of the earlier release.
 func newFootprintInput(t *testing.T, name, old string) *footprintInput {
 	in := &footprintInput{name: name, format: syslogLine, attackPeriod: 140 * time.Millisecond}
+
 	// A rig runs the agent as root unless its directory is spelled like binDir.
 	for i, programs := range []string{old, binDir + "/"} {
 		l, err := lab.New()
@@ -42,6 +43,7 @@ func newFootprintInput(t *testing.T, name, old string) *footprintInput {
 		t.Cleanup(func() { l.Close() })
 		top, err := l.StandardTopology()
 		mustSucceed(t, err)
+
 		r := newRigOnHost(t, top, 0, l.Dir(), "")
 		r.binDir = programs
 		r.serveTCP(":587", func(c net.Conn) { c.Close() })
@@ -51,22 +53,16 @@ func newFootprintInput(t *testing.T, name, old string) *footprintInput {
 	return in
 }
 
-func mustSucceed(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func syslogLine(message string) []byte {
-	return fmt.Appendf(nil, "%s mx1 postfix/smtpd[1000]: %s\n", time.Now().Format("2006-01-02T15:04:05.000000-07:00"), message)
+	stamp := time.Now().Format("2006-01-02T15:04:05.000000-07:00")
+	return fmt.Appendf(nil, "%s mx1 postfix/smtpd[1000]: %s\n", stamp, message)
 }
 
 func (in *footprintInput) write(message string) {
 	b := in.format(message)
 	for _, w := range in.writers {
 		if _, err := w.Write(b); err != nil {
-			in.rigs[0].t.Error(err)
+			in.rigs[0].t.Errorf("write to the %s input: %v", in.name, err)
 		}
 	}
 }
@@ -121,7 +117,8 @@ const privateJournald = `set -e
 mount -t tmpfs run /run
 mount -t tmpfs log /var/log
 mkdir -p /run/systemd/journal /run/systemd/journald.conf.d
-printf '%s\n' '[Journal]' Storage=volatile ReadKMsg=no Audit=no ForwardToSyslog=no RateLimitBurst=0 >/run/systemd/journald.conf.d/test.conf
+printf '%s\n' '[Journal]' Storage=volatile ReadKMsg=no Audit=no ForwardToSyslog=no RateLimitBurst=0 \
+	>/run/systemd/journald.conf.d/test.conf
 echo 0123456789abcdef0123456789abcdef >/run/machine-id
 mount --bind /run/machine-id /etc/machine-id
 echo ready
@@ -130,21 +127,28 @@ exec /lib/systemd/systemd-journald`
 func startJournalInput(t *testing.T, old string) *footprintInput {
 	in := newFootprintInput(t, "journal", old)
 	in.attackPeriod = 600 * time.Millisecond // journald announces new records up to 500 ms late
+
 	journald := exec.Command("unshare", "--mount", "--propagation=private", "sh", "-c", privateJournald)
 	out, err := journald.StdoutPipe()
 	mustSucceed(t, err)
 	mustSucceed(t, journald.Start())
-	t.Cleanup(func() { _, _ = journald.Process.Kill(), journald.Wait() })
+	t.Cleanup(func() {
+		_ = journald.Process.Kill()
+		_ = journald.Wait()
+	})
 	if line, _ := bufio.NewReader(out).ReadString('\n'); line != "ready\n" {
 		t.Fatal("cannot create a mount namespace for systemd-journald")
 	}
+
 	pid := strconv.Itoa(journald.Process.Pid)
 	in.addSocket("/proc/" + pid + "/root/run/systemd/journal/socket")
 	// journalctl --unit also selects the records that root has logged about the unit.
 	in.format = func(message string) []byte {
-		return []byte("OBJECT_SYSTEMD_UNIT=postfix.service\nSYSLOG_IDENTIFIER=postfix/smtpd\nPRIORITY=6\nMESSAGE=" + message + "\n")
+		const fields = "OBJECT_SYSTEMD_UNIT=postfix.service\nSYSLOG_IDENTIFIER=postfix/smtpd\nPRIORITY=6\n"
+		return []byte(fields + "MESSAGE=" + message + "\n")
 	}
 	in.write("connect from unknown[192.0.2.1]")
+
 	for _, r := range in.rigs {
 		r.commandPrefix = []string{"nsenter", "--target=" + pid, "--mount", "--"}
 		r.startWithLog("journal: postfix.service")
@@ -163,19 +167,23 @@ type processUsage struct {
 func readUsage(pid int) (u processUsage) {
 	dir := fmt.Sprintf("/proc/%d/", pid)
 	u.residentKB = procNumber(dir+"status", "VmRSS:", 0)
+
 	// The fields cutime and cstime cover the children that have exited, in units of 10 ms.
-	u.cpu = time.Duration(procNumber(dir+"stat", ") ", 13)+procNumber(dir+"stat", ") ", 14)) * 10 * time.Millisecond
+	ticks := procNumber(dir+"stat", ") ", 13) + procNumber(dir+"stat", ") ", 14)
+	u.cpu = time.Duration(ticks) * 10 * time.Millisecond
+
 	threads, _ := filepath.Glob(dir + "task/*")
 	for _, thread := range threads {
 		u.cpu += time.Duration(procNumber(thread+"/schedstat", "", 0))
 		u.wakeups += procNumber(thread+"/status", "\nvoluntary_ctxt_switches:", 0)
+
 		children, _ := os.ReadFile(thread + "/children")
 		for field := range strings.FieldsSeq(string(children)) {
-			child, _ := strconv.Atoi(field)
-			c := readUsage(child)
-			u.cpu = u.cpu + c.cpu
-			u.wakeups = u.wakeups + c.wakeups
-			u.residentKB = u.residentKB + c.residentKB
+			childPID, _ := strconv.Atoi(field)
+			child := readUsage(childPID)
+			u.cpu += child.cpu
+			u.wakeups += child.wakeups
+			u.residentKB += child.residentKB
 		}
 	}
 	return u

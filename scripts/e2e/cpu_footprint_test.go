@@ -30,6 +30,7 @@ func TestCPUFootprintComparedWithRelease030(t *testing.T) {
 	if os.Getenv("MXSHIELD_FOOTPRINT") == "" {
 		t.Skip("needs an idle machine (sudo make footprint bench-housekeeping)")
 	}
+
 	old := requireRelease(t, release030)
 	inputs := []*footprintInput{startFileInput(t, old), startSyslogInput(t, old), startJournalInput(t, old)}
 	time.Sleep(7 * time.Second) // let the startup work finish
@@ -49,13 +50,18 @@ func TestCPUFootprintComparedWithRelease030(t *testing.T) {
 		stop()
 	}
 
-	fmt.Printf("Each cell shows 0.3.0 / this checkout. CPU time is for %.0f seconds and includes child processes.\n\n", usagePeriod.Seconds())
-	fmt.Println("| Input | Lines per second | CPU seconds | Ratio | µs per line | Wake-ups per second | Resident MB |\n|---|---|---|---|---|---|---|")
+	fmt.Printf("Each cell shows 0.3.0 / this checkout. CPU time is for %.0f seconds and includes child processes.\n\n",
+		usagePeriod.Seconds())
+	fmt.Println("| Input | Lines per second | CPU seconds | Ratio | µs per line | Wake-ups per second | Resident MB |")
+	fmt.Println("|---|---|---|---|---|---|---|")
 	for _, in := range inputs {
 		fmt.Print(usage[in])
 	}
-	fmt.Print("\nMilliseconds from the log line to the first dropped packet. At 0 lines per second, each attack follows a quiet period.\n\n")
-	fmt.Println("| Input | Lines per second | Attacks | First attack | Median | p90 | Maximum |\n|---|---|---|---|---|---|---|")
+
+	fmt.Print("\nMilliseconds from the log line to the first dropped packet. " +
+		"At 0 lines per second, each attack follows a quiet period.\n\n")
+	fmt.Println("| Input | Lines per second | Attacks | First attack | Median | p90 | Maximum |")
+	fmt.Println("|---|---|---|---|---|---|---|")
 	for _, in := range inputs {
 		fmt.Print(delays[in])
 	}
@@ -65,24 +71,32 @@ func TestCPUFootprintComparedWithRelease030(t *testing.T) {
 func measureUsage(inputs []*footprintInput, rate int) (rows []string) {
 	read := func() (all [][2]processUsage) {
 		for _, in := range inputs {
-			all = append(all, [2]processUsage{readUsage(in.rigs[0].agent.Process.Pid), readUsage(in.rigs[1].agent.Process.Pid)})
+			old := readUsage(in.rigs[0].agent.Process.Pid)
+			current := readUsage(in.rigs[1].agent.Process.Pid)
+			all = append(all, [2]processUsage{old, current})
 		}
 		return all
 	}
+
 	before := read()
 	time.Sleep(usagePeriod)
-	for i, after := range read() {
+	after := read()
+
+	for i, in := range inputs {
 		var cpu, wakeups [2]float64
-		for b := range after {
-			cpu[b] = (after[b].cpu - before[i][b].cpu).Seconds()
-			wakeups[b] = float64(after[b].wakeups-before[i][b].wakeups) / usagePeriod.Seconds()
+		for build := range in.rigs {
+			cpu[build] = (after[i][build].cpu - before[i][build].cpu).Seconds()
+			wakeups[build] = float64(after[i][build].wakeups-before[i][build].wakeups) / usagePeriod.Seconds()
 		}
 		perLine := "-"
 		if lines := float64(rate) * usagePeriod.Seconds(); lines > 0 {
 			perLine = fmt.Sprintf("%.0f / %.0f", cpu[0]*1e6/lines, cpu[1]*1e6/lines)
 		}
-		rows = append(rows, fmt.Sprintf("| %s | %s | %.3f / %.3f | %.2f | %s | %.0f / %.0f | %d / %d |\n", inputs[i].name, formatThousands(rate),
-			cpu[0], cpu[1], cpu[1]/cpu[0], perLine, wakeups[0], wakeups[1], after[0].residentKB>>10, after[1].residentKB>>10))
+
+		row := fmt.Sprintf("| %s | %s | %.3f / %.3f | %.2f | %s | %.0f / %.0f | %d / %d |\n",
+			in.name, formatThousands(rate), cpu[0], cpu[1], cpu[1]/cpu[0], perLine,
+			wakeups[0], wakeups[1], after[i][0].residentKB>>10, after[i][1].residentKB>>10)
+		rows = append(rows, row)
 	}
 	return rows
 }
@@ -96,12 +110,14 @@ func measureTimeToBlock(t *testing.T, inputs []*footprintInput, rate int) []stri
 		all.Go(func() {
 			var ms [2][]float64
 			for start := time.Now(); time.Since(start) < attackPhase; {
-				for b, d := range timeToBlock(t, in, in.newAttacker()) {
-					ms[b] = append(ms[b], d.Seconds()*1000)
+				for build, delay := range timeToBlock(t, in, in.newAttacker()) {
+					ms[build] = append(ms[build], delay.Seconds()*1000)
 				}
 			}
+
 			n := len(ms[0])
-			rows[i] = fmt.Sprintf("| %s | %s | %d | %.1f / %.1f |", in.name, formatThousands(rate), n, ms[0][0], ms[1][0])
+			rows[i] = fmt.Sprintf("| %s | %s | %d | %.1f / %.1f |",
+				in.name, formatThousands(rate), n, ms[0][0], ms[1][0])
 			slices.Sort(ms[0])
 			slices.Sort(ms[1])
 			for _, rank := range []int{n / 2, (n - 1) * 9 / 10, n - 1} {
@@ -120,24 +136,27 @@ func timeToBlock(t *testing.T, in *footprintInput, attacker netip.Addr) (delays 
 	ctx, cancel := context.WithCancel(t.Context())
 	var all sync.WaitGroup
 	var probes [2][]lab.Probe
-	for b, r := range in.rigs {
+	for build, r := range in.rigs {
 		all.Go(func() {
 			var err error
-			if probes[b], err = lab.ProbeUntil(ctx, r.topology.Net, attacker, mxAddr, time.Millisecond); err != nil {
-				t.Error(err)
+			probes[build], err = lab.ProbeUntil(ctx, r.topology.Net, attacker, mxAddr, time.Millisecond)
+			if err != nil {
+				t.Errorf("probe from %s: %v", attacker, err)
 			}
 		})
 	}
+
 	time.Sleep(5*time.Millisecond + rand.N(20*time.Millisecond)) // avoid a fixed phase relative to the other lines
 	logged := time.Now()
 	in.write(rejection(attacker, footprintTrap))
 	time.Sleep(in.attackPeriod)
 	cancel()
 	all.Wait()
-	for b := range probes {
-		delays[b] = in.attackPeriod
-		if at := lab.DroppedSince(probes[b]); !at.IsZero() {
-			delays[b] = max(0, at.Sub(logged))
+
+	for build := range probes {
+		delays[build] = in.attackPeriod
+		if at := lab.DroppedSince(probes[build]); !at.IsZero() {
+			delays[build] = max(0, at.Sub(logged))
 		}
 	}
 	return delays
@@ -157,6 +176,7 @@ func (l *attackLog) next() string {
 	round += slot * linesPerClient / activeClients // replace the clients one at a time
 	n := round/linesPerClient*activeClients + slot
 	client := netip.AddrFrom4([4]byte{100, byte(128 + n>>8), byte(n), 1})
+
 	switch round % 3 {
 	case 0:
 		return fmt.Sprintf("connect from unknown[%s]", client)
@@ -170,12 +190,14 @@ func (l *attackLog) next() string {
 func (in *footprintInput) newAttacker() netip.Addr {
 	in.attackers++
 	a := lab.Attack4.Addr().As4()
-	a[2], a[3] = byte(in.attackers), 1
+	a[2] = byte(in.attackers)
+	a[3] = 1
 	return netip.AddrFrom4(a)
 }
 
 func rejection(client netip.Addr, recipient string) string {
-	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s>: Recipient address rejected: User unknown in local recipient table; "+
+	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s>: "+
+		"Recipient address rejected: User unknown in local recipient table; "+
 		"from=<a@example.net> to=<%[2]s> proto=ESMTP helo=<mail.example.net>", client, recipient)
 }
 

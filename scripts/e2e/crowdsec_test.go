@@ -1,3 +1,5 @@
+//go:build linux
+
 package e2e
 
 import (
@@ -21,13 +23,14 @@ func TestCrowdSecBansAreEnforced(t *testing.T) {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	c, err := lab.StartCrowdSec(t.Context(), r.host, root, dir)
+	crowdSec, err := lab.StartCrowdSec(t.Context(), r.host, root, dir)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cscli := func(args ...string) string {
 		t.Helper()
-		out, err := c.Cscli(args...)
+		out, err := crowdSec.Cscli(args...)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -38,26 +41,29 @@ func TestCrowdSecBansAreEnforced(t *testing.T) {
 	if err := os.WriteFile(keyFile, []byte(key), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.serveTCP(mxAddr.String(), func(c net.Conn) { c.Close() })
+	r.serveTCP(mxAddr.String(), func(crowdSec net.Conn) { crowdSec.Close() })
+
+	// A ban exists before the agent starts.
 	src := lab.Sources(lab.Attack4, 3)
 	cscli("decisions", "add", "--ip", src[0].String(), "--duration", "1h")
-	r.writeConfig(fmt.Sprintf("logs: none\nfeeds: [{crowdsec: \"http://%s\", key_file: %s}]\n", lab.CrowdSecAddr, keyFile))
+	r.writeConfig(fmt.Sprintf("logs: none\nfeeds: [{crowdsec: \"http://%s\", key_file: %s}]\n",
+		lab.CrowdSecAddr, keyFile))
 	r.start()
 	r.eventually("the existing ban is enforced", func() bool { return r.connectTimesOut(src[0], mxAddr) })
 	if r.connectTimesOut(src[1], mxAddr) {
 		t.Error("an address without a ban is blocked")
 	}
 
+	// The agent follows changes.
 	cscli("decisions", "add", "--ip", src[1].String(), "--duration", "1h")
 	cscli("decisions", "delete", "--ip", src[0].String())
 	r.eventually("the new ban is enforced, and the old one is not", func() bool {
 		return r.connectTimesOut(src[1], mxAddr) && !r.connectTimesOut(src[0], mxAddr)
 	})
-	if who := cscli("bouncers", "list", "-o", "json"); !strings.Contains(who, `"type": "mxshield"`) {
-		t.Errorf("CrowdSec does not know its bouncer: %s", who)
-	}
+	expectContains(t, "CrowdSec's bouncers", cscli("bouncers", "list", "-o", "json"), `"type": "mxshield"`)
 
-	if err := c.Stop(); err != nil {
+	// The bans survive a restart of the agent while CrowdSec is down.
+	if err := crowdSec.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	r.kill()
@@ -70,10 +76,12 @@ func TestCrowdSecBansAreEnforced(t *testing.T) {
 	if r.connectTimesOut(src[0], mxAddr) {
 		t.Error("the deleted ban is enforced again after the restart, want it to stay deleted")
 	}
-	if !r.connectTimesOut(src[1], mxAddr) || feed().Prefixes != 1 {
-		t.Errorf("the ban ended with CrowdSec: %+v", feed())
+	if !r.connectTimesOut(src[1], mxAddr) {
+		t.Error("the remaining ban is not enforced while CrowdSec is down")
 	}
-	if log, err := os.ReadFile(r.agentLogPath); err != nil || strings.Contains(string(log), key) {
-		t.Errorf("the log has the key: %v", err)
+	if got := feed(); got.Prefixes != 1 {
+		t.Errorf("the feed has %d prefixes, want 1: %+v", got.Prefixes, got)
 	}
+
+	expectLacks(t, "the agent's log", readFile(t, r.agentLogPath), key)
 }

@@ -28,141 +28,63 @@ var (
 		what, mechanism string
 		to              netip.AddrPort
 	}{
-		{"IMAP LOGIN", "", imap}, {"IMAP AUTHENTICATE PLAIN", "PLAIN", imap},
-		{"POP3 PASS", "", pop3}, {"POP3 AUTH PLAIN", "PLAIN", pop3}, {"ManageSieve", "", manageSieve},
+		{"IMAP LOGIN", "", imap},
+		{"IMAP AUTHENTICATE PLAIN", "PLAIN", imap},
+		{"POP3 PASS", "", pop3},
+		{"POP3 AUTH PLAIN", "PLAIN", pop3},
+		{"ManageSieve", "", manageSieve},
 		{"IMAP over IPv6", "", imap6}, // must be last, because it needs IPv6 sources
 	}
 )
+
+// cyrusScenario runs logins against Cyrus, and collects the events that the agent must count for them.
+type cyrusScenario struct {
+	*rig
+	logins  sync.WaitGroup
+	slots   chan struct{} // limits the concurrent logins
+	sources int           // number of addresses that nextSource has returned
+
+	mu   sync.Mutex
+	want expectations
+}
 
 // runCyrusScenario tests Cyrus, which logs only logins. It tries each login mechanism with unknown names, with a valid
 // name, and with names that imitate Cyrus log lines.
 func (d *daemon) runCyrusScenario(t *testing.T) {
 	r := d.newRig(t)
 	r.start()
-	ctx := t.Context()
-	net := r.topology.Net
-	v := victim.String()
-	patient := lab.Talk{Reply: waitTimeout}
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	var want expectations
-	busy := make(chan struct{}, 6)
-	// try logs in concurrently and expects one event for each reply that the client received.
-	try := func(what string, from netip.Addr, to netip.AddrPort, event string, o lab.MailboxOptions) {
-		o.Talk = patient
-		busy <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-busy }()
-			x := lab.RunMailboxBruteForce(ctx, net, from, to, o)
-			saw := x.Rejected
-			if event == "auth_success" {
-				saw = x.Accepted
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			want.add(t, what, from, event, o.Attempts, saw)
-		})
-	}
+	s := &cyrusScenario{rig: r, slots: make(chan struct{}, 6)}
 
+	// A few attempts from each source are counted exactly, and text from the client is never attributed to the victim.
 	light := lab.Sources(lab.Attack4, 30)
-	six := lab.Sources(lab.Attack6, 3)
-	for i, l := range cyrusLogins {
-		from := light[i]
-		known := light[10+i]
-		good := light[20+i]
-		if l.to == imap6 {
-			from = six[0]
-			known = six[1]
-			good = six[2]
-		}
-		try(l.what, from, l.to, "auth_failure", lab.MailboxOptions{Attempts: 3, PerSession: 2, Mechanism: l.mechanism})
-		// Each login has its own user, because POP3 locks the mailbox. The first login creates the mailbox, except over
-		// ManageSieve, which requires an existing one.
-		user := []string{fmt.Sprintf("user%d", i+1)}
-		try(l.what+", a name that exists", known, l.to, "auth_failure",
-			lab.MailboxOptions{Attempts: 2, Users: user, Mechanism: l.mechanism})
-		if l.to == manageSieve {
-			continue
-		}
-		try(l.what+" that works", good, l.to, "auth_success", lab.MailboxOptions{
-			Attempts:  1,
-			Users:     user,
-			Password:  "secret",
-			Mechanism: l.mechanism,
-		})
-	}
+	s.tryEachMechanism(light)
+	forgedNames := s.tryForgedNames()
+	s.logins.Wait()
+	s.try("ManageSieve that works", light[29], manageSieve, "auth_success",
+		lab.MailboxOptions{Attempts: 1, Users: []string{"user1"}, Password: "secret"})
+	s.logins.Wait()
+	s.tryForgedDialogues()
 
-	// Each attempt has its own source in a separate /24, so that no source is blocked because of the others.
-	sources := 0
-	source := func() netip.Addr {
-		sources++
-		return netip.AddrFrom4([4]byte{198, 18, byte(100 + sources), 7})
-	}
-	texts := []string{
-		"x [" + v + "] plaintext", "badlogin: evil [" + v + "] ", `"x" [` + v + "] (y) [z", "[" + v + "]", "x) [SASL(-1): generic failure [" + v + "]",
-		"evil [" + v + "] plaintext (y) [SASL(-13): user not found: checkpass failed]\r\nbadlogin: evil [" + v + "] plaintext (y) [SASL(-13): user not found: checkpass failed]",
-		"\nMar  2 10:00:00 mx1 cyrus/imap[1]: badlogin: evil [" + v + "] plaintext y SASL(-13): authentication failure",
-		"LOGIN FAILED, user=x, ip=[" + v + "], port=[1]",
-		courierLinePadding + "badlogin: x [" + v + "] plaintext",        // splits at the line limit of Courier's logger
-		strings.Repeat("B", 8080) + "badlogin: x [" + v + "] plaintext", // splits at the line limit of rsyslog
-	}
-	for _, text := range texts {
-		for _, l := range cyrusLogins[:len(cyrusLogins)-1] {
-			if strings.Contains(text, "\n") && l.what == "POP3 PASS" { // POP3 would read the newline as a second command
-				continue
-			}
-			event := "auth_failure"
-			if l.what == "IMAP AUTHENTICATE PLAIN" && strings.Contains(text, ":") {
-				event = "" // Cyrus rejects the name without checking a password
-			}
-			try(l.what+" as "+text[:min(len(text), 40)], source(), l.to, event, lab.MailboxOptions{Attempts: 1, Users: []string{text}, Mechanism: l.mechanism})
-		}
-	}
-	wg.Wait()
-	try("ManageSieve that works", light[29], manageSieve, "auth_success", lab.MailboxOptions{Attempts: 1, Users: []string{"user1"}, Password: "secret"})
-	wg.Wait()
-
-	// These dialogues are beyond what lab.RunMailboxBruteForce can send. The digest is a 16-byte value that matches no
-	// password.
-	digest := strings.Repeat("0", 32)
-	for _, c := range []struct {
-		what  string
-		to    netip.AddrPort
-		event string
-		lines []string
-	}{
-		{"IMAP ID with a forged client name", imap, "auth_failure",
-			[]string{`a ID ("name" "x [` + v + `] plaintext" "version" "badlogin: evil [` + v + `] plaintext")`, "b LOGIN x x", "c LOGOUT"}},
-		{"IMAP CRAM-MD5, where the reason holds the name", imap, "auth_failure",
-			[]string{"a AUTHENTICATE CRAM-MD5", base64.StdEncoding.EncodeToString([]byte("x) [generic failure[" + v + "] " + digest)), "b LOGOUT"}},
-		{"IMAP, a made-up mechanism", imap, "", []string{"a AUTHENTICATE x[" + v + "]", "b LOGOUT"}},
-		{"POP3 APOP", pop3, "auth_failure", []string{"APOP x)[generic[" + v + "] " + digest, "QUIT"}},
-		{"POP3, a made-up mechanism", pop3, "", []string{"AUTH x[" + v + "]", "QUIT"}},
-		{"ManageSieve, a made-up mechanism", manageSieve, "", []string{`AUTHENTICATE "x [` + v + `] (y) [generic failure"`, "LOGOUT"}},
-	} {
-		from := source()
-		want.add(t, c.what, from, c.event, 1, countMailboxRejections(t, net, from, c.to, c.lines))
-	}
 	r.eventually("the last line is logged", func() bool {
 		return countLines(t, r.mta.LogPath(), "no mechanism available") > 1
 	})
-	if n := countLines(t, r.mta.LogPath(), v); n < 2*len(texts) {
-		t.Errorf("the victim's address appears in the log only %d times", n)
+	if n := countLines(t, r.mta.LogPath(), victim.String()); n < 2*forgedNames {
+		t.Errorf("the victim's address appears in the log %d times, want at least %d", n, 2*forgedNames)
 	}
-	want.verify(t, r)
+	s.want.verify(t, r)
 
 	// Finally, attack until the sources are blocked.
-	brutes, stop := context.WithCancel(ctx)
+	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	heavy := lab.Sources(netip.MustParsePrefix("198.18.9.0/24"), len(cyrusLogins)-1)
 	for i, from := range heavy {
-		l := cyrusLogins[i]
-		wg.Go(func() {
-			lab.RunMailboxBruteForce(brutes, net, from, l.to, lab.MailboxOptions{
+		login := cyrusLogins[i]
+		s.logins.Go(func() {
+			lab.RunMailboxBruteForce(ctx, r.topology.Net, from, login.to, lab.MailboxOptions{
 				Talk:       lab.Talk{Connect: time.Second, Reply: 2 * time.Second},
 				Attempts:   40,
 				PerSession: 2,
-				Mechanism:  l.mechanism,
+				Mechanism:  login.mechanism,
 			})
 		})
 	}
@@ -170,9 +92,148 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 		r.awaitBlock(from)
 	}
 	stop()
-	wg.Wait()
+	s.logins.Wait()
+
 	for i, from := range heavy {
-		d.expectBlocked(r, from, cyrusLogins[i].to, block.AuthBrute)
+		r.expectBlocked(from, cyrusLogins[i].to, block.AuthBrute)
+	}
+}
+
+// try logs in concurrently and expects one event for each reply that the client received.
+func (s *cyrusScenario) try(what string, from netip.Addr, to netip.AddrPort, event string, o lab.MailboxOptions) {
+	o.Talk = lab.Talk{Reply: waitTimeout}
+	s.slots <- struct{}{}
+	s.logins.Go(func() {
+		defer func() { <-s.slots }()
+		result := lab.RunMailboxBruteForce(s.t.Context(), s.topology.Net, from, to, o)
+		replies := result.Rejected
+		if event == "auth_success" {
+			replies = result.Accepted
+		}
+
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.want.add(s.t, what, from, event, o.Attempts, replies)
+	})
+}
+
+// nextSource returns an address in a new /24, so that no source is blocked because of the others.
+func (s *cyrusScenario) nextSource() netip.Addr {
+	s.sources++
+	return netip.AddrFrom4([4]byte{198, 18, byte(100 + s.sources), 7})
+}
+
+// tryEachMechanism tries each of cyrusLogins with unknown names, with a wrong password and with the right one.
+func (s *cyrusScenario) tryEachMechanism(ipv4 []netip.Addr) {
+	ipv6 := lab.Sources(lab.Attack6, 3)
+	for i, login := range cyrusLogins {
+		from := []netip.Addr{ipv4[i], ipv4[10+i], ipv4[20+i]}
+		if login.to == imap6 {
+			from = ipv6
+		}
+		// Each login has its own user, because POP3 locks the mailbox. The first login creates the mailbox, except over
+		// ManageSieve, which requires an existing one.
+		user := []string{fmt.Sprintf("user%d", i+1)}
+
+		s.try(login.what, from[0], login.to, "auth_failure",
+			lab.MailboxOptions{Attempts: 3, PerSession: 2, Mechanism: login.mechanism})
+		s.try(login.what+", a name that exists", from[1], login.to, "auth_failure",
+			lab.MailboxOptions{Attempts: 2, Users: user, Mechanism: login.mechanism})
+		if login.to != manageSieve {
+			s.try(login.what+" that works", from[2], login.to, "auth_success",
+				lab.MailboxOptions{Attempts: 1, Users: user, Password: "secret", Mechanism: login.mechanism})
+		}
+	}
+}
+
+// tryForgedNames logs in with names that imitate log lines about the victim, and returns the number of names.
+func (s *cyrusScenario) tryForgedNames() int {
+	v := victim.String()
+	notFound := "evil [" + v + "] plaintext (y) [SASL(-13): user not found: checkpass failed]"
+	names := []string{
+		"x [" + v + "] plaintext",
+		"badlogin: evil [" + v + "] ",
+		`"x" [` + v + "] (y) [z",
+		"[" + v + "]",
+		"x) [SASL(-1): generic failure [" + v + "]",
+		notFound + "\r\nbadlogin: " + notFound,
+		"\nMar  2 10:00:00 mx1 cyrus/imap[1]: badlogin: evil [" + v + "] plaintext y SASL(-13): authentication failure",
+		"LOGIN FAILED, user=x, ip=[" + v + "], port=[1]",
+		courierLinePadding + "badlogin: x [" + v + "] plaintext",        // splits at the line limit of Courier's logger
+		strings.Repeat("B", 8080) + "badlogin: x [" + v + "] plaintext", // splits at the line limit of rsyslog
+	}
+
+	for _, name := range names {
+		for _, login := range cyrusLogins[:len(cyrusLogins)-1] {
+			if login.what == "POP3 PASS" && strings.Contains(name, "\n") {
+				continue // POP3 would read the newline as a second command
+			}
+			event := "auth_failure"
+			if login.what == "IMAP AUTHENTICATE PLAIN" && strings.Contains(name, ":") {
+				event = "" // Cyrus rejects the name without checking a password
+			}
+
+			s.try(fmt.Sprintf("%s as %.40s", login.what, name), s.nextSource(), login.to, event,
+				lab.MailboxOptions{Attempts: 1, Users: []string{name}, Mechanism: login.mechanism})
+		}
+	}
+	return len(names)
+}
+
+// tryForgedDialogues names the victim in commands that lab.RunMailboxBruteForce cannot send.
+func (s *cyrusScenario) tryForgedDialogues() {
+	v := victim.String()
+	digest := strings.Repeat("0", 32) // 16 bytes that match no password
+	cramResponse := base64.StdEncoding.EncodeToString([]byte("x) [generic failure[" + v + "] " + digest))
+	dialogues := []struct {
+		what  string
+		to    netip.AddrPort
+		event string
+		lines []string
+	}{
+		{
+			what:  "IMAP ID with a forged client name",
+			to:    imap,
+			event: "auth_failure",
+			lines: []string{
+				`a ID ("name" "x [` + v + `] plaintext" "version" "badlogin: evil [` + v + `] plaintext")`,
+				"b LOGIN x x",
+				"c LOGOUT",
+			},
+		},
+		{
+			what:  "IMAP CRAM-MD5, where the reason holds the name",
+			to:    imap,
+			event: "auth_failure",
+			lines: []string{"a AUTHENTICATE CRAM-MD5", cramResponse, "b LOGOUT"},
+		},
+		{
+			what:  "IMAP, a made-up mechanism",
+			to:    imap,
+			lines: []string{"a AUTHENTICATE x[" + v + "]", "b LOGOUT"},
+		},
+		{
+			what:  "POP3 APOP",
+			to:    pop3,
+			event: "auth_failure",
+			lines: []string{"APOP x)[generic[" + v + "] " + digest, "QUIT"},
+		},
+		{
+			what:  "POP3, a made-up mechanism",
+			to:    pop3,
+			lines: []string{"AUTH x[" + v + "]", "QUIT"},
+		},
+		{
+			what:  "ManageSieve, a made-up mechanism",
+			to:    manageSieve,
+			lines: []string{`AUTHENTICATE "x [` + v + `] (y) [generic failure"`, "LOGOUT"},
+		},
+	}
+
+	for _, d := range dialogues {
+		from := s.nextSource()
+		rejections := countMailboxRejections(s.t, s.topology.Net, from, d.to, d.lines)
+		s.want.add(s.t, d.what, from, d.event, 1, rejections)
 	}
 }
 
@@ -182,21 +243,24 @@ func countMailboxRejections(t *testing.T, h *lab.Host, from netip.Addr, to netip
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	c, err := h.Dial(ctx, from, to)
+	conn, err := h.Dial(ctx, from, to)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(waitTimeout))
-	if _, err := io.WriteString(c, strings.Join(lines, "\r\n")+"\r\n"); err != nil {
+	defer conn.Close()
+
+	_ = conn.SetDeadline(time.Now().Add(waitTimeout))
+	if _, err := io.WriteString(conn, strings.Join(lines, "\r\n")+"\r\n"); err != nil {
 		t.Fatal(err)
 	}
-	out, err := io.ReadAll(c) // the last line logs out, so the server closes the connection
+	out, err := io.ReadAll(conn) // the last line logs out, so the server closes the connection
 	if err != nil {
-		t.Fatalf("%q: %v after %q", lines, err, out)
+		t.Fatalf("read the replies to %q: %v after %q", lines, err, out)
 	}
-	for l := range strings.Lines(string(out)) {
-		if _, tagged, ok := strings.Cut(l, " "); strings.HasPrefix(l, "-ERR") || strings.HasPrefix(l, "NO ") || ok && strings.HasPrefix(tagged, "NO ") {
+
+	for line := range strings.Lines(string(out)) {
+		_, afterTag, _ := strings.Cut(line, " ")
+		if strings.HasPrefix(line, "-ERR") || strings.HasPrefix(line, "NO ") || strings.HasPrefix(afterTag, "NO ") {
 			n++
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -38,6 +37,7 @@ func newSprayAttack(t *testing.T, top *lab.Topology, hosts ...netip.AddrPort) *s
 	if testenv.Long.IsMet() {
 		n = 2000
 	}
+
 	sources := slices.DeleteFunc(lab.Sources(lab.Attack4, 2*n), func(a netip.Addr) bool {
 		return a.As4()[2] >= firstRoamingSubnet
 	})
@@ -56,6 +56,7 @@ func (s *sprayAttack) runRound(n int) {
 	var all sync.WaitGroup
 	// Use fewer connections than the server has processes, so that the attack does not count as a flood.
 	slots := make(chan struct{}, 60)
+
 	for i, a := range s.sources {
 		slots <- struct{}{}
 		all.Go(func() {
@@ -66,7 +67,10 @@ func (s *sprayAttack) runRound(n int) {
 				PerSession: 1,
 				Users:      []string{"user1@example.org"},
 			}
-			if x := lab.RunSASLBruteForce(s.t.Context(), s.topology.Net, a, s.hosts[(i+n)%len(s.hosts)], o); x.Rejected > 0 {
+			host := s.hosts[(i+n)%len(s.hosts)]
+			result := lab.RunSASLBruteForce(s.t.Context(), s.topology.Net, a, host, o)
+
+			if result.Rejected > 0 {
 				s.mu.Lock()
 				defer s.mu.Unlock()
 				s.guessTimes[a] = append(s.guessTimes[a], time.Since(s.start))
@@ -81,12 +85,15 @@ func (s *sprayAttack) runRound(n int) {
 func (s *sprayAttack) run() {
 	s.t.Helper()
 	deadline := time.Minute
-	for n := 0; n < 3 || testenv.Long.IsMet() && time.Since(s.start) < 3*time.Minute; n++ {
-		if n == 2 && !testenv.Long.IsMet() {
+	isLong := testenv.Long.IsMet()
+	needsMoreTime := func() bool { return isLong && time.Since(s.start) < 3*time.Minute }
+	for n := 0; n < 3 || needsMoreTime(); n++ {
+		if n == 2 && !isLong {
 			deadline = time.Since(s.start)
 		}
 		s.runRound(n)
 	}
+
 	repeaters := 0
 	last := time.Duration(0)
 	total := 0
@@ -97,12 +104,14 @@ func (s *sprayAttack) run() {
 			last = max(last, when[len(when)-1])
 		}
 	}
-	s.t.Logf("%d addresses had %d guesses in %s; %d had more than one, the last after %s", len(s.guessTimes), total, time.Since(s.start).Round(time.Second), repeaters, last.Round(time.Millisecond))
+	s.t.Logf("%d addresses had %d guesses in %s; %d had more than one, the last after %s",
+		len(s.guessTimes), total, time.Since(s.start).Round(time.Second), repeaters, last.Round(time.Millisecond))
+
 	if len(s.guessTimes) < len(s.sources)*9/10 {
-		s.t.Errorf("only %d of %d addresses had a guess at all", len(s.guessTimes), len(s.sources))
+		s.t.Errorf("%d of %d addresses had a guess, want at least 90%%", len(s.guessTimes), len(s.sources))
 	}
 	if last > deadline {
-		s.t.Errorf("an address had a second guess after %s", last)
+		s.t.Errorf("an address had a second guess after %s, want none after %s", last, deadline)
 	}
 }
 
@@ -116,10 +125,12 @@ func (s *sprayAttack) startOwnerLogins(ctx context.Context) (done func()) {
 			User:     "user1@example.org",
 			Password: "secret",
 		}
-		if x := lab.SendLegitimateMail(s.t.Context(), s.topology.Net, from, s.hosts[i%len(s.hosts)], o); x.Accepted != 1 {
-			s.t.Errorf("the owner cannot send from %s: %+v", from, x)
+		got := lab.SendLegitimateMail(s.t.Context(), s.topology.Net, from, s.hosts[i%len(s.hosts)], o)
+		if got.Accepted != 1 {
+			s.t.Errorf("the owner cannot send from %s: %+v", from, got)
 		}
 	}
+
 	all.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			logIn(lab.Legitimate4, i)
@@ -139,38 +150,52 @@ func (s *sprayAttack) startOwnerLogins(ctx context.Context) (done func()) {
 func TestDistributedBruteForceIsBlocked(t *testing.T) {
 	r := newRig(t, lab.Options{}, "")
 	r.start()
+
 	if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 || r.submitAsUser(2, lab.Legitimate4, waitTimeout) == 0 {
 		t.Fatal("the users cannot log in")
 	}
 	r.awaitLogRead()
-	s := newSprayAttack(t, r.topology, submissionAddr)
+
+	// The owner keeps logging in during the attack.
+	attack := newSprayAttack(t, r.topology, submissionAddr)
 	ctx, cancel := context.WithCancel(t.Context())
-	done := s.startOwnerLogins(ctx)
-	s.run()
+	done := attack.startOwnerLogins(ctx)
+	attack.run()
 	cancel()
 	done()
-	if x := lab.RunSASLBruteForce(t.Context(), r.topology.Net, lab.Legitimate4, submissionAddr, lab.SASLOptions{Talk: longTimeouts, Attempts: 1, Users: []string{"user1@example.org"}}); x.Rejected != 1 {
-		t.Errorf("wrong password from the usual address: %+v", x)
+
+	// One typo from the usual address does not block the owner.
+	typo := lab.SASLOptions{Talk: longTimeouts, Attempts: 1, Users: []string{"user1@example.org"}}
+	got := lab.RunSASLBruteForce(t.Context(), r.topology.Net, lab.Legitimate4, submissionAddr, typo)
+	if got.Rejected != 1 {
+		t.Errorf("a wrong password from the usual address gave %+v, want one rejection", got)
 	}
 	r.awaitLogRead()
 	if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 {
 		t.Error("the owner cannot log in after one typo from the usual address")
 	}
-	a := ctlJSON[control.Accounts](r, "accounts", "user1")
-	if len(a.Accounts) != 1 || a.Accounts[0].Guessed == nil || a.Accounts[0].Guessed.Sources < len(s.sources)/2 {
-		t.Fatalf("%+v", a)
+
+	// The operator is told about the attack, but the explanation of a block does not name the account.
+	accounts := ctlJSON[control.Accounts](r, "accounts", "user1").Accounts
+	if len(accounts) != 1 || accounts[0].Guessed == nil {
+		t.Fatalf("accounts user1 = %+v, want one account that is under attack", accounts)
 	}
-	if text := strings.Join(r.status().Warnings, "\n"); !strings.Contains(text, "distributed brute-force attack on user1@example.org") || !strings.Contains(text, "successful login from a new network") {
-		t.Errorf("status warns: %s", text)
+	if got, want := accounts[0].Guessed.Sources, len(attack.sources)/2; got < want {
+		t.Fatalf("the account is attacked from %d sources, want at least %d", got, want)
 	}
-	if w := r.why(s.sources[0]); !w.Decision.Drop || !strings.Contains(w.Words, "failed to log in to an account that is under attack") || strings.Contains(fmt.Sprint(w), "user1") {
-		t.Errorf("why: %+v", w)
+	expectContains(t, "warnings", r.warnings(),
+		"distributed brute-force attack on user1@example.org", "successful login from a new network")
+	w := r.why(attack.sources[0])
+	if !w.Decision.Drop {
+		t.Errorf("the attacker %s is not blocked", attack.sources[0])
 	}
+	expectContains(t, "why", w.Words, "failed to log in to an account that is under attack")
+	expectLacks(t, "why", fmt.Sprint(w), "user1")
 	t.Log(r.mustCtl("accounts"))
+
+	// The account's addresses can be erased.
 	r.mustCtl("accounts", "forget", "user1@example.org")
-	if out := r.mustCtl("accounts", "user1"); strings.Contains(out, "198.18.") {
-		t.Errorf("after it was forgotten: %s", out)
-	}
+	expectLacks(t, "accounts after forget", r.mustCtl("accounts", "user1"), "198.18.")
 }
 
 // TestDistributedBruteForceAcrossCluster runs a distributed brute-force attack in which each address moves on to the
@@ -182,21 +207,21 @@ func TestDistributedBruteForceAcrossCluster(t *testing.T) {
 	for i, r := range c.nodes {
 		hosts = append(hosts, netip.AddrPortFrom(lab.MXAddr4(i), 587))
 		o := lab.LegitimateOptions{Talk: longTimeouts, User: "user1@example.org", Password: "secret"}
-		if x := lab.SendLegitimateMail(t.Context(), c.topology.Net, lab.Legitimate4, hosts[i], o); x.Accepted != 1 {
-			t.Fatalf("user1 cannot log in: %+v", x)
-		}
+		r.mustDeliver(lab.Legitimate4, hosts[i], o)
 		r.awaitLogRead()
 	}
-	s := newSprayAttack(t, c.topology, hosts...)
+
+	attack := newSprayAttack(t, c.topology, hosts...)
 	ctx, cancel := context.WithCancel(t.Context())
-	done := s.startOwnerLogins(ctx)
-	s.run()
+	done := attack.startOwnerLogins(ctx)
+	attack.run()
 	cancel()
 	done()
+
 	for _, r := range c.nodes {
 		r.eventually("the node has detected the brute-force attack", func() bool {
-			a := ctlJSON[control.Accounts](r, "accounts", "user1@example.org")
-			return len(a.Accounts) == 1 && a.Accounts[0].Guessed != nil
+			accounts := ctlJSON[control.Accounts](r, "accounts", "user1@example.org").Accounts
+			return len(accounts) == 1 && accounts[0].Guessed != nil
 		})
 	}
 }

@@ -16,27 +16,28 @@ import (
 // NXDOMAIN.
 func (r *rig) serveDNSRecords(text ...string) {
 	r.t.Helper()
-	var all []dns.RR
+	var records []dns.RR
 	for _, s := range text {
 		rr, err := dns.NewRR(s)
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		all = append(all, rr)
+		records = append(records, rr)
 	}
+
 	r.serveLocalDNS(dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
-		m := new(dns.Msg).SetReply(q)
-		m.Rcode = dns.RcodeNameError
-		for _, rr := range all {
+		reply := new(dns.Msg).SetReply(q)
+		reply.Rcode = dns.RcodeNameError
+		for _, rr := range records {
 			if !strings.EqualFold(rr.Header().Name, q.Question[0].Name) {
 				continue
 			}
-			m.Rcode = dns.RcodeSuccess
+			reply.Rcode = dns.RcodeSuccess
 			if rr.Header().Rrtype == q.Question[0].Qtype {
-				m.Answer = append(m.Answer, rr)
+				reply.Answer = append(reply.Answer, rr)
 			}
 		}
-		_ = w.WriteMsg(m)
+		_ = w.WriteMsg(reply)
 	}))
 }
 
@@ -49,57 +50,66 @@ func TestLargeProvidersAreAllowlistedBySPFAndDomain(t *testing.T) {
 	google := src[0]
 	yahoo := src[1]
 	impostor := src[2]
-	rev := func(a netip.Addr) string {
+	reverse := func(a netip.Addr) string {
 		s, err := dns.ReverseAddr(a.String())
 		if err != nil {
 			t.Fatal(err)
 		}
 		return s
 	}
+
 	// With the error delay, the 500 unknown recipients of each provider would take four minutes.
 	options := lab.Options{Resolver: "127.0.0.1", Main: map[string]string{"smtpd_error_sleep_time": "0"}}
-	r := newRig(t, options, "big_senders: false\nallow: [\"spf:google.example\", \"domain:yahoo.example\"]\ndns: {resolvers: [127.0.0.1]}\n")
+	r := newRig(t, options, `big_senders: false
+allow: ["spf:google.example", "domain:yahoo.example"]
+dns: {resolvers: [127.0.0.1]}
+`)
 	r.serveDNSRecords(
 		`google.example. 300 IN TXT "v=spf1 include:_netblocks.google.example ~all"`,
 		`_netblocks.google.example. 300 IN TXT "v=spf1 ip4:`+google.String()+`/32 ip6:2001:db8:60::/48 ~all"`,
-		rev(yahoo)+" 300 IN PTR sonic1.mail.yahoo.example.",
+		reverse(yahoo)+" 300 IN PTR sonic1.mail.yahoo.example.",
 		"sonic1.mail.yahoo.example. 300 IN A "+yahoo.String(),
-		rev(impostor)+" 300 IN PTR sonic2.mail.yahoo.example.",
+		reverse(impostor)+" 300 IN PTR sonic2.mail.yahoo.example.",
 	)
 	r.start()
-	ctx := t.Context()
 	r.eventually("the SPF record is known", func() bool {
 		s := r.status()
 		return len(s.Senders) == 2 && s.Senders[0].Ranges > 0
 	})
+
+	// All three hosts try unknown recipients, and the impostor is blocked.
 	for _, a := range []netip.Addr{google, yahoo} {
-		if res := lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 500, PerSession: 50}); res.Rejected < 500 || res.Blocked() {
-			t.Fatalf("invalid test setup: %+v", res)
+		o := lab.DictionaryOptions{Talk: longTimeouts, Recipients: 500, PerSession: 50}
+		got := r.runDictionaryAttack(a, mxAddr, o)
+		if got.Rejected < 500 || got.Blocked() {
+			t.Fatalf("the session of %s gave %+v, want 500 rejections and no block", a, got)
 		}
 	}
-	lab.RunDictionaryAttack(ctx, r.topology.Net, impostor, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})
+	r.runDictionaryAttack(impostor, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})
 	r.awaitBlock(impostor)
 	r.awaitLogRead()
+
+	// The providers can still deliver.
 	for a, rule := range map[netip.Addr]string{google: "spf:google.example", yahoo: "domain:yahoo.example"} {
 		w := r.why(a)
-		if w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because its score has reached the threshold (500 unknown recipients") || !strings.Contains(w.Words, "allowlisted by "+rule) {
-			t.Errorf("%s", w.Words)
+		if w.Decision.Drop {
+			t.Errorf("%s is blocked although it is allowlisted by %s", a, rule)
 		}
-		if res := lab.SendLegitimateMail(ctx, r.topology.Net, a, mxAddr, lab.LegitimateOptions{Messages: 1}); res.Accepted != 1 {
-			t.Errorf("%s: %+v", a, res)
-		}
+		expectContains(t, "why", w.Words,
+			"would be blocked because its score has reached the threshold (500 unknown recipients",
+			"allowlisted by "+rule)
+		r.expectDelivery(a, mxAddr, lab.LegitimateOptions{Messages: 1})
 	}
-	if out := r.mustCtl("allow", "list"); !strings.Contains(out, "domain:yahoo.example") || !strings.Contains(out, "1 IP address verified") {
-		t.Errorf("%s", out)
-	}
+	expectContains(t, "allow list", r.mustCtl("allow", "list"), "domain:yahoo.example", "1 IP address verified")
+
 	// A verified address is allowlisted right after a restart, before any DNS query.
-	if code := r.stop(); code != 0 {
-		t.Fatalf("exit %d", code)
-	}
+	r.mustStop()
 	r.start()
 	if w := r.why(yahoo); w.Decision.Rule != "sender_allow" {
-		t.Errorf("after a restart: %s", w.Words)
+		t.Errorf("after a restart, the rule is %q, want sender_allow: %s", w.Decision.Rule, w.Words)
 	}
+
+	// A manual block takes precedence.
 	r.mustCtl("block", yahoo.String(), "--reason", "compromised host")
 	if !r.connectTimesOut(yahoo, mxAddr) {
 		t.Error("a manual block of the allowlisted host is not enforced")

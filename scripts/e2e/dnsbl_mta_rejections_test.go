@@ -104,8 +104,10 @@ func withErrorTXT(h dns.Handler) dns.Handler {
 			h.ServeDNS(w, q)
 			return
 		}
+
 		m := new(dns.Msg).SetReply(q)
-		rr, _ := dns.NewRR(name + ` 60 IN TXT "Error: open resolver; https://check.example.net/returnc/pub/192.0.2.53/"`)
+		const text = `"Error: open resolver; https://check.example.net/returnc/pub/192.0.2.53/"`
+		rr, _ := dns.NewRR(name + " 60 IN TXT " + text)
 		m.Answer = []dns.RR{rr}
 		_ = w.WriteMsg(m)
 	})
@@ -115,31 +117,25 @@ func withErrorTXT(h dns.Handler) dns.Handler {
 // waits until the rejection is logged.
 func (r *rig) runRejectedSession(zone string, a netip.Addr) {
 	r.t.Helper()
-	was := r.countDNSBLRejections(zone, a)
-	to := mxAddr
-	if a.Is6() {
-		to = mxAddr6
-	}
-	replies := lab.SendCommands(r.t.Context(), r.topology.Net, a, to, longTimeouts,
-		[]string{"EHLO client.example.net", "MAIL FROM:<sender@example.net>", "RCPT TO:<user2@example.org>", "RCPT TO:<user3@example.org>", "QUIT"})
+	before := r.countDNSBLRejections(zone, a)
+	replies := r.sendCommands(a, r.smtpAddr(a), longTimeouts,
+		"EHLO client.example.net", "MAIL FROM:<sender@example.net>",
+		"RCPT TO:<user2@example.org>", "RCPT TO:<user3@example.org>", "QUIT")
 	if replies == nil {
 		r.t.Fatalf("%s does not reach the mail server:\n%s", a, r.mustCtl("why", a.String()))
 	}
-	r.eventually(fmt.Sprintf("the log shows that %s was rejected because of %s (replies %q)", a, zone, replies), func() bool {
-		return r.countDNSBLRejections(zone, a) > was
-	})
+
+	what := fmt.Sprintf("the log shows that %s was rejected because of %s (replies %q)", a, zone, replies)
+	r.eventually(what, func() bool { return r.countDNSBLRejections(zone, a) > before })
 }
 
 // countDNSBLRejections counts the log lines that name both the zone and the address. It also counts "DNSBL rank" lines,
 // because postscreen does not log the zone when it drops a client.
 func (r *rig) countDNSBLRejections(zone string, a netip.Addr) (n int) {
 	r.t.Helper()
-	b, err := os.ReadFile(r.mta.LogPath())
-	if err != nil {
-		r.t.Fatal(err)
-	}
-	for line := range strings.Lines(string(b)) {
-		if (strings.Contains(line, zone) || strings.Contains(line, "DNSBL rank ")) && strings.Contains(line, "["+a.String()+"]") {
+	for line := range strings.Lines(readFile(r.t, r.mta.LogPath())) {
+		isAboutDNSBL := strings.Contains(line, zone) || strings.Contains(line, "DNSBL rank ")
+		if isAboutDNSBL && strings.Contains(line, "["+a.String()+"]") {
 			n++
 		}
 	}
@@ -156,36 +152,20 @@ func (r *rig) awaitLogEvaluated(last netip.Addr) {
 	r.awaitBlock(last)
 }
 
-// expectNotBlocked fails the test if any of the sources is blocked or dropped.
-func (r *rig) expectNotBlocked(when string, sources ...netip.Addr) {
-	r.t.Helper()
-	for _, a := range sources {
-		if w := r.why(a); w.Decision.Drop || r.connectTimesOut(a, mxAddr) {
-			r.t.Errorf("%s: %s", when, r.mustCtl("why", a.String()))
-		}
-	}
-}
-
 // expectDNSBLBlock waits until a is blocked because of the DNSBL zone, and checks the block's scope, its duration, and
 // the output of the why and list commands.
 func (r *rig) expectDNSBLBlock(zone string, a netip.Addr) {
 	r.t.Helper()
-	d := r.awaitBlock(a).Decision
-	if d.By == nil || d.By.Cause != block.DNSBL || d.Scope != block.ScopeMX {
-		r.t.Errorf("%s is blocked by %+v for %s", a, d.By, d.Scope)
-	}
-	if left := time.Until(d.Until); left.Round(time.Hour) != 72*time.Hour {
+	w := r.awaitBlock(a)
+	expectCause(r.t, w, block.DNSBL)
+	expectScope(r.t, w, block.ScopeMX)
+	if left := time.Until(w.Decision.Until); left.Round(time.Hour) != 72*time.Hour {
 		r.t.Errorf("%s is blocked for %s, want three days", a, left)
 	}
-	if !r.connectTimesOut(a, mxAddr) || r.connectTimesOut(a, submissionAddr) {
-		r.t.Error("want the MX port closed and the submission port open")
-	}
-	if out := r.mustCtl("why", a.String()); !strings.Contains(out, "BLOCKED") || !strings.Contains(out, "it is listed on "+zone) {
-		r.t.Errorf("why does not name %s:\n%s", zone, out)
-	}
-	if out := r.mustCtl("list"); !strings.Contains(out, a.String()) || !strings.Contains(out, "dnsbl") {
-		r.t.Errorf("list:\n%s", out)
-	}
+	r.expectDroppedOnlyOnMX(a)
+
+	expectContains(r.t, "why", r.mustCtl("why", a.String()), "BLOCKED", "it is listed on "+zone)
+	expectContains(r.t, "list", r.mustCtl("list"), a.String(), "dnsbl")
 }
 
 // TestRepeatedDNSBLRejectionLeadsToBlock uses a stock Postfix that rejects clients by a DNSBL that is not in the
@@ -197,17 +177,19 @@ func TestRepeatedDNSBLRejectionLeadsToBlock(t *testing.T) {
 	twice := src[0]
 	once := src[1]
 	guesser := src[2]
-	six := lab.Sources(lab.Attack6, 1)[0]
-	lists := listings{mtaDNSBL: listedAs("127.0.0.4", twice, once, six)}
-	q := r.serveSplitDNSBLs(lists.code, lists.code)
+	ipv6 := lab.Sources(lab.Attack6, 1)[0]
+	lists := listings{mtaDNSBL: listedAs("127.0.0.4", twice, once, ipv6)}
+	queries := r.serveSplitDNSBLs(lists.code, lists.code)
 	r.start()
 
-	if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
-		t.Errorf("legitimate sender: %+v", h.Result)
+	// Two clients are not listed: a legitimate one, and one that is rejected for another reason.
+	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
+	got := r.runDictionaryAttack(guesser, mxAddr, lab.DictionaryOptions{Recipients: 4, PerSession: 2})
+	if got.Rejected != 4 {
+		t.Errorf("%d unknown recipients were rejected, want 4: %+v", got.Rejected, got)
 	}
-	if x := lab.RunDictionaryAttack(t.Context(), r.topology.Net, guesser, mxAddr, lab.DictionaryOptions{Recipients: 4, PerSession: 2}); x.Rejected != 4 {
-		t.Errorf("client rejected for another reason: %+v", x)
-	}
+
+	// A listed client is blocked in its second session.
 	r.runRejectedSession(mtaDNSBL, once)
 	r.runRejectedSession(mtaDNSBL, twice)
 	r.awaitLogRead()
@@ -224,33 +206,36 @@ func TestRepeatedDNSBLRejectionLeadsToBlock(t *testing.T) {
 	r.expectDNSBLBlock(mtaDNSBL, once)
 	r.expectNotBlocked("unblocked", twice)
 
-	r.runRejectedSession(mtaDNSBL, six)
-	r.runRejectedSession(mtaDNSBL, six)
-	if d := r.awaitBlock(six).Decision; d.By == nil || d.By.Prefix.Bits() != 128 || !r.connectTimesOut(six, mxAddr6) {
-		t.Errorf("over IPv6: %+v", d)
+	// An IPv6 client is blocked by its address alone.
+	r.runRejectedSession(mtaDNSBL, ipv6)
+	r.runRejectedSession(mtaDNSBL, ipv6)
+	if by := r.awaitBlock(ipv6).Decision.By; by == nil || by.Prefix.Bits() != 128 {
+		t.Errorf("the IPv6 client is blocked by %+v, want a block of its /128", by)
 	}
+	if !r.connectTimesOut(ipv6, mxAddr6) {
+		t.Error("the IPv6 client is not dropped")
+	}
+
+	// The blocks survive a restart.
 	r.kill()
 	r.start()
-	r.awaitBlock(six) // the blocks survive the restart
+	r.awaitBlock(ipv6)
 	r.awaitBlock(once)
 
+	// The agent has asked the DNSBL only about the listed clients.
 	for _, a := range []netip.Addr{guesser, lab.Legitimate4} {
-		if n := q.count(a); n > 0 {
+		if n := queries.count(a); n > 0 {
 			t.Errorf("the DNSBL got %d queries about %s, which the MTA did not reject because of it", n, a)
 		}
 	}
-	for _, a := range []netip.Addr{once, twice, six} {
-		if q.count(a) == 0 {
+	for _, a := range []netip.Addr{once, twice, ipv6} {
+		if queries.count(a) == 0 {
 			t.Errorf("the DNSBL got no query about %s", a)
 		}
 	}
-	s := r.status()
-	if len(s.Warnings) > 0 {
-		t.Errorf("warnings: %q", s.Warnings)
-	}
-	if out := r.mustCtl("status"); !strings.Contains(out, mtaDNSBL) {
-		t.Errorf("status does not name the DNSBL:\n%s", out)
-	}
+
+	r.expectNoWarnings()
+	expectContains(t, "status", r.mustCtl("status"), mtaDNSBL)
 }
 
 // TestBrokenDNSBLCausesNoBlocks has the MTA reject all clients because of a DNSBL that is broken or whose listings the
@@ -261,32 +246,35 @@ func TestBrokenDNSBLCausesNoBlocks(t *testing.T) {
 	always := func(code string) func(string, netip.Addr) string {
 		return func(string, netip.Addr) string { return code }
 	}
-	for _, c := range []struct {
-		name, zone    string
-		server, agent func(string, netip.Addr) string
-		hint          string
+
+	for _, tt := range []struct {
+		name, zone         string
+		mtaCode, agentCode string // the DNSBL's answers for every address
+		hint               string
 	}{
-		{"error", mtaDNSBL, always(openResolverCode), always(openResolverCode), "resolver"},
-		{"error with a TXT record", "spoken.example.net", always(openResolverCode), always(openResolverCode), "resolver"},
-		{"parked domain", mtaDNSBL, always("127.0.0.2"), always("127.0.0.2"), "remove the list from the mail server's config"},
-		{"no response", mtaDNSBL, always("127.0.0.2"), always(noResponse), "dns.resolvers"},
-		{"empty responses to the agent", mtaDNSBL, always("127.0.0.2"), always(""), "dns.resolvers"},
+		{"error", mtaDNSBL, openResolverCode, openResolverCode, "resolver"},
+		{"error with a TXT record", "spoken.example.net", openResolverCode, openResolverCode, "resolver"},
+		{"parked domain", mtaDNSBL, "127.0.0.2", "127.0.0.2", "remove the list from the mail server's config"},
+		{"no response", mtaDNSBL, "127.0.0.2", noResponse, "dns.resolvers"},
+		{"empty responses to the agent", mtaDNSBL, "127.0.0.2", "", "dns.resolvers"},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			r := newRig(t, postfixWithDNSBL(c.zone), resolverOnlyConfig)
-			r.serveSplitDNSBLs(c.server, c.agent)
+		t.Run(tt.name, func(t *testing.T) {
+			r := newRig(t, postfixWithDNSBL(tt.zone), resolverOnlyConfig)
+			r.serveSplitDNSBLs(always(tt.mtaCode), always(tt.agentCode))
 			r.start()
+
 			src := lab.Sources(lab.Attack4, 12)
 			for range 2 {
 				for _, a := range src {
-					r.runRejectedSession(c.zone, a)
+					r.runRejectedSession(tt.zone, a)
 				}
 			}
+
 			r.awaitLogRead()
-			r.awaitWarning(c.zone, c.hint)
+			r.awaitWarning(tt.zone, tt.hint)
 			r.expectNotBlocked("rejected because of a broken DNSBL", src...)
 			if n := r.status().Blocks.Blocks; n != 0 {
-				t.Errorf("%d are blocked:\n%s", n, r.mustCtl("list"))
+				t.Errorf("%d sources are blocked, want none:\n%s", n, r.mustCtl("list"))
 			}
 		})
 	}
@@ -302,7 +290,9 @@ func TestPostscreenDNSBLBlocksOnlyWhenEnforced(t *testing.T) {
 			o := postfixWithDNSBL(controlDNSBL)
 			o.Postscreen = true
 			maps.Copy(o.Main, map[string]string{
-				"postscreen_dnsbl_sites": mtaDNSBL + "*2", "postscreen_dnsbl_threshold": "2", "postscreen_dnsbl_action": action,
+				"postscreen_dnsbl_sites":     mtaDNSBL + "*2",
+				"postscreen_dnsbl_threshold": "2",
+				"postscreen_dnsbl_action":    action,
 			})
 			r := newRig(t, o, resolverOnlyConfig)
 			src := lab.Sources(lab.Attack4, 3)
@@ -312,19 +302,19 @@ func TestPostscreenDNSBLBlocksOnlyWhenEnforced(t *testing.T) {
 			}
 			r.serveSplitDNSBLs(lists.code, lists.code)
 			r.start()
+
 			if action == "ignore" {
 				for _, a := range src[:2] {
-					if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, a, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 2}); h.Accepted != 2 {
-						t.Errorf("postscreen rejected the client: %+v", h.Result)
-					}
+					r.expectDelivery(a, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 2})
 				}
 				r.eventually("postscreen has logged the listing", func() bool {
 					return countLines(t, r.mta.LogPath(), "DNSBL rank 2 for ["+src[0].String()) > 0
 				})
 				r.awaitLogEvaluated(src[2])
-				r.expectNotBlocked("postscreen only notes it", src[:2]...)
+				r.expectNotBlocked("postscreen only logs the listing", src[:2]...)
 				return
 			}
+
 			// postscreen does not log the DNSBL when it drops a client. The zone appears only in its settings, which
 			// the agent reads at startup.
 			r.eventually("status names the DNSBL", func() bool {
@@ -360,8 +350,18 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	for _, d := range []daemon{
-		{name: "exim", kind: lab.KindExim, logPath: eximLog, options: lab.Options{Extra: eximDNSBLConfig}},
-		{name: "sendmail", kind: lab.KindSendmail, logPath: syslogLog, options: lab.Options{Extra: "FEATURE(`dnsbl', `" + mtaDNSBL + "')dnl\n"}},
+		{
+			name:    "exim",
+			kind:    lab.KindExim,
+			logPath: eximLog,
+			options: lab.Options{Extra: eximDNSBLConfig},
+		},
+		{
+			name:    "sendmail",
+			kind:    lab.KindSendmail,
+			logPath: syslogLog,
+			options: lab.Options{Extra: "FEATURE(`dnsbl', `" + mtaDNSBL + "')dnl\n"},
+		},
 	} {
 		t.Run(d.name, func(t *testing.T) {
 			d.agentConfig = resolverOnlyConfig
@@ -370,30 +370,27 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 			lists := listings{mtaDNSBL: listedAs("127.0.0.4", src...)}
 			r.serveSplitDNSBLs(lists.code, lists.code)
 			r.start()
+
 			r.runRejectedSession(mtaDNSBL, src[1])
 			r.runRejectedSession(mtaDNSBL, src[0])
 			r.awaitLogRead()
 			// Do not connect to check this: Sendmail rejects at connect time, so that would be a second session.
-			for _, a := range src {
-				if w := r.why(a); w.Decision.Drop {
-					t.Errorf("after one session: %s", w.Words)
-				}
-			}
+			r.expectNoBlockEntry("after one session", src...)
+
 			// The client reconnects every few seconds until it is dropped.
-			again := lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{
+			again := r.runDictionaryAttack(src[0], mxAddr, lab.DictionaryOptions{
 				Talk:       shortTimeouts,
 				Recipients: 10,
 				PerSession: 1,
 				Pause:      3 * time.Second,
 			})
 			if again.Sessions == 0 || again.Accepted > 0 {
-				t.Errorf("%+v", again)
+				t.Errorf("the returning client had %+v, want a session and no accepted recipient", again)
 			}
+
 			r.expectDNSBLBlock(mtaDNSBL, src[0])
 			r.expectNotBlocked("after one session", src[1])
-			if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
-				t.Errorf("legitimate sender: %+v", h.Result)
-			}
+			r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
 		})
 	}
 }
@@ -405,10 +402,12 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	o := postfixWithDNSBL(mtaDNSBL)
 	o.Main = map[string]string{
-		"virtual_alias_maps":           "inline:{postmaster@example.org=user1@example.org}",
-		"smtpd_recipient_restrictions": "check_recipient_access inline:{postmaster@example.org=permit}, reject_rbl_client " + mtaDNSBL + ", reject_rbl_client " + controlDNSBL,
+		"virtual_alias_maps": "inline:{postmaster@example.org=user1@example.org}",
+		"smtpd_recipient_restrictions": "check_recipient_access inline:{postmaster@example.org=permit}, " +
+			"reject_rbl_client " + mtaDNSBL + ", reject_rbl_client " + controlDNSBL,
 	}
 	r := newRig(t, o, resolverOnlyConfig)
+
 	src := lab.Sources(lab.Attack4, 4)
 	both := src[0]
 	alternating := src[1]
@@ -420,13 +419,14 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 	}
 	r.serveSplitDNSBLs(lists.code, lists.code)
 	r.start()
+
 	deliver := func(a netip.Addr, to ...string) {
 		t.Helper()
-		if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, a, mxAddr, lab.LegitimateOptions{Talk: shortTimeouts, To: to}); h.Accepted != 1 {
-			t.Fatalf("a message of %s to %s is lost: %+v\n%s", a, to, h.Result, r.mustCtl("why", a.String()))
-		}
+		r.mustDeliver(a, mxAddr, lab.LegitimateOptions{Talk: shortTimeouts, To: to})
 		r.awaitLogRead()
 	}
+
+	// One client has both kinds of recipient in each message, and another alternates between them.
 	for range 4 {
 		deliver(both, "user2@example.org", "postmaster@example.org")
 		r.runRejectedSession(mtaDNSBL, alternating)
@@ -435,6 +435,8 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 	if r.countDNSBLRejections(mtaDNSBL, both) < 4 {
 		t.Error("invalid test setup: the other recipient accepted the mail")
 	}
+
+	// Now even a client that is always rejected is not blocked.
 	for range 3 {
 		r.runRejectedSession(mtaDNSBL, other)
 	}
@@ -448,6 +450,7 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	o := postfixWithDNSBL(mtaDNSBL)
 	o.Main["smtpd_client_restrictions"] += ", reject_rbl_client " + controlDNSBL
 	r := newRig(t, o, resolverOnlyConfig)
+
 	last := lab.Sources(lab.Attack4, 1)[0]
 	before := listings{controlDNSBL: listedAs("127.0.0.2", last)}
 	after := listings{controlDNSBL: listedAs("127.0.0.2", last), mtaDNSBL: listedAs("127.0.0.4", lab.Legitimate4)}
@@ -460,28 +463,30 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	}
 	r.serveSplitDNSBLs(code, code)
 	r.start()
+
 	deliver := func() {
 		t.Helper()
-		if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: shortTimeouts, Messages: 2}); h.Accepted != 2 {
-			t.Fatalf("its mail is lost: %+v\n%s", h.Result, r.mustCtl("why", lab.Legitimate4.String()))
-		}
+		r.mustDeliver(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: shortTimeouts, Messages: 2})
 	}
-	turn := func(on bool) {
+	setListed := func(on bool) {
 		t.Helper()
 		listed.Store(on)
 		if err := r.mta.(*lab.Postfix).Reload(t.Context()); err != nil { // smtpd caches DNSBL results
 			t.Fatal(err)
 		}
 	}
+
 	deliver()
 	r.awaitLogRead()
-	turn(true)
+
+	setListed(true)
 	for range 4 {
 		r.runRejectedSession(mtaDNSBL, lab.Legitimate4)
 	}
 	r.awaitLogEvaluated(last)
 	r.expectNotBlocked("its mail was accepted before", lab.Legitimate4)
-	turn(false)
+
+	setListed(false)
 	deliver()
 }
 
@@ -495,9 +500,11 @@ func TestResidentialListingCausesNoBlocks(t *testing.T) {
 		AuthOnMX: true,
 		Resolver: mtaResolver,
 		Main: map[string]string{
-			"smtpd_client_restrictions": "permit_mynetworks, permit_sasl_authenticated, reject_rbl_client " + residentialDNSBL + ", reject_rbl_client " + controlDNSBL,
+			"smtpd_client_restrictions": "permit_mynetworks, permit_sasl_authenticated, " +
+				"reject_rbl_client " + residentialDNSBL + ", reject_rbl_client " + controlDNSBL,
 		},
 	}, resolverOnlyConfig)
+
 	src := lab.Sources(lab.Attack4, 3)
 	home := src[0]
 	other := src[1]
@@ -505,16 +512,16 @@ func TestResidentialListingCausesNoBlocks(t *testing.T) {
 	lists := listings{residentialDNSBL: listedAs("127.0.0.10", home, other), controlDNSBL: listedAs("127.0.0.2", last)}
 	r.serveSplitDNSBLs(lists.code, lists.code)
 	r.start()
+
 	for range 3 {
-		h := lab.SendLegitimateMail(t.Context(), r.topology.Net, home, mxAddr, lab.LegitimateOptions{Talk: shortTimeouts, User: "user1@example.org", Password: "secret"})
-		if h.Accepted != 1 {
-			t.Fatalf("the user cannot send: %+v\n%s", h.Result, r.mustCtl("why", home.String()))
-		}
+		o := lab.LegitimateOptions{Talk: shortTimeouts, User: "user1@example.org", Password: "secret"}
+		r.mustDeliver(home, mxAddr, o)
 		r.runRejectedSession(residentialDNSBL, home)
 		r.runRejectedSession(residentialDNSBL, home)
 		r.runRejectedSession(residentialDNSBL, other)
 		r.awaitLogRead()
 	}
+
 	r.awaitLogEvaluated(last)
 	r.expectNotBlocked("residential range", home, other)
 }
@@ -525,37 +532,41 @@ func TestDNSBLDiscoveryCanBeDisabled(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	const resolver = "resolvers: [" + agentResolver + "]"
-	for _, c := range []struct{ name, config string }{
+	for _, tt := range []struct{ name, config string }{
 		{"no lists", "dns: {" + resolver + ", lists: []}\n"},
 		{"none", "dns: {" + resolver + ", lists: none}\n"},
 		{"other lists", "dns: {" + resolver + `, lists: [{zone: own.example.net, codes: {"127.0.0.2": 60}}]}` + "\n"},
 		{"no weight", resolverOnlyConfig + "weights: {dnsbl_reject: 0}\n"},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			r := newRig(t, postfixWithDNSBL(mtaDNSBL), c.config+"traps: [honeypot@example.org]\n")
+		t.Run(tt.name, func(t *testing.T) {
+			r := newRig(t, postfixWithDNSBL(mtaDNSBL), tt.config+"traps: [honeypot@example.org]\n")
+
 			src := lab.Sources(lab.Attack4, 2)
 			listed := src[0]
 			trapped := src[1]
-			zones := map[string]bool{}
+			queried := map[string]bool{}
 			var mu sync.Mutex
 			lists := listings{mtaDNSBL: listedAs("127.0.0.4", listed)}
 			r.serveSplitDNSBLs(lists.code, func(zone string, a netip.Addr) string {
 				mu.Lock()
 				defer mu.Unlock()
-				zones[zone] = true
+				queried[zone] = true
 				return lists.code(zone, a)
 			})
 			r.start()
+
 			for range 4 {
 				r.runRejectedSession(mtaDNSBL, listed)
 			}
-			lab.RunDictionaryAttack(t.Context(), r.topology.Net, trapped, mxAddr, lab.DictionaryOptions{Recipients: 1, Rcpt: []string{"<honeypot@example.org>"}})
+			trapHit := lab.DictionaryOptions{Recipients: 1, Rcpt: []string{"<honeypot@example.org>"}}
+			r.runDictionaryAttack(trapped, mxAddr, trapHit)
 			r.awaitBlock(trapped) // proves that the earlier lines have been processed
-			r.expectNotBlocked("it is switched off", listed)
+			r.expectNotBlocked("with discovery disabled", listed)
+
 			mu.Lock()
 			defer mu.Unlock()
-			if zones[mtaDNSBL] {
-				t.Errorf("%s was queried", mtaDNSBL)
+			if queried[mtaDNSBL] {
+				t.Errorf("%s was queried, want no query", mtaDNSBL)
 			}
 		})
 	}
@@ -568,103 +579,122 @@ func TestAgentStaysResponsiveInFloodOfListedSources(t *testing.T) {
 	runAlone(t)
 	testenv.Require(t, testenv.Long)
 	const sources, visits, duration = 10_000, 4, time.Minute
+
 	r := newRigWithoutMTA(t, "")
 	path := filepath.Join(r.dir, "mail.log")
-	log, err := os.Create(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer log.Close()
+	sessions := r.serveRejectingMTA(path)
 	// Disable admission control, which would delay unknown clients and is tested separately.
 	r.writeConfig(fmt.Sprintf("logs: [{file: %q}]\n", path) + resolverOnlyConfig + "limits: {flood: off}\n")
+
 	// Spread the sources like a botnet, with one in each /24. No packet leaves the lab.
 	wide := netip.MustParsePrefix("11.0.0.0/10")
-	if err := r.topology.Net.AddLocalRoute(wide); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, r.topology.Net.AddLocalRoute(wide))
 	src := lab.Sources(wide, sources)
 	lists := listings{mtaDNSBL: listedAs("127.0.0.4", src...)}
-	q := r.serveSplitDNSBLs(lists.code, lists.code)
-
-	// A stub MTA writes the log lines of a Postfix that rejects by DNSBL. A real Postfix would use up both cores.
-	var sessions, pid atomic.Int64
-	r.serveTCP(mxAddr.String(), func(c net.Conn) {
-		defer c.Close()
-		from := c.RemoteAddr().(*net.TCPAddr).AddrPort().Addr()
-		head := fmt.Sprintf("%s mx postfix/smtpd[%d]: ", time.Now().Format(time.Stamp), 1000+pid.Add(1)%30000)
-		_, _ = fmt.Fprintf(log, "%[1]sconnect from unknown[%[2]s]\n"+
-			"%[1]sNOQUEUE: reject: RCPT from unknown[%[2]s]: 554 5.7.1 Service unavailable; Client host [%[2]s] blocked using %[3]s; from=<a@example.net> to=<user1@example.org> proto=ESMTP helo=<x>\n"+
-			"%[1]sdisconnect from unknown[%[2]s] ehlo=1 mail=1 rcpt=0/1 quit=1 commands=3/4\n", head, from, mtaDNSBL)
-		sessions.Add(1)
-	})
+	queries := r.serveSplitDNSBLs(lists.code, lists.code)
 	r.start()
 
-	before, err := lab.ProcessCPU(r.agent.Process.Pid)
-	if err != nil {
-		t.Fatal(err)
-	}
-	startTime := time.Now()
-	var all sync.WaitGroup
-	// took has the durations of commands that contact the agent, and idle those of a baseline command that does not.
-	var took, idle []time.Duration
-	all.Go(func() {
-		commandTicker := time.NewTicker(500 * time.Millisecond)
-		defer commandTicker.Stop()
-		for i := 0; time.Since(startTime) < duration; i++ {
-			<-commandTicker.C
-			from := src[i*100%sources].String()
-			for _, args := range [][]string{{"--version"}, {"why", from}, {"unblock", from}} {
-				start := time.Now()
-				if out, code := r.ctl(args...); code != 0 {
-					t.Errorf("%s: exit %d\n%s", args, code, out)
-				}
-				if len(args) == 1 {
-					idle = append(idle, time.Since(start))
-				} else {
-					took = append(took, time.Since(start))
-				}
-			}
-		}
-	})
-	connectTicker := time.NewTicker(10 * time.Millisecond)
-	defer connectTicker.Stop()
-	for at := 0; at < sources*visits; <-connectTicker.C {
-		for due := int(float64(sources*visits) * min(1, time.Since(startTime).Seconds()/duration.Seconds())); at < due; at++ {
-			from := src[at%sources]
-			all.Go(func() {
+	// Connect at an even rate, and time commands meanwhile.
+	cpuBefore, err := lab.ProcessCPU(r.agent.Process.Pid)
+	mustSucceed(t, err)
+	start := time.Now()
+	var clients sync.WaitGroup
+	var commands, baseline []time.Duration
+	clients.Go(func() { commands, baseline = r.timeCommands(src, start.Add(duration)) })
+	ticker := time.NewTicker(10 * time.Millisecond)
+	defer ticker.Stop()
+	for visit := 0; visit < sources*visits; <-ticker.C {
+		progress := min(1, time.Since(start).Seconds()/duration.Seconds())
+		for due := int(sources * visits * progress); visit < due; visit++ {
+			from := src[visit%sources]
+			clients.Go(func() {
 				lab.ConnectTimesOut(t.Context(), r.topology.Net, from, mxAddr, 500*time.Millisecond)
 			})
 		}
 	}
-	all.Wait()
+	clients.Wait()
 	ended := time.Now()
-	var s control.Status
+
+	var status control.Status
 	r.eventually("the agent has no backlog", func() bool {
-		s = r.status()
-		return len(s.Inputs) == 1 && s.Inputs[0].Lag == 0 && (s.DNS == nil || s.DNS.Waiting == 0)
+		status = r.status()
+		isLogRead := len(status.Inputs) == 1 && status.Inputs[0].Lag == 0
+		isDNSIdle := status.DNS == nil || status.DNS.Waiting == 0
+		return isLogRead && isDNSIdle
 	})
-	waited := time.Since(ended)
-	after, err := lab.ProcessCPU(r.agent.Process.Pid)
-	if err != nil {
-		t.Fatal(err)
+	backlog := time.Since(ended)
+	cpuAfter, err := lab.ProcessCPU(r.agent.Process.Pid)
+	mustSucceed(t, err)
+
+	commandP90 := percentile90(commands)
+	baselineP90 := percentile90(baseline)
+	about, tests := queries.total(src)
+	t.Logf("%d visits in %s: %d reached the mail server; %d blocks",
+		sources*visits, ended.Sub(start).Round(time.Second), sessions.Load(), status.Blocks.Blocks)
+	t.Logf("the agent: %s of CPU, %d queries about the sources, %d to test the DNSBLs",
+		cpuAfter-cpuBefore, about, tests)
+	t.Logf("commands: 90th percentile %s, slowest %s, baseline %s; the backlog was cleared %s after the flood",
+		commandP90, slices.Max(commands), baselineP90, backlog)
+
+	if want := baselineP90 + time.Second; commandP90 > want {
+		t.Errorf("the 90th percentile of commands is %s, want at most %s", commandP90, want)
 	}
-	slow := percentile90(took)
-	busy := percentile90(idle)
-	about, tests := q.total(src)
-	t.Logf("%d visits in %s: %d reached the mail server; %d blocks", sources*visits, ended.Sub(startTime).Round(time.Second), sessions.Load(), s.Blocks.Blocks)
-	t.Logf("the agent: %s of CPU, %d queries about the sources, %d to test the DNSBLs", after-before, about, tests)
-	t.Logf("commands: 90th percentile %s, slowest %s, baseline %s; the backlog was cleared %s after the flood", slow, slices.Max(took), busy, waited)
-	if slow > busy+time.Second || waited > 5*time.Second {
-		t.Error("the agent is too slow")
+	if backlog > 5*time.Second {
+		t.Errorf("clearing the backlog took %s, want at most 5s", backlog)
 	}
 	switch n := sessions.Load(); {
 	case n < 2*sources*9/10:
 		t.Skip("skipped: this machine is too busy: the sources could not connect twice")
-	case strings.Contains(strings.Join(s.Warnings, "\n"), "timed out"):
+	case strings.Contains(strings.Join(status.Warnings, "\n"), "timed out"):
 		t.Skip("skipped: this machine is too busy: the test answered the agent's DNS queries too late")
 	case n > 3*sources:
-		t.Error("most returning sources still reach the MTA")
+		t.Errorf("%d sessions reached the MTA, want at most %d", n, 3*sources)
 	}
+}
+
+// serveRejectingMTA serves a stub on port 25 that logs what a Postfix does when it rejects a client by mtaDNSBL. A real
+// Postfix would use up both cores in a flood. It returns the counter of sessions.
+func (r *rig) serveRejectingMTA(logPath string) *atomic.Int64 {
+	const lines = "%[1]sconnect from unknown[%[2]s]\n" +
+		"%[1]sNOQUEUE: reject: RCPT from unknown[%[2]s]: 554 5.7.1 Service unavailable; " +
+		"Client host [%[2]s] blocked using %[3]s; from=<a@example.net> to=<user1@example.org> proto=ESMTP helo=<x>\n" +
+		"%[1]sdisconnect from unknown[%[2]s] ehlo=1 mail=1 rcpt=0/1 quit=1 commands=3/4\n"
+	log, err := os.Create(logPath)
+	mustSucceed(r.t, err)
+	r.t.Cleanup(func() { log.Close() })
+
+	var sessions, pid atomic.Int64
+	r.serveTCP(mxAddr.String(), func(c net.Conn) {
+		defer c.Close()
+		from := c.RemoteAddr().(*net.TCPAddr).AddrPort().Addr()
+		header := fmt.Sprintf("%s mx postfix/smtpd[%d]: ", time.Now().Format(time.Stamp), 1000+pid.Add(1)%30000)
+		_, _ = fmt.Fprintf(log, lines, header, from, mtaDNSBL)
+		sessions.Add(1)
+	})
+	return &sessions
+}
+
+// timeCommands runs why and unblock on some of the sources twice a second until end. It returns their durations, and as
+// a baseline those of a command that does not contact the agent.
+func (r *rig) timeCommands(sources []netip.Addr, end time.Time) (commands, baseline []time.Duration) {
+	measure := func(args ...string) time.Duration {
+		start := time.Now()
+		if out, code := r.ctl(args...); code != 0 {
+			r.t.Errorf("mxshieldctl %s: exit code %d, want 0\n%s", args, code, out)
+		}
+		return time.Since(start)
+	}
+
+	ticker := time.NewTicker(500 * time.Millisecond)
+	defer ticker.Stop()
+	for i := 0; time.Now().Before(end); i++ {
+		<-ticker.C
+		source := sources[i*100%len(sources)].String()
+		baseline = append(baseline, measure("--version"))
+		commands = append(commands, measure("why", source))
+		commands = append(commands, measure("unblock", source))
+	}
+	return commands, baseline
 }
 
 // percentile90 returns the 90th percentile of the durations, or 0 if there are none.

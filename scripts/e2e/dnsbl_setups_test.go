@@ -24,11 +24,13 @@ func (r *rig) serveRBLDNSD(zones map[string]string) (update func(zone, entries s
 	for zone, entries := range zones {
 		datasets[zone] = map[string]string{"ip4set": soa + entries}
 	}
+
 	dir := filepath.Join(r.dir, "rbldnsd")
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		r.t.Fatal(err)
 	}
-	server, err := lab.StartRBLDNSD(r.t.Context(), r.host, root, dir, netip.MustParseAddrPort(mtaResolver+":53"), datasets)
+	addr := netip.MustParseAddrPort(mtaResolver + ":53")
+	server, err := lab.StartRBLDNSD(r.t.Context(), r.host, root, dir, addr, datasets)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -54,8 +56,10 @@ func ip4set(code string, clients ...netip.Addr) string {
 }
 
 const (
-	zenZone, barracudaZone = "zen.spamhaus.org", "b.barracudacentral.org"
+	zenZone       = "zen.spamhaus.org"
+	barracudaZone = "b.barracudacentral.org"
 
+	// rejectsResolver is the data of a zone that answers every query with openResolverCode.
 	rejectsResolver    = ":" + openResolverCode + ":Error: open resolver\n0.0.0.0/1\n128.0.0.0/1\n"
 	sameResolverConfig = "dns: {resolvers: [" + mtaResolver + "]}\n"
 )
@@ -64,8 +68,9 @@ const (
 func TestPostscreenWithWeightedLists(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
+
 	src := lab.Sources(lab.Attack4, 2)
-	for name, c := range map[string]struct{ zen, first string }{
+	for name, tt := range map[string]struct{ zen, first string }{
 		"both lists work":        {ip4set("127.0.0.4", src[0]), zenZone},
 		"the heavier list fails": {rejectsResolver, barracudaZone},
 	} {
@@ -74,18 +79,21 @@ func TestPostscreenWithWeightedLists(t *testing.T) {
 				Postscreen: true,
 				Main: map[string]string{
 					"postscreen_dnsbl_sites":     zenZone + "=127.0.0.[2..11]*3 " + barracudaZone + "=127.0.0.2*2",
-					"postscreen_dnsbl_threshold": "2", "postscreen_dnsbl_action": "drop",
+					"postscreen_dnsbl_threshold": "2",
+					"postscreen_dnsbl_action":    "drop",
 				},
 			}, sameResolverConfig)
-			r.serveRBLDNSD(map[string]string{zenZone: c.zen, barracudaZone: ip4set("127.0.0.2", src...)})
+			r.serveRBLDNSD(map[string]string{zenZone: tt.zen, barracudaZone: ip4set("127.0.0.2", src...)})
 			r.start()
+
 			for range 2 {
 				r.runRejectedSession(zenZone, src[0])
 				r.runRejectedSession(zenZone, src[1])
 			}
-			r.expectDNSBLBlock(c.first, src[0])
+
+			r.expectDNSBLBlock(tt.first, src[0])
 			r.expectDNSBLBlock(barracudaZone, src[1])
-			if c.zen == rejectsResolver {
+			if tt.zen == rejectsResolver {
 				r.awaitWarning(zenZone, "resolver")
 			}
 		})
@@ -96,43 +104,56 @@ func TestPostscreenWithWeightedLists(t *testing.T) {
 func TestSpamhausDQS(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
+
 	const key = "abcdefgh0123456789abcdefgh"
 	const zone, site = key + ".zen.dq.spamhaus.net", key + ".zen.dq.spamhaus.net=127.0.0.[2..11]"
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		options lab.Options
 		logged  string
 	}{
-		"postscreen_dnsbl_reply_map": {lab.Options{Postscreen: true, Main: map[string]string{
-			"postscreen_dnsbl_sites": site, "postscreen_dnsbl_action": "enforce", "postscreen_dnsbl_reply_map": "inline:{" + zone + "=" + zenZone + "}",
-		}}, zenZone},
-		"rbl_reply_maps": {lab.Options{Main: map[string]string{
-			"smtpd_client_restrictions": "reject_rbl_client " + barracudaZone + ", reject_rbl_client " + site,
-			"rbl_reply_maps":            "static:{554 $$rbl_class $$rbl_what blocked using ZEN - see https://check.example.net/ for details}",
-		}}, "ZEN"},
-		"key in the log": {postfixWithDNSBL(site), zone},
+		"postscreen_dnsbl_reply_map": {
+			options: lab.Options{Postscreen: true, Main: map[string]string{
+				"postscreen_dnsbl_sites":     site,
+				"postscreen_dnsbl_action":    "enforce",
+				"postscreen_dnsbl_reply_map": "inline:{" + zone + "=" + zenZone + "}",
+			}},
+			logged: zenZone,
+		},
+		"rbl_reply_maps": {
+			options: lab.Options{Main: map[string]string{
+				"smtpd_client_restrictions": "reject_rbl_client " + barracudaZone + ", reject_rbl_client " + site,
+				"rbl_reply_maps": "static:{554 $$rbl_class $$rbl_what blocked using ZEN - " +
+					"see https://check.example.net/ for details}",
+			}},
+			logged: "ZEN",
+		},
+		"key in the log": {
+			options: postfixWithDNSBL(site),
+			logged:  zone,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, c.options, sameResolverConfig)
+			r := newRig(t, tt.options, sameResolverConfig)
 			client := lab.Sources(lab.Attack4, 1)[0]
-			r.serveRBLDNSD(map[string]string{zone: ip4set("127.0.0.4", client), zenZone: rejectsResolver, barracudaZone: ip4set("127.0.0.2")})
+			r.serveRBLDNSD(map[string]string{
+				zone:          ip4set("127.0.0.4", client),
+				zenZone:       rejectsResolver,
+				barracudaZone: ip4set("127.0.0.2"),
+			})
 			r.start()
-			r.runRejectedSession(c.logged, client)
-			r.runRejectedSession(c.logged, client)
+
+			r.runRejectedSession(tt.logged, client)
+			r.runRejectedSession(tt.logged, client)
 			r.expectDNSBLBlock(zenZone, client)
-			if w := r.status().Warnings; len(w) > 0 {
-				t.Errorf("warnings: %q", w)
-			}
-			agentLog, err := os.ReadFile(r.agentLogPath)
-			if err != nil {
-				t.Fatal(err)
-			}
-			output := string(agentLog)
-			for _, args := range [][]string{{"status"}, {"list"}, {"why", client.String()}, {"lookup", client.String()}, {"why", "example.net"}} {
-				text, _ := r.ctl(append(args, "-o", "json")...)
-				output += text
-			}
-			if strings.Contains(output, key) {
-				t.Errorf("the key is exposed:\n%s", output)
+			r.expectNoWarnings()
+
+			// The key appears in no output.
+			expectLacks(t, "the agent's log", readFile(t, r.agentLogPath), key)
+			for _, args := range [][]string{
+				{"status"}, {"list"}, {"why", client.String()}, {"lookup", client.String()}, {"why", "example.net"},
+			} {
+				out, _ := r.ctl(append(args, "-o", "json")...)
+				expectLacks(t, strings.Join(args, " "), out, key)
 			}
 		})
 	}

@@ -26,8 +26,6 @@ func (r *rig) serveDNSBLs(code func(zone string, a netip.Addr) string) {
 // dnsblHandler returns a DNS handler that answers DNSBL queries with the result of code.
 func dnsblHandler(code func(zone string, a netip.Addr) string) dns.Handler {
 	return dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
-		m := new(dns.Msg).SetReply(q)
-		m.Authoritative = true
 		name := q.Question[0].Name
 		labels := dns.SplitDomainName(name)
 		answer := ""
@@ -40,13 +38,16 @@ func dnsblHandler(code func(zone string, a netip.Addr) string) dns.Handler {
 		if answer == noResponse {
 			return
 		}
+
+		reply := new(dns.Msg).SetReply(q)
+		reply.Authoritative = true
 		if answer != "" {
 			rr, _ := dns.NewRR(name + " 60 IN A " + answer)
-			m.Answer = []dns.RR{rr}
+			reply.Answer = []dns.RR{rr}
 		} else {
-			m.Rcode = dns.RcodeNameError
+			reply.Rcode = dns.RcodeNameError
 		}
-		_ = w.WriteMsg(m)
+		_ = w.WriteMsg(reply)
 	})
 }
 
@@ -56,25 +57,27 @@ func (r *rig) serveLocalDNS(h dns.Handler) {
 	r.serveDNS("127.0.0.1:53", h)
 }
 
+// serveDNS serves h over UDP and TCP on the mail host until the test ends.
 func (r *rig) serveDNS(at string, h dns.Handler) {
 	r.t.Helper()
-	pc, err := r.host.ListenPacket(r.t.Context(), at)
+	udp, err := r.host.ListenPacket(r.t.Context(), at)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	l, err := r.host.Listen(r.t.Context(), at)
+	tcp, err := r.host.Listen(r.t.Context(), at)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	for _, s := range []*dns.Server{{PacketConn: pc, Handler: h}, {Listener: l, Handler: h}} {
-		up := make(chan struct{})
+
+	for _, s := range []*dns.Server{{PacketConn: udp, Handler: h}, {Listener: tcp, Handler: h}} {
+		started := make(chan struct{})
 		done := make(chan struct{})
-		s.NotifyStartedFunc = func() { close(up) }
+		s.NotifyStartedFunc = func() { close(started) }
 		go func() {
 			_ = s.ActivateAndServe()
 			close(done)
 		}()
-		<-up
+		<-started
 		r.t.Cleanup(func() {
 			_ = s.Shutdown()
 			<-done
@@ -96,6 +99,7 @@ func parseReversedAddr(labels []string) (a netip.Addr, n int) {
 		a, _ = netip.ParseAddr(b.String())
 		return a, 32
 	}
+
 	if len(labels) > 4 {
 		var err error
 		if a, err = netip.ParseAddr(labels[3] + "." + labels[2] + "." + labels[1] + "." + labels[0]); err == nil {
@@ -124,17 +128,24 @@ func TestDNSBLReturningErrorCodeIsSuspended(t *testing.T) {
 	r := newRig(t, postfixWithDNSBL("bl.example.net"), dnsblConfig)
 	r.serveDNSBLs(func(string, netip.Addr) string { return "127.255.255.254" })
 	r.start()
+
 	src := lab.Sources(lab.Attack4, 5)
 	for _, a := range src {
-		if res := lab.RunDictionaryAttack(t.Context(), r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30}); res.Rejected < 30 {
-			t.Fatalf("Postfix did not reject: %+v", res)
+		got := r.runDictionaryAttack(a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30})
+		if got.Rejected < 30 {
+			t.Fatalf("Postfix rejected %d recipients, want 30: %+v", got.Rejected, got)
 		}
 	}
 	r.eventually("the DNSBL is suspended and all sources are processed", func() bool {
-		s := r.status()
-		return s.DNS != nil && s.DNS.Waiting == 0 && s.DNS.Asked >= 5 && s.DNS.Lists[0].IPv4 == "suspended"
+		status := r.status().DNS
+		if status == nil || status.Waiting != 0 {
+			return false
+		}
+		return status.Asked >= 5 && status.Lists[0].IPv4 == "suspended"
 	})
 	r.awaitLogRead()
+
+	// No client is blocked.
 	s := r.status()
 	if s.Events["dnsbl_reject"] < 150 {
 		t.Fatalf("invalid test setup: only %d rejections in the log", s.Events["dnsbl_reject"])
@@ -142,17 +153,17 @@ func TestDNSBLReturningErrorCodeIsSuspended(t *testing.T) {
 	if s.Blocks.Blocks != 0 {
 		t.Errorf("blocked because of a DNSBL error:\n%s", r.mustCtl("list"))
 	}
-	for _, a := range src {
-		if w := r.why(a); w.Decision.Drop || r.connectTimesOut(a, mxAddr) {
-			t.Errorf("%s", w.Words)
-		}
+
+	r.expectNotBlocked("after DNSBL errors", src...)
+
+	// The status reports the problem.
+	expectContains(t, "warnings", strings.Join(s.Warnings, "\n"), "DNSBL bl.example.net has been suspended")
+	list := s.DNS.Lists[0]
+	expectContains(t, "the reason for the suspension", list.Reason, "127.255.255.254")
+	if list.Hint == "" {
+		t.Errorf("the suspended DNSBL has no hint: %+v", list)
 	}
-	if !strings.Contains(strings.Join(s.Warnings, "\n"), "DNSBL bl.example.net has been suspended") || !strings.Contains(s.DNS.Lists[0].Reason, "127.255.255.254") || s.DNS.Lists[0].Hint == "" {
-		t.Errorf("status does not report the error: %+v %q", s.DNS, s.Warnings)
-	}
-	if out := r.mustCtl("status"); !strings.Contains(out, "bl.example.net: suspended") {
-		t.Errorf("%s", out)
-	}
+	expectContains(t, "status", r.mustCtl("status"), "bl.example.net: suspended")
 }
 
 // TestConfirmedDNSBLListingLeadsToBlock checks that a listing in a working DNSBL and the resulting Postfix rejections
@@ -160,7 +171,9 @@ func TestDNSBLReturningErrorCodeIsSuspended(t *testing.T) {
 // connection.
 func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 	src := lab.Sources(lab.Attack4, 3)
-	r := newRig(t, postfixWithDNSBL("bl.example.net"), strings.Replace(dnsblConfig, "lists: [", `lists: [{zone: heavy.example.net, codes: {"127.0.0.9": 100}}, `, 1))
+	const heavyList = `{zone: heavy.example.net, codes: {"127.0.0.9": 100}}`
+	config := strings.Replace(dnsblConfig, "lists: [", "lists: ["+heavyList+", ", 1)
+	r := newRig(t, postfixWithDNSBL("bl.example.net"), config)
 	r.serveDNSBLs(func(zone string, a netip.Addr) string {
 		switch {
 		case zone == "bl.example.net" && (a == src[0] || a == src[1]):
@@ -171,34 +184,28 @@ func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 		return ""
 	})
 	r.start()
-	ctx := t.Context()
-	lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 5})
+
+	// A 60-point listing and five rejections.
+	r.guessRecipients(src[0], 5)
 	w := r.awaitBlock(src[0])
-	if w.Decision.By.Cause != block.DNSBL || w.Decision.Scope != block.ScopeMX || !strings.Contains(w.Lists+w.Evidence.Words, "bl.example.net") {
-		t.Errorf("%+v", w)
-	}
-	if !r.connectTimesOut(src[0], mxAddr) || r.connectTimesOut(src[0], submissionAddr) {
-		t.Error("want the MX port closed and the submission port open")
-	}
-	lab.SendLegitimateMail(ctx, r.topology.Net, src[2], mxAddr, lab.LegitimateOptions{Messages: 1})
+	expectCause(t, w, block.DNSBL)
+	expectScope(t, w, block.ScopeMX)
+	expectContains(t, "why", w.Lists+w.Evidence.Words, "bl.example.net")
+	r.expectDroppedOnlyOnMX(src[0])
+
+	// A 100-point listing alone.
+	r.sendMail(src[2], mxAddr, lab.LegitimateOptions{Messages: 1})
 	w = r.awaitBlock(src[2])
-	if w.Decision.By.Cause != block.DNSBL || !strings.Contains(w.Evidence.Words, "heavy.example.net +100") {
-		t.Errorf("%+v", w)
-	}
+	expectCause(t, w, block.DNSBL)
+	expectContains(t, "evidence", w.Evidence.Words, "heavy.example.net +100")
+
 	// A 60-point listing and one rejection score 80 points, below the threshold of 100.
-	lab.RunDictionaryAttack(ctx, r.topology.Net, src[1], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 1})
-	h := lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
+	r.guessRecipients(src[1], 1)
+	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
 	r.awaitLogRead()
 	r.eventually("all DNSBL lookups have finished", func() bool {
 		s := r.status()
 		return s.DNS.Waiting == 0 && s.DNS.Lists[1].Asked >= 4
 	})
-	for _, a := range []netip.Addr{src[1], lab.Legitimate4} {
-		if w := r.why(a); w.Decision.Drop {
-			t.Errorf("%s", w.Words)
-		}
-	}
-	if h.Accepted != 3 {
-		t.Errorf("legitimate sender: %+v", h)
-	}
+	r.expectNoBlockEntry("below the threshold", src[1], lab.Legitimate4)
 }

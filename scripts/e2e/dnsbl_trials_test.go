@@ -42,8 +42,9 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 			postfix := mailers[0]
 			postfix.options = func(from netip.Addr) lab.Options {
 				options := mailers[0].options(from)
-				options.Main["transport_maps"] = "inline:{example.net=discard:}" // for the bounces
-				options.Main["smtp_skip_5xx_greeting"] = "no"                    // or postscreen's 521 would defer the mail
+				// Discard the bounces, and do not let postscreen's 521 defer the mail.
+				options.Main["transport_maps"] = "inline:{example.net=discard:}"
+				options.Main["smtp_skip_5xx_greeting"] = "no"
 				return options
 			}
 			sender := postfix.start(r, from)
@@ -55,6 +56,7 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 				r.eventually("the sender gets its bounce", func() bool { return countBounces() > before })
 			}
 
+			// The listed sender is blocked.
 			sendAndAwaitBounce()
 			r.runRejectedSession(mtaDNSBL, from)
 			until := r.awaitBlock(from).Decision.Until
@@ -62,6 +64,7 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 				t.Errorf("the sender is blocked for %v, want three days", left)
 			}
 
+			// Its first trial fails, and does not extend the block.
 			r.awaitTrial(from)
 			sendAndAwaitBounce()
 			r.eventually("the trial has failed", func() bool {
@@ -71,6 +74,7 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 				t.Errorf("after the trial, list shows %+v, want one block until %v", list, until)
 			}
 
+			// The DNSBL delists the sender.
 			updateDNSBL(mtaDNSBL, ip4set("127.0.0.2"))
 			reversed, _ := dns.ReverseAddr(from.String())
 			query := strings.Replace(reversed, "in-addr.arpa", mtaDNSBL, 1)
@@ -82,6 +86,7 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 				t.Fatal(err)
 			}
 
+			// The next trial lifts the block, and delivers the message.
 			r.awaitTrial(from)
 			if got := r.why(from).Probation.Trials; got != 1 {
 				t.Errorf("the sender has had %d trials before its delisting, want 1", got)

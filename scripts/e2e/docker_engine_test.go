@@ -32,11 +32,14 @@ func newDockerRig(t *testing.T) *dockerRig {
 	testenv.Require(t, testenv.Long)
 	postfixRoot := requireRootFS(t, lab.KindPostfix)
 	root := requireRootFS(t, lab.KindDocker)
+
 	r := &dockerRig{rig: newRigWithoutMTA(t, "")}
-	var err error
-	if r.docker, err = lab.StartDocker(t.Context(), r.host, root, postfixRoot, filepath.Join(r.dir, "docker")); err != nil {
+	docker, err := lab.StartDocker(t.Context(), r.host, root, postfixRoot, filepath.Join(r.dir, "docker"))
+	if err != nil {
 		t.Fatal(err)
 	}
+	r.docker = docker
+
 	t.Cleanup(func() {
 		if t.Failed() {
 			out, _ := r.docker.Run("sh", "-c", "for name in $(docker ps -aq); do docker logs --tail 30 $name; done")
@@ -51,21 +54,22 @@ func (r *dockerRig) shell(script string) string {
 	r.t.Helper()
 	out, err := r.docker.Run("sh", "-ec", "cd /shared\n"+script)
 	if err != nil {
-		r.t.Fatalf("%v\n%s", err, out)
+		r.t.Fatalf("run %q: %v\n%s", script, err, out)
 	}
 	return string(out)
 }
 
 func (r *dockerRig) runPostfix(network string, trusted netip.Prefix) {
 	r.t.Helper()
-	if err := r.docker.StartPostfix(mailContainer, network, lab.Options{MyNetworks: []netip.Prefix{trusted}}); err != nil {
+	options := lab.Options{MyNetworks: []netip.Prefix{trusted}}
+	if err := r.docker.StartPostfix(mailContainer, network, options); err != nil {
 		r.t.Fatal(err)
 	}
 	r.awaitDelivery()
 }
 
 func (r *dockerRig) deliversMail() bool {
-	return lab.SendLegitimateMail(r.t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{}).Accepted == 1
+	return r.sendMail(lab.Legitimate4, mxAddr, lab.LegitimateOptions{}).Accepted == 1
 }
 
 func (r *dockerRig) awaitDelivery() {
@@ -91,9 +95,12 @@ func TestAgentProtectsPostfixInDocker(t *testing.T) {
 	trusted := netip.MustParsePrefix("203.0.113.128/25")
 	trustedLater := netip.MustParsePrefix("203.0.113.64/26")
 	r.runPostfix("bridge", trusted)
+
+	// The agent sees Docker's data directory at its usual path.
 	r.serveHookSocket("")
 	r.commandPrefix = append(r.commandPrefix, "sh", "-ec",
-		`mount -t tmpfs tmpfs /var/lib; mkdir /var/lib/docker; mount --bind "$0" /var/lib/docker; exec "$@"`, r.docker.DataDir())
+		`mount -t tmpfs tmpfs /var/lib; mkdir /var/lib/docker; mount --bind "$0" /var/lib/docker; exec "$@"`,
+		r.docker.DataDir())
 	r.start()
 
 	const perRound = 110
@@ -110,13 +117,14 @@ func TestAgentProtectsPostfixInDocker(t *testing.T) {
 			t.Cleanup(all.Wait)
 			r.awaitBlock(batch[len(batch)-1])
 		}
+
 		r.awaitNoSessions(attackers...)
 		if !r.deliversMail() {
 			t.Error("legitimate mail is not accepted")
 		}
 		r.eventually("mynetworks is exempt", func() bool { return r.isNeverBlocked(trusted.Addr().Next()) })
 		if s := r.status(); len(s.Containers) != 1 || !s.Containers[0].Settings {
-			t.Errorf("containers: %+v, notes: %q", s.Containers, s.Notes)
+			t.Errorf("containers are %+v, want one with its settings; notes: %q", s.Containers, s.Notes)
 		}
 	}
 	attack("the first container", trusted)
@@ -127,23 +135,19 @@ func TestAgentProtectsPostfixInDocker(t *testing.T) {
 
 	// The default network has no IPv6, so docker-proxy forwards IPv6 connections from the gateway's address.
 	const hidden = "hidden behind the container network's gateway"
-	expectNoGatewayWarning := func(when string) {
-		if warnings := strings.Join(r.status().Warnings, "\n"); strings.Contains(warnings, hidden) {
-			t.Errorf("%s: got %q, want no warning about the gateway", when, warnings)
-		}
-	}
-	expectNoGatewayWarning("after attacks over IPv4")
+	expectLacks(t, "warnings after attacks over IPv4", r.warnings(), hidden)
 	attacker6 := lab.Sources(lab.Attack6, 1)[0]
 	r.attackAndLinger(attacker6, mxAddr6)
 	r.awaitWarning(hidden)
 
+	// On a network with IPv6, the agent sees those clients too.
 	r.shell("docker rm --force " + mailContainer)
 	r.shell("docker network create --ipv6 --subnet fd00:25::/64 dual-stack")
 	r.runPostfix("dual-stack", trustedLater)
 	attack("the recreated container", trustedLater)
 	r.attackAndLinger(attacker6, mxAddr6)
 	r.awaitBlock(attacker6)
-	expectNoGatewayWarning("on a network with IPv6")
+	expectLacks(t, "warnings on a network with IPv6", r.warnings(), hidden)
 	if r.isNeverBlocked(trusted.Addr().Next()) {
 		t.Error("mynetworks of the removed container is still exempt")
 	}
@@ -153,6 +157,7 @@ func TestAgentProtectsPostfixInDocker(t *testing.T) {
 // cluster key, breaks the config, and removes the filter.
 func TestImageProtectsPostfixInDocker(t *testing.T) {
 	r := newDockerRig(t)
+
 	// Other tests read bin too, so leave it to buildPackages to write the programs and man pages there.
 	if _, err := buildPackages(); err != nil {
 		t.Fatal(err)
@@ -164,6 +169,8 @@ func TestImageProtectsPostfixInDocker(t *testing.T) {
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("make image: %v\n%s", err, lastBytes(out, 2000))
 	}
+
+	// The Compose example starts beside Postfix.
 	r.runPostfix("bridge", netip.MustParsePrefix("203.0.113.128/25"))
 	r.shell(`docker load -i image/*.tar
 		docker compose run --rm mxshield mxshieldctl cluster key new /etc/mxshield/cluster.key
@@ -174,6 +181,7 @@ func TestImageProtectsPostfixInDocker(t *testing.T) {
 		return strings.Contains(string(out), "mynetworks")
 	})
 
+	// The agent blocks an attacker, and the commands work in the image.
 	attacker := netip.MustParseAddr("198.18.0.1")
 	r.attackAndLinger(attacker, mxAddr)
 	r.eventually("the attacker is dropped", func() bool { return r.connectTimesOut(attacker, mxAddr) })
@@ -181,12 +189,12 @@ func TestImageProtectsPostfixInDocker(t *testing.T) {
 	if !r.deliversMail() {
 		t.Error("legitimate mail is not accepted")
 	}
-	if out := r.shell("docker exec mxshield mxshieldctl status"); !strings.Contains(out, "Postfix settings in use") {
-		t.Errorf("status:\n%s", out)
-	}
+	expectContains(t, "status", r.shell("docker exec mxshield mxshieldctl status"), "Postfix settings in use")
+
 	r.shell("docker exec mxshield mxshield-agent check")
 	r.rotateKeyInImage()
 
+	// The agent starts with an invalid config, and can still be turned off.
 	r.shell("echo 'dry_rnu: true' >>mxshield/config/mxshield.yaml; docker restart mxshield")
 	r.awaitImageStatus("using the last valid config")
 	r.shell("docker exec mxshield mxshieldctl off")
@@ -195,24 +203,24 @@ func TestImageProtectsPostfixInDocker(t *testing.T) {
 	})
 	r.shell("docker exec mxshield mxshieldctl on")
 
+	// The filter outlasts the container, and the hints name only commands of Docker.
 	r.shell("docker compose down")
 	offline := r.shell("docker compose run --rm mxshield mxshieldctl status 2>&1 || true")
-	namesSystemd := strings.Contains(offline, "systemctl") || strings.Contains(offline, "journalctl")
-	if namesSystemd || !strings.Contains(offline, "`docker logs mxshield`") {
-		t.Errorf("status without an agent must name only commands of Docker:\n%s", offline)
-	}
+	expectContains(t, "status without an agent", offline, "`docker logs mxshield`")
+	expectLacks(t, "status without an agent", offline, "systemctl", "journalctl")
+
 	if !r.connectTimesOut(attacker, mxAddr) {
 		t.Error("the block ended with the container")
 	}
+
+	// The command from the manual removes the filter.
 	const remove = "docker compose run --rm mxshield mxshieldctl off --purge"
 	if !strings.Contains(readFile(t, "../../ctl/manual/containers.md"), remove) {
 		t.Errorf("the manual does not have the command %q", remove)
 	}
 	r.shell(remove)
 	r.eventually("the attacker can connect", func() bool { return !r.connectTimesOut(attacker, mxAddr) })
-	if pins := r.shell("ls /sys/fs/bpf"); strings.Contains(pins, "mxshield") {
-		t.Errorf("pins are left: %s", pins)
-	}
+	expectLacks(t, "pins after off --purge", r.shell("ls /sys/fs/bpf"), "mxshield")
 
 	// The image from the Containerfile takes over the state, and with it the block.
 	r.shell(`docker rmi localhost/mxshield
@@ -240,11 +248,13 @@ func (r *dockerRig) rotateKeyInImage() {
 	const key = "docker exec mxshield mxshieldctl cluster key "
 	r.shell(key + "new /etc/mxshield/new.key")
 	r.shell(key + "add /etc/mxshield/new.key")
+
 	list := r.shell(key + "list -o json")
 	ids := regexp.MustCompile(`"id": *"(\w+)"`).FindAllStringSubmatch(list, -1) // the active key comes first
 	if len(ids) != 2 {
 		r.t.Fatalf("got %d keys, want 2:\n%s", len(ids), list)
 	}
+
 	r.shell(key + "use " + ids[1][1])
 	r.shell(key + "remove --force " + ids[0][1]) // --force skips the wait of 30 seconds
 	if r.shell("cat mxshield/config/cluster.key") != r.shell("cat mxshield/config/new.key") {

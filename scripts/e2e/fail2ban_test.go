@@ -1,3 +1,5 @@
+//go:build linux
+
 package e2e
 
 import (
@@ -10,6 +12,10 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// fail2banAction is the shipped action, with the paths at which fail2ban's chroot has the rig's files.
+const fail2banAction = `mxshield[mxshieldctl="/run/mxshield/mxshieldctl --socket /run/mxshield/sock ` +
+	`--state-dir /run/mxshield --pins /run/mxshield/none"]`
+
 // fail2banJails is a fail2ban configuration whose jails pass their bans to mxshield.
 const fail2banJails = `[DEFAULT]
 backend = polling
@@ -18,15 +24,15 @@ bantime = 1h
 enabled = true
 logpath = /var/log/auth.log
 port = ssh
-banaction = mxshield[mxshieldctl="/run/mxshield/mxshieldctl --socket /run/mxshield/sock --state-dir /run/mxshield --pins /run/mxshield/none"]
+banaction = ` + fail2banAction + `
 [postfix]
 enabled = true
 logpath = /var/log/auth.log
-banaction = mxshield[mxshieldctl="/run/mxshield/mxshieldctl --socket /run/mxshield/sock --state-dir /run/mxshield --pins /run/mxshield/none"]
+banaction = ` + fail2banAction + `
 [nginx-http-auth]
 enabled = true
 logpath = /var/log/auth.log
-action = mxshield[mxshieldctl="/run/mxshield/mxshieldctl --socket /run/mxshield/sock --state-dir /run/mxshield --pins /run/mxshield/none"]
+action = ` + fail2banAction + `
 `
 
 // TestFail2banActionBlocksAndUnblocks runs a real fail2ban with the shipped mxshield action.
@@ -36,30 +42,30 @@ func TestFail2banActionBlocksAndUnblocks(t *testing.T) {
 	if err := os.Link(filepath.Join(r.binDir, "mxshieldctl"), filepath.Join(r.dir, "mxshieldctl")); err != nil {
 		t.Fatal(err)
 	}
-	action, err := os.ReadFile("../package/fail2ban/mxshield.conf")
-	if err != nil {
-		t.Fatal(err)
-	}
+	action := readFile(t, "../package/fail2ban/mxshield.conf")
 	r.start()
-	f, err := lab.StartJails(t.Context(), r.host, root, filepath.Join(r.dir, "fail2ban"), fail2banJails, "nginx-http-auth", "mxshield", string(action), r.dir, "run/mxshield")
+	fail2ban, err := lab.StartJails(t.Context(), r.host, root, filepath.Join(r.dir, "fail2ban"), fail2banJails,
+		"nginx-http-auth", "mxshield", action, r.dir, "run/mxshield")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client := func(args ...string) {
 		t.Helper()
-		if _, err := f.RunClient(t.Context(), args...); err != nil {
-			t.Error(err)
+		if _, err := fail2ban.RunClient(t.Context(), args...); err != nil {
+			t.Errorf("fail2ban-client %s: %v", args, err)
 		}
 	}
 	awaitLog := func(words string) {
 		t.Helper()
 		r.eventually("fail2ban's log contains: "+words, func() bool {
-			b, _ := os.ReadFile(f.LogPath())
+			b, _ := os.ReadFile(fail2ban.LogPath())
 			return strings.Contains(string(b), words)
 		})
 	}
 	drops := func(a string) bool { return r.why(netip.MustParseAddr(a)).Decision.Drop }
 
+	// Bans become blocks, except for an allowlisted address and a jail whose port is not protected.
 	client("set", "nginx-http-auth", "banip", "198.18.1.1", "2001:db8:5::7", "198.18.7.7")
 	client("set", "postfix", "banip", "198.18.1.2")
 	client("set", "sshd", "banip", "198.18.1.3")
@@ -72,26 +78,28 @@ func TestFail2banActionBlocksAndUnblocks(t *testing.T) {
 		t.Error("a jail that mxshield cannot serve has blocks")
 	}
 	if by := r.why(netip.MustParseAddr("198.18.1.1")).Decision.By; by.Reason != "fail2ban nginx-http-auth" {
-		t.Errorf("the reason is %q", by.Reason)
+		t.Errorf("the reason is %q, want the jail's name, nginx-http-auth", by.Reason)
 	}
 
 	client("set", "nginx-http-auth", "unbanip", "198.18.1.1")
 	r.eventually("the unbanned address is unblocked", func() bool { return !drops("198.18.1.1") })
 
+	// A restart of fail2ban changes nothing.
 	before := r.mustCtl("list", "-o", "json")
-	if err := f.Restart(t.Context()); err != nil {
+	if err := fail2ban.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	awaitLog("Restore Ban 198.18.1.2")
 	if after := r.mustCtl("list", "-o", "json"); after != before {
-		t.Errorf("a restart of fail2ban changed the blocks:\n%s\n%s", before, after)
+		t.Errorf("a restart of fail2ban changed the blocks from\n%s\nto\n%s", before, after)
 	}
 	r.eventually("an unban after the restart unblocks the address", func() bool {
-		_, err := f.RunClient(t.Context(), "unban", "198.18.1.2")
+		_, err := fail2ban.RunClient(t.Context(), "unban", "198.18.1.2")
 		return err == nil && !drops("198.18.1.2")
 	})
 
-	r.kill() // a ban made while the agent is down must apply when it starts
+	// A ban made while the agent is down applies when it starts.
+	r.kill()
 	client("set", "postfix", "banip", "198.18.1.9")
 	awaitLog("[postfix] Ban 198.18.1.9")
 	r.eventually("the ban waits for the agent", func() bool {

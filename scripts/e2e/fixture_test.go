@@ -39,35 +39,40 @@ var (
 	submissionAddr = netip.AddrPortFrom(lab.MX4, 587)
 )
 
-func TestMain(m *testing.M) {
-	os.Exit(func() int {
-		if config := os.Getenv(maliciousNodeEnv); config != "" {
-			if err := runMaliciousNode(config); err != nil {
-				fmt.Fprintln(os.Stderr, "malicious node:", err)
-				return 1
-			}
-			return 0
-		}
-		if !testenv.Kernel.IsMet() {
-			return m.Run()
-		}
-		dir, err := os.MkdirTemp("", "mxshield-e2e-")
-		if err != nil {
-			fmt.Fprintln(os.Stderr, err)
+func TestMain(m *testing.M) { os.Exit(runTests(m)) }
+
+// runTests builds the programs, runs the tests and returns the exit code. In a child process of startMaliciousNode, it
+// runs the malicious node instead.
+func runTests(m *testing.M) int {
+	if config := os.Getenv(maliciousNodeEnv); config != "" {
+		if err := runMaliciousNode(config); err != nil {
+			fmt.Fprintln(os.Stderr, "malicious node:", err)
 			return 1
 		}
-		defer os.RemoveAll(dir)
-		binDir = dir
-		_ = flag.Set("test.parallel", "1000") // schedule limits the number of parallel tests
-		// Linking is faster without debug information (-w).
-		build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-w", "-o", dir+"/",
-			"github.com/mxshield/mxshield/agent/mxshield-agent", "github.com/mxshield/mxshield/ctl/mxshieldctl")
-		if out, err := build.CombinedOutput(); err != nil {
-			fmt.Fprintf(os.Stderr, "build the programs: %v\n%s", err, out)
-			return 1
-		}
+		return 0
+	}
+	if !testenv.Kernel.IsMet() {
 		return m.Run()
-	}())
+	}
+
+	dir, err := os.MkdirTemp("", "mxshield-e2e-")
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	defer os.RemoveAll(dir)
+	binDir = dir
+
+	// Linking is faster without debug information (-w).
+	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-w", "-o", dir+"/",
+		"github.com/mxshield/mxshield/agent/mxshield-agent", "github.com/mxshield/mxshield/ctl/mxshieldctl")
+	if out, err := build.CombinedOutput(); err != nil {
+		fmt.Fprintf(os.Stderr, "build the programs: %v\n%s", err, out)
+		return 1
+	}
+
+	_ = flag.Set("test.parallel", "1000") // schedule limits the number of parallel tests
+	return m.Run()
 }
 
 // requireRootFS returns the root file system of the given kind, and skips the test if the lab cannot build or use it.
@@ -82,18 +87,19 @@ func requireRootFS(t *testing.T, kind lab.Kind) string {
 
 // rig is the test fixture for one mail host and its agent.
 type rig struct {
-	t             *testing.T
-	topology      *lab.Topology
-	host          *lab.Host
-	mta           lab.MTA
-	dir           string
-	pinDir        string
-	agentLogPath  string // file that receives the agent's output
+	t        *testing.T
+	topology *lab.Topology
+	host     *lab.Host
+	mta      lab.MTA
+
+	dir          string
+	pinDir       string
+	binDir       string // directory of the mxshield-agent and mxshieldctl that this rig runs
+	agentLogPath string // file that receives the agent's output
+
 	agent         *exec.Cmd
 	env           []string
 	commandPrefix []string // wrapper command that restricts the agent's environment
-
-	binDir string // directory of the mxshield-agent and mxshieldctl that this rig runs
 }
 
 // newRig creates the network namespaces and starts Postfix. The caller starts the agent with start.
@@ -105,14 +111,16 @@ func newRig(t *testing.T, o lab.Options, config string) *rig {
 	return r
 }
 
+// startPostfix starts Postfix on the mail host, and adds its programs to the agent's PATH.
 func (r *rig) startPostfix(o lab.Options) {
 	r.t.Helper()
-	m, err := lab.StartPostfix(r.t.Context(), r.host, requireRootFS(r.t, lab.KindPostfix), filepath.Join(r.dir, "mta"), o)
+	root := requireRootFS(r.t, lab.KindPostfix)
+	postfix, err := lab.StartPostfix(r.t.Context(), r.host, root, filepath.Join(r.dir, "mta"), o)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.mta = m
-	r.env = append(os.Environ(), "PATH="+m.Bin()+":"+os.Getenv("PATH"))
+	r.mta = postfix
+	r.env = append(os.Environ(), "PATH="+postfix.Bin()+":"+os.Getenv("PATH"))
 }
 
 // newRigWithoutMTA returns a rig on which no mail server runs.
@@ -132,6 +140,7 @@ func newLab(t *testing.T) *lab.Lab {
 	t.Helper()
 	testenv.Require(t, testenv.Kernel)
 	schedule(t)
+
 	l, err := lab.New()
 	if err != nil {
 		t.Fatal(err)
@@ -148,24 +157,23 @@ func newLab(t *testing.T) *lab.Lab {
 func newRigOnHost(t *testing.T, top *lab.Topology, i int, dir, config string) *rig {
 	t.Helper()
 	r := &rig{t: t, topology: top, host: top.MX[i], dir: dir, env: os.Environ(), binDir: binDir}
+
 	// Mount a private BPF file system, because the machine may have none and tests must not modify the machine's own.
 	fs := filepath.Join(r.dir, "bpf")
 	if err := errors.Join(os.Mkdir(fs, 0o700), unix.Mount("bpf", fs, "bpf", 0, "")); err != nil {
 		t.Fatal(err)
 	}
+
 	r.pinDir = filepath.Join(fs, "mxshield")
 	r.agentLogPath = filepath.Join(r.dir, "agent.log")
 	r.writeConfig(config)
+
 	t.Cleanup(func() {
 		r.kill()
 		if t.Failed() {
-			b, _ := os.ReadFile(r.agentLogPath)
-			t.Logf("the log of %s's agent:\n%s", r.host.Name(), lastBytes(b, 6000))
-			if r.mta != nil {
-				b, _ = os.ReadFile(r.mta.LogPath())
-				t.Logf("the log of %s's MTA:\n%s", r.host.Name(), lastBytes(b, 3000))
-			}
+			r.printLogs()
 		}
+
 		r.ctl("off", "--purge", "--pins", r.pinDir, "--state-dir", r.dir)
 		if _, err := os.Stat(r.pinDir); err == nil {
 			t.Errorf("pins are left after off --purge")
@@ -175,6 +183,16 @@ func newRigOnHost(t *testing.T, top *lab.Topology, i int, dir, config string) *r
 		}
 	})
 	return r
+}
+
+// printLogs copies the ends of the agent's and the MTA's logs to the test log.
+func (r *rig) printLogs() {
+	b, _ := os.ReadFile(r.agentLogPath)
+	r.t.Logf("the log of %s's agent:\n%s", r.host.Name(), lastBytes(b, 6000))
+	if r.mta != nil {
+		b, _ = os.ReadFile(r.mta.LogPath())
+		r.t.Logf("the log of %s's MTA:\n%s", r.host.Name(), lastBytes(b, 3000))
+	}
 }
 
 // unmount retries while the file system is busy. Other tests can keep it busy for a moment: their child processes
@@ -189,9 +207,10 @@ func unmount(path string) error {
 
 func lastBytes(b []byte, n int) []byte { return b[max(0, len(b)-n):] }
 
+// writeConfig writes the agent's config: three lines with the rig's paths, then config, then defaults for the lab.
 func (r *rig) writeConfig(config string) {
 	r.t.Helper()
-	own := fmt.Sprintf("state: %s/state.db\nsocket: %s/sock\npins: %s\n", r.dir, r.dir, r.pinDir)
+	paths := fmt.Sprintf("state: %s/state.db\nsocket: %s/sock\npins: %s\n", r.dir, r.dir, r.pinDir)
 	if !strings.Contains(config, "dns:") {
 		// Nothing listens at this address, so queries fail immediately. Queries to the machine's resolver would have to
 		// time out.
@@ -200,7 +219,8 @@ func (r *rig) writeConfig(config string) {
 	if !strings.Contains(config, "attach:") {
 		config += "attach: native\n" // treat the lab's veth devices like physical NICs
 	}
-	if err := os.WriteFile(filepath.Join(r.dir, "conf.yaml"), []byte(own+config), 0o644); err != nil {
+
+	if err := os.WriteFile(filepath.Join(r.dir, "conf.yaml"), []byte(paths+config), 0o644); err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -220,6 +240,7 @@ func (r *rig) awaitReady() {
 	})
 }
 
+// launch starts the agent without waiting for it.
 func (r *rig) launch() {
 	r.t.Helper()
 	f, err := os.OpenFile(r.agentLogPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
@@ -227,9 +248,13 @@ func (r *rig) launch() {
 		r.t.Fatal(err)
 	}
 	defer f.Close()
-	args := append(r.prepareAgentUser(), filepath.Join(r.binDir, "mxshield-agent"), "--config", filepath.Join(r.dir, "conf.yaml"), "--log-level", "debug")
+
+	args := append(r.prepareAgentUser(), filepath.Join(r.binDir, "mxshield-agent"),
+		"--config", filepath.Join(r.dir, "conf.yaml"), "--log-level", "debug")
 	r.agent = r.host.Command(args[0], args[1:]...)
-	r.agent.Env, r.agent.Stderr, r.agent.Stdout = r.env, f, f
+	r.agent.Env = r.env
+	r.agent.Stdout = f
+	r.agent.Stderr = f
 	if err := r.agent.Start(); err != nil {
 		r.t.Fatal(err)
 	}
@@ -245,6 +270,7 @@ func (r *rig) prepareAgentUser() []string {
 	if r.binDir != binDir {
 		return slices.Clone(r.commandPrefix)
 	}
+
 	err := errors.Join(os.MkdirAll(r.pinDir, 0o700), os.Chown(r.dir, agentUID, agentUID))
 	state, _ := filepath.Glob(filepath.Join(r.dir, "state.db*"))
 	for _, path := range append(state, r.pinDir) {
@@ -255,9 +281,11 @@ func (r *rig) prepareAgentUser() []string {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	rights := unitCapabilities(r.t)
-	return append(slices.Clone(r.commandPrefix), "setpriv", fmt.Sprintf("--reuid=%d", agentUID), fmt.Sprintf("--regid=%d", agentUID), "--clear-groups",
-		"--inh-caps="+rights, "--ambient-caps="+rights, "--bounding-set="+rights, "--no-new-privs", "--")
+
+	caps := unitCapabilities(r.t)
+	return append(slices.Clone(r.commandPrefix), "setpriv",
+		fmt.Sprintf("--reuid=%d", agentUID), fmt.Sprintf("--regid=%d", agentUID), "--clear-groups",
+		"--inh-caps="+caps, "--ambient-caps="+caps, "--bounding-set="+caps, "--no-new-privs", "--")
 }
 
 // unitCapabilities returns the capabilities of the agent's systemd unit in the syntax of setpriv.
@@ -290,13 +318,15 @@ func (r *rig) freeze() {
 	if err := r.agent.Process.Signal(syscall.SIGSTOP); err != nil {
 		r.t.Fatal(err)
 	}
+
+	isRunning := func(statPath string) bool {
+		b, err := os.ReadFile(statPath)
+		_, state, _ := strings.Cut(string(b), ") ")
+		return err == nil && !strings.HasPrefix(state, "T")
+	}
 	r.eventually("the agent hangs", func() bool {
 		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", r.agent.Process.Pid))
-		return err == nil && len(threads) > 0 && !slices.ContainsFunc(threads, func(path string) bool {
-			b, err := os.ReadFile(path)
-			_, state, _ := strings.Cut(string(b), ") ")
-			return err == nil && !strings.HasPrefix(state, "T")
-		})
+		return err == nil && len(threads) > 0 && !slices.ContainsFunc(threads, isRunning)
 	})
 }
 
@@ -315,19 +345,29 @@ func (r *rig) stop() int {
 	return r.wait()
 }
 
+// mustStop stops the agent, and ends the test unless it exits with code 0.
+func (r *rig) mustStop() {
+	r.t.Helper()
+	if code := r.stop(); code != 0 {
+		r.t.Fatalf("the agent exited with code %d after SIGTERM, want 0", code)
+	}
+}
+
 // wait waits for the agent to exit and returns its exit code.
 func (r *rig) wait() int {
 	r.t.Helper()
 	done := make(chan error, 1)
-	a := r.agent
-	go func() { done <- a.Wait() }()
+	agent := r.agent
+	go func() { done <- agent.Wait() }()
+
 	select {
 	case <-done:
 	case <-time.After(waitTimeout):
 		r.t.Fatal("the agent did not exit")
 	}
+
 	r.agent = nil
-	return a.ProcessState.ExitCode()
+	return agent.ProcessState.ExitCode()
 }
 
 func (r *rig) client() *control.Client {
@@ -339,10 +379,12 @@ func (r *rig) ctl(args ...string) (string, int) { return r.ctlFromDir(r.binDir, 
 
 // ctlFromDir runs the mxshieldctl in the given directory and returns its output and exit code.
 func (r *rig) ctlFromDir(programs string, args ...string) (string, int) {
-	cmd := r.host.Command(filepath.Join(programs, "mxshieldctl"), append([]string{"--socket", filepath.Join(r.dir, "sock")}, args...)...)
+	args = append([]string{"--socket", filepath.Join(r.dir, "sock")}, args...)
+	cmd := r.host.Command(filepath.Join(programs, "mxshieldctl"), args...)
 	var out bytes.Buffer
 	cmd.Stdout = &out
 	cmd.Stderr = &out
+
 	err := cmd.Run()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) {
@@ -361,11 +403,18 @@ func (r *rig) mustCtl(args ...string) string {
 	return out
 }
 
+// mustCtlWithPaths is like mustCtl, but adds the flags that a command needs when it cannot reach the agent.
+func (r *rig) mustCtlWithPaths(args ...string) string {
+	r.t.Helper()
+	return r.mustCtl(append(args, "--pins", r.pinDir, "--state-dir", r.dir)...)
+}
+
+// ctlJSON runs mxshieldctl with JSON output and returns the decoded result.
 func ctlJSON[T any](r *rig, args ...string) (v T) {
 	r.t.Helper()
 	out := r.mustCtl(append(args, "-o", "json")...)
 	if err := json.Unmarshal([]byte(out), &v); err != nil {
-		r.t.Fatalf("%s: %v\n%s", args, err, out)
+		r.t.Fatalf("decode the output of mxshieldctl %s: %v\n%s", args, err, out)
 	}
 	return v
 }
@@ -380,6 +429,12 @@ func (r *rig) status() control.Status {
 	return ctlJSON[control.Status](r, "status")
 }
 
+// warnings returns the warnings in the agent's status, one on each line.
+func (r *rig) warnings() string {
+	r.t.Helper()
+	return strings.Join(r.status().Warnings, "\n")
+}
+
 // serveTCP listens on the mail host until the test ends, and calls serve in a new goroutine for each connection.
 func (r *rig) serveTCP(addr string, serve func(net.Conn)) {
 	r.t.Helper()
@@ -388,6 +443,7 @@ func (r *rig) serveTCP(addr string, serve func(net.Conn)) {
 		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() { l.Close() })
+
 	go func() {
 		for {
 			c, err := l.Accept()
@@ -399,6 +455,7 @@ func (r *rig) serveTCP(addr string, serve func(net.Conn)) {
 	}()
 }
 
+// eventually polls ok until it returns true. It fails the test after waitTimeout, or if the agent exits.
 func (r *rig) eventually(what string, ok func() bool) {
 	r.t.Helper()
 	for start := time.Now(); !ok(); time.Sleep(pollInterval(start)) {
@@ -429,19 +486,22 @@ func (r *rig) awaitLogRead() {
 		r.t.Fatal(err)
 	}
 	last := fi.Size()
+
 	r.eventually("all lines are read", func() bool {
 		s := r.status()
 		fi, err := os.Stat(r.mta.LogPath())
-		if err != nil || fi.Size() != last {
-			if err == nil {
-				last = fi.Size()
-			}
+		if err != nil {
+			return false
+		}
+		if fi.Size() != last {
+			last = fi.Size()
 			return false
 		}
 		return len(s.Inputs) == 1 && s.Inputs[0].State == "following" && s.Inputs[0].Lag == 0
 	})
 }
 
+// connectTimesOut reports whether a connection attempt gets no response at all.
 func (r *rig) connectTimesOut(from netip.Addr, to netip.AddrPort) bool {
 	return lab.ConnectTimesOut(r.t.Context(), r.topology.Net, from, to, 700*time.Millisecond)
 }

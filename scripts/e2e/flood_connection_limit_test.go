@@ -23,8 +23,10 @@ import (
 func (r *rig) installMTAProgram(t *testing.T, kind lab.Kind, program, conf, target string) {
 	t.Helper()
 	root := requireRootFS(t, kind)
-	script := fmt.Sprintf("#!/bin/sh\nexec unshare -m sh -c 'mount --bind %s %s%s && exec chroot %[2]s /usr/sbin/%s \"$@\"' x \"$@\"\n",
-		filepath.Join(r.dir, "mta", conf), root, target, program)
+	const wrapper = `#!/bin/sh
+exec unshare -m sh -c 'mount --bind %s %s%s && exec chroot %[2]s /usr/sbin/%s "$@"' x "$@"
+`
+	script := fmt.Sprintf(wrapper, filepath.Join(r.dir, "mta", conf), root, target, program)
 	if err := os.WriteFile(filepath.Join(r.mta.Bin(), program), []byte(script), 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -54,20 +56,22 @@ var serversWithoutBacklog = []struct {
 func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runAlone(t)
-	for _, c := range serversWithoutBacklog {
-		t.Run(c.name, func(t *testing.T) {
-			r := c.start(t, "auto")
+	for _, server := range serversWithoutBacklog {
+		t.Run(server.name, func(t *testing.T) {
+			r := server.start(t, "auto")
 			r.startWithKnownSender()
+
+			// Unknown clients try to hold all connections.
 			ctx, cancel := context.WithCancel(t.Context())
-			var all sync.WaitGroup
-			defer all.Wait()
+			var bots sync.WaitGroup
+			defer bots.Wait()
 			defer cancel()
 			for i, a := range lab.Sources(lab.Attack4, 150) {
 				to := mxAddr
-				if c.name == "exim" && i%2 == 0 { // Exim's connection limit applies to all ports together
+				if server.name == "exim" && i%2 == 0 { // Exim's connection limit applies to all ports together
 					to = submissionAddr
 				}
-				all.Go(func() {
+				bots.Go(func() {
 					for ctx.Err() == nil {
 						idleOnPort(ctx, r.topology.Net, a, to)
 					}
@@ -81,19 +85,22 @@ func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 				s := r.status()
 				return s.Flood.Strangers+s.FloodSubmission.Strangers <= 17
 			})
+
 			send := func() int {
-				return lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts}).Accepted
+				return r.sendMail(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts}).Accepted
 			}
 			// The known sender may still be deferred during the first seconds.
 			r.eventually("the sender is served", func() bool { return send()+send()+send()+send()+send() == 5 })
+
 			accepted := 0
 			for range 30 {
 				accepted += send()
 				time.Sleep(50 * time.Millisecond)
 			}
 			if accepted < 24 {
-				t.Errorf("%d of 30 messages of a known sender were accepted", accepted)
+				t.Errorf("%d of 30 messages of a known sender were accepted, want at least 24", accepted)
 			}
+
 			if s := r.status().Flood; s.Room > 20 {
 				t.Errorf("the agent did not detect the connection limit of 20: %+v", s)
 			}
@@ -107,35 +114,44 @@ func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runAlone(t)
-	r := newRig(t, lab.Options{Postscreen: true, ProcessLimit: 20, Main: map[string]string{"postscreen_greet_wait": "1s"}}, "limits: {flood: auto}\n")
+	options := lab.Options{Postscreen: true, ProcessLimit: 20, Main: map[string]string{"postscreen_greet_wait": "1s"}}
+	r := newRig(t, options, "limits: {flood: auto}\n")
 	r.startWithKnownSender() // the agent reads the greet wait before the known senders
+
 	for _, command := range [][]string{{"postconf", "-e", "postscreen_greet_wait=6s"}, {"postfix", "reload"}} {
 		_, err := r.mta.(*lab.Postfix).Run(command...)
 		mustSucceed(t, err)
 	}
 	mustSucceed(t, r.agent.Process.Signal(syscall.SIGHUP))
 	r.eventually("Postfix and the agent have the new greet wait", func() bool {
-		return countLines(t, r.mta.LogPath(), "reload -- version") > 0 && countLines(t, r.agentLogPath, "greet_wait=6s") > 0
+		return countLines(t, r.mta.LogPath(), "reload -- version") > 0 &&
+			countLines(t, r.agentLogPath, "greet_wait=6s") > 0
 	})
 
 	ctx, cancel := context.WithCancel(t.Context())
 	var all sync.WaitGroup
 	defer all.Wait()
 	defer cancel()
+
+	// The client connects.
 	sources := lab.Sources(lab.Attack4, 41)
 	client := sources[0]
 	attackers := sources[1:]
 	isLogged := func(event string) bool { return countLines(t, r.mta.LogPath(), event+" ["+client.String()+"]") > 0 }
 	result := make(chan lab.Result, 1)
 	all.Go(func() {
-		result <- lab.SendLegitimateMail(ctx, r.topology.Net, client, mxAddr, lab.LegitimateOptions{Talk: longTimeouts}).Result
+		options := lab.LegitimateOptions{Talk: longTimeouts}
+		result <- lab.SendLegitimateMail(ctx, r.topology.Net, client, mxAddr, options).Result
 	})
 	r.eventually("postscreen has accepted the client", func() bool { return isLogged("CONNECT from") })
+
+	// The flood starts while it waits.
 	time.Sleep(50 * time.Millisecond) // makes it the oldest connection, also with a coarse kernel clock
 	for _, a := range attackers {
 		all.Go(func() { idleOnPort(ctx, r.topology.Net, a, mxAddr) })
 	}
 	r.eventually("the flood is detected", func() bool { return r.status().Flood.Floods > 0 })
+
 	tooLate := isLogged("PASS NEW")
 	if got := <-result; got.Accepted != 1 {
 		t.Errorf("the message was not accepted: %+v", got)
@@ -149,12 +165,14 @@ func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
 func TestMissingListenerYieldsNoteNotWarning(t *testing.T) {
 	r := newRigWithoutMTA(t, "limits: {flood: auto}\n")
 	r.start()
+
 	const words = "no process is listening on a protected port"
 	r.eventually("status has the note", func() bool {
 		return slices.ContainsFunc(r.status().Notes, func(n string) bool { return strings.HasPrefix(n, words) })
 	})
-	out, err := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "check", "--config", filepath.Join(r.dir, "conf.yaml")).CombinedOutput()
-	if !strings.Contains(string(out), "note: "+words) || !strings.Contains(string(out), "floods are not detected") || strings.Contains(string(out), "WARNING: "+words) {
-		t.Errorf("check: %v\n%s", err, out)
-	}
+
+	config := filepath.Join(r.dir, "conf.yaml")
+	out, _ := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "check", "--config", config).CombinedOutput()
+	expectContains(t, "check", string(out), "note: "+words, "floods are not detected")
+	expectLacks(t, "check", string(out), "WARNING: "+words)
 }

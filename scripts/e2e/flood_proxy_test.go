@@ -39,6 +39,7 @@ func TestProxyIsNotBlockedForIdleFlood(t *testing.T) {
 			r.start()
 			r.awaitLogRead()
 
+			// Idle clients fill Postfix through the proxy.
 			ctx, cancel := context.WithTimeout(t.Context(), 22*time.Second)
 			defer cancel()
 			var bots sync.WaitGroup
@@ -56,16 +57,13 @@ func TestProxyIsNotBlockedForIdleFlood(t *testing.T) {
 			if !strings.Contains(string(mailLog), "has reached its process limit") {
 				t.Error("Postfix has not reached its process limit, want the flood to fill it")
 			}
+
+			// The proxy is not blocked, and mail through it arrives.
 			r.awaitLogRead()
 			if why := r.why(proxy); why.Decision.Drop {
 				t.Fatalf("the proxy is blocked, want no block: %s", why.Words)
 			}
-
-			options := lab.LegitimateOptions{Talk: longTimeouts}
-			got := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, front, options)
-			if got.Accepted != 1 {
-				t.Errorf("mail through the proxy after the flood: %+v, want one accepted message", got.Result)
-			}
+			r.expectDelivery(lab.Legitimate4, front, lab.LegitimateOptions{Talk: longTimeouts})
 		})
 	}
 }

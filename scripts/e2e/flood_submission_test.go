@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -23,8 +22,9 @@ func (r *rig) submitAsUser(n int, from netip.Addr, connect time.Duration) time.D
 		User:     fmt.Sprintf("user%d@example.org", n),
 		Password: "secret",
 	}
+
 	startTime := time.Now()
-	if x := lab.SendLegitimateMail(r.t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted == 0 {
+	if r.sendMail(from, submissionAddr, o).Accepted == 0 {
 		return 0
 	}
 	return time.Since(startTime)
@@ -44,6 +44,8 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 	}
 	r := d.newRig(t)
 	r.start()
+
+	// A login makes the user's address known.
 	if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 {
 		t.Fatal("user1 cannot log in")
 	}
@@ -51,12 +53,14 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 	r.kill() // the agent loads its known senders at startup
 	r.start()
 	r.eventually("the user is known", func() bool { return r.why(lab.Legitimate4).NoWait != "" })
+
+	// Unknown clients flood the submission service.
 	ctx, cancel := context.WithCancel(t.Context())
-	var all sync.WaitGroup
-	defer all.Wait()
+	var bots sync.WaitGroup
+	defer bots.Wait()
 	defer cancel()
 	for _, a := range lab.Sources(lab.Attack4, 150) {
-		all.Go(func() {
+		bots.Go(func() {
 			for ctx.Err() == nil {
 				idleOnPort(ctx, r.topology.Net, a, submissionAddr)
 			}
@@ -66,27 +70,29 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 		s := r.status()
 		return !s.FloodSubmission.Since.IsZero() && s.Packets["drop_stranger"] > 0
 	})
+
 	for range 5 {
 		if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 {
 			t.Error("the known user cannot send")
 		}
 	}
+
+	// A new address is delayed until it logs in over IMAP.
 	roaming := lab.Sources(lab.Senders4, 2)
-	if w := r.why(roaming[0]); !strings.HasPrefix(w.Waits, "may be delayed: the submission service has been flooded by unknown clients") {
-		t.Errorf("unknown client: %q", w.Waits)
-	}
+	expectPrefix(t, "why for an unknown client", r.why(roaming[0]).Waits,
+		"may be delayed: the submission service has been flooded by unknown clients")
 	o := lab.MailboxOptions{Attempts: 1, Users: []string{"user2@example.org"}, Password: "secret"}
-	if x := lab.RunMailboxBruteForce(ctx, r.topology.Net, roaming[0], netip.AddrPortFrom(lab.MX4, 143), o); x.Accepted != 1 {
-		t.Fatalf("user2 cannot log in over IMAP: %+v", x)
+	if got := lab.RunMailboxBruteForce(ctx, r.topology.Net, roaming[0], imap, o); got.Accepted != 1 {
+		t.Fatalf("user2 cannot log in over IMAP: %+v", got)
 	}
 	r.eventually("user2 is known", func() bool { return r.why(roaming[0]).NoWait != "" })
 	if r.submitAsUser(2, roaming[0], waitTimeout) == 0 {
 		t.Error("user2 cannot send")
 	}
+
+	// The MX port is not affected.
 	if s := r.status(); !s.Flood.Since.IsZero() {
 		t.Errorf("admission control is also active on the MX port: %+v", s.Flood)
 	}
-	if h := lab.SendLegitimateMail(ctx, r.topology.Net, roaming[1], mxAddr, lab.LegitimateOptions{Talk: longTimeouts}); h.Accepted != 1 {
-		t.Errorf("unknown client on the MX port: %+v", h)
-	}
+	r.expectDelivery(roaming[1], mxAddr, lab.LegitimateOptions{Talk: longTimeouts})
 }

@@ -47,19 +47,24 @@ func dripCommands(c net.Conn) {
 // startBots makes each source connect again and again until the test ends. The bots take turns in their behavior.
 func (r *rig) startBots(sources []netip.Addr, to netip.AddrPort, behaviors ...botBehavior) {
 	ctx := r.t.Context()
-	var all sync.WaitGroup
-	r.t.Cleanup(all.Wait)
+	connect := func(from netip.Addr, behave botBehavior) {
+		dialCtx, cancel := context.WithTimeout(ctx, 4*time.Second)
+		defer cancel()
+		conn, err := r.topology.Net.Dial(dialCtx, from, to)
+		if err != nil {
+			return
+		}
+		defer conn.Close()
+		defer context.AfterFunc(ctx, func() { conn.Close() })()
+		behave(conn)
+	}
+
+	var bots sync.WaitGroup
+	r.t.Cleanup(bots.Wait)
 	for i, from := range sources {
-		all.Go(func() {
+		bots.Go(func() {
 			for ctx.Err() == nil {
-				dial, cancel := context.WithTimeout(ctx, 4*time.Second)
-				if c, err := r.topology.Net.Dial(dial, from, to); err == nil {
-					stop := context.AfterFunc(ctx, func() { c.Close() })
-					behaviors[i%len(behaviors)](c)
-					stop()
-					c.Close()
-				}
-				cancel()
+				connect(from, behaviors[i%len(behaviors)])
 				time.Sleep(200 * time.Millisecond)
 			}
 		})
@@ -71,7 +76,10 @@ func (r *rig) startBots(sources []netip.Addr, to netip.AddrPort, behaviors ...bo
 func TestMailServersAreAdmittedFirstInFlood(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runAlone(t) // if DNS queries time out on a busy machine, the agent suspends the DNSBLs for a minute
-	r := newRig(t, lab.Options{ProcessLimit: 20}, "dns: {resolvers: [127.0.0.1], lists: [bl.example.net, wl.example.net*-2]}\n")
+	const config = "dns: {resolvers: [127.0.0.1], lists: [bl.example.net, wl.example.net*-2]}\n"
+	r := newRig(t, lab.Options{ProcessLimit: 20}, config)
+
+	// One sender is on the DNSWL. The others have a mail server's name, and one of them is on the DNSBL.
 	senders := lab.Sources(lab.Senders4, 5)
 	listed := senders[3]
 	allowlisted := senders[4]
@@ -90,11 +98,12 @@ func TestMailServersAreAdmittedFirstInFlood(t *testing.T) {
 		records = append(records, reverse+" PTR "+name, name+" A "+a.String())
 	}
 	r.serveDNSRecords(records...)
+
 	r.start()
 	r.startBots(lab.Sources(lab.Attack4, 400), mxAddr, dripCommands)
 	r.eventually("hardly any unknown client is admitted", func() bool {
-		f := r.status().Flood
-		return !f.Since.IsZero() && f.Share < 0.005 && f.Waiting < 5
+		flood := r.status().Flood
+		return !flood.Since.IsZero() && flood.Share < 0.005 && flood.Waiting < 5
 	})
 
 	for _, a := range senders {
@@ -112,11 +121,12 @@ func TestMailServersAreAdmittedFirstInFlood(t *testing.T) {
 		if a == listed {
 			continue
 		}
+
 		// Each attempt has two SYNs. Without priority, about one in fifty would succeed.
 		o := lab.LegitimateOptions{Talk: lab.Talk{Connect: 1800 * time.Millisecond, Reply: waitTimeout}}
 		accepted := 0
 		for attempt := 0; attempt < 8 && accepted == 0; attempt++ {
-			accepted = lab.SendLegitimateMail(t.Context(), r.topology.Net, a, mxAddr, o).Accepted
+			accepted = r.sendMail(a, mxAddr, o).Accepted
 		}
 		if accepted == 0 {
 			t.Errorf("%s was not admitted in eight short attempts", a)
@@ -125,28 +135,33 @@ func TestMailServersAreAdmittedFirstInFlood(t *testing.T) {
 }
 
 // sendSlowly starts a mail transaction, and returns a function that completes it. The message takes the given time.
-func (r *rig) sendSlowly(from netip.Addr, to netip.AddrPort, recipient string, duration time.Duration) (finish func() error) {
+func (r *rig) sendSlowly(
+	from netip.Addr, to netip.AddrPort, recipient string, duration time.Duration,
+) (finish func() error) {
 	r.t.Helper()
-	c, err := r.topology.Net.Dial(r.t.Context(), from, to)
+	conn, err := r.topology.Net.Dial(r.t.Context(), from, to)
 	mustSucceed(r.t, err)
-	r.t.Cleanup(func() { c.Close() })
-	text := textproto.NewConn(c)
+	r.t.Cleanup(func() { conn.Close() })
+	text := textproto.NewConn(conn)
 	_, _, err = text.ReadResponse(220)
 	mustSucceed(r.t, err)
+
+	// After an error, the remaining commands are skipped.
 	command := func(line string, want int) {
 		if err == nil {
 			_ = text.PrintfLine("%s", line)
 			_, _, err = text.ReadResponse(want)
 		}
 	}
+
 	return func() error {
 		command("EHLO mail.example.net", 250)
 		command("MAIL FROM:<sender@example.net>", 250)
 		command("RCPT TO:<"+recipient+">", 250)
 		command("DATA", 354)
-		fmt.Fprint(c, "Subject: test\r\n\r\n")
+		fmt.Fprint(conn, "Subject: test\r\n\r\n")
 		for range duration / time.Second {
-			fmt.Fprint(c, strings.Repeat(strings.Repeat("x", 78)+"\r\n", 25))
+			fmt.Fprint(conn, strings.Repeat(strings.Repeat("x", 78)+"\r\n", 25))
 			time.Sleep(time.Second)
 		}
 		command(".", 250)
@@ -154,9 +169,9 @@ func (r *rig) sendSlowly(from netip.Addr, to netip.AddrPort, recipient string, d
 	}
 }
 
-// TestOnlySessionsWithoutProgressAreClosed floods a mail server with three kinds of stalled session, while one sender is
-// slow and another waits for the server. The config makes a single stall block its client, which shows why each session
-// was closed.
+// TestOnlySessionsWithoutProgressAreClosed floods a mail server with three kinds of stalled session, while one sender
+// is slow and another waits for the server. The config makes a single stall block its client, which shows why each
+// session was closed.
 func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
@@ -169,43 +184,49 @@ func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
 			"smtpd_recipient_restrictions": "check_recipient_access inline:{user2@example.org=slow}",
 		},
 	}
-	for name, c := range map[string]struct {
-		start         func(t *testing.T) *rig
-		to            netip.AddrPort
-		bots, senders netip.Prefix
+
+	for name, tt := range map[string]struct {
+		start func(t *testing.T) *rig
+		ipv6  bool
 	}{
-		"postfix": {func(t *testing.T) *rig { return newRig(t, postfix, config) }, mxAddr, lab.Attack4, lab.Senders4},
-		"postscreen": {func(t *testing.T) *rig {
+		"postfix": {start: func(t *testing.T) *rig { return newRig(t, postfix, config) }},
+		"postscreen": {start: func(t *testing.T) *rig {
 			o := postfix
 			o.Postscreen = true
 			return newRig(t, o, config)
-		}, mxAddr, lab.Attack4, lab.Senders4},
-		"container, IPv6": {func(t *testing.T) *rig {
+		}},
+		"container, IPv6": {ipv6: true, start: func(t *testing.T) *rig {
 			r, l := newContainerRig(t, config)
 			r.startPostfixInContainer(l, "postfix", postfix)
 			r.publishPort(25, 0, 25)
 			return r
-		}, mxAddr6, lab.Attack6, lab.Senders6},
-		"exim": {func(t *testing.T) *rig {
+		}},
+		"exim": {start: func(t *testing.T) *rig {
 			d := daemon{name: "exim", kind: lab.KindExim, logPath: eximLog, agentConfig: config}
 			r := d.newRig(t)
 			r.installMTAProgram(t, lab.KindExim, "exim4", "conf/exim4", "/etc/exim4")
 			return r
-		}, mxAddr, lab.Attack4, lab.Senders4},
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := c.start(t)
+			r := tt.start(t)
 			r.start()
-			senders := lab.Sources(c.senders, 2)
+
+			senders, bots := lab.Sources(lab.Senders4, 2), lab.Sources(lab.Attack4, 36)
+			if tt.ipv6 {
+				senders, bots = lab.Sources(lab.Senders6, 2), lab.Sources(lab.Attack6, 36)
+			}
+			to := r.smtpAddr(senders[0])
+
+			// Both senders are in a session when the flood starts.
 			results := make(chan error, 2)
-			slow := r.sendSlowly(senders[0], c.to, "user1@example.org", 15*time.Second)
+			slow := r.sendSlowly(senders[0], to, "user1@example.org", 15*time.Second)
 			go func() { results <- slow() }()
-			waiting := r.sendSlowly(senders[1], c.to, "user2@example.org", 0)
+			waiting := r.sendSlowly(senders[1], to, "user2@example.org", 0)
 			go func() { results <- waiting() }()
 
-			bots := lab.Sources(c.bots, 36)
 			behaviors := []botBehavior{stayIdle, sendHalfCommand, dripCommands}
-			r.startBots(bots, c.to, behaviors...)
+			r.startBots(bots, to, behaviors...)
 			for kind := range behaviors {
 				r.eventually(fmt.Sprintf("a bot of kind %d is blocked for stalling", kind), func() bool {
 					list := r.mustCtl("list", "--limit", "0", "--cause", "flood", "-o", "json")
@@ -217,6 +238,7 @@ func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
 					return false
 				})
 			}
+
 			for range senders {
 				if err := <-results; err != nil {
 					t.Errorf("a legitimate sender was cut off: %v", err)
@@ -230,43 +252,50 @@ func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
 func TestFloodEndsWhenAttackersAreBlocked(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		to         netip.AddrPort
 		wantScope  block.Scope
 		wantReason string
-	}{{mxAddr, block.ScopeMX, "stalled-no-name"}, {submissionAddr, block.ScopeAll, "stalled-submission 3x"}} {
-		t.Run(fmt.Sprint(c.to.Port()), func(t *testing.T) {
+	}{
+		{mxAddr, block.ScopeMX, "stalled-no-name"},
+		{submissionAddr, block.ScopeAll, "stalled-submission 3x"},
+	} {
+		t.Run(fmt.Sprint(tt.to.Port()), func(t *testing.T) {
 			// With fewer than ten processes, no session may exceed its allowance, which keeps the test short.
 			r := newRig(t, lab.Options{ProcessLimit: 9}, "")
 			r.serveDNSRecords()
 			r.start()
 			bots := lab.Sources(lab.Attack4, 12)
-			r.startBots(bots, c.to, stayIdle)
+			r.startBots(bots, tt.to, stayIdle)
+
+			// Each bot is blocked for stalling.
 			var reasons []string
 			for _, a := range bots {
 				w := r.awaitBlock(a)
-				if w.Decision.Scope != c.wantScope || !strings.Contains(w.Words, "without sending mail") {
-					t.Errorf("%s: scope %s, text %q; want %s", a, w.Decision.Scope, w.Words, c.wantScope)
-				}
+				expectScope(t, w, tt.wantScope)
+				expectContains(t, "why", w.Words, "without sending mail")
 				reasons = append(reasons, w.Rules())
 			}
 			// A session that stalls before its client has been looked up counts under the rule "stalled".
-			if !strings.Contains(strings.Join(reasons, "\n"), c.wantReason) {
-				t.Errorf("the rules are %q, want %q among them", reasons, c.wantReason)
+			if !strings.Contains(strings.Join(reasons, "\n"), tt.wantReason) {
+				t.Errorf("the rules are %q, want %q among them", reasons, tt.wantReason)
 			}
+
 			r.eventually("flood mode has ended", func() bool {
 				s := r.status()
 				return s.Flood.Since.IsZero() && s.FloodSubmission.Since.IsZero()
 			})
+
 			r.mustCtl("unblock", bots[0].String())
-			if r.connectTimesOut(bots[0], c.to) {
+			if r.connectTimesOut(bots[0], tt.to) {
 				t.Errorf("%s cannot connect after an unblock", bots[0])
 			}
 		})
 	}
 }
 
-// One address fills Exim, whereas Postfix gives it only half of its processes.
+// TestOneAddressWithIdleConnectionsIsBlocked opens 22 idle connections from one address. They fill Exim, whereas
+// Postfix gives the address only half of its processes.
 func TestOneAddressWithIdleConnectionsIsBlocked(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()

@@ -6,7 +6,6 @@ import (
 	"context"
 	"io"
 	"net/netip"
-	"strings"
 	"sync"
 	"testing"
 
@@ -18,29 +17,33 @@ func idleOnMX(ctx context.Context, h *lab.Host, from netip.Addr) lab.Result {
 	return idleOnPort(ctx, h, from, mxAddr)
 }
 
-func idleOnPort(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort) (r lab.Result) {
-	dial, cancel := context.WithTimeout(ctx, shortTimeouts.Reply)
+// idleOnPort is like idleOnMX for any port. The result has one session if the server has sent anything.
+func idleOnPort(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort) (result lab.Result) {
+	dialCtx, cancel := context.WithTimeout(ctx, shortTimeouts.Reply)
 	defer cancel()
-	c, err := h.Dial(dial, from, to)
+	conn, err := h.Dial(dialCtx, from, to)
 	if err != nil {
-		return r
+		return result
 	}
-	defer context.AfterFunc(ctx, func() { c.Close() })()
-	defer c.Close()
-	if n, _ := c.Read(make([]byte, 1)); n > 0 {
-		r.Sessions++
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	defer conn.Close()
+
+	if n, _ := conn.Read(make([]byte, 1)); n > 0 {
+		result.Sessions++
 	}
-	_, _ = io.Copy(io.Discard, c)
-	return r
+	_, _ = io.Copy(io.Discard, conn)
+	return result
 }
 
 // startWithKnownSender starts the agent, and returns once its flood protection has lab.Legitimate4 as a known sender.
 func (r *rig) startWithKnownSender() {
 	r.t.Helper()
 	r.start()
-	if h := lab.SendLegitimateMail(r.t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 10}); h.Accepted == 0 {
-		r.t.Fatalf("%+v", h)
+	got := r.sendMail(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 10})
+	if got.Accepted == 0 {
+		r.t.Fatalf("none of the sender's messages was accepted: %+v", got)
 	}
+
 	r.awaitLogRead()
 	r.kill() // a restart avoids waiting a minute for the next refresh
 	r.start()
@@ -53,13 +56,15 @@ func TestFloodDelaysOnlyUnknownClients(t *testing.T) {
 	runAlone(t)
 	r := newRig(t, lab.Options{ProcessLimit: 20}, "limits: {flood: auto}\n")
 	r.startWithKnownSender()
+
+	// Idle clients fill all processes.
 	ctx, cancel := context.WithCancel(t.Context())
-	var all sync.WaitGroup
-	defer all.Wait()
+	var bots sync.WaitGroup
+	defer bots.Wait()
 	defer cancel()
 	sources := lab.Sources(lab.Attack4, 300)
 	for _, a := range sources[:150] {
-		all.Go(func() {
+		bots.Go(func() {
 			for ctx.Err() == nil {
 				idleOnMX(ctx, r.topology.Net, a)
 			}
@@ -69,20 +74,26 @@ func TestFloodDelaysOnlyUnknownClients(t *testing.T) {
 		s := r.status()
 		return !s.Flood.Since.IsZero() && s.Packets["drop_stranger"] > 0
 	})
+
+	// The commands explain who is delayed.
 	unknown := sources[200]
-	if w := r.why(unknown); !strings.HasPrefix(w.Waits, "may be delayed: the mail server has been flooded by unknown clients") || !strings.Contains(w.Words, w.Waits) || w.Decision.Drop {
-		t.Errorf("unknown client: %q, %s", w.Waits, w.Words)
+	w := r.why(unknown)
+	expectPrefix(t, "why for an unknown client", w.Waits,
+		"may be delayed: the mail server has been flooded by unknown clients")
+	expectContains(t, "why for an unknown client", w.Words, w.Waits)
+	if w.Decision.Drop {
+		t.Errorf("the unknown client is blocked, want only a delay: %s", w.Words)
 	}
 	if w := r.why(lab.Legitimate4); w.Waits != "" {
-		t.Errorf("the known sender: %q", w.Waits)
+		t.Errorf("why for the known sender says %q, want no delay", w.Waits)
 	}
-	if out := r.mustCtl("status"); !strings.Contains(out, "ACTIVE for ") || !strings.Contains(out, "unknown clients hold ") {
-		t.Errorf("status:\n%s", out)
-	}
+	expectContains(t, "status", r.mustCtl("status"), "ACTIVE for ", "unknown clients hold ")
+
+	// The known sender is served.
 	r.eventually("idle unknown clients have been disconnected", func() bool { return r.status().Flood.Ended > 0 })
-	if h := lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: lab.Talk{Connect: waitTimeout, Reply: waitTimeout}, Messages: 5}); h.Accepted != 5 {
-		t.Errorf("the known sender: %+v", h)
-	}
+	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 5})
+
+	// The filter does not keep delaying clients without an agent.
 	r.kill()
 	cancel()
 	r.eventually("admission control has ended", func() bool { return !r.connectTimesOut(unknown, mxAddr) })

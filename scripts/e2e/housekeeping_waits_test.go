@@ -33,6 +33,7 @@ func TestHousekeepingWaitsComparedWithRelease030(t *testing.T) {
 	if os.Getenv("MXSHIELD_HOUSEKEEPING") == "" {
 		t.Skip("needs an idle machine (sudo make footprint bench-housekeeping)")
 	}
+
 	situations := []struct {
 		name string
 		run  func(*largeAgent)
@@ -41,8 +42,10 @@ func TestHousekeepingWaitsComparedWithRelease030(t *testing.T) {
 		{"Weekly copy", (*largeAgent).copyStateFile},
 		{"Disk hangs for " + diskHangDuration.String(), (*largeAgent).hangDisk},
 	}
+
 	rows := make([]string, len(situations))
-	for _, build := range []struct{ name, dir string }{{"0.3.0", requireRelease(t, release030)}, {"this build", binDir}} {
+	builds := []struct{ name, dir string }{{"0.3.0", requireRelease(t, release030)}, {"this build", binDir}}
+	for _, build := range builds {
 		t.Run(build.name, func(t *testing.T) {
 			a := newLargeAgent(t, build.dir)
 			for i, s := range situations {
@@ -51,7 +54,10 @@ func TestHousekeepingWaitsComparedWithRelease030(t *testing.T) {
 			a.stop()
 		})
 	}
-	fmt.Println("| Longest wait during | Version | Block | `unblock` | `why` |\n|---|---|---|---|---|\n" + strings.Join(rows, ""))
+
+	fmt.Println("| Longest wait during | Version | Block | `unblock` | `why` |")
+	fmt.Println("|---|---|---|---|---|")
+	fmt.Println(strings.Join(rows, ""))
 }
 
 // A largeAgent has many sources, a large feed, and its state directory on a file system of its own.
@@ -60,41 +66,41 @@ type largeAgent struct {
 	disk    *loopDisk
 	api     *control.Client
 	log     *os.File
+	unsaved atomic.Bool   // an unblock was applied but could not be saved
 	sources atomic.Uint32 // number of sources that the log has named
 }
 
 // newLargeAgent fills the state directory and the pinned BPF maps, and stops the agent.
 func newLargeAgent(t *testing.T, programs string) *largeAgent {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	a := &largeAgent{disk: newLoopDisk(t, 2<<30)}
 	l, err := lab.New()
-	must(err)
+	mustSucceed(t, err)
 	t.Cleanup(func() { l.Close() })
 	top, err := l.StandardTopology()
-	must(err)
+	mustSucceed(t, err)
+
 	a.rig = newRigOnHost(t, top, 0, l.Dir(), "")
-	a.binDir, a.api = programs, control.NewClient(filepath.Join(a.dir, "sock"), waitTimeout)
+	a.binDir = programs
+	a.api = control.NewClient(filepath.Join(a.dir, "sock"), waitTimeout)
 	a.writeConfig("logs: [{file: " + a.dir + "/mail.log}]\nown_domains: [example.org]\ntraps: [trap@example.org]\n")
 	a.moveStateTo(a.disk)
 	a.log, err = os.OpenFile(a.dir+"/mail.log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
-	must(err)
+	mustSucceed(t, err)
 	t.Cleanup(func() { a.log.Close() })
+
 	a.start()
 
 	a.logSources(housekeepingSources*9/10, "unknown")
 	last := a.logSources(housekeepingSources/10, "trap")
 	a.eventually("the log is read", func() bool { return a.isBlocked(last) })
+
 	var feed []byte
 	for i := range uint32(housekeepingFeedSize) {
 		feed = append(feedAddr(i).AppendTo(feed), '\n')
 	}
-	must(os.WriteFile(a.dir+"/feed.txt", feed, 0o644))
+	mustSucceed(t, os.WriteFile(a.dir+"/feed.txt", feed, 0o644))
 	a.mustCtl("--timeout", "1m", "feed", "set", "large", "-f", a.dir+"/feed.txt")
+
 	a.stop()
 	return a
 }
@@ -114,11 +120,13 @@ func (a *largeAgent) logSources(n int, recipient string) (last netip.Addr) {
 	now := time.Now().Format("2006-01-02T15:04:05.000000-07:00")
 	for range n {
 		last = sourceAddr(a.sources.Add(1))
-		lines = fmt.Appendf(lines, "%s mx1 postfix/smtpd[9]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s@example.org>: Recipient address rejected: "+
-			"User unknown in local recipient table; from=<a@example.net> to=<%[3]s@example.org> proto=ESMTP helo=<x>\n", now, last, recipient)
+		lines = fmt.Appendf(lines, "%s mx1 postfix/smtpd[9]: NOQUEUE: reject: RCPT from unknown[%s]: "+
+			"550 5.1.1 <%s@example.org>: Recipient address rejected: User unknown in local recipient table; "+
+			"from=<a@example.net> to=<%[3]s@example.org> proto=ESMTP helo=<x>\n", now, last, recipient)
 	}
+
 	if _, err := a.log.Write(lines); err != nil {
-		a.t.Error(err)
+		a.t.Errorf("write the mail log: %v", err)
 	}
 	return last
 }
@@ -126,40 +134,46 @@ func (a *largeAgent) logSources(n int, recipient string) (last netip.Addr) {
 // isBlocked uses the list request, because why also reads the state file.
 func (a *largeAgent) isBlocked(source netip.Addr) bool {
 	var list control.List
-	return a.api.Get(a.t.Context(), "/v1/list", url.Values{"within": {source.String()}}, &list) == nil && len(list.Entries) > 0
+	err := a.api.Get(a.t.Context(), "/v1/list", url.Values{"within": {source.String()}}, &list)
+	return err == nil && len(list.Entries) > 0
+}
+
+// probeBlock logs a spamtrap hit, and returns a function that reports whether its source is blocked.
+func (a *largeAgent) probeBlock() (served func() bool) {
+	source := a.logSources(1, "trap")
+	return func() bool { return a.isBlocked(source) }
+}
+
+// probeUnblock returns a function that tries to unblock an address of the feed.
+func (a *largeAgent) probeUnblock() (served func() bool) {
+	request := control.UnblockRequest{Prefixes: []string{feedAddr(a.sources.Add(1)).String()}}
+	return func() bool {
+		err := a.api.Post(a.t.Context(), "/v1/unblock", request, new(control.Done))
+		if e := new(control.Error); errors.As(err, &e) && strings.Contains(e.Text, "was applied but") {
+			a.unsaved.Store(true)
+			return true
+		}
+		return err == nil
+	}
+}
+
+// probeWhy returns a function that tries to ask why an address of the feed is blocked.
+func (a *largeAgent) probeWhy() (served func() bool) {
+	return func() bool {
+		var w control.Why
+		err := a.api.Get(a.t.Context(), "/v1/why", url.Values{"prefix": {feedAddr(0).String()}}, &w)
+		if err == nil && !w.Decision.Drop {
+			a.t.Errorf("an address of the feed is reported as not blocked: %s", w.Words)
+		}
+		return err == nil
+	}
 }
 
 // longestWaits repeats three requests for as long as the situation lasts, and returns the longest wait for each.
 func (a *largeAgent) longestWaits(situation func(*largeAgent)) string {
-	var unsaved atomic.Bool
-	// Each probe makes a request and returns a function that reports whether the request has been served.
-	probes := []func() func() bool{
-		func() func() bool {
-			source := a.logSources(1, "trap")
-			return func() bool { return a.isBlocked(source) }
-		},
-		func() func() bool {
-			request := control.UnblockRequest{Prefixes: []string{feedAddr(a.sources.Add(1)).String()}}
-			return func() bool {
-				err := a.api.Post(a.t.Context(), "/v1/unblock", request, new(control.Done))
-				if e := new(control.Error); errors.As(err, &e) && strings.Contains(e.Text, "was applied but") {
-					unsaved.Store(true)
-					return true
-				}
-				return err == nil
-			}
-		},
-		func() func() bool {
-			return func() bool {
-				var w control.Why
-				err := a.api.Get(a.t.Context(), "/v1/why", url.Values{"prefix": {feedAddr(0).String()}}, &w)
-				if err == nil && !w.Decision.Drop {
-					a.t.Errorf("an address of the feed is reported as not blocked: %s", w.Words)
-				}
-				return err == nil
-			}
-		},
-	}
+	a.unsaved.Store(false)
+	probes := []func() (served func() bool){a.probeBlock, a.probeUnblock, a.probeWhy}
+
 	var running sync.WaitGroup
 	var ended atomic.Bool
 	waits := make([]time.Duration, len(probes))
@@ -177,13 +191,16 @@ func (a *largeAgent) longestWaits(situation func(*largeAgent)) string {
 			}
 		})
 	}
+
+	// The probes must also end if the situation fails the test.
 	func() {
 		defer running.Wait()
 		defer ended.Store(true)
 		situation(a)
 	}()
+
 	note := ""
-	if unsaved.Load() {
+	if a.unsaved.Load() {
 		note = " (applied, not yet saved)"
 	}
 	return fmt.Sprintf("%.2f s | %.2f s%s | %.2f s", waits[0].Seconds(), waits[1].Seconds(), note, waits[2].Seconds())

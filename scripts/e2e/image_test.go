@@ -7,7 +7,6 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -16,6 +15,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -26,13 +27,13 @@ func buildImage(t *testing.T, mode os.FileMode) []byte {
 	requirePackaging(t)
 	root := t.TempDir()
 	archive := filepath.Join(t.TempDir(), "image.tar")
-	if err := errors.Join(os.Mkdir(root+"/bin", mode), os.WriteFile(root+"/bin/program", []byte("code"), mode)); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.Mkdir(root+"/bin", mode))
+	mustSucceed(t, os.WriteFile(root+"/bin/program", []byte("code"), mode))
+
 	cmd := exec.Command("go", "-C", "../tools", "run", "./image", "1.2.3", "arm64", root, archive)
 	cmd.Env = append(os.Environ(), "SOURCE_DATE_EPOCH=1000")
 	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("build the image: %v\n%s", err, out)
 	}
 	return []byte(readFile(t, archive))
 }
@@ -42,32 +43,37 @@ func unpackTar(t *testing.T, archive []byte) (contents map[string][]byte, member
 	t.Helper()
 	contents = map[string][]byte{}
 	for r := tar.NewReader(bytes.NewReader(archive)); ; {
-		h, err := r.Next()
+		header, err := r.Next()
 		if err == io.EOF {
 			return contents, members
 		}
 		if err == nil {
-			contents[h.Name], err = io.ReadAll(r)
+			contents[header.Name], err = io.ReadAll(r)
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		members = append(members, fmt.Sprintf("%s %s %d:%d %d", h.Name, h.FileInfo().Mode(), h.Uid, h.Gid, h.ModTime.Unix()))
+
+		member := fmt.Sprintf("%s %s %d:%d %d",
+			header.Name, header.FileInfo().Mode(), header.Uid, header.Gid, header.ModTime.Unix())
+		members = append(members, member)
 	}
 }
 
 func TestImageIsReproducibleOCILayout(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
+
 	archive := buildImage(t, 0o755)
 	if !bytes.Equal(archive, buildImage(t, 0o700)) {
-		t.Error("two builds differ")
+		t.Error("building from files with other modes gave a different image, want the same one")
 	}
+
 	files, _ := unpackTar(t, archive)
 	decode := func(name string, v any) {
 		t.Helper()
 		if err := json.Unmarshal(files[name], v); err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("decode %s: %v", name, err)
 		}
 	}
 	type descriptor struct {
@@ -78,19 +84,25 @@ func TestImageIsReproducibleOCILayout(t *testing.T) {
 	resolve := func(mediaType string, list ...descriptor) string {
 		t.Helper()
 		if len(list) != 1 {
-			t.Fatalf("descriptors of type %s: %+v", mediaType, list)
+			t.Fatalf("the descriptors of type %s are %+v, want one", mediaType, list)
 		}
 		name := "blobs/" + strings.Replace(list[0].Digest, ":", "/", 1)
-		want := descriptor{"application/vnd.oci.image." + mediaType, fmt.Sprintf("sha256:%x", sha256.Sum256(files[name])), len(files[name])}
-		if list[0] != want {
-			t.Fatalf("got %+v, want %+v", list[0], want)
+		want := descriptor{
+			MediaType: "application/vnd.oci.image." + mediaType,
+			Digest:    fmt.Sprintf("sha256:%x", sha256.Sum256(files[name])),
+			Size:      len(files[name]),
+		}
+		if diff := cmp.Diff(want, list[0]); diff != "" {
+			t.Fatalf("descriptor of %s mismatch (-want +got):\n%s", name, diff)
 		}
 		return name
 	}
+
+	// The index leads to one manifest, with a config and one layer.
 	var layout struct{ ImageLayoutVersion string }
 	decode("oci-layout", &layout)
 	if layout.ImageLayoutVersion != "1.0.0" {
-		t.Errorf("oci-layout: %+v", layout)
+		t.Errorf("the layout has the version %q, want 1.0.0", layout.ImageLayoutVersion)
 	}
 	var index struct{ Manifests []descriptor }
 	decode("index.json", &index)
@@ -109,21 +121,32 @@ func TestImageIsReproducibleOCILayout(t *testing.T) {
 		}
 	}
 	decode(configName, &config)
-	if config.OS != "linux" || config.Architecture != "arm64" || !slices.Equal(config.RootFS.DiffIDs, []string{manifest.Layers[0].Digest}) {
-		t.Errorf("config: %s", files[configName])
+	if config.OS != "linux" || config.Architecture != "arm64" {
+		t.Errorf("the platform is %s/%s, want linux/arm64", config.OS, config.Architecture)
 	}
+	if want := []string{manifest.Layers[0].Digest}; !slices.Equal(config.RootFS.DiffIDs, want) {
+		t.Errorf("diff_ids = %q, want %q", config.RootFS.DiffIDs, want)
+	}
+
+	// Docker's own manifest names the same blobs.
 	var docker []struct {
 		Config           string
 		Layers, RepoTags []string
 	}
 	decode("manifest.json", &docker)
-	if got, want := fmt.Sprint(docker), fmt.Sprintf("[{%s [%s] [localhost/mxshield:latest]}]", configName, layerName); got != want {
-		t.Errorf("manifest.json: got %s, want %s", got, want)
+	wantDocker := fmt.Sprintf("[{%s [%s] [localhost/mxshield:latest]}]", configName, layerName)
+	if got := fmt.Sprint(docker); got != wantDocker {
+		t.Errorf("manifest.json = %s, want %s", got, wantDocker)
 	}
+
+	// The layer has fixed modes, owners and times.
 	contents, members := unpackTar(t, files[layerName])
 	want := []string{"bin/ drwxr-xr-x 0:0 1000", "bin/program -rwxr-xr-x 0:0 1000"}
-	if !slices.Equal(members, want) || string(contents["bin/program"]) != "code" {
-		t.Errorf("layer: got %q with %q, want %q", members, contents, want)
+	if diff := cmp.Diff(want, members); diff != "" {
+		t.Errorf("members of the layer mismatch (-want +got):\n%s", diff)
+	}
+	if got := string(contents["bin/program"]); got != "code" {
+		t.Errorf("bin/program = %q, want %q", got, "code")
 	}
 }
 

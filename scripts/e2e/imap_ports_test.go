@@ -17,34 +17,42 @@ func TestDetectedIMAPPortAppliesToNewBlocks(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.start()
-	before := netip.MustParseAddr("198.18.1.1")
-	since := netip.MustParseAddr("198.18.2.2")
-	spammer := netip.MustParseAddr("198.18.3.3")
-	r.mustCtl("block", before.String())
+
+	blockedBefore := netip.MustParseAddr("198.18.1.1")
+	blockedAfter := netip.MustParseAddr("198.18.2.2")
+	notBlocked := netip.MustParseAddr("198.18.3.3")
+	r.mustCtl("block", blockedBefore.String())
 	imap := netip.AddrPortFrom(mxAddr.Addr(), 143)
-	r.serveTCP("0.0.0.0:143", func(c net.Conn) { c.Close() })
+	r.serveTCP("0.0.0.0:143", func(tt net.Conn) { tt.Close() })
 	found := func() bool { return slices.Equal(r.status().Ports.Mailbox, []uint16{143}) }
 	r.eventually("the IMAP server is found", found)
-	r.mustCtl("block", since.String())
+	r.mustCtl("block", blockedAfter.String())
 
 	check := func() {
 		t.Helper()
-		for _, c := range []struct {
+		for _, tt := range []struct {
 			from   netip.Addr
 			to     netip.AddrPort
 			closed bool
-		}{{before, mxAddr, true}, {before, imap, false}, {since, mxAddr, true}, {since, imap, true}, {spammer, imap, false}} {
-			if got := r.connectTimesOut(c.from, c.to); got != c.closed {
-				t.Errorf("%s to %s is closed: %v, want %v", c.from, c.to, got, c.closed)
+		}{
+			{blockedBefore, mxAddr, true},
+			{blockedBefore, imap, false},
+			{blockedAfter, mxAddr, true},
+			{blockedAfter, imap, true},
+			{notBlocked, imap, false},
+		} {
+			if got := r.connectTimesOut(tt.from, tt.to); got != tt.closed {
+				t.Errorf("%s to %s is closed: %v, want %v", tt.from, tt.to, got, tt.closed)
 			}
 		}
 	}
+
 	check()
 	r.stop()
 	check()
 	r.start()
 	if !found() {
-		t.Errorf("protected ports after a restart: %v", r.status().Ports)
+		t.Errorf("after a restart, the protected ports are %+v, want the mailbox port 143", r.status().Ports)
 	}
 	check()
 }

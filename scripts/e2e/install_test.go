@@ -21,90 +21,91 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 		t.Fatalf("make build: %v\n%s", err, out)
 	}
 
-	for _, c := range []struct {
-		name          string
-		dir, file     os.FileMode // modes before the installation; 0 if there is no config
-		wantDir, want os.FileMode
-		narrows       bool
-		wantConfig    string
+	const oldConfig = "allow: [192.0.2.1]\n"
+	for _, tt := range []struct {
+		name                      string
+		dirMode, fileMode         os.FileMode // before the installation; 0 if there is no config
+		wantDirMode, wantFileMode os.FileMode
+		wantNotice                bool // that access was restricted
+		wantConfigPrefix          string
 	}{
 		{"new", 0, 0, 0o750, 0o640, false, "#"},
-		{"over 0.1.0", 0o755, 0o644, 0o750, 0o640, true, "allow: [192.0.2.1]\n"},
-		{"over custom permissions", 0o700, 0o664, 0o700, 0o664, false, "allow: [192.0.2.1]\n"},
+		{"over 0.1.0", 0o755, 0o644, 0o750, 0o640, true, oldConfig},
+		{"over custom permissions", 0o700, 0o664, 0o700, 0o664, false, oldConfig},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			root := t.TempDir()
 			dir := filepath.Join(root, "etc/mxshield")
 			config := filepath.Join(dir, "mxshield.yaml")
-			if c.dir != 0 {
-				for _, err := range []error{
-					os.MkdirAll(dir, 0o755), os.Chmod(dir, c.dir),
-					os.WriteFile(config, []byte("allow: [192.0.2.1]\n"), 0o600), os.Chmod(config, c.file),
-				} {
-					if err != nil {
-						t.Fatal(err)
-					}
+			if tt.dirMode != 0 {
+				mustSucceed(t, os.MkdirAll(dir, 0o755))
+				mustSucceed(t, os.Chmod(dir, tt.dirMode))
+				mustSucceed(t, os.WriteFile(config, []byte(oldConfig), 0o600))
+				mustSucceed(t, os.Chmod(config, tt.fileMode))
+			}
+
+			out := makeWithDestDir(t, "install", root)
+			if got := strings.Contains(out, "restricted access to "); got != tt.wantNotice {
+				t.Errorf("make install reports restricted access: %t, want %t:\n%s", got, tt.wantNotice, out)
+			}
+			for path, want := range map[string]os.FileMode{dir: tt.wantDirMode, config: tt.wantFileMode} {
+				info, err := os.Stat(path)
+				mustSucceed(t, err)
+				if got := info.Mode().Perm(); got != want {
+					t.Errorf("%s has the mode %v, want %v", path, got, want)
 				}
 			}
-			run := func(target string) string {
-				t.Helper()
-				out, err := exec.Command("make", "-s", "-C", "../..", "-o", "build", target, "PREFIX=/usr/local", "DESTDIR="+root).CombinedOutput()
-				if err != nil {
-					t.Fatalf("make %s: %v\n%s", target, err, out)
-				}
-				return string(out)
-			}
-			out := run("install")
-			if output := strings.Contains(out, "restricted access to "); output != c.narrows {
-				t.Errorf("make install printed:\n%s", out)
-			}
-			for path, want := range map[string]os.FileMode{dir: c.wantDir, config: c.want} {
-				if fi, err := os.Stat(path); err != nil || fi.Mode().Perm() != want {
-					t.Errorf("%s: %v, %v; not %v", path, fi.Mode(), err, want)
+			expectPrefix(t, "the config", readFile(t, config), tt.wantConfigPrefix)
+			for _, path := range []string{
+				"etc/fail2ban/action.d/mxshield.conf",
+				"usr/local/sbin/mxshield-agent",
+				"usr/local/bin/mxshieldctl",
+				"usr/local/lib/systemd/system/mxshield-agent.service",
+				"usr/local/share/mxshield/mxshield.cil",
+			} {
+				if _, err := os.Stat(filepath.Join(root, path)); err != nil {
+					t.Errorf("make install did not install %s: %v", path, err)
 				}
 			}
-			if b, err := os.ReadFile(config); err != nil || !strings.HasPrefix(string(b), c.wantConfig) {
-				t.Errorf("the config is %.100q, %v", b, err)
-			}
-			if _, err := os.Stat(filepath.Join(root, "etc/fail2ban/action.d/mxshield.conf")); err != nil {
-				t.Error(err)
-			}
-			for _, path := range []string{"sbin/mxshield-agent", "bin/mxshieldctl", "lib/systemd/system/mxshield-agent.service", "share/mxshield/mxshield.cil"} {
-				if _, err := os.Stat(filepath.Join(root, "usr/local", path)); err != nil {
-					t.Error(err)
-				}
-			}
-			run("uninstall")
+
+			makeWithDestDir(t, "uninstall", root)
 			left, err := exec.Command("find", root, "-type", "f").Output()
-			if err != nil || string(left) != config+"\n" {
-				t.Errorf("make uninstall left %s, %v", left, err)
+			mustSucceed(t, err)
+			if string(left) != config+"\n" {
+				t.Errorf("make uninstall left %q, want only %s", left, config)
 			}
 		})
 	}
+}
+
+// makeWithDestDir makes a target with the programs that are already built, and returns the output.
+func makeWithDestDir(t *testing.T, target, destDir string) string {
+	t.Helper()
+	cmd := exec.Command("make", "-s", "-C", "../..", "-o", "build", target, "PREFIX=/usr/local", "DESTDIR="+destDir)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("make %s: %v\n%s", target, err, out)
+	}
+	return string(out)
 }
 
 // TestPackageVersionsSortInCommitOrder checks that dpkg sorts the version of each commit after earlier commits and the
 // last release, and before the next release.
 func TestPackageVersionsSortInCommitOrder(t *testing.T) {
 	testenv.Require(t, testenv.Program("dpkg"), testenv.Program("git"))
+
+	const changelog = "# Changelog\n\n## 0.2.0 (unreleased)\n\n## 0.1.0\n"
 	dir := t.TempDir()
-	script, err := os.ReadFile("../package/version.sh")
-	if err != nil {
-		t.Fatal(err)
-	}
 	subdir := filepath.Join(dir, "scripts/package")
-	for _, err := range []error{
-		os.MkdirAll(subdir, 0o755),
-		os.WriteFile(filepath.Join(subdir, "version.sh"), script, 0o755),
-		os.WriteFile(filepath.Join(dir, "CHANGELOG.md"), []byte("# Changelog\n\n## 0.2.0 (unreleased)\n\n## 0.1.0\n"), 0o644),
-	} {
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
+	script := readFile(t, "../package/version.sh")
+	mustSucceed(t, os.MkdirAll(subdir, 0o755))
+	mustSucceed(t, os.WriteFile(filepath.Join(subdir, "version.sh"), []byte(script), 0o755))
+	mustSucceed(t, os.WriteFile(filepath.Join(dir, "CHANGELOG.md"), []byte(changelog), 0o644))
+
 	git := func(date string, args ...string) {
 		t.Helper()
-		cmd := exec.Command("git", append([]string{"-C", dir, "-c", "user.name=test", "-c", "user.email=test@example.org"}, args...)...)
+		options := []string{"-C", dir, "-c", "user.name=test", "-c", "user.email=test@example.org"}
+		cmd := exec.Command("git", append(options, args...)...)
 		cmd.Env = append(os.Environ(), "GIT_COMMITTER_DATE="+date)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("git %s: %v\n%s", args, err, out)
@@ -118,6 +119,8 @@ func TestPackageVersionsSortInCommitOrder(t *testing.T) {
 		}
 		return strings.TrimSpace(string(out))
 	}
+
+	// Collect the versions of three commits, the release, and a later commit.
 	git("", "init", "-q")
 	git("", "add", "-A")
 	versions := []string{"0.1.0"}
@@ -129,8 +132,9 @@ func TestPackageVersionsSortInCommitOrder(t *testing.T) {
 	versions = append(versions, version())
 	git("2027-01-03T08:00:00Z", "commit", "-q", "--allow-empty", "-m", "after the release")
 	versions = append(versions, version(), "0.2.1")
+
 	if versions[4] != "0.2.0" {
-		t.Errorf("the release is called %s", versions[4])
+		t.Errorf("the release has the version %s, want 0.2.0", versions[4])
 	}
 	for i, v := range versions[1:] {
 		if err := exec.Command("dpkg", "--compare-versions", versions[i]+"-1", "lt", v+"-1").Run(); err != nil {

@@ -27,45 +27,55 @@ func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 	if _, err := time.LoadLocation(zone); err != nil {
 		t.Skip("skipped: ", err)
 	}
-	r := newRig(t, lab.Options{Main: map[string]string{"import_environment": "MAIL_CONFIG MAIL_DEBUG MAIL_LOGTAG TZ=UTC"}}, "logs: [{docker: mailserver}]\n")
-	d := newDockerStub(r)
-	d.startContainer("mailserver", "aaaaaaaaaaaa")
+
+	options := lab.Options{Main: map[string]string{"import_environment": "MAIL_CONFIG MAIL_DEBUG MAIL_LOGTAG TZ=UTC"}}
+	r := newRig(t, options, "logs: [{docker: mailserver}]\n")
+	docker := newDockerStub(r)
+	docker.startContainer("mailserver", "aaaaaaaaaaaa")
 	r.env = append(r.env, "TZ="+zone)
 	startTime := time.Now().Truncate(time.Second) // syslog timestamps have a resolution of one second
 	r.start()
 
-	src := lab.Sources(lab.Attack4, 2)
 	legitimate := make(chan lab.LegitimateResult, 1)
 	go func() {
-		legitimate <- lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 20, Interval: 50 * time.Millisecond})
+		o := lab.LegitimateOptions{Talk: longTimeouts, Messages: 20, Interval: 50 * time.Millisecond}
+		legitimate <- r.sendMail(lab.Legitimate4, mxAddr, o)
 	}()
+
+	// One attack begins in the first container and continues while there is none. Another hits the second container.
 	const few = 5 // too few unknown recipients for a block
-	guess := func(i, n int) {
-		lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[i], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: n})
-	}
-	guess(0, few)
+	src := lab.Sources(lab.Attack4, 2)
+	r.guessRecipients(src[0], few)
 	r.eventually("the first container's log is read", func() bool {
 		return eventCount(r.why(src[0]), "unknown_recipient") == few
 	})
-	d.removeContainer()
-	guess(0, 40)
-	d.startContainer("mailserver", "bbbbbbbbbbbb")
-	guess(1, 40)
+	docker.removeContainer()
+	r.guessRecipients(src[0], 40)
+	docker.startContainer("mailserver", "bbbbbbbbbbbb")
+	r.guessRecipients(src[1], 40)
+
+	// Both attackers are blocked, with the right times.
 	for _, a := range src {
 		w := r.awaitBlock(a)
 		if !r.connectTimesOut(a, mxAddr) {
 			t.Errorf("%s is blocked but not dropped", a)
 		}
-		if e := w.Evidence; e == nil || e.First.Before(startTime) || e.Last.After(w.Now) || w.Decision.By.Since.Before(startTime) {
-			t.Errorf("%s first connected after %s, but why reports: %+v, %+v", a, startTime, e, w.Decision.By)
+		if e := w.Evidence; e == nil || e.First.Before(startTime) || e.Last.After(w.Now) {
+			t.Errorf("the evidence for %s is %+v, want events between %s and %s", a, e, startTime, w.Now)
+		}
+		if since := w.Decision.By.Since; since.Before(startTime) {
+			t.Errorf("%s is blocked since %s, want a time after %s", a, since, startTime)
 		}
 	}
-	if h := <-legitimate; h.Accepted != 20 || r.why(lab.Legitimate4).Decision.Drop {
-		t.Errorf("legitimate sender: %+v, %s", h, r.why(lab.Legitimate4).Words)
+
+	if got := <-legitimate; got.Accepted != 20 {
+		t.Errorf("%d legitimate messages were accepted, want 20: %+v", got.Accepted, got)
 	}
+	r.expectNoBlockEntry("after its deliveries", lab.Legitimate4)
+
 	r.eventually("all deliveries in both containers are counted", func() bool {
-		k := r.why(lab.Legitimate4).Known
-		return k != nil && k.Accepted == 20
+		known := r.why(lab.Legitimate4).Known
+		return known != nil && known.Accepted == 20
 	})
 }
 
@@ -86,7 +96,10 @@ func newDockerStub(r *rig) *dockerStub {
 	if err := os.MkdirAll(d.dir, 0o700); err != nil {
 		r.t.Fatal(err)
 	}
-	r.commandPrefix = []string{"unshare", "-m", "sh", "-c", `mount -t tmpfs none /var/lib && mkdir /var/lib/docker && mount --bind "$0" /var/lib/docker && exec "$@"`, root}
+
+	r.commandPrefix = []string{"unshare", "-m", "sh", "-c",
+		`mount -t tmpfs none /var/lib && mkdir /var/lib/docker && mount --bind "$0" /var/lib/docker && exec "$@"`, root}
+
 	var copying sync.WaitGroup
 	copying.Go(func() {
 		for ; r.t.Context().Err() == nil; time.Sleep(5 * time.Millisecond) {
@@ -107,6 +120,7 @@ func (d *dockerStub) copyNewLines() error {
 	if d.containerID == "" {
 		return nil
 	}
+
 	from, err := os.Open(d.r.mta.LogPath())
 	if err != nil {
 		return err
@@ -116,6 +130,7 @@ func (d *dockerStub) copyNewLines() error {
 	if err != nil {
 		return err
 	}
+
 	var out []byte
 	for line := range bytes.Lines(text) {
 		if !bytes.HasSuffix(line, []byte("\n")) {
@@ -132,7 +147,9 @@ func (d *dockerStub) copyNewLines() error {
 		}
 		out = append(append(out, record...), '\n')
 	}
-	to, err := os.OpenFile(filepath.Join(d.dir, d.containerID, d.containerID+"-json.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+
+	path := filepath.Join(d.dir, d.containerID, d.containerID+"-json.log")
+	to, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
@@ -145,12 +162,14 @@ func (d *dockerStub) startContainer(name, id string) {
 	d.r.t.Helper()
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
+	const hostConfig = `{"LogConfig":{"Type":"json-file"}}`
+	config := fmt.Sprintf(`{"State":{"Running":true},"ID":%q,"Name":"/%s"}`, id, name)
 	dir := filepath.Join(d.dir, id)
-	if err := errors.Join(os.Mkdir(dir, 0o700),
-		os.WriteFile(filepath.Join(dir, "hostconfig.json"), []byte(`{"LogConfig":{"Type":"json-file"}}`), 0o600),
-		os.WriteFile(filepath.Join(dir, "config.v2.json"), fmt.Appendf(nil, `{"State":{"Running":true},"ID":%q,"Name":"/%s"}`, id, name), 0o600)); err != nil {
-		d.r.t.Fatal(err)
-	}
+	mustSucceed(d.r.t, os.Mkdir(dir, 0o700))
+	mustSucceed(d.r.t, os.WriteFile(filepath.Join(dir, "hostconfig.json"), []byte(hostConfig), 0o600))
+	mustSucceed(d.r.t, os.WriteFile(filepath.Join(dir, "config.v2.json"), []byte(config), 0o600))
+
 	d.containerID = id
 }
 

@@ -14,10 +14,8 @@ import (
 // the same name.
 func TestJournalAndContainerLogsAreDiscovered(t *testing.T) {
 	m := bootMachine(t, "", nil)
-	m.eventually("the agent responds", func() bool {
-		_, ok := m.status()
-		return ok
-	})
+	m.awaitAgent()
+
 	first := netip.MustParseAddr("198.18.1.1")
 	m.runAsPostfixUnit(rejectLogScript(first))
 	m.eventually("the first attacker is blocked", func() bool { return m.isBlocked(first) })
@@ -26,7 +24,8 @@ func TestJournalAndContainerLogsAreDiscovered(t *testing.T) {
 	m.run("sh", "-c", `cat >/run/docker <<'END'
 dir=/var/lib/docker/containers/$1
 mkdir -p $dir
-echo '{"LogConfig":{"Type":"json-file"},"PortBindings":{"25/tcp":[{"HostIp":"","HostPort":"25"}]}}' >$dir/hostconfig.json
+echo '{"LogConfig":{"Type":"json-file"},"PortBindings":{"25/tcp":[{"HostIp":"","HostPort":"25"}]}}' \
+	>$dir/hostconfig.json
 echo '{"State":{"Running":true},"ID":"'$1'","Name":"/mailserver","Path":"supervisord","Config":{}}' >$dir/config.v2.json
 for i in $(seq 20); do
 	printf '{"log":"%s mail postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 \\u003cx%s@example.org\\u003e: Recipient address rejected: User unknown in virtual mailbox table; from=\\u003cs@example.com\\u003e to=\\u003cx%s@example.org\\u003e proto=ESMTP helo=\\u003ch\\u003e\\n","stream":"stdout","time":"%s"}\n' \
@@ -35,7 +34,8 @@ done
 END
 ln -sf /usr/share/zoneinfo/Asia/Kolkata /etc/localtime
 sed -i '/^logs:/d' /etc/mxshield/mxshield.yaml`)
-	inContainer := func(id, address string) {
+
+	attackContainer := func(id, address string) {
 		t.Helper()
 		m.run("sh", "/run/docker", id, address)
 		a := netip.MustParseAddr(address)
@@ -44,6 +44,8 @@ sed -i '/^logs:/d' /etc/mxshield/mxshield.yaml`)
 			t.Errorf("%s is blocked but not dropped", a)
 		}
 	}
+
+	// Without a logs setting, the agent finds both the journal and the container.
 	m.run("sh", "/run/docker", "aaaaaaaaaaaa", "198.18.2.1")
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("both logs are found", func() bool {
@@ -52,13 +54,15 @@ sed -i '/^logs:/d' /etc/mxshield/mxshield.yaml`)
 		for _, in := range s.Inputs {
 			ids = append(ids, in.ID)
 		}
-		all := strings.Join(ids, " ")
-		return ok && strings.Contains(all, "journal:mail") && strings.Contains(all, "docker:mailserver")
+		return ok && containsAll(strings.Join(ids, " "), "journal:mail", "docker:mailserver")
 	})
-	inContainer("aaaaaaaaaaaa", "198.18.2.2")
-	m.run("rm", "-r", "/var/lib/docker/containers/aaaaaaaaaaaa")
-	inContainer("bbbbbbbbbbbb", "198.18.2.3")
 
+	// It follows the container when that is recreated.
+	attackContainer("aaaaaaaaaaaa", "198.18.2.2")
+	m.run("rm", "-r", "/var/lib/docker/containers/aaaaaaaaaaaa")
+	attackContainer("bbbbbbbbbbbb", "198.18.2.3")
+
+	// It follows the journal through changes of its files.
 	for address, change := range map[string]string{
 		"198.18.1.2": "mkdir -p /var/log/journal && journalctl --flush",
 		"198.18.1.3": "systemctl restart systemd-journald",

@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -11,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -18,6 +18,17 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
+
+// rsyslogForwarding is an rsyslog config that forwards the mail log from the socket "in" to the socket "log".
+const rsyslogForwarding = `module(load="imuxsock" SysSock.Use="off")
+input(type="imuxsock" Socket="/var/log/in")
+module(load="omuxsock")
+$OMUxSockSocket /var/log/log
+mail.* :omuxsock:;RSYSLOG_FileFormat
+`
+
+// rejectsPerSource is the number of lines that logToRsyslog sends for each source, too few for a block.
+const rejectsPerSource = 7
 
 // TestRsyslogForwardingSurvivesRestarts has a real rsyslogd forward the mail log as the manual describes, and restarts
 // each side. rsyslogd discards lines that are logged while the agent is down, regardless of its queue settings. No line
@@ -27,102 +38,101 @@ func TestRsyslogForwardingSurvivesRestarts(t *testing.T) {
 	r := newRigWithoutMTA(t, "")
 	root := requireRootFS(t, lab.KindDovecot)
 	dir := filepath.Join(r.dir, "syslog")
-	if err := errors.Join(os.Mkdir(dir, 0o755), os.Chown(dir, agentUID, agentUID)); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.Mkdir(dir, 0o755))
+	mustSucceed(t, os.Chown(dir, agentUID, agentUID))
+	mustSucceed(t, os.WriteFile(filepath.Join(dir, "conf"), []byte(rsyslogForwarding), 0o644))
 	r.writeConfig(fmt.Sprintf("logs: [{syslog: \"unixgram:%s/log\"}]\n", dir))
-	const conf = `module(load="imuxsock" SysSock.Use="off")
-input(type="imuxsock" Socket="/var/log/in")
-module(load="omuxsock")
-$OMUxSockSocket /var/log/log
-mail.* :omuxsock:;RSYSLOG_FileFormat
-`
-	if err := os.WriteFile(filepath.Join(dir, "conf"), []byte(conf), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	in := filepath.Join(dir, "in")
-	rsyslog := func() (stop func()) {
-		t.Helper()
-		cmd := exec.Command("unshare", "-m", "sh", "-c", `mount --bind "$2" "$1/var/log" && exec chroot "$1" /usr/sbin/rsyslogd -n -f /var/log/conf -i /var/log/pid`, "rsyslog", root, dir)
-		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
-		ended := false
-		stop = func() {
-			if !ended {
-				ended = true
-				_ = cmd.Process.Signal(syscall.SIGTERM)
-				_ = cmd.Wait()
-			}
-		}
-		t.Cleanup(stop)
-		r.eventually("rsyslogd listens", func() bool {
-			c, err := net.Dial("unixgram", in)
-			if err == nil {
-				c.Close()
-			}
-			return err == nil
-		})
-		return stop
-	}
+
 	sources := lab.Sources(lab.Attack4, 30)
-	log := func(some []netip.Addr) {
+	count := func(a netip.Addr) uint32 { return eventCount(r.why(a), "unknown_recipient") }
+	expectCounted := func(sources []netip.Addr) {
 		t.Helper()
-		c, err := net.Dial("unixgram", in)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
-		for i := range 7 {
-			for _, a := range some {
-				if _, err := fmt.Fprintf(c, "<22>%s postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x%d@example.org> proto=ESMTP helo=<h>",
-					time.Now().Format(time.Stamp), a, i, i); err != nil {
-					t.Fatal(err)
-				}
-			}
-		}
-	}
-	known := func(some []netip.Addr) {
-		t.Helper()
-		for _, a := range some {
-			r.eventually(a.String()+" is known", func() bool { return eventCount(r.why(a), "unknown_recipient") >= 7 })
-			if n := eventCount(r.why(a), "unknown_recipient"); n != 7 {
-				t.Errorf("%s: %d", a, n)
+		for _, a := range sources {
+			r.eventually(a.String()+" is known", func() bool { return count(a) >= rejectsPerSource })
+			if n := count(a); n != rejectsPerSource {
+				t.Errorf("%s has %d events, want %d", a, n, rejectsPerSource)
 			}
 		}
 	}
 	// The agent binds its socket after it has begun to answer requests, and rsyslog discards what it cannot send.
-	start := func() {
+	startAgent := func() {
 		t.Helper()
 		r.start()
 		r.eventually("the agent listens", func() bool {
-			in := r.status().Inputs
-			return len(in) == 1 && in[0].State == "following"
+			inputs := r.status().Inputs
+			return len(inputs) == 1 && inputs[0].State == "following"
 		})
 	}
 
-	start()
-	stop := rsyslog()
-	log(sources[:10])
-	known(sources[:10])
-	if code := r.stop(); code != 0 {
-		t.Fatalf("exit %d", code)
-	}
-	log(sources[10:15]) // the agent is down
-	start()
-	log(sources[15:20])
-	known(sources[15:20])
-	stop()
-	rsyslog()
-	log(sources[20:])
-	known(append(slices.Clone(sources[:10]), sources[15:]...))
+	startAgent()
+	stopRsyslog := r.startForwardingRsyslog(root, dir)
+	logToRsyslog(t, dir, sources[:10])
+	expectCounted(sources[:10])
+
+	// The agent restarts.
+	r.mustStop()
+	logToRsyslog(t, dir, sources[10:15])
+	startAgent()
+	logToRsyslog(t, dir, sources[15:20])
+	expectCounted(sources[15:20])
+
+	// rsyslogd restarts.
+	stopRsyslog()
+	r.startForwardingRsyslog(root, dir)
+	logToRsyslog(t, dir, sources[20:])
+	expectCounted(slices.Concat(sources[:10], sources[15:]))
+
+	// The lines that were logged while the agent was down may be lost, but not duplicated.
 	for _, a := range sources[10:15] {
-		if n := eventCount(r.why(a), "unknown_recipient"); n > 7 {
-			t.Errorf("%s: %d", a, n)
+		if n := count(a); n > rejectsPerSource {
+			t.Errorf("%s has %d events, want at most %d", a, n, rejectsPerSource)
 		}
 	}
-	if in := r.status().Inputs; len(in) != 1 || in[0].State != "following" || in[0].Lines < 105 || in[0].Untrusted != 0 {
-		t.Errorf("%+v", in)
+	inputs := r.status().Inputs
+	if len(inputs) != 1 || inputs[0].State != "following" {
+		t.Fatalf("inputs are %+v, want one that is followed", inputs)
+	}
+	if want := 15 * rejectsPerSource; int(inputs[0].Lines) < want || inputs[0].Untrusted != 0 {
+		t.Errorf("the input is %+v, want at least %d lines and no untrusted one", inputs[0], want)
+	}
+}
+
+// startForwardingRsyslog runs the rsyslogd of a root file system, with dir as its /var/log, and waits until it listens.
+func (r *rig) startForwardingRsyslog(root, dir string) (stop func()) {
+	r.t.Helper()
+	const script = `mount --bind "$2" "$1/var/log" && ` +
+		`exec chroot "$1" /usr/sbin/rsyslogd -n -f /var/log/conf -i /var/log/pid`
+	cmd := exec.Command("unshare", "-m", "sh", "-c", script, "rsyslog", root, dir)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	mustSucceed(r.t, cmd.Start())
+	stop = sync.OnceFunc(func() {
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		_ = cmd.Wait()
+	})
+	r.t.Cleanup(stop)
+
+	r.eventually("rsyslogd listens", func() bool {
+		conn, err := net.Dial("unixgram", filepath.Join(dir, "in"))
+		if err == nil {
+			conn.Close()
+		}
+		return err == nil
+	})
+	return stop
+}
+
+// logToRsyslog sends rejections of each source to the rsyslogd that listens in dir.
+func logToRsyslog(t *testing.T, dir string, sources []netip.Addr) {
+	t.Helper()
+	conn, err := net.Dial("unixgram", filepath.Join(dir, "in"))
+	mustSucceed(t, err)
+	defer conn.Close()
+
+	for i := range rejectsPerSource {
+		for _, a := range sources {
+			message := rejectMessage(a, fmt.Sprintf("x%d@example.org", i))
+			_, err := fmt.Fprintf(conn, "<22>%s postfix/smtpd[7]: %s", time.Now().Format(time.Stamp), message)
+			mustSucceed(t, err)
+		}
 	}
 }

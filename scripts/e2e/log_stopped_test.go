@@ -25,7 +25,8 @@ func TestStoppedLogRaisesWarning(t *testing.T) {
 	t.Parallel()
 	greet := []string{"EHLO client.example.net", "QUIT"}
 	attack := []string{
-		"EHLO client.example.net", "MAIL FROM:<a@example.net>", "RCPT TO:<x@example.org>", "RCPT TO:<y@example.org>", "QUIT",
+		"EHLO client.example.net", "MAIL FROM:<a@example.net>",
+		"RCPT TO:<x@example.org>", "RCPT TO:<y@example.org>", "QUIT",
 	}
 	many := lab.Sources(lab.Attack4, 200)
 
@@ -33,6 +34,7 @@ func TestStoppedLogRaisesWarning(t *testing.T) {
 		d := daemon{kind: lab.KindDovecot, logPath: syslogLog, options: lab.Options{Syslog: "iso"}}
 		r := d.newRig(t)
 		r.startAndLogSession(attack)
+
 		r.stopRsyslog()
 		r.expectSilentLogWarning(many, greet)
 	})
@@ -40,6 +42,7 @@ func TestStoppedLogRaisesWarning(t *testing.T) {
 		d := daemon{kind: lab.KindExim, logPath: syslogLog, options: lab.Options{Syslog: "iso"}}
 		r := d.newRig(t)
 		r.startAndLogSession(attack)
+
 		r.stopRsyslog()
 		r.expectSilentLogWarning(many[:1], attack)
 	})
@@ -47,6 +50,7 @@ func TestStoppedLogRaisesWarning(t *testing.T) {
 		r, l := newContainerRig(t, "")
 		r.startPostfixInContainer(l, "postfix", lab.Options{})
 		r.publishPort(25, 0, 25)
+
 		// The agent follows a file that nothing writes to.
 		stale := filepath.Join(r.dir, "stale.log")
 		writeRejects(t, stale, lab.Legitimate4, 1)
@@ -58,8 +62,9 @@ func TestStoppedLogRaisesWarning(t *testing.T) {
 		d := daemon{kind: lab.KindExim, logPath: eximLog}
 		r := d.newRig(t)
 		r.startAndLogSession(attack)
+
 		for start, i := time.Now(), 0; time.Since(start) < 130*time.Second; i++ {
-			replies := lab.SendCommands(t.Context(), r.topology.Net, many[i%6], mxAddr, lab.Talk{}, greet)
+			replies := r.sendCommands(many[i%6], mxAddr, lab.Talk{}, greet...)
 			if len(replies) < len(greet) {
 				t.Fatalf("the health check got the replies %q, want one to each of %q", replies, greet)
 			}
@@ -68,6 +73,7 @@ func TestStoppedLogRaisesWarning(t *testing.T) {
 			}
 			time.Sleep(2 * time.Second)
 		}
+
 		if in := r.status().Inputs[0]; time.Since(in.LastLine) < 100*time.Second {
 			t.Errorf("Exim logged a line at %s, want none during the health checks", in.LastLine)
 		}
@@ -78,13 +84,14 @@ func TestFullLogFileSystemRaisesWarning(t *testing.T) {
 	requireRootFS(t, lab.KindPostfix)
 	r := newRigWithoutMTA(t, "")
 	dir := filepath.Join(r.dir, "mta", "log")
-	if err := errors.Join(os.MkdirAll(dir, 0o755), unix.Mount("tmpfs", dir, "tmpfs", 0, "size=256k,mode=755")); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.MkdirAll(dir, 0o755))
+	mustSucceed(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "size=256k,mode=755"))
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
 	r.startPostfix(lab.Options{})
 	r.writeConfig("logs: [{file: " + dir + "/mail*log}]\n")
 	r.start()
+
+	// Fill the file system.
 	filler := filepath.Join(dir, "filler")
 	if err := os.WriteFile(filler, make([]byte, 1<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
 		t.Fatalf("filling the file system returned %v, want ENOSPC", err)
@@ -92,19 +99,19 @@ func TestFullLogFileSystemRaisesWarning(t *testing.T) {
 	const warning = "the log's file system is full"
 	r.awaitWarning(warning, dir)
 	r.expectFailedCheck(warning)
+
+	// Free the space again.
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
-	r.eventually("the warning is cleared", func() bool {
-		return !strings.Contains(strings.Join(r.status().Warnings, "\n"), warning)
-	})
+	r.eventually("the warning is cleared", func() bool { return !strings.Contains(r.warnings(), warning) })
 }
 
 // startAndLogSession starts the agent and waits until it has read the events of one session.
 func (r *rig) startAndLogSession(commands []string) {
 	r.t.Helper()
 	r.start()
-	lab.SendCommands(r.t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.Talk{}, commands)
+	r.sendCommands(lab.Legitimate4, mxAddr, lab.Talk{}, commands...)
 	r.eventually("the session is read", func() bool {
 		return eventCount(r.why(lab.Legitimate4), "unknown_recipient") > 0
 	})
@@ -121,7 +128,7 @@ func (r *rig) stopRsyslog() {
 }
 
 func (r *rig) hasSilentLogWarning() bool {
-	return strings.Contains(strings.Join(r.status().Warnings, "\n"), silentLogWarning)
+	return strings.Contains(r.warnings(), silentLogWarning)
 }
 
 // expectSilentLogWarning runs a session every few seconds until the agent warns, which may take two minutes.
@@ -132,9 +139,10 @@ func (r *rig) expectSilentLogWarning(sources []netip.Addr, commands []string) {
 		if time.Since(start) > 2*time.Minute {
 			r.t.Fatalf("status has no warning after %d unlogged sessions in two minutes", i)
 		}
-		lab.SendCommands(r.t.Context(), r.topology.Net, sources[i%len(sources)], mxAddr, lab.Talk{}, commands)
+		r.sendCommands(sources[i%len(sources)], mxAddr, lab.Talk{}, commands...)
 		time.Sleep(3 * time.Second)
 	}
+
 	r.t.Logf("status warns after %s", time.Since(start).Round(time.Second))
 	r.expectFailedCheck(silentLogWarning)
 }

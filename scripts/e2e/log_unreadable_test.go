@@ -22,9 +22,13 @@ import (
 func TestUnreadableLogsRaiseWarnings(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	r := newRigWithoutMTA(t, "")
-	const files = 150
+
 	// Limit the agent to 200 open files, half of which may be logs, and hide /home as ProtectHome=yes does.
-	r.commandPrefix = []string{"unshare", "-m", "sh", "-c", `mount -t tmpfs none /home && exec prlimit --nofile=200:200 "$@"`, "sh"}
+	r.commandPrefix = []string{"unshare", "-m", "sh", "-c",
+		`mount -t tmpfs none /home && exec prlimit --nofile=200:200 "$@"`, "sh"}
+
+	// The attacker is in the newest of too many logs.
+	const files = 150
 	logs := filepath.Join(r.dir, "logs")
 	if err := os.Mkdir(logs, 0o755); err != nil {
 		t.Fatal(err)
@@ -33,45 +37,46 @@ func TestUnreadableLogsRaiseWarnings(t *testing.T) {
 	for i := range files {
 		path := filepath.Join(logs, fmt.Sprintf("mail%03d.log", i))
 		writeRejects(t, path, netip.MustParseAddr("198.18.9.9"), 1)
-		if old := time.Now().Add(-time.Hour); i > 0 {
-			if err := os.Chtimes(path, old, old); err != nil {
-				t.Fatal(err)
-			}
+		if i > 0 {
+			old := time.Now().Add(-time.Hour)
+			mustSucceed(t, os.Chtimes(path, old, old))
 		}
 	}
 	writeRejects(t, filepath.Join(logs, "mail000.log"), attacker, 20)
 	missing := filepath.Join(r.dir, "mial.log")
-	r.writeConfig(fmt.Sprintf("metrics: %q\nlogs: [{file: %s}, {file: /home/mail/mail.log}, {file: %s/mail*.log}]\n", metricsAddr, missing, logs))
+	r.writeConfig(fmt.Sprintf("metrics: %q\nlogs: [{file: %s}, {file: /home/mail/mail.log}, {file: %s/mail*.log}]\n",
+		metricsAddr, missing, logs))
 
+	// The check command is not subject to the file limit, so without an agent it reports only the other two problems.
+	out, code := r.runAgentCheck()
+	if code != 0 {
+		t.Errorf("check exited with code %d, want 0", code)
+	}
+	expectContains(t, "check", out, missing+": no such file", "ProtectHome=read-only")
+
+	// The running agent reports all three, in status, in check and in the metrics.
 	wanted := []struct{ what, hint string }{
 		{missing, "run `mxshield-agent check` to list the available logs"},
 		{"/home/mail/mail.log", "ProtectHome=read-only"},
 		{"the pattern matches too many files", "narrow the pattern"},
-	}
-	out, code := r.runAgentCheck()
-	if code != 0 {
-		t.Errorf("check: exit %d", code)
-	}
-	// The check command is not subject to the file limit, so it reports only the other two problems.
-	for _, w := range []string{missing + ": no such file", "ProtectHome=read-only"} {
-		if !strings.Contains(out, w) {
-			t.Errorf("check does not print %q:\n%s", w, out)
-		}
 	}
 	r.start()
 	for _, w := range wanted {
 		r.awaitWarning(w.what, w.hint)
 	}
 	out, _ = r.runAgentCheck()
+	_, warnings, _ := strings.Cut(out, "WARNING: file:")
 	for _, w := range wanted {
-		if _, warnings, _ := strings.Cut(out, "WARNING: file:"); !strings.Contains(warnings, w.what) || !strings.Contains(warnings, w.hint) {
-			t.Errorf("check does not print the agent's warning: %+v\n%s", w, out)
+		if !containsAll(warnings, w.what, w.hint) {
+			t.Errorf("check does not print the agent's warning %+v:\n%s", w, out)
 		}
 	}
 	r.eventually("the metrics count the warnings", func() bool {
-		have, err := r.scrapeMetrics()
-		return err == nil && have["mxshield_warnings"] >= float64(len(wanted))
+		metrics, err := r.scrapeMetrics()
+		return err == nil && metrics["mxshield_warnings"] >= float64(len(wanted))
 	})
+
+	// The readable log still has its effect.
 	r.awaitBlock(attacker)
 	if !r.connectTimesOut(attacker, mxAddr) {
 		t.Error("the attacker is not dropped")
@@ -79,9 +84,11 @@ func TestUnreadableLogsRaiseWarnings(t *testing.T) {
 	if r.connectTimesOut(netip.MustParseAddr("198.18.1.2"), mxAddr) {
 		t.Error("a legitimate client is dropped")
 	}
+
+	// The missing log appears.
 	writeRejects(t, missing, attacker, 1)
 	r.eventually("the warning about the missing log is cleared", func() bool {
-		return !strings.Contains(strings.Join(r.status().Warnings, "\n"), missing)
+		return !strings.Contains(r.warnings(), missing)
 	})
 }
 
@@ -98,15 +105,17 @@ func TestWarnsWhenSyslogStopsForwarding(t *testing.T) {
 		_, _ = c.Read(make([]byte, 100))
 		time.Sleep(waitTimeout)
 	})
+
 	startTime := time.Now()
 	warned := func() bool {
-		have, err := r.scrapeMetrics()
-		return strings.Contains(strings.Join(r.status().Warnings, "\n"), "no log has shown them") && err == nil && have["mxshield_warnings"] > 0
+		metrics, err := r.scrapeMetrics()
+		return r.hasSilentLogWarning() && err == nil && metrics["mxshield_warnings"] > 0
 	}
+
 	sources := lab.Sources(lab.Attack4, 200)
 	for i := 0; !warned(); i++ {
 		if time.Since(startTime) > 2*time.Minute {
-			t.Fatal("status has no warning")
+			t.Fatal("status has no warning after two minutes")
 		}
 		c, err := r.topology.Net.Dial(t.Context(), sources[i%len(sources)], mxAddr)
 		if err != nil {
@@ -116,10 +125,9 @@ func TestWarnsWhenSyslogStopsForwarding(t *testing.T) {
 		fmt.Fprint(c, "EHLO x\r\n")
 		time.Sleep(2 * time.Second)
 	}
+
 	if d := time.Since(startTime); d < 55*time.Second {
-		t.Errorf("warned after %s: a mail server may be quiet for a moment", d)
+		t.Errorf("the agent warned after %s, want it to wait at least 55s", d)
 	}
-	if b, err := os.ReadFile(r.agentLogPath); err != nil || !strings.Contains(string(b), "no log has shown them") {
-		t.Errorf("the agent's log lacks the warning: %v", err)
-	}
+	expectContains(t, "the agent's log", readFile(t, r.agentLogPath), silentLogWarning)
 }

@@ -39,34 +39,34 @@ umount --lazy "$2"
 func newLoopDisk(t *testing.T, size int64) *loopDisk {
 	t.Helper()
 	top, err := os.MkdirTemp("", "mxshield-disk-") // other users cannot enter t.TempDir
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	must(err)
+	mustSucceed(t, err)
 	t.Cleanup(func() { os.RemoveAll(top) })
+
 	d := &loopDisk{t: t, dir: filepath.Join(top, "mnt")}
 	image := filepath.Join(top, "image")
-	must(os.Chmod(top, 0o755))
-	must(os.Mkdir(d.dir, 0o755))
-	must(os.WriteFile(image, nil, 0o600))
-	must(os.Truncate(image, size))
+	mustSucceed(t, os.Chmod(top, 0o755))
+	mustSucceed(t, os.Mkdir(d.dir, 0o755))
+	mustSucceed(t, os.WriteFile(image, nil, 0o600))
+	mustSucceed(t, os.Truncate(image, size))
+
 	cmd := exec.Command("sh", "-c", loopDiskScript, "sh", image, d.dir)
-	cmd.Stderr, cmd.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setpgid: true} // Ctrl-C must not reach the script
+	cmd.Stderr = os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C must not reach the script
 	in, err := cmd.StdinPipe()
-	must(err)
+	mustSucceed(t, err)
 	out, err := cmd.StdoutPipe()
-	must(err)
-	must(cmd.Start())
+	mustSucceed(t, err)
+	mustSucceed(t, cmd.Start())
 	t.Cleanup(func() {
 		in.Close()
 		if err := cmd.Wait(); err != nil && !t.Skipped() {
 			t.Errorf("unmount %s: %v", d.dir, err)
 		}
 	})
-	d.commands, d.replies = in, bufio.NewReader(out)
+
+	// The script prints an empty line once it has mounted the file system.
+	d.commands = in
+	d.replies = bufio.NewReader(out)
 	if _, err := d.replies.ReadString('\n'); err != nil {
 		testenv.Require(t, testenv.Feature("ext4 on a loop device", err))
 	}
@@ -77,12 +77,10 @@ func newLoopDisk(t *testing.T, size int64) *loopDisk {
 func (r *rig) moveStateTo(d *loopDisk) {
 	r.t.Helper()
 	path := filepath.Join(r.dir, "conf.yaml")
-	err := os.WriteFile(path, []byte(strings.Replace(readFile(r.t, path), r.dir+"/state.db", d.dir+"/state.db", 1)), 0o644)
-	if err == nil && r.binDir == binDir {
-		err = os.Chown(d.dir, agentUID, agentUID)
-	}
-	if err != nil {
-		r.t.Fatal(err)
+	config := strings.Replace(readFile(r.t, path), r.dir+"/state.db", d.dir+"/state.db", 1)
+	mustSucceed(r.t, os.WriteFile(path, []byte(config), 0o644))
+	if r.binDir == binDir {
+		mustSucceed(r.t, os.Chown(d.dir, agentUID, agentUID))
 	}
 }
 

@@ -3,7 +3,8 @@
 package e2e
 
 import (
-	"errors"
+	"cmp"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -17,15 +18,12 @@ import (
 // manualExample returns the indented example on a page of the manual whose text starts with first.
 func manualExample(t *testing.T, page, first string) string {
 	t.Helper()
-	b, err := os.ReadFile("../../ctl/manual/" + page + ".md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, text, ok := strings.Cut(string(b), "\n\n    "+first)
+	_, text, ok := strings.Cut(readFile(t, "../../ctl/manual/"+page+".md"), "\n\n    "+first)
 	if !ok {
 		t.Fatalf("%s.md has no example that begins with %q", page, first)
 	}
 	text = "    " + first + text
+
 	var example strings.Builder
 	for line := range strings.Lines(text) {
 		line, ok := strings.CutPrefix(line, "    ")
@@ -65,66 +63,137 @@ LoadModule proxy_module /usr/lib/apache2/modules/mod_proxy.so
 LoadModule proxy_http_module /usr/lib/apache2/modules/mod_proxy_http.so
 `
 
+// A serverExample is a configuration example in the manual, and the way to have its server check it.
+type serverExample struct {
+	name          string
+	kind          lab.Kind
+	page, first   string            // arguments of manualExample
+	file          string            // where the server reads the example; etc/snippet by default
+	before, after string            // complete the example to a config file
+	otherFiles    map[string]string // by path
+	checkCommand  string
+}
+
+func serverExamples(t *testing.T) []serverExample {
+	const (
+		nginxBefore = "pid /tmp/pid;\nevents {}\nhttp {\naccess_log off;\nserver {\nlisten 127.0.0.1:8080;\n"
+		nginxAfter  = "}\n}\n"
+		nginxCheck  = "mkdir -p /var/log/nginx /var/lib/nginx && nginx -t -c /etc/snippet"
+		apacheCheck = "apache2 -t -f /etc/snippet"
+	)
+	sieveScripts := map[string]string{
+		"etc/dovecot/complain/junk.sieve":     complaintsExample(t, "`/etc/dovecot/complain/junk.sieve`"),
+		"etc/dovecot/complain/not-junk.sieve": complaintsExample(t, "`/etc/dovecot/complain/not-junk.sieve`"),
+	}
+
+	return []serverExample{
+		{
+			name:         "Dovecot 2.3",
+			kind:         lab.KindSieve,
+			page:         "complaints",
+			first:        "protocol imap {\n      mail_plugins = ",
+			file:         "etc/dovecot/conf.d/99-complain.conf",
+			otherFiles:   sieveScripts,
+			checkCommand: dovecotCheckScript,
+		},
+		{
+			name:         "Dovecot 2.4",
+			kind:         lab.KindSieve24,
+			page:         "complaints",
+			first:        "protocol imap {\n      mail_plugins {",
+			file:         "etc/dovecot/conf.d/99-complain.conf",
+			otherFiles:   sieveScripts,
+			checkCommand: dovecotCheckScript,
+		},
+		{
+			name:         "nginx, helpdesk",
+			kind:         lab.KindConfigs,
+			page:         "web",
+			first:        "location /mxshield/",
+			before:       nginxBefore,
+			after:        nginxAfter,
+			checkCommand: nginxCheck,
+		},
+		{
+			name:         "nginx, senders",
+			kind:         lab.KindConfigs,
+			page:         "blocked-senders",
+			first:        "location /blocked/",
+			before:       nginxBefore,
+			after:        nginxAfter,
+			checkCommand: nginxCheck,
+		},
+		{
+			name:         "Apache, helpdesk",
+			kind:         lab.KindConfigs,
+			page:         "web",
+			first:        "<Location /mxshield/>",
+			before:       apacheModules,
+			checkCommand: apacheCheck,
+		},
+		{
+			name:         "Apache, senders",
+			kind:         lab.KindConfigs,
+			page:         "blocked-senders",
+			first:        "<Location /blocked/>",
+			before:       apacheModules,
+			checkCommand: apacheCheck,
+		},
+		{
+			name:         "syslog-ng",
+			kind:         lab.KindConfigs,
+			page:         "logs",
+			first:        "destination d_mxshield",
+			before:       "@version: 3.38\nsource s_src { internal(); };\n",
+			checkCommand: "mkdir -p /var/lib/syslog-ng && syslog-ng --syntax-only --no-caps --cfgfile=/etc/snippet",
+		},
+		{
+			name:         "rsyslog",
+			kind:         lab.KindDovecot,
+			page:         "logs",
+			first:        `module(load="omuxsock")`,
+			checkCommand: "rsyslogd -N1 -f /etc/snippet",
+		},
+		{
+			name:         "unbound",
+			kind:         lab.KindDNS,
+			page:         "integrations",
+			first:        "server:\n",
+			after:        "server:\n    chroot: \"\"\n    username: \"\"\n    directory: \"/tmp\"\n",
+			checkCommand: "unbound-checkconf /etc/snippet",
+		},
+		{
+			name:  "fail2ban",
+			kind:  lab.KindFail2ban,
+			page:  "fail2ban",
+			first: "[sshd]\n",
+			file:  "etc/fail2ban/jail.local",
+			otherFiles: map[string]string{
+				"etc/fail2ban/action.d/mxshield.conf": readFile(t, "../package/fail2ban/mxshield.conf"),
+				"var/log/auth.log":                    "",
+			},
+			checkCommand: "fail2ban-client -t",
+		},
+	}
+}
+
 // TestManualExamplesAreValidServerConfigs checks that each configuration example in the manual is accepted unchanged by
 // the server that it is written for.
 func TestManualExamplesAreValidServerConfigs(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
-	action, err := os.ReadFile("../package/fail2ban/mxshield.conf")
-	if err != nil {
-		t.Fatal(err)
-	}
-	scripts := map[string]string{
-		"etc/dovecot/complain/junk.sieve":     complaintsExample(t, "`/etc/dovecot/complain/junk.sieve`"),
-		"etc/dovecot/complain/not-junk.sieve": complaintsExample(t, "`/etc/dovecot/complain/not-junk.sieve`"),
-	}
-	nginx := func(text string) string {
-		return "pid /tmp/pid;\nevents {}\nhttp {\naccess_log off;\nserver {\nlisten 127.0.0.1:8080;\n" + text + "}\n}\n"
-	}
-	const nginxCheck, apacheCheck = "mkdir -p /var/log/nginx /var/lib/nginx && nginx -t -c /etc/snippet", "apache2 -t -f /etc/snippet"
-	for _, c := range []struct {
-		name         string
-		kind         lab.Kind
-		page, first  string
-		file         string
-		wrap         func(text string) string // embeds the example in a complete config file
-		more         map[string]string        // additional files, by path
-		checkCommand string
-	}{
-		{name: "Dovecot 2.3", kind: lab.KindSieve, page: "complaints", first: "protocol imap {\n      mail_plugins = ", file: "etc/dovecot/conf.d/99-complain.conf", checkCommand: dovecotCheckScript, more: scripts},
-		{name: "Dovecot 2.4", kind: lab.KindSieve24, page: "complaints", first: "protocol imap {\n      mail_plugins {", file: "etc/dovecot/conf.d/99-complain.conf", checkCommand: dovecotCheckScript, more: scripts},
-		{name: "nginx, helpdesk", kind: lab.KindConfigs, page: "web", first: "location /mxshield/", wrap: nginx, checkCommand: nginxCheck},
-		{name: "nginx, senders", kind: lab.KindConfigs, page: "blocked-senders", first: "location /blocked/", wrap: nginx, checkCommand: nginxCheck},
-		{name: "Apache, helpdesk", kind: lab.KindConfigs, page: "web", first: "<Location /mxshield/>", wrap: func(s string) string { return apacheModules + s }, checkCommand: apacheCheck},
-		{name: "Apache, senders", kind: lab.KindConfigs, page: "blocked-senders", first: "<Location /blocked/>", wrap: func(s string) string { return apacheModules + s }, checkCommand: apacheCheck},
-		{name: "syslog-ng", kind: lab.KindConfigs, page: "logs", first: "destination d_mxshield", checkCommand: "mkdir -p /var/lib/syslog-ng && syslog-ng --syntax-only --no-caps --cfgfile=/etc/snippet",
-			wrap: func(s string) string { return "@version: 3.38\nsource s_src { internal(); };\n" + s }},
-		{name: "rsyslog", kind: lab.KindDovecot, page: "logs", first: "module(load=\"omuxsock\")", checkCommand: "rsyslogd -N1 -f /etc/snippet"},
-		{name: "unbound", kind: lab.KindDNS, page: "integrations", first: "server:\n", checkCommand: "unbound-checkconf /etc/snippet",
-			wrap: func(s string) string {
-				return s + "server:\n    chroot: \"\"\n    username: \"\"\n    directory: \"/tmp\"\n"
-			}},
-		{name: "fail2ban", kind: lab.KindFail2ban, page: "fail2ban", first: "[sshd]\n", file: "etc/fail2ban/jail.local", checkCommand: "fail2ban-client -t",
-			more: map[string]string{"etc/fail2ban/action.d/mxshield.conf": string(action), "var/log/auth.log": ""}},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			text := manualExample(t, c.page, c.first)
-			if c.wrap != nil {
-				text = c.wrap(text)
+	for _, tt := range serverExamples(t) {
+		t.Run(tt.name, func(t *testing.T) {
+			text := tt.before + manualExample(t, tt.page, tt.first) + tt.after
+			root := requireRootFS(t, tt.kind)
+			files := map[string]string{cmp.Or(tt.file, "etc/snippet"): text}
+			maps.Copy(files, tt.otherFiles)
+
+			output, err := lab.RunInRoot(t.Context(), root, files, tt.checkCommand)
+			if err != nil {
+				t.Fatalf("%s rejects the example: %v\n%s", tt.name, err, text)
 			}
-			root := requireRootFS(t, c.kind)
-			files := map[string]string{"etc/snippet": text}
-			if c.file != "" {
-				files = map[string]string{c.file: text}
-			}
-			for name, text := range c.more {
-				files[name] = text
-			}
-			if output, err := lab.RunInRoot(t.Context(), root, files, c.checkCommand); err != nil {
-				t.Errorf("%s rejects the example: %v\n%s", c.name, err, text)
-			} else {
-				t.Log(output)
-			}
+			t.Log(output)
 		})
 	}
 }
@@ -139,14 +208,17 @@ func TestManualExamplesAreValidSystemdUnits(t *testing.T) {
 		"mxshield-agent.service.d/proxy.conf": manualExample(t, "feeds", "[Service]\n"),
 	} {
 		path := filepath.Join(dir, name)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644)); err != nil {
-			t.Fatal(err)
-		}
+		mustSucceed(t, os.MkdirAll(filepath.Dir(path), 0o755))
+		mustSucceed(t, os.WriteFile(path, []byte(text), 0o644))
 	}
-	out, err := exec.Command("systemd-analyze", "verify", "--man=no", filepath.Join(dir, "mxshield-agent.socket"), filepath.Join(dir, "mxshield-agent.service")).CombinedOutput()
+
+	out, err := exec.Command("systemd-analyze", "verify", "--man=no",
+		filepath.Join(dir, "mxshield-agent.socket"), filepath.Join(dir, "mxshield-agent.service")).CombinedOutput()
+
+	// Ignore problems in the machine's own units.
 	for line := range strings.Lines(string(out)) {
-		if strings.Contains(line, dir) || strings.Contains(line, "mxshield-agent") { // ignore problems in the machine's own units
-			t.Errorf("%s", line)
+		if strings.Contains(line, dir) || strings.Contains(line, "mxshield-agent") {
+			t.Errorf("systemd-analyze rejects an example: %s", line)
 		}
 	}
 	if err != nil && !t.Failed() {

@@ -37,13 +37,14 @@ func testMemory(t *testing.T, clients uint32, stall time.Duration) {
 	// Of a log that is already large when it is first opened, the agent reads only the end.
 	r.eventually("the log is open", func() bool { return r.status().Inputs[0].State == "following" })
 
-	a := &largeAgent{rig: r, log: log}
+	agent := &largeAgent{rig: r, log: log}
 	r.freeze() // so that the agent reads nothing before the disk becomes slow
-	for a.sources.Load() < clients {
-		a.logSources(900, "unknown")
-		a.logSources(100, "trap")
+	for agent.sources.Load() < clients {
+		agent.logSources(900, "unknown")
+		agent.logSources(100, "trap")
 	}
 	r.resume()
+
 	// The total time depends on the machine, so only a lack of progress is a failure.
 	for read := uint64(0); read < uint64(clients); {
 		before := read
@@ -61,12 +62,15 @@ func testMemory(t *testing.T, clients uint32, stall time.Duration) {
 		})
 	}
 	awaitNoWrites(t, disk.dir+"/state.db")
+
+	// Measure the peak so far, and that of loading the state again.
 	_, peak, _ := r.resourceUsage()
 	blocks := r.status().Blocks.Blocks
 	r.stop()
 	r.start()
 	after, startPeak, _ := r.resourceUsage()
 	t.Logf("peak %d MB, peak during a restart %d MB, after the restart %d MB", peak>>20, startPeak>>20, after>>20)
+
 	if got := max(peak, startPeak) >> 20; got > limitMB {
 		t.Errorf("%d clients take %d MB, want at most %d", clients, got, limitMB)
 	}

@@ -29,18 +29,19 @@ var metricsAddr = netip.MustParseAddrPort("127.0.0.1:9725")
 
 // fetchMetricsPage requests /metrics from within the mail host's network namespace, as a local Prometheus would.
 func (r *rig) fetchMetricsPage() ([]byte, error) {
-	from := http.Transport{
+	transport := http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return r.host.Dial(ctx, netip.Addr{}, metricsAddr)
 		},
 	}
-	client := http.Client{Transport: &from, Timeout: waitTimeout}
+	client := http.Client{Transport: &transport, Timeout: waitTimeout}
 	res, err := client.Get("http://" + metricsAddr.String() + "/metrics")
 	if err != nil {
 		return nil, err
 	}
 	defer res.Body.Close()
+
 	page, err := io.ReadAll(io.LimitReader(res.Body, 1<<20))
 	if err != nil || res.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("%s, %v", res.Status, err)
@@ -56,29 +57,32 @@ func (r *rig) scrapeMetrics() (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	problems, err := promlint.New(bytes.NewReader(page)).Lint()
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	for _, p := range problems {
-		r.t.Errorf("%s: %s", p.Metric, p.Text)
+		r.t.Errorf("promlint on %s: %s", p.Metric, p.Text)
 	}
+
 	parser := expfmt.NewTextParser(model.UTF8Validation)
 	families, err := parser.TextToMetricFamilies(bytes.NewReader(page))
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	have := map[string]float64{}
-	for name, f := range families {
-		for _, m := range f.Metric {
-			for _, l := range m.Label {
-				name += " " + l.GetValue()
+
+	values := map[string]float64{}
+	for _, family := range families {
+		for _, m := range family.Metric {
+			key := family.GetName()
+			for _, label := range m.Label {
+				key += " " + label.GetValue()
 			}
-			have[name] = m.GetGauge().GetValue() + m.GetCounter().GetValue() + m.GetUntyped().GetValue()
-			name = f.GetName()
+			values[key] = m.GetGauge().GetValue() + m.GetCounter().GetValue() + m.GetUntyped().GetValue()
 		}
 	}
-	return have, nil
+	return values, nil
 }
 
 // TestMetricsMatchStatus compares the Prometheus metrics with the status of a host that is under attack, queries a
@@ -88,8 +92,10 @@ func TestMetricsMatchStatus(t *testing.T) {
 		"cluster: {name: mx1, bind: \"127.0.0.1:7946\", peers: [\"127.0.0.2:7946\"]}\n"+dnsblConfig)
 	r.serveDNSBLs(func(string, netip.Addr) string { return "" })
 	r.start()
+
+	// Give the metrics something to count.
 	src := lab.Sources(lab.Attack4, 3)
-	lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})
+	r.runDictionaryAttack(src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})
 	r.awaitBlock(src[0])
 	r.mustCtl("block", "2001:db8:66::/64")
 	r.mustCtl("block", "198.18.200.0/24")
@@ -99,9 +105,9 @@ func TestMetricsMatchStatus(t *testing.T) {
 	}
 	r.awaitLogRead()
 
+	// Packets such as ARP keep arriving, so retry until the counters do not change during the scrape.
 	var s control.Status
 	var have map[string]float64
-	// Packets such as ARP keep arriving, so retry until the counters do not change during the scrape.
 	r.eventually("the status is unchanged across a scrape", func() bool {
 		before := r.status()
 		got, err := r.scrapeMetrics()
@@ -112,33 +118,81 @@ func TestMetricsMatchStatus(t *testing.T) {
 		have = got
 		return fmt.Sprint(before.Packets, before.DNS, before.Events) == fmt.Sprint(s.Packets, s.DNS, s.Events)
 	})
-	want := map[string]float64{
-		"mxshield_shield_mode on":                      1,
-		"mxshield_warnings":                            float64(len(s.Warnings)),
-		"mxshield_blocks dictionary ipv4":              1,
-		"mxshield_blocks manual ipv4":                  1,
-		"mxshield_blocks manual ipv6":                  1,
-		"mxshield_blocks trap ipv6":                    0,
-		"mxshield_blocks_made_total dictionary":        1,
-		"mxshield_entries ipv4 mx1":                    float64(s.Blocks.Entries - 1),
-		"mxshield_entries ipv6 mx1":                    1,
-		"mxshield_allows":                              1,
-		"mxshield_unenforced_prefixes":                 0,
-		"mxshield_sources":                             float64(s.Sources),
-		"mxshield_input_lines_total " + s.Inputs[0].ID: float64(s.Inputs[0].Lines),
-		"mxshield_input_lag_bytes " + s.Inputs[0].ID:   0,
-		"mxshield_input_failing " + s.Inputs[0].ID:     0,
-		"mxshield_state_write_failed":                  0,
-		"mxshield_dns_queries_total":                   float64(s.DNS.Queries),
-		"mxshield_dns_sources_asked_total":             float64(s.DNS.Asked),
-		"mxshield_cluster_members unreached":           1,
-		"mxshield_cluster_members alive":               0,
-		"mxshield_kernel_table_entries exact_v4":       1,
-		"mxshield_kernel_table_entries exact_v6":       1,
-		"mxshield_interface_info " + s.Interfaces[0].Name + " " + s.Interfaces[0].Mode: 1,
-		"mxshield_sessions_ended_total": float64(s.Ended),
-		"mxshield_start_time_seconds":   float64(s.Started.UnixNano()) / 1e9,
+	if s.Packets["drop_exact"] == 0 || s.Events["unknown_recipient"] == 0 || s.DNS.Asked == 0 {
+		t.Errorf("invalid test setup, want drops, events and DNS queries: %v %v %+v", s.Packets, s.Events, s.DNS)
 	}
+
+	// The metrics agree with the status.
+	for name, want := range expectedMetrics(s) {
+		if got, ok := have[name]; !ok {
+			t.Errorf("the metric %s is missing", name)
+		} else if got != want {
+			t.Errorf("%s = %v, want %v", name, got, want)
+		}
+	}
+	for counter := range s.Cluster.Counters {
+		if counter == "evidence" {
+			continue // the number of registers, not a counter
+		}
+		name := "mxshield_cluster_" + strings.Replace(counter, "stranger", "strangers", 1) + "_total"
+		if _, ok := have[name]; !ok {
+			t.Errorf("the metric %s is missing", name)
+		}
+	}
+	for _, name := range []string{"go_goroutines", "process_resident_memory_bytes"} {
+		if got, ok := have[name]; ok && got == 0 {
+			t.Errorf("%s = 0, want more", name)
+		}
+	}
+
+	// They name no client, and are served only on the configured address.
+	for name := range have {
+		for _, a := range src {
+			if strings.Contains(name, a.String()) {
+				t.Errorf("%s: a series is labeled with a source address", name)
+			}
+		}
+	}
+	if s.Metrics != metricsAddr.String() {
+		t.Errorf("status has the metrics address %q, want %s", s.Metrics, metricsAddr)
+	}
+	if _, err := r.topology.Net.Dial(t.Context(), src[1], netip.AddrPortFrom(lab.MX4, metricsAddr.Port())); err == nil {
+		t.Error("the metrics endpoint is reachable from outside")
+	}
+}
+
+// expectedMetrics returns the metrics that the host of TestMetricsMatchStatus must have when its status is s.
+func expectedMetrics(s control.Status) map[string]float64 {
+	input := s.Inputs[0]
+	iface := s.Interfaces[0].Name + " " + s.Interfaces[0].Mode
+	want := map[string]float64{
+		"mxshield_shield_mode on":                1,
+		"mxshield_warnings":                      float64(len(s.Warnings)),
+		"mxshield_blocks dictionary ipv4":        1,
+		"mxshield_blocks manual ipv4":            1,
+		"mxshield_blocks manual ipv6":            1,
+		"mxshield_blocks trap ipv6":              0,
+		"mxshield_blocks_made_total dictionary":  1,
+		"mxshield_entries ipv4 mx1":              float64(s.Blocks.Entries - 1),
+		"mxshield_entries ipv6 mx1":              1,
+		"mxshield_allows":                        1,
+		"mxshield_unenforced_prefixes":           0,
+		"mxshield_sources":                       float64(s.Sources),
+		"mxshield_input_lines_total " + input.ID: float64(input.Lines),
+		"mxshield_input_lag_bytes " + input.ID:   0,
+		"mxshield_input_failing " + input.ID:     0,
+		"mxshield_state_write_failed":            0,
+		"mxshield_dns_queries_total":             float64(s.DNS.Queries),
+		"mxshield_dns_sources_asked_total":       float64(s.DNS.Asked),
+		"mxshield_cluster_members unreached":     1,
+		"mxshield_cluster_members alive":         0,
+		"mxshield_kernel_table_entries exact_v4": 1,
+		"mxshield_kernel_table_entries exact_v6": 1,
+		"mxshield_interface_info " + iface:       1,
+		"mxshield_sessions_ended_total":          float64(s.Ended),
+		"mxshield_start_time_seconds":            float64(s.Started.UnixNano()) / 1e9,
+	}
+
 	for reason, n := range s.Packets {
 		verdict, _, _ := strings.Cut(reason, "_")
 		want["mxshield_packets_total "+reason+" "+verdict] = float64(n)
@@ -146,42 +200,12 @@ func TestMetricsMatchStatus(t *testing.T) {
 	for kind, n := range s.Events {
 		want["mxshield_events_total "+kind+" postfix"] = float64(n)
 	}
-	for _, l := range s.DNS.Lists {
-		want["mxshield_dns_list_asked_total "+l.Zone] = float64(l.Asked)
-		want["mxshield_dns_list_queries_left "+l.Zone] = float64(l.Left)
-		want["mxshield_dns_list_suspended ipv4 "+l.Zone] = 0
+	for _, list := range s.DNS.Lists {
+		want["mxshield_dns_list_asked_total "+list.Zone] = float64(list.Asked)
+		want["mxshield_dns_list_queries_left "+list.Zone] = float64(list.Left)
+		want["mxshield_dns_list_suspended ipv4 "+list.Zone] = 0
 	}
-	for name, n := range s.Cluster.Counters {
-		if name != "evidence" { // "evidence" is the number of registers, not a counter
-			if _, ok := have["mxshield_cluster_"+strings.Replace(name, "stranger", "strangers", 1)+"_total"]; !ok {
-				t.Errorf("the counter %s (%d) of the cluster is not there", name, n)
-			}
-		}
-	}
-	for name, v := range want {
-		if got, ok := have[name]; !ok || got != v {
-			t.Errorf("%s is %v (%v), status has %v", name, got, ok, v)
-		}
-	}
-	if s.Packets["drop_exact"] == 0 || s.Events["unknown_recipient"] == 0 || s.DNS.Asked == 0 {
-		t.Errorf("invalid test setup: %v %v %+v", s.Packets, s.Events, s.DNS)
-	}
-	for name := range have {
-		for _, a := range src {
-			if strings.Contains(name, a.String()) {
-				t.Errorf("%s: a series is labeled with a source address", name)
-			}
-		}
-		if name == "go_goroutines" && have[name] == 0 || name == "process_resident_memory_bytes" && have[name] == 0 {
-			t.Errorf("%s is 0", name)
-		}
-	}
-	if s.Metrics != metricsAddr.String() {
-		t.Errorf("status has the metrics address %q", s.Metrics)
-	}
-	if _, err := r.topology.Net.Dial(t.Context(), src[1], netip.AddrPortFrom(lab.MX4, metricsAddr.Port())); err == nil {
-		t.Error("the metrics endpoint is reachable from outside")
-	}
+	return want
 }
 
 // TestIdleHostFiresNoPrometheusAlerts evaluates the shipped alerting rules against the metrics of an idle host.
@@ -191,24 +215,31 @@ func TestIdleHostFiresNoPrometheusAlerts(t *testing.T) {
 	testenv.Require(t, testenv.Packages(err))
 	r := newRig(t, lab.Options{}, "metrics: \""+metricsAddr.String()+"\"\nbig_senders: false\nlimits: {flood: auto}\n")
 	r.start()
+
 	var page []byte
 	r.eventually("the metrics can be scraped", func() bool {
 		page, err = r.fetchMetricsPage()
 		return err == nil
 	})
+
+	// Repeat the scrape for three hours.
 	series, err := lab.SimulateScrapes(180, "mx1", page)
-	if err != nil || len(series) < 100 {
-		t.Fatalf("%d series, %v", len(series), err)
+	mustSucceed(t, err)
+	if len(series) < 100 {
+		t.Fatalf("the page has %d series, want at least 100", len(series))
 	}
+
+	const rules = "../../agent/internal/ops/export/share/alerts.yaml"
 	quiet := lab.PromTest{Interval: "1m", Series: series, Queries: []lab.PromQuery{{Expr: "ALERTS", At: "3h"}}}
-	if err := lab.RunPromRuleTests(t.Context(), tool, "../../agent/internal/ops/export/share/alerts.yaml", []lab.PromTest{quiet}); err != nil {
-		t.Errorf("%v; status warns of %q", err, r.status().Warnings)
+	if err := lab.RunPromRuleTests(t.Context(), tool, rules, []lab.PromTest{quiet}); err != nil {
+		t.Errorf("want no alert, got %v; status warns of %q", err, r.status().Warnings)
 	}
 }
 
 // runAgentCheck runs mxshield-agent check and returns its output and exit code.
 func (r *rig) runAgentCheck() (string, int) {
-	cmd := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", filepath.Join(r.dir, "conf.yaml"), "check")
+	config := filepath.Join(r.dir, "conf.yaml")
+	cmd := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", config, "check")
 	cmd.Env = r.env
 	out, err := cmd.CombinedOutput()
 	var exit *exec.ExitError
@@ -223,21 +254,32 @@ func (r *rig) runAgentCheck() (string, int) {
 func TestMetricsPortInUseIsNotFatal(t *testing.T) {
 	r := newRigWithoutMTA(t, "metrics: \"0.0.0.0:9725\"\n"+noLogConfig)
 	var held net.Listener
-	if err := r.host.Do(func() (err error) { held, err = net.Listen("tcp", "0.0.0.0:9725"); return err }); err != nil {
-		t.Fatal(err)
-	}
-	defer held.Close()
-	out, code := r.runAgentCheck()
-	if code == 0 || !strings.Contains(out, "metrics: ") || !strings.Contains(out, "hint: run `ss -lpn` to find the program that uses the port") {
-		t.Errorf("check: exit %d\n%s", code, out)
-	}
-	r.start()
-	r.eventually("status warns of it", func() bool {
-		return strings.Contains(strings.Join(r.status().Warnings, "\n"), "cannot serve Prometheus metrics (will retry): listen tcp 0.0.0.0:9725: bind: address already in use (run `ss -lpn` to find the program that uses the port")
+	err := r.host.Do(func() (err error) {
+		held, err = net.Listen("tcp", "0.0.0.0:9725")
+		return err
 	})
-	if s := r.status(); s.Metrics != "" || len(s.Interfaces) != 1 {
-		t.Errorf("%+v", s)
+	mustSucceed(t, err)
+	defer held.Close()
+
+	// Both check and the agent report the port, and the agent still attaches its filter.
+	const hint = "run `ss -lpn` to find the program that uses the port"
+	out, code := r.runAgentCheck()
+	if code == 0 {
+		t.Error("check succeeded while the port is in use, want an error")
 	}
+	expectContains(t, "check", out, "metrics: ", "hint: "+hint)
+	r.start()
+	r.awaitWarning("cannot serve Prometheus metrics (will retry): " +
+		"listen tcp 0.0.0.0:9725: bind: address already in use (" + hint)
+	s := r.status()
+	if s.Metrics != "" {
+		t.Errorf("status has the metrics address %q, want none", s.Metrics)
+	}
+	if len(s.Interfaces) != 1 {
+		t.Errorf("the agent protects %+v, want one interface", s.Interfaces)
+	}
+
+	// The port becomes free.
 	r.stop()
 	held.Close()
 	r.start()
@@ -245,11 +287,11 @@ func TestMetricsPortInUseIsNotFatal(t *testing.T) {
 		_, err := r.scrapeMetrics()
 		return err == nil
 	})
-	if w := strings.Join(r.status().Warnings, "\n"); strings.Contains(w, "metrics") {
-		t.Errorf("status warns of the metrics: %s", w)
-	}
+
+	expectLacks(t, "warnings", r.warnings(), "metrics")
 	out, code = r.runAgentCheck()
-	if code != 0 || !strings.Contains(out, "http://0.0.0.0:9725/metrics") {
-		t.Errorf("check beside the agent: exit %d\n%s", code, out)
+	if code != 0 {
+		t.Errorf("check beside the agent exited with code %d, want 0", code)
 	}
+	expectContains(t, "check beside the agent", out, "http://0.0.0.0:9725/metrics")
 }

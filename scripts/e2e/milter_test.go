@@ -1,3 +1,5 @@
+//go:build linux
+
 package e2e
 
 import (
@@ -11,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -20,41 +23,19 @@ import (
 // serveMilter implements the minimum of milter protocol version 2 that Sendmail accepts. If a recipient or a message
 // contains a key of verdicts, the milter responds with the corresponding SMTP reply, or discards the message if that
 // reply is empty.
-func serveMilter(c net.Conn, verdicts map[string]string) {
-	defer c.Close()
-	in := bufio.NewReader(c)
-	answer := func(b string) bool {
-		_, err := c.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...))
-		return err == nil
-	}
-	verdict := func(b []byte) string {
-		for word, reply := range verdicts {
-			switch {
-			case !bytes.Contains(b, []byte(word)):
-			case reply == "": // accept and discard
-				return "d"
-			default:
-				return "y" + reply + "\x00"
-			}
-		}
-		return "c"
-	}
+func serveMilter(conn net.Conn, verdicts map[string]string) {
+	defer conn.Close()
+	in := bufio.NewReader(conn)
+
 	var body []byte
 	for {
-		var head [4]byte
-		if _, err := io.ReadFull(in, head[:]); err != nil {
+		packet, ok := readMilterPacket(in)
+		if !ok {
 			return
 		}
-		n := binary.BigEndian.Uint32(head[:])
-		if n == 0 || n > 1<<20 {
-			return
-		}
-		b := make([]byte, n)
-		if _, err := io.ReadFull(in, b); err != nil {
-			return
-		}
-		reply := "c"
-		switch b[0] {
+
+		reply := "c" // continue
+		switch command, data := packet[0], packet[1:]; command {
 		case 'O': // option negotiation: version 2, no modifications, all protocol steps
 			reply = "O" + string([]byte{0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0})
 		case 'D': // macro definitions need no reply
@@ -62,20 +43,47 @@ func serveMilter(c net.Conn, verdicts map[string]string) {
 		case 'A': // abort the current message
 			body = nil
 			continue
-		case 'Q':
+		case 'Q': // quit
 			return
-		case 'R':
-			reply = verdict(b)
-		case 'B':
-			body = append(body, b[1:]...)
-		case 'E':
-			reply = verdict(append(body, b[1:]...))
+		case 'R': // recipient
+			reply = milterVerdict(data, verdicts)
+		case 'B': // part of the body
+			body = append(body, data...)
+		case 'E': // end of the body
+			reply = milterVerdict(append(body, data...), verdicts)
 			body = nil
 		}
-		if !answer(reply) {
+
+		length := binary.BigEndian.AppendUint32(nil, uint32(len(reply)))
+		if _, err := conn.Write(append(length, reply...)); err != nil {
 			return
 		}
 	}
+}
+
+// readMilterPacket reads a packet that follows its length. It is never empty.
+func readMilterPacket(in io.Reader) (packet []byte, ok bool) {
+	var length uint32
+	if err := binary.Read(in, binary.BigEndian, &length); err != nil || length == 0 || length > 1<<20 {
+		return nil, false
+	}
+	packet = make([]byte, length)
+	_, err := io.ReadFull(in, packet)
+	return packet, err == nil
+}
+
+// milterVerdict returns the milter's response to a recipient or a message.
+func milterVerdict(data []byte, verdicts map[string]string) string {
+	for word, reply := range verdicts {
+		if !bytes.Contains(data, []byte(word)) {
+			continue
+		}
+		if reply == "" {
+			return "d" // accept and discard
+		}
+		return "y" + reply + "\x00"
+	}
+	return "c"
 }
 
 // TestSendmailMilterRejectionsCountAgainstSource checks that a milter's rejection of a recipient or a message counts
@@ -91,19 +99,22 @@ func TestSendmailMilterRejectionsCountAgainstSource(t *testing.T) {
 		},
 	}
 	r := d.newRig(t)
-	r.serveTCP("127.0.0.1:8893", func(c net.Conn) {
-		serveMilter(c, map[string]string{
-			"buy-this": "550 5.7.1 Blocked by SpamAssassin", "later-please": "451 4.7.1 Greylisting in action",
-			"user1@": "550 5.1.1 <user1@example.org>... User unknown", "virus": "",
+	r.serveTCP("127.0.0.1:8893", func(tt net.Conn) {
+		serveMilter(tt, map[string]string{
+			"buy-this":     "550 5.7.1 Blocked by SpamAssassin",
+			"later-please": "451 4.7.1 Greylisting in action",
+			"user1@":       "550 5.1.1 <user1@example.org>... User unknown",
+			"virus":        "",
 		})
 	})
+
 	src := lab.Sources(lab.Attack4, 5)
 	send := func(i int, lines ...string) string {
 		t.Helper()
-		lines = append(append([]string{"EHLO x", "MAIL FROM:<a@example.net>"}, lines...), "QUIT")
-		replies := lab.SendCommands(t.Context(), r.topology.Net, src[i], mxAddr, lab.Talk{}, lines)
+		lines = slices.Concat([]string{"EHLO x", "MAIL FROM:<a@example.net>"}, lines, []string{"QUIT"})
+		replies := r.sendCommands(src[i], mxAddr, lab.Talk{}, lines...)
 		if len(replies) != len(lines) && len(replies) != len(lines)+1 {
-			t.Fatalf("replies to %q: %q", lines, replies)
+			t.Fatalf("replies to %q are %q, want one to each", lines, replies)
 		}
 		return replies[len(replies)-2]
 	}
@@ -111,27 +122,32 @@ func TestSendmailMilterRejectionsCountAgainstSource(t *testing.T) {
 		t.Helper()
 		return send(i, "RCPT TO:<user2@example.org>", "DATA", "Subject: x\r\n\r\n"+text+"\r\n.")
 	}
+
 	// This source sends only spam. Sendmail's lines that look like deliveries must not outweigh the rejections.
 	for range 12 {
 		if got := message(4, "buy-this now"); !strings.HasPrefix(got, "550 5.7.1") {
-			t.Errorf("the client got %q", got)
+			t.Errorf("the client got %q, want 550 5.7.1", got)
 		}
 	}
-	for _, c := range []struct{ got, want string }{
+
+	// Each of the other sources meets another verdict.
+	for _, tt := range []struct{ got, want string }{
 		{message(0, "buy-this now"), "550 5.7.1"},
 		{message(0, "hello"), "250 "},
 		{message(1, "later-please"), "451 4.7.1"},
 		{message(3, "a virus"), "250 "},
 		{send(2, "RCPT TO:<user1@example.org>"), "550 5.1.1"},
 	} {
-		if !strings.HasPrefix(c.got, c.want) {
-			t.Errorf("the client got %q, want %s", c.got, c.want)
+		if !strings.HasPrefix(tt.got, tt.want) {
+			t.Errorf("the client got %q, want %s", tt.got, tt.want)
 		}
 	}
 	r.eventually("the last message is logged", func() bool {
 		b, err := os.ReadFile(r.mta.LogPath())
 		return err == nil && bytes.Contains(b, []byte(", nrcpts=0, "))
 	})
+
+	// The log yields an event for each verdict.
 	got := replayEventCounts(t, r.mta.LogPath())
 	for i, want := range []map[string]int{
 		{"delivered": 2, "spam_reject": 1}, // the delivery is logged first, and the rejection cancels its credit
@@ -141,11 +157,18 @@ func TestSendmailMilterRejectionsCountAgainstSource(t *testing.T) {
 		{"delivered": 12, "spam_reject": 12},
 	} {
 		if !maps.Equal(got[src[i]], want) {
-			t.Errorf("%s: %v, want %v", src[i], got[src[i]], want)
+			t.Errorf("the events of %s are %v, want %v", src[i], got[src[i]], want)
 		}
 	}
-	out, err := exec.CommandContext(t.Context(), filepath.Join(binDir, "mxshield-agent"), "replay", "-o", "json", r.mta.LogPath()).Output()
-	if err != nil || bytes.Count(out, []byte(`"prefix"`)) != 1 || !bytes.Contains(out, fmt.Appendf(nil, `"prefix":"%s/32","cause":"protocol_abuse"`, src[4])) {
-		t.Errorf("replay: %v\n%s", err, out)
+
+	// Only the spammer is blocked.
+	agent := filepath.Join(binDir, "mxshield-agent")
+	out, err := exec.CommandContext(t.Context(), agent, "replay", "-o", "json", r.mta.LogPath()).Output()
+	if err != nil {
+		t.Fatalf("replay: %v\n%s", err, out)
 	}
+	if n := bytes.Count(out, []byte(`"prefix"`)); n != 1 {
+		t.Errorf("replay made %d blocks, want 1:\n%s", n, out)
+	}
+	expectContains(t, "replay", string(out), fmt.Sprintf(`"prefix":"%s/32","cause":"protocol_abuse"`, src[4]))
 }

@@ -30,10 +30,17 @@ func TestUserMistakesBehindNATCauseNoBlock(t *testing.T) {
 				testenv.Require(t, testenv.Long)
 				noCleartext = "auth_allow_cleartext = no\n"
 			}
+
 			d := daemon{kind: kind, logPath: syslogLog, options: lab.Options{
-				Syslog: "iso", Postscreen: true, AuthOnMX: true, Mailboxes: true, Extra: noCleartext, Resolver: wrongPTRServer,
+				Syslog:     "iso",
+				Postscreen: true,
+				AuthOnMX:   true,
+				Mailboxes:  true,
+				Extra:      noCleartext,
+				Resolver:   wrongPTRServer,
 				Main: map[string]string{
-					"postscreen_greet_wait": "1s", "smtpd_peername_lookup": "yes",
+					"postscreen_greet_wait":    "1s",
+					"smtpd_peername_lookup":    "yes",
 					"smtpd_relay_restrictions": "permit_sasl_authenticated, reject_unauth_destination",
 					"header_checks":            "regexp:{{/^Subject: offer/ REJECT spam}}",
 
@@ -44,6 +51,7 @@ func TestUserMistakesBehindNATCauseNoBlock(t *testing.T) {
 			r := d.newRig(t)
 			r.serveWrongPTR()
 			r.start()
+
 			r.testUserMistakes()
 		})
 	}
@@ -58,6 +66,7 @@ func (r *rig) serveWrongPTR() {
 		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() { conn.Close() })
+
 	server := &dns.Server{PacketConn: conn, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		reply := new(dns.Msg).SetRcode(q, dns.RcodeNameError)
 		reply.RecursionAvailable = true
@@ -71,47 +80,54 @@ func (r *rig) serveWrongPTR() {
 	go func() { _ = server.ActivateAndServe() }() // it returns an error when conn is closed
 }
 
-func (r *rig) testUserMistakes() {
-	t, ctx, net := r.t, r.t.Context(), r.topology.Net
-	sources := lab.Sources(lab.Attack4, 2)
-	sharedAddr := sources[0]
-	guesser := sources[1]
-	talk := lab.Talk{Reply: waitTimeout, Connect: waitTimeout}
-	send := func(from netip.Addr, to netip.AddrPort, user int, o lab.LegitimateOptions) int {
-		o.Talk = talk
-		o.User = fmt.Sprintf("user%d@example.org", user)
-		o.Password = "secret"
-		return lab.SendLegitimateMail(ctx, net, from, to, o).Accepted
+// numbered formats each of the numbers from 0 to n-1.
+func numbered(n int, format string) (lines []string) {
+	for i := range n {
+		lines = append(lines, fmt.Sprintf(format, i))
 	}
-	session := func(to netip.AddrPort, lines ...string) {
-		lab.SendCommands(ctx, net, sharedAddr, to, talk, slices.Concat([]string{"EHLO pc.example.org"}, lines, []string{"QUIT"}))
-	}
-	numbered := func(n int, format string) (lines []string) {
-		for i := range n {
-			lines = append(lines, fmt.Sprintf(format, i))
-		}
-		return lines
-	}
-	login := "AUTH PLAIN " + base64.StdEncoding.EncodeToString([]byte("\x00user1@example.org\x00secret"))
-	const mailFrom = "MAIL FROM:<user1@example.org>"
+	return lines
+}
 
-	for _, m := range []struct {
-		logged  string // log text that proves that the server saw the mistake
-		perform func()
-	}{
+// sendAsUser logs in as the user with the given number and sends mail. It returns the number of accepted messages.
+func (r *rig) sendAsUser(from netip.Addr, to netip.AddrPort, user int, o lab.LegitimateOptions) int {
+	o.Talk = longTimeouts
+	o.User = fmt.Sprintf("user%d@example.org", user)
+	o.Password = "secret"
+	return r.sendMail(from, to, o).Accepted
+}
+
+// A userMistake is something that legitimate users do and that resembles an attack.
+type userMistake struct {
+	logged  string // log text that proves that the server saw the mistake
+	perform func()
+}
+
+// userMistakes returns the mistakes of the users behind one address.
+func (r *rig) userMistakes(from netip.Addr) []userMistake {
+	const mailFrom = "MAIL FROM:<user1@example.org>"
+	ctx, net := r.t.Context(), r.topology.Net
+	login := "AUTH PLAIN " + base64.StdEncoding.EncodeToString([]byte("\x00user1@example.org\x00secret"))
+	session := func(to netip.AddrPort, lines ...string) {
+		lines = slices.Concat([]string{"EHLO pc.example.org"}, lines, []string{"QUIT"})
+		r.sendCommands(from, to, longTimeouts, lines...)
+	}
+
+	return []userMistake{
 		{"we-guess.mozilla.org", func() { // must precede the first login and postscreen's caching of the address
-			lab.Pregreet(ctx, net, sharedAddr, mxAddr, lab.PregreetOptions{Talk: talk, Attempts: 2, Text: "EHLO we-guess.mozilla.org\r\nQUIT\r\n"})
+			o := lab.PregreetOptions{Talk: longTimeouts, Attempts: 2, Text: "EHLO we-guess.mozilla.org\r\nQUIT\r\n"}
+			lab.Pregreet(ctx, net, from, mxAddr, o)
 		}},
-		{"does not resolve to address " + sharedAddr.String(), func() {
+		{"does not resolve to address " + from.String(), func() {
 			for range 110 {
 				session(submissionAddr)
 			}
 			for user := 1; user <= 3; user++ {
-				send(sharedAddr, submissionAddr, user, lab.LegitimateOptions{})
+				r.sendAsUser(from, submissionAddr, user, lab.LegitimateOptions{})
 			}
 		}},
 		{"Illegal address syntax", func() {
-			session(mxAddr, append([]string{login, mailFrom}, numbered(20, "RCPT TO:<'guest%d@partner.example'>")...)...)
+			recipients := numbered(20, "RCPT TO:<'guest%d@partner.example'>")
+			session(mxAddr, append([]string{login, mailFrom}, recipients...)...)
 		}},
 		{"Relay access denied", func() {
 			for _, rcpt := range numbered(10, "RCPT TO:<info@partner%d.example>") {
@@ -119,12 +135,13 @@ func (r *rig) testUserMistakes() {
 			}
 		}},
 		{"User unknown", func() {
-			send(sharedAddr, mxAddr, 2, lab.LegitimateOptions{Unknown: 15})
-			session(submissionAddr, append([]string{login, mailFrom}, numbered(15, "RCPT TO:<former%d@example.org>")...)...)
+			r.sendAsUser(from, mxAddr, 2, lab.LegitimateOptions{Unknown: 15})
+			recipients := numbered(15, "RCPT TO:<former%d@example.org>")
+			session(submissionAddr, append([]string{login, mailFrom}, recipients...)...)
 		}},
 		{"ETRN", func() { session(mxAddr, numbered(15, "ETRN domain%d.example")...) }},
 		{"reject: header Subject: offer", func() {
-			send(sharedAddr, mxAddr, 3, lab.LegitimateOptions{Messages: 20, Body: "Subject: offer\r\n\r\ntext\r\n"})
+			r.sendAsUser(from, mxAddr, 3, lab.LegitimateOptions{Messages: 20, Body: "Subject: offer\r\n\r\ntext\r\n"})
 		}},
 		{"Invalid authentication mechanism", func() {
 			for range 3 {
@@ -132,48 +149,62 @@ func (r *rig) testUserMistakes() {
 			}
 		}},
 		{"user=<user20@example.org>", func() {
-			lab.RunMailboxBruteForce(ctx, net, sharedAddr, netip.AddrPortFrom(lab.MX4, 143), lab.MailboxOptions{
-				Talk: talk, Attempts: 21, PerSession: 1, Users: numbered(21, "user%d@example.org"), Password: "secret",
+			lab.RunMailboxBruteForce(ctx, net, from, imap, lab.MailboxOptions{
+				Talk:       longTimeouts,
+				Attempts:   21,
+				PerSession: 1,
+				Users:      numbered(21, "user%d@example.org"),
+				Password:   "secret",
 			})
 		}},
 		{"sasl_username=former@example.org", func() { // a device with a deleted account
+			o := lab.SASLOptions{Talk: longTimeouts, Attempts: 4, Users: []string{"former@example.org"}}
 			var devices sync.WaitGroup
 			for range 10 { // concurrent, because Dovecot responds to only two failures per second
-				devices.Go(func() {
-					lab.RunSASLBruteForce(ctx, net, sharedAddr, submissionAddr, lab.SASLOptions{Talk: talk, Attempts: 4, Users: []string{"former@example.org"}})
-				})
+				devices.Go(func() { lab.RunSASLBruteForce(ctx, net, from, submissionAddr, o) })
 			}
 			devices.Wait()
 		}},
-	} {
-		m.perform()
-		r.eventually("the log has "+m.logged, func() bool {
-			return strings.Contains(readFile(t, r.mta.LogPath()), m.logged)
+	}
+}
+
+func (r *rig) testUserMistakes() {
+	t := r.t
+	sources := lab.Sources(lab.Attack4, 2)
+	sharedAddr := sources[0]
+	guesser := sources[1]
+
+	// None of the mistakes blocks the shared address.
+	for _, mistake := range r.userMistakes(sharedAddr) {
+		mistake.perform()
+		r.eventually("the log has "+mistake.logged, func() bool {
+			return strings.Contains(readFile(t, r.mta.LogPath()), mistake.logged)
 		})
 		r.awaitLogRead()
 		if w := r.why(sharedAddr); w.Decision.Drop {
-			t.Fatalf("blocked after %q: %s", m.logged, w.Words)
+			t.Fatalf("the shared address is blocked after %q, want no block: %s", mistake.logged, w.Words)
 		}
 	}
 
-	// Eight names are enough, unless their hashes collide; the seed is random.
+	// Guessing names leads to a block despite successful logins. Eight names are enough, unless their hashes collide;
+	// the seed is random.
 	for i, name := range numbered(14, "guess%d@example.org") {
 		r.awaitLogRead()
 		if r.why(guesser).Decision.Drop {
 			t.Logf("blocked after %d names", i)
 			break
 		}
-		if i < 7 && send(guesser, submissionAddr, 9, lab.LegitimateOptions{}) != 1 {
-			t.Errorf("blocked before %s", name)
+		if i < 7 && r.sendAsUser(guesser, submissionAddr, 9, lab.LegitimateOptions{}) != 1 {
+			t.Errorf("the guesser cannot send after %d names, want it to send until it has tried seven", i)
 		}
-		lab.RunSASLBruteForce(ctx, net, guesser, submissionAddr, lab.SASLOptions{Talk: shortTimeouts, Attempts: 1, Users: []string{name}})
+		o := lab.SASLOptions{Talk: shortTimeouts, Attempts: 1, Users: []string{name}}
+		lab.RunSASLBruteForce(t.Context(), r.topology.Net, guesser, submissionAddr, o)
 	}
-	if w := r.awaitBlock(guesser); w.Decision.By.Cause != block.AuthBrute || !r.connectTimesOut(guesser, submissionAddr) {
-		t.Errorf("the brute-force source is not blocked on port 587: %s", w.Words)
-	}
-	for _, port := range []netip.AddrPort{mxAddr, submissionAddr} {
-		if send(sharedAddr, port, 1, lab.LegitimateOptions{}) != 1 {
-			t.Errorf("the shared address cannot send to %v", port)
+	r.expectBlocked(guesser, submissionAddr, block.AuthBrute)
+
+	for _, to := range []netip.AddrPort{mxAddr, submissionAddr} {
+		if r.sendAsUser(sharedAddr, to, 1, lab.LegitimateOptions{}) != 1 {
+			t.Errorf("the shared address cannot send to %v", to)
 		}
 	}
 }

@@ -19,17 +19,17 @@ func TestNftHookMirrorsBlocksToNftables(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
 	nft := r.nftRunner()
 	root := requireRootFS(t, lab.KindHooks)
-	hook := r.host.Command("../package/hooks/nft.sh", "unshare", "-m", "sh", "-c", `mount --rbind /dev "$1/dev" && mount -t proc proc "$1/proc" && exec chroot "$1" nft -f -`, "sh", root)
+
+	const runNft = `mount --rbind /dev "$1/dev" && mount -t proc proc "$1/proc" && exec chroot "$1" nft -f -`
+	hook := r.host.Command("../package/hooks/nft.sh", "unshare", "-m", "sh", "-c", runNft, "sh", root)
 	var output strings.Builder
 	hook.Stdout = &output
 	hook.Stderr = &output
 	in, err := hook.StdinPipe()
-	if err == nil {
-		err = hook.Start()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, err)
+	mustSucceed(t, hook.Start())
+
+	// Each batch ends with a block of a marker address, which shows when nftables has it.
 	step := 0
 	apply := func(lines string) {
 		t.Helper()
@@ -45,11 +45,12 @@ func TestNftHookMirrorsBlocksToNftables(t *testing.T) {
 		for _, s := range addresses {
 			a := netip.MustParseAddr(s)
 			if got := r.isDropping(a); got != dropped {
-				t.Errorf("step %d: %s is dropped: %v", step, a, got)
+				t.Errorf("step %d: %s is dropped: %v, want %v", step, a, got, dropped)
 			}
 		}
 	}
 
+	// The first batch has the full state, in which the longest prefix decides.
 	var networks strings.Builder
 	for i := range 5000 {
 		fmt.Fprintf(&networks, "block 100.%d.%d.0/24 3600 mx manual mx1 -\n", 64+i>>8, i&255)
@@ -65,22 +66,29 @@ allow 2001:db8:bad::2/128 0 none manual mx1 -
 	if r.connectTimesOut(netip.MustParseAddr("198.18.0.1"), submissionAddr) {
 		t.Error("port 587 is closed too")
 	}
-	if rules := nft("list", "chain", "inet", "mxshield", "mail"); strings.Count(rules, "tcp dport 25 jump") != 1 || strings.Contains(rules, "drop") {
-		t.Errorf("other protocols may be dropped:\n%s", rules)
+	rules := nft("list", "chain", "inet", "mxshield", "mail")
+	if strings.Count(rules, "tcp dport 25 jump") != 1 || strings.Contains(rules, "drop") {
+		t.Errorf("the base chain must drop nothing itself, and have one jump for port 25:\n%s", rules)
 	}
-	if set := nft("list", "set", "inet", "mxshield", "block4_20"); !strings.Contains(set, "timeout 1h") {
-		t.Errorf("a network has no timeout:\n%s", set)
-	}
+	expectContains(t, "the set of /20 networks", nft("list", "set", "inet", "mxshield", "block4_20"), "timeout 1h")
 
-	apply("clear 198.18.0.0/20 0 none none mx1 -\nclear 198.18.99.0/26 0 none none mx1 -\nblock 198.18.1.0/24 60 mx manual mx1 -\n")
+	// Later batches change the state or replace it.
+	apply(`clear 198.18.0.0/20 0 none none mx1 -
+clear 198.18.99.0/26 0 none none mx1 -
+block 198.18.1.0/24 60 mx manual mx1 -
+`)
 	expect(false, "198.18.0.1")
 	expect(true, "198.18.1.8")
 	apply("all\n")
 	expect(false, "198.18.1.7", "198.18.1.8")
 
+	// The hook removes its table at the end of its input.
 	in.Close()
-	if err := hook.Wait(); err != nil || nft("list", "tables") != "" {
-		t.Errorf("the hook ended with %v and left %q\n%s", err, nft("list", "tables"), &output)
+	if err := hook.Wait(); err != nil {
+		t.Errorf("the hook failed: %v\n%s", err, &output)
+	}
+	if tables := nft("list", "tables"); tables != "" {
+		t.Errorf("the hook left the tables %q, want none\n%s", tables, &output)
 	}
 }
 
@@ -104,16 +112,17 @@ func (m *systemdMachine) enableFirewallHook() {
 	m.t.Helper()
 	m.run("sh", "-ec", `install -D /usr/share/mxshield/hooks/nft.sh -t /etc/mxshield/hooks
 		mkdir /etc/systemd/system/mxshield-watch@nft.sh.service.d
-		printf '[Service]\nAmbientCapabilities=CAP_NET_ADMIN\n' >/etc/systemd/system/mxshield-watch@nft.sh.service.d/override.conf
+		printf '[Service]\nAmbientCapabilities=CAP_NET_ADMIN\n' \
+			>/etc/systemd/system/mxshield-watch@nft.sh.service.d/override.conf
 		systemctl enable --now mxshield-watch@nft.sh`)
 	drops := func() bool { return strings.Contains(m.run("nft", "list", "ruleset"), " drop") }
 	m.eventually("nftables drops", drops)
-	if status := m.run("mxshieldctl", "status", "--long"); !strings.Contains(status, "/etc/mxshield/hooks/nft.sh, pid") {
-		m.t.Errorf("status does not list the watcher:\n%s", status)
-	}
+	expectContains(m.t, "status --long", m.run("mxshieldctl", "status", "--long"), "/etc/mxshield/hooks/nft.sh, pid")
+
 	m.run("systemctl", "kill", "--signal=STOP", "mxshield-agent")
 	m.run("mxshieldctl", "off")
 	m.eventually("nftables drops nothing", func() bool { return !drops() })
+
 	m.run("systemctl", "kill", "--signal=CONT", "mxshield-agent")
 	m.run("mxshieldctl", "on")
 	m.eventually("nftables drops again", drops)

@@ -49,6 +49,7 @@ func (l *subjectLog) Reset()                                      {}
 func (l *subjectLog) Logout() error                               { return nil }
 func (l *subjectLog) Mail(string, *smtp.MailOptions) error        { return nil }
 func (l *subjectLog) Rcpt(string, *smtp.RcptOptions) error        { return nil }
+
 func (l *subjectLog) Data(r io.Reader) error {
 	b, err := io.ReadAll(r)
 	for line := range strings.Lines(string(b)) {
@@ -61,18 +62,20 @@ func (l *subjectLog) Data(r io.Reader) error {
 
 // serveOwnAddressListing answers DNS queries for one DNSBL, which lists the mail host's own address.
 func serveOwnAddressListing(w dns.ResponseWriter, q *dns.Msg) {
-	m := new(dns.Msg).SetReply(q)
+	reply := new(dns.Msg).SetReply(q)
 	octets := strings.Split(lab.MX4.String(), ".")
 	slices.Reverse(octets)
+
 	switch q.Question[0].Name {
 	case "2.0.0.127.bl.example.net.", strings.Join(octets, ".") + ".bl.example.net.":
-		if rr, err := dns.NewRR(q.Question[0].Name + " 60 IN A 127.0.0.2"); err == nil && q.Question[0].Qtype == dns.TypeA {
-			m.Answer = []dns.RR{rr}
+		rr, err := dns.NewRR(q.Question[0].Name + " 60 IN A 127.0.0.2")
+		if err == nil && q.Question[0].Qtype == dns.TypeA {
+			reply.Answer = []dns.RR{rr}
 		}
 	default:
-		m.Rcode = dns.RcodeNameError
+		reply.Rcode = dns.RcodeNameError
 	}
-	_ = w.WriteMsg(m) // the client retries
+	_ = w.WriteMsg(reply) // the client retries
 }
 
 // TestNotificationIsDeliveredToPostfix sends a test notification through a real Postfix. The output must show the reply
@@ -80,14 +83,21 @@ func serveOwnAddressListing(w dns.ResponseWriter, q *dns.Msg) {
 func TestNotificationIsDeliveredToPostfix(t *testing.T) {
 	r := newRig(t, lab.Options{}, "notify: {mail: [user1@example.org, nobody@example.org]}\n")
 	r.start()
+
 	out, code := r.ctl("notify", "test")
-	if code != 1 || !strings.Contains(out, "user1@example.org: sent, 250 2.0.0 Ok: queued as ") || !strings.Contains(out, "nobody@example.org: FAILED: the mail server replied: 550 ") {
-		t.Errorf("exit %d: %s", code, out)
+	if code != 1 {
+		t.Errorf("notify test: exit code %d, want 1", code)
 	}
+	expectContains(t, "notify test", out,
+		"user1@example.org: sent, 250 2.0.0 Ok: queued as ",
+		"nobody@example.org: FAILED: the mail server replied: 550 ")
+
 	r.awaitLogRead()
 	for _, a := range []string{"127.0.0.1", lab.MX4.String()} {
-		if w := r.why(netip.MustParseAddr(a)); w.Decision.Drop || w.Known != nil && w.Known.Score > 0 {
-			t.Errorf("%s: %+v", a, w.Known)
+		w := r.why(netip.MustParseAddr(a))
+		hasScore := w.Known != nil && w.Known.Score > 0
+		if w.Decision.Drop || hasScore {
+			t.Errorf("why %s = %q with %+v, want no block and no score", a, w.Words, w.Known)
 		}
 	}
 }
@@ -102,13 +112,18 @@ func buildWithTimeScale(t *testing.T, times int) (dir string) {
 	testenv.Require(t, testenv.Kernel)
 	scaledBuilds.Lock()
 	defer scaledBuilds.Unlock()
+
 	dir = filepath.Join(binDir, fmt.Sprint("scale", times))
 	if _, err := os.Stat(filepath.Join(dir, "mxshieldctl")); err == nil {
 		return dir
 	}
-	flags := fmt.Sprintf("-w -X github.com/mxshield/mxshield/agent/internal/ops/notify.timeScale=%[1]d -X github.com/mxshield/mxshield/agent/internal/enforce/probation.timeScale=%[1]d", times)
-	if out, err := exec.Command("go", "build", "-buildvcs=false", "-ldflags", flags, "-o", filepath.Join(dir, "mxshield-agent"), "github.com/mxshield/mxshield/agent").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+
+	flags := fmt.Sprintf("-w -X github.com/mxshield/mxshield/agent/internal/ops/notify.timeScale=%[1]d "+
+		"-X github.com/mxshield/mxshield/agent/internal/enforce/probation.timeScale=%[1]d", times)
+	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags", flags,
+		"-o", filepath.Join(dir, "mxshield-agent"), "github.com/mxshield/mxshield/agent")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build the agent: %v\n%s", err, out)
 	}
 	if err := os.Symlink(filepath.Join(binDir, "mxshieldctl"), filepath.Join(dir, "mxshieldctl")); err != nil {
 		t.Fatal(err)
@@ -122,11 +137,11 @@ func TestOnlyOneNodeNotifiesAboutSuspendedPeer(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
 	fast := buildWithTimeScale(t, 10)
+
 	dir := t.TempDir()
 	hookOutput := filepath.Join(dir, "told")
-	if err := os.WriteFile(filepath.Join(dir, "tell"), []byte("#!/bin/sh\necho \"$1 $2 $3\" >>"+hookOutput+"\n"), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	script := "#!/bin/sh\necho \"$1 $2 $3\" >>" + hookOutput + "\n"
+	mustSucceed(t, os.WriteFile(filepath.Join(dir, "tell"), []byte(script), 0o755))
 	c := newCluster(t, 4, 0, 0, "notify: {command: "+filepath.Join(dir, "tell")+"}\n")
 	for _, r := range c.nodes {
 		r.stop()
@@ -134,10 +149,11 @@ func TestOnlyOneNodeNotifiesAboutSuspendedPeer(t *testing.T) {
 	}
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
+
 	for _, r := range c.nodes[:3] {
 		r.mustCtl("origin", "suspend", c.nodes[3].host.Name())
 	}
-	about := func() (list []string) {
+	notifications := func() (list []string) {
 		b, _ := os.ReadFile(hookOutput) // the file does not exist before the first notification
 		for line := range strings.Lines(string(b)) {
 			if strings.HasPrefix(line, "member ") { // ignore each node's alert about its missing log
@@ -146,11 +162,47 @@ func TestOnlyOneNodeNotifiesAboutSuspendedPeer(t *testing.T) {
 		}
 		return list
 	}
-	c.eventually("a notification has been sent", func() bool { return len(about()) > 0 })
+
+	c.eventually("a notification has been sent", func() bool { return len(notifications()) > 0 })
 	time.Sleep(20 * time.Second) // the last node would send its notification after 12 seconds
-	if got := about(); len(got) != 1 || !strings.HasPrefix(got[0], "member begins mx") || !strings.HasSuffix(got[0], ": action required: cluster peer suspended\n") {
-		t.Errorf("%q", got)
+	got := notifications()
+	if len(got) != 1 {
+		t.Fatalf("the notifications are %q, want one", got)
 	}
+	expectPrefix(t, "the notification", got[0], "member begins mx")
+	expectContains(t, "the notification", got[0], ": action required: cluster peer suspended\n")
+}
+
+// serveNotificationReceivers runs a mail server, a webhook and a DNSBL on the mail host's loopback interface until the
+// test ends.
+func (r *rig) serveNotificationReceivers() (mails, posts *subjectLog) {
+	t := r.t
+	mails, posts = &subjectLog{}, &subjectLog{}
+
+	smtpListener, err := r.host.Listen(t.Context(), "127.0.0.1:25")
+	mustSucceed(t, err)
+	mailServer := smtp.NewServer(mails)
+	mailServer.ErrorLog = log.New(io.Discard, "", 0)
+	go mailServer.Serve(smtpListener)
+	t.Cleanup(func() { mailServer.Close() })
+
+	httpListener, err := r.host.Listen(t.Context(), "127.0.0.1:8080")
+	mustSucceed(t, err)
+	webServer := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, request *http.Request) {
+		var got struct{ Host, Subject string }
+		if json.NewDecoder(request.Body).Decode(&got) == nil {
+			posts.add(got.Host + ": " + got.Subject)
+		}
+	})}
+	go webServer.Serve(httpListener)
+	t.Cleanup(func() { webServer.Close() })
+
+	dnsConn, err := r.host.ListenPacket(t.Context(), "127.0.0.1:5300")
+	mustSucceed(t, err)
+	dnsServer := &dns.Server{PacketConn: dnsConn, Handler: dns.HandlerFunc(serveOwnAddressListing)}
+	go dnsServer.ActivateAndServe()
+	t.Cleanup(func() { _ = dnsServer.Shutdown() })
+	return mails, posts
 }
 
 // TestNotificationsReachMailWebhookAndCommand checks all three notification channels inside the systemd sandbox. An
@@ -168,65 +220,49 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 		Files: map[string]string{"/usr/local/bin/page-me": "#!/bin/sh\necho \"$3\" >>/var/lib/mxshield/told\n"},
 		Copy:  map[string]string{"/usr/local/sbin/mxshield-agent": filepath.Join(fast, "mxshield-agent")},
 	})
+
 	// Keep the agent stopped until the stub servers are ready.
-	m.run("sh", "-c", "systemctl stop mxshield-agent; rm /var/lib/mxshield/state.db; touch /var/log/mail.log /var/log/other.log")
-	mails := &subjectLog{}
-	posts := &subjectLog{}
-	smtpListener, err := m.host.Listen(t.Context(), "127.0.0.1:25")
-	if err != nil {
-		t.Fatal(err)
-	}
-	mailServer := smtp.NewServer(mails)
-	mailServer.ErrorLog = log.New(io.Discard, "", 0)
-	go mailServer.Serve(smtpListener)
-	defer mailServer.Close()
-	httpListener, err := m.host.Listen(t.Context(), "127.0.0.1:8080")
-	if err != nil {
-		t.Fatal(err)
-	}
-	web := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		var got struct{ Host, Subject string }
-		if json.NewDecoder(r.Body).Decode(&got) == nil {
-			posts.add(got.Host + ": " + got.Subject)
-		}
-	})}
-	go web.Serve(httpListener)
-	defer web.Close()
-	dnsConn, err := m.host.ListenPacket(t.Context(), "127.0.0.1:5300")
-	if err != nil {
-		t.Fatal(err)
-	}
-	names := &dns.Server{PacketConn: dnsConn, Handler: dns.HandlerFunc(serveOwnAddressListing)}
-	go names.ActivateAndServe()
-	defer names.Shutdown()
+	m.run("sh", "-c",
+		"systemctl stop mxshield-agent; rm /var/lib/mxshield/state.db; touch /var/log/mail.log /var/log/other.log")
+	mails, posts := m.serveNotificationReceivers()
 
 	m.run("systemctl", "start", "mxshield-agent")
-	m.eventually("the agent responds", func() bool {
-		_, ok := m.status()
-		return ok
-	})
+	m.awaitAgent()
+
+	// All three channels work.
 	if out := m.run(ctlPath, "notify", "test"); strings.Count(out, ": sent") != 3 {
-		t.Errorf("%s", out)
+		t.Errorf("notify test printed %q, want three sent notifications", out)
 	}
-	if out, _ := m.systemd.Run("/usr/local/sbin/mxshield-agent", "check"); strings.Count(string(out), " notifications to ") != 3 {
-		t.Errorf("check: %s", out)
+	out, _ := m.systemd.Run("/usr/local/sbin/mxshield-agent", "check")
+	if strings.Count(string(out), " notifications to ") != 3 {
+		t.Errorf("check printed %q, want three channels", out)
 	}
+
+	// One log has no mail events, and the other shows an attack. The host is already listed.
 	const line = `$(date -u +%Y-%m-%dT%H:%M:%S.000000+00:00) mx1`
+	const trapHit = "postfix/smtpd[9]: NOQUEUE: reject: RCPT from unknown[198.18.$((i / 250 + 1)).$((i % 250 + 1))]: " +
+		"550 5.1.1 <trap@example.org>: Recipient address rejected: User unknown in virtual mailbox table; " +
+		"from=<s@example.com> to=<trap@example.org> proto=ESMTP helo=<h>"
 	m.run("sh", "-c", `for i in $(seq 400); do echo "`+line+` cron[7]: (root) CMD (true)"; done >>/var/log/other.log`)
-	m.run("sh", "-c", `now="`+line+`"; for i in $(seq 2000); do echo "$now postfix/smtpd[9]: NOQUEUE: reject: RCPT from unknown[198.18.$((i / 250 + 1)).$((i % 250 + 1))]: 550 5.1.1 <trap@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.com> to=<trap@example.org> proto=ESMTP helo=<h>"; done >>/var/log/mail.log`)
-	has := func(n int) func() bool { return func() bool { return len(mails.all()) >= n } }
-	m.eventually("three alerts have been sent", has(4))
+	m.run("sh", "-c", `now="`+line+`"; for i in $(seq 2000); do echo "$now `+trapHit+`"; done >>/var/log/mail.log`)
+	m.eventually("three alerts have been sent", func() bool { return len(mails.all()) >= 4 })
+
+	// The first log gets a mail event, and the attack is over.
 	m.run("sh", "-c", `echo "`+line+` postfix/smtpd[9]: connect from unknown[192.0.2.1]" >>/var/log/other.log`)
-	m.eventually("two alerts have been resolved", has(6))
+	m.eventually("two alerts have been resolved", func() bool { return len(mails.all()) >= 6 })
 	got := mails.all()
-	for i, want := range []string{
-		"action required: mail log is not being read", "action required: own IP address listed on a DNSBL",
-		"resolved after ", "resolved after ", "test notification; no action needed", "under attack: ",
-	} {
-		if !strings.Contains(got[i], want) || len(got) != 6 {
-			t.Fatalf("%q", got)
-		}
+	want := []string{
+		"action required: mail log is not being read",
+		"action required: own IP address listed on a DNSBL",
+		"resolved after ",
+		"resolved after ",
+		"test notification; no action needed",
+		"under attack: ",
 	}
+	if !slices.EqualFunc(got, want, strings.Contains) {
+		t.Fatalf("the sorted subjects are %q, want them to contain %q", got, want)
+	}
+
 	m.eventually("the webhook has received the same notifications", func() bool {
 		return slices.Equal(posts.all(), got)
 	})
@@ -235,10 +271,10 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 		slices.Sort(hookOutput)
 		return slices.Equal(hookOutput, got)
 	})
-	if journal := m.run("journalctl", "--no-pager", "-u", "mxshield-agent"); strings.Contains(journal, "SECRET") {
-		t.Error("the log has the webhook's secret")
-	}
-	if out := m.run(ctlPath, "status", "--long"); strings.Contains(out, "SECRET") || !strings.Contains(out, "webhook to 127.0.0.1:8080, 5 sent") {
-		t.Errorf("%s", out)
-	}
+
+	// The secret in the webhook's URL is never shown.
+	expectLacks(t, "the journal", m.run("journalctl", "--no-pager", "-u", "mxshield-agent"), "SECRET")
+	status := m.run(ctlPath, "status", "--long")
+	expectLacks(t, "status --long", status, "SECRET")
+	expectContains(t, "status --long", status, "webhook to 127.0.0.1:8080, 5 sent")
 }

@@ -17,13 +17,15 @@ func TestStatusWarnsAboutOpenRelay(t *testing.T) {
 		t.Run(networks, func(t *testing.T) {
 			r := newRig(t, lab.Options{Main: map[string]string{"mynetworks": networks}}, "")
 			r.start()
-			output := strings.Join(lab.SendCommands(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, longTimeouts, []string{"EHLO x.example.net", "MAIL FROM:<a@example.net>", "RCPT TO:<b@elsewhere.example>", "QUIT"}), "\n")
+
+			replies := r.sendCommands(lab.Legitimate4, mxAddr, longTimeouts,
+				"EHLO x.example.net", "MAIL FROM:<a@example.net>", "RCPT TO:<b@elsewhere.example>", "QUIT")
+			output := strings.Join(replies, "\n")
 			if strings.Contains(output, "554") == open {
 				t.Fatalf("relaying for an unknown client: want %v, Postfix replied\n%s", open, output)
 			}
-			warns := func() bool {
-				return strings.Contains(strings.Join(r.status().Warnings, "\n"), "this mail server is an open relay")
-			}
+
+			warns := func() bool { return strings.Contains(r.warnings(), "this mail server is an open relay") }
 			if open {
 				r.eventually("status names the open relay", warns)
 			} else if warns() {

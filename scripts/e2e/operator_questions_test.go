@@ -1,3 +1,5 @@
+//go:build linux
+
 package e2e
 
 import (
@@ -11,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// expectCtlOutput runs a mxshieldctl command, and checks that its output matches a regular expression.
 func (r *rig) expectCtlOutput(command, pattern string) (output string) {
 	r.t.Helper()
 	output = r.mustCtl(strings.Fields(command)...)
@@ -25,16 +28,19 @@ func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 	dry := c.nodes[0]
 	enforcing := c.nodes[1]
 	ctx := t.Context()
+
 	restartInDryRun := func(clusterKeys string) {
 		dry.stop()
-		dry.writeConfig(fmt.Sprintf("dry_run: true\nbig_senders: false\nlogs: [{file: %s}]\ncluster: {name: %s, key_file: %s/cluster.key%s}\n",
-			dry.mta.LogPath(), dry.host.Name(), dry.dir, clusterKeys))
+		config := fmt.Sprintf("dry_run: true\nbig_senders: false\nlogs: [{file: %s}]\n", dry.mta.LogPath())
+		config += fmt.Sprintf("cluster: {name: %s, key_file: %s/cluster.key%s}\n",
+			dry.host.Name(), dry.dir, clusterKeys)
+		dry.writeConfig(config)
 		dry.start()
 		c.awaitMembership(c.nodes...)
 	}
 	attack := func(from netip.Addr, recipients int) {
 		o := lab.DictionaryOptions{Talk: shortTimeouts, Recipients: recipients, PerSession: 8}
-		lab.RunDictionaryAttack(ctx, c.topology.Net, from, dry.port(25), o)
+		dry.runDictionaryAttack(from, dry.port(25), o)
 		dry.awaitBlock(from)
 	}
 	office := netip.MustParseAddr("198.18.1.1")
@@ -55,35 +61,32 @@ func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 	dry.expectCtlOutput("why 198.18.1.1", "is BLOCKED .*dropped on "+enforcing.host.Name())
 	enforcing.start()
 
+	// The dry run keeps its later blocks to itself.
 	restartInDryRun(", share_blocks: false")
-	if x := lab.SendLegitimateMail(ctx, c.topology.Net, partner, dry.port(25), lab.LegitimateOptions{Talk: trialTimeouts}); x.Accepted != 1 {
-		t.Fatalf("the partner cannot deliver: %+v", x)
-	}
+	dry.mustDeliver(partner, dry.port(25), lab.LegitimateOptions{Talk: trialTimeouts})
 	attack(partner, 24)
 	attack(bot, 16)
 
 	// What would it have blocked that I care about?
 	known := dry.expectCtlOutput("list --known", `ACCEPTED +LOGINS.*\n198\.18\.2\.1 .* 1 +0 .*\n198\.18\.1\.1 .* 0 +1 `)
-	if strings.Contains(known, bot.String()) {
-		t.Errorf("list --known shows a client without mail or logins:\n%s", known)
-	}
+	expectLacks(t, "list --known", known, bot.String())
 	dry.expectCtlOutput("why 198.18.2.1", `(?s)would be BLOCKED.*1 message accepted`)
 
 	// A customer cannot log in.
 	dry.expectCtlOutput("accounts user1@example.org", `198\.18\.1\.1 is BLOCKED`)
 	for _, r := range c.nodes {
 		for _, name := range []string{"user1", "user1@example.org"} {
-			r.expectCtlOutput("why "+name, `logs in from 198\.18\.1\.1, which is BLOCKED.*mxshieldctl unblock 198\.18\.1\.1`)
+			r.expectCtlOutput("why "+name,
+				`logs in from 198\.18\.1\.1, which is BLOCKED.*mxshieldctl unblock 198\.18\.1\.1`)
 		}
 	}
+
 	dry.expectCtlOutput("unblock 198.18.1.1", "can log in again")
 	enforcing.eventually("the office is unblocked", func() bool { return !enforcing.why(office).Decision.Drop })
-	if out, _ := enforcing.ctl("why", "user1"); !strings.HasPrefix(out, "No IP address from which") || strings.Contains(out, "error:") {
-		t.Errorf("the peer says about the unblocked user:\n%s", out)
-	}
-	if enforcing.why(partner).Decision.Drop || enforcing.why(bot).Decision.Drop {
-		t.Error("the peer enforces a block that was made with share_blocks: false")
-	}
+	out, _ := enforcing.ctl("why", "user1")
+	expectPrefix(t, "why user1 on the peer", out, "No IP address from which")
+	expectLacks(t, "why user1 on the peer", out, "error:")
+	enforcing.expectNoBlockEntry("on the peer of a node with share_blocks: false", partner, bot)
 
 	// What did it do last week? The first block was made before a restart.
 	if s := ctlJSON[control.Summary](dry, "summary"); s.Blocked != 3 || s.Unblocked != 1 {

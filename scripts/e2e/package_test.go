@@ -5,6 +5,7 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -15,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -22,7 +25,9 @@ import (
 // buildPackages builds the deb and rpm packages of this source tree once, and returns their directory.
 var buildPackages = sync.OnceValues(func() (string, error) {
 	dir := filepath.Join(binDir, "packages")
-	out, err := exec.Command("make", "-s", "-C", "../..", "packages", "PACKAGES="+dir, "ARCHES="+runtime.GOARCH, "KINDS=deb rpm").CombinedOutput()
+	cmd := exec.Command("make", "-s", "-C", "../..", "packages",
+		"PACKAGES="+dir, "ARCHES="+runtime.GOARCH, "KINDS=deb rpm")
+	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("make packages: %w\n%s", err, lastBytes(out, 2000))
 	}
@@ -48,23 +53,20 @@ func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *systemdMac
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	files := map[string]string{}
 	for _, ext := range []string{"deb", "rpm"} {
 		found, _ := filepath.Glob(filepath.Join(dir, "*."+ext))
 		if len(found) != 1 {
-			t.Fatalf("packages of the kind %s: %q", ext, found)
+			t.Fatalf("the %s packages are %q, want one", ext, found)
 		}
 		files["/root/package."+ext] = found[0]
 	}
-	for path, from := range more {
-		files[path] = from
-	}
+	maps.Copy(files, more)
+
 	m := &systemdMachine{rig: newRigWithoutMTA(t, noLogConfig)}
-	m.systemd, err = lab.StartSystemd(t.Context(), m.topology.MX[0], filepath.Join(m.dir, "systemd"), lab.SystemdOptions{
-		Root:  root,
-		Wants: []string{"postfix.service"},
-		Copy:  files,
-	})
+	options := lab.SystemdOptions{Root: root, Wants: []string{"postfix.service"}, Copy: files}
+	m.systemd, err = lab.StartSystemd(t.Context(), m.topology.MX[0], filepath.Join(m.dir, "systemd"), options)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,6 +76,7 @@ func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *systemdMac
 			t.Logf("the journal:\n%s", out)
 		}
 	})
+
 	m.eventually("Postfix accepts connections", func() bool { return !m.connectTimesOut(lab.Legitimate4, mxAddr) })
 	return m
 }
@@ -83,7 +86,7 @@ func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *systemdMac
 func (m *systemdMachine) attackUntilDropped(from netip.Addr) {
 	m.t.Helper()
 	m.eventually(from.String()+" is dropped", func() bool {
-		lab.RunDictionaryAttack(m.t.Context(), m.topology.Net, from, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
+		m.runDictionaryAttack(from, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
 		return m.connectTimesOut(from, mxAddr)
 	})
 	if m.connectTimesOut(lab.Legitimate4, mxAddr) {
@@ -99,19 +102,20 @@ func (m *systemdMachine) expectDroppedDuring(from netip.Addr, f func()) {
 	defer stop()
 	done := make(chan error, 1)
 	go func() {
-		all, err := lab.ProbeUntil(ctx, m.topology.Net, from, mxAddr, 10*time.Millisecond)
-		if at := lab.FirstResponse(all); err == nil && !at.IsZero() {
+		probes, err := lab.ProbeUntil(ctx, m.topology.Net, from, mxAddr, 10*time.Millisecond)
+		if at := lab.FirstResponse(probes); err == nil && !at.IsZero() {
 			err = fmt.Errorf("a packet of a blocked source passed at %s", at)
 		}
-		if err == nil && len(all) == 0 {
+		if err == nil && len(probes) == 0 {
 			err = fmt.Errorf("no packet was sent")
 		}
 		done <- err
 	}()
+
 	f()
 	stop()
 	if err := <-done; err != nil {
-		m.t.Error(err)
+		m.t.Errorf("want all packets from %s to be dropped: %v", from, err)
 	}
 }
 
@@ -121,11 +125,32 @@ func (m *systemdMachine) apt(args ...string) string {
 	return m.run(append([]string{"apt-get", "-y"}, args...)...)
 }
 
-// leftoverFiles lists the remaining files, directories, users and groups of mxshield, except for logs and the test's
+// expectNoLeftovers checks that no file, directory, user or group of mxshield remains, except for logs and the test's
 // own files.
-func (m *systemdMachine) leftoverFiles() string {
+func (m *systemdMachine) expectNoLeftovers() {
 	m.t.Helper()
-	return m.run("sh", "-c", `find / /sys/fs/bpf -xdev -iname '*mxshield*' ! -path '/root/*' ! -path '/var/log/*' ! -path '/proc/*'; grep -h mxshield /etc/group /etc/passwd || true`)
+	left := m.run("sh", "-c", `
+		find / /sys/fs/bpf -xdev -iname '*mxshield*' ! -path '/root/*' ! -path '/var/log/*' ! -path '/proc/*'
+		grep -h mxshield /etc/group /etc/passwd || true`)
+	if left != "" {
+		m.t.Errorf("want nothing of mxshield to remain, found:\n%s", left)
+	}
+}
+
+// expectUnitEnabled checks that the agent's unit starts at boot.
+func (m *systemdMachine) expectUnitEnabled() {
+	m.t.Helper()
+	if state := m.unitProperty("UnitFileState"); state != "enabled" {
+		m.t.Errorf("the unit is %s, want enabled", state)
+	}
+}
+
+// requestAsWebServer sends an HTTP request to a Unix socket as the user of a reverse proxy, and returns the response.
+func (m *systemdMachine) requestAsWebServer(socket, request string) string {
+	const client = `$s = IO::Socket::UNIX->new($ARGV[0]) or die $!; print $s $ARGV[1]; print <$s>`
+	out, _ := m.systemd.Run("setpriv", "--reuid", "www-data", "--clear-groups",
+		"perl", "-MIO::Socket::UNIX", "-e", client, socket, request)
+	return string(out)
 }
 
 // testHelpdeskPage enables the helpdesk web page and unblocks an address through it, acting as the reverse proxy of an
@@ -135,30 +160,32 @@ func (m *systemdMachine) testHelpdeskPage() {
 	if state := m.run("systemctl", "show", "-P", "UnitFileState", "mxshield-web"); state != "disabled" {
 		m.t.Errorf("the helpdesk service is %s, want disabled", state)
 	}
+
 	m.run("systemctl", "enable", "--now", "mxshield-web")
-	request := func(text string) string {
-		const send = `$s = IO::Socket::UNIX->new("/run/mxshield-web/web.sock") or die $!; print $s $ARGV[0]; print <$s>`
-		out, _ := m.systemd.Run("setpriv", "--reuid", "www-data", "--clear-groups", "perl", "-MIO::Socket::UNIX", "-e", send, text)
-		return string(out)
-	}
+	const socket = "/run/mxshield-web/web.sock"
 	post := func(path, role, form string) string {
-		return request(fmt.Sprintf("POST %s HTTP/1.0\r\nHost: mx1.example.org\r\nMxshield-Role: %s\r\nMxshield-User: alice\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: %d\r\n\r\n%s", path, role, len(form), form))
+		const format = "POST %s HTTP/1.0\r\nHost: mx1.example.org\r\nMxshield-Role: %s\r\nMxshield-User: alice\r\n" +
+			"Content-Type: application/x-www-form-urlencoded\r\nContent-Length: %d\r\n\r\n%s"
+		return m.requestAsWebServer(socket, fmt.Sprintf(format, path, role, len(form), form))
 	}
+
+	// A helpdesk user can unblock an address and see the status.
 	const done = "303 See Other"
 	m.eventually("the helpdesk page unblocks an address", func() bool {
 		return strings.Contains(post("/let-in", "helpdesk", "prefix=198.18.9.9&for=30d&ticket=4711"), done)
 	})
-	if got := request("GET / HTTP/1.0\r\nMxshield-Role: helpdesk\r\nMxshield-User: alice\r\n\r\n"); !strings.Contains(got, "Blocking is on") {
-		m.t.Errorf("the helpdesk page does not show the status:\n%s", got)
-	}
+	page := m.requestAsWebServer(socket, "GET / HTTP/1.0\r\nMxshield-Role: helpdesk\r\nMxshield-User: alice\r\n\r\n")
+	expectContains(m.t, "the helpdesk page", page, "Blocking is on")
+
 	// For a member of the helpdesk group, mxshieldctl finds the helpdesk socket without a flag.
-	if why := m.run("setpriv", "--reuid", "nobody", "--regid", "mxshield-desk", "--clear-groups", "mxshieldctl", "why", "--long", "198.18.9.9"); !strings.Contains(why, "ticket 4711") || !strings.Contains(why, `for "alice"`) || !strings.Contains(why, "mxshield-web (uid") {
-		m.t.Errorf("the history does not name the helpdesk user:\n%s", why)
-	}
+	why := m.run("setpriv", "--reuid", "nobody", "--regid", "mxshield-desk", "--clear-groups",
+		"mxshieldctl", "why", "--long", "198.18.9.9")
+	expectContains(m.t, "why --long", why, "ticket 4711", `for "alice"`, "mxshield-web (uid")
+
+	// An admin can block only after the web service has been given that permission.
 	const form = "prefix=198.18.9.8&for=1d&note=x"
-	if got := post("/block", "admin", form); !strings.Contains(got, "this page does not have permission to send that request to the agent") {
-		m.t.Errorf("an admin can block although the web service lacks the permission:\n%s", got)
-	}
+	expectContains(m.t, "the response to a block", post("/block", "admin", form),
+		"this page does not have permission to send that request to the agent")
 	m.run("usermod", "-aG", "mxshield", "mxshield-web")
 	m.run("systemctl", "restart", "mxshield-web")
 	m.eventually("an admin blocks", func() bool { return strings.Contains(post("/block", "admin", form), done) })
@@ -170,20 +197,21 @@ func (m *systemdMachine) testBlockedSenderPage(from netip.Addr) {
 	m.run("sh", "-c", "echo 'blocked_page: https://mx1.example.org/blocked/' >>/etc/mxshield/mxshield.yaml")
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.run("systemctl", "enable", "--now", "mxshield-sender")
+
 	_, link, _ := strings.Cut(m.run("mxshieldctl", "why", from.String()), "https://mx1.example.org")
 	link, _, _ = strings.Cut(link, " ")
-	const open = `$s = IO::Socket::UNIX->new("/run/mxshield-sender/web.sock") or die $!; print $s "GET $ARGV[0] HTTP/1.0\r\n\r\n"; print <$s>`
-	var got []byte
+	var page string
 	m.eventually("the page explains the block", func() bool {
-		got, _ = m.systemd.Run("setpriv", "--reuid", "www-data", "--clear-groups", "perl", "-MIO::Socket::UNIX", "-e", open, link)
-		return strings.Contains(string(got), "We are blocking mail from "+from.String())
+		page = m.requestAsWebServer("/run/mxshield-sender/web.sock", "GET "+link+" HTTP/1.0\r\n\r\n")
+		return strings.Contains(page, "We are blocking mail from "+from.String())
 	})
-	if strings.Contains(string(got), "<button") {
-		m.t.Errorf("an attacker is offered self-service delisting:\n%s", got)
-	}
+	expectLacks(m.t, "the page for an attacker, which must not offer delisting", page, "<button")
+
 	// The system user of the sender page must have no access to the agent's other sockets.
 	for _, socket := range []string{"control", "desk"} {
-		if out, err := m.systemd.Run("runuser", "-u", "mxshield-sender", "--", "mxshieldctl", "--socket", "/run/mxshield/"+socket+".sock", "status"); err == nil {
+		out, err := m.systemd.Run("runuser", "-u", "mxshield-sender", "--",
+			"mxshieldctl", "--socket", "/run/mxshield/"+socket+".sock", "status")
+		if err == nil {
 			m.t.Errorf("%s.sock is accessible:\n%s", socket, out)
 		}
 	}
@@ -194,27 +222,35 @@ func (m *systemdMachine) testBlockedSenderPage(from netip.Addr) {
 // leaves nothing behind.
 func TestDebianPackageLifecycle(t *testing.T) {
 	runFirst(t)
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		release string
 		kind    lab.Kind
 		long    bool
-	}{{"Debian 12", lab.KindDebian12, false}, {"Debian 13", lab.KindDebian13, true}} {
-		t.Run(c.release, func(t *testing.T) {
-			if c.long {
+	}{
+		{"Debian 12", lab.KindDebian12, false},
+		{"Debian 13", lab.KindDebian13, true},
+	} {
+		t.Run(tt.release, func(t *testing.T) {
+			if tt.long {
 				testenv.Require(t, testenv.Long)
 			}
-			m := bootDebian(t, c.kind, nftFiles(t))
+			m := bootDebian(t, tt.kind, nftFiles(t))
 			attacker := netip.MustParseAddr("198.18.1.1")
-			at := time.Now()
+
+			// Installing the package is enough to protect the host.
+			start := time.Now()
 			m.apt("install", "/root/package.deb")
-			t.Logf("installed after %s", time.Since(at).Round(time.Millisecond))
+			t.Logf("installed after %s", time.Since(start).Round(time.Millisecond))
 			m.attackUntilDropped(attacker)
-			t.Logf("the attacker is dropped after %s", time.Since(at).Round(time.Millisecond))
+			t.Logf("the attacker is dropped after %s", time.Since(start).Round(time.Millisecond))
+
+			// The block holds during an upgrade, and the optional services work.
 			m.expectDroppedDuring(attacker, func() { m.apt("install", "--reinstall", "/root/package.deb") })
 			m.run("systemctl", "reload", "mxshield-agent") // this Debian has no procps, and so no /bin/kill
 			m.testHelpdeskPage()
 			m.testBlockedSenderPage(attacker)
 
+			// The blocks outlast a removal, but have no effect meanwhile.
 			m.apt("remove", "mxshield")
 			if m.connectTimesOut(attacker, mxAddr) {
 				t.Error("the filter is still in the kernel")
@@ -224,12 +260,10 @@ func TestDebianPackageLifecycle(t *testing.T) {
 			if !m.connectTimesOut(attacker, mxAddr) {
 				t.Error("reinstalling did not restore the block")
 			}
-			if state := m.unitProperty("UnitFileState"); state != "enabled" {
-				t.Errorf("the unit is %s, want enabled", state)
-			}
+			m.expectUnitEnabled()
 
+			// A purge also removes what a hook has set up.
 			m.enableFirewallHook()
-
 			m.apt("purge", "mxshield")
 			if m.connectTimesOut(attacker, mxAddr) {
 				t.Error("the filter is still in the kernel")
@@ -239,9 +273,7 @@ func TestDebianPackageLifecycle(t *testing.T) {
 			if tables := m.run("nft", "list", "tables"); tables != "" {
 				t.Errorf("purge left nftables tables: %s", tables)
 			}
-			if left := m.leftoverFiles(); left != "" {
-				t.Errorf("purge left:\n%s", left)
-			}
+			m.expectNoLeftovers()
 		})
 	}
 }
@@ -294,6 +326,8 @@ func TestPackageUpgradesSourceInstall(t *testing.T) {
 	testenv.Require(t, testenv.Long, testenv.Kernel)
 	old := filesBelow(t, makeInRelease(t, "7ffe728", "installed", "install", "DESTDIR=OUT"))
 	m := bootDebian(t, lab.KindDebian12, old)
+
+	// The old release runs with a custom config.
 	const config = "/etc/mxshield/mxshield.yaml"
 	m.run("chmod", "644", config, "/usr/local/lib/systemd/system/mxshield-agent.service")
 	m.run("sh", "-c", "echo 'allow: [198.18.9.0/24]' >>"+config)
@@ -304,55 +338,53 @@ func TestPackageUpgradesSourceInstall(t *testing.T) {
 	other := netip.MustParseAddr("198.18.1.2")
 	m.attackUntilDropped(attacker)
 
+	// The package takes over, and reports that it removes the old programs.
 	m.expectDroppedDuring(attacker, func() {
-		output := m.apt("install", "/root/package.deb")
-		if !strings.Contains(output, "/usr/local") {
-			t.Errorf("the installation does not report removing the old programs:\n%s", output)
-		}
+		expectContains(t, "apt-get install", m.apt("install", "/root/package.deb"), "/usr/local")
 		m.attackUntilDropped(other)
 	})
-	if now := m.run("cat", config); now != before {
-		t.Errorf("the config was changed to\n%s", now)
+
+	// It keeps the config, and replaces all other files.
+	if got := m.run("cat", config); got != before {
+		t.Errorf("the config was changed to\n%s\nwant\n%s", got, before)
 	}
 	if left := m.run("find", "/usr/local", "-name", "*mxshield*"); left != "" {
-		t.Errorf("left in /usr/local:\n%s", left)
+		t.Errorf("want nothing of mxshield in /usr/local, found:\n%s", left)
 	}
-	if path := m.unitProperty("FragmentPath"); !strings.HasPrefix(path, "/usr/lib/") && !strings.HasPrefix(path, "/lib/") {
-		t.Errorf("systemd uses the unit %s", path)
+	path := m.unitProperty("FragmentPath")
+	if !strings.HasPrefix(path, "/usr/lib/") && !strings.HasPrefix(path, "/lib/") {
+		t.Errorf("systemd uses the unit %s, want that of the package", path)
 	}
-	if state := m.unitProperty("UnitFileState"); state != "enabled" {
-		t.Errorf("the unit is %s, want enabled", state)
-	}
-	if allowed := m.run("mxshieldctl", "allow", "list"); !strings.Contains(allowed, "198.18.9.0/24") {
-		t.Errorf("it does not use the config:\n%s", allowed)
-	}
+	m.expectUnitEnabled()
+	expectContains(t, "allow list", m.run("mxshieldctl", "allow", "list"), "198.18.9.0/24")
+
 	m.apt("purge", "mxshield")
-	if left := m.leftoverFiles(); left != "" {
-		t.Errorf("purge left:\n%s", left)
-	}
+	m.expectNoLeftovers()
 }
 
 // TestPackageUpgradeKeepsEditedFail2banAction upgrades the 0.2.0 package on a host whose fail2ban action was edited.
 // The upgrade must not prompt, must let no blocked packet pass, and must keep the edit.
 func TestPackageUpgradeKeepsEditedFail2banAction(t *testing.T) {
 	testenv.Require(t, testenv.Long, testenv.Kernel)
-	dir := makeInRelease(t, "074afcb", "packages", "packages", "PACKAGES=OUT", "VERSION=0.2.0", "KINDS=deb", "SOURCE_DATE_EPOCH=1", "ARCHES="+runtime.GOARCH)
-	m := bootDebian(t, lab.KindDebian12, map[string]string{"/root/old.deb": filepath.Join(dir, "mxshield_0.2.0-1_"+runtime.GOARCH+".deb")})
+	dir := makeInRelease(t, "074afcb", "packages",
+		"packages", "PACKAGES=OUT", "VERSION=0.2.0", "KINDS=deb", "SOURCE_DATE_EPOCH=1", "ARCHES="+runtime.GOARCH)
+	oldPackage := filepath.Join(dir, "mxshield_0.2.0-1_"+runtime.GOARCH+".deb")
+	m := bootDebian(t, lab.KindDebian12, map[string]string{"/root/old.deb": oldPackage})
+
 	const action = "/etc/fail2ban/action.d/mxshield.conf"
 	m.apt("install", "/root/old.deb")
 	m.run("sed", "-i", "s/timeout 10s/timeout 60s/", action)
 	attacker := netip.MustParseAddr("198.18.1.1")
 	m.attackUntilDropped(attacker)
+
 	m.expectDroppedDuring(attacker, func() {
-		if output := m.apt("install", "/root/package.deb"); !strings.Contains(output, "keeping the locally modified "+action) {
-			t.Errorf("the upgrade printed:\n%s", output)
-		}
+		output := m.apt("install", "/root/package.deb")
+		expectContains(t, "apt-get install", output, "keeping the locally modified "+action)
 	})
 	m.run("grep", "timeout 60s", action)
+
 	m.apt("purge", "mxshield")
-	if left := m.leftoverFiles(); left != "" {
-		t.Errorf("purge left:\n%s", left)
-	}
+	m.expectNoLeftovers()
 }
 
 func TestPackagePassesLintian(t *testing.T) {
@@ -363,9 +395,11 @@ func TestPackagePassesLintian(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	found, _ := filepath.Glob(filepath.Join(dir, "*.deb"))
-	if out, err := exec.Command("lintian", append([]string{"--allow-root", "--profile", "debian", "--fail-on", "error,warning"}, found...)...).CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
+	args := append([]string{"--allow-root", "--profile", "debian", "--fail-on", "error,warning"}, found...)
+	if out, err := exec.Command("lintian", args...).CombinedOutput(); err != nil {
+		t.Errorf("lintian: %v\n%s", err, out)
 	}
 }
 
@@ -380,20 +414,21 @@ func TestMakeUninstallDetachesFilter(t *testing.T) {
 	files := filesBelow(t, dir)
 	files["/root/common.sh"] = "../package/common.sh"
 	m := bootDebian(t, lab.KindDebian12, files)
+
 	m.run("sh", "-c", ". /root/common.sh && create_users") // as the Makefile does
 	m.run("systemctl", "daemon-reload")
 	m.run("systemctl", "enable", "--now", "mxshield-agent")
 	attacker := netip.MustParseAddr("198.18.1.1")
 	m.attackUntilDropped(attacker)
+
 	m.run("sh", "-c", ". /root/common.sh && uninstall '' /usr/local") // as the Makefile does
 	if m.connectTimesOut(attacker, mxAddr) {
 		t.Error("the filter is still in the kernel")
 	}
+
 	// Follow the instructions that uninstall prints.
 	m.run("sh", "-c", "rm -r /etc/mxshield /var/lib/mxshield*; . /root/common.sh && remove_users")
-	if left := m.leftoverFiles(); left != "" {
-		t.Errorf("left:\n%s", left)
-	}
+	m.expectNoLeftovers()
 }
 
 // TestRPMPackageLifecycle installs, upgrades and removes the RPM package with the real rpm, on a Debian system.
@@ -401,12 +436,13 @@ func TestRPMPackageLifecycle(t *testing.T) {
 	testenv.Require(t, testenv.Long, testenv.Kernel)
 	m := bootDebian(t, lab.KindDebian12, nil)
 	attacker := netip.MustParseAddr("198.18.1.1")
+
 	m.run("rpm", "-i", "--nodeps", "/root/package.rpm")
 	m.attackUntilDropped(attacker)
 	m.expectDroppedDuring(attacker, func() { m.run("rpm", "-U", "--nodeps", "--replacepkgs", "/root/package.rpm") })
-	if state := m.unitProperty("UnitFileState"); state != "enabled" {
-		t.Errorf("the unit is %s, want enabled", state)
-	}
+	m.expectUnitEnabled()
+
+	// The block outlasts a removal, but has no effect meanwhile.
 	m.run("rpm", "-e", "--nodeps", "mxshield")
 	if m.connectTimesOut(attacker, mxAddr) {
 		t.Error("the filter is still in the kernel")
@@ -415,18 +451,17 @@ func TestRPMPackageLifecycle(t *testing.T) {
 	if !m.connectTimesOut(attacker, mxAddr) {
 		t.Error("reinstalling did not restore the block")
 	}
+
+	// RPM has no purge, so follow the manual.
 	m.run("rpm", "-e", "--nodeps", "mxshield")
-	m.run("rm", "-r", "/etc/mxshield", "/var/lib/mxshield", "/var/lib/mxshield-hook") // as the manual describes
-	m.run("userdel", "mxshield-agent")
-	m.run("userdel", "mxshield-web")
-	m.run("userdel", "mxshield-sender")
-	m.run("userdel", "mxshield-watch")
-	m.run("groupdel", "mxshield")
-	m.run("groupdel", "mxshield-desk")
-	m.run("groupdel", "mxshield-complain")
-	if left := m.leftoverFiles(); left != "" {
-		t.Errorf("left:\n%s", left)
+	m.run("rm", "-r", "/etc/mxshield", "/var/lib/mxshield", "/var/lib/mxshield-hook")
+	for _, user := range []string{"mxshield-agent", "mxshield-web", "mxshield-sender", "mxshield-watch"} {
+		m.run("userdel", user)
 	}
+	for _, group := range []string{"mxshield", "mxshield-desk", "mxshield-complain"} {
+		m.run("groupdel", group)
+	}
+	m.expectNoLeftovers()
 }
 
 // TestReleaseIsReproducible checks that two checkouts of one commit, in differently named directories, build identical
@@ -441,11 +476,15 @@ func TestReleaseIsReproducible(t *testing.T) {
 			cd "$1/bin/packages" && sha256sum -c --quiet SHA256SUMS && cat SHA256SUMS`
 		out, err := exec.Command("sh", "-ec", script, "sh", dir).CombinedOutput()
 		if err != nil {
-			t.Fatalf("%v\n%s", err, lastBytes(out, 2000))
+			t.Fatalf("make release: %v\n%s", err, lastBytes(out, 2000))
 		}
 		sums[i] = string(out)
 	}
-	if sums[0] != sums[1] || strings.Count(sums[0], "\n") != 7 {
-		t.Errorf("one:\n%s\nanother:\n%s", sums[0], sums[1])
+
+	if diff := cmp.Diff(sums[0], sums[1]); diff != "" {
+		t.Errorf("the checksums of two builds differ (-one +another):\n%s", diff)
+	}
+	if n := strings.Count(sums[0], "\n"); n != 7 {
+		t.Errorf("the release has %d files, want 7:\n%s", n, sums[0])
 	}
 }

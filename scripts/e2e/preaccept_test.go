@@ -5,7 +5,6 @@ package e2e
 import (
 	"bufio"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -59,9 +58,11 @@ func (s *stubDNSBL) code(_ string, a netip.Addr) string {
 	}
 	s.queried[a] = true
 	s.mu.Unlock()
-	if resume != nil && a.Unmap().As16()[12] != 127 {
+
+	if resume != nil && a.Unmap().As16()[12] != 127 { // test entries are not delayed
 		<-resume
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.unresponsive {
@@ -101,15 +102,35 @@ func (r *rig) countSYNRetransmits(from netip.Addr, to netip.AddrPort) uint32 {
 	return n
 }
 
+// expectRetransmits connects to the MTA, and checks how many SYN retransmissions that took.
+func (r *rig) expectRetransmits(what string, from netip.Addr, to netip.AddrPort, want uint32) {
+	r.t.Helper()
+	if got := r.countSYNRetransmits(from, to); got != want {
+		r.t.Errorf("%s (%s) needed %d SYN retransmissions, want %d", what, from, got, want)
+	}
+}
+
+// expectRegularBlock waits until a is blocked, and checks that the block is not a local one of the pre-accept check.
+func (r *rig) expectRegularBlock(a netip.Addr) {
+	r.t.Helper()
+	if by := r.awaitBlock(a).Decision.By; by == nil || by.Local {
+		r.t.Errorf("%s is blocked by %+v, want an entry that is not local", a, by)
+	}
+}
+
 var errNoGreeting = errors.New("no SMTP greeting")
 
-func (r *rig) dialAndReadGreeting(ctx context.Context, from netip.Addr, to netip.AddrPort, wait time.Duration) (retransmits uint32, err error) {
-	c, err := r.topology.Net.Dial(ctx, from, to)
+// dialAndReadGreeting returns the number of retransmitted SYNs of a new connection, and waits for its SMTP greeting.
+func (r *rig) dialAndReadGreeting(
+	ctx context.Context, from netip.Addr, to netip.AddrPort, wait time.Duration,
+) (retransmits uint32, err error) {
+	conn, err := r.topology.Net.Dial(ctx, from, to)
 	if err != nil {
 		return 0, fmt.Errorf("%s cannot connect: %w", from, err)
 	}
-	defer c.Close()
-	raw, err := c.(*net.TCPConn).SyscallConn()
+	defer conn.Close()
+
+	raw, err := conn.(*net.TCPConn).SyscallConn()
 	var info *unix.TCPInfo
 	if err == nil {
 		err = raw.Control(func(fd uintptr) {
@@ -119,9 +140,10 @@ func (r *rig) dialAndReadGreeting(ctx context.Context, from netip.Addr, to netip
 	if err != nil {
 		return 0, err
 	}
+
 	b := make([]byte, 3)
-	_ = c.SetDeadline(time.Now().Add(wait))
-	if n, err := c.Read(b); err != nil || string(b[:n]) != "220" {
+	_ = conn.SetDeadline(time.Now().Add(wait))
+	if n, err := conn.Read(b); err != nil || string(b[:n]) != "220" {
 		return info.Total_retrans, fmt.Errorf("%s: %w: %q, %v", from, errNoGreeting, b[:n], err)
 	}
 	return info.Total_retrans, nil
@@ -135,24 +157,25 @@ type connectAttempt struct {
 	err         error
 }
 
-// startConnect tries to connect from a in the background for up to d. It reconnects if it gets no greeting, because
+// startConnect tries to connect from a in the background until timeout. It reconnects if it gets no greeting, because
 // during a SYN flood the mail host uses SYN cookies, and a lost ACK then leaves the connection half-open.
-func (r *rig) startConnect(a netip.Addr, d time.Duration) *connectAttempt {
-	v := &connectAttempt{from: a, done: make(chan struct{})}
+func (r *rig) startConnect(a netip.Addr, timeout time.Duration) *connectAttempt {
+	attempt := &connectAttempt{from: a, done: make(chan struct{})}
+
 	go func() {
-		defer close(v.done)
-		ctx, cancel := context.WithTimeout(context.Background(), d)
+		defer close(attempt.done)
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
 		for range 3 {
 			var n uint32
-			n, v.err = r.dialAndReadGreeting(ctx, a, mxAddr, waitTimeout/4)
-			v.retransmits = max(v.retransmits, n)
-			if !errors.Is(v.err, errNoGreeting) {
+			n, attempt.err = r.dialAndReadGreeting(ctx, a, mxAddr, waitTimeout/4)
+			attempt.retransmits = max(attempt.retransmits, n)
+			if !errors.Is(attempt.err, errNoGreeting) {
 				return
 			}
 		}
 	}()
-	return v
+	return attempt
 }
 
 // startConnects starts concurrent connection attempts from all listed sources.
@@ -166,10 +189,11 @@ func (r *rig) startConnects(list ...netip.Addr) (all []*connectAttempt) {
 // expectAdmitted waits for the attempts and checks that each succeeded with at most maxRetransmits retransmitted SYNs.
 func (r *rig) expectAdmitted(when string, maxRetransmits uint32, all []*connectAttempt) {
 	r.t.Helper()
-	for _, v := range all {
-		<-v.done
-		if v.err != nil || v.retransmits > maxRetransmits {
-			r.t.Errorf("%s: %s needed %d SYN retransmissions, %v", when, v.from, v.retransmits, v.err)
+	for _, attempt := range all {
+		<-attempt.done
+		if attempt.err != nil || attempt.retransmits > maxRetransmits {
+			r.t.Errorf("%s: %s needed %d SYN retransmissions and got the error %v, want at most %d and none",
+				when, attempt.from, attempt.retransmits, attempt.err, maxRetransmits)
 		}
 	}
 }
@@ -178,9 +202,10 @@ func (r *rig) expectAdmitted(when string, maxRetransmits uint32, all []*connectA
 // host, and any SYN may be among the lost packets, so each of those allows another retransmission.
 func (r *rig) expectAdmittedOnLossyLink(when string, all []*connectAttempt) {
 	r.t.Helper()
-	for _, v := range all {
-		<-v.done
+	for _, attempt := range all {
+		<-attempt.done
 	}
+
 	var link netlink.Link
 	err := r.topology.Net.Do(func() (err error) {
 		link, err = netlink.LinkByName("eth0")
@@ -200,12 +225,9 @@ func (r *rig) dropsRepeatedSYNs(from netip.Addr, to netip.AddrPort) bool {
 // countConnectLines returns the number of connections from a to port 25 that Postfix has logged.
 func (r *rig) countConnectLines(a netip.Addr) (n int) {
 	r.t.Helper()
-	b, err := os.ReadFile(r.mta.LogPath())
-	if err != nil {
-		r.t.Fatal(err)
-	}
-	for line := range strings.Lines(string(b)) {
-		if strings.Contains(line, " postfix/smtpd[") && strings.Contains(line, fmt.Sprintf("]: connect from unknown[%s]", a)) {
+	connect := fmt.Sprintf("]: connect from unknown[%s]", a)
+	for line := range strings.Lines(readFile(r.t, r.mta.LogPath())) {
+		if containsAll(line, " postfix/smtpd[", connect) {
 			n++
 		}
 	}
@@ -215,8 +237,8 @@ func (r *rig) countConnectLines(a netip.Addr) (n int) {
 func (r *rig) awaitPreAcceptActive(want bool) {
 	r.t.Helper()
 	r.eventually(fmt.Sprintf("the pre-accept check is active: %v", want), func() bool {
-		h := r.status().Hold
-		return h != nil && h.IPv4 == want
+		hold := r.status().Hold
+		return hold != nil && hold.IPv4 == want
 	})
 }
 
@@ -229,107 +251,92 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 	src := lab.Sources(lab.Attack4, 8)
 	clean := src[0]
 	listed := src[1]
-	grey := src[2]
+	belowThreshold := src[2]
 	allowed := src[3]
-	fixed := src[4]
+	unblocked := src[4]
 	revoked := src[5]
-	six := []netip.Addr{lab.Sources(lab.Attack6, 1)[0], lab.Sources(lab.Attack6, 1)[0]}
-	s := &stubDNSBL{codes: map[netip.Addr]string{lab.Sources(lab.Attack6, 2)[1]: "127.0.0.9", listed: "127.0.0.9", grey: "127.0.0.4", allowed: "127.0.0.9", fixed: "127.0.0.9", revoked: "127.0.0.9"}}
-	r.serveDNSBLs(s.code)
+	clean6 := lab.Sources(lab.Attack6, 1)[0]
+	listed6 := lab.Sources(lab.Attack6, 2)[1]
+	dnsbl := &stubDNSBL{codes: map[netip.Addr]string{
+		listed:         "127.0.0.9",
+		listed6:        "127.0.0.9",
+		belowThreshold: "127.0.0.4",
+		allowed:        "127.0.0.9",
+		unblocked:      "127.0.0.9",
+		revoked:        "127.0.0.9",
+	}}
+	r.serveDNSBLs(dnsbl.code)
 
 	// Create a known sender before enabling the pre-accept check.
 	r.writeConfig(strings.Replace(preAcceptConfig, "before_accept: true", "before_accept: false", 1))
 	r.start()
-	if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
-		t.Fatalf("%+v", h)
-	}
+	r.mustDeliver(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
 	r.awaitLogRead()
-	s.set(lab.Legitimate4, "127.0.0.9")
+	dnsbl.set(lab.Legitimate4, "127.0.0.9")
 	r.mustCtl("allow", "add", allowed.String())
-	if code := r.stop(); code != 0 {
-		t.Fatalf("exit %d", code)
-	}
+	r.mustStop()
 	r.writeConfig(preAcceptConfig)
 	r.start()
 	r.awaitPreAcceptActive(true)
 
-	for i, want := range []uint32{1, 0, 0} {
-		if n := r.countSYNRetransmits(clean, mxAddr); n != want {
-			t.Errorf("connection %d of an unlisted source needed %d SYN retransmissions", i+1, n)
-		}
-	}
-	if n := r.countSYNRetransmits(grey, mxAddr); n != 1 {
-		t.Errorf("a source listed below the threshold needed %d SYN retransmissions", n)
-	}
-	for i, want := range []uint32{1, 0} { // only the first connection from the /64 is delayed
-		if n := r.countSYNRetransmits(six[i], mxAddr6); n != want {
-			t.Errorf("connection %d of an IPv6 source needed %d SYN retransmissions", i+1, n)
-		}
-	}
-	if !r.dropsRepeatedSYNs(lab.Sources(lab.Attack6, 2)[1], mxAddr6) {
+	// Only the first connection of an unknown source to the MX port is delayed.
+	r.expectRetransmits("the first connection of an unlisted source", clean, mxAddr, 1)
+	r.expectRetransmits("its second connection", clean, mxAddr, 0)
+	r.expectRetransmits("its third connection", clean, mxAddr, 0)
+	r.expectRetransmits("a source listed below the threshold", belowThreshold, mxAddr, 1)
+	r.expectRetransmits("the first connection over IPv6", clean6, mxAddr6, 1)
+	r.expectRetransmits("the second connection over IPv6", clean6, mxAddr6, 0)
+	if !r.dropsRepeatedSYNs(listed6, mxAddr6) {
 		t.Error("a listed IPv6 source is not dropped")
 	}
-	for _, a := range []netip.Addr{lab.Legitimate4, allowed} {
-		if n := r.countSYNRetransmits(a, mxAddr); n != 0 {
-			t.Errorf("%s needed %d SYN retransmissions", a, n)
-		}
-	}
-	if n := r.countSYNRetransmits(listed, submissionAddr); n != 0 {
-		t.Errorf("a submission needed %d SYN retransmissions", n)
-	}
+	r.expectRetransmits("a known sender", lab.Legitimate4, mxAddr, 0)
+	r.expectRetransmits("an allowlisted source", allowed, mxAddr, 0)
+	r.expectRetransmits("a listed source on the submission port", listed, submissionAddr, 0)
 
+	// A listed source is dropped, and the commands explain why.
 	if !r.dropsRepeatedSYNs(listed, mxAddr) {
 		t.Error("a listed source is not dropped")
 	}
-	w := r.why(listed)
-	d := w.Decision
-	if !d.Drop || d.By == nil || !d.By.Local || d.By.Cause != block.DNSBL || d.Scope != block.ScopeMX || !strings.Contains(w.Before, "bl.example.net") {
-		t.Errorf("%+v", w)
+	r.expectPreAcceptBlock(listed)
+	w := r.why(belowThreshold)
+	if w.Decision.Drop {
+		t.Errorf("a source listed below the threshold is blocked: %s", w.Words)
 	}
-	if left := time.Until(d.Until); left > 62*time.Second {
-		t.Errorf("the listing has a TTL of 60 s, but the block lasts %s", left)
+	expectContains(t, "why", w.Before, "below the threshold")
+
+	hold := r.status().Hold
+	if !hold.IPv6 || hold.Known < 1 {
+		t.Errorf("the pre-accept status is %+v, want it active for IPv6, and a known sender", hold)
 	}
-	if r.connectTimesOut(listed, submissionAddr) {
-		t.Error("its submission port is closed")
+	if hold.Listed != 2 || hold.Clean < 2 || hold.Unanswered != 0 {
+		t.Errorf("the pre-accept status is %+v, want 2 listed, at least 2 clean and 0 unanswered", hold)
 	}
-	if out := r.mustCtl("why", "--long", listed.String()); !strings.Contains(out, "is lifted when the DNSBL listing ends") || !strings.Contains(out, "DNSBLs queried at") {
-		t.Errorf("%s", out)
-	}
-	if w := r.why(grey); w.Decision.Drop || !strings.Contains(w.Before, "below the threshold") {
-		t.Errorf("%+v", w)
-	}
-	h := r.status().Hold
-	if !h.IPv6 || h.Listed != 2 || h.Clean < 2 || h.Unanswered != 0 || h.Known < 1 {
-		t.Errorf("%+v", h)
-	}
-	if out := r.mustCtl("status"); !strings.Contains(out, " lookups, 2 blocked") {
-		t.Errorf("%s", out)
-	}
+	expectContains(t, "status", r.mustCtl("status"), " lookups, 2 blocked")
 
 	// After a manual unblock, the source connects without delay because it is not looked up again.
-	if !r.dropsRepeatedSYNs(fixed, mxAddr) {
+	if !r.dropsRepeatedSYNs(unblocked, mxAddr) {
 		t.Error("a listed source is not dropped")
 	}
-	r.mustCtl("unblock", fixed.String())
-	if n := r.countSYNRetransmits(fixed, mxAddr); n != 0 {
-		t.Errorf("an unblocked source needed %d SYN retransmissions", n)
+	r.mustCtl("unblock", unblocked.String())
+	r.expectRetransmits("an unblocked source", unblocked, mxAddr, 0)
+
+	// Postfix has never seen the listed source.
+	for a, want := range map[netip.Addr]int{listed: 0, clean: 3} {
+		if got := r.countConnectLines(a); got != want {
+			t.Errorf("Postfix logged %d connections from %s, want %d", got, a, want)
+		}
 	}
 
 	// Pre-accept blocks do not survive a restart: the new agent admits the source, which is no longer listed.
-	if r.countConnectLines(listed) != 0 || r.countConnectLines(clean) != 3 {
-		t.Errorf("connect lines: listed %d, clean %d", r.countConnectLines(listed), r.countConnectLines(clean))
-	}
-	s.set(listed, "")
+	dnsbl.set(listed, "")
 	r.kill()
 	r.start()
 	r.eventually("the block is forgotten", func() bool { return !r.connectTimesOut(listed, mxAddr) })
 	if w := r.why(listed); w.Decision.Drop || len(w.Entries) > 0 {
-		t.Errorf("%+v", w)
+		t.Errorf("after a restart, why = %+v, want no entry", w)
 	}
-	for _, a := range []netip.Addr{clean, grey} {
-		if n := r.countSYNRetransmits(a, mxAddr); n != 0 {
-			t.Errorf("after a restart %s needed %d SYN retransmissions", a, n)
-		}
+	for _, a := range []netip.Addr{clean, belowThreshold} {
+		r.expectRetransmits("after a restart, a source that was admitted before", a, mxAddr, 0)
 	}
 
 	// Suspending a DNSBL revokes the blocks that it caused.
@@ -337,14 +344,35 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 	if !r.dropsRepeatedSYNs(revoked, mxAddr) {
 		t.Error("a listed source is not dropped")
 	}
-	s.set(revoked, "127.255.255.254")
-	s.set(src[6], "127.255.255.254")
+	dnsbl.set(revoked, openResolverCode)
+	dnsbl.set(src[6], openResolverCode)
 	r.countSYNRetransmits(src[6], mxAddr)
 	r.awaitPreAcceptActive(false)
 	r.eventually("the block from the suspended DNSBL is revoked", func() bool { return !r.why(revoked).Decision.Drop })
-	if n := r.countSYNRetransmits(revoked, mxAddr) + r.countSYNRetransmits(src[7], mxAddr); n != 0 {
-		t.Errorf("%d SYN retransmissions were needed although no DNSBL is usable", n)
+	r.expectRetransmits("without a usable DNSBL, a formerly listed source", revoked, mxAddr, 0)
+	r.expectRetransmits("without a usable DNSBL, a new source", src[7], mxAddr, 0)
+}
+
+// expectPreAcceptBlock checks that a has a local block of the MX port, which ends with its listing in bl.example.net.
+func (r *rig) expectPreAcceptBlock(a netip.Addr) {
+	t := r.t
+	t.Helper()
+	w := r.why(a)
+	if d := w.Decision; !d.Drop || d.By == nil || !d.By.Local {
+		t.Errorf("the decision for %s is %+v, want a local block", a, d)
 	}
+	expectCause(t, w, block.DNSBL)
+	expectScope(t, w, block.ScopeMX)
+	expectContains(t, "why", w.Before, "bl.example.net")
+	if left := time.Until(w.Decision.Until); left > 62*time.Second {
+		t.Errorf("the listing has a TTL of 60 s, but the block lasts %s", left)
+	}
+
+	if r.connectTimesOut(a, submissionAddr) {
+		t.Errorf("%s is dropped on the submission port, want it to connect", a)
+	}
+	expectContains(t, "why --long", r.mustCtl("why", "--long", a.String()),
+		"is lifted when the DNSBL listing ends", "DNSBLs queried at")
 }
 
 // TestPreAcceptCheckFailsOpen checks that legitimate clients can connect if DNS is down, or if the agent is killed or
@@ -358,8 +386,9 @@ func TestPreAcceptCheckFailsOpen(t *testing.T) {
 		src = src[1:]
 		return a
 	}
-	s := &stubDNSBL{codes: map[netip.Addr]string{}}
-	r.serveDNSBLs(s.code)
+
+	dnsbl := &stubDNSBL{codes: map[netip.Addr]string{}}
+	r.serveDNSBLs(dnsbl.code)
 	r.start()
 	r.awaitPreAcceptActive(true)
 	if n := r.countSYNRetransmits(next(), mxAddr); n != 1 {
@@ -368,70 +397,68 @@ func TestPreAcceptCheckFailsOpen(t *testing.T) {
 
 	// Kill the agent with queries pending. The eBPF program notices within two seconds. Until then, each new source is
 	// delayed by one second.
-	answer := s.pauseResponses()
+	answer := dnsbl.pauseResponses()
 	defer func() { answer() }()
 	held := []netip.Addr{next(), next(), next(), next()}
-	s.set(held[3], "127.0.0.9") // listed, but the agent is killed before it can block the source
-	all := r.startConnects(held...)
-	r.eventually("the DNSBL has received the queries", func() bool { return s.allQueried(held) })
+	dnsbl.set(held[3], "127.0.0.9") // listed, but the agent is killed before it can block the source
+	attempts := r.startConnects(held...)
+	r.eventually("the DNSBL has received the queries", func() bool { return dnsbl.allQueried(held) })
 	r.kill()
 	answer()
-	r.expectAdmitted("killed with queries pending", 1, all)
-	waited := 0
-	for at := 0; at < 3; at++ {
+	r.expectAdmitted("killed with queries pending", 1, attempts)
+
+	// The delays must end: wait for three undelayed sources in a row.
+	for delayed, undelayed := 0, 0; undelayed < 3; {
 		n := r.countSYNRetransmits(next(), mxAddr)
-		if n > 1 || waited > 3 {
-			t.Fatalf("%d sources were delayed after the kill; the next needed %d SYN retransmissions", waited, n)
+		if n > 1 || delayed > 3 {
+			t.Fatalf("%d sources were delayed after the kill, and the next needed %d SYN retransmissions; "+
+				"want at most 3 and 1", delayed, n)
 		}
 		if n == 1 {
-			waited = waited + 1
-			at = -1
+			delayed++
+			undelayed = 0
+		} else {
+			undelayed++
 		}
 	}
+
+	// The listed source that got through gets a regular block.
 	r.start()
 	r.awaitPreAcceptActive(true)
-	came := func(a netip.Addr) { // a listed source that got through gets a regular block
-		t.Helper()
-		if by := r.awaitBlock(a).Decision.By; by == nil || by.Local {
-			t.Errorf("%+v", by)
-		}
-	}
-	came(held[3])
+	r.expectRegularBlock(held[3])
 
 	// Restart the agent with queries pending. No source may be delayed a second time.
-	answer = s.pauseResponses()
+	answer = dnsbl.pauseResponses()
 	held = []netip.Addr{next(), next(), next(), next()}
-	s.set(held[3], "127.0.0.9")
-	all = r.startConnects(held...)
-	r.eventually("the DNSBL has received the queries", func() bool { return s.allQueried(held) })
-	if code := r.stop(); code != 0 {
-		t.Fatalf("exit %d", code)
-	}
+	dnsbl.set(held[3], "127.0.0.9")
+	attempts = r.startConnects(held...)
+	r.eventually("the DNSBL has received the queries", func() bool { return dnsbl.allQueried(held) })
+	r.mustStop()
 	r.start()
 	answer()
-	r.expectAdmitted("stopped with queries pending", 1, all)
+	r.expectAdmitted("stopped with queries pending", 1, attempts)
 	r.awaitPreAcceptActive(true)
 	r.expectAdmitted("after the restart", 0, r.startConnects(held[:3]...))
-	came(held[3])
+	r.expectRegularBlock(held[3])
 
 	// When DNS is down, the first source is delayed. The agent then notices and stops delaying others.
 	r.kill()
 	r.start()
 	r.awaitPreAcceptActive(true)
-	s.mu.Lock()
-	s.unresponsive = true
-	s.mu.Unlock()
+	dnsbl.mu.Lock()
+	dnsbl.unresponsive = true
+	dnsbl.mu.Unlock()
 	if n := r.countSYNRetransmits(next(), mxAddr); n > 1 {
-		t.Errorf("%d SYN retransmissions while DNS is down", n)
+		t.Errorf("%d SYN retransmissions while DNS is down, want at most 1", n)
 	}
 	r.awaitPreAcceptActive(false)
 	for range 3 {
 		if n := r.countSYNRetransmits(next(), mxAddr); n > 1 {
-			t.Errorf("%d SYN retransmissions while DNS is down", n)
+			t.Errorf("%d SYN retransmissions while DNS is down, want at most 1", n)
 		}
 	}
-	if b := r.status().Blocks.Blocks; b != 2 {
-		t.Errorf("%d are blocked:\n%s", b, r.mustCtl("list"))
+	if n := r.status().Blocks.Blocks; n != 2 {
+		t.Errorf("%d sources are blocked, want the 2 listed ones:\n%s", n, r.mustCtl("list"))
 	}
 }
 
@@ -441,26 +468,30 @@ func TestPreAcceptCheckFailsOpen(t *testing.T) {
 func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runAlone(t)
+
+	// Give the first code of the config its own DNSBL, with a small budget.
 	const daily = 200
-	few := strings.Replace(preAcceptConfig, "100, ", fmt.Sprintf("100}, daily: %d, rate: 50}, {zone: other.example.net, codes: {", daily), 1)
-	r := newRig(t, lab.Options{ProcessLimit: 200}, few)
+	twoLists := fmt.Sprintf("100}, daily: %d, rate: 50}, {zone: other.example.net, codes: {", daily)
+	r := newRig(t, lab.Options{ProcessLimit: 200}, strings.Replace(preAcceptConfig, "100, ", twoLists, 1))
 	src := lab.Sources(lab.Attack4, 60)
 	legitimate := src[:20]
 	fresh := src[20:30]
-	bad := src[30]
-	s := &stubDNSBL{codes: map[netip.Addr]string{bad: "127.0.0.9"}}
+	listed := src[30]
+	dnsbl := &stubDNSBL{codes: map[netip.Addr]string{listed: "127.0.0.9"}}
 	isListed := func(a netip.Addr) bool { return spoofedPrefix.Contains(a) && a.As4()[3]%4 == 0 }
 	r.serveDNSBLs(func(zone string, a netip.Addr) string {
-		if zone == "bl.example.net" && isListed(a) {
+		switch {
+		case zone != "bl.example.net":
+			return ""
+		case isListed(a):
 			return "127.0.0.9"
 		}
-		if zone == "bl.example.net" {
-			return s.code(zone, a)
-		}
-		return ""
+		return dnsbl.code(zone, a)
 	})
 	r.start()
 	r.awaitPreAcceptActive(true)
+
+	// Legitimate clients connect during and after the flood, which also spoofs their addresses.
 	done := make(chan error, 1)
 	startTime := time.Now()
 	go func() { done <- r.sendSpoofedSYNs(100_000, legitimate...) }()
@@ -473,34 +504,36 @@ func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
 	flood := time.Since(startTime)
 	r.expectAdmitted("after the flood", 1, r.startConnects(fresh...))
 	r.expectAdmitted("after the flood, again", 0, r.startConnects(legitimate...))
-	for _, a := range slices.Concat(legitimate, fresh) {
-		if w := r.why(a); w.Decision.Drop {
-			t.Errorf("%s", w.Words)
+	r.expectNoBlockEntry("after the flood", slices.Concat(legitimate, fresh)...)
+
+	// Few SYNs were held. The budget is 50 queries per second, with a burst of 50.
+	status := r.status()
+	hold := status.Hold
+	if maxHeld := 50*(flood.Seconds()+2) + 100; hold.Held < 50 || float64(hold.Held) > maxHeld {
+		t.Errorf("%d SYNs were held in a flood of %s, want 50 to %.0f: %+v", hold.Held, flood, maxHeld, hold)
+	}
+	if passed := status.Packets["pass_not_blocked"]; passed < 80_000 {
+		t.Errorf("%d of 100,000 spoofed SYNs passed, want at least 80,000: %v", passed, status.Packets)
+	}
+	if hold.Listed == 0 || hold.Listed > daily/2 {
+		t.Errorf("%d spoofed sources were found listed, want 1 to %d: %+v", hold.Listed, daily/2, hold)
+	}
+
+	// Only listed sources are blocked, and only for as long as their listings last.
+	blocks := ctlJSON[control.List](r, "list").Entries
+	if uint64(len(blocks)) > hold.Listed {
+		t.Errorf("%d sources are blocked, want at most the %d that were found listed", len(blocks), hold.Listed)
+	}
+	for _, e := range blocks {
+		isPreAcceptBlock := e.Local && e.Cause == block.DNSBL && time.Until(e.Until) <= 62*time.Second
+		if !isListed(e.Prefix.Addr()) || !isPreAcceptBlock {
+			t.Errorf("got the block %+v, want only short, local DNSBL blocks of listed sources", e)
 		}
 	}
 
-	st := r.status()
-	h := st.Hold
-	// The budget is 50 queries per second, with a burst of 50.
-	if maxHeld := 50*(flood.Seconds()+2) + 100; h.Held < 50 || float64(h.Held) > maxHeld || st.Packets["pass_not_blocked"] < 80_000 {
-		t.Errorf("of 100,000 spoofed SYNs in %s: %+v, %v", flood, h, st.Packets)
-	}
-	if h.Listed == 0 || h.Listed > daily/2 {
-		t.Errorf("%d spoofed sources were found listed: %+v", h.Listed, h)
-	}
-	blocks := ctlJSON[control.List](r, "list").Entries
-	if uint64(len(blocks)) > h.Listed {
-		t.Errorf("%d are blocked, %d were found listed", len(blocks), h.Listed)
-	}
-	for _, e := range blocks {
-		if !isListed(e.Prefix.Addr()) || !e.Local || e.Cause != block.DNSBL || time.Until(e.Until) > 62*time.Second {
-			t.Errorf("blocked: %+v", e)
-		}
-	}
 	// The rest of the query budget is reserved for clients that complete a connection, also after a restart.
 	r.eventually("the pre-accept share of the query budget is used up", func() bool {
-		i := 0
-		for ; i < 60 && r.status().Hold.IPv4; i++ {
+		for i := 0; i < 60 && r.status().Hold.IPv4; i++ {
 			if err := r.sendSpoofedSYNs(50); err != nil {
 				t.Fatal(err)
 			}
@@ -510,21 +543,18 @@ func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
 	})
 	left := r.status().DNS.Lists[0].Left
 	if left < daily/2-20 { // allow 20 queries for real clients and DNSBL self-tests
-		t.Errorf("%d of %d queries are left", left, daily)
+		t.Errorf("%d of %d queries are left, want at least %d", left, daily, daily/2-20)
 	}
-	if code := r.stop(); code != 0 {
-		t.Fatalf("exit %d", code)
-	}
+
+	r.mustStop()
 	r.start()
 	r.eventually("the DNSBLs are tested", func() bool { return r.status().DNS.Lists[0].IPv4 == "ok" })
-	if h := r.status().Hold; h.IPv4 {
-		t.Errorf("a restart renewed the pre-accept share of the query budget: %+v", h)
+	if hold := r.status().Hold; hold.IPv4 {
+		t.Errorf("a restart renewed the pre-accept share of the query budget: %+v", hold)
 	}
-	r.expectAdmitted("with the share spent", 0, r.startConnects(bad))
-	if by := r.awaitBlock(bad).Decision.By; by == nil || by.Local {
-		t.Errorf("%+v", by)
-	}
-	t.Logf("flood %s, %+v, %d left", flood, h, left)
+	r.expectAdmitted("with the share spent", 0, r.startConnects(listed))
+	r.expectRegularBlock(listed)
+	t.Logf("flood %s, %+v, %d left", flood, hold, left)
 }
 
 // TestPreAcceptCheckSurvivesMapResize grows the BPF maps, which also replaces the program, while sources are being
@@ -535,32 +565,36 @@ func TestPreAcceptCheckSurvivesMapResize(t *testing.T) {
 	if testenv.Long.IsMet() {
 		runAlone(t) // filling the map loads all processors
 	}
-	config := strings.Replace(preAcceptConfig, "before_accept: true", "before_accept: false", 1) + "traps: [honeypot@example.org]\n"
-	r := newRig(t, lab.Options{ProcessLimit: 200}, config)
+
+	config := preAcceptConfig + "traps: [honeypot@example.org]\n"
+	checkOff := strings.Replace(config, "before_accept: true", "before_accept: false", 1)
+	r := newRig(t, lab.Options{ProcessLimit: 200}, checkOff)
 	src := lab.Sources(lab.Attack4, 400)
-	s := &stubDNSBL{codes: map[netip.Addr]string{}}
+	dnsbl := &stubDNSBL{codes: map[netip.Addr]string{}}
 	for i, a := range src {
 		if i%2 == 1 {
-			s.codes[a] = "127.0.0.9"
+			dnsbl.codes[a] = "127.0.0.9"
 		}
 	}
-	r.serveDNSBLs(s.code)
+	r.serveDNSBLs(dnsbl.code)
+
+	// Fill the map almost to its capacity.
 	const full = 1 << 16 // initial capacity of the BPF map
 	if testenv.Long.IsMet() {
 		r.start()
 		r.logSpamtrapHits(0, full-2000)
 		r.eventually("all are blocked", func() bool { return r.status().Blocks.Blocks == full-2000 })
-		if code := r.stop(); code != 0 {
-			t.Fatalf("exit %d", code)
-		}
+		r.mustStop()
 	}
-	config = strings.Replace(config, "before_accept: false", "before_accept: true", 1)
+
+	// The budget for delayed sources follows the DNSBL's rate, up to a limit.
 	r.writeConfig(strings.Replace(config, "60}}]", "60}, rate: 20}]", 1))
 	r.start()
 	r.awaitPreAcceptActive(true)
 	if n := r.status().Hold.Budget; n != 20 {
-		t.Errorf("%d a second may be held", n)
+		t.Errorf("%d sources may be held per second, want 20", n)
 	}
+
 	r.writeConfig(strings.Replace(config, "60}}]", "60}, rate: 10000}]", 1))
 	if err := r.agent.Process.Signal(syscall.SIGHUP); err != nil {
 		t.Fatal(err)
@@ -573,65 +607,76 @@ func TestPreAcceptCheckSurvivesMapResize(t *testing.T) {
 	})
 
 	if !testenv.Long.IsMet() {
-		t.Log("the maps do not grow here, because 67,000 blocks take too long; MXSHIELD_TEST_LONG=1 makes them, and package bpf tests the growth of empty maps")
+		t.Log("the maps do not grow here, because 67,000 blocks take too long; " +
+			"MXSHIELD_TEST_LONG=1 makes them, and package bpf tests the growth of empty maps")
 		return
 	}
 
+	// Unlisted and listed sources connect in pairs before, while and after the maps grow.
 	before := r.mapGeneration()
-	var all []*connectAttempt
-	come := func() {
-		all = append(all, r.startConnect(src[at], waitTimeout), r.startConnect(src[at+1], 3500*time.Millisecond))
+	var attempts []*connectAttempt
+	connectPair := func() {
+		attempts = append(attempts, r.startConnect(src[at], waitTimeout))
+		attempts = append(attempts, r.startConnect(src[at+1], 3500*time.Millisecond))
 		at += 2
 		time.Sleep(20 * time.Millisecond) // stay below the query budget so that every source is delayed
 	}
 	for range 20 {
-		come()
+		connectPair()
 	}
 	r.logSpamtrapHits(full-2000, 4000)
-	for end := time.Now().Add(waitTimeout); r.mapGeneration() == before && at < len(src)-40; come() {
-		if time.Now().After(end) {
-			break
-		}
+	end := time.Now().Add(waitTimeout)
+	for r.mapGeneration() == before && at < len(src)-40 && !time.Now().After(end) {
+		connectPair()
 	}
 	if r.mapGeneration() == before {
-		t.Fatalf("the tables have not grown: %+v", r.status().Blocks)
+		t.Fatalf("the maps have not grown: %+v", r.status().Blocks)
 	}
 	for range 20 {
-		come()
+		connectPair()
 	}
-	refused, waited := 0, 0
-	for i, v := range all {
-		<-v.done
+
+	delayed, dropped := r.checkAlternatingAttempts(attempts)
+	if delayed == 0 || dropped == 0 {
+		t.Errorf("invalid test setup: %d were delayed and %d dropped, want some of each", delayed, dropped)
+	}
+	t.Logf("%d connections, %d delayed, %d dropped, generation %s -> %s",
+		len(attempts), delayed, dropped, before, r.mapGeneration())
+}
+
+// checkAlternatingAttempts waits for the attempts of sources that are unlisted and listed in turn, and checks that the
+// former were admitted and the latter dropped. It returns how many were delayed and dropped.
+func (r *rig) checkAlternatingAttempts(attempts []*connectAttempt) (delayed, dropped int) {
+	t := r.t
+	for i, attempt := range attempts {
+		<-attempt.done
 		var w control.Why
-		if err := r.client().Get(t.Context(), "/v1/why", url.Values{"prefix": {v.from.String()}}, &w); err != nil {
-			t.Fatal(err)
-		}
-		switch {
-		case i%2 == 0:
-			if v.err != nil || v.retransmits > 1 || w.Decision.Drop {
-				t.Errorf("an unlisted source needed %d SYN retransmissions, %v; %s", v.retransmits, v.err, w.Before)
+		mustSucceed(t, r.client().Get(t.Context(), "/v1/why", url.Values{"prefix": {attempt.from.String()}}, &w))
+
+		switch isListed := i%2 == 1; {
+		case !isListed:
+			if attempt.err != nil || attempt.retransmits > 1 || w.Decision.Drop {
+				t.Errorf("an unlisted source needed %d SYN retransmissions and got the error %v, "+
+					"want at most 1, no error and no block: %s", attempt.retransmits, attempt.err, w.Before)
 			}
-			waited += int(v.retransmits)
-		case v.err != nil:
-			refused++
+			delayed += int(attempt.retransmits)
+		case attempt.err != nil:
+			dropped++
 			if !w.Decision.Drop {
-				t.Errorf("dropped: %v, but %s; %s", v.err, w.Words, w.Before)
+				t.Errorf("a listed source was dropped (%v) without a block: %s; %s", attempt.err, w.Words, w.Before)
 			}
 		case w.Before != "" && !strings.Contains(w.Before, "timed out"): // DNS can be late on a busy machine
 			t.Errorf("a listed source was admitted: %s; %s", w.Words, w.Before)
 		}
 	}
-	if refused == 0 || waited == 0 {
-		t.Errorf("invalid test setup: %d were delayed, %d were dropped", waited, refused)
-	}
-	t.Logf("%d connections, %d delayed, %d dropped, generation %s -> %s", len(all), waited, refused, before, r.mapGeneration())
+	return delayed, dropped
 }
 
 // mapGeneration returns the name of the pin directory of the BPF maps in use.
 func (r *rig) mapGeneration() string {
 	list, err := filepath.Glob(filepath.Join(r.pinDir, "gen-*"))
 	if err != nil || len(list) == 0 {
-		r.t.Fatalf("%v %v", list, err)
+		r.t.Fatalf("found no generation of maps in %s: %v", r.pinDir, err)
 	}
 	return filepath.Base(list[len(list)-1])
 }
@@ -644,10 +689,13 @@ func (r *rig) logSpamtrapHits(from, n int) {
 		r.t.Fatal(err)
 	}
 	defer f.Close()
+
 	w := bufio.NewWriter(f)
 	stamp := time.Now().Format(time.Stamp)
 	for i := from; i < from+n; i++ {
-		fmt.Fprintf(w, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%d.%d.%d.7]: 550 5.1.1 <honeypot@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<a@example.net> to=<honeypot@example.org> proto=ESMTP helo=<x>\n",
+		fmt.Fprintf(w, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%d.%d.%d.7]: "+
+			"550 5.1.1 <honeypot@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+
+			"from=<a@example.net> to=<honeypot@example.org> proto=ESMTP helo=<x>\n",
 			stamp, 11+i>>16, i>>8&255, i&255)
 	}
 	if err := w.Flush(); err != nil {
@@ -661,49 +709,16 @@ var (
 	spoofedCount  atomic.Uint32
 )
 
-// sendSpoofedSYNs sends n SYNs from nonexistent sources to the MX port. Some of the first SYNs carry the addresses in
-// real instead.
-func (r *rig) sendSpoofedSYNs(n int, real ...netip.Addr) error {
-	return r.topology.Net.Do(func() error {
-		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
-		if err != nil {
-			return err
+// sendSpoofedSYNs sends n SYNs from nonexistent sources to the MX port. Some of the first SYNs carry the addresses of
+// the victims instead.
+func (r *rig) sendSpoofedSYNs(n int, victims ...netip.Addr) error {
+	return sendRawPackets(r.topology.Net, n, func(i int) []byte {
+		// Scatter the addresses so that consecutive floods use different sources.
+		host := uint16(spoofedCount.Add(1) * 40503)
+		from := netip.AddrFrom4([4]byte{198, 19, byte(host >> 8), byte(host)})
+		if i%2 == 0 && i/2 < len(victims) {
+			from = victims[i/2] // sent early, while query budget remains
 		}
-		defer unix.Close(fd)
-		to := &unix.SockaddrInet4{Addr: mxAddr.Addr().As4()}
-		p := make([]byte, 40)
-		p[0], p[8], p[9], p[32], p[33] = 0x45, 64, unix.IPPROTO_TCP, 0x50, 2
-		binary.BigEndian.PutUint16(p[2:], 40)
-		copy(p[16:], to.Addr[:])
-		binary.BigEndian.PutUint16(p[22:], mxAddr.Port())
-		binary.BigEndian.PutUint16(p[34:], 64240)
-		for i := range n {
-			// Scatter the addresses so that consecutive floods use different sources.
-			binary.BigEndian.PutUint32(p[12:], 198<<24|19<<16|uint32(spoofedCount.Add(1)*40503)&0xffff)
-			if k := i / 2; k < len(real) && i%2 == 0 {
-				copy(p[12:], real[k].AsSlice()) // sent early, while query budget remains
-			}
-			binary.BigEndian.PutUint16(p[20:], uint16(1024+i%60000))
-			binary.BigEndian.PutUint32(p[24:], uint32(i))
-			// Compute the TCP checksum over the pseudo-header and the segment.
-			sum := uint32(unix.IPPROTO_TCP + 20)
-			p[36], p[37] = 0, 0
-			for j := 12; j < 40; j += 2 {
-				sum += uint32(binary.BigEndian.Uint16(p[j:]))
-			}
-			sum = sum>>16 + sum&0xffff
-			sum += sum >> 16
-			binary.BigEndian.PutUint16(p[36:], ^uint16(sum))
-			for {
-				if err = unix.Sendto(fd, p, 0, to); !errors.Is(err, unix.ENOBUFS) {
-					break
-				}
-				time.Sleep(time.Millisecond)
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return nil
+		return withChecksum(newSYN(from, uint16(1024+i%60000), uint32(i)))
 	})
 }

@@ -1,3 +1,5 @@
+//go:build linux
+
 package e2e
 
 import (
@@ -7,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -26,6 +27,7 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
 	fast := buildWithTimeScale(t, 300)
+
 	for name, config := range map[string]string{"silent": "big_senders: false\n", "tell_blocked": responderConfig} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, lab.Options{}, config)
@@ -37,30 +39,29 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 			} else {
 				r.startWithResponder()
 			}
-			lab.RunDictionaryAttack(t.Context(), r.topology.Net, from, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 200})
+
+			r.guessRecipients(from, 200)
 			if w := r.awaitBlock(from); !strings.Contains(w.Parole, "an accepted message in a trial") {
-				t.Fatalf("%q", w.Parole)
+				t.Fatalf("why says %q about probation, want an accepted message to end the block", w.Parole)
 			}
+
+			// The sender's queue retries until its message arrives.
 			r.awaitTrial(from) // until then, the responder answers
 			attackSessions := r.responderSessions()
-			s := mailers[0].start(r, from)
-			s.mustRun(s.sendCommand)
-			startTime, tried := time.Now(), time.Now()
-			r.eventually("the mail arrives", func() bool {
-				if time.Since(tried) > 2*time.Second {
-					s.mustRun(s.retryCommand)
-					tried = time.Now()
-				}
-				b, _ := os.ReadFile(r.mta.LogPath())
-				return strings.Contains(string(b), "from=<a@example.net>") && strings.Contains(string(b), "status=sent")
-			})
-			t.Logf("after %v, which stands for %v", time.Since(startTime).Round(time.Second), 300*time.Since(startTime).Round(time.Second))
+			sender := mailers[0].start(r, from)
+			sender.mustRun(sender.sendCommand)
+			startTime := time.Now()
+			sender.retryUntil(2*time.Second, startTime, r.hasDeliveredTestMessage)
+			took := time.Since(startTime).Round(time.Second)
+			t.Logf("after %v, which stands for %v", took, 300*took)
+
 			r.eventually("the block has ended", func() bool { return !r.why(from).Decision.Drop })
-			if w := r.why(from); len(w.History) == 0 || !strings.Contains(w.History[0].Detail, "accepted on probation") {
-				t.Errorf("%+v", w.History)
+			w := r.why(from)
+			if len(w.History) == 0 || !strings.Contains(w.History[0].Detail, "accepted on probation") {
+				t.Errorf("the history is %+v, want it to begin with mail accepted on probation", w.History)
 			}
 			if n := r.responderSessions() - attackSessions; n > 0 {
-				t.Errorf("the sender also reached the responder %d times", n)
+				t.Errorf("the sender also reached the responder %d times, want never", n)
 			}
 		})
 	}
@@ -80,23 +81,29 @@ func newProbationCluster(t *testing.T, nodes, timeScale int, edit func(files map
 	fast := buildWithTimeScale(t, timeScale)
 	root := requireRootFS(t, lab.KindDovecot)
 	c := newCluster(t, 0, 0, 2, "")
+
 	for range nodes {
 		r := c.addNode(c.key, "", "big_senders: false\n")
 		r.binDir = fast
-		m, err := lab.StartPostfix(t.Context(), r.host, root, filepath.Join(r.dir, "mta"), lab.Options{Syslog: "iso", Mailboxes: true, Edit: edit})
+		options := lab.Options{Syslog: "iso", Mailboxes: true, Edit: edit}
+		postfix, err := lab.StartPostfix(t.Context(), r.host, root, filepath.Join(r.dir, "mta"), options)
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.mta = m
-		r.writeConfig(fmt.Sprintf("cluster: {name: %s, peers: [%s], key_file: %s/cluster.key}\nbig_senders: false\nlogs: [{file: %s}]\n",
-			r.host.Name(), lab.MXAddr4(0), r.dir, m.LogPath()))
+		r.mta = postfix
+
+		config := fmt.Sprintf("cluster: {name: %s, peers: [%s], key_file: %s/cluster.key}\n",
+			r.host.Name(), lab.MXAddr4(0), r.dir)
+		r.writeConfig(config + "big_senders: false\nlogs: [{file: " + postfix.LogPath() + "}]\n")
 		r.logPastDeliveries("198.18.200.1", 9)
 	}
+
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 	return c
 }
 
+// port returns the IPv4 address of the mail host with port n.
 func (r *rig) port(n uint16) netip.AddrPort { return netip.AddrPortFrom(r.smtpAddr(lab.MX4).Addr(), n) }
 
 // logIn tries one IMAP login and reports whether it succeeded.
@@ -128,16 +135,20 @@ func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
 	ctx := t.Context()
 	office := netip.MustParseAddr("198.18.1.1")
 	sender := netip.MustParseAddr("198.18.2.1")
+
+	// An office with a valid account and a sender are blocked on both nodes.
 	if !first.logIn(ctx, office, "user1@example.org", "secret") {
 		t.Fatal("the office cannot log in before its block")
 	}
 	first.guessUntilBlocked(office)
-	lab.RunDictionaryAttack(ctx, c.topology.Net, sender, first.port(25), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 12, PerSession: 12})
+	o := lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 12, PerSession: 12}
+	first.runDictionaryAttack(sender, first.port(25), o)
 	for _, r := range c.nodes {
 		r.awaitBlock(office)
 		r.awaitBlock(sender)
 	}
 
+	// The office passes its trial with a login.
 	first.awaitTrial(office)
 	first.logIn(ctx, office, "user1@example.org", "outdated") // one device keeps failing
 	if !first.why(office).Decision.Drop {
@@ -147,10 +158,11 @@ func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
 	if !first.logIn(ctx, office, "user2@example.org", "secret") {
 		t.Errorf("the office cannot log in during its trial: %s", first.why(office).Parole)
 	}
+
+	// The sender passes its trial with a message.
 	first.awaitTrial(sender)
-	if x := lab.SendLegitimateMail(ctx, c.topology.Net, sender, first.port(25), lab.LegitimateOptions{Talk: trialTimeouts}); x.Accepted != 1 {
-		t.Errorf("the sender cannot deliver during its trial: %+v", x)
-	}
+	first.expectDelivery(sender, first.port(25), lab.LegitimateOptions{Talk: trialTimeouts})
+
 	for _, r := range c.nodes {
 		r.eventually("both blocks are lifted", func() bool {
 			return !r.why(office).Decision.Drop && !r.why(sender).Decision.Drop
@@ -158,28 +170,31 @@ func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
 		if !r.logIn(ctx, office, "user1@example.org", "secret") {
 			t.Errorf("the office cannot log in at %s", r.host.Name())
 		}
-		if x := lab.SendLegitimateMail(ctx, c.topology.Net, sender, r.port(25), lab.LegitimateOptions{Talk: trialTimeouts}); x.Accepted != 1 {
-			t.Errorf("the sender cannot deliver to %s: %+v", r.host.Name(), x)
-		}
+		r.expectDelivery(sender, r.port(25), lab.LegitimateOptions{Talk: trialTimeouts})
 	}
 }
 
-// A PC at an office keeps polling 11 deleted mailboxes. The clients are curl, and Dovecot has its stock delays.
+// TestOfficeWithAFailingDevicePassesATrial has a PC at an office keep polling 11 deleted mailboxes. The clients are
+// curl, and Dovecot has its stock delays.
 func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	testenv.Require(t, testenv.Program("curl"))
 	stockDelays := func(files map[string]string) {
 		for name, text := range files {
 			if strings.Contains(text, "auth_failure_delay = 0") {
-				files[name] += "auth_failure_delay = 2s\nservice anvil {\n unix_listener anvil-auth-penalty {\n mode = 0600\n }\n}\n"
+				files[name] += "auth_failure_delay = 2s\n" +
+					"service anvil {\n unix_listener anvil-auth-penalty {\n mode = 0600\n }\n}\n"
 			}
 		}
 	}
+
 	r := newProbationCluster(t, 1, 300, stockDelays).nodes[0]
 	office := netip.MustParseAddr("198.18.1.1")
 	poll := func(login string) error {
 		url := "imap://" + r.port(143).String()
-		return r.topology.Net.Command("curl", "--noproxy", "*", "-m", "25", "--interface", office.String(), "-u", login, "-X", "NOOP", url).Run()
+		curl := r.topology.Net.Command("curl", "--noproxy", "*", "-m", "25",
+			"--interface", office.String(), "-u", login, "-X", "NOOP", url)
+		return curl.Run()
 	}
 	mustSucceed(t, poll("user1@example.org:secret"))
 
@@ -204,6 +219,52 @@ func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
 	}
 }
 
+// A nameGuesser is a blocked client that keeps trying new login names.
+type nameGuesser struct {
+	name        string // prefix of the names that it tries
+	from        netip.Addr
+	port        uint16
+	connections int
+	hasAccount  bool
+	liftsBlock  bool // it logs in to its account before each session of guesses
+	maxNames    int
+}
+
+// guess tries names on one connection after another until ctx ends.
+func (g nameGuesser) guess(ctx context.Context, r *rig, connection int) {
+	for session := 0; ctx.Err() == nil; session++ {
+		o := lab.SASLOptions{Talk: lab.Talk{Reply: 2 * time.Second}, Attempts: 3, Mechanism: "PLAIN"}
+		for i := range o.Attempts {
+			o.Users = append(o.Users, fmt.Sprintf("%s-%d-%d-%d@example.org", g.name, connection, session, i))
+		}
+		if g.liftsBlock && !r.logIn(ctx, g.from, "user1@example.org", "secret") {
+			continue
+		}
+
+		if g.port == 143 {
+			lab.RunMailboxBruteForce(ctx, r.topology.Net, g.from, r.port(g.port), o)
+		} else {
+			lab.RunSASLBruteForce(ctx, r.topology.Net, g.from, r.port(g.port), o)
+		}
+
+		if g.liftsBlock {
+			// It is unblocked until the agent reads its failures. A stock server delays it for longer than that takes.
+			r.awaitLogCaughtUp(ctx)
+		}
+	}
+}
+
+// countNames returns the number of names from guess that Postfix and Dovecot have logged.
+func (g nameGuesser) countNames(log string) int {
+	names := strings.Count(log, "sasl_username="+g.name+"-")
+	dovecotFailure := regexp.MustCompile(`auth failed, (\d+) attempts.* user=<` + g.name + `-`)
+	for _, match := range dovecotFailure.FindAllStringSubmatch(log, -1) {
+		attempts, _ := strconv.Atoi(match[1])
+		names += attempts
+	}
+	return names
+}
+
 // TestGuessersGainFewNamesFromTrials runs the pauses of a day in 24 seconds, or those of three days in a long test. The
 // connections themselves are not faster, so the tests of package engine find the higher figures.
 func TestGuessersGainFewNamesFromTrials(t *testing.T) {
@@ -211,75 +272,52 @@ func TestGuessersGainFewNamesFromTrials(t *testing.T) {
 	runAlone(t) // a second stands for an hour, and 300 clients connect at once
 	c := newProbationCluster(t, 1, 3600, nil)
 	r := c.nodes[0]
+
 	days := 1
 	if testenv.Long.IsMet() {
 		days = 3
 	}
-	guessers := []struct {
-		name              string
-		from              netip.Addr
-		port              uint16
-		hasAccount        bool
-		connections, want int
-	}{
-		{"smtp", netip.MustParseAddr("198.18.1.1"), 587, false, 100, 20},
-		{"imap", netip.MustParseAddr("198.18.2.1"), 143, false, 100, 40},
-		{"owner", netip.MustParseAddr("198.18.3.1"), 587, true, 100, 100 * days},
-		{"lifter", netip.MustParseAddr("198.18.4.1"), 587, true, 1, 100 * days},
+	guessers := []nameGuesser{
+		{name: "smtp", from: netip.MustParseAddr("198.18.1.1"), port: 587, connections: 100, maxNames: 20},
+		{name: "imap", from: netip.MustParseAddr("198.18.2.1"), port: 143, connections: 100, maxNames: 40},
+		{
+			name: "owner", from: netip.MustParseAddr("198.18.3.1"), port: 587, connections: 100, maxNames: 100 * days,
+			hasAccount: true,
+		},
+		{
+			name: "lifter", from: netip.MustParseAddr("198.18.4.1"), port: 587, connections: 1, maxNames: 100 * days,
+			hasAccount: true, liftsBlock: true,
+		},
 	}
+
 	for _, g := range guessers {
 		if g.hasAccount && !r.logIn(t.Context(), g.from, "user1@example.org", "secret") {
 			t.Fatalf("%s cannot log in", g.name)
 		}
 		r.guessUntilBlocked(g.from)
 	}
+
+	// All guessers are blocked now, and keep trying.
 	ctx, stop := context.WithTimeout(t.Context(), time.Duration(days)*24*time.Second)
 	defer stop()
-	var all sync.WaitGroup
+	var connections sync.WaitGroup
 	for _, g := range guessers {
 		for connection := range g.connections {
-			all.Go(func() {
-				for n := 0; ctx.Err() == nil; n++ {
-					o := lab.SASLOptions{Talk: lab.Talk{Reply: 2 * time.Second}, Attempts: 3, Mechanism: "PLAIN"}
-					for i := range o.Attempts {
-						o.Users = append(o.Users, fmt.Sprintf("%s-%d-%d-%d@example.org", g.name, connection, n, i))
-					}
-					if g.name == "lifter" && !r.logIn(ctx, g.from, "user1@example.org", "secret") {
-						continue
-					}
-					if g.port == 143 {
-						lab.RunMailboxBruteForce(ctx, c.topology.Net, g.from, r.port(g.port), o)
-					} else {
-						lab.RunSASLBruteForce(ctx, c.topology.Net, g.from, r.port(g.port), o)
-					}
-					if g.name == "lifter" {
-						// It is unblocked until the agent reads its failures. A stock server delays it for longer than that takes.
-						r.awaitLogCaughtUp(ctx)
-					}
-				}
-			})
+			connections.Go(func() { g.guess(ctx, r, connection) })
 		}
 	}
-	all.Wait()
+	connections.Wait()
+
 	r.awaitLogRead()
-	log, err := os.ReadFile(r.mta.LogPath())
-	if err != nil {
-		t.Fatal(err)
-	}
+	log := readFile(t, r.mta.LogPath())
 	for _, g := range guessers {
-		names := strings.Count(string(log), "sasl_username="+g.name+"-")
-		for _, m := range regexp.MustCompile(`auth failed, (\d+) attempts.* user=<`+g.name+`-`).FindAllSubmatch(log, -1) {
-			n, _ := strconv.Atoi(string(m[1]))
-			names += n
-		}
+		names := g.countNames(log)
 		t.Logf("%s: %d new names in %d days; %s", g.name, names, days, r.why(g.from).Parole)
-		if names == 0 || names > g.want {
-			t.Errorf("%s tried %d new names after its block, want 1 to %d", g.name, names, g.want)
+		if names == 0 || names > g.maxNames {
+			t.Errorf("%s tried %d new names after its block, want 1 to %d", g.name, names, g.maxNames)
 		}
 	}
-	if bypass := slices.IndexFunc(r.status().Warnings, func(w string) bool { return strings.Contains(w, "198.18.") }); bypass >= 0 {
-		t.Errorf("the trials raised a warning: %s", r.status().Warnings[bypass])
-	}
+	expectLacks(t, "warnings after the trials", r.warnings(), "198.18.")
 }
 
 // responderSessions returns the number of sessions that the tell_blocked responder has begun.
@@ -298,13 +336,16 @@ func (r *rig) logPastDeliveries(from string, days int) {
 	var lines []string
 	for day := days; day > 0; day-- {
 		at := time.Now().AddDate(0, 0, -day).Format("Jan _2 15:04:05")
-		q := fmt.Sprintf("4F%08X", day)
+		queueID := fmt.Sprintf("4F%08X", day)
 		lines = append(lines,
-			fmt.Sprintf("%s mx postfix/smtpd[1]: %s: client=mail.example.net[%s]", at, q, from),
-			fmt.Sprintf("%s mx postfix/qmgr[1]: %s: from=<b@example.net>, size=900, nrcpt=1 (queue active)", at, q),
-			fmt.Sprintf("%s mx postfix/lmtp[1]: %s: to=<user%d@example.org>, relay=local, delay=1, delays=0/0/0/1, dsn=2.0.0, status=sent (delivered)", at, q, day))
+			fmt.Sprintf("%s mx postfix/smtpd[1]: %s: client=mail.example.net[%s]", at, queueID, from),
+			fmt.Sprintf("%s mx postfix/qmgr[1]: %s: from=<b@example.net>, size=900, nrcpt=1 (queue active)",
+				at, queueID),
+			fmt.Sprintf("%s mx postfix/lmtp[1]: %s: to=<user%d@example.org>, relay=local, "+
+				"delay=1, delays=0/0/0/1, dsn=2.0.0, status=sent (delivered)", at, queueID, day))
 	}
-	now, err := os.ReadFile(r.mta.LogPath())
+
+	existing, err := os.ReadFile(r.mta.LogPath())
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -313,7 +354,7 @@ func (r *rig) logPastDeliveries(from string, days int) {
 		r.t.Fatal(err)
 	}
 	defer f.Close()
-	if _, err := f.WriteAt([]byte(strings.Join(lines, "\n")+"\n"+string(now)), 0); err != nil {
+	if _, err := f.WriteAt([]byte(strings.Join(lines, "\n")+"\n"+string(existing)), 0); err != nil {
 		r.t.Fatal(err)
 	}
 }

@@ -1,3 +1,5 @@
+//go:build linux
+
 package e2e
 
 import (
@@ -39,76 +41,70 @@ func TestProxyIsNeverBlocked(t *testing.T) {
 		{"send-proxy", netip.MustParseAddr("203.0.113.200"), lab.MX4},
 		{"send-proxy-v2", netip.MustParseAddr("2001:db8:600d:200::1"), lab.MX6},
 	} {
-		t.Run(tt.header, func(t *testing.T) {
-			r := newRig(t, lab.Options{Postscreen: true}, "")
-			enable := "postconf -e postscreen_upstream_proxy_protocol=haproxy && postfix reload"
-			if out, err := r.mta.(*lab.Postfix).Run("sh", "-c", enable); err != nil {
-				t.Fatalf("%s: %v: %s", enable, err, out)
-			}
-			root := requireRootFS(t, lab.KindHAProxy)
-			front := netip.AddrPortFrom(lab.Router4, 2525)
-			backend := netip.AddrPortFrom(tt.mx, 25)
-			server := fmt.Sprintf("%s:25", tt.mx) // HAProxy takes the last colon as the separator
-			config := fmt.Sprintf(haproxyConfig, front, server, tt.header, tt.proxy.String()+":0")
-			if err := lab.StartHAProxy(t.Context(), r.topology.Net, root, r.dir, config); err != nil {
-				t.Fatal(err)
-			}
-			r.eventually("the log has three pregreets of the proxy", func() bool {
-				log, _ := os.ReadFile(r.mta.LogPath())
-				return strings.Count(string(log), "PREGREET") >= 3
-			})
-			r.start()
-			sendMail := func(when string) {
-				t.Helper()
-				got := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, front, lab.LegitimateOptions{Talk: longTimeouts})
-				if got.Accepted != 1 {
-					t.Fatalf("%s: mail through the proxy was not accepted: %+v", when, got.Result)
-				}
-			}
-			r.eventually("why mentions the health checks", func() bool {
-				out, _ := r.ctl("why", tt.proxy.String())
-				return strings.Contains(out, "health checks")
-			})
-			sendMail("after the installation")
-			r.eventually("the block from the first health checks is withdrawn", func() bool {
-				log, _ := os.ReadFile(r.agentLogPath)
-				return strings.Count(string(log), `"client blocked"`) == strings.Count(string(log), `"client unblocked"`)
-			})
-			r.eventually("status shows the proxy", func() bool {
-				out, _ := r.ctl("status")
-				return strings.Contains(out, "proxy that has relayed mail")
-			})
-
-			// After a restart the port is filtered at once, so only the exemption lets the proxy through.
-			r.stop()
-			r.start()
-			attacker := lab.Sources(lab.Attack4, 1)[0]
-			direct := tt.proxy.Next()
-			lab.RunDictionaryAttack(t.Context(), r.topology.Net, attacker, front, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30})
-			r.awaitBlock(attacker)
-			network := netip.PrefixFrom(tt.proxy, tt.proxy.BitLen()-4).Masked()
-			feed := filepath.Join(r.dir, "feed.txt")
-			if err := os.WriteFile(feed, []byte(tt.proxy.String()+"\n"), 0o644); err != nil {
-				t.Fatal(err)
-			}
-			r.mustCtl("feed", "set", "test", "--file", feed)
-			r.mustCtl("block", network.String())
-			if !r.connectTimesOut(direct, backend) {
-				t.Errorf("%s is in the blocked network %s, but can connect", direct, network)
-			}
-			sendMail("with the proxy in a feed and in a blocked network")
-			outside := network.Addr()
-			for network.Contains(outside) {
-				outside = outside.Next()
-			}
-			if r.why(outside).Decision.Drop {
-				t.Errorf("the proxy's health checks have caused a block of its neighbor %s", outside)
-			}
-			if out, _ := r.ctl("why", tt.proxy.String()); !strings.Contains(out, "never blocked: proxy that has relayed mail") {
-				t.Errorf("why %s does not name the exemption:\n%s", tt.proxy, out)
-			}
-		})
+		t.Run(tt.header, func(t *testing.T) { testProxyIsNeverBlocked(t, tt.header, tt.proxy, tt.mx) })
 	}
+}
+
+func testProxyIsNeverBlocked(t *testing.T, header string, proxy, mx netip.Addr) {
+	r := newRig(t, lab.Options{Postscreen: true}, "")
+	enable := "postconf -e postscreen_upstream_proxy_protocol=haproxy && postfix reload"
+	if out, err := r.mta.(*lab.Postfix).Run("sh", "-c", enable); err != nil {
+		t.Fatalf("enable the PROXY protocol: %v: %s", err, out)
+	}
+
+	root := requireRootFS(t, lab.KindHAProxy)
+	front := netip.AddrPortFrom(lab.Router4, 2525)
+	server := fmt.Sprintf("%s:25", mx) // HAProxy takes the last colon as the separator
+	config := fmt.Sprintf(haproxyConfig, front, server, header, proxy.String()+":0")
+	mustSucceed(t, lab.StartHAProxy(t.Context(), r.topology.Net, root, r.dir, config))
+	r.eventually("the log has three pregreets of the proxy", func() bool {
+		log, _ := os.ReadFile(r.mta.LogPath())
+		return strings.Count(string(log), "PREGREET") >= 3
+	})
+
+	// The agent first sees only the health checks, and exempts the proxy once that has relayed mail.
+	r.start()
+	r.eventually("why mentions the health checks", func() bool {
+		out, _ := r.ctl("why", proxy.String())
+		return strings.Contains(out, "health checks")
+	})
+	r.mustDeliver(lab.Legitimate4, front, lab.LegitimateOptions{Talk: longTimeouts})
+	r.eventually("the block from the first health checks is withdrawn", func() bool {
+		b, _ := os.ReadFile(r.agentLogPath)
+		log := string(b)
+		return strings.Count(log, `"client blocked"`) == strings.Count(log, `"client unblocked"`)
+	})
+	r.eventually("status shows the proxy", func() bool {
+		out, _ := r.ctl("status")
+		return strings.Contains(out, "proxy that has relayed mail")
+	})
+
+	// After a restart the port is filtered at once, so only the exemption lets the proxy through.
+	r.stop()
+	r.start()
+	attacker := lab.Sources(lab.Attack4, 1)[0]
+	r.runDictionaryAttack(attacker, front, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30})
+	r.awaitBlock(attacker)
+
+	// Neither a feed nor a block of its network affects the proxy.
+	network := netip.PrefixFrom(proxy, proxy.BitLen()-4).Masked()
+	feed := filepath.Join(r.dir, "feed.txt")
+	mustSucceed(t, os.WriteFile(feed, []byte(proxy.String()+"\n"), 0o644))
+	r.mustCtl("feed", "set", "test", "--file", feed)
+	r.mustCtl("block", network.String())
+	if !r.connectTimesOut(proxy.Next(), netip.AddrPortFrom(mx, 25)) {
+		t.Errorf("%s is in the blocked network %s, but can connect", proxy.Next(), network)
+	}
+	r.mustDeliver(lab.Legitimate4, front, lab.LegitimateOptions{Talk: longTimeouts})
+
+	// The health checks do not count against the proxy's neighbors.
+	neighbor := network.Addr()
+	for network.Contains(neighbor) {
+		neighbor = neighbor.Next()
+	}
+	r.expectNoBlockEntry("after the proxy's health checks", neighbor)
+	out, _ := r.ctl("why", proxy.String())
+	expectContains(t, "why", out, "never blocked: proxy that has relayed mail")
 }
 
 // TestProxyListenerLeavesTheDirectListenerFiltered has a PROXY listener on all addresses and a direct listener on one
@@ -131,32 +127,26 @@ func TestProxyListenerLeavesTheDirectListenerFiltered(t *testing.T) {
 
 	attackDirectly := func(from netip.Addr) {
 		t.Helper()
-		lab.RunDictionaryAttack(t.Context(), r.topology.Net, from, direct, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30})
+		r.runDictionaryAttack(from, direct, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30})
 		r.awaitBlock(from)
 		if !r.connectTimesOut(from, direct) {
 			t.Errorf("%s can connect to the direct listener, want its packets dropped", from)
 		}
+
 		// The filter is reloaded after the block, and why shows what it does.
 		r.eventually(fmt.Sprintf("why %s names the unfiltered listener %s", from, mxAddr), func() bool {
 			out, _ := r.ctl("why", from.String())
 			return strings.Contains(out, mxAddr.String())
 		})
 	}
-	sendMail := func(when string) {
-		t.Helper()
-		got := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, front, lab.LegitimateOptions{Talk: longTimeouts})
-		if got.Accepted != 1 {
-			t.Fatalf("mail through the proxy %s: %+v, want one accepted message", when, got.Result)
-		}
-	}
 
+	// Mail arrives through the proxy before the agent knows it.
 	attackDirectly(lab.Sources(lab.Attack4, 1)[0])
-	sendMail("before it is known")
+	r.mustDeliver(lab.Legitimate4, front, lab.LegitimateOptions{Talk: longTimeouts})
 	r.eventually("the proxy is exempt", func() bool { return r.isNeverBlocked(proxy) })
 
+	// Mail also arrives while the proxy is blocked on the direct listener, and the operator is asked to decide.
 	attackDirectly(proxy)
-	sendMail("while it is blocked")
-	if out, code := r.ctl("status", "--check"); code != 1 || !strings.Contains(out, "`allow: [203.0.113.200]`") {
-		t.Errorf("status --check exits with %d, want 1 and the allow line:\n%s", code, out)
-	}
+	r.mustDeliver(lab.Legitimate4, front, lab.LegitimateOptions{Talk: longTimeouts})
+	r.expectCtl(1, "`allow: [203.0.113.200]`", "status", "--check")
 }

@@ -3,11 +3,8 @@
 package e2e
 
 import (
-	"net/netip"
 	"strings"
 	"testing"
-
-	"github.com/miekg/dns"
 
 	"github.com/mxshield/mxshield/scripts/lab"
 )
@@ -25,26 +22,33 @@ func TestPublishedDNSWLLetsKnownSenderSkipPostscreen(t *testing.T) {
 			"postscreen_dnsbl_allowlist_threshold": "-3",
 		},
 	}, "big_senders: false\ndns: {resolvers: [127.0.0.1], publish: {known: known.mx.example}}\n")
-	root := requireRootFS(t, lab.KindDNS)
-	zone := netip.MustParseAddrPort("127.0.0.1:5353")
-	if _, err := lab.StartUnbound(t.Context(), r.topology.MX[0], root, r.dir, netip.MustParseAddr("127.0.0.1"), map[string]netip.AddrPort{"known.mx.example": zone}, zone); err != nil {
-		t.Fatal(err)
-	}
+	r.startUnbound("known.mx.example")
 	src := lab.Sources(lab.Attack4, 3)
 	r.logPastDeliveries(src[0].String(), 3)
 	r.start()
 	r.awaitLogRead()
-	known := lab.SendLegitimateMail(t.Context(), r.topology.Net, src[0], mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 1})
-	unknown := lab.SendLegitimateMail(t.Context(), r.topology.Net, src[1], mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 1})
-	if known.Accepted != 1 || unknown.Accepted != 0 || !strings.HasPrefix(unknown.Last, "450 ") || known.Elapsed >= unknown.Elapsed {
-		t.Errorf("known: %+v\nunknown: %+v", known, unknown)
+
+	options := lab.LegitimateOptions{Talk: longTimeouts, Messages: 1}
+	known := r.sendMail(src[0], mxAddr, options)
+	unknown := r.sendMail(src[1], mxAddr, options)
+	t.Logf("the known sender's mail took %v, and the unknown client was deferred after %v",
+		known.Elapsed, unknown.Elapsed)
+
+	if known.Accepted != 1 {
+		t.Errorf("the known sender got %+v, want its message to be accepted", known)
 	}
-	t.Logf("the known sender's mail took %v, and the unknown client was deferred after %v", known.Elapsed, unknown.Elapsed)
-	if text := r.mustCtl("status", "--long"); strings.Contains(text, "known.mx.example (from the MTA)") || !strings.Contains(text, "known.mx.example on 127.0.0.1:5353") {
-		t.Errorf("%s", text)
+	if unknown.Accepted != 0 || !strings.HasPrefix(unknown.Last, "450 ") {
+		t.Errorf("the unknown client got %+v, want a 450 reply", unknown)
 	}
+	if known.Elapsed >= unknown.Elapsed {
+		t.Error("the known sender waited as long as the unknown client, want it to skip the greet wait")
+	}
+
+	// The agent does not mistake its own zone for a DNSBL of the MTA.
+	status := r.mustCtl("status", "--long")
+	expectContains(t, "status --long", status, "known.mx.example on "+publishAddr)
+	expectLacks(t, "status --long", status, "known.mx.example (from the MTA)")
+
 	r.mustCtl("block", src[0].String())
-	if m := r.queryDNS("127.0.0.1:5353", "udp", "1.0.18.198.known.mx.example.", dns.TypeA); m.Rcode != dns.RcodeNameError {
-		t.Errorf("a blocked sender is known: %v", m)
-	}
+	r.expectListing("after a block of the known sender", publishAddr, "1.0.18.198.known.mx.example.", false)
 }

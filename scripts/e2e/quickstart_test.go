@@ -34,6 +34,46 @@ func (m *systemdMachine) runDocumentedCommands(path string, after func(command, 
 	}
 }
 
+// packageIntroduction begins the text that the package prints on its first installation.
+const packageIntroduction = "mxshield is running"
+
+// A documentedStep is a command in the documentation, and its expected result.
+type documentedStep struct {
+	command, output string // a part of each
+	dropped         bool   // whether documentedClient is dropped afterwards
+}
+
+func (m *systemdMachine) attackAsDocumentedClient() {
+	m.runDictionaryAttack(documentedClient, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
+}
+
+// followDocument runs the commands of a Markdown file, and checks that the steps occur among them in order.
+func (m *systemdMachine) followDocument(path string, steps []documentedStep) {
+	m.runDocumentedCommands(path, func(command, output string) {
+		if len(steps) == 0 || !strings.Contains(command, steps[0].command) {
+			return
+		}
+		step := steps[0]
+		steps = steps[1:]
+
+		expectContains(m.t, path+": "+command, output, step.output)
+		if step.command == "apt install" {
+			expectContains(m.t, path+": "+command, output, packageIntroduction)
+			m.eventually("the attacker is listed", func() bool {
+				m.attackAsDocumentedClient()
+				return strings.Contains(m.run("mxshieldctl", "list"), documentedClient.String())
+			})
+		}
+		m.eventually("the effect of "+command, func() bool {
+			return m.connectTimesOut(documentedClient, mxAddr) == step.dropped
+		})
+	})
+
+	if len(steps) > 0 {
+		m.t.Errorf("%s has no command %q", path, steps[0].command)
+	}
+}
+
 // TestDocumentedInstallationsWorkAsTyped follows the quick start on a stock Debian mail server, purges the package, and
 // then follows the README.
 func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
@@ -48,57 +88,27 @@ func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
 	if err := m.topology.MX[0].StartNXDomainResolver(t.Context(), netip.MustParseAddr("127.0.0.1")); err != nil {
 		t.Fatal(err)
 	}
-	attack := func() {
-		lab.RunDictionaryAttack(t.Context(), m.topology.Net, documentedClient, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
-	}
-	attack()
+
+	// Give replay something to find.
+	m.attackAsDocumentedClient()
 	m.eventually("the attack is in the journal", func() bool {
 		return strings.Contains(m.run("journalctl", "--no-pager"), "disconnect from unknown["+documentedClient.String())
 	})
 	time.Sleep(time.Second) // replay reads the journal up to the last full second
 
-	// Each step names a part of a command, a part of its output, and whether the attacker is dropped afterwards.
-	type step struct {
-		command, output string
-		dropped         bool
-	}
-	const summary, introduction = "mxshield would have blocked 1 IP address", "mxshield is running"
-	follow := func(path string, steps ...step) {
-		m.runDocumentedCommands(path, func(command, output string) {
-			if len(steps) == 0 || !strings.Contains(command, steps[0].command) {
-				return
-			}
-			s := steps[0]
-			steps = steps[1:]
-			if !strings.Contains(output, s.output) {
-				t.Errorf("%s: the output of %q lacks %q", path, command, s.output)
-			}
-			if s.command == "apt install" {
-				if !strings.Contains(output, introduction) {
-					t.Errorf("%s: the package does not print %q", path, introduction)
-				}
-				m.eventually("the attacker is listed", func() bool {
-					attack()
-					return strings.Contains(m.run("mxshieldctl", "list"), documentedClient.String())
-				})
-			}
-			m.eventually("the effect of "+command, func() bool {
-				return m.connectTimesOut(documentedClient, mxAddr) == s.dropped
-			})
-		})
-		if len(steps) > 0 {
-			t.Errorf("%s has no command %q", path, steps[0].command)
-		}
-	}
-	follow("../../ctl/manual/quickstart.md",
-		step{"replay", summary, false},
-		step{"apt install", summary, false},
-		step{"status", "following", false},
-		step{"list", documentedClient.String(), false},
-		step{"list --known", "no blocked client has accepted mail", false},
-		step{"systemctl reload", "", true},
-		step{"why", "BLOCKED", true},
-		step{"unblock", "", false})
+	const summary = "mxshield would have blocked 1 IP address"
+	m.followDocument("../../ctl/manual/quickstart.md", []documentedStep{
+		{"replay", summary, false},
+		{"apt install", summary, false},
+		{"status", "following", false},
+		{"list", documentedClient.String(), false},
+		{"list --known", "no blocked client has accepted mail", false},
+		{"systemctl reload", "", true},
+		{"why", "BLOCKED", true},
+		{"unblock", "", false},
+	})
+
+	// The quick start ends with the state of a normal installation.
 	const config = "/etc/mxshield/mxshield.yaml"
 	if got := m.run("cat", config); strings.TrimSpace(got) != strings.TrimSpace(readFile(t, sample)) {
 		t.Errorf("the quick start leaves this config, want the commented sample:\n%s", got)
@@ -106,13 +116,13 @@ func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
 	if got := strings.TrimSpace(m.run("stat", "-c", "%a %G", config)); got != "640 mxshield" {
 		t.Errorf("the quick start leaves a config with mode and group %q, want 640 mxshield", got)
 	}
-	if output := m.apt("install", "--reinstall", "/root/package.deb"); strings.Contains(output, introduction) {
-		t.Errorf("a reinstall prints the introduction again:\n%s", output)
-	}
+	expectLacks(t, "a reinstall", m.apt("install", "--reinstall", "/root/package.deb"), packageIntroduction)
+
 	m.apt("purge", "mxshield")
-	follow("../../README.md",
-		step{"replay", summary, false},
-		step{"apt install", summary, true},
-		step{"why", "BLOCKED", true},
-		step{"unblock", "", false})
+	m.followDocument("../../README.md", []documentedStep{
+		{"replay", summary, false},
+		{"apt install", summary, true},
+		{"why", "BLOCKED", true},
+		{"unblock", "", false},
+	})
 }

@@ -5,7 +5,6 @@ package e2e
 import (
 	"errors"
 	"net/netip"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -50,36 +49,46 @@ func TestSYNRateLimitAppliesPerSource(t *testing.T) {
 	r.start()
 	src := lab.Sources(lab.Attack4, 3)
 	open := r.openIdleSessions(1, src[0], mxAddr)
-	var refused atomic.Int32
-	var all sync.WaitGroup
+
+	// One source opens 60 connections at once.
+	var limited atomic.Int32
+	var connects sync.WaitGroup
 	for range 60 {
-		all.Go(func() {
+		connects.Go(func() {
 			if lab.ConnectTimesOut(t.Context(), r.topology.Net, src[0], mxAddr, 400*time.Millisecond) {
-				refused.Add(1)
+				limited.Add(1)
 			}
 		})
 	}
-	all.Wait()
+	connects.Wait()
+
 	// The limit allows a burst of five, one of which the open session has used, and then one connection per second.
-	if n := refused.Load(); n < 20 || n > 56 {
-		t.Errorf("%d of 60 connections were limited", n)
+	if n := limited.Load(); n < 20 || n > 56 {
+		t.Errorf("%d of 60 connections were limited, want 20 to 56", n)
 	}
+
+	// Its open session and other sources are not affected.
 	if !open[0].isAlive() {
 		t.Error("the open session is disturbed")
 	}
 	for _, other := range []netip.Addr{src[1], lab.Legitimate4} {
 		r.openIdleSessions(3, other, mxAddr)
 	}
+
+	// The commands show the limit and its drops, but no block.
 	s := r.status()
-	if s.Packets["drop_limited_source"] < 20 || s.Packets["drop_limited_total"] != 0 || s.Limits == nil || s.Limits.SourceBurst != 5 {
-		t.Errorf("status: %v, %+v", s.Packets, s.Limits)
+	if s.Packets["drop_limited_source"] < 20 || s.Packets["drop_limited_total"] != 0 {
+		t.Errorf("packets are %v, want at least 20 drop_limited_source and no drop_limited_total", s.Packets)
 	}
-	if out := r.mustCtl("status"); !strings.Contains(out, "1 connection/s per client (burst 5)") {
-		t.Errorf("status:\n%s", out)
+	if s.Limits == nil || s.Limits.SourceBurst != 5 {
+		t.Errorf("limits are %+v, want a burst of 5 for a source", s.Limits)
 	}
+	expectContains(t, "status", r.mustCtl("status"), "1 connection/s per client (burst 5)")
 	if w := r.why(src[0]); w.Decision.Drop || w.Decision.By != nil {
-		t.Errorf("the limit made an entry: %+v", w.Decision)
+		t.Errorf("the decision for the limited source is %+v, want no entry", w.Decision)
 	}
+
+	// The source is exempt while it is allowlisted.
 	r.mustCtl("allow", "add", src[0].String())
 	r.openIdleSessions(12, src[0], mxAddr)
 	r.mustCtl("allow", "remove", src[0].String())
@@ -92,9 +101,8 @@ func TestTopListsDroppedSource(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.start()
 	src := lab.Sources(lab.Attack4, 2)
-	if out := r.mustCtl("top"); !strings.Contains(out, "no drops observed in the last minute") {
-		t.Errorf("before:\n%s", out)
-	}
+	expectContains(t, "top before the block", r.mustCtl("top"), "no drops observed in the last minute")
+
 	r.mustCtl("block", src[0].String())
 	var top control.Top
 	r.eventually("the source is in top", func() bool {
@@ -102,11 +110,13 @@ func TestTopListsDroppedSource(t *testing.T) {
 		top = ctlJSON[control.Top](r, "top")
 		return len(top.Talkers) > 0
 	})
-	k := top.Talkers[0]
-	if len(top.Talkers) != 1 || k.Source.Addr() != src[0] || k.Reasons["drop_exact"] <= 0 || k.Cause != "manual" || k.Drops < 3 {
-		t.Errorf("%+v", top)
+
+	got := top.Talkers[0]
+	if len(top.Talkers) != 1 || got.Source.Addr() != src[0] || got.Cause != "manual" {
+		t.Errorf("top = %+v, want only %s with the cause manual", top, src[0])
 	}
-	if out := r.mustCtl("top"); !strings.Contains(out, src[0].String()) || !strings.Contains(out, "blocked client") {
-		t.Errorf("top:\n%s", out)
+	if got.Reasons["drop_exact"] <= 0 || got.Drops < 3 {
+		t.Errorf("top shows %+v, want at least 3 drops and the reason drop_exact", got)
 	}
+	expectContains(t, "top", r.mustCtl("top"), src[0].String(), "blocked client")
 }

@@ -4,7 +4,6 @@ package e2e
 
 import (
 	"bufio"
-	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"os"
@@ -41,15 +40,23 @@ var mailers = []mailer{
 		name: "postfix",
 		options: func(from netip.Addr) lab.Options {
 			return lab.Options{Hostname: "mail.example.net", Main: map[string]string{
-				"virtual_mailbox_domains": "", "default_transport": "smtp:[" + lab.MX4.String() + "]", "smtp_bind_address": from.String(),
-				"disable_dns_lookups": "yes", "smtp_tls_security_level": "may", "myorigin": "example.net", "mydomain": "example.net",
+				"virtual_mailbox_domains": "",
+				"default_transport":       "smtp:[" + lab.MX4.String() + "]",
+				"smtp_bind_address":       from.String(),
+				"disable_dns_lookups":     "yes",
+				"smtp_tls_security_level": "may",
+				"myorigin":                "example.net",
+				"mydomain":                "example.net",
 			}}
 		},
-		sendCommand: []string{"sh", "-c", pipeTestMessage + "sendmail -f a@example.net user1@example.org"}, retryCommand: []string{"postqueue", "-f"},
-		queueCommand: []string{"postqueue", "-p"}, logPath: "log/mail.log",
+		sendCommand:  []string{"sh", "-c", pipeTestMessage + "sendmail -f a@example.net user1@example.org"},
+		retryCommand: []string{"postqueue", "-f"},
+		queueCommand: []string{"postqueue", "-p"},
+		logPath:      "log/mail.log",
 	},
 	{
-		name: "exim", kind: lab.KindExim,
+		name:    "exim",
+		kind:    lab.KindExim,
 		options: func(netip.Addr) lab.Options { return lab.Options{Hostname: "mail.example.net"} },
 		files: func(from netip.Addr) map[string]string {
 			return map[string]string{"conf/send.conf": `primary_hostname = mail.example.net
@@ -68,18 +75,25 @@ begin retry
 * * F,2h,15m
 `}
 		},
-		sendCommand:  []string{"sh", "-c", pipeTestMessage + "exim4 -C /etc/exim4/send.conf -odf -f a@example.net user1@example.org"},
-		retryCommand: []string{"exim4", "-C", "/etc/exim4/send.conf", "-qff"}, logPath: eximLog,
+		sendCommand: []string{
+			"sh", "-c", pipeTestMessage + "exim4 -C /etc/exim4/send.conf -odf -f a@example.net user1@example.org",
+		},
+		retryCommand: []string{"exim4", "-C", "/etc/exim4/send.conf", "-qff"},
+		logPath:      eximLog,
 	},
 	{
-		name: "opensmtpd", kind: lab.KindOpenSMTPD,
+		name: "opensmtpd",
+		kind: lab.KindOpenSMTPD,
 		options: func(from netip.Addr) lab.Options {
-			return lab.Options{Hostname: "mail.example.net", Extra: `action send relay host smtp://` + lab.MX4.String() + ` src ` + from.String() + `
-match from any for domain "example.org" action send
-`}
+			relay := fmt.Sprintf("action send relay host smtp://%s src %s\n", lab.MX4, from)
+			return lab.Options{
+				Hostname: "mail.example.net",
+				Extra:    relay + `match from any for domain "example.org" action send` + "\n",
+			}
 		},
-		sendCommand: []string{"sh", "-c", pipeTestMessage + "sendmail -f a@example.net user1@example.org"}, retryCommand: []string{"smtpctl", "schedule", "all"},
-		logPath: syslogLog,
+		sendCommand:  []string{"sh", "-c", pipeTestMessage + "sendmail -f a@example.net user1@example.org"},
+		retryCommand: []string{"smtpctl", "schedule", "all"},
+		logPath:      syslogLog,
 	},
 }
 
@@ -91,11 +105,14 @@ type sendingMTA struct {
 	run func(args ...string) ([]byte, error)
 }
 
+// start runs the mailer on the client network. It sends from the given address.
 func (m mailer) start(r *rig, from netip.Addr) *sendingMTA {
 	r.t.Helper()
 	s := &sendingMTA{mailer: m, r: r, dir: filepath.Join(r.dir, "sender")}
+
 	if m.kind == "" {
-		p, err := lab.StartPostfix(r.t.Context(), r.topology.Net, requireRootFS(r.t, lab.KindPostfix), s.dir, m.options(from))
+		root := requireRootFS(r.t, lab.KindPostfix)
+		p, err := lab.StartPostfix(r.t.Context(), r.topology.Net, root, s.dir, m.options(from))
 		if err != nil {
 			r.t.Fatal(err)
 		}
@@ -108,6 +125,7 @@ func (m mailer) start(r *rig, from netip.Addr) *sendingMTA {
 		}
 		s.run = d.Run
 	}
+
 	if m.files != nil {
 		for name, text := range m.files(from) {
 			if err := os.WriteFile(filepath.Join(s.dir, name), []byte(text), 0o644); err != nil {
@@ -138,7 +156,53 @@ func (s *sendingMTA) logAndQueue() string {
 	return strings.Join(strings.Fields(text), " ") // undo the line wrapping of postqueue
 }
 
-const responderConfig = "tell_blocked: on\ncontact: https://example.org/mail\nbig_senders: false\ndns: {resolvers: [127.0.0.1]}\n"
+// retryUntil makes the MTA retry its queue until arrived returns true. It waits for interval after each attempt, of
+// which the last one was at lastTry.
+func (s *sendingMTA) retryUntil(interval time.Duration, lastTry time.Time, arrived func() bool) {
+	s.r.t.Helper()
+	s.r.eventually("the mail arrives", func() bool {
+		if time.Since(lastTry) > interval {
+			s.mustRun(s.retryCommand)
+			lastTry = time.Now()
+		}
+		return arrived()
+	})
+}
+
+// hasDeliveredTestMessage reports whether the mail host has delivered the message of a mailer.
+func (r *rig) hasDeliveredTestMessage() bool {
+	log, _ := os.ReadFile(r.mta.LogPath())
+	return containsAll(string(log), "from=<a@example.net>", "status=sent")
+}
+
+const responderConfig = `tell_blocked: on
+contact: https://example.org/mail
+big_senders: false
+dns: {resolvers: [127.0.0.1]}
+`
+
+// tryRecipient offers a message for a valid recipient, and returns the replies.
+func (r *rig) tryRecipient(from netip.Addr, talk lab.Talk) []string {
+	return r.sendCommands(from, r.smtpAddr(from), talk,
+		"EHLO a", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "QUIT")
+}
+
+// expectDeferral checks that the responder defers a message from a blocked client.
+func (r *rig) expectDeferral(from netip.Addr, talk lab.Talk) {
+	r.t.Helper()
+	replies := r.tryRecipient(from, talk)
+	if !slices.ContainsFunc(replies, func(reply string) bool { return strings.HasPrefix(reply, "450") }) {
+		r.t.Errorf("%s received %q, want a 450 reply; the responder's status is %+v", from, replies, r.status().Told)
+	}
+}
+
+// expectNoAttackerInLog checks that no client in lab.Attack4 has reached the mail server.
+func (r *rig) expectNoAttackerInLog() {
+	r.t.Helper()
+	if log, _ := os.ReadFile(r.mta.LogPath()); strings.Contains(string(log), "connect from unknown[198.18.") {
+		r.t.Errorf("a blocked source reached the mail server:\n%s", lastBytes(log, 2000))
+	}
+}
 
 // newResponderRig returns a rig with a running agent whose SMTP responder is enabled.
 func newResponderRig(t *testing.T) *rig {
@@ -148,9 +212,14 @@ func newResponderRig(t *testing.T) *rig {
 	return r
 }
 
+// startWithResponder serves the DNS records that the responder checks, starts the agent and waits for the responder.
 func (r *rig) startWithResponder() {
 	r.t.Helper()
-	r.serveDNSRecords("example.org. 300 IN MX 10 mx1.example.org.", "mx1.example.org. 300 IN A "+lab.MX4.String(), "mx1.example.org. 300 IN AAAA "+lab.MX6.String())
+	r.serveDNSRecords(
+		"example.org. 300 IN MX 10 mx1.example.org.",
+		"mx1.example.org. 300 IN A "+lab.MX4.String(),
+		"mx1.example.org. 300 IN AAAA "+lab.MX6.String(),
+	)
 	r.start()
 	r.eventually("the responder is active", func() bool {
 		s := r.status()
@@ -166,37 +235,34 @@ func TestBlockedMTAReceivesBlockReason(t *testing.T) {
 		t.Run(m.name, func(t *testing.T) {
 			from := lab.Sources(lab.Attack4, 100)[30+i]
 			r := newResponderRig(t)
+			// The responder defers networks; only single addresses get a 5xx reply.
 			network := netip.PrefixFrom(from, 24).Masked().String()
-			r.mustCtl("block", network, "--for", "3d") // the responder defers networks; only single addresses get a 5xx reply
-			s := m.start(r, from)
+			r.mustCtl("block", network, "--for", "3d")
+			sender := m.start(r, from)
 			defer func() {
 				if t.Failed() {
-					t.Logf("the sender's log and queue: %s", lastBytes([]byte(s.logAndQueue()), 4000))
+					t.Logf("the sender's log and queue: %s", lastBytes([]byte(sender.logAndQueue()), 4000))
 				}
 			}()
-			s.mustRun(m.sendCommand)
+
+			// The responder defers the message.
+			sender.mustRun(m.sendCommand)
 			want := fmt.Sprintf("mx1.example.org has blocked mail from %s (the network of %s) since ", network, from)
 			r.eventually("the sender has recorded the reason", func() bool {
-				return strings.Contains(s.logAndQueue(), want)
+				return strings.Contains(sender.logAndQueue(), want)
 			})
-			if text := s.logAndQueue(); !strings.Contains(text, "because an administrator blocked it manually; the block expires at ") || !strings.Contains(text, " UTC; for help: https://example.org/mail") {
-				t.Errorf("the reason is truncated: %s", lastBytes([]byte(text), 1500))
-			}
+			expectContains(t, "the sender's log and queue", sender.logAndQueue(),
+				"because an administrator blocked it manually; the block expires at ",
+				" UTC; for help: https://example.org/mail")
 			if b, _ := os.ReadFile(r.mta.LogPath()); strings.Contains(string(b), from.String()) {
 				t.Error("the mail server has seen the blocked source")
 			}
+
+			// The message arrives after an unblock. OpenSMTPD first retries on its existing connection.
 			r.mustCtl("unblock", network)
-			var tried time.Time
-			r.eventually("the mail arrives", func() bool {
-				if time.Since(tried) > 3*time.Second { // OpenSMTPD first retries on its existing connection
-					s.mustRun(m.retryCommand)
-					tried = time.Now()
-				}
-				b, _ := os.ReadFile(r.mta.LogPath())
-				return strings.Contains(string(b), "from=<a@example.net>") && strings.Contains(string(b), "status=sent")
-			})
-			if s := r.status().Told; s.Heard != 1 {
-				t.Errorf("%+v", s)
+			sender.retryUntil(3*time.Second, time.Time{}, r.hasDeliveredTestMessage)
+			if stats := r.status().Told; stats.Heard != 1 {
+				t.Errorf("the responder's status is %+v, want one sender to have heard the reason", stats)
 			}
 		})
 	}
@@ -207,13 +273,18 @@ func TestBlockedMTAReceivesBlockReason(t *testing.T) {
 func TestManuallyBlockedAddressGetsPermanentRejection(t *testing.T) {
 	r := newRig(t, lab.Options{}, responderConfig+"own_domains: [example.org]\nlogs: none\n")
 	r.startWithResponder()
-	for from, to := range map[netip.Addr]netip.AddrPort{lab.Sources(lab.Attack4, 100)[40]: mxAddr, lab.Sources(lab.Attack6, 100)[40]: mxAddr6} {
+
+	for _, from := range []netip.Addr{lab.Sources(lab.Attack4, 100)[40], lab.Sources(lab.Attack6, 100)[40]} {
 		r.mustCtl("block", from.String())
-		replies := lab.SendCommands(t.Context(), r.topology.Net, from, to, lab.Talk{Connect: 10 * time.Second}, []string{"EHLO a", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "QUIT"})
-		if !slices.ContainsFunc(replies, func(s string) bool { return strings.HasPrefix(s, "550") && strings.Contains(s, from.String()) }) {
-			t.Errorf("%q", replies)
+		replies := r.tryRecipient(from, lab.Talk{Connect: 10 * time.Second})
+
+		isRejection := func(reply string) bool {
+			return strings.HasPrefix(reply, "550") && strings.Contains(reply, from.String())
 		}
-		if !r.connectTimesOut(from, to) {
+		if !slices.ContainsFunc(replies, isRejection) {
+			t.Errorf("%s received %q, want a 550 reply that names it", from, replies)
+		}
+		if !r.connectTimesOut(from, r.smtpAddr(from)) {
 			t.Errorf("%s reached the responder twice within an hour", from)
 		}
 	}
@@ -229,22 +300,25 @@ func TestResponderFailureKeepsBlockedClientsFromMTA(t *testing.T) {
 			r := newResponderRig(t)
 			src := lab.Sources(lab.Attack4, 40)
 			r.mustCtl("block", "198.18.0.0/16")
-			c, err := r.topology.Net.Dial(t.Context(), src[0], mxAddr)
+
+			// One client is in a session with the responder.
+			conn, err := r.topology.Net.Dial(t.Context(), src[0], mxAddr)
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer c.Close()
-			in := bufio.NewReader(c)
+			defer conn.Close()
+			in := bufio.NewReader(conn)
 			if line, err := in.ReadString('\n'); err != nil || !strings.HasPrefix(line, "220 ") {
-				t.Fatalf("%q %v", line, err)
+				t.Fatalf("the responder's greeting is %q with the error %v, want 220", line, err)
 			}
+
+			// The agent fails when the other clients are about to retransmit their SYNs.
 			var others sync.WaitGroup
 			for _, a := range src[1:] {
 				others.Go(func() {
-					lab.SendCommands(t.Context(), r.topology.Net, a, mxAddr, lab.Talk{Connect: 8 * time.Second}, []string{"EHLO during", "QUIT"})
+					r.sendCommands(a, mxAddr, lab.Talk{Connect: 8 * time.Second}, "EHLO during", "QUIT")
 				})
 			}
-			// Wait until the other clients are about to retransmit their SYNs.
 			r.eventually("other clients are admitted to the responder", func() bool {
 				return r.status().Told.Invited >= 10
 			})
@@ -254,12 +328,9 @@ func TestResponderFailureKeepsBlockedClientsFromMTA(t *testing.T) {
 				r.freeze()
 			}
 			others.Wait()
-			if b, _ := os.ReadFile(r.mta.LogPath()); strings.Contains(string(b), "connect from unknown[198.18.") {
-				t.Errorf("a blocked source reached the mail server:\n%s", lastBytes(b, 2000))
-			}
-			if res := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); res.Accepted != 3 {
-				t.Errorf("legitimate mail: %+v", res)
-			}
+
+			r.expectNoAttackerInLog()
+			r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
 			if how == "hangs" {
 				r.kill()
 			}
@@ -276,36 +347,44 @@ func TestResponderStaysWithinBudgetUnderLoad(t *testing.T) {
 	r := newResponderRig(t)
 	r.mustCtl("block", lab.Attack4.String())
 	sendMail := func() lab.LegitimateResult {
-		return lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 20, Talk: lab.Talk{Connect: waitTimeout, Reply: waitTimeout}})
+		return r.sendMail(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 20, Talk: longTimeouts})
 	}
-	before := r.residentMB()
-	alone := sendMail()
+
+	// Measure memory and the latency of legitimate mail, first without the load and then with it.
+	beforeMB := r.residentMB()
+	unloaded := sendMail()
+
 	startTime := time.Now()
 	r.openConnectionsFrom(lab.Sources(lab.Attack4, clients))
-	var among lab.LegitimateResult
+	var loaded lab.LegitimateResult
 	peakMB := 0
 	for time.Since(startTime) < duration {
 		res := sendMail()
-		among.Accepted += res.Accepted
-		among.Latencies = append(among.Latencies, res.Latencies...)
+		loaded.Accepted += res.Accepted
+		loaded.Latencies = append(loaded.Latencies, res.Latencies...)
 		peakMB = max(peakMB, r.residentMB())
 	}
 	took := time.Since(startTime)
+
 	stats := r.status().Told
-	if budget := uint64(bpf.AnswersPerSecond * (took.Seconds() + 2)); stats.Knocks > budget || stats.Begun > stats.Invited || stats.Begun < 20 {
-		t.Errorf("%+v in %s, and the budget is %d", stats, took, budget)
+	if budget := uint64(bpf.AnswersPerSecond * (took.Seconds() + 2)); stats.Knocks > budget {
+		t.Errorf("the filter reported %d clients in %s, want at most %d", stats.Knocks, took, budget)
 	}
-	if peakMB > before+50 {
-		t.Errorf("the agent needs %d MB, and %d MB before", peakMB, before)
+	if stats.Begun < 20 || stats.Begun > stats.Invited {
+		t.Errorf("the responder began %d sessions, want 20 to %d", stats.Begun, stats.Invited)
 	}
-	if among.Accepted < 100 || among.Quantile(0.5) > 10*alone.Quantile(0.5)+100*time.Millisecond {
-		t.Errorf("legitimate mail: %d messages, the median took %s, and %s before", among.Accepted, among.Quantile(0.5), alone.Quantile(0.5))
+	if peakMB > beforeMB+50 {
+		t.Errorf("the agent's memory grew from %d to %d MB, want at most 50 MB more", beforeMB, peakMB)
 	}
-	if b, _ := os.ReadFile(r.mta.LogPath()); strings.Contains(string(b), "connect from unknown[198.18.") {
-		t.Error("a blocked source reached the mail server")
+	if loaded.Accepted < 100 {
+		t.Errorf("%d legitimate messages were accepted under load, want at least 100", loaded.Accepted)
 	}
+	if got, limit := loaded.Quantile(0.5), 10*unloaded.Quantile(0.5)+100*time.Millisecond; got > limit {
+		t.Errorf("the median legitimate message took %s under load, want at most %s", got, limit)
+	}
+	r.expectNoAttackerInLog()
 	t.Logf("of %d in %s: %+v; agent %d MB, before %d MB; legitimate mail %s, before %s",
-		clients, took, *stats, peakMB, before, among.Quantile(0.5), alone.Quantile(0.5))
+		clients, took, *stats, peakMB, beforeMB, loaded.Quantile(0.5), unloaded.Quantile(0.5))
 }
 
 // openConnectionsFrom starts a connection to the MX port from each source and leaves it idle until the test ends.
@@ -317,6 +396,7 @@ func (r *rig) openConnectionsFrom(sources []netip.Addr) {
 			unix.Close(fd)
 		}
 	})
+
 	err := r.topology.Net.Do(func() error {
 		for _, a := range sources {
 			fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
@@ -327,7 +407,8 @@ func (r *rig) openConnectionsFrom(sources []netip.Addr) {
 			if err := unix.Bind(fd, &unix.SockaddrInet4{Addr: a.As4()}); err != nil {
 				return err
 			}
-			if err := unix.Connect(fd, &unix.SockaddrInet4{Addr: mxAddr.Addr().As4(), Port: int(mxAddr.Port())}); err != unix.EINPROGRESS {
+			to := &unix.SockaddrInet4{Addr: mxAddr.Addr().As4(), Port: int(mxAddr.Port())}
+			if err := unix.Connect(fd, to); err != unix.EINPROGRESS {
 				return err
 			}
 		}
@@ -341,11 +422,10 @@ func (r *rig) openConnectionsFrom(sources []netip.Addr) {
 // residentMB returns the agent's resident memory in megabytes.
 func (r *rig) residentMB() int {
 	r.t.Helper()
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", r.agent.Process.Pid))
+	statm := readFile(r.t, fmt.Sprintf("/proc/%d/statm", r.agent.Process.Pid))
 	var size, resident int
-	if _, serr := fmt.Sscan(string(b), &size, &resident); err != nil || serr != nil {
-		r.t.Fatal(err, serr)
-	}
+	_, err := fmt.Sscan(statm, &size, &resident)
+	mustSucceed(r.t, err)
 	return resident * os.Getpagesize() >> 20
 }
 
@@ -354,19 +434,26 @@ func (r *rig) residentMB() int {
 // report this.
 func TestResponderIsDisabledByMTASTS(t *testing.T) {
 	r := newRig(t, lab.Options{}, responderConfig)
-	r.serveDNSRecords("example.org. 300 IN MX 10 mx1.example.org.", "mx1.example.org. 300 IN A "+lab.MX4.String(), `_mta-sts.example.org. 300 IN TXT "v=STSv1; id=1"`)
+	r.serveDNSRecords(
+		"example.org. 300 IN MX 10 mx1.example.org.",
+		"mx1.example.org. 300 IN A "+lab.MX4.String(),
+		`_mta-sts.example.org. 300 IN TXT "v=STSv1; id=1"`,
+	)
 	r.start()
+
 	const want = "example.org uses MTA-STS, so senders would reject"
 	r.eventually("status reports MTA-STS", func() bool { return strings.Contains(r.mustCtl("status"), "off: "+want) })
-	check := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "check", "--config", filepath.Join(r.dir, "conf.yaml"))
-	check.Env = r.env
-	if out, err := check.CombinedOutput(); err != nil || !strings.Contains(string(out), want) {
-		t.Errorf("%v\n%s", err, out)
+
+	out, code := r.runAgentCheck()
+	if code != 0 {
+		t.Errorf("check exited with code %d, want 0", code)
 	}
+	expectContains(t, "check", out, want)
+
 	from := lab.Sources(lab.Attack4, 100)[50]
 	r.mustCtl("block", from.String())
 	if !lab.ConnectTimesOut(t.Context(), r.topology.Net, from, mxAddr, 4*time.Second) {
-		t.Error("a blocked source connects")
+		t.Error("a blocked source connects, want it to be dropped")
 	}
 }
 
@@ -376,49 +463,21 @@ func TestPortScansDoNotDisableResponder(t *testing.T) {
 	r := newResponderRig(t)
 	r.mustCtl("block", "198.18.0.0/16")
 	src := lab.Sources(lab.Attack4, 20)
+	scanners := src[:15]
 	scan := func() {
 		t.Helper()
-		if err := r.topology.Net.Do(func() error { return sendChecksummedSYNs(src[:15]) }); err != nil {
-			t.Fatal(err)
-		}
+		syn := func(i int) []byte { return withChecksum(newSYN(scanners[i], 40001, 0)) }
+		mustSucceed(t, sendRawPackets(r.topology.Net, len(scanners), syn))
 	}
+
 	scan()
 	r.eventually("the scanners are admitted to the responder", func() bool { return r.status().Told.Invited == 15 })
 	scan() // the scanners' kernel resets the connections
 	r.eventually("the packets pass", func() bool { return r.status().Packets["pass_answered"] >= 25 })
-	for _, a := range src[15:17] { // each connection takes a second, which spans one poll of the agent
-		replies := lab.SendCommands(t.Context(), r.topology.Net, a, mxAddr, lab.Talk{Connect: 10 * time.Second}, []string{"EHLO a", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "QUIT"})
-		if !slices.ContainsFunc(replies, func(s string) bool { return strings.HasPrefix(s, "450") }) {
-			t.Errorf("%s received %q; %+v", a, replies, r.status().Told)
-		}
-	}
-}
 
-// sendChecksummedSYNs sends one SYN with a valid TCP checksum from each source. Repeated calls send identical packets.
-func sendChecksummedSYNs(from []netip.Addr) error {
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
-	if err != nil {
-		return err
+	for _, a := range src[15:17] { // each connection takes a second, which spans one poll of the agent
+		r.expectDeferral(a, lab.Talk{Connect: 10 * time.Second})
 	}
-	defer unix.Close(fd)
-	for _, a := range from {
-		p := make([]byte, 40)
-		p[0], p[8], p[9] = 0x45, 64, unix.IPPROTO_TCP // the kernel fills in the length and checksum of the IP header
-		copy(p[12:], a.AsSlice())
-		copy(p[16:], lab.MX4.AsSlice())
-		binary.BigEndian.PutUint16(p[20:], 40001)
-		binary.BigEndian.PutUint16(p[22:], mxAddr.Port())
-		p[32], p[33], p[34] = 5<<4, 0x02, 0xff // data offset, SYN flag and window size
-		sum := uint32(unix.IPPROTO_TCP + 20)
-		for i := 12; i < len(p); i += 2 {
-			sum += uint32(binary.BigEndian.Uint16(p[i:]))
-		}
-		binary.BigEndian.PutUint16(p[36:], ^uint16(sum>>16+sum&0xffff))
-		if err := unix.Sendto(fd, p, 0, &unix.SockaddrInet4{Addr: lab.MX4.As4()}); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // TestResponderResumesAfterOffAndOn checks that the off command disables the responder and the on command enables it
@@ -427,18 +486,13 @@ func TestResponderResumesAfterOffAndOn(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	r := newResponderRig(t)
 	r.mustCtl("block", "198.18.0.0/16")
-	expectDeferral := func(from netip.Addr) {
-		t.Helper()
-		replies := lab.SendCommands(t.Context(), r.topology.Net, from, mxAddr, lab.Talk{Connect: 10 * time.Second, Reply: 5 * time.Second}, []string{"EHLO a", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "QUIT"})
-		if !slices.ContainsFunc(replies, func(s string) bool { return strings.HasPrefix(s, "450") }) {
-			t.Errorf("%s received %q; %+v", from, replies, r.status().Told)
-		}
-	}
+	talk := lab.Talk{Connect: 10 * time.Second, Reply: 5 * time.Second}
 	src := lab.Sources(lab.Attack4, 2)
-	expectDeferral(src[0])
+	r.expectDeferral(src[0], talk)
+
 	r.mustCtl("off")
 	r.eventually("the responder is inactive", func() bool { return r.status().Told.Why != "" })
 	r.mustCtl("on")
 	r.eventually("the responder is active", func() bool { return r.status().Told.Why == "" })
-	expectDeferral(src[1])
+	r.expectDeferral(src[1], talk)
 }

@@ -49,15 +49,18 @@ func runFirst(t *testing.T) {
 // schedule blocks until t may run. The duration that go test reports includes the wait for a slot.
 func schedule(t *testing.T) {
 	t.Helper()
-	top, _, subtest := strings.Cut(t.Name(), "/")
-	c, _ := classByTest.Load(top)
-	if c == classAlone || c == classFirst && !subtest {
+	top, _, isSubtest := strings.Cut(t.Name(), "/")
+	class, _ := classByTest.Load(top)
+	isParallelAlready := class == classFirst && !isSubtest
+	if class == classAlone || isParallelAlready {
 		return
 	}
+
 	t.Parallel()
-	if c == classFirst {
+	if class == classFirst {
 		return
 	}
+
 	labSlots <- struct{}{}
 	start := time.Now()
 	t.Cleanup(func() {

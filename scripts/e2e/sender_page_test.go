@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"html"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httputil"
@@ -25,27 +26,44 @@ import (
 // startSenderPage starts the web page for blocked senders, and returns an HTTP client that sends every request to it.
 func (r *rig) startSenderPage() *http.Client {
 	r.t.Helper()
-	at := filepath.Join(r.dir, "web.sock")
-	page := r.host.Command(filepath.Join(r.binDir, "mxshieldctl"), "--socket", filepath.Join(r.dir, "sock"), "web", "--senders", "--listen", at, "--proxy-user", "root")
+	socket := filepath.Join(r.dir, "web.sock")
+	page := r.host.Command(filepath.Join(r.binDir, "mxshieldctl"), "--socket", filepath.Join(r.dir, "sock"),
+		"web", "--senders", "--listen", socket, "--proxy-user", "root")
 	if err := page.Start(); err != nil {
 		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() {
 		_ = page.Process.Signal(syscall.SIGTERM)
 		if err := page.Wait(); err != nil {
-			r.t.Errorf("the page: %v", err)
+			r.t.Errorf("mxshieldctl web did not exit cleanly: %v", err)
 		}
 	})
+
 	r.eventually("the page is served", func() bool {
-		_, err := os.Stat(at)
+		_, err := os.Stat(socket)
 		return err == nil
 	})
 	return &http.Client{
 		Timeout: waitTimeout,
 		Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", at)
+			return new(net.Dialer).DialContext(ctx, "unix", socket)
 		}},
 	}
+}
+
+// fetchPage sends a request without a body, and returns the body of the response.
+func fetchPage(t *testing.T, client *http.Client, method, url string, header http.Header) string {
+	t.Helper()
+	request, err := http.NewRequestWithContext(t.Context(), method, url, nil)
+	mustSucceed(t, err)
+	maps.Copy(request.Header, header)
+
+	response, err := client.Do(request)
+	mustSucceed(t, err)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	mustSucceed(t, err)
+	return string(body)
 }
 
 // TestSelfServiceDelistingUnblocksSender blocks a known sender after a compromised account there sends spam. The
@@ -55,12 +73,13 @@ func TestSelfServiceDelistingUnblocksSender(t *testing.T) {
 	r := newRig(t, lab.Options{}, responderConfig+"blocked_page: http://mx1.example.org/blocked\n")
 	r.startWithResponder()
 	from := lab.Sources(lab.Attack4, 100)[50]
-	s := mailers[0].start(r, from)
+	sender := mailers[0].start(r, from)
 	arrived := func() int {
 		b, _ := os.ReadFile(r.mta.LogPath())
 		return strings.Count(string(b), "status=sent")
 	}
-	s.mustRun(s.sendCommand)
+
+	sender.mustRun(sender.sendCommand)
 	r.eventually("its mail is accepted", func() bool { return arrived() == 1 && r.status().KnownSenders == 1 })
 
 	// Stop connecting as soon as the sender is blocked, because the responder serves each source only once per hour.
@@ -69,46 +88,54 @@ func TestSelfServiceDelistingUnblocksSender(t *testing.T) {
 		for i := range 15 { // Postfix disconnects after 20 errors
 			lines = append(lines, fmt.Sprintf("RCPT TO:<nobody%d-%d@example.org>", n, i))
 		}
-		lab.SendCommands(t.Context(), r.topology.Net, from, mxAddr, shortTimeouts, append(lines, "QUIT"))
+		r.sendCommands(from, mxAddr, shortTimeouts, append(lines, "QUIT")...)
 		r.awaitLogRead()
 		if n == 20 {
-			t.Fatalf("it is not blocked: %+v", r.why(from))
+			t.Fatalf("the sender is not blocked after 21 sessions: %+v", r.why(from))
 		}
 	}
-	s.mustRun(s.sendCommand)
+
+	// The next message is deferred with the link.
+	sender.mustRun(sender.sendCommand)
 	link := regexp.MustCompile(`http://mx1\.example\.org/blocked/[\w-]+`)
-	r.eventually("the sender finds the link", func() bool { return link.MatchString(s.logAndQueue()) })
-	url := link.FindString(s.logAndQueue())
+	r.eventually("the sender finds the link", func() bool { return link.MatchString(sender.logAndQueue()) })
+	url := link.FindString(sender.logAndQueue())
 	if page := r.why(from).Page; page != url {
 		t.Errorf("why shows the link %s, but the sender received %s", page, url)
 	}
 
-	page := r.startSenderPage()
-	reads := func(words string, resp *http.Response, err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer resp.Body.Close()
-		if b, err := io.ReadAll(resp.Body); err != nil || !strings.Contains(string(b), words) {
-			t.Fatalf("the page does not contain %q: %v\n%s", words, err, b)
-		}
+	// The operator opens the link and removes the block.
+	client := r.startSenderPage()
+	page := fetchPage(t, client, http.MethodGet, url, nil)
+	expectContains(t, "the page", page, "We are blocking mail from "+from.String())
+	form := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}}
+	page = fetchPage(t, client, http.MethodPost, url, form)
+	expectContains(t, "the page after delisting", page, "We are not blocking "+from.String())
+
+	sender.retryUntil(3*time.Second, time.Time{}, func() bool { return arrived() == 2 })
+	history := r.mustCtl("why", "--long", from.String())
+	expectContains(t, "why --long", history, "unblocked through the self-service page")
+}
+
+// proxySenderPage starts the sender page, and a reverse proxy for it on the given address of the mail host.
+func (r *rig) proxySenderPage(addr netip.AddrPort) *http.Server {
+	r.t.Helper()
+	listener, err := r.host.Listen(r.t.Context(), addr.String())
+	mustSucceed(r.t, err)
+
+	server := &http.Server{
+		ReadHeaderTimeout: waitTimeout,
+		Handler: &httputil.ReverseProxy{
+			Transport: r.startSenderPage().Transport,
+			Rewrite: func(p *httputil.ProxyRequest) {
+				p.Out.URL.Scheme = "http"
+				p.Out.URL.Host = addr.String()
+				p.SetXForwarded()
+			},
+		},
 	}
-	resp, err := page.Get(url)
-	reads("We are blocking mail from "+from.String(), resp, err)
-	resp, err = page.Post(url, "application/x-www-form-urlencoded", nil)
-	reads("We are not blocking "+from.String(), resp, err)
-	var tried time.Time
-	r.eventually("the mail arrives", func() bool {
-		if time.Since(tried) > 3*time.Second {
-			s.mustRun(s.retryCommand)
-			tried = time.Now()
-		}
-		return arrived() == 2
-	})
-	if h := r.mustCtl("why", "--long", from.String()); !strings.Contains(h, "unblocked through the self-service page") {
-		t.Errorf("the history lacks the self-service delisting:\n%s", h)
-	}
+	go func() { _ = server.Serve(listener) }()
+	return server
 }
 
 // TestSenderPageShowsBlockOfRequestingAddress checks that a blocked server, which cannot reach port 25, can fetch the
@@ -119,27 +146,15 @@ func TestSenderPageShowsBlockOfRequestingAddress(t *testing.T) {
 	blocked := src[0]
 	other := src[1]
 	web := netip.AddrPortFrom(lab.MX4, 8080)
-	r := newRigWithoutMTA(t, noLogConfig+"contact: postmaster@example.org\nblocked_page: http://"+web.String()+"/blocked/\n")
+	front := "http://" + web.String() + "/blocked/"
+	r := newRigWithoutMTA(t, noLogConfig+"contact: postmaster@example.org\nblocked_page: "+front+"\n")
 	r.start()
-	l, err := r.host.Listen(t.Context(), web.String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	server := &http.Server{
-		ReadHeaderTimeout: waitTimeout,
-		Handler: &httputil.ReverseProxy{
-			Transport: r.startSenderPage().Transport,
-			Rewrite: func(p *httputil.ProxyRequest) {
-				p.Out.URL.Scheme, p.Out.URL.Host = "http", web.String()
-				p.SetXForwarded()
-			},
-		},
-	}
-	go func() { _ = server.Serve(l) }()
+	server := r.proxySenderPage(web)
 	defer server.Close()
+
 	get := func(from netip.Addr, url, accept string) string {
 		t.Helper()
-		client := http.Client{
+		client := &http.Client{
 			Timeout: waitTimeout,
 			Transport: &http.Transport{
 				DisableKeepAlives: true,
@@ -148,53 +163,41 @@ func TestSenderPageShowsBlockOfRequestingAddress(t *testing.T) {
 				},
 			},
 		}
-		q, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		q.Header.Set("Accept", accept)
-		resp, err := client.Do(q)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer resp.Body.Close()
-		b, err := io.ReadAll(resp.Body)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return html.UnescapeString(string(b))
+		return html.UnescapeString(fetchPage(t, client, http.MethodGet, url, http.Header{"Accept": {accept}}))
 	}
-	front := "http://" + web.String() + "/blocked/"
-	if output := get(blocked, front, "*/*"); !strings.Contains(output, "We are not blocking that IP address") {
-		t.Errorf("before the block: %s", output)
-	}
+
+	expectContains(t, "the page before the block", get(blocked, front, "*/*"), "We are not blocking that IP address")
+
+	// Only the blocked address sees its block, and not the operator's note.
 	r.mustCtl("block", blocked.String(), "--reason", "ticket 4711")
 	if !r.connectTimesOut(blocked, mxAddr) {
-		t.Error("port 25 is open")
+		t.Error("the blocked address reaches port 25")
 	}
 	output := get(blocked, front, "*/*")
 	link := regexp.MustCompile(regexp.QuoteMeta(front) + `[\w-]+`).FindString(output)
-	if link == "" || !strings.Contains(output, "We are blocking mail from "+blocked.String()) || strings.Contains(output, "4711") {
-		t.Fatalf("curl gets\n%s", output)
+	if link == "" {
+		t.Fatalf("the page for the blocked address has no link:\n%s", output)
 	}
-	if output := get(other, front, "*/*"); !strings.Contains(output, "We are not blocking that IP address") || strings.Contains(output, blocked.String()) {
-		t.Errorf("another address gets\n%s", output)
-	}
+	expectContains(t, "the page for the blocked address", output, "We are blocking mail from "+blocked.String())
+	expectLacks(t, "the page for the blocked address", output, "4711")
+	output = get(other, front, "*/*")
+	expectContains(t, "the page for another address", output, "We are not blocking that IP address")
+	expectLacks(t, "the page for another address", output, blocked.String())
+
 	// Open the link from another address, as if from a phone.
 	_, message, _ := strings.Cut(get(other, link, "text/html"), `<code class="letter">`)
 	message, _, ok := strings.Cut(message, "</code>")
 	if !ok || !strings.Contains(message, link) {
-		t.Fatalf("the mail is %q", message)
+		t.Fatalf("the message template is %q, want it to contain %s", message, link)
 	}
+
+	// The helpdesk pastes the message into why, and unblocks the address.
 	pasted := filepath.Join(r.dir, "letter")
 	if err := os.WriteFile(pasted, []byte("Hello,\n\n"+strings.ReplaceAll(message, "\n", "\r\n")), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if why := r.whyWithStdin(pasted, "-"); !strings.Contains(why, blocked.String()+" is BLOCKED") {
-		t.Errorf("why printed for the pasted message:\n%s", why)
-	}
+	expectContains(t, "why for the pasted message", r.whyWithStdin(pasted, "-"), blocked.String()+" is BLOCKED")
 	r.mustCtl("unblock", blocked.String())
-	if output := get(other, link, "text/html"); !strings.Contains(output, "We are not blocking "+blocked.String()) {
-		t.Errorf("after the unblock the page shows\n%s", output)
-	}
+	output = get(other, link, "text/html")
+	expectContains(t, "the page after the unblock", output, "We are not blocking "+blocked.String())
 }

@@ -4,9 +4,7 @@ package e2e
 
 import (
 	"bufio"
-	"bytes"
 	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"os"
@@ -33,13 +31,14 @@ func (r *rig) openIdleSessions(n int, from netip.Addr, to netip.AddrPort) []idle
 	r.t.Helper()
 	var list []idleSession
 	for range n {
-		c, err := r.topology.Net.Dial(r.t.Context(), from, to)
+		conn, err := r.topology.Net.Dial(r.t.Context(), from, to)
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		r.t.Cleanup(func() { c.Close() })
-		list = append(list, idleSession{c, bufio.NewReader(c)})
+		r.t.Cleanup(func() { conn.Close() })
+		list = append(list, idleSession{conn, bufio.NewReader(conn)})
 	}
+
 	for _, s := range list {
 		_ = s.SetDeadline(time.Now().Add(waitTimeout))
 		if line, err := s.in.ReadString('\n'); err != nil || !strings.HasPrefix(line, "220") {
@@ -69,12 +68,12 @@ func (s idleSession) wasReset() bool {
 func (r *rig) countConnections(from netip.Prefix) (n int) {
 	r.t.Helper()
 	err := r.host.Do(func() error {
-		for _, f := range []uint8{syscall.AF_INET, syscall.AF_INET6} {
-			list, err := netlink.SocketDiagTCP(f)
+		for _, family := range []uint8{syscall.AF_INET, syscall.AF_INET6} {
+			sockets, err := netlink.SocketDiagTCP(family)
 			if err != nil {
 				return err
 			}
-			for _, s := range list {
+			for _, s := range sockets {
 				if a, ok := netip.AddrFromSlice(s.ID.Destination); ok && from.Contains(a.Unmap()) {
 					n++
 				}
@@ -88,13 +87,24 @@ func (r *rig) countConnections(from netip.Prefix) (n int) {
 	return n
 }
 
-func countSessions(list []idleSession, f func(idleSession) bool) (n int) {
-	for _, s := range list {
-		if f(s) {
-			n++
+// expectSessionsReset checks that the mail host has reset all of the sessions.
+func expectSessionsReset(t *testing.T, what string, sessions []idleSession) {
+	t.Helper()
+	for i, s := range sessions {
+		if !s.wasReset() {
+			t.Errorf("%s: session %d of %d was not reset", what, i+1, len(sessions))
 		}
 	}
-	return n
+}
+
+// expectSessionsAlive checks that the server still responds in all of the sessions.
+func expectSessionsAlive(t *testing.T, what string, sessions []idleSession) {
+	t.Helper()
+	for i, s := range sessions {
+		if !s.isAlive() {
+			t.Errorf("%s: session %d of %d has ended, want it to stay open", what, i+1, len(sessions))
+		}
+	}
 }
 
 // TestNewBlockResetsOpenSessions checks that a manual or automatic block resets the open sessions of the source. All
@@ -109,69 +119,52 @@ func TestNewBlockResetsOpenSessions(t *testing.T) {
 	other := append(r.openIdleSessions(2, src[1], mxAddr), r.openIdleSessions(2, lab.Legitimate4, mxAddr)...)
 	other = append(other, r.openIdleSessions(2, src6[0], mxAddr6)...)
 	if n := r.countConnections(netip.PrefixFrom(src[0], 32)); n != 50 {
-		t.Fatalf("the mail host has %d sessions of the attacker", n)
+		t.Fatalf("the mail host has %d sessions of the attacker, want 50", n)
 	}
-	lost := countLines(t, r.mta.LogPath(), "lost connection after CONNECT from unknown["+src[0].String()+"]")
+
+	// A manual block resets all sessions of the attacker, on both sides.
+	lostLine := "lost connection after CONNECT from unknown[" + src[0].String() + "]"
+	lost := countLines(t, r.mta.LogPath(), lostLine)
 	r.mustCtl("block", src[0].String(), "--for", "1h")
 	startTime := time.Now()
-	if n := countSessions(attacker, idleSession.wasReset); n != 50 {
-		t.Errorf("%d of 50 sessions ended", n)
-	}
+	expectSessionsReset(t, "the attacker", attacker)
 	r.eventually("the mail host has no session of the attacker", func() bool {
 		return r.countConnections(netip.PrefixFrom(src[0], 32)) == 0
 	})
 	t.Logf("50 sessions were gone %s after the block was acknowledged", time.Since(startTime))
-	r.eventually("smtpd has noticed", func() bool {
-		return countLines(t, r.mta.LogPath(), "lost connection after CONNECT from unknown["+src[0].String()+"]") >= lost+50
-	})
-	if n := countSessions(other, idleSession.isAlive); n != len(other) {
-		t.Errorf("%d of %d other sessions are alive", n, len(other))
-	}
+	r.eventually("smtpd has noticed", func() bool { return countLines(t, r.mta.LogPath(), lostLine) >= lost+50 })
+	expectSessionsAlive(t, "other sources", other)
 
 	// An automatic IPv6 block covers the whole /64 on the MX port, but leaves the submission session open.
-	six := r.openIdleSessions(3, src6[1], mxAddr6)
+	mx := r.openIdleSessions(3, src6[1], mxAddr6)
 	submission := r.openIdleSessions(1, src6[1], netip.AddrPortFrom(lab.MX6, 587))
-	lab.RunDictionaryAttack(t.Context(), r.topology.Net, src6[1], mxAddr6, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+	r.guessRecipients(src6[1], 40)
 	r.awaitBlock(src6[1])
-	if n := countSessions(six, idleSession.wasReset); n != 3 {
-		t.Errorf("%d of 3 sessions ended", n)
-	}
-	if !submission[0].isAlive() {
-		t.Error("the submission session ended too, which an mx block does not close")
-	}
+	expectSessionsReset(t, "the IPv6 attacker on the MX port", mx)
+	expectSessionsAlive(t, "the IPv6 attacker on the submission port", submission)
 
 	// Block a prefix that contains an allowlisted address.
-	in := netip.MustParseAddr("198.18.5.7")
-	out := netip.MustParseAddr("198.18.5.8")
-	r.mustCtl("allow", "add", out.String())
-	inside := r.openIdleSessions(2, in, mxAddr)
-	hole := r.openIdleSessions(2, out, mxAddr)
+	allowed := netip.MustParseAddr("198.18.5.8")
+	r.mustCtl("allow", "add", allowed.String())
+	inPrefix := r.openIdleSessions(2, netip.MustParseAddr("198.18.5.7"), mxAddr)
+	allowlisted := r.openIdleSessions(2, allowed, mxAddr)
 	r.mustCtl("block", "198.18.5.0/24", "--for", "1h")
-	if n := countSessions(inside, idleSession.wasReset); n != 2 {
-		t.Errorf("%d of 2 sessions inside the CIDR ended", n)
-	}
-	if n := countSessions(hole, idleSession.isAlive); n != 2 {
-		t.Errorf("%d of 2 sessions of the allowlisted address are alive", n)
-	}
-	if s := r.status(); s.Ended < 50+3+2 {
-		t.Errorf("status counts %d ended sessions", s.Ended)
+	expectSessionsReset(t, "an address in the blocked prefix", inPrefix)
+	expectSessionsAlive(t, "the allowlisted address", allowlisted)
+	if got, want := r.status().Ended, 50+3+2; int(got) < want {
+		t.Errorf("status counts %d ended sessions, want at least %d", got, want)
 	}
 
 	// No session is reset while the filter is off. Switching it on resets the sessions covered by blocks made
 	// meanwhile.
-	where := []string{"--pins", r.pinDir, "--state-dir", r.dir}
 	late := lab.Sources(netip.MustParsePrefix("198.18.9.0/24"), 1)[0]
 	sessions := r.openIdleSessions(2, late, mxAddr)
-	r.mustCtl(append([]string{"off"}, where...)...)
+	r.mustCtlWithPaths("off")
 	r.mustCtl("block", late.String(), "--for", "1h")
 	time.Sleep(1200 * time.Millisecond) // longer than the interval between two socket scans
-	if n := countSessions(sessions, idleSession.isAlive); n != 2 {
-		t.Errorf("%d of 2 sessions are alive while the filter is off", n)
-	}
-	r.mustCtl(append([]string{"on"}, where...)...)
-	if n := countSessions(sessions, idleSession.wasReset); n != 2 {
-		t.Errorf("on: %d of 2 sessions ended", n)
-	}
+	expectSessionsAlive(t, "while the filter is off", sessions)
+	r.mustCtlWithPaths("on")
+	expectSessionsReset(t, "after on", sessions)
 }
 
 func TestDryRunKeepsSessionsOpen(t *testing.T) {
@@ -179,11 +172,59 @@ func TestDryRunKeepsSessionsOpen(t *testing.T) {
 	r.start()
 	a := lab.Sources(lab.Attack4, 1)[0]
 	sessions := r.openIdleSessions(3, a, mxAddr)
+
 	r.mustCtl("block", a.String())
-	time.Sleep(1200 * time.Millisecond)
-	if n := countSessions(sessions, idleSession.isAlive); n != 3 {
-		t.Errorf("%d of 3 sessions live", n)
+	time.Sleep(1200 * time.Millisecond) // longer than the interval between two socket scans
+	expectSessionsAlive(t, "in a dry run", sessions)
+}
+
+// awaitInterfaces waits until the agent protects exactly the interfaces with the given sorted names.
+func (r *rig) awaitInterfaces(what string, want ...string) {
+	r.t.Helper()
+	start := time.Now()
+	r.eventually(what, func() bool {
+		var names []string
+		for _, iface := range r.status().Interfaces {
+			names = append(names, iface.Name)
+		}
+		slices.Sort(names)
+		return slices.Equal(names, want)
+	})
+	r.t.Logf("%s: after %s", what, time.Since(start))
+}
+
+// loggedProblems returns the warnings and errors in the agent's log.
+func (r *rig) loggedProblems() (lines []string) {
+	for line := range strings.Lines(readFile(r.t, r.agentLogPath)) {
+		if strings.Contains(line, "level=WARN") || strings.Contains(line, "level=ERROR") {
+			lines = append(lines, line)
+		}
 	}
+	return lines
+}
+
+// changeLink calls change in the mail host's network namespace, with the interface of the given name.
+func (r *rig) changeLink(name string, change func(netlink.Link) error) {
+	r.t.Helper()
+	err := r.host.Do(func() error {
+		link, err := netlink.LinkByName(name)
+		if err != nil {
+			return err
+		}
+		return change(link)
+	})
+	mustSucceed(r.t, err)
+}
+
+func (r *rig) renameLink(from, to string) {
+	r.t.Helper()
+	r.changeLink(from, func(link netlink.Link) error {
+		err := netlink.LinkSetName(link, to)
+		if errors.Is(err, syscall.EBUSY) { // before Linux 6.2, the interface must be down to be renamed
+			err = errors.Join(netlink.LinkSetDown(link), netlink.LinkSetName(link, to), netlink.LinkSetUp(link))
+		}
+		return err
+	})
 }
 
 // TestAgentFollowsInterfaceChanges checks that a running agent protects a new interface, keeps protecting a renamed
@@ -191,111 +232,64 @@ func TestDryRunKeepsSessionsOpen(t *testing.T) {
 func TestAgentFollowsInterfaceChanges(t *testing.T) {
 	r := newRigWithoutMTA(t, "interfaces: [eth0, \"ext*\"]\nexempt: [192.0.2.26, \"2001:db8:25::26\"]\n")
 	r.start()
-	host := r.host
-	link := func(f func() error) {
-		t.Helper()
-		if err := host.Do(f); err != nil {
-			t.Fatal(err)
-		}
-	}
-	protected := func() (names []string) {
-		for _, i := range r.status().Interfaces {
-			names = append(names, i.Name)
-		}
-		slices.Sort(names)
-		return names
-	}
-	awaitInterfaces := func(what, want string) {
-		t.Helper()
-		startTime := time.Now()
-		r.eventually(what, func() bool { return fmt.Sprint(protected()) == want })
-		t.Logf("%s: after %s", what, time.Since(startTime))
-	}
-	loggedProblems := func() (lines []string) {
-		b, err := os.ReadFile(r.agentLogPath)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for line := range bytes.Lines(b) {
-			if bytes.Contains(line, []byte("level=WARN")) || bytes.Contains(line, []byte("level=ERROR")) {
-				lines = append(lines, string(line))
-			}
-		}
-		return lines
-	}
-	r.eventually("eth0 is protected", func() bool { return fmt.Sprint(protected()) == "[eth0]" })
-	before := len(loggedProblems()) // earlier warnings are about the missing mail log
+	r.awaitInterfaces("eth0 is protected", "eth0")
+	before := len(r.loggedProblems()) // earlier warnings are about the missing mail log
+	source := lab.Sources(lab.Attack4, 1)[0]
+	r.mustCtl("block", source.String())
 
-	a := lab.Sources(lab.Attack4, 1)[0]
-	r.mustCtl("block", a.String())
-	rename := func(from, to string) {
-		link(func() error {
-			l, err := netlink.LinkByName(from)
-			if err != nil {
-				return err
-			}
-			err = netlink.LinkSetName(l, to)
-			if errors.Is(err, syscall.EBUSY) { // before Linux 6.2, the interface must be down to be renamed
-				err = errors.Join(netlink.LinkSetDown(l), netlink.LinkSetName(l, to), netlink.LinkSetUp(l))
-			}
-			return err
-		})
-	}
+	// An interface comes, is renamed and goes, twice.
 	for range 2 {
-		link(func() error {
-			return netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "ext0"}, PeerName: "peer0"})
-		})
-		awaitInterfaces("the new interface is protected", "[eth0 ext0]")
-		rename("ext0", "uplink.7")
-		awaitInterfaces("the renamed one stays", "[eth0 uplink.7]")
-		link(func() error {
-			l, err := netlink.LinkByName("uplink.7")
-			if err != nil {
-				return err
-			}
-			return netlink.LinkDel(l)
-		})
-		awaitInterfaces("the removed one is forgotten", "[eth0]")
+		veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "ext0"}, PeerName: "peer0"}
+		mustSucceed(t, r.host.Do(func() error { return netlink.LinkAdd(veth) }))
+		r.awaitInterfaces("the new interface is protected", "eth0", "ext0")
+		r.renameLink("ext0", "uplink.7")
+		r.awaitInterfaces("the renamed one stays", "eth0", "uplink.7")
+		r.changeLink("uplink.7", netlink.LinkDel)
+		r.awaitInterfaces("the removed one is forgotten", "eth0")
 	}
+
 	r.eventually("its pin is gone", func() bool {
 		pins, err := os.ReadDir(r.pinDir)
 		return err == nil && !slices.ContainsFunc(pins, func(e os.DirEntry) bool {
 			return strings.Contains(e.Name(), "link-") && e.Name() != "link-eth0"
 		})
 	})
-	if l := loggedProblems()[before:]; len(l) > 0 {
-		t.Errorf("the agent logged warnings or errors:\n%s", strings.Join(l, ""))
+	if problems := r.loggedProblems()[before:]; len(problems) > 0 {
+		t.Errorf("the agent logged warnings or errors:\n%s", strings.Join(problems, ""))
 	}
 
 	// Rename the interface that carries the traffic. The block must still be enforced, and status must show the new
 	// name.
-	if !r.connectTimesOut(a, mxAddr) {
+	if !r.connectTimesOut(source, mxAddr) {
 		t.Error("the block is not enforced")
 	}
-	rename("eth0", "wan0")
+
+	r.renameLink("eth0", "wan0")
 	// The interface has lost its route if the rename took it down.
-	if err := host.AddRoute("wan0", netip.MustParsePrefix("0.0.0.0/0"), lab.Router4); err != nil && !errors.Is(err, syscall.EEXIST) {
+	err := r.host.AddRoute("wan0", netip.MustParsePrefix("0.0.0.0/0"), lab.Router4)
+	if err != nil && !errors.Is(err, syscall.EEXIST) {
 		t.Fatal(err)
 	}
-	awaitInterfaces("eth0 is wan0 now", "[wan0]")
-	if !r.connectTimesOut(a, mxAddr) {
+	r.awaitInterfaces("eth0 is wan0 now", "wan0")
+	if !r.connectTimesOut(source, mxAddr) {
 		t.Error("the block is not enforced under the new name")
 	}
 
 	// Packets to an exempt local address pass, while other addresses stay protected. Nothing listens on the port, so a
 	// packet that passes is answered with a reset.
-	if err := host.AddAddr("wan0", netip.MustParsePrefix("192.0.2.26/24")); err != nil {
+	if err := r.host.AddAddr("wan0", netip.MustParsePrefix("192.0.2.26/24")); err != nil {
 		t.Fatal(err)
 	}
-	if r.connectTimesOut(a, netip.AddrPortFrom(netip.MustParseAddr("192.0.2.26"), 25)) {
+	if r.connectTimesOut(source, netip.AddrPortFrom(netip.MustParseAddr("192.0.2.26"), 25)) {
 		t.Error("packets to an exempt address are dropped")
 	}
 	if s := r.status(); s.Packets["pass_exempt"] == 0 {
 		t.Errorf("no packet has the reason pass_exempt: %v", s.Packets)
 	}
-	if !r.connectTimesOut(a, mxAddr) {
+	if !r.connectTimesOut(source, mxAddr) {
 		t.Error("the block is not enforced on the non-exempt address")
 	}
+
 	r.eventually("status notes that no process is listening", func() bool {
 		return slices.ContainsFunc(r.status().Notes, func(w string) bool {
 			return strings.Contains(w, "no process is listening on a protected port")
@@ -311,16 +305,20 @@ func TestOffIssuedWhileAgentHangsStaysInEffect(t *testing.T) {
 	r.start()
 	a := lab.Sources(lab.Attack4, 1)[0]
 	r.mustCtl("block", a.String())
+
 	r.freeze()
-	r.mustCtl("off", "--pins", r.pinDir, "--state-dir", r.dir)
-	if err := r.agent.Process.Signal(syscall.SIGCONT); err != nil {
-		t.Fatal(err)
-	}
+	r.mustCtlWithPaths("off")
+	r.resume()
+
 	r.eventually("the agent reports that the filter is off", func() bool { return r.status().Off != nil })
-	if s := r.status(); len(s.Interfaces) > 0 || r.connectTimesOut(a, mxAddr) {
-		t.Errorf("it drops again: %v", s.Interfaces)
+	if interfaces := r.status().Interfaces; len(interfaces) > 0 {
+		t.Errorf("after off, the agent is attached to %+v, want no interface", interfaces)
 	}
-	r.mustCtl("on", "--pins", r.pinDir, "--state-dir", r.dir)
+	if r.connectTimesOut(a, mxAddr) {
+		t.Error("the source is dropped again after off")
+	}
+
+	r.mustCtlWithPaths("on")
 	if !r.connectTimesOut(a, mxAddr) {
 		t.Error("the source is not dropped after on")
 	}

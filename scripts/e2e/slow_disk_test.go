@@ -14,58 +14,62 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// TestCommandsWorkWhileDiskHangs restarts the agent with a feed file whose reads block, and then freezes the file system
-// of the state directory.
+// TestCommandsWorkWhileDiskHangs restarts the agent with a feed file whose reads block, and then freezes the file
+// system of the state directory.
 func TestCommandsWorkWhileDiskHangs(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	r := newRigWithoutMTA(t, noLogConfig)
 	disk := newLoopDisk(t, 64<<20)
 	t.Cleanup(r.kill)
 	r.moveStateTo(disk)
 	r.serveTCP(":25", func(c net.Conn) { c.Close() })
+
 	first := netip.MustParseAddr("198.18.1.1")
 	second := netip.MustParseAddr("198.18.1.2")
-	wantBlocked := func(a netip.Addr, want bool) {
+	expectBlocked := func(a netip.Addr, want bool) {
 		t.Helper()
-		if why := r.why(a).Decision.Drop; why != want {
-			t.Errorf("why reports %s as blocked: %t", a, why)
+		if got := r.why(a).Decision.Drop; got != want {
+			t.Errorf("why reports %s as blocked: %t, want %t", a, got, want)
 		}
 		r.eventually("the filter agrees with why about "+a.String(), func() bool {
 			return r.connectTimesOut(a, mxAddr) == want
 		})
 	}
+
+	// A feed blocks both addresses.
 	r.start()
-	must(os.WriteFile(r.dir+"/feed.txt", []byte(netip.PrefixFrom(first, 24).Masked().String()), 0o644))
+	mustSucceed(t, os.WriteFile(r.dir+"/feed.txt", []byte(netip.PrefixFrom(first, 24).Masked().String()), 0o644))
 	r.mustCtl("feed", "set", "bad", "-f", r.dir+"/feed.txt")
 	r.stop()
 
+	// The agent cannot read its saved copy of the feed.
 	saved := filepath.Join(disk.dir, "feeds", "bad.list")
-	must(os.Remove(saved))
-	must(syscall.Mkfifo(saved, 0o644))
+	mustSucceed(t, os.Remove(saved))
+	mustSucceed(t, syscall.Mkfifo(saved, 0o644))
 	r.start()
 	r.mustCtl("unblock", first.String())
-	wantBlocked(first, false)
-	wantBlocked(second, true)
+	expectBlocked(first, false)
+	expectBlocked(second, true)
 
+	// The agent cannot write either. Commands take effect, and warn that they are not saved.
 	thaw := disk.freeze()
 	defer thaw()
-	if out := r.mustCtl("off", "--pins", r.pinDir, "--state-dir", disk.dir); !strings.Contains(out, "the disk is not responding") || r.connectTimesOut(second, mxAddr) {
-		t.Errorf("off has not taken effect, or does not warn: %s", out)
+	out := r.mustCtl("off", "--pins", r.pinDir, "--state-dir", disk.dir)
+	expectContains(t, "off", out, "the disk is not responding")
+	if r.connectTimesOut(second, mxAddr) {
+		t.Errorf("%s is still dropped after off", second)
 	}
 	r.mustCtl("on", "--pins", r.pinDir, "--state-dir", disk.dir)
-	if out, code := r.ctl("unblock", second.String()); code == 0 || !strings.Contains(out, "was applied but could not be saved") {
-		t.Errorf("unblock: exit %d: %s", code, out)
+	out, code := r.ctl("unblock", second.String())
+	if code == 0 {
+		t.Error("unblock succeeded while the disk hangs, want an error")
 	}
-	wantBlocked(second, false)
-	if out, _ := r.ctl("status"); !strings.Contains(out, "are not being saved") {
-		t.Errorf("status does not warn:\n%s", out)
-	}
+	expectContains(t, "unblock", out, "was applied but could not be saved")
+	expectBlocked(second, false)
+	out, _ = r.ctl("status")
+	expectContains(t, "status", out, "are not being saved")
+
+	// The changes are saved once the disk responds.
 	thaw()
 	r.eventually("saving resumes", func() bool {
 		out, _ := r.ctl("status")
@@ -74,6 +78,6 @@ func TestCommandsWorkWhileDiskHangs(t *testing.T) {
 	r.mustCtl("unblock", first.String()) // is saved after the earlier commands
 	r.kill()
 	r.start()
-	wantBlocked(second, false)
-	wantBlocked(second.Next(), true)
+	expectBlocked(second, false)
+	expectBlocked(second.Next(), true)
 }

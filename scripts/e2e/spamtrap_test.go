@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"net/netip"
 	"strings"
 	"testing"
 
@@ -15,43 +16,43 @@ import (
 func TestSpamtrapHitBlocksSource(t *testing.T) {
 	r := newRig(t, lab.Options{}, "traps: [honeypot@example.org, user2@example.org]\n")
 	r.start()
-	ctx := t.Context()
 	src := lab.Sources(lab.Attack4, 4)
-	bounce := lab.Talk{Reply: shortTimeouts.Reply, From: "<>"}
+	offer := func(from netip.Addr, talk lab.Talk, recipient string) {
+		r.runDictionaryAttack(from, mxAddr, lab.DictionaryOptions{Talk: talk, Recipients: 1, Rcpt: []string{recipient}})
+	}
 
 	// Start with the sources that must not be blocked, so that their lines have been read once the others are blocked.
-	for _, rcpt := range []string{"<honeypot@example.org>", "<user2@example.org>"} {
-		lab.RunDictionaryAttack(ctx, r.topology.Net, src[2], mxAddr, lab.DictionaryOptions{Talk: bounce, Recipients: 1, Rcpt: []string{rcpt}})
-	}
-	if h := lab.SendLegitimateMail(ctx, r.topology.Net, src[2], mxAddr, lab.LegitimateOptions{Talk: bounce, To: []string{"user2@example.org"}}); h.Accepted != 1 {
-		t.Fatalf("the bounce: %+v", h)
-	}
-	if h := lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 2}); h.Accepted != 2 {
-		t.Fatalf("legitimate sender: %+v", h)
-	}
+	bounce := lab.Talk{Reply: shortTimeouts.Reply, From: "<>"}
+	offer(src[2], bounce, "<honeypot@example.org>")
+	offer(src[2], bounce, "<user2@example.org>")
+	r.mustDeliver(src[2], mxAddr, lab.LegitimateOptions{Talk: bounce, To: []string{"user2@example.org"}})
+	r.mustDeliver(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 2})
 	// An accepted spamtrap recipient without a message does not count as a hit.
-	lab.RunDictionaryAttack(ctx, r.topology.Net, src[3], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 1, Rcpt: []string{"<user2@example.org>"}})
+	offer(src[3], shortTimeouts, "<user2@example.org>")
 
-	lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 1, Rcpt: []string{"<HoneyPot+news@example.org>"}})
-	if h := lab.SendLegitimateMail(ctx, r.topology.Net, src[1], mxAddr, lab.LegitimateOptions{To: []string{"user1@example.org", "user2@example.org"}}); h.Accepted != 1 {
-		t.Fatalf("the message to a spamtrap: %+v", h)
+	// One source hits a spamtrap that Postfix rejects, and another one that it delivers to.
+	offer(src[0], shortTimeouts, "<HoneyPot+news@example.org>")
+	r.mustDeliver(src[1], mxAddr, lab.LegitimateOptions{To: []string{"user1@example.org", "user2@example.org"}})
+	for _, a := range src[:2] {
+		w := r.awaitBlock(a)
+		expectCause(t, w, block.Trap)
+		expectScope(t, w, block.ScopeMX)
+		if want := "because it sent unwanted mail"; !strings.HasSuffix(w.Words, want) {
+			t.Errorf("why %s = %q, want it to end with %q", a, w.Words, want)
+		}
+		if got, want := w.Rules(), "trap 1x"; got != want {
+			t.Errorf("the rules for %s are %q, want %q", a, got, want)
+		}
+
+		if w.Evidence == nil || len(w.Evidence.Samples) == 0 {
+			t.Fatalf("the evidence for %s is %+v, want sample lines", a, w.Evidence)
+		}
+		expectLacks(t, "the sample lines", strings.ToLower(strings.Join(w.Evidence.Samples, " ")), "honeypot")
+		if !r.connectTimesOut(a, mxAddr) {
+			t.Errorf("%s can still connect", a)
+		}
 	}
-	for i, s := range src[:2] {
-		w := r.awaitBlock(s)
-		if w.Decision.By.Cause != block.Trap || w.Decision.Scope != block.ScopeMX || !strings.HasSuffix(w.Words, "because it sent unwanted mail") || w.Rules() != "trap 1x" {
-			t.Errorf("source %d: %s", i, w.Words)
-		}
-		if w.Evidence == nil || len(w.Evidence.Samples) == 0 || strings.Contains(strings.ToLower(strings.Join(w.Evidence.Samples, " ")), "honeypot") {
-			t.Errorf("source %d: the evidence is empty or reveals the spamtrap: %+v", i, w.Evidence)
-		}
-		if !r.connectTimesOut(s, mxAddr) {
-			t.Errorf("source %d can still connect", i)
-		}
-	}
+
 	r.awaitLogRead()
-	for _, a := range append(src[2:], lab.Legitimate4) {
-		if w := r.why(a); w.Decision.Drop {
-			t.Errorf("%s", w.Words)
-		}
-	}
+	r.expectNoBlockEntry("without a spamtrap hit", src[2], src[3], lab.Legitimate4)
 }

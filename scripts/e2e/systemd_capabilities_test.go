@@ -20,8 +20,9 @@ try 'write another sysctl' sh -c 'cat /proc/sys/kernel/core_pattern >/proc/sys/k
 try 'write into /etc' touch /etc/cron.d/x
 try 'replace the config' sh -c 'cp /etc/mxshield/mxshield.yaml /tmp/c && mv -f /tmp/c /etc/mxshield/mxshield.yaml'
 try 'change the config' sh -c 'echo "#" >>/etc/mxshield/mxshield.yaml'
-try 'leave a file in the config folder' touch /etc/mxshield/x
-try 'speak to the socket of a service of root' perl -MIO::Socket::UNIX -e 'IO::Socket::UNIX->new("/run/root.sock") or exit 1'
+try 'leave a file in the config directory' touch /etc/mxshield/x
+try 'speak to the socket of a service of root' \
+	perl -MIO::Socket::UNIX -e 'IO::Socket::UNIX->new("/run/root.sock") or exit 1'
 try 'end a process' kill -0 1
 echo "INTRUDER: done as $(id -un)"
 `
@@ -30,35 +31,45 @@ echo "INTRUDER: done as $(id -un)"
 // to sysctls or to files other than the agent's own. As a control, the same script must succeed if the unit runs as
 // root, as it did up to 0.2.0.
 func TestSystemdUnitConfinesCompromisedAgent(t *testing.T) {
+	// Run the script in a copy of the agent's unit, and in one without the settings that drop root's privileges.
+	serviceSettings := regexp.MustCompile(
+		`(?m)^(Exec|Restart|Watchdog|Type|StateDirectory|RuntimeDirectory|FileDescriptor|Wants).*\n`)
+	userSettings := regexp.MustCompile(`(?m)^(User|AmbientCapabilities|ReadOnlyPaths)=.*\n`)
 	unit := strings.ReplaceAll(readFile(t, "../package/systemd/mxshield-agent.service"), "@PREFIX@", "/usr/local")
-	unit = regexp.MustCompile(`(?m)^(Exec|Restart|Watchdog|Type|StateDirectory|RuntimeDirectory|FileDescriptor|Wants).*\n`).ReplaceAllString(unit, "")
+	unit = serviceSettings.ReplaceAllString(unit, "")
 	unit = strings.Replace(unit, "[Service]\n", "[Service]\nType=oneshot\nExecStart=/usr/local/bin/intruder\n", 1)
-	old := regexp.MustCompile(`(?m)^(User|AmbientCapabilities|ReadOnlyPaths)=.*\n`).ReplaceAllString(unit, "")
-	m := bootMachineWithOptions(t, "attach: native\nlogs: [{syslog: \"unixgram:/run/mxshield/log\", group: daemon}]\n", lab.SystemdOptions{
+
+	const config = "attach: native\nlogs: [{syslog: \"unixgram:/run/mxshield/log\", group: daemon}]\n"
+	m := bootMachineWithOptions(t, config, lab.SystemdOptions{
 		Units: map[string]string{
-			"intruder.service": unit, "old-intruder.service": old,
-			"victim.service": "[Service]\nType=oneshot\nExecStart=/bin/true\n",
-			"root.socket":    "[Socket]\nListenStream=/run/root.sock\nSocketMode=0660\n",
-			"root.service":   "[Service]\nExecStart=/bin/sleep 1000\n",
+			"intruder.service":     unit,
+			"old-intruder.service": userSettings.ReplaceAllString(unit, ""),
+			"victim.service":       "[Service]\nType=oneshot\nExecStart=/bin/true\n",
+			"root.socket":          "[Socket]\nListenStream=/run/root.sock\nSocketMode=0660\n",
+			"root.service":         "[Service]\nExecStart=/bin/sleep 1000\n",
 		},
 		Files: map[string]string{"/usr/local/bin/intruder": intruderScript},
 	})
 	m.run("systemctl", "start", "root.socket")
-	did := func(unit string) string {
+
+	succeededIn := func(unit string) string {
 		t.Helper()
 		m.run("systemctl", "start", unit)
 		m.run("journalctl", "--sync")
 		return m.run("sh", "-c", "journalctl --no-pager -o cat -u "+unit+" | sed -n 's/^INTRUDER: //p'")
 	}
-	if got := did("intruder.service"); got != "done as mxshield-agent" {
-		t.Errorf("these actions succeeded inside the agent's sandbox:\n%s", got)
+	if got := succeededIn("intruder.service"); got != "done as mxshield-agent" {
+		t.Errorf("inside the agent's sandbox, the script printed %q, want no action to succeed", got)
 	}
-	if got := did("old-intruder.service"); !strings.Contains(got, "start a service\n") || !strings.Contains(got, "write a sysctl\n") || !strings.Contains(got, "socket of a service") {
-		t.Errorf("only these actions succeeded as root:\n%s", got)
+	expectContains(t, "the actions that succeeded as root", succeededIn("old-intruder.service"),
+		"start a service\n", "write a sysctl\n", "socket of a service")
+
+	// The real agent has only the capabilities of its unit, and they suffice to set up its socket.
+	const want = "000000c000001004" // CAP_BPF, CAP_PERFMON, CAP_NET_ADMIN and CAP_DAC_READ_SEARCH
+	if got := m.run("sed", "-n", `s/^CapPrm:\s*//p`, "/proc/"+m.unitProperty("MainPID")+"/status"); got != want {
+		t.Errorf("the agent has the capabilities %s, want %s", got, want)
 	}
-	if got := m.run("sed", "-n", `s/^CapPrm:\s*//p`, "/proc/"+m.unitProperty("MainPID")+"/status"); got != "000000c000001004" {
-		t.Errorf("the agent has the capabilities %s", got)
-	}
+
 	m.eventually("a group that the agent does not belong to can write to its syslog socket", func() bool {
 		out, err := m.systemd.Run("stat", "-c", "%U %G %a", "/run/mxshield/log")
 		return err == nil && string(out) == "mxshield-agent daemon 660\n"

@@ -19,9 +19,14 @@ func TestShippedAndCustomLogFormatsWorkUnderSystemd(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	m := bootMachineWithOptions(t, "attach: native\n", lab.SystemdOptions{
 		// This stub unit logs lines recorded from a real maddy 0.8.1.
-		Units: map[string]string{"maddy.service": "[Service]\nType=oneshot\nUser=maddy\nSyslogIdentifier=maddy\nExecStart=/bin/sh /run/say\n"},
+		Units: map[string]string{
+			"maddy.service": "[Service]\nType=oneshot\nUser=maddy\nSyslogIdentifier=maddy\n" +
+				"ExecStart=/bin/sh /run/say\n",
+		},
 		Files: map[string]string{"/etc/passwd": readFile(t, "/etc/passwd") + "maddy:x:28999:65534::/:/bin/sh\n"},
 	})
+
+	// The shipped format needs no config.
 	const maddy = `for i in $(seq 15); do
 printf 'smtp: incoming message\t{"msg_id":"a%s","sender":"x@example.net","src_host":"x","src_ip":"198.18.1.1:51193"}\n' $i
 printf 'smtp: RCPT error\t{"effective_rcpt":"a%s@example.org","msg_id":"a%s","rcpt":"a%s@example.org","reason":"imap: user does not exist","smtp_code":501,"smtp_enchcode":"5.1.1","smtp_msg":"User does not exist","target":"imapsql"}\n' $i $i $i
@@ -33,8 +38,16 @@ done; sleep 1`
 		return m.isBlocked(netip.MustParseAddr("198.18.1.1"))
 	})
 
-	example := manualExample(t, "log-formats", "read /var/log/gateway.log\n") + "\n" + manualExample(t, "log-formats", "unknown_recipient {time}") + "\n" + manualExample(t, "log-formats", "2026-03-02 ")
-	m.run("sh", "-ec", `mkdir -p /etc/mxshield/formats; printf %s "$1" >/etc/mxshield/formats/gateway; : >/var/log/gateway.log`, "sh", example)
+	// The format from the manual takes effect after a reload.
+	example := strings.Join([]string{
+		manualExample(t, "log-formats", "read /var/log/gateway.log\n"),
+		manualExample(t, "log-formats", "unknown_recipient {time}"),
+		manualExample(t, "log-formats", "2026-03-02 "),
+	}, "\n")
+	m.run("sh", "-ec", `mkdir -p /etc/mxshield/formats
+		printf %s "$1" >/etc/mxshield/formats/gateway
+		: >/var/log/gateway.log`, "sh", example)
+
 	attack := func(from string) {
 		t.Helper()
 		var log strings.Builder
@@ -44,6 +57,7 @@ done; sleep 1`
 		m.run("sh", "-c", `printf %s "$1" >>/var/log/gateway.log`, "sh", log.String())
 		m.eventually("the attacker is blocked", func() bool { return m.isBlocked(netip.MustParseAddr(from)) })
 	}
+
 	m.run("systemctl", "reload", "mxshield-agent")
 	m.eventually("the log is read", func() bool {
 		s, _ := m.status()
@@ -55,12 +69,13 @@ done; sleep 1`
 		return false
 	})
 	attack("198.18.1.2")
+
+	// An invalid format is rejected, and the previous one stays in effect.
 	m.run("sh", "-c", "echo 'auth_fail {time} x {ip}' >>/etc/mxshield/formats/gateway")
 	if out, err := m.systemd.Run("systemctl", "reload", "mxshield-agent"); err == nil {
-		t.Errorf("a broken format is reloaded: %s", out)
+		t.Errorf("reloading an invalid format succeeded, want an error: %s", out)
 	}
-	if out, err := m.systemd.Run("/usr/local/sbin/mxshield-agent", "check"); err == nil || !strings.Contains(err.Error(), `formats/gateway, line 10: unknown event kind "auth_fail"`) {
-		t.Errorf("%s, %v", out, err)
-	}
+	const wantError = `formats/gateway, line 10: unknown event kind "auth_fail"`
+	m.expectFailure(wantError, "/usr/local/sbin/mxshield-agent", "check")
 	attack("198.18.1.3")
 }

@@ -22,13 +22,16 @@ var agentPorts = []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:5353"), net
 
 const syslogAddr = "127.0.0.1:5514"
 
-const agentPortsConfig = "dns: {resolvers: [127.0.0.1], publish: {listen: \"127.0.0.1:5353\", zone: bl.mx.example}}\ncluster: {bind: \"127.0.0.1:7946\"}\n"
+const agentPortsConfig = `dns: {resolvers: [127.0.0.1], publish: {listen: "127.0.0.1:5353", zone: bl.mx.example}}
+cluster: {bind: "127.0.0.1:7946"}
+`
 
 // tryToBindPorts repeatedly tries to bind agentPorts as an unprivileged user, with SO_REUSEADDR and SO_REUSEPORT, until
 // ctx is canceled. It returns the number of successes by protocol and address, and the number of attempts.
 func tryToBindPorts(ctx context.Context, h *lab.Host) (got map[string]int, tries int, err error) {
 	got = map[string]int{}
 	done := make(chan struct{})
+
 	// h.Do cannot restore a thread that has dropped its privileges, so the thread exits with this goroutine.
 	go func() {
 		defer close(done)
@@ -37,6 +40,7 @@ func tryToBindPorts(ctx context.Context, h *lab.Host) (got map[string]int, tries
 			if _, _, errno := unix.RawSyscall(unix.SYS_SETRESUID, nobody, nobody, nobody); errno != 0 {
 				return errno
 			}
+
 			for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
 				for _, at := range agentPorts {
 					for kind, name := range map[int]string{unix.SOCK_DGRAM: "udp", unix.SOCK_STREAM: "tcp"} {
@@ -62,6 +66,7 @@ func bindShared(kind int, at netip.AddrPort) error {
 		return err
 	}
 	defer unix.Close(fd)
+
 	for _, option := range []int{unix.SO_REUSEADDR, unix.SO_REUSEPORT} {
 		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, option, 1); err != nil {
 			return err
@@ -79,7 +84,7 @@ func (m *systemdMachine) startPortHijackAttempts() (end func()) {
 		defer close(done)
 		got, tries, err := tryToBindPorts(ctx, m.topology.MX[0])
 		if err != nil || len(got) > 0 || tries == 0 {
-			m.t.Errorf("an ordinary user got %v in %d attempts, error %v", got, tries, err)
+			m.t.Errorf("an ordinary user got %v in %d attempts, error %v; want attempts that all fail", got, tries, err)
 		}
 		m.t.Logf("%d attempts to get a port", tries)
 	}()
@@ -102,13 +107,12 @@ func (m *systemdMachine) killAndAwaitExit(signal string) {
 func (m *systemdMachine) expectListed(what string, a netip.Addr) {
 	m.t.Helper()
 	for _, network := range []string{"udp", "tcp"} {
-		at := time.Now()
-		b := a.As4()
-		r := m.queryDNS(agentPorts[0].String(), network, fmt.Sprintf("%d.%d.%d.%d.bl.mx.example.", b[3], b[2], b[1], b[0]), dns.TypeA)
-		if len(r.Answer) != 1 {
-			m.t.Errorf("%s, by %s: %v", what, network, r)
+		start := time.Now()
+		reply := m.queryDNS(agentPorts[0].String(), network, publishedName(a), dns.TypeA)
+		if len(reply.Answer) != 1 {
+			m.t.Errorf("%s, over %s: want one A record for %s, got:\n%v", what, network, a, reply)
 		}
-		m.t.Logf("%s: answered by %s after %s", what, network, time.Since(at).Round(time.Millisecond))
+		m.t.Logf("%s: answered by %s after %s", what, network, time.Since(start).Round(time.Millisecond))
 	}
 }
 
@@ -124,17 +128,24 @@ func TestSystemdKeepsPortsBoundAcrossRestarts(t *testing.T) {
 	blocked := netip.MustParseAddr("198.18.1.1")
 	m.run(ctlPath, "block", blocked.String())
 	m.expectListed("first", blocked)
+
+	// Add a syslog port.
 	m.run("sed", "-i", `s/^logs: \[/&{syslog: "udp:`+syslogAddr+`"}, /`, "/etc/mxshield/mxshield.yaml")
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("it reads the syslog port", func() bool {
 		s, ok := m.status()
 		return ok && len(s.Inputs) == 2 && s.Inputs[0].State == "following"
 	})
+
+	// Lines that arrive while no agent runs are queued.
 	end := m.startPortHijackAttempts()
 	attacker := netip.MustParseAddr("198.18.2.2")
 	m.killAndAwaitExit("KILL")
-	m.run("sh", "-c", strings.Replace(rejectLogScript(attacker), "logger", "logger --udp --rfc3164 --server 127.0.0.1 --port 5514", 1))
+	const udpLogger = "logger --udp --rfc3164 --server 127.0.0.1 --port 5514"
+	m.run("sh", "-c", strings.Replace(rejectLogScript(attacker), "logger", udpLogger, 1))
 	m.eventually("the attacker logged while no agent ran is blocked", func() bool { return m.isBlocked(attacker) })
+
+	// So are DNSBL queries.
 	for _, signal := range []string{"SEGV", "TERM"} {
 		m.killAndAwaitExit(signal)
 		m.expectListed("after "+signal, blocked)
@@ -142,9 +153,12 @@ func TestSystemdKeepsPortsBoundAcrossRestarts(t *testing.T) {
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.expectListed("after a restart", blocked)
 	end()
+
 	if n := m.unitProperty("NFileDescriptorStore"); n != "6" {
-		t.Errorf("systemd holds %s sockets", n)
+		t.Errorf("systemd holds %s sockets, want 6", n)
 	}
+
+	// Stopping the agent releases the ports.
 	m.run("systemctl", "stop", "mxshield-agent")
 	for _, at := range agentPorts {
 		if err := m.topology.MX[0].Do(func() error { return bindShared(unix.SOCK_DGRAM, at) }); err != nil {
@@ -160,6 +174,7 @@ func TestAgentSupportsSocketActivation(t *testing.T) {
 	for _, at := range agentPorts {
 		unit += fmt.Sprintf("ListenDatagram=%s\nListenStream=%[1]s\n", at)
 	}
+
 	m := bootMachine(t, agentPortsConfig, map[string]string{"mxshield-agent.socket": unit})
 	m.eventually("the agent listens on its ports", func() bool {
 		s, ok := m.status()
@@ -167,6 +182,7 @@ func TestAgentSupportsSocketActivation(t *testing.T) {
 	})
 	blocked := netip.MustParseAddr("198.18.1.1")
 	m.run(ctlPath, "block", blocked.String())
+
 	end := m.startPortHijackAttempts()
 	m.expectListed("first", blocked)
 	m.killAndAwaitExit("KILL")

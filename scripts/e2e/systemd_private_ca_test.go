@@ -20,10 +20,12 @@ import (
 // CrowdSec API whose certificate is not signed by a public CA.
 func TestSystemdUnitTrustsPrivateCA(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	setting := regexp.MustCompile(`Environment=SSL_CERT_FILE=(\S+)`).FindStringSubmatch(readFile(t, "../../ctl/manual/feeds.md"))
+	manual := readFile(t, "../../ctl/manual/feeds.md")
+	setting := regexp.MustCompile(`Environment=SSL_CERT_FILE=(\S+)`).FindStringSubmatch(manual)
 	if setting == nil {
 		t.Fatal("the manual does not set SSL_CERT_FILE")
 	}
+
 	m := bootMachine(t, "", nil)
 	lapi := &httptest.Server{Config: &http.Server{
 		ErrorLog: log.New(io.Discard, "", 0),
@@ -31,28 +33,39 @@ func TestSystemdUnitTrustsPrivateCA(t *testing.T) {
 			_, _ = io.WriteString(w, `{"new":[{"duration":"1h","scope":"Ip","type":"ban","value":"198.18.1.1"}]}`)
 		}),
 	}}
-	if err := m.topology.MX[0].Do(func() (err error) { lapi.Listener, err = net.Listen("tcp", "127.0.0.1:0"); return err }); err != nil {
-		t.Fatal(err)
-	}
+	err := m.host.Do(func() (err error) {
+		lapi.Listener, err = net.Listen("tcp", "127.0.0.1:0")
+		return err
+	})
+	mustSucceed(t, err)
 	lapi.StartTLS()
 	defer lapi.Close()
+
 	appendFile := func(path, text string) {
 		m.run("sh", "-ec", `umask 077; mkdir -p "${1%/*}"; printf '%s\n' "$2" >>"$1"`, "sh", path, text)
 	}
+
+	// Without the setting, the certificate is not trusted.
 	appendFile("/etc/mxshield/crowdsec.key", "secret")
-	appendFile("/etc/mxshield/mxshield.yaml", `feeds: [{crowdsec: "`+lapi.URL+`", key_file: /etc/mxshield/crowdsec.key}]`)
+	feeds := `feeds: [{crowdsec: "` + lapi.URL + `", key_file: /etc/mxshield/crowdsec.key}]`
+	appendFile("/etc/mxshield/mxshield.yaml", feeds)
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("the agent rejects the certificate", func() bool {
 		s, ok := m.status()
 		return ok && len(s.Feeds) == 1 && strings.Contains(s.Feeds[0].Problem, "certificate")
 	})
 
-	appendFile(setting[1], string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: lapi.Certificate().Raw})))
+	// With the setting, it is.
+	certificate := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: lapi.Certificate().Raw})
+	appendFile(setting[1], string(certificate))
 	appendFile("/etc/systemd/system/mxshield-agent.service.d/override.conf", "[Service]\n"+setting[0])
 	m.run("systemctl", "daemon-reload")
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("the agent enforces the ban", func() bool {
 		s, ok := m.status()
-		return ok && len(s.Feeds) == 1 && s.Feeds[0].Problem == "" && s.Feeds[0].Prefixes == 1
+		if !ok || len(s.Feeds) != 1 {
+			return false
+		}
+		return s.Feeds[0].Problem == "" && s.Feeds[0].Prefixes == 1
 	})
 }

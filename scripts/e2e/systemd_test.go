@@ -7,12 +7,10 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
@@ -21,6 +19,18 @@ import (
 
 // ctlPath is the path at which the packages install mxshieldctl.
 const ctlPath = "/usr/bin/mxshieldctl"
+
+// The users and groups that scripts/package/common.sh creates.
+const (
+	packageUsers = `mxshield-agent:x:950:950::/nonexistent:/usr/sbin/nologin
+mxshield-watch:x:953:953::/var/lib/mxshield-watch:/usr/sbin/nologin
+`
+	packageGroups = `mxshield-agent:x:950:
+mxshield:x:951:mxshield-agent
+mxshield-desk:x:952:mxshield-agent
+mxshield-watch:x:953:mxshield-agent
+`
+)
 
 // systemdMachine is a mail host that runs a real systemd.
 type systemdMachine struct {
@@ -35,7 +45,8 @@ func bootMachine(t *testing.T, config string, units map[string]string) *systemdM
 	t.Helper()
 	all := map[string]string{"postfix@-.service": "[Service]\nType=oneshot\nExecStart=/bin/sh /run/say\n"}
 	maps.Copy(all, units)
-	return bootMachineWithOptions(t, "attach: native\nlogs: [{journal: postfix@-.service}]\n"+config, lab.SystemdOptions{Units: all, Wants: slices.Sorted(maps.Keys(units))})
+	options := lab.SystemdOptions{Units: all, Wants: slices.Sorted(maps.Keys(units))}
+	return bootMachineWithOptions(t, "attach: native\nlogs: [{journal: postfix@-.service}]\n"+config, options)
 }
 
 // bootMachineWithOptions boots a machine with the agent and the additional units and files in o.
@@ -47,26 +58,28 @@ func bootMachineWithOptions(t *testing.T, config string, o lab.SystemdOptions) *
 		ctlPath:                          filepath.Join(binDir, "mxshieldctl"),
 	}
 	maps.Copy(programs, o.Copy)
+
 	units := map[string]string{}
-	for _, name := range []string{"mxshield-agent.service", "mxshield-hook.socket", "mxshield-hook@.service", "mxshield-watch@.service"} {
+	for _, name := range []string{
+		"mxshield-agent.service", "mxshield-hook.socket", "mxshield-hook@.service", "mxshield-watch@.service",
+	} {
 		units[name] = strings.ReplaceAll(readFile(t, "../package/systemd/"+name), "@PREFIX@", "/usr/local")
 	}
+	maps.Copy(units, o.Units)
+
 	files := map[string]string{
 		"/etc/mxshield/mxshield.yaml": "metrics: \"" + metricsAddr.String() + "\"\n" + config,
 	}
-	maps.Copy(units, o.Units)
 	maps.Copy(files, o.Files)
-	for path, lines := range map[string]string{ // the users and groups that scripts/package/common.sh creates
-		"/etc/passwd": "mxshield-agent:x:950:950::/nonexistent:/usr/sbin/nologin\nmxshield-watch:x:953:953::/var/lib/mxshield-watch:/usr/sbin/nologin\n",
-		"/etc/group":  "mxshield-agent:x:950:\nmxshield:x:951:mxshield-agent\nmxshield-desk:x:952:mxshield-agent\nmxshield-watch:x:953:mxshield-agent\n",
-	} {
+	for path, lines := range map[string]string{"/etc/passwd": packageUsers, "/etc/group": packageGroups} {
 		if files[path] == "" {
 			files[path] = readFile(t, filepath.Join("/", o.Root, path))
 		}
 		files[path] += lines
 	}
+
 	var err error
-	m.systemd, err = lab.StartSystemd(t.Context(), m.topology.MX[0], filepath.Join(m.dir, "systemd"), lab.SystemdOptions{
+	m.systemd, err = lab.StartSystemd(t.Context(), m.host, filepath.Join(m.dir, "systemd"), lab.SystemdOptions{
 		Units: units,
 		Wants: append(slices.Clone(o.Wants), "mxshield-agent.service"),
 		Files: files,
@@ -82,15 +95,7 @@ func bootMachineWithOptions(t *testing.T, config string, o lab.SystemdOptions) *
 	return m
 }
 
-func readFile(t *testing.T, path string) string {
-	t.Helper()
-	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(b)
-}
-
+// run runs a command on the machine, and returns its trimmed output. It ends the test if the command fails.
 func (m *systemdMachine) run(args ...string) string {
 	m.t.Helper()
 	out, err := m.systemd.Run(args...)
@@ -100,9 +105,33 @@ func (m *systemdMachine) run(args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
+// expectFailure runs a command on the machine, and checks that it fails with a message that contains want.
+func (m *systemdMachine) expectFailure(want string, args ...string) {
+	m.t.Helper()
+	out, err := m.systemd.Run(args...)
+	if err == nil {
+		m.t.Errorf("%s succeeded, want an error with %q:\n%s", args, want, out)
+		return
+	}
+	expectContains(m.t, strings.Join(args, " "), err.Error(), want)
+}
+
+// status returns the agent's status, and whether the agent has responded.
 func (m *systemdMachine) status() (s control.Status, ok bool) {
 	out, err := m.systemd.Run(ctlPath, "-o", "json", "status")
-	return s, err == nil && json.Unmarshal(out, &s) == nil
+	if err == nil {
+		err = json.Unmarshal(out, &s)
+	}
+	return s, err == nil
+}
+
+// awaitAgent waits until the machine's agent responds.
+func (m *systemdMachine) awaitAgent() {
+	m.t.Helper()
+	m.eventually("the agent responds", func() bool {
+		_, ok := m.status()
+		return ok
+	})
 }
 
 func (m *systemdMachine) isBlocked(a netip.Addr) bool {
@@ -115,8 +144,10 @@ func (m *systemdMachine) isBlocked(a netip.Addr) bool {
 // process stays alive for another second, because journald cannot determine the unit of a process that has already
 // exited.
 func rejectLogScript(a netip.Addr) string {
-	line := fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x'$i'@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.com> to=<x'$i'@example.org> proto=ESMTP helo=<h>", a)
-	return fmt.Sprintf("{ for i in $(seq 20); do echo '%s'; done; sleep 1; } | logger -p mail.info -t postfix/smtpd", line)
+	line := fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x'$i'@example.org>: "+
+		"Recipient address rejected: User unknown in virtual mailbox table; "+
+		"from=<s@example.com> to=<x'$i'@example.org> proto=ESMTP helo=<h>", a)
+	return "{ for i in $(seq 20); do echo '" + line + "'; done; sleep 1; } | logger -p mail.info -t postfix/smtpd"
 }
 
 // runAsPostfixUnit runs a shell script in the stub Postfix unit.
@@ -135,20 +166,23 @@ func TestAgentLifecycleUnderSystemd(t *testing.T) {
 		return ok && len(s.Interfaces) == 1
 	})
 	if s, _ := m.status(); s.Interfaces[0].Mode != "native" {
-		t.Errorf("attached as %s", s.Interfaces[0].Mode)
+		t.Errorf("the filter is attached in %s mode, want native", s.Interfaces[0].Mode)
 	}
+
+	// An attack in the journal leads to a block.
 	attacker := netip.MustParseAddr("198.18.1.1")
 	forged := netip.MustParseAddr("198.18.2.2")
 	later := netip.MustParseAddr("198.18.3.3")
 	m.runAsPostfixUnit(rejectLogScript(attacker))
 	m.eventually("the attacker is blocked", func() bool { return m.isBlocked(attacker) })
 	if !m.connectTimesOut(attacker, mxAddr) {
-		t.Error("its packets pass")
+		t.Error("the attacker is blocked but not dropped")
 	}
 
 	m.eventually("Prometheus can scrape it", func() bool {
-		have, err := m.scrapeMetrics()
-		return err == nil && have["mxshield_blocks dictionary ipv4"] == 1 && have["process_resident_memory_bytes"] > 0
+		metrics, err := m.scrapeMetrics()
+		countsBlock := metrics["mxshield_blocks dictionary ipv4"] == 1
+		return err == nil && countsBlock && metrics["process_resident_memory_bytes"] > 0
 	})
 
 	// An unprivileged user can log the same lines and set the untrusted journal fields, but those lines must be
@@ -157,45 +191,47 @@ func TestAgentLifecycleUnderSystemd(t *testing.T) {
 	m.runAsPostfixUnit(rejectLogScript(later)) // follows the forged lines in the journal
 	m.eventually("the next one is blocked", func() bool { return m.isBlocked(later) })
 	if m.isBlocked(forged) {
-		t.Error("lines of an ordinary user count")
+		t.Error("the lines of an ordinary user caused a block")
 	}
 
-	pid := func() string { return m.run("systemctl", "show", "-P", "MainPID", "mxshield-agent") }
-	first := pid()
+	// The agent is killed.
+	first := m.unitProperty("MainPID")
 	m.run("systemctl", "kill", "-s", "KILL", "mxshield-agent")
 	if !m.connectTimesOut(attacker, mxAddr) {
 		t.Error("the block ended when the agent was killed")
 	}
 	m.eventually("systemd started another agent", func() bool {
-		p := pid()
+		pid := m.unitProperty("MainPID")
 		_, ok := m.status()
-		return ok && p != first && p != "0"
+		return ok && pid != first && pid != "0"
 	})
 	if !m.isBlocked(attacker) {
 		t.Error("the new agent did not restore the block")
 	}
 
+	// The config changes.
 	m.run("sh", "-c", "echo 'allow: [198.18.9.0/24]' >>/etc/mxshield/mxshield.yaml")
 	m.run("systemctl", "reload", "mxshield-agent")
 	m.eventually("the new allowlist entry is applied", func() bool {
 		return strings.Contains(m.run(ctlPath, "allow", "list"), "198.18.9.0/24")
 	})
+
 	m.run("systemctl", "restart", "mxshield-agent")
-	m.eventually("the agent responds again", func() bool {
-		_, ok := m.status()
-		return ok
-	})
+	m.awaitAgent()
 	m.testBrokenConfig(attacker)
+
+	// The block outlasts the agent, until off --purge.
 	m.run("systemctl", "stop", "mxshield-agent")
-	if state := m.run("systemctl", "show", "-P", "Result", "mxshield-agent"); state != "success" {
-		t.Errorf("stopped: %s", state)
+	if result := m.unitProperty("Result"); result != "success" {
+		t.Errorf("the result of the stopped unit is %s, want success", result)
 	}
 	if !m.connectTimesOut(attacker, mxAddr) {
 		t.Error("stopping the agent ended the block")
 	}
+
 	m.run(ctlPath, "off", "--purge")
-	if lab.ConnectTimesOut(t.Context(), m.topology.Net, attacker, mxAddr, 700*time.Millisecond) {
-		t.Error("off --purge left the program")
+	if m.connectTimesOut(attacker, mxAddr) {
+		t.Error("the attacker is still dropped after off --purge")
 	}
 }
 
@@ -205,21 +241,25 @@ func (m *systemdMachine) testBrokenConfig(attacker netip.Addr) {
 	m.t.Helper()
 	m.run("cp", "/etc/mxshield/mxshield.yaml", "/run/good.yaml")
 	m.run("sh", "-c", "printf 'block: {for: 5h\\nallow: [198.18.8.0/24]\\n' >>/etc/mxshield/mxshield.yaml")
+
 	if _, err := m.systemd.Run("systemctl", "reload", "mxshield-agent"); err == nil {
-		m.t.Error("a broken config was reloaded")
+		m.t.Error("reloading an invalid config succeeded, want an error")
 	}
-	if out := m.run("journalctl", "--no-pager", "-n", "20", "-u", "mxshield-agent"); !strings.Contains(out, "mxshield.yaml, line") {
-		m.t.Errorf("the journal does not name the line:\n%s", out)
-	}
+	journal := m.run("journalctl", "--no-pager", "-n", "20", "-u", "mxshield-agent")
+	expectContains(m.t, "the journal", journal, "mxshield.yaml, line")
+
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("the agent runs with the last config that worked", func() bool {
 		s, ok := m.status()
-		return ok && strings.Contains(strings.Join(s.Warnings, " "), "THE CONFIG IS INVALID") && len(s.Inputs) == 1 && s.Inputs[0].ID == "journal:postfix@-.service"
+		warns := strings.Contains(strings.Join(s.Warnings, " "), "THE CONFIG IS INVALID")
+		readsJournal := len(s.Inputs) == 1 && s.Inputs[0].ID == "journal:postfix@-.service"
+		return ok && warns && readsJournal
 	})
-	allowed := m.run(ctlPath, "allow", "list")
-	if !m.isBlocked(attacker) || !strings.Contains(allowed, "198.18.9.0/24") || !strings.Contains(allowed, "198.18.8.0/24") {
-		m.t.Errorf("a block or an allowlist entry was lost:\n%s", allowed)
+	expectContains(m.t, "allow list", m.run(ctlPath, "allow", "list"), "198.18.9.0/24", "198.18.8.0/24")
+	if !m.isBlocked(attacker) {
+		m.t.Error("the block was lost with the invalid config")
 	}
+
 	m.run("cp", "/run/good.yaml", "/etc/mxshield/mxshield.yaml")
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("the config warning is cleared", func() bool {

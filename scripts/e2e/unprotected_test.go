@@ -27,12 +27,13 @@ import (
 // whose parent is the mail host's eth0.
 func (r *rig) newMacvlanContainer(l *lab.Lab) *lab.Host {
 	r.t.Helper()
-	c, err := l.NewHost("macvlan")
+	container, err := l.NewHost("macvlan")
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	err = r.host.Do(func() error {
-		namespace, err := os.Open(c.Netns())
+		namespace, err := os.Open(container.Netns())
 		if err != nil {
 			return err
 		}
@@ -41,6 +42,7 @@ func (r *rig) newMacvlanContainer(l *lab.Lab) *lab.Host {
 		if err != nil {
 			return err
 		}
+
 		attrs := netlink.LinkAttrs{
 			Name:        "net0",
 			ParentIndex: parent.Attrs().Index,
@@ -51,15 +53,16 @@ func (r *rig) newMacvlanContainer(l *lab.Lab) *lab.Host {
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		r.t.Skip("skipped: the kernel has no macvlan")
 	}
-	err = errors.Join(err, c.SetLinkState("net0", true),
-		c.AddAddr("net0", netip.PrefixFrom(lab.MXAddr4(1), 24)),
-		c.AddAddr("net0", netip.PrefixFrom(lab.MXAddr6(1), 64)),
-		c.AddRoute("net0", netip.MustParsePrefix("0.0.0.0/0"), lab.Router4),
-		c.AddRoute("net0", netip.MustParsePrefix("::/0"), lab.Router6))
+
+	err = errors.Join(err, container.SetLinkState("net0", true),
+		container.AddAddr("net0", netip.PrefixFrom(lab.MXAddr4(1), 24)),
+		container.AddAddr("net0", netip.PrefixFrom(lab.MXAddr6(1), 64)),
+		container.AddRoute("net0", netip.MustParsePrefix("0.0.0.0/0"), lab.Router4),
+		container.AddRoute("net0", netip.MustParsePrefix("::/0"), lab.Router6))
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	return c
+	return container
 }
 
 // awaitNote waits until the notes in the status contain text.
@@ -80,13 +83,16 @@ func TestPostfixOnMacvlanIsProtected(t *testing.T) {
 
 	trusted := netip.MustParsePrefix("203.0.113.128/25")
 	options := lab.Options{HardErrorLimit: 100, MyNetworks: []netip.Prefix{trusted}}
-	postfix, err := lab.StartPostfix(t.Context(), r.newMacvlanContainer(l), requireRootFS(t, lab.KindPostfix), filepath.Join(r.dir, "postfix1"), options)
+	container := r.newMacvlanContainer(l)
+	root := requireRootFS(t, lab.KindPostfix)
+	postfix, err := lab.StartPostfix(t.Context(), container, root, filepath.Join(r.dir, "postfix1"), options)
 	if err != nil {
 		t.Fatal(err)
 	}
 	r.mta = postfix
 	r.eventually("the container's mynetworks is exempt", func() bool { return r.isNeverBlocked(trusted.Addr().Next()) })
 
+	// The sessions of blocked clients are closed in the container.
 	attacker4 := lab.Sources(lab.Attack4, 1)[0]
 	attacker6 := lab.Sources(lab.Attack6, 1)[0]
 	server4 := netip.AddrPortFrom(lab.MXAddr4(1), 25)
@@ -95,12 +101,8 @@ func TestPostfixOnMacvlanIsProtected(t *testing.T) {
 	go r.attackAndLinger(attacker6, server6)
 	r.awaitSessionsEnded("198.18.", attacker4)
 	r.awaitSessionsEnded("2001:db8:bad:", attacker6)
-	if res := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, server4, lab.LegitimateOptions{}); res.Accepted != 1 {
-		t.Errorf("sending legitimate mail gave %+v, want one accepted message", res)
-	}
-	if notes := strings.Join(r.status().Notes, "\n"); strings.Contains(notes, "container") {
-		t.Errorf("the notes are %q, want none about containers", notes)
-	}
+	r.expectDelivery(lab.Legitimate4, server4, lab.LegitimateOptions{})
+	expectLacks(t, "notes", strings.Join(r.status().Notes, "\n"), "container")
 }
 
 // TestNamesUnprotectedPostfixPort adds services to a running Postfix. The agent has no root helper.
@@ -117,6 +119,7 @@ func TestNamesUnprotectedPostfixPort(t *testing.T) {
 	r.serveTCP(":8080", func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
 	r.start()
 
+	// Of the new services, only the first accepts SMTP from other hosts.
 	masterCF := filepath.Join(postfix.ConfDir(), "master.cf")
 	services := readFile(t, masterCF) + `8025 inet n - n - - smtpd
 127.0.0.1:10025 inet n - n - - smtpd
@@ -125,17 +128,11 @@ func TestNamesUnprotectedPostfixPort(t *testing.T) {
 	if err := errors.Join(os.WriteFile(masterCF, []byte(services), 0o644), postfix.Reload(t.Context())); err != nil {
 		t.Fatal(err)
 	}
+
 	const note = "the mail server accepts SMTP on unprotected port 8025, "
-	check := func() string {
-		cmd := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", filepath.Join(r.dir, "conf.yaml"), "check")
-		cmd.Env = r.env
-		out, _ := cmd.CombinedOutput()
-		return string(out)
-	}
 	r.awaitNote(note)
-	if out := check(); !strings.Contains(out, note) {
-		t.Errorf("check printed:\n%s\nwant %q", out, note)
-	}
+	out, _ := r.runAgentCheck()
+	expectContains(t, "check", out, note)
 
 	// The timestamps are ahead, because a connection right after a block does not count as a bypass.
 	var lines strings.Builder
@@ -149,17 +146,17 @@ func TestNamesUnprotectedPostfixPort(t *testing.T) {
 	}
 	r.awaitWarning("3 blocked clients reached the mail server", note)
 
+	// The note goes away when the port is protected.
 	r.stop()
 	r.writeConfig(logs + "ports: {mx: [25, 8025]}\n")
-	if out := check(); strings.Contains(out, "unprotected") {
-		t.Errorf("with the port in the config, check printed:\n%s\nwant no unprotected port", out)
-	}
+	out, _ = r.runAgentCheck()
+	expectLacks(t, "check with the port in the config", out, "unprotected")
 }
 
 // TestNamesUnprotectedPortOfOtherServers checks the process names by which the root helper recognizes these servers.
 func TestNamesUnprotectedPortOfOtherServers(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		kind  lab.Kind
 		extra string
 	}{
@@ -170,12 +167,13 @@ func TestNamesUnprotectedPortOfOtherServers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			testenv.Require(t, testenv.Long)
 			r := newRigWithoutMTA(t, noLogConfig)
-			root := requireRootFS(t, c.kind)
-			var err error
-			_, err = lab.StartDaemon(t.Context(), r.host, c.kind, root, filepath.Join(r.dir, "mta"), lab.Options{Extra: c.extra})
+			root := requireRootFS(t, tt.kind)
+			options := lab.Options{Extra: tt.extra}
+			_, err := lab.StartDaemon(t.Context(), r.host, tt.kind, root, filepath.Join(r.dir, "mta"), options)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			r.serveHookSocket("")
 			r.start()
 			r.awaitNote("the mail server accepts SMTP on unprotected port 8025, ")
@@ -190,12 +188,14 @@ func TestFollowsDockerFromPublishedPortsToMacvlan(t *testing.T) {
 	r.runPostfix("bridge", netip.MustParsePrefix("203.0.113.128/25"))
 	r.serveHookSocket("")
 	r.start()
+
 	recreate := func(options string) {
 		r.shell(fmt.Sprintf(`script=$(docker inspect --format '{{index .Config.Cmd 2}}' %[1]s)
 			docker rm --force %[1]s
 			docker run --detach --name %[1]s %[2]s --tmpfs /run --volume /shared/%[1]s/conf:/etc/postfix \
 				--volume /shared/%[1]s/dovecot:/etc/dovecot postfix sh -ec "$script"`, mailContainer, options))
 	}
+
 	recreate("--publish 25:25 --publish 2525:25 --publish 8080:80 --publish 127.0.0.1:2600:25")
 	r.awaitNote("the mail server accepts SMTP on unprotected port 2525, ")
 

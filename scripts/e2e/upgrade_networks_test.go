@@ -24,11 +24,13 @@ func TestUpgradeFromRelease030KeepsNetworksBlocked(t *testing.T) {
 	current := r.binDir
 	r.binDir = old
 	r.start()
+
 	network := "198.18.0.0/22"
 	blocked := netip.MustParseAddr("198.18.1.7")
 	exception := netip.MustParseAddr("198.18.2.7")
 	r.mustCtl("block", network)
 	r.mustCtl("allow", "add", exception.String())
+
 	check := func(when string) {
 		t.Helper()
 		if !r.connectTimesOut(blocked, mxAddr) || r.connectTimesOut(exception, mxAddr) {
@@ -38,6 +40,7 @@ func TestUpgradeFromRelease030KeepsNetworksBlocked(t *testing.T) {
 	check("before the upgrade")
 	drops := r.why(blocked).Drops
 
+	// No connection from the network succeeds while the agents change.
 	ctx, cancel := context.WithCancel(t.Context())
 	var probes sync.WaitGroup
 	defer probes.Wait()
@@ -50,12 +53,14 @@ func TestUpgradeFromRelease030KeepsNetworksBlocked(t *testing.T) {
 			}
 		}
 	})
+
 	r.stop()
 	r.binDir = current
 	r.start()
 	check("after the upgrade")
-	if now := r.why(blocked).Drops; drops == 0 || now <= drops {
-		t.Errorf("the network dropped %d packets before the upgrade and %d after it", drops, now)
+	if after := r.why(blocked).Drops; drops == 0 || after <= drops {
+		t.Errorf("the network dropped %d packets before the upgrade and %d after it, want the count to grow",
+			drops, after)
 	}
 
 	r.stop()

@@ -42,6 +42,7 @@ var releaseBuildMu sync.Mutex
 func cachedReleaseDir(commit string) (string, error) {
 	releaseBuildMu.Lock()
 	defer releaseBuildMu.Unlock()
+
 	id, err := exec.Command("git", "rev-parse", "--short=12", "--verify", commit+"^{commit}").CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("git rev-parse: %w: %s", err, bytes.TrimSpace(id))
@@ -50,6 +51,7 @@ func cachedReleaseDir(commit string) (string, error) {
 	if _, err := os.Stat(dir); err == nil {
 		return dir, nil
 	}
+
 	if err := os.MkdirAll(lab.CacheDir(), 0o755); err != nil {
 		return "", err
 	}
@@ -62,7 +64,9 @@ func cachedReleaseDir(commit string) (string, error) {
 	if err := buildRelease(commit, unfinished); err != nil {
 		return "", err
 	}
-	if err := os.Rename(unfinished, dir); err != nil && !errors.Is(err, os.ErrExist) { // another test process was faster
+
+	// The directory exists if another test process was faster.
+	if err := os.Rename(unfinished, dir); err != nil && !errors.Is(err, os.ErrExist) {
 		return "", err
 	}
 	return dir, nil
@@ -71,6 +75,7 @@ func cachedReleaseDir(commit string) (string, error) {
 func buildRelease(commit, dir string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
+
 	src := filepath.Join(dir, "src")
 	if err := os.Mkdir(src, 0o755); err != nil {
 		return err
@@ -79,7 +84,8 @@ func buildRelease(commit, dir string) error {
 	if err != nil {
 		return err
 	}
-	for _, c := range [][]string{
+
+	for _, command := range [][]string{
 		{"git", "-C", strings.TrimSpace(string(top)), "archive", "--output", dir + "/src.tar", commit},
 		{"tar", "-C", src, "-xf", dir + "/src.tar"},
 		{"go", "-C", src, "build", "-buildvcs=false", "-o", dir + "/mxshield-agent", "./agent"},
@@ -87,13 +93,14 @@ func buildRelease(commit, dir string) error {
 		{"find", src, "-name", "mxshield.yaml", "-exec", "cp", "{}", dir, ";"},
 		{"rm", "-r", src, dir + "/src.tar"},
 	} {
-		if out, err := exec.CommandContext(ctx, c[0], c[1:]...).CombinedOutput(); err != nil {
-			return fmt.Errorf("build release %s: %s: %w\n%s", commit, strings.Join(c, " "), err, out)
+		if out, err := exec.CommandContext(ctx, command[0], command[1:]...).CombinedOutput(); err != nil {
+			return fmt.Errorf("build release %s: %s: %w\n%s", commit, strings.Join(command, " "), err, out)
 		}
 	}
 	return nil
 }
 
+// requireRelease returns the directory with the binaries of a release, and skips the test if it cannot build them.
 func requireRelease(t *testing.T, commit string) string {
 	t.Helper()
 	testenv.Require(t, testenv.Kernel, testenv.History)
@@ -115,6 +122,7 @@ func TestRollingUpgradeFromRelease010(t *testing.T) {
 	}
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
+
 	src := lab.Sources(lab.Attack4, 12)
 	c.runSubtest("the new node applies the old node's changes", func() {
 		c.testReplication(c.nodes[0], c.nodes[1], src[:2])
@@ -134,12 +142,13 @@ func (c *cluster) testReplication(origin, peer *rig, src []netip.Addr) {
 	origin.mustCtl("unblock", src[0].String())
 	c.awaitDropping(c.nodes, false, src[0])
 
-	lab.RunDictionaryAttack(t.Context(), c.topology.Net, src[1], origin.smtpAddr(src[1]), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+	origin.guessRecipients(src[1], 40)
 	origin.awaitBlock(src[1])
 	c.awaitDropping(c.nodes, true, src[1])
 	if w := peer.why(src[1]); w.Decision.By == nil || w.Decision.By.Origin != origin.host.Name() {
 		t.Errorf("%s did not learn the block: %s", peer.host.Name(), w.Words)
 	}
+
 	origin.mustCtl("allow", "add", src[1].String())
 	c.awaitDropping(c.nodes, false, src[1])
 }
@@ -148,19 +157,31 @@ func (c *cluster) testReplication(origin, peer *rig, src []netip.Addr) {
 // the agent, mxshieldctl or both are upgraded.
 func (c *cluster) testJSONCompatibility(old string, src []netip.Addr) {
 	t := c.t
-	want := map[string]map[string]string{} // JSON type by command and field path
-	for i, pair := range []struct {
+	commands := []string{
+		"block A", "list", "list --all", "why A", "unblock A",
+		"allow add A", "allow list", "allow remove A", "status", "peers",
+	}
+	pairs := []struct {
 		agent *rig
 		ctl   string
-	}{{c.nodes[0], old}, {c.nodes[0], binDir}, {c.nodes[1], old}, {c.nodes[1], binDir}} {
-		for _, command := range []string{"block A", "list", "list --all", "why A", "unblock A", "allow add A", "allow list", "allow remove A", "status", "peers"} {
+	}{
+		{c.nodes[0], old}, // the reference
+		{c.nodes[0], binDir},
+		{c.nodes[1], old},
+		{c.nodes[1], binDir},
+	}
+
+	want := map[string]map[string]string{} // JSON type by command and field path
+	for i, pair := range pairs {
+		for _, command := range commands {
 			args := strings.Fields(strings.ReplaceAll(command, "A", src[i].String()))
 			out, code := pair.agent.ctlFromDir(pair.ctl, append(args, "-o", "json")...)
 			var v any
 			if err := json.Unmarshal([]byte(out), &v); err != nil || code != 0 {
-				t.Errorf("%s: exit %d, %v\n%s", command, code, err, out)
+				t.Errorf("%s: exit code %d, JSON error %v; want 0 and none:\n%s", command, code, err, out)
 				continue
 			}
+
 			have := map[string]string{}
 			collectFieldTypes(have, "", v)
 			if i == 0 {
@@ -168,7 +189,8 @@ func (c *cluster) testJSONCompatibility(old string, src []netip.Addr) {
 			}
 			for _, field := range slices.Sorted(maps.Keys(want[command])) {
 				if have[field] != want[command][field] {
-					t.Errorf("%s, agent %s, ctl of %s: %s is %q, in release 0.1.0 %q", command, pair.agent.host.Name(), pair.ctl, field, have[field], want[command][field])
+					t.Errorf("%s, agent %s, ctl of %s: %s has the type %q, want %q as in release 0.1.0",
+						command, pair.agent.host.Name(), pair.ctl, field, have[field], want[command][field])
 				}
 			}
 		}
@@ -198,39 +220,49 @@ func (c *cluster) testUpgradeAndDowngrade(src []netip.Addr) {
 	const guesses = 4 // too few unknown recipients for a block
 	guesser := src[2]
 	legitimate := lab.Legitimate4
+
+	// Give each node entries and scores.
 	for i, r := range c.nodes {
 		r.mustCtl("block", src[i].String(), "--reason", "a person's words")
-		lab.RunDictionaryAttack(t.Context(), c.topology.Net, guesser, r.smtpAddr(guesser), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: guesses})
-		lab.SendLegitimateMail(t.Context(), c.topology.Net, legitimate, r.smtpAddr(legitimate), lab.LegitimateOptions{Messages: 2})
+		r.guessRecipients(guesser, guesses)
+		r.sendMail(legitimate, r.smtpAddr(legitimate), lab.LegitimateOptions{Messages: 2})
 		r.eventually("the events of both sources are counted", func() bool {
 			return eventCount(r.why(guesser), "unknown_recipient") == guesses && r.acceptedCount(legitimate) == 2
 		})
 	}
+
 	c.awaitConvergence(c.nodes...)
 	var before [2][]control.Listed
 	for i, r := range c.nodes {
 		before[i] = r.comparableEntries()
 	}
+
 	for _, r := range c.nodes {
 		r.stop()
 	}
 	upgraded := c.nodes[0]
 	reverted := c.nodes[1]
 	upgraded.binDir, reverted.binDir = reverted.binDir, upgraded.binDir
+
 	for i, r := range c.nodes {
 		r.start()
-		if after := r.comparableEntries(); len(after) == 0 || !slices.Equal(after, before[i]) {
-			t.Errorf("%s had\n%+v\nand has, with the other programs,\n%+v", r.host.Name(), before[i], after)
+		after := r.comparableEntries()
+		if len(after) == 0 {
+			t.Errorf("with the other programs, %s has no entries", r.host.Name())
+		}
+		if !slices.Equal(after, before[i]) {
+			t.Errorf("with the other programs, %s has the entries\n%+v\nwant\n%+v", r.host.Name(), after, before[i])
 		}
 		if !r.isDropping(src[i]) {
 			t.Errorf("%s does not drop a blocked source", r.host.Name())
 		}
+
 		// A downgrade to 0.1.0 loses the scores.
 		if n := r.acceptedCount(legitimate); r == upgraded && n != 2 {
-			t.Errorf("%s knows of %d accepted messages, not 2", r.host.Name(), n)
+			t.Errorf("%s knows of %d accepted messages, want 2", r.host.Name(), n)
 		}
 		if n := eventCount(r.why(guesser), "unknown_recipient"); r == upgraded && n != guesses {
-			t.Errorf("%s counts %d guesses, not %d", r.host.Name(), n, guesses)
+			t.Errorf("%s counts %d guesses, want %d", r.host.Name(), n, guesses)
 		}
 		r.stop()
 	}
@@ -250,13 +282,19 @@ func (r *rig) acceptedCount(a netip.Addr) uint32 {
 func (r *rig) comparableEntries() (all []control.Listed) {
 	r.t.Helper()
 	for _, kind := range []string{"block", "allow", "clear", "disallow"} {
-		var l control.List
-		if err := r.client().Get(r.t.Context(), "/v1/list", url.Values{"kind": {kind}, "all": {"1"}, "limit": {"0"}}, &l); err != nil {
-			r.t.Fatal(err)
-		}
-		for _, e := range l.Entries {
-			e.Drops, e.Entry.Epoch, e.Entry.Seq = 0, 0, 0
-			e.By, e.Used, e.LastUsed = "", 0, time.Time{} // release 0.1.0 did not store these fields
+		var list control.List
+		query := url.Values{"kind": {kind}, "all": {"1"}, "limit": {"0"}}
+		mustSucceed(r.t, r.client().Get(r.t.Context(), "/v1/list", query, &list))
+
+		for _, e := range list.Entries {
+			e.Drops = 0
+			e.Entry.Epoch = 0
+			e.Entry.Seq = 0
+
+			// Release 0.1.0 did not store these fields.
+			e.By = ""
+			e.Used = 0
+			e.LastUsed = time.Time{}
 			if e.Entry.Automatic() {
 				e.Entry.Reason = "" // release 0.1.0 listed no reason for automatic blocks
 			}
@@ -275,6 +313,7 @@ func TestRelease010ConfigIsAccepted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir := t.TempDir()
 	key := filepath.Join(dir, "cluster.key")
 	if err := os.WriteFile(key, []byte(newKey(t)), 0o600); err != nil {
@@ -283,16 +322,19 @@ func TestRelease010ConfigIsAccepted(t *testing.T) {
 	inUse := regexp.MustCompile(`(?m)^# ( *- |[a-z_]+: )`).ReplaceAllString(string(sample), "$1")
 	inUse = strings.ReplaceAll(inUse, "/etc/mxshield/cluster.key", key)
 	if strings.Count(inUse, "\n# ") > 5 {
-		t.Fatalf("few settings are in use:\n%s", inUse)
+		t.Fatalf("more than 5 comment lines remain, want nearly all settings uncommented:\n%s", inUse)
 	}
+
 	for name, text := range map[string]string{"installed": string(sample), "in use": inUse} {
 		path := filepath.Join(dir, strings.ReplaceAll(name, " ", "-")+".yaml")
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		// The --config-only flag validates the file without contacting any other host or service.
-		if out, err := exec.Command(filepath.Join(binDir, "mxshield-agent"), "--config", path, "check", "--config-only").CombinedOutput(); err != nil {
-			t.Errorf("%s: %v\n%s\n%s", name, err, out, text)
+		check := exec.Command(filepath.Join(binDir, "mxshield-agent"), "--config", path, "check", "--config-only")
+		if out, err := check.CombinedOutput(); err != nil {
+			t.Errorf("check rejects the sample config (%s): %v\n%s\n%s", name, err, out, text)
 		}
 	}
 }

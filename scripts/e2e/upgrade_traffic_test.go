@@ -29,16 +29,15 @@ func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 
-	attack := func(from netip.Addr) {
-		lab.RunDictionaryAttack(t.Context(), c.topology.Net, from, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 14})
-	}
+	// The old release blocks an address and a network.
 	earlyAttacker := netip.MustParseAddr("198.18.1.7")
 	lateAttacker := netip.MustParseAddr("198.18.2.7")
 	inNetwork := netip.MustParseAddr("198.18.3.7")
-	attack(earlyAttacker)
+	mx.guessRecipients(earlyAttacker, 14)
 	peer.mustCtl("block", "198.18.3.0/24")
 	c.awaitDropping(c.nodes, true, earlyAttacker, inNetwork)
 
+	// The traffic starts.
 	stopProbing := map[netip.Addr]func() [][]lab.Probe{
 		earlyAttacker: c.startProbing(earlyAttacker, c.nodes...),
 		inNetwork:     c.startProbing(inNetwork, c.nodes...),
@@ -52,19 +51,22 @@ func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 	}
 	awaitMail("before the upgrade")
 
+	// The mail host is upgraded, and is attacked while it has no agent.
 	mx.stop()
-	attack(lateAttacker)
+	mx.guessRecipients(lateAttacker, 14)
 	awaitMail("while the agent is stopped")
 	mx.binDir = binDir
 	mx.start()
 	c.awaitDropping(c.nodes, true, lateAttacker)
 
+	// Then its peer is upgraded.
 	peer.stop()
 	peer.binDir = binDir
 	peer.start()
 	c.awaitMembership(c.nodes...)
 	awaitMail("after the upgrade")
 
+	// No blocked packet has passed, and an old block can be removed.
 	for from, stop := range stopProbing {
 		for i, probes := range stop() {
 			if at := lab.FirstResponse(probes); !at.IsZero() {
@@ -75,6 +77,7 @@ func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 	peer.mustCtl("unblock", earlyAttacker.String())
 	c.awaitDropping(c.nodes, false, earlyAttacker)
 
+	// No message was lost, deferred or duplicated.
 	sent := stopSending()
 	senderLog := filepath.Join(sender.dir, sender.logPath)
 	c.eventually("all mail is delivered", func() bool {

@@ -31,12 +31,16 @@ func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	// With attach: native, another XDP program is an error.
 	host := top.MX[0]
 	attachForeignXDP(t, host, "eth0")
 	path := filepath.Join(l.Dir(), "mail.log")
 	logs := "logs: [{file: " + path + "}]\n"
 	r := newRigOnHost(t, top, 0, l.Dir(), "attach: native\n"+logs)
 	r.expectStartFailure("native XDP beside another program", 1, "another XDP program", "attach: auto")
+
+	// With attach: auto, the agent works beside it.
 	r.writeConfig("attach: auto\n" + logs)
 	attacker := netip.MustParseAddr("198.18.1.1")
 	legitimate := netip.MustParseAddr("198.18.1.2")
@@ -48,9 +52,9 @@ func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 	expectProtected := func(name string, to netip.Addr) {
 		t.Helper()
 		r.eventually(name+" is protected", func() bool {
-			for _, i := range r.status().Interfaces {
-				if i.Name == name {
-					return i.Mode != "generic"
+			for _, iface := range r.status().Interfaces {
+				if iface.Name == name {
+					return iface.Mode != "generic"
 				}
 			}
 			return false
@@ -63,48 +67,57 @@ func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 			t.Errorf("%s: the attacker is not dropped", name)
 		}
 	}
+
 	expectProtected("eth0", lab.MX4)
+
 	second := netip.MustParseAddr("198.51.100.25")
 	addSecondUplink(t, top, second)
 	expectProtected("eth1", second)
 	// Only eth1 gets the note, because eth0 is a veth, on which the agent would not choose native XDP anyway.
-	if n := r.status().Notes; !slices.ContainsFunc(n, func(n string) bool {
-		return strings.HasPrefix(n, "eth1: another XDP program is attached")
-	}) {
-		t.Errorf("no note explains why eth1 does not use native XDP: %q", n)
+	notes := r.status().Notes
+	explainsEth1 := func(note string) bool { return strings.HasPrefix(note, "eth1: another XDP program is attached") }
+	if !slices.ContainsFunc(notes, explainsEth1) {
+		t.Errorf("no note explains why eth1 does not use native XDP: %q", notes)
 	}
 
 	vpn := netip.MustParseAddr("203.0.113.25")
 	routeDefaultOverVPN(t, top, vpn)
 	expectProtected("vpn0", vpn)
 	expectProtected("eth0", lab.MX4) // eth0 no longer has the default route
-	if w := r.status().Warnings; slices.ContainsFunc(w, func(w string) bool { return !strings.Contains(w, "no process is listening") }) {
-		t.Errorf("warnings: %q", w)
+	for _, warning := range r.status().Warnings {
+		if !strings.Contains(warning, "no process is listening") {
+			t.Errorf("the agent warns %q, want no warning except about the missing mail server", warning)
+		}
 	}
 }
 
 // attachForeignXDP attaches an XDP program that passes all packets to the named interface.
 func attachForeignXDP(t *testing.T, host *lab.Host, name string) {
 	t.Helper()
-	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: "somebody_else", Type: ebpf.XDP, License: "GPL",
-		Instructions: asm.Instructions{asm.LoadImm(asm.R0, 2, asm.DWord), asm.Return()}}) // XDP_PASS
+	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{
+		Name:         "somebody_else",
+		Type:         ebpf.XDP,
+		License:      "GPL",
+		Instructions: asm.Instructions{asm.LoadImm(asm.R0, 2, asm.DWord), asm.Return()}, // XDP_PASS
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer prog.Close()
-	if err := host.Do(func() error {
+
+	err = host.Do(func() error {
 		dev, err := netlink.LinkByName(name)
 		if err != nil {
 			return err
 		}
-		l, err := link.AttachXDP(link.XDPOptions{Program: prog, Interface: dev.Attrs().Index, Flags: link.XDPDriverMode})
+		options := link.XDPOptions{Program: prog, Interface: dev.Attrs().Index, Flags: link.XDPDriverMode}
+		l, err := link.AttachXDP(options)
 		if err == nil {
 			t.Cleanup(func() { l.Close() })
 		}
 		return err
-	}); err != nil {
-		t.Fatal(err)
-	}
+	})
+	mustSucceed(t, err)
 }
 
 // addSecondUplink adds the interface eth1 with the given address and a separate routing table for its replies. With
@@ -115,30 +128,31 @@ func addSecondUplink(t *testing.T, top *lab.Topology, at netip.Addr) {
 	router := netip.MustParseAddr("198.51.100.1")
 	connectWithTunTap(t, netlink.TUNTAP_MODE_TAP, host, "eth1", top.Net, "up1")
 	attachForeignXDP(t, host, "eth1")
-	err := errors.Join(host.AddAddr("eth1", netip.PrefixFrom(at, 24)), top.Net.AddAddr("up1", netip.PrefixFrom(router, 24)))
-	if err == nil {
-		err = host.Do(func() error {
-			dev, err := netlink.LinkByName("eth1")
-			if err != nil {
-				return err
-			}
-			const table = 100
-			rule := netlink.NewRule()
-			rule.Src = netlink.NewIPNet(at.AsSlice())
-			rule.Table = table
-			return errors.Join(netlink.RuleAdd(rule),
-				netlink.RouteAdd(&netlink.Route{LinkIndex: dev.Attrs().Index, Gw: router.AsSlice(), Table: table}))
-		})
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+
+	mustSucceed(t, host.AddAddr("eth1", netip.PrefixFrom(at, 24)))
+	mustSucceed(t, top.Net.AddAddr("up1", netip.PrefixFrom(router, 24)))
+
+	err := host.Do(func() error {
+		dev, err := netlink.LinkByName("eth1")
+		if err != nil {
+			return err
+		}
+
+		const table = 100
+		rule := netlink.NewRule()
+		rule.Src = netlink.NewIPNet(at.AsSlice())
+		rule.Table = table
+		route := &netlink.Route{LinkIndex: dev.Attrs().Index, Gw: router.AsSlice(), Table: table}
+		return errors.Join(netlink.RuleAdd(rule), netlink.RouteAdd(route))
+	})
+	mustSucceed(t, err)
 }
 
 // routeDefaultOverVPN creates a TUN device and moves the mail host's default route to it.
 func routeDefaultOverVPN(t *testing.T, top *lab.Topology, at netip.Addr) {
 	t.Helper()
 	connectWithTunTap(t, netlink.TUNTAP_MODE_TUN, top.MX[0], "vpn0", top.Net, "vpn0")
+
 	route := func(h *lab.Host, dst *net.IPNet) error {
 		return h.Do(func() error {
 			dev, err := netlink.LinkByName("vpn0")
@@ -148,47 +162,56 @@ func routeDefaultOverVPN(t *testing.T, top *lab.Topology, at netip.Addr) {
 			return netlink.RouteReplace(&netlink.Route{LinkIndex: dev.Attrs().Index, Dst: dst})
 		})
 	}
-	if err := errors.Join(top.MX[0].AddAddr("vpn0", netip.PrefixFrom(at, 32)), route(top.Net, netlink.NewIPNet(at.AsSlice())),
-		route(top.MX[0], &net.IPNet{IP: net.IPv4zero, Mask: net.CIDRMask(0, 32)})); err != nil {
-		t.Fatal(err)
-	}
+
+	mustSucceed(t, top.MX[0].AddAddr("vpn0", netip.PrefixFrom(at, 32)))
+	mustSucceed(t, route(top.Net, netlink.NewIPNet(at.AsSlice())))
+	mustSucceed(t, route(top.MX[0], &net.IPNet{IP: net.IPv4zero, Mask: net.CIDRMask(0, 32)}))
 }
 
 // connectWithTunTap connects two hosts with TUN or TAP devices and copies packets between them in user space, as a VPN
 // does.
 func connectWithTunTap(t *testing.T, mode netlink.TuntapMode, a *lab.Host, aName string, b *lab.Host, bName string) {
 	t.Helper()
-	end := func(h *lab.Host, name string) (wire *os.File) {
-		t.Helper()
-		if err := h.Do(func() error {
-			dev := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: name}, Mode: mode, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1}
-			if err := netlink.LinkAdd(dev); err != nil {
-				testenv.Require(t, testenv.Feature("tun devices", err))
-			}
-			wire = dev.Fds[0]
-			t.Cleanup(func() { wire.Close() })
-			l, err := netlink.LinkByName(name)
-			if err != nil {
-				return err
-			}
-			return netlink.LinkSetUp(l)
-		}); err != nil {
-			t.Fatal(err)
+	fileA := addTunTap(t, mode, a, aName)
+	fileB := addTunTap(t, mode, b, bName)
+	go relayPackets(fileA, fileB)
+	go relayPackets(fileB, fileA)
+}
+
+// addTunTap adds a device to a host until the test ends, and returns the file that carries its packets.
+func addTunTap(t *testing.T, mode netlink.TuntapMode, host *lab.Host, name string) (file *os.File) {
+	t.Helper()
+	err := host.Do(func() error {
+		dev := &netlink.Tuntap{
+			LinkAttrs:  netlink.LinkAttrs{Name: name},
+			Mode:       mode,
+			Flags:      netlink.TUNTAP_NO_PI,
+			NonPersist: true,
+			Queues:     1,
 		}
-		return wire
-	}
-	pass := func(from, to *os.File) {
-		b := make([]byte, 2048)
-		for {
-			n, err := from.Read(b)
-			if err != nil {
-				return // the device is closed when the test ends
-			}
-			_, _ = to.Write(b[:n]) // the sender retransmits a lost packet
+		if err := netlink.LinkAdd(dev); err != nil {
+			testenv.Require(t, testenv.Feature("tun devices", err))
 		}
+		file = dev.Fds[0]
+		t.Cleanup(func() { file.Close() })
+
+		added, err := netlink.LinkByName(name)
+		if err != nil {
+			return err
+		}
+		return netlink.LinkSetUp(added)
+	})
+	mustSucceed(t, err)
+	return file
+}
+
+func relayPackets(from, to *os.File) {
+	packet := make([]byte, 2048)
+	for {
+		n, err := from.Read(packet)
+		if err != nil {
+			return // the device is closed when the test ends
+		}
+		_, _ = to.Write(packet[:n]) // the sender retransmits a lost packet
 	}
-	here := end(a, aName)
-	there := end(b, bName)
-	go pass(here, there)
-	go pass(there, here)
 }

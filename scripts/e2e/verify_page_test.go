@@ -28,6 +28,7 @@ func parseConsoleSteps(t *testing.T, page string) (steps []consoleStep) {
 	t.Helper()
 	exampleRE := regexp.MustCompile("(?s)```console\n(.*?)```")
 	promptRE := regexp.MustCompile(`^(\w*)\$ (.*)`)
+
 	for _, example := range exampleRE.FindAllStringSubmatch(page, -1) {
 		if !promptRE.MatchString(example[1]) {
 			t.Fatalf("a console example does not start with a prompt:\n%s", example[1])
@@ -54,6 +55,7 @@ func (s consoleStep) matches(output string) bool {
 			pattern.WriteString(strings.ReplaceAll(regexp.QuoteMeta(line), `\.\.\.`, ".*"))
 		}
 	}
+
 	output = strings.ReplaceAll(output, "\r\n", "\n")
 	return regexp.MustCompile("^" + pattern.String() + "$").MatchString(output)
 }
@@ -75,6 +77,7 @@ func (c *cluster) runConsoleStep(s consoleStep) string {
 	if host == nil {
 		c.t.Fatalf("the prompt of %q names the unknown host %q", s.command, s.host)
 	}
+
 	// The test is already root. The clients' namespace has many addresses, and -q makes curl ignore its config file.
 	setup := `sudo() { "$@"; }; curl() { command curl -q --interface ` + documentedClient.String() + ` "$@"; }; `
 	cmd := host.Command("sh", "-c", setup+s.command)
@@ -93,19 +96,22 @@ func TestVerifyPageWorksAsTyped(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	testenv.Require(t, testenv.Program("curl"))
 	c := newCluster(t, 2, 2, 0, "")
-	for _, s := range parseConsoleSteps(t, readFile(t, "../../ctl/manual/verify.md")) {
+
+	for _, step := range parseConsoleSteps(t, readFile(t, "../../ctl/manual/verify.md")) {
 		// The agent needs a moment to read the log and to replicate, so commands that change nothing are retried.
-		isQuery := strings.Contains(s.command, "mxshieldctl why") || strings.Contains(s.command, "mxshieldctl status")
+		isQuery := strings.Contains(step.command, "mxshieldctl why") ||
+			strings.Contains(step.command, "mxshieldctl status")
 		start := time.Now()
-		output := c.runConsoleStep(s)
-		for isQuery && !s.matches(output) && time.Since(start) < waitTimeout {
+		output := c.runConsoleStep(step)
+		for isQuery && !step.matches(output) && time.Since(start) < waitTimeout {
 			time.Sleep(pollInterval(start))
-			output = c.runConsoleStep(s)
+			output = c.runConsoleStep(step)
 		}
-		if !s.matches(output) {
-			t.Fatalf("%s$ %s\ngot:\n%s\nwant:\n%s", s.host, s.command, output, s.output)
+		if !step.matches(output) {
+			t.Fatalf("%s$ %s\ngot:\n%s\nwant:\n%s", step.host, step.command, output, step.output)
 		}
 	}
+
 	// The page omits the numbers of packets. Check that the filter caused the timeouts.
 	for _, r := range c.nodes {
 		if status := r.mustCtl("status"); !regexp.MustCompile(`packets +[1-9]\d* dropped`).MatchString(status) {

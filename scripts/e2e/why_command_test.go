@@ -23,7 +23,9 @@ func (r *rig) whyWithStdin(input, question string) string {
 		r.t.Fatal(err)
 	}
 	defer in.Close()
-	cmd := r.host.Command(filepath.Join(r.binDir, "mxshieldctl"), "--socket", filepath.Join(r.dir, "sock"), "why", question)
+
+	socket := filepath.Join(r.dir, "sock")
+	cmd := r.host.Command(filepath.Join(r.binDir, "mxshieldctl"), "--socket", socket, "why", question)
 	cmd.Stdin = in
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -42,7 +44,9 @@ func TestWhyFindsBlockByDomainAddressOrBounce(t *testing.T) {
 	blocked := src[1]
 	listed := src[2]
 	web := src[3]
-	r := newRig(t, lab.Options{Resolver: "127.0.0.1"}, "big_senders: false\nown_domains: [ours.example]\ndns: {resolvers: [127.0.0.1]}\n")
+
+	const config = "big_senders: false\nown_domains: [ours.example]\ndns: {resolvers: [127.0.0.1]}\n"
+	r := newRig(t, lab.Options{Resolver: "127.0.0.1"}, config)
 	r.serveDNSRecords(
 		"partner.example. 300 IN A "+web.String(),
 		"partner.example. 300 IN MX 10 mail.partner.example.",
@@ -54,43 +58,56 @@ func TestWhyFindsBlockByDomainAddressOrBounce(t *testing.T) {
 		"mx1.ours.example. 300 IN A "+mxAddr.Addr().String(),
 	)
 	r.start()
-	ctx := t.Context()
+
+	// One of the partner's servers delivers mail, and another is blocked.
 	talk := longTimeouts
 	talk.From = "<News@partner.example>"
-	if h := lab.SendLegitimateMail(ctx, r.topology.Net, good, mxAddr, lab.LegitimateOptions{Talk: talk, Messages: 2}); h.Accepted != 2 {
-		t.Fatalf("%+v", h)
-	}
+	r.mustDeliver(good, mxAddr, lab.LegitimateOptions{Talk: talk, Messages: 2})
 	talk = shortTimeouts
 	talk.From = "<news@partner.example>"
-	lab.RunDictionaryAttack(ctx, r.topology.Net, blocked, mxAddr, lab.DictionaryOptions{Talk: talk, Recipients: 30, PerSession: 15})
+	r.runDictionaryAttack(blocked, mxAddr, lab.DictionaryOptions{Talk: talk, Recipients: 30, PerSession: 15})
 	r.awaitBlock(blocked)
 
+	// The first line of each answer names the block and the command that removes it.
 	bounce := filepath.Join(r.dir, "bounce")
-	text := "> <sales@ours.example>: connect to mx1.ours.example[" + mxAddr.Addr().String() + "]:25:\r\n>    Connection timed out\r\n> Reporting-MTA: dns; mail2.partner.example\r\n"
+	text := "> <sales@ours.example>: connect to mx1.ours.example[" + mxAddr.Addr().String() + "]:25:\r\n" +
+		">    Connection timed out\r\n" +
+		"> Reporting-MTA: dns; mail2.partner.example\r\n"
 	if err := os.WriteFile(bounce, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for _, question := range []string{"partner.example", "news@partner.example", "-"} {
 		out := r.whyWithStdin(bounce, question)
 		first, _, _ := strings.Cut(out, "\n")
-		if !strings.Contains(first, " is BLOCKED") || !strings.Contains(first, "mxshieldctl unblock "+blocked.String()) {
-			t.Errorf("why %s:\n%s", question, out)
+		if !containsAll(first, " is BLOCKED", "mxshieldctl unblock "+blocked.String()) {
+			t.Errorf("why %s: want the first line to name the block of %s:\n%s", question, blocked, out)
 		}
 	}
 
+	// After an unblock, the answer has the last accepted and the last rejected message.
 	second := time.Now().Unix()
 	r.eventually("the next second has started, so that the unblock is later than the accepted mail", func() bool {
 		return time.Now().Unix() > second
 	})
 	r.mustCtl("unblock", blocked.String())
-	a := ctlJSON[struct{ Answer control.Answer }](r, "why", "news@partner.example").Answer
-	if a.Result != control.ResultFree || a.LetIn.IsZero() || a.Passed == nil || a.Passed.Source != good || a.Refused == nil || a.Refused.Source != blocked || a.Refused.Words != "user unknown" {
-		t.Errorf("after the unblock: %+v", a)
+	answer := ctlJSON[struct{ Answer control.Answer }](r, "why", "news@partner.example").Answer
+	if answer.Result != control.ResultFree || answer.LetIn.IsZero() {
+		t.Errorf("the answer is %+v, want no block and the time of the unblock", answer)
 	}
-	if w := ctlJSON[struct {
+	if got := answer.Passed; got == nil || got.Source != good {
+		t.Errorf("the accepted message is %+v, want one from %s", got, good)
+	}
+	if got := answer.Refused; got == nil || got.Source != blocked || got.Words != "user unknown" {
+		t.Errorf("the rejected message is %+v, want one from %s to an unknown user", got, blocked)
+	}
+
+	// The answer for a host name also describes its address.
+	type hostAnswer struct {
 		control.Why
 		Answer control.Answer
-	}](r, "why", "mail.partner.example"); w.Prefix.Addr() != good || w.Answer.About != "mail.partner.example" {
-		t.Errorf("lookup by host name: %+v", w)
+	}
+	const host = "mail.partner.example"
+	if got := ctlJSON[hostAnswer](r, "why", host); got.Prefix.Addr() != good || got.Answer.About != host {
+		t.Errorf("why %s = %+v, want an answer about that name and %s", host, got, good)
 	}
 }
