@@ -15,7 +15,10 @@ import (
 var ErrAddrChanged = errors.New("this node's IP address has changed")
 
 // defaultRouteTargets are documentation addresses (RFC 5737, RFC 3849), which normally match only a default route.
-var defaultRouteTargets = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:9"), netip.MustParseAddrPort("[2001:db8::1]:9")}
+var defaultRouteTargets = []netip.AddrPort{
+	netip.MustParseAddrPort("192.0.2.1:9"),
+	netip.MustParseAddrPort("[2001:db8::1]:9"),
+}
 
 // CheckAddr returns an error if this node's address is out of date. Call it periodically.
 //
@@ -24,15 +27,19 @@ var defaultRouteTargets = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:9"
 // Options.Bind or Options.Advertise and has since been removed from the host, the error has a hint for the operator.
 func (c *Cluster) CheckAddr() error {
 	if c.addrDetected {
+		current := c.Addr().Addr()
 		sources := c.sourceAddrs()
-		if len(sources) > 0 && !slices.Contains(sources, c.Addr().Addr()) {
-			return fmt.Errorf("%w from %s to %s", ErrAddrChanged, c.Addr().Addr(), sources[0])
+		if len(sources) > 0 && !slices.Contains(sources, current) {
+			return fmt.Errorf("%w from %s to %s", ErrAddrChanged, current, sources[0])
 		}
 	}
+
 	for _, a := range c.configuredAddrs {
-		if found, err := isInterfaceAddr(a); err == nil && !found {
+		found, err := isInterfaceAddr(a)
+		if err == nil && !found {
 			return withHint(fmt.Errorf("%s is no longer an address of this host", a),
-				"update cluster.bind and cluster.advertise, or remove them so that the address is detected, and restart the agent")
+				"update cluster.bind and cluster.advertise, or remove them so that the address is detected, "+
+					"and restart the agent")
 		}
 	}
 	return nil
@@ -47,12 +54,14 @@ func (c *Cluster) chooseAdvertiseAddr(configured netip.Addr) (netip.Addr, error)
 			c.configuredAddrs = append(c.configuredAddrs, a)
 		}
 	}
+
 	switch {
 	case configured.IsValid():
 		return configured, nil
 	case !c.bindAddr.IsUnspecified():
 		return c.bindAddr, nil
 	}
+
 	c.addrDetected = true
 	c.rejoiner.resolveNames(context.Background())
 	sources := c.sourceAddrs()
@@ -60,6 +69,7 @@ func (c *Cluster) chooseAdvertiseAddr(configured netip.Addr) (netip.Addr, error)
 		err := errors.New("cannot determine this node's IP address: no route to any peer and no default route")
 		return netip.Addr{}, withHint(networkError{err}, "set cluster.advertise in the config")
 	}
+
 	return sources[0], nil
 }
 
@@ -73,6 +83,7 @@ func (c *Cluster) sourceAddrs() []netip.Addr {
 	if list := c.sourceAddrsTo(defaultRouteTargets); len(list) > 0 {
 		return list
 	}
+
 	var members []netip.AddrPort
 	for _, m := range c.members.save() {
 		members = append(members, m.Addr)
@@ -85,14 +96,17 @@ func (c *Cluster) sourceAddrsTo(targets []netip.AddrPort) (list []netip.Addr) {
 	if c.bindAddr.Is6() {
 		network = "udp"
 	}
+
 	for _, to := range targets {
 		// Connecting a UDP socket sends no packet. It only makes the kernel choose a source address.
-		s, err := net.DialUDP(network, nil, net.UDPAddrFromAddrPort(to))
+		conn, err := net.DialUDP(network, nil, net.UDPAddrFromAddrPort(to))
 		if err != nil {
 			continue
 		}
-		from := s.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap().WithZone("")
-		s.Close()
+		local := conn.LocalAddr().(*net.UDPAddr).AddrPort()
+		conn.Close()
+		from := local.Addr().Unmap().WithZone("")
+
 		// The kernel falls back to a link-local source while a new IPv6 address is tentative (RFC 4862, section 5.4).
 		wrongScope := from.IsLinkLocalUnicast() && !to.Addr().IsLinkLocalUnicast()
 		// If the peer is this host, the source address equals the peer's address, which is also correct.
@@ -115,6 +129,7 @@ func (c *Cluster) isOwnAddr(at netip.AddrPort) bool {
 	case at.Addr().IsLoopback():
 		return true
 	}
+
 	found, _ := isInterfaceAddr(at.Addr())
 	return found
 }
@@ -122,8 +137,9 @@ func (c *Cluster) isOwnAddr(at netip.AddrPort) bool {
 // isInterfaceAddr reports whether a network interface of this host has the address a.
 func isInterfaceAddr(a netip.Addr) (bool, error) {
 	list, err := net.InterfaceAddrs()
-	return slices.ContainsFunc(list, func(n net.Addr) bool {
-		p, err := netip.ParsePrefix(n.String())
+	found := slices.ContainsFunc(list, func(assigned net.Addr) bool {
+		p, err := netip.ParsePrefix(assigned.String())
 		return err == nil && p.Addr().Unmap() == a.WithZone("")
-	}), err
+	})
+	return found, err
 }

@@ -27,43 +27,54 @@ func newLatencyRecorder() *latencyRecorder {
 	return &latencyRecorder{sentAt: map[string]time.Time{}, delivered: map[string]bool{}}
 }
 
-func (a *latencyRecorder) recordSend(id string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.sentAt[id] = time.Now()
+func (r *latencyRecorder) reset() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	clear(r.sentAt)
+	clear(r.delivered)
+	r.latencies = nil
 }
 
-func (a *latencyRecorder) recordArrival(receiver string, msg []byte) {
+func (r *latencyRecorder) recordSend(id string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.sentAt[id] = time.Now()
+}
+
+func (r *latencyRecorder) recordArrival(receiver string, msg []byte) {
 	now := time.Now()
-	a.mu.Lock()
-	defer a.mu.Unlock()
 	id := string(msg)
-	if k := receiver + id; !a.delivered[k] && !a.sentAt[id].IsZero() {
-		a.delivered[k] = true
-		a.latencies = append(a.latencies, now.Sub(a.sentAt[id]))
+	key := receiver + id
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.delivered[key] && !r.sentAt[id].IsZero() {
+		r.delivered[key] = true
+		r.latencies = append(r.latencies, now.Sub(r.sentAt[id]))
 	}
 }
 
-func (a *latencyRecorder) count() int {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return len(a.latencies)
+func (r *latencyRecorder) count() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.latencies)
 }
 
 // waitForDeliveries returns when want messages have arrived, or when none has arrived for idleTimeout.
-func (a *latencyRecorder) waitForDeliveries(want int, idleTimeout time.Duration) {
-	last := -1
-	since := time.Now()
+func (r *latencyRecorder) waitForDeliveries(want int, idleTimeout time.Duration) {
+	lastCount := -1
+	lastArrival := time.Now()
 	for {
-		n := a.count()
+		n := r.count()
 		if n == want {
 			return
 		}
-		if n != last {
-			last = n
-			since = time.Now()
+
+		if n != lastCount {
+			lastCount = n
+			lastArrival = time.Now()
 		}
-		if time.Since(since) > idleTimeout {
+		if time.Since(lastArrival) > idleTimeout {
 			return
 		}
 		time.Sleep(time.Millisecond)
@@ -78,33 +89,37 @@ type fanoutResult struct {
 }
 
 // measureFanout first sends single messages, waiting up to 3 s for each to arrive, and then a burst.
-func measureFanout(a *latencyRecorder, receivers, singles, burst int, send func(msg []byte)) (r fanoutResult) {
+func measureFanout(recorder *latencyRecorder, receivers, singles, burst int, send func([]byte)) (r fanoutResult) {
 	for i := range singles {
 		id := fmt.Sprintf("%-*d", blockRecordSize, i)
-		a.recordSend(id)
+		recorder.recordSend(id)
 		send([]byte(id))
-		a.waitForDeliveries((i+1)*receivers, 3*time.Second)
+		recorder.waitForDeliveries((i+1)*receivers, 3*time.Second)
 	}
-	slices.Sort(a.latencies)
-	n := len(a.latencies)
+
+	slices.Sort(recorder.latencies)
+	n := len(recorder.latencies)
 	r.delivered = float64(n) / float64(singles*receivers)
-	r.p50 = a.latencies[n/2]
-	r.p99 = a.latencies[n*99/100]
+	r.p50 = recorder.latencies[n/2]
+	r.p99 = recorder.latencies[n*99/100]
+
 	startedAt := time.Now()
 	for i := range burst {
 		id := fmt.Sprintf("b%-*d", blockRecordSize-1, i)
-		a.recordSend(id)
+		recorder.recordSend(id)
 		send([]byte(id))
 	}
-	a.waitForDeliveries(n+burst*receivers, 3*time.Second)
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	burstLatencies := a.latencies[n:]
+	recorder.waitForDeliveries(n+burst*receivers, 3*time.Second)
+
+	recorder.mu.Lock()
+	defer recorder.mu.Unlock()
+	burstLatencies := recorder.latencies[n:]
 	r.burstDelivered = float64(len(burstLatencies)) / float64(burst*receivers)
+
 	// The burst ends at the last send time plus the highest latency. Time spent waiting for lost messages is not
 	// counted.
 	end := startedAt
-	for _, t := range a.sentAt {
+	for _, t := range recorder.sentAt {
 		if t.After(end) {
 			end = t
 		}
@@ -116,6 +131,7 @@ func measureFanout(a *latencyRecorder, receivers, singles, burst int, send func(
 	return r
 }
 
+// queueDelegate connects a plain memberlist node to its broadcast queue and to a latencyRecorder.
 type queueDelegate struct {
 	name     string
 	recorder *latencyRecorder
@@ -123,13 +139,16 @@ type queueDelegate struct {
 }
 
 func (d *queueDelegate) NodeMeta(int) []byte { return nil }
+
 func (d *queueDelegate) NotifyMsg(b []byte) {
 	d.recordArrival(b)
 	d.rebroadcast(b)
 }
+
 func (d *queueDelegate) GetBroadcasts(overhead, limit int) [][]byte {
 	return d.queue.GetBroadcasts(overhead, limit)
 }
+
 func (d *queueDelegate) LocalState(bool) []byte        { return nil }
 func (d *queueDelegate) MergeRemoteState([]byte, bool) {}
 
@@ -139,11 +158,17 @@ func (d *queueDelegate) recordArrival(b []byte) {
 	}
 }
 
+// forwarded holds the messages that each node has already queued, keyed by forwardKey.
 var forwarded sync.Map
+
+func (d *queueDelegate) forwardKey(msg []byte) string {
+	return fmt.Sprintf("%p", d.recorder) + d.name + string(msg)
+}
 
 // rebroadcast forwards a message that is new to this node, as users of memberlist's queue do.
 func (d *queueDelegate) rebroadcast(b []byte) {
-	if _, old := forwarded.LoadOrStore(fmt.Sprintf("%p", d.recorder)+d.name+string(b), true); !old {
+	_, seen := forwarded.LoadOrStore(d.forwardKey(b), true)
+	if !seen {
 		d.queue.QueueBroadcast(broadcast(slices.Clone(b)))
 	}
 }
@@ -154,6 +179,47 @@ func (b broadcast) Invalidates(memberlist.Broadcast) bool { return false }
 func (b broadcast) Message() []byte                       { return b }
 func (b broadcast) Finished()                             {}
 func (b broadcast) UniqueBroadcast()                      {}
+
+// startQueueCluster starts a plain memberlist node for each name, and returns the delegate of the first.
+func startQueueCluster(b *testing.B, names []string, recorder *latencyRecorder) (first *queueDelegate) {
+	key, _ := ParseKey(testKey(1))
+	var lists []*memberlist.Memberlist
+	for i, name := range names {
+		config := memberlist.DefaultLANConfig()
+		config.Name = name
+		config.BindAddr = nextLoopbackAddr()
+		config.BindPort = 0
+		config.SecretKey = key
+		config.Logger = log.New(io.Discard, "", 0)
+		queue := &memberlist.TransmitLimitedQueue{
+			RetransmitMult: config.RetransmitMult,
+			NumNodes:       func() int { return len(names) },
+		}
+		d := &queueDelegate{name: name, recorder: recorder, queue: queue}
+		config.Delegate = d
+
+		list, err := memberlist.Create(config)
+		if err != nil {
+			b.Fatal(err)
+		}
+		b.Cleanup(func() { list.Shutdown() })
+		lists = append(lists, list)
+
+		if i == 0 {
+			first = d
+			continue
+		}
+		seed := lists[0].LocalNode().Address()
+		if _, err := list.Join([]string{seed}); err != nil {
+			b.Fatal(err)
+		}
+	}
+
+	for _, list := range lists {
+		waitFor(b, "all memberlist nodes have joined", func() bool { return list.NumMembers() == len(names) })
+	}
+	return first
+}
 
 // BenchmarkFanout sends block-sized messages from one node to all others by two methods: with this package, as one
 // packet per message and member, and with memberlist's broadcast queue, using its LAN defaults and encryption. The
@@ -176,60 +242,35 @@ func BenchmarkFanout(b *testing.B) {
 					}
 				}))
 			}
+
 			waitForMembership(b, members...)
-			key, _ := ParseKey(testKey(1))
-			var lists []*memberlist.Memberlist
-			var first *queueDelegate
-			for i := range nodes {
-				c := memberlist.DefaultLANConfig()
-				c.Name, c.BindAddr, c.BindPort, c.AdvertiseAddr, c.SecretKey = names[i], nextLoopbackAddr(), 0, "", key
-				c.Logger = log.New(io.Discard, "", 0)
-				d := &queueDelegate{
-					name:     names[i],
-					recorder: theirs,
-					queue:    &memberlist.TransmitLimitedQueue{RetransmitMult: c.RetransmitMult, NumNodes: func() int { return nodes }},
-				}
-				c.Delegate = d
-				l, err := memberlist.Create(c)
-				if err != nil {
-					b.Fatal(err)
-				}
-				defer l.Shutdown()
-				if i == 0 {
-					first = d
-				} else if _, err := l.Join([]string{lists[0].LocalNode().Address()}); err != nil {
-					b.Fatal(err)
-				}
-				lists = append(lists, l)
-			}
-			for _, l := range lists {
-				waitFor(b, "all memberlist nodes have joined", func() bool { return l.NumMembers() == nodes })
-			}
+			first := startQueueCluster(b, names, theirs)
+
 			const singles, burst = 20, 500
 			for b.Loop() {
 				b.StopTimer()
-				*ours, *theirs = latencyRecorder{
-					sentAt:    map[string]time.Time{},
-					delivered: map[string]bool{},
-				}, latencyRecorder{sentAt: map[string]time.Time{}, delivered: map[string]bool{}}
+				ours.reset()
+				theirs.reset()
 				forwarded.Clear()
 				b.StartTimer()
-				a := measureFanout(ours, nodes-1, singles, burst, func(m []byte) {
-					for _, p := range names[1:] {
-						members[0].Send(p, m)
+
+				direct := measureFanout(ours, nodes-1, singles, burst, func(m []byte) {
+					for _, peer := range names[1:] {
+						members[0].Send(peer, m)
 					}
 				})
-				q := measureFanout(theirs, nodes-1, singles, burst, func(m []byte) {
-					forwarded.Store(fmt.Sprintf("%p", theirs)+names[0]+string(m), true)
+				queued := measureFanout(theirs, nodes-1, singles, burst, func(m []byte) {
+					forwarded.Store(first.forwardKey(m), true)
 					first.queue.QueueBroadcast(broadcast(m))
 				})
-				b.ReportMetric(a.delivered, "delivered")
-				b.ReportMetric(q.delivered, "queue-delivered")
-				b.ReportMetric(a.burstDelivered, "burst-delivered")
-				b.ReportMetric(q.burstDelivered, "queue-burst-delivered")
-				b.ReportMetric(float64(q.p50)/float64(a.p50), "p50-ratio")
-				b.ReportMetric(float64(q.p99)/float64(a.p99), "p99-ratio")
-				b.ReportMetric(a.burstRate/q.burstRate, "rate-ratio")
+
+				b.ReportMetric(direct.delivered, "delivered")
+				b.ReportMetric(queued.delivered, "queue-delivered")
+				b.ReportMetric(direct.burstDelivered, "burst-delivered")
+				b.ReportMetric(queued.burstDelivered, "queue-burst-delivered")
+				b.ReportMetric(float64(queued.p50)/float64(direct.p50), "p50-ratio")
+				b.ReportMetric(float64(queued.p99)/float64(direct.p99), "p99-ratio")
+				b.ReportMetric(direct.burstRate/queued.burstRate, "rate-ratio")
 			}
 			b.ReportMetric(0, "ns/op")
 		})

@@ -93,38 +93,44 @@ type Options struct {
 
 // tuning holds the intervals and hooks that tests override.
 type tuning struct {
-	rejoinInterval, keyRemovalDelay, probeInterval, pushPullInterval, gossipToDeadTime time.Duration
-	lookupHost                                                                         func(ctx context.Context, host string) ([]netip.Addr, error)
-	onPacket                                                                           func(packet []byte)
-	noRetransmits                                                                      bool
+	rejoinInterval   time.Duration
+	keyRemovalDelay  time.Duration
+	probeInterval    time.Duration
+	pushPullInterval time.Duration
+	gossipToDeadTime time.Duration
+	noRetransmits    bool
+
+	lookupHost func(ctx context.Context, host string) ([]netip.Addr, error)
+	onPacket   func(packet []byte)
 }
 
 // Cluster is this node's membership in the cluster. It is safe for concurrent use.
 type Cluster struct {
 	opts           Options
 	tuning         tuning
-	log            *slog.Logger
-	counters       counters
-	panics         *panicHandler
-	codec          *frameCodec
-	keyring        *memberlist.Keyring // nil if traffic is not encrypted
-	transport      *transport
-	memberlist     *memberlist.Memberlist
-	members        *memberTable
-	inbox          *inbox
-	outbox         *outbox
-	rejoiner       *rejoiner
-	udpMonitor     *udpMonitor
+	session        sessionID
 	safePacketSize int
 	configHash     string // identifies Options.Name and Options.Peers in the result of State
+
+	log      *slog.Logger
+	counters counters
+	panics   *panicHandler
+
+	codec      *frameCodec
+	keyring    *memberlist.Keyring // nil if traffic is not encrypted
+	transport  *transport
+	memberlist *memberlist.Memberlist
+
+	members    *memberTable
+	inbox      *inbox
+	outbox     *outbox
+	queries    *queryTracker
+	rejoiner   *rejoiner
+	udpMonitor *udpMonitor
 
 	bindAddr        netip.Addr
 	addrDetected    bool         // true if the advertised address was detected rather than configured
 	configuredAddrs []netip.Addr // addresses in Options.Bind and Options.Advertise that were on an interface at Open
-
-	queries *queryTracker
-
-	session sessionID
 
 	keyMu sync.Mutex
 	// sentAlerts holds the IDs of the alerts that this node has sent to the operator. It is advertised to peers in the
@@ -169,12 +175,14 @@ func (n networkError) Is(target error) bool { return target == ErrNetwork }
 func Open(o Options) (*Cluster, error) {
 	c := &Cluster{opts: o, metaChangeSignal: make(chan struct{}, 1), queries: newQueryTracker()}
 	_, _ = rand.Read(c.session[:]) // rand.Read never fails
+
 	if err := c.applyOptions(); err != nil {
 		return nil, err
 	}
 	if err := c.listen(); err != nil {
 		return nil, err
 	}
+
 	ctx, stop := context.WithCancel(context.Background())
 	c.cancel = stop
 	c.inbox = newInbox()
@@ -187,6 +195,7 @@ func Open(o Options) (*Cluster, error) {
 		ctx:         ctx,
 		queues:      map[string]*sendQueue{},
 	}
+
 	c.transport.start()
 	list, err := memberlist.Create(c.memberlistConfig())
 	if err != nil {
@@ -195,9 +204,11 @@ func Open(o Options) (*Cluster, error) {
 		return nil, fmt.Errorf("cannot start the cluster: %w", err)
 	}
 	c.memberlist = list
+
+	conflicts := &conflictResolver{cluster: c}
 	c.wg.Go(func() { c.inbox.run(c.runCallback) })
 	c.wg.Go(func() { c.rejoiner.run(ctx) })
-	c.wg.Go(func() { (&conflictResolver{cluster: c}).run(ctx) })
+	c.wg.Go(func() { conflicts.run(ctx) })
 	c.wg.Go(func() { c.publishMetaLoop(ctx) })
 	c.wg.Go(func() { c.udpMonitor.run(ctx) })
 	return c, nil
@@ -211,10 +222,12 @@ func (c *Cluster) Leave(timeout time.Duration) error {
 	if c.closed {
 		return nil
 	}
+
 	// memberlist announces that this node is gone, but not whether it left or failed. A separate goodbye message marks
 	// the departure as graceful. The goodbye is sent twice because a datagram may be lost.
 	c.sendGoodbye()
 	defer c.sendGoodbye()
+
 	if err := c.memberlist.Leave(max(timeout, time.Millisecond)); err != nil {
 		return fmt.Errorf("cannot leave the cluster: %w", err)
 	}
@@ -222,9 +235,10 @@ func (c *Cluster) Leave(timeout time.Duration) error {
 }
 
 func (c *Cluster) sendGoodbye() {
-	for _, p := range c.Peers() {
-		if n, ok := c.members.liveNode(p); ok {
-			_ = c.memberlist.SendBestEffort(&n, append(appendEnvelope(nil, kindGoodbye, c.opts.Name), c.session[:]...))
+	goodbye := append(appendEnvelope(nil, kindGoodbye, c.opts.Name), c.session[:]...)
+	for _, peer := range c.Peers() {
+		if node, ok := c.members.liveNode(peer); ok {
+			_ = c.memberlist.SendBestEffort(&node, goodbye)
 		}
 	}
 }
@@ -237,6 +251,7 @@ func (c *Cluster) Close() error {
 	if c.closed {
 		return nil
 	}
+
 	c.closed = true
 	c.cancel()
 	c.inbox.close()
@@ -271,19 +286,24 @@ func (c *Cluster) Send(peer string, msg []byte) bool {
 	if len(msg) == 0 || len(msg) > MaxPacket {
 		return false
 	}
-	n, ok := c.members.liveNode(peer)
+
+	node, ok := c.members.liveNode(peer)
 	if !ok {
 		return false
 	}
-	b := append(appendEnvelope(make([]byte, 0, maxEnvelope+len(msg)), kindMessage, c.opts.Name), msg...)
-	msg = b[len(b)-len(msg):]
+
+	packet := make([]byte, 0, maxEnvelope+len(msg))
+	packet = appendEnvelope(packet, kindMessage, c.opts.Name)
+	packet = append(packet, msg...)
+	msg = packet[len(packet)-len(msg):] // a copy, which may be retained
 	if c.udpMonitor.usesTCP(peer) {
 		return c.Stream(peer, msg)
 	}
+
 	// Record the datagram before sending it, so that it is resent over TCP if a local firewall rule makes the send
 	// fail.
-	c.udpMonitor.recordSent(peer, msg, packetOverhead+len(c.opts.Label)+len(b))
-	if err := c.memberlist.SendBestEffort(&n, b); err != nil {
+	c.udpMonitor.recordSent(peer, msg, packetOverhead+len(c.opts.Label)+len(packet))
+	if err := c.memberlist.SendBestEffort(&node, packet); err != nil {
 		c.counters.sendErrors.Add(1)
 		return false
 	}
@@ -307,11 +327,11 @@ func (c *Cluster) Stream(peer string, msg []byte) bool {
 const maxBatchOverhead = maxEnvelope + 5
 
 func (c *Cluster) sendBatch(peer string, batch []byte) error {
-	n, ok := c.members.liveNode(peer)
+	node, ok := c.members.liveNode(peer)
 	if !ok {
 		return errors.New("peer is not connected")
 	}
-	return c.transport.sendReliable(addrOf(&n), batch)
+	return c.transport.sendReliable(addrOf(&node), batch)
 }
 
 // Behind returns how far message handling lags: the age of the oldest received message that is still queued or being
@@ -341,8 +361,8 @@ func (c *Cluster) Addrs() map[netip.Addr]string {
 // ClockOffset returns how far this node's clock is ahead of the median of its peers' clocks, and the number of clocks
 // compared. The offset is negative if this node's clock is slow.
 func (c *Cluster) ClockOffset() (ahead time.Duration, peers int) {
-	d, n := c.members.medianClockOffset()
-	return -d, n
+	offset, peers := c.members.medianClockOffset()
+	return -offset, peers
 }
 
 // Counters returns the traffic and error counts since Open.
@@ -354,37 +374,40 @@ func (c *Cluster) receiveDatagram(b []byte) { c.enqueueEnvelope(b, false) }
 // enqueueEnvelope parses data received from a member and queues the messages in it for the callbacks in Options. If the
 // inbox is full, it blocks when the wait parameter is true, and otherwise drops the messages. It does not retain b.
 func (c *Cluster) enqueueEnvelope(b []byte, wait bool) {
-	e, err := parseEnvelope(b)
+	env, err := parseEnvelope(b)
 	if err != nil {
 		c.counters.malformed.Add(1)
 		return
 	}
-	if !c.members.acceptsFrom(e.from) {
+	if !c.members.acceptsFrom(env.from) {
 		c.counters.unknownSender.Add(1)
 		return
 	}
-	if len(e.payload) == 0 {
+
+	if len(env.payload) == 0 {
 		return
 	}
-	payload := slices.Clone(e.payload)
-	list := [][]byte{payload}
-	switch e.kind {
+
+	payload := slices.Clone(env.payload)
+	messages := [][]byte{payload}
+	switch env.kind {
 	case kindBatch:
-		if list, err = splitBatch(payload); err != nil {
+		messages, err = splitBatch(payload)
+		if err != nil {
 			c.counters.malformed.Add(1)
 			return
 		}
-		e.kind = kindMessage
+		env.kind = kindMessage
 	case kindGoodbye:
 		if len(payload) == len(sessionID{}) {
-			c.members.recordGoodbye(e.from, sessionID(payload))
+			c.members.recordGoodbye(env.from, sessionID(payload))
 		}
 		return
 	case kindQuery:
-		c.onQuery(e.from, payload)
+		c.onQuery(env.from, payload)
 		return
 	case kindResponse:
-		c.onResponse(e.from, payload)
+		c.onResponse(env.from, payload)
 		return
 	case kindDigest:
 		if len(payload) > maxDigest {
@@ -392,8 +415,10 @@ func (c *Cluster) enqueueEnvelope(b []byte, wait bool) {
 			return
 		}
 	}
-	for _, m := range list {
-		if !c.inbox.push(delivery{kind: e.kind, peer: e.from, msg: m}, wait) {
+
+	for _, msg := range messages {
+		queued := c.inbox.push(delivery{kind: env.kind, peer: env.from, msg: msg}, wait)
+		if !queued {
 			c.counters.inboxFull.Add(1)
 		}
 	}
@@ -403,23 +428,24 @@ func (c *Cluster) enqueueEnvelope(b []byte, wait bool) {
 // it is not called again for that item.
 func (c *Cluster) runCallback(d delivery) {
 	defer c.panics.recoverPanic()
-	o := &c.opts
+
+	opts := &c.opts
 	switch d.kind {
 	case kindMessage:
-		if o.Handler != nil {
-			o.Handler(d.peer, d.msg)
+		if opts.Handler != nil {
+			opts.Handler(d.peer, d.msg)
 		}
 	case kindDigest:
-		if o.Merge != nil {
-			o.Merge(d.peer, d.msg)
+		if opts.Merge != nil {
+			opts.Merge(d.peer, d.msg)
 		}
 	case kindJoin:
-		if o.Join != nil {
-			o.Join(d.peer)
+		if opts.Join != nil {
+			opts.Join(d.peer)
 		}
 	case kindLeave:
-		if o.Leave != nil {
-			o.Leave(d.peer, len(d.msg) > 0)
+		if opts.Leave != nil {
+			opts.Leave(d.peer, len(d.msg) > 0)
 		}
 	}
 }
@@ -427,11 +453,14 @@ func (c *Cluster) runCallback(d delivery) {
 // AdvertiseAlerts announces to peers that this node sends notifications to the operator, and lists the alerts that it
 // has already sent. Peers read the list from [Member.Told]. At most 16 alert IDs are advertised.
 func (c *Cluster) AdvertiseAlerts(alertIDs []uint32) {
-	alertIDs = append([]uint32{}, alertIDs[:min(len(alertIDs), maxSentAlerts)]...)
+	alertIDs = alertIDs[:min(len(alertIDs), maxSentAlerts)]
+	alertIDs = append([]uint32{}, alertIDs...) // never nil, which would mean that this node sends no notifications
+
 	c.keyMu.Lock()
 	same := c.sentAlerts != nil && slices.Equal(c.sentAlerts, alertIDs)
 	c.sentAlerts = alertIDs
 	c.keyMu.Unlock()
+
 	if !same {
 		c.scheduleMetaUpdate()
 	}
@@ -452,6 +481,7 @@ func (c *Cluster) publishMetaLoop(ctx context.Context) {
 			return
 		case <-c.metaChangeSignal:
 		}
+
 		// UpdateNode changes the local state immediately and then waits until the update has been broadcast.
 		if err := c.memberlist.UpdateNode(2 * time.Second); err != nil {
 			c.log.Debug("cannot broadcast node metadata", "error", err)

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/memberlist"
 )
 
@@ -64,11 +65,12 @@ type testNode struct {
 	events   []string
 }
 
-// startNode starts a test node. If f is not nil, it can modify the options first.
-func startNode(t testing.TB, name string, key string, f func(*Options)) *testNode {
+// startNode starts a test node. If configure is not nil, it can modify the options first.
+func startNode(t testing.TB, name string, key string, configure func(*Options)) *testNode {
 	t.Helper()
+
 	n := &testNode{t: t, received: map[string]int{}, digests: map[string]string{}}
-	o := Options{
+	opts := Options{
 		Name:    name,
 		Bind:    nextLoopbackAddr() + ":0",
 		Version: "test",
@@ -81,18 +83,20 @@ func startNode(t testing.TB, name string, key string, f func(*Options)) *testNod
 			n.withLock(func() { n.events = append(n.events, fmt.Sprintf("leave %s %v", p, left)) })
 		},
 	}
+
 	if key != "" {
-		o.KeyFile = writeKeyFile(t, key)
+		opts.KeyFile = writeKeyFile(t, key)
 	}
 	if testing.Verbose() {
-		o.Log = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("node", name)
+		opts.Log = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("node", name)
 	}
-	if f != nil {
-		f(&o)
+	if configure != nil {
+		configure(&opts)
 	}
-	c, err := Open(o)
+
+	c, err := Open(opts)
 	if err != nil {
-		t.Fatalf("open %s: %v", name, err)
+		t.Fatalf("Open(%s): %v", name, err)
 	}
 	n.Cluster = c
 	t.Cleanup(func() { c.Close() })
@@ -153,91 +157,138 @@ func startCluster(t testing.TB, key string, names ...string) []*testNode {
 // startClusterWithProbeInterval is like startCluster, but with a custom probe interval. A busy member may abort a
 // probe, which its peer counts as rejected input. Tests that count rejections therefore use an interval so long that no
 // probe is sent.
-func startClusterWithProbeInterval(t testing.TB, interval time.Duration, key string, names ...string) (list []*testNode) {
+func startClusterWithProbeInterval(t testing.TB, interval time.Duration, key string, names ...string) []*testNode {
 	t.Helper()
+	var nodes []*testNode
 	for _, name := range names {
-		list = append(list, startNode(t, name, key, func(o *Options) {
+		nodes = append(nodes, startNode(t, name, key, func(o *Options) {
 			o.tuning.probeInterval = interval
-			if len(list) > 0 {
-				o.Peers = []string{list[0].Addr().String()}
+			if len(nodes) > 0 {
+				o.Peers = []string{nodes[0].Addr().String()}
 			}
 		}))
 	}
-	waitForMembership(t, list...)
-	return list
+	waitForMembership(t, nodes...)
+	return nodes
+}
+
+// mustSend sends a datagram, and stops the test if Send does not accept it.
+func (n *testNode) mustSend(peer, msg string) {
+	n.t.Helper()
+	if !n.Send(peer, []byte(msg)) {
+		n.t.Fatalf("%s: Send(%s, %d bytes) = false, want true", n.Name(), peer, len(msg))
+	}
+}
+
+// mustStream queues a message for TCP, and stops the test if Stream does not accept it.
+func (n *testNode) mustStream(peer, msg string) {
+	n.t.Helper()
+	if !n.Stream(peer, []byte(msg)) {
+		n.t.Fatalf("%s: Stream(%s, %d bytes) = false, want true", n.Name(), peer, len(msg))
+	}
 }
 
 func TestMembersExchangeMessagesAndDigests(t *testing.T) {
 	for _, key := range []string{testKey(1), ""} {
 		nodes := startClusterWithProbeInterval(t, time.Hour, key, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
-		if !a.Send("b", []byte("hello")) || !b.Send("a", []byte("hello")) {
-			t.Fatal("Send returned false")
-		}
-		waitFor(t, "b receives a's message", func() bool { return b.receivedCount("a: hello") > 0 })
-		waitFor(t, "a receives b's message", func() bool { return a.receivedCount("b: hello") > 0 })
-		big := strings.Repeat("x", MaxStream-maxBatchOverhead)
-		for i := range 500 {
-			if !a.Stream("b", fmt.Appendf(nil, "number %d", i)) {
-				t.Fatal("Stream returned false")
-			}
-		}
-		if !a.Stream("b", []byte(big)) {
-			t.Fatal("Stream rejected the largest message")
-		}
-		waitFor(t, "b receives the largest message", func() bool { return b.receivedCount("a: "+big) > 0 })
-		for i := range 500 { // each batch uses its own connection and may overtake another
-			number := fmt.Sprintf("a: number %d", i)
-			waitFor(t, "b has "+number, func() bool { return b.receivedCount(number) > 0 })
-			if n := b.receivedCount(number); n != 1 {
-				t.Fatalf("message %d arrived %d times", i, n)
-			}
-		}
-		waitFor(t, "a counts all messages as sent", func() bool { return a.Counters().SentMessages == 501 })
-		if s := a.Counters(); s.SentBatches > 400 {
-			t.Errorf("messages were not batched: %+v", s)
-		}
-		long := strings.Repeat("p", MaxPacket)
-		if !a.Send("b", []byte(long)) {
-			t.Error("the largest packet was not sent")
-		}
-		waitFor(t, "b receives the largest packet", func() bool { return b.receivedCount("a: "+long) > 0 })
-		for what, ok := range map[string]bool{
-			"to itself": a.Send("a", []byte("x")), "to nobody": a.Send("nobody", []byte("x")), "too long": a.Send("b", make([]byte, MaxPacket+1)),
-			"empty": a.Send("b", nil), "stream to nobody": a.Stream("nobody", []byte("x")), "stream too long": a.Stream("b", make([]byte, MaxStream)),
-		} {
-			if ok {
-				t.Errorf("%s: the message was accepted", what)
-			}
-		}
+
+		checkDatagrams(t, a, b)
+		checkStreams(t, a, b)
+		checkInvalidMessages(t, a)
+
 		// Only the two sides of a join exchange digests immediately. Other pairs depend on the periodic push/pull.
 		waitFor(t, "a has the digests of b and c", func() (ok bool) {
 			a.withLock(func() { ok = a.digests["b"] == "digest of b" && a.digests["c"] == "digest of c" })
 			return ok
 		})
+
 		for _, n := range nodes {
-			if s := n.Counters(); s.Refused+s.Malformed+s.InboxFull+s.Unsent > 0 {
-				t.Errorf("%s: %+v", n.Name(), s)
+			if c := n.Counters(); c.Refused+c.Malformed+c.InboxFull+c.Unsent > 0 {
+				t.Errorf("%s: Counters() = %+v, want no rejected, malformed, dropped or unsent messages", n.Name(), c)
 			}
 		}
-		m := a.member("b")
-		if m.State != Alive || m.Version != "test" || m.Wire != 1 || m.Addr != b.Addr().String() || (m.Key == "") != (key == "") || m.Since.IsZero() {
-			t.Errorf("%+v", m)
-		}
-		if m.Told != nil {
-			t.Errorf("b advertises alerts too early: %+v", m)
-		}
-		b.AdvertiseAlerts([]uint32{7, 8})
-		waitFor(t, "a sees b's alerts", func() bool { return slices.Equal(a.member("b").Told, []uint32{7, 8}) })
-		b.AdvertiseAlerts(nil)
-		waitFor(t, "a sees that b has no alerts", func() bool {
-			alerts := a.member("b").Told
-			return alerts != nil && len(alerts) == 0
-		})
-		if !a.member("a").Self {
-			t.Error("a is not marked as Self in its own member list")
+
+		checkMemberDetails(t, a, b, key != "")
+	}
+}
+
+func checkDatagrams(t *testing.T, a, b *testNode) {
+	a.mustSend("b", "hello")
+	b.mustSend("a", "hello")
+	waitFor(t, "b receives a's message", func() bool { return b.receivedCount("a: hello") > 0 })
+	waitFor(t, "a receives b's message", func() bool { return a.receivedCount("b: hello") > 0 })
+
+	largest := strings.Repeat("p", MaxPacket)
+	a.mustSend("b", largest)
+	waitFor(t, "b receives the largest packet", func() bool { return b.receivedCount("a: "+largest) > 0 })
+}
+
+func checkStreams(t *testing.T, a, b *testNode) {
+	const count = 500
+	largest := strings.Repeat("x", MaxStream-maxBatchOverhead)
+	for i := range count {
+		a.mustStream("b", fmt.Sprintf("number %d", i))
+	}
+	a.mustStream("b", largest)
+
+	waitFor(t, "b receives the largest message", func() bool { return b.receivedCount("a: "+largest) > 0 })
+	for i := range count { // each batch uses its own connection and may overtake another
+		number := fmt.Sprintf("a: number %d", i)
+		waitFor(t, "b has "+number, func() bool { return b.receivedCount(number) > 0 })
+		if n := b.receivedCount(number); n != 1 {
+			t.Fatalf("message %d arrived %d times, want once", i, n)
 		}
 	}
+
+	waitFor(t, "a counts all messages as sent", func() bool { return a.Counters().SentMessages == count+1 })
+	if got := a.Counters().SentBatches; got > 400 {
+		t.Errorf("%d messages were sent in %d batches, want at most 400", count+1, got)
+	}
+}
+
+func checkInvalidMessages(t *testing.T, a *testNode) {
+	accepted := map[string]bool{
+		"to itself":        a.Send("a", []byte("x")),
+		"to nobody":        a.Send("nobody", []byte("x")),
+		"too long":         a.Send("b", make([]byte, MaxPacket+1)),
+		"empty":            a.Send("b", nil),
+		"stream to nobody": a.Stream("nobody", []byte("x")),
+		"stream too long":  a.Stream("b", make([]byte, MaxStream)),
+	}
+	for what, ok := range accepted {
+		if ok {
+			t.Errorf("%s: the message was accepted, want it rejected", what)
+		}
+	}
+}
+
+// checkMemberDetails checks what a reports about b and about itself.
+func checkMemberDetails(t *testing.T, a, b *testNode, encrypted bool) {
+	m := a.member("b")
+	got := Member{State: m.State, Version: m.Version, Wire: m.Wire, Addr: m.Addr, Told: m.Told}
+	want := Member{State: Alive, Version: "test", Wire: 1, Addr: b.Addr().String()}
+	if diff := cmp.Diff(want, got, cmp.AllowUnexported(Member{})); diff != "" {
+		t.Errorf("member b mismatch (-want +got):\n%s", diff)
+	}
+	if hasKey := m.Key != ""; hasKey != encrypted {
+		t.Errorf("member b has the key %q, want a key: %v", m.Key, encrypted)
+	}
+	if m.Since.IsZero() {
+		t.Error("member b has a zero Since, want the time at which it joined")
+	}
+	if !a.member("a").Self {
+		t.Error("a is not marked as Self in its own member list")
+	}
+
+	b.AdvertiseAlerts([]uint32{7, 8})
+	waitFor(t, "a sees b's alerts", func() bool { return slices.Equal(a.member("b").Told, []uint32{7, 8}) })
+
+	b.AdvertiseAlerts(nil)
+	waitFor(t, "a sees that b has no alerts", func() bool {
+		alerts := a.member("b").Told
+		return alerts != nil && len(alerts) == 0
+	})
 }
 
 // A member that sends a goodbye has left, and one that does not has failed. Both rejoin when they return, even at
@@ -245,9 +296,9 @@ func TestMembersExchangeMessagesAndDigests(t *testing.T) {
 func TestLeftAndFailedMembersRejoin(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, testKey(1), "a", "b", "c")
-	a := nodes[0]
-	b := nodes[1]
-	c := nodes[2]
+	a, b, c := nodes[0], nodes[1], nodes[2]
+
+	// b leaves gracefully.
 	if err := b.Leave(10 * time.Second); err != nil {
 		t.Fatal(err)
 	}
@@ -255,6 +306,7 @@ func TestLeftAndFailedMembersRejoin(t *testing.T) {
 	waitFor(t, "a sees that b left", func() bool { return a.member("b").State == Left })
 	waitFor(t, "c sees that b left", func() bool { return c.member("b").State == Left && c.sawEvent("leave b true") })
 
+	// c fails.
 	at := c.Addr().String()
 	c.Close()
 	waitFor(t, "a sees that c failed", func() bool {
@@ -262,11 +314,13 @@ func TestLeftAndFailedMembersRejoin(t *testing.T) {
 	})
 	waitFor(t, "memberlist forgets c", func() bool { return a.memberlist.NumMembers() == 1 })
 	if a.Send("c", []byte("x")) || a.Stream("c", []byte("x")) {
-		t.Error("sent to a dead member")
+		t.Error("a accepted a message for the failed member c, want it rejected")
 	}
+
 	// c restarts without configured peers, so a must contact it.
 	c = startNode(t, "c", testKey(1), func(o *Options) { o.Bind = at })
 	waitForMembership(t, a, c)
+
 	// b restarts at another address.
 	b = startNode(t, "b", testKey(1), func(o *Options) { o.Peers = []string{at} })
 	waitForMembership(t, a, b, c)
@@ -277,16 +331,17 @@ func TestFailedMemberRejoinsAtNewAddress(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, testKey(1), "a", "b")
 	a := nodes[0]
+
 	nodes[1].Close()
 	waitFor(t, "b is marked as failed", func() bool { return a.member("b").State == Failed })
+
 	b := startNode(t, "b", testKey(1), func(o *Options) { o.Peers = []string{a.Addr().String()} })
 	waitForMembership(t, a, b)
+
 	if got := a.member("b").Addr; got != b.Addr().String() {
-		t.Errorf("a lists b at %s", got)
+		t.Errorf("a lists b at %s, want %s", got, b.Addr())
 	}
-	if !a.Send("b", []byte("moved")) {
-		t.Error("Send returned false")
-	}
+	a.mustSend("b", "moved")
 	waitFor(t, "the message arrives", func() bool { return b.receivedCount("a: moved") > 0 })
 }
 
@@ -302,14 +357,21 @@ func TestClusterRecoversWhenAllSeedsRestart(t *testing.T) {
 			o.tuning = tuning{pushPullInterval: time.Hour}
 		})
 	}
-	nodes := []*testNode{start("a", seeds[0]), start("b", seeds[1]), start("c", nextLoopbackAddr()+":7946"), start("d", nextLoopbackAddr()+":7946")}
+	nodes := []*testNode{
+		start("a", seeds[0]),
+		start("b", seeds[1]),
+		start("c", nextLoopbackAddr()+":7946"),
+		start("d", nextLoopbackAddr()+":7946"),
+	}
 	waitForMembership(t, nodes...)
+
 	for i := range seeds {
 		nodes[i].Close()
 	}
 	for i, at := range seeds {
 		nodes[i] = start(nodes[i].Name(), at)
 	}
+
 	waitForMembership(t, nodes...)
 	for _, n := range nodes[2:] {
 		for i := range seeds {
@@ -333,27 +395,41 @@ func TestRejoinOfRestartedMemberIsRateLimited(t *testing.T) {
 		Meta: nodeMeta{session: sessionID{1}, wireVersions: Wire{1, 1}}.appendTo(nil),
 	}
 	table.update(&liar, Alive)
-	if table.recordAckSession("liar", sessionID{1}) || table.recordAckSession("liar", sessionID{}) || table.recordAckSession("nobody", sessionID{2}) || table.recordAckSession("self", sessionID{2}) {
-		t.Error("a restart was reported for an unchanged session or a non-member")
+
+	for _, tt := range []struct {
+		name    string
+		session sessionID
+	}{
+		{"liar", sessionID{1}},
+		{"liar", sessionID{}},
+		{"nobody", sessionID{2}},
+		{"self", sessionID{2}},
+	} {
+		if table.recordAckSession(tt.name, tt.session) {
+			t.Errorf("recordAckSession(%s, %v) reported a restart, want none", tt.name, tt.session)
+		}
 	}
+
 	calls := 0
 	for i := range 1000 {
 		if !table.recordAckSession("liar", sessionID{2, byte(i), byte(i >> 8)}) {
-			t.Fatal("the restart was not detected")
+			t.Fatalf("recordAckSession with new session %d reported no restart, want one", i)
 		}
 		calls += len(table.takeUnsyncedMembers(time.Hour))
 	}
 	if calls != 1 {
 		t.Errorf("%d join attempts, want 1", calls)
 	}
+
 	if n := len(table.takeUnsyncedMembers(0)); n != 1 {
 		t.Errorf("%d join attempts after the interval, want 1", n)
 	}
+
 	liar.Meta = nodeMeta{session: sessionID{2, 231, 3}, wireVersions: Wire{1, 1}}.appendTo(nil)
 	table.update(&liar, Alive)
 	table.update(&liar, Failed)
 	if list := table.takeUnsyncedMembers(0); len(list) != 0 {
-		t.Errorf("a member that announced its session and then failed is contacted: %v", list)
+		t.Errorf("a member that announced its session and then failed is contacted: got %v, want none", list)
 	}
 }
 
@@ -375,16 +451,19 @@ func TestMemberWithNewSessionIsContactedOnce(t *testing.T) {
 			t.Errorf("%s: %d join attempts, want %d", when, got, want)
 		}
 	}
+
 	put("peer", sessionID{1}, Alive)
 	put("peer", sessionID{1}, Alive)
 	put("self", sessionID{1}, Alive)
 	put("self", sessionID{2}, Alive)
 	wantCalls("without a restart", 0)
+
 	put("peer", sessionID{2}, Alive)
 	put("peer", sessionID{2}, Alive)
 	table.recordAckSession("peer", sessionID{2})
 	wantCalls("after a restart", 1)
 	wantCalls("after the call", 0)
+
 	put("peer", sessionID{3}, Alive)
 	put("peer", sessionID{3}, Failed)
 	wantCalls("after a failure", 0)
@@ -403,8 +482,9 @@ func TestPeerHostNamesAreResolvedRepeatedly(t *testing.T) {
 		}
 		return nil, fmt.Errorf("no such host: %s", host)
 	}
-	ha := nextLoopbackAddr()
-	hb := nextLoopbackAddr()
+
+	hostA := nextLoopbackAddr()
+	hostB := nextLoopbackAddr()
 	// Both nodes listen on the same port, as in production. Node a chooses it.
 	start := func(name, host, port string) *testNode {
 		return startNode(t, name, testKey(1), func(o *Options) {
@@ -413,14 +493,18 @@ func TestPeerHostNamesAreResolvedRepeatedly(t *testing.T) {
 			o.Peers = []string{"mx1.example.org", "mx2.example.org"}
 		})
 	}
-	a := start("a", ha, "0")
+
+	// Neither name resolves yet.
+	a := start("a", hostA, "0")
 	waitFor(t, "a reports the lookup error", func() bool {
 		m := a.member("mx2.example.org")
 		return m.State == Unreached && strings.Contains(m.Problem, "no such host")
 	})
+
+	// The names resolve, but b is not running yet.
 	mu.Lock()
-	dns["mx1.example.org"] = []netip.Addr{netip.MustParseAddr(ha)}
-	dns["mx2.example.org"] = []netip.Addr{netip.MustParseAddr(hb)}
+	dns["mx1.example.org"] = []netip.Addr{netip.MustParseAddr(hostA)}
+	dns["mx2.example.org"] = []netip.Addr{netip.MustParseAddr(hostB)}
 	mu.Unlock()
 	waitFor(t, "a no longer lists its own name as unreached", func() bool {
 		return a.member("mx1.example.org").State == ""
@@ -428,19 +512,21 @@ func TestPeerHostNamesAreResolvedRepeatedly(t *testing.T) {
 	waitFor(t, "a reports that the connection is refused", func() bool {
 		return strings.Contains(a.member("mx2.example.org").Problem, "refused")
 	})
-	b := start("b", hb, fmt.Sprint(a.Addr().Port()))
+
+	b := start("b", hostB, fmt.Sprint(a.Addr().Port()))
 	waitForMembership(t, a, b)
 	waitFor(t, "both names map to members", func() bool { return len(a.Members()) == 2 && len(b.Members()) == 2 })
 
 	// b moves to a new address, and its DNS record is updated.
 	b.Close()
 	waitFor(t, "b is marked as failed", func() bool { return a.member("b").State == Failed })
-	hb = nextLoopbackAddr()
+	hostB = nextLoopbackAddr()
 	mu.Lock()
-	dns["mx2.example.org"] = []netip.Addr{netip.MustParseAddr(hb)}
+	dns["mx2.example.org"] = []netip.Addr{netip.MustParseAddr(hostB)}
 	mu.Unlock()
+
 	// The new b has no configured peers.
-	b = startNode(t, "b", testKey(1), func(o *Options) { o.Bind = fmt.Sprintf("%s:%d", hb, a.Addr().Port()) })
+	b = startNode(t, "b", testKey(1), func(o *Options) { o.Bind = fmt.Sprintf("%s:%d", hostB, a.Addr().Port()) })
 	waitForMembership(t, a, b)
 }
 
@@ -448,9 +534,9 @@ func TestPeerHostNamesAreResolvedRepeatedly(t *testing.T) {
 func TestNodeWithWrongKeyCannotJoin(t *testing.T) {
 	t.Parallel()
 	var answered atomic.Uint64
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name, key string
-		f         func(*Options)
+		configure func(*Options)
 	}{
 		{"other", testKey(99), nil},
 		{"none", "", nil},
@@ -458,36 +544,49 @@ func TestNodeWithWrongKeyCannotJoin(t *testing.T) {
 	} {
 		nodes := startCluster(t, testKey(1), "a", "b")
 		a, b := nodes[0], nodes[1]
-		wrong := startNode(t, "wrong", c.key, func(o *Options) {
+		wrong := startNode(t, "wrong", tt.key, func(o *Options) {
 			o.Peers = []string{a.Addr().String(), b.Addr().String()}
-			if c.f != nil {
-				c.f(o)
+			if tt.configure != nil {
+				tt.configure(o)
 			}
 			o.tuning.onPacket = func([]byte) { answered.Add(1) }
 		})
+
 		// A member also tries to contact the misconfigured node.
 		third := startNode(t, "third", testKey(1), func(o *Options) {
 			o.Peers = []string{a.Addr().String(), wrong.Addr().String()}
 		})
 		waitForMembership(t, a, b, third)
+
 		before := a.Counters().Refused
-		waitFor(t, c.name+": a rejects the node", func() bool { return a.Counters().Refused > before+2 })
-		waitFor(t, c.name+": the node sees that it is rejected", func() bool {
-			return strings.Contains(wrong.member(a.Addr().String()).Problem, "closed the connection") || c.key == "" && wrong.member(a.Addr().String()).Problem != ""
+		waitFor(t, tt.name+": a rejects the node", func() bool { return a.Counters().Refused > before+2 })
+		waitFor(t, tt.name+": the node sees that it is rejected", func() bool {
+			problem := wrong.member(a.Addr().String()).Problem
+			if tt.key == "" {
+				return problem != ""
+			}
+			return strings.Contains(problem, "closed the connection")
 		})
-		waitFor(t, c.name+": third cannot reach it", func() bool {
+		waitFor(t, tt.name+": third cannot reach it", func() bool {
 			return third.member(wrong.Addr().String()).Problem != ""
 		})
-		if n := answered.Load(); n != 0 || len(wrong.Peers()) != 0 || wrong.Counters().Packets+wrong.Counters().Streams > 0 {
-			t.Errorf("%s: the node received %d packets and has the peers %v", c.name, n, wrong.Peers())
+
+		if n := answered.Load(); n != 0 {
+			t.Errorf("%s: the node received %d packets, want 0", tt.name, n)
+		}
+		if peers := wrong.Peers(); len(peers) != 0 {
+			t.Errorf("%s: the node has the peers %v, want none", tt.name, peers)
+		}
+		if got := wrong.Counters(); got.Packets+got.Streams > 0 {
+			t.Errorf("%s: the node accepted %d packets and %d streams, want none", tt.name, got.Packets, got.Streams)
 		}
 		for _, n := range []*testNode{a, b, third} {
 			if m := n.member("wrong"); m.Name != "" {
-				t.Errorf("%s: %s lists %+v", c.name, n.Name(), m)
+				t.Errorf("%s: %s lists %+v, want no such member", tt.name, n.Name(), m)
 			}
 		}
 		if len(wrong.digests)+len(wrong.received) > 0 {
-			t.Errorf("%s: the node received %v %v", c.name, wrong.digests, wrong.received)
+			t.Errorf("%s: the node received digests %v and messages %v, want none", tt.name, wrong.digests, wrong.received)
 		}
 	}
 }
@@ -497,7 +596,7 @@ func TestClockOffsetIsMeasured(t *testing.T) {
 	t.Parallel()
 	const off = 45 * time.Second
 	a := startNode(t, "a", testKey(1), func(o *Options) { o.tuning.probeInterval = time.Second })
-	var nodes = []*testNode{a}
+	nodes := []*testNode{a}
 	for _, name := range []string{"b", "c", "wrong"} {
 		nodes = append(nodes, startNode(t, name, testKey(1), func(o *Options) {
 			o.Peers = []string{a.Addr().String()}
@@ -507,11 +606,16 @@ func TestClockOffsetIsMeasured(t *testing.T) {
 			}
 		}))
 	}
+
 	waitForMembership(t, nodes...)
+
 	near := func(got, want time.Duration) bool { return (got - want).Abs() < 5*time.Second }
 	waitFor(t, "a has measured the offset of the wrong clock", func() bool {
 		m := a.member("wrong")
-		return m.ClockOffset != nil && near(time.Duration(*m.ClockOffset*1e9), off) && m.RTT != nil && *m.RTT >= 0
+		if m.ClockOffset == nil || m.RTT == nil {
+			return false
+		}
+		return near(time.Duration(*m.ClockOffset*1e9), off) && *m.RTT >= 0
 	})
 	waitFor(t, "the node with the wrong clock sees that it is ahead", func() bool {
 		d, n := nodes[3].ClockOffset()
@@ -527,30 +631,40 @@ func TestClockOffsetIsMeasured(t *testing.T) {
 func TestWireVersionNegotiation(t *testing.T) {
 	t.Parallel()
 	a := startNode(t, "a", testKey(1), func(o *Options) { o.Wire = Wire{1, 2} })
-	b := startNode(t, "b", testKey(1), func(o *Options) { o.Wire, o.Peers = Wire{2, 3}, []string{a.Addr().String()} })
-	c := startNode(t, "c", testKey(1), func(o *Options) { o.Wire, o.Peers = Wire{3, 3}, []string{a.Addr().String()} })
+	start := func(name string, wire Wire) *testNode {
+		return startNode(t, name, testKey(1), func(o *Options) {
+			o.Wire = wire
+			o.Peers = []string{a.Addr().String()}
+		})
+	}
+	b := start("b", Wire{2, 3})
+	c := start("c", Wire{3, 3})
 	waitFor(t, "all nodes list three members", func() bool {
 		return len(a.Members()) == 3 && len(b.Members()) == 3 && len(c.Members()) == 3
 	})
-	for _, w := range []struct {
+
+	for _, tt := range []struct {
 		n    *testNode
 		peer string
 		want uint32
 	}{{a, "b", 2}, {b, "a", 2}, {b, "c", 3}, {c, "b", 3}, {a, "c", 0}, {c, "a", 0}} {
-		if got := w.n.WireVersion(w.peer); got != w.want {
-			t.Errorf("%s uses version %d with %s, want %d", w.n.Name(), got, w.peer, w.want)
+		if got := tt.n.WireVersion(tt.peer); got != tt.want {
+			t.Errorf("%s uses version %d with %s, want %d", tt.n.Name(), got, tt.peer, tt.want)
 		}
 	}
+
 	if m := a.member("c"); m.State != Incompatible || m.Problem == "" {
-		t.Errorf("%+v", m)
+		t.Errorf("a lists c as %q with the problem %q, want %q with a problem", m.State, m.Problem, Incompatible)
 	}
 	if a.Send("c", []byte("x")) || slices.Contains(a.Peers(), "c") {
 		t.Error("a treats the incompatible node c as a peer")
 	}
+
 	// A message from an incompatible node is not passed to the handler.
-	n, _ := b.members.liveNode("a")
+	target, _ := b.members.liveNode("a")
 	before := a.Counters().Stranger
-	if err := c.memberlist.SendBestEffort(&n, append(appendEnvelope(nil, kindMessage, "c"), "x"...)); err != nil {
+	packet := append(appendEnvelope(nil, kindMessage, "c"), "x"...)
+	if err := c.memberlist.SendBestEffort(&target, packet); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "a rejects the message", func() bool { return a.Counters().Stranger == before+1 })
@@ -562,14 +676,14 @@ func TestWireVersionNegotiation(t *testing.T) {
 func TestDuplicateNodeNameIsReported(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, testKey(1), "a", "b")
+
 	twin := startNode(t, "b", testKey(1), func(o *Options) { o.Peers = []string{nodes[0].Addr().String()} })
 	waitFor(t, "a reports the name conflict", func() bool {
 		m := nodes[0].member("b")
 		return strings.Contains(m.Problem, "same name") && strings.Contains(m.Problem, twin.Addr().String())
 	})
-	if !nodes[0].Send("b", []byte("to the first")) {
-		t.Error("Send to the original b returned false")
-	}
+
+	nodes[0].mustSend("b", "to the first")
 	waitFor(t, "the original b receives the message", func() bool {
 		return nodes[1].receivedCount("a: to the first") > 0
 	})
@@ -582,9 +696,10 @@ func TestOpenRejectsInvalidOptions(t *testing.T) {
 	}
 	used := startNode(t, "used", testKey(1), nil)
 	good := writeKeyFile(t, testKey(1))
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		wantErr string
-		o       Options
+		opts    Options
 	}{
 		{"cluster key is required", Options{Name: "a", Bind: "0.0.0.0:0"}},
 		{"cluster key is required", Options{Name: "a", Bind: "[::]:0"}},
@@ -602,15 +717,19 @@ func TestOpenRejectsInvalidOptions(t *testing.T) {
 		{"in use", Options{Name: "a", Bind: used.Addr().String(), KeyFile: good}},
 		{"invalid advertise address", Options{Name: "a", Bind: "127.0.0.1:0", KeyFile: good, Advertise: "0.0.0.0"}},
 	} {
-		n, err := Open(c.o)
+		node, err := Open(tt.opts)
 		if err == nil {
-			n.Close()
-			t.Errorf("Open(%+v) succeeded", c.o)
+			node.Close()
+			t.Errorf("Open(%+v) succeeded, want an error containing %q", tt.opts, tt.wantErr)
 			continue
 		}
-		var h interface{ HintText() string }
-		if !strings.Contains(err.Error(), c.wantErr) || !errors.As(err, &h) || h.HintText() == "" {
-			t.Errorf("%+v: %v", c.o, err)
+
+		if !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("Open(%+v) = %v, want an error containing %q", tt.opts, err, tt.wantErr)
+		}
+		var hinted interface{ HintText() string }
+		if !errors.As(err, &hinted) || hinted.HintText() == "" {
+			t.Errorf("Open(%+v) = %v, want an error with a hint", tt.opts, err)
 		}
 	}
 }
@@ -620,12 +739,11 @@ func TestCloseIsIdempotentUnderTraffic(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, testKey(1), "a", "b")
 	a, b := nodes[0], nodes[1]
+
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
 	for range 4 {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			for {
 				select {
 				case <-stop:
@@ -636,17 +754,19 @@ func TestCloseIsIdempotentUnderTraffic(t *testing.T) {
 					a.Members()
 				}
 			}
-		}()
+		})
 	}
 	waitFor(t, "traffic flows", func() bool { return a.Counters().SentBatches > 5 })
+
 	for range 2 {
 		if err := b.Close(); err != nil && !errors.Is(err, io.EOF) {
-			t.Error(err)
+			t.Errorf("Close() = %v, want nil or EOF", err)
 		}
 	}
 	if err := b.Leave(time.Second); err != nil {
-		t.Error(err)
+		t.Errorf("Leave after Close = %v, want nil", err)
 	}
+
 	close(stop)
 	wg.Wait()
 }

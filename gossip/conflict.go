@@ -43,8 +43,12 @@ type conflictCheck struct {
 func (t *memberTable) recordConflict(name string, other netip.AddrPort) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	m := t.members[name]
-	if m != nil && m.addr() != other && validMemberAddr(other) && !m.conflict.duplicate {
+	if m == nil || m.conflict.duplicate {
+		return
+	}
+	if m.addr() != other && validMemberAddr(other) {
 		m.conflict = addrConflict{addr: other}
 	}
 }
@@ -52,6 +56,7 @@ func (t *memberTable) recordConflict(name string, other netip.AddrPort) {
 func (t *memberTable) dueConflicts(now time.Time) (list []conflictCheck) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for name, m := range t.members {
 		if m.conflict.addr.IsValid() && !now.Before(m.conflict.nextCheck) {
 			list = append(list, conflictCheck{
@@ -70,10 +75,12 @@ func (t *memberTable) dueConflicts(now time.Time) (list []conflictCheck) {
 func (t *memberTable) updateConflict(check conflictCheck, result addrConflict) (newDuplicate bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	m := t.members[check.name]
 	if m == nil || m.conflict.addr != check.other {
 		return false
 	}
+
 	newDuplicate = result.duplicate && !m.conflict.duplicate
 	m.conflict = result
 	return newDuplicate
@@ -92,12 +99,14 @@ func (r *conflictResolver) run(ctx context.Context) {
 	c := r.cluster
 	tick := time.NewTicker(min(c.tuning.probeInterval, c.tuning.rejoinInterval))
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
 		}
+
 		var wg sync.WaitGroup
 		for _, check := range c.members.dueConflicts(time.Now()) {
 			wg.Go(func() { r.resolve(ctx, check) })
@@ -114,10 +123,12 @@ func (r *conflictResolver) resolve(ctx context.Context, check conflictCheck) {
 	} else {
 		result = r.checkPeerName(ctx, check)
 	}
+
 	if result.duplicate {
 		result.nextCheck = time.Now().Add(c.tuning.rejoinInterval)
 	}
-	if c.members.updateConflict(check, result) {
+	newDuplicate := c.members.updateConflict(check, result)
+	if newDuplicate {
 		c.log.Warn("duplicate node name", "node", check.name, "address", check.listed, "other", check.other)
 	}
 }
@@ -130,6 +141,7 @@ func (r *conflictResolver) checkPeerName(ctx context.Context, check conflictChec
 	case check.alive:
 		return addrConflict{addr: check.other, duplicate: r.isInUse(check.name, check.listed)}
 	}
+
 	// If the member is accepted at the other address, memberTable.update removes the conflict.
 	_ = r.cluster.rejoiner.joinWithLimit(ctx, check.name, check.other)
 	return addrConflict{addr: check.other, nextCheck: time.Now().Add(r.cluster.tuning.rejoinInterval)}
@@ -141,6 +153,7 @@ func (r *conflictResolver) checkOwnName(ctx context.Context, check conflictCheck
 		r.reclaims = 0
 		r.firstReclaim = time.Now()
 	}
+
 	if r.reclaims >= maxReclaims || r.isInUse(check.name, check.other) {
 		return addrConflict{addr: check.other, duplicate: true}
 	}
@@ -155,12 +168,12 @@ func (r *conflictResolver) checkOwnName(ctx context.Context, check conflictCheck
 // show that, because a node that has moved to another address of its host still responds at the old one. A failed
 // request is repeated once.
 func (r *conflictResolver) isInUse(name string, at netip.AddrPort) bool {
-	t := r.cluster.transport
 	for range 2 {
-		if t.ping(name, at) != nil {
+		if err := r.cluster.transport.ping(name, at); err != nil {
 			continue
 		}
-		if record, err := t.fetchRecord(at, name); err == nil {
+		record, err := r.cluster.transport.fetchRecord(at, name)
+		if err == nil {
 			return record.addr() == at
 		}
 	}
@@ -175,6 +188,7 @@ func (r *conflictResolver) reclaimName(ctx context.Context, old netip.AddrPort) 
 	var mu sync.Mutex
 	var outdated []memberlist.Node // peers that do not list this node at its current address
 	released := false
+
 	for _, name := range c.Peers() {
 		peer, ok := c.members.liveNode(name)
 		if !ok {
@@ -182,26 +196,33 @@ func (r *conflictResolver) reclaimName(ctx context.Context, old netip.AddrPort) 
 		}
 		wg.Go(func() {
 			record, err := c.transport.fetchRecord(addrOf(&peer), c.opts.Name)
-			if err != nil || holdsName(record.State) && record.addr() == c.Addr() {
+			if err != nil {
 				return
 			}
+			if holdsName(record.State) && record.addr() == c.Addr() {
+				return
+			}
+
 			mustRelease := holdsName(record.State) && record.addr() == old
 			if mustRelease {
 				record.State = memberlist.StateLeft
 				_ = c.transport.sendRecord(addrOf(&peer), record) // after an error, the next check sends it again
 			}
+
 			mu.Lock()
 			defer mu.Unlock()
 			outdated = append(outdated, peer)
 			released = released || mustRelease
 		})
 	}
+
 	// Join only after all peers have released the name. Otherwise one of them could gossip the old address again.
 	wg.Wait()
 	for _, peer := range outdated {
 		wg.Go(func() { _ = c.rejoiner.joinWithLimit(ctx, peer.Name, addrOf(&peer)) })
 	}
 	wg.Wait()
+
 	if released {
 		c.log.Info("announced this node's new address to the peers", "address", c.Addr(), "previous", old)
 	}

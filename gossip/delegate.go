@@ -46,6 +46,7 @@ func (d delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
 func (d delegate) LocalState(bool) []byte {
 	defer d.cluster.panics.recoverPanic()
+
 	if d.cluster.opts.Digest == nil {
 		return nil
 	}
@@ -53,6 +54,7 @@ func (d delegate) LocalState(bool) []byte {
 	if len(digest) == 0 {
 		return nil
 	}
+
 	if len(digest) > maxDigest {
 		d.cluster.log.Error("digest is too large to send", "bytes", len(digest), "max", maxDigest)
 		return nil
@@ -73,10 +75,12 @@ func (d delegate) NotifyAlive(n *memberlist.Node) (err error) {
 
 func (d delegate) NotifyJoin(n *memberlist.Node) {
 	defer d.cluster.panics.recoverPanic()
+
 	joined := d.cluster.members.update(n, Alive)
 	if !joined || n.Name == d.cluster.opts.Name {
 		return
 	}
+
 	d.cluster.log.Info("peer joined", "peer", n.Name, "address", n.Address())
 	d.cluster.inbox.push(delivery{kind: kindJoin, peer: n.Name}, true)
 }
@@ -88,14 +92,16 @@ func (d delegate) NotifyUpdate(n *memberlist.Node) {
 
 func (d delegate) NotifyLeave(n *memberlist.Node) {
 	defer d.cluster.panics.recoverPanic()
+
 	// memberlist does not report whether the member left or failed.
 	state := Failed
-	leftFlag := []byte(nil)
+	var leftFlag []byte
 	if d.cluster.members.hasSentGoodbye(n.Name) {
 		state = Left
 		leftFlag = []byte{1}
 	}
 	d.cluster.members.update(n, state)
+
 	if n.Name == d.cluster.opts.Name {
 		return
 	}
@@ -112,6 +118,7 @@ func (d delegate) NotifyConflict(have, other *memberlist.Node) {
 // memberlist calls NotifyConflict for such a record only if it is alive, but a suspected member also holds the name.
 func (d delegate) NotifyMerge(list []*memberlist.Node) error {
 	defer d.cluster.panics.recoverPanic()
+
 	for _, n := range list {
 		if n.Name == d.cluster.opts.Name && holdsName(n.State) {
 			d.cluster.members.recordConflict(n.Name, addrOf(n))
@@ -127,23 +134,32 @@ const ackVersion = 1
 
 func (d delegate) AckPayload() []byte {
 	defer d.cluster.panics.recoverPanic()
-	b := binary.BigEndian.AppendUint64([]byte{ackVersion}, uint64(d.cluster.opts.Now().UnixNano()))
+
+	now := d.cluster.opts.Now().UnixNano()
+	b := binary.BigEndian.AppendUint64([]byte{ackVersion}, uint64(now))
 	b = append(b, d.cluster.session[:]...)
 	return binary.BigEndian.AppendUint64(b, d.cluster.members.checksum())
 }
 
 func (d delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, b []byte) {
 	defer d.cluster.panics.recoverPanic()
-	if len(b) < 9 || b[0] != ackVersion || rtt < 0 {
+
+	const clockEnd = 1 + 8 // the version and the clock
+	if len(b) < clockEnd || b[0] != ackVersion || rtt < 0 {
 		return
 	}
-	peerTime := time.Unix(0, int64(binary.BigEndian.Uint64(b[1:9])))
-	d.cluster.members.addClockSample(n.Name, clockSample{peerTime.Sub(d.cluster.opts.Now().Add(-rtt / 2)), rtt})
-	b = b[9:]
+
+	// Assume that the peer read its clock halfway through the round trip.
+	peerTime := time.Unix(0, int64(binary.BigEndian.Uint64(b[1:clockEnd])))
+	localTime := d.cluster.opts.Now().Add(-rtt / 2)
+	d.cluster.members.addClockSample(n.Name, clockSample{peerTime.Sub(localTime), rtt})
+
+	b = b[clockEnd:]
 	if len(b) < len(sessionID{}) {
 		return
 	}
 	restarted := d.cluster.members.recordAckSession(n.Name, sessionID(b))
+
 	b = b[len(sessionID{}):]
 	differs := len(b) >= 8 && d.cluster.members.recordAckChecksum(n.Name, binary.BigEndian.Uint64(b))
 	if restarted || differs {

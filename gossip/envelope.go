@@ -24,8 +24,9 @@ const (
 	kindQuery    = 5
 	kindResponse = 6
 
-	maxNameLen  = 64
-	maxEnvelope = 3 + maxNameLen
+	maxNameLen         = 64
+	envelopeHeaderSize = 3 // the version, the kind and the length of the name
+	maxEnvelope        = envelopeHeaderSize + maxNameLen
 
 	// MaxPacket is the size in bytes of the largest message that Send accepts. See also Cluster.SafePacketSize.
 	MaxPacket = 1200
@@ -55,14 +56,16 @@ func appendEnvelope(b []byte, kind byte, from string) []byte {
 
 // parseEnvelope parses an envelope. The returned payload aliases b.
 func parseEnvelope(b []byte) (e envelope, err error) {
-	if len(b) < 3 || b[0] != envelopeVersion {
+	if len(b) < envelopeHeaderSize || b[0] != envelopeVersion {
 		return e, errBadEnvelope
 	}
-	n := int(b[2])
-	if n == 0 || n > maxNameLen || len(b) < 3+n {
+	nameLen := int(b[2])
+	nameEnd := envelopeHeaderSize + nameLen
+	if nameLen == 0 || nameLen > maxNameLen || len(b) < nameEnd {
 		return e, errBadEnvelope
 	}
-	e = envelope{b[1], string(b[3 : 3+n]), b[3+n:]}
+
+	e = envelope{kind: b[1], from: string(b[envelopeHeaderSize:nameEnd]), payload: b[nameEnd:]}
 	switch e.kind {
 	case kindMessage, kindBatch, kindDigest, kindGoodbye, kindQuery, kindResponse:
 	default:
@@ -75,18 +78,22 @@ func parseEnvelope(b []byte) (e envelope, err error) {
 }
 
 func appendToBatch(b, msg []byte) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(msg))), msg...)
+	b = binary.AppendUvarint(b, uint64(len(msg)))
+	return append(b, msg...)
 }
 
 // splitBatch splits a batch into its messages, which alias b. If any message is malformed, the whole batch is rejected.
 func splitBatch(b []byte) (list [][]byte, err error) {
 	for len(b) > 0 {
-		n, w := binary.Uvarint(b)
-		if w <= 0 || n == 0 || n > uint64(len(b)-w) || len(list) == maxBatchMessages {
+		size, start := binary.Uvarint(b)
+		validSize := start > 0 && size > 0 && size <= uint64(len(b)-start)
+		if !validSize || len(list) == maxBatchMessages {
 			return nil, errBadEnvelope
 		}
-		list = append(list, b[w:w+int(n):w+int(n)])
-		b = b[w+int(n):]
+
+		end := start + int(size)
+		list = append(list, b[start:end:end])
+		b = b[end:]
 	}
 	return list, nil
 }
@@ -96,6 +103,7 @@ func validName(s string) bool {
 	if s == "" || len(s) > maxNameLen || s[0] == '-' || s[0] == '.' {
 		return false
 	}
+
 	for i := range len(s) {
 		switch c := s[i]; {
 		case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c >= '0' && c <= '9', c == '-', c == '.', c == '_':

@@ -32,6 +32,7 @@ func FloodConnections(t testing.TB, n int, dial func(i int) (net.Conn, error)) {
 				}
 				c.Close()
 			}
+
 			c, err := dial(i)
 			if err != nil {
 				return fmt.Errorf("connection %d: %w", i, err)
@@ -44,6 +45,7 @@ func FloodConnections(t testing.TB, n int, dial func(i int) (net.Conn, error)) {
 	if err := round(); err != nil {
 		t.Fatal(err)
 	}
+
 	stop := make(chan struct{})
 	done := make(chan error, 1)
 	go func() {
@@ -60,10 +62,11 @@ func FloodConnections(t testing.TB, n int, dial func(i int) (net.Conn, error)) {
 			}
 		}
 	}()
+
 	t.Cleanup(func() {
 		close(stop)
 		if err := <-done; err != nil {
-			t.Error(err)
+			t.Errorf("connection flood: %v", err)
 		}
 		for _, c := range conns {
 			c.Close()
@@ -84,6 +87,7 @@ func TestConnectionFloodDoesNotLockOutMembers(t *testing.T) {
 	FloodConnections(t, 300, func(i int) (net.Conn, error) {
 		return dialFrom(netip.AddrFrom4([4]byte{127, 99, byte(i / 100), byte(1 + i%100)}), a.Addr())
 	})
+
 	c := startNode(t, "c", testKey(1), nil)
 	if err := JoinOnce(c.Cluster, a.Addr()); err != nil {
 		t.Fatalf("join during the flood: %v, want success at the first attempt", err)
@@ -92,8 +96,9 @@ func TestConnectionFloodDoesNotLockOutMembers(t *testing.T) {
 		return c.Send("a", []byte("hello")) && a.receivedCount("c: hello") > 0
 	})
 	expectStreamsDelivered(t, b, a)
+
 	if n := a.transport.nonMemberSlots.InUse(); n > maxNonMemberStreams {
-		t.Errorf("%d connections from unknown addresses are open", n)
+		t.Errorf("%d connections from unknown addresses are open, want at most %d", n, maxNonMemberStreams)
 	}
 }
 
@@ -102,10 +107,12 @@ func TestConnectionFloodDoesNotLockOutMembers(t *testing.T) {
 func TestMemberSurvivesFloodFromItsOwnAddress(t *testing.T) {
 	nodes := startCluster(t, testKey(1), "a", "b")
 	a, b := nodes[0], nodes[1]
+
 	FloodConnections(t, 150, func(int) (net.Conn, error) { return dialFrom(b.Addr().Addr(), a.Addr()) })
 	waitFor(t, "all member slots are in use", func() bool {
 		return a.transport.memberSlots.InUse() == maxMemberStreams
 	})
+
 	expectStreamsDelivered(t, b, a)
 }
 
@@ -113,22 +120,28 @@ func TestMemberSurvivesFloodFromItsOwnAddress(t *testing.T) {
 func TestStreamIsRetriedWhenPeerHasNoFreeSlot(t *testing.T) {
 	nodes := startCluster(t, testKey(1), "a", "b")
 	a, b := nodes[0], nodes[1]
+
 	var held []*door.Slot
-	for limiter, n := range map[*door.Limiter]int{a.transport.memberSlots: maxMemberStreams, a.transport.nonMemberSlots: maxNonMemberStreams} {
+	capacities := map[*door.Limiter]int{
+		a.transport.memberSlots:    maxMemberStreams,
+		a.transport.nonMemberSlots: maxNonMemberStreams,
+	}
+	for limiter, n := range capacities {
 		for range n {
 			held = append(held, holdSlot(t, limiter, b.Addr().Addr()))
 		}
 	}
-	if b.transport.sendReliable(a.Addr(), []byte("unread")) == nil {
-		t.Error("an unread message counts as delivered")
+
+	if err := b.transport.sendReliable(a.Addr(), []byte("unread")); err == nil {
+		t.Error("sendReliable to a node without a free slot succeeded, want an error")
 	}
+
 	busy := a.Counters().Busy
-	if !b.Stream("a", []byte("hello")) {
-		t.Fatal("Stream returned false")
-	}
+	b.mustStream("a", "hello")
 	waitFor(t, "the stream is denied a slot", func() bool { return a.Counters().Busy > busy })
-	for _, p := range held {
-		p.Release()
+
+	for _, slot := range held {
+		slot.Release()
 	}
 	waitFor(t, "the message is resent", func() bool { return a.receivedCount("b: hello") > 0 })
 }
@@ -153,9 +166,7 @@ func holdSlot(t *testing.T, limiter *door.Limiter, from netip.Addr) (slot *door.
 func expectStreamsDelivered(t *testing.T, from, to *testNode) {
 	t.Helper()
 	for i := range 20 {
-		if !from.Stream(to.Name(), fmt.Appendf(nil, "%d", i)) {
-			t.Fatal("Stream returned false")
-		}
+		from.mustStream(to.Name(), fmt.Sprint(i))
 		waitFor(t, "the member's message arrives", func() bool {
 			return to.receivedCount(fmt.Sprintf("%s: %d", from.Name(), i)) > 0
 		})
@@ -165,12 +176,14 @@ func expectStreamsDelivered(t *testing.T, from, to *testNode) {
 // Connections that send nothing, or an incomplete header, time out and release their slots.
 func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
 	a := startNode(t, "a", testKey(1), nil)
+
 	var open []net.Conn
 	defer func() {
 		for _, c := range open {
 			c.Close()
 		}
 	}()
+
 	for i := range 100 {
 		c, err := dialFrom(netip.AddrFrom4([4]byte{127, 99, 0, byte(1 + i/3)}), a.Addr())
 		if err != nil {
@@ -179,6 +192,7 @@ func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
 		_, _ = c.Write([]byte{typeLabel}) // the node may already have closed the connection
 		open = append(open, c)
 	}
+
 	// Evicted connections count as Busy, and those that keep their slot until the timeout count as Refused. On a slow
 	// machine, the first ones time out before the last ones connect.
 	waitFor(t, "all connections are closed", func() bool {
@@ -188,6 +202,7 @@ func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
 	if c := a.Counters(); c.Refused < maxNonMemberStreams {
 		t.Errorf("%d connections timed out, want at least %d", c.Refused, maxNonMemberStreams)
 	}
+
 	waitFor(t, "all slots are free", func() bool {
 		a.transport.mu.Lock()
 		defer a.transport.mu.Unlock()
@@ -202,33 +217,40 @@ func TestMembershipSurvivesUDPFlood(t *testing.T) {
 	const probe = time.Second // the production default
 	nodes := startClusterWithProbeInterval(t, probe, testKey(1), "a", "b")
 	a, b := nodes[0], nodes[1]
+
+	// Flood a until the test ends.
 	garbage := withLabel(defaultLabel, append([]byte{encryptionVersion}, make([]byte, 1300)...))
 	var senders sync.WaitGroup
 	var enough atomic.Bool
 	start := time.Now()
 	for i := range 3 {
 		senders.Go(func() {
-			c, err := net.DialUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 99, 0, byte(1+i))}, net.UDPAddrFromAddrPort(a.Addr()))
+			from := &net.UDPAddr{IP: net.IPv4(127, 99, 0, byte(1+i))}
+			conn, err := net.DialUDP("udp4", from, net.UDPAddrFromAddrPort(a.Addr()))
 			if err != nil {
-				t.Error(err)
+				t.Errorf("dial from %s: %v", from, err)
 				return
 			}
-			defer c.Close()
+			defer conn.Close()
+
 			for !enough.Load() {
-				_, _ = c.Write(garbage) // packets that overflow the buffer are meant to be lost
+				_, _ = conn.Write(garbage) // packets that overflow the buffer are meant to be lost
 			}
 		})
 	}
 	defer senders.Wait()
 	defer enough.Store(true)
+
 	c := startNodeJoining(t, "c", a)
 	waitFor(t, "a receives a message from the new member", func() bool {
 		return c.Stream("a", []byte("hello")) && a.receivedCount("c: hello") > 0
 	})
+
 	slowest := time.Duration(0)
 	for time.Since(start) < 6*probe { // long enough for an unresponsive member to be declared failed
 		sentAt := time.Now()
-		if err := b.transport.sendReliable(a.Addr(), append(appendEnvelope(nil, kindMessage, "b"), "hello"...)); err != nil {
+		hello := append(appendEnvelope(nil, kindMessage, "b"), "hello"...)
+		if err := b.transport.sendReliable(a.Addr(), hello); err != nil {
 			t.Fatal(err)
 		}
 		slowest = max(slowest, time.Since(sentAt))
@@ -236,9 +258,10 @@ func TestMembershipSurvivesUDPFlood(t *testing.T) {
 	if slowest > probe/4 { // memberlist's probe timeout is half the probe interval
 		t.Skipf("this machine is too busy: a stream took %s", slowest)
 	}
+
 	for _, n := range []*testNode{a, b} {
 		if slices.ContainsFunc([]string{"leave a false", "leave b false"}, n.sawEvent) {
-			t.Errorf("%s declared a member failed", n.Name())
+			t.Errorf("%s declared a member failed, want both to stay alive", n.Name())
 		}
 	}
 	t.Logf("%d packets were rejected", a.Counters().Refused)

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"slices"
 	"sync/atomic"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
@@ -41,6 +42,7 @@ const (
 	tagSize            = 16
 	encryptionOverhead = 1 + nonceSize + tagSize
 	frameHeaderSize    = 5 // 1 byte for the message type and 4 for the frame length
+	crcHeaderSize      = 5 // 1 byte for the message type and 4 for the checksum
 
 	// maxUDPPayload is the size of the largest accepted datagram. Members send less than 1400 bytes.
 	maxUDPPayload = 2048
@@ -55,8 +57,9 @@ var (
 	errWrongLabel = errors.New("cluster label mismatch")
 	errDecrypt    = errors.New("cannot decrypt message with any cluster key")
 	errMalformed  = errors.New("authenticated message is malformed")
-	errHungUp     = errors.New("peer closed the connection without replying; check that it has the same cluster key and label")
 	errTooLong    = errors.New("message exceeds the size limit")
+	errHungUp     = errors.New("peer closed the connection without replying; " +
+		"check that it has the same cluster key and label")
 )
 
 // frameCodec decrypts and validates network input. A frame consists of:
@@ -78,17 +81,18 @@ type frameCodec struct {
 // setKeys replaces the keys. The first key is used for encryption.
 func (c *frameCodec) setKeys(keys [][]byte) error {
 	list := make([]cipher.AEAD, 0, len(keys))
-	for _, k := range keys {
-		b, err := aes.NewCipher(k)
+	for _, key := range keys {
+		block, err := aes.NewCipher(key)
 		if err != nil {
 			return err
 		}
-		a, err := cipher.NewGCM(b)
+		aead, err := cipher.NewGCM(block)
 		if err != nil {
 			return err
 		}
-		list = append(list, a)
+		list = append(list, aead)
 	}
+
 	c.aeads.Store(&list)
 	return nil
 }
@@ -97,9 +101,12 @@ func (c *frameCodec) decrypt(dst, b, additionalData []byte) ([]byte, error) {
 	if len(b) <= encryptionOverhead || b[0] != encryptionVersion {
 		return nil, errDecrypt // too short to hold any plaintext, or wrong encryption version
 	}
-	for _, a := range *c.aeads.Load() {
-		if p, err := a.Open(dst[:0], b[1:1+nonceSize], b[1+nonceSize:], additionalData); err == nil {
-			return p, nil
+
+	nonce, ciphertext := b[1:1+nonceSize], b[1+nonceSize:]
+	for _, aead := range *c.aeads.Load() {
+		plain, err := aead.Open(dst[:0], nonce, ciphertext, additionalData)
+		if err == nil {
+			return plain, nil
 		}
 	}
 	return nil, errDecrypt
@@ -110,7 +117,8 @@ func (c *frameCodec) decrypt(dst, b, additionalData []byte) ([]byte, error) {
 func (c *frameCodec) encodeUserFrame(msg []byte) ([]byte, error) {
 	plain := bytes.NewBuffer(make([]byte, 0, len(msg)+32))
 	plain.WriteByte(typeUser)
-	if err := codec.NewEncoder(plain, &codec.MsgpackHandle{}).Encode(userHeader{len(msg)}); err != nil {
+	encoder := codec.NewEncoder(plain, &codec.MsgpackHandle{})
+	if err := encoder.Encode(userHeader{len(msg)}); err != nil {
 		return nil, err
 	}
 	plain.Write(msg)
@@ -123,14 +131,21 @@ func (c *frameCodec) encodeFrame(plain []byte) []byte {
 	if c.unencrypted {
 		return append(label, plain...)
 	}
+
 	size := len(plain) + encryptionOverhead
 	header := binary.BigEndian.AppendUint32([]byte{typeEncrypt}, uint32(size))
-	b := append(append(make([]byte, 0, len(label)+len(header)+size), label...), header...)
+	b := make([]byte, 0, len(label)+len(header)+size)
+	b = append(b, label...)
+	b = append(b, header...)
 	b = append(b, encryptionVersion)
+
 	b = append(b, make([]byte, nonceSize)...)
 	nonce := b[len(b)-nonceSize:]
 	_, _ = rand.Read(nonce) // rand.Read never fails
-	return (*c.aeads.Load())[0].Seal(b, nonce, plain, append(header, c.label...))
+
+	active := (*c.aeads.Load())[0]
+	additionalData := append(header, c.label...)
+	return active.Seal(b, nonce, plain, additionalData)
 }
 
 // openResponse decrypts and validates a complete response frame, and returns the message in it.
@@ -141,6 +156,7 @@ func (c *frameCodec) openResponse(frame []byte) ([]byte, error) {
 	if len(frame) < frameHeaderSize {
 		return nil, errHungUp
 	}
+
 	plain, err := c.decryptFrame(frame)
 	if err != nil {
 		return nil, err
@@ -150,14 +166,17 @@ func (c *frameCodec) openResponse(frame []byte) ([]byte, error) {
 
 // decryptFrame decrypts a stream frame that starts with its header, not with the label.
 func (c *frameCodec) decryptFrame(frame []byte) ([]byte, error) {
-	additionalData := append(append(make([]byte, 0, frameHeaderSize+len(c.label)), frame[:frameHeaderSize]...), c.label...)
+	additionalData := slices.Concat(frame[:frameHeaderSize], []byte(c.label))
 	return c.decrypt(nil, frame[frameHeaderSize:], additionalData)
 }
 
 // cutLabel checks the cluster label at the start of a packet and returns the rest of the packet.
 func (c *frameCodec) cutLabel(b []byte) ([]byte, error) {
 	n := len(c.label)
-	if len(b) < 2+n || b[0] != typeLabel || int(b[1]) != n || string(b[2:2+n]) != c.label {
+	if len(b) < 2+n || b[0] != typeLabel {
+		return nil, errWrongLabel
+	}
+	if int(b[1]) != n || string(b[2:2+n]) != c.label {
 		return nil, errWrongLabel
 	}
 	return b[2+n:], nil
@@ -168,21 +187,26 @@ func (c *frameCodec) openPacket(dst, b []byte) ([]byte, error) {
 	if len(b) > maxUDPPayload {
 		return nil, errTooLong
 	}
+
 	b, err := c.cutLabel(b)
 	if err != nil {
 		return nil, err
 	}
 	if !c.unencrypted {
-		if b, err = c.decrypt(dst, b, []byte(c.label)); err != nil {
+		b, err = c.decrypt(dst, b, []byte(c.label))
+		if err != nil {
 			return nil, err
 		}
 	}
-	if len(b) >= 5 && b[0] == typeCRC {
-		if crc32.ChecksumIEEE(b[5:]) != binary.BigEndian.Uint32(b[1:5]) {
+
+	if len(b) >= crcHeaderSize && b[0] == typeCRC {
+		checksum := binary.BigEndian.Uint32(b[1:crcHeaderSize])
+		b = b[crcHeaderSize:]
+		if crc32.ChecksumIEEE(b) != checksum {
 			return nil, errMalformed
 		}
-		b = b[5:]
 	}
+
 	return b, checkPacket(b)
 }
 
@@ -198,23 +222,26 @@ func checkPacket(b []byte) error {
 		}
 		return nil
 	}
+
 	// A compound message consists of a count, the lengths of its parts, and the parts. Members never nest or compress
 	// the parts.
 	if len(b) < 2 {
 		return errMalformed
 	}
-	n := int(b[1])
-	if len(b) < 2+2*n {
+	count := int(b[1])
+	if len(b) < 2+2*count {
 		return errMalformed
 	}
-	parts := b[2+2*n:]
-	for i := range n {
-		l := int(binary.BigEndian.Uint16(b[2+2*i:]))
-		if l == 0 || l > len(parts) || !isMembershipMessage(parts[:l]) {
+
+	parts := b[2+2*count:]
+	for i := range count {
+		size := int(binary.BigEndian.Uint16(b[2+2*i:]))
+		if size == 0 || size > len(parts) || !isMembershipMessage(parts[:size]) {
 			return errMalformed
 		}
-		parts = parts[l:]
+		parts = parts[size:]
 	}
+
 	if len(parts) > 0 {
 		return errMalformed
 	}
@@ -234,45 +261,50 @@ func isMembershipMessage(b []byte) bool {
 // again. fromInitiator indicates that the frame comes from the side that opened the stream, and therefore starts with
 // the label. If headerRead is not nil, it is called after the header has been read.
 func (c *frameCodec) readFrame(r io.Reader, fromInitiator bool, headerRead func()) ([]byte, error) {
-	skip := 0
+	// Check each part as soon as it has arrived, so that a foreign protocol is rejected early.
+	labelSize := 0
 	if fromInitiator {
-		skip = 2 + len(c.label)
+		labelSize = 2 + len(c.label)
 	}
-	head := make([]byte, skip+frameHeaderSize)
-	if _, err := io.ReadFull(r, head[:skip]); err != nil {
+	head := make([]byte, labelSize+frameHeaderSize)
+	if _, err := io.ReadFull(r, head[:labelSize]); err != nil {
 		return nil, err
 	}
-	if skip > 0 {
-		if _, err := c.cutLabel(head[:skip]); err != nil {
+	if labelSize > 0 {
+		if _, err := c.cutLabel(head[:labelSize]); err != nil {
 			return nil, err
 		}
 	}
-	if _, err := io.ReadFull(r, head[skip:skip+1]); err != nil {
+
+	if _, err := io.ReadFull(r, head[labelSize:labelSize+1]); err != nil {
 		return nil, err
 	}
-	if head[skip] != typeEncrypt {
+	if head[labelSize] != typeEncrypt {
 		return nil, errDecrypt
 	}
-	if _, err := io.ReadFull(r, head[skip+1:]); err != nil {
+
+	if _, err := io.ReadFull(r, head[labelSize+1:]); err != nil {
 		return nil, err
 	}
-	n := binary.BigEndian.Uint32(head[skip+1:])
-	if n <= encryptionOverhead {
+	size := binary.BigEndian.Uint32(head[labelSize+1:])
+	if size <= encryptionOverhead {
 		return nil, errMalformed
 	}
-	if n > maxFrame {
+	if size > maxFrame {
 		return nil, errTooLong
 	}
+
 	if headerRead != nil {
 		headerRead()
 	}
+
 	// The buffer grows as data arrives, so a forged length does not allocate memory.
 	buf := bytes.NewBuffer(head)
-	if _, err := io.CopyN(buf, r, int64(n)); err != nil {
+	if _, err := io.CopyN(buf, r, int64(size)); err != nil {
 		return nil, err
 	}
 	frame := buf.Bytes()
-	plain, err := c.decryptFrame(frame[skip:])
+	plain, err := c.decryptFrame(frame[labelSize:])
 	if err != nil {
 		return nil, err
 	}
@@ -285,11 +317,12 @@ func (c *frameCodec) readPlainHeader(r io.Reader) ([]byte, error) {
 	if _, err := io.ReadFull(r, head); err != nil {
 		return nil, err
 	}
-	t, err := c.cutLabel(head)
+
+	rest, err := c.cutLabel(head)
 	if err != nil {
 		return nil, err
 	}
-	if t[0] != typePushPull && t[0] != typeUser && t[0] != typePing {
+	if kind := rest[0]; kind != typePushPull && kind != typeUser && kind != typePing {
 		return nil, errDecrypt
 	}
 	return head, nil
@@ -312,18 +345,21 @@ func checkStream(b []byte, fromInitiator bool) error {
 	if len(b) == 0 {
 		return errMalformed
 	}
-	body := b[1:]
+
+	kind, body := b[0], b[1:]
+	isRequest := fromInitiator && kind == typePing
+	isResponse := !fromInitiator && (kind == typeAck || kind == typeError)
 	switch {
-	case b[0] == typePushPull:
+	case kind == typePushPull:
 		return checkPushPull(body)
-	case fromInitiator && b[0] == typeUser:
+	case fromInitiator && kind == typeUser:
 		var h userHeader
 		rest, ok := skipMap(body)
 		if !ok || decodeHeader(body, &h) != nil || h.UserMsgLen != len(rest) {
 			return errMalformed
 		}
 		return nil
-	case fromInitiator && b[0] == typePing, !fromInitiator && (b[0] == typeAck || b[0] == typeError):
+	case isRequest, isResponse:
 		if isSingleMap(body) {
 			return nil
 		}
@@ -336,11 +372,16 @@ func checkStream(b []byte, fromInitiator bool) error {
 func checkPushPull(body []byte) error {
 	var h pushPullHeader
 	rest, ok := skipMap(body)
-	if !ok || decodeHeader(body, &h) != nil || h.Nodes < 0 || h.Nodes > maxPushPullNodes || h.UserStateLen > maxDigest+maxEnvelope {
+	if !ok || decodeHeader(body, &h) != nil {
 		return errMalformed
 	}
+	if h.Nodes < 0 || h.Nodes > maxPushPullNodes || h.UserStateLen > maxDigest+maxEnvelope {
+		return errMalformed
+	}
+
 	for range h.Nodes {
-		if rest, ok = skipMap(rest); !ok {
+		rest, ok = skipMap(rest)
+		if !ok {
 			return errMalformed
 		}
 	}
@@ -356,8 +397,9 @@ func decodeHeader(b []byte, to any) (err error) {
 			err = fmt.Errorf("%w: %v", errMalformed, r)
 		}
 	}()
-	h := codec.MsgpackHandle{}
-	if codec.NewDecoder(bytes.NewReader(b), &h).Decode(to) != nil {
+
+	decoder := codec.NewDecoder(bytes.NewReader(b), &codec.MsgpackHandle{})
+	if err := decoder.Decode(to); err != nil {
 		return errMalformed
 	}
 	return nil

@@ -24,6 +24,7 @@ type delivery struct {
 	arrivedAt time.Time // set by inbox.push
 }
 
+// These kinds of delivery are membership events. They never appear in an envelope.
 const (
 	kindJoin  = 128
 	kindLeave = 129
@@ -44,9 +45,12 @@ func newInbox() *inbox {
 // otherwise returns false.
 func (b *inbox) push(d delivery, wait bool) bool {
 	cost := len(d.msg) + deliveryOverhead
+	isEvent := d.kind >= kindJoin
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for !b.closed && d.kind < kindJoin && b.queuedBytes+cost > maxInboxBytes {
+
+	for !b.closed && !isEvent && b.queuedBytes+cost > maxInboxBytes {
 		if !wait {
 			return false
 		}
@@ -55,6 +59,7 @@ func (b *inbox) push(d delivery, wait bool) bool {
 	if b.closed {
 		return false
 	}
+
 	d.arrivedAt = time.Now()
 	if b.oldestArrival.IsZero() {
 		b.oldestArrival = d.arrivedAt
@@ -79,8 +84,10 @@ func (b *inbox) run(call func(delivery)) {
 		batch := b.queue
 		b.queue = nil
 		b.mu.Unlock()
+
 		for i, d := range batch {
 			call(d)
+
 			b.mu.Lock()
 			b.queuedBytes -= len(d.msg) + deliveryOverhead
 			switch {
@@ -94,6 +101,7 @@ func (b *inbox) run(call func(delivery)) {
 			b.changed.Broadcast()
 			closed := b.closed
 			b.mu.Unlock()
+
 			if closed {
 				return
 			}

@@ -45,15 +45,16 @@ func keyID(key []byte) (id KeyID) {
 
 // ParseKey decodes a key, which is base64 of 16, 24 or 32 bytes. The error does not contain the key.
 func ParseKey(s string) ([]byte, error) {
-	s = strings.TrimSpace(s)
-	k, err := base64.StdEncoding.DecodeString(s)
-	if err != nil || memberlist.ValidateKey(k) != nil {
-		return nil, withHint(errors.New("invalid cluster key: must be 32 bytes encoded in base64"), "run `mxshieldctl cluster key new` to generate a key")
+	const hint = "run `mxshieldctl cluster key new` to generate a key"
+
+	key, err := base64.StdEncoding.DecodeString(strings.TrimSpace(s))
+	if err != nil || memberlist.ValidateKey(key) != nil {
+		return nil, withHint(errors.New("invalid cluster key: must be 32 bytes encoded in base64"), hint)
 	}
-	if bytes.Count(k, k[:1]) == len(k) {
-		return nil, withHint(errors.New("invalid cluster key: all bytes are identical"), "run `mxshieldctl cluster key new` to generate a key")
+	if bytes.Count(key, key[:1]) == len(key) {
+		return nil, withHint(errors.New("invalid cluster key: all bytes are identical"), hint)
 	}
-	return k, nil
+	return key, nil
 }
 
 // CheckKeyFile returns an error if the file cannot be used as a key file.
@@ -82,21 +83,27 @@ func readKeys(path string) ([][]byte, error) {
 	if err != nil {
 		text := copyKeyHint + path + "` to create it"
 		if errors.Is(err, fs.ErrPermission) {
-			text = "make the agent's user the owner of the file, or grant CAP_DAC_READ_SEARCH as the packaged systemd unit does"
+			text = "make the agent's user the owner of the file, " +
+				"or grant CAP_DAC_READ_SEARCH as the packaged systemd unit does"
 		}
 		return nil, withHint(fmt.Errorf("cannot read the cluster key: %w", err), text)
 	}
 	defer f.Close()
-	st, err := f.Stat()
+
+	info, err := f.Stat()
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the cluster key: %w", err)
 	}
-	if !st.Mode().IsRegular() {
-		return nil, withHint(fmt.Errorf("%s is not a regular file", path), "set key_file to a file that contains the base64-encoded cluster key")
+	if !info.Mode().IsRegular() {
+		return nil, withHint(fmt.Errorf("%s is not a regular file", path),
+			"set key_file to a file that contains the base64-encoded cluster key")
 	}
-	if m := st.Mode().Perm(); m&0o077 != 0 {
-		return nil, withHint(fmt.Errorf("%s is accessible to other users (mode %04o)", path, m), "run `chmod 600 "+path+"`; if the key may have leaked, replace it on all nodes (see `mxshieldctl manual cluster`)")
+	if mode := info.Mode().Perm(); mode&0o077 != 0 {
+		return nil, withHint(fmt.Errorf("%s is accessible to other users (mode %04o)", path, mode),
+			"run `chmod 600 "+path+"`; if the key may have leaked, replace it on all nodes "+
+				"(see `mxshieldctl manual cluster`)")
 	}
+
 	b, err := io.ReadAll(io.LimitReader(f, maxKeyFileSize+1))
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the cluster key: %w", err)
@@ -112,23 +119,28 @@ func parseKeys(b []byte) (keys [][]byte, err error) {
 	if len(b) > maxKeyFileSize {
 		return nil, withHint(errors.New("key file is too large"), "put at most two keys in the file, one per line")
 	}
+
 	for line := range strings.Lines(string(b)) {
 		line = strings.TrimSpace(line)
 		if line == "" {
 			continue
 		}
-		k, err := ParseKey(line)
+
+		key, err := ParseKey(line)
 		if err != nil {
 			return nil, withHint(errors.New(err.Error()), copyKeyHint+"FILE` to create it")
 		}
-		if slices.ContainsFunc(keys, func(o []byte) bool { return keyID(o) == keyID(k) }) {
+		if slices.ContainsFunc(keys, func(other []byte) bool { return keyID(other) == keyID(key) }) {
 			return nil, withHint(errors.New("key file contains a duplicate key"), "remove the duplicate line")
 		}
-		keys = append(keys, k)
+
+		keys = append(keys, key)
 		if len(keys) > maxKeys {
-			return nil, withHint(errors.New("key file contains more than two keys"), "keep only the active key, on the first line, and the key that is being added or retired")
+			return nil, withHint(errors.New("key file contains more than two keys"),
+				"keep only the active key, on the first line, and the key that is being added or retired")
 		}
 	}
+
 	if len(keys) == 0 {
 		return nil, withHint(errors.New("key file contains no key"), copyKeyHint+"FILE` to create it")
 	}
@@ -150,7 +162,8 @@ func ReplaceKeyFile(path string, text []byte) error {
 
 func formatKeys(keys [][]byte) (text []byte) {
 	for _, k := range keys {
-		text = append(append(text, encodeKey(k)...), '\n')
+		text = append(text, encodeKey(k)...)
+		text = append(text, '\n')
 	}
 	return text
 }
@@ -161,20 +174,25 @@ func formatKeys(keys [][]byte) (text []byte) {
 func writeKeys(path string, keys [][]byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
-		return withHint(fmt.Errorf("cannot write the cluster key: %w", err), "make the agent's user the owner of the file, or edit the file on every node and restart the agents")
+		return withHint(fmt.Errorf("cannot write the cluster key: %w", err),
+			"make the agent's user the owner of the file, or edit the file on every node and restart the agents")
 	}
+
 	text := formatKeys(keys)
-	old, err := f.Seek(0, io.SeekEnd)
+	oldSize, err := f.Seek(0, io.SeekEnd)
 	if err == nil {
 		err = f.Chmod(0o600)
 	}
 	if err == nil {
-		_, err = f.WriteAt(append(slices.Clip(text), bytes.Repeat([]byte("\n"), max(0, int(old)-len(text)))...), 0)
+		padding := bytes.Repeat([]byte("\n"), max(0, int(oldSize)-len(text)))
+		_, err = f.WriteAt(slices.Concat(text, padding), 0)
 	}
 	if err == nil {
 		err = f.Truncate(int64(len(text)))
 	}
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+
+	err = errors.Join(err, f.Sync(), f.Close())
+	if err != nil {
 		return fmt.Errorf("cannot write the cluster key: %w", err)
 	}
 	return nil
@@ -197,10 +215,11 @@ type Key struct {
 // Keys lists the keys of the cluster. The one that this node uses comes first.
 func (c *Cluster) Keys() []Key {
 	c.keyMu.Lock()
-	ring := c.keyIDs()
+	held := c.keyIDs()
 	c.keyMu.Unlock()
 	members := c.Members()
-	ids := slices.Clone(ring)
+
+	ids := slices.Clone(held)
 	for _, m := range members {
 		for _, k := range m.keys {
 			if !slices.Contains(ids, k) {
@@ -208,9 +227,10 @@ func (c *Cluster) Keys() []Key {
 			}
 		}
 	}
+
 	var list []Key
 	for _, id := range ids {
-		k := Key{ID: id, Name: id.String(), Held: slices.Contains(ring, id), Used: len(ring) > 0 && ring[0] == id}
+		k := Key{ID: id, Name: id.String(), Held: slices.Contains(held, id), Used: len(held) > 0 && held[0] == id}
 		for _, m := range members {
 			switch i := slices.Index(m.keys, id); {
 			case m.State == Left:
@@ -236,7 +256,14 @@ func (c *Cluster) keyIDs() (ids []KeyID) {
 	return ids
 }
 
-var errNoKeys = withHint(errors.New("no cluster key is configured on this node"), "set cluster.key_file in the config on every node, and restart the agents")
+var errNoKeys = withHint(errors.New("no cluster key is configured on this node"),
+	"set cluster.key_file in the config on every node, and restart the agents")
+
+const (
+	maxNamesInError = 5
+	propagationHint = " (this can take a minute to propagate), " +
+		"or use --force to ignore nodes that were removed permanently"
+)
 
 // AddKey adds a second cluster key. This node then accepts messages encrypted with that key, but does not encrypt with
 // it until UseKey is called.
@@ -246,6 +273,7 @@ func (c *Cluster) AddKey(key string) (KeyID, error) {
 		return KeyID{}, err
 	}
 	id := keyID(k)
+
 	c.keyMu.Lock()
 	defer c.keyMu.Unlock()
 	switch {
@@ -254,7 +282,8 @@ func (c *Cluster) AddKey(key string) (KeyID, error) {
 	case slices.Contains(c.keyIDs(), id):
 		return id, nil
 	case len(c.keys) >= maxKeys:
-		return id, withHint(errors.New("keyring already contains two keys"), "finish the current key rotation first: use one key on all nodes, then remove the other")
+		return id, withHint(errors.New("keyring already contains two keys"),
+			"finish the current key rotation first: use one key on all nodes, then remove the other")
 	}
 	return id, c.installKeysLocked(append(slices.Clone(c.keys), k))
 }
@@ -264,6 +293,7 @@ func (c *Cluster) AddKey(key string) (KeyID, error) {
 func (c *Cluster) UseKey(id KeyID, force bool) error {
 	c.keyMu.Lock()
 	defer c.keyMu.Unlock()
+
 	if c.codec.unencrypted {
 		return errNoKeys
 	}
@@ -271,21 +301,33 @@ func (c *Cluster) UseKey(id KeyID, force bool) error {
 	if i < 0 {
 		return withHint(fmt.Errorf("key %s is not in the keyring", id), "add the key on every node first")
 	}
+
 	if !force {
-		var lacking []string
-		for _, m := range c.Members() {
-			if m.State != Left && !slices.Contains(m.keys, id) {
-				lacking = append(lacking, m.Name)
-			}
-		}
-		if len(lacking) > 0 {
-			return withHint(fmt.Errorf("key %s may be missing on %s", id, hints.JoinFirst(lacking, 5)), "add the key on every node first (this can take a minute to propagate), or use --force to ignore nodes that were removed permanently")
+		if err := c.checkHeldByAll(id); err != nil {
+			return err
 		}
 	}
+
 	if i == 0 {
 		return nil
 	}
 	return c.installKeysLocked([][]byte{c.keys[i], c.keys[1-i]})
+}
+
+// checkHeldByAll returns an error if a member or configured peer is not known to hold the key.
+func (c *Cluster) checkHeldByAll(id KeyID) error {
+	var lacking []string
+	for _, m := range c.Members() {
+		if m.State != Left && !slices.Contains(m.keys, id) {
+			lacking = append(lacking, m.Name)
+		}
+	}
+
+	if len(lacking) > 0 {
+		return withHint(fmt.Errorf("key %s may be missing on %s", id, hints.JoinFirst(lacking, maxNamesInError)),
+			"add the key on every node first"+propagationHint)
+	}
+	return nil
 }
 
 // RemoveKey removes a key that this node does not encrypt with. Unless force is set, it fails while any member uses the
@@ -293,36 +335,55 @@ func (c *Cluster) UseKey(id KeyID, force bool) error {
 func (c *Cluster) RemoveKey(id KeyID, force bool) error {
 	c.keyMu.Lock()
 	defer c.keyMu.Unlock()
+
 	if c.codec.unencrypted {
 		return errNoKeys
 	}
 	switch i := slices.Index(c.keyIDs(), id); {
 	case i < 0:
-		return withHint(fmt.Errorf("key %s is not in the keyring", id), "run `mxshieldctl cluster key list` to list the keys")
+		return withHint(fmt.Errorf("key %s is not in the keyring", id),
+			"run `mxshieldctl cluster key list` to list the keys")
 	case i == 0:
-		return withHint(fmt.Errorf("key %s is the active key on this node", id), "switch to the other key on every node first")
+		return withHint(fmt.Errorf("key %s is the active key on this node", id),
+			"switch to the other key on every node first")
 	}
+
 	if !force {
-		var stillUsing []string
-		var wait time.Duration
-		now := time.Now()
-		for _, m := range c.Members() {
-			switch {
-			case m.State == Left:
-			case len(m.keys) == 0 || m.keys[0] == id || !slices.Contains(m.keys, keyID(c.keys[0])):
-				stillUsing = append(stillUsing, m.Name)
-			default:
-				wait = max(wait, c.tuning.keyRemovalDelay-now.Sub(m.activeKeySince))
-			}
-		}
-		if len(stillUsing) > 0 {
-			return withHint(fmt.Errorf("key %s may still be in use on %s", id, hints.JoinFirst(stillUsing, 5)), "switch to the other key on every node first (this can take a minute to propagate), or use --force to ignore nodes that were removed permanently")
-		}
-		if wait > 0 {
-			return withHint(fmt.Errorf("key %s was in use very recently", id), fmt.Sprintf("try again in %s; messages encrypted with this key may still be in transit", hints.Duration(wait.Round(time.Second)+time.Second)))
+		if err := c.checkUnusedLocked(id); err != nil {
+			return err
 		}
 	}
 	return c.installKeysLocked(c.keys[:1:1])
+}
+
+// checkUnusedLocked returns an error if messages encrypted with the key may still arrive.
+func (c *Cluster) checkUnusedLocked(id KeyID) error {
+	active := keyID(c.keys[0])
+	now := time.Now()
+
+	var stillUsing []string
+	var wait time.Duration
+	for _, m := range c.Members() {
+		switch {
+		case m.State == Left:
+		case len(m.keys) == 0 || m.keys[0] == id || !slices.Contains(m.keys, active):
+			stillUsing = append(stillUsing, m.Name)
+		default:
+			wait = max(wait, c.tuning.keyRemovalDelay-now.Sub(m.activeKeySince))
+		}
+	}
+
+	if len(stillUsing) > 0 {
+		names := hints.JoinFirst(stillUsing, maxNamesInError)
+		return withHint(fmt.Errorf("key %s may still be in use on %s", id, names),
+			"switch to the other key on every node first"+propagationHint)
+	}
+	if wait > 0 {
+		delay := hints.Duration(wait.Round(time.Second) + time.Second)
+		return withHint(fmt.Errorf("key %s was in use very recently", id),
+			fmt.Sprintf("try again in %s; messages encrypted with this key may still be in transit", delay))
+	}
+	return nil
 }
 
 // installKeysLocked writes the key file, updates the keys in memory and then notifies the members. There must never be
@@ -330,20 +391,23 @@ func (c *Cluster) RemoveKey(id KeyID, force bool) error {
 // using them.
 func (c *Cluster) installKeysLocked(keys [][]byte) error {
 	err := writeKeys(c.opts.KeyFile, keys)
-	if c.opts.SaveKeys != nil && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
+	notWritable := errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)
+	if notWritable && c.opts.SaveKeys != nil {
 		err = c.opts.SaveKeys(formatKeys(keys))
 	}
 	if err != nil {
 		return err
 	}
-	var old [][]byte
-	old = c.keys
+
+	old := c.keys
 	c.keys = keys
+
 	// Update the transport's keys before memberlist's keyring. The transport validates all input first, and would
 	// otherwise reject messages that memberlist can decrypt.
 	if err := c.codec.setKeys(keys); err != nil {
 		return err
 	}
+
 	for _, k := range keys {
 		if err := c.keyring.AddKey(k); err != nil {
 			return err
@@ -352,13 +416,16 @@ func (c *Cluster) installKeysLocked(keys [][]byte) error {
 	if err := c.keyring.UseKey(keys[0]); err != nil {
 		return err
 	}
+
 	for _, k := range old {
-		if !slices.ContainsFunc(keys, func(o []byte) bool { return bytes.Equal(k, o) }) {
-			if err := c.keyring.RemoveKey(k); err != nil {
-				return err
-			}
+		if slices.ContainsFunc(keys, func(kept []byte) bool { return bytes.Equal(k, kept) }) {
+			continue
+		}
+		if err := c.keyring.RemoveKey(k); err != nil {
+			return err
 		}
 	}
+
 	c.members.setSelfMeta(c.encodeLocalMeta())
 	c.scheduleMetaUpdate()
 	return nil

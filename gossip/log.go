@@ -27,56 +27,65 @@ const (
 	maxLogLineLen     = 300
 )
 
-func newMemberlistLogger(to *slog.Logger, count *counters, crash *panicHandler) *log.Logger {
-	return log.New(&memberlistLogWriter{
+func newMemberlistLogger(to *slog.Logger, counters *counters, panics *panicHandler) *log.Logger {
+	w := &memberlistLogWriter{
 		log:      to,
-		counters: count,
-		panics:   crash,
+		counters: counters,
+		panics:   panics,
 		limit:    newLogLimiter(logRefillInterval, logBurst),
-	}, "", 0)
+	}
+	return log.New(w, "", 0)
 }
 
 func (w *memberlistLogWriter) Write(line []byte) (int, error) {
 	defer w.panics.recoverPanic()
-	n := len(line)
-	level := slog.LevelInfo
-	text := bytes.TrimSpace(line)
-	if end := bytes.IndexByte(text, ']'); len(text) > 0 && text[0] == '[' && end > 0 {
-		switch string(text[1:end]) {
-		case "DEBUG":
-			level = slog.LevelDebug
-		case "WARN":
-			level = slog.LevelWarn
-		case "ERR", "ERROR":
-			// Log memberlist's errors as warnings, because they are caused by the network or a peer, not by this node.
-			level = slog.LevelWarn
-		}
-		text = bytes.TrimSpace(text[end+1:])
-	}
-	text = bytes.TrimPrefix(text, []byte("memberlist: "))
-	if bytes.HasPrefix(text, []byte("Refuting a dead message")) {
-		// This message is normal after a restart, until the peers learn that this node is back.
-		level = slog.LevelDebug
-	}
-	if bytes.HasPrefix(text, []byte("Conflicting address")) {
-		// This message is normal after a change of address. conflictResolver logs a name that two nodes use.
-		level = slog.LevelDebug
-	}
+
+	level, text := parseLogLine(line)
 	ctx := context.Background()
 	if !w.log.Enabled(ctx, level) {
-		return n, nil
+		return len(line), nil
 	}
+
 	suppressed, ok := w.limit.allow()
 	if !ok {
 		w.counters.logDropped.Add(1)
-		return n, nil
+		return len(line), nil
 	}
+
 	args := []any{"text", string(text[:min(len(text), maxLogLineLen)])}
 	if suppressed > 0 {
 		args = append(args, "left_out", suppressed)
 	}
 	w.log.Log(ctx, level, "memberlist", args...)
-	return n, nil
+	return len(line), nil
+}
+
+// parseLogLine returns the text of one of memberlist's log lines, and the level at which to log it.
+func parseLogLine(line []byte) (level slog.Level, text []byte) {
+	level = slog.LevelInfo
+	text = bytes.TrimSpace(line)
+	tag, rest, found := bytes.Cut(text, []byte("]"))
+	if found && bytes.HasPrefix(tag, []byte("[")) {
+		switch string(tag[1:]) {
+		case "DEBUG":
+			level = slog.LevelDebug
+		case "WARN", "ERR", "ERROR":
+			// Log memberlist's errors as warnings, because they are caused by the network or a peer, not by this node.
+			level = slog.LevelWarn
+		}
+		text = bytes.TrimSpace(rest)
+	}
+	text = bytes.TrimPrefix(text, []byte("memberlist: "))
+
+	switch {
+	case bytes.HasPrefix(text, []byte("Refuting a dead message")):
+		// This message is normal after a restart, until the peers learn that this node is back.
+		level = slog.LevelDebug
+	case bytes.HasPrefix(text, []byte("Conflicting address")):
+		// This message is normal after a change of address. conflictResolver logs a name that two nodes use.
+		level = slog.LevelDebug
+	}
+	return level, text
 }
 
 // A logLimiter limits the rate of log messages.

@@ -40,12 +40,14 @@ type Member struct {
 	WireMax uint32    `json:"wire_max,omitempty"`
 	Key     string    `json:"key,omitempty"` // ID of the key with which the member encrypts
 	Keys    []string  `json:"keys,omitempty"`
+
 	// ClockOffset is the number of seconds by which the member's clock is ahead of the local one, or nil if it has not
 	// been measured. The error is at most half of RTT.
 	ClockOffset *float64 `json:"clock_offset,omitempty"`
 	RTT         *float64 `json:"rtt,omitempty"`    // round-trip time in seconds
 	Queued      int      `json:"queued,omitempty"` // bytes queued for sending to the member
 	Problem     string   `json:"problem,omitempty"`
+
 	// UDP describes why messages to the member are sent by TCP instead of UDP. It is empty unless UDP has failed for
 	// some time.
 	UDP UDPFault `json:"udp,omitempty"`
@@ -84,9 +86,10 @@ type member struct {
 	stateSince     time.Time
 	activeKeySince time.Time     // when this node learned which key the member now encrypts with
 	clockSamples   []clockSample // clock measurements, oldest first
-	conflict       addrConflict
-	missingSince   time.Time // trusted time at which the member failed or left; zero while it is alive
-	sentGoodbye    bool      // true if the member announced that it is leaving
+
+	conflict     addrConflict
+	missingSince time.Time // trusted time at which the member failed or left; zero while it is alive
+	sentGoodbye  bool      // true if the member announced that it is leaving
 	// endedSession identifies the member's most recent earlier run that ended with a graceful leave. It is used to
 	// ignore a replay of that run's goodbye message.
 	endedSession sessionID
@@ -182,17 +185,33 @@ func (t *memberTable) checkAdmission(n *memberlist.Node) error {
 		return fmt.Errorf("invalid node address %s:%d", a, n.Port)
 	case len(n.Meta) > maxMetaSize:
 		return fmt.Errorf("node metadata is too large (%d bytes)", len(n.Meta))
-	// Reject a node with unexpected memberlist versions, because a single such member would make memberlist reject
-	// every later state exchange. All mxshield nodes send protocol version 2 and delegate version 0.
-	case n.PMin > memberlist.ProtocolVersion2Compatible || n.PMax < memberlist.ProtocolVersion2Compatible || n.PCur != memberlist.ProtocolVersion2Compatible || n.DMin != 0 || n.DMax != 0 || n.DCur != 0:
+	case !hasExpectedVersions(n):
 		return fmt.Errorf("unsupported memberlist protocol version %d (range %d to %d)", n.PCur, n.PMin, n.PMax)
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.members[n.Name] == nil && len(t.members) >= maxMembers && !t.evictLocked() && !t.allowsOverflowLocked(hostOf(a)) {
-		return fmt.Errorf("cluster size limit of %d nodes reached", maxMembers)
+
+	isNew := t.members[n.Name] == nil
+	if !isNew || len(t.members) < maxMembers {
+		return nil
 	}
-	return nil
+	if evicted := t.evictLocked(); evicted {
+		return nil
+	}
+	if t.allowsOverflowLocked(hostOf(a)) {
+		return nil
+	}
+	return fmt.Errorf("cluster size limit of %d nodes reached", maxMembers)
+}
+
+// hasExpectedVersions reports whether a node uses protocol version 2 and delegate version 0 of memberlist, as all
+// mxshield nodes do. A single member with other versions would make memberlist reject every later state exchange.
+func hasExpectedVersions(n *memberlist.Node) bool {
+	const protocol = memberlist.ProtocolVersion2Compatible
+	protocolOK := n.PMin <= protocol && n.PMax >= protocol && n.PCur == protocol
+	delegateOK := n.DMin == 0 && n.DMax == 0 && n.DCur == 0
+	return protocolOK && delegateOK
 }
 
 // hostOf maps an address to the host that it belongs to: an IPv4 address or an IPv6 /64.
@@ -202,14 +221,16 @@ func hostOf(a netip.Addr) netip.Addr { return block.SourceOf(a, block.SourceBits
 func (t *memberTable) recordAuthenticated(a netip.Addr) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.authenticatedAt[hostOf(a)] = time.Now()
 	if len(t.authenticatedAt) <= maxAuthenticatedHosts {
 		return
 	}
+
 	oldest := hostOf(a)
-	for h, at := range t.authenticatedAt {
+	for host, at := range t.authenticatedAt {
 		if at.Before(t.authenticatedAt[oldest]) {
-			oldest = h
+			oldest = host
 		}
 	}
 	delete(t.authenticatedAt, oldest)
@@ -220,25 +241,28 @@ func (t *memberTable) allowsOverflowLocked(host netip.Addr) bool {
 	if !ok || time.Since(at) > authenticatedHostTTL || len(t.members) >= 2*maxMembers {
 		return false
 	}
-	n := 0
+
+	added := 0
 	for _, m := range t.members {
-		n += boolToInt(m.addedWhenFull && hostOf(m.addr().Addr()) == host)
+		if m.addedWhenFull && hostOf(m.addr().Addr()) == host {
+			added++
+		}
 	}
-	return n < maxOverflowPerHost
+	return added < maxOverflowPerHost
 }
 
-// evictLocked removes one member to make room. It prefers members that left, and then the one that failed longest ago.
-// It returns false if all members are alive.
+// evictLocked removes one member to make room. It returns false if all members are alive.
 func (t *memberTable) evictLocked() bool {
 	var victim *member
 	for _, m := range t.members {
 		if m.state == Alive || m.node.Name == t.selfName {
 			continue
 		}
-		if victim == nil || cmp.Or(cmp.Compare(boolToInt(m.state == Failed), boolToInt(victim.state == Failed)), m.stateSince.Compare(victim.stateSince)) < 0 {
+		if victim == nil || m.evictedBefore(victim) {
 			victim = m
 		}
 	}
+
 	if victim == nil {
 		return false
 	}
@@ -246,11 +270,12 @@ func (t *memberTable) evictLocked() bool {
 	return true
 }
 
-func boolToInt(b bool) int {
-	if b {
-		return 1
+// evictedBefore orders the members that are not alive: those that left come first, and then the longest missing.
+func (m *member) evictedBefore(other *member) bool {
+	if m.state != other.state {
+		return m.state == Left
 	}
-	return 0
+	return m.stateSince.Before(other.stateSince)
 }
 
 func (t *memberTable) removeLocked(m *member) {
@@ -258,8 +283,8 @@ func (t *memberTable) removeLocked(m *member) {
 	t.adjustAddrCountLocked(m.addr().Addr(), -1)
 }
 
-func (t *memberTable) adjustAddrCountLocked(a netip.Addr, d int) {
-	t.membersPerAddr[a] += d
+func (t *memberTable) adjustAddrCountLocked(a netip.Addr, delta int) {
+	t.membersPerAddr[a] += delta
 	if t.membersPerAddr[a] <= 0 {
 		delete(t.membersPerAddr, a)
 	}
@@ -269,31 +294,45 @@ func (t *memberTable) adjustAddrCountLocked(a netip.Addr, d int) {
 func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	m := t.members[n.Name]
+
 	now := t.now()
 	trustedNow := t.trustedTime()
 	delete(t.restored, n.Name)
+
+	// Take the old record out of the address counts and the checksum. The new one is added at the end.
+	m := t.members[n.Name]
+
 	if m == nil {
 		m = &member{stateSince: now, addedWhenFull: len(t.members) >= maxMembers}
 		t.members[n.Name] = m
 	} else {
 		t.adjustAddrCountLocked(m.addr().Addr(), -1)
 	}
+
 	t.liveChecksum ^= m.checksum()
+
 	m.node = *n
 	m.node.Addr = slices.Clone(n.Addr)
 	m.node.Meta = nil
+	if m.conflict.addr == m.addr() {
+		m.conflict = addrConflict{}
+	}
+
 	previous := m.meta.session
 	m.setMeta(n.Meta)
-	if m.sentGoodbye && m.meta.session != previous {
+	sessionChanged := m.meta.session != previous
+	if m.sentGoodbye && sessionChanged {
 		m.endedSession = previous
 	}
-	m.hasNewSession = m.state == Alive && state == Alive && n.Name != t.selfName && (m.hasNewSession || m.meta.session != previous)
-	t.adjustAddrCountLocked(m.addr().Addr(), 1)
+	peerStaysAlive := m.state == Alive && state == Alive && n.Name != t.selfName
+	m.hasNewSession = peerStaysAlive && (m.hasNewSession || sessionChanged)
+
 	if m.state != state {
 		joined = state == Alive
 		m.state = state
 		m.stateSince = now
+		m.checksumDiff = 0
+		m.listDiffers = false
 		if joined {
 			m.clockSamples = nil
 			m.sentGoodbye = false
@@ -301,13 +340,11 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 		} else {
 			m.missingSince = trustedNow
 		}
-		m.checksumDiff = 0
-		m.listDiffers = false
 	}
-	if m.conflict.addr == m.addr() {
-		m.conflict = addrConflict{}
-	}
+
+	t.adjustAddrCountLocked(m.addr().Addr(), 1)
 	t.liveChecksum ^= m.checksum()
+
 	return joined
 }
 
@@ -317,11 +354,18 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 func (t *memberTable) recordGoodbye(name string, session sessionID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if m := t.members[name]; m != nil && name != t.selfName && m.meta.session == session && session != m.endedSession {
-		m.sentGoodbye = true
-		if m.state == Failed {
-			m.state = Left
-		}
+
+	m := t.members[name]
+	if m == nil || name == t.selfName {
+		return
+	}
+	if session != m.meta.session || session == m.endedSession {
+		return
+	}
+
+	m.sentGoodbye = true
+	if m.state == Failed {
+		m.state = Left
 	}
 }
 
@@ -330,6 +374,7 @@ func (t *memberTable) recordGoodbye(name string, session sessionID) {
 func (t *memberTable) recordAckSession(name string, session sessionID) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	m := t.members[name]
 	if m == nil || name == t.selfName {
 		return false
@@ -349,10 +394,12 @@ func (t *memberTable) checksum() uint64 {
 func (t *memberTable) recordAckChecksum(name string, checksum uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	m := t.members[name]
 	if m == nil || name == t.selfName || m.state != Alive {
 		return false
 	}
+
 	if diff := checksum ^ t.liveChecksum; diff != m.checksumDiff {
 		m.checksumDiff = diff
 		m.listDiffers = diff != 0
@@ -372,9 +419,11 @@ func (m *member) hasRestarted() bool {
 func (t *memberTable) takeUnsyncedMembers(interval time.Duration) (list []memberlist.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for _, m := range t.members {
 		unsynced := m.hasRestarted() || m.hasNewSession || m.listDiffers
-		if unsynced && (m.lastRejoin.IsZero() || time.Since(m.lastRejoin) >= interval) {
+		due := m.lastRejoin.IsZero() || time.Since(m.lastRejoin) >= interval
+		if unsynced && due {
 			m.lastRejoin = time.Now()
 			m.hasNewSession = false
 			m.listDiffers = false
@@ -396,7 +445,10 @@ func (t *memberTable) hasSentGoodbye(name string) bool {
 func (m *member) setMeta(b []byte) {
 	oldKeys := m.meta.keys
 	m.meta, _ = parseMeta(b)
-	if len(m.meta.keys) > 0 && (len(oldKeys) == 0 || oldKeys[0] != m.meta.keys[0]) {
+	if len(m.meta.keys) == 0 {
+		return
+	}
+	if len(oldKeys) == 0 || oldKeys[0] != m.meta.keys[0] {
 		m.activeKeySince = time.Now()
 	}
 }
@@ -456,6 +508,7 @@ func (t *memberTable) acceptsFrom(name string) bool {
 func (t *memberTable) peers() (list []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for name := range t.members {
 		if t.wireVersionLocked(name) != 0 {
 			list = append(list, name)
@@ -497,12 +550,15 @@ func (t *memberTable) isAlive(a netip.AddrPort) bool {
 func (t *memberTable) addClockSample(name string, s clockSample) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if m := t.members[name]; m != nil && name != t.selfName {
-		if len(m.clockSamples) >= maxClockSamples {
-			m.clockSamples = m.clockSamples[1:]
-		}
-		m.clockSamples = append(m.clockSamples[:len(m.clockSamples):len(m.clockSamples)], s)
+
+	m := t.members[name]
+	if m == nil || name == t.selfName {
+		return
 	}
+	if len(m.clockSamples) >= maxClockSamples {
+		m.clockSamples = m.clockSamples[1:]
+	}
+	m.clockSamples = append(slices.Clip(m.clockSamples), s)
 }
 
 // medianClockOffset returns the median amount by which the clocks of live peers are ahead of the local clock, and the
@@ -510,25 +566,28 @@ func (t *memberTable) addClockSample(name string, s clockSample) {
 func (t *memberTable) medianClockOffset() (time.Duration, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	var list []time.Duration
+
+	var offsets []time.Duration
 	for name, m := range t.members {
-		if s, ok := m.bestClockSample(); ok && m.state == Alive && name != t.selfName {
-			list = append(list, s.offset)
+		if sample, ok := m.bestClockSample(); ok && m.state == Alive && name != t.selfName {
+			offsets = append(offsets, sample.offset)
 		}
 	}
-	if len(list) == 0 {
+	if len(offsets) == 0 {
 		return 0, 0
 	}
-	slices.Sort(list)
-	n := len(list)
-	return (list[(n-1)/2] + list[n/2]) / 2, n
+
+	slices.Sort(offsets)
+	n := len(offsets)
+	return (offsets[(n-1)/2] + offsets[n/2]) / 2, n
 }
 
 func (t *memberTable) snapshot() (list []Member) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for name, m := range t.members {
-		s := Member{
+		entry := Member{
 			Name:           name,
 			Addr:           m.addr().String(),
 			State:          m.state,
@@ -543,27 +602,30 @@ func (t *memberTable) snapshot() (list []Member) {
 			Told:           m.meta.sentAlerts,
 			DryRun:         m.meta.features&featureDryRun != 0,
 		}
+
 		for _, k := range m.meta.keys {
-			s.Keys = append(s.Keys, k.String())
+			entry.Keys = append(entry.Keys, k.String())
 		}
-		if len(s.Keys) > 0 {
-			s.Key = s.Keys[0]
+		if len(entry.Keys) > 0 {
+			entry.Key = entry.Keys[0]
 		}
-		if c, ok := m.bestClockSample(); ok && m.state == Alive {
-			o := c.offset.Seconds()
-			r := c.rtt.Seconds()
-			s.ClockOffset = &o
-			s.RTT = &r
+
+		if sample, ok := m.bestClockSample(); ok && m.state == Alive {
+			entry.ClockOffset = new(sample.offset.Seconds())
+			entry.RTT = new(sample.rtt.Seconds())
 		}
-		if s.State == Alive && s.Wire == 0 {
-			s.State = Incompatible
-			s.Problem = "incompatible protocol version; upgrade the older node"
+
+		if entry.State == Alive && entry.Wire == 0 {
+			entry.State = Incompatible
+			entry.Problem = "incompatible protocol version; upgrade the older node"
 		}
 		if m.conflict.duplicate {
-			s.Problem = fmt.Sprintf("the node at %s has the same name; set a unique cluster.name on each node", m.conflict.addr)
+			entry.Problem = fmt.Sprintf("the node at %s has the same name; set a unique cluster.name on each node",
+				m.conflict.addr)
 		}
-		list = append(list, s)
+		list = append(list, entry)
 	}
+
 	slices.SortFunc(list, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 	return list
 }

@@ -55,15 +55,14 @@ func hasConflicts(n *testNode) bool {
 	return len(n.members.dueConflicts(time.Now().Add(time.Hour))) > 0
 }
 
-// The only configured peer stays down while the other nodes restart. One of them gets a new address while it is stopped.
-// The other one has stopped first, so it is saved as a member that left.
+// The only configured peer stays down while the other nodes restart. One of them gets a new address while it is
+// stopped. The other one has stopped first, so it is saved as a member that left.
 func TestRestartedNodesFindEachOtherWithoutConfiguredPeer(t *testing.T) {
 	t.Parallel()
 	for _, key := range []string{testKey(1), ""} {
 		nodes := startCluster(t, key, "seed", "b", "c")
-		seed := nodes[0]
-		b := nodes[1]
-		c := nodes[2]
+		seed, b, c := nodes[0], nodes[1], nodes[2]
+
 		seed.stop()
 		stateB := b.stop()
 		// The announcement of a leave is not acknowledged, so c may see a failure instead.
@@ -75,7 +74,11 @@ func TestRestartedNodesFindEachOtherWithoutConfiguredPeer(t *testing.T) {
 			o.Peers = peers
 			o.State = stateC
 		})
-		b = startNode(t, "b", key, func(o *Options) { o.Peers, o.State, o.Bind = peers, stateB, b.Addr().String() })
+		b = startNode(t, "b", key, func(o *Options) {
+			o.Peers = peers
+			o.State = stateB
+			o.Bind = b.Addr().String()
+		})
 		waitForMembership(t, b, c)
 	}
 }
@@ -85,8 +88,10 @@ func TestMemberThatLeftIsContacted(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, testKey(1), "a", "b")
 	a, b := nodes[0], nodes[1]
+
 	b.stop()
 	waitFor(t, "a sees that b left", func() bool { return a.member("b").State == Left })
+
 	b = startNode(t, "b", testKey(1), func(o *Options) { o.Bind = b.Addr().String() })
 	waitForMembership(t, a, b)
 }
@@ -96,12 +101,15 @@ func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 	t.Parallel()
 	other := startNode(t, "other", testKey(1), nil)
 	state, _ := json.Marshal([]savedMember{{Name: "b", Addr: other.Addr(), Config: configHash("a", nil)}})
+
 	a := startNode(t, "a", testKey(1), func(o *Options) { o.State = state })
 	waitFor(t, "a has contacted the address three times", func() bool {
 		return other.Counters().Streams >= 3 || len(a.Peers()) > 0
 	})
+
 	if len(a.Members()) != 1 || len(other.Members()) != 1 {
-		t.Errorf("after contacting the address, the nodes list %v and %v, want only themselves", a.Members(), other.Members())
+		t.Errorf("after contacting the address, the nodes list %v and %v, want only themselves",
+			a.Members(), other.Members())
 	}
 }
 
@@ -120,7 +128,7 @@ func TestSavedMembersApplyOnlyToTheirConfig(t *testing.T) {
 	released := fmt.Appendf(nil, `[{"name":"seed","addr":%q},{"name":"second","addr":%q}]`, seed, second)
 	current := open("a", released, seed, second)
 
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		change string
 		state  []byte
 		name   string
@@ -138,8 +146,9 @@ func TestSavedMembersApplyOnlyToTheirConfig(t *testing.T) {
 		{"upgrade from 0.5.0 with another peer", released, "a", []string{other}, 0},
 		{"upgrade from 0.5.0 without peers", released, "a", nil, 0},
 	} {
-		if got := savedNames(t, open(c.name, c.state, c.peers...)); len(got) != c.want {
-			t.Errorf("%s: kept the members %v, want %d members", c.change, got, c.want)
+		state := open(tt.name, tt.state, tt.peers...)
+		if got := savedNames(t, state); len(got) != tt.want {
+			t.Errorf("%s: kept the members %v, want %d members", tt.change, got, tt.want)
 		}
 	}
 }
@@ -168,11 +177,13 @@ func TestMissingMembersExpire(t *testing.T) {
 		}
 		return state
 	}
+
 	running := newTable()
 	for i, state := range []State{Alive, Failed, Left} {
 		running.update(tableNode(string(state), byte(1+i)), state)
 	}
 	running.update(tableNode("self", 9), Alive)
+
 	wall = wall.Add(90 * day)
 	state := check("after a clock step of 90 days", running, "alive", "failed", "left")
 
@@ -180,9 +191,11 @@ func TestMissingMembersExpire(t *testing.T) {
 	restarted := newTable()
 	restarted.restore(decodeState(t, state))
 	check("after a restart on day 6", restarted, "alive", "failed", "left")
+
 	trusted = trusted.Add(2 * day)
 	check("on day 8 without a restart", running, "alive")
 	check("on day 8 after the restart", restarted, "alive")
+
 	trusted = trusted.Add(6 * day)
 	check("8 days after the restart", restarted)
 }
@@ -195,6 +208,7 @@ func TestSavedMembersAreValidatedAndLimited(t *testing.T) {
 	if got := table.save(); len(got) != 0 {
 		t.Errorf("restoring invalid members: got %v, want none", got)
 	}
+
 	var many []savedMember
 	for i := range 2 * maxSavedMembers {
 		many = append(many, savedMember{Name: fmt.Sprint("n", i), Addr: netip.MustParseAddrPort("[2001:db8::1]:7946")})
@@ -202,8 +216,10 @@ func TestSavedMembersAreValidatedAndLimited(t *testing.T) {
 	table.restore(many)
 	table.update(tableNode("z", 1), Alive)
 	if got := table.save(); len(got) != maxSavedMembers || got[0].Name != "z" {
-		t.Errorf("saved %d members starting with %s, want %d starting with the live member z", len(got), got[0].Name, maxSavedMembers)
+		t.Errorf("saved %d members starting with %s, want %d starting with the live member z",
+			len(got), got[0].Name, maxSavedMembers)
 	}
+
 	n := startNode(t, "a", testKey(1), func(o *Options) { o.State = []byte("{damaged") })
 	if got := savedNames(t, n.State()); len(got) != 0 {
 		t.Errorf("opening with a damaged state: saved %v, want no members", got)
@@ -217,6 +233,7 @@ func TestNodeReclaimsNameAtNewAddress(t *testing.T) {
 		nodes := startClusterWithProbeInterval(t, time.Hour, key, "a", "b", "c")
 		nodes[2].AdvertiseAlerts([]uint32{1}) // raises the incarnation number above that of a new node
 		waitFor(t, "a has the new metadata of c", func() bool { return nodes[0].member("c").Told != nil })
+
 		state := nodes[2].State()
 		nodes[2].Close()
 		nodes[2] = startNode(t, "c", key, func(o *Options) {
@@ -224,6 +241,7 @@ func TestNodeReclaimsNameAtNewAddress(t *testing.T) {
 			o.State = state
 			o.tuning.probeInterval = time.Hour
 		})
+
 		waitFor(t, "all nodes have resolved the conflict", func() bool {
 			resolved := true
 			for _, n := range nodes {
@@ -231,7 +249,8 @@ func TestNodeReclaimsNameAtNewAddress(t *testing.T) {
 				if m.Problem != "" {
 					t.Fatalf("after c moved, %s reports %q, want no problem", n.Name(), m.Problem)
 				}
-				resolved = resolved && m.State == Alive && m.Addr == nodes[2].Addr().String() && !hasConflicts(n)
+				moved := m.State == Alive && m.Addr == nodes[2].Addr().String()
+				resolved = resolved && moved && !hasConflicts(n)
 			}
 			return resolved
 		})
@@ -244,11 +263,15 @@ func TestNodeReclaimsNameFromAnotherAddressOfItsHost(t *testing.T) {
 	a := startNode(t, "a", testKey(1), nil)
 	start := func(bind string) *testNode {
 		return startNode(t, "b", testKey(1), func(o *Options) {
-			o.Bind, o.Advertise, o.Peers = bind, nextLoopbackAddr(), []string{a.Addr().String()}
+			o.Bind = bind
+			o.Advertise = nextLoopbackAddr()
+			o.Peers = []string{a.Addr().String()}
 		})
 	}
+
 	b := start("0.0.0.0:0")
 	waitForAddr(t, b, a)
+
 	b.Close()
 	b = start(fmt.Sprint("0.0.0.0:", b.Addr().Port()))
 	waitForAddr(t, b, a)
@@ -260,6 +283,7 @@ func TestNewAddressIsContactedAfterOldOneFails(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, testKey(1), "a", "b")
 	a := nodes[0]
+
 	nodes[1].Close()
 	b := startNode(t, "b", testKey(1), nil)
 	a.members.recordConflict("b", b.Addr())
@@ -270,8 +294,8 @@ func TestNewAddressIsContactedAfterOldOneFails(t *testing.T) {
 func TestDuplicateNameIsReportedUntilOneNodeStops(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, testKey(1), "a", "b")
-	a := nodes[0]
-	first := nodes[1]
+	a, first := nodes[0], nodes[1]
+
 	second := startNode(t, "b", testKey(1), func(o *Options) { o.Peers = []string{a.Addr().String()} })
 	for _, n := range []*testNode{a, second} {
 		waitFor(t, n.Addr().String()+" reports the duplicate", func() bool {
@@ -281,6 +305,7 @@ func TestDuplicateNameIsReportedUntilOneNodeStops(t *testing.T) {
 	if got := a.member("b").Addr; got != first.Addr().String() {
 		t.Errorf("with two nodes named b, a lists %s, want the first one at %s", got, first.Addr())
 	}
+
 	first.Close()
 	waitForAddr(t, second, a)
 	waitFor(t, "the reports are cleared", func() bool {
@@ -294,7 +319,8 @@ func TestMissedJoinsAreRepaired(t *testing.T) {
 	var nodes []*testNode
 	for i := range 8 {
 		nodes = append(nodes, startNode(t, fmt.Sprint("n", i), testKey(1), func(o *Options) {
-			o.tuning.noRetransmits, o.tuning.pushPullInterval = true, time.Hour
+			o.tuning.noRetransmits = true
+			o.tuning.pushPullInterval = time.Hour
 			if i > 0 {
 				o.Peers = []string{nodes[i-1].Addr().String()}
 			}
@@ -314,16 +340,20 @@ func TestLastingListDifferenceCausesOneExchange(t *testing.T) {
 			t.Errorf("%s: %d exchanges, want %d", when, got, want)
 		}
 	}
+
 	ours.update(tableNode("a", 1), Alive)
 	ours.update(tableNode("b", 2), Alive)
 	theirs.update(tableNode("b", 2), Alive)
 	theirs.update(tableNode("a", 1), Alive)
 	check("with equal lists", 0)
+
 	theirs.update(tableNode("c", 3), Alive)
 	check("with a member missing", 1)
 	check("with the same member missing", 0)
+
 	ours.update(tableNode("c", 4), Alive)
 	check("with different addresses", 1)
+
 	ours.update(tableNode("c", 4), Failed)
 	theirs.update(tableNode("c", 3), Left)
 	check("after the member is gone", 0)
@@ -335,6 +365,7 @@ func TestStateChangesOnlyWithMembership(t *testing.T) {
 	for i := range 20 {
 		c.members.update(tableNode(fmt.Sprint("n", i), byte(1+i)), []State{Alive, Failed}[i%2])
 	}
+
 	before := c.State()
 	now = now.Add(time.Hour)
 	if after := c.State(); !bytes.Equal(after, before) {
@@ -355,6 +386,7 @@ func TestFiftyNodesFormCluster(t *testing.T) {
 			}
 		}))
 	}
+
 	waitFor(t, "all nodes list each other", func() bool {
 		return !slices.ContainsFunc(nodes, func(n *testNode) bool { return len(n.Peers()) < len(nodes)-1 })
 	})

@@ -21,8 +21,7 @@ type nodeMeta struct {
 	keys         []KeyID  // keys that the member holds, active key first
 	version      string   // agent version
 	sentAlerts   []uint32 // IDs of the alerts that the member has sent to the operator
-
-	features byte
+	features     byte     // featureQuery and featureDryRun
 }
 
 const (
@@ -31,8 +30,10 @@ const (
 	maxKeys       = 2
 	maxVersionLen = 64
 	maxSentAlerts = 16
-	tagSentAlerts = 1
-	tagFeatures   = 2
+
+	maxWireVersion = 1 << 16
+	tagSentAlerts  = 1
+	tagFeatures    = 2
 
 	featureQuery  = 1 << 0 // the node supports Cluster.Query
 	featureDryRun = 1 << 1 // the node enforces no blocks
@@ -66,13 +67,16 @@ func (m nodeMeta) appendTo(b []byte) []byte {
 	b = append(b, m.session[:]...)
 	b = binary.AppendUvarint(b, uint64(m.wireVersions.Min))
 	b = binary.AppendUvarint(b, uint64(m.wireVersions.Max))
+
 	b = append(b, byte(len(m.keys)))
 	for _, k := range m.keys {
 		b = append(b, k[:]...)
 	}
-	v := m.version[:min(len(m.version), maxVersionLen)]
-	b = append(b, byte(len(v)))
-	b = append(b, v...)
+
+	version := m.version[:min(len(m.version), maxVersionLen)]
+	b = append(b, byte(len(version)))
+	b = append(b, version...)
+
 	if m.sentAlerts != nil {
 		b = append(b, tagSentAlerts, byte(len(m.sentAlerts)))
 		for _, id := range m.sentAlerts {
@@ -89,55 +93,66 @@ func parseMeta(b []byte) (m nodeMeta, err error) {
 	if len(b) < 1+len(m.session) || len(b) > maxMetaSize || b[0] != metaVersion {
 		return m, errBadMeta
 	}
-	b = b[1+copy(m.session[:], b[1:]):]
+	m.session = sessionID(b[1:])
+	b = b[1+len(m.session):]
+
 	for _, to := range []*uint32{&m.wireVersions.Min, &m.wireVersions.Max} {
-		v, n := binary.Uvarint(b)
-		if n <= 0 || v > 1<<16 {
+		version, size := binary.Uvarint(b)
+		if size <= 0 || version > maxWireVersion {
 			return nodeMeta{}, errBadMeta
 		}
-		*to, b = uint32(v), b[n:]
+		*to = uint32(version)
+		b = b[size:]
 	}
 	if m.wireVersions.Min == 0 || m.wireVersions.Min > m.wireVersions.Max || len(b) == 0 {
 		return nodeMeta{}, errBadMeta
 	}
-	n := int(b[0])
+
+	numKeys := int(b[0])
 	b = b[1:]
-	if n > maxKeys || len(b) < n*len(KeyID{})+1 {
+	if numKeys > maxKeys || len(b) < numKeys*len(KeyID{})+1 {
 		return nodeMeta{}, errBadMeta
 	}
-	for range n {
-		k := KeyID(b[:len(KeyID{})])
-		if slices.Contains(m.keys, k) {
+	for range numKeys {
+		id := KeyID(b[:len(KeyID{})])
+		if slices.Contains(m.keys, id) {
 			return nodeMeta{}, errBadMeta
 		}
-		m.keys = append(m.keys, k)
-		b = b[len(k):]
+		m.keys = append(m.keys, id)
+		b = b[len(id):]
 	}
-	n = int(b[0])
+
+	versionLen := int(b[0])
 	b = b[1:]
-	if n > maxVersionLen || len(b) < n {
+	if versionLen > maxVersionLen || len(b) < versionLen {
 		return nodeMeta{}, errBadMeta
 	}
-	for _, c := range b[:n] {
+	for _, c := range b[:versionLen] {
 		if c < ' ' || c > '~' {
 			return nodeMeta{}, errBadMeta
 		}
 	}
-	m.version = string(b[:n])
-	b = b[n:]
+	m.version = string(b[:versionLen])
+	b = b[versionLen:]
+
 	m.parseOptionalFields(b)
 	return m, nil
 }
 
 // parseOptionalFields parses the optional fields and stops at the first unknown one.
 func (m *nodeMeta) parseOptionalFields(b []byte) {
-	if len(b) >= 2 && b[0] == tagSentAlerts && b[1] <= maxSentAlerts && len(b) >= 2+4*int(b[1]) {
-		m.sentAlerts = make([]uint32, b[1])
-		for i := range m.sentAlerts {
-			m.sentAlerts[i] = binary.BigEndian.Uint32(b[2+4*i:])
+	if len(b) >= 2 && b[0] == tagSentAlerts {
+		count, ids := int(b[1]), b[2:]
+		if count > maxSentAlerts || len(ids) < 4*count {
+			return
 		}
-		b = b[2+4*len(m.sentAlerts):]
+		m.sentAlerts = make([]uint32, count)
+		for i := range m.sentAlerts {
+			m.sentAlerts[i] = binary.BigEndian.Uint32(ids[4*i:])
+		}
+		b = ids[4*count:]
 	}
+
 	if len(b) >= 2 && b[0] == tagFeatures {
 		m.features = b[1]
 	}

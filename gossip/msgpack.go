@@ -12,20 +12,21 @@ package gossip
 
 // skipMap validates the msgpack map at the start of b and returns the remaining bytes.
 func skipMap(b []byte) (rest []byte, ok bool) {
-	if len(b) == 0 || b[0]&0xf0 != 0x80 {
+	if len(b) == 0 || b[0]&0xf0 != 0x80 { // fixmap
 		return nil, false
 	}
 	fields := b[0] & 0x0f
 	b = b[1:]
+
 	for range fields {
 		if len(b) == 0 || b[0] <= 0xa0 || b[0] > 0xbf { // a field name is a string of 1 to 31 bytes
 			return nil, false
 		}
-		if b, ok = skipValue(b); !ok {
-			return nil, false
-		}
-		if b, ok = skipValue(b); !ok {
-			return nil, false
+		for range 2 { // the name and the value
+			b, ok = skipValue(b)
+			if !ok {
+				return nil, false
+			}
 		}
 	}
 	return b, true
@@ -38,32 +39,34 @@ func skipValue(b []byte) (rest []byte, ok bool) {
 	}
 	kind := b[0]
 	b = b[1:]
+
 	size, lengthBytes := 0, 0 // sizes in bytes of the value and of its length prefix
 	switch kind {
 	case 0xc0, 0xc2, 0xc3: // nil, false, true
-	case 0xcc, 0xd0:
+	case 0xcc, 0xd0: // 8-bit integers
 		size = 1
-	case 0xcd, 0xd1:
+	case 0xcd, 0xd1: // 16-bit integers
 		size = 2
-	case 0xce, 0xd2, 0xca:
+	case 0xce, 0xd2, 0xca: // 32-bit integers, float32
 		size = 4
-	case 0xcf, 0xd3, 0xcb:
+	case 0xcf, 0xd3, 0xcb: // 64-bit integers, float64
 		size = 8
-	case 0xc4, 0xd9:
+	case 0xc4, 0xd9: // bin 8, str 8
 		lengthBytes = 1
-	case 0xc5, 0xda:
+	case 0xc5, 0xda: // bin 16, str 16
 		lengthBytes = 2
-	case 0xc6, 0xdb:
+	case 0xc6, 0xdb: // bin 32, str 32
 		lengthBytes = 4
 	default:
 		switch {
 		case kind < 0x80, kind >= 0xe0: // positive or negative fixint
-		case kind >= 0xa0 && kind <= 0xbf:
+		case kind >= 0xa0 && kind <= 0xbf: // fixstr
 			size = int(kind & 0x1f)
 		default: // arrays, maps and extensions are rejected
 			return nil, false
 		}
 	}
+
 	if len(b) < lengthBytes {
 		return nil, false
 	}
@@ -71,6 +74,7 @@ func skipValue(b []byte) (rest []byte, ok bool) {
 		size = size<<8 | int(c)
 	}
 	b = b[lengthBytes:]
+
 	if size < 0 || size > len(b) { // size can overflow to a negative value on 32-bit platforms
 		return nil, false
 	}

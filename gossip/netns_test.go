@@ -29,13 +29,14 @@ import (
 // TestMain runs the test binary as a cluster node if MXSHIELD_TEST_NODE is set. Each such node is a separate process in
 // its own network namespace. It reads one command per line and responds with one line of JSON.
 func TestMain(m *testing.M) {
-	if o := os.Getenv("MXSHIELD_TEST_NODE"); o != "" {
-		if err := serveNode(o); err != nil {
+	if options := os.Getenv("MXSHIELD_TEST_NODE"); options != "" {
+		if err := serveNode(options); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
 		return
 	}
+
 	_ = flag.Set("test.parallel", "8") // the tests mostly wait for timers, so run more of them than there are CPUs
 	os.Exit(m.Run())
 }
@@ -56,46 +57,54 @@ type nodeResponse struct {
 }
 
 func serveNode(options string) error {
-	var no nodeOptions
-	if err := json.Unmarshal([]byte(options), &no); err != nil {
+	var node nodeOptions
+	if err := json.Unmarshal([]byte(options), &node); err != nil {
 		return err
 	}
+
 	var mu sync.Mutex
 	got := map[string]int{}
-	o := gossip.Options{
-		Name:    no.Name,
-		Bind:    no.Bind,
-		KeyFile: no.KeyFile,
-		Peers:   no.Peers,
+	opts := gossip.Options{
+		Name:    node.Name,
+		Bind:    node.Bind,
+		KeyFile: node.KeyFile,
+		Peers:   node.Peers,
 		Handler: func(p string, m []byte) {
 			mu.Lock()
 			defer mu.Unlock()
 			got[p+": "+string(m)]++
 		},
 	}
-	gossip.UseFastTuning(&o)
-	c, err := gossip.Open(o)
+	gossip.UseFastTuning(&opts)
+	c, err := gossip.Open(opts)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	in := bufio.NewScanner(os.Stdin)
 	out := json.NewEncoder(os.Stdout)
 	for in.Scan() {
-		a := nodeResponse{OK: true}
-		switch f := strings.SplitN(in.Text(), " ", 3); {
-		case f[0] == "leave":
-			a.OK = c.Leave(10*time.Second) == nil
-		case f[0] == "join" && len(f) == 2:
-			a.OK = gossip.JoinOnce(c, netip.MustParseAddrPort(f[1])) == nil
-		case f[0] == "send" && len(f) == 3:
-			a.OK = c.Send(f[1], []byte(f[2]))
-		case f[0] == "stream" && len(f) == 3:
-			a.OK = c.Stream(f[1], []byte(f[2]))
+		response := nodeResponse{OK: true}
+		switch words := strings.SplitN(in.Text(), " ", 3); {
+		case words[0] == "leave":
+			response.OK = c.Leave(10*time.Second) == nil
+		case words[0] == "join" && len(words) == 2:
+			response.OK = gossip.JoinOnce(c, netip.MustParseAddrPort(words[1])) == nil
+		case words[0] == "send" && len(words) == 3:
+			response.OK = c.Send(words[1], []byte(words[2]))
+		case words[0] == "stream" && len(words) == 3:
+			response.OK = c.Stream(words[1], []byte(words[2]))
 		}
+
 		mu.Lock()
-		a.Members, a.Peers, a.Got, a.Counters, a.Addr, a.SafePacketSize = c.Members(), c.Peers(), got, c.Counters(), c.Addr().String(), c.SafePacketSize()
-		err := out.Encode(a)
+		response.Members = c.Members()
+		response.Peers = c.Peers()
+		response.Got = got
+		response.Counters = c.Counters()
+		response.Addr = c.Addr().String()
+		response.SafePacketSize = c.SafePacketSize()
+		err := out.Encode(response)
 		mu.Unlock()
 		if err != nil {
 			return err
@@ -118,24 +127,28 @@ func startNodeProcess(t *testing.T, h *lab.Host, o nodeOptions) *nodeProcess {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	options, _ := json.Marshal(o)
 	cmd := h.Command(self, "-test.run", "^$")
 	cmd.Env = append(os.Environ(), "MXSHIELD_TEST_NODE="+string(options))
 	cmd.Stderr = os.Stderr
-	r, w, err := os.Pipe()
+
+	stdin, commands, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd.Stdin = r
+	cmd.Stdin = stdin
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	r.Close()
-	p := &nodeProcess{t, o.Name, cmd, w, json.NewDecoder(out)}
+	stdin.Close()
+
+	p := &nodeProcess{t: t, name: o.Name, cmd: cmd, in: commands, out: json.NewDecoder(out)}
 	t.Cleanup(p.kill)
 	return p
 }
@@ -149,15 +162,15 @@ func (p *nodeProcess) kill() {
 	}
 }
 
-func (p *nodeProcess) command(format string, args ...any) (a nodeResponse) {
+func (p *nodeProcess) command(format string, args ...any) (response nodeResponse) {
 	p.t.Helper()
 	if _, err := fmt.Fprintf(p.in, format+"\n", args...); err != nil {
-		p.t.Fatalf("%s: %v", p.name, err)
+		p.t.Fatalf("%s: send the command: %v", p.name, err)
 	}
-	if err := p.out.Decode(&a); err != nil {
-		p.t.Fatalf("%s: %v", p.name, err)
+	if err := p.out.Decode(&response); err != nil {
+		p.t.Fatalf("%s: read the response: %v", p.name, err)
 	}
-	return a
+	return response
 }
 
 func (p *nodeProcess) memberState(of string) gossip.State {
@@ -187,6 +200,7 @@ func waitForMembership(t *testing.T, nodes ...*nodeProcess) {
 		names = append(names, n.name)
 	}
 	slices.Sort(names)
+
 	for _, n := range nodes {
 		want := slices.DeleteFunc(slices.Clone(names), func(s string) bool { return s == n.name })
 		waitFor(t, fmt.Sprintf("%s sees %v", n.name, want), func() bool {
@@ -195,37 +209,107 @@ func waitForMembership(t *testing.T, nodes ...*nodeProcess) {
 	}
 }
 
-// Nodes run in separate network namespaces and listen on all addresses. The test covers a host with the wrong key, a
-// partition, kill -9 and a graceful leave.
-func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
-	testenv.Require(t, testenv.Kernel)
-	t.Parallel()
+func newLab(t *testing.T) *lab.Lab {
+	t.Helper()
 	l, err := lab.New()
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		if err := l.Close(); err != nil {
-			t.Error(err)
+			t.Errorf("close the lab: %v", err)
 		}
 	})
-	top, err := l.Cluster(6)
+	return l
+}
+
+// newKeyFile writes the n-th test key to a file in the lab, and returns its path.
+func newKeyFile(t *testing.T, l *lab.Lab, n byte) string {
+	t.Helper()
+	path := filepath.Join(l.Dir(), fmt.Sprintf("key%d", n))
+	if err := os.WriteFile(path, []byte(gossip.FixedKey(n)+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// exchangeMessages checks that each node reaches every other by TCP and by UDP. The messages contain phase, which must
+// be unique, so that those of an earlier call do not count.
+func exchangeMessages(t *testing.T, phase string, nodes ...*nodeProcess) {
+	t.Helper()
+	stream := "stream " + phase
+	packet := "packet " + phase
+	for _, from := range nodes {
+		for _, to := range nodes {
+			if from == to {
+				continue
+			}
+
+			waitFor(t, phase+": "+from.name+" streams to "+to.name, func() bool {
+				return from.command("stream %s %s", to.name, stream).OK
+			})
+			waitFor(t, phase+": "+to.name+" receives the stream from "+from.name, func() bool {
+				return to.command("status").Got[from.name+": "+stream] > 0
+			})
+
+			// Datagrams may be lost, so retry.
+			waitFor(t, phase+": "+to.name+" receives a packet from "+from.name, func() bool {
+				from.command("send %s %s", to.name, packet)
+				return to.command("status").Got[from.name+": "+packet] > 0
+			})
+		}
+	}
+}
+
+// changePartition applies change to a neighbor entry for each pair of hosts on different sides of the partition. The
+// first two hosts form one side. The entries have an unused MAC address, so packets are dropped silently.
+func changePartition(t *testing.T, hosts []*lab.Host, change func(*netlink.Neigh) error) {
+	t.Helper()
+	for i, host := range hosts {
+		for j := range hosts {
+			if onSameSide(i, j) {
+				continue
+			}
+			err := host.Do(func() error {
+				link, err := netlink.LinkByName("eth0")
+				if err != nil {
+					return err
+				}
+				return change(&netlink.Neigh{
+					LinkIndex:    link.Attrs().Index,
+					State:        netlink.NUD_PERMANENT,
+					IP:           lab.MXAddr4(j).AsSlice(),
+					HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 0x99},
+				})
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+}
+
+func onSameSide(i, j int) bool { return (i < 2) == (j < 2) }
+
+// Nodes run in separate network namespaces and listen on all addresses. The test covers a host with the wrong key, a
+// partition, kill -9 and a graceful leave.
+func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
+	testenv.Require(t, testenv.Kernel)
+	t.Parallel()
+	l := newLab(t)
+	topology, err := l.Cluster(6)
 	if err != nil {
 		t.Fatal(err)
 	}
-	keys := make([]string, 2)
-	for i := range keys {
-		keys[i] = filepath.Join(l.Dir(), fmt.Sprintf("key%d", i))
-		if err := os.WriteFile(keys[i], []byte(gossip.FixedKey(byte(1+100*i))+"\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
+	key := newKeyFile(t, l, 1)
+
+	// Five nodes form a cluster.
 	seeds := []string{lab.MXAddr4(0).String(), lab.MXAddr4(1).String()}
 	open := func(i int, peers []string) *nodeProcess {
-		return startNodeProcess(t, top.MX[i], nodeOptions{
+		return startNodeProcess(t, topology.MX[i], nodeOptions{
 			Name:    fmt.Sprintf("mx%d", i+1),
 			Bind:    "0.0.0.0:7946",
-			KeyFile: keys[0],
+			KeyFile: key,
 			Peers:   peers,
 		})
 	}
@@ -235,105 +319,72 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	}
 	waitForMembership(t, nodes...)
 	for i, n := range nodes {
-		if got := n.command("status").Addr; got != lab.MXAddr4(i).String()+":7946" {
-			t.Errorf("%s advertises the address %s", n.name, got)
+		want := lab.MXAddr4(i).String() + ":7946"
+		if got := n.command("status").Addr; got != want {
+			t.Errorf("%s advertises the address %s, want %s", n.name, got, want)
 		}
 	}
-	round := 0
-	exchangeMessages := func(nodes ...*nodeProcess) {
-		t.Helper()
-		round++
-		for _, from := range nodes {
-			for _, to := range nodes {
-				if from == to {
-					continue
-				}
-				s := fmt.Sprintf("stream %d", round)
-				p := fmt.Sprintf("packet %d", round)
-				waitFor(t, from.name+" streams to "+to.name, func() bool {
-					return from.command("stream %s %s", to.name, s).OK
-				})
-				waitFor(t, to.name+" receives the stream from "+from.name, func() bool {
-					return to.command("status").Got[from.name+": "+s] > 0
-				})
-				waitFor(t, to.name+" gets a packet of "+from.name, func() bool { // datagrams may be lost, so retry
-					from.command("send %s %s", to.name, p)
-					return to.command("status").Got[from.name+": "+p] > 0
-				})
-			}
-		}
-	}
-	exchangeMessages(nodes...)
+	exchangeMessages(t, "start", nodes...)
 
 	// A sixth host with a different key tries to join all members.
 	var all []string
 	for i := range 6 {
 		all = append(all, lab.MXAddr4(i).String())
 	}
-	wrong := startNodeProcess(t, top.MX[5], nodeOptions{Name: "mx6", Bind: "0.0.0.0:7946", KeyFile: keys[1], Peers: all})
+
+	wrong := startNodeProcess(t, topology.MX[5], nodeOptions{
+		Name:    "mx6",
+		Bind:    "0.0.0.0:7946",
+		KeyFile: newKeyFile(t, l, 101),
+		Peers:   all,
+	})
 	waitFor(t, "all members reject the host with the wrong key", func() bool {
 		return !slices.ContainsFunc(nodes, func(n *nodeProcess) bool {
 			return n.command("status").Counters.Refused == 0
 		})
 	})
-	if a := wrong.command("status"); len(a.Peers) != 0 || len(a.Got) != 0 || a.Counters.Packets+a.Counters.Streams+a.Counters.Refused > 0 {
-		t.Errorf("the host with the wrong key received data: %+v", a)
+
+	status := wrong.command("status")
+	if len(status.Peers) != 0 || len(status.Got) != 0 {
+		t.Errorf("the host with the wrong key has the peers %v and messages %v, want none", status.Peers, status.Got)
 	}
+	if c := status.Counters; c.Packets+c.Streams+c.Refused > 0 {
+		t.Errorf("the host with the wrong key has the counters %+v, want no input", c)
+	}
+
 	for _, n := range nodes {
 		if s := n.memberState("mx6"); s != "" {
-			t.Errorf("%s lists the host with the wrong key as %s", n.name, s)
+			t.Errorf("%s lists the host with the wrong key as %s, want it unlisted", n.name, s)
 		}
 	}
 	wrong.kill()
 
-	// Partition the cluster into two and three nodes until each side has forgotten the other. Packets to the other side
-	// go to an unused MAC address, so they are dropped silently.
-	cut := func(f func(*netlink.Neigh) error) {
-		for i := range 5 {
-			for j := range 5 {
-				if (i < 2) == (j < 2) {
-					continue
-				}
-				err := top.MX[i].Do(func() error {
-					l, err := netlink.LinkByName("eth0")
-					if err != nil {
-						return err
-					}
-					return f(&netlink.Neigh{
-						LinkIndex:    l.Attrs().Index,
-						State:        netlink.NUD_PERMANENT,
-						IP:           lab.MXAddr4(j).AsSlice(),
-						HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 0x99},
-					})
-				})
-				if err != nil {
-					t.Fatal(err)
-				}
-			}
-		}
-	}
-	cut(netlink.NeighSet)
+	// Partition the cluster into two and three nodes until each side has forgotten the other.
+	changePartition(t, topology.MX[:5], netlink.NeighSet)
+
 	for i, n := range nodes {
-		for j, o := range nodes {
-			if (i < 2) != (j < 2) {
-				waitFor(t, n.name+" detects the failure of "+o.name, func() bool {
-					return n.memberState(o.name) == gossip.Failed
+		for j, other := range nodes {
+			if !onSameSide(i, j) {
+				waitFor(t, n.name+" detects the failure of "+other.name, func() bool {
+					return n.memberState(other.name) == gossip.Failed
 				})
 			}
 		}
 	}
 	waitForMembership(t, nodes[:2]...)
 	waitForMembership(t, nodes[2:]...)
-	exchangeMessages(nodes[:2]...)
-	exchangeMessages(nodes[2:]...)
+	exchangeMessages(t, "partition", nodes[:2]...)
+	exchangeMessages(t, "partition", nodes[2:]...)
+
 	// memberlist gossips to dead members for a while, and would heal a short partition by itself.
 	partitionedAt := time.Now()
 	waitFor(t, "memberlist has forgotten the dead members", func() bool {
 		return time.Since(partitionedAt) > 2*gossip.FastTuning.Dead
 	})
-	cut(netlink.NeighDel)
+
+	changePartition(t, topology.MX[:5], netlink.NeighDel)
 	waitForMembership(t, nodes...)
-	exchangeMessages(nodes...)
+	exchangeMessages(t, "reconnected", nodes...)
 
 	// Kill two nodes. They restart without configured peers, so the other members must contact them.
 	for _, i := range []int{0, 3} {
@@ -342,54 +393,56 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	waitFor(t, "both killed nodes are marked as failed", func() bool {
 		return nodes[1].memberState("mx1") == gossip.Failed && nodes[1].memberState("mx4") == gossip.Failed
 	})
+
 	nodes[0], nodes[3] = open(0, nil), open(3, nil)
 	waitForMembership(t, nodes...)
-	exchangeMessages(nodes...)
+	exchangeMessages(t, "restarted", nodes...)
 
+	// One node leaves gracefully.
 	if !nodes[4].command("leave").OK {
-		t.Error("Leave failed")
+		t.Error("Leave on mx5 failed, want success")
 	}
+
 	nodes[4].kill()
 	for _, n := range nodes[:4] {
 		waitFor(t, n.name+" knows that mx5 left", func() bool { return n.memberState("mx5") == gossip.Left })
 	}
+
 	for _, n := range nodes[:4] { // by now these nodes have received every kind of message
 		if c := n.command("status").Counters; c.Malformed+c.Crashed > 0 {
-			t.Errorf("%s rejected messages from members: %+v", n.name, c)
+			t.Errorf("%s: Counters() = %+v, want no malformed messages and no panics", n.name, c)
 		}
 		n.kill()
 	}
 
 	// Repeat the join and message exchange over IPv6.
-	six := []*nodeProcess{}
+	var nodes6 []*nodeProcess
 	for i := range 2 {
-		six = append(six, startNodeProcess(t, top.MX[i], nodeOptions{
+		nodes6 = append(nodes6, startNodeProcess(t, topology.MX[i], nodeOptions{
 			Name:    fmt.Sprintf("mx%d", i+1),
 			Bind:    "[::]:7946",
-			KeyFile: keys[0],
+			KeyFile: key,
 			Peers:   []string{lab.MXAddr6(0).String(), lab.MXAddr6(1).String()},
 		}))
 	}
-	waitForMembership(t, six...)
-	exchangeMessages(six...)
-	a := six[0].command("status")
-	if at, err := netip.ParseAddrPort(a.Addr); err != nil || at.Addr() != lab.MXAddr6(0) || a.SafePacketSize >= gossip.MaxPacket {
-		t.Errorf("the node advertises %s and a safe packet size of %d bytes", a.Addr, a.SafePacketSize)
+
+	waitForMembership(t, nodes6...)
+	exchangeMessages(t, "IPv6", nodes6...)
+
+	status = nodes6[0].command("status")
+	if at, err := netip.ParseAddrPort(status.Addr); err != nil || at.Addr() != lab.MXAddr6(0) {
+		t.Errorf("over IPv6, the node advertises %s, want %s", status.Addr, lab.MXAddr6(0))
+	}
+	if status.SafePacketSize >= gossip.MaxPacket {
+		t.Errorf("over IPv6, SafePacketSize() = %d, want less than %d", status.SafePacketSize, gossip.MaxPacket)
 	}
 }
 
 // An attacker with a /64, or with all /64s of a /48, cannot prevent a new member from joining.
 func TestConnectionFloodFromOnePrefixDoesNotBlockJoin(t *testing.T) {
 	testenv.Require(t, testenv.Kernel)
-	l, err := lab.New()
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := l.Close(); err != nil {
-			t.Error(err)
-		}
-	})
+	l := newLab(t)
+
 	host, err := l.NewHost("mx")
 	if err != nil {
 		t.Fatal(err)
@@ -403,13 +456,12 @@ func TestConnectionFloodFromOnePrefixDoesNotBlockJoin(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	key := filepath.Join(l.Dir(), "key")
-	if err := os.WriteFile(key, []byte(gossip.FixedKey(1)+"\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+
+	key := newKeyFile(t, l, 1)
 	at := netip.MustParseAddrPort("[2001:db8:1::25]:7946")
 	a := startNodeProcess(t, host, nodeOptions{Name: "a", Bind: at.String(), KeyFile: key})
 	a.command("status") // wait until the node is listening
+
 	members := 0
 	for what, addr := range map[string]func(i int) string{
 		"a /64":  func(i int) string { return fmt.Sprintf("2001:db8:bad::%x", 1+i) },
@@ -423,7 +475,8 @@ func TestConnectionFloodFromOnePrefixDoesNotBlockJoin(t *testing.T) {
 
 			members++
 			name := fmt.Sprintf("b%d", members)
-			b := startNodeProcess(t, host, nodeOptions{Name: name, Bind: fmt.Sprintf("[2001:db8:2::%d]:7946", members), KeyFile: key})
+			bind := fmt.Sprintf("[2001:db8:2::%d]:7946", members)
+			b := startNodeProcess(t, host, nodeOptions{Name: name, Bind: bind, KeyFile: key})
 			if !b.command("join %s", at).OK {
 				t.Fatal("the join during the flood failed, want success at the first attempt")
 			}

@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 )
@@ -19,10 +20,11 @@ const (
 // outbox queues messages for delivery over TCP. Each peer with queued messages has its own goroutine, so that a slow
 // peer does not delay the others.
 type outbox struct {
-	send        func(peer string, batch []byte) error
-	isAlive     func(peer string) bool
-	batchDelay  func(peer string) time.Duration // returns the pause before the next connection to a peer, after a small batch
-	batchHeader []byte                          // envelope header that starts every batch
+	send    func(peer string, batch []byte) error
+	isAlive func(peer string) bool
+	// batchDelay returns the pause before the next connection to a peer, after a small batch.
+	batchDelay  func(peer string) time.Duration
+	batchHeader []byte // envelope header that starts every batch
 	counters    *counters
 
 	ctx context.Context
@@ -31,8 +33,7 @@ type outbox struct {
 	mu         sync.Mutex
 	queues     map[string]*sendQueue
 	totalBytes int
-
-	closed bool
+	closed     bool
 }
 
 type sendQueue struct {
@@ -40,17 +41,25 @@ type sendQueue struct {
 	bytes    int
 }
 
+func (q *sendQueue) hasRoom(msg []byte) bool {
+	return q.bytes+len(msg) <= maxQueueBytes && len(q.messages) < maxQueueMessages
+}
+
 func (o *outbox) push(peer string, msg []byte) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if o.closed || o.ctx.Err() != nil {
 		return false
 	}
+
 	q := o.queues[peer]
-	if q != nil && (q.bytes+len(msg) > maxQueueBytes || len(q.messages) >= maxQueueMessages) || o.totalBytes+len(msg) > maxTotalQueueBytes {
+	peerFull := q != nil && !q.hasRoom(msg)
+	if peerFull || o.totalBytes+len(msg) > maxTotalQueueBytes {
 		o.counters.queueFull.Add(1)
 		return false
 	}
+
 	if q == nil {
 		q = &sendQueue{}
 		o.queues[peer] = q
@@ -85,14 +94,19 @@ func (o *outbox) queuedBytes(peer string) int {
 func (o *outbox) nextBatch(peer string, q *sendQueue) (batch []byte, n, size int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if len(q.messages) == 0 {
 		delete(o.queues, peer)
 		return nil, 0, 0
 	}
-	batch = append([]byte(nil), o.batchHeader...)
-	for n < len(q.messages) && n < maxBatchMessages && (n == 0 || size+len(q.messages[n]) <= maxBatchBytes) {
-		batch = appendToBatch(batch, q.messages[n])
-		size += len(q.messages[n])
+
+	batch = slices.Clone(o.batchHeader)
+	for _, msg := range q.messages[:min(len(q.messages), maxBatchMessages)] {
+		if n > 0 && size+len(msg) > maxBatchBytes {
+			break
+		}
+		batch = appendToBatch(batch, msg)
+		size += len(msg)
 		n++
 	}
 	return batch, n, size
@@ -113,17 +127,20 @@ func (o *outbox) drainQueue(peer string, q *sendQueue) {
 		if n == 0 {
 			return
 		}
-		if o.sendWithRetry(peer, batch) {
+
+		sent := o.sendWithRetry(peer, batch)
+		if sent {
 			o.counters.sentMessages.Add(uint64(n))
 			o.counters.sentBatches.Add(1)
 		} else {
 			o.counters.unsent.Add(uint64(n))
 		}
 		o.dequeue(q, n, size)
-		if d := o.batchDelay(peer); d > 0 && size < maxBatchBytes/2 {
+
+		if delay := o.batchDelay(peer); delay > 0 && size < maxBatchBytes/2 {
 			select {
 			case <-o.ctx.Done():
-			case <-time.After(d):
+			case <-time.After(delay):
 			}
 		}
 	}
@@ -133,14 +150,15 @@ func (o *outbox) drainQueue(peer string, q *sendQueue) {
 // message loss while the peer is restarting or is flooded with connections from unknown hosts. The peer may receive a
 // message twice.
 func (o *outbox) sendWithRetry(peer string, batch []byte) bool {
-	end := time.Now().Add(sendTimeout)
+	deadline := time.Now().Add(sendTimeout)
 	for wait := initialBackoff; o.ctx.Err() == nil && o.isAlive(peer); wait = min(2*wait, maxBackoff) {
-		if o.send(peer, batch) == nil {
+		if err := o.send(peer, batch); err == nil {
 			return true
 		}
-		if time.Until(end) < wait {
+		if time.Until(deadline) < wait {
 			break
 		}
+
 		select {
 		case <-o.ctx.Done():
 		case <-time.After(wait):

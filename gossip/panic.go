@@ -35,13 +35,17 @@ func (h *panicHandler) recoverPanic() {
 	if r == nil {
 		return
 	}
+
 	h.count.Add(1)
 	suppressed, ok := h.limit.allow()
 	if !ok {
 		return
 	}
+
 	stack := debug.Stack()
 	h.log.Error("recovered from a panic while handling a peer's message; message dropped",
-		"panic", fmt.Sprintf("%.300v", r), "left_out", suppressed, "stack", string(stack[:min(len(stack), maxStackBytes)]),
+		"panic", fmt.Sprintf("%.300v", r),
+		"left_out", suppressed,
+		"stack", string(stack[:min(len(stack), maxStackBytes)]),
 		"hint", "report this bug with this log line; a newer release may fix it")
 }

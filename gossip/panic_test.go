@@ -39,10 +39,10 @@ func TestCallbackPanicLosesOnlyOneMessage(t *testing.T) {
 	var log logBuffer
 	a := startNode(t, "a", testKey(1), func(o *Options) {
 		handled := o.Handler
-		digest := atomic.Int32{}
+		var digest atomic.Int32
 		o.Handler = func(peer string, msg []byte) {
 			if string(msg) == "bad" {
-				_ = msg[len(msg)]
+				_ = msg[len(msg)] // panics
 			}
 			handled(peer, msg)
 		}
@@ -59,25 +59,34 @@ func TestCallbackPanicLosesOnlyOneMessage(t *testing.T) {
 	b := startNodeJoining(t, "b", a)
 	waitForMembership(t, a, b)
 	waitFor(t, "Digest, Merge and Join have panicked", func() bool { return a.Counters().Crashed >= 3 })
+
 	before := a.Counters().Crashed
 	for i := range 10 {
-		if !b.Stream("a", []byte("bad")) || !b.Stream("a", fmt.Appendf(nil, "good %d", i)) {
-			t.Fatal("Stream returned false")
-		}
+		b.mustStream("a", "bad")
+		b.mustStream("a", fmt.Sprintf("good %d", i))
 	}
 	waitFor(t, "later messages are delivered", func() bool { return a.receivedCount("b: good 9") > 0 })
+
 	for i := range 10 {
 		if a.receivedCount(fmt.Sprintf("b: good %d", i)) == 0 {
-			t.Errorf("message %d is missing", i)
+			t.Errorf("message %d after a panic was not delivered", i)
 		}
 	}
 	if n := a.Counters().Crashed - before; n < 10 {
 		t.Errorf("%d panics counted, want at least 10", n)
 	}
+
 	c := startNodeJoining(t, "c", a)
 	waitForMembership(t, a, b, c)
-	if s := log.String(); strings.Count(s, "level=ERROR") != 1 || !strings.Contains(s, "panic_test.go") || !strings.Contains(s, "hint=") {
-		t.Errorf("unexpected log:\n%.3000s", s)
+
+	text := log.String()
+	if n := strings.Count(text, "level=ERROR"); n != 1 {
+		t.Errorf("the log has %d errors, want 1:\n%.3000s", n, text)
+	}
+	for _, want := range []string{"panic_test.go", "hint="} {
+		if !strings.Contains(text, want) {
+			t.Errorf("the log does not contain %q:\n%.3000s", want, text)
+		}
 	}
 }
 
@@ -96,10 +105,12 @@ func TestPanicInDelegateReleasesLocks(t *testing.T) {
 	})
 	b := startNodeJoining(t, "b", a)
 	waitForMembership(t, a, b)
+
 	broken.Store(true)
 	waitFor(t, "pings trigger the panic", func() bool { return a.Counters().Crashed > 5 })
 	b.Close()
 	waitFor(t, "memberlist removes b", func() bool { return a.memberlist.NumMembers() == 1 })
+
 	broken.Store(false)
 	c := startNodeJoining(t, "c", a)
 	waitFor(t, "a receives a message from the new member", func() bool {
@@ -117,23 +128,30 @@ func TestTransportRecoversFromPanic(t *testing.T) {
 		count: &count.panics,
 		limit: newLogLimiter(panicLogInterval, 1),
 	}
-	tr := &transport{codec: &frameCodec{label: defaultLabel}, counters: &count, panics: panics}
-	tcp, udp, err := (&Options{ListenTCP: net.ListenTCP, ListenUDP: net.ListenUDP}).listen(netip.MustParseAddrPort("127.0.0.1:0"))
+	opts := &Options{ListenTCP: net.ListenTCP, ListenUDP: net.ListenUDP}
+	tcp, udp, err := opts.listen(netip.MustParseAddrPort("127.0.0.1:0"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	tr.tcp = tcp
-	tr.udp = udp
-	tr.isKnownAddr = func(netip.Addr) bool { return false }
-	tr.onAuthenticated = func(netip.Addr) {}
+	tr := &transport{
+		codec:           &frameCodec{label: defaultLabel},
+		counters:        &count,
+		panics:          panics,
+		tcp:             tcp,
+		udp:             udp,
+		isKnownAddr:     func(netip.Addr) bool { return false },
+		onAuthenticated: func(netip.Addr) {},
+	}
 	tr.start()
 	defer tr.Shutdown()
+
 	sendTo(t, tcp.Addr().String(), false, encryptedPacket(testKey(1), 1, []byte{typePing}))
 	for range 2 * maxNonMemberStreams { // sendTo waits until the stream is closed without a response
 		sendTo(t, tcp.Addr().String(), true, withLabel(defaultLabel, encryptedStream(testKey(1), 1, []byte{typePing})))
 	}
 	waitFor(t, "all panics are counted", func() bool { return count.panics.Load() == 1+2*maxNonMemberStreams })
 	waitFor(t, "all slots are free", func() bool { return tr.nonMemberSlots.InUse() == 0 })
+
 	// The response on an outgoing stream is read in memberlist's goroutine, which must get an error rather than endless
 	// empty reads.
 	ours, theirs := net.Pipe()
@@ -142,30 +160,43 @@ func TestTransportRecoversFromPanic(t *testing.T) {
 		_, _ = theirs.Write(encryptedStream(testKey(1), 1, []byte{typeAck}))
 		theirs.Close()
 	}()
-	if b, err := io.ReadAll(&streamConn{Conn: ours, transport: tr, awaitingResponse: true}); err != errPanicked || len(b) > 0 {
-		t.Errorf("reading the response returned %q, %v", b, err)
+	got, err := io.ReadAll(&streamConn{Conn: ours, transport: tr, awaitingResponse: true})
+	if err != errPanicked || len(got) > 0 {
+		t.Errorf("reading the response returned %q, %v, want no data and %v", got, err, errPanicked)
 	}
 }
 
 func TestPanicLogIsRateLimited(t *testing.T) {
 	var out bytes.Buffer
-	var n atomic.Uint64
+	var count atomic.Uint64
 	now := time.Unix(0, 0)
-	c := &panicHandler{
+	handler := &panicHandler{
 		log:   slog.New(slog.NewTextHandler(&out, nil)),
-		count: &n,
+		count: &count,
 		limit: newLogLimiter(panicLogInterval, 1),
 	}
-	c.limit.now = func() time.Time { return now }
+	handler.limit.now = func() time.Time { return now }
+
 	for range 150 { // one panic per second
 		func() {
-			defer c.recoverPanic()
+			defer handler.recoverPanic()
 			panic(strings.Repeat("x", 10_000))
 		}()
 		now = now.Add(time.Second)
 	}
-	func() { defer c.recoverPanic() }()
-	if s := out.String(); n.Load() != 150 || strings.Count(s, "\n") != 3 || strings.Count(s, "left_out=59") != 2 || len(s) > 3*(maxStackBytes*2+1000) {
-		t.Errorf("%d panics counted, %d bytes in the log:\n%.2000s", n.Load(), len(s), s)
+	func() { defer handler.recoverPanic() }() // without a panic, nothing is counted
+
+	if got := count.Load(); got != 150 {
+		t.Errorf("%d panics counted, want 150", got)
+	}
+	text := out.String()
+	if got := strings.Count(text, "\n"); got != 3 {
+		t.Errorf("the log has %d lines, want 3:\n%.2000s", got, text)
+	}
+	if got := strings.Count(text, "left_out=59"); got != 2 {
+		t.Errorf("%d lines report 59 suppressed panics, want 2:\n%.2000s", got, text)
+	}
+	if limit := 3 * (maxStackBytes*2 + 1000); len(text) > limit {
+		t.Errorf("the log has %d bytes, want at most %d", len(text), limit)
 	}
 }

@@ -63,17 +63,20 @@ func newQueryTracker() *queryTracker {
 
 // Query sends a request over TCP to a peer's Options.Query handler and waits for the response until ctx is done.
 func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byte, error) {
-	if alive, supported := c.members.supportsQueries(peer); !alive {
+	alive, supported := c.members.supportsQueries(peer)
+	switch {
+	case !alive:
 		return nil, ErrNotAlive
-	} else if !supported {
+	case !supported:
 		return nil, ErrUnsupported
-	}
-	if len(request) > MaxQuery {
+	case len(request) > MaxQuery:
 		return nil, errTooLong
 	}
+
 	key := pendingQuery{peer: peer}
-	response := make(chan []byte, 1)
 	_, _ = rand.Read(key.id[:]) // rand.Read never fails
+	response := make(chan []byte, 1)
+
 	q := c.queries
 	q.mu.Lock()
 	q.pending[key] = response
@@ -83,9 +86,11 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 		defer q.mu.Unlock()
 		delete(q.pending, key)
 	}()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go c.sendWithRetryUntilDone(ctx, peer, kindQuery, append(key.id[:], request...))
+
 	select {
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -116,25 +121,30 @@ func (c *Cluster) onQuery(peer string, payload []byte) {
 		c.counters.malformed.Add(1)
 		return
 	}
+
 	q := c.queries
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
 		return
 	}
+
 	select {
 	case q.responderSlots <- struct{}{}:
 	default:
 		c.counters.overLimit.Add(1)
 		return
 	}
+
 	q.active.Go(func() {
 		defer func() { <-q.responderSlots }()
 		defer c.panics.recoverPanic()
+
 		ctx, cancel := context.WithTimeout(c.outbox.ctx, respondTimeout)
 		defer cancel()
 		id := queryID(payload)
-		c.sendWithRetryUntilDone(ctx, peer, kindResponse, append(id[:], c.handleQuery(ctx, peer, payload[len(id):])...))
+		response := c.handleQuery(ctx, peer, payload[len(id):])
+		c.sendWithRetryUntilDone(ctx, peer, kindResponse, append(id[:], response...))
 	})
 }
 
@@ -155,11 +165,14 @@ func (c *Cluster) onResponse(peer string, payload []byte) {
 		c.counters.malformed.Add(1)
 		return
 	}
+
 	q := c.queries
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
+	waiting := q.pending[pendingQuery{peer, queryID(payload)}] // nil, and so never ready, if the call has returned
 	select {
-	case q.pending[pendingQuery{peer, queryID(payload)}] <- payload[len(queryID{}):]:
+	case waiting <- payload[len(queryID{}):]:
 	default:
 	}
 }

@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestQueryReturnsResponseOrError(t *testing.T) {
 	started := make(chan struct{})
 	release := make(chan struct{})
-	slowProbes := func(o *Options) { o.tuning.probeInterval = 0 } // use the default, so that a busy machine does not make a member fail
+	// Use the default interval, so that a busy machine does not make a member fail.
+	slowProbes := func(o *Options) { o.tuning.probeInterval = 0 }
 	server := startNode(t, "server", testKey(1), func(o *Options) {
 		slowProbes(o)
 		o.Query = func(_ context.Context, peer string, request []byte) []byte {
@@ -25,17 +28,24 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 		o.Peers = []string{server.Addr().String()}
 	})
 	waitForMembership(t, server, client)
+
 	ctx := t.Context()
-	if got, err := client.Query(ctx, "server", []byte("this")); err != nil || string(got) != "client asked this" {
-		t.Errorf("got %q, %v", got, err)
+	got, err := client.Query(ctx, "server", []byte("this"))
+	if err != nil {
+		t.Fatalf("Query: %v", err)
 	}
-	if _, err := server.Query(ctx, "client", nil); !errors.Is(err, ErrUnsupported) {
-		t.Errorf("a member without a handler: %v", err)
-	}
-	if _, err := client.Query(ctx, "other", nil); !errors.Is(err, ErrNotAlive) {
-		t.Errorf("an unknown member: %v", err)
+	if want := "client asked this"; string(got) != want {
+		t.Errorf("Query = %q, want %q", got, want)
 	}
 
+	if _, err := server.Query(ctx, "client", nil); !errors.Is(err, ErrUnsupported) {
+		t.Errorf("Query of a member without a handler = %v, want %v", err, ErrUnsupported)
+	}
+	if _, err := client.Query(ctx, "other", nil); !errors.Is(err, ErrNotAlive) {
+		t.Errorf("Query of an unknown member = %v, want %v", err, ErrNotAlive)
+	}
+
+	// Occupy all handlers.
 	waiting, cancel := context.WithCancel(ctx)
 	results := make(chan error)
 	for range maxQueryHandlers {
@@ -46,12 +56,13 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 		<-started
 	}
 	if _, err := client.Query(ctx, "server", []byte("one more")); !errors.Is(err, ErrBusy) {
-		t.Errorf("with all handlers in use: %v", err)
+		t.Errorf("Query with all handlers in use = %v, want %v", err, ErrBusy)
 	}
+
 	cancel()
 	for range maxQueryHandlers {
 		if err := <-results; !errors.Is(err, context.Canceled) {
-			t.Errorf("a cancelled query: %v", err)
+			t.Errorf("canceled Query = %v, want %v", err, context.Canceled)
 		}
 	}
 	close(release)
@@ -59,9 +70,14 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 
 func TestMetadataFeatureFlagsRoundTrip(t *testing.T) {
 	for _, alerts := range [][]uint32{nil, {}, {7, 8}} {
-		m, err := parseMeta(nodeMeta{wireVersions: Wire{1, 3}, sentAlerts: alerts, features: featureQuery}.appendTo(nil))
-		if err != nil || m.features != featureQuery || len(m.sentAlerts) != len(alerts) || (m.sentAlerts == nil) != (alerts == nil) {
-			t.Errorf("alerts %v: %+v, %v", alerts, m, err)
+		meta := nodeMeta{wireVersions: Wire{1, 3}, sentAlerts: alerts, features: featureQuery}
+
+		got, err := parseMeta(meta.appendTo(nil))
+		if err != nil {
+			t.Fatalf("parseMeta(%+v): %v", meta, err)
+		}
+		if diff := cmp.Diff(meta, got, cmp.AllowUnexported(nodeMeta{})); diff != "" {
+			t.Errorf("metadata round trip mismatch (-want +got):\n%s", diff)
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -72,39 +73,47 @@ type joinAttempt struct {
 	err         error
 }
 
+// responded reports whether the address responded to the last attempt without appearing in the member list.
+func (a *joinAttempt) responded() bool { return a.err == nil && !a.respondedAt.IsZero() }
+
 // parsePeer parses a peer such as "192.0.2.7", "mx2.example.org", "mx2:7946" or "[2001:db8::7]:7946".
 func parsePeer(s string, port uint16) (*configuredPeer, error) {
-	bad := func(err error) error {
-		return withHint(fmt.Errorf("invalid peer %.100q: %w", s, err), "use an IP address or host name, followed by :PORT if the port is not "+fmt.Sprint(port))
+	invalid := func(err error) error {
+		return withHint(fmt.Errorf("invalid peer %.100q: %w", s, err),
+			"use an IP address or host name, followed by :PORT if the port is not "+fmt.Sprint(port))
 	}
-	p := &configuredPeer{configText: s, port: port}
+	p := &configuredPeer{configText: s, host: s, port: port}
+
 	if a, err := netip.ParseAddr(strings.Trim(s, "[]")); err == nil {
 		s = netip.AddrPortFrom(a, port).String()
 	}
-	host, ps, err := net.SplitHostPort(s)
+	host, portText, err := net.SplitHostPort(s)
+	if err == nil {
+		p.host = host
+	} else if strings.Contains(s, ":") {
+		return nil, invalid(err)
+	}
+
+	if portText != "" {
+		n, err := strconv.ParseUint(portText, 10, 16)
+		if err != nil || n == 0 {
+			return nil, invalid(fmt.Errorf("invalid port %.10q", portText))
+		}
+		p.port = uint16(n)
+	}
+
+	addr, err := netip.ParseAddr(p.host)
 	if err != nil {
-		host = s
-		ps = ""
-		if strings.Contains(s, ":") {
-			return nil, bad(err)
+		if !validHost(p.host) {
+			return nil, invalid(fmt.Errorf("invalid host name %.80q", p.host))
 		}
+		return p, nil
 	}
-	if ps != "" {
-		ap, err := netip.ParseAddrPort("0.0.0.0:" + ps)
-		if err != nil || ap.Port() == 0 {
-			return nil, bad(fmt.Errorf("invalid port %.10q", ps))
-		}
-		p.port = ap.Port()
+	if addr.IsUnspecified() || addr.IsMulticast() {
+		return nil, invalid(fmt.Errorf("%s is not a unicast IP address", addr))
 	}
-	p.host = host
-	if a, err := netip.ParseAddr(host); err == nil {
-		if a.IsUnspecified() || a.IsMulticast() {
-			return nil, bad(fmt.Errorf("%s is not a unicast IP address", a))
-		}
-		p.isIP, p.addrs = true, []netip.AddrPort{netip.AddrPortFrom(a.Unmap(), p.port)}
-	} else if !validHost(host) {
-		return nil, bad(fmt.Errorf("invalid host name %.80q", host))
-	}
+	p.isIP = true
+	p.addrs = []netip.AddrPort{netip.AddrPortFrom(addr.Unmap(), p.port)}
 	return p, nil
 }
 
@@ -115,7 +124,8 @@ func parsePeers(list []string, port uint16) (peers []*configuredPeer, err error)
 		if err != nil {
 			return nil, err
 		}
-		if !slices.ContainsFunc(peers, func(o *configuredPeer) bool { return o.host == p.host && o.port == p.port }) {
+		isSame := func(other *configuredPeer) bool { return other.host == p.host && other.port == p.port }
+		if !slices.ContainsFunc(peers, isSame) {
 			peers = append(peers, p)
 		}
 	}
@@ -142,12 +152,13 @@ func validHost(s string) bool {
 	if s == "" || len(s) > 253 {
 		return false
 	}
+
 	last := ""
-	for l := range strings.SplitSeq(s, ".") {
-		if len(l) > 63 || !validName(l) {
+	for label := range strings.SplitSeq(s, ".") {
+		if len(label) > 63 || !validName(label) {
 			return false
 		}
-		last = l
+		last = label
 	}
 	return strings.Trim(last, "0123456789") != "" // rejects incomplete IP addresses such as 192.0.2
 }
@@ -157,10 +168,12 @@ func (r *rejoiner) run(ctx context.Context) {
 	wait := min(time.Second, r.interval)
 	for first := true; ; first = false {
 		r.joinMissingPeers(ctx, first)
+
 		// The interval between join attempts starts short and doubles, since the other nodes may also be starting.
-		d := wait*4/5 + rand.N(wait*2/5+1)
+		delay := wait*4/5 + rand.N(wait*2/5+1) // 80 to 120% of wait
 		wait = min(2*wait, r.interval)
-		for next := time.After(d); next != nil; {
+
+		for next := time.After(delay); next != nil; {
 			select {
 			case <-ctx.Done():
 				r.wg.Wait()
@@ -205,6 +218,13 @@ type joinTarget struct {
 	at   netip.AddrPort
 }
 
+func hasTarget(list []joinTarget, at netip.AddrPort) bool {
+	return slices.ContainsFunc(list, func(t joinTarget) bool { return t.at == at })
+}
+
+// isMissing reports whether an address belongs to neither this node nor a live member.
+func (r *rejoiner) isMissing(at netip.AddrPort) bool { return !r.isSelf(at) && !r.members.isAlive(at) }
+
 // joinTargets returns the addresses of the configured peers and missing members, except those of live members.
 //
 // A member that has left may have been stopped or removed from the cluster, and this node cannot tell which. It keeps
@@ -212,10 +232,11 @@ type joinTarget struct {
 // peer is missing, and forgets it as soon as none is. The first round of attempts therefore omits such members.
 func (r *rejoiner) joinTargets(first bool) (list []joinTarget) {
 	add := func(name string, at netip.AddrPort) {
-		if !r.isSelf(at) && !r.members.isAlive(at) && !slices.ContainsFunc(list, func(t joinTarget) bool { return t.at == at }) {
+		if r.isMissing(at) && !hasTarget(list, at) {
 			list = append(list, joinTarget{name, at})
 		}
 	}
+
 	for _, at := range r.configuredAddrs() {
 		add("", at)
 	}
@@ -243,44 +264,52 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, first bool) {
 	// All nodes learn through gossip at about the same time that a member has restarted. To spread out their join
 	// attempts, each node waits for this periodic call instead of contacting the member at once.
 	r.joinUnsyncedMembers(ctx)
+
 	r.resolveNames(ctx)
 	r.members.expireMissing()
+
 	live := slices.DeleteFunc(r.members.snapshot(), func(m Member) bool { return m.State == Failed || m.State == Left })
 	if len(r.unreachedPeers(live)) == 0 {
 		r.members.forgetRestoredLeft()
 	}
-	list := r.joinTargets(first)
+
+	targets := r.joinTargets(first)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for at, a := range r.attempts {
-		if !a.inProgress && !slices.ContainsFunc(list, func(t joinTarget) bool { return t.at == at }) && !r.isConfiguredLocked(at) {
+
+	for at, attempt := range r.attempts {
+		if !attempt.inProgress && !hasTarget(targets, at) && !r.isConfiguredLocked(at) {
 			delete(r.attempts, at)
 		}
 	}
-	for _, t := range list {
-		a := r.attempts[t.at]
-		if a == nil {
-			a = &joinAttempt{}
-			r.attempts[t.at] = a
+
+	for _, target := range targets {
+		attempt := r.attempts[target.at]
+		if attempt == nil {
+			attempt = &joinAttempt{}
+			r.attempts[target.at] = attempt
 		}
-		if a.inProgress || time.Since(a.respondedAt) < aliasRetryInterval && a.err == nil && !a.respondedAt.IsZero() {
+		respondedRecently := attempt.responded() && time.Since(attempt.respondedAt) < aliasRetryInterval
+		if attempt.inProgress || respondedRecently {
 			continue
 		}
-		a.inProgress = true
-		r.wg.Go(func() {
-			err := r.contact(ctx, t)
-			// Record the response time only if a configured address is still not a member, because that time delays the
-			// next attempt by aliasRetryInterval. A member that fails again must be retried without this delay.
-			member := err == nil && r.members.isAlive(t.at)
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			a.inProgress = false
-			a.err = err
-			a.respondedAt = time.Time{}
-			if err == nil && !member && t.name == "" {
-				a.respondedAt = time.Now()
-			}
-		})
+		attempt.inProgress = true
+		r.wg.Go(func() { r.attemptJoin(ctx, target, attempt) })
+	}
+}
+
+// attemptJoin contacts a target and records the result in attempt.
+func (r *rejoiner) attemptJoin(ctx context.Context, target joinTarget, attempt *joinAttempt) {
+	err := r.contact(ctx, target)
+	// Record the response time only if a configured address is still not a member, because that time delays the next
+	// attempt by aliasRetryInterval. A member that fails again must be retried without this delay.
+	isAlias := err == nil && target.name == "" && !r.members.isAlive(target.at)
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	*attempt = joinAttempt{err: err}
+	if isAlias {
+		attempt.respondedAt = time.Now()
 	}
 }
 
@@ -303,37 +332,43 @@ func (r *rejoiner) isConfiguredLocked(at netip.AddrPort) bool {
 func (r *rejoiner) resolveNames(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, p := range r.configuredPeers {
 		if p.isIP {
 			continue
 		}
-		missing := len(p.addrs) == 0 || slices.ContainsFunc(p.addrs, func(a netip.AddrPort) bool {
-			return !r.isSelf(a) && !r.members.isAlive(a)
-		})
+		missing := len(p.addrs) == 0 || slices.ContainsFunc(p.addrs, r.isMissing)
 		if !missing && time.Since(p.resolvedAt) < resolveInterval {
 			continue
 		}
-		wg.Go(func() {
-			addrs, err := r.lookupHost(ctx, p.host)
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			p.err = err
-			p.resolvedAt = time.Now()
-			if err != nil || len(addrs) == 0 {
-				return // keep the old addresses, so that a DNS outage does not break the cluster
-			}
-			p.addrs = p.addrs[:0:0]
-			for _, a := range addrs[:min(len(addrs), maxAddrsPerName)] {
-				a = a.Unmap()
-				if !a.IsUnspecified() && !a.IsMulticast() {
-					p.addrs = append(p.addrs, netip.AddrPortFrom(a, p.port))
-				}
-			}
-		})
+
+		wg.Go(func() { r.resolve(ctx, p) })
+	}
+}
+
+// resolve looks up the host name of a configured peer and stores the result.
+func (r *rejoiner) resolve(ctx context.Context, p *configuredPeer) {
+	addrs, err := r.lookupHost(ctx, p.host)
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	p.err = err
+	p.resolvedAt = time.Now()
+	if err != nil || len(addrs) == 0 {
+		return // keep the old addresses, so that a DNS outage does not break the cluster
+	}
+
+	p.addrs = nil
+	for _, a := range addrs[:min(len(addrs), maxAddrsPerName)] {
+		a = a.Unmap()
+		if !a.IsUnspecified() && !a.IsMulticast() {
+			p.addrs = append(p.addrs, netip.AddrPortFrom(a, p.port))
+		}
 	}
 }
 
@@ -360,47 +395,65 @@ func (r *rejoiner) collectAddrs(to map[netip.Addr]string) {
 // sanitizeForTerminal truncates an error message and replaces unprintable characters, since part of the message may
 // come from a remote host.
 func sanitizeForTerminal(text string) string {
+	const maxLen = 200
+	text = text[:min(len(text), maxLen)]
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {
 			return '?'
 		}
 		return r
-	}, text[:min(len(text), 200)])
+	}, text)
 }
 
 // unreachedPeers lists the configured peers that are not among the members, with the last error. A peer that was a
 // member before this node started has its saved name and address. Any other peer is named by its config entry.
 func (r *rejoiner) unreachedPeers(members []Member) (list []Member) {
 	missing := r.members.missing()
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for _, p := range r.configuredPeers {
-		reached := false
-		var problem error
-		for _, at := range p.addrs {
-			a := r.attempts[at]
-			if r.isSelf(at) || slices.ContainsFunc(members, func(m Member) bool { return m.Addr == at.String() }) || a != nil && a.err == nil && !a.respondedAt.IsZero() {
-				reached = true
-			} else if a != nil && a.err != nil {
-				problem = a.err
-			}
-		}
+		reached, problem := r.contactResultLocked(p, members)
 		if reached {
 			continue
 		}
-		problem = cmp.Or(problem, p.err)
+
 		m := Member{Name: p.configText, State: Unreached}
-		if i := slices.IndexFunc(missing, func(s savedMember) bool { return slices.Contains(p.addrs, s.Addr) }); i >= 0 {
-			m.Name, m.Addr = missing[i].Name, missing[i].Addr.String()
-		}
-		isListedAsDown := func(o Member) bool { return o.Name == m.Name && o.State != Alive && o.State != Incompatible }
-		if slices.ContainsFunc(members, isListedAsDown) || slices.ContainsFunc(list, isListedAsDown) {
-			continue
+		i := slices.IndexFunc(missing, func(s savedMember) bool { return slices.Contains(p.addrs, s.Addr) })
+		if i >= 0 {
+			m.Name = missing[i].Name
+			m.Addr = missing[i].Addr.String()
 		}
 		if problem != nil {
 			m.Problem = sanitizeForTerminal(problem.Error())
 		}
-		list = append(list, m)
+
+		isListedAsDown := func(o Member) bool { return o.Name == m.Name && o.State != Alive && o.State != Incompatible }
+		if !slices.ContainsFunc(members, isListedAsDown) && !slices.ContainsFunc(list, isListedAsDown) {
+			list = append(list, m)
+		}
 	}
 	return list
+}
+
+// contactResultLocked reports whether any address of a configured peer has been reached. If not, it returns the last
+// error, which is nil before the first attempt.
+func (r *rejoiner) contactResultLocked(p *configuredPeer, members []Member) (reached bool, problem error) {
+	for _, at := range p.addrs {
+		isMember := slices.ContainsFunc(members, func(m Member) bool { return m.Addr == at.String() })
+		if isMember || r.isSelf(at) {
+			return true, nil
+		}
+
+		attempt := r.attempts[at]
+		if attempt == nil {
+			continue
+		}
+		if attempt.responded() {
+			return true, nil
+		}
+		problem = cmp.Or(attempt.err, problem)
+	}
+	return false, cmp.Or(problem, p.err)
 }

@@ -41,6 +41,7 @@ func holdsName(s memberlist.NodeStateType) bool {
 func (t *transport) request(to netip.AddrPort, msgType byte, parts ...any) (response []byte, err error) {
 	err = errPanicked // returned if decoding the response panics
 	defer t.panics.recoverPanic()
+
 	plain := bytes.NewBuffer([]byte{msgType})
 	encoder := codec.NewEncoder(plain, &codec.MsgpackHandle{})
 	for _, part := range parts {
@@ -48,16 +49,21 @@ func (t *transport) request(to netip.AddrPort, msgType byte, parts ...any) (resp
 			return nil, err
 		}
 	}
-	c, err := t.DialTimeout(to.String(), requestTimeout)
+
+	conn, err := t.DialTimeout(to.String(), requestTimeout)
 	if err != nil {
 		return nil, err
 	}
-	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(requestTimeout))
-	if _, err := c.Write(t.codec.encodeFrame(plain.Bytes())); err != nil {
+	defer conn.Close()
+
+	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
+	frame := t.codec.encodeFrame(plain.Bytes())
+	if _, err := conn.Write(frame); err != nil {
 		return nil, err
 	}
-	frame, err := io.ReadAll(io.LimitReader(c.(*streamConn).Conn, frameHeaderSize+maxFrame))
+
+	raw := conn.(*streamConn).Conn
+	frame, err = io.ReadAll(io.LimitReader(raw, frameHeaderSize+maxFrame))
 	if err != nil {
 		return nil, err
 	}
@@ -80,19 +86,21 @@ func (t *transport) fetchRecord(at netip.AddrPort, name string) (nodeRecord, err
 	if err != nil {
 		return nodeRecord{}, err
 	}
+
 	var header pushPullHeader
 	if response[0] != typePushPull || decodeHeader(response[1:], &header) != nil {
 		return nodeRecord{}, errMalformed
 	}
+
 	rest := response[1:]
 	for range header.Nodes {
 		rest, _ = skipMap(rest) // checkPushPull has validated all maps
-		var r nodeRecord
-		if decodeHeader(rest, &r) != nil {
+		var record nodeRecord
+		if err := decodeHeader(rest, &record); err != nil {
 			return nodeRecord{}, errMalformed
 		}
-		if r.Name == name {
-			return r, nil
+		if record.Name == name {
+			return record, nil
 		}
 	}
 	return nodeRecord{}, nil

@@ -62,6 +62,7 @@ func (c *Cluster) State() []byte {
 	for i := range list {
 		list[i].Config = c.configHash
 	}
+
 	b, _ := json.Marshal(list) // cannot fail for this type
 	return b
 }
@@ -89,7 +90,8 @@ func (c *Cluster) restoreMembers(peers []*configuredPeer) {
 	if slices.ContainsFunc(list, matchesConfig) {
 		c.members.restore(list)
 	} else if len(list) > 0 {
-		c.log.Info("the saved members do not match the node name and peers in the config; contacting only the configured peers")
+		c.log.Info("the saved members do not match the node name and peers in the config; " +
+			"contacting only the configured peers")
 	}
 }
 
@@ -97,18 +99,23 @@ func (c *Cluster) restoreMembers(peers []*configuredPeer) {
 func (t *memberTable) save() []savedMember {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	list := slices.Collect(maps.Values(t.restored))
 	for name, m := range t.members {
 		if name != t.selfName {
 			list = append(list, m.saved())
 		}
 	}
+
 	slices.SortFunc(list, func(a, b savedMember) int {
-		return cmp.Or(
-			cmp.Compare(boolToInt(b.MissingSince.IsZero()), boolToInt(a.MissingSince.IsZero())),
-			b.MissingSince.Compare(a.MissingSince),
-			cmp.Compare(a.Name, b.Name),
-		)
+		aAlive, bAlive := a.MissingSince.IsZero(), b.MissingSince.IsZero()
+		switch {
+		case aAlive && !bAlive:
+			return -1
+		case bAlive && !aAlive:
+			return 1
+		}
+		return cmp.Or(b.MissingSince.Compare(a.MissingSince), cmp.Compare(a.Name, b.Name))
 	})
 	return list[:min(len(list), maxSavedMembers)]
 }
@@ -116,6 +123,7 @@ func (t *memberTable) save() []savedMember {
 // restore adds saved members to the table. It skips invalid ones.
 func (t *memberTable) restore(list []savedMember) {
 	now := t.trustedTime()
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range list[:min(len(list), maxSavedMembers)] {
@@ -136,6 +144,7 @@ func (t *memberTable) trustedTime() time.Time { return t.trustedNow().UTC().Trun
 func (t *memberTable) expireMissing() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	oldest := t.trustedTime().Add(-missingMemberTTL)
 	maps.DeleteFunc(t.restored, func(_ string, m savedMember) bool { return m.MissingSince.Before(oldest) })
 	for name, m := range t.members {

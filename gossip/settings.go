@@ -21,7 +21,7 @@ const (
 
 	// packetOverhead is the fixed overhead of a UDP packet in bytes: memberlist's message type and checksum, the
 	// encryption overhead, and the header of the cluster label. It excludes the label's text and the message envelope.
-	packetOverhead = 1 + 5 + encryptionOverhead + 2
+	packetOverhead = 1 + crcHeaderSize + encryptionOverhead + 2
 
 	defaultLabel = "mxshield"
 	maxLabelLen  = 32
@@ -32,7 +32,8 @@ const (
 // CheckName returns an error if s is not a valid node name.
 func CheckName(s string) error {
 	if !validName(s) {
-		return withHint(fmt.Errorf("invalid node name %.80q", s), "use 1 to 64 letters, digits, dots, hyphens and underscores, for example the host name")
+		return withHint(fmt.Errorf("invalid node name %.80q", s),
+			"use 1 to 64 letters, digits, dots, hyphens and underscores, for example the host name")
 	}
 	return nil
 }
@@ -40,7 +41,9 @@ func CheckName(s string) error {
 // CheckLabel returns an error if s is not a valid cluster label.
 func CheckLabel(s string) error {
 	if len(s) > maxLabelLen || !validName(s) {
-		return withHint(fmt.Errorf("invalid cluster label %.80q", s), fmt.Sprintf("use 1 to %d letters, digits, dots, hyphens and underscores, and the same label on every node", maxLabelLen))
+		return withHint(fmt.Errorf("invalid cluster label %.80q", s),
+			fmt.Sprintf("use 1 to %d letters, digits, dots, hyphens and underscores, and the same label on every node",
+				maxLabelLen))
 	}
 	return nil
 }
@@ -57,7 +60,8 @@ func parseAddrWithPort(s string, defaultPort uint16) (netip.AddrPort, error) {
 func ParseBind(s string) (netip.AddrPort, error) {
 	a, err := parseAddrWithPort(s, DefaultPort)
 	if err != nil || a.Addr().IsMulticast() {
-		return a, withHint(fmt.Errorf("invalid listen address %.80q", s), "use an IP address and port, such as 0.0.0.0:7946 or [::]:7946; host names are allowed only in peers")
+		return a, withHint(fmt.Errorf("invalid listen address %.80q", s),
+			"use an IP address and port, such as 0.0.0.0:7946 or [::]:7946; host names are allowed only in peers")
 	}
 	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()), nil
 }
@@ -66,18 +70,18 @@ func ParseBind(s string) (netip.AddrPort, error) {
 func ParseAdvertise(s string) (netip.AddrPort, error) {
 	a, err := parseAddrWithPort(s, 0)
 	if err != nil || a.Addr().IsUnspecified() || a.Addr().IsMulticast() {
-		return a, withHint(fmt.Errorf("invalid advertise address %.80q", s), "use the IP address at which peers reach this node, such as 192.0.2.25 or 192.0.2.25:7946")
+		return a, withHint(fmt.Errorf("invalid advertise address %.80q", s),
+			"use the IP address at which peers reach this node, such as 192.0.2.25 or 192.0.2.25:7946")
 	}
 	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()), nil
 }
 
-// applyOptions validates the options, sets the defaults and reads the keys.
-func (c *Cluster) applyOptions() error {
-	o := &c.opts
-	c.tuning = o.tuning
+// setDefaults fills in the unset options, except Bind.
+func (o *Options) setDefaults() {
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
-	c.log = o.Log
-	c.panics = &panicHandler{log: o.Log, count: &c.counters.panics, limit: newLogLimiter(panicLogInterval, 1)}
+	o.Label = cmp.Or(o.Label, defaultLabel)
+	o.Wire = cmp.Or(o.Wire, Wire{1, 1})
+
 	if o.Now == nil {
 		o.Now = time.Now
 	}
@@ -90,35 +94,47 @@ func (c *Cluster) applyOptions() error {
 	if o.ListenUDP == nil {
 		o.ListenUDP = net.ListenUDP
 	}
-	o.Label = cmp.Or(o.Label, defaultLabel)
-	if err := errors.Join(CheckName(o.Name), CheckLabel(o.Label)); err != nil {
-		return err
-	}
-	o.Wire = cmp.Or(o.Wire, Wire{1, 1})
-	if o.Wire.Min == 0 || o.Wire.Min > o.Wire.Max {
-		return fmt.Errorf("invalid protocol version range %d to %d", o.Wire.Min, o.Wire.Max)
-	}
-	c.tuning.rejoinInterval = cmp.Or(c.tuning.rejoinInterval, 10*time.Second)
-	c.tuning.keyRemovalDelay = cmp.Or(c.tuning.keyRemovalDelay, keyRemovalDelay)
-	c.tuning.probeInterval = cmp.Or(c.tuning.probeInterval, time.Second)
-	c.tuning.pushPullInterval = cmp.Or(c.tuning.pushPullInterval, time.Minute)
-	c.tuning.gossipToDeadTime = cmp.Or(c.tuning.gossipToDeadTime, 30*time.Second)
-	if c.tuning.lookupHost == nil {
-		c.tuning.lookupHost = func(ctx context.Context, host string) ([]netip.Addr, error) {
+
+	t := &o.tuning
+	t.rejoinInterval = cmp.Or(t.rejoinInterval, 10*time.Second)
+	t.keyRemovalDelay = cmp.Or(t.keyRemovalDelay, keyRemovalDelay)
+	t.probeInterval = cmp.Or(t.probeInterval, time.Second)
+	t.pushPullInterval = cmp.Or(t.pushPullInterval, time.Minute)
+	t.gossipToDeadTime = cmp.Or(t.gossipToDeadTime, 30*time.Second)
+	if t.lookupHost == nil {
+		t.lookupHost = func(ctx context.Context, host string) ([]netip.Addr, error) {
 			return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		}
 	}
+}
+
+// applyOptions validates the options, sets the defaults and reads the keys.
+func (c *Cluster) applyOptions() error {
+	o := &c.opts
+	o.setDefaults()
+	if err := errors.Join(CheckName(o.Name), CheckLabel(o.Label)); err != nil {
+		return err
+	}
+	if o.Wire.Min == 0 || o.Wire.Min > o.Wire.Max {
+		return fmt.Errorf("invalid protocol version range %d to %d", o.Wire.Min, o.Wire.Max)
+	}
+
+	c.tuning = o.tuning
+	c.log = o.Log
+	c.panics = &panicHandler{log: o.Log, count: &c.counters.panics, limit: newLogLimiter(panicLogInterval, 1)}
 	c.codec = &frameCodec{label: o.Label, unencrypted: o.KeyFile == ""}
 	c.members = newMemberTable(o.Name, o.Wire, o.Now)
 	c.members.trustedNow = o.TrustedNow
 	if o.KeyFile == "" {
 		return nil
 	}
+
 	keys, err := readKeys(o.KeyFile)
 	if err != nil {
 		return err
 	}
-	if c.keyring, err = memberlist.NewKeyring(keys, keys[0]); err != nil {
+	c.keyring, err = memberlist.NewKeyring(keys, keys[0])
+	if err != nil {
 		return fmt.Errorf("%s: %w", o.KeyFile, err)
 	}
 	c.keys = keys
@@ -126,26 +142,64 @@ func (c *Cluster) applyOptions() error {
 }
 
 // listen opens the sockets, determines the address to advertise, and creates the components that validate traffic
-// (transport) and reconnect to peers (rejoiner).
-func (c *Cluster) listen() error {
-	bind, adv, err := c.parseAddresses()
+// (transport), reconnect to peers (rejoiner) and test the UDP paths (udpMonitor).
+func (c *Cluster) listen() (err error) {
+	bind, advertise, err := c.parseAddresses()
 	if err != nil {
 		return err
 	}
+	c.bindAddr = bind.Addr()
+
 	tcp, udp, err := c.opts.listen(bind)
 	if err != nil {
-		hint := "the port must be free for both TCP and UDP; check with `ss -tulpn`, or set another port in cluster.bind"
+		hint := "the port must be free for both TCP and UDP; " +
+			"check with `ss -tulpn`, or set another port in cluster.bind"
 		if errors.Is(err, syscall.EADDRNOTAVAIL) {
 			hint = "set cluster.bind to an IP address of this host, or remove it so that the address is detected"
 		}
 		return withHint(networkError{fmt.Errorf("cannot listen on the cluster port: %w", err)}, hint)
 	}
+	defer func() {
+		if err != nil {
+			tcp.Close()
+			udp.Close()
+		}
+	}()
 	port := udp.LocalAddr().(*net.UDPAddr).AddrPort().Port()
+
 	peers, err := parsePeers(c.opts.Peers, port)
-	c.bindAddr = bind.Addr()
-	c.rejoiner = &rejoiner{
+	if err != nil {
+		return err
+	}
+	c.rejoiner = c.newRejoiner(peers, port)
+
+	ip, err := c.chooseAdvertiseAddr(advertise.Addr())
+	if err != nil {
+		return err
+	}
+	advertise = netip.AddrPortFrom(ip, cmp.Or(advertise.Port(), port))
+	c.restoreMembers(peers)
+
+	c.transport = c.newTransport(tcp, udp, advertise)
+	c.rejoiner.ping = c.transport.ping
+	c.udpMonitor = &udpMonitor{
+		baseInterval: c.tuning.probeInterval,
+		peers:        c.Peers,
+		sendProbe:    c.sendProbe,
+		sendTCP:      c.Stream,
+		paths:        map[string]*udpPath{},
+		probes:       map[uint32]pendingProbe{},
+	}
+
+	headers := packetOverhead + len(c.opts.Label) + envelopeHeaderSize + len(c.opts.Name)
+	c.safePacketSize = min(MaxPacket, maxPayload(ip)-headers)
+	return nil
+}
+
+func (c *Cluster) newRejoiner(peers []*configuredPeer, defaultPort uint16) *rejoiner {
+	return &rejoiner{
 		interval:        c.tuning.rejoinInterval,
-		defaultPort:     port,
+		defaultPort:     defaultPort,
 		configuredPeers: peers,
 		members:         c.members,
 		lookupHost:      c.tuning.lookupHost,
@@ -155,50 +209,36 @@ func (c *Cluster) listen() error {
 		resyncSignal:    make(chan struct{}, 1),
 		attempts:        map[netip.AddrPort]*joinAttempt{},
 	}
-	var ip netip.Addr
-	if err == nil {
-		ip, err = c.chooseAdvertiseAddr(adv.Addr())
-	}
-	if err != nil {
-		tcp.Close()
-		udp.Close()
-		return err
-	}
-	c.restoreMembers(peers)
-	adv = netip.AddrPortFrom(ip, cmp.Or(adv.Port(), port))
+}
+
+func (c *Cluster) newTransport(tcp *net.TCPListener, udp *net.UDPConn, advertise netip.AddrPort) *transport {
 	var source *net.TCPAddr
-	if !bind.Addr().IsUnspecified() {
-		source = &net.TCPAddr{IP: bind.Addr().AsSlice(), Zone: bind.Addr().Zone()}
+	if !c.bindAddr.IsUnspecified() {
+		source = &net.TCPAddr{IP: c.bindAddr.AsSlice(), Zone: c.bindAddr.Zone()}
 	}
-	c.transport = &transport{
-		codec:         c.codec,
-		counters:      &c.counters,
-		panics:        c.panics,
-		onPacket:      c.tuning.onPacket,
-		onUserMessage: c.receiveDatagram,
-		tcp:           tcp,
-		udp:           udp,
-		sourceAddr:    source,
-		advertiseAddr: adv,
+
+	return &transport{
+		codec:           c.codec,
+		counters:        &c.counters,
+		panics:          c.panics,
+		isKnownAddr:     func(a netip.Addr) bool { return c.members.hasAddr(a) || c.rejoiner.hasAddr(a) },
+		onAuthenticated: c.members.recordAuthenticated,
+		onUserMessage:   c.receiveDatagram,
+		onProbeAck:      func(seq uint32) { c.udpMonitor.recordAck(seq, time.Now()) },
+		onPacket:        c.tuning.onPacket,
+		tcp:             tcp,
+		udp:             udp,
+		sourceAddr:      source,
+		advertiseAddr:   advertise,
 	}
-	c.transport.onAuthenticated = c.members.recordAuthenticated
-	c.udpMonitor = &udpMonitor{
-		baseInterval: c.tuning.probeInterval,
-		peers:        c.Peers,
-		sendProbe:    c.sendProbe,
-		sendTCP:      c.Stream,
-		paths:        map[string]*udpPath{},
-		probes:       map[uint32]pendingProbe{},
+}
+
+// maxPayload returns the size of the largest UDP payload that a node with the address a sends.
+func maxPayload(a netip.Addr) int {
+	if a.Is6() {
+		return maxPayloadIPv6
 	}
-	c.transport.onProbeAck = func(seq uint32) { c.udpMonitor.recordAck(seq, time.Now()) }
-	c.transport.isKnownAddr = func(a netip.Addr) bool { return c.members.hasAddr(a) || c.rejoiner.hasAddr(a) }
-	c.rejoiner.ping = c.transport.ping
-	size := maxPayloadIPv4
-	if adv.Addr().Is6() {
-		size = maxPayloadIPv6
-	}
-	c.safePacketSize = min(MaxPacket, size-packetOverhead-len(c.opts.Label)-3-len(c.opts.Name))
-	return nil
+	return maxPayloadIPv4
 }
 
 // parseAddresses returns the listen address and the address to advertise. The latter is the zero value if it is not
@@ -211,18 +251,26 @@ func (c *Cluster) parseAddresses() (bind, advertise netip.AddrPort, err error) {
 			o.Bind = fmt.Sprintf("127.0.0.1:%d", DefaultPort)
 		}
 	}
-	if bind, err = ParseBind(o.Bind); err != nil {
+
+	bind, err = ParseBind(o.Bind)
+	if err != nil {
 		return bind, advertise, err
 	}
 	if o.Advertise != "" {
-		if advertise, err = ParseAdvertise(o.Advertise); err != nil {
+		advertise, err = ParseAdvertise(o.Advertise)
+		if err != nil {
 			return bind, advertise, err
 		}
 	}
-	if c.codec.unencrypted && (!bind.Addr().IsLoopback() || advertise.IsValid() && !advertise.Addr().IsLoopback()) {
-		err = withHint(fmt.Errorf("a cluster key is required unless the cluster is limited to loopback (listen address %s)", bind), "run `mxshieldctl cluster key new /etc/mxshield/cluster.key`, copy the file to every node, and set cluster.key_file in the config")
+
+	advertisesRemote := advertise.IsValid() && !advertise.Addr().IsLoopback()
+	loopbackOnly := bind.Addr().IsLoopback() && !advertisesRemote
+	if c.codec.unencrypted && !loopbackOnly {
+		err := fmt.Errorf("a cluster key is required unless the cluster is limited to loopback (listen address %s)", bind)
+		return bind, advertise, withHint(err, "run `mxshieldctl cluster key new /etc/mxshield/cluster.key`, "+
+			"copy the file to every node, and set cluster.key_file in the config")
 	}
-	return bind, advertise, err
+	return bind, advertise, nil
 }
 
 // joinPeer makes memberlist exchange member lists with a node. On failure it returns the underlying cause reported by
@@ -230,11 +278,13 @@ func (c *Cluster) parseAddresses() (bind, advertise netip.AddrPort, err error) {
 func (c *Cluster) joinPeer(name string, at netip.AddrPort) (err error) {
 	err = errPanicked // returned if memberlist panics while reading the response
 	defer c.panics.recoverPanic()
+
 	// memberlist needs a name because RequireNodeNames is set. The transport ignores it.
 	_, err = c.memberlist.Join([]string{name + "/" + at.String()})
 	if err == nil {
 		return nil
 	}
+
 	// memberlist's error has the form "1 error occurred:\n\t* failed to join 192.0.2.7:7946: ...".
 	text := err.Error()
 	if _, why, ok := strings.Cut(text, "failed to join "+at.String()+": "); ok {
@@ -244,46 +294,51 @@ func (c *Cluster) joinPeer(name string, at netip.AddrPort) (err error) {
 }
 
 func (c *Cluster) memberlistConfig() *memberlist.Config {
-	m := memberlist.DefaultLANConfig()
-	m.Name = c.opts.Name
-	m.Label = c.opts.Label
-	m.Transport = c.transport
-	m.BindAddr, m.BindPort = c.transport.advertiseAddr.Addr().String(), int(c.transport.advertiseAddr.Port())
-	m.AdvertiseAddr = m.BindAddr
-	m.AdvertisePort = m.BindPort
-	m.Keyring = c.keyring
-	m.GossipVerifyIncoming = true
-	m.GossipVerifyOutgoing = true
-	m.RequireNodeNames = true
-	m.EnableCompression = false
-	m.HandoffQueueDepth = handoffQueueDepth
+	addr := c.Addr()
+
+	config := memberlist.DefaultLANConfig()
+	config.Name = c.opts.Name
+	config.Label = c.opts.Label
+	config.Logger = newMemberlistLogger(c.log, &c.counters, c.panics)
+
+	config.Transport = c.transport
+	config.BindAddr = addr.Addr().String()
+	config.BindPort = int(addr.Port())
+	config.AdvertiseAddr = config.BindAddr
+	config.AdvertisePort = config.BindPort
+	config.UDPBufferSize = maxPayload(addr.Addr())
+	config.DNSConfigPath = "/dev/null" // disables memberlist's DNS lookups; this package resolves host names itself
+
+	config.Keyring = c.keyring
+	config.GossipVerifyIncoming = true
+	config.GossipVerifyOutgoing = true
+	config.RequireNodeNames = true
+	config.EnableCompression = false
+	config.HandoffQueueDepth = handoffQueueDepth
+
 	// Double the retransmissions of memberlist's broadcasts. memberlist also attaches broadcasts to its
 	// acknowledgements of this package's extra UDP pings, and each of those counts as a retransmission.
-	m.RetransmitMult *= 2
+	config.RetransmitMult *= 2
 	if c.tuning.noRetransmits {
-		m.RetransmitMult = 0
+		config.RetransmitMult = 0
 	}
-	m.UDPBufferSize = maxPayloadIPv4
-	if c.transport.advertiseAddr.Addr().Is6() {
-		m.UDPBufferSize = maxPayloadIPv6
-	}
-	m.PushPullInterval = c.tuning.pushPullInterval
-	m.ProbeInterval = c.tuning.probeInterval
-	m.ProbeTimeout = c.tuning.probeInterval / 2
-	m.GossipInterval = min(m.GossipInterval, c.tuning.probeInterval/4)
-	m.GossipToTheDeadTime = c.tuning.gossipToDeadTime
+
+	config.PushPullInterval = c.tuning.pushPullInterval
+	config.ProbeInterval = c.tuning.probeInterval
+	config.ProbeTimeout = c.tuning.probeInterval / 2
+	config.GossipInterval = min(config.GossipInterval, c.tuning.probeInterval/4)
+	config.GossipToTheDeadTime = c.tuning.gossipToDeadTime
+
 	// Allow a failed member to return with a different address immediately. conflict.go handles a member that returns
 	// before its failure is detected.
-	m.DeadNodeReclaimTime = time.Nanosecond
-	// Disable memberlist's own DNS lookups, because this package resolves host names itself.
-	m.DNSConfigPath = "/dev/null"
-	m.LogOutput, m.Logger = nil, newMemberlistLogger(c.log, &c.counters, c.panics)
+	config.DeadNodeReclaimTime = time.Nanosecond
+
 	d := delegate{c}
-	m.Delegate = d
-	m.Events = d
-	m.Conflict = d
-	m.Merge = d
-	m.Alive = d
-	m.Ping = d
-	return m
+	config.Delegate = d
+	config.Events = d
+	config.Conflict = d
+	config.Merge = d
+	config.Alive = d
+	config.Ping = d
+	return config
 }

@@ -60,12 +60,14 @@ type udpPath struct {
 	sentSinceProbe    [][]byte // datagrams sent after the last UDP test ping
 	bytesSinceProbe   int      // total size of sentSinceProbe
 	maxSizeSinceProbe int      // size of the largest packet sent since the last UDP test ping
-	pendingSeq        uint32   // sequence number of the unacknowledged UDP test ping, or 0
-	lastProbe         time.Time
-	nextFullProbe     time.Time // when the next maximum-size UDP test ping is due
-	lostProbes        int       // UDP test pings lost since one of maximum size was acknowledged
-	tcpFallbackSince  time.Time // start of the TCP fallback, or zero while UDP is in use
-	lastSmallAck      time.Time // when a UDP test ping below the maximum size was last acknowledged
+
+	pendingSeq    uint32 // sequence number of the unacknowledged UDP test ping, or 0
+	lastProbe     time.Time
+	nextFullProbe time.Time // when the next maximum-size UDP test ping is due
+	lostProbes    int       // UDP test pings lost since one of maximum size was acknowledged
+
+	tcpFallbackSince time.Time // start of the TCP fallback, or zero while UDP is in use
+	lastSmallAck     time.Time // when a UDP test ping below the maximum size was last acknowledged
 }
 
 type pendingProbe struct {
@@ -77,6 +79,7 @@ type pendingProbe struct {
 func (u *udpMonitor) run(ctx context.Context) {
 	tick := time.NewTicker(u.baseInterval / 4)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -109,23 +112,28 @@ func (u *udpMonitor) usesTCP(peer string) bool {
 func (u *udpMonitor) recordSent(peer string, msg []byte, size int) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if p := u.pathLocked(peer); p.bytesSinceProbe+len(msg) <= maxUnconfirmedBytes {
-		p.sentSinceProbe = append(p.sentSinceProbe, msg)
-		p.bytesSinceProbe = p.bytesSinceProbe + len(msg)
-		p.maxSizeSinceProbe = max(p.maxSizeSinceProbe, size)
+
+	p := u.pathLocked(peer)
+	if p.bytesSinceProbe+len(msg) > maxUnconfirmedBytes {
+		return
 	}
+	p.sentSinceProbe = append(p.sentSinceProbe, msg)
+	p.bytesSinceProbe += len(msg)
+	p.maxSizeSinceProbe = max(p.maxSizeSinceProbe, size)
 }
 
 // recordAck records a peer's response to a UDP test ping. A late response also counts, since it shows that UDP works.
 func (u *udpMonitor) recordAck(seq uint32, now time.Time) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	sent, ok := u.probes[seq]
 	p := u.paths[sent.peer]
 	delete(u.probes, seq)
 	if !ok || p == nil {
 		return
 	}
+
 	if p.pendingSeq == seq {
 		p.pendingSeq = 0
 		p.awaitingAck = nil
@@ -138,8 +146,8 @@ func (u *udpMonitor) recordAck(seq uint32, now time.Time) {
 	}
 }
 
-// idleProbeInterval returns the minimum time between maximum-size UDP test pings to one peer. It grows with the cluster size,
-// so that a node sends at most seven such pings per second.
+// idleProbeInterval returns the minimum time between maximum-size UDP test pings to one peer. It grows with the cluster
+// size, so that a node sends at most seven such pings per second.
 func (u *udpMonitor) idleProbeInterval() time.Duration {
 	return max(10*u.baseInterval, time.Duration(len(u.paths))*u.baseInterval*3/20)
 }
@@ -152,6 +160,7 @@ func (u *udpMonitor) duePeriodicProbesLocked(now time.Time) map[*udpPath]bool {
 	for _, p := range u.paths {
 		anyLost = anyLost || p.lostProbes > 0
 	}
+
 	due := map[*udpPath]bool{}
 	var oldest *udpPath
 	for _, p := range u.paths {
@@ -163,8 +172,10 @@ func (u *udpMonitor) duePeriodicProbesLocked(now time.Time) map[*udpPath]bool {
 			oldest = p
 		}
 	}
+
 	if oldest != nil && !now.Before(u.nextIdleProbe) {
-		due[oldest], u.nextIdleProbe = true, now.Add(u.baseInterval*5/2)
+		due[oldest] = true
+		u.nextIdleProbe = now.Add(u.baseInterval * 5 / 2)
 	}
 	return due
 }
@@ -172,15 +183,19 @@ func (u *udpMonitor) duePeriodicProbesLocked(now time.Time) map[*udpPath]bool {
 // tick sends the UDP test pings that are due. If a ping to a peer has timed out, tick resends the recent datagrams for
 // that peer over TCP, because they may have been lost too.
 func (u *udpMonitor) tick(now time.Time) {
-	var sends []func()
 	peers := u.peers()
 	u.mu.Lock()
+
+	// Forget the paths to former peers, and the pings that will no longer be acknowledged.
 	alive := make(map[string]*udpPath, len(peers))
 	for _, peer := range peers {
 		alive[peer] = u.pathLocked(peer)
 	}
 	u.paths = alive
 	maps.DeleteFunc(u.probes, func(_ uint32, p pendingProbe) bool { return now.Sub(p.sentAt) > 10*u.baseInterval })
+
+	// Collect what to send, and send it after unlocking.
+	var sends []func()
 	periodic := u.duePeriodicProbesLocked(now)
 	for peer, p := range alive {
 		for _, msg := range p.expireProbe(now, u.baseInterval*3/4) {
@@ -189,15 +204,25 @@ func (u *udpMonitor) tick(now time.Time) {
 		for _, size := range u.dueProbeSizes(p, periodic[p], now) {
 			u.seq++
 			seq := u.seq | firstProbeSeq
-			u.probes[seq] = pendingProbe{peer, size >= fullProbeSize, now}
+			u.probes[seq] = pendingProbe{peer: peer, fullSize: size >= fullProbeSize, sentAt: now}
 			p.pendingSeq = seq
 			sends = append(sends, func() { u.sendProbe(peer, seq, size) })
 		}
 	}
 	u.mu.Unlock()
+
 	for _, send := range sends {
 		send()
 	}
+}
+
+// takeSent returns the datagrams sent since the last UDP test ping, and forgets them.
+func (p *udpPath) takeSent() [][]byte {
+	sent := p.sentSinceProbe
+	p.sentSinceProbe = nil
+	p.bytesSinceProbe = 0
+	p.maxSizeSinceProbe = 0
+	return sent
 }
 
 // expireProbe abandons the outstanding UDP test ping if it is older than timeout, and returns the recent datagrams,
@@ -206,12 +231,11 @@ func (p *udpPath) expireProbe(now time.Time, timeout time.Duration) (resend [][]
 	if p.pendingSeq == 0 || now.Sub(p.lastProbe) < timeout {
 		return nil
 	}
-	resend = append(p.awaitingAck, p.sentSinceProbe...)
+
+	resend = append(p.awaitingAck, p.takeSent()...)
 	p.pendingSeq = 0
 	p.awaitingAck = nil
-	p.sentSinceProbe = nil
-	p.bytesSinceProbe = 0
-	p.maxSizeSinceProbe = 0
+
 	p.lostProbes++
 	if p.lostProbes >= maxLostProbes && p.tcpFallbackSince.IsZero() {
 		p.tcpFallbackSince = now
@@ -230,16 +254,15 @@ func (u *udpMonitor) dueProbeSizes(p *udpPath, periodicDue bool, now time.Time) 
 			sizes = []int{0, fullProbeSize}
 		}
 	case p.lostProbes > 0 || periodicDue:
-		sizes, p.nextFullProbe = []int{max(fullProbeSize, p.maxSizeSinceProbe)}, now.Add(u.idleProbeInterval())
+		sizes = []int{max(fullProbeSize, p.maxSizeSinceProbe)}
+		p.nextFullProbe = now.Add(u.idleProbeInterval())
 	case len(p.sentSinceProbe) > 0 && age >= u.baseInterval/2:
 		sizes = []int{p.maxSizeSinceProbe}
 	}
+
 	if sizes != nil {
 		p.lastProbe = now
-		p.awaitingAck = p.sentSinceProbe
-		p.sentSinceProbe = nil
-		p.bytesSinceProbe = 0
-		p.maxSizeSinceProbe = 0
+		p.awaitingAck = p.takeSent()
 	}
 	return sizes
 }
@@ -249,7 +272,9 @@ func (u *udpMonitor) dueProbeSizes(p *udpPath, periodicDue bool, now time.Time) 
 func (u *udpMonitor) pathFault(peer string, now time.Time) UDPFault {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	switch p := u.paths[peer]; {
+
+	p := u.paths[peer]
+	switch {
 	case p == nil || p.tcpFallbackSince.IsZero() || now.Sub(p.tcpFallbackSince) < 20*u.baseInterval:
 		return ""
 	case now.Sub(p.lastSmallAck) < u.idleProbeInterval():
@@ -264,12 +289,16 @@ func (u *udpMonitor) pathFault(peer string, now time.Time) UDPFault {
 func (u *udpMonitor) batchDelay(peer string) time.Duration {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	if p := u.paths[peer]; p == nil || p.tcpFallbackSince.IsZero() {
 		return 0
 	}
+
 	down := 0
 	for _, p := range u.paths {
-		down += boolToInt(!p.tcpFallbackSince.IsZero())
+		if !p.tcpFallbackSince.IsZero() {
+			down++
+		}
 	}
 	return max(u.baseInterval/10, time.Duration(down)*u.baseInterval/200)
 }

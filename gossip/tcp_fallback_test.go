@@ -46,34 +46,47 @@ func (s *simulatedPath) advance(d time.Duration) {
 }
 
 func TestBrokenUDPPathFallsBackToTCP(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		mtu    int
 		resent []string
 		fault  UDPFault
-	}{{1500, nil, ""}, {0, []string{"small", "large"}, UDPBlocked}, {600, []string{"large"}, UDPLargeLost}} {
-		s := newSimulatedPath("mx2")
-		s.advance(time.Second)
-		s.mtu = c.mtu
-		s.recordSent("mx2", []byte("small"), 200)
-		s.advance(time.Second / 2)
-		s.recordSent("mx2", []byte("large"), 1100)
-		s.advance(2 * time.Second)
-		if !slices.Equal(s.streamed, c.resent) {
-			t.Errorf("MTU %d: resent %q, want %q", c.mtu, s.streamed, c.resent)
+	}{
+		{mtu: 1500},
+		{mtu: 0, resent: []string{"small", "large"}, fault: UDPBlocked},
+		{mtu: 600, resent: []string{"large"}, fault: UDPLargeLost},
+	} {
+		path := newSimulatedPath("mx2")
+		check := func(when string, wantTCP bool, wantFault UDPFault) {
+			t.Helper()
+			if got := path.usesTCP("mx2"); got != wantTCP {
+				t.Errorf("MTU %d: usesTCP %s = %v, want %v", tt.mtu, when, got, wantTCP)
+			}
+			if got := path.pathFault("mx2", path.now); got != wantFault {
+				t.Errorf("MTU %d: pathFault %s = %q, want %q", tt.mtu, when, got, wantFault)
+			}
 		}
-		s.advance(5 * time.Second)
-		if s.usesTCP("mx2") != (c.fault != "") || s.pathFault("mx2", s.now) != "" {
-			t.Errorf("MTU %d: after 7 s, TCP is used: %v, fault %q", c.mtu, s.usesTCP("mx2"), s.pathFault("mx2", s.now))
+		path.advance(time.Second)
+
+		// The path breaks, and the lost datagrams are resent.
+		path.mtu = tt.mtu
+		path.recordSent("mx2", []byte("small"), 200)
+		path.advance(time.Second / 2)
+		path.recordSent("mx2", []byte("large"), 1100)
+		path.advance(2 * time.Second)
+		if !slices.Equal(path.streamed, tt.resent) {
+			t.Errorf("MTU %d: resent %q, want %q", tt.mtu, path.streamed, tt.resent)
 		}
-		s.advance(20 * time.Second)
-		if s.pathFault("mx2", s.now) != c.fault {
-			t.Errorf("MTU %d: fault %q, want %q", c.mtu, s.pathFault("mx2", s.now), c.fault)
-		}
-		s.mtu = 1500
-		s.advance(5 * time.Second)
-		if s.usesTCP("mx2") || s.pathFault("mx2", s.now) != "" {
-			t.Errorf("MTU %d: the path does not recover", c.mtu)
-		}
+
+		// The fallback begins before the fault is reported.
+		broken := tt.fault != ""
+		path.advance(5 * time.Second)
+		check("after 7 s", broken, "")
+		path.advance(20 * time.Second)
+		check("after 27 s", broken, tt.fault)
+
+		path.mtu = 1500
+		path.advance(5 * time.Second)
+		check("after the path is fixed", false, "")
 	}
 }
 
@@ -84,18 +97,24 @@ func TestTCPFallbackIsRateLimitedInLargeCluster(t *testing.T) {
 	for i := range 199 {
 		peers = append(peers, strings.Repeat("x", i+1))
 	}
-	s := newSimulatedPath(peers...)
-	s.advance(time.Second)
-	s.probes = 0
-	s.advance(5 * time.Minute)
-	if s.probes > 120 {
-		t.Errorf("%d probes in five idle minutes, want at most 120", s.probes)
+	path := newSimulatedPath(peers...)
+	path.advance(time.Second)
+
+	path.probes = 0
+	path.advance(5 * time.Minute)
+	if path.probes > 120 {
+		t.Errorf("%d probes in five idle minutes, want at most 120", path.probes)
 	}
-	s.mtu = 0
-	s.advance(time.Minute)
-	for _, p := range peers {
-		if s.pathFault(p, s.now) != UDPBlocked || s.batchDelay(p) < time.Duration(len(peers))*time.Second/200 {
-			t.Fatalf("fault %q, delay %s", s.pathFault(p, s.now), s.batchDelay(p))
+
+	path.mtu = 0
+	path.advance(time.Minute)
+	minDelay := time.Duration(len(peers)) * time.Second / 200
+	for _, peer := range peers {
+		if got := path.pathFault(peer, path.now); got != UDPBlocked {
+			t.Fatalf("pathFault(%s) after a minute without UDP = %q, want %q", peer, got, UDPBlocked)
+		}
+		if got := path.batchDelay(peer); got < minDelay {
+			t.Fatalf("batchDelay(%s) = %s, want at least %s", peer, got, minDelay)
 		}
 	}
 }
@@ -110,6 +129,7 @@ func TestProbeIsAcknowledged(t *testing.T) {
 		})
 		b := startNode(t, "b", key, func(o *Options) { o.Peers = []string{a.Addr().String()} })
 		waitForMembership(t, a, b)
+
 		waitFor(t, "a full-size probe arrives", fullSize.Load)
 		waitFor(t, "its acknowledgement ends the fallback", func() bool {
 			b.udpMonitor.mu.Lock()

@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -30,6 +31,7 @@ const (
 	maxMemberStreams    = 64
 	maxNonMemberStreams = 32
 
+	errorPause       = 100 * time.Millisecond // keeps a read loop from spinning after a socket error
 	socketBufferSize = 4 << 20
 )
 
@@ -40,41 +42,59 @@ type Counters struct {
 	Refused      uint64 `json:"refused"`       // packets and streams that were truncated or had a wrong key or label
 	Malformed    uint64 `json:"malformed"`     // messages that were decrypted but failed validation
 	Busy         uint64 `json:"busy"`          // TCP streams closed because too many were open
-	Stranger     uint64 `json:"stranger"`      // messages from non-members or from nodes with no common protocol version
+	Stranger     uint64 `json:"stranger"`      // messages from non-members or from incompatible nodes
 	InboxFull    uint64 `json:"inbox_full"`    // messages dropped because the handler could not keep up
 	SentPackets  uint64 `json:"sent_packets"`  // messages sent over UDP
 	SentMessages uint64 `json:"sent_messages"` // messages sent over TCP
 	SentBatches  uint64 `json:"sent_batches"`  // TCP connections used to send batches of messages
 	QueueFull    uint64 `json:"queue_full"`    // stream messages rejected because the peer's queue was full
-	Unsent       uint64 `json:"unsent"`        // queued stream messages dropped because the peer left or accepted nothing
+	Unsent       uint64 `json:"unsent"`        // stream messages dropped because the peer left or accepted nothing
 	SendErrors   uint64 `json:"send_errors"`   // packets that the kernel failed to send
 	LogDropped   uint64 `json:"log_dropped"`   // memberlist log lines suppressed by the rate limit
 	Crashed      uint64 `json:"crashed"`       // messages dropped because handling them caused a panic
 }
 
 type counters struct {
-	packets, streams, rejected, malformed, overLimit, unknownSender, inboxFull, sentPackets, sentMessages, sentBatches, queueFull,
-	unsent, sendErrors, logDropped, panics atomic.Uint64
+	packets, streams                                         atomic.Uint64
+	rejected, malformed, overLimit, unknownSender, inboxFull atomic.Uint64
+	sentPackets, sentMessages, sentBatches                   atomic.Uint64
+	queueFull, unsent, sendErrors                            atomic.Uint64
+	logDropped, panics                                       atomic.Uint64
 }
 
 func (c *counters) snapshot() Counters {
-	return Counters{c.packets.Load(), c.streams.Load(), c.rejected.Load(), c.malformed.Load(), c.overLimit.Load(), c.unknownSender.Load(),
-		c.inboxFull.Load(), c.sentPackets.Load(), c.sentMessages.Load(), c.sentBatches.Load(), c.queueFull.Load(),
-		c.unsent.Load(), c.sendErrors.Load(), c.logDropped.Load(), c.panics.Load()}
+	return Counters{
+		Packets:      c.packets.Load(),
+		Streams:      c.streams.Load(),
+		Refused:      c.rejected.Load(),
+		Malformed:    c.malformed.Load(),
+		Busy:         c.overLimit.Load(),
+		Stranger:     c.unknownSender.Load(),
+		InboxFull:    c.inboxFull.Load(),
+		SentPackets:  c.sentPackets.Load(),
+		SentMessages: c.sentMessages.Load(),
+		SentBatches:  c.sentBatches.Load(),
+		QueueFull:    c.queueFull.Load(),
+		Unsent:       c.unsent.Load(),
+		SendErrors:   c.sendErrors.Load(),
+		LogDropped:   c.logDropped.Load(),
+		Crashed:      c.panics.Load(),
+	}
 }
 
 // transport implements memberlist's network transport and validates its input. It silently drops anything that is not
 // encrypted with a cluster key or that no member would send.
 type transport struct {
-	codec           *frameCodec
-	counters        *counters
-	panics          *panicHandler
+	codec    *frameCodec
+	counters *counters
+	panics   *panicHandler
+
 	isKnownAddr     func(netip.Addr) bool // reports whether a member or a configured peer has the address
 	onAuthenticated func(netip.Addr)      // called with each address that sent a stream encrypted with a cluster key
 	// onUserMessage is called with each application message received over UDP. msg is valid only during the call.
 	onUserMessage func(msg []byte)
-	onProbeAck    func(seq uint32)          // called with the sequence number of each acknowledged UDP test ping
-	onPacket      func(handlePacket []byte) // test hook that sees each incoming packet; nil in production
+	onProbeAck    func(seq uint32)    // called with the sequence number of each acknowledged UDP test ping
+	onPacket      func(packet []byte) // test hook that sees each incoming packet; nil in production
 
 	tcp           *net.TCPListener
 	udp           *net.UDPConn
@@ -98,21 +118,28 @@ var _ memberlist.NodeAwareTransport = (*transport)(nil)
 
 // listen opens TCP and UDP sockets on the same port. For port 0 it picks a port that is free for both.
 func (o *Options) listen(bind netip.AddrPort) (tcp *net.TCPListener, udp *net.UDPConn, err error) {
-	network := [2]string{"tcp4", "udp4"}
+	tcpNetwork, udpNetwork := "tcp4", "udp4"
 	if bind.Addr().Is6() {
-		network = [2]string{"tcp", "udp"} // [::] also accepts IPv4
+		tcpNetwork, udpNetwork = "tcp", "udp" // [::] also accepts IPv4
 	}
-	for range 10 {
-		if tcp, err = o.ListenTCP(network[0], net.TCPAddrFromAddrPort(bind)); err != nil {
+
+	const maxAttempts = 10
+	for range maxAttempts {
+		tcp, err = o.ListenTCP(tcpNetwork, net.TCPAddrFromAddrPort(bind))
+		if err != nil {
 			return nil, nil, err
 		}
-		at := netip.AddrPortFrom(bind.Addr(), tcp.Addr().(*net.TCPAddr).AddrPort().Port())
-		if udp, err = o.ListenUDP(network[1], net.UDPAddrFromAddrPort(at)); err == nil {
+
+		port := tcp.Addr().(*net.TCPAddr).AddrPort().Port()
+		at := netip.AddrPortFrom(bind.Addr(), port)
+		udp, err = o.ListenUDP(udpNetwork, net.UDPAddrFromAddrPort(at))
+		if err == nil {
 			// The kernel may grant smaller buffers. More packets are then lost in a burst, which replication repairs.
 			_ = udp.SetReadBuffer(socketBufferSize)
 			_ = udp.SetWriteBuffer(socketBufferSize)
 			return tcp, udp, nil
 		}
+
 		tcp.Close()
 		if bind.Port() != 0 {
 			break
@@ -126,8 +153,10 @@ func (t *transport) start() {
 	t.packets = make(chan *memberlist.Packet, 64)
 	t.streams = make(chan net.Conn)
 	t.conns = map[*streamConn]struct{}{}
-	t.memberSlots, t.nonMemberSlots = door.New(maxMemberStreams), door.New(maxNonMemberStreams)
+	t.memberSlots = door.New(maxMemberStreams)
+	t.nonMemberSlots = door.New(maxNonMemberStreams)
 	t.ctx, t.cancel = context.WithCancel(context.Background())
+
 	t.wg.Go(t.readPackets)
 	t.wg.Go(t.acceptLoop)
 }
@@ -135,16 +164,11 @@ func (t *transport) start() {
 func (t *transport) readPackets() {
 	buf := make([]byte, 64<<10)
 	scratch := make([]byte, 0, maxUDPPayload)
-	for {
+	for t.ctx.Err() == nil {
 		n, from, err := t.udp.ReadFromUDPAddrPort(buf)
 		if err != nil {
-			if t.ctx.Err() != nil {
-				return
-			}
-			// An unconnected socket receives no ICMP errors. Whatever the cause, pause so that the loop does not spin.
-			if !t.sleep(100 * time.Millisecond) {
-				return
-			}
+			// The cause is a shutdown or unknown, since an unconnected socket receives no ICMP errors.
+			sleep(t.ctx, errorPause)
 			continue
 		}
 		t.handlePacket(buf[:n], scratch, from)
@@ -157,12 +181,14 @@ func (t *transport) handlePacket(b, scratch []byte, from netip.AddrPort) {
 	if t.onPacket != nil {
 		t.onPacket(b)
 	}
+
 	msg, err := t.codec.openPacket(scratch, b)
 	if err != nil {
 		t.countRejected(err)
 		return
 	}
 	t.counters.packets.Add(1)
+
 	if msg[0] == typeUser {
 		t.onUserMessage(msg[1:]) // bypasses memberlist's queue, which would reorder messages and drop some
 		return
@@ -172,7 +198,8 @@ func (t *transport) handlePacket(b, scratch []byte, from netip.AddrPort) {
 		// ignores the acknowledgement but needs any broadcasts attached to it.
 		t.onProbeAck(seq)
 	}
-	p := &memberlist.Packet{Buf: append([]byte(nil), b...), From: net.UDPAddrFromAddrPort(from), Timestamp: at}
+
+	p := &memberlist.Packet{Buf: bytes.Clone(b), From: net.UDPAddrFromAddrPort(from), Timestamp: at}
 	select {
 	case t.packets <- p:
 	case <-t.ctx.Done():
@@ -190,33 +217,30 @@ func (t *transport) countRejected(err error) {
 	}
 }
 
-func (t *transport) sleep(d time.Duration) bool {
+// sleep waits until d has passed or ctx is done.
+func sleep(ctx context.Context, d time.Duration) {
 	select {
-	case <-t.ctx.Done():
-		return false
+	case <-ctx.Done():
 	case <-time.After(d):
-		return true
 	}
 }
 
 func (t *transport) acceptLoop() {
-	for {
-		c, err := t.tcp.AcceptTCP()
+	for t.ctx.Err() == nil {
+		conn, err := t.tcp.AcceptTCP()
 		if err != nil {
-			if t.ctx.Err() != nil || !t.sleep(100*time.Millisecond) {
-				return
-			}
+			sleep(t.ctx, errorPause)
 			continue
 		}
-		stream := &streamConn{Conn: c, transport: t}
-		if !t.acquireSlot(stream) {
+
+		stream := &streamConn{Conn: conn, transport: t}
+		admitted := t.acquireSlot(stream)
+		if !admitted {
 			stream.reset()
 			stream.Close()
 			continue
 		}
-		t.wg.Go(func() {
-			t.receive(stream)
-		})
+		t.wg.Go(func() { t.receive(stream) })
 	}
 }
 
@@ -225,11 +249,13 @@ func (t *transport) acceptLoop() {
 // stream uses the non-member pool, where newer connections can evict it until its first frame has arrived.
 func (t *transport) acquireSlot(stream *streamConn) bool {
 	defer t.panics.recoverPanic()
+
 	addr := door.Addr(stream.Conn.RemoteAddr())
 	onEvict := func() {
 		t.counters.overLimit.Add(1)
 		stream.reset() // the stream's reader gets an error and calls Close
 	}
+
 	if t.isKnownAddr(addr) {
 		stream.slot = t.memberSlots.Acquire(door.ClientAt(addr), onEvict)
 		if stream.slot != nil {
@@ -243,6 +269,7 @@ func (t *transport) acquireSlot(stream *streamConn) bool {
 		t.counters.overLimit.Add(1)
 		return false
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ctx.Err() != nil {
@@ -262,16 +289,19 @@ func (t *transport) receive(stream *streamConn) {
 		}
 	}()
 	defer t.panics.recoverPanic()
+
 	_ = stream.Conn.SetReadDeadline(time.Now().Add(headerTimeout))
 	if err := t.readRequest(stream); err != nil {
 		t.countRejected(err)
 		return
 	}
+
 	if stream.slot != nil {
 		stream.slot.MarkRequestReceived() // the peer is authenticated, so unknown hosts can no longer evict it
 	}
 	t.counters.streams.Add(1)
 	t.reportAuthenticated(stream)
+
 	_ = stream.Conn.SetWriteDeadline(time.Now().Add(frameTimeout))
 	select {
 	case t.streams <- stream:
@@ -286,25 +316,28 @@ func (t *transport) readRequest(stream *streamConn) error {
 		// An unencrypted frame has no length field, so only its header is validated and its size is capped. Unencrypted
 		// traffic is allowed on loopback only.
 		head, err := t.codec.readPlainHeader(stream.Conn)
-		if err == nil {
-			stream.reader = io.MultiReader(&frameReader{head}, io.LimitReader(stream.Conn, maxFrame))
+		if err != nil {
+			return err
 		}
+		stream.reader = io.MultiReader(&frameReader{head}, io.LimitReader(stream.Conn, maxFrame))
+		return nil
+	}
+
+	extendDeadline := func() { _ = stream.Conn.SetReadDeadline(time.Now().Add(frameTimeout)) }
+	frame, err := t.codec.readFrame(stream.Conn, true, extendDeadline)
+	if err != nil {
 		return err
 	}
-	frame, err := t.codec.readFrame(stream.Conn, true, func() {
-		_ = stream.Conn.SetReadDeadline(time.Now().Add(frameTimeout))
-	})
-	if err == nil {
-		stream.setFrame(frame)
-	}
-	return err
+	stream.setFrame(frame)
+	return nil
+
 }
 
 // reportAuthenticated reports the remote address of a stream as holding the cluster key. It is called after the stream
 // was successfully decrypted.
 func (t *transport) reportAuthenticated(stream *streamConn) {
-	if ap, err := netip.ParseAddrPort(stream.Conn.RemoteAddr().String()); err == nil {
-		t.onAuthenticated(ap.Addr())
+	if remote, err := netip.ParseAddrPort(stream.Conn.RemoteAddr().String()); err == nil {
+		t.onAuthenticated(remote.Addr())
 	}
 }
 
@@ -319,12 +352,14 @@ type streamConn struct {
 
 func (s *streamConn) setFrame(frame []byte) { s.reader = &frameReader{frame} }
 
+// frameReader is like bytes.Reader, but releases the frame once it has been read.
 type frameReader struct{ unread []byte }
 
 func (r *frameReader) Read(p []byte) (int, error) {
 	if len(r.unread) == 0 {
 		return 0, io.EOF
 	}
+
 	n := copy(p, r.unread)
 	r.unread = r.unread[n:]
 	if len(r.unread) == 0 {
@@ -353,6 +388,7 @@ func (s *streamConn) read(p []byte) (int, error) {
 			s.transport.countRejected(err)
 			return 0, err
 		}
+
 		s.transport.reportAuthenticated(s)
 		s.setFrame(frame)
 	}
@@ -393,7 +429,9 @@ func (t *transport) writeTo(b []byte, a memberlist.Address) (time.Time, error) {
 	if err != nil {
 		return time.Time{}, err
 	}
-	if t.udp.LocalAddr().(*net.UDPAddr).IP.To4() == nil && to.Addr().Is4() {
+
+	isIPv6Socket := t.udp.LocalAddr().(*net.UDPAddr).IP.To4() == nil
+	if isIPv6Socket && to.Addr().Is4() {
 		to = netip.AddrPortFrom(netip.AddrFrom16(to.Addr().As16()), to.Port())
 	}
 	_, err = t.udp.WriteToUDPAddrPort(b, to)
@@ -411,24 +449,27 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	if timeout <= 0 {
 		return nil, fmt.Errorf("dial %s: %w", a.Addr, context.DeadlineExceeded)
 	}
-	d := net.Dialer{Timeout: timeout, KeepAlive: -1}
+
+	dialer := net.Dialer{Timeout: timeout, KeepAlive: -1}
 	if t.sourceAddr != nil {
-		d.LocalAddr = t.sourceAddr
+		dialer.LocalAddr = t.sourceAddr
 	}
-	c, err := d.DialContext(t.ctx, "tcp", a.Addr)
+	conn, err := dialer.DialContext(t.ctx, "tcp", a.Addr)
 	if err != nil {
 		return nil, err
 	}
+
 	// memberlist does not set a deadline itself.
-	_ = c.SetDeadline(time.Now().Add(frameTimeout))
-	stream := &streamConn{Conn: c, transport: t, awaitingResponse: !t.codec.unencrypted}
+	_ = conn.SetDeadline(time.Now().Add(frameTimeout))
+	stream := &streamConn{Conn: conn, transport: t, awaitingResponse: !t.codec.unencrypted}
 	if t.codec.unencrypted {
-		stream.reader = io.LimitReader(c, maxFrame)
+		stream.reader = io.LimitReader(conn, maxFrame)
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ctx.Err() != nil {
-		c.Close()
+		conn.Close()
 		return nil, net.ErrClosed
 	}
 	t.conns[stream] = struct{}{}
@@ -446,15 +487,20 @@ func (t *transport) sendReliable(to netip.AddrPort, msg []byte) error {
 	if err != nil {
 		return err
 	}
-	c, err := t.DialTimeout(to.String(), dialTimeout)
+
+	conn, err := t.DialTimeout(to.String(), dialTimeout)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
-	if _, err := c.Write(frame); err != nil {
+	defer conn.Close()
+
+	if _, err := conn.Write(frame); err != nil {
 		return err
 	}
-	switch _, err = c.(*streamConn).Conn.Read(make([]byte, 1)); {
+
+	raw := conn.(*streamConn).Conn
+	_, err = raw.Read(make([]byte, 1))
+	switch {
 	case errors.Is(err, io.EOF):
 		return nil
 	case err == nil:
@@ -476,11 +522,13 @@ func (t *transport) Shutdown() error {
 	t.cancel()
 	open := slices.Collect(maps.Keys(t.conns))
 	t.mu.Unlock()
+
 	err := errors.Join(t.tcp.Close(), t.udp.Close())
 	for _, stream := range open {
 		stream.Conn.Close() // the goroutine using the stream gets an error and calls Close
 	}
 	t.wg.Wait()
+
 	if errors.Is(err, net.ErrClosed) {
 		return nil
 	}

@@ -9,18 +9,20 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"maps"
 	mrand "math/rand/v2"
 	"net"
 	"net/netip"
 	"os"
 	"os/exec"
-	"reflect"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/memberlist"
 
@@ -34,15 +36,16 @@ func encryptWith(key string, version byte, plain, additionalData []byte) []byte 
 	if err != nil {
 		panic(err)
 	}
-	b, _ := aes.NewCipher(k)
-	g, _ := cipher.NewGCM(b)
+	block, _ := aes.NewCipher(k)
+	gcm, _ := cipher.NewGCM(block)
+
 	nonce := make([]byte, nonceSize)
 	_, _ = rand.Read(nonce)
-	return g.Seal(append([]byte{version}, nonce...), nonce, plain, additionalData)
+	return gcm.Seal(append([]byte{version}, nonce...), nonce, plain, additionalData)
 }
 
 func withLabel(label string, b []byte) []byte {
-	return append(append([]byte{typeLabel, byte(len(label))}, label...), b...)
+	return slices.Concat([]byte{typeLabel, byte(len(label))}, []byte(label), b)
 }
 
 func encryptedPacket(key string, version byte, plain []byte) []byte {
@@ -52,7 +55,8 @@ func encryptedPacket(key string, version byte, plain []byte) []byte {
 // encryptedStream returns an encrypted stream frame without the label header.
 func encryptedStream(key string, version byte, plain []byte) []byte {
 	head := binary.BigEndian.AppendUint32([]byte{typeEncrypt}, uint32(1+nonceSize+len(plain)+tagSize))
-	return append(head, encryptWith(key, version, plain, append(bytes.Clone(head), defaultLabel...))...)
+	additionalData := slices.Concat(head, []byte(defaultLabel))
+	return append(head, encryptWith(key, version, plain, additionalData)...)
 }
 
 // poisonFrames are inputs with which a holder of the key can crash an unprotected memberlist node.
@@ -61,29 +65,44 @@ var poisonFrames = map[string]struct {
 	frame     []byte
 	wantPanic string // expected panic message
 }{
-	"empty stream":   {true, withLabel(defaultLabel, encryptedStream(testKey(1), 1, nil)), "index out of range"},
-	"padding":        {false, encryptedPacket(testKey(1), 0, bytes.Repeat([]byte{255}, 16)), "slice bounds out of range"},
-	"stream padding": {true, withLabel(defaultLabel, encryptedStream(testKey(1), 0, bytes.Repeat([]byte{255}, 16))), "slice bounds out of range"},
+	"empty stream": {
+		stream:    true,
+		frame:     withLabel(defaultLabel, encryptedStream(testKey(1), 1, nil)),
+		wantPanic: "index out of range",
+	},
+	"padding": {
+		frame:     encryptedPacket(testKey(1), 0, bytes.Repeat([]byte{255}, 16)),
+		wantPanic: "slice bounds out of range",
+	},
+	"stream padding": {
+		stream:    true,
+		frame:     withLabel(defaultLabel, encryptedStream(testKey(1), 0, bytes.Repeat([]byte{255}, 16))),
+		wantPanic: "slice bounds out of range",
+	},
 }
 
+// sendTo sends a datagram or a stream. For a stream, it waits for the end and checks that there is no response.
 func sendTo(t testing.TB, addr string, stream bool, b []byte) {
 	t.Helper()
 	network := "udp"
 	if stream {
 		network = "tcp"
 	}
-	c, err := net.Dial(network, addr)
+
+	conn, err := net.Dial(network, addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
-	if _, err := c.Write(b); err != nil {
+	defer conn.Close()
+
+	if _, err := conn.Write(b); err != nil {
 		t.Fatal(err)
 	}
 	if stream {
-		_ = c.SetReadDeadline(time.Now().Add(20 * time.Second))
-		if b, err := io.ReadAll(c); len(b) > 0 {
-			t.Errorf("unexpected response %q, %v", b, err)
+		_ = conn.SetReadDeadline(time.Now().Add(20 * time.Second))
+		response, err := io.ReadAll(conn)
+		if len(response) > 0 {
+			t.Errorf("got the response %q, %v, want none", response, err)
 		}
 	}
 }
@@ -95,30 +114,33 @@ func TestBareMemberlistHelperProcess(t *testing.T) {
 	if what == "" {
 		return // this is not the child process of another test
 	}
+
 	key, _ := ParseKey(testKey(1))
-	c := memberlist.DefaultLANConfig()
-	c.Name = "victim"
-	c.BindAddr = "127.0.0.1"
-	c.BindPort = 0
-	c.AdvertiseAddr = "127.0.0.1"
-	c.SecretKey = key
-	c.Label = defaultLabel
-	c.Logger = log.New(io.Discard, "", 0)
-	m, err := memberlist.Create(c)
+	config := memberlist.DefaultLANConfig()
+	config.Name = "victim"
+	config.BindAddr = "127.0.0.1"
+	config.BindPort = 0
+	config.AdvertiseAddr = "127.0.0.1"
+	config.SecretKey = key
+	config.Label = defaultLabel
+	config.Logger = log.New(io.Discard, "", 0)
+	list, err := memberlist.Create(config)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := poisonFrames[what]
+
+	poison := poisonFrames[what]
 	network := "udp"
-	if p.stream {
+	if poison.stream {
 		network = "tcp"
 	}
-	s, err := net.Dial(network, m.LocalNode().Address())
+	conn, err := net.Dial(network, list.LocalNode().Address())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for range 50 { // a datagram may be lost, so repeat until the process crashes
-		_, _ = s.Write(p.frame)
+		_, _ = conn.Write(poison.frame)
 		time.Sleep(100 * time.Millisecond)
 	}
 	t.Fatal("memberlist did not crash")
@@ -128,31 +150,34 @@ func TestBareMemberlistHelperProcess(t *testing.T) {
 // validation in the transport can be simplified.
 func TestNodeSurvivesFramesThatCrashMemberlist(t *testing.T) {
 	t.Parallel()
-	victim := startCluster(t, testKey(1), "a", "b")
-	a, b := victim[0], victim[1]
-	for what, p := range poisonFrames {
+	nodes := startCluster(t, testKey(1), "a", "b")
+	a, b := nodes[0], nodes[1]
+
+	for what, poison := range poisonFrames {
 		cmd := exec.Command(os.Args[0], "-test.run", "^TestBareMemberlistHelperProcess$")
 		cmd.Env = append(os.Environ(), "MXSHIELD_TEST_POISON="+what)
 		out, err := cmd.CombinedOutput()
-		if err == nil || !strings.Contains(string(out), "panic: ") || !strings.Contains(string(out), p.wantPanic) {
-			t.Errorf("%s: memberlist alone: %v\n%.2000s", what, err, out)
+		if err == nil || !strings.Contains(string(out), "panic: ") || !strings.Contains(string(out), poison.wantPanic) {
+			t.Errorf("%s: memberlist alone ended with %v, want the panic %q:\n%.2000s", what, err, poison.wantPanic, out)
 		}
+
 		before := a.Counters()
-		sendTo(t, a.Addr().String(), p.stream, p.frame)
+		sendTo(t, a.Addr().String(), poison.stream, poison.frame)
 		waitFor(t, "the rejection is counted", func() bool {
 			c := a.Counters()
 			return c.Malformed+c.Refused > before.Malformed+before.Refused
 		})
 	}
+
 	// A response can be malicious too. Node a connects to a listener that responds with such a frame.
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer l.Close()
+	defer listener.Close()
 	go func() {
 		for {
-			c, err := l.Accept()
+			c, err := listener.Accept()
 			if err != nil {
 				return
 			}
@@ -161,16 +186,16 @@ func TestNodeSurvivesFramesThatCrashMemberlist(t *testing.T) {
 			c.Close()
 		}
 	}()
+
 	before := a.Counters().Malformed
-	if _, err := a.memberlist.Join([]string{"x/" + l.Addr().String()}); err == nil {
-		t.Error("the malicious response was accepted")
+	if _, err := a.memberlist.Join([]string{"x/" + listener.Addr().String()}); err == nil {
+		t.Error("Join with a malicious response succeeded, want an error")
 	}
 	if a.Counters().Malformed == before {
 		t.Error("the malicious response was not counted")
 	}
-	if !b.Send("a", []byte("alive?")) {
-		t.Fatal("Send returned false")
-	}
+
+	b.mustSend("a", "alive?")
 	waitFor(t, "a still receives messages", func() bool { return a.receivedCount("b: alive?") > 0 })
 }
 
@@ -181,103 +206,146 @@ func startNodeJoining(t testing.TB, name string, to *testNode) *testNode {
 // Valid packets and streams pass, and a single defect in any layer causes a rejection.
 func TestFrameValidation(t *testing.T) {
 	key, _ := ParseKey(testKey(1))
-	s := &frameCodec{label: defaultLabel}
-	if err := s.setKeys([][]byte{key}); err != nil {
+	c := &frameCodec{label: defaultLabel}
+	if err := c.setKeys([][]byte{key}); err != nil {
 		t.Fatal(err)
 	}
-	user := []byte{typeUser, 1, 2, 3}
-	ping := append([]byte{typePing}, "\x81\xa5SeqNo\x01"...)
-	compound := func(parts ...[]byte) []byte {
-		b := []byte{typeCompound, byte(len(parts))}
-		for _, p := range parts {
-			b = binary.BigEndian.AppendUint16(b, uint16(len(p)))
-		}
-		return append(b, bytes.Join(parts, nil)...)
+
+	t.Run("packets", func(t *testing.T) { checkPacketValidation(t, c) })
+	t.Run("streams", func(t *testing.T) { checkStreamValidation(t, c) })
+}
+
+// plainMessage returns an unencrypted memberlist message.
+func plainMessage(msgType byte, body string) []byte { return append([]byte{msgType}, body...) }
+
+func compound(parts ...[]byte) []byte {
+	b := []byte{typeCompound, byte(len(parts))}
+	for _, p := range parts {
+		b = binary.BigEndian.AppendUint16(b, uint16(len(p)))
 	}
-	good := encryptedPacket(testKey(1), 1, ping)
-	for _, c := range []struct {
-		what string
-		b    []byte
-		want error
+	return append(b, bytes.Join(parts, nil)...)
+}
+
+// seqNoMap is the msgpack body of a ping or an acknowledgement.
+const seqNoMap = "\x81\xa5SeqNo\x01"
+
+func checkPacketValidation(t *testing.T, c *frameCodec) {
+	encrypt := func(plain []byte) []byte { return encryptedPacket(testKey(1), encryptionVersion, plain) }
+	user := []byte{typeUser, 1, 2, 3}
+	ping := plainMessage(typePing, seqNoMap)
+	compressed := []byte{9, 0}
+	hugeMeta := plainMessage(typeAlive, "\x81\xa4Meta\xc6\x7f\xff\xff\xff")
+	good := encrypt(ping)
+	unlabelled := good[2+len(defaultLabel):]
+
+	for _, tt := range []struct {
+		name   string
+		packet []byte
+		want   error
 	}{
 		{"ping", good, nil},
-		{"user", encryptedPacket(testKey(1), 1, user), nil},
-		{"compound", encryptedPacket(testKey(1), 1, compound(ping, ping)), nil},
-		{"empty compound", encryptedPacket(testKey(1), 1, compound()), nil},
-		{"nothing", nil, errWrongLabel},
-		{"no label", good[2+len(defaultLabel):], errWrongLabel},
-		{"another label", withLabel("other", good[2+len(defaultLabel):]), errWrongLabel},
-		{"relabelled", withLabel("mxshielD", good[2+len(defaultLabel):]), errWrongLabel},
+		{"user", encrypt(user), nil},
+		{"compound", encrypt(compound(ping, ping)), nil},
+		{"empty compound", encrypt(compound()), nil},
+
+		{"no bytes", nil, errWrongLabel},
+		{"no label", unlabelled, errWrongLabel},
+		{"another label", withLabel("other", unlabelled), errWrongLabel},
+		{"another label of the same length", withLabel("mxshielD", unlabelled), errWrongLabel},
+
 		{"another key", encryptedPacket(testKey(2), 1, ping), errDecrypt},
 		{"not encrypted", withLabel(defaultLabel, ping), errDecrypt},
-		{"cut", good[:len(good)-1], errDecrypt},
-		{"empty", encryptedPacket(testKey(1), 1, nil), errDecrypt},
+		{"truncated", good[:len(good)-1], errDecrypt},
+		{"empty", encrypt(nil), errDecrypt},
 		{"old version", encryptedPacket(testKey(1), 0, bytes.Repeat([]byte{16}, 32)), errDecrypt},
-		{"too long", encryptedPacket(testKey(1), 1, append(bytes.Clone(user), make([]byte, maxUDPPayload)...)), errTooLong},
-		{"compressed", encryptedPacket(testKey(1), 1, []byte{9, 0}), errMalformed},
-		{"push/pull", encryptedPacket(testKey(1), 1, []byte{typePushPull, 0}), errMalformed},
-		{"compound in compound", encryptedPacket(testKey(1), 1, compound(compound(ping))), errMalformed},
-		{"user in compound", encryptedPacket(testKey(1), 1, compound(ping, user)), errMalformed},
-		{"compressed in compound", encryptedPacket(testKey(1), 1, compound([]byte{9, 0})), errMalformed},
-		{"empty part", encryptedPacket(testKey(1), 1, compound(nil)), errMalformed},
-		{"cut compound", encryptedPacket(testKey(1), 1, compound(ping, ping)[:20]), errMalformed},
-		{"more than the compound", encryptedPacket(testKey(1), 1, append(compound(ping), 0)), errMalformed},
-		{"long word in compound", encryptedPacket(testKey(1), 1, compound(ping, []byte("\x04\x81\xa4Meta\xc6\x7f\xff\xff\xff"))), errMalformed},
-		{"more than the ping", encryptedPacket(testKey(1), 1, append(bytes.Clone(ping), 0)), errMalformed},
-		{"checksum", encryptedPacket(testKey(1), 1, append([]byte{typeCRC, 0, 0, 0, 0}, ping...)), errMalformed},
+		{"too long", encrypt(slices.Concat(user, make([]byte, maxUDPPayload))), errTooLong},
+
+		{"compressed", encrypt(compressed), errMalformed},
+		{"push/pull", encrypt([]byte{typePushPull, 0}), errMalformed},
+		{"compound in compound", encrypt(compound(compound(ping))), errMalformed},
+		{"user in compound", encrypt(compound(ping, user)), errMalformed},
+		{"compressed in compound", encrypt(compound(compressed)), errMalformed},
+		{"empty part", encrypt(compound(nil)), errMalformed},
+		{"truncated compound", encrypt(compound(ping, ping)[:20]), errMalformed},
+		{"data after the compound", encrypt(append(compound(ping), 0)), errMalformed},
+		{"oversized field in compound", encrypt(compound(ping, hugeMeta)), errMalformed},
+		{"data after the ping", encrypt(append(bytes.Clone(ping), 0)), errMalformed},
+		{"wrong checksum", encrypt(append([]byte{typeCRC, 0, 0, 0, 0}, ping...)), errMalformed},
 	} {
-		if _, err := s.openPacket(nil, c.b); err != c.want {
-			t.Errorf("packet: %s: %v, want %v", c.what, err, c.want)
+		if _, err := c.openPacket(nil, tt.packet); err != tt.want {
+			t.Errorf("%s: openPacket error = %v, want %v", tt.name, err, tt.want)
 		}
 	}
-	header := func(t byte, fields string) []byte { return append([]byte{t}, fields...) }
-	ack := append([]byte{typeAck}, ping[1:]...)
-	pushPull := header(typePushPull, "\x83\xa5Nodes\x00\xacUserStateLen\x00\xa4Join\xc3")
-	for _, c := range []struct {
-		what          string
-		b             []byte
+}
+
+func checkStreamValidation(t *testing.T, c *frameCodec) {
+	const request, response = true, false
+	encrypt := func(msgType byte, body string) []byte {
+		return encryptedStream(testKey(1), encryptionVersion, plainMessage(msgType, body))
+	}
+	// The numbers in the header of a push/pull are given in msgpack.
+	pushPull := func(nodes, stateLen, rest string) []byte {
+		return encrypt(typePushPull, "\x83\xa5Nodes"+nodes+"\xacUserStateLen"+stateLen+"\xa4Join\xc3"+rest)
+	}
+	const zero, two, million = "\x00", "\x02", "\xce\x00\x0f\x42\x40"
+	ping := plainMessage(typePing, seqNoMap)
+	lengthChanged := append(encrypt(typePing, seqNoMap), 0)
+	lengthChanged[frameHeaderSize-1]++
+
+	for _, tt := range []struct {
+		name          string
+		frame         []byte
 		fromInitiator bool
 		want          error
 	}{
-		{"push/pull", encryptedStream(testKey(1), 1, pushPull), true, nil},
-		{"answered", encryptedStream(testKey(1), 1, pushPull), false, nil},
-		{"ping", encryptedStream(testKey(1), 1, ping), true, nil},
-		{"ping as an answer", encryptedStream(testKey(1), 1, ping), false, errMalformed},
-		{"ack", encryptedStream(testKey(1), 1, ack), false, nil},
-		{"ack without a number", encryptedStream(testKey(1), 1, ack[:1]), false, errMalformed},
-		{"ack as a call", encryptedStream(testKey(1), 1, ack), true, errMalformed},
-		{"error", encryptedStream(testKey(1), 1, header(typeError, "\x81\xa5Error\xa3why")), false, nil},
-		{"user", encryptedStream(testKey(1), 1, header(typeUser, "\x81\xaaUserMsgLen\x03abc")), true, nil},
-		{"user that promises more", encryptedStream(testKey(1), 1, header(typeUser, "\x81\xaaUserMsgLen\x7fabc")), true, errMalformed},
-		{"user that is negative", encryptedStream(testKey(1), 1, header(typeUser, "\x81\xaaUserMsgLen\xffabc")), true, errMalformed},
-		{"a million nodes", encryptedStream(testKey(1), 1, header(typePushPull, "\x83\xa5Nodes\xce\x00\x0f\x42\x40\xacUserStateLen\x00\xa4Join\xc3")), true, errMalformed},
-		{"much state", encryptedStream(testKey(1), 1, header(typePushPull, "\x83\xa5Nodes\x00\xacUserStateLen\xce\x00\x0f\x42\x40\xa4Join\xc3")), true, errMalformed},
-		{"fewer nodes than it says", encryptedStream(testKey(1), 1, header(typePushPull, "\x83\xa5Nodes\x02\xacUserStateLen\x00\xa4Join\xc3\x81\xa4Name\xa1x")), true, errMalformed},
-		{"more than it says", encryptedStream(testKey(1), 1, append(bytes.Clone(pushPull), 0)), true, errMalformed},
-		{"no header", encryptedStream(testKey(1), 1, header(typePushPull, "\xc1")), true, errMalformed},
-		{"compressed", encryptedStream(testKey(1), 1, []byte{9, 0}), true, errMalformed},
-		{"alive", encryptedStream(testKey(1), 1, []byte{typeAlive, 0}), true, errMalformed},
-		{"empty", encryptedStream(testKey(1), 1, nil), true, errMalformed},
-		{"another key", encryptedStream(testKey(2), 1, ping), true, errDecrypt},
-		{"old version", encryptedStream(testKey(1), 0, bytes.Repeat([]byte{16}, 32)), true, errDecrypt},
-		{"plain", ping, true, errDecrypt},
-		{"too long", binary.BigEndian.AppendUint32([]byte{typeEncrypt}, maxFrame+1), true, errTooLong},
-		{"cut", encryptedStream(testKey(1), 1, ping)[:20], true, io.EOF},
-		{"length changed", func() []byte {
-			b := append(encryptedStream(testKey(1), 1, ping), 0)
-			b[4]++
-			return b
-		}(), true, errDecrypt},
+		{"push/pull", pushPull(zero, zero, ""), request, nil},
+		{"push/pull response", pushPull(zero, zero, ""), response, nil},
+		{"ping", encrypt(typePing, seqNoMap), request, nil},
+		{"ack", encrypt(typeAck, seqNoMap), response, nil},
+		{"error", encrypt(typeError, "\x81\xa5Error\xa3why"), response, nil},
+		{"user", encrypt(typeUser, "\x81\xaaUserMsgLen\x03abc"), request, nil},
+
+		{"ping as a response", encrypt(typePing, seqNoMap), response, errMalformed},
+		{"ack without a number", encrypt(typeAck, ""), response, errMalformed},
+		{"ack as a request", encrypt(typeAck, seqNoMap), request, errMalformed},
+		{"user shorter than declared", encrypt(typeUser, "\x81\xaaUserMsgLen\x7fabc"), request, errMalformed},
+		{"user with a negative length", encrypt(typeUser, "\x81\xaaUserMsgLen\xffabc"), request, errMalformed},
+		{"a million nodes", pushPull(million, zero, ""), request, errMalformed},
+		{"a million bytes of state", pushPull(zero, million, ""), request, errMalformed},
+		{"fewer nodes than declared", pushPull(two, zero, "\x81\xa4Name\xa1x"), request, errMalformed},
+		{"more state than declared", pushPull(zero, zero, "\x00"), request, errMalformed},
+		{"no header", encrypt(typePushPull, "\xc1"), request, errMalformed},
+		{"compressed", encrypt(9, "\x00"), request, errMalformed},
+		{"alive", encrypt(typeAlive, "\x00"), request, errMalformed},
+		{"empty", encryptedStream(testKey(1), 1, nil), request, errMalformed},
+
+		{"another key", encryptedStream(testKey(2), 1, ping), request, errDecrypt},
+		{"old version", encryptedStream(testKey(1), 0, bytes.Repeat([]byte{16}, 32)), request, errDecrypt},
+		{"not encrypted", ping, request, errDecrypt},
+		{"length changed", lengthChanged, request, errDecrypt},
+		{"too long", binary.BigEndian.AppendUint32([]byte{typeEncrypt}, maxFrame+1), request, errTooLong},
+		{"truncated", encrypt(typePing, seqNoMap)[:20], request, io.EOF},
 	} {
-		b := c.b
-		if c.fromInitiator {
-			b = withLabel(defaultLabel, b)
+		input := tt.frame
+		if tt.fromInitiator {
+			input = withLabel(defaultLabel, input)
 		}
-		got, err := s.readFrame(bytes.NewReader(b), c.fromInitiator, nil)
-		if err != c.want || err == nil && !bytes.Equal(got, b) {
-			t.Errorf("stream: %s: %v, want %v", c.what, err, c.want)
+
+		got, err := c.readFrame(bytes.NewReader(input), tt.fromInitiator, nil)
+		if err != tt.want {
+			t.Errorf("%s: readFrame error = %v, want %v", tt.name, err, tt.want)
+		}
+		if err == nil && !bytes.Equal(got, input) {
+			t.Errorf("%s: readFrame = %x, want the input %x", tt.name, got, input)
 		}
 	}
+}
+
+// injectPacket passes a packet to the node as if it came from an unknown host. The UDP read loop has its own buffer, so
+// it may run concurrently.
+func (n *testNode) injectPacket(packet []byte) {
+	from := netip.MustParseAddrPort("127.66.6.6:6666")
+	n.transport.handlePacket(packet, make([]byte, 0, maxUDPPayload), from)
 }
 
 // packetRecorder captures incoming packets.
@@ -311,6 +379,27 @@ func stableMembers(n *testNode) (list []Member) {
 	return list
 }
 
+// corruptRandomly returns a damaged copy of a packet, or in one of five cases an unchanged copy.
+func corruptRandomly(rng *mrand.Rand, original []byte) (packet []byte, corrupted bool) {
+	packet = bytes.Clone(original)
+	switch rng.IntN(5) {
+	case 0:
+		packet = make([]byte, rng.IntN(1500))
+		for i := range packet {
+			packet[i] = byte(rng.Uint32())
+		}
+	case 1:
+		packet = packet[:rng.IntN(len(packet))]
+	case 2:
+		packet[rng.IntN(len(packet))] ^= 1 << rng.IntN(8)
+	case 3:
+		packet = append(packet, byte(rng.Uint32()))
+	default:
+		return packet, false
+	}
+	return packet, true
+}
+
 // Random packets, and captured packets that are truncated, modified or replayed, neither change a node's state nor
 // crash it.
 func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
@@ -321,21 +410,22 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 	if testenv.Long.IsMet() {
 		total = 1_000_000
 	}
+
+	// The default probe interval keeps a busy machine from triggering failure detection.
 	var rec packetRecorder
-	slow := func(o *Options) { o.tuning.probeInterval = 0 } // use the default, so that a busy machine does not trigger failure detection
 	a := startNode(t, "a", testKey(1), func(o *Options) {
-		slow(o)
+		o.tuning.probeInterval = 0
 		o.tuning.onPacket = rec.record
 	})
-	b := startNode(t, "b", testKey(1), func(o *Options) {
-		slow(o)
+	joinA := func(o *Options) {
+		o.tuning.probeInterval = 0
 		o.Peers = []string{a.Addr().String()}
-	})
-	c := startNode(t, "c", testKey(1), func(o *Options) {
-		slow(o)
-		o.Peers = []string{a.Addr().String()}
-	})
+	}
+	b := startNode(t, "b", testKey(1), joinA)
+	c := startNode(t, "c", testKey(1), joinA)
 	waitForMembership(t, a, b, c)
+
+	// Record normal traffic, and the state after it.
 	for i := range 50 {
 		b.Send("a", fmt.Appendf(nil, "message %d", i))
 		c.Send("a", fmt.Appendf(nil, "message %d", i))
@@ -347,63 +437,39 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 	recorded := rec.packets()
 	before := stableMembers(a)
 	var handled map[string]int
-	a.withLock(func() {
-		handled = map[string]int{}
-		for k := range a.received {
-			handled[k] = 1
-		}
-	})
+	a.withLock(func() { handled = maps.Clone(a.received) })
 
-	seed := seeds.ForTest(t)
+	// Send it again, mostly corrupted. One packet in a hundred goes through the socket, where it may be lost.
+	rng := mrand.New(mrand.NewPCG(seeds.ForTest(t), 1))
 	t.Logf("%d packets, %d recorded", total, len(recorded))
-	r := mrand.New(mrand.NewPCG(seed, 1))
-	from := netip.MustParseAddrPort("127.66.6.6:6666")
 	sock, err := net.Dial("udp", a.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer sock.Close()
-	// The UDP read loop has its own buffer, so the test can call handlePacket concurrently with it.
-	scratch := make([]byte, 0, maxUDPPayload)
-	refused := uint64(0)
+
+	var wantRejected uint64
 	for i := range total {
-		p := bytes.Clone(recorded[r.IntN(len(recorded))])
-		broken := true
-		switch r.IntN(5) {
-		case 0:
-			p = make([]byte, r.IntN(1500))
-			for j := range p {
-				p[j] = byte(r.Uint32())
-			}
-		case 1:
-			p = p[:r.IntN(len(p))]
-		case 2:
-			p[r.IntN(len(p))] ^= 1 << r.IntN(8)
-		case 3:
-			p = append(p, byte(r.Uint32()))
-		case 4:
-			broken = false // replay the packet unchanged
-		}
-		if broken {
-			refused++
-		}
+		packet, corrupted := corruptRandomly(rng, recorded[rng.IntN(len(recorded))])
 		if i%100 == 0 {
-			if _, err := sock.Write(p); err != nil && len(p) > 0 {
+			if _, err := sock.Write(packet); err != nil && len(packet) > 0 {
 				t.Fatal(err)
-			}
-			if broken {
-				refused-- // a real datagram may be lost
 			}
 			continue
 		}
-		a.transport.handlePacket(p, scratch, from)
+		a.injectPacket(packet)
+		if corrupted {
+			wantRejected++
+		}
 	}
-	if got := a.Counters().Refused; got < refused {
-		t.Errorf("%d of %d corrupted packets were rejected", got, refused)
+
+	if got := a.Counters().Refused; got < wantRejected {
+		t.Errorf("%d packets were rejected, want at least %d", got, wantRejected)
 	}
-	if got := stableMembers(a); !reflect.DeepEqual(got, before) {
-		t.Errorf("members were\n%+v\nand are\n%+v", before, got)
+	if diff := cmp.Diff(before, stableMembers(a), cmp.AllowUnexported(Member{})); diff != "" {
+		t.Errorf("the members changed (-before +after):\n%s", diff)
 	}
+
 	a.withLock(func() {
 		for k := range a.received {
 			if handled[k] == 0 {
@@ -411,9 +477,8 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 			}
 		}
 	})
-	if !b.Send("a", []byte("after")) {
-		t.Fatal("Send returned false")
-	}
+
+	b.mustSend("a", "after")
 	waitFor(t, "a still receives messages", func() bool { return a.receivedCount("b: after") > 0 })
 }
 
@@ -424,29 +489,33 @@ func TestReplayedGoodbyeIsIgnored(t *testing.T) {
 	a := startNode(t, "a", testKey(1), func(o *Options) { o.tuning.onPacket = rec.record })
 	b := startNodeJoining(t, "b", a)
 	waitForMembership(t, a, b)
+
 	if err := b.Leave(10 * time.Second); err != nil {
 		t.Fatal(err)
 	}
 	b.Close()
 	waitFor(t, "b is marked as having left", func() bool { return a.member("b").State == Left })
+
 	recorded := rec.packets()
 	b = startNodeJoining(t, "b", a)
 	waitForMembership(t, a, b)
 	replay := func() {
 		for _, p := range recorded {
-			a.transport.handlePacket(p, make([]byte, 0, maxUDPPayload), netip.MustParseAddrPort("127.66.6.6:6666"))
+			a.injectPacket(p)
 		}
 	}
+
 	replay()
 	if a.members.hasSentGoodbye("b") {
 		t.Error("a replayed goodbye was accepted")
 	}
+
 	waitForMembership(t, a, b)
 	b.Close()
 	waitFor(t, "b is marked as failed", func() bool { return a.member("b").State == Failed })
 	replay()
-	if s := a.member("b").State; s == Left {
-		t.Errorf("b is %s", s)
+	if state := a.member("b").State; state == Left {
+		t.Errorf("after a replayed goodbye, the failed member b is %q, want any other state", state)
 	}
 }
 
@@ -462,6 +531,7 @@ func TestGoodbyeOfEndedSessionIsIgnoredAfterReplayedAliveMessage(t *testing.T) {
 	}
 	first := sessionID{1}
 	second := sessionID{2}
+
 	members.update(node(first), Alive)
 	members.recordGoodbye("b", first)
 	members.update(node(first), Left)
@@ -473,10 +543,40 @@ func TestGoodbyeOfEndedSessionIsIgnoredAfterReplayedAliveMessage(t *testing.T) {
 	if members.hasSentGoodbye("b") {
 		t.Error("the goodbye of an ended session was accepted")
 	}
+
 	members.update(node(second), Alive)
 	members.recordGoodbye("b", second)
 	if !members.hasSentGoodbye("b") {
 		t.Error("the goodbye of the current session was ignored")
+	}
+}
+
+// announceFakeMembers passes count alive messages to a node, for members that are numbered from first.
+func announceFakeMembers(t *testing.T, to *testNode, first, count int) {
+	type aliveMessage struct {
+		Incarnation uint32
+		Node        string
+		Addr        []byte
+		Port        uint16
+		Meta        []byte
+		Vsn         []uint8
+	}
+	meta := nodeMeta{session: sessionID{1}, wireVersions: Wire{1, 1}}.appendTo(nil)
+
+	for i := first; i < first+count; i++ {
+		alive := aliveMessage{
+			Incarnation: 1,
+			Node:        fmt.Sprintf("fake%d", i),
+			Addr:        []byte{127, 99, byte(i >> 8), byte(i)},
+			Port:        DefaultPort,
+			Meta:        meta,
+			Vsn:         []uint8{1, 5, 2, 0, 0, 0},
+		}
+		msg := bytes.NewBuffer([]byte{typeAlive})
+		if err := codec.NewEncoder(msg, &codec.MsgpackHandle{}).Encode(alive); err != nil {
+			t.Fatal(err)
+		}
+		to.injectPacket(encryptedPacket(testKey(1), encryptionVersion, msg.Bytes()))
 	}
 }
 
@@ -488,103 +588,111 @@ func TestFakeMemberFloodDoesNotLockOutRealHosts(t *testing.T) {
 	b := startNodeJoining(t, "b", a)
 	waitForMembership(t, a, b)
 	since := a.member("b").Since
-	flood := func(from, n int) {
-		for i := range n {
-			var msg bytes.Buffer
-			err := codec.NewEncoder(&msg, &codec.MsgpackHandle{}).Encode(struct {
-				Incarnation uint32
-				Node        string
-				Addr        []byte
-				Port        uint16
-				Meta        []byte
-				Vsn         []uint8
-			}{1, fmt.Sprintf("ghost%d", from+i), []byte{127, 99, byte((from + i) >> 8), byte(from + i)}, 7946, nodeMeta{session: sessionID{1}, wireVersions: Wire{1, 1}}.appendTo(nil), []byte{1, 5, 2, 0, 0, 0}})
-			if err != nil {
-				t.Fatal(err)
-			}
-			a.transport.handlePacket(encryptedPacket(testKey(1), 1, append([]byte{typeAlive}, msg.Bytes()...)), make([]byte, 0, maxUDPPayload), netip.MustParseAddrPort("127.66.6.6:6666"))
+
+	fakes := 0
+	flood := func(count int) {
+		announceFakeMembers(t, a, fakes, count)
+		fakes += count
+	}
+	wantAtMost := func(when string, limit int) {
+		t.Helper()
+		if n := len(a.Members()); n > limit {
+			t.Errorf("%s: a lists %d members, want at most %d", when, n, limit)
 		}
 	}
-	flood(0, 1000)
+
+	// The real member is unaffected by the flood.
+	flood(1000)
 	waitFor(t, "a lists the fake members", func() bool { return len(a.Members()) > 200 })
-	flood(1000, 1000)
-	if n := len(a.Members()); n > maxMembers {
-		t.Errorf("%d members", n)
-	}
+	flood(1000)
+	wantAtMost("after the flood", maxMembers)
 	if m := a.member("b"); m.State != Alive || !m.Since.Equal(since) {
-		t.Errorf("the real member changed: %+v", m)
+		t.Errorf("after the flood, b is %q since %v, want %q since %v", m.State, m.Since, Alive, since)
 	}
-	if !a.Send("b", []byte("after")) {
-		t.Error("Send returned false")
-	}
+	a.mustSend("b", "after")
 	waitFor(t, "b receives a's message", func() bool { return b.receivedCount("a: after") > 0 })
+
+	// It can restart.
 	at := b.Addr().String()
 	b.Close()
-	b = startNode(t, "b", testKey(1), func(o *Options) { o.Bind, o.Peers = at, []string{a.Addr().String()} })
+	b = startNode(t, "b", testKey(1), func(o *Options) {
+		o.Bind = at
+		o.Peers = []string{a.Addr().String()}
+	})
 	waitFor(t, "a receives a message from the restarted b", func() bool {
 		return b.Send("a", []byte("again")) && a.receivedCount("b: again") > 0
 	})
-	if n := len(a.Members()); n > maxMembers {
-		t.Errorf("%d members", n)
-	}
-	ghosts := 2000
-	more := func() {
-		flood(ghosts, 100)
-		ghosts += 100
-	}
+	wantAtMost("after b restarted", maxMembers)
+
+	// A new host joins while the flood continues.
 	c := startNodeJoining(t, "c", a)
 	waitFor(t, "a receives a message from the new host", func() bool {
-		more()
+		flood(100)
 		return c.Send("a", []byte("hello")) && a.receivedCount("c: hello") > 0
 	})
 	waitFor(t, "the new host receives a's message", func() bool {
-		more()
+		flood(100)
 		return a.Send("c", []byte("welcome")) && c.receivedCount("a: welcome") > 0
 	})
-	if n := len(a.Members()); n > maxMembers+maxOverflowPerHost {
-		t.Errorf("%d members", n)
-	}
+	wantAtMost("after c joined", maxMembers+maxOverflowPerHost)
+
 }
 
 // A full member table accepts additional members only from authenticated hosts, and only a few per host.
 func TestFullMemberTableAdmitsAuthenticatedHosts(t *testing.T) {
-	tab := newMemberTable("me", Wire{1, 1}, time.Now)
+	table := newMemberTable("me", Wire{1, 1}, time.Now)
 	node := func(name string, addr string) *memberlist.Node {
 		return &memberlist.Node{Name: name, Addr: net.ParseIP(addr), Port: 7946, PMin: 1, PMax: 5, PCur: 2}
 	}
 	add := func(n *memberlist.Node) bool {
-		if tab.checkAdmission(n) != nil {
+		if table.checkAdmission(n) != nil {
 			return false
 		}
-		tab.update(n, Alive)
+		table.update(n, Alive)
 		return true
 	}
+
 	for i := range maxMembers {
-		if !add(node(fmt.Sprintf("ghost%d", i), fmt.Sprintf("192.0.2.%d", i%250+1))) {
-			t.Fatal("the table is full too early")
+		if !add(node(fmt.Sprintf("fake%d", i), fmt.Sprintf("192.0.2.%d", i%250+1))) {
+			t.Fatalf("the table is full with %d members, want room for %d", i, maxMembers)
 		}
 	}
-	tab.recordAuthenticated(netip.MustParseAddr("198.51.100.1"))
-	tab.recordAuthenticated(netip.MustParseAddr("2001:db8::1"))
-	for _, c := range []struct {
+
+	table.recordAuthenticated(netip.MustParseAddr("198.51.100.1"))
+	table.recordAuthenticated(netip.MustParseAddr("2001:db8::1"))
+	for _, tt := range []struct {
 		addr string
 		want int
-	}{{"203.0.113.9", 0}, {"198.51.100.1", maxOverflowPerHost}, {"198.51.100.2", 0}, {"2001:db8::2", maxOverflowPerHost}, {"2001:db8:0:1::1", 0}} {
-		n := 0
+	}{
+		{"203.0.113.9", 0},
+		{"198.51.100.1", maxOverflowPerHost},
+		{"198.51.100.2", 0},
+		{"2001:db8::2", maxOverflowPerHost},
+		{"2001:db8:0:1::1", 0},
+	} {
+		admitted := 0
 		for i := range 20 {
-			n += boolToInt(add(node(fmt.Sprintf("at%s-%d", strings.ReplaceAll(c.addr, ":", "-"), i), c.addr)))
+			name := fmt.Sprintf("at%s-%d", strings.ReplaceAll(tt.addr, ":", "-"), i)
+			if add(node(name, tt.addr)) {
+				admitted++
+			}
 		}
-		if n != c.want {
-			t.Errorf("%d members at %s were admitted, want %d", n, c.addr, c.want)
+		if admitted != tt.want {
+			t.Errorf("%d members at %s were admitted, want %d", admitted, tt.addr, tt.want)
 		}
 	}
-	for h := range 10_000 { // an attacker that controls a whole network
-		a := netip.AddrFrom4([4]byte{10, 0, byte(h >> 8), byte(h)})
-		tab.recordAuthenticated(a)
-		add(node(fmt.Sprintf("net%d", h), a.String()))
+
+	// An attacker controls a whole network.
+	for i := range 10_000 {
+		a := netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
+		table.recordAuthenticated(a)
+		add(node(fmt.Sprintf("net%d", i), a.String()))
 	}
-	if len(tab.members) != 2*maxMembers || len(tab.authenticatedAt) > maxAuthenticatedHosts {
-		t.Errorf("%d members, %d hosts", len(tab.members), len(tab.authenticatedAt))
+	if got := len(table.members); got != 2*maxMembers {
+		t.Errorf("the table has %d members, want %d", got, 2*maxMembers)
+	}
+	if got := len(table.authenticatedAt); got > maxAuthenticatedHosts {
+		t.Errorf("the table has %d authenticated hosts, want at most %d", got, maxAuthenticatedHosts)
 	}
 }
 
@@ -592,25 +700,33 @@ func TestFullMemberTableAdmitsAuthenticatedHosts(t *testing.T) {
 func TestOnlyFlatMsgpackMapsAreAccepted(t *testing.T) {
 	long := strings.Repeat("x", 300)
 	for _, v := range []string{
-		"\x00", "\x7f", "\xff", "\xc0", "\xc2", "\xc3", "\xcc\xff", "\xcd\xff\xff", "\xce\xff\xff\xff\xff", "\xd3\x00\x00\x00\x00\x00\x00\x00\x01",
-		"\xca\x00\x00\x00\x00", "\xa0", "\xa3abc", "\xd9\x03abc", "\xc4\x00", "\xda\x01\x2c" + long, "\xc6\x00\x00\x01\x2c" + long,
+		"\x00", "\x7f", "\xff", // fixint
+		"\xc0", "\xc2", "\xc3", // nil, false, true
+		"\xcc\xff", "\xcd\xff\xff", "\xce\xff\xff\xff\xff", "\xd3\x00\x00\x00\x00\x00\x00\x00\x01", // integers
+		"\xca\x00\x00\x00\x00",                                  // float
+		"\xa0", "\xa3abc", "\xd9\x03abc", "\xda\x01\x2c" + long, // strings
+		"\xc4\x00", "\xc6\x00\x00\x01\x2c" + long, // bytes
 	} {
 		b := []byte("\x82\xa1a" + v + "\xa1b\x01")
 		if !isSingleMap(b) {
-			t.Errorf("%.20q is rejected", b)
+			t.Errorf("isSingleMap(%.20q) = false, want true", b)
 		}
 		for n := range b {
 			if isSingleMap(b[:n]) {
-				t.Errorf("%.20q is accepted when truncated to %d bytes", b, n)
+				t.Errorf("isSingleMap(%.20q truncated to %d bytes) = true, want false", b, n)
 			}
 		}
 	}
+
 	for _, b := range []string{
-		"", "\x00", "\xc0", "\x91\x01", "\xde\x00\x01\xa1a\x01", "\x81\xa0\x01", "\x81\x01\x01", "\x81\xa1a\x90", "\x81\xa1a\x80", "\x81\xa1a\xdd\x00\x00\x00\x00",
-		"\x81\xa1a\xc1", "\x81\xa1a\xd4\x05\x00", "\x81\xa1a\xc7\x00\x05", "\x81\xa1a\xc6\xff\xff\xff\xff", "\x80\x00",
+		"", "\x00", "\xc0", "\x91\x01", "\xde\x00\x01\xa1a\x01", // not a fixmap
+		"\x81\xa0\x01", "\x81\x01\x01", // invalid field name
+		"\x81\xa1a\x90", "\x81\xa1a\x80", "\x81\xa1a\xdd\x00\x00\x00\x00", // nested
+		"\x81\xa1a\xc1", "\x81\xa1a\xd4\x05\x00", "\x81\xa1a\xc7\x00\x05", // reserved type, extensions
+		"\x81\xa1a\xc6\xff\xff\xff\xff", "\x80\x00", // wrong length
 	} {
 		if isSingleMap([]byte(b)) {
-			t.Errorf("%q is accepted", b)
+			t.Errorf("isSingleMap(%q) = true, want false", b)
 		}
 	}
 }
@@ -629,7 +745,12 @@ func fuzzTarget(f *testing.F) *Cluster {
 			Name:    "fuzz",
 			Bind:    nextLoopbackAddr() + ":0",
 			KeyFile: path,
-			tuning:  tuning{probeInterval: time.Hour, pushPullInterval: time.Hour, gossipToDeadTime: time.Hour, rejoinInterval: time.Hour},
+			tuning: tuning{
+				probeInterval:    time.Hour,
+				pushPullInterval: time.Hour,
+				gossipToDeadTime: time.Hour,
+				rejoinInterval:   time.Hour,
+			},
 		})
 		if err != nil {
 			f.Fatal(err)
@@ -645,15 +766,18 @@ func FuzzPacket(f *testing.F) {
 	for _, b := range packetSeeds() {
 		f.Add(b)
 	}
+
 	from := netip.MustParseAddrPort("127.0.0.1:9")
 	f.Fuzz(func(t *testing.T, b []byte) {
 		defer startWatchdog()()
+
 		scratch := make([]byte, 0, maxUDPPayload)
 		c.transport.handlePacket(b, scratch, from)
 		c.transport.handlePacket(encryptedPacket(testKey(1), 1, b), scratch, from)
 		c.transport.handlePacket(encryptedPacket(testKey(1), 0, b), scratch, from)
+
 		if n := len(c.Members()); n > maxMembers {
-			t.Fatalf("%d members", n)
+			t.Fatalf("the node lists %d members, want at most %d", n, maxMembers)
 		}
 	})
 }
@@ -666,11 +790,18 @@ func FuzzStream(f *testing.F) {
 	}
 	f.Add(append([]byte{typePushPull}, "\x83\xa5Nodes\x01\xacUserStateLen\x00\xa4Join\xc3\x80"...))
 	f.Add(append([]byte{typeUser}, "\x81\xaaUserMsgLen\x03abc"...))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		defer startWatchdog()()
-		for _, frame := range [][]byte{b, withLabel(defaultLabel, b), withLabel(defaultLabel, encryptedStream(testKey(1), 1, b)), withLabel(defaultLabel, encryptedStream(testKey(1), 0, b))} {
+
+		encrypted := encryptedStream(testKey(1), 1, b)
+		for _, frame := range [][]byte{
+			b,
+			withLabel(defaultLabel, b),
+			withLabel(defaultLabel, encrypted),
+			withLabel(defaultLabel, encryptedStream(testKey(1), 0, b)),
+		} {
 			ours, theirs := net.Pipe()
-			g := &streamConn{Conn: ours, transport: c.transport}
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
@@ -679,11 +810,13 @@ func FuzzStream(f *testing.F) {
 				_, _ = io.Copy(io.Discard, theirs)
 				theirs.Close()
 			}()
-			c.transport.receive(g)
+			c.transport.receive(&streamConn{Conn: ours, transport: c.transport})
 			<-done
 		}
-		if p, err := c.codec.readFrame(bytes.NewReader(encryptedStream(testKey(1), 1, b)), false, nil); err == nil && len(p) == 0 {
-			t.Fatal("an empty frame was accepted")
+
+		frame, err := c.codec.readFrame(bytes.NewReader(encrypted), false, nil)
+		if err == nil && len(frame) == 0 {
+			t.Fatal("readFrame returned an empty frame, want an error")
 		}
 	})
 }
@@ -699,7 +832,8 @@ func startWatchdog() func() bool {
 func packetSeeds() (list [][]byte) {
 	for _, s := range []string{
 		"\x00\x82\xa5SeqNo\x01\xa4Node\xa4fuzz",
-		"\x04\x86\xabIncarnation\x01\xa4Node\xa1x\xa4Addr\xc4\x04\x7f\x00\x00\x01\xa4Port\xcd\x1f\x0a\xa4Meta\xc0\xa3Vsn\xa6\x01\x05\x02\x00\x00\x00",
+		"\x04\x86\xabIncarnation\x01\xa4Node\xa1x\xa4Addr\xc4\x04\x7f\x00\x00\x01\xa4Port\xcd\x1f\x0a" +
+			"\xa4Meta\xc0\xa3Vsn\xa6\x01\x05\x02\x00\x00\x00",
 		"\x05\x83\xabIncarnation\x01\xa4Node\xa1x\xa4From\xa1x",
 		"\x03\x83\xabIncarnation\x01\xa4Node\xa4fuzz\xa4From\xa1x",
 		"\x07\x01\x00\x05\x00\x81\xa5Seq",

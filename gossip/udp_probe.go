@@ -23,10 +23,11 @@ type paddedPing struct {
 // sendProbe sends a UDP test ping, padded to size bytes unless it is already larger. A send error is treated like a
 // lost ping.
 func (c *Cluster) sendProbe(peer string, seq uint32, size int) {
-	n, ok := c.members.liveNode(peer)
+	node, ok := c.members.liveNode(peer)
 	if !ok {
 		return
 	}
+
 	self := c.Addr()
 	ping := paddedPing{
 		SeqNo:      seq,
@@ -36,14 +37,17 @@ func (c *Cluster) sendProbe(peer string, seq uint32, size int) {
 		SourceNode: c.opts.Name,
 	}
 	packet := c.codec.encodePing(&ping)
+
 	if missing := size - len(packet); missing > 0 {
 		// Padding also enlarges its own length prefix by up to two bytes. Encode once to measure the excess, and then
 		// remove that much padding.
 		ping.Padding = make([]byte, missing)
-		ping.Padding = ping.Padding[min(missing, len(c.codec.encodePing(&ping))-size):]
+		excess := len(c.codec.encodePing(&ping)) - size
+		ping.Padding = ping.Padding[min(missing, excess):]
 		packet = c.codec.encodePing(&ping)
 	}
-	_, _ = c.transport.WriteToAddress(packet, memberlist.Address{Addr: addrOf(&n).String()})
+
+	_, _ = c.transport.WriteToAddress(packet, memberlist.Address{Addr: addrOf(&node).String()})
 }
 
 // encodePing returns the labelled and encrypted packet of a ping.
@@ -54,6 +58,7 @@ func (c *frameCodec) encodePing(ping *paddedPing) []byte {
 	if c.unencrypted {
 		return append(packet, plain.Bytes()...)
 	}
+
 	nonce := make([]byte, nonceSize)
 	_, _ = rand.Read(nonce) // rand.Read never fails
 	packet = append(append(packet, encryptionVersion), nonce...)
@@ -65,8 +70,10 @@ func (c *frameCodec) encodePing(ping *paddedPing) []byte {
 func parseAckSeq(msg []byte) (seq uint32, ok bool) {
 	if msg[0] == typeCompound && msg[1] > 0 {
 		first := 2 + 2*int(msg[1])
-		msg = msg[first : first+int(binary.BigEndian.Uint16(msg[2:]))]
+		size := int(binary.BigEndian.Uint16(msg[2:]))
+		msg = msg[first : first+size]
 	}
+
 	var ack struct{ SeqNo uint32 }
 	if msg[0] != typeAck || decodeHeader(msg[1:], &ack) != nil {
 		return 0, false
