@@ -54,42 +54,59 @@ func (bs *originBreakers) checkBlocks(origin string, list []block.Entry, now tim
 	if bs.opts.Accepted == nil || origin == bs.opts.Node {
 		return
 	}
-	b := bs.blockCounts[origin]
+
+	counter := bs.blockCounts[origin]
 	bs.inTable = bs.opts.Table.ContainsAll(list, bs.inTable[:0])
 	for i := range list {
 		e := &list[i]
-		if !e.Automatic() || bs.inTable[i] || e.List != 0 && !bs.opts.Table.RejectsByList(e.List) {
+		if !e.Automatic() || bs.inTable[i] {
 			continue
 		}
-		if b == nil {
-			b = &blockCounter{windowStart: now}
-			bs.blockCounts[origin] = b
+		if e.List != 0 && !bs.opts.Table.RejectsByList(e.List) {
+			continue
 		}
-		if d := now.Sub(b.windowStart); d < 0 || d > bs.opts.BreakerTime {
-			*b = blockCounter{windowStart: now}
+
+		if counter == nil {
+			counter = &blockCounter{windowStart: now}
+			bs.blockCounts[origin] = counter
 		}
-		b.blockCount++
+		if bs.windowEnded(counter.windowStart, now) {
+			*counter = blockCounter{windowStart: now}
+		}
+
+		counter.blockCount++
 		switch bs.opts.Accepted(e.Prefix) {
 		case MuchMail:
-			b.highVolumeCount++
-			b.legitimateCount++
+			counter.highVolumeCount++
+			counter.legitimateCount++
 		case SomeMail:
-			b.legitimateCount++
+			counter.legitimateCount++
 		}
 	}
-	if b == nil || b.legitimateCount < bs.opts.BreakerHosts || !bs.shouldTrip(b, now) {
+	if counter == nil || counter.legitimateCount < bs.opts.BreakerHosts || !bs.shouldTrip(counter, now) {
 		return
 	}
-	if bs.opts.Table.Suspend(origin, true, now) {
+
+	changed := bs.opts.Table.Suspend(origin, true, now)
+	if changed {
 		bs.stats.Suspensions++
 	}
-	bs.alarms.raise("breaker "+origin, fmt.Sprintf("node %.64q is suspended because it blocked %s whose mail this node recently accepted; its entries are not enforced here", origin, hint.Count(b.legitimateCount, "client", "clients")), now)
+	text := fmt.Sprintf("node %.64q is suspended because it blocked %s whose mail this node recently accepted; "+
+		"its entries are not enforced here", origin, hint.Count(counter.legitimateCount, "client", "clients"))
+	bs.alarms.raise("breaker "+origin, text, now)
+}
+
+// windowEnded reports whether the counting window that began at start is over, or the clock has been set back.
+func (bs *originBreakers) windowEnded(start, now time.Time) bool {
+	age := now.Sub(start)
+	return age < 0 || age > bs.opts.BreakerTime
 }
 
 func (bs *originBreakers) shouldTrip(b *blockCounter, now time.Time) bool {
 	if b.highVolumeCount >= bs.opts.BreakerHosts || b.legitimateCount*tripBlocksDivisor >= b.blockCount {
 		return true
 	}
+
 	// Options.Senders iterates over all senders, so it is called at most once per second.
 	if bs.opts.Senders == nil || now.Sub(b.sendersCountedAt).Abs() < time.Second {
 		return false
@@ -117,19 +134,30 @@ const (
 // checkUnblocks raises an alarm if the named node has recently unblocked many sources.
 func (bs *originBreakers) checkUnblocks(origin string, now time.Time) {
 	total, stillBlocked := bs.opts.Table.UnblockedBy(origin)
-	o := bs.unblockCounts[origin]
-	if o == nil {
-		o = &unblockCounter{windowStart: now}
-		bs.unblockCounts[origin] = o
+
+	counter := bs.unblockCounts[origin]
+	if counter == nil {
+		counter = &unblockCounter{windowStart: now}
+		bs.unblockCounts[origin] = counter
 	}
-	if d := now.Sub(o.windowStart); d < 0 || d > bs.opts.BreakerTime {
-		o.windowStart = now
-		o.startTotal = o.lastTotal
+	if bs.windowEnded(counter.windowStart, now) {
+		counter.windowStart = now
+		counter.startTotal = counter.lastTotal
 	}
-	o.lastTotal = total
-	if unblocked := total - o.startTotal; unblocked >= unblockAlarmCount || unblocked >= minUnblocksForAlarm && unblocked*unblockAlarmDivisor >= unblocked+stillBlocked {
-		bs.alarms.raise("opened "+origin, fmt.Sprintf("node %.64q unblocked or allowlisted %d of %d blocked clients within %s; if this was unintended, run `mxshieldctl origin suspend %.64s` to restore the blocks on this node, or `mxshieldctl origin clear %.64s` to restore them on all nodes", origin, unblocked, unblocked+stillBlocked, hint.Duration(bs.opts.BreakerTime), origin, origin), now)
+	counter.lastTotal = total
+
+	unblocked := total - counter.startTotal
+	blocked := unblocked + stillBlocked
+	isLargeShare := unblocked >= minUnblocksForAlarm && unblocked*unblockAlarmDivisor >= blocked
+	if unblocked < unblockAlarmCount && !isLargeShare {
+		return
 	}
+
+	text := fmt.Sprintf("node %.64q unblocked or allowlisted %d of %d blocked clients within %s; "+
+		"if this was unintended, run `mxshieldctl origin suspend %.64s` to restore the blocks on this node, "+
+		"or `mxshieldctl origin clear %.64s` to restore them on all nodes",
+		origin, unblocked, blocked, hint.Duration(bs.opts.BreakerTime), origin, origin)
+	bs.alarms.raise("opened "+origin, text, now)
 }
 
 // Suspend stops enforcing the entries that the named node created, until Resume is called. It returns false if that

@@ -26,19 +26,24 @@ func BenchmarkBurst(b *testing.B) {
 			var took, cpu time.Duration
 			for b.Loop() {
 				b.StopTimer()
-				w := newReplicaCluster(b, nodes)
+				cluster := newReplicaCluster(b, nodes)
 				startedAt := time.Now()
-				before := cpuTime()
+				cpuBefore := cpuTime()
 				b.StartTimer()
+
 				for i := range burst {
-					w.addBlock(benchPrefix(i))
+					cluster.addBlock(benchPrefix(i))
 				}
-				for _, k := range w.kernels() {
-					waitFor(b, "all blocks are everywhere", func() bool { return k.insertCount.Load() >= int64(burst) })
+				for _, kernel := range cluster.kernels() {
+					waitFor(b, "all nodes have all blocks", func() bool {
+						return kernel.insertCount.Load() >= int64(burst)
+					})
 				}
+
 				took += time.Since(startedAt)
-				cpu += cpuTime() - before
+				cpu += cpuTime() - cpuBefore
 			}
+
 			b.ReportMetric(took.Seconds()/float64(b.N), "burst-s")
 			b.ReportMetric(cpu.Seconds()/float64(b.N), "cpu-s")
 			b.ReportMetric(0, "ns/op")

@@ -41,39 +41,47 @@ type peerClock struct {
 	peerTime   time.Time // the timestamp in the peer's last accepted message
 }
 
+func (p *peerClock) isRecent(now time.Time) bool {
+	return now.Sub(p.receivedAt).Abs() <= clockSampleTTL
+}
+
 // recordPeerClock records a peer's clock reading. An on-path attacker can replay old packets, which must not make this
 // node distrust its own clock. A reading that is not later than the stored one is therefore ignored, unless the stored
 // one is older than clockSampleTTL. That exception lets a peer recover after its clock was set back.
 func (c *clockMonitor) recordPeerClock(name string, at, now time.Time) {
 	p := c.peers[name]
-	switch {
-	case p == nil && len(c.peers) < maxOriginLogs && name != c.selfName:
-		c.peers[name] = &peerClock{at.Sub(now), now, at}
-	case p == nil, !at.After(p.peerTime) && now.Sub(p.receivedAt).Abs() <= clockSampleTTL:
-	default:
-		*p = peerClock{at.Sub(now), now, at}
+	if p == nil {
+		if len(c.peers) >= maxOriginLogs || name == c.selfName {
+			return
+		}
+		p = &peerClock{}
+		c.peers[name] = p
+	} else if !at.After(p.peerTime) && p.isRecent(now) {
+		return
 	}
+
+	*p = peerClock{offset: at.Sub(now), receivedAt: now, peerTime: at}
 }
 
 // medianOffset returns the median of the members' clocks minus the local clock. For an even number of members it
 // returns the middle value that is closer to zero.
 func (c *clockMonitor) medianOffset(now time.Time) time.Duration {
-	var list []time.Duration
+	var offsets []time.Duration
 	for _, p := range c.peers {
-		if now.Sub(p.receivedAt).Abs() <= clockSampleTTL {
-			list = append(list, p.offset)
+		if p.isRecent(now) {
+			offsets = append(offsets, p.offset)
 		}
 	}
-	if len(list) == 0 {
+	if len(offsets) == 0 {
 		return 0
 	}
-	slices.Sort(list)
-	a := list[(len(list)-1)/2]
-	b := list[len(list)/2]
-	if a.Abs() < b.Abs() {
-		return a
+
+	slices.Sort(offsets)
+	lower, upper := offsets[(len(offsets)-1)/2], offsets[len(offsets)/2]
+	if lower.Abs() < upper.Abs() {
+		return lower
 	}
-	return b
+	return upper
 }
 
 // updateMuteState stops or resumes the publishing of this node's entries, depending on whether its clock is accurate
@@ -86,10 +94,15 @@ func (c *clockMonitor) updateMuteState(now time.Time) {
 		if c.offset > 0 {
 			side = "behind"
 		}
-		c.muteReason = fmt.Sprintf("this node's clock is %s %s the median of its peers; changes made on this node are not replicated until the clock is corrected", hint.Duration(c.offset.Abs().Round(time.Second)), side)
+		c.muteReason = fmt.Sprintf("this node's clock is %s %s the median of its peers; "+
+			"changes made on this node are not replicated until the clock is corrected",
+			hint.Duration(c.offset.Abs().Round(time.Second)), side)
 	} else if lead := c.table.ClockLead(now); lead > maxHLCLead {
-		c.muteReason = fmt.Sprintf("this node's clock was set back by %s; changes made on this node are not replicated until the clock catches up", hint.Duration(lead.Round(time.Second)))
+		c.muteReason = fmt.Sprintf("this node's clock was set back by %s; "+
+			"changes made on this node are not replicated until the clock catches up",
+			hint.Duration(lead.Round(time.Second)))
 	}
+
 	c.muted.Store(c.muteReason != "")
 	if c.muteReason != "" {
 		c.alarms.raise("clock", c.muteReason, now)
@@ -108,5 +121,5 @@ func (c *clockMonitor) isMuted(now time.Time) bool {
 }
 
 func (c *clockMonitor) sweep(now time.Time) {
-	maps.DeleteFunc(c.peers, func(_ string, p *peerClock) bool { return now.Sub(p.receivedAt).Abs() > clockSampleTTL })
+	maps.DeleteFunc(c.peers, func(_ string, p *peerClock) bool { return !p.isRecent(now) })
 }

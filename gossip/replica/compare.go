@@ -10,9 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file compares the entries themselves, and repairs any difference. The rest of the protocol compares only sequence
-// numbers, so it cannot find an entry that a node has lost but counts as known, for example after damage to its state
-// file.
+// This file compares the entries themselves, and repairs any difference. The rest of the protocol compares only
+// sequence numbers, so it cannot find an entry that a node has lost but counts as known, for example after damage to
+// its state file.
 //
 // A node sends a peer the checksum of its entries, and the peer replies with its own. If they differ, the next
 // comparison splits the entries into buckets by their hash, and each node sends its entries in the buckets that differ.
@@ -64,7 +64,8 @@ func (c *checksums) comparison() block.Comparison {
 func (c *checksums) bucket(hash uint64) int { return int(hash & uint64(len(c.sums)-1)) }
 
 func (c *checksums) encode() []byte {
-	b := binary.AppendUvarint(append(appendHeader(nil, kindChecksums), c.flags), unixMillis(c.at))
+	b := append(appendHeader(nil, kindChecksums), c.flags)
+	b = binary.AppendUvarint(b, unixMillis(c.at))
 	b = append(b, byte(bits.TrailingZeros(uint(len(c.sums)))))
 	for _, sum := range c.sums {
 		b = binary.BigEndian.AppendUint64(b, sum)
@@ -109,15 +110,17 @@ type peerComparison struct {
 }
 
 // isDue reports whether now has reached t. That is also assumed if the clock has been set back.
-func isDue(t, now time.Time) bool { return !now.Before(t) || t.Sub(now) > maxCompareRetry }
+func isDue(t, now time.Time) bool { return hasReached(t, maxCompareRetry, now) }
 
-// canCompare reports whether this node takes part in comparisons. A muted node must not send its new entries, and a node
-// with a full table cannot store what it lacks.
+// canCompare reports whether this node takes part in comparisons. A muted node must not send its new entries, and a
+// node with a full table cannot store what it lacks.
 func (n *Node) canCompare(now time.Time) bool { return !n.clock.isMuted(now) && n.tableFullAt.IsZero() }
 
 // compareEntries starts a comparison with one of the members if one is due.
 func (n *Node) compareEntries(members memberList, now time.Time) {
 	c := &n.comparer
+
+	// Keep the state of the current members only, and find those whose comparison is due.
 	peers := make(map[string]*peerComparison, len(members))
 	var due []string
 	for _, name := range members {
@@ -131,6 +134,7 @@ func (n *Node) compareEntries(members memberList, now time.Time) {
 		}
 	}
 	c.peers = peers
+
 	if len(members) == 0 || !n.canCompare(now) || !isDue(c.nextScan, now) {
 		return
 	}
@@ -149,15 +153,20 @@ func (n *Node) requestChecksums(peer string, now time.Time) {
 	if n.needsPruning(p) {
 		request.flags |= checksumsPruning
 	}
-	if !p.differsSince.IsZero() && now.Sub(p.since).Abs() >= repairDelay && !n.isCatchingUp(now) {
+	hasLastingDifference := !p.differsSince.IsZero() && now.Sub(p.since).Abs() >= repairDelay
+	if hasLastingDifference && !n.isCatchingUp(now) {
 		request.flags |= checksumsRepair
-		request.sums = make([]uint64, 1<<min(bits.Len(uint(n.entryCount()/entriesPerBucket)), maxBucketBits))
+		bucketBits := min(bits.Len(uint(n.entryCount()/entriesPerBucket)), maxBucketBits)
+		request.sums = make([]uint64, 1<<bucketBits)
 	}
+
 	n.fillChecksums(&request, now)
 	p.pending = request.at
+
 	// Two nodes that always ask at the same moment would ignore each other because of nextScan.
 	jitter := time.Duration(n.opts.Rand.Int64N(int64(minCompareRetry)))
-	p.retryAt = now.Add(min(max(now.Sub(p.since)/4, minCompareRetry)+jitter, maxCompareRetry))
+	backoff := max(now.Sub(p.since)/4, minCompareRetry)
+	p.retryAt = now.Add(min(backoff+jitter, maxCompareRetry))
 	n.queueMessage(peer, request.encode())
 }
 
@@ -175,7 +184,10 @@ func (n *Node) entryCount() (count int) {
 func (n *Node) isCatchingUp(now time.Time) bool {
 	for _, l := range n.logs {
 		age := now.Sub(l.lag.since)
-		if age < maxCatchUpTime && (age > pullDelay || n.missingSeqs(l, now).count() > entriesPerBucket) {
+		if age >= maxCatchUpTime {
+			continue
+		}
+		if age > pullDelay || n.missingSeqs(l, now).count() > entriesPerBucket {
 			return true
 		}
 	}
@@ -197,25 +209,31 @@ func (n *Node) onChecksums(from string, r *reader, now time.Time) error {
 	if r.failed {
 		return malformedError(kindChecksums)
 	}
+
 	p := n.comparer.peers[from]
 	if p == nil || !n.canCompare(now) || now.Sub(theirs.at).Abs() > maxCompareAge {
 		return nil
 	}
+
 	isReply := theirs.flags&checksumsReply != 0
 	switch {
 	case isReply && theirs.at.Equal(p.pending):
 		p.pending = time.Time{}
-	case isReply, !isDue(n.comparer.nextScan, now), n.isCatchingUp(now), now.Sub(n.msgArrivedAt) > pullDelay:
-		return nil
+	case isReply:
+		return nil // the reply to an earlier request
+	case !isDue(n.comparer.nextScan, now), n.isCatchingUp(now), now.Sub(n.msgArrivedAt) > pullDelay:
+		return nil // this node is too busy; the peer repeats its request
 	case n.needsPruning(p) && theirs.flags&checksumsPruning == 0:
 		n.requestChecksums(from, now) // with the flag
 		return nil
 	}
+
 	mine := checksums{flags: theirs.flags | checksumsReply, at: theirs.at, sums: make([]uint64, len(theirs.sums))}
 	count := n.fillChecksums(&mine, now)
 	if !isReply {
 		n.queueMessage(from, mine.encode())
 	}
+
 	var differing []int
 	for i, sum := range mine.sums {
 		if sum != theirs.sums[i] {
@@ -223,12 +241,17 @@ func (n *Node) onChecksums(from string, r *reader, now time.Time) error {
 		}
 	}
 	p.record(&mine, differing, now)
-	if mine.flags&checksumsRepair != 0 && len(differing) > 0 && n.hasReplyBudget(now) {
-		// If not all buckets fit, a random choice keeps one that cannot be repaired from holding up the others.
-		n.opts.Rand.Shuffle(len(differing), func(i, j int) { differing[i], differing[j] = differing[j], differing[i] })
-		fitting := max(1, maxRepairEntries/(1+count/len(mine.sums)))
-		n.sendRepair(from, &mine, differing[:min(len(differing), fitting)])
+
+	wantsRepair := mine.flags&checksumsRepair != 0 && len(differing) > 0
+	if !wantsRepair || !n.hasReplyBudget(now) {
+		return nil
 	}
+
+	// If not all buckets fit, a random choice keeps one that cannot be repaired from holding up the others.
+	n.opts.Rand.Shuffle(len(differing), func(i, j int) { differing[i], differing[j] = differing[j], differing[i] })
+	perBucket := 1 + count/len(mine.sums)
+	fitting := max(1, maxRepairEntries/perBucket)
+	n.sendRepair(from, &mine, differing[:min(len(differing), fitting)])
 	return nil
 }
 
@@ -238,6 +261,7 @@ func (p *peerComparison) record(c *checksums, differing []int, now time.Time) {
 		p.since = now
 	}
 	p.matched = len(differing) == 0
+
 	switch {
 	case p.matched:
 		p.differsSince = time.Time{}
@@ -254,12 +278,14 @@ func (n *Node) sendRepair(peer string, c *checksums, buckets []int) {
 	for _, i := range buckets {
 		wanted[i] = true
 	}
+
 	var list []block.Entry
 	n.table.EachCompared(c.comparison(), func(hash uint64, entry func() block.Entry) {
 		if wanted[c.bucket(hash)] && len(list) < 2*maxRepairEntries {
 			list = append(list, entry())
 		}
 	})
+
 	// Entries that can unblock come first, so that the peer does not enforce a cancelled block meanwhile.
 	order := func(e *block.Entry) int {
 		if e.CanUnblock() {
@@ -268,27 +294,35 @@ func (n *Node) sendRepair(peer string, c *checksums, buckets []int) {
 		return 1
 	}
 	slices.SortFunc(list, func(a, b block.Entry) int {
-		return cmp.Or(order(&a)-order(&b), cmp.Compare(a.Origin, b.Origin), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Seq, b.Seq))
+		return cmp.Or(
+			order(&a)-order(&b),
+			cmp.Compare(a.Origin, b.Origin),
+			cmp.Compare(a.Epoch, b.Epoch),
+			cmp.Compare(a.Seq, b.Seq),
+		)
 	})
-	for _, bundle := range bundlePackets(encodeRepair(list)) {
-		n.replyBytes += len(bundle)
-		n.outbox = append(n.outbox, outgoingMessage{peer, bundle, true})
-	}
+
+	n.replyBytes += n.queueBundles(peer, encodeRepair(list))
 }
 
 // encodeRepair returns a repair message for each run of entries with the same origin and epoch and rising numbers.
 func encodeRepair(list []block.Entry) (packets [][]byte) {
 	for len(list) > 0 {
 		first := &list[0]
-		w := recordWriter{buf: binary.BigEndian.AppendUint64(appendString(appendHeader(nil, kindRepair), first.Origin), first.Epoch)}
+		w := recordWriter{buf: logHeader(kindRepair, first.Origin, first.Epoch)}
 		w.start(first.Seq-1, first.Stamp)
 		for len(list) > 0 {
 			e := &list[0]
-			if e.Origin != first.Origin || e.Epoch != first.Epoch || e.Seq < w.prevSeq || !w.add(e, maxRepairPacket) {
+			continuesRun := e.Origin == first.Origin && e.Epoch == first.Epoch && e.Seq >= w.prevSeq
+			if !continuesRun {
+				break
+			}
+			if fits := w.add(e, maxRepairPacket); !fits {
 				break
 			}
 			list = list[1:]
 		}
+
 		if w.count == 0 { // the entry cannot be encoded
 			list = list[1:]
 			continue
@@ -311,8 +345,10 @@ func (n *Node) onRepair(from string, r *reader, now time.Time) error {
 		p.keepsLifts = true
 	}
 
-	if l := n.admitLog(origin, epoch, now); l != nil {
-		n.stats.Repaired += uint64(n.applyRecords(l, records, now))
+	l := n.admitLog(origin, epoch, now)
+	if l != nil {
+		merged := n.applyRecords(l, records, now)
+		n.stats.Repaired += uint64(merged)
 	}
 	return nil
 }

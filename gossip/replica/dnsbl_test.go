@@ -31,25 +31,23 @@ func (h *simHost) addDNSBLBlocks(t *testing.T, from, n int) {
 // whole time. The version 2 member neither receives nor requests them.
 func TestDNSBLBlocksSkipVersion2Peers(t *testing.T) {
 	const n = 500
-	w := newSimCluster(1, 4)
-	from := w.hosts[0]
-	old := w.hosts[1]
-	witness := w.hosts[2]
-	late := w.hosts[3]
-	for _, h := range w.hosts {
+	sim := newSimCluster(1, 4)
+	origin, old, witness, late := sim.hosts[0], sim.hosts[1], sim.hosts[2], sim.hosts[3]
+	for _, h := range sim.hosts {
 		h.rejectingDNSBLs = []uint16{5}
 	}
-	from.rejectingDNSBLs = []uint16{5, 6}
+	origin.rejectingDNSBLs = []uint16{5, 6}
 	late.rejectingDNSBLs = nil
 	old.wire = 2
-	w.startAll()
+
+	sim.startAll()
 	late.crash(false)
-	w.run(time.Second)
-	from.addDNSBLBlocks(t, 0, n)
-	w.run(5 * time.Second)
-	from.crash(true)
+	sim.run(time.Second)
+	origin.addDNSBLBlocks(t, 0, n)
+	sim.run(5 * time.Second)
+	origin.crash(true)
 	late.start()
-	w.run(20 * time.Second)
+	sim.run(20 * time.Second)
 
 	count := func(h *simHost) (listed, others int) {
 		for _, e := range entriesOf(h.table) {
@@ -63,14 +61,17 @@ func TestDNSBLBlocksSkipVersion2Peers(t *testing.T) {
 	}
 	for h, want := range map[*simHost]int{old: 0, witness: n, late: n} {
 		if listed, others := count(h); listed != want || others != n {
-			t.Errorf("%s has %d and %d blocks, want %d and %d", h.name, listed, others, want, n)
+			t.Errorf("%s has %d DNSBL blocks and %d others, want %d and %d", h.name, listed, others, want, n)
 		}
 		if st := h.node.Stats(); st.UnknownRecords+st.UnknownVersion+st.Malformed+st.Refused > 0 {
-			t.Errorf("%s: %+v", h.name, st)
+			t.Errorf("%s: Stats() = %+v, want no unknown, malformed or rejected input", h.name, st)
 		}
 	}
-	if !witness.drops(testPrefix(0).String()) || late.drops(testPrefix(0).String()) {
-		t.Error("the block must be enforced only where the MTA rejects by that DNSBL")
+	if !witness.drops(testPrefix(0).String()) {
+		t.Error("a host whose MTA rejects by the DNSBL does not enforce the block")
+	}
+	if late.drops(testPrefix(0).String()) {
+		t.Error("a host whose MTA does not reject by the DNSBL enforces the block")
 	}
 
 	// The replication state covers these blocks, so restarts cause no further transfers.
@@ -79,42 +80,46 @@ func TestDNSBLBlocksSkipVersion2Peers(t *testing.T) {
 		h.crash(false)
 		h.start()
 	}
-	w.run(5 * time.Second)
-	w.sentBytes = 0
-	w.run(20 * time.Second)
-	if idle := w.sentBytes / 20 / 3; idle > 1000 {
-		t.Errorf("%d bytes per second and host", idle)
+	sim.run(5 * time.Second)
+	sim.sentBytes = 0
+	sim.run(20 * time.Second)
+	if idle := sim.sentBytes / 20 / 3; idle > 1000 {
+		t.Errorf("idle traffic is %d bytes per second and host, want at most 1000", idle)
 	}
 	if listed, _ := count(late); listed != n {
-		t.Errorf("%d blocks are left after a restart", listed)
+		t.Errorf("%d DNSBL blocks are left after a restart, want %d", listed, n)
 	}
 }
 
 // A peer may give no trials, so it holds the block for three hours. That must not make the checksums differ.
 func TestPeersHoldDNSBLBlockForThreeHours(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	w := newSimCluster(1, 3)
-	origin := w.hosts[0]
-	peer := w.hosts[1]
-	late := w.hosts[2]
-	for _, h := range w.hosts {
+	sim := newSimCluster(1, 3)
+	origin, peer, late := sim.hosts[0], sim.hosts[1], sim.hosts[2]
+	for _, h := range sim.hosts {
 		h.rejectingDNSBLs = []uint16{5}
 	}
-	w.startAll()
+	sim.startAll()
 	late.crash(false)
-	w.run(time.Second)
+	sim.run(time.Second)
 
 	client := testPrefix(0)
-	until := origin.clock().Add(72 * time.Hour)
-	origin.applyEntry(t, block.Entry{Prefix: client, Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: until, List: 5})
-	w.run(3*time.Hour - time.Minute)
+	origin.applyEntry(t, block.Entry{
+		Prefix: client,
+		Kind:   block.Block,
+		Cause:  block.DNSBL,
+		Scope:  block.ScopeMX,
+		Until:  origin.clock().Add(72 * time.Hour),
+		List:   5,
+	})
+	sim.run(3*time.Hour - time.Minute)
 	if !peer.drops(client.String()) {
-		t.Error("the peer does not enforce the block, want that for three hours")
+		t.Error("the peer does not enforce the block after 2:59 hours, want it enforced")
 	}
 
-	w.run(2 * time.Minute)
+	sim.run(2 * time.Minute)
 	late.start()
-	w.run(5 * time.Minute)
+	sim.run(5 * time.Minute)
 	for h, want := range map[*simHost]bool{origin: true, peer: false, late: false} {
 		if got := h.drops(client.String()); got != want {
 			t.Errorf("after three hours, %s enforces the block: %t, want %t", h.name, got, want)
@@ -125,26 +130,32 @@ func TestPeersHoldDNSBLBlockForThreeHours(t *testing.T) {
 	}
 }
 
-// The test checks the version 3 encoding of a single-DNSBL block.
 func TestDNSBLRecordEncoding(t *testing.T) {
 	e := sampleEntries()[0]
-	e.Cause, e.List, e.Epoch = block.DNSBL, 0x1234, block.ListEpoch(e.Epoch)
+	e.Cause = block.DNSBL
+	e.List = 0x1234
+	e.Epoch = block.ListEpoch(e.Epoch)
+
 	var w recordWriter
 	w.start(0, e.Stamp)
 	at := len(w.buf)
 	w.add(&e, MaxDatagram)
-	if hex.EncodeToString(w.buf[at:]) != "10010001"+"6112c6336407"+"80d21f"+"00"+"0c"+"b424" {
-		t.Errorf("%x", w.buf[at:])
+	const want = "10010001" + "6112c6336407" + "80d21f" + "00" + "0c" + "b424"
+	if got := hex.EncodeToString(w.buf[at:]); got != want {
+		t.Errorf("encoded record = %s, want %s", got, want)
 	}
+
 	decoded := (&reader{buf: w.buf}).readRecords(e.Origin, e.Epoch, nil)
 	if len(decoded.entries) != 1 || decoded.entries[0] != e {
-		t.Errorf("%+v became %+v", e, decoded.entries)
+		t.Errorf("readRecords = %+v, want only %+v", decoded.entries, e)
 	}
+
 	for _, bad := range []string{"00", "808004", "80"} { // invalid DNSBL IDs: 0, 65536 and a truncated varint
 		b := append(slices.Clone(w.buf[:len(w.buf)-2]), must(hex.DecodeString(bad))...)
 		b[at] = byte(len(b) - at - 1)
-		if decoded := (&reader{buf: b}).readRecords(e.Origin, e.Epoch, nil); len(decoded.entries) != 0 || len(decoded.unsupportedSeqs) != 1 {
-			t.Errorf("list %s: %+v", bad, decoded)
+		decoded := (&reader{buf: b}).readRecords(e.Origin, e.Epoch, nil)
+		if len(decoded.entries) != 0 || len(decoded.unsupportedSeqs) != 1 {
+			t.Errorf("readRecords with DNSBL ID %s = %+v, want one unsupported record", bad, decoded)
 		}
 	}
 }
@@ -162,16 +173,19 @@ func TestDNSBLBlockInRegularEpochIsRejected(t *testing.T) {
 	now := simStart.Add(2 * time.Second)
 	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
 	list := slices.Clone(sampleEntries()[:2])
-	list[1].Cause, list[1].List = block.DNSBL, 7
+	list[1].Cause = block.DNSBL
+	list[1].List = 7
+
 	n.Receive("mx1", recordsMessage(list))
 	if s := n.Stats(); s.Merged != 1 || s.Refused != 1 {
-		t.Errorf("%+v", s)
+		t.Errorf("in a regular epoch, %d entries were merged and %d rejected, want 1 and 1", s.Merged, s.Refused)
 	}
+
 	for i := range list {
 		list[i].Epoch = block.ListEpoch(list[i].Epoch)
 	}
 	n.Receive("mx1", recordsMessage(list))
 	if s := n.Stats(); s.Merged != 2 || s.Refused != 2 {
-		t.Errorf("%+v", s)
+		t.Errorf("after a list epoch, %d entries were merged and %d rejected, want 2 and 2", s.Merged, s.Refused)
 	}
 }

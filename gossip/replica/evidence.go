@@ -48,6 +48,9 @@ const maxAcceptedMessages = 5000
 // maxEvidencePackets limits the packets with source scores that one call of Node.Flush sends to each peer.
 const maxEvidencePackets = 4
 
+// maxEvidenceRecordSize is the number of bytes that must be free in a packet before a record is added to it.
+const maxEvidenceRecordSize = 40
+
 // maxEvidenceQueue is the maximum number of sources whose scores are waiting to be sent to the peers.
 const maxEvidenceQueue = 20_000
 
@@ -58,8 +61,8 @@ const evidenceRepeatInterval = 5 * time.Second
 // EvidenceUpdate identifies a source for which a peer has reported new penalty points or accepted mail.
 type EvidenceUpdate struct {
 	Source netip.Prefix
-	// Asks is true if the peer reported or withheld penalty points for the source, which asks for evidence in its favor.
-	// If this node has accepted mail from the source, the caller should call ReplyWithEvidence.
+	// Asks is true if the peer reported or withheld penalty points for the source, which asks for evidence in its
+	// favor. If this node has accepted mail from the source, the caller should call ReplyWithEvidence.
 	Asks bool
 }
 
@@ -80,16 +83,19 @@ type evidenceRecord struct {
 }
 
 type evidenceStore struct {
-	mu           sync.Mutex
-	opts         EvidenceOptions
-	records      []evidenceRecord
-	freeHead     uint32
-	freeCount    int
-	firstRecord  map[sourceKey]uint32
+	mu   sync.Mutex
+	opts EvidenceOptions
+
+	records     []evidenceRecord
+	freeHead    uint32
+	freeCount   int
+	firstRecord map[sourceKey]uint32
+
 	originIDs    map[string]uint16 // IDs of the peers, starting at 1
 	recordCounts map[uint16]int    // number of stored evidence records per reporting node
-	queue        []sourceKey
-	queued       map[sourceKey]bool
+
+	queue  []sourceKey
+	queued map[sourceKey]bool
 
 	droppedCount uint64
 }
@@ -100,6 +106,7 @@ func (s *evidenceStore) init(o EvidenceOptions) {
 	o.Floor = cmp.Or(o.Floor, 10)
 	o.Max = cmp.Or(o.Max, 200_000)
 	s.opts = o
+
 	s.firstRecord = map[sourceKey]uint32{}
 	s.originIDs = map[string]uint16{}
 	s.recordCounts = map[uint16]int{}
@@ -111,10 +118,10 @@ func toSourceKey(p netip.Prefix) (sourceKey, bool) {
 	switch {
 	case a.Is4() && p.Bits() == 32:
 		b := a.As4()
-		return sourceKey{uint64(binary.BigEndian.Uint32(b[:])), false}, true
+		return sourceKey{addr: uint64(binary.BigEndian.Uint32(b[:]))}, true
 	case a.Is6() && !a.Is4In6() && p.Bits() >= 64:
 		b := a.As16()
-		return sourceKey{binary.BigEndian.Uint64(b[:8]), true}, true
+		return sourceKey{addr: binary.BigEndian.Uint64(b[:8]), v6: true}, true
 	}
 	return sourceKey{}, false
 }
@@ -141,7 +148,9 @@ func (s *evidenceStore) find(k sourceKey, origin uint16) *evidenceRecord {
 
 // put stores an evidence record unless a newer one exists for the same source and node. Its results report whether the
 // record was stored and whether there was capacity for it.
-func (s *evidenceStore) put(k sourceKey, origin uint16, timestamp uint64, penalty, accepted uint32) (stored, hasCapacity bool) {
+func (s *evidenceStore) put(
+	k sourceKey, origin uint16, timestamp uint64, penalty, accepted uint32,
+) (stored, hasCapacity bool) {
 	if r := s.find(k, origin); r != nil {
 		if timestamp <= r.timestamp {
 			return false, true
@@ -151,9 +160,11 @@ func (s *evidenceStore) put(k sourceKey, origin uint16, timestamp uint64, penalt
 		r.acceptedCount = accepted
 		return true, true
 	}
-	if used := len(s.records) - s.freeCount; origin != 0 && (s.recordCounts[origin] >= s.opts.Max/4 || used-s.recordCounts[0] >= s.opts.Max/4*3) {
-		return false, false // leave room for the records of this node and of other peers
+
+	if origin != 0 && !s.peerHasRoom(origin) {
+		return false, false
 	}
+
 	i := s.freeHead
 	switch {
 	case i != 0:
@@ -165,6 +176,7 @@ func (s *evidenceStore) put(k sourceKey, origin uint16, timestamp uint64, penalt
 		s.records = append(s.records, evidenceRecord{})
 		i = uint32(len(s.records))
 	}
+
 	s.records[i-1] = evidenceRecord{
 		source:        k,
 		timestamp:     timestamp,
@@ -179,6 +191,13 @@ func (s *evidenceStore) put(k sourceKey, origin uint16, timestamp uint64, penalt
 	return true, true
 }
 
+// peerHasRoom reports whether a peer may add a record. The limits leave room for this node and for other peers.
+func (s *evidenceStore) peerHasRoom(origin uint16) bool {
+	quarter := s.opts.Max / 4
+	ofAllPeers := len(s.records) - s.freeCount - s.recordCounts[0]
+	return s.recordCounts[origin] < quarter && ofAllPeers < 3*quarter
+}
+
 // originID returns the ID of a peer, assigning one if necessary. It returns 0 if there are too many peers.
 func (s *evidenceStore) originID(origin string) uint16 {
 	if id := s.originIDs[origin]; id != 0 {
@@ -187,6 +206,7 @@ func (s *evidenceStore) originID(origin string) uint16 {
 	if len(s.originIDs) >= maxOriginLogs {
 		return 0
 	}
+
 	used := make(map[uint16]bool, len(s.originIDs))
 	for _, id := range s.originIDs {
 		used[id] = true
@@ -201,16 +221,24 @@ func (s *evidenceStore) originID(origin string) uint16 {
 
 func (s *evidenceStore) ttlMillis() uint64 { return uint64(2 * s.opts.HalfLife / time.Millisecond) }
 
+// decayedPenalty returns the penalty points of a record at a Unix time in milliseconds.
+func (s *evidenceStore) decayedPenalty(r *evidenceRecord, at uint64) float64 {
+	age := float64(at - min(at, r.timestamp))
+	return float64(r.penalty) * math.Exp2(-age/float64(s.opts.HalfLife.Milliseconds()))
+}
+
 // sweep removes expired records.
 func (s *evidenceStore) sweep(now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	at := unixMillis(now)
 	for i := range s.records {
 		r := &s.records[i]
 		if !r.inUse || r.timestamp+s.ttlMillis() > at {
 			continue
 		}
+
 		me := uint32(i + 1)
 		if s.firstRecord[r.source] == me {
 			if r.next == 0 {
@@ -225,6 +253,7 @@ func (s *evidenceStore) sweep(now time.Time) {
 			}
 			s.records[p-1].next = r.next
 		}
+
 		s.recordCounts[r.origin]--
 		if s.recordCounts[r.origin] == 0 {
 			delete(s.recordCounts, r.origin)
@@ -257,23 +286,29 @@ func (s *evidenceStore) enqueue(now time.Time, source netip.Prefix, penalty, acc
 	if !ok {
 		return false
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	timestamp := unixMillis(now)
 	if r := s.find(k, 0); r != nil {
-		was := float64(r.penalty) * math.Exp2(-float64(timestamp-min(timestamp, r.timestamp))/float64(s.opts.HalfLife.Milliseconds()))
-		same := math.Abs(float64(penalty)-was) < max(1, was/10) && accepted <= r.acceptedCount+r.acceptedCount/10
-		if same && (!isReply || timestamp < r.timestamp+uint64(evidenceRepeatInterval/time.Millisecond)) {
+		previous := s.decayedPenalty(r, timestamp)
+		samePenalty := math.Abs(float64(penalty)-previous) < max(1, previous/10)
+		sameAccepted := accepted <= r.acceptedCount+r.acceptedCount/10
+		repeatDue := isReply && timestamp >= r.timestamp+uint64(evidenceRepeatInterval/time.Millisecond)
+		if samePenalty && sameAccepted && !repeatDue {
 			return false
 		}
 		timestamp = max(timestamp, r.timestamp+1)
 	} else if penalty < s.opts.Floor && !isReply {
 		return false
 	}
-	if _, hasCapacity := s.put(k, 0, timestamp, penalty, accepted); !hasCapacity || len(s.queue) >= maxEvidenceQueue {
+
+	_, hasCapacity := s.put(k, 0, timestamp, penalty, accepted)
+	if !hasCapacity || len(s.queue) >= maxEvidenceQueue {
 		s.droppedCount++
 		return false
 	}
+
 	if !s.queued[k] {
 		s.queued[k] = true
 		s.queue = append(s.queue, k)
@@ -289,26 +324,29 @@ func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted ui
 	if !ok {
 		return 0, 0
 	}
+
 	now := n.opts.Clock()
-	v := &n.evidence
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.firstRecord[k] == 0 {
+	store := &n.evidence
+	store.mu.Lock()
+	defer store.mu.Unlock()
+	if store.firstRecord[k] == 0 {
 		return 0, 0
 	}
+
 	at := unixMillis(now)
-	cleared := uint64(n.table.ClearedAt(source)) >> 16
+	cleared := uint64(n.table.ClearedAt(source)) >> 16 // the Unix milliseconds of the stamp
 	suspended := map[uint16]bool{}
 	for _, name := range n.table.Suspended() {
-		suspended[v.originIDs[name]] = true
+		suspended[store.originIDs[name]] = true
 	}
-	for i := v.firstRecord[k]; i != 0; i = v.records[i-1].next {
-		r := &v.records[i-1]
-		if r.origin == 0 || r.timestamp <= cleared || r.timestamp+v.ttlMillis() <= at || suspended[r.origin] {
+
+	for i := store.firstRecord[k]; i != 0; i = store.records[i-1].next {
+		r := &store.records[i-1]
+		outdated := r.timestamp <= cleared || r.timestamp+store.ttlMillis() <= at
+		if r.origin == 0 || outdated || suspended[r.origin] {
 			continue
 		}
-		age := float64(at - min(at, r.timestamp))
-		penalty += min(float64(r.penalty)*math.Exp2(-age/float64(v.opts.HalfLife.Milliseconds())), v.opts.Threshold/2)
+		penalty += min(store.decayedPenalty(r, at), store.opts.Threshold/2)
 		accepted += uint64(min(r.acceptedCount, maxAcceptedMessages))
 	}
 	return penalty, accepted
@@ -316,52 +354,56 @@ func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted ui
 
 // flushEvidence sends the evidence queued by ShareEvidence and ReplyWithEvidence to all members.
 func (n *Node) flushEvidence(now time.Time) {
-	v := &n.evidence
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if len(v.queue) == 0 {
+	store := &n.evidence
+	store.mu.Lock()
+	defer store.mu.Unlock()
+
+	if len(store.queue) == 0 {
 		return
 	}
 	if len(n.members) == 0 || n.clock.muteReason != "" {
-		clear(v.queued)
-		v.queue = nil
+		clear(store.queued)
+		store.queue = nil
 		return
 	}
+
+	base := unixMillis(now)
 	head := appendString(appendHeader(nil, kindEvidence), n.opts.Node)
-	head = binary.AppendUvarint(head, unixMillis(now))
-	at := 0
-	for range maxEvidencePackets {
-		if at >= len(v.queue) {
-			break
-		}
-		b := append(make([]byte, 0, MaxDatagram), head...)
-		base := unixMillis(now)
-		b = binary.BigEndian.AppendUint64(b, base)
-		for ; at < len(v.queue) && len(b) < n.opts.Datagram-40; at++ {
-			k := v.queue[at]
-			delete(v.queued, k)
-			r := v.find(k, 0)
-			if r == nil {
-				continue
+	head = binary.AppendUvarint(head, base)
+	head = binary.BigEndian.AppendUint64(head, base)
+
+	for i := 0; i < maxEvidencePackets && len(store.queue) > 0; i++ {
+		packet := append(make([]byte, 0, MaxDatagram), head...)
+		for len(store.queue) > 0 && len(packet) < n.opts.Datagram-maxEvidenceRecordSize {
+			k := store.queue[0]
+			store.queue = store.queue[1:]
+			delete(store.queued, k)
+			if r := store.find(k, 0); r != nil {
+				packet = store.appendRecord(packet, r, base)
 			}
-			if k.v6 {
-				b = binary.BigEndian.AppendUint64(append(b, 6), k.addr)
-			} else {
-				b = binary.BigEndian.AppendUint32(append(b, 4), uint32(k.addr))
-			}
-			b = binary.AppendVarint(b, int64(r.timestamp)-int64(base))
-			penalty, accepted := v.valuesToSend(r)
-			b = binary.AppendUvarint(b, uint64(penalty))
-			b = binary.AppendUvarint(b, uint64(accepted))
 		}
 		for _, to := range n.members {
-			n.queueMessage(to, b)
+			n.queueMessage(to, packet)
 		}
 	}
-	v.queue = v.queue[at:]
-	if len(v.queue) == 0 {
-		v.queue = nil
+
+	if len(store.queue) == 0 {
+		store.queue = nil
 	}
+}
+
+// appendRecord encodes a record of this node, with its timestamp relative to base.
+func (s *evidenceStore) appendRecord(b []byte, r *evidenceRecord, base uint64) []byte {
+	if r.source.v6 {
+		b = binary.BigEndian.AppendUint64(append(b, 6), r.source.addr)
+	} else {
+		b = binary.BigEndian.AppendUint32(append(b, 4), uint32(r.source.addr))
+	}
+	b = binary.AppendVarint(b, int64(r.timestamp)-int64(base))
+
+	penalty, accepted := s.valuesToSend(r)
+	b = binary.AppendUvarint(b, uint64(penalty))
+	return binary.AppendUvarint(b, uint64(accepted))
 }
 
 // valuesToSend applies EvidenceOptions.WithholdPoints to a record of this node.
@@ -375,36 +417,41 @@ func (s *evidenceStore) valuesToSend(r *evidenceRecord) (penalty, accepted uint3
 	return 0, r.acceptedCount
 }
 
+// readEvidenceRecord reads a record whose timestamp is relative to base.
+func (r *reader) readEvidenceRecord(base uint64) (record evidenceRecord) {
+	switch r.readUint8() {
+	case 4:
+		if addr := r.readBytes(4); addr != nil {
+			record.source = sourceKey{addr: uint64(binary.BigEndian.Uint32(addr))}
+		}
+	case 6:
+		record.source = sourceKey{addr: r.readUint64(), v6: true}
+	default:
+		r.fail()
+	}
+
+	timestamp := int64(base) + r.readVarint()
+	if timestamp < 0 || timestamp >= 1<<48 {
+		r.fail()
+	}
+	record.timestamp = uint64(timestamp)
+
+	record.penalty = uint32(min(r.readUvarint(), math.MaxUint32))
+	record.acceptedCount = uint32(min(r.readUvarint(), math.MaxUint32))
+	return record
+}
+
 func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
-	origin, _, base := r.readName(), r.readTime(), r.readUint64()
+	origin := r.readName()
+	r.readTime() // the sender's clock is not used
+	base := r.readUint64()
 	if r.failed || base >= 1<<48 {
 		return malformedError(kindEvidence)
 	}
-	type item struct {
-		k                 sourceKey
-		timestamp         uint64
-		penalty, accepted uint32
-	}
-	var list []item
+
+	var records []evidenceRecord
 	for !r.failed && len(r.buf) > 0 {
-		var it item
-		switch r.readUint8() {
-		case 4:
-			if t := r.readBytes(4); t != nil {
-				it.k = sourceKey{uint64(binary.BigEndian.Uint32(t)), false}
-			}
-		case 6:
-			it.k = sourceKey{r.readUint64(), true}
-		default:
-			r.fail()
-		}
-		timestamp := int64(base) + r.readVarint()
-		it.penalty, it.accepted = uint32(min(r.readUvarint(), math.MaxUint32)), uint32(min(r.readUvarint(), math.MaxUint32))
-		if timestamp < 0 || timestamp >= 1<<48 {
-			r.fail()
-		}
-		it.timestamp = uint64(timestamp)
-		list = append(list, it)
+		records = append(records, r.readEvidenceRecord(base))
 	}
 	if r.failed {
 		return malformedError(kindEvidence)
@@ -412,27 +459,34 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 	if origin != from {
 		return errForgedOrigin
 	}
-	v := &n.evidence
-	at := unixMillis(now)
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	id := v.originID(origin)
+
+	store := &n.evidence
+	store.mu.Lock()
+	defer store.mu.Unlock()
+
+	id := store.originID(origin)
 	if id == 0 {
-		v.droppedCount += uint64(len(list))
+		store.droppedCount += uint64(len(records))
 		return nil
 	}
-	for _, it := range list {
-		if it.timestamp+v.ttlMillis() <= at || it.timestamp > at+uint64(block.MaxAhead/time.Millisecond) {
-			v.droppedCount++
+
+	at := unixMillis(now)
+	for _, record := range records {
+		expired := record.timestamp+store.ttlMillis() <= at
+		inFuture := record.timestamp > at+uint64(block.MaxAhead/time.Millisecond)
+		if expired || inFuture {
+			store.droppedCount++
 			continue
 		}
-		stored, hasCapacity := v.put(it.k, id, it.timestamp, it.penalty, it.accepted)
+
+		stored, hasCapacity := store.put(record.source, id, record.timestamp, record.penalty, record.acceptedCount)
 		if !hasCapacity {
-			v.droppedCount++
+			store.droppedCount++
 		}
 		if stored && n.opts.Heard != nil {
-			asks := it.penalty >= v.opts.Floor || it.penalty == 0 && it.accepted == 0
-			n.pendingEvidence = append(n.pendingEvidence, EvidenceUpdate{it.k.prefix(), asks})
+			withheld := record.penalty == 0 && record.acceptedCount == 0
+			asks := record.penalty >= store.opts.Floor || withheld
+			n.pendingEvidence = append(n.pendingEvidence, EvidenceUpdate{Source: record.source.prefix(), Asks: asks})
 		}
 	}
 	return nil

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"encoding/binary"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -46,11 +45,13 @@ func (s rangeSet) coalesce() rangeSet {
 
 // requestSummaries requests missing evidence summaries from one member.
 func (n *Node) requestSummaries(now time.Time) {
-	if d := now.Sub(n.lastSummaryRequest); len(n.v3Members) == 0 || d >= 0 && d < summaryRequestInterval {
+	if len(n.v3Members) == 0 || isWithin(n.lastSummaryRequest, summaryRequestInterval, now) {
 		return
 	}
+
 	for _, l := range n.logs.sorted() {
-		if len(l.missingSummaries) == 0 || now.Before(l.nextSummaryRequest) && l.nextSummaryRequest.Sub(now) <= summaryRetryInterval {
+		paused := now.Before(l.nextSummaryRequest) && l.nextSummaryRequest.Sub(now) <= summaryRetryInterval
+		if len(l.missingSummaries) == 0 || paused {
 			continue
 		}
 		if n.table.LogLen(l.origin, l.epoch) == 0 {
@@ -58,12 +59,15 @@ func (n *Node) requestSummaries(now time.Time) {
 			continue
 		}
 		if l.summaryAttempts >= len(n.v3Members) {
-			l.summaryAttempts, l.nextSummaryRequest = 0, now.Add(summaryRetryInterval)
+			l.summaryAttempts = 0
+			l.nextSummaryRequest = now.Add(summaryRetryInterval)
 			continue
 		}
+
 		n.lastSummaryRequest = now
-		b := binary.BigEndian.AppendUint64(appendString(appendHeader(nil, kindSummaryRequest), l.origin), l.epoch)
-		n.queueMessage(n.v3Members[l.summaryAttempts], appendRanges(b, l.missingSummaries.firstRanges(maxRangesPerPull)))
+		request := logHeader(kindSummaryRequest, l.origin, l.epoch)
+		request = appendRanges(request, l.missingSummaries.firstRanges(maxRangesPerPull))
+		n.queueMessage(n.v3Members[l.summaryAttempts], request)
 		l.summaryAttempts++
 		return
 	}
@@ -78,41 +82,33 @@ func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
 	if r.failed {
 		return malformedError(kindSummaryRequest)
 	}
+
 	l := n.logs[logKey{origin, epoch}]
 	if l == nil || !n.hasReplyBudget(now) {
 		return nil
 	}
+
 	var w recordWriter
-	var complete rangeSet
 	scanned := 0
-	for _, a := range requested.intersect(l.known).minus(l.missingSummaries).firstRanges(maxRanges) {
-		last := a.to
-		n.table.Log(origin, epoch, a.from, a.to, func(e *block.Entry) bool {
-			if w.buf == nil {
-				w.start(e.Seq-1, e.Stamp)
-			}
-			scanned++
-			if scanned > maxSummaryScan || e.Grounds != "" && !w.add(e, maxSummaryReplyBytes) {
-				last = e.Seq - 1
-				return false
-			}
-			return true
-		})
-		complete = complete.add(a.from, last)
-		if last < a.to {
-			break
+	available := requested.intersect(l.known).minus(l.missingSummaries)
+	complete := n.writeRanges(&w, logKey{origin, epoch}, available, func(e *block.Entry) bool {
+		scanned++
+		if scanned > maxSummaryScan {
+			return false
 		}
-	}
+		if e.Grounds == "" {
+			return true
+		}
+		return w.add(e, maxSummaryReplyBytes)
+	})
 	if len(complete) == 0 {
 		return nil
 	}
-	if w.buf == nil {
-		w.start(0, 0)
-	}
-	b := binary.BigEndian.AppendUint64(appendString(appendHeader(nil, kindSummaryReply), origin), epoch)
-	b = append(appendRanges(b, complete), w.buf...)
-	n.replyBytes += len(b)
-	n.queueMessage(from, b)
+
+	reply := appendRanges(logHeader(kindSummaryReply, origin, epoch), complete)
+	reply = append(reply, w.buf...)
+	n.replyBytes += len(reply)
+	n.queueMessage(from, reply)
 	return nil
 }
 
@@ -126,12 +122,17 @@ func (n *Node) onSummaryReply(r *reader, now time.Time) error {
 	if r.failed {
 		return malformedError(kindSummaryReply)
 	}
+
 	l := n.logs[logKey{origin, epoch}]
 	if l == nil || len(l.missingSummaries.intersect(complete)) == 0 {
 		return nil
 	}
+
 	n.applyRecords(l, records, now)
 	l.missingSummaries = l.missingSummaries.minus(complete).coalesce()
-	l.summaryAttempts, n.lastSummaryRequest = max(0, l.summaryAttempts-1), time.Time{} // send the next request to the same member
+
+	// Send the next request at once, and to the same member.
+	l.summaryAttempts = max(0, l.summaryAttempts-1)
+	n.lastSummaryRequest = time.Time{}
 	return nil
 }

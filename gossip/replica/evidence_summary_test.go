@@ -28,105 +28,115 @@ func (h *simHost) countWithoutSummary() (missing, all int) {
 	return missing, all
 }
 
+func (h *simHost) wantWithoutSummary(t *testing.T, wantMissing, wantAll int) {
+	t.Helper()
+	if missing, all := h.countWithoutSummary(); missing != wantMissing || all != wantAll {
+		t.Fatalf("%s: %d of %d blocks have no summary, want %d of %d", h.name, missing, all, wantMissing, wantAll)
+	}
+}
+
 // Evidence summaries reach every version 3 member, even one that received the block from a version 2 member.
 func TestEvidenceSummariesAreFetchedAfterRelayByOldPeer(t *testing.T) {
 	const n = 300
-	w := newSimCluster(1, 4)
-	from := w.hosts[0]
-	old := w.hosts[1]
-	witness := w.hosts[2]
-	late := w.hosts[3]
+	sim := newSimCluster(1, 4)
+	origin, old, witness, late := sim.hosts[0], sim.hosts[1], sim.hosts[2], sim.hosts[3]
 	old.wire = 2
-	w.startAll()
+	sim.startAll()
 	late.crash(false)
-	w.run(time.Second)
-	from.addBlocksWithSummaries(t, 0, n)
+	sim.run(time.Second)
+
+	origin.addBlocksWithSummaries(t, 0, n)
 	old.applyEntry(t, autoBlock("203.0.113.1/32", 5*time.Hour, old.clock())) // this block has no evidence summary
-	w.run(2 * time.Second)
-	if missing, all := witness.countWithoutSummary(); missing != 1 || all != n+1 {
-		t.Errorf("%d of %d blocks have no summary", missing, all)
-	}
+	sim.run(2 * time.Second)
+	witness.wantWithoutSummary(t, 1, n+1)
 
 	// The origin of the blocks is gone, and the new member can at first reach only the version 2 member.
-	from.crash(true)
+	origin.crash(true)
 	late.partition = 1
 	old.partition = 1
 	late.start()
-	w.run(5 * time.Second)
-	if missing, all := late.countWithoutSummary(); missing != n+1 || all != n+1 {
-		t.Fatalf("%d of %d blocks have no summary", missing, all)
-	}
+	sim.run(5 * time.Second)
+	late.wantWithoutSummary(t, n+1, n+1)
+
 	late.commit()
 	late.crash(false) // after a restart, the host must rediscover which summaries it lacks
 	late.start()
 	late.partition = 0
 	old.partition = 0
-	w.run(5 * time.Second)
-	if missing, all := late.countWithoutSummary(); missing != 1 || all != n+1 {
-		t.Errorf("%d of %d blocks still have no summary", missing, all)
-	}
+	sim.run(5 * time.Second)
+	late.wantWithoutSummary(t, 1, n+1)
 
 	// A summary that does not exist is not requested again.
 	requests := 0
-	w.onWire = func(_, _ string, msg []byte, _ bool) {
+	sim.onWire = func(_, _ string, msg []byte, _ bool) {
 		if msg[1] == kindSummaryRequest {
 			requests++
 		}
 	}
-	w.run(10 * time.Minute)
+	sim.run(10 * time.Minute)
 	if requests > 0 {
-		t.Errorf("%d requests for a summary that does not exist", requests)
+		t.Errorf("%d requests for a summary that does not exist, want 0", requests)
 	}
+
 	for _, h := range []*simHost{old, witness, late} {
 		if st := h.node.Stats(); st.UnknownKind+st.UnknownVersion+st.UnknownRecords+st.Malformed > 0 {
-			t.Errorf("%s: %+v", h.name, st)
+			t.Errorf("%s: Stats() = %+v, want no unknown or malformed input", h.name, st)
 		}
 	}
 }
 
 // If no member has the summaries, each member is queried once a minute.
 func TestUnavailableEvidenceSummariesAreRequestedOncePerMinute(t *testing.T) {
-	w := newSimCluster(1, 5)
-	from := w.hosts[0]
-	old := w.hosts[1]
+	sim := newSimCluster(1, 5)
+	origin, old := sim.hosts[0], sim.hosts[1]
 	old.wire = 2
-	w.startAll()
-	for _, h := range w.hosts[2:] {
+	sim.startAll()
+
+	// Only the version 2 member receives the blocks before their origin is gone.
+	for _, h := range sim.hosts[2:] {
 		h.partition = 1
 	}
-	w.run(time.Second)
-	from.addBlocksWithSummaries(t, 0, 100)
-	w.run(2 * time.Second)
-	from.crash(true)
-	for _, h := range w.hosts {
+	sim.run(time.Second)
+	origin.addBlocksWithSummaries(t, 0, 100)
+	sim.run(2 * time.Second)
+
+	origin.crash(true)
+	for _, h := range sim.hosts {
 		h.partition = 0
 	}
-	w.run(5 * time.Second)
-	requests, bytes := 0, 0
-	w.onWire = func(_, _ string, msg []byte, _ bool) {
+	sim.run(5 * time.Second)
+
+	messages, bytes := 0, 0
+	sim.onWire = func(_, _ string, msg []byte, _ bool) {
 		if msg[1] == kindSummaryRequest || msg[1] == kindSummaryReply {
-			requests = requests + 1
-			bytes = bytes + len(msg)
+			messages++
+			bytes += len(msg)
 		}
 	}
-	w.run(10 * time.Minute)
-	if missing, all := w.hosts[4].countWithoutSummary(); missing != 100 || all != 100 || requests == 0 || requests > 3*2*11 || bytes > 60*requests {
-		t.Errorf("%d of %d blocks have no summary, %d messages, %d bytes", missing, all, requests, bytes)
+	sim.run(10 * time.Minute)
+
+	sim.hosts[4].wantWithoutSummary(t, 100, 100)
+	const maxMessages = 3 * 2 * 11 // three members ask two others, once a minute
+	if messages == 0 || messages > maxMessages {
+		t.Errorf("%d summary messages in ten minutes, want 1 to %d", messages, maxMessages)
+	}
+	if bytes > 60*messages {
+		t.Errorf("%d summary messages have %d bytes, want at most 60 each", messages, bytes)
 	}
 }
 
 func TestManyEvidenceSummariesAreFetchedInParts(t *testing.T) {
 	n := byScale(200_000, 20_000)
-	w := newSimCluster(1, 3)
-	from := w.hosts[0]
-	witness := w.hosts[1]
-	late := w.hosts[2]
+	sim := newSimCluster(1, 3)
+	origin, witness, late := sim.hosts[0], sim.hosts[1], sim.hosts[2]
 	late.wire = 2
-	w.startAll()
-	w.run(time.Second)
-	from.addBlocksWithSummaries(t, 0, n)
-	w.runUntilConverged(t, n, time.Minute)
-	for _, h := range []*simHost{from, late} {
+	sim.startAll()
+	sim.run(time.Second)
+	origin.addBlocksWithSummaries(t, 0, n)
+	sim.runUntilConverged(t, n, time.Minute)
+
+	// The version 2 member is upgraded while the origin is down.
+	for _, h := range []*simHost{origin, late} {
 		h.commit()
 		h.crash(false)
 	}
@@ -136,13 +146,15 @@ func TestManyEvidenceSummariesAreFetchedInParts(t *testing.T) {
 	}
 	late.wire = 0
 	late.start()
-	w.sentBytes = 0
-	startedAt := w.now
+
+	sim.sentBytes = 0
+	startedAt := sim.now
 	for missing := n; missing > 0; missing, _ = late.countWithoutSummary() {
-		w.run(time.Second)
-		if w.now.Sub(startedAt) > time.Minute {
-			t.Fatalf("%d blocks have no summary after a minute: %+v", missing, witness.node.Stats())
+		sim.run(time.Second)
+		if sim.now.Sub(startedAt) > time.Minute {
+			t.Fatalf("%d blocks have no summary after a minute, want 0; the peer has %+v", missing, witness.node.Stats())
 		}
 	}
-	t.Logf("the summaries of %d blocks in %s, %.1f bytes each", n, w.now.Sub(startedAt), float64(w.sentBytes)/float64(n))
+	bytesEach := float64(sim.sentBytes) / float64(n)
+	t.Logf("fetched the summaries of %d blocks in %s, %.1f bytes each", n, sim.now.Sub(startedAt), bytesEach)
 }

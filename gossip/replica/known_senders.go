@@ -48,8 +48,8 @@ type senderCursor struct {
 
 func (c *senderCursor) isDone() bool { return c.fetchedAll && len(c.unsent) == 0 }
 
-// addRecipient starts the transfer to a member that has sent a hello, which shows that it knows this node. A member that
-// has just joined may not, and would discard the first messages.
+// addRecipient starts the transfer to a member that has sent a hello, which shows that it knows this node. A member
+// that has just joined may not, and would discard the first messages.
 func (s *knownSenderSync) addRecipient(member string, now time.Time) {
 	if s.cursors[member] == nil {
 		s.cursors[member] = &senderCursor{startedAt: now}
@@ -58,56 +58,66 @@ func (s *knownSenderSync) addRecipient(member string, now time.Time) {
 
 // sendKnownSenders sends the next part of this host's known senders to the member that has waited longest.
 func (n *Node) sendKnownSenders(recipients memberList, now time.Time) {
-	x := &n.knownSenders
-	if d := now.Sub(x.lastSent); n.opts.Known == nil || len(recipients) == 0 || d >= 0 && d < knownSendersInterval {
+	state := &n.knownSenders
+	if n.opts.Known == nil || len(recipients) == 0 || isWithin(state.lastSent, knownSendersInterval, now) {
 		return
 	}
-	x.lastSent = now
+	state.lastSent = now
+
 	var to string
-	for _, m := range recipients {
-		t := x.cursors[m]
-		if t == nil {
+	var oldest *senderCursor
+	for _, member := range recipients {
+		cursor := state.cursors[member]
+		if cursor == nil {
 			continue
 		}
-		if t.isDone() && now.Sub(t.startedAt).Abs() >= knownSendersResendInterval {
-			*t = senderCursor{startedAt: now, lastSent: t.lastSent}
+		if cursor.isDone() && now.Sub(cursor.startedAt).Abs() >= knownSendersResendInterval {
+			*cursor = senderCursor{startedAt: now, lastSent: cursor.lastSent}
 		}
-		if !t.isDone() && (to == "" || t.lastSent.Before(x.cursors[to].lastSent)) {
-			to = m
+		if cursor.isDone() {
+			continue
+		}
+		if oldest == nil || cursor.lastSent.Before(oldest.lastSent) {
+			to, oldest = member, cursor
 		}
 	}
-	if to != "" {
-		t := x.cursors[to]
-		t.lastSent = now
-		if list := n.nextKnownSenders(t); len(list) > 0 {
-			n.queueMessage(to, encodeKnownSenders(list))
-		}
+	if oldest == nil {
+		return
+	}
+
+	oldest.lastSent = now
+	list := n.nextKnownSenders(oldest)
+	if len(list) > 0 {
+		n.queueMessage(to, encodeKnownSenders(list))
 	}
 }
 
 // nextKnownSenders returns as many of the remaining known senders as fit into a datagram.
-func (n *Node) nextKnownSenders(t *senderCursor) (list []netip.Addr) {
-	const head = 8
-	for maxAddrs := n.opts.Datagram / 4; len(t.unsent) < maxAddrs && !t.fetchedAll; {
+func (n *Node) nextKnownSenders(cursor *senderCursor) (list []netip.Addr) {
+	maxAddrs := n.opts.Datagram / 4
+	for len(cursor.unsent) < maxAddrs && !cursor.fetchedAll {
 		var more []netip.Addr
-		more, t.nextPart = n.opts.Known(t.nextPart)
-		t.unsent = append(t.unsent, more...)
-		t.fetchedAll = t.nextPart == 0
+		more, cursor.nextPart = n.opts.Known(cursor.nextPart)
+		cursor.unsent = append(cursor.unsent, more...)
+		cursor.fetchedAll = cursor.nextPart == 0
 	}
-	size := head
-	for i, a := range t.unsent {
+
+	const maxHeaderSize = 8
+	size := maxHeaderSize
+	for i, a := range cursor.unsent {
 		size += a.BitLen() / 8
 		if a.Is6() {
 			size -= 8 // only the /64 prefix is sent
 		}
 		if size > n.opts.Datagram {
-			list = t.unsent[:i]
-			t.unsent = t.unsent[i:]
+			list = cursor.unsent[:i]
+			cursor.unsent = cursor.unsent[i:]
 			return list
 		}
 	}
-	list = t.unsent
-	t.unsent = nil
+
+	list = cursor.unsent
+	cursor.unsent = nil
 	return list
 }
 
@@ -120,8 +130,9 @@ func encodeKnownSenders(list []netip.Addr) []byte {
 			v6 = append(v6, a.AsSlice()[:8]...)
 		}
 	}
+
 	b := binary.AppendUvarint(appendHeader(nil, kindKnownSenders), uint64(len(v4)/4))
-	return append(append(b, v4...), v6...)
+	return slices.Concat(b, v4, v6)
 }
 
 func (n *Node) onKnownSenders(from string, r *reader, now time.Time) error {
@@ -133,14 +144,22 @@ func (n *Node) onKnownSenders(from string, r *reader, now time.Time) error {
 	if r.failed || len(r.buf)%8 != 0 || len(r.buf) > MaxDatagram {
 		return malformedError(kindKnownSenders)
 	}
-	if n.opts.HeardKnown == nil || slices.Contains(n.table.Suspended(), from) || !n.knownSenders.allowMessage(from, now) {
+
+	state := &n.knownSenders
+	if n.opts.HeardKnown == nil || slices.Contains(n.table.Suspended(), from) {
 		return nil
 	}
-	for b := range slices.Chunk(v4, 4) {
-		n.knownSenders.pending = append(n.knownSenders.pending, netip.AddrFrom4([4]byte(b)))
+	if allowed := state.allowMessage(from, now); !allowed {
+		return nil
 	}
-	for b := range slices.Chunk(r.buf, 8) {
-		n.knownSenders.pending = append(n.knownSenders.pending, netip.AddrFrom16([16]byte(append(slices.Clone(b), make([]byte, 8)...))))
+
+	for addr := range slices.Chunk(v4, 4) {
+		state.pending = append(state.pending, netip.AddrFrom4([4]byte(addr)))
+	}
+	for prefix := range slices.Chunk(r.buf, 8) {
+		var addr [16]byte
+		copy(addr[:], prefix)
+		state.pending = append(state.pending, netip.AddrFrom16(addr))
 	}
 	return nil
 }

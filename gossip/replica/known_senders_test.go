@@ -13,8 +13,10 @@ import (
 // knownSendersPart implements Options.Known with parts of 300 addresses.
 func (h *simHost) knownSendersPart(n int) (list []netip.Addr, next int) {
 	const size = 300
-	list = h.knownSenders[min(n*size, len(h.knownSenders)):min((n+1)*size, len(h.knownSenders))]
-	if (n+1)*size < len(h.knownSenders) {
+	start := min(n*size, len(h.knownSenders))
+	end := min(start+size, len(h.knownSenders))
+	list = h.knownSenders[start:end]
+	if end < len(h.knownSenders) {
 		next = n + 1
 	}
 	return list, next
@@ -55,95 +57,110 @@ func TestKnownSendersAreReplicated(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
-	w := newSimCluster(1, 4)
-	w.hosts[3].wire = 1
-	w.hosts[0].setKnownSenders(5000)
+
+	sim := newSimCluster(1, 4)
+	sim.hosts[3].wire = 1
+	sim.hosts[0].setKnownSenders(5000)
 	sent, bytes := 0, 0
-	w.onWire = func(from, _ string, msg []byte, _ bool) {
+	sim.onWire = func(from, _ string, msg []byte, _ bool) {
 		if msg[1] == kindKnownSenders {
-			sent = sent + 1
-			bytes = bytes + len(msg)
+			sent++
+			bytes += len(msg)
 			if from != "mx1" || len(msg) > MaxDatagram {
-				t.Errorf("%s sends %d bytes", from, len(msg))
+				t.Errorf("%s sends %d bytes, want only mx1 and at most %d", from, len(msg), MaxDatagram)
 			}
 		}
 	}
-	w.startAll()
-	w.run(2 * time.Minute)
-	for _, h := range w.hosts[1:3] {
-		if n := h.countMissingSenders(w.hosts[0]); n > 0 {
-			t.Errorf("%s lacks %d senders", h.name, n)
+
+	sim.startAll()
+	sim.run(2 * time.Minute)
+
+	for _, h := range sim.hosts[1:3] {
+		if n := h.countMissingSenders(sim.hosts[0]); n > 0 {
+			t.Errorf("%s lacks %d senders, want 0", h.name, n)
 		}
 	}
 	if each := float64(bytes) / 10_000; each > 5 || sent > 60 {
-		t.Errorf("%.1f bytes per sender, %d messages", each, sent)
+		t.Errorf("%.1f bytes per sender, %d messages, want at most 5 and 60", each, sent)
 	}
-	if st := w.hosts[3].node.Stats(); w.hosts[3].peerKnownSenders != nil || st.UnknownKind+st.UnknownVersion > 0 {
-		t.Errorf("a version 1 node received known senders: %+v", st)
+	old := sim.hosts[3]
+	if old.peerKnownSenders != nil {
+		t.Errorf("a version 1 node received %d known senders, want none", len(old.peerKnownSenders))
+	}
+	if st := old.node.Stats(); st.UnknownKind+st.UnknownVersion > 0 {
+		t.Errorf("a version 1 node has Stats() = %+v, want no unknown messages", st)
 	}
 
+	// A new sender is not sent before the next pass.
 	late := netip.MustParseAddr("198.51.100.200")
-	w.hosts[0].knownSenders = append(w.hosts[0].knownSenders, late)
-	was := sent
-	w.run(30 * time.Minute)
-	if sent != was || w.hosts[1].peerKnownSenders[late] {
-		t.Errorf("%d messages before the hour is over", sent-was)
+	sim.hosts[0].knownSenders = append(sim.hosts[0].knownSenders, late)
+	sentBefore := sent
+	sim.run(30 * time.Minute)
+	if sent != sentBefore || sim.hosts[1].peerKnownSenders[late] {
+		t.Errorf("%d messages before the hour is over, want 0 and the new sender unknown", sent-sentBefore)
 	}
-	w.net.lossRate = 0.3
-	w.run(time.Hour)
-	w.net.lossRate = 0
-	if w.hosts[1].countMissingSenders(w.hosts[0]) > 1 {
+
+	// The second pass suffers from packet loss, which the third one repairs.
+	sim.net.lossRate = 0.3
+	sim.run(time.Hour)
+	sim.net.lossRate = 0
+	if sim.hosts[1].countMissingSenders(sim.hosts[0]) > 1 {
 		t.Error("previously received senders are missing")
 	}
-	w.run(time.Hour)
-	if w.hosts[1].countMissingSenders(w.hosts[0]) > 0 {
+	sim.run(time.Hour)
+	if sim.hosts[1].countMissingSenders(sim.hosts[0]) > 0 {
 		t.Error("a sender that became known later was not replicated")
 	}
 }
 
 // Two nodes do not learn of each other at the same moment, and a node discards the messages of an unknown one.
 func TestKnownSendersWaitUntilPeerKnowsThisNode(t *testing.T) {
-	w := newSimCluster(1, 2)
-	w.hosts[0].setKnownSenders(10)
+	sim := newSimCluster(1, 2)
+	sim.hosts[0].setKnownSenders(10)
 
-	w.net.lossRate = 1
-	w.startAll()
-	w.run(3 * time.Second)
-	w.net.lossRate = 0
-	w.run(10 * time.Second)
+	sim.net.lossRate = 1
+	sim.startAll()
+	sim.run(3 * time.Second)
+	sim.net.lossRate = 0
+	sim.run(10 * time.Second)
 
-	if n := w.hosts[1].countMissingSenders(w.hosts[0]); n > 0 {
+	if n := sim.hosts[1].countMissingSenders(sim.hosts[0]); n > 0 {
 		t.Errorf("mx2 lacks %d known senders, want 0", n)
 	}
 }
 
 // Members that do not support the exchange of known senders must not slow it down for those that do.
 func TestOldPeersDoNotDelayKnownSenders(t *testing.T) {
-	w := newSimCluster(1, 12)
-	for _, h := range w.hosts[2:] {
+	sim := newSimCluster(1, 12)
+	for _, h := range sim.hosts[2:] {
 		h.wire = 1
 	}
-	w.hosts[0].setKnownSenders(5000)
-	w.startAll()
-	w.run(time.Minute)
-	if n := w.hosts[1].countMissingSenders(w.hosts[0]); n > 0 {
-		t.Errorf("mx2 lacks %d senders", n)
+	sim.hosts[0].setKnownSenders(5000)
+
+	sim.startAll()
+	sim.run(time.Minute)
+	if n := sim.hosts[1].countMissingSenders(sim.hosts[0]); n > 0 {
+		t.Errorf("mx2 lacks %d senders, want 0", n)
 	}
 }
 
-// The test checks the version 2 encoding of a list with both IPv4 and IPv6 addresses.
 func TestKnownSendersMessageEncoding(t *testing.T) {
-	list := []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8:1:2::"), netip.MustParseAddr("192.0.2.9")}
+	list := []netip.Addr{
+		netip.MustParseAddr("192.0.2.1"),
+		netip.MustParseAddr("2001:db8:1:2::"),
+		netip.MustParseAddr("192.0.2.9"),
+	}
 	msg := withVersion(encodeKnownSenders(list), 2)
 	if got, want := hex.EncodeToString(msg), "020800"+"02"+"c0000201"+"c0000209"+"20010db800010002"; got != want {
-		t.Errorf("%s, want %s", got, want)
+		t.Errorf("version 2 encoding = %s, want %s", got, want)
 	}
+
 	now := simStart
 	var received []netip.Addr
 	n, _ := newStandaloneNode(t, "mx2", &now, Options{HeardKnown: func(list []netip.Addr) { received = list }})
 	n.Receive("mx1", msg)
-	if !slices.Equal(received, []netip.Addr{list[0], list[2], list[1]}) {
-		t.Errorf("received %v", received)
+	if want := []netip.Addr{list[0], list[2], list[1]}; !slices.Equal(received, want) {
+		t.Errorf("received %v, want %v", received, want)
 	}
 }
 
@@ -155,26 +172,29 @@ func TestKnownSendersMessagesAreRateLimited(t *testing.T) {
 	h := new(simHost)
 	h.setKnownSenders(200)
 	msg := encodeKnownSenders(h.knownSenders)
+
 	for range 1000 {
 		n.Receive("mx1", msg)
 	}
 	if want := 200 * int(knownSendersBurstWindow/minKnownSendersInterval+1); received != want {
 		t.Errorf("%d senders at once, want %d", received, want)
 	}
+
 	now = now.Add(time.Minute)
 	n.table.Suspend("mx1", true, now)
-	was := received
+	before := received
 	n.Receive("mx1", msg)
 	n.Receive("mx3", msg)
-	if received != was+200 {
-		t.Errorf("%d senders were accepted, want 200 from mx3", received-was)
+	if received != before+200 {
+		t.Errorf("%d senders were accepted, want 200 from mx3", received-before)
 	}
-	r := rand.New(rand.NewPCG(1, 1))
+
+	rng := rand.New(rand.NewPCG(1, 1))
 	for range 10_000 {
 		now = now.Add(time.Second)
-		b := msg[:r.IntN(len(msg))]
-		if r.IntN(2) == 0 {
-			b = append(appendHeader(nil, kindKnownSenders), binary.AppendUvarint(nil, r.Uint64()>>r.IntN(64))...)
+		b := msg[:rng.IntN(len(msg))]
+		if rng.IntN(2) == 0 {
+			b = append(appendHeader(nil, kindKnownSenders), binary.AppendUvarint(nil, rng.Uint64()>>rng.IntN(64))...)
 		}
 		n.Receive("mx3", b)
 	}

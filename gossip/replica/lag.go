@@ -10,23 +10,25 @@ const offerTTL = 150 * time.Second
 // run of the node that created them may no longer exist anywhere, so they count only if a peer has advertised them.
 func (n *Node) missingSeqs(l *originLog, now time.Time) rangeSet {
 	var exist rangeSet
-	switch top := max(l.highestSeq, l.known.highest()); {
+	switch {
 	case n.isOwnLog(l):
-	case n.recipients(l).contains(l.origin) && l.baseEpoch() == n.newestEpoch[l.origin] && top > 0:
-		exist = rangeSet{{1, top}}
+	case l.top() > 0 && n.isOriginRunning(l):
+		exist = rangeSet{{1, l.top()}}
 	case now.Sub(l.peerOffer.receivedAt).Abs() < offerTTL:
 		exist = l.peerOffer.available
 	}
-	return exist.minus(l.known).minus(l.skipped)
+	return l.lacking(exist)
 }
 
 // trackLag records since when this node has been missing entries of l. Under steady traffic some entry is nearly always
 // in flight, so the timer restarts whenever all entries that were missing at its start have arrived.
 func (n *Node) trackLag(l *originLog, now time.Time) {
-	switch missing := n.missingSeqs(l, now); {
+	missing := n.missingSeqs(l, now)
+	switch {
 	case len(missing) == 0:
 		l.lag.since = time.Time{}
 	case l.lag.since.IsZero() || missing[0].from > l.lag.highestMissing || now.Before(l.lag.since):
-		l.lag.since, l.lag.highestMissing = now, missing.highest()
+		l.lag.since = now
+		l.lag.highestMissing = missing.highest()
 	}
 }

@@ -38,26 +38,32 @@ type loginFailureReport struct {
 
 // sendLoginFailures sends the list of accounts under attack on this host to the recipients.
 func (n *Node) sendLoginFailures(recipients memberList, now time.Time) {
-	x := &n.loginFailures
-	if d := now.Sub(x.lastSent); n.opts.Guessed == nil || d >= 0 && d < loginFailureInterval {
+	state := &n.loginFailures
+	if n.opts.Guessed == nil || isWithin(state.lastSent, loginFailureInterval, now) {
 		return
 	}
-	x.lastSent = now
+	state.lastSent = now
+
 	list := n.opts.Guessed()
-	if len(list) == 0 && x.sentEmpty {
+	if len(list) == 0 && state.sentEmpty {
 		return
 	}
-	x.sentEmpty = len(list) == 0
-	msg := encodeLoginFailures(list[:min(len(list), (n.opts.Datagram-8)/maxLoginFailureSize)])
-	for _, m := range recipients {
-		n.queueMessage(m, msg)
+	state.sentEmpty = len(list) == 0
+
+	const maxHeaderSize = 8
+	fitting := (n.opts.Datagram - maxHeaderSize) / maxLoginFailureSize
+	msg := encodeLoginFailures(list[:min(len(list), fitting)])
+	for _, member := range recipients {
+		n.queueMessage(member, msg)
 	}
 }
 
 func encodeLoginFailures(list []LoginFailures) []byte {
 	b := appendHeader(nil, kindLoginFailures)
-	for _, g := range list {
-		b = binary.AppendUvarint(append(b, g.Mark[:]...), uint64(min(max(g.Sources, 0), 1<<31)))
+	for _, account := range list {
+		sources := min(max(account.Sources, 0), 1<<31)
+		b = append(b, account.Mark[:]...)
+		b = binary.AppendUvarint(b, uint64(sources))
 	}
 	return b
 }
@@ -66,26 +72,32 @@ func (n *Node) onLoginFailures(from string, r *reader, now time.Time) error {
 	if len(r.buf) > MaxDatagram {
 		return malformedError(kindLoginFailures)
 	}
+
 	var list []LoginFailures
 	for len(r.buf) > 0 {
-		var g LoginFailures
-		hash := r.readBytes(len(g.Mark))
+		var account LoginFailures
+		hash := r.readBytes(len(account.Mark))
 		sources := r.readUvarint()
 		if r.failed {
 			return malformedError(kindLoginFailures)
 		}
-		copy(g.Mark[:], hash)
-		g.Sources = int(min(sources, 1<<31))
-		list = append(list, g)
+		copy(account.Mark[:], hash)
+		account.Sources = int(min(sources, 1<<31))
+		list = append(list, account)
 	}
-	x := &n.loginFailures
-	if d := now.Sub(x.lastReceived[from]); n.opts.HeardGuessed == nil || slices.Contains(n.table.Suspended(), from) || d >= 0 && d < minLoginFailureInterval {
+
+	state := &n.loginFailures
+	if n.opts.HeardGuessed == nil || slices.Contains(n.table.Suspended(), from) {
 		return nil
 	}
-	if x.lastReceived == nil {
-		x.lastReceived = map[string]time.Time{}
+	if isWithin(state.lastReceived[from], minLoginFailureInterval, now) {
+		return nil
 	}
-	x.lastReceived[from] = now
-	x.pending = append(x.pending, loginFailureReport{from, list})
+
+	if state.lastReceived == nil {
+		state.lastReceived = map[string]time.Time{}
+	}
+	state.lastReceived[from] = now
+	state.pending = append(state.pending, loginFailureReport{from, list})
 	return nil
 }

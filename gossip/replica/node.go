@@ -14,8 +14,8 @@
 // knew of that origin. Otherwise it could miss the superseding entry and never request it. If a node dies before any
 // peer has received an entry, the entry's number remains a harmless gap in all sets.
 //
-// Sequence numbers do not show that a node has lost an entry that it once had. Nodes therefore also compare checksums of
-// their entries; see compare.go.
+// Sequence numbers do not show that a node has lost an entry that it once had. Nodes therefore also compare checksums
+// of their entries; see compare.go.
 //
 // Blocks based on a single DNSBL have separate epochs (block.ListEpoch), which are never sent to nodes older than
 // protocol version 3.
@@ -66,13 +66,16 @@ type Options struct {
 	Rand  *rand.Rand
 	Net   Net
 	Table *block.Table
+
 	// State is the replication state to restore, as returned by Node.State in an earlier run. It must come from the
 	// same state file as the block table's entries.
 	State []byte
+
 	// Datagram is the size in bytes up to which messages are sent as datagrams. Default and maximum: MaxDatagram.
 	Datagram int
 	// Wire is the highest protocol version that this node supports. The default is WireVersion.
 	Wire uint32
+
 	// Accepted returns how much mail this host recently accepted from a source, and Senders returns the number of such
 	// sources. The circuit breaker uses both to suspend a node that blocks BreakerHosts legitimate senders within
 	// BreakerTime. Senders of little mail count only if they make up a large share of that node's blocks or of all
@@ -81,6 +84,7 @@ type Options struct {
 	Senders      func() int
 	BreakerHosts int           // blocked legitimate senders needed to trip the breaker; default 10
 	BreakerTime  time.Duration // length of the breaker's counting window; default 10 min
+
 	// News is called with the entries from peers that changed the block table. It is called without locks held and must
 	// not retain the slice, which is reused.
 	News func([]block.Entry)
@@ -91,32 +95,40 @@ type Options struct {
 	// Heard is called with the sources for which peers have reported new scores. It is called without locks held and
 	// may retain the slice.
 	Heard func([]EvidenceUpdate)
+
 	// Known returns part n of this host's list of known legitimate senders, counting from 0, and the number of the next
 	// part, or 0 after the last one. It is called with the node's lock held. HeardKnown receives the known senders of
 	// peers. It is called without locks held and may retain the slice. An IPv6 address represents its /64.
 	Known      func(n int) (list []netip.Addr, next int)
 	HeardKnown func([]netip.Addr)
+
 	// Guessed returns the accounts on this host that are under a password guessing attack, most attacked first. It is
 	// called with the node's lock held. HeardGuessed receives the same kind of list from a peer, and is called without
 	// locks held.
 	Guessed      func() []LoginFailures
 	HeardGuessed func(member string, list []LoginFailures)
+
 	// Evidence configures how the scores that other nodes report for sources are weighted and stored.
 	Evidence EvidenceOptions
 }
 
 // These are the timings and limits of the protocol.
 const (
+	// announcements is how often the last sequence number is announced after a push, once per tick.
+	announcements = 2
+
 	syncInterval       = time.Second            // time between checks with a random peer for missing entries
 	tickInterval       = 250 * time.Millisecond // time between calls of Tick
 	pullDelay          = time.Second            // how long to wait for an announced entry before requesting it
 	replySeriesTimeout = 5 * time.Second        // how long to wait for a peer to deliver entries that it advertised
+
 	// initialPullTimeout is the timeout of the first request for missing entries. It doubles after each timeout, up to
 	// maxPullBackoff.
 	initialPullTimeout = 500 * time.Millisecond
 	maxPullBackoff     = 8 * time.Second
 	// maxRTT is the longest time to wait for a reply from a peer that is consistently slow.
 	maxRTT = 15 * time.Second
+
 	// maxConcurrentPulls limits the requests for missing entries that are in progress at the same time. Each originLog
 	// has at most one.
 	maxConcurrentPulls     = 8
@@ -126,6 +138,7 @@ const (
 	// the remaining entries later.
 	maxFlushBytes = 8 << 20
 	maxSeqJump    = 1 << 22 // how far a new sequence number may exceed the highest known one
+
 	// maxOriginLogs limits the number of (node, epoch) pairs whose entries are tracked. It also bounds the maps that
 	// are keyed by node name.
 	maxOriginLogs = 4096
@@ -145,31 +158,20 @@ type originLog struct {
 	highestSeq        uint64                           // highest sequence number that any node has announced
 	highestSeqHistory [pullDelay / tickInterval]uint64 // values of highestSeq at the last few ticks, newest first
 
-	peerOffer struct { // the last peer that advertised entries which this node lacks
-		peer       string
-		available  rangeSet
-		receivedAt time.Time
-	}
-	lag struct { // age of the oldest missing entry; see trackLag
+	peerOffer peerOffer
+	lag       struct { // age of the oldest missing entry; see trackLag
 		since          time.Time
 		highestMissing uint64
 	}
+
 	pull         pullRequest // the request for missing entries that is in progress
 	timedOutPull pullRequest // an earlier request that timed out, whose reply may still arrive
 	// minPullTimeout is the minimum timeout of the next request for missing entries. It is raised after each timeout.
 	minPullTimeout time.Duration
-	// replySeries tracks one peer's consecutive replies to requests for missing entries. The sequence numbers that they
-	// cover are marked as known only after this node has all entries that the peer has from the same creating node.
-	replySeries struct {
-		peer     string
-		received rangeSet
-		// required holds, by epoch, the sequence numbers that the peer knows and that this node must receive to
-		// complete the series. All epochs matter, because an entry may replace one from another epoch.
-		required    map[uint64]rangeSet
-		lastReplyAt time.Time // arrival time of the peer's last reply
-	}
-	nextPullAt time.Time // earliest time of the next request for missing entries
-	backoff    time.Duration
+
+	replySeries replySeries
+	nextPullAt  time.Time // earliest time of the next request for missing entries
+	backoff     time.Duration
 
 	// missingSummaries holds the sequence numbers of blocks that arrived without an evidence summary. It may include
 	// extra numbers, because ranges are merged to limit its size.
@@ -189,6 +191,31 @@ func (l *originLog) baseEpoch() uint64 { return l.epoch &^ block.ListEpoch(0) }
 
 // isDNSBL reports whether l holds blocks that are based on a single DNSBL.
 func (l *originLog) isDNSBL() bool { return l.epoch != l.baseEpoch() }
+
+// peerOffer describes the last peer that advertised entries which this node lacks.
+type peerOffer struct {
+	peer       string
+	available  rangeSet
+	receivedAt time.Time
+}
+
+// replySeries tracks one peer's consecutive replies to requests for missing entries. The sequence numbers that they
+// cover are marked as known only after this node has all entries that the peer has from the same creating node.
+type replySeries struct {
+	peer     string
+	received rangeSet
+	// required holds, by epoch, the sequence numbers that the peer knows and that this node must receive to complete
+	// the series. All epochs matter, because an entry may replace one from another epoch.
+	required    map[uint64]rangeSet
+	lastReplyAt time.Time // arrival time of the peer's last reply
+}
+
+// restart discards the progress and begins a series with another peer, or with none.
+func (s *replySeries) restart(peer string) {
+	s.peer = peer
+	s.received = nil
+	s.required = nil
+}
 
 // pullRequest is a request for missing entries.
 type pullRequest struct {
@@ -219,8 +246,10 @@ type Node struct {
 	table       *block.Table
 	logs        originLogMap
 	newestEpoch map[string]uint64 // ID of each node's most recent run, by node name
+
 	// ownLogs tracks the entries that this node creates: regular entries at index 0, and DNSBL blocks at index 1.
-	ownLogs   [2]*originLog
+	ownLogs [2]*originLog
+
 	members   memberList
 	v3Members memberList // members that support protocol version 3
 	clock     clockMonitor
@@ -232,23 +261,40 @@ type Node struct {
 	msgFromV3                     bool      // true if the message being handled is from a version 3 peer
 	lastTick, nextSync, nextSweep time.Time
 	epochStartedAt                time.Time
-	lastPullID                    uint64
-	activePulls                   int
-	lastSummaryRequest            time.Time // time of the last request for evidence summaries
-	replyBytes                    int
-	replyWindowUnix               int64
-	tableFullAt                   time.Time
 
-	breakers        originBreakers
-	comparer        comparer
-	evidence        evidenceStore
-	knownSenders    knownSenderSync
-	loginFailures   loginFailureSync
-	alarms          alarmSet
-	stats           Stats
+	lastPullID         uint64
+	activePulls        int
+	lastSummaryRequest time.Time // time of the last request for evidence summaries
+	replyBytes         int
+	replyWindowUnix    int64
+	tableFullAt        time.Time
+
+	breakers      originBreakers
+	comparer      comparer
+	evidence      evidenceStore
+	knownSenders  knownSenderSync
+	loginFailures loginFailureSync
+
+	alarms alarmSet
+	stats  Stats
+
 	outbox          []outgoingMessage
 	pendingChanges  []*recordRun
 	pendingEvidence []EvidenceUpdate
+}
+
+// setDefaults fills in the unset options, and keeps Datagram within its limits.
+func (o *Options) setDefaults() {
+	const minDatagram = 512 // leaves room for at least the message header
+	o.Datagram = cmp.Or(o.Datagram, MaxDatagram)
+	o.Datagram = min(max(o.Datagram, minDatagram), MaxDatagram)
+
+	o.Wire = cmp.Or(o.Wire, WireVersion)
+	o.BreakerHosts = cmp.Or(o.BreakerHosts, 10)
+	o.BreakerTime = cmp.Or(o.BreakerTime, 10*time.Minute)
+	if learned := o.Learned; o.News == nil && learned != nil {
+		o.News = func(list []block.Entry) { learned(slices.Clone(list)) }
+	}
 }
 
 // New returns a Node that replicates o.Table, and starts a new numbering (epoch) for local entries. The table must
@@ -257,36 +303,31 @@ func New(o Options) (*Node, error) {
 	if o.Node == "" || len(o.Node) > maxNameLen {
 		return nil, fmt.Errorf("invalid node name %.40q: must be 1 to %d bytes long", o.Node, maxNameLen)
 	}
-	if o.Datagram == 0 || o.Datagram > MaxDatagram {
-		o.Datagram = MaxDatagram
-	}
-	o.Wire = cmp.Or(o.Wire, WireVersion)
-	o.Datagram = max(o.Datagram, 512) // leave room for at least the message header
-	if o.News == nil && o.Learned != nil {
-		o.News = func(list []block.Entry) { o.Learned(slices.Clone(list)) }
-	}
-	o.BreakerHosts = cmp.Or(o.BreakerHosts, 10)
-	o.BreakerTime = cmp.Or(o.BreakerTime, 10*time.Minute)
+	o.setDefaults()
+
+	alarms := alarmSet{}
 	n := &Node{
-		opts:        o,
-		table:       o.Table,
-		logs:        originLogMap{},
-		newestEpoch: map[string]uint64{},
-		rtts:        map[string]*rttEstimator{},
-		receipts:    map[string]receipt{},
-		alarms:      alarmSet{},
+		opts:         o,
+		table:        o.Table,
+		logs:         originLogMap{},
+		newestEpoch:  map[string]uint64{},
+		clock:        clockMonitor{selfName: o.Node, table: o.Table, alarms: alarms, peers: map[string]*peerClock{}},
+		rtts:         map[string]*rttEstimator{},
+		receipts:     map[string]receipt{},
+		knownSenders: knownSenderSync{cursors: map[string]*senderCursor{}, quotaUsedUntil: map[string]time.Time{}},
+		alarms:       alarms,
 	}
-	n.clock.selfName, n.clock.table, n.clock.alarms, n.clock.peers = o.Node, o.Table, n.alarms, map[string]*peerClock{}
-	n.breakers = originBreakers{&n.opts, n.alarms, &n.stats, map[string]*blockCounter{}, map[string]*unblockCounter{}, nil}
+	n.breakers = originBreakers{
+		opts:          &n.opts,
+		alarms:        alarms,
+		stats:         &n.stats,
+		blockCounts:   map[string]*blockCounter{},
+		unblockCounts: map[string]*unblockCounter{},
+	}
 	n.evidence.init(o.Evidence)
-	n.knownSenders.cursors, n.knownSenders.quotaUsedUntil = map[string]*senderCursor{}, map[string]time.Time{}
+
 	now := o.Clock()
-	var ownEpochs []block.LogInfo
-	for _, l := range o.Table.Logs() {
-		if l.Origin == o.Node && l.Top > 0 {
-			ownEpochs = append(ownEpochs, l)
-		}
-	}
+	keep := n.epochsToKeep()
 	if err := n.restoreState(o.State, now); err != nil {
 		return nil, err
 	}
@@ -294,23 +335,38 @@ func New(o Options) (*Node, error) {
 		l := n.getOrCreateLog(origin, epoch)
 		l.missingSummaries = l.missingSummaries.add(from, to)
 	})
-	// Keep only the largest of this node's earlier epochs, and renumber the entries of the rest into the new epoch.
-	// Otherwise each restart would add an epoch to track.
-	slices.SortFunc(ownEpochs, func(a, b block.LogInfo) int { return b.Live - a.Live })
-	keep := map[uint64]bool{}
-	for i, l := range ownEpochs {
-		keep[l.Epoch] = i < 8 && l.Live > 100
-	}
+
 	n.startEpoch(now, func(l block.LogInfo) uint64 {
 		// The saved state says which numbers are complete. The table cannot, because a small write may have succeeded
 		// after a larger one failed. Entries above the first gap are renumbered, and the gap is fetched from the peers.
 		saved := n.logs[logKey{l.Origin, l.Epoch}]
-		if keep[l.Epoch] && saved != nil && len(saved.known) > 0 && saved.known[0].from == 1 {
+		hasFirstEntry := saved != nil && len(saved.known) > 0 && saved.known[0].from == 1
+		if keep[l.Epoch] && hasFirstEntry {
 			return saved.known[0].to
 		}
 		return 0
 	})
 	return n, nil
+}
+
+// epochsToKeep returns the largest of this node's earlier epochs. The entries of the rest are renumbered into the new
+// epoch. Otherwise each restart would add an epoch to track.
+func (n *Node) epochsToKeep() map[uint64]bool {
+	const (
+		maxKept       = 8
+		maxSmallEpoch = 100 // entries
+	)
+
+	own := slices.DeleteFunc(n.table.Logs(), func(l block.LogInfo) bool {
+		return l.Origin != n.opts.Node || l.Top == 0
+	})
+	slices.SortFunc(own, func(a, b block.LogInfo) int { return b.Live - a.Live })
+
+	keep := map[uint64]bool{}
+	for i, l := range own {
+		keep[l.Epoch] = i < maxKept && l.Live > maxSmallEpoch
+	}
+	return keep
 }
 
 // startEpoch starts a new numbering (epoch) for this node's entries. For each earlier epoch, the callback returns a
@@ -322,8 +378,10 @@ func (n *Node) startEpoch(now time.Time, move func(block.LogInfo) uint64) {
 		// An earlier epoch was created while the clock was ahead. Keep the epochs increasing.
 		epoch = previous + 1
 	}
+
 	n.table.Renumber(epoch, move)
-	n.ownLogs = [2]*originLog{n.getOrCreateLog(n.opts.Node, epoch), n.getOrCreateLog(n.opts.Node, block.ListEpoch(epoch))}
+	n.ownLogs[0] = n.getOrCreateLog(n.opts.Node, epoch)
+	n.ownLogs[1] = n.getOrCreateLog(n.opts.Node, block.ListEpoch(epoch))
 	n.epochStartedAt = now
 }
 
@@ -357,16 +415,22 @@ func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
 	if l := n.logs[logKey{origin, epoch}]; l != nil {
 		return l
 	}
+
 	if at := block.EpochTime(epoch); at.After(now.Add(block.MaxAhead)) {
 		n.stats.Refused++
-		n.alarms.raise("epoch "+origin, fmt.Sprintf("node %.64q reports a start time in the future (%s), so its entries are rejected until then; check the clocks of both nodes", origin, at.Format(time.RFC3339)), now)
+		text := fmt.Sprintf("node %.64q reports a start time in the future (%s), so its entries are rejected "+
+			"until then; check the clocks of both nodes", origin, at.Format(time.RFC3339))
+		n.alarms.raise("epoch "+origin, text, now)
 		return nil
 	}
 	if len(n.logs) >= maxOriginLogs {
 		n.stats.Refused++
-		n.alarms.raise("lanes", fmt.Sprintf("the limit of %d replication epochs is reached; entries from new or restarted nodes are rejected", len(n.logs)), now)
+		text := fmt.Sprintf("the limit of %d replication epochs is reached; "+
+			"entries from new or restarted nodes are rejected", len(n.logs))
+		n.alarms.raise("lanes", text, now)
 		return nil
 	}
+
 	return n.getOrCreateLog(origin, epoch)
 }
 
@@ -381,12 +445,15 @@ func (n *Node) observeSeq(l *originLog, top uint64, now time.Time) {
 		}
 		return
 	}
-	base := max(l.highestSeq, l.known.highest())
+
 	// Limit how far one message can raise the highest sequence number. If the announced number is genuine, later
 	// messages reach it in several steps.
+	base := l.top()
 	if limit := base + maxSeqJump; top > limit {
 		n.stats.Refused++
-		n.alarms.raise("jump "+l.origin, fmt.Sprintf("sequence numbers of node %.64q jumped from %d to %d; the node may be faulty or compromised", l.origin, base, top), now)
+		text := fmt.Sprintf("sequence numbers of node %.64q jumped from %d to %d; "+
+			"the node may be faulty or compromised", l.origin, base, top)
+		n.alarms.raise("jump "+l.origin, text, now)
 		top = limit
 	}
 	l.highestSeq = top
@@ -398,8 +465,12 @@ func (n *Node) resolveSeqConflict(top uint64, now time.Time) {
 	if now.Sub(n.epochStartedAt) < time.Minute && n.stats.Conflicts > 0 {
 		return
 	}
+
 	n.stats.Conflicts++
-	n.alarms.raise("own numbers", fmt.Sprintf("peers report sequence number %d for this node, which it never assigned; check whether another node has the same cluster.name", top), now)
+	text := fmt.Sprintf("peers report sequence number %d for this node, which it never assigned; "+
+		"check whether another node has the same cluster.name", top)
+	n.alarms.raise("own numbers", text, now)
+
 	epochs := [2]uint64{n.ownLogs[0].epoch, n.ownLogs[1].epoch}
 	n.startEpoch(now, func(l block.LogInfo) uint64 {
 		if l.Epoch == epochs[0] || l.Epoch == epochs[1] {
@@ -431,7 +502,16 @@ func deleteNonMembers[V any](byName map[string]V, members memberList) {
 }
 
 func (n *Node) queueMessage(to string, msg []byte) {
-	n.outbox = append(n.outbox, outgoingMessage{to, msg, len(msg) > n.opts.Datagram})
+	n.outbox = append(n.outbox, outgoingMessage{to: to, msg: msg, stream: len(msg) > n.opts.Datagram})
+}
+
+// queueBundles queues packets for TCP, in as few messages as possible, and returns their total size.
+func (n *Node) queueBundles(to string, packets [][]byte) (size int) {
+	for _, bundle := range bundlePackets(packets) {
+		n.outbox = append(n.outbox, outgoingMessage{to: to, msg: bundle, stream: true})
+		size += len(bundle)
+	}
+	return size
 }
 
 // unlockAndDispatch releases the lock, and then runs the pending callbacks and sends the queued messages.
@@ -447,9 +527,10 @@ func (n *Node) unlockAndDispatch() {
 	n.knownSenders.pending = nil
 	n.loginFailures.pending = nil
 	n.mu.Unlock()
-	for _, t := range changes {
-		n.opts.News(t.entries)
-		t.release()
+
+	for _, run := range changes {
+		n.opts.News(run.entries)
+		run.release()
 	}
 	if len(evidenceUpdates) > 0 {
 		n.opts.Heard(evidenceUpdates)
@@ -457,39 +538,47 @@ func (n *Node) unlockAndDispatch() {
 	if len(known) > 0 {
 		n.opts.HeardKnown(known)
 	}
-	for _, g := range loginReports {
-		n.opts.HeardGuessed(g.from, g.list)
+	for _, report := range loginReports {
+		n.opts.HeardGuessed(report.from, report.list)
 	}
+
+	if len(out) > 0 {
+		n.send(out)
+	}
+}
+
+// send passes messages to the network and counts them. The caller must not hold the lock.
+func (n *Node) send(messages []outgoingMessage) {
 	var sent, bytes, failed uint64
-	for _, m := range out {
-		ok := false
-		version := min(n.opts.Wire, n.opts.Net.WireVersion(m.to))
-		m.msg = withVersion(m.msg, version)
+	for _, m := range messages {
+		msg := withVersion(m.msg, n.versionWith(m.to))
+		var ok bool
 		if m.stream {
-			ok = n.opts.Net.Stream(m.to, m.msg)
+			ok = n.opts.Net.Stream(m.to, msg)
 		} else {
-			ok = n.opts.Net.Send(m.to, m.msg)
+			ok = n.opts.Net.Send(m.to, msg)
 		}
+
 		if ok {
 			sent++
-			bytes += uint64(len(m.msg))
+			bytes += uint64(len(msg))
 		} else {
 			failed++
 		}
 	}
-	if len(out) > 0 {
-		n.mu.Lock()
-		n.stats.Sent += sent
-		n.stats.SentBytes += bytes
-		n.stats.Unsent += failed
-		n.mu.Unlock()
-	}
+
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.stats.Sent += sent
+	n.stats.SentBytes += bytes
+	n.stats.Unsent += failed
 }
 
 // Flush sends this node's new entries and evidence to every member. Call it every 25 to 50 ms.
 func (n *Node) Flush(now time.Time) {
 	members := newMemberList(n.opts.Net.Peers(), n.opts.Node)
 	v3Members := n.filterByVersion(members, 3)
+
 	n.mu.Lock()
 	defer n.unlockAndDispatch()
 	n.members = members
@@ -498,14 +587,14 @@ func (n *Node) Flush(now time.Time) {
 	n.flushEvidence(now)
 }
 
-// supportsVersion reports whether a member supports a protocol version. The caller must not hold the lock.
-func (n *Node) supportsVersion(member string, version uint32) bool {
-	return min(n.opts.Wire, n.opts.Net.WireVersion(member)) >= version
+// versionWith returns the protocol version to use with a member. The caller must not hold the lock.
+func (n *Node) versionWith(member string) uint32 {
+	return min(n.opts.Wire, n.opts.Net.WireVersion(member))
 }
 
 // filterByVersion returns the members that support a protocol version. The caller must not hold the lock.
 func (n *Node) filterByVersion(list memberList, version uint32) memberList {
-	return slices.DeleteFunc(slices.Clone(list), func(m string) bool { return !n.supportsVersion(m, version) })
+	return slices.DeleteFunc(slices.Clone(list), func(m string) bool { return n.versionWith(m) < version })
 }
 
 // recipients returns the members to which entries of l may be sent.
@@ -531,33 +620,33 @@ func (n *Node) flushLog(l *originLog, now time.Time) {
 	if seq <= from {
 		return
 	}
+
 	l.known = l.known.add(from+1, seq)
 	l.highestSeq = seq
 	l.sentSeq = seq
+
 	recipients := n.recipients(l)
 	if len(recipients) == 0 {
 		return
 	}
+
 	l.flushedAt = now
-	l.announcementsLeft = 2
+	l.announcementsLeft = announcements
 	packets, total := n.encodePackets(l, from+1, seq, now)
 	for _, to := range recipients {
-		if total <= maxChunkSize {
-			for _, p := range packets {
-				n.queueMessage(to, p)
-			}
+		if total > maxChunkSize {
+			n.queueBundles(to, packets)
 			continue
 		}
-		for _, b := range bundlePackets(packets) {
-			n.outbox = append(n.outbox, outgoingMessage{to, b, true})
+		for _, packet := range packets {
+			n.queueMessage(to, packet)
 		}
 	}
 }
 
 // recordsHeader encodes the start of a kindRecords message for one of this node's logs, whose last entry is top.
 func (n *Node) recordsHeader(l *originLog, top uint64, now time.Time) []byte {
-	b := appendString(appendHeader(nil, kindRecords), n.opts.Node)
-	b = binary.BigEndian.AppendUint64(b, l.epoch)
+	b := logHeader(kindRecords, n.opts.Node, l.epoch)
 	b = binary.AppendUvarint(b, unixMillis(now))
 	return binary.AppendUvarint(b, top)
 }
@@ -572,16 +661,19 @@ func (n *Node) encodePackets(l *originLog, from, to uint64, now time.Time) (pack
 			total += len(w.buf)
 		}
 	}
+
 	n.table.Log(n.opts.Node, l.epoch, from, to, func(e *block.Entry) bool {
 		if w.count > 0 && w.add(e, n.opts.Datagram) {
 			return true
 		}
+
 		finishPacket()
 		if total > maxFlushBytes {
 			n.stats.Dropped++
 			w.count = 0
 			return false
 		}
+
 		w.buf = append(make([]byte, 0, n.opts.Datagram), head...)
 		w.start(e.Seq-1, e.Stamp)
 		w.add(e, MaxMessage) // a single record with two long names may be too long for a datagram
@@ -591,6 +683,7 @@ func (n *Node) encodePackets(l *originLog, from, to uint64, now time.Time) (pack
 	return packets, total
 }
 
+// bundlePackets combines packets into kindBundle messages of up to maxChunkSize bytes.
 func bundlePackets(packets [][]byte) (list [][]byte) {
 	var b []byte
 	for _, p := range packets {
@@ -600,7 +693,8 @@ func bundlePackets(packets [][]byte) (list [][]byte) {
 			}
 			b = appendHeader(make([]byte, 0, maxChunkSize), kindBundle)
 		}
-		b = append(binary.AppendUvarint(b, uint64(len(p))), p...)
+		b = binary.AppendUvarint(b, uint64(len(p)))
+		b = append(b, p...)
 	}
 	if b != nil {
 		list = append(list, b)
@@ -611,9 +705,14 @@ func bundlePackets(packets [][]byte) (list [][]byte) {
 // announceLastSeq sends the last sequence number to all members shortly after a burst of new entries, so that they can
 // detect the loss of the burst's final packet.
 func (n *Node) announceLastSeq(l *originLog, now time.Time) {
-	if l.announcementsLeft == 0 || now.Sub(l.flushedAt) < time.Duration(3-l.announcementsLeft)*tickInterval || n.clock.muteReason != "" {
+	if l.announcementsLeft == 0 || n.clock.muteReason != "" {
 		return
 	}
+	announced := announcements - l.announcementsLeft
+	if now.Sub(l.flushedAt) < time.Duration(announced+1)*tickInterval {
+		return
+	}
+
 	l.announcementsLeft--
 	w := recordWriter{buf: n.recordsHeader(l, l.sentSeq, now)}
 	w.start(l.sentSeq, 0)
@@ -627,14 +726,16 @@ func (n *Node) announceLastSeq(l *originLog, now time.Time) {
 func (n *Node) Tick(now time.Time) {
 	members := newMemberList(n.opts.Net.Peers(), n.opts.Node)
 	inboxDelay := n.opts.Net.Behind()
-	recipients := n.filterByVersion(members, 2)
+	v2Members := n.filterByVersion(members, 2)
 	v3Members := n.filterByVersion(members, 3)
 	v4Members := n.filterByVersion(members, compareVersion)
+
 	n.mu.Lock()
 	defer n.unlockAndDispatch()
 	n.members = members
 	n.v3Members = v3Members
-	if d := now.Sub(n.lastTick); d < 0 || d >= tickInterval-tickInterval/10 {
+
+	if !isWithin(n.lastTick, tickInterval-tickInterval/10, now) {
 		n.lastTick = now
 		for _, l := range n.logs {
 			copy(l.highestSeqHistory[1:], l.highestSeqHistory[:])
@@ -642,36 +743,65 @@ func (n *Node) Tick(now time.Time) {
 			n.trackLag(l, now)
 		}
 	}
+
 	n.clock.updateMuteState(now)
 	n.flushOwnLogs(now)
 	for _, l := range n.ownLogs {
 		n.announceLastSeq(l, now)
 	}
-	n.sendKnownSenders(recipients, now)
-	n.sendLoginFailures(recipients, now)
+
+	n.sendKnownSenders(v2Members, now)
+	n.sendLoginFailures(v2Members, now)
 	n.requestSummaries(now)
 	n.compareEntries(v4Members, now)
-	if d := n.nextSync.Sub(now); (d <= 0 || d > 2*syncInterval) && len(n.members) > 0 {
-		n.nextSync = now.Add(syncInterval - tickInterval/2 + time.Duration(n.opts.Rand.Int64N(int64(tickInterval))))
-		n.sendHello(n.members[n.opts.Rand.IntN(len(n.members))], now)
+
+	if len(n.members) > 0 && hasReached(n.nextSync, 2*syncInterval, now) {
+		jitter := time.Duration(n.opts.Rand.Int64N(int64(tickInterval))) - tickInterval/2
+		n.nextSync = now.Add(syncInterval + jitter)
+		peer := n.members[n.opts.Rand.IntN(len(n.members))]
+		n.sendHello(peer, now)
 	}
-	if d := n.nextSweep.Sub(now); d <= 0 || d > time.Hour {
+	if hasReached(n.nextSweep, time.Hour, now) {
 		n.nextSweep = now.Add(time.Minute)
 		n.sweep(now)
 	}
+
 	for _, l := range n.logs.sorted() {
-		if p := &l.pull; p.id != 0 && p.isOverdue(now, now.Add(-inboxDelay), n.members.contains(p.peer)) {
-			n.stats.Timeouts++
-			if l.timedOutPull.peer != p.peer || now.Sub(l.timedOutPull.sentAt).Abs() > maxRTT {
-				l.timedOutPull = *p
-			}
-			n.endPull(l)
-			l.minPullTimeout = min(max(2*l.minPullTimeout, 2*initialPullTimeout), maxPullBackoff)
-			l.peerOffer.peer = ""
-			l.replySeries.peer = ""
-		}
+		n.expirePull(l, inboxDelay, now)
 		n.tryPull(l, now)
 	}
+}
+
+// isWithin reports whether less than d has passed since start. It returns false if the clock has been set back to
+// before start.
+func isWithin(start time.Time, d time.Duration, now time.Time) bool {
+	elapsed := now.Sub(start)
+	return elapsed >= 0 && elapsed < d
+}
+
+// hasReached reports whether now has reached t. It also returns true if t is more than maxWait ahead, which means that
+// the clock has been set back.
+func hasReached(t time.Time, maxWait time.Duration, now time.Time) bool {
+	wait := t.Sub(now)
+	return wait <= 0 || wait > maxWait
+}
+
+// expirePull abandons the request for missing entries of l if its reply is overdue.
+func (n *Node) expirePull(l *originLog, inboxDelay time.Duration, now time.Time) {
+	p := &l.pull
+	if p.id == 0 || !p.isOverdue(now, now.Add(-inboxDelay), n.members.contains(p.peer)) {
+		return
+	}
+
+	n.stats.Timeouts++
+	if l.timedOutPull.peer != p.peer || now.Sub(l.timedOutPull.sentAt).Abs() > maxRTT {
+		l.timedOutPull = *p
+	}
+	n.endPull(l)
+
+	l.minPullTimeout = min(max(2*l.minPullTimeout, 2*initialPullTimeout), maxPullBackoff)
+	l.peerOffer.peer = ""
+	l.replySeries.peer = ""
 }
 
 // sorted returns the logs ordered by origin and epoch, so that iteration is deterministic.
@@ -681,12 +811,14 @@ func (m originLogMap) sorted() []*originLog {
 	})
 }
 
+// sweep removes the state that is no longer needed.
 func (n *Node) sweep(now time.Time) {
 	for k, l := range n.logs {
 		old := l.baseEpoch() != n.newestEpoch[k.origin] && now.Sub(block.EpochTime(k.epoch)) > emptyLogTTL
 		// A log is empty if its epoch was announced but no entries were received.
 		empty := len(l.known) == 0 && len(l.skipped) == 0 && l.pull.id == 0
-		if !n.isOwnLog(l) && (old || empty) && n.table.LogLen(k.origin, k.epoch) == 0 {
+		obsolete := !n.isOwnLog(l) && (old || empty)
+		if obsolete && n.table.LogLen(k.origin, k.epoch) == 0 {
 			if l.pull.id != 0 {
 				n.endPull(l)
 			}
@@ -695,19 +827,24 @@ func (n *Node) sweep(now time.Time) {
 			l.skipped = nil // retry the skipped entries: the block table may have free space again
 		}
 	}
+
 	n.tableFullAt = time.Time{}
+
 	clear(n.newestEpoch)
 	for k, l := range n.logs {
 		n.newestEpoch[k.origin] = max(n.newestEpoch[k.origin], l.baseEpoch())
 	}
+
 	n.clock.sweep(now)
+	n.evidence.sweep(now)
+	maps.DeleteFunc(n.alarms, func(_ string, a Alarm) bool { return now.Sub(a.Last).Abs() > 10*time.Minute })
+
 	deleteNonMembers(n.rtts, n.members)
 	deleteNonMembers(n.receipts, n.members)
-	maps.DeleteFunc(n.alarms, func(_ string, a Alarm) bool { return now.Sub(a.Last).Abs() > 10*time.Minute })
-	n.evidence.sweep(now)
 	deleteNonMembers(n.knownSenders.cursors, n.members)
 	deleteNonMembers(n.knownSenders.quotaUsedUntil, n.members)
 	deleteNonMembers(n.loginFailures.lastReceived, n.members)
+
 }
 
 // These are the format versions of the saved replication state. Version 2 differs only in that it includes the separate
@@ -724,23 +861,25 @@ const (
 func (n *Node) State() []byte {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	b := binary.BigEndian.AppendUint64([]byte{stateVersion}, n.ownLogs[0].epoch)
-	names := n.table.Suspended()
-	b = binary.AppendUvarint(b, uint64(len(names)))
-	for _, s := range names {
-		b = appendString(b, s)
+	suspended := n.table.Suspended()
+	b = binary.AppendUvarint(b, uint64(len(suspended)))
+	for _, name := range suspended {
+		b = appendString(b, name)
 	}
+
 	list := make([]digestEntry, 0, len(n.logs))
 	for _, l := range n.logs.sorted() {
-		switch {
-		case !l.isDNSBL():
-		case len(l.known) == 0:
-			continue
-		default:
+		if l.isDNSBL() {
+			if len(l.known) == 0 {
+				continue
+			}
 			b[0] = stateVersionDNSBL
 		}
 		list = append(list, digestEntry{l.origin, l.epoch, l.known})
 	}
+
 	b, _ = appendDigest(b, list, math.MaxInt)
 	return b
 }
@@ -752,26 +891,29 @@ func (n *Node) restoreState(b []byte, now time.Time) error {
 	if len(b) == 0 {
 		return nil
 	}
+
 	r := &reader{buf: b}
-	if v := r.readUint8(); v != stateVersion && v != stateVersionDNSBL {
+	version := r.readUint8()
+	if version != stateVersion && version != stateVersionDNSBL {
 		return errBadState
 	}
 	r.readUint64() // the epoch of the run that saved the state, which releases up to 0.4.0 need
-	names := make([]string, 0, 8)
-	for k := r.readUvarint(); k > 0 && !r.failed; k-- {
-		names = append(names, r.readName())
+	var suspended []string
+	for count := r.readUvarint(); count > 0 && !r.failed; count-- {
+		suspended = append(suspended, r.readName())
 	}
 	list := r.readDigest()
 	if r.failed || len(list) > maxOriginLogs {
 		return errBadState
 	}
-	for _, s := range names {
-		n.table.Suspend(s, true, now)
+
+	for _, name := range suspended {
+		n.table.Suspend(name, true, now)
 	}
-	for _, d := range list {
-		l := n.getOrCreateLog(d.origin, d.epoch)
-		for _, a := range d.known {
-			l.known = l.known.add(a.from, a.to)
+	for _, entry := range list {
+		l := n.getOrCreateLog(entry.origin, entry.epoch)
+		for _, span := range entry.known {
+			l.known = l.known.add(span.from, span.to)
 		}
 		l.highestSeq = l.known.highest()
 	}
@@ -787,7 +929,11 @@ func (n *Node) digestEntries(supportsV3 bool) []digestEntry {
 		if l.isDNSBL() && !supportsV3 {
 			continue
 		}
-		if len(l.known) > 0 && (n.isOwnLog(l) || l.baseEpoch() == n.newestEpoch[l.origin] || n.table.LogLen(l.origin, l.epoch) > 0) {
+		if len(l.known) == 0 {
+			continue
+		}
+		isNewest := n.isOwnLog(l) || l.baseEpoch() == n.newestEpoch[l.origin]
+		if isNewest || n.table.LogLen(l.origin, l.epoch) > 0 {
 			list = append(list, digestEntry{l.origin, l.epoch, l.known})
 		}
 	}
@@ -811,12 +957,14 @@ func (n *Node) Digest() []byte {
 
 func (n *Node) encodeDigest(list []digestEntry, flags byte, now time.Time) []byte {
 	head := func(flags byte) []byte {
-		return binary.AppendUvarint(append(appendHeader(nil, kindDigest), flags), unixMillis(now))
+		b := append(appendHeader(nil, kindDigest), flags)
+		return binary.AppendUvarint(b, unixMillis(now))
 	}
-	b, k := appendDigest(head(flags), list, maxDigest)
-	if k == len(list) {
+	b, encoded := appendDigest(head(flags), list, maxDigest)
+	if encoded == len(list) {
 		return b
 	}
+
 	// The full list of known sequence numbers does not fit into one message, so send a part that starts at a random
 	// position. Move that position back to a node's first epoch, so that the node's epochs are not split.
 	at := n.opts.Rand.IntN(len(list))

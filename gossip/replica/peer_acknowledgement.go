@@ -1,9 +1,5 @@
 package replica
 
-import (
-	"encoding/binary"
-)
-
 // A Position is a point in the sequence of entries that this node creates. Blocks based on a single DNSBL are numbered
 // separately and are not covered.
 type Position struct{ epoch, seq uint64 }
@@ -28,21 +24,24 @@ type receipt struct {
 // numbers that the member knows.
 func (n *Node) Confirmed(from, to Position) (confirmed []string) {
 	members := newMemberList(n.opts.Net.Peers(), n.opts.Node)
+
 	// If the sequence numbering was restarted between the two positions, require all entries of the new numbering.
 	if from.epoch != to.epoch {
 		from.seq = 0
 	}
 	want := rangeSet{}.add(from.seq+1, to.seq)
+
 	n.mu.Lock()
 	defer n.unlockAndDispatch()
-	request := binary.AppendUvarint(appendHeader(nil, kindPull), 0)
-	request = binary.BigEndian.AppendUint64(appendString(request, n.opts.Node), to.epoch)
-	request = appendRanges(binary.AppendUvarint(request, maxChunkSize), nil)
-	for _, m := range members {
-		if r := n.receipts[m]; len(want) == 0 || r.epoch == to.epoch && len(want.minus(r.known)) == 0 {
-			confirmed = append(confirmed, m)
+
+	request := encodePull(0, n.opts.Node, to.epoch, nil)
+	for _, member := range members {
+		receipt := n.receipts[member]
+		hasAll := receipt.epoch == to.epoch && len(want.minus(receipt.known)) == 0
+		if len(want) == 0 || hasAll {
+			confirmed = append(confirmed, member)
 		} else {
-			n.queueMessage(m, request)
+			n.queueMessage(member, request)
 		}
 	}
 	return confirmed

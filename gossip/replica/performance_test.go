@@ -17,11 +17,11 @@ import (
 // These tests measure the cluster's performance in virtual time and bytes, which do not depend on the machine. They run
 // at reduced scale by default, and at full scale with MXSHIELD_TEST_LONG=1.
 
-func byScale(whole, small int) int {
+func byScale(full, reduced int) int {
 	if testenv.Long.IsMet() {
-		return whole
+		return full
 	}
-	return small
+	return reduced
 }
 
 func testPrefix(i int) netip.Prefix {
@@ -36,7 +36,16 @@ func (h *simHost) addBlocks(t testing.TB, from, n int) {
 	t.Helper()
 	now := h.clock()
 	for i := range n {
-		if _, err := h.table.Apply(block.Entry{Prefix: testPrefix(from + i), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(72 * time.Hour), Hits: 10, Grounds: typicalSummary}, now); err != nil {
+		e := block.Entry{
+			Prefix:  testPrefix(from + i),
+			Kind:    block.Block,
+			Cause:   block.Dictionary,
+			Scope:   block.ScopeMX,
+			Until:   now.Add(72 * time.Hour),
+			Hits:    10,
+			Grounds: typicalSummary,
+		}
+		if _, err := h.table.Apply(e, now); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -44,59 +53,64 @@ func (h *simHost) addBlocks(t testing.TB, from, n int) {
 }
 
 // runUntilConverged runs the simulation until all hosts hold n entries, and returns the elapsed virtual time.
-func (w *simCluster) runUntilConverged(t testing.TB, n int, timeout time.Duration) time.Duration {
+func (sim *simCluster) runUntilConverged(t testing.TB, n int, timeout time.Duration) time.Duration {
 	t.Helper()
-	start := w.now
+	start := sim.now
 	for {
-		all := true
-		for _, h := range w.hosts {
-			all = all && h.up && h.table.Count(h.clock()).Entries == n
+		converged := true
+		for _, h := range sim.hosts {
+			converged = converged && h.up && h.table.Count(h.clock()).Entries == n
 		}
-		if all {
-			return w.now.Sub(start)
+		if converged {
+			return sim.now.Sub(start)
 		}
-		if w.now.Sub(start) > timeout {
-			for _, h := range w.hosts {
+
+		if sim.now.Sub(start) > timeout {
+			for _, h := range sim.hosts {
 				t.Logf("%s: %d entries; %+v", h.name, h.table.Count(h.clock()).Entries, h.node.Stats())
 			}
-			t.Fatalf("not converged after %s", timeout)
+			t.Fatalf("the hosts have not converged after %s, want %d entries on each", timeout, n)
 		}
-		w.run(50 * time.Millisecond)
+		sim.run(50 * time.Millisecond)
 	}
 }
 
 // The test measures the time from a block on one host to its enforcement on each of the others. Like the daemon, the
-// simulation batches the entries created within 25 ms. The packet delay of 1 to 3 ms is typical within a data centre.
+// simulation batches the entries created within 25 ms. The packet delay of 1 to 3 ms is typical within a data center.
 func TestMeasureSingleBlockLatency(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	for hosts, limit := range map[int]time.Duration{50: 100 * time.Millisecond, byScale(200, 100): 250 * time.Millisecond} {
-		w := newSimCluster(1, hosts)
-		w.net = networkConditions{lossRate: 0.001, delay: 2 * time.Millisecond}
-		w.startAll()
-		w.run(2 * time.Second)
+	limits := map[int]time.Duration{50: 100 * time.Millisecond, byScale(200, 100): 250 * time.Millisecond}
+	for hosts, limit := range limits {
+		sim := newSimCluster(1, hosts)
+		sim.net = networkConditions{lossRate: 0.001, delay: 2 * time.Millisecond}
+		sim.startAll()
+		sim.run(2 * time.Second)
+
 		var took []time.Duration
 		for i := range byScale(100, 20) {
-			from := w.hosts[i%hosts]
-			from.addBlocks(t, i, 1)
-			createdAt := w.now
-			left := map[*simHost]bool{}
-			for _, h := range w.hosts {
-				left[h] = h != from
+			origin := sim.hosts[i%hosts]
+			origin.addBlocks(t, i, 1)
+			createdAt := sim.now
+			waiting := map[*simHost]bool{}
+			for _, h := range sim.hosts {
+				waiting[h] = true
 			}
-			delete(left, from)
-			for len(left) > 0 && w.now.Sub(createdAt) < 10*time.Second {
-				w.run(time.Millisecond)
-				for h := range left {
+			delete(waiting, origin)
+
+			for len(waiting) > 0 && sim.now.Sub(createdAt) < 10*time.Second {
+				sim.run(time.Millisecond)
+				for h := range waiting {
 					if h.table.Decide(testPrefix(i), h.clock()).Drop {
-						took = append(took, w.now.Sub(createdAt))
-						delete(left, h)
+						took = append(took, sim.now.Sub(createdAt))
+						delete(waiting, h)
 					}
 				}
 			}
-			if len(left) > 0 {
-				t.Fatalf("%d hosts never received block %d", len(left), i)
+			if len(waiting) > 0 {
+				t.Fatalf("%d hosts never received block %d", len(waiting), i)
 			}
 		}
+
 		slices.Sort(took)
 		p50 := took[len(took)/2]
 		p99 := took[len(took)*99/100]
@@ -119,14 +133,15 @@ func TestMeasureConvergenceUnderSustainedLoad(t *testing.T) {
 	seconds := byScale(60, 3)
 	rate := byScale(5000, 2000)
 	hosts := byScale(20, 8)
-	w := newSimCluster(1, hosts)
-	w.net = networkConditions{lossRate: 0.05, delay: 5 * time.Millisecond}
-	w.startAll()
-	w.run(2 * time.Second)
-	w.sentBytes = 0
+	sim := newSimCluster(1, hosts)
+	sim.net = networkConditions{lossRate: 0.05, delay: 5 * time.Millisecond}
+	sim.startAll()
+	sim.run(2 * time.Second)
+
+	sim.sentBytes = 0
 	made := 0
 	for range seconds * 20 {
-		for i, h := range w.hosts {
+		for i, h := range sim.hosts {
 			n := rate / 20 / hosts
 			if i < rate/20%hosts {
 				n++
@@ -134,10 +149,13 @@ func TestMeasureConvergenceUnderSustainedLoad(t *testing.T) {
 			h.addBlocks(t, made, n)
 			made += n
 		}
-		w.run(50 * time.Millisecond)
+		sim.run(50 * time.Millisecond)
 	}
-	took := w.runUntilConverged(t, made, 20*time.Second)
-	t.Logf("%d blocks/s for %d s, %d hosts, 5%% loss: converged %s after the end; %.1f bytes per block and host", rate, seconds, hosts, took, float64(w.sentBytes)/float64(made)/float64(hosts-1))
+
+	took := sim.runUntilConverged(t, made, 20*time.Second)
+	bytesEach := float64(sim.sentBytes) / float64(made) / float64(hosts-1)
+	t.Logf("%d blocks/s for %d s, %d hosts, 5%% loss: converged %s after the end; %.1f bytes per block and host",
+		rate, seconds, hosts, took, bytesEach)
 
 	// Among the 380 pairs of 20 hosts, one can lose three requests in a row. The timeouts then add up to 3.5 seconds.
 	if limit := time.Duration(byScale(6, 3)) * time.Second; took > limit {
@@ -149,14 +167,17 @@ func TestMeasureConvergenceAfterBurst(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	for hosts, limit := range map[int]time.Duration{5: 2 * time.Second, 20: 5 * time.Second} {
 		n := byScale(100_000, 10_000)
-		w := newSimCluster(1, hosts)
-		w.net = networkConditions{lossRate: 0.01, delay: 2 * time.Millisecond}
-		w.startAll()
-		w.run(2 * time.Second)
-		w.sentBytes = 0
-		w.hosts[0].addBlocks(t, 0, n)
-		took := w.runUntilConverged(t, n, 20*time.Second)
-		t.Logf("burst of %d at one of %d hosts: %s; %.1f bytes per block and host", n, hosts, took, float64(w.sentBytes)/float64(n)/float64(hosts-1))
+		sim := newSimCluster(1, hosts)
+		sim.net = networkConditions{lossRate: 0.01, delay: 2 * time.Millisecond}
+		sim.startAll()
+		sim.run(2 * time.Second)
+
+		sim.sentBytes = 0
+		sim.hosts[0].addBlocks(t, 0, n)
+		took := sim.runUntilConverged(t, n, 20*time.Second)
+
+		bytesEach := float64(sim.sentBytes) / float64(n) / float64(hosts-1)
+		t.Logf("burst of %d at one of %d hosts: %s; %.1f bytes per block and host", n, hosts, took, bytesEach)
 		if took > limit {
 			t.Errorf("took %s, want at most %s", took, limit)
 		}
@@ -166,22 +187,24 @@ func TestMeasureConvergenceAfterBurst(t *testing.T) {
 func TestMeasureConvergenceAfterPartition(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	n := byScale(100_000, 5000)
-	w := newSimCluster(1, 6)
-	w.net = networkConditions{lossRate: 0.01, delay: 5 * time.Millisecond}
-	w.startAll()
-	w.run(2 * time.Second)
-	for i, h := range w.hosts {
+	sim := newSimCluster(1, 6)
+	sim.net = networkConditions{lossRate: 0.01, delay: 5 * time.Millisecond}
+	sim.startAll()
+	sim.run(2 * time.Second)
+
+	for i, h := range sim.hosts {
 		h.partition = i % 2
 	}
 	for i := range 10 {
-		w.hosts[0].addBlocks(t, i*n/10, n/10)
-		w.hosts[1].addBlocks(t, n+i*n/10, n/10)
-		w.fastForward(6*time.Minute, 6)
+		sim.hosts[0].addBlocks(t, i*n/10, n/10)
+		sim.hosts[1].addBlocks(t, n+i*n/10, n/10)
+		sim.fastForward(6*time.Minute, 6)
 	}
-	for _, h := range w.hosts {
+
+	for _, h := range sim.hosts {
 		h.partition = 0
 	}
-	took := w.runUntilConverged(t, 2*n, time.Minute)
+	took := sim.runUntilConverged(t, 2*n, time.Minute)
 	t.Logf("one-hour partition, %d blocks on each side: converged %s after it", n, took)
 	if took > 15*time.Second {
 		t.Errorf("took %s, want at most 15 s", took)
@@ -191,40 +214,53 @@ func TestMeasureConvergenceAfterPartition(t *testing.T) {
 func TestMeasureJoinTimeAndIdleTraffic(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	n := byScale(1_000_000, 50_000)
-	w := newSimCluster(1, 6)
-	w.net = networkConditions{lossRate: 0.01, delay: 2 * time.Millisecond}
-	fresh := w.hosts[5]
-	w.startAll()
-	w.run(2 * time.Second)
+	sim := newSimCluster(1, 6)
+	sim.net = networkConditions{lossRate: 0.01, delay: 2 * time.Millisecond}
+	fresh := sim.hosts[5]
+
+	// Fill the tables of five hosts while the sixth is down.
+	sim.startAll()
+	sim.run(2 * time.Second)
 	fresh.crash(true)
-	for i, h := range w.hosts[:5] {
+	for i, h := range sim.hosts[:5] {
 		for j := range 10 {
 			h.addBlocks(t, i*n/5+j*n/50, n/50)
-			w.run(100 * time.Millisecond)
+			sim.run(100 * time.Millisecond)
 		}
 	}
-	w.hosts[5].up = false
-	w.hosts = w.hosts[:5]
-	w.runUntilConverged(t, n, time.Minute)
-	w.run(10 * time.Second)
+
+	sim.hosts[5].up = false
+	sim.hosts = sim.hosts[:5]
+	sim.runUntilConverged(t, n, time.Minute)
+	sim.run(10 * time.Second)
+
+	// Measure the idle cluster.
 	runtime.GC()
-	w.sentBytes = 0
+	sim.sentBytes = 0
 	cpu := cpuTime()
-	w.run(20 * time.Second)
+	sim.run(20 * time.Second)
 	cpu = cpuTime() - cpu
-	idle := float64(w.sentBytes) / 20 / 5
+	idle := float64(sim.sentBytes) / 20 / 5
 	t.Logf("idle at %d entries: %.0f bytes/s and %.2f%% of a core per host", n, idle, 100*cpu.Seconds()/20/5)
 	if idle > 3000 {
 		t.Errorf("%.0f bytes/s, want at most 3000", idle)
 	}
-	w.hosts = append(w.hosts, fresh)
-	w.sentBytes = 0
+
+	// Measure the join of the sixth host.
+	sim.hosts = append(sim.hosts, fresh)
+	sim.sentBytes = 0
 	cpu = cpuTime()
 	fresh.start()
-	took := w.runUntilConverged(t, n, time.Minute)
-	t.Logf("join of %d entries: %s, %.1f MB, %.1f bytes per entry, %s of CPU time on both sides", n, took, float64(w.sentBytes)/1e6, float64(w.sentBytes)/float64(n), (cpuTime() - cpu).Round(10*time.Millisecond))
-	if took > 10*time.Second || float64(w.sentBytes)/float64(n) > 25 {
-		t.Errorf("join took %s and %d bytes", took, w.sentBytes)
+	took := sim.runUntilConverged(t, n, time.Minute)
+	cpu = cpuTime() - cpu
+	bytesEach := float64(sim.sentBytes) / float64(n)
+	t.Logf("join of %d entries: %s, %.1f MB, %.1f bytes per entry, %s of CPU time on both sides",
+		n, took, float64(sim.sentBytes)/1e6, bytesEach, cpu.Round(10*time.Millisecond))
+	if took > 10*time.Second {
+		t.Errorf("the join took %s, want at most 10 s", took)
+	}
+	if bytesEach > 25 {
+		t.Errorf("the join took %.1f bytes per entry, want at most 25", bytesEach)
 	}
 }
 
@@ -238,9 +274,10 @@ func TestMeasureMemoryPerEntry(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return m.HeapAlloc
 	}
+
 	build := func(numbered bool) (*block.Table, float64) {
 		before := heap()
-		tab := block.New(block.Options{Origin: "me"})
+		table := block.New(block.Options{Origin: "me"})
 		for i := range n {
 			e := block.Entry{
 				Origin: fmt.Sprintf("mx%d", i%5),
@@ -256,21 +293,22 @@ func TestMeasureMemoryPerEntry(t *testing.T) {
 			if numbered {
 				e.Seq = uint64(i/5 + 1)
 			}
-			if _, err := tab.Merge(e, simStart.Add(time.Hour)); err != nil {
+			if _, err := table.Merge(e, simStart.Add(time.Hour)); err != nil {
 				t.Fatal(err)
 			}
 			if i%1000 == 0 {
-				tab.Drain()
+				table.Drain()
 			}
 		}
-		tab.Drain()
-		return tab, float64(heap()-before) / float64(n)
+		table.Drain()
+		return table, float64(heap()-before) / float64(n)
 	}
+
 	plain, without := build(false)
 	numbered, with := build(true)
 	t.Logf("%d entries of 5 origins: %.0f bytes each, of which the log is %.0f", n, with, with-without)
 	if with-without > 100 {
-		t.Errorf("the log costs %.0f bytes per entry", with-without)
+		t.Errorf("the log costs %.0f bytes per entry, want at most 100", with-without)
 	}
 	runtime.KeepAlive(plain)
 	runtime.KeepAlive(numbered)
@@ -279,29 +317,38 @@ func TestMeasureMemoryPerEntry(t *testing.T) {
 // blockMessages returns the messages in which the named node publishes n new blocks, starting at test prefix first.
 func blockMessages(b *testing.B, name string, first, n int) [][]byte {
 	now := simStart
-	from, c := newStandaloneNode(b, name, &now, Options{})
-	c.peers = []string{"mx2"}
+	origin, net := newStandaloneNode(b, name, &now, Options{})
+	net.peers = []string{"mx2"}
+
 	for i := range n {
 		now = now.Add(time.Millisecond / 2)
-		if _, err := from.table.Apply(block.Entry{Prefix: testPrefix(first + i), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(time.Hour)}, now); err != nil {
+		e := block.Entry{
+			Prefix: testPrefix(first + i),
+			Kind:   block.Block,
+			Cause:  block.Dictionary,
+			Scope:  block.ScopeMX,
+			Until:  now.Add(time.Hour),
+		}
+		if _, err := origin.table.Apply(e, now); err != nil {
 			b.Fatal(err)
 		}
 		if i%1000 == 999 {
-			from.Flush(now)
+			origin.Flush(now)
 		}
 	}
-	from.Flush(now)
-	return c.msgs
+	origin.Flush(now)
+	return net.msgs
 }
 
 // newReceiver returns a node named mx2 that holds n entries from other nodes and has the same callbacks set as the
 // agent.
 func newReceiver(b *testing.B, now *time.Time, sink block.Sink, n int) *Node {
-	to, _ := newStandaloneNode(b, "mx2", now, Options{
+	receiver, _ := newStandaloneNode(b, "mx2", now, Options{
 		Table:    block.New(block.Options{Origin: "mx2", Sink: sink}),
 		Accepted: func(netip.Prefix) MailVolume { return NoMail },
 		News:     func([]block.Entry) {},
 	})
+
 	for i := range n {
 		e := block.Entry{
 			Origin: fmt.Sprintf("old%d", i%5),
@@ -315,15 +362,15 @@ func newReceiver(b *testing.B, now *time.Time, sink block.Sink, n int) *Node {
 			Until:  simStart.Add(72 * time.Hour),
 			Stamp:  block.StampAt(simStart.Add(time.Duration(i-n) * time.Millisecond)),
 		}
-		if _, err := to.table.Merge(e, simStart); err != nil {
+		if _, err := receiver.table.Merge(e, simStart); err != nil {
 			b.Fatal(err)
 		}
 		if i%1000 == 0 {
-			to.table.Drain()
+			receiver.table.Drain()
 		}
 	}
-	to.table.Drain()
-	return to
+	receiver.table.Drain()
+	return receiver
 }
 
 // kernelStub is a Sink that accepts everything.
@@ -344,31 +391,34 @@ func BenchmarkReceive(b *testing.B) {
 			var bytes uint64
 			for b.Loop() {
 				b.StopTimer()
-				to := newReceiver(b, &now, kernelStub{}, have)
+				receiver := newReceiver(b, &now, kernelStub{}, have)
 				receive := func() time.Duration {
 					startedAt := cpuTime()
 					for i, m := range msgs {
-						to.Receive("mx1", m)
+						receiver.Receive("mx1", m)
 						if i%250 == 0 {
-							to.table.Drain()
+							receiver.table.Drain()
 						}
 					}
 					return cpuTime() - startedAt
 				}
+
 				var before, after runtime.MemStats
 				runtime.GC()
 				runtime.ReadMemStats(&before)
 				b.StartTimer()
 				first += receive()
 				again += receive()
+
 				b.StopTimer()
 				runtime.ReadMemStats(&after)
 				bytes += after.TotalAlloc - before.TotalAlloc
-				if n := to.table.Count(now).Blocks; n != have+burst {
-					b.Fatalf("%d blocks", n)
+				if n := receiver.table.Count(now).Blocks; n != have+burst {
+					b.Fatalf("the table has %d blocks, want %d", n, have+burst)
 				}
 				b.StartTimer()
 			}
+
 			each := float64(b.N) * burst
 			b.ReportMetric(float64(first.Nanoseconds())/each, "ns/new")
 			b.ReportMetric(float64(again.Nanoseconds())/each, "ns/known")

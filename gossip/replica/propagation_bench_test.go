@@ -54,7 +54,9 @@ func (k *fakeKernel) Set(p netip.Prefix, _ uint8, _ time.Time) error {
 func (k *fakeKernel) Remove(netip.Prefix) error { return nil }
 
 // SetMany is faster than repeated calls of Set, as it is for the real BPF maps.
-func (k *fakeKernel) SetMany(_ int, entries func(func(netip.Prefix, uint8, time.Time) bool), _ func(netip.Prefix, error)) {
+func (k *fakeKernel) SetMany(
+	_ int, entries func(func(netip.Prefix, uint8, time.Time) bool), _ func(netip.Prefix, error),
+) {
 	now := time.Now()
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -78,6 +80,17 @@ func (k *fakeKernel) insertTime(p netip.Prefix) (time.Time, bool) {
 	defer k.mu.Unlock()
 	t, ok := k.insertedAt[p]
 	return t, ok
+}
+
+// waitForInsert returns the time at which a watched prefix was inserted, or false if the deadline passes first.
+func (k *fakeKernel) waitForInsert(p netip.Prefix, deadline time.Time) (time.Time, bool) {
+	for {
+		at, ok := k.insertTime(p)
+		if ok || time.Now().After(deadline) {
+			return at, ok
+		}
+		time.Sleep(200 * time.Microsecond)
+	}
 }
 
 // benchCluster is a cluster that uses one of the replication methods under comparison.
@@ -108,7 +121,6 @@ func nextLoopbackAddr() string {
 }
 
 // replicaCluster replicates entries with this package.
-
 type replicaCluster struct {
 	b     *testing.B
 	key   string
@@ -136,6 +148,7 @@ func (n *replicaNode) runLoop() {
 	defer close(n.done)
 	tick := time.NewTicker(250 * time.Millisecond)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-n.stop:
@@ -150,7 +163,7 @@ func (n *replicaNode) runLoop() {
 	}
 }
 
-func (o *replicaCluster) startNode(name string) *replicaNode {
+func (c *replicaCluster) startNode(name string) *replicaNode {
 	n := &replicaNode{
 		kernel:      newFakeKernel(),
 		flushSignal: make(chan struct{}, 1),
@@ -158,11 +171,12 @@ func (o *replicaCluster) startNode(name string) *replicaNode {
 		done:        make(chan struct{}),
 	}
 	n.table = block.New(block.Options{Origin: name, Sink: n.kernel})
+
 	ready := make(chan struct{})
-	opt := gossip.Options{
+	opts := gossip.Options{
 		Name:    name,
 		Bind:    nextLoopbackAddr() + ":0",
-		KeyFile: o.key,
+		KeyFile: c.key,
 		Handler: func(p string, m []byte) {
 			<-ready
 			n.node.Receive(p, m)
@@ -176,70 +190,82 @@ func (o *replicaCluster) startNode(name string) *replicaNode {
 			n.node.Receive(p, m)
 		},
 	}
-	if len(o.nodes) > 0 {
-		opt.Peers = []string{o.nodes[0].cluster.Addr().String()}
+	if len(c.nodes) > 0 {
+		opts.Peers = []string{c.nodes[0].cluster.Addr().String()}
 	}
+
 	var err error
-	if n.cluster, err = gossip.Open(opt); err != nil {
-		o.b.Fatal(err)
+	n.cluster, err = gossip.Open(opts)
+	if err != nil {
+		c.b.Fatal(err)
 	}
-	if n.node, err = replica.New(replica.Options{
-		Node: name, Clock: time.Now, Rand: rand.New(rand.NewPCG(1, uint64(len(o.nodes)))), Net: n.cluster, Table: n.table, Datagram: n.cluster.SafePacketSize(),
-		Accepted: func(netip.Prefix) replica.MailVolume { return replica.NoMail }, News: func([]block.Entry) {}, // the agent sets these callbacks too
-	}); err != nil {
-		o.b.Fatal(err)
+	n.node, err = replica.New(replica.Options{
+		Node:     name,
+		Clock:    time.Now,
+		Rand:     rand.New(rand.NewPCG(1, uint64(len(c.nodes)))),
+		Net:      n.cluster,
+		Table:    n.table,
+		Datagram: n.cluster.SafePacketSize(),
+		// The agent sets these callbacks too.
+		Accepted: func(netip.Prefix) replica.MailVolume { return replica.NoMail },
+		News:     func([]block.Entry) {},
+	})
+	if err != nil {
+		c.b.Fatal(err)
 	}
+
 	close(ready)
 	go n.runLoop()
-	o.b.Cleanup(n.close)
-	o.nodes = append(o.nodes, n)
+	c.b.Cleanup(n.close)
+	c.nodes = append(c.nodes, n)
 	return n
 }
 
 func newReplicaCluster(b *testing.B, nodes int) *replicaCluster {
-	o := &replicaCluster{b: b, key: filepath.Join(b.TempDir(), "cluster.key")}
-	if err := os.WriteFile(o.key, []byte(base64.StdEncoding.EncodeToString(sharedKey)+"\n"), 0o600); err != nil {
+	c := &replicaCluster{b: b, key: filepath.Join(b.TempDir(), "cluster.key")}
+	if err := os.WriteFile(c.key, []byte(base64.StdEncoding.EncodeToString(sharedKey)+"\n"), 0o600); err != nil {
 		b.Fatal(err)
 	}
+
 	for i := range nodes {
-		o.startNode(fmt.Sprintf("n%d", i))
+		c.startNode(fmt.Sprintf("n%d", i))
 	}
-	for _, n := range o.nodes {
-		waitFor(b, "the members meet", func() bool { return len(n.cluster.Peers()) == nodes-1 })
+	for _, n := range c.nodes {
+		waitFor(b, "all nodes have joined", func() bool { return len(n.cluster.Peers()) == nodes-1 })
 	}
-	return o
+	return c
 }
 
-func (o *replicaCluster) addBlock(p netip.Prefix) {
-	if _, err := o.nodes[0].table.Apply(newBlockEntry(p), time.Now()); err != nil {
-		o.b.Fatal(err)
+func (c *replicaCluster) addBlock(p netip.Prefix) {
+	if _, err := c.nodes[0].table.Apply(newBlockEntry(p), time.Now()); err != nil {
+		c.b.Fatal(err)
 	}
 	select {
-	case o.nodes[0].flushSignal <- struct{}{}:
+	case c.nodes[0].flushSignal <- struct{}{}:
 	default:
 	}
 }
 
-func (o *replicaCluster) kernels() (list []*fakeKernel) {
-	for _, n := range o.nodes {
+func (c *replicaCluster) kernels() (list []*fakeKernel) {
+	for _, n := range c.nodes {
 		list = append(list, n.kernel)
 	}
 	return list
 }
 
-func (o *replicaCluster) addNode() *fakeKernel { return o.startNode("fresh").kernel }
+func (c *replicaCluster) addNode() *fakeKernel { return c.startNode("fresh").kernel }
 
-func (o *replicaCluster) receivedBytes() (sum uint64) {
-	for _, n := range o.nodes {
+func (c *replicaCluster) receivedBytes() (sum uint64) {
+	for _, n := range c.nodes {
 		sum += n.node.Stats().ReceivedBytes
 	}
 	return sum
 }
 
 // sharedKey is the encryption key of both benchmark clusters.
-
 var sharedKey = []byte("0123456789abcdef0123456789abcdef")
 
+// memberlistCluster replicates entries with memberlist's broadcast queue and push/pull.
 type memberlistCluster struct {
 	b     *testing.B
 	nodes []*memberlistNode
@@ -277,9 +303,11 @@ func (n *memberlistNode) merge(e block.Entry) bool {
 	if n.seen[e.Prefix] {
 		return false
 	}
+
 	n.seen[e.Prefix] = true
 	m, _ := e.MarshalBinary()
-	n.state = append(append(n.state, byte(len(m))), m...)
+	n.state = append(n.state, byte(len(m)))
+	n.state = append(n.state, m...)
 	if e.Origin != n.list.LocalNode().Name {
 		_, _ = n.table.Merge(e, time.Now())
 		n.table.Drain()
@@ -311,77 +339,88 @@ func (m broadcastMessage) Message() []byte                       { return m }
 func (m broadcastMessage) Finished()                             {}
 func (m broadcastMessage) UniqueBroadcast()                      {}
 
-func (p *memberlistCluster) startNode(name string) *memberlistNode {
+func (c *memberlistCluster) startNode(name string) *memberlistNode {
 	n := &memberlistNode{kernel: newFakeKernel(), seen: map[netip.Prefix]bool{}}
 	n.table = block.New(block.Options{Origin: name, Sink: n.kernel})
-	c := memberlist.DefaultLANConfig()
-	c.Name, c.BindAddr, c.BindPort, c.AdvertiseAddr, c.SecretKey = name, nextLoopbackAddr(), 0, "", sharedKey
-	c.Logger = log.New(io.Discard, "", 0)
+
+	config := memberlist.DefaultLANConfig()
+	config.Name = name
+	config.BindAddr = nextLoopbackAddr()
+	config.BindPort = 0
+	config.SecretKey = sharedKey
+	config.Logger = log.New(io.Discard, "", 0)
+	config.Delegate = n
 	n.queue = &memberlist.TransmitLimitedQueue{
-		RetransmitMult: c.RetransmitMult,
-		NumNodes:       func() int { return len(p.nodes) },
+		RetransmitMult: config.RetransmitMult,
+		NumNodes:       func() int { return len(c.nodes) },
 	}
-	c.Delegate = n
-	list, err := memberlist.Create(c)
+
+	list, err := memberlist.Create(config)
+
 	if err != nil {
-		p.b.Fatal(err)
+		c.b.Fatal(err)
 	}
 	n.list = list
-	p.b.Cleanup(func() { _ = list.Shutdown() })
-	if len(p.nodes) > 0 {
-		if _, err := list.Join([]string{p.nodes[0].list.LocalNode().Address()}); err != nil {
-			p.b.Logf("memberlist's join: %.200s", err)
+	c.b.Cleanup(func() { _ = list.Shutdown() })
+
+	if len(c.nodes) > 0 {
+		if _, err := list.Join(c.seeds()); err != nil {
+			c.b.Logf("memberlist's join: %.200s", err)
 		}
 	}
-	p.nodes = append(p.nodes, n)
+	c.nodes = append(c.nodes, n)
 	return n
 }
 
+func (c *memberlistCluster) seeds() []string { return []string{c.nodes[0].list.LocalNode().Address()} }
+
 func newMemberlistCluster(b *testing.B, nodes int) *memberlistCluster {
-	p := &memberlistCluster{b: b}
+	c := &memberlistCluster{b: b}
 	for i := range nodes {
-		p.startNode(fmt.Sprintf("n%d", i))
+		c.startNode(fmt.Sprintf("n%d", i))
 	}
+
 	// memberlist gossips each join only a few times, so some nodes miss one. Its periodic push/pull can take minutes to
 	// repair that, and a node with an incomplete list therefore repeats the exchange with the first node.
-	for _, n := range p.nodes {
-		waitFor(b, "memberlist's members meet", func() bool {
+	for _, n := range c.nodes {
+		waitFor(b, "all memberlist nodes have joined", func() bool {
 			if n.list.NumMembers() < nodes {
-				_, _ = n.list.Join([]string{p.nodes[0].list.LocalNode().Address()}) // retried until the list is complete
+				_, _ = n.list.Join(c.seeds()) // retried until the list is complete
 				time.Sleep(10 * time.Millisecond)
 			}
 			return n.list.NumMembers() == nodes
 		})
 	}
-	return p
+	return c
 }
 
-func (p *memberlistCluster) addBlock(x netip.Prefix) {
-	n := p.nodes[0]
-	res, err := n.table.Apply(newBlockEntry(x), time.Now())
+func (c *memberlistCluster) addBlock(prefix netip.Prefix) {
+	n := c.nodes[0]
+	result, err := n.table.Apply(newBlockEntry(prefix), time.Now())
 	if err != nil {
-		p.b.Fatal(err)
+		c.b.Fatal(err)
 	}
-	m, err := res.Entry.MarshalBinary()
+	msg, err := result.Entry.MarshalBinary()
 	if err != nil {
-		p.b.Fatal(err)
+		c.b.Fatal(err)
 	}
+
 	n.table.Drain()
-	n.merge(res.Entry)
-	n.queue.QueueBroadcast(broadcastMessage(m))
+	n.merge(result.Entry)
+	n.queue.QueueBroadcast(broadcastMessage(msg))
 }
 
-func (p *memberlistCluster) kernels() (list []*fakeKernel) {
-	for _, n := range p.nodes {
+func (c *memberlistCluster) kernels() (list []*fakeKernel) {
+	for _, n := range c.nodes {
 		list = append(list, n.kernel)
 	}
 	return list
 }
 
-func (p *memberlistCluster) addNode() *fakeKernel { return p.startNode("fresh").kernel }
+func (c *memberlistCluster) addNode() *fakeKernel { return c.startNode("fresh").kernel }
 
-func (p *memberlistCluster) receivedBytes() (sum uint64) {
-	for _, n := range p.nodes {
+func (c *memberlistCluster) receivedBytes() (sum uint64) {
+	for _, n := range c.nodes {
 		sum += n.receivedBytes.Load()
 	}
 	return sum
@@ -416,66 +455,75 @@ const singleBlockCount = 40
 
 // measure makes node 0 create singleBlockCount blocks one at a time and then burst blocks at once, and finally adds a
 // node. Entries that do not arrive within timeout count as lost.
-func measure(w benchCluster, burst int, timeout time.Duration) (f benchResult) {
-	next := 0
+func measure(cluster benchCluster, burst int, timeout time.Duration) (r benchResult) {
+	r.measureSingleBlocks(cluster)
+	r.measureBurst(cluster, burst, timeout)
+	r.measureJoin(cluster, singleBlockCount+burst, timeout)
+	return r
+}
+
+func (r *benchResult) measureSingleBlocks(cluster benchCluster) {
+	peers := cluster.kernels()[1:]
 	var took []time.Duration
-	list := w.kernels()[1:]
-	for range singleBlockCount {
-		p := benchPrefix(next)
-		next++
-		for _, k := range list {
-			k.watch(p)
+	for i := range singleBlockCount {
+		prefix := benchPrefix(i)
+		for _, kernel := range peers {
+			kernel.watch(prefix)
 		}
+
 		startedAt := time.Now()
-		w.addBlock(p)
-		for _, k := range list {
-			for {
-				if at, ok := k.insertTime(p); ok {
-					took = append(took, at.Sub(startedAt))
-					break
-				}
-				if time.Since(startedAt) > 5*time.Second {
-					break
-				}
-				time.Sleep(200 * time.Microsecond)
+		cluster.addBlock(prefix)
+		for _, kernel := range peers {
+			if at, ok := kernel.waitForInsert(prefix, startedAt.Add(5*time.Second)); ok {
+				took = append(took, at.Sub(startedAt))
 			}
 		}
 	}
-	slices.Sort(took)
-	f.singleDelivered = float64(len(took)) / float64(singleBlockCount*len(list))
-	if len(took) > 0 {
-		f.p50 = took[len(took)/2]
-		f.p90 = took[len(took)*90/100]
-		f.p99 = took[len(took)*99/100]
-	}
 
-	have := func() (sum int64) {
-		for _, k := range list {
-			sum += k.insertCount.Load()
+	slices.Sort(took)
+	r.singleDelivered = float64(len(took)) / float64(singleBlockCount*len(peers))
+	if len(took) > 0 {
+		r.p50 = took[len(took)/2]
+		r.p90 = took[len(took)*90/100]
+		r.p99 = took[len(took)*99/100]
+	}
+}
+
+func (r *benchResult) measureBurst(cluster benchCluster, burst int, timeout time.Duration) {
+	peers := cluster.kernels()[1:]
+	inserted := func() (sum int64) {
+		for _, kernel := range peers {
+			sum += kernel.insertCount.Load()
 		}
 		return sum
 	}
-	before := have()
+	insertedBefore := inserted()
 	startedAt := time.Now()
-	bytes := w.receivedBytes()
-	for range burst {
-		w.addBlock(benchPrefix(next))
-		next++
-	}
-	all := int64(burst * len(list))
-	for have()-before < all && time.Since(startedAt) < timeout {
-		time.Sleep(time.Millisecond)
-	}
-	f.burstTime, f.burstDelivered = time.Since(startedAt), float64(have()-before)/float64(all)
-	f.bytesPerBlock = float64(w.receivedBytes()-bytes) / float64(max(have()-before, 1))
+	bytesBefore := cluster.receivedBytes()
 
-	startedAt = time.Now()
-	k := w.addNode()
-	for k.insertCount.Load() < int64(next) && time.Since(startedAt) < timeout {
+	for i := range burst {
+		cluster.addBlock(benchPrefix(singleBlockCount + i))
+	}
+	want := int64(burst * len(peers))
+	for inserted()-insertedBefore < want && time.Since(startedAt) < timeout {
 		time.Sleep(time.Millisecond)
 	}
-	f.joinTime, f.joinDelivered = time.Since(startedAt), float64(k.insertCount.Load())/float64(next)
-	return f
+
+	r.burstTime = time.Since(startedAt)
+	delivered := inserted() - insertedBefore
+	r.burstDelivered = float64(delivered) / float64(want)
+	r.bytesPerBlock = float64(cluster.receivedBytes()-bytesBefore) / float64(max(delivered, 1))
+}
+
+func (r *benchResult) measureJoin(cluster benchCluster, entries int, timeout time.Duration) {
+	startedAt := time.Now()
+	kernel := cluster.addNode()
+	for kernel.insertCount.Load() < int64(entries) && time.Since(startedAt) < timeout {
+		time.Sleep(time.Millisecond)
+	}
+
+	r.joinTime = time.Since(startedAt)
+	r.joinDelivered = float64(kernel.insertCount.Load()) / float64(entries)
 }
 
 // BenchmarkSpread measures both replication methods in turn with the same entries. p50-ms to p99-ms are this package's
@@ -487,26 +535,30 @@ func BenchmarkSpread(b *testing.B) {
 	if testenv.Long.IsMet() {
 		burst = block.DefaultBudget.Minute - singleBlockCount // blocks beyond a node's budget would be delayed
 	}
+
 	for _, nodes := range []int{5, 20, 50} {
 		b.Run(fmt.Sprintf("nodes=%d", nodes), func(b *testing.B) {
 			for b.Loop() {
-				o := measure(newReplicaCluster(b, nodes), burst, time.Minute)
-				if o.singleDelivered < 1 || o.burstDelivered < 1 || o.joinDelivered < 1 {
-					b.Fatalf("not all blocks arrived: %+v", o)
+				ours := measure(newReplicaCluster(b, nodes), burst, time.Minute)
+				if ours.singleDelivered < 1 || ours.burstDelivered < 1 || ours.joinDelivered < 1 {
+					b.Fatalf("measured %+v, want all blocks delivered", ours)
 				}
-				p := measure(newMemberlistCluster(b, nodes), burst, min(max(10*o.burstTime, 5*time.Second), 30*time.Second))
-				b.ReportMetric(float64(o.p50.Microseconds())/1000, "p50-ms")
-				b.ReportMetric(float64(o.p90.Microseconds())/1000, "p90-ms")
-				b.ReportMetric(float64(o.p99.Microseconds())/1000, "p99-ms")
-				b.ReportMetric(float64(p.p50)/float64(o.p50), "p50-ratio")
-				b.ReportMetric(float64(p.p99)/float64(o.p99), "p99-ratio")
-				b.ReportMetric(p.singleDelivered, "queue-delivered")
-				b.ReportMetric(o.burstTime.Seconds(), "burst-s")
-				b.ReportMetric(p.burstDelivered, "queue-burst-delivered")
-				b.ReportMetric(o.bytesPerBlock, "B/block/node")
-				b.ReportMetric(p.bytesPerBlock, "queue-B/block/node")
-				b.ReportMetric(o.joinTime.Seconds(), "join-s")
-				b.ReportMetric(p.joinDelivered, "pushpull-joined")
+
+				timeout := min(max(10*ours.burstTime, 5*time.Second), 30*time.Second)
+				queue := measure(newMemberlistCluster(b, nodes), burst, timeout)
+
+				b.ReportMetric(float64(ours.p50.Microseconds())/1000, "p50-ms")
+				b.ReportMetric(float64(ours.p90.Microseconds())/1000, "p90-ms")
+				b.ReportMetric(float64(ours.p99.Microseconds())/1000, "p99-ms")
+				b.ReportMetric(float64(queue.p50)/float64(ours.p50), "p50-ratio")
+				b.ReportMetric(float64(queue.p99)/float64(ours.p99), "p99-ratio")
+				b.ReportMetric(queue.singleDelivered, "queue-delivered")
+				b.ReportMetric(ours.burstTime.Seconds(), "burst-s")
+				b.ReportMetric(queue.burstDelivered, "queue-burst-delivered")
+				b.ReportMetric(ours.bytesPerBlock, "B/block/node")
+				b.ReportMetric(queue.bytesPerBlock, "queue-B/block/node")
+				b.ReportMetric(ours.joinTime.Seconds(), "join-s")
+				b.ReportMetric(queue.joinDelivered, "pushpull-joined")
 			}
 			b.ReportMetric(0, "ns/op")
 		})

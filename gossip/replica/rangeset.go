@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"math"
 	"slices"
 	"sort"
 )
@@ -36,10 +37,13 @@ func (s rangeSet) add(from, to uint64) rangeSet {
 	if to < from {
 		return s
 	}
+
 	if n := len(s); n > 0 && s[n-1].from <= from && from-1 <= s[n-1].to { // fast path that extends the last range
 		s[n-1].to = max(s[n-1].to, to)
 		return s
 	}
+
+	// Replace the ranges that overlap or touch the new one by their union.
 	i := sort.Search(len(s), func(i int) bool { return s[i].to >= from-1 })
 	j := i
 	for ; j < len(s) && (s[j].from <= to || s[j].from == to+1); j++ {
@@ -49,38 +53,38 @@ func (s rangeSet) add(from, to uint64) rangeSet {
 	return slices.Replace(s, i, j, seqRange{from, to})
 }
 
-// minus returns the sequence numbers that are in s but not in o.
-func (s rangeSet) minus(o rangeSet) (left rangeSet) {
+// minus returns the sequence numbers that are in s but not in other.
+func (s rangeSet) minus(other rangeSet) (left rangeSet) {
 	j := 0
-	for _, a := range s {
-		for j < len(o) && o[j].to < a.from {
+	for _, rest := range s {
+		for j < len(other) && other[j].to < rest.from {
 			j++
 		}
-		for k := j; k < len(o) && o[k].from <= a.to && a.from <= a.to; k++ {
-			if o[k].from > a.from {
-				left = append(left, seqRange{a.from, o[k].from - 1})
+
+		for k := j; k < len(other) && other[k].from <= rest.to && rest.from <= rest.to; k++ {
+			if other[k].from > rest.from {
+				left = append(left, seqRange{rest.from, other[k].from - 1})
 			}
-			if o[k].to == 1<<64-1 {
-				a.from = 1
-				a.to = 0
-				break
+			if other[k].to == math.MaxUint64 { // nothing can remain, and the next line would overflow
+				return left
 			}
-			a.from = o[k].to + 1
+			rest.from = other[k].to + 1
 		}
-		if a.from <= a.to {
-			left = append(left, a)
+		if rest.from <= rest.to {
+			left = append(left, rest)
 		}
 	}
 	return left
 }
 
-// intersect returns the sequence numbers that are in both s and o.
-func (s rangeSet) intersect(o rangeSet) (both rangeSet) {
-	for i, j := 0, 0; i < len(s) && j < len(o); {
-		if from, to := max(s[i].from, o[j].from), min(s[i].to, o[j].to); from <= to {
+// intersect returns the sequence numbers that are in both s and other.
+func (s rangeSet) intersect(other rangeSet) (both rangeSet) {
+	for i, j := 0, 0; i < len(s) && j < len(other); {
+		from, to := max(s[i].from, other[j].from), min(s[i].to, other[j].to)
+		if from <= to {
 			both = append(both, seqRange{from, to})
 		}
-		if s[i].to < o[j].to {
+		if s[i].to < other[j].to {
 			i++
 		} else {
 			j++
@@ -99,8 +103,8 @@ func (s rangeSet) upTo(n uint64) rangeSet {
 
 // count returns how many sequence numbers s contains.
 func (s rangeSet) count() (n uint64) {
-	for _, a := range s {
-		n += a.to - a.from + 1
+	for _, span := range s {
+		n += span.to - span.from + 1
 	}
 	return n
 }

@@ -21,6 +21,7 @@ func (e *rttEstimator) addSample(d time.Duration) {
 		e.hasSample = true
 		return
 	}
+
 	e.variation += ((e.smoothed - d).Abs() - e.variation) / 4
 	e.smoothed += (d - e.smoothed) / 8
 }

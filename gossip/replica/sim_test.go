@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	gocmp "github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
@@ -20,29 +22,32 @@ import (
 // The simulator runs random histories of a small cluster. It checks invariants after each step and after all faults
 // have healed. MXSHIELD_SIM=N runs N histories, and MXSHIELD_SIM_SEED=S starts at seed S. Each history uses one seed.
 
-var simPrefixes, simAddrs = func() (p []netip.Prefix, a []netip.Addr) {
-	for i := range 8 {
-		a = append(a, netip.AddrFrom4([4]byte{198, 51, 100, byte(i + 1)}))
-	}
-	for i := range 3 {
-		a = append(a, netip.MustParseAddr(fmt.Sprintf("2001:db8:1:%d::25", i+1)))
-	}
-	a = append(a, netip.MustParseAddr("203.0.113.9"), netip.MustParseAddr("192.0.2.25"), netip.MustParseAddr("192.0.2.77"))
-	for _, x := range a {
-		bits := 32
-		if x.Is6() {
-			bits = 64
-		}
-		q, _ := x.Prefix(bits)
-		p = append(p, q)
-	}
-	return p, a
-}()
+// simAddrs are the clients in a history, and simPrefixes are the corresponding sources.
+var (
+	simAddrs = parseAll(netip.MustParseAddr,
+		"198.51.100.1", "198.51.100.2", "198.51.100.3", "198.51.100.4",
+		"198.51.100.5", "198.51.100.6", "198.51.100.7", "198.51.100.8",
+		"2001:db8:1:1::25", "2001:db8:1:2::25", "2001:db8:1:3::25",
+		"203.0.113.9", "192.0.2.25", "192.0.2.77")
+	simPrefixes = sourcesOf(simAddrs)
+)
 
-var simWidePrefixes = []netip.Prefix{
-	netip.MustParsePrefix("198.51.100.0/24"), netip.MustParsePrefix("198.51.100.0/30"), netip.MustParsePrefix("198.51.0.0/16"),
-	netip.MustParsePrefix("2001:db8:1::/48"), netip.MustParsePrefix("2001:db8:1:1::25/128"),
+func parseAll[T any](parse func(string) T, texts ...string) (list []T) {
+	for _, text := range texts {
+		list = append(list, parse(text))
+	}
+	return list
 }
+
+func sourcesOf(addrs []netip.Addr) (sources []netip.Prefix) {
+	for _, a := range addrs {
+		sources = append(sources, block.SourceOf(a, 64))
+	}
+	return sources
+}
+
+var simWidePrefixes = parseAll(mustPrefix,
+	"198.51.100.0/24", "198.51.100.0/30", "198.51.0.0/16", "2001:db8:1::/48", "2001:db8:1:1::25/128")
 
 var simNeverBlock = []block.Never{
 	{Prefix: netip.MustParsePrefix("192.0.2.25/32"), Rule: "own address"},
@@ -56,6 +61,7 @@ type createdEntry struct {
 	lost                   bool // true if every copy of the entry was destroyed
 }
 
+// history is one run of the simulator.
 type history struct {
 	*simCluster
 	seed           uint64
@@ -67,32 +73,33 @@ type history struct {
 	trace          []string
 }
 
-func (h *history) fail(f string, a ...any) {
+func (h *history) fail(format string, args ...any) {
 	if len(h.violations) < 10 {
-		h.violations = append(h.violations, fmt.Sprintf("%s: ", h.now.Sub(simStart))+fmt.Sprintf(f, a...))
+		h.violations = append(h.violations, fmt.Sprintf("%s: ", h.now.Sub(simStart))+fmt.Sprintf(format, args...))
 	}
 }
 
-func (h *history) tracef(f string, a ...any) {
-	h.trace = append(h.trace, fmt.Sprintf("%8.2fs ", h.now.Sub(simStart).Seconds())+fmt.Sprintf(f, a...))
+func (h *history) tracef(format string, args ...any) {
+	h.trace = append(h.trace, fmt.Sprintf("%8.2fs ", h.now.Sub(simStart).Seconds())+fmt.Sprintf(format, args...))
 }
 
 func pick[T any](r *rand.Rand, list []T) T { return list[r.IntN(len(list))] }
 
 func (h *history) randomLiveHost() *simHost {
 	for range 20 {
-		if x := pick(h.rng, h.hosts); x.up {
-			return x
+		if host := pick(h.rng, h.hosts); host.up {
+			return host
 		}
 	}
-	for _, x := range h.hosts {
-		if x.up {
-			return x
+
+	for _, host := range h.hosts {
+		if host.up {
+			return host
 		}
 	}
-	x := pick(h.rng, h.hosts)
-	x.start()
-	return x
+	host := pick(h.rng, h.hosts)
+	host.start()
+	return host
 }
 
 // injectedFault violates one rule, to verify that the simulator detects it. The zero value violates none.
@@ -103,205 +110,241 @@ type injectedFault struct {
 }
 
 // simulate runs the history that the seed determines.
-func simulate(seed uint64, broken injectedFault) *history {
-	r := rand.New(rand.NewPCG(seed, 99))
-	h := &history{simCluster: newSimCluster(seed, 3+r.IntN(3)), seed: seed}
-	h.corruptEntry = broken.disk
+func simulate(seed uint64, fault injectedFault) *history {
+	rng := rand.New(rand.NewPCG(seed, 99))
+	h := &history{simCluster: newSimCluster(seed, 3+rng.IntN(3)), seed: seed}
+	h.corruptEntry = fault.disk
 	h.budget = block.Budget{Minute: 6, Live: 12}
 	h.simCluster.neverBlock = simNeverBlock
 	h.net = networkConditions{
-		lossRate:          pick(r, []float64{0, 0.05, 0.3}),
+		lossRate:          pick(rng, []float64{0, 0.05, 0.3}),
 		duplicateRate:     0.05,
-		slowRate:          pick(r, []float64{0, 0.1}),
+		slowRate:          pick(rng, []float64{0, 0.1}),
 		streamFailureRate: 0.02,
 		delay:             50 * time.Millisecond,
 	}
+
 	h.legitimate[simPrefixes[11]] = true
 	for i := range 4 {
-		h.legitimate[simPrefixes[i]] = r.IntN(3) == 0
+		h.legitimate[simPrefixes[i]] = rng.IntN(3) == 0
 	}
+
 	// Without checksums, the hosts must still converge as long as no disk loses what was written to it.
-	h.canRepair = r.IntN(2) == 0
-	for _, x := range h.hosts {
-		if !h.canRepair && r.IntN(4) > 0 || broken.noChecksums {
-			x.wire = 3
+	h.canRepair = rng.IntN(2) == 0
+	for _, host := range h.hosts {
+		lacksChecksums := !h.canRepair && rng.IntN(4) > 0
+		if lacksChecksums || fault.noChecksums {
+			host.wire = 3
 		}
-		x.rejectingDNSBLs = []uint16{uint16(1 + r.IntN(3)), uint16(1 + r.IntN(3))}
+		host.rejectingDNSBLs = []uint16{uint16(1 + rng.IntN(3)), uint16(1 + rng.IntN(3))}
 	}
+
 	h.startAll()
-	if r.IntN(3) == 0 {
-		h.malicious = pick(r, h.hosts)
+	if rng.IntN(3) == 0 {
+		h.malicious = pick(rng, h.hosts)
 	}
+
 	h.run(time.Second)
 	for range 20 + h.rng.IntN(30) {
 		h.randomStep()
-		h.run(time.Duration(h.rng.Int64N(int64(1500 * time.Millisecond))))
+		h.run(h.randomDuration(1500 * time.Millisecond))
 		h.checkInvariants()
 	}
+
 	h.heal()
-	h.checkConvergence(broken.model)
+	h.checkConvergence(fault.model)
 	return h
 }
 
 // apply creates an entry on a host, as its scorer or mxshieldctl would.
-func (h *history) apply(x *simHost, e block.Entry) {
-	now := x.clock()
-	res, err := x.table.Apply(e, now)
-	if err != nil || res.Entry.Stamp == 0 {
+func (h *history) apply(host *simHost, e block.Entry) {
+	now := host.clock()
+	result, err := host.table.Apply(e, now)
+	if err != nil || result.Entry.Stamp == 0 {
 		return
 	}
-	h.tracef("%s creates %s %s %s until %s (stamp %s)", x.name, e.Kind, e.Prefix, e.Cause, res.Entry.Until.Format(time.RFC3339), res.Entry.Stamp.Time().Format(time.RFC3339Nano))
-	if !res.Entry.Automatic() {
-		x.commitManual(res.Entry)
+
+	h.tracef("%s creates %s %s %s until %s (stamp %s)", host.name, e.Kind, e.Prefix, e.Cause,
+		result.Entry.Until.Format(time.RFC3339), result.Entry.Stamp.Time().Format(time.RFC3339Nano))
+
+	if !result.Entry.Automatic() {
+		host.commitManual(result.Entry)
 	}
-	for i, o := range h.hosts {
-		if o == x {
-			h.created = append(h.created, createdEntry{Entry: res.Entry, hostIndex: i, incarnation: x.incarnation})
-		}
-	}
-	x.scheduleFlush()
+	h.created = append(h.created, createdEntry{
+		Entry:       result.Entry,
+		hostIndex:   slices.Index(h.hosts, host),
+		incarnation: host.incarnation,
+	})
+	host.scheduleFlush()
 }
 
+// randomStep performs a random action or injects a random fault on a live host. The bounds in the cases of
+// createRandomEntry and changeConditions give the probabilities.
 func (h *history) randomStep() {
-	x := h.randomLiveHost()
-	now := x.clock()
+	host := h.randomLiveHost()
 	i := h.rng.IntN(len(simPrefixes))
-	p := simPrefixes[i]
+	prefix := simPrefixes[i]
 	if h.rng.IntN(6) == 0 {
-		p = pick(h.rng, simWidePrefixes)
+		prefix = pick(h.rng, simWidePrefixes)
 	}
+
+	switch roll := h.rng.IntN(112); {
+	case roll < 2:
+		host.rejectingDNSBLs = pick(h.rng, [][]uint16{{1}, {2}, {1, 2}, {1, 2, 3}})
+		h.tracef("the mail server of %s rejects by the DNSBLs %v", host.name, host.rejectingDNSBLs)
+		host.table.SetRejectingLists(host.rejectingDNSBLs, host.clock())
+	case roll < 63:
+		h.createRandomEntry(host, roll, prefix, i)
+	case roll < 107:
+		h.changeConditions(host, roll)
+	case h.malicious != nil && h.malicious.up:
+		h.sendMaliciousMessage()
+	}
+}
+
+// createRandomEntry creates the kind of entry that roll selects. A burst blocks all of simPrefixes except the one at
+// the index omitted.
+func (h *history) createRandomEntry(host *simHost, roll int, prefix netip.Prefix, omitted int) {
+	now := host.clock()
 	hours := func(list ...int) time.Time { return now.Add(time.Duration(pick(h.rng, list)) * time.Hour) }
-	switch n := h.rng.IntN(112); {
-	case n < 2:
-		x.rejectingDNSBLs = pick(h.rng, [][]uint16{{1}, {2}, {1, 2}, {1, 2, 3}})
-		h.tracef("the mail server of %s rejects by the DNSBLs %v", x.name, x.rejectingDNSBLs)
-		x.table.SetRejectingLists(x.rejectingDNSBLs, now)
-	case n < 24:
-		c := pick(h.rng, []block.Cause{block.Dictionary, block.AuthBrute, block.DNSBL})
-		h.apply(x, block.Entry{
-			Prefix:  p,
+
+	switch {
+	case roll < 24:
+		cause := pick(h.rng, []block.Cause{block.Dictionary, block.AuthBrute, block.DNSBL})
+		h.apply(host, block.Entry{
+			Prefix:  prefix,
 			Kind:    block.Block,
-			Cause:   c,
-			Scope:   c.Scope(),
+			Cause:   cause,
+			Scope:   cause.Scope(),
 			Until:   hours(1, 20, 72, 168),
 			Hits:    uint32(h.rng.IntN(100)),
 			Grounds: pick(h.rng, []block.Grounds{"", "a", "b"}),
 		})
-	case n < 32: // a block based on a single DNSBL
-		if list := uint16(1 + h.rng.IntN(3)); slices.Contains(x.rejectingDNSBLs, list) {
-			h.apply(x, block.Entry{Prefix: p, Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: hours(1, 3), List: list})
+	case roll < 32: // a block based on a single DNSBL
+		list := uint16(1 + h.rng.IntN(3))
+		if slices.Contains(host.rejectingDNSBLs, list) {
+			e := block.Entry{Prefix: prefix, Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, List: list}
+			e.Until = hours(1, 3)
+			h.apply(host, e)
 		}
-	case n < 34: // a burst of blocks
-		for j, q := range simPrefixes {
-			if j != i {
-				h.apply(x, block.Entry{Prefix: q, Kind: block.Block, Cause: block.Trap, Scope: block.ScopeMX, Until: hours(72), Hits: 1})
+	case roll < 34: // a burst of blocks
+		for i, p := range simPrefixes {
+			if i != omitted {
+				e := block.Entry{Prefix: p, Kind: block.Block, Cause: block.Trap, Scope: block.ScopeMX, Hits: 1}
+				e.Until = hours(72)
+				h.apply(host, e)
 			}
 		}
-	case n < 48:
-		e := block.Entry{
-			Prefix: p,
-			Kind:   block.Clear,
-			Until:  now.Add(time.Duration(pick(h.rng, []int{1, 24, 24 * 12, 24 * 30})) * time.Hour),
-		}
+	case roll < 48:
+		e := block.Entry{Prefix: prefix, Kind: block.Clear, Until: hours(1, 24, 24*12, 24*30)}
 		if h.rng.IntN(8) == 0 {
 			e.Until = time.Time{}
 		}
-		h.apply(x, e)
-	case n < 54:
-		e := block.Entry{Prefix: p, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
+		h.apply(host, e)
+	case roll < 54:
+		e := block.Entry{Prefix: prefix, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
 		if h.rng.IntN(2) == 0 {
 			e.Until = hours(1, 50)
 		}
-		h.apply(x, e)
-	case n < 58:
-		h.apply(x, block.Entry{Prefix: p, Kind: block.Allow, Cause: block.Manual})
-	case n < 61:
-		h.apply(x, block.Entry{Prefix: p, Kind: block.Disallow})
-	case n < 63:
-		target := pick(h.rng, h.hosts)
-		if e, err := x.table.ClearOrigin(target.name, now); err == nil {
-			h.tracef("%s clears origin %s", x.name, target.name)
-			x.commitManual(e)
-			x.scheduleFlush()
-		}
-	case n < 66:
-		if o := pick(h.rng, h.hosts); o != x {
-			h.tracef("%s suspends %s", x.name, o.name)
-			x.node.Suspend(o.name)
-		}
-	case n < 68:
-		for _, o := range x.table.Suspended() {
-			h.tracef("%s resumes %s", x.name, o)
-			x.node.Resume(o)
-		}
-	case n < 74:
-		for _, o := range h.hosts {
-			o.partition = h.rng.IntN(2)
-		}
-		h.tracef("partition: %s", h.formatPartition())
-	case n < 78:
-		for _, o := range h.hosts {
-			o.partition = 0
-		}
-		h.tracef("no partition")
-	case n < 84:
-		wipe := h.rng.IntN(3) == 0
-		h.tracef("%s dies, disk lost: %v", x.name, wipe)
-		x.crash(wipe)
-		h.markLostEntries()
-		h.after(time.Duration(h.rng.Int64N(int64(20*time.Second))), func() {
-			if !x.up {
-				h.tracef("%s starts", x.name)
-				x.start()
-			}
-		})
-	case n < 89:
-		x.skew = time.Duration(h.rng.Int64N(int64(20*time.Minute))) - 10*time.Minute
-		if h.rng.IntN(3) == 0 {
-			x.skew /= 40
-		}
-		h.tracef("the clock of %s is off by %s", x.name, x.skew)
-	case n < 92:
-		for _, o := range h.hosts {
-			o.skew = 0
-		}
-		h.tracef("clocks are right")
-	case n < 95:
-		d := time.Duration(pick(h.rng, []int{1, 12, 24 * 6, 24 * 8, 24 * 11})) * time.Hour
-		h.tracef("%s pass", d)
-		h.fastForward(d, 6)
-	case n < 103:
-		x.diskFull = !x.diskFull || h.rng.IntN(2) == 0
-		h.tracef("the disk of %s is full: %v", x.name, x.diskFull)
-	case n < 107:
-		x.crash(false)
-		if h.canRepair && h.rng.IntN(2) == 0 {
-			h.damageDisk(x)
-		}
-		h.markLostEntries()
-		h.tracef("%s restarts", x.name)
-		x.start()
+		h.apply(host, e)
+	case roll < 58:
+		h.apply(host, block.Entry{Prefix: prefix, Kind: block.Allow, Cause: block.Manual})
+	case roll < 61:
+		h.apply(host, block.Entry{Prefix: prefix, Kind: block.Disallow})
 	default:
-		if h.malicious != nil && h.malicious.up {
-			h.sendMaliciousMessage()
+		target := pick(h.rng, h.hosts)
+		e, err := host.table.ClearOrigin(target.name, now)
+		if err == nil {
+			h.tracef("%s clears origin %s", host.name, target.name)
+			host.commitManual(e)
+			host.scheduleFlush()
 		}
 	}
 }
 
-// damageDisk removes some entries from the disk of x, as the recovery of a corrupt state file may.
-func (h *history) damageDisk(x *simHost) {
-	for _, k := range sortedKeys(x.disk) {
+// changeConditions suspends or resumes a node, or begins or ends the fault that roll selects.
+func (h *history) changeConditions(host *simHost, roll int) {
+	switch {
+	case roll < 66:
+		if other := pick(h.rng, h.hosts); other != host {
+			h.tracef("%s suspends %s", host.name, other.name)
+			host.node.Suspend(other.name)
+		}
+	case roll < 68:
+		for _, name := range host.table.Suspended() {
+			h.tracef("%s resumes %s", host.name, name)
+			host.node.Resume(name)
+		}
+	case roll < 74:
+		for _, other := range h.hosts {
+			other.partition = h.rng.IntN(2)
+		}
+		h.tracef("partition: %s", h.formatPartition())
+	case roll < 78:
+		for _, other := range h.hosts {
+			other.partition = 0
+		}
+		h.tracef("no partition")
+	case roll < 84:
+		h.crashTemporarily(host)
+	case roll < 89:
+		host.skew = h.randomDuration(20*time.Minute) - 10*time.Minute
 		if h.rng.IntN(3) == 0 {
-			h.tracef("%s loses %s", x.name, k)
-			delete(x.disk, k)
+			host.skew /= 40
+		}
+		h.tracef("the clock of %s is off by %s", host.name, host.skew)
+	case roll < 92:
+		for _, other := range h.hosts {
+			other.skew = 0
+		}
+		h.tracef("clocks are right")
+	case roll < 95:
+		d := time.Duration(pick(h.rng, []int{1, 12, 24 * 6, 24 * 8, 24 * 11})) * time.Hour
+		h.tracef("%s pass", d)
+		h.fastForward(d, 6)
+	case roll < 103:
+		host.diskFull = !host.diskFull || h.rng.IntN(2) == 0
+		h.tracef("the disk of %s is full: %v", host.name, host.diskFull)
+	default:
+		host.crash(false)
+		if h.canRepair && h.rng.IntN(2) == 0 {
+			h.damageDisk(host)
+		}
+		h.markLostEntries()
+		h.tracef("%s restarts", host.name)
+		host.start()
+	}
+}
+
+// crashTemporarily stops a host, which may lose its disk, and starts it again within 20 seconds.
+func (h *history) crashTemporarily(host *simHost) {
+	wipe := h.rng.IntN(3) == 0
+	h.tracef("%s crashes, disk lost: %v", host.name, wipe)
+	host.crash(wipe)
+	h.markLostEntries()
+
+	h.after(h.randomDuration(20*time.Second), func() {
+		if !host.up {
+			h.tracef("%s starts", host.name)
+			host.start()
+		}
+	})
+}
+
+// damageDisk removes some entries from the disk of a host, as the recovery of a corrupt state file may.
+func (h *history) damageDisk(host *simHost) {
+	for _, key := range sortedKeys(host.disk) {
+		if h.rng.IntN(3) == 0 {
+			h.tracef("%s loses %s", host.name, key)
+			delete(host.disk, key)
 		}
 	}
 }
 
 func (h *history) formatPartition() string {
 	var b strings.Builder
-	for _, o := range h.hosts {
-		b.WriteByte('0' + byte(o.partition))
+	for _, host := range h.hosts {
+		b.WriteByte('0' + byte(host.partition))
 	}
 	return b.String()
 }
@@ -310,31 +353,33 @@ func (h *history) formatPartition() string {
 func (h *history) markLostEntries() {
 	have := map[string]bool{}
 	key := func(e *block.Entry) string { return fmt.Sprint(e.Origin, e.Prefix, e.Kind, e.Stamp) }
-	for _, x := range h.hosts {
-		for _, e := range x.disk {
+	for _, host := range h.hosts {
+		for _, e := range host.disk {
 			have[key(&e)] = true
 		}
-		if x.up {
-			for _, e := range entriesOf(x.table) {
+		if host.up {
+			for _, e := range entriesOf(host.table) {
 				have[key(&e)] = true
 			}
 		}
 	}
+
 	for i := range h.created {
-		s := &h.created[i]
-		s.lost = s.lost || !have[key(&s.Entry)]
+		created := &h.created[i]
+		created.lost = created.lost || !have[key(&created.Entry)]
 	}
 }
 
 // sendMaliciousMessage makes the malicious host send a message that no correct node would send.
 func (h *history) sendMaliciousMessage() {
-	x := h.malicious
-	now := x.clock()
+	host := h.malicious
+	now := host.clock()
+
 	// Use a separate epoch, because nodes without cryptographic identities cannot detect two records with the same
 	// sequence number.
 	h.maliciousCount++
 	e := block.Entry{
-		Origin: x.name,
+		Origin: host.name,
 		Epoch:  block.NewEpoch(simStart.Add(-time.Hour), 1),
 		Seq:    h.maliciousCount * 100,
 		Kind:   block.Block,
@@ -345,14 +390,15 @@ func (h *history) sendMaliciousMessage() {
 		Since:  now,
 		Stamp:  block.StampAt(now),
 	}
+
 	var list []block.Entry
-	switch n := h.rng.IntN(9); n {
+	switch h.rng.IntN(9) {
 	case 0: // a future timestamp
 		e.Stamp = block.StampAt(now.Add(time.Duration(1+h.rng.IntN(9)) * time.Minute))
 	case 1: // an expiry in the distant future
 		e.Until = now.Add(10000 * time.Hour)
 	case 2: // an excessively wide prefix
-		e.Prefix = pick(h.rng, []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24"), netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("198.0.0.0/8"), netip.MustParsePrefix("2001:db8:1::/48")})
+		e.Prefix = mustPrefix(pick(h.rng, []string{"198.51.100.0/24", "0.0.0.0/0", "198.0.0.0/8", "2001:db8:1::/48"}))
 	case 3: // a sequence number jump
 		e.Seq += 1 << 24
 	case 4: // an unblock of half the IPv4 address space
@@ -362,73 +408,84 @@ func (h *history) sendMaliciousMessage() {
 		e.Prefix = netip.MustParsePrefix("0.0.0.0/1")
 	case 5: // a flood of blocks
 		for i := range 60 {
-			f := e
-			f.Seq = e.Seq + uint64(i)
-			f.Prefix = netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), 32)
-			f.Stamp += block.Stamp(i)
-			list = append(list, f)
+			flood := e
+			flood.Seq = e.Seq + uint64(i)
+			flood.Prefix = netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), 32)
+			flood.Stamp += block.Stamp(i)
+			list = append(list, flood)
 		}
 	case 6: // an epoch that starts tomorrow
 		e.Epoch = block.NewEpoch(now.Add(24*time.Hour), 1)
-	case 7: // random bytes
-		msg := make([]byte, h.rng.IntN(200))
-		for i := range msg {
-			msg[i] = byte(h.rng.Uint32())
-		}
-		if len(msg) > 2 {
-			msg[0], msg[1], msg[2] = WireVersion, byte(h.rng.IntN(kindRepair+2)), 0
-		}
-		for _, to := range x.Peers() {
-			x.Send(to, msg)
-		}
+	case 7:
+		host.sendToAll(h.randomMessage())
 		return
-	case 8: // a digest with sequence numbers that were never assigned
-		b := binary.AppendUvarint(append(appendHeader(nil, kindDigest), 0), unixMillis(now))
-		o := pick(h.rng, h.hosts)
-		b, _ = appendDigest(b, []digestEntry{{o.name, o.node.ownLogs[0].epoch, rangeSet{{1, uint64(1000 + h.rng.IntN(1<<20))}}}}, 1000)
-		for _, to := range x.Peers() {
-			x.Send(to, b)
-		}
+	case 8:
+		host.sendToAll(h.forgedDigest(now))
 		return
 	}
 	if list == nil {
 		list = []block.Entry{e}
 	}
-	for _, l := range list {
-		h.created = append(h.created, createdEntry{Entry: l, lost: true})
+
+	for _, forged := range list {
+		h.created = append(h.created, createdEntry{Entry: forged, lost: true})
 	}
-	h.tracef("%s forges: %s", x.name, strings.TrimSpace(formatEntries(list[:1])))
-	b := binary.BigEndian.AppendUint64(appendString(appendHeader(nil, kindRecords), x.name), list[0].Epoch)
-	b = binary.AppendUvarint(binary.AppendUvarint(b, unixMillis(now)), list[len(list)-1].Seq)
-	w := recordWriter{buf: b}
-	w.start(list[0].Seq-1, list[0].Stamp)
-	for i := range list {
-		if !w.add(&list[i], MaxDatagram) {
-			break
-		}
-	}
-	for _, to := range x.Peers() {
+	h.tracef("%s forges: %s", host.name, formatEntry(list[0]))
+
+	msg, _ := encodeRecords(list, now)
+	for _, to := range host.Peers() {
 		if h.rng.IntN(2) == 0 {
-			x.Send(to, w.buf)
+			host.Send(to, msg)
 		}
 	}
 }
 
-// requiredUnblocks returns the newest unblock records that must be in effect on x. These are the ones that x created
-// or, if all is set, that any host created.
-func (h *history) requiredUnblocks(x *simHost, all bool) (list []block.Entry) {
+// randomMessage returns random bytes with a plausible header.
+func (h *history) randomMessage() []byte {
+	msg := make([]byte, h.rng.IntN(200))
+	for i := range msg {
+		msg[i] = byte(h.rng.Uint32())
+	}
+	if len(msg) > 2 {
+		copy(msg, []byte{WireVersion, byte(h.rng.IntN(kindRepair + 2)), 0})
+	}
+	return msg
+}
+
+// forgedDigest returns a digest with sequence numbers that were never assigned.
+func (h *history) forgedDigest(now time.Time) []byte {
+	victim := pick(h.rng, h.hosts)
+	top := uint64(1000 + h.rng.IntN(1<<20))
+	entry := digestEntry{origin: victim.name, epoch: victim.node.ownLogs[0].epoch, known: rangeSet{{1, top}}}
+
+	b := append(appendHeader(nil, kindDigest), 0)
+	b = binary.AppendUvarint(b, unixMillis(now))
+	b, _ = appendDigest(b, []digestEntry{entry}, 1000)
+	return b
+}
+
+func formatEntry(e block.Entry) string { return strings.TrimSpace(formatEntries([]block.Entry{e})) }
+
+// requiredUnblocks returns the newest unblock records that must be in effect on a host. These are the ones that it
+// created since its start or, if all is set, that any host created.
+func (h *history) requiredUnblocks(host *simHost, all bool) (list []block.Entry) {
 	newest := map[string]block.Entry{}
-	for _, s := range h.created {
-		if s.Kind != block.Clear || s.lost || !all && (h.hosts[s.hostIndex] != x || s.incarnation != x.incarnation) {
+	for _, created := range h.created {
+		if created.Kind != block.Clear || created.lost {
 			continue
 		}
-		k := fmt.Sprint(s.Origin, s.Prefix)
-		if old, ok := newest[k]; !ok || old.Stamp < s.Stamp {
-			newest[k] = s.Entry
+		isOwn := h.hosts[created.hostIndex] == host && created.incarnation == host.incarnation
+		if !all && !isOwn {
+			continue
+		}
+		key := fmt.Sprint(created.Origin, created.Prefix)
+		if old, ok := newest[key]; !ok || old.Stamp < created.Stamp {
+			newest[key] = created.Entry
 		}
 	}
-	for _, k := range sortedKeys(newest) {
-		list = append(list, newest[k])
+
+	for _, key := range sortedKeys(newest) {
+		list = append(list, newest[key])
 	}
 	return list
 }
@@ -437,85 +494,86 @@ func hostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen
 
 // checkInvariants checks the properties that must hold at all times.
 func (h *history) checkInvariants() {
-	for _, x := range h.hosts {
-		if x.up {
-			x.table.Expire(x.clock()) // Expire makes the table notice a clock change
-			h.checkHostInvariants(x, h.requiredUnblocks(x, false))
+	for _, host := range h.hosts {
+		if host.up {
+			host.table.Expire(host.clock()) // Expire makes the table notice a clock change
+			h.checkHostInvariants(host, h.requiredUnblocks(host, false))
 		}
 	}
 }
 
-func (h *history) checkHostInvariants(x *simHost, clears []block.Entry) {
-	now := x.clock()
-	suspended := x.table.Suspended()
-	v := referenceModel{self: x.name, suspended: suspended, now: now}
-	v.entries = append(v.entries, x.table.OriginClears()...)
+func (h *history) checkHostInvariants(host *simHost, unblocks []block.Entry) {
+	now := host.clock()
+	model := &referenceModel{self: host.name, entries: host.table.OriginClears(), suspended: host.table.Suspended(), now: now}
 	for _, a := range simAddrs {
-		d := x.table.Decide(hostPrefix(a), now)
-		if !d.Drop {
-			continue
-		}
-		for _, n := range simNeverBlock {
-			if n.Prefix.Contains(a) {
-				h.fail("%s drops %s, which is never blocked", x.name, a)
-			}
-		}
-		if d.By == nil {
-			h.fail("%s drops %s without a block", x.name, a)
-			continue
-		}
-		b := d.By
-		if b.Automatic() && now.After(b.Stamp.Time().Add(block.MaxAutomatic+time.Second)) {
-			h.fail("%s drops %s by a block of %s, which exceeds the maximum duration", x.name, a, b.Stamp.Time())
-		}
-		for _, s := range suspended {
-			if b.Origin == s {
-				h.fail("%s drops %s by a block of %s, which is suspended", x.name, a, s)
-			}
-		}
-		for i := range clears {
-			c := &clears[i]
-			forgotten := !b.Automatic() && now.After(c.Until.Add(block.MaxAutomatic+time.Minute))
-			if c.Prefix.Contains(a) && cancelsBlock(c, b) && !forgotten && !v.isFuture(c) && !v.mayBeVoid(c) && !contains(suspended, c.Origin) {
-				h.fail("%s drops %s by %s although %s cleared it: %s", x.name, a, strings.TrimSpace(formatEntries([]block.Entry{*b})), c.Origin, strings.TrimSpace(formatEntries([]block.Entry{*c})))
-			}
+		if decision := host.table.Decide(hostPrefix(a), now); decision.Drop {
+			h.checkDrop(model, a, decision.By, unblocks)
 		}
 	}
+
+	// No peer exceeds its budget.
 	enforced := map[string]int{}
-	list, _ := x.table.List(block.Query{All: true}, now)
+	list, _ := host.table.List(block.Query{All: true}, now)
 	for _, e := range list {
-		if e.Effective && e.Automatic() && e.Origin != x.name {
+		if e.Effective && e.Automatic() && e.Origin != host.name {
 			enforced[e.Origin]++
 		}
 	}
-	for _, o := range sortedKeys(enforced) {
-		if enforced[o] > h.budget.Live {
-			h.fail("%s enforces %d blocks of %s", x.name, enforced[o], o)
+	for _, origin := range sortedKeys(enforced) {
+		if n := enforced[origin]; n > h.budget.Live {
+			h.fail("%s enforces %d blocks of %s, want at most %d", host.name, n, origin, h.budget.Live)
 		}
 	}
 }
 
-func contains(list []string, s string) bool {
-	for _, t := range list {
-		if t == s {
-			return true
+// checkDrop checks that the host described by model may drop the address a because of the given block.
+func (h *history) checkDrop(model *referenceModel, a netip.Addr, by *block.Entry, unblocks []block.Entry) {
+	for _, never := range simNeverBlock {
+		if never.Prefix.Contains(a) {
+			h.fail("%s drops %s, which is never blocked", model.self, a)
 		}
 	}
-	return false
+	if by == nil {
+		h.fail("%s drops %s without a block", model.self, a)
+		return
+	}
+
+	if by.Automatic() && model.now.After(by.Stamp.Time().Add(block.MaxAutomatic+time.Second)) {
+		h.fail("%s drops %s by a block of %s, which exceeds the maximum duration", model.self, a, by.Stamp.Time())
+	}
+	if model.isSuspended(by.Origin) {
+		h.fail("%s drops %s by a block of %s, which is suspended", model.self, a, by.Origin)
+	}
+
+	for i := range unblocks {
+		unblock := &unblocks[i]
+		if !unblock.Prefix.Contains(a) || !cancelsBlock(unblock, by) {
+			continue
+		}
+		forgotten := !by.Automatic() && model.now.After(unblock.Until.Add(block.MaxAutomatic+time.Minute))
+		ignored := model.isFuture(unblock) || model.mayBeVoid(unblock) || model.isSuspended(unblock.Origin)
+		if !forgotten && !ignored {
+			h.fail("%s drops %s by %s although %s cleared it: %s",
+				model.self, a, formatEntry(*by), unblock.Origin, formatEntry(*unblock))
+		}
+	}
 }
 
 // heal removes all faults and waits until no messages can be in flight.
 func (h *history) heal() {
 	h.tracef("everything heals")
-	h.net.lossRate, h.net.slowRate, h.net.streamFailureRate = 0.02, 0, 0
-	for _, x := range h.hosts {
-		x.partition = 0
-		x.skew = 0
-		x.diskFull = false
-		if !x.up {
-			x.start()
+	h.net.lossRate = 0.02
+	h.net.slowRate = 0
+	h.net.streamFailureRate = 0
+	for _, host := range h.hosts {
+		host.partition = 0
+		host.skew = 0
+		host.diskFull = false
+		if !host.up {
+			host.start()
 		}
 	}
+
 	h.run(30 * time.Second)
 	h.fastForward(71*time.Minute, 71) // outlasts future timestamps and the hour in which a table distrusts its clock
 	h.run(30 * time.Second)
@@ -524,63 +582,73 @@ func (h *history) heal() {
 // checkConvergence compares all hosts with each other, with the reference model and with the created entries. If
 // corrupt is not nil, it modifies the model first.
 func (h *history) checkConvergence(corrupt func(*referenceModel)) {
-	for _, x := range h.hosts {
+	for _, host := range h.hosts {
 		for range 3 {
-			x.table.Expire(x.clock().Add(2 * time.Minute))
+			host.table.Expire(host.clock().Add(2 * time.Minute))
 		}
 	}
 	h.now = h.now.Add(2 * time.Minute)
-	all := h.requiredUnblocks(nil, true)
+
+	unblocks := h.requiredUnblocks(nil, true)
 	first := formatEntries(h.withoutSuperseded(entriesOf(h.hosts[0].table)))
-	for _, x := range h.hosts {
-		if s := x.node.Stats(); s.Muted != "" {
-			h.fail("%s is still muted: %s", x.name, s.Muted)
-		} else if len(s.Unmatched) > 0 {
-			h.fail("%s is not in sync with %v", x.name, s.Unmatched)
+	for _, host := range h.hosts {
+		if stats := host.node.Stats(); stats.Muted != "" {
+			h.fail("%s is still muted: %s", host.name, stats.Muted)
+		} else if len(stats.Unmatched) > 0 {
+			h.fail("%s is not in sync with %v", host.name, stats.Unmatched)
 		}
-		entries := entriesOf(x.table)
+		entries := entriesOf(host.table)
 		if got := formatEntries(h.withoutSuperseded(entries)); got != first {
-			h.fail("%s differs from %s:\n%s", x.name, h.hosts[0].name, diffLines(first, got))
+			h.fail("%s differs from %s (-first +got):\n%s", host.name, h.hosts[0].name, gocmp.Diff(first, got))
 		}
-		h.checkHostInvariants(x, all)
-		v := referenceModel{
-			self:            x.name,
+		h.checkHostInvariants(host, unblocks)
+
+		model := referenceModel{
+			self:            host.name,
 			entries:         entries,
 			neverBlock:      simNeverBlock,
-			suspended:       x.table.Suspended(),
-			rejectingDNSBLs: x.rejectingDNSBLs,
+			suspended:       host.table.Suspended(),
+			rejectingDNSBLs: host.rejectingDNSBLs,
 			budget:          h.budget,
-			now:             x.clock(),
+			now:             host.clock(),
 		}
 		if corrupt != nil {
-			corrupt(&v)
+			corrupt(&model)
 		}
-		visible := v.effectiveEntries()
+		visible := model.effectiveEntries()
 		for _, a := range simAddrs {
-			if got, want := x.table.Decide(hostPrefix(a), x.clock()).Scope, v.decide(visible, a); got != want {
-				h.fail("%s decides %s for %s, the model %s", x.name, got, a, want)
+			got := host.table.Decide(hostPrefix(a), host.clock()).Scope
+			if want := model.decide(visible, a); got != want {
+				h.fail("%s decides %s for %s, want %s as in the model", host.name, got, a, want)
 			}
 		}
 	}
-	// Check that no entry was lost.
+
+	h.checkNoEntryLost()
+}
+
+// checkNoEntryLost checks that the first host has every created entry that is still relevant.
+func (h *history) checkNoEntryLost() {
+	key := func(e block.Entry) string { return fmt.Sprint(e.Origin, e.Prefix, e.Kind, e.Automatic(), e.List) }
 	have := map[string]block.Stamp{}
 	for _, e := range entriesOf(h.hosts[0].table) {
-		k := fmt.Sprint(e.Origin, e.Prefix, e.Kind, e.Automatic(), e.List)
-		have[k] = max(have[k], e.Stamp)
+		have[key(e)] = max(have[key(e)], e.Stamp)
 	}
 	newest := map[string]block.Stamp{}
-	for _, s := range h.created {
-		k := fmt.Sprint(s.Origin, s.Prefix, s.Kind, s.Automatic(), s.List)
-		newest[k] = max(newest[k], s.Stamp)
+	for _, e := range h.created {
+		newest[key(e.Entry)] = max(newest[key(e.Entry)], e.Stamp)
 	}
-	for _, s := range h.created {
-		replaced := newest[fmt.Sprint(s.Origin, s.Prefix, s.Kind, s.Automatic(), s.List)] > s.Stamp
-		ended := s.Kind != block.Clear && !s.Until.IsZero() && !s.Until.After(h.now)
-		if s.lost || replaced || ended || h.hosts[s.hostIndex] == h.malicious { // forged entries may supersede the malicious host's real ones
+
+	for _, e := range h.created {
+		replaced := newest[key(e.Entry)] > e.Stamp
+		ended := e.Kind != block.Clear && !e.Until.IsZero() && !e.Until.After(h.now)
+		// Forged entries may supersede the real ones of the malicious host.
+		ofMaliciousHost := h.hosts[e.hostIndex] == h.malicious
+		if e.lost || replaced || ended || ofMaliciousHost {
 			continue
 		}
-		if have[fmt.Sprint(s.Origin, s.Prefix, s.Kind, s.Automatic(), s.List)] < s.Stamp {
-			h.fail("lost: %s", strings.TrimSpace(formatEntries([]block.Entry{s.Entry})))
+		if have[key(e.Entry)] < e.Stamp {
+			h.fail("lost: %s", formatEntry(e.Entry))
 		}
 	}
 }
@@ -593,27 +661,12 @@ func (h *history) withoutSuperseded(list []block.Entry) []block.Entry {
 		if !e.Automatic() || e.Stamp.Time().Add(block.MaxAutomatic+time.Second).Before(h.now) {
 			return false
 		}
-		return slices.ContainsFunc(h.created, func(s createdEntry) bool {
-			return s.Origin == e.Origin && s.Prefix == e.Prefix && s.Automatic() && s.List == e.List && s.Stamp > e.Stamp && s.Until.Before(e.Until) && s.Until.Before(h.now)
+		return slices.ContainsFunc(h.created, func(other createdEntry) bool {
+			sameSource := other.Origin == e.Origin && other.Prefix == e.Prefix && other.List == e.List
+			replaces := sameSource && other.Automatic() && other.Stamp > e.Stamp
+			return replaces && other.Until.Before(e.Until) && other.Until.Before(h.now)
 		})
 	})
-}
-
-func diffLines(a, b string) string {
-	var out strings.Builder
-	x := strings.Split(a, "\n")
-	y := strings.Split(b, "\n")
-	for _, s := range x {
-		if !contains(y, s) {
-			out.WriteString("- " + s + "\n")
-		}
-	}
-	for _, s := range y {
-		if !contains(x, s) {
-			out.WriteString("+ " + s + "\n")
-		}
-	}
-	return out.String()
 }
 
 func simSeed(t *testing.T) uint64 {
@@ -635,16 +688,19 @@ func TestHistoriesKeepInvariantsAndConverge(t *testing.T) {
 	}
 	if s := os.Getenv("MXSHIELD_SIM"); s != "" {
 		var err error
-		if count, err = strconv.Atoi(s); err != nil {
+		count, err = strconv.Atoi(s)
+		if err != nil {
 			t.Fatalf("MXSHIELD_SIM: %v", err)
 		}
 	}
+
 	seed := simSeed(t)
 	t.Logf("%d histories starting at seed %d", count, seed)
 	for i := range uint64(count) {
 		h := simulate(seed+i, injectedFault{})
 		if len(h.violations) > 0 {
-			t.Fatalf("MXSHIELD_SIM=1 MXSHIELD_SIM_SEED=%d:\n%s\n\n%s", h.seed, strings.Join(h.violations, "\n"), strings.Join(h.trace, "\n"))
+			t.Fatalf("MXSHIELD_SIM=1 MXSHIELD_SIM_SEED=%d:\n%s\n\n%s",
+				h.seed, strings.Join(h.violations, "\n"), strings.Join(h.trace, "\n"))
 		}
 	}
 }
@@ -655,19 +711,19 @@ func TestSimulatorFindsInjectedFaults(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 	seed := simSeed(t)
-	for name, f := range map[string]injectedFault{
-		"clears forgotten at stamp + 7 d": {model: expireUnblocksEarly},
-		"no hold":                         {model: dropGracePeriods},
-		"last writer's until":             {model: useLastWriterExpiry},
-		"budgets for the newest":          {model: func(v *referenceModel) { v.newestFirst = true }},
-		"a restart ends the holds":        {disk: dropGracePeriod},
-		"no checksums":                    {noChecksums: true},
-		"all hosts reject by all lists":   {model: func(v *referenceModel) { v.rejectingDNSBLs = []uint16{1, 2, 3} }},
+	for name, fault := range map[string]injectedFault{
+		"unblocks expire after 7 days":  {model: expireUnblocksEarly},
+		"no grace period":               {model: dropGracePeriods},
+		"expiry of the last writer":     {model: useLastWriterExpiry},
+		"budgets for the newest":        {model: func(v *referenceModel) { v.newestFirst = true }},
+		"a restart ends grace periods":  {disk: dropGracePeriod},
+		"no checksums":                  {noChecksums: true},
+		"all hosts reject by all lists": {model: func(v *referenceModel) { v.rejectingDNSBLs = []uint16{1, 2, 3} }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			for i := range uint64(1000) {
-				if h := simulate(seed+i, f); len(h.violations) > 0 {
+				if h := simulate(seed+i, fault); len(h.violations) > 0 {
 					t.Logf("found in history %d (seed %d): %s", i+1, h.seed, h.violations[0])
 					return
 				}

@@ -25,17 +25,22 @@ type event struct {
 
 type eventQueue []event
 
-func (e eventQueue) Len() int { return len(e) }
-func (e eventQueue) Less(i, j int) bool {
-	return e[i].at.Before(e[j].at) || e[i].at.Equal(e[j].at) && e[i].seq < e[j].seq
+func (q eventQueue) Len() int      { return len(q) }
+func (q eventQueue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
+func (q *eventQueue) Push(e any)   { *q = append(*q, e.(event)) }
+
+func (q eventQueue) Less(i, j int) bool {
+	if q[i].at.Equal(q[j].at) {
+		return q[i].seq < q[j].seq
+	}
+	return q[i].at.Before(q[j].at)
 }
-func (e eventQueue) Swap(i, j int) { e[i], e[j] = e[j], e[i] }
-func (e *eventQueue) Push(x any)   { *e = append(*e, x.(event)) }
-func (e *eventQueue) Pop() any {
-	old := *e
-	x := old[len(old)-1]
-	*e = old[:len(old)-1]
-	return x
+
+func (q *eventQueue) Pop() any {
+	last := len(*q) - 1
+	e := (*q)[last]
+	*q = (*q)[:last]
+	return e
 }
 
 type networkConditions struct {
@@ -44,44 +49,51 @@ type networkConditions struct {
 }
 
 type simCluster struct {
-	now          time.Time
-	rng          *rand.Rand
-	events       eventQueue
-	eventSeq     uint64
-	net          networkConditions
-	hosts        []*simHost
+	now      time.Time
+	rng      *rand.Rand
+	events   eventQueue
+	eventSeq uint64
+
+	net   networkConditions
+	hosts []*simHost
+
 	budget       block.Budget
 	corruptEntry func(*block.Entry) // simulates disk corruption of each entry that a host loads
 	neverBlock   []block.Never
 	legitimate   map[netip.Prefix]bool // sources whose mail the hosts have accepted
-	sentBytes    uint64
-	onWire       func(from, to string, msg []byte, stream bool)
+
+	sentBytes uint64
+	onWire    func(from, to string, msg []byte, stream bool)
 }
 
 // simHost is one host of the simulated cluster.
 type simHost struct {
-	w                 *simCluster
-	name              string
-	up                bool
-	partition         int // side of the network partition that the host is on
-	skew              time.Duration
-	bootTime          time.Time
-	table             *block.Table
-	node              *Node
-	incarnation       int // number of times that the host has started
-	disk              map[string]block.Entry
-	state             []byte
-	diskFull          bool       // only small writes succeed, and only some of them
-	unsaved           []simBatch // batches that wait for the disk, oldest first
+	sim         *simCluster
+	name        string
+	up          bool
+	partition   int // side of the network partition that the host is on
+	skew        time.Duration
+	bootTime    time.Time
+	table       *block.Table
+	node        *Node
+	incarnation int // number of times that the host has started
+
+	disk     map[string]block.Entry
+	state    []byte
+	diskFull bool       // only small writes succeed, and only some of them
+	unsaved  []simBatch // batches that wait for the disk, oldest first
+
 	onEvidence        func([]EvidenceUpdate)
 	knownSenders      []netip.Addr        // this host's own known senders
 	peerKnownSenders  map[netip.Addr]bool // known senders received from peers
 	loginFailures     func() []LoginFailures
 	peerLoginFailures map[string][]LoginFailures
-	rejectingDNSBLs   []uint16      // DNSBLs by which the host's MTA rejects mail
-	wire              uint32        // highest supported protocol version; 0 means WireVersion
-	costPerKiB        time.Duration // processing time per KiB received
-	inbox             []queuedMessage
+
+	rejectingDNSBLs []uint16 // DNSBLs by which the host's MTA rejects mail
+	wire            uint32   // highest supported protocol version; 0 means WireVersion
+
+	costPerKiB time.Duration // processing time per KiB received
+	inbox      []queuedMessage
 }
 
 // queuedMessage is a message that waits in the inbox of a slow host.
@@ -92,81 +104,98 @@ type queuedMessage struct {
 }
 
 func newSimCluster(seed uint64, hosts int) *simCluster {
-	w := &simCluster{
+	sim := &simCluster{
 		now:        simStart,
 		rng:        rand.New(rand.NewPCG(seed, 7)),
 		net:        networkConditions{delay: 20 * time.Millisecond},
 		legitimate: map[netip.Prefix]bool{},
 	}
 	for i := range hosts {
-		w.hosts = append(w.hosts, &simHost{w: w, name: fmt.Sprintf("mx%d", i+1), disk: map[string]block.Entry{}})
+		sim.hosts = append(sim.hosts, &simHost{sim: sim, name: fmt.Sprintf("mx%d", i+1), disk: map[string]block.Entry{}})
 	}
-	return w
+	return sim
 }
 
-func (w *simCluster) startAll() {
-	for _, h := range w.hosts {
+func (sim *simCluster) startAll() {
+	for _, h := range sim.hosts {
 		h.start()
 	}
 }
 
-func (w *simCluster) after(d time.Duration, do func()) {
-	w.eventSeq++
-	heap.Push(&w.events, event{w.now.Add(d), w.eventSeq, do})
+func (sim *simCluster) after(d time.Duration, do func()) {
+	sim.eventSeq++
+	heap.Push(&sim.events, event{sim.now.Add(d), sim.eventSeq, do})
+}
+
+// randomDuration returns a duration below limit.
+func (sim *simCluster) randomDuration(limit time.Duration) time.Duration {
+	return time.Duration(sim.rng.Int64N(int64(limit)))
+}
+
+// happens returns true with the given probability.
+func (sim *simCluster) happens(probability float64) bool {
+	return probability > 0 && sim.rng.Float64() < probability
 }
 
 // run advances virtual time by d and processes the events that become due.
-func (w *simCluster) run(d time.Duration) {
-	end := w.now.Add(d)
-	for len(w.events) > 0 && !w.events[0].at.After(end) {
-		e := heap.Pop(&w.events).(event)
-		if e.at.After(w.now) {
-			w.now = e.at
+func (sim *simCluster) run(d time.Duration) {
+	end := sim.now.Add(d)
+	for len(sim.events) > 0 && !sim.events[0].at.After(end) {
+		e := heap.Pop(&sim.events).(event)
+		if e.at.After(sim.now) {
+			sim.now = e.at
 		}
 		e.action()
 	}
-	w.now = end
+	sim.now = end
 }
 
 // fastForward advances virtual time by d in a few large steps.
-func (w *simCluster) fastForward(d time.Duration, steps int) {
+func (sim *simCluster) fastForward(d time.Duration, steps int) {
 	for range steps {
-		w.now = w.now.Add(d / time.Duration(steps))
-		w.run(600 * time.Millisecond)
+		sim.now = sim.now.Add(d / time.Duration(steps))
+		sim.run(600 * time.Millisecond)
 	}
 }
 
-func (h *simHost) clock() time.Time { return h.w.now.Add(h.skew) }
+func (h *simHost) clock() time.Time { return h.sim.now.Add(h.skew) }
 
 func (h *simHost) start() {
 	h.up = true
-	h.bootTime = h.w.now
+	h.bootTime = h.sim.now
 	h.incarnation++
+
 	boot := h.bootTime
-	h.table = block.New(block.Options{Origin: h.name, Budget: h.w.budget, Uptime: func() time.Duration { return h.w.now.Sub(boot) }})
-	if err := h.table.SetNever(h.w.neverBlock, h.clock()); err != nil {
+	h.table = block.New(block.Options{
+		Origin: h.name,
+		Budget: h.sim.budget,
+		Uptime: func() time.Duration { return h.sim.now.Sub(boot) },
+	})
+	if err := h.table.SetNever(h.sim.neverBlock, h.clock()); err != nil {
 		panic(err)
 	}
 	h.table.SetRejectingLists(h.rejectingDNSBLs, h.clock())
+
 	for _, k := range sortedKeys(h.disk) {
 		e := h.disk[k]
-		if h.w.corruptEntry != nil {
-			h.w.corruptEntry(&e)
+		if h.sim.corruptEntry != nil {
+			h.sim.corruptEntry(&e)
 		}
 		if _, err := h.table.Load(e); err != nil {
 			panic(err)
 		}
 	}
+
 	var err error
 	h.node, err = New(Options{
 		Node:  h.name,
 		Clock: h.clock,
-		Rand:  rand.New(rand.NewPCG(h.w.rng.Uint64(), 1)),
+		Rand:  rand.New(rand.NewPCG(h.sim.rng.Uint64(), 1)),
 		Net:   h,
 		Table: h.table,
 		State: h.state,
 		Accepted: func(p netip.Prefix) MailVolume {
-			if h.w.legitimate[p] {
+			if h.sim.legitimate[p] {
 				return MuchMail
 			}
 			return NoMail
@@ -182,30 +211,32 @@ func (h *simHost) start() {
 	if err != nil {
 		panic(err)
 	}
+
 	h.table.Expire(h.clock())
 	h.tickLoop(h.incarnation)
 	h.commitLoop(h.incarnation)
 }
 
-func (h *simHost) isRunning(life int) bool { return h.up && h.incarnation == life }
+func (h *simHost) isRunning(incarnation int) bool { return h.up && h.incarnation == incarnation }
 
-func (h *simHost) tickLoop(life int) {
-	if !h.isRunning(life) {
+func (h *simHost) tickLoop(incarnation int) {
+	if !h.isRunning(incarnation) {
 		return
 	}
 	h.node.Tick(h.clock())
-	if h.w.rng.IntN(4) == 0 {
+	if h.sim.rng.IntN(4) == 0 {
 		h.table.Expire(h.clock())
 	}
-	h.w.after(tickInterval, func() { h.tickLoop(life) })
+	h.sim.after(tickInterval, func() { h.tickLoop(incarnation) })
 }
 
-func (h *simHost) commitLoop(life int) {
-	if !h.isRunning(life) {
+func (h *simHost) commitLoop(incarnation int) {
+	if !h.isRunning(incarnation) {
 		return
 	}
 	h.commit()
-	h.w.after(100*time.Millisecond+time.Duration(h.w.rng.Int64N(int64(3*time.Second))), func() { h.commitLoop(life) })
+	pause := 100*time.Millisecond + h.sim.randomDuration(3*time.Second)
+	h.sim.after(pause, func() { h.commitLoop(incarnation) })
 }
 
 // simBatch is one transaction. state is nil if the transaction does not include the replication state.
@@ -214,8 +245,8 @@ type simBatch struct {
 	state   []byte
 }
 
-// commit saves the entries and the state to the simulated disk, in the order that the agent must use. As in the agent, a
-// large change takes several transactions, and the writes stop at the first one that fails.
+// commit saves the entries and the state to the simulated disk, in the order that the agent must use. As in the agent,
+// a large change takes several transactions, and the writes stop at the first one that fails.
 func (h *simHost) commit() {
 	state := h.node.State()
 	entries := h.table.Drain()
@@ -223,7 +254,8 @@ func (h *simHost) commit() {
 		h.unsaved = append(h.unsaved, simBatch{entries: entries[:4]})
 	}
 	h.unsaved = append(h.unsaved, simBatch{entries, state})
-	for len(h.unsaved) > 0 && (!h.diskFull || h.w.rng.IntN(20) == 0) {
+
+	for len(h.unsaved) > 0 && (!h.diskFull || h.sim.rng.IntN(20) == 0) {
 		h.write(h.unsaved[0])
 		h.unsaved = h.unsaved[1:]
 	}
@@ -231,26 +263,31 @@ func (h *simHost) commit() {
 
 // commitManual saves a manual change as the agent does: in a small transaction that overtakes the queued ones.
 func (h *simHost) commitManual(e block.Entry) {
-	if !h.diskFull || h.w.rng.IntN(4) > 0 {
+	if !h.diskFull || h.sim.rng.IntN(4) > 0 {
 		h.write(simBatch{entries: []block.Entry{e}})
 	}
 }
 
 func (h *simHost) write(batch simBatch) {
 	for _, e := range batch.entries {
-		k := fmt.Sprint(e.Origin, e.Prefix, e.Kind, e.Target, e.Automatic(), e.List)
 		b, err := e.MarshalBinary()
 		if err != nil {
 			panic(err)
 		}
+
 		var read block.Entry
 		if err := read.UnmarshalBinary(b); err != nil {
 			panic(err)
 		}
-		if old, ok := h.disk[k]; !ok || old.Stamp < e.Stamp || old.Stamp == e.Stamp && (old.Epoch < e.Epoch || old.Epoch == e.Epoch && old.Seq <= e.Seq) {
-			h.disk[k] = read
+
+		key := fmt.Sprint(e.Origin, e.Prefix, e.Kind, e.Target, e.Automatic(), e.List)
+		old, exists := h.disk[key]
+		order := cmp.Or(cmp.Compare(old.Stamp, e.Stamp), cmp.Compare(old.Epoch, e.Epoch), cmp.Compare(old.Seq, e.Seq))
+		if !exists || order <= 0 {
+			h.disk[key] = read
 		}
 	}
+
 	if batch.state != nil {
 		h.state = batch.state
 	}
@@ -258,14 +295,15 @@ func (h *simHost) write(batch simBatch) {
 
 // scheduleFlush flushes shortly after an entry is created, as the agent does.
 func (h *simHost) scheduleFlush() {
-	life := h.incarnation
-	h.w.after(30*time.Millisecond, func() {
-		if h.isRunning(life) {
+	incarnation := h.incarnation
+	h.sim.after(30*time.Millisecond, func() {
+		if h.isRunning(incarnation) {
 			h.node.Flush(h.clock())
 		}
 	})
 }
 
+// crash stops the host. If wipe is true, it also loses its disk.
 func (h *simHost) crash(wipe bool) {
 	h.up = false
 	h.inbox = nil
@@ -278,9 +316,9 @@ func (h *simHost) crash(wipe bool) {
 
 // Peers implements Net.
 func (h *simHost) Peers() (list []string) {
-	for _, o := range h.w.hosts {
-		if o != h && o.up && o.partition == h.partition { // models a perfect failure detector
-			list = append(list, o.name)
+	for _, other := range h.sim.hosts {
+		if other != h && other.up && other.partition == h.partition { // models a perfect failure detector
+			list = append(list, other.name)
 		}
 	}
 	return list
@@ -289,9 +327,9 @@ func (h *simHost) Peers() (list []string) {
 func (h *simHost) maxWireVersion() uint32 { return cmp.Or(h.wire, WireVersion) }
 
 func (h *simHost) WireVersion(to string) uint32 {
-	for _, o := range h.w.hosts {
-		if o.name == to {
-			return min(h.maxWireVersion(), o.maxWireVersion())
+	for _, other := range h.sim.hosts {
+		if other.name == to {
+			return min(h.maxWireVersion(), other.maxWireVersion())
 		}
 	}
 	return 0
@@ -301,82 +339,97 @@ func (h *simHost) Send(to string, msg []byte) bool {
 	if len(msg) > MaxDatagram {
 		panic("datagram too long")
 	}
-	w := h.w
-	w.sentBytes += uint64(len(msg))
-	if w.onWire != nil {
-		w.onWire(h.name, to, msg, false)
+
+	sim := h.sim
+	sim.sentBytes += uint64(len(msg))
+	if sim.onWire != nil {
+		sim.onWire(h.name, to, msg, false)
 	}
+
 	times := 1
-	if w.net.duplicateRate > 0 && w.rng.Float64() < w.net.duplicateRate {
+	if sim.happens(sim.net.duplicateRate) {
 		times = 2
 	}
 	for range times {
-		if w.net.lossRate > 0 && w.rng.Float64() < w.net.lossRate {
+		if sim.happens(sim.net.lossRate) {
 			continue
 		}
-		d := time.Duration(w.rng.Int64N(int64(w.net.delay) + 1))
-		if w.net.slowRate > 0 && w.rng.Float64() < w.net.slowRate {
-			d += time.Duration(w.rng.Int64N(int64(3 * time.Second)))
+		delay := sim.randomDuration(sim.net.delay + 1)
+		if sim.happens(sim.net.slowRate) {
+			delay += sim.randomDuration(3 * time.Second)
 		}
-		w.deliver(h, to, slices.Clone(msg), d)
+		sim.deliver(h, to, slices.Clone(msg), delay)
 	}
 	return true
+}
+
+func (h *simHost) sendToAll(msg []byte) {
+	for _, to := range h.Peers() {
+		h.Send(to, msg)
+	}
 }
 
 func (h *simHost) Stream(to string, msg []byte) bool {
 	if len(msg) > MaxMessage {
 		panic("message too long")
 	}
-	w := h.w
-	w.sentBytes += uint64(len(msg))
-	if w.onWire != nil {
-		w.onWire(h.name, to, msg, true)
+
+	sim := h.sim
+	sim.sentBytes += uint64(len(msg))
+	if sim.onWire != nil {
+		sim.onWire(h.name, to, msg, true)
 	}
-	if w.net.streamFailureRate > 0 && w.rng.Float64() < w.net.streamFailureRate {
+
+	if sim.happens(sim.net.streamFailureRate) {
 		return false
 	}
-	w.deliver(h, to, slices.Clone(msg), 2*time.Millisecond+time.Duration(w.rng.Int64N(2*int64(w.net.delay)+1)))
+	delay := 2*time.Millisecond + sim.randomDuration(2*sim.net.delay+1)
+	sim.deliver(h, to, slices.Clone(msg), delay)
 	return true
 }
 
-func (w *simCluster) deliver(from *simHost, to string, msg []byte, d time.Duration) {
-	i := slices.IndexFunc(w.hosts, func(o *simHost) bool { return o.name == to })
+func (sim *simCluster) deliver(from *simHost, to string, msg []byte, delay time.Duration) {
+	i := slices.IndexFunc(sim.hosts, func(host *simHost) bool { return host.name == to })
 	if i < 0 {
 		return
 	}
-	o := w.hosts[i]
-	w.after(d, func() {
-		if !o.up || o.partition != from.partition {
+
+	host := sim.hosts[i]
+	sim.after(delay, func() {
+		if !host.up || host.partition != from.partition {
 			return
 		}
-		o.inbox = append(o.inbox, queuedMessage{from.name, msg, w.now})
-		if len(o.inbox) == 1 {
-			o.processInbox(o.incarnation)
+		host.inbox = append(host.inbox, queuedMessage{from.name, msg, sim.now})
+		if len(host.inbox) == 1 {
+			host.processInbox(host.incarnation)
 		}
 	})
 }
 
 // processInbox handles the messages in the inbox, oldest first.
-func (h *simHost) processInbox(life int) {
+func (h *simHost) processInbox(incarnation int) {
 	receive := func() {
-		if !h.isRunning(life) {
+		if !h.isRunning(incarnation) {
 			return
 		}
-		a := h.inbox[0]
-		h.node.Receive(a.from, a.msg)
-		for j := range a.msg { // overwrite the message, since a real network reuses its buffers
-			a.msg[j] = 0xee
+
+		next := h.inbox[0]
+		h.node.Receive(next.from, next.msg)
+		for j := range next.msg { // overwrite the message, since a real network reuses its buffers
+			next.msg[j] = 0xee
 		}
 		h.inbox = h.inbox[1:]
 		if len(h.inbox) > 0 {
-			h.processInbox(life)
+			h.processInbox(incarnation)
 		}
 	}
+
 	if h.costPerKiB == 0 {
 		receive()
 		return
 	}
-	h.w.after(h.costPerKiB*time.Duration(len(h.inbox[0].msg))/1024, receive)
+	cost := h.costPerKiB * time.Duration(len(h.inbox[0].msg)) / 1024
+	h.sim.after(cost, receive)
 }
 
 // Behind returns the age of the oldest message in the inbox.
@@ -384,5 +437,5 @@ func (h *simHost) Behind() time.Duration {
 	if len(h.inbox) == 0 {
 		return 0
 	}
-	return h.w.now.Sub(h.inbox[0].arrivedAt)
+	return h.sim.now.Sub(h.inbox[0].arrivedAt)
 }

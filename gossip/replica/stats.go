@@ -10,21 +10,25 @@ type Stats struct {
 	Sent, SentBytes         uint64 // messages passed to the network, and their total size
 	Received, ReceivedBytes uint64
 	Unsent                  uint64 // messages that the network did not accept
+
 	// Dropped counts the bursts of new entries that were too large to send in full, and the requests from peers that
 	// were ignored because of the rate limit on replies.
 	Dropped  uint64
 	Merged   uint64 // entries of other nodes that were merged into the block table
 	Repaired uint64 // entries that this node lacked and received after a comparison
 	Early    uint64 // merged entries whose HLC timestamps were in the future
+
 	// Refused counts rejected input from peers: entries, epochs and implausibly high sequence numbers.
 	Refused        uint64
 	UnknownVersion uint64 // messages with an unsupported protocol version
 	UnknownKind    uint64 // messages of an unknown kind
 	UnknownRecords uint64
 	Malformed      uint64 // messages that could not be parsed
+
 	// Pulls counts the requests sent for missing entries, Timeouts those that timed out, and Late the late or duplicate
 	// replies.
 	Pulls, Timeouts, Late uint64
+
 	// Conflicts counts how often this node restarted its numbering because peers reported sequence numbers that it
 	// never assigned.
 	Conflicts       uint64
@@ -80,6 +84,7 @@ func (s alarmSet) raise(key, text string, now time.Time) {
 	if !ok {
 		a = Alarm{Key: key, First: now}
 	}
+
 	a.Text = text
 	a.Last = now
 	a.Count++
@@ -90,31 +95,40 @@ func (s alarmSet) raise(key, text string, now time.Time) {
 func (n *Node) Stats() Stats {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	s := n.stats
 	now := n.opts.Clock()
 	s.Offset = n.clock.offset
 	s.Muted = n.clock.muteReason
 	s.Unmatched = n.comparer.unmatchedPeers()
+
 	n.evidence.mu.Lock()
 	s.Evidence = len(n.evidence.records) - n.evidence.freeCount
 	s.EvidenceDropped = n.evidence.droppedCount
 	n.evidence.mu.Unlock()
+
 	suspended := n.table.Suspended()
 	for _, l := range n.logs.sorted() {
-		o := OriginStats{Origin: l.origin, Epoch: l.epoch, Live: n.table.LogLen(l.origin, l.epoch)}
-		o.Top = max(l.highestSeq, l.known.highest())
-		o.Suspended = slices.Contains(suspended, l.origin)
-		o.Lag = n.missingSeqs(l, now).count()
-		if o.Lag > 0 {
-			o.LagSince = l.lag.since
+		origin := OriginStats{
+			Origin:    l.origin,
+			Epoch:     l.epoch,
+			Live:      n.table.LogLen(l.origin, l.epoch),
+			Top:       l.top(),
+			Lag:       n.missingSeqs(l, now).count(),
+			Suspended: slices.Contains(suspended, l.origin),
 		}
-		if o.Live == 0 && o.Lag == 0 && (l.isDNSBL() || l.epoch != n.newestEpoch[l.origin]) {
-			continue
+		if origin.Lag > 0 {
+			origin.LagSince = l.lag.since
 		}
-		s.Origins = append(s.Origins, o)
+
+		isCurrent := !l.isDNSBL() && l.epoch == n.newestEpoch[l.origin]
+		if origin.Live > 0 || origin.Lag > 0 || isCurrent {
+			s.Origins = append(s.Origins, origin)
+		}
 	}
-	for _, k := range sortedKeys(n.alarms) {
-		s.Alarms = append(s.Alarms, n.alarms[k])
+
+	for _, key := range sortedKeys(n.alarms) {
+		s.Alarms = append(s.Alarms, n.alarms[key])
 	}
 	return s
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"slices"
 	"sync"
@@ -90,6 +91,12 @@ var (
 
 func appendHeader(b []byte, kind byte) []byte { return append(b, WireMin, kind, 0) }
 
+// logHeader returns the start of a message whose body begins with an origin and an epoch.
+func logHeader(kind byte, origin string, epoch uint64) []byte {
+	b := appendString(appendHeader(nil, kind), origin)
+	return binary.BigEndian.AppendUint64(b, epoch)
+}
+
 // withVersion returns msg with its version byte set to one that the receiver supports. The body needs no conversion,
 // because later versions only add kinds of messages and records, which earlier versions skip and count.
 func withVersion(msg []byte, version uint32) []byte {
@@ -108,11 +115,12 @@ func appendString(b []byte, s string) []byte {
 func appendRanges(b []byte, s rangeSet) []byte {
 	s = s.firstRanges(maxRanges)
 	b = binary.AppendUvarint(b, uint64(len(s)))
+
 	last := uint64(0)
-	for _, a := range s {
-		b = binary.AppendUvarint(b, a.from-last-1)
-		b = binary.AppendUvarint(b, a.to-a.from)
-		last = a.to
+	for _, span := range s {
+		b = binary.AppendUvarint(b, span.from-last-1)
+		b = binary.AppendUvarint(b, span.to-span.from)
+		last = span.to
 	}
 	return b
 }
@@ -139,18 +147,30 @@ func (w *recordWriter) start(seq uint64, stamp block.Stamp) {
 	w.buf = binary.BigEndian.AppendUint64(w.buf, uint64(stamp))
 }
 
+// These are the parts of the head byte of a record.
 const (
+	kindMask      = 7
+	formShift     = 3
 	flagHasExpiry = 1 << 5
 	flagHasDNSBL  = 1 << 6
 	flagReserved  = 1 << 7
 )
 
+// These are the forms of the address in a record.
+const (
+	formIPv4Addr = iota
+	formIPv6Net64
+	formIPv4Prefix
+	formIPv6Prefix
+)
+
 // add appends e, whose sequence number must exceed the previous one. It returns false if the message would exceed limit
 // bytes.
 func (w *recordWriter) add(e *block.Entry, limit int) bool {
-	r := binary.AppendUvarint(w.scratch[:0], e.Seq-w.prevSeq)
-	r = binary.AppendVarint(r, int64(e.Stamp>>16)-int64(w.prevTimestamp>>16))
-	r = binary.AppendUvarint(r, uint64(e.Stamp&0xffff))
+	record := binary.AppendUvarint(w.scratch[:0], e.Seq-w.prevSeq)
+	record = binary.AppendVarint(record, int64(e.Stamp>>16)-int64(w.prevTimestamp>>16))
+	record = binary.AppendUvarint(record, uint64(e.Stamp&0xffff))
+
 	head := byte(e.Kind)
 	if !e.Until.IsZero() {
 		head |= flagHasExpiry
@@ -158,50 +178,59 @@ func (w *recordWriter) add(e *block.Entry, limit int) bool {
 	if e.List != 0 {
 		head |= flagHasDNSBL
 	}
-	var a [16]byte
-	addr := a[:0]
+
+	var addrBytes [16]byte
+	addr := addrBytes[:0]
 	if e.Kind != block.OriginClear {
-		a = e.Prefix.Addr().As16()
-		switch v4, bits := e.Prefix.Addr().Is4(), e.Prefix.Bits(); {
-		case v4 && bits == 32:
-			addr = a[12:]
-		case !v4 && bits == 64:
-			head = head | 1<<3
-			addr = a[:8]
-		case v4:
-			head = head | 2<<3
-			addr = append(a[12:], byte(bits))
+		addrBytes = e.Prefix.Addr().As16()
+		isIPv4, bits := e.Prefix.Addr().Is4(), e.Prefix.Bits()
+		switch {
+		case isIPv4 && bits == 32:
+			addr = addrBytes[12:] // formIPv4Addr is zero
+		case !isIPv4 && bits == 64:
+			head |= formIPv6Net64 << formShift
+			addr = addrBytes[:8]
+		case isIPv4:
+			head |= formIPv4Prefix << formShift
+			addr = append(addrBytes[12:], byte(bits))
 		default:
-			head = head | 3<<3
-			addr = append(a[:], byte(bits))
+			head |= formIPv6Prefix << formShift
+			addr = append(addrBytes[:], byte(bits))
 		}
 	}
-	r = append(r, head, byte(e.Cause)|byte(e.Scope)<<4)
-	r = append(r, addr...)
+
+	record = append(record, head, byte(e.Cause)|byte(e.Scope)<<4)
+	record = append(record, addr...)
 	if e.Kind == block.OriginClear {
-		r = appendString(r, e.Target)
+		record = appendString(record, e.Target)
 	}
+
 	at := e.Stamp.Time().Unix()
 	if !e.Until.IsZero() {
-		r = binary.AppendVarint(r, e.Until.Unix()-at)
+		record = binary.AppendVarint(record, e.Until.Unix()-at)
 	}
 	since := int64(0)
 	if !e.Since.IsZero() {
 		since = e.Since.Unix()
 	}
-	r = binary.AppendVarint(r, at-since)
-	r = binary.AppendUvarint(r, uint64(e.Hits))
+	record = binary.AppendVarint(record, at-since)
+
+	record = binary.AppendUvarint(record, uint64(e.Hits))
 	if e.List != 0 {
-		r = binary.AppendUvarint(r, uint64(e.List))
+		record = binary.AppendUvarint(record, uint64(e.List))
 	}
 	if e.Grounds != "" && !w.omitSummaries {
-		r = append(append(r, byte(len(e.Grounds))), e.Grounds...)
+		record = append(record, byte(len(e.Grounds)))
+		record = append(record, e.Grounds...)
 	}
-	w.scratch = r
-	if len(r) > 255 || len(w.buf)+1+len(r) > limit {
+	w.scratch = record
+
+	if len(record) > 255 || len(w.buf)+1+len(record) > limit {
 		return false
 	}
-	w.buf = append(append(w.buf, byte(len(r))), r...)
+
+	w.buf = append(w.buf, byte(len(record)))
+	w.buf = append(w.buf, record...)
 	w.prevSeq = e.Seq
 	w.prevTimestamp = e.Stamp
 	w.count++
@@ -224,14 +253,14 @@ func (r *reader) readBytes(n int) []byte {
 		r.fail()
 		return nil
 	}
-	t := r.buf[:n]
+	b := r.buf[:n]
 	r.buf = r.buf[n:]
-	return t
+	return b
 }
 
 func (r *reader) readUint8() byte {
-	if t := r.readBytes(1); t != nil {
-		return t[0]
+	if b := r.readBytes(1); b != nil {
+		return b[0]
 	}
 	return 0
 }
@@ -262,8 +291,8 @@ func (r *reader) readVarint() int64 {
 }
 
 func (r *reader) readUint64() uint64 {
-	if t := r.readBytes(8); t != nil {
-		return binary.BigEndian.Uint64(t)
+	if b := r.readBytes(8); b != nil {
+		return binary.BigEndian.Uint64(b)
 	}
 	return 0
 }
@@ -301,17 +330,22 @@ func (r *reader) readRanges() rangeSet {
 		r.fail()
 		return nil
 	}
+
 	s := make(rangeSet, 0, n)
 	last := uint64(0)
 	for i := range n {
 		gap := r.readUvarint()
 		length := r.readUvarint()
-		if r.failed || gap >= 1<<62 || length >= 1<<62 || last >= 1<<62 || gap == 0 && i > 0 {
+		tooLarge := max(gap, length, last) >= 1<<62
+		touchesPrevious := gap == 0 && i > 0
+		if r.failed || tooLarge || touchesPrevious {
 			r.fail()
 			return nil
 		}
-		s = append(s, seqRange{last + gap + 1, last + gap + 1 + length})
-		last += gap + 1 + length
+
+		from := last + gap + 1
+		last = from + length
+		s = append(s, seqRange{from, last})
 	}
 	return s
 }
@@ -324,8 +358,11 @@ func parseHeader(msg []byte, maxVersion uint32) (kind byte, r *reader, err error
 	if msg[0] < WireMin || uint32(msg[0]) > maxVersion {
 		return 0, nil, errUnknownVersion
 	}
+
 	r = &reader{buf: msg[2:]}
-	if n := r.readUint8(); n > maxSignatureLen || r.readBytes(int(n)) == nil && n > 0 {
+	signatureLen := int(r.readUint8())
+	r.readBytes(signatureLen)
+	if r.failed || signatureLen > maxSignatureLen {
 		return 0, nil, errMalformed
 	}
 	return msg[1], r, nil
@@ -352,64 +389,86 @@ func (r *recordRun) release() {
 
 // readRecords decodes records up to the end of the message. It skips those whose sequence numbers are in known.
 func (r *reader) readRecords(origin string, epoch uint64, known rangeSet) *recordRun {
-	t := recordRunPool.Get().(*recordRun)
+	run := recordRunPool.Get().(*recordRun)
 	seq := r.readUvarint()
 	stamp := block.Stamp(r.readUint64())
+
 	var grounds block.Grounds
 	for !r.failed && len(r.buf) > 0 {
-		one := reader{buf: r.readBytes(int(r.readUint8()))}
-		d := one.readUvarint()
-		ms := int64(stamp>>16) + one.readVarint()
-		counter := one.readUvarint()
-		if one.failed || seq+d < seq || seq+d == 0 || seq+d >= 1<<63 || ms < 0 || ms >= 1<<48 || counter > 0xffff {
+		size := int(r.readUint8())
+		record := reader{buf: r.readBytes(size)}
+		nextSeq := seq + record.readUvarint()
+		millis := int64(stamp>>16) + record.readVarint()
+		counter := record.readUvarint()
+
+		validSeq := nextSeq >= seq && nextSeq > 0 && nextSeq < 1<<63
+		validStamp := millis >= 0 && millis < 1<<48 && counter <= 0xffff
+		if record.failed || !validSeq || !validStamp {
 			r.fail()
 			break
 		}
-		seq, stamp = seq+d, block.Stamp(ms)<<16|block.Stamp(counter)
+		seq = nextSeq
+		stamp = block.Stamp(millis)<<16 | block.Stamp(counter)
+
 		if known.contains(seq) {
-			t.knownCount++
+			run.knownCount++
 			continue
 		}
-		if t.entries == nil {
-			t.entries = make([]block.Entry, 0, len(r.buf)/typicalRecordSize+1)
+
+		if run.entries == nil {
+			run.entries = make([]block.Entry, 0, len(r.buf)/typicalRecordSize+1)
 		}
-		n := len(t.entries)
-		t.entries = append(t.entries, block.Entry{Origin: origin, Epoch: epoch, Seq: seq, Stamp: stamp})
-		if !one.readRecord(&t.entries[n], &grounds) {
-			t.entries = t.entries[:n]
-			t.unsupportedSeqs = append(t.unsupportedSeqs, seq)
+		n := len(run.entries)
+		run.entries = append(run.entries, block.Entry{Origin: origin, Epoch: epoch, Seq: seq, Stamp: stamp})
+		if supported := record.readRecord(&run.entries[n], &grounds); !supported {
+			run.entries = run.entries[:n]
+			run.unsupportedSeqs = append(run.unsupportedSeqs, seq)
 		}
 	}
+
 	if r.failed {
 		return new(recordRun)
 	}
-	return t
+	return run
 }
 
 // readRecord decodes the fields of a record that follow its sequence number and timestamp. It returns false if the
 // record may need a later protocol version. The last argument points to the evidence summary of the previous record.
 // Most records in a message have the same summary, so reusing it avoids allocations.
 func (r *reader) readRecord(e *block.Entry, last *block.Grounds) bool {
-	head, cs := r.readUint8(), r.readUint8()
-	e.Kind, e.Cause, e.Scope = block.Kind(head&7), block.Cause(cs&15), block.Scope(cs>>4&3)
-	if r.failed || head&flagReserved != 0 || cs>>6 != 0 || e.Kind < block.Block || e.Kind > block.OriginClear || e.Cause > block.Manual {
+	head := r.readUint8()
+	causeAndScope := r.readUint8()
+	e.Kind = block.Kind(head & kindMask)
+	e.Cause = block.Cause(causeAndScope & 15)
+	e.Scope = block.Scope(causeAndScope >> 4 & 3)
+
+	hasReservedBits := head&flagReserved != 0 || causeAndScope>>6 != 0
+	knownKind := e.Kind >= block.Block && e.Kind <= block.OriginClear
+	if r.failed || hasReservedBits || !knownKind || e.Cause > block.Manual {
 		return false
 	}
+
 	if e.Kind == block.OriginClear {
 		e.Target = r.readName()
-	} else if !r.readPrefix(&e.Prefix, head>>3&3) {
+	} else if !r.readPrefix(&e.Prefix, head>>formShift&3) {
 		return false
 	}
+
 	at := int64(e.Stamp>>16) / 1000
-	var ok1, ok2 bool
-	ok1 = true
+	var ok bool
 	if head&flagHasExpiry != 0 {
-		e.Until, ok1 = timeFromDelta(at, r.readVarint())
-		ok1 = ok1 && !e.Until.IsZero()
+		e.Until, ok = timeFromDelta(at, r.readVarint())
+		if !ok || e.Until.IsZero() {
+			return false
+		}
 	}
-	e.Since, ok2 = timeFromDelta(at, -r.readVarint())
-	hits := r.readUvarint()
-	e.Hits = uint32(min(hits, 1<<32-1))
+	e.Since, ok = timeFromDelta(at, -r.readVarint())
+	if !ok {
+		return false
+	}
+
+	e.Hits = uint32(min(r.readUvarint(), math.MaxUint32))
+
 	if head&flagHasDNSBL != 0 {
 		list := r.readUvarint()
 		if list == 0 || list >= 1<<16 {
@@ -417,62 +476,67 @@ func (r *reader) readRecord(e *block.Entry, last *block.Grounds) bool {
 		}
 		e.List = uint16(list)
 	}
+
 	if len(r.buf) > 0 && e.Automatic() && e.List == 0 {
 		// Data longer than block.MaxGrounds is not an evidence summary but a field of a later version.
-		if n := int(r.readUint8()); n <= min(len(r.buf), block.MaxGrounds) {
-			if b := r.readBytes(n); string(b) != string(*last) {
-				*last = block.Grounds(b)
+		size := int(r.readUint8())
+		if size <= min(len(r.buf), block.MaxGrounds) {
+			summary := r.readBytes(size)
+			if string(summary) != string(*last) {
+				*last = block.Grounds(summary)
 			}
 			e.Grounds = *last
 		}
 	}
-	return !r.failed && ok1 && ok2
+	return !r.failed
 }
 
-func timeFromDelta(at, d int64) (time.Time, bool) {
-	if d < -1<<40 || d > 1<<40 || at+d < 0 || at+d >= 1<<32 {
+// timeFromDelta returns the time at a distance in seconds from a Unix time, and whether it is in the valid range. The
+// Unix time 0 stands for the zero time.
+func timeFromDelta(base, delta int64) (time.Time, bool) {
+	if delta < -1<<40 || delta > 1<<40 {
 		return time.Time{}, false
 	}
-	if at+d == 0 {
+
+	switch unix := base + delta; {
+	case unix < 0 || unix >= 1<<32:
+		return time.Time{}, false
+	case unix == 0:
 		return time.Time{}, true
+	default:
+		return time.Unix(unix, 0).UTC(), true
 	}
-	return time.Unix(at+d, 0).UTC(), true
 }
 
 func (r *reader) readPrefix(p *netip.Prefix, form byte) bool {
-	var a netip.Addr
+	var bytes [16]byte
+	var addr netip.Addr
 	switch form {
-	case 0, 2:
-		t := r.readBytes(4)
-		if t == nil {
+	case formIPv4Addr, formIPv4Prefix:
+		copy(bytes[:], r.readBytes(4))
+		addr = netip.AddrFrom4([4]byte(bytes[:4]))
+	case formIPv6Net64:
+		copy(bytes[:], r.readBytes(8))
+		addr = netip.AddrFrom16(bytes)
+	case formIPv6Prefix:
+		copy(bytes[:], r.readBytes(16))
+		addr = netip.AddrFrom16(bytes)
+	}
+
+	switch form {
+	case formIPv4Addr:
+		*p = netip.PrefixFrom(addr, 32)
+	case formIPv6Net64:
+		*p = netip.PrefixFrom(addr, 64)
+	default:
+		prefix, err := addr.Prefix(int(r.readUint8()))
+		if err != nil || prefix.Addr() != addr || addr.Is4In6() {
 			return false
 		}
-		a = netip.AddrFrom4([4]byte(t))
-	case 1:
-		t := r.readBytes(8)
-		if t == nil {
-			return false
-		}
-		var b [16]byte
-		copy(b[:], t)
-		a = netip.AddrFrom16(b)
-	case 3:
-		t := r.readBytes(16)
-		if t == nil {
-			return false
-		}
-		a = netip.AddrFrom16([16]byte(t))
+		*p = prefix
 	}
-	if form < 2 {
-		*p = netip.PrefixFrom(a, 32<<form)
-		return true
-	}
-	q, err := a.Prefix(int(r.readUint8()))
-	if r.failed || err != nil || q.Addr() != a || a.Is4In6() {
-		return false
-	}
-	*p = q
-	return true
+
+	return !r.failed
 }
 
 // digestEntry lists the sequence numbers that a node has received of the entries from one creating node and epoch.
@@ -493,20 +557,22 @@ const (
 // n is the number of elements appended.
 func appendDigest(b []byte, list []digestEntry, limit int) (_ []byte, n int) {
 	for n < len(list) {
-		k := n
-		for k < len(list) && list[k].origin == list[n].origin {
-			k++
+		end := n
+		for end < len(list) && list[end].origin == list[n].origin {
+			end++
 		}
-		at := len(b)
+
+		start := len(b)
 		b = appendString(b, list[n].origin)
-		b = binary.AppendUvarint(b, uint64(k-n))
-		for _, d := range list[n:k] {
-			b = appendRanges(binary.BigEndian.AppendUint64(b, d.epoch), d.known)
+		b = binary.AppendUvarint(b, uint64(end-n))
+		for _, entry := range list[n:end] {
+			b = binary.BigEndian.AppendUint64(b, entry.epoch)
+			b = appendRanges(b, entry.known)
 		}
 		if len(b) > limit {
-			return b[:at], n
+			return b[:start], n
 		}
-		n = k
+		n = end
 	}
 	return b, n
 }
@@ -517,9 +583,12 @@ func (r *reader) readDigest() (list []digestEntry) {
 		name := r.readName()
 		n := r.readUvarint()
 		for i := uint64(0); i < n && !r.failed; i++ {
-			list = append(list, digestEntry{name, r.readUint64(), r.readRanges()})
+			epoch := r.readUint64()
+			known := r.readRanges()
+			list = append(list, digestEntry{origin: name, epoch: epoch, known: known})
 		}
 	}
+
 	if r.failed {
 		return nil
 	}
