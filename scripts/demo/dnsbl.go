@@ -5,6 +5,7 @@ package main
 import (
 	"net"
 	"net/netip"
+	"strings"
 
 	"github.com/miekg/dns"
 )
@@ -19,22 +20,23 @@ var listedAddr = netip.MustParseAddr("198.18.250.7")
 func serveDNS(pc net.PacketConn) {
 	listedNames := map[string]bool{}
 	for _, a := range []netip.Addr{listedAddr, netip.MustParseAddr("127.0.0.2")} {
-		name, _ := dns.ReverseAddr(a.String())
-		listedNames[name[:len(name)-len("in-addr.arpa.")]+dnsblZone+"."] = true
+		reversed, _ := dns.ReverseAddr(a.String())
+		listedNames[strings.TrimSuffix(reversed, "in-addr.arpa.")+dnsblZone+"."] = true
 	}
-	s := &dns.Server{
-		PacketConn: pc,
-		Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
-			m := new(dns.Msg).SetReply(q)
-			switch name := q.Question[0].Name; {
-			case !listedNames[name]:
-				m.Rcode = dns.RcodeNameError
-			case q.Question[0].Qtype == dns.TypeA:
-				rr, _ := dns.NewRR(name + " 60 IN A 127.0.0.2")
-				m.Answer = []dns.RR{rr}
-			}
-			_ = w.WriteMsg(m)
-		}),
+
+	respond := func(w dns.ResponseWriter, query *dns.Msg) {
+		question := query.Question[0]
+		reply := new(dns.Msg).SetReply(query)
+		switch {
+		case !listedNames[question.Name]:
+			reply.Rcode = dns.RcodeNameError
+		case question.Qtype == dns.TypeA:
+			record, _ := dns.NewRR(question.Name + " 60 IN A 127.0.0.2")
+			reply.Answer = []dns.RR{record}
+		}
+		_ = w.WriteMsg(reply)
 	}
-	go func() { _ = s.ActivateAndServe() }()
+
+	server := &dns.Server{PacketConn: pc, Handler: dns.HandlerFunc(respond)}
+	go func() { _ = server.ActivateAndServe() }()
 }

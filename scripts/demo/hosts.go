@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/base64"
-	"errors"
 	"fmt"
 	"net/netip"
 	"net/url"
@@ -67,36 +66,65 @@ func startAgents(ctx context.Context, hosts []*mailHost, attach string) error {
 	}
 	key := make([]byte, 32)
 	_, _ = rand.Read(key)
+
 	for _, h := range hosts {
-		config := h.config + "attach: " + attach + "\n" + fmt.Sprintf("state: %s\nsocket: %s\npins: %s\ncluster: {name: %s, bind: %q, peers: [%s], key_file: %s}\n",
-			h.filePath("state.db"), h.filePath("control.sock"), filepath.Join(filepath.Dir(h.dir), "bpf", h.name),
-			h.name, h.clusterAddr, strings.Join(peers, ", "), h.filePath("cluster.key"))
-		log, err := os.Create(h.filePath("agent.log"))
-		if err := errors.Join(err, os.WriteFile(h.filePath("mxshield.yaml"), []byte(config), 0o600),
-			os.WriteFile(h.filePath("cluster.key"), base64.StdEncoding.AppendEncode(nil, key), 0o600)); err != nil {
+		if err := h.writeConfig(attach, peers, key); err != nil {
 			return err
 		}
-		defer log.Close()
-		h.agent = h.command(siblingBinary("mxshield-agent"), "--config", h.filePath("mxshield.yaml"))
-		h.agent.Env = append(os.Environ(), "PATH="+h.searchPath)
-		h.agent.Stdout, h.agent.Stderr = log, log
-		// Setsid prevents the agents from receiving Ctrl-C, and Pdeathsig kills them when the demo exits.
-		h.agent.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
-		if err := h.agent.Start(); err != nil {
+		if err := h.startAgent(); err != nil {
 			return err
 		}
-		h.agentExited = make(chan struct{})
-		go func() {
-			_ = h.agent.Wait()
-			close(h.agentExited)
-		}()
 	}
+
 	for _, h := range hosts {
 		if err := h.waitReady(ctx); err != nil {
 			log, _ := os.ReadFile(h.filePath("agent.log"))
 			return fmt.Errorf("%w; agent log:\n%s", err, log)
 		}
 	}
+	return nil
+}
+
+// writeConfig writes the agent's config file and cluster key. The peers must be quoted.
+func (h *mailHost) writeConfig(attach string, peers []string, key []byte) error {
+	keyFile := h.filePath("cluster.key")
+	if err := os.WriteFile(keyFile, base64.StdEncoding.AppendEncode(nil, key), 0o600); err != nil {
+		return err
+	}
+
+	pins := filepath.Join(filepath.Dir(h.dir), "bpf", h.name)
+	config := h.config + fmt.Sprintf(`attach: %s
+state: %s
+socket: %s
+pins: %s
+cluster: {name: %s, bind: %q, peers: [%s], key_file: %s}
+`, attach, h.filePath("state.db"), h.filePath("control.sock"), pins,
+		h.name, h.clusterAddr, strings.Join(peers, ", "), keyFile)
+	return os.WriteFile(h.filePath("mxshield.yaml"), []byte(config), 0o600)
+}
+
+func (h *mailHost) startAgent() error {
+	log, err := os.Create(h.filePath("agent.log"))
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+
+	h.agent = h.command(siblingBinary("mxshield-agent"), "--config", h.filePath("mxshield.yaml"))
+	h.agent.Env = append(os.Environ(), "PATH="+h.searchPath)
+	h.agent.Stdout = log
+	h.agent.Stderr = log
+	// Setsid prevents the agents from receiving Ctrl-C, and Pdeathsig kills them when the demo exits.
+	h.agent.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
+	if err := h.agent.Start(); err != nil {
+		return err
+	}
+
+	h.agentExited = make(chan struct{})
+	go func() {
+		_ = h.agent.Wait()
+		close(h.agentExited)
+	}()
 	return nil
 }
 
@@ -111,22 +139,29 @@ func (h *mailHost) waitReady(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 	}()
+
 	return waitUntil(ctx, func() error {
-		s, err := h.status(ctx)
-		if err == nil && (len(s.Inputs) == 0 || s.Inputs[0].State != "following" || s.Cluster == nil || s.Cluster.Alive != len(hostNames)-1) {
-			err = fmt.Errorf("the agent on %s is not following its log or has not joined the cluster", h.name)
+		status, err := h.status(ctx)
+		if err != nil {
+			return err
 		}
-		return err
+		following := len(status.Inputs) > 0 && status.Inputs[0].State == "following"
+		joined := status.Cluster != nil && status.Cluster.Alive == len(hostNames)-1
+		if !following || !joined {
+			return fmt.Errorf("the agent on %s is not following its log or has not joined the cluster", h.name)
+		}
+		return nil
 	})
 }
 
-// stopAgents sends the signal s to the agents of hosts and waits for them to exit.
-func stopAgents(s os.Signal, hosts ...*mailHost) {
+// stopAgents sends a signal to the agents of hosts and waits for them to exit.
+func stopAgents(sig os.Signal, hosts ...*mailHost) {
 	for _, h := range hosts {
 		if h.agentExited != nil {
-			_ = h.agent.Process.Signal(s)
+			_ = h.agent.Process.Signal(sig)
 		}
 	}
+
 	for _, h := range hosts {
 		if h.agentExited != nil {
 			killTimer := time.AfterFunc(10*time.Second, func() { _ = h.agent.Process.Kill() })
@@ -147,15 +182,22 @@ func (h *mailHost) droppedPackets(ctx context.Context) (uint64, error) {
 	return s.Packets[bpf.DropExact.String()], err
 }
 
-// checkBlocked verifies that this host blocks all of the sources if block is true, or none of them if block is false.
-func (h *mailHost) checkBlocked(ctx context.Context, block bool, sources []netip.Addr) error {
-	var l control.List
-	if err := h.client.Get(ctx, "/v1/list", url.Values{"limit": {"0"}}, &l); err != nil {
+// checkBlocked verifies that this host blocks all of the sources if want is true, and otherwise none of them.
+func (h *mailHost) checkBlocked(ctx context.Context, want bool, sources []netip.Addr) error {
+	var list control.List
+	if err := h.client.Get(ctx, "/v1/list", url.Values{"limit": {"0"}}, &list); err != nil {
 		return err
 	}
+
 	for _, a := range sources {
-		if slices.ContainsFunc(l.Entries, func(e control.Listed) bool { return e.Effective && e.Prefix.Contains(a) }) != block {
-			return fmt.Errorf("%s %s %s", h.name, map[bool]string{true: "does not block", false: "still blocks"}[block], a)
+		blocked := slices.ContainsFunc(list.Entries, func(e control.Listed) bool {
+			return e.Effective && e.Prefix.Contains(a)
+		})
+		switch {
+		case want && !blocked:
+			return fmt.Errorf("%s does not block %s", h.name, a)
+		case !want && blocked:
+			return fmt.Errorf("%s still blocks %s", h.name, a)
 		}
 	}
 	return nil
@@ -166,8 +208,10 @@ func (h *mailHost) runCtl(ctx context.Context, lines int, args ...string) error 
 	cmd := exec.CommandContext(ctx, siblingBinary("mxshieldctl"), args...)
 	cmd.Env = append(os.Environ(), "MXSHIELD_SOCKET="+h.filePath("control.sock"))
 	out, err := cmd.CombinedOutput()
-	text := strings.SplitAfter(string(out), "\n")
-	fmt.Printf("\n%s$ mxshieldctl %s | head -%d\n%s\n", h.name, strings.Join(args, " "), lines, strings.Join(text[:min(lines, len(text))], ""))
+
+	all := strings.SplitAfter(string(out), "\n")
+	head := strings.Join(all[:min(lines, len(all))], "")
+	fmt.Printf("\n%s$ mxshieldctl %s | head -%d\n%s\n", h.name, strings.Join(args, " "), lines, head)
 	return err
 }
 
@@ -182,6 +226,7 @@ func waitUntil(ctx context.Context, check func() error) error {
 		if lastErr == nil || ctx.Err() == nil { // ignore errors caused by the cancellation
 			lastErr = err
 		}
+
 		select {
 		case <-ctx.Done():
 			return lastErr

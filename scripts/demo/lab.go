@@ -23,76 +23,91 @@ import (
 
 // newLab creates network namespaces for the mail hosts and their clients. It fails if the process lacks the privileges
 // to create namespaces or to load BPF programs.
-func newLab() (l *lab.Lab, top *lab.Topology, err error) {
+func newLab() (l *lab.Lab, topology *lab.Topology, err error) {
 	if err := features.HaveProgramType(ebpf.XDP); err != nil {
 		return nil, nil, err
 	}
-	if l, err = lab.New(); err != nil {
+	l, err = lab.New()
+	if err != nil {
 		return nil, nil, err
 	}
+
 	// Mount a private bpffs for the agents' programs and maps, so that nothing is pinned in the machine's own bpffs.
 	bpf := filepath.Join(l.Dir(), "bpf")
-	if err = os.Mkdir(bpf, 0o700); err == nil {
+	err = os.Mkdir(bpf, 0o700)
+	if err == nil {
 		err = unix.Mount("bpf", bpf, "bpf", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=0700")
 	}
 	if err == nil {
-		top, err = l.Cluster(len(hostNames))
+		topology, err = l.Cluster(len(hostNames))
 	}
 	if err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("cannot create network namespaces: %w", err), l.Close())
 	}
-	return l, top, nil
+	return l, topology, nil
 }
 
 // startServers starts an MTA on each host.
-func startServers(ctx context.Context, l *lab.Lab, top *lab.Topology) ([]*mailHost, error) {
+func startServers(ctx context.Context, l *lab.Lab, topology *lab.Topology) ([]*mailHost, error) {
 	root, rootErr := lab.PostfixRoot(ctx, lab.CacheDir(), func(s string) { fmt.Println("Postfix:", s) })
-	var once sync.Once
-	pc, err := top.Net.ListenPacket(ctx, netip.AddrPortFrom(lab.Router4, 53).String())
+
+	pc, err := topology.Net.ListenPacket(ctx, netip.AddrPortFrom(lab.Router4, 53).String())
 	if err != nil {
 		return nil, err
 	}
 	serveDNS(pc)
-	hosts := make([]*mailHost, len(hostNames))
-	errs := make([]error, len(hostNames))
-	var all sync.WaitGroup
-	for i, name := range hostNames {
-		h, err := newMailHost(l.Dir(), name)
-		if err != nil {
-			return nil, err
-		}
-		hosts[i] = h
-		o := lab.Options{
-			Hostname: name + ".example.org",
+
+	var explainOnce sync.Once
+	startMTA := func(h *mailHost, host *lab.Host) (lab.MTA, error) {
+		opts := lab.Options{
+			Hostname: h.name + ".example.org",
 			Resolver: lab.Router4.String(),
 			Main: map[string]string{
 				"smtpd_recipient_restrictions": "reject_unlisted_recipient, reject_rbl_client " + dnsblZone,
 			},
 		}
-		all.Go(func() {
-			var mta lab.MTA
-			err := rootErr
+		postfixErr := rootErr
+		if postfixErr == nil {
+			postfix, err := lab.StartPostfix(ctx, host, root, h.filePath("mta"), opts)
 			if err == nil {
-				mta, err = lab.StartPostfix(ctx, top.MX[i], root, h.filePath("mta"), o)
+				return postfix, nil
 			}
-			h.simulatesRejections = err != nil
-			if h.simulatesRejections {
-				once.Do(func() {
-					reason, _, _ := strings.Cut(err.Error(), "\n")
-					fmt.Printf("Postfix cannot run here, so the demo uses a minimal built-in SMTP server (%s).\n", reason)
-				})
-				mta, errs[i] = lab.StartFallback(ctx, top.MX[i], h.filePath("small"), o)
-			}
-			if errs[i] != nil {
+			postfixErr = err
+		}
+
+		explainOnce.Do(func() {
+			reason, _, _ := strings.Cut(postfixErr.Error(), "\n")
+			fmt.Printf("Postfix cannot run here, so the demo uses a minimal built-in SMTP server (%s).\n", reason)
+		})
+		h.simulatesRejections = true
+		return lab.StartFallback(ctx, host, h.filePath("small"), opts)
+	}
+
+	hosts := make([]*mailHost, len(hostNames))
+	errs := make([]error, len(hostNames))
+	var wg sync.WaitGroup
+	for i, name := range hostNames {
+		h, err := newMailHost(l.Dir(), name)
+		if err != nil {
+			return nil, err
+		}
+		h.command = topology.MX[i].Command
+		h.clusterAddr = lab.MXAddr4(i).String()
+		h.config = fmt.Sprintf("dns: {resolvers: [%s]}\n", lab.Router4)
+		hosts[i] = h
+
+		wg.Go(func() {
+			mta, err := startMTA(h, topology.MX[i])
+			if err != nil {
+				errs[i] = err
 				return
 			}
-			h.mtaName, h.logPath = mta.Name(), mta.LogPath()
-			h.command, h.searchPath = top.MX[i].Command, mta.Bin()+":"+os.Getenv("PATH")
-			h.clusterAddr = lab.MXAddr4(i).String()
-			h.config = fmt.Sprintf("dns: {resolvers: [%s]}\n", lab.Router4)
+			h.mtaName = mta.Name()
+			h.logPath = mta.LogPath()
+			h.searchPath = mta.Bin() + ":" + os.Getenv("PATH")
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	return hosts, errors.Join(errs...)
 }
 
@@ -100,19 +115,20 @@ func smtpAddr(host int) netip.AddrPort { return netip.AddrPortFrom(lab.MXAddr4(h
 
 // countAnsweredConnects connects from each client to each mail host and returns how many attempts got a response.
 func countAnsweredConnects(ctx context.Context, clientHost *lab.Host, clients []netip.Addr) int {
-	var n atomic.Int64
-	var all sync.WaitGroup
+	var answered atomic.Int64
+	var wg sync.WaitGroup
 	for _, a := range clients {
 		for i := range hostNames {
-			all.Go(func() {
+			wg.Go(func() {
 				if !lab.ConnectTimesOut(ctx, clientHost, a, smtpAddr(i), time.Second) {
-					n.Add(1)
+					answered.Add(1)
 				}
 			})
 		}
 	}
-	all.Wait()
-	return int(n.Load())
+
+	wg.Wait()
+	return int(answered.Load())
 }
 
 // runDictionaryAttack makes the attackers guess recipients at the host mx1 until ctx ends, even after timeouts. Each
@@ -123,15 +139,17 @@ func runDictionaryAttack(ctx context.Context, clientHost *lab.Host, attackers []
 	for i := range 20 {
 		names = append(names, fmt.Sprintf("<guess%d@example.org>", i))
 	}
-	o := lab.DictionaryOptions{
+
+	opts := lab.DictionaryOptions{
 		Talk:       lab.Talk{Connect: 4 * time.Second, Reply: 20 * time.Second, Persist: true},
 		Recipients: 1e6,
 		PerSession: 1,
 		Rcpt:       []string{strings.Join(names, "\r\nRCPT TO:")},
 		Pause:      100 * time.Millisecond,
 	}
+
 	lab.RunClients(ctx, attackers, len(attackers), func(ctx context.Context, a netip.Addr) lab.Result {
-		return lab.RunDictionaryAttack(ctx, clientHost, a, smtpAddr(0), o)
+		return lab.RunDictionaryAttack(ctx, clientHost, a, smtpAddr(0), opts)
 	})
 }
 
@@ -140,12 +158,17 @@ func runDictionaryAttack(ctx context.Context, clientHost *lab.Host, attackers []
 func sendLegitimateMail(ctx context.Context, clientHost *lab.Host, stop <-chan struct{}) (took []time.Duration) {
 	for {
 		start := time.Now()
-		for lab.SendLegitimateMail(ctx, clientHost, lab.Legitimate4, smtpAddr(0), lab.LegitimateOptions{}).Accepted == 0 {
+		for {
+			result := lab.SendLegitimateMail(ctx, clientHost, lab.Legitimate4, smtpAddr(0), lab.LegitimateOptions{})
+			if result.Accepted > 0 {
+				break
+			}
 			if ctx.Err() != nil {
 				return took
 			}
 		}
 		took = append(took, time.Since(start))
+
 		select {
 		case <-stop:
 			return took

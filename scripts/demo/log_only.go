@@ -20,16 +20,19 @@ func newLogOnlyHosts(dir string) (hosts []*mailHost, err error) {
 		return nil, err
 	}
 	serveDNS(pc)
+
 	for i, name := range hostNames {
 		h, err := newMailHost(dir, name)
 		if err != nil {
 			return nil, err
 		}
+
 		h.logPath = h.filePath("mail.log")
 		h.simulatesRejections = true
 		// Derive the loopback addresses from the PID, so that concurrent demos do not collide.
 		h.clusterAddr = fmt.Sprintf("127.%d.%d.%d:17946", os.Getpid()>>8&255, os.Getpid()&255, i+1)
 		h.config = fmt.Sprintf("dry_run: true\nlogs: [{file: %s}]\ndns: {resolvers: [%q]}\n", h.logPath, pc.LocalAddr())
+
 		if err := os.WriteFile(h.logPath, nil, 0o600); err != nil {
 			return nil, err
 		}
@@ -50,10 +53,12 @@ func (h *mailHost) writeSession(from netip.Addr, n int, reason string) error {
 	head := fmt.Sprintf("%s %s postfix/smtpd[%d]: ", time.Now().Format(time.Stamp), h.name, 1000+h.sessionsWritten)
 	text := head + "connect from unknown[SOURCE]\n"
 	for i := range n {
-		line := head + "NOQUEUE: reject: RCPT from unknown[SOURCE]: " + reason + "; from=<info@example.com> to=<RECIPIENT> proto=ESMTP helo=<mail.example.com>\n"
+		line := head + "NOQUEUE: reject: RCPT from unknown[SOURCE]: " + reason +
+			"; from=<info@example.com> to=<RECIPIENT> proto=ESMTP helo=<mail.example.com>\n"
 		text += strings.ReplaceAll(line, "RECIPIENT", fmt.Sprintf("guess%d@example.org", i))
 	}
-	text += fmt.Sprintf("%sdisconnect from unknown[SOURCE] ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d\n", head, n, n+3)
+	text += head + fmt.Sprintf("disconnect from unknown[SOURCE] ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d\n", n, n+3)
+
 	f, err := os.OpenFile(h.logPath, os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		return err

@@ -28,10 +28,12 @@ func main() {
 	// The agents are killed when the thread that started them exits (see startAgents). Locking keeps this thread alive
 	// for the whole demo.
 	runtime.LockOSThread()
+
 	// Catch SIGPIPE, so that `demo | head` does not kill the demo before it has cleaned up.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
+
 	err := runDemo(ctx)
 	if ctx.Err() != nil {
 		err = errors.New("interrupted")

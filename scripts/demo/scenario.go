@@ -33,14 +33,16 @@ type scenario struct {
 func runDemo(ctx context.Context) (err error) {
 	start := time.Now()
 	s := &scenario{}
-	l, top, labErr := newLab()
+
+	l, topology, labErr := newLab()
 	if labErr == nil {
 		defer func() { err = errors.Join(err, l.Close()) }()
-		s.clientHost = top.Net
-		s.hosts, err = startServers(ctx, l, top)
+		s.clientHost = topology.Net
+		s.hosts, err = startServers(ctx, l, topology)
 	} else {
 		var dir string
-		if dir, err = os.MkdirTemp("", "mxshield-demo-"); err != nil {
+		dir, err = os.MkdirTemp("", "mxshield-demo-")
+		if err != nil {
 			return err
 		}
 		defer os.RemoveAll(dir)
@@ -49,6 +51,7 @@ func runDemo(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, demoTimeout)
 	defer cancel()
 	defer func() { stopAgents(syscall.SIGTERM, s.hosts...) }()
@@ -58,11 +61,14 @@ func runDemo(ctx context.Context) (err error) {
 	if err := s.printIntro(ctx, labErr); err != nil {
 		return err
 	}
-	for _, part := range []func(context.Context) error{s.showAttack, s.showPacketFlood, s.showDNSBL, s.showUnblock, s.showAgentCrash} {
+
+	parts := []func(context.Context) error{s.showAttack, s.showPacketFlood, s.showDNSBL, s.showUnblock, s.showAgentCrash}
+	for _, part := range parts {
 		if err := part(ctx); err != nil {
 			return err
 		}
 	}
+
 	fmt.Printf("\nAll checks passed in %d seconds.\n", int(time.Since(start).Seconds()))
 	return nil
 }
@@ -70,9 +76,12 @@ func runDemo(ctx context.Context) (err error) {
 // startAgents starts the agents with native XDP, which they would choose on a NIC but avoid on a veth. If the kernel
 // does not allow that, the agents choose the attach mode.
 func (s *scenario) startAgents(ctx context.Context) error {
-	if s.clientHost != nil && startAgents(ctx, s.hosts, "native") == nil {
-		return nil
+	if s.clientHost != nil {
+		if err := startAgents(ctx, s.hosts, "native"); err == nil {
+			return nil
+		}
 	}
+
 	stopAgents(syscall.SIGTERM, s.hosts...)
 	return startAgents(ctx, s.hosts, "auto")
 }
@@ -81,19 +90,25 @@ func (s *scenario) startAgents(ctx context.Context) error {
 func printOK(format string, args ...any) { fmt.Printf("  ok  "+format+"\n", args...) }
 
 func (s *scenario) printIntro(ctx context.Context, labErr error) error {
+	const dryRunIntro = "This demo runs a cluster of three mxshield agents (mx1, mx2, mx3) " +
+		"in dry-run mode on synthetic logs"
+
 	switch {
 	case labErr == nil:
-		st, err := s.hosts[0].status(ctx)
-		if err != nil || len(st.Interfaces) == 0 {
+		status, err := s.hosts[0].status(ctx)
+		if err != nil || len(status.Interfaces) == 0 {
 			return errors.Join(errors.New("the eBPF filter is not attached to any interface"), err)
 		}
-		how := strings.Replace(st.Interfaces[0].Mode, "native", "native XDP", 1)
-		fmt.Printf("This demo runs a cluster of three mail servers (mx1, mx2, mx3) in private network namespaces.\nEach runs %s and mxshield, with the eBPF filter attached via %s.\n", s.hosts[0].mtaName, how)
+		mode := strings.Replace(status.Interfaces[0].Mode, "native", "native XDP", 1)
+		fmt.Println("This demo runs a cluster of three mail servers (mx1, mx2, mx3) in private network namespaces.")
+		fmt.Printf("Each runs %s and mxshield, with the eBPF filter attached via %s.\n", s.hosts[0].mtaName, mode)
 	case os.Getuid() != 0:
-		fmt.Println("This demo runs a cluster of three mxshield agents (mx1, mx2, mx3) in dry-run mode on synthetic logs.\nTo run it with real mail servers and packet drops, use: sudo make demo")
+		fmt.Println(dryRunIntro + ".")
+		fmt.Println("To run it with real mail servers and packet drops, use: sudo make demo")
 	default:
-		fmt.Printf("This demo runs a cluster of three mxshield agents (mx1, mx2, mx3) in dry-run mode on synthetic logs,\nbecause the eBPF filter cannot be used here (%v).\n"+
-			"To see real packet drops, run it as root outside a container, or in a privileged container.\n", labErr)
+		fmt.Println(dryRunIntro + ",")
+		fmt.Printf("because the eBPF filter cannot be used here (%v).\n", labErr)
+		fmt.Println("To see real packet drops, run it as root outside a container, or in a privileged container.")
 	}
 	return nil
 }
@@ -101,19 +116,13 @@ func (s *scenario) printIntro(ctx context.Context, labErr error) error {
 // showAttack runs a dictionary attack against mx1 and checks that all hosts block the attackers.
 func (s *scenario) showAttack(ctx context.Context) error {
 	fmt.Printf("\n%d attackers start a dictionary attack on mx1.\n", len(attackers))
-	start := time.Now()
+
 	if s.clientHost == nil {
-		for _, a := range attackers {
-			if err := s.hosts[0].writeSession(a, 20, replyUnknownUser); err != nil {
-				return err
-			}
-		}
-		if err := s.waitForBlockState(ctx, true, attackers...); err != nil {
-			return err
-		}
-		printOK("After %.1f seconds, all three nodes block every attacker (dry run).", time.Since(start).Seconds())
-		return s.hosts[2].runCtl(ctx, 3, "list")
+		return s.showLoggedAttack(ctx)
 	}
+
+	// Attack, and send legitimate mail, until all attackers are blocked.
+	start := time.Now()
 	attack, end := context.WithCancel(ctx)
 	defer end()
 	attackDone := make(chan struct{})
@@ -128,15 +137,34 @@ func (s *scenario) showAttack(ctx context.Context) error {
 		return err
 	}
 	took := time.Since(start)
+
 	end()
 	<-attackDone
 	close(stopMail)
 	times := <-mail
+
 	if err := s.waitForAnsweredConnects(ctx, 0, attackers...); err != nil {
 		return err
 	}
-	printOK("After %.1f seconds, every attacker is blocked on mx1, mx2 and mx3 and can no longer connect.", took.Seconds())
+	printOK("After %.1f seconds, every attacker is blocked on mx1, mx2 and mx3 and can no longer connect.",
+		took.Seconds())
 	printOK("Legitimate mail was delivered during the attack (%s).", describeDeliveries(times))
+	return s.hosts[2].runCtl(ctx, 3, "list")
+}
+
+// showLoggedAttack is the variant of showAttack that only writes the attack to the log.
+func (s *scenario) showLoggedAttack(ctx context.Context) error {
+	start := time.Now()
+	for _, a := range attackers {
+		if err := s.hosts[0].writeSession(a, 20, replyUnknownUser); err != nil {
+			return err
+		}
+	}
+
+	if err := s.waitForBlockState(ctx, true, attackers...); err != nil {
+		return err
+	}
+	printOK("After %.1f seconds, all three nodes block every attacker (dry run).", time.Since(start).Seconds())
 	return s.hosts[2].runCtl(ctx, 3, "list")
 }
 
@@ -146,6 +174,7 @@ func (s *scenario) showPacketFlood(ctx context.Context) error {
 	if s.clientHost == nil {
 		return nil
 	}
+
 	const duration, packetsPerSecond = 3 * time.Second, 100_000
 	source := attackers[len(attackers)-1]
 	fmt.Printf("The blocked address %s floods mx1 with packets for %s.\n", source, hint.Duration(duration))
@@ -158,7 +187,8 @@ func (s *scenario) showPacketFlood(ctx context.Context) error {
 	defer end()
 	mail := make(chan []time.Duration, 1)
 	go func() { mail <- sendLegitimateMail(ctx, s.clientHost, flood.Done()) }()
-	sent, err := s.clientHost.SendSpoofedSYNs(flood, netip.PrefixFrom(source, source.BitLen()), smtpAddr(0), packetsPerSecond)
+	sourcePrefix := netip.PrefixFrom(source, source.BitLen())
+	sent, err := s.clientHost.SendSpoofedSYNs(flood, sourcePrefix, smtpAddr(0), packetsPerSecond)
 	if err != nil {
 		return err
 	}
@@ -180,29 +210,38 @@ func (s *scenario) showPacketFlood(ctx context.Context) error {
 // describeDeliveries returns the number of messages and their median latency.
 func describeDeliveries(times []time.Duration) string {
 	slices.Sort(times)
-	return fmt.Sprintf("%s, median latency %d ms", hint.Count(len(times), "message", "messages"), times[len(times)/2].Milliseconds())
+	median := times[len(times)/2]
+	return fmt.Sprintf("%s, median latency %d ms", hint.Count(len(times), "message", "messages"), median.Milliseconds())
 }
 
 // showDNSBL demonstrates a block based on a DNSBL that is configured in the MTAs but not in mxshield.
 func (s *scenario) showDNSBL(ctx context.Context) error {
-	fmt.Printf("%s is listed on the DNSBL %s. The mail servers reject it, but it keeps reconnecting.\n", listedAddr, dnsblZone)
+	fmt.Printf("%s is listed on the DNSBL %s. The mail servers reject it, but it keeps reconnecting.\n",
+		listedAddr, dnsblZone)
+
 	// Trigger a rejection on every host, because each agent only uses the DNSBLs of its own MTA.
 	for i := range s.hosts {
 		if err := waitUntil(ctx, func() error { return s.triggerDNSBLReject(ctx, i) }); err != nil {
 			return err
 		}
 	}
+
 	// Wait until the agent has health-checked the DNSBL, because it ignores the DNSBL's results until then.
 	err := waitUntil(ctx, func() error {
-		st, err := s.hosts[0].status(ctx)
-		if err == nil && (st.DNS == nil || !slices.ContainsFunc(st.DNS.Lists, func(l control.DNSList) bool { return l.IPv4 == "ok" })) {
-			err = fmt.Errorf("mx1 has not finished testing the DNSBL %s", dnsblZone)
+		status, err := s.hosts[0].status(ctx)
+		if err != nil {
+			return err
 		}
-		return err
+		isHealthy := func(list control.DNSList) bool { return list.IPv4 == "ok" }
+		if status.DNS == nil || !slices.ContainsFunc(status.DNS.Lists, isHealthy) {
+			return fmt.Errorf("mx1 has not finished testing the DNSBL %s", dnsblZone)
+		}
+		return nil
 	})
 	if err != nil {
 		return err
 	}
+
 	err = waitUntil(ctx, func() error {
 		err := s.hosts[0].checkBlocked(ctx, true, []netip.Addr{listedAddr})
 		if err != nil {
@@ -213,6 +252,7 @@ func (s *scenario) showDNSBL(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if err := s.waitForBlockState(ctx, true, listedAddr); err != nil {
 		return err
 	}
@@ -225,21 +265,27 @@ func (s *scenario) triggerDNSBLReject(ctx context.Context, i int) error {
 	if s.hosts[i].simulatesRejections {
 		return s.hosts[i].writeSession(listedAddr, 1, replyDNSBLListed)
 	}
-	r := lab.RunDictionaryAttack(ctx, s.clientHost, listedAddr, smtpAddr(i), lab.DictionaryOptions{Recipients: 1, Rcpt: []string{"<user1@example.org>"}})
-	if r.Rejected == 0 {
-		return fmt.Errorf("%s did not reject %s: %s", s.hosts[i].name, listedAddr, r.Last)
+
+	opts := lab.DictionaryOptions{Recipients: 1, Rcpt: []string{"<user1@example.org>"}}
+	result := lab.RunDictionaryAttack(ctx, s.clientHost, listedAddr, smtpAddr(i), opts)
+	if result.Rejected == 0 {
+		return fmt.Errorf("%s did not reject %s: %s", s.hosts[i].name, listedAddr, result.Last)
 	}
 	return nil
 }
 
 // showUnblock unblocks one attacker and checks that all hosts accept it again.
 func (s *scenario) showUnblock(ctx context.Context) error {
-	one := attackers[0]
-	fmt.Printf("A user at %s reports a false positive, so you unblock that IP address on mx3.\n", one)
-	if err := s.hosts[2].runCtl(ctx, 1, "unblock", one.String()); err != nil {
+	client := attackers[0]
+	fmt.Printf("A user at %s reports a false positive, so you unblock that IP address on mx3.\n", client)
+
+	if err := s.hosts[2].runCtl(ctx, 1, "unblock", client.String()); err != nil {
 		return err
 	}
-	if err := errors.Join(s.waitForBlockState(ctx, false, one), s.waitForAnsweredConnects(ctx, len(s.hosts), one)); err != nil {
+
+	stateErr := s.waitForBlockState(ctx, false, client)
+	connectErr := s.waitForAnsweredConnects(ctx, len(s.hosts), client)
+	if err := errors.Join(stateErr, connectErr); err != nil {
 		return err
 	}
 	printOK("The IP address is unblocked on all three nodes.")
@@ -252,6 +298,7 @@ func (s *scenario) showAgentCrash(ctx context.Context) error {
 	if s.clientHost == nil {
 		return nil
 	}
+
 	fmt.Println("\nThe agent on mx1 is killed with SIGKILL to simulate a crash.")
 	stopAgents(syscall.SIGKILL, s.hosts[0])
 	if err := s.waitForAnsweredConnects(ctx, 0, attackers[1:]...); err != nil {
@@ -280,8 +327,10 @@ func (s *scenario) waitForAnsweredConnects(ctx context.Context, want int, source
 		return nil
 	}
 	return waitUntil(ctx, func() error {
-		if n := countAnsweredConnects(ctx, s.clientHost, sources); n != want {
-			return fmt.Errorf("%d of %d connection attempts got a response, want %d", n, len(sources)*len(s.hosts), want)
+		answered := countAnsweredConnects(ctx, s.clientHost, sources)
+		if answered != want {
+			attempts := len(sources) * len(s.hosts)
+			return fmt.Errorf("%d of %d connection attempts got a response, want %d", answered, attempts, want)
 		}
 		return nil
 	})

@@ -20,23 +20,26 @@ func Commands(app *cli.App) string {
 }
 
 func writeCommands(b *strings.Builder, parent string, commands []*cli.Command, globalFlags []cli.Flag) {
-	for _, c := range commands {
-		if c.Hidden {
+	for _, command := range commands {
+		if command.Hidden {
 			continue
 		}
-		name := parent + " " + c.Name
+		name := parent + " " + command.Name
+
 		// A command that only groups subcommands gets no section, unless it has a description.
-		if len(c.Subcommands) == 0 || c.Description != "" {
+		if len(command.Subcommands) == 0 || command.Description != "" {
 			fmt.Fprintf(b, "### %s\n\n", name)
-			if c.ArgsUsage != "" {
-				fmt.Fprintf(b, "Arguments: `%s`\n\n", c.ArgsUsage)
+			if command.ArgsUsage != "" {
+				fmt.Fprintf(b, "Arguments: `%s`\n\n", command.ArgsUsage)
 			}
-			fmt.Fprintf(b, "%s\n\n", strings.TrimSpace(sentence(c.Usage)+"\n"+escapeHTML(c.Description)))
-			if table := flagTable(c.Flags, globalFlags); table != "" {
+			text := strings.TrimSpace(sentence(command.Usage) + "\n" + escapeHTML(command.Description))
+			b.WriteString(text + "\n\n")
+			if table := flagTable(command.Flags, globalFlags); table != "" {
 				b.WriteString(table + "\n")
 			}
 		}
-		writeCommands(b, name, c.Subcommands, globalFlags)
+
+		writeCommands(b, name, command.Subcommands, globalFlags)
 	}
 }
 
@@ -44,13 +47,15 @@ func writeCommands(b *strings.Builder, parent string, commands []*cli.Command, g
 func flagTable(flags, omit []cli.Flag) string {
 	var rows [][]string
 	for _, f := range flags {
-		d, documented := f.(cli.DocGenerationFlag)
-		v, canHide := f.(cli.VisibleFlag)
-		if !documented || canHide && !v.IsVisible() || slices.ContainsFunc(omit, func(o cli.Flag) bool { return o.Names()[0] == f.Names()[0] }) {
-			continue
+		documented, isDocumented := f.(cli.DocGenerationFlag)
+		visible, canHide := f.(cli.VisibleFlag)
+		isHidden := canHide && !visible.IsVisible()
+		isOmitted := slices.ContainsFunc(omit, func(other cli.Flag) bool { return other.Names()[0] == f.Names()[0] })
+		if isDocumented && !isHidden && !isOmitted {
+			rows = append(rows, flagRow(documented))
 		}
-		rows = append(rows, flagRow(d))
 	}
+
 	if len(rows) == 0 {
 		return ""
 	}
@@ -66,8 +71,10 @@ func flagRow(f cli.DocGenerationFlag) []string {
 		}
 		names = append(names, "-"+name)
 	}
+
 	synopsis := strings.Join(names, ", ")
 	text := sentence(f.GetUsage())
+
 	if f.TakesValue() {
 		// The cli library takes the first word in backticks as the placeholder for the value.
 		placeholder := "VALUE"
@@ -79,6 +86,7 @@ func flagRow(f cli.DocGenerationFlag) []string {
 			text += " Default: `" + value + "`."
 		}
 	}
+
 	if env := f.GetEnvVars(); len(env) > 0 {
 		text += " Environment: `" + strings.Join(env, "`, `") + "`."
 	}

@@ -3,6 +3,7 @@ package reference
 import (
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/urfave/cli/v2"
 )
 
@@ -14,22 +15,31 @@ func TestCommands(t *testing.T) {
 		Usage:   "print as `FORMAT`",
 		EnvVars: []string{"OUTPUT"},
 	}
+	set := &cli.Command{
+		Name:        "set",
+		Usage:       "replace a feed",
+		ArgsUsage:   "NAME",
+		Description: "Reads <stdin>.",
+		Flags: []cli.Flag{
+			output,
+			&cli.BoolFlag{Name: "old", Hidden: true},
+			&cli.BoolFlag{Name: "yes", Usage: "do not prompt"},
+		},
+	}
 	app := &cli.App{
 		Name:  "tool",
 		Flags: []cli.Flag{output},
 		Commands: []*cli.Command{
 			{Name: "internal", Hidden: true},
-			{Name: "feed", Usage: "manage feeds", Subcommands: []*cli.Command{{
-				Name: "set", Usage: "replace a feed", ArgsUsage: "NAME", Description: "Reads <stdin>.",
-				Flags: []cli.Flag{output, &cli.BoolFlag{Name: "old", Hidden: true}, &cli.BoolFlag{Name: "yes", Usage: "do not prompt"}},
-			}}},
+			{Name: "feed", Usage: "manage feeds", Subcommands: []*cli.Command{set}},
 		},
 	}
+
 	const want = "These flags apply to every command:\n\n| Flag | Description |\n|---|---|\n" +
 		"| `--output, -o FORMAT` | Print as `FORMAT`. Default: `table`. Environment: `OUTPUT`. |\n\n" +
 		"### tool feed set\n\nArguments: `NAME`\n\nReplace a feed.\nReads \\<stdin>.\n\n" +
 		"| Flag | Description |\n|---|---|\n| `--yes` | Do not prompt. |\n\n"
-	if got := Commands(app); got != want {
-		t.Errorf("got:\n%s\nwant:\n%s", got, want)
+	if diff := cmp.Diff(want, Commands(app)); diff != "" {
+		t.Errorf("Commands mismatch (-want +got):\n%s", diff)
 	}
 }

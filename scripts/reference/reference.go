@@ -33,10 +33,11 @@ func Check(t testing.TB, topic, section, text string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want, err := replaceSection(string(page), section, text)
 	switch {
 	case err != nil:
-		t.Fatalf("%s: %v", path, err)
+		t.Fatalf("regenerate %s: %v", path, err)
 	case want == string(page):
 	case os.Getenv(updateEnv) == "":
 		t.Errorf("%s: the section %q is out of date; run `make references`", path, section)
@@ -65,6 +66,7 @@ func moduleRoot() (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
 			return dir, nil
@@ -78,15 +80,16 @@ func Table(header []string, rows [][]string) string {
 	var b strings.Builder
 	escape := strings.NewReplacer("|", `\|`, "\n", " ")
 	writeRow := func(cells []string) {
-		for _, c := range cells {
-			b.WriteString("| " + escape.Replace(c) + " ")
+		for _, cell := range cells {
+			b.WriteString("| " + escape.Replace(cell) + " ")
 		}
 		b.WriteString("|\n")
 	}
+
 	writeRow(header)
 	b.WriteString(strings.Repeat("|---", len(header)) + "|\n")
-	for _, r := range rows {
-		writeRow(r)
+	for _, row := range rows {
+		writeRow(row)
 	}
 	return b.String()
 }

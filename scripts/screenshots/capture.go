@@ -21,12 +21,14 @@ const rateWindow = 10 * time.Second
 // captureTop runs `mxshieldctl top` in tmux and renders the screen.
 func (h *mailHost) captureTop(ctx context.Context, image string) error {
 	tmux := func(args ...string) ([]byte, error) {
-		return h.command("tmux", append([]string{"-u", "-f", os.DevNull, "-S", h.path("tmux.sock")}, args...)...).Output()
+		args = append([]string{"-u", "-f", os.DevNull, "-S", h.path("tmux.sock")}, args...)
+		return h.command("tmux", args...).Output()
 	}
 	if _, err := tmux("new-session", "-d", "-x", "110", "-y", "22", "bin/mxshieldctl top"); err != nil {
 		return fmt.Errorf("start tmux: %w", err)
 	}
 	defer func() { _, _ = tmux("kill-server") }()
+
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
@@ -36,7 +38,9 @@ func (h *mailHost) captureTop(ctx context.Context, image string) error {
 	if err != nil {
 		return fmt.Errorf("read the screen: %w", err)
 	}
-	if err := os.WriteFile(h.path("top.html"), []byte(terminalHTML(string(screen))), 0o600); err != nil {
+
+	page := terminalHTML(string(screen))
+	if err := os.WriteFile(h.path("top.html"), []byte(page), 0o600); err != nil {
 		return err
 	}
 	return h.screenshot("file://"+h.path("top.html"), image, 960, 430)
@@ -45,7 +49,9 @@ func (h *mailHost) captureTop(ctx context.Context, image string) error {
 // terminalHTML converts a screen to a web page. It supports the attributes that top uses: bold and reverse video.
 func terminalHTML(screen string) string {
 	var b strings.Builder
-	b.WriteString(`<meta charset="utf-8"><body style="margin:14px;background:#1d1f21;color:#ddd"><pre style="font:14px/18px 'DejaVu Sans Mono',monospace"><span>`)
+	b.WriteString(`<meta charset="utf-8"><body style="margin:14px;background:#1d1f21;color:#ddd">`)
+	b.WriteString(`<pre style="font:14px/18px 'DejaVu Sans Mono',monospace"><span>`)
+
 	for i, part := range strings.Split(screen, "\x1b[") {
 		if i > 0 {
 			var attributes string
@@ -88,20 +94,28 @@ func (h *mailHost) captureSelfServicePage(ctx context.Context, image string) err
 // returns the URL of the proxy, which runs until ctx ends.
 func (h *mailHost) serveWebPage(ctx context.Context, socketName string, flags ...string) (string, error) {
 	socket := h.path(socketName)
-	if err := h.startProgram(h.command("bin/mxshieldctl", append([]string{"web", "--listen", socket, "--proxy-user", "root"}, flags...)...)); err != nil {
+	args := append([]string{"web", "--listen", socket, "--proxy-user", "root"}, flags...)
+	if err := h.startProgram(h.command("bin/mxshieldctl", args...)); err != nil {
 		return "", err
 	}
-	if err := waitUntil(ctx, func() error { _, err := os.Stat(socket); return err }); err != nil {
+	socketExists := func() error {
+		_, err := os.Stat(socket)
+		return err
+	}
+	if err := waitUntil(ctx, socketExists); err != nil {
 		return "", err
 	}
+
 	listener, err := h.topology.MX[0].Listen(ctx, "127.0.0.1:0")
 	if err != nil {
 		return "", err
 	}
 	context.AfterFunc(ctx, func() { listener.Close() })
+
 	proxy := &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
-			r.Out.URL.Scheme, r.Out.URL.Host = "http", r.In.Host
+			r.Out.URL.Scheme = "http"
+			r.Out.URL.Host = r.In.Host
 			r.Out.Header.Set("Mxshield-User", "helpdesk1")
 			r.Out.Header.Set("Mxshield-Role", "helpdesk")
 			r.SetXForwarded()
@@ -116,10 +130,20 @@ func (h *mailHost) serveWebPage(ctx context.Context, socketName string, flags ..
 
 // screenshot renders a page with Chromium into a PNG file.
 func (h *mailHost) screenshot(url, image string, width, height int) error {
-	// Chromium does not start as root with its sandbox.
-	out, err := h.command("chromium", "--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars", "--no-proxy-server",
-		"--disable-background-networking", "--lang=en-US", "--user-data-dir="+h.path("chromium"),
-		fmt.Sprintf("--window-size=%d,%d", width, height), "--screenshot="+image, url).CombinedOutput()
+	cmd := h.command("chromium",
+		"--headless",
+		"--no-sandbox", // Chromium does not start as root with its sandbox
+		"--disable-gpu",
+		"--hide-scrollbars",
+		"--no-proxy-server",
+		"--disable-background-networking",
+		"--lang=en-US",
+		"--user-data-dir="+h.path("chromium"),
+		fmt.Sprintf("--window-size=%d,%d", width, height),
+		"--screenshot="+image,
+		url)
+
+	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("chromium: %w\n%s", err, out)
 	}

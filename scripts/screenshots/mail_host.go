@@ -62,9 +62,11 @@ func (h *mailHost) stopPrograms() {
 
 // start starts Postfix and the agent, and waits until the agent follows the log.
 func (h *mailHost) start(ctx context.Context, l *lab.Lab) (err error) {
-	if h.topology, err = l.StandardTopology(); err != nil {
+	h.topology, err = l.StandardTopology()
+	if err != nil {
 		return err
 	}
+
 	root, err := lab.PostfixRoot(ctx, lab.CacheDir(), func(s string) { fmt.Println(s) })
 	if err != nil {
 		return err
@@ -72,32 +74,55 @@ func (h *mailHost) start(ctx context.Context, l *lab.Lab) (err error) {
 	if err := h.topology.Net.StartNXDomainResolver(ctx, lab.Router4); err != nil {
 		return err
 	}
-	postfix, err := lab.StartPostfix(ctx, h.topology.MX[0], root, h.path("postfix"), lab.Options{Resolver: lab.Router4.String()})
+	opts := lab.Options{Resolver: lab.Router4.String()}
+	postfix, err := lab.StartPostfix(ctx, h.topology.MX[0], root, h.path("postfix"), opts)
 	if err != nil {
 		return err
 	}
-	config := fmt.Sprintf("state: %s\nsocket: %s\npins: %s\ndns: {resolvers: [%s]}\nbig_senders: false\n"+
-		"contact: postmaster@example.org\nblocked_page: https://mx1.example.org/blocked/\n",
-		h.path("state.db"), h.path("control.sock"), h.path("bpf/mxshield"), lab.Router4)
-	if err := errors.Join(os.WriteFile(h.path("mxshield.yaml"), []byte(config), 0o600), os.Mkdir(h.path("bpf"), 0o700),
-		unix.Mount("bpf", h.path("bpf"), "bpf", 0, "mode=0700")); err != nil {
+
+	if err := h.startAgent(postfix.Bin()); err != nil {
 		return err
 	}
-	// A private host name keeps that of the build machine out of the images.
-	agent := h.command("unshare", "--uts", "sh", "-c", `hostname mx1 && exec bin/mxshield-agent --config "$0"`, h.path("mxshield.yaml"))
-	agent.Env = append(agent.Env, "PATH="+postfix.Bin()+":"+os.Getenv("PATH"))
-	if err := h.startProgram(agent); err != nil {
-		return err
-	}
+
 	h.client = control.NewClient(h.path("control.sock"), 10*time.Second)
 	return waitUntil(ctx, func() error {
-		var s control.Status
-		err := h.client.Get(ctx, "/v1/status", nil, &s)
-		if err == nil && (len(s.Inputs) == 0 || s.Inputs[0].State != "following") {
-			err = errors.New("the agent is not following the Postfix log")
+		var status control.Status
+		if err := h.client.Get(ctx, "/v1/status", nil, &status); err != nil {
+			return err
 		}
-		return err
+		if len(status.Inputs) == 0 || status.Inputs[0].State != "following" {
+			return errors.New("the agent is not following the Postfix log")
+		}
+		return nil
 	})
+}
+
+// startAgent starts the agent with a private BPF file system. postfixBin is the directory of the Postfix tools.
+func (h *mailHost) startAgent(postfixBin string) error {
+	config := fmt.Sprintf(`state: %s
+socket: %s
+pins: %s
+dns: {resolvers: [%s]}
+big_senders: false
+contact: postmaster@example.org
+blocked_page: https://mx1.example.org/blocked/
+`, h.path("state.db"), h.path("control.sock"), h.path("bpf/mxshield"), lab.Router4)
+	if err := os.WriteFile(h.path("mxshield.yaml"), []byte(config), 0o600); err != nil {
+		return err
+	}
+
+	if err := os.Mkdir(h.path("bpf"), 0o700); err != nil {
+		return err
+	}
+	if err := unix.Mount("bpf", h.path("bpf"), "bpf", 0, "mode=0700"); err != nil {
+		return err
+	}
+
+	// A private host name keeps that of the build machine out of the images.
+	const script = `hostname mx1 && exec bin/mxshield-agent --config "$0"`
+	agent := h.command("unshare", "--uts", "sh", "-c", script, h.path("mxshield.yaml"))
+	agent.Env = append(agent.Env, "PATH="+postfixBin+":"+os.Getenv("PATH"))
+	return h.startProgram(agent)
 }
 
 // attack gets clients blocked for several causes and returns when all are blocked. The clients keep sending SYNs until
@@ -105,28 +130,35 @@ func (h *mailHost) start(ctx context.Context, l *lab.Lab) (err error) {
 func (h *mailHost) attack(ctx context.Context) error {
 	net := h.topology.Net
 	lab.SendLegitimateMail(ctx, net, lab.Legitimate4, smtpAddr, lab.LegitimateOptions{Messages: 20})
+
 	dictionary := func(a netip.Addr) { lab.RunDictionaryAttack(ctx, net, a, smtpAddr, lab.DictionaryOptions{}) }
 	bruteForce := func(a netip.Addr) {
 		lab.RunSASLBruteForce(ctx, net, a, submissionAddr, lab.SASLOptions{Attempts: 30})
 	}
 	relayProbe := func(a netip.Addr) { lab.RelayProbe(ctx, net, a, smtpAddr, lab.RelayOptions{Attempts: 10}) }
-	for i, c := range []struct {
+
+	for i, attacker := range []struct {
 		client string
 		attack func(netip.Addr)
 	}{
-		{featuredClient.String(), dictionary}, {"198.18.40.113", bruteForce}, {"198.18.92.8", dictionary},
-		{"198.18.130.64", relayProbe}, {"198.18.201.17", bruteForce},
+		{featuredClient.String(), dictionary},
+		{"198.18.40.113", bruteForce},
+		{"198.18.92.8", dictionary},
+		{"198.18.130.64", relayProbe},
+		{"198.18.201.17", bruteForce},
 	} {
-		client := netip.MustParseAddr(c.client)
+		client := netip.MustParseAddr(attacker.client)
 		err := waitUntil(ctx, func() error {
-			c.attack(client)
+			attacker.attack(client)
 			_, err := h.selfServiceURL(ctx, client)
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		go func() { _, _ = net.SendSpoofedSYNs(ctx, netip.PrefixFrom(client, 32), smtpAddr, 1200/(i+1)) }()
+
+		packetsPerSecond := 1200 / (i + 1)
+		go func() { _, _ = net.SendSpoofedSYNs(ctx, netip.PrefixFrom(client, 32), smtpAddr, packetsPerSecond) }()
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 //go:build linux
 
-// Command screenshots makes the screenshots of the manual. Run it from the root of the checkout with `make screenshots`.
+// Command screenshots makes the screenshots of the manual. Run it from the root of the checkout with
+// `make screenshots`.
 //
 // It attacks a real Postfix that is protected by the programs in bin, and captures `mxshieldctl top`, the helpdesk page
 // and the self-service page. Everything, including the browser, runs in private network namespaces. It needs root, tmux
@@ -39,15 +40,18 @@ func run() (err error) {
 			return err
 		}
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	l, err := lab.New()
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
+
 	h := &mailHost{dir: l.Dir()}
 	defer h.stopPrograms()
 	if err := h.start(ctx, l); err != nil {
@@ -56,11 +60,14 @@ func run() (err error) {
 	if err := h.attack(ctx); err != nil {
 		return err
 	}
+
 	if err := os.MkdirAll(imageDir, 0o755); err != nil {
 		return err
 	}
 	for name, capture := range map[string]func(context.Context, string) error{
-		"top.png": h.captureTop, "helpdesk.png": h.captureHelpdeskPage, "self-service.png": h.captureSelfServicePage,
+		"top.png":          h.captureTop,
+		"helpdesk.png":     h.captureHelpdeskPage,
+		"self-service.png": h.captureSelfServicePage,
 	} {
 		path := filepath.Join(imageDir, name)
 		if err := capture(ctx, path); err != nil {

@@ -16,6 +16,7 @@ import (
 // reproduce a run.
 func ForTest(t testing.TB) uint64 {
 	t.Helper()
+
 	seed := uint64(1)
 	if testenv.Long.IsMet() {
 		seed = uint64(time.Now().UnixNano())
@@ -27,6 +28,7 @@ func ForTest(t testing.TB) uint64 {
 		}
 		seed = n
 	}
+
 	t.Logf("seed %d", seed)
 	return seed
 }

@@ -18,7 +18,8 @@ func probeRoot() error {
 	if os.Geteuid() != 0 {
 		return errors.New("the user is not root")
 	}
-	err := checkCapabilities(unix.CAP_DAC_OVERRIDE, unix.CAP_FOWNER, unix.CAP_KILL, unix.CAP_SETUID, unix.CAP_SETGID, unix.CAP_SETPCAP)
+	err := checkCapabilities(unix.CAP_DAC_OVERRIDE, unix.CAP_FOWNER, unix.CAP_KILL,
+		unix.CAP_SETUID, unix.CAP_SETGID, unix.CAP_SETPCAP)
 	if err != nil {
 		return err
 	}
@@ -38,7 +39,8 @@ func probeKernel() error {
 	if err := Root.probe(); err != nil {
 		return err
 	}
-	err := checkCapabilities(unix.CAP_SYS_ADMIN, unix.CAP_NET_ADMIN, unix.CAP_NET_RAW, unix.CAP_BPF, unix.CAP_PERFMON, unix.CAP_DAC_READ_SEARCH)
+	err := checkCapabilities(unix.CAP_SYS_ADMIN, unix.CAP_NET_ADMIN, unix.CAP_NET_RAW,
+		unix.CAP_BPF, unix.CAP_PERFMON, unix.CAP_DAC_READ_SEARCH)
 	if err != nil {
 		return err
 	}
@@ -66,6 +68,7 @@ func probeNamespaces() error {
 	if err := os.WriteFile("/proc/sys/net/ipv6/conf/all/accept_dad", []byte("0"), 0); err != nil {
 		return fmt.Errorf("configure IPv6 in a namespace: %w", err)
 	}
+
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make the mounts private: %w", err)
 	}
@@ -94,7 +97,8 @@ func onDisposableThread(f func() error) error {
 
 func checkCapabilities(wanted ...int) error {
 	var sets [2]unix.CapUserData
-	if err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
+	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
+	if err := unix.Capget(&header, &sets[0]); err != nil {
 		return fmt.Errorf("capget: %w", err)
 	}
 

@@ -24,7 +24,7 @@ func (r *recorder) end(outcome string) {
 
 func TestRequireSkipsUnlessTheRunIsStrict(t *testing.T) {
 	offline := Packages(errors.New("no network"))
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		requirement Requirement
 		variable    string
 		want        string
@@ -41,15 +41,16 @@ func TestRequireSkipsUnlessTheRunIsStrict(t *testing.T) {
 		for _, variable := range []string{"STRICT", "SLOW", "LONG"} {
 			t.Setenv("MXSHIELD_TEST_"+variable, "")
 		}
-		t.Setenv("MXSHIELD_TEST_"+c.variable, "1")
+		t.Setenv("MXSHIELD_TEST_"+tt.variable, "1")
 
 		r := &recorder{TB: t, outcome: "ran"}
 		var test sync.WaitGroup
-		test.Go(func() { Require(r, Packages(nil), c.requirement) })
+		test.Go(func() { Require(r, Packages(nil), tt.requirement) })
 		test.Wait()
 
-		if r.outcome != c.want {
-			t.Errorf("a test that needs %s, with %s set: %s, want %s", c.requirement.name, c.variable, r.outcome, c.want)
+		if r.outcome != tt.want {
+			t.Errorf("a test that needs %s, with %s set: %s, want %s",
+				tt.requirement.name, tt.variable, r.outcome, tt.want)
 		}
 	}
 }

@@ -47,15 +47,14 @@ func run(args []string) error {
 	if len(args) != 4 {
 		return errors.New("usage: image VERSION ARCH ROOT OUT.tar")
 	}
-	version := args[0]
-	arch := args[1]
-	root := args[2]
-	out := args[3]
+	version, arch, root, out := args[0], args[1], args[2], args[3]
+
 	epoch, err := strconv.ParseInt(os.Getenv("SOURCE_DATE_EPOCH"), 10, 64)
 	if err != nil {
 		return fmt.Errorf("SOURCE_DATE_EPOCH: %w", err)
 	}
 	created := time.Unix(epoch, 0).UTC()
+
 	files, err := readTree(os.DirFS(root))
 	if err != nil {
 		return fmt.Errorf("read %s: %w", root, err)
@@ -64,7 +63,9 @@ func run(args []string) error {
 	if err != nil {
 		return err
 	}
-	archive, err := buildTar(buildLayout(layer, version, arch, created), created)
+
+	layout := buildLayout(layer, version, arch, created)
+	archive, err := buildTar(layout, created)
 	if err != nil {
 		return err
 	}
@@ -81,10 +82,12 @@ func readTree(root fs.FS) (files []file, err error) {
 		if err != nil {
 			return err
 		}
+
 		f := file{name: name, mode: 0o644}
 		if info.Mode()&0o100 != 0 {
 			f.mode = 0o755
 		}
+
 		switch {
 		case d.IsDir():
 			f.name += "/"
@@ -99,14 +102,21 @@ func readTree(root fs.FS) (files []file, err error) {
 	return files, err
 }
 
-// buildLayout returns the files of an image with one uncompressed layer. Keep its settings in line with the Containerfile.
+// buildLayout returns the files of an image with one uncompressed layer. Keep its settings in line with the
+// Containerfile.
 func buildLayout(layer []byte, version, arch string, created time.Time) []file {
 	config := encode(object{
-		"created": created, "os": "linux", "architecture": arch,
-		"rootfs":  object{"type": "layers", "diff_ids": []string{digest(layer)}},
-		"history": []object{{"created": created, "created_by": "make image"}},
+		"created":      created,
+		"os":           "linux",
+		"architecture": arch,
+		"rootfs":       object{"type": "layers", "diff_ids": []string{digest(layer)}},
+		"history":      []object{{"created": created, "created_by": "make image"}},
 		"config": object{
-			"Env": []string{"PATH=/usr/sbin:/usr/bin", "MXSHIELD_CONTAINER=mxshield", "STATE_DIRECTORY=/var/lib/mxshield"},
+			"Env": []string{
+				"PATH=/usr/sbin:/usr/bin",
+				"MXSHIELD_CONTAINER=mxshield",
+				"STATE_DIRECTORY=/var/lib/mxshield",
+			},
 			"Cmd": []string{"mxshield-agent"},
 			"Labels": object{
 				"org.opencontainers.image.source":  "https://github.com/mxshield/mxshield",
@@ -114,15 +124,25 @@ func buildLayout(layer []byte, version, arch string, created time.Time) []file {
 			},
 		},
 	})
+
 	manifest := encode(object{
-		"schemaVersion": 2, "mediaType": mediaTypePrefix + "manifest.v1+json",
-		"config": descriptor("config.v1+json", config), "layers": []object{descriptor("layer.v1.tar", layer)},
+		"schemaVersion": 2,
+		"mediaType":     mediaTypePrefix + "manifest.v1+json",
+		"config":        descriptor("config.v1+json", config),
+		"layers":        []object{descriptor("layer.v1.tar", layer)},
 	})
+
 	entry := descriptor("manifest.v1+json", manifest)
 	entry["platform"] = object{"os": "linux", "architecture": arch}
 	entry["annotations"] = object{"org.opencontainers.image.ref.name": imageName, "io.containerd.image.name": imageName}
 	index := object{"schemaVersion": 2, "mediaType": mediaTypePrefix + "index.v1+json", "manifests": []object{entry}}
-	dockerManifest := []object{{"RepoTags": []string{imageName}, "Config": blobPath(config), "Layers": []string{blobPath(layer)}}}
+
+	dockerManifest := []object{{
+		"RepoTags": []string{imageName},
+		"Config":   blobPath(config),
+		"Layers":   []string{blobPath(layer)},
+	}}
+
 	return []file{
 		{"oci-layout", 0o644, encode(object{"imageLayoutVersion": "1.0.0"})},
 		{"index.json", 0o644, encode(index)},
@@ -167,6 +187,7 @@ func buildTar(files []file, modTime time.Time) ([]byte, error) {
 			return nil, err
 		}
 	}
+
 	err := w.Close()
 	return out.Bytes(), err
 }

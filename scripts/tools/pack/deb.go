@@ -13,15 +13,46 @@ import (
 // buildDeb returns the package in the format of deb(5): an ar archive with the format version, the control files and
 // the data files.
 func (p packageSpec) buildDeb() ([]byte, error) {
+	control, err := p.buildTarGz(p.debControlFiles())
+	if err != nil {
+		return nil, err
+	}
+	data, err := p.buildTarGz(p.files)
+	if err != nil {
+		return nil, err
+	}
+
+	out := bytes.NewBufferString("!<arch>\n")
+	for _, member := range []struct {
+		name string
+		body []byte
+	}{
+		{"debian-binary", []byte("2.0\n")},
+		{"control.tar.gz", control},
+		{"data.tar.gz", data},
+	} {
+		const uid, gid, mode = 0, 0, "100644"
+		fmt.Fprintf(out, "%-16s%-12d%-6d%-6d%-8s%-10d`\n", member.name, p.modTime.Unix(), uid, gid, mode, len(member.body))
+		out.Write(member.body)
+		if len(member.body)%2 == 1 {
+			out.WriteByte('\n')
+		}
+	}
+	return out.Bytes(), nil
+}
+
+// debControlFiles returns the content of control.tar.gz.
+func (p packageSpec) debControlFiles() []file {
 	var sums strings.Builder
-	size := 0
+	installedKiB := 0
 	for _, f := range p.files {
-		size += (len(f.body) + 1023) / 1024
+		installedKiB += (len(f.body) + 1023) / 1024
 		if !f.mode.IsDir() {
 			fmt.Fprintf(&sums, "%x  %s\n", md5.Sum(f.body), f.path[1:])
 		}
 	}
-	controlFile := fmt.Sprintf(`Package: %s
+
+	control := fmt.Sprintf(`Package: %s
 Version: %s-%s
 Section: %s
 Priority: optional
@@ -32,42 +63,26 @@ Depends: passwd
 Homepage: %s
 Description: %s
  %s
-`, name, p.version, revision, section, p.arch, maintainer, size, homepage, summary, strings.Join(description, "\n "))
-	control, err := p.buildTarGz([]file{
-		{"/control", 0o644, []byte(controlFile)},
+`, name, p.version, revision, section, p.arch, maintainer, installedKiB, homepage,
+		summary, strings.Join(description, "\n "))
+
+	return []file{
+		{"/control", 0o644, []byte(control)},
 		{"/md5sums", 0o644, []byte(sums.String())},
 		{"/postinst", 0o755, []byte(p.scripts["postinstall"])},
 		{"/postrm", 0o755, []byte(p.scripts["postremove"])},
 		{"/prerm", 0o755, []byte(p.scripts["preremove"])},
-	})
-	if err != nil {
-		return nil, err
 	}
-	data, err := p.buildTarGz(p.files)
-	if err != nil {
-		return nil, err
-	}
-	out := bytes.NewBufferString("!<arch>\n")
-	for _, member := range []struct {
-		name string
-		body []byte
-	}{{"debian-binary", []byte("2.0\n")}, {"control.tar.gz", control}, {"data.tar.gz", data}} {
-		fmt.Fprintf(out, "%-16s%-12d%-6d%-6d%-8s%-10d`\n", member.name, p.modTime.Unix(), 0, 0, "100644", len(member.body))
-		out.Write(member.body)
-		if len(member.body)%2 == 1 {
-			out.WriteByte('\n')
-		}
-	}
-	return out.Bytes(), nil
 }
 
 // buildTarGz returns a compressed tar archive of files. As with dpkg-deb, the root directory is the first entry.
 func (p packageSpec) buildTarGz(files []file) ([]byte, error) {
 	var out bytes.Buffer
-	z := gzip.NewWriter(&out)
-	t := tar.NewWriter(z)
+	compressor := gzip.NewWriter(&out)
+	archive := tar.NewWriter(compressor)
+
 	for _, f := range append([]file{{path: "/", mode: 0o755}}, files...) {
-		h := &tar.Header{
+		header := &tar.Header{
 			Name:     "." + f.path,
 			Mode:     int64(f.mode.Perm()),
 			Size:     int64(len(f.body)),
@@ -78,19 +93,21 @@ func (p packageSpec) buildTarGz(files []file) ([]byte, error) {
 			Typeflag: tar.TypeReg,
 		}
 		if f.mode.IsDir() || f.path == "/" {
-			h.Typeflag = tar.TypeDir
-			h.Name = strings.TrimSuffix(h.Name, "/") + "/"
+			header.Typeflag = tar.TypeDir
+			header.Name = strings.TrimSuffix(header.Name, "/") + "/"
 		}
-		if err := t.WriteHeader(h); err != nil {
+
+		if err := archive.WriteHeader(header); err != nil {
 			return nil, err
 		}
-		if _, err := t.Write(f.body); err != nil {
+		if _, err := archive.Write(f.body); err != nil {
 			return nil, err
 		}
 	}
-	if err := t.Close(); err != nil {
+
+	if err := archive.Close(); err != nil {
 		return nil, err
 	}
-	err := z.Close()
+	err := compressor.Close()
 	return out.Bytes(), err
 }

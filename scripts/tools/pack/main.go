@@ -8,6 +8,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -57,39 +58,41 @@ func main() {
 
 func run(args []string) error {
 	if len(args) != 5 {
-		return fmt.Errorf("usage: pack VERSION ARCH SCRIPTS ROOT OUT.deb|OUT.rpm")
+		return errors.New("usage: pack VERSION ARCH SCRIPTS ROOT OUT.deb|OUT.rpm")
 	}
-	scripts := args[2]
-	root := args[3]
-	out := args[4]
+	version, arch, scripts, root, out := args[0], args[1], args[2], args[3], args[4]
+
 	epoch, err := strconv.ParseInt(os.Getenv("SOURCE_DATE_EPOCH"), 10, 64)
 	if err != nil {
 		return fmt.Errorf("SOURCE_DATE_EPOCH: %w", err)
 	}
-	p := packageSpec{version: args[0], arch: args[1], modTime: time.Unix(epoch, 0).UTC(), scripts: map[string]string{}}
+
+	spec := packageSpec{version: version, arch: arch, modTime: time.Unix(epoch, 0).UTC(), scripts: map[string]string{}}
 	for _, script := range []string{"postinstall", "preremove", "postremove"} {
-		b, err := os.ReadFile(filepath.Join(scripts, script))
+		body, err := os.ReadFile(filepath.Join(scripts, script))
 		if err != nil {
 			return err
 		}
-		p.scripts[script] = string(b)
+		spec.scripts[script] = string(body)
 	}
-	if p.files, err = readTree(root); err != nil {
+	spec.files, err = readTree(root)
+	if err != nil {
 		return err
 	}
-	var b []byte
+
+	var content []byte
 	switch {
 	case strings.HasSuffix(out, ".deb"):
-		b, err = p.buildDeb()
+		content, err = spec.buildDeb()
 	case strings.HasSuffix(out, ".rpm"):
-		b, err = p.buildRPM()
+		content, err = spec.buildRPM()
 	default:
 		err = fmt.Errorf("output file %s must end in .deb or .rpm", out)
 	}
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(out, b, 0o644)
+	return os.WriteFile(out, content, 0o644)
 }
 
 // readTree returns the files and directories below root.
@@ -103,6 +106,7 @@ func readTree(root string) ([]file, error) {
 		if err != nil {
 			return err
 		}
+
 		f := file{path: strings.TrimPrefix(path, root), mode: info.Mode()}
 		switch {
 		case d.IsDir():

@@ -14,13 +14,15 @@ func (p packageSpec) buildRPM() ([]byte, error) {
 	if !ok {
 		return nil, fmt.Errorf("unsupported architecture %q for RPM", p.arch)
 	}
+
 	var requires rpmpack.Relations
 	for _, dep := range []string{"shadow-utils", "findutils", "systemd"} {
 		if err := requires.Set(dep); err != nil {
 			return nil, err
 		}
 	}
-	r, err := rpmpack.NewRPM(rpmpack.RPMMetaData{
+
+	rpm, err := rpmpack.NewRPM(rpmpack.RPMMetaData{
 		Name:        name,
 		Version:     p.version,
 		Release:     revision,
@@ -40,9 +42,11 @@ func (p packageSpec) buildRPM() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	r.AddPostin(p.scripts["postinstall"])
-	r.AddPreun(p.scripts["preremove"])
-	r.AddPostun(p.scripts["postremove"])
+
+	rpm.AddPostin(p.scripts["postinstall"])
+	rpm.AddPreun(p.scripts["preremove"])
+	rpm.AddPostun(p.scripts["postremove"])
+
 	for _, f := range p.files {
 		mode := uint(f.mode.Perm())
 		if f.mode.IsDir() {
@@ -50,9 +54,9 @@ func (p packageSpec) buildRPM() ([]byte, error) {
 			if !strings.Contains(f.path, "/"+name) {
 				continue
 			}
-			mode |= 0o40000
+			mode |= 0o40000 // S_IFDIR
 		}
-		r.AddFile(rpmpack.RPMFile{
+		rpm.AddFile(rpmpack.RPMFile{
 			Name:  f.path,
 			Body:  f.body,
 			Mode:  mode,
@@ -61,7 +65,8 @@ func (p packageSpec) buildRPM() ([]byte, error) {
 			MTime: uint32(p.modTime.Unix()),
 		})
 	}
+
 	var out bytes.Buffer
-	err = r.Write(&out)
+	err = rpm.Write(&out)
 	return out.Bytes(), err
 }

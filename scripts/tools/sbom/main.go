@@ -9,6 +9,7 @@ package main
 import (
 	"debug/buildinfo"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -37,31 +38,36 @@ func main() {
 
 func run(args []string) error {
 	if len(args) < 2 {
-		return fmt.Errorf("usage: sbom VERSION PROGRAM")
+		return errors.New("usage: sbom VERSION PROGRAM")
 	}
-	var parts []component
-	main := ""
+
+	var components []component
+	mainModule := ""
 	for _, program := range args[1:] {
 		info, err := buildinfo.ReadFile(program)
 		if err != nil {
 			return err
 		}
-		main = info.Main.Path
+		mainModule = info.Main.Path
+
 		// Scanners identify the Go standard library by the name stdlib.
-		parts = append(parts, newComponent("library", "stdlib", strings.TrimPrefix(info.GoVersion, "go")))
-		for _, m := range info.Deps {
-			if m.Replace != nil {
-				m = m.Replace
+		components = append(components, newComponent("library", "stdlib", strings.TrimPrefix(info.GoVersion, "go")))
+		for _, module := range info.Deps {
+			if module.Replace != nil {
+				module = module.Replace
 			}
-			parts = append(parts, newComponent("library", m.Path, m.Version))
+			components = append(components, newComponent("library", module.Path, module.Version))
 		}
 	}
-	slices.SortFunc(parts, func(a, b component) int { return strings.Compare(a.PURL, b.PURL) })
+
+	slices.SortFunc(components, func(a, b component) int { return strings.Compare(a.PURL, b.PURL) })
 	out := json.NewEncoder(os.Stdout)
 	out.SetIndent("", "  ")
 	return out.Encode(map[string]any{
-		"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1,
-		"metadata":   map[string]any{"component": newComponent("application", main, args[0])},
-		"components": slices.Compact(parts),
+		"bomFormat":   "CycloneDX",
+		"specVersion": "1.5",
+		"version":     1,
+		"metadata":    map[string]any{"component": newComponent("application", mainModule, args[0])},
+		"components":  slices.Compact(components),
 	})
 }
