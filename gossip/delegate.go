@@ -54,7 +54,6 @@ func (d delegate) LocalState(bool) []byte {
 	if len(digest) == 0 {
 		return nil
 	}
-
 	if len(digest) > maxDigest {
 		d.cluster.log.Error("digest is too large to send", "bytes", len(digest), "max", maxDigest)
 		return nil

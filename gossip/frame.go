@@ -347,8 +347,8 @@ func checkStream(b []byte, fromInitiator bool) error {
 	}
 
 	kind, body := b[0], b[1:]
-	isRequest := fromInitiator && kind == typePing
-	isResponse := !fromInitiator && (kind == typeAck || kind == typeError)
+	isPing := fromInitiator && kind == typePing
+	isAckOrError := !fromInitiator && (kind == typeAck || kind == typeError)
 	switch {
 	case kind == typePushPull:
 		return checkPushPull(body)
@@ -359,7 +359,7 @@ func checkStream(b []byte, fromInitiator bool) error {
 			return errMalformed
 		}
 		return nil
-	case isRequest, isResponse:
+	case isPing, isAckOrError:
 		if isSingleMap(body) {
 			return nil
 		}

@@ -402,3 +402,16 @@ func TestAddKeyFailsIfKeyFileCannotBeWritten(t *testing.T) {
 		t.Errorf("after a failed AddKey, the keyring has %d keys, want 1", n)
 	}
 }
+
+func FuzzKeyFile(f *testing.F) {
+	f.Add([]byte(testKey(1) + "\n" + testKey(2)))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		keys, err := parseKeys(b)
+		if err != nil && len(keys) > 0 {
+			t.Fatalf("parseKeys returned %d keys with the error %v, want none", len(keys), err)
+		}
+		if err == nil && (len(keys) == 0 || len(keys) > maxKeys) {
+			t.Fatalf("parseKeys returned %d keys, want 1 to %d", len(keys), maxKeys)
+		}
+	})
+}

@@ -301,7 +301,6 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 
 	// Take the old record out of the address counts and the checksum. The new one is added at the end.
 	m := t.members[n.Name]
-
 	if m == nil {
 		m = &member{stateSince: now, addedWhenFull: len(t.members) >= maxMembers}
 		t.members[n.Name] = m

@@ -379,7 +379,7 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	// memberlist gossips to dead members for a while, and would heal a short partition by itself.
 	partitionedAt := time.Now()
 	waitFor(t, "memberlist has forgotten the dead members", func() bool {
-		return time.Since(partitionedAt) > 2*gossip.FastTuning.Dead
+		return time.Since(partitionedAt) > 2*gossip.FastGossipToDeadTime
 	})
 
 	changePartition(t, topology.MX[:5], netlink.NeighDel)

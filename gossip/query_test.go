@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"testing"
-
-	"github.com/google/go-cmp/cmp"
 )
 
 func TestQueryReturnsResponseOrError(t *testing.T) {
@@ -66,18 +64,4 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 		}
 	}
 	close(release)
-}
-
-func TestMetadataFeatureFlagsRoundTrip(t *testing.T) {
-	for _, alerts := range [][]uint32{nil, {}, {7, 8}} {
-		meta := nodeMeta{wireVersions: Wire{1, 3}, sentAlerts: alerts, features: featureQuery}
-
-		got, err := parseMeta(meta.appendTo(nil))
-		if err != nil {
-			t.Fatalf("parseMeta(%+v): %v", meta, err)
-		}
-		if diff := cmp.Diff(meta, got, cmp.AllowUnexported(nodeMeta{})); diff != "" {
-			t.Errorf("metadata round trip mismatch (-want +got):\n%s", diff)
-		}
-	}
 }

@@ -330,7 +330,6 @@ func (t *transport) readRequest(stream *streamConn) error {
 	}
 	stream.setFrame(frame)
 	return nil
-
 }
 
 // reportAuthenticated reports the remote address of a stream as holding the cluster key. It is called after the stream

@@ -123,3 +123,17 @@ func (c *clockMonitor) isMuted(now time.Time) bool {
 func (c *clockMonitor) sweep(now time.Time) {
 	maps.DeleteFunc(c.peers, func(_ string, p *peerClock) bool { return !p.isRecent(now) })
 }
+
+// isWithin reports whether less than d has passed since start. It returns false if the clock has been set back to
+// before start.
+func isWithin(start time.Time, d time.Duration, now time.Time) bool {
+	elapsed := now.Sub(start)
+	return elapsed >= 0 && elapsed < d
+}
+
+// hasReached reports whether now has reached t. It also returns true if t is more than maxWait ahead, which means that
+// the clock has been set back.
+func hasReached(t time.Time, maxWait time.Duration, now time.Time) bool {
+	wait := t.Sub(now)
+	return wait <= 0 || wait > maxWait
+}

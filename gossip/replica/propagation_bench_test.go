@@ -356,7 +356,6 @@ func (c *memberlistCluster) startNode(name string) *memberlistNode {
 	}
 
 	list, err := memberlist.Create(config)
-
 	if err != nil {
 		c.b.Fatal(err)
 	}

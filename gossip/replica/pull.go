@@ -2,321 +2,44 @@ package replica
 
 import (
 	"encoding/binary"
-	"errors"
-	"fmt"
 	"slices"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Receive handles a message from a peer. A malformed message is counted and otherwise ignored.
-func (n *Node) Receive(from string, msg []byte) {
-	now := n.opts.Clock()
-	arrivedAt := now.Add(-n.opts.Net.Behind())
-	supportsV3 := n.versionWith(from) >= 3
+// This file requests missing entries from peers, and handles their replies.
 
-	n.mu.Lock()
-	defer n.unlockAndDispatch()
-	n.msgArrivedAt = arrivedAt
-	n.msgFromV3 = supportsV3
-	n.stats.Received++
-	n.stats.ReceivedBytes += uint64(len(msg))
-
-	if from == n.opts.Node {
-		return
-	}
-	n.receive(from, msg, now, true)
+// pullRequest is a request for missing entries.
+type pullRequest struct {
+	id        uint64 // request ID, or 0 if there is no request
+	peer      string
+	requested rangeSet
+	sentAt    time.Time
+	deadline  time.Time
 }
 
-// receive handles one message. outer is false for a message that is part of a bundle.
-func (n *Node) receive(from string, msg []byte, now time.Time, outer bool) {
-	kind, r, err := parseHeader(msg, n.opts.Wire)
-	if err == nil {
-		err = n.dispatch(from, kind, r, now, outer)
-	}
-
-	switch {
-	case errors.Is(err, errUnknownVersion):
-		n.stats.UnknownVersion++
-	case errors.Is(err, errUnknownKind):
-		n.stats.UnknownKind++
-	case errors.Is(err, errForgedOrigin):
-		n.stats.Refused++
-		text := fmt.Sprintf("node %.64q sent a message in the name of another node; the message was rejected", from)
-		n.alarms.raise("forged "+from, text, now)
-	case err != nil:
-		n.stats.Malformed++
-	}
+// peerOffer describes the last peer that advertised entries which this node lacks.
+type peerOffer struct {
+	peer       string
+	available  rangeSet
+	receivedAt time.Time
 }
 
-func (n *Node) dispatch(from string, kind byte, r *reader, now time.Time, outer bool) error {
-	switch kind {
-	case kindRecords:
-		return n.onRecords(from, r, now)
-	case kindDigest:
-		return n.onDigest(from, r, now)
-	case kindPull:
-		return n.onPull(from, r, now)
-	case kindReply:
-		return n.onReply(from, r, now)
-	case kindEvidence:
-		return n.onEvidence(from, r, now)
-	case kindHello:
-		return n.onHello(from, r, now)
-	case kindKnownSenders:
-		return n.onKnownSenders(from, r, now)
-	case kindLoginFailures:
-		return n.onLoginFailures(from, r, now)
-	case kindSummaryRequest:
-		return n.onSummaryRequest(from, r, now)
-	case kindSummaryReply:
-		return n.onSummaryReply(r, now)
-	case kindChecksums:
-		return n.onChecksums(from, r, now)
-	case kindRepair:
-		return n.onRepair(from, r, now)
-	case kindBundle:
-		if !outer {
-			return malformedError(kind)
-		}
-		return n.onBundle(from, r, now)
-	}
-	return errUnknownKind
+// replySeries tracks one peer's consecutive replies to requests for missing entries. The sequence numbers that they
+// cover are marked as known only after this node has all entries that the peer has from the same creating node.
+type replySeries struct {
+	peer     string
+	received rangeSet
+	// required holds, by epoch, the sequence numbers that the peer knows and that this node must receive to complete
+	// the series. All epochs matter, because an entry may replace one from another epoch.
+	required    map[uint64]rangeSet
+	lastReplyAt time.Time // arrival time of the peer's last reply
 }
 
-func (n *Node) onBundle(from string, r *reader, now time.Time) error {
-	for len(r.buf) > 0 {
-		size := min(r.readUvarint(), MaxMessage)
-		msg := r.readBytes(int(size))
-		if r.failed {
-			return malformedError(kindBundle)
-		}
-		n.receive(from, msg, now, false)
-	}
-	return nil
-}
-
-func (n *Node) onRecords(from string, r *reader, now time.Time) error {
-	origin := r.readName()
-	epoch := r.readUint64()
-	at := r.readTime()
-	top := r.readUvarint()
-
-	var known rangeSet
-	if l := n.logs[logKey{origin, epoch}]; l != nil {
-		known = l.known
-	}
-	records := r.readRecords(origin, epoch, known)
-	if r.failed || top >= 1<<63 {
-		return malformedError(kindRecords)
-	}
-
-	// A node pushes only its own entries. Entries of other nodes are relayed only in replies to pull requests.
-	if origin != from {
-		return errForgedOrigin
-	}
-
-	n.clock.recordPeerClock(from, at, now)
-	l := n.admitLog(origin, epoch, now)
-	if l == nil {
-		return nil
-	}
-	n.applyRecords(l, records, now)
-	if n.isOwnLog(l) || top <= l.top()+maxSeqJump {
-		n.observeSeq(l, top, now)
-	}
-	return nil
-}
-
-// applyRecords merges the decoded records of one message into the block table, and queues the changes for the
-// Options.News callback. It returns the number of changes. The caller must not use run afterwards.
-func (n *Node) applyRecords(l *originLog, run *recordRun, now time.Time) (changes int) {
-	run.entries = n.filterAndMerge(l, run, now)
-	changes = len(run.entries)
-	if changes > 0 && n.opts.News != nil {
-		n.pendingChanges = append(n.pendingChanges, run)
-	} else {
-		run.release()
-	}
-	return changes
-}
-
-// filterAndMerge drops the invalid or unusable records of a message, merges the rest into the block table, and returns
-// the entries that changed the table.
-func (n *Node) filterAndMerge(l *originLog, run *recordRun, now time.Time) (changed []block.Entry) {
-	n.stats.UnknownRecords += uint64(len(run.unsupportedSeqs))
-	for _, seq := range run.unsupportedSeqs {
-		l.markSkipped(seq)
-	}
-
-	list := run.entries
-	if len(l.skipped) > 0 {
-		list = slices.DeleteFunc(list, func(e block.Entry) bool { return l.skipped.contains(e.Seq) })
-	}
-	if len(list) == 0 {
-		return list
-	}
-
-	limit := l.top() + maxSeqJump
-	if top := list[len(list)-1].Seq; n.isOwnLog(l) || top > limit {
-		n.observeSeq(l, top, now)
-		if n.isOwnLog(l) { // these entries come from another node with the same name as this one
-			return list[:0]
-		}
-		list = slices.DeleteFunc(list, func(e block.Entry) bool { return e.Seq > limit })
-	}
-	n.breakers.checkBlocks(l.origin, list, now)
-
-	list = slices.DeleteFunc(list, func(e block.Entry) bool {
-		isFeed := e.Cause == block.Feed
-		if isFeed {
-			n.rejectEntry(l, e.Seq, errFeedEntry, now)
-		}
-		return isFeed
-	})
-	return n.mergeEntries(l, list, now)
-
-}
-
-// mergeEntries merges received entries into the block table and marks them as known in l. It returns the entries that
-// changed the table, reusing the storage of list.
-func (n *Node) mergeEntries(l *originLog, list []block.Entry, now time.Time) (changed []block.Entry) {
-	unblocks := false
-	latest := block.StampAt(now.Add(block.MaxAhead)) | 0xffff
-	changed = list[:0] // filtering in place is safe: only already merged entries are overwritten
-	n.table.MergeAll(list, now, func(i int, isNew bool, err error) {
-		e := &list[i]
-		if err != nil {
-			n.rejectEntry(l, e.Seq, err, now)
-			return
-		}
-
-		n.stats.Merged++
-		l.markKnown(e.Seq, e.Seq)
-		if e.Stamp > latest {
-			n.stats.Early++
-			text := fmt.Sprintf("entries from node %.64q have a timestamp in the future (%s) and take effect only then; "+
-				"check the clocks of both nodes", l.origin, e.Stamp.Time().Format(time.RFC3339))
-			n.alarms.raise("early "+l.origin, text, now)
-		}
-
-		if !isNew {
-			return
-		}
-		unblocks = unblocks || e.CanUnblock()
-		changed = changed[:len(changed)+1]
-		if len(changed) <= i { // otherwise e is already in its place
-			changed[len(changed)-1] = *e
-		}
-	})
-
-	if unblocks {
-		n.breakers.checkUnblocks(l.origin, now)
-	}
-	return changed
-}
-
-// rejectEntry raises an alarm for an entry that cannot be merged, and ensures that the entry is not requested again.
-func (n *Node) rejectEntry(l *originLog, seq uint64, err error, now time.Time) {
-	if errors.Is(err, block.ErrFull) {
-		n.tableFullAt = now
-		n.alarms.raise("full", "cannot store more entries from peers: "+err.Error(), now)
-	} else {
-		n.alarms.raise("refused "+l.origin, fmt.Sprintf("rejected an entry from node %.64q: %v", l.origin, err), now)
-	}
-	n.stats.Refused++
-	l.markSkipped(seq)
-}
-
-var errFeedEntry = errors.New("feed entries are not replicated")
-
-// top returns the highest sequence number that has been announced or received.
-func (l *originLog) top() uint64 { return max(l.highestSeq, l.known.highest()) }
-
-// lacking returns the sequence numbers in s that are neither known nor skipped.
-func (l *originLog) lacking(s rangeSet) rangeSet { return s.minus(l.known).minus(l.skipped) }
-
-// markKnown records that all sequence numbers in the inclusive range from..to are known.
-func (l *originLog) markKnown(from, to uint64) {
-	l.known = l.known.add(from, to).firstRanges(maxRanges)
-	l.highestSeq = l.top()
-}
-
-// markSkipped records that this node cannot use an entry, so that it does not request the entry again.
-func (l *originLog) markSkipped(seq uint64) {
-	l.skipped = l.skipped.add(seq, seq)
-	if len(l.skipped) > maxRanges {
-		l.skipped = l.skipped[1:]
-	}
-}
-
-func (n *Node) sendHello(to string, now time.Time) {
-	list := n.digestEntries(n.v3Members.contains(to))
-	b := binary.AppendUvarint(appendHeader(nil, kindHello), unixMillis(now))
-	b = binary.BigEndian.AppendUint64(b, hashDigest(list))
-	n.queueMessage(to, b)
-}
-
-func (n *Node) onHello(from string, r *reader, now time.Time) error {
-	at := r.readTime()
-	hash := r.readUint64()
-	if r.failed {
-		return malformedError(kindHello)
-	}
-
-	n.knownSenders.addRecipient(from, now)
-	n.clock.recordPeerClock(from, at, now)
-	if list := n.digestEntries(n.msgFromV3); hashDigest(list) != hash {
-		n.queueMessage(from, n.encodeDigest(list, digestWantsReply, now))
-	}
-	return nil
-}
-
-func (n *Node) onDigest(from string, r *reader, now time.Time) error {
-	flags := r.readUint8()
-	at := r.readTime()
-	list := r.readDigest()
-	if r.failed {
-		return malformedError(kindDigest)
-	}
-
-	n.clock.recordPeerClock(from, at, now)
-
-	// Pull the entries that only the peer has.
-	theirs := make(map[logKey]rangeSet, len(list))
-	for _, entry := range list {
-		theirs[logKey{entry.origin, entry.epoch}] = entry.known
-		l := n.admitLog(entry.origin, entry.epoch, now)
-		if l == nil {
-			continue
-		}
-		n.observeSeq(l, entry.known.highest(), now)
-		if n.isOwnLog(l) {
-			continue
-		}
-		if len(l.lacking(entry.known)) > 0 {
-			l.peerOffer = peerOffer{peer: from, available: entry.known, receivedAt: now}
-			n.tryPull(l, now)
-		}
-	}
-	if flags&digestWantsReply == 0 {
-		return nil
-	}
-
-	// Reply if this node has entries that the peer lacks.
-	mine := n.digestEntries(n.msgFromV3)
-	for _, entry := range mine {
-		theirKnown, ok := theirs[logKey{entry.origin, entry.epoch}]
-		if !ok && flags&digestPartial != 0 {
-			continue
-		}
-		if len(entry.known.minus(theirKnown)) > 0 {
-			n.queueMessage(from, n.encodeDigest(mine, 0, now))
-			break
-		}
-	}
-	return nil
+// restart discards the progress and begins a series with another peer, or with none.
+func (s *replySeries) restart(peer string) {
+	s.peer = peer
+	s.received = nil
+	s.required = nil
 }
 
 // tryPull requests the entries that are missing from l. It prefers the peer that sent the previous replies, then a peer
@@ -389,11 +112,6 @@ func (n *Node) choosePullSource(l *originLog, now time.Time) (peer string, missi
 	return "", nil
 }
 
-// isOriginRunning reports whether l belongs to the current run of a live member that can be asked for its entries.
-func (n *Node) isOriginRunning(l *originLog) bool {
-	return n.recipients(l).contains(l.origin) && l.baseEpoch() == n.newestEpoch[l.origin]
-}
-
 func encodePull(id uint64, origin string, epoch uint64, requested rangeSet) []byte {
 	b := binary.AppendUvarint(appendHeader(nil, kindPull), id)
 	b = appendString(b, origin)
@@ -433,6 +151,24 @@ func (n *Node) tryFinishReplySeries(l *originLog) bool {
 	}
 	series.restart("")
 	return true
+}
+
+// expirePull abandons the request for missing entries of l if its reply is overdue.
+func (n *Node) expirePull(l *originLog, inboxDelay time.Duration, now time.Time) {
+	p := &l.pull
+	if p.id == 0 || !p.isOverdue(now, now.Add(-inboxDelay), n.members.contains(p.peer)) {
+		return
+	}
+
+	n.stats.Timeouts++
+	if l.timedOutPull.peer != p.peer || now.Sub(l.timedOutPull.sentAt).Abs() > maxRTT {
+		l.timedOutPull = *p
+	}
+	n.endPull(l)
+
+	l.minPullTimeout = min(max(2*l.minPullTimeout, 2*initialPullTimeout), maxPullBackoff)
+	l.peerOffer.peer = ""
+	l.replySeries.peer = ""
 }
 
 // isOverdue reports whether the pull request has timed out. The deadline is compared with handledUntil, the arrival
@@ -487,128 +223,6 @@ func (n *Node) matchReply(l *originLog, id uint64, from string) (requested range
 	l.timedOutPull = pullRequest{}
 	l.minPullTimeout = 0
 	return request.requested, true
-}
-
-// hasReplyBudget reports whether fewer than maxReplyBytesPerSecond bytes of replies have been sent in this second.
-func (n *Node) hasReplyBudget(now time.Time) bool {
-	if second := now.Unix(); second != n.replyWindowUnix {
-		n.replyWindowUnix = second
-		n.replyBytes = 0
-	}
-	if n.replyBytes >= maxReplyBytesPerSecond {
-		n.stats.Dropped++
-		return false
-	}
-	return true
-}
-
-func (n *Node) onPull(from string, r *reader, now time.Time) error {
-	id := r.readUvarint()
-	origin := r.readName()
-	epoch := r.readUint64()
-	limit := r.readUvarint()
-	requested := r.readRanges()
-	if r.failed {
-		return malformedError(kindPull)
-	}
-	if !n.hasReplyBudget(now) { // over the reply rate limit; the peer will repeat its request
-		return nil
-	}
-
-	// While this node's clock is wrong, it withholds its new entries. It does not serve its older entries either,
-	// because the withheld entries may have replaced some of them.
-	l := n.logs[logKey{origin, epoch}]
-	if origin == n.opts.Node && n.clock.isMuted(now) {
-		l = nil
-	}
-	var available rangeSet
-	if l != nil {
-		if n.isOwnLog(l) {
-			n.flushOwnLogs(now)
-		}
-		available = requested.intersect(l.known)
-	}
-
-	const headerSpace = 1024
-	size := int(min(limit, maxChunkSize)) - headerSpace
-	w := recordWriter{omitSummaries: !n.msgFromV3}
-	complete := n.writeRanges(&w, logKey{origin, epoch}, available, func(e *block.Entry) bool { return w.add(e, size) })
-
-	// List the known numbers after reading the entries, so that they include any entry that replaced one meanwhile.
-	var related []*originLog
-	if l != nil {
-		related = n.relatedLogs(l)
-	}
-
-	b := appendHeader(make([]byte, 0, len(w.buf)+headerSpace), kindReply)
-	b = binary.AppendUvarint(b, id)
-	b = appendString(b, origin)
-	b = binary.BigEndian.AppendUint64(b, epoch)
-	b = binary.AppendUvarint(b, unixMillis(now))
-	b = n.appendKnownByEpoch(b, related)
-	b = appendRanges(b, complete)
-	b = append(b, w.buf...)
-
-	n.replyBytes += len(b)
-	n.queueMessage(from, b)
-	return nil
-}
-
-// writeRanges starts a run in w, and calls write for the entries of a log with the wanted sequence numbers until it
-// returns false. It returns the ranges that were covered completely.
-func (n *Node) writeRanges(w *recordWriter, key logKey, wanted rangeSet, write func(*block.Entry) bool) rangeSet {
-	var complete rangeSet
-	for _, span := range wanted.firstRanges(maxRanges) {
-		last := span.to
-		n.table.Log(key.origin, key.epoch, span.from, span.to, func(e *block.Entry) bool {
-			if w.buf == nil {
-				w.start(e.Seq-1, e.Stamp)
-			}
-			written := write(e)
-			if !written {
-				last = e.Seq - 1
-			}
-			return written
-		})
-
-		complete = complete.add(span.from, last)
-		if last < span.to {
-			break
-		}
-	}
-
-	if w.buf == nil {
-		w.start(0, 0)
-	}
-	return complete
-}
-
-// relatedLogs returns l and the other logs of its origin whose entries may have replaced those of l.
-func (n *Node) relatedLogs(l *originLog) []*originLog {
-	return slices.DeleteFunc(n.logs.sorted(), func(other *originLog) bool {
-		if other.origin != l.origin || other.isDNSBL() != l.isDNSBL() {
-			return true
-		}
-		return other != l && n.table.LogLen(other.origin, other.epoch) == 0
-	})
-}
-
-// appendKnownByEpoch encodes the sequence numbers that this node has in each of the logs.
-func (n *Node) appendKnownByEpoch(b []byte, logs []*originLog) []byte {
-	b = binary.AppendUvarint(b, uint64(len(logs)))
-	for _, l := range logs {
-		known := l.known
-		// Also list the sequence numbers of local entries that have not been sent yet. One of them may have replaced a
-		// requested entry, which is then absent from the reply.
-		if n.isOwnLog(l) {
-			if seq := n.lastAssignedSeq(l); seq > 0 {
-				known = rangeSet{{1, seq}}
-			}
-		}
-		b = binary.BigEndian.AppendUint64(b, l.epoch)
-		b = appendRanges(b, known)
-	}
-	return b
 }
 
 func (n *Node) onReply(from string, r *reader, now time.Time) error {

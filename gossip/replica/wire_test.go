@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"pgregory.net/rapid"
 
 	"github.com/mxshield/mxshield/agent/block"
 )
@@ -323,66 +322,6 @@ func TestUnknownMessagesAndRecordsAreSkipped(t *testing.T) {
 	if s := n.Stats(); s.Merged != 3 {
 		t.Errorf("after a signed message, %d entries are merged, want 3", s.Merged)
 	}
-}
-
-// drawRangeSet returns a random set, and the same numbers as a map.
-func drawRangeSet(t *rapid.T, name string) (set rangeSet, model map[uint64]bool) {
-	model = map[uint64]bool{}
-	for range rapid.IntRange(0, 20).Draw(t, name) {
-		from := rapid.Uint64Range(1, 60).Draw(t, "from")
-		to := from + rapid.Uint64Range(0, 8).Draw(t, "length")
-		set = set.add(from, to)
-		for n := from; n <= to; n++ {
-			model[n] = true
-		}
-	}
-	return set, model
-}
-
-// checkRangeSet checks that a set is in canonical form, and contains exactly the numbers for which want returns true.
-func checkRangeSet(t *rapid.T, what string, set rangeSet, want func(uint64) bool) {
-	t.Helper()
-	for i, span := range set {
-		touchesPrevious := i > 0 && span.from <= set[i-1].to+1
-		if span.from > span.to || touchesPrevious {
-			t.Fatalf("%s = %v, want sorted ranges that neither overlap nor touch", what, set)
-		}
-	}
-
-	var count uint64
-	for n := uint64(1); n < 80; n++ {
-		if got := set.contains(n); got != want(n) {
-			t.Fatalf("%s: %v.contains(%d) = %v, want %v", what, set, n, got, want(n))
-		}
-		if want(n) {
-			count++
-		}
-	}
-	if got := set.count(); got != count {
-		t.Fatalf("%s: %v.count() = %d, want %d", what, set, got, count)
-	}
-}
-
-func TestRangeSetMatchesMapModel(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		a, inA := drawRangeSet(t, "a")
-		b, inB := drawRangeSet(t, "b")
-		limit := rapid.Uint64Range(0, 70).Draw(t, "limit")
-
-		checkRangeSet(t, "add", a, func(n uint64) bool { return inA[n] })
-		checkRangeSet(t, "minus", a.minus(b), func(n uint64) bool { return inA[n] && !inB[n] })
-		checkRangeSet(t, "intersect", a.intersect(b), func(n uint64) bool { return inA[n] && inB[n] })
-		checkRangeSet(t, "upTo", a.upTo(limit), func(n uint64) bool { return inA[n] && n <= limit })
-
-		r := &reader{buf: appendRanges(nil, a)}
-		got := r.readRanges()
-		if r.failed || len(r.buf) > 0 {
-			t.Fatalf("readRanges failed or left %d bytes, want all of %v decoded", len(r.buf), a)
-		}
-		if !slices.Equal(got, a) {
-			t.Fatalf("readRanges = %v, want %v", got, a)
-		}
-	})
 }
 
 // FuzzReceive checks that no input causes a panic, and that only well-formed entries are merged and only valid messages

@@ -1,0 +1,183 @@
+package gossip
+
+import (
+	"bytes"
+	"encoding/binary"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// Valid packets and streams pass, and a single defect in any layer causes a rejection.
+func TestFrameValidation(t *testing.T) {
+	key, _ := ParseKey(testKey(1))
+	c := &frameCodec{label: defaultLabel}
+	if err := c.setKeys([][]byte{key}); err != nil {
+		t.Fatal(err)
+	}
+
+	t.Run("packets", func(t *testing.T) { checkPacketValidation(t, c) })
+	t.Run("streams", func(t *testing.T) { checkStreamValidation(t, c) })
+}
+
+// plainMessage returns an unencrypted memberlist message.
+func plainMessage(msgType byte, body string) []byte { return append([]byte{msgType}, body...) }
+
+func compound(parts ...[]byte) []byte {
+	b := []byte{typeCompound, byte(len(parts))}
+	for _, p := range parts {
+		b = binary.BigEndian.AppendUint16(b, uint16(len(p)))
+	}
+	return append(b, bytes.Join(parts, nil)...)
+}
+
+// seqNoMap is the msgpack body of a ping or an acknowledgement.
+const seqNoMap = "\x81\xa5SeqNo\x01"
+
+func checkPacketValidation(t *testing.T, c *frameCodec) {
+	encrypt := func(plain []byte) []byte { return encryptedPacket(testKey(1), encryptionVersion, plain) }
+	user := []byte{typeUser, 1, 2, 3}
+	ping := plainMessage(typePing, seqNoMap)
+	compressed := []byte{9, 0}
+	hugeMeta := plainMessage(typeAlive, "\x81\xa4Meta\xc6\x7f\xff\xff\xff")
+	good := encrypt(ping)
+	unlabelled := good[2+len(defaultLabel):]
+
+	for _, tt := range []struct {
+		name   string
+		packet []byte
+		want   error
+	}{
+		{"ping", good, nil},
+		{"user", encrypt(user), nil},
+		{"compound", encrypt(compound(ping, ping)), nil},
+		{"empty compound", encrypt(compound()), nil},
+
+		{"no bytes", nil, errWrongLabel},
+		{"no label", unlabelled, errWrongLabel},
+		{"another label", withLabel("other", unlabelled), errWrongLabel},
+		{"another label of the same length", withLabel("mxshielD", unlabelled), errWrongLabel},
+
+		{"another key", encryptedPacket(testKey(2), 1, ping), errDecrypt},
+		{"not encrypted", withLabel(defaultLabel, ping), errDecrypt},
+		{"truncated", good[:len(good)-1], errDecrypt},
+		{"empty", encrypt(nil), errDecrypt},
+		{"old version", encryptedPacket(testKey(1), 0, bytes.Repeat([]byte{16}, 32)), errDecrypt},
+		{"too long", encrypt(slices.Concat(user, make([]byte, maxUDPPayload))), errTooLong},
+
+		{"compressed", encrypt(compressed), errMalformed},
+		{"push/pull", encrypt([]byte{typePushPull, 0}), errMalformed},
+		{"compound in compound", encrypt(compound(compound(ping))), errMalformed},
+		{"user in compound", encrypt(compound(ping, user)), errMalformed},
+		{"compressed in compound", encrypt(compound(compressed)), errMalformed},
+		{"empty part", encrypt(compound(nil)), errMalformed},
+		{"truncated compound", encrypt(compound(ping, ping)[:20]), errMalformed},
+		{"data after the compound", encrypt(append(compound(ping), 0)), errMalformed},
+		{"oversized field in compound", encrypt(compound(ping, hugeMeta)), errMalformed},
+		{"data after the ping", encrypt(append(bytes.Clone(ping), 0)), errMalformed},
+		{"wrong checksum", encrypt(append([]byte{typeCRC, 0, 0, 0, 0}, ping...)), errMalformed},
+	} {
+		if _, err := c.openPacket(nil, tt.packet); err != tt.want {
+			t.Errorf("%s: openPacket error = %v, want %v", tt.name, err, tt.want)
+		}
+	}
+}
+
+func checkStreamValidation(t *testing.T, c *frameCodec) {
+	const request, response = true, false
+	encrypt := func(msgType byte, body string) []byte {
+		return encryptedStream(testKey(1), encryptionVersion, plainMessage(msgType, body))
+	}
+	// The numbers in the header of a push/pull are given in msgpack.
+	pushPull := func(nodes, stateLen, rest string) []byte {
+		return encrypt(typePushPull, "\x83\xa5Nodes"+nodes+"\xacUserStateLen"+stateLen+"\xa4Join\xc3"+rest)
+	}
+	const zero, two, million = "\x00", "\x02", "\xce\x00\x0f\x42\x40"
+	ping := plainMessage(typePing, seqNoMap)
+	lengthChanged := append(encrypt(typePing, seqNoMap), 0)
+	lengthChanged[frameHeaderSize-1]++
+
+	for _, tt := range []struct {
+		name          string
+		frame         []byte
+		fromInitiator bool
+		want          error
+	}{
+		{"push/pull", pushPull(zero, zero, ""), request, nil},
+		{"push/pull response", pushPull(zero, zero, ""), response, nil},
+		{"ping", encrypt(typePing, seqNoMap), request, nil},
+		{"ack", encrypt(typeAck, seqNoMap), response, nil},
+		{"error", encrypt(typeError, "\x81\xa5Error\xa3why"), response, nil},
+		{"user", encrypt(typeUser, "\x81\xaaUserMsgLen\x03abc"), request, nil},
+
+		{"ping as a response", encrypt(typePing, seqNoMap), response, errMalformed},
+		{"ack without a number", encrypt(typeAck, ""), response, errMalformed},
+		{"ack as a request", encrypt(typeAck, seqNoMap), request, errMalformed},
+		{"user shorter than declared", encrypt(typeUser, "\x81\xaaUserMsgLen\x7fabc"), request, errMalformed},
+		{"user with a negative length", encrypt(typeUser, "\x81\xaaUserMsgLen\xffabc"), request, errMalformed},
+		{"a million nodes", pushPull(million, zero, ""), request, errMalformed},
+		{"a million bytes of state", pushPull(zero, million, ""), request, errMalformed},
+		{"fewer nodes than declared", pushPull(two, zero, "\x81\xa4Name\xa1x"), request, errMalformed},
+		{"more state than declared", pushPull(zero, zero, "\x00"), request, errMalformed},
+		{"no header", encrypt(typePushPull, "\xc1"), request, errMalformed},
+		{"compressed", encrypt(9, "\x00"), request, errMalformed},
+		{"alive", encrypt(typeAlive, "\x00"), request, errMalformed},
+		{"empty", encryptedStream(testKey(1), 1, nil), request, errMalformed},
+
+		{"another key", encryptedStream(testKey(2), 1, ping), request, errDecrypt},
+		{"old version", encryptedStream(testKey(1), 0, bytes.Repeat([]byte{16}, 32)), request, errDecrypt},
+		{"not encrypted", ping, request, errDecrypt},
+		{"length changed", lengthChanged, request, errDecrypt},
+		{"too long", binary.BigEndian.AppendUint32([]byte{typeEncrypt}, maxFrame+1), request, errTooLong},
+		{"truncated", encrypt(typePing, seqNoMap)[:20], request, io.EOF},
+	} {
+		input := tt.frame
+		if tt.fromInitiator {
+			input = withLabel(defaultLabel, input)
+		}
+
+		got, err := c.readFrame(bytes.NewReader(input), tt.fromInitiator, nil)
+		if err != tt.want {
+			t.Errorf("%s: readFrame error = %v, want %v", tt.name, err, tt.want)
+		}
+		if err == nil && !bytes.Equal(got, input) {
+			t.Errorf("%s: readFrame = %x, want the input %x", tt.name, got, input)
+		}
+	}
+}
+
+// Maps of complete scalar values are accepted. Nested and truncated values are rejected.
+func TestOnlyFlatMsgpackMapsAreAccepted(t *testing.T) {
+	long := strings.Repeat("x", 300)
+	for _, v := range []string{
+		"\x00", "\x7f", "\xff", // fixint
+		"\xc0", "\xc2", "\xc3", // nil, false, true
+		"\xcc\xff", "\xcd\xff\xff", "\xce\xff\xff\xff\xff", "\xd3\x00\x00\x00\x00\x00\x00\x00\x01", // integers
+		"\xca\x00\x00\x00\x00",                                  // float
+		"\xa0", "\xa3abc", "\xd9\x03abc", "\xda\x01\x2c" + long, // strings
+		"\xc4\x00", "\xc6\x00\x00\x01\x2c" + long, // bytes
+	} {
+		b := []byte("\x82\xa1a" + v + "\xa1b\x01")
+		if !isSingleMap(b) {
+			t.Errorf("isSingleMap(%.20q) = false, want true", b)
+		}
+		for n := range b {
+			if isSingleMap(b[:n]) {
+				t.Errorf("isSingleMap(%.20q truncated to %d bytes) = true, want false", b, n)
+			}
+		}
+	}
+
+	for _, b := range []string{
+		"", "\x00", "\xc0", "\x91\x01", "\xde\x00\x01\xa1a\x01", // not a fixmap
+		"\x81\xa0\x01", "\x81\x01\x01", // invalid field name
+		"\x81\xa1a\x90", "\x81\xa1a\x80", "\x81\xa1a\xdd\x00\x00\x00\x00", // nested
+		"\x81\xa1a\xc1", "\x81\xa1a\xd4\x05\x00", "\x81\xa1a\xc7\x00\x05", // reserved type, extensions
+		"\x81\xa1a\xc6\xff\xff\xff\xff", "\x80\x00", // wrong length
+	} {
+		if isSingleMap([]byte(b)) {
+			t.Errorf("isSingleMap(%q) = true, want false", b)
+		}
+	}
+}

@@ -1,0 +1,190 @@
+package gossip
+
+import (
+	"bytes"
+	"fmt"
+	"net"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-msgpack/v2/codec"
+	"github.com/hashicorp/memberlist"
+)
+
+func TestGoodbyeOfEndedSessionIsIgnoredAfterReplayedAliveMessage(t *testing.T) {
+	members := newMemberTable("a", Wire{1, 1}, time.Now)
+	node := func(s sessionID) *memberlist.Node {
+		return &memberlist.Node{
+			Name: "b",
+			Addr: []byte{127, 0, 0, 2},
+			Port: 7946,
+			Meta: nodeMeta{session: s, wireVersions: Wire{1, 1}}.appendTo(nil),
+		}
+	}
+	first := sessionID{1}
+	second := sessionID{2}
+
+	members.update(node(first), Alive)
+	members.recordGoodbye("b", first)
+	members.update(node(first), Left)
+	members.update(node(second), Alive)
+	members.update(node(second), Failed)
+
+	members.update(node(first), Alive)
+	members.recordGoodbye("b", first)
+	if members.hasSentGoodbye("b") {
+		t.Error("the goodbye of an ended session was accepted")
+	}
+
+	members.update(node(second), Alive)
+	members.recordGoodbye("b", second)
+	if !members.hasSentGoodbye("b") {
+		t.Error("the goodbye of the current session was ignored")
+	}
+}
+
+// announceFakeMembers passes count alive messages to a node, for members that are numbered from first.
+func announceFakeMembers(t *testing.T, to *testNode, first, count int) {
+	type aliveMessage struct {
+		Incarnation uint32
+		Node        string
+		Addr        []byte
+		Port        uint16
+		Meta        []byte
+		Vsn         []uint8
+	}
+	meta := nodeMeta{session: sessionID{1}, wireVersions: Wire{1, 1}}.appendTo(nil)
+
+	for i := first; i < first+count; i++ {
+		alive := aliveMessage{
+			Incarnation: 1,
+			Node:        fmt.Sprintf("fake%d", i),
+			Addr:        []byte{127, 99, byte(i >> 8), byte(i)},
+			Port:        DefaultPort,
+			Meta:        meta,
+			Vsn:         []uint8{1, 5, 2, 0, 0, 0},
+		}
+		msg := bytes.NewBuffer([]byte{typeAlive})
+		if err := codec.NewEncoder(msg, &codec.MsgpackHandle{}).Encode(alive); err != nil {
+			t.Fatal(err)
+		}
+		to.injectPacket(encryptedPacket(testKey(1), encryptionVersion, msg.Bytes()))
+	}
+}
+
+// An attacker with the key announces thousands of fake members. The table stays bounded and no real member is evicted.
+// Real members can rejoin and new hosts can join, even while the flood continues.
+func TestFakeMemberFloodDoesNotLockOutRealHosts(t *testing.T) {
+	t.Parallel()
+	a := startNode(t, "a", testKey(1), nil)
+	b := startNodeJoining(t, "b", a)
+	waitForMembership(t, a, b)
+	since := a.member("b").Since
+
+	fakes := 0
+	flood := func(count int) {
+		announceFakeMembers(t, a, fakes, count)
+		fakes += count
+	}
+	wantAtMost := func(when string, limit int) {
+		t.Helper()
+		if n := len(a.Members()); n > limit {
+			t.Errorf("%s: a lists %d members, want at most %d", when, n, limit)
+		}
+	}
+
+	// The real member is unaffected by the flood.
+	flood(1000)
+	waitFor(t, "a lists the fake members", func() bool { return len(a.Members()) > 200 })
+	flood(1000)
+	wantAtMost("after the flood", maxMembers)
+	if m := a.member("b"); m.State != Alive || !m.Since.Equal(since) {
+		t.Errorf("after the flood, b is %q since %v, want %q since %v", m.State, m.Since, Alive, since)
+	}
+	a.mustSend("b", "after")
+	waitFor(t, "b receives a's message", func() bool { return b.receivedCount("a: after") > 0 })
+
+	// It can restart.
+	at := b.Addr().String()
+	b.Close()
+	b = startNode(t, "b", testKey(1), func(o *Options) {
+		o.Bind = at
+		o.Peers = []string{a.Addr().String()}
+	})
+	waitFor(t, "a receives a message from the restarted b", func() bool {
+		return b.Send("a", []byte("again")) && a.receivedCount("b: again") > 0
+	})
+	wantAtMost("after b restarted", maxMembers)
+
+	// A new host joins while the flood continues.
+	c := startNodeJoining(t, "c", a)
+	waitFor(t, "a receives a message from the new host", func() bool {
+		flood(100)
+		return c.Send("a", []byte("hello")) && a.receivedCount("c: hello") > 0
+	})
+	waitFor(t, "the new host receives a's message", func() bool {
+		flood(100)
+		return a.Send("c", []byte("welcome")) && c.receivedCount("a: welcome") > 0
+	})
+	wantAtMost("after c joined", maxMembers+maxOverflowPerHost)
+}
+
+// A full member table accepts additional members only from authenticated hosts, and only a few per host.
+func TestFullMemberTableAdmitsAuthenticatedHosts(t *testing.T) {
+	table := newMemberTable("me", Wire{1, 1}, time.Now)
+	node := func(name string, addr string) *memberlist.Node {
+		return &memberlist.Node{Name: name, Addr: net.ParseIP(addr), Port: 7946, PMin: 1, PMax: 5, PCur: 2}
+	}
+	add := func(n *memberlist.Node) bool {
+		if table.checkAdmission(n) != nil {
+			return false
+		}
+		table.update(n, Alive)
+		return true
+	}
+
+	for i := range maxMembers {
+		if !add(node(fmt.Sprintf("fake%d", i), fmt.Sprintf("192.0.2.%d", i%250+1))) {
+			t.Fatalf("the table is full with %d members, want room for %d", i, maxMembers)
+		}
+	}
+
+	table.recordAuthenticated(netip.MustParseAddr("198.51.100.1"))
+	table.recordAuthenticated(netip.MustParseAddr("2001:db8::1"))
+	for _, tt := range []struct {
+		addr string
+		want int
+	}{
+		{"203.0.113.9", 0},
+		{"198.51.100.1", maxOverflowPerHost},
+		{"198.51.100.2", 0},
+		{"2001:db8::2", maxOverflowPerHost},
+		{"2001:db8:0:1::1", 0},
+	} {
+		admitted := 0
+		for i := range 20 {
+			name := fmt.Sprintf("at%s-%d", strings.ReplaceAll(tt.addr, ":", "-"), i)
+			if add(node(name, tt.addr)) {
+				admitted++
+			}
+		}
+		if admitted != tt.want {
+			t.Errorf("%d members at %s were admitted, want %d", admitted, tt.addr, tt.want)
+		}
+	}
+
+	// An attacker controls a whole network.
+	for i := range 10_000 {
+		a := netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
+		table.recordAuthenticated(a)
+		add(node(fmt.Sprintf("net%d", i), a.String()))
+	}
+	if got := len(table.members); got != 2*maxMembers {
+		t.Errorf("the table has %d members, want %d", got, 2*maxMembers)
+	}
+	if got := len(table.authenticatedAt); got > maxAuthenticatedHosts {
+		t.Errorf("the table has %d authenticated hosts, want at most %d", got, maxAuthenticatedHosts)
+	}
+}

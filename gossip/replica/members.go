@@ -1,0 +1,45 @@
+package replica
+
+import (
+	"maps"
+	"slices"
+)
+
+// memberList holds the sorted names of the live peers.
+type memberList []string
+
+func newMemberList(list []string, own string) memberList {
+	list = slices.DeleteFunc(slices.Clone(list), func(m string) bool {
+		return m == own || m == "" || len(m) > maxNameLen
+	})
+	slices.Sort(list)
+	return slices.Compact(list)
+}
+
+func (m memberList) contains(name string) bool {
+	_, ok := slices.BinarySearch(m, name)
+	return ok
+}
+
+// deleteNonMembers removes the state of former members.
+func deleteNonMembers[V any](byName map[string]V, members memberList) {
+	maps.DeleteFunc(byName, func(name string, _ V) bool { return !members.contains(name) })
+}
+
+// versionWith returns the protocol version to use with a member. The caller must not hold the lock.
+func (n *Node) versionWith(member string) uint32 {
+	return min(n.opts.Wire, n.opts.Net.WireVersion(member))
+}
+
+// filterByVersion returns the members that support a protocol version. The caller must not hold the lock.
+func (n *Node) filterByVersion(list memberList, version uint32) memberList {
+	return slices.DeleteFunc(slices.Clone(list), func(m string) bool { return n.versionWith(m) < version })
+}
+
+// recipients returns the members to which entries of l may be sent.
+func (n *Node) recipients(l *originLog) memberList {
+	if l.isDNSBL() {
+		return n.v3Members
+	}
+	return n.members
+}

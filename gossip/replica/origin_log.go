@@ -1,0 +1,229 @@
+package replica
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// originLog tracks the replication of the entries that one node (the origin) created during one of its runs (an epoch).
+type originLog struct {
+	origin string
+	epoch  uint64
+
+	known rangeSet // sequence numbers received, even if their entries have expired or been replaced
+	// skipped holds the sequence numbers of entries that this node cannot use. They are neither requested again nor
+	// advertised.
+	skipped           rangeSet
+	highestSeq        uint64                           // highest sequence number that any node has announced
+	highestSeqHistory [pullDelay / tickInterval]uint64 // values of highestSeq at the last few ticks, newest first
+
+	peerOffer peerOffer
+	lag       struct { // age of the oldest missing entry; see trackLag
+		since          time.Time
+		highestMissing uint64
+	}
+
+	pull         pullRequest // the request for missing entries that is in progress
+	timedOutPull pullRequest // an earlier request that timed out, whose reply may still arrive
+	// minPullTimeout is the minimum timeout of the next request for missing entries. It is raised after each timeout.
+	minPullTimeout time.Duration
+
+	replySeries replySeries
+	nextPullAt  time.Time // earliest time of the next request for missing entries
+	backoff     time.Duration
+
+	// missingSummaries holds the sequence numbers of blocks that arrived without an evidence summary. It may include
+	// extra numbers, because ranges are merged to limit its size.
+	missingSummaries   rangeSet
+	summaryAttempts    int       // number of members queried for the missing summaries
+	nextSummaryRequest time.Time // earliest time of the next summary request
+
+	// The following fields are used only for entries that this node creates.
+	sentSeq           uint64    // highest sequence number pushed to the peers
+	flushedAt         time.Time // time of the last push
+	announcementsLeft int       // remaining announcements of the last sent sequence number to the peers
+}
+
+type logKey struct {
+	origin string
+	epoch  uint64
+}
+
+type originLogMap map[logKey]*originLog
+
+// sorted returns the logs ordered by origin and epoch, so that iteration is deterministic.
+func (m originLogMap) sorted() []*originLog {
+	return slices.SortedFunc(maps.Values(m), func(a, b *originLog) int {
+		return cmp.Or(strings.Compare(a.origin, b.origin), cmp.Compare(a.epoch, b.epoch))
+	})
+}
+
+// baseEpoch returns the epoch of l without the flag that marks DNSBL blocks. One run of a node numbers its regular
+// entries and its DNSBL blocks in two separate epochs, which differ only in that flag.
+func (l *originLog) baseEpoch() uint64 { return l.epoch &^ block.ListEpoch(0) }
+
+// isDNSBL reports whether l holds blocks that are based on a single DNSBL.
+func (l *originLog) isDNSBL() bool { return l.epoch != l.baseEpoch() }
+
+// top returns the highest sequence number that has been announced or received.
+func (l *originLog) top() uint64 { return max(l.highestSeq, l.known.highest()) }
+
+// lacking returns the sequence numbers in s that are neither known nor skipped.
+func (l *originLog) lacking(s rangeSet) rangeSet { return s.minus(l.known).minus(l.skipped) }
+
+// markKnown records that all sequence numbers in the inclusive range from..to are known.
+func (l *originLog) markKnown(from, to uint64) {
+	l.known = l.known.add(from, to).firstRanges(maxRanges)
+	l.highestSeq = l.top()
+}
+
+// markSkipped records that this node cannot use an entry, so that it does not request the entry again.
+func (l *originLog) markSkipped(seq uint64) {
+	l.skipped = l.skipped.add(seq, seq)
+	if len(l.skipped) > maxRanges {
+		l.skipped = l.skipped[1:]
+	}
+}
+
+// isOriginRunning reports whether l belongs to the current run of a live member that can be asked for its entries.
+func (n *Node) isOriginRunning(l *originLog) bool {
+	return n.recipients(l).contains(l.origin) && l.baseEpoch() == n.newestEpoch[l.origin]
+}
+
+// isOwnLog reports whether l tracks the entries that this node is creating in its current run.
+func (n *Node) isOwnLog(l *originLog) bool { return l == n.ownLogs[0] || l == n.ownLogs[1] }
+
+// lastAssignedSeq returns the last sequence number that this node assigned in l, which must be one of its own logs.
+func (n *Node) lastAssignedSeq(l *originLog) (seq uint64) {
+	if l.isDNSBL() {
+		_, seq = n.table.LastListSeq()
+	} else {
+		_, seq = n.table.LastSeq()
+	}
+	return seq
+}
+
+func (n *Node) getOrCreateLog(origin string, epoch uint64) *originLog {
+	k := logKey{origin, epoch}
+	l := n.logs[k]
+	if l == nil {
+		l = &originLog{origin: origin, epoch: epoch}
+		n.logs[k] = l
+		n.newestEpoch[origin] = max(n.newestEpoch[origin], l.baseEpoch())
+	}
+	return l
+}
+
+// admitLog returns the replication state for the node and epoch named in a message, creating it if necessary. It
+// returns nil if the epoch's start time is in the future or maxOriginLogs has been reached.
+func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
+	if l := n.logs[logKey{origin, epoch}]; l != nil {
+		return l
+	}
+
+	if at := block.EpochTime(epoch); at.After(now.Add(block.MaxAhead)) {
+		n.stats.Refused++
+		text := fmt.Sprintf("node %.64q reports a start time in the future (%s), so its entries are rejected "+
+			"until then; check the clocks of both nodes", origin, at.Format(time.RFC3339))
+		n.alarms.raise("epoch "+origin, text, now)
+		return nil
+	}
+	if len(n.logs) >= maxOriginLogs {
+		n.stats.Refused++
+		text := fmt.Sprintf("the limit of %d replication epochs is reached; "+
+			"entries from new or restarted nodes are rejected", len(n.logs))
+		n.alarms.raise("lanes", text, now)
+		return nil
+	}
+
+	return n.getOrCreateLog(origin, epoch)
+}
+
+// observeSeq records the highest sequence number that a peer has announced for the entries tracked by l.
+func (n *Node) observeSeq(l *originLog, top uint64, now time.Time) {
+	if top <= l.highestSeq {
+		return
+	}
+	if n.isOwnLog(l) {
+		if top > n.lastAssignedSeq(l) {
+			n.resolveSeqConflict(top, now)
+		}
+		return
+	}
+
+	// Limit how far one message can raise the highest sequence number. If the announced number is genuine, later
+	// messages reach it in several steps.
+	base := l.top()
+	if limit := base + maxSeqJump; top > limit {
+		n.stats.Refused++
+		text := fmt.Sprintf("sequence numbers of node %.64q jumped from %d to %d; "+
+			"the node may be faulty or compromised", l.origin, base, top)
+		n.alarms.raise("jump "+l.origin, text, now)
+		top = limit
+	}
+	l.highestSeq = top
+}
+
+// epochsToKeep returns the largest of this node's earlier epochs. The entries of the rest are renumbered into the new
+// epoch. Otherwise each restart would add an epoch to track.
+func (n *Node) epochsToKeep() map[uint64]bool {
+	const (
+		maxKept       = 8
+		maxSmallEpoch = 100 // entries
+	)
+
+	own := slices.DeleteFunc(n.table.Logs(), func(l block.LogInfo) bool {
+		return l.Origin != n.opts.Node || l.Top == 0
+	})
+	slices.SortFunc(own, func(a, b block.LogInfo) int { return b.Live - a.Live })
+
+	keep := map[uint64]bool{}
+	for i, l := range own {
+		keep[l.Epoch] = i < maxKept && l.Live > maxSmallEpoch
+	}
+	return keep
+}
+
+// startEpoch starts a new numbering (epoch) for this node's entries. For each earlier epoch, the callback returns a
+// sequence number. Entries above that number are renumbered into the new epoch.
+func (n *Node) startEpoch(now time.Time, move func(block.LogInfo) uint64) {
+	last, _ := n.table.LastSeq()
+	epoch := block.NewEpoch(now, n.opts.Rand.Uint64())
+	if previous := max(last, n.newestEpoch[n.opts.Node]); epoch <= previous {
+		// An earlier epoch was created while the clock was ahead. Keep the epochs increasing.
+		epoch = previous + 1
+	}
+
+	n.table.Renumber(epoch, move)
+	n.ownLogs[0] = n.getOrCreateLog(n.opts.Node, epoch)
+	n.ownLogs[1] = n.getOrCreateLog(n.opts.Node, block.ListEpoch(epoch))
+	n.epochStartedAt = now
+}
+
+// resolveSeqConflict restarts the numbering of this node's entries in a new epoch. It is called when peers report
+// sequence numbers that this node never assigned.
+func (n *Node) resolveSeqConflict(top uint64, now time.Time) {
+	if now.Sub(n.epochStartedAt) < time.Minute && n.stats.Conflicts > 0 {
+		return
+	}
+
+	n.stats.Conflicts++
+	text := fmt.Sprintf("peers report sequence number %d for this node, which it never assigned; "+
+		"check whether another node has the same cluster.name", top)
+	n.alarms.raise("own numbers", text, now)
+
+	epochs := [2]uint64{n.ownLogs[0].epoch, n.ownLogs[1].epoch}
+	n.startEpoch(now, func(l block.LogInfo) uint64 {
+		if l.Epoch == epochs[0] || l.Epoch == epochs[1] {
+			return 0
+		}
+		return math.MaxUint64
+	})
+}

@@ -1,0 +1,120 @@
+package replica
+
+import (
+	"encoding/binary"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// This file sends this node's new entries to all members.
+
+// Flush sends this node's new entries and evidence to every member. Call it every 25 to 50 ms.
+func (n *Node) Flush(now time.Time) {
+	members := newMemberList(n.opts.Net.Peers(), n.opts.Node)
+	v3Members := n.filterByVersion(members, 3)
+
+	n.mu.Lock()
+	defer n.unlockAndDispatch()
+	n.members = members
+	n.v3Members = v3Members
+	n.flushOwnLogs(now)
+	n.flushEvidence(now)
+}
+
+func (n *Node) flushOwnLogs(now time.Time) {
+	if n.clock.isMuted(now) {
+		return
+	}
+	for _, l := range n.ownLogs {
+		n.flushLog(l, now)
+	}
+}
+
+func (n *Node) flushLog(l *originLog, now time.Time) {
+	from := l.sentSeq
+	seq := n.lastAssignedSeq(l)
+	if seq <= from {
+		return
+	}
+
+	l.known = l.known.add(from+1, seq)
+	l.highestSeq = seq
+	l.sentSeq = seq
+
+	recipients := n.recipients(l)
+	if len(recipients) == 0 {
+		return
+	}
+
+	l.flushedAt = now
+	l.announcementsLeft = announcements
+	packets, total := n.encodePackets(l, from+1, seq, now)
+	for _, to := range recipients {
+		if total > maxChunkSize {
+			n.queueBundles(to, packets)
+			continue
+		}
+		for _, packet := range packets {
+			n.queueMessage(to, packet)
+		}
+	}
+}
+
+// recordsHeader encodes the start of a kindRecords message for one of this node's logs, whose last entry is top.
+func (n *Node) recordsHeader(l *originLog, top uint64, now time.Time) []byte {
+	b := logHeader(kindRecords, n.opts.Node, l.epoch)
+	b = binary.AppendUvarint(b, unixMillis(now))
+	return binary.AppendUvarint(b, top)
+}
+
+// encodePackets encodes an inclusive range of this node's own entries as datagrams, and also returns their total size.
+func (n *Node) encodePackets(l *originLog, from, to uint64, now time.Time) (packets [][]byte, total int) {
+	head := n.recordsHeader(l, to, now)
+	w := recordWriter{omitSummaries: len(n.v3Members) == 0}
+	finishPacket := func() {
+		if w.count > 0 {
+			packets = append(packets, w.buf)
+			total += len(w.buf)
+		}
+	}
+
+	n.table.Log(n.opts.Node, l.epoch, from, to, func(e *block.Entry) bool {
+		if w.count > 0 && w.add(e, n.opts.Datagram) {
+			return true
+		}
+
+		finishPacket()
+		if total > maxFlushBytes {
+			n.stats.Dropped++
+			w.count = 0
+			return false
+		}
+
+		w.buf = append(make([]byte, 0, n.opts.Datagram), head...)
+		w.start(e.Seq-1, e.Stamp)
+		w.add(e, MaxMessage) // a single record with two long names may be too long for a datagram
+		return true
+	})
+	finishPacket()
+	return packets, total
+}
+
+// announceLastSeq sends the last sequence number to all members shortly after a burst of new entries, so that they can
+// detect the loss of the burst's final packet.
+func (n *Node) announceLastSeq(l *originLog, now time.Time) {
+	if l.announcementsLeft == 0 || n.clock.muteReason != "" {
+		return
+	}
+	announced := announcements - l.announcementsLeft
+	if now.Sub(l.flushedAt) < time.Duration(announced+1)*tickInterval {
+		return
+	}
+
+	l.announcementsLeft--
+	w := recordWriter{buf: n.recordsHeader(l, l.sentSeq, now)}
+	w.start(l.sentSeq, 0)
+	for _, to := range n.recipients(l) {
+		n.queueMessage(to, w.buf)
+	}
+}

@@ -1,0 +1,81 @@
+package replica
+
+import (
+	"encoding/binary"
+	"errors"
+	"math"
+	"time"
+)
+
+// These are the format versions of the saved replication state. Version 2 differs only in that it includes the separate
+// epochs of DNSBL blocks. The new version number makes release 0.2.0 reject such a state, instead of misreading those
+// epochs as times in the future.
+const (
+	stateVersion      = 1
+	stateVersionDNSBL = 2
+)
+
+var errBadState = errors.New("malformed replication state")
+
+// State returns the replication state to persist with the block table's entries. Call it before block.Table.Drain and
+// save both results in one transaction. Otherwise the saved state could claim that this node has entries that are
+// missing from the state file.
+func (n *Node) State() []byte {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	b := binary.BigEndian.AppendUint64([]byte{stateVersion}, n.ownLogs[0].epoch)
+	suspended := n.table.Suspended()
+	b = binary.AppendUvarint(b, uint64(len(suspended)))
+	for _, name := range suspended {
+		b = appendString(b, name)
+	}
+
+	list := make([]digestEntry, 0, len(n.logs))
+	for _, l := range n.logs.sorted() {
+		if l.isDNSBL() {
+			if len(l.known) == 0 {
+				continue
+			}
+			b[0] = stateVersionDNSBL
+		}
+		list = append(list, digestEntry{l.origin, l.epoch, l.known})
+	}
+
+	b, _ = appendDigest(b, list, math.MaxInt)
+	return b
+}
+
+// restoreState loads replication state that was saved with Node.State.
+func (n *Node) restoreState(b []byte, now time.Time) error {
+	if len(b) == 0 {
+		return nil
+	}
+
+	r := &reader{buf: b}
+	version := r.readUint8()
+	if version != stateVersion && version != stateVersionDNSBL {
+		return errBadState
+	}
+	r.readUint64() // the epoch of the run that saved the state, which releases up to 0.4.0 need
+	var suspended []string
+	for count := r.readUvarint(); count > 0 && !r.failed; count-- {
+		suspended = append(suspended, r.readName())
+	}
+	list := r.readDigest()
+	if r.failed || len(list) > maxOriginLogs {
+		return errBadState
+	}
+
+	for _, name := range suspended {
+		n.table.Suspend(name, true, now)
+	}
+	for _, entry := range list {
+		l := n.getOrCreateLog(entry.origin, entry.epoch)
+		for _, span := range entry.known {
+			l.known = l.known.add(span.from, span.to)
+		}
+		l.highestSeq = l.known.highest()
+	}
+	return nil
+}
