@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -65,30 +66,26 @@ type EvidenceUpdate struct {
 	Asks bool
 }
 
-// sourceKey is an IPv4 address or an IPv6 /64. It contains no pointers, which saves garbage collection work.
+// sourceKey is an IPv4 address or an IPv6 /64.
 type sourceKey struct {
 	addr uint64
 	v6   bool
 }
 
+// evidenceRecord is what one node has reported about a source.
 type evidenceRecord struct {
-	source        sourceKey
 	timestamp     uint64 // Unix time in milliseconds
 	penalty       uint32
 	acceptedCount uint32
-	next          uint32 // 1-based index of the source's next record, or of the next free record; 0 if none
 	origin        uint16 // ID of the reporting node; 0 for this node
-	inUse         bool
 }
 
 type evidenceStore struct {
 	mu   sync.Mutex
 	opts EvidenceOptions
 
-	records     []evidenceRecord
-	freeHead    uint32
-	freeCount   int
-	firstRecord map[sourceKey]uint32
+	records map[sourceKey][]evidenceRecord
+	total   int // number of records of all sources
 
 	originIDs    map[string]uint16 // IDs of the peers, starting at 1
 	recordCounts map[uint16]int    // number of stored evidence records per reporting node
@@ -106,7 +103,7 @@ func (s *evidenceStore) init(o EvidenceOptions) {
 	o.Max = cmp.Or(o.Max, 200_000)
 	s.opts = o
 
-	s.firstRecord = map[sourceKey]uint32{}
+	s.records = map[sourceKey][]evidenceRecord{}
 	s.originIDs = map[string]uint16{}
 	s.recordCounts = map[uint16]int{}
 	s.queued = map[sourceKey]bool{}
@@ -137,9 +134,10 @@ func (k sourceKey) prefix() netip.Prefix {
 }
 
 func (s *evidenceStore) find(k sourceKey, origin uint16) *evidenceRecord {
-	for i := s.firstRecord[k]; i != 0; i = s.records[i-1].next {
-		if r := &s.records[i-1]; r.origin == origin {
-			return r
+	records := s.records[k]
+	for i := range records {
+		if records[i].origin == origin {
+			return &records[i]
 		}
 	}
 	return nil
@@ -147,53 +145,35 @@ func (s *evidenceStore) find(k sourceKey, origin uint16) *evidenceRecord {
 
 // put stores an evidence record unless a newer one exists for the same source and node. Its results report whether the
 // record was stored and whether there was capacity for it.
-func (s *evidenceStore) put(
-	k sourceKey, origin uint16, timestamp uint64, penalty, accepted uint32,
-) (stored, hasCapacity bool) {
-	if r := s.find(k, origin); r != nil {
-		if timestamp <= r.timestamp {
+func (s *evidenceStore) put(k sourceKey, record evidenceRecord) (stored, hasCapacity bool) {
+	if old := s.find(k, record.origin); old != nil {
+		if record.timestamp <= old.timestamp {
 			return false, true
 		}
-		r.timestamp = timestamp
-		r.penalty = penalty
-		r.acceptedCount = accepted
+		*old = record
 		return true, true
 	}
-
-	if origin != 0 && !s.peerHasRoom(origin) {
+	if !s.hasRoom(record.origin) {
 		return false, false
 	}
 
-	i := s.freeHead
-	switch {
-	case i != 0:
-		s.freeHead = s.records[i-1].next
-		s.freeCount--
-	case len(s.records) >= s.opts.Max:
-		return false, false
-	default:
-		s.records = append(s.records, evidenceRecord{})
-		i = uint32(len(s.records))
-	}
-
-	s.records[i-1] = evidenceRecord{
-		source:        k,
-		timestamp:     timestamp,
-		penalty:       penalty,
-		acceptedCount: accepted,
-		next:          s.firstRecord[k],
-		origin:        origin,
-		inUse:         true,
-	}
-	s.firstRecord[k] = i
-	s.recordCounts[origin]++
+	s.records[k] = append(s.records[k], record)
+	s.recordCounts[record.origin]++
+	s.total++
 	return true, true
 }
 
-// peerHasRoom reports whether a peer may add a record. The limits leave room for this node and for other peers.
-func (s *evidenceStore) peerHasRoom(origin uint16) bool {
+// hasRoom reports whether a node may add a record. The limits of a peer leave room for this node and for other peers.
+func (s *evidenceStore) hasRoom(origin uint16) bool {
+	if s.total >= s.opts.Max {
+		return false
+	}
+	if origin == 0 {
+		return true
+	}
+
 	quarter := s.opts.Max / 4
-	ofAllPeers := len(s.records) - s.freeCount - s.recordCounts[0]
+	ofAllPeers := s.total - s.recordCounts[0]
 	return s.recordCounts[origin] < quarter && ofAllPeers < 3*quarter
 }
 
@@ -218,10 +198,13 @@ func (s *evidenceStore) originID(origin string) uint16 {
 	return id
 }
 
-func (s *evidenceStore) ttlMillis() uint64 { return uint64(2 * s.opts.HalfLife / time.Millisecond) }
+// isExpired reports whether a record is two half-lives old at a Unix time in milliseconds.
+func (s *evidenceStore) isExpired(r evidenceRecord, at uint64) bool {
+	return r.timestamp+uint64(2*s.opts.HalfLife/time.Millisecond) <= at
+}
 
 // decayedPenalty returns the penalty points of a record at a Unix time in milliseconds.
-func (s *evidenceStore) decayedPenalty(r *evidenceRecord, at uint64) float64 {
+func (s *evidenceStore) decayedPenalty(r evidenceRecord, at uint64) float64 {
 	age := float64(at - min(at, r.timestamp))
 	return float64(r.penalty) * math.Exp2(-age/float64(s.opts.HalfLife.Milliseconds()))
 }
@@ -232,35 +215,22 @@ func (s *evidenceStore) sweep(now time.Time) {
 	defer s.mu.Unlock()
 
 	at := unixMillis(now)
-	for i := range s.records {
-		r := &s.records[i]
-		if !r.inUse || r.timestamp+s.ttlMillis() > at {
+	s.total = 0
+	clear(s.recordCounts)
+	for k, records := range s.records {
+		records = slices.DeleteFunc(records, func(r evidenceRecord) bool { return s.isExpired(r, at) })
+		if len(records) == 0 {
+			delete(s.records, k)
 			continue
 		}
 
-		me := uint32(i + 1)
-		if s.firstRecord[r.source] == me {
-			if r.next == 0 {
-				delete(s.firstRecord, r.source)
-			} else {
-				s.firstRecord[r.source] = r.next
-			}
-		} else {
-			p := s.firstRecord[r.source]
-			for s.records[p-1].next != me {
-				p = s.records[p-1].next
-			}
-			s.records[p-1].next = r.next
+		s.records[k] = records
+		s.total += len(records)
+		for _, r := range records {
+			s.recordCounts[r.origin]++
 		}
-
-		s.recordCounts[r.origin]--
-		if s.recordCounts[r.origin] == 0 {
-			delete(s.recordCounts, r.origin)
-		}
-		*r = evidenceRecord{next: s.freeHead}
-		s.freeHead = me
-		s.freeCount++
 	}
+
 	maps.DeleteFunc(s.originIDs, func(_ string, id uint16) bool { return s.recordCounts[id] == 0 })
 }
 
@@ -290,7 +260,7 @@ func (s *evidenceStore) enqueue(now time.Time, source netip.Prefix, penalty, acc
 	defer s.mu.Unlock()
 	timestamp := unixMillis(now)
 	if r := s.find(k, 0); r != nil {
-		previous := s.decayedPenalty(r, timestamp)
+		previous := s.decayedPenalty(*r, timestamp)
 		samePenalty := math.Abs(float64(penalty)-previous) < max(1, previous/10)
 		sameAccepted := accepted <= r.acceptedCount+r.acceptedCount/10
 		repeatDue := isReply && timestamp >= r.timestamp+uint64(evidenceRepeatInterval/time.Millisecond)
@@ -302,7 +272,7 @@ func (s *evidenceStore) enqueue(now time.Time, source netip.Prefix, penalty, acc
 		return false
 	}
 
-	_, hasCapacity := s.put(k, 0, timestamp, penalty, accepted)
+	_, hasCapacity := s.put(k, evidenceRecord{timestamp: timestamp, penalty: penalty, acceptedCount: accepted})
 	if !hasCapacity || len(s.queue) >= maxEvidenceQueue {
 		s.droppedCount++
 		return false
@@ -328,7 +298,8 @@ func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted ui
 	store := &n.evidence
 	store.mu.Lock()
 	defer store.mu.Unlock()
-	if store.firstRecord[k] == 0 {
+	records := store.records[k]
+	if len(records) == 0 {
 		return 0, 0
 	}
 
@@ -339,9 +310,8 @@ func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted ui
 		suspended[store.originIDs[name]] = true
 	}
 
-	for i := store.firstRecord[k]; i != 0; i = store.records[i-1].next {
-		r := &store.records[i-1]
-		outdated := r.timestamp <= cleared || r.timestamp+store.ttlMillis() <= at
+	for _, r := range records {
+		outdated := r.timestamp <= cleared || store.isExpired(r, at)
 		if r.origin == 0 || outdated || suspended[r.origin] {
 			continue
 		}
@@ -378,7 +348,7 @@ func (n *Node) flushEvidence(now time.Time) {
 			store.queue = store.queue[1:]
 			delete(store.queued, k)
 			if r := store.find(k, 0); r != nil {
-				packet = store.appendRecord(packet, r, base)
+				packet = store.appendRecord(packet, k, r, base)
 			}
 		}
 		for _, to := range n.members {
@@ -392,11 +362,11 @@ func (n *Node) flushEvidence(now time.Time) {
 }
 
 // appendRecord encodes a record of this node, with its timestamp relative to base.
-func (s *evidenceStore) appendRecord(b []byte, r *evidenceRecord, base uint64) []byte {
-	if r.source.v6 {
-		b = binary.BigEndian.AppendUint64(append(b, 6), r.source.addr)
+func (s *evidenceStore) appendRecord(b []byte, source sourceKey, r *evidenceRecord, base uint64) []byte {
+	if source.v6 {
+		b = binary.BigEndian.AppendUint64(append(b, 6), source.addr)
 	} else {
-		b = binary.BigEndian.AppendUint32(append(b, 4), uint32(r.source.addr))
+		b = binary.BigEndian.AppendUint32(append(b, 4), uint32(source.addr))
 	}
 	b = binary.AppendVarint(b, int64(r.timestamp)-int64(base))
 
@@ -417,14 +387,14 @@ func (s *evidenceStore) valuesToSend(r *evidenceRecord) (penalty, accepted uint3
 }
 
 // readEvidenceRecord reads a record whose timestamp is relative to base.
-func (r *reader) readEvidenceRecord(base uint64) (record evidenceRecord) {
+func (r *reader) readEvidenceRecord(base uint64) (source sourceKey, record evidenceRecord) {
 	switch r.readUint8() {
 	case 4:
 		if addr := r.readBytes(4); addr != nil {
-			record.source = sourceKey{addr: uint64(binary.BigEndian.Uint32(addr))}
+			source = sourceKey{addr: uint64(binary.BigEndian.Uint32(addr))}
 		}
 	case 6:
-		record.source = sourceKey{addr: r.readUint64(), v6: true}
+		source = sourceKey{addr: r.readUint64(), v6: true}
 	default:
 		r.fail()
 	}
@@ -437,7 +407,7 @@ func (r *reader) readEvidenceRecord(base uint64) (record evidenceRecord) {
 
 	record.penalty = uint32(min(r.readUvarint(), math.MaxUint32))
 	record.acceptedCount = uint32(min(r.readUvarint(), math.MaxUint32))
-	return record
+	return source, record
 }
 
 func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
@@ -448,9 +418,12 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 		return malformedError(kindEvidence)
 	}
 
+	var sources []sourceKey
 	var records []evidenceRecord
 	for !r.failed && len(r.buf) > 0 {
-		records = append(records, r.readEvidenceRecord(base))
+		source, record := r.readEvidenceRecord(base)
+		sources = append(sources, source)
+		records = append(records, record)
 	}
 	if r.failed {
 		return malformedError(kindEvidence)
@@ -470,22 +443,22 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 	}
 
 	at := unixMillis(now)
-	for _, record := range records {
-		expired := record.timestamp+store.ttlMillis() <= at
+	for i, record := range records {
 		inFuture := record.timestamp > at+uint64(block.MaxAhead/time.Millisecond)
-		if expired || inFuture {
+		if inFuture || store.isExpired(record, at) {
 			store.droppedCount++
 			continue
 		}
 
-		stored, hasCapacity := store.put(record.source, id, record.timestamp, record.penalty, record.acceptedCount)
+		record.origin = id
+		stored, hasCapacity := store.put(sources[i], record)
 		if !hasCapacity {
 			store.droppedCount++
 		}
 		if stored && n.opts.Heard != nil {
 			withheld := record.penalty == 0 && record.acceptedCount == 0
 			asks := record.penalty >= store.opts.Floor || withheld
-			n.pendingEvidence = append(n.pendingEvidence, EvidenceUpdate{Source: record.source.prefix(), Asks: asks})
+			n.pendingEvidence = append(n.pendingEvidence, EvidenceUpdate{Source: sources[i].prefix(), Asks: asks})
 		}
 	}
 	return nil

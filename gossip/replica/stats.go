@@ -103,7 +103,7 @@ func (n *Node) Stats() Stats {
 	s.Unmatched = n.comparer.unmatchedPeers()
 
 	n.evidence.mu.Lock()
-	s.Evidence = len(n.evidence.records) - n.evidence.freeCount
+	s.Evidence = n.evidence.total
 	s.EvidenceDropped = n.evidence.droppedCount
 	n.evidence.mu.Unlock()
 
