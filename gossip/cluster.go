@@ -419,7 +419,7 @@ func (c *Cluster) runCallback(d delivery) {
 		}
 	case kindLeave:
 		if opts.Leave != nil {
-			opts.Leave(d.peer, len(d.msg) > 0)
+			opts.Leave(d.peer, d.left)
 		}
 	}
 }

@@ -94,10 +94,8 @@ func (d delegate) NotifyLeave(n *memberlist.Node) {
 
 	// memberlist does not report whether the member left or failed.
 	state := Failed
-	var leftFlag []byte
 	if d.cluster.members.hasSentGoodbye(n.Name) {
 		state = Left
-		leftFlag = []byte{1}
 	}
 	d.cluster.members.update(n, state)
 
@@ -105,7 +103,7 @@ func (d delegate) NotifyLeave(n *memberlist.Node) {
 		return
 	}
 	d.cluster.log.Info("peer disconnected", "peer", n.Name, "address", n.Address(), "state", state)
-	d.cluster.inbox.push(delivery{kind: kindLeave, peer: n.Name, msg: leftFlag}, true)
+	d.cluster.inbox.push(delivery{kind: kindLeave, peer: n.Name, left: state == Left}, true)
 }
 
 func (d delegate) NotifyConflict(have, other *memberlist.Node) {

@@ -59,19 +59,13 @@ func parseEnvelope(b []byte) (e envelope, err error) {
 	if len(b) < envelopeHeaderSize || b[0] != envelopeVersion {
 		return e, errBadEnvelope
 	}
-	nameLen := int(b[2])
-	nameEnd := envelopeHeaderSize + nameLen
-	if nameLen == 0 || nameLen > maxNameLen || len(b) < nameEnd {
+	nameEnd := envelopeHeaderSize + int(b[2])
+	if len(b) < nameEnd {
 		return e, errBadEnvelope
 	}
 
 	e = envelope{kind: b[1], from: string(b[envelopeHeaderSize:nameEnd]), payload: b[nameEnd:]}
-	switch e.kind {
-	case kindMessage, kindBatch, kindDigest, kindGoodbye, kindQuery, kindResponse:
-	default:
-		return e, errBadEnvelope
-	}
-	if !validName(e.from) {
+	if e.kind < kindMessage || e.kind > kindResponse || !validName(e.from) {
 		return e, errBadEnvelope
 	}
 	return e, nil

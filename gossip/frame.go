@@ -127,24 +127,30 @@ func (c *frameCodec) encodeUserFrame(msg []byte) ([]byte, error) {
 
 // encodeFrame returns the labelled and encrypted frame with which this node starts a stream.
 func (c *frameCodec) encodeFrame(plain []byte) []byte {
-	label := append([]byte{typeLabel, byte(len(c.label))}, c.label...)
+	b := c.labelHeader()
 	if c.unencrypted {
-		return append(label, plain...)
+		return append(b, plain...)
 	}
 
-	size := len(plain) + encryptionOverhead
-	header := binary.BigEndian.AppendUint32([]byte{typeEncrypt}, uint32(size))
-	b := make([]byte, 0, len(label)+len(header)+size)
-	b = append(b, label...)
+	header := binary.BigEndian.AppendUint32([]byte{typeEncrypt}, uint32(len(plain)+encryptionOverhead))
 	b = append(b, header...)
-	b = append(b, encryptionVersion)
+	additionalData := append(header, c.label...)
+	return c.appendEncrypted(b, plain, additionalData)
+}
 
-	b = append(b, make([]byte, nonceSize)...)
-	nonce := b[len(b)-nonceSize:]
+// labelHeader returns the bytes that begin every packet and every request.
+func (c *frameCodec) labelHeader() []byte {
+	return append([]byte{typeLabel, byte(len(c.label))}, c.label...)
+}
+
+// appendEncrypted appends the encryption version, a new nonce, and plain encrypted with the active key.
+func (c *frameCodec) appendEncrypted(b, plain, additionalData []byte) []byte {
+	nonce := make([]byte, nonceSize)
 	_, _ = rand.Read(nonce) // rand.Read never fails
+	b = append(b, encryptionVersion)
+	b = append(b, nonce...)
 
 	active := (*c.aeads.Load())[0]
-	additionalData := append(header, c.label...)
 	return active.Seal(b, nonce, plain, additionalData)
 }
 
@@ -267,10 +273,10 @@ func (c *frameCodec) readFrame(r io.Reader, fromInitiator bool, headerRead func(
 		labelSize = 2 + len(c.label)
 	}
 	head := make([]byte, labelSize+frameHeaderSize)
-	if _, err := io.ReadFull(r, head[:labelSize]); err != nil {
-		return nil, err
-	}
-	if labelSize > 0 {
+	if fromInitiator {
+		if _, err := io.ReadFull(r, head[:labelSize]); err != nil {
+			return nil, err
+		}
 		if _, err := c.cutLabel(head[:labelSize]); err != nil {
 			return nil, err
 		}

@@ -19,6 +19,7 @@ type inbox struct {
 
 type delivery struct {
 	kind      byte // kindMessage, kindDigest, kindJoin or kindLeave
+	left      bool // for kindLeave, true if the member left gracefully
 	peer      string
 	msg       []byte
 	arrivedAt time.Time // set by inbox.push

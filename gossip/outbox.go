@@ -138,10 +138,7 @@ func (o *outbox) drainQueue(peer string, q *sendQueue) {
 		o.dequeue(q, n, size)
 
 		if delay := o.batchDelay(peer); delay > 0 && size < maxBatchBytes/2 {
-			select {
-			case <-o.ctx.Done():
-			case <-time.After(delay):
-			}
+			sleep(o.ctx, delay)
 		}
 	}
 }
@@ -158,11 +155,7 @@ func (o *outbox) sendWithRetry(peer string, batch []byte) bool {
 		if time.Until(deadline) < wait {
 			break
 		}
-
-		select {
-		case <-o.ctx.Done():
-		case <-time.After(wait):
-		}
+		sleep(o.ctx, wait)
 	}
 	return false
 }

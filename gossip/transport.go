@@ -328,7 +328,7 @@ func (t *transport) readRequest(stream *streamConn) error {
 	if err != nil {
 		return err
 	}
-	stream.setFrame(frame)
+	stream.reader = &frameReader{frame}
 	return nil
 }
 
@@ -348,8 +348,6 @@ type streamConn struct {
 	slot             *door.Slot // connection limiter slot; nil for an outgoing stream
 	awaitingResponse bool       // true for an outgoing stream whose response has not been read yet
 }
-
-func (s *streamConn) setFrame(frame []byte) { s.reader = &frameReader{frame} }
 
 // frameReader is like bytes.Reader, but releases the frame once it has been read.
 type frameReader struct{ unread []byte }
@@ -389,7 +387,7 @@ func (s *streamConn) read(p []byte) (int, error) {
 		}
 
 		s.transport.reportAuthenticated(s)
-		s.setFrame(frame)
+		s.reader = &frameReader{frame}
 	}
 	return s.reader.Read(p)
 }

@@ -2,7 +2,6 @@ package gossip
 
 import (
 	"bytes"
-	"crypto/rand"
 	"encoding/binary"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
@@ -54,15 +53,12 @@ func (c *Cluster) sendProbe(peer string, seq uint32, size int) {
 func (c *frameCodec) encodePing(ping *paddedPing) []byte {
 	plain := bytes.NewBuffer([]byte{typePing})
 	_ = codec.NewEncoder(plain, &codec.MsgpackHandle{}).Encode(ping) // cannot fail for this type and writer
-	packet := append([]byte{typeLabel, byte(len(c.label))}, c.label...)
+
+	packet := c.labelHeader()
 	if c.unencrypted {
 		return append(packet, plain.Bytes()...)
 	}
-
-	nonce := make([]byte, nonceSize)
-	_, _ = rand.Read(nonce) // rand.Read never fails
-	packet = append(append(packet, encryptionVersion), nonce...)
-	return (*c.aeads.Load())[0].Seal(packet, nonce, plain.Bytes(), []byte(c.label))
+	return c.appendEncrypted(packet, plain.Bytes(), []byte(c.label))
 }
 
 // parseAckSeq returns the sequence number if msg acknowledges a ping. msg must have passed checkPacket. When memberlist
