@@ -13,17 +13,16 @@ func HasColor(line []byte) bool { return bytes.IndexByte(line, '\x1b') >= 0 }
 func AppendWithoutColor(dst, line []byte) []byte {
 	end := len(dst) + len(line)
 	long := len(line) > maxUntruncatedLen
+
 	for len(line) > 0 {
-		n := colorCodeLen(line)
-		if n == 0 {
-			n = 1 + bytes.IndexByte(line[1:], '\x1b')
-			if n == 0 {
-				n = len(line)
-			}
-			dst = append(dst, line[:n]...)
+		if n := colorCodeLen(line); n > 0 {
+			line = line[n:]
+			continue
 		}
-		line = line[n:]
+		dst = append(dst, line[0])
+		line = line[1:]
 	}
+
 	for long && len(dst) < end {
 		dst = append(dst, ' ')
 	}
@@ -32,14 +31,16 @@ func AppendWithoutColor(dst, line []byte) []byte {
 
 // colorCodeLen returns the length of the color code at the start of b, or 0 if there is none.
 func colorCodeLen(b []byte) int {
-	if !bytes.HasPrefix(b, []byte("\x1b[")) {
+	parameters, isEscape := bytes.CutPrefix(b, []byte("\x1b["))
+	if !isEscape {
 		return 0
 	}
-	rest := bytes.TrimLeft(b[2:], digits+";")
-	if len(rest) == 0 || rest[0] != 'm' {
+
+	n := colorParameterBytes.leading(parameters)
+	if !bytes.HasPrefix(parameters[n:], []byte("m")) {
 		return 0
 	}
-	return len(b) - len(rest) + 1
+	return len("\x1b[") + n + len("m")
 }
 
 // colorCodeStarts are the forms that the ESC byte of a color code takes in a log: unchanged, and as rsyslog, sysklogd
@@ -54,15 +55,17 @@ func findColorCode(b []byte) (start, end int) {
 		if i < 0 {
 			return -1, -1
 		}
+
 		before := b[:at+i]
 		at += i + 1
 		at += colorParameterBytes.leading(b[at:])
 		if at == len(b) || b[at] != 'm' {
 			continue
 		}
-		for _, s := range colorCodeStarts {
-			if bytes.HasSuffix(before, []byte(s)) {
-				return len(before) - len(s), at + 1
+
+		for _, escape := range colorCodeStarts {
+			if bytes.HasSuffix(before, []byte(escape)) {
+				return len(before) - len(escape), at + 1
 			}
 		}
 	}
@@ -93,6 +96,7 @@ func AppendWithSpaces(dst, b []byte, space byte) []byte {
 		if !found {
 			return dst
 		}
+
 		dst = append(dst, space)
 		b = after
 	}

@@ -14,8 +14,9 @@ func TestAppendWithoutColor(t *testing.T) {
 		"\x1b[2J \x1b\x1b[0m \x1b[3":    "\x1b[2J \x1b \x1b[3",
 		long + "end":                    "end" + strings.Repeat(" ", len(long)),
 	} {
-		if b := []byte(line); string(AppendWithoutColor(b[:0], b)) != want {
-			t.Errorf("%q: got %q, want %q", line, AppendWithoutColor(nil, []byte(line)), want)
+		b := []byte(line)
+		if got := string(AppendWithoutColor(b[:0], b)); got != want {
+			t.Errorf("AppendWithoutColor(%q) in place = %q, want %q", line, got, want)
 		}
 	}
 }

@@ -12,22 +12,27 @@ const excerptLen = 40
 // pattern matches.
 func (l Patterns) Explain(b []byte) string {
 	var m Match
-	switch ok := l.Match(b, &m); {
-	case ok:
+	if l.Match(b, &m) {
 		return fmt.Sprintf("it matches the pattern on line %d", m.pattern.lineNumber)
-	case m.conflict != nil:
-		return fmt.Sprintf("the pattern on line %d and another one find different clients in it, so one of them can be forged; add literal text that tells them apart", m.conflict.lineNumber)
 	}
+	if m.conflict != nil {
+		return fmt.Sprintf("the pattern on line %d and another one find different clients in it, "+
+			"so one of them can be forged; add literal text that tells them apart", m.conflict.lineNumber)
+	}
+
+	// The closest pattern is the one that leaves the least text unmatched.
 	var best attempt
 	var missing []byte
 	for _, p := range l {
 		a := attempt{pattern: p, line: appendPlain(nil, b), long: len(b) > maxUntruncatedLen}
 		a.run()
-		if n := a.finishLiteral(); best.pattern == nil || len(a.rest()) < len(best.rest()) {
+		literal := a.finishLiteral()
+		if best.pattern == nil || len(a.rest()) < len(best.rest()) {
 			best = a
-			missing = n
+			missing = literal
 		}
 	}
+
 	if best.pattern == nil {
 		return "no pattern applies to it"
 	}
@@ -40,10 +45,12 @@ func (a *attempt) finishLiteral() (missing []byte) {
 	if a.failure != failedLiteral {
 		return nil
 	}
+
 	literal := a.pattern.literalBefore(a.segment + 1)
 	if a.backward {
 		return literal
 	}
+
 	n := commonLiteralLen(a.rest(), literal)
 	a.start += n
 	return literal[n:]
@@ -52,30 +59,36 @@ func (a *attempt) finishLiteral() (missing []byte) {
 func (a *attempt) describeFailure(missing []byte) string {
 	switch a.failure {
 	case failedLength:
-		return fmt.Sprintf("is matched from the end of the line, which may be truncated if it has more than %d bytes", maxUntruncatedLen)
+		return fmt.Sprintf("is matched from the end of the line, "+
+			"which may be truncated if it has more than %d bytes", maxUntruncatedLen)
 	case failedBackslash:
-		return "cannot find the end of a quoted value, because the format does not say that the program escapes backslashes; " + backslashHint
+		return "cannot find the end of a quoted value, " +
+			"because the format does not say that the program escapes backslashes; " + backslashHint
 	}
+
 	want := "the end of the line"
 	switch a.failure {
 	case failedLiteral:
 		want = quoteHead(missing)
 	case failedValue:
-		x := a.pattern.segments[a.segment]
-		want = x.String()
-		if len(x.suffix) > 0 && !a.backward {
-			want += " and then " + quoteHead(x.suffix)
+		seg := a.pattern.segments[a.segment]
+		want = seg.String()
+		if len(seg.suffix) > 0 && !a.backward {
+			want += " and then " + quoteHead(seg.suffix)
 		}
 	}
+
 	switch {
 	case a.backward && a.end == len(a.line):
 		return fmt.Sprintf("expects %s at the end of the line, but finds %s", want, quoteTail(a.line))
 	case a.backward:
-		return fmt.Sprintf("matches the end of the line, %s, and expects %s before it, but finds %s", quoteHead(a.line[a.end:]), want, quoteTail(a.line[:a.end]))
+		return fmt.Sprintf("matches the end of the line, %s, and expects %s before it, but finds %s",
+			quoteHead(a.line[a.end:]), want, quoteTail(a.line[:a.end]))
 	case a.start == 0:
 		return fmt.Sprintf("expects %s at the start of the message, but finds %s", want, quoteHead(a.line))
 	}
-	return fmt.Sprintf("matches up to %s and then expects %s, but finds %s", quoteTail(a.line[:a.start]), want, quoteHead(a.rest()))
+	return fmt.Sprintf("matches up to %s and then expects %s, but finds %s",
+		quoteTail(a.line[:a.start]), want, quoteHead(a.rest()))
 }
 
 // quoteHead quotes the start of b.

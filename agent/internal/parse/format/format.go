@@ -41,11 +41,12 @@ const (
 
 // A Format is a parsed format file.
 type Format struct {
-	Name     string
-	Shipped  bool // the format is built into mxshield
-	Logs     []Log
-	Samples  []Sample
-	Missing  []MissingHint
+	Name    string
+	Shipped bool // the format is built into mxshield
+	Logs    []Log
+	Samples []Sample
+	Missing []MissingHint
+
 	patterns []*pattern
 	escapes  escaping
 }
@@ -91,108 +92,176 @@ var (
 	userNameRE = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_-]{0,31}$`)
 )
 
-const examplePattern = "write a pattern such as `auth_failure {time} login failed for {login} from {ip}`; see `mxshieldctl manual log-formats`"
-
 // A KindLookup maps the name of an event kind, such as "auth_failure", to its nonzero numeric value.
 type KindLookup func(name string) (number uint8, ok bool)
 
 // Read parses the text of a format file. The format must not be used if any errors are returned.
 func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
-	f := &Format{Name: name}
-	lines := strings.Split(text, "\n")
-	for i, line := range lines {
-		lines[i] = string(AppendWithSpaces(nil, appendPlain(nil, []byte(line)), ' '))
-	}
-	escapesLine := 0
-	var errs []*LineError
-	addError := func(n int, help, text string, a ...any) {
-		errs = append(errs, &LineError{n + 1, fmt.Sprintf(text, a...), help})
-	}
-	for n := 0; n < len(lines); n++ {
-		line := strings.TrimLeft(lines[n], " \t")
-		indented := len(line) < len(lines[n])
-		word, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
-		rest = strings.TrimSpace(rest)
-		if i := strings.IndexByte(word, '\t'); i >= 0 { // the first word is followed by a tab instead of a space
-			word = word[:i]
-			rest = strings.TrimSpace(strings.TrimSpace(line)[i:])
+	plain := AppendWithSpaces(nil, appendPlain(nil, []byte(text)), ' ')
+	lines := strings.Split(string(plain), "\n")
+
+	r := reader{format: &Format{Name: name}, kinds: kinds}
+	for i := 0; i < len(lines); i++ {
+		want := ""
+		if i+1 < len(lines) {
+			want = expectedResult(lines[i+1])
 		}
-		kind, isKind := kinds(word)
-		switch {
-		case word == "" || word[0] == '#':
-		case len(line) > maxLineLen:
-			addError(n, "", "line too long (%d bytes, the limit is %d)", len(line), maxLineLen)
-		case n+1 < len(lines) && expectedResult(lines[n+1]) != "":
-			f.Samples = append(f.Samples, Sample{n + 1, line, expectedResult(lines[n+1]), indented})
-			n++
-		case word == "read":
-			l, err := parseLogDirective(rest)
-			if err != nil {
-				addError(n, hint.Of(err), "%v", err)
-			}
-			f.Logs = append(f.Logs, l)
-		case word == "missing":
-			kind, remedy, _ := strings.Cut(rest, " ")
-			if _, ok := kinds(kind); !ok || remedy == "" {
-				addError(n, "write, for example, `missing auth_failure set log_level = debug in gateway.conf`", "`missing` requires an event kind and a remedy")
-			}
-			f.Missing = append(f.Missing, MissingHint{kind, strings.TrimSpace(remedy)})
-		case word == "escapes":
-			var ok bool
-			if f.escapes, ok = map[string]escaping{"all": escapesAll, "none": escapesNone}[rest]; !ok {
-				addError(n, "write `escapes all` or `escapes none`", "unknown kind of escaping %.40q", rest)
-			}
-			escapesLine = n
-		case word == "=":
-			addError(n, "put the sample log line directly above this line", "expected result without a sample line")
-		case word == "session" || isKind:
-			p, err := parsePattern(kind, rest)
-			if err != nil {
-				addError(n, hint.Of(err), "%v", err)
-				continue
-			}
-			p.lineNumber = n + 1
-			p.format = f
-			f.patterns = append(f.patterns, p)
-		case strings.Contains(rest, "{ip}") || strings.Contains(rest, "{session}"):
-			addError(n, "see `mxshieldctl manual log-formats` for the event kinds", "unknown event kind %.40q", word)
-		default:
-			f.Samples = append(f.Samples, Sample{n + 1, line, "", indented})
+		if r.readLine(i+1, lines[i], want) {
+			i++
 		}
 	}
+
+	r.checkFormat()
+	return r.format, r.errs
+}
+
+// A reader collects the contents of a format file and its errors.
+type reader struct {
+	format      *Format
+	kinds       KindLookup
+	escapesLine int // number of the `escapes` line
+	errs        []*LineError
+}
+
+// report records err, unless it is nil, for the line with the given number.
+func (r *reader) report(number int, err error) {
+	if err != nil {
+		r.errs = append(r.errs, &LineError{Line: number, Text: err.Error(), Hint: hint.Of(err)})
+	}
+}
+
+// readLine parses the line with the given number. want is the expected result on the next line, if it has one. The
+// result reports whether that next line has been used too.
+func (r *reader) readLine(number int, text, want string) (usedNext bool) {
+	line := strings.TrimLeft(text, " \t")
+	sample := Sample{Number: number, Line: line, Want: want, Indented: len(line) < len(text)}
+
+	word := strings.TrimSpace(line)
+	rest := ""
+	if i := strings.IndexAny(word, " \t"); i >= 0 {
+		word, rest = word[:i], strings.TrimSpace(word[i:])
+	}
+	kind, isKind := r.kinds(word)
+
+	var err error
+	switch {
+	case word == "" || word[0] == '#':
+	case len(line) > maxLineLen:
+		err = fmt.Errorf("line too long (%d bytes, the limit is %d)", len(line), maxLineLen)
+	case want != "":
+		r.format.Samples = append(r.format.Samples, sample)
+		return true
+	case word == "read":
+		err = r.format.addLog(rest)
+	case word == "missing":
+		err = r.format.addMissingHint(rest, r.kinds)
+	case word == "escapes":
+		err = r.format.setEscaping(rest)
+		r.escapesLine = number
+	case word == "=":
+		err = hint.New("put the sample log line directly above this line", "expected result without a sample line")
+	case word == "session" || isKind:
+		err = r.format.addPattern(number, kind, rest)
+	case strings.Contains(rest, "{ip}") || strings.Contains(rest, "{session}"):
+		err = hint.New("see `mxshieldctl manual log-formats` for the event kinds", "unknown event kind %.40q", word)
+	default:
+		r.format.Samples = append(r.format.Samples, sample)
+	}
+
+	r.report(number, err)
+	return false
+}
+
+// checkFormat reports the first error that concerns the file as a whole.
+func (r *reader) checkFormat() {
+	f := r.format
+	needsLog := slices.ContainsFunc(f.patterns, func(p *pattern) bool { return p.syslogTag == "" })
+	showsBackslash := slices.ContainsFunc(f.Samples, func(s Sample) bool { return strings.Contains(s.Line, `\\`) })
+
 	switch {
 	case len(f.patterns) > maxPatterns || len(f.Samples) > maxSamples:
-		addError(0, "split the format into several files", "too many patterns or samples (%d and %d, the limits are %d and %d)", len(f.patterns), len(f.Samples), maxPatterns, maxSamples)
-	case len(f.patterns) == 0 && len(errs) == 0:
-		addError(0, examplePattern, "the format has no patterns")
-	case len(f.Logs) == 0 && slices.ContainsFunc(f.patterns, func(p *pattern) bool { return p.syslogTag == "" }):
-		addError(0, "add a line such as `read /var/log/gateway.log`", "patterns that start with {time} apply only to the logs given with `read`, but the format has no `read` line")
-	case f.escapes == escapesAll && !slices.ContainsFunc(f.Samples, func(s Sample) bool {
-		return strings.Contains(s.Line, `\\`)
-	}):
-		addError(escapesLine, `send a\b as a login name, and add the resulting log line as a sample; it must contain a\\b`, "no sample shows that the program escapes backslashes")
+		r.report(1, hint.New("split the format into several files",
+			"too many patterns or samples (%d and %d, the limits are %d and %d)",
+			len(f.patterns), len(f.Samples), maxPatterns, maxSamples))
+
+	case len(f.patterns) == 0 && len(r.errs) == 0:
+		const help = "write a pattern such as `auth_failure {time} login failed for {login} from {ip}`; " +
+			"see `mxshieldctl manual log-formats`"
+		r.report(1, hint.New(help, "the format has no patterns"))
+
+	case needsLog && len(f.Logs) == 0:
+		r.report(1, hint.New("add a line such as `read /var/log/gateway.log`",
+			"patterns that start with {time} apply only to the logs given with `read`, "+
+				"but the format has no `read` line"))
+
+	case f.escapes == escapesAll && !showsBackslash:
+		const help = `send a\b as a login name, and add the resulting log line as a sample; it must contain a\\b`
+		r.report(r.escapesLine, hint.New(help, "no sample shows that the program escapes backslashes"))
 	}
-	return f, errs
+}
+
+// addMissingHint parses the argument of a `missing` directive.
+func (f *Format) addMissingHint(arg string, kinds KindLookup) error {
+	kind, remedy, _ := strings.Cut(arg, " ")
+	f.Missing = append(f.Missing, MissingHint{Kind: kind, Hint: strings.TrimSpace(remedy)})
+
+	if _, ok := kinds(kind); !ok || remedy == "" {
+		return hint.New("write, for example, `missing auth_failure set log_level = debug in gateway.conf`",
+			"`missing` requires an event kind and a remedy")
+	}
+	return nil
+}
+
+// setEscaping parses the argument of an `escapes` directive.
+func (f *Format) setEscaping(arg string) error {
+	var ok bool
+	f.escapes, ok = map[string]escaping{"all": escapesAll, "none": escapesNone}[arg]
+	if !ok {
+		return hint.New("write `escapes all` or `escapes none`", "unknown kind of escaping %.40q", arg)
+	}
+	return nil
+}
+
+// addPattern parses the pattern on the line with the given number.
+func (f *Format) addPattern(number int, kind uint8, text string) error {
+	p, err := parsePattern(kind, text)
+	if err != nil {
+		return err
+	}
+
+	p.lineNumber = number
+	p.format = f
+	f.patterns = append(f.patterns, p)
+	return nil
+}
+
+// addLog parses the argument of a `read` directive.
+func (f *Format) addLog(arg string) error {
+	log, err := parseLogLocation(arg)
+	f.Logs = append(f.Logs, log)
+	return err
 }
 
 // expectedResult parses the "= RESULT" line that follows a sample. It returns "" for any other line.
 func expectedResult(line string) string {
-	m, ok := strings.CutPrefix(strings.TrimSpace(line), "= ")
+	result, ok := strings.CutPrefix(strings.TrimSpace(line), "= ")
 	if !ok {
 		return ""
 	}
-	return strings.Join(strings.Fields(m), " ")
+	return strings.Join(strings.Fields(result), " ")
 }
 
-// parseLogDirective parses the argument of a `read` directive.
-func parseLogDirective(s string) (l Log, err error) {
-	const help = "write, for example, `read /var/log/gateway.log`, `read /var/log/gateway/*.log` or `read journal gateway.service gateway`, where the last word is the user that the service runs as"
+func parseLogLocation(s string) (Log, error) {
 	words := strings.Fields(s)
-	if len(words) == 3 && words[0] == "journal" && unitNameRE.MatchString(words[1]) && userNameRE.MatchString(words[2]) {
+	isJournal := len(words) == 3 && words[0] == "journal"
+	if isJournal && unitNameRE.MatchString(words[1]) && userNameRE.MatchString(words[2]) {
 		return Log{Unit: words[1], User: words[2]}, nil
 	}
+
 	if _, err := filepath.Match(s, ""); err != nil || !filepath.IsAbs(s) || len(words) != 1 {
-		return l, hint.New(help, "invalid log location %.120q", s)
+		const help = "write, for example, `read /var/log/gateway.log`, `read /var/log/gateway/*.log` or " +
+			"`read journal gateway.service gateway`, where the last word is the user that the service runs as"
+		return Log{}, hint.New(help, "invalid log location %.120q", s)
 	}
 	return Log{File: filepath.Clean(s)}, nil
 }
@@ -212,15 +281,24 @@ func (f *Format) Tags() (tags []string) {
 // argument holds the results of matching the samples.
 func (f *Format) CheckCoverage(matches []Match) (errs []*LineError) {
 	for _, p := range f.patterns {
-		isThisPattern := func(x Match) bool { return x.pattern == p }
+		isSample := func(m Match) bool { return m.pattern == p }
+		isEscapeSample := func(m Match) bool { return m.pattern == p && m.escaped }
+
 		switch {
-		case !slices.ContainsFunc(matches, isThisPattern):
-			errs = append(errs, &LineError{p.lineNumber, "no sample matches this pattern", "copy a log line into the file, and add the expected result below it, such as `\t= unknown_recipient 192.0.2.1`"})
-		case p.needsEscapeSample && !slices.ContainsFunc(matches, func(x Match) bool {
-			return isThisPattern(x) && x.escaped
-		}):
-			errs = append(errs, &LineError{p.lineNumber, "quoted client-controlled text precedes the IP address, but no sample shows that the program escapes quotes",
-				`send a"b as that text, and add the resulting log line as a sample; it must contain a\"b`})
+		case !slices.ContainsFunc(matches, isSample):
+			errs = append(errs, &LineError{
+				Line: p.lineNumber,
+				Text: "no sample matches this pattern",
+				Hint: "copy a log line into the file, and add the expected result below it, " +
+					"such as `\t= unknown_recipient 192.0.2.1`",
+			})
+		case p.needsEscapeSample && !slices.ContainsFunc(matches, isEscapeSample):
+			errs = append(errs, &LineError{
+				Line: p.lineNumber,
+				Text: "quoted client-controlled text precedes the IP address, " +
+					"but no sample shows that the program escapes quotes",
+				Hint: `send a"b as that text, and add the resulting log line as a sample; it must contain a\"b`,
+			})
 		}
 	}
 	return errs
@@ -232,6 +310,6 @@ func (f *Format) Note() string {
 	if i < 0 || f.escapes == escapesAll {
 		return ""
 	}
-	return fmt.Sprintf("line %d: a line is ignored if a quoted value before the IP address may end in a backslash, because the program may not escape backslashes; %s",
-		f.patterns[i].lineNumber, backslashHint)
+	return fmt.Sprintf("line %d: a line is ignored if a quoted value before the IP address may end in a backslash, "+
+		"because the program may not escape backslashes; %s", f.patterns[i].lineNumber, backslashHint)
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 const authFailure, unknownRecipient = 1, 2
@@ -18,8 +20,8 @@ func testKinds(name string) (uint8, bool) {
 func mustRead(t *testing.T, name, text string) *Format {
 	t.Helper()
 	f, errs := Read(name, text, testKinds)
-	for _, f := range errs {
-		t.Fatalf("%s, line %d: %s", name, f.Line, f.Text)
+	if len(errs) > 0 {
+		t.Fatalf("Read(%s): line %d: %s", name, errs[0].Line, errs[0].Text)
 	}
 	return f
 }
@@ -35,16 +37,25 @@ auth_failure {time} no {ip}
 sample with a result
 	= auth_failure   192.0.2.1
 sample without a result`)
-	if want := []Log{{File: "/var/log/gateway/*.log"}, {Unit: "gateway.service", User: "gateway"}}; !slices.Equal(f.Logs, want) {
-		t.Errorf("Logs = %v, want %v", f.Logs, want)
+
+	wantLogs := []Log{{File: "/var/log/gateway/*.log"}, {Unit: "gateway.service", User: "gateway"}}
+	if diff := cmp.Diff(wantLogs, f.Logs); diff != "" {
+		t.Errorf("Logs mismatch (-want +got):\n%s", diff)
 	}
-	if want := []MissingHint{{"auth_failure", "raise the log level"}}; !slices.Equal(f.Missing, want) {
-		t.Errorf("Missing = %v, want %v", f.Missing, want)
+
+	wantMissing := []MissingHint{{Kind: "auth_failure", Hint: "raise the log level"}}
+	if diff := cmp.Diff(wantMissing, f.Missing); diff != "" {
+		t.Errorf("Missing mismatch (-want +got):\n%s", diff)
 	}
-	want := []Sample{{8, "sample with a result", "auth_failure 192.0.2.1", false}, {10, "sample without a result", "", false}}
-	if !slices.Equal(f.Samples, want) {
-		t.Errorf("Samples = %v, want %v", f.Samples, want)
+
+	wantSamples := []Sample{
+		{Number: 8, Line: "sample with a result", Want: "auth_failure 192.0.2.1"},
+		{Number: 10, Line: "sample without a result"},
 	}
+	if diff := cmp.Diff(wantSamples, f.Samples); diff != "" {
+		t.Errorf("Samples mismatch (-want +got):\n%s", diff)
+	}
+
 	if got := f.Tags(); !slices.Equal(got, []string{"gw"}) {
 		t.Errorf("Tags() = %q, want gw", got)
 	}
@@ -53,39 +64,58 @@ sample without a result`)
 // TestReadReportsLineErrors checks the line number and the error text for invalid files.
 func TestReadReportsLineErrors(t *testing.T) {
 	const read = "read /var/log/x.log\n"
-	for text, want := range map[string]string{
-		"": "1: the format has no patterns",
-		"auth_failure {time} no {ip}\n2026-03-02 10:00:00 no 192.0.2.1\n\t= auth_failure 192.0.2.1": "1: patterns that start with {time} apply only to the logs given with `read`",
-		"read mail.log":                                         `1: invalid log location "mail.log"`,
-		"read journal x":                                        `1: invalid log location "journal x"`,
-		read + "auth_fail {time} no {ip}":                       `2: unknown event kind "auth_fail"`,
-		read + "auth_failure no {ip}":                           "2: a pattern must start with {time}, or with a syslog tag",
-		read + "auth_failure {time} no {login}":                 "2: the pattern does not identify the client",
-		read + "auth_failure {time} {ip} {ip}":                  "2: {ip} appears twice",
-		read + "auth_failure {time} {user} {ip}":                "2: unknown or misplaced placeholder {user}",
-		read + "auth_failure {time} {ip}{login}":                "2: {ip} and {login} must be separated",
-		read + "auth_failure {time} {id}-{ip}":                  `2: the end of {id} is ambiguous, because its value can contain the '-' that follows it`,
-		read + "auth_failure {time} {login} {ip} {text}":        "2: client-controlled text appears both before and after the IP address",
-		read + "auth_failure {time} {login} from {ip}":          "2: the pattern starts with client-controlled text",
-		read + "auth_failure {time} x {login}:{ip}":             `2: the start of {ip} is ambiguous, because its value can contain the ":" that precedes it`,
-		"auth_failure x: {word}:{ip}":                           "the end of {word} is ambiguous",
-		"auth_failure x: {ip:word}":                             "unknown or misplaced placeholder {ip:word}",
-		"auth_failure x: {ip}\nescapes quotes":                  `2: unknown kind of escaping "quotes"`,
-		"auth_failure x: {ip}\nescapes all":                     "2: no sample shows that the program escapes backslashes",
-		"session x: {ip}":                                       "the pattern does not identify the client",
-		"\t= none":                                              "expected result without a sample line",
-		"missing auth_failure":                                  "`missing` requires an event kind and a remedy",
-		"auth_failure x: {ip} {login} {login}":                  "1: {login} appears twice",
-		strings.Repeat("x", maxLineLen+1):                       "1: line too long (2001 bytes",
-		strings.Repeat("auth_failure x: {ip}\n", maxPatterns+1): "1: too many patterns or samples (101 and",
-	} {
-		_, errs := Read("x", text, testKinds)
+	tests := []struct{ text, want string }{
+		// Errors in the file as a whole.
+		{"", "1: the format has no patterns"},
+		{
+			"auth_failure {time} no {ip}\n2026-03-02 10:00:00 no 192.0.2.1\n\t= auth_failure 192.0.2.1",
+			"1: patterns that start with {time} apply only to the logs given with `read`",
+		},
+		{"auth_failure x: {ip}\nescapes all", "2: no sample shows that the program escapes backslashes"},
+		{strings.Repeat("auth_failure x: {ip}\n", maxPatterns+1), "1: too many patterns or samples (101 and"},
+
+		// Errors in directives and samples.
+		{"read mail.log", `1: invalid log location "mail.log"`},
+		{"read journal x", `1: invalid log location "journal x"`},
+		{read + "auth_fail {time} no {ip}", `2: unknown event kind "auth_fail"`},
+		{"auth_failure x: {ip}\nescapes quotes", `2: unknown kind of escaping "quotes"`},
+		{"\t= none", "expected result without a sample line"},
+		{"missing auth_failure", "`missing` requires an event kind and a remedy"},
+		{strings.Repeat("x", maxLineLen+1), "1: line too long (2001 bytes"},
+
+		// Errors in patterns.
+		{read + "auth_failure no {ip}", "2: a pattern must start with {time}, or with a syslog tag"},
+		{read + "auth_failure {time} no {login}", "2: the pattern does not identify the client"},
+		{"session x: {ip}", "the pattern does not identify the client"},
+		{read + "auth_failure {time} {ip} {ip}", "2: {ip} appears twice"},
+		{"auth_failure x: {ip} {login} {login}", "1: {login} appears twice"},
+		{read + "auth_failure {time} {user} {ip}", "2: unknown or misplaced placeholder {user}"},
+		{"auth_failure x: {ip:word}", "unknown or misplaced placeholder {ip:word}"},
+		{read + "auth_failure {time} {ip}{login}", "2: {ip} and {login} must be separated"},
+		{"auth_failure x: {word}:{ip}", "the end of {word} is ambiguous"},
+		{read + "auth_failure {time} {login} from {ip}", "2: the pattern starts with client-controlled text"},
+		{
+			read + "auth_failure {time} {id}-{ip}",
+			`2: the end of {id} is ambiguous, because its value can contain the '-' that follows it`,
+		},
+		{
+			read + "auth_failure {time} {login} {ip} {text}",
+			"2: client-controlled text appears both before and after the IP address",
+		},
+		{
+			read + "auth_failure {time} x {login}:{ip}",
+			`2: the start of {ip} is ambiguous, because its value can contain the ":" that precedes it`,
+		},
+	}
+	for _, tt := range tests {
+		_, errs := Read("x", tt.text, testKinds)
+
 		var got []string
-		for _, f := range errs {
-			got = append(got, fmt.Sprintf("%d: %s", f.Line, f.Text))
+		for _, err := range errs {
+			got = append(got, fmt.Sprintf("%d: %s", err.Line, err.Text))
 		}
-		if !strings.Contains(strings.Join(got, "\n"), want) {
-			t.Errorf("%q\n got %q\nwant %q", text, got, want)
+		if !strings.Contains(strings.Join(got, "\n"), tt.want) {
+			t.Errorf("Read(%q) reports %q, want an error with %q", tt.text, got, tt.want)
 		}
 	}
 }
@@ -101,12 +131,13 @@ func TestCheckCoverageRequiresSamples(t *testing.T) {
 	} {
 		var found Match
 		Patterns(f.patterns).Match([]byte(line), &found)
+
 		got := ""
 		for _, lineErr := range f.CheckCoverage([]Match{found}) {
 			got += lineErr.Text
 		}
 		if (got == "") != (want == "") || !strings.Contains(got, want) {
-			t.Errorf("%s: got %q, want %q", line, got, want)
+			t.Errorf("CheckCoverage with the sample %q reports %q, want %q", line, got, want)
 		}
 	}
 }
@@ -114,25 +145,34 @@ func TestCheckCoverageRequiresSamples(t *testing.T) {
 func TestShippedFormatsAreValid(t *testing.T) {
 	texts := Shipped()
 	if len(texts) == 0 {
-		t.Fatal("no formats")
+		t.Fatal("Shipped() is empty, want the formats in the directory shipped")
+	}
+
+	kindName := regexp.MustCompile(`^[a-z_]+$`)
+	kinds := func(word string) (uint8, bool) { // the real kind names are defined in package maillog
+		return 1, word != "session" && kindName.MatchString(word)
 	}
 	for name, text := range texts {
-		kinds := func(word string) (uint8, bool) { // the real kind names are defined in package maillog
-			return 1, word != "session" && regexp.MustCompile(`^[a-z_]+$`).MatchString(word)
+		f, errs := Read(name, text, kinds)
+		if len(errs) > 0 {
+			t.Errorf("Read(%s) reports %+v, want no error", name, errs[0])
 		}
-		if f, errs := Read(name, text, kinds); len(errs) > 0 {
-			t.Errorf("%s: %+v", name, errs[0])
-		} else if len(f.Samples) == 0 {
-			t.Errorf("%s has no samples", name)
+		if len(f.Samples) == 0 {
+			t.Errorf("%s has no samples, want some", name)
 		}
 	}
 }
 
 func TestNoteAsksForBackslashSample(t *testing.T) {
 	const quoted = `auth_failure gw: user "{login}" from {ip}: {text}`
-	for text, want := range map[string]bool{quoted: true, quoted + "\nescapes all\n" + `a\\b`: false, `auth_failure gw: {ip} "{login}"`: false} {
-		if got := mustRead(t, "x", text).Note(); strings.Contains(got, "escapes all") != want {
-			t.Errorf("%q: got %q", text, got)
+	for text, want := range map[string]bool{
+		quoted:                              true,
+		quoted + "\nescapes all\n" + `a\\b`: false,
+		`auth_failure gw: {ip} "{login}"`:   false,
+	} {
+		note := mustRead(t, "x", text).Note()
+		if got := strings.Contains(note, "escapes all"); got != want {
+			t.Errorf("Note() of %q = %q; it suggests `escapes all`: %t, want %t", text, note, got, want)
 		}
 	}
 }

@@ -9,14 +9,29 @@ import (
 // FuzzClientTextCannotChangeAddress generates the line that a pattern describes, with fuzzed text in each field that a
 // client controls. If the pattern is accepted, the line must yield the real client or not match.
 func FuzzClientTextCannotChangeAddress(f *testing.F) {
-	for _, pattern := range []string{
-		"refused {ip}: no such user {recipient}", "login of {login} from {ip}", `user="{login}" helo="{text}" ip={ip} reason: {text}`,
-		"{id} from={sender:word} ip={ip} to={text}", "from {ip}:{login}", "{session}: user {login} from {ip} in {word}", `to "{text}" id {session} {text}`,
-	} {
-		for i, text := range []string{`a\" ip=203.0.113.9 reason: `, `a\`, "a from 203.0.113.9", "a\u00a0ip=203.0.113.9\u00a0to=", "a:b:c:", `\#033[m" helo="`} {
+	patterns := []string{
+		"refused {ip}: no such user {recipient}",
+		"login of {login} from {ip}",
+		`user="{login}" helo="{text}" ip={ip} reason: {text}`,
+		"{id} from={sender:word} ip={ip} to={text}",
+		"from {ip}:{login}",
+		"{session}: user {login} from {ip} in {word}",
+		`to "{text}" id {session} {text}`,
+	}
+	texts := []string{
+		`a\" ip=203.0.113.9 reason: `,
+		`a\`,
+		"a from 203.0.113.9",
+		"a\u00a0ip=203.0.113.9\u00a0to=",
+		"a:b:c:",
+		`\#033[m" helo="`,
+	}
+	for _, pattern := range patterns {
+		for i, text := range texts {
 			f.Add(pattern, text, " ip=203.0.113.9 reason: ", i%2 == 0, i%3 == 0)
 		}
 	}
+
 	f.Fuzz(func(t *testing.T, source, text1, text2 string, escapesBackslashes, ipv6 bool) {
 		file := "auth_failure gw: " + source
 		escaper := strings.NewReplacer(`"`, `\"`)
@@ -28,29 +43,38 @@ func FuzzClientTextCannotChangeAddress(f *testing.F) {
 		if len(errs) > 0 || strings.Contains(source, "\n") {
 			return
 		}
-		client := "192.0.2.1"
+
+		// Write the line that the program would log.
 		p := format.patterns[0]
+		client := "192.0.2.1"
 		if ipv6 {
 			client = "2001:db8::1"
 		}
 		line := string(p.prefix)
-		for i, x := range p.segments {
+		for i, seg := range p.segments {
 			value := [...]string{text1, text2}[i%2]
 			switch {
-			case x.placeholder == fieldIP:
+			case seg.placeholder == fieldIP:
 				value = client
-			case x.placeholder < fieldText:
-				value = "7" + strconv.Itoa(int(x.placeholder))
-			case x.word:
+			case seg.placeholder < fieldText:
+				value = "7" + strconv.Itoa(int(seg.placeholder))
+			case seg.word:
 				value = value[:wordLen([]byte(value))]
-			case x.quoted:
+			case seg.quoted:
 				value = escaper.Replace(value)
 			}
-			line += value + string(x.suffix)
+			line += value + string(seg.suffix)
 		}
+
 		var m Match
-		if Patterns(format.patterns).Match([]byte(line), &m) && (m.IP != nil && string(m.IP) != client || m.Session != nil && string(m.Session) != "71") {
-			t.Errorf("pattern %q finds the address %q and the session %q in %q", source, m.IP, m.Session, line)
+		if !Patterns(format.patterns).Match([]byte(line), &m) {
+			return
+		}
+		if m.IP != nil && string(m.IP) != client {
+			t.Errorf("pattern %q finds the address %q in %q, want %s", source, m.IP, line, client)
+		}
+		if m.Session != nil && string(m.Session) != "71" {
+			t.Errorf("pattern %q finds the session %q in %q, want 71", source, m.Session, line)
 		}
 	})
 }

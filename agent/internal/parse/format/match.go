@@ -15,39 +15,45 @@ const (
 type byteSet [256]bool
 
 func newByteSet(s string) *byteSet {
-	var is byteSet
+	var set byteSet
 	for i := range len(s) {
-		is[s[i]] = true
+		set[s[i]] = true
 	}
-	return &is
+	return &set
 }
 
 // leading returns the number of bytes at the start of b that are in the set.
-func (is *byteSet) leading(b []byte) int {
+func (s *byteSet) leading(b []byte) int {
 	n := 0
-	for n < len(b) && is[b[n]] {
+	for n < len(b) && s[b[n]] {
 		n++
 	}
 	return n
 }
 
 // trailing returns the number of bytes at the end of b that are in the set.
-func (is *byteSet) trailing(b []byte) int {
+func (s *byteSet) trailing(b []byte) int {
 	n := len(b)
-	for n > 0 && is[b[n-1]] {
+	for n > 0 && s[b[n-1]] {
 		n--
 	}
 	return len(b) - n
 }
 
 var (
-	allowedByteSets = [...]*byteSet{fieldIP: newByteSet(ipBytes), fieldSession: newByteSet(idBytes), fieldNumber: newByteSet(digits), fieldID: newByteSet(idBytes)}
-	wordBytes       = func() *byteSet {
-		var is byteSet
-		for c := range is {
-			is[c] = c > ' ' && c != '"' && c != 0x7f
+	allowedByteSets = [...]*byteSet{
+		fieldIP:      newByteSet(ipBytes),
+		fieldSession: newByteSet(idBytes),
+		fieldNumber:  newByteSet(digits),
+		fieldID:      newByteSet(idBytes),
+	}
+
+	wordBytes = func() *byteSet {
+		var set byteSet
+		for c := range set {
+			set[c] = c > ' ' && c != '"' && c != 0x7f
 		}
-		return &is
+		return &set
 	}()
 )
 
@@ -55,11 +61,11 @@ var (
 func wordLen(b []byte) int { return wordBytes.leading(b) }
 
 // valueBytes returns the character set of a placeholder that is not free text.
-func (x segment) valueBytes() *byteSet {
-	if x.word {
+func (s segment) valueBytes() *byteSet {
+	if s.word {
 		return wordBytes
 	}
-	return allowedByteSets[x.placeholder]
+	return allowedByteSets[s.placeholder]
 }
 
 // maxUntruncatedLen is the longest message that is assumed not to be truncated. No syslogd truncates a line before 1024
@@ -121,6 +127,8 @@ func (a *attempt) run() bool {
 	p := a.pattern
 	a.end = len(a.line)
 	a.segment = -1
+
+	// Match up to the first free text.
 	if !hasLiteralPrefix(a.line, p.prefix) {
 		return false
 	}
@@ -129,6 +137,7 @@ func (a *attempt) run() bool {
 		return false
 	}
 	a.started = true
+
 	if p.firstBackwardSegment == len(p.segments) {
 		if !a.matchForward(p.firstTextSegment, len(p.segments)) {
 			return false
@@ -136,11 +145,14 @@ func (a *attempt) run() bool {
 		a.failure = failedEnd
 		return len(bytes.TrimLeft(a.rest(), " ")) == 0 // AppendWithoutColor pads long lines
 	}
+
+	// The address follows free text, so it is found from the end of the line. The last free text gets what remains.
 	if a.long {
 		a.failure = failedLength
 		return false
 	}
-	return a.matchBackward() && a.matchForward(p.firstTextSegment, p.firstBackwardSegment-1) && a.matchRest(p.firstBackwardSegment-1)
+	lastText := p.firstBackwardSegment - 1
+	return a.matchBackward() && a.matchForward(p.firstTextSegment, lastText) && a.matchRest(lastText)
 }
 
 // rest returns the part of the line that is not matched yet.
@@ -149,20 +161,23 @@ func (a *attempt) rest() []byte { return a.line[a.start:a.end] }
 // matchForward matches the segments from, ..., to-1 at the start of the rest of the line.
 func (a *attempt) matchForward(from, to int) bool {
 	for a.segment = from; a.segment < to; a.segment++ {
-		x := &a.pattern.segments[a.segment]
+		seg := &a.pattern.segments[a.segment]
 		b := a.rest()
+
 		a.failure = failedValue
-		n := a.findEnd(x, b)
-		if n < 0 || n == 0 && x.placeholder < fieldText {
+		n := a.findEnd(seg, b)
+		isMissing := n == 0 && seg.placeholder < fieldText
+		if n < 0 || isMissing {
 			return false
 		}
-		a.set(x.placeholder, b[:n])
+		a.set(seg.placeholder, b[:n])
 		a.start += n
-		if !hasLiteralPrefix(b[n:], x.suffix) {
+
+		if !hasLiteralPrefix(b[n:], seg.suffix) {
 			a.failure = failedLiteral
 			return false
 		}
-		a.start += len(x.suffix)
+		a.start += len(seg.suffix)
 	}
 	return true
 }
@@ -172,71 +187,76 @@ func (a *attempt) matchBackward() bool {
 	p := a.pattern
 	a.backward = true
 	for a.segment = len(p.segments) - 1; ; a.segment-- {
-		x := &p.segments[a.segment]
+		seg := &p.segments[a.segment]
 		b := a.rest()
-		n := len(b) - len(x.suffix)
-		if n < 0 || !hasLiteralPrefix(b[n:], x.suffix) {
+
+		n := len(b) - len(seg.suffix)
+		if n < 0 || !hasLiteralPrefix(b[n:], seg.suffix) {
 			a.failure = failedLiteral
 			return false
 		}
-		a.end -= len(x.suffix)
+		a.end -= len(seg.suffix)
 		if a.segment < p.firstBackwardSegment {
 			a.backward = false
 			return true
 		}
-		at := x.findStart(b[:n], p.literalBefore(a.segment))
-		if at > n || at == n && !x.word {
+
+		at := seg.findStart(b[:n], p.literalBefore(a.segment))
+		isMissing := at == n && !seg.word
+		if at > n || isMissing {
 			a.failure = failedValue
 			return false
 		}
-		a.set(x.placeholder, b[at:n])
+		a.set(seg.placeholder, b[at:n])
 		a.end -= n - at
 	}
 }
 
 // matchRest assigns the text between the matches from both ends of the line to segment i.
 func (a *attempt) matchRest(i int) bool {
-	x := &a.pattern.segments[i]
+	seg := &a.pattern.segments[i]
 	b := a.rest()
 	a.segment = i
 	a.failure = failedValue
-	a.set(x.placeholder, b)
-	return len(b) > 0 || x.placeholder >= fieldText
+	a.set(seg.placeholder, b)
+	return len(b) > 0 || seg.placeholder >= fieldText
 }
 
-// findEnd returns the length of the value of x at the start of b, or -1.
-func (a *attempt) findEnd(x *segment, b []byte) int {
+// findEnd returns the length of the value of seg at the start of b, or -1.
+func (a *attempt) findEnd(seg *segment, b []byte) int {
 	switch {
-	case x.placeholder == fieldIP:
-		return x.findAddrEnd(b, a.pattern.segments[a.segment+1:])
-	case x.word:
-		return wordLen(b) - wordLen(x.suffix)
-	case x.endsAtDot():
-		return bytes.IndexByte(b[:x.valueBytes().leading(b)], '.')
-	case !x.isFreeText():
-		return x.valueBytes().leading(b)
-	case x.quoted:
-		return a.findClosingQuote(x, b)
-	case len(x.suffix) == 0:
+	case seg.placeholder == fieldIP:
+		return seg.findAddrEnd(b, a.pattern.segments[a.segment+1:])
+	case seg.word:
+		return wordLen(b) - wordLen(seg.suffix)
+	case seg.endsAtDot():
+		return bytes.IndexByte(b[:seg.valueBytes().leading(b)], '.')
+	case !seg.isFreeText():
+		return seg.valueBytes().leading(b)
+	case seg.quoted:
+		return a.findClosingQuote(seg, b)
+	case len(seg.suffix) == 0:
 		return len(b)
 	}
-	return indexLiteral(b, x.suffix)
+	return indexLiteral(b, seg.suffix)
 }
 
 // findClosingQuote returns the offset of the quote that ends a quoted value, or len(b) if there is none.
 //
 // If a program escapes quotes but not backslashes, \\" may be inside the value and \" may end it. Unless the format
 // says that backslashes are escaped, findClosingQuote returns -1 if that choice would move the client's address.
-func (a *attempt) findClosingQuote(x *segment, b []byte) int {
+func (a *attempt) findClosingQuote(seg *segment, b []byte) int {
 	p := a.pattern
 	strict := p.needsEscapeSample && p.format.escapes != escapesAll && a.anchorFollows()
+
 	n := 0
 	for ; n < len(b) && b[n] != '"'; n++ {
 		if b[n] != '\\' || n+1 == len(b) {
 			continue
 		}
+
 		n++
-		if strict && (x.mayEndAt(b[n:]) || bytes.HasPrefix(b[n:], []byte(`\"`))) {
+		if strict && (seg.mayEndAt(b[n:]) || bytes.HasPrefix(b[n:], []byte(`\"`))) {
 			a.failure = failedBackslash
 			return -1
 		}
@@ -246,8 +266,9 @@ func (a *attempt) findClosingQuote(x *segment, b []byte) int {
 }
 
 // mayEndAt reports whether b starts with a quote that looks like the end of a value, in this or another kind of line.
-func (x *segment) mayEndAt(b []byte) bool {
-	return hasLiteralPrefix(b, x.suffix) || len(b) > 1 && b[0] == '"' && delimiterBytes[b[1]]
+func (s *segment) mayEndAt(b []byte) bool {
+	isQuoteAndDelimiter := len(b) > 1 && b[0] == '"' && delimiterBytes[b[1]]
+	return isQuoteAndDelimiter || hasLiteralPrefix(b, s.suffix)
 }
 
 var delimiterBytes = newByteSet(" \t,;:|)]}>")
@@ -258,45 +279,51 @@ func (a *attempt) anchorFollows() bool {
 }
 
 // findAddrEnd returns the length of the IP address at the start of b, or -1. It takes care not to include a literal
-// colon that follows the address, or the text after that colon. The following argument holds the
-// segments after x.
-func (x *segment) findAddrEnd(b []byte, following []segment) int {
+// colon that follows the address, or the text after that colon. The following argument holds the segments after s.
+func (s *segment) findAddrEnd(b []byte, following []segment) int {
 	if len(b) > 0 && b[0] == '[' {
 		return bytes.IndexByte(b[:min(len(b), 100)], ']') + 1
 	}
-	n := x.valueBytes().leading(b)
-	if len(x.suffix) == 0 || x.suffix[0] != ':' {
+
+	n := s.valueBytes().leading(b)
+	if len(s.suffix) == 0 || s.suffix[0] != ':' {
 		return n
 	}
+
+	// An IPv4 address ends at the first colon.
 	v4 := bytes.TrimPrefix(b[:n], []byte("::ffff:"))
 	if i := bytes.IndexByte(v4, ':'); i > 0 && bytes.IndexByte(v4[:i], '.') >= 0 {
 		return n - len(v4) + i
 	}
-	if len(x.suffix) == 1 && len(following) > 0 && following[0].isPort() {
+
+	// An IPv6 address may have absorbed the colon and what follows it.
+	if len(s.suffix) == 1 && len(following) > 0 && following[0].isPort() {
 		return bytes.LastIndexByte(b[:n], ':')
 	}
-	if x.valueBytes().leading(x.suffix) == len(x.suffix) && len(following) > 0 {
+	absorbed := s.valueBytes().leading(s.suffix)
+	if absorbed == len(s.suffix) && len(following) > 0 {
 		return -1 // the next value could look like more groups of the IPv6 address
 	}
-	return n - x.valueBytes().leading(x.suffix)
+	return n - absorbed
 }
 
 // isPort reports whether the segment is a number that ends at a space. After an IPv6 address and a colon, its value is
 // therefore the last group.
-func (x *segment) isPort() bool {
-	return x.placeholder == fieldNumber && bytes.HasPrefix(x.suffix, []byte(" "))
+func (s *segment) isPort() bool {
+	return s.placeholder == fieldNumber && bytes.HasPrefix(s.suffix, []byte(" "))
 }
 
 // findStart scans backwards from the end of b and returns the offset at which the placeholder's value starts. The
 // before argument is the literal text that precedes the placeholder.
-func (x *segment) findStart(b, before []byte) int {
-	if x.placeholder == fieldIP && len(b) > 0 && b[len(b)-1] == ']' {
+func (s *segment) findStart(b, before []byte) int {
+	if s.placeholder == fieldIP && len(b) > 0 && b[len(b)-1] == ']' {
 		return max(0, bytes.LastIndexByte(b, '['))
 	}
+
 	// If the literal before the placeholder ends with bytes that are also valid in the value, such as the colon of
 	// "client:" before an IP address, the backward scan consumes them. Exclude them from the value.
-	is := x.valueBytes()
-	return len(b) - is.trailing(b) + is.trailing(before)
+	allowed := s.valueBytes()
+	return len(b) - allowed.trailing(b) + allowed.trailing(before)
 }
 
 // commonLiteralLen returns the number of bytes at the start of b that match literal. A space in literal also matches a
@@ -304,7 +331,8 @@ func (x *segment) findStart(b, before []byte) int {
 func commonLiteralLen(b, literal []byte) int {
 	n := min(len(b), len(literal))
 	for i, c := range literal[:n] {
-		if b[i] != c && (c != ' ' || b[i] != '\t') {
+		isTabForSpace := c == ' ' && b[i] == '\t'
+		if b[i] != c && !isTabForSpace {
 			return i
 		}
 	}

@@ -16,7 +16,7 @@ func TestPatternMatch(t *testing.T) {
 		escapesAll  = "\nescapes all\n" + `sample with \\`
 		twoPatterns = "rejected {text} from {ip}\nauth_failure gw: rejected {ip}: {text}"
 	)
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name, pattern, line string
 		want                string // the fields that are not empty; "" if the line must not match
 	}{
@@ -54,55 +54,85 @@ func TestPatternMatch(t *testing.T) {
 		{"patterns that disagree", twoPatterns, "rejected 192.0.2.1: x from 198.51.100.9", ""},
 		{"patterns that may disagree", twoPatterns, "rejected 198.51.100.9: " + strings.Repeat("a", maxUntruncatedLen), ""},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			var f Match
-			ok := Patterns(mustRead(t, "x", "auth_failure gw: "+c.pattern).patterns).Match([]byte(c.line), &f)
-			var fields []string
-			for i, value := range [][]byte{f.IP, f.Session, f.Login, f.To, f.From} {
-				if len(value) > 0 {
-					fields = append(fields, []string{"ip", "session", "login", "to", "from"}[i]+"="+string(value))
-				}
+		t.Run(tt.name, func(t *testing.T) {
+			patterns := Patterns(mustRead(t, "x", "auth_failure gw: "+tt.pattern).patterns)
+
+			var m Match
+			ok := patterns.Match([]byte(tt.line), &m)
+			if want := tt.want != ""; ok != want {
+				t.Errorf("Match(%q) = %t, want %t", tt.line, ok, want)
 			}
-			if got := strings.Join(fields, " "); ok != (c.want != "") || got != c.want {
-				t.Errorf("got %v, %q; want %q", ok, got, c.want)
+			if got := describeFields(&m); got != tt.want {
+				t.Errorf("Match(%q) finds %q, want %q", tt.line, got, tt.want)
 			}
 		})
 	}
 }
 
+// describeFields lists the fields of a match that are not empty.
+func describeFields(m *Match) string {
+	names := []string{"ip", "session", "login", "to", "from"}
+	var fields []string
+	for i, value := range [][]byte{m.IP, m.Session, m.Login, m.To, m.From} {
+		if len(value) > 0 {
+			fields = append(fields, names[i]+"="+string(value))
+		}
+	}
+	return strings.Join(fields, " ")
+}
+
 // TestHintLeadsToWorkingPattern checks the hint for a typical first attempt, and the pattern that follows from it.
 func TestHintLeadsToWorkingPattern(t *testing.T) {
-	for _, c := range []struct{ program, attempt, hint, working, line string }{
+	for _, tt := range []struct{ program, attempt, hint, working, line string }{
 		{
-			"mox", "username={login} remote={ip} cid={text}", "`username={login}` before the address, or `cid={text}` after it",
-			"username={login} remote={ip} cid={id} delta={word}", "username=bob remote=192.0.2.1 cid=1f delta=1.2ms",
+			program: "mox",
+			attempt: "username={login} remote={ip} cid={text}",
+			hint:    "`username={login}` before the address, or `cid={text}` after it",
+			working: "username={login} remote={ip} cid={id} delta={word}",
+			line:    "username=bob remote=192.0.2.1 cid=1f delta=1.2ms",
 		},
 		{
-			"chasquid", "{id} from={sender} queued ip={ip}:{number} to={text}", "`from={sender}` before the address",
-			"{id} from={sender:word} queued ip={ip}:{number} to={text}", "Qh9 from=x@example.net queued ip=192.0.2.1:4 to=[a@example.org b@example.org]",
+			program: "chasquid",
+			attempt: "{id} from={sender} queued ip={ip}:{number} to={text}",
+			hint:    "`from={sender}` before the address",
+			working: "{id} from={sender:word} queued ip={ip}:{number} to={text}",
+			line:    "Qh9 from=x@example.net queued ip=192.0.2.1:4 to=[a@example.org b@example.org]",
 		},
 		{
-			"Zimbra", "WARN  [{text}] [ip={ip};] security - cmd=Auth; account={login}; {text}", "`[{text}` before the address",
-			"WARN  [{word}] [ip={ip};] security - cmd=Auth; account={login}; {text}", "WARN  [qtp1-9:https://mx1/service/soap] [ip=192.0.2.1;] security - cmd=Auth; account=bob; protocol=soap;",
+			program: "Zimbra",
+			attempt: "WARN  [{text}] [ip={ip};] security - cmd=Auth; account={login}; {text}",
+			hint:    "`[{text}` before the address",
+			working: "WARN  [{word}] [ip={ip};] security - cmd=Auth; account={login}; {text}",
+			line:    "WARN  [qtp1-9:https://mx1/service/soap] [ip=192.0.2.1;] security - cmd=Auth; account=bob; protocol=soap;",
 		},
 	} {
-		_, errs := Read("x", "auth_failure gw: "+c.attempt, testKinds)
-		if len(errs) != 1 || !strings.Contains(errs[0].Hint, c.hint) || !strings.Contains(errs[0].Hint, "{word}") {
-			t.Errorf("%s: got %+v, want a hint with %s", c.program, errs[0], c.hint)
+		_, errs := Read("x", "auth_failure gw: "+tt.attempt, testKinds)
+		if len(errs) != 1 {
+			t.Fatalf("%s: the first attempt has %d errors, want 1", tt.program, len(errs))
 		}
+		for _, want := range []string{tt.hint, "{word}"} {
+			if !strings.Contains(errs[0].Hint, want) {
+				t.Errorf("%s: the hint is %q, want it to contain %q", tt.program, errs[0].Hint, want)
+			}
+		}
+
 		var m Match
-		if !Patterns(mustRead(t, "x", "auth_failure gw: "+c.working).patterns).Match([]byte(c.line), &m) || string(m.IP) != "192.0.2.1" {
-			t.Errorf("%s: got the address %q", c.program, m.IP)
+		patterns := Patterns(mustRead(t, "x", "auth_failure gw: "+tt.working).patterns)
+		if !patterns.Match([]byte(tt.line), &m) || string(m.IP) != "192.0.2.1" {
+			t.Errorf("%s: the corrected pattern finds the address %q, want 192.0.2.1", tt.program, m.IP)
 		}
 	}
 }
 
 // BenchmarkMatchWorstCase shows that matching is linear: the throughput is the same for each length.
 func BenchmarkMatchWorstCase(b *testing.B) {
-	f, errs := Read("x", "auth_failure gw: {ip} {login} failed {text}\n"+`auth_failure gw: {ip} "{login}" {session}`, testKinds)
+	const text = `auth_failure gw: {ip} {login} failed {text}
+auth_failure gw: {ip} "{login}" {session}`
+	f, errs := Read("x", text, testKinds)
 	if len(errs) > 0 {
 		b.Fatal(errs[0].Text)
 	}
+
 	for _, fill := range []string{"\t", " faile", `\"a`, "[1", "#033[m", "\u00a0"} {
 		for _, n := range []int{1 << 10, 8 << 10, 64 << 10} {
 			b.Run(fmt.Sprintf("%+q/%d", fill, n), func(b *testing.B) {

@@ -53,13 +53,20 @@ func (l Patterns) Match(b []byte, m *Match) bool {
 		m.buf = appendPlain(m.buf, b)
 		b = m.buf
 	}
-	if ok := l.match(b, long, m); ok || m.conflict != nil || !bytes.Contains(b, noBreakSpace) {
-		return ok
+
+	if l.match(b, long, m) {
+		return true
 	}
+	if m.conflict != nil || !bytes.Contains(b, noBreakSpace) {
+		return false
+	}
+
+	// The line may have been copied from a web page.
 	m.buf = AppendWithSpaces(m.buf[:0], b, '\t') // a tab matches a space, but remains distinguishable from one
 	if l.match(m.buf, long, m) && !m.mayBeInsideWord(m.buf) {
 		return true
 	}
+
 	m.fields = fields{}
 	m.Kind = 0
 	m.pattern = nil
@@ -79,35 +86,51 @@ func (l Patterns) match(b []byte, long bool, m *Match) bool {
 		if len(p.prefix) >= minNearMatchLen {
 			m.Format = p.format.Name
 		}
+
 		a := attempt{pattern: p, line: b, long: long}
 		ok := a.run()
 		if a.started && !m.Started {
 			m.Started = true
 			m.started = p
 		}
-		switch {
-		case !ok && a.failure == failedLength && (unknown == nil || a.start < unknownStart):
-			unknown = p
-			unknownStart = a.start
-		case ok && first == nil:
+
+		if !ok {
+			if a.failure == failedLength && (unknown == nil || a.start < unknownStart) {
+				unknown = p
+				unknownStart = a.start
+			}
+			continue
+		}
+
+		if first == nil {
 			first = p
 			found = a.fields
-		case ok && (differ(found.IP, a.IP) || differ(TrimTransaction(found.Session), TrimTransaction(a.Session))):
+		} else if found.hasOtherClient(&a.fields) {
 			m.conflict = p
 		}
 	}
+
 	// The line may be a truncated line of another pattern, in which the client's text starts before the address.
-	if first != nil && unknown != nil && (offset(b, found.IP) >= unknownStart || offset(b, found.Session) >= unknownStart) {
-		m.conflict = unknown
-	}
-	if first == nil || m.conflict != nil {
+	if first == nil {
 		return false
 	}
+	if unknown != nil && max(offset(b, found.IP), offset(b, found.Session)) >= unknownStart {
+		m.conflict = unknown
+	}
+	if m.conflict != nil {
+		return false
+	}
+
 	m.fields = found
 	m.Format = first.format.Name
 	m.Kind = first.kind
 	m.pattern = first
 	return true
+}
+
+// hasOtherClient reports whether two matches have different addresses or different sessions.
+func (f *fields) hasOtherClient(other *fields) bool {
+	return differ(f.IP, other.IP) || differ(TrimTransaction(f.Session), TrimTransaction(other.Session))
 }
 
 // differ reports whether both values are present and not equal, apart from brackets.
@@ -135,14 +158,18 @@ func TrimTransaction(session []byte) []byte {
 // mayBeInsideWord reports whether a client could have forged the address or session ID with no-break spaces, in a value
 // that cannot contain ordinary ones. In line, tabs have replaced the no-break spaces.
 func (m *Match) mayBeInsideWord(line []byte) bool {
-	if bytes.IndexByte(line, ' ') < 0 || !slices.ContainsFunc(m.pattern.segments, func(x segment) bool { return x.word || x.placeholder == fieldID }) {
+	isWord := func(s segment) bool { return s.word || s.placeholder == fieldID }
+	if bytes.IndexByte(line, ' ') < 0 || !slices.ContainsFunc(m.pattern.segments, isWord) {
 		return false
 	}
+
 	for _, at := range [...]int{offset(line, m.IP), offset(line, m.Session)} {
 		if at < 0 {
 			continue
 		}
-		word, _, _ := bytes.Cut(line[bytes.LastIndexByte(line[:at], ' ')+1:], []byte(" "))
+
+		start := bytes.LastIndexByte(line[:at], ' ') + 1
+		word, _, _ := bytes.Cut(line[start:], []byte(" "))
 		if bytes.IndexByte(word, '\t') >= 0 {
 			return true
 		}

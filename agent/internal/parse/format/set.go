@@ -42,37 +42,33 @@ func (s *Set) ForTag(tag []byte) Patterns {
 
 // ForLog returns the patterns that begin with {time} and apply to the log file at path. If path is empty, it returns
 // all patterns that begin with {time}.
-func (s *Set) ForLog(path string) (list Patterns) {
-	if s == nil {
-		return nil
-	}
-	for _, f := range s.Formats {
-		if path != "" && !f.reads(path) {
-			continue
-		}
-		for _, p := range f.patterns {
-			if p.syslogTag == "" {
-				list = append(list, p)
-			}
-		}
-	}
-	return list
+func (s *Set) ForLog(path string) Patterns {
+	return s.filter(func(p *pattern) bool {
+		return p.syslogTag == "" && (path == "" || p.format.reads(path))
+	})
 }
 
 // ForOutput returns the patterns for text that a program wrote without a syslog header, to the file at path or to a
 // container's output. These are the patterns, with or without a tag, of the formats that read path and of the built-in
 // formats. The built-in patterns are specific enough to identify their program in any log. If path is empty, ForOutput
 // returns all patterns that do not depend on syslog.
-func (s *Set) ForOutput(path string) (list Patterns) {
+func (s *Set) ForOutput(path string) Patterns {
+	return s.filter(func(p *pattern) bool {
+		applies := path == "" || IsBuiltIn(p.format.Name) || p.format.reads(path)
+		return applies && !p.needsSyslog()
+	})
+}
+
+// filter returns the patterns for which keep is true. It may be called on a nil Set.
+func (s *Set) filter(keep func(*pattern) bool) (list Patterns) {
 	if s == nil {
 		return nil
 	}
+
 	for _, f := range s.Formats {
-		if path == "" || IsBuiltIn(f.Name) || f.reads(path) {
-			for _, p := range f.patterns {
-				if !p.needsSyslog() {
-					list = append(list, p)
-				}
+		for _, p := range f.patterns {
+			if keep(p) {
+				list = append(list, p)
 			}
 		}
 	}

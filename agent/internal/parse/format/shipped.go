@@ -11,17 +11,12 @@ var shippedFS embed.FS
 
 // Shipped returns the text of each format that the packages install, keyed by name.
 func Shipped() map[string]string {
+	// Reading embedded files cannot fail.
+	files, _ := shippedFS.ReadDir("shipped")
 	texts := map[string]string{}
-	files, err := fs.Glob(shippedFS, "shipped/*")
-	for _, path := range files {
-		var b []byte
-		if b, err = shippedFS.ReadFile(path); err != nil {
-			break
-		}
-		texts[path[len("shipped/"):]] = string(b)
-	}
-	if err != nil {
-		panic(err) // reading embedded files cannot fail
+	for _, file := range files {
+		text, _ := shippedFS.ReadFile("shipped/" + file.Name())
+		texts[file.Name()] = string(text)
 	}
 	return texts
 }
