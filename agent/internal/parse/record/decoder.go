@@ -14,8 +14,10 @@ import (
 var (
 	ErrNoLine    = errors.New("no log line")
 	ErrDamaged   = errors.New("ignoring records that are too long or malformed")
-	ErrUntrusted = errors.New("ignoring the journal records of regular users, and those of containers unless the log has only one container's")
-	ErrForgeable = errors.New("ignoring Dovecot's logins, because any client can forge them through nginx's lines in the same output")
+	ErrUntrusted = errors.New("ignoring the journal records of regular users, " +
+		"and those of containers unless the log has only one container's")
+	ErrForgeable = errors.New("ignoring Dovecot's logins, " +
+		"because any client can forge them through nginx's lines in the same output")
 )
 
 const (
@@ -28,8 +30,8 @@ const (
 // A Line is a decoded log line.
 type Line struct {
 	Text []byte
-	// RefTime is the reference time for parsing Text. It is the time of the record, in the time zone of the timestamp in
-	// Text, so it supplies the year and the zone if that timestamp lacks them.
+	// RefTime is the reference time for parsing Text. It is the time of the record, in the time zone of the timestamp
+	// in Text, so it supplies the year and the zone if that timestamp lacks them.
 	RefTime time.Time
 }
 
@@ -176,7 +178,8 @@ func (d *Decoder) HasPending() bool {
 // ForgetPending forgets the incomplete lines, because their records will be read again.
 func (d *Decoder) ForgetPending() { clear(d.pending) }
 
-var nginxMailProxyLine = regexp.MustCompile(`^[0-9/]{10} [0-9:]{8} \[info\] \d+#\d+: \*\d+ client (\S+ connected to |login failed: )`)
+var nginxMailProxyLine = regexp.MustCompile(
+	`^[0-9/]{10} [0-9:]{8} \[info\] \d+#\d+: \*\d+ client (\S+ connected to |login failed: )`)
 
 // checkForgeable returns an error if a line, or an earlier line of its stream, is from nginx's mail proxy.
 //

@@ -3,10 +3,11 @@ package record
 import (
 	"encoding/json"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // testTime is the time of the records that journalJSON returns.
@@ -41,8 +42,10 @@ var encoders = map[Format]func(stream, text string, partial bool) string{
 func checkDecode(t *testing.T, d *Decoder, records []string, want ...string) {
 	t.Helper()
 	var got []string
+	format := Detect([]byte(records[0]))
 	for _, r := range records {
-		switch line, err := d.Decode(Detect([]byte(records[0])), []byte(r)); err {
+		line, err := d.Decode(format, []byte(r))
+		switch err {
 		case nil:
 			got = append(got, string(line.Text))
 		case ErrNoLine:
@@ -51,8 +54,8 @@ func checkDecode(t *testing.T, d *Decoder, records []string, want ...string) {
 		}
 	}
 
-	if !slices.Equal(got, want) {
-		t.Errorf("decoding %.400q:\n got %.200q\nwant %.200q", records, got, want)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("decoding %.400q: mismatch (-want +got):\n%.2000s", records, diff)
 	}
 }
 
@@ -89,11 +92,21 @@ func TestFormatsYieldTheSameLines(t *testing.T) {
 		errOut := func(text string) string { return encode("stderr", text, false) }
 		fragment := func(text string) string { return encode("stdout", text, true) }
 
-		checkDecode(t, newTestDecoder(), []string{fragment(line), errOut(line), fragment(`\n`), "", out(line), out(line)}, line, line+`\n`+line, line)
+		// Fragments are joined for each stream, up to the length limit.
+		records := []string{fragment(line), errOut(line), fragment(`\n`), "", out(line), out(line)}
+		checkDecode(t, newTestDecoder(), records, line, line+`\n`+line, line)
 		checkDecode(t, newTestDecoder(), []string{fragment(long), out(line), out(line)}, long, line)
+
+		// Color codes and control characters are removed.
 		checkDecode(t, newTestDecoder(), []string{out("\x1b[37m" + line + "\x1b[0m\ry\r")}, line+" y")
-		checkDecode(t, newTestDecoder(), []string{out("ready"), out("postfix/smtpd[7]: x")}, header+"container: ready", header+"postfix/smtpd[7]: x")
-		checkDecode(t, newTestDecoder(), []string{errOut(line), errOut(nginx), errOut(line), out(line)}, line, ErrForgeable.Error(), line)
+
+		// A line without a timestamp gets a header.
+		records = []string{out("ready"), out("postfix/smtpd[7]: x")}
+		checkDecode(t, newTestDecoder(), records, header+"container: ready", header+"postfix/smtpd[7]: x")
+
+		// A line of nginx makes its own stream untrusted.
+		records = []string{errOut(line), errOut(nginx), errOut(line), out(line)}
+		checkDecode(t, newTestDecoder(), records, line, ErrForgeable.Error(), line)
 	}
 }
 
@@ -141,12 +154,17 @@ func TestJournalFileIsTrustedByUserAndContainer(t *testing.T) {
 	mail := container("mail", "dockerd", "0")
 	web := container("web", "dockerd", "0")
 
-	checkDecode(t, newTestDecoder(), []string{host("999"), host("1000"), host(nil), web}, hostLine, untrusted, hostLine, untrusted)
+	// A host's journal: only the system users are trusted.
+	records := []string{host("999"), host("1000"), host(nil), web}
+	checkDecode(t, newTestDecoder(), records, hostLine, untrusted, hostLine, untrusted)
+
+	// A container's journal: only the first container is trusted, and only while it is alone.
 	checkDecode(t, newTestDecoder(), []string{mail, container("mail", "dockerd", "1000"), mail}, line, untrusted, line)
 	checkDecode(t, newTestDecoder(), []string{web, mail, web, host("0")}, line, untrusted, untrusted, hostLine)
 	checkDecode(t, newTestDecoder(), []string{container("mail", "conmon", "1000")}, line)
 	checkDecode(t, newTestDecoder(), []string{container("mail", "logger", "0")}, untrusted)
 
+	// Records that were selected by their sender need no check.
 	selected := newTestDecoder()
 	selected.Trusted = true
 	checkDecode(t, selected, []string{host("1000"), web}, hostLine, line)

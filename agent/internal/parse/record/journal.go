@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -76,39 +78,40 @@ func decodeValue(b []byte) (value []byte) {
 //
 //	2026-01-31T12:00:00.123456Z mx1 postfix/smtpd[4711]: connect from unknown[192.0.2.1]
 func ParseJournal(b []byte) (Record, bool) {
-	var e journalEntry
-	if json.Unmarshal(b, &e) != nil {
+	var entry journalEntry
+	if json.Unmarshal(b, &entry) != nil {
 		return Record{}, false
 	}
-	micros, err := strconv.ParseUint(string(e.Time), 10, 53) // 53 bits reach the year 2255
+	micros, err := strconv.ParseUint(string(entry.Time), 10, 53) // 53 bits reach the year 2255
 	if err != nil {
 		return Record{}, false
 	}
 
-	r := Record{Time: time.UnixMicro(int64(micros)).UTC(), Cursor: string(e.Cursor), UID: -1}
-	if uid, err := strconv.ParseUint(string(e.UID), 10, 32); err == nil {
+	r := Record{Time: time.UnixMicro(int64(micros)).UTC(), Cursor: string(entry.Cursor), UID: -1}
+	if uid, err := strconv.ParseUint(string(entry.UID), 10, 32); err == nil {
 		r.UID = int64(uid)
 	}
 
 	// journald strips trailing spaces from a message but keeps the original in SYSLOG_RAW. The spaces are restored
 	// because they show whether a line was truncated.
-	raw := bytes.TrimRight(e.Raw, "\r\n\x00")
-	message := append(e.Message, raw[len(bytes.TrimRight(raw, " ")):]...)
-	r.damaged = e.Message == nil || len(message) > maxLineLen
+	raw := bytes.TrimRight(entry.Raw, "\r\n\x00")
+	spaces := raw[len(bytes.TrimRight(raw, " ")):]
+	message := append(entry.Message, spaces...)
+	r.damaged = entry.Message == nil || len(message) > maxLineLen
 
-	if len(e.ContainerName) > 0 {
+	if len(entry.ContainerName) > 0 {
 		r.text = message
 		r.isOutput = true
-		r.stream = string(e.ContainerID) + " " + string(e.Priority)
-		r.partial = string(e.Partial) == "true"
-		r.container = string(e.ContainerName)
-		r.fromEngine = string(e.Command) == "dockerd" || string(e.Command) == "conmon"
+		r.stream = string(entry.ContainerID) + " " + string(entry.Priority)
+		r.partial = string(entry.Partial) == "true"
+		r.container = string(entry.ContainerName)
+		r.fromEngine = string(entry.Command) == "dockerd" || string(entry.Command) == "conmon"
 		return r, true
 	}
 
-	r.text = append(e.header(r.Time, len(message)), replaceControlChars(message)...)
-	r.stream = string(e.Stream)
-	r.partial = string(e.LineBreak) == "line-max"
+	r.text = append(entry.header(r.Time, len(message)), replaceControlChars(message)...)
+	r.stream = string(entry.Stream)
+	r.partial = string(entry.LineBreak) == "line-max"
 	r.damaged = r.damaged || r.partial // a client can choose where journald splits a long line
 	return r, true
 }
@@ -119,14 +122,15 @@ func (e *journalEntry) header(at time.Time, n int) []byte {
 
 	// Dovecot's log process is named "log". With journald's PID, the parser would not recognize every instance_name.
 	pid := e.PID
-	if pid == nil || string(e.Command) == "log" && tag != "dovecot" {
+	isDovecotInstance := string(e.Command) == "log" && tag != "dovecot"
+	if pid == nil || isDovecotInstance {
 		pid = e.SyslogPID
 	}
 
 	b := appendTimeAndHost(make([]byte, 0, 128+n), at, string(e.Host))
 	b = appendWord(b, tag, maxTagLen)
-	if n, err := strconv.ParseUint(string(pid), 10, 32); err == nil {
-		b = append(strconv.AppendUint(append(b, '['), n, 10), ']')
+	if number, err := strconv.ParseUint(string(pid), 10, 32); err == nil {
+		b = fmt.Appendf(b, "[%d]", number)
 	}
 	return append(b, ": "...)
 }
@@ -140,7 +144,8 @@ const (
 // appendTimeAndHost appends the part of a syslog header that precedes the tag.
 func appendTimeAndHost(b []byte, at time.Time, host string) []byte {
 	b = at.UTC().AppendFormat(b, "2006-01-02T15:04:05.000000Z07:00 ")
-	return append(appendWord(b, cmp.Or(host, "localhost"), maxHostLen), ' ')
+	b = appendWord(b, cmp.Or(host, "localhost"), maxHostLen)
+	return append(b, ' ')
 }
 
 // appendWord appends at most limit bytes of s as one word of a header. Spaces, brackets, colons and bytes that are not
@@ -148,7 +153,8 @@ func appendTimeAndHost(b []byte, at time.Time, host string) []byte {
 func appendWord(b []byte, s string, limit int) []byte {
 	for i := range min(len(s), limit) {
 		c := s[i]
-		if c <= ' ' || c >= 0x7f || c == '[' || c == ']' || c == ':' {
+		isVisible := ' ' < c && c < 0x7f
+		if !isVisible || strings.IndexByte("[]:", c) >= 0 {
 			c = '_'
 		}
 		b = append(b, c)

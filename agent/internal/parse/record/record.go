@@ -96,7 +96,8 @@ func parseCRI(b []byte) (Record, bool) {
 
 	isStream := string(stream) == "stdout" || string(stream) == "stderr"
 	isPartial := string(tag) == "P"
-	if !isStream || !isPartial && string(tag) != "F" {
+	isTag := isPartial || string(tag) == "F"
+	if !isStream || !isTag {
 		return Record{}, false
 	}
 

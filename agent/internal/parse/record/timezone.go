@@ -2,6 +2,7 @@ package record
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -40,8 +41,10 @@ const MaxLogDelay = 10 * time.Second
 
 const (
 	zoneConfirmLines = 20
-	maxLiveLines     = 4               // a read with more lines may be a bulk copy of old lines, not live logging
-	zoneGranularity  = 15 * 60         // granularity of time zone offsets, in seconds
+	maxLiveLines     = 4       // a read with more lines may be a bulk copy of old lines, not live logging
+	zoneGranularity  = 15 * 60 // granularity of time zone offsets, in seconds
+	minOffset        = -12 * 3600
+	maxOffset        = 14 * 3600
 	maxEvidenceDelay = 3 * time.Second // a line logged with more delay is not used to confirm a time zone
 	maxZonePrograms  = 64
 	wholeLogKey      = "*"
@@ -65,6 +68,14 @@ type zoneState struct {
 type arrival struct {
 	writtenAfter, readAt time.Time
 	lineCount            int
+}
+
+// isBulk reports whether the lines are so many that they may be a copy of old ones.
+func (a *arrival) isBulk() bool { return a.lineCount > maxLiveLines }
+
+// covers reports whether t can be the timestamp of one of the lines.
+func (a *arrival) covers(t time.Time) bool {
+	return !t.Before(a.writtenAfter.Add(-MaxLogDelay)) && !t.After(a.readAt.Add(MaxLogDelay))
 }
 
 // NewZoneDetector returns a detector for one log. Without parseTimestamp, all lines are in the host's zone, which is
@@ -108,76 +119,98 @@ func (z *ZoneDetector) zoneAt(line []byte, at time.Time) (*time.Location, bool) 
 
 // ZoneForLine returns the time zone to use for the line's timestamp if that has no zone of its own.
 func (z *ZoneDetector) ZoneForLine(line []byte) *time.Location {
-	if z.parseTimestamp == nil {
+	hasNoEvidence := !z.IsLive() && len(z.byProgram) == 0 && z.wholeLog.zone == hostZone
+	if z.parseTimestamp == nil || hasNoEvidence {
 		return z.hostLocation
 	}
-	a := &z.arrival
-	if a.writtenAfter.IsZero() && len(z.byProgram) == 0 && z.wholeLog.zone == hostZone {
-		return z.hostLocation
-	}
-	p := z.stateForLine(line)
-	zone := z.effectiveZone(p)
+
+	program := z.stateForLine(line)
+	zone := z.effectiveZone(program)
 	loc := z.location(zone)
-	if a.writtenAfter.IsZero() {
+	if !z.IsLive() {
 		return loc
 	}
-	at, ok := z.parseTimestamp(line, a.readAt.In(loc))
+
+	at, ok := z.parseTimestamp(line, z.arrival.readAt.In(loc))
 	if !ok {
 		return loc
 	}
-	if !at.Before(a.writtenAfter.Add(-MaxLogDelay)) && !at.After(a.readAt.Add(MaxLogDelay)) {
-		// Skip recordEvidence if the time zone is already confirmed, or if this read returned many lines and one of
-		// them has already been counted or has its own zone.
-		known := p.candidateZone == zone && z.wholeLog.candidateZone == zone && (p.streak >= zoneConfirmLines && z.wholeLog.streak >= zoneConfirmLines || a.lineCount > maxLiveLines && p.lastRead.Equal(a.readAt))
-		switch {
-		case known || a.lineCount > maxLiveLines && p.lastZonedRead.Equal(a.readAt):
-		case z.lacksZone(line):
-			z.recordEvidence(p, zone, true)
-		default:
-			p.lastZonedRead = a.readAt
-		}
+	if z.arrival.covers(at) {
+		z.confirmZone(line, program, zone)
 		return loc
 	}
-	off, near, ok := z.measureOffset(line, p.candidateZone)
+	return cmp.Or(z.findOtherZone(line, program), loc)
+}
+
+// confirmZone counts a line whose timestamp is current in the given zone.
+func (z *ZoneDetector) confirmZone(line []byte, program *zoneState, zone int) {
+	// There is nothing to learn if the zone is already confirmed, or if this read returned many lines and one of them
+	// has already been counted or has its own zone.
+	isCandidate := program.candidateZone == zone && z.wholeLog.candidateZone == zone
+	isConfirmed := isCandidate && min(program.streak, z.wholeLog.streak) >= zoneConfirmLines
+	wasCounted := isCandidate && program.lastRead.Equal(z.arrival.readAt)
+	hadOwnZone := program.lastZonedRead.Equal(z.arrival.readAt)
+	isReadDone := z.arrival.isBulk() && (wasCounted || hadOwnZone)
+	if isConfirmed || isReadDone {
+		return
+	}
+
+	if z.lacksZone(line) {
+		z.recordEvidence(program, zone)
+	} else {
+		program.lastZonedRead = z.arrival.readAt
+	}
+}
+
+// findOtherZone returns the zone in which a line's timestamp is current, or nil if the line is probably an old one.
+func (z *ZoneDetector) findOtherZone(line []byte, program *zoneState) *time.Location {
+	offset, isPrompt, ok := z.measureOffset(line, program.candidateZone)
 	if !ok {
-		p.streak, z.wholeLog.streak = 0, 0 // the timestamp is not current in any zone, so the line is an old one
-		return loc
+		program.streak = 0
+		z.wholeLog.streak = 0
+		return nil
 	}
-	if off == z.utcOffset(a.readAt) {
-		off = hostZone // when daylight saving time ends, the host's timestamps are ambiguous for an hour
+
+	zone := offset
+	if offset == z.utcOffset(z.arrival.readAt) {
+		zone = hostZone // when daylight saving time ends, the host's timestamps are ambiguous for an hour
 	}
-	z.recordEvidence(p, off, near)
+	if isPrompt {
+		z.recordEvidence(program, zone)
+	}
+
 	// Many lines read at once may be a bulk copy of old lines. Apply the UTC offset just measured to them only if lines
 	// from earlier reads had the same offset.
-	if a.lineCount > maxLiveLines && (p.candidateZone != off || p.prevStreak < 2) {
-		return loc
+	wasSeenBefore := program.candidateZone == zone && program.prevStreak >= 2
+	if z.arrival.isBulk() && !wasSeenBefore {
+		return nil
 	}
-	if off == hostZone {
-		return fixedZone(z.utcOffset(a.readAt))
-	}
-	return fixedZone(off)
+	return fixedZone(offset)
 }
 
 // measureOffset returns the UTC offset at which the line's timestamp equals the current time. If several offsets
-// qualify, it returns preferredOffset if that is among them. near reports whether the line was logged promptly enough
-// to help confirm that offset as the log's time zone.
-func (z *ZoneDetector) measureOffset(line []byte, preferredOffset int) (off int, near, ok bool) {
-	a := &z.arrival
-	at, ok := z.parseTimestamp(line, a.readAt.UTC())
+// qualify, it returns preferred if that is among them. isPrompt reports whether the line was logged promptly enough to
+// help confirm that offset as the log's time zone.
+func (z *ZoneDetector) measureOffset(line []byte, preferred int) (offset int, isPrompt, ok bool) {
+	at, ok := z.parseTimestamp(line, z.arrival.readAt.UTC())
 	if !ok || !z.lacksZone(line) {
 		return 0, false, false
 	}
+
+	// The offset is the number of seconds by which the timestamp is ahead of the time at which the line was written.
 	ahead := func(t time.Time) int { return int(at.Sub(t) / time.Second) }
-	low := ahead(a.readAt.Add(time.Second))
-	high := ahead(a.writtenAfter.Add(-MaxLogDelay))
-	first := floorToMultiple(low+zoneGranularity-1, zoneGranularity)
-	if first > high || first < -12*3600 || first > 14*3600 {
+	low := ahead(z.arrival.readAt.Add(time.Second))
+	high := ahead(z.arrival.writtenAfter.Add(-MaxLogDelay))
+	offset = floorToMultiple(low+zoneGranularity-1, zoneGranularity)
+	if offset > high || offset < minOffset || offset > maxOffset {
 		return 0, false, false
 	}
-	if preferredOffset != hostZone && preferredOffset%zoneGranularity == 0 && preferredOffset >= low && preferredOffset <= high {
-		first = preferredOffset
+
+	isOffset := preferred != hostZone && preferred%zoneGranularity == 0
+	if isOffset && low <= preferred && preferred <= high {
+		offset = preferred
 	}
-	return first, first <= ahead(a.writtenAfter.Add(-maxEvidenceDelay)), true
+	return offset, offset <= ahead(z.arrival.writtenAfter.Add(-maxEvidenceDelay)), true
 }
 
 // floorToMultiple returns the largest multiple of step that does not exceed n.
@@ -191,42 +224,43 @@ func floorToMultiple(n, step int) int {
 // lacksZone reports whether the line's timestamp has no time zone, in which case the parsed time depends on the
 // location of the reference time.
 func (z *ZoneDetector) lacksZone(line []byte) bool {
-	x, _ := z.parseTimestamp(line, z.arrival.readAt.UTC())
-	y, _ := z.parseTimestamp(line, z.arrival.readAt.In(fixedZone(3600)))
-	return !x.Equal(y)
+	inUTC, _ := z.parseTimestamp(line, z.arrival.readAt.UTC())
+	inOtherZone, _ := z.parseTimestamp(line, z.arrival.readAt.In(fixedZone(3600)))
+	return !inUTC.Equal(inOtherZone)
 }
 
 // recordEvidence counts a freshly written line towards confirming the given time zone. A read of more than maxLiveLines
 // lines counts as one line, and at most once per second, because a bulk copy of old lines may arrive in several reads.
-func (z *ZoneDetector) recordEvidence(p *zoneState, zone int, near bool) {
-	if !near {
-		return
+func (z *ZoneDetector) recordEvidence(program *zoneState, zone int) {
+	program.count(zone, &z.arrival)
+	z.wholeLog.count(zone, &z.arrival)
+}
+
+// count adds a line to the streak of a zone.
+func (s *zoneState) count(zone int, a *arrival) {
+	if !s.lastRead.Equal(a.readAt) {
+		s.lastRead = a.readAt
+		s.prevStreak = s.streak
 	}
-	a := &z.arrival
-	for _, p := range []*zoneState{p, &z.wholeLog} {
-		if !p.lastRead.Equal(a.readAt) {
-			p.lastRead = a.readAt
-			p.prevStreak = p.streak
-		}
-		if p.candidateZone != zone {
-			p.candidateZone = zone
-			p.streak = 0
-			p.prevStreak = 0
-		}
-		if a.lineCount <= maxLiveLines || a.readAt.Sub(p.lastCountedAt) >= time.Second {
-			p.streak = min(p.streak+1, zoneConfirmLines)
-			p.lastCountedAt = a.readAt
-		}
-		if p.streak >= zoneConfirmLines {
-			p.known = true
-			p.zone = zone
-		}
+	if s.candidateZone != zone {
+		s.candidateZone = zone
+		s.streak = 0
+		s.prevStreak = 0
+	}
+
+	if !a.isBulk() || a.readAt.Sub(s.lastCountedAt) >= time.Second {
+		s.streak = min(s.streak+1, zoneConfirmLines)
+		s.lastCountedAt = a.readAt
+	}
+	if s.streak >= zoneConfirmLines {
+		s.known = true
+		s.zone = zone
 	}
 }
 
-func (z *ZoneDetector) effectiveZone(p *zoneState) int {
-	if p.known {
-		return p.zone
+func (z *ZoneDetector) effectiveZone(program *zoneState) int {
+	if program.known {
+		return program.zone
 	}
 	return z.wholeLog.zone
 }
@@ -235,23 +269,25 @@ func (z *ZoneDetector) effectiveZone(p *zoneState) int {
 // syslog header share one state.
 func (z *ZoneDetector) stateForLine(line []byte) *zoneState {
 	name := hostAndProgram(SkipPRI(line))
-	p := z.byProgram[string(name)]
-	if p == nil {
-		if len(z.byProgram) >= maxZonePrograms {
-			return &zoneState{}
-		}
-		p = &zoneState{}
-		z.byProgram[string(name)] = p
+	if state := z.byProgram[string(name)]; state != nil {
+		return state
 	}
-	return p
+
+	state := &zoneState{}
+	if len(z.byProgram) < maxZonePrograms {
+		z.byProgram[string(name)] = state
+	}
+	return state
 }
 
 // hostAndProgram extracts "host name" from a line of the form "Mmm dd HH:MM:SS host name[pid]: text".
 func hostAndProgram(line []byte) []byte {
-	if len(line) < 17 || line[3] != ' ' || line[15] != ' ' {
+	const start, maxLen = len(time.Stamp) + 1, 80
+	if len(line) <= start || line[3] != ' ' || line[start-1] != ' ' {
 		return nil
 	}
-	line = line[16:min(len(line), 16+80)]
+	line = line[start:min(len(line), start+maxLen)]
+
 	host := bytes.IndexByte(line, ' ')
 	if host <= 0 || line[host-1] == ':' { // a file written directly by a program has no host field
 		return nil
@@ -264,24 +300,24 @@ func hostAndProgram(line []byte) []byte {
 }
 
 func (z *ZoneDetector) utcOffset(t time.Time) int {
-	_, off := t.In(z.hostLocation).Zone()
-	return off
+	_, offset := t.In(z.hostLocation).Zone()
+	return offset
 }
 
 // fixedZones caches one Location per offset, because timestamp parsers compare locations by pointer.
 var fixedZones = func() map[int]*time.Location {
-	m := map[int]*time.Location{}
-	for off := -12 * 3600; off <= 14*3600; off += zoneGranularity {
-		m[off] = time.FixedZone("", off)
+	zones := map[int]*time.Location{}
+	for offset := minOffset; offset <= maxOffset; offset += zoneGranularity {
+		zones[offset] = time.FixedZone("", offset)
 	}
-	return m
+	return zones
 }()
 
-func fixedZone(off int) *time.Location {
-	if l := fixedZones[off]; l != nil {
-		return l
+func fixedZone(offset int) *time.Location {
+	if loc := fixedZones[offset]; loc != nil {
+		return loc
 	}
-	return time.FixedZone("", off) // the host has a nonstandard UTC offset
+	return time.FixedZone("", offset) // the host has a nonstandard UTC offset
 }
 
 func (z *ZoneDetector) location(zone int) *time.Location {
@@ -295,21 +331,24 @@ func (z *ZoneDetector) location(zone int) *time.Location {
 // are none.
 func (z *ZoneDetector) Describe(now time.Time) string {
 	format := func(subject string, zone int) string {
-		off := time.Duration(zone-z.utcOffset(now)) * time.Second
+		difference := time.Duration(zone-z.utcOffset(now)) * time.Second
 		side := "ahead of"
-		if off < 0 {
+		if difference < 0 {
 			side = "behind"
-			off = -off
+			difference = -difference
 		}
-		return fmt.Sprintf("%s %s %s this host's time zone and are read as UTC%s", subject, hint.Duration(off), side, now.In(fixedZone(zone)).Format("-07:00"))
+		return fmt.Sprintf("%s %s %s this host's time zone and are read as UTC%s",
+			subject, hint.Duration(difference), side, now.In(fixedZone(zone)).Format("-07:00"))
 	}
+
 	if z.wholeLog.zone != hostZone {
 		return format("timestamps are", z.wholeLog.zone)
 	}
+
 	var list []string
-	for name, p := range z.byProgram {
-		if p.known && p.zone != hostZone {
-			list = append(list, format("timestamps of "+name+" are", p.zone))
+	for name, program := range z.byProgram {
+		if program.known && program.zone != hostZone {
+			list = append(list, format("timestamps of "+name+" are", program.zone))
 		}
 	}
 	slices.Sort(list)
@@ -318,39 +357,41 @@ func (z *ZoneDetector) Describe(now time.Time) string {
 
 // Save returns the detected time zones for storing in a checkpoint, or nil if all of them are the host's zone.
 func (z *ZoneDetector) Save() map[string]int {
-	m := map[string]int{}
-	other := z.wholeLog.zone != hostZone
-	for name, p := range z.byProgram {
-		if p.known {
-			m[name] = p.zone
-			other = other || p.zone != hostZone
+	zones := map[string]int{}
+	hasOtherZone := z.wholeLog.zone != hostZone
+	for name, program := range z.byProgram {
+		if program.known {
+			zones[name] = program.zone
+			hasOtherZone = hasOtherZone || program.zone != hostZone
 		}
 	}
-	if !other {
+
+	if !hasOtherZone {
 		return nil
 	}
-	m[wholeLogKey] = z.wholeLog.zone
-	return m
+	zones[wholeLogKey] = z.wholeLog.zone
+	return zones
 }
 
 // Load restores the time zones that Save has returned.
-func (z *ZoneDetector) Load(m map[string]int) {
-	for name, zone := range m {
-		p := &zoneState{known: true, zone: zone, candidateZone: zone, streak: zoneConfirmLines}
+func (z *ZoneDetector) Load(zones map[string]int) {
+	for name, zone := range zones {
+		state := &zoneState{known: true, zone: zone, candidateZone: zone, streak: zoneConfirmLines}
 		if name == wholeLogKey {
-			z.wholeLog = *p
+			z.wholeLog = *state
 		} else {
-			z.byProgram[name] = p
+			z.byProgram[name] = state
 		}
 	}
 }
 
 // ValidZones reports whether the time zones in a checkpoint have valid UTC offsets and are within the size limits.
-func ValidZones(m map[string]int) bool {
-	for name, zone := range m {
-		if len(name) > 100 || zone != hostZone && fixedZones[zone] == nil {
+func ValidZones(zones map[string]int) bool {
+	for name, zone := range zones {
+		isValid := zone == hostZone || fixedZones[zone] != nil
+		if !isValid || len(name) > 100 {
 			return false
 		}
 	}
-	return len(m) <= maxZonePrograms+1
+	return len(zones) <= maxZonePrograms+1
 }
