@@ -12,118 +12,112 @@ import (
 type courierParser struct {
 	*commonState
 	daemons recent.LRU[uint64, courierDaemonLog] // at most maxSessions
-	// connections holds the connectionHash of the last maxSessions connections to imapd and pop3d. Closed connections need
-	// not be removed, because an attacker cannot forge a line for one without knowing its port.
+	// connections holds the connectionHash of the last maxSessions connections to imapd and pop3d. Closed connections
+	// need not be removed, because an attacker cannot forge a line for one without knowing its port.
 	connections recent.LRU[uint64, struct{}]
 }
 
 func (p *courierParser) parse(h *header, e *Event) bool {
-	tag := h.tag
-	m := h.msg
-	if i := bytes.LastIndexByte(tag, '/'); i >= 0 {
-		tag = tag[i+1:] // strip the prefix of a tag such as cyrus/imap
-	}
+	tag := h.tag[lastIndex(h.tag, "/")+1:] // without the prefix of a tag such as cyrus/imap
 	switch string(tag) {
 	case "courieresmtpd", "esmtpd":
-		if !p.parseSMTP(m, e) {
+		if !p.parseSMTP(h.msg, e) {
 			return false
 		}
+
 		// Check whether the recipient R in "from=<S>,to=<R>: ..." is a spamtrap.
-		if _, s, ok := bytes.Cut(m, []byte("from=<")); ok && !isAutomatedSender(untilClosingAngle(s)) && p.traps.matchAfterMarker(s, courierToMarker) {
+		envelope := textAfter(h.msg, "from=<")
+		if !isAutomatedSender(untilClosingAngle(envelope)) && p.traps.matchAfterMarker(envelope, courierToMarker) {
 			e.Kind = Trap
 		}
 		return true
 	case "courierd":
-		return p.parseQueueLine(m, e)
+		return p.parseQueueLine(h.msg, e)
 	case "courieresmtp", "courierlocal":
-		if p.outgoingState.enabled {
-			p.parseDeliveryResult(m, e)
+		if p.outgoing.enabled {
+			p.parseDeliveryResult(h.msg, e)
 		}
 		return false
 	}
+
 	e.fromMailboxServer = true
 	return p.parseMailboxLine(h, tag, e)
-}
-
-// parseSourceUntil parses the IP address at the start of b, up to the given delimiter byte, and stores it in e.Source.
-func parseSourceUntil(b []byte, end byte, e *Event) (rest []byte, ok bool) {
-	n := bytes.IndexByte(b[:min(len(b), 100)], end)
-	if n < 0 {
-		return nil, false
-	}
-	e.Source, ok = parseAddr(b[:n])
-	return b[n+1:], ok
 }
 
 // parseSMTP parses these lines of courieresmtpd:
 //
 //	started,ip=[IP]
 //	error,relay=IP,[port=N,][ident=I,]{from=<S>,to=<R>: NNN text|msg="NNN text",cmd: TEXT}
-func (p *courierParser) parseSMTP(m []byte, e *Event) bool {
-	if b, ok := cutPrefix(m, "started,ip=["); ok {
+func (p *courierParser) parseSMTP(msg []byte, e *Event) bool {
+	if b, ok := cutPrefix(msg, "started,ip=["); ok {
 		e.Kind = Connect
-		_, ok = parseSourceUntil(b, ']', e)
+		e.Source, _, ok = parseAddrUntil(b, "]")
 		return ok
 	}
-	b, ok := cutPrefix(m, "error,relay=")
+
+	b, ok := cutPrefix(msg, "error,relay=")
 	if !ok {
 		return false
 	}
-	if b, ok = parseSourceUntil(b, ',', e); !ok {
+	if e.Source, b, ok = parseAddrUntil(b, ","); !ok {
 		return false
 	}
+
 	var session uint64
-	if c, ok := cutPrefix(b, "port="); ok {
-		if c, b, ok = bytes.Cut(c, []byte(",")); !ok {
+	if port, ok := cutPrefix(b, "port="); ok {
+		if port, b, ok = cut(port, ","); !ok {
 			return false
 		}
-		session = p.queueKey(c)
+		session = p.queueKey(port)
 	}
 	if hasPrefix(b, "ident=") { // the ident reply is controlled by the client's host
-		i := bytes.Index(b, []byte(",from=<"))
+		i := index(b, ",from=<")
 		if i < 0 {
-			i = bytes.Index(b, []byte(`,msg="`))
+			i = index(b, `,msg="`)
 		}
 		b = b[i+1:]
 	}
-	if c, ok := cutPrefix(b, `msg="`); ok {
-		p.parseRejectedCommand(c, e)
-		return true
-	}
+
 	e.Kind = Other
-	if !hasPrefix(b, "from=<") {
-		return true
+	if rest, ok := cutPrefix(b, `msg="`); ok {
+		p.parseRejectedCommand(rest, e)
+	} else if rest, ok := cutPrefix(b, "from=<"); ok {
+		p.parseRejectedEnvelope(rest, session, e)
 	}
+	return true
+}
+
+// parseRejectedEnvelope parses the end of a Courier error line, "S>,to=<R>: NNN text".
+func (p *courierParser) parseRejectedEnvelope(b []byte, session uint64, e *Event) {
 	// The SMTP reply follows the last ">: ". The sender and recipient cannot contain that string, because most Courier
 	// versions replace special characters in them with spaces. Courier truncates an address of 128 bytes or more, and
 	// the reply then follows "...: " instead.
-	i := lastIndex(b, ">: ")
-	n := len(">: ")
-	if i < 0 {
-		i = bytes.Index(b, []byte("...: "))
-		n = len("...: ")
+	envelope, reply, ok := cutLast(b, ">: ")
+	if !ok {
+		envelope, reply, ok = cut(b, "...: ")
 	}
-	if i < 0 {
-		return true
+	if !ok {
+		return
 	}
-	_, r, _ := bytes.Cut(b[:i+1], courierToMarker)
+	envelope = b[:len(envelope)+1] // with its closing bracket
+
 	// If Courier truncated the recipient, to is nil, because many different recipients would otherwise get the same
 	// hash.
-	to := untilClosingAngle(r)
-	from := untilClosingAngle(b[len("from=<"):])
-	e.Kind = classifyCourierReply(b[i+n:])
+	to := untilClosingAngle(textAfter(envelope, courierToMarker))
+	from := untilClosingAngle(b)
+
+	e.Kind = classifyCourierReply(reply)
 	if e.Kind == ProtocolError {
 		e.Kind = Other // a syntax error in MAIL or RCPT is probably a mistyped address
 	}
 
-	e.setFault(b[i+n:])
+	e.setFault(reply)
 	p.setRejectedRecipient(to, e)
 	e.AutomatedSender = e.Kind == UnknownRecipient && isAutomatedSender(from)
 	if e.isRelayAttempt() {
 		e.Sender = p.envelopeSenderHash(from)
 		e.SameMessage = p.lastRelayDenied.isRepeat(e, session)
 	}
-	return true
 }
 
 // parseRejectedCommand parses the end of a Courier error line, `NNN text",cmd: TEXT`, which holds the SMTP reply and
@@ -134,40 +128,43 @@ func (p *courierParser) parseRejectedCommand(b []byte, e *Event) {
 		e.PasswordUnchecked = true
 		return
 	}
+
 	e.Kind = classifyCourierReply(b)
-	if e.Kind != AuthFailure {
-		if _, cmd, _ := bytes.Cut(b, []byte(`",cmd: `)); e.Kind == ProtocolError && isTransactionCommand(cmd) {
-			e.Kind = Other
-		}
+	if e.Kind == ProtocolError && isTransactionCommand(textAfter(b, `",cmd: `)) {
+		e.Kind = Other
+	}
+
+	_, arguments, ok := cut(b, `",cmd: AUTH `)
+	if !ok || e.Kind != AuthFailure {
 		return
 	}
-	if _, login, ok := bytes.Cut(b, []byte(`",cmd: AUTH `)); ok {
-		// The AUTH arguments are "MECHANISM[ INITIAL-RESPONSE][ USER]". If one word follows the mechanism, it is taken
-		// as the user name. If more follow, the first is skipped and the rest is the user name.
-		mechanism, user, _ := bytes.Cut(login, []byte(" "))
-		p.step.mechanism = mechanism
-		_, u, both := bytes.Cut(user, []byte(" "))
-		if both {
-			user = u
-		}
+
+	// The AUTH arguments are "MECHANISM[ INITIAL-RESPONSE][ USER]". If one word follows the mechanism, it is taken as
+	// the user name. If more follow, the first is skipped and the rest is the user name.
+	p.step.mechanism, arguments, _ = cut(arguments, " ")
+	if _, user, ok := cut(arguments, " "); ok {
 		p.setLogin(user, e)
-		if !both && mayBeBase64(user) {
-			e.Login = nil // this is a SASL initial response, which may contain a password
-		}
+		return
+	}
+
+	p.setLogin(arguments, e)
+	if mayBeBase64(arguments) {
+		e.Login = nil // this is a SASL initial response, which may contain a password
 	}
 }
 
 // classifyCourierReply returns the event kind for the SMTP reply "NNN text".
-func classifyCourierReply(b []byte) Kind {
-	rc, text := splitReply(b)
-	text = text[:min(len(text), 512)]
+func classifyCourierReply(reply []byte) Kind {
+	code, text := splitReply(reply)
+	text = truncate(text, 512)
+
 	switch {
-	case len(b) < 4 || b[0] == '4':
+	case len(reply) < 4 || reply[0] == '4':
 		if containsFold(text, "greylist") {
 			return Greylisted
 		}
 		return Other
-	case hasPrefix(b, "535"):
+	case hasPrefix(reply, "535"):
 		// These 535 replies do not indicate a wrong password.
 		if hasPrefix(text, "Authentication required") || isAuthBackendError(text) {
 			return Other
@@ -177,17 +174,17 @@ func classifyCourierReply(b []byte) Kind {
 		return UnknownRecipient
 	case containsFold(text, "relay"):
 		return RelayDenied
-	case containsFold(text, "user") && containsFold(text, "unknown"), mentionsUnknownRecipient(text, rc.permanent):
+	case containsFold(text, "user") && containsFold(text, "unknown"), mentionsUnknownRecipient(text, code.permanent):
 		return UnknownRecipient
 	case mentionsDNSBL(text), containsFold(text, "http:", "https:"):
 		return classifyDNSBLReply(text)
-	case hasPrefix(b, "500"), hasPrefix(b, "501"), hasPrefix(b, "502"), hasPrefix(b, "503"), hasPrefix(b, "504"), hasPrefix(b, "554 Syntax error"):
+	case hasAnyPrefix(reply, "500", "501", "502", "503", "504", "554 Syntax error"):
 		return ProtocolError
-	case hasPrefix(b, "517"), containsFold(text, "sender"):
+	case hasPrefix(reply, "517"), containsFold(text, "sender"):
 		return SenderReject
 	case isLocalError(text):
 		return Other
-	case rc.permanent && mentionsSpam(text):
+	case code.permanent && mentionsSpam(text):
 		return SpamReject
 	}
 	return Other
@@ -195,83 +192,78 @@ func classifyCourierReply(b []byte) Kind {
 
 // parseQueueLine parses courierd's "newmsg,id=ID: ..." and the start of a delivery,
 // "started,id=ID,from=<S>,module=M,host=H,addr=<R>".
-func (p *courierParser) parseQueueLine(m []byte, e *Event) bool {
-	if b, ok := cutPrefix(m, "newmsg,id="); ok {
-		id, ok := p.parseNewMessage(b, e)
-		if ok {
-			p.transit.trackIfEnabled(p.queueKey(id), e, e.Submission)
-		}
-		if p.outgoingState.enabled {
-			p.recordSender(b, e)
-		}
-		return ok
+func (p *courierParser) parseQueueLine(msg []byte, e *Event) bool {
+	if b, ok := cutPrefix(msg, "started,id="); ok {
+		return p.transit.enabled && p.parseDeliveryStart(b, e)
 	}
-	b, ok := cutPrefix(m, "started,id=")
-	if !ok || !p.transit.enabled {
+
+	b, ok := cutPrefix(msg, "newmsg,id=")
+	idLen := bytes.IndexAny(truncate(b, 80), ":,")
+	if !ok || idLen < 0 {
 		return false
 	}
-	id, b, ok := bytes.Cut(b, []byte(",from=<"))
+	key := p.queueKey(b[:idLen])
+
+	isEvent := len(b) <= maxUntruncatedLen && p.parseNewMessage(b[idLen:], e)
+	if isEvent && p.transit.enabled {
+		p.transit.track(key, e, e.Submission)
+	}
+	if p.outgoing.enabled {
+		p.recordSender(key, b[idLen:], e)
+	}
+	return isEvent
+}
+
+// parseDeliveryStart parses "ID,from=<S>,module=M,host=H,addr=<R>".
+func (p *courierParser) parseDeliveryStart(b []byte, e *Event) bool {
+	id, b, ok := cut(b, ",from=<")
 	if !ok {
 		return false
 	}
-	w := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
-	i := lastIndex(b, ",addr=<")
-	if w == nil || i < 0 {
+
+	message := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
+	_, to, ok := cutLast(b, ",addr=<")
+	if message == nil || !ok {
 		return false
 	}
-	if w.senderKind == ByProgram {
+	if message.senderKind == ByProgram {
 		return false // locally submitted mail has no client address
 	}
-	w.trapExempt = w.trapExempt || isAutomatedSender(untilClosingAngle(b))
-	to := untilClosingAngle(b[i+len(",addr=<"):])
-	return p.transit.emitRecipient(w, to, to, true, e)
+
+	message.trapExempt = message.trapExempt || isAutomatedSender(untilClosingAngle(b))
+	to = untilClosingAngle(to)
+	return p.emitRecipient(message, to, to, e)
 }
 
-// parseNewMessage parses "ID[, auth=USER]: dns; HELO (NAME [IP])" or "... ([IP])". The client controls HELO, so the
-// address is read from the end of the line, which Courier writes. A line that is long enough to have been truncated
-// yields no event.
-func (p *courierParser) parseNewMessage(b []byte, e *Event) (id []byte, ok bool) {
-	n := bytes.IndexAny(b[:min(len(b), 80)], ":,")
-	if n < 0 || len(b) > maxUntruncatedLen {
-		return nil, false
+// parseNewMessage parses "[, auth=USER]: dns; HELO (NAME [IP])" or "... ([IP])". The client controls HELO, so the
+// address is read from the end of the line, which Courier writes. The line must not have been truncated.
+func (p *courierParser) parseNewMessage(b []byte, e *Event) bool {
+	user, hasLogin := cutPrefix(b, ", auth=")
+	if hasLogin {
+		user = textBefore(user, ":")
+		b = b[len(", auth=")+len(user):]
 	}
-	id = b[:n]
-	b = b[n:]
-	user, login := cutPrefix(b, ", auth=")
-	if login {
-		n = bytes.IndexByte(user, ':')
-		if n < 0 {
-			return nil, false
-		}
-		user, b = user[:n], user[n:]
+
+	b, isRemote := cutPrefix(b, ": dns; ")
+	b, isComplete := cutSuffix(b, "])")
+	head, addr, ok := cutLast(b, "[")
+	if !isRemote || !isComplete || !ok {
+		return false
 	}
-	if b, ok = cutPrefix(b, ": dns; "); !ok {
-		return nil, false
-	}
-	if b, ok = bytes.CutSuffix(b, []byte("])")); !ok {
-		return nil, false
-	}
-	i := bytes.LastIndexByte(b, '[')
-	if i < 0 {
-		return nil, false
-	}
-	c := b[:i]
-	if len(c) > 0 && c[len(c)-1] == ' ' {
-		c = c[:len(c)-1]
-		n := len(c)
-		for len(c) > 0 && isHostByte(c[len(c)-1]) {
-			c = c[:len(c)-1]
-		}
-		if len(c) == n { // the space is not preceded by a host name
-			return nil, false
+
+	if withName, ok := cutSuffix(head, " "); ok {
+		head = trimTrailing(withName, isHostByte)
+		if len(head) == len(withName) { // the space is not preceded by a host name
+			return false
 		}
 	}
-	if !bytes.HasSuffix(c, []byte(" (")) {
-		return nil, false
+	if !hasSuffix(head, " (") {
+		return false
 	}
+
 	e.Kind = Delivered
 	e.Count = 1
-	if login {
+	if hasLogin {
 		// Courier does not log the server port, so assume port 25.
 		e.Kind = AuthSuccess
 		e.WithMessage = true
@@ -279,6 +271,6 @@ func (p *courierParser) parseNewMessage(b []byte, e *Event) (id []byte, ok bool)
 		e.loginOnMX = true
 		p.setLogin(user, e)
 	}
-	e.Source, ok = parseAddr(b[i+1:])
-	return id, ok
+	e.Source, ok = parseAddr(addr)
+	return ok
 }

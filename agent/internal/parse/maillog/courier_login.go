@@ -1,7 +1,6 @@
 package maillog
 
 import (
-	"bytes"
 	"net/netip"
 )
 
@@ -40,49 +39,48 @@ type courierDaemonLog struct {
 // and is empty if the log omits it.
 func (p *courierParser) connectionHash(tag []byte, a netip.Addr, port []byte) uint64 {
 	b := a.As16()
-	return hash(hash(hash(p.seed^p.hostHash, tag, false), b[:], false), port, false)
+	return hash(hash(hash(p.seed^p.hostHash, tag), b[:]), port)
 }
 
 // parseMailboxLine parses a line from Courier's imapd or pop3d, or from Cyrus.
 func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
-	m := h.msg
-	key := hash(p.seed^p.hostHash^uint64(h.logID), tag, false)
-	isCourier := p.daemons.Get(key) != nil || hasPrefix(m, "Connection, ip=[") || hasPrefix(m, "LOGIN")
+	msg := h.msg
+	key := hash(p.seed^p.hostHash^uint64(h.logID), tag)
+	isCourier := p.daemons.Get(key) != nil || hasAnyPrefix(msg, "Connection, ip=[", "LOGIN")
 	if !isCourier {
-		return p.parseCyrus(m, e)
+		return p.parseCyrus(msg, e)
 	}
 
-	l := p.daemons.Touch(key, maxSessions)
-	trusted := !l.lastLineMaybeSplit
-	l.lastLineMaybeSplit = len(m)+h.trimmedSpaces >= minTruncatedCourierLen
-	if l.lastLineMaybeSplit {
+	daemon := p.daemons.Touch(key, maxSessions)
+	trusted := !daemon.lastLineMaybeSplit
+	daemon.lastLineMaybeSplit = len(msg)+h.trimmedSpaces >= minTruncatedCourierLen
+
+	switch {
+	case daemon.lastLineMaybeSplit:
 		return false
-	}
-	if hasPrefix(m, "LOGIN") {
-		return p.parseLogin(tag, m, l, trusted, e)
-	}
-	if b, ok := cutPrefix(m, "Connection, "); ok && hasPrefix(b, "ip=[") {
-		// The rest of the line is "ip=[IP][, port=[N]]".
-		a, port, rest, ok := parseCourierAddrPort(b)
-		l.lastLineMaybeSplit = !ok || len(rest) > 0
-		if l.lastLineMaybeSplit || !trusted {
+
+	case hasPrefix(msg, "LOGIN"):
+		return p.parseLogin(tag, msg, daemon, trusted, e)
+
+	case hasPrefix(msg, "Connection, ip=["):
+		addr, port, rest, ok := parseCourierAddrPort(msg[len("Connection, "):])
+		daemon.lastLineMaybeSplit = !ok || len(rest) > 0
+		if daemon.lastLineMaybeSplit || !trusted {
 			return false
 		}
-		l.logsConnections = true
-		p.connections.Touch(p.connectionHash(tag, a, port), maxSessions)
+
+		daemon.logsConnections = true
+		p.connections.Touch(p.connectionHash(tag, addr, port), maxSessions)
 		e.Kind = Connect
-		e.Source = a
+		e.Source = addr
 		return true
-	}
-	if b, ok := cutPrefix(m, "Disconnected, "); ok && hasPrefix(b, "ip=[") {
-		a, _, rest, ok := parseCourierAddrPort(b)
-		l.lastLineMaybeSplit = !ok || len(rest) > 0 && !hasPrefix(rest, ", time=")
-		if l.lastLineMaybeSplit || !trusted {
-			return false
-		}
+
+	case hasPrefix(msg, "Disconnected, ip=["):
+		addr, _, rest, ok := parseCourierAddrPort(msg[len("Disconnected, "):])
+		daemon.lastLineMaybeSplit = !ok || !endsOrContinuesWith(rest, ", time=")
 		e.Kind = Disconnect
-		e.Source = a
-		return true
+		e.Source = addr
+		return trusted && !daemon.lastLineMaybeSplit
 	}
 	return false
 }
@@ -93,47 +91,49 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 //	LOGIN, user=U, ip=[IP][, port=[N]][, protocol=P][, stls=1]
 //
 // The client controls U but nothing after it. The last ip= is therefore used, and only known fields may follow it.
-func (p *courierParser) parseLogin(tag, m []byte, l *courierDaemonLog, trusted bool, e *Event) bool {
-	l.lastLineMaybeSplit = true
-	b, failed := cutPrefix(m, "LOGIN FAILED, ")
-	if !failed {
-		var ok bool
-		if b, ok = cutPrefix(m, "LOGIN, "); !ok || !hasPrefix(b, "user=") {
-			return false
-		}
-	}
-	i := lastIndex(b, ", ip=[")
-	from := 2
-	if i < 0 {
-		if !failed { // early Courier versions log no user for a failed login
-			return false
-		}
-		i, from = 0, 0
-	}
-	a, port, rest, ok := parseCourierAddrPort(b[i+from:])
-	if !ok || len(rest) > 0 && (failed || !hasPrefix(rest, ", protocol=") && !hasPrefix(rest, ", stls=")) {
+func (p *courierParser) parseLogin(tag, msg []byte, daemon *courierDaemonLog, trusted bool, e *Event) bool {
+	daemon.lastLineMaybeSplit = true // until the line proves to be complete
+	failed := hasPrefix(msg, "LOGIN FAILED, ")
+	if !failed && !hasPrefix(msg, "LOGIN, user=") {
 		return false
 	}
-	connection := p.connectionHash(tag, a, port)
-	if l.logsConnections && p.connections.Get(connection) == nil {
-		connection = p.connectionHash(tag, a, nil) // older versions log the port only for a successful login
+
+	// Early Courier versions log no user for a failed login.
+	var identity []byte
+	client := textAfter(msg, ", ")
+	if i := lastIndex(client, ", ip=["); i >= 0 {
+		identity, client = client[:i], client[i+len(", "):]
+	}
+
+	addr, port, rest, ok := parseCourierAddrPort(client)
+	hasKnownFields := !failed && hasAnyPrefix(rest, ", protocol=", ", stls=")
+	isComplete := len(rest) == 0 || hasKnownFields
+	if !ok || !isComplete {
+		return false
+	}
+
+	connection := p.connectionHash(tag, addr, port)
+	if daemon.logsConnections && p.connections.Get(connection) == nil {
+		connection = p.connectionHash(tag, addr, nil) // older versions log the port only for a successful login
 		if p.connections.Get(connection) == nil {
 			return false
 		}
 	}
-	l.lastLineMaybeSplit = false
+
+	daemon.lastLineMaybeSplit = false
 	if !trusted {
 		return false
 	}
+
 	e.Kind = AuthSuccess
-	e.Source = a
+	e.Source = addr
 	if failed {
 		e.Kind = AuthFailure
 	}
-	if u, named := cutPrefix(b[:i], "user="); named {
-		p.setLogin(u, e)
+	if user, ok := cutPrefix(identity, "user="); ok {
+		p.setLogin(user, e)
 	}
-	if mechanism, ok := cutPrefix(b[:i], "method="); ok {
+	if mechanism, ok := cutPrefix(identity, "method="); ok {
 		p.step.mechanism = mechanism
 	}
 	p.step.session = connection
@@ -142,22 +142,16 @@ func (p *courierParser) parseLogin(tag, m []byte, l *courierDaemonLog, trusted b
 
 // parseCourierAddrPort parses "ip=[IP][, port=[N]]". port is empty if it is absent.
 func parseCourierAddrPort(b []byte) (a netip.Addr, port, rest []byte, ok bool) {
-	b, ok = cutPrefix(b, "ip=[")
-	n := bytes.IndexByte(b[:min(len(b), 100)], ']')
-	if !ok || n < 0 {
+	if b, ok = cutPrefix(b, "ip=["); !ok {
 		return a, nil, nil, false
 	}
-	if a, ok = parseAddr(b[:n]); !ok {
+	if a, b, ok = parseAddrUntil(b, "]"); !ok {
 		return a, nil, nil, false
 	}
-	b = b[n+1:]
-	if c, ok := cutPrefix(b, ", port=["); ok {
-		n := bytes.IndexByte(c[:min(len(c), 6)], ']')
-		if n < 0 {
-			return a, nil, nil, false
-		}
-		port = c[:n]
-		b = c[n+1:]
+
+	b, hasPort := cutPrefix(b, ", port=[")
+	if hasPort {
+		port, b, ok = cutWithin(b, "]", len("65535]"))
 	}
-	return a, port, b, true
+	return a, port, b, ok
 }

@@ -1,63 +1,57 @@
 package maillog
 
-import "bytes"
+// recordSender records the sender of a locally originated message from the text after its queue ID, ", auth=USER: dns;
+// ..." or ": local; USER".
+func (p *courierParser) recordSender(key uint64, b []byte, e *Event) {
+	if user, ok := cutPrefix(b, ": local; "); ok {
+		p.trackProgramMessage(key, firstWord(user), nil, e.Time.Unix())
+		return
+	}
 
-// recordSender records the sender of a locally originated message from "ID, auth=USER: dns; ..." or "ID: local; USER".
-func (p *courierParser) recordSender(b []byte, e *Event) {
-	n := bytes.IndexAny(b[:min(len(b), 80)], ":,")
-	if n < 0 {
+	message := p.transit.get(key)
+	if message == nil {
 		return
 	}
-	key := p.queueKey(b[:n])
-	if user, ok := cutPrefix(b[n:], ": local; "); ok {
-		p.trackProgramMessage(key, user[:wordLen(user)], nil, e.Time.Unix())
-		return
-	}
-	w := p.transit.get(key)
-	if w == nil {
-		return
-	}
-	user, ok := cutPrefix(b[n:], ", auth=")
-	if !ok {
-		if p.outgoingState.isTrustedClient(w.source()) {
-			w.senderKind = ByAddress
-		}
-		return
-	}
-	n = bytes.IndexByte(user, ':')
-	if n >= 0 {
-		w.senderKind, w.senderHash = ByLogin, uint32(p.userHash(user[:n])>>32)
-		p.outgoingState.senderNames.put(w.senderHash, user[:n])
+
+	user, hasLogin := cutPrefix(b, ", auth=")
+	user, _, isComplete := cut(user, ":")
+	switch {
+	case hasLogin && isComplete:
+		p.recordLoginSender(message, user, p.userHash(user))
+	case !hasLogin && p.outgoing.isTrustedClient(message.source()):
+		message.senderKind = ByAddress
 	}
 }
 
 // parseDeliveryResult parses "id=ID,from=<S>,addr=<R>[,size=N],RESULT". RESULT is "success: TEXT" from courierlocal, or
 // "status: success", "status: deferred" or "status: failure" from either delivery module. Earlier lines that
 // courieresmtp logs for the delivery are ignored.
-func (p *courierParser) parseDeliveryResult(m []byte, e *Event) {
-	b, ok := cutPrefix(m, "id=")
-	id, b, named := bytes.Cut(b, []byte(",from=<"))
-	_, to, origTo := bytes.Cut(b, []byte(">,addr=<"))
-	if !ok || !named || !origTo {
+func (p *courierParser) parseDeliveryResult(msg []byte, e *Event) {
+	b, ok := cutPrefix(msg, "id=")
+	id, b, hasSender := cut(b, ",from=<")
+	_, to, hasRecipient := cut(b, ">,addr=<")
+	if !ok || !hasSender || !hasRecipient {
 		return
 	}
-	to, b, ok = bytes.Cut(to, []byte(">,"))
-	w := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
-	if !ok || w == nil {
+
+	to, b, ok = cut(to, ">,")
+	message := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
+	if !ok || message == nil {
 		return
 	}
-	if c, sized := cutPrefix(b, "size="); sized {
-		_, b, _ = bytes.Cut(c, []byte(","))
+	if hasPrefix(b, "size=") {
+		b = textAfter(b, ",")
 	}
-	r := Sent
+
+	result := Sent
 	switch {
 	case hasPrefix(b, "success: Message delivered"), string(b) == "status: success":
 	case string(b) == "status: deferred":
-		r = Deferred
+		result = Deferred
 	case string(b) == "status: failure":
-		r = Bounced
+		result = Bounced
 	default:
 		return
 	}
-	p.recordOutgoing(w, id, to, r, e.Time)
+	p.recordOutgoing(message, id, to, result, e.Time)
 }

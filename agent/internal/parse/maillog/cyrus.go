@@ -1,44 +1,39 @@
 package maillog
 
-import "bytes"
-
 // parseCyrus parses "badlogin: NAME [IP] MECH ..." and "login: NAME [IP] USER MECH User logged in...". NAME comes from
 // a PTR record, and the C library accepts only valid host names there. Early versions omit the space after it. No other
 // client-controlled text precedes the address. For the format used since 3.13, see parseCyrusEvent.
-func (s *commonState) parseCyrus(m []byte, e *Event) bool {
-	if b, ok := cutPrefix(m, "event=login."); ok {
+func (s *commonState) parseCyrus(msg []byte, e *Event) bool {
+	if b, ok := cutPrefix(msg, "event=login."); ok {
 		return s.parseCyrusEvent(b, e)
 	}
-	b, failed := cutPrefix(m, "badlogin: ")
-	if !failed {
-		var ok bool
-		if b, ok = cutPrefix(m, "login: "); !ok {
-			return false
-		}
-	}
-	if i := countLeading(b, classHost, 256); i > 0 {
-		b, _ = cutPrefix(b[i:], " ")
-	}
-	a, rest, ok := parseBracketedAddr(b)
-	if !ok || len(rest) == 0 || rest[0] != ' ' {
+
+	b, ok := cutAnyPrefix(msg, "badlogin: ", "login: ")
+	if !ok {
 		return false
 	}
-	e.Source = a
-	rest = rest[1:]
-	if !failed {
-		i := bytes.IndexByte(rest, ' ')
-		if i < 0 || lastIndex(rest, " User logged in") < i {
-			return false
-		}
-		e.Kind = AuthSuccess
-		s.setLogin(rest[:i], e)
-		return true
+	if name, rest := cutHostName(b); len(name) > 0 {
+		b = trimPrefix(rest, " ")
 	}
-	s.step.mechanism = rest[:wordLen(rest)]
-	u, reason := splitCyrusFailure(rest)
+	if e.Source, b, ok = parseBracketedAddr(b); !ok {
+		return false
+	}
+	rest, ok := cutPrefix(b, " ")
+	if !ok {
+		return false
+	}
+
+	if hasPrefix(msg, "login: ") {
+		e.Kind = AuthSuccess
+		s.setLogin(firstWord(rest), e)
+		return contains(rest, " User logged in")
+	}
+
+	s.step.mechanism = firstWord(rest)
+	user, reason := splitCyrusFailure(rest)
 	e.Kind, e.Fault = classifyCyrusReason(reason)
-	if e.Kind == AuthFailure && len(u) > 0 {
-		s.setLogin(u, e)
+	if e.Kind == AuthFailure && len(user) > 0 {
+		s.setLogin(user, e)
 	}
 	return true
 }
@@ -55,51 +50,51 @@ func (s *commonState) parseCyrus(m []byte, e *Event) bool {
 // REASON may start with "SASL(-N): ". The client controls USER and MECH, and part of REASON if USER is -notset-. The
 // name of a nonexistent user may contain any text.
 func splitCyrusFailure(b []byte) (user, reason []byte) {
-	if bytes.HasSuffix(bytes.TrimSuffix(b, []byte("]")), noMechanismReason) {
-		return nil, noMechanismReason
+	if hasSuffix(trimSuffix(b, "]"), noMechanismReason) {
+		return nil, []byte(noMechanismReason)
 	}
-	mech, b, _ := bytes.Cut(b, []byte(" "))
-	c, parens := cutPrefix(b, "(")
-	user, invalid := bytes.CutSuffix(c, []byte(" invalid user"))
+
+	mechanism, b, _ := cut(b, " ")
+	b, inParens := cutPrefix(b, "(")
+	user, isInvalidUser := cutSuffix(b, " invalid user")
+
 	switch {
-	case string(mech) == "APOP":
-		_, reason, _ = bytes.Cut(c, []byte(") "))
-		return nil, reason
-	case invalid && parens:
-		return bytes.TrimSuffix(user, []byte(")")), nil
-	case invalid:
+	case string(mechanism) == "APOP":
+		return nil, textAfter(b, ") ")
+	case isInvalidUser && inParens:
+		return trimSuffix(user, ")"), nil
+	case isInvalidUser:
 		return user, nil
-	case hasPrefix(c, "-notset-) [") && parens:
-		return nil, c[len("-notset-) ["):]
-	case parens:
-		i := lastIndex(c, ") [")
-		if i < 0 {
-			return nil, nil
+	case inParens && hasPrefix(b, "-notset-) ["):
+		return nil, textAfter(b, ") [")
+	case inParens:
+		if user, reason, ok := cutLast(b, ") ["); ok {
+			return user, reason
 		}
-		return c[:i], c[i+3:]
-	case hasPrefix(mech, "plaintext"):
-		if i := lastIndex(c, " SASL("); i >= 0 {
-			return c[:i], c[i+1:]
+		return nil, nil
+	case hasPrefix(mechanism, "plaintext"):
+		if i := lastIndex(b, " SASL("); i >= 0 {
+			return b[:i], b[i+1:]
 		}
 		return nil, nil
 	}
-	reason, _ = cutPrefix(c, "[")
-	return nil, reason
+	return nil, trimPrefix(b, "[")
 }
 
-var noMechanismReason = []byte("no mechanism available")
+const noMechanismReason = "no mechanism available"
 
 // classifyCyrusReason returns AuthFailure for a failed login, or Other if no password was checked.
 func classifyCyrusReason(reason []byte) (Kind, Fault) {
 	if hasPrefix(reason, "SASL(") {
-		_, reason, _ = bytes.Cut(reason, []byte("): "))
+		_, reason, _ = cut(reason, "): ")
 	}
+
 	switch {
 	case failedBeforePasswordCheck(reason):
 		return Other, ClientFault
 	case hasPrefix(reason, "generic failure: All-whitespace username"):
 		return AuthFailure, NoFault
-	case hasPrefix(reason, "generic failure"), hasPrefix(reason, "remote authentication server unavailable"), hasPrefix(reason, "no memory available"):
+	case hasAnyPrefix(reason, "generic failure", "remote authentication server unavailable", "no memory available"):
 		return Other, ServerFault
 	}
 	return AuthFailure, NoFault
@@ -114,54 +109,58 @@ func classifyCyrusReason(reason []byte) (Kind, Fault) {
 func (n *nameHasher) parseCyrusEvent(b []byte, e *Event) bool {
 	b, failed := cutPrefix(b, "bad ")
 	if !failed {
-		var ok bool
-		if b, ok = cutPrefix(b, "good r.sessionid="); !ok {
+		rest, isGood := cutPrefix(b, "good r.sessionid=")
+		id, rest, ok := cutWithin(rest, " ", 256)
+		isPlainID := ok && len(id) > 0 && id[0] != '"'
+		if !isGood || !isPlainID {
 			return false
 		}
-		i := bytes.IndexByte(b[:min(len(b), 256)], ' ')
-		if i <= 0 || b[0] == '"' {
-			return false
-		}
-		b = b[i+1:]
+		b = rest
 	}
+
 	b, ok := parseCyrusHost(b, e)
 	if !ok {
 		return false
 	}
-	u, quoted := cutPrefix(b, `"`)
-	i := 0
-	end := byte(' ')
-	if quoted {
-		end = '"'
-	}
-	for i < len(u) && u[i] != end {
-		i++
-		if u[i-1] == '\\' {
-			i++
-		}
-	}
-	i = min(i, len(u))
+	b, quoted := cutPrefix(b, `"`)
+	user, rest := cutCyrusValue(b, quoted)
+
 	e.Kind = AuthSuccess
 	if failed {
-		_, reason, _ := bytes.Cut(u[i:], []byte(" error="))
-		reason, _ = cutPrefix(reason, `"`)
+		reason := trimPrefix(textAfter(rest, " error="), `"`)
 		e.Kind, e.Fault = classifyCyrusReason(reason)
-		if e.Kind != AuthFailure {
-			return true
-		}
 	}
-	complete := !quoted || hasPrefix(u[i:], `" `)
-	u = u[:i]
-	if string(u) != "~null~" {
-		n.setLogin(u, e)
-		if quoted {
-			e.Login = n.unquoteLogin(e.Login)
-		}
-		if !complete {
+	if e.Kind == Other || string(user) == "~null~" {
+		return true
+	}
+
+	n.setLogin(user, e)
+	if quoted {
+		e.Login = n.unquoteLogin(e.Login)
+		if !hasPrefix(rest, `" `) { // the name may be truncated
 			e.Login = nil
 		}
 	}
 	return true
+}
+
+// cutCyrusValue splits b at the end of a field's value, which is the first unescaped space or, if the value is quoted,
+// the first unescaped quote.
+func cutCyrusValue(b []byte, quoted bool) (value, rest []byte) {
+	end := byte(' ')
+	if quoted {
+		end = '"'
+	}
+
+	for i := 0; i < len(b); i++ {
+		switch b[i] {
+		case end:
+			return b[:i], b[i:]
+		case '\\':
+			i++
+		}
+	}
+	return b, nil
 }
 
 // parseCyrusHost parses "r.clienthost=HOST u.username=" in a Cyrus login line, and stores the IP address from HOST in
@@ -170,20 +169,20 @@ func parseCyrusHost(b []byte, e *Event) (rest []byte, ok bool) {
 	if b, ok = cutPrefix(b, "r.clienthost="); !ok {
 		return nil, false
 	}
+
 	b, quoted := cutPrefix(b, `"`)
 	if quoted {
-		i := countLeading(b, classHost, 256)
-		if b, ok = cutPrefix(b[i:], " "); !ok || i == 0 {
+		name, rest := cutHostName(b)
+		if b, ok = cutPrefix(rest, " "); !ok || len(name) == 0 {
 			return nil, false
 		}
 	}
 	if e.Source, b, ok = parseBracketedAddr(b); !ok {
 		return nil, false
 	}
+
 	if quoted {
-		if b, ok = cutPrefix(b, `"`); !ok {
-			return nil, false
-		}
+		return cutPrefix(b, `" u.username=`)
 	}
 	return cutPrefix(b, " u.username=")
 }

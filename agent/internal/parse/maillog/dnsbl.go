@@ -1,7 +1,5 @@
 package maillog
 
-import "bytes"
-
 // classifyDNSBLReply returns DNSBLReject for a DNSBL rejection, or Other if the DNSBL returned an error. A DNSBL
 // appears to list every client if it is queried through a public resolver, over its query limit, or under a wrong zone.
 // The only sign of such a problem is the DNSBL's explanation at the end of the rejection text.
@@ -13,10 +11,8 @@ func classifyDNSBLReply(text []byte) Kind {
 			break
 		}
 	}
-	if i := bytes.Index(text, postfixFromMarker); i >= 0 {
-		text = text[:i]
-	}
-	if IsDNSBLError(text) {
+
+	if IsDNSBLError(textBefore(text, postfixFromMarker)) {
 		return Other
 	}
 	return DNSBLReject
@@ -25,15 +21,16 @@ func classifyDNSBLReply(text []byte) Kind {
 // IsDNSBLError reports whether a DNSBL rejection was caused by an error response from the DNSBL. text is the MTA's
 // reply.
 func IsDNSBLError(text []byte) bool {
-	return containsFold(text[:min(len(text), 512)], dnsblErrorPhrases...)
+	return containsFold(truncate(text, 512), dnsblErrorPhrases...)
 }
 
 // dnsblErrorPhrases are lower-case phrases that indicate a DNSBL error. Spamhaus returns "; Error: open resolver;
 // https://check.spamhaus.org/returnc/pub/". SURBL, URIBL and others return "query refused" or "blocked query". Some
 // MTAs log the return code itself.
 var dnsblErrorPhrases = []string{
-	"error: ", "/returnc/", "open resolver", "public resolver", "127.255.255.", "127.0.0.255", "too many queries", "excessive number of queries", "query limit", "queries refused",
-	"query refused", "blocked query", "query blocked"}
+	"error: ", "/returnc/", "open resolver", "public resolver", "127.255.255.", "127.0.0.255", "too many queries",
+	"excessive number of queries", "query limit", "queries refused", "query refused", "blocked query", "query blocked",
+}
 
 // mentionsDNSBL reports whether the text of a rejection refers to a DNSBL.
 func mentionsDNSBL(text []byte) bool { return containsFold(text, dnsblKeywords...) }
@@ -47,7 +44,9 @@ func isAboutAddressList(msg []byte) bool {
 }
 
 var (
-	addressListPhrases = []string{" rbl", "dnsbl", "spamhaus", "spamcop", "barracuda", " listed at ", " listed in ", " listed by ", " listed on ",
-		"email blocked by ", "blocked using ", "see http"}
+	addressListPhrases = []string{
+		" rbl", "dnsbl", "spamhaus", "spamcop", "barracuda", " listed at ", " listed in ", " listed by ", " listed on ",
+		"email blocked by ", "blocked using ", "see http",
+	}
 	domainListPhrases = []string{"dbl.", "zrd.", "uribl", "surbl", "rhsbl", "/domain/"}
 )

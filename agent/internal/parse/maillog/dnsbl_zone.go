@@ -1,8 +1,6 @@
 package maillog
 
-import (
-	"net/netip"
-)
+import "net/netip"
 
 // A dnsblTemplate describes an MTA's DNSBL rejection text, which has the form beforeAddr + client address + beforeZone
 // + DNSBL zone.
@@ -15,39 +13,43 @@ var (
 	// The first template is Postfix's default_rbl_reply. Postfix logs the zone without any "=d.d.d.d" reply filter
 	// (rbl_reject_reply in smtpd_check.c), and with reject_rhsbl_client it logs the client's host name instead of its
 	// address. The second template is the example under rbl_reply_maps in postconf(5), which hides a DNSBL access key.
-	smtpdDNSBLTemplates = []dnsblTemplate{{"Service unavailable; Client host [", "] blocked using "}, {"Client host ", " blocked using "}}
+	smtpdDNSBLTemplates = []dnsblTemplate{
+		{"Service unavailable; Client host [", "] blocked using "},
+		{"Client host ", " blocked using "},
+	}
+
 	// This template is from postscreen_early.c, which logs the DNSBL with the largest weight among those that list the
 	// client.
 	postscreenDNSBLTemplates = []dnsblTemplate{{"Service unavailable; client [", "] blocked using "}}
+
 	// These templates are from Sendmail's cf/feature/dnsbl.m4 and enhdnsbl.m4. Versions up to 2001 use the second one.
-	sendmailDNSBLTemplates = []dnsblTemplate{{"Rejected: ", " listed at "}, {"Mail from ", " refused by blackhole site "}}
+	sendmailDNSBLTemplates = []dnsblTemplate{
+		{"Rejected: ", " listed at "},
+		{"Mail from ", " refused by blackhole site "},
+	}
 )
 
 // extractDNSBLZone matches a rejection text against the templates, and returns the DNSBL zone and the text after it.
 // The zone is nil if no template matches or the address in the text is not the client's. A client can imitate a
 // template in its own input, so the caller must check that the remaining text is what the MTA would write.
-func extractDNSBLZone(text []byte, client netip.Addr, forms []dnsblTemplate) (zone, rest []byte) {
-	for i := range forms {
-		b, ok := cutPrefix(text, forms[i].beforeAddr)
-		if !ok {
+func extractDNSBLZone(text []byte, client netip.Addr, templates []dnsblTemplate) (zone, rest []byte) {
+	for _, template := range templates {
+		b, startMatches := cutPrefix(text, template.beforeAddr)
+		addrText, b := cutLeading(b, isAddrByte, 46)
+		b, middleMatches := cutPrefix(b, template.beforeZone)
+		if !startMatches || !middleMatches {
 			continue
 		}
-		n := 0
-		for n < len(b) && n < 46 && (isHex(b[n]) || b[n] == '.' || b[n] == ':') {
-			n++
-		}
-		c, ok := cutPrefix(b[n:], forms[i].beforeZone)
-		if !ok {
-			continue
-		}
-		if a, ok := parseAddr(b[:n]); !ok || a != client {
+
+		if addr, ok := parseAddr(addrText); !ok || addr != client {
 			return nil, nil
 		}
-		n = countLeading(c, classHost, 256)
-		if n == 0 || n == 256 {
+
+		zone, rest = cutHostName(b)
+		if len(zone) == 0 || len(zone) > maxHostLen {
 			return nil, nil
 		}
-		return c[:n], c[n:]
+		return zone, rest
 	}
 	return nil, nil
 }
@@ -63,12 +65,13 @@ func sendmailDNSBLZone(text []byte, client netip.Addr) []byte {
 
 // postfixDNSBLZone returns the DNSBL zone in the permanent rejection "NNN D.S.N TEXT ZONE; ...". It returns nil if
 // nothing follows the zone, because the zone may then be truncated.
-func postfixDNSBLZone(reply []byte, client netip.Addr, forms []dnsblTemplate) []byte {
-	if len(reply) == 0 || reply[0] != '5' {
+func postfixDNSBLZone(reply []byte, client netip.Addr, templates []dnsblTemplate) []byte {
+	if !hasPrefix(reply, "5") {
 		return nil
 	}
+
 	_, text := splitReply(reply)
-	if zone, rest := extractDNSBLZone(text, client, forms); len(rest) > 0 {
+	if zone, rest := extractDNSBLZone(text, client, templates); len(rest) > 0 {
 		return zone
 	}
 	return nil
@@ -82,6 +85,7 @@ func isClientHostReply(reply []byte, client netip.Addr) bool {
 	if !ok || reply[0] != '5' {
 		return false
 	}
+
 	a, _, ok := parseBracketedAddr(rest)
 	return ok && a == client
 }

@@ -8,8 +8,8 @@
 // or a case. Match literal text from the start of the message up to the address. Log lines contain untrusted input, so
 // an address counts only in a position that the server controls, and an ambiguous line yields no event. Add the line to
 // testdata/SERVER.txt, and to testdata/hostile.txt once for each client-controlled field. Add its pattern to the fuzz
-// tests: the line template to mta_test.go, and the position of the address to fuzz_test.go.
-// Then run go test -update, and review the diff.
+// tests: the template to line_templates_test.go, and the position of the address to mta_test.go or, for Postfix, to
+// fuzz_test.go. Then run go test -update, and review the diff.
 //
 // To add an event kind, add a constant and a row to kinds.go. If the kind has its own rule, do the same in
 // agent/internal/detect/score/rules.go. The tests of the two packages report what is missing.
@@ -20,8 +20,8 @@
 //
 // # State
 //
-// A client's events do not depend on the lines of other clients. State is kept in maps by session or client, each with a
-// stated limit; see maxSessions and Options.MaxPending. A parser that relates several lines needs a script in
+// A client's events do not depend on the lines of other clients. State is kept in maps by session or client, each with
+// a stated limit; see maxSessions and Options.MaxPending. A parser that relates several lines needs a script in
 // interleave_test.go. There are three exceptions:
 //
 //   - Facts about the server, such as its domains, are learned from all lines.
@@ -33,7 +33,7 @@
 //	parser.go     Parser; event.go: Event; kinds.go: the table of event kinds
 //	servers.go    the supported servers and their syslog tags
 //	header*       what precedes the message: syslog headers, timestamps, and prefixes such as grep's
-//	postfix*, exim*, opensmtpd*, courier*, sendmail.go, dovecot.go, cyrus.go, saslauthd.go
+//	postfix*, exim*, opensmtpd*, courier*, sendmail*, dovecot.go, cyrus.go, saslauthd.go
 //	              the parser for each server
 //	format*       events from user-defined patterns; see package format
 //	state*        state kept between lines (queue IDs, logins, senders), and its encoding for restarts
@@ -44,5 +44,5 @@
 //	spamtraps.go  spamtrap addresses
 //	redact.go     removal of secrets from lines; excerpt.go: log excerpts for abuse reports
 //
-// addr.go, hash.go, loginname.go and bytescan.go contain helpers that all parsers use.
+// addr.go, hash.go, loginname.go, bytescan.go and byteclass.go contain helpers that all parsers use.
 package maillog

@@ -1,8 +1,6 @@
 package maillog
 
-import (
-	"bytes"
-)
+import "bytes"
 
 // dovecotParser parses the login lines of Dovecot 1 to 2.4. Dovecot logs "service: message" after its syslog tag, or
 // "service: Level: message" in its own log file. Only the login processes (imap-login, ...) and the auth process are
@@ -18,53 +16,55 @@ type dovecotParser struct {
 }
 
 // loginServices are the message prefixes of Dovecot's login processes.
-var loginServices = [...]string{"imap-login: ", "pop3-login: ", "managesieve-login: ", "submission-login: "}
+var loginServices = []string{"imap-login: ", "pop3-login: ", "managesieve-login: ", "submission-login: "}
 
 func (p *dovecotParser) parse(h *header, e *Event) bool {
-	m := h.msg
 	if isDovecotServiceTag(h.tag) {
-		// PAM also logs under the tag of the calling program.
-		if hasPrefix(m, "pam_") {
-			return p.parsePAM(h, m, e)
-		}
-		m, ok := cutInfoLevel(m)
-		switch string(h.tag) {
-		case "auth", "auth-worker", "dovecot-auth":
-			return ok && p.parseAuth(h, m, e)
-		}
-		e.Submission = string(h.tag) == "submission-login"
-		return ok && p.parseLogin(0, m, e)
+		return p.parseUnderServiceTag(h, e)
 	}
-	if len(m) < 8 {
-		return false
-	}
+
+	msg := h.msg
 	if h.mta == Dovecot {
 		var ok bool
-		if m, ok = cutInfoLevel(m); !ok || len(m) == 0 {
+		if msg, ok = cutInfoLevel(msg); !ok {
 			return false
 		}
 	}
-	switch m[0] {
-	case 'a':
-		if b, ok := cutPrefix(m, "auth"); ok {
-			return p.parseAuthService(h, m, b, e)
-		}
-	case 'p', 'i', 'm', 's':
-		if hasPrefix(m, "pam_") {
-			return p.parsePAM(h, m, e)
-		}
-		for i, s := range &loginServices {
-			if s[0] != m[0] {
-				continue
-			}
-			if b, ok := cutPrefix(m, s); ok {
-				e.Submission = i == len(loginServices)-1
-				b, ok = cutInfoLevel(b)
-				return ok && p.parseLogin(i, b, e)
-			}
+
+	switch {
+	case hasPrefix(msg, "auth"):
+		return p.parseAuthService(h, msg, e)
+	case hasPrefix(msg, "pam_"):
+		return p.parsePAM(h, msg, e)
+	}
+
+	for i, service := range loginServices {
+		if b, ok := cutPrefix(msg, service); ok {
+			e.Submission = service == "submission-login: "
+			b, ok = cutInfoLevel(b)
+			return ok && p.parseLogin(i, b, e)
 		}
 	}
 	return false
+}
+
+// parseUnderServiceTag parses a message whose service is named by the syslog tag.
+func (p *dovecotParser) parseUnderServiceTag(h *header, e *Event) bool {
+	// PAM also logs under the tag of the calling program.
+	if hasPrefix(h.msg, "pam_") {
+		return p.parsePAM(h, h.msg, e)
+	}
+
+	msg, ok := cutInfoLevel(h.msg)
+	if !ok {
+		return false
+	}
+	if !hasSuffix(h.tag, "-login") {
+		return p.parseAuth(h, msg, e)
+	}
+
+	e.Submission = string(h.tag) == "submission-login"
+	return p.parseLogin(0, msg, e)
 }
 
 // isDovecotServiceTag reports whether a syslog tag is the name of one of Dovecot's services, not that of the instance.
@@ -79,7 +79,8 @@ func isDovecotServiceTag(tag []byte) bool {
 // isDovecotInstanceLine reports whether a syslog line with an unknown tag is from Dovecot, whose instance_name can be
 // any word. Unlike most daemons, Dovecot logs no PID. A container's output has none either, and may be any program's.
 func isDovecotInstanceLine(h *header, line []byte) bool {
-	return len(h.pid) == 0 && len(h.tag) > 0 && h.host != 0 && hasDovecotService(h.msg) && !hasContainerHeader(line)
+	hasTagWithoutPID := len(h.tag) > 0 && len(h.pid) == 0
+	return hasTagWithoutPID && h.host != 0 && hasDovecotService(h.msg) && !hasContainerHeader(line)
 }
 
 // ---- Detection of Dovecot's own log file
@@ -91,11 +92,12 @@ func isDovecotFileLine(b []byte) bool {
 		return false
 	}
 	if !hasDovecotService(b) {
-		c, ok := cutLogLevel(b) // Dovecot 1 writes the level before the service
-		return ok && hasDovecotService(c)
+		rest, ok := cutLogLevel(b) // Dovecot 1 writes the level before the service
+		return ok && hasDovecotService(rest)
 	}
-	i := bytes.IndexByte(b[:min(len(b), 24)], ':')
-	if i < 0 || i+2 >= len(b) || bytes.IndexByte(b[:i], '(') >= 0 {
+
+	i := bytes.IndexByte(truncate(b, 24), ':')
+	if i < 0 || i+2 >= len(b) || contains(b[:i], "(") {
 		return true
 	}
 	_, ok := cutLogLevel(b[i+2:])
@@ -105,108 +107,77 @@ func isDovecotFileLine(b []byte) bool {
 // hasDovecotService reports whether b begins with a supported service name followed by ": " or "(". The parenthesis
 // occurs in auth-worker(123) and, since 2.4, in auth(user,...).
 func hasDovecotService(b []byte) bool {
-	if len(b) < 6 {
-		return false
-	}
-	name := ""
-	switch b[0] {
-	case 'a':
-		name = "auth"
-	case 'i':
-		name = "imap-login"
-	case 'p':
-		name = "pop3-login"
-	case 'm':
-		name = "managesieve-login"
-	case 's':
-		name = "submission-login"
-	default:
-		return false
-	}
-	c, ok := cutPrefix(b, name)
-	if b[0] == 'a' {
-		c, _ = cutPrefix(c, "-worker")
-	}
-	return ok && (hasPrefix(c, ": ") || hasPrefix(c, "("))
+	rest, ok := cutAnyPrefix(b,
+		"auth-worker", "auth", "imap-login", "pop3-login", "managesieve-login", "submission-login")
+	return ok && len(b) >= len("auth: ") && hasAnyPrefix(rest, ": ", "(")
 }
 
 // cutLogLevel removes a leading Dovecot log level such as "Info: " and reports whether there was one.
 func cutLogLevel(b []byte) ([]byte, bool) {
-	if len(b) == 0 || !isUpper(b[0]) {
-		return b, false
-	}
-	for _, l := range [...]string{"Info: ", "Warning: ", "Warn: ", "Error: ", "Debug: ", "Fatal: ", "Panic: "} {
-		if c, ok := cutPrefix(b, l); ok {
-			return c, true
-		}
-	}
-	return b, false
+	return cutAnyPrefix(b, "Info: ", "Warning: ", "Warn: ", "Error: ", "Debug: ", "Fatal: ", "Panic: ")
 }
 
 // cutInfoLevel removes a leading "Info: ", which is the log level of all Dovecot login lines. It returns false for any
 // other level, because such lines may quote client-controlled text, such as a certificate or a TLS server name.
 func cutInfoLevel(b []byte) ([]byte, bool) {
-	c, other := cutLogLevel(b)
-	if d, ok := cutPrefix(b, "Info: "); ok {
-		return d, true
-	}
-	return c, !other
+	rest, hasLevel := cutLogLevel(b)
+	return rest, !hasLevel || hasPrefix(b, "Info: ")
 }
 
 // ---- Login processes
 
 // parseLogin parses "WHAT[: cause][ (human)][ (event)]: user=<U>, [method=M, ]rip=IP, lip=IP2, ...". The text before
-// user= is generated by Dovecot, except for the user name in the lines of a proxy. service is the index in loginServices.
+// user= is generated by Dovecot, except for the user name in the lines of a proxy. service is the index in
+// loginServices.
 func (p *dovecotParser) parseLogin(service int, b []byte, e *Event) bool {
 	i := findRemoteIP(b, e)
 	if i < 0 {
 		return false
 	}
-	head := b[:i]
-	user := []byte(nil)
-	fields := []byte(nil)
-	j := bytes.IndexByte(head, ':')
-	if j >= 0 && !hasPrefix(head[j:], ": user=<") {
-		j = bytes.Index(head, []byte(": user=<"))
-	}
-	if j >= 0 {
-		user = head[j+len(": user=<"):]
-		head = head[:j]
-		if k := bytes.LastIndexByte(user, '>'); k >= 0 {
-			user, fields = user[:k], b[i-len(user)+k:]
-		}
+
+	// fields is the text after the user name, or nil if the line has none.
+	var fields []byte
+	head, user, _ := cut(b[:i], ": user=<")
+	if end := lastIndex(user, ">"); end >= 0 {
+		user, fields = user[:end], b[i-len(user)+end:]
 	}
 	p.step.session = p.loginSession(b[i:])
+
 	proxy, isProxy := cutPrefix(head, "proxy(")
 	if isProxy && !startedProxying(proxy, user) {
 		e.Kind = Other
 		return true
 	}
-	if isProxy || string(head) == "Login" || string(head) == "Logged in" { // Dovecot 2.4 and later write "Logged in"
-		e.Kind, p.methodOmitted = AuthSuccess, !hasMethod(fields)
+	if isProxy || isOneOf(head, "Login", "Logged in") { // Dovecot 2.4 and later write "Logged in"
+		e.Kind = AuthSuccess
+		p.methodOmitted = !hasMethod(fields)
 		p.setLogin(user, e)
 		return true
 	}
-	kind, n := classifyLoginEnd(head)
+
+	kind, failures := classifyLoginEnd(head)
 	isCleartext := kind == AuthFailure && p.isCleartextRejection(head, user, fields)
-	if isCleartext || kind == Other && containsFold(head, loginRejectedPhrases...) {
+	wasRejectedEarly := kind == Other && containsFold(head, loginRejectedPhrases...)
+	if isCleartext || wasRejectedEarly {
 		kind = Other
 		e.Fault = ClientFault
 	}
 	e.Kind = kind
+
 	switch {
 	case kind == AuthFailure:
 		p.setLogin(user, e)
-		e.Count *= max(1, n)
+		e.Count *= max(1, failures)
 	case kind == LostConnection && containsFold(head, "auth process broken"):
 		e.Fault = ServerFault
 	case kind == LostConnection:
 		e.Listener = uint32(2 * service)
-		if bytes.Contains(b[i:], []byte(", TLS")) { // probably another port
+		if contains(b[i:], ", TLS") { // probably another port
 			e.Listener++
 		}
 	case len(user) > 0 && containsFold(head, passwordNotRejectedPhrases...):
-		p.step.kind, p.step.login = stepNotRejected, user
+		p.step.kind = stepNotRejected
+		p.step.login = user
 	}
 	return true
 }
@@ -221,25 +192,19 @@ var passwordNotRejectedPhrases = []string{
 
 // loginSession returns the key of the session=<S> field in b, or 0 if there is none.
 func (p *dovecotParser) loginSession(b []byte) uint64 {
-	i := lastIndex(b, ", session=<")
-	if i < 0 {
+	_, session, _ := cutLast(b, ", session=<")
+	id := untilClosingAngle(session)
+	if len(id) == 0 {
 		return 0
 	}
-	return p.sessionKey(untilClosingAngle(b[i+len(", session=<"):]))
+	return p.queueKey(id)
 }
 
 // authSession returns the key of the session in the text between the user and the reason of an auth message, or 0 if
 // there is none. A worker of Dovecot 2.4 logs its PID in the same way, before the session.
 func (p *dovecotParser) authSession(b []byte) uint64 {
 	id := untilClosingAngle(b[bytes.LastIndexByte(b, '<')+1:])
-	if countLeading(id, classDigit, len(id)) == len(id) {
-		return 0
-	}
-	return p.sessionKey(id)
-}
-
-func (p *dovecotParser) sessionKey(id []byte) uint64 {
-	if len(id) == 0 {
+	if consistsOf(id, isDigit) {
 		return 0
 	}
 	return p.queueKey(id)
@@ -249,11 +214,10 @@ func (p *dovecotParser) sessionKey(id []byte) uint64 {
 // Dovecot proxy logs instead of "Login". U must be the name in the user= field, so that a name cannot supply the rest.
 func startedProxying(b, user []byte) bool {
 	b, ok := bytes.CutPrefix(b, user)
-	if !ok || len(user) == 0 || !hasPrefix(b, ",") && !hasPrefix(b, ")") {
+	if !ok || len(user) == 0 || !hasAnyPrefix(b, ",", ")") {
 		return false
 	}
-	_, b, _ = bytes.Cut(b, []byte("): "))
-	return hasPrefix(b, "Started proxying to ") || hasPrefix(b, "started proxying to ")
+	return hasAnyPrefix(textAfter(b, "): "), "Started proxying to ", "started proxying to ")
 }
 
 // isCleartextRejection reports whether an "auth failed" line only means that the client tried to log in without the
@@ -263,64 +227,58 @@ func startedProxying(b, user []byte) bool {
 // With ssl = required, Dovecot 2.3 rejects AUTHENTICATE immediately, before it reads the user name.
 func (p *dovecotParser) isCleartextRejection(head, user, fields []byte) bool {
 	// Dovecot before 2.1 logs no duration, and is not known to log cleartext rejections as "auth failed".
-	if fields == nil || !bytes.Contains(head, []byte(" secs)")) {
+	if fields == nil || !contains(head, " secs)") {
 		return false
 	}
-	for _, secure := range [...]string{", TLS", ", SSL", ", secured"} {
-		if lastIndex(fields, secure) >= 0 {
-			return false
-		}
+	if containsAny(fields, ", TLS", ", SSL", ", secured") {
+		return false
 	}
+
 	if !hasMethod(fields) {
 		return !p.methodOmitted
 	}
-	return len(user) == 0 && bytes.Contains(head, []byte(" in 0 secs)"))
+	return len(user) == 0 && contains(head, " in 0 secs)")
 }
 
-func hasMethod(fields []byte) bool { return lastIndex(fields, ", method=") >= 0 }
+func hasMethod(fields []byte) bool { return contains(fields, ", method=") }
 
 // findRemoteIP parses " rip=IP" into e.Source and returns its offset, or -1. The user name may contain a forged rip=,
 // but no client text follows the real one, so the last occurrence is used.
 func findRemoteIP(b []byte, e *Event) int {
 	const marker = " rip="
-	if len(b) > maxUntruncatedLen {
+	head, value, ok := cutLast(b, marker)
+	if !ok || len(b) > maxUntruncatedLen || !hasAnySuffix(head, ",", ":") {
 		return -1
 	}
-	i := lastIndex(b, marker)
-	if i < 1 || b[i-1] != ',' && b[i-1] != ':' {
+
+	addr := textBefore(value, ",")
+	if e.Source, ok = parseAddr(addr); !ok {
 		return -1
 	}
-	c := b[i+len(marker):]
-	n := bytes.IndexByte(c, ',')
-	if n < 0 {
-		n = len(c)
+	rest := value[len(addr):]
+	if port, ok := cutPrefix(rest, ", rport="); ok { // Mailu logs the client's port
+		rest = skipLeading(port, isDigit, 5)
 	}
-	var ok bool
-	if e.Source, ok = parseAddr(c[:n]); !ok {
+
+	_, afterEarlier, isRepeated := cut(head, marker)
+	isTrusted := hasPrefix(rest, ", lip=") || !isRepeated && isSafeLoginSuffix(rest)
+	mayBeInTLSError := contains(afterEarlier, ", TLS") // this rip= follows a TLS error text and may be part of it
+	if !isTrusted || mayBeInTLSError {
 		return -1
 	}
-	if port, ok := cutPrefix(c[n:], ", rport="); ok { // Mailu logs the client's port
-		n = len(c) - len(port) + countLeading(port, classDigit, 5)
-	}
-	once := lastIndex(b[:i], marker) < 0
-	if !hasPrefix(c[n:], ", lip=") && (!once || !isSafeLoginSuffix(c[n:])) {
-		return -1
-	}
-	if !once && bytes.Contains(b[bytes.Index(b, []byte(marker)):i], []byte(", TLS")) {
-		return -1 // this rip= follows a TLS error text and may be part of it
-	}
-	return i
+	return len(head)
 }
 
 // isSafeLoginSuffix reports whether b, the text after the client's address, contains only fields that Dovecot
 // generates, such as mpid=N, TLS, secured and session=<S>. The check is needed if login_log_format_elements omits lip=,
 // which normally marks the real address.
 func isSafeLoginSuffix(b []byte) bool {
-	if i := lastIndex(b, ", session=<"); i >= 0 && b[len(b)-1] == '>' && bytes.IndexByte(b[i+len(", session=<"):len(b)-1], '>') < 0 {
-		b = b[:i]
+	head, session, _ := cutLast(b, ", session=<")
+	if _, rest, ok := cut(session, ">"); ok && len(rest) == 0 {
+		b = head
 	}
-	if c, ok := cutPrefix(b, ", mpid="); ok {
-		b = bytes.TrimLeft(c, "0123456789")
+	if pid, ok := cutPrefix(b, ", mpid="); ok {
+		b = bytes.TrimLeft(pid, "0123456789")
 	}
 	return !bytes.ContainsAny(b, "<>=")
 }
@@ -329,63 +287,60 @@ func isSafeLoginSuffix(b []byte) bool {
 // the client is not at fault: cleartext passwords are disabled, a certificate is missing, or a backend server does not
 // respond.
 func classifyLoginEnd(head []byte) (kind Kind, failed int) {
-	kind = Other
-	proxied := false
-	for c := head; ; c = c[1:] {
-		j := bytes.IndexByte(c, '(')
-		if j < 0 {
-			break
-		}
-		c = c[j:]
-		if d, ok := cutPrefix(c, "(auth failed, "); ok {
-			k := 0
-			for k < len(d) && isDigit(d[k]) && k < 5 {
-				failed = failed*10 + int(d[k]-'0')
-				k++
-			}
-			if !hasPrefix(d[k:], " attempt") {
-				return Other, 0
-			}
-			return AuthFailure, failed
-		}
-		proxied = proxied || hasPrefix(c, "(proxy dest auth failed)")                    // the proxy backend rejected the login
-		if hasPrefix(c, "(no auth attempts") || hasPrefix(c, "(disconnected before ") || // followed by "greeting" or "auth was ready"
-			hasPrefix(c, "(disconnected during TLS") || hasPrefix(c, "(client didn't finish") {
-			kind = LostConnection
-		}
-	}
-	// Dovecot 1 logs failed logins as "(N authentication attempts)".
-	if j := bytes.Index(head, []byte(" authentication attempts)")); j >= 0 || proxied {
-		for scale := 1; j > 0 && isDigit(head[j-1]) && scale <= 1000; scale *= 10 {
-			j--
-			failed += scale * int(head[j]-'0')
+	if _, count, ok := cut(head, "(auth failed, "); ok {
+		failed, rest := parseDigits(count, 5)
+		if !hasPrefix(rest, " attempt") {
+			return Other, 0
 		}
 		return AuthFailure, failed
 	}
-	if bytes.IndexByte(head, 'T') >= 0 && (bytes.Contains(head, []byte("Too many invalid commands")) || bytes.Contains(head, []byte("Too many bad commands"))) {
-		return TooManyErrors, 0
+
+	// Dovecot 1 logs failed logins as "(N authentication attempts)".
+	if before, _, ok := cut(head, " authentication attempts)"); ok {
+		const maxDigits = 4
+		start := max(len(trimTrailing(before, isDigit)), len(before)-maxDigits)
+		failed, _ = parseDigits(before[start:], maxDigits)
+		return AuthFailure, failed
 	}
-	return kind, 0
+
+	switch {
+	case contains(head, "(proxy dest auth failed)"): // the proxy backend rejected the login
+		return AuthFailure, 0
+	case containsAny(head, "Too many invalid commands", "Too many bad commands"):
+		return TooManyErrors, 0
+	case containsAny(head, noLoginPhrases...):
+		return LostConnection, 0
+	}
+	return Other, 0
+}
+
+// noLoginPhrases mark the end of a session in which the client has not completed a login attempt.
+var noLoginPhrases = []string{
+	"(no auth attempts",
+	"(disconnected before ", // followed by "greeting" or "auth was ready"
+	"(disconnected during TLS",
+	"(client didn't finish",
 }
 
 // ---- Auth process
 
-// parseAuthService parses a message m from Dovecot's auth or auth-worker process. b is the text of m after the leading
-// "auth".
-func (p *dovecotParser) parseAuthService(h *header, m, b []byte, e *Event) bool {
-	b, worker := cutPrefix(b, "-worker")
-	if worker {
+// parseAuthService parses a message that begins with the name of Dovecot's auth or auth-worker process.
+func (p *dovecotParser) parseAuthService(h *header, msg []byte, e *Event) bool {
+	b, isWorker := cutPrefix(msg[len("auth"):], "-worker")
+	if isWorker {
 		h.loginReport.reporter = reporterWorker
 	}
+
 	// In "auth-worker(123): " and in Dovecot 1's "auth(default): ", the parentheses are part of the service name. Any
 	// other parentheses contain the user and client address, as logged since Dovecot 2.4.
-	if c, ok := cutPrefix(b, "("); ok {
-		if b, ok = cutPrefix(c[countLeading(c, classAlnum, 16):], "): "); !ok {
-			return p.parseAuth(h, m, e)
+	if inner, ok := cutPrefix(b, "("); ok {
+		if b, ok = cutPrefix(skipLeading(inner, isAlnum, 16), "): "); !ok {
+			return p.parseAuth(h, msg, e)
 		}
 	} else if b, ok = cutPrefix(b, ": "); !ok {
 		return false
 	}
+
 	b, ok := cutInfoLevel(b)
 	return ok && p.parseAuth(h, b, e)
 }
@@ -403,66 +358,57 @@ func (p *dovecotParser) parseAuthService(h *header, m, b []byte, e *Event) bool 
 // A client can forge the address only if auth_username_chars allows commas and parentheses and the server does not pass
 // the client's address to Dovecot (Postfix before 2.5, or a program that uses the auth socket directly).
 func (p *dovecotParser) parseAuth(h *header, b []byte, e *Event) bool {
-	if string(h.tag) == "auth-worker" {
-		h.loginReport.reporter = reporterWorker
-	}
-	if h.loginReport.reporter != reporterWorker {
-		h.loginReport.reporter = reporterAuth
-	}
 	if len(b) > maxUntruncatedLen {
 		return false
 	}
-	if c, ok := cutPrefix(b, "conn unix:"); ok { // followed by "PATH (pid=..,uid=..): auth-worker<N>: "
-		i := bytes.Index(c[:min(len(c), 160)], []byte("): auth-worker<"))
-		if i < 0 {
-			return false
-		}
-		c = c[i+len("): auth-worker<"):]
-		i = bytes.Index(c[:min(len(c), 24)], []byte(">: "))
-		if i < 0 {
-			return false
-		}
-		b = c[i+3:]
+
+	b, hasConnection := cutPrefix(b, "conn unix:")
+	if hasConnection { // followed by "PATH (pid=..,uid=..): auth-worker<N>: "
+		_, b, _ = cutWithin(b, "): auth-worker<", 160)
+		_, b, _ = cutWithin(b, ">: ", 24)
+	}
+	if hasConnection || string(h.tag) == "auth-worker" {
 		h.loginReport.reporter = reporterWorker
+	} else if h.loginReport.reporter != reporterWorker {
+		h.loginReport.reporter = reporterAuth
 	}
-	n := 0
-	for n < len(b) && n < 32 && (isAlnum(b[n]) || b[n] == '-' || b[n] == '_') {
-		n++
-	}
-	if n == 0 || n == len(b) || b[n] != '(' {
+
+	driver, b := cutLeading(b, isNameByte, 32)
+	b, ok := cutPrefix(b, "(")
+	if !ok || len(driver) == 0 {
 		return false
 	}
-	driver := b[:n]
-	user, reason, ok := findAuthClient(b[n+1:], e)
+	user, reason, ok := findAuthClient(b, e)
 	if !ok {
 		return false
 	}
-	p.step.session = p.authSession(b[n+1+len(user) : len(b)-len(reason)])
+	p.step.session = p.authSession(b[len(user) : len(b)-len(reason)])
 	if reason, ok = cutInfoLevel(reason); !ok {
 		return false
 	}
-	if string(driver) == "auth" || string(driver) == "auth-worker" { // Dovecot 2.4 logs the driver after the client
-		if c, ok := cutPrefix(reason, "request ["); ok {
-			reason, _ = cutPrefix(c[countLeading(c, classDigit, 10):], "]: ")
+
+	if isOneOf(driver, "auth", "auth-worker") { // Dovecot 2.4 logs the driver after the client
+		if request, ok := cutPrefix(reason, "request ["); ok {
+			reason = trimPrefix(skipLeading(request, isDigit, 10), "]: ")
 		}
-		i := bytes.Index(reason[:min(len(reason), 40)], []byte(": "))
-		if i < 0 {
+		if driver, reason, ok = cutWithin(reason, ": ", 40); !ok {
 			return false
 		}
-		driver = reason[:i]
-		reason = reason[i+2:]
 	}
-	h.loginReport.database = uint32(hash(p.seed, driver, false))
-	if !isCredentialFailure(reason) {
+	h.loginReport.database = uint32(hash(p.seed, driver))
+
+	if !hasAnyPrefix(reason, credentialFailures...) {
 		if reason, ok = cutPrefix(reason, "pam_authenticate() failed: "); !ok {
 			return false
 		}
-		if !isPAMCredentialFailure(reason) {
+		if !hasAnyPrefix(reason, pamCredentialFailures...) {
 			e.Kind = Other // a local PAM error, not a wrong password
-			p.step.kind, p.step.login = stepNotRejected, user
+			p.step.kind = stepNotRejected
+			p.step.login = user
 			return true
 		}
 	}
+
 	e.Kind = AuthFailure
 	p.setDovecotLogin(user, e)
 	return true
@@ -471,95 +417,71 @@ func (p *dovecotParser) parseAuth(h *header, b []byte, e *Event) bool {
 // findAuthClient finds "USER,IP...): REASON" in a message of Dovecot's auth process, and stores the IP address in
 // e.Source. It fails unless there is exactly one match.
 func findAuthClient(b []byte, e *Event) (user, reason []byte, ok bool) {
-	for i := 0; i < len(b); {
-		j := bytes.IndexByte(b[i:], ')')
-		if j < 0 {
-			break
-		}
-		i += j + 1
-		at, n, w, slot := matchAuthClientAt(b, i-1)
-		if !slot {
+	for i, c := range b {
+		if c != ')' {
 			continue
 		}
-		if a, valid := parseAddr(b[at : at+n]); valid {
-			if ok {
-				return nil, nil, false // a second match makes the line ambiguous
-			}
-			e.Source = a
-			user = b[:at-1]
-			reason = w
-			ok = true
+
+		afterClient, isEnd := cutAuthClientEnd(b[i+1:])
+		if !isEnd {
+			continue
 		}
+		name, addrText := splitAuthClient(b[:i])
+		addr, isValid := parseAddr(addrText)
+		if !isValid {
+			continue
+		}
+
+		if ok {
+			return nil, nil, false // a second match makes the line ambiguous
+		}
+		e.Source = addr
+		user, reason, ok = name, afterClient, true
 	}
 	return user, reason, ok
 }
 
-// matchAuthClientAt checks whether the ')' at b[i] closes the client field of a Dovecot auth message, as in "U,IP):
-// REASON", "U,IP,<S>): REASON" or "U,IP,sasl:mech)<S>: REASON". If so, the IP address is b[at:at+n]. The function
-// examines at most a few hundred bytes on either side of i.
-func matchAuthClientAt(b []byte, i int) (at, n int, reason []byte, ok bool) {
-	rest := b[i+1:]
-	for range 2 { // the PID and the session
-		c, found := cutPrefix(rest, "<")
-		if !found {
+// cutAuthClientEnd removes the "[<PID>][<SESSION>]: " that follows the parenthesized client in an auth message.
+func cutAuthClientEnd(b []byte) (reason []byte, ok bool) {
+	for range 2 {
+		if field, ok := cutPrefix(b, "<"); ok {
+			_, b, _ = cutWithin(field, ">", 100)
+		}
+	}
+	return cutPrefix(b, ": ")
+}
+
+// splitAuthClient splits "USER,IP", "USER,IP,<S>" or "USER,IP,sasl:mech". It examines only the last 200 bytes of b, and
+// returns nil if it finds no field in the position of the address.
+func splitAuthClient(b []byte) (user, addr []byte) {
+	start := max(0, len(b)-200)
+	head := b[start:]
+	for range 3 {
+		before, field, ok := cutLast(head, ",")
+		if !ok {
 			break
 		}
-		k := bytes.IndexByte(c[:min(len(c), 100)], '>')
-		if k < 0 {
-			return 0, 0, nil, false
+
+		followsAddr := isOneOf(field, "", "master") || isEnclosed(field, '<', '>') || hasPrefix(field, "sasl:")
+		if !followsAddr {
+			return b[:start+len(before)], field
 		}
-		rest = c[k+1:]
+		head = before
 	}
-	if reason, ok = cutPrefix(rest, ": "); !ok {
-		return 0, 0, nil, false
-	}
-	start := max(0, i-200)
-	head := b[start:i]
-	for range 3 {
-		k := bytes.LastIndexByte(head, ',')
-		if k < 0 {
-			return 0, 0, nil, false
-		}
-		f := head[k+1:]
-		if len(f) == 0 || len(f) > 1 && f[0] == '<' && f[len(f)-1] == '>' || hasPrefix(f, "sasl:") || string(f) == "master" {
-			head = head[:k]
-			continue
-		}
-		return start + k + 1, len(f), reason, true
-	}
-	return 0, 0, nil, false
+	return nil, nil
 }
 
-// isCredentialFailure reports whether the reason text means that a Dovecot password database rejected the credentials,
-// as opposed to failing internally.
-func isCredentialFailure(reason []byte) bool {
-	if len(reason) == 0 {
-		return false
+// These reasons mean that a password database or PAM has rejected the credentials, as opposed to failing internally.
+var (
+	credentialFailures = []string{
+		"Password mismatch", "password mismatch", "Unknown user", "unknown user", "user not found",
+		"Invalid credentials", "invalid credentials", "Authentication failure",
 	}
-	switch reason[0] {
-	case 'P', 'p':
-		return hasPrefix(reason[1:], "assword mismatch")
-	case 'U':
-		return hasPrefix(reason, "Unknown user")
-	case 'u':
-		return hasPrefix(reason, "unknown user") || hasPrefix(reason, "user not found")
-	case 'I', 'i':
-		return hasPrefix(reason[1:], "nvalid credentials")
-	case 'A':
-		return hasPrefix(reason, "Authentication failure")
+	pamCredentialFailures = []string{
+		"Authentication failure", "authentication error", "User not known", "unknown user", "Permission denied",
+		"Have exhausted maximum number of retries",
 	}
-	return false
-}
-
-func isPAMCredentialFailure(reason []byte) bool {
-	for _, text := range [...]string{"Authentication failure", "authentication error", "User not known", "unknown user", "Permission denied",
-		"Have exhausted maximum number of retries"} {
-		if hasPrefix(reason, text) {
-			return true
-		}
-	}
-	return false
-}
+)
 
 // parsePAM parses this line, in which the client controls U:
 //
@@ -569,40 +491,34 @@ func isPAMCredentialFailure(reason []byte) bool {
 // pam_sss, repeat the client's input, so their lines must contain only one rhost=. pam_sss logs a success in the same
 // form.
 func (p *dovecotParser) parsePAM(h *header, b []byte, e *Event) bool {
-	n := 0
-	for n < len(b) && n < 32 && (isAlnum(b[n]) || b[n] == '_') {
-		n++
-	}
-	module := b[:n]
-	b, ok := cutPrefix(b[n:], "(dovecot:auth): authentication failure; ")
-	accepted := false
-	if !ok {
-		b, accepted = cutPrefix(b, "(dovecot:auth): authentication success; ")
-		ok = accepted
-	}
-	i := lastIndex(b, " rhost=")
-	if !ok || i < 0 || len(b) > maxUntruncatedLen || string(module) != "pam_unix" && lastIndex(b[:i], " rhost=") >= 0 {
+	const failure, success = "(dovecot:auth): authentication failure; ", "(dovecot:auth): authentication success; "
+
+	module, b := cutLeading(b, func(c byte) bool { return isAlnum(c) || c == '_' }, 32)
+	accepted := hasPrefix(b, success)
+	b, ok := cutAnyPrefix(b, failure, success)
+	if !ok || len(b) > maxUntruncatedLen {
 		return false
 	}
-	c := b[i+len(" rhost="):]
-	if n := bytes.IndexByte(c, ' '); n >= 0 {
-		if !hasPrefix(bytes.TrimLeft(c[n:], " "), "user=") {
-			return false
-		}
-		c = c[:n]
-	}
-	a, ok := parseAddr(c)
-	if !ok {
+
+	head, host, ok := cutLast(b, " rhost=")
+	isAmbiguous := string(module) != "pam_unix" && contains(head, " rhost=")
+	if !ok || isAmbiguous {
 		return false
 	}
-	h.loginReport = loginReport{reporterPAM, uint32(hash(p.seed, module, false))}
+	addr, rest, hasMore := cut(host, " ")
+	if hasMore && !hasPrefix(bytes.TrimLeft(rest, " "), "user=") {
+		return false
+	}
+	if e.Source, ok = parseAddr(addr); !ok {
+		return false
+	}
+
+	h.loginReport = loginReport{reporter: reporterPAM, database: uint32(hash(p.seed, module))}
 	e.Kind = AuthFailure
-	e.Source = a
-	if j := bytes.Index(b[:i], []byte(" ruser=")); j >= 0 {
-		p.setLogin(b[j+len(" ruser="):i], e)
-	}
+	p.setLogin(textAfter(head, " ruser="), e)
 	if accepted { // not a login yet, because a later module may still reject it
-		p.step.kind, p.step.login = stepNotRejected, e.Login
+		p.step.kind = stepNotRejected
+		p.step.login = e.Login
 		e.Kind = Other
 	}
 	return true

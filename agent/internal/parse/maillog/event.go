@@ -12,6 +12,7 @@ type Event struct {
 	Time   time.Time  // timestamp of the log line
 	Count  int        // number of events that the line represents, at least 1
 	MTA    MTA        // server that wrote the line
+
 	// Submission reports that the event occurred on a submission service (ports 465, 587) or concerns an authenticated
 	// user's message.
 	Submission bool
@@ -20,6 +21,7 @@ type Event struct {
 	loginOnMX         bool
 	hadMessage        bool // a Disconnect event ends a session in which Postfix accepted a message
 	fromMailboxServer bool // the line is from the IMAP or POP3 server of Courier or Cyrus
+
 	// WithMessage reports that an AuthSuccess event also represents an accepted message. Exim and Courier log the login
 	// and the message in one line, so no Delivered event follows.
 	WithMessage bool
@@ -39,17 +41,20 @@ type Event struct {
 	// Sendmail logs a message before its milters have run, Postfix before an after-queue filter has run, and Exim ACLs
 	// can discard mail.
 	RevokesDelivery bool
+
 	// PasswordUnchecked reports that an AuthFailure involved no password check, because the service does not offer AUTH
 	// at all or offers it only after STARTTLS. Brute-force bots cause such failures constantly, but so do printers and
 	// old clients whenever they have mail to send.
 	PasswordUnchecked bool
 	// Fault says who has caused an event, if its kind does not.
 	Fault Fault
-	// ForeignRecipient reports that the server has rejected a recipient in a domain that is not known to be local, but for
-	// another reason than relaying. Sender and SameMessage are then set as for a RelayDenied event.
+	// ForeignRecipient reports that the server has rejected a recipient in a domain that is not known to be local, but
+	// for another reason than relaying. Sender and SameMessage are then set as for a RelayDenied event.
 	ForeignRecipient bool
-	// Listener is a hash that separates the Disconnect and LostConnection events of different ports or programs, as far as
-	// the log does. It is 0 for other kinds.
+
+	// Listener is a hash that separates the Disconnect and LostConnection events of different ports or programs, as far
+	// as the log does. It is 0 for other kinds.
+
 	Listener uint32
 	// Sender is a hash of the envelope sender of a RelayDenied event, or 0 if the line has none, as with OpenSMTPD. For
 	// Sendmail, it is the sender of the client's previous attempt. The null sender has a hash too. Letter case and a
@@ -71,6 +76,7 @@ type Event struct {
 	//
 	// An Other event with a Login supplies the name for Count failures that another program logged earlier without one.
 	Login []byte
+
 	// DNSBLZone is the zone of the DNSBL that caused the rejection, exactly as the server logged it, or nil if the line
 	// has none. It may contain a secret access key. If the administrator hides the key, it may be any other name for
 	// the DNSBL; see mtaconf.RejectingDNSBLs. Like Login, it is valid until the next call to Parse.
@@ -88,6 +94,7 @@ type Event struct {
 	// line, which does not prove a rejection, because it is the same for every postscreen_dnsbl_action, including
 	// "ignore". With "enforce", rejections with a DNSBLZone follow, and with "drop", nothing more is logged.
 	FromPostscreen bool
+
 	// OrigRecipient is a hash of the recipient address before alias expansion. Its high 32 bits identify the address,
 	// and match the high 32 bits of User in an event that rejects the same address. Its low 32 bits identify the
 	// domain. An OutboundDelivery event sets only the low 32 bits. A rejection that has no User sets all of them.

@@ -1,6 +1,7 @@
 package maillog
 
 import (
+	"bytes"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -25,35 +26,34 @@ const omissionMarker = "[...]"
 // PublicExcerpt returns the part of a log line about source that may be shown to third parties. It returns false if the
 // line is not direct evidence of an offence by the source, as is the case for a DNSBL rejection. The ref time completes
 // timestamps that lack a year or zone; see [Parser.Parse].
-func PublicExcerpt(line string, ref time.Time, source netip.Addr) (x Excerpt, ok bool) {
-	var r headerParser
+func PublicExcerpt(line string, ref time.Time, source netip.Addr) (excerpt Excerpt, ok bool) {
+	var headers headerParser
 	h := header{readTime: ref}
-	if !r.parse([]byte(line), &h) || h.isRepeatNotice || h.timestampKind == timestampNone {
-		return x, false
+	if !headers.parse([]byte(line), &h) || h.isRepeatNotice || h.timestampKind == timestampNone {
+		return excerpt, false
 	}
-	if x.Time, ok = r.timestamps.parse(&h); !ok {
-		return x, false
+
+	excerpt.Time, ok = headers.timestamps.parse(&h)
+	mta := h.server()
+	if !ok || mta == Auto {
+		return excerpt, false
 	}
-	mta := h.mta
-	if mta == Auto {
-		mta = h.role.mta
+
+	builder := excerptBuilder{msg: h.msg, source: source, outputWords: []string{mta.String() + ":"}}
+	for builder.pos < len(builder.msg) {
+		builder.scanNext()
 	}
-	if mta == Auto {
-		return x, false
-	}
-	e := excerptBuilder{msg: string(h.msg), source: source, outputWords: []string{mta.String() + ":"}}
-	for e.pos < len(e.msg) {
-		e.scanNext()
-	}
-	x.Text = strings.Join(e.outputWords, " ")
-	x.Port = e.port
-	x.Login = e.sawFailedLogin
-	return x, e.sawOffence && (e.sawSource || mta == OpenSMTPD) // OpenSMTPD logs the address only on connect
+	excerpt.Text = strings.Join(builder.outputWords, " ")
+	excerpt.Port = builder.port
+	excerpt.Login = builder.sawFailedLogin
+
+	isAboutSource := builder.sawSource || mta == OpenSMTPD // OpenSMTPD logs the address only on connect
+	return excerpt, builder.sawOffence && isAboutSource
 }
 
 // An excerptBuilder scans the message of a log line and builds its Excerpt.
 type excerptBuilder struct {
-	msg    string
+	msg    []byte
 	pos    int
 	source netip.Addr
 
@@ -72,20 +72,17 @@ func (e *excerptBuilder) scanNext() {
 		e.omit(1)
 		return
 	}
-	n := quotedClientTextLen(e.msg[:e.pos], rest)
-	if n > 0 {
+	if n := quotedClientTextLen(e.msg[:e.pos], rest); n > 0 {
 		e.omit(n)
 		return
 	}
-	n = e.copyPhrase(rest)
+
+	n := e.copyPhrase(rest)
 	if n == 0 {
 		n = e.copySourceAddr(rest)
 	}
 	if n == 0 {
-		n = replyCodeLen(rest)
-		if n > 0 {
-			e.outputWords = append(e.outputWords, rest[:n])
-		}
+		n = e.copyReplyCode(rest)
 	}
 	if n == 0 {
 		e.omit(1)
@@ -94,8 +91,10 @@ func (e *excerptBuilder) scanNext() {
 	e.pos += n
 }
 
+// omit skips n bytes, and marks the omission unless it is only a punctuation mark or a space.
 func (e *excerptBuilder) omit(n int) {
-	if (n > 1 || isWordByte(e.msg[e.pos])) && e.outputWords[len(e.outputWords)-1] != omissionMarker {
+	isText := n > 1 || isWordByte(e.msg[e.pos])
+	if isText && e.outputWords[len(e.outputWords)-1] != omissionMarker {
 		e.outputWords = append(e.outputWords, omissionMarker)
 	}
 	e.pos += n
@@ -103,130 +102,112 @@ func (e *excerptBuilder) omit(n int) {
 
 // quotedClientTextLen returns the length of the quoted or angle-bracketed client input at the start of rest. It returns
 // 0 if there is none, or if the preceding field name shows that the quoted text is the server's own reply.
-func quotedClientTextLen(before, rest string) int {
-	end := byte('>')
-	switch rest[0] {
-	case '<':
-	case '"':
-		if strings.HasSuffix(before, "result=") || strings.HasSuffix(before, "msg=") {
-			return 0
-		}
-		end = '"'
+func quotedClientTextLen(before, rest []byte) int {
+	var end string
+	switch {
+	case rest[0] == '<':
+		end = ">"
+	case rest[0] == '"' && !hasAnySuffix(before, "result=", "msg="):
+		end = `"`
 	default:
 		return 0
 	}
-	return strings.IndexByte(rest[1:], end) + 2 // a missing closing delimiter yields 1, which skips only the opening one
+
+	// A missing closing delimiter yields 1, which skips only the opening one.
+	return index(rest[1:], end) + 2
 }
 
 // copyPhrase appends the longest entry of publicPhrases that rest starts with to the excerpt, and returns its length.
-func (e *excerptBuilder) copyPhrase(rest string) int {
-	best := -1
-	for i, p := range publicPhrases {
-		if strings.HasPrefix(rest, p.text) && endsWord(rest, len(p.text)) && (best < 0 || len(p.text) > len(publicPhrases[best].text)) {
-			best = i
+func (e *excerptBuilder) copyPhrase(rest []byte) int {
+	var best publicPhrase
+	for _, phrase := range publicPhrases {
+		if len(phrase.text) > len(best.text) && hasPrefix(rest, phrase.text) && endsWord(rest, len(phrase.text)) {
+			best = phrase
 		}
 	}
-	if best < 0 {
+	if best.text == "" {
 		return 0
 	}
-	p := publicPhrases[best]
-	e.outputWords = append(e.outputWords, p.text)
-	e.sawOffence = e.sawOffence || p.kind != phraseKindServerAction
-	e.sawFailedLogin = e.sawFailedLogin || p.kind == phraseFailedLogin
-	return len(p.text)
+
+	e.outputWords = append(e.outputWords, best.text)
+	e.sawOffence = e.sawOffence || best.kind != phraseServerAction
+	e.sawFailedLogin = e.sawFailedLogin || best.kind == phraseFailedLogin
+	return len(best.text)
 }
 
 // copySourceAddr outputs the source address and its port if rest begins with them, and returns their length.
-func (e *excerptBuilder) copySourceAddr(rest string) int {
-	n := 0
-	for n < len(rest) && (isHex(rest[n]) || rest[n] == ':' || rest[n] == '.') {
-		n++
-	}
-	a, err := netip.ParseAddr(strings.TrimRight(rest[:n], ":."))
-	if err != nil || a.Unmap() != e.source {
+func (e *excerptBuilder) copySourceAddr(rest []byte) int {
+	text, _ := cutLeading(rest, isAddrByte, len(rest))
+	text = bytes.TrimRight(text, ":.")
+	addr, err := netip.ParseAddr(string(text))
+	if err != nil || addr.Unmap() != e.source {
 		return 0
 	}
 	e.sawSource = true
-	n = len(strings.TrimRight(rest[:n], ":."))
-	port, length := parsePortSuffix(rest[n:])
-	if port == 0 {
+
+	// Postfix and Exim write [192.0.2.7]:49152, and Courier writes 192.0.2.7,port=49152.
+	suffix, hasPort := cutAnyPrefix(rest[len(text):], "]:", ",port=")
+	digits, suffix := cutLeading(suffix, isDigit, len(suffix))
+	port, err := strconv.ParseUint(string(digits), 10, 16)
+	if !hasPort || err != nil || port == 0 {
 		e.outputWords = append(e.outputWords, e.source.String())
-		return n
+		return len(text)
 	}
-	e.port = port
-	e.outputWords = append(e.outputWords, netip.AddrPortFrom(e.source, port).String())
-	return n + length
+
+	e.port = uint16(port)
+	e.outputWords = append(e.outputWords, netip.AddrPortFrom(e.source, e.port).String())
+	return len(rest) - len(suffix)
 }
 
-// parsePortSuffix parses the port that follows an address. length includes the separator and is 0 if there is no port.
-func parsePortSuffix(s string) (port uint16, length int) {
-	for _, before := range []string{"]:", ",port="} { // Postfix and Exim write [192.0.2.7]:49152, Courier 192.0.2.7,port=49152
-		digits, ok := strings.CutPrefix(s, before)
-		if !ok {
-			continue
-		}
-		n := 0
-		for n < len(digits) && isDigit(digits[n]) {
-			n++
-		}
-		if x, err := strconv.ParseUint(digits[:n], 10, 16); err == nil && x > 0 {
-			return uint16(x), len(before) + n
-		}
+// copyReplyCode outputs the rejection codes at the start of rest, such as "550 5.1.1", and returns their length.
+func (e *excerptBuilder) copyReplyCode(rest []byte) int {
+	if !matchesLayout(rest, "400 4.0.0") && !matchesLayout(rest, "500 5.0.0") {
+		return 0
 	}
-	return 0, 0
-}
 
-// replyCodeLen returns the length of the rejection codes at the start of s, such as "550 5.1.1".
-func replyCodeLen(s string) int {
-	const form = "550 5.1."
-	if len(s) <= len(form) || s[0] != '4' && s[0] != '5' || s[4] != s[0] {
+	const detailOffset = len("550 5.1.")
+	n := detailOffset + countLeading(rest[detailOffset:], isDigit, 3)
+	if !endsWord(rest, n) {
 		return 0
 	}
-	for i := range form {
-		if isDigit(form[i]) != isDigit(s[i]) || !isDigit(form[i]) && form[i] != s[i] {
-			return 0
-		}
-	}
-	n := len(form)
-	for n < len(s) && n < len(form)+3 && isDigit(s[n]) {
-		n++
-	}
-	if n == len(form) || !endsWord(s, n) {
-		return 0
-	}
+
+	e.outputWords = append(e.outputWords, string(rest[:n]))
 	return n
 }
 
 // isWordByte reports whether c can occur inside a user, mailbox or host name.
 func isWordByte(c byte) bool { return isAlnum(c) || c >= 0x80 || strings.IndexByte("_-.@+%\\", c) >= 0 }
 
-// endsWord reports whether offset n in s is a word boundary.
-func endsWord(s string, n int) bool {
-	return !isWordByte(s[n-1]) || n == len(s) || !isWordByte(s[n]) || s[n] == '.' && (n+1 == len(s) || !isWordByte(s[n+1]))
+// endsWord reports whether offset n in b is a word boundary. A period that ends a sentence is not part of the word.
+func endsWord(b []byte, n int) bool {
+	rest := trimPrefix(b[n:], ".")
+	return !isWordByte(b[n-1]) || len(rest) == 0 || !isWordByte(rest[0])
+}
+
+type publicPhrase struct {
+	text string
+	kind phraseKind
 }
 
 type phraseKind uint8
 
 const (
-	phraseKindServerAction phraseKind = iota // the phrase describes the server's action
-	phraseOffence                            // the phrase describes an offence by the source
-	phraseFailedLogin                        // the phrase describes a failed login by the source
+	phraseServerAction phraseKind = iota // the phrase describes the server's action
+	phraseOffence                        // the phrase describes an offence by the source
+	phraseFailedLogin                    // the phrase describes a failed login by the source
 )
 
 // publicPhrases are the log phrases that may be shown to third parties. None of them can be a mailbox, login or host
 // name.
-var publicPhrases = []struct {
-	text string
-	kind phraseKind
-}{
+var publicPhrases = []publicPhrase{
 	// Phrases logged by Postfix.
-	{"NOQUEUE: reject: RCPT from", phraseKindServerAction},
-	{"reject: RCPT from", phraseKindServerAction},
-	{"reject: DATA from", phraseKindServerAction},
-	{"reject: VRFY from", phraseKindServerAction},
-	{"milter-reject: END-OF-MESSAGE from", phraseKindServerAction},
-	{"milter-reject: RCPT from", phraseKindServerAction},
-	{"Recipient address rejected:", phraseKindServerAction},
+	{"NOQUEUE: reject: RCPT from", phraseServerAction},
+	{"reject: RCPT from", phraseServerAction},
+	{"reject: DATA from", phraseServerAction},
+	{"reject: VRFY from", phraseServerAction},
+	{"milter-reject: END-OF-MESSAGE from", phraseServerAction},
+	{"milter-reject: RCPT from", phraseServerAction},
+	{"Recipient address rejected:", phraseServerAction},
 	{"User unknown in local recipient table", phraseOffence},
 	{"User unknown in virtual mailbox table", phraseOffence},
 	{"User unknown in virtual alias table", phraseOffence},
@@ -258,7 +239,7 @@ var publicPhrases = []struct {
 	{"Blocked by SpamAssassin", phraseOffence},
 
 	// Phrases logged by Exim.
-	{"rejected RCPT", phraseKindServerAction},
+	{"rejected RCPT", phraseServerAction},
 	{"Unrouteable address", phraseOffence},
 	{"Unknown user", phraseOffence},
 	{"No such user", phraseOffence},
@@ -277,8 +258,8 @@ var publicPhrases = []struct {
 	{"AUTH command used when not advertised", phraseOffence},
 
 	// Phrases logged by Sendmail.
-	{"ruleset=check_rcpt,", phraseKindServerAction},
-	{"ruleset=check_relay,", phraseKindServerAction},
+	{"ruleset=check_rcpt,", phraseServerAction},
+	{"ruleset=check_relay,", phraseServerAction},
 	{"Relaying denied", phraseOffence},
 	{"AUTH failure", phraseFailedLogin},
 	{"possible SMTP attack:", phraseOffence},
@@ -288,7 +269,7 @@ var publicPhrases = []struct {
 	{"did not issue MAIL/EXPN/VRFY/ETRN during connection", phraseOffence},
 
 	// Phrases logged by OpenSMTPD.
-	{"smtp failed-command", phraseKindServerAction},
+	{"smtp failed-command", phraseServerAction},
 	{"smtp bad-input", phraseOffence},
 	{"Invalid recipient", phraseOffence},
 	{"user unknown", phraseOffence},

@@ -1,8 +1,8 @@
 package maillog
 
 import (
-	"bytes"
 	"net/netip"
+	"strings"
 )
 
 // eximParser parses the log lines of Exim 4, from its own files ("YYYY-MM-DD HH:MM:SS [+zzzz] [[pid]] message") or from
@@ -24,6 +24,7 @@ type eximParser struct {
 	*commonState
 	readsMultipleLogs bool // whether more than one log is read; from Options.MultipleLogs
 	lineIsComplete    bool // the current line is too short to have been truncated
+
 	// fileDuplicates holds the rejections that have appeared in only one of Exim's log files so far, so that the copy
 	// in the other file is not counted again. See seenInOtherFile.
 	fileDuplicates   pendingTable
@@ -36,29 +37,33 @@ type eximParser struct {
 // bytes, including its header. A longer message may end in client-controlled text.
 const maxUntruncatedLen = 800
 
+// minEximMessageLen is the length below which a message cannot name a client.
+const minEximMessageLen = 12
+
 func (p *eximParser) parse(h *header, e *Event) bool {
-	m := h.msg
-	start := h.eximStart
-	part := false
+	msg := h.msg
+	isPart := false
 	ownFile := h.mta == Exim
 	if !ownFile {
 		var ok bool
-		if m, part, ok = h.skipEximSyslogPrefix(m); !ok {
+		if msg, isPart, ok = h.skipEximSyslogPrefix(msg); !ok {
 			return false
 		}
 	}
-	if len(m) < 12 && !hasPrefix(m, "cwd=") {
+	if len(msg) < minEximMessageLen && !hasPrefix(msg, "cwd=") {
 		return false
 	}
-	p.pid = h.pid
+
 	// Use the length of the whole line to decide whether it may be truncated, because a long sender can push the
 	// client's address past the truncation point. Exim's own log files allow lines of up to 8 KB.
-	n := len(h.msg) + h.trimmedSpaces
-	p.lineIsComplete = !part && n <= 7000 && (n <= maxUntruncatedLen || ownFile)
-	if start.kind == eximStartUnchecked {
-		start = classifyEximStart(m)
+	maxLen := maxUntruncatedLen
+	if ownFile {
+		maxLen = 7000
 	}
-	ok := p.parseMessage(start, m, e)
+	p.lineIsComplete = !isPart && len(h.msg)+h.trimmedSpaces <= maxLen
+	p.pid = h.pid
+
+	ok := p.parseMessage(msg, e)
 	if !ownFile {
 		// Exim logs the working directory of a sendmail call, and a newline in its name can forge log lines. That is
 		// impossible in syslog, which adds its own header to each line.
@@ -67,7 +72,9 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 	if !ok {
 		return false
 	}
-	if mayBeInRejectLog(e) && (p.readsMultipleLogs || !ownFile) && p.isDuplicate(h, m, e) {
+
+	mayBeReadTwice := mayBeInRejectLog(e) && (p.readsMultipleLogs || !ownFile)
+	if mayBeReadTwice && p.isDuplicate(h, msg, e) {
 		e.Kind = Other
 		e.Count = 1
 		e.User = 0
@@ -81,275 +88,277 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 // skipEximSyslogPrefix skips the prefixes that Exim adds only in syslog: the "[1/3] " that numbers the parts of a split
 // line, and a second timestamp. It fails for every part but the first, because later parts can begin inside
 // client-controlled text.
-func (h *header) skipEximSyslogPrefix(m []byte) (rest []byte, part, ok bool) {
-	if len(m) > 6 && m[0] == '[' && isDigit(m[1]) {
-		n := 1 + countLeading(m[1:], classDigit, 4)
-		if n+1 < len(m) && (m[n] == '/' || m[n] == '\\') && isDigit(m[n+1]) {
-			if m[1] != '1' || n != 2 {
-				return nil, true, false
-			}
-			n++
-			m, part = cutPrefix(m[n+countLeading(m[n:], classDigit, 10-n):], "] ")
-			if !part {
+func (h *header) skipEximSyslogPrefix(msg []byte) (rest []byte, isPart, ok bool) {
+	if matchesLayout(msg, "[0") {
+		number, rest := cutLeading(msg[1:], isDigit, 4)
+		isPart = matchesLayout(rest, "/0") || matchesLayout(rest, `\0`)
+		if isPart {
+			msg, ok = cutPrefix(skipLeading(rest[1:], isDigit, 7), "] ")
+			if !ok || string(number) != "1" {
 				return nil, true, false
 			}
 		}
 	}
-	if len(m) > 20 && isDigit(m[0]) && m[4] == '-' {
-		if n := isoTimestampLen(m); n > 0 {
-			m = m[n+1:]
-		}
+
+	if n := isoTimestampLen(msg); n > 0 {
+		msg = msg[n+1:]
 	}
-	return h.cutEximPID(m), part, true
+	return h.cutEximPID(msg), isPart, true
 }
 
 // An eximMessageStart describes how an Exim log message begins, which determines how the rest is parsed.
-type eximMessageStart struct {
-	kind      eximStartKind
-	ruleIndex uint8 // index into eximLineRules; used only if the kind is eximStartKnownPrefix
-	prefixLen uint8 // length of the recognized text at the start of the message
-}
-
-type eximStartKind uint8
+type eximMessageStart uint8
 
 const (
-	eximStartUnchecked   eximStartKind = iota // the message has not been classified yet
-	eximStartHost                             // the message starts with "H="
-	eximStartMessageID                        // the message starts with a message ID and a space
-	eximStartAuthFailure                      // the message starts with "DRIVER authenticator failed for "
-	eximStartSMTP                             // the message starts with "SMTP " and one of eximSMTPKeywords
-	eximStartKnownPrefix                      // the message starts with a prefix from eximLineRules
-	eximStartOther
+	eximStartOther       eximMessageStart = iota
+	eximStartHost                         // "H="
+	eximStartMessageID                    // a message ID and a space
+	eximStartAuthFailure                  // "DRIVER authenticator failed for "
+	eximStartSMTP                         // "SMTP " and one of eximSMTPKeywords
+	eximStartKnownPrefix                  // a prefix from eximLineRules
 )
 
 // An eximLineRule matches an Exim log message that consists of a literal prefix followed by the client's name or
 // address.
 type eximLineRule struct {
 	prefix string
-	// clientFormat selects how the client is written after the prefix. It is 'i' for a bare IP address, 'h' for a host
-	// name and more text before Exim's usual client description, and 0 for that description alone.
-	clientFormat byte
-	kind         Kind
+	client eximClientFormat
+	kind   Kind
 }
 
-var eximLineRules = [...]eximLineRule{
-	{"no MAIL in SMTP connection from ", 0, LostConnection},
-	{"no host name found for IP address ", 'i', Other}, // only a warning, not a rejection
-	{"no IP address found for host ", 'h', Other},
-	{"unexpected disconnection while reading SMTP command from ", 0, LostConnection},
-	{"unexpected EOF while reading SMTP command from ", 0, LostConnection},
-	{"rejected EHLO from ", 0, HeloReject},
-	{"rejected HELO from ", 0, HeloReject},
-	{"rejected MAIL from ", 0, ProtocolError}, // MAIL was sent before HELO or EHLO
-	{"refused connection from ", 0, Other},
-	{"rejected connection from ", 0, Other},
-	{"temporarily refused connection from ", 0, Other}, // caused by smtp_accept_reserve or smtp_load_reserve
-	{"temporarily rejected connection from ", 0, Other},
+// An eximClientFormat describes how the client is written after the prefix of an eximLineRule.
+type eximClientFormat uint8
+
+const (
+	asHostText      eximClientFormat = iota // Exim's usual description of a client
+	asBareAddr                              // only the IP address
+	afterHostName                           // a host name and more text precede the usual description
+	afterQuotedHelo                         // a HELO name that failed verification (helo_verify_hosts) precedes it
+)
+
+// eximLineRules match the messages whose prefix no other program logs.
+var eximLineRules = []eximLineRule{
+	{"no MAIL in SMTP connection from ", asHostText, LostConnection},
+	{"no host name found for IP address ", asBareAddr, Other}, // only a warning, not a rejection
+	{"no IP address found for host ", afterHostName, Other},
+	{"unexpected disconnection while reading SMTP command from ", asHostText, LostConnection},
+	{"unexpected EOF while reading SMTP command from ", asHostText, LostConnection},
+	{"rejected EHLO from ", asHostText, HeloReject},
+	{"rejected HELO from ", asHostText, HeloReject},
+	{"rejected MAIL from ", asHostText, ProtocolError}, // MAIL was sent before HELO or EHLO
+	{"refused connection from ", asHostText, Other},
+	{"rejected connection from ", asHostText, Other},
+	{"temporarily refused connection from ", asHostText, Other}, // caused by smtp_accept_reserve or smtp_load_reserve
+	{"temporarily rejected connection from ", asHostText, Other},
+}
+
+// rareEximLineRules match infrequent messages, which are not used to identify a line as Exim's.
+var rareEximLineRules = []eximLineRule{
+	{`rejected "EHLO `, afterQuotedHelo, HeloReject},
+	{`rejected "HELO `, afterQuotedHelo, HeloReject},
+	{`temporarily rejected "EHLO `, afterQuotedHelo, Other},
+	{`temporarily rejected "HELO `, afterQuotedHelo, Other},
+	{"no MAIL in TFO SMTP connection from ", asHostText, LostConnection}, // TFO is TCP Fast Open
+	{"no MAIL in TFO* SMTP connection from ", asHostText, LostConnection},
+	{"ridiculously long message header received from ", asHostText, ProtocolError},
+	{"overlong message header line received from ", asHostText, ProtocolError},
+}
+
+// findEximLineRule returns the rule whose prefix begins msg, or nil.
+func findEximLineRule(rules []eximLineRule, msg []byte) *eximLineRule {
+	for i := range rules {
+		if hasPrefix(msg, rules[i].prefix) {
+			return &rules[i]
+		}
+	}
+	return nil
 }
 
 // eximSMTPKeywords are the words that can follow "SMTP " at the start of a message.
-var eximSMTPKeywords = [...]string{"connection ", "call ", "syntax ", "protocol ", "command ", "data "}
+var eximSMTPKeywords = []string{"connection ", "call ", "syntax ", "protocol ", "command ", "data "}
 
 const authenticatorFailedText = " authenticator failed for "
 
 // classifyEximStart determines the type of an Exim log message from its first words. A recognized prefix also
 // identifies the line as Exim's, because no other program logs these prefixes after an Exim-style timestamp.
-func classifyEximStart(m []byte) eximMessageStart {
-	other := eximMessageStart{kind: eximStartOther}
-	if len(m) < 12 {
-		return other
+func classifyEximStart(msg []byte) eximMessageStart {
+	switch {
+	case len(msg) < minEximMessageLen:
+		return eximStartOther
+	case hasPrefix(msg, "H="):
+		return eximStartHost
+	case hasEximMessageID(msg):
+		return eximStartMessageID
+	case len(msg) < len("rejected EHLO from [::1]"): // the shortest message that is matched below
+		return eximStartOther
+	case hasPrefix(msg, "SMTP ") && hasAnyPrefix(msg[len("SMTP "):], eximSMTPKeywords...):
+		return eximStartSMTP
+	case hasAnyPrefix(msg, "SMTP ", "unqualified "):
+		return eximStartOther
+	case findEximLineRule(eximLineRules, msg) != nil:
+		return eximStartKnownPrefix
 	}
-	if m[0] == 'H' && m[1] == '=' {
-		return eximMessageStart{kind: eximStartHost, prefixLen: 2}
-	}
-	if n := eximMessageIDLen(m); n > 0 {
-		return eximMessageStart{kind: eximStartMessageID, prefixLen: uint8(n)}
-	}
-	if len(m) < 24 { // the shortest message matched below is "rejected EHLO from [::1]"
-		return other
-	}
-	switch m[0] {
-	case 'S':
-		if b, ok := cutPrefix(m, "SMTP "); ok {
-			for _, s := range eximSMTPKeywords {
-				if hasPrefix(b, s) {
-					return eximMessageStart{kind: eximStartSMTP, prefixLen: uint8(len("SMTP "))}
-				}
-			}
-			return other
-		}
-	case 'n', 'u', 'r', 't':
-		for i := range eximLineRules {
-			if words := eximLineRules[i].prefix; hasPrefix(m, words) {
-				return eximMessageStart{eximStartKnownPrefix, uint8(i), uint8(len(words))}
-			}
-		}
-		if hasPrefix(m, "unqualified ") {
-			return other
-		}
-	}
+
 	// An authentication failure starts with the authenticator's name, which can be any word that the administrator
 	// chose.
-	n := countLeading(m, classHost, 64)
-	if n == 0 || !hasPrefix(m[n:], authenticatorFailedText) || bytes.IndexByte(m[:n], '.') >= 0 {
-		return other
+	name, rest := cutLeading(msg, isNameByte, 64)
+	if len(name) > 0 && hasPrefix(rest, authenticatorFailedText) {
+		return eximStartAuthFailure
 	}
-	return eximMessageStart{kind: eximStartAuthFailure, prefixLen: uint8(n + len(authenticatorFailedText))}
+	return eximStartOther
 }
 
 // looksLikeEximMessage reports whether a message with an unknown prefix must be Exim's, because it starts with neither
 // a Dovecot service nor a syslog host and tag.
-func looksLikeEximMessage(m []byte) bool {
-	n := countLeading(m, classHost, 64)
-	if n == 0 || n == 64 || n == len(m) {
+func looksLikeEximMessage(msg []byte) bool {
+	const maxNameLen = 64
+	name, rest := cutLeading(msg, isHostByte, maxNameLen)
+	if len(name) == 0 || len(name) == maxNameLen || len(rest) == 0 {
 		return false
 	}
-	if c := m[n]; c != ' ' {
-		return c != ':' && c != '('
+	if rest[0] != ' ' {
+		return !hasAnyPrefix(rest, ":", "(")
 	}
-	m = m[n+1:]
-	n = wordLen(m)
-	return n > 0 && n < len(m) && m[n-1] != ':' && !isSyslogPriority(m[:n], false)
+
+	word, _, ok := cutSpace(rest[1:])
+	return ok && !hasSuffix(word, ":") && !isSyslogPriority(word)
 }
 
-// eximMessageIDLen returns the length of a leading "1rgXyz-0001Ab-Cd " or, since Exim 4.97, "1rgXyz-00000000Abc-1De2 ".
-// It returns 0 if m does not start with a message ID.
-func eximMessageIDLen(m []byte) int {
-	switch {
-	case matchesLayout(m, "aaaaaa-aaaaaa-aa "):
-		return 17
-	case matchesLayout(m, "aaaaaa-aaaaaaaaaaa-aaaa "):
-		return 24
-	}
-	return 0
+// hasEximMessageID reports whether msg begins like "1rgXyz-0001Ab-Cd " or, since Exim 4.97, like
+// "1rgXyz-00000000Abc-1De2 ".
+func hasEximMessageID(msg []byte) bool {
+	return matchesLayout(msg, "aaaaaa-aaaaaa-aa ") || matchesLayout(msg, "aaaaaa-aaaaaaaaaaa-aaaa ")
 }
 
-func (p *eximParser) parseMessage(start eximMessageStart, m []byte, e *Event) bool {
-	b := m[start.prefixLen:]
-	switch start.kind {
+func (p *eximParser) parseMessage(msg []byte, e *Event) bool {
+	word, rest, _ := cutSpace(msg)
+	switch classifyEximStart(msg) {
 	case eximStartHost:
-		return p.parseRejection(nil, b, e)
+		return p.parseRejection(nil, msg[len("H="):], e)
 	case eximStartMessageID:
-		return p.parseAfterMessageID(m[:start.prefixLen-1], b, e)
+		return p.parseAfterMessageID(word, rest, e)
 	case eximStartAuthFailure:
-		p.step.mechanism = m[:wordLen(m)]
-		return p.parseAuthFailure(b, e)
+		p.step.mechanism = word
+		return p.parseAuthFailure(textAfter(msg, authenticatorFailedText), e)
 	case eximStartSMTP:
-		return p.parseSMTP(b, e)
+		return p.parseSMTP(rest, e)
 	case eximStartKnownPrefix:
-		return p.applyLineRule(&eximLineRules[start.ruleIndex], b, e)
+		return p.applyLineRules(eximLineRules, msg, e)
 	}
-	return p.parseRareMessage(m, e)
+	return p.parseRareMessage(msg, e)
 }
 
-// applyLineRule sets the event's kind from rule l, and parses the client address from b, the text after the rule's
-// prefix.
-func (p *eximParser) applyLineRule(l *eximLineRule, b []byte, e *Event) (ok bool) {
-	e.Kind = l.kind
-	switch l.clientFormat {
-	case 'i':
-		e.Source, ok = parseAddr(b[:wordLen(b)])
-		return ok
-	case 'h':
-		if b, ok = cutPrefix(b[countLeading(b, classHost, 256):], " (during SMTP connection from "); !ok {
-			return false
-		}
+// applyLineRules sets the kind and source of e according to the rule that matches msg, if there is one.
+func (p *eximParser) applyLineRules(rules []eximLineRule, msg []byte, e *Event) (ok bool) {
+	rule := findEximLineRule(rules, msg)
+	if rule == nil {
+		return false
 	}
-	_, ok = p.parseHostText(b, e)
-	return ok
+
+	e.Kind = rule.kind
+	b := msg[len(rule.prefix):]
+	switch rule.client {
+	case asBareAddr:
+		e.Source, ok = parseAddr(firstWord(b))
+		return ok
+	case afterHostName:
+		b, ok = cutPrefix(skipHostName(b), " (during SMTP connection from ")
+		return ok && p.parseHost(b, e)
+	case afterQuotedHelo:
+		return p.parseHostAfterMarker(b, `" from `, e)
+	}
+	return p.parseHost(b, e)
 }
 
 // parseAfterMessageID parses the text that follows an Exim message ID.
-func (p *eximParser) parseAfterMessageID(id, m []byte, e *Event) bool {
-	if len(m) < 3 {
-		return false
+func (p *eximParser) parseAfterMessageID(id, msg []byte, e *Event) bool {
+	if b, ok := cutPrefix(msg, "<= "); ok {
+		return p.parseArrival(id, b, e)
 	}
-	switch m[0] {
-	case '<':
-		if b, ok := cutPrefix(m, "<= "); ok {
-			return p.parseArrival(id, b, e)
-		}
-	case 'H':
-		if b, ok := cutPrefix(m, "H="); ok {
-			return p.parseRejection(id, b, e)
-		}
-	case 'F':
-		if b, ok := cutPrefix(m, "F="); ok {
-			return p.parseLocalScanRejection(b, e)
-		}
-	case 'S':
-		if b, ok := cutPrefix(m, "SMTP "); ok {
-			return p.parseSMTP(b, e)
-		}
-	case ' ':
-		if b, ok := cutPrefix(m, " DSH="); ok {
-			return p.parseRejection(id, b, e)
-		}
+	if b, ok := cutAnyPrefix(msg, "H=", " DSH="); ok {
+		return p.parseRejection(id, b, e)
 	}
-	return p.transit.enabled && p.parseDelivery(id, m, e)
+	if b, ok := cutPrefix(msg, "F="); ok {
+		return p.parseLocalScanRejection(b, e)
+	}
+	if b, ok := cutPrefix(msg, "SMTP "); ok {
+		return p.parseSMTP(b, e)
+	}
+	return p.transit.enabled && p.parseDelivery(id, msg, e)
 }
+
+// eximTimeouts are the texts between "SMTP " and the connection in the messages about a timeout.
+var eximTimeouts = []string{"command timeout on ", "data timeout (message abandoned) on ", "data timeout on "}
 
 // parseSMTP parses the messages that begin with "SMTP ".
 func (p *eximParser) parseSMTP(b []byte, e *Event) bool {
-	if c, ok := cutPrefix(b, "connection "); ok {
-		return p.parseConnection(c, e)
+	if rest, ok := cutPrefix(b, "connection "); ok {
+		return p.parseConnection(rest, e)
 	}
-	if c, ok := cutPrefix(b, "call from "); ok {
-		if c, ok = p.parseHostText(c, e); !ok {
-			return false
-		}
+	if rest, ok := cutPrefix(b, "call from "); ok {
+		return p.parseDroppedCall(rest, e)
+	}
+	if rest, ok := cutPrefix(b, "protocol synchronization error ("); ok {
+		return p.parseSynchronizationError(rest, e)
+	}
+
+	if rest, ok := cutAnyPrefix(b, eximTimeouts...); ok {
+		e.Kind = LostConnection
+		rest, ok = cutAnyPrefix(rest, "connection from ", "TLS connection from ")
+		return ok && p.parseHost(rest, e)
+	}
+
+	rest, ok := cutAnyPrefix(b, "protocol error in ", "syntax error in ")
+	isProtocolError := hasPrefix(b, "protocol ")
+	switch {
+	case isProtocolError && hasSuffix(rest, " AUTH command used when not advertised"):
+		e.Kind = AuthFailure
+		e.PasswordUnchecked = true
+	case isProtocolError && hasSuffix(rest, " authentication mechanism not supported"):
 		e.Kind = Other
-		if i := bytes.Index(c[:min(len(c), 256)], []byte(" dropped: too many ")); i >= 0 {
-			if cmd, ok := cutPrefix(c[i:], ` dropped: too many syntax or protocol errors (last command was "`); !ok || !isTransactionCommand(cmd) {
-				e.Kind = TooManyErrors
-			}
-		}
-		return true
+		e.Fault = ClientFault
+	case quotesTransactionCommand(rest):
+		e.Kind = Other
+	default:
+		e.Kind = ProtocolError
 	}
-	for _, timeout := range [...]string{"command timeout on ", "data timeout (message abandoned) on ", "data timeout on "} {
-		if c, ok := cutPrefix(b, timeout); ok {
-			c, _ = cutPrefix(c, "TLS ")
-			if c, ok = cutPrefix(c, "connection from "); !ok {
-				return false
-			}
-			e.Kind = LostConnection
-			_, ok = p.parseHostText(c, e)
-			return ok
-		}
+	return ok && p.parseHostAfterQuotedText(rest, e)
+}
+
+// parseDroppedCall parses the text that follows "SMTP call from ".
+func (p *eximParser) parseDroppedCall(b []byte, e *Event) bool {
+	b, ok := p.parseHostText(b, e)
+	if !ok {
+		return false
 	}
+
+	_, reason, isTooMany := cutWithin(b, " dropped: too many ", 256)
+	command, namesCommand := cutPrefix(reason, `syntax or protocol errors (last command was "`)
+	isHarmless := namesCommand && isTransactionCommand(command)
+
+	e.Kind = Other
+	if isTooMany && !isHarmless {
+		e.Kind = TooManyErrors
+	}
+	return true
+}
+
+// parseSynchronizationError parses the text that follows "SMTP protocol synchronization error (".
+func (p *eximParser) parseSynchronizationError(b []byte, e *Event) bool {
+	_, b, ok := cutWithin(b, "): rejected ", 100)
+	if !ok {
+		return false
+	}
+
 	e.Kind = ProtocolError
-	if c, ok := cutPrefix(b, "protocol synchronization error ("); ok {
-		i := bytes.Index(c[:min(len(c), 100)], []byte("): rejected "))
-		if i < 0 {
-			return false
-		}
-		c = c[i+len("): rejected "):]
-		if isEximProbe(c) {
-			e.Kind = Other
-		}
-		if d, ok := cutPrefix(c, "connection from H="); ok {
-			_, ok = p.parseHostText(d, e)
-			return ok
-		}
-		return p.parseHostAfterQuotedText(c, e)
-	}
-	if c, ok := cutPrefix(b, "protocol error in "); ok {
-		if bytes.HasSuffix(c, []byte(" AUTH command used when not advertised")) {
-			e.Kind = AuthFailure
-			e.PasswordUnchecked = true
-		} else if bytes.HasSuffix(c, []byte(" authentication mechanism not supported")) {
-			e.Kind = Other
-			e.Fault = ClientFault
-		} else if quotesTransactionCommand(c) {
-			e.Kind = Other
-		}
-		return p.parseHostAfterQuotedText(c, e)
-	}
-	c, ok := cutPrefix(b, "syntax error in ")
-	if quotesTransactionCommand(c) {
+	if isEximProbe(b) {
 		e.Kind = Other
 	}
-	return ok && p.parseHostAfterQuotedText(c, e)
+
+	if host, ok := cutPrefix(b, "connection from H="); ok {
+		return p.parseHost(host, e)
+	}
+	return p.parseHostAfterQuotedText(b, e)
 }
 
 // quotesTransactionCommand reports whether b begins with a double quote and a mail transaction command, such as MAIL,
@@ -361,11 +370,11 @@ func quotesTransactionCommand(b []byte) bool {
 
 // parseConnection parses the text that follows "SMTP connection ".
 func (p *eximParser) parseConnection(b []byte, e *Event) bool {
-	if c, ok := cutPrefix(b, "lost after final dot H="); ok { // the client did not wait for the reply
+	if host, ok := cutPrefix(b, "lost after final dot H="); ok { // the client did not wait for the reply
 		e.Kind = LostConnection
-		_, ok = p.parseHostText(c, e)
-		return ok
+		return p.parseHost(host, e)
 	}
+
 	b, ok := cutConnectionFrom(b)
 	if !ok {
 		return false
@@ -373,13 +382,14 @@ func (p *eximParser) parseConnection(b []byte, e *Event) bool {
 	if b, ok = p.parseHostText(b, e); !ok {
 		return false
 	}
-	b = b[:min(len(b), 256)]
+
+	b = truncate(b, 256)
 	switch {
-	case bytes.Contains(b, []byte(" (TCP/IP connection count = ")):
+	case contains(b, " (TCP/IP connection count = "):
 		e.Kind = Connect
-	case bytes.Contains(b, []byte(" closed by QUIT")):
+	case contains(b, " closed by QUIT"):
 		e.Kind = Disconnect
-	case bytes.Contains(b, []byte(" closed by DROP in ACL")):
+	case contains(b, " closed by DROP in ACL"):
 		e.Kind = Other
 	default:
 		e.Kind = LostConnection // for example "lost" or "closed after SIGTERM"
@@ -392,105 +402,64 @@ func (p *eximParser) parseConnection(b []byte, e *Event) bool {
 // such as a monitor that sends QUIT. b has the form `connection from H=... input="TEXT"` or `"EHLO X" H=... next
 // input="TEXT"`.
 func isEximProbe(b []byte) bool {
-	i := lastIndex(b, `input="`)
-	if i < 0 {
+	_, input, ok := cutLast(b, `input="`)
+	if !ok {
 		return false
 	}
-	text, _, _ := bytes.Cut(b[i+len(`input="`):], []byte(`"`))
+
 	command, quoted := cutPrefix(b, `"`)
 	if !quoted {
 		command = []byte("CONNECT")
 	}
-	kind := classifyPipelinedInput(command, text)
+
+	kind := classifyPipelinedInput(command, textBefore(input, `"`))
 	return kind == stepQuit || kind == stepWizardGreeting
 }
 
-// rareEximLineRules match infrequent Exim messages that consist of a literal prefix and the client's name and address.
-// A clientFormat of '"' means that the prefix is first followed by a quoted HELO name that failed verification
-// (helo_verify_hosts).
-var rareEximLineRules = [...]eximLineRule{
-	{`rejected "EHLO `, '"', HeloReject},
-	{`rejected "HELO `, '"', HeloReject},
-	{`temporarily rejected "EHLO `, '"', Other},
-	{`temporarily rejected "HELO `, '"', Other},
-	{"no MAIL in TFO SMTP connection from ", 0, LostConnection}, // TFO is TCP Fast Open
-	{"no MAIL in TFO* SMTP connection from ", 0, LostConnection},
-	{"ridiculously long message header received from ", 0, ProtocolError},
-	{"overlong message header line received from ", 0, ProtocolError},
-}
-
 // parseRareMessage parses the messages whose prefix classifyEximStart does not recognize.
-func (p *eximParser) parseRareMessage(m []byte, e *Event) bool {
-	switch m[0] {
-	case 'u':
-		// The line is "unqualified {verify|recipient|sender} rejected: <TEXT> H=HOSTTEXT", and the client controls
-		// TEXT.
-		b, ok := cutPrefix(m, "unqualified ")
-		if !ok {
-			return false
-		}
+func (p *eximParser) parseRareMessage(msg []byte, e *Event) bool {
+	if b, ok := cutPrefix(msg, "cwd="); ok {
+		p.recordSendmailCall(b, e.Time.Unix())
+		return false
+	}
+
+	// The line is "unqualified {verify|recipient|sender} rejected: <TEXT> H=HOSTTEXT", and the client controls TEXT.
+	if b, ok := cutPrefix(msg, "unqualified "); ok {
 		e.Kind = Other
 		if hasPrefix(b, "verify ") { // an unqualified recipient or sender is just a typo
 			e.Kind = ProtocolError
 		}
-		b, ok = cutPrefix(b[countLeading(b, classLetter, 16):], " rejected: <")
+		b, ok = cutPrefix(skipLeading(b, isAlpha, 16), " rejected: <")
 		return ok && p.parseHostAfterMarker(b, "> H=", e)
-	case 'c':
-		if b, ok := cutPrefix(m, "cwd="); ok {
-			p.recordSendmailCall(b, e.Time.Unix())
-		}
-	case 'C':
-		b, ok := cutPrefix(m, "Connection from ")
-		if !ok {
-			return false
-		}
+	}
+
+	// Only the per-address limit counts against the client. Other rejections are due to the global smtp_accept_max.
+	if b, ok := cutPrefix(msg, "Connection from "); ok {
 		b, ok = p.parseHostText(b, e)
 		e.Kind = Other
-		// Only the per-address limit counts against the client. Other refusals are due to the global smtp_accept_max.
 		if hasPrefix(b, " refused: too many connections from that IP address") {
 			e.Kind = RateLimit
 		}
 		return ok && hasPrefix(b, " refused: ")
-	case 'T':
-		b, ok := cutPrefix(m, "TLS error on connection ")
-		if !ok {
-			return false
-		}
-		if b, ok = cutConnectionFrom(b); !ok {
-			return false
-		}
+	}
+
+	if b, ok := cutPrefix(msg, "TLS error on connection "); ok {
 		e.Kind = LostConnection
-		_, ok = p.parseHostText(b, e)
-		return ok
-	case 'V':
-		// Exim logs "VRFY failed for X H=HOSTTEXT" if an ACL allows VRFY. The client controls X.
-		b, ok := cutPrefix(m, "VRFY failed for ")
+		b, ok = cutConnectionFrom(b)
+		return ok && p.parseHost(b, e)
+	}
+
+	// Exim logs "VRFY failed for X H=HOSTTEXT" if an ACL allows VRFY. The client controls X.
+	if b, ok := cutPrefix(msg, "VRFY failed for "); ok {
 		e.Kind = UnknownRecipient
-		if !ok || !p.parseHostAfterMarker(b, " H=", e) {
-			return false
-		}
-		r, _, _ := cutSpace(b)
-		e.User = p.recipientHash(trimAngleBrackets(r))
-		return true
-	case ' ', 'D':
-		b, _ := cutPrefix(m, " ") // the leading space is absent in syslog
-		b, ok := cutPrefix(b, "DSH=")
-		return ok && p.parseRejection(nil, b, e)
+		e.User = p.recipientHash(trimAngleBrackets(firstWord(b)))
+		return p.parseHostAfterMarker(b, " H=", e)
 	}
-	for i := range rareEximLineRules {
-		l := &rareEximLineRules[i]
-		b, ok := cutPrefix(m, l.prefix)
-		if !ok {
-			continue
-		}
-		e.Kind = l.kind
-		if l.clientFormat != 0 {
-			return p.parseHostAfterMarker(b, `" from `, e)
-		}
-		_, ok = p.parseHostText(b, e)
-		return ok
+
+	if b, ok := cutAnyPrefix(msg, " DSH=", "DSH="); ok { // the leading space is absent in syslog
+		return p.parseRejection(nil, b, e)
 	}
-	return false
+	return p.applyLineRules(rareEximLineRules, msg, e)
 }
 
 // ---- Client address
@@ -498,12 +467,10 @@ func (p *eximParser) parseRareMessage(m []byte, e *Event) bool {
 // cutConnectionFrom removes the "[Ci=ID ]from " that precedes the client in an Exim connection message. Exim logs Ci=
 // with log_selector +connection_id.
 func cutConnectionFrom(b []byte) ([]byte, bool) {
-	if c, ok := cutPrefix(b, "Ci="); ok {
-		n := countLeading(c, classAlnum, 24)
-		if n == 0 || n == len(c) || c[n] != ' ' {
-			return nil, false
-		}
-		b = c[n+1:]
+	if field, ok := cutPrefix(b, "Ci="); ok {
+		id, rest := cutLeading(field, isAlnum, 24)
+		rest, ok = cutPrefix(rest, " from ")
+		return rest, ok && len(id) > 0
 	}
 	return cutPrefix(b, "from ")
 }
@@ -511,31 +478,40 @@ func cutConnectionFrom(b []byte) ([]byte, bool) {
 // cutHostField removes the " H=" or " DS H=" that precedes the client in an Exim line. DS means that the host name was
 // resolved with DNSSEC (log_selector +dnssec). In rejections, Exim omits the space and writes " DSH=".
 func cutHostField(b []byte) ([]byte, bool) {
-	if c, ok := cutPrefix(b, " H="); ok {
-		return c, true
-	}
-	return cutPrefix(b, " DS H=")
+	return cutAnyPrefix(b, " H=", " DS H=")
+}
+
+// parseHost is like parseHostText for callers that do not need the text that follows.
+func (p *eximParser) parseHost(b []byte, e *Event) bool {
+	_, ok := p.parseHostText(b, e)
+	return ok
 }
 
 // parseHostText parses Exim's description of a client, "[name ][(helo) ][IP][:PORT]", and stores the address in
 // e.Source. It returns the text that follows.
 func (p *eximParser) parseHostText(b []byte, e *Event) (rest []byte, ok bool) {
-	if n := countLeading(b, classHost, 256); n > 0 {
-		if b, ok = cutPrefix(b[n:], " "); !ok {
+	if name, rest := cutHostName(b); len(name) > 0 {
+		if b, ok = cutPrefix(rest, " "); !ok {
 			return nil, false
 		}
 	}
-	c, helo := cutPrefix(b, "(")
-	if helo {
-		if b, ok = skipHelo(c); !ok {
+
+	b, hasHelo := cutPrefix(b, "(")
+	if hasHelo {
+		if b, ok = skipHelo(b); !ok {
 			return nil, false
 		}
 	}
-	a, rest, ok := parseBracketedAddr(b)
-	if !ok || helo && !p.isHeloUnambiguous(rest, a) {
+
+	addr, rest, ok := parseBracketedAddr(b)
+	if !ok {
 		return nil, false
 	}
-	e.Source = a
+	if hasHelo && !p.isHeloUnambiguous(rest, addr) {
+		return nil, false
+	}
+
+	e.Source = addr
 	return rest, true
 }
 
@@ -546,56 +522,36 @@ func (p *eximParser) isHeloUnambiguous(b []byte, client netip.Addr) bool {
 	if !p.lineIsComplete {
 		return false
 	}
-	for {
-		i := bytes.IndexByte(b, ')')
-		if i < 0 {
-			return true
-		}
-		var ok bool
-		if b, ok = cutPrefix(b[i+1:], " ["); !ok {
-			continue
-		}
-		n := bytes.IndexByte(b[:min(len(b), 100)], ']')
-		if n < 0 {
-			continue
-		}
-		if a, ok := parseAddr(b[:n]); ok && a != client {
+
+	for len(b) > 0 {
+		b = textAfter(b, ") [")
+		if addr, _, ok := parseAddrUntil(b, "]"); ok && addr != client {
 			return false
 		}
 	}
+	return true
 }
 
 // skipHelo skips the HELO name and the closing ") " in Exim's description of a client. b starts after the opening
 // parenthesis. The HELO name may be an address literal.
 func skipHelo(b []byte) ([]byte, bool) {
-	n := 0
-	if len(b) > 0 && b[0] == '[' {
-		n = 1
-		for n < len(b) && n < 64 && (isHex(b[n]) || b[n] == ':' || b[n] == '.' || n < 6 && isAlpha(b[n]) || n < 6 && b[n] == 'v') {
-			n++
-		}
-		if n == len(b) || b[n] != ']' {
-			return nil, false
-		}
-		n++
-	} else {
-		n = countLeading(b, classHost, 512)
-		for n < len(b) && n < 512 && b[n] != '(' && b[n] != ')' && b[n] != '[' && b[n] != ']' {
-			n++
-		}
+	literal, isLiteral := cutPrefix(b, "[")
+	if !isLiteral {
+		isPlainByte := func(c byte) bool { return strings.IndexByte("()[]", c) < 0 }
+		return cutPrefix(skipLeading(b, isPlainByte, 512), ") ")
 	}
-	return cutPrefix(b[n:], ") ")
+
+	// Letters may occur only at the start, as in "IPv6:".
+	const maxLiteralLen = 63
+	start, rest := cutLeading(literal, func(c byte) bool { return isAlpha(c) || isAddrByte(c) }, len("IPv6:"))
+	return cutPrefix(skipLeading(rest, isAddrByte, maxLiteralLen-len(start)), "]) ")
 }
 
 // parseHostAfterMarker parses the client description that follows marker. Client-controlled text precedes the marker
 // and could imitate it, so parsing fails unless the marker occurs exactly once.
 func (p *eximParser) parseHostAfterMarker(b []byte, marker string, e *Event) bool {
-	i := bytes.Index(b, []byte(marker))
-	if i < 0 || !p.lineIsComplete || lastIndex(b, marker) != i {
-		return false
-	}
-	_, ok := p.parseHostText(b[i+len(marker):], e)
-	return ok
+	_, host, ok := cutUnique(b, marker)
+	return ok && p.lineIsComplete && p.parseHost(host, e)
 }
 
 // parseHostAfterQuotedText parses `"TEXT" H=CLIENT ...`. The client controls TEXT, in which Exim does not always escape
@@ -613,28 +569,26 @@ func (p *eximParser) parseHostAfterQuotedText(b []byte, e *Event) bool {
 	if p.parseHostAfterMarker(b, marker, e) {
 		return true
 	}
-	i := lastIndex(b, marker)
-	if i < 0 || !p.lineIsComplete {
+
+	_, host, ok := cutLast(b, marker)
+	if !ok || !p.lineIsComplete {
 		return false
 	}
-	b, ok = p.parseHostText(b[i+len(marker):], e)
-	if c, local := cutPrefix(b, " I=["); local {
-		i = bytes.IndexByte(c, ' ')
-		if i < 0 {
-			return false
-		}
-		b = c[i:]
-	}
-	if !ok || len(b) == 0 || b[0] != ' ' {
+	phrase, ok := p.parseHostText(host, e)
+	if !ok {
 		return false
 	}
-	b = b[1:]
-	if string(b) == "unrecognized command" || string(b) == "AUTH command used when not advertised" {
-		return true
+
+	phrase, ok = cutPrefix(skipLocalAddr(phrase), " ")
+	isKnownPhrase := isOneOf(phrase, "unrecognized command", "AUTH command used when not advertised") ||
+		string(skipLeading(phrase, isNameByte, len(phrase))) == " authentication mechanism not supported"
+	return ok && isKnownPhrase
+}
+
+// skipLocalAddr skips the " I=[LOCAL]:PORT" that may follow the client.
+func skipLocalAddr(b []byte) []byte {
+	if local, ok := cutPrefix(b, " I=["); ok {
+		return skipWord(local)
 	}
-	n := 0
-	for n < len(b) && (isAlnum(b[n]) || b[n] == '-' || b[n] == '_') {
-		n++
-	}
-	return string(b[n:]) == " authentication mechanism not supported"
+	return b
 }

@@ -1,7 +1,5 @@
 package maillog
 
-import "bytes"
-
 // parseArrival parses the text after "<= " in the line that Exim logs when it accepts a message: "SENDER H=CLIENT
 // P=proto [X=.. CV=.. DN=".." ][A=auth[:id] ]S=size ...". The client controls SENDER.
 func (p *eximParser) parseArrival(id, b []byte, e *Event) bool {
@@ -10,49 +8,69 @@ func (p *eximParser) parseArrival(id, b []byte, e *Event) bool {
 		return false
 	}
 	sender := trimAngleBrackets(b[:i])
+
 	b, ok := cutHostField(b[i:])
 	if !ok { // local mail has U= and a bounce has R= instead of H=
-		if user, local := cutPrefix(b, " U="); local && len(sender) > 0 && p.outgoingState.enabled && hasPrefix(user[wordLen(user):], " P=local") {
-			user := user[:wordLen(user)]
-			at := e.Time.Unix()
-			p.trackProgramMessage(p.queueKey(id), user, p.takeCallerDir(user, at), at)
-			p.transit.get(p.queueKey(id)).muaHash = eximMUAFingerprint(b)
+		if p.outgoing.enabled && len(sender) > 0 {
+			p.parseLocalArrival(p.queueKey(id), b, e.Time.Unix())
 		}
 		return false
 	}
 	if b, ok = p.parseHostText(b, e); !ok {
 		return false
 	}
+
 	p.parseArrivalLogin(b, e)
 	if e.Kind == Delivered {
 		e.User = p.senderDomainHash(sender)
 	}
 	e.WithMessage = e.Kind == AuthSuccess
-	if !p.transit.enabled {
-		return true
+
+	if p.transit.enabled {
+		p.trackArrival(p.queueKey(id), sender, b, e)
 	}
-	login, isUser := uint64(0), e.Submission || e.Kind == AuthSuccess // users can also authenticate on port 25
-	if e.Kind == AuthSuccess {
-		login = e.User
-	}
-	trapExempt := isUser || isAutomatedSender(sender)
-	// With log_selector +received_recipients, the line ends with "[from <S> ]for R R ...".
-	if p.traps != nil && !trapExempt {
-		if i := lastIndex(b, " for "); i >= 0 && p.traps.matchList(b[i+len(" for "):]) {
-			e.Kind = Trap
-			trapExempt = true
-		}
-	}
-	w := p.transit.track(p.queueKey(id), e, trapExempt)
-	w.submission = isUser
-	w.loginOnMX = isUser && !e.Submission
-	p.transit.recordSender(w, login, sender, e.Source)
-	if p.outgoingState.enabled && e.Login != nil {
-		p.outgoingState.senderNames.put(w.senderHash, e.Login)
-		w.muaHash = eximMUAFingerprint(b)
-	}
-	w.excludeAutoReply(sender)
 	return true
+}
+
+// parseLocalArrival parses the " U=USER P=local ..." of a message from a local program.
+func (p *eximParser) parseLocalArrival(key uint64, b []byte, now int64) {
+	field, ok := cutPrefix(b, " U=")
+	if !ok || !hasPrefix(skipWord(field), " P=local") {
+		return
+	}
+
+	user := firstWord(field)
+	dir := p.takeCallerDir(user, now)
+	p.trackProgramMessage(key, user, dir, now)
+	p.transit.get(key).muaHash = eximMUAFingerprint(b)
+}
+
+// trackArrival records an accepted message for its delivery lines, and changes e to a Trap event if the fields of the
+// arrival line name a spamtrap.
+func (p *eximParser) trackArrival(key uint64, sender, fields []byte, e *Event) {
+	isUser := e.Submission || e.Kind == AuthSuccess // users can also authenticate on port 25
+	var loginHash uint64
+	if e.Kind == AuthSuccess {
+		loginHash = e.User
+	}
+
+	// With log_selector +received_recipients, the line ends with "[from <S> ]for R R ...".
+	_, recipients, _ := cutLast(fields, " for ")
+	trapExempt := isUser || isAutomatedSender(sender)
+	if !trapExempt && p.traps.matchList(recipients) {
+		e.Kind = Trap
+		trapExempt = true
+	}
+
+	message := p.transit.track(key, e, trapExempt)
+	message.submission = isUser
+	message.loginOnMX = isUser && !e.Submission
+	p.identifySender(message, loginHash, sender)
+	if p.outgoing.enabled && e.Login != nil {
+		p.outgoing.senderNames.put(message.senderHash, e.Login)
+		message.muaHash = eximMUAFingerprint(fields)
+	}
+	message.excludeAutoReply(sender)
 }
 
 // eximSenderLen returns the length of the sender address at the start of b, or 0 if its end is uncertain. A quoted
@@ -68,6 +86,7 @@ func eximSenderLen(b []byte) int {
 		}
 		i++
 	}
+
 	if i >= len(b) || i > maxUntruncatedLen {
 		return 0
 	}
@@ -77,85 +96,78 @@ func eximSenderLen(b []byte) int {
 // parseArrivalLogin parses the fields after the host in an arrival line. The P= field shows whether the client
 // authenticated.
 func (p *eximParser) parseArrivalLogin(b []byte, e *Event) {
+	session := parseEximSession(b)
+	e.Submission = session.submission
+
 	e.Kind = Delivered
 	e.Count = 1
-	user := parseEximLogin(b, e)
-	if e.Kind != AuthSuccess {
-		return
+	if session.authenticated && !containsHeloEnd(b) {
+		e.Kind = AuthSuccess
+		p.setLogin(session.login, e)
 	}
-	if containsHeloEnd(b) {
-		e.Kind = Delivered
-		return
-	}
-	p.setLogin(user, e)
 }
 
 // containsHeloEnd reports whether b contains ") [IP]", which is how Exim ends a HELO name. If that appears after the
 // client's address, the earlier address and any login fields may be part of a crafted HELO name. See eximParser and
 // isHeloUnambiguous.
 func containsHeloEnd(b []byte) bool {
-	for {
-		i := bytes.IndexByte(b, ')')
-		if i < 0 {
-			return false
-		}
-		b = b[i+1:]
-		if c, ok := cutPrefix(b, " "); ok {
-			if _, _, ok = parseBracketedAddr(c); ok {
-				return true
-			}
+	for len(b) > 0 {
+		b = textAfter(b, ") ")
+		if _, _, ok := parseBracketedAddr(b); ok {
+			return true
 		}
 	}
+	return false
 }
 
-// parseEximLogin returns the login name in the A= field of an Exim line. It returns nil if a client-controlled field,
-// such as an ident reply, a certificate name or a TLS server name, comes first, because that could imitate A=.
-func parseEximLogin(b []byte, e *Event) (user []byte) {
+// eximSession is what the fields after the client in an Exim line show about its session.
+type eximSession struct {
+	submission    bool   // I= has a submission port
+	authenticated bool   // P= is the protocol of an authenticated client
+	login         []byte // the name in A=
+}
+
+// parseEximSession parses the fields after the client. It stops at a client-controlled field, such as an ident reply, a
+// certificate name or a TLS server name, because that could imitate A=.
+func parseEximSession(b []byte) (session eximSession) {
 	for len(b) > 3 && b[0] == ' ' {
-		b = b[1:]
-		end := wordLen(b)
-		word := b[:end]
-		switch string(b[:countLeading(b, classLetter, 4)]) {
+		field := firstWord(b[1:])
+		b = b[1+len(field):]
+
+		name, _ := cutLeading(field, isAlpha, 4)
+		value := field[min(len("P="), len(field)):]
+		switch string(name) {
 		case "I":
-			e.Submission = isSubmissionPort(word[min(2, len(word)):])
+			session.submission = isSubmissionPort(value)
 		case "P":
-			if isAuthenticatedProtocol(word[min(2, len(word)):]) {
-				e.Kind = AuthSuccess
-			}
+			session.authenticated = session.authenticated || isAuthenticatedProtocol(value)
 		case "X", "CV", "L", "K", "PRDR", "C", "Ci", "TFO":
-			// These fields are generated by Exim and are safe to skip.
+		// These fields are generated by Exim and are safe to skip.
 		case "A":
-			_, user, _ = bytes.Cut(word, []byte(":"))
-			user, _, _ = bytes.Cut(user, []byte(":")) // log_selector +smtp_mailauth appends another value
-			return user
+			session.login = textBefore(textAfter(field, ":"), ":") // log_selector +smtp_mailauth appends another value
+			return session
 		default:
-			return nil
+			return session
 		}
-		b = b[end:]
 	}
-	return nil
+	return session
 }
 
 // isAuthenticatedProtocol reports whether the value of P= denotes an authenticated client (protocols[] in Exim's
 // smtp_in.c). Since 4.99, essmtpa is a login on port 465. Messages with SMTPUTF8 have the prefix "utf8".
 func isAuthenticatedProtocol(protocol []byte) bool {
-	protocol, _ = cutPrefix(protocol, "utf8")
-	switch string(protocol) {
-	case "esmtpa", "esmtpsa", "essmtpa":
-		return true
-	}
-	return false
+	return isOneOf(trimPrefix(protocol, "utf8"), "esmtpa", "esmtpsa", "essmtpa")
 }
 
 // classifyEximBounce returns the delivery result for an Exim failure line, "... SMTP error from remote mail server
 // after COMMAND: 550 TEXT".
 func classifyEximBounce(b []byte) Result {
-	_, b, ok := bytes.Cut(b, []byte(": SMTP error from remote mail server after "))
+	b = textAfter(b, ": SMTP error from remote mail server after ")
 	if hasPrefix(b, "initial connection") {
 		return HostRejected
 	}
-	if _, remoteReply, ended := bytes.Cut(b, []byte(": 5")); ok && ended {
-		return classifyRemoteRejection(b[len(b)-len(remoteReply)-1:])
+	if i := index(b, ": 5"); i >= 0 {
+		return classifyRemoteRejection(b[i+len(": "):])
 	}
 	return Bounced
 }
@@ -169,64 +181,75 @@ func (p *eximParser) parseDelivery(id, b []byte, e *Event) bool {
 		p.transit.remove(key)
 		return false
 	}
-	if len(b) < 4 || b[2] != ' ' {
+
+	var result Result
+	switch {
+	case len(b) <= len("=> "):
 		return false
-	}
-	sent := hasPrefix(b, "=>") || hasPrefix(b, "->")
-	if !sent && !hasPrefix(b, "**") && !hasPrefix(b, "==") {
-		return false
-	}
-	w := p.transit.getUnexpired(key, e.Time.Unix())
-	if w == nil {
-		return false
-	}
-	result := Sent
-	if !sent {
+	case hasAnyPrefix(b, "=> ", "-> "):
+		result = Sent
+	case hasPrefix(b, "== "):
+		result = Deferred
+	case hasPrefix(b, "** "):
 		result = classifyEximBounce(b)
-		if b[0] == '=' {
-			result = Deferred
-		}
+	default:
+		return false
 	}
-	b = b[3:]
-	if c, ok := cutPrefix(b, "blackhole ("); ok && sent && bytes.HasSuffix(c, []byte(" ACL discarded recipients)")) {
-		p.recordOutgoing(w, id, nil, Rejected, e.Time)
-		// An ACL discarded the message, so revoke its credit. Authenticated mail and bounces are skipped, because they
-		// earned none.
-		if w.trapExempt {
-			return false
-		}
-		w.copyClientTo(e)
-		e.Kind = Other
-		e.Count = 1
-		e.RevokesDelivery = true
-		p.transit.remove(key)
-		return true
+	b = b[len("=> "):]
+
+	message := p.transit.getUnexpired(key, e.Time.Unix())
+	if message == nil {
+		return false
 	}
-	n := wordLen(b)
-	to := b[:n]
-	b = b[min(n+1, len(b)):]
-	to = trimAngleBrackets(bytes.TrimSuffix(to, []byte(":")))
-	origTo := to
-	if c, ok := cutPrefix(b, "<"); ok {
-		c = untilClosingAngle(c)
-		if c != nil {
-			origTo = c
-		}
+	reason, isBlackhole := cutPrefix(b, "blackhole (")
+	if result == Sent && isBlackhole && hasSuffix(reason, " ACL discarded recipients)") {
+		return p.revokeDelivery(id, message, e)
 	}
-	if bytes.IndexByte(to, '@') < 0 {
-		to = origTo // the destination is a local user, a file or a pipe
-	}
-	if sent && !bytes.Contains(b, []byte(" H=")) {
+
+	to, origTo, fields := cutEximRecipient(b)
+	_, host, isRemote := cut(fields, " H=")
+	if result == Sent && !isRemote {
 		p.addLocalDomain(origTo)
 	}
-	p.recordOutgoing(w, id, origTo, result, e.Time)
-	if w.senderKind == ByProgram {
+	p.recordOutgoing(message, id, origTo, result, e.Time)
+
+	switch {
+	case message.senderKind == ByProgram:
 		return false // locally submitted mail has no client address
+	case result != Sent:
+		return p.emitTrap(message, origTo, e)
 	}
-	if w.senderHash != 0 && sent {
-		if _, host, ok := bytes.Cut(b, []byte(" H=")); ok && p.transit.emitOutboundDelivery(w, parseNextHopAddr(host), to, e) {
-			return true
-		}
+	return p.emitOutboundDelivery(message, host, to, e) || p.emitRecipient(message, to, origTo, e)
+}
+
+// cutEximRecipient parses the "RECIPIENT[ <ORIGINAL>][:]" at the start of a delivery line. It returns the recipient
+// after and before alias expansion, and the text after RECIPIENT.
+func cutEximRecipient(b []byte) (to, origTo, rest []byte) {
+	to, rest, _ = cut(b, " ")
+	to = trimAngleBrackets(trimSuffix(to, ":"))
+
+	origTo = to
+	if hasPrefix(rest, "<") && contains(rest, ">") {
+		origTo = untilClosingAngle(rest[1:])
 	}
-	return p.transit.emitRecipient(w, to, origTo, sent, e)
+	if !contains(to, "@") {
+		to = origTo // the destination is a local user, a file or a pipe
+	}
+	return to, origTo, rest
+}
+
+// revokeDelivery fills e with an event that cancels the credit for a message that an ACL has discarded. Authenticated
+// mail and bounces yield no event, because they earned none.
+func (p *eximParser) revokeDelivery(id []byte, message *pendingEntry, e *Event) bool {
+	p.recordOutgoing(message, id, nil, Rejected, e.Time)
+	if message.trapExempt {
+		return false
+	}
+
+	message.copyClientTo(e)
+	e.Kind = Other
+	e.Count = 1
+	e.RevokesDelivery = true
+	p.transit.remove(message.key)
+	return true
 }

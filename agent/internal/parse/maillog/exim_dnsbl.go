@@ -3,6 +3,7 @@ package maillog
 import (
 	"bytes"
 	"net/netip"
+	"strings"
 )
 
 // This file finds the DNSBL in an Exim rejection. Exim has no fixed wording: the administrator or the control panel
@@ -10,7 +11,8 @@ import (
 
 // eximZoneIntroducers are the lower-case phrases after which a rejection names the DNSBL.
 var eximZoneIntroducers = []string{
-	"listed at ", "listed in ", "listed by ", "listed on ", "list at ", "blocked by ", "blocked using ", "found in ", "rbl on ", "rbl at ", "rbl (",
+	"listed at ", "listed in ", "listed by ", "listed on ", "list at ", "blocked by ", "blocked using ",
+	"found in ", "rbl on ", "rbl at ", "rbl (",
 }
 
 // maxEximSubjectLen limits the length of the text before such a phrase, not counting the client's host.
@@ -25,22 +27,27 @@ func eximDNSBLZone(text, host []byte, client netip.Addr) []byte {
 		subject = nil
 		rest = text
 	}
-	rest = rest[:min(len(rest), 512)]
+	rest = truncate(rest, 512)
 	if !isAboutClient(subject, client) {
 		return nil
 	}
+
 	for _, phrase := range eximZoneIntroducers {
 		i := indexFold(rest, phrase)
 		if i < 0 || !isAboutClient(rest[:i], client) {
 			continue
 		}
+
 		after := rest[i+len(phrase):]
-		n := countLeading(after, classHost, 256)
-		zone := bytes.TrimSuffix(after[:n], []byte("."))
-		if n < 256 && isZoneName(zone) && !hasPrefix(after[n:], "@") && !bytes.Contains(after[n:], []byte(") [")) {
+		name, tail := cutHostName(after)
+		zone := trimSuffix(name, ".")
+		isWholeName := len(name) <= maxHostLen && !hasPrefix(tail, "@")
+		mayBeInHelo := contains(tail, ") [")
+		if isWholeName && isZoneName(zone) && !mayBeInHelo {
 			return zone
 		}
 	}
+
 	if hasHost && hasPrefix(rest, " is in an RBL") {
 		return cpanelDNSBLZone(rest)
 	}
@@ -50,18 +57,21 @@ func eximDNSBLZone(text, host []byte, client netip.Addr) []byte {
 // isAboutClient reports whether the start of a rejection text names nothing but the client's address. Otherwise the
 // list is about something else, such as the sender's domain, or the text quotes what the client has sent.
 func isAboutClient(text []byte, client netip.Addr) bool {
-	if len(text) > maxEximSubjectLen || bytes.ContainsAny(text, `<@\`) || containsFold(text, "spf", "helo", "ehlo", "sender domain") {
+	if len(text) > maxEximSubjectLen || bytes.ContainsAny(text, `<@\`) {
 		return false
 	}
-	for word := range bytes.FieldsFuncSeq(text, func(r rune) bool {
-		return r == ' ' || r == '[' || r == ']' || r == '(' || r == ')'
-	}) {
-		if a, ok := parseAddr(word); ok {
-			if a != client {
-				return false
-			}
-		} else if bytes.IndexByte(bytes.TrimRight(word, "."), '.') >= 0 {
+	if containsFold(text, "spf", "helo", "ehlo", "sender domain") {
+		return false
+	}
+
+	isSeparator := func(r rune) bool { return strings.ContainsRune(" []()", r) }
+	for word := range bytes.FieldsFuncSeq(text, isSeparator) {
+		addr, isAddr := parseAddr(word)
+		if isAddr && addr != client {
 			return false
+		}
+		if !isAddr && contains(bytes.TrimRight(word, "."), ".") {
+			return false // a domain name
 		}
 	}
 	return true
@@ -69,22 +79,18 @@ func isAboutClient(text []byte, client netip.Addr) bool {
 
 // isZoneName reports whether a word has the form of a domain name, rather than of an IP address or a plain word.
 func isZoneName(word []byte) bool {
-	i := bytes.LastIndexByte(word, '.')
-	return i > 0 && i < len(word)-1 && isAlpha(word[i+1])
+	name, topLevel, _ := cutLast(word, ".")
+	return len(name) > 0 && len(topLevel) > 0 && isAlpha(topLevel[0])
 }
 
-// cpanelDNSBLs are the two DNSBLs that cPanel offers. Its rejection quotes only a list's TXT record, which links to the
-// list's web site.
-var cpanelDNSBLs = []struct{ site, zone []byte }{
-	{[]byte(".spamhaus.org/"), []byte("zen.spamhaus.org")},
-	{[]byte(".spamcop.net/"), []byte("bl.spamcop.net")},
-}
-
+// cpanelDNSBLZone recognizes the two DNSBLs that cPanel offers. Its rejection quotes only a list's TXT record, which
+// links to the list's web site.
 func cpanelDNSBLZone(text []byte) []byte {
-	for _, l := range cpanelDNSBLs {
-		if bytes.Contains(text, l.site) {
-			return l.zone
-		}
+	switch {
+	case contains(text, ".spamhaus.org/"):
+		return []byte("zen.spamhaus.org")
+	case contains(text, ".spamcop.net/"):
+		return []byte("bl.spamcop.net")
 	}
 	return nil
 }
@@ -92,9 +98,9 @@ func cpanelDNSBLZone(text []byte) []byte {
 // mailACLText returns the reason TEXT in the Exim line "... rejected MAIL <SENDER>: TEXT", or nil. b is the part of the
 // line after the client.
 func mailACLText(b []byte) []byte {
-	head, text, ok := bytes.Cut(b, []byte(">: "))
-	before, sender, _ := bytes.Cut(head, []byte("<"))
-	if !ok || !bytes.HasSuffix(before, []byte(" rejected MAIL ")) || bytes.ContainsAny(sender, `<>["\`) {
+	head, text, ok := cut(b, ">: ")
+	before, sender, _ := cut(head, "<")
+	if !ok || !hasSuffix(before, " rejected MAIL ") || bytes.ContainsAny(sender, `<>["\`) {
 		return nil
 	}
 	return text

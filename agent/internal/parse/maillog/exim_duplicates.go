@@ -15,8 +15,8 @@ func mayBeInRejectLog(e *Event) bool {
 }
 
 // isDuplicate reports whether another line has already recorded this rejection.
-func (p *eximParser) isDuplicate(h *header, m []byte, e *Event) bool {
-	sum := max(1, hash(p.seed, m[:min(len(m), 512)], false)^hash(^p.seed, h.pid, false))
+func (p *eximParser) isDuplicate(h *header, msg []byte, e *Event) bool {
+	sum := max(1, hash(p.seed, truncate(msg, 512))^hash(^p.seed, h.pid))
 	if h.mta == Exim {
 		return p.seenInOtherFile(sum, h.logID, e.Time.Unix())
 	}
@@ -30,10 +30,11 @@ type duplicateFilter struct {
 }
 
 func (f *duplicateFilter) checkAndAdd(sum uint64, now int64) bool {
-	if at := f.loggedAt.Get(sum); at != nil && now-*at <= 1 && *at-now <= 1 {
+	if at := f.loggedAt.Get(sum); at != nil && isWithin(1, *at, now) {
 		f.loggedAt.Delete(sum)
 		return true
 	}
+
 	*f.loggedAt.Touch(sum, maxSessions) = now
 	return false
 }
@@ -46,23 +47,22 @@ const duplicateTTLSeconds = 60
 // cancels one original, so a rejection that appears twice in each of two logs counts twice. If one file is read more
 // than Options.MaxPending rejections ahead of the other, the excess rejections are counted once per file.
 func (p *eximParser) seenInOtherFile(sum uint64, log uint32, now int64) bool {
-	t := &p.fileDuplicates
-	w := t.get(sum)
-	if w == nil {
-		t.addCountPair(sum, 1, log, now)
+	table := &p.fileDuplicates
+	earlier := table.get(sum)
+	if earlier == nil || !isWithin(1, earlier.addedAt, now) {
+		table.addCountPair(sum, 1, log, now)
 		return false
 	}
-	switch n, by := w.countPair(); {
-	case now-w.addedAt > 1 || w.addedAt-now > 1:
-		t.addCountPair(sum, 1, log, now)
+
+	unmatched, earlierLog := earlier.countPair()
+	switch {
+	case earlierLog == log:
+		table.addCountPair(sum, unmatched+1, log, now)
 		return false
-	case by == log:
-		t.addCountPair(sum, n+1, by, now)
-		return false
-	case n <= 1:
-		t.remove(sum)
+	case unmatched <= 1:
+		table.remove(sum)
 	default:
-		w.setCountPair(n-1, by)
+		earlier.setCountPair(unmatched-1, earlierLog)
 	}
 	return true
 }

@@ -5,37 +5,32 @@ import "bytes"
 // parseRejection parses the text after "H=" in an Exim rejection line, and checks the recipient against the spamtraps.
 // A rejection without a sender is never a spamtrap hit.
 func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
-	c, ok := p.parseHostText(b, e)
-	if !ok || len(c) == 0 || c[0] != ' ' {
+	verdict, ok := p.parseHostText(b, e)
+	if !ok || !hasPrefix(verdict, " ") {
 		return false // a colon after the host marks a remote server's reply, not a client
 	}
-	if !parseEximVerdict(c, e) {
+	if !parseEximVerdict(verdict, e) {
 		return false
 	}
-	from, to, text, hasSender, hasRcpt := findEximEnvelope(c)
-	remoteReply, plain := rcptACLText(c, text)
-	if (e.Kind == DNSBLReject || e.Kind == Other) && p.lineIsComplete && !bytes.Contains(c, []byte(" temporarily rejected ")) {
-		host := b[:len(b)-len(c)]
-		if !plain {
-			remoteReply = connectACLText(host, c)
-			if remoteReply == nil {
-				remoteReply = mailACLText(c)
-			}
-		}
-		if failed := e.Kind == Other; !failed || classifyDNSBLReply(remoteReply) == Other {
-			e.DNSBLZone = eximDNSBLZone(remoteReply, host, e.Source)
-			e.DNSBLFailed = failed && e.DNSBLZone != nil
-		}
+
+	_, sender, hasSender := cut(verdict, " F=<")
+	_, afterRcpt, hasRcpt := cut(verdict, eximRejectedRcptMarker)
+	if !hasRcpt {
+		afterRcpt = textAfter(verdict, "> RCPT <")
 	}
-	if e.DNSBLFailed {
-		e.Fault = ServerFault
+	from := untilClosingAngle(sender)
+	to := untilClosingAngle(afterRcpt)
+
+	if p.lineIsComplete && !contains(verdict, " temporarily rejected ") {
+		host := b[:len(b)-len(verdict)]
+		setEximDNSBL(eximACLText(host, verdict, afterRcpt), host, e)
 	}
-	if p.outgoingState.enabled {
-		p.recordOutgoingRejection(id, to, c, e)
+	if p.outgoing.enabled {
+		p.recordOutgoingRejection(id, to, verdict, e)
 	}
-	bounce := hasSender && isAutomatedSender(from)
-	at := lastAtSign(to)
-	e.AutomatedSender = bounce && (e.Kind == DNSBLReject || e.Kind == UnknownRecipient)
+
+	isBounce := hasSender && isAutomatedSender(from)
+	e.AutomatedSender = isBounce && (e.Kind == DNSBLReject || e.Kind == UnknownRecipient)
 	p.setRejectedRecipient(to, e)
 	if e.isRelayAttempt() {
 		if hasSender {
@@ -43,118 +38,109 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 		}
 		e.SameMessage = p.lastRelayDenied.isRepeat(e, 0)
 	}
-	if hasSender && hasRcpt && !bounce && !e.Submission && p.traps != nil && (p.traps.matchAt(to, at) || p.traps.matchAfterMarker(text, eximRejectedRcptMarker)) {
+
+	trapExempt := !hasSender || isBounce || e.Submission
+	if !trapExempt && p.traps.matchAnyRecipient(to, afterRcpt, eximRejectedRcptMarker) {
 		e.Kind = Trap
 	}
 	return true
 }
 
-// rcptACLText returns the reason TEXT in the Exim line "... F=<SENDER> rejected RCPT <RECIPIENT>: TEXT". The rest
-// argument is the part of b after "RCPT <". It returns false if client input makes the start of TEXT ambiguous.
-func rcptACLText(b, rest []byte) (text []byte, ok bool) {
-	_, text, ok = bytes.Cut(rest, []byte(">: "))
-	head := b[:len(b)-len(text)]
-	if !ok || bytes.Count(head, []byte("<")) != 2 || bytes.Count(head, []byte(">")) != 2 || bytes.ContainsAny(head, `"\`) {
-		return nil, false
+// setEximDNSBL sets the DNSBL fields of a permanent rejection from the text of the ACL.
+func setEximDNSBL(text, host []byte, e *Event) {
+	switch {
+	case e.Kind == DNSBLReject:
+		e.DNSBLZone = eximDNSBLZone(text, host, e.Source)
+	case e.Kind == Other && classifyDNSBLReply(text) == Other:
+		e.DNSBLZone = eximDNSBLZone(text, host, e.Source)
+		if e.DNSBLZone != nil {
+			e.DNSBLFailed = true
+			e.Fault = ServerFault
+		}
 	}
-	return text, true
 }
 
-// connectACLText returns the text of a rejection by Exim's connect ACL, or nil for other lines. The client has sent
-// nothing at that stage, so a line with a HELO name is ignored.
-func connectACLText(host, b []byte) []byte {
-	if bytes.IndexByte(host, '(') >= 0 {
-		return nil
+// eximACLText returns the reason that the RCPT, connect or MAIL ACL gave for a rejection, or nil if client input makes
+// its start ambiguous. verdict is the part of the line after the host, and afterRcpt the part after "RCPT <".
+func eximACLText(host, verdict, afterRcpt []byte) []byte {
+	// The line is "... F=<SENDER> rejected RCPT <RECIPIENT>: TEXT".
+	_, text, ok := cut(afterRcpt, ">: ")
+	head := verdict[:len(verdict)-len(text)]
+	hasTwoAddresses := bytes.Count(head, []byte("<")) == 2 && bytes.Count(head, []byte(">")) == 2
+	if ok && hasTwoAddresses && !bytes.ContainsAny(head, `"\`) {
+		return text
 	}
-	if c, ok := cutPrefix(b, " I=["); ok {
-		b = c[wordLen(c):]
+
+	// The client has sent nothing before the connect ACL runs, so a line with a HELO name is not from that ACL.
+	text, ok = cutPrefix(skipLocalAddr(verdict), ` rejected connection in "connect" ACL: `)
+	if ok && !contains(host, "(") {
+		return text
 	}
-	text, _ := cutPrefix(b, ` rejected connection in "connect" ACL: `)
-	if len(text) == len(b) {
-		return nil
-	}
-	return text
+	return mailACLText(verdict)
 }
 
 // recordOutgoingRejection records the rejection of mail from a local user or trusted host. fields is the text after the
 // host.
 func (p *eximParser) recordOutgoingRejection(id, to, fields []byte, e *Event) {
-	kind := e.Kind
-	submission := e.Submission
-	login := parseEximLogin(fields, e)
-	e.Kind = kind
-	e.Submission = submission
-	if len(login) == 0 && !p.outgoingState.isTrustedClient(e.Source) || !bytes.Contains(fields, []byte(" rejected ")) {
+	login := parseEximSession(fields).login
+	mayBeForged := len(login) > 0 && containsHeloEnd(fields)
+	if mayBeForged || !contains(fields, " rejected ") {
 		return
 	}
-	if len(login) > 0 && containsHeloEnd(fields) {
+	if !p.recordLocalRejection(login, id, to, e) {
 		return
 	}
-	p.recordLocalRejection(login, id, to, e)
-	if bytes.Contains(fields, []byte(" temporarily rejected ")) {
-		p.outgoingState.currentResult.Result = Deferred
-	}
-}
 
-// findEximEnvelope finds the sender after " F=<" and the recipient after "RCPT <" in an Exim rejection line. The text
-// result is everything after "RCPT <".
-func findEximEnvelope(b []byte) (from, to, text []byte, hasSender, hasRcpt bool) {
-	s, hasSender := cutAfter(b, eximSenderMarker)
-	text, hasRcpt = cutAfter(b, eximRejectedRcptMarker)
-	if !hasRcpt {
-		text, hasRcpt = cutAfter(b, eximAcceptedRcptMarker)
+	if contains(fields, " temporarily rejected ") {
+		p.outgoing.currentResult.Result = Deferred
 	}
-	return untilClosingAngle(s), untilClosingAngle(text), text, hasSender, hasRcpt
 }
 
 // parseEximVerdict parses the part of an Exim line that follows the client, such as "F=<S> rejected RCPT <R>: TEXT",
 // and sets the event's kind.
 func parseEximVerdict(b []byte, e *Event) bool {
-	b, sender, login := skipEximFields(b, e)
-	c, permanent, rejected := cutEximRejected(b)
-	if login && rejected {
-		e.Kind = Other // a mistake by an authenticated user is not an offence
-		return true
+	b, hasSender, hasLogin := skipEximFields(b, e)
+	reason, permanent, rejected := cutEximRejected(b)
+
+	e.Kind = Other
+	if hasLogin && rejected {
+		return true // a mistake by an authenticated user is not an offence
 	}
-	if sender && !rejected {
+	if hasSender && !rejected {
 		// Field parsing stopped early, probably at an angle bracket inside the sender address, so search for "rejected"
 		// instead.
-		if i := bytes.Index(b, []byte("> rejected ")); i >= 0 {
-			c = b[i+len("> rejected "):]
-			permanent = true
-			rejected = true
-		}
+		_, reason, rejected = cut(b, "> rejected ")
+		permanent = true
 	}
 	if rejected {
-		e.Kind = classifyEximRejection(c, permanent)
+		e.Kind = classifyEximRejection(reason, permanent)
 		if e.Kind == Other {
-			e.Fault = eximFault(c, permanent)
+			e.Fault = eximFault(reason, permanent)
 		}
 		return true
 	}
-	e.Kind = Other
-	if c, ok := cutPrefix(b, "dropped by "); ok {
-		if i := bytes.Index(c, []byte(" ACL")); i >= 0 {
-			if k := classifyEximACLText(c[i+4:], true); k == RateLimit || k == DNSBLReject {
-				e.Kind = k
-			}
+
+	if hasPrefix(b, "dropped by ") {
+		text := textAfter(b[len("dropped by "):], " ACL")
+		if kind := classifyEximACLText(text, true); kind == RateLimit || kind == DNSBLReject {
+			e.Kind = kind
 		}
 		return true
 	}
-	if c, ok := cutPrefix(b, "RCPT "); ok {
-		// "RCPT <R>: discarded by RCPT ACL" is not an offence, because the client was told that the recipient was
-		// accepted.
-		return bytes.Contains(c, []byte(": discarded by "))
+
+	// "RCPT <R>: discarded by RCPT ACL" is not an offence, because the client was told that the recipient was accepted.
+	if hasPrefix(b, "RCPT ") {
+		return contains(b, ": discarded by ")
 	}
+
 	// These lines are not offences. A sender verification line only explains a rejection that Exim logs separately, and
 	// "incomplete transaction" is also logged for legitimate verification callouts.
-	return hasPrefix(b, "sender verify fail for ") || hasPrefix(b, "sender verify defer for ") || hasPrefix(b, "incomplete transaction ")
+	return hasAnyPrefix(b, "sender verify fail for ", "sender verify defer for ", "incomplete transaction ")
 }
 
 // eximFault returns who has caused a rejection of an unknown kind. b is the text after "rejected ".
 func eximFault(b []byte, permanent bool) Fault {
-	b, _ = cutPrefix(b, "RCPT ")
-	if !permanent || classifyEximACLText(textAfterEchoedInput(b), true) == Other {
+	if !permanent || classifyEximACLText(eximReasonText(b), true) == Other {
 		return ServerFault
 	}
 	return ClientFault
@@ -163,131 +149,117 @@ func eximFault(b []byte, permanent bool) Fault {
 // cutEximRejected removes a leading "rejected " or "temporarily rejected " from an Exim message, and reports whether
 // the rejection is permanent.
 func cutEximRejected(b []byte) (rest []byte, permanent, ok bool) {
-	if c, ok := cutPrefix(b, "rejected "); ok {
-		return c, true, true
-	}
-	c, ok := cutPrefix(b, "temporarily rejected ")
-	return c, false, ok
+	rest, ok = cutAnyPrefix(b, "rejected ", "temporarily rejected ")
+	return rest, hasPrefix(b, "rejected "), ok
 }
 
 // skipEximFields skips the " NAME=value" fields of an Exim line, up to the first word without "=". A crafted value can
 // hide the rejection that follows, but cannot change the client's address, which has already been parsed. The results
 // report whether there was a sender in angle brackets, and whether the client authenticated (A=).
-func skipEximFields(b []byte, e *Event) (rest []byte, sender, login bool) {
-	ident := false
-	for len(b) > 0 && b[0] == ' ' {
-		c := b[1:]
-		n := countLeading(c, classLetter, 8)
-		if string(c[:n]) == "L" && hasPrefix(c[n:], " ") {
-			b = c[n:]
+func skipEximFields(b []byte, e *Event) (rest []byte, hasSender, hasLogin bool) {
+	hasIdent := false
+	for hasPrefix(b, " ") {
+		if hasPrefix(b, " L ") { // a field without a value
+			b = b[len(" L"):]
 			continue
 		}
-		if n == 0 || n == len(c) || c[n] != '=' {
-			return c, sender, login
+
+		name, value := cutLeading(b[1:], isAlpha, 8)
+		value, ok := cutPrefix(value, "=")
+		if !ok || len(name) == 0 {
+			return b[1:], hasSender, hasLogin
 		}
-		name := c[:n]
-		value := c[n+1:]
-		sender = sender || hasPrefix(value, "<")
-		n = eximValueLen(value)
+		hasSender = hasSender || hasPrefix(value, "<")
+
+		n := eximValueLen(value)
 		if n < 0 {
-			return nil, sender, login
+			return nil, hasSender, hasLogin
 		}
 		b = value[n:]
-		if value[0] == '<' || value[0] == '"' {
+		if hasAnyPrefix(value, "<", `"`) {
 			continue
 		}
+
 		switch string(name) {
 		case "I":
 			e.Submission = isSubmissionPort(value[:n])
 		case "U":
-			ident = true // the client's host controls the ident reply, which could imitate A=
+			hasIdent = true // the client's host controls the ident reply, which could imitate A=
 		case "A":
-			login = !ident
+			hasLogin = !hasIdent
 		}
 	}
-	return b, sender, login
+	return b, hasSender, hasLogin
 }
 
 // eximValueLen returns the length of a field value, which is a bare word, "quoted" or <bracketed>. It returns -1 if the
 // value is unterminated.
 func eximValueLen(b []byte) int {
-	if len(b) == 0 || b[0] != '<' && b[0] != '"' {
-		return bytes.IndexByte(b, ' ')
+	if !hasAnyPrefix(b, "<", `"`) {
+		return index(b, " ")
 	}
-	end := byte('>')
-	quoted := false
-	i := 1
-	if b[0] == '"' {
-		end = '"'
-	}
-	for ; i < len(b) && (quoted || b[i] != end); i++ {
-		if b[i] == '"' {
-			quoted = !quoted
-		} else if b[i] == '\\' && (quoted || end == '"') {
+
+	isBracketed := b[0] == '<'
+	quoted := !isBracketed
+	for i := 1; i < len(b); i++ {
+		switch {
+		case b[i] == '\\' && quoted:
 			i++
+		case b[i] == '"' && !isBracketed, b[i] == '>' && !quoted:
+			return i + 1
+		case b[i] == '"':
+			quoted = !quoted
 		}
 	}
-	if i >= len(b) {
-		return -1
-	}
-	return i + 1
+	return -1
 }
 
 // isSubmissionPort reports whether "[IP]:PORT" has port 465 or 587.
 func isSubmissionPort(b []byte) bool {
-	b = bytes.TrimSuffix(b, []byte(":"))
-	return bytes.HasSuffix(b, []byte("]:587")) || bytes.HasSuffix(b, []byte("]:465"))
+	return hasAnySuffix(trimSuffix(b, ":"), "]:587", "]:465")
 }
 
 // classifyEximRejection returns the event kind for the text after "rejected " in an Exim line, which is an SMTP stage
 // and a reason: "STAGE ...: TEXT". The administrator chooses TEXT, so only common texts and those of the default
 // configuration are recognized.
 func classifyEximRejection(b []byte, permanent bool) Kind {
-	stage := b[:wordLen(b)]
-	if i := bytes.IndexByte(stage, ':'); i >= 0 {
-		stage = stage[:i]
+	stage := textBefore(firstWord(b), ":")
+	text := eximReasonText(b)
+	kind := classifyEximACLText(text, permanent)
+
+	isAboutMessage := isOneOf(stage, "DATA", "after", "by", "during")
+	switch {
+	case isAboutMessage && (kind == UnknownRecipient || kind == RelayDenied):
+		return Other
+	case isAboutMessage && permanent && mentionsSpam(text):
+		return SpamReject
+	case kind != None: // always true for a temporary rejection
+		return kind
 	}
-	text := textAfterEchoedInput(b)
-	if hasPrefix(b, "RCPT ") {
-		text = textAfterEchoedInput(b[len("RCPT "):])
-	}
-	k := classifyEximACLText(text, permanent)
+
 	switch string(stage) {
-	case "DATA", "after", "by", "during":
-		if k == UnknownRecipient || k == RelayDenied {
-			return Other
-		}
-		if permanent && mentionsSpam(text) {
-			return SpamReject
-		}
-	}
-	if k != None {
-		return k
-	}
-	if permanent {
-		switch string(stage) {
-		case "EHLO", "HELO":
-			return HeloReject
-		case "MAIL":
-			return SenderReject
-		case "VRFY", "EXPN":
-			return ProtocolError
-		}
+	case "EHLO", "HELO":
+		return HeloReject
+	case "MAIL":
+		return SenderReject
+	case "VRFY", "EXPN":
+		return ProtocolError
 	}
 	return Other
 }
 
-// textAfterEchoedInput returns the reason in a rejection that begins by quoting client input, as in "<input>: reason".
-// Without such a quote, it returns the text after the first ": ".
-func textAfterEchoedInput(b []byte) []byte {
-	if i := bytes.IndexByte(b[:min(len(b), 32)], '<'); i >= 0 && (i == 0 || b[i-1] == ' ') {
-		if t, ok := skipEchoedInput(b[i:]); ok {
-			return t
-		}
-		return nil
+// eximReasonText returns the reason in a rejection that quotes client input near its start, as in "RCPT <input>:
+// reason". Without such a quote, it returns the text after the first ": ".
+func eximReasonText(b []byte) []byte {
+	b = trimPrefix(b, "RCPT ")
+	before, _, found := cutWithin(b, "<", 32)
+	startsWord := len(before) == 0 || hasSuffix(before, " ")
+	if !found || !startsWord {
+		return textAfter(b, ": ")
 	}
-	if i := bytes.Index(b, []byte(": ")); i >= 0 {
-		return b[i+2:]
+
+	if text, ok := skipEchoedInput(b[len(before):]); ok {
+		return text
 	}
 	return nil
 }
@@ -297,24 +269,31 @@ var (
 	rateLimitPhrases    = []string{"ratelimit", "rate limit", "too many connections"}
 	greylistPhrases     = []string{"greylist", "graylist", "grey-list"}
 	calloutReplyPhrases = []string{"smtp error from remote mail server after rcpt to:<", "response to \"rcpt to:<"}
+
 	// localErrorPhrases mark rejections that are not the client's fault. cPanel writes "may be blacklisted" about the
 	// recipient's domain, not about the client.
-	localErrorPhrases  = []string{"callout", "may be blacklisted"}
+	localErrorPhrases = []string{"callout", "may be blacklisted"}
+
 	unrouteablePhrases = []string{"unrouteable address", "unrouteable mail"}
-	relayDeniedPhrases = []string{"relay not permitted", "not permitted to relay", "relaying denied", "relay access denied", "relaying not permitted",
-		"relay attempt", "smtp auth is required"}
-	dnsblListedPhrases = []string{"listed at ", "listed in ", "listed by ", "listed on ", "black list", "blacklist", "blocklist", "in an rbl", "dnsbl",
-		"email blocked by ", "blocked using ", "spamhaus", "spamcop.net"}
+	relayDeniedPhrases = []string{
+		"relay not permitted", "not permitted to relay", "relaying denied", "relay access denied",
+		"relaying not permitted", "relay attempt", "smtp auth is required",
+	}
+	dnsblListedPhrases = []string{
+		"listed at ", "listed in ", "listed by ", "listed on ", "black list", "blacklist", "blocklist", "in an rbl",
+		"dnsbl", "email blocked by ", "blocked using ", "spamhaus", "spamcop.net",
+	}
 	rdnsPhrases = []string{"reverse dns", "host lookup failed", "reverse lookup", "no ptr", "rdns"}
 )
 
 // classifyEximACLText returns the event kind for an ACL's rejection text, or None if it is not recognized. A temporary
 // rejection is treated as greylisting, a rate limit or a local error.
 func classifyEximACLText(text []byte, permanent bool) Kind {
-	text = text[:min(len(text), 512)]
+	text = truncate(text, 512)
+
 	switch {
 	// Check the most common texts first.
-	case hasPrefix(text, "Unrouteable address"), hasPrefix(text, "Unknown user"), hasPrefix(text, "No Such User Here"):
+	case hasAnyPrefix(text, "Unrouteable address", "Unknown user", "No Such User Here"):
 		if permanent {
 			return UnknownRecipient
 		}
@@ -326,8 +305,8 @@ func classifyEximACLText(text []byte, permanent bool) Kind {
 			return Greylisted
 		}
 		return Other
-	case hasPrefix(text, "Previous (cached) callout verification failure"): // the client retried a recipient that was already rejected
-		return UnknownRecipient
+	case hasPrefix(text, "Previous (cached) callout verification failure"):
+		return UnknownRecipient // the client retried a recipient that was already rejected
 	case containsFold(text, calloutReplyPhrases...):
 		if calloutFoundNoMailbox(text) {
 			return UnknownRecipient
@@ -355,9 +334,9 @@ func classifyEximACLText(text []byte, permanent bool) Kind {
 // not exist. The text is "... after RCPT TO:<R>: 550 5.1.1 ..." or `response to "RCPT TO:<R>" from H [A] was: 550 5.1.1
 // ...`. The client controls R, but a crafted R can only prevent its own attempt from being counted.
 func calloutFoundNoMailbox(text []byte) bool {
-	_, remoteReply, ok := bytes.Cut(text, []byte(" was: "))
+	_, remoteReply, ok := cut(text, " was: ")
 	if !ok {
-		_, remoteReply, ok = bytes.Cut(text, []byte(">: "))
+		_, remoteReply, ok = cut(text, ">: ")
 	}
 	return ok && isUnknownRecipientReply(remoteReply)
 }
@@ -365,47 +344,43 @@ func calloutFoundNoMailbox(text []byte) bool {
 // parseAuthFailure parses the rest of Exim's "authenticator failed for" line: "[H=]CLIENT: 535 Incorrect authentication
 // data[ (set_id=USER)]".
 func (p *eximParser) parseAuthFailure(b []byte, e *Event) bool {
-	b, _ = cutPrefix(b, "H=")
-	b, ok := p.parseHostText(b, e)
+	b, ok := p.parseHostText(trimPrefix(b, "H="), e)
 	if !ok {
 		return false
 	}
+
 	// The host may be followed by " I=[LOCAL]:PORT U=ident: ", where ident is client-controlled.
-	if c, ok := cutPrefix(b, " I="); ok {
-		if i := bytes.IndexByte(c, ' '); i > 0 {
-			e.Submission = isSubmissionPort(c[:i])
-		}
+	if local, ok := cutPrefix(b, " I="); ok {
+		e.Submission = isSubmissionPort(firstWord(local))
 	}
-	if b, ok = cutPrefix(b, ": "); !ok {
-		if _, b, ok = bytes.Cut(b, []byte(": ")); !ok {
-			return false
-		}
+	_, reply, ok := cut(b, ": ")
+	if !ok {
+		return false
 	}
+
 	e.Kind = Other
-	c, standard := cutPrefix(b, "535 Incorrect authentication data")
+	detail, isStandard := cutPrefix(reply, "535 Incorrect authentication data")
 	switch {
-	case standard:
-		if containsFold(c, "temporary", "internal error") { // the authentication backend failed, so the client is not at fault
+	case isStandard:
+		// If the authentication backend failed, the client is not at fault.
+		if containsFold(detail, "temporary", "internal error") {
 			p.step.kind = stepNotRejected
 			return true
 		}
-	case !hasPrefix(b, "5") || isAuthBackendError(b[min(4, len(b)):]):
+	case !hasPrefix(reply, "5") || isAuthBackendError(reply[min(len("535 "), len(reply)):]):
 		p.step.kind = stepNotRejected
 		return true // for example "435 Unable to authenticate at present"
-	case hasPrefix(b, "501 "):
+	case hasPrefix(reply, "501 "):
 		// No password was checked for "501 Authentication cancelled" or "501 Invalid base64 data".
-		if hasPrefix(b, "501 Invalid base64") {
+		if hasPrefix(reply, "501 Invalid base64") {
 			e.Kind = ProtocolError
 		}
 		return true
 	}
+
 	e.Kind = AuthFailure
-	i := bytes.IndexByte(c, '(')
-	if i >= 0 && !hasPrefix(c[i:], "(set_id=") {
-		i = bytes.Index(c, []byte("(set_id="))
-	}
-	if i >= 0 && c[len(c)-1] == ')' {
-		p.setLogin(c[i+len("(set_id="):len(c)-1], e)
+	if login, ok := cutSuffix(textAfter(detail, "(set_id="), ")"); ok {
+		p.setLogin(login, e)
 	}
 	return true
 }
@@ -420,11 +395,12 @@ func (p *eximParser) parseLocalScanRejection(b []byte, e *Event) bool {
 	if b, ok = p.parseHostText(b, e); !ok {
 		return false
 	}
-	b, _, login := skipEximFields(b, e)
+
+	b, _, hasLogin := skipEximFields(b, e)
 	e.Kind = Other
-	c, permanent, ok := cutEximRejected(b)
-	if permanent && !login {
-		e.Kind = classifyEximRejection(c, true)
+	reason, permanent, ok := cutEximRejected(b)
+	if permanent && !hasLogin {
+		e.Kind = classifyEximRejection(reason, true)
 	}
-	return ok && hasPrefix(c, "by local_scan()")
+	return ok && hasPrefix(reason, "by local_scan()")
 }

@@ -3,9 +3,11 @@ package maillog
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
@@ -18,9 +20,14 @@ type formatParser struct {
 	confirmed pendingTable // see deferUntilConfirmed
 	match     format.Match
 	isSample  bool // the lines are the samples of a format file
-	// matchCounts holds two line counts for each format: lines that matched only the start of a pattern, and full
-	// matches.
-	matchCounts map[string][2]int
+
+	matchCounts map[string]*matchCount // by the name of the format
+}
+
+// A matchCount holds the numbers of lines that have matched the patterns of a format.
+type matchCount struct {
+	partial int // only the start of a pattern matched
+	full    int
 }
 
 // FormatKindNumber returns the numeric value of the named event kind, and whether a format file may use that kind. It
@@ -32,21 +39,17 @@ func FormatKindNumber(name string) (number uint8, ok bool) {
 
 // parseCustomHeader parses the timestamp of a line in a program's own log file and attaches the patterns to h. It
 // returns false if the line does not start with a timestamp.
-func (r *headerParser) parseCustomHeader(b []byte, lines format.Patterns, h *header) bool {
+func (r *headerParser) parseCustomHeader(b []byte, patterns format.Patterns, h *header) bool {
 	b = h.trimLineEnd(r.removeColor(b))
-	if len(b) == 0 {
-		return false
-	}
 	n := r.scanTimestamp(b, h)
-	if n > 0 && hasPrefix(b[n:], ":") {
-		n++
-	}
-	if n == 0 || n >= len(b)-1 || b[n] != ' ' {
+	msg, ok := cutAnyPrefix(b[n:], " ", ": ")
+	if n == 0 || !ok || len(msg) == 0 {
 		return false
 	}
+
 	h.mta = Format
-	h.patterns = lines
-	h.msg = b[n+1:]
+	h.patterns = patterns
+	h.msg = msg
 	h.repeatCount = 1
 	return true
 }
@@ -63,13 +66,19 @@ func (r *headerParser) removeColor(line []byte) []byte {
 // replaceNoBreakSpaces returns line with ordinary spaces if its timestamp contains or ends at a no-break space, as in
 // text copied from a web page. Otherwise it returns nil. A client has no influence on that part of a line.
 func (r *headerParser) replaceNoBreakSpaces(line []byte) []byte {
-	i := bytes.Index(line[:min(len(line), maxTimestampLen+len("[]:\u00a0"))], []byte("\u00a0"))
+	i := index(truncate(line, maxTimestampLen+len("[]:\u00a0")), "\u00a0")
 	if i < 0 || len(line) > maxUntruncatedLen { // the replacement would make a truncated line look complete
 		return nil
 	}
+
 	r.spacedBuf = format.AppendWithSpaces(r.spacedBuf[:0], line, ' ')
-	var h header
-	if n := r.scanTimestamp(r.spacedBuf, &h); n == 0 || i > n && (i > n+1 || line[n] != ':') {
+	n := r.scanTimestamp(r.spacedBuf, &header{})
+	if n == 0 {
+		return nil
+	}
+
+	followsColon := i == n+1 && line[n] == ':'
+	if i > n && !followsColon {
 		return nil
 	}
 	return r.spacedBuf
@@ -78,93 +87,112 @@ func (r *headerParser) replaceNoBreakSpaces(line []byte) []byte {
 // scanTimestamp parses the optionally bracketed timestamp at the start of b and returns its length, or 0 if there is
 // none.
 func (r *headerParser) scanTimestamp(b []byte, h *header) int {
-	if b[0] != '[' {
-		return r.scanBareTimestamp(b, h)
+	inner, isBracketed := cutPrefix(b, "[")
+	n := r.scanBareTimestamp(inner, h)
+	if !isBracketed {
+		return n
 	}
-	n := r.scanBareTimestamp(b[1:], h)
-	if n == 0 || n+1 >= len(b) || b[n+1] != ']' {
+
+	if n == 0 || !hasPrefix(inner[n:], "]") {
 		return 0
 	}
-	return n + 2
+	return n + len("[]")
 }
 
 // scanBareTimestamp parses "Mmm dd HH:MM:SS", or a date and time with an optional fraction and zone. The date may be
 // 2026-03-02, 2026/03/02, 02/Mar/2026 or 02-Mar-2026. A T, a space or a colon separates it from the time.
 func (r *headerParser) scanBareTimestamp(b []byte, h *header) int {
-	if len(b) > 15 && parseMonth(b) != 0 && matchesLayout(b[6:], " 00:00:00") {
+	if len(b) > len(time.Stamp) && parseMonth(b) != 0 && matchesLayout(b, "?????? 00:00:00") {
 		h.timestampKind = timestampBSD
-		h.timestamp = b[:15]
-		return 15
+		h.timestamp = b[:len(time.Stamp)]
+		return len(time.Stamp)
 	}
-	s := r.timestampBuf[:0]
-	n := 10
+
+	// Convert the date to the layout 2026-03-02.
+	var rest []byte
+	iso := r.timestampBuf[:0]
 	switch {
 	case matchesLayout(b, "0000-00-00"), matchesLayout(b, "0000/00/00"):
-		s = append(s, b[:10]...)
+		iso = append(iso, b[:len(time.DateOnly)]...)
+		iso[4], iso[7] = '-', '-'
+		rest = b[len(time.DateOnly):]
 	case matchesLayout(b, "00/aaa/0000"), matchesLayout(b, "00-aaa-0000"):
-		month := parseMonth(b[3:])
-		s = append(s, b[7], b[8], b[9], b[10], '-', '0'+byte(month/10), '0'+byte(month%10), '-', b[0], b[1])
-		n = 11
-	default:
+		iso = fmt.Appendf(iso, "%s-%02d-%s", b[7:11], int(parseMonth(b[3:])), b[:2])
+		rest = b[len("02/Mar/2026"):]
+	}
+
+	// Copy the time and its fraction. Java and Python use a decimal comma.
+	rest, ok := cutAnyPrefix(rest, "T", " ", ":")
+	if !ok || len(rest) < len(time.TimeOnly) {
 		return 0
 	}
-	if len(b) < n+9 || b[n] != 'T' && b[n] != ' ' && b[n] != ':' {
-		return 0
-	}
-	s[4], s[7] = '-', '-'
-	s = append(append(s, 'T'), b[n+1:n+9]...)
-	n += 9
-	for ; n < len(b) && len(s) < len("YYYY-MM-DDTHH:MM:SS.fffffffff") && (b[n] == '.' || b[n] == ',' || isDigit(b[n])); n++ { // Java and Python use a decimal comma
-		s = append(s, b[n])
-		if b[n] == ',' {
-			s[len(s)-1] = '.'
+	iso = append(iso, 'T')
+	iso = append(iso, rest[:len(time.TimeOnly)]...)
+
+	isFractionByte := func(c byte) bool { return c == '.' || c == ',' || isDigit(c) }
+	fraction, rest := cutLeading(rest[len(time.TimeOnly):], isFractionByte, len(".999999999"))
+	for _, c := range fraction {
+		if c == ',' {
+			c = '.'
 		}
+		iso = append(iso, c)
 	}
-	if zone := timeZoneLen(b[n:]); zone > 0 {
-		s = append(s, bytes.TrimPrefix(b[n:n+zone], []byte(" "))...)
-		n = n + zone
-	} else if hasPrefix(b[n:], " UTC") {
-		s = append(s, 'Z')
-		n = n + len(" UTC")
-	} else if len(b) > n+6 && b[n+6] == ']' && matchesLayout(b[n+2:], "0000") { // the zone ends a bracketed timestamp, as in [... +0000]
-		s = append(s, b[n+1:n+6]...)
-		n = n + 6
+
+	// Copy the zone.
+	zoneLen := timeZoneLen(rest)
+	switch {
+	case zoneLen > 0:
+		iso = append(iso, trimPrefix(rest[:zoneLen], " ")...)
+	case hasPrefix(rest, " UTC"):
+		zoneLen = len(" UTC")
+		iso = append(iso, 'Z')
+	case matchesLayout(rest, "??0000]"): // the zone ends a bracketed timestamp
+		zoneLen = len(" +0000")
+		iso = append(iso, rest[1:zoneLen]...)
 	}
+
 	h.timestampKind = timestampISO
-	h.timestamp = s
-	return n
+	h.timestamp = iso
+	return len(b) - len(rest) + zoneLen
 }
 
 // parse matches a line against the user-defined patterns and fills e.
-func (p *formatParser) parse(h *header, s *logStream, e *Event) bool {
-	m := &p.match
+func (p *formatParser) parse(h *header, stream *logStream, e *Event) bool {
+	match := &p.match
+	now := e.Time.Unix()
+
 	var source netip.Addr
-	if h.patterns.Match(h.msg, m) && (len(h.pid) > 0 || !m.NeedsSyslog()) {
-		source = p.findSource(m, e.Time.Unix())
-	} else if m.Format != "" && len(h.msg) <= maxUntruncatedLen { // a long line may be truncated, so it does not show that the format is wrong
-		p.countLine(m.Format, 0)
+	isMatch := h.patterns.Match(h.msg, match) && (len(h.pid) > 0 || !match.NeedsSyslog())
+	if isMatch {
+		source = p.findSource(match, now)
+	} else if match.Format != "" && len(h.msg) <= maxUntruncatedLen {
+		// A long line may be truncated, so it does not show that the format is wrong.
+		p.countsOf(match.Format).partial++
 	}
-	if m.Started && !p.isSample {
-		if !s.exclusive {
-			s.restrictTo(m.Exclusive())
+
+	if match.Started && !p.isSample {
+		if !stream.exclusive {
+			stream.restrictTo(match.Exclusive())
 		}
-		p.confirmPreviousLine(s, e.Time.Unix())
+		p.confirmPreviousLine(stream, now)
 	}
-	if !s.split.admit(h, m, source) {
+	if !stream.split.admit(h, match, source) {
 		return false
 	}
-	if m.IP != nil && m.Session != nil {
-		p.sessions.add(p.queueKey(m.Session), source, e.Time.Unix(), false)
+
+	if match.IP != nil && match.Session != nil {
+		p.sessions.add(p.queueKey(match.Session), source, now)
 	}
-	p.countLine(m.Format, 1)
-	e.Kind = Kind(m.Kind)
+	p.countsOf(match.Format).full++
+
+	e.Kind = Kind(match.Kind)
 	e.Source = source
-	p.setEventUser(m, e)
-	if m.Session != nil {
-		p.trackAuthentication(m.Session, e)
+	p.setEventUser(match, e)
+	if match.Session != nil {
+		p.trackAuthentication(match.Session, e)
 	}
-	if m.MayContinue() && !p.isSample {
-		p.deferUntilConfirmed(s, e)
+	if match.MayContinue() && !p.isSample {
+		p.deferUntilConfirmed(stream, e)
 	}
 	return e.Kind != None
 }
@@ -175,10 +203,11 @@ func (p *formatParser) parse(h *header, s *logStream, e *Event) bool {
 func (p *formatParser) trackAuthentication(session []byte, e *Event) {
 	switch e.Kind {
 	case AuthSuccess:
-		p.sessions.add(p.addrKey(e.Source, p.queueKey(session)), e.Source, e.Time.Unix(), true)
+		p.sessions.add(p.addrKey(e.Source, p.queueKey(session)), e.Source, e.Time.Unix()).submission = true
 	case UnknownRecipient, RelayDenied, SenderReject, SpamReject, Trap:
 		for _, id := range [...][]byte{session, format.TrimTransaction(session)} {
-			if p.sessions.getUnexpired(p.addrKey(e.Source, p.queueKey(id)), e.Time.Unix()) != nil {
+			key := p.addrKey(e.Source, p.queueKey(id))
+			if p.sessions.getUnexpired(key, e.Time.Unix()) != nil {
 				e.Kind = Other
 				e.User = 0
 				e.Sender = 0
@@ -193,14 +222,15 @@ func (p *formatParser) findSource(m *format.Match, now int64) netip.Addr {
 	if m.IP != nil {
 		a, ok := parseMaybeBracketedAddr(m.IP)
 		if !ok {
-			p.countLine(m.Format, 0)
+			p.countsOf(m.Format).partial++
 			return netip.Addr{}
 		}
 		return a
 	}
+
 	for _, id := range [...][]byte{m.Session, format.TrimTransaction(m.Session)} {
-		if w := p.sessions.getUnexpired(p.queueKey(id), now); w != nil {
-			return w.source()
+		if session := p.sessions.getUnexpired(p.queueKey(id), now); session != nil {
+			return session.source()
 		}
 	}
 	return netip.Addr{}
@@ -208,39 +238,43 @@ func (p *formatParser) findSource(m *format.Match, now int64) netip.Addr {
 
 // setEventUser copies the login name, sender or recipient that a pattern extracted into e, and checks whether the
 // recipient is a spamtrap.
-func (p *formatParser) setEventUser(f *format.Match, e *Event) {
-	from := trimAngleBrackets(f.From)
-	to := trimAngleBrackets(f.To)
-	automated := f.From != nil && isAutomatedSender(from)
+func (p *formatParser) setEventUser(match *format.Match, e *Event) {
+	from := trimAngleBrackets(match.From)
+	to := trimAngleBrackets(match.To)
+	automated := match.From != nil && isAutomatedSender(from)
+
 	switch e.Kind {
 	case AuthFailure, AuthSuccess:
-		if len(f.Login) > 0 {
-			p.setLogin(f.Login, e)
+		if len(match.Login) > 0 {
+			p.setLogin(match.Login, e)
 		}
 		return
 	case UnknownRecipient:
 		e.User = p.recipientHash(to)
 		e.AutomatedSender = automated
 	case RelayDenied:
-		if f.From != nil {
+		if match.From != nil {
 			e.Sender = p.envelopeSenderHash(from)
 		}
 		if len(to) > 0 {
-			e.User = p.relayRecipientHash(to, lastAtSign(to))
+			e.User = p.relayRecipientHash(to)
 		}
 	case Delivered:
 		e.User = p.senderDomainHash(from)
 	}
+
 	if !automated && len(to) > 0 && p.traps.match(to) {
 		e.Kind = Trap
 		e.User = 0
 	}
 }
 
-func (p *formatParser) countLine(name string, event int) {
-	n := p.matchCounts[name]
-	n[event]++
-	p.matchCounts[name] = n
+// countsOf returns the counters of the named format.
+func (p *formatParser) countsOf(name string) *matchCount {
+	if p.matchCounts[name] == nil {
+		p.matchCounts[name] = new(matchCount)
+	}
+	return p.matchCounts[name]
 }
 
 // minMismatches is the number of lines that must match the start of a user-defined pattern, but not the rest, before
@@ -250,22 +284,27 @@ const minMismatches = 20
 // MismatchedFormats returns the formats for which most lines match only the prefix of a pattern. This suggests that the
 // format was written for another version of the program.
 func (p *Parser) MismatchedFormats() (names []string) {
-	for name, n := range p.formats.matchCounts {
-		if n[0] >= minMismatches && n[0] > n[1] {
+	for name, count := range p.formats.matchCounts {
+		if count.partial >= minMismatches && count.partial > count.full {
 			names = append(names, name)
 		}
 	}
-	return slices.Sorted(slices.Values(names))
+	slices.Sort(names)
+	return names
 }
 
 // MatchedFormat reports whether a line has matched a pattern of the named format.
-func (p *Parser) MatchedFormat(name string) bool { return p.formats.matchCounts[name][1] > 0 }
+func (p *Parser) MatchedFormat(name string) bool {
+	count := p.formats.matchCounts[name]
+	return count != nil && count.full > 0
+}
 
 // selectPatterns sets the patterns that apply to the log of an input, apart from those that a syslog tag selects.
 func (p *formatParser) selectPatterns(s *logStream, input string, mta MTA) {
 	path := cmp.Or(strings.TrimPrefix(input, "file:"), "-") // an empty path would select all patterns
 	s.patterns = p.formatSet.ForLog(path)
 	s.restrictTo(s.patterns.Exclusive())
+
 	switch {
 	case s.exclusive:
 	case mta == Format && s.patterns == nil:
@@ -282,8 +321,12 @@ func (p *Parser) parseOwnLogLine(line []byte, s *logStream, h *header) bool {
 	if hasContainerHeader(line) {
 		return false
 	}
-	if tagged := *h; s.mta == Format && !s.exclusive && p.headers.parse(line, &tagged) && p.formats.formatSet.ForTag(tagged.tag) != nil {
-		return false
+
+	if s.mta == Format && !s.exclusive {
+		tagged := *h
+		if p.headers.parse(line, &tagged) && p.formats.formatSet.ForTag(tagged.tag) != nil {
+			return false
+		}
 	}
 	return p.headers.parseCustomHeader(line, s.patterns, h)
 }
@@ -295,17 +338,21 @@ func (p *Parser) parseOutputLine(line []byte, s *logStream, h *header) bool {
 	if !p.headers.parseCustomHeader(line, s.outputPatterns, &own) {
 		return false
 	}
+
 	if hasContainerHeader(line) {
 		own.tag = h.tag
-		_, own.msg, _ = bytes.Cut(own.msg, []byte(": "))
+		_, own.msg, _ = cut(own.msg, ": ")
 		p.headers.parseCustomHeader(own.msg, own.patterns, &own) // skips the program's own timestamp, if there is one
 	}
-	if m := &p.formats.match; !own.patterns.Match(own.msg, m) && m.Format == "" {
+
+	match := &p.formats.match
+	if !own.patterns.Match(own.msg, match) && match.Format == "" {
 		if p.formats.formatSet.ForTag(h.tag) == nil { // otherwise formatParser.parse gets the line
-			s.split.admit(&own, m, netip.Addr{})
+			s.split.admit(&own, match, netip.Addr{})
 		}
 		return false
 	}
+
 	*h = own
 	return true
 }
@@ -320,11 +367,12 @@ func isFormatLine(text []byte, patterns format.Patterns) bool {
 // adds this header to container output that has no timestamp. NAME need not be the tag that a format expects, because
 // the operator names the container. Lines from the journal have the same timestamp, but also a PID.
 func hasContainerHeader(line []byte) bool {
-	const n = len("YYYY-MM-DDTHH:MM:SS.ffffff")
-	if len(line) <= n || line[n] != 'Z' {
+	const timestampLen = len("YYYY-MM-DDTHH:MM:SS.ffffff")
+	if len(line) <= timestampLen {
 		return false
 	}
-	b, ok := cutPrefix(line[n:], "Z localhost ")
-	name := b[:wordLen(b)]
-	return ok && bytes.HasSuffix(name, []byte(":")) && !bytes.HasSuffix(name, []byte("]:"))
+
+	b, ok := cutPrefix(line[timestampLen:], "Z localhost ")
+	name := firstWord(b)
+	return ok && hasSuffix(name, ":") && !hasSuffix(name, "]:")
 }

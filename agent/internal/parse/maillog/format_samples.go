@@ -15,34 +15,48 @@ func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
 	if len(errs) > 0 {
 		return f, errs
 	}
-	addError := func(line int, help, text string, a ...any) {
-		errs = append(errs, &format.LineError{Line: line, Text: fmt.Sprintf(text, a...), Hint: help})
+
+	addError := func(line int, text, hint string) {
+		errs = append(errs, &format.LineError{Line: line, Text: text, Hint: hint})
 	}
 	for _, tag := range f.Tags() {
-		if m := mtaForTag([]byte(tag)); m != Auto {
-			addError(1, "define formats only for programs that have no built-in parser", "%s logs are already handled by a built-in parser", tag)
+		if mtaForTag([]byte(tag)) != Auto {
+			addError(1, tag+" logs are already handled by a built-in parser",
+				"define formats only for programs that have no built-in parser")
 		}
 	}
+
 	p := New(Options{Formats: format.NewSet([]*format.Format{f}), MTA: Format})
 	p.formats.isSample = true
-	var matches []format.Match
 	ref := time.Now()
-	for _, s := range f.Samples {
-		var e Event
+
+	var matches []format.Match
+	for _, sample := range f.Samples {
+		line := []byte(sample.Line)
 		p.formats.match = format.Match{}
+
+		var e Event
+		isEvent := p.Parse(line, ref, &e)
+		matches = append(matches, p.formats.match)
 		got := "none"
-		if p.Parse([]byte(s.Line), ref, &e) {
+		if isEvent {
 			got = e.Kind.String() + " " + e.Source.String()
 		}
-		matches = append(matches, p.formats.match)
+
 		switch {
-		case s.Want == "":
-			addError(s.Number, "if that is correct, add this as the next line:  \t= "+got, "this line is neither a pattern nor a sample with an expected result; as a sample, it parses as %s", got)
-		case s.Want == "none" && s.Indented: // the indentation may be part of the log line, which then is no event
-		case s.Want != got:
-			addError(s.Number, "correct the pattern or the expected result below the sample", "the sample parses as %s, but the expected result is %s: %s", got, s.Want, p.explainSample(f, []byte(s.Line), got != "none"))
+		case sample.Want == "":
+			text := "this line is neither a pattern nor a sample with an expected result; " +
+				"as a sample, it parses as " + got
+			addError(sample.Number, text, "if that is correct, add this as the next line:  \t= "+got)
+		case sample.Want == "none" && sample.Indented:
+		// The indentation may be part of the log line, which then is no event.
+		case sample.Want != got:
+			why := p.explainSample(f, line, isEvent)
+			text := fmt.Sprintf("the sample parses as %s, but the expected result is %s: %s", got, sample.Want, why)
+			addError(sample.Number, text, "correct the pattern or the expected result below the sample")
 		}
 	}
+
 	if len(errs) == 0 {
 		errs = f.CheckCoverage(matches)
 	}
@@ -53,26 +67,36 @@ func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
 func (p *Parser) explainSample(f *format.Format, line []byte, isEvent bool) string {
 	set := p.formats.formatSet
 	tags := f.Tags()
+
 	h := header{readTime: time.Now()}
 	own := h
-	hasTag := p.headers.parse(line, &h) && len(h.tag) > 0
-	switch patterns := set.ForTag(h.tag); {
+	hasTagAndPID := p.headers.parse(line, &h) && len(h.tag) > 0 && len(h.pid) > 0
+	needsTag := len(tags) > 0 && set.ForLog("") == nil
+	patterns := set.ForTag(h.tag)
+
+	// Find the text to which the patterns apply.
+	switch {
 	case patterns != nil:
 		h.patterns = patterns
-	case hasTag && len(tags) > 0 && set.ForLog("") == nil && len(h.pid) > 0:
+	case hasTagAndPID && needsTag:
 		return fmt.Sprintf("it is from the program %#q, but the patterns are for %s", h.tag, strings.Join(tags, ", "))
 	case p.headers.parseCustomHeader(line, p.streams.current.patterns, &own):
 		h = own
 	case len(tags) > 0:
-		return fmt.Sprintf("it does not start with a timestamp or a syslog header such as `Mar  2 10:00:00 mx1 %s[7]: `", tags[0])
+		return "it does not start with a timestamp or a syslog header " +
+			"such as `Mar  2 10:00:00 mx1 " + tags[0] + "[7]: `"
 	default:
-		return "it does not start with a supported timestamp, such as `2026-03-02 10:00:00` or `[02/Mar/2026:10:00:00 +0100]`"
+		return "it does not start with a supported timestamp, " +
+			"such as `2026-03-02 10:00:00` or `[02/Mar/2026:10:00:00 +0100]`"
 	}
+
 	why := h.patterns.Explain(h.msg)
 	var m format.Match
 	if isEvent || !h.patterns.Match(h.msg, &m) {
 		return why
 	}
+
+	// The line matches a pattern, but yields no event.
 	_, validAddr := parseMaybeBracketedAddr(m.IP)
 	at, validTime := p.headers.timestamps.parse(&h)
 	switch {

@@ -115,12 +115,12 @@ func checkMessage(t *testing.T, daemon, msg string) {
 		}
 	}
 	// A client stored from a client= line must also come from a trusted position.
-	if p.Parse([]byte("Mar  2 10:00:01 mx postfix/qmgr[1]: "+firstWord(msg)+" from=<>, size=1, nrcpt=1 (queue active)"), corpusRef, &e) {
+	if p.Parse([]byte("Mar  2 10:00:01 mx postfix/qmgr[1]: "+firstField(msg)+" from=<>, size=1, nrcpt=1 (queue active)"), corpusRef, &e) {
 		if daemon != "smtpd" || !strings.Contains(msg, "client=") || !slices.Contains(trustedAddrs(daemon, msg+","), e.Source) {
 			t.Errorf("delivered by %s after %q", e.Source, msg)
 		}
 		// A message with the null sender must not count as a spamtrap hit.
-		if p.Parse([]byte("Mar  2 10:00:02 mx postfix/lmtp[1]: "+firstWord(msg)+" to=<honeypot@example.org>, status=deferred (x)"), corpusRef, &e) {
+		if p.Parse([]byte("Mar  2 10:00:02 mx postfix/lmtp[1]: "+firstField(msg)+" to=<honeypot@example.org>, status=deferred (x)"), corpusRef, &e) {
 			t.Errorf("a bounce from %s counts as a spamtrap hit after %q", e.Source, msg)
 		}
 		// Outgoing mail may be attributed only to the user that authenticated.
@@ -171,7 +171,7 @@ func expectedDNSBL(daemon, msg string) string {
 	return m[4]
 }
 
-func firstWord(s string) string {
+func firstField(s string) string {
 	w, _, _ := strings.Cut(s, " ")
 	return w
 }

@@ -1,6 +1,9 @@
 package maillog
 
-import "bytes"
+import (
+	"bytes"
+	"slices"
+)
 
 // This file recognizes sessions that only greet the server and quit, as those of monitors and account wizards do. They
 // are harmless even if the client does not wait for the server's replies.
@@ -10,22 +13,19 @@ import "bytes"
 const wizardGreeting = `EHLO we-guess.mozilla.org\r\n`
 
 // greetingCommands are the commands that neither send mail nor reveal anything about users.
-var greetingCommands = [...]string{"ehlo", "helo", "noop", "rset", "help", "starttls"}
+var greetingCommands = []string{"ehlo", "helo", "noop", "rset", "help", "starttls"}
 
 // startsWithCommand reports whether b begins with a command, given in lower case.
 func startsWithCommand(b []byte, command string) bool {
-	n := len(command)
-	return len(b) >= n && hasPrefixFold(b, command) && (len(b) == n || !isAlnum(b[n]))
+	return hasPrefixFold(b, command) && !matchesLayout(b[len(command):], "a")
 }
 
-func startsWithGreeting(b []byte) bool {
-	for _, command := range &greetingCommands {
-		if startsWithCommand(b, command) {
-			return true
-		}
-	}
-	return false
+// startsWithAnyCommand reports whether b begins with one of the commands.
+func startsWithAnyCommand(b []byte, commands ...string) bool {
+	return slices.ContainsFunc(commands, func(command string) bool { return startsWithCommand(b, command) })
 }
+
+func startsWithGreeting(b []byte) bool { return startsWithAnyCommand(b, greetingCommands...) }
 
 // classifyEarlyInput classifies the text that a client sent without waiting for the server, in which the log has
 // escaped the line ends. The result is stepQuit if only greetings precede a QUIT, stepEarlyGreeting or
@@ -34,6 +34,7 @@ func classifyEarlyInput(text []byte) stepKind {
 	if string(text) == wizardGreeting {
 		return stepWizardGreeting
 	}
+
 	for startsWithGreeting(text) {
 		var ok bool
 		text, ok = skipEscapedLine(text)
@@ -44,6 +45,7 @@ func classifyEarlyInput(text []byte) stepKind {
 			return stepEarlyGreeting
 		}
 	}
+
 	if startsWithCommand(text, "quit") {
 		return stepQuit
 	}
@@ -89,8 +91,9 @@ func (s *commonState) applyEarlyInput(kind stepKind, e *Event) {
 func classifySessionEnd(counters []byte) stepKind {
 	counters = bytes.TrimLeft(counters, " ")
 	for startsWithGreeting(counters) {
-		_, counters, _ = bytes.Cut(counters, []byte(" "))
+		_, counters, _ = cut(counters, " ")
 	}
+
 	switch {
 	case hasPrefix(counters, "quit=1 commands="):
 		return stepQuit

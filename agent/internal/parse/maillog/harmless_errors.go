@@ -7,17 +7,12 @@ package maillog
 // these commands are not offences, because they come from a mistyped address or follow a rejection that was already
 // counted.
 func isTransactionCommand(b []byte) bool {
-	for _, name := range [...]string{"mail", "rcpt", "data", "bdat", "etrn", "end-of-message"} {
-		if startsWithCommand(b, name) {
-			return true
-		}
-	}
-	return false
+	return startsWithAnyCommand(b, "mail", "rcpt", "data", "bdat", "etrn", "end-of-message")
 }
 
 // preAuthFailureReasons lists the AUTH failure reasons that a server gives before it compares any password. The first
 // two are from Postfix and Dovecot, and the others are from sasl_errstring in Cyrus SASL.
-var preAuthFailureReasons = [...]string{
+var preAuthFailureReasons = []string{
 	"Invalid authentication mechanism",
 	"Invalid base64 data",
 	"no mechanism available",
@@ -30,10 +25,5 @@ var preAuthFailureReasons = [...]string{
 // failedBeforePasswordCheck reports whether the given reason for a failed login means that no password was compared.
 // Such failures are normal, because many clients try CRAM-MD5 first and then log in with PLAIN.
 func failedBeforePasswordCheck(reason []byte) bool {
-	for _, s := range &preAuthFailureReasons {
-		if hasPrefix(reason, s) {
-			return true
-		}
-	}
-	return false
+	return hasAnyPrefix(reason, preAuthFailureReasons...)
 }

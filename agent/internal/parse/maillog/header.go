@@ -2,6 +2,7 @@ package maillog
 
 import (
 	"bytes"
+	"cmp"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
@@ -10,14 +11,16 @@ import (
 // A header is a log line split into its syslog fields and message, with the context that the parser for each mail
 // server needs.
 type header struct {
-	timestampKind  timestampKind
-	timestamp      []byte
-	readTime       time.Time // time at which the line was read
-	host           uint64    // hash of the host name; 0 if there is none
-	tag            []byte    // syslog tag, such as postfix/submission/smtpd
-	pid            []byte    // process ID; may be empty
-	role           tagRole   // server and daemon derived from the tag
-	mta            MTA       // mail server, if identified by the line's format instead of a syslog tag
+	timestampKind timestampKind
+	timestamp     []byte
+	readTime      time.Time // time at which the line was read
+
+	host uint64  // hash of the host name; 0 if there is none
+	tag  []byte  // syslog tag, such as postfix/submission/smtpd
+	pid  []byte  // process ID; may be empty
+	role tagRole // server and daemon derived from the tag
+	mta  MTA     // mail server, if identified by the line's format instead of a syslog tag
+
 	msg            []byte
 	repeatCount    int    // number of occurrences: 1, or the N in "message repeated N times"
 	isRepeatNotice bool   // the line is "last message repeated N times" and has no tag or message
@@ -26,10 +29,12 @@ type header struct {
 	trimmedSpaces int  // number of spaces trimmed from the end of the line
 	hasPriority   bool // a syslog priority, such as mail.info, preceded the tag or host
 
-	patterns    format.Patterns  // user-defined patterns for a program without a built-in parser
-	eximStart   eximMessageStart // type of Exim message, if the header parser has already determined it
-	loginReport loginReport      // program that reported a failed login; see loginDeduplicator
+	patterns    format.Patterns // user-defined patterns for a program without a built-in parser
+	loginReport loginReport     // program that reported a failed login; see loginDeduplicator
 }
+
+// server returns the mail server that the line's format or tag identifies, or Auto.
+func (h *header) server() MTA { return cmp.Or(h.mta, h.role.mta) }
 
 // A headerParser splits log lines into header fields and a message.
 type headerParser struct {
@@ -63,31 +68,34 @@ const (
 //
 // Rare header formats are handled in header_uncommon_formats.go.
 func (r *headerParser) parse(b []byte, h *header) bool {
-	if n := len(b); n > 0 && b[n-1] <= ' ' {
+	if len(b) > 0 && b[len(b)-1] <= ' ' {
 		b = h.trimLineEnd(b)
 	}
-	if len(b) < 24 { // the shortest common line is "Mmm dd HH:MM:SS exim: x"
+	if len(b) <= len("Mmm dd HH:MM:SS exim: x") { // shorter than all common lines
 		return r.parseRareHeader(b, h)
 	}
+
 	switch {
-	case b[3] == ' ' && b[6] == ' ' && b[9] == ':' && b[12] == ':' && b[15] == ' ' && isUpper(b[0]): // RFC 3164 timestamp
+	case isUpper(b[0]) && matchesLayout(b, "??? ?? ??:??:?? "): // RFC 3164 timestamp
 		if parseMonth(b) == 0 {
 			return r.parseMonthFirst(b, h)
 		}
 		h.timestampKind = timestampBSD
-		h.timestamp = b[:15]
-		return r.parseHostAndTag(b, 16, h)
-	case b[4] == '-' && isDigit(b[0]):
-		if b[10] == ' ' {
-			return r.parseNativeLogLine(b, h)
-		}
-		n := 16 + wordLen(b[16:min(len(b), 40)]) // the timestamp is 2026-03-02T10:00:00[.ffffff](Z|+hh:mm)
-		if n == len(b) || b[n] != ' ' {
+		h.timestamp = b[:len(time.Stamp)]
+		return r.parseHostAndTag(b[len(time.Stamp)+1:], h)
+
+	case matchesLayout(b, "0???-????? "):
+		return r.parseNativeLogLine(b, h)
+
+	case matchesLayout(b, "0???-"): // the timestamp is 2026-03-02T10:00:00[.ffffff](Z|+hh:mm)
+		const minLen, maxLen = 16, 40
+		seconds, rest, ok := cutWithin(b[minLen:], " ", maxLen-minLen+1)
+		if !ok {
 			return false
 		}
 		h.timestampKind = timestampISO
-		h.timestamp = b[:n]
-		return r.parseHostAndTag(b, n+1, h)
+		h.timestamp = b[:minLen+len(seconds)]
+		return r.parseHostAndTag(rest, h)
 	}
 	return r.parseRareHeader(b, h)
 }
@@ -100,16 +108,12 @@ const maxTrimmedSpaces = 8
 // trimLineEnd removes the line terminator and trailing whitespace. It keeps the space after a final colon, because the
 // text after the colon may be empty.
 func (h *header) trimLineEnd(b []byte) []byte {
-	for len(b) > 0 && (b[len(b)-1] == '\n' || b[len(b)-1] == '\r') {
-		b = b[:len(b)-1]
-	}
-	n := len(b)
-	for n > 0 && (b[n-1] == ' ' || b[n-1] == '\t') {
-		n--
-	}
-	if n > 0 && n < len(b) && b[n-1] == ':' {
+	b = bytes.TrimRight(b, "\r\n")
+	n := len(bytes.TrimRight(b, " \t"))
+	if n < len(b) && hasSuffix(b[:n], ":") {
 		n++
 	}
+
 	h.trimmedSpaces = len(b) - n
 	if h.trimmedSpaces > maxTrimmedSpaces {
 		h.trimmedSpaces = 0
@@ -117,89 +121,110 @@ func (h *header) trimLineEnd(b []byte) []byte {
 	return b[:len(b)-h.trimmedSpaces]
 }
 
-// parseHostAndTag parses the host, if any, and the tag that follow the timestamp, starting at offset at.
-func (r *headerParser) parseHostAndTag(b []byte, at int, h *header) bool {
-	m := b[at:]
-	i := max(0, bytes.IndexByte(m, '['))
-	x, known := r.tagCache[string(m[:i])]
-	if known {
-		if n := i + 1 + countLeading(m[i+1:], classDigit, 10); hasPrefix(m[n:], "]: ") && len(m) > n+3 {
-			h.host = x.host
-			h.tag = m[x.tagOffset:i]
-			h.pid = m[i+1 : n]
-			h.role = x.role
-			h.setMessage(m[n+3:])
-			return true
-		}
-	}
-	n := wordLen(m)
-	if n == 0 || n == len(m) {
-		return false
-	}
-	if isDovecotFileLine(m) {
-		h.mta = Dovecot
-		h.msg = m
-		h.repeatCount = 1
+// parseHostAndTag parses the host, if any, and the tag that follow the timestamp.
+func (r *headerParser) parseHostAndTag(b []byte, h *header) bool {
+	if r.parseCachedTag(b, h) {
 		return true
 	}
-	switch word := m[:n]; {
-	// FreeBSD's syslogd -v writes the facility and level in place of the host, as does BusyBox if it omits the host.
-	case !h.hasPriority && isSyslogPriority(word, true):
+
+	word, rest, ok := cutSpace(b)
+	switch {
+	case !ok:
+		return false
+
+	case isDovecotFileLine(b):
+		h.mta = Dovecot
+		h.msg = b
+		h.repeatCount = 1
+		return true
+
+	case !h.hasPriority && isFacilityAndLevel(word):
+		// FreeBSD's syslogd -v writes the facility and level in place of the host, as does BusyBox if it omits the
+		// host.
 		h.hasPriority = true
-		return r.parseHostAndTag(b, at+n+1, h)
-	case n <= len("WARNING") && isUpperCaseLevel(word):
+		return r.parseHostAndTag(rest, h)
+
+	case isOneOf(word, upperCaseLevels...):
 		// bokysan/docker-postfix writes the level, padded with spaces, in place of the host. It must not count as the
 		// host, because the lines about one message have different levels.
 		h.hasPriority = true
-		return r.parseTag(b, len(b)-len(bytes.TrimLeft(m[n:], " ")), h)
-	case word[0] == '[' && word[n-1] == ']' && !isAddress(word[1:n-1]):
+		return r.parseTag(bytes.TrimLeft(rest, " "), h)
+
+	case isEnclosed(word, '[', ']') && !isAddress(word[1:len(word)-1]):
 		// metalog writes "[tag] message". A bracketed IP address is a host instead, and a tag follows it.
-		h.tag = word[1 : n-1]
-		h.msg = m[n+1:]
+		h.setTag(word[1:len(word)-1], nil)
+		h.msg = rest
 		h.repeatCount = 1
-		h.role = roleForTag(h.tag)
 		return true
-	case word[n-1] == ':' && !isAddress(word): // the line has a tag but no host
-		return r.parseTag(b, at, h)
-	default:
-		h.host = r.hostHash(word)
-		if !r.parseTag(b, at+n+1, h) {
-			return false
-		}
-		if !known && !h.hasPriority && len(h.pid) > 0 && n+1+len(h.tag) == i && i <= maxCachedTagLen {
-			if r.tagCache == nil || len(r.tagCache) == maxCachedTags {
-				r.tagCache = map[string]cachedTag{}
-			}
-			r.tagCache[string(m[:i])] = cachedTag{h.host, n + 1, h.role}
-		}
-		return true
-	}
-}
 
-// isAddress reports whether word is an IP address. It distinguishes the host "2001:db8::" from the tag "dovecot:".
-func isAddress(word []byte) bool {
-	_, ok := parseAddr(word)
-	return ok
-}
+	case hasSuffix(word, ":") && !isAddress(word):
+		// The line has a tag but no host. An address such as "2001:db8::" is a host.
+		return r.parseTag(b, h)
+	}
 
-// parseTag parses "tag[pid]: message" or "tag: message", starting at offset at.
-func (r *headerParser) parseTag(b []byte, at int, h *header) bool {
-	end := at + wordLen(b[at:])
-	if end+1 >= len(b) || end < at+2 || b[end-1] != ':' {
-		return r.parseUntagged(b, at, end, h)
+	h.host = r.hostHash(word)
+	if !r.parseTag(rest, h) {
+		return false
 	}
-	tag := b[at : end-1]
-	pid := []byte(nil)
-	if n := len(tag) - 1; tag[n] == ']' {
-		i := bytes.LastIndexByte(tag, '[')
-		if i <= 0 {
-			return false
-		}
-		tag, pid = tag[:i], tag[i+1:n]
-	}
-	h.tag, h.pid, h.role = tag, pid, roleForTag(tag)
-	h.setMessage(b[end+1:])
+	r.cacheTag(textBefore(b, "["), len(word)+1, h)
 	return true
+}
+
+// parseCachedTag parses "host tag[pid]: message" if its "host tag" is in the cache.
+func (r *headerParser) parseCachedTag(b []byte, h *header) bool {
+	hostAndTag, rest, _ := cut(b, "[")
+	cached, isCached := r.tagCache[string(hostAndTag)]
+	pid, rest := cutLeading(rest, isDigit, 10)
+	msg, ok := cutPrefix(rest, "]: ")
+	if !isCached || !ok || len(msg) == 0 {
+		return false
+	}
+
+	h.host = cached.host
+	h.tag = hostAndTag[cached.tagOffset:]
+	h.pid = pid
+	h.role = cached.role
+	h.setMessage(msg)
+	return true
+}
+
+// cacheTag adds the text before the first "[" of a line to the cache, if it is exactly the host and tag of h.
+func (r *headerParser) cacheTag(text []byte, tagOffset int, h *header) {
+	isHostAndTag := !h.hasPriority && len(h.pid) > 0 && len(text) == tagOffset+len(h.tag)
+	if !isHostAndTag || len(text) > maxCachedTagLen {
+		return
+	}
+
+	if r.tagCache == nil || len(r.tagCache) == maxCachedTags {
+		r.tagCache = map[string]cachedTag{}
+	}
+	r.tagCache[string(text)] = cachedTag{host: h.host, tagOffset: tagOffset, role: h.role}
+}
+
+// parseTag parses "tag[pid]: message" or "tag: message".
+func (r *headerParser) parseTag(b []byte, h *header) bool {
+	word, msg, _ := cutSpace(b)
+	tag, ok := cutSuffix(word, ":")
+	if !ok || len(tag) == 0 || len(msg) == 0 {
+		return r.parseUntagged(b, h)
+	}
+
+	var pid []byte
+	if tagAndPID, ok := cutSuffix(tag, "]"); ok {
+		if tag, pid, ok = cutLast(tagAndPID, "["); !ok || len(tag) == 0 {
+			return false
+		}
+	}
+
+	h.setTag(tag, pid)
+	h.setMessage(msg)
+	return true
+}
+
+func (h *header) setTag(tag, pid []byte) {
+	h.tag = tag
+	h.pid = pid
+	h.role = roleForTag(tag)
 }
 
 // hostHash returns the hash of a host name, or 0 if it is empty.
@@ -207,36 +232,41 @@ func (r *headerParser) hostHash(host []byte) uint64 {
 	if len(host) == 0 {
 		return 0
 	}
-	return max(1, hash(^r.seed, host, true))
+	return max(1, hashFold(^r.seed, host))
 }
 
 // setMessage stores b, the nonempty text after the tag, as the message.
 func (h *header) setMessage(b []byte) {
-	h.msg = b
-	h.repeatCount = 1
-	if c := b[0]; c == 'm' || c == ' ' || c == '[' {
-		h.msg = skipTagPadding(b)
-		h.expandRepeated()
-	}
+	h.msg = skipTagPadding(b)
+	h.expandRepeated()
 }
 
 // parseUntagged parses a syslog line whose host is not followed by the usual "tag[pid]: ". It handles "last message
 // repeated" lines, a priority before the tag, truncated tags and RFC 5424 fields.
-func (r *headerParser) parseUntagged(b []byte, at, end int, h *header) bool {
-	if n, ok := parseLastRepeated(b[at:]); ok {
+func (r *headerParser) parseUntagged(b []byte, h *header) bool {
+	if n, ok := parseLastRepeated(b); ok {
 		h.repeatCount = n
 		h.isRepeatNotice = true
 		return true
 	}
-	if end < len(b) && !h.hasPriority && isSyslogPriority(b[at:end], false) {
+
+	word, rest, ok := cutSpace(b)
+	if ok && !h.hasPriority && isSyslogPriority(word) {
 		h.hasPriority = true
-		return r.parseTag(b, end+1, h)
+		return r.parseTag(rest, h)
 	}
-	if end-at == maxForwardedTagLen && end+1 < len(b) && r.parseTruncatedTag(b[at:end], h) {
-		h.setMessage(b[end+1:])
+	if len(word) == maxForwardedTagLen && len(rest) > 0 && h.parseTruncatedTag(word) {
+		h.setMessage(rest)
 		return true
 	}
-	return h.timestampKind == timestampISO && r.parseRFC5424Fields(b[at:], true, h)
+
+	// sysklogd writes the fields of RFC 5424 to files, without the leading "<PRI>1".
+	if h.timestampKind != timestampISO {
+		return false
+	}
+	pid := firstWord(rest)
+	isPID := string(pid) == "-" || len(pid) <= 10 && consistsOf(pid, isDigit)
+	return isPID && h.parseRFC5424Fields(b)
 }
 
 // maxForwardedTagLen is the number of characters of "tag[pid]:" that rsyslog forwards to another host. It truncates the
@@ -247,18 +277,17 @@ const maxForwardedTagLen = 32
 // its colon. Only Postfix has such long tags.
 //
 // If the PID has lost digits, several processes of one service may appear to have the same PID. A rejection by a
-// before-queue filter (see postfixParser.parseProxyResult) can then be attributed to another client that authenticated
+// before-queue filter (see postfix_proxy.go) can then be attributed to another client that authenticated
 // on that service.
-func (r *headerParser) parseTruncatedTag(word []byte, h *header) bool {
-	tag, pid, _ := bytes.Cut(word, []byte("["))
-	pid = pid[:countLeading(pid, classDigit, len(pid))]
+func (h *header) parseTruncatedTag(word []byte) bool {
+	tag, rest, _ := cut(word, "[")
+	pid, rest := cutLeading(rest, isDigit, len(rest))
 	role := roleForTag(tag)
-	if role.mta != Postfix || role.daemon == daemonIgnored || len(word)-len(tag)-len(pid) > len("[]") {
+	if role.mta != Postfix || role.daemon == daemonIgnored || len(rest) > len("]") {
 		return false
 	}
-	h.tag = tag
-	h.pid = pid
-	h.role = role
+
+	h.setTag(tag, pid)
 	return true
 }
 
@@ -269,40 +298,41 @@ func (r *headerParser) parseNativeLogLine(b []byte, h *header) bool {
 	if n == 0 {
 		return false
 	}
+
 	h.timestampKind = timestampISO
 	h.timestamp = b[:n]
 	h.repeatCount = 1
-	m := b[n+1:]
-	own := h.cutEximPID(m) // only Exim logs a PID in this position
-	h.eximStart = classifyEximStart(own)
-	if h.eximStart.kind == eximStartOther && len(own) == len(m) && !looksLikeEximMessage(m) {
-		if isDovecotFileLine(m) {
-			h.mta = Dovecot
-			h.msg = m
-			return true
-		}
-		if hasHostAndTag(m) {
-			h.eximStart = eximMessageStart{}
-			return r.parseHostAndTag(b, n+1, h)
-		}
+
+	rest := b[n+1:]
+	eximMsg := h.cutEximPID(rest)
+	hasEximPID := len(eximMsg) < len(rest) // only Exim logs a PID in this position
+	isExim := hasEximPID || classifyEximStart(rest) != eximStartOther || looksLikeEximMessage(rest)
+	if !isExim && isDovecotFileLine(rest) {
+		h.mta = Dovecot
+		h.msg = rest
+		return true
 	}
+	if !isExim && hasHostAndTag(rest) {
+		return r.parseHostAndTag(rest, h)
+	}
+
 	// Treat any other line with this timestamp format as coming from Exim's own log file, which has no syslog tag.
 	h.mta = Exim
-	h.msg = own
+	h.msg = eximMsg
 	return true
 }
 
 // cutEximPID removes the leading "[pid] " that Exim logs with log_selector +pid, and stores the process ID in h.pid.
 func (h *header) cutEximPID(b []byte) []byte {
-	if len(b) < 4 || b[0] != '[' {
+	rest, isBracketed := cutPrefix(b, "[")
+	pid, rest := cutLeading(rest, isDigit, 11)
+	rest, ok := cutPrefix(rest, "] ")
+	if !isBracketed || !ok || len(pid) == 0 {
 		return b
 	}
-	n := 1 + countLeading(b[1:], classDigit, 11)
-	if n == 1 || n+1 >= len(b) || b[n] != ']' || b[n+1] != ' ' {
-		return b
-	}
-	h.pid = b[1:n]
-	return b[n+2:]
+
+	h.pid = pid
+	return rest
 }
 
 // parseLastRepeated parses "last message repeated N times", which older syslog daemons write.
@@ -311,8 +341,9 @@ func parseLastRepeated(b []byte) (int, bool) {
 	if !ok {
 		return 0, false
 	}
+
 	n, b := parseCount(b)
-	return n, n > 0 && (string(b) == " times" || string(b) == " time")
+	return n, n > 0 && isOneOf(b, " times", " time")
 }
 
 // expandRepeated extracts the count and the message from rsyslog's "message repeated N times: [ msg]".
@@ -322,21 +353,13 @@ func (h *header) expandRepeated() {
 	if !ok {
 		return
 	}
+
 	n, b := parseCount(b)
 	b, ok = cutPrefix(b, " times: [ ")
-	if !ok || n == 0 || len(b) == 0 || b[len(b)-1] != ']' {
+	if !ok || n == 0 || !hasSuffix(b, "]") {
 		return
 	}
+
 	h.repeatCount = n
 	h.msg = b[:len(b)-1]
-}
-
-// parseCount parses a leading decimal number of up to seven digits.
-func parseCount(b []byte) (n int, rest []byte) {
-	i := 0
-	for i < len(b) && isDigit(b[i]) && i < 7 {
-		n = n*10 + int(b[i]-'0')
-		i++
-	}
-	return n, b[i:]
 }

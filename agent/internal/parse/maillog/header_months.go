@@ -1,7 +1,6 @@
 package maillog
 
 import (
-	"bytes"
 	"strings"
 	"time"
 )
@@ -51,7 +50,7 @@ Jan Feb Mac Apr Mei Jun Jul Ogos Sep Okt Nov Dis
 // July in Polish.
 var monthsByName = func() map[string]uint16 {
 	m := map[string]uint16{}
-	for _, language := range strings.Split(strings.TrimSpace(localizedMonths), "\n") {
+	for language := range strings.Lines(localizedMonths) {
 		for i, name := range strings.Fields(language) {
 			m[name] |= 1 << i
 		}
@@ -62,16 +61,17 @@ var monthsByName = func() map[string]uint16 {
 // parseLocalizedMonth returns the month for an abbreviated name in any supported language, or 0. If the name means
 // different months in different languages, it returns the most recent one as of the reference time.
 func parseLocalizedMonth(name []byte, ref time.Time) time.Month {
-	set := monthsByName[string(bytes.TrimSuffix(name, []byte(".")))]
-	if set == 0 {
+	months := monthsByName[string(trimSuffix(name, "."))]
+	if months == 0 {
 		return 0
 	}
-	m := ref.AddDate(0, 0, 1).Month() // allow for a timestamp that is up to a day ahead of the reference time
-	for set>>(m-1)&1 == 0 {
-		m--
-		if m == 0 {
-			m = 12
+
+	month := ref.AddDate(0, 0, 1).Month() // allow for a timestamp that is up to a day ahead of the reference time
+	for months>>(month-1)&1 == 0 {
+		month--
+		if month == 0 {
+			month = 12
 		}
 	}
-	return m
+	return month
 }

@@ -1,7 +1,6 @@
 package maillog
 
 import (
-	"bytes"
 	"strconv"
 	"time"
 )
@@ -31,12 +30,12 @@ func isoTimestampLen(b []byte) int {
 	if !matchesLayout(b, "0000-00-00 00:00:00") {
 		return 0
 	}
-	n := 19
-	for n < len(b) && n < 30 && (b[n] == '.' || isDigit(b[n])) {
-		n++
-	}
+
+	isFractionByte := func(c byte) bool { return c == '.' || isDigit(c) }
+	n := len(time.DateTime)
+	n += countLeading(b[n:], isFractionByte, 11)
 	n += timeZoneLen(b[n:])
-	if n >= len(b) || b[n] != ' ' {
+	if !hasPrefix(b[n:], " ") {
 		return 0
 	}
 	return n
@@ -55,26 +54,22 @@ func (c *timestampParser) parse(h *header) (time.Time, bool) {
 		if !ok {
 			return time.Time{}, false
 		}
-		*c = timestampParser{string(head), string(zone), h.readTime, second}
+		*c = timestampParser{head: string(head), zone: string(zone), ref: h.readTime, second: second}
 	}
 	return c.second.Add(fraction), true
 }
 
 // cutFraction splits a timestamp around the fraction of its seconds. If there is none, head is all of b.
 func cutFraction(b []byte) (head []byte, fraction time.Duration, zone []byte) {
-	point := bytes.IndexByte(b, '.')
-	if point < 0 {
-		return b, 0, nil
-	}
+	head, rest, _ := cut(b, ".")
+	digits, zone := cutLeading(rest, isDigit, len(rest))
 
-	digits := b[point+1:]
-	n := countLeading(digits, classDigit, len(digits))
 	unit := time.Second
-	for _, digit := range digits[:n] {
+	for _, digit := range digits {
 		unit /= 10
 		fraction += time.Duration(digit-'0') * unit
 	}
-	return b[:point], fraction, digits[n:]
+	return head, fraction, zone
 }
 
 // parseWholeSeconds parses a timestamp that has no fraction.
@@ -103,9 +98,10 @@ func parseBSDTime(s string, ref time.Time) (time.Time, bool) {
 
 	// The timestamp has no year, so choose the latest year that puts it at most one day after ref. The search goes back
 	// eight years, because that is the longest gap between two leap days.
-	for y := ref.Year() + 1; y >= ref.Year()-8; y-- {
-		at := time.Date(y, month, day, hour, minute, second, 0, ref.Location())
-		if at.Sub(ref) <= 24*time.Hour && (at.Add(time.Hour).Day() == day || at.Day() == day) {
+	for year := ref.Year() + 1; year >= ref.Year()-8; year-- {
+		at := time.Date(year, month, day, hour, minute, second, 0, ref.Location())
+		dayExists := at.Day() == day || at.Add(time.Hour).Day() == day // midnight may be skipped for DST
+		if dayExists && at.Sub(ref) <= 24*time.Hour {
 			return at, true
 		}
 	}
@@ -114,9 +110,10 @@ func parseBSDTime(s string, ref time.Time) (time.Time, bool) {
 
 const monthNames = "JanFebMarAprMayJunJulAugSepOctNovDec"
 
+// parseMonth returns the month whose English abbreviation begins b, or 0.
 func parseMonth(b []byte) time.Month {
 	for i := 0; i < len(monthNames); i += 3 {
-		if b[0] == monthNames[i] && b[1] == monthNames[i+1] && b[2] == monthNames[i+2] {
+		if hasPrefix(b, monthNames[i:i+3]) {
 			return time.Month(i/3 + 1)
 		}
 	}
@@ -126,7 +123,8 @@ func parseMonth(b []byte) time.Month {
 // isoLayouts are the layouts of timestampISO.
 var isoLayouts = []string{
 	time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04:05Z0700",
-	time.DateTime, time.DateTime + " Z0700", time.DateTime + " Z07:00", time.DateTime + "Z0700", time.DateTime + "Z07:00",
+	time.DateTime, time.DateTime + " Z0700", time.DateTime + " Z07:00",
+	time.DateTime + "Z0700", time.DateTime + "Z07:00",
 }
 
 // parseISOTime parses a timestamp in one of isoLayouts. The result is in UTC if the timestamp has a zone, and otherwise
@@ -134,6 +132,7 @@ var isoLayouts = []string{
 func parseISOTime(s string, ref time.Time) (time.Time, bool) {
 	const separator = len(time.DateOnly)
 	s = clampLeapSecond(s, len(time.DateTime))
+
 	for _, layout := range isoLayouts {
 		if len(s) < len(time.DateTime) || s[separator] != layout[separator] {
 			continue
@@ -159,13 +158,17 @@ func clampLeapSecond(s string, end int) string {
 	return s
 }
 
-// parseTAITime parses an @ followed by a TAI64N label of 24 hex digits. The programs that write it add 10 s to Unix time
-// and ignore leap seconds.
+// parseTAITime parses an @ followed by a TAI64N label of 24 hex digits. The programs that write it add 10 s to Unix
+// time and ignore leap seconds.
 func parseTAITime(s string) (time.Time, bool) {
 	label, labelErr := strconv.ParseInt(s[1:17], 16, 64)
 	nano, nanoErr := strconv.ParseInt(s[17:], 16, 64)
+	if labelErr != nil || nanoErr != nil {
+		return time.Time{}, false
+	}
+
 	sec := label - (1<<62 + 10)
-	if labelErr != nil || nanoErr != nil || sec < 0 || sec > 1<<40 || nano >= 1e9 {
+	if sec < 0 || sec > 1<<40 || nano >= 1e9 {
 		return time.Time{}, false
 	}
 	return time.Unix(sec, nano).UTC(), true

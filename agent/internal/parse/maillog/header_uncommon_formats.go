@@ -1,10 +1,14 @@
 package maillog
 
-import "bytes"
+import (
+	"bytes"
+	"fmt"
+	"time"
+)
 
 // This file parses the less common log header formats.
 
-var phpTag = []byte("php")
+const byteOrderMark = "\xef\xbb\xbf"
 
 // maxTimestampLen is the size of the buffer in which timestamps are converted to a standard layout: the length of
 // "2026-03-02T10:00:00.123456789+01:00".
@@ -24,137 +28,147 @@ func (r *headerParser) parseRareHeader(b []byte, h *header) bool {
 	if len(b) < 8 {
 		return false
 	}
-	switch c := b[0]; {
-	case c == '<':
-		return r.parseWithPriority(b, h)
-	case c == '@':
+
+	switch {
+	case b[0] == '<':
+		return r.parseWithPriority(b[1:], h)
+
+	case b[0] == '@':
 		return r.parseTAI64N(b, h)
-	case c == 0:
+
+	case b[0] == 0:
 		b = bytes.TrimLeft(b, "\x00")
-		return len(b) > 0 && b[0] != 0xef && r.parse(b, h)
-	case c == 0xef:
-		if m, ok := cutPrefix(b, "\xef\xbb\xbf"); ok {
-			return !hasPrefix(m, "\xef\xbb\xbf") && r.parse(m, h)
-		}
-	case c == '[':
-		if i := bytes.Index(b[:min(len(b), 80)], []byte("] mail() on [")); i > 0 {
-			h.tag = phpTag
-			h.msg = b[i+2:]
+		return !hasPrefix(b, byteOrderMark[:1]) && r.parse(b, h)
+
+	case hasPrefix(b, byteOrderMark):
+		b = b[len(byteOrderMark):]
+		return !hasPrefix(b, byteOrderMark) && r.parse(b, h)
+
+	case b[0] == '[':
+		if timestamp, _, ok := cutWithin(b, "] mail() on [", 80); ok {
+			h.tag = []byte("php")
+			h.msg = b[len(timestamp)+len("] "):]
 			h.repeatCount = 1
 			h.role = tagRole{}
 			return true
 		}
-	case c == 'd' && hasPrefix(b, "dovecot: "):
+
+	case hasPrefix(b, "dovecot: "):
 		return h.parseDovecot1(b[len("dovecot: "):])
-	case c == ' ':
+
+	case b[0] == ' ':
 		// Only metalog's repeat notice may follow leading spaces. Exim copies the headers of a rejected message to its
 		// reject log, and those lines can also begin with spaces.
-		m, ok := cutPrefix(bytes.TrimLeft(b, " "), "- Last output repeated ")
-		return ok && h.parseMetalogRepeated(m)
-	case isDigit(c):
-		if i := bytes.IndexByte(b[:min(len(b), 24)], ' '); i >= 10 {
+		count, ok := cutPrefix(bytes.TrimLeft(b, " "), "- Last output repeated ")
+		return ok && h.parseMetalogRepeated(count)
+
+	case isDigit(b[0]):
+		if timestamp, rest, ok := cutWithin(b, " ", 24); ok && len(timestamp) >= 10 {
 			h.timestampKind = timestampUnix
-			h.timestamp = b[:i]
-			return r.parseHostAndTag(b, i+1, h)
+			h.timestamp = timestamp
+			return r.parseHostAndTag(rest, h)
 		}
 	}
 	return r.parseWeekdayFirst(b, h) || r.parseMonthFirst(b, h)
 }
 
-// parseWithPriority parses a syslog line that begins with a numeric priority in angle brackets, such as "<22>".
+// parseWithPriority parses a syslog line that begins with a numeric priority such as "<22>", starting after the "<".
 func (r *headerParser) parseWithPriority(b []byte, h *header) bool {
-	n := 1 + countLeading(b[1:], classDigit, 3)
-	if n == 1 || b[n] != '>' {
+	priority, b := cutLeading(b, isDigit, 3)
+	b, ok := cutPrefix(b, ">")
+	if !ok || len(priority) == 0 {
 		return false
 	}
-	b = b[n+1:]
-	if c, ok := cutPrefix(b, "1 "); ok {
-		timestamp, c, ok := cutSpace(c)
-		if !ok {
-			return false
-		}
-		host, c, ok := cutSpace(c)
-		if !ok {
-			return false
-		}
-		h.timestampKind = timestampISO
-		h.timestamp = timestamp
-		if string(timestamp) == "-" {
-			h.timestampKind = timestampNone
-		}
-		h.host = r.hostHash(host)
-		return r.parseRFC5424Fields(c, false, h)
+
+	b, isRFC5424 := cutPrefix(b, "1 ")
+	if !isRFC5424 {
+		return !hasPrefix(b, "<") && r.parse(b, h)
 	}
-	return len(b) > 0 && b[0] != '<' && r.parse(b, h)
+
+	timestamp, b, _ := cutSpace(b)
+	host, b, ok := cutSpace(b)
+	if !ok {
+		return false
+	}
+
+	h.timestampKind = timestampISO
+	h.timestamp = timestamp
+	if string(timestamp) == "-" {
+		h.timestampKind = timestampNone
+	}
+	h.host = r.hostHash(host)
+	return h.parseRFC5424Fields(b)
 }
 
 // parseMonthFirst parses a line that begins with "Mmm d HH:MM:SS[.f...]". The month name may be localized, because
 // journalctl uses the caller's locale. The day may have one digit.
 func (r *headerParser) parseMonthFirst(b []byte, h *header) bool {
-	n := wordLen(b[:min(len(b), 24)])
-	month := parseMonth(b)
-	if n != 3 || month == 0 {
-		month = parseLocalizedMonth(b[:n], h.readTime)
-		if month == 0 {
-			return false
-		}
+	name := firstWord(truncate(b, 24))
+	month := parseMonth(name)
+	if len(name) != 3 || month == 0 {
+		month = parseLocalizedMonth(name, h.readTime)
 	}
-	for n < len(b) && b[n] == ' ' {
-		n++
-	}
-	day := countLeading(b[n:], classDigit, 2)
-	if day == 0 || len(b) < n+day+len(" HH:MM:SS x") || b[n+day] != ' ' || b[n+day+3] != ':' || b[n+day+6] != ':' {
+
+	dayAndTime := bytes.TrimLeft(b[len(name):], " ")
+	day, rest := cutLeading(dayAndTime, isDigit, 2)
+	if month == 0 || len(day) == 0 || !matchesLayout(rest, " ??:??:????") {
 		return false
 	}
-	s := append(append(r.timestampBuf[:0], monthNames[3*month-3:3*month]...), ' ')
-	if day == 1 {
-		s = append(s, ' ')
+
+	rest = rest[len(" HH:MM:SS"):]
+	if fraction, ok := cutPrefix(rest, "."); ok {
+		rest = skipLeading(fraction, isDigit, 9)
 	}
-	end := n + day + len(" HH:MM:SS")
-	if b[end] == '.' {
-		end += 1 + countLeading(b[end+1:], classDigit, 9)
-	}
-	if end >= len(b) || b[end] != ' ' {
+	if !hasPrefix(rest, " ") {
 		return false
 	}
+
+	clock := dayAndTime[len(day) : len(dayAndTime)-len(rest)]
 	h.timestampKind = timestampBSD
-	h.timestamp = append(s, b[n:end]...)
-	return r.parseHostAndTag(b, end+1, h)
+	h.timestamp = fmt.Appendf(r.timestampBuf[:0], "%.3s %2s%s", month, day, clock)
+	return r.parseHostAndTag(rest[1:], h)
 }
 
 // parseWeekdayFirst parses "Www YYYY-MM-DD HH:MM:SS[.f...] ZONE host ...". Any ZONE other than "UTC" is assumed to be
 // the local time zone.
 func (r *headerParser) parseWeekdayFirst(b []byte, h *header) bool {
-	i := wordLen(b[:min(len(b), 16)]) + 1
-	if i < 3 || i+20 > len(b) || !isDigit(b[i]) {
+	start := wordLen(truncate(b, 16)) + 1
+	if start < 3 || start > len(b) {
 		return false
 	}
-	n := isoTimestampLen(b[i:])
-	if n < 19 || n > 29 || b[i+n-5] == '+' || b[i+n-5] == '-' {
+	b = b[start:]
+
+	n := isoTimestampLen(b)
+	if n == 0 || n > len("YYYY-MM-DD HH:MM:SS.fffffffff") {
 		return false
 	}
-	s := append(r.timestampBuf[:0], b[i:i+n]...)
-	s[10] = 'T'
-	zone, _, ok := cutSpace(b[i+n+1:])
-	if !ok || len(zone) > 6 {
+	hasNumericZone := hasAnyPrefix(b[n-len("+0000"):], "+", "-")
+	zone, rest, ok := cutSpace(b[n+1:])
+	if hasNumericZone || !ok || len(zone) > len("+00:00") {
 		return false
 	}
-	if string(zone) == "UTC" {
-		s = append(s, 'Z')
-	}
+
 	h.timestampKind = timestampISO
-	h.timestamp = s
-	return r.parseHostAndTag(b, i+n+1+len(zone)+1, h)
+	h.timestamp = append(r.timestampBuf[:0], b[:n]...)
+	h.timestamp[len(time.DateOnly)] = 'T'
+	if string(zone) == "UTC" {
+		h.timestamp = append(h.timestamp, 'Z')
+	}
+	return r.parseHostAndTag(rest, h)
 }
 
 // parseTAI64N parses "@4000000065e2f3a01234abcd service: ...", the format of multilog and svlogd.
 func (r *headerParser) parseTAI64N(b []byte, h *header) bool {
-	if len(b) < 34 || b[25] != ' ' || countLeading(b[1:], classHex, 24) != 24 {
+	const labelLen = 24
+	label, rest := cutLeading(b[1:], isHex, labelLen)
+	rest, ok := cutPrefix(rest, " ")
+	if !ok || len(label) != labelLen || len(rest) < 8 {
 		return false
 	}
+
 	h.timestampKind = timestampTAI
-	h.timestamp = b[:25]
-	return r.parseHostAndTag(b, 26, h)
+	h.timestamp = b[:1+labelLen]
+	return r.parseHostAndTag(rest, h)
 }
 
 // parseDovecot1 parses "Mmm dd HH:MM:SS Info: service: ...", the log file format of Dovecot 1.
@@ -162,7 +176,8 @@ func (h *header) parseDovecot1(b []byte) bool {
 	if len(b) < 24 {
 		return false
 	}
-	n := 15
+
+	n := len(time.Stamp)
 	h.timestampKind = timestampBSD
 	if isDigit(b[0]) {
 		n = isoTimestampLen(b)
@@ -172,11 +187,12 @@ func (h *header) parseDovecot1(b []byte) bool {
 		return false
 	}
 	h.timestamp = b[:n]
-	b = b[n+1:]
-	b, ok := cutLogLevel(b)
+
+	b, ok := cutLogLevel(b[n+1:])
 	if !ok || !hasDovecotService(b) {
 		return false
 	}
+
 	h.mta = Dovecot
 	h.msg = b
 	h.repeatCount = 1
@@ -190,6 +206,7 @@ func (h *header) parseMetalogRepeated(b []byte) bool {
 	if string(b) == "twice -" {
 		n, rest = 1, []byte(" times -")
 	}
+
 	h.timestampKind = timestampNone
 	h.repeatCount = n
 	h.isRepeatNotice = true
@@ -199,183 +216,137 @@ func (h *header) parseMetalogRepeated(b []byte) bool {
 // timeZoneLen returns the length of a time zone such as " +hhmm", "+hh:mm" or "Z", including a leading space. It
 // returns 0 unless a space follows the zone.
 func timeZoneLen(b []byte) int {
-	n := 0
-	if len(b) > 0 && b[0] == ' ' {
-		n = 1
-	}
-	switch {
-	case len(b) > n && b[n] == 'Z':
-		n++
-	case len(b) > n+6 && (b[n] == '+' || b[n] == '-') && isDigit(b[n+1]) && isDigit(b[n+2]):
-		m := n + 3
-		if b[m] == ':' {
-			m++
-		}
-		if m+2 >= len(b) || !isDigit(b[m]) || !isDigit(b[m+1]) {
-			return 0
-		}
-		n = m + 2
-	default:
+	zone := trimPrefix(b, " ")
+	offset, hasSign := cutAnyPrefix(zone, "+", "-")
+	isNumeric := hasSign && (matchesLayout(offset, "0000 ") || matchesLayout(offset, "00:00 "))
+	if !isNumeric && !hasPrefix(zone, "Z ") {
 		return 0
 	}
-	if n >= len(b) || b[n] != ' ' {
+
+	// A numeric zone without a colon must be followed by more text.
+	if isNumeric && len(zone) == len("+hhmm ") {
 		return 0
 	}
-	return n
+	return len(b) - len(skipWord(zone))
 }
 
 // hasHostAndTag reports whether b begins with the syslog prefix "host tag[pid]: " of a known mail program. This
 // distinguishes syslog lines from lines in Exim's own files, which have the same timestamp format. No Exim message has
 // such a tag as its second word, unless an administrator uses logwrite to put client text there.
 func hasHostAndTag(b []byte) bool {
-	if eximMessageIDLen(b) > 0 {
+	if hasEximMessageID(b) {
 		return false
 	}
-	n := countLeading(b, classHost, 256)
-	for n < len(b) && n < 256 && (isHostByte(b[n]) || b[n] == ':') {
-		n++
-	}
-	if n == 0 || n == len(b) || b[n] != ' ' {
+
+	host, rest := cutLeading(b, func(c byte) bool { return isHostByte(c) || c == ':' }, maxHostLen+1)
+	rest, ok := cutPrefix(rest, " ")
+	if !ok || len(host) == 0 {
 		return false
 	}
-	word, rest, ok := cutSpace(b[n+1:])
-	if ok && isSyslogPriority(word, false) {
-		word, _, ok = cutSpace(rest)
+
+	word, rest, _ := cutSpace(rest)
+	if isSyslogPriority(word) {
+		word, _, _ = cutSpace(rest)
 	}
-	if !ok || !bytes.HasSuffix(word, []byte("]:")) {
-		return ok && string(word) == "dovecot:" // Dovecot's tag has no PID
+	if string(word) == "dovecot:" { // Dovecot's tag has no PID
+		return true
 	}
-	i := bytes.IndexByte(word, '[')
-	if i <= 0 || i+3 > len(word) {
-		return false
-	}
-	for _, c := range word[i+1 : len(word)-2] {
-		if !isDigit(c) {
-			return false
-		}
-	}
-	return mtaForTag(word[:i]) != Auto
+
+	tag, pid, _ := cut(word, "[")
+	pid, ok = cutSuffix(pid, "]:")
+	return ok && consistsOf(pid, isDigit) && mtaForTag(tag) != Auto
 }
 
 // skipTagPadding skips text between the tag and the message: extra spaces, which occur if both the template and the
 // message add one, and "[ID 197553 mail.info] " on Solaris.
 func skipTagPadding(b []byte) []byte {
-	for len(b) > 0 && b[0] == ' ' {
-		b = b[1:]
-	}
-	c, ok := cutPrefix(b, "[ID ")
+	b = bytes.TrimLeft(b, " ")
+	rest, ok := cutPrefix(b, "[ID ")
 	if !ok {
 		return b
 	}
-	n := 0
-	for n < len(c) && n < 10 && isDigit(c[n]) {
-		n++
-	}
-	if n == 0 || n == len(c) || c[n] != ' ' {
+
+	id, rest := cutLeading(rest, isDigit, 10)
+	if len(id) == 0 || !hasPrefix(rest, " ") {
 		return b
 	}
-	n++
-	for start := n; n < len(c) && n < start+24 && (isAlnum(c[n]) || c[n] == '.'); {
-		n++
-	}
-	if c, ok = cutPrefix(c[n:], "] "); !ok {
+
+	isPriorityByte := func(c byte) bool { return isAlnum(c) || c == '.' }
+	if rest, ok = cutPrefix(skipLeading(rest[1:], isPriorityByte, 24), "] "); !ok {
 		return b
 	}
-	return c
+	return rest
 }
 
 // parseRFC5424Fields parses the part of an RFC 5424 syslog line after the host: APP-NAME, PROCID, MSGID,
-// STRUCTURED-DATA and MSG. sysklogd also writes these fields to files, without the leading "<PRI>1". If strict is set,
-// PROCID must be a number or "-".
-func (r *headerParser) parseRFC5424Fields(b []byte, strict bool, h *header) bool {
-	var f [3][]byte
-	for i := range f {
-		var ok bool
-		if f[i], b, ok = cutSpace(b); !ok {
-			return false
-		}
-	}
-	if strict && string(f[1]) != "-" && countLeading(f[1], classDigit, 10) != len(f[1]) {
+// STRUCTURED-DATA and MSG.
+func (h *header) parseRFC5424Fields(b []byte) bool {
+	// If a field is missing, b is nil from there on.
+	tag, b, _ := cutSpace(b)
+	pid, b, _ := cutSpace(b)
+	_, b, _ = cutSpace(b)
+	msg, ok := cutPrefix(skipStructuredData(b), " ")
+	if !ok || len(msg) == 0 {
 		return false
 	}
-	b, ok := skipStructuredData(b)
-	if !ok || len(b) < 2 || b[0] != ' ' {
-		return false
-	}
-	b = bytes.TrimPrefix(b[1:], []byte("\xef\xbb\xbf"))
-	if len(b) > 0 && b[0] == ' ' { // rsyslog keeps the space that followed the tag
-		b = b[1:]
-	}
-	h.tag = f[0]
-	h.pid = f[1]
-	h.msg = b
-	h.role = roleForTag(h.tag)
+
+	h.setTag(tag, pid)
+	h.msg = trimPrefix(msg, byteOrderMark)
+	h.msg = trimPrefix(h.msg, " ") // rsyslog keeps the space that followed the tag
 	h.expandRepeated()
 	return true
 }
 
-// skipStructuredData skips RFC 5424 structured data: "-", or one or more "[id name="value" ...]" elements.
-func skipStructuredData(b []byte) ([]byte, bool) {
-	if c, ok := cutPrefix(b, "-"); ok {
-		return c, true
+// skipStructuredData skips RFC 5424 structured data: "-", or one or more "[id name="value" ...]" elements. It returns
+// nil if b begins with neither, or if nothing follows.
+func skipStructuredData(b []byte) []byte {
+	if rest, ok := cutPrefix(b, "-"); ok {
+		return rest
 	}
-	if len(b) == 0 || b[0] != '[' {
-		return nil, false
+	if !hasPrefix(b, "[") {
+		return nil
 	}
-	for len(b) > 0 && b[0] == '[' {
-		i := 1
-		quoted := false
-		for ; i < len(b); i++ {
-			if c := b[i]; c == '"' {
-				quoted = !quoted
-			} else if c == '\\' && quoted {
-				i++
-			} else if c == ']' && !quoted {
-				break
-			}
-		}
-		if i >= len(b) {
-			return nil, false
-		}
-		b = b[i+1:]
-	}
-	return b, true
-}
 
-// isSyslogPriority reports whether word is a facility and level, such as "mail.info" (BusyBox), "<mail.info>" or
-// "<2.6>" (FreeBSD's syslogd -v). If both is false, a bare level such as "info" is also accepted. syslog-ng templates
-// write that form, but it could also be a host name.
-func isSyslogPriority(word []byte, both bool) bool {
-	if n := len(word); n > 2 && word[0] == '<' && word[n-1] == '>' {
-		return n < 26
-	}
-	i := bytes.IndexByte(word, '.')
-	if i < 0 {
-		return !both && isOneOf(word, syslogLevels[:])
-	}
-	return isOneOf(word[:i], syslogFacilities[:]) && isOneOf(word[i+1:], syslogLevels[:])
-}
-
-// isUpperCaseLevel reports whether word is one of rsyslog's level names in upper case.
-func isUpperCaseLevel(word []byte) bool {
-	switch string(word) {
-	case "DEBUG", "INFO", "NOTICE", "WARNING", "ERR", "CRIT", "ALERT", "EMERG":
-		return true
-	}
-	return false
-}
-
-func isOneOf(word []byte, list []string) bool {
-	for _, s := range list {
-		if string(word) == s {
-			return true
+	quoted := false
+	for i := 1; i < len(b); i++ {
+		switch {
+		case b[i] == '"':
+			quoted = !quoted
+		case b[i] == '\\' && quoted:
+			i++
+		case b[i] == ']' && !quoted && !hasPrefix(b[i+1:], "["):
+			return b[i+1:]
 		}
 	}
-	return false
+	return nil
+}
+
+// isFacilityAndLevel reports whether word is a priority such as "mail.info" (BusyBox), "<mail.info>" or "<2.6>"
+// (FreeBSD's syslogd -v).
+func isFacilityAndLevel(word []byte) bool {
+	if isEnclosed(word, '<', '>') {
+		return len(word) > len("<>") && len(word) < 26
+	}
+
+	facility, level, _ := cut(word, ".")
+	return isOneOf(level, syslogLevels...) && isOneOf(facility, syslogFacilities...)
+}
+
+// isSyslogPriority is like isFacilityAndLevel, but also accepts a bare level such as "info". syslog-ng templates write
+// that form, but it could also be a host name.
+func isSyslogPriority(word []byte) bool {
+	return isFacilityAndLevel(word) || isOneOf(word, syslogLevels...)
 }
 
 var (
-	syslogLevels     = [...]string{"info", "warn", "warning", "notice", "err", "error", "crit", "debug", "alert", "emerg", "panic"}
-	syslogFacilities = [...]string{"mail", "daemon", "auth", "authpriv", "user", "syslog", "local0", "local1", "local2", "local3", "local4", "local5", "local6",
-		"local7", "kern", "cron", "lpr", "news", "uucp", "ftp", "ntp", "security", "console"}
+	syslogLevels = []string{
+		"info", "warn", "warning", "notice", "err", "error", "crit", "debug", "alert", "emerg", "panic",
+	}
+	syslogFacilities = []string{
+		"mail", "daemon", "auth", "authpriv", "user", "syslog", "kern", "cron", "lpr", "news", "uucp", "ftp", "ntp",
+		"security", "console", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7",
+	}
+
+	// upperCaseLevels are rsyslog's level names in upper case.
+	upperCaseLevels = []string{"DEBUG", "INFO", "NOTICE", "WARNING", "ERR", "CRIT", "ALERT", "EMERG"}
 )

@@ -2,7 +2,9 @@ package maillog
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
@@ -65,17 +67,20 @@ func (p *Parser) DetectWrapper(head []byte, complete bool, o record.Options) *Un
 	}
 
 	var lines [][]byte
-	for l := range bytes.Lines(head) {
-		if l[len(l)-1] != '\n' && !complete {
+	for line := range bytes.Lines(head) {
+		if line[len(line)-1] != '\n' && !complete {
 			break
 		}
-		l = bytes.TrimRight(l, "\r\n")
-		if len(l) > 0 && !hasPrefix(l, "-- ") && string(l) != "--" && !hasPrefix(l, "Attaching to ") {
-			lines = append(lines, l)
+
+		line = bytes.TrimRight(line, "\r\n")
+		isToolOutput := hasAnyPrefix(line, "-- ", "Attaching to ") || string(line) == "--"
+		if len(line) > 0 && !isToolOutput {
+			lines = append(lines, line)
 		}
 	}
 
-	w := detectWrapper(lines, p.streams.current.outputPatterns, 3)
+	const maxDepth = 3
+	w := detectWrapper(lines, p.streams.current.outputPatterns, maxDepth)
 	if w != nil {
 		w.options = o
 	}
@@ -98,10 +103,12 @@ func detectWrapper(lines [][]byte, patterns format.Patterns, depth int) *Unwrapp
 		if !w.initFromFirstLine(w.headers.removeColor(lines[0])) {
 			continue
 		}
+
 		inner := w.cutPrefixes(lines)
 		if inner == nil || !w.isPlausible(lines, inner) {
 			continue
 		}
+
 		w.inner = detectWrapper(inner, patterns, depth-1)
 		if w.inner != nil || w.containsMailLog(inner) {
 			return w
@@ -131,6 +138,7 @@ func (w *Unwrapper) isPlausible(lines, inner [][]byte) bool {
 	if n, _ := w.countFormatLines(inner); n > 0 && w.kind == wrapperTimestamp {
 		return true // the program's own timestamp can look like a host, and its first word like a tag
 	}
+
 	switch w.kind {
 	case wrapperGrep:
 		_, headers := w.countHeaders(lines)
@@ -147,9 +155,12 @@ func (w *Unwrapper) isPlausible(lines, inner [][]byte) bool {
 // mail container's because a client injected a few forged lines. For the log of a format, a smaller share is enough,
 // because only the lines that its patterns describe may have been given a timestamp.
 func (w *Unwrapper) containsMailLog(inner [][]byte) bool {
-	if n, dated := w.countFormatLines(inner); n > 0 && (w.kind != wrapperJournal || 10*dated > len(inner)) {
+	formatLines, dated := w.countFormatLines(inner)
+	hasEnoughDates := w.kind != wrapperJournal || 10*dated > len(inner)
+	if formatLines > 0 && hasEnoughDates {
 		return true
 	}
+
 	servers, headers := w.countHeaders(inner)
 	switch w.kind {
 	case wrapperGrep:
@@ -162,13 +173,15 @@ func (w *Unwrapper) containsMailLog(inner [][]byte) bool {
 
 // countHeaders returns the number of lines from a mail server and the number of lines with any valid header.
 func (w *Unwrapper) countHeaders(lines [][]byte) (servers, headers int) {
-	for _, l := range lines {
+	for _, line := range lines {
 		var h header
-		if w.headers.parse(l[:len(l):len(l)], &h) {
-			headers++
-			if h.mta != Auto || h.role.mta != Auto || w.patterns.HasTag(h.tag) {
-				servers++
-			}
+		if !w.headers.parse(line, &h) {
+			continue
+		}
+
+		headers++
+		if h.server() != Auto || w.patterns.HasTag(h.tag) {
+			servers++
 		}
 	}
 	return servers, headers
@@ -177,9 +190,9 @@ func (w *Unwrapper) countHeaders(lines [][]byte) (servers, headers int) {
 // countFormatLines returns the number of lines that consist of a timestamp and the text of a format, and the number
 // of all lines that begin with a timestamp.
 func (w *Unwrapper) countFormatLines(lines [][]byte) (n, dated int) {
-	for _, l := range lines {
+	for _, line := range lines {
 		var h header
-		if w.headers.parseCustomHeader(l, w.patterns, &h) {
+		if w.headers.parseCustomHeader(line, w.patterns, &h) {
 			dated++
 			if isFormatLine(h.msg, w.patterns) {
 				n++
@@ -194,18 +207,13 @@ func (w *Unwrapper) countFormatLines(lines [][]byte) (n, dated int) {
 func (w *Unwrapper) initFromFirstLine(b []byte) bool {
 	switch w.kind {
 	case wrapperGrep:
-		n := countLeading(b, classDigit, 10)
-		w.hasLineNumber = n > 0 && n < len(b) && b[n] == ':'
+		_, w.hasLineNumber = cutLineNumber(b)
 		w.hasFileName = !w.hasLineNumber
-		if w.hasFileName {
-			b = b[fileNameLen(b):]
-			if len(b) > 0 {
-				n = countLeading(b[1:], classDigit, 10)
-				w.hasLineNumber = n > 0 && n+1 < len(b) && b[n+1] == ':'
-			}
+		if w.hasFileName && len(b) > 0 {
+			_, w.hasLineNumber = cutLineNumber(b[fileNameLen(b)+1:])
 		}
 	case wrapperCompose:
-		w.separatorColumn = bytes.Index(b[:min(len(b), 128)], []byte(" | ")) + 1
+		w.separatorColumn = index(truncate(b, 128), " | ") + 1
 		return w.separatorColumn > 0
 	case wrapperJournal:
 		var h header
@@ -271,7 +279,7 @@ func (w *Unwrapper) cutPrefix(b []byte) ([]byte, bool) {
 		return w.unwrapTimestamp(b)
 	case wrapperJournal:
 		w.header = header{}
-		if !w.headers.parse(b[:len(b):len(b)], &w.header) || !bytes.Equal(w.header.tag, w.name) {
+		if !w.headers.parse(b, &w.header) || !bytes.Equal(w.header.tag, w.name) {
 			return nil, false
 		}
 		return w.prependTimestamp(w.header.timestamp, w.header.msg), true
@@ -283,12 +291,16 @@ func (w *Unwrapper) cutPrefix(b []byte) ([]byte, bool) {
 
 func (w *Unwrapper) unwrapCompose(b []byte) ([]byte, bool) {
 	// Container names are padded, so the | is in the same column on every line.
-	n := wordLen(b[:min(len(b), w.separatorColumn)])
-	if len(b) < w.separatorColumn+2 || n == 0 || len(bytes.TrimLeft(b[n:w.separatorColumn], " ")) > 0 {
+	if len(b) < w.separatorColumn {
 		return nil, false
 	}
 
-	w.source = b[:n]
+	name, padding, _ := cut(b[:w.separatorColumn], " ")
+	if len(name) == 0 || len(bytes.TrimLeft(padding, " ")) > 0 {
+		return nil, false
+	}
+
+	w.source = name
 	return cutPrefix(b[w.separatorColumn:], "| ")
 }
 
@@ -301,23 +313,25 @@ func (w *Unwrapper) unwrapGrep(b []byte) ([]byte, bool) {
 		w.source = b[:n]
 		b = b[n+1:]
 	}
+
 	if w.hasLineNumber {
-		n := countLeading(b, classDigit, 10)
-		if n == 0 || n == len(b) || b[n] != ':' {
-			return nil, false
-		}
-		b = b[n+1:]
+		return cutLineNumber(b)
 	}
 	return b, true
 }
 
+// cutLineNumber removes a leading "NUMBER:".
+func cutLineNumber(b []byte) (rest []byte, ok bool) {
+	number, rest := cutLeading(b, isDigit, 10)
+	rest, ok = cutPrefix(rest, ":")
+	return rest, ok && len(number) > 0
+}
+
 // fileNameLen returns the length of a leading file name that is followed by a colon, or 0 if there is none.
 func fileNameLen(b []byte) int {
-	n := 0
-	for n < len(b) && n < 1024 && (isHostByte(b[n]) || bytes.IndexByte([]byte("/+@=,~%#"), b[n]) >= 0) {
-		n++
-	}
-	if n == len(b) || b[n] != ':' {
+	isFileNameByte := func(c byte) bool { return isHostByte(c) || strings.IndexByte("/+@=,~%#", c) >= 0 }
+	n := countLeading(b, isFileNameByte, 1024)
+	if !hasPrefix(b[n:], ":") {
 		return 0
 	}
 	return n
@@ -326,25 +340,30 @@ func fileNameLen(b []byte) int {
 // unwrapTimestamp removes a container engine's "YYYY-MM-DDTHH:MM:SS.fffffffff{Z|+hh:mm} ". The fraction has up to nine
 // digits.
 func (w *Unwrapper) unwrapTimestamp(b []byte) ([]byte, bool) {
-	timestamp, rest, ok := cutSpace(b)
-	if !ok || len(timestamp) < len("YYYY-MM-DDTHH:MM:SSZ") || len(timestamp) > maxTimestampLen || timestamp[10] != 'T' {
+	timestamp, rest, _ := cutSpace(b)
+	if !matchesLayout(timestamp, "??????????T?????????") || len(timestamp) > maxTimestampLen {
 		return nil, false
 	}
 
 	w.header = header{timestampKind: timestampISO, timestamp: timestamp}
-	_, ok = w.headers.timestamps.parse(&w.header)
+	_, ok := w.headers.timestamps.parse(&w.header)
 	return rest, ok
 }
 
 // prependTimestamp adds journalctl's timestamp to a "tag[pid]: message" line and to the line of a format,
 // because some containers log without one.
 func (w *Unwrapper) prependTimestamp(timestamp, line []byte) []byte {
-	word, _, _ := cutSpace(line)
-	tag, _, ok := bytes.Cut(word, []byte("["))
-	tagged := ok && bytes.HasSuffix(word, []byte("]:")) && mtaForTag(tag) != Auto
-	if len(timestamp) == 0 || !tagged && !isFormatLine(w.headers.removeColor(line), w.patterns) {
+	if len(timestamp) == 0 {
 		return line
 	}
-	w.lineBuf = append(append(append(w.lineBuf[:0], timestamp...), ' '), line...)
+
+	word, _, _ := cutSpace(line)
+	tag, _, ok := cut(word, "[")
+	tagged := ok && hasSuffix(word, "]:") && mtaForTag(tag) != Auto
+	if !tagged && !isFormatLine(w.headers.removeColor(line), w.patterns) {
+		return line
+	}
+
+	w.lineBuf = fmt.Appendf(w.lineBuf[:0], "%s %s", timestamp, line)
 	return w.lineBuf
 }

@@ -8,6 +8,7 @@ func (t *eventHolder) holdGreeting(h *header, e *Event) {
 	if t.step.session != 0 && t.quitSessions.getUnexpired(t.step.session, e.Time.Unix()) != nil {
 		return
 	}
+
 	reason := heldGreeting
 	if t.step.kind == stepWizardGreeting {
 		reason = heldWizardGreeting
@@ -18,17 +19,17 @@ func (t *eventHolder) holdGreeting(h *header, e *Event) {
 // passGreetingToSMTPD ties the client's oldest held pregreet to the smtpd session that has just begun. With
 // postscreen_greet_action = ignore, smtpd continues postscreen's session, but does not log its port.
 func (t *eventHolder) passGreetingToSMTPD(h *header, e *Event) {
-	for w := range t.queue.undecided(e.Source) {
-		if w.event.Kind == Pregreet && w.smtpdSession == 0 {
-			w.smtpdSession = t.sessionOf(h, e)
+	for held := range t.queue.undecided(e.Source) {
+		if held.event.Kind == Pregreet && held.smtpdSession == 0 {
+			held.smtpdSession = t.sessionOf(h, e)
 			return
 		}
 	}
 }
 
-// isHarmlessGreeting reports whether w is a greeting that does not count if its session ends with the given step.
-func (w *heldEvent) isHarmlessGreeting(end stepKind) bool {
-	switch w.reason {
+// isHarmlessGreeting reports whether h is a greeting that does not count if its session ends with the given step.
+func (h *heldEvent) isHarmlessGreeting(end stepKind) bool {
+	switch h.reason {
 	case heldGreeting:
 		return end == stepQuit
 	case heldWizardGreeting:

@@ -27,7 +27,7 @@ const (
 type nameKey struct{ local, domain uint64 }
 
 func (t *eventHolder) nameKey(login []byte) nameKey {
-	local, domain := splitAddressAt(login, lastAtSign(login))
+	local, domain := splitAddress(login)
 	return nameKey{t.userHash(local), t.userHash(domain)}
 }
 
@@ -35,7 +35,8 @@ func (k nameKey) isUnknown() bool { return k == nameKey{} }
 
 // matches reports whether two names are the same account. A backend may remove the domain or add a default one.
 func (k nameKey) matches(o nameKey) bool {
-	return k.local == o.local && (k.domain == o.domain || k.domain == 0 || o.domain == 0)
+	domainsMatch := k.domain == o.domain || k.domain == 0 || o.domain == 0
+	return k.local == o.local && domainsMatch
 }
 
 // challengeMechanisms are parts of the names of the SASL mechanisms that send no password.
@@ -66,62 +67,80 @@ func (t *eventHolder) observeBackendFailure(h *header, e *Event) bool {
 	if name.isUnknown() {
 		return false // no login could be matched with it
 	}
-	d := holdTime
+
+	delay := holdTime
 	if loginAt, ok := t.lastLogin(e, name); ok {
 		// The login may have been read first, because the backend is another process and may have another log.
 		if lead := loginAt - e.Time.Unix(); lead >= 0 && lead <= int64(holdTime/time.Second) {
 			return true
 		}
 		if t.step.session == 0 {
-			d = smtpHoldTime
+			delay = smtpHoldTime
 		}
 	}
-	for w := range t.queue.undecided(e.Source) {
+
+	// Compare the failure with the earlier ones of its session.
+	for held := range t.queue.undecided(e.Source) {
 		switch {
-		case w.session == 0 || w.session != t.step.session:
-		case w.name.local != name.local: // the client has failed with the earlier name, or it would not try another
-			t.queue.confirm(w, e.Time)
-		case w.report.reporter == h.loginReport.reporter && w.report.database != h.loginReport.database:
+		case held.session == 0 || held.session != t.step.session:
+		case held.name.local != name.local: // the client has failed with the earlier name, or it would not try another
+			t.queue.confirm(held, e.Time)
+		case held.report.reporter == h.loginReport.reporter && held.report.database != h.loginReport.database:
 			return true // another backend rejects the same attempt
 		}
 	}
-	w := t.hold(h, e, heldBackendFailure, d)
-	w.name = name
+
+	held := t.hold(h, e, heldBackendFailure, delay)
+	held.name = name
 	return true
 }
 
 func (t *eventHolder) observeServerFailure(h *header, e *Event) bool {
 	session := t.sessionOf(h, e)
-	mechanism := t.userHash(t.step.mechanism)
 	name := t.nameOrOldestHeld(e.Source, t.nameKey(e.Login))
 	reason := t.serverFailureReason(e, name)
 
-	// A client that falls back to other mechanisms tries each once, and keeps its name.
-	isRetry := false
-	for w := range t.queue.undecided(e.Source) {
-		if w.isServerFailure() && w.session == session && session != 0 {
-			isRetry = isRetry || w.mechanism == mechanism || !w.name.isUnknown() && !name.isUnknown() && !w.name.matches(name)
-		}
-	}
-	if isRetry {
+	if t.isRetry(e.Source, session, name) {
 		reason = heldInOrder
 	}
 	if reason != heldInOrder {
 		t.holdServerFailure(h, e, reason, name)
 		return true
 	}
+
+	// The failure counts at once, and so do those that led to it.
 	confirmedAny := false
-	for w := range t.queue.undecided(e.Source) {
-		if w.session == session && session != 0 || w.isBackendFailureOf(name, t.step.session) {
-			t.queue.confirm(w, e.Time)
+
+	for held := range t.queue.undecided(e.Source) {
+		isOfSession := session != 0 && held.session == session
+		if isOfSession || held.isBackendFailureOf(name, t.step.session) {
+			t.queue.confirm(held, e.Time)
 			confirmedAny = true
 		}
 	}
+
 	if confirmedAny { // the backend's line must count first, because the server's may lack the name
-		w := t.hold(h, e, heldInOrder, 0)
-		t.queue.confirm(w, e.Time)
+		held := t.hold(h, e, heldInOrder, 0)
+		t.queue.confirm(held, e.Time)
 	}
 	return confirmedAny
+}
+
+// isRetry reports whether the current failure repeats the mechanism of a held one in the same session, or changes its
+// name. A client that falls back to other mechanisms tries each once, and keeps its name.
+func (t *eventHolder) isRetry(client netip.Addr, session uint64, name nameKey) bool {
+	mechanism := t.userHash(t.step.mechanism)
+	for held := range t.queue.undecided(client) {
+		if session == 0 || held.session != session || !held.isServerFailure() {
+			continue
+		}
+
+		nameChanged := !held.name.isUnknown() && !name.isUnknown() && !held.name.matches(name)
+		if held.mechanism == mechanism || nameChanged {
+			return true
+		}
+	}
+	return false
 }
 
 // serverFailureReason returns the reason to hold a failure that a server reports, or heldInOrder if there is none.
@@ -144,25 +163,26 @@ func (t *eventHolder) holdServerFailure(h *header, e *Event, reason holdReason, 
 	failure := t.hold(h, e, reason, holdTime)
 	failure.name = name
 	failure.mechanism = t.userHash(t.step.mechanism)
-	for w := range t.queue.undecided(e.Source) {
-		if w.session == 0 && w.isBackendFailureOf(name, 0) {
-			w.reason = reason
-			w.session = failure.session
-			w.mechanism = failure.mechanism
-			t.queue.postpone(w, failure)
+
+	for held := range t.queue.undecided(e.Source) {
+		if held.session == 0 && held.isBackendFailureOf(name, 0) {
+			held.reason = reason
+			held.session = failure.session
+			held.mechanism = failure.mechanism
+			t.queue.postpone(held, failure)
 		}
 	}
 }
 
-func (w *heldEvent) isServerFailure() bool {
-	return w.reason == heldChallengeFailure || w.reason == heldUserFailure
+func (h *heldEvent) isServerFailure() bool {
+	return h.reason == heldChallengeFailure || h.reason == heldUserFailure
 }
 
-// isBackendFailureOf reports whether w is a backend's rejection of a name. Lines with different Dovecot sessions do not
+// isBackendFailureOf reports whether h is a backend's rejection of a name. Lines with different Dovecot sessions do not
 // match.
-func (w *heldEvent) isBackendFailureOf(name nameKey, dovecotSession uint64) bool {
-	sessionsDiffer := w.session != 0 && dovecotSession != 0 && w.session != dovecotSession
-	return w.reason == heldBackendFailure && w.name.matches(name) && !sessionsDiffer
+func (h *heldEvent) isBackendFailureOf(name nameKey, dovecotSession uint64) bool {
+	sessionsDiffer := h.session != 0 && dovecotSession != 0 && h.session != dovecotSession
+	return h.reason == heldBackendFailure && h.name.matches(name) && !sessionsDiffer
 }
 
 // nameOrOldestHeld returns name if it is known. Otherwise it returns the name in the client's oldest held rejection by
@@ -171,9 +191,9 @@ func (t *eventHolder) nameOrOldestHeld(client netip.Addr, name nameKey) nameKey 
 	if !name.isUnknown() {
 		return name
 	}
-	for w := range t.queue.undecided(client) {
-		if w.reason == heldBackendFailure && w.session == 0 {
-			return w.name
+	for held := range t.queue.undecided(client) {
+		if held.reason == heldBackendFailure && held.session == 0 {
+			return held.name
 		}
 	}
 	return name
@@ -183,9 +203,9 @@ func (t *eventHolder) nameOrOldestHeld(client netip.Addr, name nameKey) nameKey 
 // the failure still counts.
 func (t *eventHolder) dropBackendFailures(client netip.Addr, name nameKey) {
 	name = t.nameOrOldestHeld(client, name)
-	for w := range t.queue.undecided(client) {
-		if w.isBackendFailureOf(name, 0) {
-			t.queue.remove(w)
+	for held := range t.queue.undecided(client) {
+		if held.isBackendFailureOf(name, 0) {
+			t.queue.remove(held)
 		}
 	}
 }
@@ -197,24 +217,26 @@ func (t *eventHolder) observeSuccess(h *header, e *Event) {
 	if t.queue.isEmpty() {
 		return
 	}
+
 	t.dropBackendFailures(e.Source, name)
+
 	session := t.sessionOf(h, e)
 	mechanism := t.userHash(t.step.mechanism)
-	for w := range t.queue.undecided(e.Source) {
-		if w.isServerFailure() && w.session == session && w.isMadeGoodBy(name, mechanism) {
-			t.queue.remove(w)
+	for held := range t.queue.undecided(e.Source) {
+		if held.isServerFailure() && held.session == session && held.isMadeGoodBy(name, mechanism) {
+			t.queue.remove(held)
 		}
 	}
 }
 
-// isMadeGoodBy reports whether a later login in the same session shows that the failure w was no guess. An attacker
+// isMadeGoodBy reports whether a later login in the same session shows that the failure h was no guess. An attacker
 // that owns an account must not be able to hide a guess by logging in after it.
-func (w *heldEvent) isMadeGoodBy(name nameKey, mechanism uint64) bool {
+func (h *heldEvent) isMadeGoodBy(name nameKey, mechanism uint64) bool {
 	switch {
-	case !w.name.isUnknown():
-		return name.isUnknown() || name.matches(w.name)
+	case !h.name.isUnknown():
+		return name.isUnknown() || name.matches(h.name)
 	case mechanism == 0:
-		return w.reason == heldChallengeFailure
+		return h.reason == heldChallengeFailure
 	}
-	return mechanism != w.mechanism
+	return mechanism != h.mechanism
 }

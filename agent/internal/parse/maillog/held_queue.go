@@ -47,7 +47,7 @@ const (
 	heldInOrder          holdReason = iota // it is confirmed, but must follow the events that it has confirmed
 	heldBackendFailure                     // a password database rejected the login
 	heldChallengeFailure                   // the server rejected a login with a mechanism that sends no password
-	heldUserFailure                        // the server rejected a login of a user who has recently logged in from the address
+	heldUserFailure                        // the server rejected a user who has recently logged in from the address
 	heldGreeting                           // see stepEarlyGreeting
 	heldWizardGreeting                     // see stepWizardGreeting
 )
@@ -71,7 +71,8 @@ func (q *heldQueue) first() *heldEvent {
 
 // add stores copies of an event and its line.
 func (q *heldQueue) add(e *Event, line []byte, deadline, readDeadline time.Time) *heldEvent {
-	switch earlier := q.byClient[e.Source]; {
+	earlier := q.byClient[e.Source]
+	switch {
 	case len(earlier) >= maxHeldPerClient:
 		q.confirm(earlier[0], e.Time)
 	case len(q.byDeadline) >= maxHeldEvents:
@@ -79,50 +80,50 @@ func (q *heldQueue) add(e *Event, line []byte, deadline, readDeadline time.Time)
 	}
 
 	q.added++
-	w := &heldEvent{
+	held := &heldEvent{
 		event:        *e,
-		line:         bytes.Clone(line[:min(len(line), maxHeldLineLen)]),
+		line:         bytes.Clone(truncate(line, maxHeldLineLen)),
 		deadline:     deadline,
 		readDeadline: readDeadline,
 		sequence:     q.added,
 	}
-	w.event.Login = bytes.Clone(e.Login)
+	held.event.Login = bytes.Clone(e.Login)
 
-	q.byClient[e.Source] = append(q.byClient[e.Source], w)
-	heap.Push(&q.byDeadline, w)
-	return w
+	q.byClient[e.Source] = append(q.byClient[e.Source], held)
+	heap.Push(&q.byDeadline, held)
+	return held
 }
 
-func (q *heldQueue) remove(w *heldEvent) {
-	heap.Remove(&q.byDeadline, w.heapIndex)
+func (q *heldQueue) remove(held *heldEvent) {
+	heap.Remove(&q.byDeadline, held.heapIndex)
 
-	client := w.event.Source
-	q.byClient[client] = slices.DeleteFunc(q.byClient[client], func(other *heldEvent) bool { return other == w })
+	client := held.event.Source
+	q.byClient[client] = slices.DeleteFunc(q.byClient[client], func(other *heldEvent) bool { return other == held })
 	if len(q.byClient[client]) == 0 {
 		delete(q.byClient, client)
 	}
 }
 
-// confirm makes w due at the given time.
-func (q *heldQueue) confirm(w *heldEvent, at time.Time) {
-	w.confirmed = true
-	w.deadline = at
-	heap.Fix(&q.byDeadline, w.heapIndex)
+// confirm makes an event due at the given time.
+func (q *heldQueue) confirm(held *heldEvent, at time.Time) {
+	held.confirmed = true
+	held.deadline = at
+	heap.Fix(&q.byDeadline, held.heapIndex)
 }
 
-// postpone gives w the deadlines of a later event.
-func (q *heldQueue) postpone(w, later *heldEvent) {
-	w.deadline = later.deadline
-	w.readDeadline = later.readDeadline
-	heap.Fix(&q.byDeadline, w.heapIndex)
+// postpone gives an event the deadlines of a later one.
+func (q *heldQueue) postpone(held, later *heldEvent) {
+	held.deadline = later.deadline
+	held.readDeadline = later.readDeadline
+	heap.Fix(&q.byDeadline, held.heapIndex)
 }
 
 // undecided yields the events of a client that are not confirmed, oldest first. The caller may remove or confirm the
 // yielded event.
 func (q *heldQueue) undecided(client netip.Addr) iter.Seq[*heldEvent] {
 	return func(yield func(*heldEvent) bool) {
-		for _, w := range slices.Clone(q.byClient[client]) {
-			if !w.confirmed && !yield(w) {
+		for _, held := range slices.Clone(q.byClient[client]) {
+			if !held.confirmed && !yield(held) {
 				return
 			}
 		}
@@ -151,14 +152,14 @@ func (h heldHeap) Swap(i, j int) {
 }
 
 func (h *heldHeap) Push(x any) {
-	w := x.(*heldEvent)
-	w.heapIndex = len(*h)
-	*h = append(*h, w)
+	held := x.(*heldEvent)
+	held.heapIndex = len(*h)
+	*h = append(*h, held)
 }
 
 func (h *heldHeap) Pop() any {
 	last := len(*h) - 1
-	w := (*h)[last]
+	held := (*h)[last]
 	*h = (*h)[:last]
-	return w
+	return held
 }

@@ -128,7 +128,8 @@ var kinds [NumKinds]KindInfo = [...]KindInfo{
 		Traits:    InFormats | Weighted | Counted,
 		Label:     Label{"connection without a PTR record", "connections without a PTR record"},
 		Rejection: "the sending server has no valid reverse DNS (PTR) record",
-		Meaning:   "The mail server rejected the client because of its PTR record. The weight scales the rule `name-refused`.",
+		Meaning: "The mail server rejected the client because of its PTR record. " +
+			"The weight scales the rule `name-refused`.",
 	},
 	HeloReject: {
 		Name: "helo_reject", Rule: "greeting-refused", Weight: 2, Abuse: NotReported,

@@ -1,9 +1,6 @@
 package maillog
 
-import (
-	"bytes"
-	"encoding/base64"
-)
+import "encoding/base64"
 
 // maxLoginLen is the maximum length of a login name. A longer name cannot be a real account, because an email address
 // has at most 254 bytes (RFC 5321).
@@ -23,7 +20,9 @@ func (n *nameHasher) setLogin(name []byte, e *Event) {
 // dropped, as is the placeholder "?".
 func (n *nameHasher) setDovecotLogin(name []byte, e *Event) {
 	n.setLogin(name, e)
-	if len(name) >= 64 && bytes.HasSuffix(name, []byte("...")) || string(name) == "?" {
+
+	isTruncated := len(name) >= 64 && hasSuffix(name, "...")
+	if isTruncated || string(name) == "?" {
 		e.Login = nil
 	}
 }
@@ -31,14 +30,15 @@ func (n *nameHasher) setDovecotLogin(name []byte, e *Event) {
 // unquoteLogin removes the backslash escapes from a quoted login name, using the parser's buffer. It returns nil if
 // anything but a backslash or quote is escaped.
 func (n *nameHasher) unquoteLogin(name []byte) []byte {
-	if bytes.IndexByte(name, '\\') < 0 {
+	if !contains(name, `\`) {
 		return name
 	}
+
 	n.unquoteBuf = n.unquoteBuf[:0]
 	for i := 0; i < len(name); i++ {
 		if name[i] == '\\' {
 			i++
-			if i == len(name) || name[i] != '\\' && name[i] != '"' {
+			if !hasAnyPrefix(name[i:], `\`, `"`) {
 				return nil
 			}
 		}
@@ -53,11 +53,8 @@ func mayBeBase64(word []byte) bool {
 	if len(word) == 0 || len(word) > len(text) {
 		return len(word) > 0
 	}
+
 	n, err := base64.StdEncoding.Decode(text[:], word)
-	for _, c := range text[:n] {
-		if c != 0 && (c < ' ' || c > '~') {
-			return false
-		}
-	}
-	return err == nil
+	isTextByte := func(c byte) bool { return c == 0 || ' ' <= c && c <= '~' }
+	return err == nil && consistsOf(text[:n], isTextByte)
 }

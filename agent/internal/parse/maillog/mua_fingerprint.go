@@ -1,6 +1,9 @@
 package maillog
 
-import "bytes"
+import (
+	"bytes"
+	"hash/fnv"
+)
 
 // muaFingerprint hashes the structure of a Message-ID, which differs between mail clients:
 //
@@ -12,52 +15,53 @@ import "bytes"
 // text after the @.
 func muaFingerprint(id []byte) uint16 {
 	id = bytes.Trim(id, "<>")
-	at := lastAtSign(id)
-	if at < 0 {
+	local, domain := splitAddress(id)
+	if domain == nil {
 		return 0
 	}
-	const lower, upper = 1, 2
-	h := uint32(2166136261)
-	letters := uint32(0)
-	mix := func(c byte) { h = (h ^ uint32(c)) * 16777619 } // one step of the FNV-1a hash
+
+	const hasLower, hasUpper = 1, 2
+	var letterCases byte
+	var structure []byte
 	for i, c := range id {
-		letter := c|0x20 >= 'a' && c|0x20 <= 'z'
 		switch {
-		case i < at && letter && c >= 'a':
-			letters |= lower
-		case i < at && letter:
-			letters |= upper
-		case letter:
-			mix(c | 0x20)
-		case !isDigit(c):
-			mix(c)
+		case isDigit(c):
+		case !isAlpha(c) || i >= len(local):
+			structure = append(structure, toLower(c))
+		case isUpper(c):
+			letterCases |= hasUpper
+		default:
+			letterCases |= hasLower
 		}
 	}
-	mix(byte(letters))
-	return max(1, uint16(h^h>>16))
+
+	h := fnv.New32a()
+	h.Write(append(structure, letterCases))
+	sum := h.Sum32()
+	return max(1, uint16(sum^sum>>16))
 }
 
 // recordMUA stores a fingerprint of the mail client that sent a message, derived from the message's Message-ID. It does
 // so only for messages from a local user or program.
-func (p *postfixParser) recordMUA(queue, id []byte) {
-	if !p.outgoingState.enabled {
+func (p *postfixParser) recordMUA(queueID, messageID []byte) {
+	if !p.outgoing.enabled {
 		return
 	}
-	key := p.queueKey(queue)
-	if w := p.clientsByQueueID.get(key); w != nil && w.senderHash != 0 {
-		w.muaHash = muaFingerprint(id)
-	} else if w := p.transit.get(key); w != nil && w.senderKind == ByProgram {
-		w.muaHash = muaFingerprint(id)
+
+	key := p.queueKey(queueID)
+	if message := p.clientsByQueueID.get(key); message != nil && message.senderHash != 0 {
+		message.muaHash = muaFingerprint(messageID)
+	} else if message := p.transit.get(key); message != nil && message.senderKind == ByProgram {
+		message.muaHash = muaFingerprint(messageID)
 	}
 }
 
 // eximMUAFingerprint returns a fingerprint of the mail client, derived from the Message-ID in the " S=SIZE id=ID"
 // fields that Exim logs for an accepted message. The text after the ID is controlled by the sender.
 func eximMUAFingerprint(b []byte) uint16 {
-	_, b, _ = bytes.Cut(b, []byte(" S="))
-	id, ok := cutPrefix(b[countLeading(b, classDigit, 12):], " id=")
+	id, ok := cutPrefix(skipLeading(textAfter(b, " S="), isDigit, 12), " id=")
 	if !ok {
 		return 0
 	}
-	return muaFingerprint(id[:wordLen(id)])
+	return muaFingerprint(firstWord(id))
 }

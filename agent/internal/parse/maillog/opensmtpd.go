@@ -1,7 +1,6 @@
 package maillog
 
 import (
-	"bytes"
 	"net/netip"
 )
 
@@ -27,56 +26,62 @@ func (p *opensmtpdParser) parse(h *header, e *Event) bool {
 	if b, ok := cutPrefix(h.msg, "smtp-in: "); ok {
 		return p.parseV5(b, e)
 	}
+
 	id, b, ok := cutSessionID(h.msg)
 	if !ok {
 		return false
 	}
 	if b, ok = cutPrefix(b, " smtp "); !ok { // mta and mda lines describe deliveries
-		if p.outgoingState.enabled {
+		if p.outgoing.enabled {
 			p.parseDeliveryResult(b, e)
 		}
 		return false
 	}
-	if c, ok := cutPrefix(b, "event="); ok {
-		return p.parseV6(h, c, e)
+	if rest, ok := cutPrefix(b, "event="); ok {
+		return p.parseV6(h, rest, e)
 	}
-	what := b[:wordLen(b)]
-	b = bytes.TrimPrefix(b[len(what):], []byte(" "))
+
+	key := p.queueKey(id)
+	what, b, _ := cut(b, " ")
 	switch string(what) {
 	case "connected":
-		return p.parseConnected(p.queueKey(id), b, e)
-	case "failed-command", "bad-input", "authentication", "message", "disconnected":
+		return p.parseConnected(key, b, e)
 	case "envelope":
-		return p.transit.enabled && p.parseEnvelope(p.queueKey(id), b, e)
-	default:
-		return false // ignore other OpenSMTPD events, such as tls and cert-check
+		return p.transit.enabled && p.parseEnvelope(key, b, e)
+	case "failed-command", "bad-input", "authentication", "message", "disconnected":
+		return p.parseSessionLine(h, key, what, b, e)
 	}
-	key := p.queueKey(id)
-	a, b := cutClientFields(b)
-	if !p.setSessionSource(key, e) {
-		if !a.IsValid() {
-			return false
-		}
-		e.Source = a
+	return false // ignore other OpenSMTPD events, such as tls and cert-check
+}
+
+// parseSessionLine parses a line about an open session, and applies what is known about that session.
+func (p *opensmtpdParser) parseSessionLine(h *header, key uint64, what, b []byte, e *Event) bool {
+	e.Source, b = cutClientFields(b)
+	session := p.findSession(key, e)
+	if !e.Source.IsValid() {
+		return false
 	}
+
 	if string(what) == "disconnected" {
 		p.sessions.remove(key)
 	}
 	if !p.parseSessionEvent(h, what, b, e) {
 		return false
 	}
+	if session == nil {
+		return true
+	}
+
 	switch e.Kind {
 	case AuthSuccess:
-		p.recordLogin(key, e)
+		p.recordLogin(session, e)
 	case UnknownRecipient, RelayDenied, SenderReject, SpamReject:
-		if w := p.sessions.get(key); w != nil && w.trapExempt { // a mistake by an authenticated user is not an offence
+		if session.trapExempt { // a mistake by an authenticated user is not an offence
 			e.Kind = Other
 			e.User = 0
 		}
 	case Delivered:
-		if w := p.sessions.get(key); w != nil {
-			w.copyClientTo(e)
-		}
+		session.copyClientTo(e)
 	}
 	return true
 }
@@ -84,113 +89,105 @@ func (p *opensmtpdParser) parse(h *header, e *Event) bool {
 // parseConnected parses "address=IP host=NAME" and records the client of a new OpenSMTPD session. For a local client,
 // which has no IP address, it only removes any older session with the same ID.
 func (p *opensmtpdParser) parseConnected(key uint64, b []byte, e *Event) bool {
-	c, ok := cutPrefix(b, "address=")
+	b, ok := cutPrefix(b, "address=")
 	if !ok {
 		return false
 	}
-	c = c[:wordLen(c)]
-	a, ok := parseMaybeBracketedAddr(c)
-	if p.outgoingState.enabled && string(c) == "local" {
+
+	address := firstWord(b)
+	if p.outgoing.enabled && string(address) == "local" {
 		p.trackProgramMessage(key, nil, nil, e.Time.Unix())
 	}
-	return p.beginSession(key, a, ok, e)
-}
 
-// beginSession records the client of a new OpenSMTPD session. If ok is false, the client address could not be parsed,
-// and any older session with the same ID is removed instead.
-func (p *opensmtpdParser) beginSession(key uint64, client netip.Addr, ok bool, e *Event) bool {
+	client, ok := parseMaybeBracketedAddr(address)
 	if !ok {
 		p.sessions.remove(key)
 		return false
 	}
+	p.beginSession(key, client, e)
+	return true
+}
+
+// beginSession records the client of a new session, and fills e with its Connect event.
+func (p *opensmtpdParser) beginSession(key uint64, client netip.Addr, e *Event) {
 	e.Kind = Connect
 	e.Source = client
-	p.sessions.add(key, client, e.Time.Unix(), false)
-	return true
+	p.sessions.add(key, client, e.Time.Unix())
 }
 
 // parseV6 parses "EVENT address=IP[ host=NAME] ...", the format of OpenSMTPD 6.0 to 6.3.
 func (p *opensmtpdParser) parseV6(h *header, b []byte, e *Event) bool {
-	what := b[:wordLen(b)]
-	c, ok := cutPrefix(b[len(what):], " address=")
+	what, b, _ := cut(b, " ")
+	b, ok := cutPrefix(b, "address=")
 	if !ok {
 		return false
 	}
-	n := wordLen(c)
-	if e.Source, ok = parseMaybeBracketedAddr(c[:n]); !ok {
+
+	address, b, _ := cut(b, " ")
+	if e.Source, ok = parseMaybeBracketedAddr(address); !ok {
 		return false
 	}
-	c = c[n:]
-	if d, ok := cutPrefix(c, " host="); ok {
-		c = d[wordLen(d):]
+	if hasPrefix(b, "host=") {
+		b = textAfter(b, " ")
 	}
-	return p.parseSessionEvent(h, what, bytes.TrimPrefix(c, []byte(" ")), e)
+	return p.parseSessionEvent(h, what, b, e)
 }
 
 // cutClientFields removes leading fields such as "addr=IP " and returns the address in them. It allows for OpenSMTPD
 // versions that may log the client on every line.
-func cutClientFields(b []byte) (a netip.Addr, rest []byte) {
-	for len(b) > 0 && (b[0] == 'a' || b[0] == 'i' || b[0] == 's' || b[0] == 'h' || b[0] == 'p') {
-		word, c, ok := cutSpace(b)
-		if !ok {
-			return a, b
-		}
-		name, value, _ := bytes.Cut(word, []byte("="))
+func cutClientFields(b []byte) (client netip.Addr, rest []byte) {
+	for {
+		field, rest, _ := cutSpace(b)
+		name, value, _ := cut(field, "=")
 		switch string(name) {
 		case "addr", "address", "ip", "src":
-			a, _ = parseMaybeBracketedAddr(value)
+			client, _ = parseMaybeBracketedAddr(value)
 		case "host", "port":
 		default:
-			return a, b
+			return client, b
 		}
-		b = c
+		b = rest
 	}
-	return a, b
 }
 
-// setSessionSource sets e.Source to the client of a session and reports whether the session is known.
-func (p *opensmtpdParser) setSessionSource(key uint64, e *Event) bool {
-	w := p.sessions.getUnexpired(key, e.Time.Unix())
-	if w == nil {
-		return false
+// findSession returns an open session and sets e.Source to its client. It returns nil if the session is unknown.
+func (p *opensmtpdParser) findSession(key uint64, e *Event) *pendingEntry {
+	session := p.sessions.getUnexpired(key, e.Time.Unix())
+	if session != nil {
+		e.Source = session.source()
 	}
-	e.Source = w.source()
-	return true
+	return session
 }
 
-// cutSessionID removes the session ID of 16 hex digits from the start of b.
+// sessionIDLen is the number of hex digits in the ID of a session or an envelope.
+const sessionIDLen = 16
+
+// cutSessionID removes the session ID from the start of b.
 func cutSessionID(b []byte) (id, rest []byte, ok bool) {
-	if len(b) < 16 || countLeading(b, classHex, 16) < 16 {
-		return nil, nil, false
-	}
-	return b[:16], b[16:], true
-}
-
-// parseMaybeBracketedAddr parses IP, [IP] or [IPv6:IP].
-func parseMaybeBracketedAddr(b []byte) (netip.Addr, bool) {
-	if len(b) > 2 && b[0] == '[' && b[len(b)-1] == ']' {
-		b = bytes.TrimPrefix(b[1:len(b)-1], []byte("IPv6:"))
-	}
-	return parseAddr(b)
+	id, rest = cutLeading(b, isHex, sessionIDLen)
+	return id, rest, len(id) == sessionIDLen
 }
 
 // parseEnvelope parses the "evpid=ID from=<SENDER> to=<RECIPIENT>" that OpenSMTPD logs for an accepted recipient.
 func (p *opensmtpdParser) parseEnvelope(key uint64, b []byte, e *Event) bool {
-	if p.outgoingState.enabled {
+	if p.outgoing.enabled {
 		p.trackOutgoingEnvelope(key, b, e.Time.Unix())
 	}
-	_, s, ok := bytes.Cut(b, []byte(" from=<"))
-	if !ok || !p.setSessionSource(key, e) {
+
+	_, envelope, ok := cut(b, " from=<")
+	if !ok {
 		return false
 	}
-	j := lastIndex(s, string(recipientMarker))
-	if j < 0 {
+	session := p.findSession(key, e)
+	_, to, ok := cutLast(envelope, recipientMarker)
+	if session == nil || !ok {
 		return false
 	}
-	w := *p.sessions.get(key) // copy the entry, because the session may send more messages
-	w.trapExempt = w.trapExempt || isAutomatedSender(untilClosingAngle(s))
-	to := untilClosingAngle(s[j+len(recipientMarker):])
-	return p.transit.emitRecipient(&w, to, to, true, e)
+
+	message := *session // a copy, because the session may send more messages
+	message.trapExempt = message.trapExempt || isAutomatedSender(untilClosingAngle(envelope))
+	to = untilClosingAngle(to)
+	return p.emitRecipient(&message, to, to, e)
 }
 
 // parseSessionEvent classifies a session's log line. The caller has already set e.Source.
@@ -198,37 +195,43 @@ func (p *opensmtpdParser) parseSessionEvent(h *header, what, b []byte, e *Event)
 	switch string(what) {
 	case "connected":
 		e.Kind = Connect
+
 	case "disconnected", "closed":
 		e.Kind = LostConnection
 		if hasPrefix(b, "reason=quit") {
 			e.Kind = Disconnect
 		}
+
 	case "message":
 		e.Kind = Delivered
 		e.Count = 1
 		if p.traps.matchOpenSMTPDMessage(b) {
 			e.Kind = Trap
 		}
+
 	case "bad-input":
 		e.Kind = ProtocolError
 		// OpenSMTPD closes the session without running the pipelined commands, and does not log them. They may be a
 		// monitor's EHLO and QUIT.
-		if bytes.HasSuffix(b, []byte(`: Pipelining not supported"`)) {
+		if hasSuffix(b, `: Pipelining not supported"`) {
 			e.Kind = Other
 		}
+
 	case "authentication":
 		return p.parseAuthentication(h, b, e)
+
 	case "failed-command":
 		b, ok := cutPrefix(b, `command="`)
-		i := lastIndex(b, `" result="`)
+		command, result, hasResult := cutLast(b, `" result="`)
 		switch {
-		case ok && i >= 0:
-			p.parseFailedCommand(b[:i], bytes.TrimSuffix(b[i+len(`" result="`):], []byte(`"`)), e)
+		case ok && hasResult:
+			p.parseFailedCommand(command, trimSuffix(result, `"`), e)
 		case ok && len(b) > 512:
 			e.Kind = ProtocolError // an overlong command has made syslogd cut off the result
 		default:
 			return false
 		}
+
 	default:
 		return false
 	}
@@ -238,22 +241,20 @@ func (p *opensmtpdParser) parseSessionEvent(h *header, what, b []byte, e *Event)
 // parseAuthentication parses "user=USER result=RESULT" in OpenSMTPD's authentication line. The client controls USER,
 // and RESULT ends the line. OpenSMTPD also logs a failed AUTH as a failed command.
 func (p *opensmtpdParser) parseAuthentication(h *header, b []byte, e *Event) bool {
-	i := lastIndex(b, " result=")
-	if i < 0 || len(b) > maxUntruncatedLen {
+	user, result, hasResult := cutLast(b, " result=")
+	user, hasUser := cutPrefix(user, "user=")
+	if !hasUser || !hasResult || len(b) > maxUntruncatedLen {
 		return false
 	}
-	u, ok := cutPrefix(b[:i], "user=")
-	if !ok {
-		return false
-	}
-	switch string(b[i+len(" result="):]) {
+
+	switch string(result) {
 	case "ok":
 		e.Kind = AuthSuccess
-		p.setLogin(u, e)
+		p.setLogin(user, e)
 	case "permfail":
 		e.Kind = AuthFailure
 		h.loginReport.reporter = reporterAuth
-		p.setLogin(u, e)
+		p.setLogin(user, e)
 	default:
 		e.Kind = Other
 	}
@@ -261,25 +262,18 @@ func (p *opensmtpdParser) parseAuthentication(h *header, b []byte, e *Event) boo
 }
 
 // recordLogin marks a session as authenticated and stores its user.
-func (p *opensmtpdParser) recordLogin(key uint64, e *Event) {
-	w := p.sessions.get(key)
-	if w == nil {
-		return
-	}
-	w.trapExempt = true
-	w.senderKind = ByLogin
-	w.senderHash = uint32(e.User >> 32)
-	w.submission, w.loginOnMX = true, true // OpenSMTPD does not log the server port, so assume port 25
-	if p.outgoingState.enabled {
-		p.outgoingState.senderNames.put(w.senderHash, e.Login)
-	}
+func (p *opensmtpdParser) recordLogin(session *pendingEntry, e *Event) {
+	session.trapExempt = true
+	session.submission = true
+	session.loginOnMX = true // OpenSMTPD does not log the server port, so assume port 25
+	p.recordLoginSender(session, e.Login, e.User)
 }
 
 // matchOpenSMTPDMessage reports whether an accepted message is addressed to a spamtrap. Versions before 6.4 log
 // "from=<S>[,] to=<R>" in that line.
 func (t *Traps) matchOpenSMTPDMessage(b []byte) bool {
-	i := bytes.Index(b, []byte("from=<"))
-	return t != nil && i >= 0 && !isAutomatedSender(untilClosingAngle(b[i+len("from=<"):])) && t.matchAfterMarker(b, recipientMarker)
+	from := untilClosingAngle(textAfter(b, "from=<"))
+	return !isAutomatedSender(from) && t.matchAfterMarker(b, recipientMarker)
 }
 
 // parseFailedCommand classifies a rejected command. For "RCPT TO:<R>", it also hashes the recipient.
@@ -289,12 +283,13 @@ func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
 		e.PasswordUnchecked = true
 		return
 	}
+
+	to := untilClosingAngle(textAfter(command, ":<"))
 	e.Kind = classifyFailedCommand(command, result)
-	_, r, _ := bytes.Cut(command, []byte(":<"))
-	to := untilClosingAngle(r)
 	if e.Kind == UnknownRecipient && p.isDeniedRelaying(to, result) {
 		e.Kind = RelayDenied
 	}
+
 	e.setFault(result)
 	p.setRejectedRecipient(to, e)
 	e.ForeignRecipient = e.ForeignRecipient && startsWithCommand(command, "rcpt")
@@ -307,13 +302,12 @@ func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
 // recipient" both to an unknown user and if no match rule applies. Until a local domain is known, all count as local.
 func (p *opensmtpdParser) isDeniedRelaying(to, result []byte) bool {
 	_, text := splitReply(result)
-	isForeign := lastAtSign(to) >= 0 && !p.acceptedDomains.isEmpty() && !p.isAcceptedDomain(to)
-	return isForeign && hasPrefix(text, "Invalid recipient")
+	return p.isForeignRecipient(to) && hasPrefix(text, "Invalid recipient")
 }
 
 // classifyFailedCommand returns the event kind for a command that OpenSMTPD rejected with result.
 func classifyFailedCommand(command, result []byte) Kind {
-	rc, text := splitReply(result)
+	code, text := splitReply(result)
 	if len(result) < 4 || result[0] == '4' { // 4xx is a local error, unless a filter greylists or rate-limits
 		switch {
 		case containsFold(text, "greylist"):
@@ -323,10 +317,12 @@ func classifyFailedCommand(command, result []byte) Kind {
 		}
 		return Other
 	}
+
 	if hasPrefix(text, "Invalid recipient") || hasPrefix(result, "524 5.2.4 Mailing list expansion problem") {
 		// OpenSMTPD replies 524 for an address that is missing from a virtual user table. See also isDeniedRelaying.
 		return UnknownRecipient
 	}
+
 	switch string(result[:3]) {
 	case "535":
 		if isAuthBackendError(text) {
@@ -334,7 +330,7 @@ func classifyFailedCommand(command, result []byte) Kind {
 		}
 		return AuthFailure
 	case "500", "501", "502", "503", "504", "555":
-		if hasPrefix(command, "EHLO") || hasPrefix(command, "HELO") {
+		if hasAnyPrefix(command, "EHLO", "HELO") {
 			return HeloReject
 		}
 		// These codes in reply to AUTH mean that the mechanism is unavailable or requires TLS.
@@ -343,6 +339,7 @@ func classifyFailedCommand(command, result []byte) Kind {
 		}
 		return ProtocolError
 	}
+
 	switch {
 	case isLocalError(text):
 		return Other
@@ -354,7 +351,7 @@ func classifyFailedCommand(command, result []byte) Kind {
 		return RelayDenied
 	case mentionsUnknownRecipient(text, true):
 		return UnknownRecipient
-	case rc.permanent && mentionsSpam(text):
+	case code.permanent && mentionsSpam(text):
 		return SpamReject
 	case containsFold(text, "sender"):
 		return SenderReject

@@ -1,7 +1,5 @@
 package maillog
 
-import "bytes"
-
 // This file tracks the messages that OpenSMTPD 6.4 and later deliver, for Options.Outgoing. The first half of an evpid
 // is the message ID:
 //
@@ -12,14 +10,12 @@ import "bytes"
 // cutEnvelopeID removes a leading "evpid=X" and returns the message ID that it contains.
 func cutEnvelopeID(b []byte) (id, rest []byte, ok bool) {
 	b, ok = cutPrefix(b, "evpid=")
-	if !ok || countLeading(b, classHex, 16) < 16 {
-		return nil, nil, false
-	}
-	return b[:8], b[16:], true
+	id, rest, isID := cutSessionID(b)
+	return id[:len(id)/2], rest, ok && isID
 }
 
 // trackOutgoingEnvelope records the sender of a message when its first recipient is logged.
-func (p *opensmtpdParser) trackOutgoingEnvelope(session uint64, b []byte, now int64) {
+func (p *opensmtpdParser) trackOutgoingEnvelope(sessionKey uint64, b []byte, now int64) {
 	id, _, ok := cutEnvelopeID(b)
 	if !ok {
 		return
@@ -28,65 +24,62 @@ func (p *opensmtpdParser) trackOutgoingEnvelope(session uint64, b []byte, now in
 	if p.transit.get(key) != nil {
 		return
 	}
-	s := p.sessions.get(session)
-	if s == nil {
-		s = p.transit.get(session)
-		if s == nil || s.senderKind != ByProgram {
+
+	// The session of a local program is in the transit table, because it has no client.
+	session := p.sessions.get(sessionKey)
+	if session == nil {
+		session = p.transit.get(sessionKey)
+		if session == nil || session.senderKind != ByProgram {
 			return
 		}
 	}
-	from := s.senderKind
-	senderHash := s.senderHash
-	client := s.source()
-	if from == ExternalSender && p.outgoingState.isTrustedClient(client) {
-		from = ByAddress
+	sender := *session // a copy, because the new entry may evict it
+
+	message := p.transit.add(key, sender.source(), now)
+	message.submission = true
+	message.trapExempt = true
+	message.senderKind = sender.senderKind
+	message.senderHash = sender.senderHash
+	if sender.senderKind == ExternalSender && p.outgoing.isTrustedClient(sender.source()) {
+		message.senderKind = ByAddress
 	}
-	w := p.transit.add(key, client, now, true)
-	w.trapExempt = true
-	w.senderKind = from
-	w.senderHash = senderHash
 }
 
 // parseDeliveryResult parses OpenSMTPD's line for a remote (mta) or local (mda) delivery, starting after the session
 // ID.
 func (p *opensmtpdParser) parseDeliveryResult(b []byte, e *Event) {
-	b, ok := cutPrefix(b, " mta delivery ")
-	isLocal := !ok
-	if isLocal {
-		if b, ok = cutPrefix(b, " mda delivery "); !ok {
+	isLocal := hasPrefix(b, " mda ")
+	b, isDelivery := cutAnyPrefix(b, " mta delivery ", " mda delivery ")
+	id, b, ok := cutEnvelopeID(b)
+	if !isDelivery || !ok {
+		return
+	}
+
+	message := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
+	if message == nil {
+		return
+	}
+	b = textAfter(b, " to=<")
+	to := untilClosingAngle(b)
+	status := trimPrefix(textAfter(b, " result="), `"`)
+
+	result := Sent
+	switch {
+	case hasPrefix(status, "Ok"):
+		// A signing or filtering proxy may have reinjected the message.
+		nextID := extractQueuedAsID(status)
+		if len(nextID) == len(id) && p.followReinjection(message, nextID, e.Time.Unix()) {
 			return
 		}
-	}
-	id, b, ok := cutEnvelopeID(b)
-	if !ok {
-		return
-	}
-	w := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
-	_, to, named := bytes.Cut(b, []byte(" to=<"))
-	_, result, ended := bytes.Cut(to, []byte(" result="))
-	if w == nil || !named || !ended {
-		return
-	}
-	result = bytes.TrimPrefix(result, []byte(`"`))
-	r := Sent
-	switch {
-	case hasPrefix(result, "Ok"):
-		if next := extractQueuedAsID(result); len(next) == len(id) { // a signing or filtering proxy reinjected the message
-			if key := p.queueKey(next); key != w.key && p.transit.get(key) != nil {
-				p.trackReinjection(key, w, e.Time.Unix())
-				return
-			}
+		if isLocal {
+			p.addLocalDomain(to)
 		}
-	case hasPrefix(result, "TempFail"):
-		r = Deferred
-	case hasPrefix(result, "PermFail"):
-		_, remoteReply, _ := bytes.Cut(result, []byte(` stat="`))
-		r = classifyRemoteRejection(remoteReply)
+	case hasPrefix(status, "TempFail"):
+		result = Deferred
+	case hasPrefix(status, "PermFail"):
+		result = classifyRemoteRejection(textAfter(status, ` stat="`))
 	default:
 		return
 	}
-	if isLocal && r == Sent {
-		p.addLocalDomain(untilClosingAngle(to))
-	}
-	p.recordOutgoing(w, id, untilClosingAngle(to), r, e.Time)
+	p.recordOutgoing(message, id, to, result, e.Time)
 }

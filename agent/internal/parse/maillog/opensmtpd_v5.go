@@ -1,7 +1,5 @@
 package maillog
 
-import "bytes"
-
 // parseV5 parses the text that OpenSMTPD 5.x logs after "smtp-in: ":
 //
 //	New session ID from host NAME [IP]
@@ -10,97 +8,107 @@ import "bytes"
 //	Accepted authentication for user U on session ID
 //	Closing session ID
 func (p *opensmtpdParser) parseV5(b []byte, e *Event) bool {
-	if c, ok := cutPrefix(b, "New session "); ok {
-		return p.parseV5NewSession(c, e)
+	if rest, ok := cutPrefix(b, "New session "); ok {
+		return p.parseV5NewSession(rest, e)
 	}
-	if c, ok := cutPrefix(b, "Failed command on session "); ok {
-		id, c, ok := cutSessionID(c)
-		if !ok || !p.setSessionSource(p.queueKey(id), e) {
-			return false
-		}
-		c, ok = cutPrefix(c, `: "`)
-		i := lastIndex(c, `" => `)
-		if !ok || i < 0 {
-			return false
-		}
-		p.parseFailedCommand(c[:i], c[i+len(`" => `):], e)
-		return true
+	if rest, ok := cutPrefix(b, "Failed command on session "); ok {
+		return p.parseV5FailedCommand(rest, e)
 	}
-	if c, ok := cutPrefix(b, "Accepted "); ok {
-		if d, ok := cutPrefix(c, "message "); ok {
-			return p.parseV5AcceptedMessage(d, e)
-		}
-		c, ok = cutPrefix(c, "authentication for user ")
-		return ok && p.parseV5AcceptedLogin(c, e)
+	if rest, ok := cutPrefix(b, "Accepted message "); ok {
+		return p.parseV5AcceptedMessage(rest, e)
 	}
-	e.Kind = LostConnection
-	c, ok := cutPrefix(b, "Closing session ")
-	if ok {
-		e.Kind = Disconnect
-	} else if c, ok = cutPrefix(b, "Received disconnect from session "); !ok {
-		if c, ok = cutPrefix(b, "Disconnecting session "); !ok {
-			return false
-		}
+	if rest, ok := cutPrefix(b, "Accepted authentication for user "); ok {
+		return p.parseV5AcceptedLogin(rest, e)
 	}
-	id, _, ok := cutSessionID(c)
-	if !ok || !p.setSessionSource(p.queueKey(id), e) {
+
+	rest, ok := cutAnyPrefix(b, "Closing session ", "Received disconnect from session ", "Disconnecting session ")
+	if !ok {
 		return false
 	}
-	p.sessions.remove(p.queueKey(id))
+	session, _ := p.cutV5Session(rest, e)
+	if session == nil {
+		return false
+	}
+
+	p.sessions.remove(session.key)
+	e.Kind = LostConnection
+	if hasPrefix(b, "Closing ") {
+		e.Kind = Disconnect
+	}
 	return true
 }
 
-func (p *opensmtpdParser) parseV5NewSession(b []byte, e *Event) bool {
-	id, b, ok := cutSessionID(b)
+// cutV5Session is like findSession for the session whose ID begins b. It also returns the text after the ID.
+func (p *opensmtpdParser) cutV5Session(b []byte, e *Event) (session *pendingEntry, rest []byte) {
+	id, rest, ok := cutSessionID(b)
 	if !ok {
+		return nil, nil
+	}
+	return p.findSession(p.queueKey(id), e), rest
+}
+
+func (p *opensmtpdParser) parseV5NewSession(b []byte, e *Event) bool {
+	id, b, hasID := cutSessionID(b)
+	b, hasHost := cutPrefix(b, " from host ")
+	if !hasID || !hasHost {
 		return false
 	}
-	if b, ok = cutPrefix(b, " from host "); !ok {
+
+	b, isBracketed := cutPrefix(skipHostName(b), " [")
+	client, rest, ok := parseAddrUntil(trimPrefix(b, "IPv6:"), "]")
+	if !isBracketed || !ok || len(rest) > 0 {
+		p.sessions.remove(p.queueKey(id)) // an older session with the same ID
 		return false
 	}
-	b, ok = cutPrefix(b[countLeading(b, classHost, 256):], " [")
-	b, _ = cutPrefix(b, "IPv6:")
-	n := bytes.IndexByte(b, ']')
-	if !ok || n < 0 || n+1 != len(b) {
-		return p.beginSession(p.queueKey(id), e.Source, false, e)
+
+	p.beginSession(p.queueKey(id), client, e)
+	return true
+}
+
+func (p *opensmtpdParser) parseV5FailedCommand(b []byte, e *Event) bool {
+	session, b := p.cutV5Session(b, e)
+	b, isQuoted := cutPrefix(b, `: "`)
+	command, result, hasResult := cutLast(b, `" => `)
+	if session == nil || !isQuoted || !hasResult {
+		return false
 	}
-	a, ok := parseAddr(b[:n])
-	return p.beginSession(p.queueKey(id), a, ok, e)
+
+	p.parseFailedCommand(command, result, e)
+	return true
 }
 
 func (p *opensmtpdParser) parseV5AcceptedMessage(b []byte, e *Event) bool {
-	n := bytes.IndexByte(b, ' ')
-	if n < 0 || n > 32 {
+	id, b, _ := cut(b, " ")
+	b, ok := cutPrefix(b, "on session ")
+	if !ok || len(id) > 32 {
 		return false
 	}
-	b, ok := cutPrefix(b[n:], " on session ")
-	if !ok {
+	session, b := p.cutV5Session(b, e)
+	if session == nil {
 		return false
 	}
-	id, b, ok := cutSessionID(b)
-	if !ok || !p.setSessionSource(p.queueKey(id), e) {
-		return false
-	}
+
 	e.Kind = Delivered
 	e.Count = 1
-	if w := p.sessions.get(p.queueKey(id)); !w.trapExempt && p.traps.matchOpenSMTPDMessage(b) {
+	if !session.trapExempt && p.traps.matchOpenSMTPDMessage(b) {
 		e.Kind = Trap
 	}
 	return true
 }
 
 func (p *opensmtpdParser) parseV5AcceptedLogin(b []byte, e *Event) bool {
-	const on = " on session "
-	i := lastIndex(b, on)
-	if i < 0 || len(b) > maxUntruncatedLen || len(b) != i+len(on)+16 { // the client controls the user name, so the ID must end the line
+	// The client controls the user name, so the ID must end the line.
+	user, id, _ := cutLast(b, " on session ")
+	if len(id) != sessionIDLen || len(b) > maxUntruncatedLen {
 		return false
 	}
-	key := p.queueKey(b[i+len(on):])
-	if !p.setSessionSource(key, e) {
+	session := p.findSession(p.queueKey(id), e)
+	if session == nil {
 		return false
 	}
+
 	e.Kind = AuthSuccess
-	p.setLogin(b[:i], e)
-	p.recordLogin(key, e)
+	p.setLogin(user, e)
+	p.recordLogin(session, e)
 	return true
 }

@@ -2,6 +2,7 @@ package maillog
 
 import (
 	"bytes"
+	"fmt"
 	"net/netip"
 	"slices"
 )
@@ -33,58 +34,62 @@ const sendmailCallTTLSeconds = 60
 // after "cwd=", which is "DIR N args: ARG ARG" (log_arguments in exim.c). DIR may contain any byte, so the line is
 // ignored if " args: " occurs twice.
 func (p *eximParser) recordSendmailCall(b []byte, at int64) {
-	marker := []byte(" args: ")
-	i := bytes.Index(b, marker)
-	if i < 0 { // the directory name contains a newline
+	if !contains(b, " args: ") { // the directory name contains a newline
 		p.untrustedBytes = maxPathLen - len(b)
 		return
 	}
-	if !p.outgoingState.enabled || bytes.LastIndex(b, marker) != i || !submitsMessage(b[i+len(marker):]) {
+
+	head, args, ok := cutUnique(b, " args: ")
+	if !ok || !p.outgoing.enabled || !submitsMessage(args) {
 		return
 	}
-	dir := b[:i]
-	n := bytes.LastIndexByte(dir, ' ')
-	if n <= 0 || countLeading(dir[n+1:], classDigit, 9) != i-n-1 || dir[0] != '/' {
+	dir, count, ok := cutLast(head, " ")
+	isCount := len(count) <= 9 && consistsOf(count, isDigit)
+	if !ok || !isCount || !hasPrefix(dir, "/") {
 		return
 	}
 
 	if len(p.sendmailCalls) == maxSendmailCalls {
 		p.sendmailCalls = p.sendmailCalls[1:]
 	}
-	p.sendmailCalls = append(p.sendmailCalls, sendmailCall{at, p.queueKey(p.pid), bytes.Clone(dir[:n])})
+	call := sendmailCall{calledAt: at, process: p.queueKey(p.pid), dir: bytes.Clone(dir)}
+	p.sendmailCalls = append(p.sendmailCalls, call)
 }
 
 // submitsMessage reports whether an Exim command with these arguments accepts a message from a program. Exim also
 // invokes itself to deliver (-Mc), to run its queue (-q), to send a bounce (-E), and with -b options other than -bm.
 func submitsMessage(args []byte) bool {
 	for word := range bytes.SplitSeq(args, []byte(" ")) {
-		if hasPrefix(word, "-M") || hasPrefix(word, "-q") || hasPrefix(word, "-E") || hasPrefix(word, "-b") && string(word) != "-bm" {
+		if hasAnyPrefix(word, "-M", "-q", "-E", "-b") && string(word) != "-bm" {
 			return false
 		}
 	}
 	return true
 }
 
-// takeCallerDir returns the working directory of the program that submitted the message of the current line, and forgets
-// its sendmail call. If the log has no PIDs and the candidate calls have different directories, it returns nil.
+// takeCallerDir returns the working directory of the program that submitted the message of the current line, and
+// forgets its sendmail call. If the log has no PIDs and the candidate calls have different directories, it returns nil.
 func (p *eximParser) takeCallerDir(user []byte, now int64) []byte {
-	isExpired := func(c sendmailCall) bool { return now-c.calledAt > sendmailCallTTLSeconds }
+	isExpired := func(call sendmailCall) bool { return now-call.calledAt > sendmailCallTTLSeconds }
 	p.sendmailCalls = slices.DeleteFunc(p.sendmailCalls, isExpired)
 
+	// Prefer a directory that is named after the user.
 	process := p.queueKey(p.pid)
 	best := -1
 	var dir []byte // nil if the best candidates differ
 	bestUserOwned := false
-	for i, c := range p.sendmailCalls {
-		if c.process != process {
+	for i, call := range p.sendmailCalls {
+		if call.process != process {
 			continue
 		}
-		switch userOwned := hasPathElement(c.dir, user); {
-		case best < 0 || userOwned && !bestUserOwned:
+
+		userOwned := hasPathElement(call.dir, user)
+		switch {
+		case best < 0, userOwned && !bestUserOwned:
 			best = i
-			dir = c.dir
+			dir = call.dir
 			bestUserOwned = userOwned
-		case userOwned == bestUserOwned && !bytes.Equal(c.dir, dir):
+		case userOwned == bestUserOwned && !bytes.Equal(call.dir, dir):
 			dir = nil
 		}
 	}
@@ -108,40 +113,56 @@ func hasPathElement(path, name []byte) bool {
 // trackProgramMessage records a message that a local program sent as user. path is the program's directory or script,
 // if it was logged. Such a message has no client address.
 func (s *commonState) trackProgramMessage(key uint64, user, path []byte, now int64) {
-	w := s.transit.add(key, netip.Addr{}, now, false)
-	w.trapExempt = true
-	w.senderKind = ByProgram
-	s.setProgramSender(w, user, path)
+	message := s.transit.add(key, netip.Addr{}, now)
+	message.trapExempt = true
+	message.senderKind = ByProgram
+	s.setProgramSender(message, user, path)
 }
 
-// setProgramSender records the user and path of the sending program as a single NUL-separated name.
-func (s *commonState) setProgramSender(w *pendingEntry, user, path []byte) {
-	name := append(s.outgoingState.nameBuf[:0], user...)
+// setProgramSender records the user and path of the program that sent a message.
+func (s *commonState) setProgramSender(message *pendingEntry, user, path []byte) {
+	name := user
 	if len(path) > 0 {
-		name = append(append(name, 0), path...)
-		name = name[:min(len(name), maxLoginLen)]
+		name = s.outgoing.joinProgramName(user, path)
 	}
-	w.senderHash = uint32(s.nameHasher.userHash(name) >> 32)
-	s.outgoingState.senderNames.put(w.senderHash, name)
-	s.outgoingState.nameBuf = name
+	message.senderHash = s.storeSenderName(name)
+}
+
+// joinProgramName returns a user and a path as a single NUL-separated name, which is valid until the next call.
+func (o *outgoingTracker) joinProgramName(user, path []byte) []byte {
+	o.nameBuf = fmt.Appendf(o.nameBuf[:0], "%s\x00%s", user, path)
+	return truncate(o.nameBuf, maxLoginLen)
+}
+
+// storeSenderName adds a name to the table of senders, and returns its hash.
+func (s *commonState) storeSenderName(name []byte) uint32 {
+	nameHash := uint32(s.userHash(name) >> 32)
+	s.outgoing.senderNames.put(nameHash, name)
+	return nameHash
 }
 
 // parseOriginatingScript parses "header X-PHP-Originating-Script: UID:FILE from local; ..." after "info: ". PHP adds
 // this header with mail.add_x_header, and Postfix logs it if header_checks has an INFO action for it.
 func (p *postfixParser) parseOriginatingScript(id, b []byte, at int64) {
-	file, ok := cutPrefix(b, "header X-PHP-Originating-Script: ")
-	if !ok || !p.outgoingState.enabled {
+	b, ok := cutPrefix(b, "header X-PHP-Originating-Script: ")
+	if !ok || !p.outgoing.enabled {
 		return
 	}
-	uid := countLeading(file, classDigit, 10)
-	file, ok = cutPrefix(file[uid:], ":")
-	end := bytes.Index(file, []byte(" from local; "))
-	w := p.transit.getUnexpired(p.queueKey(id), at)
-	if !ok || uid == 0 || end <= 0 || w == nil || w.senderKind != ByProgram {
+	message := p.transit.getUnexpired(p.queueKey(id), at)
+	if message == nil || message.senderKind != ByProgram {
 		return
 	}
-	if user, _, hasPath := bytes.Cut(p.outgoingState.senderNames.lookup(w.senderHash), []byte{0}); !hasPath {
-		p.setProgramSender(w, bytes.Clone(user), file[:end])
+
+	uid, b := cutLeading(b, isDigit, 10)
+	b, hasColon := cutPrefix(b, ":")
+	file, _, isLocal := cut(b, " from local; ")
+	hasUID := len(uid) > 0 && hasColon
+	if !hasUID || !isLocal || len(file) == 0 {
+		return
+	}
+
+	if user, path := p.outgoing.senderNames.lookupProgram(message.senderHash); path == nil {
+		p.setProgramSender(message, user, file)
 	}
 }
 
@@ -151,36 +172,32 @@ func (p *postfixParser) parseOriginatingScript(id, b []byte, at int64) {
 // ignored.
 func (p *Parser) parsePHPMail(h *header) {
 	b, ok := cutPrefix(h.msg, "mail() on [")
-	end := bytes.Index(b, []byte("]: To: "))
-	if !ok || !p.outgoingState.enabled || end <= 0 {
+	file, b, hasRecipients := cut(b, "]: To: ")
+	if !ok || !p.outgoing.enabled || !hasRecipients || len(file) == 0 {
 		return
 	}
 	p.lineProvidesContext = true
-	file := b[:end]
-	to := b[end+len("]: To: "):]
-	if i := bytes.Index(file, []byte("(")); i > 0 {
+
+	if i := index(file, "("); i > 0 {
 		file = file[:i]
 	}
-	to, _, _ = bytes.Cut(to, []byte(" -- "))
-	name := append(append(p.outgoingState.nameBuf[:0], 0), file[:min(len(file), maxLoginLen-1)]...)
-	p.outgoingState.nameBuf = name
-	script := uint32(p.nameHasher.userHash(name) >> 32)
-	p.outgoingState.senderNames.put(script, name)
-	for one := range bytes.SplitSeq(to, []byte(",")) {
-		if i := bytes.LastIndexByte(one, '<'); i >= 0 {
-			one = bytes.TrimSuffix(one[i+1:], []byte(">"))
+	script := p.storeSenderName(p.outgoing.joinProgramName(nil, file))
+
+	for to := range bytes.SplitSeq(textBefore(b, " -- "), []byte(",")) {
+		if _, address, ok := cutLast(to, "<"); ok {
+			to = trimSuffix(address, ">")
 		}
-		key, _ := p.nameHasher.outgoingHashes(bytes.TrimSpace(one))
-		p.outgoingState.phpScripts.add(max(1, key), netip.Addr{}, h.readTime.Unix(), false).senderHash = script
+		key := max(1, p.recipientHash(bytes.TrimSpace(to)))
+		p.outgoing.phpScripts.add(key, netip.Addr{}, h.readTime.Unix()).senderHash = script
 	}
 }
 
 // scriptForRecipient returns the script that sent a message to the recipient, according to PHP's mail log.
 func (o *outgoingTracker) scriptForRecipient(to uint64, now int64) []byte {
-	w := o.phpScripts.getUnexpired(max(1, to), now)
-	if w == nil {
+	script := o.phpScripts.getUnexpired(max(1, to), now)
+	if script == nil {
 		return nil
 	}
-	_, path, _ := bytes.Cut(o.senderNames.lookup(w.senderHash), []byte{0})
+	_, path := o.senderNames.lookupProgram(script.senderHash)
 	return path
 }

@@ -1,36 +1,34 @@
 package maillog
 
-import "bytes"
-
 // postscreenLineRules match all postscreen lines except rejections. Each line has a literal prefix and then the client
 // as [IP]:PORT. If the beforeClient field is set, the prefix is first followed by a number or duration and that
 // separator.
-var postscreenLineRules = [...]struct {
+var postscreenLineRules = []struct {
 	prefix       string
-	beforeClient []byte
+	beforeClient string
 	kind         Kind
 }{
-	{"CONNECT from ", nil, Connect},
-	{"DISCONNECT ", nil, Disconnect},
-	{"PASS NEW ", nil, Other},
-	{"PASS OLD ", nil, Other},
-	{"PREGREET ", []byte(" from "), Pregreet},
-	{"DNSBL rank ", []byte(" for "), DNSBLReject},
-	{"HANGUP after ", []byte(" from "), LostConnection},
-	{postscreenNewlinePrefix, nil, ProtocolError},
-	{"COMMAND TIME LIMIT from ", nil, ProtocolError},
-	{"COMMAND COUNT LIMIT from ", nil, ProtocolError},
-	{"COMMAND LENGTH LIMIT from ", nil, ProtocolError},
-	{postscreenPipeliningPrefix, nil, ProtocolError},
-	{"NON-SMTP COMMAND from ", nil, ProtocolError},
-	{"DATA without valid RCPT from ", nil, ProtocolError},
-	{"BDAT without valid RCPT from ", nil, ProtocolError},
-	{"WHITELISTED ", nil, Other},
-	{"ALLOWLISTED ", nil, Other},
-	{"BLACKLISTED ", nil, Other},
-	{"DENYLISTED ", nil, Other},
-	{"WHITELIST VETO ", nil, Other},
-	{"ALLOWLIST VETO ", nil, Other},
+	{"CONNECT from ", "", Connect},
+	{"DISCONNECT ", "", Disconnect},
+	{"PASS NEW ", "", Other},
+	{"PASS OLD ", "", Other},
+	{"PREGREET ", " from ", Pregreet},
+	{"DNSBL rank ", " for ", DNSBLReject},
+	{"HANGUP after ", " from ", LostConnection},
+	{postscreenNewlinePrefix, "", ProtocolError},
+	{"COMMAND TIME LIMIT from ", "", ProtocolError},
+	{"COMMAND COUNT LIMIT from ", "", ProtocolError},
+	{"COMMAND LENGTH LIMIT from ", "", ProtocolError},
+	{postscreenPipeliningPrefix, "", ProtocolError},
+	{"NON-SMTP COMMAND from ", "", ProtocolError},
+	{"DATA without valid RCPT from ", "", ProtocolError},
+	{"BDAT without valid RCPT from ", "", ProtocolError},
+	{"WHITELISTED ", "", Other},
+	{"ALLOWLISTED ", "", Other},
+	{"BLACKLISTED ", "", Other},
+	{"DENYLISTED ", "", Other},
+	{"WHITELIST VETO ", "", Other},
+	{"ALLOWLIST VETO ", "", Other},
 }
 
 const (
@@ -43,11 +41,9 @@ const (
 func (p *postfixParser) classifyPostscreenStep(prefix string, client, rest []byte, e *Event) {
 	switch {
 	case e.Kind == Pregreet:
-		text, _ := cutPrefix(rest, ": ")
-		p.applyEarlyInput(classifyEarlyInput(text), e)
+		p.applyEarlyInput(classifyEarlyInput(trimPrefix(rest, ": ")), e)
 	case prefix == postscreenPipeliningPrefix:
-		rest, _ = cutPrefix(rest, " after ")
-		command, text, _ := bytes.Cut(rest, []byte(": "))
+		command, text, _ := cut(trimPrefix(rest, " after "), ": ")
 		p.applyEarlyInput(classifyPipelinedInput(command, text), e)
 		if startsWithCommand(text, "quit") { // the command before it has its own line if it was an offence
 			e.Kind = Other
@@ -59,55 +55,35 @@ func (p *postfixParser) classifyPostscreenStep(prefix string, client, rest []byt
 	case e.Kind == Disconnect:
 		p.step.kind = stepClosed
 	}
+
 	if p.step.kind != stepNone {
 		p.step.session = p.queueKey(client)
 	}
 }
 
-func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
-	m, _ = cutPrefix(m, "NOQUEUE: ")
-	if len(m) == 0 {
-		return false
+func (p *postfixParser) parsePostscreen(msg []byte, e *Event) bool {
+	msg = trimPrefix(msg, "NOQUEUE: ")
+	if b, ok := cutPrefix(msg, "reject: "); ok {
+		return p.parsePostscreenReject(b, e)
 	}
-	if b, ok := cutPrefix(m, "reject: "); ok {
-		if !parsePostscreenReject(b, e) {
-			return false
-		}
-		from, to, _, _ := parseEnvelope(b)
-		p.setRejectedRecipient(to, e)
-		if e.isRelayAttempt() {
-			e.Sender = p.envelopeSenderHash(from)
-			e.SameMessage = p.lastRelayDenied.isRepeat(e, 0)
-		}
-		if p.traps.matchPostfixReply(b) {
-			e.Kind = Trap
-		}
-		return true
-	}
-	for i := range postscreenLineRules {
-		l := &postscreenLineRules[i]
-		if m[0] != l.prefix[0] {
-			continue
-		}
-		b, ok := cutPrefix(m, l.prefix)
+
+	for _, rule := range postscreenLineRules {
+		b, ok := cutPrefix(msg, rule.prefix)
 		if !ok {
 			continue
 		}
-		if n := len(l.beforeClient); n > 0 {
-			i := bytes.Index(b[:min(len(b), 24+n)], l.beforeClient)
-			if i < 0 {
-				return false
-			}
-			b = b[i+n:]
-		}
-		a, rest, ok := parseBracketedAddr(b)
-		if !ok || len(rest) > 0 && rest[0] != ' ' && rest[0] != ':' {
+
+		const maxNumberLen = 24
+		_, b, _ = cutWithin(b, rule.beforeClient, maxNumberLen+len(rule.beforeClient))
+		addr, rest, ok := parseBracketedAddr(b)
+		if !ok || !endsOrContinuesWith(rest, " ", ":") {
 			return false
 		}
-		e.Kind = l.kind
-		e.Source = a
-		e.FromPostscreen = l.kind == DNSBLReject
-		p.classifyPostscreenStep(l.prefix, b[:len(b)-len(rest)], rest, e)
+
+		e.Kind = rule.kind
+		e.Source = addr
+		e.FromPostscreen = rule.kind == DNSBLReject
+		p.classifyPostscreenStep(rule.prefix, b[:len(b)-len(rest)], rest, e)
 		return true
 	}
 	return false
@@ -115,29 +91,44 @@ func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
 
 // parsePostscreenReject parses the text after "reject: " in a postscreen line: "{RCPT|CONNECT|connect|...} from
 // [IP]:PORT: REPLY; from=<SENDER>, to=<RECIPIENT>, ...".
-func parsePostscreenReject(b []byte, e *Event) bool {
-	n := countLeading(b, classLetter, 24)
-	c, ok := cutPrefix(b[n:], " from ")
-	if !ok || n == 0 {
+func (p *postfixParser) parsePostscreenReject(b []byte, e *Event) bool {
+	stage, client := cutLeading(b, isAlpha, 24)
+	client, ok := cutPrefix(client, " from ")
+	if !ok || len(stage) == 0 {
 		return false
 	}
-	a, rest, ok := parseBracketedAddr(c)
+	addr, rest, _ := parseBracketedAddr(client)
+	reply, ok := cutPrefix(rest, ": ")
 	if !ok {
 		return false
 	}
-	r, ok := cutPrefix(rest, ": ")
-	if !ok {
-		return false
+
+	e.Source = addr
+	classifyPostscreenReply(reply, e)
+	e.setFault(reply)
+
+	from, to, _, _ := parseEnvelope(b)
+	p.setRejectedRecipient(to, e)
+	if e.isRelayAttempt() {
+		e.Sender = p.envelopeSenderHash(from)
+		e.SameMessage = p.lastRelayDenied.isRepeat(e, 0)
 	}
-	e.Source = a
-	e.Kind = Other
-	_, text := splitReply(r)
+	if p.traps.matchPostfixReply(b) {
+		e.Kind = Trap
+	}
+	return true
+}
+
+// classifyPostscreenReply sets the kind and the DNSBL fields of e from the SMTP reply in a rejection.
+func classifyPostscreenReply(reply []byte, e *Event) {
+	_, text := splitReply(reply)
 	switch {
 	case hasPrefix(text, "Service unavailable; client ["):
-		e.Kind, e.DNSBLZone = classifyDNSBLReply(text), postfixDNSBLZone(r, a, postscreenDNSBLTemplates)
+		e.Kind = classifyDNSBLReply(text)
+		e.DNSBLZone = postfixDNSBLZone(reply, e.Source, postscreenDNSBLTemplates)
 		e.DNSBLFailed = e.Kind == Other && e.DNSBLZone != nil
 		e.FromPostscreen = e.DNSBLZone != nil
-	case len(r) > 0 && r[0] == '4' && hasPrefix(text, "Service currently unavailable"):
+	case hasPrefix(reply, "4") && hasPrefix(text, "Service currently unavailable"):
 		// postscreen defers a client that has just passed its deep protocol tests, which has the same effect as
 		// greylisting.
 		e.Kind = Greylisted
@@ -145,7 +136,7 @@ func parsePostscreenReject(b []byte, e *Event) bool {
 		e.Kind = ProtocolError
 	case hasPrefix(text, "too many connections"):
 		e.Kind = RateLimit
+	default:
+		e.Kind = Other
 	}
-	e.setFault(r)
-	return true
 }

@@ -3,6 +3,9 @@ package maillog
 import (
 	"bytes"
 	"encoding/base64"
+	"fmt"
+	"slices"
+	"strings"
 	"unicode"
 	"unicode/utf8"
 
@@ -23,73 +26,55 @@ const (
 //   - The result has at most 300 characters.
 func Redact(line []byte) string {
 	line = bytes.TrimRight(line, "\r\n")
-	long := len(line) > maxRedactInputLen
-	if long {
-		line = line[:maxRedactInputLen]
-		for len(line) > 0 && isLocalPartByte(line[len(line)-1]) { // drop what may be the start of a truncated address
-			line = line[:len(line)-1]
-		}
+	isTruncated := len(line) > maxRedactInputLen
+	if isTruncated {
+		// Drop what may be the start of a truncated address.
+		line = trimTrailing(line[:maxRedactInputLen], isLocalPartByte)
 	}
-	out := make([]byte, 0, min(len(line)+16, maxRedactInputLen+64))
-	for i := 0; i < len(line); {
-		c := line[i]
-		if c == '@' {
-			out = append(maskLocalPart(out), '@')
-			i++
-			continue
-		}
-		if c < utf8.RuneSelf {
-			if c < ' ' || c == 0x7f {
-				out = append(out, '\\', 'x', hexDigit(c>>4), hexDigit(c))
-			} else {
-				out = append(out, c)
-			}
-			i++
-			if c == '=' && bytes.HasSuffix(out, []byte("sasl_username=")) && i < len(line) {
-				n := bytes.IndexByte(line[i:], ',')
-				if n < 0 {
-					n = len(line) - i
-				}
-				out = append(out, maskName(line[i:i+n])...)
-				i += n
-			}
-			if c == ' ' || c == '"' || c == 'n' && bytes.HasSuffix(out, []byte(`\n`)) {
-				if n := passwordLen(out, line[i:]); n > 0 {
-					out = append(out, "***"...)
-					i += n
-				}
-			}
-			continue
-		}
-		r, n := utf8.DecodeRune(line[i:])
-		switch {
-		case r == utf8.RuneError && n == 1:
-			out = append(out, '\\', 'x', hexDigit(c>>4), hexDigit(c))
-		case !unicode.IsPrint(r):
-			out = append(out, '\\', 'u', '{')
-			for shift := 20; shift >= 0; shift -= 4 {
-				if r>>shift != 0 {
-					out = append(out, hexDigit(byte(r>>shift)))
-				}
-			}
-			out = append(out, '}')
-		default:
-			out = append(out, line[i:i+n]...)
-		}
-		i += n
-	}
-	text := dnsblkey.Mask(string(out))
-	n := 0
-	for i := range text {
-		n++
-		if n == maxRedactedChars {
-			if utf8.RuneCountInString(text[i:]) > 1 || long {
-				return text[:i] + "…"
-			}
-			break
-		}
+
+	text := dnsblkey.Mask(string(maskAndEscape(line)))
+
+	chars := []rune(text)
+	needsEllipsis := len(chars) > maxRedactedChars || len(chars) == maxRedactedChars && isTruncated
+	if needsEllipsis {
+		return string(chars[:maxRedactedChars-1]) + "…"
 	}
 	return text
+}
+
+// maskAndEscape returns a copy of line without names, passwords and unprintable characters.
+func maskAndEscape(line []byte) []byte {
+	out := make([]byte, 0, len(line))
+	for len(line) > 0 {
+		r, size := utf8.DecodeRune(line)
+		char := line[:size]
+		line = line[size:]
+
+		switch {
+		case r == '@':
+			out = append(maskLocalPart(out), '@')
+		case size == 1 && (r == utf8.RuneError || !unicode.IsPrint(r)):
+			out = fmt.Appendf(out, `\x%02x`, char[0])
+		case !unicode.IsPrint(r):
+			out = fmt.Appendf(out, `\u{%x}`, r)
+		default:
+			out = append(out, char...)
+		}
+
+		// Mask a name or password that follows this character.
+		switch {
+		case r == '=' && hasSuffix(out, "sasl_username="):
+			name := textBefore(line, ",")
+			out = append(out, maskName(name)...)
+			line = line[len(name):]
+		case r == ' ', r == '"', r == 'n' && hasSuffix(out, `\n`):
+			if n := passwordLen(out, line); n > 0 {
+				out = append(out, "***"...)
+				line = line[n:]
+			}
+		}
+	}
+	return out
 }
 
 // passwordLen returns the length of the password at the start of rest, or 0 if there is none. The out argument holds
@@ -98,81 +83,68 @@ func Redact(line []byte) string {
 // Dovecot logs passwords if it is configured to. The other servers log them by accident: as the argument of a failed
 // AUTH, or as an unrecognized command if the client sends its credentials although AUTH has failed.
 func passwordLen(out, rest []byte) int {
-	if bytes.HasSuffix(out, []byte("given password: ")) {
+	if hasSuffix(out, "given password: ") {
 		return len(rest)
 	}
-	for _, auth := range [...]string{"auth plain ", "auth login "} {
-		if len(out) >= len(auth) && equalFold(out[len(out)-len(auth):], auth) {
-			return wordLen(rest)
-		}
+
+	lastWords := out[max(0, len(out)-len("auth plain ")):]
+	if equalFold(lastWords, "auth plain ") || equalFold(lastWords, "auth login ") {
+		return wordLen(rest)
 	}
+
 	word := rest
 	if n := bytes.IndexAny(rest, ` "\`); n >= 0 {
 		word = rest[:n]
 	}
-	if echoesCommand(out) && !isKnownCommand(word) || isEncodedText(word) {
+	isInvalidCommand := hasAnySuffix(out, commandEchoes...) && !isKnownCommand(word)
+	if isInvalidCommand || isEncodedText(word) {
 		return len(word)
 	}
 	return 0
 }
 
-// echoesCommand reports whether out ends with a phrase that Exim, OpenSMTPD or Courier logs just before quoting a
-// client's invalid command.
-func echoesCommand(out []byte) bool {
-	for _, s := range [...]string{`syntax error in "`, `last command was "`, `last was "`, ` command="`, `",cmd: `} {
-		if bytes.HasSuffix(out, []byte(s)) {
-			return true
-		}
-	}
-	return false
+// commandEchoes are the phrases that Exim, OpenSMTPD and Courier log just before quoting a client's invalid command.
+var commandEchoes = []string{`syntax error in "`, `last command was "`, `last was "`, ` command="`, `",cmd: `}
+
+// knownCommands are the SMTP commands, and the HTTP methods that scanners send.
+var knownCommands = []string{
+	"auth", "bdat", "connect", "data", "ehlo", "etrn", "expn", "get", "head", "helo", "help", "mail", "noop", "options",
+	"post", "quit", "rcpt", "rset", "starttls", "vrfy",
 }
 
-// isKnownCommand reports whether a word is an SMTP command, or an HTTP method as scanners send it.
 func isKnownCommand(word []byte) bool {
-	for _, verb := range [...]string{"auth", "bdat", "connect", "data", "ehlo", "etrn", "expn", "get", "head", "helo", "help",
-		"mail", "noop", "options", "post", "quit", "rcpt", "rset", "starttls", "vrfy"} {
-		if equalFold(word, verb) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(knownCommands, func(command string) bool { return equalFold(word, command) })
 }
 
 // isEncodedText reports whether a word is the base64 encoding of at least four bytes of text, other than the two
 // prompts of AUTH LOGIN.
 func isEncodedText(word []byte) bool {
-	if len(word) < 8 || len(word)%4 != 0 || string(word) == "UGFzc3dvcmQ6" || string(word) == "VXNlcm5hbWU6" {
+	if len(word) < 8 || len(word)%4 != 0 || isOneOf(word, "UGFzc3dvcmQ6", "VXNlcm5hbWU6") {
 		return false
 	}
+
 	text, err := base64.StdEncoding.AppendDecode(nil, word)
-	return err == nil && utf8.Valid(text) &&
-		!bytes.ContainsFunc(text, func(r rune) bool { return r != 0 && r != '\n' && !unicode.IsPrint(r) })
+	isBinary := func(r rune) bool { return r != 0 && r != '\n' && !unicode.IsPrint(r) }
+	return err == nil && utf8.Valid(text) && !bytes.ContainsFunc(text, isBinary)
 }
 
 // maskLocalPart masks the local part at the end of out. The local part extends back to a delimiter or, if it is quoted,
 // to the opening quote. A preceding "name=" of a log field is kept.
 func maskLocalPart(out []byte) []byte {
-	end := len(out)
-	start := end
-	if end > 0 && out[end-1] == '"' {
-		if i := bytes.LastIndexByte(out[:end-1], '"'); i >= 0 {
-			return append(append(out[:i+1], maskName(out[i+1:end-1])...), '"')
-		}
-		start-- // the opening quote is missing
+	unquoted, isQuoted := cutSuffix(out, `"`)
+	if before, local, ok := cutLast(unquoted, `"`); isQuoted && ok {
+		return fmt.Appendf(before, `"%s"`, maskName(local))
 	}
-	for start > 0 && isLocalPartByte(out[start-1]) {
-		start--
-	}
-	if start == 0 || out[start-1] != '<' {
-		n := start
-		for n < end && (isAlpha(out[n]) || out[n] == '_') {
-			n++
-		}
-		if n > start && n < end && out[n] == '=' {
-			start = n + 1
+
+	// A closing quote without an opening one counts as part of the name.
+	start := len(trimTrailing(unquoted, isLocalPartByte))
+	if !hasSuffix(out[:start], "<") {
+		field, rest := cutLeading(out[start:], func(c byte) bool { return isAlpha(c) || c == '_' }, len(out))
+		if len(field) > 0 && hasPrefix(rest, "=") {
+			start += len(field) + len("=")
 		}
 	}
-	return append(out[:start], maskName(out[start:end])...)
+	return append(out[:start], maskName(out[start:])...)
 }
 
 // maskName returns a new slice with the first character of name followed by "***".
@@ -180,17 +152,16 @@ func maskName(name []byte) []byte {
 	if len(name) == 0 {
 		return nil
 	}
+
 	r, n := utf8.DecodeRune(name)
 	if r == utf8.RuneError || r == '\\' || !unicode.IsPrint(r) {
 		return []byte("***")
 	}
-	return append(append(make([]byte, 0, n+3), name[:n]...), "***"...)
+	return slices.Concat(name[:n], []byte("***"))
 }
 
 // isLocalPartByte reports whether c may occur in an unquoted local part. The backslash is included for bytes that
 // Redact has escaped.
 func isLocalPartByte(c byte) bool {
-	return isAlnum(c) || c >= utf8.RuneSelf || bytes.IndexByte([]byte(".!#$%&'*+/=?^_`{|}~-\\"), c) >= 0
+	return isAlnum(c) || c >= utf8.RuneSelf || strings.IndexByte(".!#$%&'*+/=?^_`{|}~-\\", c) >= 0
 }
-
-func hexDigit(b byte) byte { return "0123456789abcdef"[b&15] }

@@ -1,7 +1,5 @@
 package maillog
 
-import "bytes"
-
 // A Fault says who has caused a rejection or a failed session that has no event kind of its own.
 type Fault uint8
 
@@ -14,12 +12,13 @@ const (
 
 // IsRejection reports whether the server has rejected or deferred something because of the client.
 func (e *Event) IsRejection() bool {
-	return e.Fault == ClientFault || e.Kind.Has(RejectsCommand) || e.Kind < NumKinds && kinds[e.Kind].Rejection != ""
+	return e.Fault == ClientFault || e.Kind.Has(RejectsCommand) || e.Kind.Info().Rejection != ""
 }
 
 // IsFruitlessSession reports whether the event ends a session, which is not known to have brought mail.
 func (e *Event) IsFruitlessSession() bool {
-	return e.Kind == LostConnection || e.Kind == Disconnect && !e.hadMessage
+	disconnectedWithoutMail := e.Kind == Disconnect && !e.hadMessage
+	return e.Kind == LostConnection || disconnectedWithoutMail
 }
 
 // setFault sets the fault of an Other event from the SMTP reply that rejected the client.
@@ -28,31 +27,32 @@ func (e *Event) setFault(reply []byte) {
 		return
 	}
 
-	rc, text := splitReply(reply)
+	code, text := splitReply(reply)
 	text, _ = skipEchoedInput(text)
-	text, _, _ = bytes.Cut(text, postfixFromMarker)
-	isMailboxOrSystemStatus := rc.subject == '2' || rc.subject == '3' // see RFC 3463
+	text = textBefore(text, postfixFromMarker)
+	isMailboxOrSystemStatus := code.subject == '2' || code.subject == '3' // see RFC 3463
 
 	e.Fault = ClientFault
-	if !rc.permanent || isMailboxOrSystemStatus || e.DNSBLFailed || isLocalError(text) {
+	if !code.permanent || isMailboxOrSystemStatus || e.DNSBLFailed || isLocalError(text) {
 		e.Fault = ServerFault
 	}
 }
 
-// setRejectedRecipient describes the recipient of a rejection. Until a local domain is known, all domains count as local.
+// setRejectedRecipient describes the recipient of a rejection.
 func (s *commonState) setRejectedRecipient(to []byte, e *Event) {
-	at := lastAtSign(to)
-	switch {
-	case len(to) == 0 || !e.IsRejection():
-	case e.Kind == UnknownRecipient:
-		e.User = s.recipientHashAt(to, at)
-	case e.Kind == RelayDenied:
-		e.User = s.relayRecipientHash(to, at)
+	if len(to) == 0 || !e.IsRejection() {
+		return
+	}
+
+	switch e.Kind {
+	case UnknownRecipient:
+		e.User = s.recipientHash(to)
+	case RelayDenied:
+		e.User = s.relayRecipientHash(to)
 	default:
-		e.OrigRecipient = s.relayRecipientHash(to, at)
-		isForeign := at >= 0 && !s.acceptedDomains.isEmpty() && !s.acceptedDomains.has(uint32(e.OrigRecipient))
+		e.OrigRecipient = s.relayRecipientHash(to)
 		// A greylisted sender may yet deliver, to a local domain that has had no mail so far.
-		e.ForeignRecipient = isForeign && e.Kind != Greylisted
+		e.ForeignRecipient = e.Kind != Greylisted && s.isForeignRecipient(to)
 	}
 }
 

@@ -84,8 +84,8 @@ func TestOutgoingDetectsLocalDomains(t *testing.T) {
 	} {
 		p := New(Options{Seed: 1, Outgoing: true, Domains: []string{"named.example"}})
 		collectOutgoing(p, strings.Split(c.lines, "\n")...)
-		if !p.lineHasOutgoing || p.outgoingState.currentResult.LocalDomain != c.isLocal {
-			t.Errorf("%s: has Outgoing = %v, local domain = %v", c.name, p.lineHasOutgoing, p.outgoingState.currentResult.LocalDomain)
+		if !p.lineHasOutgoing || p.outgoing.currentResult.LocalDomain != c.isLocal {
+			t.Errorf("%s: has Outgoing = %v, local domain = %v", c.name, p.lineHasOutgoing, p.outgoing.currentResult.LocalDomain)
 		}
 	}
 }

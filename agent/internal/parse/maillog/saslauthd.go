@@ -28,11 +28,12 @@ const saslMatchWindowSeconds = 3
 // expireOldNames records the time of a new saslauthd or Postfix line, and discards any login name that has waited too
 // long for its Postfix failure line.
 func (a *saslNameMatcher) expireOldNames(log uint32, now int64) {
-	if d := now - a.lastLineAt; d > saslMatchWindowSeconds || d < -saslMatchWindowSeconds {
+	if !isWithin(saslMatchWindowSeconds, a.lastLineAt, now) {
 		a.logID = log
 		a.unmatchedCount = 0
 		a.ambiguous = false
 	}
+
 	a.lastLineAt = now
 	a.ambiguous = a.ambiguous || a.logID != log
 }
@@ -62,6 +63,7 @@ func (a *saslNameMatcher) takeName(log uint32, now int64, n int) []byte {
 		a.ambiguous = true
 		return nil
 	}
+
 	a.unmatchedCount -= n
 	return a.name
 }
@@ -74,30 +76,31 @@ func (p *postfixParser) saslNamesOfHost() *saslNameMatcher {
 // parseSaslauthd extracts the login name from a failure logged by saslauthd or plesk_saslauthd.
 func (p *postfixParser) parseSaslauthd(h *header, now int64) {
 	// Older versions of plesk_saslauthd misspell "authentication".
-	for _, words := range [...]string{"failed mail authentication attempt for user '", "failed mail authenticatication attempt for user '"} {
-		if b, ok := cutPrefix(h.msg, words); ok {
-			if i := lastIndex(b, "' (password len="); i >= 0 {
-				p.saslNamesOfHost().addName(h.logID, now, b[:i], nil)
-			}
-			return
+	b, isPlesk := cutAnyPrefix(h.msg,
+		"failed mail authentication attempt for user '", "failed mail authenticatication attempt for user '")
+	if isPlesk {
+		if user, _, ok := cutLast(b, "' (password len="); ok {
+			p.saslNamesOfHost().addName(h.logID, now, user, nil)
 		}
+		return
 	}
+
 	// Cyrus saslauthd logs "do_auth : auth failure: [user=U] [service=smtp] [realm=R] [mech=M] [reason=..]".
 	// Some builds log only spaces in place of the function name.
-	b, _ := cutPrefix(h.msg, "do_auth")
+	b = trimPrefix(b, "do_auth")
 	b, ok := cutPrefix(bytes.TrimLeft(b, " "), ": auth failure: [user=")
 	if !ok {
 		return
 	}
-	user, b, ok := bytes.Cut(b, []byte("] [service=smtp] [realm="))
-	i := lastIndex(b, "] [mech=")
-	if !ok || i < 0 {
+	user, b, _ := cut(b, "] [service=smtp] [realm=")
+	realm, _, ok := cutLast(b, "] [mech=")
+	if !ok {
 		return // the failure is for another service, such as IMAP
 	}
+
 	// The SASL library splits a login name into user and realm at its last @ (saslauthd_verify_password in checkpw.c).
 	// With the -r option, saslauthd has already joined them again, so the realm must not be appended twice.
-	realm := b[:i]
-	if bytes.HasSuffix(user, realm) && bytes.IndexByte(user, '@') >= 0 {
+	if bytes.HasSuffix(user, realm) && contains(user, "@") {
 		realm = nil
 	}
 	p.saslNamesOfHost().addName(h.logID, now, user, realm)

@@ -3,6 +3,7 @@ package maillog
 import (
 	"bytes"
 	"net/netip"
+	"strings"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 )
@@ -21,7 +22,7 @@ import (
 // In "QUEUEID: to=<R>, ... relay=MX [IP], ..., stat=...", the relay is the destination.
 type sendmailParser struct {
 	*commonState
-	rejectedRecipients pendingTable // rejected recipients per queue ID; the count may include dataAbortedFlag
+	rejectedRecipients pendingTable // a rejectionCount for each queue ID
 	processLogins      pendingTable // maps a process to its authenticated user, if Options.Outgoing is set
 
 	lastPregreet repeatDetector
@@ -31,96 +32,82 @@ type sendmailParser struct {
 	lastSenders recent.LRU[netip.Addr, uint32]
 }
 
-// dataAbortedFlag is a bit in the stored count of rejected recipients. It is set if the client disconnected while
-// sending the message.
-const dataAbortedFlag = 1 << 19
-
 func (p *sendmailParser) parse(h *header, e *Event) bool {
-	if c, ok := cutPrefix(h.msg, "AUTH=server, relay="); ok { // this line has no queue ID
-		return p.parseLogin(h, c, e)
+	// The queue ID is absent in these lines if no message has begun.
+	id, b, hasID := cutQueueID(h.msg)
+	if rest, ok := cutPrefix(b, "AUTH=server, relay="); ok {
+		return p.parseLogin(h, rest, e)
 	}
-	if c, ok := cutPrefix(h.msg, "ruleset="); ok { // the queue ID is absent if no message has begun
-		return parseRuleset(c, e)
+	if rest, ok := cutPrefix(b, "ruleset="); ok {
+		if !hasID {
+			return parseRuleset(rest, e)
+		}
+		return p.parseMessageRuleset(id, rest, e)
 	}
-	id, b, ok := cutQueueID(h.msg)
-	if !ok || len(b) < 8 {
+	if !hasID || len(b) < 8 || hasPrefix(b, "STARTTLS=") {
 		return false
 	}
-	switch b[0] {
-	case 't':
-		if c, ok := cutPrefix(b, "to="); ok { // delivery lines are the most common kind in a Sendmail log
-			return p.transit.enabled && p.parseDelivery(id, c, e)
-		}
-	case 'f':
-		if c, ok := cutPrefix(b, "from="); ok {
-			return p.parseFromLine(h, id, c, e)
-		}
-	case '<':
-		return p.parseUnknownUser(h, id, b[1:], e)
-	case 'r':
-		if c, ok := cutPrefix(b, "ruleset="); ok {
-			return p.parseMessageRuleset(id, c, e)
-		}
-		if c, ok := cutPrefix(b, "rejecting "); ok {
-			return p.parsePregreet(c, e)
-		}
-	case 'A':
-		if c, ok := cutPrefix(b, "AUTH failure ("); ok {
-			return p.parseAuthFailure(c, e)
-		}
-		if c, ok := cutPrefix(b, "AUTH=server, relay="); ok {
-			return p.parseLogin(h, c, e)
-		}
-		if hasPrefix(b, "AUTH decode64 error [") {
-			_, ok := parseTrailingRelay(b, e)
-			e.Kind = ProtocolError
-			return ok
-		}
-	case 'S':
-		if hasPrefix(b, "STARTTLS=") {
-			return false
-		}
-	case 'c':
-		if c, ok := cutPrefix(b, "collect: "); ok {
-			return p.parseCollect(id, c, e)
-		}
-	case 'M':
-		if c, ok := cutPrefix(b, "Milter: "); ok {
-			return p.parseMilter(h, id, c, e)
-		}
+
+	// These lines are about a message.
+	if rest, ok := cutPrefix(b, "to="); ok {
+		return p.transit.enabled && p.parseDelivery(id, rest, e)
 	}
-	return parseLostInput(b, e) || parseRelayPrefixedLine(b, e)
+	if rest, ok := cutPrefix(b, "from="); ok {
+		return p.parseFromLine(h, id, rest, e)
+	}
+	if rest, ok := cutPrefix(b, "<"); ok {
+		p.parseUnknownUser(h, id, rest, e)
+		return false
+	}
+	if rest, ok := cutPrefix(b, "collect: "); ok {
+		return p.parseCollect(id, rest, e)
+	}
+	if rest, ok := cutPrefix(b, "Milter: "); ok {
+		return p.parseMilter(h, id, rest, e)
+	}
+	return p.parseSessionLine(b, e)
 }
 
-// parseLostInput parses "{lost input channel|timeout waiting for input} from RELAY ...".
-func parseLostInput(b []byte, e *Event) bool {
-	for _, lost := range [...]string{"lost input channel from ", "timeout waiting for input from "} {
-		if c, ok := cutPrefix(b, lost); ok {
-			_, ok = parseLeadingRelay(c, e)
-			e.Kind = LostConnection
-			return ok
-		}
+// parseSessionLine parses the text after the queue ID in a line that is about a session rather than a message.
+func (p *sendmailParser) parseSessionLine(b []byte, e *Event) bool {
+	if rest, ok := cutPrefix(b, "rejecting "); ok {
+		return p.parsePregreet(rest, e)
 	}
-	return false
+	if rest, ok := cutPrefix(b, "AUTH failure ("); ok {
+		return p.parseAuthFailure(rest, e)
+	}
+	if hasPrefix(b, "AUTH decode64 error [") {
+		e.Kind = ProtocolError
+		_, ok := parseTrailingRelay(b, e)
+		return ok
+	}
+	if relay, ok := cutAnyPrefix(b, "lost input channel from ", "timeout waiting for input from "); ok {
+		e.Kind = LostConnection
+		_, ok = parseLeadingRelay(relay, e)
+		return ok
+	}
+	return parseRelayPrefixedLine(b, e)
 }
 
 // parseRelayPrefixedLine parses the Sendmail messages that begin with the client's name and address, such as "NAME
 // [IP]: possible SMTP attack: ...".
 func parseRelayPrefixedLine(b []byte, e *Event) bool {
-	c, ok := parseLeadingRelay(b, e)
+	rest, ok := parseLeadingRelay(b, e)
 	if !ok {
 		return false
 	}
+
+	command, hasColon := cutPrefix(rest, ": ")
 	switch {
-	case hasPrefix(c, ": possible SMTP attack: command="):
+	case hasPrefix(rest, ": possible SMTP attack: command="):
 		e.Kind = TooManyErrors
-	case hasPrefix(c, " did not issue MAIL/EXPN/VRFY/ETRN during connection to "):
+	case hasPrefix(rest, " did not issue MAIL/EXPN/VRFY/ETRN during connection to "):
 		e.Kind = LostConnection
-	case hasPrefix(c, ": probable open proxy: command="):
+	case hasPrefix(rest, ": probable open proxy: command="):
 		e.Kind = ProtocolError
-	case hasPrefix(c, ": ") && bytes.HasSuffix(c, []byte(" [rejected]")) && isAddressQueryCommand(c[2:]):
+	case hasColon && hasSuffix(rest, " [rejected]") && isAddressQueryCommand(command):
 		e.Kind = ProtocolError
-		if isTransactionCommand(c[2:]) {
+		if isTransactionCommand(command) {
 			e.Kind = Other
 		}
 	default:
@@ -131,8 +118,7 @@ func parseRelayPrefixedLine(b []byte, e *Event) bool {
 
 // isAddressQueryCommand reports whether b begins with EXPN, VRFY or ETRN in any letter case, followed by a space.
 func isAddressQueryCommand(b []byte) bool {
-	b = b[:min(len(b), 5)]
-	return indexFold(b, "expn ") == 0 || indexFold(b, "vrfy ") == 0 || indexFold(b, "etrn ") == 0
+	return hasPrefixFold(b, "expn ") || hasPrefixFold(b, "vrfy ") || hasPrefixFold(b, "etrn ")
 }
 
 // parsePregreet parses "commands from NAME [IP] ... due to pre-greeting traffic" and "server CMD from NAME [IP] due to
@@ -141,31 +127,31 @@ func isAddressQueryCommand(b []byte) bool {
 // Several such lines for one client within a second count as one. This protects Thunderbird's account wizard, which
 // opens two connections at once and cannot be recognized, because Sendmail does not log what the client sent.
 func (p *sendmailParser) parsePregreet(b []byte, e *Event) bool {
-	if c, ok := cutPrefix(b, "commands from "); ok {
-		c, ok = parseNameAndAddr(c, e)
-		if !ok || !hasPrefix(c, " due to pre-greeting traffic") {
+	if client, ok := cutPrefix(b, "commands from "); ok {
+		rest, ok := parseNameAndAddr(client, e)
+		if !ok || !hasPrefix(rest, " due to pre-greeting traffic") {
 			return false
 		}
+
 		e.Kind = Pregreet
 		if p.lastPregreet.isRepeat(e, 0) {
 			e.Kind = Other
 		}
 		return true
 	}
-	c, ok := cutPrefix(b, "server ")
-	if !ok {
+
+	b, isServer := cutPrefix(b, "server ")
+	_, client, ok := cutCommandFrom(b)
+	if !isServer || !ok {
 		return false
 	}
-	n := commandLen(c)
-	if c, ok = cutPrefix(c[n:], " from "); !ok || n == 0 {
-		return false
-	}
-	c, ok = parseNameAndAddr(c, e)
+	rest, ok := parseNameAndAddr(client, e)
+
 	e.Kind = ProtocolError
 	if p.lastPregreet.matchesLatest(e, 0) {
 		e.Kind = Other
 	}
-	return ok && hasPrefix(c, " due to traffic before response")
+	return ok && hasPrefix(rest, " due to traffic before response")
 }
 
 // ---- Client address
@@ -173,29 +159,21 @@ func (p *sendmailParser) parsePregreet(b []byte, e *Event) bool {
 // parseRelay parses Sendmail's description of a client, "[ident@]NAME [IP]", at the start of b, and stores the address
 // in e.Source. The host name and ident must contain no spaces or brackets.
 func parseRelay(b []byte, e *Event) (rest []byte, ok bool) {
-	n := 0
-	for n < len(b) && n < 400 && b[n] > ' ' && b[n] != '[' && b[n] != ']' && b[n] != ',' && b[n] != '(' && b[n] != ')' {
-		n++
+	isRelayNameByte := func(c byte) bool { return c > ' ' && strings.IndexByte("[],()", c) < 0 }
+	name, b := cutLeading(b, isRelayNameByte, 400)
+
+	opening := " ["
+	if len(name) == 0 || hasSuffix(name, "@") { // "ident@[IP]" has no space
+		opening = "["
 	}
-	c := b[n:]
-	if n > 0 && b[n-1] != '@' { // "ident@[IP]" has no space
-		if c, ok = cutPrefix(c, " "); !ok {
-			return nil, false
-		}
-	}
-	if c, ok = cutPrefix(c, "["); !ok {
+	if b, ok = cutPrefix(b, opening); !ok {
 		return nil, false
 	}
-	c, _ = cutPrefix(c, "IPv6:")
-	n = bytes.IndexByte(c[:min(len(c), 100)], ']')
-	if n < 0 {
+
+	if e.Source, rest, ok = parseAddrUntil(trimPrefix(b, "IPv6:"), "]"); !ok {
 		return nil, false
 	}
-	if e.Source, ok = parseAddr(c[:n]); !ok {
-		return nil, false
-	}
-	c, _ = cutPrefix(c[n+1:], " (may be forged)")
-	return c, true
+	return trimPrefix(rest, " (may be forged)"), true
 }
 
 // parseLeadingRelay parses a Sendmail client description that is followed by client-controlled text. A crafted ident
@@ -205,23 +183,14 @@ func parseRelay(b []byte, e *Event) (rest []byte, ok bool) {
 // address without angle brackets could imitate a client description.
 func parseLeadingRelay(b []byte, e *Event) (rest []byte, ok bool) {
 	rest, ok = parseRelay(b, e)
-	if !ok || len(rest) > maxUntruncatedLen || bytes.Contains(rest, []byte("... ")) {
+	if !ok || len(rest) > maxUntruncatedLen || contains(rest, "... ") {
 		return nil, false
 	}
-	if i := bytes.IndexByte(rest, '@'); i >= 0 {
-		for c := rest[i:]; ; {
-			n := bytes.IndexByte(c, '[')
-			if n < 0 {
-				break
-			}
-			c, _ = cutPrefix(c[n+1:], "IPv6:")
-			n = bytes.IndexByte(c[:min(len(c), 100)], ']')
-			if n < 0 {
-				continue
-			}
-			if _, ok := parseAddr(c[:n]); ok {
-				return nil, false
-			}
+
+	for tail := textAfter(rest, "@"); len(tail) > 0; {
+		tail = textAfter(tail, "[")
+		if _, _, isAddr := parseAddrUntil(trimPrefix(tail, "IPv6:"), "]"); isAddr {
+			return nil, false
 		}
 	}
 	return rest, true
@@ -230,12 +199,13 @@ func parseLeadingRelay(b []byte, e *Event) (rest []byte, ok bool) {
 // parseTrailingRelay parses the client in the last ", relay=" field of a Sendmail line, which must end the line. The
 // head result is the text before that field.
 func parseTrailingRelay(b []byte, e *Event) (head []byte, ok bool) {
-	i := lastIndex(b, ", relay=")
-	if i < 0 || len(b) > maxUntruncatedLen {
+	head, relay, ok := cutLast(b, ", relay=")
+	if !ok || len(b) > maxUntruncatedLen {
 		return nil, false
 	}
-	c, ok := parseRelay(b[i+len(", relay="):], e)
-	return b[:i], ok && len(c) == 0
+
+	rest, ok := parseRelay(relay, e)
+	return head, ok && len(rest) == 0
 }
 
 // parseNameAndAddr parses a Sendmail client, "NAME [IP]", and stores the address in e.Source. A client without a host
@@ -244,9 +214,13 @@ func parseNameAndAddr(b []byte, e *Event) (rest []byte, ok bool) {
 	if hasPrefix(b, " [") { // the host name is empty
 		b = b[1:]
 	}
-	if rest, ok = parseLeadingRelay(b, e); !ok || !hasPrefix(b, "[") || !hasPrefix(rest, " [") {
+
+	rest, ok = parseLeadingRelay(b, e)
+	isRepeated := hasPrefix(b, "[") && hasPrefix(rest, " [")
+	if !ok || !isRepeated {
 		return rest, ok
 	}
+
 	first := e.Source
 	rest, ok = parseRelay(rest[1:], e)
 	return rest, ok && e.Source == first
@@ -263,15 +237,16 @@ func (p *sendmailParser) parseLogin(h *header, b []byte, e *Event) bool {
 	if b, ok = cutPrefix(b, ", authid="); !ok {
 		return false
 	}
+
 	e.Kind = AuthSuccess
-	if i := lastIndex(b, ", mech="); i >= 0 {
-		p.setLogin(b[:i], e)
-		p.step.mechanism, _, _ = bytes.Cut(b[i+len(", mech="):], []byte(","))
+	if login, mechanism, ok := cutLast(b, ", mech="); ok {
+		p.setLogin(login, e)
+		p.step.mechanism = textBefore(mechanism, ",")
 	}
-	if p.outgoingState.enabled && len(h.pid) > 0 {
-		w := p.processLogins.add(p.processKey(h), e.Source, e.Time.Unix(), true)
-		w.senderHash = uint32(e.User >> 32)
-		p.outgoingState.senderNames.put(w.senderHash, e.Login)
+
+	if p.outgoing.enabled && len(h.pid) > 0 {
+		process := p.processLogins.add(p.processKey(h), e.Source, e.Time.Unix())
+		p.recordLoginSender(process, e.Login, e.User)
 	}
 	return true
 }
@@ -283,15 +258,19 @@ func (p *sendmailParser) parseAuthFailure(b []byte, e *Event) bool {
 	if !ok {
 		return false
 	}
+
 	e.Kind = AuthFailure
-	if mechanism, reason, ok := bytes.Cut(head, []byte("): ")); ok {
+	if mechanism, reason, ok := cut(head, "): "); ok {
 		p.step.mechanism = mechanism
-		if isAuthBackendError(reason) || failedBeforePasswordCheck(reason) || hasPrefix(reason, "no connection") || hasPrefix(reason, "can't connect") || hasPrefix(reason, "remote authentication server unavailable") {
+		isUnreachable := hasAnyPrefix(reason,
+			"no connection", "can't connect", "remote authentication server unavailable")
+		if isUnreachable || isAuthBackendError(reason) || failedBeforePasswordCheck(reason) {
 			e.Kind = Other
 			return true
 		}
 	}
-	if _, user, ok := bytes.Cut(head, []byte(", user=")); ok {
+
+	if _, user, ok := cut(head, ", user="); ok {
 		p.setLogin(user, e)
 	}
 	return true
@@ -302,35 +281,30 @@ func (p *sendmailParser) parseAuthFailure(b []byte, e *Event) bool {
 // parseRuleset parses the text after "ruleset=" in a Sendmail rejection: "NAME, arg1=X[, arg2=Y], relay=CLIENT,
 // reject=NNN ...". The client controls X, and the SMTP reply repeats X.
 func parseRuleset(b []byte, e *Event) bool {
-	marker := []byte(", relay=")
-	i := bytes.Index(b, marker)
-	if i < 0 || len(b) > maxUntruncatedLen || bytes.LastIndex(b, marker) != i {
+	_, tail, hasRelay := cutUnique(b, ", relay=")
+	relay, reply, hasReply := cut(tail, ", reject=")
+	isUnambiguous := len(b) <= maxUntruncatedLen && bytes.Count(b, []byte(", reject=")) == 1
+	if !hasRelay || !hasReply || !isUnambiguous {
 		return false
 	}
-	c := b[i+len(marker):]
-	marker = []byte(", reject=")
-	i = bytes.Index(c, marker)
-	if i < 0 || bytes.Count(b, marker) != 1 {
+	if rest, ok := parseRelay(relay, e); !ok || len(rest) != 0 {
 		return false
 	}
-	if rest, ok := parseRelay(c[:i], e); !ok || len(rest) != 0 {
-		return false
+
+	code, text := splitReply(reply)
+	if _, reason, ok := cut(text, ">... "); ok && hasPrefix(text, "<") { // the reply is "<R>... TEXT"
+		text = reason
 	}
-	rc, text := splitReply(c[i+len(marker):])
-	if hasPrefix(text, "<") { // the reply is "<R>... TEXT"
-		if _, c, ok := bytes.Cut(text, []byte(">... ")); ok {
-			text = c
-		}
-	}
-	e.Temporary = !rc.permanent
-	e.Kind = classifySendmailReply(rc, text)
+
+	e.Temporary = !code.permanent
+	e.Kind = classifySendmailReply(code, text)
 	if e.Kind == DNSBLReject {
 		e.DNSBLZone = sendmailDNSBLZone(text, e.Source)
 	}
-	if e.Kind == Other && rc.permanent && hasPrefix(b, "check_mail, ") {
+	if e.Kind == Other && code.permanent && hasPrefix(b, "check_mail, ") {
 		e.Kind = SenderReject
 	}
-	e.setFault(c[i+len(marker):])
+	e.setFault(reply)
 	return true
 }
 
@@ -340,8 +314,8 @@ func (p *sendmailParser) parseMessageRuleset(id, b []byte, e *Event) bool {
 	if !parseRuleset(b, e) {
 		return false
 	}
-	_, r, _ := bytes.Cut(b, []byte("arg1=<"))
-	to := untilClosingAngle(r)
+
+	to := untilClosingAngle(textAfter(b, "arg1=<"))
 	p.setRejectedRecipient(to, e)
 	e.ForeignRecipient = e.ForeignRecipient && hasPrefix(b, "check_rcpt, ") // the argument of check_mail is the sender
 	if len(to) > 0 && e.isRelayAttempt() {
@@ -350,27 +324,28 @@ func (p *sendmailParser) parseMessageRuleset(id, b []byte, e *Event) bool {
 			e.Sender = *sender
 		}
 	}
-	if r, ok := cutPrefix(b, "check_rcpt, arg1=<"); ok && p.traps.match(untilClosingAngle(r)) {
+
+	if hasPrefix(b, "check_rcpt, arg1=<") && p.traps.match(to) {
 		// Only note the spamtrap hit here, without an event. The message's later from= line shows whether the sender is
 		// exempt from spamtraps.
-		p.addRejections(id, 0, 0, true, e)
+		p.addRejections(id, rejectionCount{trap: true}, e)
 	}
 	return true
 }
 
 // classifySendmailReply returns the event kind for a Sendmail rejection.
-func classifySendmailReply(rc replyCode, text []byte) Kind {
+func classifySendmailReply(code replyCode, text []byte) Kind {
 	switch {
-	case hasPrefix(text, "Connection rate limit exceeded"), hasPrefix(text, "Too many open connections"), hasPrefix(text, "Too many errors"):
+	case hasAnyPrefix(text, "Connection rate limit exceeded", "Too many open connections", "Too many errors"):
 		return RateLimit
-	case hasPrefix(text, "User unknown"), hasPrefix(text, "No such user"), hasPrefix(text, "Mailbox disabled for this recipient"):
-		if rc.permanent {
+	case hasAnyPrefix(text, "User unknown", "No such user", "Mailbox disabled for this recipient"):
+		if code.permanent {
 			return UnknownRecipient
 		}
 		return Other
-	case hasPrefix(text, "Fix reverse DNS"), hasPrefix(text, "Relaying temporarily denied. Cannot resolve PTR record"):
+	case hasAnyPrefix(text, "Fix reverse DNS", "Relaying temporarily denied. Cannot resolve PTR record"):
 		return NoRDNS
-	case !rc.permanent:
+	case !code.permanent:
 		if containsFold(text, "greylist") {
 			return Greylisted
 		}
@@ -381,7 +356,7 @@ func classifySendmailReply(rc replyCode, text []byte) Kind {
 		return Other
 	case containsFold(text, "sender address"):
 		return SenderReject
-	case mentionsDNSBL(text), containsFold(text, "listed at", "refused by blackhole site"), containsFold(text, "see http"):
+	case mentionsDNSBL(text), containsFold(text, "listed at", "refused by blackhole site", "see http"):
 		return classifyDNSBLReply(text)
 	case mentionsUnknownRecipient(text, true):
 		return UnknownRecipient
@@ -397,31 +372,30 @@ func classifySendmailReply(rc replyCode, text []byte) Kind {
 
 // parseUnknownUser parses Sendmail's "<RECIPIENT>... User unknown", starting after the "<". It counts the rejection but
 // yields no event, because the line has no client address.
-func (p *sendmailParser) parseUnknownUser(h *header, id, b []byte, e *Event) bool {
-	if bytes.HasSuffix(b, []byte(">... User unknown")) || bytes.HasSuffix(b, []byte(">... No such user here")) || bytes.HasSuffix(b, []byte(">... No such user")) {
+func (p *sendmailParser) parseUnknownUser(h *header, id, b []byte, e *Event) {
+	if hasAnySuffix(b, ">... User unknown", ">... No such user here", ">... No such user") {
 		p.countRejectedRecipient(h, id, untilClosingAngle(b), e)
 	}
-	return false
 }
 
 func (p *sendmailParser) countRejectedRecipient(h *header, id, to []byte, e *Event) {
-	if p.traps.match(to) {
-		p.addRejections(id, h.repeatCount, 0, true, e)
-	} else {
-		p.addRejections(id, h.repeatCount, p.recipientHash(to), false, e)
+	rejected := rejectionCount{count: h.repeatCount, trap: p.traps.match(to)}
+	if !rejected.trap {
+		rejected.recipients = p.recipientHash(to)
 	}
+	p.addRejections(id, rejected, e)
 }
 
-// addRejections adds n to the number of rejected recipients of a message. Set trap if the recipient is a spamtrap.
-func (p *sendmailParser) addRejections(id []byte, n int, rcptHash uint64, trap bool, e *Event) {
+// addRejections adds to the rejected recipients of a message.
+func (p *sendmailParser) addRejections(id []byte, added rejectionCount, e *Event) {
 	key := p.queueKey(id)
 	now := e.Time.Unix()
-	if w := p.rejectedRecipients.getUnexpired(key, now); w != nil {
-		n = min(n+w.storedCount()%dataAbortedFlag, dataAbortedFlag-1)
-		trap = trap || w.submission
-		rcptHash = combineRecipients(w.recipientHash(), rcptHash)
+	if earlier, ok := p.rejectedRecipients.getRejections(key, now); ok {
+		added.count = min(added.count+earlier.count, maxRejectionCount)
+		added.trap = added.trap || earlier.trap
+		added.recipients = combineRecipients(earlier.recipients, added.recipients)
 	}
-	p.rejectedRecipients.addRejectionCount(key, n, rcptHash, trap, now)
+	p.rejectedRecipients.putRejections(key, added, now)
 }
 
 // combineRecipients adds a recipient's hash to that of the earlier recipients of a message. The result is 0 if either
@@ -438,245 +412,3 @@ func combineRecipients(earlier, next uint64) uint64 {
 
 // isRecipientList reports whether a result of combineRecipients stands for several recipients.
 func isRecipientList(hash uint64) bool { return hash != 0 && uint32(hash) == 0 }
-
-// ---- Messages
-
-// parseFromLine parses the text after "from=" in Sendmail's summary of a MAIL command: "<SENDER>, size=N, class=N,
-// nrcpts=N, [msgid=<ID>, ...]relay=CLIENT". The client controls SENDER and ID.
-//
-// A message was received if recipients were accepted and the line has a msgid. There is no msgid after RSET or QUIT
-// without DATA, and an aborted DATA is preceded by a "collect:" line. If more recipients were rejected than accepted,
-// the event is UnknownRecipient with the number of rejected ones.
-func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
-	key := p.queueKey(id)
-	rejected := 0
-	trap := false
-	rcptHash := uint64(0)
-	if w := p.rejectedRecipients.getUnexpired(key, e.Time.Unix()); w != nil {
-		rejected, trap, rcptHash = w.storedCount(), w.submission, w.recipientHash()
-		p.rejectedRecipients.remove(key)
-	}
-	head, ok := parseTrailingRelay(b, e)
-	if !ok {
-		if p.outgoingState.enabled {
-			p.parseLocalSubmission(key, b, e)
-		}
-		return false
-	}
-	marker := []byte(", nrcpts=")
-	i := bytes.Index(head, marker)
-	if i < 0 {
-		return false
-	}
-	accepted := 0
-	tail := head[i+len(marker):]
-	// If nrcpts= occurs twice, the client has forged one of them, so no recipient counts as accepted.
-	if bytes.LastIndex(head, marker) == i {
-		accepted, tail = parseCount(tail)
-	}
-	// Sendmail itself writes the text directly after nrcpts=N, so a msgid field in that position cannot be forged.
-	hasMessage := accepted > 0 && rejected < dataAbortedFlag && hasPrefix(tail, ", msgid=")
-	rejected %= dataAbortedFlag
-	sender, _, ok := bytes.Cut(b, []byte(","))
-	if ok {
-		sender = trimAngleBrackets(sender)
-	}
-	if accepted == 0 && rejected == 0 {
-		*p.lastSenders.Touch(e.Source, maxSessions) = p.envelopeSenderHash(sender)
-	}
-	bounce := isAutomatedSender(sender)
-	login, msa := parseSubmissionInfo(head)
-	if login {
-		e.Submission, e.loginOnMX, rejected = true, !msa, 0 // a mistake by an authenticated user is not an offence
-	}
-	trapExempt := bounce || login || msa
-	switch {
-	case trap && !trapExempt:
-		e.Kind = Trap
-		e.Count = 1
-		trapExempt = true
-	case rejected > accepted || rejected > 0 && !hasMessage:
-		e.Kind = UnknownRecipient
-		e.Count = rejected
-		e.AutomatedSender = bounce
-		e.User = rcptHash
-		e.SameMessage = isRecipientList(rcptHash)
-	case hasMessage:
-		e.Kind, e.Count, e.User = Delivered, 1, p.senderDomainHash(sender)
-	default:
-		e.Kind = Other
-		e.Count = 1
-	}
-	if hasMessage {
-		w := p.transit.track(key, e, trapExempt) // always track the message, since a milter may still reject it
-		if p.outgoingState.enabled {
-			p.recordSender(h, w, head, e)
-			w.excludeAutoReply(sender)
-		}
-	}
-	return true
-}
-
-// recordSender records the sender of a locally originated message. The login comes from an earlier line of the same
-// process.
-func (p *sendmailParser) recordSender(h *header, w *pendingEntry, head []byte, e *Event) {
-	if p.outgoingState.isTrustedClient(e.Source) {
-		w.senderKind = ByAddress
-	}
-	if !e.Submission {
-		return
-	}
-	w.senderKind = ByLogin
-	if s := p.processLogins.get(p.processKey(h)); s != nil && s.source() == e.Source {
-		w.senderHash = s.senderHash
-	}
-}
-
-// parseLocalSubmission parses "<S>, size=N, ..., relay=USER@localhost", a message from a local program.
-func (p *sendmailParser) parseLocalSubmission(key uint64, b []byte, e *Event) {
-	const marker = ", relay="
-	i := lastIndex(b, marker)
-	if i < 0 || len(b) > maxUntruncatedLen {
-		return
-	}
-	user, ok := bytes.CutSuffix(b[i+len(marker):], []byte("@localhost"))
-	if ok && !hasPrefix(b, "<>,") && countLeading(user, classHost, 64) == len(user) {
-		p.trackProgramMessage(key, user, nil, e.Time.Unix())
-	}
-}
-
-// parseSubmissionInfo reports whether a message came from an authenticated client, and whether it came to the
-// submission daemon, which is named MSA by default and MSP on Debian. All client-controlled text precedes the last
-// proto=.
-func parseSubmissionInfo(head []byte) (login, msa bool) {
-	i := lastIndex(head, ", proto=")
-	if i < 0 {
-		return false, false
-	}
-	b := head[i:]
-	login = hasPrefix(b, ", proto=ESMTPA,") || hasPrefix(b, ", proto=ESMTPSA,")
-	return login, bytes.Contains(b, []byte(", daemon=MSA")) || bytes.Contains(b, []byte(", daemon=MSP"))
-}
-
-// parseCollect parses the two "collect:" lines that Sendmail logs if a client disconnects while sending a message:
-// "premature EOM: REASON", and then "relay=CLIENT, from=<SENDER>, info=REASON".
-func (p *sendmailParser) parseCollect(id, b []byte, e *Event) bool {
-	c, ok := cutPrefix(b, "relay=")
-	if !ok && !hasPrefix(b, "premature EOM") {
-		return false
-	}
-	key := p.queueKey(id)
-	n := 0
-	trap := false
-	if w := p.rejectedRecipients.getUnexpired(key, e.Time.Unix()); w != nil {
-		n = w.storedCount() % dataAbortedFlag
-		trap = w.submission
-	}
-	p.rejectedRecipients.addRejectionCount(key, n+dataAbortedFlag, 0, trap, e.Time.Unix())
-	if !ok {
-		return false
-	}
-	c, ok = parseLeadingRelay(c, e)
-	e.Kind = LostConnection
-	return ok && hasPrefix(c, ", from=")
-}
-
-// parseMilter parses milter rejections, none of which includes the client address:
-//
-//	to=<R>, reject=REPLY                   a recipient, counted as if Sendmail had rejected it
-//	data, reject=REPLY  or  data, discard  a message, after its from= line was logged
-func (p *sendmailParser) parseMilter(h *header, id, b []byte, e *Event) bool {
-	if c, ok := cutPrefix(b, "to=<"); ok {
-		marker := []byte(", reject=")
-		if i := bytes.LastIndex(c, marker); i >= 0 {
-			if rc, text := splitReply(c[i+len(marker):]); rc.permanent && mentionsUnknownRecipient(text, true) {
-				p.countRejectedRecipient(h, id, untilClosingAngle(c), e)
-			}
-		}
-		return false
-	}
-	c, ok := cutPrefix(b, "data, ")
-	if !ok {
-		return false
-	}
-	reply, rejected := cutPrefix(c, "reject=")
-	if !rejected && string(c) != "discard" {
-		return false
-	}
-	w, ok := p.transit.take(p.queueKey(id), e.Time.Unix())
-	if !ok {
-		return false
-	}
-	if w.senderKind != ExternalSender {
-		p.recordOutgoing(&w, id, nil, Rejected, e.Time)
-	}
-	w.copyClientTo(e)
-	e.Kind = Other
-	e.RevokesDelivery = true
-	if rejected {
-		e.Temporary = len(reply) > 0 && reply[0] == '4'
-		// The whole message was rejected, so recipient-specific kinds do not apply.
-		if k := classifyPostfixReply(reply, true); k != UnknownRecipient && k != RelayDenied {
-			e.Kind = k
-		}
-	}
-	return true
-}
-
-// parseDelivery parses the text after "to=" in a Sendmail delivery line: "RECIPIENT[,RECIPIENT...], [ctladdr=..,
-// ]delay=.., ..., stat=STATUS". It yields one event per line, for the first spamtrap or else the first recipient.
-func (p *sendmailParser) parseDelivery(id, b []byte, e *Event) bool {
-	w := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
-	if w == nil {
-		return false
-	}
-	list, b, ok := bytes.Cut(b, []byte(", "))
-	if !ok {
-		return false
-	}
-	first, _, _ := bytes.Cut(list, []byte(","))
-	first = trimAngleBrackets(first)
-	if p.outgoingState.enabled {
-		p.recordDeliveryResult(w, id, first, bytes.Count(list, []byte(","))+1, b, e)
-		if w.senderKind == ByProgram {
-			return false // locally submitted mail has no client address
-		}
-	}
-	origTo := first
-	for rest := list; len(rest) > 0 && p.traps != nil; {
-		var r []byte
-		r, rest, _ = bytes.Cut(rest, []byte(","))
-		r = trimAngleBrackets(r)
-		if p.traps.match(r) {
-			origTo = r
-			break
-		}
-	}
-	return p.transit.emitRecipient(w, first, origTo, bytes.Contains(b, []byte(", stat=Sent")), e)
-}
-
-// recordDeliveryResult records the result of a Sendmail delivery line that lists n recipients. The to argument is the
-// first of them.
-func (p *sendmailParser) recordDeliveryResult(w *pendingEntry, id, to []byte, n int, b []byte, e *Event) {
-	_, stat, ok := bytes.Cut(b, []byte(", stat="))
-	if !ok || hasPrefix(stat, "queued") {
-		return
-	}
-	result := Bounced
-	switch {
-	case hasPrefix(stat, "Sent"):
-		result = Sent
-		if next := extractQueuedAsID(stat); len(next) > 0 { // the local submission program passed the message to the daemon
-			if key := p.queueKey(next); key != w.key && p.transit.get(key) != nil {
-				p.trackReinjection(key, w, e.Time.Unix())
-				return
-			}
-		}
-	case hasPrefix(stat, "Deferred"), bytes.Contains(b[:len(b)-len(stat)], []byte(", dsn=4.")):
-		result = Deferred
-	}
-	p.recordOutgoing(w, id, to, result, e.Time)
-	if p.lineHasOutgoing {
-		p.outgoingState.currentResult.Count = n
-	}
-}

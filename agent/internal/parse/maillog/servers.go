@@ -1,7 +1,7 @@
 package maillog
 
 import (
-	"bytes"
+	"slices"
 	"strings"
 )
 
@@ -22,11 +22,14 @@ const (
 	NumMTAs
 )
 
-var mtaNames = [NumMTAs]string{"auto", "postfix", "exim", "sendmail", "opensmtpd", "dovecot", "courier", "format", "php"}
+var mtaNames = [NumMTAs]string{
+	"auto", "postfix", "exim", "sendmail", "opensmtpd", "dovecot", "courier", "format", "php",
+}
 
-// MTANames returns the config names of all supported mail servers. MTAChoices returns the same names in the form "a, b
-// or c".
+// MTANames returns the config names of all supported mail servers.
 func MTANames() []string { return mtaNames[:] }
+
+// MTAChoices returns the same names as MTANames in the form "a, b or c".
 func MTAChoices() string {
 	return strings.Join(mtaNames[:NumMTAs-1], ", ") + " or " + mtaNames[NumMTAs-1]
 }
@@ -41,22 +44,21 @@ func (m MTA) String() string {
 
 // ParseMTA returns the MTA whose String method returns s.
 func ParseMTA(s string) (MTA, bool) {
-	for m, n := range mtaNames {
-		if n == s {
-			return MTA(m), true
-		}
+	if i := slices.Index(mtaNames[:], s); i >= 0 {
+		return MTA(i), true
 	}
 	return Auto, false
 }
 
 // mtaForTag returns the server that logs under a syslog tag, or Auto if the tag is unknown.
 func mtaForTag(tag []byte) MTA {
-	if bytes.IndexByte(tag, '/') > 0 {
+	if index(tag, "/") > 0 {
 		if hasPrefix(tag, "cyrus/") {
 			return Courier
 		}
 		return Postfix
 	}
+
 	switch string(tag) {
 	case "plesk_saslauthd", "saslauthd":
 		return Postfix
@@ -66,10 +68,12 @@ func mtaForTag(tag []byte) MTA {
 		return OpenSMTPD
 	case "sendmail":
 		return Sendmail
-	case "courieresmtpd", "courierd", "courieresmtp", "courierlocal", "esmtpd", "courierpop3login", "courierimaplogin", "imapd", "imapd-ssl", "pop3d", "pop3d-ssl", "imaplogin", "pop3login",
+	case "courieresmtpd", "courierd", "courieresmtp", "courierlocal", "esmtpd", "courierpop3login", "courierimaplogin",
+		"imapd", "imapd-ssl", "pop3d", "pop3d-ssl", "imaplogin", "pop3login",
 		"imap", "imaps", "pop3", "pop3s", "sieve", "timsieved":
 		return Courier
 	}
+
 	switch {
 	case isDovecotServiceTag(tag), containsFold(tag, "dovecot"): // the tag is its instance_name
 		return Dovecot
@@ -90,14 +94,16 @@ type tagRole struct {
 }
 
 func roleForTag(tag []byte) tagRole {
-	if bytes.IndexByte(tag, '[') >= 0 {
+	if contains(tag, "[") {
 		return tagRole{} // a program name cannot contain a bracket
 	}
-	r := tagRole{mta: mtaForTag(tag)}
-	if i := bytes.LastIndexByte(tag, '/'); r.mta == Postfix && i > 0 {
-		r.daemon, r.submission = daemonForName(tag[i+1:]), isSubmissionService(tag[:i])
-	} else if r.mta == Postfix {
-		r.daemon = daemonSaslauthd
+	if mta := mtaForTag(tag); mta != Postfix {
+		return tagRole{mta: mta}
 	}
-	return r
+
+	service, daemon, ok := cutLast(tag, "/")
+	if !ok {
+		return tagRole{mta: Postfix, daemon: daemonSaslauthd}
+	}
+	return tagRole{mta: Postfix, daemon: daemonForName(daemon), submission: isSubmissionService(service)}
 }

@@ -33,7 +33,7 @@ const maxSubaddressDelimiters = 8
 // verification callouts) does not count, nor does mail from authenticated users. A rejection that does not log the
 // sender does not count either, so with OpenSMTPD a spamtrap must accept mail.
 type Traps struct {
-	set              map[string]struct{} // lower-case keys: local@domain, local-*@domain or @domain
+	set              map[string]bool // lower-case keys: local@domain, local-*@domain or @domain
 	hasDomains       bool
 	hasDashWildcards bool
 }
@@ -42,33 +42,37 @@ var errInvalidTrap = errors.New("invalid spamtrap")
 
 // Add adds a spamtrap, given in the config syntax.
 func (t *Traps) Add(s string) error {
-	local, domain, ok := splitEmailAddress(strings.ToLower(s))
-	if !ok {
-		local = ""
-		domain = strings.ToLower(s)
-	}
-	domain = strings.TrimSuffix(domain, ".")
+	entry := strings.ToLower(s)
+	at := strings.LastIndexByte(entry, '@')
+	local := entry[:max(0, at)]
+	domain := strings.TrimSuffix(entry[at+1:], ".")
+	name, isWildcard := strings.CutSuffix(local, "-*")
+
 	switch {
 	case len(t.set) >= MaxTraps:
 		return fmt.Errorf("too many spamtraps (the limit is %d)", MaxTraps)
-	case len(s) > maxRecipientLen || strings.ContainsFunc(s, func(r rune) bool {
-		return r <= ' ' || r == 0x7f || strings.ContainsRune("<>,;\"()[]\\", r)
-	}):
+	case len(s) > maxRecipientLen, strings.ContainsFunc(s, isForbiddenInTrap):
 		return fmt.Errorf("%.80q: %w", s, errInvalidTrap)
-	case !strings.Contains(domain, ".") || strings.HasPrefix(domain, ".") || strings.Contains(domain, "..") || strings.Contains(domain, "*"):
+	case !isTrapDomain(domain):
 		return fmt.Errorf("%.80q: %w: %.80q is not a valid domain", s, errInvalidTrap, domain)
-	}
-	name, many := strings.CutSuffix(local, "-*")
-	if strings.Contains(name, "*") || many && name == "" {
+	case strings.Contains(name, "*"), isWildcard && name == "":
 		return fmt.Errorf("%.80q: %w: * is allowed only as -* at the end of the local part", s, errInvalidTrap)
 	}
+
 	if t.set == nil {
-		t.set = map[string]struct{}{}
+		t.set = map[string]bool{}
 	}
 	t.hasDomains = t.hasDomains || local == ""
-	t.hasDashWildcards = t.hasDashWildcards || many
-	t.set[local+"@"+domain] = struct{}{}
+	t.hasDashWildcards = t.hasDashWildcards || isWildcard
+	t.set[local+"@"+domain] = true
 	return nil
+}
+
+func isForbiddenInTrap(r rune) bool { return r <= ' ' || strings.ContainsRune("\x7f<>,;\"()[]\\", r) }
+
+func isTrapDomain(domain string) bool {
+	hasEmptyLabel := strings.HasPrefix(domain, ".") || strings.Contains(domain, "..")
+	return strings.Contains(domain, ".") && !hasEmptyLabel && !strings.Contains(domain, "*")
 }
 
 // Len returns the number of spamtraps, or 0 if t is nil.
@@ -88,144 +92,98 @@ func (t *Traps) WithoutDomains(domains []string) (rest *Traps, found []string) {
 	if !t.HasDomains() {
 		return t, nil
 	}
+
 	rest = t
-	for _, d := range domains {
-		key := "@" + strings.TrimSuffix(strings.ToLower(d), ".")
-		if _, ok := rest.set[key]; !ok {
+	for _, domain := range domains {
+		domain = strings.TrimSuffix(strings.ToLower(domain), ".")
+		if !rest.set["@"+domain] {
 			continue
 		}
+
 		if rest == t {
-			copied := *t
-			copied.set = maps.Clone(t.set)
-			rest = &copied
+			rest = new(*t)
+			rest.set = maps.Clone(t.set)
 		}
-		delete(rest.set, key)
-		found = append(found, key[1:])
+		delete(rest.set, "@"+domain)
+		found = append(found, domain)
 	}
 	return rest, found
 }
 
-func splitEmailAddress(s string) (local, domain string, ok bool) {
-	i := strings.LastIndexByte(s, '@')
-	if i < 0 {
-		return "", "", false
-	}
-	return s[:i], s[i+1:], true
-}
-
-// match reports whether the email address a is a spamtrap.
-func (t *Traps) match(a []byte) bool {
-	if t == nil {
+// match reports whether an email address is a spamtrap. Like the other match methods, it is false if t is nil.
+func (t *Traps) match(address []byte) bool {
+	if t == nil || len(address) > maxRecipientLen {
 		return false
 	}
-	return t.matchAt(a, lastAtSign(a))
-}
-
-// matchAt reports whether the email address a is a spamtrap. The at argument is the index of the last @ in a.
-func (t *Traps) matchAt(a []byte, at int) bool {
-	if at <= 0 || len(a) > maxRecipientLen {
+	local, domain := splitAddress(address)
+	if len(local) == 0 || domain == nil {
 		return false
 	}
-	local := a[:at]
-	domain := a[at+1:]
-	if n := len(domain); n > 0 && domain[n-1] == '.' {
-		domain = domain[:n-1]
-	}
-	if n := len(local); n > 2 && local[0] == '"' && local[n-1] == '"' {
-		local = local[1 : n-1] // quoting does not change a local part (RFC 5321, section 4.1.2)
-	}
-	return t.contains(local, domain)
-}
 
-func (t *Traps) contains(local, domain []byte) bool {
-	// buf holds the lower-case local@domain. short holds the same address with its subaddress tag removed or replaced
-	// by a wildcard.
-	var buf, short [maxRecipientLen + 2]byte
-	n := copyLower(buf[:], local)
-	buf[n] = '@'
-	end := n + 1 + copyLower(buf[n+1:], domain)
-	if t.hasDomains {
-		if _, ok := t.set[string(buf[n:end])]; ok {
-			return true
-		}
+	domain = trimSuffix(domain, ".")
+	if len(local) > 2 && hasPrefix(local, `"`) && hasSuffix(local, `"`) {
+		local = local[1 : len(local)-1] // quoting does not change a local part (RFC 5321, section 4.1.2)
 	}
-	if _, ok := t.set[string(buf[:end])]; ok {
+	if t.has(nil, "", domain) || t.has(local, "", domain) {
 		return true
 	}
-	tags := 0
-	for i := 1; i < n && tags < maxSubaddressDelimiters; i++ {
-		k := i
-		switch c := buf[i]; {
-		case c == '+':
-			copy(short[:], buf[:i])
-		case c == '-' && t.hasDashWildcards:
-			copy(short[:], buf[:i])
-			short[i], short[i+1] = '-', '*'
-			k += 2
-		default:
+
+	// Try the address without its subaddress tag, or with a wildcard in its place.
+	tried := 0
+	for i := 1; i < len(local) && tried < maxSubaddressDelimiters; i++ {
+		wildcard := ""
+		if local[i] == '-' && t.hasDashWildcards {
+			wildcard = "-*"
+		} else if local[i] != '+' {
 			continue
 		}
-		tags++
-		if k+end-n > len(short) {
-			continue
+
+		if t.has(local[:i], wildcard, domain) {
+			return true
 		}
-		m := k + copy(short[k:], buf[n:end])
-		if _, ok := t.set[string(short[:m])]; ok {
+		tried++
+	}
+	return false
+}
+
+// has reports whether the set contains the concatenation of local, wildcard and "@domain", in lower case.
+func (t *Traps) has(local []byte, wildcard string, domain []byte) bool {
+	key := make([]byte, 0, maxRecipientLen+len("-*"))
+	key = append(key, local...)
+	key = append(key, wildcard...)
+	key = append(key, domain...)
+
+	for i, c := range key {
+		key[i] = toLower(c)
+	}
+	return t.set[string(key)]
+}
+
+// matchAfterMarker reports whether a spamtrap follows any occurrence of marker in b. Forged markers are harmless: a
+// client that inserts a spamtrap only incriminates itself, and it cannot hide the real recipient.
+func (t *Traps) matchAfterMarker(b []byte, marker string) bool {
+	for t != nil && len(b) > 0 {
+		b = textAfter(b, marker)
+		if t.match(untilClosingAngle(truncate(b, maxRecipientLen+1))) {
 			return true
 		}
 	}
 	return false
 }
 
-// copyLower copies src to dst, converting ASCII letters to lower case, and returns len(src).
-func copyLower(dst, src []byte) int {
-	for i, c := range src {
-		if isUpper(c) {
-			c |= 0x20
-		}
-		dst[i] = c
-	}
-	return len(src)
-}
-
-// matchAfterMarker reports whether a spamtrap follows any occurrence of marker in b. Forged markers are harmless: a
-// client that inserts a spamtrap only incriminates itself, and it cannot hide the real recipient.
-func (t *Traps) matchAfterMarker(b, marker []byte) bool {
-	if t == nil {
-		return false
-	}
-	for {
-		var ok bool
-		if b, ok = cutAfter(b, marker); !ok {
-			return false
-		}
-		if n := bytes.IndexByte(b[:min(len(b), maxRecipientLen+1)], '>'); n > 0 && t.match(b[:n]) {
-			return true
-		}
-	}
-}
-
-// matchAnyRecipient reports whether a line names a spamtrap, either in the "to" argument or after any " to=<" in the
-// rest of the line. The "at" argument is the index of the last @ in the recipient.
-func (t *Traps) matchAnyRecipient(to []byte, at int, rest []byte) bool {
-	if t.matchAt(to, at) {
-		return true
-	}
-	i := bytes.Index(rest, recipientMarker)
-	return i >= 0 && t.matchAfterMarker(rest[i:], recipientMarker)
+// matchAnyRecipient reports whether a line names a spamtrap, either as its recipient or after any marker in the rest of
+// the line.
+func (t *Traps) matchAnyRecipient(to, rest []byte, marker string) bool {
+	return t.match(to) || t.matchAfterMarker(rest, marker)
 }
 
 // matchList reports whether a space- or comma-separated list of addresses contains a spamtrap.
-func (t *Traps) matchList(b []byte) bool {
-	for len(b) > 0 && t != nil {
-		n := bytes.IndexAny(b, " ,")
-		if n < 0 {
-			n = len(b)
-		}
-		if t.match(trimAngleBrackets(b[:n])) {
+func (t *Traps) matchList(list []byte) bool {
+	isSeparator := func(r rune) bool { return r == ' ' || r == ',' }
+	for address := range bytes.FieldsFuncSeq(list, isSeparator) {
+		if t.match(trimAngleBrackets(address)) {
 			return true
 		}
-		b = b[min(n+1, len(b)):]
 	}
 	return false
 }
@@ -236,33 +194,22 @@ func isAutomatedSender(sender []byte) bool {
 	if len(sender) == 0 {
 		return true
 	}
-	switch sender[0] | 0x20 {
-	case 'm', 'p', 'd':
-	default:
-		return false
-	}
-	if i := bytes.LastIndexByte(sender, '@'); i >= 0 {
-		sender = sender[:i]
-	}
-	return equalFold(sender, "mailer-daemon") || equalFold(sender, "postmaster") ||
-		len(sender) >= len("double-bounce") && equalFold(sender[:len("double-bounce")], "double-bounce")
+
+	local, _ := splitAddress(sender)
+	return equalFold(local, "mailer-daemon") || equalFold(local, "postmaster") || hasPrefixFold(local, "double-bounce")
 }
 
-var (
-	postfixFromMarker      = []byte("; from=<")
-	recipientMarker        = []byte(" to=<")
-	courierToMarker        = []byte(",to=<")
-	eximRejectedRcptMarker = []byte("rejected RCPT <")
-	eximAcceptedRcptMarker = []byte("> RCPT <")
-	eximSenderMarker       = []byte(" F=<")
+// These markers precede an address of the envelope.
+const (
+	postfixFromMarker      = "; from=<"
+	recipientMarker        = " to=<"
+	courierToMarker        = ",to=<"
+	eximRejectedRcptMarker = "rejected RCPT <"
 )
 
 // matchPostfixReply reports whether the end of a Postfix line, "REPLY; from=<SENDER>[,] to=<RECIPIENT>[,] proto=...",
 // names a spamtrap as the recipient. Bounces and verification callouts do not count.
 func (t *Traps) matchPostfixReply(b []byte) bool {
-	if t == nil {
-		return false
-	}
 	from, to, rest, ok := parseEnvelope(b)
-	return ok && !isAutomatedSender(from) && t.matchAnyRecipient(to, lastAtSign(to), rest)
+	return ok && !isAutomatedSender(from) && t.matchAnyRecipient(to, rest, recipientMarker)
 }

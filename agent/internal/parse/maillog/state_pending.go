@@ -1,7 +1,6 @@
 package maillog
 
 import (
-	"encoding/binary"
 	"net/netip"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/recent"
@@ -16,31 +15,34 @@ type pendingTable struct {
 	newestEntryTime int64 // Unix time of the newest entry added
 }
 
+// A pendingEntry describes an unfinished message or session.
 type pendingEntry struct {
 	key     uint64
 	addr    [16]byte
 	addedAt int64 // Unix time at which the entry was added
+
 	// submission is set if the client used a submission service or authenticated. The table
 	// sendmailParser.rejectedRecipients reuses this field to mean that a recipient is a spamtrap.
 	submission bool
 	loginOnMX  bool // the client authenticated on port 25 or an unknown port; not persisted
+
 	// The remaining fields describe the message rather than its client.
 	trapExempt      bool       // spamtraps do not count, because the sender is authenticated or automated
 	singleRecipient bool       // the message has exactly one recipient
 	senderKind      SenderKind // how the message was submitted, if it originated locally
 	muaHash         uint16     // fingerprint of the mail client; see Outgoing.MUAHash
-	senderHash      uint32     // hash of the local sender, or 0; see transitTable.recordSender
+	senderHash      uint32     // hash of the local sender, or 0; see commonState.identifySender
 }
 
 // init empties the table and sets its limits.
 func (t *pendingTable) init(n int, age int64) { *t = pendingTable{maxEntries: n, maxAge: max(1, age)} }
 
 // add stores a client under key, in place of any earlier one.
-func (t *pendingTable) add(key uint64, a netip.Addr, at int64, sub bool) *pendingEntry {
+func (t *pendingTable) add(key uint64, client netip.Addr, at int64) *pendingEntry {
 	t.newestEntryTime = max(t.newestEntryTime, at)
-	w := t.entries.Touch(key, t.maxEntries)
-	*w = pendingEntry{key: key, addr: a.As16(), addedAt: at, submission: sub}
-	return w
+	entry := t.entries.Touch(key, t.maxEntries)
+	*entry = pendingEntry{key: key, addr: client.As16(), addedAt: at}
+	return entry
 }
 
 // get returns the entry for key, or nil.
@@ -50,63 +52,94 @@ func (t *pendingTable) remove(key uint64) { t.entries.Delete(key) }
 
 // take removes the entry for key and returns it. It reports whether there was an unexpired one.
 func (t *pendingTable) take(key uint64, now int64) (pendingEntry, bool) {
-	w := t.getUnexpired(key, now)
-	if w == nil {
+	entry := t.getUnexpired(key, now)
+	if entry == nil {
 		return pendingEntry{}, false
 	}
 	t.remove(key)
-	return *w, true
+	return *entry, true
 }
 
 // getUnexpired returns the entry for key, or nil if there is none. It deletes an expired entry and returns nil.
 func (t *pendingTable) getUnexpired(key uint64, now int64) *pendingEntry {
-	w := t.get(key)
-	if w != nil && now-w.addedAt > t.maxAge {
+	entry := t.get(key)
+	if entry != nil && now-entry.addedAt > t.maxAge {
 		t.remove(key)
 		return nil
 	}
-	return w
+	return entry
 }
 
-// Some tables of unfinished messages reuse the 16-byte address field of an entry to store numbers. addRejectionCount
-// stores a count and a recipient hash there, and addCountPair stores two numbers.
+// Two tables reuse the 16-byte address field of an entry to store numbers: Sendmail's table stores a rejectionCount
+// there, and Exim's table of duplicates a count and a log.
 
-// storedCount returns the count that addRejectionCount or addCountPair stored in the entry's address field.
-func (w *pendingEntry) storedCount() int { return int(binary.LittleEndian.Uint32(w.addr[:])) }
+// maxStoredCount limits the number in the first four bytes of the address field.
+const maxStoredCount = 1_000_000
 
-// recipientHash returns the hash of the rejected recipient, which addRejectionCount stored in the entry's address
-// field.
-func (w *pendingEntry) recipientHash() uint64 { return binary.LittleEndian.Uint64(w.addr[8:]) }
-
-func (t *pendingTable) addRejectionCount(key uint64, n int, rcptHash uint64, trap bool, at int64) {
-	var a [16]byte
-	binary.LittleEndian.PutUint32(a[:], uint32(min(n, 1e6)))
-	a[4] = 1 // keep the address nonzero, as RestoreState requires
-	binary.LittleEndian.PutUint64(a[8:], rcptHash)
-	t.add(key, netip.AddrFrom16(a), at, trap)
+// A rejectionCount describes the rejected recipients of a Sendmail message.
+type rejectionCount struct {
+	count      int
+	recipients uint64 // hash of the recipients; see combineRecipients
+	trap       bool   // a recipient is a spamtrap
+	aborted    bool   // the client disconnected while sending the message
 }
 
-func (t *pendingTable) addCountPair(key uint64, n int, m uint32, at int64) {
-	var w pendingEntry
-	w.setCountPair(n, m)
-	t.add(key, netip.AddrFrom16(w.addr), at, false)
+// The field aborted is stored as a bit above the count.
+const (
+	abortedFlag       = 1 << 19
+	maxRejectionCount = abortedFlag - 1
+)
+
+// getRejections returns the value that putRejections has stored under key, unless it has expired.
+func (t *pendingTable) getRejections(key uint64, now int64) (r rejectionCount, ok bool) {
+	entry := t.getUnexpired(key, now)
+	if entry == nil {
+		return r, false
+	}
+
+	n, _ := entry.countPair()
+	return rejectionCount{
+		count:      n % abortedFlag,
+		recipients: le.Uint64(entry.addr[8:]),
+		trap:       entry.submission,
+		aborted:    n >= abortedFlag,
+	}, true
 }
 
-func (w *pendingEntry) countPair() (int, uint32) {
-	return w.storedCount(), binary.LittleEndian.Uint32(w.addr[4:])
+func (t *pendingTable) putRejections(key uint64, r rejectionCount, at int64) {
+	if r.aborted {
+		r.count += abortedFlag
+	}
+
+	entry := t.addCountPair(key, r.count, 1, at) // the 1 keeps the address nonzero, as RestoreState requires
+	le.PutUint64(entry.addr[8:], r.recipients)
+	entry.submission = r.trap
 }
 
-func (w *pendingEntry) setCountPair(n int, m uint32) {
-	binary.LittleEndian.PutUint32(w.addr[:], uint32(min(n, 1e6)))
-	binary.LittleEndian.PutUint32(w.addr[4:], m)
+func (t *pendingTable) addCountPair(key uint64, n int, m uint32, at int64) *pendingEntry {
+	entry := t.add(key, netip.Addr{}, at)
+	entry.setCountPair(n, m)
+	return entry
 }
 
-func (w *pendingEntry) source() netip.Addr { return netip.AddrFrom16(w.addr).Unmap() }
+func (p *pendingEntry) countPair() (int, uint32) {
+	return int(le.Uint32(p.addr[:])), le.Uint32(p.addr[4:])
+}
+
+func (p *pendingEntry) setCountPair(n int, m uint32) {
+	le.PutUint32(p.addr[:], uint32(min(n, maxStoredCount)))
+	le.PutUint32(p.addr[4:], m)
+}
+
+// loginHash returns the stored part of the hash of the sender's login name, in its position in Event.User.
+func (p *pendingEntry) loginHash() uint64 { return uint64(p.senderHash) << 32 }
+
+func (p *pendingEntry) source() netip.Addr { return netip.AddrFrom16(p.addr).Unmap() }
 
 // copyClientTo copies the client's address, and whether the client used a submission service or authenticated, from the
-// tracked message w to the event e.
-func (w *pendingEntry) copyClientTo(e *Event) {
-	e.Source = w.source()
-	e.Submission = w.submission
-	e.loginOnMX = w.loginOnMX
+// entry to the event.
+func (p *pendingEntry) copyClientTo(e *Event) {
+	e.Source = p.source()
+	e.Submission = p.submission
+	e.loginOnMX = p.loginOnMX
 }

@@ -26,12 +26,13 @@ type latestEvent struct {
 // isRepeat reports whether e repeats the latest event of its session, and then records e.
 func (d *repeatDetector) isRepeat(e *Event, session uint64) bool {
 	repeats := d.matchesLatest(e, session)
-	*d.latest.Touch(sessionID{e.Source, session}, maxSessions) = latestEvent{e.Sender, e.Time.Unix()}
+	latest := d.latest.Touch(sessionID{e.Source, session}, maxSessions)
+	*latest = latestEvent{sender: e.Sender, at: e.Time.Unix()}
 	return repeats
 }
 
-// matchesLatest reports whether the latest event of the client's session had the same Sender as e. If the log identifies
-// no session, the caller passes 0, and the two events must have occurred in the same second.
+// matchesLatest reports whether the latest event of the client's session had the same Sender as e. If the log
+// identifies no session, the caller passes 0, and the two events must have occurred in the same second.
 func (d *repeatDetector) matchesLatest(e *Event, session uint64) bool {
 	latest := d.latest.Get(sessionID{e.Source, session})
 	if latest == nil || latest.sender != e.Sender {

@@ -25,3 +25,9 @@ func (t *senderNameTable) lookup(hash uint32) []byte {
 	}
 	return nil
 }
+
+// lookupProgram is like lookup for the name of a program, which is a user and an optional path; see joinProgramName.
+func (t *senderNameTable) lookupProgram(hash uint32) (user, path []byte) {
+	user, path, _ = cut(t.lookup(hash), "\x00")
+	return user, path
+}

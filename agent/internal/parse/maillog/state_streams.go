@@ -13,11 +13,13 @@ type logStreams struct {
 type logStream struct {
 	id  uint32 // hash of the log's name
 	mta MTA    // server whose lines are parsed in this log
+
 	// lastEvent is the event that a "last message repeated" line refers to. Its Kind is None if there is no such event.
-	lastEvent      Event
-	lastReport     loginReport     // program that logged the last event, if that was a failed login
-	lastHost       uint64          // hash of the host that logged lastEvent; 0 if unknown
-	lastLogin      []byte          // copy of the login name of lastEvent
+	lastEvent  Event
+	lastReport loginReport // program that logged the last event, if that was a failed login
+	lastHost   uint64      // hash of the host that logged lastEvent; 0 if unknown
+	lastLogin  []byte      // copy of the login name of lastEvent
+
 	patterns       format.Patterns // user-defined patterns, if this is a program's own log file
 	outputPatterns format.Patterns // patterns for lines without a syslog header; see format.Set.ForOutput
 	untrustedBytes int             // bytes still to skip, because a local user may have forged them
@@ -35,26 +37,28 @@ const maxStreams = 1024
 // SwitchLog sets the log from which the following lines are read. Unless mta is Auto, only that mail server's lines are
 // parsed in this log.
 func (p *Parser) SwitchLog(name string, mta MTA) {
-	s := p.streams.byName[name]
-	if s == nil {
-		s = p.streams.add(name, p.seed)
-		p.formats.selectPatterns(s, name, mta)
+	stream := p.streams.byName[name]
+	if stream == nil {
+		stream = p.streams.add(name, p.seed)
+		p.formats.selectPatterns(stream, name, mta)
 	}
-	s.mta = mta
-	p.streams.current = s
+
+	stream.mta = mta
+	p.streams.current = stream
 }
 
 func (s *logStreams) add(name string, seed uint64) *logStream {
 	if len(s.byName) >= maxStreams { // evict an arbitrary log's state, which affects only that log's next line
-		for n := range s.byName {
-			delete(s.byName, n)
+		for evicted := range s.byName {
+			delete(s.byName, evicted)
 			break
 		}
 	}
 	if s.byName == nil {
 		s.byName = map[string]*logStream{}
 	}
-	added := &logStream{id: uint32(hash(seed, []byte(name), false))}
+
+	added := &logStream{id: uint32(hash(seed, []byte(name)))}
 	s.byName[name] = added
 	return added
 }

@@ -132,7 +132,7 @@ func TestLogStreamTableIsBounded(t *testing.T) {
 // stably.
 func FuzzState(f *testing.F) {
 	p := New(Options{MultipleLogs: true})
-	empty := p.appendState(nil)
+	empty := stateLists(p)
 	f.Add(empty)
 	var e Event
 	for _, name := range []string{"mail.log", "dovecot.log"} {
@@ -141,7 +141,7 @@ func FuzzState(f *testing.F) {
 			p.Parse([]byte(l), corpusRef, &e)
 		}
 	}
-	if b := p.appendState(nil); len(b) < len(empty)+loginRecordSize+duplicateRecordSize+2*streamRecordSize {
+	if b := stateLists(p); len(b) < len(empty)+loginRecordSize+duplicateRecordSize+2*streamRecordSize {
 		f.Fatalf("%d bytes", len(b))
 	} else {
 		f.Add(b)
@@ -153,13 +153,13 @@ func FuzzState(f *testing.F) {
 		}
 		p := New(Options{})
 		p.applyState(&s)
-		one := p.appendState(nil)
+		one := stateLists(p)
 		if s, ok = readState(one); !ok {
 			t.Fatal("readState rejected the output of appendState")
 		}
 		q := New(Options{})
 		q.applyState(&s)
-		if two := q.appendState(nil); !bytes.Equal(one, two) {
+		if two := stateLists(q); !bytes.Equal(one, two) {
 			t.Errorf("%x, then %x", one, two)
 		}
 		for _, st := range q.streams.byName {
@@ -168,4 +168,11 @@ func FuzzState(f *testing.F) {
 			}
 		}
 	})
+}
+
+// stateLists returns the lists that follow the table entries in the saved state of p.
+func stateLists(p *Parser) []byte {
+	state := p.MarshalState()
+	entries := int(le.Uint32(state[stateHeaderSize-4:]))
+	return state[stateHeaderSize+entries*stateEntrySize:]
 }

@@ -1,0 +1,247 @@
+package maillog
+
+import "bytes"
+
+// A postfixDelivery holds the fields of a delivery line, "QUEUEID: to=<R>[, orig_to=<O>], relay=.., .., status=S
+// (TEXT)". The addresses R and O come from the client or the administrator, and TEXT from the destination.
+type postfixDelivery struct {
+	to      []byte
+	origTo  []byte // the same as to, unless isAlias is set
+	isAlias bool
+	route   []byte // the fields from relay= up to status=
+	relay   []byte // the same without "relay="; nil if that field does not come first
+	status  []byte
+}
+
+// parse splits the text after "to=<" into its fields.
+func (d *postfixDelivery) parse(b []byte) (ok bool) {
+	d.to, b, ok = cut(b, ">, ")
+	d.origTo = d.to
+	b, d.isAlias = cutPrefix(b, "orig_to=<")
+	if d.isAlias {
+		d.origTo, b, ok = cut(b, ">, ")
+	}
+
+	d.route, d.status, _ = cut(b, ", status=")
+	if relay, ok := cutPrefix(d.route, "relay="); ok {
+		d.relay = relay
+	}
+	return ok
+}
+
+func (d *postfixDelivery) isSent() bool { return hasPrefix(d.status, "sent (") }
+
+// isDropped reports whether the discard service has dropped the mail for this recipient.
+func (d *postfixDelivery) isDropped() bool { return d.isSent() && hasPrefix(d.relay, "none,") }
+
+// parseDelivery parses a line from a delivery agent. The event's source is the client that submitted the message.
+func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
+	id, b, hasID := cutQueueID(msg)
+	b, hasRecipient := cutPrefix(b, "to=<")
+	if !hasID || !hasRecipient {
+		return false
+	}
+
+	message := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
+	if message == nil {
+		return false // the message was generated or forwarded locally
+	}
+	var d postfixDelivery
+	if !d.parse(b) {
+		return false
+	}
+	reason, discarded := d.discardedByFilter()
+
+	if p.outgoing.enabled {
+		p.recordDeliveryResult(message, id, &d, discarded, e)
+		if message.senderKind == ByProgram {
+			return false // locally submitted mail has no client address
+		}
+	}
+
+	switch {
+	case discarded:
+		return p.revokeDelivery(message, d.origTo, reason, e)
+	case d.isDropped() && message.singleRecipient:
+		return p.revokeDelivery(message, d.origTo, nil, e)
+	case d.isDropped():
+		// The message's credit is kept, because its other recipients may have received it.
+		return p.emitTrap(message, d.origTo, e)
+	case d.isSent() && p.emitOutboundDelivery(message, d.relay, d.to, e):
+		return true
+	case hasPrefix(d.status, "sent "):
+		return p.emitRecipient(message, d.to, d.origTo, e)
+	}
+	return p.emitTrap(message, d.origTo, e) || p.emitBounce(message, &d, e)
+}
+
+// emitBounce fills e with an UnknownRecipient event if a message has bounced because its recipient does not exist. A
+// bounce for an alias does not count, because the alias may point to a former user, which is not the client's fault.
+func (p *postfixParser) emitBounce(message *pendingEntry, d *postfixDelivery, e *Event) bool {
+	isExempt := message.trapExempt || d.isAlias
+	if isExempt || len(d.to) == 0 || !d.isLocalUnknownRecipient() {
+		return false
+	}
+
+	e.Kind = UnknownRecipient
+	e.User = p.recipientHash(d.to)
+	if message.singleRecipient {
+		e.RevokesDelivery = true
+		p.transit.remove(message.key)
+	}
+	return true
+}
+
+// recordDeliveryResult records the result of a delivery line for Parser.Outgoing. The statuses of address verification
+// probes have none.
+func (p *postfixParser) recordDeliveryResult(
+	message *pendingEntry, id []byte, d *postfixDelivery, discarded bool, e *Event,
+) {
+	if d.isSent() && d.isLocal() {
+		p.addLocalDomain(d.origTo)
+	}
+
+	var result Result
+	status := string(firstWord(d.status))
+	switch {
+	case discarded || d.isDropped():
+		result = Rejected
+	case status == "sent" && !p.checkReinjected(message, d, e.Time.Unix()):
+		result = Sent
+	case status == "deferred":
+		result = Deferred
+	case status == "bounced":
+		result = classifyPostfixBounce(d.status)
+	default:
+		return
+	}
+	p.recordOutgoing(message, id, d.origTo, result, e.Time)
+}
+
+// checkReinjected reports whether a message went to a local content filter and was reinjected. If so, it tracks the new
+// queue ID, whose lines give the final result.
+func (p *postfixParser) checkReinjected(message *pendingEntry, d *postfixDelivery, now int64) bool {
+	id := extractQueuedAsID(d.status)
+	if len(id) == 0 || !isInternalHost(d.route) {
+		return false
+	}
+
+	key := p.queueKey(id)
+	isKnown := p.clientsByQueueID.get(key) != nil || p.transit.get(key) != nil
+	if key == message.key || !isKnown {
+		return false // the next hop was an internal host, not a filter
+	}
+
+	p.trackReinjection(key, message, now)
+	return true
+}
+
+// classifyPostfixBounce returns the delivery result for the status "bounced (TEXT)".
+func classifyPostfixBounce(status []byte) Result {
+	if _, remoteReply, ok := cut(status, "] said: "); ok {
+		return classifyRemoteRejection(remoteReply)
+	}
+	if contains(status, "] refused to talk to me: ") {
+		return HostRejected
+	}
+	return Bounced
+}
+
+// isLocal reports whether the destination is a mailbox: "relay=virtual", "relay=mx[private/dovecot-lmtp]", or port 24
+// of an internal host, which the Dovecot and Cyrus manuals use for LMTP.
+func (d *postfixDelivery) isLocal() bool {
+	if d.relay == nil || hasPrefix(d.relay, "none,") {
+		return false
+	}
+
+	relay := textBefore(d.relay, ",")
+	isLMTPPort := hasSuffix(relay, "]:24") && isInternalHost(relay)
+	return !contains(relay, "[") || isPrivateSocket(relay) || isLMTPPort
+}
+
+// isLocalUnknownRecipient reports whether a local delivery agent or an internal host bounced a message because its
+// recipient does not exist. The text is `unknown user: "X"` (local, virtual), "user unknown" (pipe), or "host H[A]
+// said: 550 ... (in reply to RCPT TO command)" from an internal host or socket. Replies from external hosts are
+// ignored.
+func (d *postfixDelivery) isLocalUnknownRecipient() bool {
+	text, bounced := cutPrefix(d.status, "bounced (")
+	switch {
+	case !bounced || d.relay == nil:
+		return false
+	case !contains(textBefore(d.relay, ","), "["):
+		return hasAnyPrefix(text, `unknown user: "`, "user unknown")
+	case !isPrivateSocket(d.relay) && !isInternalHost(d.relay):
+		return false
+	}
+
+	remoteReply := textAfter(text, "] said: ")
+	return hasSuffix(remoteReply, "(in reply to RCPT TO command))") && isUnknownRecipientReply(remoteReply)
+}
+
+// isPrivateSocket reports whether the first brackets in relay name a socket in Postfix's directory "private".
+func isPrivateSocket(relay []byte) bool { return hasPrefix(textAfter(relay, "["), "private/") }
+
+// isInternalHost reports whether the first brackets in relay hold a loopback or private address.
+func isInternalHost(relay []byte) bool {
+	name := textBefore(relay, "[")
+	addr, _, ok := parseBracketedAddr(relay[len(name):])
+	return ok && isInternalAddr(addr)
+}
+
+// discardedByFilter reports whether an after-queue content filter on an internal host discarded or rejected a message.
+// The status is "sent (REPLY)", or "bounced (host H[A] said: 554 5.7.0 Reject, id=19-9 - spam ..." for amavis.
+func (d *postfixDelivery) discardedByFilter() (reason []byte, ok bool) {
+	if !isInternalHost(d.relay) {
+		return nil, false
+	}
+	if reply, ok := cutPrefix(d.status, "sent ("); ok {
+		return cutDiscardReply(reply)
+	}
+
+	reply := textAfter(d.status, "] said: ")
+	isRejection := hasPrefix(d.status, "bounced (host ") && matchesLayout(reply, "554 5.7.0 Reject, id=")
+	return textAfter(reply, "id="), isRejection
+}
+
+// cutDiscardReply reports whether a content filter's reply accepts a message that the filter does not pass on, and
+// returns the text of the reply. For example:
+//
+//	250 2.7.0 Ok, discarded, id=19-9 - spam   amavis
+//	250 2.5.0 Ok, id=19-9, BOUNCE             amavis
+//	250 2.7.0 BLOCKED (1A2B)                  Proxmox Mail Gateway
+//
+// The reply for a message that is passed on quotes that of the next hop, which has a queue ID.
+func cutDiscardReply(reply []byte) (reason []byte, ok bool) {
+	code, text := splitReply(reply)
+	isPassedOn := code.subject == '0' && contains(text, "queued as ")
+	if !hasPrefix(reply, "250 ") || isPassedOn {
+		return nil, false
+	}
+
+	// The verdict comes first. Later text, such as the name of an attachment or a recipient, is the client's.
+	verdict := truncate(text, 48)
+	if i := bytes.IndexAny(verdict, "<>"); i >= 0 {
+		verdict = verdict[:i]
+	}
+	return text, containsFold(verdict, "discard", "blocked", "quarantined", ", bounce")
+}
+
+// classifyDiscard returns the kind of event for a message that a filter has discarded for the given reason.
+func classifyDiscard(message *pendingEntry, reason []byte) Kind {
+	isSpam := mentionsSpam(reason) || contains(reason, "UBE,") || containsFold(reason, "infected")
+	if isSpam && !message.trapExempt {
+		return SpamReject
+	}
+	return Other // the message is a bounce, is from a local user, or has a forbidden attachment
+}
+
+// revokeDelivery fills e with an event that cancels the Delivered event of a message that a filter discarded. Only the
+// message's first recipient yields this event.
+func (p *postfixParser) revokeDelivery(message *pendingEntry, origTo, reason []byte, e *Event) bool {
+	if !p.emitTrap(message, origTo, e) {
+		e.Kind = classifyDiscard(message, reason)
+	}
+	e.RevokesDelivery = true
+	p.transit.remove(message.key)
+	return true
+}

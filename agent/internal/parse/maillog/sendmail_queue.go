@@ -1,0 +1,245 @@
+package maillog
+
+import (
+	"bytes"
+	"slices"
+)
+
+// This file parses the lines of Sendmail that are about a message, from its MAIL command to its delivery.
+
+// parseFromLine parses the text after "from=" in Sendmail's summary of a MAIL command: "<SENDER>, size=N, class=N,
+// nrcpts=N, [msgid=<ID>, ...]relay=CLIENT". The client controls SENDER and ID.
+//
+// A message was received if recipients were accepted and the line has a msgid. There is no msgid after RSET or QUIT
+// without DATA, and an aborted DATA is preceded by a "collect:" line. If more recipients were rejected than accepted,
+// the event is UnknownRecipient with the number of rejected ones.
+func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
+	key := p.queueKey(id)
+	rejected, _ := p.rejectedRecipients.getRejections(key, e.Time.Unix())
+	p.rejectedRecipients.remove(key)
+
+	head, ok := parseTrailingRelay(b, e)
+	if !ok {
+		if p.outgoing.enabled {
+			p.parseLocalSubmission(key, b, e)
+		}
+		return false
+	}
+	if !contains(head, ", nrcpts=") {
+		return false
+	}
+
+	accepted, hasMessageID := parseRecipientCount(head)
+	hasMessage := accepted > 0 && hasMessageID && !rejected.aborted
+	sender := trimAngleBrackets(textBefore(b, ","))
+	if accepted == 0 && rejected.count == 0 {
+		*p.lastSenders.Touch(e.Source, maxSessions) = p.envelopeSenderHash(sender)
+	}
+
+	isBounce := isAutomatedSender(sender)
+	hasLogin, isMSA := parseSubmissionInfo(head)
+	trapExempt := isBounce || hasLogin || isMSA
+	if hasLogin {
+		e.Submission = true
+		e.loginOnMX = !isMSA
+		rejected.count = 0 // a mistake by an authenticated user is not an offence
+	}
+
+	e.Count = 1
+	switch {
+	case rejected.trap && !trapExempt:
+		e.Kind = Trap
+		trapExempt = true
+	case rejected.count > accepted, rejected.count > 0 && !hasMessage:
+		e.Kind = UnknownRecipient
+		e.Count = rejected.count
+		e.AutomatedSender = isBounce
+		e.User = rejected.recipients
+		e.SameMessage = isRecipientList(rejected.recipients)
+	case hasMessage:
+		e.Kind = Delivered
+		e.User = p.senderDomainHash(sender)
+	default:
+		e.Kind = Other
+	}
+
+	if hasMessage {
+		message := p.transit.track(key, e, trapExempt) // always track the message, since a milter may still reject it
+		if p.outgoing.enabled {
+			p.recordSender(h, message, e)
+			message.excludeAutoReply(sender)
+		}
+	}
+	return true
+}
+
+// parseRecipientCount returns the number of accepted recipients in a from= line, and whether a message ID follows it.
+func parseRecipientCount(head []byte) (accepted int, hasMessageID bool) {
+	// If nrcpts= occurs twice, the client has forged one of them, so no recipient counts as accepted.
+	_, count, ok := cutUnique(head, ", nrcpts=")
+	if !ok {
+		return 0, false
+	}
+
+	// Sendmail itself writes the text directly after nrcpts=N, so a msgid field in that position cannot be forged.
+	accepted, rest := parseCount(count)
+	return accepted, hasPrefix(rest, ", msgid=")
+}
+
+// recordSender records the sender of a locally originated message. The login comes from an earlier line of the same
+// process.
+func (p *sendmailParser) recordSender(h *header, message *pendingEntry, e *Event) {
+	if p.outgoing.isTrustedClient(e.Source) {
+		message.senderKind = ByAddress
+	}
+	if !e.Submission {
+		return
+	}
+
+	message.senderKind = ByLogin
+	login := p.processLogins.get(p.processKey(h))
+	if login != nil && login.source() == e.Source {
+		message.senderHash = login.senderHash
+	}
+}
+
+// parseLocalSubmission parses "<S>, size=N, ..., relay=USER@localhost", a message from a local program.
+func (p *sendmailParser) parseLocalSubmission(key uint64, b []byte, e *Event) {
+	if len(b) > maxUntruncatedLen || hasPrefix(b, "<>,") {
+		return
+	}
+
+	_, relay, _ := cutLast(b, ", relay=")
+	user, rest := cutLeading(relay, isHostByte, 64)
+	if string(rest) == "@localhost" {
+		p.trackProgramMessage(key, user, nil, e.Time.Unix())
+	}
+}
+
+// parseSubmissionInfo reports whether a message came from an authenticated client, and whether it came to the
+// submission daemon, which is named MSA by default and MSP on Debian. All client-controlled text precedes the last
+// proto=.
+func parseSubmissionInfo(head []byte) (hasLogin, isMSA bool) {
+	_, fields, _ := cutLast(head, ", proto=")
+	return hasAnyPrefix(fields, "ESMTPA,", "ESMTPSA,"), containsAny(fields, ", daemon=MSA", ", daemon=MSP")
+}
+
+// parseCollect parses the two "collect:" lines that Sendmail logs if a client disconnects while sending a message:
+// "premature EOM: REASON", and then "relay=CLIENT, from=<SENDER>, info=REASON".
+func (p *sendmailParser) parseCollect(id, b []byte, e *Event) bool {
+	relay, hasRelay := cutPrefix(b, "relay=")
+	if !hasRelay && !hasPrefix(b, "premature EOM") {
+		return false
+	}
+
+	key := p.queueKey(id)
+	rejected, _ := p.rejectedRecipients.getRejections(key, e.Time.Unix())
+	rejected.aborted = true
+	rejected.recipients = 0
+	p.rejectedRecipients.putRejections(key, rejected, e.Time.Unix())
+	if !hasRelay {
+		return false
+	}
+
+	e.Kind = LostConnection
+	rest, ok := parseLeadingRelay(relay, e)
+	return ok && hasPrefix(rest, ", from=")
+}
+
+// parseMilter parses milter rejections, none of which includes the client address:
+//
+//	to=<R>, reject=REPLY                   a recipient, counted as if Sendmail had rejected it
+//	data, reject=REPLY  or  data, discard  a message, after its from= line was logged
+func (p *sendmailParser) parseMilter(h *header, id, b []byte, e *Event) bool {
+	if to, ok := cutPrefix(b, "to=<"); ok {
+		_, reply, _ := cutLast(to, ", reject=")
+		code, text := splitReply(reply)
+		if code.permanent && mentionsUnknownRecipient(text, true) {
+			p.countRejectedRecipient(h, id, untilClosingAngle(to), e)
+		}
+		return false
+	}
+
+	reply, rejected := cutPrefix(b, "data, reject=")
+	if !rejected && string(b) != "data, discard" {
+		return false
+	}
+	message, ok := p.transit.take(p.queueKey(id), e.Time.Unix())
+	if !ok {
+		return false
+	}
+	if message.senderKind != ExternalSender {
+		p.recordOutgoing(&message, id, nil, Rejected, e.Time)
+	}
+
+	message.copyClientTo(e)
+	e.Kind = Other
+	e.RevokesDelivery = true
+	if rejected {
+		e.Temporary = hasPrefix(reply, "4")
+		// The whole message was rejected, so recipient-specific kinds do not apply.
+		if kind := classifyPostfixReply(reply, true); kind != UnknownRecipient && kind != RelayDenied {
+			e.Kind = kind
+		}
+	}
+	return true
+}
+
+// parseDelivery parses the text after "to=" in a Sendmail delivery line: "RECIPIENT[,RECIPIENT...], [ctladdr=..,
+// ]delay=.., ..., stat=STATUS". It yields one event per line, for the first spamtrap or else the first recipient.
+func (p *sendmailParser) parseDelivery(id, b []byte, e *Event) bool {
+	message := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
+	list, fields, ok := cut(b, ", ")
+	if message == nil || !ok {
+		return false
+	}
+
+	var recipients [][]byte
+	for recipient := range bytes.SplitSeq(list, []byte(",")) {
+		recipients = append(recipients, trimAngleBrackets(recipient))
+	}
+
+	if p.outgoing.enabled {
+		p.recordDeliveryResult(message, id, recipients, fields, e)
+		if message.senderKind == ByProgram {
+			return false // locally submitted mail has no client address
+		}
+	}
+
+	origTo := recipients[0]
+	if i := slices.IndexFunc(recipients, p.traps.match); i >= 0 {
+		origTo = recipients[i]
+	}
+	if !contains(fields, ", stat=Sent") {
+		return p.emitTrap(message, origTo, e)
+	}
+	return p.emitRecipient(message, recipients[0], origTo, e)
+}
+
+// recordDeliveryResult records the result of a delivery line for Parser.Outgoing. fields is the text after the
+// recipients.
+func (p *sendmailParser) recordDeliveryResult(
+	message *pendingEntry, id []byte, recipients [][]byte, fields []byte, e *Event,
+) {
+	fields, status, ok := cut(fields, ", stat=")
+	if !ok || hasPrefix(status, "queued") {
+		return
+	}
+
+	result := Bounced
+	switch {
+	case hasPrefix(status, "Sent"):
+		// The local submission program may have passed the message to the daemon.
+		if p.followReinjection(message, extractQueuedAsID(status), e.Time.Unix()) {
+			return
+		}
+		result = Sent
+	case hasPrefix(status, "Deferred"), contains(fields, ", dsn=4."):
+		result = Deferred
+	}
+
+	p.recordOutgoing(message, id, recipients[0], result, e.Time)
+	if p.lineHasOutgoing {
+		p.outgoing.currentResult.Count = len(recipients)
+	}
+}
