@@ -22,25 +22,37 @@ const corpusSeed = 42
 var corpusTraps = mustTraps("honeypot@example.org", "user+tag@example.org", "box-*@example.org", "@trap.example.net")
 
 func mustTraps(list ...string) *Traps {
-	t := new(Traps)
+	traps := new(Traps)
 	for _, s := range list {
-		if err := t.Add(s); err != nil {
+		if err := traps.Add(s); err != nil {
 			panic(err)
 		}
 	}
-	return t
+	return traps
 }
 
-var corpora = []string{"testdata/headers.txt", "testdata/postfix.txt", "testdata/exim.txt", "testdata/opensmtpd.txt", "testdata/sendmail.txt", "testdata/courier.txt", "testdata/dovecot.txt", "testdata/hostile.txt"}
+var corpora = []string{
+	"testdata/headers.txt",
+	"testdata/postfix.txt",
+	"testdata/exim.txt",
+	"testdata/opensmtpd.txt",
+	"testdata/sendmail.txt",
+	"testdata/courier.txt",
+	"testdata/dovecot.txt",
+	"testdata/hostile.txt",
+}
 
+// describeEvent returns the result of Parse in the notation of the corpus files.
 func describeEvent(e *Event, ok bool) string {
 	if !ok {
 		return "none"
 	}
+
 	s := fmt.Sprintf("%s %s %s", e.Kind, e.Source, e.Time.UTC().Format(time.RFC3339Nano))
 	if e.Count != 1 {
 		s += fmt.Sprintf(" count=%d", e.Count)
 	}
+
 	if e.Submission {
 		s += " submission"
 	}
@@ -65,6 +77,7 @@ func describeEvent(e *Event, ok bool) string {
 	if e.PasswordUnchecked {
 		s += " untried"
 	}
+
 	if e.User != 0 {
 		s += fmt.Sprintf(" user=%016x", e.User)
 	}
@@ -74,6 +87,7 @@ func describeEvent(e *Event, ok bool) string {
 	if e.Login != nil {
 		s += fmt.Sprintf(" login=%q", e.Login)
 	}
+
 	if e.DNSBLZone != nil {
 		s += fmt.Sprintf(" list=%s", e.DNSBLZone)
 		if e.DNSBLFailed {
@@ -90,14 +104,15 @@ const expectPrefix = "\t= "
 
 // readCorpus returns the log lines of a corpus file, without comments and expectations.
 func readCorpus(t testing.TB, file string) [][]byte {
-	b, err := os.ReadFile(file)
+	text, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var lines [][]byte
-	for _, l := range bytes.Split(b, []byte("\n")) {
-		if len(l) > 0 && l[0] != '#' && !bytes.HasPrefix(l, []byte(expectPrefix)) {
-			lines = append(lines, l)
+	for _, line := range bytes.Split(text, []byte("\n")) {
+		if len(line) > 0 && line[0] != '#' && !bytes.HasPrefix(line, []byte(expectPrefix)) {
+			lines = append(lines, line)
 		}
 	}
 	return lines
@@ -105,53 +120,57 @@ func readCorpus(t testing.TB, file string) [][]byte {
 
 func TestCorpusLinesYieldExpectedEvents(t *testing.T) {
 	for _, file := range corpora {
-		t.Run(file, func(t *testing.T) {
-			b, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
-			p := New(Options{Seed: corpusSeed, Traps: corpusTraps})
-			var out []string
-			got := ""
-			raw := ""
-			cases := 0
-			for i, l := range strings.Split(strings.TrimSuffix(string(b), "\n"), "\n") {
-				if want, ok := strings.CutPrefix(l, expectPrefix); ok {
-					if !*update && want != got {
-						t.Errorf("%s:%d:\nline %s\nwant %s\ngot  %s", file, i+1, raw, want, got)
-					}
-					got = ""
-					continue
-				}
-				if got != "" && !*update {
-					t.Errorf("%s:%d: no expectation for %s", file, i+1, raw)
-				}
-				got = ""
-				out = append(out, l)
-				if l == "" || l[0] == '#' {
-					continue
-				}
-				var e Event
-				ok := p.Parse([]byte(l), corpusRef, &e)
-				raw, got = l, describeEvent(&e, ok)
-				out = append(out, expectPrefix+got)
-				cases++
-				if ok && e.Source == netip.MustParseAddr("198.51.100.9") {
-					t.Errorf("%s:%d: event has the forged address: %s", file, i+1, l)
-				}
-				if ok && bytes.Contains(e.DNSBLZone, []byte("evil")) {
-					t.Errorf("%s:%d: event has a forged DNSBL zone: %s", file, i+1, l)
-				}
-			}
-			if cases < 20 {
-				t.Errorf("only %d lines", cases)
-			}
-			if *update {
-				if err := os.WriteFile(file, []byte(strings.Join(out, "\n")+"\n"), 0o644); err != nil {
-					t.Fatal(err)
-				}
-			}
-		})
+		t.Run(file, func(t *testing.T) { checkCorpusFile(t, file) })
+	}
+}
+
+// checkCorpusFile compares the event of each log line in a file with the expectation below the line. With -update, it
+// rewrites the expectations instead.
+func checkCorpusFile(t *testing.T, file string) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	lines := strings.Split(strings.TrimSuffix(string(text), "\n"), "\n")
+
+	p := New(Options{Seed: corpusSeed, Traps: corpusTraps})
+	var updated strings.Builder
+	var pending string // the result of the previous line, if that was a log line
+	cases := 0
+	for i, line := range lines {
+		want, isExpectation := strings.CutPrefix(line, expectPrefix)
+		if !isExpectation {
+			want = ""
+			fmt.Fprintln(&updated, line)
+		}
+		if want != pending && !*update {
+			t.Errorf("%s:%d: Parse(%q)\n got %s\nwant %s", file, i+1, lines[max(0, i-1)], pending, want)
+		}
+
+		pending = ""
+		if isExpectation || line == "" || line[0] == '#' {
+			continue
+		}
+
+		var e Event
+		ok := p.Parse([]byte(line), corpusRef, &e)
+		pending = describeEvent(&e, ok)
+		fmt.Fprintln(&updated, expectPrefix+pending)
+		cases++
+
+		// The hostile lines try to inject this address, and zones with this word.
+		if e.Source == netip.MustParseAddr("198.51.100.9") || contains(e.DNSBLZone, "evil") {
+			t.Errorf("%s:%d: Parse(%q) = %s, want no forged address or DNSBL zone", file, i+1, line, pending)
+		}
+	}
+
+	if cases < 20 {
+		t.Errorf("%s has %d log lines, want at least 20", file, cases)
+	}
+	if *update {
+		if err := os.WriteFile(file, []byte(updated.String()), 0o644); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 
@@ -160,12 +179,12 @@ func TestTruncatedLinesDoNotPanic(t *testing.T) {
 	p := New(Options{Seed: corpusSeed, MaxPending: 64, Traps: corpusTraps, Recipients: true, Outgoing: true})
 	var e Event
 	for _, file := range corpora {
-		for _, l := range readCorpus(t, file) {
-			l = l[:min(len(l), 300)]
-			for i := range l {
-				p.Parse(l[:i], corpusRef, &e)
+		for _, line := range readCorpus(t, file) {
+			line = line[:min(len(line), 300)]
+			for i := range line {
+				p.Parse(line[:i], corpusRef, &e)
 				if i < 60 {
-					p.Parse(l[i:], corpusRef, &e)
+					p.Parse(line[i:], corpusRef, &e)
 				}
 			}
 		}
@@ -175,20 +194,21 @@ func TestTruncatedLinesDoNotPanic(t *testing.T) {
 // TestParseSkipsLeadingNULBytes covers the NUL bytes that a power failure can leave in a log file.
 func TestParseSkipsLeadingNULBytes(t *testing.T) {
 	const line = "Mar  2 10:00:00 mx1 postfix/smtpd[1]: connect from mail.example.net[192.0.2.1]"
-	for zeros, want := range map[string]bool{"\x00": true, strings.Repeat("\x00", 5000): true, "\x00x": false, "\x00\xef\xbb\xbf\x00": false} {
-		var e Event
-		if got := New(Options{}).Parse([]byte(zeros+line), corpusRef, &e); got != want {
-			t.Errorf("Parse after a prefix of %d bytes = %v", len(zeros), got)
-		}
+	for prefix, want := range map[string]Kind{
+		"\x00":                       Connect,
+		strings.Repeat("\x00", 5000): Connect,
+		"\x00x":                      None,
+		"\x00\xef\xbb\xbf\x00":       None,
+	} {
+		wantEvent(t, New(Options{}), prefix+line, want)
 	}
-	if New(Options{}).Parse(make([]byte, 100), corpusRef, new(Event)) {
-		t.Error("a line of NUL bytes yielded an event")
-	}
+
+	wantEvent(t, New(Options{}), strings.Repeat("\x00", 100), None)
 }
 
 func TestSyslogTimestampYearIsInferred(t *testing.T) {
 	berlin := time.FixedZone("CET", 3600)
-	for _, c := range []struct{ timestamp, ref, want string }{
+	for _, tt := range []struct{ timestamp, ref, want string }{
 		{"Dec 31 23:59:58", "2026-01-01T00:00:02+01:00", "2025-12-31T23:59:58+01:00"},
 		{"Jan  1 00:00:05", "2025-12-31T23:59:58+01:00", "2026-01-01T00:00:05+01:00"},
 		{"Jan  1 00:00:05", "2026-12-31T00:00:04+01:00", "2026-01-01T00:00:05+01:00"},
@@ -197,35 +217,46 @@ func TestSyslogTimestampYearIsInferred(t *testing.T) {
 		{"Feb 29 12:00:00", "2024-02-29T13:00:00+01:00", "2024-02-29T12:00:00+01:00"},
 	} {
 		p := New(Options{})
-		ref, err := time.Parse(time.RFC3339, c.ref)
+		ref, err := time.Parse(time.RFC3339, tt.ref)
 		if err != nil {
 			t.Fatal(err)
 		}
-		line := []byte(c.timestamp + " mx postfix/smtpd[1]: connect from a[192.0.2.1]")
+
+		line := []byte(tt.timestamp + " mx postfix/smtpd[1]: connect from a[192.0.2.1]")
 		var e Event
 		for range 2 { // the second iteration uses the cache
-			if !p.Parse(line, ref.In(berlin), &e) || e.Time.Format(time.RFC3339) != c.want {
-				t.Errorf("%s read at %s: %v, want %s", c.timestamp, c.ref, e.Time, c.want)
+			ok := p.Parse(line, ref.In(berlin), &e)
+			if got := e.Time.Format(time.RFC3339); !ok || got != tt.want {
+				t.Errorf("Parse of %s at %s = %t with the time %s, want %s", tt.timestamp, tt.ref, ok, got, tt.want)
 			}
 		}
 	}
+
 	// The cache must not reuse the inferred year when the reference time is a year later.
 	p := New(Options{})
 	line := []byte("Mar  2 10:00:00 mx postfix/smtpd[1]: connect from a[192.0.2.1]")
 	var e Event
-	for y := 2026; y < 2030; y++ {
-		p.Parse(line, corpusRef.AddDate(y-2026, 0, 0), &e)
-		if e.Time.Year() != y {
-			t.Errorf("read in %d: %v", y, e.Time)
+	for year := 2026; year < 2030; year++ {
+		p.Parse(line, corpusRef.AddDate(year-2026, 0, 0), &e)
+		if e.Time.Year() != year {
+			t.Errorf("a line that is read in %d has the time %v, want that year", year, e.Time)
 		}
 	}
 }
 
 func TestUserHashIgnoresCaseAndDependsOnSeed(t *testing.T) {
-	p := New(Options{Seed: 1})
-	q := New(Options{Seed: 2})
-	if p.userHash([]byte("Alice")) != p.userHash([]byte("aLICE")) || p.userHash([]byte("alice")) == p.userHash([]byte("alicf")) ||
-		p.userHash([]byte("alice")) == q.userHash([]byte("alice")) || p.userHash(nil) != 0 {
-		t.Error("userHash must ignore case, depend on the name and seed, and be 0 for no name")
+	userHash := func(seed uint64, name string) uint64 { return New(Options{Seed: seed}).userHash([]byte(name)) }
+
+	if userHash(1, "Alice") != userHash(1, "aLICE") {
+		t.Error("Alice and aLICE have different hashes, want the same")
+	}
+	if userHash(1, "alice") == userHash(1, "alicf") {
+		t.Error("alice and alicf have the same hash, want different ones")
+	}
+	if userHash(1, "alice") == userHash(2, "alice") {
+		t.Error("alice has the same hash with two seeds, want different ones")
+	}
+	if got := userHash(1, ""); got != 0 {
+		t.Errorf("the empty name has the hash %x, want 0", got)
 	}
 }

@@ -3,7 +3,6 @@ package maillog
 import (
 	"strings"
 	"testing"
-	"time"
 )
 
 func TestEximDNSBLWordings(t *testing.T) {
@@ -38,11 +37,12 @@ func TestEximDNSBLWordings(t *testing.T) {
 		rcpt + "sender IP address 192.0.2.7 is locally blacklisted here":                        "",
 		"F=<a@example.net> temporarily " + rcpt[18:] + "listed at bl.example; error: try later": "",
 	} {
-		var e Event
-		now := time.Now()
-		if !New(Options{}).Parse([]byte(now.Format(time.DateTime)+" H="+host+" "+text), now, &e) {
-			t.Errorf("not parsed: %s", text)
+		line := "2026-03-02 10:00:00 H=" + host + " " + text
+		e := parseEvent(New(Options{}), line)
+		if e.Kind == None {
+			t.Errorf("Parse(%q) yields no event, want a rejection", line)
 		}
+
 		got := string(e.DNSBLZone)
 		if e.DNSBLFailed {
 			got = failed + got
@@ -51,7 +51,7 @@ func TestEximDNSBLWordings(t *testing.T) {
 			got += unnamed
 		}
 		if got != want {
-			t.Errorf("got %q, want %q: %s", got, want, text)
+			t.Errorf("Parse(%q) names the DNSBL %q, want %q", line, got, want)
 		}
 	}
 }
@@ -60,19 +60,20 @@ func TestRedactMasksDNSBLKey(t *testing.T) {
 	const key = "abcdefgh0123456789abcdefgh"
 	// The line is truncated at each position within the key.
 	for pad := range maxRedactedChars {
-		line := strings.Repeat("x ", pad/2) + strings.Repeat(" ", pad%2) + "blocked using " + key + ".zen.dq.spamhaus.net; from=<>"
+		padding := strings.Repeat("x ", pad/2) + strings.Repeat(" ", pad%2)
+		line := padding + "blocked using " + key + ".zen.dq.spamhaus.net; from=<>"
 		if got := Redact([]byte(line)); strings.Contains(got, key[:2]) {
-			t.Fatalf("got %q", got)
+			t.Fatalf("Redact(%q) = %q, want no part of the key", line, got)
 		}
 	}
 }
 
 func TestHELONameCannotImitateListError(t *testing.T) {
 	const host = "([127.255.255.254]) [192.0.2.7]:4000"
-	var e Event
-	now := time.Now()
-	line := now.Format(time.DateTime) + " H=" + host + ` F=<a@example.net> rejected RCPT <b@example.org>: "JunkMail rejected - ` + host + ` is in an RBL: https://check.spamhaus.org/"`
-	if !New(Options{}).Parse([]byte(line), now, &e) || e.Kind != DNSBLReject || e.DNSBLFailed {
-		t.Errorf("got %+v", e)
+	const line = "2026-03-02 10:00:00 H=" + host + " F=<a@example.net> rejected RCPT <b@example.org>: " +
+		`"JunkMail rejected - ` + host + ` is in an RBL: https://check.spamhaus.org/"`
+
+	if e := wantEvent(t, New(Options{}), line, DNSBLReject); e.DNSBLFailed {
+		t.Errorf("Parse(%q) sets DNSBLFailed, want it unset", line)
 	}
 }

@@ -1,14 +1,12 @@
 package maillog
 
 import (
-	"bytes"
 	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
-	"unicode/utf8"
 )
 
 // These regular expressions are an independent reference for the trusted positions in a Postfix line, and share no code
@@ -19,6 +17,9 @@ const (
 	screenRE = `\[([0-9A-Fa-f:.]{2,45})(?:%[^\]]+)?\](?::[0-9]+)?`
 	queueRE  = `[A-Za-z0-9]{5,24}: `
 	stageRE  = `[A-Z-]+(?: \([^)]*\))?`
+
+	permanentRE = `: 5\d\d (?:5\.\d+\.\d+ )?`
+	zoneRE      = ` blocked using ([A-Za-z0-9._-]+)[^A-Za-z0-9._-]`
 )
 
 var postfixAddrPatterns = map[string][]*regexp.Regexp{
@@ -74,6 +75,7 @@ func trustedAddrs(daemon, msg string) (found []netip.Addr) {
 		if strings.Contains(re.String(), "mime-header") && strings.Count(msg, "; from=<") != 1 {
 			continue
 		}
+
 		a, err := netip.ParseAddr(m[1])
 		if err != nil && strings.HasPrefix(msg, "warning: hostname ") {
 			a, err = netip.ParseAddr(strings.TrimSuffix(m[1], ":"))
@@ -85,48 +87,75 @@ func trustedAddrs(daemon, msg string) (found []netip.Addr) {
 	return found
 }
 
+// checkMessage compares what the parser finds in a message of a Postfix daemon with the reference patterns.
 func checkMessage(t *testing.T, daemon, msg string) {
 	if strings.HasPrefix(msg, "message repeated ") {
 		return // repeated messages are covered by the corpus
 	}
-	line := []byte("Mar  2 10:00:00 mx postfix/" + daemon + "[1]: " + msg)
+
 	p := New(Options{MaxPending: 8, Traps: corpusTraps, Recipients: true, Outgoing: true})
-	var e Event
-	ok := p.Parse(line, corpusRef, &e)
-	var o Outgoing
-	if hasOutgoing := p.Outgoing(&o); hasOutgoing && o.SenderKind == ByLogin && !strings.HasSuffix(msg, " sasl_username="+string(o.Name)) && !strings.Contains(msg, " sasl_sender=") {
-		t.Errorf("rejection attributed to %s, which did not log in: %q", o.Name, msg)
-	}
-	msg = solarisID.ReplaceAllString(strings.TrimLeft(strings.TrimRight(msg, "\r\n"), " "), "")
-	if ok {
-		good := false
-		for _, a := range trustedAddrs(daemon, msg) {
-			good = good || a == e.Source
-		}
-		if !good {
-			t.Errorf("%s %s from an untrusted position in %q; trusted addresses are %v", e.Kind, e.Source, msg, trustedAddrs(daemon, msg))
-		}
-		checkEvent(t, &e)
-		if want := expectedLogin(daemon, msg); e.Login != nil && string(e.Login) != want {
-			t.Errorf("login %q of %q, want %q", e.Login, msg, want)
-		}
-		if e.DNSBLZone != nil && string(e.DNSBLZone) != expectedDNSBL(daemon, msg) {
-			t.Errorf("list %q of %q, want %q", e.DNSBLZone, msg, expectedDNSBL(daemon, msg))
+	e := parseEvent(p, syslogHeader+"postfix/"+daemon+"[1]: "+msg)
+
+	var out Outgoing
+	if p.Outgoing(&out) && out.SenderKind == ByLogin {
+		endsWithLogin := strings.HasSuffix(msg, " sasl_username="+string(out.Name))
+		if !endsWithLogin && !strings.Contains(msg, " sasl_sender=") {
+			t.Errorf("%q is attributed to the user %s, want no user", msg, out.Name)
 		}
 	}
-	// A client stored from a client= line must also come from a trusted position.
-	if p.Parse([]byte("Mar  2 10:00:01 mx postfix/qmgr[1]: "+firstField(msg)+" from=<>, size=1, nrcpt=1 (queue active)"), corpusRef, &e) {
-		if daemon != "smtpd" || !strings.Contains(msg, "client=") || !slices.Contains(trustedAddrs(daemon, msg+","), e.Source) {
-			t.Errorf("delivered by %s after %q", e.Source, msg)
-		}
-		// A message with the null sender must not count as a spamtrap hit.
-		if p.Parse([]byte("Mar  2 10:00:02 mx postfix/lmtp[1]: "+firstField(msg)+" to=<honeypot@example.org>, status=deferred (x)"), corpusRef, &e) {
-			t.Errorf("a bounce from %s counts as a spamtrap hit after %q", e.Source, msg)
-		}
-		// Outgoing mail may be attributed only to the user that authenticated.
-		if p.Outgoing(&o) && o.SenderKind == ByLogin && (string(o.Name) != expectedLogin(daemon, msg) || o.Client != e.Source && !slices.Contains(trustedAddrs(daemon, msg+","), o.Client)) {
-			t.Errorf("outgoing mail wrongly attributed to %s from %s after %q", o.Name, o.Client, msg)
-		}
+
+	// The reference patterns begin where the header ends.
+	msg = strings.TrimLeft(strings.TrimRight(msg, "\r\n"), " ")
+	msg = solarisID.ReplaceAllString(msg, "")
+	if e.Kind != None {
+		checkEventFields(t, daemon, msg, &e)
+	}
+	checkStoredClient(t, p, daemon, msg)
+}
+
+// checkEventFields checks that the source, login name and DNSBL zone of an event come from trusted positions of msg.
+func checkEventFields(t *testing.T, daemon, msg string, e *Event) {
+	checkEvent(t, e)
+
+	if trusted := trustedAddrs(daemon, msg); !slices.Contains(trusted, e.Source) {
+		t.Errorf("%q yields %s from %s, want a source in %v", msg, e.Kind, e.Source, trusted)
+	}
+	if want := expectedLogin(daemon, msg); e.Login != nil && string(e.Login) != want {
+		t.Errorf("%q yields the login %q, want %q", msg, e.Login, want)
+	}
+	if want := expectedDNSBL(daemon, msg); e.DNSBLZone != nil && string(e.DNSBLZone) != want {
+		t.Errorf("%q yields the DNSBL %q, want %q", msg, e.DNSBLZone, want)
+	}
+}
+
+// checkStoredClient delivers a bounce under the queue ID of msg, which p has just parsed. A client that p has stored
+// from msg must also come from a trusted position.
+func checkStoredClient(t *testing.T, p *Parser, daemon, msg string) {
+	id, _, _ := strings.Cut(msg, " ")
+	delivered := parseEvent(p, syslogLine("postfix/qmgr[1]: %s from=<>, size=1, nrcpt=1 (queue active)", id))
+	if delivered.Kind == None {
+		return
+	}
+
+	trusted := trustedAddrs(daemon, msg+",")
+	isClientLine := daemon == "smtpd" && strings.Contains(msg, "client=")
+	if !isClientLine || !slices.Contains(trusted, delivered.Source) {
+		t.Errorf("after %q, a message is credited to %s, want a source in %v", msg, delivered.Source, trusted)
+	}
+
+	// A message with the null sender must not count as a spamtrap hit.
+	wantEvent(t, p, syslogLine("postfix/lmtp[1]: %s to=<honeypot@example.org>, status=deferred (x)", id), None)
+
+	// Outgoing mail may be attributed only to the user that authenticated.
+	var out Outgoing
+	if !p.Outgoing(&out) || out.SenderKind != ByLogin {
+		return
+	}
+	if want := expectedLogin(daemon, msg); string(out.Name) != want {
+		t.Errorf("after %q, outgoing mail is attributed to the user %q, want %q", msg, out.Name, want)
+	}
+	if !slices.Contains(trusted, out.Client) {
+		t.Errorf("after %q, outgoing mail is attributed to %s, want a client in %v", msg, out.Client, trusted)
 	}
 }
 
@@ -149,8 +178,10 @@ func expectedLogin(daemon, msg string) string {
 
 // dnsblPatterns match the trusted positions of a DNSBL zone, where all preceding text comes from Postfix.
 var dnsblPatterns = map[string]*regexp.Regexp{
-	"smtpd":      regexp.MustCompile(`^(?:` + queueRE + `)?reject: [A-Z-]+ from ` + hostRE + `: 5\d\d (?:5\.\d+\.\d+ )?(?:Service unavailable; Client host \[([^\]]*)\]|Client host ([^ ]*)) blocked using ([A-Za-z0-9._-]+)[^A-Za-z0-9._-]`),
-	"postscreen": regexp.MustCompile(`^(?:NOQUEUE: )?reject: [A-Za-z]+ from ` + screenRE + `: 5\d\d (?:5\.\d+\.\d+ )?Service unavailable; client \[([^\]]*)()\] blocked using ([A-Za-z0-9._-]+)[^A-Za-z0-9._-]`),
+	"smtpd": regexp.MustCompile(`^(?:` + queueRE + `)?reject: [A-Z-]+ from ` + hostRE + permanentRE +
+		`(?:Service unavailable; Client host \[([^\]]*)\]|Client host ([^ ]*))` + zoneRE),
+	"postscreen": regexp.MustCompile(`^(?:NOQUEUE: )?reject: [A-Za-z]+ from ` + screenRE + permanentRE +
+		`Service unavailable; client \[([^\]]*)()\]` + zoneRE),
 }
 
 // expectedDNSBL returns the DNSBL zone in a message that rejects the client's own address, or "" if there is none.
@@ -163,6 +194,7 @@ func expectedDNSBL(daemon, msg string) string {
 	if m == nil {
 		return ""
 	}
+
 	client, err := netip.ParseAddr(m[1])
 	listed, err2 := netip.ParseAddr(m[2] + m[3])
 	if err != nil || err2 != nil || client.Unmap().WithZone("") != listed.Unmap().WithZone("") {
@@ -171,28 +203,32 @@ func expectedDNSBL(daemon, msg string) string {
 	return m[4]
 }
 
-func firstField(s string) string {
-	w, _, _ := strings.Cut(s, " ")
-	return w
-}
-
+// checkEvent checks what must be true of every event.
 func checkEvent(t *testing.T, e *Event) {
-	if e.Kind == None || e.Kind >= NumKinds || e.Count < 1 || e.Time.IsZero() || !e.Source.IsValid() || e.Source.Is4In6() ||
-		e.Source.Zone() != "" || e.Source.IsUnspecified() {
-		t.Errorf("impossible event %+v", e)
+	if e.Kind == None || e.Kind >= NumKinds {
+		t.Errorf("%+v has the kind %d, want a defined one", e, e.Kind)
+	}
+	if e.Count < 1 || e.Time.IsZero() {
+		t.Errorf("%+v has the count %d and the time %v, want both to be set", e, e.Count, e.Time)
+	}
+
+	isCanonical := e.Source == e.Source.Unmap().WithZone("")
+	if !e.Source.IsValid() || e.Source.IsUnspecified() || !isCanonical {
+		t.Errorf("%+v has the source %s, want a client's address, unmapped and without a zone", e, e.Source)
 	}
 }
 
 func FuzzParse(f *testing.F) {
 	for _, file := range []string{"testdata/postfix.txt", "testdata/hostile.txt"} {
-		for _, l := range readCorpus(f, file) {
-			f.Add(string(l), "")
-			tag, msg, _ := strings.Cut(string(l), ": ")
+		for _, sample := range readCorpus(f, file) {
+			f.Add(string(sample), "")
+			tag, msg, _ := strings.Cut(string(sample), ": ")
 			_, tag, _ = strings.Cut(tag, "postfix/")
 			tag, _, _ = strings.Cut(tag, "[")
 			f.Add(tag, msg)
 		}
 	}
+
 	shared := New(Options{MaxPending: 64, Traps: corpusTraps, Recipients: true, Outgoing: true})
 	f.Fuzz(func(t *testing.T, line, msg string) {
 		// A parser that keeps its state across inputs must never panic or return an invalid event.
@@ -207,24 +243,27 @@ func FuzzParse(f *testing.F) {
 }
 
 func TestCorpusAgreesWithReferenceRegexps(t *testing.T) {
-	n := 0
+	checked := 0
 	for _, file := range []string{"testdata/postfix.txt", "testdata/hostile.txt"} {
-		for _, l := range readCorpus(t, file) {
-			tag, msg, _ := strings.Cut(string(l), ": ")
+		for _, line := range readCorpus(t, file) {
+			tag, msg, _ := strings.Cut(string(line), ": ")
 			for daemon := range postfixAddrPatterns {
 				if strings.Contains(tag, "/"+daemon) {
 					checkMessage(t, daemon, msg)
-					n++
+					checked++
 				}
 			}
 		}
 	}
-	if n < 200 {
-		t.Errorf("only %d lines checked", n)
+
+	if checked < 200 {
+		t.Errorf("checked %d lines, want at least 200", checked)
 	}
+
 	// Verify that the reference check can fail.
-	if a := trustedAddrs("smtpd", "NOQUEUE: reject: RCPT to x[198.51.100.9]: from y[192.0.2.1]: "); len(a) != 0 {
-		t.Errorf("reference patterns wrongly trust %v", a)
+	const untrusted = "NOQUEUE: reject: RCPT to x[198.51.100.9]: from y[192.0.2.1]: "
+	if got := trustedAddrs("smtpd", untrusted); len(got) != 0 {
+		t.Errorf("trustedAddrs(%q) = %v, want none", untrusted, got)
 	}
 }
 
@@ -233,6 +272,11 @@ func TestCorpusAgreesWithReferenceRegexps(t *testing.T) {
 func TestParseTimeIsLinearInLineLength(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
+	}
+
+	fills := []string{
+		"a", "<", "\"", " from ", "; from=<", "[", "spam", ">: ", "sasl_username=", "greylis", ") [", ",192.0.2.9): ",
+		"\" H=[", ", relay=[", ", rip=", "@[", " A=",
 	}
 	for _, start := range []string{
 		"postfix/smtpd[1]: NOQUEUE: reject: RCPT from a[192.0.2.1]: 550 5.1.1 <",
@@ -252,83 +296,31 @@ func TestParseTimeIsLinearInLineLength(t *testing.T) {
 		"imapd: LOGIN FAILED, user=",
 		"courieresmtpd: error,relay=192.0.2.1,from=<",
 	} {
-		for _, fill := range []string{"a", "<", "\"", " from ", "; from=<", "[", "spam", ">: ", "sasl_username=", "greylis", ") [", ",192.0.2.9): ",
-			"\" H=[", ", relay=[", ", rip=", "@[", " A="} {
-			cost := func(n int) time.Duration {
-				line := []byte("Mar  2 10:00:00 mx " + start + strings.Repeat(fill, n/len(fill)))
-				p := New(Options{MaxPending: 8})
-				best := time.Hour
-				for range 3 {
-					var e Event
-					from := time.Now()
-					p.Parse(line, corpusRef, &e)
-					best = min(best, time.Since(from))
-				}
-				return best
+		for _, fill := range fills {
+			small := parseTime(start, fill, 1<<16)
+			limit := 160*small + 20*time.Millisecond
+
+			big := parseTime(start, fill, 1<<20)
+			for try := 0; big > limit && try < 20; try++ { // retry in case the machine was busy
+				big = parseTime(start, fill, 1<<20)
 			}
-			small := cost(1 << 16)
-			big := cost(1 << 20)
-			for try := 0; big > 160*small+20*time.Millisecond && try < 20; try++ { // retry in case the machine was busy
-				big = min(big, cost(1<<20))
-			}
-			if big > 160*small+20*time.Millisecond {
-				t.Errorf("%s%s...: 64 KB in %v, 1 MB in %v", start, fill, small, big)
+			if big > limit {
+				t.Errorf("%s%s...: 64 KB take %v and 1 MB takes %v, want at most %v", start, fill, small, big, limit)
 			}
 		}
 	}
 }
 
-func FuzzRedact(f *testing.F) {
-	f.Add([]byte("from=<alice@example.org> \x1b[31m \xff \u202e"))
-	f.Add([]byte(`"a b"@x "@ @@ <@> sasl_username=bob, sasl_username=`))
-	f.Add(bytes.Repeat([]byte("a@"), 2000))
-	f.Fuzz(func(t *testing.T, line []byte) {
-		s := Redact(line)
-		if !utf8.ValidString(s) || utf8.RuneCountInString(s) > 300 {
-			t.Errorf("%q has %d characters", s, utf8.RuneCountInString(s))
-		}
-		for i := range len(s) {
-			if s[i] < ' ' || s[i] == 0x7f {
-				t.Errorf("%q has a control byte", s)
-			}
-			// No letter or digit may directly precede an @, because a masked local part ends in ***.
-			if s[i] == '@' && i > 0 && isAlnum(s[i-1]) {
-				t.Errorf("%q shows a local part", s)
-			}
-		}
-	})
-}
+// parseTime returns the best of three times for parsing a line that consists of start and n bytes of fill.
+func parseTime(start, fill string, n int) time.Duration {
+	line := []byte(syslogHeader + start + strings.Repeat(fill, n/len(fill)))
+	p := New(Options{MaxPending: 8})
 
-func TestRedactMasksAddressesAndPasswords(t *testing.T) {
-	for in, want := range map[string]string{
-		"from=<alice@example.org> to=<b@example.net>":      "from=<a***@example.org> to=<b***@example.net>",
-		"F=alice@example.org P=esmtp":                      "F=a***@example.org P=esmtp",
-		"<bounce-alice=example.com@lists.example.org>":     "<b***@lists.example.org>",
-		`<"alice smith"@example.org>`:                      `<"a***"@example.org>`,
-		"sasl_username=alice, sasl_sender=bob@example.org": "sasl_username=a***, sasl_sender=b***@example.org",
-		"\x1b[31mred\x07":                                  `\x1b[31mred\x07`,
-		"a\xffb":                                           `a\xffb`,
-		"\u202eevil\u2028":                                 `\u{202e}evil\u{2028}`,
-		"übung@example.org":                                "ü***@example.org",
-		"no address here\r\n":                              "no address here",
-		`cmd: AUTH PLAIN AGpvZQBwdw== joe@example.org`:     `cmd: AUTH PLAIN *** j***@example.org`,
-		`"AUTH LOGIN am9l" given password: a)b`:            `"AUTH LOGIN *** given password: ***`,
-		"":                                                 "",
-
-		`SMTP syntax error in "c2VjcmV0LTE=" H=(x) [192.0.2.1] unrecognized command`: `SMTP syntax error in "***" H=(x) [192.0.2.1] unrecognized command`,
-		`SMTP syntax error in "hunter2!" H=[192.0.2.1]`:                              `SMTP syntax error in "***" H=[192.0.2.1]`,
-		`SMTP syntax error in "GET / HTTP/1.1" H=[192.0.2.1]`:                        `SMTP syntax error in "GET / HTTP/1.1" H=[192.0.2.1]`,
-		`too many unrecognized commands (last was "cHc=")`:                           `too many unrecognized commands (last was "***")`,
-		`msg="502 ESMTP command error",cmd: C2VJCMV0LTE=`:                            `msg="502 ESMTP command error",cmd: ***`,
-		`failed-command command="auth plain AGpvZQBwdw== x"`:                         `failed-command command="auth plain *** x"`,
-		`after AUTH from x[192.0.2.1]: am9lQGV4\r\nZ3LDvMOfZQ==\r\n`:                 `after AUTH from x[192.0.2.1]: ***\r\n***\r\n`,
-		`SASL LOGIN authentication failed: UGFzc3dvcmQ6`:                             `SASL LOGIN authentication failed: UGFzc3dvcmQ6`,
-	} {
-		if got := Redact([]byte(in)); got != want {
-			t.Errorf("%q:\nwant %q\ngot  %q", in, want, got)
-		}
+	best := time.Hour
+	for range 3 {
+		began := time.Now()
+		p.Parse(line, corpusRef, new(Event))
+		best = min(best, time.Since(began))
 	}
-	if s := Redact(bytes.Repeat([]byte("x y "), 200)); utf8.RuneCountInString(s) != 300 || !strings.HasSuffix(s, "…") {
-		t.Errorf("%d characters: %q", utf8.RuneCountInString(s), s)
-	}
+	return best
 }

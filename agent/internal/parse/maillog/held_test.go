@@ -11,7 +11,8 @@ import (
 // The functions below return a line about the client 192.0.2.7, without its timestamp and host.
 
 func pamLine(module, result, user string) string {
-	const format = "auth: %s(dovecot:auth): authentication %s; logname= uid=0 euid=0 tty=dovecot ruser=%s rhost=192.0.2.7"
+	const format = "auth: %s(dovecot:auth): authentication %s; " +
+		"logname= uid=0 euid=0 tty=dovecot ruser=%s rhost=192.0.2.7"
 	return fmt.Sprintf(format, module, result, user)
 }
 
@@ -52,33 +53,39 @@ type timedLine struct {
 	text   string
 }
 
-func (l timedLine) bytes() []byte {
-	return []byte(corpusRef.Add(time.Duration(l.second)*time.Second).Format(time.RFC3339) + " mx1 " + l.text)
+func (l timedLine) String() string {
+	at := corpusRef.Add(time.Duration(l.second) * time.Second)
+	return at.Format(time.RFC3339) + " mx1 " + l.text
 }
+
+func (l timedLine) bytes() []byte { return []byte(l.String()) }
 
 // heldOffences parses lines with Options.HoldEvents and returns the offences as "KIND[:LOGIN][*COUNT]@SECOND".
 func heldOffences(lines []timedLine) string {
 	p := New(Options{HoldEvents: true})
 	var e Event
 	var list []string
+
 	record := func() {
 		if e.Kind.Info().Weight == 0 {
 			return
 		}
-		s := e.Kind.String()
+
+		offence := e.Kind.String()
 		if e.Login != nil {
-			s += ":" + string(e.Login)
+			offence += ":" + string(e.Login)
 		}
 		if e.Count > 1 {
-			s += "*" + strconv.Itoa(e.Count)
+			offence += "*" + strconv.Itoa(e.Count)
 		}
-		list = append(list, fmt.Sprintf("%s@%d", s, e.Time.Sub(corpusRef)/time.Second))
+		list = append(list, fmt.Sprintf("%s@%d", offence, e.Time.Sub(corpusRef)/time.Second))
 	}
-	for _, l := range lines {
-		for p.ReleaseBefore(l.bytes(), corpusRef, &e) != nil {
+
+	for _, line := range lines {
+		for p.ReleaseBefore(line.bytes(), corpusRef, &e) != nil {
 			record()
 		}
-		if p.Parse(l.bytes(), corpusRef, &e) {
+		if p.Parse(line.bytes(), corpusRef, &e) {
 			record()
 		}
 	}
@@ -95,14 +102,18 @@ type heldCase struct {
 
 func runHeldCases(t *testing.T, cases []heldCase) {
 	t.Helper()
-	for _, c := range cases {
-		if got := heldOffences(c.lines); got != c.want {
-			t.Errorf("%s: got offences %q, want %q", c.name, got, c.want)
+	for _, tt := range cases {
+		if got := heldOffences(tt.lines); got != tt.want {
+			t.Errorf("%s: got offences %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }
 
-const failedOnce = "Disconnected: Connection closed (auth failed, 1 attempts in 2 secs)"
+// These are reasons with which Dovecot ends a session.
+const (
+	failedOnce         = "Disconnected: Connection closed (auth failed, 1 attempts in 2 secs)"
+	tooManyConnections = "Maximum number of connections from user+IP exceeded (mail_max_userip_connections=10)"
+)
 
 func TestBackendRejectionCountsUnlessOverridden(t *testing.T) {
 	runHeldCases(t, []heldCase{
@@ -110,15 +121,20 @@ func TestBackendRejectionCountsUnlessOverridden(t *testing.T) {
 			{0, pamLine("pam_unix", "failure", "ines")}, {0, pamLine("pam_unix", "failure", "olaf")},
 			{3, imapLine("Login", "olaf@example.org", "b")}, {3, imapLine("Login", "ines@example.org", "a")},
 		}},
-		{"only PAM's log", "", []timedLine{{0, pamLine("pam_unix", "failure", "ines")}, {1, pamLine("pam_sss", "success", "ines")}}},
-		{"the login is read first", "", []timedLine{{2, imapLine("Login", "ines", "a")}, {0, pamLine("pam_unix", "failure", "ines")}}},
+		{"only PAM's log", "", []timedLine{
+			{0, pamLine("pam_unix", "failure", "ines")}, {1, pamLine("pam_sss", "success", "ines")},
+		}},
+		{"the login is read first", "", []timedLine{
+			{2, imapLine("Login", "ines", "a")}, {0, pamLine("pam_unix", "failure", "ines")},
+		}},
 		{"a worker of Dovecot 2.4", "auth_failure:olaf@10", []timedLine{
 			{0, "dovecot: auth-worker(ines,192.0.2.7)<72><a>: request [1]: pam: unknown user"},
 			{0, "dovecot: auth-worker(olaf,192.0.2.7)<72><b>: request [2]: pam: unknown user"},
 			{2, imapLine("Logged in", "ines", "a")},
 		}},
 		{"SMTP without a message", "", []timedLine{
-			{0, passdbLine("ldap", "ines", "")}, {1, smtpdLine(1, "disconnect from CLIENT ehlo=1 auth=1 quit=1 commands=3")},
+			{0, passdbLine("ldap", "ines", "")},
+			{1, smtpdLine(1, "disconnect from CLIENT ehlo=1 auth=1 quit=1 commands=3")},
 		}},
 		{"a slow upload to Exim", "", []timedLine{
 			{0, imapLine("Login", "ines", "a")}, {20, passdbLine("ldap", "ines", "")},
@@ -126,14 +142,15 @@ func TestBackendRejectionCountsUnlessOverridden(t *testing.T) {
 		}},
 		{"too many connections", "", []timedLine{
 			{0, passdbLine("ldap", "ines", "a")},
-			{0, imapLine("Maximum number of connections from user+IP exceeded (mail_max_userip_connections=10)", "ines", "a")},
+			{0, imapLine(tooManyConnections, "ines", "a")},
 		}},
 		{"the second backend is down", "", []timedLine{
 			{0, passdbLine("ldap", "ines", "")},
 			{2, smtpdLine(1, "warning: CLIENT: SASL PLAIN authentication failed: Temporary authentication failure")},
 		}},
 		{"all backends reject", "auth_failure:ines@5", []timedLine{
-			{0, passdbLine("ldap", "ines", "a")}, {3, passdbLine("sql", "ines", "a")}, {5, imapLine(failedOnce, "ines", "a")},
+			{0, passdbLine("ldap", "ines", "a")}, {3, passdbLine("sql", "ines", "a")},
+			{5, imapLine(failedOnce, "ines", "a")},
 		}},
 		{"Postfix omits the name", "auth_failure:ines@2", []timedLine{
 			{0, passdbLine("sql", "ines", "")}, {2, saslFailureLine(1, "LOGIN", "")},
@@ -148,20 +165,23 @@ func TestBackendRejectionCountsUnlessOverridden(t *testing.T) {
 		{"a guess before a login to another account", "auth_failure:ines@a.example@10", []timedLine{
 			{0, passdbLine("sql", "ines@a.example", "a")}, {6, imapLine("Login", "ines@b.example", "a")},
 		}},
-		{"a late login", "auth_failure:ines@10", []timedLine{{0, passdbLine("sql", "ines", "a")}, {60, imapLine("Login", "ines", "b")}}},
+		{"a late login", "auth_failure:ines@10", []timedLine{
+			{0, passdbLine("sql", "ines", "a")}, {60, imapLine("Login", "ines", "b")},
+		}},
 	})
 }
 
 func TestFallbackToAnotherMechanismIsNoFailure(t *testing.T) {
-	const sendmailFailure = "sm-mta[5]: 42A9xYz1000005: AUTH failure (DIGEST-MD5): user not found (-20) SASL(-13): user not found: " +
-		"no secret in database, user=ines, relay=[192.0.2.7]"
+	const sendmailFailure = "sm-mta[5]: 42A9xYz1000005: AUTH failure (DIGEST-MD5): user not found (-20) " +
+		"SASL(-13): user not found: no secret in database, user=ines, relay=[192.0.2.7]"
 	runHeldCases(t, []heldCase{
 		{"Postfix", "", []timedLine{
-			{0, passdbLine("sql", "ines", "")}, {2, saslFailureLine(1, "CRAM-MD5", "")}, {4, saslFailureLine(1, "NTLM", "ines")},
-			{11, saslLoginLine(1, "PLAIN", "ines")},
+			{0, passdbLine("sql", "ines", "")}, {2, saslFailureLine(1, "CRAM-MD5", "")},
+			{4, saslFailureLine(1, "NTLM", "ines")}, {11, saslLoginLine(1, "PLAIN", "ines")},
 		}},
 		{"a recent user", "", []timedLine{
-			{0, saslLoginLine(1, "LOGIN", "ines")}, {60, saslFailureLine(2, "PLAIN", "")}, {64, saslLoginLine(2, "LOGIN", "ines")},
+			{0, saslLoginLine(1, "LOGIN", "ines")}, {60, saslFailureLine(2, "PLAIN", "")},
+			{64, saslLoginLine(2, "LOGIN", "ines")},
 		}},
 		{"Sendmail", "", []timedLine{
 			{0, sendmailFailure}, {1, "sm-mta[5]: AUTH=server, relay=[192.0.2.7], authid=ines, mech=PLAIN, bits=0"},
@@ -189,10 +209,12 @@ func TestFallbackToAnotherMechanismIsNoFailure(t *testing.T) {
 		}},
 		{"a password counts at once", "auth_failure:ines@0", []timedLine{{0, saslFailureLine(1, "PLAIN", "ines")}}},
 		{"the client gives up", "auth_failure:ines@1", []timedLine{
-			{0, saslFailureLine(1, "CRAM-MD5", "ines")}, {1, smtpdLine(1, "disconnect from CLIENT ehlo=1 auth=0/1 quit=1 commands=2/3")},
+			{0, saslFailureLine(1, "CRAM-MD5", "ines")},
+			{1, smtpdLine(1, "disconnect from CLIENT ehlo=1 auth=0/1 quit=1 commands=2/3")},
 		}},
 		{"the same mechanism again", "auth_failure@3 auth_failure@3", []timedLine{
-			{0, saslFailureLine(1, "CRAM-MD5", "")}, {3, saslFailureLine(1, "CRAM-MD5", "")}, {4, saslLoginLine(1, "PLAIN", "ines")},
+			{0, saslFailureLine(1, "CRAM-MD5", "")}, {3, saslFailureLine(1, "CRAM-MD5", "")},
+			{4, saslLoginLine(1, "PLAIN", "ines")},
 		}},
 		{"another account", "auth_failure:olaf@10", []timedLine{
 			{0, saslFailureLine(1, "CRAM-MD5", "olaf")}, {1, saslLoginLine(1, "PLAIN", "ines")},
@@ -217,26 +239,33 @@ func TestEarlyGreetingIsHarmlessOnlyWithQuit(t *testing.T) {
 	}
 	hangup := timedLine{1, postscreenLine(1, "HANGUP after 0.2 from CLIENT in tests after SMTP handshake")}
 	closed := timedLine{1, postscreenLine(1, "DISCONNECT CLIENT")}
+
 	runHeldCases(t, []heldCase{
 		{"QUIT in the input", "", []timedLine{early(`helo probe\r\nnoop\r\nquit\r\n`), end("commands=0/0")}},
 		{"QUIT in the counters", "", []timedLine{early(`EHLO probe\r\n`), end("ehlo=1 quit=1 commands=2")}},
 		{"QUIT in a later line of postscreen", "", []timedLine{
-			pregreet(1, `ehlo probe\r\n`), {0, postscreenLine(1, `COMMAND PIPELINING from CLIENT after ehlo: quit\r\n`)}, closed,
+			pregreet(1, `ehlo probe\r\n`),
+			{0, postscreenLine(1, `COMMAND PIPELINING from CLIENT after ehlo: quit\r\n`)}, closed,
 		}},
 		{"smtpd continues the session", "", []timedLine{
 			pregreet(1, `EHLO probe\r\n`), {0, smtpdLine(1, "connect from CLIENT")},
 			early(`EHLO probe\r\n`), end("ehlo=1 quit=1 commands=2"),
 		}},
 		{"bare newlines", "", []timedLine{
-			pregreet(1, `HELO probe\nQUIT\n`), {0, postscreenLine(1, "BARE NEWLINE from CLIENT after HELO probe")}, closed,
+			pregreet(1, `HELO probe\nQUIT\n`),
+			{0, postscreenLine(1, "BARE NEWLINE from CLIENT after HELO probe")}, closed,
 		}},
 		{"Exim", "", exim(`ehlo probe\r\nquit\r\n`)},
 		{"the server closes the wizard's session", "", []timedLine{pregreet(1, wizardGreeting), closed}},
 		{"the wizard's name and a hang-up", "pregreet@1", []timedLine{pregreet(1, wizardGreeting), hangup, closed}},
-		{"a hang-up", "pregreet@1", []timedLine{pregreet(1, `EHLO probe\r\n`), pregreet(2, `QUIT\r\n`), hangup, closed}},
+		{"a hang-up", "pregreet@1", []timedLine{
+			pregreet(1, `EHLO probe\r\n`), pregreet(2, `QUIT\r\n`), hangup, closed,
+		}},
 		{"the server closes the session", "pregreet@1", []timedLine{pregreet(1, `EHLO probe\r\n`), closed}},
 		{"silence", "pregreet@10", []timedLine{pregreet(1, `EHLO probe\r\n`)}},
-		{"a transaction", "protocol_error@1", []timedLine{early(`EHLO probe\r\n`), end("ehlo=1 mail=1 quit=1 commands=3")}},
+		{"a transaction", "protocol_error@1", []timedLine{
+			early(`EHLO probe\r\n`), end("ehlo=1 mail=1 quit=1 commands=3"),
+		}},
 		{"a transaction in the input", "protocol_error@0", exim(`EHLO probe\r\nMAIL FROM:<>\r\nQUIT\r\n`)},
 		{"QUIT in the HELO name", "pregreet@0", []timedLine{pregreet(1, `EHLO a\\nQUIT\r\nAUTH LOGIN\r\n`)}},
 	})
@@ -249,13 +278,21 @@ func TestHeldEventIsReleasedWithoutFurtherLines(t *testing.T) {
 	read := corpusRef.Add(time.Hour)
 	var e Event
 	p.Parse(line, read, &e)
-	clear(line)
+	clear(line) // simulate the reuse of the line buffer
+
 	if got := p.ReleaseAt(read.Add(holdTime-time.Second), &e); got != nil {
 		t.Fatalf("ReleaseAt before the deadline returned %q, want nil", got)
 	}
+
 	got := p.ReleaseAt(read.Add(holdTime), &e)
-	if string(got) != want || e.Kind != AuthFailure || string(e.Login) != "ines" || p.HasHeldEvents() {
-		t.Errorf("ReleaseAt at the deadline returned %q with %s, want %q with a failure of ines", got, describeEvent(&e, true), want)
+	if string(got) != want {
+		t.Errorf("ReleaseAt at the deadline returned %q, want %q", got, want)
+	}
+	if e.Kind != AuthFailure || string(e.Login) != "ines" {
+		t.Errorf("ReleaseAt at the deadline yields %s, want a failed login of ines", describeEvent(&e, true))
+	}
+	if p.HasHeldEvents() {
+		t.Error("HasHeldEvents() = true after the release, want false")
 	}
 }
 
@@ -273,6 +310,7 @@ func TestHeldEventsAreBoundedAndNotLost(t *testing.T) {
 				released++
 			}
 		}
+
 		held := len(p.holder.queue.byDeadline)
 		if held > maxHeldEvents || held+released != total {
 			t.Errorf("%d clients: %d events held and %d released, want at most %d held and %d in all",

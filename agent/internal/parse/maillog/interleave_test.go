@@ -171,10 +171,17 @@ func interleave(rnd *rand.Rand, logs [][]clientLogLine) (merged []clientLogLine)
 
 // resultsByClient parses a log, and returns the events and delivery results of each client, one to a line.
 func resultsByClient(log []clientLogLine) map[netip.Addr]string {
-	p := New(Options{Seed: corpusSeed, HoldEvents: true, Recipients: true, Outgoing: true, Domains: []string{"example.org"}})
+	p := New(Options{
+		Seed:       corpusSeed,
+		HoldEvents: true,
+		Recipients: true,
+		Outgoing:   true,
+		Domains:    []string{"example.org"},
+	})
 	results := map[netip.Addr]string{}
 	var e Event
 	var o Outgoing
+
 	for _, l := range log {
 		line := []byte(l.text)
 		for p.ReleaseBefore(line, corpusRef, &e) != nil {
@@ -201,7 +208,8 @@ func checkInterleaved(t *testing.T, scripts ...clientScript) {
 	for n := range logs {
 		logs[n] = scripts[n%len(scripts)].log(n)
 	}
-	together := resultsByClient(interleave(rand.New(rand.NewPCG(seeds.ForTest(t), 0)), logs))
+	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
+	together := resultsByClient(interleave(rnd, logs))
 
 	for n, log := range logs {
 		script := scripts[n%len(scripts)]
@@ -211,7 +219,8 @@ func checkInterleaved(t *testing.T, scripts ...clientScript) {
 			t.Fatalf("%s: the results of %s alone are\n%swant them to contain %q", script.name, client, alone, want)
 		}
 		if got := together[client]; got != alone {
-			t.Fatalf("%s: the results of %s among other clients are\n%swant, as without them,\n%s", script.name, client, got, alone)
+			t.Fatalf("%s: the results of %s among other clients are\n%swant, as without them,\n%s",
+				script.name, client, got, alone)
 		}
 	}
 }
@@ -229,7 +238,8 @@ func TestOverlappingSaslauthdFailuresCountWithoutForeignName(t *testing.T) {
 	for n := range logs {
 		logs[n] = clientScript{lines: saslauthdLines}.log(n)
 	}
-	together := resultsByClient(interleave(rand.New(rand.NewPCG(seeds.ForTest(t), 0)), logs))
+	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
+	together := resultsByClient(interleave(rnd, logs))
 
 	for _, log := range logs {
 		client := log[0].client
@@ -248,10 +258,12 @@ exim[{pid}]: H=(pc) [{ip}] F=<a@a.example> rejected RCPT <b@b.example>: relay no
 sm-mta[{pid}]: {id}: from=<a@a.example>, size=0, class=0, nrcpts=0, proto=ESMTP, daemon=MTA, relay=[{ip}]
 imapd: Connection, ip=[{ip}], port=[{port}]
 saslauthd[6]: do_auth : auth failure: [user=a] [service=smtp] [realm=] [mech=pam] [reason=PAM auth error]`
+
 	p := New(Options{})
+	script := clientScript{lines: lines, ownHost: true}
 	for n := range maxSessions + 1 {
-		for _, l := range (clientScript{lines: lines, ownHost: true}).log(n) {
-			p.Parse([]byte(l.text), corpusRef, new(Event))
+		for _, line := range script.log(n) {
+			parseEvent(p, line.text)
 		}
 	}
 
@@ -274,9 +286,8 @@ func TestReusedPortStartsNewMessage(t *testing.T) {
 	const line = "courieresmtpd: error,relay=192.0.2.7,port=4711,from=<a@a.example>,to=<b@b.example>: 513 Relaying denied."
 	for pause, want := range map[int]bool{maxSessionSeconds: true, maxSessionSeconds + 1: false} {
 		p := New(Options{})
-		var e Event
-		p.Parse(timedLine{0, line}.bytes(), corpusRef, &e)
-		p.Parse(timedLine{pause, line}.bytes(), corpusRef, &e)
+		parseEvent(p, timedLine{0, line}.String())
+		e := parseEvent(p, timedLine{pause, line}.String())
 		if e.SameMessage != want {
 			t.Errorf("after %d seconds, SameMessage = %t, want %t", pause, e.SameMessage, want)
 		}
@@ -285,23 +296,14 @@ func TestReusedPortStartsNewMessage(t *testing.T) {
 
 func TestNewestEximDuplicatesSurviveRestart(t *testing.T) {
 	const total = 2 * maxDuplicateListLen
-	rejection := func(n int) []byte {
-		return syslogLine("exim[%d]: H=(pc) [192.0.2.7] F=<a@a.example> rejected RCPT <x@example.org>: Unrouteable address", n)
-	}
-	var e Event
+	const rejection = "exim[%d]: H=(pc) [192.0.2.7] F=<a@a.example> rejected RCPT <x@example.org>: Unrouteable address"
 	p := New(Options{})
-	for n := range total {
-		p.Parse(rejection(n), corpusRef, &e)
+	for pid := range total {
+		parseEvent(p, syslogLine(rejection, pid))
 	}
 
-	restarted := New(Options{})
-	if err := restarted.RestoreState(p.MarshalState()); err != nil {
-		t.Fatal(err)
-	}
-	for n := total - maxDuplicateListLen; n < total; n++ {
-		restarted.Parse(rejection(n), corpusRef, &e)
-		if e.Kind != Other {
-			t.Errorf("the duplicate of rejection %d is %s, want %s", n, e.Kind, Other)
-		}
+	p = restart(t, p, Options{})
+	for pid := total - maxDuplicateListLen; pid < total; pid++ {
+		wantEvent(t, p, syslogLine(rejection, pid), Other)
 	}
 }

@@ -3,9 +3,9 @@ package maillog
 import "testing"
 
 func TestKindNamesRoundTrip(t *testing.T) {
-	for k := None; k < NumKinds; k++ {
+	for k := range NumKinds {
 		if got, ok := ParseKind(k.String()); !ok || got != k {
-			t.Errorf("kind %d has name %q, which parses as %d", k, k, got)
+			t.Errorf("ParseKind(%q) = %d, %t, want %d, true", k, got, ok, k)
 		}
 	}
 }
@@ -13,7 +13,8 @@ func TestKindNamesRoundTrip(t *testing.T) {
 func TestKindRowsAreComplete(t *testing.T) {
 	for k := range NumKinds {
 		info := k.Info()
-		if (info.Rule != "" || info.Abuse > NotReported) && !k.Has(Weighted|Counted) {
+		isScoredOrReported := info.Rule != "" || info.Abuse > NotReported
+		if isScoredOrReported && !k.Has(Weighted|Counted) {
 			t.Errorf("kind %s is scored or reported, so it needs the traits Weighted and Counted", k)
 		}
 		if info.Rule != "" && info.Abuse == 0 {
@@ -34,12 +35,14 @@ func TestEachKindHasSample(t *testing.T) {
 			if !p.Parse(line, corpusRef, &e) {
 				continue
 			}
+
 			hasSample[e.Kind] = true
 			if _, ok := PublicExcerpt(string(line), corpusRef, e.Source); ok {
 				hasExcerpt[e.Kind] = true
 			}
 		}
 	}
+
 	for k := range NumKinds {
 		switch {
 		case k.Has(Weighted) && !hasSample[k]:

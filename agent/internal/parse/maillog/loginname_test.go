@@ -1,26 +1,34 @@
 package maillog
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 )
 
 func TestLoginNameIsReportedVerbatimOrOmitted(t *testing.T) {
+	const (
+		cyrus   = "cyrus/imap[7]: event=login.bad r.clienthost=[192.0.2.1] u.username="
+		courier = `courieresmtpd: error,relay=192.0.2.1,msg="535 Authentication failed.",cmd: `
+		postfix = "postfix/smtpd[1]: warning: x[192.0.2.1]: SASL LOGIN authentication failed: x, sasl_username="
+	)
 	long := strings.Repeat("a", 61)
-	for line, want := range map[string]string{
-		`cyrus/imap[7]: event=login.bad r.clienthost=[192.0.2.1] u.username="EXAMPLE\\joe" login.mech=PLAIN error="invalid user"`: `EXAMPLE\joe`,
-		`cyrus/imap[7]: event=login.bad r.clienthost=[192.0.2.1] u.username="joe\n" login.mech=PLAIN error="invalid user"`:        "",
-		`courieresmtpd: error,relay=192.0.2.1,msg="535 Authentication failed.",cmd: AUTH PLAIN AGpvZQBwdw==`:                      "",
-		`courieresmtpd: error,relay=192.0.2.1,msg="535 Authentication failed.",cmd: AUTH PLAIN AGpvZQBwdw== joe`:                  "joe",
-		`courieresmtpd: error,relay=192.0.2.1,msg="535 Authentication failed.",cmd: AUTH LOGIN joe`:                               "joe",
-		"dovecot: auth: sql(" + long + "...,192.0.2.1): unknown user":                                                             "",
-		"dovecot: auth: sql(" + long + "bcd,192.0.2.1): unknown user":                                                             long + "bcd",
-		"dovecot: auth: sql(?,192.0.2.1): unknown user":                                                                           "",
-		"postfix/smtpd[1]: warning: x[192.0.2.1]: SASL LOGIN authentication failed: x, sasl_username=" + strings.Repeat("a", 255): "",
-	} {
-		var e Event
-		if !New(Options{}).Parse([]byte("Mar  2 10:00:00 mx1 "+line), corpusRef, &e) || e.Kind != AuthFailure || string(e.Login) != want {
-			t.Errorf("%s: %s of %q, want %q", line, e.Kind, e.Login, want)
+
+	tests := []struct{ line, want string }{
+		{cyrus + `"EXAMPLE\\joe" login.mech=PLAIN error="invalid user"`, `EXAMPLE\joe`},
+		{cyrus + `"joe\n" login.mech=PLAIN error="invalid user"`, ""},
+		{courier + "AUTH PLAIN AGpvZQBwdw==", ""},
+		{courier + "AUTH PLAIN AGpvZQBwdw== joe", "joe"},
+		{courier + "AUTH LOGIN joe", "joe"},
+		{"dovecot: auth: sql(" + long + "...,192.0.2.1): unknown user", ""},
+		{"dovecot: auth: sql(" + long + "bcd,192.0.2.1): unknown user", long + "bcd"},
+		{"dovecot: auth: sql(?,192.0.2.1): unknown user", ""},
+		{postfix + strings.Repeat("a", 255), ""},
+	}
+	for _, tt := range tests {
+		e := wantEvent(t, New(Options{}), syslogHeader+tt.line, AuthFailure)
+		if string(e.Login) != tt.want {
+			t.Errorf("Parse(%q) has the login %q, want %q", tt.line, e.Login, tt.want)
 		}
 	}
 }
@@ -30,7 +38,8 @@ func TestLoginNameIsReportedVerbatimOrOmitted(t *testing.T) {
 func TestLaterLineSuppliesMissingLoginName(t *testing.T) {
 	const server = "postfix/smtpd[1]: warning: x[192.0.2.1]: SASL LOGIN authentication failed: x"
 	const auth = "dovecot: auth: sql(anna,192.0.2.1): Password mismatch"
-	for name, c := range map[string]struct {
+
+	for name, tt := range map[string]struct {
 		lines []string
 		want  string
 	}{
@@ -40,14 +49,13 @@ func TestLaterLineSuppliesMissingLoginName(t *testing.T) {
 	} {
 		p := New(Options{})
 		got := ""
-		var e Event
-		for _, l := range c.lines {
-			if p.Parse([]byte("Mar  2 10:00:00 mx1 "+l), corpusRef, &e) {
-				got += e.Kind.String() + " " + string(e.Login) + " " + string('0'+rune(e.Count)) + "; "
-			}
+		for _, line := range tt.lines {
+			e := parseEvent(p, syslogHeader+line)
+			got += fmt.Sprintf("%s %s %d; ", e.Kind, e.Login, e.Count)
 		}
-		if got != c.want {
-			t.Errorf("%s: %q, want %q", name, got, c.want)
+
+		if got != tt.want {
+			t.Errorf("%s: the kinds, logins and counts are %q, want %q", name, got, tt.want)
 		}
 	}
 }

@@ -2,118 +2,222 @@ package maillog
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
-	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // TestOutgoingReportsSendingProgramPath checks that the directory or script of a sending program is reported, unless it
 // is ambiguous.
 func TestOutgoingReportsSendingProgramPath(t *testing.T) {
+	// A line that starts with a space is from Exim's log file.
 	const (
-		shop   = " cwd=/home/shop/public_html/img 3 args: /usr/sbin/sendmail -t -i\n"
-		blog   = " cwd=/home/blog/public_html 4 args: /usr/sbin/sendmail -t -i -fblog@blog.example\n"
-		queue  = " cwd=/var/spool/exim4 3 args: /usr/sbin/exim4 -Mc 1tPabc-00001D-0x\n"
-		bounce = " cwd=/var/spool/exim4 7 args: /usr/sbin/exim4 -t -oem -oi -f <> -E1tPabc-00001D-0x\n"
-		sent   = " => bob@friends.example R=dnslookup T=remote_smtp H=mx.friends.example [203.0.113.9]\n"
-		pickup = "postfix/pickup[7]: 4A00000001: uid=33 from=<www-data>\n"
+		shop     = " cwd=/home/shop/public_html/img 3 args: /usr/sbin/sendmail -t -i"
+		blog     = " cwd=/home/blog/public_html 4 args: /usr/sbin/sendmail -t -i -fblog@blog.example"
+		queue    = " cwd=/var/spool/exim4 3 args: /usr/sbin/exim4 -Mc 1tPabc-00001D-0x"
+		bounce   = " cwd=/var/spool/exim4 7 args: /usr/sbin/exim4 -t -oem -oi -f <> -E1tPabc-00001D-0x"
+		one, two = " 1tPabc-00001D-0x", " 1tPabc-00001E-0x"
+		arrival  = " <= www-data@host.example U=www-data P=local S=900"
+		sent     = " => bob@friends.example R=dnslookup T=remote_smtp H=mx.friends.example [203.0.113.9]"
+
+		pickup = "postfix/pickup[7]: 4A00000001: uid=33 from=<www-data>"
+		header = "postfix/cleanup[7]: 4A00000001: info: header X-PHP-Originating-Script: 33:contact.php from local; "
 	)
-	arrival := func(id, user string) string {
-		return " " + id + " <= " + user + "@host.example U=" + user + " P=local S=900\n"
+	queued := fmt.Sprintf(postfixQueued, "4A00000001")
+	delivered := fmt.Sprintf(postfixSent, "4A00000001")
+
+	tests := []struct {
+		name  string
+		lines []string
+		want  string
+	}{
+		{
+			name: "by process",
+			lines: []string{
+				" [4]" + shop, " [5]" + blog,
+				" [4]" + one + arrival, " [4]" + one + sent,
+				" [5]" + two + arrival, " [5]" + two + sent,
+			},
+			want: "www-data in /home/shop/public_html/img, www-data in /home/blog/public_html",
+		},
+		{
+			name:  "another process",
+			lines: []string{" [5]" + shop, " [4]" + one + arrival, " [4]" + one + sent},
+			want:  "www-data in ",
+		},
+		{
+			name:  "one call",
+			lines: []string{queue, shop, bounce, one + arrival, one + sent},
+			want:  "www-data in /home/shop/public_html/img",
+		},
+		{
+			name:  "two calls from one site",
+			lines: []string{shop, shop, one + arrival, one + sent},
+			want:  "www-data in /home/shop/public_html/img",
+		},
+		{
+			name:  "two sites",
+			lines: []string{shop, blog, one + arrival, one + sent},
+			want:  "www-data in ",
+		},
+		{
+			name:  "two sites, with users",
+			lines: []string{shop, blog, one + " <= blog@host.example U=blog P=local S=900", one + sent},
+			want:  "blog in /home/blog/public_html",
+		},
+		{
+			name:  "an older call",
+			lines: []string{shop, one + arrival, two + arrival, two + sent},
+			want:  "www-data in ",
+		},
+		{
+			name: "a misleading directory name",
+			lines: []string{
+				" cwd=/home/evil/x 3 args: /home/shop 3 args: /usr/sbin/sendmail -t", one + arrival, one + sent,
+			},
+			want: "www-data in ",
+		},
+		{
+			name: "PHP's header, by Postfix",
+			lines: []string{
+				pickup, header + "from=<www-data@host.example> to=<bob@friends.example>", queued, delivered,
+			},
+			want: "33 in contact.php",
+		},
+		{
+			name: "PHP's header from another host",
+			lines: []string{
+				"postfix/smtpd[7]: 4A00000001: client=web.example.org[10.0.0.7]",
+				header + "from=<x> to=<y>", queued, delivered,
+			},
+			want: " in ",
+		},
+		{
+			name: "PHP's log",
+			lines: []string{
+				"[02-Mar-2026 10:00:00 Europe/Zurich] mail() on [/var/www/shop/contact.php:12]: " +
+					"To: Bob <bob@friends.example>, eve@friends.example -- Headers: From: x",
+				pickup, queued, delivered,
+			},
+			want: "33 in /var/www/shop/contact.php:12",
+		},
+		{
+			name: "PHP's log, by syslog",
+			lines: []string{
+				"php[9]: mail() on [/var/www/shop/x.php(3) : eval()'d code:1]: To: bob@friends.example -- Headers: From: x",
+				pickup, queued, delivered,
+			},
+			want: "33 in /var/www/shop/x.php",
+		},
+		{
+			name: "PHP's log about others",
+			lines: []string{
+				"php[9]: mail() on [/var/www/shop/x.php:3]: To: joe@friends.example -- Headers: To: bob@friends.example",
+				pickup, queued, delivered,
+			},
+			want: "33 in ",
+		},
 	}
-	const one, two = "1tPabc-00001D-0x", "1tPabc-00001E-0x"
-	for name, c := range map[string]struct{ lines, want string }{
-		"by process":                  {" [4]" + shop + " [5]" + blog + " [4]" + arrival(one, "www-data") + " [4] " + one + sent + " [5]" + arrival(two, "www-data") + " [5] " + two + sent, "www-data in /home/shop/public_html/img, www-data in /home/blog/public_html"},
-		"another process":             {" [5]" + shop + " [4]" + arrival(one, "www-data") + " [4] " + one + sent, "www-data in "},
-		"one call":                    {queue + shop + bounce + arrival(one, "www-data") + " " + one + sent, "www-data in /home/shop/public_html/img"},
-		"two calls from one":          {shop + shop + arrival(one, "www-data") + " " + one + sent, "www-data in /home/shop/public_html/img"},
-		"two sites":                   {shop + blog + arrival(one, "www-data") + " " + one + sent, "www-data in "},
-		"two sites, with users":       {shop + blog + arrival(one, "blog") + " " + one + sent, "blog in /home/blog/public_html"},
-		"an older call":               {shop + arrival(one, "www-data") + arrival(two, "www-data") + " " + two + sent, "www-data in "},
-		"a misleading directory name": {" cwd=/home/evil/x 3 args: /home/shop 3 args: /usr/sbin/sendmail -t\n" + arrival(one, "www-data") + " " + one + sent, "www-data in "},
-		"PHP's header, by Postfix":    {pickup + "postfix/cleanup[7]: 4A00000001: info: header X-PHP-Originating-Script: 33:contact.php from local; from=<www-data@host.example> to=<bob@friends.example>\n", "33 in contact.php"},
-		"a stranger's header":         {"postfix/smtpd[7]: 4A00000001: client=web.example.org[10.0.0.7]\npostfix/cleanup[7]: 4A00000001: info: header X-PHP-Originating-Script: 33:contact.php from local; from=<x> to=<y>\n", " in "},
-		"PHP's log":                   {"[02-Mar-2026 10:00:00 Europe/Zurich] mail() on [/var/www/shop/contact.php:12]: To: Bob <bob@friends.example>, eve@friends.example -- Headers: From: x\n" + pickup, "33 in /var/www/shop/contact.php:12"},
-		"PHP's log, by syslog":        {"php[9]: mail() on [/var/www/shop/x.php(3) : eval()'d code:1]: To: bob@friends.example -- Headers: From: x\n" + pickup, "33 in /var/www/shop/x.php"},
-		"PHP's log about others":      {"php[9]: mail() on [/var/www/shop/x.php:3]: To: joe@friends.example -- Headers: To: bob@friends.example\n" + pickup, "33 in "},
-	} {
-		if strings.Contains(c.lines, "postfix/") {
-			c.lines += fmt.Sprintf(postfixQueued+"\n"+postfixSent, "4A00000001", "4A00000001")
-		}
-		p := New(Options{Seed: 1, Outgoing: true})
-		p.SwitchLog("mail.log", Auto)
-		var got []string
-		for line := range strings.Lines(c.lines) {
-			timestamp := "2026-03-02T10:00:00+00:00 mx1 "
-			if line[0] == ' ' {
-				timestamp = "2026-03-02 10:00:00"
-			} else if line[0] == '[' {
-				timestamp = ""
-				p.SwitchLog("phpmail.log", PHP)
-			}
-			var e Event
-			p.Parse([]byte(timestamp+line), time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC), &e)
-			if !p.LastLineUseful() && strings.Contains(line, "mail() on") {
-				t.Errorf("%s: PHP mail line is not reported as useful", name)
-			}
-			p.SwitchLog("mail.log", Auto)
-			if o := new(Outgoing); p.Outgoing(o) {
-				got = append(got, fmt.Sprintf("%s in %s", o.Name, o.Path))
-			}
-		}
-		if s := strings.Join(got, ", "); s != c.want {
-			t.Errorf("%s: %q, want %q", name, s, c.want)
+	for _, tt := range tests {
+		if got := sendingPrograms(t, tt.lines); got != tt.want {
+			t.Errorf("%s: the senders are %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }
 
+// sendingPrograms parses lines of Exim's log file, PHP's log file and syslog, and lists the senders of the delivery
+// results as "USER in PATH".
+func sendingPrograms(t *testing.T, lines []string) string {
+	p := New(Options{Seed: 1, Outgoing: true})
+	var senders []string
+	for _, line := range lines {
+		p.SwitchLog("mail.log", Auto)
+		switch line[0] {
+		case ' ':
+			line = "2026-03-02 10:00:00" + line
+		case '[':
+			p.SwitchLog("phpmail.log", PHP)
+		default:
+			line = withHeader(line)
+		}
+
+		p.Parse([]byte(line+"\n"), syslogTime, new(Event))
+		if strings.Contains(line, "mail() on") && !p.LastLineUseful() {
+			t.Errorf("LastLineUseful() = false after %q, want true", line)
+		}
+
+		var out Outgoing
+		if p.Outgoing(&out) {
+			senders = append(senders, fmt.Sprintf("%s in %s", out.Name, out.Path))
+		}
+	}
+	return strings.Join(senders, ", ")
+}
+
 func TestForgetSendersByUserOrDirectory(t *testing.T) {
+	const (
+		call    = "2026-03-02 10:00:00 cwd=/home/shop/public_html/img 3 args: /usr/sbin/sendmail -t -i"
+		arrival = "2026-03-02 10:00:00 1tPabc-00001D-0x <= shop@host.example U=shop P=local S=900"
+		sent    = "2026-03-02 10:00:01 1tPabc-00001D-0x => bob@friends.example R=dnslookup T=remote_smtp " +
+			"H=mx.friends.example [203.0.113.9]"
+	)
 	for _, name := range []string{"Shop", "/home/shop", "/home/shop/public_html/img"} {
 		p := New(Options{Seed: 1, Outgoing: true})
-		lines := []string{
-			"2026-03-02 10:00:00 cwd=/home/shop/public_html/img 3 args: /usr/sbin/sendmail -t -i", "2026-03-02 10:00:00 1tPabc-00001D-0x <= shop@host.example U=shop P=local S=900",
-		}
-		collectOutgoing(p, lines...)
+		collectOutgoing(p, call, arrival)
+
 		p.ForgetSenders(name)
-		if got := collectOutgoing(p, "2026-03-02 10:00:01 1tPabc-00001D-0x => bob@friends.example R=dnslookup T=remote_smtp H=mx.friends.example [203.0.113.9]"); len(got) != 1 || !strings.HasPrefix(got[0], "3  -") {
-			t.Errorf("after forgetting %s: got %q", name, got)
+
+		want := []delivery{{ByProgram, "", "", "1tPabc-00001D-0x", Sent}}
+		if diff := cmp.Diff(want, collectOutgoing(p, sent)); diff != "" {
+			t.Errorf("results after ForgetSenders(%q) mismatch (-want +got):\n%s", name, diff)
 		}
 	}
 }
+
+const eximRejection = "2026-03-02 10:00:00 H=(a) [192.0.2.1] F=<a@example.net> rejected RCPT <c@example.org>: " +
+	"Unrouteable address"
 
 // TestEximIgnoresLinesForgedViaDirectoryName covers Exim's unescaped logging of the working directory of sendmail's
 // caller, whose name can contain whole log lines.
 func TestEximIgnoresLinesForgedViaDirectoryName(t *testing.T) {
-	const timestamp, rejected = "2026-03-02 10:00:00 ", "H=(a) [192.0.2.1] F=<a@example.net> rejected RCPT <c@example.org>: Unrouteable address"
-	count := func(p *Parser, lines ...string) (n int) {
-		var e Event
-		for _, l := range lines {
-			if p.Parse([]byte(l), time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC), &e) {
-				n++
+	const timestamp = "2026-03-02 10:00:00 "
+	count := func(p *Parser, lines ...string) (events int) {
+		for _, line := range lines {
+			if parseEvent(p, line).Kind != None {
+				events++
 			}
 		}
-		return n
+		return events
 	}
-	forged := []string{timestamp + "cwd=/home/evil/x", timestamp + rejected, timestamp + "[7] x 3 args: /usr/sbin/sendmail -t", timestamp + rejected, "Mar  2 10:00:00 mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from x[192.0.2.1]: 550 5.1.1 <c@example.org>: Recipient address rejected: User unknown in local recipient table; from=<a> to=<c@example.org> proto=SMTP helo=<x>", "y 3 args: /usr/sbin/sendmail -t"}
+	forged := []string{
+		timestamp + "cwd=/home/evil/x",
+		eximRejection,
+		timestamp + "[7] x 3 args: /usr/sbin/sendmail -t",
+		eximRejection,
+		postfixReject,
+		"y 3 args: /usr/sbin/sendmail -t",
+	}
+
 	for _, mta := range []MTA{Auto, Exim} {
 		p := New(Options{Seed: 1, MTA: mta})
-		if n := count(p, timestamp+rejected); n != 1 {
-			t.Fatalf("genuine line yielded %d events, want 1", n)
-		}
+		wantEvent(t, p, eximRejection, UnknownRecipient)
+
+		// The lines after a directory name with a newline are ignored, up to the maximum length of a path.
 		if n := count(p, forged...); n != 0 {
-			t.Errorf("%d forged lines yielded events", n)
+			t.Errorf("the forged lines yield %d events, want 0", n)
 		}
-		later := make([]string, 100)
-		for i := range later {
-			later[i] = timestamp + rejected
-		}
+		later := slices.Repeat([]string{eximRejection}, 100)
 		if n := count(p, later...); n < 50 || n > 99 {
-			t.Errorf("%d of 100 later lines yielded events, want 50 to 99", n)
+			t.Errorf("%d of 100 later lines yield events, want 50 to 99", n)
 		}
-		if n := count(p, "Mar  2 10:00:00 mx1 exim[7]: [1/2] cwd=/home/evil/x", timestamp+rejected); n != 1 {
+
+		// Nothing is ignored after a line from syslog, or after an ordinary directory.
+		if n := count(p, syslogHeader+"exim[7]: [1/2] cwd=/home/evil/x", eximRejection); n != 1 {
 			t.Errorf("got %d events after a crafted directory in syslog, want 1", n)
 		}
-		if n := count(p, timestamp+"cwd=/home/shop 3 args: /usr/sbin/sendmail -t", timestamp+rejected); n != 1 {
+		if n := count(p, timestamp+"cwd=/home/shop 3 args: /usr/sbin/sendmail -t", eximRejection); n != 1 {
 			t.Errorf("got %d events after a normal directory, want 1", n)
 		}
 	}
@@ -121,17 +225,24 @@ func TestEximIgnoresLinesForgedViaDirectoryName(t *testing.T) {
 
 // TestMTALinesInPHPLogAreIgnored checks that a web site cannot get an address blocked by writing to PHP's mail log.
 func TestMTALinesInPHPLogAreIgnored(t *testing.T) {
+	const phpLine = "[02-Mar-2026 10:00:00 UTC] mail() on [/var/www/shop/contact.php:12]: " +
+		"To: bob@friends.example -- Headers: x"
 	p := New(Options{Seed: 1, Outgoing: true})
-	for _, mta := range []MTA{Auto, PHP} {
-		var e Event
-		p.SwitchLog("phpmail.log", mta)
-		got := p.Parse([]byte("2026-03-02 10:00:00 H=(a) [192.0.2.1] F=<a@example.net> rejected RCPT <c@example.org>: Unrouteable address"), time.Now(), &e)
-		if got != (mta == Auto) {
-			t.Errorf("%s: Parse of an Exim line = %v", mta, got)
-		}
-		p.Parse([]byte("[02-Mar-2026 10:00:00 UTC] mail() on [/var/www/shop/contact.php:12]: To: bob@friends.example -- Headers: x"), time.Now(), &e)
-		if p.LastLineUseful() != (mta == PHP) {
-			t.Errorf("%s: PHP line reported as useful = %v", mta, p.LastLineUseful())
+
+	for _, tt := range []struct {
+		mta        MTA
+		wantExim   Kind
+		wantUseful bool
+	}{
+		{Auto, UnknownRecipient, false},
+		{PHP, None, true},
+	} {
+		p.SwitchLog("phpmail.log", tt.mta)
+		wantEvent(t, p, eximRejection, tt.wantExim)
+
+		parseEvent(p, phpLine)
+		if got := p.LastLineUseful(); got != tt.wantUseful {
+			t.Errorf("with the MTA %s, LastLineUseful() = %t after a line of PHP, want %t", tt.mta, got, tt.wantUseful)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package maillog
 
 import (
+	"maps"
 	"slices"
 	"testing"
 
@@ -12,49 +13,49 @@ import (
 func TestMessagesInSyntheticLogAreAttributedToLogins(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
-	for _, o := range []month.Options{{Seed: 1}, {Seed: 1, Exim: true}} {
-		m := month.New(o)
-		owner := map[string]string{} // maps the queue ID of each spam message to its login
-		missing := map[string]int{}
-		for _, h := range m.Hacked {
-			for _, id := range h.Bad {
-				owner[id] = h.Login
-			}
-			missing[h.Login] = len(h.Bad)
+	t.Run("Postfix", func(t *testing.T) { checkSyntheticMonth(t, month.Options{Seed: 1}) })
+	t.Run("Exim", func(t *testing.T) { checkSyntheticMonth(t, month.Options{Seed: 1, Exim: true}) })
+}
+
+func checkSyntheticMonth(t *testing.T, o month.Options) {
+	log := month.New(o)
+	spamLogins := map[string]string{} // by the queue ID of each spam message
+	for _, account := range log.Hacked {
+		for _, id := range account.Bad {
+			spamLogins[id] = account.Login
 		}
-		p := New(Options{Seed: 1, Outgoing: true})
-		var e Event
+	}
+
+	p := New(Options{Seed: 1, Outgoing: true})
+	unreported := maps.Clone(spamLogins)
+	recipients := map[SenderKind]int{}
+	for _, line := range log.Lines {
+		p.Parse([]byte(line), month.Start.AddDate(0, 1, 0), new(Event))
 		var out Outgoing
-		seen := map[string]bool{}
-		byKind := map[SenderKind]int{}
-		for _, l := range m.Lines {
-			p.Parse([]byte(l), month.Start.AddDate(0, 1, 0), &e)
-			if !p.Outgoing(&out) {
-				continue
-			}
-			byKind[out.SenderKind]++
-			name := string(out.Name)
-			id := string(out.QueueID)
-			if out.SenderKind == ByLogin && !slices.Contains(m.Logins, name) {
-				t.Fatalf("%+v: unknown login %q: %s", o, name, l)
-			}
-			if h := owner[id]; h != "" {
-				if name != h {
-					t.Fatalf("%+v: %q, want %s: %s", o, name, h, l)
-				}
-				if !seen[id] {
-					seen[id] = true
-					missing[h]--
-				}
-			}
+		if !p.Outgoing(&out) {
+			continue
 		}
-		for login, n := range missing {
-			if n != 0 {
-				t.Errorf("%+v: %d spam messages of %s were not reported", o, n, login)
-			}
+		recipients[out.SenderKind]++
+
+		name, id := string(out.Name), string(out.QueueID)
+		if out.SenderKind == ByLogin && !slices.Contains(log.Logins, name) {
+			t.Fatalf("Parse(%q) has the login %q, want one of the users", line, name)
 		}
-		if byKind[ByLogin] < 50_000 || byKind[ByAddress] < 1000 || byKind[ByProgram] < 5000 || byKind[ExternalSender] != 0 {
-			t.Errorf("%+v: recipients by sender kind: %v", o, byKind)
+		if want, isSpam := spamLogins[id]; isSpam && name != want {
+			t.Fatalf("Parse(%q) has the login %q, want %q", line, name, want)
 		}
+		delete(unreported, id)
+	}
+
+	if len(unreported) > 0 {
+		t.Errorf("%d spam messages have no delivery result, want 0: %v", len(unreported), unreported)
+	}
+	for kind, want := range map[SenderKind]int{ByLogin: 50_000, ByAddress: 1000, ByProgram: 5000} {
+		if got := recipients[kind]; got < want {
+			t.Errorf("senders of the kind %d have %d recipients, want at least %d", kind, got, want)
+		}
+	}
+	if got := recipients[ExternalSender]; got != 0 {
+		t.Errorf("external senders have %d recipients, want 0", got)
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // beforeRestart is a log that adds an entry to every table that MarshalState saves.
@@ -43,55 +45,68 @@ func TestSavedStateFromFirstReleaseRoundTrips(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	// The same log must yield the same state.
 	o := Options{Seed: 7, Recipients: true, MultipleLogs: true}
 	p := New(o)
-	restored := New(o)
-	e := Event{}
 	p.SwitchLog("main", Auto)
-	for _, l := range strings.Split(strings.TrimSpace(beforeRestart), "\n") {
-		p.Parse([]byte(l), corpusRef, &e)
+	for line := range strings.SplitSeq(strings.TrimSpace(beforeRestart), "\n") {
+		parseEvent(p, line)
 	}
+	if got := p.MarshalState(); !bytes.Equal(got, state) {
+		t.Errorf("MarshalState() after the log =\n%x, want\n%x", got, state)
+	}
+
+	// The state must be restored completely.
+	restored := New(o)
 	if err := restored.RestoreState(state); err != nil {
-		t.Fatal(err)
+		t.Fatalf("RestoreState: %v", err)
 	}
-	for _, p := range []*Parser{p, restored} {
-		if got := p.MarshalState(); !bytes.Equal(got, state) {
-			t.Errorf("stored %x\nwant   %x", got, state)
-		}
+	if got := restored.MarshalState(); !bytes.Equal(got, state) {
+		t.Errorf("MarshalState() after RestoreState =\n%x, want\n%x", got, state)
 	}
+
 	restored.SwitchLog("main", Auto)
-	for _, c := range afterRestart {
-		var e Event
-		restored.Parse([]byte(c.line), corpusRef, &e)
-		if got := e.Kind.String() + " " + e.Source.String(); got != c.want {
-			t.Errorf("%s\ngot  %s\nwant %s", c.line, got, c.want)
+	for _, step := range afterRestart {
+		e := parseEvent(restored, step.line)
+		if got := e.Kind.String() + " " + e.Source.String(); got != step.want {
+			t.Errorf("Parse(%q) yields %s, want %s", step.line, got, step.want)
 		}
 	}
 }
 
 func TestOutgoingSendersSurviveRestart(t *testing.T) {
-	const (
-		client = "postfix/submission/smtpd[7]: 4A0000000%d: client=phone.example.net[198.51.100.1], sasl_method=PLAIN, sasl_username=%s"
-		want   = "[1 anna 198.51.100.1 4A00000001 0 1 otto 198.51.100.1 4A00000002 0]"
-	)
-	o := Options{Seed: 7, Outgoing: true}
-	p := New(o)
-	collectOutgoing(p, fmt.Sprintf(client, 1, "anna"), fmt.Sprintf(postfixQueued, "4A00000001"), fmt.Sprintf(client, 2, "otto"))
-	state := p.MarshalState()
-	rest := []string{fmt.Sprintf(postfixSent, "4A00000001"), fmt.Sprintf(postfixQueued, "4A00000002"), fmt.Sprintf(postfixSent, "4A00000002")}
-	for _, o := range []Options{o, {Seed: 7, Recipients: true}} {
-		p = New(o)
-		if err := p.RestoreState(state); err != nil {
-			t.Fatal(err)
+	// Anna's message is queued before the restart, and Otto's after it.
+	const firstID, secondID = "4A00000001", "4A00000002"
+	ottoLogin := strings.NewReplacer(firstID, secondID, "anna", "otto").Replace(postfixLogin)
+	before := New(Options{Seed: 7, Outgoing: true})
+	collectOutgoing(before, postfixLogin, fmt.Sprintf(postfixQueued, firstID), ottoLogin)
+	later := []string{
+		fmt.Sprintf(postfixSent, firstID),
+		fmt.Sprintf(postfixQueued, secondID),
+		fmt.Sprintf(postfixSent, secondID),
+	}
+
+	for _, tt := range []struct {
+		options Options
+		want    []delivery
+	}{
+		{
+			options: Options{Seed: 7, Outgoing: true},
+			want:    []delivery{byAnna(firstID, Sent), {ByLogin, "otto", "198.51.100.1", secondID, Sent}},
+		},
+		{options: Options{Seed: 7, Recipients: true}},
+	} {
+		p := restart(t, before, tt.options)
+		if n := len(p.streams.byName); n != 0 {
+			t.Errorf("%d dummy logs were restored as real logs, want 0", n)
 		}
-		if len(p.streams.byName) != 0 {
-			t.Errorf("%d dummy logs were restored as real logs", len(p.streams.byName))
+		if tt.options.Outgoing && !bytes.Equal(p.MarshalState(), before.MarshalState()) {
+			t.Error("a restart changes the state, want it unchanged")
 		}
-		if o.Outgoing && !bytes.Equal(p.MarshalState(), state) {
-			t.Error("state changed after a restart")
-		}
-		if got := fmt.Sprint(collectOutgoing(p, rest...)); o.Outgoing && got != want || !o.Outgoing && got != "[]" {
-			t.Errorf("%+v: got %s, want %s", o, got, want)
+
+		if diff := cmp.Diff(tt.want, collectOutgoing(p, later...)); diff != "" {
+			t.Errorf("results with Outgoing = %t mismatch (-want +got):\n%s", tt.options.Outgoing, diff)
 		}
 	}
 }
@@ -101,18 +116,11 @@ func TestOutgoingSendersSurviveRestart(t *testing.T) {
 func TestSavedStateOmitsEventKindsUnknownToFirstRelease(t *testing.T) {
 	p := New(Options{Seed: 7, Recipients: true})
 	p.SwitchLog("main", Auto)
-	var e Event
-	for _, l := range []string{
-		"postfix/submission/smtpd[7]: 4A00000001: client=phone.example.net[198.51.100.1], sasl_method=PLAIN, sasl_username=anna",
-		fmt.Sprintf(postfixQueued, "4A00000001"),
-		"postfix/smtp[9]: 4A00000001: to=<x@example.net>, relay=mail.example.net[192.0.2.25]:25, delay=1, dsn=2.0.0, status=sent (250 ok)",
-	} {
-		p.Parse([]byte("Mar  2 10:00:00 mx "+l), corpusRef, &e)
-	}
-	if e.Kind != OutboundDelivery {
-		t.Fatalf("the last event is %s", e.Kind)
-	}
-	if bytes.Contains(p.MarshalState(), []byte("main")) {
-		t.Error("the state contains a kind that 0.1.0 does not support")
+	parseEvent(p, syslogHeader+postfixLogin)
+	parseEvent(p, syslogLine(postfixQueued, "4A00000001"))
+	wantEvent(t, p, syslogLine(postfixSent, "4A00000001"), OutboundDelivery)
+
+	if contains(p.MarshalState(), "main") {
+		t.Error("the state has the last event of the log, want it omitted")
 	}
 }

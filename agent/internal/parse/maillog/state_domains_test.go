@@ -8,38 +8,38 @@ func TestRecipientDomainDecidesAmbiguousRejections(t *testing.T) {
 		return session + `failed-command command="RCPT TO:<` + to + `>" result="550 Invalid recipient: <` + to + `>"`
 	}
 	denied := func(code, to string) string {
-		reply := code + " <" + to + ">: Recipient address rejected: Access denied"
-		return smtpdLine(1, "NOQUEUE: reject: RCPT from CLIENT: "+reply+"; from=<a@example.com> to=<"+to+"> proto=ESMTP helo=<pc>")
+		return smtpdLine(1, "NOQUEUE: reject: RCPT from CLIENT: "+code+" <"+to+">: "+
+			"Recipient address rejected: Access denied; from=<a@example.com> to=<"+to+"> proto=ESMTP helo=<pc>")
 	}
 	accepted := func(to string) string {
 		return session + "envelope evpid=0a0b0c0d11223344 from=<a@example.com> to=<" + to + ">"
 	}
-	p := New(Options{Recipients: true})
-	for i, c := range []struct {
+
+	o := Options{Recipients: true}
+	p := New(o)
+	for i, step := range []struct {
 		line string
 		want Kind
 	}{
 		{session + "connected address=192.0.2.7 host=<unknown>", Connect},
-		{invalid("x@club.example"), UnknownRecipient}, // no domain is known yet
+
+		// No domain is known yet.
+		{invalid("x@club.example"), UnknownRecipient},
 		{denied("554 5.7.1", "x@example.org"), Other},
+
+		// Mail from an external client shows that example.org is local.
 		{accepted("ines@Example.org"), Recipient},
 		{invalid("x@club.example"), RelayDenied},
 		{invalid("x@example.org"), UnknownRecipient},
 		{denied("554 5.7.1", "x@example.org"), UnknownRecipient},
 		{denied("450 4.7.1", "x@example.org"), Other},
+
+		// Mail from a user does not make its domain local.
 		{session + "authentication user=ines result=ok", AuthSuccess},
 		{accepted("friend@club.example"), Recipient},
 		{denied("554 5.7.1", "x@club.example"), Other},
 	} {
-		var e Event
-		p.Parse(timedLine{i, c.line}.bytes(), corpusRef, &e)
-		if e.Kind != c.want {
-			t.Errorf("line %d, %s: got %s, want %s", i, c.line, e.Kind, c.want)
-		}
-		saved := p.MarshalState()
-		p = New(Options{Recipients: true})
-		if err := p.RestoreState(saved); err != nil {
-			t.Fatal(err)
-		}
+		wantEvent(t, p, timedLine{i, step.line}.String(), step.want)
+		p = restart(t, p, o)
 	}
 }
