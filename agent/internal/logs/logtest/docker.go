@@ -19,13 +19,16 @@ type DockerHost struct {
 // added to config.v2.json, and host to hostconfig.json.
 func (d *DockerHost) CreateContainer(id, name, more, host string) (log string) {
 	d.T.Helper()
-	dir := filepath.Join(d.Root, "var/lib/docker/containers", id)
-	must(d.T, os.MkdirAll(dir, 0o700))
+
 	if host == "" {
 		host = `"LogConfig":{"Type":"json-file","Config":{"max-size":"10m"}}`
 	}
+	config := fmt.Sprintf(`{"State":{"Running":true,"Pid":7},"ID":%q,"Name":"/%s","Args":[]%s}`, id, name, more)
+
+	dir := filepath.Join(d.Root, "var/lib/docker/containers", id)
+	must(d.T, os.MkdirAll(dir, 0o700))
 	must(d.T, os.WriteFile(filepath.Join(dir, "hostconfig.json"), []byte("{"+host+"}"), 0o600))
-	must(d.T, os.WriteFile(filepath.Join(dir, "config.v2.json"), []byte(fmt.Sprintf(`{"State":{"Running":true,"Pid":7},"ID":%q,"Name":"/%s","Args":[]%s}`, id, name, more)), 0o600))
+	must(d.T, os.WriteFile(filepath.Join(dir, "config.v2.json"), []byte(config), 0o600))
 	return filepath.Join(dir, id+"-json.log")
 }
 

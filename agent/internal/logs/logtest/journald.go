@@ -23,17 +23,27 @@ import (
 const SampleCursor = "s=aa5d661adee7435abea9033bde357fba;i=3;b=eb9d18c88ec94262a4fd1e5c5b857de2;m=31170de6;t=660d4c55c8fb2;x=36e846a2247fd1da"
 
 // JournalJSON returns a line of journalctl -o json output. fields holds name-value pairs that override the defaults.
+// A nil value removes its field.
 func JournalJSON(fields ...any) string {
-	m := map[string]any{"__CURSOR": SampleCursor, "__REALTIME_TIMESTAMP": "1795316820774834", "_UID": "0",
-		"_HOSTNAME": "mx1", "_PID": "4711", "SYSLOG_IDENTIFIER": "postfix/smtpd", "MESSAGE": "hello"}
+	record := map[string]any{
+		"__CURSOR":             SampleCursor,
+		"__REALTIME_TIMESTAMP": "1795316820774834",
+		"_UID":                 "0",
+		"_HOSTNAME":            "mx1",
+		"_PID":                 "4711",
+		"SYSLOG_IDENTIFIER":    "postfix/smtpd",
+		"MESSAGE":              "hello",
+	}
 	for i := 0; i < len(fields); i += 2 {
-		if fields[i+1] == nil {
-			delete(m, fields[i].(string))
+		name, value := fields[i].(string), fields[i+1]
+		if value == nil {
+			delete(record, name)
 		} else {
-			m[fields[i].(string)] = fields[i+1]
+			record[name] = value
 		}
 	}
-	b, err := json.Marshal(m)
+
+	b, err := json.Marshal(record)
 	if err != nil {
 		panic(err)
 	}
@@ -48,6 +58,7 @@ type Journald struct {
 	cgroup string
 }
 
+// journaldScript runs journald until its standard input is closed. Its arguments are a slice name and a Storage= value.
 const journaldScript = `
 set -e
 mount --make-rprivate /
@@ -74,7 +85,12 @@ mkdir -p "$slice/postfix@-.service"
 chmod 777 "$slice/postfix@-.service"
 /lib/systemd/systemd-journald 2>/run/journald.err &
 daemon=$!
-trap 'kill $daemon; wait $daemon; for i in 1 2 3 4 5 6 7 8 9; do rmdir "$slice/postfix@-.service" "$slice" && break; sleep 0.2; done 2>/dev/null' EXIT
+cleanup() {
+	kill $daemon
+	wait $daemon
+	for i in $(seq 9); do rmdir "$slice/postfix@-.service" "$slice" && break; sleep 0.2; done 2>/dev/null
+}
+trap cleanup EXIT
 for i in $(seq 100); do [ -S /run/systemd/journal/dev-log ] && break; sleep 0.05; done
 [ -S /run/systemd/journal/dev-log ]
 echo ready
@@ -89,9 +105,10 @@ func StartJournald(t *testing.T) *Journald { return StartJournaldWith(t, "volati
 func StartJournaldWith(t *testing.T, storage string) *Journald {
 	t.Helper()
 	testenv.Require(t, testenv.Kernel)
-	for _, c := range []string{"/lib/systemd/systemd-journald", "journalctl", "unshare", "nsenter"} {
-		testenv.Require(t, testenv.Program(c))
+	for _, program := range []string{"/lib/systemd/systemd-journald", "journalctl", "unshare", "nsenter"} {
+		testenv.Require(t, testenv.Program(program))
 	}
+
 	slice := fmt.Sprintf("tailtest%d.slice", os.Getpid())
 	cmd := exec.Command("unshare", "--mount", "bash", "-c", journaldScript, "journald", slice, storage)
 	var stderr SyncBuffer
@@ -100,16 +117,24 @@ func StartJournaldWith(t *testing.T, storage string) *Journald {
 	must(t, err)
 	stdout, err := cmd.StdoutPipe()
 	must(t, err)
+
 	must(t, cmd.Start())
 	t.Cleanup(func() {
 		stdin.Close()
 		cmd.Wait()
 	})
-	if line, _ := bufio.NewReader(stdout).ReadString('\n'); line != "ready\n" {
+
+	line, _ := bufio.NewReader(stdout).ReadString('\n')
+	if line != "ready\n" {
 		stdin.Close()
 		testenv.Require(t, testenv.Feature("journald in a namespace", errors.New(stderr.String())))
 	}
-	return &Journald{t: t, PID: strconv.Itoa(cmd.Process.Pid), cgroup: "/sys/fs/cgroup/" + slice + "/postfix@-.service"}
+
+	return &Journald{
+		t:      t,
+		PID:    strconv.Itoa(cmd.Process.Pid),
+		cgroup: "/sys/fs/cgroup/" + slice + "/postfix@-.service",
+	}
 }
 
 // InNamespace returns a command line that runs args in journald's mount namespace.
@@ -130,16 +155,19 @@ func (j *Journald) StartSender(uid int) *JournalSender {
 	j.t.Helper()
 	self, err := os.Executable()
 	must(j.t, err)
-	args := j.InNamespace("sh", "-c", `echo $$ > "`+j.cgroup+`/cgroup.procs" && exec "$0" -test.run='^TestJournalSenderHelperProcess$'`, self)
+	script := `echo $$ > "` + j.cgroup + `/cgroup.procs" && exec "$0" -test.run='^TestJournalSenderHelperProcess$'`
+	args := j.InNamespace("sh", "-c", script, self)
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = append(os.Environ(), "TAIL_TEST_SENDER="+strconv.Itoa(uid))
 	cmd.Stderr = os.Stderr
+
 	s := &JournalSender{t: j.t}
 	s.in, err = cmd.StdinPipe()
 	must(j.t, err)
 	out, err := cmd.StdoutPipe()
 	must(j.t, err)
 	s.out = bufio.NewReader(out)
+
 	must(j.t, cmd.Start())
 	j.t.Cleanup(func() {
 		s.in.Close()
@@ -153,7 +181,7 @@ func (s *JournalSender) SendDatagram(socket, text string) {
 	s.t.Helper()
 	fmt.Fprintf(s.in, "%s %s\n", socket, base64.StdEncoding.EncodeToString([]byte(text)))
 	if line, err := s.out.ReadString('\n'); line != "sent\n" {
-		s.t.Fatalf("sender: %q, %v", line, err)
+		s.t.Fatalf("the sender replied %q, %v; want \"sent\"", line, err)
 	}
 }
 
@@ -184,17 +212,20 @@ func RunJournalSender(t *testing.T) {
 	}
 	must(t, syscall.Setgid(uid))
 	must(t, syscall.Setuid(uid))
+
 	in := bufio.NewScanner(os.Stdin)
 	in.Buffer(nil, 1<<20)
 	for in.Scan() {
 		socket, text, _ := strings.Cut(in.Text(), " ")
 		b, err := base64.StdEncoding.DecodeString(text)
 		must(t, err)
+
 		c, err := net.Dial("unixgram", "/run/systemd/journal/"+socket)
 		must(t, err)
 		_, err = c.Write(b)
 		must(t, err)
 		c.Close()
+
 		fmt.Println("sent")
 	}
 }

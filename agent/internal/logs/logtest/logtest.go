@@ -27,7 +27,6 @@ func SyslogLine(at time.Time, text string) string {
 }
 
 // FakeCommand writes a shell script that replaces a command, and returns its path.
-// FakeCommand returns the path of a new shell script.
 func FakeCommand(t *testing.T, script string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "fake")
@@ -61,12 +60,20 @@ func JoinLines(lines []string) string {
 func AppendTo(t testing.TB, path, text string) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o640)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer f.Close()
-	if _, err := io.WriteString(f, text); err != nil {
-		t.Fatal(err)
+
+	_, err = io.WriteString(f, text)
+	must(t, err)
+}
+
+// WantContains reports an error for each of parts that text lacks. what names the text in the message.
+func WantContains(t testing.TB, what, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(text, part) {
+			t.Errorf("%s = %q, want it to contain %q", what, text, part)
+		}
 	}
 }
 
@@ -91,17 +98,12 @@ func (s *SyncBuffer) String() string {
 // WriteAgedFile writes a file that appears to have been modified age ago.
 func WriteAgedFile(t *testing.T, path string, b []byte, age time.Duration) {
 	t.Helper()
-	if err := os.WriteFile(path, b, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(path, b, 0o600))
 	at := time.Now().Add(-age)
-	if err := os.Chtimes(path, at, at); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Chtimes(path, at, at))
 }
 
 // ParseTimestamp parses a syslog timestamp in the year and zone of ref, or an RFC 3339 timestamp in UTC.
-// ParseTimestamp parses a leading timestamp in RFC 3339 (UTC only) or traditional syslog format.
 func ParseTimestamp(line []byte, ref time.Time) (time.Time, bool) {
 	if len(line) >= 20 && line[19] == 'Z' {
 		t, err := time.Parse(time.RFC3339, string(line[:20]))
@@ -110,13 +112,15 @@ func ParseTimestamp(line []byte, ref time.Time) (time.Time, bool) {
 	if len(line) < 16 {
 		return time.Time{}, false
 	}
-	t, err := time.ParseInLocation("2006 "+time.Stamp, fmt.Sprint(ref.Year(), " ", string(line[:15])), ref.Location())
+
+	withYear := fmt.Sprint(ref.Year(), " ", string(line[:15]))
+	t, err := time.ParseInLocation("2006 "+time.Stamp, withYear, ref.Location())
 	return t, err == nil
 }
 
 // LoadLocation returns the time zone with the given name.
 func LoadLocation(t *testing.T, name string) *time.Location {
-	l, err := time.LoadLocation(name)
+	zone, err := time.LoadLocation(name)
 	must(t, err)
-	return l
+	return zone
 }

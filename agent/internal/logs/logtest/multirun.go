@@ -2,6 +2,7 @@ package logtest
 
 import (
 	"context"
+	"maps"
 	"strings"
 	"testing"
 	"time"
@@ -22,14 +23,14 @@ type MultiRun struct {
 
 // StartMulti runs an input that consists of several logs.
 func StartMulti(t *testing.T, in stream.Input, checkpoints map[string][]byte) *MultiRun {
-	f := &MultiRun{t: t, Input: in, Out: make(chan stream.Batch), Checkpoints: map[string][]byte{}}
-	for id, m := range checkpoints {
-		f.Checkpoints[id] = m
-	}
+	r := &MultiRun{t: t, Input: in, Out: make(chan stream.Batch), Checkpoints: map[string][]byte{}}
+	maps.Copy(r.Checkpoints, checkpoints)
+
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- f.Input.Run(ctx, nil, f.Out) }()
-	f.Stop = func() {
+	go func() { done <- r.Input.Run(ctx, nil, r.Out) }()
+
+	r.Stop = func() {
 		cancel()
 		select {
 		case err := <-done:
@@ -41,41 +42,48 @@ func StartMulti(t *testing.T, in stream.Input, checkpoints map[string][]byte) *M
 			t.Fatal("Run did not return")
 		}
 	}
-	t.Cleanup(f.Stop)
-	return f
+	t.Cleanup(r.Stop)
+	return r
 }
 
 // WantLines receives batches until it has the expected number of lines, and then compares them.
-func (f *MultiRun) WantLines(want ...string) {
-	f.t.Helper()
-	for len(f.Lines) < len(want) {
+func (r *MultiRun) WantLines(want ...string) {
+	r.t.Helper()
+	for len(r.Lines) < len(want) {
 		select {
-		case b := <-f.Out:
-			if strings.HasPrefix(f.Input.ID(), "docker:") && b.Parent != f.Input.ID() {
-				f.t.Errorf("batch has parent %q", b.Parent)
-			}
-			if b.Checkpoint == nil {
-				delete(f.Checkpoints, b.Input)
-			} else {
-				f.Checkpoints[b.Input] = b.Checkpoint
-			}
-			for _, l := range b.Lines {
-				f.Lines = append(f.Lines, string(l))
-				f.ReadTimes = append(f.ReadTimes, b.ReadTime)
-			}
+		case b := <-r.Out:
+			r.commit(b)
 		case <-time.After(Timeout):
-			f.t.Fatalf("got %q, want %q\n%+v", f.Lines, want, f.Input.Status())
+			r.t.Fatalf("timed out with the lines %q, want %q; status %+v", r.Lines, want, r.Input.Status())
 		}
 	}
-	WantEqualLines(f.t, f.Lines, want)
+	WantEqualLines(r.t, r.Lines, want)
+}
+
+// commit records the lines and the checkpoint of a batch.
+func (r *MultiRun) commit(b stream.Batch) {
+	r.t.Helper()
+	if id := r.Input.ID(); strings.HasPrefix(id, "docker:") && b.Parent != id {
+		r.t.Errorf("Batch.Parent = %q, want %q", b.Parent, id)
+	}
+
+	if b.Checkpoint == nil {
+		delete(r.Checkpoints, b.Input)
+	} else {
+		r.Checkpoints[b.Input] = b.Checkpoint
+	}
+	for _, line := range b.Lines {
+		r.Lines = append(r.Lines, string(line))
+		r.ReadTimes = append(r.ReadTimes, b.ReadTime)
+	}
 }
 
 // WaitStatus waits until the input's status satisfies ok.
-func (f *MultiRun) WaitStatus(what string, ok func(stream.Status) bool) {
-	f.t.Helper()
-	for deadline := time.Now().Add(Timeout); !ok(f.Input.Status()); time.Sleep(time.Millisecond) {
+func (r *MultiRun) WaitStatus(what string, ok func(stream.Status) bool) {
+	r.t.Helper()
+	for deadline := time.Now().Add(Timeout); !ok(r.Input.Status()); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
-			f.t.Fatalf("timed out waiting for status %s: %+v", what, f.Input.Status())
+			r.t.Fatalf("timed out waiting for status %s: %+v", what, r.Input.Status())
 		}
 	}
 }

@@ -49,6 +49,7 @@ func (r *Run) Stop() {
 	}
 	r.cancel()
 	r.cancel = nil
+
 	select {
 	case err := <-r.Done:
 		if err != nil {
@@ -64,10 +65,18 @@ func (r *Run) CommitNext() stream.Batch {
 	r.T.Helper()
 	b, ok := r.Receive()
 	if !ok {
-		r.T.Fatalf("no batch; %d lines so far, status %+v", len(r.Lines), r.Input.Status())
+		r.T.Fatalf("timed out waiting for a batch after %d lines; status %+v", len(r.Lines), r.Input.Status())
 	}
 	r.Commit(b)
 	return b
+}
+
+// CommitUntil receives and commits batches until it has at least n lines in total.
+func (r *Run) CommitUntil(n int) {
+	r.T.Helper()
+	for len(r.Lines) < n {
+		r.CommitNext()
+	}
 }
 
 // Receive returns the next batch without committing it, or false after Timeout.
@@ -87,19 +96,28 @@ func (r *Run) Receive() (stream.Batch, bool) {
 func (r *Run) Commit(b stream.Batch) {
 	r.T.Helper()
 	if len(b.Lines) > stream.MaxBatchLines {
-		r.T.Fatalf("batch of %d lines", len(b.Lines))
+		r.T.Fatalf("got a batch of %d lines, want at most %d", len(b.Lines), stream.MaxBatchLines)
 	}
+
 	size := 0
 	for _, l := range b.Lines {
 		r.Lines = append(r.Lines, string(l))
 		size += len(l)
 	}
-	if size > stream.MaxBatchBytes || b.Input != r.Input.ID() || b.ReadTime.IsZero() {
-		r.T.Fatalf("batch of %d bytes, input %q", size, b.Input)
+	if size > stream.MaxBatchBytes {
+		r.T.Fatalf("got a batch of %d bytes, want at most %d", size, stream.MaxBatchBytes)
+	}
+
+	if b.Input != r.Input.ID() {
+		r.T.Fatalf("Batch.Input = %q, want %q", b.Input, r.Input.ID())
+	}
+	if b.ReadTime.IsZero() {
+		r.T.Fatal("Batch.ReadTime is zero, want the time of the read")
 	}
 	if _, err := stream.DecodeCheckpoint(b.Checkpoint); err != nil {
-		r.T.Fatalf("checkpoint %s: %v", b.Checkpoint, err)
+		r.T.Fatalf("DecodeCheckpoint(%s): %v", b.Checkpoint, err)
 	}
+
 	r.Checkpoint = b.Checkpoint
 	r.Last = b
 }
@@ -120,13 +138,20 @@ func WantEqualLines(t *testing.T, got, want []string) {
 	if slices.Equal(got, want) {
 		return
 	}
-	for i := range max(len(got), len(want)) {
-		if i >= len(got) || i >= len(want) || got[i] != want[i] {
-			lo := max(0, i-2)
-			t.Fatalf("%d lines, want %d; first difference at %d:\n got %.200q\nwant %.200q", len(got), len(want), i,
-				got[min(lo, len(got)):min(i+3, len(got))], want[min(lo, len(want)):min(i+3, len(want))])
-		}
+
+	i := 0
+	for i < min(len(got), len(want)) && got[i] == want[i] {
+		i++
 	}
+	around := func(lines []string) []string { return lines[max(0, i-2):min(i+3, len(lines))] }
+	t.Fatalf("got %d lines, want %d; first difference at %d:\n got %.200q\nwant %.200q",
+		len(got), len(want), i, around(got), around(want))
+}
+
+// WaitState commits batches until the input is in the given state.
+func (r *Run) WaitState(state string) stream.Status {
+	r.T.Helper()
+	return r.WaitStatus(state, func(s stream.Status) bool { return s.State == state })
 }
 
 // WaitStatus commits batches until the input's status satisfies ok.
@@ -141,6 +166,7 @@ func (r *Run) WaitStatus(what string, ok func(stream.Status) bool) stream.Status
 		if time.Now().After(deadline) {
 			r.T.Fatalf("timed out waiting for status %s: %+v", what, s)
 		}
+
 		select {
 		case b := <-r.Out:
 			r.Commit(b)

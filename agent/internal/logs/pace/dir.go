@@ -55,6 +55,7 @@ func (w *DirWatch) Wait(ctx context.Context) {
 			}
 			return
 		}
+
 		w.schedulePoll()
 		if !w.active {
 			w.renew()

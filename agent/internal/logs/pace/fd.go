@@ -27,19 +27,22 @@ func WatchFD(ctx context.Context, fd int) (*FDWatch, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot create an epoll instance: %w", err)
 	}
-	// EPERM means that fd is always readable, like /dev/null.
-	if err = unix.EpollCtl(epfd, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLONESHOT}); err == nil || err == unix.EPERM {
+
+	err = unix.EpollCtl(epfd, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLONESHOT})
+	if err == nil || err == unix.EPERM { // EPERM means that fd is always readable, like /dev/null
 		err = unix.SetNonblock(epfd, true) // makes os.NewFile add it to Go's poller
 	}
-	w := &FDWatch{fd: fd, epoll: os.NewFile(uintptr(epfd), "epoll")}
-	var connErr error
-	w.conn, connErr = w.epoll.SyscallConn()
-	if err = errors.Join(err, connErr, w.epoll.SetReadDeadline(time.Time{})); err != nil {
-		w.epoll.Close()
+
+	epoll := os.NewFile(uintptr(epfd), "epoll")
+	conn, connErr := epoll.SyscallConn()
+	pollerErr := epoll.SetReadDeadline(time.Time{}) // fails if the file is not in Go's poller
+	if err := errors.Join(err, connErr, pollerErr); err != nil {
+		epoll.Close()
 		return nil, fmt.Errorf("cannot set up an epoll instance: %w", err)
 	}
-	w.stop = context.AfterFunc(ctx, func() { w.epoll.Close() })
-	return w, nil
+
+	stop := context.AfterFunc(ctx, func() { epoll.Close() })
+	return &FDWatch{fd: fd, epoll: epoll, conn: conn, stop: stop}, nil
 }
 
 // Close releases the watch, but not the file descriptor.
@@ -59,17 +62,21 @@ func (w *FDWatch) WaitReadable(deadline time.Time) bool {
 	if w.epoll.SetReadDeadline(deadline) != nil {
 		return false
 	}
+
 	enabled := false
-	return w.conn.Read(func(epfd uintptr) (done bool) {
+	err := w.conn.Read(func(epfd uintptr) (done bool) {
 		if !enabled {
 			enabled = true
-			if unix.EpollCtl(int(epfd), unix.EPOLL_CTL_MOD, w.fd, &unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLONESHOT}) != nil {
+			once := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLONESHOT}
+			if unix.EpollCtl(int(epfd), unix.EPOLL_CTL_MOD, w.fd, &once) != nil {
 				return true
 			}
 		}
+
 		// Check before the first wait too: an event that arrived after a wait had timed out causes no further wake-up.
 		var event [1]unix.EpollEvent
 		n, _ := unix.EpollWait(int(epfd), event[:], 0)
 		return n > 0
-	}) == nil
+	})
+	return err == nil
 }

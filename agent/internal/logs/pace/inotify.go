@@ -14,17 +14,19 @@ import (
 )
 
 // dirEvents are the inotify events that can mean new lines or a rotation.
-const dirEvents = unix.IN_MODIFY | unix.IN_ATTRIB | unix.IN_CREATE | unix.IN_DELETE | unix.IN_MOVE | unix.IN_DELETE_SELF | unix.IN_MOVE_SELF
+const dirEvents = unix.IN_MODIFY | unix.IN_ATTRIB | unix.IN_CREATE | unix.IN_DELETE | unix.IN_MOVE |
+	unix.IN_DELETE_SELF | unix.IN_MOVE_SELF
 
 // A Hub notifies the readers of log files of changes, at the times that its pacer allows. The files of a glob
 // share one, because the kernel allows only 128 inotify instances per user (fs.inotify.max_user_instances).
 type Hub struct {
-	fd     int // -1 if inotify is unavailable
 	log    *slog.Logger
+	shared bool // a goroutine reads the events; otherwise the only reader does, which saves waking a second thread
+
+	fd     int // -1 if inotify is unavailable
 	events *FDWatch
 	pace   *Pacer
 	buf    []byte
-	shared bool // a goroutine reads the events; otherwise the only reader does, which saves waking a second thread
 
 	mu         sync.Mutex
 	dirs       map[int]map[string]map[*DirWatch]bool // readers by watch descriptor and base name of their log
@@ -41,17 +43,23 @@ type watchedName struct {
 // NewHub returns a hub for one reader, which works until ctx is done. Close it after its watch.
 func NewHub(ctx context.Context, log *slog.Logger) *Hub {
 	h := &Hub{fd: -1, log: log, dirs: map[int]map[string]map[*DirWatch]bool{}, failedDirs: map[string]bool{}}
+
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err == nil {
-		if h.events, err = WatchFD(ctx, fd); err != nil {
+		h.events, err = WatchFD(ctx, fd)
+		if err != nil {
 			unix.Close(fd)
 		}
 	}
 	if err != nil {
-		log.Warn("cannot watch log directory; falling back to polling", "error", err, "hint", "raise fs.inotify.max_user_instances")
+		log.Warn("cannot watch log directory; falling back to polling", "error", err,
+			"hint", "raise fs.inotify.max_user_instances")
 		return h
 	}
-	h.fd, h.pace, h.buf = fd, New(h.events), make([]byte, 64<<10)
+
+	h.fd = fd
+	h.pace = New(h.events)
+	h.buf = make([]byte, 64<<10)
 	return h
 }
 
@@ -60,12 +68,14 @@ func StartSharedHub(ctx context.Context, log *slog.Logger) (h *Hub, stop func())
 	ctx, cancel := context.WithCancel(ctx)
 	h = NewHub(ctx, log)
 	h.shared = true
+
 	var running sync.WaitGroup
 	running.Go(func() {
 		for h.fd >= 0 && ctx.Err() == nil {
 			h.readEvents(ctx, time.Time{})
 		}
 	})
+
 	return h, func() {
 		cancel()
 		running.Wait()
@@ -85,7 +95,8 @@ func (h *Hub) Close() {
 // same directories do not count as reads, so a busy log does not delay a quiet one next to it.
 func (h *Hub) readEvents(ctx context.Context, deadline time.Time) {
 	for h.pace.Wait(ctx, deadline) {
-		if n, err := unix.Read(h.fd, h.buf); err == nil && h.dispatch(h.buf[:n]) {
+		n, err := unix.Read(h.fd, h.buf)
+		if err == nil && h.dispatch(h.buf[:n]) {
 			h.pace.RecordRead(float64(n) / float64(len(h.buf)))
 			return
 		}
@@ -105,6 +116,7 @@ func (h *Hub) waitForChange(ctx context.Context, w *DirWatch, deadline time.Time
 		<-w.changed
 		return true
 	}
+
 	select {
 	case <-w.changed:
 		return true
@@ -118,25 +130,31 @@ func (h *Hub) waitForChange(ctx context.Context, w *DirWatch, deadline time.Time
 func (h *Hub) dispatch(events []byte) (found bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for ne := binary.NativeEndian; len(events) >= unix.SizeofInotifyEvent; {
-		wd := int(int32(ne.Uint32(events)))
-		mask := ne.Uint32(events[4:])
-		end := unix.SizeofInotifyEvent + int(ne.Uint32(events[12:]))
+
+	for len(events) >= unix.SizeofInotifyEvent {
+		wd := int(int32(binary.NativeEndian.Uint32(events)))
+		mask := binary.NativeEndian.Uint32(events[4:])
+		end := unix.SizeofInotifyEvent + int(binary.NativeEndian.Uint32(events[12:]))
 		name := bytes.TrimRight(events[unix.SizeofInotifyEvent:end], "\x00")
 		events = events[end:]
+
 		notify := func(readers map[*DirWatch]bool) {
 			for w := range readers {
 				w.notify(mask != unix.IN_MODIFY)
 				found = true
 			}
 		}
-		for n := 1; n <= len(name); n++ { // the names of rotated files start with that of the log
+
+		// The names of rotated files start with that of the log.
+		for n := 1; n <= len(name); n++ {
 			notify(h.dirs[wd][string(name[:n])])
 		}
 		if len(name) > 0 {
 			continue
 		}
-		for dir, logs := range h.dirs { // the directory itself has changed, or events were lost
+
+		// The directory itself has changed, or events were lost.
+		for dir, logs := range h.dirs {
 			if dir == wd || mask&unix.IN_Q_OVERFLOW != 0 {
 				for _, readers := range logs {
 					notify(readers)
@@ -152,12 +170,15 @@ func (h *Hub) watch(w *DirWatch, locations []oldlogs.Location) {
 	if h.fd < 0 {
 		return
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	old := w.names
 	for _, n := range old {
 		delete(h.dirs[n.wd][n.base], w)
 	}
+
 	w.names = nil
 	for _, l := range locations {
 		// The kernel returns the existing watch descriptor unless the directory has been replaced.
@@ -166,6 +187,7 @@ func (h *Hub) watch(w *DirWatch, locations []oldlogs.Location) {
 			h.warnOnceLocked(l.Dir, err)
 			continue
 		}
+
 		if h.dirs[wd] == nil {
 			h.dirs[wd] = map[string]map[*DirWatch]bool{}
 		}
@@ -176,6 +198,8 @@ func (h *Hub) watch(w *DirWatch, locations []oldlogs.Location) {
 		w.names = append(w.names, watchedName{wd, l.Base})
 	}
 	h.numReaders += min(len(w.names), 1) - min(len(old), 1)
+
+	// Remove the old watches that no reader needs any more.
 	for _, n := range old {
 		if len(h.dirs[n.wd][n.base]) == 0 {
 			delete(h.dirs[n.wd], n.base)
@@ -192,7 +216,8 @@ func (h *Hub) warnOnceLocked(dir string, err error) {
 		return
 	}
 	h.failedDirs[dir] = true
-	h.log.Warn("cannot watch log directory; falling back to polling", "path", dir, "error", err, "hint", "raise fs.inotify.max_user_watches")
+	h.log.Warn("cannot watch log directory; falling back to polling", "path", dir, "error", err,
+		"hint", "raise fs.inotify.max_user_watches")
 }
 
 // pollInterval adjusts the interval at which a reader polls its log in case that inotify misses a change.

@@ -24,7 +24,8 @@ func TestWatchHubWakesOnlyReadersOfChangedLog(t *testing.T) {
 	defer hub.Close()
 	w := WatchDir(filepath.Join(t.TempDir(), "mail.log"), hub, time.Hour)
 	wd := w.names[0].wd
-	for _, c := range []struct {
+
+	tests := []struct {
 		event       []byte
 		wake, moved bool
 	}{
@@ -34,17 +35,25 @@ func TestWatchHubWakesOnlyReadersOfChangedLog(t *testing.T) {
 		{inotifyEvent(wd, unix.IN_MOVED_TO, "mail.log.1"), true, true},
 		{inotifyEvent(wd, unix.IN_MOVE_SELF, ""), true, true},
 		{inotifyEvent(-1, unix.IN_Q_OVERFLOW, ""), true, true},
-	} {
-		if found, moved := hub.dispatch(c.event), w.moved.Swap(false); found != c.wake || moved != c.moved || (len(w.changed) > 0) != c.wake {
-			t.Errorf("%q: found %v, moved %v, %d notifications", c.event, found, moved, len(w.changed))
+	}
+	for _, tt := range tests {
+		if got := hub.dispatch(tt.event); got != tt.wake {
+			t.Errorf("dispatch(%q) = %v, want %v", tt.event, got, tt.wake)
+		}
+		if got := w.moved.Swap(false); got != tt.moved {
+			t.Errorf("after dispatch(%q), moved = %v, want %v", tt.event, got, tt.moved)
+		}
+		if got := len(w.changed) > 0; got != tt.wake {
+			t.Errorf("after dispatch(%q), notified = %v, want %v", tt.event, got, tt.wake)
 		}
 		if len(w.changed) > 0 {
 			<-w.changed
 		}
 	}
+
 	w.Close()
 	if len(hub.dirs) != 0 || hub.numReaders != 0 {
-		t.Errorf("%d directories and %d readers are left", len(hub.dirs), hub.numReaders)
+		t.Errorf("%d directories and %d readers are left after Close, want none", len(hub.dirs), hub.numReaders)
 	}
 }
 
@@ -54,10 +63,12 @@ func TestDirWatchPollsWithoutInotify(t *testing.T) {
 		defer cancel()
 		w := WatchDir("/nonexistent/mail.log", &Hub{fd: -1}, time.Second)
 		defer w.Close()
+
 		polls := 0
 		for w.Wait(ctx); ctx.Err() == nil; w.Wait(ctx) {
 			polls++
 		}
+
 		if polls != 5 {
 			t.Errorf("%d polls in a second, want 5", polls)
 		}

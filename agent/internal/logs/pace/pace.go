@@ -14,7 +14,7 @@ import (
 // These constants limit how often an input is read. Waking the agent for a batch takes as much CPU time as processing
 // dozens of lines.
 const (
-	// BatchInterval is the time between reads of an input that is constantly busy, and thus the longest delay of a line.
+	// BatchInterval is the time between reads of an input that is always busy, and thus the longest delay of a line.
 	BatchInterval = 50 * time.Millisecond
 	// After a quieter period, up to burstReads reads are only burstInterval apart, so that the start of an attack is
 	// not delayed.
@@ -26,7 +26,7 @@ const (
 type Readiness interface {
 	// IsReadable reports whether a read would not block.
 	IsReadable() bool
-	// WaitReadable returns false if the deadline passes first, or if the input is stopped. A zero deadline never passes.
+	// WaitReadable returns false if the deadline passes first or the input is stopped. A zero deadline never passes.
 	WaitReadable(deadline time.Time) bool
 }
 
@@ -56,6 +56,7 @@ func (p *Pacer) Wait(ctx context.Context, deadline time.Time) bool {
 			return true
 		}
 	}
+
 	ready := p.input.WaitReadable(deadline)
 	p.busy = ready && time.Now().Before(p.nextRead)
 	return ready && task.Sleep(ctx, time.Until(p.nextRead))
@@ -67,16 +68,19 @@ func (p *Pacer) RecordRead(fill float64) {
 	now := time.Now()
 	elapsed := now.Sub(p.lastRead)
 	p.lastRead = now
+
 	p.credit = max(0, min(p.credit+elapsed, burstReads*BatchInterval)-BatchInterval)
 	p.nextRead = now.Add(burstInterval)
 	if p.credit < BatchInterval {
 		p.nextRead = task.TickAfter(now, BatchInterval)
 	}
+
 	switch {
 	case fill >= 1: // the writer was blocked, so its rate is unknown
 		p.nextRead = now
 	case fill > 0 && elapsed < BatchInterval*2:
-		if limit := now.Add(time.Duration(float64(elapsed) / fill / 3)); limit.Before(p.nextRead) {
+		toFillThird := time.Duration(float64(elapsed) / fill / 3)
+		if limit := now.Add(toFillThird); limit.Before(p.nextRead) {
 			p.nextRead = limit
 		}
 	}

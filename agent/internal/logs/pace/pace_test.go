@@ -67,8 +67,11 @@ func TestPacerDoesNotDelayQuietInput(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var in scriptedInput
 		in.addLines(0, 500, 200*time.Millisecond)
-		if _, delays := in.readAll(t.Context(), unlimitedCapacity); slices.Max(delays) != 0 {
-			t.Errorf("a line was delayed by %v", slices.Max(delays))
+
+		_, delays := in.readAll(t.Context(), unlimitedCapacity)
+
+		if got := slices.Max(delays); got != 0 {
+			t.Errorf("longest delay of a line = %v, want 0", got)
 		}
 	})
 }
@@ -78,12 +81,18 @@ func TestPacerBatchesBusyInput(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var in scriptedInput
 			in.addLines(0, 60*rate, time.Second/time.Duration(rate))
+
 			batches, delays := in.readAll(t.Context(), unlimitedCapacity)
-			if limit := burstReads + int(time.Minute/BatchInterval) + 1; len(batches) > limit || in.watches > 2*burstReads {
-				t.Errorf("%d lines per second: %d reads (limit %d) and %d watches in a minute", rate, len(batches), limit, in.watches)
+
+			const maxReads = burstReads + int(time.Minute/BatchInterval) + 1
+			if len(batches) > maxReads {
+				t.Errorf("%d lines per second: %d reads in a minute, want at most %d", rate, len(batches), maxReads)
 			}
-			if slices.Max(delays) > BatchInterval {
-				t.Errorf("%d lines per second: a line was delayed by %v", rate, slices.Max(delays))
+			if in.watches > 2*burstReads {
+				t.Errorf("%d lines per second: %d watches in a minute, want at most %d", rate, in.watches, 2*burstReads)
+			}
+			if got := slices.Max(delays); got > BatchInterval {
+				t.Errorf("%d lines per second: longest delay = %v, want at most %v", rate, got, BatchInterval)
 			}
 		})
 	}
@@ -95,9 +104,15 @@ func TestPacerDoesNotDelayAttackAfterQuietPeriod(t *testing.T) {
 		var in scriptedInput
 		in.addLines(0, earlierLines, time.Millisecond)
 		in.addLines(10*time.Second, 100, time.Millisecond)
+
 		_, delays := in.readAll(t.Context(), unlimitedCapacity)
-		if attack := delays[earlierLines:]; attack[0] != 0 || slices.Max(attack) > burstInterval {
-			t.Errorf("delays: %v", attack)
+
+		attack := delays[earlierLines:]
+		if attack[0] != 0 {
+			t.Errorf("delay of the attack's first line = %v, want 0", attack[0])
+		}
+		if got := slices.Max(attack); got > burstInterval {
+			t.Errorf("longest delay in the attack = %v, want at most %v", got, burstInterval)
 		}
 	})
 }
@@ -107,8 +122,11 @@ func TestPacerKeepsSmallBufferFromFilling(t *testing.T) {
 		const capacity = 11 // a Unix socket with the kernel's default queue length
 		var in scriptedInput
 		in.addLines(0, 30_000, time.Second/3000)
-		if batches, _ := in.readAll(t.Context(), capacity); slices.Max(batches) >= capacity {
-			t.Errorf("%d lines were queued", slices.Max(batches))
+
+		batches, _ := in.readAll(t.Context(), capacity)
+
+		if got := slices.Max(batches); got >= capacity {
+			t.Errorf("%d lines were queued, want fewer than %d", got, capacity)
 		}
 	})
 }
@@ -120,13 +138,15 @@ func TestPacedPipeDeliversDataAndEndsWithContext(t *testing.T) {
 	must(t, err)
 	defer pipe.Close()
 	defer writeEnd.Close()
+
 	want := make([]byte, 10*PipeCapacity)
 	go writeEnd.Write(want)
 	_, err = io.ReadFull(pipe, make([]byte, len(want)))
 	must(t, err)
+
 	go cancel()
 	if n, err := pipe.Read(make([]byte, 1)); n != 0 || err != io.EOF {
-		t.Errorf("after cancellation: %d, %v", n, err)
+		t.Errorf("Read after cancellation = %d, %v; want 0, EOF", n, err)
 	}
 }
 
@@ -138,13 +158,15 @@ func TestWatchSeesDataThatArrivedAfterTimeout(t *testing.T) {
 	w, err := WatchFD(t.Context(), int(rd.Fd()))
 	must(t, err)
 	defer w.Close()
+
 	if w.WaitReadable(time.Now().Add(5 * time.Millisecond)) {
-		t.Fatal("an empty pipe is readable")
+		t.Fatal("WaitReadable = true for an empty pipe, want false")
 	}
+
 	_, err = wr.WriteString("x")
 	must(t, err)
 	time.Sleep(10 * time.Millisecond) // lets Go's poller consume the notification; the test also passes without that
 	if !w.WaitReadable(time.Now().Add(10 * time.Second)) {
-		t.Error("the data was missed")
+		t.Error("WaitReadable = false after a write, want true")
 	}
 }

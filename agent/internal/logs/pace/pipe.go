@@ -30,16 +30,20 @@ func NewPipe(ctx context.Context) (*Pipe, *os.File, error) {
 		return nil, nil, err
 	}
 	writeEnd := os.NewFile(uintptr(fds[1]), "pipe")
+
 	watch, err := WatchFD(ctx, fds[0])
 	if err != nil {
 		unix.Close(fds[0])
 		writeEnd.Close()
 		return nil, nil, err
 	}
+
 	readPacer := New(watch)
-	return &Pipe{watch, readPacer, func() bool { return readPacer.Wait(ctx, time.Time{}) }}, writeEnd, nil
+	wait := func() bool { return readPacer.Wait(ctx, time.Time{}) }
+	return &Pipe{watch: watch, pace: readPacer, wait: wait}, writeEnd, nil
 }
 
+// Read waits until the pipe may be read, and then reads it once.
 func (p *Pipe) Read(b []byte) (int, error) {
 	for p.wait() {
 		n, err := unix.Read(p.watch.fd, b)
@@ -52,7 +56,9 @@ func (p *Pipe) Read(b []byte) (int, error) {
 		if n == 0 {
 			break
 		}
-		p.pace.RecordRead(max(PipeFill(n), float64(n)/float64(len(b))))
+
+		bufferFill := float64(n) / float64(len(b))
+		p.pace.RecordRead(max(PipeFill(n), bufferFill))
 		return n, nil
 	}
 	return 0, io.EOF

@@ -32,7 +32,7 @@ var ErrBadCheckpoint = errors.New("invalid checkpoint")
 // 64 KiB of JSON:
 //
 //	{"v":1,"time":1795316820674122,"files":[{"dev":2049,"ino":131,"off":5120,"n":256,"head":"9f86d081884c7d65..."}]}
-//	{"v":1,"time":1795316820674122,"cursor":"s=aa5d66...;i=3;b=eb9d18...;m=31170de6;t=660d4c55c8fb2;x=36e846a2247fd1da"}
+//	{"v":1,"time":1795316820674122,"cursor":"s=aa5d66...;i=3;b=eb9d18...;m=31170de6;t=660d4c...;x=36e846..."}
 //
 // It lists several files while a rotated file is still being read. If a journal checkpoint has no cursor, all records
 // after Time are unread.
@@ -83,44 +83,63 @@ func (m Checkpoint) Encode() []byte {
 	return append(b, '}')
 }
 
-// Timestamp returns m.Time as a time.
-func (m Checkpoint) Timestamp() time.Time { return time.UnixMicro(m.Time) }
+// Timestamp returns c.Time as a time.
+func (c Checkpoint) Timestamp() time.Time { return time.UnixMicro(c.Time) }
 
 // DecodeCheckpoint parses and validates a checkpoint in its JSON encoding.
 func DecodeCheckpoint(b []byte) (Checkpoint, error) {
 	if len(b) > maxCheckpointSize {
 		return Checkpoint{}, fmt.Errorf("%w: too large (%d bytes)", ErrBadCheckpoint, len(b))
 	}
-	var m Checkpoint
+
+	var c Checkpoint
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()
-	if err := d.Decode(&m); err != nil {
+	if err := d.Decode(&c); err != nil {
 		return Checkpoint{}, fmt.Errorf("%w: %v", ErrBadCheckpoint, err)
 	}
 	if _, err := d.Token(); err != io.EOF {
 		return Checkpoint{}, fmt.Errorf("%w: trailing data", ErrBadCheckpoint)
 	}
-	switch {
-	case m.Version != checkpointVersion:
-		return Checkpoint{}, fmt.Errorf("%w: version %d, want %d", ErrBadCheckpoint, m.Version, checkpointVersion)
-	case m.Time < 0:
-		return Checkpoint{}, fmt.Errorf("%w: negative time %d", ErrBadCheckpoint, m.Time)
-	case len(m.Files) > maxCheckpointFiles:
-		return Checkpoint{}, fmt.Errorf("%w: too many files (%d)", ErrBadCheckpoint, len(m.Files))
-	case len(m.Files) > 0 && m.Cursor != "":
-		return Checkpoint{}, fmt.Errorf("%w: contains both file positions and a journal cursor", ErrBadCheckpoint)
-	case !record.ValidZones(m.Zones):
-		return Checkpoint{}, fmt.Errorf("%w: invalid time zone data", ErrBadCheckpoint)
-	case !ValidCursor(m.Cursor):
-		return Checkpoint{}, fmt.Errorf("%w: malformed cursor %.40q", ErrBadCheckpoint, m.Cursor)
+
+	if err := c.validate(); err != nil {
+		return Checkpoint{}, fmt.Errorf("%w: %v", ErrBadCheckpoint, err)
 	}
-	for _, p := range m.Files {
-		digits, err := hex.DecodeString(p.Head)
-		if err != nil || p.Offset < 0 || p.N < 0 || p.N > MaxHeadSize || (p.N > 0) != (len(digits) == headHashDigits/2) || (p.N == 0 && p.Head != "") {
-			return Checkpoint{}, fmt.Errorf("%w: malformed position (inode %d, offset %d)", ErrBadCheckpoint, p.Ino, p.Offset)
+	return c, nil
+}
+
+func (c Checkpoint) validate() error {
+	switch {
+	case c.Version != checkpointVersion:
+		return fmt.Errorf("version %d, want %d", c.Version, checkpointVersion)
+	case c.Time < 0:
+		return fmt.Errorf("negative time %d", c.Time)
+	case len(c.Files) > maxCheckpointFiles:
+		return fmt.Errorf("too many files (%d)", len(c.Files))
+	case len(c.Files) > 0 && c.Cursor != "":
+		return errors.New("contains both file positions and a journal cursor")
+	case !record.ValidZones(c.Zones):
+		return errors.New("invalid time zone data")
+	case !ValidCursor(c.Cursor):
+		return fmt.Errorf("malformed cursor %.40q", c.Cursor)
+	}
+
+	for _, p := range c.Files {
+		if p.Offset < 0 || !p.hasValidHead() {
+			return fmt.Errorf("malformed position (inode %d, offset %d)", p.Ino, p.Offset)
 		}
 	}
-	return m, nil
+	return nil
+}
+
+// hasValidHead reports whether p.Head can be the HeadHash of p.N bytes.
+func (p Position) hasValidHead() bool {
+	if p.N == 0 {
+		return p.Head == ""
+	}
+	_, err := hex.DecodeString(p.Head)
+	isHash := err == nil && len(p.Head) == headHashDigits
+	return isHash && p.N > 0 && p.N <= MaxHeadSize
 }
 
 // ValidCursor reports whether s is safe to pass to journalctl: it must be empty, or printable ASCII without spaces.

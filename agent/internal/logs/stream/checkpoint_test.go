@@ -3,9 +3,10 @@ package stream
 import (
 	"encoding/json"
 	"errors"
-	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestCheckpointEncodingMatchesPackageJSON(t *testing.T) {
@@ -19,28 +20,36 @@ func TestCheckpointEncodingMatchesPackageJSON(t *testing.T) {
 }
 
 func FuzzMark(f *testing.F) {
-	f.Add([]byte(`{"v":1,"time":5,"files":[{"dev":1,"ino":2,"off":3,"n":256,"head":"` + strings.Repeat("ab", headHashDigits/2) + `"}]}`))
+	head := strings.Repeat("ab", headHashDigits/2)
+	f.Add([]byte(`{"v":1,"time":5,"files":[{"dev":1,"ino":2,"off":3,"n":256,"head":"` + head + `"}]}`))
 	f.Add(Checkpoint{Time: 7, Cursor: "s=aa5d661a;i=3;b=eb9d18c8;m=31170de6;t=660d4c55c8fb2;x=36e846a2"}.Encode())
 	f.Add([]byte(`{"v":1}`))
 	f.Add([]byte(`{"v":1,"files":[{"off":-1}]}`))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
-		m, err := DecodeCheckpoint(b)
+		c, err := DecodeCheckpoint(b)
 		if err != nil {
 			if !errors.Is(err, ErrBadCheckpoint) {
-				t.Errorf("error %v", err)
+				t.Errorf("DecodeCheckpoint(%q) = %v, want ErrBadCheckpoint", b, err)
 			}
 			return
 		}
-		if len(m.Files) == 0 {
-			m.Files = nil
+
+		if len(c.Files) == 0 {
+			c.Files = nil
 		}
-		again, err := DecodeCheckpoint(m.Encode())
-		if err != nil || !reflect.DeepEqual(m, again) {
-			t.Errorf("%s -> %s: %v", b, m.Encode(), err)
+		encoded := c.Encode()
+		again, err := DecodeCheckpoint(encoded)
+		if err != nil {
+			t.Fatalf("DecodeCheckpoint(%s): %v", encoded, err)
 		}
-		for _, p := range m.Files {
+		if diff := cmp.Diff(c, again); diff != "" {
+			t.Errorf("encoding and decoding changed the checkpoint %s (-want +got):\n%s", b, diff)
+		}
+
+		for _, p := range c.Files {
 			if p.Offset < 0 || p.N < 0 || p.N > MaxHeadSize {
-				t.Errorf("position %+v", p)
+				t.Errorf("DecodeCheckpoint(%s) accepted the position %+v, want an error", b, p)
 			}
 		}
 	})

@@ -27,12 +27,20 @@ type Output struct {
 	LastLoggedError string // the most recently logged error
 
 	// Counts that are not yet added to Status.
-	deliveredLines, TruncatedLines, suppressedMessages uint64
+	deliveredLines     uint64
+	TruncatedLines     uint64
+	suppressedMessages uint64
 }
 
 // NewOutput returns an Output that sends the batches of the input with the given ID to out.
 func NewOutput(id string, out chan<- Batch, log *slog.Logger, status *StatusHolder) Output {
-	return Output{InputID: id, out: out, Log: log, Status: status, suppression: suppressionMonitor{log: log, input: id}}
+	return Output{
+		InputID:     id,
+		out:         out,
+		Log:         log,
+		Status:      status,
+		suppression: suppressionMonitor{log: log, input: id},
+	}
 }
 
 // PendingLines returns the number of lines in the next batch.
@@ -43,13 +51,17 @@ func (o *Output) PendingBytes() int { return len(o.buf) }
 
 // HasRoom reports whether a line of n bytes fits into the batch.
 func (o *Output) HasRoom(n int) bool {
-	return len(o.lineEnds) < MaxBatchLines && (len(o.lineEnds) == 0 || len(o.buf)+n <= MaxBatchBytes)
+	if len(o.lineEnds) == 0 {
+		return true
+	}
+	return len(o.lineEnds) < MaxBatchLines && len(o.buf)+n <= MaxBatchBytes
 }
 
 // Accepts reports whether a line in the given time zone may be added to the batch. All lines of a batch must have the
 // same time zone.
 func (o *Output) Accepts(line []byte, zone *time.Location) bool {
-	return o.HasRoom(len(line)) && (len(o.lineEnds) == 0 || o.zone == zone)
+	sameZone := len(o.lineEnds) == 0 || o.zone == zone
+	return sameZone && o.HasRoom(len(line))
 }
 
 // Add appends a line to the next batch.
@@ -72,32 +84,44 @@ func (o *Output) CountSkipped(err error) {
 	}
 }
 
+// These constants name the argument of TakeBatch, and of the inputs' methods that call it.
+const (
+	AtEnd    = true  // the end of the log was reached
+	NotAtEnd = false // more lines may follow at once
+)
+
 // TakeBatch returns the collected lines and starts a new batch. end indicates that the end of the log was reached.
 func (o *Output) TakeBatch(end bool) Batch {
 	b := Batch{Input: o.InputID, CaughtUp: end, ReadTime: time.Now()}
 	if o.zone != nil {
 		b.ReadTime = b.ReadTime.In(o.zone)
 	}
+
 	b.Lines = slices.Grow(b.Lines, len(o.lineEnds))
 	start := 0
-	for _, end := range o.lineEnds {
-		b.Lines = append(b.Lines, o.buf[start:end:end])
-		start = end
+	for _, lineEnd := range o.lineEnds {
+		b.Lines = append(b.Lines, o.buf[start:lineEnd:lineEnd])
+		start = lineEnd
 	}
+
 	o.buf = nil
 	o.lineEnds = o.lineEnds[:0]
 	return b
 }
 
 // HasNews reports whether b has lines, or is the first batch to reach the end of the log.
-func (o *Output) HasNews(b *Batch) bool { return len(b.Lines) > 0 || b.CaughtUp && !o.CaughtUp }
+func (o *Output) HasNews(b *Batch) bool {
+	justCaughtUp := b.CaughtUp && !o.CaughtUp
+	return len(b.Lines) > 0 || justCaughtUp
+}
 
 // Deliver sends b with the checkpoint that covers its lines. It fails only if ctx is done.
-func (o *Output) Deliver(ctx context.Context, b Batch, m Checkpoint) error {
-	b.Checkpoint = m.Encode()
+func (o *Output) Deliver(ctx context.Context, b Batch, c Checkpoint) error {
+	b.Checkpoint = c.Encode()
 	if !Send(ctx, o.out, b) {
 		return ctx.Err()
 	}
+
 	o.CaughtUp = b.CaughtUp
 	o.deliveredLines += uint64(len(b.Lines))
 	return nil
@@ -114,6 +138,7 @@ func (o *Output) ReportProgress(update func(*Status)) {
 		}
 		update(s)
 	})
+
 	o.deliveredLines = 0
 	o.TruncatedLines = 0
 	o.suppressedMessages = 0
@@ -126,6 +151,7 @@ func (o *Output) ReportFailure(message, detail string, err error) {
 		o.Log.Warn(message, "input", o.InputID, "error", err, "hint", hint.Of(err))
 		o.LastLoggedError = text
 	}
+
 	o.Status.Update(func(s *Status) {
 		s.State = Failed
 		s.Detail = detail

@@ -68,24 +68,28 @@ func PositiveOr[T int | int64 | time.Duration](v, def T) T {
 
 // Status describes the state of an input. Its counters start at zero when the process starts.
 type Status struct {
-	Input               string
-	State               string    // Stopped, Waiting, Reading, Following, Failed or Ended
-	Detail              string    // human-readable detail, e.g. "waiting for /var/log/mail.log to appear"
-	Lag                 int64     // bytes not yet delivered (for files, and for standard input if it is a pipe)
-	Lines               uint64    // number of lines delivered
-	Truncated           uint64    // number of lines over 64 KiB and of journal records too large to read
-	Suppressed          uint64    // messages that rsyslog or journald reported as dropped; a notice without a number counts as 1
-	Untrusted           uint64    // journal records and datagrams ignored because their sender is not a trusted user
-	Dropped             uint64    // datagrams that the kernel dropped because the receive buffer was full (UDP only)
-	Missing             bool      // the path does not exist, or no file matches the pattern
-	HiddenByProtectHome bool      // the file is missing because ProtectHome hides its directory from the agent
-	CRLineEnds          bool      // the first or the last lines end in CR without LF, so they are not read as lines
-	ExcessFiles         int       // number of matching files that are not followed because of GlobOptions.MaxFiles
-	LossDetectedAt      time.Time // when the input detected that lines from before startup were lost, or zero
-	LoginIgnoredAt      time.Time // when a container's login line was last ignored because clients can forge it, or zero
-	TimeZoneNote        string    // human-readable note on timestamps that are not in the host's time zone, if any
-	LastLineAt          time.Time
-	LastError           string
+	Input     string
+	State     string // Stopped, Waiting, Reading, Following, Failed or Ended
+	Detail    string // human-readable detail, e.g. "waiting for /var/log/mail.log to appear"
+	LastError string
+
+	Lag        int64     // bytes not yet delivered (for files, and for standard input if it is a pipe)
+	Lines      uint64    // number of lines delivered
+	LastLineAt time.Time // when a line was last delivered, or zero
+
+	Truncated  uint64 // number of lines over 64 KiB and of journal records too large to read
+	Suppressed uint64 // messages that rsyslog or journald reported as dropped; a notice without a number counts as 1
+	Untrusted  uint64 // journal records and datagrams ignored because their sender is not a trusted user
+	Dropped    uint64 // datagrams that the kernel dropped because the receive buffer was full (UDP only)
+
+	Missing             bool // the path does not exist, or no file matches the pattern
+	HiddenByProtectHome bool // the file is missing because ProtectHome hides its directory from the agent
+	CRLineEnds          bool // the first or the last lines end in CR without LF, so they are not read as lines
+	ExcessFiles         int  // number of matching files that are not followed because of GlobOptions.MaxFiles
+
+	LossDetectedAt time.Time // when the input detected that lines from before startup were lost, or zero
+	LoginIgnoredAt time.Time // when a container's login line was last ignored because clients can forge it, or zero
+	TimeZoneNote   string    // human-readable note on timestamps that are not in the host's time zone, if any
 }
 
 // Input is a source of log lines. Only one Run may be active at a time. Status may be called from any goroutine.
@@ -105,20 +109,20 @@ type StatusHolder struct {
 }
 
 // Set replaces the status.
-func (b *StatusHolder) Set(s Status) { b.Update(func(current *Status) { *current = s }) }
+func (h *StatusHolder) Set(s Status) { h.Update(func(current *Status) { *current = s }) }
 
 // Update calls fn with the status while it holds the lock.
-func (b *StatusHolder) Update(fn func(*Status)) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	fn(&b.current)
+func (h *StatusHolder) Update(fn func(*Status)) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	fn(&h.current)
 }
 
 // Get returns a copy of the status.
-func (b *StatusHolder) Get() Status {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.current
+func (h *StatusHolder) Get() Status {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.current
 }
 
 // TimestampFunc parses the timestamp of a line.

@@ -16,25 +16,27 @@ type suppressionMonitor struct {
 }
 
 // checkLine returns the number of dropped messages that line reports, and logs a warning at most once a minute.
-func (w *suppressionMonitor) checkLine(line []byte, now time.Time) uint64 {
+func (m *suppressionMonitor) checkLine(line []byte, now time.Time) uint64 {
 	n, setting := parseSuppressionNotice(line)
 	if n == 0 {
 		return 0
 	}
-	w.unreportedDrops += n
-	if now.Sub(w.lastWarning) >= time.Minute {
-		w.log.Warn("log is incomplete: messages were dropped by rate limiting", "input", w.input,
-			"dropped", w.unreportedDrops, "hint", setting)
-		w.lastWarning = now
-		w.unreportedDrops = 0
+
+	m.unreportedDrops += n
+	if now.Sub(m.lastWarning) >= time.Minute {
+		m.log.Warn("log is incomplete: messages were dropped by rate limiting", "input", m.input,
+			"dropped", m.unreportedDrops, "hint", setting)
+		m.lastWarning = now
+		m.unreportedDrops = 0
 	}
 	return n
 }
 
 const (
-	journaldRateLimitHint = "set RateLimitBurst=0 in /etc/systemd/journald.conf, or LogRateLimitBurst=0 in the mail server's unit"
-	rsyslogRateLimitHint  = "set SysSock.RateLimit.Interval=\"0\" for imuxsock ($SystemLogRateLimitInterval 0 in old syntax; " +
-		"RateLimit.Interval for imjournal) in /etc/rsyslog.conf"
+	journaldRateLimitHint = "set RateLimitBurst=0 in /etc/systemd/journald.conf, " +
+		"or LogRateLimitBurst=0 in the mail server's unit"
+	rsyslogRateLimitHint = "set SysSock.RateLimit.Interval=\"0\" for imuxsock " +
+		"($SystemLogRateLimitInterval 0 in old syntax; RateLimit.Interval for imjournal) in /etc/rsyslog.conf"
 )
 
 // parseSuppressionNotice returns the number of dropped messages that line reports, and a hint about the setting to
@@ -71,22 +73,26 @@ func skipTimeAndHost(line []byte) []byte {
 	if len(line) < 20 {
 		return nil
 	}
-	if c := line[0]; c >= '0' && c <= '9' {
-		i := bytes.IndexByte(line[:min(len(line), 40)], ' ')
-		if i < 0 {
-			return nil
-		}
-		line = line[i+1:]
-	} else if c >= 'A' && c <= 'Z' && line[3] == ' ' && line[15] == ' ' {
+
+	switch first := line[0]; {
+	case first >= '0' && first <= '9':
+		line = skipWord(line, 40)
+	case first >= 'A' && first <= 'Z' && line[3] == ' ' && line[15] == ' ':
 		line = line[16:]
-	} else {
+	default:
 		return nil
 	}
-	i := bytes.IndexByte(line[:min(len(line), 256)], ' ')
+	return skipWord(line, 256)
+}
+
+// skipWord returns the text after the first space, or nil if there is no space in the first limit bytes.
+func skipWord(text []byte, limit int) []byte {
+	i := bytes.IndexByte(text[:min(len(text), limit)], ' ')
 	if i < 0 {
 		return nil
 	}
-	return line[i+1:]
+	return text[i+1:]
+
 }
 
 // numberBefore returns the decimal number directly before word, capped at 1e9, or 0 if there is none.
