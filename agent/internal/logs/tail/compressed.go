@@ -1,6 +1,7 @@
 package tail
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -20,22 +21,24 @@ import (
 // openCompressed opens the compressed rotations of the log that have lines after the checkpoint, oldest first. found
 // lists the uncompressed files that are already open. failed is the number of files that could not be read.
 func (fo *follower) openCompressed(ctx context.Context, found []*openFile) (list []*openFile, failed int) {
-	files := slices.DeleteFunc(oldlogs.Predecessors(fo.path), func(path string) bool {
+	paths := slices.DeleteFunc(oldlogs.Predecessors(fo.path), func(path string) bool {
 		_, err := os.Stat(strings.TrimSuffix(path, filepath.Ext(path)))
 		return !oldlogs.IsCompressed(path) || err == nil // if the uncompressed file exists, compression is in progress
 	})
-	files = files[:min(len(files), maxRotatedFiles)]
+	paths = paths[:min(len(paths), maxRotatedFiles)]
+
 	budget := fo.opts.MaxBackfill
-	for _, path := range slices.Backward(files) {
-		s, err := fo.decompressUnread(ctx, path, &budget)
+	for _, path := range slices.Backward(paths) {
+		f, err := fo.decompressUnread(ctx, path, &budget)
 		switch {
 		case err != nil:
 			failed++
 			fo.Log.Warn("cannot read compressed log; skipping it", "input", fo.InputID, "error", err)
-		case s != nil && slices.ContainsFunc(found, func(o *openFile) bool { return string(o.head) == string(s.head) }):
-			s.close()
-		case s != nil:
-			list = append(list, s)
+		case f == nil: // nothing follows the checkpoint
+		case slices.ContainsFunc(found, func(other *openFile) bool { return bytes.Equal(other.head, f.head) }):
+			f.close()
+		default:
+			list = append(list, f)
 		}
 	}
 	return list, failed
@@ -44,88 +47,102 @@ func (fo *follower) openCompressed(ctx context.Context, found []*openFile) (list
 // decompressUnread decompresses the data after the checkpoint into an unlinked temporary file, so that it can be read
 // like any other log. The data before the checkpoint becomes a hole in a sparse file. It returns nil if nothing follows
 // the checkpoint. budget is the number of bytes that all temporary files together may still use.
-func (fo *follower) decompressUnread(ctx context.Context, path string, budget *int64) (s *openFile, err error) {
-	compressedFile, _, err := OpenRegular(path)
+func (fo *follower) decompressUnread(ctx context.Context, path string, budget *int64) (*openFile, error) {
+	compressed, _, err := OpenRegular(path)
 	if err != nil {
 		return nil, err
 	}
-	defer compressedFile.Close()
-	fi, err := compressedFile.Stat()
+	defer compressed.Close()
+
+	fi, err := compressed.Stat()
 	if err != nil {
 		return nil, err
 	}
-	later := fi.ModTime().After(fo.unreadSince) // compression tools preserve the modification time
+	isNewer := fi.ModTime().After(fo.unreadSince) // compression tools preserve the modification time
+
+	// The first bytes show whether the checkpoint has a position in this file.
 	var head []byte
-	text, err := oldlogs.Decompress(ctx, compressedFile, path)
+	text, err := oldlogs.Decompress(ctx, compressed, path)
 	if err == nil {
 		head, err = io.ReadAll(io.LimitReader(text, stream.MaxHeadSize))
 	}
-	if err != nil && later {
+	if err != nil && isNewer {
 		return nil, fmt.Errorf("decompress %s: %w", path, err)
 	}
-	n := len(head)
-	if err != nil || n == 0 {
+	if err != nil || len(head) == 0 {
 		return nil, nil
 	}
-	from := int64(0)
-	known := false
+
+	f := &openFile{head: head}
+	isKnown := false
 	for _, p := range fo.resumePositions {
-		if p.N > 0 && p.N <= n && stream.HeadHash(head[:p.N]) == p.Head {
-			from = max(from, p.Offset)
-			known = true
+		if p.N > 0 && f.matchesHead(p) {
+			f.pos = max(f.pos, p.Offset)
+			isKnown = true
 		}
 	}
-	if !known && !later {
+	if !isKnown && !isNewer {
 		return nil, nil
 	}
-	f, err := os.CreateTemp("", "mxshield-log-")
+
+	f.file, err = os.CreateTemp("", "mxshield-log-")
 	if err != nil {
 		return nil, err
 	}
-	defer func() {
-		if err != nil {
-			f.Close()
-		}
-	}()
-	if err = os.Remove(f.Name()); err != nil {
+	if err := fo.fillTempFile(f, text, path, budget); err != nil {
+		f.close()
 		return nil, err
 	}
-	if _, err = f.Write(head); err != nil {
-		return nil, err
+	return f, nil
+}
+
+// fillTempFile unlinks the new temporary file of f, and writes to it the head and the data from the read position on.
+// text yields the content of the compressed file at path, after the head.
+func (fo *follower) fillTempFile(f *openFile, text io.Reader, path string, budget *int64) error {
+	if err := os.Remove(f.file.Name()); err != nil {
+		return err
 	}
-	end := int64(n)
-	if from > end {
-		if _, err = io.CopyN(io.Discard, text, from-end); err != nil {
-			return nil, fmt.Errorf("decompress %s: %w", path, err)
-		}
-		if end, err = f.Seek(from, io.SeekStart); err != nil {
-			return nil, err
-		}
+	if _, err := f.file.Write(f.head); err != nil {
+		return err
 	}
-	more, err := io.CopyN(f, text, *budget+1)
+
+	// Leave a hole in place of the lines that have been read.
+	headSize := int64(len(f.head))
+	start := max(f.pos, headSize)
+	if _, err := io.CopyN(io.Discard, text, start-headSize); err != nil {
+		return fmt.Errorf("decompress %s: %w", path, err)
+	}
+	if _, err := f.file.Seek(start, io.SeekStart); err != nil {
+		return err
+	}
+
+	copied, err := io.CopyN(f.file, text, *budget+1)
 	if err != nil && err != io.EOF {
-		return nil, fmt.Errorf("decompress %s: %w", path, err)
+		return fmt.Errorf("decompress %s: %w", path, err)
 	}
-	*budget -= more
+	*budget -= copied
 	if *budget < 0 {
 		*budget = 0
-		err = fmt.Errorf("decompress %s: more than %d MB of data after the checkpoint", path, fo.opts.MaxBackfill>>20)
-		return nil, err
+		return fmt.Errorf("decompress %s: more than %d MB of data after the checkpoint", path, fo.opts.MaxBackfill>>20)
 	}
-	if err = f.Truncate(end + more); err != nil {
-		return nil, err
+	if err := f.file.Truncate(start + copied); err != nil { // a hole at the end must count towards the size
+		return err
 	}
-	if fi, err = f.Stat(); err != nil {
-		return nil, err
+
+	fi, err := f.file.Stat()
+	if err != nil {
+		return err
 	}
 	st := fi.Sys().(*syscall.Stat_t)
-	return &openFile{file: f, dev: uint64(st.Dev), ino: st.Ino, head: head, pos: from}, nil
+	f.dev = uint64(st.Dev)
+	f.ino = st.Ino
+	return nil
 }
 
 // countLostFiles returns how many of the files named in the checkpoint are missing from list.
 func (fo *follower) countLostFiles(list []*openFile) (lost int) {
 	for _, p := range fo.resumePositions {
-		if p.N > 0 && !slices.ContainsFunc(list, func(s *openFile) bool { return s.matchesHead(p) }) {
+		if p.N > 0 && !slices.ContainsFunc(list, func(f *openFile) bool { return f.matchesHead(p) }) {
 			lost++
 		}
 	}

@@ -18,6 +18,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
+// defaultMaxBackfill is the default of FileOptions.MaxBackfill.
+const defaultMaxBackfill = 256 << 20
+
 // FileOptions configures a File. Zero values select the defaults.
 type FileOptions struct {
 	MaxBackfill    int64                // bytes of an existing file to read if there is no checkpoint; default 256 MiB
@@ -28,11 +31,13 @@ type FileOptions struct {
 	ParseTimestamp stream.TimestampFunc // parses timestamps to detect the log's time zone; optional
 	Log            *slog.Logger         // logger; default: discard
 
+	HostZone *time.Location // overrides the host's time zone in tests
+	testHook func()         // called between file system operations in tests
+
+	// A Glob sets these for each of its files.
 	program      string                // program name to insert into container lines without a syslog tag
 	hub          *pace.Hub             // inotify instance shared by the files of a glob
-	HostZone     *time.Location        // overrides the host's time zone in tests
 	onFileClosed func(stream.Position) // called with the last read position when a rotated file is closed
-	testHook     func()                // called between file system operations in tests
 }
 
 // File follows a log file by name, across rotations.
@@ -71,10 +76,11 @@ type File struct {
 
 // NewFile returns an input for the log file at path, which need not exist.
 func NewFile(path string, opts FileOptions) *File {
-	opts.MaxBackfill = stream.PositiveOr(opts.MaxBackfill, 256<<20)
+	opts.MaxBackfill = stream.PositiveOr(opts.MaxBackfill, defaultMaxBackfill)
 	opts.Linger = stream.PositiveOr(opts.Linger, 3*time.Second)
 	opts.PollInterval = stream.PositiveOr(opts.PollInterval, time.Second)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
+
 	f := &File{path: filepath.Clean(path), opts: opts}
 	f.status.Set(stream.Status{Input: f.ID(), State: stream.Stopped})
 	if opts.Synchronizer != nil {
@@ -101,15 +107,19 @@ func (f *File) FileOptions() FileOptions { return f.opts }
 // Status returns the state and the counters of the input. It is safe to call from any goroutine.
 func (f *File) Status() stream.Status {
 	s := f.status.Get()
-	if s.State == stream.Following || s.State == stream.Reading {
-		f.mu.Lock()
-		ino := f.ino
-		size := f.size
-		f.mu.Unlock()
-		// The file may have grown while Run was blocked sending a batch, so add the growth to the lag.
-		if fi, err := os.Stat(f.path); err == nil && fi.Sys().(*syscall.Stat_t).Ino == ino {
-			s.Lag += max(0, fi.Size()-size)
-		}
+	if s.State != stream.Following && s.State != stream.Reading {
+		return s
+	}
+
+	f.mu.Lock()
+	ino := f.ino
+	size := f.size
+	f.mu.Unlock()
+
+	// The file may have grown while Run was blocked sending a batch, so add the growth to the lag.
+	fi, err := os.Stat(f.path)
+	if err == nil && fi.Sys().(*syscall.Stat_t).Ino == ino {
+		s.Lag += max(0, fi.Size()-size)
 	}
 	return s
 }
@@ -119,6 +129,7 @@ func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- stream
 	fo := f.newFollower(out)
 	defer fo.close()
 	defer fo.leaveSynchronizer()
+
 	if err := f.Check(); errors.Is(err, errNotRegular) {
 		fo.Status.Update(func(s *stream.Status) { s.State, s.LastError = stream.Failed, hint.Text(err) })
 		return err
@@ -126,18 +137,22 @@ func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- stream
 	if checkpointData != nil {
 		fo.restoreCheckpoint(checkpointData)
 	}
+
 	hub := f.opts.hub
 	if hub == nil {
 		hub = pace.NewHub(ctx, fo.Log)
 		defer hub.Close()
 	}
-	w := pace.WatchDir(f.path, hub, f.opts.PollInterval)
-	defer w.Close()
-	for ; ctx.Err() == nil; w.Wait(ctx) {
+	watch := pace.WatchDir(f.path, hub, f.opts.PollInterval)
+	defer watch.Close()
+
+	for ctx.Err() == nil {
 		if err := fo.poll(ctx); err != nil && ctx.Err() == nil {
 			fo.reportError(err)
 		}
+		watch.Wait(ctx)
 	}
+
 	return nil
 }
 
@@ -154,7 +169,8 @@ type follower struct {
 	resumePositions []stream.Position // saved read positions whose files have not been reopened yet
 	// unreadSince is the time after which rotated files count as unread. It is set to the checkpoint's timestamp on
 	// restore, and cleared once the newest file in the checkpoint has been found.
-	unreadSince    time.Time
+	unreadSince time.Time
+
 	predecessor    *predecessor      // the newest file, if it is gone and no other file has been opened since
 	finalPositions []stream.Position // offsets at which reading stopped in closed rotated files
 	dirty          bool              // a read position has changed since the last batch
@@ -162,6 +178,7 @@ type follower struct {
 	zoneDetector *record.ZoneDetector // detects the time zone of the timestamps
 	skipBefore   time.Time            // FileOptions.SkipBefore; cleared once a newer line is read
 	decoder      *record.Decoder
+
 	// synchronizer keeps this file at about the same log time as other logs. It is nil once this file's end is reached.
 	synchronizer *Synchronizer
 	batchStart   time.Time // timestamp of the batch's first line; set only with a synchronizer
@@ -190,62 +207,71 @@ func (f *File) newFollower(out chan<- stream.Batch) *follower {
 }
 
 // restoreCheckpoint makes the follower resume at an encoded checkpoint.
-func (fo *follower) restoreCheckpoint(checkpointData []byte) {
-	m, err := stream.DecodeCheckpoint(checkpointData)
-	if err == nil && m.Cursor != "" {
+func (fo *follower) restoreCheckpoint(data []byte) {
+	checkpoint, err := stream.DecodeCheckpoint(data)
+	if err == nil && checkpoint.Cursor != "" {
 		err = fmt.Errorf("%w: belongs to the journal, not to a file", stream.ErrBadCheckpoint)
 	}
 	if err != nil {
 		fo.Log.Warn("starting without a checkpoint; lines may be counted twice", "input", fo.InputID, "error", err)
 		return
 	}
+
 	// Make resumePositions non-nil even if the checkpoint lists no files. If it were nil, poll would skip the search of
 	// the compressed rotated files.
-	fo.freshStart, fo.resumePositions, fo.unreadSince, fo.lastRotationCheck = false, append([]stream.Position{}, m.Files...), m.Timestamp(), m.Timestamp()
+	fo.resumePositions = append([]stream.Position{}, checkpoint.Files...)
+	fo.unreadSince = checkpoint.Timestamp()
+	fo.lastRotationCheck = checkpoint.Timestamp()
+	fo.zoneDetector.Load(checkpoint.Zones)
+
+	fo.freshStart = false
 	fo.skipBefore = time.Time{}
-	fo.zoneDetector.Load(m.Zones)
 }
 
 func (fo *follower) close() {
-	for _, s := range fo.files {
-		s.close()
+	for _, f := range fo.files {
+		f.close()
 	}
 	fo.ReportStop()
 }
 
 // poll reads all available lines and checks once whether the log was rotated.
 func (fo *follower) poll(ctx context.Context) error {
-	before := fo.pollStart
-	fo.pollStart = time.Now()
-	if before.IsZero() {
-		before = fo.pollStart
-	}
-	fo.prevPollStart = before
+	now := time.Now()
+	fo.prevPollStart = cmp.Or(fo.pollStart, now)
+	fo.pollStart = now
+
 	if fo.resumePositions != nil {
 		if ok, err := fo.openCheckpointFiles(ctx); !ok {
 			return err
 		}
 	}
+
 	if err := fo.drainAll(ctx); err != nil {
 		return fo.reopen(ctx, err)
 	}
+
 	fo.runTestHook()
-	switched, err := fo.checkRotation()
-	if !fo.rotationChecked && err == nil && len(fo.files) > 0 {
+
+	// A failed rotation check is reported last, so that the lines of the open files are still delivered.
+	switched, rotationErr := fo.checkRotation()
+	if !fo.rotationChecked && rotationErr == nil && len(fo.files) > 0 {
 		fo.recordOldFileEnds()
 	}
 	fo.rotationChecked = true
 	if switched { // drain the old file once more, then read the new one
-		if derr := fo.drainAll(ctx); derr != nil {
-			return fo.reopen(ctx, derr)
+		if err := fo.drainAll(ctx); err != nil {
+			return fo.reopen(ctx, err)
 		}
 	}
-	if ferr := fo.flush(ctx, true); ferr != nil {
-		return ferr
-	}
-	if err != nil || fo.hasNoFile() {
+
+	if err := fo.flush(ctx, stream.AtEnd); err != nil {
 		return err
 	}
+	if rotationErr != nil || fo.hasNoFile() {
+		return rotationErr
+	}
+
 	if fo.LastLoggedError != "" || fo.loggedMissing {
 		fo.Log.Info("following", "input", fo.InputID)
 		fo.LastLoggedError = ""
@@ -263,13 +289,14 @@ func (fo *follower) runTestHook() {
 // reopen handles a read error, such as a stale NFS handle or a disk failure. It flushes the pending lines and makes the
 // next poll reopen the files.
 func (fo *follower) reopen(ctx context.Context, cause error) error {
-	if err := fo.flush(ctx, false); err != nil || len(fo.files) == 0 {
+	if err := fo.flush(ctx, stream.NotAtEnd); err != nil || len(fo.files) == 0 {
 		return cause
 	}
+
 	fo.resumePositions = nil
-	for _, s := range fo.files {
-		fo.resumePositions = append(fo.resumePositions, s.position())
-		s.close()
+	for _, f := range fo.files {
+		fo.resumePositions = append(fo.resumePositions, f.position())
+		f.close()
 	}
 	fo.files = nil
 	fo.unreadSince = fo.lastRotationCheck
@@ -299,6 +326,7 @@ func (fo *follower) reportMissing() {
 		fo.Log.Warn("log file does not exist; waiting for it to be created", "input", fo.InputID, "path", fo.path)
 		fo.loggedMissing = true
 	}
+
 	detail := "waiting for " + fo.path + " to be created"
 	home := hiddenHome(fo.path)
 	if home != "" {

@@ -39,22 +39,31 @@ func newFastFile(path string) *File {
 func TestFileDeliversAppendedLines(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	logtest.AppendTo(t, path, "one\r\ntwo\n\nfour\n")
+
 	// With a poll interval of an hour, only inotify can wake the follower.
 	r := logtest.Start(t, NewFile(path, FileOptions{PollInterval: time.Hour}), nil)
 	r.WantLines("one", "two", "", "four")
+
 	logtest.AppendTo(t, path, "fi")
 	logtest.AppendTo(t, path, "ve")
 	logtest.AppendTo(t, path, "!\nsix\nsev")
 	r.WantLines("one", "two", "", "four", "five!", "six")
 	// Status is updated only after a batch has been received, so the test must wait for it.
-	s := r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following && s.Lines == 6 && s.Lag == 3 })
-	if s.LastLineAt.IsZero() || s.Input != "file:"+path {
-		t.Errorf("status %+v", s)
+	s := r.WaitStatus("following with 6 lines and a lag of 3", func(s stream.Status) bool {
+		return s.State == stream.Following && s.Lines == 6 && s.Lag == 3
+	})
+	if s.LastLineAt.IsZero() {
+		t.Error("LastLineAt is zero, want the time of the last line")
 	}
+	if want := "file:" + path; s.Input != want {
+		t.Errorf("Input = %q, want %q", s.Input, want)
+	}
+
 	r.Stop()
 	if s := r.Input.Status(); s.State != stream.Stopped {
-		t.Errorf("state %s", s.State)
+		t.Errorf("State after Stop = %q, want %q", s.State, stream.Stopped)
 	}
+
 	// The next run delivers the incomplete line once it has been completed.
 	logtest.AppendTo(t, path, "en\n")
 	r = logtest.Start(t, r.Input, r.Checkpoint)
@@ -68,19 +77,21 @@ func TestFileLimitsBatchSize(t *testing.T) {
 		lines = append(lines, strings.Repeat(string(rune('a'+i%26)), 40<<10))
 	}
 	logtest.AppendTo(t, path, logtest.JoinLines(lines))
+
 	r := logtest.Start(t, newFastFile(path), nil)
 	b := r.CommitNext()
 	if len(b.Lines) != stream.MaxBatchLines || b.CaughtUp {
-		t.Errorf("first batch: %d lines, caught up %v", len(b.Lines), b.CaughtUp)
+		t.Errorf("first batch: %d lines, CaughtUp %v; want %d, false", len(b.Lines), b.CaughtUp, stream.MaxBatchLines)
 	}
 	if s := r.Input.Status(); s.Lag <= 0 {
-		t.Errorf("status %+v", s)
+		t.Errorf("Lag after the first batch = %d, want more than 0", s.Lag)
 	}
+
 	// The receiver owns the memory, so appending to a line must not overwrite the next one.
 	keep := string(b.Lines[1])
 	_ = append(b.Lines[0], "xxxxxxxxxxxxxxxxxxx"...)
-	if string(b.Lines[1]) != keep {
-		t.Error("lines share capacity")
+	if got := string(b.Lines[1]); got != keep {
+		t.Errorf("after an append to the first line, the second is %q, want %q", got, keep)
 	}
 	r.WantLines(lines...)
 }
@@ -90,23 +101,25 @@ func TestFileLimitsBackfill(t *testing.T) {
 	lines := logtest.NumberedLines(0, 1000)
 	logtest.AppendTo(t, path, logtest.JoinLines(lines))
 	size := int64(len(lines[999]) + 1)
-	for _, c := range []struct {
-		back int64
-		want []string
+
+	for _, tt := range []struct {
+		maxBackfill int64
+		want        []string
 	}{
 		{1 << 20, lines},
 		{2 * size, lines[998:]},   // exactly at a line start
 		{2*size - 1, lines[999:]}, // in the middle of a line
 		{1, nil},
 	} {
-		r := logtest.Start(t, NewFile(path, FileOptions{MaxBackfill: c.back}), nil)
-		r.WantLines(c.want...)
+		r := logtest.Start(t, NewFile(path, FileOptions{MaxBackfill: tt.maxBackfill}), nil)
+		r.WantLines(tt.want...)
 		r.Stop()
 	}
+
 	// A file that appears after startup is read in full.
 	late := filepath.Join(t.TempDir(), "mail.log")
 	r := logtest.Start(t, NewFile(late, FileOptions{MaxBackfill: 1, PollInterval: 20 * time.Millisecond}), nil)
-	r.WaitStatus("waiting", func(s stream.Status) bool { return s.State == stream.Waiting })
+	r.WaitState(stream.Waiting)
 	must(t, os.Rename(path, late))
 	r.WantLines(lines...)
 }
@@ -115,18 +128,23 @@ func TestFileWaitsForLogToAppear(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "postfix") // even the directory is missing
 	path := filepath.Join(dir, "mail.log")
 	var logOutput logtest.SyncBuffer
-	f := NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Log: slog.New(slog.NewTextHandler(&logOutput, nil))})
+	f := NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Log: testLog(&logOutput)})
 	r := logtest.Start(t, f, nil)
-	s := r.WaitStatus("waiting", func(s stream.Status) bool { return s.State == stream.Waiting })
-	if s.Detail != "waiting for "+path+" to be created" {
-		t.Errorf("detail %q", s.Detail)
+
+	s := r.WaitState(stream.Waiting)
+	if want := "waiting for " + path + " to be created"; s.Detail != want {
+		t.Errorf("Detail = %q, want %q", s.Detail, want)
 	}
+
 	must(t, os.Mkdir(dir, 0o755))
 	logtest.AppendTo(t, path, "one\n")
 	r.WantLines("one")
-	if got := logOutput.String(); strings.Count(got, "waiting for it") != 1 || !strings.Contains(got, path) {
-		t.Errorf("log:\n%s", got)
+
+	logged := logOutput.String()
+	if got := strings.Count(logged, "waiting for it"); got != 1 {
+		t.Errorf("got %d warnings about the missing file, want 1:\n%s", got, logged)
 	}
+	logtest.WantContains(t, "log", logged, path)
 }
 
 func TestFileAcceptsOnlyRegularFilesAndSymlinks(t *testing.T) {
@@ -135,26 +153,31 @@ func TestFileAcceptsOnlyRegularFilesAndSymlinks(t *testing.T) {
 	must(t, syscall.Mkfifo(fifo, 0o600))
 	for path, want := range map[string]string{dir: "is a directory", fifo: "named pipe", "/dev/null": "device"} {
 		err := NewFile(path, FileOptions{}).Run(t.Context(), nil, nil)
-		if err == nil || !strings.Contains(err.Error(), want) || hint.Of(err) == "" {
-			t.Errorf("%s: %v", path, err)
+		if err == nil || hint.Of(err) == "" {
+			t.Fatalf("Run on %s = %v, want an error with a hint", path, err)
 		}
+		logtest.WantContains(t, "error for "+path, err.Error(), want)
 	}
-	real := filepath.Join(dir, "real.log")
+
+	target := filepath.Join(dir, "real.log")
 	link := filepath.Join(dir, "mail.log")
-	logtest.AppendTo(t, real, "one\n")
-	must(t, os.Symlink(real, link))
+	logtest.AppendTo(t, target, "one\n")
+	must(t, os.Symlink(target, link))
 	r := logtest.Start(t, newFastFile(link), nil)
 	r.WantLines("one")
+
 	// The rotation takes place at the target of the link.
-	must(t, os.Rename(real, real+".1"))
-	logtest.AppendTo(t, real+".1", "two\n")
-	logtest.AppendTo(t, real, "three\n")
+	must(t, os.Rename(target, target+".1"))
+	logtest.AppendTo(t, target+".1", "two\n")
+	logtest.AppendTo(t, target, "three\n")
 	r.WantLines("one", "two", "three")
+
+	// The same applies to a rotation during a downtime.
 	checkpointData := r.Checkpoint
 	r.Stop()
-	logtest.AppendTo(t, real, "four\n")
-	must(t, os.Rename(real, real+"-20260131"))
-	logtest.AppendTo(t, real, "five\n")
+	logtest.AppendTo(t, target, "four\n")
+	must(t, os.Rename(target, target+"-20260131"))
+	logtest.AppendTo(t, target, "five\n")
 	r = logtest.Start(t, newFastFile(link), checkpointData)
 	r.WantLines("four", "five")
 }
@@ -162,7 +185,7 @@ func TestFileAcceptsOnlyRegularFilesAndSymlinks(t *testing.T) {
 // TestFileRecoversFromNonRegularFileAtPath replaces the log with something other than a regular file. Status must
 // report it, and reading must resume when the log is back.
 func TestFileRecoversFromNonRegularFileAtPath(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		put     func(path string) error
 		wantErr string
 	}{
@@ -177,22 +200,25 @@ func TestFileRecoversFromNonRegularFileAtPath(t *testing.T) {
 			logtest.AppendTo(t, path, "one\n")
 			r := logtest.Start(t, newFastFile(path), nil)
 			r.WantLines("one")
+
 			must(t, os.Rename(path, path+".1"))
 			logtest.AppendTo(t, path+".1", "two\n")
-			must(t, c.put(path))
+			must(t, tt.put(path))
 			r.WaitStatus("failed", func(s stream.Status) bool {
-				return s.State == stream.Failed && strings.Contains(s.LastError, c.wantErr)
+				return s.State == stream.Failed && strings.Contains(s.LastError, tt.wantErr)
 			})
 			r.WantLines("one", "two") // the old file is still read
+
 			must(t, os.Remove(path))
 			logtest.AppendTo(t, path, "three\n")
 			r.WantLines("one", "two", "three")
-			r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following })
+			r.WaitState(stream.Following)
+
 			// A symbolic link to a regular file is followed normally.
-			real := filepath.Join(t.TempDir(), "real.log")
+			target := filepath.Join(t.TempDir(), "real.log")
 			must(t, os.Rename(path, path+".2"))
-			must(t, os.Symlink(real, path))
-			logtest.AppendTo(t, real, "four\n")
+			must(t, os.Symlink(target, path))
+			logtest.AppendTo(t, target, "four\n")
 			r.WantLines("one", "two", "three", "four")
 		})
 	}
@@ -203,6 +229,8 @@ func TestFileRecoversFromPermissionErrors(t *testing.T) {
 	if dir := os.Getenv("TAIL_TEST_DENIED"); dir != "" {
 		return // the child process runs only TestPermissionHelperProcess
 	}
+
+	// The child runs as nobody, so it needs a copy of the test binary in a directory that it can reach.
 	dir, err := os.MkdirTemp("/tmp", "tail")
 	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
@@ -214,6 +242,7 @@ func TestFileRecoversFromPermissionErrors(t *testing.T) {
 	self, err := os.ReadFile("/proc/self/exe")
 	must(t, err)
 	must(t, os.WriteFile(exe, self, 0o755))
+
 	cmd := exec.Command(exe, "-test.run=^TestPermissionHelperProcess$", "-test.v")
 	cmd.Dir = "/"
 	cmd.Env = append(os.Environ(), "TAIL_TEST_DENIED="+path)
@@ -225,24 +254,24 @@ func TestFileRecoversFromPermissionErrors(t *testing.T) {
 	cmd.Stderr = &out
 	must(t, cmd.Start())
 	defer cmd.Process.Kill()
-	for deadline := time.Now().Add(logtest.Timeout); !strings.Contains(out.String(), "denied:"); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("the child did not report the denial:\n%s", out.String())
-		}
-	}
-	if s := out.String(); !strings.Contains(s, "permission denied") || !strings.Contains(s, "group adm") || !strings.Contains(s, path) {
-		t.Errorf("child output:\n%s", s)
-	}
-	must(t, os.Chmod(path, 0o644)) // reading must recover without a restart
+
 	waitForOutput := func(what string) {
 		t.Helper()
-		for deadline := time.Now().Add(logtest.Timeout); !strings.Contains(out.String(), what); time.Sleep(10 * time.Millisecond) {
+		deadline := time.Now().Add(logtest.Timeout)
+		for !strings.Contains(out.String(), what) {
 			if time.Now().After(deadline) {
 				t.Fatalf("the child did not print %q:\n%s", what, out.String())
 			}
+			time.Sleep(10 * time.Millisecond)
 		}
 	}
+
+	// The log is unreadable at first. Reading must recover without a restart.
+	waitForOutput("denied:")
+	logtest.WantContains(t, "output of the child", out.String(), "permission denied", "group adm", path)
+	must(t, os.Chmod(path, 0o644))
 	waitForOutput("read one\n")
+
 	// Permission is revoked while the file is open, and then the log is rotated to an unreadable new file.
 	must(t, os.Chmod(path, 0o600))
 	logtest.AppendTo(t, path, "two\n")
@@ -254,6 +283,7 @@ func TestFileRecoversFromPermissionErrors(t *testing.T) {
 	logtest.AppendTo(t, path, "four\n")
 	must(t, os.Chmod(path, 0o644))
 	waitForOutput("read three four\n")
+
 	stdin.Close()
 	if err := cmd.Wait(); err != nil {
 		t.Errorf("child: %v\n%s", err, out.String())
@@ -266,14 +296,16 @@ func TestPermissionHelperProcess(t *testing.T) {
 	if path == "" {
 		return // this is not the child process of another test
 	}
+
 	r := logtest.Start(t, newFastFile(path), nil)
-	s := r.WaitStatus("failed", func(s stream.Status) bool { return s.State == stream.Failed })
+	s := r.WaitState(stream.Failed)
 	fmt.Printf("denied: %s\n", s.LastError)
 	r.WantLines("one")
 	fmt.Println("read one")
 	r.WantLines("one", "two")
 	fmt.Println("read two")
-	s = r.WaitStatus("failed", func(s stream.Status) bool { return s.State == stream.Failed })
+
+	s = r.WaitState(stream.Failed)
 	fmt.Printf("denied again: %s\n", s.LastError)
 	r.WantLines("one", "two", "three", "four")
 	fmt.Println("read three four")
@@ -285,11 +317,13 @@ func TestFileTruncatesLongLines(t *testing.T) {
 	exact := strings.Repeat("e", stream.MaxLine)
 	long := strings.Repeat("0123456789", 1<<20)
 	logtest.AppendTo(t, path, "one\n"+exact+"\n"+exact+"x\n"+long+"\nlast\n")
+
 	r := logtest.Start(t, newFastFile(path), nil)
 	r.WantLines("one", exact, exact, long[:stream.MaxLine], "last")
 	if s := r.Input.Status(); s.Truncated != 2 {
-		t.Errorf("truncated %d", s.Truncated)
+		t.Errorf("Truncated = %d, want 2", s.Truncated)
 	}
+
 	// An unterminated line is buffered only up to the line limit.
 	logtest.AppendTo(t, path, long)
 	r.WaitStatus("behind", func(s stream.Status) bool { return s.Lag == int64(len(long)) })
@@ -298,13 +332,18 @@ func TestFileTruncatesLongLines(t *testing.T) {
 }
 
 func TestPartialLineBufferIsBounded(t *testing.T) {
-	s := &openFile{}
+	f := &openFile{}
 	chunk := bytes.Repeat([]byte("x"), 256<<10)
+
 	for range 1000 {
-		s.appendPartial(chunk)
+		f.appendPartial(chunk)
 	}
-	if cap(s.partialLine) > 2*stream.MaxLine || s.readOffset() != 1000*256<<10 {
-		t.Errorf("holds %d bytes, read offset %d", cap(s.partialLine), s.readOffset())
+
+	if got := cap(f.partialLine); got > 2*stream.MaxLine {
+		t.Errorf("the buffer holds %d bytes, want at most %d", got, 2*stream.MaxLine)
+	}
+	if got, want := f.readOffset(), int64(1000*len(chunk)); got != want {
+		t.Errorf("readOffset() = %d, want %d", got, want)
 	}
 }
 
@@ -315,23 +354,28 @@ func TestFileSkipsHolesInSparseFile(t *testing.T) {
 	defer f.Close()
 	first := logtest.NumberedLines(0, 100)
 	io.WriteString(f, logtest.JoinLines(first))
+
 	r := logtest.Start(t, newFastFile(path), nil)
 	r.WantLines(first...)
+
 	// After truncation the writer continues at its old offset, and everything before that reads as NULs.
 	must(t, f.Truncate(0))
 	r.WaitStatus("at the start again", func(s stream.Status) bool { return s.Lag == 0 })
 	io.WriteString(f, "after\n")
 	r.WantLines(append(first, "after")...)
+
 	// A huge hole is skipped without being read.
 	_, err = f.Seek(1<<40, io.SeekStart)
 	must(t, err)
 	io.WriteString(f, "far\n")
 	r.WantLines(append(first, "after", "far")...)
+
 	checkpointData := r.Checkpoint
 	r.Stop()
 	r = logtest.Start(t, newFastFile(path), checkpointData)
 	io.WriteString(f, "on\n")
 	r.WantLines("on")
+
 	// Holes are also skipped when starting without a checkpoint.
 	r.Stop()
 	r = logtest.Start(t, NewFile(path, FileOptions{MaxBackfill: 1 << 50}), nil)
@@ -345,55 +389,57 @@ func TestFileFollowsRenameRotation(t *testing.T) {
 		t.Run(fmt.Sprintf("dates=%v", dates), func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
 			const total = 20000
-			w := &logWriter{path: path, dateSuffixes: dates, linger: 0}
+			w := &logWriter{path: path, dateSuffixes: dates}
 			must(t, w.write(1)) // without a checkpoint, files rotated before startup are not read
 			r := logtest.Start(t, NewFile(path, FileOptions{}), nil)
 			r.WantLines(logtest.NumberedLines(0, 1)...)
+
 			wrote := make(chan error, 1)
-			go func() {
-				for w.next < total {
-					if err := w.write(1 + w.next%7); err != nil {
-						wrote <- err
-						return
-					}
-					if w.next%1500 < 7 {
-						if err := w.rotate(); err != nil {
-							wrote <- err
-							return
-						}
-					}
-				}
-				wrote <- nil
-			}()
-			for len(r.Lines) < total {
-				r.CommitNext()
-			}
+			go func() { wrote <- w.writeAndRotate(total) }()
+
+			r.CommitUntil(total)
 			must(t, <-wrote)
-			for len(r.Lines) < w.next {
-				r.CommitNext()
-			}
+			r.CommitUntil(w.next)
 			logtest.WantEqualLines(t, r.Lines, logtest.NumberedLines(0, w.next))
 		})
 	}
 }
 
+// writeAndRotate writes lines until there are at least total, and rotates the log about every 1500 lines.
+func (w *logWriter) writeAndRotate(total int) error {
+	for w.next < total {
+		if err := w.write(1 + w.next%7); err != nil {
+			return err
+		}
+		if w.next%1500 < 7 {
+			if err := w.rotate(); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
 // logWriter writes numbered lines to a log and rotates it.
 type logWriter struct {
-	path            string
-	dateSuffixes    bool
-	linger          int // number of lines that may still go to the old file after a rotation
-	next            int
+	path         string
+	dateSuffixes bool
+	linger       int // number of lines that may still go to the old file after a rotation
+
+	next            int // number of the next line
 	rotations       int
-	f, old          *os.File
+	f, old          *os.File // the current file, and the previous one while it is still written to
 	lingerRemaining int
 }
 
+// write appends the next n lines.
 func (w *logWriter) write(n int) error {
 	var text []byte
 	for range n {
 		text = append(append(text, logtest.NumberedLine(w.next)...), '\n')
 		w.next++
 	}
+
 	if w.f == nil {
 		f, err := os.OpenFile(w.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o640)
 		if err != nil {
@@ -401,6 +447,7 @@ func (w *logWriter) write(n int) error {
 		}
 		w.f = f
 	}
+
 	f := w.f
 	if w.lingerRemaining > 0 {
 		w.lingerRemaining -= n
@@ -411,6 +458,7 @@ func (w *logWriter) write(n int) error {
 		w.old.Close()
 		w.old = nil
 	}
+
 	_, err := f.Write(text)
 	return err
 }
@@ -418,20 +466,17 @@ func (w *logWriter) write(n int) error {
 // rotate renames the log and creates a new, empty one.
 func (w *logWriter) rotate() error {
 	w.rotations++
-	if w.dateSuffixes {
-		if err := os.Rename(w.path, fmt.Sprintf("%s-2026%04d", w.path, w.rotations)); err != nil {
-			return err
-		}
-	} else {
-		for i := w.rotations - 1; i >= 1; i-- {
-			if err := os.Rename(w.path+"."+strconv.Itoa(i), w.path+"."+strconv.Itoa(i+1)); err != nil {
-				return err
-			}
-		}
-		if err := os.Rename(w.path, w.path+".1"); err != nil {
+	rotated := fmt.Sprintf("%s-2026%04d", w.path, w.rotations)
+	if !w.dateSuffixes {
+		rotated = w.path + ".1"
+		if err := w.renumber(); err != nil {
 			return err
 		}
 	}
+	if err := os.Rename(w.path, rotated); err != nil {
+		return err
+	}
+
 	if w.old != nil {
 		w.old.Close()
 	}
@@ -442,19 +487,29 @@ func (w *logWriter) rotate() error {
 		w.old.Close()
 		w.old = nil
 	}
+
 	f, err := os.OpenFile(w.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o640)
 	w.f = f
 	return err
 }
 
-// copyTruncate rotates the log like logrotate's copytruncate, while the writer is paused.
-func (w *logWriter) copyTruncate() error {
-	w.rotations++
+// renumber adds one to the number of each file from an earlier rotation.
+func (w *logWriter) renumber() error {
 	for i := w.rotations - 1; i >= 1; i-- {
 		if err := os.Rename(w.path+"."+strconv.Itoa(i), w.path+"."+strconv.Itoa(i+1)); err != nil {
 			return err
 		}
 	}
+	return nil
+}
+
+// copyTruncate rotates the log like logrotate's copytruncate, while the writer is paused.
+func (w *logWriter) copyTruncate() error {
+	w.rotations++
+	if err := w.renumber(); err != nil {
+		return err
+	}
+
 	b, err := os.ReadFile(w.path)
 	if err != nil {
 		return err
@@ -465,6 +520,16 @@ func (w *logWriter) copyTruncate() error {
 	return os.Truncate(w.path, 0)
 }
 
+// wantCheckpointFiles checks that a checkpoint has positions in the given number of files.
+func wantCheckpointFiles(t *testing.T, data []byte, want int) {
+	t.Helper()
+	checkpoint, err := stream.DecodeCheckpoint(data)
+	must(t, err)
+	if got := len(checkpoint.Files); got != want {
+		t.Fatalf("the checkpoint has %d files, want %d: %s", got, want, data)
+	}
+}
+
 // The writer keeps using the old file after the new one has content, and the reader is restarted in between.
 func TestFileReadsLateWritesToRotatedFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
@@ -472,9 +537,12 @@ func TestFileReadsLateWritesToRotatedFile(t *testing.T) {
 	must(t, err)
 	defer old.Close()
 	io.WriteString(old, logtest.JoinLines(logtest.NumberedLines(0, 10)))
+
 	f := NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour})
 	r := logtest.Start(t, f, nil)
 	r.WantLines(logtest.NumberedLines(0, 10)...)
+
+	// Both files are read after the rotation.
 	must(t, os.Rename(path, path+".1"))
 	io.WriteString(old, logtest.JoinLines(logtest.NumberedLines(10, 12)))
 	r.WantLines(logtest.NumberedLines(0, 12)...)
@@ -482,12 +550,10 @@ func TestFileReadsLateWritesToRotatedFile(t *testing.T) {
 	r.WantLines(logtest.NumberedLines(0, 14)...)
 	io.WriteString(old, logtest.JoinLines(logtest.NumberedLines(14, 16)))
 	r.WantLines(logtest.NumberedLines(0, 16)...)
-	if m, _ := stream.DecodeCheckpoint(r.Checkpoint); len(m.Files) != 2 {
-		t.Fatalf("checkpoint %s", r.Checkpoint)
-	}
-	if s := r.Input.Status(); !strings.Contains(s.Detail, "finishing 1 ") {
-		t.Errorf("detail %q", s.Detail)
-	}
+	wantCheckpointFiles(t, r.Checkpoint, 2)
+	logtest.WantContains(t, "Detail", r.Input.Status().Detail, "finishing 1 ")
+
+	// Both files are resumed after a restart.
 	r.Stop()
 	io.WriteString(old, logtest.JoinLines(logtest.NumberedLines(16, 18))+"no newline")
 	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(18, 20)))
@@ -495,47 +561,51 @@ func TestFileReadsLateWritesToRotatedFile(t *testing.T) {
 	r.WantLines(append(logtest.NumberedLines(16, 18), logtest.NumberedLines(18, 20)...)...)
 	checkpointData := r.Checkpoint
 	r.Stop()
+
 	// Once the old file is idle, its incomplete line is delivered and it is removed from the checkpoint.
-	r = logtest.Start(t, NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Millisecond}), checkpointData)
+	f = NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Millisecond})
+	r = logtest.Start(t, f, checkpointData)
 	r.WantLines("no newline")
-	if m, _ := stream.DecodeCheckpoint(r.Checkpoint); len(m.Files) != 1 {
-		t.Fatalf("checkpoint %s", r.Checkpoint)
-	}
+	wantCheckpointFiles(t, r.Checkpoint, 1)
 }
 
 func TestFileReadsRotationsAfterDowntime(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name      string
 		rotations int
-		setup     func(w *logWriter)
+		dates     bool
 	}{
-		{"once", 1, nil}, {"twice", 2, nil}, {"ten times", 10, nil},
-		{"once, dates", 1, func(w *logWriter) { w.dateSuffixes = true }},
-		{"twice, dates", 2, func(w *logWriter) { w.dateSuffixes = true }},
-		{"five times, dates", 5, func(w *logWriter) { w.dateSuffixes = true }},
+		{name: "once", rotations: 1},
+		{name: "twice", rotations: 2},
+		{name: "ten times", rotations: 10},
+		{name: "once, dates", rotations: 1, dates: true},
+		{name: "twice, dates", rotations: 2, dates: true},
+		{name: "five times, dates", rotations: 5, dates: true},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
 			// The directory also contains compressed files, leftovers and unrelated files.
 			for _, other := range []string{".gz", ".2.gz", "-20250101.xz", ".offset", ".swp", "rotate.conf", ".99"} {
 				logtest.AppendTo(t, path+other, "not this\n")
 			}
 			must(t, os.Chtimes(path+".99", time.Now(), time.Now().AddDate(0, 0, -9)))
-			w := &logWriter{path: path}
-			if c.setup != nil {
-				c.setup(w)
-			}
+
+			w := &logWriter{path: path, dateSuffixes: tt.dates}
 			must(t, w.write(50))
+
 			r := logtest.Start(t, newFastFile(path), nil)
 			r.WantLines(logtest.NumberedLines(0, 50)...)
 			r.Stop()
+
 			must(t, w.write(5)) // these lines are still unread when the log is rotated
-			for range c.rotations {
+			for range tt.rotations {
 				must(t, w.rotate())
 				must(t, w.write(5))
 			}
 			r = logtest.Start(t, newFastFile(path), r.Checkpoint)
 			r.WantLines(logtest.NumberedLines(50, w.next)...)
+
+			// A second restart repeats nothing.
 			r.Stop()
 			r = logtest.Start(t, newFastFile(path), r.Checkpoint)
 			must(t, w.write(1))
@@ -553,6 +623,7 @@ func TestFileReadsRotationsWhenLogIsNotRecreated(t *testing.T) {
 		r := logtest.Start(t, newFastFile(path), nil)
 		r.WantLines(logtest.NumberedLines(0, 50)...)
 		r.Stop()
+
 		for range 3 {
 			must(t, w.write(5))
 			must(t, w.rotate())
@@ -561,6 +632,7 @@ func TestFileReadsRotationsWhenLogIsNotRecreated(t *testing.T) {
 		r = logtest.Start(t, newFastFile(path), r.Checkpoint)
 		r.WantLines(logtest.NumberedLines(50, 65)...)
 		r.Stop()
+
 		// After another restart, the recreated log is read.
 		w.f.Close()
 		w.f = nil
@@ -584,15 +656,17 @@ func TestFileReadsLateWritesToEmptyRotatedFile(t *testing.T) {
 			if start == "no mark" {
 				logtest.AppendTo(t, path, "")
 				r = logtest.Start(t, in(), nil)
-				r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following })
+				r.WaitState(stream.Following)
 			} else {
 				must(t, w.write(3))
 				r = logtest.Start(t, in(), nil)
 				r.WantLines(logtest.NumberedLines(0, 3)...)
 			}
+
 			if start == "was down" {
 				r.Stop()
 			}
+
 			must(t, w.rotate()) // the file created by this rotation stays empty
 			must(t, w.rotate())
 			empty, err := os.OpenFile(path+".1", os.O_APPEND|os.O_WRONLY, 0)
@@ -601,17 +675,17 @@ func TestFileReadsLateWritesToEmptyRotatedFile(t *testing.T) {
 			must(t, w.write(2))
 			if start == "was down" {
 				r = logtest.Start(t, in(), r.Checkpoint)
-			}
-			if start == "was down" {
 				r.WantLines(logtest.NumberedLines(3, w.next)...)
 			} else {
 				r.WantLines(logtest.NumberedLines(0, w.next)...)
 			}
+
 			before := len(r.Lines)
 			for i := range 3 {
 				io.WriteString(empty, "late "+strconv.Itoa(i)+"\n")
 			}
 			r.WantLines(append(slices.Clone(r.Lines[:before]), "late 0", "late 1", "late 2")...)
+
 			// The checkpoint includes the position in the formerly empty file.
 			r.Stop()
 			io.WriteString(empty, "later\n")
@@ -628,13 +702,13 @@ func TestFileIgnoresInitiallyEmptyCopy(t *testing.T) {
 	logtest.AppendTo(t, path, "")
 	in := NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour})
 	r := logtest.Start(t, in, nil)
-	r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following })
+	r.WaitState(stream.Following)
+
 	logtest.AppendTo(t, path+".1", "")
 	logtest.AppendTo(t, path, "one\ntwo\n")
 	r.WantLines("one", "two")
-	if m, _ := stream.DecodeCheckpoint(r.Checkpoint); len(m.Files) != 2 {
-		t.Fatalf("test setup: checkpoint %s does not have two files", r.Checkpoint)
-	}
+	wantCheckpointFiles(t, r.Checkpoint, 2) // the empty copy is open
+
 	logtest.AppendTo(t, path+".1", "one\n") // the copy is only half complete at first
 	r.WaitStatus("done with the copy", func(s stream.Status) bool { return s.Detail == "" })
 	logtest.AppendTo(t, path+".1", "two\n")
@@ -645,38 +719,51 @@ func TestFileIgnoresInitiallyEmptyCopy(t *testing.T) {
 
 // The log was rotated and compressed one or more times while the agent was down, with or without delaycompress.
 func TestFileReadsCompressedRotationsAfterDowntime(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		rotations int
 		plain     int // number of rotated files that stay uncompressed
 		first     int // number of lines read before the downtime
-	}{{1, 0, 50}, {2, 0, 50}, {2, 1, 50}, {5, 1, 50}, {3, 0, 2}, {1, 0, 0}} {
-		t.Run(fmt.Sprint(c), func(t *testing.T) {
+	}{
+		{rotations: 1, plain: 0, first: 50},
+		{rotations: 2, plain: 0, first: 50},
+		{rotations: 2, plain: 1, first: 50},
+		{rotations: 5, plain: 1, first: 50},
+		{rotations: 3, plain: 0, first: 2},
+		{rotations: 1, plain: 0, first: 0},
+	} {
+		t.Run(fmt.Sprint(tt), func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
 			w := &logWriter{path: path}
 			logtest.AppendTo(t, path, "")
-			must(t, w.write(c.first))
+			must(t, w.write(tt.first))
+
 			r := logtest.Start(t, newFastFile(path), nil)
-			r.WantLines(logtest.NumberedLines(0, c.first)...)
+			r.WantLines(logtest.NumberedLines(0, tt.first)...)
 			r.Stop()
+
 			time.Sleep(2 * clockTick)
 			must(t, w.write(5))
-			for range c.rotations {
+			for range tt.rotations {
 				must(t, w.rotate())
 				must(t, w.write(5))
 				time.Sleep(2 * clockTick)
 			}
-			for i := c.plain + 1; i <= c.rotations; i++ {
+
+			for i := tt.plain + 1; i <= tt.rotations; i++ {
 				out, err := exec.Command("gzip", fmt.Sprintf("%s.%d", path, i)).CombinedOutput()
 				if err != nil {
 					t.Fatalf("gzip: %v %s", err, out)
 				}
 			}
+
 			in := newFastFile(path)
 			r = logtest.Start(t, in, r.Checkpoint)
-			r.WantLines(logtest.NumberedLines(c.first, w.next)...)
-			if !in.Status().LossDetectedAt.IsZero() {
-				t.Error("Status reports lost lines")
+			r.WantLines(logtest.NumberedLines(tt.first, w.next)...)
+			if at := in.Status().LossDetectedAt; !at.IsZero() {
+				t.Errorf("LossDetectedAt = %v, want zero", at)
 			}
+
+			// A second restart repeats nothing.
 			r.Stop()
 			r = logtest.Start(t, newFastFile(path), r.Checkpoint)
 			must(t, w.write(1))
@@ -692,15 +779,17 @@ func TestFileReportsLossForCorruptCompressedLog(t *testing.T) {
 	r := logtest.Start(t, newFastFile(path), nil)
 	r.WantLines(logtest.NumberedLines(0, 50)...)
 	r.Stop()
+
 	must(t, os.Remove(path))
 	w.f = nil
 	logtest.AppendTo(t, path+".1.gz", "no gzip")
 	must(t, w.write(5))
+
 	in := newFastFile(path)
 	r = logtest.Start(t, in, r.Checkpoint)
 	r.WantLines(logtest.NumberedLines(50, 55)...)
 	if in.Status().LossDetectedAt.IsZero() {
-		t.Error("Status does not report lost lines")
+		t.Error("LossDetectedAt is zero after a corrupt file was skipped, want a time")
 	}
 }
 
@@ -711,18 +800,21 @@ func TestFileContinuesWhenCheckpointFileIsDeleted(t *testing.T) {
 	r := logtest.Start(t, newFastFile(path), nil)
 	r.WantLines(logtest.NumberedLines(0, 50)...)
 	r.Stop()
-	hour := time.Now().Add(time.Hour)
+
+	inAnHour := time.Now().Add(time.Hour)
 	must(t, w.rotate())
 	must(t, w.write(5))
 	must(t, w.rotate())
 	must(t, w.write(5))
 	must(t, os.Remove(path+".2"))
-	must(t, os.Chtimes(path+".1", hour, hour)) // later than the checkpoint at any clock resolution
+	must(t, os.Chtimes(path+".1", inAnHour, inAnHour)) // later than the checkpoint at any clock resolution
+
 	r = logtest.Start(t, newFastFile(path), r.Checkpoint)
 	r.WantLines(logtest.NumberedLines(50, 60)...)
 }
 
-// A file that is removed and recreated often gets the same inode. The test empties the file, which always has that result.
+// A file that is removed and recreated often gets the same inode. The test empties the file, which always has that
+// result.
 func TestFileDetectsInodeReuse(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(0, 100)))
@@ -730,11 +822,13 @@ func TestFileDetectsInodeReuse(t *testing.T) {
 	r.WantLines(logtest.NumberedLines(0, 100)...)
 	r.Stop()
 
+	// The new content extends beyond the old offset.
 	must(t, os.Truncate(path, 0))
-	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(500, 700))) // the new content extends beyond the old offset
+	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(500, 700)))
 	r = logtest.Start(t, newFastFile(path), r.Checkpoint)
 	r.WantLines(logtest.NumberedLines(500, 700)...)
 	r.Stop()
+
 	// A shorter file that starts like the old one is a copy of it.
 	must(t, os.Truncate(path, 0))
 	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(500, 510)))
@@ -753,6 +847,7 @@ func TestFileFollowsCopyTruncateRotation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	w := &logWriter{path: path}
 	r := logtest.Start(t, newFastFile(path), nil)
+
 	for range 5 { // rotations while the reader is running
 		must(t, w.write(100))
 		r.WantLines(logtest.NumberedLines(0, w.next)...)
@@ -761,6 +856,7 @@ func TestFileFollowsCopyTruncateRotation(t *testing.T) {
 		must(t, w.write(100)) // the reader may see the file shorter or longer than before
 		r.WantLines(logtest.NumberedLines(0, w.next)...)
 	}
+
 	r.Stop()
 	must(t, w.write(50)) // these lines are unread and exist only in the copy
 	must(t, w.copyTruncate())
@@ -777,8 +873,10 @@ func TestFileRestartsAfterTruncation(t *testing.T) {
 	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(0, 10)))
 	r := logtest.Start(t, newFastFile(path), nil)
 	r.WantLines(logtest.NumberedLines(0, 10)...)
+
 	must(t, os.WriteFile(path, []byte("new one\n"), 0o640)) // shorter than before, with different content
 	r.WantLines(append(logtest.NumberedLines(0, 10), "new one")...)
+
 	r.Stop()
 	must(t, os.WriteFile(path, []byte("x\n"), 0o640))
 	r = logtest.Start(t, newFastFile(path), r.Checkpoint)
@@ -790,9 +888,11 @@ func TestFileDoesNotRereadFileMovedBack(t *testing.T) {
 	logtest.AppendTo(t, path, "one\n")
 	r := logtest.Start(t, NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour}), nil)
 	r.WantLines("one")
+
 	must(t, os.Rename(path, path+".1"))
 	logtest.AppendTo(t, path, "two\n")
 	r.WantLines("one", "two")
+
 	must(t, os.Rename(path+".1", path))
 	logtest.AppendTo(t, path, "three\n")
 	r.WantLines("one", "two", "three")
@@ -803,11 +903,10 @@ func TestFileIgnoresInvalidCheckpoint(t *testing.T) {
 	logtest.AppendTo(t, path, "one\n")
 	for _, bad := range []string{"", "nonsense", `{"v":2}`, `{"v":1,"time":5,"cursor":"s=1"}`} {
 		var logOutput logtest.SyncBuffer
-		r := logtest.Start(t, NewFile(path, FileOptions{Log: slog.New(slog.NewTextHandler(&logOutput, nil))}), []byte(bad))
+		in := NewFile(path, FileOptions{Log: testLog(&logOutput)})
+		r := logtest.Start(t, in, []byte(bad))
 		r.WantLines("one")
-		if !strings.Contains(logOutput.String(), "without a checkpoint") {
-			t.Errorf("%q: log %q", bad, logOutput.String())
-		}
+		logtest.WantContains(t, "log for the checkpoint "+bad, logOutput.String(), "without a checkpoint")
 		r.Stop()
 	}
 }
@@ -821,9 +920,11 @@ func TestFileKeepsCheckpointUntilLogReturns(t *testing.T) {
 	r := logtest.Start(t, newFastFile(path), nil)
 	r.WantLines("one")
 	r.Stop()
+
 	must(t, os.Rename(dir, dir+".away"))
 	r = logtest.Start(t, newFastFile(path), r.Checkpoint)
-	r.WaitStatus("waiting", func(s stream.Status) bool { return s.State == stream.Waiting })
+	r.WaitState(stream.Waiting)
+
 	logtest.AppendTo(t, filepath.Join(dir+".away", "mail.log"), "two\n")
 	must(t, os.Rename(dir+".away", dir))
 	r.WantLines("two")
@@ -844,6 +945,7 @@ func TestFileDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 	}
 }
 
+// checkCrashes runs TestFileDeliversExactlyOnceAcrossCrashes for one mode of rotation.
 func checkCrashes(t *testing.T, mode string, seed uint64) {
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	path := filepath.Join(t.TempDir(), "mail.log")
@@ -851,14 +953,15 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 	if mode == "linger" {
 		w.linger = 60
 	}
-	rotations := 12
-	total := 6000
+	const rotations, total = 12, 6000
 	must(t, w.write(1))
-	keep := false // if set, the log is not rotated
+
+	holdRotation := false // if set, the log is not rotated
 	step := func() {
 		must(t, w.write(1+rnd.IntN(20)))
+		mayRotate := !holdRotation && w.lingerRemaining <= 0 && w.rotations < rotations
 		switch {
-		case keep || w.lingerRemaining > 0 || w.rotations >= rotations || rnd.IntN(40) > 0:
+		case !mayRotate || rnd.IntN(40) > 0:
 		case mode == "copytruncate":
 			must(t, w.copyTruncate())
 			must(t, w.write(10)) // otherwise two copies could both be empty and look alike
@@ -866,23 +969,27 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 			must(t, w.rotate())
 		}
 	}
+
 	first := logtest.Start(t, newFastFile(path), nil) // without a checkpoint, files rotated before startup are not read
 	first.WantLines(logtest.NumberedLines(0, 1)...)
 	first.Stop()
 	got := first.Lines
 	checkpointData := first.Checkpoint
 	crashes := 0
+
 	for w.next < total || len(got) < w.next {
 		linger := 50 * time.Millisecond
 		if mode == "linger" {
 			// To be independent of machine speed, a file must not be closed while it may still be written. Files are
 			// therefore closed only between rotations.
-			keep = w.old == nil && rnd.IntN(2) == 0
-			if !keep {
+			holdRotation = w.old == nil && rnd.IntN(2) == 0
+			if !holdRotation {
 				linger = time.Hour
 			}
 		}
-		r := logtest.Start(t, NewFile(path, FileOptions{Linger: linger, PollInterval: 10 * time.Millisecond}), checkpointData)
+
+		in := NewFile(path, FileOptions{Linger: linger, PollInterval: 10 * time.Millisecond})
+		r := logtest.Start(t, in, checkpointData)
 		for batches := rnd.IntN(8); batches >= 0; batches-- {
 			for range rnd.IntN(3) {
 				if w.next < total {
@@ -895,28 +1002,32 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 			if rnd.IntN(3) == 0 && w.next < total { // sometimes write on without waiting for the reader
 				continue
 			}
+
 			b, ok := r.Receive()
 			if !ok {
-				t.Fatalf("no batch; %d of %d lines, status %+v\ncheckpoint %s", len(got), w.next, r.Input.Status(), checkpointData)
+				t.Fatalf("timed out waiting for a batch after %d of %d lines; status %+v\ncheckpoint %s",
+					len(got), w.next, r.Input.Status(), checkpointData)
 			}
 			if batches == 0 && rnd.IntN(2) == 0 && w.next < total {
 				break // simulate a crash between receiving and committing the batch
 			}
 			r.Commit(b)
-			for _, l := range b.Lines {
-				got = append(got, string(l))
+			for _, line := range b.Lines {
+				got = append(got, string(line))
 			}
 			checkpointData = b.Checkpoint
 		}
+
 		r.Stop()
 		crashes++
-		keep = false
+		holdRotation = false
 		for range rnd.IntN(3) { // write while the reader is down
 			if w.next < total {
 				step()
 			}
 		}
 	}
+
 	t.Logf("%d lines, %d rotations, %d restarts", w.next, w.rotations, crashes)
 	want := logtest.NumberedLines(0, w.next)
 	if mode == "linger" { // two files are written alternately, so their relative order is undefined
@@ -933,6 +1044,7 @@ func BenchmarkFile(b *testing.B) {
 	text := logtest.JoinLines(logtest.NumberedLines(0, 200000))
 	logtest.AppendTo(b, path, text)
 	b.SetBytes(int64(len(text)))
+
 	for b.Loop() {
 		ctx, cancel := context.WithCancel(context.Background())
 		out := make(chan stream.Batch)
@@ -954,7 +1066,16 @@ func TestFileDecodesCRIFormat(t *testing.T) {
 	stamp := at.Format(time.RFC3339Nano)
 	one := logtest.SyslogLine(at, "one")
 	two := logtest.SyslogLine(at, "two stdout F x")
-	logtest.AppendTo(t, path, stamp+" stdout F "+one+"\n"+stamp+" stdout P "+two+"\n"+stamp+" stderr F \n"+stamp+" stdout F  end\n"+"nonsense\n"+stamp+" stdout F lost\n"+stamp+" stdout F "+one+"\n")
+	logtest.AppendTo(t, path, logtest.JoinLines([]string{
+		stamp + " stdout F " + one,
+		stamp + " stdout P " + two,
+		stamp + " stderr F ",
+		stamp + " stdout F  end",
+		"nonsense",
+		stamp + " stdout F lost",
+		stamp + " stdout F " + one,
+	}))
+
 	r := logtest.Start(t, NewFile(path, FileOptions{ParseTimestamp: logtest.ParseTimestamp}), nil)
 	r.WantLines(one, "2026-12-10T08:00:00.000000Z localhost container: ", two+" end", one)
 }
@@ -968,6 +1089,7 @@ func TestFileFollowsSymlinkIntoAnotherDirectory(t *testing.T) {
 	must(t, os.Symlink(first, link))
 	r := logtest.Start(t, NewFile(link, FileOptions{PollInterval: time.Hour}), nil)
 	r.WantLines("one")
+
 	logtest.AppendTo(t, second, "two\n")
 	must(t, os.Symlink(second, link+".new"))
 	must(t, os.Rename(link+".new", link))

@@ -49,29 +49,32 @@ type fingerprintData struct {
 }
 
 // add records a line that ends at the given offset.
-func (f *fingerprint) add(line []byte, end int64) {
+func (fp *fingerprint) add(line []byte, end int64) {
 	if len(line) == 0 {
 		return
 	}
-	copy(f.Recent[1:], f.Recent[:])
-	f.Recent[0] = hashLine(line)
-	f.End = end
-	f.lastLine = append(f.lastLine[:0], line[:min(len(line), maxStampedPrefix)]...)
+
+	copy(fp.Recent[1:], fp.Recent[:])
+	fp.Recent[0] = hashLine(line)
+	fp.End = end
+	fp.lastLine = append(fp.lastLine[:0], line[:min(len(line), maxStampedPrefix)]...)
 }
 
 // updateTimes completes the fingerprint after calls of add. head holds the first bytes of the file.
-func (f *fingerprint) updateTimes(head []byte, parse stream.TimestampFunc) {
-	if len(f.lastLine) == 0 {
+func (fp *fingerprint) updateTimes(head []byte, parse stream.TimestampFunc) {
+	if len(fp.lastLine) == 0 {
 		return
 	}
-	if f.First == 0 {
-		f.First, f.FirstTime = describeFirstLine(head, parse)
+
+	if fp.First == 0 {
+		fp.First, fp.FirstTime = describeFirstLine(head, parse)
 	}
-	if t := lineTime(f.lastLine, parse); t != 0 {
-		f.LastTime = t
+	if t := lineTime(fp.lastLine, parse); t != 0 {
+		fp.LastTime = t
 	}
-	f.readAt = time.Now()
-	f.lastLine = f.lastLine[:0]
+
+	fp.readAt = time.Now()
+	fp.lastLine = fp.lastLine[:0]
 }
 
 // describeFirstLine returns the hash and the timestamp of the first line in head.
@@ -94,35 +97,36 @@ func lineTime(line []byte, parse stream.TimestampFunc) int64 {
 
 // endsIn reports whether file still has the last line at the same offset. It returns true if there is no last line, and
 // after a read error, which the next read reports.
-func (f *fingerprintData) endsIn(file io.ReaderAt) bool {
-	if f.End == 0 {
+func (fp *fingerprintData) endsIn(file io.ReaderAt) bool {
+	if fp.End == 0 {
 		return true
 	}
-	line := make([]byte, f.Recent[0].lineLen())
-	_, err := file.ReadAt(line, f.End-1-int64(len(line)))
+
+	line := make([]byte, fp.Recent[0].lineLen())
+	_, err := file.ReadAt(line, fp.End-1-int64(len(line)))
 	if err != nil {
 		return err != io.EOF
 	}
-	return hashLine(line) == f.Recent[0]
+	return hashLine(line) == fp.Recent[0]
 }
 
 // linesAfter returns how many lines followed the given line. ok is false if it is not one of the recent lines.
-func (f *fingerprintData) linesAfter(line []byte) (n int, ok bool) {
-	n = slices.Index(f.Recent[:], hashLine(line))
+func (fp *fingerprintData) linesAfter(line []byte) (n int, ok bool) {
+	n = slices.Index(fp.Recent[:], hashLine(line))
 	return n, n >= 0 && len(line) > 0
 }
 
 // encode returns the text that a checkpoint stores, or "" if the fingerprint describes no lines.
-func (f *fingerprintData) encode() string {
-	if f.End == 0 {
+func (fp *fingerprintData) encode() string {
+	if fp.End == 0 {
 		return ""
 	}
 	b := make([]byte, 0, 8*(fingerprintLines+4))
-	b = binary.BigEndian.AppendUint64(b, uint64(f.First))
-	for _, h := range f.Recent {
+	b = binary.BigEndian.AppendUint64(b, uint64(fp.First))
+	for _, h := range fp.Recent {
 		b = binary.BigEndian.AppendUint64(b, uint64(h))
 	}
-	for _, v := range [...]int64{f.End, f.FirstTime, f.LastTime} {
+	for _, v := range [...]int64{fp.End, fp.FirstTime, fp.LastTime} {
 		b = binary.BigEndian.AppendUint64(b, uint64(v))
 	}
 	return base64.RawURLEncoding.EncodeToString(b)
@@ -130,34 +134,37 @@ func (f *fingerprintData) encode() string {
 
 // decodeFingerprint is the inverse of encode. If text is invalid, the result describes no lines.
 func decodeFingerprint(text string) *fingerprintData {
-	f := new(fingerprintData)
+	fp := new(fingerprintData)
 	b, err := base64.RawURLEncoding.DecodeString(text)
 	if err != nil {
-		return f
+		return fp
 	}
-	_, err = binary.Decode(b, binary.BigEndian, f)
-	if n := f.Recent[0].lineLen(); err != nil || n > stream.MaxLine || n >= f.End {
+
+	_, err = binary.Decode(b, binary.BigEndian, fp)
+	lastLen := fp.Recent[0].lineLen()
+	if err != nil || lastLen > stream.MaxLine || lastLen >= fp.End {
 		return new(fingerprintData)
 	}
-	return f
+	return fp
 }
 
 // loadFingerprint sets the fingerprint from the lines before the read position. It is for a file whose earlier lines
 // were skipped, or were read by a previous run.
-func (s *openFile) loadFingerprint(parse stream.TimestampFunc) {
-	start := max(0, s.pos-fingerprintBytes)
-	b := make([]byte, s.pos-start)
-	if _, err := s.file.ReadAt(b, start); err != nil {
+func (f *openFile) loadFingerprint(parse stream.TimestampFunc) {
+	start := max(0, f.pos-fingerprintBytes)
+	b := make([]byte, f.pos-start)
+	if _, err := f.file.ReadAt(b, start); err != nil {
 		return // the next read reports the error or the truncation
 	}
-	s.fingerprint = fingerprint{}
+
+	f.fingerprint = fingerprint{}
 	end := start
 	for line := range bytes.Lines(b) {
 		isWhole := end > start || start == 0
 		end += int64(len(line))
 		if text, ok := bytes.CutSuffix(line, []byte("\n")); ok && isWhole {
-			s.fingerprint.add(text, end)
+			f.fingerprint.add(text, end)
 		}
 	}
-	s.fingerprint.updateTimes(s.head, parse)
+	f.fingerprint.updateTimes(f.head, parse)
 }

@@ -25,17 +25,20 @@ import (
 
 // GlobOptions configures a Glob. Zero values select the defaults.
 type GlobOptions struct {
-	File         FileOptions                            // options for each file; MaxBackfill is divided among the initial files
-	Checkpoints  map[string][]byte                      // saved read positions by input ID; may include unrelated inputs
-	ScanInterval time.Duration                          // interval between scans for new files; default 500 ms
-	ForgetAfter  time.Duration                          // idle time after which a deleted file is forgotten; default 5 min
-	MaxFiles     int                                    // files followed at once; default 4096, capped at half of RLIMIT_NOFILE
-	Log          *slog.Logger                           // logger; default: discard
-	newInput     func(string, FileOptions) stream.Input // replaces NewFile in tests
+	// File holds the options for each file. Its MaxBackfill is divided among the initial files.
+	File FileOptions
+
+	Checkpoints  map[string][]byte // saved read positions by input ID; may include unrelated inputs
+	ScanInterval time.Duration     // interval between scans for new files; default 500 ms
+	ForgetAfter  time.Duration     // idle time after which a deleted file is forgotten; default 5 min
+	MaxFiles     int               // files followed at once; default 4096, capped at half of RLIMIT_NOFILE
+	Log          *slog.Logger      // logger; default: discard
 
 	ID             string                   // input ID to use instead of the pattern if ListFiles is set
 	ListFiles      func() []string          // returns the files to follow instead of the pattern's matches
 	ProgramForFile func(path string) string // returns FileOptions.program for a file
+
+	newInput func(string, FileOptions) stream.Input // replaces NewFile in tests
 }
 
 // Glob follows all files that match a [filepath.Match] pattern, including files created later. Each file is a File with
@@ -56,10 +59,11 @@ type Glob struct {
 
 // globFile is one file that a Glob follows.
 type globFile struct {
-	path         string
-	input        stream.Input
-	cancel       context.CancelFunc
-	done         chan error
+	path   string
+	input  stream.Input
+	cancel context.CancelFunc
+	done   chan error
+
 	inodes       []uint64 // inodes listed in the last checkpoint; initially the inode at path
 	checkpoint   []byte   // checkpoint of the last batch
 	caughtUp     bool     // the end of the file has been reached at least once
@@ -71,12 +75,13 @@ func NewGlob(pattern string, opts GlobOptions) *Glob {
 	opts.ScanInterval = stream.PositiveOr(opts.ScanInterval, 500*time.Millisecond)
 	opts.ForgetAfter = stream.PositiveOr(opts.ForgetAfter, 5*time.Minute)
 	opts.MaxFiles = stream.PositiveOr(opts.MaxFiles, defaultMaxFiles())
-	opts.File.MaxBackfill = stream.PositiveOr(opts.File.MaxBackfill, 256<<20)
+	opts.File.MaxBackfill = stream.PositiveOr(opts.File.MaxBackfill, defaultMaxBackfill)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	opts.File.Log = opts.Log
 	if opts.newInput == nil {
 		opts.newInput = func(path string, o FileOptions) stream.Input { return NewFile(path, o) }
 	}
+
 	g := &Glob{pattern: filepath.Clean(pattern), opts: opts, files: map[string]*globFile{}}
 	g.status = stream.Status{Input: g.ID(), State: stream.Stopped}
 	return g
@@ -85,11 +90,11 @@ func NewGlob(pattern string, opts GlobOptions) *Glob {
 // defaultMaxFiles returns the default limit on followed files. An idle file costs about 20 KiB and one poll per second.
 func defaultMaxFiles() int {
 	const limit = 4096
-	var l unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_NOFILE, &l) != nil {
+	var openFiles unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &openFiles) != nil {
 		return 64
 	}
-	return int(max(1, min(limit, l.Cur/2)))
+	return int(max(1, min(limit, openFiles.Cur/2)))
 }
 
 // IsGlob reports whether path contains glob metacharacters.
@@ -111,42 +116,46 @@ func (g *Glob) Status() stream.Status {
 	g.mu.Lock()
 	s := g.status
 	g.mu.Unlock()
-	for _, p := range g.Parts() {
-		s.Lag += p.Lag
-		s.Lines += p.Lines
-		s.Truncated += p.Truncated
-		s.Suppressed += p.Suppressed
-		s.CRLineEnds = s.CRLineEnds || p.CRLineEnds
-		s.LastLineAt = stream.Later(s.LastLineAt, p.LastLineAt)
-		if p.State == stream.Failed || p.State == stream.Reading && s.State == stream.Following {
-			s.State = p.State
+
+	for _, part := range g.Parts() {
+		s.Lag += part.Lag
+		s.Lines += part.Lines
+		s.Truncated += part.Truncated
+		s.Suppressed += part.Suppressed
+		s.CRLineEnds = s.CRLineEnds || part.CRLineEnds
+		s.LastLineAt = stream.Later(s.LastLineAt, part.LastLineAt)
+
+		holdsBack := part.State == stream.Reading && s.State == stream.Following
+		if part.State == stream.Failed || holdsBack {
+			s.State = part.State
 		}
-		s.LastError = cmp.Or(p.LastError, s.LastError)
+		s.LastError = cmp.Or(part.LastError, s.LastError)
 	}
 	return s
 }
 
 // Parts returns the status of each file, sorted by path.
 func (g *Glob) Parts() []stream.Status {
-	list := g.followedFiles()
-	slices.SortFunc(list, func(a, b *globFile) int { return strings.Compare(a.path, b.path) })
-	out := make([]stream.Status, len(list))
-	for i, p := range list {
-		out[i] = p.input.Status()
+	files := g.followedFiles()
+	slices.SortFunc(files, func(a, b *globFile) int { return strings.Compare(a.path, b.path) })
+
+	parts := make([]stream.Status, len(files))
+	for i, f := range files {
+		parts[i] = f.input.Status()
 	}
-	return out
+	return parts
 }
 
-// Run implements stream.Input. It forwards the batches of all files, with Batch.Parent set to the glob's ID. Once all initial
-// files have been read to the end, it sends one empty CaughtUp batch under that ID.
+// Run implements stream.Input. It forwards the batches of all files, with Batch.Parent set to the glob's ID. Once all
+// initial files have been read to the end, it sends one empty CaughtUp batch under that ID.
 func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error {
-	if _, err := filepath.Match(g.pattern, ""); g.opts.ListFiles == nil && (err != nil || !filepath.IsAbs(g.pattern)) {
-		err := hint.New("use an absolute path, such as /var/log/exim4/*log", "cannot follow %.200q: not a valid absolute pattern", g.pattern)
+	if err := g.validatePattern(); err != nil {
 		g.updateStatus(func(s *stream.Status) { s.State, s.LastError = stream.Failed, hint.Text(err) })
 		return err
 	}
+
 	ctx, stop := context.WithCancel(ctx)
-	w := &globRunner{
+	r := &globRunner{
 		glob:           g,
 		opts:           &g.opts,
 		ctx:            ctx,
@@ -157,46 +166,61 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error
 		excessFiles:    map[string]bool{},
 		isFirstScan:    true,
 	}
-	if w.checkpoints == nil {
-		w.checkpoints = map[string][]byte{}
+	if r.checkpoints == nil {
+		r.checkpoints = map[string][]byte{}
 	}
+
 	hub, stopHub := pace.StartSharedHub(ctx, g.opts.Log)
 	defer stopHub()
-	w.opts.File.hub = hub
+	r.opts.File.hub = hub
 	defer func() {
 		stop()
-		for _, p := range w.glob.followedFiles() {
-			<-p.done
+		for _, f := range r.glob.followedFiles() {
+			<-f.done
 		}
 		g.updateStatus(func(s *stream.Status) {
 			s.State = stream.Stopped
 			s.Detail = ""
 		})
 	}()
+
 	tick := time.NewTimer(g.opts.ScanInterval)
 	defer tick.Stop()
-	if !w.scan(out) {
+	if !r.scan(out) {
 		return nil
 	}
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case b := <-w.batches:
-			if !w.forward(b, out) {
+		case b := <-r.batches:
+			if !r.forward(b, out) {
 				return nil
 			}
-		case pos := <-w.closedFiles:
-			w.recordFinalPosition(pos)
+		case pos := <-r.closedFiles:
+			r.recordFinalPosition(pos)
 		case started := <-tick.C:
-			if !w.scan(out) {
+			if !r.scan(out) {
 				return nil
 			}
 			// Scanning thousands of files is slow, so the pause is stretched until scans take at most about 5% of the
 			// time.
-			tick.Reset(time.Until(task.TickAfter(time.Now().Add(20*time.Since(started)), g.opts.ScanInterval)))
+			earliest := time.Now().Add(20 * time.Since(started))
+			next := task.TickAfter(earliest, g.opts.ScanInterval)
+			tick.Reset(time.Until(next))
 		}
 	}
+}
+
+func (g *Glob) validatePattern() error {
+	if g.opts.ListFiles != nil {
+		return nil // the pattern is not used
+	}
+	if _, err := filepath.Match(g.pattern, ""); err != nil || !filepath.IsAbs(g.pattern) {
+		return hint.New("use an absolute path, such as /var/log/exim4/*log",
+			"cannot follow %.200q: not a valid absolute pattern", g.pattern)
+	}
+	return nil
 }
 
 func (g *Glob) updateStatus(fn func(*stream.Status)) {
@@ -226,23 +250,23 @@ type globRunner struct {
 // maxFinalPositions is the number of closed files for which a Glob remembers where reading stopped.
 const maxFinalPositions = 1024
 
-func (w *globRunner) recordFinalPosition(p stream.Position) {
-	if len(w.finalPositions) >= maxFinalPositions {
-		for ino := range w.finalPositions { // evict an arbitrary entry
-			delete(w.finalPositions, ino)
+func (r *globRunner) recordFinalPosition(p stream.Position) {
+	if len(r.finalPositions) >= maxFinalPositions {
+		for ino := range r.finalPositions { // evict an arbitrary entry
+			delete(r.finalPositions, ino)
 			break
 		}
 	}
-	w.finalPositions[p.Ino] = p
+	r.finalPositions[p.Ino] = p
 }
 
 // collectFinalPositions receives and records the offsets at which reading stopped in recently closed files. It must run
 // before a scan finds such a file under a new name.
-func (w *globRunner) collectFinalPositions() {
+func (r *globRunner) collectFinalPositions() {
 	for {
 		select {
-		case p := <-w.closedFiles:
-			w.recordFinalPosition(p)
+		case p := <-r.closedFiles:
+			r.recordFinalPosition(p)
 		default:
 			return
 		}
@@ -256,44 +280,48 @@ func (g *Glob) followedFiles() []*globFile {
 }
 
 // forward sends a file's batch to out. It returns false when ctx is done.
-func (w *globRunner) forward(b stream.Batch, out chan<- stream.Batch) bool {
-	w.glob.mu.Lock()
-	p := w.glob.files[strings.TrimPrefix(b.Input, "file:")]
-	w.glob.mu.Unlock()
-	if p == nil {
+func (r *globRunner) forward(b stream.Batch, out chan<- stream.Batch) bool {
+	r.glob.mu.Lock()
+	file := r.glob.files[strings.TrimPrefix(b.Input, "file:")]
+	r.glob.mu.Unlock()
+	if file == nil {
 		return true // unreachable: a file's goroutine ends before the file is removed
 	}
-	p.checkpoint = b.Checkpoint
-	p.caughtUp = p.caughtUp || b.CaughtUp
-	if m, err := stream.DecodeCheckpoint(b.Checkpoint); err == nil {
-		p.inodes = p.inodes[:0]
-		for _, f := range m.Files {
-			p.inodes = append(p.inodes, f.Ino)
+
+	file.checkpoint = b.Checkpoint
+	file.caughtUp = file.caughtUp || b.CaughtUp
+	if checkpoint, err := stream.DecodeCheckpoint(b.Checkpoint); err == nil {
+		file.inodes = file.inodes[:0]
+		for _, pos := range checkpoint.Files {
+			file.inodes = append(file.inodes, pos.Ino)
 		}
 	}
-	b.Parent = w.glob.ID()
-	return stream.Send(w.ctx, out, b) && w.sendCaughtUp(out)
+
+	b.Parent = r.glob.ID()
+	return stream.Send(r.ctx, out, b) && r.sendCaughtUp(out)
 }
 
 // sendCaughtUp sends a single CaughtUp batch once every file has been read to the end or is unreadable. It returns
 // false when ctx is done.
-func (w *globRunner) sendCaughtUp(out chan<- stream.Batch) bool {
-	if w.caughtUp {
+func (r *globRunner) sendCaughtUp(out chan<- stream.Batch) bool {
+	if r.caughtUp {
 		return true
 	}
-	for _, p := range w.glob.followedFiles() {
-		if p.caughtUp {
+
+	for _, f := range r.glob.followedFiles() {
+		if f.caughtUp {
 			continue
 		}
-		if st := p.input.Status().State; st != stream.Failed && st != stream.Waiting {
+		if state := f.input.Status().State; state != stream.Failed && state != stream.Waiting {
 			return true
 		}
 	}
-	w.caughtUp = true
+
+	r.caughtUp = true
 	now := time.Now()
-	return stream.Send(w.ctx, out, stream.Batch{
-		Input:      w.glob.ID(),
-		Parent:     w.glob.ID(),
+	return stream.Send(r.ctx, out, stream.Batch{
+		Input:      r.glob.ID(),
+		Parent:     r.glob.ID(),
 		Checkpoint: stream.Checkpoint{Time: now.UnixMicro()}.Encode(),
 		CaughtUp:   true,
 		ReadTime:   now,
@@ -306,28 +334,32 @@ func (g *Glob) Check() error {
 	if err != nil {
 		return err
 	}
-	w := &globRunner{glob: g, opts: &g.opts}
-	var all []error
-	n := 0
-	for _, p := range paths {
-		if fi, err := os.Stat(p); err != nil || !fi.Mode().IsRegular() || w.isRotated(p) {
+
+	r := &globRunner{glob: g, opts: &g.opts}
+	var errs []error
+	matches := 0
+	for _, path := range paths {
+		fi, err := os.Stat(path)
+		if err != nil || !fi.Mode().IsRegular() || r.isRotated(path) {
 			continue
 		}
-		n++
-		if err := NewFile(p, FileOptions{}).Check(); err != nil {
-			all = append(all, err)
+		matches++
+		if err := NewFile(path, FileOptions{}).Check(); err != nil {
+			errs = append(errs, err)
 		}
 	}
-	if n == 0 {
+
+	if matches == 0 {
 		return fmt.Errorf("no file matches %s yet: %w", g.pattern, fs.ErrNotExist)
 	}
-	if n > g.opts.MaxFiles {
-		all = append(all, tooManyFilesError(n-g.opts.MaxFiles, g.opts.MaxFiles))
+	if matches > g.opts.MaxFiles {
+		errs = append(errs, tooManyFilesError(matches-g.opts.MaxFiles, g.opts.MaxFiles))
 	}
-	return errors.Join(all...)
+	return errors.Join(errs...)
 }
 
 // tooManyFilesError returns the error for a pattern that matches more files than can be followed.
 func tooManyFilesError(more, limit int) error {
-	return hint.New("narrow the pattern, or split it into several patterns", "pattern matches too many files (%d over the limit of %d)", more, limit)
+	return hint.New("narrow the pattern, or split it into several patterns",
+		"pattern matches too many files (%d over the limit of %d)", more, limit)
 }

@@ -23,44 +23,51 @@ type globMatch struct {
 }
 
 // scan checks for files that have appeared or disappeared. It returns false when ctx is done.
-func (w *globRunner) scan(out chan<- stream.Batch) bool {
-	paths, err := w.paths()
+func (r *globRunner) scan(out chan<- stream.Batch) bool {
+	paths, err := r.paths()
 	if err != nil {
 		return true // unreachable: Run has validated the pattern
 	}
-	w.collectFinalPositions()
+
+	r.collectFinalPositions()
 	present := make(map[string]bool, len(paths))
 	for _, path := range paths {
 		present[path] = true
 	}
-	if !w.forgetDeletedExcess(present, out) || !w.forgetObsolete(present, out) {
+	if !r.forgetDeletedExcess(present, out) || !r.forgetObsolete(present, out) {
 		return false
 	}
-	found, ignored := w.newMatches(paths)
-	if w.isFirstScan {
-		found = append(found, w.missingLogs(present)...)
+
+	found, ignored := r.newMatches(paths)
+	if r.isFirstScan {
+		found = append(found, r.missingLogs(present)...)
 	}
-	found, left, err := w.selectFiles(found, out)
+	found, left, err := r.selectFiles(found, out)
 	if err != nil {
 		return false
 	}
-	w.startFiles(found)
-	w.isFirstScan = false
-	w.updateStatus(ignored, left)
-	return w.sendCaughtUp(out)
+
+	r.startFiles(found)
+	r.isFirstScan = false
+	r.updateStatus(ignored, left)
+	return r.sendCaughtUp(out)
 }
 
 // forgetDeletedExcess deletes the checkpoints of files that were not followed because of MaxFiles and no longer exist.
 // It returns false when ctx is done.
-func (w *globRunner) forgetDeletedExcess(present map[string]bool, out chan<- stream.Batch) bool {
-	for id := range w.excessFiles {
+func (r *globRunner) forgetDeletedExcess(present map[string]bool, out chan<- stream.Batch) bool {
+	for id := range r.excessFiles {
 		if present[strings.TrimPrefix(id, "file:")] {
 			continue
 		}
-		hasCheckpoint := w.checkpoints[id] != nil
-		delete(w.excessFiles, id)
-		delete(w.checkpoints, id)
-		if hasCheckpoint && !stream.Send(w.ctx, out, stream.Batch{Input: id, Parent: w.glob.ID(), ReadTime: time.Now()}) {
+
+		hasCheckpoint := r.checkpoints[id] != nil
+		delete(r.excessFiles, id)
+		delete(r.checkpoints, id)
+		if !hasCheckpoint {
+			continue
+		}
+		if !stream.Send(r.ctx, out, stream.Batch{Input: id, Parent: r.glob.ID(), ReadTime: time.Now()}) {
 			return false
 		}
 	}
@@ -69,63 +76,76 @@ func (w *globRunner) forgetDeletedExcess(present map[string]bool, out chan<- str
 
 // forgetObsolete stops following files that were deleted long ago, are no longer regular files, or turn out to be
 // rotated logs. It returns false when ctx is done.
-func (w *globRunner) forgetObsolete(present map[string]bool, out chan<- stream.Batch) bool {
+func (r *globRunner) forgetObsolete(present map[string]bool, out chan<- stream.Batch) bool {
 	now := time.Now()
-	for _, p := range w.glob.followedFiles() {
+	for _, f := range r.glob.followedFiles() {
 		select {
-		case err := <-p.done: // Run has returned, so the path is not a regular file
-			p.done <- err
-			w.removeFile(p)
+		case err := <-f.done: // Run has returned, so the path is not a regular file
+			f.done <- err
+			r.removeFile(f)
 			continue
 		default:
 		}
-		if present[p.path] {
-			p.missingSince = time.Time{}
-			// A followed file such as mail.log.1 is recognized as a rotated log only once mail.log appears. Stop
-			// following it when it has been read to the end.
-			if st := p.input.Status(); st.State == stream.Following && st.Lag == 0 && w.isRotated(p.path) && !w.forgetFile(p, out) {
-				return false
-			}
-			continue
-		}
-		if p.missingSince.IsZero() {
-			p.missingSince = now
-		}
-		if now.Sub(stream.Later(p.missingSince, p.input.Status().LastLineAt)) >= w.opts.ForgetAfter && !w.forgetFile(p, out) {
+
+		if r.isObsolete(f, present[f.path], now) && !r.forgetFile(f, out) {
 			return false
 		}
 	}
 	return true
 }
 
+// isObsolete reports whether f need no longer be followed. It also records since when f has been missing.
+func (r *globRunner) isObsolete(f *globFile, isPresent bool, now time.Time) bool {
+	status := f.input.Status()
+	if isPresent {
+		f.missingSince = time.Time{}
+		// A followed file such as mail.log.1 is recognized as a rotated log only once mail.log appears. Stop following
+		// it when it has been read to the end.
+		return isReadToEnd(status) && r.isRotated(f.path)
+	}
+
+	if f.missingSince.IsZero() {
+		f.missingSince = now
+	}
+	idleSince := stream.Later(f.missingSince, status.LastLineAt)
+	return now.Sub(idleSince) >= r.opts.ForgetAfter
+}
+
+func isReadToEnd(status stream.Status) bool {
+	return status.State == stream.Following && status.Lag == 0
+
+}
+
 // newMatches returns the files in paths that are not followed yet, and the number of rotated files that it ignored.
-func (w *globRunner) newMatches(paths []string) (found []globMatch, ignored int) {
-	names := map[uint64]bool{} // inodes of the files that match directly, not through a symlink
-	links := map[string]bool{}
+func (r *globRunner) newMatches(paths []string) (found []globMatch, ignored int) {
+	directInodes := map[uint64]bool{} // inodes of the files that match directly, not through a symlink
+	isLink := map[string]bool{}
 	for _, path := range paths {
 		fi, err := os.Lstat(path)
 		switch {
 		case err != nil:
 		case fi.Mode()&fs.ModeSymlink != 0:
-			links[path] = true
-		case fi.Mode().IsRegular() && !w.isRotated(path):
-			names[fi.Sys().(*syscall.Stat_t).Ino] = true
+			isLink[path] = true
+		case fi.Mode().IsRegular() && !r.isRotated(path):
+			directInodes[fi.Sys().(*syscall.Stat_t).Ino] = true
 		}
 	}
+
 	for _, path := range paths {
-		if w.glob.isFollowed(path) {
+		if r.glob.isFollowed(path) {
 			continue
 		}
-		if w.isRotated(path) {
+		if r.isRotated(path) {
 			ignored++
 			continue
 		}
+
 		fi, err := os.Stat(path)
 		if err != nil || !fi.Mode().IsRegular() {
 			continue
 		}
 		ino := fi.Sys().(*syscall.Stat_t).Ino
-		if links[path] && names[ino] { // the target is already followed; the link may point elsewhere later
+		if isLink[path] && directInodes[ino] { // the target is already followed; the link may point elsewhere later
 			continue
 		}
 		found = append(found, globMatch{path, ino, fi.ModTime()})
@@ -135,10 +155,11 @@ func (w *globRunner) newMatches(paths []string) (found []globMatch, ignored int)
 
 // missingLogs returns the logs that have a checkpoint but no file at their path, because they were rotated while the
 // agent was down.
-func (w *globRunner) missingLogs(present map[string]bool) (found []globMatch) {
+func (r *globRunner) missingLogs(present map[string]bool) (found []globMatch) {
 	now := time.Now()
-	for id := range w.checkpoints {
-		if path := w.matchingPath(id); path != "" && !present[path] && !w.isRotated(path) {
+	for id := range r.checkpoints {
+		path := r.matchingPath(id)
+		if path != "" && !present[path] && !r.isRotated(path) {
 			found = append(found, globMatch{path: path, mtime: now})
 		}
 	}
@@ -147,79 +168,91 @@ func (w *globRunner) missingLogs(present map[string]bool) (found []globMatch) {
 
 // selectFiles returns the files in found that fit within MaxFiles, preferring the most recently written, and the number
 // of files left out. It fails only if ctx is done.
-func (w *globRunner) selectFiles(found []globMatch, out chan<- stream.Batch) (chosen []globMatch, left int, err error) {
-	left = max(0, len(found)+len(w.glob.followedFiles())-w.opts.MaxFiles)
+func (r *globRunner) selectFiles(found []globMatch, out chan<- stream.Batch) (chosen []globMatch, left int, err error) {
+	left = max(0, len(found)+len(r.glob.followedFiles())-r.opts.MaxFiles)
 	if left == 0 {
 		return found, 0, nil
 	}
+
 	slices.SortStableFunc(found, func(a, b globMatch) int { return b.mtime.Compare(a.mtime) })
-	if chosen, err = w.makeRoom(found, out); err != nil {
+	chosen, err = r.makeRoom(found, out)
+	if err != nil {
 		return nil, 0, err
 	}
 	for _, m := range found[len(chosen):] {
-		w.excessFiles["file:"+m.path] = true
+		r.excessFiles["file:"+m.path] = true
 	}
-	if !w.warnedTooManyFiles {
-		w.opts.Log.Warn("pattern matches too many files", "input", w.glob.ID(), "left_out", left, "limit", w.opts.MaxFiles,
-			"hint", "narrow the pattern, or split it into several patterns")
-		w.warnedTooManyFiles = true
+
+	if !r.warnedTooManyFiles {
+		r.opts.Log.Warn("pattern matches too many files", "input", r.glob.ID(), "left_out", left,
+			"limit", r.opts.MaxFiles, "hint", "narrow the pattern, or split it into several patterns")
+		r.warnedTooManyFiles = true
 	}
 	return chosen, left, nil
 }
 
+// minBackfillPerFile is the least that is read of each initial file, however many there are.
+const minBackfillPerFile = 16 << 20
+
 // startFiles starts following the files in order of their paths. On the first scan, the MaxBackfill byte limit is
 // divided among the files.
-func (w *globRunner) startFiles(found []globMatch) {
+func (r *globRunner) startFiles(found []globMatch) {
 	if len(found) == 0 {
 		return
 	}
 	slices.SortStableFunc(found, func(a, b globMatch) int { return strings.Compare(a.path, b.path) })
-	back := w.opts.File.MaxBackfill
-	if w.isFirstScan && len(found) > 1 {
-		back = max(back/int64(len(found)), 16<<20)
+	backfill := r.opts.File.MaxBackfill
+	if r.isFirstScan && len(found) > 1 {
+		backfill = max(backfill/int64(len(found)), minBackfillPerFile)
 	}
+
 	// Join the synchronizer under the glob's ID, so that no file reads ahead until all new files have joined.
-	if synchronizer := w.opts.File.Synchronizer; synchronizer != nil {
-		synchronizer.join(w.glob.ID())
-		defer synchronizer.leave(w.glob.ID())
+	if synchronizer := r.opts.File.Synchronizer; synchronizer != nil {
+		synchronizer.join(r.glob.ID())
+		defer synchronizer.leave(r.glob.ID())
 	}
-	taken := w.inodesInUse()
+
+	taken := r.inodesInUse()
 	for _, m := range found {
-		w.startFile(m, back, taken)
+		r.startFile(m, backfill, taken)
 	}
 }
 
 // updateStatus updates the status of the glob itself.
-func (w *globRunner) updateStatus(ignored, left int) {
-	n := len(w.glob.followedFiles())
-	w.glob.updateStatus(func(s *stream.Status) {
-		s.State, s.Detail = stream.Following, hint.Count(n, "file", "files")
-		s.Missing = n == 0
+func (r *globRunner) updateStatus(ignored, left int) {
+	followed := len(r.glob.followedFiles())
+	r.glob.updateStatus(func(s *stream.Status) {
+		s.State = stream.Following
+		s.Detail = hint.Count(followed, "file", "files")
+
+		s.Missing = followed == 0
 		s.HiddenByProtectHome = false
-		if n == 0 {
+		if followed == 0 {
 			s.State = stream.Waiting
 			s.Detail = "waiting for a matching file"
-			if home := hiddenHome(w.glob.pattern); home != "" {
-				s.Detail = s.Detail + ": " + ProtectHomeHint(home)
+			if home := hiddenHome(r.glob.pattern); home != "" {
+				s.Detail += ": " + ProtectHomeHint(home)
 				s.HiddenByProtectHome = true
 			}
 		}
+
 		if ignored > 0 {
 			s.Detail += "; " + hint.Count(ignored, "rotated file ignored", "rotated files ignored")
 		}
+
 		s.LastError = ""
 		s.ExcessFiles = left
 		if left > 0 {
-			s.LastError = hint.Text(tooManyFilesError(left, w.opts.MaxFiles))
+			s.LastError = hint.Text(tooManyFilesError(left, r.opts.MaxFiles))
 		}
 	})
 }
 
-func (w *globRunner) paths() ([]string, error) {
-	if w.opts.ListFiles != nil {
-		return w.opts.ListFiles(), nil
+func (r *globRunner) paths() ([]string, error) {
+	if r.opts.ListFiles != nil {
+		return r.opts.ListFiles(), nil
 	}
-	return filepath.Glob(w.glob.pattern)
+	return filepath.Glob(r.glob.pattern)
 }
 
 func (g *Glob) isFollowed(path string) bool {
@@ -229,14 +262,15 @@ func (g *Glob) isFollowed(path string) bool {
 }
 
 // isRotated reports whether path is a rotated log: either it is compressed, or a log with its original name exists.
-func (w *globRunner) isRotated(path string) bool {
+func (r *globRunner) isRotated(path string) bool {
 	if oldlogs.IsCompressed(path) {
 		return true
 	}
+
 	dir, name := filepath.Split(path)
 	return slices.ContainsFunc(rotatedBases(name), func(base string) bool {
 		base = dir + base
-		if w.glob.isFollowed(base) || w.checkpoints["file:"+base] != nil {
+		if r.glob.isFollowed(base) || r.checkpoints["file:"+base] != nil {
 			return true
 		}
 		fi, err := os.Stat(base)
@@ -245,13 +279,12 @@ func (w *globRunner) isRotated(path string) bool {
 }
 
 // matchingPath returns the path in a file input's ID if it matches the pattern, and "" otherwise.
-func (w *globRunner) matchingPath(id string) string {
+func (r *globRunner) matchingPath(id string) string {
 	path, ok := strings.CutPrefix(id, "file:")
-	if !ok || IsGlob(path) || w.opts.ListFiles != nil {
+	if !ok || IsGlob(path) || r.opts.ListFiles != nil {
 		return ""
 	}
-	ok, _ = filepath.Match(w.glob.pattern, path)
-	if !ok {
+	if matches, _ := filepath.Match(r.glob.pattern, path); !matches {
 		return ""
 	}
 	return path
@@ -259,122 +292,137 @@ func (w *globRunner) matchingPath(id string) string {
 
 // rotatedBases returns the possible original names of a rotated log. For example, mail.log is the original name of
 // mail.log.1, mail.log-20260131, mail.1.log, mail-20260131.log and mail.log.processed.
-func rotatedBases(name string) (out []string) {
+func rotatedBases(name string) (bases []string) {
 	add := func(stem, ext string) {
 		for i := 1; i < len(stem); i++ {
 			if oldlogs.TrailingRotationSuffix(stem, stem[:i]) != "" {
-				out = append(out, stem[:i]+ext)
+				bases = append(bases, stem[:i]+ext)
 			}
 		}
 	}
+
 	add(name, "")
 	if base, _, ok := strings.Cut(name, oldlogs.ProcessedSuffix); ok {
-		out = append(out, base)
+		bases = append(bases, base)
 	}
 	if ext := filepath.Ext(name); ext != "" && strings.Trim(ext, ".0123456789") != "" {
 		add(strings.TrimSuffix(name, ext), ext) // logrotate's "extension" directive keeps the extension last
 	}
-	return out
+	return bases
 }
 
 // makeRoom returns as many of the candidate files, which are sorted newest first, as MaxFiles allows. To admit a newer
 // file, it stops following an older one that has been read to the end, and keeps that file's checkpoint.
-func (w *globRunner) makeRoom(found []globMatch, out chan<- stream.Batch) ([]globMatch, error) {
-	idle := map[*globFile]time.Time{}
-	for _, p := range w.glob.followedFiles() {
-		if fi, err := os.Stat(p.path); err == nil {
-			if st := p.input.Status(); st.State == stream.Following && st.Lag == 0 && st.Detail == "" && p.checkpoint != nil {
-				idle[p] = fi.ModTime()
-			}
-		}
-	}
-	for i, m := range found {
-		if len(w.glob.followedFiles())+i < w.opts.MaxFiles {
+func (r *globRunner) makeRoom(found []globMatch, out chan<- stream.Batch) ([]globMatch, error) {
+	idle := map[*globFile]time.Time{} // modification times of the files that may be stopped
+	for _, f := range r.glob.followedFiles() {
+		fi, err := os.Stat(f.path)
+		if err != nil {
 			continue
 		}
+		status := f.input.Status()
+		hasNoRotatedFiles := status.Detail == ""
+		if isReadToEnd(status) && hasNoRotatedFiles && f.checkpoint != nil {
+			idle[f] = fi.ModTime()
+		}
+	}
+
+	for i, match := range found {
+		if len(r.glob.followedFiles())+i < r.opts.MaxFiles {
+			continue
+		}
+
 		var oldest *globFile
-		for p, t := range idle {
-			if oldest == nil || t.Before(idle[oldest]) {
-				oldest = p
+		for f, mtime := range idle {
+			if oldest == nil || mtime.Before(idle[oldest]) {
+				oldest = f
 			}
 		}
-		if oldest == nil || !idle[oldest].Before(m.mtime) {
+		if oldest == nil || !idle[oldest].Before(match.mtime) {
 			return found[:i], nil
 		}
+
 		delete(idle, oldest)
-		if !w.stopFile(oldest, out) {
-			return nil, w.ctx.Err()
+		if !r.stopFile(oldest, out) {
+			return nil, r.ctx.Err()
 		}
-		w.checkpoints[oldest.input.ID()], w.excessFiles[oldest.input.ID()] = oldest.checkpoint, true
+		id := oldest.input.ID()
+		r.checkpoints[id] = oldest.checkpoint
+		r.excessFiles[id] = true
 	}
 	return found, nil
 }
 
 // inodesInUse returns the inodes of the files being read. It includes the inodes currently at their paths, because a
 // symlink may just have changed.
-func (w *globRunner) inodesInUse() map[uint64]bool {
-	inos := map[uint64]bool{}
-	for _, p := range w.glob.followedFiles() {
-		for _, ino := range p.inodes {
-			inos[ino] = true
+func (r *globRunner) inodesInUse() map[uint64]bool {
+	inodes := map[uint64]bool{}
+	for _, f := range r.glob.followedFiles() {
+		for _, ino := range f.inodes {
+			inodes[ino] = true
 		}
-		if ino, err := statInode(p.path); err == nil {
-			inos[ino] = true
+		if ino, err := statInode(f.path); err == nil {
+			inodes[ino] = true
 		}
 	}
-	return inos
+	return inodes
 }
 
 // startFile starts following a file, unless the file is already being read under another name.
-func (w *globRunner) startFile(m globMatch, back int64, taken map[uint64]bool) {
-	id := "file:" + m.path
-	checkpointData := w.checkpoints[id]
-	if checkpointData == nil && m.ino != 0 {
-		if taken[m.ino] {
+func (r *globRunner) startFile(match globMatch, backfill int64, taken map[uint64]bool) {
+	id := "file:" + match.path
+	checkpointData := r.checkpoints[id]
+	if checkpointData == nil && match.ino != 0 {
+		if taken[match.ino] {
 			return
 		}
-		if w.isFirstScan && w.belongsToOtherLog(m) {
+		if r.isFirstScan && r.belongsToOtherLog(match) {
 			return // the follower of the other log will read this file to its end
 		}
-		checkpointData = w.checkpointAfterRename(m)
+		checkpointData = r.checkpointAfterRename(match)
 	}
-	delete(w.checkpoints, id)
-	delete(w.excessFiles, id)
-	o := w.opts.File
-	o.MaxBackfill = back
-	if w.opts.ProgramForFile != nil {
-		o.program = w.opts.ProgramForFile(m.path)
+
+	delete(r.checkpoints, id)
+	delete(r.excessFiles, id)
+
+	opts := r.opts.File
+	opts.MaxBackfill = backfill
+	if r.opts.ProgramForFile != nil {
+		opts.program = r.opts.ProgramForFile(match.path)
 	}
-	ctx, cancel := context.WithCancel(w.ctx)
-	o.onFileClosed = func(p stream.Position) {
+	ctx, cancel := context.WithCancel(r.ctx)
+	opts.onFileClosed = func(pos stream.Position) {
 		select {
-		case w.closedFiles <- p:
+		case r.closedFiles <- pos:
 		case <-ctx.Done():
 		}
 	}
-	p := &globFile{
-		path:       m.path,
-		input:      w.opts.newInput(m.path, o),
+
+	file := &globFile{
+		path:       match.path,
+		input:      r.opts.newInput(match.path, opts),
 		cancel:     cancel,
 		done:       make(chan error, 1),
 		checkpoint: checkpointData,
 	}
-	if m.ino != 0 {
-		p.inodes = append(p.inodes, m.ino)
+	if match.ino != 0 {
+		file.inodes = append(file.inodes, match.ino)
 	}
 	if old, err := stream.DecodeCheckpoint(checkpointData); err == nil {
-		for _, f := range old.Files {
-			p.inodes = append(p.inodes, f.Ino)
+		for _, pos := range old.Files {
+			file.inodes = append(file.inodes, pos.Ino)
 		}
 	}
-	for _, ino := range p.inodes {
+	for _, ino := range file.inodes {
 		taken[ino] = true
 	}
-	w.glob.mu.Lock()
-	w.glob.files[m.path] = p
-	w.glob.mu.Unlock()
-	w.opts.Log.Info("following", "input", id, "of", w.glob.ID())
-	go func() { p.done <- p.input.Run(ctx, checkpointData, w.batches) }()
+
+	r.glob.mu.Lock()
+	r.glob.files[match.path] = file
+	r.glob.mu.Unlock()
+
+	r.opts.Log.Info("following", "input", id, "of", r.glob.ID())
+	go func() { file.done <- file.input.Run(ctx, checkpointData, r.batches) }()
 }
 
 func statInode(path string) (uint64, error) {
@@ -391,89 +439,99 @@ type savedPosition struct {
 
 // belongsToOtherLog reports whether the file m appears in the checkpoint of another log that matches the pattern, as it
 // does after that log has been renamed.
-func (w *globRunner) belongsToOtherLog(m globMatch) bool {
-	if w.savedPositions == nil {
-		w.savedPositions = map[uint64][]savedPosition{}
-		for id, b := range w.checkpoints {
-			path := w.matchingPath(id)
-			if path == "" {
-				continue
-			}
-			k, err := stream.DecodeCheckpoint(b)
-			if err != nil {
-				continue
-			}
-			for _, p := range k.Files {
-				w.savedPositions[p.Ino] = append(w.savedPositions[p.Ino], savedPosition{path, p})
-			}
-		}
+func (r *globRunner) belongsToOtherLog(m globMatch) bool {
+	if r.savedPositions == nil {
+		r.savedPositions = r.indexSavedPositions()
 	}
-	return slices.ContainsFunc(w.savedPositions[m.ino], func(k savedPosition) bool {
-		return k.path != m.path && w.checkpoints["file:"+k.path] != nil && w.hasPosition(m.path, k.pos)
+	return slices.ContainsFunc(r.savedPositions[m.ino], func(saved savedPosition) bool {
+		isOtherLog := saved.path != m.path && r.checkpoints["file:"+saved.path] != nil
+		return isOtherLog && r.hasPosition(m.path, saved.pos)
 	})
 }
 
+// indexSavedPositions returns the positions in the unused checkpoints of the logs that match the pattern, by inode.
+func (r *globRunner) indexSavedPositions() map[uint64][]savedPosition {
+	byInode := map[uint64][]savedPosition{}
+	for id, data := range r.checkpoints {
+		path := r.matchingPath(id)
+		if path == "" {
+			continue
+		}
+		checkpoint, err := stream.DecodeCheckpoint(data)
+		if err != nil {
+			continue
+		}
+		for _, p := range checkpoint.Files {
+			byInode[p.Ino] = append(byInode[p.Ino], savedPosition{path, p})
+		}
+	}
+	return byInode
+}
+
 // hasPosition reports whether the saved read position p belongs to the file at path.
-func (w *globRunner) hasPosition(path string, p stream.Position) bool {
-	s, err := newOpenFile(path)
+func (r *globRunner) hasPosition(path string, p stream.Position) bool {
+	f, err := newOpenFile(path)
 	if err != nil {
 		return false
 	}
-	defer s.close()
-	return s.hasPosition(p)
+	defer f.close()
+	return f.hasPosition(p)
 }
 
 // checkpointAfterRename returns a checkpoint at the offset where reading stopped while the file had another name. It
 // returns nil if the file has not been read before.
-func (w *globRunner) checkpointAfterRename(m globMatch) []byte {
-	pos, ok := w.finalPositions[m.ino]
+func (r *globRunner) checkpointAfterRename(m globMatch) []byte {
+	pos, ok := r.finalPositions[m.ino]
 	if !ok {
 		return nil
 	}
-	delete(w.finalPositions, m.ino)
-	if !w.hasPosition(m.path, pos) {
+
+	delete(r.finalPositions, m.ino)
+	if !r.hasPosition(m.path, pos) {
 		return nil // the inode has been reused by another file
 	}
 	return stream.Checkpoint{Time: time.Now().UnixMicro(), Files: []stream.Position{pos}}.Encode()
 }
 
 // forgetFile stops following a file and makes the consumer delete its checkpoint. It returns false when ctx is done.
-func (w *globRunner) forgetFile(p *globFile, out chan<- stream.Batch) bool {
-	if !w.stopFile(p, out) {
+func (r *globRunner) forgetFile(f *globFile, out chan<- stream.Batch) bool {
+	if !r.stopFile(f, out) {
 		return false
 	}
-	w.opts.Log.Info("log file deleted; no longer following it", "input", p.input.ID(), "of", w.glob.ID())
-	return stream.Send(w.ctx, out, stream.Batch{Input: p.input.ID(), Parent: w.glob.ID(), ReadTime: time.Now()})
+	r.opts.Log.Info("log file deleted; no longer following it", "input", f.input.ID(), "of", r.glob.ID())
+	return stream.Send(r.ctx, out, stream.Batch{Input: f.input.ID(), Parent: r.glob.ID(), ReadTime: time.Now()})
 }
 
 // stopFile stops following a file and waits for its goroutine. It returns false when ctx is done.
-func (w *globRunner) stopFile(p *globFile, out chan<- stream.Batch) bool {
-	p.cancel()
-	for waiting := true; waiting; { // forward any batches that are still in flight
+func (r *globRunner) stopFile(f *globFile, out chan<- stream.Batch) bool {
+	f.cancel()
+
+	// Forward any batches that are still in flight.
+	for {
 		select {
-		case b := <-w.batches:
-			if !w.forward(b, out) {
+		case b := <-r.batches:
+			if !r.forward(b, out) {
 				return false
 			}
-		case pos := <-w.closedFiles:
-			w.recordFinalPosition(pos)
-		case err := <-p.done:
-			p.done <- err
-			waiting = false
+		case pos := <-r.closedFiles:
+			r.recordFinalPosition(pos)
+		case err := <-f.done:
+			f.done <- err
+			r.removeFile(f)
+			return true
 		}
 	}
-	w.removeFile(p)
-	return true
 }
 
-func (w *globRunner) removeFile(p *globFile) {
-	p.cancel()
-	if m, err := stream.DecodeCheckpoint(p.checkpoint); err == nil {
-		for _, f := range m.Files { // the file may still exist under another name
-			w.recordFinalPosition(f)
+func (r *globRunner) removeFile(file *globFile) {
+	file.cancel()
+	if checkpoint, err := stream.DecodeCheckpoint(file.checkpoint); err == nil {
+		for _, pos := range checkpoint.Files { // the file may still exist under another name
+			r.recordFinalPosition(pos)
 		}
 	}
-	w.glob.mu.Lock()
-	delete(w.glob.files, p.path)
-	w.glob.mu.Unlock()
+
+	r.glob.mu.Lock()
+	delete(r.glob.files, file.path)
+	r.glob.mu.Unlock()
 }

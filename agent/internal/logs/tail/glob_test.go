@@ -30,7 +30,9 @@ type globRun struct {
 	caughtUp    bool
 }
 
-func startGlob(t *testing.T, pattern string, was *globRun, change func(*GlobOptions)) *globRun {
+// startGlob runs a Glob until the test ends. It continues with the lines and checkpoints of previous, and lets change
+// modify the options. Both may be nil.
+func startGlob(t *testing.T, pattern string, previous *globRun, change func(*GlobOptions)) *globRun {
 	t.Helper()
 	r := &globRun{
 		t:           t,
@@ -39,19 +41,21 @@ func startGlob(t *testing.T, pattern string, was *globRun, change func(*GlobOpti
 		lines:       map[string][]string{},
 		checkpoints: map[string][]byte{},
 	}
-	if was != nil {
-		r.lines = was.lines
-		r.checkpoints = was.checkpoints
+	if previous != nil {
+		r.lines = previous.lines
+		r.checkpoints = previous.checkpoints
 	}
-	o := GlobOptions{
+
+	opts := GlobOptions{
 		File:         FileOptions{Linger: 50 * time.Millisecond, PollInterval: 10 * time.Millisecond},
 		Checkpoints:  r.checkpoints,
 		ScanInterval: 10 * time.Millisecond,
 	}
 	if change != nil {
-		change(&o)
+		change(&opts)
 	}
-	r.g = NewGlob(pattern, o)
+
+	r.g = NewGlob(pattern, opts)
 	ctx, cancel := context.WithCancel(context.Background())
 	r.cancel = cancel
 	go func() { r.done <- r.g.Run(ctx, nil, r.out) }()
@@ -77,19 +81,24 @@ func (r *globRun) stop() {
 
 func (r *globRun) commit(b stream.Batch) {
 	r.t.Helper()
-	if b.Parent != r.g.ID() || b.ReadTime.IsZero() {
-		r.t.Fatalf("batch %+v", b)
+	if b.Parent != r.g.ID() {
+		r.t.Fatalf("Batch.Parent = %q, want %q", b.Parent, r.g.ID())
 	}
+	if b.ReadTime.IsZero() {
+		r.t.Fatal("Batch.ReadTime is zero, want the time of the read")
+	}
+
 	if b.Input == r.g.ID() {
 		if r.caughtUp || len(b.Lines) > 0 || !b.CaughtUp {
-			r.t.Fatalf("batch of the glob itself: %+v", b)
+			r.t.Fatalf("got the batch %+v under the glob's ID, want only one empty CaughtUp batch", b)
 		}
 		r.caughtUp = true
 		return
 	}
+
 	name := filepath.Base(strings.TrimPrefix(b.Input, "file:"))
-	for _, l := range b.Lines {
-		r.lines[name] = append(r.lines[name], string(l))
+	for _, line := range b.Lines {
+		r.lines[name] = append(r.lines[name], string(line))
 	}
 	if b.Checkpoint == nil {
 		delete(r.checkpoints, b.Input)
@@ -114,11 +123,19 @@ func (r *globRun) waitFor(what string, ok func() bool) {
 	}
 }
 
-// WantLines waits until the expected number of lines has been read from a file, and compares them.
+// wantLines waits until the expected number of lines has been read from a file, and compares them.
 func (r *globRun) wantLines(name string, want ...string) {
 	r.t.Helper()
 	r.waitFor(fmt.Sprintf("%d lines of %s", len(want), name), func() bool { return len(r.lines[name]) >= len(want) })
 	logtest.WantEqualLines(r.t, r.lines[name], want)
+}
+
+// countLines returns the number of lines that have been read under the given names.
+func (r *globRun) countLines(names ...string) (n int) {
+	for _, name := range names {
+		n += len(r.lines[name])
+	}
+	return n
 }
 
 // wantNoDuplicates receives batches for several scan intervals and checks that no line was delivered twice.
@@ -126,9 +143,10 @@ func (r *globRun) wantNoDuplicates() {
 	r.t.Helper()
 	end := time.Now().Add(150 * time.Millisecond)
 	r.waitFor("the idle period to end", func() bool { return time.Now().After(end) })
+
 	var all []string
-	for _, l := range r.lines {
-		all = append(all, l...)
+	for _, lines := range r.lines {
+		all = append(all, lines...)
 	}
 	slices.Sort(all)
 	for i := 1; i < len(all); i++ {
@@ -146,6 +164,7 @@ func TestGlobFollowsNewAndRotatedFiles(t *testing.T) {
 	logtest.AppendTo(t, at("mainlog.2.gz"), "older\n")
 	logtest.AppendTo(t, at("other"), "x\n")
 	must(t, os.Mkdir(at("dirlog"), 0o755))
+
 	r := startGlob(t, at("*log*"), nil, nil)
 	r.wantLines("mainlog", "m1")
 	r.waitFor("caught up", func() bool { return r.caughtUp })
@@ -153,9 +172,9 @@ func TestGlobFollowsNewAndRotatedFiles(t *testing.T) {
 	// A second file appears, and then both files are rotated.
 	logtest.AppendTo(t, at("rejectlog"), "r1\n")
 	r.wantLines("rejectlog", "r1")
-	for _, n := range []string{"mainlog", "rejectlog"} {
-		must(t, os.Rename(at(n), at(n+".1")))
-		logtest.AppendTo(t, at(n+".1"), n+" after the renaming\n")
+	for _, name := range []string{"mainlog", "rejectlog"} {
+		must(t, os.Rename(at(name), at(name+".1")))
+		logtest.AppendTo(t, at(name+".1"), name+" after the renaming\n")
 	}
 	r.wantLines("mainlog", "m1", "mainlog after the renaming")
 	r.wantNoDuplicates() // no file exists at either path now
@@ -163,8 +182,13 @@ func TestGlobFollowsNewAndRotatedFiles(t *testing.T) {
 	r.wantLines("mainlog", "m1", "mainlog after the renaming", "m2")
 	r.wantLines("rejectlog", "r1", "rejectlog after the renaming")
 	r.wantNoDuplicates()
-	if p := r.g.Parts(); len(p) != 2 || p[0].Input != "file:"+at("mainlog") || r.g.Status().Lines != 5 {
-		t.Errorf("%+v, %+v", p, r.g.Status())
+
+	parts := r.g.Parts()
+	if want := "file:" + at("mainlog"); len(parts) != 2 || parts[0].Input != want {
+		t.Errorf("Parts() = %+v, want two files, starting with %s", parts, want)
+	}
+	if got := r.g.Status().Lines; got != 5 {
+		t.Errorf("Lines = %d, want 5", got)
 	}
 	r.waitFor("the status to count the rotated files", func() bool { // updated by the next scan
 		s := r.g.Status()
@@ -193,28 +217,30 @@ func TestGlobResumesRenamedFile(t *testing.T) {
 	logtest.AppendTo(t, at("a.log"), "1\n2\n")
 	r := startGlob(t, at("*.log"), nil, nil)
 	r.wantLines("a.log", "1", "2")
+
+	// The file is renamed while the glob runs.
 	must(t, os.Rename(at("a.log"), at("b.log")))
 	logtest.AppendTo(t, at("a.log"), "3\n")
 	r.wantLines("a.log", "1", "2", "3")
 	logtest.AppendTo(t, at("b.log"), "4\n") // delivered once, under either name
-	r.waitFor("four lines", func() bool { return len(r.lines["a.log"])+len(r.lines["b.log"]) == 4 })
+	r.waitFor("four lines", func() bool { return r.countLines("a.log", "b.log") == 4 })
 	r.waitFor("followed under its new name", func() bool { return r.checkpoints["file:"+at("b.log")] != nil })
 	logtest.AppendTo(t, at("b.log"), "5\n")
-	r.waitFor("five lines", func() bool { return len(r.lines["a.log"])+len(r.lines["b.log"]) == 5 })
+	r.waitFor("five lines", func() bool { return r.countLines("a.log", "b.log") == 5 })
 	r.wantNoDuplicates()
+
+	// The file is renamed while the glob is stopped, leaving no file at the old path.
 	r.stop()
-	must(t, os.Rename(at("b.log"), at("c.log"))) // renamed while stopped, leaving no file at the old path
+	must(t, os.Rename(at("b.log"), at("c.log")))
 	logtest.AppendTo(t, at("c.log"), "6\n")
 	r = startGlob(t, at("*.log"), r, func(o *GlobOptions) { o.ForgetAfter = 100 * time.Millisecond })
-	r.waitFor("six lines", func() bool {
-		return len(r.lines["a.log"])+len(r.lines["b.log"])+len(r.lines["c.log"]) == 6
-	})
+	r.waitFor("six lines", func() bool { return r.countLines("a.log", "b.log", "c.log") == 6 })
 	r.waitFor("followed under its newest name", func() bool { return r.checkpoints["file:"+at("c.log")] != nil })
 	logtest.AppendTo(t, at("c.log"), "7\n")
 	r.waitFor("the seventh line", func() bool { return len(r.lines["c.log"]) > 0 })
 	r.wantNoDuplicates()
-	if r.checkpoints["file:"+at("b.log")] != nil {
-		t.Error("the checkpoint of the old path was not deleted")
+	if got := r.checkpoints["file:"+at("b.log")]; got != nil {
+		t.Errorf("checkpoint of the old path = %s, want none", got)
 	}
 }
 
@@ -223,10 +249,11 @@ func TestGlobReadsSymlinkedFileOnce(t *testing.T) {
 	at := func(name string) string { return filepath.Join(dir, name) }
 	logtest.AppendTo(t, at("today.log"), "1\n")
 	must(t, os.Symlink("today.log", at("current.log")))
+
 	r := startGlob(t, at("*.log"), nil, nil)
 	r.waitFor("the first line", func() bool { return len(r.lines) > 0 })
 	logtest.AppendTo(t, at("today.log"), "2\n")
-	r.waitFor("both lines", func() bool { return len(r.lines["current.log"])+len(r.lines["today.log"]) == 2 })
+	r.waitFor("both lines", func() bool { return r.countLines("current.log", "today.log") == 2 })
 	r.wantNoDuplicates()
 }
 
@@ -236,6 +263,7 @@ func TestGlobForgetsDeletedFile(t *testing.T) {
 	logtest.AppendTo(t, at("a.log"), "1\n")
 	r := startGlob(t, at("*.log"), nil, func(o *GlobOptions) { o.ForgetAfter = 50 * time.Millisecond })
 	r.wantLines("a.log", "1")
+
 	must(t, os.Remove(at("a.log")))
 	r.waitFor("the file to be forgotten", func() bool {
 		return len(r.g.Parts()) == 0 && len(r.checkpoints) == 0 && r.g.Status().State == stream.Waiting
@@ -248,17 +276,21 @@ func TestGlobPrefersNewestFilesWhenTooManyMatch(t *testing.T) {
 	dir := t.TempDir()
 	base := time.Now().Add(-time.Hour)
 	for i := range 10 {
-		p := filepath.Join(dir, fmt.Sprintf("%d.log", i))
-		logtest.AppendTo(t, p, "x\n")
-		must(t, os.Chtimes(p, base, base.Add(time.Duration(i)*time.Minute)))
+		path := filepath.Join(dir, fmt.Sprintf("%d.log", i))
+		logtest.AppendTo(t, path, "x\n")
+		must(t, os.Chtimes(path, base, base.Add(time.Duration(i)*time.Minute)))
 	}
+
 	r := startGlob(t, filepath.Join(dir, "*.log"), nil, func(o *GlobOptions) { o.MaxFiles = 3 })
 	r.waitFor("three files to be read", func() bool { return len(r.lines) == 3 })
-	for _, n := range []string{"7.log", "8.log", "9.log"} {
-		r.wantLines(n, "x")
+	for _, name := range []string{"7.log", "8.log", "9.log"} {
+		r.wantLines(name, "x")
 	}
-	if s := r.g.Status(); !strings.Contains(s.LastError, "7 over the limit") || !strings.Contains(s.LastError, "narrow") || s.ExcessFiles != 7 {
-		t.Errorf("status %+v", s)
+
+	s := r.g.Status()
+	logtest.WantContains(t, "LastError", s.LastError, "7 over the limit", "narrow")
+	if s.ExcessFiles != 7 {
+		t.Errorf("ExcessFiles = %d, want 7", s.ExcessFiles)
 	}
 }
 
@@ -273,18 +305,21 @@ func TestGlobScalesToThousandFiles(t *testing.T) {
 	for i := range n {
 		logtest.AppendTo(t, filepath.Join(dir, fmt.Sprintf("%d.log", i)), "x\n")
 	}
+
 	var r *globRun
 	for _, what := range []string{"first", "second"} {
 		var before, after runtime.MemStats
 		runtime.GC()
 		runtime.ReadMemStats(&before)
 		started := time.Now()
+
 		r = startGlob(t, filepath.Join(dir, "*.log"), r, func(o *GlobOptions) {
 			o.File.PollInterval = 0
 			o.ScanInterval = 0
 		})
 		r.waitFor("all files to be read to the end", func() bool { return r.caughtUp && len(r.lines) == n })
 		took := time.Since(started)
+
 		// A sync.Pool releases its unused read buffers only at the second collection.
 		runtime.GC()
 		runtime.GC()
@@ -292,13 +327,14 @@ func TestGlobScalesToThousandFiles(t *testing.T) {
 		each := int64(after.HeapInuse+after.StackInuse-before.HeapInuse-before.StackInuse) / n
 		t.Logf("%s start: %s, %d bytes for each file", what, took, each)
 		if each > 40<<10 {
-			t.Errorf("%d bytes for each file", each)
+			t.Errorf("%s start: %d bytes for each file, want at most 40 KiB", what, each)
 		}
+
 		last := fmt.Sprintf("%d.log", n-1)
 		logtest.AppendTo(t, filepath.Join(dir, last), what+"\n")
 		r.waitFor("a new line", func() bool { return slices.Contains(r.lines[last], what) })
 		if s := r.g.Status(); s.ExcessFiles != 0 || s.LastError != "" {
-			t.Errorf("status %+v", s)
+			t.Errorf("%s start: ExcessFiles = %d, LastError = %q; want neither", what, s.ExcessFiles, s.LastError)
 		}
 		r.stop()
 		r.caughtUp = false
@@ -311,41 +347,46 @@ func TestGlobScalesToThousandFiles(t *testing.T) {
 func TestGlobEvictsIdlestFileAtLimit(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
-	for i, n := range []string{"a.log", "b.log"} {
-		logtest.AppendTo(t, at(n), n+" 1\n")
-		setModTime(t, at(n), time.Now().Add(-time.Hour+time.Duration(i)*time.Minute))
+	for i, name := range []string{"a.log", "b.log"} {
+		logtest.AppendTo(t, at(name), name+" 1\n")
+		setModTime(t, at(name), time.Now().Add(-time.Hour+time.Duration(i)*time.Minute))
 	}
-	two := func(o *GlobOptions) { o.MaxFiles = 2 }
-	r := startGlob(t, at("*.log"), nil, two)
+	limitToTwo := func(o *GlobOptions) { o.MaxFiles = 2 }
+
+	r := startGlob(t, at("*.log"), nil, limitToTwo)
 	r.wantLines("a.log", "a.log 1")
 	r.wantLines("b.log", "b.log 1")
+
 	logtest.AppendTo(t, at("c.log"), "c.log 1\n")
 	r.wantLines("c.log", "c.log 1")
 	r.waitFor("a.log to be evicted", func() bool {
 		p := r.g.Parts()
 		return len(p) == 2 && p[0].Input == "file:"+at("b.log") && r.checkpoints["file:"+at("a.log")] != nil
 	})
+
 	logtest.AppendTo(t, at("a.log"), "a.log 2\n")
 	r.wantLines("a.log", "a.log 1", "a.log 2")
 	r.stop()
 	logtest.AppendTo(t, at("b.log"), "b.log 2\n")
-	r = startGlob(t, at("*.log"), r, two)
+	r = startGlob(t, at("*.log"), r, limitToTwo)
 	r.wantLines("b.log", "b.log 1", "b.log 2")
 	r.wantNoDuplicates()
+
 	// Deleting an evicted file also deletes its checkpoint.
 	if parts := r.g.Parts(); len(parts) != 2 || len(r.checkpoints) != 3 {
-		t.Fatalf("%+v, %d checkpoints", parts, len(r.checkpoints))
+		t.Fatalf("got %d followed files and %d checkpoints, want 2 and 3", len(parts), len(r.checkpoints))
 	}
-	resting := ""
+	evicted := ""
 	for id := range r.checkpoints {
 		if !slices.ContainsFunc(r.g.Parts(), func(s stream.Status) bool { return s.Input == id }) {
-			resting = id
+			evicted = id
 		}
 	}
-	must(t, os.Remove(strings.TrimPrefix(resting, "file:")))
-	r.waitFor("its checkpoint to be deleted", func() bool { return r.checkpoints[resting] == nil })
-	for _, n := range []string{"a.log", "b.log", "c.log"} {
-		os.Remove(at(n))
+	must(t, os.Remove(strings.TrimPrefix(evicted, "file:")))
+	r.waitFor("its checkpoint to be deleted", func() bool { return r.checkpoints[evicted] == nil })
+
+	for _, name := range []string{"a.log", "b.log", "c.log"} {
+		os.Remove(at(name))
 	}
 	r.stop()
 	r = startGlob(t, at("*.log"), r, func(o *GlobOptions) { o.ForgetAfter = 50 * time.Millisecond })
@@ -361,8 +402,10 @@ func TestGlobSymlinkSwitchedToNextFile(t *testing.T) {
 	logtest.AppendTo(t, at("day1.log"), "1\n")
 	r := startGlob(t, at("*.log"), nil, nil)
 	r.wantLines("day1.log", "1")
+
 	logtest.AppendTo(t, at("day2.log"), "2\n")
 	r.wantLines("day2.log", "2")
+
 	must(t, os.Remove(at("current.log")))
 	must(t, os.Symlink("day2.log", at("current.log")))
 	logtest.AppendTo(t, at("day2.log"), "3\n")
@@ -370,20 +413,23 @@ func TestGlobSymlinkSwitchedToNextFile(t *testing.T) {
 	r.wantLines("day2.log", "2", "3")
 	r.wantLines("day1.log", "1", "late")
 	r.wantNoDuplicates()
-	if p := r.g.Parts(); len(p) != 2 {
-		t.Errorf("%+v", p)
+	if parts := r.g.Parts(); len(parts) != 2 {
+		t.Errorf("Parts() = %+v, want only the two targets", parts)
 	}
+
 	// A link to a file outside the pattern is followed like any other log.
 	must(t, os.Mkdir(at("else"), 0o755))
 	logtest.AppendTo(t, at("else/where"), "4\n")
 	must(t, os.Symlink("else/where", at("linked.log")))
 	r.wantLines("linked.log", "4")
+
 	// That also holds if the link is switched to a matching file that has not been scanned yet.
 	must(t, os.Remove(at("linked.log")))
 	must(t, os.Symlink("new.log", at("linked.log")))
 	logtest.AppendTo(t, at("new.log"), "5\n")
-	r.waitFor("the fifth line", func() bool { return len(r.lines["linked.log"])+len(r.lines["new.log"]) == 2 })
+	r.waitFor("the fifth line", func() bool { return r.countLines("linked.log", "new.log") == 2 })
 	r.wantNoDuplicates()
+
 	// A link to a file with a rotation suffix is followed too.
 	logtest.AppendTo(t, at("dated.log-20260131"), "6\n")
 	must(t, os.Symlink("dated.log-20260131", at("dated.log")))
@@ -416,15 +462,17 @@ func TestGlobSkipsNewTargetOfFollowedSymlink(t *testing.T) {
 	at := func(name string) string { return filepath.Join(dir, name) }
 	logtest.AppendTo(t, at("elsewhere"), "1\n")
 	must(t, os.Symlink("elsewhere", at("linked.log")))
-	w := newManualGlobRunner(t, at("*.log"))
+	runner := newManualGlobRunner(t, at("*.log"))
 	out := make(chan stream.Batch, 1)
-	w.scan(out)
+	runner.scan(out)
+
 	must(t, os.Remove(at("linked.log")))
 	must(t, os.Symlink("new.log", at("linked.log")))
 	logtest.AppendTo(t, at("new.log"), "2\n")
-	w.scan(out)
-	if p := w.glob.followedFiles(); len(p) != 1 || p[0].path != at("linked.log") {
-		t.Errorf("%d files are followed, %s", len(p), p[0].path)
+	runner.scan(out)
+
+	if parts := runner.glob.Parts(); len(parts) != 1 || parts[0].Input != "file:"+at("linked.log") {
+		t.Errorf("Parts() = %+v, want only linked.log", parts)
 	}
 }
 
@@ -434,17 +482,21 @@ func TestGlobResumesFileRenamedJustBeforeScan(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
 	logtest.AppendTo(t, at("b.log"), "1\n")
-	w := newManualGlobRunner(t, at("*.log"))
-	s, err := newOpenFile(at("b.log"))
+	runner := newManualGlobRunner(t, at("*.log"))
+	f, err := newOpenFile(at("b.log"))
 	must(t, err)
-	s.pos = 2
-	w.closedFiles <- s.position()
-	s.close()
-	if !w.scan(make(chan stream.Batch, 1)) {
-		t.Fatal("scan returned false")
+	f.pos = 2
+	runner.closedFiles <- f.position()
+	f.close()
+
+	if !runner.scan(make(chan stream.Batch, 1)) {
+		t.Fatal("scan() = false, want true")
 	}
-	if m, err := stream.DecodeCheckpoint(w.glob.followedFiles()[0].checkpoint); err != nil || len(m.Files) != 1 || m.Files[0].Offset != 2 {
-		t.Errorf("checkpoint %s, %v", w.glob.followedFiles()[0].checkpoint, err)
+
+	checkpoint, err := stream.DecodeCheckpoint(runner.glob.followedFiles()[0].checkpoint)
+	must(t, err)
+	if len(checkpoint.Files) != 1 || checkpoint.Files[0].Offset != 2 {
+		t.Errorf("the file starts at %+v, want one position with offset 2", checkpoint.Files)
 	}
 }
 
@@ -452,9 +504,11 @@ func TestGlobResumesFileRenamedJustBeforeScan(t *testing.T) {
 type idleInput string
 
 func (i idleInput) ID() string { return string(i) }
+
 func (i idleInput) Status() stream.Status {
 	return stream.Status{Input: string(i), State: stream.Following}
 }
+
 func (i idleInput) Run(ctx context.Context, _ []byte, _ chan<- stream.Batch) error {
 	<-ctx.Done()
 	return nil
@@ -464,27 +518,41 @@ func TestGlobWaitsForFirstMatch(t *testing.T) {
 	dir := t.TempDir()
 	r := startGlob(t, filepath.Join(dir, "*", "log"), nil, nil)
 	r.waitFor("caught up", func() bool { return r.caughtUp })
-	if s := r.g.Status(); s.State != stream.Waiting || !strings.Contains(s.Detail, "waiting") {
-		t.Errorf("status %+v", s)
+	s := r.g.Status()
+	if s.State != stream.Waiting {
+		t.Errorf("State = %q, want %q", s.State, stream.Waiting)
 	}
+	logtest.WantContains(t, "Detail", s.Detail, "waiting")
+
 	must(t, os.Mkdir(filepath.Join(dir, "mx1"), 0o755))
 	logtest.AppendTo(t, filepath.Join(dir, "mx1", "log"), "1\n")
 	r.wantLines("log", "1")
-	for _, p := range []string{"relative*", "/a["} {
-		if err := NewGlob(p, GlobOptions{}).Run(context.Background(), nil, nil); err == nil {
-			t.Errorf("%s: no error", p)
+
+	for _, pattern := range []string{"relative*", "/a["} {
+		if err := NewGlob(pattern, GlobOptions{}).Run(context.Background(), nil, nil); err == nil {
+			t.Errorf("Run with the pattern %q succeeded, want an error", pattern)
 		}
 	}
 }
 
 func TestRotatedBasesRecoversOriginalName(t *testing.T) {
 	for name, want := range map[string]string{
-		"mail.log.1": "mail.log", "mail.log-20260131": "mail.log", "mail-20260131.log": "mail.log", "mail.1.log": "mail.log", "mail.log.old": "mail.log",
-		"mail.log": "", "mainlog": "", "mail.log.offset": "", "x-y.log": "",
+		"mail.log.1":        "mail.log",
+		"mail.log-20260131": "mail.log",
+		"mail-20260131.log": "mail.log",
+		"mail.1.log":        "mail.log",
+		"mail.log.old":      "mail.log",
+		"mail.log":          "",
+		"mainlog":           "",
+		"mail.log.offset":   "",
+		"x-y.log":           "",
 	} {
 		got := rotatedBases(name)
-		if want == "" && len(got) > 0 || want != "" && !slices.Contains(got, want) {
-			t.Errorf("%s: %q, want %q", name, got, want)
+		if want == "" && len(got) > 0 {
+			t.Errorf("rotatedBases(%q) = %q, want none", name, got)
+		}
+		if want != "" && !slices.Contains(got, want) {
+			t.Errorf("rotatedBases(%q) = %q, want it to include %q", name, got, want)
 		}
 	}
 }
@@ -499,8 +567,18 @@ func TestGlobDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 	for _, w := range logs {
 		must(t, w.write(1))
 	}
+
+	// rotateAndRemove leaves no file at the path until the next line is written.
+	rotateAndRemove := func(w *logWriter) {
+		must(t, w.rotate())
+		must(t, w.f.Close())
+		must(t, os.Remove(w.path))
+		w.f = nil
+	}
+
 	r := startGlob(t, filepath.Join(dir, "*.log"), nil, nil)
 	r.waitFor("the first lines", func() bool { return len(r.checkpoints) == 2 && len(r.lines) == 2 })
+
 	for range 60 {
 		for range rnd.IntN(20) {
 			w := logs[rnd.IntN(2)]
@@ -508,11 +586,8 @@ func TestGlobDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 			switch rnd.IntN(40) {
 			case 0:
 				must(t, w.rotate())
-			case 1: // rotate and leave no file at the path until the next line
-				must(t, w.rotate())
-				must(t, w.f.Close())
-				must(t, os.Remove(w.path))
-				w.f = nil
+			case 1:
+				rotateAndRemove(w)
 			}
 			if rnd.IntN(3) == 0 {
 				select {
@@ -522,19 +597,18 @@ func TestGlobDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 				}
 			}
 		}
+
 		r.stop()
 		for range rnd.IntN(3) {
 			w := logs[rnd.IntN(2)]
 			must(t, w.write(1))
 			if rnd.IntN(4) == 0 {
-				must(t, w.rotate())
-				must(t, w.f.Close())
-				must(t, os.Remove(w.path))
-				w.f = nil
+				rotateAndRemove(w)
 			}
 		}
 		r = startGlob(t, filepath.Join(dir, "*.log"), r, nil)
 	}
+
 	for i, name := range []string{"a.log", "b.log"} {
 		r.wantLines(name, logtest.NumberedLines(0, logs[i].next)...)
 		t.Logf("%s: %d lines, %d rotations", name, logs[i].next, logs[i].rotations)
@@ -548,15 +622,23 @@ func TestGlobCheckReportsNoMatchOrTooManyFiles(t *testing.T) {
 	check := func(want string) {
 		t.Helper()
 		err := NewGlob(pattern, GlobOptions{MaxFiles: 2}).Check()
-		if (err == nil) != (want == "") || err != nil && !strings.Contains(hint.Text(err), want) {
-			t.Errorf("%v, want %q", err, want)
+		switch {
+		case want == "" && err != nil:
+			t.Errorf("Check() = %v, want nil", err)
+		case want != "" && err == nil:
+			t.Errorf("Check() = nil, want an error with %q", want)
+		case want != "":
+			logtest.WantContains(t, "error of Check", hint.Text(err), want)
 		}
 	}
+
 	check("no file matches")
+
 	for _, name := range []string{"mail.log", "mail.log.1", "mail.log.2.gz", "exim.log"} {
 		must(t, os.WriteFile(filepath.Join(dir, name), []byte("x\n"), 0o600))
 	}
 	check("")
+
 	must(t, os.WriteFile(filepath.Join(dir, "dovecot.log"), []byte("x\n"), 0o600))
 	check("too many files (1 over the limit of 2)")
 }

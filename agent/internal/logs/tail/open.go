@@ -11,7 +11,6 @@ import (
 	"os/user"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
@@ -55,11 +54,13 @@ func OpenRegular(path string) (*os.File, *syscall.Stat_t, error) {
 	if err != nil {
 		return nil, nil, permissionHint(path, err)
 	}
+
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, nil, permissionHint(path, err)
 	}
-	if fi, err = f.Stat(); err == nil {
+	fi, err = f.Stat()
+	if err == nil {
 		err = checkRegular(path, fi)
 	}
 	if err != nil {
@@ -77,12 +78,15 @@ func checkRegular(path string, fi fs.FileInfo) error {
 	case mode.IsRegular():
 		return nil
 	case mode.IsDir():
-		return hint.New("specify a file in the directory, such as "+filepath.Join(path, "mail.log"), "cannot follow %s: is a directory, %w", path, errNotRegular)
+		return hint.New("specify a file in the directory, such as "+filepath.Join(path, "mail.log"),
+			"cannot follow %s: is a directory, %w", path, errNotRegular)
 	case mode&fs.ModeNamedPipe != 0:
-		return hint.New("configure the syslog daemon to write a file, or use the journal; lines from a pipe cannot be reread after a crash",
+		return hint.New("configure the syslog daemon to write a file, or use the journal; "+
+			"lines from a pipe cannot be reread after a crash",
 			"cannot follow %s: is a named pipe, %w", path, errNotRegular)
 	default:
-		return hint.New("specify a log file, or use the journal", "cannot follow %s: is a device or socket, %w", path, errNotRegular)
+		return hint.New("specify a log file, or use the journal",
+			"cannot follow %s: is a device or socket, %w", path, errNotRegular)
 	}
 }
 
@@ -91,8 +95,11 @@ func permissionHint(path string, err error) error {
 	if !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	return hint.New(fmt.Sprintf("to make %s readable, add the agent's user to group %s, or run the agent as root", path, cmp.Or(FileGroup(path), "adm")),
-		"cannot follow %s: %w", path, err)
+
+	group := cmp.Or(FileGroup(path), "adm")
+	remedy := fmt.Sprintf("to make %s readable, add the agent's user to group %s, or run the agent as root",
+		path, group)
+	return hint.New(remedy, "cannot follow %s: %w", path, err)
 }
 
 // FileGroup returns the name or ID of the group that owns a file, or "" if that is the root group.
@@ -105,6 +112,7 @@ func FileGroup(path string) string {
 	if !ok || st.Gid == 0 {
 		return ""
 	}
+
 	gid := strconv.FormatUint(uint64(st.Gid), 10)
 	if g, err := user.LookupGroupId(gid); err == nil {
 		return g.Name
@@ -114,16 +122,18 @@ func FileGroup(path string) string {
 
 // newOpenFile opens path for reading from the start.
 func newOpenFile(path string) (*openFile, error) {
-	f, st, err := OpenRegular(path)
+	file, st, err := OpenRegular(path)
 	if err != nil {
 		return nil, err
 	}
-	s := &openFile{file: f, dev: uint64(st.Dev), ino: st.Ino}
-	if s.head, err = ReadHead(f); err != nil {
-		f.Close()
+
+	head, err := ReadHead(file)
+	if err != nil {
+		file.Close()
 		return nil, err
 	}
-	return s, nil
+	return &openFile{file: file, dev: uint64(st.Dev), ino: st.Ino, head: head}, nil
+
 }
 
 // ReadHead returns the first bytes of a file, which identify it and show its format.
@@ -137,38 +147,38 @@ func ReadHead(f *os.File) ([]byte, error) {
 }
 
 // readOffset returns the offset at which the next read starts.
-func (s *openFile) readOffset() int64 {
-	return s.pos + s.pendingBytes + int64(len(s.partialLine)) + s.skippedBytes
+func (f *openFile) readOffset() int64 {
+	return f.pos + f.pendingBytes + int64(len(f.partialLine)) + f.skippedBytes
 }
 
-func (s *openFile) position() stream.Position {
+func (f *openFile) position() stream.Position {
 	return stream.Position{
-		Dev:         s.dev,
-		Ino:         s.ino,
-		Offset:      s.pos,
-		N:           len(s.head),
-		Head:        stream.HeadHash(s.head),
-		Fingerprint: s.fingerprint.encode(),
+		Dev:         f.dev,
+		Ino:         f.ino,
+		Offset:      f.pos,
+		N:           len(f.head),
+		Head:        stream.HeadHash(f.head),
+		Fingerprint: f.fingerprint.encode(),
 	}
 }
 
 // hasPosition reports whether the saved read position p belongs to this file: the inode and the content match. The
 // device number is not compared, because on btrfs, NFS and overlayfs it changes with every boot.
-func (s *openFile) hasPosition(p stream.Position) bool { return s.ino == p.Ino && s.matchesContent(p) }
+func (f *openFile) hasPosition(p stream.Position) bool { return f.ino == p.Ino && f.matchesContent(p) }
 
 // matchesContent reports whether the file starts with the same bytes as the file of the saved read position p, and has
 // the same line before that position.
-func (s *openFile) matchesContent(p stream.Position) bool {
-	if !s.matchesHead(p) {
+func (f *openFile) matchesContent(p stream.Position) bool {
+	if !f.matchesHead(p) {
 		return false
 	}
-	fi, err := s.file.Stat()
-	return err == nil && fi.Size() >= p.Offset && decodeFingerprint(p.Fingerprint).endsIn(s.file)
+	fi, err := f.file.Stat()
+	return err == nil && fi.Size() >= p.Offset && decodeFingerprint(p.Fingerprint).endsIn(f.file)
 }
 
 // matchesHead reports whether the file's first bytes match the hash in the saved read position p.
-func (s *openFile) matchesHead(p stream.Position) bool {
-	return len(s.head) >= p.N && stream.HeadHash(s.head[:p.N]) == p.Head
+func (f *openFile) matchesHead(p stream.Position) bool {
+	return len(f.head) >= p.N && stream.HeadHash(f.head[:p.N]) == p.Head
 }
 
 // readValidity describes whether bytes just read from a log can be used. A file can be truncated at any moment, and can
@@ -183,137 +193,151 @@ const (
 
 // validateRead checks whether the file was truncated or edited, and returns its size. It must be called after n bytes
 // were read at readOffset and before they are used.
-func (s *openFile) validateRead(n int) (readValidity, int64, error) {
-	fi, err := s.file.Stat()
+func (f *openFile) validateRead(n int) (readValidity, int64, error) {
+	fi, err := f.file.Stat()
 	if err != nil {
 		return readValid, 0, err
 	}
-	if fi.Size() < s.readOffset()+int64(n) {
+	if fi.Size() < f.readOffset()+int64(n) {
 		return readThenTruncated, fi.Size(), nil
 	}
-	head, err := ReadHead(s.file)
+
+	head, err := ReadHead(f.file)
 	if err != nil {
 		return readValid, 0, err
 	}
-	if !bytes.HasPrefix(head, s.head) || n > 0 && !s.fingerprint.endsIn(s.file) {
+	if !bytes.HasPrefix(head, f.head) {
 		return readReplaced, fi.Size(), nil
 	}
-	s.head = head
+	if n > 0 && !f.fingerprint.endsIn(f.file) {
+		return readReplaced, fi.Size(), nil
+	}
+
+	f.head = head
 	return readValid, fi.Size(), nil
 }
 
+// minHoleSize is the number of consecutive NUL bytes after which skipNULs assumes a hole. It is one file system block.
+const minHoleSize = 4096
+
 // skipNULs drops NUL bytes at the start of a line. They come from the hole that a writer without O_APPEND leaves after
 // its file is truncated. Large holes are skipped without being read.
-func (s *openFile) skipNULs(b []byte) []byte {
-	if len(s.partialLine) > 0 || s.skippedBytes > 0 || s.pendingBytes > 0 || len(b) == 0 || b[0] != 0 {
+func (f *openFile) skipNULs(b []byte) []byte {
+	isWithinLine := len(f.partialLine) > 0 || f.skippedBytes > 0 || f.pendingBytes > 0
+	if isWithinLine || len(b) == 0 || b[0] != 0 {
 		return b
 	}
+
 	rest := bytes.TrimLeft(b, "\x00")
-	s.pos += int64(len(b) - len(rest))
-	if len(rest) == 0 && len(b) >= 4096 {
-		if data, err := unix.Seek(int(s.file.Fd()), s.pos, unix.SEEK_DATA); err == nil && data > s.pos {
-			s.pos = data
+	f.pos += int64(len(b) - len(rest))
+	if len(rest) == 0 && len(b) >= minHoleSize {
+		data, err := unix.Seek(int(f.file.Fd()), f.pos, unix.SEEK_DATA)
+		if err == nil && data > f.pos {
+			f.pos = data
 		}
 	}
 	return rest
 }
 
 // appendPartial appends b to the incomplete line.
-func (s *openFile) appendPartial(b []byte) {
-	free := stream.MaxLine - len(s.partialLine)
+func (f *openFile) appendPartial(b []byte) {
+	free := stream.MaxLine - len(f.partialLine)
 	if len(b) > free {
-		s.skippedBytes += int64(len(b) - free)
+		f.skippedBytes += int64(len(b) - free)
 		b = b[:free]
 	}
-	s.partialLine = append(s.partialLine, b...)
+	f.partialLine = append(f.partialLine, b...)
 }
 
 // nextLine splits the first line off b, which was read at readOffset. size is the line's length in the file, including
 // the newline, and is to be passed to advance. If b has no newline, ok is false and b is buffered.
-func (s *openFile) nextLine(b []byte) (line, rest []byte, size int64, ok bool) {
+func (f *openFile) nextLine(b []byte) (line, rest []byte, size int64, ok bool) {
 	i := bytes.IndexByte(b, '\n')
 	if i < 0 {
-		s.appendPartial(b)
+		f.appendPartial(b)
 		return nil, nil, 0, false
 	}
+
 	line = b[:i]
 	size = int64(i) + 1
-	if len(s.partialLine) > 0 || i > stream.MaxLine {
-		s.appendPartial(line)
-		line = s.partialLine
-		size = int64(len(s.partialLine)) + s.skippedBytes + 1
+	if len(f.partialLine) > 0 || i > stream.MaxLine {
+		f.appendPartial(line)
+		line = f.partialLine
+		size = int64(len(f.partialLine)) + f.skippedBytes + 1
 	}
-	if s.pos == 0 {
-		s.startsWithCRLines = hasInnerCR(line)
+	if f.pos == 0 {
+		f.startsWithCRLines = hasInnerCR(line)
 	}
 	return line, b[i+1:], size, true
 }
 
 // hasCRLineEnds reports whether lines end in CR alone, either at the start of the file or after its last LF. A CR
 // elsewhere may come from a client, which is also why it is not accepted as a line end: the client could forge lines.
-func (s *openFile) hasCRLineEnds() bool { return s.startsWithCRLines || hasInnerCR(s.partialLine) }
+func (f *openFile) hasCRLineEnds() bool { return f.startsWithCRLines || hasInnerCR(f.partialLine) }
 
 // hasInnerCR reports whether line contains a CR that is followed by more text.
 func hasInnerCR(line []byte) bool { return bytes.IndexByte(bytes.TrimRight(line, "\r"), '\r') >= 0 }
 
 // advance moves pos past a line of size bytes and reports whether the line was truncated.
-func (s *openFile) advance(size int64) (cut bool) {
-	cut = s.skippedBytes > 0
-	s.pos = s.pos + s.pendingBytes + size
-	s.pendingBytes = 0
-	s.partialLine = s.partialLine[:0]
-	s.skippedBytes = 0
-	return cut
+func (f *openFile) advance(size int64) (truncated bool) {
+	truncated = f.skippedBytes > 0
+	f.pos += f.pendingBytes + size
+	f.pendingBytes = 0
+	f.partialLine = f.partialLine[:0]
+	f.skippedBytes = 0
+	return truncated
 }
 
 // recordFormat returns the format of the file, which must contain at least one line.
-func (s *openFile) recordFormat() record.Format {
-	if s.format == nil {
-		s.format = new(record.Detect(s.head))
+func (f *openFile) recordFormat() record.Format {
+	if f.format == nil {
+		f.format = new(record.Detect(f.head))
 	}
-	return *s.format
+	return *f.format
 }
 
 // advancePending moves the read offset past a container log record while a line is still incomplete. It leaves pos
 // unchanged, so that the checkpoint stays before the record and a restart rereads it.
-func (s *openFile) advancePending(size int64) {
-	s.pendingBytes += size
-	s.partialLine = s.partialLine[:0]
-	s.skippedBytes = 0
+func (f *openFile) advancePending(size int64) {
+	f.pendingBytes += size
+	f.partialLine = f.partialLine[:0]
+	f.skippedBytes = 0
 }
 
-func (s *openFile) close() { s.file.Close() }
+func (f *openFile) close() { f.file.Close() }
 
 // seekToLastLineEnd moves to the end of the last complete line before offset size.
-func (s *openFile) seekToLastLineEnd(size int64) error {
-	tail := make([]byte, min(size, stream.MaxLine))
-	n, err := s.file.ReadAt(tail, size-int64(len(tail)))
+func (f *openFile) seekToLastLineEnd(size int64) error {
+	buf := make([]byte, min(size, stream.MaxLine))
+	start := size - int64(len(buf))
+	n, err := f.file.ReadAt(buf, start)
 	if err != nil && err != io.EOF {
 		return err
 	}
-	s.pos = size - int64(len(tail)) + int64(bytes.LastIndexByte(tail[:n], '\n')) + 1
+	f.pos = start + int64(bytes.LastIndexByte(buf[:n], '\n')) + 1
 	return nil
 }
 
 // seekToLastBytes moves to the first line that starts within the last n bytes.
-func (s *openFile) seekToLastBytes(n int64) error {
-	fi, err := s.file.Stat()
+func (f *openFile) seekToLastBytes(n int64) error {
+	fi, err := f.file.Stat()
 	if err != nil || fi.Size() <= n {
 		return err
 	}
+
 	start := fi.Size() - n - 1 // start one byte early: a newline there means that a line starts at size-n
 	buf := make([]byte, 64<<10)
 	for start < fi.Size() {
-		k, err := s.file.ReadAt(buf, start)
-		if i := strings.IndexByte(string(buf[:k]), '\n'); i >= 0 {
-			s.pos = start + int64(i) + 1
+		size, err := f.file.ReadAt(buf, start)
+		if i := bytes.IndexByte(buf[:size], '\n'); i >= 0 {
+			f.pos = start + int64(i) + 1
 			return nil
 		}
-		start += int64(k)
+		start += int64(size)
 		if err != nil {
 			break
 		}
 	}
-	s.pos = fi.Size() - n // the last n bytes contain no newline
+	f.pos = fi.Size() - n // the last n bytes contain no newline
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"slices"
 	"syscall"
 	"time"
 
@@ -16,12 +17,16 @@ import (
 // errRotationInProgress means that files are being renamed right now. The next poll may see a consistent state.
 var errRotationInProgress = errors.New("log rotation in progress")
 
+// maxRenameRetries limits how often a search for files is repeated because they were renamed during the search.
+const maxRenameRetries = 10
+
 // checkRotation checks whether the path still refers to the current file, and otherwise opens the files that have been
 // written since. switched reports whether there is more to read.
 func (fo *follower) checkRotation() (switched bool, err error) {
-	for range 10 {
+	for range maxRenameRetries {
 		started := time.Now()
-		if switched, err = fo.checkRotationOnce(started); err == nil {
+		switched, err = fo.checkRotationOnce(started)
+		if err == nil {
 			fo.lastRotationCheck = started
 		}
 		if err != errRotationInProgress {
@@ -31,6 +36,7 @@ func (fo *follower) checkRotation() (switched bool, err error) {
 	return false, nil // a rotation is still in progress; its last rename will trigger another poll
 }
 
+// checkRotationOnce is one attempt of checkRotation. It returns errRotationInProgress if the attempt must be repeated.
 func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) {
 	fi, err := os.Stat(fo.path)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
@@ -43,14 +49,17 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 	if fo.isAlreadyOpen(fi.Sys().(*syscall.Stat_t)) {
 		return false, nil
 	}
+
+	// Open the new file before listing the rotated ones, so that the list has all files that precede it.
 	next, err := newOpenFile(fo.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, errRotationInProgress // the file was rotated again just now
+	}
 	if err != nil {
-		if errors.Is(err, fs.ErrNotExist) {
-			return false, errRotationInProgress // the file was rotated again just now
-		}
 		return false, err
 	}
 	fo.runTestHook()
+
 	nextIno := next.ino
 	skip := fo.openInodes()
 	if skip[nextIno] { // an open file was moved back to the path just now
@@ -60,27 +69,30 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 	skip[nextIno] = true
 	between := fo.rotatedSince(skip)
 	fo.runTestHook()
-	first := len(fo.files) == 0 && fo.unreadSince.IsZero()
-	if first && fo.freshStart {
+
+	isFirstFile := len(fo.files) == 0 && fo.unreadSince.IsZero()
+	if isFirstFile && fo.freshStart {
 		if err := next.seekToLastBytes(fo.opts.MaxBackfill); err != nil {
 			next.close()
 			return false, err
 		}
 	}
 	fo.seekToFinalPosition(next) // the file may be an old one that was moved back
+
 	if len(next.head) == 0 {
 		// logrotate has created the new log file, but the mail server still writes to the old one. The new file is not
 		// followed yet, because a checkpoint identifies a file by its first bytes and it has none.
 		next.close()
-		if first {
+		if isFirstFile {
 			fo.unreadSince = now
 			fo.freshStart = false
 		}
 		next = nil
 	}
+
 	// If the log was rotated again after the current file was opened, the list of rotated files may include newer ones,
 	// so start over.
-	if now, err := statInode(fo.path); err != nil || now != nextIno {
+	if ino, err := statInode(fo.path); err != nil || ino != nextIno {
 		if next != nil {
 			next.close()
 		}
@@ -93,15 +105,18 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 func (fo *follower) checkRotationWhileMissing(now time.Time) (switched bool, err error) {
 	fo.freshStart = false
 	fo.fileMissing = true
+
 	if len(fo.files) == 0 {
 		if fo.unreadSince.IsZero() { // record the time, because the next file may be rotated before a poll sees it
 			fo.unreadSince = now
 		}
-		if switched, err = fo.addFiles(fo.rotatedSince(nil), nil); !switched && err == nil {
+		switched, err = fo.addFiles(fo.rotatedSince(nil), nil)
+		if !switched && err == nil {
 			fo.reportMissing()
 		}
 		return switched, err
 	}
+
 	fo.Status.Update(func(s *stream.Status) {
 		s.Detail = "file was moved or deleted; waiting for " + fo.path + " to be recreated"
 	})
@@ -112,18 +127,19 @@ func (fo *follower) checkRotationWhileMissing(now time.Time) (switched bool, err
 
 // isAlreadyOpen reports whether the file at the log's path is already being read. If it is a rotated file that was
 // renamed back to that path, it becomes the current file.
-func (fo *follower) isAlreadyOpen(at *syscall.Stat_t) bool {
-	for i, s := range fo.files {
-		if at.Ino != s.ino || uint64(at.Dev) != s.dev {
+func (fo *follower) isAlreadyOpen(st *syscall.Stat_t) bool {
+	for i, f := range fo.files {
+		if st.Ino != f.ino || uint64(st.Dev) != f.dev {
 			continue
 		}
+
 		if i < len(fo.files)-1 {
-			for _, o := range fo.files[i+1:] {
-				o.rotatedAt = time.Now()
-				o.drained = false
+			for _, newer := range fo.files[i+1:] {
+				newer.rotatedAt = time.Now()
+				newer.drained = false
 			}
-			fo.files = append(append(fo.files[:i:i], fo.files[i+1:]...), s)
-			s.rotatedAt = time.Time{}
+			fo.files = append(slices.Delete(fo.files, i, i+1), f)
+			f.rotatedAt = time.Time{}
 			fo.dirty = true
 		}
 		return true
@@ -133,25 +149,27 @@ func (fo *follower) isAlreadyOpen(at *syscall.Stat_t) bool {
 
 // openInodes returns the inodes of the files being read.
 func (fo *follower) openInodes() map[uint64]bool {
-	m := map[uint64]bool{}
-	for _, s := range fo.files {
-		m[s.ino] = true
+	inodes := map[uint64]bool{}
+	for _, f := range fo.files {
+		inodes[f.ino] = true
 	}
-	return m
+	return inodes
 }
 
 // rotatedSince returns the files that were rotated after the open files, or after the checkpoint, oldest first. It
 // includes empty files as long as they may still be written to.
 func (fo *follower) rotatedSince(skip map[uint64]bool) []rotatedFile {
 	idleCutoff := time.Now().Add(-fo.opts.Linger)
-	list := listRotated(oldlogs.Locations(fo.path), false)
+	list := listRotated(oldlogs.Locations(fo.path), rotatedNames)
+
 	if n := len(fo.files); n > 0 {
-		newer := newerThan(list, fo.files[n-1].ino, fo.lastRotationCheck)
-		later := changedSince(fo.unreadSince)
+		isNewer := newerThan(list, fo.files[n-1].ino, fo.lastRotationCheck)
+		isUnread := changedSince(fo.unreadSince)
 		return filterRotated(list, idleCutoff, skip, func(r rotatedFile) bool {
-			return newer(r) && (fo.unreadSince.IsZero() || later(r))
+			return isNewer(r) && (fo.unreadSince.IsZero() || isUnread(r))
 		})
 	}
+
 	if fo.unreadSince.IsZero() {
 		return nil
 	}
@@ -169,46 +187,25 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 			return false, nil
 		}
 	}
+
 	if cut := len(between) - maxRotatedFiles; cut > 0 {
-		fo.Log.Warn("too many rotated files since the last checkpoint; skipping the oldest", "input", fo.InputID, "skipped", cut)
+		fo.Log.Warn("too many rotated files since the last checkpoint; skipping the oldest",
+			"input", fo.InputID, "skipped", cut)
 		between = between[cut:]
 	}
-	var opened []*openFile
-	for _, r := range between {
-		s, err := newOpenFile(r.path)
-		if errors.Is(err, fs.ErrNotExist) || err == nil && s.ino != r.ino { // the file was renamed before it could be opened
-			for _, o := range append(opened, next, s) {
-				if o != nil {
-					o.close()
-				}
-			}
-			return false, errRotationInProgress
-		}
-		if err != nil {
-			fo.Log.Warn("cannot read rotated log; skipping it", "input", fo.InputID, "error", err)
-			continue
-		}
-		if fo.isCopyOfOpenFile(s, next) { // the original is being read anyway
-			s.close()
-			continue
-		}
-		fo.seekToFinalPosition(s)
-		_, s.rotatedAt = changeTimes(s)
-		opened = append(opened, s)
-		fo.runTestHook()
-	}
-	if next != nil {
-		opened = append(opened, next)
-	}
-	if len(opened) == 0 {
-		return false, nil
+
+	opened, err := fo.openRotated(between, next)
+	if err != nil || len(opened) == 0 {
+		return false, err
 	}
 	if fo.rotationChecked {
-		for _, s := range opened { // these files had no content when the previous poll started
-			s.unreadSince = fo.prevPollStart
+		for _, f := range opened { // these files had no content when the previous poll started
+			f.unreadSince = fo.prevPollStart
 		}
 	}
 	fo.setPredecessor(opened)
+
+	// The file that was the newest so far starts to linger.
 	if n := len(fo.files); n > 0 {
 		cur := fo.files[n-1]
 		cur.drained = false
@@ -220,10 +217,47 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 			_, cur.rotatedAt = changeTimes(cur)
 		}
 	}
+
 	fo.files = append(fo.files, opened...)
 	fo.freshStart = false
 	fo.unreadSince = time.Time{}
 	return true, nil
+}
+
+// openRotated opens the rotated files that need to be read, and returns them followed by next, if that is not nil. If
+// one of them has been renamed since it was listed, openRotated closes them all and returns errRotationInProgress.
+func (fo *follower) openRotated(list []rotatedFile, next *openFile) ([]*openFile, error) {
+	var opened []*openFile
+	for _, r := range list {
+		f, err := newOpenFile(r.path)
+		isOtherFile := err == nil && f.ino != r.ino
+		if isOtherFile || errors.Is(err, fs.ErrNotExist) {
+			for _, other := range append(opened, next, f) {
+				if other != nil {
+					other.close()
+				}
+			}
+			return nil, errRotationInProgress
+		}
+		if err != nil {
+			fo.Log.Warn("cannot read rotated log; skipping it", "input", fo.InputID, "error", err)
+			continue
+		}
+		if fo.isCopyOfOpenFile(f, next) { // the original is being read anyway
+			f.close()
+			continue
+		}
+
+		fo.seekToFinalPosition(f)
+		_, f.rotatedAt = changeTimes(f)
+		opened = append(opened, f)
+		fo.runTestHook()
+	}
+
+	if next != nil {
+		opened = append(opened, next)
+	}
+	return opened, nil
 }
 
 // setPredecessor prepares newly opened files for the comparison with the file that was the newest one so far.
@@ -233,98 +267,90 @@ func (fo *follower) setPredecessor(opened []*openFile) {
 	if n := len(fo.files); p == nil && n > 0 {
 		p = fo.files[n-1].asPredecessor()
 	}
-	for _, s := range opened {
-		s.loadFingerprint(fo.opts.ParseTimestamp)
+
+	for _, f := range opened {
+		f.loadFingerprint(fo.opts.ParseTimestamp)
 		if p != nil {
-			s.predecessor = &predecessor{file: p.file, at: p.at}
+			f.predecessor = &predecessor{file: p.file, at: p.at}
 		}
 	}
 }
 
-// isCopyOfOpenFile reports whether s starts with the same bytes as an open file or as next, the new file at the log's
-// path. If so, s is logrotate's copy of a file that is about to be truncated.
-func (fo *follower) isCopyOfOpenFile(s, next *openFile) bool {
-	for _, o := range append(fo.files[:len(fo.files):len(fo.files)], next) {
+// isCopyOfOpenFile reports whether f starts with the same bytes as an open file or as next, the new file at the log's
+// path. If so, f is logrotate's copy of a file that is about to be truncated.
+func (fo *follower) isCopyOfOpenFile(f, next *openFile) bool {
+	isOriginal := func(other *openFile) bool {
 		// The copy may still be incomplete, so a common prefix is enough.
-		if o != nil && o != s && len(s.head) > 0 && len(o.head) >= len(s.head) && bytes.HasPrefix(o.head, s.head) {
-			return true
-		}
+		return other != nil && other != f && bytes.HasPrefix(other.head, f.head)
 	}
-	return false
+	return len(f.head) > 0 && (isOriginal(next) || slices.ContainsFunc(fo.files, isOriginal))
 }
 
 // recordFinalPosition remembers where reading stopped in a rotated file.
-func (fo *follower) recordFinalPosition(s *openFile) {
-	if len(s.head) == 0 {
+func (fo *follower) recordFinalPosition(f *openFile) {
+	if len(f.head) == 0 {
 		return
 	}
 	if len(fo.finalPositions) == maxRotatedFiles {
-		fo.finalPositions = append(fo.finalPositions[:0], fo.finalPositions[1:]...)
+		fo.finalPositions = slices.Delete(fo.finalPositions, 0, 1)
 	}
-	fo.finalPositions = append(fo.finalPositions, s.position())
+	fo.finalPositions = append(fo.finalPositions, f.position())
 }
 
 // recordOldFileEnds remembers the end positions of the rotated files that are not read at startup. If such a file is
 // appended to later, it is read from that position.
 func (fo *follower) recordOldFileEnds() {
-	list := filterRotated(listRotated(oldlogs.Locations(fo.path), false), time.Time{}, fo.openInodes(), func(r rotatedFile) bool { return r.size > 0 })
+	all := listRotated(oldlogs.Locations(fo.path), rotatedNames)
+	list := filterRotated(all, time.Time{}, fo.openInodes(), func(r rotatedFile) bool { return r.size > 0 })
 	for _, r := range list[max(0, len(list)-maxRotatedFiles):] {
-		s, err := newOpenFile(r.path)
+		f, err := newOpenFile(r.path)
 		if err != nil {
 			continue
 		}
-		if s.ino == r.ino && !fo.isCopyOfOpenFile(s, nil) && s.seekToLastLineEnd(r.size) == nil {
-			fo.recordFinalPosition(s)
+		if f.ino == r.ino && !fo.isCopyOfOpenFile(f, nil) && f.seekToLastLineEnd(r.size) == nil {
+			fo.recordFinalPosition(f)
 		}
-		s.close()
+		f.close()
 	}
 }
 
-// seekToFinalPosition moves s to where reading previously stopped in the same file, or in the file of which s is a
+// seekToFinalPosition moves f to where reading previously stopped in the same file, or in the file of which f is a
 // copy.
-func (fo *follower) seekToFinalPosition(s *openFile) {
+func (fo *follower) seekToFinalPosition(f *openFile) {
 	for _, p := range fo.finalPositions {
-		if s.matchesContent(p) {
-			s.pos = max(s.pos, p.Offset)
+		if f.matchesContent(p) {
+			f.pos = max(f.pos, p.Offset)
 		}
 	}
 }
 
-// handleTruncation closes fo.files[i], which was truncated or overwritten, and switches to logrotate's copy of it if
-// there is one. It reports whether there is now a file to read at index i.
-func (fo *follower) handleTruncation(i int) (more bool, err error) {
-	s := fo.files[i]
-	fo.dirty = true
-	s.fingerprint.updateTimes(s.head, fo.opts.ParseTimestamp)
+// handleTruncation closes fo.files[i], which was truncated or overwritten. If there is a copy of it that logrotate
+// made, that takes its place in fo.files. checkRotation opens the remaining files.
+func (fo *follower) handleTruncation(i int) {
+	f := fo.files[i]
+	f.fingerprint.updateTimes(f.head, fo.opts.ParseTimestamp)
 	if i < len(fo.files)-1 { // a file that was rotated and then emptied is finished
-		fo.recordFinalPosition(s)
-		s.close()
-		fo.files = append(fo.files[:i], fo.files[i+1:]...)
-		return true, nil
+		fo.recordFinalPosition(f)
+		fo.removeFile(i)
+		return
 	}
+
 	fo.Log.Info("log file truncated or overwritten; reopening it", "input", fo.InputID)
-	used := map[uint64]bool{}
-	for _, o := range fo.files {
-		used[o.ino] = true
-	}
-	p := s.position()
-	fo.predecessor = cmp.Or(s.predecessor, s.asPredecessor())
-	s.close()
+	used := fo.openInodes()
+	p := f.position()
+	fo.predecessor = cmp.Or(f.predecessor, f.asPredecessor())
+	fo.removeFile(i)
 	fo.decoder.ForgetPending() // incomplete container lines will be reread from position p
-	fo.files = fo.files[:i]
 	fo.runTestHook()
-	if rest := findCopy(oldlogs.Locations(fo.path), p, used); rest != nil {
+
+	if copied := findCopy(oldlogs.Locations(fo.path), p, used); copied != nil {
 		// The copy lingers like any rotated file. If it were closed before an older one, a restart would read it again.
-		rest.pos = p.Offset
-		rest.rotatedAt = time.Now()
-		rest.fingerprint = s.fingerprint
+		copied.pos = p.Offset
+		copied.rotatedAt = time.Now()
+		copied.fingerprint = f.fingerprint
 		fo.predecessor = nil
-		fo.files = append(fo.files, rest)
+		fo.files = append(fo.files, copied)
 	} else if i == 0 {
-		fo.unreadSince = fo.prevPollStart
-		if fo.lastRotationCheck.Before(fo.unreadSince) {
-			fo.unreadSince = fo.lastRotationCheck
-		}
+		fo.unreadSince = earlier(fo.prevPollStart, fo.lastRotationCheck)
 	}
-	return len(fo.files) > i, nil // checkRotation opens the remaining files
 }

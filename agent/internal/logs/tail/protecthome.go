@@ -15,14 +15,15 @@ var protectedHomeDirs = []string{"/home", "/root", "/run/user"}
 // symbolic link. Otherwise it returns "".
 func ProtectedHomeDir(path string) string {
 	for dir := path; ; dir = filepath.Dir(dir) {
-		real, err := filepath.EvalSymlinks(dir)
+		resolved, err := filepath.EvalSymlinks(dir)
 		if err != nil && dir != "/" {
 			continue // the path does not exist yet, so try its parent
 		}
-		for _, p := range []string{path, real} {
-			for _, h := range protectedHomeDirs {
-				if p == h || strings.HasPrefix(p, h+"/") {
-					return h
+
+		for _, p := range []string{path, resolved} {
+			for _, home := range protectedHomeDirs {
+				if p == home || strings.HasPrefix(p, home+"/") {
+					return home
 				}
 			}
 		}
@@ -32,8 +33,8 @@ func ProtectedHomeDir(path string) string {
 
 // ProtectHomeHint explains how to give the service access to a directory that ProtectHome hides.
 func ProtectHomeHint(home string) string {
-	return fmt.Sprintf("ProtectHome=yes in the systemd unit hides %s from the agent; move the log elsewhere, or run `systemctl edit mxshield-agent` and add ProtectHome=read-only under [Service]",
-		home)
+	return fmt.Sprintf("ProtectHome=yes in the systemd unit hides %s from the agent; move the log elsewhere, "+
+		"or run `systemctl edit mxshield-agent` and add ProtectHome=read-only under [Service]", home)
 }
 
 // hiddenHome returns /home, /root or /run/user if path lies in that directory and the directory appears empty to this

@@ -17,58 +17,73 @@ import (
 
 // drainAll reads every open file to its end, oldest first. It closes rotated files that have been idle for Linger.
 func (fo *follower) drainAll(ctx context.Context) error {
-	for i := 0; i < len(fo.files); i++ {
-		s := fo.files[i]
-		if len(s.head) == 0 && i < len(fo.files)-1 { // the file was empty when opened; it may be logrotate's copy
-			var err error
-			if s.head, err = ReadHead(s.file); err != nil {
-				return fmt.Errorf("read %s: %w", fo.path, err)
-			}
-			if fo.isCopyOfOpenFile(s, nil) {
-				s.close()
-				fo.files = append(fo.files[:i], fo.files[i+1:]...)
-				fo.dirty = true
-				i--
-				continue
-			}
-		}
-		// Check for idleness before reading, so that a rotated file is closed only after one more read has found
-		// nothing.
-		expired := i < len(fo.files)-1 && !s.rotatedAt.IsZero() && time.Since(stream.Later(s.rotatedAt, s.lastGrowth)) > fo.opts.Linger
-		from := s.readOffset()
-		cut, err := fo.drain(ctx, s)
+	for i := 0; i < len(fo.files); {
+		removed, err := fo.drainFile(ctx, i)
 		if err != nil {
 			return err
 		}
-		if cut {
-			more, err := fo.handleTruncation(i)
-			if err != nil {
-				return err
-			}
-			if more {
-				i--
-			}
-			continue
+		if !removed {
+			i++
 		}
-		if !expired || s.readOffset() != from {
-			continue
-		}
-		if len(s.partialLine) > 0 { // the last line has no newline and will never get one
-			size := int64(len(s.partialLine)) + s.skippedBytes
-			if err := fo.addLine(ctx, s, s.partialLine, size); err != nil {
-				return err
-			}
-		}
-		fo.recordFinalPosition(s)
-		if fo.opts.onFileClosed != nil && len(s.head) > 0 {
-			fo.opts.onFileClosed(s.position())
-		}
-		s.close()
-		fo.files = append(fo.files[:i], fo.files[i+1:]...)
-		fo.dirty = true
-		i--
 	}
 	return nil
+}
+
+// drainFile reads fo.files[i] to its end. It reports whether it has removed the file from fo.files, so that another
+// file may now be at that index.
+func (fo *follower) drainFile(ctx context.Context, i int) (removed bool, err error) {
+	f := fo.files[i]
+	isRotated := i < len(fo.files)-1
+
+	// A rotated file that was empty when it was opened may turn out to be logrotate's copy.
+	if isRotated && len(f.head) == 0 {
+		f.head, err = ReadHead(f.file)
+		if err != nil {
+			return false, fmt.Errorf("read %s: %w", fo.path, err)
+		}
+		if fo.isCopyOfOpenFile(f, nil) {
+			fo.removeFile(i)
+			return true, nil
+		}
+	}
+
+	// Check for idleness before reading, so that a rotated file is closed only after one more read has found nothing.
+	idleSince := stream.Later(f.rotatedAt, f.lastGrowth)
+	expired := isRotated && !f.rotatedAt.IsZero() && time.Since(idleSince) > fo.opts.Linger
+	from := f.readOffset()
+
+	truncated, err := fo.drain(ctx, f)
+	if err != nil {
+		return false, err
+	}
+	if truncated {
+		fo.handleTruncation(i)
+		return true, nil
+	}
+	if !expired || f.readOffset() != from {
+		return false, nil
+	}
+
+	// The file is finished. If its last line has no newline, it will never get one.
+	if len(f.partialLine) > 0 {
+		size := int64(len(f.partialLine)) + f.skippedBytes
+		if err := fo.addLine(ctx, f, f.partialLine, size); err != nil {
+			return false, err
+		}
+	}
+	fo.recordFinalPosition(f)
+	if fo.opts.onFileClosed != nil && len(f.head) > 0 {
+		fo.opts.onFileClosed(f.position())
+	}
+	fo.removeFile(i)
+	return true, nil
+}
+
+// removeFile closes fo.files[i] and removes it from the next checkpoint.
+func (fo *follower) removeFile(i int) {
+	fo.files[i].close()
+	fo.files = slices.Delete(fo.files, i, i+1)
+	fo.dirty = true
 }
 
 // readBufferPool holds the read buffers. Even with thousands of files, only a few are read at a time.
@@ -77,87 +92,98 @@ var readBufferPool = sync.Pool{New: func() any {
 	return &b
 }}
 
-// drain reads s up to its current size. truncated reports whether s must be reread from its start.
-func (fo *follower) drain(ctx context.Context, s *openFile) (truncated bool, err error) {
+// maxLingeringFiles is the number of open files at which writes no longer keep a rotated file open.
+const maxLingeringFiles = 16
+
+// drain reads f up to its current size. truncated reports whether f must be reread from its start.
+func (fo *follower) drain(ctx context.Context, f *openFile) (truncated bool, err error) {
 	defer func() {
 		if err == nil {
-			s.drained = true
+			f.drained = true
 		}
 	}()
+
 	chunk := fo.readBuf
 	if chunk == nil {
-		lent := readBufferPool.Get().(*[]byte)
-		defer readBufferPool.Put(lent)
-		chunk = *lent
+		pooled := readBufferPool.Get().(*[]byte)
+		defer readBufferPool.Put(pooled)
+		chunk = *pooled
 	}
-	if s.predecessor != nil {
-		state, _, err := s.validateRead(0)
+
+	// A file that has replaced another is not read until the lines that they share have been skipped.
+	if f.predecessor != nil {
+		state, _, err := f.validateRead(0)
 		if err == nil && state == readValid {
-			err = fo.skipCopiedLines(s)
+			err = fo.skipCopiedLines(f)
 		}
 		if err != nil {
 			return false, fmt.Errorf("read %s: %w", fo.path, err)
 		}
-		if s.predecessor != nil {
+		if f.predecessor != nil {
 			return state != readValid, nil
 		}
 	}
-	limit := int64(-1)
-	since := s.unreadSince
+
+	limit := int64(-1) // size at the first read; a fast writer must not keep the loop going
+	since := f.unreadSince
 	started := time.Now()
 	for {
 		fo.runTestHook()
-		n, err := s.file.ReadAt(chunk, s.readOffset())
+		n, err := f.file.ReadAt(chunk, f.readOffset())
 		if err != nil && err != io.EOF {
 			return false, fmt.Errorf("read %s: %w", fo.path, err)
 		}
-		state, size, err := s.validateRead(n)
+		state, size, err := f.validateRead(n)
 		if err != nil {
 			return false, fmt.Errorf("read %s: %w", fo.path, err)
 		}
 		if state == readReplaced {
 			return true, nil
 		}
+
 		if limit < 0 {
 			limit = size
 		}
-		if n > 0 && s.drained && !s.rotatedAt.IsZero() && len(fo.files) < 16 {
-			s.lastGrowth = time.Now()
+		isLateWrite := n > 0 && f.drained && !f.rotatedAt.IsZero()
+		if isLateWrite && len(fo.files) < maxLingeringFiles {
+			f.lastGrowth = time.Now()
 		}
 		fo.zoneDetector.RecordArrival(since, time.Now(), chunk[:n])
-		if err := fo.addLines(ctx, s, chunk[:n]); err != nil {
+		if err := fo.addLines(ctx, f, chunk[:n]); err != nil {
 			return false, err
 		}
+
 		if state == readThenTruncated {
 			return true, nil
 		}
-		if n == 0 || s.readOffset() >= limit {
-			s.unreadSince = started // any unread data was written after this call started
+		if n == 0 || f.readOffset() >= limit {
+			f.unreadSince = started // any unread data was written after this call started
 			return false, nil
 		}
 	}
 }
 
-// addLines adds the lines in b to the batch. b must directly follow the data that was previously read from s.
-func (fo *follower) addLines(ctx context.Context, s *openFile, b []byte) error {
+// addLines adds the lines in b to the batch. b must directly follow the data that was previously read from f.
+func (fo *follower) addLines(ctx context.Context, f *openFile, b []byte) error {
 	for len(b) > 0 {
-		before := s.pos
-		b = s.skipNULs(b)
-		if s.pos != before {
+		before := f.pos
+		b = f.skipNULs(b)
+		if f.pos != before {
 			fo.dirty = true
 			if len(b) == 0 {
 				return nil
 			}
 		}
-		line, rest, size, ok := s.nextLine(b)
+
+		line, rest, size, ok := f.nextLine(b)
 		if !ok {
 			return nil
 		}
-		if err := fo.addLine(ctx, s, line, size); err != nil {
+		if err := fo.addLine(ctx, f, line, size); err != nil {
 			return err
 		}
 		if size == int64(len(line))+1 { // the line was not truncated
-			s.fingerprint.add(line, s.readOffset())
+			f.fingerprint.add(line, f.readOffset())
 		}
 		b = rest
 	}
@@ -168,26 +194,26 @@ func (fo *follower) addLines(ctx context.Context, s *openFile, b []byte) error {
 // reread after a crash.
 const maxPendingBytes = 1 << 20
 
-// addLine decodes a line, adds it to the batch, and advances s past it.
-func (fo *follower) addLine(ctx context.Context, s *openFile, line []byte, size int64) error {
+// addLine decodes a line, adds it to the batch, and advances f past it.
+func (fo *follower) addLine(ctx context.Context, f *openFile, line []byte, size int64) error {
 	line = bytes.TrimSuffix(line, []byte("\r"))
-	format := s.recordFormat()
+	format := f.recordFormat()
 	if format == record.Plain {
 		zone := fo.zoneDetector.ZoneForLine(line)
 		if !fo.skipBefore.IsZero() && fo.isTooOld(line, zone) {
-			s.advance(size)
+			f.advance(size)
 			fo.dirty = true
 			return nil
 		}
-		return fo.appendToBatch(ctx, s, line, size, zone)
+		return fo.appendToBatch(ctx, f, line, size, zone)
 	}
 
 	decoded, err := fo.decoder.Decode(format, line)
 	if err != nil {
 		fo.CountSkipped(err)
-		s.advancePending(size)
-		if !fo.decoder.HasPending() || s.pendingBytes > maxPendingBytes {
-			s.advance(0)
+		f.advancePending(size)
+		if !fo.decoder.HasPending() || f.pendingBytes > maxPendingBytes {
+			f.advance(0)
 			fo.dirty = true
 		}
 		return nil
@@ -195,14 +221,15 @@ func (fo *follower) addLine(ctx context.Context, s *openFile, line []byte, size 
 
 	// If the container's other output stream has an incomplete line, the checkpoint stays before it. The line added
 	// here may then be read twice after a crash.
-	return fo.appendToBatch(ctx, s, decoded.Text, size, decoded.RefTime.Location())
+	return fo.appendToBatch(ctx, f, decoded.Text, size, decoded.RefTime.Location())
 }
 
 // isTooOld reports whether a line should be skipped because it is older than FileOptions.SkipBefore. Lines that were
 // just written are never skipped.
 func (fo *follower) isTooOld(line []byte, zone *time.Location) bool {
 	if fo.opts.ParseTimestamp != nil && !fo.zoneDetector.IsLive() {
-		if at, ok := fo.opts.ParseTimestamp(line, time.Now().In(zone)); !ok || at.Before(fo.skipBefore.Truncate(time.Second)) {
+		at, ok := fo.opts.ParseTimestamp(line, time.Now().In(zone))
+		if !ok || at.Before(fo.skipBefore.Truncate(time.Second)) {
 			return true
 		}
 	}
@@ -211,30 +238,46 @@ func (fo *follower) isTooOld(line []byte, zone *time.Location) bool {
 }
 
 // appendToBatch appends a line to the batch. It flushes the batch first if that is full or has a different time zone.
-func (fo *follower) appendToBatch(ctx context.Context, s *openFile, line []byte, size int64, zone *time.Location) error {
+func (fo *follower) appendToBatch(
+	ctx context.Context, f *openFile, line []byte, size int64, zone *time.Location,
+) error {
 	if !fo.Accepts(line, zone) {
-		if err := fo.flush(ctx, false); err != nil {
+		if err := fo.flush(ctx, stream.NotAtEnd); err != nil {
 			return err
 		}
 	}
-	if fo.synchronizer != nil {
-		if t, ok := fo.synchronizer.lineTime(line, zone); ok {
-			if fo.PendingLines() > 0 && t.Sub(fo.batchStart) > maxSyncSkew {
-				if err := fo.flush(ctx, false); err != nil {
-					return err
-				}
-			}
-			if fo.PendingLines() == 0 {
-				fo.batchStart = t
-			}
-		}
+	if err := fo.limitBatchSpan(ctx, line, zone); err != nil {
+		return err
 	}
+
 	fo.Add(line, zone)
 	fo.dirty = true
 	if fo.decoder.HasPending() {
-		s.advancePending(size)
-	} else if s.advance(size) {
+		f.advancePending(size)
+	} else if f.advance(size) {
 		fo.TruncatedLines++
+	}
+	return nil
+}
+
+// limitBatchSpan flushes the batch if the file is synchronized with others and line is more than maxSyncSkew after the
+// batch's first line. It also records the timestamp of a line that starts a batch.
+func (fo *follower) limitBatchSpan(ctx context.Context, line []byte, zone *time.Location) error {
+	if fo.synchronizer == nil {
+		return nil
+	}
+	t, ok := fo.synchronizer.lineTime(line, zone)
+	if !ok {
+		return nil
+	}
+
+	if fo.PendingLines() > 0 && t.Sub(fo.batchStart) > maxSyncSkew {
+		if err := fo.flush(ctx, stream.NotAtEnd); err != nil {
+			return err
+		}
+	}
+	if fo.PendingLines() == 0 {
+		fo.batchStart = t
 	}
 	return nil
 }
@@ -242,47 +285,52 @@ func (fo *follower) appendToBatch(ctx context.Context, s *openFile, line []byte,
 // flush sends the pending lines with a checkpoint that covers them. end indicates that the end of the input was
 // reached.
 func (fo *follower) flush(ctx context.Context, end bool) error {
-	m := stream.Checkpoint{Time: fo.lastRotationCheck.UnixMicro(), Zones: fo.zoneDetector.Save()}
-	if len(fo.files) == 0 {
-		m.Time = fo.unreadSince.UnixMicro()
-	}
-	lag := int64(0)
-	for _, s := range fo.files {
-		s.fingerprint.updateTimes(s.head, fo.opts.ParseTimestamp)
-		isDeleted := false
-		if fi, err := s.file.Stat(); err == nil {
-			lag += max(0, fi.Size()-s.pos)
-			s.size = fi.Size()
-			isDeleted = fi.Sys().(*syscall.Stat_t).Nlink == 0
-		}
-		if !s.replaced || !isDeleted { // a restart would report a file that was replaced by a copy as lost
-			m.Files = append(m.Files, s.position())
-		}
-	}
+	checkpoint, lag := fo.checkpoint()
 	size := int64(fo.PendingBytes())
 	b := fo.TakeBatch(end)
-	if fo.hasNoFile() || !fo.HasNews(&b) && !fo.dirty {
-		if end {
-			fo.leaveSynchronizer()
+
+	hasChanges := fo.HasNews(&b) || fo.dirty
+	if hasChanges && !fo.hasNoFile() {
+		fo.updateStatus(lag+size, end) // update Status first, because the send may block
+		if fo.synchronizer != nil {
+			if err := fo.synchronizer.wait(ctx, fo.InputID, fo.batchStart); err != nil {
+				return err
+			}
 		}
-		fo.updateStatus(lag, end)
-		return nil
-	}
-	fo.updateStatus(lag+size, end) // update Status first, because the send may block
-	if fo.synchronizer != nil {
-		if err := fo.synchronizer.wait(ctx, fo.InputID, fo.batchStart); err != nil {
+		if err := fo.Deliver(ctx, b, checkpoint); err != nil {
 			return err
 		}
+		fo.dirty = false
 	}
-	if err := fo.Deliver(ctx, b, m); err != nil {
-		return err
-	}
-	fo.dirty = false
+
 	if end {
 		fo.leaveSynchronizer()
 	}
 	fo.updateStatus(lag, end)
 	return nil
+}
+
+// checkpoint returns the current read positions, and the number of bytes that follow them. It also updates the size and
+// the fingerprint of each open file.
+func (fo *follower) checkpoint() (c stream.Checkpoint, lag int64) {
+	c = stream.Checkpoint{Time: fo.lastRotationCheck.UnixMicro(), Zones: fo.zoneDetector.Save()}
+	if len(fo.files) == 0 {
+		c.Time = fo.unreadSince.UnixMicro()
+	}
+
+	for _, f := range fo.files {
+		f.fingerprint.updateTimes(f.head, fo.opts.ParseTimestamp)
+		isDeleted := false
+		if fi, err := f.file.Stat(); err == nil {
+			lag += max(0, fi.Size()-f.pos)
+			f.size = fi.Size()
+			isDeleted = fi.Sys().(*syscall.Stat_t).Nlink == 0
+		}
+		if !f.replaced || !isDeleted { // a restart would report a file that was replaced by a copy as lost
+			c.Files = append(c.Files, f.position())
+		}
+	}
+	return c, lag
 }
 
 // hasNoFile reports whether no file is open and there is not even an empty file at the path.
@@ -293,28 +341,31 @@ func (fo *follower) hasNoFile() bool {
 // updateStatus updates Status. lag is the number of bytes remaining.
 func (fo *follower) updateStatus(lag int64, end bool) {
 	fo.ReportProgress(func(s *stream.Status) {
-		s.Lag, s.TimeZoneNote = lag, fo.zoneDetector.Describe(time.Now())
+		s.Lag = lag
+		s.TimeZoneNote = fo.zoneDetector.Describe(time.Now())
 		s.CRLineEnds = slices.ContainsFunc(fo.files, (*openFile).hasCRLineEnds)
-		if !fo.hasNoFile() {
-			s.Missing = false
-			s.HiddenByProtectHome = false
+		if fo.hasNoFile() {
+			return
 		}
-		switch {
-		case fo.hasNoFile():
-		case end:
+
+		s.Missing = false
+		s.HiddenByProtectHome = false
+		s.State = stream.Reading
+		s.Detail = ""
+		if end {
 			s.State = stream.Following
-			s.Detail = ""
 			if n := len(fo.files) - 1; n > 0 {
 				s.Detail = "finishing " + hint.Count(n, "rotated file", "rotated files")
 			}
-		default:
-			s.State = stream.Reading
-			s.Detail = ""
 		}
+
 	})
+
 	fo.file.mu.Lock()
 	defer fo.file.mu.Unlock()
 	if n := len(fo.files); n > 0 {
-		fo.file.ino, fo.file.size = fo.files[n-1].ino, fo.files[n-1].size
+		current := fo.files[n-1]
+		fo.file.ino = current.ino
+		fo.file.size = current.size
 	}
 }

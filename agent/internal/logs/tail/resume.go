@@ -14,18 +14,21 @@ import (
 
 // openCheckpointFiles opens the files in which the checkpoint has positions. ok is false if the call must be retried.
 func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error) {
-	at, err := newOpenFile(fo.path)
-	missing := errors.Is(err, fs.ErrNotExist)
-	if err != nil && !missing {
+	current, err := newOpenFile(fo.path)
+	isMissing := errors.Is(err, fs.ErrNotExist)
+	if err != nil && !isMissing {
 		return false, err
 	}
-	found, lost, last := fo.openPositions(at)
+
+	found, lost, foundNewest := fo.openPositions(current)
 	var replaced *predecessor
-	if n := len(fo.resumePositions); n > 0 && !last {
+	if n := len(fo.resumePositions); n > 0 && !foundNewest {
 		replaced = savedPredecessor(fo.resumePositions[n-1], fo.lastRotationCheck)
 	}
+
+	// Files that were not found may have been compressed.
 	var decompressed []*openFile
-	if lost > 0 || !last {
+	if lost > 0 || !foundNewest {
 		var failed int
 		decompressed, failed = fo.openCompressed(ctx, found)
 		if len(decompressed) > 0 {
@@ -34,32 +37,39 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 		}
 		lost = max(lost, failed)
 	}
-	if missing && len(found) == 0 && len(fo.resumePositions) > 0 && len(fo.rotatedSince(nil)) == 0 {
+
+	noFileFound := isMissing && len(found) == 0 && len(fo.resumePositions) > 0
+	if noFileFound && len(fo.rotatedSince(nil)) == 0 {
 		fo.reportMissing() // the file system may not be mounted yet
 		return false, nil
 	}
-	if replaced != nil && !slices.ContainsFunc(decompressed, func(s *openFile) bool { return s.matchesHead(replaced.at) }) {
+
+	// If the newest file was not found in any form, the log may be a copy of it. Its lines are then not lost.
+	isNewest := func(f *openFile) bool { return f.matchesHead(replaced.at) }
+	if replaced != nil && !slices.ContainsFunc(decompressed, isNewest) {
 		fo.predecessor = replaced
-		if at != nil && fo.isCopy(at, replaced) {
+		if current != nil && fo.isCopy(current, replaced) {
 			lost--
 		}
 	}
 	if lost > 0 {
 		fo.reportLostLines(lost)
 	}
-	if at != nil && (len(found) == 0 || found[len(found)-1] != at) {
-		if slices.Contains(found, at) {
-			// The file now at the log's path was a rotated file when the checkpoint was taken, so the checkpoint lists
-			// the files in the wrong order. Reading resumes in that file anyway.
-			fo.Log.Warn("order of the log files changed since the checkpoint", "input", fo.InputID)
-		} else {
-			at.close()
-		}
+
+	switch i := slices.Index(found, current); {
+	case current == nil:
+	case i < 0:
+		current.close() // checkRotation opens it after the files that precede it
+	case i < len(found)-1:
+		// The file now at the log's path was a rotated file when the checkpoint was taken, so the checkpoint lists the
+		// files in the wrong order. Reading resumes in that file anyway.
+		fo.Log.Warn("order of the log files changed since the checkpoint", "input", fo.InputID)
 	}
-	for _, s := range found[:max(0, len(found)-1)] {
-		_, s.rotatedAt = changeTimes(s)
+
+	for _, f := range found[:max(0, len(found)-1)] {
+		_, f.rotatedAt = changeTimes(f)
 	}
-	if last {
+	if foundNewest {
 		fo.unreadSince = time.Time{}
 	}
 	fo.files = found
@@ -75,29 +85,31 @@ func (fo *follower) openPositions(current *openFile) (found []*openFile, lost in
 	used := map[uint64]bool{}
 	var empty []*openFile // files that were empty when the checkpoint was taken
 	for i, p := range fo.resumePositions {
-		s := fo.openPosition(p, current, locations, used)
-		if s == nil {
+		f := fo.openPosition(p, current, locations, used)
+		if f == nil {
 			if p.N > 0 { // a missing file counts as lost only if it had content
 				lost++
 			}
 			continue
 		}
-		s.pos = p.Offset
-		s.loadFingerprint(fo.opts.ParseTimestamp)
-		s.fingerprint.readAt = fo.lastRotationCheck
-		used[s.ino] = true
-		found = append(found, s)
+
+		f.pos = p.Offset
+		f.loadFingerprint(fo.opts.ParseTimestamp)
+		f.fingerprint.readAt = fo.lastRotationCheck
+		used[f.ino] = true
+		found = append(found, f)
 		if p.N == 0 {
-			empty = append(empty, s)
+			empty = append(empty, f)
 		}
 		foundNewest = i == len(fo.resumePositions)-1
 	}
+
 	// If the checkpoint's newest file is gone, later files are found by modification time. Files that were empty at the
 	// checkpoint are then dropped, because their inodes may have been reused.
 	if !foundNewest {
-		for _, s := range empty {
-			s.close()
-			found = slices.DeleteFunc(found, func(o *openFile) bool { return o == s })
+		for _, f := range empty {
+			f.close()
+			found = slices.DeleteFunc(found, func(other *openFile) bool { return other == f })
 		}
 	}
 	return found, lost, foundNewest
@@ -105,25 +117,29 @@ func (fo *follower) openPositions(current *openFile) (found []*openFile, lost in
 
 // openPosition opens the file that the saved read position p belongs to, which is either the current log file or a
 // rotated one. It returns nil if there is none.
-func (fo *follower) openPosition(p stream.Position, at *openFile, locations []oldlogs.Location, used map[uint64]bool) *openFile {
-	free := at != nil && !used[at.ino]
-	if free && p.N > 0 && at.hasPosition(p) { // an empty file cannot be identified by its content
-		return at
+func (fo *follower) openPosition(
+	p stream.Position, current *openFile, locations []oldlogs.Location, used map[uint64]bool,
+) *openFile {
+	isUnused := current != nil && !used[current.ino]
+	if isUnused && p.N > 0 && current.hasPosition(p) { // an empty file cannot be identified by its content
+		return current
 	}
-	if s := fo.findRotated(locations, p, used); s != nil {
-		return s
+	if f := fo.findRotated(locations, p, used); f != nil {
+		return f
 	}
-	if free && p.N == stream.MaxHeadSize && at.matchesContent(p) { // same content with a new inode: restored or copied
-		return at
+
+	// The same content may have a new inode, because the log was restored or copied.
+	if isUnused && p.N == stream.MaxHeadSize && current.matchesContent(p) {
+		return current
 	}
 	return nil
 }
 
 // changeTimes returns when the file was last written, and when it was last written or renamed. Future times are clamped
 // to the present.
-func changeTimes(s *openFile) (mtime, ctime time.Time) {
+func changeTimes(f *openFile) (mtime, ctime time.Time) {
 	now := time.Now()
-	fi, err := s.file.Stat()
+	fi, err := f.file.Stat()
 	if err != nil {
 		return now, now
 	}
@@ -140,21 +156,29 @@ func changeTimes(s *openFile) (mtime, ctime time.Time) {
 // findRotated searches the log's directory for the file that the saved read position p belongs to. It looks for the
 // same inode first, and then for a copy of the file. It returns nil if there is none.
 func (fo *follower) findRotated(locations []oldlogs.Location, p stream.Position, used map[uint64]bool) *openFile {
-	s := openFirstMatch(locations, true, func(r rotatedFile) bool {
-		// If p has no content hash, any file that reused the inode would match, so the file must also be named like a
+	wasEmpty := p.N == 0
+	isCandidate := func(r rotatedFile) bool {
+		// Without a content hash, any file that reused the inode would match, so the file must also be named like a
 		// rotated log.
-		return r.ino == p.Ino && !used[r.ino] && (p.N > 0 || r.suffix != "")
-	}, func(s *openFile) bool {
-		// If p has no content hash because its file was empty, also check that s is not a copy of another file in the
-		// checkpoint.
-		return s.hasPosition(p) && (p.N > 0 || !slices.ContainsFunc(fo.resumePositions, func(o stream.Position) bool {
-			return o.N > 0 && s.matchesContent(o)
-		}))
-	})
-	if s == nil {
-		s = findCopy(locations, p, used)
+		if wasEmpty && r.suffix == "" {
+			return false
+		}
+		return r.ino == p.Ino && !used[r.ino]
 	}
-	return s
+	matches := func(f *openFile) bool {
+		if !f.hasPosition(p) {
+			return false
+		}
+		// Without a content hash, f may also be a copy of another file in the checkpoint.
+		isCopyOf := func(other stream.Position) bool { return other.N > 0 && f.matchesContent(other) }
+		return !wasEmpty || !slices.ContainsFunc(fo.resumePositions, isCopyOf)
+	}
+
+	if f := openFirstMatch(locations, anyName, isCandidate, matches); f != nil {
+		return f
+	}
+	return findCopy(locations, p, used)
+
 }
 
 // findCopy searches for the copy that logrotate made before truncating the file that p belongs to. The copy starts with
@@ -163,28 +187,32 @@ func findCopy(locations []oldlogs.Location, p stream.Position, used map[uint64]b
 	if p.Offset == 0 || p.N == 0 {
 		return nil
 	}
-	return openFirstMatch(locations, false, func(r rotatedFile) bool { return !used[r.ino] && r.size >= p.Offset },
-		func(s *openFile) bool { return s.matchesContent(p) })
+	isCandidate := func(r rotatedFile) bool { return !used[r.ino] && r.size >= p.Offset }
+	matches := func(f *openFile) bool { return f.matchesContent(p) }
+	return openFirstMatch(locations, rotatedNames, isCandidate, matches)
 }
 
 // openFirstMatch opens the first file in the log's directory that satisfies both isCandidate and matches.
-func openFirstMatch(locations []oldlogs.Location, all bool, isCandidate func(rotatedFile) bool, matches func(*openFile) bool) *openFile {
-	for range 10 {
+func openFirstMatch(
+	locations []oldlogs.Location, names nameFilter, isCandidate func(rotatedFile) bool, matches func(*openFile) bool,
+) *openFile {
+	for range maxRenameRetries {
 		moving := false
-		for _, r := range listRotated(locations, all) {
+		for _, r := range listRotated(locations, names) {
 			if !isCandidate(r) {
 				continue
 			}
-			s, err := newOpenFile(r.path)
+
+			f, err := newOpenFile(r.path)
 			if err != nil {
 				moving = moving || errors.Is(err, fs.ErrNotExist)
 				continue
 			}
-			if matches(s) {
-				return s
+			if matches(f) {
+				return f
 			}
-			moving = moving || s.ino != r.ino
-			s.close()
+			moving = moving || f.ino != r.ino
+			f.close()
 		}
 		if !moving { // no file was renamed between listing and opening
 			break

@@ -30,12 +30,12 @@ type predecessor struct {
 	skipUntil time.Time
 }
 
-// asPredecessor returns s as the predecessor of another file, or nil if no line has been read from s.
-func (s *openFile) asPredecessor() *predecessor {
-	if s.fingerprint.End == 0 {
+// asPredecessor returns f as the predecessor of another file, or nil if no line has been read from f.
+func (f *openFile) asPredecessor() *predecessor {
+	if f.fingerprint.End == 0 {
 		return nil
 	}
-	return &predecessor{file: s, at: s.position()}
+	return &predecessor{file: f, at: f.position()}
 }
 
 // savedPredecessor returns the file of a saved read position as a predecessor, or nil if p has no fingerprint.
@@ -47,70 +47,76 @@ func savedPredecessor(p stream.Position, savedAt time.Time) *predecessor {
 	return &predecessor{file: &openFile{fingerprint: f}, at: p}
 }
 
-// skipCopiedLines moves s past the lines that it has in common with its predecessor. It clears s.predecessor when s is
+// skipCopiedLines moves f past the lines that it has in common with its predecessor. It clears f.predecessor when f is
 // ready to be read.
-func (fo *follower) skipCopiedLines(s *openFile) error {
-	p := s.predecessor
+func (fo *follower) skipCopiedLines(f *openFile) error {
+	p := f.predecessor
 	isFirstCall := p.skipUntil.IsZero()
 	if isFirstCall {
-		if !fo.isCopy(s, p) {
-			s.predecessor = nil
+		if !fo.isCopy(f, p) {
+			f.predecessor = nil
 			return nil
 		}
 		fo.Log.Info("log file replaced by a copy; skipping the lines that were already read", "input", fo.InputID)
 		p.file.replaced = true
 	}
-	from := s.pos
-	done, err := fo.seekPastOldLines(s, &p.file.fingerprint, isFirstCall)
+
+	from := f.pos
+	done, err := fo.seekPastOldLines(f, &p.file.fingerprint, isFirstCall)
 	if err != nil {
 		return err
 	}
-	if s.pos > from || isFirstCall {
-		s.loadFingerprint(fo.opts.ParseTimestamp)
+	if f.pos > from || isFirstCall {
+		f.loadFingerprint(fo.opts.ParseTimestamp)
 		fo.dirty = true
 	}
+
 	// Only bulk writes extend the time. Otherwise, a clock that was set back would hide new lines for a long time.
-	if isFirstCall || s.pos-from > stream.MaxLine {
+	if isFirstCall || f.pos-from > stream.MaxLine {
 		p.skipUntil = time.Now().Add(fo.opts.Linger)
 	}
 	if done || time.Now().After(p.skipUntil) {
-		s.predecessor = nil
+		f.predecessor = nil
 	}
 	return nil
 }
 
-// isCopy reports whether s is a copy of p, and not the log's continuation.
-func (fo *follower) isCopy(s *openFile, p *predecessor) bool {
+// isCopy reports whether f is a copy of p, and not the log's continuation.
+func (fo *follower) isCopy(f *openFile, p *predecessor) bool {
 	old := &p.file.fingerprint
 	old.updateTimes(p.file.head, fo.opts.ParseTimestamp)
-	first, start := describeFirstLine(s.head, fo.opts.ParseTimestamp)
-	hasTimes := start != 0 && old.LastTime != 0
-	sameFirstLine := first != 0 && first == old.First
-	if hasTimes && start > old.LastTime && !sameFirstLine {
+	firstLine, startTime := describeFirstLine(f.head, fo.opts.ParseTimestamp)
+	hasTimes := startTime != 0 && old.LastTime != 0
+	sameFirstLine := firstLine != 0 && firstLine == old.First
+	if hasTimes && startTime > old.LastTime && !sameFirstLine {
 		return false
 	}
+
 	sharesLine := func() bool {
 		if sameFirstLine {
 			return true
 		}
-		end, _, _ := fo.findRecentLine(s, old, 0) // the next read reports an error
+		end, _, _ := fo.findRecentLine(f, old, 0) // the next read reports an error
 		return end > 0
 	}
-	if fo.wasRotated(p, s) {
+
+	if fo.wasRotated(p, f) {
 		// A server can log the same line twice within a second, so only an older line is proof of a copy.
-		return hasTimes && start < old.LastTime && sharesLine()
+		return hasTimes && startTime < old.LastTime && sharesLine()
 	}
+
 	// If all lines were changed, only their timestamps show that they are old. New lines can be slightly out of order,
 	// but only if they are written at about the same time.
-	startsInOldPeriod := hasTimes && start >= old.FirstTime
-	_, changedAt := changeTimes(s)
-	mayBeNew := changedAt.Sub(old.readAt) < time.Second && start > old.LastTime-record.MaxLogDelay.Microseconds()
-	return startsInOldPeriod && !mayBeNew || sharesLine()
+	startsInOldPeriod := hasTimes && startTime >= old.FirstTime
+	_, changedAt := changeTimes(f)
+	isJustRead := changedAt.Sub(old.readAt) < time.Second
+	mayBeNew := isJustRead && startTime > old.LastTime-record.MaxLogDelay.Microseconds()
+	return (startsInOldPeriod && !mayBeNew) || sharesLine()
 }
 
-// wasRotated reports whether p still exists under the name of a rotated log, in a file other than s. A compressed file
+// wasRotated reports whether p still exists under the name of a rotated log, in a file other than f. A compressed file
 // is assumed to be p if it was created after the last line of p was read.
-func (fo *follower) wasRotated(p *predecessor, s *openFile) bool {
+func (fo *follower) wasRotated(p *predecessor, f *openFile) bool {
 	return slices.ContainsFunc(oldlogs.Predecessors(fo.path), func(path string) bool {
 		if oldlogs.IsCompressed(path) {
 			fi, err := os.Stat(path)
@@ -120,40 +126,46 @@ func (fo *follower) wasRotated(p *predecessor, s *openFile) bool {
 			created := time.Unix(fi.Sys().(*syscall.Stat_t).Ctim.Unix())
 			return created.After(p.file.fingerprint.readAt.Add(-fo.opts.Linger))
 		}
-		r, err := newOpenFile(path)
+
+		rotated, err := newOpenFile(path)
 		if err != nil {
 			return false
 		}
-		defer r.close()
-		return r.ino != s.ino && r.matchesHead(p.at)
+		defer rotated.close()
+		return rotated.ino != f.ino && rotated.matchesHead(p.at)
 	})
 }
 
-// seekPastOldLines moves s past the last line that old identifies, and then past the lines that are not newer than
+// seekPastOldLines moves f past the last line that old identifies, and then past the lines that are not newer than
 // the last line of old, which are changed versions of old lines. done is false if more old lines may follow.
 //
 // A line with the same timestamp as the last old line may be either. It counts as old only in the first call, because
 // a line that arrives later is more likely to be new.
-func (fo *follower) seekPastOldLines(s *openFile, old *fingerprint, isFirstCall bool) (done bool, err error) {
-	end, missing, err := fo.findRecentLine(s, old, s.pos)
+func (fo *follower) seekPastOldLines(f *openFile, old *fingerprint, isFirstCall bool) (done bool, err error) {
+	end, missing, err := fo.findRecentLine(f, old, f.pos)
 	if err != nil {
 		return false, err
 	}
-	s.pos = max(s.pos, end)
+	f.pos = max(f.pos, end)
 	if missing == 0 {
 		return true, nil
 	}
+
 	isOld := func(line []byte, lineEnd int64) bool {
 		if old.LastTime == 0 { // without timestamps or a known line, the offset is the best estimate
 			return isFirstCall && end == 0 && lineEnd <= old.End
 		}
 		t := lineTime(line, fo.opts.ParseTimestamp)
-		return t < old.LastTime || t == old.LastTime && isFirstCall
+		if isFirstCall {
+			return t <= old.LastTime
+		}
+		return t < old.LastTime
 	}
-	err = scanLines(s.file, s.pos, func(line []byte, lineEnd int64) bool {
+
+	err = scanLines(f.file, f.pos, func(line []byte, lineEnd int64) bool {
 		done = missing == 0 || !isOld(line, lineEnd)
 		if !done {
-			s.pos = lineEnd
+			f.pos = lineEnd
 			missing--
 		}
 		return !done
@@ -161,12 +173,12 @@ func (fo *follower) seekPastOldLines(s *openFile, old *fingerprint, isFirstCall 
 	return done, err
 }
 
-// findRecentLine searches s, starting at the given offset, for the last line that is one of the recent lines of old.
+// findRecentLine searches f, starting at the given offset, for the last line that is one of the recent lines of old.
 // It returns the offset after that line, and how many lines followed it in old. If there is no such line, these are 0
 // and math.MaxInt.
-func (fo *follower) findRecentLine(s *openFile, old *fingerprint, from int64) (end int64, missing int, err error) {
+func (fo *follower) findRecentLine(f *openFile, old *fingerprint, from int64) (end int64, missing int, err error) {
 	missing = math.MaxInt
-	err = scanLines(s.file, from, func(line []byte, lineEnd int64) bool {
+	err = scanLines(f.file, from, func(line []byte, lineEnd int64) bool {
 		n, ok := old.linesAfter(line)
 		// In a log with timestamps, a line without one continues another line and may occur again at any time.
 		if ok && (old.LastTime == 0 || lineTime(line, fo.opts.ParseTimestamp) != 0) {
@@ -180,8 +192,8 @@ func (fo *follower) findRecentLine(s *openFile, old *fingerprint, from int64) (e
 
 // scanLines calls yield with each complete line from the given offset on, and with the offset after its newline, until
 // yield returns false. An overlong line is passed as an empty one.
-func scanLines(f io.ReaderAt, offset int64, yield func(line []byte, end int64) bool) error {
-	r := bufio.NewReaderSize(io.NewSectionReader(f, offset, math.MaxInt64-offset), stream.MaxLine+1)
+func scanLines(file io.ReaderAt, offset int64, yield func(line []byte, end int64) bool) error {
+	r := bufio.NewReaderSize(io.NewSectionReader(file, offset, math.MaxInt64-offset), stream.MaxLine+1)
 	isOverlong := false
 	for {
 		line, err := r.ReadSlice('\n')
@@ -198,6 +210,7 @@ func scanLines(f io.ReaderAt, offset int64, yield func(line []byte, end int64) b
 			line = line[len(line)-1:]
 			isOverlong = false
 		}
+
 		if !yield(line[:len(line)-1], offset) {
 			return nil
 		}

@@ -67,6 +67,9 @@ var replaceMethods = map[string]func(t *testing.T, path string, lines []string){
 
 func TestFileReadsEditedCopyOnce(t *testing.T) {
 	const n = 100
+	substitute := func(old, new string) func([]string) []string {
+		return func(lines []string) []string { return replaceInLines(lines, old, new) }
+	}
 	edits := map[string]func([]string) []string{
 		"unchanged":           func(l []string) []string { return l },
 		"first line removed":  func(l []string) []string { return l[1:] },
@@ -74,12 +77,13 @@ func TestFileReadsEditedCopyOnce(t *testing.T) {
 		"last line removed":   func(l []string) []string { return l[:len(l)-1] },
 		"last half removed":   func(l []string) []string { return l[:50] },
 		"both ends removed":   func(l []string) []string { return l[20:70] },
-		"one line longer":     func(l []string) []string { return replaceInLines(l, "line 50", strings.Repeat("x", 500)) },
-		"last line changed":   func(l []string) []string { return replaceInLines(l, "line 99", "text 99") },
-		"all lines longer":    func(l []string) []string { return replaceInLines(l, "mx1", "mx1.example.org") },
-		"all lines shorter":   func(l []string) []string { return replaceInLines(l, "line ", "") },
 		"comment inserted":    func(l []string) []string { return slices.Insert(l, 0, "# edited") },
+		"one line longer":     substitute("line 50", strings.Repeat("x", 500)),
+		"last line changed":   substitute("line 99", "text 99"),
+		"all lines longer":    substitute("mx1", "mx1.example.org"),
+		"all lines shorter":   substitute("line ", ""),
 	}
+
 	for method, replace := range replaceMethods {
 		for name, edit := range edits {
 			for _, stopped := range []bool{false, true} {
@@ -91,6 +95,7 @@ func TestFileReadsEditedCopyOnce(t *testing.T) {
 					if stopped {
 						r = r.restart()
 					}
+
 					content := slices.Concat(edit(stampedLines(0, n)), stampedLines(n, n+60))
 					replace(t, path, content)
 					r.step(stampedLines(n, n+60)...)
@@ -99,6 +104,7 @@ func TestFileReadsEditedCopyOnce(t *testing.T) {
 					replace(t, path, slices.Delete(content, 10, 11))
 					r.step()
 					lostBefore := r.fo.Status.Get().LossDetectedAt
+
 					r = r.restart()
 					logtest.AppendTo(t, path, logtest.JoinLines(stampedLines(n+60, n+62)))
 					r.step(stampedLines(n+60, n+62)...)
@@ -116,6 +122,7 @@ func TestFileReadsCopyOnceIfOriginalIsKeptAsRotatedLog(t *testing.T) {
 	writeLines(t, path, stampedLines(0, 40))
 	r := newStampedFollower(t, path, nil)
 	r.step(stampedLines(0, 40)...)
+
 	renameSuffixes(t, path, "", ".old")
 	writeLines(t, path, stampedLines(3, 42))
 	r.step(stampedLines(40, 42)...)
@@ -126,12 +133,14 @@ func TestFileReadsCopyOnceWhileItIsBeingWritten(t *testing.T) {
 	writeLines(t, path, stampedLines(0, 100))
 	r := newStampedFollower(t, path, nil)
 	r.step(stampedLines(0, 100)...)
+
 	must(t, os.Truncate(path, 0))
 	r.step()
 	for part := range slices.Chunk([]byte(logtest.JoinLines(stampedLines(1, 100))), 700) {
 		logtest.AppendTo(t, path, string(part))
 		r.step()
 	}
+
 	logtest.AppendTo(t, path, logtest.JoinLines(stampedLines(100, 102)))
 	r.step(stampedLines(100, 102)...)
 }
@@ -145,10 +154,12 @@ func TestFileReadsLateWritesToReplacedFile(t *testing.T) {
 	defer writer.Close()
 	r := newStampedFollower(t, path, nil)
 	r.step(stampedLines(0, 40)...)
+
 	replaceMethods["rename"](t, path, stampedLines(1, 40))
 	_, err = writer.WriteString(logtest.JoinLines(stampedLines(40, 60)))
 	must(t, err)
 	r.step(stampedLines(40, 60)...)
+
 	logtest.AppendTo(t, path, logtest.JoinLines(stampedLines(60, 62)))
 	r.step(stampedLines(60, 62)...)
 }
@@ -164,6 +175,7 @@ func TestFileReadsEditedCopyWithoutTimestampsOnce(t *testing.T) {
 			writeLines(t, path, logtest.NumberedLines(0, 50))
 			r := newSteppedFollower(t, path, nil)
 			r.step(logtest.NumberedLines(0, 50)...)
+
 			replaceMethods["rename"](t, path, copied)
 			r.step()
 			logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(50, 52)))
@@ -176,7 +188,8 @@ func TestFileDoesNotMistakeRotationForCopy(t *testing.T) {
 	rename := func(t *testing.T, path string) { renameSuffixes(t, path, "", ".1") }
 	remove := func(t *testing.T, path string) { must(t, os.Remove(path)) }
 	copyTruncate := func(t *testing.T, path string) { must(t, (&logWriter{path: path}).copyTruncate()) }
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name     string
 		rotate   func(t *testing.T, path string)
 		old, new []string
@@ -187,15 +200,16 @@ func TestFileDoesNotMistakeRotationForCopy(t *testing.T) {
 		{"the old file was removed", remove, stampedLines(0, 402), stampedLines(402, 410)},
 		{"lines are out of order", remove, stampedLines(0, 400), replaceInLines(stampedLines(392, 410), "line", "new")},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
-			writeLines(t, path, c.old)
+			writeLines(t, path, tt.old)
 			r := newStampedFollower(t, path, nil)
-			r.step(c.old...)
+			r.step(tt.old...)
+
 			r.fo.files[0].fingerprint.readAt = time.Now().Add(time.Minute) // recent even on a slow machine
-			c.rotate(t, path)
-			writeLines(t, path, c.new)
-			r.step(c.new...)
+			tt.rotate(t, path)
+			writeLines(t, path, tt.new)
+			r.step(tt.new...)
 		})
 	}
 }
@@ -211,14 +225,16 @@ func TestCheckpointWithFingerprintSuitsEarlierReleases(t *testing.T) {
 				Head             string `json:"head"`
 			}
 		}
+
 		data := stream.Checkpoint{Files: files}.Encode()
 		d := json.NewDecoder(bytes.NewReader(data))
 		d.DisallowUnknownFields()
 		if err := d.Decode(&old); err != nil || old.Files[0].Head != p.Head {
 			t.Errorf("the earlier decoder returned %+v, %v for %s, want the head %s", old, err, data, p.Head)
 		}
-		if m, err := stream.DecodeCheckpoint(data); err != nil || !slices.Equal(m.Files, files) {
-			t.Errorf("decodeCheckpoint(%s) = %+v, %v, want %+v", data, m.Files, err, files)
+
+		if checkpoint, err := stream.DecodeCheckpoint(data); err != nil || !slices.Equal(checkpoint.Files, files) {
+			t.Errorf("DecodeCheckpoint(%s) = %+v, %v, want %+v", data, checkpoint.Files, err, files)
 		}
 	}
 }

@@ -24,42 +24,50 @@ type rotatedFile struct {
 	ctime  time.Time // time of the last write or rename
 }
 
-// listRotated returns the regular, uncompressed files in the log's directory that are named like rotated logs. If all
-// is set, it returns them regardless of name. The log itself is excluded.
-func listRotated(locations []oldlogs.Location, all bool) []rotatedFile {
+// A nameFilter selects the files that listRotated returns.
+type nameFilter int
+
+const (
+	rotatedNames nameFilter = iota // the files that are named like rotated logs
+	anyName                        // all files
+)
+
+// listRotated returns regular, uncompressed files in the log's directory. The log itself is excluded.
+func listRotated(locations []oldlogs.Location, names nameFilter) []rotatedFile {
+	sameFile := func(a, b rotatedFile) bool { return a.path == b.path && a.ino == b.ino }
+
 	// A listing taken during a rotation can have duplicates and omissions, so it is repeated until two consecutive
 	// results agree.
 	var last []rotatedFile
-	for range 5 {
-		now := listRotatedOnce(locations, all)
-		if last != nil && slices.EqualFunc(last, now, func(a, b rotatedFile) bool { return a.path == b.path && a.ino == b.ino }) {
-			return now
+	for attempt := range 5 {
+		list := listRotatedOnce(locations, names)
+		if attempt > 0 && slices.EqualFunc(last, list, sameFile) {
+			return list
 		}
-		last = now
-		if last == nil {
-			last = []rotatedFile{}
-		}
+		last = list
 	}
 	return last
 }
 
-func listRotatedOnce(locations []oldlogs.Location, all bool) []rotatedFile {
-	var out []rotatedFile
-	for _, p := range locations {
-		entries, err := oldlogs.ReadDir(p.Dir)
+func listRotatedOnce(locations []oldlogs.Location, names nameFilter) []rotatedFile {
+	var list []rotatedFile
+	for _, location := range locations {
+		entries, err := oldlogs.ReadDir(location.Dir)
 		if err != nil {
 			continue
 		}
+
 		for _, e := range entries {
 			name := e.Name()
-			isLog := slices.Contains(locations, oldlogs.Location{Dir: p.Dir, Base: name})
+			isLog := slices.Contains(locations, oldlogs.Location{Dir: location.Dir, Base: name})
 			if isLog || !e.Type().IsRegular() || oldlogs.IsCompressed(name) {
 				continue
 			}
-			suffix := oldlogs.RotationSuffix(name, p.Base)
-			if suffix == "" && !all {
+			suffix := oldlogs.RotationSuffix(name, location.Base)
+			if suffix == "" && names == rotatedNames {
 				continue
 			}
+
 			fi, err := e.Info()
 			if err != nil {
 				continue
@@ -68,28 +76,40 @@ func listRotatedOnce(locations []oldlogs.Location, all bool) []rotatedFile {
 			if !ok {
 				continue
 			}
-			path := filepath.Join(p.Dir, name)
-			if slices.ContainsFunc(out, func(r rotatedFile) bool { return r.path == path }) {
+			path := filepath.Join(location.Dir, name)
+			if slices.ContainsFunc(list, func(r rotatedFile) bool { return r.path == path }) {
 				continue
 			}
-			out = append(out, rotatedFile{path, suffix, uint64(st.Dev), st.Ino, fi.Size(), fi.ModTime(), time.Unix(st.Ctim.Unix())})
+			list = append(list, rotatedFile{
+				path:   path,
+				suffix: suffix,
+				dev:    uint64(st.Dev),
+				ino:    st.Ino,
+				size:   fi.Size(),
+				mtime:  fi.ModTime(),
+				ctime:  time.Unix(st.Ctim.Unix()),
+			})
 		}
 	}
-	return out
+	return list
 }
 
-// isNewerThan reports whether r was rotated later than o. It compares the suffixes if both are numbers or both are
+// isNewerThan reports whether r was rotated later than other. It compares the suffixes if both are numbers or both are
 // dates. Modification times are only a fallback, because a program may keep writing to an old file.
-func (r rotatedFile) isNewerThan(o rotatedFile) bool {
-	rn, rok := oldlogs.RotationNumber(r.suffix)
-	on, ook := oldlogs.RotationNumber(o.suffix)
-	switch {
-	case rok && ook:
-		return rn < on
-	case !rok && !ook && len(r.suffix) == len(o.suffix) && r.suffix != o.suffix && r.suffix != ".old" && o.suffix != ".old":
-		return r.suffix > o.suffix // date suffixes sort chronologically
+func (r rotatedFile) isNewerThan(other rotatedFile) bool {
+	number, isNumbered := oldlogs.RotationNumber(r.suffix)
+	otherNumber, isOtherNumbered := oldlogs.RotationNumber(other.suffix)
+	if isNumbered && isOtherNumbered {
+		return number < otherNumber
 	}
-	return r.mtime.After(o.mtime)
+
+	isDated := !isNumbered && r.suffix != ".old"
+	isOtherDated := !isOtherNumbered && other.suffix != ".old"
+	sameFormat := len(r.suffix) == len(other.suffix)
+	if isDated && isOtherDated && sameFormat && r.suffix != other.suffix {
+		return r.suffix > other.suffix // date suffixes sort chronologically
+	}
+	return r.mtime.After(other.mtime)
 }
 
 // rotationTimeTolerance is how much older a rotated file may be than its name suggests. A file whose name marks it as
@@ -100,21 +120,25 @@ const rotationTimeTolerance = time.Minute
 // newerThan returns a filter that selects the rotated files that are newer than the file with inode ino. seen is a time
 // at which that file was the newest non-empty one.
 func newerThan(list []rotatedFile, ino uint64, seen time.Time) func(rotatedFile) bool {
-	for _, self := range list {
-		if self.ino != ino {
-			continue
-		}
-		oldest := seen
-		if self.mtime.Before(oldest) {
-			oldest = self.mtime
-		}
-		return func(r rotatedFile) bool {
-			return r.isNewerThan(self) && r.changedAt().After(oldest.Add(-rotationTimeTolerance))
-		}
+	i := slices.IndexFunc(list, func(r rotatedFile) bool { return r.ino == ino })
+	if i < 0 {
+		return changedSince(seen) // the file with inode ino no longer exists
 	}
-	return changedSince(seen) // the file with inode ino no longer exists
+
+	self := list[i]
+	cutoff := earlier(seen, self.mtime).Add(-rotationTimeTolerance)
+	return func(r rotatedFile) bool { return r.isNewerThan(self) && r.changedAt().After(cutoff) }
 }
 
+// earlier returns the earlier of two times.
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}
+
+// changedSince returns a filter that selects the rotated files that may have changed after t.
 func changedSince(t time.Time) func(rotatedFile) bool {
 	return func(r rotatedFile) bool { return r.changedAt().After(t.Add(-clockTick)) }
 }
@@ -134,10 +158,13 @@ func (r rotatedFile) changedAt() time.Time {
 
 // filterRotated returns the rotated files that satisfy want, oldest first. It omits the inodes in skip, and empty files
 // that have not been renamed since idleCutoff.
-func filterRotated(list []rotatedFile, idleCutoff time.Time, skip map[uint64]bool, want func(rotatedFile) bool) []rotatedFile {
+func filterRotated(
+	list []rotatedFile, idleCutoff time.Time, skip map[uint64]bool, want func(rotatedFile) bool,
+) []rotatedFile {
 	var out []rotatedFile
 	for _, r := range list {
-		if r.suffix != "" && (r.size > 0 || r.ctime.After(idleCutoff)) && !skip[r.ino] && want(r) {
+		mayHaveLines := r.size > 0 || r.ctime.After(idleCutoff)
+		if r.suffix != "" && mayHaveLines && !skip[r.ino] && want(r) {
 			out = append(out, r)
 		}
 	}
@@ -147,7 +174,7 @@ func filterRotated(list []rotatedFile, idleCutoff time.Time, skip map[uint64]boo
 
 // NewestRotated returns the path of the newest rotated file of a log that is neither empty nor compressed.
 func NewestRotated(path string) (rotated string, ok bool) {
-	all := listRotated(oldlogs.Locations(path), false)
+	all := listRotated(oldlogs.Locations(path), rotatedNames)
 	files := filterRotated(all, time.Time{}, nil, func(r rotatedFile) bool { return r.size > 0 })
 	if len(files) == 0 {
 		return "", false

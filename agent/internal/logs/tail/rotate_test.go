@@ -35,11 +35,12 @@ func newSteppedFollower(t *testing.T, path string, checkpointData []byte) *stepp
 func (r *steppedFollower) step(want ...string) {
 	r.t.Helper()
 	must(r.t, r.fo.poll(r.t.Context()))
+
 	var got []string
 	for len(r.out) > 0 {
 		b := <-r.out
-		for _, l := range b.Lines {
-			got = append(got, string(l))
+		for _, line := range b.Lines {
+			got = append(got, string(line))
 		}
 		r.checkpoint = b.Checkpoint
 	}
@@ -71,10 +72,10 @@ func setModTime(t *testing.T, path string, at time.Time) {
 // ageCheckpoint returns the checkpoint with its time moved back by d.
 func ageCheckpoint(t *testing.T, checkpointData []byte, d time.Duration) []byte {
 	t.Helper()
-	m, err := stream.DecodeCheckpoint(checkpointData)
+	checkpoint, err := stream.DecodeCheckpoint(checkpointData)
 	must(t, err)
-	m.Time -= d.Microseconds()
-	return m.Encode()
+	checkpoint.Time -= d.Microseconds()
+	return checkpoint.Encode()
 }
 
 // logrotate's "extension" directive puts the number or date before the extension. Two such rotations must be read both
@@ -83,24 +84,28 @@ func TestFileRotationWithSuffixBeforeExtension(t *testing.T) {
 	for _, names := range [][2]string{{"mail.2.log", "mail.1.log"}, {"mail-20260130.log", "mail-20260131.log"}} {
 		dir := t.TempDir()
 		path := filepath.Join(dir, "mail.log")
-		twice := func(n string) {
-			logtest.AppendTo(t, path, "a"+n+"\n")
+		rotateTwice := func(round string) {
+			logtest.AppendTo(t, path, "a"+round+"\n")
 			must(t, os.Rename(path, filepath.Join(dir, names[0])))
-			logtest.AppendTo(t, path, "b"+n+"\n")
+			logtest.AppendTo(t, path, "b"+round+"\n")
 			must(t, os.Rename(path, filepath.Join(dir, names[1])))
 			logtest.AppendTo(t, filepath.Join(dir, "mail-2.log"), "another log\n")
-			logtest.AppendTo(t, path, "c"+n+"\n")
+			logtest.AppendTo(t, path, "c"+round+"\n")
 		}
+
 		logtest.AppendTo(t, path, "one\n")
 		r := newSteppedFollower(t, path, nil)
 		r.step("one")
-		twice("1")
+
+		rotateTwice("1")
 		r.step("a1", "b1", "c1")
+
 		r = newSteppedFollower(t, path, r.checkpoint)
 		r.step()
 		r.stepAfterLinger()
+
 		must(t, os.Remove(filepath.Join(dir, names[0])))
-		twice("2")
+		rotateTwice("2")
 		newSteppedFollower(t, path, r.checkpoint).step("a2", "b2", "c2")
 	}
 }
@@ -114,6 +119,7 @@ func TestFileReadsLogRotatedBetweenPolls(t *testing.T) {
 		}
 		r := newSteppedFollower(t, path, nil)
 		r.step()
+
 		logtest.AppendTo(t, path, "one\n")
 		// The kernel sets file times from its last tick, so they can lag behind the clock.
 		setModTime(t, path, r.fo.unreadSince.Add(-clockTick/2))
@@ -130,10 +136,12 @@ func TestFileReadsRotatedFileWhileLogIsMissing(t *testing.T) {
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
 	r.step("one")
+
 	must(t, os.Truncate(path, 0))
 	logtest.AppendTo(t, path, "2\n")
 	renameSuffixes(t, path, "", ".1")
 	r.step("2")
+
 	// The same applies if the checkpoint's file has been deleted.
 	logtest.AppendTo(t, path, "three\n")
 	must(t, os.Remove(path+".1"))
@@ -148,19 +156,23 @@ func TestFileResumesRotatedFileAfterLogRemoval(t *testing.T) {
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
 	r.step("one")
+
 	renameSuffixes(t, path, "", ".1")
 	logtest.AppendTo(t, path, "two\n")
 	r.step("two")
 	r.stepAfterLinger()
+
 	must(t, os.Remove(path))
 	logtest.AppendTo(t, path+".1", "late\n")
 	logtest.AppendTo(t, path, "three\n")
 	r.step("late", "three")
+
 	// A file that was closed long ago and has not changed is not reread either.
 	r.stepAfterLinger()
 	must(t, os.Remove(path))
 	logtest.AppendTo(t, path, "four\n")
 	r.step("four")
+
 	// The same applies to a file that was rotated before the agent started.
 	logtest.AppendTo(t, path+".1", "unfini")
 	setModTime(t, path+".1", time.Now().Add(-time.Minute))
@@ -169,6 +181,7 @@ func TestFileResumesRotatedFileAfterLogRemoval(t *testing.T) {
 	must(t, os.Remove(path))
 	logtest.AppendTo(t, path, "five\n")
 	r.step("five")
+
 	logtest.AppendTo(t, path+".1", "shed\nlater\n")
 	must(t, os.Remove(path))
 	logtest.AppendTo(t, path, "six\n")
@@ -180,13 +193,16 @@ func TestFileKeepsGrowingRotatedFileOpen(t *testing.T) {
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
 	r.step("one")
+
 	renameSuffixes(t, path, "", ".1")
 	logtest.AppendTo(t, path, "two\n")
 	r.step("two")
+
 	logtest.AppendTo(t, path+".1", "late\n")
 	r.stepAfterLinger("late")
 	logtest.AppendTo(t, path+".1", "later\n")
 	r.step("later")
+
 	r.stepAfterLinger()
 	logtest.AppendTo(t, path+".1", "too late\n")
 	r.step()
@@ -198,16 +214,20 @@ func TestFileResumesClosedFileMovedBack(t *testing.T) {
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
 	r.step("one")
+
 	renameSuffixes(t, path, "", ".1")
 	logtest.AppendTo(t, path, "two\n")
 	r.step("two")
+
 	renameSuffixes(t, path, "", ".2", ".1", "")
 	logtest.AppendTo(t, path, "three\n")
 	r.stepAfterLinger("three")
 	r.step()
+
 	renameSuffixes(t, path, "", ".1", ".2", "")
 	logtest.AppendTo(t, path, "four\n")
 	r.step("four")
+
 	r.stepAfterLinger()
 	renameSuffixes(t, path, "", ".2", ".1", "")
 	logtest.AppendTo(t, path, "five\n")
@@ -220,6 +240,7 @@ func TestFileOrdersRotationsByNameNotModTime(t *testing.T) {
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
 	r.step("one")
+
 	checkpointData := ageCheckpoint(t, r.checkpoint, time.Hour)
 	renameSuffixes(t, path, "", ".2")
 	logtest.AppendTo(t, path, "three\n")
@@ -227,13 +248,16 @@ func TestFileOrdersRotationsByNameNotModTime(t *testing.T) {
 	renameSuffixes(t, path, "", ".1")
 	logtest.AppendTo(t, path+".2", "two\n")
 	logtest.AppendTo(t, path, "four\n")
+
 	newSteppedFollower(t, path, checkpointData).step("two", "three", "four")
+
 	// The newer files are also found if the checkpoint's file has been deleted.
-	m, err := stream.DecodeCheckpoint(r.checkpoint)
+	checkpoint, err := stream.DecodeCheckpoint(r.checkpoint)
 	must(t, err)
 	must(t, os.Remove(path+".2"))
-	setModTime(t, path+".1", m.Timestamp())
+	setModTime(t, path+".1", checkpoint.Timestamp())
 	newSteppedFollower(t, path, r.checkpoint).step("three", "four")
+
 	// They are also found if the clock was set back in the meantime.
 	r = newSteppedFollower(t, path, nil)
 	r.step("four")
@@ -253,18 +277,21 @@ func TestFileFindsNewerRotationsAfterStoppingInOldFile(t *testing.T) {
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
 	r.step("one")
+
 	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(0, 2*stream.MaxBatchLines)))
 	renameSuffixes(t, path, "", ".2")
 	logtest.AppendTo(t, path, "two\n")
 	renameSuffixes(t, path, "", ".1")
 	logtest.AppendTo(t, path, "three\n")
 	setModTime(t, path+".1", time.Now().Add(-time.Minute))
+
 	r = newSteppedFollower(t, path, ageCheckpoint(t, r.checkpoint, time.Hour))
 	must(t, r.fo.poll(t.Context()))
 	first := <-r.out
 	if first.CaughtUp {
 		t.Fatal("test setup: the first batch already reached the end")
 	}
+
 	must(t, os.Remove(path+".2"))
 	newSteppedFollower(t, path, first.Checkpoint).step("two", "three")
 }
@@ -278,21 +305,25 @@ func TestFileDoesNotRereadOlderCopies(t *testing.T) {
 		must(t, os.WriteFile(path+to, b, 0o640))
 		must(t, os.Truncate(path, 0))
 	}
+
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
 	r.step("one")
 	renameSuffixes(t, path, "", "-20260101")
 	logtest.AppendTo(t, path, "two\n")
 	r.step("two")
+
 	copyTruncate("-20260102")
 	logtest.AppendTo(t, path, "three\n")
 	r.step("three")
+
 	copyTruncate("-20260103")
 	must(t, os.Remove(path+"-20260103"))
 	logtest.AppendTo(t, path, "4\n")
 	setModTime(t, path+"-20260102", time.Now().Add(-time.Second))
 	r = newSteppedFollower(t, path, r.checkpoint)
 	r.step("4")
+
 	// While the agent runs, an older open file is moved back and truncated.
 	renameSuffixes(t, path, "", "-20260104")
 	logtest.AppendTo(t, path, "five\n")
@@ -309,29 +340,33 @@ func TestFileHandlesReusedInodeOfEmptyFile(t *testing.T) {
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
 	r.step("one")
-	m, err := stream.DecodeCheckpoint(r.checkpoint)
+
+	checkpoint, err := stream.DecodeCheckpoint(r.checkpoint)
 	must(t, err)
-	with := func(ino uint64) []byte {
-		n := m
-		n.Files = append([]stream.Position{{Dev: m.Files[0].Dev, Ino: ino}}, m.Files...)
-		return n.Encode()
+	withEmptyFile := func(ino uint64) []byte {
+		changed := checkpoint
+		changed.Files = append([]stream.Position{{Dev: checkpoint.Files[0].Dev, Ino: ino}}, checkpoint.Files...)
+		return changed.Encode()
 	}
+
 	// The inode is reused by a copy of data that has been read.
 	logtest.AppendTo(t, path+".1", "one\n")
 	must(t, os.Truncate(path, 0))
 	logtest.AppendTo(t, path, "2\n")
-	newSteppedFollower(t, path, with(inode(t, path+".1"))).step("2")
+	newSteppedFollower(t, path, withEmptyFile(inode(t, path+".1"))).step("2")
+
 	// The inode is reused by the log itself. The file rotated before it must not be skipped.
 	must(t, os.Remove(path))
 	must(t, os.Remove(path+".1"))
 	logtest.AppendTo(t, path, "three\n")
 	renameSuffixes(t, path, "", ".1")
 	logtest.AppendTo(t, path, "four\n")
-	newSteppedFollower(t, path, with(inode(t, path))).step("three", "four")
+	newSteppedFollower(t, path, withEmptyFile(inode(t, path))).step("three", "four")
+
 	// The inode is reused by an empty file that was rotated after another file.
 	must(t, os.Remove(path+".1"))
 	renameSuffixes(t, path, "", ".2")
 	logtest.AppendTo(t, path+".1", "")
 	logtest.AppendTo(t, path, "five\n")
-	newSteppedFollower(t, path, with(inode(t, path+".1"))).step("four", "five")
+	newSteppedFollower(t, path, withEmptyFile(inode(t, path+".1"))).step("four", "five")
 }

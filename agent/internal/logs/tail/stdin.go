@@ -60,17 +60,20 @@ func (s *Stdin) Status() stream.Status {
 func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error {
 	fi, err := s.opts.File.Stat()
 	if err == nil && fi.Mode().IsRegular() {
-		err = hint.New("set logs: [{file: PATH}] in the config to follow the file, or run `mxshield-agent replay` to analyze it", "standard input is a regular file, not a pipe")
+		err = hint.New("set logs: [{file: PATH}] in the config to follow the file, "+
+			"or run `mxshield-agent replay` to analyze it", "standard input is a regular file, not a pipe")
 	}
 	if err != nil {
 		s.status.Update(func(st *stream.Status) { st.State, st.LastError = stream.Failed, hint.Text(err) })
 		return err
 	}
+
 	r := &stdinReader{
 		Output: stream.NewOutput(s.ID(), out, s.opts.Log, &s.status),
 		zones:  record.NewZoneDetector(s.opts.ParseTimestamp, nil),
 	}
 	defer r.ReportStop()
+
 	fd := int(s.opts.File.Fd())
 	watch, err := pace.WatchFD(ctx, fd)
 	if err != nil {
@@ -87,8 +90,10 @@ const stdinIdleDelay = 5 * time.Millisecond
 func (r *stdinReader) read(ctx context.Context, fd int, readPacer *pace.Pacer) error {
 	buf := make([]byte, pace.PipeCapacity)
 	var empty time.Time // last time that the input was empty; data read later was written after it
-	for deadline := time.Now().Add(20 * stdinIdleDelay); ctx.Err() == nil; {
-		if start := time.Now(); readPacer.Wait(ctx, deadline) {
+	deadline := time.Now().Add(20 * stdinIdleDelay)
+	for ctx.Err() == nil {
+		start := time.Now()
+		if readPacer.Wait(ctx, deadline) {
 			// A writer that still sends old lines would have filled the pipe during such a pause.
 			paused := time.Since(start) >= pace.BatchInterval/2
 			n, err := unix.Read(fd, buf)
@@ -98,18 +103,23 @@ func (r *stdinReader) read(ctx context.Context, fd int, readPacer *pace.Pacer) e
 			if n <= 0 {
 				return r.handleEOF(ctx, err)
 			}
+
 			readPacer.RecordRead(pace.PipeFill(n))
 			r.zones.RecordArrival(empty, time.Now(), buf[:n])
 			if r.addLines(ctx, buf[:n]) != nil {
 				return nil
 			}
-			if !r.CaughtUp && !paused || pace.PipeFill(n) >= 1 {
+
+			mayHaveOldLines := !r.CaughtUp && !paused
+			wasFull := pace.PipeFill(n) >= 1
+			if mayHaveOldLines || wasFull {
 				deadline = time.Now().Add(stdinIdleDelay)
 				continue
 			}
 		}
+
 		empty = time.Now().Add(-stdinIdleDelay)
-		if r.flush(ctx, true) != nil {
+		if r.flush(ctx, stream.AtEnd) != nil {
 			return nil
 		}
 		deadline = task.TickAfter(time.Now(), time.Second)
@@ -150,7 +160,7 @@ func (r *stdinReader) addLine(ctx context.Context, line []byte, size int64) erro
 	}
 
 	if !r.Accepts(line, zone) {
-		if err := r.flush(ctx, false); err != nil {
+		if err := r.flush(ctx, stream.NotAtEnd); err != nil {
 			return err
 		}
 	}
@@ -175,16 +185,19 @@ func (r *stdinReader) decode(b []byte) ([]byte, *time.Location, error) {
 	return line.Text, line.RefTime.Location(), err
 }
 
+// handleEOF delivers the remaining lines and reports that the input has ended. cause is the read error, if any.
 func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
-	if len(r.lineBuf.partialLine) > 0 {
-		if r.addLine(ctx, r.lineBuf.partialLine, int64(len(r.lineBuf.partialLine))+r.lineBuf.skippedBytes) != nil {
+	if partial := r.lineBuf.partialLine; len(partial) > 0 {
+		size := int64(len(partial)) + r.lineBuf.skippedBytes
+		if r.addLine(ctx, partial, size) != nil {
 			return nil
 		}
 	}
 	r.CaughtUp = false
-	if r.flush(ctx, true) != nil {
+	if r.flush(ctx, stream.AtEnd) != nil {
 		return nil
 	}
+
 	text := "standard input was closed, so no more log lines are read"
 	if cause != nil {
 		text = "cannot read standard input: " + cause.Error()
@@ -198,16 +211,19 @@ func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
 }
 
 func (r *stdinReader) flush(ctx context.Context, end bool) error {
-	if b := r.TakeBatch(end); r.HasNews(&b) {
+	b := r.TakeBatch(end)
+	if r.HasNews(&b) {
 		if err := r.Deliver(ctx, b, stream.Checkpoint{Time: b.ReadTime.UnixMicro()}); err != nil {
 			return err
 		}
 	}
+
 	r.ReportProgress(func(st *stream.Status) {
-		st.State, st.TimeZoneNote = stream.Reading, r.zones.Describe(time.Now())
+		st.State = stream.Reading
 		if end {
 			st.State = stream.Following
 		}
+		st.TimeZoneNote = r.zones.Describe(time.Now())
 		st.CRLineEnds = r.lineBuf.hasCRLineEnds()
 	})
 	return nil

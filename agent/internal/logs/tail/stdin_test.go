@@ -28,27 +28,32 @@ func TestStdinDeliversLinesUntilEOF(t *testing.T) {
 		_, err := io.WriteString(wr, s)
 		must(t, err)
 	}
+
 	if b := r.CommitNext(); !b.CaughtUp || len(b.Lines) != 0 {
-		t.Fatalf("first batch %+v", b)
+		t.Fatalf("first batch = %+v, want an empty one with CaughtUp", b)
 	}
+
 	write("one\r\ntwo\nthr")
 	r.WantLines("one", "two")
 	write("ee\n\n")
 	r.WantLines("one", "two", "three", "")
+
 	long := strings.Repeat("x", 3*stream.MaxLine)
 	go func() {
 		io.WriteString(wr, long+"\nlast, without newline")
 		wr.Close()
 	}()
 	r.WantLines("one", "two", "three", "", long[:stream.MaxLine], "last, without newline")
-	s := r.WaitStatus("ended", func(s stream.Status) bool { return s.State == stream.Ended })
-	if s.Truncated != 1 || s.Lines != 6 || !strings.Contains(s.Detail, "closed") {
-		t.Errorf("status %+v", s)
+
+	s := r.WaitState(stream.Ended)
+	if s.Truncated != 1 || s.Lines != 6 {
+		t.Errorf("Truncated = %d, Lines = %d; want 1, 6", s.Truncated, s.Lines)
 	}
+	logtest.WantContains(t, "Detail", s.Detail, "closed")
 	if err := <-r.Done; err != nil {
 		t.Errorf("Run: %v", err)
 	}
-	r.Done <- nil
+	r.Done <- nil // for Stop
 }
 
 func TestStdinReportsUnreadPipeBytesAsLag(t *testing.T) {
@@ -58,16 +63,18 @@ func TestStdinReportsUnreadPipeBytesAsLag(t *testing.T) {
 	defer wr.Close()
 	r := logtest.Start(t, NewStdin(StdinOptions{File: rd}), nil)
 	r.CommitNext()
+
 	_, err = io.WriteString(wr, "one\n")
 	must(t, err)
 	r.WantLines("one")
 	r.WaitStatus("read", func(s stream.Status) bool { return s.Lag == 0 && s.State == stream.Following })
+
 	r.Stop()
 	io.WriteString(wr, "two\n")
 	in := NewStdin(StdinOptions{File: rd})
 	in.status.Set(stream.Status{State: stream.Reading})
 	if s := in.Status(); s.Lag != 4 {
-		t.Errorf("status %+v", s)
+		t.Errorf("Lag with 4 bytes in the pipe = %d, want 4", s.Lag)
 	}
 }
 
@@ -77,10 +84,16 @@ func TestStdinRejectsRegularFile(t *testing.T) {
 	f, err := os.Open(path)
 	must(t, err)
 	defer f.Close()
+
 	in := NewStdin(StdinOptions{File: f})
 	err = in.Run(context.Background(), nil, nil)
-	if err == nil || !strings.Contains(hint.Text(err), "replay") || in.Status().State != stream.Failed {
-		t.Errorf("%v, %+v", err, in.Status())
+
+	if err == nil {
+		t.Fatal("Run on a regular file succeeded, want an error")
+	}
+	logtest.WantContains(t, "error", hint.Text(err), "replay")
+	if got := in.Status().State; got != stream.Failed {
+		t.Errorf("State = %q, want %q", got, stream.Failed)
 	}
 }
 
@@ -91,6 +104,7 @@ func TestStdinDeliversSteadyLinesBeforeBatchIsFull(t *testing.T) {
 		must(t, err)
 		defer rd.Close()
 		defer wr.Close()
+
 		out := make(chan stream.Batch)
 		to := stream.NewOutput("stdin", out, slog.New(slog.DiscardHandler), new(stream.StatusHolder))
 		r := &stdinReader{Output: to, zones: record.NewZoneDetector(nil, nil)}
@@ -98,9 +112,10 @@ func TestStdinDeliversSteadyLinesBeforeBatchIsFull(t *testing.T) {
 		for range 100 { // use up the reads that a quiet input may make in a burst
 			readPacer.RecordRead(0)
 		}
+
 		go r.read(t.Context(), int(rd.Fd()), readPacer)
 		if b := <-out; len(b.Lines) > 3 || !b.CaughtUp {
-			t.Errorf("the first batch has %d lines; caught up: %v", len(b.Lines), b.CaughtUp)
+			t.Errorf("first batch: %d lines, CaughtUp %v; want at most 3, true", len(b.Lines), b.CaughtUp)
 		}
 	})
 }

@@ -33,53 +33,56 @@ func NewSynchronizer(parseTimestamp stream.TimestampFunc) *Synchronizer {
 	}
 }
 
-func (p *Synchronizer) join(id string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.progress[id] = time.Time{}
+func (s *Synchronizer) join(id string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.progress[id] = time.Time{}
 }
 
-func (p *Synchronizer) leave(id string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if _, ok := p.progress[id]; ok {
-		delete(p.progress, id)
-		p.notifyLocked()
+func (s *Synchronizer) leave(id string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if _, ok := s.progress[id]; ok {
+		delete(s.progress, id)
+		s.notifyLocked()
 	}
 }
 
-func (p *Synchronizer) notifyLocked() {
-	close(p.progressChanged)
-	p.progressChanged = make(chan struct{})
+func (s *Synchronizer) notifyLocked() {
+	close(s.progressChanged)
+	s.progressChanged = make(chan struct{})
 }
 
 // lineTime returns the timestamp of a line, using zone if the timestamp has none. It returns false if the line has no
 // timestamp or there is no other file to wait for.
-func (p *Synchronizer) lineTime(line []byte, zone *time.Location) (time.Time, bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if len(p.progress) < 2 {
+func (s *Synchronizer) lineTime(line []byte, zone *time.Location) (time.Time, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.progress) < 2 {
 		return time.Time{}, false
 	}
-	return p.parseTimestamp(line, time.Now().In(zone))
+	return s.parseTimestamp(line, time.Now().In(zone))
 }
 
 // wait records that the file with the given ID has reached the log timestamp t, and blocks until no other file is more
 // than maxSyncSkew behind.
-func (p *Synchronizer) wait(ctx context.Context, id string, t time.Time) error {
+func (s *Synchronizer) wait(ctx context.Context, id string, t time.Time) error {
 	for {
-		p.mu.Lock()
-		if t.After(p.progress[id]) {
-			p.progress[id] = t
-			p.notifyLocked()
+		s.mu.Lock()
+		if t.After(s.progress[id]) {
+			s.progress[id] = t
+			s.notifyLocked()
 		}
-		behind := false
-		for other, at := range p.progress {
-			behind = behind || other != id && t.Sub(at) > maxSyncSkew
+		mustWait := false
+		for other, reached := range s.progress {
+			if other != id && t.Sub(reached) > maxSyncSkew {
+				mustWait = true
+			}
 		}
-		moved := p.progressChanged
-		p.mu.Unlock()
-		if !behind {
+		moved := s.progressChanged
+		s.mu.Unlock()
+
+		if !mustWait {
 			return nil
 		}
 		select {

@@ -16,7 +16,7 @@ func nextLines(r *logtest.Run) stream.Batch {
 	for {
 		b, ok := r.Receive()
 		if !ok {
-			r.T.Fatalf("no batch: %+v", r.Input.Status())
+			r.T.Fatalf("timed out waiting for a batch; status %+v", r.Input.Status())
 		}
 		if len(b.Lines) > 0 {
 			return b
@@ -30,35 +30,37 @@ func nextLines(r *logtest.Run) stream.Batch {
 func TestFileDetectsTimeZoneAndPersistsIt(t *testing.T) {
 	path := t.TempDir() + "/mail.log"
 	logtest.AppendTo(t, path, "")
-	o := FileOptions{
+	opts := FileOptions{
 		ParseTimestamp: logtest.ParseTimestamp,
 		HostZone:       logtest.LoadLocation(t, "Asia/Kolkata"),
 		PollInterval:   10 * time.Millisecond,
 	}
-	r := logtest.Start(t, NewFile(path, o), nil)
-	r.WaitStatus("waiting or following", func(s stream.Status) bool { return s.State == stream.Following || s.State == stream.Waiting })
-	write := func(t time.Time) string { return t.UTC().Format(time.Stamp) + " mail postfix/smtpd[7]: x\n" }
+	r := logtest.Start(t, NewFile(path, opts), nil)
+	r.WaitStatus("waiting or following", func(s stream.Status) bool {
+		return s.State == stream.Following || s.State == stream.Waiting
+	})
+
 	for i := range 25 {
 		written := time.Now().Truncate(time.Second)
-		logtest.AppendTo(t, path, write(written))
+		logtest.AppendTo(t, path, logtest.SyslogLine(written, "x")+"\n")
 		b := nextLines(r)
 		if len(b.Lines) != 1 {
-			t.Fatalf("line %d: %+v", i, b)
+			t.Fatalf("line %d: got a batch of %d lines, want 1", i, len(b.Lines))
 		}
 		if at, ok := logtest.ParseTimestamp(b.Lines[0], b.ReadTime); !ok || !at.Equal(written) {
 			t.Fatalf("line %d was parsed as %s, want %s", i, at, written)
 		}
 		r.Commit(b)
 	}
-	if s := r.Input.Status(); !strings.Contains(s.TimeZoneNote, "5h30m behind") {
-		t.Errorf("status %+v", s)
-	}
+	logtest.WantContains(t, "TimeZoneNote", r.Input.Status().TimeZoneNote, "5h30m behind")
+
+	// After a restart, the zone from the checkpoint applies to lines that were written in the meantime.
 	r.Stop()
 	at := time.Now().Add(-10 * time.Second)
-	logtest.AppendTo(t, path, strings.Repeat(write(at), 30))
-	r = logtest.Start(t, NewFile(path, o), r.Checkpoint)
+	logtest.AppendTo(t, path, strings.Repeat(logtest.SyslogLine(at, "x")+"\n", 30))
+	r = logtest.Start(t, NewFile(path, opts), r.Checkpoint)
 	b := nextLines(r)
 	if got, ok := logtest.ParseTimestamp(b.Lines[0], b.ReadTime); !ok || at.Sub(got).Abs() > time.Second {
-		t.Fatalf("after the restart %+v, %s", b, got)
+		t.Fatalf("after the restart, %q was parsed as %s, want %s", b.Lines[0], got, at)
 	}
 }
