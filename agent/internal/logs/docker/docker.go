@@ -67,7 +67,8 @@ func (c *Input) ID() string { return "docker:" + c.name }
 // lookup returns the containers with the configured name. There can be two while one replaces the other.
 func (c *Input) lookup() []Container {
 	all, err := c.store.list()
-	found := slices.DeleteFunc(all, func(o Container) bool { return o.Name != c.name })
+	found := slices.DeleteFunc(all, func(other Container) bool { return other.Name != c.name })
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.matchingContainers = found
@@ -77,20 +78,21 @@ func (c *Input) lookup() []Container {
 
 // logFiles returns the paths of the container's log files.
 func (c *Input) logFiles() (paths []string) {
-	for _, o := range c.lookup() {
-		if o.logPath != "" {
-			paths = append(paths, o.logPath)
+	for _, container := range c.lookup() {
+		if container.logPath != "" {
+			paths = append(paths, container.logPath)
 		}
 	}
 	return paths
 }
 
+// programFor returns the program of the container that logs to path. An empty path matches any container.
 func (c *Input) programFor(path string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, o := range c.matchingContainers {
-		if o.logPath == path || path == "" {
-			return o.program
+	for _, container := range c.matchingContainers {
+		if container.logPath == path || path == "" {
+			return container.program
 		}
 	}
 	return c.name
@@ -107,12 +109,12 @@ func (c *Input) FileOptions() tail.FileOptions { return c.opts.File }
 
 // Logs returns the files and the journals that hold the container's output.
 func (c *Input) Logs() (files []string, journals []*journal.Input) {
-	for _, info := range c.lookup() {
+	for _, container := range c.lookup() {
 		switch {
-		case info.logPath != "":
-			files = append(files, info.logPath)
-		case info.driver == "journald":
-			journals = append(journals, c.newJournal(func() string { return info.program }))
+		case container.logPath != "":
+			files = append(files, container.logPath)
+		case container.driver == "journald":
+			journals = append(journals, c.newJournal(func() string { return container.program }))
 		}
 	}
 	return files, journals
@@ -120,12 +122,12 @@ func (c *Input) Logs() (files []string, journals []*journal.Input) {
 
 // newJournal returns an input for the container's records in the journal.
 func (c *Input) newJournal(program func() string) *journal.Input {
-	o := c.opts.Journal
-	o.Name = ""
-	o.Container = c.name
-	o.ParseTimestamp = c.opts.File.ParseTimestamp
-	o.Program = program
-	return journal.New(nil, o)
+	opts := c.opts.Journal
+	opts.Name = ""
+	opts.Container = c.name
+	opts.ParseTimestamp = c.opts.File.ParseTimestamp
+	opts.Program = program
+	return journal.New(nil, opts)
 }
 
 // Check returns the error that would currently prevent Run from reading, or nil. The error may carry a hint.
@@ -144,8 +146,9 @@ func (c *Input) lookupError() error {
 		}
 		return hint.New("run `docker ps` to list the container names", "no container named %s", c.name)
 	}
-	for _, o := range c.matchingContainers {
-		if o.CheckDriver() == nil {
+
+	for _, container := range c.matchingContainers {
+		if container.CheckDriver() == nil {
 			return nil
 		}
 	}
@@ -157,7 +160,8 @@ func (c *Container) CheckDriver() error {
 	if c.logPath != "" || c.driver == "journald" {
 		return nil
 	}
-	return hint.New("recreate the container with the json-file or journald logging driver; in docker-compose.yml, set logging: {driver: json-file}",
+	return hint.New("recreate the container with the json-file or journald logging driver; "+
+		"in docker-compose.yml, set logging: {driver: json-file}",
 		"container %s uses the unsupported logging driver %q", c.Name, c.driver)
 }
 
@@ -171,20 +175,24 @@ func (c *Input) Status() stream.Status {
 	if !running {
 		return s
 	}
+
 	if j != nil {
-		o := j.Status()
-		s.Lines = s.Lines + o.Lines
-		s.Truncated = s.Truncated + o.Truncated
-		s.Suppressed = s.Suppressed + o.Suppressed
-		s.Untrusted = s.Untrusted + o.Untrusted
-		s.LastLineAt = stream.Later(s.LastLineAt, o.LastLineAt)
-		s.State = o.State
-		s.Detail = o.Detail
-		s.LastError = o.LastError
+		part := j.Status()
+		s.Lines += part.Lines
+		s.Truncated += part.Truncated
+		s.Suppressed += part.Suppressed
+		s.Untrusted += part.Untrusted
+		s.LastLineAt = stream.Later(s.LastLineAt, part.LastLineAt)
+		s.State = part.State
+		s.Detail = part.Detail
+		s.LastError = part.LastError
 		s.Missing = false
 	}
+
 	if err := c.lookupError(); err != nil {
-		s.State, s.LastError, s.Missing = stream.Waiting, hint.Text(err), true
+		s.State = stream.Waiting
+		s.LastError = hint.Text(err)
+		s.Missing = true
 		s.Detail = "waiting for a container with this name and the json-file or journald logging driver"
 	}
 	return s
@@ -205,9 +213,10 @@ func (c *Input) Parts() []stream.Status {
 // container's input ID.
 func (c *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error {
 	ctx, stop := context.WithCancel(ctx)
-	var all sync.WaitGroup
-	defer all.Wait()
+	var running sync.WaitGroup
+	defer running.Wait()
 	defer stop()
+
 	c.mu.Lock()
 	c.running = true
 	c.mu.Unlock()
@@ -216,13 +225,18 @@ func (c *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 		defer c.mu.Unlock()
 		c.running = false
 	}()
+
 	if !c.dropStaleCheckpoints(ctx, out) {
 		return nil
 	}
-	all.Go(func() { _ = c.files.Run(ctx, nil, out) }) // Glob.Run fails only for an invalid pattern, and no pattern is used here
+
+	// Glob.Run fails only for an invalid pattern, and no pattern is used here.
+	running.Go(func() { _ = c.files.Run(ctx, nil, out) })
+
+	usesJournal := func(container Container) bool { return container.driver == "journald" }
 	for {
-		if c.journal == nil && slices.ContainsFunc(c.lookup(), func(o Container) bool { return o.driver == "journald" }) {
-			all.Go(c.startJournal(ctx, out))
+		if c.journal == nil && slices.ContainsFunc(c.lookup(), usesJournal) {
+			running.Go(c.startJournal(ctx, out))
 		}
 		select {
 		case <-ctx.Done():
@@ -238,11 +252,13 @@ func (c *Input) startJournal(ctx context.Context, out chan<- stream.Batch) func(
 	c.mu.Lock()
 	c.journal = j
 	c.mu.Unlock()
+
 	return func() {
 		lines := make(chan stream.Batch)
 		var run sync.WaitGroup
 		defer run.Wait()
 		run.Go(func() { _ = j.Run(ctx, c.opts.Checkpoints[j.ID()], lines) })
+
 		for {
 			select {
 			case <-ctx.Done():
@@ -259,7 +275,10 @@ func (c *Input) startJournal(ctx context.Context, out chan<- stream.Batch) func(
 // false when ctx is done.
 func (c *Input) dropStaleCheckpoints(ctx context.Context, out chan<- stream.Batch) bool {
 	for id := range c.opts.Checkpoints {
-		if c.store.isRemoved(id) && !stream.Send(ctx, out, stream.Batch{Input: id, Parent: c.ID(), ReadTime: time.Now()}) {
+		if !c.store.isRemoved(id) {
+			continue
+		}
+		if !stream.Send(ctx, out, stream.Batch{Input: id, Parent: c.ID(), ReadTime: time.Now()}) {
 			return false
 		}
 	}

@@ -1,6 +1,7 @@
 package docker
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -23,13 +24,14 @@ import (
 // A Container holds the metadata that Docker or podman stores on disk about a container.
 type Container struct {
 	id, Name string
-	driver   string   // logging driver, such as json-file or journald
-	logPath  string   // path of the log file; empty if the driver writes none
-	program  string   // name of the mail server in the container's command line, or else the container name
 	Project  string   // Docker Compose project
 	Service  string   // service name within the Compose project
 	Running  bool     // currently running, or set to start with Docker
 	Ports    []string // published host ports, such as "25"
+
+	driver  string // logging driver, such as json-file or journald
+	logPath string // path of the log file; empty if the driver writes none
+	program string // name of the mail server in the container's command line, or else the container name
 }
 
 // List returns all readable containers. root is a prefix for the paths of Docker and podman. The error describes the
@@ -56,20 +58,22 @@ type cachedContainer struct {
 // default one, and that of the snap package.
 func newContainerStore(root string) *containerStore {
 	at := func(p string) string { return filepath.Join(root, p) }
-	d := &containerStore{podmanRoot: at("/var/lib/containers/storage"), cache: map[string]cachedContainer{}}
+	s := &containerStore{podmanRoot: at("/var/lib/containers/storage"), cache: map[string]cachedContainer{}}
+
 	var conf struct {
 		Root string `json:"data-root"`
 	}
 	if readJSON(at("/etc/docker/daemon.json"), &conf) == nil && filepath.IsAbs(conf.Root) {
-		d.dockerRoots = append(d.dockerRoots, at(conf.Root))
+		s.dockerRoots = append(s.dockerRoots, at(conf.Root))
 	}
+
 	for _, p := range []string{"/var/lib/docker", "/var/snap/docker/common/var-lib-docker"} {
 		p = at(p)
-		if !slices.Contains(d.dockerRoots, p) {
-			d.dockerRoots = append(d.dockerRoots, p)
+		if !slices.Contains(s.dockerRoots, p) {
+			s.dockerRoots = append(s.dockerRoots, p)
 		}
 	}
-	return d
+	return s
 }
 
 func readJSON(path string, v any) error {
@@ -84,21 +88,24 @@ func readJSON(path string, v any) error {
 }
 
 // list returns all readable containers. The error describes the containers that could not be read.
-func (d *containerStore) list() (all []Container, err error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+func (s *containerStore) list() (all []Container, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
 	seen := map[string]bool{}
 	var errs []error
-	for _, root := range d.dockerRoots {
+	for _, root := range s.dockerRoots {
 		containersDir := filepath.Join(root, "containers")
 		entries, err := os.ReadDir(containersDir)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			errs = append(errs, hint.New("run the agent from its systemd unit, or as root", "cannot list Docker containers: %w", err))
+			errs = append(errs, hint.New("run the agent from its systemd unit, or as root",
+				"cannot list Docker containers: %w", err))
 		}
+
 		for _, e := range entries {
 			dir := filepath.Join(containersDir, e.Name())
 			seen[dir] = true
-			c, err := d.readDockerContainer(dir)
+			c, err := s.readDockerContainer(dir)
 			switch {
 			case err == nil:
 				all = append(all, c)
@@ -107,21 +114,15 @@ func (d *containerStore) list() (all []Container, err error) {
 			}
 		}
 	}
-	maps.DeleteFunc(d.cache, func(dir string, _ cachedContainer) bool { return !seen[dir] })
-	return append(all, d.listPodman()...), errors.Join(errs...)
+
+	maps.DeleteFunc(s.cache, func(dir string, _ cachedContainer) bool { return !seen[dir] })
+	return append(all, s.listPodman()...), errors.Join(errs...)
 }
 
-// readDockerContainer reads config.v2.json and hostconfig.json in the format that dockerd has used since version 1.10.
-func (d *containerStore) readDockerContainer(dir string) (Container, error) {
-	path := filepath.Join(dir, "config.v2.json")
-	fi, err := os.Stat(path)
-	if err != nil {
-		return Container{}, err
-	}
-	if k, ok := d.cache[dir]; ok && k.modTime.Equal(fi.ModTime()) {
-		return k.container, nil
-	}
-	var conf struct {
+// dockerConfig holds the relevant parts of config.v2.json and hostconfig.json, in the format that dockerd has used
+// since version 1.10.
+type dockerConfig struct {
+	container struct {
 		ID, Name, Path string
 		Args           []string
 		State          struct{ Running bool }
@@ -130,62 +131,96 @@ func (d *containerStore) readDockerContainer(dir string) (Container, error) {
 			Labels       map[string]string
 		}
 	}
-	if err := readJSON(path, &conf); err != nil {
-		return Container{}, err
-	}
-	var host struct {
+	host struct {
 		LogConfig     struct{ Type string }
 		NetworkMode   string
 		RestartPolicy struct{ Name string }
 		PortBindings  map[string][]struct{ HostIp, HostPort string } //nolint:revive // as Docker spells it
 	}
-	if err := readJSON(filepath.Join(dir, "hostconfig.json"), &host); err != nil {
-		return Container{}, err
-	}
-	c := Container{id: conf.ID, Name: strings.TrimPrefix(conf.Name, "/"), driver: host.LogConfig.Type,
-		// A container with a restart policy counts as running, because after boot the agent may start before Docker
-		// starts its containers.
-		Running: conf.State.Running || host.RestartPolicy.Name != "" && host.RestartPolicy.Name != "no",
-		Project: conf.Config.Labels["com.docker.compose.project"], Service: conf.Config.Labels["com.docker.compose.service"]}
-	if c.driver == "" || c.driver == "json-file" {
-		c.driver = "json-file"
-		c.logPath = filepath.Join(dir, conf.ID+"-json.log")
-	}
-	c.program = mailProgramIn(append([]string{conf.Path}, conf.Args...), c.Name)
-	for inside, list := range host.PortBindings {
-		for _, b := range list {
+}
+
+// publishedPorts returns the TCP ports at which other hosts can reach the container.
+func (conf *dockerConfig) publishedPorts() (ports []string) {
+	for inside, bindings := range conf.host.PortBindings {
+		for _, b := range bindings {
 			ip, err := netip.ParseAddr(b.HostIp)
-			if strings.HasSuffix(inside, "/tcp") && (err != nil || !ip.IsLoopback()) {
-				c.Ports = append(c.Ports, b.HostPort)
+			isLoopback := err == nil && ip.IsLoopback()
+			if strings.HasSuffix(inside, "/tcp") && !isLoopback {
+				ports = append(ports, b.HostPort)
 			}
 		}
 	}
-	if host.NetworkMode == "host" {
-		for p := range conf.Config.ExposedPorts {
-			c.Ports = append(c.Ports, strings.TrimSuffix(p, "/tcp"))
+
+	if conf.host.NetworkMode == "host" {
+		for port := range conf.container.Config.ExposedPorts {
+			ports = append(ports, strings.TrimSuffix(port, "/tcp"))
 		}
 	}
-	d.cache[dir] = cachedContainer{fi.ModTime(), c}
+	return ports
+}
+
+// readDockerContainer returns the container whose state files are in dir.
+func (s *containerStore) readDockerContainer(dir string) (Container, error) {
+	path := filepath.Join(dir, "config.v2.json")
+	fi, err := os.Stat(path)
+	if err != nil {
+		return Container{}, err
+	}
+	if cached, ok := s.cache[dir]; ok && cached.modTime.Equal(fi.ModTime()) {
+		return cached.container, nil
+	}
+
+	var conf dockerConfig
+	if err := readJSON(path, &conf.container); err != nil {
+		return Container{}, err
+	}
+	if err := readJSON(filepath.Join(dir, "hostconfig.json"), &conf.host); err != nil {
+		return Container{}, err
+	}
+
+	// A container with a restart policy counts as running, because after boot the agent may start before Docker starts
+	// its containers.
+	policy := conf.host.RestartPolicy.Name
+	restarts := policy != "" && policy != "no"
+	labels := conf.container.Config.Labels
+	c := Container{
+		id:      conf.container.ID,
+		Name:    strings.TrimPrefix(conf.container.Name, "/"),
+		Project: labels["com.docker.compose.project"],
+		Service: labels["com.docker.compose.service"],
+		Running: conf.container.State.Running || restarts,
+		Ports:   conf.publishedPorts(),
+		driver:  cmp.Or(conf.host.LogConfig.Type, "json-file"),
+	}
+	if c.driver == "json-file" {
+		c.logPath = filepath.Join(dir, c.id+"-json.log")
+	}
+	command := append([]string{conf.container.Path}, conf.container.Args...)
+	c.program = mailProgramIn(command, c.Name)
+
+	s.cache[dir] = cachedContainer{fi.ModTime(), c}
 	return c, nil
 }
 
 // listPodman reads podman's container list, which records neither ports nor logging drivers. A container with a log
 // file uses the k8s-file driver. All others are assumed to log to the journal, which is podman's default.
-func (d *containerStore) listPodman() (all []Container) {
+func (s *containerStore) listPodman() (all []Container) {
 	for _, name := range []string{"containers.json", "volatile-containers.json"} {
 		var list []struct {
 			ID    string   `json:"id"`
 			Names []string `json:"names"`
 		}
-		if readJSON(filepath.Join(d.podmanRoot, "overlay-containers", name), &list) != nil {
+		if readJSON(filepath.Join(s.podmanRoot, "overlay-containers", name), &list) != nil {
 			continue
 		}
+
 		for _, p := range list {
 			if len(p.Names) == 0 || !containerIDPattern.MatchString(p.ID) {
 				continue
 			}
+
 			c := Container{id: p.ID, Name: p.Names[0], program: p.Names[0], driver: "journald", Running: true}
-			log := filepath.Join(d.podmanRoot, "overlay-containers", p.ID, "userdata", "ctr.log")
+			log := filepath.Join(s.podmanRoot, "overlay-containers", p.ID, "userdata", "ctr.log")
 			if fi, err := os.Stat(log); err == nil && fi.Size() > 0 {
 				c.driver = "k8s-file"
 				c.logPath = log
@@ -210,13 +245,15 @@ func mailProgramIn(command []string, name string) string {
 }
 
 // isRemoved reports whether id identifies the log file of a Docker container that has been removed.
-func (d *containerStore) isRemoved(id string) bool {
+func (s *containerStore) isRemoved(id string) bool {
 	path, ok := strings.CutPrefix(id, "file:")
 	if !ok || !strings.HasSuffix(path, "-json.log") {
 		return false
 	}
+
 	dir := filepath.Dir(path)
-	if !slices.ContainsFunc(d.dockerRoots, func(root string) bool { return filepath.Dir(dir) == filepath.Join(root, "containers") }) {
+	holdsDir := func(root string) bool { return filepath.Dir(dir) == filepath.Join(root, "containers") }
+	if !slices.ContainsFunc(s.dockerRoots, holdsDir) {
 		return false
 	}
 	_, err := os.Stat(dir)

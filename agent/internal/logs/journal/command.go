@@ -39,46 +39,40 @@ type journalctl struct {
 // process when ctx is done. The returned error is never nil.
 func (c *journalctl) run(ctx context.Context, entries chan<- record.Record) error {
 	defer close(entries)
+
 	// With Pdeathsig, the kernel kills journalctl when the thread that started it exits. Locking the thread keeps it
 	// alive.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 
-	// The command does not use ctx, because the goroutine below stops journalctl with SIGTERM first and SIGKILL later.
-	cmd := privsep.Command(context.Background(), c.args[0], c.args[1:]...)
-	cmd.Stderr = &c.stderr
-	cmd.Env = append(cmd.Env, "SYSTEMD_COLORS=0")
-	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	cmd.WaitDelay = killDelay
 	stdout, writeEnd, err := pace.NewPipe(ctx)
 	if err != nil {
 		return fmt.Errorf("cannot start %s: %w", c.args[0], err)
 	}
 	defer stdout.Close()
+
+	// The command does not use ctx, because terminateOnCancel stops journalctl with SIGTERM first and SIGKILL later.
+	cmd := privsep.Command(context.Background(), c.args[0], c.args[1:]...)
 	cmd.Stdout = writeEnd
+	cmd.Stderr = &c.stderr
+	cmd.Env = append(cmd.Env, "SYSTEMD_COLORS=0")
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
+	cmd.WaitDelay = killDelay
+
 	err = cmd.Start()
 	writeEnd.Close()
+	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
+		return hint.New("install systemd, or configure the mail server to write a log file",
+			"cannot start %s: %w", c.args[0], err)
+	}
 	if err != nil {
-		if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
-			return hint.New("install systemd, or configure the mail server to write a log file", "cannot start %s: %w", c.args[0], err)
-		}
 		return fmt.Errorf("cannot start %s: %w", c.args[0], err)
 	}
+
 	exited := make(chan struct{})
 	var killer sync.WaitGroup
-	killer.Go(func() {
-		select {
-		case <-exited:
-			return
-		case <-ctx.Done():
-		}
-		syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM)
-		select {
-		case <-exited:
-		case <-time.After(killDelay):
-			syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
-		}
-	})
+	killer.Go(func() { terminateOnCancel(ctx, cmd.Process.Pid, exited) })
+
 	var scanner sync.WaitGroup // a separate goroutine, because waking one that is locked to a thread is expensive
 	scanner.Go(func() {
 		scanEntries(stdout, func(e record.Record) bool {
@@ -90,18 +84,39 @@ func (c *journalctl) run(ctx context.Context, entries chan<- record.Record) erro
 			}
 		})
 	})
+
 	scanner.Wait()
 	err = cmd.Wait()
 	close(exited)
 	killer.Wait()
+	return c.exitError(err)
+}
+
+// exitError describes why journalctl has exited. waitErr is the result of waiting for it.
+func (c *journalctl) exitError(waitErr error) error {
 	stderr := strings.TrimSpace(c.stderr.String())
 	switch {
-	case err == nil && stderr == "":
-		return errJournalctlExited
-	case err == nil:
+	case waitErr != nil:
+		return fmt.Errorf("journalctl: %w: %q", waitErr, stderr)
+	case stderr != "":
 		return fmt.Errorf("%w: %q", errJournalctlExited, stderr)
-	default:
-		return fmt.Errorf("journalctl: %w: %q", err, stderr)
+	}
+	return errJournalctlExited
+}
+
+// terminateOnCancel ends a process group when ctx is done, unless exited is closed first.
+func terminateOnCancel(ctx context.Context, pgid int, exited <-chan struct{}) {
+	select {
+	case <-exited:
+		return
+	case <-ctx.Done():
+	}
+
+	syscall.Kill(-pgid, syscall.SIGTERM)
+	select {
+	case <-exited:
+	case <-time.After(killDelay):
+		syscall.Kill(-pgid, syscall.SIGKILL)
 	}
 }
 
@@ -110,14 +125,14 @@ func (c *journalctl) run(ctx context.Context, entries chan<- record.Record) erro
 func scanEntries(in io.Reader, fn func(record.Record) bool) {
 	br := bufio.NewReaderSize(in, 64<<10)
 	var line []byte
-	long := false
+	isOverlong := false
 	for {
 		part, err := br.ReadSlice('\n')
-		if !long && len(line)+len(part) > maxJournalRecordSize {
-			long = true
+		if !isOverlong && len(line)+len(part) > maxJournalRecordSize {
+			isOverlong = true
 			line = nil
 		}
-		if !long {
+		if !isOverlong {
 			line = append(line, part...)
 		}
 		if err == bufio.ErrBufferFull {
@@ -127,13 +142,14 @@ func scanEntries(in io.Reader, fn func(record.Record) bool) {
 			return // any remaining data is an incomplete line
 		}
 
-		isObject := long || bytes.HasPrefix(line, []byte("{"))
+		isObject := isOverlong || bytes.HasPrefix(line, []byte("{"))
 		r, _ := record.ParseJournal(line)
 		if !stream.ValidCursor(r.Cursor) {
 			r.Cursor = ""
 		}
+
 		line = line[:0]
-		long = false
+		isOverlong = false
 		if isObject && !fn(r) {
 			return
 		}

@@ -18,13 +18,15 @@ func TestUnreadableJournalFileDetectsMissingPermission(t *testing.T) {
 	name := filepath.Join(dir, "0123", "system.journal")
 	must(t, os.Mkdir(filepath.Dir(name), 0o700))
 	logtest.WriteAgedFile(t, name, nil, 0)
-	if closed := UnreadableFile([]string{dir, "/no/such"}); closed != "" {
-		t.Errorf("%s is reported as unreadable", closed)
+	if got := UnreadableFile([]string{dir, "/no/such"}); got != "" {
+		t.Errorf("UnreadableFile = %q for a readable journal, want none", got)
 	}
+
 	must(t, os.Chmod(name, 0))
 	result := make(chan string)
 	go func() {
-		// Without capabilities, root cannot read the file either. The thread stays locked, so it exits with the goroutine.
+		// Without capabilities, root cannot read the file either. The thread stays locked, so it exits with the
+		// goroutine.
 		runtime.LockOSThread()
 		var none [2]unix.CapUserData
 		if err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &none[0]); err != nil {
@@ -33,6 +35,6 @@ func TestUnreadableJournalFileDetectsMissingPermission(t *testing.T) {
 		result <- UnreadableFile([]string{dir})
 	}()
 	if got := <-result; got != name {
-		t.Errorf("UnreadableJournalFile = %q, want %q", got, name)
+		t.Errorf("UnreadableFile = %q, want %q", got, name)
 	}
 }

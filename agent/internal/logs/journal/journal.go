@@ -20,20 +20,22 @@ import (
 
 // Options configures an Input. Zero values select the defaults.
 type Options struct {
-	Name           string               // sets the ID to "journal:NAME", independent of the units; optional
-	Command        []string             // command line that runs journalctl, e.g. with --directory; default {"journalctl"}
-	Since          time.Duration        // how far back to read if there is no checkpoint; default 1 h
-	TrustedUIDs    []uint32             // UIDs whose records are accepted; default: root and Users
-	Users          []string             // user names, resolved in Passwd when Run starts; default: all mail server users
-	Passwd         string               // path of the user database; default /etc/passwd
-	Container      string               // name of a container with the journald driver, to follow instead of units
-	ParseTimestamp stream.TimestampFunc // parses the timestamps of container lines; optional
-	Dirs           []string             // directories of the journal files; default Dirs
-	IdleTimeout    time.Duration        // time without records after which journalctl is restarted; default 10 min
-	Backoff        time.Duration        // initial delay before rerunning journalctl, doubling up to 30 s; default 250 ms
-	Log            *slog.Logger         // logger; default: discard
+	Name    string       // sets the ID to "journal:NAME", independent of the units; optional
+	Command []string     // command line that runs journalctl, e.g. with --directory; default {"journalctl"}
+	Dirs    []string     // directories of the journal files; default Dirs
+	Log     *slog.Logger // logger; default: discard
 
-	Program func() string // returns the program that the container runs
+	Since       time.Duration // how far back to read if there is no checkpoint; default 1 h
+	IdleTimeout time.Duration // time without records after which journalctl is restarted; default 10 min
+	Backoff     time.Duration // initial delay before rerunning journalctl, doubling up to 30 s; default 250 ms
+
+	TrustedUIDs []uint32 // UIDs whose records are accepted; default: root and Users
+	Users       []string // user names, resolved in Passwd when Run starts; default: all mail server users
+	Passwd      string   // path of the user database; default /etc/passwd
+
+	Container      string               // name of a container with the journald driver, to follow instead of units
+	Program        func() string        // returns the program that the container runs
+	ParseTimestamp stream.TimestampFunc // parses the timestamps of container lines; optional
 }
 
 // Input follows the records of a set of units in the systemd journal by running journalctl.
@@ -70,6 +72,7 @@ func New(units []string, opts Options) *Input {
 	opts.IdleTimeout = stream.PositiveOr(opts.IdleTimeout, 10*time.Minute)
 	opts.Backoff = stream.PositiveOr(opts.Backoff, 250*time.Millisecond)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
+
 	j := &Input{units: slices.Clone(units), opts: opts}
 	j.status.Set(stream.Status{Input: j.ID(), State: stream.Stopped})
 	return j
@@ -84,9 +87,7 @@ func (j *Input) ID() string {
 	if j.opts.Container != "" {
 		return "journal:" + j.containerMatch()
 	}
-	units := slices.Clone(j.units)
-	slices.Sort(units)
-	return "journal:" + strings.Join(units, ",")
+	return "journal:" + strings.Join(slices.Sorted(slices.Values(j.units)), ",")
 }
 
 func (j *Input) containerMatch() string { return "CONTAINER_NAME=" + j.opts.Container }
@@ -99,15 +100,17 @@ const (
 	maxBackoff        = 30 * time.Second
 	journalBatchDelay = 2 * time.Millisecond   // idle time after which a batch is delivered
 	journalIdleDelay  = 500 * time.Millisecond // idle time after which the end of the journal is assumed
-	recentRecordAge   = 5 * time.Second        // a record younger than this is assumed to be near the end of the journal
+	recentRecordAge   = 5 * time.Second        // a younger record is assumed to be near the end of the journal
 	killDelay         = 2 * time.Second        // time between SIGTERM and SIGKILL
 )
 
 // Run implements stream.Input. It returns nil when ctx is done, and an error only if no unit is given.
 func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- stream.Batch) error {
 	if len(j.units) == 0 && j.opts.Container == "" { // without a filter, journalctl would print the whole journal
-		return hint.New("specify the mail server's systemd unit, such as postfix@-.service", "cannot follow the journal: no unit specified")
+		return hint.New("specify the mail server's systemd unit, such as postfix@-.service",
+			"cannot follow the journal: no unit specified")
 	}
+
 	r := j.newReader(out)
 	r.checkpoint = stream.Checkpoint{Time: time.Now().Add(-j.opts.Since).UnixMicro()}
 	if checkpointData != nil {
@@ -124,13 +127,16 @@ func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- strea
 	defer r.ReportStop()
 
 	// Save the starting point at once. After a restart, Since may be shorter, and journalctl can be slow to start.
-	if checkpointData == nil && r.Deliver(ctx, r.TakeBatch(false), r.checkpoint) != nil {
-		return nil
+	if checkpointData == nil {
+		b := r.TakeBatch(stream.NotAtEnd)
+		if r.Deliver(ctx, b, r.checkpoint) != nil {
+			return nil
+		}
 	}
 
 	pause := j.opts.Backoff
 	for {
-		started := r.recordCount
+		countBefore := r.recordCount
 		err := r.follow(ctx)
 		if ctx.Err() != nil {
 			return nil
@@ -139,13 +145,15 @@ func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- strea
 		if r.restarting {
 			continue
 		}
-		if r.recordCount > started {
+
+		if r.recordCount > countBefore {
 			pause = j.opts.Backoff
 		} else if r.checkpoint.Cursor != "" && strings.Contains(strings.ToLower(err.Error()), "cursor") {
 			r.Log.Warn("journalctl rejected the saved cursor; resuming from its timestamp", "input", r.InputID,
 				"time", r.checkpoint.Timestamp(), "error", err)
 			r.checkpoint.Cursor = ""
 		}
+
 		r.ReportFailure("cannot follow the journal; retrying", "retrying in "+hint.Duration(pause), err)
 		if !task.Sleep(ctx, pause) {
 			return nil
@@ -186,7 +194,8 @@ func (j *Input) newReader(out chan<- stream.Batch) *journalReader {
 
 // commandLine returns the journalctl command line that selects the records of j, with the given options.
 func (j *Input) commandLine(options ...string) []string {
-	args := slices.Concat(j.opts.Command, options, []string{"--no-pager", "--output=json", "--output-fields=" + record.JournalFields})
+	output := []string{"--no-pager", "--output=json", "--output-fields=" + record.JournalFields}
+	args := slices.Concat(j.opts.Command, options, output)
 	for _, u := range j.units {
 		args = append(args, "--unit="+u)
 	}
@@ -210,11 +219,11 @@ func (r *journalReader) args() []string {
 
 // follow runs journalctl once and delivers its records until it exits or ctx is done.
 func (r *journalReader) follow(ctx context.Context) error {
-	cctx, cancel := context.WithCancel(ctx)
+	commandCtx, cancel := context.WithCancel(ctx)
 	entries := make(chan record.Record, 256)
-	c := &journalctl{args: r.args()}
+	command := &journalctl{args: r.args()}
 	ended := make(chan error, 1)
-	go func() { ended <- c.run(cctx, entries) }() // run closes entries
+	go func() { ended <- command.run(commandCtx, entries) }() // run closes entries
 	defer func() {
 		cancel()
 		for range entries {
@@ -228,49 +237,58 @@ func (r *journalReader) follow(ctx context.Context) error {
 		})
 		r.CaughtUp = false
 	}
-	dirs := listJournalDirs(r.journal.opts.Dirs)
+
+	opts := &r.journal.opts
+	dirs := listJournalDirs(opts.Dirs)
 	started := time.Now()
-	last := time.Now()
-	dirCheckInterval := min(time.Second, r.journal.opts.IdleTimeout)
+	lastRecord := started
+	dirCheckInterval := min(time.Second, opts.IdleTimeout)
 	dirCheck := task.NextTick(dirCheckInterval)
 	timer := time.NewTimer(2 * journalIdleDelay) // journalctl needs extra time to open the journal files
 	defer timer.Stop()
+
 	for {
 		select {
-		case e, ok := <-entries:
+		case rec, ok := <-entries:
 			if !ok {
-				if err := r.flush(ctx, false); err != nil {
+				if err := r.flush(ctx, stream.NotAtEnd); err != nil {
 					return err
 				}
 				return <-ended
 			}
-			if err := r.addEntry(ctx, e); err != nil {
+			if err := r.addEntry(ctx, rec); err != nil {
 				return err
 			}
-			last = time.Now()
+			lastRecord = time.Now()
 			timer.Reset(journalBatchDelay)
+
 		case now := <-dirCheck:
 			dirCheck = task.NextTick(dirCheckInterval)
+			hasNewDir := !listJournalDirs(opts.Dirs).isSubsetOf(dirs)
+			isIdle := now.Sub(lastRecord) >= opts.IdleTimeout
 			// journalctl is also restarted hourly, because unit patterns match only the units that existed when it
 			// started.
-			if listJournalDirs(r.journal.opts.Dirs).isSubsetOf(dirs) && now.Sub(last) < r.journal.opts.IdleTimeout && now.Sub(started) < max(time.Hour, r.journal.opts.IdleTimeout) {
+			isOld := now.Sub(started) >= max(time.Hour, opts.IdleTimeout)
+			if !hasNewDir && !isIdle && !isOld {
 				continue
 			}
-			if err := r.flush(ctx, false); err != nil {
+			if err := r.flush(ctx, stream.NotAtEnd); err != nil {
 				return err
 			}
 			return errRestartJournalctl
+
 		case <-timer.C:
-			pending := r.PendingLines() > 0
-			near := time.Since(r.checkpoint.Timestamp()) < recentRecordAge
-			if err := r.flush(ctx, !pending || near); err != nil {
+			hasLines := r.PendingLines() > 0
+			isRecent := time.Since(r.checkpoint.Timestamp()) < recentRecordAge
+			if err := r.flush(ctx, !hasLines || isRecent); err != nil {
 				return err
 			}
-			if pending && !near {
+			if hasLines && !isRecent {
 				timer.Reset(journalIdleDelay)
 			} else {
-				r.handleCaughtUp(c)
+				r.handleCaughtUp(command)
 			}
+
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -280,18 +298,21 @@ func (r *journalReader) follow(ctx context.Context) error {
 // handleCaughtUp is called at the end of the journal. It reports missing read permission, or recovery from an earlier
 // error.
 func (r *journalReader) handleCaughtUp(c *journalctl) {
-	if text := c.stderr.String(); r.recordCount == 0 && strings.Contains(text, "not seeing messages") {
-		err := hint.New("add the agent's user to group systemd-journal, or run the agent as root", "cannot read the journal: permission denied")
+	if r.recordCount == 0 && strings.Contains(c.stderr.String(), "not seeing messages") {
+		err := hint.New("add the agent's user to group systemd-journal, or run the agent as root",
+			"cannot read the journal: permission denied")
 		r.ReportFailure("no permission to read the journal", "", err)
 		return
 	}
 	r.ReportRecovery()
 }
 
+// addEntry adds the line that a record completes to the batch, and moves the checkpoint past the record.
 func (r *journalReader) addEntry(ctx context.Context, rec record.Record) error {
 	if rec.Cursor != "" && sameRecord(rec.Cursor, r.checkpoint.Cursor) {
 		return nil // the record at the checkpoint's cursor has already been delivered
 	}
+
 	r.recordCount++
 	if rec.Cursor == "" {
 		r.CountSkipped(record.ErrDamaged)
@@ -304,7 +325,7 @@ func (r *journalReader) addEntry(ctx context.Context, rec record.Record) error {
 	} else {
 		zone := line.RefTime.Location()
 		if !r.Accepts(line.Text, zone) {
-			if err := r.flush(ctx, false); err != nil {
+			if err := r.flush(ctx, stream.NotAtEnd); err != nil {
 				return err
 			}
 		}
@@ -314,11 +335,24 @@ func (r *journalReader) addEntry(ctx context.Context, rec record.Record) error {
 	if r.decoder.HasPending() {
 		return nil // the checkpoint must stay before an incomplete line
 	}
-	r.checkpoint.Cursor, r.checkpoint.Time = rec.Cursor, rec.Time.UnixMicro()
+	r.checkpoint.Cursor = rec.Cursor
+	r.checkpoint.Time = rec.Time.UnixMicro()
 	if r.ignoredRecords >= stream.MaxBatchLines { // flush so that the checkpoint advances
-		return r.flush(ctx, false)
+		return r.flush(ctx, stream.NotAtEnd)
 	}
 	return nil
+}
+
+// sameRecord reports whether two cursors refer to the same record. A cursor has the form
+// "s=...;i=...;b=...;m=...;t=...;x=...". The s field identifies the file's sequence numbering, so it changes when
+// journald moves records to another directory (see sd_journal_get_cursor(3)).
+func sameRecord(a, b string) bool {
+	if a == b {
+		return true
+	}
+	_, restA, _ := strings.Cut(a, ";")
+	_, restB, _ := strings.Cut(b, ";")
+	return restA == restB && strings.Contains(restA, "x=")
 }
 
 // decode returns the line that a record completes, if the record is from a trusted user.
@@ -335,12 +369,14 @@ func (r *journalReader) decode(rec record.Record) (record.Line, error) {
 // flush sends the pending lines as a batch. If there are none, it sends an empty batch only to advance the checkpoint
 // past stream.MaxBatchLines ignored records, or to signal that the end of the journal was just reached.
 func (r *journalReader) flush(ctx context.Context, end bool) error {
-	if b := r.TakeBatch(end); r.HasNews(&b) || r.ignoredRecords >= stream.MaxBatchLines {
+	b := r.TakeBatch(end)
+	if r.HasNews(&b) || r.ignoredRecords >= stream.MaxBatchLines {
 		if err := r.Deliver(ctx, b, r.checkpoint); err != nil {
 			return err
 		}
 		r.ignoredRecords = 0
 	}
+
 	r.ReportProgress(func(s *stream.Status) {
 		s.State = stream.Reading
 		s.Detail = ""

@@ -24,79 +24,88 @@ func must(t testing.TB, err error) {
 	}
 }
 
+// logLinePattern matches a line with a well-formed header and without control characters.
+var logLinePattern = regexp.MustCompile(`^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z ` + // timestamp
+	`[!-9;-Z\\^-~]{1,255} ` + // host
+	`[!-9;-Z\\^-~]{1,64}(\[\d{1,10}\])?: ` + // tag and PID
+	`[^\x00-\x1f\x7f]*$`)
+
+// forgedLine is what an attacker tries to place after a newline in a message.
+const forgedLine = "2026-01-01T00:00:00.000000Z mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]"
+
+// newFastInput returns an input for Postfix's unit that trusts only root, and reruns command without much delay.
+func newFastInput(command ...string) *Input {
+	opts := Options{Command: command, TrustedUIDs: []uint32{0}, Backoff: time.Millisecond}
+	return New([]string{"postfix@-.service"}, opts)
+}
+
 // messages validates the header of each received line and returns the text after it.
 func messages(r *logtest.Run) []string {
 	r.T.Helper()
-	var out []string
-	for _, l := range r.Lines {
-		if !logLinePattern.MatchString(strings.ToValidUTF8(l, "?")) {
-			r.T.Errorf("line %q", l)
+	var texts []string
+	for _, line := range r.Lines {
+		if !logLinePattern.MatchString(strings.ToValidUTF8(line, "?")) {
+			r.T.Errorf("got the line %q, want a match of %s", line, logLinePattern)
 		}
-		_, m, _ := strings.Cut(l, "]: ")
-		out = append(out, m)
+		_, message, _ := strings.Cut(line, "]: ")
+		texts = append(texts, message)
 	}
-	return out
+	return texts
 }
 
 func wantMessages(r *logtest.Run, want ...string) {
 	r.T.Helper()
-	for len(r.Lines) < len(want) {
-		r.CommitNext()
-	}
+	r.CommitUntil(len(want))
 	logtest.WantEqualLines(r.T, messages(r), want)
 }
 
 func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
-	d := logtest.StartJournald(t)
-	root := d.StartSender(0)
-	mta := d.StartSender(4242)
-	user := d.StartSender(65534)
+	journald := logtest.StartJournald(t)
+	root := journald.StartSender(0)
+	mta := journald.StartSender(4242)
+	user := journald.StartSender(65534)
 	in := New([]string{"postfix@-.service", "postfix.service"}, Options{
-		Command:     d.InNamespace("journalctl"),
+		Command:     journald.InNamespace("journalctl"),
 		TrustedUIDs: []uint32{0, 4242},
 		Backoff:     10 * time.Millisecond,
 	})
-	if in.ID() != "journal:postfix.service,postfix@-.service" {
-		t.Errorf("ID %s", in.ID())
+	if got, want := in.ID(), "journal:postfix.service,postfix@-.service"; got != want {
+		t.Errorf("ID() = %q, want %q", got, want)
 	}
 
+	// Earlier records are delivered, except those of an untrusted user.
 	root.SendSyslog("one")
 	mta.SendSyslog("two")
 	user.SendSyslog("forged: connect from unknown[192.0.2.1]")
 	r := logtest.Start(t, in, nil)
 	wantMessages(r, "one", "two")
-	if !strings.Contains(r.Lines[0], " postfix/smtpd[") {
-		t.Errorf("line %q", r.Lines[0])
-	}
+	logtest.WantContains(t, "first line", r.Lines[0], " postfix/smtpd[")
 	s := r.WaitStatus("counting the forged one", func(s stream.Status) bool {
 		return s.Untrusted == 1 && s.State == stream.Following
 	})
-	if s.Lines != 2 || !strings.Contains(s.Detail, "ignored 1 ") {
-		t.Errorf("status %+v", s)
+	if s.Lines != 2 {
+		t.Errorf("Lines = %d, want 2", s.Lines)
 	}
+	logtest.WantContains(t, "Detail", s.Detail, "ignored 1 ")
 
 	// Records that arrive while following are delivered, and malicious content is neutralized.
 	mta.SendSyslog("three")
-	root.SendNative("MESSAGE", "four\n2026-01-01T00:00:00.000000Z mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]",
-		"SYSLOG_IDENTIFIER", "postfix/smtpd[7]: x", "_UID", "0", "_PID", "1")
+	root.SendNative("MESSAGE", "four\n"+forgedLine, "SYSLOG_IDENTIFIER", "postfix/smtpd[7]: x", "_UID", "0", "_PID", "1")
 	root.SendNative("MESSAGE", "fi\xff\xfeve\x00", "SYSLOG_IDENTIFIER", "postfix/smtpd")
 	user.SendNative("MESSAGE", "forged", "SYSLOG_IDENTIFIER", "postfix/smtpd", "_UID", "0")
 	root.SendNative("MESSAGE", strings.Repeat("x", 100000), "SYSLOG_IDENTIFIER", "postfix/smtpd")
 	root.SendNative("MESSAGE", "six", "MESSAGE", "seven", "SYSLOG_IDENTIFIER", "postfix/smtpd")
-	wantMessages(r, "one", "two", "three",
-		"four 2026-01-01T00:00:00.000000Z mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]", "fi\xff\xfeve?", "six")
-	if !strings.Contains(r.Lines[3], " postfix/smtpd_7___x[") {
-		t.Errorf("line %q", r.Lines[3])
-	}
+	wantMessages(r, "one", "two", "three", "four "+forgedLine, "fi\xff\xfeve?", "six")
+	logtest.WantContains(t, "fourth line", r.Lines[3], " postfix/smtpd_7___x[")
 	if s := r.Input.Status(); s.Untrusted != 2 || s.Truncated != 1 {
-		t.Errorf("status %+v", s)
+		t.Errorf("Untrusted = %d, Truncated = %d; want 2, 1", s.Untrusted, s.Truncated)
 	}
 
 	// An uncommitted batch is delivered again after a restart.
 	committed := r.Checkpoint
 	mta.SendSyslog("eight")
 	if b, ok := r.Receive(); !ok || len(b.Lines) != 1 {
-		t.Fatalf("batch %+v", b)
+		t.Fatalf("got a batch of %d lines, want 1", len(b.Lines))
 	}
 	r.Stop()
 	mta.SendSyslog("nine")
@@ -104,25 +113,23 @@ func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
 	wantMessages(r, "eight", "nine")
 
 	// journalctl is restarted after it is killed.
-	r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following })
+	r.WaitState(stream.Following)
 	killChildren(t, "journalctl")
 	mta.SendSyslog("ten")
 	wantMessages(r, "eight", "nine", "ten")
-	if s := r.Input.Status(); !strings.Contains(s.LastError, "killed") {
-		t.Errorf("status %+v", s)
-	}
+	logtest.WantContains(t, "LastError", r.Input.Status().LastError, "killed")
 	r.Stop()
 
 	// If the journal rejects the cursor, reading resumes at the checkpoint's time.
-	m, err := stream.DecodeCheckpoint(r.Checkpoint)
+	checkpoint, err := stream.DecodeCheckpoint(r.Checkpoint)
 	must(t, err)
-	m.Cursor = "s=bogus"
+	checkpoint.Cursor = "s=bogus"
 	mta.SendSyslog("eleven")
-	r = logtest.Start(t, in, m.Encode())
+	r = logtest.Start(t, in, checkpoint.Encode())
 	wantMessages(r, "eleven")
 	r.Stop()
 	if n := killChildren(t, "journalctl"); n != 0 {
-		t.Errorf("%d journalctl processes are still running", n)
+		t.Errorf("%d journalctl processes are running after Stop, want none", n)
 	}
 
 	// journald's notice about rate limiting is counted.
@@ -133,7 +140,7 @@ func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
 	deadline := time.Now().Add(logtest.Timeout)
 	for r.Input.Status().Suppressed == 0 {
 		if time.Now().After(deadline) {
-			t.Fatalf("no notice: %+v", r.Input.Status())
+			t.Fatalf("timed out waiting for a rate limit notice; status %+v", r.Input.Status())
 		}
 		mta.SendSyslog("more") // journald logs the notice with the first message that it accepts again
 		select {
@@ -148,18 +155,19 @@ func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
 // TestJournalSurvivesRotationAndVacuum rotates the journal while it is followed, and then vacuums it, including the
 // cursor's record, while the reader is down. Newer records must be delivered exactly once.
 func TestJournalSurvivesRotationAndVacuum(t *testing.T) {
-	d := logtest.StartJournald(t)
-	root := d.StartSender(0)
+	journald := logtest.StartJournald(t)
+	root := journald.StartSender(0)
 	control := func(args ...string) string {
 		t.Helper()
-		args = d.InNamespace(append([]string{"journalctl"}, args...)...)
+		args = journald.InNamespace(append([]string{"journalctl"}, args...)...)
 		out, err := exec.Command(args[0], args[1:]...).CombinedOutput()
 		if err != nil {
-			t.Fatalf("%v: %v\n%s", args, err, out)
+			t.Fatalf("running %q: %v\n%s", args, err, out)
 		}
 		return string(out)
 	}
-	in := New([]string{"postfix@-.service"}, Options{Command: d.InNamespace("journalctl"), TrustedUIDs: []uint32{0}, Backoff: 10 * time.Millisecond})
+	in := newFastInput(journald.InNamespace("journalctl")...)
+
 	root.SendSyslog("one")
 	r := logtest.Start(t, in, nil)
 	wantMessages(r, "one")
@@ -171,7 +179,7 @@ func TestJournalSurvivesRotationAndVacuum(t *testing.T) {
 	wantMessages(r, "one", "two", "three")
 	r.Stop()
 
-	const gone = "gone before anybody read it"
+	const gone = "deleted before it was read"
 	root.SendSyslog(gone)
 	// journald may handle a sync or rotate request before it has read its socket, so wait for the record.
 	for deadline := time.Now().Add(logtest.Timeout); !strings.Contains(control("--quiet", "--output=cat"), gone); {
@@ -180,6 +188,7 @@ func TestJournalSurvivesRotationAndVacuum(t *testing.T) {
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
+
 	control("--sync", "--rotate")
 	control("--vacuum-time=1us")
 	root.SendSyslog("four")
@@ -188,27 +197,28 @@ func TestJournalSurvivesRotationAndVacuum(t *testing.T) {
 	wantMessages(r, "four", "five")
 	root.SendSyslog("six")
 	wantMessages(r, "four", "five", "six")
-	r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following })
+	r.WaitState(stream.Following)
 }
 
 // TestJournalSurvivesDirectoryChanges makes the journal persistent and recreates its directory while it is followed.
 // Every record must be delivered exactly once.
 func TestJournalSurvivesDirectoryChanges(t *testing.T) {
-	d := logtest.StartJournaldWith(t, "auto")
-	root := d.StartSender(0)
+	journald := logtest.StartJournaldWith(t, "auto")
+	root := journald.StartSender(0)
 	inside := func(script string) {
 		t.Helper()
-		args := d.InNamespace("sh", "-ec", script)
+		args := journald.InNamespace("sh", "-ec", script)
 		if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v\n%s", script, err, out)
+			t.Fatalf("running %q: %v\n%s", script, err, out)
 		}
 	}
-	at := "/proc/" + d.PID + "/root"
+
+	fsRoot := "/proc/" + journald.PID + "/root"
 	in := New([]string{"postfix@-.service"}, Options{
-		Command:     d.InNamespace("journalctl"),
+		Command:     journald.InNamespace("journalctl"),
 		TrustedUIDs: []uint32{0},
 		Backoff:     10 * time.Millisecond,
-		Dirs:        []string{at + "/run/log/journal", at + "/var/log/journal"},
+		Dirs:        []string{fsRoot + "/run/log/journal", fsRoot + "/var/log/journal"},
 	})
 	r := logtest.Start(t, in, nil)
 	var want []string
@@ -220,6 +230,7 @@ func TestJournalSurvivesDirectoryChanges(t *testing.T) {
 		want = append(want, texts...)
 		wantMessages(r, want...)
 	}
+
 	sendAndExpect("one", "two")
 	inside("mkdir /var/log/journal; journalctl --flush")
 	sendAndExpect("three", "four")
@@ -235,8 +246,6 @@ func TestJournalSurvivesDirectoryChanges(t *testing.T) {
 	root.SendSyslog("seven")
 	inside("journalctl --sync --rotate")
 	r = logtest.Start(t, in, r.Checkpoint)
-	want = nil
-	sendAndExpect()
 	wantMessages(r, "seven")
 }
 
@@ -249,23 +258,41 @@ func TestJournalRestartsIdleJournalctl(t *testing.T) {
 echo >> starts
 case "$*" in *--cursor=*) echo '`+one+`'; [ $(wc -l < starts) -lt 3 ] || echo '`+two+`';; *) echo '`+one+`';; esac
 exec sleep 1000`)
+
 	in := New([]string{"postfix.service"}, Options{
 		Command:     []string{command},
 		TrustedUIDs: []uint32{0},
 		IdleTimeout: 50 * time.Millisecond,
 		Dirs:        []string{dir},
 	})
+
 	r := logtest.Start(t, in, nil)
 	wantMessages(r, "one", "two")
-	if s := in.Status(); s.LastError != "" || s.State != stream.Following && s.State != stream.Reading {
-		t.Errorf("status %+v", s)
+	s := in.Status()
+	if s.LastError != "" {
+		t.Errorf("LastError = %q, want none", s.LastError)
+	}
+	if s.State != stream.Following && s.State != stream.Reading {
+		t.Errorf("State = %q, want following or reading", s.State)
 	}
 }
 
 func TestJournalCursorComparisonIgnoresSequenceID(t *testing.T) {
 	const rest = ";i=3;b=eb9d18;m=31170de6;t=660d4c55c8fb2;x=36e846a2247fd1da"
-	if !sameRecord("s=aa"+rest, "s=bb"+rest) || !sameRecord("s=2", "s=2") || sameRecord("s=1", "s=2") || sameRecord("s=aa"+rest, "s=aa;i=4"+rest[4:]) || sameRecord("", "s=1") {
-		t.Error("sameRecord returned a wrong result")
+	tests := []struct {
+		a, b string
+		want bool
+	}{
+		{"s=aa" + rest, "s=bb" + rest, true},
+		{"s=2", "s=2", true},
+		{"s=1", "s=2", false},
+		{"s=aa" + rest, "s=aa;i=4" + rest[4:], false},
+		{"", "s=1", false},
+	}
+	for _, tt := range tests {
+		if got := sameRecord(tt.a, tt.b); got != tt.want {
+			t.Errorf("sameRecord(%q, %q) = %v, want %v", tt.a, tt.b, got, tt.want)
+		}
 	}
 }
 
@@ -274,15 +301,18 @@ func killChildren(t *testing.T, name string) int {
 	t.Helper()
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
 	must(t, err)
+
 	n := 0
 	for _, path := range stats {
 		b, err := os.ReadFile(path)
 		if err != nil {
 			continue
 		}
+
 		pid, rest, _ := strings.Cut(string(b), " (")
 		comm, rest, _ := strings.Cut(rest, ") ")
-		if f := strings.Fields(rest); comm == name && len(f) > 1 && f[1] == strconv.Itoa(os.Getpid()) {
+		fields := strings.Fields(rest) // state, parent's PID, ...
+		if comm == name && len(fields) > 1 && fields[1] == strconv.Itoa(os.Getpid()) {
 			id, _ := strconv.Atoi(pid)
 			must(t, syscall.Kill(id, syscall.SIGKILL))
 			n++
@@ -305,35 +335,46 @@ case "$*" in
 *--cursor=*) echo '`+one+`'; echo '`+two+`'; exit 3;;
 *) echo '`+one+`'; echo '{"broken'; echo '`+"-- No entries --"+`'; exit 3;;
 esac`)
-	in := New([]string{"postfix.service"}, Options{Command: []string{command}, TrustedUIDs: []uint32{0}, Backoff: time.Millisecond})
+
+	in := newFastInput(command)
 	r := logtest.Start(t, in, nil)
 	wantMessages(r, "one", "two")
+
 	s := in.Status()
-	if !strings.Contains(s.LastError, "exit status 3") || !strings.Contains(s.LastError, "the end") || len(s.LastError) > 3000 || s.Truncated != 1 {
-		t.Errorf("status %.200q %d", s.LastError, s.Truncated)
+	logtest.WantContains(t, "LastError", s.LastError, "exit status 3", "the end")
+	if len(s.LastError) > 3000 {
+		t.Errorf("LastError has %d bytes, want at most 3000", len(s.LastError))
 	}
-	r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following })
+	if s.Truncated != 1 {
+		t.Errorf("Truncated = %d, want 1", s.Truncated)
+	}
+
+	r.WaitState(stream.Following)
 	r.Stop()
 	b, err := os.ReadFile(args)
 	must(t, err)
 	lines := strings.Split(strings.TrimSpace(string(b)), "\n")
-	if len(lines) != 3 || !strings.Contains(lines[0], "--since=@") || !strings.Contains(lines[1], "--cursor="+logtest.SampleCursor) ||
-		!strings.Contains(lines[2], "--unit=postfix.service") {
-		t.Errorf("called with\n%s", b)
+	if len(lines) != 3 {
+		t.Fatalf("journalctl ran %d times, want 3:\n%s", len(lines), b)
 	}
+	logtest.WantContains(t, "first command line", lines[0], "--since=@")
+	logtest.WantContains(t, "second command line", lines[1], "--cursor="+logtest.SampleCursor)
+	logtest.WantContains(t, "third command line", lines[2], "--unit=postfix@-.service")
 }
 
 func TestJournalReportsSetupErrors(t *testing.T) {
 	if err := New(nil, Options{}).Run(t.Context(), nil, nil); err == nil {
-		t.Error("no error although no unit is given")
+		t.Error("Run without a unit succeeded, want an error")
 	}
+
 	r := logtest.Start(t, New([]string{"x"}, Options{Command: []string{"/no/such/journalctl"}}), nil)
-	s := r.WaitStatus("failed", func(s stream.Status) bool { return s.State == stream.Failed })
-	if !strings.Contains(s.LastError, "install systemd") {
-		t.Errorf("status %+v", s)
-	}
+	s := r.WaitState(stream.Failed)
+	logtest.WantContains(t, "LastError", s.LastError, "install systemd")
+
 	r.Stop()
-	denied := logtest.FakeCommand(t, "echo 'Hint: You are currently not seeing messages from other users and the system.' >&2; exec sleep 1000")
+
+	const notice = "Hint: You are currently not seeing messages from other users and the system."
+	denied := logtest.FakeCommand(t, "echo '"+notice+"' >&2; exec sleep 1000")
 	r = logtest.Start(t, New([]string{"x"}, Options{Command: []string{denied}}), nil)
 	r.WaitStatus("failed", func(s stream.Status) bool {
 		return s.State == stream.Failed && strings.Contains(s.LastError, "systemd-journal")
@@ -356,8 +397,10 @@ func TestJournalDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 			want = append(want, "m"+strconv.Itoa(i))
 		}
 		// All records have the same timestamp, as can happen after a clock step.
-		records = append(records, strings.TrimSpace(logtest.JournalJSON("MESSAGE", "m"+strconv.Itoa(i), "__CURSOR", "s="+strconv.Itoa(i), "_UID", uid)))
+		text := logtest.JournalJSON("MESSAGE", "m"+strconv.Itoa(i), "__CURSOR", "s="+strconv.Itoa(i), "_UID", uid)
+		records = append(records, strings.TrimSpace(text))
 	}
+
 	must(t, os.WriteFile(filepath.Join(dir, "records"), []byte(logtest.JoinLines(records)), 0o600))
 	for range 60 {
 		cuts = append(cuts, strconv.Itoa(rnd.IntN(8000)))
@@ -371,17 +414,20 @@ echo >> starts
 cut=$(sed -n "$(wc -l < starts)p" cuts)
 if [ -n "$cut" ]; then tail -n +"$from" records | head -c "$cut"; exit 1; fi
 tail -n +"$from" records; exec sleep 1000`)
+
 	var got []string
 	var checkpointData []byte
 	crashes := 0
 	for len(got) < len(want) {
-		in := New([]string{"postfix.service"}, Options{Command: []string{command}, TrustedUIDs: []uint32{0}, Backoff: time.Millisecond})
+		in := newFastInput(command)
 		r := logtest.Start(t, in, checkpointData)
 		for batches := rnd.IntN(8); batches >= 0 && len(got) < len(want); batches-- {
 			b, ok := r.Receive()
 			if !ok {
-				t.Fatalf("no batch; %d of %d records, status %+v, checkpoint %s", len(got), len(want), in.Status(), checkpointData)
+				t.Fatalf("timed out waiting for a batch after %d of %d records; status %+v, checkpoint %s",
+					len(got), len(want), in.Status(), checkpointData)
 			}
+
 			if batches == 0 && rnd.IntN(2) == 0 {
 				break // simulate a crash between receiving and committing the batch
 			}
@@ -393,22 +439,21 @@ tail -n +"$from" records; exec sleep 1000`)
 		r.Stop()
 		crashes++
 	}
+
 	t.Logf("%d restarts of the reader", crashes)
 	logtest.WantEqualLines(t, got, want)
 }
 
 // A restart before the first record must not lose the period that the first start was to read.
 func TestJournalSavesStartingPointBeforeFirstRecord(t *testing.T) {
-	o := Options{Command: []string{logtest.FakeCommand(t, "exit 1")}, Since: 14 * 24 * time.Hour}
-	b := logtest.Start(t, New([]string{"x"}, o), nil).CommitNext()
+	opts := Options{Command: []string{logtest.FakeCommand(t, "exit 1")}, Since: 14 * 24 * time.Hour}
+	b := logtest.Start(t, New([]string{"x"}, opts), nil).CommitNext()
 
-	m, err := stream.DecodeCheckpoint(b.Checkpoint)
+	checkpoint, err := stream.DecodeCheckpoint(b.Checkpoint)
 	must(t, err)
-	if age := time.Since(m.Timestamp()); age < o.Since {
-		t.Errorf("the first checkpoint is %s old, want %s", age, o.Since)
+	if age := time.Since(checkpoint.Timestamp()); age < opts.Since {
+		t.Errorf("the first checkpoint is %s old, want %s", age, opts.Since)
 	}
 }
-
-var logLinePattern = regexp.MustCompile(`^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z [!-9;-Z\\^-~]{1,255} [!-9;-Z\\^-~]{1,64}(\[\d{1,10}\])?: [^\x00-\x1f\x7f]*$`)
 
 func TestJournalSenderHelperProcess(t *testing.T) { logtest.RunJournalSender(t) }

@@ -18,21 +18,22 @@ import (
 // ReadRange returns the records that Run would have decoded between since and until, in the format record.Journal.
 // Closing the reader terminates journalctl.
 func (j *Input) ReadRange(since, until time.Time) (io.ReadCloser, error) {
-	ctx, stop := context.WithCancel(context.Background())
-	t := &journalRangeReader{stop: stop}
 	args := j.rangeArgs(since, until)
-	t.cmd = privsep.Command(ctx, args[0], args[1:]...)
-	t.cmd.Stderr = &t.stderr
-	t.cmd.Env = append(t.cmd.Env, "SYSTEMD_COLORS=0")
+	ctx, stop := context.WithCancel(context.Background())
+	r := &journalRangeReader{cmd: privsep.Command(ctx, args[0], args[1:]...), stop: stop}
+	r.cmd.Stderr = &r.stderr
+	r.cmd.Env = append(r.cmd.Env, "SYSTEMD_COLORS=0")
+
 	var err error
-	if t.out, err = t.cmd.StdoutPipe(); err == nil {
-		err = t.cmd.Start()
+	r.out, err = r.cmd.StdoutPipe()
+	if err == nil {
+		err = r.cmd.Start()
 	}
 	if err != nil {
 		stop()
 		return nil, hint.New("specify a log file instead", "cannot read the journal: %w", err)
 	}
-	return t, nil
+	return r, nil
 }
 
 // rangeArgs returns the journalctl command line for ReadRange. It selects only records from root and the mail server
@@ -47,40 +48,42 @@ func (j *Input) rangeArgs(since, until time.Time) []string {
 
 // journalRangeReader is an io.ReadCloser for the output of journalctl.
 type journalRangeReader struct {
-	cmd     *privsep.Cmd
-	out     io.Reader
-	stderr  privsep.TailBuffer
-	stop    func()
+	cmd    *privsep.Cmd
+	out    io.Reader
+	stderr privsep.TailBuffer
+	stop   func()
+
 	once    sync.Once
 	err     error // set if journalctl failed
 	readErr error // error that Read returns once the output is exhausted
 }
 
-func (t *journalRangeReader) Read(b []byte) (int, error) {
-	if t.readErr != nil {
-		return 0, t.readErr
+func (r *journalRangeReader) Read(b []byte) (int, error) {
+	if r.readErr != nil {
+		return 0, r.readErr
 	}
-	n, err := t.out.Read(b)
+
+	n, err := r.out.Read(b)
 	if errors.Is(err, io.EOF) {
-		t.wait()
-		err = cmp.Or(t.err, err) // if journalctl failed, the output is incomplete
+		r.wait()
+		err = cmp.Or(r.err, err) // if journalctl failed, the output is incomplete
 	}
-	t.readErr = err
+	r.readErr = err
 	return n, err
 }
 
-func (t *journalRangeReader) wait() {
-	t.once.Do(func() {
-		if err := t.cmd.Wait(); err != nil {
-			t.err = fmt.Errorf("journalctl: %w: %q", err, t.stderr.String())
+func (r *journalRangeReader) wait() {
+	r.once.Do(func() {
+		if err := r.cmd.Wait(); err != nil {
+			r.err = fmt.Errorf("journalctl: %w: %q", err, r.stderr.String())
 		}
 	})
 }
 
 // Close terminates journalctl. It may be called while Read is blocked.
-func (t *journalRangeReader) Close() error {
-	t.stop()
-	t.wait()
+func (r *journalRangeReader) Close() error {
+	r.stop()
+	r.wait()
 	return nil
 }
 
@@ -95,6 +98,7 @@ func (j *Input) Backward(ctx context.Context, onError func(error)) iter.Seq[reco
 			for range entries { // drain until journalctl has exited
 			}
 		}()
+
 		c := &journalctl{args: j.commandLine("--reverse")}
 		exited := make(chan error, 1)
 		go func() { exited <- c.run(ctx, entries) }() // run closes entries, even if journalctl is not installed

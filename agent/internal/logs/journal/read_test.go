@@ -2,10 +2,11 @@ package journal
 
 import (
 	"io"
-	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
@@ -14,21 +15,25 @@ import (
 // TestJournalReadRangeReturnsTrustedRecords checks that the text contains what Run would deliver, and nothing from
 // untrusted users.
 func TestJournalReadRangeReturnsTrustedRecords(t *testing.T) {
-	d := logtest.StartJournald(t)
-	root := d.StartSender(0)
-	mta := d.StartSender(4242)
-	user := d.StartSender(65534)
-	in := New([]string{"postfix@-.service", "postfix.service"}, Options{Command: d.InNamespace("journalctl"), TrustedUIDs: []uint32{0, 4242}, Backoff: 10 * time.Millisecond})
+	journald := logtest.StartJournald(t)
+	root := journald.StartSender(0)
+	mta := journald.StartSender(4242)
+	user := journald.StartSender(65534)
+	in := New([]string{"postfix@-.service", "postfix.service"}, Options{
+		Command:     journald.InNamespace("journalctl"),
+		TrustedUIDs: []uint32{0, 4242},
+		Backoff:     10 * time.Millisecond,
+	})
+
 	root.SendSyslog("one")
 	user.SendSyslog("forged: connect from unknown[192.0.2.1]")
-	root.SendNative("MESSAGE", "two\n2026-01-01T00:00:00.000000Z mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]", "SYSLOG_IDENTIFIER", "postfix/smtpd")
+	root.SendNative("MESSAGE", "two\n"+forgedLine, "SYSLOG_IDENTIFIER", "postfix/smtpd")
 	root.SendNative("MESSAGE", "thr\xffee", "SYSLOG_IDENTIFIER", "postfix/smtpd")
 	mta.SendSyslog("four")
 	r := logtest.Start(t, in, nil) // Run is used to wait until journald has stored all records
-	for len(r.Lines) < 4 {
-		r.CommitNext()
-	}
+	r.CommitUntil(4)
 	r.Stop()
+
 	read := func(since, until time.Time) string {
 		t.Helper()
 		text, err := in.ReadRange(since, until)
@@ -38,6 +43,7 @@ func TestJournalReadRangeReturnsTrustedRecords(t *testing.T) {
 		must(t, err)
 		return string(b)
 	}
+
 	now := time.Now()
 	var got []string
 	for line := range strings.Lines(read(now.Add(-time.Hour), now.Add(time.Minute))) {
@@ -46,11 +52,12 @@ func TestJournalReadRangeReturnsTrustedRecords(t *testing.T) {
 		must(t, err)
 		got = append(got, string(decoded.Text))
 	}
-	if want := r.Lines; !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
+	if diff := cmp.Diff(r.Lines, got); diff != "" {
+		t.Errorf("ReadRange differs from Run (-want +got):\n%s", diff)
 	}
+
 	if text := read(now.Add(-2*time.Hour), now.Add(-time.Hour)); text != "" {
-		t.Errorf("an hour without records: %q", text)
+		t.Errorf("ReadRange for an hour without records = %q, want nothing", text)
 	}
 }
 
@@ -61,10 +68,14 @@ func TestJournalReadRangeReportsFailureAndCloses(t *testing.T) {
 	text, err := j.ReadRange(time.Now(), time.Now())
 	must(t, err)
 	b, err := io.ReadAll(text)
-	if string(b) != "line\n" || err == nil || !strings.Contains(err.Error(), "broken") {
-		t.Errorf("%q, %v", b, err)
+	if string(b) != "line\n" {
+		t.Errorf("read %q from a failing journalctl, want %q", b, "line\n")
+	}
+	if err == nil || !strings.Contains(err.Error(), "broken") {
+		t.Errorf("reading from a failing journalctl returned %v, want an error with its message", err)
 	}
 	text.Close()
+
 	j = New([]string{"x"}, Options{Command: []string{logtest.FakeCommand(t, "echo line; exec sleep 1000")}})
 	text, err = j.ReadRange(time.Now(), time.Now())
 	must(t, err)
@@ -75,7 +86,9 @@ func TestJournalReadRangeReportsFailureAndCloses(t *testing.T) {
 	}()
 	text.Close()
 	<-ended
-	if _, err := New([]string{"x"}, Options{Command: []string{"/no/such/journalctl"}}).ReadRange(time.Now(), time.Now()); err == nil {
-		t.Error("no error although journalctl is missing")
+
+	j = New([]string{"x"}, Options{Command: []string{"/no/such/journalctl"}})
+	if _, err := j.ReadRange(time.Now(), time.Now()); err == nil {
+		t.Error("ReadRange without journalctl succeeded, want an error")
 	}
 }

@@ -23,40 +23,62 @@ func (r *syslogReader) listen() error {
 	if r.input.network == "udp" {
 		return r.listenUDP()
 	}
+
 	path := r.input.address
-	old := syscall.Umask(0o022) // the unit's umask denies all access, but the syslog daemon must reach the socket
+	oldMask := syscall.Umask(0o022) // the unit's umask denies all access, but the syslog daemon must reach the socket
 	err := os.MkdirAll(filepath.Dir(path), 0o755)
-	syscall.Umask(old)
+	syscall.Umask(oldMask)
 	if err != nil {
 		return fmt.Errorf("cannot create the syslog socket directory: %w", err)
 	}
-	if fi, err := os.Lstat(path); err == nil {
-		if fi.Mode()&os.ModeSocket == 0 {
-			return hint.New("use a path that does not exist yet", "cannot listen on %s: path exists and is not a socket", path)
-		}
-		if c, err := net.Dial("unixgram", path); err == nil {
-			c.Close()
-			return hint.New("stop the other process, or use another path", "cannot listen on %s: socket is in use by another process", path)
-		} else if !errors.Is(err, syscall.ECONNREFUSED) {
-			return hint.New("use a path that does not exist yet", "cannot listen on %s: path exists: %w", path, err)
-		}
-		if err := os.Remove(path); err != nil {
-			return fmt.Errorf("cannot remove stale syslog socket: %w", err)
-		}
+	if err := removeStaleSocket(path); err != nil {
+		return err
 	}
+
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return fmt.Errorf("cannot create syslog socket: %w", err)
 	}
+
 	// SO_PASSCRED must be set before bind, so that every datagram carries its sender's credentials.
-	if err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1); err == nil {
+	err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1)
+	if err == nil {
 		err = r.bind(fd, path)
 	}
 	if err != nil {
 		unix.Close(fd)
-		return hint.New("check that the agent may write to the directory; under systemd, use a path in /run/mxshield or in the unit's ReadWritePaths", "cannot listen on %s: %w", path, err)
+		return hint.New("check that the agent may write to the directory; "+
+			"under systemd, use a path in /run/mxshield or in the unit's ReadWritePaths",
+			"cannot listen on %s: %w", path, err)
 	}
 	r.fd = fd
+	return nil
+}
+
+// removeStaleSocket removes the socket at path if no process uses it. It returns an error if anything else is there.
+func removeStaleSocket(path string) error {
+	fi, err := os.Lstat(path)
+	if err != nil {
+		return nil // bind reports any problem with the path
+	}
+	const useNewPath = "use a path that does not exist yet"
+	if fi.Mode()&os.ModeSocket == 0 {
+		return hint.New(useNewPath, "cannot listen on %s: path exists and is not a socket", path)
+	}
+
+	conn, err := net.Dial("unixgram", path)
+	if err == nil {
+		conn.Close()
+		return hint.New("stop the other process, or use another path",
+			"cannot listen on %s: socket is in use by another process", path)
+	}
+	if !errors.Is(err, syscall.ECONNREFUSED) {
+		return hint.New(useNewPath, "cannot listen on %s: path exists: %w", path, err)
+	}
+
+	if err := os.Remove(path); err != nil {
+		return fmt.Errorf("cannot remove stale syslog socket: %w", err)
+	}
 	return nil
 }
 
@@ -74,57 +96,79 @@ func (r *syslogReader) bind(fd int, path string) error {
 	if err := unix.Fchmod(fd, 0o600); err != nil {
 		return err
 	}
-	made := path
+
+	bindPath := path
 	dir := GroupDir(path, r.input.opts.Group)
 	if _, err := os.Stat(dir); err == nil {
-		made = filepath.Join(dir, filepath.Base(path))
-		_ = os.Remove(made) // a killed agent may have left a socket there
+		bindPath = filepath.Join(dir, filepath.Base(path))
+		_ = os.Remove(bindPath) // a killed agent may have left a socket there
 	}
-	if err := unix.Bind(fd, &unix.SockaddrUnix{Name: made}); err != nil {
+	if err := unix.Bind(fd, &unix.SockaddrUnix{Name: bindPath}); err != nil {
 		return err
 	}
-	if err := os.Rename(made, path); err != nil {
+	if err := os.Rename(bindPath, path); err != nil {
 		return err
 	}
-	gid := -1
-	if g, err := user.LookupGroup(r.input.opts.Group); err == nil {
-		if n, err := strconv.Atoi(g.Gid); err == nil {
-			gid = n
-		}
-	} else {
-		r.Log.Warn("group does not exist; only root can write to the syslog socket", "input", r.InputID, "group", r.input.opts.Group)
-	}
-	fi, err := os.Lstat(path)
-	if err == nil && int(fi.Sys().(*syscall.Stat_t).Gid) != gid { // the group may already be inherited from GroupDir
-		err = os.Lchown(path, -1, gid)
-	}
-	if err == nil {
-		err = os.Chmod(path, 0o660)
-	}
-	if err == nil {
-		r.ino, err = lstatInode(path)
-	}
-	if err != nil {
+
+	if err := r.grantAccess(path); err != nil {
 		os.Remove(path)
+		return err
 	}
-	return err
+	return nil
+}
+
+// grantAccess lets the configured group write to the socket file, and records the file's inode.
+func (r *syslogReader) grantAccess(path string) error {
+	gid := r.groupID()
+	var st unix.Stat_t
+	if err := unix.Lstat(path, &st); err != nil {
+		return &os.PathError{Op: "lstat", Path: path, Err: err}
+	}
+	r.ino = st.Ino
+
+	if int(st.Gid) != gid { // the group may already be inherited from GroupDir
+		if err := os.Lchown(path, -1, gid); err != nil {
+			return err
+		}
+	}
+	return os.Chmod(path, 0o660)
+}
+
+// groupID returns the ID of the configured group, or -1, which makes chown(2) keep the current group.
+func (r *syslogReader) groupID() int {
+	group, err := user.LookupGroup(r.input.opts.Group)
+	if err != nil {
+		r.Log.Warn("group does not exist; only root can write to the syslog socket",
+			"input", r.InputID, "group", r.input.opts.Group)
+		return -1
+	}
+	gid, err := strconv.Atoi(group.Gid)
+	if err != nil {
+		return -1
+	}
+	return gid
 }
 
 func (r *syslogReader) listenUDP() error {
-	c, err := r.input.opts.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.MustParseAddrPort(r.input.address)))
+	addr := net.UDPAddrFromAddrPort(netip.MustParseAddrPort(r.input.address))
+	conn, err := r.input.opts.ListenUDP("udp", addr)
 	if err != nil {
 		return hint.New("check whether another process is using the port", "%w", err)
 	}
-	defer c.Close()
+	defer conn.Close()
+
+	// The reader needs a descriptor that is not in Go's poller; see pace.FDWatch.
 	fd := -1
-	raw, err := c.SyscallConn()
+	raw, err := conn.SyscallConn()
 	if err == nil {
-		cerr := raw.Control(func(c uintptr) { fd, err = unix.FcntlInt(c, unix.F_DUPFD_CLOEXEC, 0) })
-		err = errors.Join(err, cerr)
+		controlErr := raw.Control(func(original uintptr) { fd, err = unix.FcntlInt(original, unix.F_DUPFD_CLOEXEC, 0) })
+
+		err = errors.Join(err, controlErr)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot create syslog socket: %w", err)
 	}
+
 	// SO_RCVBUFFORCE may exceed net.core.rmem_max, and needs CAP_NET_ADMIN.
 	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, r.input.opts.BufferSize) != nil {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, r.input.opts.BufferSize)
@@ -133,6 +177,7 @@ func (r *syslogReader) listenUDP() error {
 		unix.Close(fd)
 		return fmt.Errorf("cannot enable the socket's drop counter: %w", err)
 	}
+
 	// Count drops from zero, even though a socket that systemd kept across a restart still has the previous agent's
 	// drop count. Older drops are then reported twice, but drops during the restart are not missed.
 	r.fd = fd
@@ -140,9 +185,12 @@ func (r *syslogReader) listenUDP() error {
 	return nil
 }
 
+// close closes the socket. It removes the socket file, unless another one has taken its place.
 func (r *syslogReader) close() {
-	if ino, err := lstatInode(r.input.address); r.input.network == "unixgram" && err == nil && ino == r.ino {
-		os.Remove(r.input.address)
+	if r.input.network == "unixgram" {
+		if ino, err := lstatInode(r.input.address); err == nil && ino == r.ino {
+			os.Remove(r.input.address)
+		}
 	}
 	unix.Close(r.fd)
 }
@@ -163,6 +211,7 @@ func (r *syslogReader) parseAncillary(oob []byte) (uid uint32, ok bool) {
 	if err != nil {
 		return 0, false
 	}
+
 	for i := range msgs {
 		m := &msgs[i]
 		if m.Header.Level != unix.SOL_SOCKET {
@@ -173,8 +222,8 @@ func (r *syslogReader) parseAncillary(oob []byte) (uid uint32, ok bool) {
 			if len(m.Data) < unix.SizeofUcred {
 				continue
 			}
-			if c, err := unix.ParseUnixCredentials(m); err == nil {
-				uid = c.Uid
+			if cred, err := unix.ParseUnixCredentials(m); err == nil {
+				uid = cred.Uid
 				ok = true
 			}
 		case unix.SCM_RIGHTS:
@@ -184,9 +233,9 @@ func (r *syslogReader) parseAncillary(oob []byte) (uid uint32, ok bool) {
 			}
 		case unix.SO_RXQ_OVFL:
 			if len(m.Data) >= 4 {
-				now := binary.NativeEndian.Uint32(m.Data)
-				r.dropped += uint64(now - r.kernelDrops) // the unsigned subtraction handles counter wraparound
-				r.kernelDrops = now
+				drops := binary.NativeEndian.Uint32(m.Data)
+				r.dropped += uint64(drops - r.kernelDrops) // the unsigned subtraction handles counter wraparound
+				r.kernelDrops = drops
 			}
 		}
 	}
@@ -203,9 +252,12 @@ func fromLoopback(sa unix.Sockaddr) bool {
 	return false
 }
 
-// maxQueuedDatagrams and maxQueuedBytes are about what fits into a socket buffer of the default size, 208 KiB. On a Unix
-// socket, the sender's buffer is the limit.
-const maxQueuedDatagrams, maxQueuedBytes = 160, 64 << 10
+// These constants are about what fits into a socket buffer of the default size, 208 KiB. On a Unix socket, the sender's
+// buffer is the limit.
+const (
+	maxQueuedDatagrams = 160
+	maxQueuedBytes     = 64 << 10
+)
 
 // queueCapacity returns the number of datagrams that can wait in the socket before a sender blocks or loses some.
 func (r *syslogReader) queueCapacity() int {

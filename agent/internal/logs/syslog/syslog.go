@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -26,14 +25,17 @@ import (
 
 // Options configures an Input. Zero values select the defaults.
 type Options struct {
-	Users          []string             // trusted senders besides root; default: all mail server users and "syslog"
-	TrustedUIDs    []uint32             // UIDs of the trusted senders; overrides root and Users
-	Passwd         string               // path of the user database; default /etc/passwd
-	Group          string               // group that may write to the socket; default mxshield
-	RetryInterval  time.Duration        // how often to retry creating the socket and to check that it still exists; default 1 s
-	BufferSize     int                  // receive buffer size in bytes, subject to kernel limits; default 8 MiB
+	Users       []string // trusted senders besides root; default: all mail server users and "syslog"
+	TrustedUIDs []uint32 // UIDs of the trusted senders; overrides root and Users
+	Passwd      string   // path of the user database; default /etc/passwd
+	Group       string   // group that may write to the socket; default mxshield
+
+	RetryInterval time.Duration // how often to retry creating the socket and to check that it exists; default 1 s
+	BufferSize    int           // receive buffer size in bytes, subject to kernel limits; default 8 MiB
+
 	ParseTimestamp stream.TimestampFunc // parses timestamps to detect the senders' time zones; optional
 	Log            *slog.Logger         // logger; default: discard
+
 	// ListenUDP opens the socket if the network is "udp". The default is net.ListenUDP.
 	ListenUDP func(network string, at *net.UDPAddr) (*net.UDPConn, error)
 }
@@ -70,6 +72,7 @@ func New(network, address string, opts Options) *Input {
 	if opts.ListenUDP == nil {
 		opts.ListenUDP = net.ListenUDP
 	}
+
 	s := &Input{network: network, address: address, opts: opts}
 	s.status.Set(stream.Status{Input: s.ID(), State: stream.Stopped})
 	return s
@@ -94,10 +97,12 @@ func (s *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 		datagram:    make([]byte, stream.MaxLine+1),
 		oob:         make([]byte, unix.CmsgSpace(unix.SizeofUcred)),
 	}
+
 	if err := s.validateAddress(); err != nil {
 		s.status.Update(func(st *stream.Status) { st.State, st.LastError = stream.Failed, hint.Text(err) })
 		return err
 	}
+
 	defer s.status.Update(func(st *stream.Status) {
 		st.State = stream.Stopped
 		st.Detail = ""
@@ -106,10 +111,12 @@ func (s *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 		st.State = stream.Waiting
 		st.Detail = "creating the socket"
 	})
+
 	// A socket has no backlog of old lines, so the input is caught up immediately.
 	if err := r.sendPending(ctx); err != nil {
 		return nil
 	}
+
 	for ctx.Err() == nil {
 		err := r.listen()
 		if err == nil {
@@ -126,16 +133,22 @@ func (s *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 	return nil
 }
 
+// maxSocketPath is the length in bytes of the longest path that fits into struct sockaddr_un.
+const maxSocketPath = 107
+
 // validateAddress returns an error if listening on the network and address is not allowed.
 func (s *Input) validateAddress() error {
 	switch s.network {
 	case "unixgram":
-		if !filepath.IsAbs(s.address) || len(s.address) > 107 {
-			return hint.New("use an absolute path of at most 107 bytes, such as /run/mxshield/log", "invalid syslog socket path %.120q", s.address)
+		if !filepath.IsAbs(s.address) || len(s.address) > maxSocketPath {
+			return hint.New("use an absolute path of at most 107 bytes, such as /run/mxshield/log",
+				"invalid syslog socket path %.120q", s.address)
 		}
 	case "udp":
-		if a, err := netip.ParseAddrPort(s.address); err != nil || !a.Addr().IsLoopback() || a.Port() == 0 {
-			return hint.New("use a loopback address and port, such as 127.0.0.1:5514; syslog messages from the network can be forged",
+		addr, err := netip.ParseAddrPort(s.address)
+		if err != nil || !addr.Addr().IsLoopback() || addr.Port() == 0 {
+			return hint.New("use a loopback address and port, such as 127.0.0.1:5514; "+
+				"syslog messages from the network can be forged",
 				"invalid syslog UDP address %.120q", s.address)
 		}
 	default:
@@ -167,13 +180,14 @@ func (r *syslogReader) read(ctx context.Context) error {
 		return err
 	}
 	defer socket.Close()
+
 	r.updateStatus()
 	readPacer := pace.New(socket)
 	capacity := r.queueCapacity()
 	var nextCheck time.Time // stays zero for UDP
 	for ctx.Err() == nil {
 		if now := time.Now(); r.input.network == "unixgram" && !now.Before(nextCheck) {
-			if ino, err := lstatInode(r.input.address); errors.Is(err, fs.ErrNotExist) || err == nil && ino != r.ino {
+			if r.isSocketRemoved() {
 				r.Log.Warn("syslog socket was removed; recreating it", "input", r.InputID)
 				r.drain(ctx)
 				return nil
@@ -183,20 +197,35 @@ func (r *syslogReader) read(ctx context.Context) error {
 		if !readPacer.Wait(ctx, nextCheck) {
 			continue
 		}
+
 		n := 0
 		for ; n < stream.MaxBatchLines && r.HasRoom(stream.MaxLine); n++ {
-			if err := r.receive(ctx); err == unix.EAGAIN {
+			err := r.receive(ctx)
+			if err == unix.EAGAIN {
 				break
-			} else if err != nil {
+			}
+			if err != nil {
 				return err
 			}
 		}
-		readPacer.RecordRead(max(float64(n)/float64(capacity), float64(r.PendingBytes())/maxQueuedBytes))
+
+		fillByCount := float64(n) / float64(capacity)
+		fillBySize := float64(r.PendingBytes()) / maxQueuedBytes
+		readPacer.RecordRead(max(fillByCount, fillBySize))
 		if err := r.flush(ctx); err != nil {
 			return nil
 		}
 	}
 	return nil
+}
+
+// isSocketRemoved reports whether the socket file has been deleted or replaced.
+func (r *syslogReader) isSocketRemoved() bool {
+	ino, err := lstatInode(r.input.address)
+	if err != nil {
+		return errors.Is(err, fs.ErrNotExist)
+	}
+	return ino != r.ino
 }
 
 // drain reads the datagrams still queued in a socket that is about to be closed. Connected senders get errors from now
@@ -205,40 +234,46 @@ func (r *syslogReader) drain(ctx context.Context) {
 	if unix.Shutdown(r.fd, unix.SHUT_RD) != nil {
 		return
 	}
+
 	for {
 		// Once a socket has been shut down and emptied, it may return empty datagrams without credentials forever, so
 		// stop at the first one.
-		if _, oobn, _, _, err := unix.Recvmsg(r.fd, nil, r.oob, unix.MSG_DONTWAIT|unix.MSG_PEEK); err == nil && oobn == 0 {
-			_ = r.flush(ctx)
-			return
+		_, oobn, _, _, err := unix.Recvmsg(r.fd, nil, r.oob, unix.MSG_DONTWAIT|unix.MSG_PEEK)
+		if err == nil && oobn == 0 {
+			break
 		}
-		err := r.receive(ctx)
-		if (err != nil || !r.HasRoom(stream.MaxLine)) && r.flush(ctx) != nil || err != nil {
+
+		if r.receive(ctx) != nil {
+			break
+		}
+		if !r.HasRoom(stream.MaxLine) && r.flush(ctx) != nil {
 			return
 		}
 	}
+	_ = r.flush(ctx)
 }
 
 // receive reads one datagram, or returns EAGAIN if there is none. It flushes the pending batch first if the new line
 // has a different time zone.
 func (r *syslogReader) receive(ctx context.Context) error {
 	n, oobn, flags, from, err := unix.Recvmsg(r.fd, r.datagram, r.oob, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
-	switch {
-	case err == unix.EINTR:
+	if err == unix.EINTR {
 		return nil
-	case err != nil:
+	}
+	if err != nil {
 		return err
 	}
+
 	uid, hasUID := r.parseAncillary(r.oob[:oobn])
+	isTrusted := fromLoopback(from)
 	if r.input.network == "unixgram" {
-		if !hasUID || !slices.Contains(r.trustedUIDs, uid) {
-			r.untrusted++
-			return nil
-		}
-	} else if !fromLoopback(from) {
+		isTrusted = hasUID && slices.Contains(r.trustedUIDs, uid)
+	}
+	if !isTrusted {
 		r.untrusted++
 		return nil
 	}
+
 	line := r.datagram[:n]
 	if flags&unix.MSG_TRUNC != 0 || n > stream.MaxLine {
 		line = line[:stream.MaxLine]
@@ -248,6 +283,7 @@ func (r *syslogReader) receive(ctx context.Context) error {
 	if len(line) == 0 {
 		return nil
 	}
+
 	now := time.Now()
 	r.zones.RecordArrival(now.Add(-maxDatagramAge), now, nil)
 	zone := r.zones.ZoneForLine(line)
@@ -268,7 +304,7 @@ func (r *syslogReader) flush(ctx context.Context) error {
 }
 
 func (r *syslogReader) sendPending(ctx context.Context) error {
-	b := r.TakeBatch(true)
+	b := r.TakeBatch(stream.AtEnd)
 	if !r.HasNews(&b) {
 		return nil
 	}
@@ -277,18 +313,21 @@ func (r *syslogReader) sendPending(ctx context.Context) error {
 
 func (r *syslogReader) updateStatus() {
 	if r.dropped > 0 {
-		r.Log.Warn("kernel dropped syslog datagrams because the receive buffer was full", "input", r.InputID, "dropped", r.dropped,
-			"hint", "raise net.core.rmem_max, or use a Unix socket")
+		r.Log.Warn("kernel dropped syslog datagrams because the receive buffer was full", "input", r.InputID,
+			"dropped", r.dropped, "hint", "raise net.core.rmem_max, or use a Unix socket")
 	}
+
 	r.ReportProgress(func(s *stream.Status) {
 		s.State = stream.Following
 		s.Dropped += r.dropped
 		s.Untrusted += r.untrusted
 		r.dropped = 0
 		r.untrusted = 0
-		s.Detail, s.TimeZoneNote = "", r.zones.Describe(time.Now())
+
+		s.TimeZoneNote = r.zones.Describe(time.Now())
+		s.Detail = ""
 		if s.Untrusted > 0 {
-			s.Detail = fmt.Sprintf("ignored %s from untrusted senders", hint.Count(s.Untrusted, "datagram", "datagrams"))
+			s.Detail = "ignored " + hint.Count(s.Untrusted, "datagram", "datagrams") + " from untrusted senders"
 		}
 	})
 }

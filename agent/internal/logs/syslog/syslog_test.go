@@ -39,6 +39,7 @@ func sendAs(t *testing.T, uid int, path string, texts ...string) {
 	}
 }
 
+// senderAs returns a command that sends each line of text as a datagram.
 func senderAs(t *testing.T, uid int, path, text string) *exec.Cmd {
 	t.Helper()
 	self, err := os.Executable()
@@ -55,14 +56,17 @@ func TestDatagramSenderHelperProcess(t *testing.T) {
 	if path == "" {
 		return // this is not the child process of another test
 	}
+
 	uid, err := strconv.Atoi(os.Getenv("TAIL_TEST_UID"))
 	must(t, err)
 	must(t, syscall.Setgroups(nil))
 	must(t, syscall.Setgid(uid))
 	must(t, syscall.Setuid(uid))
+
 	var in bytes.Buffer
 	_, err = in.ReadFrom(os.Stdin)
 	must(t, err)
+
 	c, err := net.Dial("unixgram", path)
 	must(t, err)
 	defer c.Close()
@@ -84,16 +88,21 @@ func worldAccessibleDir(t *testing.T) string {
 func TestSyslogAcceptsOnlyTrustedSenders(t *testing.T) {
 	testenv.Require(t, testenv.Root)
 	path := filepath.Join(worldAccessibleDir(t), "run", "log")
-	in := New("unixgram", path, Options{TrustedUIDs: []uint32{0, 4242}, RetryInterval: 10 * time.Millisecond, Group: "nogroup"})
+	in := New("unixgram", path, Options{
+		TrustedUIDs:   []uint32{0, 4242},
+		RetryInterval: 10 * time.Millisecond,
+		Group:         "nogroup",
+	})
 	r := logtest.Start(t, in, nil)
 	if b := r.CommitNext(); !b.CaughtUp || len(b.Lines) != 0 {
-		t.Fatalf("first batch %+v", b)
+		t.Fatalf("first batch = %+v, want an empty one with CaughtUp", b)
 	}
-	r.WaitStatus("listening", func(s stream.Status) bool { return s.State == stream.Following })
+	r.WaitState(stream.Following)
+
 	fi, err := os.Stat(path)
 	must(t, err)
-	if fi.Mode() != os.ModeSocket|0o660 {
-		t.Errorf("mode %v", fi.Mode())
+	if want := os.ModeSocket | 0o660; fi.Mode() != want {
+		t.Errorf("mode of the socket = %v, want %v", fi.Mode(), want)
 	}
 	must(t, os.Chmod(path, 0o666)) // now every user can send, and only credentials distinguish them
 
@@ -104,7 +113,12 @@ func TestSyslogAcceptsOnlyTrustedSenders(t *testing.T) {
 	c, err := net.Dial("unixgram", path)
 	must(t, err)
 	defer c.Close()
-	for _, s := range []string{"a\nJan 31 12:00:00 mx1 postfix/smtpd[1]: b\n", "\r\n\x00", "", strings.Repeat("x", stream.MaxLine+100)} {
+	for _, s := range []string{
+		"a\nJan 31 12:00:00 mx1 postfix/smtpd[1]: b\n",
+		"\r\n\x00",
+		"",
+		strings.Repeat("x", stream.MaxLine+100),
+	} {
 		_, err := c.Write([]byte(s))
 		must(t, err)
 	}
@@ -122,17 +136,16 @@ func TestSyslogAcceptsOnlyTrustedSenders(t *testing.T) {
 	sent := make(chan error, 1)
 	go func() { // sending blocks until the test receives the lines
 		var err error
+		to := &unix.SockaddrUnix{Name: path}
 		for range 50 {
-			err = errors.Join(err, unix.Sendmsg(fd, []byte("with a descriptor"), unix.UnixRights(0, 1, 2), &unix.SockaddrUnix{Name: path}, 0))
+			err = errors.Join(err, unix.Sendmsg(fd, []byte("with a descriptor"), unix.UnixRights(0, 1, 2), to, 0))
 		}
 		sent <- err
 	}()
-	for len(r.Lines) < 56 {
-		r.CommitNext()
-	}
+	r.CommitUntil(56)
 	must(t, <-sent)
 	if after := countOpenFDs(t); after > before+5 {
-		t.Errorf("%d descriptors, %d before", after, before)
+		t.Errorf("%d descriptors are open, want about %d as before", after, before)
 	}
 
 	// The socket is recreated after its file is removed.
@@ -144,7 +157,7 @@ func TestSyslogAcceptsOnlyTrustedSenders(t *testing.T) {
 	}
 	r.Stop()
 	if exists(path) {
-		t.Error("the socket file was not removed")
+		t.Error("the socket file exists after Stop, want it removed")
 	}
 }
 
@@ -166,11 +179,10 @@ func TestSyslogUnixSocketAppliesBackpressure(t *testing.T) {
 	r := logtest.Start(t, New("unixgram", path, Options{TrustedUIDs: []uint32{uint32(os.Getuid())}}), nil)
 	r.CommitNext()
 	r.WaitStatus("listening", func(stream.Status) bool { return exists(path) })
+
 	const n = 20_000
 	go sendNumbered(path, n)
-	for len(r.Lines) < n {
-		r.CommitNext()
-	}
+	r.CommitUntil(n)
 	logtest.WantEqualLines(t, r.Lines, logtest.NumberedLines(0, n))
 }
 
@@ -178,9 +190,11 @@ func TestSyslogUnixSocketAppliesBackpressure(t *testing.T) {
 // is removed.
 func TestSyslogDrainsRemovedSocket(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
-	r := logtest.Start(t, New("unixgram", path, Options{TrustedUIDs: []uint32{uint32(os.Getuid())}, RetryInterval: time.Millisecond}), nil)
+	opts := Options{TrustedUIDs: []uint32{uint32(os.Getuid())}, RetryInterval: time.Millisecond}
+	r := logtest.Start(t, New("unixgram", path, opts), nil)
 	r.CommitNext()
 	r.WaitStatus("listening", func(stream.Status) bool { return exists(path) })
+
 	sent := 0
 	for range 20 {
 		c, err := net.Dial("unixgram", path)
@@ -195,11 +209,10 @@ func TestSyslogDrainsRemovedSocket(t *testing.T) {
 			}
 			sent++
 			if i == 0 { // the first delivered line proves that the socket is ready
-				for len(r.Lines) < sent {
-					r.CommitNext()
-				}
+				r.CommitUntil(sent)
 			}
 		}
+
 		r.WaitStatus("listening again", func(stream.Status) bool {
 			must(t, c.SetWriteDeadline(time.Now().Add(time.Second)))
 			_, err := c.Write(nil)
@@ -207,9 +220,8 @@ func TestSyslogDrainsRemovedSocket(t *testing.T) {
 		})
 		c.Close()
 	}
-	for len(r.Lines) < sent {
-		r.CommitNext()
-	}
+
+	r.CommitUntil(sent)
 	logtest.WantEqualLines(t, r.Lines, logtest.NumberedLines(0, sent))
 }
 
@@ -220,20 +232,22 @@ func TestSyslogIgnoresUntrustedFlood(t *testing.T) {
 	path := filepath.Join(worldAccessibleDir(t), "log")
 	r := logtest.Start(t, New("unixgram", path, Options{TrustedUIDs: []uint32{0}}), nil)
 	r.CommitNext()
-	r.WaitStatus("listening", func(s stream.Status) bool { return s.State == stream.Following })
+	r.WaitState(stream.Following)
 	must(t, os.Chmod(path, 0o666))
+
 	const flood, senders, n = 20_000, 2, 1000
-	forged := strings.TrimSuffix(strings.Repeat("<22>Jan 31 12:00:00 mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]\n", flood), "\n")
+	const line = "<22>Jan 31 12:00:00 mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]"
+	forged := strings.TrimSuffix(strings.Repeat(line+"\n", flood), "\n")
 	flooded := make(chan error, senders)
 	for range senders {
 		cmd := senderAs(t, 65534, path, forged)
 		go func() { flooded <- cmd.Run() }()
 	}
+
 	go sendNumbered(path, n)
-	for len(r.Lines) < n {
-		r.CommitNext()
-	}
+	r.CommitUntil(n)
 	logtest.WantEqualLines(t, r.Lines, logtest.NumberedLines(0, n))
+
 	r.WaitStatus("all are counted", func(s stream.Status) bool { return s.Untrusted == senders*flood })
 	for range senders {
 		must(t, <-flooded)
@@ -249,26 +263,42 @@ func TestSyslogReportsOccupiedOrInvalidAddress(t *testing.T) {
 	must(t, err)
 	must(t, unix.Bind(stale, &unix.SockaddrUnix{Name: filepath.Join(dir, "stale")}))
 	must(t, unix.Close(stale))
+
 	for name, wantErr := range map[string]string{"file": "not a socket", "live": "another process"} {
-		r := logtest.Start(t, New("unixgram", filepath.Join(dir, name), Options{RetryInterval: 10 * time.Millisecond}), nil)
+		in := New("unixgram", filepath.Join(dir, name), Options{RetryInterval: 10 * time.Millisecond})
+		r := logtest.Start(t, in, nil)
 		r.CommitNext()
 		r.WaitStatus("failed", func(s stream.Status) bool {
 			return s.State == stream.Failed && strings.Contains(s.LastError, wantErr)
 		})
 		if name == "live" { // listening succeeds once the other listener is closed
 			c.Close()
-			r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following })
+			r.WaitState(stream.Following)
 		}
 		r.Stop()
 	}
+
+	// A socket that no process uses is replaced.
 	r := logtest.Start(t, New("unixgram", filepath.Join(dir, "stale"), Options{}), nil)
 	r.CommitNext()
-	r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following })
-	for _, a := range [][2]string{{"unixgram", "x"}, {"unixgram", "/" + strings.Repeat("x", 107)}, {"udp", "0.0.0.0:5514"}, {"udp", "[::]:5514"},
-		{"udp", "192.0.2.1:5514"}, {"udp", "127.0.0.1:0"}, {"udp", "localhost:5514"}, {"tcp", "127.0.0.1:5514"}} {
-		in := New(a[0], a[1], Options{})
-		if err := in.Run(context.Background(), nil, nil); err == nil || in.Status().State != stream.Failed || in.Status().LastError == "" {
-			t.Errorf("%v: %v, %+v", a, err, in.Status())
+	r.WaitState(stream.Following)
+
+	for _, tt := range []struct{ network, address string }{
+		{"unixgram", "x"},
+		{"unixgram", "/" + strings.Repeat("x", maxSocketPath)},
+		{"udp", "0.0.0.0:5514"},
+		{"udp", "[::]:5514"},
+		{"udp", "192.0.2.1:5514"},
+		{"udp", "127.0.0.1:0"},
+		{"udp", "localhost:5514"},
+		{"tcp", "127.0.0.1:5514"},
+	} {
+		in := New(tt.network, tt.address, Options{})
+		if err := in.Run(context.Background(), nil, nil); err == nil {
+			t.Errorf("Run on %s succeeded, want an error", in.ID())
+		}
+		if s := in.Status(); s.State != stream.Failed || s.LastError == "" {
+			t.Errorf("%s: State = %q, LastError = %q; want failed with an error", in.ID(), s.State, s.LastError)
 		}
 	}
 }
@@ -288,7 +318,8 @@ func TestSyslogUDPCountsKernelDrops(t *testing.T) {
 	addr := freeUDPAddr(t)
 	r := logtest.Start(t, New("udp", addr, Options{BufferSize: 4096}), nil)
 	r.CommitNext()
-	r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following })
+	r.WaitState(stream.Following)
+
 	c, err := net.Dial("udp", addr)
 	must(t, err)
 	defer c.Close()
@@ -296,8 +327,10 @@ func TestSyslogUDPCountsKernelDrops(t *testing.T) {
 		_, err := c.Write([]byte(s))
 		must(t, err)
 	}
+
 	send("one")
 	r.WantLines("one")
+
 	// The test does not receive the second batch, so the input blocks and the socket buffer fills up.
 	const n = 500
 	sent := 1
@@ -308,6 +341,7 @@ func TestSyslogUDPCountsKernelDrops(t *testing.T) {
 		send(fmt.Sprintf("%0200d", i))
 		sent++
 	}
+
 	deadline := time.Now().Add(logtest.Timeout)
 	for {
 		// The kernel reports drops only along with a later datagram.
@@ -318,34 +352,47 @@ func TestSyslogUDPCountsKernelDrops(t *testing.T) {
 			r.Commit(b)
 		case <-time.After(20 * time.Millisecond):
 		}
+
 		s := r.Input.Status()
 		if s.Dropped > 0 && len(r.Lines)+int(s.Dropped) == sent {
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%d of %d lines, status %+v", len(r.Lines), sent, s)
+			t.Fatalf("%d lines arrived and %d were dropped, want some drops and %d in total", len(r.Lines), s.Dropped, sent)
 		}
 	}
 }
 
 // FuzzDatagram checks that any datagram becomes a single line without control characters.
 func FuzzDatagram(f *testing.F) {
-	for _, s := range []string{"", "\x00", "<22>Jan 31 12:00:00 mx1 postfix/smtpd[1]: x\n", "a\nb\r\n", "<22>rsyslogd: imuxsock lost 60 messages from pid 12 due to rate-limiting", "<1", "<99999>x", "\xff\xfe\x7f"} {
+	for _, s := range []string{
+		"",
+		"\x00",
+		"<22>Jan 31 12:00:00 mx1 postfix/smtpd[1]: x\n",
+		"a\nb\r\n",
+		"<22>rsyslogd: imuxsock lost 60 messages from pid 12 due to rate-limiting",
+		"<1",
+		"<99999>x",
+		"\xff\xfe\x7f",
+	} {
 		f.Add([]byte(s))
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
-		was := bytes.Clone(b)
+		original := bytes.Clone(b)
 		line := record.Sanitize(b)
+
 		for i, c := range line {
 			if c < ' ' || c == 0x7f {
-				t.Fatalf("control character in %q, cleaned from %q", line, was)
+				t.Fatalf("Sanitize(%q) = %q, want no control characters", original, line)
 			}
-			if w := was[i]; w >= ' ' && w != 0x7f && w != c {
-				t.Fatalf("%q became %q", was, line)
+			if before := original[i]; before >= ' ' && before != 0x7f && before != c {
+				t.Fatalf("Sanitize(%q) = %q, want the other characters unchanged", original, line)
 			}
 		}
+
 		if rest := record.SkipPRI(line); !bytes.HasSuffix(line, rest) || len(line)-len(rest) > 5 {
-			t.Fatalf("SkipPRI returned %q for %q", rest, line)
+			t.Fatalf("SkipPRI(%q) = %q, want at most the first 5 bytes removed", line, rest)
 		}
 		out := stream.NewOutput("fuzz", nil, slog.New(slog.DiscardHandler), new(stream.StatusHolder))
 		out.Add(line, nil)
@@ -364,9 +411,10 @@ func FuzzControl(f *testing.F) {
 				}
 			}
 		}
+
 		r := &syslogReader{}
 		if uid, ok := r.parseAncillary(b); !ok && uid != 0 {
-			t.Errorf("got UID %d without credentials", uid)
+			t.Errorf("got UID %d without credentials, want 0", uid)
 		}
 	})
 }
