@@ -34,37 +34,74 @@ const (
 // All lists all mail servers whose logs package maillog can parse. The units and files are those of the Debian,
 // Ubuntu, RHEL, Fedora, openSUSE, Arch and Alpine packages, and of cPanel, DirectAdmin, Hestia and iRedMail.
 var All = []Daemon{
-	Postfix: {Name: "Postfix", users: []string{"postfix"},
+	Postfix: {
+		Name:  "Postfix",
+		users: []string{"postfix"},
 		tags:  []string{"postfix"},
-		Units: []string{"postfix.service", "postfix@-.service", "postfix*.service"}},
-	Dovecot: {Name: "Dovecot", users: []string{"dovecot"},
+		Units: []string{"postfix.service", "postfix@-.service", "postfix*.service"},
+	},
+	Dovecot: {
+		Name:  "Dovecot",
+		users: []string{"dovecot"},
 		tags:  []string{"dovecot", "imap-login", "pop3-login", "managesieve-login", "submission-login"},
 		Units: []string{"dovecot.service", "dovecot*.service"},
-		Files: []string{"/var/log/dovecot.log", "/var/log/dovecot-info.log", "/var/log/dovecot/dovecot.log", "/var/log/dovecot/info.log"}},
-	Exim: {Name: "Exim", users: []string{"Debian-exim", "exim", "mailnull"},
+		Files: []string{
+			"/var/log/dovecot.log", "/var/log/dovecot-info.log",
+			"/var/log/dovecot/dovecot.log", "/var/log/dovecot/info.log",
+		},
+	},
+	Exim: {
+		Name:  "Exim",
+		users: []string{"Debian-exim", "exim", "mailnull"},
 		tags:  []string{"exim", "exim4"},
 		Units: []string{"exim4.service", "exim.service", "exim*.service"},
-		Files: []string{"/var/log/exim4/mainlog", "/var/log/exim4/rejectlog", "/var/log/exim_mainlog", "/var/log/exim_rejectlog",
-			"/var/log/exim/mainlog", "/var/log/exim/rejectlog", "/var/log/exim/main.log", "/var/log/exim/reject.log",
-			"/var/spool/exim/log/mainlog", "/var/spool/exim/log/rejectlog"}},
-	OpenSMTPD: {Name: "OpenSMTPD", users: []string{"_smtpd", "smtpd", "opensmtpd"},
+		Files: []string{
+			"/var/log/exim4/mainlog", "/var/log/exim4/rejectlog",
+			"/var/log/exim_mainlog", "/var/log/exim_rejectlog",
+			"/var/log/exim/mainlog", "/var/log/exim/rejectlog",
+			"/var/log/exim/main.log", "/var/log/exim/reject.log",
+			"/var/spool/exim/log/mainlog", "/var/spool/exim/log/rejectlog",
+		},
+	},
+	OpenSMTPD: {
+		Name:  "OpenSMTPD",
+		users: []string{"_smtpd", "smtpd", "opensmtpd"},
 		tags:  []string{"smtpd", "opensmtpd"},
-		Units: []string{"opensmtpd.service", "smtpd.service", "opensmtpd*.service"}},
-	Sendmail: {Name: "Sendmail", users: []string{"smmsp", "smmta"},
+		Units: []string{"opensmtpd.service", "smtpd.service", "opensmtpd*.service"},
+	},
+	Sendmail: {
+		Name:  "Sendmail",
+		users: []string{"smmsp", "smmta"},
 		tags:  []string{"sendmail", "sm"},
-		Units: []string{"sendmail.service", "sm-client.service", "sendmail*.service"}},
-	Courier: {Name: "Courier", users: []string{"courier"},
-		tags: []string{"courierd", "courieresmtpd", "courierimaplogin", "courierpop3login", "esmtpd", "imapd", "pop3d", "imaplogin", "pop3login"},
-		Units: []string{"courier.service", "courier-mta.service", "courier-mta-ssl.service", "courier-msa.service", "courier-imap.service",
-			"courier-imap-ssl.service", "courier-pop.service", "courier-pop-ssl.service", "courier*.service", "esmtpd*.service"}},
-	Cyrus: {Name: "Cyrus", users: []string{"cyrus"},
+		Units: []string{"sendmail.service", "sm-client.service", "sendmail*.service"},
+	},
+	Courier: {
+		Name:  "Courier",
+		users: []string{"courier"},
+		tags: []string{
+			"courierd", "courieresmtpd", "courierimaplogin", "courierpop3login",
+			"esmtpd", "imapd", "pop3d", "imaplogin", "pop3login",
+		},
+		Units: []string{
+			"courier.service", "courier-mta.service", "courier-mta-ssl.service", "courier-msa.service",
+			"courier-imap.service", "courier-imap-ssl.service", "courier-pop.service", "courier-pop-ssl.service",
+			"courier*.service", "esmtpd*.service",
+		},
+	},
+	Cyrus: {
+		Name:  "Cyrus",
+		users: []string{"cyrus"},
 		tags:  []string{"cyrus", "imap", "imaps", "pop3", "pop3s", "timsieved"},
-		Units: []string{"cyrus-imapd.service", "cyrus-imap.service", "cyrus.service", "cyrus*.service"}},
+		Units: []string{"cyrus-imapd.service", "cyrus-imap.service", "cyrus.service", "cyrus*.service"},
+	},
 }
 
 // postfixPrograms lists Postfix's daemon programs. In a syslog tag they can have any prefix, set by syslog_name, as in
 // mx2/smtpd.
-var postfixPrograms = []string{"smtpd", "smtp", "lmtp", "postscreen", "qmgr", "cleanup", "pickup", "master", "local", "virtual", "pipe", "bounce", "anvil"}
+var postfixPrograms = []string{
+	"smtpd", "smtp", "lmtp", "postscreen", "qmgr", "cleanup", "pickup", "master", "local", "virtual", "pipe", "bounce",
+	"anvil",
+}
 
 // Units returns the systemd units of all mail servers, under the names that the various distributions use.
 func Units() []string { return SelectUnits(func(int) bool { return true }) }
@@ -82,23 +119,30 @@ func SelectUnits(want func(int) bool) (units []string) {
 // ForUnit returns the index in All of the mail server that owns a systemd unit, or -1.
 func ForUnit(unit string) int {
 	return slices.IndexFunc(All, func(d Daemon) bool {
-		return slices.ContainsFunc(d.Units, func(u string) bool {
-			stem, isPattern := strings.CutSuffix(u, "*.service")
-			return u == unit || isPattern && strings.HasPrefix(unit, stem) && strings.HasSuffix(unit, ".service")
+		return slices.ContainsFunc(d.Units, func(pattern string) bool {
+			stem, isPattern := strings.CutSuffix(pattern, "*.service")
+			if !isPattern {
+				return unit == pattern
+			}
+			return strings.HasPrefix(unit, stem) && strings.HasSuffix(unit, ".service")
 		})
 	})
 }
+
+// maxHeaderWords is the number of words at the start of a line that may hold its syslog tag.
+const maxHeaderWords = 8
 
 // ForLine returns the index in All of the mail server that wrote a syslog line, or -1, along with the message
 // text. It is used only for discovery, so it accepts any header that has a known tag among its first words.
 func ForLine(line []byte) (server int, message []byte) {
 	rest := line
-	for range 8 {
+	for range maxHeaderWords {
 		rest = bytes.TrimLeft(rest, " ")
 		word, after, _ := bytes.Cut(rest, []byte(" "))
 		if len(word) == 0 {
 			break
 		}
+
 		name := strings.TrimPrefix(string(word[:min(len(word), 100)]), "[") // metalog writes the tag as [tag]
 		name, _, _ = strings.Cut(name, "[")
 		name = strings.TrimRight(name, ":]")
@@ -106,6 +150,7 @@ func ForLine(line []byte) (server int, message []byte) {
 		if server >= 0 {
 			return server, after
 		}
+
 		if word[len(word)-1] == ':' { // this word was the tag, and it is not a known one
 			if IsDovecotInstance(word, after) {
 				return Dovecot, after
@@ -117,8 +162,8 @@ func ForLine(line []byte) (server int, message []byte) {
 	return -1, nil
 }
 
-// IsDovecotInstance reports whether a syslog tag is Dovecot's instance_name. As in package maillog, a name that does not
-// contain "dovecot" must lack a PID and precede the message of a login or auth process.
+// IsDovecotInstance reports whether a syslog tag is Dovecot's instance_name. As in package maillog, a name that does
+// not contain "dovecot" must lack a PID and precede the message of a login or auth process.
 func IsDovecotInstance(tag, message []byte) bool {
 	if bytes.Contains(bytes.ToLower(tag), []byte("dovecot")) {
 		return true
@@ -136,6 +181,7 @@ func ForTag(name string) int {
 			return Postfix
 		}
 	}
+
 	return slices.IndexFunc(All, func(d Daemon) bool {
 		return slices.ContainsFunc(d.tags, func(tag string) bool {
 			rest, ok := strings.CutPrefix(name, tag)

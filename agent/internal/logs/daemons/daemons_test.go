@@ -1,8 +1,8 @@
 package daemons
 
 import (
-	"bytes"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -13,36 +13,45 @@ import (
 // package maillog parses, and that each line of maillog's corpus is attributed to a server.
 func TestDaemonTableListsEverySupportedMTA(t *testing.T) {
 	for _, name := range maillog.MTANames()[maillog.Auto+1 : maillog.Format] {
-		found := false
-		for _, d := range All {
-			found = found || strings.EqualFold(d.Name, name) && len(d.users) > 0 && len(d.Units) > 0 && len(d.tags) > 0
+		isComplete := func(d Daemon) bool {
+			return strings.EqualFold(d.Name, name) && len(d.users) > 0 && len(d.Units) > 0 && len(d.tags) > 0
 		}
-		if !found {
-			t.Errorf("All has no complete entry for %s", name)
+		if !slices.ContainsFunc(All, isComplete) {
+			t.Errorf("All has no entry for %s with users, units and tags", name)
 		}
-		corpus, err := os.ReadFile("../../parse/maillog/testdata/" + name + ".txt")
-		if err != nil {
-			t.Error(err)
+
+		lines := syslogLinesWithEvents(t, name)
+		if len(lines) < 3 {
+			t.Errorf("the corpus has %d syslog lines for %s, want at least 3", len(lines), name)
 		}
-		lines := bytes.Split(corpus, []byte("\n"))
-		n := 0
-		for i := range len(lines) - 1 {
-			_, header, _ := bytes.Cut(lines[i], []byte(" mx1 ")) // only syslog lines need a tag; direct logs are found by path
-			if means, ok := bytes.CutPrefix(lines[i+1], []byte("\t= ")); !ok || bytes.Equal(means, []byte("none")) || len(header) == 0 {
-				continue
-			}
-			n++
-			if bytes.HasPrefix(header, []byte("auth")) || bytes.HasPrefix(header, []byte("last message repeated")) {
+		for _, line := range lines {
+			_, afterHost, _ := strings.Cut(line, " mx1 ")
+			if strings.HasPrefix(afterHost, "auth") || strings.HasPrefix(afterHost, "last message repeated") {
 				continue // PAM writes "auth" lines to auth.log, and syslogd writes the repeat notices
 			}
-			if server, _ := ForLine(lines[i]); server < 0 {
-				t.Errorf("line is not attributed to any mail server: %.120s", lines[i])
+			if server, _ := ForLine([]byte(line)); server < 0 {
+				t.Errorf("ForLine(%.120q) = %d, want a mail server", line, server)
 			}
 		}
-		if n < 3 {
-			t.Errorf("only %d syslog lines for %s", n, name)
+	}
+}
+
+// syslogLinesWithEvents returns the lines in maillog's corpus for a mail server that have a syslog header and yield an
+// event. Only such lines need a tag, because direct logs are found by path.
+func syslogLinesWithEvents(t *testing.T, name string) (found []string) {
+	t.Helper()
+	corpus, err := os.ReadFile("../../parse/maillog/testdata/" + name + ".txt")
+	must(t, err)
+
+	lines := strings.Split(string(corpus), "\n")
+	for i, line := range lines[:len(lines)-1] {
+		_, afterHost, _ := strings.Cut(line, " mx1 ")
+		event, isSample := strings.CutPrefix(lines[i+1], "\t= ")
+		if isSample && event != "none" && afterHost != "" {
+			found = append(found, line)
 		}
 	}
+	return found
 }
 
 func TestDiscoveryRecognizesDovecotInstances(t *testing.T) {
@@ -59,34 +68,51 @@ func TestDiscoveryRecognizesDovecotInstances(t *testing.T) {
 }
 
 func TestDaemonForLineRecognizesSyslogTags(t *testing.T) {
-	for line, want := range map[string]int{
-		"Dec 10 08:00:00 mx1 postfix/smtpd[71]: connect from unknown[192.0.2.1]":                                  Postfix,
-		"Dec 10 08:00:00 mx1 dovecot: imap-login: Login: user=<anna>, method=PLAIN, rip=192.0.2.1, lip=192.0.2.9": Dovecot,
-		"Dec 10 08:00:00 mx1 CRON[7]: (root) CMD (true) by postfix/smtpd[71]: dovecot: connect":                   -1,
-		"": -1, "     ": -1,
-		"2026-12-10T08:00:00.123456+01:00 mx1 postfix-in/smtpd[7]: x":               Postfix,
-		"Dec 10 08:00:00 mx1 mx2/submission/smtpd[7]: x":                            Postfix,
-		"<22>1 2026-12-10T08:00:00Z mx1 postfix/smtpd 7 - - x":                      Postfix,
-		"Dec 10 08:00:00 [postfix/smtpd] x":                                         Postfix,
-		"Dec 10 08:00:00 mx1 smtpd[7]: 0123456789abcdef smtp connected address=...": OpenSMTPD,
-		"Dec 10 08:00:00 mx1 sm-mta[7]: x":                                          Sendmail,
-		"Dec 10 08:00:00 mx1 exim[7]: x":                                            Exim,
-		"Dec 10 08:00:00 mx1 imapd-ssl: LOGIN FAILED":                               Courier,
-		"Dec 10 08:00:00 mx1 cyrus/imaps[7]: badlogin":                              Cyrus,
-		"Dec 10 08:00:00 mx1 kernel: postfix/smtpd[7]: x":                           -1,
-	} {
-		if server, _ := ForLine([]byte(line)); server != want {
-			t.Errorf("%q: %d, want %d", line, server, want)
+	const header = "Dec 10 08:00:00 mx1 "
+	tests := []struct {
+		want int
+		line string
+	}{
+		{Postfix, header + "postfix/smtpd[71]: connect from unknown[192.0.2.1]"},
+		{Postfix, "2026-12-10T08:00:00.123456+01:00 mx1 postfix-in/smtpd[7]: x"},
+		{Postfix, header + "mx2/submission/smtpd[7]: x"},
+		{Postfix, "<22>1 2026-12-10T08:00:00Z mx1 postfix/smtpd 7 - - x"},
+		{Postfix, "Dec 10 08:00:00 [postfix/smtpd] x"},
+		{Dovecot, header + "dovecot: imap-login: Login: user=<anna>, method=PLAIN, rip=192.0.2.1, lip=192.0.2.9"},
+		{OpenSMTPD, header + "smtpd[7]: 0123456789abcdef smtp connected address=..."},
+		{Sendmail, header + "sm-mta[7]: x"},
+		{Exim, header + "exim[7]: x"},
+		{Courier, header + "imapd-ssl: LOGIN FAILED"},
+		{Cyrus, header + "cyrus/imaps[7]: badlogin"},
+		{-1, header + "CRON[7]: (root) CMD (true) by postfix/smtpd[71]: dovecot: connect"},
+		{-1, header + "kernel: postfix/smtpd[7]: x"},
+		{-1, ""},
+		{-1, "     "},
+	}
+	for _, tt := range tests {
+		if got, _ := ForLine([]byte(tt.line)); got != tt.want {
+			t.Errorf("ForLine(%q) = %d, want %d", tt.line, got, tt.want)
 		}
 	}
 }
 
 func TestDaemonForUnitRecognizesMailUnits(t *testing.T) {
-	for unit, want := range map[string]int{"postfix@-.service": Postfix, "postfix@mx2.service": Postfix, "dovecot.service": Dovecot, "exim4.service": Exim,
-		"opensmtpd.service": OpenSMTPD, "smtpd.service": OpenSMTPD, "courier-imap-ssl.service": Courier, "cyrus-imapd.service": Cyrus, "sm-client.service": Sendmail,
-		"ssh.service": -1, "postfix.slice": -1, "": -1} {
-		if server := ForUnit(unit); server != want {
-			t.Errorf("%s: %d, want %d", unit, server, want)
+	for unit, want := range map[string]int{
+		"postfix@-.service":        Postfix,
+		"postfix@mx2.service":      Postfix,
+		"dovecot.service":          Dovecot,
+		"exim4.service":            Exim,
+		"opensmtpd.service":        OpenSMTPD,
+		"smtpd.service":            OpenSMTPD,
+		"courier-imap-ssl.service": Courier,
+		"cyrus-imapd.service":      Cyrus,
+		"sm-client.service":        Sendmail,
+		"ssh.service":              -1,
+		"postfix.slice":            -1,
+		"":                         -1,
+	} {
+		if got := ForUnit(unit); got != want {
+			t.Errorf("ForUnit(%q) = %d, want %d", unit, got, want)
 		}
 	}
 }

@@ -25,19 +25,20 @@ func TrustedUIDs(configured []uint32, passwd string, users []string) []uint32 {
 
 // lookupUsers returns the UIDs of the named users that exist in the given passwd file.
 func lookupUsers(passwd string, names []string) []uint32 {
-	b, err := os.ReadFile(passwd)
+	text, err := os.ReadFile(passwd)
 	if err != nil {
 		return nil
 	}
-	var out []uint32
-	for line := range strings.Lines(string(b)) {
-		f := strings.Split(line, ":")
-		if len(f) < 3 || !slices.Contains(names, f[0]) {
+
+	var uids []uint32
+	for line := range strings.Lines(string(text)) {
+		fields := strings.Split(line, ":") // name, password, UID, ...
+		if len(fields) < 3 || !slices.Contains(names, fields[0]) {
 			continue
 		}
-		if uid, err := strconv.ParseUint(f[2], 10, 32); err == nil {
-			out = append(out, uint32(uid))
+		if uid, err := strconv.ParseUint(fields[2], 10, 32); err == nil {
+			uids = append(uids, uint32(uid))
 		}
 	}
-	return out
+	return uids
 }

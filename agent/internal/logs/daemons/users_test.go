@@ -1,9 +1,9 @@
 package daemons
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 )
 
@@ -16,11 +16,13 @@ func must(t testing.TB, err error) {
 
 func TestLookupUsersParsesPasswd(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "passwd")
-	must(t, os.WriteFile(path, []byte("root:x:0:0::/:\npostfix:x:108:113::/:\npostfixx:x:5:5::/:\nbad\nexim:x:-1:1::/:\n"), 0o644))
-	if got := fmt.Sprint(lookupUsers(path, []string{"postfix", "exim"})); got != "[108]" {
-		t.Error(got)
+	const passwd = "root:x:0:0::/:\npostfix:x:108:113::/:\npostfixx:x:5:5::/:\nbad\nexim:x:-1:1::/:\n"
+	must(t, os.WriteFile(path, []byte(passwd), 0o644))
+
+	if got, want := lookupUsers(path, []string{"postfix", "exim"}), []uint32{108}; !slices.Equal(got, want) {
+		t.Errorf("lookupUsers(postfix, exim) = %v, want %v", got, want)
 	}
 	if got := lookupUsers(path+".none", []string{"postfix"}); got != nil {
-		t.Error(got)
+		t.Errorf("lookupUsers in a missing file = %v, want nil", got)
 	}
 }

@@ -19,8 +19,8 @@ type Block struct {
 	InputID   string // ID of the input that the block comes from
 	Preceding []byte // lines just before Text, parsed only for session context
 	Text      []byte
-	Size      int // size of the block in the log, in bytes
-	Relevant  bool
+	Size      int  // size of the block in the log, in bytes
+	Relevant  bool // the block may contain a match; see Backward
 
 	refTime time.Time // time of the last write to the log
 	// If the lines were decoded from records, each has its own reference time.
@@ -75,6 +75,7 @@ func Backward(
 	if onError == nil {
 		onError = func(error) {}
 	}
+
 	var logs []iter.Seq[Block]
 	for _, in := range inputs {
 		found, ok := reverseReaders(ctx, in, isRelevant, onError)
@@ -87,7 +88,9 @@ func Backward(
 }
 
 // reverseReaders returns a block iterator for each log of an input. ok is false if the input retains no readable log.
-func reverseReaders(ctx context.Context, in stream.Input, isRelevant func([]byte) bool, onError func(error)) (logs []iter.Seq[Block], ok bool) {
+func reverseReaders(
+	ctx context.Context, in stream.Input, isRelevant func([]byte) bool, onError func(error),
+) (logs []iter.Seq[Block], ok bool) {
 	files, journals := backingLogs(in)
 	for _, j := range journals {
 		logs = append(logs, readJournalBackward(ctx, j, isRelevant, onError))
@@ -95,6 +98,7 @@ func reverseReaders(ctx context.Context, in stream.Input, isRelevant func([]byte
 	if len(files) == 0 {
 		return logs, len(logs) > 0
 	}
+
 	f := reverseFileReader{
 		ctx:        ctx,
 		id:         in.ID(),
@@ -115,22 +119,23 @@ func interleave(ctx context.Context, logs []iter.Seq[Block]) iter.Seq[Block] {
 		return logs[0]
 	}
 	return func(yield func(Block) bool) {
-		var next []func() (Block, bool)
-		for _, l := range logs {
-			n, stop := iter.Pull(l)
+		var readers []func() (Block, bool)
+		for _, log := range logs {
+			pull, stop := iter.Pull(log)
 			defer stop()
-			next = append(next, n)
+			readers = append(readers, pull)
 		}
-		for len(next) > 0 {
-			for i, n := range next {
-				b, ok := n()
+
+		for len(readers) > 0 {
+			for i, pull := range readers {
+				b, ok := pull()
 				if !ok {
-					next[i] = nil
+					readers[i] = nil
 				} else if ctx.Err() != nil || !yield(b) {
 					return
 				}
 			}
-			next = slices.DeleteFunc(next, func(n func() (Block, bool)) bool { return n == nil })
+			readers = slices.DeleteFunc(readers, func(pull func() (Block, bool)) bool { return pull == nil })
 		}
 	}
 }

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -36,14 +36,14 @@ func addToLineNumber(word string, n int) string {
 	return fmt.Sprintf("%08d", i+n)
 }
 
+func always([]byte) bool { return true }
+
 func gzipped(t *testing.T, text []byte) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	z := gzip.NewWriter(&b)
-	if _, err := z.Write(text); err != nil {
-		t.Fatal(err)
-	}
-	if err := z.Close(); err != nil {
+	_, err := z.Write(text)
+	if err := errors.Join(err, z.Close()); err != nil {
 		t.Fatal(err)
 	}
 	return b.Bytes()
@@ -60,7 +60,8 @@ func readAllBackward(t *testing.T, inputs ...stream.Input) (blocks [][]string, l
 		}
 		return list
 	}
-	seq, unread := Backward(t.Context(), inputs, func([]byte) bool { return true }, nil)
+
+	seq, unread := Backward(t.Context(), inputs, always, nil)
 	for b := range seq {
 		lead := append([]string{""}, words(b.Preceding)...)
 		blocks = append(blocks, words(b.Text))
@@ -78,33 +79,41 @@ func TestReadBackwardYieldsEveryLineOnce(t *testing.T) {
 	logtest.WriteAgedFile(t, log+".1", paddedLines(20001, 40000, width), time.Hour)
 	logtest.WriteAgedFile(t, log+".2.gz", gzipped(t, paddedLines(1, 20000, width)), 2*time.Hour)
 	logtest.WriteAgedFile(t, log+".offset", []byte("no log\n"), 0)
-	blocks, leads, unread := readAllBackward(t, tail.NewFile(log, tail.FileOptions{}), tail.NewStdin(tail.StdinOptions{}))
+
+	file := tail.NewFile(log, tail.FileOptions{})
+	blocks, leads, unread := readAllBackward(t, file, tail.NewStdin(tail.StdinOptions{}))
+
 	seen := map[string]int{}
 	for _, b := range blocks {
-		for _, w := range b {
-			seen[w]++
+		for _, number := range b {
+			seen[number]++
 		}
 	}
-	if len(seen) != 60000 || seen["no"] > 0 {
-		t.Errorf("%d distinct lines", len(seen))
+	if len(seen) != 60000 {
+		t.Errorf("got %d distinct lines, want 60000", len(seen))
 	}
-	for w, n := range seen {
+	if seen["no"] > 0 {
+		t.Error("got a line from mail.log.offset, want none")
+	}
+	for number, n := range seen {
 		if n != 1 {
-			t.Errorf("line %s was yielded %d times", w, n)
+			t.Errorf("line %s was yielded %d times, want once", number, n)
 			break
 		}
 	}
 	if last := blocks[0][len(blocks[0])-1]; last != "00060000" {
-		t.Errorf("the first block ends with line %s", last)
+		t.Errorf("the first block ends with line %s, want 00060000", last)
 	}
+
 	// The Preceding lines end directly before the block.
 	for i, want := range map[int]string{0: addToLineNumber(blocks[0][0], -1), 1: addToLineNumber(blocks[1][0], -1)} {
 		if leads[i] != want {
 			t.Errorf("Preceding of block %d ends with line %s, want %s", i, leads[i], want)
 		}
 	}
+
 	if len(unread) != 1 || unread[0] != "stdin" {
-		t.Errorf("unread: %q", unread)
+		t.Errorf("unread inputs = %q, want only stdin", unread)
 	}
 }
 
@@ -116,6 +125,7 @@ func TestReadBackwardDecompressesOtherFormats(t *testing.T) {
 			t.Logf("%s is not installed", tt.tool)
 			continue
 		}
+
 		log := filepath.Join(t.TempDir(), "mail.log")
 		cmd := exec.Command(path, "-c")
 		cmd.Stdin = bytes.NewReader(paddedLines(1, 10, 1))
@@ -125,30 +135,33 @@ func TestReadBackwardDecompressesOtherFormats(t *testing.T) {
 		}
 		logtest.WriteAgedFile(t, log, paddedLines(11, 11, 1), 0)
 		logtest.WriteAgedFile(t, log+"-20261201"+tt.ext, data, time.Hour)
+
 		blocks, _, _ := readAllBackward(t, tail.NewFile(log, tail.FileOptions{}))
 		if len(blocks) != 2 || len(blocks[1]) != 10 {
-			t.Errorf("%s: %q", tt.tool, blocks)
+			t.Errorf("%s: got the blocks %q, want two, the second with 10 lines", tt.tool, blocks)
 		}
 	}
 }
 
 func TestReadBackwardSkipsUntrustedJournalRecords(t *testing.T) {
-	script := filepath.Join(t.TempDir(), "journalctl")
-	var b strings.Builder
-	b.WriteString("#!/bin/sh\ncat <<'X'\n")
+	var records strings.Builder
 	for i := 7000; i > 0; i-- {
-		uid := 0
+		uid := "0"
 		if i%10 == 0 {
-			uid = 1000
+			uid = "1000"
 		}
-		fmt.Fprintf(&b, `{"__CURSOR":"s=%d;i=%d","__REALTIME_TIMESTAMP":"%d","_UID":"%d","SYSLOG_IDENTIFIER":"postfix/smtpd","_PID":"7","MESSAGE":"line %d"}`+"\n", i, i, int64(1_700_000_000_000_000)+int64(i), uid, i)
+		records.WriteString(logtest.JournalJSON(
+			"__CURSOR", fmt.Sprintf("s=%d;i=%d", i, i),
+			"__REALTIME_TIMESTAMP", fmt.Sprint(1_700_000_000_000_000+int64(i)),
+			"_UID", uid,
+			"_PID", "7",
+			"MESSAGE", fmt.Sprint("line ", i),
+		))
 	}
-	b.WriteString("X\n")
-	if err := os.WriteFile(script, []byte(b.String()), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	script := logtest.FakeCommand(t, "cat <<'X'\n"+records.String()+"X")
 	in := journal.New([]string{"postfix.service"}, journal.Options{Command: []string{script}, TrustedUIDs: []uint32{0}})
-	seq, _ := Backward(t.Context(), []stream.Input{in}, func([]byte) bool { return true }, nil)
+
+	seq, _ := Backward(t.Context(), []stream.Input{in}, always, nil)
 	var lines, blocks int
 	var newest string
 	for b := range seq {
@@ -159,30 +172,42 @@ func TestReadBackwardSkipsUntrustedJournalRecords(t *testing.T) {
 		}
 		lines += bytes.Count(b.Text, []byte("\n"))
 	}
-	if lines != 6300 || blocks != 2 || !strings.HasSuffix(newest, "postfix/smtpd[7]: line 6999") {
-		t.Errorf("%d lines in %d blocks, the newest is %q", lines, blocks, newest)
+
+	if lines != 6300 || blocks != 2 {
+		t.Errorf("got %d lines in %d blocks, want 6300 in 2", lines, blocks)
+	}
+	if want := "postfix/smtpd[7]: line 6999"; !strings.HasSuffix(newest, want) {
+		t.Errorf("newest line = %q, want the suffix %q", newest, want)
 	}
 }
 
 // The first line of an irrelevant block is decoded too, because it shows how far back a search has got.
 func TestReadBackwardDecodesContainerLogAndRotatedFile(t *testing.T) {
-	d := &logtest.DockerHost{T: t, Root: t.TempDir()}
-	log := d.CreateContainer("01", "mailserver", "", "")
+	host := &logtest.DockerHost{T: t, Root: t.TempDir()}
+	log := host.CreateContainer("01", "mailserver", "", "")
 	at := time.Date(2026, 12, 23, 10, 0, 0, 0, time.UTC)
-	logtest.WriteAgedFile(t, log, []byte(logtest.JSONLine("Dec 23 10:00:01 mx1 postfix/qmgr[1]: B: from=<a@b.example>\n", "stdout", at)), 0)
-	logtest.WriteAgedFile(t, log+".1", []byte(logtest.JSONLine("Dec 23 10:00:00 mx1 postfix/qmgr[1]: A: from=<a@b.example>\n", "stdout", at)), time.Hour)
-	in := docker.New("mailserver", docker.Options{Root: d.Root, File: tail.FileOptions{ParseTimestamp: func([]byte, time.Time) (time.Time, bool) { return at, true }}})
+	current := logtest.JSONLine("Dec 23 10:00:01 mx1 postfix/qmgr[1]: B: from=<a@b.example>\n", "stdout", at)
+	rotated := logtest.JSONLine("Dec 23 10:00:00 mx1 postfix/qmgr[1]: A: from=<a@b.example>\n", "stdout", at)
+	logtest.WriteAgedFile(t, log, []byte(current), 0)
+	logtest.WriteAgedFile(t, log+".1", []byte(rotated), time.Hour)
+	parse := func([]byte, time.Time) (time.Time, bool) { return at, true }
+	in := docker.New("mailserver", docker.Options{Root: host.Root, File: tail.FileOptions{ParseTimestamp: parse}})
+
 	for _, want := range []bool{true, false} {
 		seq, _ := Backward(t.Context(), []stream.Input{in}, func([]byte) bool { return want }, nil)
 		n := 0
 		for b := range seq {
 			n++
-			if b.Relevant != want || !bytes.HasPrefix(b.Text, []byte("Dec 23 10:00:0")) || !bytes.Contains(b.Text, []byte("from=<a@b.example>")) {
-				t.Errorf("got %q, relevant %t; want a decoded line, relevant %t", b.Text, b.Relevant, want)
+			if b.Relevant != want {
+				t.Errorf("Relevant = %t, want %t", b.Relevant, want)
 			}
+			if !bytes.HasPrefix(b.Text, []byte("Dec 23 10:00:0")) {
+				t.Errorf("Text = %q, want a decoded line", b.Text)
+			}
+			logtest.WantContains(t, "Text", string(b.Text), "from=<a@b.example>")
 		}
 		if n != 2 {
-			t.Errorf("%d logs", n)
+			t.Errorf("got %d blocks, want one for each of the two files", n)
 		}
 	}
 }
@@ -203,18 +228,20 @@ func TestReadBackwardDecodesJournalInOriginalOrder(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "records")
 	logtest.AppendTo(t, path, strings.Join(records, ""))
 
-	o := journal.Options{
+	opts := journal.Options{
 		Container:      "front",
 		Command:        []string{logtest.FakeCommand(t, "cat "+path)},
 		ParseTimestamp: logtest.ParseTimestamp,
 	}
-	blocks, _ := Backward(t.Context(), []stream.Input{journal.New(nil, o)}, func([]byte) bool { return true }, nil)
+
+	blocks, _ := Backward(t.Context(), []stream.Input{journal.New(nil, opts)}, always, nil)
 	got := ""
 	for b := range blocks {
 		got += string(b.Text)
 	}
+
 	if want := at + " first half, second half\n"; got != want {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("decoded text = %q, want %q", got, want)
 	}
 }
 
@@ -223,14 +250,16 @@ func TestReadBackwardStopsWhenCanceled(t *testing.T) {
 	logtest.WriteAgedFile(t, log, paddedLines(1, 20000, 500), 0)
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	seq, _ := Backward(ctx, []stream.Input{tail.NewFile(log, tail.FileOptions{})}, func([]byte) bool { return true }, nil)
+
+	seq, _ := Backward(ctx, []stream.Input{tail.NewFile(log, tail.FileOptions{})}, always, nil)
 	n := 0
 	for range seq {
 		n++
 		stop()
 	}
+
 	if n != 1 {
-		t.Errorf("%d blocks", n)
+		t.Errorf("got %d blocks although the first one canceled the context, want 1", n)
 	}
 }
 

@@ -21,9 +21,9 @@ import (
 var errScanStopped = errors.New("scan stopped")
 
 const (
-	blockSize            = 4 << 20
-	precedingContextSize = 256 << 10
-	irrelevantHeadSize   = 16 << 10 // enough records to tell when a block starts
+	blockSize            = 4 << 20   // maximum size of Block.Text in a plain log
+	precedingContextSize = 256 << 10 // approximate size of Block.Preceding
+	irrelevantHeadSize   = 16 << 10  // enough records to tell when a block starts
 )
 
 // reverseFileReader reads log files and their rotated files backwards.
@@ -45,6 +45,7 @@ func (f *reverseFileReader) blocks(yield func(Block) bool) {
 	}
 	// A glob pattern may have matched a rotated file already.
 	rotated = slices.DeleteFunc(rotated, func(path string) bool { return slices.Contains(f.paths, path) })
+
 	for _, path := range slices.Concat(f.paths, rotated) {
 		err := f.scanFile(path, yield)
 		if errors.Is(err, errScanStopped) || f.ctx.Err() != nil {
@@ -56,7 +57,7 @@ func (f *reverseFileReader) blocks(yield func(Block) bool) {
 	}
 }
 
-// IsReadable reports whether any part of the log can be read. Right after a rotation, only rotated files may exist.
+// isReadable reports whether any part of the log can be read. Right after a rotation, only rotated files may exist.
 func (f *reverseFileReader) isReadable() bool {
 	for _, path := range f.paths {
 		file, _, err := tail.OpenRegular(path)
@@ -78,6 +79,7 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error 
 		return err
 	}
 	defer file.Close()
+
 	fi, err := file.Stat()
 	if err != nil {
 		return err
@@ -85,7 +87,7 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error 
 
 	isCompressed := oldlogs.IsCompressed(path)
 	var format *record.Format
-	pass := func(lead, text []byte) bool {
+	pass := func(preceding, text []byte) bool {
 		if format == nil {
 			head := text // a compressed file is read from its start
 			if !isCompressed {
@@ -96,7 +98,7 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error 
 
 		b := Block{
 			InputID:   f.id,
-			Preceding: lead,
+			Preceding: preceding,
 			Text:      text,
 			Size:      len(text),
 			Relevant:  f.isRelevant(text),
@@ -127,7 +129,7 @@ func (f *reverseFileReader) decode(b *Block, format record.Format) {
 	b.Text, b.textRefTimes = decodeAll(bytes.Lines(b.Text), decode)
 }
 
-// scanBackward reads f from the end and calls yield for each block of whole lines.
+// scanBackward reads f from the end and calls yield for each block of whole lines. lead holds the lines before it.
 func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) error {
 	buf := make([]byte, min(end, precedingContextSize+blockSize))
 	for end > 0 {
@@ -136,15 +138,18 @@ func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) 
 		if err != nil && err != io.EOF {
 			return err
 		}
+
 		b := buf[:n]
 		lead := 0
 		if start > 0 {
 			b = b[bytes.IndexByte(b, '\n')+1:] // skip the partial first line
 			lead = nextLineStart(b, precedingContextSize)
 		}
+
 		if !yield(b[:lead], b[lead:]) {
 			return errScanStopped
 		}
+		// The next block ends where this block's text starts.
 		end = start + int64(n-len(b)+lead)
 		if lead == 0 {
 			end = start // reached the start of the file, or a line as long as a block
@@ -170,16 +175,20 @@ func scanCompressed(ctx context.Context, f *os.File, name string, yield func(lea
 	if err != nil {
 		return err
 	}
+
 	buf := make([]byte, precedingContextSize+blockSize)
-	lead, have := 0, 0
+	lead := 0 // size of the lines at the start of buf that have been yielded before
+	have := 0 // number of bytes in buf
 	for {
 		n, err := io.ReadFull(in, buf[have:])
 		have += n
 		whole := bytes.LastIndexByte(buf[:have], '\n') + 1
 		atEnd := err == io.EOF || err == io.ErrUnexpectedEOF
-		if atEnd || err == nil && whole <= lead {
-			whole = have // reached the end of the file, or a line as long as a block
+		isOverlong := err == nil && whole <= lead // a line is as long as a block
+		if atEnd || isOverlong {
+			whole = have
 		}
+
 		if whole > lead && !yield(buf[:lead], buf[lead:whole]) {
 			return errScanStopped
 		}
@@ -189,10 +198,13 @@ func scanCompressed(ctx context.Context, f *os.File, name string, yield func(lea
 		if err != nil {
 			return err
 		}
+
+		// Keep the last lines as the context of the next block.
 		from := nextLineStart(buf[:whole], max(0, whole-precedingContextSize))
 		if from == 0 {
 			from = whole
 		}
-		lead, have = whole-from, copy(buf, buf[from:have])
+		lead = whole - from
+		have = copy(buf, buf[from:have])
 	}
 }

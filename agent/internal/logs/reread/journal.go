@@ -16,7 +16,7 @@ const (
 	journalPrecedingRecords = 500
 )
 
-// readJournalBackward yields a journal's log lines in blocks, newest block first. It skips records from untrusted users.
+// readJournalBackward yields a journal's lines in blocks, newest block first. It skips records from untrusted users.
 func readJournalBackward(
 	ctx context.Context, j *journal.Input, isRelevant func([]byte) bool, onError func(error),
 ) iter.Seq[Block] {
@@ -24,12 +24,16 @@ func readJournalBackward(
 		var records []record.Record // newest first
 		for r := range j.Backward(ctx, onError) {
 			records = append(records, r)
-			if len(records) == journalBlockRecords+journalPrecedingRecords {
-				if !yield(newJournalBlock(j, records[:journalBlockRecords], records[journalBlockRecords:], isRelevant)) {
-					return
-				}
-				records = slices.Clone(records[journalBlockRecords:])
+			if len(records) < journalBlockRecords+journalPrecedingRecords {
+				continue
 			}
+
+			preceding := records[journalBlockRecords:]
+			b := newJournalBlock(j, records[:journalBlockRecords], preceding, isRelevant)
+			if !yield(b) {
+				return
+			}
+			records = slices.Clone(preceding)
 		}
 
 		if len(records) > 0 && ctx.Err() == nil {

@@ -24,6 +24,7 @@ func RetainedLogs(in stream.Input, after time.Time) (files []string, journals []
 			files = append(files, log)
 		}
 	}
+
 	rotated, err := oldlogs.Rotated(logs, after)
 	for _, path := range rotated {
 		if !slices.Contains(files, path) { // a glob pattern may have matched the rotated file already
@@ -50,8 +51,8 @@ func backingLogs(in stream.Input) (files []string, journals []*journal.Input) {
 	return LogFiles([]stream.Input{in}), nil
 }
 
-// ContainerProgram returns the program that the container of an input runs, or "" for other inputs. It is the syslog tag
-// for the lines that have none; see record.Options.
+// ContainerProgram returns the program that the container of an input runs, or "" for other inputs. It is the syslog
+// tag for the lines that have none; see record.Options.
 func ContainerProgram(in stream.Input) string {
 	c, ok := in.(*docker.Input)
 	if !ok {
@@ -75,13 +76,14 @@ func expandNewestFirst(path string) []string {
 	if !tail.IsGlob(path) {
 		return []string{path}
 	}
+
 	paths, _ := filepath.Glob(path) // an invalid pattern has been rejected earlier
-	at := map[string]time.Time{}
+	modTimes := map[string]time.Time{}
 	for _, p := range paths {
 		if fi, err := os.Stat(p); err == nil {
-			at[p] = fi.ModTime()
+			modTimes[p] = fi.ModTime()
 		}
 	}
-	slices.SortFunc(paths, func(a, b string) int { return at[b].Compare(at[a]) })
+	slices.SortFunc(paths, func(a, b string) int { return modTimes[b].Compare(modTimes[a]) })
 	return paths
 }
