@@ -21,14 +21,17 @@ type AutoOptions struct {
 	File        tail.FileOptions
 	Journal     journal.Options
 	Checkpoints map[string][]byte // saved read positions by input ID; may include unrelated inputs
+
 	// RescanInterval is the interval between searches for logs. A followed log is replaced by a newly found one only if
 	// no lines arrived during the interval. The default is 10 min.
 	RescanInterval time.Duration
+
 	// InitialRescanInterval is the delay before the search for logs is first repeated. Each further delay doubles, up
 	// to RescanInterval. The default is 15 s.
 	InitialRescanInterval time.Duration
-	OnChange              func(Result) // called when the set of followed logs changes
-	Log                   *slog.Logger // logger; default: discard
+
+	OnChange func(Result) // called when the set of followed logs changes
+	Log      *slog.Logger // logger; default: discard
 }
 
 // Auto follows the logs that Logs finds and repeats the discovery periodically, because the agent may have
@@ -58,6 +61,11 @@ type autoFollowedLog struct {
 	done     chan struct{}
 }
 
+// follows reports whether f follows the given log.
+func (f *autoFollowedLog) follows(log Log) bool {
+	return log.File == f.log.File && log.Container == f.log.Container && slices.Equal(log.Units, f.log.Units)
+}
+
 // NewAuto returns an input that starts by following the logs in found.
 func NewAuto(found Result, opts AutoOptions) *Auto {
 	opts.RescanInterval = stream.PositiveOr(opts.RescanInterval, 10*time.Minute)
@@ -66,15 +74,16 @@ func NewAuto(found Result, opts AutoOptions) *Auto {
 		opts.OnChange = func(Result) {}
 	}
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
+
 	a := &Auto{opts: opts, batches: make(chan stream.Batch), checkpoints: map[string][]byte{}}
-	for id, m := range opts.Checkpoints {
-		a.checkpoints[id] = m
-		if k, err := stream.DecodeCheckpoint(m); err == nil {
-			a.lastLineAt = stream.Later(a.lastLineAt, k.Timestamp())
+	for id, data := range opts.Checkpoints {
+		a.checkpoints[id] = data
+		if checkpoint, err := stream.DecodeCheckpoint(data); err == nil {
+			a.lastLineAt = stream.Later(a.lastLineAt, checkpoint.Timestamp())
 		}
 	}
-	for _, f := range found.Inputs {
-		a.followed = append(a.followed, a.newFollowedLog(f))
+	for _, log := range found.Inputs {
+		a.followed = append(a.followed, a.newFollowedLog(log))
 	}
 	return a
 }
@@ -86,8 +95,8 @@ func (a *Auto) ID() string { return "found" }
 func (a *Auto) Inputs() (list []stream.Input) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, p := range a.followed {
-		list = append(list, p.input)
+	for _, f := range a.followed {
+		list = append(list, f.input)
 	}
 	return list
 }
@@ -103,50 +112,55 @@ func (a *Auto) Parts() (list []stream.Status) {
 // Status returns the combined status of all followed logs.
 func (a *Auto) Status() stream.Status {
 	s := stream.Status{Input: a.ID(), State: stream.Stopped}
-	for i, p := range a.Parts() {
-		if i == 0 || p.State == stream.Failed || p.State == stream.Reading && s.State == stream.Following {
-			s.State = p.State
+	for i, part := range a.Parts() {
+		holdsBack := part.State == stream.Reading && s.State == stream.Following
+		if i == 0 || part.State == stream.Failed || holdsBack {
+			s.State = part.State
 		}
-		s.Lines, s.Lag, s.LastLineAt = s.Lines+p.Lines, s.Lag+p.Lag, stream.Later(s.LastLineAt, p.LastLineAt)
+		s.Lines += part.Lines
+		s.Lag += part.Lag
+		s.LastLineAt = stream.Later(s.LastLineAt, part.LastLineAt)
 	}
 	return s
 }
 
 // newFollowedLog creates the input for a discovered log. If the log has no checkpoint, it starts at the time that the
 // other logs have reached, so that no line is counted twice.
-func (a *Auto) newFollowedLog(f Log) *autoFollowedLog {
-	fo := a.opts.File
-	jo := a.opts.Journal
-	fo.SkipBefore = a.lastLineAt
+func (a *Auto) newFollowedLog(log Log) *autoFollowedLog {
+	fileOpts := a.opts.File
+	fileOpts.SkipBefore = a.lastLineAt
+	globOpts := tail.GlobOptions{Checkpoints: maps.Clone(a.checkpoints), Log: a.opts.Log}
+	journalOpts := a.opts.Journal
 	if !a.lastLineAt.IsZero() {
-		jo.Since = min(time.Since(a.lastLineAt)+time.Second, time.Hour)
+		journalOpts.Since = min(time.Since(a.lastLineAt)+time.Second, time.Hour)
 	}
-	return &autoFollowedLog{
-		log:   f,
-		input: f.Open(fo, tail.GlobOptions{Checkpoints: maps.Clone(a.checkpoints), Log: a.opts.Log}, jo),
-		done:  make(chan struct{}),
-	}
+
+	return &autoFollowedLog{log: log, input: log.Open(fileOpts, globOpts, journalOpts), done: make(chan struct{})}
 }
 
-// Run implements stream.Input. It forwards the batches of all followed logs, and sends one extra batch without lines once the
-// initial logs have been read to the end.
+// Run implements stream.Input. It forwards the batches of all followed logs, and sends one extra batch without lines
+// once the initial logs have been read to the end.
 func (a *Auto) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer func() {
 		stop()
-		for _, p := range a.followed {
-			<-p.done
+		for _, f := range a.followed {
+			<-f.done
 		}
 	}()
-	for _, p := range a.followed {
-		a.startFollowing(ctx, p)
+
+	for _, f := range a.followed {
+		a.startFollowing(ctx, f)
 	}
+
 	pause := a.opts.InitialRescanInterval
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
+
 	results := make(chan Result, 1) // discovery runs in the background while reading continues
 	var discovering sync.WaitGroup
 	defer discovering.Wait()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -157,7 +171,7 @@ func (a *Auto) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error
 			}
 		case <-timer.C:
 			discovering.Go(func() {
-				if found, err := Logs(ctx, a.opts.Discover); err == nil { // Discover fails only if ctx is done
+				if found, err := Logs(ctx, a.opts.Discover); err == nil { // Logs fails only if ctx is done
 					results <- found
 				}
 			})
@@ -168,6 +182,7 @@ func (a *Auto) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error
 			if !a.updateFollowedLogs(ctx, found, busy, out) {
 				return nil
 			}
+
 			pause = min(2*pause, a.opts.RescanInterval)
 			if busy {
 				pause = a.opts.RescanInterval
@@ -182,7 +197,8 @@ func (a *Auto) forward(ctx context.Context, b stream.Batch, out chan<- stream.Ba
 	if !stream.Send(ctx, out, b) {
 		return false
 	}
-	if !a.recordBatch(&b) || a.caughtUp {
+	allCaughtUp := a.recordBatch(&b)
+	if !allCaughtUp || a.caughtUp {
 		return true
 	}
 	a.caughtUp = true
@@ -193,6 +209,7 @@ func (a *Auto) forward(ctx context.Context, b stream.Batch, out chan<- stream.Ba
 func (a *Auto) recordBatch(b *stream.Batch) (all bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if len(b.Lines) > 0 {
 		a.lastLineAt = b.ReadTime
 	}
@@ -201,21 +218,24 @@ func (a *Auto) recordBatch(b *stream.Batch) (all bool) {
 	} else {
 		a.checkpoints[b.Input] = b.Checkpoint
 	}
+
 	all = true
-	for _, p := range a.followed {
-		p.caughtUp = p.caughtUp || b.CaughtUp && b.Input == p.input.ID()
-		all = all && p.caughtUp
+	for _, f := range a.followed {
+		if b.CaughtUp && b.Input == f.input.ID() {
+			f.caughtUp = true
+		}
+		all = all && f.caughtUp
 	}
 	return all
 }
 
-func (a *Auto) startFollowing(ctx context.Context, p *autoFollowedLog) {
-	ctx, p.cancel = context.WithCancel(ctx)
-	checkpointData := a.checkpoints[p.input.ID()]
+func (a *Auto) startFollowing(ctx context.Context, f *autoFollowedLog) {
+	ctx, f.cancel = context.WithCancel(ctx)
+	checkpointData := a.checkpoints[f.input.ID()]
 	go func() {
-		defer close(p.done)
-		if err := p.input.Run(ctx, checkpointData, a.batches); err != nil { // the input's Status also reports the error
-			a.opts.Log.Warn("cannot follow discovered log", "input", p.input.ID(), "error", hint.Text(err))
+		defer close(f.done)
+		if err := f.input.Run(ctx, checkpointData, a.batches); err != nil { // the input's Status also reports the error
+			a.opts.Log.Warn("cannot follow discovered log", "input", f.input.ID(), "error", hint.Text(err))
 		}
 	}()
 }
@@ -223,52 +243,57 @@ func (a *Auto) startFollowing(ctx context.Context, p *autoFollowedLog) {
 // updateFollowedLogs replaces the followed logs with the newly discovered ones. If busy is set because lines are
 // arriving, it never removes a log. It returns false when ctx is done.
 func (a *Auto) updateFollowedLogs(ctx context.Context, found Result, busy bool, out chan<- stream.Batch) bool {
-	same := func(p *autoFollowedLog) func(Log) bool {
-		return func(f Log) bool {
-			return f.File == p.log.File && f.Container == p.log.Container && slices.Equal(f.Units, p.log.Units)
-		}
-	}
 	a.mu.Lock()
 	old := a.followed
 	a.mu.Unlock()
-	var parts []*autoFollowedLog
-	for _, p := range old {
-		if slices.ContainsFunc(found.Inputs, same(p)) {
-			parts = append(parts, p)
+
+	var kept, removed []*autoFollowedLog
+	for _, f := range old {
+		if slices.ContainsFunc(found.Inputs, f.follows) {
+			kept = append(kept, f)
+		} else {
+			removed = append(removed, f)
 		}
 	}
-	if len(parts) == len(found.Inputs) && len(parts) == len(old) || busy && len(parts) < len(old) {
+	if len(removed) > 0 && busy {
 		return true
 	}
-	for _, p := range old {
-		if !slices.Contains(parts, p) && !a.stopFollowing(ctx, p, out) {
+	if len(removed) == 0 && len(kept) == len(found.Inputs) {
+		return true // nothing has changed
+	}
+
+	// Stop the old logs first, so that the new ones start at the time of the last line.
+	for _, f := range removed {
+		if !a.stopFollowing(ctx, f, out) {
 			return false
 		}
 	}
-	for _, f := range found.Inputs {
-		if !slices.ContainsFunc(old, func(p *autoFollowedLog) bool { return same(p)(f) }) {
-			p := a.newFollowedLog(f)
-			a.startFollowing(ctx, p)
-			parts = append(parts, p)
+	for _, log := range found.Inputs {
+		if !slices.ContainsFunc(old, func(f *autoFollowedLog) bool { return f.follows(log) }) {
+			f := a.newFollowedLog(log)
+			a.startFollowing(ctx, f)
+			kept = append(kept, f)
 		}
 	}
+
 	a.mu.Lock()
-	a.followed = parts
+	a.followed = kept
 	a.mu.Unlock()
+
 	a.opts.OnChange(found)
 	return true
 }
 
 // stopFollowing stops following a log and waits for its goroutine. It returns false when ctx is done.
-func (a *Auto) stopFollowing(ctx context.Context, p *autoFollowedLog, out chan<- stream.Batch) bool {
-	p.cancel()
+func (a *Auto) stopFollowing(ctx context.Context, f *autoFollowedLog, out chan<- stream.Batch) bool {
+	f.cancel()
 	for {
 		select {
 		case b := <-a.batches: // the batch may belong to another log, so it must not be dropped
 			if !a.forward(ctx, b, out) {
 				return false
 			}
-		case <-p.done:
+		case <-f.done:
 			return true
 		}
 	}

@@ -18,45 +18,56 @@ import (
 // A directLog is a file that a mail server writes directly, without syslog.
 type directLog struct {
 	path    string
-	daemon  int
+	daemon  int    // index into daemons.All
 	setting string // the setting that names the file; empty for a default path
 }
 
 // findDirectLogs queries each mail server for its log files. If a server cannot be queried, the files at its default
 // paths are used.
 func findDirectLogs(ctx context.Context, opts *Options) (logs []directLog, warnings []string) {
-	add := func(server int, why string, paths ...string) {
-		for _, p := range paths {
-			p = filepath.Clean(p)
-			if !slices.ContainsFunc(logs, func(l directLog) bool { return l.path == p }) {
-				logs = append(logs, directLog{p, server, why})
+	add := func(server int, setting string, paths ...string) {
+		for _, path := range paths {
+			path = filepath.Clean(path)
+			if !slices.ContainsFunc(logs, func(l directLog) bool { return l.path == path }) {
+				logs = append(logs, directLog{path, server, setting})
 			}
 		}
 	}
+
 	path, err := postfixLog(ctx, opts.Postconf)
 	if err != nil {
 		warnings = append(warnings, err.Error())
 	} else if path != "" {
 		add(daemons.Postfix, "maillog_file in Postfix's main.cf", path)
 	}
-	configured := map[int]bool{}
-	list, ok := eximLogs(ctx, opts.Exim, opts.Root)
-	add(daemons.Exim, "log_file_path in the Exim config", list...)
-	configured[daemons.Exim] = ok
-	list, ok = dovecotLogs(ctx, opts.Doveconf, opts.underRoot("/etc/dovecot"))
-	add(daemons.Dovecot, "log_path in the Dovecot config", list...)
-	configured[daemons.Dovecot] = ok
+
+	eximPaths, eximIsKnown := eximLogs(ctx, opts.Exim, opts.Root)
+	add(daemons.Exim, "log_file_path in the Exim config", eximPaths...)
+
+	dovecotPaths, dovecotIsKnown := dovecotLogs(ctx, opts.Doveconf, opts.underRoot("/etc/dovecot"))
+	add(daemons.Dovecot, "log_path in the Dovecot config", dovecotPaths...)
+
+	isKnown := map[int]bool{daemons.Exim: eximIsKnown, daemons.Dovecot: dovecotIsKnown}
 	for server, d := range daemons.All {
-		if configured[server] {
+		if isKnown[server] {
 			continue
 		}
-		for _, p := range d.Files {
-			if fi, err := os.Stat(opts.underRoot(p)); err == nil && fi.Mode().IsRegular() && !(slices.Contains(opts.Files, opts.underRoot(p)) && isWrittenBySyslog(opts.underRoot(p))) {
-				add(server, "", opts.underRoot(p))
+		for _, file := range d.Files {
+			if path := opts.underRoot(file); isDirectLog(path, opts) {
+				add(server, "", path)
 			}
 		}
 	}
 	return logs, warnings
+}
+
+// isDirectLog reports whether a mail server's default log path holds a file that the server writes itself.
+func isDirectLog(path string, opts *Options) bool {
+	fi, err := os.Stat(path)
+	if err != nil || !fi.Mode().IsRegular() {
+		return false
+	}
+	return !slices.Contains(opts.Files, path) || !isWrittenBySyslog(path)
 }
 
 // isWrittenBySyslog reports whether the last line of a Dovecot log was written by syslog rather than by Dovecot itself.
@@ -64,7 +75,9 @@ func findDirectLogs(ctx context.Context, opts *Options) (logs []directLog, warni
 // log paths. Only syslog adds the prefix "HOST INSTANCE: ".
 func isWrittenBySyslog(path string) bool {
 	text := bytes.TrimSpace(sampleLog(path).text)
-	words := bytes.Fields(text[bytes.LastIndexByte(text, '\n')+1:])
+	lastLine := text[bytes.LastIndexByte(text, '\n')+1:]
+	words := bytes.Fields(lastLine)
+
 	// Only the first syslog tag counts, because a client may control the text after it.
 	tag := slices.IndexFunc(words, func(w []byte) bool { return w[len(w)-1] == ':' })
 	return tag > 0 && daemons.IsDovecotInstance(words[tag], bytes.Join(words[tag+1:], []byte(" ")))
@@ -76,7 +89,7 @@ func postfixLog(ctx context.Context, postconf string) (string, error) {
 	value, err := privsep.Output(ctx, postconf, "-x", "-h", "maillog_file")
 	value = strings.TrimSpace(value)
 	switch {
-	case mtaconf.IsNotInstalled(err): // Postfix is not installed
+	case mtaconf.IsNotInstalled(err):
 		return "", nil
 	case err != nil:
 		return "", fmt.Errorf("cannot get the log file path from Postfix: %w", err)
@@ -105,6 +118,7 @@ func eximLogs(ctx context.Context, programs []string, root string) (logs []strin
 		}
 		return parseEximLogPath(value), true
 	}
+
 	for _, path := range mtaconf.EximConfigs {
 		text, err := os.ReadFile(filepath.Join(root, path))
 		if err != nil {
@@ -121,15 +135,16 @@ func eximLogs(ctx context.Context, programs []string, root string) (logs []strin
 // parseEximLogPath parses log_file_path, a list of paths and the word "syslog". In a path, %s stands for main, reject
 // or panic, and %D and %M stand for the date (Exim specification, chapter 53).
 func parseEximLogPath(value string) (logs []string) {
-	for _, p := range strings.Split(value, ":") {
-		p = strings.TrimSpace(p)
-		if !filepath.IsAbs(p) || !strings.Contains(p, "%s") {
+	for _, path := range strings.Split(value, ":") {
+		path = strings.TrimSpace(path)
+		if !filepath.IsAbs(path) || !strings.Contains(path, "%s") {
 			continue
 		}
-		p = strings.NewReplacer("%D", "*", "%M", "*").Replace(p)
-		logs = append(logs, strings.Replace(p, "%s", "main", 1))
+		path = strings.NewReplacer("%D", "*", "%M", "*").Replace(path)
+		logs = append(logs, strings.Replace(path, "%s", "main", 1))
+
 		// The main log also contains the rejections, unless an ACL overrides that with log_reject_target.
-		if reject := strings.Replace(p, "%s", "reject", 1); matchesAnyFile(reject) {
+		if reject := strings.Replace(path, "%s", "reject", 1); matchesAnyFile(reject) {
 			logs = append(logs, reject)
 		}
 	}
@@ -147,11 +162,12 @@ var dovecotLogPathPattern = regexp.MustCompile(`(?m)^[ \t]*(?:info_)?log_path[ \
 // dovecotLogs returns the files named by log_path and info_log_path. If doveconf fails, the config files are read
 // instead, without following includes into other directories. ok is false if neither method yields a path.
 func dovecotLogs(ctx context.Context, doveconf, etc string) (logs []string, ok bool) {
-	add := func(p string) {
-		if filepath.IsAbs(p) && !strings.HasPrefix(p, "/dev/") && !slices.Contains(logs, p) {
-			logs = append(logs, p)
+	add := func(path string) {
+		if filepath.IsAbs(path) && !strings.HasPrefix(path, "/dev/") && !slices.Contains(logs, path) {
+			logs = append(logs, path)
 		}
 	}
+
 	value, err := privsep.Output(ctx, doveconf, "-h", "log_path", "info_log_path")
 	if err == nil {
 		for line := range strings.Lines(value) {
@@ -159,10 +175,11 @@ func dovecotLogs(ctx context.Context, doveconf, etc string) (logs []string, ok b
 		}
 		return logs, true
 	}
+
 	files, _ := filepath.Glob(filepath.Join(etc, "*.conf"))
 	more, _ := filepath.Glob(filepath.Join(etc, "conf.d", "*.conf"))
-	for _, f := range append(files, more...) {
-		text, err := os.ReadFile(f)
+	for _, file := range append(files, more...) {
+		text, err := os.ReadFile(file)
 		if err != nil {
 			continue
 		}

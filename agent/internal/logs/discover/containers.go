@@ -12,14 +12,21 @@ import (
 
 // These ports and name patterns identify the containers that run a mail server.
 var (
-	smtpPorts             = []string{"25", "465", "587"}
-	mailboxPorts          = []string{"110", "143", "993", "995", "4190"}
+	smtpPorts    = []string{"25", "465", "587"}
+	mailboxPorts = []string{"110", "143", "993", "995", "4190"}
+
 	auxiliaryNamePattern  = regexp.MustCompile(`(?i)tlspol|mta-sts|webmail|exporter|auto(discover|config)`)
-	mailServerNamePattern = regexp.MustCompile(`(?i)postfix|dovecot|exim|opensmtpd|sendmail|stalwart|maddy|smtp|imap|mailserver|(^|[-_])(mta|mx|mail)([-_]|$)`)
+	mailServerNamePattern = regexp.MustCompile(`(?i)postfix|dovecot|exim|opensmtpd|sendmail|stalwart|maddy|` +
+		`smtp|imap|mailserver|(^|[-_])(mta|mx|mail)([-_]|$)`)
 )
 
 func publishesAny(c docker.Container, ports []string) bool {
 	return slices.ContainsFunc(c.Ports, func(p string) bool { return slices.Contains(ports, p) })
+}
+
+func isNamedLikeMailServer(c docker.Container) bool {
+	name := cmp.Or(c.Service, c.Name)
+	return mailServerNamePattern.MatchString(name) && !auxiliaryNamePattern.MatchString(name)
 }
 
 // mailContainers selects the containers that run mail servers: those that publish an SMTP port, and those in the same
@@ -28,44 +35,47 @@ func publishesAny(c docker.Container, ports []string) bool {
 // separately, because their logs contain no mail server lines. The exception is Mailu's front service, in which Dovecot
 // handles the logins.
 func mailContainers(all []docker.Container) (mail, proxies []docker.Container) {
-	projects := map[string]bool{}
+	hasSMTPPort := map[string]bool{} // by Compose project
+	hasNamedServer := map[string]bool{}
 	for _, c := range all {
-		if c.Running && c.Project != "" && publishesAny(c, smtpPorts) {
-			projects[c.Project] = true
+		if !c.Running || c.Project == "" {
+			continue
+		}
+		if publishesAny(c, smtpPorts) {
+			hasSMTPPort[c.Project] = true
+		}
+		if isNamedLikeMailServer(c) {
+			hasNamedServer[c.Project] = true
 		}
 	}
-	named := map[string]bool{}
-	called := func(c docker.Container) bool {
-		word := c.Service
-		word = cmp.Or(word, c.Name)
-		return mailServerNamePattern.MatchString(word) && !auxiliaryNamePattern.MatchString(word)
-	}
+
 	for _, c := range all {
-		if c.Running && projects[c.Project] && called(c) {
-			named[c.Project] = true
-		}
-	}
-	for _, c := range all {
+		publishesSMTP := publishesAny(c, smtpPorts)
+		inMailProject := hasSMTPPort[c.Project]
 		switch {
 		case !c.Running:
-		case projects[c.Project] && called(c), c.Service == "front" && publishesAny(c, smtpPorts):
+		case inMailProject && isNamedLikeMailServer(c), publishesSMTP && c.Service == "front":
 			mail = append(mail, c)
-		case publishesAny(c, smtpPorts) && named[c.Project]:
-			proxies = append(proxies, c)
-		case publishesAny(c, smtpPorts), projects[c.Project] && publishesAny(c, mailboxPorts) && !named[c.Project]:
+		case hasNamedServer[c.Project]:
+			if publishesSMTP {
+				proxies = append(proxies, c)
+			}
+		case publishesSMTP, inMailProject && publishesAny(c, mailboxPorts):
 			mail = append(mail, c)
 		}
 	}
+
 	slices.SortFunc(mail, func(a, b docker.Container) int { return strings.Compare(a.Name, b.Name) })
 	return mail, proxies
 }
 
 // addContainers selects the logs of the containers that run mail servers.
-func (s *discoverer) addContainers() {
-	all, err := docker.List(s.opts.Root)
+func (d *discoverer) addContainers() {
+	all, err := docker.List(d.opts.Root)
 	if err != nil {
-		s.Warnings = append(s.Warnings, hint.Text(err))
+		d.Warnings = append(d.Warnings, hint.Text(err))
 	}
+
 	mail, proxies := mailContainers(all)
 	for _, c := range mail {
 		why := "container in the mail server's Compose project " + c.Project
@@ -73,12 +83,22 @@ func (s *discoverer) addContainers() {
 			why = "container publishes " + formatPorts(c.Ports)
 		}
 		if err := c.CheckDriver(); err != nil {
-			s.Warnings = append(s.Warnings, hint.Text(err))
+			d.Warnings = append(d.Warnings, hint.Text(err))
 			continue
 		}
-		s.Inputs = append(s.Inputs, Log{Container: c.Name, Reason: why})
+		d.Inputs = append(d.Inputs, Log{Container: c.Name, Reason: why})
 	}
+
 	for _, c := range proxies {
-		s.skipLog("docker:"+c.Name, "publishes %s but is assumed to be a proxy, based on its name; the mail server containers behind it are read instead", formatPorts(c.Ports))
+		d.skipLog("docker:"+c.Name, "publishes %s but is assumed to be a proxy, based on its name; "+
+			"the mail server containers behind it are read instead", formatPorts(c.Ports))
 	}
+}
+
+// formatPorts formats a list as "port 25" or "ports 25 and 587".
+func formatPorts(ports []string) string {
+	if len(ports) == 1 {
+		return "port " + ports[0]
+	}
+	return "ports " + hint.JoinWithAnd(ports)
 }

@@ -15,13 +15,15 @@ import (
 func TestDiscoverSelectsMailContainers(t *testing.T) {
 	d := &logtest.DockerHost{T: t, Root: t.TempDir()}
 	service := func(project, name string) string {
-		return fmt.Sprintf(`,"Config":{"ExposedPorts":{"25/tcp":{}},"Labels":{"com.docker.compose.project":%q,"com.docker.compose.service":%q}}`, project, name)
+		return fmt.Sprintf(`,"Config":{"ExposedPorts":{"25/tcp":{}},`+
+			`"Labels":{"com.docker.compose.project":%q,"com.docker.compose.service":%q}}`, project, name)
 	}
 	ports := func(list string) string {
 		return `"LogConfig":{"Type":"json-file"},"NetworkMode":"x","PortBindings":{` + list + `}`
 	}
 	smtp := `"25/tcp":[{"HostIp":"","HostPort":"25"}]`
 	imap := `"143/tcp":[{"HostIp":"","HostPort":"143"}]`
+
 	d.CreateContainer("01", "mailcow-postfix-1", service("mailcow", "postfix-mailcow"), ports(smtp))
 	d.CreateContainer("02", "mailcow-dovecot-1", service("mailcow", "dovecot-mailcow"), ports(imap))
 	d.CreateContainer("03", "mailcow-unbound-1", service("mailcow", "unbound-mailcow"), ports(""))
@@ -35,18 +37,30 @@ func TestDiscoverSelectsMailContainers(t *testing.T) {
 	d.CreateContainer("11", "local", "", `"LogConfig":{"Type":"local"},"PortBindings":{`+smtp+`}`)
 	d.CreateContainer("12", "st-haproxy-1", service("st", "haproxy"), ports(smtp))
 	d.CreateContainer("13", "st-stalwart-1", service("st", "stalwart"), ports(""))
-	w := newMailHost(t)
-	w.opts.Root = d.Root
-	found := w.wantDiscovered([]string{"docker:dms|publishes port 25", "docker:hostnet|port 25", "docker:mailcow-dovecot-1|mailcow", "docker:mailcow-postfix-1", "docker:mailu-front-1|port", "docker:mailu-smtp-1|mailu",
-		"docker:st-stalwart-1"}, []string{"docker:st-haproxy-1|assumed to be a proxy"})
+
+	h := newMailHost(t)
+	h.opts.Root = d.Root
+	found := h.wantDiscovered([]string{
+		"docker:dms|publishes port 25",
+		"docker:hostnet|port 25",
+		"docker:mailcow-dovecot-1|mailcow",
+		"docker:mailcow-postfix-1",
+		"docker:mailu-front-1|port",
+		"docker:mailu-smtp-1|mailu",
+		"docker:st-stalwart-1",
+	}, []string{"docker:st-haproxy-1|assumed to be a proxy"})
 	if len(found.Warnings) != 1 || !strings.Contains(found.Warnings[0], `driver "local"`) {
-		t.Errorf("warnings %q", found.Warnings)
+		t.Errorf("Warnings = %q, want one about the driver \"local\"", found.Warnings)
 	}
 
 	// A corrupt state file is reported and does not hide the other containers.
 	must(t, os.WriteFile(filepath.Join(d.Root, "var/lib/docker/containers/02/config.v2.json"), []byte("{"), 0o600))
 	all, err := docker.List(d.Root)
-	if err == nil || !strings.Contains(err.Error(), "config.v2.json") || len(all) != 12 || slices.ContainsFunc(all, func(c docker.Container) bool { return c.Name == "mailcow-dovecot-1" }) {
-		t.Errorf("%d containers, %v", len(all), err)
+	if err == nil || !strings.Contains(err.Error(), "config.v2.json") {
+		t.Errorf("List returned the error %v, want one that names config.v2.json", err)
+	}
+	isCorrupt := func(c docker.Container) bool { return c.Name == "mailcow-dovecot-1" }
+	if len(all) != 12 || slices.ContainsFunc(all, isCorrupt) {
+		t.Errorf("List returned %+v, want the 12 other containers", all)
 	}
 }

@@ -21,6 +21,12 @@ type journalState struct {
 	err        error
 }
 
+// These constants limit the units that are recorded for a mail server.
+const (
+	maxUnitNameLen = 255
+	maxUnits       = 64
+)
+
 // journalUnits queries the journal for the units that have written to it. socketDir is the directory of journald's
 // sockets.
 func journalUnits(ctx context.Context, journalctl []string, socketDir string) journalState {
@@ -30,6 +36,7 @@ func journalUnits(ctx context.Context, journalctl []string, socketDir string) jo
 	}
 	_, err := os.Stat(socketDir)
 	j.exists = err == nil
+
 	args := append(slices.Clone(journalctl), "--no-pager", "--field=_SYSTEMD_UNIT")
 	list, err := privsep.Output(ctx, args[0], args[1:]...)
 	if err != nil {
@@ -38,15 +45,19 @@ func journalUnits(ctx context.Context, journalctl []string, socketDir string) jo
 		}
 		return j
 	}
-	for u := range strings.Lines(list) {
-		u = strings.TrimSpace(u)
-		j.exists = j.exists || u != ""
-		if server := daemons.ForUnit(u); server >= 0 && len(u) < 256 && len(j.units[server]) < 64 {
-			j.units[server] = append(j.units[server], u)
-		} else if server < 0 && u != "" {
-			j.otherUnits = append(j.otherUnits, u)
+
+	for unit := range strings.Lines(list) {
+		unit = strings.TrimSpace(unit)
+		j.exists = j.exists || unit != ""
+		switch server := daemons.ForUnit(unit); {
+		case unit == "":
+		case server < 0:
+			j.otherUnits = append(j.otherUnits, unit)
+		case len(unit) <= maxUnitNameLen && len(j.units[server]) < maxUnits:
+			j.units[server] = append(j.units[server], unit)
 		}
 	}
+
 	for _, list := range j.units {
 		slices.Sort(list)
 	}
@@ -55,14 +66,17 @@ func journalUnits(ctx context.Context, journalctl []string, socketDir string) jo
 
 // lastRecordTime returns when any of the units last wrote to the journal.
 func lastRecordTime(ctx context.Context, journalctl, units []string) (at time.Time, ok bool) {
-	args := append(slices.Clone(journalctl), "--no-pager", "--quiet", "--lines=1", "--output=json", "--output-fields=_UID")
+	args := append(slices.Clone(journalctl), "--no-pager", "--quiet", "--lines=1",
+		"--output=json", "--output-fields=_UID")
 	for _, u := range units {
 		args = append(args, "--unit="+u)
 	}
+
 	out, err := privsep.Output(ctx, args[0], args[1:]...)
 	if err != nil {
 		return at, false
 	}
+
 	_, micros, _ := strings.Cut(strings.ReplaceAll(out, " ", ""), `"__REALTIME_TIMESTAMP":"`)
 	micros, _, _ = strings.Cut(micros, `"`)
 	n, err := strconv.ParseInt(micros, 10, 64)

@@ -15,8 +15,9 @@ import (
 
 // These constants limit the sample that is taken of a log file.
 const (
-	sampleBytes    = 4 << 20 // bytes read from the end of the file
-	sampleMessages = 4       // number of recent messages per mail server that are compared with other files
+	sampleBytes    = 4 << 20  // bytes read from the end of the file
+	sampleMessages = 4        // number of recent messages per mail server that are compared with other files
+	shortLogSize   = 64 << 10 // size below which the sample also covers the newest rotated file
 )
 
 // A logSample holds the end of a log file and the mail servers that appear in it.
@@ -25,55 +26,70 @@ type logSample struct {
 	err          error            // set if the file cannot be read
 	mtime        time.Time        // modification time of the file
 	text         []byte           // the last bytes of the file
-	lastMessages map[int][][]byte // most recent messages, by index into daemons
+	lastMessages map[int][][]byte // most recent messages, by index into daemons.All
 }
 
 // sampleLog reads the end of a log and, if the log is short, also the end of its newest rotated file.
 func sampleLog(path string) *logSample {
-	p := &logSample{path: path, lastMessages: map[int][][]byte{}}
+	s := &logSample{path: path, lastMessages: map[int][][]byte{}}
 	f, _, err := tail.OpenRegular(path)
 	if err != nil {
-		p.err = err
-		return p
+		s.err = err
+		return s
 	}
 	defer f.Close()
-	if p.text, p.mtime, err = readFileEnd(f, sampleBytes); err != nil {
-		p.err = err
-		return p
+
+	s.text, s.mtime, s.err = readFileEnd(f)
+	if s.err != nil {
+		return s
 	}
-	if len(p.text) < 64<<10 {
-		if rotated, ok := tail.NewestRotated(path); ok {
-			if o, err := os.Open(rotated); err == nil {
-				before, at, _ := readFileEnd(o, sampleBytes)
-				o.Close()
-				if len(p.text) == 0 {
-					p.mtime = at
-				}
-				p.text = append(before, p.text...)
-			}
-		}
+	if len(s.text) < shortLogSize {
+		s.prependRotated()
 	}
-	for line := range bytes.Lines(p.text) {
+
+	for line := range bytes.Lines(s.text) {
 		if server, message := daemons.ForLine(line); server >= 0 {
-			list := append(p.lastMessages[server], bytes.TrimSpace(message))
-			p.lastMessages[server] = list[max(0, len(list)-sampleMessages):]
+			list := append(s.lastMessages[server], bytes.TrimSpace(message))
+			s.lastMessages[server] = list[max(0, len(list)-sampleMessages):]
 		}
 	}
-	return p
+	return s
 }
 
-func readFileEnd(f *os.File, n int64) ([]byte, time.Time, error) {
+// prependRotated adds the end of the log's newest rotated file to the sample, if there is one that can be read.
+func (s *logSample) prependRotated() {
+	path, ok := tail.NewestRotated(s.path)
+	if !ok {
+		return
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return
+	}
+	defer f.Close()
+
+	text, mtime, _ := readFileEnd(f)
+	if len(s.text) == 0 {
+		s.mtime = mtime
+	}
+	s.text = append(text, s.text...)
+}
+
+// readFileEnd returns the lines in the last sampleBytes of a file, and its modification time.
+func readFileEnd(f *os.File) ([]byte, time.Time, error) {
 	fi, err := f.Stat()
 	if err != nil {
 		return nil, time.Time{}, err
 	}
-	from := max(0, fi.Size()-n)
+
+	from := max(0, fi.Size()-sampleBytes)
 	b := make([]byte, fi.Size()-from)
-	k, err := f.ReadAt(b, from)
+	n, err := f.ReadAt(b, from)
 	if err != nil && err != io.EOF {
 		return nil, time.Time{}, err
 	}
-	b = b[:k]
+
+	b = b[:n]
 	if from > 0 { // skip the partial first line
 		_, b, _ = bytes.Cut(b, []byte("\n"))
 	}
@@ -81,22 +97,22 @@ func readFileEnd(f *os.File, n int64) ([]byte, time.Time, error) {
 }
 
 // serverIndexes returns the indexes in daemons.All of the mail servers that have lines in the sample.
-func (p *logSample) serverIndexes() []int { return slices.Sorted(maps.Keys(p.lastMessages)) }
+func (s *logSample) serverIndexes() []int { return slices.Sorted(maps.Keys(s.lastMessages)) }
 
-// sharesLines reports whether p contains one of the last lines that the mail server has in the sample o. Syslog can
+// sharesLines reports whether s contains one of the last lines that the mail server has in the other sample. Syslog can
 // write the same line to several files.
-func (p *logSample) sharesLines(o *logSample, server int) bool {
-	return slices.ContainsFunc(o.lastMessages[server], func(m []byte) bool {
-		return len(m) > 0 && bytes.Contains(p.text, m)
+func (s *logSample) sharesLines(other *logSample, server int) bool {
+	return slices.ContainsFunc(other.lastMessages[server], func(message []byte) bool {
+		return len(message) > 0 && bytes.Contains(s.text, message)
 	})
 }
 
 // sameFile reports whether two paths refer to the same file.
 func sameFile(a, b string) bool {
-	x, err := os.Stat(a)
+	infoA, err := os.Stat(a)
 	if err != nil {
 		return filepath.Clean(a) == filepath.Clean(b)
 	}
-	y, err := os.Stat(b)
-	return err == nil && os.SameFile(x, y)
+	infoB, err := os.Stat(b)
+	return err == nil && os.SameFile(infoA, infoB)
 }

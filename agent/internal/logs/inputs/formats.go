@@ -20,13 +20,16 @@ import (
 // `logs` in the config.
 func CustomFormatLogs(cfg config.Logs) (list []config.Log) {
 	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
-		named := func(o config.Log) bool {
-			match, _ := filepath.Match(o.File, l.File)
-			return l.File != "" && (match || o.File == l.File) || l.Unit != "" && o.Journal == l.Unit
+		isSame := func(other config.Log) bool {
+			match, _ := filepath.Match(other.File, l.File)
+			sameFile := l.File != "" && (match || other.File == l.File)
+			sameUnit := l.Unit != "" && other.Journal == l.Unit
+			return sameFile || sameUnit
 		}
-		if f.Shipped || slices.ContainsFunc(cfg.Inputs, named) || slices.ContainsFunc(list, named) {
+		if f.Shipped || slices.ContainsFunc(cfg.Inputs, isSame) || slices.ContainsFunc(list, isSame) {
 			return
 		}
+
 		in := config.Log{File: l.File, Journal: l.Unit}
 		if l.User != "" {
 			in.Users = []string{l.User}
@@ -38,7 +41,7 @@ func CustomFormatLogs(cfg config.Logs) (list []config.Log) {
 
 // DiscoverOptions returns the options for log discovery. They make it search also for the logs that the built-in log
 // format definitions refer to.
-func DiscoverOptions(cfg config.Logs) (o discover.Options) {
+func DiscoverOptions(cfg config.Logs) (opts discover.Options) {
 	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
 		if !f.Shipped {
 			return
@@ -48,9 +51,9 @@ func DiscoverOptions(cfg config.Logs) (o discover.Options) {
 			found.Units = []string{l.Unit}
 			found.Users = []string{l.User}
 		}
-		o.OtherLogs = append(o.OtherLogs, found)
+		opts.OtherLogs = append(opts.OtherLogs, found)
 	})
-	return o
+	return opts
 }
 
 func forEachFormatLog(cfg config.Logs, visit func(*format.Format, format.Log)) {
@@ -65,34 +68,46 @@ func forEachFormatLog(cfg config.Logs, visit func(*format.Format, format.Log)) {
 }
 
 // CheckFormats parses the last lines of each log. If the log belongs to a format and an expected kind of event is
-// absent, it calls p to print the format's hint on how to enable logging of that event.
-func CheckFormats(ctx context.Context, cfg config.Logs, opened []stream.Input, p func(name, format string, a ...any)) {
+// absent, it prints the format's hint on how to enable logging of that event.
+func CheckFormats(ctx context.Context, cfg config.Logs, opened []stream.Input, printf printFunc) {
 	if cfg.Formats == nil {
 		return
 	}
 	for _, in := range opened {
-		if in.ID() == "journal:"+discover.MailJournal {
-			continue // these units have built-in parsers, and searching the journal is slow
+		// The mail servers' units have built-in parsers, and searching the journal is slow.
+		if in.ID() != "journal:"+discover.MailJournal {
+			checkFormatsOf(ctx, cfg, in, printf)
 		}
-		mta := maillog.Auto
-		for _, l := range cfg.Inputs {
-			if OpenInput(l, tail.FileOptions{}, journal.Options{}, nil, nil).ID() == in.ID() {
-				mta = l.MTA
-			}
+	}
+}
+
+// A printFunc prints a line of the check command's report. name is the heading of the line, if any.
+type printFunc = func(name, format string, args ...any)
+
+func checkFormatsOf(ctx context.Context, cfg config.Logs, in stream.Input, printf printFunc) {
+	mta := maillog.Auto
+	for _, l := range cfg.Inputs {
+		if OpenInput(l, tail.FileOptions{}, journal.Options{}, nil, nil).ID() == in.ID() {
+			mta = l.MTA
 		}
-		parser := maillog.New(maillog.Options{Formats: cfg.Formats})
-		parser.SwitchLog(in.ID(), mta)
-		kinds := map[maillog.Kind]bool{}
-		lines := parseLastBlock(ctx, in, parser, func(e *maillog.Event) { kinds[e.Kind] = true })
-		namesInput := func(l format.Log) bool { return in.ID() == "file:"+l.File || in.ID() == "journal:"+l.Unit }
-		for _, f := range cfg.Formats.Formats {
-			if lines == 0 || !parser.MatchedFormat(f.Name) && !slices.ContainsFunc(f.Logs, namesInput) {
-				continue
-			}
-			for _, m := range f.Missing {
-				if k, _ := maillog.ParseKind(m.Kind); !kinds[k] {
-					p("", "note: no %s event found at the end of this log. If you expect one: %s", m.Kind, m.Hint)
-				}
+	}
+	parser := maillog.New(maillog.Options{Formats: cfg.Formats})
+	parser.SwitchLog(in.ID(), mta)
+
+	seen := map[maillog.Kind]bool{}
+	lines := parseLastBlock(ctx, in, parser, func(e *maillog.Event) { seen[e.Kind] = true })
+	if lines == 0 {
+		return
+	}
+
+	namesInput := func(l format.Log) bool { return in.ID() == "file:"+l.File || in.ID() == "journal:"+l.Unit }
+	for _, f := range cfg.Formats.Formats {
+		if !parser.MatchedFormat(f.Name) && !slices.ContainsFunc(f.Logs, namesInput) {
+			continue
+		}
+		for _, m := range f.Missing {
+			if kind, _ := maillog.ParseKind(m.Kind); !seen[kind] {
+				printf("", "note: no %s event found at the end of this log. If you expect one: %s", m.Kind, m.Hint)
 			}
 		}
 	}
@@ -102,6 +117,7 @@ func CheckFormats(ctx context.Context, cfg config.Logs, opened []stream.Input, p
 func parseLastBlock(ctx context.Context, in stream.Input, parser *maillog.Parser, f func(*maillog.Event)) (lines int) {
 	ctx, stop := context.WithTimeout(ctx, 5*time.Second) // journalctl can be slow
 	defer stop()
+
 	blocks, _ := reread.Backward(ctx, []stream.Input{in}, func([]byte) bool { return true }, nil)
 	for b := range blocks {
 		var e maillog.Event

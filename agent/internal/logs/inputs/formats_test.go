@@ -2,13 +2,13 @@ package inputs_test
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
@@ -23,15 +23,16 @@ func TestCheckFormatsFindsMissingEventInPodLog(t *testing.T) {
 		"another program's line":                          false,
 	} {
 		path := filepath.Join(t.TempDir(), "0.log")
-		if err := os.WriteFile(path, []byte("2026-03-02T10:00:00.1Z stderr F 2026-03-02T10:00:00Z INFO "+text+"\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		logtest.AppendTo(t, path, "2026-03-02T10:00:00.1Z stderr F 2026-03-02T10:00:00Z INFO "+text+"\n")
+		opened := []stream.Input{tail.NewFile(path, tail.FileOptions{})}
+
 		var out strings.Builder
-		inputs.CheckFormats(t.Context(), config.Default().Logs, []stream.Input{tail.NewFile(path, tail.FileOptions{})}, func(_, format string, a ...any) {
-			fmt.Fprintf(&out, format, a...)
+		inputs.CheckFormats(t.Context(), config.Default().Logs, opened, func(_, format string, args ...any) {
+			fmt.Fprintf(&out, format, args...)
 		})
+
 		if strings.Contains(out.String(), "no auth_failure event") != wantHint {
-			t.Errorf("%s: got %q", text, &out)
+			t.Errorf("CheckFormats for %q printed %q; want a hint about auth_failure: %v", text, &out, wantHint)
 		}
 	}
 }

@@ -20,8 +20,8 @@ func describeFullDisk(input string, logs []stream.Status) string {
 				continue
 			}
 			if resource := exhaustedResource(&fs); resource != "" {
-				return input + ": the log's file system is full, so new lines may be lost and attackers may not be detected; " +
-					"free " + resource + " on the file system of " + path
+				return input + ": the log's file system is full, so new lines may be lost and " +
+					"attackers may not be detected; free " + resource + " on the file system of " + path
 			}
 			break
 		}

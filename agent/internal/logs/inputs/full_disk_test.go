@@ -22,7 +22,7 @@ import (
 )
 
 func TestExhaustedResource(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name string
 		fs   unix.Statfs_t
 		want string
@@ -35,25 +35,26 @@ func TestExhaustedResource(t *testing.T) {
 		{"small and half full", unix.Statfs_t{Blocks: 16, Bavail: 8, Files: 100, Ffree: 1}, ""},
 		{"no limits", unix.Statfs_t{}, ""},
 	} {
-		c.fs.Frsize = 4096
-		if got := exhaustedResource(&c.fs); got != c.want {
-			t.Errorf("%s: exhaustedResource returned %q, want %q", c.name, got, c.want)
+		tt.fs.Frsize = 4096
+		if got := exhaustedResource(&tt.fs); got != tt.want {
+			t.Errorf("%s: exhaustedResource returned %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }
 
 func statusWarnings(in stream.Input) map[string]string {
 	log := slog.New(slog.DiscardHandler)
-	r := New(config.Default().Logs, nil, log, health.NewWarnings(log))
-	r.All = []stream.Input{in}
+	logs := New(config.Default().Logs, nil, log, health.NewWarnings(log))
+	logs.All = []stream.Input{in}
 	warnings := map[string]string{}
-	r.AddStatus(&control.Status{Now: time.Now()}, warnings)
+	logs.AddStatus(&control.Status{Now: time.Now()}, warnings)
 	return warnings
 }
 
 func TestStatusWarnsWhileFileSystemIsFull(t *testing.T) {
 	testenv.Require(t, testenv.Kernel)
 	dir := t.TempDir()
+
 	runtime.LockOSThread() // the thread ends with the test, and its mount namespace with it
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		t.Fatal("cannot create a mount namespace:", err)
@@ -65,14 +66,17 @@ func TestStatusWarnsWhileFileSystemIsFull(t *testing.T) {
 		t.Fatal("cannot mount a tmpfs:", err)
 	}
 	defer func() { _ = unix.Unmount(dir, unix.MNT_DETACH) }()
+
 	in := tail.NewFile(filepath.Join(dir, "mail.log"), tail.FileOptions{})
 	filler := filepath.Join(dir, "filler")
 	if err := os.WriteFile(filler, make([]byte, 1<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
 		t.Fatalf("filling the file system returned %v, want ENOSPC", err)
 	}
+
 	if got := statusWarnings(in); !strings.Contains(got["unread full "+in.ID()], dir) {
 		t.Errorf("the warnings for a full file system are %q, want one that names %s", got, dir)
 	}
+
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
@@ -93,6 +97,7 @@ func TestStatusWarnsOfCRLineEnds(t *testing.T) {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		in := tail.NewFile(path, tail.FileOptions{})
 		ctx, cancel := context.WithCancel(t.Context())
 		batches := make(chan stream.Batch)
@@ -102,6 +107,7 @@ func TestStatusWarnsOfCRLineEnds(t *testing.T) {
 		warning := statusWarnings(in)["unread "+in.ID()]
 		cancel()
 		<-done
+
 		if strings.Contains(warning, "carriage return") != want {
 			t.Errorf("the warning for the log %q is %q; want one about CR: %v", text, warning, want)
 		}

@@ -8,12 +8,9 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
@@ -36,7 +33,8 @@ type Logs struct {
 	sockets  *fdstore.Sockets
 	log      *slog.Logger
 	warnings *health.Warnings
-	All      []stream.Input
+
+	All []stream.Input
 	// mtaByInput maps an input ID to the MTA configured for it. For other inputs, the MTA is detected from each line.
 	mtaByInput map[string]maillog.MTA
 
@@ -45,6 +43,7 @@ type Logs struct {
 	newestEventTime map[string]time.Time // time of the newest event, by input ID
 }
 
+// New returns a set without inputs; see Open.
 func New(cfg config.Logs, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *Logs {
 	return &Logs{
 		cfg:             cfg,
@@ -59,60 +58,71 @@ func New(cfg config.Logs, sockets *fdstore.Sockets, log *slog.Logger, warnings *
 
 // Open opens the configured logs or, if there are none, the discovered logs. checkpoints holds the log positions from
 // the state file. journalPeriod is how far back to read a journal that has no checkpoint; 0 means one hour.
-func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalPeriod time.Duration) {
+func (l *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalPeriod time.Duration) {
 	parseTimestamp := newTimestampFunc()
-	fo := tail.FileOptions{
+	fileOpts := tail.FileOptions{
 		Synchronizer:   tail.NewSynchronizer(parseTimestamp),
 		ParseTimestamp: parseTimestamp,
-		Log:            r.log,
+		Log:            l.log,
 	}
-	jo := journal.Options{ParseTimestamp: parseTimestamp, Since: journalPeriod, Log: r.log}
-	r.migrateJournalCheckpoint(checkpoints)
-	for _, l := range r.cfg.Inputs {
-		in := OpenInput(l, fo, jo, checkpoints, r.sockets)
-		r.All = append(r.All, in)
-		r.mtaByInput[in.ID()] = l.MTA
+	journalOpts := journal.Options{ParseTimestamp: parseTimestamp, Since: journalPeriod, Log: l.log}
+	l.migrateJournalCheckpoint(checkpoints)
+
+	for _, log := range l.cfg.Inputs {
+		in := OpenInput(log, fileOpts, journalOpts, checkpoints, l.sockets)
+		l.All = append(l.All, in)
+		l.mtaByInput[in.ID()] = log.MTA
 	}
-	if r.cfg.None {
+	if l.cfg.None {
 		return
 	}
-	for _, l := range CustomFormatLogs(r.cfg) {
-		r.All = append(r.All, OpenInput(l, fo, jo, checkpoints, r.sockets))
+
+	for _, log := range CustomFormatLogs(l.cfg) {
+		l.All = append(l.All, OpenInput(log, fileOpts, journalOpts, checkpoints, l.sockets))
 	}
-	if len(r.cfg.Inputs) > 0 {
+	if len(l.cfg.Inputs) > 0 {
 		return
 	}
-	discoverOpts := DiscoverOptions(r.cfg)
+
+	discoverOpts := DiscoverOptions(l.cfg)
 	found, err := discover.Logs(ctx, discoverOpts)
 	if err != nil {
-		r.warnings.Warn("input", "mail log discovery failed", err)
+		l.warnings.Warn("input", "mail log discovery failed", err)
 	}
-	warned := 0
-	report := func(found discover.Result) {
-		for i := range max(warned, len(found.Warnings)) {
-			if key := fmt.Sprintf("input %d", i); i < len(found.Warnings) {
-				r.warnings.Warn(key, found.Warnings[i], nil)
-			} else {
-				r.warnings.Clear(key)
-			}
-		}
-		warned = len(found.Warnings)
-		for _, in := range found.Inputs {
-			r.log.Info("mail log discovered", "input", in.Name(), "why", in.Reason)
-		}
-		for _, l := range found.Skipped {
-			r.log.Info("log skipped", "log", l.Name, "why", l.Reason)
-		}
-	}
+	report := l.newDiscoveryReporter()
 	report(found)
-	r.All = append(r.All, discover.NewAuto(found, discover.AutoOptions{
+	l.All = append(l.All, discover.NewAuto(found, discover.AutoOptions{
 		Discover:    discoverOpts,
-		File:        fo,
-		Journal:     jo,
+		File:        fileOpts,
+		Journal:     journalOpts,
 		Checkpoints: checkpoints,
 		OnChange:    report,
-		Log:         r.log,
+		Log:         l.log,
 	}))
+}
+
+// newDiscoveryReporter returns a function that logs a result of discovery, and replaces the warnings of the previous
+// result.
+func (l *Logs) newDiscoveryReporter() func(discover.Result) {
+	previous := 0 // number of warnings in the previous result
+	return func(found discover.Result) {
+		for i := range max(previous, len(found.Warnings)) {
+			key := fmt.Sprintf("input %d", i)
+			if i < len(found.Warnings) {
+				l.warnings.Warn(key, found.Warnings[i], nil)
+			} else {
+				l.warnings.Clear(key)
+			}
+		}
+		previous = len(found.Warnings)
+
+		for _, in := range found.Inputs {
+			l.log.Info("mail log discovered", "input", in.Name(), "why", in.Reason)
+		}
+		for _, skipped := range found.Skipped {
+			l.log.Info("log skipped", "log", skipped.Name, "why", skipped.Reason)
+		}
+	}
 }
 
 // multiInput is an input that consists of several logs, such as a glob pattern or a container.
@@ -131,43 +141,46 @@ func newTimestampFunc() stream.TimestampFunc {
 
 // migrateJournalCheckpoint converts the journal checkpoint of version 0.1.0, which read only Postfix's units. Records
 // that other mail servers have written since that checkpoint are read as well.
-func (r *Logs) migrateJournalCheckpoint(checkpoints map[string][]byte) {
-	const before, now = "journal:postfix", "journal:" + discover.MailJournal
-	if checkpoints[before] == nil || checkpoints[now] != nil || slices.ContainsFunc(r.cfg.Inputs, func(l config.Log) bool { return l.Journal == "postfix" }) {
-		return
+func (l *Logs) migrateJournalCheckpoint(checkpoints map[string][]byte) {
+	const oldID, newID = "journal:postfix", "journal:" + discover.MailJournal
+	isOldIDInUse := slices.ContainsFunc(l.cfg.Inputs, func(log config.Log) bool { return log.Journal == "postfix" })
+	if checkpoints[oldID] != nil && checkpoints[newID] == nil && !isOldIDInUse {
+		checkpoints[newID] = checkpoints[oldID]
 	}
-	checkpoints[now] = checkpoints[before]
 }
 
-func OpenInput(l config.Log, fo tail.FileOptions, jo journal.Options, checkpoints map[string][]byte, sockets *fdstore.Sockets) stream.Input {
+// OpenInput returns the input for a configured log.
+func OpenInput(
+	log config.Log, fileOpts tail.FileOptions, journalOpts journal.Options, checkpoints map[string][]byte, sockets *fdstore.Sockets,
+) stream.Input {
 	switch {
-	case l.Journal == discover.MailJournal:
-		jo.Name = l.Journal
-		return journal.New(daemons.Units(), jo)
-	case l.Journal != "":
-		jo.Users = l.Users
-		return journal.New([]string{l.Journal}, jo)
-	case l.Docker != "":
-		return docker.New(l.Docker, docker.Options{File: fo, Journal: jo, Checkpoints: checkpoints})
-	case l.Syslog != "":
-		return syslog.New(l.Network, l.Syslog, syslog.Options{
-			Users:          l.Users,
-			Group:          l.Group,
-			ParseTimestamp: fo.ParseTimestamp,
-			Log:            fo.Log,
+	case log.Journal == discover.MailJournal:
+		journalOpts.Name = log.Journal
+		return journal.New(daemons.Units(), journalOpts)
+	case log.Journal != "":
+		journalOpts.Users = log.Users
+		return journal.New([]string{log.Journal}, journalOpts)
+	case log.Docker != "":
+		return docker.New(log.Docker, docker.Options{File: fileOpts, Journal: journalOpts, Checkpoints: checkpoints})
+	case log.Syslog != "":
+		return syslog.New(log.Network, log.Syslog, syslog.Options{
+			Users:          log.Users,
+			Group:          log.Group,
+			ParseTimestamp: fileOpts.ParseTimestamp,
+			Log:            fileOpts.Log,
 			ListenUDP:      sockets.ListenUDP,
 		})
-	case l.Stdin:
-		return tail.NewStdin(tail.StdinOptions{ParseTimestamp: fo.ParseTimestamp, Log: fo.Log})
-	case tail.IsGlob(l.File):
-		return tail.NewGlob(l.File, tail.GlobOptions{File: fo, Checkpoints: checkpoints, Log: fo.Log})
+	case log.Stdin:
+		return tail.NewStdin(tail.StdinOptions{ParseTimestamp: fileOpts.ParseTimestamp, Log: fileOpts.Log})
+	case tail.IsGlob(log.File):
+		return tail.NewGlob(log.File, tail.GlobOptions{File: fileOpts, Checkpoints: checkpoints, Log: fileOpts.Log})
 	}
-	return tail.NewFile(l.File, fo)
+	return tail.NewFile(log.File, fileOpts)
 }
 
 // ActiveInputs returns the inputs that are currently followed. Discovered logs are listed individually.
-func (r *Logs) ActiveInputs() (list []stream.Input) {
-	for _, in := range r.All {
+func (l *Logs) ActiveInputs() (list []stream.Input) {
+	for _, in := range l.All {
 		if found, ok := in.(*discover.Auto); ok {
 			list = append(list, found.Inputs()...)
 		} else {
@@ -178,126 +191,35 @@ func (r *Logs) ActiveInputs() (list []stream.Input) {
 }
 
 // HasMultipleLogs reports whether there is more than one log.
-func (r *Logs) HasMultipleLogs() bool {
-	return len(r.All) > 1 || slices.ContainsFunc(r.All, func(in stream.Input) bool {
-		_, parts := in.(multiInput)
-		return parts
+func (l *Logs) HasMultipleLogs() bool {
+	return len(l.All) > 1 || slices.ContainsFunc(l.All, func(in stream.Input) bool {
+		_, isMulti := in.(multiInput)
+		return isMulti
 	})
 }
 
 // MTA returns the mail server that is configured for the batch's input, or Auto if none is configured.
-func (r *Logs) MTA(b *stream.Batch) maillog.MTA { return r.mtaByInput[cmp.Or(b.Parent, b.Input)] }
+func (l *Logs) MTA(b *stream.Batch) maillog.MTA { return l.mtaByInput[cmp.Or(b.Parent, b.Input)] }
 
 // RecordBatch records that b has been read. at is the time of its newest event, or zero if it had no events.
-func (r *Logs) RecordBatch(b *stream.Batch, at time.Time) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+func (l *Logs) RecordBatch(b *stream.Batch, at time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
 	switch {
 	case b.Checkpoint == nil: // the file no longer exists
-		delete(r.newestEventTime, b.Input)
+		delete(l.newestEventTime, b.Input)
 	case !at.IsZero():
-		r.newestEventTime[b.Input] = at
+		l.newestEventTime[b.Input] = at
 	}
 	if b.CaughtUp {
-		r.caughtUp[b.Input] = true
+		l.caughtUp[b.Input] = true
 	}
 }
 
 // AllCaughtUp reports whether every input has delivered all lines that were written before the agent started.
-func (r *Logs) AllCaughtUp() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return !slices.ContainsFunc(r.All, func(in stream.Input) bool { return !r.caughtUp[in.ID()] })
-}
-
-// AddStatus appends the status of each input to the agent's status and adds any problems to warnings. The files that
-// match a glob pattern are listed after the pattern.
-func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
-	add := func(t stream.Status, parent string) {
-		in := control.Input{
-			ID:         t.Input,
-			Of:         parent,
-			State:      t.State,
-			Detail:     t.Detail,
-			Lag:        t.Lag,
-			Lines:      t.Lines,
-			Truncated:  t.Truncated,
-			Suppressed: t.Suppressed,
-			Untrusted:  t.Untrusted,
-			Dropped:    t.Dropped,
-			LastLine:   t.LastLineAt,
-			LastError:  t.LastError,
-		}
-		if t.TimeZoneNote != "" {
-			in.Detail = strings.TrimPrefix(in.Detail+"; "+t.TimeZoneNote, "; ")
-		}
-		r.mu.Lock()
-		newestEvent := r.newestEventTime[t.Input]
-		r.mu.Unlock()
-		if lag := to.Now.Sub(newestEvent); (t.State == stream.Reading || t.Lag > 0) && !newestEvent.IsZero() && lag > 0 {
-			in.LagSeconds = lag.Round(time.Millisecond).Seconds()
-		}
-		if t.Suppressed > 0 {
-			warnings["suppressed "+t.Input] = fmt.Sprintf("%s: %s dropped by syslog or journald rate limiting, so attacks may be missed; raise RateLimitBurst in journald.conf, or the imuxsock rate limit in rsyslog.conf", t.Input, hint.Count(t.Suppressed, "log message was", "log messages were"))
-		}
-		if !t.LossDetectedAt.IsZero() && to.Now.Sub(t.LossDetectedAt) < 24*time.Hour {
-			warnings["lost "+t.Input] = t.Input + ": lines logged while the agent was stopped may have been missed, because the rotated file was deleted or cannot be decompressed; add delaycompress to the logrotate config"
-		}
-		if to.Now.Sub(t.LoginIgnoredAt) < time.Hour {
-			warnings["forgeable "+t.Input] = t.Input + ": Dovecot's logins are ignored, because any client can forge them through nginx's lines in the same output; in Mailu, write info_log_path = /proc/1/fd/1 to overrides/nginx/dovecot/proxy.conf and restart front"
-		}
-		if t.Dropped > 0 {
-			warnings["dropped "+t.Input] = fmt.Sprintf("%s: the kernel dropped %s because the receive buffer was full, so log lines were lost; raise net.core.rmem_max, or use a Unix socket", t.Input, hint.Count(t.Dropped, "datagram", "datagrams"))
-		}
-		if t.State == stream.Ended {
-			warnings["ended "+t.Input] = t.Detail + "; restart the agent together with the command that pipes the log to it"
-		}
-		to.Inputs = append(to.Inputs, in)
-	}
-	for _, in := range r.ActiveInputs() {
-		t := in.Status()
-		if text := describeProblem(&t); text != "" {
-			warnings["unread "+t.Input] = text
-		}
-		g, ok := in.(multiInput)
-		parts := []stream.Status{t}
-		if ok {
-			parts = g.Parts()
-		}
-		if text := describeFullDisk(t.Input, parts); text != "" {
-			warnings["unread full "+t.Input] = text
-		}
-		if !ok {
-			add(t, "")
-			continue
-		}
-		// Error counters and warnings are reported for the individual files, not for the pattern.
-		to.Inputs = append(to.Inputs, control.Input{
-			ID:        t.Input,
-			State:     t.State,
-			Detail:    t.Detail,
-			Lag:       t.Lag,
-			Lines:     t.Lines,
-			LastLine:  t.LastLineAt,
-			LastError: t.LastError,
-		})
-		for i, p := range sortForDisplay(parts) {
-			if i < maxListedFiles || p.Suppressed > 0 || !p.LossDetectedAt.IsZero() || !p.LoginIgnoredAt.IsZero() || p.State == stream.Failed {
-				add(p, t.Input)
-			}
-		}
-	}
-}
-
-// maxListedFiles is the number of files per glob pattern that the status lists. Further files are listed only if they
-// have a problem.
-const maxListedFiles = 64
-
-// sortForDisplay sorts file statuses by most recent line if there are more than maxListedFiles. A shorter list stays
-// sorted by name.
-func sortForDisplay(parts []stream.Status) []stream.Status {
-	if len(parts) > maxListedFiles {
-		slices.SortStableFunc(parts, func(a, b stream.Status) int { return b.LastLineAt.Compare(a.LastLineAt) })
-	}
-	return parts
+func (l *Logs) AllCaughtUp() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return !slices.ContainsFunc(l.All, func(in stream.Input) bool { return !l.caughtUp[in.ID()] })
 }

@@ -26,9 +26,10 @@ func (s fixedInput) ID() string { return s.Input }
 func TestStatusReportsLag(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
-	r := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
+	logs := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
 	now := time.Now()
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		s           stream.Status
 		newestEvent time.Duration // age of the newest event; 0 if none has been read
 		want        float64
@@ -39,14 +40,23 @@ func TestStatusReportsLag(t *testing.T) {
 		{stream.Status{Input: "file:/new", State: stream.Reading, Lag: 5}, 0, 0},
 		{stream.Status{Input: "file:/future", State: stream.Reading, Lag: 5}, -time.Hour, 0},
 	} {
-		r.All = []stream.Input{fixedInput(c.s)}
-		if c.newestEvent != 0 {
-			r.RecordBatch(&stream.Batch{Input: c.s.Input, Checkpoint: []byte("{}")}, now.Add(-c.newestEvent))
+		logs.All = []stream.Input{fixedInput(tt.s)}
+		if tt.newestEvent != 0 {
+			logs.RecordBatch(&stream.Batch{Input: tt.s.Input, Checkpoint: []byte("{}")}, now.Add(-tt.newestEvent))
 		}
+
 		s := control.Status{Now: now}
-		r.AddStatus(&s, map[string]string{})
-		if in := s.Inputs; len(in) != 1 || in[0].LagSeconds != c.want || in[0].Lag != c.s.Lag || in[0].State != c.s.State {
-			t.Errorf("%+v: %+v", c, in)
+		logs.AddStatus(&s, map[string]string{})
+
+		if len(s.Inputs) != 1 {
+			t.Fatalf("%s: the status lists %d inputs, want 1", tt.s.Input, len(s.Inputs))
+		}
+		got := s.Inputs[0]
+		if got.LagSeconds != tt.want {
+			t.Errorf("%s: LagSeconds = %v, want %v", tt.s.Input, got.LagSeconds, tt.want)
+		}
+		if got.Lag != tt.s.Lag || got.State != tt.s.State {
+			t.Errorf("%s: Lag = %d, State = %q; want %d, %q", tt.s.Input, got.Lag, got.State, tt.s.Lag, tt.s.State)
 		}
 	}
 }
@@ -54,14 +64,15 @@ func TestStatusReportsLag(t *testing.T) {
 func TestStatusWarnsOfLostLinesForOneDay(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
-	r := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
+	logs := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
 	now := time.Now()
+
 	for ago, want := range map[time.Duration]int{time.Hour: 1, 25 * time.Hour: 0} {
-		r.All = []stream.Input{fixedInput(stream.Status{Input: "file:/mail.log", State: stream.Following, LossDetectedAt: now.Add(-ago)})}
+		logs.All = []stream.Input{fixedInput{Input: "file:/mail.log", State: stream.Following, LossDetectedAt: now.Add(-ago)}}
 		warnings := map[string]string{}
-		r.AddStatus(&control.Status{Now: now}, warnings)
+		logs.AddStatus(&control.Status{Now: now}, warnings)
 		if len(warnings) != want {
-			t.Errorf("%s ago: %q", ago, warnings)
+			t.Errorf("%s after a loss: got the warnings %q, want %d", ago, warnings, want)
 		}
 	}
 }
@@ -69,14 +80,15 @@ func TestStatusWarnsOfLostLinesForOneDay(t *testing.T) {
 func TestStatusWarnsOfIgnoredLoginsForOneHour(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
-	r := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
+	logs := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
 	now := time.Now()
+
 	for ago, want := range map[time.Duration]int{time.Minute: 1, 2 * time.Hour: 0} {
-		r.All = []stream.Input{fixedInput(stream.Status{Input: "file:/0.log", State: stream.Following, LoginIgnoredAt: now.Add(-ago)})}
+		logs.All = []stream.Input{fixedInput{Input: "file:/0.log", State: stream.Following, LoginIgnoredAt: now.Add(-ago)}}
 		warnings := map[string]string{}
-		r.AddStatus(&control.Status{Now: now}, warnings)
+		logs.AddStatus(&control.Status{Now: now}, warnings)
 		if len(warnings) != want {
-			t.Errorf("%s ago: %q", ago, warnings)
+			t.Errorf("%s after an ignored login: got the warnings %q, want %d", ago, warnings, want)
 		}
 	}
 }

@@ -2,11 +2,11 @@ package inputs
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
@@ -16,10 +16,11 @@ import (
 func TestCheckWarnsOfLoginFailuresWithoutUserName(t *testing.T) {
 	const (
 		postfix = "Mar  2 10:00:%02d mx1 postfix/smtpd[1]: warning: x[192.0.2.%d]: SASL LOGIN authentication failed: x"
-		exim    = "2026-03-02 10:00:%02d login authenticator failed for (h) [192.0.2.%d]: 535 Incorrect authentication data"
-		auth    = "\nMar  2 10:00:01 mx1 dovecot: auth: sql(anna,192.0.2.%[2]d): Password mismatch"
+		exim    = "2026-03-02 10:00:%02d login authenticator failed for (h) [192.0.2.%d]: " +
+			"535 Incorrect authentication data"
+		auth = "\nMar  2 10:00:01 mx1 dovecot: auth: sql(anna,192.0.2.%[2]d): Password mismatch"
 	)
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		line  string
 		lines int
 		want  string
@@ -32,18 +33,17 @@ func TestCheckWarnsOfLoginFailuresWithoutUserName(t *testing.T) {
 		"dovecot logs names":  {postfix + auth, 20, ""},
 	} {
 		path := filepath.Join(t.TempDir(), "mail.log")
-		var text, out strings.Builder
-		for i := range c.lines {
-			fmt.Fprintf(&text, c.line+"\n", i, i+1)
+		for i := range tt.lines {
+			logtest.AppendTo(t, path, fmt.Sprintf(tt.line+"\n", i, i+1))
 		}
-		if err := os.WriteFile(path, []byte(text.String()), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		CheckLoginNames(t.Context(), []stream.Input{tail.NewFile(path, tail.FileOptions{})}, func(_, format string, a ...any) {
-			fmt.Fprintf(&out, format, a...)
-		})
-		if got := out.String(); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
-			t.Errorf("%s: %q", name, got)
+		opened := []stream.Input{tail.NewFile(path, tail.FileOptions{})}
+
+		var out strings.Builder
+		CheckLoginNames(t.Context(), opened, func(_, format string, args ...any) { fmt.Fprintf(&out, format, args...) })
+
+		logtest.WantContains(t, "output for "+name, out.String(), tt.want)
+		if tt.want == "" && out.Len() > 0 {
+			t.Errorf("output for %s = %q, want none", name, &out)
 		}
 	}
 }
