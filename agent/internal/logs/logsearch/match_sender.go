@@ -32,9 +32,11 @@ func (s *search) toLower(text []byte) []byte {
 		s.lowerBuf = make([]byte, len(text))
 	}
 	low := s.lowerBuf[:len(text)]
+
 	i := 0
 	for ; i+8 <= len(text); i += 8 {
-		binary.LittleEndian.PutUint64(low[i:], maillog.ToLowerASCII8(binary.LittleEndian.Uint64(text[i:])))
+		word := binary.LittleEndian.Uint64(text[i:])
+		binary.LittleEndian.PutUint64(low[i:], maillog.ToLowerASCII8(word))
 	}
 	for ; i < len(text); i++ {
 		low[i] = byte(maillog.ToLowerASCII8(uint64(text[i])))
@@ -53,10 +55,13 @@ func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMai
 	if s.isQueriedClient(e.Source) {
 		return true, false
 	}
+
 	sender := strings.ToLower(string(envelopeSender(line)))
 	domain := sender[strings.LastIndexByte(sender, '@')+1:]
-	front, ok := strings.CutSuffix(domain, s.query.Domain)
-	matches = ok && s.query.Domain != "" && len(domain) < len(sender) && (front == "" || strings.HasSuffix(front, "."))
+	subdomain, hasSuffix := strings.CutSuffix(domain, s.query.Domain)
+	isInDomain := hasSuffix && (subdomain == "" || strings.HasSuffix(subdomain, "."))
+	hasDomain := len(domain) < len(sender)
+	matches = s.query.Domain != "" && hasDomain && isInDomain
 	return matches, s.query.Mailbox != "" && sender != s.query.Mailbox
 }
 
@@ -66,13 +71,13 @@ func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMai
 func envelopeSender(line []byte) []byte {
 	for _, prefix := range []string{"from=<", "F=<", "command=\"MAIL FROM:<"} {
 		if i := bytes.LastIndex(line, []byte(prefix)); i >= 0 {
-			s, _, _ := bytes.Cut(line[i+len(prefix):], []byte(">"))
-			return s
+			sender, _, _ := bytes.Cut(line[i+len(prefix):], []byte(">"))
+			return sender
 		}
 	}
-	if _, s, ok := bytes.Cut(line, []byte(" <= ")); ok {
-		s, _, _ = bytes.Cut(s, []byte(" "))
-		return s
+	if _, sender, ok := bytes.Cut(line, []byte(" <= ")); ok {
+		sender, _, _ = bytes.Cut(sender, []byte(" "))
+		return sender
 	}
 	return nil
 }

@@ -30,8 +30,8 @@ type Message struct {
 }
 
 // inTimeRange reports whether at lies in the time range in which the message may have arrived.
-func (l *Message) inTimeRange(at time.Time) bool {
-	return !at.Before(l.From) && (l.To.IsZero() || !at.After(l.To))
+func (m *Message) inTimeRange(at time.Time) bool {
+	return !at.Before(m.From) && (m.To.IsZero() || !at.After(m.To))
 }
 
 // MessageEvidence holds the details that a log search found about one Message.
@@ -57,6 +57,7 @@ type MessageResults struct {
 
 const (
 	messageSearchTimeout = time.Minute // time limit for one call of FindMessages
+	minIDLength          = 5           // shorter words are not searched for
 )
 
 // FindMessages searches the logs of the inputs for all given messages in a single pass. It stops when every message is
@@ -64,49 +65,25 @@ const (
 func FindMessages(ctx context.Context, inputs []stream.Input, messages []Message) MessageResults {
 	ctx, stop := context.WithTimeout(ctx, messageSearchTimeout)
 	defer stop()
-	s := messageSearch{
-		search:          search{oldestTimestamps: map[string]time.Time{}, parser: maillog.New(maillog.Options{})},
-		messages:        messages,
-		evidence:        make([]MessageEvidence, len(messages)),
-		byID:            map[string][]int{},
-		byClient:        map[netip.Addr][]int{},
-		byMessageID:     map[string][]int{},
-		resolvedIDs:     map[resolvedID]bool{},
-		earliestArrival: time.Now(),
-	}
-	for i, l := range messages {
-		if len(l.IDs) == 0 && l.Client.IsValid() {
-			s.byClient[l.Client] = append(s.byClient[l.Client], i)
-			s.byID[l.Client.String()] = nil // add the address as a search word, so that log blocks with it are parsed
-		}
-		for _, id := range l.IDs {
-			s.byID[id] = append(s.byID[id], i)
-		}
-		if word := longestWord(l.MessageID); len(word) >= 5 {
-			s.byMessageID[word] = append(s.byMessageID[word], i)
-			if _, ok := s.byID[word]; !ok {
-				s.byID[word] = nil // add a search word, so that log blocks with it are parsed
-			}
-		}
-		if l.From.Before(s.earliestArrival) {
-			s.earliestArrival = l.From
-		}
-	}
-	for id := range s.byID {
-		if len(id) >= 5 {
-			s.idSuffixes[suffixHash([]byte(id))] = true
-		}
-	}
+
+	s := newMessageSearch(messages)
 	blocks, unread := reread.Backward(ctx, inputs, s.isRelevant, s.recordReadError)
-	whole := true
+	stoppedEarly := false
 	for b := range blocks {
 		if !s.searchBlock(&b) {
-			whole = false
+			stoppedEarly = true
 			break
 		}
 	}
-	s.result.Complete = whole && ctx.Err() == nil
-	return MessageResults{s.evidence, s.searchedSince(), s.result.Complete, unread, s.result.ReadErrors}
+
+	s.result.Complete = !stoppedEarly && ctx.Err() == nil
+	return MessageResults{
+		Evidence:      s.evidence,
+		SearchedSince: s.searchedSince(),
+		Complete:      s.result.Complete,
+		Unsearchable:  unread,
+		ReadErrors:    s.result.ReadErrors,
+	}
 }
 
 // resolvedID is a queue ID that was found by searching for a message's Message-ID. It counts as a match only for
@@ -116,17 +93,61 @@ type resolvedID struct {
 	messageIndex int
 }
 
+// messageSearch holds the state of one call of FindMessages.
 type messageSearch struct {
 	search
-	messages    []Message
-	evidence    []MessageEvidence
+	messages        []Message
+	evidence        []MessageEvidence // one element per message
+	earliestArrival time.Time
+
+	// byID holds the message indexes by queue ID. A log block is parsed only if it contains one of the keys, so these
+	// also include the other search words, without an index.
 	byID        map[string][]int
 	byClient    map[netip.Addr][]int // indexes of the messages without a queue ID, by client address
 	byMessageID map[string][]int     // message indexes by the longest word of the Message-ID
 	resolvedIDs map[resolvedID]bool
+
 	// idSuffixes is a prefilter that is true at the suffixHash of every wanted ID, so most words need no map lookup.
-	idSuffixes      [1 << 16]bool
-	earliestArrival time.Time
+	idSuffixes [1 << 16]bool
+}
+
+func newMessageSearch(messages []Message) *messageSearch {
+	s := &messageSearch{
+		search:          search{oldestTimestamps: map[string]time.Time{}, parser: maillog.New(maillog.Options{})},
+		messages:        messages,
+		evidence:        make([]MessageEvidence, len(messages)),
+		earliestArrival: time.Now(),
+		byID:            map[string][]int{},
+		byClient:        map[netip.Addr][]int{},
+		byMessageID:     map[string][]int{},
+		resolvedIDs:     map[resolvedID]bool{},
+	}
+
+	for i, m := range messages {
+		if len(m.IDs) == 0 && m.Client.IsValid() {
+			s.byClient[m.Client] = append(s.byClient[m.Client], i)
+			s.addWord(m.Client.String())
+		}
+		for _, id := range m.IDs {
+			s.addWord(id, i)
+		}
+		if word := longestWord(m.MessageID); len(word) >= minIDLength {
+			s.byMessageID[word] = append(s.byMessageID[word], i)
+			s.addWord(word)
+		}
+		if m.From.Before(s.earliestArrival) {
+			s.earliestArrival = m.From
+		}
+	}
+	return s
+}
+
+// addWord adds a search word, which is the queue ID of the messages with the given indexes, if any.
+func (s *messageSearch) addWord(word string, messages ...int) {
+	s.byID[word] = append(s.byID[word], messages...)
+	if len(word) >= minIDLength {
+		s.idSuffixes[suffixHash([]byte(word))] = true
+	}
 }
 
 // isRelevant reports whether an undecoded block of a log contains one of the IDs being searched for.
@@ -139,6 +160,7 @@ func (s *messageSearch) isRelevant(raw []byte) bool {
 		}
 		return false
 	}
+
 	for range s.idsIn(raw) {
 		return true
 	}
@@ -153,11 +175,13 @@ func (s *messageSearch) idsIn(text []byte) iter.Seq2[int, string] {
 			if i < len(text) && idBytes[text[i]] {
 				continue
 			}
+
 			word := text[from:i]
 			for len(word) > 0 && (word[len(word)-1] == ':' || word[len(word)-1] == '.') {
 				word = word[:len(word)-1]
 			}
-			if len(word) >= 5 && s.idSuffixes[suffixHash(word)] {
+
+			if len(word) >= minIDLength && s.idSuffixes[suffixHash(word)] {
 				if _, ok := s.byID[string(word)]; ok && !yield(from, string(word)) {
 					return
 				}
@@ -172,24 +196,28 @@ func (s *messageSearch) idsIn(text []byte) iter.Seq2[int, string] {
 func isQueueIDField(line []byte, at int, word string) bool {
 	before := line[:at]
 	after := line[at+len(word):]
-	for _, s := range []string{"id=", "queued as "} { // OpenSMTPD, Courier, and Postfix with a before-queue filter
-		if bytes.HasSuffix(before, []byte(s)) {
+
+	for _, marker := range []string{"id=", "queued as "} { // OpenSMTPD, Courier, and Postfix with a before-queue filter
+		if bytes.HasSuffix(before, []byte(marker)) {
 			return true
 		}
 	}
-	for _, s := range []string{" <= ", " => ", " -> ", " >> "} { // Exim logs one of these arrows after the queue ID
-		if bytes.HasPrefix(after, []byte(s)) {
+	for _, marker := range []string{" <= ", " => ", " -> ", " >> "} { // Exim logs one of these arrows after the queue ID
+		if bytes.HasPrefix(after, []byte(marker)) {
 			return true
 		}
 	}
+
 	// Postfix and Sendmail log the queue ID as " ID: ".
-	return bytes.HasPrefix(after, []byte(": ")) && bytes.HasSuffix(before, []byte(" ")) && strings.ContainsAny(word, "0123456789")
+	isField := bytes.HasSuffix(before, []byte(" ")) && bytes.HasPrefix(after, []byte(": "))
+	return isField && strings.ContainsAny(word, "0123456789")
 }
 
 // suffixHash hashes the last three bytes of a word.
 func suffixHash(word []byte) uint16 {
 	n := len(word)
-	return uint16((uint32(word[n-1]) | uint32(word[n-2])<<8 | uint32(word[n-3])<<16) * 0x9e3779b1 >> 16)
+	suffix := uint32(word[n-1]) | uint32(word[n-2])<<8 | uint32(word[n-3])<<16
+	return uint16(suffix * 0x9e3779b1 >> 16) // Fibonacci hashing
 }
 
 // idBytes is the set of bytes that can occur in queue IDs and IP addresses.
@@ -204,20 +232,25 @@ var idBytes = func() (set [256]bool) {
 func (s *messageSearch) searchBlock(b *reread.Block) bool {
 	s.result.BytesSearched += int64(b.Size)
 	s.recordProgress(b)
+
 	if b.Relevant {
 		s.resolveMessageIDs(b.Preceding)
 		s.resolveMessageIDs(b.Text)
-		s.parser = maillog.New(maillog.Options{MaxPending: 1 << 14, Recipients: true, Outgoing: true})
+		s.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Recipients: true, Outgoing: true})
 		s.parseLines(b.PrecedingLines())
 		s.parseLines(b.Lines())
 	}
+
 	since := s.searchedSince()
-	return !s.allFound() && s.result.BytesSearched < maxSearchBytes && (since.IsZero() || since.After(s.earliestArrival))
+	isFarEnough := !since.IsZero() && !since.After(s.earliestArrival)
+	return !s.allFound() && !isFarEnough && s.result.BytesSearched < maxSearchBytes
 }
 
+// allFound reports whether every message has been found, and for each outbound one also its sender.
 func (s *messageSearch) allFound() bool {
-	for i := range s.evidence {
-		if p := &s.evidence[i]; !p.Found || !s.messages[i].Client.IsValid() && p.Outbound && p.Login == "" {
+	for i, evidence := range s.evidence {
+		lacksSender := !s.messages[i].Client.IsValid() && evidence.Outbound && evidence.Login == ""
+		if !evidence.Found || lacksSender {
 			return false
 		}
 	}
@@ -226,33 +259,39 @@ func (s *messageSearch) allFound() bool {
 
 func (s *messageSearch) parseLines(lines iter.Seq2[[]byte, time.Time]) {
 	var e maillog.Event
-	var o maillog.Outgoing
+	var outgoing maillog.Outgoing
 	for line, ref := range lines {
 		parsed := s.parser.Parse(line, ref, &e)
-		if s.parser.Outgoing(&o) {
-			s.recordOutgoing(&o)
+		if s.parser.Outgoing(&outgoing) {
+			s.recordOutgoing(&outgoing)
 		}
 		if !parsed {
 			continue
 		}
+
 		switch e.Kind {
 		case maillog.Delivered, maillog.Recipient, maillog.Trap, maillog.AuthSuccess:
-			for at, id := range s.idsIn(line) {
-				if !isQueueIDField(line, at, id) {
-					continue
-				}
-				for _, i := range s.byID[id] {
-					if s.resolvedIDs[resolvedID{id, i}] && !isOutbound(&e) {
-						continue
-					}
-					s.evidence[i].addLine(&s.messages[i], id, &e, line)
-				}
+			s.addEvidence(&e, line)
+		}
+	}
+}
+
+// addEvidence adds a line to the evidence of the messages that it is about.
+func (s *messageSearch) addEvidence(e *maillog.Event, line []byte) {
+	for at, id := range s.idsIn(line) {
+		if !isQueueIDField(line, at, id) {
+			continue
+		}
+		for _, i := range s.byID[id] {
+			if isOutbound(e) || !s.resolvedIDs[resolvedID{id, i}] {
+				s.evidence[i].addLine(&s.messages[i], id, e, line)
 			}
-			if e.Kind == maillog.Delivered && !e.Submission {
-				for _, i := range s.byClient[e.Source] {
-					s.evidence[i].addLine(&s.messages[i], "", &e, line)
-				}
-			}
+		}
+	}
+
+	if e.Kind == maillog.Delivered && !e.Submission {
+		for _, i := range s.byClient[e.Source] {
+			s.evidence[i].addLine(&s.messages[i], "", e, line)
 		}
 	}
 }
@@ -269,9 +308,9 @@ func (s *messageSearch) resolveMessageIDs(text []byte) {
 	for line := range bytes.Lines(text) {
 		for at, word := range s.idsIn(line) {
 			for _, i := range s.byMessageID[word] {
-				if id := queueIDForMessageID(line, at, s.messages[i].MessageID); id != "" && !slices.Contains(s.byID[id], i) {
-					s.byID[id] = append(s.byID[id], i)
-					s.idSuffixes[suffixHash([]byte(id))] = true
+				id := queueIDForMessageID(line, at, s.messages[i].MessageID)
+				if id != "" && !slices.Contains(s.byID[id], i) {
+					s.addWord(id, i)
 					s.resolvedIDs[resolvedID{id, i}] = true
 				}
 			}
@@ -289,6 +328,7 @@ func queueIDForMessageID(line []byte, at int, message string) string {
 	if after := line[start+len(message):]; len(after) > 0 && bytes.IndexByte([]byte("> \r\n"), after[0]) < 0 {
 		return "" // the line has a longer Message-ID with the same prefix
 	}
+
 	before := line[:start]
 	var id []byte
 	switch {
@@ -299,7 +339,8 @@ func queueIDForMessageID(line []byte, at int, message string) string {
 		id, _, _ = bytes.Cut(before, []byte(" <= "))
 		id = id[bytes.LastIndexByte(id, ' ')+1:]
 	}
-	if len(id) < 5 || bytes.ContainsAny(id, " <>=") {
+
+	if len(id) < minIDLength || bytes.ContainsAny(id, " <>=") {
 		return ""
 	}
 	return string(id)
@@ -325,11 +366,12 @@ func isOutbound(e *maillog.Event) bool { return e.Submission || e.Kind == maillo
 // recordOutgoing records the sender of an outbound message as evidence for the wanted messages with the same queue ID.
 func (s *messageSearch) recordOutgoing(o *maillog.Outgoing) {
 	for _, i := range s.byID[string(o.QueueID)] {
-		p := &s.evidence[i]
-		if s.messages[i].Client.IsValid() || p.Login != "" || !s.messages[i].inTimeRange(o.Time) {
+		evidence := &s.evidence[i]
+		if s.messages[i].Client.IsValid() || evidence.Login != "" || !s.messages[i].inTimeRange(o.Time) {
 			continue
 		}
-		*p = MessageEvidence{
+
+		*evidence = MessageEvidence{
 			Found:       true,
 			ID:          string(o.QueueID),
 			Time:        o.Time,
@@ -339,26 +381,29 @@ func (s *messageSearch) recordOutgoing(o *maillog.Outgoing) {
 			FromProgram: o.SenderKind == maillog.ByProgram,
 		}
 		if o.SenderKind == maillog.ByAddress {
-			p.Login = o.Client.String()
+			evidence.Login = o.Client.String()
 		}
 	}
 }
 
 // addLine adds a log line that contains one of the message's IDs to the evidence. If Message.Client is set, lines about
 // other clients are ignored, because a client can inject any ID into a line about its own session.
-func (p *MessageEvidence) addLine(l *Message, id string, e *maillog.Event, line []byte) {
-	outbound := isOutbound(e)
-	if l.Client.IsValid() && l.Client != e.Source || !l.inTimeRange(e.Time) {
+func (ev *MessageEvidence) addLine(m *Message, id string, e *maillog.Event, line []byte) {
+	isOtherClient := m.Client.IsValid() && m.Client != e.Source
+	if isOtherClient || !m.inTimeRange(e.Time) {
 		return
 	}
-	if !p.Found {
-		*p = MessageEvidence{Found: true, ID: id, Time: e.Time, Source: e.Source}
+
+	if !ev.Found {
+		*ev = MessageEvidence{Found: true, ID: id, Time: e.Time, Source: e.Source}
 	}
-	if p.Sender == "" {
-		p.Sender = string(envelopeSender(line))
+	if ev.Sender == "" {
+		ev.Sender = string(envelopeSender(line))
 	}
-	p.Outbound = p.Outbound || outbound
-	if outbound && p.Login == "" {
-		p.Login = string(e.Login)
+	if isOutbound(e) {
+		ev.Outbound = true
+		if ev.Login == "" {
+			ev.Login = string(e.Login)
+		}
 	}
 }

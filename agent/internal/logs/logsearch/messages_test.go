@@ -9,33 +9,52 @@ import (
 )
 
 // queueIDs holds the queue ID of the first message in each of sampleLogs.
-var queueIDs = map[string]string{"postfix": "4Xk1ZW2cJh", "exim": "1tPabc-000123-4X", "sendmail": "5BNACxyz000007", "opensmtpd": "0a1b2c3d"}
+var queueIDs = map[string]string{
+	"postfix":   "4Xk1ZW2cJh",
+	"exim":      "1tPabc-000123-4X",
+	"sendmail":  "5BNACxyz000007",
+	"opensmtpd": "0a1b2c3d",
+}
 
 func TestFindMessagesByQueueIDAndClient(t *testing.T) {
-	partner := netip.MustParseAddr("192.0.2.10")
-	other := netip.MustParseAddr("192.0.2.99")
 	for name, text := range sampleLogs {
 		t.Run(name, func(t *testing.T) {
-			got := FindMessages(t.Context(), writeLogInput(t, text), []Message{
-				{IDs: []string{"nobody", queueIDs[name]}, Client: partner, From: testDay.Add(-12 * time.Hour), To: testDay},
-				{IDs: []string{queueIDs[name]}, Client: other},
-				{IDs: []string{queueIDs[name][1:]}, Client: partner},
-				{Client: partner, From: testDay.Add(-12 * time.Hour)},
-				{Client: netip.MustParseAddr("192.0.2.1")},
-				{IDs: []string{queueIDs[name]}, Client: partner, From: testDay},                    // the ID was reused later
-				{IDs: []string{queueIDs[name]}, Client: partner, To: testDay.Add(-24 * time.Hour)}, // the ID was used earlier
-			})
-			if p := got.Evidence[0]; !p.Found || p.ID != queueIDs[name] || p.Source != partner || p.Outbound || !strings.EqualFold(p.Sender, "news@partner.example") && name != "opensmtpd" {
-				t.Errorf("%+v", p)
+			id := queueIDs[name]
+			midnight := testDay.Add(-12 * time.Hour)
+			tests := []struct {
+				name    string
+				message Message
+				found   bool
+			}{
+				{"one of two IDs", Message{IDs: []string{"nobody", id}, Client: partner, From: midnight, To: testDay}, true},
+				{"another client", Message{IDs: []string{id}, Client: netip.MustParseAddr("192.0.2.99")}, false},
+				{"partial ID", Message{IDs: []string{id[1:]}, Client: partner}, false},
+				{"any message from the client", Message{Client: partner, From: midnight}, true},
+				{"any message from another client", Message{Client: netip.MustParseAddr("192.0.2.1")}, false},
+				{"ID reused later", Message{IDs: []string{id}, Client: partner, From: testDay}, false},
+				{"ID used earlier", Message{IDs: []string{id}, Client: partner, To: testDay.Add(-24 * time.Hour)}, false},
 			}
-			if !got.Evidence[3].Found || got.Evidence[4].Found || got.Evidence[5].Found || got.Evidence[6].Found {
-				t.Errorf("search for any message from a client: %+v", got.Evidence[3:])
+			var messages []Message
+			for _, tt := range tests {
+				messages = append(messages, tt.message)
 			}
-			if got.Evidence[1].Found || got.Evidence[2].Found {
-				t.Errorf("matched another client or a partial ID: %+v", got.Evidence[1:])
+
+			got := FindMessages(t.Context(), writeLogInput(t, text), messages)
+
+			for i, tt := range tests {
+				if got.Evidence[i].Found != tt.found {
+					t.Errorf("%s: got %+v, want Found to be %v", tt.name, got.Evidence[i], tt.found)
+				}
+			}
+			first := got.Evidence[0]
+			if first.ID != id || first.Source != partner || first.Outbound {
+				t.Errorf("got %+v, want the inbound message %s from %s", first, id, partner)
+			}
+			if want := "news@partner.example"; name != "opensmtpd" && !strings.EqualFold(first.Sender, want) {
+				t.Errorf("Sender = %q, want %q", first.Sender, want)
 			}
 			if !got.Complete || got.SearchedSince.IsZero() {
-				t.Errorf("%+v", got)
+				t.Errorf("Complete = %v, SearchedSince = %v; want true and a time", got.Complete, got.SearchedSince)
 			}
 		})
 	}
@@ -43,19 +62,23 @@ func TestFindMessagesByQueueIDAndClient(t *testing.T) {
 
 // TestFindMessagesRejectsForgedQueueIDs checks that a word that merely looks like a queue ID does not match.
 func TestFindMessagesRejectsForgedQueueIDs(t *testing.T) {
-	partner := netip.MustParseAddr("192.0.2.10")
 	for name, text := range sampleLogs {
 		text += "Dec 23 10:30:00 mx1 postfix/smtpd[7]: NOQUEUE: client=mail.partner.example[192.0.2.10]\n" +
-			"Dec 23 10:30:01 mx1 postfix/smtpd[7]: proxy-accept: END-OF-MESSAGE: 250 2.0.0 Ok: queued as 4Xk1ZW2cJi; from=<a@partner.example> to=<joe@ours.example> proto=ESMTP helo=<x>\n"
+			"Dec 23 10:30:01 mx1 postfix/smtpd[7]: proxy-accept: END-OF-MESSAGE: 250 2.0.0 Ok: " +
+			"queued as 4Xk1ZW2cJi; from=<a@partner.example> to=<joe@ours.example> proto=ESMTP helo=<x>\n"
+		in := writeLogInput(t, text)
+
 		words := strings.FieldsFunc(text, func(c rune) bool { return !idBytes[byte(c)] })
 		for _, word := range words {
 			// OpenSMTPD's evpid starts with the queue ID.
 			word = strings.Trim(word, ":.")
-			if len(word) < 5 || strings.HasPrefix(word, queueIDs[name]) || word == "4Xk1ZW2cJi" {
+			if len(word) < minIDLength || strings.HasPrefix(word, queueIDs[name]) || word == "4Xk1ZW2cJi" {
 				continue
 			}
-			if p := FindMessages(t.Context(), writeLogInput(t, text), []Message{{IDs: []string{word}, Client: partner}}).Evidence[0]; p.Found {
-				t.Errorf("%s: %q was accepted as a queue ID", name, word)
+
+			got := FindMessages(t.Context(), in, []Message{{IDs: []string{word}, Client: partner}})
+			if got.Evidence[0].Found {
+				t.Errorf("%s: %q was accepted as a queue ID, want no match", name, word)
 			}
 		}
 	}
@@ -70,32 +93,9 @@ Dec 23 10:12:01 mx1 postfix/smtpd[9]: 4Xk1ZW2cJh: client=localhost[127.0.0.1], o
 Dec 23 10:12:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJh: from=<a@partner.example>, size=1200, nrcpt=1 (queue active)
 Dec 23 10:12:01 mx1 postfix/smtpd[7]: proxy-accept: END-OF-MESSAGE: 250 2.0.0 Ok: queued as 4Xk1ZW2cJh; from=<a@partner.example> to=<joe@ours.example> proto=ESMTP helo=<mail.partner.example>
 `
-	got := FindMessages(t.Context(), writeLogInput(t, text), []Message{{IDs: []string{"4Xk1ZW2cJh"}, Client: netip.MustParseAddr("192.0.2.10")}})
-	if p := got.Evidence[0]; !p.Found || p.Outbound {
-		t.Errorf("%+v", p)
-	}
-}
-
-// BenchmarkFindLetters searches for messages that are not in the log, so the whole log is scanned.
-func BenchmarkFindLetters(b *testing.B) {
-	var text strings.Builder
-	for i := 0; text.Len() < 64<<20; i++ {
-		fmt.Fprintf(&text, "Dec 23 10:12:01 mx1 postfix/qmgr[8]: %010X: from=<News%d@Friend.Example>, size=1200, nrcpt=1 (queue active)\n", i, i)
-	}
-	in := writeLogInput(b, text.String())
-	for _, n := range []int{1, 2000} {
-		messages := make([]Message, n)
-		for i := range messages {
-			messages[i] = Message{IDs: []string{fmt.Sprintf("4XkZ%06d", i)}, Client: netip.MustParseAddr("192.0.2.10")}
-		}
-		b.Run(fmt.Sprint(n), func(b *testing.B) {
-			b.SetBytes(int64(text.Len()))
-			for b.Loop() {
-				if got := FindMessages(b.Context(), in, messages); got.Evidence[0].Found || !got.Complete {
-					b.Fatalf("%+v", got.Evidence[0])
-				}
-			}
-		})
+	got := FindMessages(t.Context(), writeLogInput(t, text), []Message{{IDs: []string{"4Xk1ZW2cJh"}, Client: partner}})
+	if evidence := got.Evidence[0]; !evidence.Found || evidence.Outbound {
+		t.Errorf("FindMessages found %+v, want an inbound message", evidence)
 	}
 }
 
@@ -114,9 +114,10 @@ Dec 23 10:12:02 mx1 postfix/smtp[9]: 4Xk1ZW3333: to=<x@friend.example>, relay=ma
 		if strings.Contains(text, "uid=33") {
 			want = "33"
 		}
+
 		got := FindMessages(t.Context(), writeLogInput(t, text), []Message{{IDs: []string{"ABCDEF", name}}})
-		if p := got.Evidence[0]; !p.Found || !p.Outbound || p.Login != want {
-			t.Errorf("%s: %+v", name, p)
+		if evidence := got.Evidence[0]; !evidence.Found || !evidence.Outbound || evidence.Login != want {
+			t.Errorf("%s: FindMessages found %+v, want an outbound message from %s", name, evidence, want)
 		}
 	}
 }
@@ -135,9 +136,21 @@ Dec 23 10:13:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJi: from=<joe@other.example>, size=
 `,
 		"1tPabc-000123-4X": "2026-12-23 10:12:01 1tPabc-000123-4X <= anna@ours.example H=home.example [192.0.2.10] P=esmtpsa A=plain_login:anna@ours.example S=1200 id=" + id + " for x@friend.example\n",
 	} {
-		got := FindMessages(t.Context(), writeLogInput(t, text), []Message{{IDs: []string{"15.20.1234.5"}, MessageID: id}, {MessageID: "x" + id}, {MessageID: id[:len(id)-1]}})
-		if p := got.Evidence[0]; !p.Found || !p.Outbound || p.ID != name || p.Login != "anna@ours.example" || got.Evidence[1].Found || got.Evidence[2].Found {
-			t.Errorf("%s: %+v", name, got.Evidence)
+		got := FindMessages(t.Context(), writeLogInput(t, text), []Message{
+			{IDs: []string{"15.20.1234.5"}, MessageID: id},
+			{MessageID: "x" + id},
+			{MessageID: id[:len(id)-1]},
+		})
+
+		first := got.Evidence[0]
+		if !first.Found || first.ID != name {
+			t.Errorf("FindMessages found %+v, want the message %s", first, name)
+		}
+		if !first.Outbound || first.Login != "anna@ours.example" {
+			t.Errorf("%s: FindMessages found %+v, want an outbound message from anna@ours.example", name, first)
+		}
+		if got.Evidence[1].Found || got.Evidence[2].Found {
+			t.Errorf("%s: FindMessages found %+v for similar Message-IDs, want nothing", name, got.Evidence[1:])
 		}
 	}
 }
@@ -147,14 +160,16 @@ func TestFindMessagesHandlesThousandsInOnePass(t *testing.T) {
 	var messages []Message
 	for i := range 3000 {
 		id := fmt.Sprintf("4Xk%07X", i)
-		a := netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
-		fmt.Fprintf(&text, "Dec 23 10:12:00 mx1 postfix/smtpd[%d]: %s: client=unknown[%s]\n", i, id, a)
-		fmt.Fprintf(&text, "Dec 23 10:12:01 mx1 postfix/qmgr[8]: %s: from=<x@evil.example>, size=1200, nrcpt=1 (queue active)\n", id)
-		messages = append(messages, Message{IDs: []string{id}, Client: a, From: testDay.Add(-12 * time.Hour)})
+		client := netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
+		fmt.Fprintf(&text, "Dec 23 10:12:00 mx1 postfix/smtpd[%d]: %s: client=unknown[%s]\n", i, id, client)
+		fmt.Fprintf(&text, "Dec 23 10:12:01 mx1 postfix/qmgr[8]: %s: from=<x@evil.example>, "+
+			"size=1200, nrcpt=1 (queue active)\n", id)
+		messages = append(messages, Message{IDs: []string{id}, Client: client, From: testDay.Add(-12 * time.Hour)})
 	}
-	for i, p := range FindMessages(t.Context(), writeLogInput(t, text.String()), messages).Evidence {
-		if !p.Found {
-			t.Fatalf("message %d was not found", i)
+
+	for i, evidence := range FindMessages(t.Context(), writeLogInput(t, text.String()), messages).Evidence {
+		if !evidence.Found {
+			t.Fatalf("message %d was not found, want all found", i)
 		}
 	}
 }

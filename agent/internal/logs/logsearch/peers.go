@@ -50,12 +50,14 @@ type eventKey struct {
 	accepted bool
 }
 
-func (f *Result) recordPeerEvent(e *maillog.Event, accepted bool) {
-	if f.events == nil {
-		f.events = map[eventKey]peerEvent{}
+// recordPeerEvent keeps e for the response to a peer, unless a later event of the same kind and source is known.
+func (r *Result) recordPeerEvent(e *maillog.Event, accepted bool) {
+	if r.events == nil {
+		r.events = map[eventKey]peerEvent{}
 	}
-	if key := (eventKey{e.Source, accepted}); !e.Time.Before(f.events[key].Time) {
-		f.events[key] = peerEvent{e.Source, e.Time, accepted, e.Kind.String()}
+	key := eventKey{e.Source, accepted}
+	if !e.Time.Before(r.events[key].Time) {
+		r.events[key] = peerEvent{e.Source, e.Time, accepted, e.Kind.String()}
 	}
 }
 
@@ -65,23 +67,25 @@ func AnswerPeerSearch(ctx context.Context, inputs []stream.Input, request []byte
 	return b
 }
 
-func respond(ctx context.Context, inputs []stream.Input, request []byte) (r peerResponse) {
+func respond(ctx context.Context, inputs []stream.Input, request []byte) (response peerResponse) {
 	var q peerRequest
 	err := json.Unmarshal(request, &q)
 	domain, ok := resolve.NormalizeHostName(q.Domain)
 	if err != nil || !ok {
 		return peerResponse{Error: "peer cannot parse the request"}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, peerSearchTimeout)
 	defer cancel()
 	found := Search(ctx, inputs, Query{Domain: domain})
+
 	if len(found.Unsearchable) > 0 || len(found.ReadErrors) > 0 {
-		r.Error = "peer reads a log that cannot be searched"
+		response.Error = "peer reads a log that cannot be searched"
 	}
-	r.Events = slices.Collect(maps.Values(found.events))
-	r.Since = found.SearchedSince
-	r.Whole = found.Complete
-	return r
+	response.Events = slices.Collect(maps.Values(found.events))
+	response.Since = found.SearchedSince
+	response.Whole = found.Complete
+	return response
 }
 
 // Peers sends requests to the other nodes of the cluster.
@@ -102,9 +106,11 @@ type PeerResult struct {
 func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
+
 	request, _ := json.Marshal(peerRequest{q.Domain}) // marshaling a string cannot fail
 	names := peers.PeerNames()
 	results := make([]PeerResult, len(names))
+
 	var all task.Group
 	for i, name := range names {
 		all.Go(func() {
@@ -124,18 +130,21 @@ func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 }
 
 func parseResponse(b []byte, node string, q *Query) (found Result, err error) {
-	var r peerResponse
-	if json.Unmarshal(b, &r) != nil || len(r.Events) > 2*maxSources {
+	var response peerResponse
+	if json.Unmarshal(b, &response) != nil || len(response.Events) > 2*maxSources {
 		return found, errors.New("malformed response from peer")
 	}
-	slices.SortFunc(r.Events, func(a, b peerEvent) int {
+
+	slices.SortFunc(response.Events, func(a, b peerEvent) int {
 		return cmp.Or(b.Time.Compare(a.Time), a.Source.Compare(b.Source))
 	})
+
 	s := search{query: Query{IsAuthorized: q.IsAuthorized}}
-	for _, e := range r.Events {
+	for _, e := range response.Events {
 		if !e.Source.IsValid() || e.Source.Zone() != "" || e.Source.Is4In6() {
 			continue
 		}
+
 		unauthorized := !s.isAuthorized(e.Source)
 		s.recordSource(&maillog.Event{Source: e.Source, Time: e.Time}, e.Accepted, unauthorized)
 		last := &s.result.Rejected
@@ -147,11 +156,12 @@ func parseResponse(b []byte, node string, q *Query) (found Result, err error) {
 			*last = &Match{Time: e.Time, Source: e.Source, Kind: kind, Node: node}
 		}
 	}
+
 	found = s.result
-	found.SearchedSince = r.Since
-	found.Complete = r.Whole
-	if r.Error != "" {
-		err = errors.New(r.Error)
+	found.SearchedSince = response.Since
+	found.Complete = response.Whole
+	if response.Error != "" {
+		err = errors.New(response.Error)
 	}
 	return found, err
 }

@@ -9,7 +9,6 @@ package logsearch
 import (
 	"bytes"
 	"context"
-	"iter"
 	"maps"
 	"net/netip"
 	"slices"
@@ -27,6 +26,7 @@ const (
 	maxSearchBytes          = 16 << 30
 	maxSources              = 50
 	maxUnauthorizedSources  = 10
+	maxPendingSessions      = 1 << 14 // see maillog.Options.MaxPending
 )
 
 // Query selects mail by its MAIL FROM address or by its client address. Names must be in lower case.
@@ -67,12 +67,14 @@ type Result struct {
 	// FromOtherMailbox is set if the logs have no mail from Query.Mailbox itself. The Accepted and Rejected fields then
 	// describe mail from other addresses in the same domain.
 	FromOtherMailbox bool
-	Sources          []Source  // newest first; at most 50 authorized and 10 unauthorized hosts
-	SearchedSince    time.Time // all lines from this time on were searched; zero if unknown
-	BytesSearched    int64
-	Complete         bool     // the search reached the start of the logs
-	Unsearchable     []string // IDs of the inputs that cannot be searched
-	ReadErrors       []error  // one for each log that could not be read to its end
+
+	Sources []Source // newest first; at most 50 authorized and 10 unauthorized hosts
+
+	SearchedSince time.Time // all lines from this time on were searched; zero if unknown
+	BytesSearched int64
+	Complete      bool     // the search reached the start of the logs
+	Unsearchable  []string // IDs of the inputs that cannot be searched
+	ReadErrors    []error  // one for each log that could not be read to its end
 
 	events map[eventKey]peerEvent // the last acceptance and the last rejection of each of the Sources
 }
@@ -81,6 +83,7 @@ type Result struct {
 func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 	ctx, stop := context.WithTimeout(ctx, searchTimeout)
 	defer stop()
+
 	s := search{
 		query:            q,
 		startedAt:        time.Now(),
@@ -93,8 +96,10 @@ func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 	for _, p := range q.Clients {
 		s.needles = append(s.needles, addressNeedle(p))
 	}
+
 	blocks, unread := reread.Backward(ctx, inputs, s.isRelevant, s.recordReadError)
-	s.result.Unsearchable, s.result.Complete = unread, true
+	s.result.Unsearchable = unread
+	s.result.Complete = true
 	for b := range blocks {
 		if !s.searchBlock(&b) {
 			s.result.Complete = false
@@ -104,8 +109,10 @@ func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 	if ctx.Err() != nil {
 		s.result.Complete = false
 	}
+
 	if s.result.Accepted == nil && s.result.Rejected == nil {
-		s.result.Accepted, s.result.Rejected = s.otherMailboxes.accepted, s.otherMailboxes.rejected
+		s.result.Accepted = s.otherMailboxes.accepted
+		s.result.Rejected = s.otherMailboxes.rejected
 		s.result.FromOtherMailbox = s.otherMailboxes != latestMatches{}
 	}
 	s.result.SearchedSince = s.searchedSince()
@@ -116,15 +123,18 @@ func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 	return s.result
 }
 
+// search holds the state of one call of Search.
 type search struct {
-	query            Query
-	needles          [][]byte // substrings to search for; a log block with none of them is not parsed
-	startedAt        time.Time
-	lowerBuf         []byte
+	query     Query
+	needles   [][]byte // substrings to search for; a log block with none of them is not parsed
+	startedAt time.Time
+	lowerBuf  []byte
+
 	parser           *maillog.Parser
 	oldestTimestamps map[string]time.Time // oldest timestamp reached, by input ID
-	result           Result
-	otherMailboxes   latestMatches // matches for other addresses in the mailbox's domain
+
+	result         Result
+	otherMailboxes latestMatches // matches for other addresses in the mailbox's domain
 }
 
 type latestMatches struct{ accepted, rejected *Match }
@@ -144,23 +154,38 @@ func (s *search) searchBlock(b *reread.Block) bool {
 	s.result.BytesSearched += int64(b.Size)
 	s.recordProgress(b)
 	if b.Relevant {
-		s.parser = maillog.New(maillog.Options{MaxPending: 1 << 14, Recipients: true})
-		s.parseLines(b, b.PrecedingLines(), false)
-		s.parseLines(b, b.Lines(), true)
+		s.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Recipients: true})
+
+		// The preceding lines only rebuild the parser's state of open sessions.
+		var e maillog.Event
+		for line, ref := range b.PrecedingLines() {
+			s.parser.Parse(line, ref, &e)
+		}
+		for line, ref := range b.Lines() {
+			if s.parser.Parse(line, ref, &e) {
+				s.addEvent(b, line, &e)
+			}
+		}
 	}
-	spent := time.Since(s.startedAt)
-	return s.result.BytesSearched < maxSearchBytes && (s.result.Accepted == nil && s.otherMailboxes.accepted == nil || spent < searchTimeoutAfterMatch)
+
+	foundAccepted := s.result.Accepted != nil || s.otherMailboxes.accepted != nil
+	if foundAccepted && time.Since(s.startedAt) >= searchTimeoutAfterMatch {
+		return false
+	}
+	return s.result.BytesSearched < maxSearchBytes
 }
 
 // recordProgress records the oldest timestamp that the search has reached in the log that b belongs to.
 func (s *search) recordProgress(b *reread.Block) {
 	for line, ref := range b.Lines() {
-		if at, ok := s.parser.Timestamp(line, ref); ok {
-			if was, known := s.oldestTimestamps[b.InputID]; !known || at.Before(was) {
-				s.oldestTimestamps[b.InputID] = at
-			}
-			return
+		at, ok := s.parser.Timestamp(line, ref)
+		if !ok {
+			continue
 		}
+		if oldest, known := s.oldestTimestamps[b.InputID]; !known || at.Before(oldest) {
+			s.oldestTimestamps[b.InputID] = at
+		}
+		return
 	}
 }
 
@@ -176,27 +201,20 @@ func (s *search) searchedSince() (at time.Time) {
 	return times[len(times)-1]
 }
 
-// parseLines parses lines of a block. If recordMatches is false, the lines are parsed only to rebuild the parser's
-// state of open sessions.
-func (s *search) parseLines(b *reread.Block, lines iter.Seq2[[]byte, time.Time], recordMatches bool) {
-	var e maillog.Event
-	for line, ref := range lines {
-		if !s.parser.Parse(line, ref, &e) || !recordMatches {
-			continue
-		}
-		if yes, others := s.matchesSender(line, &e); yes {
-			s.addEvent(b, line, &e, others)
-		}
+// addEvent adds an event to the result if it is about mail from the sender.
+func (s *search) addEvent(b *reread.Block, line []byte, e *maillog.Event) {
+	matches, otherMailbox := s.matchesSender(line, e)
+	if !matches {
+		return
 	}
-}
 
-// addEvent adds an event about the sender to the result.
-func (s *search) addEvent(b *reread.Block, line []byte, e *maillog.Event, otherMailbox bool) {
 	// OpenSMTPD logs the sender only together with the recipient.
-	accepted := e.Kind == maillog.Delivered || e.Kind == maillog.Recipient && e.MTA == maillog.OpenSMTPD
+	isOpenSMTPDEnvelope := e.Kind == maillog.Recipient && e.MTA == maillog.OpenSMTPD
+	accepted := e.Kind == maillog.Delivered || isOpenSMTPDEnvelope
 	if !accepted && !isRejection(e, line) {
 		return
 	}
+
 	unauthorized := !s.isAuthorized(e.Source)
 	if s.recordSource(e, accepted, unauthorized) {
 		s.result.recordPeerEvent(e, accepted)
@@ -204,17 +222,18 @@ func (s *search) addEvent(b *reread.Block, line []byte, e *maillog.Event, otherM
 	if unauthorized {
 		return
 	}
-	to := &s.result.Rejected
+
+	latest := &s.result.Rejected
 	switch {
 	case accepted && otherMailbox:
-		to = &s.otherMailboxes.accepted
+		latest = &s.otherMailboxes.accepted
 	case otherMailbox:
-		to = &s.otherMailboxes.rejected
+		latest = &s.otherMailboxes.rejected
 	case accepted:
-		to = &s.result.Accepted
+		latest = &s.result.Accepted
 	}
-	if *to == nil || e.Time.After((*to).Time) {
-		*to = &Match{
+	if *latest == nil || e.Time.After((*latest).Time) {
+		*latest = &Match{
 			Time:        e.Time,
 			Source:      e.Source,
 			Kind:        e.Kind,
@@ -232,25 +251,27 @@ func (s *search) isAuthorized(a netip.Addr) bool {
 // recordSource records that a host used the sender's domain and reports whether the host is in Sources. Unauthorized
 // hosts have a separate limit, so that they cannot displace authorized ones.
 func (s *search) recordSource(e *maillog.Event, accepted, unauthorized bool) bool {
-	list := s.result.Sources
+	count := 0 // sources that count towards the same limit
+	for i := range s.result.Sources {
+		source := &s.result.Sources[i]
+		if source.Addr == e.Source {
+			source.Accepted = source.Accepted || accepted
+			source.LastSeen = stream.Later(e.Time, source.LastSeen)
+			return true
+		}
+		if source.Unauthorized == unauthorized {
+			count++
+		}
+	}
+
 	limit := maxSources
 	if unauthorized {
 		limit = maxUnauthorizedSources
 	}
-	same := 0
-	for i := range list {
-		if o := &list[i]; o.Addr == e.Source {
-			o.Accepted = o.Accepted || accepted
-			if e.Time.After(o.LastSeen) {
-				o.LastSeen = e.Time
-			}
-			return true
-		} else if o.Unauthorized == unauthorized {
-			same++
-		}
+	if count >= limit {
+		return false
 	}
-	if same < limit {
-		s.result.Sources = append(list, Source{e.Source, e.Time, accepted, unauthorized})
-	}
-	return same < limit
+	s.result.Sources = append(s.result.Sources, Source{e.Source, e.Time, accepted, unauthorized})
+	return true
+
 }

@@ -9,13 +9,30 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/logs/reread"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// testDay is the modification time of the sample logs.
 var testDay = time.Date(2026, 12, 23, 12, 0, 0, 0, time.Local)
+
+// These are the hosts of partner.example in sampleLogs.
+var (
+	partner       = netip.MustParseAddr("192.0.2.10")
+	secondPartner = netip.MustParseAddr("192.0.2.20")
+)
+
+// searchText searches a log that consists of text.
+func searchText(t *testing.T, text string, q Query) Result {
+	t.Helper()
+	return Search(t.Context(), writeLogInput(t, text), q)
+}
+
+// byNetwork returns a query for the clients in a network.
+func byNetwork(prefix string) Query {
+	return Query{Clients: []netip.Prefix{netip.MustParsePrefix(prefix)}}
+}
 
 func writeLogInput(t testing.TB, text string) []stream.Input {
 	t.Helper()
@@ -28,6 +45,9 @@ func writeLogInput(t testing.TB, text string) []stream.Input {
 	}
 	return []stream.Input{tail.NewFile(path, tail.FileOptions{})}
 }
+
+// logPath returns the path of the file that writeLogInput has written.
+func logPath(inputs []stream.Input) string { return strings.TrimPrefix(inputs[0].ID(), "file:") }
 
 // sampleLogs holds the same scenario in each MTA's format: 192.0.2.10 delivers a message from News@Partner.Example at
 // 10:12, and 192.0.2.20 tries an unknown recipient at 10:20. In between, this host sends mail to partner.example, and
@@ -58,52 +78,83 @@ Dec 23 10:12:01 mx1 smtpd[7]: 1a2b3c4d5e6f7a8b smtp envelope evpid=0a1b2c3d4e5f6
 func TestSearchFindsLastAcceptanceAndRejection(t *testing.T) {
 	for name, text := range sampleLogs {
 		t.Run(name, func(t *testing.T) {
-			for _, q := range []Query{{Domain: "partner.example"}, {Domain: "partner.example", Mailbox: "news@partner.example"}} {
-				got := Search(t.Context(), writeLogInput(t, text), q)
-				a := got.Accepted
-				r := got.Rejected
-				if a == nil || a.Source.String() != "192.0.2.10" || a.Time.Local().Format("15:04:05") != "10:12:01" || strings.Contains(a.Line, "ews@") {
-					t.Errorf("%+v: accepted %+v", q, a)
-				}
-				if strings.Contains(text, "10:20") {
-					if r == nil || r.Source.String() != "192.0.2.20" || r.Kind != maillog.UnknownRecipient || strings.Contains(r.Line, "gone") {
-						t.Errorf("%+v: rejected %+v", q, r)
-					}
-				} else if r != nil {
-					t.Errorf("%+v: rejected %+v", q, r)
-				}
-				if !got.Complete || got.SearchedSince.IsZero() || len(got.Sources) != 1+strings.Count(text, "10:20") {
-					t.Errorf("%+v: %+v", q, got)
-				}
-			}
-			got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "partner.example", Mailbox: "orders@partner.example"})
+			checkSampleResult(t, text, Query{Domain: "partner.example"})
+			checkSampleResult(t, text, Query{Domain: "partner.example", Mailbox: "news@partner.example"})
+
+			got := searchText(t, text, Query{Domain: "partner.example", Mailbox: "orders@partner.example"})
 			if !got.FromOtherMailbox || got.Accepted == nil {
-				t.Errorf("another mailbox: %+v", got)
+				t.Errorf("another mailbox: got %+v, want an accepted message and FromOtherMailbox", got)
 			}
-			if got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "example"}); name == "postfix" && len(got.Sources) != 3 {
-				t.Errorf("parent domain: %+v", got.Sources)
+
+			got = searchText(t, text, Query{Domain: "example"})
+			if name == "postfix" && len(got.Sources) != 3 {
+				t.Errorf("parent domain: Sources = %+v, want 3", got.Sources)
 			}
-			if got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "artner.example"}); got.Accepted != nil || got.Rejected != nil {
-				t.Errorf("partial domain label: %+v", got)
+
+			got = searchText(t, text, Query{Domain: "artner.example"})
+			if got.Accepted != nil || got.Rejected != nil {
+				t.Errorf("partial domain label: got %+v, want no match", got)
 			}
-			if got := Search(t.Context(), writeLogInput(t, text), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.10/32")}}); got.Accepted == nil || got.Rejected != nil {
-				t.Errorf("query by address: %+v", got)
+
+			got = searchText(t, text, byNetwork("192.0.2.10/32"))
+			if got.Accepted == nil || got.Rejected != nil {
+				t.Errorf("query by address: got %+v, want only an accepted message", got)
 			}
-			if got := Search(t.Context(), writeLogInput(t, text), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/26")}}); got.Accepted == nil {
-				t.Errorf("query by network: %+v", got)
+
+			got = searchText(t, text, byNetwork("192.0.2.0/26"))
+			if got.Accepted == nil {
+				t.Errorf("query by network: got %+v, want an accepted message", got)
 			}
 		})
+	}
+}
+
+// checkSampleResult checks that q finds the accepted message in one of sampleLogs, and the rejection if it has one.
+func checkSampleResult(t *testing.T, text string, q Query) {
+	t.Helper()
+	got := searchText(t, text, q)
+
+	switch m := got.Accepted; {
+	case m == nil || m.Source != partner || m.Time.Local().Format(time.TimeOnly) != "10:12:01":
+		t.Errorf("Search(%+v): Accepted = %+v, want a message from %s at 10:12:01", q, m, partner)
+	case strings.Contains(m.Line, "ews@"):
+		t.Errorf("Search(%+v): Accepted.Line = %q, want the sender redacted", q, m.Line)
+	}
+
+	rejections := strings.Count(text, "10:20")
+	switch m := got.Rejected; {
+	case rejections == 0:
+		if m != nil {
+			t.Errorf("Search(%+v): Rejected = %+v, want nil", q, m)
+		}
+	case m == nil || m.Source != secondPartner || m.Kind != maillog.UnknownRecipient:
+		t.Errorf("Search(%+v): Rejected = %+v, want an unknown recipient from %s", q, m, secondPartner)
+	case strings.Contains(m.Line, "gone"):
+		t.Errorf("Search(%+v): Rejected.Line = %q, want the recipient redacted", q, m.Line)
+	}
+
+	if len(got.Sources) != 1+rejections {
+		t.Errorf("Search(%+v): Sources = %+v, want %d", q, got.Sources, 1+rejections)
+	}
+	if !got.Complete || got.SearchedSince.IsZero() {
+		t.Errorf("Search(%+v): Complete = %v, SearchedSince = %v; want true and a time",
+			q, got.Complete, got.SearchedSince)
 	}
 }
 
 // TestSearchIgnoresInjectedClientAddress checks that a client cannot put another IP address into the result through its
 // recipient address.
 func TestSearchIgnoresInjectedClientAddress(t *testing.T) {
-	got := Search(t.Context(), writeLogInput(t, `Dec 23 10:20:00 mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.1]: 550 5.1.1 <"client=a[192.0.2.99]; from=<n@partner.example>"@ours.example>: Recipient address rejected: User unknown; from=<x@evil.example> to=<"client=a[192.0.2.99]; from=<n@partner.example>"@ours.example> proto=ESMTP helo=<x>
-`), Query{Domain: "partner.example"})
+	const recipient = `<"client=a[192.0.2.99]; from=<n@partner.example>"@ours.example>`
+	const line = "Dec 23 10:20:00 mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.1]: " +
+		"550 5.1.1 " + recipient + ": Recipient address rejected: User unknown; " +
+		"from=<x@evil.example> to=" + recipient + " proto=ESMTP helo=<x>\n"
+
+	got := searchText(t, line, Query{Domain: "partner.example"})
+
 	for _, s := range got.Sources {
 		if s.Addr.String() != "198.18.0.1" {
-			t.Errorf("%+v", got.Sources)
+			t.Errorf("Sources includes %s, want at most the client 198.18.0.1", s.Addr)
 		}
 	}
 }
@@ -111,14 +162,25 @@ func TestSearchIgnoresInjectedClientAddress(t *testing.T) {
 // TestSearchLimitsUnauthorizedSources checks that thousands of hosts that forge a domain do not displace its authorized
 // hosts or their mail.
 func TestSearchLimitsUnauthorizedSources(t *testing.T) {
+	const line = "Dec 23 11:00:00 mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.%d.%d]: " +
+		"550 5.1.1 <gone@ours.example>: Recipient address rejected: User unknown; " +
+		"from=<news@partner.example> to=<gone@ours.example> proto=ESMTP helo=<x>\n"
 	text := sampleLogs["postfix"]
 	for i := range 3000 {
-		text += fmt.Sprintf("Dec 23 11:00:00 mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.%d.%d]: 550 5.1.1 <gone@ours.example>: Recipient address rejected: User unknown; from=<news@partner.example> to=<gone@ours.example> proto=ESMTP helo=<x>\n", i>>8, i&255)
+		text += fmt.Sprintf(line, i>>8, i&255)
 	}
 	outbound := netip.MustParsePrefix("192.0.2.0/24")
-	got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "partner.example", IsAuthorized: outbound.Contains})
-	if got.Accepted == nil || got.Rejected == nil || got.Rejected.Source.String() != "192.0.2.20" || len(got.Sources) != 2+maxUnauthorizedSources {
-		t.Errorf("%+v, %d sources", got.Rejected, len(got.Sources))
+
+	got := searchText(t, text, Query{Domain: "partner.example", IsAuthorized: outbound.Contains})
+
+	if got.Accepted == nil {
+		t.Error("Accepted = nil, want the message of the authorized host")
+	}
+	if got.Rejected == nil || got.Rejected.Source != secondPartner {
+		t.Errorf("Rejected = %+v, want the rejection of %s", got.Rejected, secondPartner)
+	}
+	if want := 2 + maxUnauthorizedSources; len(got.Sources) != want {
+		t.Errorf("got %d sources, want %d", len(got.Sources), want)
 	}
 }
 
@@ -127,6 +189,7 @@ func TestToLowerConvertsOnlyASCIILetters(t *testing.T) {
 	for c := range 256 {
 		all = append(all, byte(c))
 	}
+
 	for n := range 20 {
 		text := all[n:]
 		var want []byte
@@ -137,7 +200,7 @@ func TestToLowerConvertsOnlyASCIILetters(t *testing.T) {
 			want = append(want, c)
 		}
 		if got := new(search).toLower(text); string(got) != string(want) {
-			t.Errorf("%q, want %q", got, want)
+			t.Errorf("toLower(%q) = %q, want %q", text, got, want)
 		}
 	}
 }
@@ -145,23 +208,31 @@ func TestToLowerConvertsOnlyASCIILetters(t *testing.T) {
 // TestSearchIgnoresEximMissingPTRNotice checks that Exim's notice about a missing PTR record is not treated as a
 // rejection.
 func TestSearchIgnoresEximMissingPTRNotice(t *testing.T) {
-	got := Search(t.Context(), writeLogInput(t, sampleLogs["exim"]+"2026-12-23 10:30:00 no host name found for IP address 192.0.2.10\n"), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.10/32")}})
+	text := sampleLogs["exim"] + "2026-12-23 10:30:00 no host name found for IP address 192.0.2.10\n"
+	got := searchText(t, text, byNetwork("192.0.2.10/32"))
 	if got.Accepted == nil || got.Rejected != nil {
-		t.Errorf("rejected %+v", got.Rejected)
+		t.Errorf("Accepted = %+v, Rejected = %+v; want only an accepted message", got.Accepted, got.Rejected)
 	}
 }
 
 // TestSearchAcrossNewYear checks that the year is inferred for syslog timestamps, which have none.
 func TestSearchAcrossNewYear(t *testing.T) {
-	inputs := writeLogInput(t, strings.ReplaceAll(sampleLogs["postfix"], "Dec 23", "Dec 31")+"Jan  1 00:00:01 mx1 postfix/smtpd[7]: connect from a.example[198.18.0.1]\n")
-	path := strings.TrimPrefix(inputs[0].ID(), "file:")
+	text := strings.ReplaceAll(sampleLogs["postfix"], "Dec 23", "Dec 31") +
+		"Jan  1 00:00:01 mx1 postfix/smtpd[7]: connect from a.example[198.18.0.1]\n"
+	inputs := writeLogInput(t, text)
+	path := logPath(inputs)
 	written := time.Date(2027, 1, 1, 0, 0, 1, 0, time.Local)
 	if err := os.Chtimes(path, written, written); err != nil {
 		t.Fatal(err)
 	}
+
 	got := Search(t.Context(), inputs, Query{Domain: "partner.example"})
-	if got.Accepted == nil || got.Accepted.Time.Local().Format(time.DateOnly) != "2026-12-31" || got.SearchedSince.Local().Year() != 2026 {
-		t.Errorf("accepted %+v, since %s", got.Accepted, got.SearchedSince)
+
+	if got.Accepted == nil || got.Accepted.Time.Local().Format(time.DateOnly) != "2026-12-31" {
+		t.Errorf("Accepted = %+v, want a message on 2026-12-31", got.Accepted)
+	}
+	if got.SearchedSince.Local().Year() != 2026 {
+		t.Errorf("SearchedSince = %s, want a time in 2026", got.SearchedSince)
 	}
 }
 
@@ -170,30 +241,35 @@ func TestSearchAcrossNewYear(t *testing.T) {
 func TestSearchReportsUnreadableLogs(t *testing.T) {
 	dir := t.TempDir()
 	for _, path := range []string{dir, filepath.Join(dir, "gone.log")} {
-		got := Search(t.Context(), []stream.Input{tail.NewFile(path, tail.FileOptions{})}, Query{Domain: "partner.example"})
+		in := tail.NewFile(path, tail.FileOptions{})
+		got := Search(t.Context(), []stream.Input{in}, Query{Domain: "partner.example"})
 		if len(got.Unsearchable) != 1 {
-			t.Errorf("%s: %+v", path, got)
+			t.Errorf("Search in %s: Unsearchable = %q, want that input", path, got.Unsearchable)
 		}
 	}
 }
 
 func TestSearchReportsTruncatedArchive(t *testing.T) {
 	inputs := writeLogInput(t, sampleLogs["postfix"])
-	archive := reread.LogFiles(inputs)[0] + ".1.bz2"
+	archive := logPath(inputs) + ".1.bz2"
 	if err := os.WriteFile(archive, []byte("BZh91AY"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	got := Search(t.Context(), inputs, Query{Domain: "absent.example"})
 	if got.Complete || len(got.ReadErrors) != 1 || !strings.Contains(got.ReadErrors[0].Error(), archive) {
-		t.Errorf("Complete = %t, ReadErrors = %q; want false and one error about %s", got.Complete, got.ReadErrors, archive)
+		t.Errorf("Complete = %t, ReadErrors = %q; want false and one error about %s",
+			got.Complete, got.ReadErrors, archive)
 	}
 }
 
 func TestSearchDatesContainerLinesByTheirRecords(t *testing.T) {
-	const record = `{"log":"%s 1tPabc-000123-4X <= a@partner.example H=mx.partner.example [192.0.2.10] P=esmtps S=1200\n","stream":"stdout","time":"%s"}` + "\n"
+	const record = `{"log":"%s 1tPabc-000123-4X <= a@partner.example H=mx.partner.example [192.0.2.10] ` +
+		`P=esmtps S=1200\n","stream":"stdout","time":"%s"}` + "\n"
 	want := time.Date(2026, 12, 23, 10, 12, 1, 0, time.UTC)
 	local := want.In(time.FixedZone("", (5*60+45)*60)).Format(time.DateTime)
-	path := reread.LogFiles(writeLogInput(t, fmt.Sprintf(record, local, want.Format(time.RFC3339))))[0]
+	text := fmt.Sprintf(record, local, want.Format(time.RFC3339))
+	path := logPath(writeLogInput(t, text))
 	in := tail.NewFile(path, tail.FileOptions{ParseTimestamp: maillog.New(maillog.Options{}).Timestamp})
 
 	got := Search(t.Context(), []stream.Input{in}, Query{Domain: "partner.example"})

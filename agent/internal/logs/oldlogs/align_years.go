@@ -13,29 +13,32 @@ import (
 // is the oldest.
 func (r *reader) alignYears(logs []*cursor) {
 	var firsts []time.Time
-	for _, l := range logs {
-		if l.firstTime.Year() == r.opts.Year {
-			firsts = append(firsts, l.firstTime)
+	for _, c := range logs {
+		if c.firstTime.Year() == r.opts.Year {
+			firsts = append(firsts, c.firstTime)
 		}
 	}
 	if len(firsts) == 0 {
 		return
 	}
+
 	slices.SortFunc(firsts, time.Time.Compare)
 	start := firsts[0]
 	for i, at := range firsts[1:] {
-		if at.Sub(firsts[i]) > 183*24*time.Hour {
+		const halfYear = 183 * 24 * time.Hour
+		if at.Sub(firsts[i]) > halfYear {
 			start = at
 		}
 	}
+
 	// The parser places timestamps without a year in a twelve-month window that ends one day after ref. Start that
 	// window a day before the earliest timestamp, because log lines are not strictly in order.
 	start = start.AddDate(0, 0, -1)
 	ref := start.AddDate(1, 0, -1).Add(-time.Second)
-	for _, l := range logs {
-		if ref.After(l.RefTime) {
-			l.RefTime = ref
-			r.inspectHead(l)
+	for _, c := range logs {
+		if ref.After(c.RefTime) {
+			c.RefTime = ref
+			r.inspectHead(c)
 		}
 	}
 }

@@ -21,9 +21,12 @@ const (
 	maxHeldEvents = 1 << 14          // events after which a jump counts as permanent
 )
 
+// add passes e on, or holds it back if the log's time has jumped.
 func (f *stepFilter) add(e *maillog.Event) {
 	isDated := !e.Time.IsZero()
-	isNearLast := isDated && (f.last == 0 || max(e.Time.Unix()-f.last, f.last-e.Time.Unix()) < minClockStep)
+	distance := max(e.Time.Unix()-f.last, f.last-e.Time.Unix())
+	isNearLast := isDated && (f.last == 0 || distance < minClockStep)
+
 	switch {
 	case isNearLast && len(f.held) > 0:
 		f.correctHeld(e.Time)
@@ -51,6 +54,7 @@ func (f *stepFilter) correctHeld(returned time.Time) {
 	const slack = time.Minute // lines of different programs are not strictly in order
 	start := time.Unix(f.last, 0)
 	offset := start.Sub(f.held[0].Time)
+
 	fits := true
 	for i := range f.held {
 		if t := f.held[i].Time; !t.IsZero() {
@@ -58,6 +62,7 @@ func (f *stepFilter) correctHeld(returned time.Time) {
 			fits = fits && t.After(start.Add(-slack)) && t.Before(returned.Add(slack))
 		}
 	}
+
 	for i := range f.held {
 		e := &f.held[i]
 		if fits && !e.Time.IsZero() {

@@ -17,7 +17,7 @@ import (
 	"github.com/ulikunitz/xz/lzma"
 )
 
-// errTruncated replaces a decoder's io.ErrUnexpectedEOF, which callers of io.ReadFull would take for the end of the log.
+// errTruncated replaces a decoder's io.ErrUnexpectedEOF, which callers of io.ReadFull would take for the log's end.
 var errTruncated = errors.New("unexpected EOF in compressed data")
 
 // maxWindowSize limits the memory in bytes that a file can make a decoder allocate for its window. It suffices for
@@ -120,6 +120,7 @@ func Decompress(ctx context.Context, r io.Reader, name string) (io.Reader, error
 	if err != nil && err != io.EOF {
 		return nil, err
 	}
+
 	c := detectCompression(name, magic)
 	if c == nil || len(magic) == 0 {
 		return &textReader{r: in, canceled: ctx.Err}, nil
@@ -127,6 +128,7 @@ func Decompress(ctx context.Context, r io.Reader, name string) (io.Reader, error
 	if c.newDecoder == nil {
 		return nil, c.unsupportedError(name)
 	}
+
 	decoder, err := c.newDecoder(in)
 	if errors.Is(err, io.EOF) || isTruncation(err) {
 		return nil, errTruncated
@@ -155,6 +157,7 @@ func (t *textReader) Read(b []byte) (n int, err error) {
 	if t.err != nil {
 		return 0, t.err
 	}
+
 	n, t.err = t.r.Read(b)
 	if isTruncation(t.err) {
 		t.err = errTruncated

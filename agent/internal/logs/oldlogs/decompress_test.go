@@ -34,9 +34,11 @@ func TestReadDecompressesWithoutOtherPrograms(t *testing.T) {
 		text := logText(1, 2, 3)
 		archive := compress(t, c.name, text)
 		t.Setenv("PATH", "")
+
 		for _, name := range []string{"log" + c.ext, "log.gz", "log"} {
 			checkRead(t, Options{Files: []string{writeLog(t, t.TempDir(), name, archive, 1)}}, text)
 		}
+
 		if c.name != "lzma" { // lzma files cannot be concatenated
 			archive += archive
 			text += text
@@ -54,7 +56,8 @@ func TestDecompressReportsTruncationAtEveryOffset(t *testing.T) {
 				_, err = io.Copy(io.Discard, text)
 			}
 			if err == nil || errors.Is(err, io.ErrUnexpectedEOF) {
-				t.Errorf("decompressing %d of %d bytes returned %v, want an error about the archive", n, len(archive), err)
+				t.Errorf("decompressing %d of %d bytes returned %v, want an error about the archive",
+					n, len(archive), err)
 			}
 		}
 	})

@@ -13,32 +13,36 @@ const minCachedDirEntries = 200
 // minCachedDirAge is two ticks of the clock that the kernel uses for file timestamps.
 const minCachedDirAge = 20 * time.Millisecond
 
+// dirCache holds the listing of the last large directory that ReadDir has read.
 var dirCache struct {
-	mu  sync.Mutex
-	dir string // path of the cached directory
-	at  time.Time
-	all []os.DirEntry
+	mu      sync.Mutex
+	dir     string
+	modTime time.Time
+	entries []os.DirEntry
 }
 
 // ReadDir is like os.ReadDir but caches the last large directory. The cache is validated by the directory's
 // modification time, which changes when files are created, renamed or removed.
 func ReadDir(dir string) ([]os.DirEntry, error) {
-	k := &dirCache
-	k.mu.Lock()
-	defer k.mu.Unlock()
+	dirCache.mu.Lock()
+	defer dirCache.mu.Unlock()
+
 	before, err := os.Stat(dir)
 	if err != nil {
 		return nil, err
 	}
-	if k.dir == dir && k.at.Equal(before.ModTime()) {
-		return k.all, nil
+	if dirCache.dir == dir && dirCache.modTime.Equal(before.ModTime()) {
+		return dirCache.entries, nil
 	}
-	started := time.Now()
-	all, err := os.ReadDir(dir)
+
 	// A recently modified directory is not cached, because a further change within the same clock tick would go
 	// unnoticed.
-	if age := started.Sub(before.ModTime()); err == nil && len(all) >= minCachedDirEntries && age > minCachedDirAge {
-		k.dir, k.at, k.all = dir, before.ModTime(), all
+	age := time.Since(before.ModTime())
+	entries, err := os.ReadDir(dir)
+	if err == nil && len(entries) >= minCachedDirEntries && age > minCachedDirAge {
+		dirCache.dir = dir
+		dirCache.modTime = before.ModTime()
+		dirCache.entries = entries
 	}
-	return all, err
+	return entries, err
 }

@@ -34,6 +34,7 @@ func startEventQueue(onEvent func(*maillog.Event)) *eventQueue {
 		q.free <- make([]maillog.Event, 0, batchSize)
 	}
 	q.batch = <-q.free
+
 	go func() {
 		defer close(q.done)
 		for batch := range q.full {
@@ -60,6 +61,7 @@ func (q *eventQueue) submit() {
 	e := q.next()
 	e.Login = bytes.Clone(e.Login)
 	e.DNSBLZone = bytes.Clone(e.DNSBLZone)
+
 	q.batch = q.batch[:len(q.batch)+1]
 	if len(q.batch) == batchSize {
 		q.full <- q.batch
@@ -67,8 +69,8 @@ func (q *eventQueue) submit() {
 	}
 }
 
-// drain waits until the other goroutine is idle, and reports whether it has handled all events. It holds some back after
-// a jump in time.
+// drain waits until the other goroutine is idle, and reports whether it has handled all events. It holds some back
+// after a jump in time.
 func (q *eventQueue) drain() bool {
 	q.full <- q.batch
 

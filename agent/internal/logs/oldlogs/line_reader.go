@@ -19,10 +19,11 @@ const (
 type lineReader struct {
 	freeChunks, fullChunks chan *lineChunk
 	quit, done             chan struct{}
-	chunk                  *lineChunk // chunk from which lines are currently returned
-	lineIndex              int        // index of the next line in the chunk
-	offset                 int        // offset of the next line in the chunk
-	err                    error      // io.EOF or the read error to return after the last line
+
+	chunk     *lineChunk // chunk from which lines are currently returned
+	lineIndex int        // index of the next line in the chunk
+	offset    int        // offset of the next line in the chunk
+	err       error      // io.EOF or the read error to return after the last line
 }
 
 // A lineChunk is a buffer of complete lines.
@@ -35,38 +36,40 @@ type lineChunk struct {
 
 // newLineReader starts reading r in the background. The caller must not read from r afterwards.
 func newLineReader(r io.Reader) *lineReader {
-	l := &lineReader{
+	lr := &lineReader{
 		freeChunks: make(chan *lineChunk, numChunks),
 		fullChunks: make(chan *lineChunk, numChunks),
 		quit:       make(chan struct{}),
 		done:       make(chan struct{}),
 	}
 	for range numChunks {
-		l.freeChunks <- &lineChunk{buf: make([]byte, chunkSize)}
+		lr.freeChunks <- &lineChunk{buf: make([]byte, chunkSize)}
 	}
-	go l.readLoop(r)
-	return l
+	go lr.readLoop(r)
+	return lr
 }
 
 // next returns the next line without its line terminator, truncated to maxLineLength bytes. The line is valid until the
 // next call. After the last line, next returns io.EOF or the error that ended the stream.
-func (l *lineReader) next() ([]byte, error) {
-	for l.chunk == nil || l.lineIndex == len(l.chunk.lineEnds) {
-		if l.err != nil {
-			return nil, l.err
+func (lr *lineReader) next() ([]byte, error) {
+	for lr.chunk == nil || lr.lineIndex == len(lr.chunk.lineEnds) {
+		if lr.err != nil {
+			return nil, lr.err
 		}
-		if l.chunk != nil {
-			l.freeChunks <- l.chunk
+		if lr.chunk != nil {
+			lr.freeChunks <- lr.chunk
 		}
-		l.chunk = <-l.fullChunks
-		l.lineIndex = 0
-		l.offset = l.chunk.firstOffset
-		l.err = l.chunk.err
+		lr.chunk = <-lr.fullChunks
+		lr.lineIndex = 0
+		lr.offset = lr.chunk.firstOffset
+		lr.err = lr.chunk.err
 	}
-	end := int(l.chunk.lineEnds[l.lineIndex])
-	line := l.chunk.buf[l.offset:end]
-	l.offset = end + 1
-	l.lineIndex++
+
+	end := int(lr.chunk.lineEnds[lr.lineIndex])
+	line := lr.chunk.buf[lr.offset:end]
+	lr.offset = end + 1
+	lr.lineIndex++
+
 	if n := len(line); n > 0 && line[n-1] == '\r' {
 		line = line[:n-1]
 	}
@@ -74,23 +77,25 @@ func (l *lineReader) next() ([]byte, error) {
 }
 
 // close stops the reader. A read in progress may continue; the done channel is closed when it has returned.
-func (l *lineReader) close() { close(l.quit) }
+func (lr *lineReader) close() { close(lr.quit) }
 
-func (l *lineReader) readLoop(r io.Reader) {
-	defer close(l.done)
+func (lr *lineReader) readLoop(r io.Reader) {
+	defer close(lr.done)
 	var rest []byte // start of a line that continues in the next chunk
 	skip := false   // whether the remainder of an overlong line is being skipped
+
 	for {
 		var chunk *lineChunk
 		select {
-		case chunk = <-l.freeChunks:
-		case <-l.quit:
+		case chunk = <-lr.freeChunks:
+		case <-lr.quit:
 			return
 		}
+
 		rest, skip = chunk.fill(r, rest, skip)
 		select {
-		case l.fullChunks <- chunk:
-		case <-l.quit:
+		case lr.fullChunks <- chunk:
+		case <-lr.quit:
 			return
 		}
 		if chunk.err != nil {
@@ -105,15 +110,18 @@ func (l *lineReader) readLoop(r io.Reader) {
 func (c *lineChunk) fill(r io.Reader, rest []byte, skip bool) ([]byte, bool) {
 	c.firstOffset = 0
 	c.err = nil
+
 	// Collect the offsets in a local variable and assign c.lineEnds only once, to avoid false sharing with the parser
 	// goroutine.
 	ends := c.lineEnds[:0]
 	filled := copy(c.buf, rest)
 	scanned := filled // bytes before this offset have been searched for newlines
+
 	for len(ends) == 0 && c.err == nil {
 		var n int
 		n, c.err = r.Read(c.buf[filled:])
-		for filled += n; ; {
+		filled += n
+		for {
 			i := bytes.IndexByte(c.buf[scanned:filled], '\n')
 			if i < 0 {
 				scanned = filled
@@ -127,6 +135,7 @@ func (c *lineChunk) fill(r io.Reader, rest []byte, skip bool) ([]byte, bool) {
 				ends = append(ends, int32(scanned-1))
 			}
 		}
+
 		switch {
 		case skip:
 			filled, scanned = 0, 0
@@ -139,6 +148,7 @@ func (c *lineChunk) fill(r io.Reader, rest []byte, skip bool) ([]byte, bool) {
 			return nil, true
 		}
 	}
+
 	rest = c.buf[c.firstOffset:filled]
 	if n := len(ends); n > 0 {
 		rest = c.buf[ends[n-1]+1 : filled]

@@ -10,19 +10,41 @@ import (
 
 // shortReader returns its bytes in reads of random size, followed by err.
 type shortReader struct {
-	b   []byte
-	r   *rand.Rand
-	max int
-	err error
+	data    []byte
+	rnd     *rand.Rand
+	maxRead int
+	err     error
 }
 
-func (d *shortReader) Read(p []byte) (int, error) {
-	n := copy(p[:min(len(p), d.r.IntN(d.max)+1)], d.b)
-	d.b = d.b[n:]
-	if len(d.b) == 0 && (n == 0 || d.r.IntN(2) == 0) {
-		return n, d.err
+func (r *shortReader) Read(p []byte) (int, error) {
+	size := min(len(p), r.rnd.IntN(r.maxRead)+1)
+	n := copy(p[:size], r.data)
+	r.data = r.data[n:]
+	if len(r.data) == 0 && (n == 0 || r.rnd.IntN(2) == 0) {
+		return n, r.err
 	}
 	return n, nil
+}
+
+// randomLines returns short and overlong lines with various line ends.
+func randomLines(rnd *rand.Rand) (text []byte) {
+	limits := []int{
+		0, 1, 100, maxLineLength, maxLineLength + 1, chunkSize - 1, chunkSize, chunkSize + 1, 2*chunkSize + 7,
+	}
+	lineEnds := []string{"\n", "\r\n", "\r\r\n"}
+
+	for range rnd.IntN(40) {
+		n := rnd.IntN(200)
+		if rnd.IntN(8) == 0 {
+			n = max(0, limits[rnd.IntN(len(limits))]+rnd.IntN(3)-1)
+		}
+		text = append(text, bytes.Repeat([]byte{byte('a' + rnd.IntN(26))}, n)...)
+		text = append(text, lineEnds[rnd.IntN(3)]...)
+	}
+	if rnd.IntN(2) == 0 {
+		text = append(text, "a last line\r"...)
+	}
+	return text
 }
 
 // TestLineReaderHandlesAnyReadSize checks that the lines do not depend on the size of the reads, for short and overlong
@@ -30,20 +52,9 @@ func (d *shortReader) Read(p []byte) (int, error) {
 func TestLineReaderHandlesAnyReadSize(t *testing.T) {
 	broken := errors.New("broken")
 	for seed := range uint64(60) {
-		r := rand.New(rand.NewPCG(seed, 1))
-		var text []byte
-		lengths := []int{0, 1, 100, maxLineLength, maxLineLength + 1, chunkSize - 1, chunkSize, chunkSize + 1, 2*chunkSize + 7}
-		for range r.IntN(40) {
-			n := r.IntN(200)
-			if r.IntN(8) == 0 {
-				n = max(0, lengths[r.IntN(len(lengths))]+r.IntN(3)-1)
-			}
-			line := bytes.Repeat([]byte{byte('a' + r.IntN(26))}, n)
-			text = append(append(text, line...), []string{"\n", "\r\n", "\r\r\n"}[r.IntN(3)]...)
-		}
-		if r.IntN(2) == 0 {
-			text = append(text, "a last line\r"...)
-		}
+		rnd := rand.New(rand.NewPCG(seed, 1))
+		text := randomLines(rnd)
+
 		var want [][]byte
 		for line := range bytes.Lines(text) {
 			line = bytes.TrimSuffix(line, []byte("\n"))
@@ -56,32 +67,35 @@ func TestLineReaderHandlesAnyReadSize(t *testing.T) {
 		if end == broken {
 			want = want[:bytes.Count(text, []byte("\n"))] // an incomplete last line is discarded
 		}
-		l := newLineReader(&shortReader{text, r, []int{1, 100, 1 << 20}[r.IntN(3)] * (1 + len(text)/2000), end})
-		for i := 0; ; i++ {
-			line, err := l.next()
-			if err != nil {
-				if _, again := l.next(); err != end || again != end || i != len(want) || line != nil {
-					t.Errorf("seed %d: %d lines of %d, then %v and %v", seed, i, len(want), err, again)
-				}
-				break
-			}
-			if i >= len(want) || !bytes.Equal(line, want[i]) {
-				t.Fatalf("seed %d, line %d: %d bytes, %.20q", seed, i, len(line), line)
+
+		maxRead := []int{1, 100, 1 << 20}[rnd.IntN(3)] * (1 + len(text)/2000)
+		lines := newLineReader(&shortReader{text, rnd, maxRead, end})
+		for i, wantLine := range want {
+			if line, err := lines.next(); err != nil || !bytes.Equal(line, wantLine) {
+				t.Fatalf("seed %d, line %d: got %.20q (%d bytes), %v; want %.20q (%d bytes)",
+					seed, i, line, len(line), err, wantLine, len(wantLine))
 			}
 		}
-		<-l.done
+		for range 2 { // the error is repeated
+			if line, err := lines.next(); line != nil || err != end {
+				t.Fatalf("seed %d: got %.20q, %v after the last line; want %v", seed, line, err, end)
+			}
+		}
+		<-lines.done
 	}
 }
 
 func TestLineReaderCloseStopsGoroutine(t *testing.T) {
 	for read := range 3 {
-		l := newLineReader(&shortReader{bytes.Repeat([]byte("line\n"), 1<<20), rand.New(rand.NewPCG(1, 1)), 1 << 20, io.EOF})
+		text := bytes.Repeat([]byte("line\n"), 1<<20)
+		lines := newLineReader(&shortReader{text, rand.New(rand.NewPCG(1, 1)), 1 << 20, io.EOF})
 		for range read {
-			if line, err := l.next(); err != nil || string(line) != "line" {
-				t.Fatalf("%q, %v", line, err)
+			if line, err := lines.next(); err != nil || string(line) != "line" {
+				t.Fatalf("next() = %q, %v; want \"line\"", line, err)
 			}
 		}
-		l.close()
-		<-l.done
+
+		lines.close()
+		<-lines.done
 	}
 }

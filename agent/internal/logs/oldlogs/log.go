@@ -28,9 +28,10 @@ type Log struct {
 	info   os.FileInfo       // nil unless the log is a regular file, which standard input may be too
 	closer io.Closer         // may be nil
 
-	openText   func() (io.Reader, error)
-	onRead     func(n int) // may be nil
-	maxBytes   int64       // limits the decompressed text unless it is 0
+	openText func() (io.Reader, error)
+	onRead   func(n int) // may be nil
+	maxBytes int64       // limits the decompressed text unless it is 0
+
 	lines      *lineReader // nil until the first line is read
 	lineNumber int         // number of the last line read
 	lineRef    time.Time   // reference time for the last line read
@@ -46,6 +47,7 @@ func (l *Log) readHead(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	head, _ := text.Peek(headSize) // an error recurs when the log is read
 	l.Head = bytes.Clone(head)
 	if l.file == nil {
@@ -67,10 +69,12 @@ func (l *Log) decode(ctx context.Context) (*bufio.Reader, error) {
 			name = "" // ignore the extension of a file that was decompressed without being renamed
 		}
 	}
+
 	decompressed, err := Decompress(ctx, progressReader{raw, l}, name)
 	if err != nil {
 		return nil, err
 	}
+
 	text := bufio.NewReaderSize(decompressed, headSize)
 	head, _ := text.Peek(headSize) // the next read returns an error again
 	if bytes.IndexByte(head, '\n') < 0 && hasInnerCR(head) {
@@ -141,6 +145,7 @@ func (l *Log) Next() ([]byte, error) {
 		}
 		l.lines = newLineReader(text)
 	}
+
 	line, err := l.lines.next()
 	switch err {
 	case nil:
@@ -181,6 +186,7 @@ func (l *Log) Close() {
 			<-l.lines.done
 		}
 	}
+
 	l.closer = nil
 	l.lines = nil
 	l.openText = nil

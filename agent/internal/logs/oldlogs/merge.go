@@ -11,30 +11,33 @@ import (
 // A cursor is a log with its position in the merge.
 type cursor struct {
 	*Log
-	firstTime  time.Time // first timestamp in the log's head, or zero
-	line       []byte    // line that has been read but not parsed, if hasLine is true
-	hasLine    bool
-	lineTime   time.Time // latest timestamp up to and including line
-	position   *Position
+	firstTime time.Time // first timestamp in the log's head, or zero
+	position  *Position
+
+	line     []byte // line that has been read but not parsed, if hasLine is true
+	hasLine  bool
+	lineTime time.Time // latest timestamp up to and including line
+
 	notedCR    bool    // a CR within a line has been reported
 	notedSkips []error // reasons for skipped records that have been reported
 }
 
 // inspectHead detects the wrapper of a log and sets its firstTime field.
-func (r *reader) inspectHead(l *cursor) {
-	l.DetectWrapper(r.opts.Parser, r.opts.MTA)
-	needsTime := r.opts.Year != 0 || len(r.opts.Files) > 1 && l.Name != "-"
-	if !needsTime {
+func (r *reader) inspectHead(c *cursor) {
+	c.DetectWrapper(r.opts.Parser, r.opts.MTA)
+	needsSorting := len(r.opts.Files) > 1 && c.Name != "-"
+	if r.opts.Year == 0 && !needsSorting {
 		return
 	}
-	for line := range bytes.Lines(l.Head) {
-		line = l.unwrap(bytes.TrimRight(line, "\r\n"))
-		if at, ok := r.opts.Parser.Timestamp(line, l.lineRef); ok {
-			l.firstTime = at
+
+	for line := range bytes.Lines(c.Head) {
+		line = c.unwrap(bytes.TrimRight(line, "\r\n"))
+		if at, ok := r.opts.Parser.Timestamp(line, c.lineRef); ok {
+			c.firstTime = at
 			break
 		}
 	}
-	l.DetectWrapper(r.opts.Parser, r.opts.MTA) // the previous Unwrapper may hold a partial line
+	c.DetectWrapper(r.opts.Parser, r.opts.MTA) // the previous Unwrapper may hold a partial line
 }
 
 // compareFirstTimes orders logs by their first timestamp. Logs without one come last.
@@ -54,22 +57,26 @@ func (r *reader) merge(ctx context.Context, waiting []*cursor) error {
 			active = append(active, waiting[0])
 			waiting = waiting[1:]
 		}
+
 		nextIsDated := len(waiting) > 0 && !waiting[0].firstTime.IsZero()
-		l, err := r.oldest(active, nextIsDated || len(active) > 1)
+		c, err := r.oldest(active, nextIsDated || len(active) > 1)
 		switch {
 		case err != nil:
 			if err != io.EOF && !r.tolerate(ctx, err) {
 				return err
 			}
-			l.Close()
-			active = slices.DeleteFunc(active, func(other *cursor) bool { return other == l })
-		case nextIsDated && !l.lineTime.Before(waiting[0].firstTime):
+			c.Close()
+			active = slices.DeleteFunc(active, func(other *cursor) bool { return other == c })
+		case nextIsDated && !c.lineTime.Before(waiting[0].firstTime):
 			active = append(active, waiting[0])
 			waiting = waiting[1:]
 		default:
-			l.hasLine = false
-			r.parseLine(l)
-			if r.opts.OnProgress != nil && r.lineCount%progressInterval == 0 && r.events.drain() {
+			c.hasLine = false
+			r.parseLine(c)
+			if r.opts.OnProgress == nil || r.lineCount%progressInterval != 0 {
+				continue
+			}
+			if r.events.drain() {
 				r.reportProgress()
 			}
 		}
@@ -81,21 +88,22 @@ func (r *reader) merge(ctx context.Context, waiting []*cursor) error {
 // that log with io.EOF or the read error. Timestamps are parsed only if needsTime is true. A line with a missing or
 // out-of-order timestamp gets the time of the previous line.
 func (r *reader) oldest(logs []*cursor, needsTime bool) (oldest *cursor, err error) {
-	for _, l := range logs {
-		if !l.hasLine {
-			l.line, err = l.Next()
+	for _, c := range logs {
+		if !c.hasLine {
+			c.line, err = c.Next()
 			if err != nil {
-				return l, err
+				return c, err
 			}
-			l.hasLine = true
+			c.hasLine = true
 			if needsTime {
-				if at, ok := r.opts.Parser.Timestamp(l.line, l.lineRef); ok && at.After(l.lineTime) {
-					l.lineTime = at
+				if at, ok := r.opts.Parser.Timestamp(c.line, c.lineRef); ok && at.After(c.lineTime) {
+					c.lineTime = at
 				}
 			}
 		}
-		if oldest == nil || l.lineTime.Before(oldest.lineTime) {
-			oldest = l
+
+		if oldest == nil || c.lineTime.Before(oldest.lineTime) {
+			oldest = c
 		}
 	}
 	return oldest, nil

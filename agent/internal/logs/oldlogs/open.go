@@ -34,6 +34,7 @@ func (o *Opener) Open(ctx context.Context, name string) (*Log, error) {
 	if err := o.openRaw(l); err != nil {
 		return nil, err
 	}
+
 	if l.info != nil {
 		l.RefTime = l.info.ModTime()
 	}
@@ -41,6 +42,7 @@ func (o *Opener) Open(ctx context.Context, name string) (*Log, error) {
 		// Timestamps without a year are placed up to one day after RefTime, so December 30 puts all of them in o.Year.
 		l.RefTime = time.Date(o.Year, 12, 30, 23, 59, 59, 0, time.Local)
 	}
+
 	if err := l.readHead(ctx); err != nil {
 		l.Close()
 		return nil, fmt.Errorf("cannot read %s: %w", name, err)
@@ -65,9 +67,11 @@ func (o *Opener) openRaw(l *Log) error {
 // openFile opens standard input or a file of any type.
 func (o *Opener) openFile(l *Log) error {
 	if l.Name == "-" && o.Stdin != nil {
-		l.stream, l.info = o.Stdin, regularFileInfo(o.Stdin)
+		l.stream = o.Stdin
+		l.info = regularFileInfo(o.Stdin)
 		return nil
 	}
+
 	f, err := os.Open(l.Name)
 	if err != nil {
 		return err

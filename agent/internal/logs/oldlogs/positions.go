@@ -19,6 +19,11 @@ const progressInterval = 4096
 
 func headSum(head []byte) uint64 { return crc64.Checksum(head, crc64.MakeTable(crc64.ECMA)) }
 
+// belongsTo reports whether p is a position in a log that starts with head.
+func (p Position) belongsTo(head []byte) bool {
+	return p.HeadSize > 0 && p.HeadSize <= len(head) && headSum(head[:p.HeadSize]) == p.HeadSum
+}
+
 // assignPositions gives each log its position from Options.Resume, or else a new one.
 func (r *reader) assignPositions(logs []*cursor) {
 	// The whole text of one log can be the start of another, so the longest heads are matched first.
@@ -26,18 +31,16 @@ func (r *reader) assignPositions(logs []*cursor) {
 	slices.SortStableFunc(resume, func(a, b Position) int { return cmp.Compare(b.HeadSize, a.HeadSize) })
 	for _, p := range resume {
 		r.positions = append(r.positions, &p)
-		i := slices.IndexFunc(logs, func(l *cursor) bool {
-			return l.position == nil && p.HeadSize > 0 && p.HeadSize <= len(l.Head) && headSum(l.Head[:p.HeadSize]) == p.HeadSum
-		})
+		i := slices.IndexFunc(logs, func(c *cursor) bool { return c.position == nil && p.belongsTo(c.Head) })
 		if i >= 0 {
 			logs[i].position = &p
 		}
 	}
 
-	for _, l := range logs {
-		if l.position == nil {
-			l.position = &Position{HeadSize: len(l.Head), HeadSum: headSum(l.Head)}
-			r.positions = append(r.positions, l.position)
+	for _, c := range logs {
+		if c.position == nil {
+			c.position = &Position{HeadSize: len(c.Head), HeadSum: headSum(c.Head)}
+			r.positions = append(r.positions, c.position)
 		}
 	}
 }

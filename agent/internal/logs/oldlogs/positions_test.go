@@ -22,7 +22,8 @@ func heldFailures(network, n int) string {
 		if i == 3000 {
 			at = at.AddDate(0, 0, 3)
 		}
-		fmt.Fprintf(&b, "%s mx1 dovecot: auth: passwd-file(u%d,198.%d.%d.%d): Password mismatch\n", at.Format(time.RFC3339), i, network, i/256, i%256)
+		fmt.Fprintf(&b, "%s mx1 dovecot: auth: passwd-file(u%d,198.%d.%d.%d): Password mismatch\n",
+			at.Format(time.RFC3339), i, network, i/256, i%256)
 	}
 	return b.String()
 }
@@ -33,8 +34,11 @@ type progressReport struct {
 	events    int
 }
 
-// readFailures returns the sources of the failed logins in the logs. It cancels Read at line cancelAt, unless that is 0.
-func readFailures(t *testing.T, files []string, resume []Position, cancelAt int) (sources []string, reports []progressReport) {
+// readFailures returns the sources of the failed logins in the logs. It cancels Read at line cancelAt, unless that is
+// zero.
+func readFailures(
+	t *testing.T, files []string, resume []Position, cancelAt int,
+) (sources []string, reports []progressReport) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -53,7 +57,7 @@ func readFailures(t *testing.T, files []string, resume []Position, cancelAt int)
 		OnProgress: func(p []Position) { reports = append(reports, progressReport{p, len(sources)}) },
 	})
 	if (err != nil) != (cancelAt > 0) {
-		t.Fatalf("Read returned %v when canceled at line %d", err, cancelAt)
+		t.Fatalf("Read returned %v when canceled at line %d, want an error exactly if that is not 0", err, cancelAt)
 	}
 	return sources, reports
 }
@@ -64,17 +68,20 @@ func TestResumedReadPassesEachEventOnce(t *testing.T) {
 	long := heldFailures(18, longLines)
 	short := heldFailures(19, shortLines)
 	files := []string{writeLog(t, dir, "a.1", long, 9), writeLog(t, dir, "b.1", short, 9)}
+
 	all, reports := readFailures(t, files, nil, 0)
 	if len(all) != longLines+shortLines || len(reports) < 2 {
 		t.Fatalf("got %d events and %d reports, want %d and several", len(all), len(reports), longLines+shortLines)
 	}
 
+	// A canceled Read reports all events that it has passed on.
 	early, earlyReports := readFailures(t, files, nil, 1)
 	last := earlyReports[len(earlyReports)-1]
 	if last.events != len(early) {
 		t.Errorf("the last report of a canceled Read follows %d events, want all %d", last.events, len(early))
 	}
 
+	// Read resumes at every report, even if the logs have been renamed and compressed.
 	must(t, os.Rename(files[0], files[0]+"0"))
 	rotated := []string{files[0] + "0", writeLog(t, dir, "b.2.gz", compress(t, "gzip", short), 9)}
 	for _, report := range append(reports, last) {

@@ -19,11 +19,14 @@ type Options struct {
 	Files  []string // names of the logs, in any order
 	Parser *maillog.Parser
 	MTA    maillog.MTA
+
 	// Discovered means that Files comes from a directory listing, after which the logs may have been rotated. A missing
 	// file then causes only a note, and a file that is found under two names is read once.
 	Discovered bool
+
 	// MaxBytes limits the total size of the decompressed text, unless it is 0. The newest files are preferred.
 	MaxBytes int64
+
 	// Resume holds the last positions that OnProgress received in an earlier call of Read. The lines up to them are
 	// parsed for the parser's state, but are not passed to OnLine and OnEvent again.
 	Resume []Position
@@ -32,18 +35,24 @@ type Options struct {
 	// pass the event to OnEvent. The Line is valid only during the call. If the parser has held the event, OnLine is
 	// called again when it is released, with the file and number of a later line.
 	OnLine func(*Line) bool
+
 	// OnEvent is called for each event, in order, in a second goroutine. The times of events that were logged while the
 	// clock was briefly wrong have been corrected. The Event is valid only during the call.
 	OnEvent func(*maillog.Event)
+
 	// OnError is called for each log that cannot be read to its end, and Read continues with the other logs. If OnError
 	// is nil, Read returns the first such error.
 	OnError func(error)
+
 	// OnNote receives messages for the operator, for example about a log that exceeds MaxBytes.
 	OnNote func(text string)
+
 	// OnStart is called before the first line, with the logs in chronological order and their total size on disk.
 	OnStart func(names []string, size int64)
+
 	// OnRead is called after n bytes have been read from disk, possibly in several goroutines at once.
 	OnRead func(n int)
+
 	// OnProgress is called every few thousand lines, and when Read fails after OnStart. Exactly the lines up to the
 	// positions have then been passed to OnLine and OnEvent, and neither callback runs until OnProgress returns.
 	OnProgress func([]Position)
@@ -59,9 +68,10 @@ type Line struct {
 
 // reader holds the state of one call of Read.
 type reader struct {
-	opts      Options
-	opened    []*cursor
-	events    *eventQueue
+	opts   Options
+	opened []*cursor
+	events *eventQueue
+
 	current   *cursor // log of the last parsed line
 	line      Line    // argument of OnLine, reused for each line
 	isRepeat  bool    // an earlier call of Read has passed the current line to the callbacks
@@ -72,26 +82,29 @@ type reader struct {
 // Read parses logs in chronological order and returns the number of lines. Rotated logs are read in sequence, oldest
 // first. Logs that cover the same period, such as those of Postfix and Dovecot, are merged line by line. If ctx is done
 // before the last line, the error wraps ctx.Err(). Read returns after the last call of OnEvent.
-func Read(ctx context.Context, o Options) (lines int, err error) {
-	r := &reader{opts: o}
+func Read(ctx context.Context, opts Options) (lines int, err error) {
+	r := &reader{opts: opts}
 	defer func() {
-		for _, l := range r.opened {
-			l.Close()
+		for _, c := range r.opened {
+			c.Close()
 		}
 	}()
-	for _, name := range o.Files {
+
+	for _, name := range opts.Files {
 		if err := r.open(ctx, name); err != nil && !r.tolerate(ctx, err) {
 			return 0, err
 		}
 	}
+
 	logs := r.opened
-	if o.MaxBytes > 0 {
+	if opts.MaxBytes > 0 {
 		logs = r.limitSize(ctx, logs)
 	}
 	if err := ctx.Err(); err != nil {
 		return 0, err
 	}
-	if o.Year != 0 {
+
+	if opts.Year != 0 {
 		r.alignYears(logs)
 	}
 	slices.SortStableFunc(logs, compareFirstTimes)
@@ -99,14 +112,14 @@ func Read(ctx context.Context, o Options) (lines int, err error) {
 	r.startProgress(logs)
 
 	err = r.parseAll(ctx, logs)
-	if err != nil && o.OnProgress != nil {
+	if err != nil && opts.OnProgress != nil {
 		r.reportProgress()
 	}
 	return r.lineCount, err
 }
 
-// parseAll parses the logs, and waits until their events have been handled. After an error it leaves out the events that
-// the parser still holds, because a resumed Read gets them again.
+// parseAll parses the logs, and waits until their events have been handled. After an error it leaves out the events
+// that the parser still holds, because a resumed Read gets them again.
 func (r *reader) parseAll(ctx context.Context, logs []*cursor) error {
 	r.events = startEventQueue(r.opts.OnEvent)
 	defer r.events.close()
@@ -128,6 +141,7 @@ func (r *reader) open(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+
 	isSameFile := func(other *cursor) bool { return os.SameFile(log.info, other.info) }
 	if r.opts.Discovered && slices.ContainsFunc(r.opened, isSameFile) {
 		log.Close()
@@ -137,9 +151,10 @@ func (r *reader) open(ctx context.Context, name string) error {
 		log.Close()
 		return err
 	}
-	l := &cursor{Log: log}
-	r.inspectHead(l)
-	r.opened = append(r.opened, l)
+
+	c := &cursor{Log: log}
+	r.inspectHead(c)
+	r.opened = append(r.opened, c)
 	return nil
 }
 
@@ -147,11 +162,11 @@ func (r *reader) open(ctx context.Context, name string) error {
 func (r *reader) startProgress(logs []*cursor) {
 	var names []string
 	var size int64
-	for _, l := range logs {
-		l.onRead = r.opts.OnRead
-		names = append(names, l.Name)
-		if l.info != nil {
-			size += l.info.Size()
+	for _, c := range logs {
+		c.onRead = r.opts.OnRead
+		names = append(names, c.Name)
+		if c.info != nil {
+			size += c.info.Size()
 		}
 	}
 	if r.opts.OnStart != nil {
@@ -159,41 +174,49 @@ func (r *reader) startProgress(logs []*cursor) {
 	}
 }
 
-// parseLine parses l.line and passes it to the callbacks.
-func (r *reader) parseLine(l *cursor) {
+// parseLine parses c.line and passes it to the callbacks.
+func (r *reader) parseLine(c *cursor) {
 	r.lineCount++
-	r.isRepeat = l.lineNumber <= l.position.Lines
-	l.position.Lines = max(l.position.Lines, l.lineNumber)
+	r.isRepeat = c.lineNumber <= c.position.Lines
+	c.position.Lines = max(c.position.Lines, c.lineNumber)
 
-	if r.current != l {
-		r.current = l
-		r.line.File = l.Name
-		r.opts.Parser.SwitchLog(l.Name, r.opts.MTA)
+	if r.current != c {
+		r.current = c
+		r.line.File = c.Name
+		r.opts.Parser.SwitchLog(c.Name, r.opts.MTA)
 	}
-	if !l.notedCR && hasInnerCR(l.line) {
-		l.notedCR = true
-		r.notef("%s, line %d: a carriage return (CR) without a line feed does not end a line here; "+
-			`if it should, convert the log with: tr '\r' '\n'`, l.Name, l.lineNumber)
-	}
-	if l.skipped != nil && l.skipped != record.ErrNoLine && !slices.Contains(l.notedSkips, l.skipped) {
-		l.notedSkips = append(l.notedSkips, l.skipped)
-		r.notef("%s, line %d: %v", l.Name, l.lineNumber, l.skipped)
-	}
+	r.noteProblems(c)
 
 	for r.opts.Parser.HasHeldEvents() {
 		e := r.events.next()
-		held := r.opts.Parser.ReleaseBefore(l.line, l.lineRef, e)
+		held := r.opts.Parser.ReleaseBefore(c.line, c.lineRef, e)
 		if held == nil {
 			break
 		}
 		r.deliver(held, e)
 	}
+
 	e := r.events.next()
-	if !r.opts.Parser.Parse(l.line, l.lineRef, e) {
+	if !r.opts.Parser.Parse(c.line, c.lineRef, e) {
 		e = nil
 	}
-	r.line.Number = l.lineNumber
-	r.deliver(l.line, e)
+	r.line.Number = c.lineNumber
+	r.deliver(c.line, e)
+}
+
+// noteProblems sends a note for the first line of a log that has an inner CR, and for each new reason to skip a record.
+func (r *reader) noteProblems(c *cursor) {
+	if !c.notedCR && hasInnerCR(c.line) {
+		c.notedCR = true
+		r.notef("%s, line %d: a carriage return (CR) without a line feed does not end a line here; "+
+			`if it should, convert the log with: tr '\r' '\n'`, c.Name, c.lineNumber)
+	}
+
+	isSkipped := c.skipped != nil && c.skipped != record.ErrNoLine
+	if isSkipped && !slices.Contains(c.notedSkips, c.skipped) {
+		c.notedSkips = append(c.notedSkips, c.skipped)
+		r.notef("%s, line %d: %v", c.Name, c.lineNumber, c.skipped)
+	}
 }
 
 // releaseAll passes the events that the parser still holds to the callbacks.
@@ -201,14 +224,20 @@ func (r *reader) releaseAll() {
 	r.isRepeat = false
 	for r.opts.Parser.HasHeldEvents() {
 		e := r.events.next()
-		r.deliver(r.opts.Parser.ReleaseAt(time.Time{}, e), e)
+		held := r.opts.Parser.ReleaseAt(time.Time{}, e)
+		r.deliver(held, e)
 	}
 }
 
 // deliver passes a line to the callbacks. Its event e is nil or the result of r.events.next.
 func (r *reader) deliver(text []byte, e *maillog.Event) {
-	r.line.Text, r.line.Event = text, e
-	if r.isRepeat || r.opts.OnLine != nil && !r.opts.OnLine(&r.line) {
+	if r.isRepeat {
+		return
+	}
+
+	r.line.Text = text
+	r.line.Event = e
+	if r.opts.OnLine != nil && !r.opts.OnLine(&r.line) {
 		return
 	}
 	if e != nil && r.opts.OnEvent != nil {

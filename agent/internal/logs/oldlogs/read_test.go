@@ -71,12 +71,14 @@ func TestReadContinuesAfterUnreadableLogs(t *testing.T) {
 		writeLog(t, dir, "truncated.gz", archive[:len(archive)-1], 1),
 	}
 	readable := []string{writeLog(t, dir, "plain.gz", logText(3, 5), 1), writeLog(t, dir, "log", logText(1, 4), 1)}
+
 	for _, maxBytes := range []int64{0, 1 << 20} {
 		var errs []error
 		o := Options{Files: slices.Concat(unreadable, readable), MaxBytes: maxBytes}
 		if _, err := readText(t.Context(), o); err == nil {
-			t.Error("Read without OnError returned no error")
+			t.Error("Read without OnError succeeded, want an error")
 		}
+
 		o.OnError = func(err error) { errs = append(errs, err) }
 		checkRead(t, o, logText(1, 2, 3, 4, 5))
 		namesFile := func(err error, path string) bool { return strings.Contains(err.Error(), path) }
@@ -98,6 +100,7 @@ func TestReadLimitsDecompressedSize(t *testing.T) {
 		MaxBytes: int64(4*len(logText(0)) + 20),
 		OnNote:   func(text string) { notes = append(notes, text) },
 	}
+
 	checkRead(t, o, logText(2, 2, 3, 4))
 	if want := []string{"log.2.gz", "log.3"}; !slices.EqualFunc(notes, want, strings.Contains) {
 		t.Errorf("got the notes %q, want one for each of %q", notes, want)
@@ -108,15 +111,17 @@ func TestReadReportsCancellation(t *testing.T) {
 	const total = 50_000
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	lines, err := Read(ctx, Options{
 		Files:   []string{writeLog(t, t.TempDir(), "log", strings.Repeat(logText(1), total), 1)},
 		Parser:  maillog.New(maillog.Options{}),
-		OnError: func(err error) { t.Errorf("OnError received %v", err) },
+		OnError: func(err error) { t.Errorf("OnError received %v, want no call", err) },
 		OnLine: func(*Line) bool {
 			cancel()
 			return true
 		},
 	})
+
 	if lines == total || !errors.Is(err, context.Canceled) {
 		t.Errorf("Read = %d, %v; want fewer than %d lines and context.Canceled", lines, err, total)
 	}
@@ -146,6 +151,7 @@ func TestSnapshotRejectsSecondReadOfStdin(t *testing.T) {
 	defer snapshot.Close()
 	o := Options{Files: []string{"-"}, Opener: Opener{Snapshot: &snapshot, Stdin: strings.NewReader(logText(1))}}
 	checkRead(t, o, logText(1))
+
 	if _, err := readText(t.Context(), o); err == nil {
 		t.Error("the second Read succeeded, want an error")
 	}
@@ -160,6 +166,7 @@ func TestRotatedFindsEveryCompression(t *testing.T) {
 	writeLog(t, dir, "log.99.xz", "too old", 1)
 	unrelated := writeLog(t, dir, "log.offset", "x", 28)
 	logs := []string{filepath.Join(unrelated, "log"), filepath.Join(dir, "log")}
+
 	got, err := Rotated(logs, time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC))
 	if !slices.Equal(got, want) || err == nil {
 		t.Errorf("Rotated = %q, %v; want %q and an error about %s", got, err, want, unrelated)

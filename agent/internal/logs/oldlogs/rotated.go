@@ -17,9 +17,9 @@ import (
 // rotates that file: maillog, maillog.processed, maillog.processed.1.gz.
 const ProcessedSuffix = ".processed"
 
-// Rotated returns the non-empty files with old lines of the logs (mail.log.1, mail.log.2.xz, maillog.processed) that were
-// last written at or after since, newest first. If a directory cannot be listed, it returns the first such error along
-// with the other files.
+// Rotated returns the non-empty files with old lines of the logs (mail.log.1, mail.log.2.xz, maillog.processed) that
+// were last written at or after since, newest first. If a directory cannot be listed, it returns the first such error
+// along with the other files.
 func Rotated(logs []string, since time.Time) ([]string, error) {
 	return listRotated(logs, since, func(name, base string) bool {
 		processed := base + ProcessedSuffix
@@ -49,6 +49,7 @@ func listRotated(logs []string, since time.Time, isRotated func(name, base strin
 			}
 		}
 	}
+
 	newestFirst := func(a, b string) int { return cmp.Or(modTimes[b].Compare(modTimes[a]), strings.Compare(a, b)) }
 	return slices.SortedFunc(maps.Keys(modTimes), newestFirst), err
 }
@@ -70,6 +71,7 @@ func (l Location) rotatedFiles(isRotated func(name, base string) bool) (files []
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cannot list the rotated files of %s: %w", l.Base, err)
 	}
+
 	for _, e := range entries {
 		name := e.Name()
 		if IsCompressed(name) {
@@ -89,21 +91,23 @@ func (l Location) rotatedFiles(isRotated func(name, base string) bool) (files []
 // recognizes one before the extension, as in mail-20260131.log and mail.1.log. Such a suffix must be a dot and a
 // number, or a full date, because mail-2.log may be a different log.
 func RotationSuffix(name, base string) string {
-	if s := TrailingRotationSuffix(name, base); s != "" {
-		return s
+	if suffix := TrailingRotationSuffix(name, base); suffix != "" {
+		return suffix
 	}
+
 	ext := filepath.Ext(base)
 	stem, ok := strings.CutSuffix(name, ext)
 	if !ok || strings.Trim(ext, ".0123456789") == "" {
 		return ""
 	}
-	s := TrailingRotationSuffix(stem, strings.TrimSuffix(base, ext))
-	if s == "" {
+	suffix := TrailingRotationSuffix(stem, strings.TrimSuffix(base, ext))
+	if suffix == "" {
 		return ""
 	}
-	digits := len(s) - strings.Count(s, ".") - strings.Count(s, "-") - strings.Count(s, "_")
-	if _, ok := RotationNumber(s); ok || digits >= 6 {
-		return s
+
+	digits := len(suffix) - strings.Count(suffix, ".") - strings.Count(suffix, "-") - strings.Count(suffix, "_")
+	if _, ok := RotationNumber(suffix); ok || digits >= 6 {
+		return suffix
 	}
 	return ""
 }
@@ -115,6 +119,7 @@ func TrailingRotationSuffix(name, base string) string {
 	if !ok || len(suffix) < 2 || !strings.ContainsRune(".-_", rune(suffix[0])) {
 		return ""
 	}
+
 	if s := suffix[1:]; s == "old" || s == "prev" {
 		return suffix
 	}

@@ -21,24 +21,27 @@ func (r *reader) limitSize(ctx context.Context, logs []*cursor) (selected []*cur
 		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/3)
 		defer cancel()
 	}
+
 	newestFirst := slices.Clone(logs)
 	slices.SortStableFunc(newestFirst, func(a, b *cursor) int { return b.RefTime.Compare(a.RefTime) })
+
 	remaining := r.opts.MaxBytes
-	for _, l := range newestFirst {
-		size, fits := l.measure(ctx, remaining)
+	for _, c := range newestFirst {
+		size, fits := c.measure(ctx, remaining)
 		remaining -= size
 		switch {
 		case fits:
-			l.maxBytes = size + 1 // lets the reader reach the log's end or its error, but not follow a growing file
+			c.maxBytes = size + 1 // lets the reader reach the log's end or its error, but not follow a growing file
 		case size > 0:
-			l.maxBytes = size
-			r.notef("reading only the first %d bytes of %s because of the size or time limit", size, l.Name)
+			c.maxBytes = size
+			r.notef("reading only the first %d bytes of %s because of the size or time limit", size, c.Name)
 		default:
-			r.notef("skipping %s because of the size or time limit", l.Name)
+			r.notef("skipping %s because of the size or time limit", c.Name)
 			continue
 		}
-		selected = append(selected, l)
+		selected = append(selected, c)
 	}
+
 	slices.Reverse(selected)
 	return selected
 }

@@ -39,6 +39,7 @@ func (s *Snapshot) open(l *Log, openFile func(*Log) error) error {
 		l.info = f.info
 		return f.err
 	}
+
 	if s.files == nil {
 		s.files = map[string]snapshotFile{}
 	}
@@ -51,6 +52,7 @@ func (s *Snapshot) open(l *Log, openFile func(*Log) error) error {
 		s.files[l.Name] = snapshotFile{err: err}
 		return nil
 	}
+
 	s.closers = append(s.closers, l.closer)
 	l.closer = nil
 	l.file = io.NewSectionReader(shrinkDetector{l.file}, 0, l.info.Size())
