@@ -16,9 +16,11 @@ type DNSBL struct {
 
 // DNSBLSettings describes how Postfix uses DNSBLs on port 25.
 type DNSBLSettings struct {
-	Sites              []DNSBL // lists by which it rejects clients
-	Threshold          int     // total weight at which postscreen rejects a client; 0 if postscreen does not reject by DNSBL
-	PostscreenLogsOnly bool    // a postscreen service queries DNSBLs but ignores the result
+	Sites []DNSBL // lists by which it rejects clients
+	// Threshold is the total weight at which postscreen rejects a client, or 0 if postscreen does not reject by DNSBL.
+	Threshold int
+	// PostscreenLogsOnly reports that a postscreen service queries DNSBLs but ignores the result.
+	PostscreenLogsOnly bool
 	// CustomReplies reports that rbl_reply_maps is set, usually to hide an access key. The name in the log
 	// can then be another zone or a word, as in "blocked using ZEN".
 	CustomReplies bool
@@ -26,22 +28,27 @@ type DNSBLSettings struct {
 
 // RejectingDNSBLs returns Postfix's DNSBL settings. The error wraps exec.ErrNotFound if Postfix is not installed. If
 // only some Postfix instances respond, their settings are returned along with the error.
-func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (s DNSBLSettings, err error) {
-	params := append([]string{"postscreen_dnsbl_action", "postscreen_dnsbl_sites", "postscreen_dnsbl_threshold",
-		"smtpd_restriction_classes", "rbl_reply_maps"}, restrictionParams...)
-	err = eachPostfixInstance(ctx, &o, params, func(p *postfixSettings) { p.addDNSBLSettings(&s) })
+func RejectingDNSBLs(ctx context.Context, opts DiscoverOptions) (s DNSBLSettings, err error) {
+	params := append([]string{
+		"postscreen_dnsbl_action", "postscreen_dnsbl_sites", "postscreen_dnsbl_threshold",
+		"smtpd_restriction_classes", "rbl_reply_maps",
+	}, restrictionParams...)
+	err = eachPostfixInstance(ctx, &opts, params, func(p *postfixSettings) { p.addDNSBLSettings(&s) })
+
 	seen := map[DNSBL]bool{}
-	s.Sites = slices.DeleteFunc(s.Sites, func(l DNSBL) bool {
-		duplicate := seen[l]
-		seen[l] = true
+	s.Sites = slices.DeleteFunc(s.Sites, func(site DNSBL) bool {
+		duplicate := seen[site]
+		seen[site] = true
 		return duplicate
 	})
 	return s, err
 }
 
 // restrictionParams lists the Postfix parameters that can contain reject_rbl_client.
-var restrictionParams = []string{"smtpd_client_restrictions", "smtpd_helo_restrictions", "smtpd_sender_restrictions", "smtpd_relay_restrictions",
-	"smtpd_recipient_restrictions", "smtpd_data_restrictions"}
+var restrictionParams = []string{
+	"smtpd_client_restrictions", "smtpd_helo_restrictions", "smtpd_sender_restrictions",
+	"smtpd_relay_restrictions", "smtpd_recipient_restrictions", "smtpd_data_restrictions",
+}
 
 // addDNSBLSettings adds the settings of the services that handle port 25 to s.
 func (p *postfixSettings) addDNSBLSettings(s *DNSBLSettings) {
@@ -51,13 +58,17 @@ func (p *postfixSettings) addDNSBLSettings(s *DNSBLSettings) {
 		if len(sites) == 0 {
 			continue
 		}
-		if a := strings.ToLower(p.serviceParam(service, "postscreen_dnsbl_action")); a != "enforce" && a != "drop" {
+		action := strings.ToLower(p.serviceParam(service, "postscreen_dnsbl_action"))
+		if action != "enforce" && action != "drop" {
 			s.PostscreenLogsOnly = true
 			continue
 		}
-		n, _ := strconv.Atoi(p.serviceParam(service, "postscreen_dnsbl_threshold"))
-		s.Sites, s.Threshold = append(s.Sites, sites...), minNonZeroLimit(s.Threshold, max(n, 1))
+
+		threshold, _ := strconv.Atoi(p.serviceParam(service, "postscreen_dnsbl_threshold"))
+		s.Threshold = minNonZeroLimit(s.Threshold, max(threshold, 1))
+		s.Sites = append(s.Sites, sites...)
 	}
+
 	var values []string
 	for _, service := range smtpds {
 		for _, name := range restrictionParams {
@@ -85,6 +96,7 @@ func (p *postfixSettings) port25Services() (screens, smtpds []string) {
 			smtpds = append(smtpds, s.id())
 		}
 	}
+
 	if len(screens) > 0 {
 		smtpds = append(smtpds, passServices...)
 	}
@@ -94,14 +106,14 @@ func (p *postfixSettings) port25Services() (screens, smtpds []string) {
 // parsePostscreenSites parses "ZONE[=FILTER][*WEIGHT], ...". It skips sites with a negative weight, which are
 // allowlists.
 func parsePostscreenSites(value string) (lists []DNSBL) {
-	for _, w := range splitList(value) {
-		site, weight, weighed := strings.Cut(w, "*")
-		n := 1
-		if weighed {
-			n, _ = strconv.Atoi(weight)
+	for _, item := range splitList(value) {
+		site, weightText, hasWeight := strings.Cut(item, "*")
+		weight := 1
+		if hasWeight {
+			weight, _ = strconv.Atoi(weightText)
 		}
-		if n > 0 {
-			lists = appendDNSBL(lists, site, n)
+		if weight > 0 {
+			lists = appendDNSBL(lists, site, weight)
 		}
 	}
 	return lists
@@ -110,22 +122,24 @@ func parsePostscreenSites(value string) (lists []DNSBL) {
 // smtpdDNSBLs collects "reject_rbl_client ZONE[=FILTER]" from the given restriction lists and from all restriction
 // classes, because access tables can refer to any class. Restrictions that follow warn_if_reject are skipped.
 func (p *postfixSettings) smtpdDNSBLs(values []string) (lists []DNSBL) {
-	warns := func(list []string, i int) bool { return i > 0 && strings.EqualFold(list[i-1], "warn_if_reject") }
 	if len(values) == 0 {
 		return nil // without an smtpd service, no restriction class is evaluated either
 	}
+
+	warns := func(list []string, i int) bool { return i > 0 && strings.EqualFold(list[i-1], "warn_if_reject") }
 	classes := slices.Clone(p.restrictionClasses)
-	for _, v := range values {
-		list := splitList(v)
-		classes = slices.DeleteFunc(classes, func(c string) bool { return warns(list, slices.Index(list, c)) })
+	for _, value := range values {
+		list := splitList(value)
+		classes = slices.DeleteFunc(classes, func(class string) bool { return warns(list, slices.Index(list, class)) })
 	}
-	for _, c := range classes {
-		values = append(values, p.mainParams[c])
+	for _, class := range classes {
+		values = append(values, p.mainParams[class])
 	}
-	for _, v := range values {
-		list := splitList(v)
-		for i, w := range list[:max(0, len(list)-1)] {
-			if strings.EqualFold(w, "reject_rbl_client") && !warns(list, i) {
+
+	for _, value := range values {
+		list := splitList(value)
+		for i, word := range list[:max(0, len(list)-1)] {
+			if strings.EqualFold(word, "reject_rbl_client") && !warns(list, i) {
 				lists = appendDNSBL(lists, list[i+1], 0)
 			}
 		}
@@ -136,7 +150,7 @@ func (p *postfixSettings) smtpdDNSBLs(values []string) (lists []DNSBL) {
 // appendDNSBL parses "ZONE[=FILTER]" and appends it to lists if ZONE is a valid domain.
 func appendDNSBL(lists []DNSBL, text string, weight int) []DNSBL {
 	zone, filter, _ := strings.Cut(text, "=")
-	if !isDomain(strings.ToLower(strings.TrimSuffix(zone, "."))) {
+	if !isDomain(normalizeDomain(zone)) {
 		return lists
 	}
 	return append(lists, DNSBL{zone, filter, weight})

@@ -27,6 +27,7 @@ func MailDomains(ctx context.Context, opts DiscoverOptions) (domains, notes []st
 	if err != nil {
 		return nil, nil, err
 	}
+
 	readKeys := readTableKeys
 	if opts.Container != nil {
 		readKeys = opts.Container.tableKeys
@@ -52,27 +53,30 @@ func parseDomains(value string, readKeys func(path string) ([]string, error)) (d
 			known[name] = true
 		}
 	}
+
 	for _, word := range splitList(value) {
-		kind, path, table := strings.Cut(word, ":")
+		kind, path, isTable := strings.Cut(word, ":")
 		if strings.HasPrefix(word, "/") {
 			path = word
-			table = true
+			isTable = true
 			kind = "texthash"
 		}
-		if !table {
+		if !isTable {
 			add(word) // add ignores exclusions such as !example.org and other non-domains
 			continue
 		}
-		var list []string
+
+		var keys []string
 		err := fmt.Errorf("unsupported table type %.20q", kind)
 		if slices.Contains(fileTableTypes, kind) && filepath.IsAbs(path) {
-			list, err = readKeys(path)
+			keys, err = readKeys(path)
 		}
 		if err != nil {
-			notes = append(notes, fmt.Sprintf("cannot read the domains in Postfix table %.200q (%v); add them to own_domains in the config so that their MX hosts are never blocked", word, err))
+			notes = append(notes, fmt.Sprintf("cannot read the domains in Postfix table %.200q (%v); "+
+				"add them to own_domains in the config so that their MX hosts are never blocked", word, err))
 			continue
 		}
-		for _, name := range list {
+		for _, name := range keys {
 			add(name)
 		}
 	}
@@ -89,6 +93,7 @@ func readTableKeys(path string) (list []string, err error) {
 	if fi, err := f.Stat(); err != nil || !fi.Mode().IsRegular() {
 		return nil, fmt.Errorf("%.200s is not a regular file", path)
 	}
+
 	b, err := io.ReadAll(io.LimitReader(f, maxTableSize))
 	if err != nil {
 		return nil, err
@@ -99,8 +104,10 @@ func readTableKeys(path string) (list []string, err error) {
 // firstWords returns the first word of each line that is neither a comment nor a continuation line.
 func firstWords(text string) (list []string) {
 	for line := range strings.Lines(text) {
-		if w := strings.Fields(line); len(w) > 0 && !strings.HasPrefix(w[0], "#") && !strings.HasPrefix(line, " ") && !strings.HasPrefix(line, "\t") {
-			list = append(list, w[0])
+		words := strings.Fields(line)
+		isContinuation := line[0] == ' ' || line[0] == '\t'
+		if len(words) > 0 && !isContinuation && !strings.HasPrefix(words[0], "#") {
+			list = append(list, words[0])
 		}
 	}
 	return list
@@ -109,11 +116,13 @@ func firstWords(text string) (list []string) {
 // isDomain reports whether a lower-case name is a domain that can have an MX record.
 func isDomain(name string) bool {
 	labels := strings.Split(name, ".")
-	if len(labels) < 2 || len(name) > 253 || labels[len(labels)-1] == "localdomain" || labels[0] == "localhost" {
+	isLocal := labels[0] == "localhost" || labels[len(labels)-1] == "localdomain"
+	if len(labels) < 2 || len(name) > 253 || isLocal {
 		return false
 	}
-	for _, l := range labels {
-		if len(l) == 0 || len(l) > 63 || strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
+
+	for _, label := range labels {
+		if len(label) == 0 || len(label) > 63 || strings.Trim(label, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
 			return false
 		}
 	}

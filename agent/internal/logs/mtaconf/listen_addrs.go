@@ -47,17 +47,17 @@ func (o *DiscoverOptions) withoutAddrs(addrs, remove []netip.Addr) (rest []netip
 			return nil, errInContainer
 		}
 
-		own, err := o.hostNetwork().allAddrs()
+		ownAddrs, err := o.hostNetwork().allAddrs()
 		if err != nil {
 			return nil, err
 		}
-		for _, a := range reachableAddrs(own) {
-			if !addr.IsValid() || addr.Is4() == a.Is4() {
-				rest = append(rest, a)
+		for _, own := range reachableAddrs(ownAddrs) {
+			if !addr.IsValid() || addr.Is4() == own.Is4() {
+				rest = append(rest, own)
 			}
 		}
 	}
-	return slices.DeleteFunc(rest, func(a netip.Addr) bool { return slices.Contains(remove, a) }), nil
+	return slices.DeleteFunc(rest, func(own netip.Addr) bool { return slices.Contains(remove, own) }), nil
 }
 
 func isWildcard(a netip.Addr) bool { return !a.IsValid() || a.IsUnspecified() }

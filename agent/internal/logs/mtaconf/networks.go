@@ -32,9 +32,11 @@ func parseNetworks(value string) (nets []netip.Prefix, notes []string) {
 				nets = append(nets, p)
 			}
 		case strings.HasPrefix(word, "!"):
-			notes = append(notes, fmt.Sprintf("ignoring the exclusion %.100q in Postfix's mynetworks; if another entry covers this range, it is treated as part of your own networks", word))
+			notes = append(notes, fmt.Sprintf("ignoring the exclusion %.100q in Postfix's mynetworks; "+
+				"if another entry covers this range, it is treated as part of your own networks", word))
 		default:
-			notes = append(notes, fmt.Sprintf("ignoring the unsupported entry %.100q in Postfix's mynetworks; add networks that must never be blocked to `allow` in the config", word))
+			notes = append(notes, fmt.Sprintf("ignoring the unsupported entry %.100q in Postfix's mynetworks; "+
+				"add networks that must never be blocked to `allow` in the config", word))
 		}
 	}
 	return nets, notes
@@ -50,7 +52,8 @@ func splitList(value string) []string {
 func parseNetwork(word string) (netip.Prefix, bool) {
 	if inner, ok := strings.CutPrefix(word, "["); ok {
 		inside, after, isClosed := strings.Cut(inner, "]")
-		if !isClosed || after != "" && after[0] != '/' {
+		hasTrailingText := after != "" && after[0] != '/'
+		if !isClosed || hasTrailingText {
 			return netip.Prefix{}, false
 		}
 		word = inside + after
@@ -63,10 +66,12 @@ func parseNetwork(word string) (netip.Prefix, bool) {
 	}
 	p := netip.PrefixFrom(addr, addr.BitLen())
 	if hasBits {
-		if p, err = netip.ParsePrefix(addr.String() + "/" + bitsText); err != nil {
+		p, err = netip.ParsePrefix(addr.String() + "/" + bitsText)
+		if err != nil {
 			return netip.Prefix{}, false
 		}
 	}
+
 	if p.Addr().Is4In6() {
 		if p.Bits() < 96 {
 			return netip.Prefix{}, false

@@ -26,23 +26,30 @@ func TestParseNetworkWithBrackets(t *testing.T) {
 }
 
 func TestMyNetworksParsesPostconfOutput(t *testing.T) {
-	value := "127.0.0.0/8 [::ffff:127.0.0.0]/104, [::1]/128 192.0.2.7,[2001:db8::1] 198.51.100.9/24\t!10.0.0.1 hash:/etc/postfix/nets /etc/nets $mynetworks 1.2.3 [::1 10.0.0.0/33 [::ffff:1.2.3.4]/90"
+	value := "127.0.0.0/8 [::ffff:127.0.0.0]/104, [::1]/128 192.0.2.7,[2001:db8::1] 198.51.100.9/24\t" +
+		"!10.0.0.1 hash:/etc/postfix/nets /etc/nets $mynetworks 1.2.3 [::1 10.0.0.0/33 [::ffff:1.2.3.4]/90"
 	conf := fakeCommand(t, `[ "$*" = "-x -h mynetworks" ] || exit 1; cat <<'END'`+"\n"+value+"\nEND")
+
 	nets, notes, err := MyNetworks(t.Context(), DiscoverOptions{Postconf: conf})
+	must(t, err)
+
 	var want []netip.Prefix
 	for _, s := range []string{"127.0.0.0/8", "::1/128", "192.0.2.7/32", "2001:db8::1/128", "198.51.100.0/24"} {
 		want = append(want, netip.MustParsePrefix(s))
 	}
-	if err != nil || !slices.Equal(nets, want) {
-		t.Errorf("got %v, %v", nets, err)
+	if !slices.Equal(nets, want) {
+		t.Errorf("MyNetworks = %v, want %v", nets, want)
 	}
 	if len(notes) != 8 || !strings.Contains(notes[0], "exclusion") {
-		t.Errorf("notes:\n%s", strings.Join(notes, "\n"))
+		t.Errorf("got the notes\n%s\nwant 8, the first about an exclusion", strings.Join(notes, "\n"))
 	}
-	if _, _, err := MyNetworks(t.Context(), DiscoverOptions{Postconf: "no-such-postconf"}); !errors.Is(err, exec.ErrNotFound) {
-		t.Errorf("without Postfix: %v", err)
+
+	_, _, err = MyNetworks(t.Context(), DiscoverOptions{Postconf: "no-such-postconf"})
+	if !errors.Is(err, exec.ErrNotFound) {
+		t.Errorf("MyNetworks without Postfix returned %v, want exec.ErrNotFound", err)
 	}
+
 	if nets, notes := parseNetworks(" , \n"); nets != nil || notes != nil {
-		t.Errorf("empty value: %v %v", nets, notes)
+		t.Errorf("parseNetworks of an empty value = %v, %q; want nothing", nets, notes)
 	}
 }

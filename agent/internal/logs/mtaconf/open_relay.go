@@ -16,8 +16,11 @@ func IsOverbroadNetwork(p netip.Prefix) bool {
 	if p.Addr().Is4() {
 		return p.Bits() < 8
 	}
+
 	// Unique local (fc00::/7) and link-local (fe80::/10) addresses cannot be reached from the Internet.
-	return p.Bits() < 16 && !(p.Bits() >= 7 && p.Addr().IsPrivate() || p.Bits() >= 10 && p.Addr().IsLinkLocalUnicast())
+	isUniqueLocal := p.Bits() >= 7 && p.Addr().IsPrivate()
+	isLinkLocal := p.Bits() >= 10 && p.Addr().IsLinkLocalUnicast()
+	return p.Bits() < 16 && !isUniqueLocal && !isLinkLocal
 }
 
 // CheckOpenRelay inspects the Postfix or Exim configuration and describes the setting that makes this host an open
@@ -40,37 +43,52 @@ const openRelayWarning = "this mail server is an open relay, which spammers will
 // postconf(5)). A message must pass both lists.
 func checkPostfixRelay(networks, relay, recipient string) string {
 	nets, _ := parseNetworks(networks)
-	i := slices.IndexFunc(nets, IsOverbroadNetwork)
-	for _, list := range []string{relay, recipient} {
-		words := splitList(strings.ToLower(list))
-		for n, word := range words {
-			if n > 0 && words[n-1] == "warn_if_reject" {
-				continue
+	overbroad := slices.IndexFunc(nets, IsOverbroadNetwork)
+	trustsAll := overbroad >= 0
+
+	switch {
+	case mayRejectRelaying(relay, trustsAll), mayRejectRelaying(recipient, trustsAll):
+		return ""
+	case trustsAll:
+		return fmt.Sprintf(openRelayWarning+"mynetworks in Postfix's main.cf contains %s; "+
+			"restrict it to your own networks", nets[overbroad])
+	}
+	return openRelayWarning +
+		"add reject_unauth_destination before permit in smtpd_relay_restrictions in Postfix's main.cf"
+}
+
+// mayRejectRelaying reports whether a restriction list may reject an unknown client's mail for a remote domain.
+// trustsAll indicates that such a client is in mynetworks.
+func mayRejectRelaying(list string, trustsAll bool) bool {
+	words := splitList(strings.ToLower(list))
+	for i, word := range words {
+		if i > 0 && words[i-1] == "warn_if_reject" {
+			continue
+		}
+
+		switch word {
+		case "permit":
+			return false
+		case "permit_mynetworks":
+			if trustsAll {
+				return false
 			}
-			if word == "permit" || word == "permit_mynetworks" && i >= 0 {
-				break
-			}
-			switch word {
-			case "reject_unauth_destination", "defer_unauth_destination", "reject", "defer", "check_relay_domains":
-				return ""
-			}
-			if isRestrictionClass(word) {
-				return "" // the restriction class may reject untrusted clients
-			}
+		case "reject_unauth_destination", "defer_unauth_destination", "reject", "defer", "check_relay_domains":
+			return true
+		}
+		if isRestrictionClass(word) {
+			return true // the restriction class may reject untrusted clients
 		}
 	}
-	if i >= 0 {
-		return fmt.Sprintf(openRelayWarning+"mynetworks in Postfix's main.cf contains %s; restrict it to your own networks", nets[i])
-	}
-	return openRelayWarning + "add reject_unauth_destination before permit in smtpd_relay_restrictions in Postfix's main.cf"
+	return false
 }
 
 // isRestrictionClass reports whether a word in a Postfix restriction list may be the name of a restriction class
 // (smtpd_restriction_classes). Any word qualifies except built-in restrictions and their arguments, such as tables,
 // DNSBL zones and numbers.
 func isRestrictionClass(word string) bool {
-	for _, own := range []string{"permit", "reject", "defer", "check_", "warn_if_reject", "sleep"} {
-		if strings.HasPrefix(word, own) {
+	for _, builtIn := range []string{"permit", "reject", "defer", "check_", "warn_if_reject", "sleep"} {
+		if strings.HasPrefix(word, builtIn) {
 			return false
 		}
 	}
@@ -92,8 +110,11 @@ func checkEximRelay(ctx context.Context, programs []string) string {
 func checkRelayFromHosts(value string) string {
 	_, list, _ := strings.Cut(value, "=")
 	for _, word := range splitEximList(list) {
-		if p, ok := parseNetwork(word); word == "*" || ok && IsOverbroadNetwork(p) {
-			return fmt.Sprintf(openRelayWarning+"relay_from_hosts in the Exim config contains %s; restrict it to your own networks", word)
+		p, ok := parseNetwork(word)
+		isOverbroad := ok && IsOverbroadNetwork(p)
+		if word == "*" || isOverbroad {
+			return fmt.Sprintf(openRelayWarning+"relay_from_hosts in the Exim config contains %s; "+
+				"restrict it to your own networks", word)
 		}
 	}
 	return ""

@@ -7,8 +7,12 @@ import (
 
 // TestOpenRelayDetection checks that only settings that let untrusted clients relay are reported.
 func TestOpenRelayDetection(t *testing.T) {
-	const defaultValue, local = "permit_mynetworks, permit_sasl_authenticated, defer_unauth_destination", "127.0.0.0/8 [::1]/128 192.0.2.0/24"
-	for _, c := range []struct{ networks, relay, recipient, want string }{
+	const (
+		defaultValue  = "permit_mynetworks, permit_sasl_authenticated, defer_unauth_destination"
+		withArguments = "reject_rbl_client zen.example.org=127.0.0.[2..11] sleep 1 " + defaultValue
+		local         = "127.0.0.0/8 [::1]/128 192.0.2.0/24"
+	)
+	for _, tt := range []struct{ networks, relay, recipient, want string }{
 		{local, defaultValue, "", ""},
 		{"0.0.0.0/0", defaultValue, "", "contains 0.0.0.0/0"},
 		{"127.0.0.0/8, [::]/0", defaultValue, "", "contains ::/0"},
@@ -19,19 +23,25 @@ func TestOpenRelayDetection(t *testing.T) {
 		{local, "permit", "reject_unauth_destination", ""},
 		{local, "warn_if_reject reject_unauth_destination permit", "", "add reject_unauth_destination"},
 		{local, "insiders_only, permit", "", ""},
-		{"0.0.0.0/0", "reject_rbl_client zen.example.org=127.0.0.[2..11] sleep 1 " + defaultValue, "", "contains 0.0.0.0/0"},
+		{"0.0.0.0/0", withArguments, "", "contains 0.0.0.0/0"},
 		{local, "check_client_access hash:/x permit_mynetworks\n reject_unauth_destination", "", ""},
 	} {
-		if got := checkPostfixRelay(c.networks, c.relay, c.recipient); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
-			t.Errorf("%+v: %q", c, got)
+		got := checkPostfixRelay(tt.networks, tt.relay, tt.recipient)
+		if (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {
+			t.Errorf("checkPostfixRelay(%q, %q, %q) = %q, want %q", tt.networks, tt.relay, tt.recipient, got, tt.want)
 		}
 	}
+
 	for value, open := range map[string]bool{
-		"hostlist relay_from_hosts = 127.0.0.1 : ::::1": false, "hostlist relay_from_hosts = <; 127.0.0.1 ; 0.0.0.0/0": true, "hostlist relay_from_hosts = *": true,
-		"hostlist relay_from_hosts = ": false, "": false, "hostlist relay_from_hosts = <; ::/0": true,
+		"hostlist relay_from_hosts = <; 127.0.0.1 ; 0.0.0.0/0": true,
+		"hostlist relay_from_hosts = <; ::/0":                  true,
+		"hostlist relay_from_hosts = *":                        true,
+		"hostlist relay_from_hosts = 127.0.0.1 : ::::1":        false,
+		"hostlist relay_from_hosts = ":                         false,
+		"":                                                     false,
 	} {
 		if got := checkRelayFromHosts(value); (got != "") != open {
-			t.Errorf("%s: %q", value, got)
+			t.Errorf("checkRelayFromHosts(%q) = %q; want a warning: %v", value, got, open)
 		}
 	}
 }

@@ -21,14 +21,16 @@ type postfixSettings struct {
 func eachPostfixInstance(ctx context.Context, o *DiscoverOptions, params []string, f func(*postfixSettings)) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
+
 	others, err := o.postconf(ctx, "-x", "-h", "multi_instance_directories")
 	if err != nil {
 		return err
 	}
+
 	for i, dir := range append([]string{""}, splitList(others)...) {
-		p, e := queryPostfix(ctx, o, dir, params)
-		if e != nil {
-			err = errors.Join(err, e)
+		p, queryErr := queryPostfix(ctx, o, dir, params)
+		if queryErr != nil {
+			err = errors.Join(err, queryErr)
 			continue
 		}
 		if i > 0 && p.mainParams["multi_instance_enable"] != "yes" {
@@ -42,6 +44,7 @@ func eachPostfixInstance(ctx context.Context, o *DiscoverOptions, params []strin
 // queryPostfix reads the settings of the instance configured in dir, or of the default instance if dir is empty. It
 // uses postconf -x, which expands variables.
 func queryPostfix(ctx context.Context, o *DiscoverOptions, dir string, params []string) (p postfixSettings, err error) {
+	// After the first error, query does nothing.
 	query := func(args ...string) (out string) {
 		if dir != "" {
 			args = append([]string{"-c", dir}, args...)
@@ -51,24 +54,30 @@ func queryPostfix(ctx context.Context, o *DiscoverOptions, dir string, params []
 		}
 		return out
 	}
-	p.mainParams = parseSettings(query(append([]string{"-x", "multi_instance_enable"}, params...)...))
+
+	mainArgs := append([]string{"-x", "multi_instance_enable"}, params...)
+	p.mainParams = parseSettings(query(mainArgs...))
+
 	p.restrictionClasses = splitList(p.mainParams["smtpd_restriction_classes"])
 	if len(p.restrictionClasses) > 0 {
-		maps.Copy(p.mainParams, parseSettings(query(append([]string{"-x"}, p.restrictionClasses...)...)))
+		classArgs := append([]string{"-x"}, p.restrictionClasses...)
+		maps.Copy(p.mainParams, parseSettings(query(classArgs...)))
 	}
-	p.masterCF, p.overrides = query("-M"), parseSettings(query("-x", "-P"))
+
+	p.masterCF = query("-M")
+	p.overrides = parseSettings(query("-x", "-P"))
 	return p, err
 }
 
 // parseSettings parses lines of the form "NAME = VALUE".
 func parseSettings(text string) map[string]string {
-	list := map[string]string{}
+	settings := map[string]string{}
 	for line := range strings.Lines(text) {
 		if name, value, ok := strings.Cut(line, "="); ok {
-			list[strings.TrimSpace(name)] = strings.TrimSpace(value)
+			settings[strings.TrimSpace(name)] = strings.TrimSpace(value)
 		}
 	}
-	return list
+	return settings
 }
 
 // serviceParam returns the effective value of a parameter for a service.

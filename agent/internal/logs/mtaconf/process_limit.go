@@ -30,15 +30,17 @@ type ProcessLimit struct {
 // accept queue when it runs out of file descriptors (smtp_accept in its smtp.c). After an error, the result may have
 // defaults in place of the settings that could not be read.
 func QueryProcessLimit(ctx context.Context, ports []uint16, opts DiscoverOptions) (ProcessLimit, error) {
-	r, err := postfixProcessLimit(ctx, ports, &opts)
-	if r.Server != "" || err != nil && !IsNotInstalled(err) {
-		return r, err
+	limit, err := postfixProcessLimit(ctx, ports, &opts)
+	postfixFailed := err != nil && !IsNotInstalled(err)
+	if limit.Server != "" || postfixFailed {
+		return limit, err
 	}
 	if opts.Container != nil {
 		return ProcessLimit{}, nil
 	}
-	if r, err := eximProcessLimit(ctx, &opts); r.Server != "" {
-		return r, err
+
+	if limit, err := eximProcessLimit(ctx, &opts); limit.Server != "" {
+		return limit, err
 	}
 	return sendmailProcessLimit(opts.underRoot("/etc/mail/sendmail.cf")), nil
 }
@@ -54,10 +56,12 @@ func postfixProcessLimit(ctx context.Context, ports []uint16, o *DiscoverOptions
 	if err != nil {
 		return ProcessLimit{}, err
 	}
-	r, postscreens := parseServices(services, ports, defaultValue)
+
+	result, postscreens := parseServices(services, ports, defaultValue)
 	if len(postscreens) == 0 {
-		return r, nil
+		return result, nil
 	}
+
 	text, overridesErr := o.postconf(ctx, "-x", "-P") // -P requires Postfix 2.11, and -x 2.10
 	overrides := parseSettings(text)
 	for _, service := range postscreens {
@@ -67,16 +71,18 @@ func postfixProcessLimit(ctx context.Context, ports []uint16, o *DiscoverOptions
 			}
 			return o.postconf(ctx, "-x", "-h", name)
 		}
+
 		wait, waitErr := param("postscreen_greet_wait")
-		r.GreetWait = max(r.GreetWait, cmp.Or(parsePostfixTime(wait), defaultGreetWait))
+		result.GreetWait = max(result.GreetWait, cmp.Or(parsePostfixTime(wait), defaultGreetWait))
+
 		// postscreen_pre_queue_limit is the number of clients that can wait for postscreen's tests; further clients get
 		// a 421 reply. postscreen_post_queue_limit is ignored, because clients wait for an smtpd process only after the
 		// smtpd process limit has been reached.
 		n, limitErr := parseIntOutput(param("postscreen_pre_queue_limit"))
-		r.Limit = minNonZeroLimit(r.Limit, n)
+		result.Limit = minNonZeroLimit(result.Limit, n)
 		err = cmp.Or(err, overridesErr, waitErr, limitErr)
 	}
-	return r, err
+	return result, err
 }
 
 const defaultGreetWait = 6 * time.Second // default of postscreen_greet_wait while the server is not under stress
@@ -106,48 +112,36 @@ func minNonZeroLimit(a, b int) int {
 	return min(a, b)
 }
 
-// portNames maps the mail service names in /etc/services to their ports.
-var portNames = map[string]uint16{"smtp": 25, "submission": 587, "smtps": 465, "submissions": 465, "urd": 465}
-
-// servicePort returns the port of an inet service, whose name has the form [ADDRESS:]PORT.
-func servicePort(service string) (port uint16, ok bool) {
-	name := service[strings.LastIndex(service, ":")+1:]
-	if p, err := strconv.ParseUint(name, 10, 16); err == nil {
-		return uint16(p), true
-	}
-	port, ok = portNames[name]
-	return port, ok
-}
-
 // parseServices returns the process limit that master.cf sets for the ports. If several services listen on them, the
 // lowest limit applies. postscreens holds the names of the postscreen services on the ports. They accept all clients at
 // once and hand them to the smtpd service of type "pass".
-func parseServices(services string, ports []uint16, defaultValue int) (r ProcessLimit, postscreens []string) {
+func parseServices(services string, ports []uint16, defaultValue int) (result ProcessLimit, postscreens []string) {
 	limits := map[string]int{}
 	for _, s := range smtpServices(services) {
-		n, err := strconv.Atoi(s.maxProcesses)
+		limit, err := strconv.Atoi(s.maxProcesses)
 		if err != nil {
-			n = defaultValue
+			limit = defaultValue
 		}
 		if s.kind == "inet" {
 			if port, ok := s.tcpPort(); !ok || !slices.Contains(ports, port) {
 				continue
 			}
-			r.Server = "Postfix"
+			result.Server = "Postfix"
 			if s.command == "postscreen" {
 				postscreens = append(postscreens, s.id())
 				continue
 			}
 		}
-		limits[s.kind] = minNonZeroLimit(limits[s.kind], max(n, 0))
+		limits[s.kind] = minNonZeroLimit(limits[s.kind], max(limit, 0))
 	}
-	r.Limit = limits["inet"]
+
+	result.Limit = limits["inet"]
 	if len(postscreens) > 0 {
-		r.Server = "postscreen"
-		r.RejectsExcess = true
-		r.Limit = minNonZeroLimit(r.Limit, limits["pass"])
+		result.Server = "postscreen"
+		result.RejectsExcess = true
+		result.Limit = minNonZeroLimit(result.Limit, limits["pass"])
 	}
-	return r, postscreens
+	return result, postscreens
 }
 
 const eximDefaultLimit = 20 // Exim's default for smtp_accept_max
@@ -157,27 +151,29 @@ var eximLimitPattern = regexp.MustCompile(`(?m)^[ \t]*(smtp_accept_max|smtp_acce
 
 // eximProcessLimit returns Exim's connection limit minus the slots reserved for smtp_reserve_hosts. Clients above the
 // limit get a 421 reply (Exim specification, chapter 14, smtp_accept_max).
-func eximProcessLimit(ctx context.Context, o *DiscoverOptions) (r ProcessLimit, timeout error) {
-	text, installed, timeout := eximSettings(ctx, o, "smtp_accept_max", "smtp_accept_reserve")
+func eximProcessLimit(ctx context.Context, o *DiscoverOptions) (result ProcessLimit, timeout error) {
+	text, installed, timeout := o.eximSettings(ctx, "smtp_accept_max", "smtp_accept_reserve")
 	if !installed {
-		return r, nil
+		return result, nil
 	}
-	r = ProcessLimit{Server: "Exim", Limit: eximDefaultLimit, RejectsExcess: true, SharedByAllPorts: true}
+
+	result = ProcessLimit{Server: "Exim", Limit: eximDefaultLimit, RejectsExcess: true, SharedByAllPorts: true}
 	reserved := 0
 	for _, m := range eximLimitPattern.FindAllStringSubmatch(text, -1) {
 		n, err := strconv.Atoi(m[2])
 		switch {
 		case err != nil: // the value is a macro, which only Exim can expand
 		case m[1] == "smtp_accept_max":
-			r.Limit = n
+			result.Limit = n
 		default:
 			reserved = n
 		}
 	}
-	if r.Limit > reserved {
-		r.Limit -= reserved
+
+	if result.Limit > reserved {
+		result.Limit -= reserved
 	}
-	return r, timeout
+	return result, timeout
 }
 
 // sendmailLimitPattern matches the MaxDaemonChildren option in sendmail.cf.
@@ -190,9 +186,10 @@ func sendmailProcessLimit(path string) ProcessLimit {
 	if errors.Is(err, os.ErrNotExist) {
 		return ProcessLimit{}
 	}
-	r := ProcessLimit{Server: "Sendmail", RejectsExcess: true, SharedByAllPorts: true}
+
+	result := ProcessLimit{Server: "Sendmail", RejectsExcess: true, SharedByAllPorts: true}
 	if m := sendmailLimitPattern.FindSubmatch(b); m != nil {
-		r.Limit, _ = strconv.Atoi(string(m[1]))
+		result.Limit, _ = strconv.Atoi(string(m[1]))
 	}
-	return r
+	return result
 }

@@ -50,7 +50,9 @@ func QueryProxies(ctx context.Context, o DiscoverOptions) (p Proxies, err error)
 	}
 
 	p.addOpenSMTPD(ctx, &o)
-	return p, errors.Join(err, p.addExim(ctx, &o), p.addDovecot(ctx, &o))
+	eximErr := p.addExim(ctx, &o)
+	dovecotErr := p.addDovecot(ctx, &o)
+	return p, errors.Join(err, eximErr, dovecotErr)
 }
 
 // trust adds the items of a list of proxies.
@@ -61,8 +63,8 @@ func (p *Proxies) trust(setting string, items []string) {
 		switch {
 		case strings.HasPrefix(item, "!"), item == "localhost":
 		case !ok || IsOverbroadNetwork(prefix):
-			note := fmt.Sprintf("%.100q in %s is not an IP address or a small network, so it is not exempt from blocks; "+
-				"add your proxies to `allow` in the config", item, setting)
+			note := fmt.Sprintf("%.100q in %s is not an IP address or a small network, "+
+				"so it is not exempt from blocks; add your proxies to `allow` in the config", item, setting)
 			if !slices.Contains(p.Notes, note) {
 				p.Notes = append(p.Notes, note)
 			}
@@ -90,7 +92,8 @@ func (p *Proxies) addListener(ctx context.Context, o *DiscoverOptions, host stri
 
 // postfixProxyParams lists the parameters that addPostfix needs.
 var postfixProxyParams = []string{
-	"postscreen_upstream_proxy_protocol", "smtpd_upstream_proxy_protocol", "smtpd_authorized_xclient_hosts", "inet_interfaces",
+	"postscreen_upstream_proxy_protocol", "smtpd_upstream_proxy_protocol",
+	"smtpd_authorized_xclient_hosts", "inet_interfaces",
 }
 
 // addPostfix adds the settings of one instance. Postfix has a list of hosts for XCLIENT, but none for the PROXY
@@ -132,18 +135,19 @@ func (p *Proxies) addPostfix(ctx context.Context, o *DiscoverOptions, settings *
 // addOpenSMTPD adds the listeners with the option proxy-v2 (see smtpd.conf(5)).
 func (p *Proxies) addOpenSMTPD(ctx context.Context, o *DiscoverOptions) {
 	for _, path := range []string{"/etc/smtpd.conf", "/etc/opensmtpd/smtpd.conf", "/etc/mail/smtpd.conf"} {
-		for _, f := range readOpenSMTPDConfig(o, path, map[string]string{}, 0) {
-			if len(f) < 4 || f[0] != "listen" || !slices.Contains(f, "proxy-v2") {
+		for _, words := range readOpenSMTPDConfig(o, path, map[string]string{}, 0) {
+			if len(words) < 4 || words[0] != "listen" || !slices.Contains(words, "proxy-v2") {
 				continue
 			}
+
 			service := "smtp"
-			if i := slices.Index(f[:len(f)-1], "port"); i >= 0 {
-				service = f[i+1]
-			} else if slices.Contains(f, "smtps") {
+			if i := slices.Index(words[:len(words)-1], "port"); i >= 0 {
+				service = words[i+1]
+			} else if slices.Contains(words, "smtps") {
 				service = "smtps"
 			}
 			if port, ok := servicePort(service); ok {
-				p.addListener(ctx, o, f[2], port)
+				p.addListener(ctx, o, words[2], port)
 			}
 		}
 	}
@@ -162,6 +166,7 @@ func readOpenSMTPDConfig(o *DiscoverOptions, path string, macros map[string]stri
 		line, _, _ = strings.Cut(line, "#")
 		line = strings.NewReplacer(`"`, "", "'", "").Replace(line)
 		line = os.Expand(line, func(name string) string { return macros[name] })
+
 		words := strings.Fields(line)
 		macro := openSMTPDMacroPattern.FindStringSubmatch(line)
 		switch {
@@ -185,6 +190,7 @@ func (p *Proxies) addExim(ctx context.Context, o *DiscoverOptions) error {
 		p.trust("Exim hosts_proxy", items)
 		return err
 	}
+
 	ports, portsErr := eximList(ctx, o, "daemon_smtp_ports", 0)
 	if len(ports) == 0 {
 		ports = []string{"smtp"}
@@ -202,12 +208,14 @@ const maxEximListDepth = 3
 
 // eximList returns the items of a main option, or of a named host list if name starts with "+". It expands named lists.
 func eximList(ctx context.Context, o *DiscoverOptions, name string, depth int) (items []string, timeout error) {
-	text, _, timeout := eximSettings(ctx, o, name)
+	text, _, timeout := o.eximSettings(ctx, name)
 	key := strings.Replace(regexp.QuoteMeta(name), `\+`, `hostlist[ \t]+`, 1)
-	m := regexp.MustCompile(`(?m)^[ \t]*` + key + `[ \t]*=(.*)$`).FindStringSubmatch(joinContinuedLines(text))
+	pattern := regexp.MustCompile(`(?m)^[ \t]*` + key + `[ \t]*=(.*)$`)
+	m := pattern.FindStringSubmatch(joinContinuedLines(text))
 	if m == nil {
 		return nil, timeout
 	}
+
 	for _, item := range splitEximList(m[1]) {
 		if !strings.HasPrefix(item, "+") || depth == maxEximListDepth {
 			items = append(items, item)
@@ -229,8 +237,10 @@ func splitEximList(value string) (items []string) {
 		separator = value[1:2]
 		value = value[2:]
 	}
+
 	const escaped = "\x00"
-	for item := range strings.SplitSeq(strings.ReplaceAll(value, separator+separator, escaped), separator) {
+	value = strings.ReplaceAll(value, separator+separator, escaped)
+	for item := range strings.SplitSeq(value, separator) {
 		item = strings.TrimSpace(item)
 		if item != "" {
 			items = append(items, strings.ReplaceAll(item, escaped, separator))
@@ -241,12 +251,14 @@ func splitEximList(value string) (items []string) {
 
 var (
 	// A list is "NAME = ITEM ITEM", or since Dovecot 2.4 also a section with lines of the form "ITEM = yes".
-	dovecotProxiesPattern = regexp.MustCompile(`(?m)^[ \t]*((?:haproxy|login)_trusted_networks)[ \t]*(?:=([^#\n]*)|\{([^}]*))`)
-	dovecotItemPattern    = regexp.MustCompile(`(?m)^[ \t]*([^\s#=]+)[ \t]*=[ \t]*yes`)
+	dovecotProxiesPattern = regexp.MustCompile(
+		`(?m)^[ \t]*((?:haproxy|login)_trusted_networks)[ \t]*(?:=([^#\n]*)|\{([^}]*))`)
+	dovecotItemPattern = regexp.MustCompile(`(?m)^[ \t]*([^\s#=]+)[ \t]*=[ \t]*yes`)
 )
 
-// addDovecot adds the hosts in haproxy_trusted_networks and login_trusted_networks, for any protocol. If doveconf fails,
-// for example because it may not read a private key, the config files are read instead. Only a timeout is an error.
+// addDovecot adds the hosts in haproxy_trusted_networks and login_trusted_networks, for any protocol. If doveconf
+// fails, for example because it may not read a private key, the config files are read instead. Only a timeout is an
+// error.
 func (p *Proxies) addDovecot(ctx context.Context, o *DiscoverOptions) error {
 	text, err := privsep.Output(ctx, cmp.Or(o.Doveconf, "doveconf"), "-n") // Dovecot 2.4 rejects -h for a list
 	if errors.Is(err, context.DeadlineExceeded) {

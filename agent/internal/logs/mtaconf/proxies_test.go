@@ -1,6 +1,7 @@
 package mtaconf
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,17 +42,19 @@ smtpd pass - - y - - smtpd
 [2001:db8::25]:submission inet n - y - - smtpd
 127.0.0.1:10025 inet n - y - - smtpd
 `
+	const postscreenProxy = "postscreen_upstream_proxy_protocol = haproxy\n"
 	missing := filepath.Join(t.TempDir(), "missing")
 	failing := fakeCommand(t, "exit 1")
 	postscreenOn := func(service, mainCF string) DiscoverOptions {
 		masterCF := service + " inet n - y - 1 postscreen\n192.0.2.21:smtp inet n - y - - smtpd\n"
-		return DiscoverOptions{Postconf: fakePostconf(t, "postscreen_upstream_proxy_protocol = haproxy\n"+mainCF, masterCF, "")}
+		return DiscoverOptions{Postconf: fakePostconf(t, postscreenProxy+mainCF, masterCF, "")}
 	}
 	network := fakeNetwork{
 		"eth0":              "192.0.2.21 192.0.2.99 2001:db8::99 fe80::1",
 		"proxy.example.org": "2001:db8::99 ::ffff:192.0.2.99",
 		"mx.example.org":    "127.0.1.1",
 	}
+
 	for _, tt := range []struct {
 		name  string
 		opts  DiscoverOptions
@@ -62,7 +65,7 @@ smtpd pass - - y - - smtpd
 		{name: "stock Postfix", opts: DiscoverOptions{Postconf: fakePostconf(t, "", masterCF, "")}},
 		{
 			name: "postscreen",
-			opts: DiscoverOptions{Postconf: fakePostconf(t, "postscreen_upstream_proxy_protocol = haproxy", masterCF, "")},
+			opts: DiscoverOptions{Postconf: fakePostconf(t, postscreenProxy, masterCF, "")},
 			want: []string{"port 25"},
 		},
 		{
@@ -76,7 +79,11 @@ smtpd pass - - y - - smtpd
 			want: []string{"port 25 on 192.0.2.99", "port 25 on 2001:db8::99"},
 		},
 		{name: "a host name for loopback", opts: postscreenOn("mx.example.org:smtp", "")},
-		{name: "an unknown host name", opts: postscreenOn("gone.example.org:smtp", ""), want: []string{"unresolved gone.example.org:25"}},
+		{
+			name: "an unknown host name",
+			opts: postscreenOn("gone.example.org:smtp", ""),
+			want: []string{"unresolved gone.example.org:25"},
+		},
 		{
 			name: "inet_interfaces",
 			opts: postscreenOn("submission", "inet_interfaces = localhost, 192.0.2.99"),
@@ -91,8 +98,8 @@ smtpd pass - - y - - smtpd
 		{name: "all IPv6 addresses", opts: postscreenOn("[::]:smtp", ""), want: []string{"port 25 on 2001:db8::99"}},
 		{
 			name: "XCLIENT in master.cf",
-			opts: DiscoverOptions{Postconf: fakePostconf(t, "", masterCF,
-				"smtpd/pass/smtpd_authorized_xclient_hosts = 192.0.2.7, [2001:db8::]/64 !192.0.2.8 hash:/etc/x 0.0.0.0/0")},
+			opts: DiscoverOptions{Postconf: fakePostconf(t, "", masterCF, "smtpd/pass/smtpd_authorized_xclient_hosts = "+
+				"192.0.2.7, [2001:db8::]/64 !192.0.2.8 hash:/etc/x 0.0.0.0/0")},
 			want: []string{"192.0.2.7/32", "2001:db8::/64", "note", "note"},
 		},
 		{
@@ -104,10 +111,12 @@ esac`)}},
 			want: []string{"192.0.2.7/32", "2001:db8::7/128", "2001:db8::8/128", "198.51.100.0/28", "note"},
 		},
 		{
-			name:  "Exim cannot run, and requires the header from every client",
-			opts:  DiscoverOptions{Exim: []string{failing}},
-			files: map[string]string{"etc/exim.conf": "# hosts_proxy = 192.0.2.1\nhosts_proxy = *\ndaemon_smtp_ports = 25 : \\\n  587\n"},
-			want:  []string{"port 25", "port 587"},
+			name: "Exim cannot run, and requires the header from every client",
+			opts: DiscoverOptions{Exim: []string{failing}},
+			files: map[string]string{
+				"etc/exim.conf": "# hosts_proxy = 192.0.2.1\nhosts_proxy = *\ndaemon_smtp_ports = 25 : \\\n  587\n",
+			},
+			want: []string{"port 25", "port 587"},
 		},
 		{
 			name:  "Exim's named list refers to itself",
@@ -117,7 +126,8 @@ esac`)}},
 		},
 		{
 			name: "Dovecot",
-			opts: DiscoverOptions{Doveconf: fakeCommand(t, `[ "$*" = -n ] && echo 'haproxy_trusted_networks = 192.0.2.7 2001:db8::/64
+			opts: DiscoverOptions{Doveconf: fakeCommand(t, `[ "$*" = -n ] &&
+echo 'haproxy_trusted_networks = 192.0.2.7 2001:db8::/64
 login_trusted_networks {
   192.0.2.16/28 = yes
   192.0.2.77 = no
@@ -128,10 +138,13 @@ protocol imap {
 			want: []string{"192.0.2.7/32", "2001:db8::/64", "192.0.2.16/28", "198.51.100.0/28", "note"},
 		},
 		{
-			name:  "doveconf cannot run",
-			opts:  DiscoverOptions{Doveconf: failing},
-			files: map[string]string{"etc/dovecot/conf.d/10-master.conf": "#haproxy_trusted_networks = 192.0.2.1\r\nhaproxy_trusted_networks = 192.0.2.7 # a\r\n"},
-			want:  []string{"192.0.2.7/32"},
+			name: "doveconf cannot run",
+			opts: DiscoverOptions{Doveconf: failing},
+			files: map[string]string{
+				"etc/dovecot/conf.d/10-master.conf": "#haproxy_trusted_networks = 192.0.2.1\r\n" +
+					"haproxy_trusted_networks = 192.0.2.7 # a\r\n",
+			},
+			want: []string{"192.0.2.7/32"},
 		},
 		{
 			name: "doveconf cannot run, and the value is quoted or continued",
@@ -166,44 +179,48 @@ listen on localhost port 2525 proxy-v2
 listen on all port 26 # proxy-v2
 `},
 			want: []string{
-				"port 25 on 192.0.2.21", "port 25 on 192.0.2.99", "port 25 on 2001:db8::99", "port 465 on 192.0.2.25", "port 587",
+				"port 25 on 192.0.2.21", "port 25 on 192.0.2.99", "port 25 on 2001:db8::99",
+				"port 465 on 192.0.2.25", "port 587",
 			},
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			o := tt.opts
-			o.Root = t.TempDir()
-			o.network = network
+			opts := tt.opts
+			opts.Root = t.TempDir()
+			opts.network = network
 			for path, text := range tt.files {
-				must(t, os.MkdirAll(filepath.Dir(o.underRoot(path)), 0o755))
-				must(t, os.WriteFile(o.underRoot(path), []byte(text), 0o644))
+				must(t, os.MkdirAll(filepath.Dir(opts.underRoot(path)), 0o755))
+				must(t, os.WriteFile(opts.underRoot(path), []byte(text), 0o644))
 			}
-			for _, program := range []*string{&o.Postconf, &o.Doveconf} {
-				if *program == "" {
-					*program = missing
-				}
-			}
-			o.Exim = append(o.Exim, missing)
-			p, err := QueryProxies(t.Context(), o)
+			opts.Postconf = cmp.Or(opts.Postconf, missing)
+			opts.Doveconf = cmp.Or(opts.Doveconf, missing)
+			opts.Exim = append(opts.Exim, missing)
+
+			p, err := QueryProxies(t.Context(), opts)
 			must(t, err)
-			var got []string
-			for _, l := range p.Listeners {
-				text := fmt.Sprint("port ", l.Port)
-				if l.Addr.IsValid() {
-					text += " on " + l.Addr.String()
-				}
-				got = append(got, text)
-			}
-			for _, name := range p.Unresolved {
-				got = append(got, "unresolved "+name)
-			}
-			for _, trusted := range p.Trusted {
-				got = append(got, trusted.Prefix.String())
-			}
-			got = append(got, slices.Repeat([]string{"note"}, len(p.Notes))...)
-			if !slices.Equal(got, tt.want) {
+
+			if got := summarizeProxies(p); !slices.Equal(got, tt.want) {
 				t.Errorf("QueryProxies returned %q with the notes %q, want %q", got, p.Notes, tt.want)
 			}
 		})
 	}
+}
+
+// summarizeProxies returns a short text for each listener, trusted network and note.
+func summarizeProxies(p Proxies) (summary []string) {
+	for _, l := range p.Listeners {
+		text := fmt.Sprint("port ", l.Port)
+		if l.Addr.IsValid() {
+			text += " on " + l.Addr.String()
+		}
+		summary = append(summary, text)
+	}
+
+	for _, name := range p.Unresolved {
+		summary = append(summary, "unresolved "+name)
+	}
+	for _, trusted := range p.Trusted {
+		summary = append(summary, trusted.Prefix.String())
+	}
+	return append(summary, slices.Repeat([]string{"note"}, len(p.Notes))...)
 }

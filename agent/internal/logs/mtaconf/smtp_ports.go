@@ -2,6 +2,7 @@ package mtaconf
 
 import (
 	"context"
+	"strconv"
 	"strings"
 )
 
@@ -19,12 +20,30 @@ func (s smtpService) tcpPort() (port uint16, ok bool) {
 	return port, ok && s.kind == "inet"
 }
 
+// portNames maps the mail service names in /etc/services to their ports.
+var portNames = map[string]uint16{"smtp": 25, "submission": 587, "smtps": 465, "submissions": 465, "urd": 465}
+
+// servicePort returns the port of an inet service, whose name has the form [ADDRESS:]PORT.
+func servicePort(service string) (port uint16, ok bool) {
+	name := service[strings.LastIndex(service, ":")+1:]
+	if p, err := strconv.ParseUint(name, 10, 16); err == nil {
+		return uint16(p), true
+	}
+	port, ok = portNames[name]
+	return port, ok
+}
+
 // smtpServices parses master.cf, whose columns are service, type, private, unprivileged, chroot, wakeup, maxproc and
 // command (see master(5)).
 func smtpServices(masterCF string) (list []smtpService) {
 	for line := range strings.Lines(masterCF) {
-		if f := strings.Fields(line); len(f) >= 8 && (f[7] == "smtpd" || f[7] == "postscreen") {
-			list = append(list, smtpService{name: f[0], kind: f[1], maxProcesses: f[6], command: f[7]})
+		fields := strings.Fields(line)
+		if len(fields) < 8 {
+			continue
+		}
+		s := smtpService{name: fields[0], kind: fields[1], maxProcesses: fields[6], command: fields[7]}
+		if s.command == "smtpd" || s.command == "postscreen" {
+			list = append(list, s)
 		}
 	}
 	return list
@@ -36,6 +55,7 @@ func SMTPPorts(ctx context.Context, opts DiscoverOptions) (ports []uint16, err e
 	if err != nil {
 		return nil, err
 	}
+
 	for _, s := range smtpServices(services) {
 		if port, ok := s.tcpPort(); ok {
 			ports = append(ports, port)

@@ -20,6 +20,7 @@ func TestSMTPPortsOmitsOtherServices(t *testing.T) {
 			"2527 inet n",
 		},
 	}
+
 	got, err := SMTPPorts(t.Context(), DiscoverOptions{Container: snapshot})
 	if want := []uint16{25, 465, 2525, 26}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("SMTPPorts returned %v, %v; want %v", got, err, want)

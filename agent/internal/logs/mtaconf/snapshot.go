@@ -10,8 +10,8 @@ import (
 	"strings"
 )
 
-// This file reads the settings of a Postfix in a container. Its postconf is untrusted and must not be run, so a Snapshot
-// answers the same queries from a copy of main.cf and master.cf (see postconf(5) and master(5)).
+// This file reads the settings of a Postfix in a container. Its postconf is untrusted and must not be run, so a
+// Snapshot answers the same queries from a copy of main.cf and master.cf (see postconf(5) and master(5)).
 
 // A Snapshot is a copy of the configuration of a Postfix in a container. The zero value describes a container without
 // Postfix.
@@ -55,6 +55,7 @@ func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snap
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Snapshot{
 		Params:   parseSettings(strings.Join(logicalLines(string(mainCF)), "\n")),
 		Services: logicalLines(string(masterCF)),
@@ -62,6 +63,7 @@ func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snap
 	}
 	s.Params["config_directory"] = dir
 	delete(s.Params, "multi_instance_directories") // other instances are not copied
+
 	hostname, _ := readFile("/etc/hostname")
 	s.setDefault("myhostname", strings.TrimSpace(string(hostname)))
 	_, domain, _ := strings.Cut(s.Params["myhostname"], ".")
@@ -69,13 +71,25 @@ func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snap
 	for name, value := range paramDefaults {
 		s.setDefault(name, value)
 	}
+
 	classes, _ := s.query([]string{"-x", "-h", "smtpd_restriction_classes"}) // on an error, later queries fail too
 	if len(s.Services) > maxSnapshotServices || len(splitList(classes)) > maxSnapshotClasses {
-		return nil, fmt.Errorf("its Postfix has more than %d services or %d restriction classes", maxSnapshotServices, maxSnapshotClasses)
+		return nil, fmt.Errorf("its Postfix has more than %d services or %d restriction classes",
+			maxSnapshotServices, maxSnapshotClasses)
 	}
-	tables, err := s.query(append([]string{"-x", "-h"}, domainParams...))
+	return s, s.copyTables(readFile)
+}
+
+// copyTables sets s.Domains from the lookup tables that the domain parameters refer to.
+func (s *Snapshot) copyTables(readFile func(path string) ([]byte, error)) error {
+	value, err := s.query(append([]string{"-x", "-h"}, domainParams...))
+	if err != nil {
+		return err
+	}
+
+	// parseDomains is called only to find the paths of the tables.
 	opened := 0
-	parseDomains(tables, func(path string) (domains []string, err error) {
+	parseDomains(value, func(path string) ([]string, error) {
 		opened++
 		if opened > maxSnapshotTables {
 			return nil, nil
@@ -84,14 +98,15 @@ func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snap
 		if err != nil {
 			return nil, err
 		}
+
 		// Alias tables also list email addresses, which the agent does not need.
-		domains = slices.DeleteFunc(firstWords(string(text)), func(key string) bool {
+		domains := slices.DeleteFunc(firstWords(string(text)), func(key string) bool {
 			return !isDomain(normalizeDomain(key))
 		})
 		s.Domains[path] = domains[:min(len(domains), maxDomains)]
 		return nil, nil
 	})
-	return s, err
+	return nil
 }
 
 func (s *Snapshot) setDefault(name, value string) {
@@ -109,6 +124,7 @@ func logicalLines(text string) (lines []string) {
 			words = nil
 		}
 	}
+
 	for line := range strings.Lines(text) {
 		fields := strings.Fields(line)
 		if len(fields) == 0 || fields[0][0] == '#' {
@@ -139,12 +155,14 @@ func serviceOverrides(service string) iter.Seq2[string, string] {
 			if !found {
 				return
 			}
+
 			rest = strings.TrimLeft(rest, " ")
 			setting, after, braced := cutBracketed(rest)
 			if !braced {
 				setting, _, _ = strings.Cut(rest, " ")
 				after = rest[len(setting):]
 			}
+
 			name, value, ok := strings.Cut(setting, "=")
 			if ok && !yield(strings.TrimSpace(name), strings.TrimSpace(value)) {
 				return
@@ -154,8 +172,8 @@ func serviceOverrides(service string) iter.Seq2[string, string] {
 	}
 }
 
-// query returns what postconf would print. It supports parameter names and the options -h, -M and -P, and always expands
-// values, as -x does.
+// query returns what postconf would print. It supports parameter names and the options -h, -M and -P, and always
+// expands values, as -x does.
 func (s *Snapshot) query(args []string) (string, error) {
 	if s.Params == nil {
 		return "", fmt.Errorf("the container has no Postfix: %w", exec.ErrNotFound)
@@ -163,18 +181,21 @@ func (s *Snapshot) query(args []string) (string, error) {
 	if slices.Contains(args, "-M") {
 		return strings.Join(s.Services, "\n"), nil
 	}
+
 	e := expander{params: s.Params, budget: expansionBudget}
 	if slices.Contains(args, "-P") {
 		for _, service := range s.Services {
-			f := strings.SplitN(service, " ", 3)
+			fields := strings.SplitN(service, " ", 3) // name, type and the rest
+			if len(fields) < 3 {
+				continue
+			}
 			for name, value := range serviceOverrides(service) {
-				if len(f) == 3 {
-					e.write(f[0] + "/" + f[1] + "/" + name + " = ")
-					e.expand(value+"\n", 0)
-				}
+				e.write(fields[0] + "/" + fields[1] + "/" + name + " = ")
+				e.expand(value+"\n", 0)
 			}
 		}
 	}
+
 	valuesOnly := slices.Contains(args, "-h")
 	for _, name := range args {
 		if strings.HasPrefix(name, "-") {
@@ -185,6 +206,7 @@ func (s *Snapshot) query(args []string) (string, error) {
 		}
 		e.expand(s.Params[name]+"\n", 0)
 	}
+
 	if e.budget < 0 || e.out.Len() > maxQueryResult {
 		return "", errors.New("the container's main.cf has a parameter that is recursive or too large")
 	}
@@ -206,22 +228,26 @@ func (e *expander) write(text string) {
 	}
 }
 
+// expand writes text with all macros replaced. depth is the number of macros that enclose text.
 func (e *expander) expand(text string, depth int) {
 	e.budget -= len(text) + 1
 	if depth > maxExpansionDepth {
 		e.budget = -1
 	}
+
 	for e.budget >= 0 {
 		before, rest, found := strings.Cut(text, "$")
 		e.write(before)
 		if !found {
 			return
 		}
+
 		if after, ok := strings.CutPrefix(rest, "$"); ok {
 			e.write("$")
 			text = after
 			continue
 		}
+
 		macro, after, ok := cutBracketed(rest)
 		if !ok {
 			macro, after = cutName(rest)
@@ -239,12 +265,15 @@ func (e *expander) macroValue(macro string) string {
 	if name == "" || rest == "" {
 		return value
 	}
+
 	chosen := rest[1:]
 	alternative := ""
 	if inner, after, ok := cutBracketed(strings.TrimSpace(chosen)); ok {
 		chosen = inner
 		alternative, _, _ = cutBracketed(strings.TrimLeft(after, ": "))
 	}
+
+	// "?" chooses its text if the parameter is set, and ":" if it is empty.
 	if (rest[0] == '?') == (value != "") {
 		return chosen
 	}
@@ -259,14 +288,17 @@ func cutName(text string) (name, rest string) {
 
 // cutBracketed splits text that starts with "{" or "(" at the matching bracket, or at its end if there is none.
 func cutBracketed(text string) (inner, rest string, ok bool) {
-	if text == "" || text[0] != '{' && text[0] != '(' {
+	var closing byte
+	switch {
+	case strings.HasPrefix(text, "{"):
+		closing = '}'
+	case strings.HasPrefix(text, "("):
+		closing = ')'
+	default:
 		return "", text, false
 	}
-	closing := byte('}')
+
 	depth := 0
-	if text[0] == '(' {
-		closing = ')'
-	}
 	for i := range len(text) {
 		if text[i] == text[0] {
 			depth++

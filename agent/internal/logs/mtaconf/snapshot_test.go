@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 func readSnapshot(files map[string]string) (DiscoverOptions, error) {
@@ -21,54 +23,75 @@ func readSnapshot(files map[string]string) (DiscoverOptions, error) {
 }
 
 func TestSnapshotAnswersAllQueries(t *testing.T) {
-	o, err := readSnapshot(map[string]string{
+	opts, err := readSnapshot(map[string]string{
 		"/etc/hostname": "mail.example.org\n",
-		"/conf/main.cf": "mynetworks = 192.0.2.1\r\nmynetworks = 127.0.0.0/8\n  # comment\n\n\t[fe80::]/10, 203.0.113.0/24\n" +
-			"virtual_mailbox_domains = $config_directory/vhost, proxy:mysql:/conf/sql.cf\nvirtual_alias_maps = texthash:/conf/virtual\n" +
-			"default_process_limit = 40\npostscreen_dnsbl_action = drop\npostscreen_dnsbl_sites = bl.example.net*2\n",
-		"/conf/master.cf": "smtp inet n - n - 1 postscreen\nsmtpd pass - - n - - smtpd\n  -o smtpd_client_restrictions=reject_rbl_client,own.example.net\n" +
+		"/conf/main.cf": "mynetworks = 192.0.2.1\r\n" +
+			"mynetworks = 127.0.0.0/8\n  # comment\n\n\t[fe80::]/10, 203.0.113.0/24\n" +
+			"virtual_mailbox_domains = $config_directory/vhost, proxy:mysql:/conf/sql.cf\n" +
+			"virtual_alias_maps = texthash:/conf/virtual\n" +
+			"default_process_limit = 40\n" +
+			"postscreen_dnsbl_action = drop\n" +
+			"postscreen_dnsbl_sites = bl.example.net*2\n",
+		"/conf/master.cf": "smtp inet n - n - 1 postscreen\n" +
+			"smtpd pass - - n - - smtpd\n" +
+			"  -o smtpd_client_restrictions=reject_rbl_client,own.example.net\n" +
 			"submission inet n - n - 7 smtpd\n",
 		"/conf/vhost":   "Example.COM\n",
 		"/conf/virtual": "anna@example.net bert@example.org\nexample.net ok\n",
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	ctx := t.Context()
-	if nets, _, err := MyNetworks(ctx, o); len(nets) != 3 || nets[2] != netip.MustParsePrefix("203.0.113.0/24") {
-		t.Errorf("mynetworks: %v, %v", nets, err)
+
+	nets, _, err := MyNetworks(ctx, opts)
+	must(t, err)
+	if want := netip.MustParsePrefix("203.0.113.0/24"); len(nets) != 3 || nets[2] != want {
+		t.Errorf("MyNetworks = %v, want three networks that end with %s", nets, want)
 	}
-	domains, notes, err := MailDomains(ctx, o)
-	if !slices.Equal(domains, []string{"mail.example.org", "example.net", "example.com"}) || len(notes) != 1 || !strings.Contains(notes[0], "mysql") {
-		t.Errorf("domains: %q, %q, %v", domains, notes, err)
+
+	domains, notes, err := MailDomains(ctx, opts)
+	must(t, err)
+	if want := []string{"mail.example.org", "example.net", "example.com"}; !slices.Equal(domains, want) {
+		t.Errorf("MailDomains = %q, want %q", domains, want)
 	}
-	if strings.Contains(fmt.Sprint(o.Container.Domains), "anna") {
-		t.Errorf("the snapshot has an email address: %v", o.Container.Domains)
+	if len(notes) != 1 || !strings.Contains(notes[0], "mysql") {
+		t.Errorf("MailDomains returned the notes %q, want one about mysql", notes)
 	}
-	if s, err := RejectingDNSBLs(ctx, o); s.Threshold != 1 ||
-		!slices.Equal(s.Sites, []DNSBL{{"bl.example.net", "", 2}, {"own.example.net", "", 0}}) {
-		t.Errorf("DNSBLs: %+v, %v", s, err)
+	if strings.Contains(fmt.Sprint(opts.Container.Domains), "anna") {
+		t.Errorf("the snapshot holds %v, want no email address", opts.Container.Domains)
 	}
-	for port, want := range map[uint16]ProcessLimit{25: {Server: "postscreen", Limit: 40, RejectsExcess: true, GreetWait: defaultGreetWait}, 587: {Server: "Postfix", Limit: 7}, 465: {}} {
-		if got, err := QueryProcessLimit(ctx, []uint16{port}, o); got != want || err != nil {
-			t.Errorf("port %d: got %+v, %v; want %+v", port, got, err, want)
+
+	dnsbls, err := RejectingDNSBLs(ctx, opts)
+	must(t, err)
+	want := DNSBLSettings{Sites: []DNSBL{{Name: "bl.example.net", Weight: 2}, {Name: "own.example.net"}}, Threshold: 1}
+	if diff := cmp.Diff(want, dnsbls); diff != "" {
+		t.Errorf("RejectingDNSBLs mismatch (-want +got):\n%s", diff)
+	}
+
+	for port, want := range map[uint16]ProcessLimit{
+		25:  {Server: "postscreen", Limit: 40, RejectsExcess: true, GreetWait: defaultGreetWait},
+		587: {Server: "Postfix", Limit: 7},
+		465: {},
+	} {
+		if got, err := QueryProcessLimit(ctx, []uint16{port}, opts); got != want || err != nil {
+			t.Errorf("QueryProcessLimit(%d) = %+v, %v; want %+v", port, got, err, want)
 		}
 	}
-	if name, err := HeloName(ctx, o); name != "mail.example.org" {
-		t.Errorf("HELO name: %q, %v", name, err)
+
+	if name, err := HeloName(ctx, opts); name != "mail.example.org" {
+		t.Errorf("HeloName = %q, %v; want mail.example.org", name, err)
 	}
-	if warning := CheckOpenRelay(ctx, o); warning != "" {
-		t.Errorf("a link-local range makes an open relay: %s", warning)
+	if warning := CheckOpenRelay(ctx, opts); warning != "" {
+		t.Errorf("CheckOpenRelay = %q, want no warning about a link-local range", warning)
 	}
 }
 
 func TestContainerWithoutPostfixIgnoresHost(t *testing.T) {
-	o := DiscoverOptions{Container: &Snapshot{}, Postconf: "echo", Exim: []string{"echo"}}
-	if _, _, err := MyNetworks(t.Context(), o); !IsNotInstalled(err) {
-		t.Errorf("got %v", err)
+	opts := DiscoverOptions{Container: &Snapshot{}, Postconf: "echo", Exim: []string{"echo"}}
+	if _, _, err := MyNetworks(t.Context(), opts); !IsNotInstalled(err) {
+		t.Errorf("MyNetworks returned %v, want an error about the missing Postfix", err)
 	}
-	if limit, err := QueryProcessLimit(t.Context(), []uint16{25}, o); limit != (ProcessLimit{}) || err != nil {
-		t.Errorf("got %+v, %v", limit, err)
+	if limit, err := QueryProcessLimit(t.Context(), []uint16{25}, opts); limit != (ProcessLimit{}) || err != nil {
+		t.Errorf("QueryProcessLimit = %+v, %v; want no limit", limit, err)
 	}
 }
 
@@ -77,6 +100,7 @@ func TestSnapshotRejectsOversizedConfig(t *testing.T) {
 	for i := range 60 {
 		doubling += fmt.Sprintf("p%d = $p%d$p%[2]d\n", i+1, i)
 	}
+
 	for _, mainCF := range []string{
 		"mydestination = $mydestination",
 		"mydestination = " + strings.Repeat("example.org ", 10_000),
@@ -85,30 +109,34 @@ func TestSnapshotRejectsOversizedConfig(t *testing.T) {
 		"a = 1\nmydestination = " + strings.Repeat("${a?", 100_000),
 	} {
 		if _, err := readSnapshot(map[string]string{"/conf/main.cf": mainCF, "/conf/master.cf": ""}); err == nil {
-			t.Errorf("%.40q: no error", mainCF)
+			t.Errorf("ReadSnapshot accepted the main.cf %.40q, want an error", mainCF)
 		}
 	}
 }
 
 func FuzzSnapshot(f *testing.F) {
-	f.Add("a = b\nmydestination = ${a?{x}:{y}} $(a) ${b:$$} /conf/master.cf", "smtp inet n - n - - smtpd\n -o { a = ${a} } -ob=c")
+	f.Add("a = b\nmydestination = ${a?{x}:{y}} $(a) ${b:$$} /conf/master.cf",
+		"smtp inet n - n - - smtpd\n -o { a = ${a} } -ob=c")
 	f.Add("smtpd_restriction_classes = -P -M\nmynetworks = ${", "x -o a=$")
+
 	f.Fuzz(func(t *testing.T, mainCF, masterCF string) {
-		o, err := readSnapshot(map[string]string{"/conf/main.cf": mainCF, "/conf/master.cf": masterCF})
+		opts, err := readSnapshot(map[string]string{"/conf/main.cf": mainCF, "/conf/master.cf": masterCF})
 		if err != nil {
 			return
 		}
-		_, _ = RejectingDNSBLs(t.Context(), o)
-		_, _ = QueryProcessLimit(t.Context(), []uint16{25}, o)
-		CheckOpenRelay(t.Context(), o)
-		if domains, _, _ := MailDomains(t.Context(), o); slices.ContainsFunc(domains, func(d string) bool { return !isDomain(d) }) {
-			t.Errorf("invalid domain in %q", domains)
+
+		_, _ = RejectingDNSBLs(t.Context(), opts)
+		_, _ = QueryProcessLimit(t.Context(), []uint16{25}, opts)
+		CheckOpenRelay(t.Context(), opts)
+		domains, _, _ := MailDomains(t.Context(), opts)
+		if slices.ContainsFunc(domains, func(d string) bool { return !isDomain(d) }) {
+			t.Errorf("MailDomains = %q, want only valid domains", domains)
 		}
 	})
 }
 
 func TestSnapshotReadsGreetWait(t *testing.T) {
-	for _, c := range []struct{ main, options string }{
+	for _, tt := range []struct{ main, options string }{
 		{main: "postscreen_greet_wait = 10s"},
 		{main: "postscreen_greet_wait = ${stress?2}${stress:10}s"},
 		{main: "postscreen_greet_wait = ${stress?{2}:{10}}s"},
@@ -117,10 +145,15 @@ func TestSnapshotReadsGreetWait(t *testing.T) {
 		{options: "-o { postscreen_greet_wait = ${stress?{2}:{10}}s }"},
 		{options: "-o {postscreen_greet_wait=10s}\n\t-o { postscreen_greet_banner = x -o postscreen_greet_wait=1 }"},
 	} {
-		o, err := readSnapshot(map[string]string{"/conf/main.cf": c.main, "/conf/master.cf": "smtp inet n - n - 1 postscreen " + c.options})
+		opts, err := readSnapshot(map[string]string{
+			"/conf/main.cf":   tt.main,
+			"/conf/master.cf": "smtp inet n - n - 1 postscreen " + tt.options,
+		})
 		must(t, err)
-		if got, err := QueryProcessLimit(t.Context(), []uint16{25}, o); got.GreetWait != 10*time.Second || err != nil {
-			t.Errorf("%+v: got %v, %v; want 10s", c, got.GreetWait, err)
+
+		got, err := QueryProcessLimit(t.Context(), []uint16{25}, opts)
+		if got.GreetWait != 10*time.Second || err != nil {
+			t.Errorf("%+v: GreetWait = %v, %v; want 10s", tt, got.GreetWait, err)
 		}
 	}
 }
