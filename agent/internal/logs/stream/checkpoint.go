@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 	"time"
 
@@ -61,26 +60,11 @@ type Position struct {
 	Head        string `json:"head"` // first half of the SHA-256 of the file's first N bytes; empty if N is 0
 }
 
-// Encode returns the JSON encoding of m. It runs for every batch, so it avoids reflection in the usual case.
-func (m Checkpoint) Encode() []byte {
-	m.Version = checkpointVersion
-	if len(m.Files) > 1 || m.Cursor != "" || len(m.Zones) > 0 {
-		b, _ := json.Marshal(m) // cannot fail: the struct holds only numbers and strings
-		return b
-	}
-	b := strconv.AppendInt(append(make([]byte, 0, 320), `{"v":`...), checkpointVersion, 10)
-	b = strconv.AppendInt(append(b, `,"time":`...), m.Time, 10)
-	for _, p := range m.Files {
-		b = strconv.AppendUint(append(b, `,"files":[{"dev":`...), p.Dev, 10)
-		b = strconv.AppendUint(append(b, `,"ino":`...), p.Ino, 10)
-		b = strconv.AppendInt(append(b, `,"off":`...), p.Offset, 10)
-		b = strconv.AppendInt(append(b, `,"n":`...), int64(p.N), 10)
-		if p.Fingerprint != "" {
-			b = append(append(append(b, `,"HEAD":"`...), p.Fingerprint...), '"')
-		}
-		b = append(append(append(b, `,"head":"`...), p.Head...), `"}]`...)
-	}
-	return append(b, '}')
+// Encode returns the JSON encoding of c.
+func (c Checkpoint) Encode() []byte {
+	c.Version = checkpointVersion
+	b, _ := json.Marshal(c) // cannot fail: the struct holds only numbers and strings
+	return b
 }
 
 // Timestamp returns c.Time as a time.

@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"encoding/json"
 	"errors"
 	"strings"
 	"testing"
@@ -9,12 +8,26 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestCheckpointEncodingMatchesPackageJSON(t *testing.T) {
-	p := Position{Dev: 1 << 63, Ino: 131, Offset: 1 << 40, N: 4, Head: HeadHash([]byte("head")), Fingerprint: "AQID"}
-	for _, m := range []Checkpoint{{}, {Time: 1795316820674122, Files: []Position{p}}, {Files: []Position{{}}}, {Files: []Position{p, p}}} {
-		m.Version = checkpointVersion
-		if want, _ := json.Marshal(m); string(m.Encode()) != string(want) {
-			t.Errorf("got %s, want %s", m.Encode(), want)
+// Checkpoints are stored in the state file, so their keys and the order of "HEAD" and "head" must not change.
+func TestCheckpointEncodingIsStable(t *testing.T) {
+	p := Position{Dev: 1 << 63, Ino: 131, Offset: 1 << 40, N: 4, Head: "ab", Fingerprint: "AQID"}
+	tests := []struct {
+		checkpoint Checkpoint
+		want       string
+	}{
+		{Checkpoint{}, `{"v":1,"time":0}`},
+		{Checkpoint{Time: 7, Cursor: "s=1"}, `{"v":1,"time":7,"cursor":"s=1"}`},
+		{Checkpoint{Files: []Position{{}}}, `{"v":1,"time":0,"files":[{"dev":0,"ino":0,"off":0,"n":0,"head":""}]}`},
+		{
+			Checkpoint{Time: 1795316820674122, Files: []Position{p}},
+			`{"v":1,"time":1795316820674122,"files":[` +
+				`{"dev":9223372036854775808,"ino":131,"off":1099511627776,"n":4,"HEAD":"AQID","head":"ab"}]}`,
+		},
+	}
+
+	for _, tt := range tests {
+		if got := string(tt.checkpoint.Encode()); got != tt.want {
+			t.Errorf("Encode(%+v) = %s, want %s", tt.checkpoint, got, tt.want)
 		}
 	}
 }
@@ -37,6 +50,9 @@ func FuzzMark(f *testing.F) {
 
 		if len(c.Files) == 0 {
 			c.Files = nil
+		}
+		if len(c.Zones) == 0 {
+			c.Zones = nil
 		}
 		encoded := c.Encode()
 		again, err := DecodeCheckpoint(encoded)

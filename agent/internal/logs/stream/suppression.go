@@ -3,6 +3,7 @@ package stream
 import (
 	"bytes"
 	"log/slog"
+	"strconv"
 	"time"
 )
 
@@ -96,21 +97,13 @@ func skipWord(text []byte, limit int) []byte {
 }
 
 // numberBefore returns the decimal number directly before word, capped at 1e9, or 0 if there is none.
-func numberBefore(b []byte, word string) uint64 {
-	i := bytes.Index(b, []byte(word))
-	if i < 0 {
+func numberBefore(text []byte, word string) uint64 {
+	before, _, found := bytes.Cut(text, []byte(word))
+	if !found {
 		return 0
 	}
-	start := i
-	for start > 0 && b[start-1] >= '0' && b[start-1] <= '9' {
-		start--
-	}
-	var n uint64
-	for _, c := range b[start:i] {
-		n = n*10 + uint64(c-'0')
-		if n > 1e9 {
-			return 1e9
-		}
-	}
-	return n
+
+	start := len(bytes.TrimRight(before, "0123456789"))
+	n, _ := strconv.ParseUint(string(before[start:]), 10, 64) // yields the maximum if the number is too large
+	return min(n, 1e9)
 }

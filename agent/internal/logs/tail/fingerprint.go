@@ -38,7 +38,7 @@ type fingerprint struct {
 	lastLine []byte    // start of the last line, until updateTimes has parsed it
 }
 
-// fingerprintData is the part of a fingerprint that is stored in a checkpoint.
+// fingerprintData is the part of a fingerprint that is stored in a checkpoint, in the order of its fields.
 type fingerprintData struct {
 	First  lineHash                   // the first line, as far as it is within stream.MaxHeadSize
 	Recent [fingerprintLines]lineHash // the last lines, newest first
@@ -121,14 +121,7 @@ func (fp *fingerprintData) encode() string {
 	if fp.End == 0 {
 		return ""
 	}
-	b := make([]byte, 0, 8*(fingerprintLines+4))
-	b = binary.BigEndian.AppendUint64(b, uint64(fp.First))
-	for _, h := range fp.Recent {
-		b = binary.BigEndian.AppendUint64(b, uint64(h))
-	}
-	for _, v := range [...]int64{fp.End, fp.FirstTime, fp.LastTime} {
-		b = binary.BigEndian.AppendUint64(b, uint64(v))
-	}
+	b, _ := binary.Append(nil, binary.BigEndian, fp) // cannot fail: all fields have a fixed size
 	return base64.RawURLEncoding.EncodeToString(b)
 }
 
