@@ -104,14 +104,9 @@ var postfixPrograms = []string{
 }
 
 // Units returns the systemd units of all mail servers, under the names that the various distributions use.
-func Units() []string { return SelectUnits(func(int) bool { return true }) }
-
-// SelectUnits returns the systemd units of the mail servers whose index in All satisfies want.
-func SelectUnits(want func(int) bool) (units []string) {
-	for i, d := range All {
-		if want(i) {
-			units = append(units, d.Units...)
-		}
+func Units() (units []string) {
+	for _, d := range All {
+		units = append(units, d.Units...)
 	}
 	return units
 }

@@ -16,11 +16,11 @@ func Users() (users []string) {
 }
 
 // TrustedUIDs returns the configured UIDs or, if there are none, those of the named users and of root.
-func TrustedUIDs(configured []uint32, passwd string, users []string) []uint32 {
+func TrustedUIDs(configured []uint32, users []string) []uint32 {
 	if configured != nil {
 		return configured
 	}
-	return append(lookupUsers(passwd, users), 0)
+	return append(lookupUsers("/etc/passwd", users), 0)
 }
 
 // lookupUsers returns the UIDs of the named users that exist in the given passwd file.

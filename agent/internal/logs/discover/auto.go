@@ -68,8 +68,8 @@ func (f *autoFollowedLog) follows(log Log) bool {
 
 // NewAuto returns an input that starts by following the logs in found.
 func NewAuto(found Result, opts AutoOptions) *Auto {
-	opts.RescanInterval = stream.PositiveOr(opts.RescanInterval, 10*time.Minute)
-	opts.InitialRescanInterval = stream.PositiveOr(opts.InitialRescanInterval, 15*time.Second)
+	opts.RescanInterval = cmp.Or(opts.RescanInterval, 10*time.Minute)
+	opts.InitialRescanInterval = cmp.Or(opts.InitialRescanInterval, 15*time.Second)
 	if opts.OnChange == nil {
 		opts.OnChange = func(Result) {}
 	}
@@ -113,13 +113,10 @@ func (a *Auto) Parts() (list []stream.Status) {
 func (a *Auto) Status() stream.Status {
 	s := stream.Status{Input: a.ID(), State: stream.Stopped}
 	for i, part := range a.Parts() {
-		holdsBack := part.State == stream.Reading && s.State == stream.Following
-		if i == 0 || part.State == stream.Failed || holdsBack {
+		if i == 0 {
 			s.State = part.State
 		}
-		s.Lines += part.Lines
-		s.Lag += part.Lag
-		s.LastLineAt = stream.Later(s.LastLineAt, part.LastLineAt)
+		s.Merge(part)
 	}
 	return s
 }
@@ -129,10 +126,11 @@ func (a *Auto) Status() stream.Status {
 func (a *Auto) newFollowedLog(log Log) *autoFollowedLog {
 	fileOpts := a.opts.File
 	fileOpts.SkipBefore = a.lastLineAt
-	globOpts := tail.GlobOptions{Checkpoints: maps.Clone(a.checkpoints), Log: a.opts.Log}
+	globOpts := tail.GlobOptions{Checkpoints: maps.Clone(a.checkpoints)}
 	journalOpts := a.opts.Journal
 	if !a.lastLineAt.IsZero() {
-		journalOpts.Since = min(time.Since(a.lastLineAt)+time.Second, time.Hour)
+		elapsed := time.Since(a.lastLineAt) + time.Second
+		journalOpts.Since = min(max(0, elapsed), time.Hour) // 0 selects the default
 	}
 
 	return &autoFollowedLog{log: log, input: log.Open(fileOpts, globOpts, journalOpts), done: make(chan struct{})}
@@ -179,9 +177,7 @@ func (a *Auto) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error
 			a.mu.Lock()
 			busy := time.Since(a.lastLineAt) < pause
 			a.mu.Unlock()
-			if !a.updateFollowedLogs(ctx, found, busy, out) {
-				return nil
-			}
+			a.updateFollowedLogs(ctx, found, busy)
 
 			pause = min(2*pause, a.opts.RescanInterval)
 			if busy {
@@ -241,8 +237,8 @@ func (a *Auto) startFollowing(ctx context.Context, f *autoFollowedLog) {
 }
 
 // updateFollowedLogs replaces the followed logs with the newly discovered ones. If busy is set because lines are
-// arriving, it never removes a log. It returns false when ctx is done.
-func (a *Auto) updateFollowedLogs(ctx context.Context, found Result, busy bool, out chan<- stream.Batch) bool {
+// arriving, it never removes a log.
+func (a *Auto) updateFollowedLogs(ctx context.Context, found Result, busy bool) {
 	a.mu.Lock()
 	old := a.followed
 	a.mu.Unlock()
@@ -256,17 +252,16 @@ func (a *Auto) updateFollowedLogs(ctx context.Context, found Result, busy bool, 
 		}
 	}
 	if len(removed) > 0 && busy {
-		return true
+		return
 	}
 	if len(removed) == 0 && len(kept) == len(found.Inputs) {
-		return true // nothing has changed
+		return // nothing has changed
 	}
 
 	// Stop the old logs first, so that the new ones start at the time of the last line.
 	for _, f := range removed {
-		if !a.stopFollowing(ctx, f, out) {
-			return false
-		}
+		f.cancel()
+		<-f.done
 	}
 	for _, log := range found.Inputs {
 		if !slices.ContainsFunc(old, func(f *autoFollowedLog) bool { return f.follows(log) }) {
@@ -281,20 +276,4 @@ func (a *Auto) updateFollowedLogs(ctx context.Context, found Result, busy bool, 
 	a.mu.Unlock()
 
 	a.opts.OnChange(found)
-	return true
-}
-
-// stopFollowing stops following a log and waits for its goroutine. It returns false when ctx is done.
-func (a *Auto) stopFollowing(ctx context.Context, f *autoFollowedLog, out chan<- stream.Batch) bool {
-	f.cancel()
-	for {
-		select {
-		case b := <-a.batches: // the batch may belong to another log, so it must not be dropped
-			if !a.forward(ctx, b, out) {
-				return false
-			}
-		case <-f.done:
-			return true
-		}
-	}
 }

@@ -91,9 +91,8 @@ func TestAutoDiscoveryRemovesNoLogWhileLinesArrive(t *testing.T) {
 	rescan := func() int {
 		found, err := Logs(ctx, h.opts)
 		must(t, err)
-		if !in.updateFollowedLogs(ctx, found, true, nil) {
-			t.Fatal("updateFollowedLogs() = false, want true")
-		}
+		const busy = true
+		in.updateFollowedLogs(ctx, found, busy)
 		return len(in.Inputs())
 	}
 

@@ -53,8 +53,8 @@ func findDirectLogs(ctx context.Context, opts *Options) (logs []directLog, warni
 			continue
 		}
 		for _, file := range d.Files {
-			if path := opts.underRoot(file); isDirectLog(path, opts) {
-				add(server, "", path)
+			if isDirectLog(file, opts) {
+				add(server, "", opts.underRoot(file))
 			}
 		}
 	}
@@ -62,12 +62,13 @@ func findDirectLogs(ctx context.Context, opts *Options) (logs []directLog, warni
 }
 
 // isDirectLog reports whether a mail server's default log path holds a file that the server writes itself.
-func isDirectLog(path string, opts *Options) bool {
+func isDirectLog(file string, opts *Options) bool {
+	path := opts.underRoot(file)
 	fi, err := os.Stat(path)
 	if err != nil || !fi.Mode().IsRegular() {
 		return false
 	}
-	return !slices.Contains(opts.Files, path) || !isWrittenBySyslog(path)
+	return !slices.Contains(syslogFiles, file) || !isWrittenBySyslog(path)
 }
 
 // isWrittenBySyslog reports whether the last line of a Dovecot log was written by syslog rather than by Dovecot itself.

@@ -28,13 +28,12 @@ type Options struct {
 	Doveconf   string   // name or path of doveconf; default "doveconf"
 	Exim       []string // names or paths of Exim; default exim4, exim
 	Journalctl []string // command line that runs journalctl; default {"journalctl"}
-	Files      []string // syslog files for mail, most common first; default syslogFiles
-	Now        func() time.Time
-	OtherLogs  []Log // logs of programs other than the known mail servers; used if they exist
+	OtherLogs  []Log    // logs of programs other than the known mail servers; used if they exist
 }
 
 // syslogFiles lists the mail log files in the syslog configs of Debian, Ubuntu, RHEL, Slackware, openSUSE,
-// docker-mailserver, Zimbra, Cyrus and iRedMail. iRedMail has one file per Dovecot service.
+// docker-mailserver, Zimbra, Cyrus and iRedMail. iRedMail has one file per Dovecot service. The most common file
+// comes first.
 var syslogFiles = []string{
 	"/var/log/mail.log", "/var/log/maillog", "/var/log/mail", "/var/log/mail/mail.log", "/var/log/mail.info",
 	"/var/log/zimbra.log", "/var/log/imapd.log", "/var/log/dovecot.log", "/var/log/dovecot/dovecot.log",
@@ -53,14 +52,6 @@ func (o *Options) setDefaults() {
 	}
 	if len(o.Journalctl) == 0 {
 		o.Journalctl = []string{"journalctl"}
-	}
-	if len(o.Files) == 0 {
-		for _, p := range syslogFiles {
-			o.Files = append(o.Files, o.underRoot(p))
-		}
-	}
-	if o.Now == nil {
-		o.Now = time.Now
 	}
 }
 
@@ -187,8 +178,8 @@ func Logs(ctx context.Context, opts Options) (Result, error) {
 		d.Warnings = append(d.Warnings, fmt.Sprintf("cannot list the units in the journal: %v", j.err))
 	}
 
-	for _, path := range opts.Files {
-		d.addSyslogFile(ctx, path, j, false)
+	for _, path := range syslogFiles {
+		d.addSyslogFile(ctx, opts.underRoot(path), j, false)
 	}
 	for _, path := range catchAllFiles {
 		d.addSyslogFile(ctx, opts.underRoot(path), j, true)
@@ -201,7 +192,7 @@ func Logs(ctx context.Context, opts Options) (Result, error) {
 
 	if len(d.Inputs) == 0 {
 		const reason = "no mail log or systemd journal found; waiting for this file to be created"
-		d.Inputs = []Log{{File: opts.Files[0], Reason: reason}}
+		d.Inputs = []Log{{File: opts.underRoot(syslogFiles[0]), Reason: reason}}
 	}
 	return d.Result, ctx.Err()
 }
@@ -228,7 +219,7 @@ func (d *discoverer) addDirectLog(l directLog, lastResort bool) {
 	if l.setting != "" {
 		why += " (" + l.setting + ")"
 	} else if fi, err := os.Stat(l.path); err == nil {
-		if !lastResort && d.opts.Now().Sub(fi.ModTime()) > staleAfter {
+		if !lastResort && time.Since(fi.ModTime()) > staleAfter {
 			d.staleLogs = append(d.staleLogs, l)
 			return
 		}
@@ -303,7 +294,7 @@ func (d *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 		}
 	}
 
-	age := d.opts.Now().Sub(sample.mtime)
+	age := time.Since(sample.mtime)
 	switch {
 	case len(selected) > 0:
 		d.selectSyslogFile(sample, selected, age)
@@ -351,7 +342,7 @@ func (d *discoverer) journalIsNewer(ctx context.Context, sample *logSample, j jo
 		return false
 	}
 
-	age := d.opts.Now().Sub(sample.mtime)
+	age := time.Since(sample.mtime)
 	if age < minJournalLead { // the file was written too recently to conclude that it is no longer used
 		return false
 	}
@@ -370,17 +361,19 @@ func (d *discoverer) addJournal(j journalState) {
 		return
 	}
 
-	var active, duplicates []string
-	units := daemons.SelectUnits(func(server int) bool {
-		if path := d.fileByDaemon[server]; path != "" {
-			if len(j.units[server]) > 0 {
-				duplicates = append(duplicates, daemons.All[server].Name+" is already read from "+path)
+	var units, active, duplicates []string
+	for server, daemon := range daemons.All {
+		hasRecords := len(j.units[server]) > 0
+		switch path := d.fileByDaemon[server]; {
+		case path != "":
+			if hasRecords {
+				duplicates = append(duplicates, daemon.Name+" is already read from "+path)
 			}
-			return false
+		case hasRecords || len(d.samples) == 0:
+			units = append(units, daemon.Units...)
+			active = append(active, j.units[server]...)
 		}
-		active = append(active, j.units[server]...)
-		return len(j.units[server]) > 0 || len(d.samples) == 0
-	})
+	}
 
 	if len(duplicates) > 0 {
 		d.skipLog("journal", "%s", strings.Join(duplicates, ", "))

@@ -32,14 +32,7 @@ type logSample struct {
 // sampleLog reads the end of a log and, if the log is short, also the end of its newest rotated file.
 func sampleLog(path string) *logSample {
 	s := &logSample{path: path, lastMessages: map[int][][]byte{}}
-	f, _, err := tail.OpenRegular(path)
-	if err != nil {
-		s.err = err
-		return s
-	}
-	defer f.Close()
-
-	s.text, s.mtime, s.err = readFileEnd(f)
+	s.text, s.mtime, s.err = readFileEnd(path)
 	if s.err != nil {
 		return s
 	}
@@ -62,13 +55,11 @@ func (s *logSample) prependRotated() {
 	if !ok {
 		return
 	}
-	f, err := os.Open(path)
+	text, mtime, err := readFileEnd(path)
 	if err != nil {
 		return
 	}
-	defer f.Close()
 
-	text, mtime, _ := readFileEnd(f)
 	if len(s.text) == 0 {
 		s.mtime = mtime
 	}
@@ -76,11 +67,12 @@ func (s *logSample) prependRotated() {
 }
 
 // readFileEnd returns the lines in the last sampleBytes of a file, and its modification time.
-func readFileEnd(f *os.File) ([]byte, time.Time, error) {
-	fi, err := f.Stat()
+func readFileEnd(path string) ([]byte, time.Time, error) {
+	f, fi, err := tail.OpenRegular(path)
 	if err != nil {
 		return nil, time.Time{}, err
 	}
+	defer f.Close()
 
 	from := max(0, fi.Size()-sampleBytes)
 	b := make([]byte, fi.Size()-from)

@@ -3,6 +3,7 @@
 package docker
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -47,13 +48,12 @@ type Input struct {
 
 // New returns an input for the named container.
 func New(name string, opts Options) *Input {
-	opts.PollInterval = stream.PositiveOr(opts.PollInterval, 2*time.Second)
+	opts.PollInterval = cmp.Or(opts.PollInterval, 2*time.Second)
 	c := &Input{name: name, opts: opts, store: newContainerStore(opts.Root)}
 	c.files = tail.NewGlob("", tail.GlobOptions{
 		File:           opts.File,
 		Checkpoints:    opts.Checkpoints,
 		ScanInterval:   opts.PollInterval,
-		Log:            opts.File.Log,
 		ID:             c.ID(),
 		ListFiles:      c.logFiles,
 		ProgramForFile: c.programFor,
@@ -178,11 +178,7 @@ func (c *Input) Status() stream.Status {
 
 	if j != nil {
 		part := j.Status()
-		s.Lines += part.Lines
-		s.Truncated += part.Truncated
-		s.Suppressed += part.Suppressed
-		s.Untrusted += part.Untrusted
-		s.LastLineAt = stream.Later(s.LastLineAt, part.LastLineAt)
+		s.Merge(part)
 		s.State = part.State
 		s.Detail = part.Detail
 		s.LastError = part.LastError
@@ -275,10 +271,7 @@ func (c *Input) startJournal(ctx context.Context, out chan<- stream.Batch) func(
 // false when ctx is done.
 func (c *Input) dropStaleCheckpoints(ctx context.Context, out chan<- stream.Batch) bool {
 	for id := range c.opts.Checkpoints {
-		if !c.store.isRemoved(id) {
-			continue
-		}
-		if !stream.Send(ctx, out, stream.Batch{Input: id, Parent: c.ID(), ReadTime: time.Now()}) {
+		if c.store.isRemoved(id) && !stream.SendDeletion(ctx, out, id, c.ID()) {
 			return false
 		}
 	}

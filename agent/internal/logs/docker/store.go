@@ -23,11 +23,11 @@ import (
 
 // A Container holds the metadata that Docker or podman stores on disk about a container.
 type Container struct {
-	id, Name string
-	Project  string   // Docker Compose project
-	Service  string   // service name within the Compose project
-	Running  bool     // currently running, or set to start with Docker
-	Ports    []string // published host ports, such as "25"
+	Name    string
+	Project string   // Docker Compose project
+	Service string   // service name within the Compose project
+	Running bool     // currently running, or set to start with Docker
+	Ports   []string // published host ports, such as "25"
 
 	driver  string // logging driver, such as json-file or journald
 	logPath string // path of the log file; empty if the driver writes none
@@ -184,7 +184,6 @@ func (s *containerStore) readDockerContainer(dir string) (Container, error) {
 	restarts := policy != "" && policy != "no"
 	labels := conf.container.Config.Labels
 	c := Container{
-		id:      conf.container.ID,
 		Name:    strings.TrimPrefix(conf.container.Name, "/"),
 		Project: labels["com.docker.compose.project"],
 		Service: labels["com.docker.compose.service"],
@@ -193,7 +192,7 @@ func (s *containerStore) readDockerContainer(dir string) (Container, error) {
 		driver:  cmp.Or(conf.host.LogConfig.Type, "json-file"),
 	}
 	if c.driver == "json-file" {
-		c.logPath = filepath.Join(dir, c.id+"-json.log")
+		c.logPath = filepath.Join(dir, conf.container.ID+"-json.log")
 	}
 	command := append([]string{conf.container.Path}, conf.container.Args...)
 	c.program = mailProgramIn(command, c.Name)
@@ -219,7 +218,7 @@ func (s *containerStore) listPodman() (all []Container) {
 				continue
 			}
 
-			c := Container{id: p.ID, Name: p.Names[0], program: p.Names[0], driver: "journald", Running: true}
+			c := Container{Name: p.Names[0], program: p.Names[0], driver: "journald", Running: true}
 			log := filepath.Join(s.podmanRoot, "overlay-containers", p.ID, "userdata", "ctr.log")
 			if fi, err := os.Stat(log); err == nil && fi.Size() > 0 {
 				c.driver = "k8s-file"

@@ -173,7 +173,7 @@ func OpenInput(
 	case log.Stdin:
 		return tail.NewStdin(tail.StdinOptions{ParseTimestamp: fileOpts.ParseTimestamp, Log: fileOpts.Log})
 	case tail.IsGlob(log.File):
-		return tail.NewGlob(log.File, tail.GlobOptions{File: fileOpts, Checkpoints: checkpoints, Log: fileOpts.Log})
+		return tail.NewGlob(log.File, tail.GlobOptions{File: fileOpts, Checkpoints: checkpoints})
 	}
 	return tail.NewFile(log.File, fileOpts)
 }

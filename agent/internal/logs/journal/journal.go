@@ -30,8 +30,7 @@ type Options struct {
 	Backoff     time.Duration // initial delay before rerunning journalctl, doubling up to 30 s; default 250 ms
 
 	TrustedUIDs []uint32 // UIDs whose records are accepted; default: root and Users
-	Users       []string // user names, resolved in Passwd when Run starts; default: all mail server users
-	Passwd      string   // path of the user database; default /etc/passwd
+	Users       []string // user names, resolved when Run starts; default: all mail server users
 
 	Container      string               // name of a container with the journald driver, to follow instead of units
 	Program        func() string        // returns the program that the container runs
@@ -61,17 +60,15 @@ func New(units []string, opts Options) *Input {
 	if len(opts.Command) == 0 {
 		opts.Command = []string{"journalctl"}
 	}
-	opts.Since = stream.PositiveOr(opts.Since, time.Hour)
-	opts.Passwd = cmp.Or(opts.Passwd, "/etc/passwd")
+	opts.Since = cmp.Or(opts.Since, time.Hour)
 	if opts.Users == nil {
 		opts.Users = daemons.Users()
 	}
 	if opts.Dirs == nil {
 		opts.Dirs = Dirs
 	}
-	opts.IdleTimeout = stream.PositiveOr(opts.IdleTimeout, 10*time.Minute)
-	opts.Backoff = stream.PositiveOr(opts.Backoff, 250*time.Millisecond)
-	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
+	opts.IdleTimeout = cmp.Or(opts.IdleTimeout, 10*time.Minute)
+	opts.Backoff = cmp.Or(opts.Backoff, 250*time.Millisecond)
 
 	j := &Input{units: slices.Clone(units), opts: opts}
 	j.status.Set(stream.Status{Input: j.ID(), State: stream.Stopped})
@@ -164,7 +161,7 @@ func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- strea
 
 // trustedUIDs returns the UIDs whose records are accepted.
 func (j *Input) trustedUIDs() []uint32 {
-	return daemons.TrustedUIDs(j.opts.TrustedUIDs, j.opts.Passwd, j.opts.Users)
+	return daemons.TrustedUIDs(j.opts.TrustedUIDs, j.opts.Users)
 }
 
 // journalReader holds the state of one call of Input.Run.
@@ -231,10 +228,7 @@ func (r *journalReader) follow(ctx context.Context) error {
 	}()
 
 	if !r.restarting {
-		r.Status.Update(func(s *stream.Status) {
-			s.State = stream.Reading
-			s.Detail = ""
-		})
+		r.Status.SetState(stream.Reading, "")
 		r.CaughtUp = false
 	}
 

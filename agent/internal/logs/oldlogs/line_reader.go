@@ -160,8 +160,8 @@ func (c *lineChunk) fill(r io.Reader, rest []byte, skip bool) ([]byte, bool) {
 	return rest, skip
 }
 
-// hasInnerCR reports whether text contains a CR that is followed by more text.
-func hasInnerCR(text []byte) bool {
+// HasInnerCR reports whether text contains a CR that is followed by more text.
+func HasInnerCR(text []byte) bool {
 	i := bytes.IndexByte(text, '\r')
 	return i >= 0 && len(bytes.TrimLeft(text[i:], "\r")) > 0
 }

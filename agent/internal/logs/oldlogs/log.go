@@ -77,7 +77,7 @@ func (l *Log) decode(ctx context.Context) (*bufio.Reader, error) {
 
 	text := bufio.NewReaderSize(decompressed, headSize)
 	head, _ := text.Peek(headSize) // the next read returns an error again
-	if bytes.IndexByte(head, '\n') < 0 && hasInnerCR(head) {
+	if bytes.IndexByte(head, '\n') < 0 && HasInnerCR(head) {
 		text = bufio.NewReaderSize(crToLFReader{text}, headSize)
 	}
 	return text, nil

@@ -206,7 +206,7 @@ func (r *reader) parseLine(c *cursor) {
 
 // noteProblems sends a note for the first line of a log that has an inner CR, and for each new reason to skip a record.
 func (r *reader) noteProblems(c *cursor) {
-	if !c.notedCR && hasInnerCR(c.line) {
+	if !c.notedCR && HasInnerCR(c.line) {
 		c.notedCR = true
 		r.notef("%s, line %d: a carriage return (CR) without a line feed does not end a line here; "+
 			`if it should, convert the log with: tr '\r' '\n'`, c.Name, c.lineNumber)

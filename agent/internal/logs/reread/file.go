@@ -74,16 +74,11 @@ func (f *reverseFileReader) isReadable() bool {
 
 // scanFile yields the blocks of one file.
 func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error {
-	file, _, err := tail.OpenRegular(path)
+	file, fi, err := tail.OpenRegular(path)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-
-	fi, err := file.Stat()
-	if err != nil {
-		return err
-	}
 
 	isCompressed := oldlogs.IsCompressed(path)
 	var format *record.Format

@@ -48,7 +48,10 @@ func backingLogs(in stream.Input) (files []string, journals []*journal.Input) {
 	case *docker.Input:
 		return in.Logs()
 	}
-	return LogFiles([]stream.Input{in}), nil
+	if pattern, ok := strings.CutPrefix(in.ID(), "file:"); ok {
+		return expandNewestFirst(pattern), nil
+	}
+	return nil, nil
 }
 
 // ContainerProgram returns the program that the container of an input runs, or "" for other inputs. It is the syslog
@@ -59,16 +62,6 @@ func ContainerProgram(in stream.Input) string {
 		return ""
 	}
 	return c.Program()
-}
-
-// LogFiles returns the paths of the logs that the file and glob inputs follow.
-func LogFiles(inputs []stream.Input) (logs []string) {
-	for _, in := range inputs {
-		if pattern, ok := strings.CutPrefix(in.ID(), "file:"); ok {
-			logs = append(logs, expandNewestFirst(pattern)...)
-		}
-	}
-	return logs
 }
 
 // expandNewestFirst returns the files that match a path or pattern, most recently written first.

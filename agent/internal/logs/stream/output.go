@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -32,8 +33,9 @@ type Output struct {
 	suppressedMessages uint64
 }
 
-// NewOutput returns an Output that sends the batches of the input with the given ID to out.
+// NewOutput returns an Output that sends the batches of the input with the given ID to out. log may be nil.
 func NewOutput(id string, out chan<- Batch, log *slog.Logger, status *StatusHolder) Output {
+	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	return Output{
 		InputID:     id,
 		out:         out,
@@ -125,6 +127,16 @@ func (o *Output) Deliver(ctx context.Context, b Batch, c Checkpoint) error {
 	o.CaughtUp = b.CaughtUp
 	o.deliveredLines += uint64(len(b.Lines))
 	return nil
+}
+
+// DeliverLive sends the collected lines of an input that cannot be reread, if there is anything new. It fails only if
+// ctx is done.
+func (o *Output) DeliverLive(ctx context.Context, end bool) error {
+	b := o.TakeBatch(end)
+	if !o.HasNews(&b) {
+		return nil
+	}
+	return o.Deliver(ctx, b, Checkpoint{Time: b.ReadTime.UnixMicro()})
 }
 
 // ReportProgress adds the pending counts to Status, and applies update in the same step.

@@ -13,10 +13,12 @@
 package stream
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
@@ -58,12 +60,10 @@ func Send(ctx context.Context, out chan<- Batch, b Batch) bool {
 	}
 }
 
-// PositiveOr returns v if it is positive, and def otherwise.
-func PositiveOr[T int | int64 | time.Duration](v, def T) T {
-	if v > 0 {
-		return v
-	}
-	return def
+// SendDeletion sends a batch that makes the consumer delete the checkpoint of an input. It returns false if ctx is done
+// first.
+func SendDeletion(ctx context.Context, out chan<- Batch, input, parent string) bool {
+	return Send(ctx, out, Batch{Input: input, Parent: parent, ReadTime: time.Now()})
 }
 
 // Status describes the state of an input. Its counters start at zero when the process starts.
@@ -92,6 +92,23 @@ type Status struct {
 	TimeZoneNote   string    // human-readable note on timestamps that are not in the host's time zone, if any
 }
 
+// Merge adds the status of one log to that of the input that it is a part of. The worse state prevails.
+func (s *Status) Merge(part Status) {
+	holdsBack := part.State == Reading && s.State == Following
+	if part.State == Failed || holdsBack {
+		s.State = part.State
+	}
+	s.LastError = cmp.Or(part.LastError, s.LastError)
+
+	s.Lag += part.Lag
+	s.Lines += part.Lines
+	s.LastLineAt = Later(s.LastLineAt, part.LastLineAt)
+	s.Truncated += part.Truncated
+	s.Suppressed += part.Suppressed
+	s.Untrusted += part.Untrusted
+	s.CRLineEnds = s.CRLineEnds || part.CRLineEnds
+}
+
 // Input is a source of log lines. Only one Run may be active at a time. Status may be called from any goroutine.
 type Input interface {
 	// Run sends batches to out until ctx is done, and then returns nil. It returns an error only for problems that
@@ -110,6 +127,23 @@ type StatusHolder struct {
 
 // Set replaces the status.
 func (h *StatusHolder) Set(s Status) { h.Update(func(current *Status) { *current = s }) }
+
+// SetState sets the state and its detail.
+func (h *StatusHolder) SetState(state, detail string) {
+	h.Update(func(s *Status) {
+		s.State = state
+		s.Detail = detail
+	})
+}
+
+// Fail records an error that ends Run, and returns it.
+func (h *StatusHolder) Fail(err error) error {
+	h.Update(func(s *Status) {
+		s.State = Failed
+		s.LastError = hint.Text(err)
+	})
+	return err
+}
 
 // Update calls fn with the status while it holds the lock.
 func (h *StatusHolder) Update(fn func(*Status)) {

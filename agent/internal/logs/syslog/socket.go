@@ -204,9 +204,6 @@ func lstatInode(path string) (uint64, error) {
 // parseAncillary parses the control messages of a datagram. It returns the sender's UID, records the kernel's drop
 // count, and closes any file descriptors that were passed.
 func (r *syslogReader) parseAncillary(oob []byte) (uid uint32, ok bool) {
-	if len(oob) == 0 {
-		return 0, false
-	}
 	msgs, err := unix.ParseSocketControlMessage(oob)
 	if err != nil {
 		return 0, false

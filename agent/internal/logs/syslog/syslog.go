@@ -27,7 +27,6 @@ import (
 type Options struct {
 	Users       []string // trusted senders besides root; default: all mail server users and "syslog"
 	TrustedUIDs []uint32 // UIDs of the trusted senders; overrides root and Users
-	Passwd      string   // path of the user database; default /etc/passwd
 	Group       string   // group that may write to the socket; default mxshield
 
 	RetryInterval time.Duration // how often to retry creating the socket and to check that it exists; default 1 s
@@ -64,11 +63,9 @@ func New(network, address string, opts Options) *Input {
 	if opts.Users == nil {
 		opts.Users = append(daemons.Users(), "syslog")
 	}
-	opts.Passwd = cmp.Or(opts.Passwd, "/etc/passwd")
 	opts.Group = cmp.Or(opts.Group, "mxshield")
-	opts.RetryInterval = stream.PositiveOr(opts.RetryInterval, time.Second)
-	opts.BufferSize = stream.PositiveOr(opts.BufferSize, 8<<20)
-	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
+	opts.RetryInterval = cmp.Or(opts.RetryInterval, time.Second)
+	opts.BufferSize = cmp.Or(opts.BufferSize, 8<<20)
 	if opts.ListenUDP == nil {
 		opts.ListenUDP = net.ListenUDP
 	}
@@ -92,28 +89,21 @@ func (s *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 	r := &syslogReader{
 		Output:      stream.NewOutput(s.ID(), out, s.opts.Log, &s.status),
 		input:       s,
-		trustedUIDs: daemons.TrustedUIDs(s.opts.TrustedUIDs, s.opts.Passwd, s.opts.Users),
+		trustedUIDs: daemons.TrustedUIDs(s.opts.TrustedUIDs, s.opts.Users),
 		zones:       record.NewZoneDetector(s.opts.ParseTimestamp, nil),
 		datagram:    make([]byte, stream.MaxLine+1),
 		oob:         make([]byte, unix.CmsgSpace(unix.SizeofUcred)),
 	}
 
 	if err := s.validateAddress(); err != nil {
-		s.status.Update(func(st *stream.Status) { st.State, st.LastError = stream.Failed, hint.Text(err) })
-		return err
+		return s.status.Fail(err)
 	}
 
-	defer s.status.Update(func(st *stream.Status) {
-		st.State = stream.Stopped
-		st.Detail = ""
-	})
-	s.status.Update(func(st *stream.Status) {
-		st.State = stream.Waiting
-		st.Detail = "creating the socket"
-	})
+	defer s.status.SetState(stream.Stopped, "")
+	s.status.SetState(stream.Waiting, "creating the socket")
 
 	// A socket has no backlog of old lines, so the input is caught up immediately.
-	if err := r.sendPending(ctx); err != nil {
+	if err := r.DeliverLive(ctx, stream.AtEnd); err != nil {
 		return nil
 	}
 
@@ -298,17 +288,9 @@ func (r *syslogReader) receive(ctx context.Context) error {
 
 // flush sends the pending lines. It fails only if ctx is done.
 func (r *syslogReader) flush(ctx context.Context) error {
-	err := r.sendPending(ctx)
+	err := r.DeliverLive(ctx, stream.AtEnd)
 	r.updateStatus()
 	return err
-}
-
-func (r *syslogReader) sendPending(ctx context.Context) error {
-	b := r.TakeBatch(stream.AtEnd)
-	if !r.HasNews(&b) {
-		return nil
-	}
-	return r.Deliver(ctx, b, stream.Checkpoint{Time: b.ReadTime.UnixMicro()})
 }
 
 func (r *syslogReader) updateStatus() {

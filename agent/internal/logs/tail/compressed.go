@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
@@ -48,16 +47,12 @@ func (fo *follower) openCompressed(ctx context.Context, found []*openFile) (list
 // like any other log. The data before the checkpoint becomes a hole in a sparse file. It returns nil if nothing follows
 // the checkpoint. budget is the number of bytes that all temporary files together may still use.
 func (fo *follower) decompressUnread(ctx context.Context, path string, budget *int64) (*openFile, error) {
-	compressed, _, err := OpenRegular(path)
+	compressed, fi, err := OpenRegular(path)
 	if err != nil {
 		return nil, err
 	}
 	defer compressed.Close()
 
-	fi, err := compressed.Stat()
-	if err != nil {
-		return nil, err
-	}
 	isNewer := fi.ModTime().After(fo.unreadSince) // compression tools preserve the modification time
 
 	// The first bytes show whether the checkpoint has a position in this file.
@@ -133,7 +128,7 @@ func (fo *follower) fillTempFile(f *openFile, text io.Reader, path string, budge
 	if err != nil {
 		return err
 	}
-	st := fi.Sys().(*syscall.Stat_t)
+	st := sysStat(fi)
 	f.dev = uint64(st.Dev)
 	f.ino = st.Ino
 	return nil

@@ -9,10 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
-	"syscall"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/logs/pace"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
@@ -76,10 +74,9 @@ type File struct {
 
 // NewFile returns an input for the log file at path, which need not exist.
 func NewFile(path string, opts FileOptions) *File {
-	opts.MaxBackfill = stream.PositiveOr(opts.MaxBackfill, defaultMaxBackfill)
-	opts.Linger = stream.PositiveOr(opts.Linger, 3*time.Second)
-	opts.PollInterval = stream.PositiveOr(opts.PollInterval, time.Second)
-	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
+	opts.MaxBackfill = cmp.Or(opts.MaxBackfill, defaultMaxBackfill)
+	opts.Linger = cmp.Or(opts.Linger, 3*time.Second)
+	opts.PollInterval = cmp.Or(opts.PollInterval, time.Second)
 
 	f := &File{path: filepath.Clean(path), opts: opts}
 	f.status.Set(stream.Status{Input: f.ID(), State: stream.Stopped})
@@ -118,7 +115,7 @@ func (f *File) Status() stream.Status {
 
 	// The file may have grown while Run was blocked sending a batch, so add the growth to the lag.
 	fi, err := os.Stat(f.path)
-	if err == nil && fi.Sys().(*syscall.Stat_t).Ino == ino {
+	if err == nil && sysStat(fi).Ino == ino {
 		s.Lag += max(0, fi.Size()-size)
 	}
 	return s
@@ -131,8 +128,7 @@ func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- stream
 	defer fo.leaveSynchronizer()
 
 	if err := f.Check(); errors.Is(err, errNotRegular) {
-		fo.Status.Update(func(s *stream.Status) { s.State, s.LastError = stream.Failed, hint.Text(err) })
-		return err
+		return f.status.Fail(err)
 	}
 	if checkpointData != nil {
 		fo.restoreCheckpoint(checkpointData)

@@ -26,19 +26,18 @@ import (
 // GlobOptions configures a Glob. Zero values select the defaults.
 type GlobOptions struct {
 	// File holds the options for each file. Its MaxBackfill is divided among the initial files.
+	// The Glob also writes its own messages to File.Log.
 	File FileOptions
 
 	Checkpoints  map[string][]byte // saved read positions by input ID; may include unrelated inputs
 	ScanInterval time.Duration     // interval between scans for new files; default 500 ms
 	ForgetAfter  time.Duration     // idle time after which a deleted file is forgotten; default 5 min
 	MaxFiles     int               // files followed at once; default 4096, capped at half of RLIMIT_NOFILE
-	Log          *slog.Logger      // logger; default: discard
 
 	ID             string                   // input ID to use instead of the pattern if ListFiles is set
 	ListFiles      func() []string          // returns the files to follow instead of the pattern's matches
 	ProgramForFile func(path string) string // returns FileOptions.program for a file
 
-	newInput func(string, FileOptions) stream.Input // replaces NewFile in tests
 }
 
 // Glob follows all files that match a [filepath.Match] pattern, including files created later. Each file is a File with
@@ -51,18 +50,18 @@ type GlobOptions struct {
 type Glob struct {
 	pattern string
 	opts    GlobOptions
+	status  stream.StatusHolder // status of the glob itself, without its files
 
-	mu     sync.Mutex
-	status stream.Status // status of the glob itself, without its files
-	files  map[string]*globFile
+	mu    sync.Mutex
+	files map[string]*globFile // by path
 }
 
 // globFile is one file that a Glob follows.
 type globFile struct {
 	path   string
-	input  stream.Input
+	input  *File
 	cancel context.CancelFunc
-	done   chan error
+	done   chan struct{} // closed when input.Run has returned
 
 	inodes       []uint64 // inodes listed in the last checkpoint; initially the inode at path
 	checkpoint   []byte   // checkpoint of the last batch
@@ -72,18 +71,14 @@ type globFile struct {
 
 // NewGlob returns an input for an absolute glob pattern.
 func NewGlob(pattern string, opts GlobOptions) *Glob {
-	opts.ScanInterval = stream.PositiveOr(opts.ScanInterval, 500*time.Millisecond)
-	opts.ForgetAfter = stream.PositiveOr(opts.ForgetAfter, 5*time.Minute)
-	opts.MaxFiles = stream.PositiveOr(opts.MaxFiles, defaultMaxFiles())
-	opts.File.MaxBackfill = stream.PositiveOr(opts.File.MaxBackfill, defaultMaxBackfill)
-	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
-	opts.File.Log = opts.Log
-	if opts.newInput == nil {
-		opts.newInput = func(path string, o FileOptions) stream.Input { return NewFile(path, o) }
-	}
+	opts.ScanInterval = cmp.Or(opts.ScanInterval, 500*time.Millisecond)
+	opts.ForgetAfter = cmp.Or(opts.ForgetAfter, 5*time.Minute)
+	opts.MaxFiles = cmp.Or(opts.MaxFiles, defaultMaxFiles())
+	opts.File.MaxBackfill = cmp.Or(opts.File.MaxBackfill, defaultMaxBackfill)
+	opts.File.Log = cmp.Or(opts.File.Log, slog.New(slog.DiscardHandler))
 
 	g := &Glob{pattern: filepath.Clean(pattern), opts: opts, files: map[string]*globFile{}}
-	g.status = stream.Status{Input: g.ID(), State: stream.Stopped}
+	g.status.Set(stream.Status{Input: g.ID(), State: stream.Stopped})
 	return g
 }
 
@@ -101,35 +96,16 @@ func defaultMaxFiles() int {
 func IsGlob(path string) bool { return strings.ContainsAny(path, "*?[") }
 
 // ID returns "file:" followed by the pattern.
-func (g *Glob) ID() string {
-	if g.opts.ID != "" {
-		return g.opts.ID
-	}
-	return "file:" + g.pattern
-}
+func (g *Glob) ID() string { return cmp.Or(g.opts.ID, "file:"+g.pattern) }
 
 // FileOptions returns the options with which each file is read.
 func (g *Glob) FileOptions() FileOptions { return g.opts.File }
 
 // Status returns the summed lag and counters of all files, and their worst state. Use Parts for individual files.
 func (g *Glob) Status() stream.Status {
-	g.mu.Lock()
-	s := g.status
-	g.mu.Unlock()
-
+	s := g.status.Get()
 	for _, part := range g.Parts() {
-		s.Lag += part.Lag
-		s.Lines += part.Lines
-		s.Truncated += part.Truncated
-		s.Suppressed += part.Suppressed
-		s.CRLineEnds = s.CRLineEnds || part.CRLineEnds
-		s.LastLineAt = stream.Later(s.LastLineAt, part.LastLineAt)
-
-		holdsBack := part.State == stream.Reading && s.State == stream.Following
-		if part.State == stream.Failed || holdsBack {
-			s.State = part.State
-		}
-		s.LastError = cmp.Or(part.LastError, s.LastError)
+		s.Merge(part)
 	}
 	return s
 }
@@ -150,59 +126,36 @@ func (g *Glob) Parts() []stream.Status {
 // initial files have been read to the end, it sends one empty CaughtUp batch under that ID.
 func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error {
 	if err := g.validatePattern(); err != nil {
-		g.updateStatus(func(s *stream.Status) { s.State, s.LastError = stream.Failed, hint.Text(err) })
-		return err
+		return g.status.Fail(err)
 	}
 
 	ctx, stop := context.WithCancel(ctx)
-	r := &globRunner{
-		glob:           g,
-		opts:           &g.opts,
-		ctx:            ctx,
-		batches:        make(chan stream.Batch),
-		closedFiles:    make(chan stream.Position, 16),
-		finalPositions: map[uint64]stream.Position{},
-		checkpoints:    maps.Clone(g.opts.Checkpoints),
-		excessFiles:    map[string]bool{},
-		isFirstScan:    true,
-	}
-	if r.checkpoints == nil {
-		r.checkpoints = map[string][]byte{}
-	}
-
-	hub, stopHub := pace.StartSharedHub(ctx, g.opts.Log)
+	hub, stopHub := pace.StartSharedHub(ctx, g.opts.File.Log)
 	defer stopHub()
-	r.opts.File.hub = hub
 	defer func() {
 		stop()
-		for _, f := range r.glob.followedFiles() {
+		for _, f := range g.followedFiles() {
 			<-f.done
 		}
-		g.updateStatus(func(s *stream.Status) {
-			s.State = stream.Stopped
-			s.Detail = ""
-		})
+		g.status.SetState(stream.Stopped, "")
 	}()
 
+	r := g.newRunner(out)
+	r.hub = hub
 	tick := time.NewTimer(g.opts.ScanInterval)
 	defer tick.Stop()
-	if !r.scan(out) {
-		return nil
-	}
-	for {
+
+	for ok := r.scan(ctx); ok; {
 		select {
 		case <-ctx.Done():
 			return nil
 		case b := <-r.batches:
-			if !r.forward(b, out) {
-				return nil
-			}
+			ok = r.forward(ctx, b)
 		case pos := <-r.closedFiles:
 			r.recordFinalPosition(pos)
 		case started := <-tick.C:
-			if !r.scan(out) {
-				return nil
-			}
+			ok = r.scan(ctx)
+
 			// Scanning thousands of files is slow, so the pause is stretched until scans take at most about 5% of the
 			// time.
 			earliest := time.Now().Add(20 * time.Since(started))
@@ -210,6 +163,7 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error
 			tick.Reset(time.Until(next))
 		}
 	}
+	return nil
 }
 
 func (g *Glob) validatePattern() error {
@@ -223,28 +177,41 @@ func (g *Glob) validatePattern() error {
 	return nil
 }
 
-func (g *Glob) updateStatus(fn func(*stream.Status)) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	fn(&g.status)
-}
-
 // globRunner holds the state of one call of Glob.Run.
 type globRunner struct {
-	glob           *Glob
-	opts           *GlobOptions
-	ctx            context.Context
-	batches        chan stream.Batch
-	closedFiles    chan stream.Position
+	*Glob
+	out chan<- stream.Batch
+	hub *pace.Hub
+
+	// The followed files send to these channels.
+	batches     chan stream.Batch
+	closedFiles chan stream.Position
+
 	finalPositions map[uint64]stream.Position // final positions in files that are no longer read, by inode
 	checkpoints    map[string][]byte          // initial checkpoints that have not been used yet
+	savedPositions map[uint64][]savedPosition // positions in checkpoints by inode; built on first use
 	// excessFiles holds the IDs of the matching files that are not followed because MaxFiles has been reached. Their
 	// checkpoints are kept while the files exist.
-	excessFiles        map[string]bool
-	savedPositions     map[uint64][]savedPosition // positions in checkpoints by inode; built on first use
-	isFirstScan        bool                       // true until the first scan is complete
-	caughtUp           bool
+	excessFiles map[string]bool
+
+	isFirstScan        bool // true until the first scan is complete
+	caughtUp           bool // the glob's own CaughtUp batch has been sent
 	warnedTooManyFiles bool // the warning about too many files has been logged
+}
+
+func (g *Glob) newRunner(out chan<- stream.Batch) *globRunner {
+	r := &globRunner{
+		Glob:           g,
+		out:            out,
+		batches:        make(chan stream.Batch),
+		closedFiles:    make(chan stream.Position, 16),
+		finalPositions: map[uint64]stream.Position{},
+		checkpoints:    map[string][]byte{},
+		excessFiles:    map[string]bool{},
+		isFirstScan:    true,
+	}
+	maps.Copy(r.checkpoints, g.opts.Checkpoints)
+	return r
 }
 
 // maxFinalPositions is the number of closed files for which a Glob remembers where reading stopped.
@@ -279,36 +246,45 @@ func (g *Glob) followedFiles() []*globFile {
 	return slices.Collect(maps.Values(g.files))
 }
 
-// forward sends a file's batch to out. It returns false when ctx is done.
-func (r *globRunner) forward(b stream.Batch, out chan<- stream.Batch) bool {
-	r.glob.mu.Lock()
-	file := r.glob.files[strings.TrimPrefix(b.Input, "file:")]
-	r.glob.mu.Unlock()
-	if file == nil {
+// followedFile returns the file that is followed at path, or nil.
+func (g *Glob) followedFile(path string) *globFile {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.files[path]
+}
+
+// setCheckpoint records the checkpoint of f and the inodes that it lists.
+func (f *globFile) setCheckpoint(data []byte) {
+	f.checkpoint = data
+	f.inodes = nil
+	checkpoint, _ := stream.DecodeCheckpoint(data) // an invalid one lists no files
+	for _, pos := range checkpoint.Files {
+		f.inodes = append(f.inodes, pos.Ino)
+	}
+}
+
+// forward passes on a file's batch. It returns false when ctx is done.
+func (r *globRunner) forward(ctx context.Context, b stream.Batch) bool {
+	f := r.followedFile(strings.TrimPrefix(b.Input, "file:"))
+	if f == nil {
 		return true // unreachable: a file's goroutine ends before the file is removed
 	}
 
-	file.checkpoint = b.Checkpoint
-	file.caughtUp = file.caughtUp || b.CaughtUp
-	if checkpoint, err := stream.DecodeCheckpoint(b.Checkpoint); err == nil {
-		file.inodes = file.inodes[:0]
-		for _, pos := range checkpoint.Files {
-			file.inodes = append(file.inodes, pos.Ino)
-		}
-	}
+	f.setCheckpoint(b.Checkpoint)
+	f.caughtUp = f.caughtUp || b.CaughtUp
 
-	b.Parent = r.glob.ID()
-	return stream.Send(r.ctx, out, b) && r.sendCaughtUp(out)
+	b.Parent = r.ID()
+	return stream.Send(ctx, r.out, b) && r.sendCaughtUp(ctx)
 }
 
 // sendCaughtUp sends a single CaughtUp batch once every file has been read to the end or is unreadable. It returns
 // false when ctx is done.
-func (r *globRunner) sendCaughtUp(out chan<- stream.Batch) bool {
+func (r *globRunner) sendCaughtUp(ctx context.Context) bool {
 	if r.caughtUp {
 		return true
 	}
 
-	for _, f := range r.glob.followedFiles() {
+	for _, f := range r.followedFiles() {
 		if f.caughtUp {
 			continue
 		}
@@ -319,9 +295,9 @@ func (r *globRunner) sendCaughtUp(out chan<- stream.Batch) bool {
 
 	r.caughtUp = true
 	now := time.Now()
-	return stream.Send(r.ctx, out, stream.Batch{
-		Input:      r.glob.ID(),
-		Parent:     r.glob.ID(),
+	return stream.Send(ctx, r.out, stream.Batch{
+		Input:      r.ID(),
+		Parent:     r.ID(),
 		Checkpoint: stream.Checkpoint{Time: now.UnixMicro()}.Encode(),
 		CaughtUp:   true,
 		ReadTime:   now,
@@ -335,7 +311,7 @@ func (g *Glob) Check() error {
 		return err
 	}
 
-	r := &globRunner{glob: g, opts: &g.opts}
+	r := &globRunner{Glob: g}
 	var errs []error
 	matches := 0
 	for _, path := range paths {

@@ -23,18 +23,15 @@ type globMatch struct {
 }
 
 // scan checks for files that have appeared or disappeared. It returns false when ctx is done.
-func (r *globRunner) scan(out chan<- stream.Batch) bool {
-	paths, err := r.paths()
-	if err != nil {
-		return true // unreachable: Run has validated the pattern
-	}
-
+func (r *globRunner) scan(ctx context.Context) bool {
+	paths := r.paths()
 	r.collectFinalPositions()
+
 	present := make(map[string]bool, len(paths))
 	for _, path := range paths {
 		present[path] = true
 	}
-	if !r.forgetDeletedExcess(present, out) || !r.forgetObsolete(present, out) {
+	if !r.forgetDeletedExcess(ctx, present) || !r.forgetObsolete(ctx, present) {
 		return false
 	}
 
@@ -42,20 +39,26 @@ func (r *globRunner) scan(out chan<- stream.Batch) bool {
 	if r.isFirstScan {
 		found = append(found, r.missingLogs(present)...)
 	}
-	found, left, err := r.selectFiles(found, out)
-	if err != nil {
-		return false
-	}
+	found, left := r.selectFiles(found)
+	r.startFiles(ctx, found)
 
-	r.startFiles(found)
 	r.isFirstScan = false
 	r.updateStatus(ignored, left)
-	return r.sendCaughtUp(out)
+	return r.sendCaughtUp(ctx)
+}
+
+// paths returns the paths of the files that currently match.
+func (g *Glob) paths() []string {
+	if g.opts.ListFiles != nil {
+		return g.opts.ListFiles()
+	}
+	paths, _ := filepath.Glob(g.pattern) // Run has validated the pattern
+	return paths
 }
 
 // forgetDeletedExcess deletes the checkpoints of files that were not followed because of MaxFiles and no longer exist.
 // It returns false when ctx is done.
-func (r *globRunner) forgetDeletedExcess(present map[string]bool, out chan<- stream.Batch) bool {
+func (r *globRunner) forgetDeletedExcess(ctx context.Context, present map[string]bool) bool {
 	for id := range r.excessFiles {
 		if present[strings.TrimPrefix(id, "file:")] {
 			continue
@@ -64,10 +67,7 @@ func (r *globRunner) forgetDeletedExcess(present map[string]bool, out chan<- str
 		hasCheckpoint := r.checkpoints[id] != nil
 		delete(r.excessFiles, id)
 		delete(r.checkpoints, id)
-		if !hasCheckpoint {
-			continue
-		}
-		if !stream.Send(r.ctx, out, stream.Batch{Input: id, Parent: r.glob.ID(), ReadTime: time.Now()}) {
+		if hasCheckpoint && !stream.SendDeletion(ctx, r.out, id, r.ID()) {
 			return false
 		}
 	}
@@ -76,18 +76,22 @@ func (r *globRunner) forgetDeletedExcess(present map[string]bool, out chan<- str
 
 // forgetObsolete stops following files that were deleted long ago, are no longer regular files, or turn out to be
 // rotated logs. It returns false when ctx is done.
-func (r *globRunner) forgetObsolete(present map[string]bool, out chan<- stream.Batch) bool {
+func (r *globRunner) forgetObsolete(ctx context.Context, present map[string]bool) bool {
 	now := time.Now()
-	for _, f := range r.glob.followedFiles() {
+	for _, f := range r.followedFiles() {
 		select {
-		case err := <-f.done: // Run has returned, so the path is not a regular file
-			f.done <- err
-			r.removeFile(f)
+		case <-f.done: // Run has returned, so the path is not a regular file
+			r.stopFile(f)
 			continue
 		default:
 		}
+		if !r.isObsolete(f, present[f.path], now) {
+			continue
+		}
 
-		if r.isObsolete(f, present[f.path], now) && !r.forgetFile(f, out) {
+		r.stopFile(f)
+		r.opts.File.Log.Info("log file deleted; no longer following it", "input", f.input.ID(), "of", r.ID())
+		if !stream.SendDeletion(ctx, r.out, f.input.ID(), r.ID()) {
 			return false
 		}
 	}
@@ -127,12 +131,12 @@ func (r *globRunner) newMatches(paths []string) (found []globMatch, ignored int)
 		case fi.Mode()&fs.ModeSymlink != 0:
 			isLink[path] = true
 		case fi.Mode().IsRegular() && !r.isRotated(path):
-			directInodes[fi.Sys().(*syscall.Stat_t).Ino] = true
+			directInodes[sysStat(fi).Ino] = true
 		}
 	}
 
 	for _, path := range paths {
-		if r.glob.isFollowed(path) {
+		if r.followedFile(path) != nil {
 			continue
 		}
 		if r.isRotated(path) {
@@ -144,7 +148,7 @@ func (r *globRunner) newMatches(paths []string) (found []globMatch, ignored int)
 		if err != nil || !fi.Mode().IsRegular() {
 			continue
 		}
-		ino := fi.Sys().(*syscall.Stat_t).Ino
+		ino := sysStat(fi).Ino
 		if isLink[path] && directInodes[ino] { // the target is already followed; the link may point elsewhere later
 			continue
 		}
@@ -167,28 +171,25 @@ func (r *globRunner) missingLogs(present map[string]bool) (found []globMatch) {
 }
 
 // selectFiles returns the files in found that fit within MaxFiles, preferring the most recently written, and the number
-// of files left out. It fails only if ctx is done.
-func (r *globRunner) selectFiles(found []globMatch, out chan<- stream.Batch) (chosen []globMatch, left int, err error) {
-	left = max(0, len(found)+len(r.glob.followedFiles())-r.opts.MaxFiles)
+// of files left out.
+func (r *globRunner) selectFiles(found []globMatch) (chosen []globMatch, left int) {
+	left = max(0, len(found)+len(r.followedFiles())-r.opts.MaxFiles)
 	if left == 0 {
-		return found, 0, nil
+		return found, 0
 	}
 
 	slices.SortStableFunc(found, func(a, b globMatch) int { return b.mtime.Compare(a.mtime) })
-	chosen, err = r.makeRoom(found, out)
-	if err != nil {
-		return nil, 0, err
-	}
+	chosen = r.makeRoom(found)
 	for _, m := range found[len(chosen):] {
 		r.excessFiles["file:"+m.path] = true
 	}
 
 	if !r.warnedTooManyFiles {
-		r.opts.Log.Warn("pattern matches too many files", "input", r.glob.ID(), "left_out", left,
+		r.opts.File.Log.Warn("pattern matches too many files", "input", r.ID(), "left_out", left,
 			"limit", r.opts.MaxFiles, "hint", "narrow the pattern, or split it into several patterns")
 		r.warnedTooManyFiles = true
 	}
-	return chosen, left, nil
+	return chosen, left
 }
 
 // minBackfillPerFile is the least that is read of each initial file, however many there are.
@@ -196,7 +197,7 @@ const minBackfillPerFile = 16 << 20
 
 // startFiles starts following the files in order of their paths. On the first scan, the MaxBackfill byte limit is
 // divided among the files.
-func (r *globRunner) startFiles(found []globMatch) {
+func (r *globRunner) startFiles(ctx context.Context, found []globMatch) {
 	if len(found) == 0 {
 		return
 	}
@@ -208,20 +209,20 @@ func (r *globRunner) startFiles(found []globMatch) {
 
 	// Join the synchronizer under the glob's ID, so that no file reads ahead until all new files have joined.
 	if synchronizer := r.opts.File.Synchronizer; synchronizer != nil {
-		synchronizer.join(r.glob.ID())
-		defer synchronizer.leave(r.glob.ID())
+		synchronizer.join(r.ID())
+		defer synchronizer.leave(r.ID())
 	}
 
 	taken := r.inodesInUse()
 	for _, m := range found {
-		r.startFile(m, backfill, taken)
+		r.startFile(ctx, m, backfill, taken)
 	}
 }
 
 // updateStatus updates the status of the glob itself.
 func (r *globRunner) updateStatus(ignored, left int) {
-	followed := len(r.glob.followedFiles())
-	r.glob.updateStatus(func(s *stream.Status) {
+	followed := len(r.followedFiles())
+	r.status.Update(func(s *stream.Status) {
 		s.State = stream.Following
 		s.Detail = hint.Count(followed, "file", "files")
 
@@ -230,7 +231,7 @@ func (r *globRunner) updateStatus(ignored, left int) {
 		if followed == 0 {
 			s.State = stream.Waiting
 			s.Detail = "waiting for a matching file"
-			if home := hiddenHome(r.glob.pattern); home != "" {
+			if home := hiddenHome(r.pattern); home != "" {
 				s.Detail += ": " + ProtectHomeHint(home)
 				s.HiddenByProtectHome = true
 			}
@@ -248,19 +249,6 @@ func (r *globRunner) updateStatus(ignored, left int) {
 	})
 }
 
-func (r *globRunner) paths() ([]string, error) {
-	if r.opts.ListFiles != nil {
-		return r.opts.ListFiles(), nil
-	}
-	return filepath.Glob(r.glob.pattern)
-}
-
-func (g *Glob) isFollowed(path string) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.files[path] != nil
-}
-
 // isRotated reports whether path is a rotated log: either it is compressed, or a log with its original name exists.
 func (r *globRunner) isRotated(path string) bool {
 	if oldlogs.IsCompressed(path) {
@@ -270,7 +258,7 @@ func (r *globRunner) isRotated(path string) bool {
 	dir, name := filepath.Split(path)
 	return slices.ContainsFunc(rotatedBases(name), func(base string) bool {
 		base = dir + base
-		if r.glob.isFollowed(base) || r.checkpoints["file:"+base] != nil {
+		if r.followedFile(base) != nil || r.checkpoints["file:"+base] != nil {
 			return true
 		}
 		fi, err := os.Stat(base)
@@ -284,7 +272,7 @@ func (r *globRunner) matchingPath(id string) string {
 	if !ok || IsGlob(path) || r.opts.ListFiles != nil {
 		return ""
 	}
-	if matches, _ := filepath.Match(r.glob.pattern, path); !matches {
+	if matches, _ := filepath.Match(r.pattern, path); !matches {
 		return ""
 	}
 	return path
@@ -313,9 +301,9 @@ func rotatedBases(name string) (bases []string) {
 
 // makeRoom returns as many of the candidate files, which are sorted newest first, as MaxFiles allows. To admit a newer
 // file, it stops following an older one that has been read to the end, and keeps that file's checkpoint.
-func (r *globRunner) makeRoom(found []globMatch, out chan<- stream.Batch) ([]globMatch, error) {
+func (r *globRunner) makeRoom(found []globMatch) []globMatch {
 	idle := map[*globFile]time.Time{} // modification times of the files that may be stopped
-	for _, f := range r.glob.followedFiles() {
+	for _, f := range r.followedFiles() {
 		fi, err := os.Stat(f.path)
 		if err != nil {
 			continue
@@ -328,7 +316,7 @@ func (r *globRunner) makeRoom(found []globMatch, out chan<- stream.Batch) ([]glo
 	}
 
 	for i, match := range found {
-		if len(r.glob.followedFiles())+i < r.opts.MaxFiles {
+		if len(r.followedFiles())+i < r.opts.MaxFiles {
 			continue
 		}
 
@@ -339,25 +327,23 @@ func (r *globRunner) makeRoom(found []globMatch, out chan<- stream.Batch) ([]glo
 			}
 		}
 		if oldest == nil || !idle[oldest].Before(match.mtime) {
-			return found[:i], nil
+			return found[:i]
 		}
 
 		delete(idle, oldest)
-		if !r.stopFile(oldest, out) {
-			return nil, r.ctx.Err()
-		}
+		r.stopFile(oldest)
 		id := oldest.input.ID()
 		r.checkpoints[id] = oldest.checkpoint
 		r.excessFiles[id] = true
 	}
-	return found, nil
+	return found
 }
 
 // inodesInUse returns the inodes of the files being read. It includes the inodes currently at their paths, because a
 // symlink may just have changed.
 func (r *globRunner) inodesInUse() map[uint64]bool {
 	inodes := map[uint64]bool{}
-	for _, f := range r.glob.followedFiles() {
+	for _, f := range r.followedFiles() {
 		for _, ino := range f.inodes {
 			inodes[ino] = true
 		}
@@ -369,7 +355,7 @@ func (r *globRunner) inodesInUse() map[uint64]bool {
 }
 
 // startFile starts following a file, unless the file is already being read under another name.
-func (r *globRunner) startFile(match globMatch, backfill int64, taken map[uint64]bool) {
+func (r *globRunner) startFile(ctx context.Context, match globMatch, backfill int64, taken map[uint64]bool) {
 	id := "file:" + match.path
 	checkpointData := r.checkpoints[id]
 	if checkpointData == nil && match.ino != 0 {
@@ -387,10 +373,11 @@ func (r *globRunner) startFile(match globMatch, backfill int64, taken map[uint64
 
 	opts := r.opts.File
 	opts.MaxBackfill = backfill
+	opts.hub = r.hub
 	if r.opts.ProgramForFile != nil {
 		opts.program = r.opts.ProgramForFile(match.path)
 	}
-	ctx, cancel := context.WithCancel(r.ctx)
+	ctx, cancel := context.WithCancel(ctx)
 	opts.onFileClosed = func(pos stream.Position) {
 		select {
 		case r.closedFiles <- pos:
@@ -398,31 +385,24 @@ func (r *globRunner) startFile(match globMatch, backfill int64, taken map[uint64
 		}
 	}
 
-	file := &globFile{
-		path:       match.path,
-		input:      r.opts.newInput(match.path, opts),
-		cancel:     cancel,
-		done:       make(chan error, 1),
-		checkpoint: checkpointData,
-	}
+	file := &globFile{path: match.path, input: NewFile(match.path, opts), cancel: cancel, done: make(chan struct{})}
+	file.setCheckpoint(checkpointData)
 	if match.ino != 0 {
 		file.inodes = append(file.inodes, match.ino)
-	}
-	if old, err := stream.DecodeCheckpoint(checkpointData); err == nil {
-		for _, pos := range old.Files {
-			file.inodes = append(file.inodes, pos.Ino)
-		}
 	}
 	for _, ino := range file.inodes {
 		taken[ino] = true
 	}
 
-	r.glob.mu.Lock()
-	r.glob.files[match.path] = file
-	r.glob.mu.Unlock()
+	r.mu.Lock()
+	r.files[match.path] = file
+	r.mu.Unlock()
 
-	r.opts.Log.Info("following", "input", id, "of", r.glob.ID())
-	go func() { file.done <- file.input.Run(ctx, checkpointData, r.batches) }()
+	r.opts.File.Log.Info("following", "input", id, "of", r.ID())
+	go func() {
+		defer close(file.done)
+		_ = file.input.Run(ctx, checkpointData, r.batches) // the file's Status reports the error
+	}()
 }
 
 func statInode(path string) (uint64, error) {
@@ -445,7 +425,7 @@ func (r *globRunner) belongsToOtherLog(m globMatch) bool {
 	}
 	return slices.ContainsFunc(r.savedPositions[m.ino], func(saved savedPosition) bool {
 		isOtherLog := saved.path != m.path && r.checkpoints["file:"+saved.path] != nil
-		return isOtherLog && r.hasPosition(m.path, saved.pos)
+		return isOtherLog && fileHasPosition(m.path, saved.pos)
 	})
 }
 
@@ -457,10 +437,7 @@ func (r *globRunner) indexSavedPositions() map[uint64][]savedPosition {
 		if path == "" {
 			continue
 		}
-		checkpoint, err := stream.DecodeCheckpoint(data)
-		if err != nil {
-			continue
-		}
+		checkpoint, _ := stream.DecodeCheckpoint(data) // an invalid one lists no files
 		for _, p := range checkpoint.Files {
 			byInode[p.Ino] = append(byInode[p.Ino], savedPosition{path, p})
 		}
@@ -468,8 +445,8 @@ func (r *globRunner) indexSavedPositions() map[uint64][]savedPosition {
 	return byInode
 }
 
-// hasPosition reports whether the saved read position p belongs to the file at path.
-func (r *globRunner) hasPosition(path string, p stream.Position) bool {
+// fileHasPosition reports whether the saved read position p belongs to the file at path.
+func fileHasPosition(path string, p stream.Position) bool {
 	f, err := newOpenFile(path)
 	if err != nil {
 		return false
@@ -487,51 +464,26 @@ func (r *globRunner) checkpointAfterRename(m globMatch) []byte {
 	}
 
 	delete(r.finalPositions, m.ino)
-	if !r.hasPosition(m.path, pos) {
+	if !fileHasPosition(m.path, pos) {
 		return nil // the inode has been reused by another file
 	}
 	return stream.Checkpoint{Time: time.Now().UnixMicro(), Files: []stream.Position{pos}}.Encode()
 }
 
-// forgetFile stops following a file and makes the consumer delete its checkpoint. It returns false when ctx is done.
-func (r *globRunner) forgetFile(f *globFile, out chan<- stream.Batch) bool {
-	if !r.stopFile(f, out) {
-		return false
-	}
-	r.opts.Log.Info("log file deleted; no longer following it", "input", f.input.ID(), "of", r.glob.ID())
-	return stream.Send(r.ctx, out, stream.Batch{Input: f.input.ID(), Parent: r.glob.ID(), ReadTime: time.Now()})
-}
-
-// stopFile stops following a file and waits for its goroutine. It returns false when ctx is done.
-func (r *globRunner) stopFile(f *globFile, out chan<- stream.Batch) bool {
+// stopFile stops following a file and waits for its goroutine. A batch that the file was about to send is dropped,
+// and f.checkpoint stays before its lines.
+func (r *globRunner) stopFile(f *globFile) {
 	f.cancel()
+	<-f.done
 
-	// Forward any batches that are still in flight.
-	for {
-		select {
-		case b := <-r.batches:
-			if !r.forward(b, out) {
-				return false
-			}
-		case pos := <-r.closedFiles:
-			r.recordFinalPosition(pos)
-		case err := <-f.done:
-			f.done <- err
-			r.removeFile(f)
-			return true
-		}
-	}
-}
-
-func (r *globRunner) removeFile(file *globFile) {
-	file.cancel()
-	if checkpoint, err := stream.DecodeCheckpoint(file.checkpoint); err == nil {
-		for _, pos := range checkpoint.Files { // the file may still exist under another name
-			r.recordFinalPosition(pos)
-		}
+	// The file may still exist under another name.
+	r.collectFinalPositions()
+	checkpoint, _ := stream.DecodeCheckpoint(f.checkpoint) // an invalid one lists no files
+	for _, pos := range checkpoint.Files {
+		r.recordFinalPosition(pos)
 	}
 
-	r.glob.mu.Lock()
-	delete(r.glob.files, file.path)
-	r.glob.mu.Unlock()
+	r.mu.Lock()
+	delete(r.files, f.path)
+	r.mu.Unlock()
 }

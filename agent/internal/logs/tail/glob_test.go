@@ -438,21 +438,15 @@ func TestGlobSymlinkSwitchedToNextFile(t *testing.T) {
 	r.wantLines("dated.log", "6")
 }
 
-// newManualGlobRunner returns a globRunner that the test scans manually and whose files deliver no lines.
+// newManualGlobRunner returns a globRunner that the test scans manually. The batches of its files are never received.
 func newManualGlobRunner(t *testing.T, pattern string) *globRunner {
-	g := NewGlob(pattern, GlobOptions{newInput: func(path string, o FileOptions) stream.Input {
-		return idleInput("file:" + path)
-	}})
-	return &globRunner{
-		glob:           g,
-		opts:           &g.opts,
-		ctx:            t.Context(),
-		batches:        make(chan stream.Batch),
-		closedFiles:    make(chan stream.Position, 16),
-		finalPositions: map[uint64]stream.Position{},
-		checkpoints:    map[string][]byte{},
-		excessFiles:    map[string]bool{},
-	}
+	runner := NewGlob(pattern, GlobOptions{}).newRunner(make(chan stream.Batch, 1))
+	t.Cleanup(func() {
+		for _, f := range runner.followedFiles() {
+			runner.stopFile(f)
+		}
+	})
+	return runner
 }
 
 // TestGlobSkipsNewTargetOfFollowedSymlink switches a followed symlink to a new file just before a scan, before its
@@ -463,15 +457,14 @@ func TestGlobSkipsNewTargetOfFollowedSymlink(t *testing.T) {
 	logtest.AppendTo(t, at("elsewhere"), "1\n")
 	must(t, os.Symlink("elsewhere", at("linked.log")))
 	runner := newManualGlobRunner(t, at("*.log"))
-	out := make(chan stream.Batch, 1)
-	runner.scan(out)
+	runner.scan(t.Context())
 
 	must(t, os.Remove(at("linked.log")))
 	must(t, os.Symlink("new.log", at("linked.log")))
 	logtest.AppendTo(t, at("new.log"), "2\n")
-	runner.scan(out)
+	runner.scan(t.Context())
 
-	if parts := runner.glob.Parts(); len(parts) != 1 || parts[0].Input != "file:"+at("linked.log") {
+	if parts := runner.Parts(); len(parts) != 1 || parts[0].Input != "file:"+at("linked.log") {
 		t.Errorf("Parts() = %+v, want only linked.log", parts)
 	}
 }
@@ -489,29 +482,15 @@ func TestGlobResumesFileRenamedJustBeforeScan(t *testing.T) {
 	runner.closedFiles <- f.position()
 	f.close()
 
-	if !runner.scan(make(chan stream.Batch, 1)) {
+	if !runner.scan(t.Context()) {
 		t.Fatal("scan() = false, want true")
 	}
 
-	checkpoint, err := stream.DecodeCheckpoint(runner.glob.followedFiles()[0].checkpoint)
+	checkpoint, err := stream.DecodeCheckpoint(runner.followedFiles()[0].checkpoint)
 	must(t, err)
 	if len(checkpoint.Files) != 1 || checkpoint.Files[0].Offset != 2 {
 		t.Errorf("the file starts at %+v, want one position with offset 2", checkpoint.Files)
 	}
-}
-
-// idleInput is a fake input that never delivers a batch.
-type idleInput string
-
-func (i idleInput) ID() string { return string(i) }
-
-func (i idleInput) Status() stream.Status {
-	return stream.Status{Input: string(i), State: stream.Following}
-}
-
-func (i idleInput) Run(ctx context.Context, _ []byte, _ chan<- stream.Batch) error {
-	<-ctx.Done()
-	return nil
 }
 
 func TestGlobWaitsForFirstMatch(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
@@ -45,7 +46,7 @@ type openFile struct {
 }
 
 // OpenRegular opens a regular file, following symbolic links. For other file types it returns an error with a hint.
-func OpenRegular(path string) (*os.File, *syscall.Stat_t, error) {
+func OpenRegular(path string) (*os.File, fs.FileInfo, error) {
 	// Opening a device can have side effects, so check the file type first.
 	fi, err := os.Stat(path)
 	if err == nil {
@@ -67,8 +68,14 @@ func OpenRegular(path string) (*os.File, *syscall.Stat_t, error) {
 		f.Close()
 		return nil, nil, err
 	}
-	return f, fi.Sys().(*syscall.Stat_t), nil
+	return f, fi, nil
 }
+
+// sysStat returns the fields of a file's status that are specific to Linux.
+func sysStat(fi fs.FileInfo) *syscall.Stat_t { return fi.Sys().(*syscall.Stat_t) }
+
+// ctime returns when a file was last written or renamed.
+func ctime(fi fs.FileInfo) time.Time { return time.Unix(sysStat(fi).Ctim.Unix()) }
 
 // errNotRegular is wrapped by errors about a path that is not a regular file.
 var errNotRegular = errors.New("not a regular file")
@@ -105,15 +112,11 @@ func permissionHint(path string, err error) error {
 // FileGroup returns the name or ID of the group that owns a file, or "" if that is the root group.
 func FileGroup(path string) string {
 	fi, err := os.Stat(path)
-	if err != nil {
-		return ""
-	}
-	st, ok := fi.Sys().(*syscall.Stat_t)
-	if !ok || st.Gid == 0 {
+	if err != nil || sysStat(fi).Gid == 0 {
 		return ""
 	}
 
-	gid := strconv.FormatUint(uint64(st.Gid), 10)
+	gid := strconv.FormatUint(uint64(sysStat(fi).Gid), 10)
 	if g, err := user.LookupGroupId(gid); err == nil {
 		return g.Name
 	}
@@ -122,7 +125,7 @@ func FileGroup(path string) string {
 
 // newOpenFile opens path for reading from the start.
 func newOpenFile(path string) (*openFile, error) {
-	file, st, err := OpenRegular(path)
+	file, fi, err := OpenRegular(path)
 	if err != nil {
 		return nil, err
 	}
@@ -132,6 +135,7 @@ func newOpenFile(path string) (*openFile, error) {
 		file.Close()
 		return nil, err
 	}
+	st := sysStat(fi)
 	return &openFile{file: file, dev: uint64(st.Dev), ino: st.Ino, head: head}, nil
 
 }
@@ -266,17 +270,16 @@ func (f *openFile) nextLine(b []byte) (line, rest []byte, size int64, ok bool) {
 		size = int64(len(f.partialLine)) + f.skippedBytes + 1
 	}
 	if f.pos == 0 {
-		f.startsWithCRLines = hasInnerCR(line)
+		f.startsWithCRLines = oldlogs.HasInnerCR(line)
 	}
 	return line, b[i+1:], size, true
 }
 
 // hasCRLineEnds reports whether lines end in CR alone, either at the start of the file or after its last LF. A CR
 // elsewhere may come from a client, which is also why it is not accepted as a line end: the client could forge lines.
-func (f *openFile) hasCRLineEnds() bool { return f.startsWithCRLines || hasInnerCR(f.partialLine) }
-
-// hasInnerCR reports whether line contains a CR that is followed by more text.
-func hasInnerCR(line []byte) bool { return bytes.IndexByte(bytes.TrimRight(line, "\r"), '\r') >= 0 }
+func (f *openFile) hasCRLineEnds() bool {
+	return f.startsWithCRLines || oldlogs.HasInnerCR(f.partialLine)
+}
 
 // advance moves pos past a line of size bytes and reports whether the line was truncated.
 func (f *openFile) advance(size int64) (truncated bool) {

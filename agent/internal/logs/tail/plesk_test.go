@@ -33,7 +33,7 @@ func TestFileDoesNotRereadPleskLogs(t *testing.T) {
 func TestGlobTakesPleskLogsAsRotated(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "maillog")
 	logtest.AppendTo(t, log, "one\n")
-	runner := globRunner{glob: NewGlob(log+"*", GlobOptions{})}
+	runner := globRunner{Glob: NewGlob(log+"*", GlobOptions{})}
 	for _, path := range []string{log + ".processed", log + ".processed.1"} {
 		if !runner.isRotated(path) {
 			t.Errorf("isRotated(%q) = false, want true", path)

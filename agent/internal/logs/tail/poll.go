@@ -46,7 +46,7 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 		return false, permissionHint(fo.path, err)
 	}
 	fo.fileMissing = false
-	if fo.isAlreadyOpen(fi.Sys().(*syscall.Stat_t)) {
+	if fo.isAlreadyOpen(sysStat(fi)) {
 		return false, nil
 	}
 
@@ -214,7 +214,7 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 		case fo.rotationChecked:
 			cur.rotatedAt = time.Now()
 		default: // cur was rotated while the agent was down, possibly long ago
-			_, cur.rotatedAt = changeTimes(cur)
+			cur.rotatedAt = cur.changedAt()
 		}
 	}
 
@@ -249,7 +249,7 @@ func (fo *follower) openRotated(list []rotatedFile, next *openFile) ([]*openFile
 		}
 
 		fo.seekToFinalPosition(f)
-		_, f.rotatedAt = changeTimes(f)
+		f.rotatedAt = f.changedAt()
 		opened = append(opened, f)
 		fo.runTestHook()
 	}

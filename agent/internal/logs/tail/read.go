@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
@@ -324,7 +323,7 @@ func (fo *follower) checkpoint() (c stream.Checkpoint, lag int64) {
 		if fi, err := f.file.Stat(); err == nil {
 			lag += max(0, fi.Size()-f.pos)
 			f.size = fi.Size()
-			isDeleted = fi.Sys().(*syscall.Stat_t).Nlink == 0
+			isDeleted = sysStat(fi).Nlink == 0
 		}
 		if !f.replaced || !isDeleted { // a restart would report a file that was replaced by a copy as lost
 			c.Files = append(c.Files, f.position())

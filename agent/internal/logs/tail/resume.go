@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io/fs"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
@@ -67,7 +66,7 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 	}
 
 	for _, f := range found[:max(0, len(found)-1)] {
-		_, f.rotatedAt = changeTimes(f)
+		f.rotatedAt = f.changedAt()
 	}
 	if foundNewest {
 		fo.unreadSince = time.Time{}
@@ -135,22 +134,13 @@ func (fo *follower) openPosition(
 	return nil
 }
 
-// changeTimes returns when the file was last written, and when it was last written or renamed. Future times are clamped
-// to the present.
-func changeTimes(f *openFile) (mtime, ctime time.Time) {
-	now := time.Now()
+// changedAt returns when the file was last written or renamed, but no time in the future.
+func (f *openFile) changedAt() time.Time {
 	fi, err := f.file.Stat()
 	if err != nil {
-		return now, now
+		return time.Now()
 	}
-	mtime, ctime = fi.ModTime(), time.Unix(fi.Sys().(*syscall.Stat_t).Ctim.Unix())
-	if mtime.After(now) {
-		mtime = now
-	}
-	if ctime.After(now) {
-		ctime = now
-	}
-	return mtime, ctime
+	return earlier(ctime(fi), time.Now())
 }
 
 // findRotated searches the log's directory for the file that the saved read position p belongs to. It looks for the

@@ -6,7 +6,6 @@ import (
 	"math"
 	"os"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
@@ -108,8 +107,7 @@ func (fo *follower) isCopy(f *openFile, p *predecessor) bool {
 	// If all lines were changed, only their timestamps show that they are old. New lines can be slightly out of order,
 	// but only if they are written at about the same time.
 	startsInOldPeriod := hasTimes && startTime >= old.FirstTime
-	_, changedAt := changeTimes(f)
-	isJustRead := changedAt.Sub(old.readAt) < time.Second
+	isJustRead := f.changedAt().Sub(old.readAt) < time.Second
 	mayBeNew := isJustRead && startTime > old.LastTime-record.MaxLogDelay.Microseconds()
 	return (startsInOldPeriod && !mayBeNew) || sharesLine()
 }
@@ -120,11 +118,7 @@ func (fo *follower) wasRotated(p *predecessor, f *openFile) bool {
 	return slices.ContainsFunc(oldlogs.Predecessors(fo.path), func(path string) bool {
 		if oldlogs.IsCompressed(path) {
 			fi, err := os.Stat(path)
-			if err != nil {
-				return false
-			}
-			created := time.Unix(fi.Sys().(*syscall.Stat_t).Ctim.Unix())
-			return created.After(p.file.fingerprint.readAt.Add(-fo.opts.Linger))
+			return err == nil && ctime(fi).After(p.file.fingerprint.readAt.Add(-fo.opts.Linger))
 		}
 
 		rotated, err := newOpenFile(path)

@@ -4,7 +4,6 @@ import (
 	"path/filepath"
 	"slices"
 	"sort"
-	"syscall"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
@@ -17,7 +16,6 @@ const maxRotatedFiles = 64
 type rotatedFile struct {
 	path   string
 	suffix string // what follows the log's base name; empty if not a rotation suffix
-	dev    uint64
 	ino    uint64
 	size   int64
 	mtime  time.Time
@@ -72,10 +70,6 @@ func listRotatedOnce(locations []oldlogs.Location, names nameFilter) []rotatedFi
 			if err != nil {
 				continue
 			}
-			st, ok := fi.Sys().(*syscall.Stat_t)
-			if !ok {
-				continue
-			}
 			path := filepath.Join(location.Dir, name)
 			if slices.ContainsFunc(list, func(r rotatedFile) bool { return r.path == path }) {
 				continue
@@ -83,11 +77,10 @@ func listRotatedOnce(locations []oldlogs.Location, names nameFilter) []rotatedFi
 			list = append(list, rotatedFile{
 				path:   path,
 				suffix: suffix,
-				dev:    uint64(st.Dev),
-				ino:    st.Ino,
+				ino:    sysStat(fi).Ino,
 				size:   fi.Size(),
 				mtime:  fi.ModTime(),
-				ctime:  time.Unix(st.Ctim.Unix()),
+				ctime:  ctime(fi),
 			})
 		}
 	}

@@ -36,7 +36,6 @@ type Stdin struct {
 // NewStdin returns an input for standard input. Create only one, because two would compete for the lines.
 func NewStdin(opts StdinOptions) *Stdin {
 	opts.File = cmp.Or(opts.File, os.Stdin)
-	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	s := &Stdin{opts: opts}
 	s.status.Set(stream.Status{Input: s.ID(), State: stream.Stopped})
 	return s
@@ -64,8 +63,7 @@ func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 			"or run `mxshield-agent replay` to analyze it", "standard input is a regular file, not a pipe")
 	}
 	if err != nil {
-		s.status.Update(func(st *stream.Status) { st.State, st.LastError = stream.Failed, hint.Text(err) })
-		return err
+		return s.status.Fail(err)
 	}
 
 	r := &stdinReader{
@@ -203,19 +201,13 @@ func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
 		text = "cannot read standard input: " + cause.Error()
 	}
 	r.Log.Warn(text, "input", r.InputID, "hint", "restart the agent together with the command that pipes the log to it")
-	r.Status.Update(func(st *stream.Status) {
-		st.State = stream.Ended
-		st.Detail = text
-	})
+	r.Status.SetState(stream.Ended, text)
 	return nil
 }
 
 func (r *stdinReader) flush(ctx context.Context, end bool) error {
-	b := r.TakeBatch(end)
-	if r.HasNews(&b) {
-		if err := r.Deliver(ctx, b, stream.Checkpoint{Time: b.ReadTime.UnixMicro()}); err != nil {
-			return err
-		}
+	if err := r.DeliverLive(ctx, end); err != nil {
+		return err
 	}
 
 	r.ReportProgress(func(st *stream.Status) {
