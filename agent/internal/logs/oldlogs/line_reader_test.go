@@ -29,7 +29,8 @@ func (r *shortReader) Read(p []byte) (int, error) {
 // randomLines returns short and overlong lines with various line ends.
 func randomLines(rnd *rand.Rand) (text []byte) {
 	limits := []int{
-		0, 1, 100, maxLineLength, maxLineLength + 1, chunkSize - 1, chunkSize, chunkSize + 1, 2*chunkSize + 7,
+		0, 1, 100, maxLineLength, maxLineLength + 1,
+		lineBufferSize - 1, lineBufferSize, lineBufferSize + 1, 2*lineBufferSize + 7,
 	}
 	lineEnds := []string{"\n", "\r\n", "\r\r\n"}
 
@@ -58,9 +59,7 @@ func TestLineReaderHandlesAnyReadSize(t *testing.T) {
 		var want [][]byte
 		for line := range bytes.Lines(text) {
 			line = bytes.TrimSuffix(line, []byte("\n"))
-			if len(line) <= chunkSize { // longer lines are truncated
-				line = bytes.TrimSuffix(line, []byte("\r"))
-			}
+			line = bytes.TrimSuffix(line, []byte("\r"))
 			want = append(want, line[:min(len(line), maxLineLength)])
 		}
 		end := []error{io.EOF, broken}[seed%2]
