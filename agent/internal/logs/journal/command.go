@@ -31,15 +31,33 @@ const maxJournalRecordSize = 256 << 10
 
 // journalctl represents one journalctl process.
 type journalctl struct {
-	args   []string
-	stderr privsep.TailBuffer
+	args    []string
+	stderr  privsep.TailBuffer
+	entries chan record.Record // receives the output; closed when the process has exited
+	err     error              // why the process has exited or could not start; never nil once entries is closed
+	cancel  context.CancelFunc
 }
 
-// run starts journalctl, sends its output to entries, and closes entries when the process has exited. It terminates the
-// process when ctx is done. The returned error is never nil.
-func (c *journalctl) run(ctx context.Context, entries chan<- record.Record) error {
-	defer close(entries)
+// startJournalctl runs a command line in the background until ctx is done. The caller must stop it.
+func startJournalctl(ctx context.Context, args []string) *journalctl {
+	ctx, cancel := context.WithCancel(ctx)
+	c := &journalctl{args: args, entries: make(chan record.Record, 256), cancel: cancel}
+	go func() {
+		defer close(c.entries)
+		c.err = c.run(ctx)
+	}()
+	return c
+}
 
+// stop terminates the process and waits until it has exited.
+func (c *journalctl) stop() {
+	c.cancel()
+	for range c.entries {
+	}
+}
+
+// run starts the process, sends its output to c.entries, and returns why it has exited.
+func (c *journalctl) run(ctx context.Context) error {
 	// With Pdeathsig, the kernel kills journalctl when the thread that started it exits. Locking the thread keeps it
 	// alive.
 	runtime.LockOSThread()
@@ -77,7 +95,7 @@ func (c *journalctl) run(ctx context.Context, entries chan<- record.Record) erro
 	scanner.Go(func() {
 		scanEntries(stdout, func(e record.Record) bool {
 			select {
-			case entries <- e:
+			case c.entries <- e:
 				return true
 			case <-ctx.Done():
 				return false
@@ -123,33 +141,22 @@ func terminateOnCancel(ctx context.Context, pgid int, exited <-chan struct{}) {
 // scanEntries reads one JSON object per line and calls fn for each until fn returns false. It skips lines that are not
 // objects. An overlong or malformed line yields a record without a cursor.
 func scanEntries(in io.Reader, fn func(record.Record) bool) {
-	br := bufio.NewReaderSize(in, 64<<10)
-	var line []byte
-	isOverlong := false
+	lines := bufio.NewReaderSize(in, maxJournalRecordSize)
 	for {
-		part, err := br.ReadSlice('\n')
-		if !isOverlong && len(line)+len(part) > maxJournalRecordSize {
-			isOverlong = true
+		line, err := lines.ReadSlice('\n')
+		isObject := err == bufio.ErrBufferFull || bytes.HasPrefix(line, []byte("{"))
+		for err == bufio.ErrBufferFull {
 			line = nil
-		}
-		if !isOverlong {
-			line = append(line, part...)
-		}
-		if err == bufio.ErrBufferFull {
-			continue
+			_, err = lines.ReadSlice('\n')
 		}
 		if err != nil {
 			return // any remaining data is an incomplete line
 		}
 
-		isObject := isOverlong || bytes.HasPrefix(line, []byte("{"))
 		r, _ := record.ParseJournal(line)
 		if !stream.ValidCursor(r.Cursor) {
 			r.Cursor = ""
 		}
-
-		line = line[:0]
-		isOverlong = false
 		if isObject && !fn(r) {
 			return
 		}

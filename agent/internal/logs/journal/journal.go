@@ -216,16 +216,8 @@ func (r *journalReader) args() []string {
 
 // follow runs journalctl once and delivers its records until it exits or ctx is done.
 func (r *journalReader) follow(ctx context.Context) error {
-	commandCtx, cancel := context.WithCancel(ctx)
-	entries := make(chan record.Record, 256)
-	command := &journalctl{args: r.args()}
-	ended := make(chan error, 1)
-	go func() { ended <- command.run(commandCtx, entries) }() // run closes entries
-	defer func() {
-		cancel()
-		for range entries {
-		}
-	}()
+	command := startJournalctl(ctx, r.args())
+	defer command.stop()
 
 	if !r.restarting {
 		r.Status.SetState(stream.Reading, "")
@@ -243,12 +235,12 @@ func (r *journalReader) follow(ctx context.Context) error {
 
 	for {
 		select {
-		case rec, ok := <-entries:
+		case rec, ok := <-command.entries:
 			if !ok {
 				if err := r.flush(ctx, stream.NotAtEnd); err != nil {
 					return err
 				}
-				return <-ended
+				return command.err
 			}
 			if err := r.addEntry(ctx, rec); err != nil {
 				return err

@@ -20,20 +20,27 @@ import (
 func (j *Input) ReadRange(since, until time.Time) (io.ReadCloser, error) {
 	args := j.rangeArgs(since, until)
 	ctx, stop := context.WithCancel(context.Background())
-	r := &journalRangeReader{cmd: privsep.Command(ctx, args[0], args[1:]...), stop: stop}
-	r.cmd.Stderr = &r.stderr
-	r.cmd.Env = append(r.cmd.Env, "SYSTEMD_COLORS=0")
+	cmd := privsep.Command(ctx, args[0], args[1:]...)
+	var stderr privsep.TailBuffer
+	cmd.Stderr = &stderr
+	cmd.Env = append(cmd.Env, "SYSTEMD_COLORS=0")
 
-	var err error
-	r.out, err = r.cmd.StdoutPipe()
+	out, err := cmd.StdoutPipe()
 	if err == nil {
-		err = r.cmd.Start()
+		err = cmd.Start()
 	}
 	if err != nil {
 		stop()
 		return nil, hint.New("specify a log file instead", "cannot read the journal: %w", err)
 	}
-	return r, nil
+
+	wait := sync.OnceValue(func() error {
+		if err := cmd.Wait(); err != nil {
+			return fmt.Errorf("journalctl: %w: %q", err, stderr.String())
+		}
+		return nil
+	})
+	return &journalRangeReader{out: out, stop: stop, wait: wait}, nil
 }
 
 // rangeArgs returns the journalctl command line for ReadRange. It selects only records from root and the mail server
@@ -48,14 +55,10 @@ func (j *Input) rangeArgs(since, until time.Time) []string {
 
 // journalRangeReader is an io.ReadCloser for the output of journalctl.
 type journalRangeReader struct {
-	cmd    *privsep.Cmd
-	out    io.Reader
-	stderr privsep.TailBuffer
-	stop   func()
-
-	once    sync.Once
-	err     error // set if journalctl failed
-	readErr error // error that Read returns once the output is exhausted
+	out     io.Reader
+	stop    func()       // terminates journalctl
+	wait    func() error // waits for journalctl to exit, and returns an error if it has failed
+	readErr error        // error that Read returns once the output is exhausted
 }
 
 func (r *journalRangeReader) Read(b []byte) (int, error) {
@@ -65,25 +68,16 @@ func (r *journalRangeReader) Read(b []byte) (int, error) {
 
 	n, err := r.out.Read(b)
 	if errors.Is(err, io.EOF) {
-		r.wait()
-		err = cmp.Or(r.err, err) // if journalctl failed, the output is incomplete
+		err = cmp.Or(r.wait(), err) // if journalctl failed, the output is incomplete
 	}
 	r.readErr = err
 	return n, err
 }
 
-func (r *journalRangeReader) wait() {
-	r.once.Do(func() {
-		if err := r.cmd.Wait(); err != nil {
-			r.err = fmt.Errorf("journalctl: %w: %q", err, r.stderr.String())
-		}
-	})
-}
-
 // Close terminates journalctl. It may be called while Read is blocked.
 func (r *journalRangeReader) Close() error {
 	r.stop()
-	r.wait()
+	_ = r.wait()
 	return nil
 }
 
@@ -91,26 +85,17 @@ func (r *journalRangeReader) Close() error {
 // it calls onError before it returns.
 func (j *Input) Backward(ctx context.Context, onError func(error)) iter.Seq[record.Record] {
 	return func(yield func(record.Record) bool) {
-		ctx, stop := context.WithCancel(ctx)
-		entries := make(chan record.Record, 256)
-		defer func() {
-			stop()
-			for range entries { // drain until journalctl has exited
-			}
-		}()
+		command := startJournalctl(ctx, j.commandLine("--reverse"))
+		defer command.stop()
 
-		c := &journalctl{args: j.commandLine("--reverse")}
-		exited := make(chan error, 1)
-		go func() { exited <- c.run(ctx, entries) }() // run closes entries, even if journalctl is not installed
-
-		for r := range entries {
+		for r := range command.entries {
 			if !yield(r) {
 				return
 			}
 		}
 
-		if err := <-exited; ctx.Err() == nil && !errors.Is(err, errJournalctlExited) {
-			onError(fmt.Errorf("cannot read the journal: %w", err))
+		if ctx.Err() == nil && !errors.Is(command.err, errJournalctlExited) {
+			onError(fmt.Errorf("cannot read the journal: %w", command.err))
 		}
 	}
 }
