@@ -1,7 +1,6 @@
 package logtest
 
 import (
-	"context"
 	"maps"
 	"strings"
 	"testing"
@@ -12,59 +11,37 @@ import (
 
 // MultiRun is a running multi-log input, such as a container, with the lines received from it.
 type MultiRun struct {
-	t           *testing.T
-	Input       stream.Input
-	Out         chan stream.Batch
-	Stop        func()
-	Checkpoints map[string][]byte
-	Lines       []string
-	ReadTimes   []time.Time
+	*Run
+	Checkpoints map[string][]byte // by input ID; replaces Run.Checkpoint
+	ReadTimes   []time.Time       // Batch.ReadTime for each of Lines
 }
 
 // StartMulti runs an input that consists of several logs.
 func StartMulti(t *testing.T, in stream.Input, checkpoints map[string][]byte) *MultiRun {
-	r := &MultiRun{t: t, Input: in, Out: make(chan stream.Batch), Checkpoints: map[string][]byte{}}
+	r := &MultiRun{Run: Start(t, in, nil), Checkpoints: map[string][]byte{}}
 	maps.Copy(r.Checkpoints, checkpoints)
-
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- r.Input.Run(ctx, nil, r.Out) }()
-
-	r.Stop = func() {
-		cancel()
-		select {
-		case err := <-done:
-			done <- err
-			if err != nil {
-				t.Errorf("Run: %v", err)
-			}
-		case <-time.After(Timeout):
-			t.Fatal("Run did not return")
-		}
-	}
-	t.Cleanup(r.Stop)
 	return r
 }
 
 // WantLines receives batches until it has the expected number of lines, and then compares them.
 func (r *MultiRun) WantLines(want ...string) {
-	r.t.Helper()
+	r.T.Helper()
 	for len(r.Lines) < len(want) {
 		select {
 		case b := <-r.Out:
 			r.commit(b)
 		case <-time.After(Timeout):
-			r.t.Fatalf("timed out with the lines %q, want %q; status %+v", r.Lines, want, r.Input.Status())
+			r.T.Fatalf("timed out with the lines %q, want %q; status %+v", r.Lines, want, r.Input.Status())
 		}
 	}
-	WantEqualLines(r.t, r.Lines, want)
+	WantEqualLines(r.T, r.Lines, want)
 }
 
 // commit records the lines and the checkpoint of a batch.
 func (r *MultiRun) commit(b stream.Batch) {
-	r.t.Helper()
+	r.T.Helper()
 	if id := r.Input.ID(); strings.HasPrefix(id, "docker:") && b.Parent != id {
-		r.t.Errorf("Batch.Parent = %q, want %q", b.Parent, id)
+		r.T.Errorf("Batch.Parent = %q, want %q", b.Parent, id)
 	}
 
 	if b.Checkpoint == nil {
@@ -80,10 +57,10 @@ func (r *MultiRun) commit(b stream.Batch) {
 
 // WaitStatus waits until the input's status satisfies ok.
 func (r *MultiRun) WaitStatus(what string, ok func(stream.Status) bool) {
-	r.t.Helper()
+	r.T.Helper()
 	for deadline := time.Now().Add(Timeout); !ok(r.Input.Status()); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
-			r.t.Fatalf("timed out waiting for status %s: %+v", what, r.Input.Status())
+			r.T.Fatalf("timed out waiting for status %s: %+v", what, r.Input.Status())
 		}
 	}
 }
