@@ -94,7 +94,8 @@ var readBufferPool = sync.Pool{New: func() any {
 // maxLingeringFiles is the number of open files at which writes no longer keep a rotated file open.
 const maxLingeringFiles = 16
 
-// drain reads f up to its current size. truncated reports whether f must be reread from its start.
+// drain reads f up to its current size. truncated reports whether f must be closed because its content does not
+// continue what has been read from it.
 func (fo *follower) drain(ctx context.Context, f *openFile) (truncated bool, err error) {
 	defer func() {
 		if err == nil {
@@ -108,6 +109,9 @@ func (fo *follower) drain(ctx context.Context, f *openFile) (truncated bool, err
 		defer readBufferPool.Put(pooled)
 		chunk = *pooled
 	}
+
+	// An empty rotated file may become logrotate's copy at any moment, even after drainFile has checked that.
+	mayBecomeCopy := len(f.head) == 0 && f != fo.files[len(fo.files)-1]
 
 	// A file that has replaced another is not read until the lines that they share have been skipped.
 	if f.predecessor != nil {
@@ -136,7 +140,8 @@ func (fo *follower) drain(ctx context.Context, f *openFile) (truncated bool, err
 		if err != nil {
 			return false, fmt.Errorf("read %s: %w", fo.path, err)
 		}
-		if state == readReplaced {
+		isCopy := mayBecomeCopy && fo.isCopyOfOpenFile(f, nil)
+		if state == readReplaced || isCopy {
 			return true, nil
 		}
 

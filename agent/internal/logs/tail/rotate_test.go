@@ -3,6 +3,7 @@ package tail
 import (
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 
@@ -369,4 +370,25 @@ func TestFileHandlesReusedInodeOfEmptyFile(t *testing.T) {
 	logtest.AppendTo(t, path+".1", "")
 	logtest.AppendTo(t, path, "five\n")
 	newSteppedFollower(t, path, withEmptyFile(inode(t, path+".1"))).step("four", "five")
+}
+
+// logrotate's copy of the log is still empty when a poll starts, and is filled just before the poll reads it.
+func TestFileIgnoresCopyFilledDuringPoll(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	logtest.AppendTo(t, path, "")
+	r := newSteppedFollower(t, path, nil)
+	r.step()
+
+	logtest.AppendTo(t, path+".1", "")
+	logtest.AppendTo(t, path, "one\ntwo\n")
+	r.step("one", "two")
+	wantCheckpointFiles(t, r.checkpoint, 2) // the empty copy is open
+
+	r.fo.opts.testHook = sync.OnceFunc(func() { logtest.AppendTo(t, path+".1", "one\ntwo\n") })
+	r.step()
+	wantCheckpointFiles(t, r.checkpoint, 1)
+
+	must(t, os.Truncate(path, 0))
+	logtest.AppendTo(t, path, "three\n")
+	r.step("three")
 }
