@@ -162,7 +162,7 @@ const minJournalLead = 10 * time.Minute
 // preference, that is the file it writes directly, the file that syslog writes, or the journal. The journal is also
 // chosen if it still receives records and the file is no longer written.
 //
-// Logs runs postconf, doveconf, exim and journalctl, each for at most 5 d. It fails only if ctx is done.
+// Logs runs postconf, doveconf, exim and journalctl, each for at most 5 s. It fails only if ctx is done.
 func Logs(ctx context.Context, opts Options) (Result, error) {
 	opts.setDefaults()
 	d := &discoverer{opts: &opts, fileByDaemon: map[int]string{}}
@@ -396,7 +396,8 @@ func (d *discoverer) addOtherLogs(j journalState) {
 			log.File = d.opts.underRoot(log.File)
 			exists = matchesAnyFile(log.File)
 		} else {
-			exists = slices.ContainsFunc(j.otherUnits, func(unit string) bool { return slices.Contains(log.Units, unit) })
+			hasRecords := func(unit string) bool { return slices.Contains(j.otherUnits, unit) }
+			exists = slices.ContainsFunc(log.Units, hasRecords)
 		}
 
 		if exists {

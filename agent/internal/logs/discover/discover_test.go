@@ -55,7 +55,8 @@ func (h *mailHost) fakeJournal(last time.Time, units ...string) {
 	if !last.IsZero() {
 		printRecord = fmt.Sprintf(`echo '{"__REALTIME_TIMESTAMP" : "%d"}'`, last.UnixMicro())
 	}
-	script := fmt.Sprintf(`case "$*" in *--field*) printf '%s\n';; *) %s ;; esac`, strings.Join(units, `\n`), printRecord)
+	script := fmt.Sprintf(`case "$*" in *--field*) printf '%s\n';; *) %s ;; esac`,
+		strings.Join(units, `\n`), printRecord)
 	h.opts.Journalctl = []string{logtest.FakeCommand(h.t, script)}
 }
 

@@ -151,7 +151,8 @@ func (l *Logs) migrateJournalCheckpoint(checkpoints map[string][]byte) {
 
 // OpenInput returns the input for a configured log.
 func OpenInput(
-	log config.Log, fileOpts tail.FileOptions, journalOpts journal.Options, checkpoints map[string][]byte, sockets *fdstore.Sockets,
+	log config.Log, fileOpts tail.FileOptions, journalOpts journal.Options,
+	checkpoints map[string][]byte, sockets *fdstore.Sockets,
 ) stream.Input {
 	switch {
 	case log.Journal == discover.MailJournal:

@@ -68,7 +68,8 @@ func TestStatusWarnsOfLostLinesForOneDay(t *testing.T) {
 	now := time.Now()
 
 	for ago, want := range map[time.Duration]int{time.Hour: 1, 25 * time.Hour: 0} {
-		logs.All = []stream.Input{fixedInput{Input: "file:/mail.log", State: stream.Following, LossDetectedAt: now.Add(-ago)}}
+		in := fixedInput{Input: "file:/mail.log", State: stream.Following, LossDetectedAt: now.Add(-ago)}
+		logs.All = []stream.Input{in}
 		warnings := map[string]string{}
 		logs.AddStatus(&control.Status{Now: now}, warnings)
 		if len(warnings) != want {
@@ -84,7 +85,8 @@ func TestStatusWarnsOfIgnoredLoginsForOneHour(t *testing.T) {
 	now := time.Now()
 
 	for ago, want := range map[time.Duration]int{time.Minute: 1, 2 * time.Hour: 0} {
-		logs.All = []stream.Input{fixedInput{Input: "file:/0.log", State: stream.Following, LoginIgnoredAt: now.Add(-ago)}}
+		in := fixedInput{Input: "file:/0.log", State: stream.Following, LoginIgnoredAt: now.Add(-ago)}
+		logs.All = []stream.Input{in}
 		warnings := map[string]string{}
 		logs.AddStatus(&control.Status{Now: now}, warnings)
 		if len(warnings) != want {

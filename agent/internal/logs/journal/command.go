@@ -25,9 +25,9 @@ import (
 // errJournalctlExited means that journalctl exited with status 0.
 var errJournalctlExited = errors.New("journalctl exited")
 
-// maxJournalRecordSize limits the size of one JSON object from journalctl. Without --all, journalctl writes null for
+// maxRecordSize limits the size of one JSON object from journalctl. Without --all, journalctl writes null for
 // fields over 4096 bytes, so even a message encoded as an array of numbers is much shorter than this.
-const maxJournalRecordSize = 256 << 10
+const maxRecordSize = 256 << 10
 
 // journalctl represents one journalctl process.
 type journalctl struct {
@@ -141,7 +141,7 @@ func terminateOnCancel(ctx context.Context, pgid int, exited <-chan struct{}) {
 // scanEntries reads one JSON object per line and calls fn for each until fn returns false. It skips lines that are not
 // objects. An overlong or malformed line yields a record without a cursor.
 func scanEntries(in io.Reader, fn func(record.Record) bool) {
-	lines := bufio.NewReaderSize(in, maxJournalRecordSize)
+	lines := bufio.NewReaderSize(in, maxRecordSize)
 	for {
 		line, err := lines.ReadSlice('\n')
 		isObject := err == bufio.ErrBufferFull || bytes.HasPrefix(line, []byte("{"))

@@ -11,19 +11,19 @@ import (
 // Dirs lists the directories in which journald stores its files.
 var Dirs = []string{"/run/log/journal", "/var/log/journal"}
 
-// journalDirSet maps the paths of journald's directories to their identities. The inode number alone does not identify
+// dirSet maps the paths of journald's directories to their identities. The inode number alone does not identify
 // a directory, because a new directory may reuse it.
-type journalDirSet map[string]dirID
+type dirSet map[string]dirID
 
 type dirID struct {
 	dev, ino  uint64
 	birthTime int64 // creation time in nanoseconds; 0 if the file system does not record it
 }
 
-// listJournalDirs returns the given journal directories, such as /var/log/journal, and their per-machine
+// listDirs returns the given journal directories, such as /var/log/journal, and their per-machine
 // subdirectories.
-func listJournalDirs(roots []string) journalDirSet {
-	dirs := journalDirSet{}
+func listDirs(roots []string) dirSet {
+	dirs := dirSet{}
 	for _, root := range roots {
 		if id, ok := statDirID(root); ok {
 			dirs[root] = id
@@ -54,7 +54,7 @@ func statDirID(path string) (dirID, bool) {
 }
 
 // isSubsetOf reports whether old contains all directories in s.
-func (s journalDirSet) isSubsetOf(old journalDirSet) bool {
+func (s dirSet) isSubsetOf(old dirSet) bool {
 	for path, id := range s {
 		if old[path] != id {
 			return false

@@ -94,11 +94,11 @@ func (j *Input) Status() stream.Status { return j.status.Get() }
 
 // These constants are the delays and timeouts of the journal reader.
 const (
-	maxBackoff        = 30 * time.Second
-	journalBatchDelay = 2 * time.Millisecond   // idle time after which a batch is delivered
-	journalIdleDelay  = 500 * time.Millisecond // idle time after which the end of the journal is assumed
-	recentRecordAge   = 5 * time.Second        // a younger record is assumed to be near the end of the journal
-	killDelay         = 2 * time.Second        // time between SIGTERM and SIGKILL
+	maxBackoff      = 30 * time.Second
+	batchDelay      = 2 * time.Millisecond   // idle time after which a batch is delivered
+	idleDelay       = 500 * time.Millisecond // idle time after which the end of the journal is assumed
+	recentRecordAge = 5 * time.Second        // a younger record is assumed to be near the end of the journal
+	killDelay       = 2 * time.Second        // time between SIGTERM and SIGKILL
 )
 
 // Run implements stream.Input. It returns nil when ctx is done, and an error only if no unit is given.
@@ -164,8 +164,8 @@ func (j *Input) trustedUIDs() []uint32 {
 	return daemons.TrustedUIDs(j.opts.TrustedUIDs, j.opts.Users)
 }
 
-// journalReader holds the state of one call of Input.Run.
-type journalReader struct {
+// reader holds the state of one call of Input.Run.
+type reader struct {
 	stream.Output
 	journal     *Input
 	trustedUIDs []uint32
@@ -180,8 +180,8 @@ type journalReader struct {
 // errRestartJournalctl signals that journalctl should be restarted without delay.
 var errRestartJournalctl = errors.New("journal directories changed")
 
-func (j *Input) newReader(out chan<- stream.Batch) *journalReader {
-	return &journalReader{
+func (j *Input) newReader(out chan<- stream.Batch) *reader {
+	return &reader{
 		Output:      stream.NewOutput(j.ID(), out, j.opts.Log, &j.status),
 		journal:     j,
 		trustedUIDs: j.trustedUIDs(),
@@ -203,7 +203,7 @@ func (j *Input) commandLine(options ...string) []string {
 }
 
 // args returns the journalctl command line that resumes at the checkpoint.
-func (r *journalReader) args() []string {
+func (r *reader) args() []string {
 	since := r.checkpoint.Time + 1
 	start := fmt.Sprintf("--since=@%d.%06d", since/1e6, since%1e6)
 	if r.checkpoint.Cursor != "" {
@@ -215,7 +215,7 @@ func (r *journalReader) args() []string {
 }
 
 // follow runs journalctl once and delivers its records until it exits or ctx is done.
-func (r *journalReader) follow(ctx context.Context) error {
+func (r *reader) follow(ctx context.Context) error {
 	command := startJournalctl(ctx, r.args())
 	defer command.stop()
 
@@ -225,12 +225,12 @@ func (r *journalReader) follow(ctx context.Context) error {
 	}
 
 	opts := &r.journal.opts
-	dirs := listJournalDirs(opts.Dirs)
+	dirs := listDirs(opts.Dirs)
 	started := time.Now()
 	lastRecord := started
 	dirCheckInterval := min(time.Second, opts.IdleTimeout)
 	dirCheck := task.NextTick(dirCheckInterval)
-	timer := time.NewTimer(2 * journalIdleDelay) // journalctl needs extra time to open the journal files
+	timer := time.NewTimer(2 * idleDelay) // journalctl needs extra time to open the journal files
 	defer timer.Stop()
 
 	for {
@@ -246,11 +246,11 @@ func (r *journalReader) follow(ctx context.Context) error {
 				return err
 			}
 			lastRecord = time.Now()
-			timer.Reset(journalBatchDelay)
+			timer.Reset(batchDelay)
 
 		case now := <-dirCheck:
 			dirCheck = task.NextTick(dirCheckInterval)
-			hasNewDir := !listJournalDirs(opts.Dirs).isSubsetOf(dirs)
+			hasNewDir := !listDirs(opts.Dirs).isSubsetOf(dirs)
 			isIdle := now.Sub(lastRecord) >= opts.IdleTimeout
 			// journalctl is also restarted hourly, because unit patterns match only the units that existed when it
 			// started.
@@ -270,7 +270,7 @@ func (r *journalReader) follow(ctx context.Context) error {
 				return err
 			}
 			if hasLines && !isRecent {
-				timer.Reset(journalIdleDelay)
+				timer.Reset(idleDelay)
 			} else {
 				r.handleCaughtUp(command)
 			}
@@ -283,7 +283,7 @@ func (r *journalReader) follow(ctx context.Context) error {
 
 // handleCaughtUp is called at the end of the journal. It reports missing read permission, or recovery from an earlier
 // error.
-func (r *journalReader) handleCaughtUp(c *journalctl) {
+func (r *reader) handleCaughtUp(c *journalctl) {
 	if r.recordCount == 0 && strings.Contains(c.stderr.String(), "not seeing messages") {
 		err := hint.New("add the agent's user to group systemd-journal, or run the agent as root",
 			"cannot read the journal: permission denied")
@@ -294,7 +294,7 @@ func (r *journalReader) handleCaughtUp(c *journalctl) {
 }
 
 // addEntry adds the line that a record completes to the batch, and moves the checkpoint past the record.
-func (r *journalReader) addEntry(ctx context.Context, rec record.Record) error {
+func (r *reader) addEntry(ctx context.Context, rec record.Record) error {
 	if rec.Cursor != "" && sameRecord(rec.Cursor, r.checkpoint.Cursor) {
 		return nil // the record at the checkpoint's cursor has already been delivered
 	}
@@ -342,7 +342,7 @@ func sameRecord(a, b string) bool {
 }
 
 // decode returns the line that a record completes, if the record is from a trusted user.
-func (r *journalReader) decode(rec record.Record) (record.Line, error) {
+func (r *reader) decode(rec record.Record) (record.Line, error) {
 	if rec.UID < 0 || !slices.Contains(r.trustedUIDs, uint32(rec.UID)) {
 		return record.Line{}, record.ErrUntrusted
 	}
@@ -354,7 +354,7 @@ func (r *journalReader) decode(rec record.Record) (record.Line, error) {
 
 // flush sends the pending lines as a batch. If there are none, it sends an empty batch only to advance the checkpoint
 // past stream.MaxBatchLines ignored records, or to signal that the end of the journal was just reached.
-func (r *journalReader) flush(ctx context.Context, end bool) error {
+func (r *reader) flush(ctx context.Context, end bool) error {
 	b := r.TakeBatch(end)
 	if r.HasNews(&b) || r.ignoredRecords >= stream.MaxBatchLines {
 		if err := r.Deliver(ctx, b, r.checkpoint); err != nil {

@@ -90,7 +90,8 @@ func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
 
 	// Records that arrive while following are delivered, and malicious content is neutralized.
 	mta.SendSyslog("three")
-	root.SendNative("MESSAGE", "four\n"+forgedLine, "SYSLOG_IDENTIFIER", "postfix/smtpd[7]: x", "_UID", "0", "_PID", "1")
+	root.SendNative("MESSAGE", "four\n"+forgedLine,
+		"SYSLOG_IDENTIFIER", "postfix/smtpd[7]: x", "_UID", "0", "_PID", "1")
 	root.SendNative("MESSAGE", "fi\xff\xfeve\x00", "SYSLOG_IDENTIFIER", "postfix/smtpd")
 	user.SendNative("MESSAGE", "forged", "SYSLOG_IDENTIFIER", "postfix/smtpd", "_UID", "0")
 	root.SendNative("MESSAGE", strings.Repeat("x", 100000), "SYSLOG_IDENTIFIER", "postfix/smtpd")

@@ -40,7 +40,7 @@ func (j *Input) ReadRange(since, until time.Time) (io.ReadCloser, error) {
 		}
 		return nil
 	})
-	return &journalRangeReader{out: out, stop: stop, wait: wait}, nil
+	return &rangeReader{out: out, stop: stop, wait: wait}, nil
 }
 
 // rangeArgs returns the journalctl command line for ReadRange. It selects only records from root and the mail server
@@ -53,15 +53,15 @@ func (j *Input) rangeArgs(since, until time.Time) []string {
 	return args
 }
 
-// journalRangeReader is an io.ReadCloser for the output of journalctl.
-type journalRangeReader struct {
+// rangeReader is an io.ReadCloser for the output of journalctl.
+type rangeReader struct {
 	out     io.Reader
 	stop    func()       // terminates journalctl
 	wait    func() error // waits for journalctl to exit, and returns an error if it has failed
 	readErr error        // error that Read returns once the output is exhausted
 }
 
-func (r *journalRangeReader) Read(b []byte) (int, error) {
+func (r *rangeReader) Read(b []byte) (int, error) {
 	if r.readErr != nil {
 		return 0, r.readErr
 	}
@@ -75,7 +75,7 @@ func (r *journalRangeReader) Read(b []byte) (int, error) {
 }
 
 // Close terminates journalctl. It may be called while Read is blocked.
-func (r *journalRangeReader) Close() error {
+func (r *rangeReader) Close() error {
 	r.stop()
 	_ = r.wait()
 	return nil

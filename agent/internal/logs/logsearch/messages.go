@@ -197,12 +197,15 @@ func isQueueIDField(line []byte, at int, word string) bool {
 	before := line[:at]
 	after := line[at+len(word):]
 
-	for _, marker := range []string{"id=", "queued as "} { // OpenSMTPD, Courier, and Postfix with a before-queue filter
+	// OpenSMTPD, Courier, and Postfix with a before-queue filter log one of these before the queue ID.
+	for _, marker := range []string{"id=", "queued as "} {
 		if bytes.HasSuffix(before, []byte(marker)) {
 			return true
 		}
 	}
-	for _, marker := range []string{" <= ", " => ", " -> ", " >> "} { // Exim logs one of these arrows after the queue ID
+
+	// Exim logs one of these arrows after the queue ID.
+	for _, marker := range []string{" <= ", " => ", " -> ", " >> "} {
 		if bytes.HasPrefix(after, []byte(marker)) {
 			return true
 		}

@@ -21,18 +21,20 @@ func TestFindMessagesByQueueIDAndClient(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			id := queueIDs[name]
 			midnight := testDay.Add(-12 * time.Hour)
+			yesterday := testDay.Add(-24 * time.Hour)
+			twoIDs := []string{"nobody", id}
 			tests := []struct {
 				name    string
 				message Message
 				found   bool
 			}{
-				{"one of two IDs", Message{IDs: []string{"nobody", id}, Client: partner, From: midnight, To: testDay}, true},
+				{"one of two IDs", Message{IDs: twoIDs, Client: partner, From: midnight, To: testDay}, true},
 				{"another client", Message{IDs: []string{id}, Client: netip.MustParseAddr("192.0.2.99")}, false},
 				{"partial ID", Message{IDs: []string{id[1:]}, Client: partner}, false},
 				{"any message from the client", Message{Client: partner, From: midnight}, true},
 				{"any message from another client", Message{Client: netip.MustParseAddr("192.0.2.1")}, false},
 				{"ID reused later", Message{IDs: []string{id}, Client: partner, From: testDay}, false},
-				{"ID used earlier", Message{IDs: []string{id}, Client: partner, To: testDay.Add(-24 * time.Hour)}, false},
+				{"ID used earlier", Message{IDs: []string{id}, Client: partner, To: yesterday}, false},
 			}
 			var messages []Message
 			for _, tt := range tests {

@@ -109,7 +109,7 @@ func StartJournaldWith(t *testing.T, storage string) *Journald {
 		testenv.Require(t, testenv.Program(program))
 	}
 
-	slice := fmt.Sprintf("tailtest%d.slice", os.Getpid())
+	slice := fmt.Sprintf("logtest%d.slice", os.Getpid())
 	cmd := exec.Command("unshare", "--mount", "bash", "-c", journaldScript, "journald", slice, storage)
 	var stderr SyncBuffer
 	cmd.Stderr = &stderr
@@ -158,7 +158,7 @@ func (j *Journald) StartSender(uid int) *JournalSender {
 	script := `echo $$ > "` + j.cgroup + `/cgroup.procs" && exec "$0" -test.run='^TestJournalSenderHelperProcess$'`
 	args := j.InNamespace("sh", "-c", script, self)
 	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Env = append(os.Environ(), "TAIL_TEST_SENDER="+strconv.Itoa(uid))
+	cmd.Env = append(os.Environ(), "JOURNAL_TEST_SENDER="+strconv.Itoa(uid))
 	cmd.Stderr = os.Stderr
 
 	s := &JournalSender{t: j.t}
@@ -206,7 +206,7 @@ func (s *JournalSender) SendNative(fields ...string) {
 // RunJournalSender is the process that a JournalSender controls. A package that starts senders must call it from a test
 // named TestJournalSenderHelperProcess.
 func RunJournalSender(t *testing.T) {
-	uid, err := strconv.Atoi(os.Getenv("TAIL_TEST_SENDER"))
+	uid, err := strconv.Atoi(os.Getenv("JOURNAL_TEST_SENDER"))
 	if err != nil {
 		return // this is not the child process of another test
 	}

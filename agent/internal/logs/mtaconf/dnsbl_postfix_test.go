@@ -54,8 +54,9 @@ func TestDNSBLsAreReadFromRealPostfix(t *testing.T) {
 	// Add a second instance, and a third one that is not enabled.
 	main, err := os.ReadFile(filepath.Join(postfix.ConfDir(), "main.cf"))
 	must(t, err)
+	instances := fmt.Sprintf("multi_instance_directories = %[1]s/second %[1]s/off\n", postfix.ConfDir())
 	for name, text := range map[string]string{
-		"main.cf": string(main) + fmt.Sprintf("multi_instance_directories = %[1]s/second %[1]s/off\n", postfix.ConfDir()),
+		"main.cf": string(main) + instances,
 		"second/main.cf": `compatibility_level = 3.6
 multi_instance_enable = yes
 key = secret

@@ -170,7 +170,10 @@ func TestDNSBLSettingsReportIgnoredResultsAndCustomReplies(t *testing.T) {
 	}{
 		{main: sites + "postscreen_dnsbl_action = ignore", logsOnly: true},
 		{main: "postscreen_dnsbl_action = ignore"},
-		{main: sites + "postscreen_dnsbl_action = DROP\nrbl_reply_maps = hash:/etc/postfix/replies", customReplies: true},
+		{
+			main:          sites + "postscreen_dnsbl_action = DROP\nrbl_reply_maps = hash:/etc/postfix/replies",
+			customReplies: true,
+		},
 	} {
 		opts := DiscoverOptions{Postconf: fakePostconf(t, tt.main, masterPostscreen, "")}
 		got, err := RejectingDNSBLs(t.Context(), opts)

@@ -98,8 +98,9 @@ smtpd pass - - y - - smtpd
 		{name: "all IPv6 addresses", opts: postscreenOn("[::]:smtp", ""), want: []string{"port 25 on 2001:db8::99"}},
 		{
 			name: "XCLIENT in master.cf",
-			opts: DiscoverOptions{Postconf: fakePostconf(t, "", masterCF, "smtpd/pass/smtpd_authorized_xclient_hosts = "+
-				"192.0.2.7, [2001:db8::]/64 !192.0.2.8 hash:/etc/x 0.0.0.0/0")},
+			opts: DiscoverOptions{Postconf: fakePostconf(t, "", masterCF,
+				"smtpd/pass/smtpd_authorized_xclient_hosts = "+
+					"192.0.2.7, [2001:db8::]/64 !192.0.2.8 hash:/etc/x 0.0.0.0/0")},
 			want: []string{"192.0.2.7/32", "2001:db8::/64", "note", "note"},
 		},
 		{

@@ -19,7 +19,7 @@ import (
 )
 
 // listen creates and binds the socket.
-func (r *syslogReader) listen() error {
+func (r *reader) listen() error {
 	if r.input.network == "udp" {
 		return r.listenUDP()
 	}
@@ -91,7 +91,7 @@ func GroupDir(socket, group string) string {
 }
 
 // bind binds fd to path. Only root can use the socket until its group is set.
-func (r *syslogReader) bind(fd int, path string) error {
+func (r *reader) bind(fd int, path string) error {
 	// bind(2) creates the socket file with the mode of fd.
 	if err := unix.Fchmod(fd, 0o600); err != nil {
 		return err
@@ -118,7 +118,7 @@ func (r *syslogReader) bind(fd int, path string) error {
 }
 
 // grantAccess lets the configured group write to the socket file, and records the file's inode.
-func (r *syslogReader) grantAccess(path string) error {
+func (r *reader) grantAccess(path string) error {
 	gid := r.groupID()
 	var st unix.Stat_t
 	if err := unix.Lstat(path, &st); err != nil {
@@ -135,7 +135,7 @@ func (r *syslogReader) grantAccess(path string) error {
 }
 
 // groupID returns the ID of the configured group, or -1, which makes chown(2) keep the current group.
-func (r *syslogReader) groupID() int {
+func (r *reader) groupID() int {
 	group, err := user.LookupGroup(r.input.opts.Group)
 	if err != nil {
 		r.Log.Warn("group does not exist; only root can write to the syslog socket",
@@ -149,7 +149,7 @@ func (r *syslogReader) groupID() int {
 	return gid
 }
 
-func (r *syslogReader) listenUDP() error {
+func (r *reader) listenUDP() error {
 	addr := net.UDPAddrFromAddrPort(netip.MustParseAddrPort(r.input.address))
 	conn, err := r.input.opts.ListenUDP("udp", addr)
 	if err != nil {
@@ -186,7 +186,7 @@ func (r *syslogReader) listenUDP() error {
 }
 
 // close closes the socket. It removes the socket file, unless another one has taken its place.
-func (r *syslogReader) close() {
+func (r *reader) close() {
 	if r.input.network == "unixgram" {
 		if ino, err := lstatInode(r.input.address); err == nil && ino == r.ino {
 			os.Remove(r.input.address)
@@ -203,7 +203,7 @@ func lstatInode(path string) (uint64, error) {
 
 // parseAncillary parses the control messages of a datagram. It returns the sender's UID, records the kernel's drop
 // count, and closes any file descriptors that were passed.
-func (r *syslogReader) parseAncillary(oob []byte) (uid uint32, ok bool) {
+func (r *reader) parseAncillary(oob []byte) (uid uint32, ok bool) {
 	msgs, err := unix.ParseSocketControlMessage(oob)
 	if err != nil {
 		return 0, false
@@ -257,7 +257,7 @@ const (
 )
 
 // queueCapacity returns the number of datagrams that can wait in the socket before a sender blocks or loses some.
-func (r *syslogReader) queueCapacity() int {
+func (r *reader) queueCapacity() int {
 	if r.input.network == "udp" {
 		return maxQueuedDatagrams
 	}

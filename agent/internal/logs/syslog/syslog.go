@@ -86,7 +86,7 @@ const maxDatagramAge = 4 * pace.BatchInterval
 
 // Run implements stream.Input. It returns an error if listening on the address is not allowed.
 func (s *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error {
-	r := &syslogReader{
+	r := &reader{
 		Output:      stream.NewOutput(s.ID(), out, s.opts.Log, &s.status),
 		input:       s,
 		trustedUIDs: daemons.TrustedUIDs(s.opts.TrustedUIDs, s.opts.Users),
@@ -147,8 +147,8 @@ func (s *Input) validateAddress() error {
 	return nil
 }
 
-// syslogReader holds the state of one call of Input.Run.
-type syslogReader struct {
+// reader holds the state of one call of Input.Run.
+type reader struct {
 	stream.Output
 	input       *Input
 	trustedUIDs []uint32
@@ -164,7 +164,7 @@ type syslogReader struct {
 
 // read delivers incoming datagrams until ctx is done. It also returns nil if the socket file has disappeared and must
 // be recreated.
-func (r *syslogReader) read(ctx context.Context) error {
+func (r *reader) read(ctx context.Context) error {
 	socket, err := pace.WatchFD(ctx, r.fd)
 	if err != nil {
 		return err
@@ -210,7 +210,7 @@ func (r *syslogReader) read(ctx context.Context) error {
 }
 
 // isSocketRemoved reports whether the socket file has been deleted or replaced.
-func (r *syslogReader) isSocketRemoved() bool {
+func (r *reader) isSocketRemoved() bool {
 	ino, err := lstatInode(r.input.address)
 	if err != nil {
 		return errors.Is(err, fs.ErrNotExist)
@@ -220,7 +220,7 @@ func (r *syslogReader) isSocketRemoved() bool {
 
 // drain reads the datagrams still queued in a socket that is about to be closed. Connected senders get errors from now
 // on and will reconnect to the new socket.
-func (r *syslogReader) drain(ctx context.Context) {
+func (r *reader) drain(ctx context.Context) {
 	if unix.Shutdown(r.fd, unix.SHUT_RD) != nil {
 		return
 	}
@@ -245,7 +245,7 @@ func (r *syslogReader) drain(ctx context.Context) {
 
 // receive reads one datagram, or returns EAGAIN if there is none. It flushes the pending batch first if the new line
 // has a different time zone.
-func (r *syslogReader) receive(ctx context.Context) error {
+func (r *reader) receive(ctx context.Context) error {
 	n, oobn, flags, from, err := unix.Recvmsg(r.fd, r.datagram, r.oob, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
 	if err == unix.EINTR {
 		return nil
@@ -287,13 +287,13 @@ func (r *syslogReader) receive(ctx context.Context) error {
 }
 
 // flush sends the pending lines. It fails only if ctx is done.
-func (r *syslogReader) flush(ctx context.Context) error {
+func (r *reader) flush(ctx context.Context) error {
 	err := r.DeliverLive(ctx, stream.AtEnd)
 	r.updateStatus()
 	return err
 }
 
-func (r *syslogReader) updateStatus() {
+func (r *reader) updateStatus() {
 	if r.dropped > 0 {
 		r.Log.Warn("kernel dropped syslog datagrams because the receive buffer was full", "input", r.InputID,
 			"dropped", r.dropped, "hint", "raise net.core.rmem_max, or use a Unix socket")

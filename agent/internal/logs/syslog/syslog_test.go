@@ -45,19 +45,19 @@ func senderAs(t *testing.T, uid int, path, text string) *exec.Cmd {
 	self, err := os.Executable()
 	must(t, err)
 	cmd := exec.Command(self, "-test.run=^TestDatagramSenderHelperProcess$")
-	cmd.Env = append(os.Environ(), "TAIL_TEST_SOCKET="+path, fmt.Sprintf("TAIL_TEST_UID=%d", uid))
+	cmd.Env = append(os.Environ(), "SYSLOG_TEST_SOCKET="+path, fmt.Sprintf("SYSLOG_TEST_UID=%d", uid))
 	cmd.Stdin = strings.NewReader(text)
 	return cmd
 }
 
 // TestDatagramSenderHelperProcess is the helper process that sendAs starts.
 func TestDatagramSenderHelperProcess(t *testing.T) {
-	path := os.Getenv("TAIL_TEST_SOCKET")
+	path := os.Getenv("SYSLOG_TEST_SOCKET")
 	if path == "" {
 		return // this is not the child process of another test
 	}
 
-	uid, err := strconv.Atoi(os.Getenv("TAIL_TEST_UID"))
+	uid, err := strconv.Atoi(os.Getenv("SYSLOG_TEST_UID"))
 	must(t, err)
 	must(t, syscall.Setgroups(nil))
 	must(t, syscall.Setgid(uid))
@@ -358,7 +358,8 @@ func TestSyslogUDPCountsKernelDrops(t *testing.T) {
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%d lines arrived and %d were dropped, want some drops and %d in total", len(r.Lines), s.Dropped, sent)
+			t.Fatalf("%d lines arrived and %d were dropped, want some drops and %d in total",
+				len(r.Lines), s.Dropped, sent)
 		}
 	}
 }
@@ -412,7 +413,7 @@ func FuzzControl(f *testing.F) {
 			}
 		}
 
-		r := &syslogReader{}
+		r := &reader{}
 		if uid, ok := r.parseAncillary(b); !ok && uid != 0 {
 			t.Errorf("got UID %d without credentials, want 0", uid)
 		}

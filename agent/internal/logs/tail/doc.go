@@ -8,7 +8,7 @@
 //	poll.go, rotate.go          detecting rotations, and finding the rotated files
 //	resume.go, compressed.go    continuing at a checkpoint after a restart
 //	rewrite.go, fingerprint.go  recognizing an edited copy of a log
-//	protecthome.go              logs that systemd hides from the agent
+//	protect_home.go             logs that systemd hides from the agent
 //	glob.go, glob_scan.go       Glob, which follows all files that match a pattern
 //	synchronizer.go             keeping several files at about the same log time
 //	stdin.go                    standard input

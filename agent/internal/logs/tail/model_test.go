@@ -1133,7 +1133,7 @@ func (m *logModel) checkOrder() error {
 				continue
 			}
 			if i < last {
-				return fmt.Errorf("line %.80q of file %d was delivered before an earlier line of that file", l.text, f.id)
+				return fmt.Errorf("line %.80q of file %d was delivered before an earlier one", l.text, f.id)
 			}
 			last = i
 		}
