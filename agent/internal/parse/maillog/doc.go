@@ -12,11 +12,11 @@
 // fuzz_test.go. Then run go test -update, and review the diff.
 //
 // To add an event kind, add a constant and a row to kinds.go. If the kind has its own rule, do the same in
-// agent/internal/detect/score/rules.go. The tests of the two packages report what is missing.
+// agent/internal/config/rules/rules.go. The tests of the two packages report what is missing.
 //
 // To support a new server, add a constant and its syslog tags to servers.go, and a type with a parse method that
-// Parser.dispatch calls. Package tail discovers the server's logs with the table in
-// agent/internal/logs/tail/discover_daemons.go.
+// Parser.dispatch calls. Package discover finds the server's logs with the table in
+// agent/internal/logs/daemons/daemons.go.
 //
 // # State
 //
