@@ -21,53 +21,58 @@ import (
 type fixture struct {
 	*Listener
 	Kernel
-	counters                                bpf.Counters
-	kernelActive, flooded, running, hasName bool
-	attempts                                []engine.Attempt
+
+	counters     bpf.Counters
+	kernelActive bool
+	flooded      bool
+	running      bool // whether the trial connection is open
+	hasName      bool
+	attempts     []engine.Attempt
 }
 
-func (x *fixture) ActivateTrials(active bool) error {
-	x.kernelActive = active
+func (f *fixture) ActivateTrials(active bool) error {
+	f.kernelActive = active
 	return nil
 }
-func (x *fixture) Counters() (bpf.Counters, error) { return x.counters, nil }
-func (x *fixture) AnyActive() bool                 { return x.flooded }
 
-func (x *fixture) HasServerName(_ context.Context, _ netip.Addr, onFound func()) bool {
-	if x.hasName {
+func (f *fixture) Counters() (bpf.Counters, error) { return f.counters, nil }
+func (f *fixture) AnyActive() bool                 { return f.flooded }
+
+func (f *fixture) HasServerName(_ context.Context, _ netip.Addr, onFound func()) bool {
+	if f.hasName {
 		onFound()
 	}
 	return false
 }
 
-func (x *fixture) listSessions([]uint16) ([]sessions.Session, error) {
-	if !x.running {
+func (f *fixture) listSessions([]uint16) ([]sessions.Session, error) {
+	if !f.running {
 		return nil, nil
 	}
 	return []sessions.Session{{Client: sessions.Client{Peer: peer, Port: 25}}}, nil
 }
 
 func newFixture() *fixture {
-	x := &fixture{}
-	x.Listener = New(Options{
+	f := &fixture{}
+	f.Listener = New(Options{
 		MXPorts:         config.Default().Ports.MX,
-		Kernel:          x,
-		Floods:          x,
+		Kernel:          f,
+		Floods:          f,
 		Table:           block.New(block.Options{Origin: "mx1"}),
 		Warnings:        health.NewWarnings(slog.New(slog.DiscardHandler)),
 		OpenConnections: func() []trials.Connection { return []trials.Connection{{Peer: peer, Port: 25}} },
-		ListSessions:    x.listSessions,
-		Submit:          func(in engine.Input) { x.attempts = append(x.attempts, in.(engine.Attempt)) },
+		ListSessions:    f.listSessions,
+		Submit:          func(in engine.Input) { f.attempts = append(f.attempts, in.(engine.Attempt)) },
 	})
-	return x
+	return f
 }
 
 var peer = netip.MustParseAddrPort("198.18.0.1:40000")
 
 func TestFloodSuspendsTrials(t *testing.T) {
-	x := newFixture()
+	f := newFixture()
 	now := time.Now()
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name                    string
 		drops                   uint64
 		flooded, running        bool
@@ -81,23 +86,28 @@ func TestFloodSuspendsTrials(t *testing.T) {
 		{"end of the flood", 0, false, false, true, true},
 	} {
 		now = now.Add(time.Second)
-		x.counters[bpf.DropExact] += c.drops
-		x.flooded = c.flooded
-		x.running = c.running
-		x.attempts = nil
-		x.update(now)
-		x.submit(t.Context(), peer, 25, false)
-		if x.kernelActive != c.wantActive || (len(x.attempts) == 1) != c.wantAttempt {
-			t.Errorf("%s: active is %t with %d attempts, want %t and an attempt: %t", c.name, x.kernelActive, len(x.attempts), c.wantActive, c.wantAttempt)
+		f.counters[bpf.DropExact] += tt.drops
+		f.flooded = tt.flooded
+		f.running = tt.running
+		f.attempts = nil
+
+		f.update(now)
+		f.submit(t.Context(), peer, 25, false)
+
+		if f.kernelActive != tt.wantActive {
+			t.Errorf("%s: trials are active in the kernel = %t, want %t", tt.name, f.kernelActive, tt.wantActive)
+		}
+		if got := len(f.attempts) == 1; got != tt.wantAttempt {
+			t.Errorf("%s: got %d attempts; want one: %t", tt.name, len(f.attempts), tt.wantAttempt)
 		}
 	}
 }
 
 func TestNameIsLookedUpForStalledClients(t *testing.T) {
 	for _, cause := range []block.Cause{block.Flood, block.Dictionary} {
-		x := newFixture()
+		f := newFixture()
 		now := time.Now()
-		x.hasName = true
+		f.hasName = true
 		entry := block.Entry{
 			Prefix: netip.PrefixFrom(peer.Addr(), 32),
 			Kind:   block.Block,
@@ -105,12 +115,19 @@ func TestNameIsLookedUpForStalledClients(t *testing.T) {
 			Scope:  block.ScopeMX,
 			Until:  now.Add(time.Hour),
 		}
-		if _, err := x.opts.Table.Apply(entry, now); err != nil {
+		if _, err := f.opts.Table.Apply(entry, now); err != nil {
 			t.Fatal(err)
 		}
-		x.submit(t.Context(), peer, 993, false)
-		if got := x.attempts[0]; got.HasServerName != (cause == block.Flood) || got.Service != maillog.ServiceMailbox || got.Peer != peer {
-			t.Errorf("cause %s: the first attempt is %+v", cause, got)
+
+		f.submit(t.Context(), peer, 993, false)
+
+		got := f.attempts[0]
+		if want := cause == block.Flood; got.HasServerName != want {
+			t.Errorf("cause %s: HasServerName of the first attempt = %t, want %t", cause, got.HasServerName, want)
+		}
+		want := trials.Connection{Peer: peer, Port: 993, Service: maillog.ServiceMailbox}
+		if got.Connection != want {
+			t.Errorf("cause %s: the first attempt is for %+v, want %+v", cause, got.Connection, want)
 		}
 	}
 }
